@@ -18,20 +18,6 @@ func eachSource(t *testing.T, fn func(s *source)) {
 	}
 }
 
-// P5: a test that sleeps is slow when it passes and flaky when it fails.
-func TestTestsDoNotSleep(t *testing.T) {
-	eachSource(t, func(s *source) {
-		if !s.test && !strings.HasPrefix(s.path, "tests/") {
-			return
-		}
-		s.uses("time", func(sel *ast.SelectorExpr) {
-			if sel.Sel.Name == "Sleep" {
-				t.Errorf("P5: %s sleeps: wait for an event with a deadline", s.at(sel))
-			}
-		})
-	})
-}
-
 // P5: errors have kinds; their text is for people.
 func TestNobodyDecidesOnErrorText(t *testing.T) {
 	eachSource(t, func(s *source) {

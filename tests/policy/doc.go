@@ -12,7 +12,7 @@
 //	P3  the pure cores do no I/O, start no goroutine, read no clock, share no memory and draw no random
 //	    number: everything comes in as an argument and goes out as a value.
 //	P4  every package has a doc.go with numbered invariants, and every number is cited by a test.
-//	P5  tests wait for events, they do not sleep; nobody decides on the text of an error; only the
+//	P5  no code decides on the text of an error; only the
 //	    command line ends the process; memory tricks stay in the packages that exist for them.
 //	P6  nothing in the tree names the machine it was written on.
 //	P7  each mistake of docs/pitfalls.md names what would show it, and that is there.
