@@ -18,19 +18,29 @@ PARTS ?= build unit sim cluster posix
 
 REVISION := $(shell git describe --always --dirty 2>/dev/null)
 SEEDS ?= 500
-SEED ?=
+SEED ?= $(DFS_SEED)
 BENCHTIME ?= 1s
 CUTS ?= 3
 JOBS ?=
 CYCLES ?= 50
 HISTORIES ?= 50
-FUZZTIME ?= 10s
+FUZZTIME ?= 5000x
+
+# Results are never taken from the test cache: it knows nothing of bin/dfs, the kernel or timing.
+gotest := go test -count=1
+
+# Tests read the seed from the environment (tests/testenv). For fault injection make draws it, so
+# that it is printed with the command even if the tests pass.
+export DFS_SEED := $(SEED)
+seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
 .PHONY: help build package demo test check unit race cluster faults posix sim mutants bench lab lab-programs lint fuzz clean prepare prepare-race
 
 help: ## list the targets
 	@printf 'usage: make TARGET\n\n'
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@printf '\nRandomized tests print their seed as DFS_SEED=N. To replay it: make TARGET SEED=N,\n'
+	@printf 'or for one test: DFS_SEED=N go test -run TEST ./PACKAGE\n'
 	@printf '\nstart with: make demo\n'
 
 build: prepare ## build bin/dfs
@@ -44,9 +54,8 @@ demo: build ## start three nodes, show the tour of the README, stop them
 	@scripts/prepare fuse
 	scripts/demo bin/dfs
 
-# Which parts failed is left in bin/failed, for who wants to run those again.
 test: ## all tests, below 10 minutes on 2 cores
-	@mkdir -p bin; rm -f bin/failed; failed=; \
+	@failed=; \
 	for part in $(PARTS); do \
 		began=$$SECONDS; \
 		if $(MAKE) --no-print-directory $$part; then \
@@ -56,26 +65,26 @@ test: ## all tests, below 10 minutes on 2 cores
 			[ $$part != build ] || break; \
 		fi; \
 	done; \
-	[ -z "$$failed" ] || { echo "$$failed" >bin/failed; echo "dfs: error: failed:$$failed"; exit 1; }
+	[ -z "$$failed" ] || { echo "dfs: error: failed:$$failed"; exit 1; }
 
-check: test lint race demo mutants ## everything that must pass before a commit; CI adds the laboratory
+check: test lint race demo mutants ## everything that must pass before a commit; .ci/run adds faults, fuzz and lab
 
 unit: prepare ## tests of the packages, and the rules of the house
-	go test -timeout 5m $$(go list ./... | grep -v -e /tests/cluster -e /tests/faults -e /tests/posix -e /tests/sim)
+	$(gotest) -timeout 5m $$(go list ./... | grep -v -e /tests/cluster -e /tests/faults -e /tests/posix -e /tests/sim)
 
 # The pure cores have nothing that could race.
 CONCURRENT := ./bench/... ./cmd/... ./control/... ./devcluster/... ./fabric/... ./fusefs/... ./index/... ./node/... ./nvm/... ./shards/... ./versionlog/...
 
 race: prepare-race ## tests of the packages with goroutines under the race detector
-	CGO_ENABLED=1 go test -race -short -timeout 15m $(CONCURRENT)
+	CGO_ENABLED=1 $(gotest) -race -short -timeout 15m $(CONCURRENT)
 
 cluster: build ## tests of real clusters with real mounts, and of nodes killed, stopped and cut off
 	@scripts/prepare fuse git net
-	DFS_BINARY=$(CURDIR)/bin/dfs go test -timeout 9m ./tests/cluster/... ./tests/faults
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 9m ./tests/cluster/... ./tests/faults
 
 faults: build ## kill nodes under load CYCLES=50 times, check HISTORIES=50 of calls for linearizability
 	@scripts/prepare fuse
-	DFS_BINARY=$(CURDIR)/bin/dfs go test -timeout 60m ./tests/faults -run 'KillCycles|Linearizable|CausalOrder' \
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run 'KillCycles|Linearizable|CausalOrder' \
 		-args -cycles=$(CYCLES) -histories=$(HISTORIES)
 
 # Suites of others, if they are on the machine.
@@ -84,14 +93,14 @@ SUITES := $(if $(PJDFSTEST),-pjdfstest=$(abspath $(PJDFSTEST))) $(if $(LTP),-ltp
 
 posix: build ## what programs may rely on, at three mounts; also PJDFSTEST=dir LTP=dir XFSTESTS=dir SQLITE=dir
 	@scripts/prepare fuse git programs
-	DFS_BINARY=$(CURDIR)/bin/dfs go test -timeout 9m ./tests/posix
-	$(if $(strip $(SUITES)),DFS_BINARY=$(CURDIR)/bin/dfs go test -v -timeout 240m -run '^Test(Pjdfstest|LTP|Xfstests|SQLiteLocking)$$' ./tests/posix -args $(SUITES))
+	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 9m ./tests/posix
+	$(if $(strip $(SUITES)),DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -v -timeout 240m -run '^Test(Pjdfstest|LTP|Xfstests|SQLiteLocking)$$' ./tests/posix -args $(SUITES))
 
 sim: prepare ## simulate whole clusters: SEEDS=500 from the first, or one with SEED=7
-	go test -v -timeout 60m ./tests/sim $(if $(SEED),-run '^TestSim$$' -args -seed=$(SEED),-args -seeds=$(SEEDS))
+	$(gotest) -v -timeout 60m ./tests/sim $(if $(SEED),-run '^TestSim$$',-args -seeds=$(SEEDS))
 
 mutants: prepare ## every seeded bug must be caught by a test
-	@set -o pipefail; go test -timeout 60m -v ./tests/mutants -args -all | grep -v -e '^=== '
+	@set -o pipefail; $(gotest) -timeout 60m -v ./tests/mutants -args -all | grep -v -e '^=== '
 
 bench: build ## benchmarks of the packages, then of a cluster through its mounts
 	go test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) ./...
@@ -99,7 +108,7 @@ bench: build ## benchmarks of the packages, then of a cluster through its mounts
 	bin/dfs bench replication
 	bin/dfs bench fs --cluster
 
-lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric cluster nvm power" CUTS=3
+lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric siw cluster nvm power" CUTS=3
 	@scripts/prepare go git cc lab
 	$(MAKE) --no-print-directory lab-programs
 	CUTS=$(CUTS) lab/run $(JOBS)
@@ -116,12 +125,8 @@ lint: prepare ## go vet, staticcheck, gofmt
 	go tool staticcheck ./...
 	$(if $(VERBS),CGO_ENABLED=1 go vet -tags verbs ./fabric/verbs)
 
-fuzz: prepare ## fuzz every decoder for FUZZTIME=10s
-	@for p in $$(go list ./...); do \
-		for f in $$(go test -list '^Fuzz' $$p | grep '^Fuzz'); do \
-			echo "$$p $$f"; go test -run '^$$' -fuzz "^$$f\$$" -fuzztime $(FUZZTIME) $$p || exit 1; \
-		done; \
-	done
+fuzz: prepare ## fuzz every decoder with FUZZTIME=5000x inputs, or for a time: FUZZTIME=1m
+	scripts/fuzz $(FUZZTIME)
 
 clean: ## remove what was built
 	go clean -testcache
