@@ -148,10 +148,10 @@ func (e *engine) measure(ctx context.Context, load Load) (c Count, err error) {
 			})
 		}
 	}
-	pause(load.WarmUp)
+	time.Sleep(load.WarmUp)
 	s.counting.Store(true)
 	cpu, start, before := cpuTime(), time.Now(), e.applied.Load()
-	pause(load.Time)
+	time.Sleep(load.Time)
 	c = Count{Delivered: e.applied.Load() - before, Elapsed: time.Since(start), CPU: cpuTime() - cpu}
 	s.counting.Store(false)
 	stop()
@@ -159,8 +159,6 @@ func (e *engine) measure(ctx context.Context, load Load) (c Count, err error) {
 	c.Latency, err = s.latency, s.err
 	return c, err
 }
-
-func pause(d time.Duration) { <-time.After(d) }
 
 // end notes how a client ended. That measuring ended is no error.
 func (s *session) end(latency *Histogram, err error) {

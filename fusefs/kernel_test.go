@@ -23,6 +23,7 @@ import (
 	"dfs/mountpoint"
 	"dfs/namespace"
 	"dfs/objects"
+	"dfs/tests/testenv"
 )
 
 // U3: a directory of 100,000 entries is listed completely, each entry once, while it changes; and any position
@@ -333,7 +334,7 @@ func TestIdmappedMount(t *testing.T) {
 	must(t, unix.Uname(&kernel))
 	var major, minor int
 	if _, err := fmt.Sscanf(unix.ByteSliceToString(kernel.Release[:]), "%d.%d", &major, &minor); err != nil || major < 6 || major == 6 && minor < 12 {
-		t.Skip("kernels before 6.12 have no idmapped mounts of FUSE")
+		testenv.Unavailable(t, "kernels before 6.12 have no idmapped mounts of FUSE")
 	}
 	const shift = 100000
 	users := exec.Command("cat")

@@ -88,7 +88,7 @@ func TestRunOut(t *testing.T) {
 		{"another name", func(l *leases, n *node) { l.give(n, at, 7, current); l.asked(lookup) }, []entry{other}, false, 0, 0},
 		{"taken at once", func(l *leases, n *node) { l.give(n, at, 7, current); l.asked(lookup) }, []entry{other, at}, false, leaseFor, leaseFor + 30*time.Millisecond},
 		{"any name", func(l *leases, n *node) { l.give(n, at, 7, current); l.asked(lookup) }, nil, true, leaseFor, leaseFor + 30*time.Millisecond},
-		{"run out", func(l *leases, n *node) { l.give(n, at, 7, current); l.asked(lookup); <-time.After(l.span()) }, []entry{at}, false, 0, 0},
+		{"run out", func(l *leases, n *node) { l.give(n, at, 7, current); l.asked(lookup); time.Sleep(l.span()) }, []entry{at}, false, 0, 0},
 		{"never taken", func(l *leases, n *node) { l.give(n, at, 7, current) }, []entry{at}, false, takenWithin, takenWithin + 40*time.Millisecond},
 		{"what the thread asked for before", func(l *leases, n *node) {
 			l.give(n, at, 7, current)

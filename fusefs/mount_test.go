@@ -16,6 +16,7 @@ import (
 
 	"dfs/errs"
 	"dfs/mountpoint"
+	"dfs/tests/testenv"
 )
 
 // A process that serves a mount should not use it: a page fault or an exec there may wait for itself. So the test
@@ -52,7 +53,7 @@ type mounted struct {
 func mount(t testing.TB, change ...func(*Config)) *mounted {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root to mount")
+		testenv.Unavailable(t, "needs root to mount")
 	}
 	store := newFake()
 	t.Cleanup(store.close)

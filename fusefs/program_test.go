@@ -19,6 +19,7 @@ import (
 	"dfs/namespace"
 	"dfs/objects"
 	reference "dfs/tests/posix/model"
+	"dfs/tests/testenv"
 )
 
 var stepsFlag = flag.Int("steps", 80_000, "calls that random programs make without a kernel")
@@ -538,7 +539,7 @@ func TestProgramsWithoutKernel(t *testing.T) {
 	if testing.Short() {
 		steps /= 4
 	}
-	for seed := range uint64(steps / length) {
+	for seed := range testenv.Seeds(t, 0, steps/length) {
 		p := reference.Random(seed, length)
 		if err := runDirect(t, p); err != nil {
 			short := reference.Minimize(p, func(q reference.Program) bool { return runDirect(t, q) != nil })

@@ -14,6 +14,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"dfs/tests/testenv"
 )
 
 // model is a dumb filesystem: names and bytes.
@@ -140,9 +142,9 @@ func (p *program) check(name string) {
 }
 
 // A random program leaves the mount as it leaves a map of byte slices, now and at every moment that was noted on the
-// way (U3, U4). The seed is in the name of the test: go test -run 'RandomProgram/7'.
+// way (U3, U4).
 func TestRandomProgram(t *testing.T) {
-	for seed := range uint64(3) {
+	for seed := range testenv.Seeds(t, 0, 3) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			m := mount(t)
 			p := &program{t: t, rng: rand.New(rand.NewPCG(seed, 0)), dir: m.dir, files: model{}, open: map[string]*os.File{}}

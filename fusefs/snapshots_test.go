@@ -17,6 +17,7 @@ import (
 	"dfs/namespace"
 	"dfs/objects"
 	"dfs/retention"
+	"dfs/tests/testenv"
 )
 
 // letGo lets go of everything before now but for snapshots.
@@ -204,7 +205,7 @@ func (s swept) History(sub ids.Subgroup, key []byte, fn func(since hlc.Timestamp
 
 // U8: which versions there are does not depend on what a node has deleted, and each shows what it is called after.
 func TestVersionsAfterSweep(t *testing.T) {
-	for seed := range uint64(40) {
+	for seed := range testenv.Seeds(t, 0, 40) {
 		rng := rand.New(rand.NewPCG(seed, 3))
 		s := newFake()
 		t.Cleanup(s.close)

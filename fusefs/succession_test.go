@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -22,6 +21,7 @@ import (
 	"dfs/errs"
 	"dfs/ids"
 	"dfs/mountpoint"
+	"dfs/tests/testenv"
 )
 
 // succeed has another Server take over the mount.
@@ -271,10 +271,11 @@ func TestPauseInVain(t *testing.T) {
 
 // A mount may end while somebody wants another Server to take it over.
 func TestEndsWhilePausing(t *testing.T) {
+	rng := testenv.Rand(t)
 	for range 25 {
 		m := mount(t)
 		ended := goes(func() {
-			<-time.After(rand.N(3 * time.Millisecond))
+			time.Sleep(time.Duration(rng.IntN(3000)) * time.Microsecond)
 			if err := mountpoint.Abort(m.dir); err != nil {
 				t.Error(err)
 			}

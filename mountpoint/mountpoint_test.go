@@ -12,6 +12,7 @@ import (
 
 	"dfs/advice"
 	"dfs/errs"
+	"dfs/tests/testenv"
 
 	"golang.org/x/sys/unix"
 )
@@ -108,7 +109,7 @@ func TestCheckApart(t *testing.T) {
 func mountDfs(t *testing.T, dir string) (device int) {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root to mount")
+		testenv.Unavailable(t, "needs root to mount")
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		t.Fatal(err)

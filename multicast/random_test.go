@@ -9,26 +9,16 @@ import (
 
 	"dfs/hlc"
 	"dfs/record"
+	"dfs/tests/testenv"
 )
 
-var (
-	seedFlag  = flag.Uint64("seed", 0, "replay the random test with this seed only")
-	seedsFlag = flag.Int("seeds", 40, "how many seeds the random test runs")
-)
+var seedsFlag = flag.Int("seeds", 40, "how many seeds the random test runs")
 
 // TestRandom runs groups of 1 to 7 members through several views, with links that carry as they please, and
-// with referees (see harness_test.go) for M1 to M12. A failure prints its seed; replay it with -seed.
+// with referees (see harness_test.go) for M1 to M12.
 func TestRandom(t *testing.T) {
-	first, count := uint64(1), *seedsFlag
-	if *seedFlag != 0 {
-		first, count = *seedFlag, 1
-	}
-	for i := range count {
-		seed := first + uint64(i)
-		ok := t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) { runSeed(t, seed) })
-		if !ok {
-			t.Fatalf("replay with: go test ./multicast -run TestRandom -seed %d", seed)
-		}
+	for seed := range testenv.Seeds(t, 1, *seedsFlag) {
+		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) { runSeed(t, seed) })
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"dfs/hlc"
 	"dfs/ids"
 	"dfs/index"
+	"dfs/tests/testenv"
 )
 
 // lockModel has the locks of one file, byte by byte: what each owner has of each of a few bytes.
@@ -178,17 +179,14 @@ func randomLockOp(rng *rand.Rand) Op {
 // T7: random operations on the locks of a file answer what a model says that knows each byte. T1: a replica that
 // commits many at once comes to the same.
 func TestRandomLocks(t *testing.T) {
-	seeds := int64(30)
+	seeds := 30
 	if testing.Short() {
 		seeds = 6
 	}
-	for seed := range seeds {
-		if *seedFlag >= 0 && *seedFlag != seed {
-			continue
-		}
+	for seed := range testenv.Seeds(t, 0, seeds) {
 		h := newHarness(t)
 		m := &lockModel{held: map[LockOwner]*[2][modelBytes]byte{}}
-		rng := rand.New(rand.NewPCG(uint64(seed), 5))
+		rng := rand.New(rand.NewPCG(seed, 5))
 		replica := &replica{x: index.New(index.NewMem(), index.Config{})}
 		root := h.must(Init{})
 		replica.apply(t, h.now, Init{}, errs.OK, root)

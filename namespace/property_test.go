@@ -16,12 +16,10 @@ import (
 	"dfs/ids"
 	"dfs/index"
 	"dfs/retention"
+	"dfs/tests/testenv"
 )
 
-var (
-	seedFlag = flag.Int64("seed", -1, "run only the random program of this seed")
-	opsFlag  = flag.Int("ops", 150, "length of a random program")
-)
+var opsFlag = flag.Int("ops", 150, "length of a random program")
 
 // program draws operations that make sense often enough: few names, and inodes that exist.
 type program struct {
@@ -137,20 +135,15 @@ func TestRandomPrograms(t *testing.T) {
 	if testing.Short() {
 		seeds = 8
 	}
-	for seed := range int64(seeds) {
-		if *seedFlag < 0 || *seedFlag == seed {
-			t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) { runProgram(t, seed) })
-		}
-	}
-	if *seedFlag >= int64(seeds) {
-		runProgram(t, *seedFlag)
+	for seed := range testenv.Seeds(t, 0, seeds) {
+		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) { runProgram(t, seed) })
 	}
 }
 
-func runProgram(t *testing.T, seed int64) {
+func runProgram(t *testing.T, seed uint64) {
 	h, w := newHarness(t), newOracle()
 	replica := &replica{x: index.New(index.NewMem(), index.Config{})}
-	p := &program{rng: rand.New(rand.NewPCG(uint64(seed), 1)), next: func() ids.Ino { return w.next }}
+	p := &program{rng: rand.New(rand.NewPCG(seed, 1)), next: func() ids.Ino { return w.next }}
 	var text strings.Builder
 	past := map[hlc.Timestamp]string{0: w.dump()}
 	before := Digest(h.r())

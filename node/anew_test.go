@@ -8,12 +8,14 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"dfs/tests/testenv"
 )
 
 // A node that finds its index damaged while it serves makes it again, though nobody writes. Who uses the mount has to open it again.
 func TestAnewWhileInUse(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("only root can take a mount from who uses it")
+		testenv.Unavailable(t, "only root can take a mount from who uses it")
 	}
 	c := mountConfig(t)
 	names := make([]string, 3000) // more than one block of the index

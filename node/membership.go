@@ -191,7 +191,7 @@ func (n *instance) usherAll(ctx context.Context) {
 			n.background.Go(func() {
 				if err := n.admission.usher(ctx, p); err != nil && ctx.Err() == nil {
 					n.log.Info("a node that was let in is not there yet", "peer", p.Node, "reason", err)
-					<-time.After(usherPause)
+					time.Sleep(usherPause)
 				}
 				over <- p.Node
 			})

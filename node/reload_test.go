@@ -22,6 +22,7 @@ import (
 	"dfs/fusefs"
 	"dfs/ids"
 	"dfs/mountpoint"
+	"dfs/tests/testenv"
 	"dfs/views"
 )
 
@@ -113,7 +114,7 @@ func TestReloadIsRefused(t *testing.T) {
 // ND8: a node does not end because somebody wants it replaced while its disk is full.
 func TestReloadWithFullDisk(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("only root can mount a small disk")
+		testenv.Unavailable(t, "only root can mount a small disk")
 	}
 	c := mountConfig(t)
 	disk := filepath.Dir(c.Data)

@@ -22,6 +22,7 @@ import (
 	"dfs/errs"
 	"dfs/index"
 	"dfs/mountpoint"
+	"dfs/tests/testenv"
 )
 
 // life is a node that runs in this process.
@@ -79,7 +80,7 @@ func (l *life) end() {
 func mountConfig(t *testing.T) Config {
 	t.Helper()
 	if err := mountpoint.CheckFUSE(fuseDevice); err != nil {
-		t.Skipf("cannot mount here: %v", err)
+		testenv.Unavailable(t, "cannot mount here: %v", err)
 	}
 	dir := t.TempDir()
 	mount := filepath.Join(dir, "mnt")

@@ -14,12 +14,10 @@ import (
 	"dfs/hlc"
 	"dfs/ids"
 	"dfs/index"
+	"dfs/tests/testenv"
 )
 
-var (
-	seedFlag = flag.Int64("seed", -1, "run only the random program of this seed")
-	opsFlag  = flag.Int("ops", 80, "length of a random program")
-)
+var opsFlag = flag.Int("ops", 80, "length of a random program")
 
 // files is how many inodes a random program uses, from 1.
 const files = 3
@@ -289,13 +287,8 @@ func TestRandomPrograms(t *testing.T) {
 	if testing.Short() {
 		seeds = 4
 	}
-	for seed := range int64(seeds) {
-		if *seedFlag < 0 || *seedFlag == seed {
-			t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) { newRun(t, seed).run() })
-		}
-	}
-	if *seedFlag >= int64(seeds) {
-		newRun(t, *seedFlag).run()
+	for seed := range testenv.Seeds(t, 0, seeds) {
+		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) { newRun(t, seed).run() })
 	}
 }
 
@@ -311,8 +304,8 @@ type run struct {
 	tx      *index.Tx // of the replica
 }
 
-func newRun(t *testing.T, seed int64) *run {
-	r := &run{harness: newHarness(t), w: oracle{}, p: program{rand.New(rand.NewPCG(uint64(seed), 2))}, replica: newHarness(t)}
+func newRun(t *testing.T, seed uint64) *run {
+	r := &run{harness: newHarness(t), w: oracle{}, p: program{rand.New(rand.NewPCG(seed, 2))}, replica: newHarness(t)}
 	r.replica.next, r.replica.step = 1<<40, 128
 	r.past = map[hlc.Timestamp]string{0: r.w.dump()}
 	r.digest = Digest(r.r())

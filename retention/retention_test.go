@@ -9,6 +9,7 @@ import (
 
 	"dfs/errs"
 	"dfs/hlc"
+	"dfs/tests/testenv"
 )
 
 // small is a policy whose every moment can be looked at.
@@ -26,7 +27,7 @@ func moments(k Kept, until hlc.Timestamp) []hlc.Timestamp {
 
 // R1, R2 and R3, while time passes in steps of any length, snapshots come and go, and the policy changes.
 func TestNext(t *testing.T) {
-	for seed := range uint64(60) {
+	for seed := range testenv.Seeds(t, 0, 60) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		p, k, now := small(), Kept{}, hlc.Timestamp(0)
 		var snapshots []hlc.Timestamp

@@ -14,6 +14,7 @@ import (
 	"dfs/hlc"
 	"dfs/nvm"
 	"dfs/record"
+	"dfs/tests/testenv"
 )
 
 // One goroutine appends while others sync, read, scan and search.
@@ -31,8 +32,9 @@ func TestConcurrent(t *testing.T) {
 	at := make([]LSN, records+1)
 	var done atomic.Int64 // records appended
 	var wg sync.WaitGroup
+	seeds := testenv.Rand(t)
 	spawn := func(fn func(rng *rand.Rand, n int) error) {
-		rng := rand.New(rand.NewPCG(uint64(runtime.NumGoroutine()), 1))
+		rng := rand.New(rand.NewPCG(seeds.Uint64(), 1))
 		wg.Go(func() {
 			for n := 0; n < records; {
 				if n = int(done.Load()); n == 0 {

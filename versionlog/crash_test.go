@@ -9,6 +9,7 @@ import (
 	"dfs/errs"
 	"dfs/nvm"
 	"dfs/record"
+	"dfs/tests/testenv"
 )
 
 // workload appends and syncs as its seed says, until it is done or something fails.
@@ -121,7 +122,7 @@ func TestCrashDuringRecovery(t *testing.T) {
 	if err := w.run(d); err == nil {
 		t.Fatal("the workload has fewer operations")
 	}
-	for seed := range uint64(10) {
+	for seed := range testenv.Seeds(t, 0, 10) {
 		crashed := d.Crash(rand.New(rand.NewPCG(seed, 0)))
 		for n := 0; ; n++ {
 			d := crashed.Crash(nil)
@@ -237,7 +238,7 @@ func TestFailEveryOperation(t *testing.T) {
 // L4: after a failed sync the log is opened again on the same machine. It shows what storage may not
 // have, so it must be written again before it is said to be durable.
 func TestOpenAfterFailedSync(t *testing.T) {
-	for seed := range uint64(20) {
+	for seed := range testenv.Seeds(t, 0, 20) {
 		d := nvm.NewStrict()
 		l := open(t, d)
 		sizes := []int{0, 100, 5000, testSize - 2000, 5000}

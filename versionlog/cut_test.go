@@ -10,6 +10,7 @@ import (
 	"dfs/ids"
 	"dfs/nvm"
 	"dfs/record"
+	"dfs/tests/testenv"
 )
 
 // L8: a crash at any operation of a cut leaves the log whole or cut, and the next Open ends what had begun. That one may fail too.
@@ -131,7 +132,7 @@ func TestCutKeepsCopies(t *testing.T) {
 		cut := Cut(cfg, ids.MakeVersion(1, keep))
 		whole = seen <= fail
 		dir.SetHook(nil)
-		for seed := range uint64(6) {
+		for seed := range testenv.Seeds(t, 0, 6) {
 			rng := rand.New(rand.NewPCG(uint64(fail), seed))
 			if seed == 0 {
 				rng = rand.New(nvm.Least{})

@@ -9,6 +9,7 @@ import (
 	"dfs/errs"
 	"dfs/nvm"
 	"dfs/record"
+	"dfs/tests/testenv"
 )
 
 // What a damaged head hides is written again from what another replica says: with its data, or without it where that is here still. Whatever does not
@@ -20,7 +21,7 @@ func TestMend(t *testing.T) {
 			t.Errorf("%d gaps are refused", refused)
 		}
 	}()
-	for seed := range uint64(100) {
+	for seed := range testenv.Seeds(t, 0, 100) {
 		rng := rand.New(rand.NewPCG(seed, 7))
 		dir := nvm.NewStrict()
 		l := open(t, dir)

@@ -13,6 +13,7 @@ import (
 	"dfs/ids"
 	"dfs/nvm"
 	"dfs/record"
+	"dfs/tests/testenv"
 )
 
 // allBut wants everything but what is named.
@@ -149,7 +150,7 @@ func packAll(t testing.TB, l *Log, how Packing) (freed int64) {
 // L10: a packed log is the log as it was but for the data that nobody wants, also when it is packed again with less, and when
 // it is opened again.
 func TestPack(t *testing.T) {
-	for seed := range uint64(4) {
+	for seed := range testenv.Seeds(t, 0, 4) {
 		p := newPackable(t, seed, 100)
 		rng := rand.New(rand.NewPCG(seed, 6))
 		kept := map[LSN]bool{}

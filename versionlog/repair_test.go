@@ -9,6 +9,7 @@ import (
 	"dfs/ids"
 	"dfs/nvm"
 	"dfs/record"
+	"dfs/tests/testenv"
 )
 
 // L5: damaged data is found by reading, a copy with the same sums heals it for good, any other is refused.
@@ -54,7 +55,7 @@ func TestRepair(t *testing.T) {
 	if err := l.ReadData(lsn, 0, p); err != nil {
 		t.Fatalf("after the repair: %v", err)
 	}
-	for seed := range uint64(8) { // what was repaired is durable
+	for seed := range testenv.Seeds(t, 0, 8) { // what was repaired is durable
 		l, err := Open(Config{Dir: dir.Crash(rand.New(rand.NewPCG(seed, 1))), SegmentSize: MinSegmentSize})
 		if err != nil {
 			t.Fatalf("L5: after the repair and a crash: %v", err)

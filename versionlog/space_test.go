@@ -8,6 +8,7 @@ import (
 	"dfs/errs"
 	"dfs/nvm"
 	"dfs/record"
+	"dfs/tests/testenv"
 )
 
 // A full disk: data is refused first, small records as long as there is any room, nothing is half
@@ -127,7 +128,7 @@ func TestNextSegmentFindsNoSpace(t *testing.T) {
 	}
 	d.SetHook(nil)
 	l.mustAppend(t, rec(3, sizes[3]), rec(4, sizes[4]))
-	for seed := range uint64(200) {
+	for seed := range testenv.Seeds(t, 0, 200) {
 		if n := checkPrefix(t, open(t, d.Crash(rand.New(rand.NewPCG(seed, 3)))), sizes); n < 2 {
 			t.Fatalf("L1: %d records", n)
 		}
@@ -157,7 +158,7 @@ func TestSettle(t *testing.T) {
 		if err := l.Settle(); err != nil {
 			t.Fatal(err)
 		}
-		for seed := range uint64(20) {
+		for seed := range testenv.Seeds(t, 0, 20) {
 			if n := checkPrefix(t, open(t, d.Crash(rand.New(rand.NewPCG(seed, 5)))), []int{0, 100}); n != 1 {
 				t.Fatalf("L3: %d records", n)
 			}

@@ -10,6 +10,7 @@ import (
 	"dfs/ids"
 	"dfs/nvm"
 	"dfs/record"
+	"dfs/tests/testenv"
 )
 
 // copyLog exports a log into another directory; meanwhile is called between the pieces.
@@ -39,7 +40,7 @@ func copyLog(t testing.TB, l *Log, most int, meanwhile func()) *nvm.Strict {
 
 // L11: an exported log is the same at every position, though the first one grows and is packed meanwhile.
 func TestExport(t *testing.T) {
-	for seed := range uint64(6) {
+	for seed := range testenv.Seeds(t, 0, 6) {
 		p := newPackable(t, seed, 100)
 		wanted := func(lsn LSN) bool { return lsn%(3*unit) != 0 }
 		how := Packing{Wanted: wanted, Pace: func(int) error { return nil }, Sparse: seed%2 == 0}
@@ -100,7 +101,7 @@ func TestImportRefuses(t *testing.T) {
 
 // L10: of a sparse segment all is there that is wanted, at its position, and the log says from where on it has everything.
 func TestSparse(t *testing.T) {
-	for seed := range uint64(6) {
+	for seed := range testenv.Seeds(t, 0, 6) {
 		p := newPackable(t, seed, 150)
 		if from, after := p.Whole(); from != 0 || after != 0 {
 			t.Fatalf("a whole log begins at %d, after %v", from, after)

@@ -10,6 +10,7 @@ import (
 
 	"dfs/hlc"
 	"dfs/ids"
+	"dfs/tests/testenv"
 )
 
 // A cluster of cores whose links deliver in order, at random moments. In a view only its first member sends; a node's
@@ -553,12 +554,13 @@ func TestAgreement(t *testing.T) {
 		seeds = append(seeds, seed+1)
 	}
 	seeds = append(seeds, 1592, 1782, 2392) // found: a lost disk was taken to prove that a view never opened
-	if *seedFlag != 0 {
-		seeds = []uint64{*seedFlag}
+	seed, replay := testenv.Replay(t)
+	if replay {
+		seeds = []uint64{seed}
 	}
 	views, cuts, moving := 0, 0, 0
 	for _, seed := range seeds {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+		t.Run(fmt.Sprint("DFS_SEED=", seed), func(t *testing.T) {
 			c := newCluster(t, seed, 1+int(seed%5), int(seed/5%2)*2)
 			for range 20 * c.calm {
 				c.fault()

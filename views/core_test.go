@@ -1,7 +1,6 @@
 package views
 
 import (
-	"flag"
 	"reflect"
 	"slices"
 	"testing"
@@ -10,8 +9,6 @@ import (
 	"dfs/hlc"
 	"dfs/ids"
 )
-
-var seedFlag = flag.Uint64("seed", 0, "replay one seed of the random tests")
 
 func TestDurableRoundTrip(t *testing.T) {
 	base := View{

@@ -19,6 +19,7 @@ import (
 
 	"dfs/control"
 	"dfs/mountpoint"
+	"dfs/tests/testenv"
 
 	"github.com/rogpeppe/go-internal/testscript"
 )
@@ -49,11 +50,11 @@ func TestScripts(t *testing.T) {
 				if err == nil {
 					f.Close()
 				}
-				return err == nil, nil
+				return err == nil || testenv.NoSkip(), nil
 			case "root":
-				return os.Geteuid() == 0, nil
+				return os.Geteuid() == 0 || testenv.NoSkip(), nil
 			}
-			return false, nil
+			return false, fmt.Errorf("unknown condition %q", cond)
 		},
 		Cmds: map[string]func(ts *testscript.TestScript, neg bool, args []string){
 			// exits N COMMAND...: run dfs and expect its exit code.

@@ -9,6 +9,7 @@ import (
 
 	"dfs/fabric"
 	"dfs/ids"
+	"dfs/tests/testenv"
 )
 
 var seeds = flag.Int("seeds", 50, "how many seeds TestFaults runs")
@@ -263,11 +264,8 @@ func (tr *trial) run() {
 // F1 to F5, Y2, Y4: whatever happens, each region holds a prefix of its stream, messages of a connection come
 // without a gap, and Up and Down take turns.
 func TestFaults(t *testing.T) {
-	for seed := range uint64(*seeds) {
+	for seed := range testenv.Seeds(t, 0, *seeds) {
 		newTrial(t, seed).run()
-		if t.Failed() {
-			t.Fatalf("seed %d", seed)
-		}
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"dfs/fabric"
 	"dfs/ids"
+	"dfs/tests/testenv"
 )
 
 // recorder is a node that writes down what it is told.
@@ -202,7 +203,7 @@ func TestFlushAfterCrash(t *testing.T) {
 
 // Y4: what a broken connection still delivers is a prefix, even if a clog comes and goes meanwhile.
 func TestBreakBehindClog(t *testing.T) {
-	for seed := range uint64(200) {
+	for seed := range testenv.Seeds(t, 0, 200) {
 		n, nodes := world(t, 2, Config{Seed: seed})
 		for i := range 8 {
 			nodes[1].say(2, fmt.Sprint(i))

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"dfs/fabric"
+	"dfs/tests/testenv"
 )
 
 // reference stores a whole stream the slow and plain way. It returns the memory, the messages, the
@@ -126,7 +127,7 @@ func randomStream(rng *rand.Rand) []byte {
 
 // F1, F2, F4, K4: wherever the stream is cut, the decoder does what the reference does.
 func TestDecoderRandomStreams(t *testing.T) {
-	for seed := range uint64(800) {
+	for seed := range testenv.Seeds(t, 0, 800) {
 		testDecoder(t, randomStream(rand.New(rand.NewPCG(seed, 1))), seed)
 	}
 }

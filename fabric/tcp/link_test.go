@@ -238,7 +238,7 @@ func TestDivert(t *testing.T) {
 	if _, err := io.WriteString(nc, "join"); err != nil {
 		t.Fatal(err)
 	}
-	<-time.After(100 * time.Millisecond) // longer than a handshake may take
+	time.Sleep(100 * time.Millisecond) // longer than a handshake may take
 	if f.lobby.leave(nil); len(f.lobby.waiting) != 0 {
 		t.Error("it holds up others' handshakes")
 	}

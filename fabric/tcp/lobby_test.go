@@ -131,7 +131,7 @@ func TestTroubleWithStrangers(t *testing.T) {
 		if len(l.told) > tellMost {
 			t.Errorf("%d are remembered", len(l.told))
 		}
-		<-time.After(tellAgain)
+		time.Sleep(tellAgain)
 		if n := count(); n != 2 {
 			t.Errorf("after a while there are %d more", n)
 		}

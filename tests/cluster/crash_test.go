@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,6 +13,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"dfs/tests/testenv"
 )
 
 // ledger is what one writer was told: which numbers it wrote, and which of them an fsync covers. The writer
@@ -194,7 +195,7 @@ func (l *ledger) check(c *cluster, node int) {
 // Kill -9 of everything, or of one node, at any moment under load: what was synced is there on every
 // node, the rest is a causal prefix, and the past is as it was.
 func TestKillUnderLoad(t *testing.T) {
-	rng := rand.New(rand.NewPCG(uint64(time.Now().UnixNano()), 0))
+	rng := testenv.Rand(t)
 	c := start(t)
 	c.write(1, "fixed", "before everything")
 	info, err := os.Stat(c.path(1, "fixed"))

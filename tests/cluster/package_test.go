@@ -6,13 +6,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"dfs/tests/testenv"
 )
 
 // The Debian package has a program that runs, the service that starts it, and its manual.
 func TestPackage(t *testing.T) {
-	if _, err := exec.LookPath("dpkg-deb"); err != nil {
-		t.Skip("packages are made on Debian only")
-	}
+	testenv.NeedPrograms(t, "dpkg-deb")
 	run := func(name string, args ...string) string {
 		t.Helper()
 		cmd := exec.Command(name, args...)

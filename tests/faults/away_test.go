@@ -12,12 +12,13 @@ import (
 
 	"dfs/control"
 	"dfs/node"
+	"dfs/tests/testenv"
 )
 
 // A node was away for longer than the others remember what happened, and another one has never been there. Both get a copy of
 // everything, though they, or whom they get it from, die on the way; and what the copy has is as good as what it was made of (F1).
 func TestAwayForLong(t *testing.T) {
-	c, rng := newSecure(t, func(c *node.Config) { c.CatchUp = node.Duration(time.Second) }), newRand(t)
+	c, rng := newSecure(t, func(c *node.Config) { c.CatchUp = node.Duration(time.Second) }), testenv.Rand(t)
 	keep := control.Policy{All: time.Second}
 	if _, err := control.Ask(t.Context(), c.Nodes[0].Config.Data, control.Request{Command: control.CommandRetain, Policy: keep}); err != nil {
 		t.Fatal(err)

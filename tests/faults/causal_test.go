@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"dfs/tests/testenv"
 )
 
 // Each node has a writer with some files. Its k-th write goes to file k mod causalFiles and holds k, and for each other
@@ -41,9 +43,19 @@ func (s *seen) learn(of seen) {
 	}
 }
 
+// agentRand returns the generator for a seed that the test passed to an agent as an argument.
+func agentRand(arg string) (*rand.Rand, error) {
+	seed, err := strconv.ParseUint(arg, 10, 64)
+	return rand.New(rand.NewPCG(seed, 0)), err
+}
+
 // writeCausally is the agent that looks at what another wrote, then writes, without waiting for anything.
 func writeCausally(args []string) error {
 	self, err := strconv.Atoi(args[1])
+	if err != nil {
+		return err
+	}
+	rng, err := agentRand(args[2])
 	if err != nil {
 		return err
 	}
@@ -56,8 +68,8 @@ func writeCausally(args []string) error {
 	var known seen
 	end := asked()
 	for {
-		if w := rand.IntN(size); w != self && known[self] > 0 {
-			got, err := look(args[0], w, rand.IntN(causalFiles))
+		if w := rng.IntN(size); w != self && known[self] > 0 {
+			got, err := look(args[0], w, rng.IntN(causalFiles))
 			if err != nil {
 				return err
 			}
@@ -83,10 +95,14 @@ func (w writerAt) Write(b []byte) (int, error) { return w.WriteAt(b, 0) }
 
 // observeCausally is the agent that looks at one file and then asks all files for what must be there before (F5).
 func observeCausally(args []string) error {
+	rng, err := agentRand(args[2])
+	if err != nil {
+		return err
+	}
 	end := asked()
 	var known seen
 	for k := 1; ; k++ {
-		got, err := look(args[0], rand.IntN(size), rand.IntN(causalFiles))
+		got, err := look(args[0], rng.IntN(size), rng.IntN(causalFiles))
 		if err != nil {
 			return err
 		}
@@ -116,7 +132,7 @@ func observeCausally(args []string) error {
 // By default a write returns early; the order of causes is kept all the same, also over the death of a node.
 func TestCausalOrder(t *testing.T) {
 	t.Parallel()
-	c, rng := start(t, devOptions), newRand(t)
+	c, rng := start(t, devOptions), testenv.Rand(t)
 	setup := spawn(t, "calls")
 	for w := range size {
 		for f := range causalFiles {
@@ -127,7 +143,7 @@ func TestCausalOrder(t *testing.T) {
 	var turns [2 * size]atomic.Int64 // of writers, then of observers
 	for i := range 2 * size {
 		n := 1 + i%size
-		p := spawn(t, []string{"causal", "observe"}[i/size], c.path(n), strconv.Itoa(i%size))
+		p := spawn(t, []string{"causal", "observe"}[i/size], c.path(n), strconv.Itoa(i%size), fmt.Sprint(rng.Uint64()))
 		p.follow(func(line string) {
 			if len(line) > 3 && line[:3] == "bad" {
 				t.Errorf("F5: node %d: %s", n, line)
@@ -153,7 +169,7 @@ func TestCausalOrder(t *testing.T) {
 	}
 	goOn(left)
 	c.restart(victim + 1)
-	again := spawn(t, "observe", c.path(victim+1))
+	again := spawn(t, "observe", c.path(victim+1), strconv.Itoa(victim), fmt.Sprint(rng.Uint64()))
 	again.follow(func(line string) {
 		if len(line) > 3 && line[:3] == "bad" {
 			t.Errorf("F5: node %d: %s", victim+1, line)

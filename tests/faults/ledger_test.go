@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"dfs/tests/testenv"
 )
 
 // Records of the shared log have one length, so a lost or doubled part of one shows.
@@ -142,7 +144,7 @@ func victims(cycle int, order []int) []int {
 // Kill -9 of one, two or all nodes under load, again and again, and return while the others are in use.
 func TestKillCycles(t *testing.T) {
 	t.Parallel()
-	c, rng := start(t, devOptions), newRand(t)
+	c, rng := start(t, devOptions), testenv.Rand(t)
 	var accounts []account
 	records := 0
 	r := &recovery{}

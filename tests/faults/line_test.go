@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"dfs/node"
+	"dfs/tests/testenv"
 
 	"golang.org/x/sys/unix"
 )
@@ -31,8 +32,9 @@ func (w *network) badLine(n int) *line {
 	w.must(fmt.Sprintf("-n %s link set eth0 up", space))
 	w.must(fmt.Sprintf("link set %sb name %s", w.name, w.port(n)))
 	w.must(fmt.Sprintf("link set %s master %s up", w.port(n), w.name))
-	go l.carry(near, far, &l.loss[0])
-	go l.carry(far, near, &l.loss[1])
+	seed := testenv.Rand(w.t).Uint64()
+	go l.carry(near, far, &l.loss[0], rand.New(rand.NewPCG(seed, 0)))
+	go l.carry(far, near, &l.loss[1], rand.New(rand.NewPCG(seed, 1)))
 	return l
 }
 
@@ -41,7 +43,7 @@ func (w *network) tap(name string) *os.File {
 	w.t.Helper()
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
-		w.t.Skipf("no network card can be made here: %v", err)
+		testenv.Unavailable(w.t, "no network card can be made here: %v", err)
 	}
 	req, err := unix.NewIfreq(name)
 	if err == nil {
@@ -57,7 +59,7 @@ func (w *network) tap(name string) *os.File {
 }
 
 // carry takes frames from one end to the other until one of them is gone.
-func (l *line) carry(from, to *os.File, loss *atomic.Int32) {
+func (l *line) carry(from, to *os.File, loss *atomic.Int32, rng *rand.Rand) {
 	type frame struct {
 		due  time.Time
 		data []byte
@@ -66,9 +68,7 @@ func (l *line) carry(from, to *os.File, loss *atomic.Int32) {
 	defer close(late)
 	go func() {
 		for f := range late {
-			if wait := time.Until(f.due); wait > 0 {
-				<-time.After(wait)
-			}
+			time.Sleep(time.Until(f.due))
 			to.Write(f.data) // fails while that end is down, as a cable does
 		}
 	}()
@@ -78,7 +78,7 @@ func (l *line) carry(from, to *os.File, loss *atomic.Int32) {
 		if err != nil {
 			return
 		}
-		if rand.Int32N(1000) >= loss.Load() {
+		if rng.Int32N(1000) >= loss.Load() {
 			select {
 			case late <- frame{time.Now().Add(time.Duration(l.delay.Load())), b[:n]}:
 			default: // a queue is full somewhere
@@ -109,14 +109,14 @@ func TestBadLine(t *testing.T) {
 		how  string
 		make func()
 	}{
-		{"loses one frame in twenty", func() { l.set(50, 0); pass(2 * time.Second) }},
+		{"loses one frame in twenty", func() { l.set(50, 0); time.Sleep(2 * time.Second) }},
 		{"is late by a tenth of a second each way", func() { l.set(0, 100*time.Millisecond) }},
 		{"comes and goes", func() {
 			for range 4 {
 				l.set(1000, 0)
-				pass(500 * time.Millisecond)
+				time.Sleep(500 * time.Millisecond)
 				l.set(0, 0)
-				pass(500 * time.Millisecond)
+				time.Sleep(500 * time.Millisecond)
 			}
 		}},
 	} {

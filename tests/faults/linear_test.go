@@ -16,6 +16,7 @@ import (
 
 	"dfs/devcluster"
 	"dfs/node"
+	"dfs/tests/testenv"
 
 	"github.com/anishathalye/porcupine"
 	"golang.org/x/sys/unix"
@@ -225,13 +226,13 @@ func (h *history) disturb(which int, rng *rand.Rand) string {
 		stop = suspicion * 4 / 5
 	}
 	h.c.signal(victim, unix.SIGSTOP)
-	pass(stop)
+	time.Sleep(stop)
 	h.c.signal(victim, unix.SIGCONT)
 	return fmt.Sprintf("node %d stopped for %v", victim, stop)
 }
 
 func TestLinearizable(t *testing.T) {
-	c, rng := start(t, devcluster.Options{Consistency: node.Strict}), newRand(t)
+	c, rng := start(t, devcluster.Options{Consistency: node.Strict}), testenv.Rand(t)
 	setup := spawn(t, "calls")
 	for i := range *historyCount {
 		h := &history{c: c, dir: fmt.Sprint("h", i)}

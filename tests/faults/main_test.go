@@ -156,9 +156,6 @@ func waitFor(t testing.TB, what string, cond func() bool) {
 	}
 }
 
-// pass lets time pass: how long a fault lasts is part of what is tested.
-func pass(d time.Duration) { <-time.After(d) }
-
 // monotonic is the clock that all processes of the machine share.
 func monotonic() int64 {
 	var ts unix.Timespec

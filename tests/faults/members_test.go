@@ -10,12 +10,13 @@ import (
 	"dfs/control"
 	"dfs/errs"
 	"dfs/ids"
+	"dfs/tests/testenv"
 )
 
 // Nodes come, leave and are replaced while others, or they themselves, are killed, and all the while programs write at two
 // mounts: nothing is lost (F1), and whoever is a majority goes on (F2).
 func TestComeAndGo(t *testing.T) {
-	c, rng := newSecure(t, noSettings), newRand(t)
+	c, rng := newSecure(t, noSettings), testenv.Rand(t)
 	soon := func() time.Duration { return time.Duration(rng.IntN(600)) * time.Millisecond }
 	// killed has a node die a moment after something began, and brings it back when that is done.
 	killed := func(n int, during func()) {
@@ -85,12 +86,12 @@ func (c *cluster) killDuring(n int, after time.Duration, during func()) {
 	go func() {
 		defer close(done)
 		for pid := 0; pid == 0; pid, _ = control.Holder(victim[0].Config.Data) {
-			pass(5 * time.Millisecond)
+			time.Sleep(5 * time.Millisecond)
 		}
-		pass(after)
+		time.Sleep(after)
 		err := c.Kill(victim)
 		for ; errors.Is(err, errs.Busy); err = c.Kill(victim) { // it is just starting anew, and nobody knows its process
-			pass(5 * time.Millisecond)
+			time.Sleep(5 * time.Millisecond)
 		}
 		if err != nil {
 			c.t.Error(err)

@@ -13,6 +13,7 @@ import (
 	"dfs/devcluster"
 	"dfs/ids"
 	"dfs/node"
+	"dfs/tests/testenv"
 )
 
 // network is a bridge with a network namespace for each node of a cluster, all of it made by the test.
@@ -49,16 +50,16 @@ func (w *network) must(line string) {
 // newNetwork skips the test where namespaces cannot be made. Everything is taken away with the test (F6).
 func newNetwork(t testing.TB, nodes int) *network {
 	if os.Geteuid() != 0 {
-		t.Skip("making network namespaces takes root")
+		testenv.Unavailable(t, "making network namespaces takes root")
 	}
 	for _, tool := range []string{"ip", "nsenter"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			t.Skipf("no %s here: apt-get install iproute2 util-linux", tool)
+			testenv.Unavailable(t, "no %s here: apt-get install iproute2 util-linux", tool)
 		}
 	}
 	w := &network{t, fmt.Sprintf("d%06x", rand.Uint32N(1<<24)), nodes}
 	if err := w.try("netns", "add", w.space(1)); err != nil {
-		t.Skipf("network namespaces cannot be made here: %v", err)
+		testenv.Unavailable(t, "network namespaces cannot be made here: %v", err)
 	}
 	t.Cleanup(func() {
 		for n := 1; n <= nodes; n++ {
@@ -73,7 +74,7 @@ func newNetwork(t testing.TB, nodes int) *network {
 		w.must("netns add " + w.space(n))
 	}
 	if err := w.try("link", "add", w.name, "type", "bridge"); err != nil {
-		t.Skipf("a bridge cannot be made here: %v", err)
+		testenv.Unavailable(t, "a bridge cannot be made here: %v", err)
 	}
 	for n := 1; n <= nodes; n++ {
 		w.must(fmt.Sprintf("link add %s type veth peer name eth0 netns %s", w.port(n), w.space(n)))
@@ -115,9 +116,7 @@ func (w *network) heal() {
 // limit gives every node a link of so many megabits a second each way.
 func (w *network) limit(mbits int) {
 	w.t.Helper()
-	if _, err := exec.LookPath("tc"); err != nil {
-		w.t.Skip("no tc here: apt-get install iproute2")
-	}
+	testenv.NeedPrograms(w.t, "tc")
 	// Of each link both ends send through a token bucket, which lets through what a queue of 50 ms smooths.
 	shape := fmt.Sprintf("root tbf rate %dmbit burst 64kb latency 50ms", mbits)
 	for n := 1; n <= w.nodes; n++ {

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"dfs/tests/testenv"
 )
 
 // turn is one create+write+close, by the monotonic clock.
@@ -85,7 +87,7 @@ func (ts times) at(p int) time.Duration {
 // How long it takes to go on: without a node that was killed, with one that is back, and while one joins. The bounds are
 // those of a busy machine.
 func TestRecoveryTimes(t *testing.T) {
-	c, rng := start(t, devOptions), newRand(t)
+	c, rng := start(t, devOptions), testenv.Rand(t)
 	reader := spawn(t, "calls")
 	reader.must(t, call{Op: "create", Path: c.path(1, "known")})
 	var failover, back, stall, usual times

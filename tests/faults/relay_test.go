@@ -11,6 +11,7 @@ import (
 
 	"dfs/devcluster"
 	"dfs/node"
+	"dfs/tests/testenv"
 )
 
 // copyFile copies a file as a process of its own, for the test process touches no mount, and syncs it.
@@ -24,7 +25,7 @@ func copyFile(from, to string) error {
 // noise makes a file of size bytes that are all different.
 func noise(t testing.TB, size int) (path string, content []byte) {
 	t.Helper()
-	rng := newRand(t)
+	rng := testenv.Rand(t)
 	for len(content) < size {
 		content = append(content, byte(rng.Uint32()))
 	}
@@ -60,7 +61,7 @@ func TestRelayIsKilled(t *testing.T) {
 		name, relay := fmt.Sprint("file", cycle), 2+cycle%2
 		done := make(chan error, 1)
 		go func() { done <- copyFile(from, c.path(1, name)) }()
-		pass(time.Duration(20*(1+cycle)) * time.Millisecond)
+		time.Sleep(time.Duration(20*(1+cycle)) * time.Millisecond)
 		c.kill(relay)
 		if err := <-done; err != nil {
 			t.Fatal(err)

@@ -11,18 +11,12 @@ import (
 	"dfs/control"
 	"dfs/devcluster"
 	"dfs/node"
+	"dfs/tests/testenv"
 
 	"golang.org/x/sys/unix"
 )
 
 var devOptions = devcluster.Options{}
-
-// newRand is seeded by the time; real processes do not replay.
-func newRand(t testing.TB) *rand.Rand {
-	seed := uint64(time.Now().UnixNano())
-	t.Logf("seed %d", seed)
-	return rand.New(rand.NewPCG(seed, 0))
-}
 
 // perm returns the nodes in a random order.
 func perm(rng *rand.Rand) []int {
@@ -40,7 +34,7 @@ const suspicion = 2 * time.Second
 func TestStoppedNode(t *testing.T) {
 	t.Parallel()
 	// The files stay open, so only in strict mode others see a write when it has returned.
-	c, rng := start(t, devcluster.Options{Consistency: node.Strict}), newRand(t)
+	c, rng := start(t, devcluster.Options{Consistency: node.Strict}), testenv.Rand(t)
 	stops := []time.Duration{100 * time.Millisecond, 500 * time.Millisecond, 1400 * time.Millisecond, 1600 * time.Millisecond,
 		1900 * time.Millisecond, 2100 * time.Millisecond, 2500 * time.Millisecond, 6 * time.Second}
 	if *longStop {
@@ -69,7 +63,7 @@ func TestStoppedNode(t *testing.T) {
 			// Asked before it goes on, of a file that was changed already.
 			early = reads[victim].later(call{Op: "get", Path: c.path(victim, name)})
 		}
-		pass(d - time.Since(began))
+		time.Sleep(d - time.Since(began))
 		c.signal(victim, unix.SIGCONT)
 		if d <= suspicion {
 			await(t, "put", put)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"dfs/node"
+	"dfs/tests/testenv"
 
 	"golang.org/x/sys/unix"
 )
@@ -14,7 +15,7 @@ import (
 // when it is over everybody goes on.
 func TestTroubleUnderLoad(t *testing.T) {
 	w := newNetwork(t, size)
-	c, rng := startIn(t, w, func(*node.Config) {}), newRand(t)
+	c, rng := startIn(t, w, func(*node.Config) {}), testenv.Rand(t)
 	const log = "log"
 	var ledgers []*ledger
 	for n := 1; n <= size; n++ {
@@ -31,47 +32,47 @@ func TestTroubleUnderLoad(t *testing.T) {
 			name string
 			make func()
 		}{
-			{"one is stopped", func() { stop(a); pass(d); goOn(a) }},
+			{"one is stopped", func() { stop(a); time.Sleep(d); goOn(a) }},
 			{"two are stopped", func() {
 				stop(a)
-				pass(d / 2)
+				time.Sleep(d / 2)
 				stop(b)
-				pass(d)
+				time.Sleep(d)
 				goOn(a)
-				pass(d / 4)
+				time.Sleep(d / 4)
 				goOn(b)
 			}},
-			{"one is cut off", func() { w.cut(a, order[1:]...); pass(d); w.heal() }},
-			{"one is not heard by another", func() { w.lose(a, b); pass(d); w.heal() }},
+			{"one is cut off", func() { w.cut(a, order[1:]...); time.Sleep(d); w.heal() }},
+			{"one is not heard by another", func() { w.lose(a, b); time.Sleep(d); w.heal() }},
 			{"one is cut off again and again", func() {
 				for range 10 {
 					w.cut(a, order[1:]...)
-					pass(d / 10)
+					time.Sleep(d / 10)
 					w.heal()
-					pass(d / 20)
+					time.Sleep(d / 20)
 				}
 			}},
 			{"each is heard by one other", func() {
 				w.lose(a, b)
-				pass(d / 4)
+				time.Sleep(d / 4)
 				w.lose(b, e)
 				w.lose(e, a)
-				pass(d)
+				time.Sleep(d)
 				w.heal()
 			}},
 			{"one gets another network card", func() {
 				space := w.space(a)
 				w.must("-n " + space + " link set eth0 down") // which takes the routes with it
-				pass(d)
+				time.Sleep(d)
 				w.must(fmt.Sprintf("-n %s link set eth0 address 02:00:00:%02x:00:%02x", space, rng.IntN(256), a))
 				w.must("-n " + space + " link set eth0 up")
 			}},
 			{"one is cut off while another is stopped", func() {
 				w.cut(a, order[1:]...)
 				stop(b)
-				pass(d)
+				time.Sleep(d)
 				goOn(b)
-				pass(d / 4)
+				time.Sleep(d / 4)
 				w.heal()
 			}},
 			{"one is killed", func() {
@@ -80,7 +81,7 @@ func TestTroubleUnderLoad(t *testing.T) {
 				}
 				last, ledgers[a-1].lived = a, false
 				c.kill(a)
-				pass(d)
+				time.Sleep(d)
 				c.restart(a)
 			}},
 		}

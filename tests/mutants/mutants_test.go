@@ -128,7 +128,7 @@ func run(t *testing.T, dir, by string, number int, seeds string) (string, time.D
 	}
 	cmd := exec.Command(binary(dir, pkg), args...)
 	cmd.Dir = filepath.Join(root(t), pkg)
-	cmd.Env = append(os.Environ(), "GOMAXPROCS=1", "DFS_MUTANT="+strconv.Itoa(number))
+	cmd.Env = append(os.Environ(), "GOMAXPROCS=1", "DFS_SEED=", "DFS_MUTANT="+strconv.Itoa(number))
 	began := time.Now()
 	out, err := cmd.CombinedOutput()
 	return string(out), time.Since(began).Round(time.Second / 10), err

@@ -282,16 +282,13 @@ func TestMappings(t *testing.T) {
 			}
 		}
 		before := w.as(alice).stat("f")
-		pause()
+		time.Sleep(2 * time.Millisecond) // so that timestamps differ
 		f.call(0, request{Op: "mmapwrite", A: 4096, Data: []byte("x")})
 		if after := w.as(alice).stat("f"); after.Mtime == before.Mtime || after.Ctime == before.Ctime {
 			t.Error("a store through a mapping does not change the times")
 		}
 	})
 }
-
-// pause lets the clock go on, so that times differ.
-func pause() { <-time.After(2 * time.Millisecond) }
 
 // O_DIRECT beside the page cache, and beside other mounts.
 func TestDirect(t *testing.T) {

@@ -12,6 +12,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"dfs/tests/testenv"
 )
 
 var fsxFlag = flag.Int("fsx", 2_000, "operations on one file, in each way")
@@ -30,10 +32,11 @@ func TestOneFile(t *testing.T) {
 			for n := 1; c.spread && n < mounts; n++ {
 				paths = append(paths, filepath.Join(cluster.mount(n), w.dir, "f"))
 			}
-			seed := max(*seedFlag, 1)
-			got := w.at(0, root).call(0, request{Op: "fsx", Path: strings.Join(paths, "\n"), A: int64(*fsxFlag), B: seed, C: c.mapped})
-			if len(got.Data) > 0 {
-				t.Fatalf("-seed %d: %s", seed, got.Data)
+			for seed := range testenv.Seeds(t, 1, 1) {
+				got := w.at(0, root).call(0, request{Op: "fsx", Path: strings.Join(paths, "\n"), A: int64(*fsxFlag), B: int64(seed), C: c.mapped})
+				if len(got.Data) > 0 {
+					t.Fatalf("%s", got.Data)
+				}
 			}
 		})
 	}

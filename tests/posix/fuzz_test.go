@@ -9,13 +9,13 @@ import (
 	"testing"
 
 	"dfs/tests/posix/model"
+	"dfs/tests/testenv"
 )
 
 var (
 	stepsFlag   = flag.Int("steps", 20_000, "calls that random programs make at three mounts")
 	firstFlag   = flag.Uint64("first", 0, "the seed of the first random program")
 	crashFlag   = flag.Bool("crash", false, "kill the nodes beyond the third meanwhile, one at a time, and start them again")
-	seedFlag    = flag.Int64("seed", -1, "run only the random program of this seed")
 	programFlag = flag.String("program", "", "run only the program in this file")
 )
 
@@ -154,15 +154,11 @@ func TestRandomPrograms(t *testing.T) {
 		return
 	}
 	r := newRunner(t)
-	if *seedFlag >= 0 {
-		r.check(model.Random(uint64(*seedFlag), programLength), fmt.Sprintf("-seed %d", *seedFlag))
-		return
-	}
 	if *crashFlag {
 		defer crashes(t)()
 	}
-	for seed := range uint64(*stepsFlag / programLength) {
-		r.check(model.Random(*firstFlag+seed, programLength), fmt.Sprintf("-seed %d", *firstFlag+seed))
+	for seed := range testenv.Seeds(t, *firstFlag, *stepsFlag/programLength) {
+		r.check(model.Random(seed, programLength), fmt.Sprintf("seed %d", seed))
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"dfs/tests/testenv"
 )
 
 // mariadb returns a server that works on a directory of a mount. InnoDB reads and writes its pages past the page cache, many at a time, and has room
@@ -23,7 +25,7 @@ func (d *database) mariadb(node int) *exec.Cmd {
 
 // All nodes die while MariaDB commits transactions. Started at another mount, it has each that was acknowledged, whole, and no damaged page.
 func TestMariaDB(t *testing.T) {
-	need(t, "mariadbd", "mariadb")
+	testenv.NeedPrograms(t, "mariadbd", "mariadb")
 	d := newDatabase(t)
 	d.client = func() *exec.Cmd {
 		return exec.Command("mariadb", "--no-defaults", "--socket="+filepath.Join(d.local, "socket"), "-NB", "bank")

@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"dfs/tests/testenv"
 )
 
 // postgres runs PostgreSQL on a directory of a mount, as a user who is not root.
@@ -23,15 +25,15 @@ type postgres struct {
 // newPostgres finds the programs and makes a database.
 func newPostgres(t *testing.T) *postgres {
 	t.Helper()
-	need(t, "flock")
+	testenv.NeedPrograms(t, "flock")
 	dirs, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
 	at := slices.IndexFunc(dirs, func(dir string) bool { _, err := os.Stat(filepath.Join(dir, "initdb")); return err == nil })
 	if at < 0 {
-		t.Skip("PostgreSQL is not installed")
+		testenv.Unavailable(t, "PostgreSQL is not installed")
 	}
 	nobody, err := osuser.Lookup("nobody")
 	if err != nil {
-		t.Skip("there is no user nobody to run PostgreSQL as")
+		testenv.Unavailable(t, "there is no user nobody to run PostgreSQL as")
 	}
 	uid, _ := strconv.Atoi(nobody.Uid)
 	gid, _ := strconv.Atoi(nobody.Gid)

@@ -9,17 +9,9 @@ import (
 	"sync"
 	"testing"
 	"time"
-)
 
-// need skips a test where a program is not installed.
-func need(t *testing.T, programs ...string) {
-	t.Helper()
-	for _, p := range programs {
-		if _, err := exec.LookPath(p); err != nil {
-			t.Skipf("%s is not installed", p)
-		}
-	}
-}
+	"dfs/tests/testenv"
+)
 
 func (w *world) shell(node int, script string) string {
 	w.Helper()
@@ -32,7 +24,7 @@ func (w *world) shell(node int, script string) string {
 
 // SQLite at three mounts shares one database: its locks of byte ranges keep the transactions apart.
 func TestSQLite(t *testing.T) {
-	need(t, "sqlite3")
+	testenv.NeedPrograms(t, "sqlite3")
 	w := newWorld(t, true)
 	const each = 40
 	w.shell(0, `sqlite3 db 'CREATE TABLE sum(n); INSERT INTO sum VALUES(0); CREATE TABLE rows(node, i);'`)
@@ -93,7 +85,7 @@ func (w *world) same(a, b string) {
 
 // rsync -aHAX copies a tree as it is, from mount to mount.
 func TestRsync(t *testing.T) {
-	need(t, "rsync")
+	testenv.NeedPrograms(t, "rsync")
 	w := newWorld(t, true)
 	w.odd()
 	w.shell(1, "rsync -aHAXS src/ copy/")
@@ -105,7 +97,7 @@ func TestRsync(t *testing.T) {
 
 // tar keeps a tree with its attributes; so does cp -a.
 func TestTar(t *testing.T) {
-	need(t, "rsync", "tar")
+	testenv.NeedPrograms(t, "rsync", "tar")
 	w := newWorld(t, true)
 	w.odd()
 	w.shell(1, "tar --xattrs --xattrs-include='*' --acls -S -C src -cf a.tar .")
@@ -119,7 +111,7 @@ func TestTar(t *testing.T) {
 
 // What compilers and editors do: build in the mount, replace files by renaming.
 func TestBuild(t *testing.T) {
-	need(t, "go")
+	testenv.NeedPrograms(t, "go")
 	w := newWorld(t, true)
 	dir := filepath.Join(cluster.mount(0), w.dir)
 	w.shell(0, "mkdir tmp")
@@ -177,7 +169,7 @@ clean:
 // make in a C project goes by the times of files: what was built at one mount is up to date at another, and what is changed at
 // one is built again at the other, no more and no less.
 func TestMake(t *testing.T) {
-	need(t, "make", "cc")
+	testenv.NeedPrograms(t, "make", "cc")
 	w := newWorld(t, true)
 	const modules = 12
 	w.sources(modules)
@@ -213,7 +205,7 @@ func TestMake(t *testing.T) {
 // Clones of a repository, each at another mount, push to it at once: git's locks and renames let one through at a time, and the
 // others fetch, rebase and try again.
 func TestGitPushes(t *testing.T) {
-	need(t, "git")
+	testenv.NeedPrograms(t, "git")
 	w := newWorld(t, true)
 	const each = 4
 	git := `export GIT_CONFIG_COUNT=3 GIT_CONFIG_KEY_0=user.name GIT_CONFIG_VALUE_0=x GIT_CONFIG_KEY_1=user.email GIT_CONFIG_VALUE_1=x@x GIT_CONFIG_KEY_2=init.defaultBranch GIT_CONFIG_VALUE_2=main
@@ -275,7 +267,7 @@ func TestFindAndDu(t *testing.T) {
 
 // vim keeps a swap file while it edits, by which a vim at another mount knows that somebody does, and writes by renaming.
 func TestVim(t *testing.T) {
-	need(t, "vim")
+	testenv.NeedPrograms(t, "vim")
 	w := newWorld(t, true)
 	w.shell(0, "echo one > text; ls -i text > before")
 	vim := "vim -es -u NONE -N "

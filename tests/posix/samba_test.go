@@ -12,11 +12,13 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"dfs/tests/testenv"
 )
 
 // Windows shows snapshots as "Previous Versions" of each file, if Samba is told where they are.
 func TestSambaPreviousVersions(t *testing.T) {
-	need(t, "smbd", "smbclient")
+	testenv.NeedPrograms(t, "smbd", "smbclient")
 	w := newWorld(t, true)
 	share, snapshots := filepath.Join(cluster.mount(0), w.dir), filepath.Join(cluster.mount(1), "@snapshots")
 	state := t.TempDir()

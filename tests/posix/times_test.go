@@ -62,7 +62,7 @@ func TestTimes(t *testing.T) {
 			for i, p := range paths {
 				before[i] = a.stat(p)
 			}
-			pause()
+			time.Sleep(2 * time.Millisecond) // so that timestamps differ
 			c.do()
 			if c.name == "rename" || c.name == "rename back" {
 				paths[0] = map[string]string{"rename": "e/f", "rename back": "d/f"}[c.name]

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"dfs/tests/program"
+	"dfs/tests/testenv"
 
 	"golang.org/x/sys/unix"
 )
@@ -65,7 +66,7 @@ func (c *theCluster) mount(node int) string {
 func (c *theCluster) start(t testing.TB) {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: to mount, and to be other users")
+		testenv.Unavailable(t, "needs root: to mount, and to be other users")
 	}
 	c.once.Do(func() { c.err = c.begin() })
 	if c.err != nil {

@@ -21,7 +21,7 @@
 // serves, every call ends, all replicas are equal, and what was said of the past is said again.
 //
 //	go test ./tests/sim -run TestSim -args -seeds=500
-//	go test ./tests/sim -run TestSim -args -seed=7 -trace
+//	DFS_SEED=7 go test ./tests/sim -run TestSim -args -trace
 //	go test ./tests/sim -run TestSim -args -seeds=5000 -rare     (of these those with changes or rot)
 //
 // Seeds that found bugs are kept in testdata/seeds, with what they found, and run first.

@@ -13,15 +13,16 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"dfs/tests/testenv"
 )
 
 var (
 	seedsFlag = flag.Int("seeds", 500, "how many seeds to run")
-	seedFlag  = flag.Uint64("seed", 0, "run this seed only")
 	firstFlag = flag.Uint64("first", 1, "the first of the seeds")
 	stopFlag  = flag.Bool("stop", false, "stop at the first seed that fails")
 	withFlag  = flag.String("with", "", "only those of the seeds in which any of this may happen: nodes (come and go), rot (of bits), copies (of the state)")
-	traceFlag = flag.Bool("trace", false, "show everything that happens, with -seed")
+	traceFlag = flag.Bool("trace", false, "show everything that happens, with DFS_SEED")
 )
 
 // What a run holds is small and lives briefly: a quarter of the time went into collecting it.
@@ -32,14 +33,14 @@ func TestMain(m *testing.M) {
 
 // report is what is said of a seed that failed.
 func report(w *world, failed string) string {
-	return fmt.Sprintf("seed %d, after %v of virtual time, with %d nodes:\n%s\n\nthe last events:\n%s\nreplay: go test ./tests/sim -run TestSim -args -seed=%d -trace\n",
+	return fmt.Sprintf("seed %d, after %v of virtual time, with %d nodes:\n%s\n\nthe last events:\n%s\nreplay: DFS_SEED=%d go test ./tests/sim -run TestSim -args -trace\n",
 		w.seed, w.now(), len(w.machines), failed, w.trace.last(), w.seed)
 }
 
 // TestSim runs the seeds, on all processors, one goroutine each.
 func TestSim(t *testing.T) {
-	if *seedFlag != 0 {
-		w := newWorld(*seedFlag)
+	if seed, ok := testenv.Replay(t); ok {
+		w := newWorld(seed)
 		if *traceFlag {
 			w.trace.show = func(line string) { t.Log(line) }
 		}

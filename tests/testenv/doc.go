@@ -1,0 +1,15 @@
+// Package testenv gives tests their random seeds and checks their prerequisites. It reads two
+// environment variables:
+//
+//	DFS_SEED     a decimal uint64 that replaces the seeds a test would choose; make sets it from SEED
+//	DFS_NO_SKIP  if not empty, a missing prerequisite fails the test; .ci/run sets it
+//
+// A seed replays a simulated test exactly. In a test of real processes it repeats the choice of
+// faults and operations, but not their timing. A test whose only seed is a constant does not need
+// this package: every run is a replay.
+//
+// Invariants
+//
+//	TE1  a failing test prints its seed, and makes the same choices when DFS_SEED has that value.
+//	TE2  with DFS_NO_SKIP, no test is skipped for lack of a program, privilege or kernel feature.
+package testenv
