@@ -202,7 +202,8 @@ func (f *filesystem) beginRename(request []byte, answer answerer) bool {
 		f.grants.leases.leased(entry{from.ino, was.name}) || f.grants.leases.leased(entry{to.ino, is.name}) {
 		return false
 	}
-	op := namespace.Rename{OldParent: from.ino, OldName: was.name, NewParent: to.ino, NewName: is.name, UID: in.Uid, GID: in.Gid}
+	op := namespace.Rename{OldParent: from.ino, OldName: was.name, NewParent: to.ino, NewName: is.name,
+		Flags: namespace.RenameTrack, UID: in.Uid, GID: in.Gid}
 	return f.beginChange(ids.Namespace, op.Encode(), func(res Result, err error) bool {
 		heard := answer(f.fail("rename", f.renamed(res, err, was, is, 0)))
 		if !heard && err == nil {

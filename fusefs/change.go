@@ -178,7 +178,8 @@ func (f *filesystem) rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, 
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
 	f.closes.tell(ctx)
-	op := namespace.Rename{OldParent: from.ino, OldName: oldName, NewParent: to.ino, NewName: newName, Flags: flags, UID: in.Uid, GID: in.Gid}
+	op := namespace.Rename{OldParent: from.ino, OldName: oldName, NewParent: to.ino, NewName: newName,
+		Flags: flags | namespace.RenameTrack, UID: in.Uid, GID: in.Gid}
 	res, err := f.do(ctx, ids.Namespace, op.Encode())
 	return f.renamed(res, err, spot{in.NodeId, oldName}, spot{in.Newdir, newName}, flags)
 }

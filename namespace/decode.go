@@ -61,7 +61,7 @@ func (d *decoder) op() Op {
 		return d.claimOp(c)
 	case codeSetQuota, codeInherit, codeInherited:
 		return d.quotaOp(c)
-	case codeSetPolicy, codeThin, codeSnapshot, codeRemoveSnapshot:
+	case codeSetPolicy, codeThin, codeSnapshot, codeRenameSnapshot, codeRemoveSnapshot:
 		return d.retainOp(c)
 	default:
 		return d.lockOp(c)

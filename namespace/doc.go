@@ -17,7 +17,7 @@
 //	                  period and time of each), the moment since which all are, number of cuts before it, the cuts, each
 //	                  less the one before
 //	'n'               the highest number that was given to a node of the cluster
-//	'p' name          a snapshot: its moment
+//	'p' name          a snapshot: its timestamp, then optionally mode, uid and gid
 //	'q' quota         whether Inherit is due (0 or 1), the directory, the most bytes and files that may be there, files
 //	's'               the next inode number, which may be that of a quota, and the number of inodes
 //	't' token(16)     who has a token with which nodes come into the cluster: state, key (32), number, address, when

@@ -59,7 +59,7 @@ type Inode struct {
 	Flags                      FileFlags
 	Quota                      ids.Quota // that it counts for, see GetQuota
 	Linkable                   bool      // made by Tmpfile and not linked yet: Link may bring it into the tree
-	Parent                     ids.Ino   // Directory: the directory that holds it; the root's is itself
+	Parent                     ids.Ino   // Directory: the directory that holds it; the root's is itself. Others: 0, or see RenameTrack
 	Entries                    uint64    // Directory: the number of entries
 	Target                     string    // Symlink
 }
@@ -76,6 +76,7 @@ const inodeFormat = 1
 const (
 	flagLinkable = 1
 	flagQuota    = 2 // a quota follows
+	flagMoved    = 4 // not a directory, and the record ends with Parent
 )
 
 // Encode returns the inode's record; the table in the package comment has its layout.
@@ -85,6 +86,10 @@ func (n *Inode) Encode() []byte {
 	flags := byte(n.Flags)
 	if n.Linkable {
 		flags |= flagLinkable
+	}
+	moved := !n.IsDir() && n.Parent != 0
+	if moved {
+		flags |= flagMoved
 	}
 	if n.Quota != 0 {
 		b = binary.AppendUvarint(append(b, flags|flagQuota), uint64(n.Quota))
@@ -106,6 +111,9 @@ func (n *Inode) Encode() []byte {
 		b = binary.AppendUvarint(b, uint64(n.Rdev))
 	case Symlink:
 		b = fields.AppendBytes(b, n.Target)
+	}
+	if moved {
+		b = binary.AppendUvarint(b, uint64(n.Parent))
 	}
 	return b
 }
@@ -132,7 +140,7 @@ func (d *decoder) inode() Inode {
 		n.Quota = ids.Quota(d.Uvarint())
 		d.Require(n.Quota != 0)
 	}
-	d.Require(flags&^(flagLinkable|flagQuota|byte(KnownFlags)) == 0)
+	d.Require(flags&^(flagLinkable|flagQuota|flagMoved|byte(KnownFlags)) == 0)
 	n.Mode, n.UID, n.GID, n.Nlink, n.XattrBytes = d.Uint32(), d.Uint32(), d.Uint32(), d.Uint32(), d.Uint32()
 	n.Btime = d.Varint()
 	n.Atime, n.Mtime, n.Ctime = n.Btime+d.Varint(), n.Btime+d.Varint(), n.Btime+d.Varint()
@@ -145,6 +153,10 @@ func (d *decoder) inode() Inode {
 		n.Target = d.String(MaxTarget)
 	default:
 		d.Require(t.valid())
+	}
+	if flags&flagMoved != 0 {
+		n.Parent = d.ino()
+		d.Require(n.Parent != 0 && !n.IsDir())
 	}
 	d.Require(n.Mode&^(ModeType|ModePerm) == 0)
 	return n

@@ -57,6 +57,8 @@ const (
 	codeInherited code = 29
 
 	codeClaimFree code = 30 // codeClaim displaces who has the address
+
+	codeRenameSnapshot code = 31
 )
 
 // Op is one operation on the namespace. Encode gives the bytes that Apply and Decode take.
@@ -119,6 +121,10 @@ const (
 	RenameNoReplace RenameFlags = 1 // the new name must be free
 	RenameExchange  RenameFlags = 2 // both names must exist; they change places
 	RenameWhiteout  RenameFlags = 4 // leave a whiteout (a character device 0:0) at the old name
+
+	// RenameTrack records the new directory of a moved file in Inode.Parent. It is not a flag of
+	// renameat2: mounts always set it, and operations logged before data format 11 lack it.
+	RenameTrack RenameFlags = 64
 )
 
 // Rename moves a name, replacing what the new name meant. Result: RenameResult.

@@ -273,7 +273,7 @@ func (w *oracle) apply(op Op, now int64) errs.Kind {
 		}
 	case SetQuota, Inherit, Inherited:
 		return w.quotaOp(op)
-	case SetPolicy, Thin, Snapshot, RemoveSnapshot:
+	case SetPolicy, Thin, Snapshot, RenameSnapshot, RemoveSnapshot:
 		return w.retain(op, hlc.Timestamp(now))
 	}
 	return errs.OK
@@ -298,6 +298,15 @@ func (w *oracle) retain(op Op, now hlc.Timestamp) errs.Kind {
 			return errs.Exists
 		}
 		w.snapshots[op.Name] = now
+	case RenameSnapshot:
+		at, ok := w.snapshots[op.OldName]
+		if !ok {
+			return errs.NotFound
+		}
+		if kind := w.retain(Snapshot{Name: op.NewName}, at); kind != errs.OK {
+			return kind
+		}
+		delete(w.snapshots, op.OldName)
 	case RemoveSnapshot:
 		if _, ok := w.snapshots[op.Name]; !ok {
 			return errs.NotFound

@@ -121,7 +121,9 @@ func (p *program) retain(coin bool) Op {
 		if coin {
 			return RemoveSnapshot{p.name()}
 		}
-		return Snapshot{p.name()}
+		return Snapshot{Name: p.name()}
+	case 3:
+		return RenameSnapshot{p.name(), p.name()}
 	}
 	return Thin{hlc.Timestamp(p.rng.IntN(3000))}
 }

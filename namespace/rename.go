@@ -37,9 +37,9 @@ func (o Rename) apply(c *change) (errs.Kind, []byte) {
 // resolve loads what the operation is about and checks all that both kinds of move have in common.
 // The order of the checks is Linux's, so that the same mistakes give the same errors.
 func (m *move) resolve() errs.Kind {
-	const known = RenameNoReplace | RenameExchange | RenameWhiteout
+	const known = RenameNoReplace | RenameExchange | RenameWhiteout | RenameTrack
 	exchange := m.Flags&RenameExchange != 0
-	if m.Flags&^known != 0 || exchange && m.Flags != RenameExchange {
+	if m.Flags&^known != 0 || exchange && m.Flags&^RenameTrack != RenameExchange {
 		return errs.Invalid
 	}
 	var kind errs.Kind
@@ -85,11 +85,14 @@ func (c *change) within(dir, n *loaded) bool {
 	}
 }
 
-// reparent makes dir, which was in the directory from, lie in the directory to.
-func reparent(n, from, to *loaded) {
-	if n.IsDir() {
+// reparent records that n moves between two directories.
+func (m *move) reparent(n, from, to *loaded) {
+	switch {
+	case n.IsDir():
 		from.Nlink--
 		to.Nlink++
+		n.Parent = to.ino
+	case from != to && m.Flags&RenameTrack != 0:
 		n.Parent = to.ino
 	}
 }
@@ -103,8 +106,8 @@ func (m *move) exchange() (errs.Kind, []byte) {
 		if from.IsDir() && !to.IsDir() && full(m.newDir) || to.IsDir() && !from.IsDir() && full(m.oldDir) {
 			return errs.TooManyLinks, nil
 		}
-		reparent(from, m.oldDir, m.newDir)
-		reparent(to, m.newDir, m.oldDir)
+		m.reparent(from, m.oldDir, m.newDir)
+		m.reparent(to, m.newDir, m.oldDir)
 	}
 	c.put(DirentKey(m.oldDir.ino, m.OldName), encodeDirent(to.ino, to.Type()))
 	c.put(DirentKey(m.newDir.ino, m.NewName), encodeDirent(from.ino, from.Type()))
@@ -139,7 +142,7 @@ func (m *move) replace() (errs.Kind, []byte) {
 	c.delete(DirentKey(m.oldDir.ino, m.OldName))
 	m.oldDir.Entries--
 	c.touchDir(m.oldDir)
-	reparent(from, m.oldDir, m.newDir)
+	m.reparent(from, m.oldDir, m.newDir)
 	c.touch(from)
 	c.link(m.newDir, m.NewName, from)
 	if m.Flags&RenameWhiteout != 0 {

@@ -2,7 +2,6 @@ package namespace
 
 import (
 	"encoding/binary"
-	"strings"
 	"time"
 
 	"dfs/errs"
@@ -22,29 +21,11 @@ type SetPolicy struct{ Policy retention.Policy }
 // wrong by years, that is what the past is measured by: it would be gone otherwise.
 type Thin struct{ Now hlc.Timestamp }
 
-// Snapshot keeps the moment of the operation, under a name, until RemoveSnapshot. Result: none. Kinds: Exists,
-// Invalid, NameTooLong, TooManyLinks.
-type Snapshot struct{ Name string }
-
-// RemoveSnapshot takes a name off its moment, which the next Thin may let go. Result: none. Kinds: NotFound.
-type RemoveSnapshot struct{ Name string }
-
-// MaxSnapshots is how many snapshots there may be at a time.
-const MaxSnapshots = 1024
-
 // Encode returns the operation's bytes.
 func (o SetPolicy) Encode() []byte { return appendPolicy([]byte{byte(codeSetPolicy)}, o.Policy) }
 
 // Encode returns the operation's bytes.
 func (o Thin) Encode() []byte { return binary.AppendVarint([]byte{byte(codeThin)}, int64(o.Now)) }
-
-// Encode returns the operation's bytes.
-func (o Snapshot) Encode() []byte { return fields.AppendBytes([]byte{byte(codeSnapshot)}, o.Name) }
-
-// Encode returns the operation's bytes.
-func (o RemoveSnapshot) Encode() []byte {
-	return fields.AppendBytes([]byte{byte(codeRemoveSnapshot)}, o.Name)
-}
 
 // Retained returns the policy and which moments are kept. Before the first Thin that is all of them.
 func Retained(r index.Reader) (retention.Policy, retention.Kept) {
@@ -57,25 +38,6 @@ func Retained(r index.Reader) (retention.Policy, retention.Kept) {
 		panicf("T6: %v", err)
 	}
 	return p, k
-}
-
-// Snapshots calls fn for the snapshots whose names are greater than after, in byte order, until fn returns false.
-func Snapshots(r index.Reader, after string, fn func(name string, at hlc.Timestamp) bool) {
-	from, to := tableRange(tableSnapshot)
-	if after != "" {
-		from = append(snapshotKey(after), 0)
-	}
-	r.Scan(from, to, func(k, v []byte) bool { return fn(string(k[1:]), mustMoment(k, v)) })
-}
-
-// FindSnapshot returns the moment that has a name. It fails with errs.NotFound.
-func FindSnapshot(r index.Reader, name string) (hlc.Timestamp, error) {
-	k := snapshotKey(name)
-	v, ok := r.Get(k)
-	if !ok {
-		return 0, errs.New(errs.NotFound, "there is no snapshot %q", name)
-	}
-	return mustMoment(k, v), nil
 }
 
 func (o SetPolicy) apply(c *change) (errs.Kind, []byte) {
@@ -107,38 +69,6 @@ func Thinned(r index.Reader, now hlc.Timestamp) (policy retention.Policy, kept, 
 	return policy, kept, policy.Next(kept, snapshots, now)
 }
 
-func (o Snapshot) apply(c *change) (errs.Kind, []byte) {
-	if kind := checkName(o.Name); kind != errs.OK {
-		return kind, nil
-	}
-	if strings.Contains(o.Name, "@") { // FILE@t=NAME must have one meaning
-		return errs.Invalid, nil
-	}
-	count, taken := 0, false
-	Snapshots(c.r, "", func(name string, _ hlc.Timestamp) bool {
-		count++
-		taken = taken || name == o.Name
-		return true
-	})
-	switch {
-	case taken:
-		return errs.Exists, nil
-	case count >= MaxSnapshots:
-		return errs.TooManyLinks, nil
-	}
-	c.put(snapshotKey(o.Name), binary.AppendUvarint(nil, uint64(c.now)))
-	return errs.OK, nil
-}
-
-func (o RemoveSnapshot) apply(c *change) (errs.Kind, []byte) {
-	key := snapshotKey(o.Name)
-	if _, ok := c.r.Get(key); !ok {
-		return errs.NotFound, nil
-	}
-	c.delete(key)
-	return errs.OK, nil
-}
-
 // retainOp takes an operation on what is kept.
 func (d *decoder) retainOp(c code) Op {
 	switch c {
@@ -147,7 +77,9 @@ func (d *decoder) retainOp(c code) Op {
 	case codeThin:
 		return Thin{hlc.Timestamp(d.Varint())}
 	case codeSnapshot:
-		return Snapshot{d.name()}
+		return Snapshot{d.name(), d.snapshotAttr()}
+	case codeRenameSnapshot:
+		return RenameSnapshot{d.name(), d.name()}
 	case codeRemoveSnapshot:
 		return RemoveSnapshot{d.name()}
 	}
@@ -196,15 +128,4 @@ func decodeKept(v []byte) (p retention.Policy, k retention.Kept, err error) {
 	return p, k, err
 }
 
-func mustMoment(k, v []byte) hlc.Timestamp {
-	d := decoder{fields.NewDecoder(v)}
-	at := hlc.Timestamp(d.Uvarint())
-	if !d.Done() {
-		panicf("T6: the moment of snapshot %q is %x", k[1:], v)
-	}
-	return at
-}
-
 func keptKey() []byte { return []byte{tableKept} }
-
-func snapshotKey(name string) []byte { return append([]byte{tableSnapshot}, name...) }

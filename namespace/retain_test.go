@@ -22,7 +22,7 @@ func snapshots(h *harness) map[string]hlc.Timestamp {
 func TestSnapshotOutlivesPolicy(t *testing.T) {
 	h := start(t)
 	h.must(SetPolicy{retention.Policy{All: 50}})
-	h.must(Snapshot{"before"})
+	h.must(Snapshot{Name: "before"})
 	at := h.now
 	for range 10 {
 		h.must(Thin{Now: hlc.Latest})
@@ -58,12 +58,12 @@ func TestThinBeginsWithTheRoot(t *testing.T) {
 
 func TestSnapshotNames(t *testing.T) {
 	h := start(t)
-	h.must(Snapshot{"a"})
+	h.must(Snapshot{Name: "a"})
 	for name, want := range map[string]errs.Kind{
 		"a": errs.Exists, "": errs.Invalid, "..": errs.Invalid, "a/b": errs.Invalid, "a@t=b": errs.Invalid,
 		string(make([]byte, 300)): errs.Invalid, fmt.Sprintf("%300d", 1): errs.NameTooLong,
 	} {
-		if kind, _ := h.do(Snapshot{name}); kind != want {
+		if kind, _ := h.do(Snapshot{Name: name}); kind != want {
 			t.Errorf("%.20q: %v, want %v", name, kind, want)
 		}
 	}
@@ -71,9 +71,9 @@ func TestSnapshotNames(t *testing.T) {
 		t.Errorf("removing what is not there: %v", kind)
 	}
 	for i := 1; i < MaxSnapshots; i++ {
-		h.must(Snapshot{fmt.Sprint("n", i)})
+		h.must(Snapshot{Name: fmt.Sprint("n", i)})
 	}
-	if kind, _ := h.do(Snapshot{"one too many"}); kind != errs.TooManyLinks {
+	if kind, _ := h.do(Snapshot{Name: "one too many"}); kind != errs.TooManyLinks {
 		t.Errorf("beyond the limit: %v", kind)
 	}
 	if n := len(snapshots(h)); n != MaxSnapshots {

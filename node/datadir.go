@@ -28,7 +28,7 @@ import (
 // each other. It goes up with any change that an older program would not understand. Data directories from oldestFormat on are
 // taken over.
 const (
-	Format       = 10
+	Format       = 11
 	oldestFormat = 2
 )
 

@@ -153,7 +153,9 @@ func (p *program) retain(rng *rand.Rand) namespace.Op {
 	case 1, 2:
 		return namespace.Snapshot{Name: p.name(rng)}
 	case 3:
-		return namespace.RemoveSnapshot{Name: p.name(rng)}
+		name := p.name(rng)
+		return pick[namespace.Op](rng,
+			namespace.RemoveSnapshot{Name: name}, namespace.RenameSnapshot{OldName: name, NewName: p.name(rng)})
 	}
 	return namespace.Thin{Now: hlc.Latest}
 }

@@ -1,0 +1,74 @@
+package namespace
+
+import (
+	"slices"
+
+	"dfs/ids"
+	"dfs/index"
+)
+
+// Right is one permission bit of a class in a mode.
+type Right uint16
+
+// The rights that reading takes. MayExecute on a directory is search permission.
+const (
+	MayExecute Right = 1
+	MayRead    Right = 4
+)
+
+// Permission is the part of an inode that decides access. Values compare with ==.
+type Permission struct {
+	UID, GID uint32
+	bits     uint32 // the low nine bits of the mode
+	acl      string // the encoded access ACL, empty if the inode has none
+}
+
+// PermissionOf returns the owner, mode and access ACL of the inode n, which was read from r.
+func PermissionOf(r index.Reader, ino ids.Ino, n *Inode) Permission {
+	p := Permission{UID: n.UID, GID: n.GID, bits: n.Mode & 0o777}
+	if n.XattrBytes != 0 && p.bits&0o070 != 0 { // Linux ignores an ACL whose mask is empty
+		v, _ := r.Get(XattrKey(ino, aclAccess))
+		p.acl = string(v)
+	}
+	return p
+}
+
+// entries returns the ACL, or the minimal ACL that is equivalent to the mode.
+func (p Permission) entries() acl {
+	if a, ok := parseACL([]byte(p.acl)); ok && len(a) > 0 {
+		return a
+	}
+	a := acl{{tag: tagUserObj}, {tag: tagGroupObj}, {tag: tagOther}}
+	a.chmod(p.bits)
+	return a
+}
+
+func (e aclEntry) grants(want Right) bool { return Right(e.perm)&want == want }
+
+// AllowsAll reports whether every user has the right.
+func (p Permission) AllowsAll(want Right) bool {
+	return !slices.ContainsFunc(p.entries(), func(e aclEntry) bool { return !e.grants(want) })
+}
+
+// Allows reports whether an unprivileged user in the given groups has the right, by the access
+// check algorithm of acl(5).
+func (p Permission) Allows(uid uint32, groups []uint32, want Right) bool {
+	a := p.entries()
+	owner, mask, other := a.classes()
+	if uid == p.UID {
+		return owner.grants(want)
+	}
+	inGroup := false
+	for _, e := range a { // named users come before groups
+		switch {
+		case e.tag == tagUser && e.id == uid:
+			return e.grants(want) && mask.grants(want)
+		case e.tag == tagGroupObj && slices.Contains(groups, p.GID), e.tag == tagGroup && slices.Contains(groups, e.id):
+			if e.grants(want) {
+				return mask.grants(want)
+			}
+			inGroup = true
+		}
+	}
+	return !inGroup && other.grants(want)
+}
