@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"dfs/errs"
+	"dfs/timefmt"
 )
 
 // Config says what to mount where. MountPoint and Store must be set; the zero value of the rest works.
@@ -56,7 +57,7 @@ func (c Config) withDefaults() Config {
 		c.Source = "dfs"
 	}
 	if c.Zone == nil {
-		c.Zone = time.Local
+		c.Zone = timefmt.Local()
 	}
 	if c.Logger == nil {
 		c.Logger = slog.Default()

@@ -26,7 +26,7 @@ func (f *filesystem) lookupDoor(ctx context.Context, h *fuse.InHeader, parent *n
 	if !asks {
 		return false, nil
 	}
-	if err != nil {
+	if err != nil || f.hasSnapshot(p.text) {
 		if at, unknown := f.snapshot(ctx, p.text); kindOf(unknown) != errs.NotFound {
 			p.spec, err = Spec{At: at}, unknown
 		}

@@ -2,7 +2,6 @@ package fusefs
 
 import (
 	"context"
-	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
@@ -60,7 +59,7 @@ func (f *filesystem) listSnapshots(ctx context.Context, dir *node) (lister, erro
 
 // makeSnapshot is mkdir(2) in @snapshots.
 func (f *filesystem) makeSnapshot(cancel <-chan struct{}, h *fuse.InHeader, dir *node, name string, out *fuse.EntryOut) error {
-	if _, err := ParseSpec(name, time.UTC); err == nil {
+	if f.isSpec(name) {
 		return errs.New(errs.Invalid, "%q cannot be a snapshot's name: @t=%s is a time", name, name)
 	}
 	ctx := f.caller(cancel, h)

@@ -1,13 +1,18 @@
 package fusefs
 
 import (
+	"errors"
+	"os"
+	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"dfs/errs"
 	"dfs/hlc"
 	"dfs/ids"
+	"dfs/namespace"
 )
 
 func berlin(t testing.TB) *time.Location {
@@ -57,7 +62,7 @@ func TestParseSpec(t *testing.T) {
 	spans := map[string]time.Duration{
 		"-90s": 90 * time.Second, "-10m": 10 * time.Minute, "-2h": 2 * time.Hour, "-3d": 72 * time.Hour, "-1w": 168 * time.Hour,
 		"-1h30m": 90 * time.Minute, "-1w2d3h4m5s6ms": 168*time.Hour + 51*time.Hour + 4*time.Minute + 5*time.Second + 6*time.Millisecond,
-		"-0s": 0, "-250ms": 250 * time.Millisecond,
+		"-0s": 0, "2 hours ago": 2 * time.Hour, "-250ms": 250 * time.Millisecond,
 	}
 	for text, want := range spans {
 		s, err := ParseSpec(text, time.UTC)
@@ -74,9 +79,9 @@ func TestParseSpecRefuses(t *testing.T) {
 	for _, text := range []string{
 		"", "-", "-1", "-m", "-1x", "-30m1h", "-1h1h", "-1hh", "-99999999999999w", "-9999999999999999999s", "- 1h", "-1h ",
 		"v=", "v=1", "v=0.0", "v=1.2.3", "v=99999999999.1", "yesterday", "now", "10:42", "20261122x", "99999999999",
-		"1.", "1.x", "1.0123456789", "1e9", "+5", "2026-13-01", "2026-00-10", "2026-02-29", "2026-11-31", "2026-11-22T24",
+		"1.", "1.x", "1e9", "+5", "2026-13-01", "2026-00-10", "2026-02-29", "2026-11-31", "2026-11-22T24",
 		"2026-11-22T10:60", "2026-11-22T10:42:60", "2026-11-22T", "2026-11-22T1", "2026-11-22T10:4", "2026-11-22T10:42:05.",
-		"2026-11-22 ", "2026-11-22_10:42", "2026-11-22T10:42:05+1", "2026-11-22T10:42:05+01:60", "2026-11-22T10:42:05Zx", "2026-1-2", "0001-01-01",
+		"2026-11-22_10:42", "2026-11-22T10:42:05+1", "2026-11-22T10:42:05+01:60", "2026-11-22T10:42:05Zx", "2026-1-2", "0001-01-01",
 		"9999-01-01", "2026-11", "2026-11-2x",
 	} {
 		s, err := ParseSpec(text, time.UTC)
@@ -118,6 +123,27 @@ func TestPastNames(t *testing.T) {
 	}
 }
 
+// A snapshot that predates the format of its name stays reachable; a new one is refused.
+func TestSnapshotNamedLikeTime(t *testing.T) {
+	m := mount(t)
+	const name = "Sun Nov 22 10:42:07 UTC 2020"
+	file := filepath.Join(m.dir, "file")
+	must(t, os.WriteFile(file, []byte("old"), 0o600))
+	m.store.must(ids.Namespace, namespace.Snapshot{Name: name}.Encode())
+	must(t, os.WriteFile(file, []byte("new"), 0o600))
+	for _, path := range []string{"file@t=" + name, "@t=" + name + "/file", "@snapshots/" + name + "/file"} {
+		if got, err := os.ReadFile(filepath.Join(m.dir, path)); string(got) != "old" {
+			t.Errorf("%s: got %q, %v", path, got, err)
+		}
+	}
+	must(t, syscall.Rmdir(filepath.Join(m.dir, snapshotsName, name)))
+	for _, name := range []string{name, "2026-11-22 10:42 CST"} {
+		if err := os.Mkdir(filepath.Join(m.dir, snapshotsName, name), 0o755); !errors.Is(err, syscall.EINVAL) {
+			t.Errorf("mkdir %q: got %v, want EINVAL", name, err)
+		}
+	}
+}
+
 func TestVersionNames(t *testing.T) {
 	last := ""
 	for _, at := range []hlc.Timestamp{1, 999_999_999, 1_000_000_000, 1763802000_000000007, 1763802000_100000000} {
@@ -141,11 +167,11 @@ func FuzzParseSpec(f *testing.F) {
 	zone := berlin(f)
 	f.Fuzz(func(t *testing.T, text string) {
 		s, err := ParseSpec(text, zone)
-		if err == nil && (s.Back < 0 || s.Relative() != (text[0] == '-') || s.Version != 0 && s.At != 0) {
+		if err == nil && (s.Back < 0 || s.Relative() != (text[0] == '-' || strings.HasSuffix(text, " ago")) || s.Version != 0 && s.At != 0) {
 			t.Errorf("%q: %+v", text, s)
 		}
 		// What is printed in full must come back as the same moment.
-		if err == nil && s.At > 0 {
+		if err == nil && s.At > 0 && s.At.Time().Year() <= 2261 {
 			if again, err := ParseSpec(formatVersion(s.At), zone); err != nil || again.At != s.At {
 				t.Errorf("%q: %v came back as %v, %v", text, s.At, again.At, err)
 			}

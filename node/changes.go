@@ -16,6 +16,7 @@ import (
 	"dfs/namespace"
 	"dfs/objects"
 	"dfs/record"
+	"dfs/timefmt"
 	"dfs/versionlog"
 )
 
@@ -93,20 +94,18 @@ func (n *instance) moment(ctx context.Context, req control.Request) (*control.Mo
 	return m, n.stillKept(m.At)
 }
 
-// spec reads what may stand behind @t=.
+// spec reads what may follow @t=. As in the mount, a snapshot takes precedence over a time.
 func (n *instance) spec(ctx context.Context, text string) (fusefs.Spec, error) {
-	s, err := fusefs.ParseSpec(text, time.Local)
-	if err == nil {
-		return s, nil
+	s, invalid := fusefs.ParseSpec(text, timefmt.Local())
+	if invalid != nil { // a new snapshot may not have been applied here yet
+		if _, err := n.engine.Now(ctx, ids.Namespace); err != nil {
+			return s, n.late(ctx, err)
+		}
 	}
-	r, late := n.engine.Now(ctx, ids.Namespace)
-	if late != nil {
-		return s, n.late(ctx, late)
-	}
-	if at, unknown := namespace.FindSnapshot(r, text); unknown == nil {
+	if at, err := namespace.FindSnapshot(n.store.Applied(ids.Namespace), text); err == nil {
 		return fusefs.Spec{At: at}, nil
 	}
-	return s, err
+	return s, invalid
 }
 
 func (n *instance) stillKept(t hlc.Timestamp) error {
