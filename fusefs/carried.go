@@ -8,6 +8,7 @@ import (
 	"dfs/hlc"
 	"dfs/ids"
 	"dfs/mountpoint"
+	"dfs/retention"
 )
 
 // carried is what one Server of a mount knows and the next one must: what the kernel has in hand by number, and what it was
@@ -27,6 +28,7 @@ type carried struct {
 	tickets    uint64
 
 	meanings []carriedMeaning
+	pins     retention.Pins
 	stale    []ids.Ino // files of which the kernel may have old pages
 	changed  []ids.Ino // what it is still to be told of, see notifier
 	names    []carriedName
@@ -82,7 +84,7 @@ type carriedName struct {
 
 // HandoverFormat is the version of what one Server leaves to the next. It goes up with any change of that, of Server.options, and of what the kernel
 // may do without asking; a Server takes over from others of the same version.
-const HandoverFormat = 1
+const HandoverFormat = 2
 
 // maxCarried bounds lists and names. There is no limit to what the kernel may know or ask for, but their length is checked against that of the whole.
 const maxCarried = math.MaxInt32
@@ -121,6 +123,9 @@ func (c *carried) encode() []byte {
 	b = appendAll(b, c.meanings, func(b []byte, m carriedMeaning) []byte {
 		b = fields.AppendBytes(fields.AppendUvarints(b, uint64(m.process), uint64(m.dir)), m.name)
 		return fields.AppendUvarints(b, uint64(m.asked), uint64(m.at), uint64(m.since), uint64(m.until))
+	})
+	b = appendAll(b, c.pins, func(b []byte, p retention.Pin) []byte {
+		return fields.AppendList(fields.AppendBool(fields.AppendUvarints(b, uint64(p.At)), p.All), p.Inos)
 	})
 	b = fields.AppendList(fields.AppendList(b, c.stale), c.changed)
 	return appendAll(b, c.names, func(b []byte, n carriedName) []byte {
@@ -166,6 +171,9 @@ func decodeCarried(b []byte) (c carried, err error) {
 	c.tickets = d.Uvarint()
 	c.meanings = fields.List(d.Count(maxCarried), func() carriedMeaning {
 		return carriedMeaning{momentKey{d.Uint32(), nodeID(d.Uvarint()), d.name()}, meaning{d.time(), d.time(), d.time(), d.time()}}
+	})
+	c.pins = fields.List(d.Count(maxCarried), func() retention.Pin {
+		return retention.Pin{At: d.time(), All: d.Bool(), Inos: d.inos()}
 	})
 	c.stale, c.changed = d.inos(), d.inos()
 	c.names = fields.List(d.Count(maxCarried), func() carriedName {

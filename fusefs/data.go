@@ -39,6 +39,7 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 	if in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.n.live() { // of what goes past its pages the kernel says who reads
 		h.n.use().edge.filling(h)
 	}
+	f.moments.reading(h.n)
 	n, err := f.read(ctx, h, int64(in.Offset), buf)
 	if err = f.kept(h.n, err); err != nil {
 		return nil, f.fail("read", err)

@@ -67,7 +67,7 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 		f.nodes.close(n)
 		return f.fail("opendir", f.kept(n, gone(n, err)))
 	}
-	if err := f.moments.opened(n); err != nil {
+	if err := f.moments.opened(n, true); err != nil {
 		f.nodes.close(n)
 		return f.fail("opendir", err)
 	}

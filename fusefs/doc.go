@@ -49,8 +49,8 @@
 // answered is ENOENT, and the log says why. No entry can get a name that begins with @t= or @v=, nor @history or
 // @snapshots.
 //
-// Not every moment is kept (package retention). A name leads to the last one that is, at or before its time. What is open, and what
-// a name leads a process to, is as good as kept on this node (moments). After
+// Not every moment is kept (package retention). A name leads to the last one that is, at or before its time. What programs
+// still use of a discarded moment is pinned on this node (moments). After
 // reading as of a moment whoever answers looks whether it still is: if not, the answer is ESTALE, and the kernel, which
 // keeps no name that leads into the past, looks it up again.
 //

@@ -38,7 +38,7 @@ type fake struct {
 	known    map[string]struct{}                         // namespace keys that ever were
 	applied  func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)
 	acked    func(sub ids.Subgroup, op []byte)
-	inUse    func() []hlc.Timestamp
+	inUse    func(urgent bool) retention.Pins
 	vouched  time.Duration
 
 	pending [16]atomic.Int64 // operations by subgroup
@@ -402,7 +402,7 @@ func (s *fake) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) {
 	s.acked = fn
 }
 
-func (s *fake) OnSweep(fn func() []hlc.Timestamp) {
+func (s *fake) OnSweep(fn func(urgent bool) retention.Pins) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.inUse = fn

@@ -55,7 +55,7 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 		RawFileSystem: fuse.NewDefaultRawFileSystem(),
 		cfg:           cfg, store: cfg.Store, log: cfg.Logger, ctx: ctx,
 		limited: newLimiter(cfg.Logger),
-		nodes:   newNodeTable(), handles: newHandleTable(), moments: newMoments(cfg.Store.Kept, cfg.Store.Physical),
+		nodes:   newNodeTable(), handles: newHandleTable(), moments: newMoments(cfg.Store.Kept, cfg.Store.Physical, cfg.Store.Before),
 		prune: func([]ids.Ino) {}, catchUp: func() {},
 	}
 	f.forget, f.grants = newForgetter(f, func(ids.Ino, int64) error { return nil }), newGrants(cfg.Store.Vouched)

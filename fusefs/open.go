@@ -155,7 +155,7 @@ func (f *filesystem) openPast(n *node, in *fuse.OpenIn, out *fuse.OpenOut) error
 	if writing(in.Flags) || in.Flags&syscall.O_TRUNC != 0 {
 		return errs.New(errs.ReadOnly, "the past cannot be changed")
 	}
-	if err := f.moments.opened(n); err != nil {
+	if err := f.moments.opened(n, false); err != nil {
 		return err
 	}
 	f.nodes.open(n)

@@ -218,7 +218,7 @@ func TestPastByVersionAndZone(t *testing.T) {
 
 // A relative time is one moment for a process that walks a tree below it, but not for ever.
 func TestRelativeTimes(t *testing.T) {
-	m := newMoments(func() retention.Kept { return retention.Kept{} }, nil)
+	m := newMoments(func() retention.Kept { return retention.Kept{} }, nil, nil)
 	resolve := func(key momentKey, now hlc.Timestamp) hlc.Timestamp {
 		at, _ := m.resolve(key, now, now-hlc.Timestamp(10*time.Minute), true)
 		return at
@@ -250,7 +250,7 @@ func TestRelativeTimes(t *testing.T) {
 func TestLongWalk(t *testing.T) {
 	const minute = hlc.Timestamp(time.Minute)
 	now := 100 * minute
-	m := newMoments(func() retention.Kept { return retention.Kept{} }, func() hlc.Timestamp { return now })
+	m := newMoments(func() retention.Kept { return retention.Kept{} }, func() hlc.Timestamp { return now }, nil)
 	resolve := func() hlc.Timestamp {
 		at, _ := m.resolve(momentKey{process: 1, dir: 1, name: "@t=-10m"}, now, now-10*minute, true)
 		return at
@@ -258,9 +258,9 @@ func TestLongWalk(t *testing.T) {
 	first := resolve()
 	file := func() *node { return &node{nodeKey: nodeKey{sort: sortPast, at: first}} }
 	read := func(n *node, takes hlc.Timestamp) {
-		must(t, m.opened(n))
+		must(t, m.opened(n, false))
 		now += takes
-		m.inUse(now)
+		m.pins(now, false)
 		m.closed(n)
 	}
 	var n *node

@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"sync"
@@ -8,23 +9,46 @@ import (
 
 	"dfs/errs"
 	"dfs/hlc"
+	"dfs/ids"
+	"dfs/index"
+	"dfs/namespace"
 	"dfs/retention"
 )
 
-// moments are those of the past that are in use here, and as good as kept: what they see is spared when this node deletes what no
-// kept moment sees.
+// moments tracks the past moments that programs on this node use. It has two jobs.
 //
-// A program that walks a tree below @t=-10m goes through that name again and again; it shall see one moment, not one that creeps on
-// under its feet, or is let go there: the copy of a large database would be of no moment at all. So to a process a name means the
-// moment that it meant first, until nothing that had not been opened there before was opened or closed for a tenth of the time since
-// then. Who only looks at the same files again and again is not held up. What is open stays for as long as it is.
+// It keeps names stable. A program that walks a tree below @t=-10m resolves that name again and
+// again, and must see one moment. So for a process a name keeps its first meaning until no new file
+// was opened or closed there for a tenth of the moment's age.
+//
+// It pins what programs still need of a moment that retention has discarded:
+//
+//   - open (or mapped) files and the entries of open directories, always;
+//   - the trees below open directories, unless the disk is nearly full;
+//   - the whole moment while a reader makes progress in it, unless the disk is nearly full.
+//
+// A pin only shrinks, because a sweep may have deleted whatever it once left out.
 type moments struct {
-	kept func() retention.Kept
-	now  func() hlc.Timestamp
+	kept   func() retention.Kept
+	now    func() hlc.Timestamp
+	before func(ids.Subgroup, hlc.Timestamp) index.Reader // see Store.Before
 
 	mu    sync.Mutex
 	known map[momentKey]meaning
-	open  map[hlc.Timestamp]int // handles
+	uses  map[hlc.Timestamp]*momentUse
+}
+
+// momentUse is the state of one moment that is in use.
+type momentUse struct {
+	pin      retention.Pin // what is still intact
+	open     map[ids.Ino]openInode
+	idleAt   hlc.Timestamp // when the moment counts as idle, unless a reader makes progress
+	narrowed bool          // pin is no larger than the open inodes and their trees require
+}
+
+type openInode struct {
+	handles int
+	dir     bool
 }
 
 type momentKey struct {
@@ -45,10 +69,23 @@ func (is meaning) lasting(now hlc.Timestamp) meaning {
 const (
 	minKept    = 2 * time.Second
 	maxMoments = 4096
+
+	// A moment is idle after a tenth of its age without progress, within these bounds.
+	minPinIdle = 5 * time.Second
+	maxPinIdle = time.Minute
+
+	// maxPinnedTree bounds the inodes listed for the open directories of one moment. With larger
+	// trees the pin stays as it is until the disk is nearly full.
+	maxPinnedTree = 1 << 16
 )
 
-func newMoments(kept func() retention.Kept, now func() hlc.Timestamp) *moments {
-	return &moments{kept: kept, now: now, known: map[momentKey]meaning{}, open: map[hlc.Timestamp]int{}}
+func newMoments(
+	kept func() retention.Kept, now func() hlc.Timestamp, before func(ids.Subgroup, hlc.Timestamp) index.Reader,
+) *moments {
+	return &moments{
+		kept: kept, now: now, before: before,
+		known: map[momentKey]meaning{}, uses: map[hlc.Timestamp]*momentUse{},
+	}
 }
 
 // resolve returns the last kept moment at or before the time asked, or what the name meant when the process first asked. A name that
@@ -66,57 +103,86 @@ func (m *moments) resolve(key momentKey, now, asked hlc.Timestamp, creeps bool) 
 		clear(m.known) // somebody asks for thousands of names; nobody is owed one of them
 	}
 	m.known[key] = meaning{asked: asked, at: at, since: now}.lasting(now)
+	if len(m.uses) < maxMoments {
+		m.useLocked(at).progress(now)
+	}
 	return at, true
 }
 
-// has says whether a moment is kept or in use. What was read as of another one may be anything.
-func (m *moments) has(at hlc.Timestamp) bool {
+// useLocked returns the state of a moment, which must be kept or already in use.
+func (m *moments) useLocked(at hlc.Timestamp) *momentUse {
+	u := m.uses[at]
+	if u == nil {
+		u = &momentUse{pin: retention.Pin{At: at, All: true}, open: map[ids.Ino]openInode{}}
+		m.uses[at] = u
+	}
+	return u
+}
+
+func (u *momentUse) progress(now hlc.Timestamp) {
+	u.idleAt = now + min(max((now-u.pin.At)/10, hlc.Timestamp(minPinIdle)), hlc.Timestamp(maxPinIdle))
+}
+
+// has reports whether an inode is intact as of a moment. If not, whatever the caller has read of it
+// must be discarded.
+func (m *moments) has(at hlc.Timestamp, ino ids.Ino) bool {
 	if m.kept().Has(at) {
 		return true
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.usedLocked(at)
+	return m.pinnedLocked(at, ino)
 }
 
-func (m *moments) usedLocked(at hlc.Timestamp) bool {
-	if m.open[at] > 0 {
-		return true
-	}
-	for _, is := range m.known {
-		if is.at == at {
-			return true
-		}
-	}
-	return false
+func (m *moments) pinnedLocked(at hlc.Timestamp, ino ids.Ino) bool {
+	u := m.uses[at]
+	return u != nil && u.pin.Covers(ino)
 }
 
-// opened notes a handle, unless it is one of the past whose moment is gone.
-func (m *moments) opened(n *node) error {
+// opened counts a new handle. It fails with errs.Stale if n is historical and no longer intact.
+func (m *moments) opened(n *node, dir bool) error {
 	if n.sort != sortPast {
 		return nil
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !m.kept().Has(n.at) && !m.usedLocked(n.at) {
+	if !m.kept().Has(n.at) && !m.pinnedLocked(n.at, n.ino) {
 		return goneMoment(n.at)
 	}
-	m.open[n.at]++
-	n.visits++
+	m.countLocked(n, dir)
 	m.goOnLocked(n)
 	return nil
 }
 
-// goOnLocked notes that somebody who opens or closes a file or directory of the past is not done with that moment, if it is the first time.
+func (m *moments) countLocked(n *node, dir bool) {
+	u := m.useLocked(n.at)
+	u.open[n.ino] = openInode{handles: u.open[n.ino].handles + 1, dir: dir}
+	n.visits++
+}
+
+// goOnLocked counts the first open and the first close of a node as progress.
 func (m *moments) goOnLocked(n *node) {
 	if n.visits != 1 {
 		return
 	}
 	now := m.now()
+	m.uses[n.at].progress(now)
 	for key, is := range m.known {
 		if is.at == n.at {
 			m.known[key] = is.lasting(now)
 		}
+	}
+}
+
+// reading counts a read of an open file as progress: the copy of a tree may spend long on one file.
+func (m *moments) reading(n *node) {
+	if n.sort != sortPast {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if u := m.uses[n.at]; u != nil {
+		u.progress(m.now())
 	}
 }
 
@@ -128,21 +194,117 @@ func (m *moments) closed(n *node) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.goOnLocked(n)
-	if m.open[n.at]--; m.open[n.at] == 0 {
-		delete(m.open, n.at)
+	u := m.uses[n.at]
+	o := u.open[n.ino]
+	if o.handles--; o.handles > 0 {
+		u.open[n.ino] = o
+		return
+	}
+	delete(u.open, n.ino)
+	u.narrowed = false
+}
+
+// pins shrinks the pins to what is still needed and returns them. Everything else in discarded
+// moments may be deleted from now on. urgent means that the disk is nearly full.
+func (m *moments) pins(now hlc.Timestamp, urgent bool) retention.Pins {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	kept := m.kept()
+	var pins retention.Pins
+	for at, u := range m.uses {
+		idle := now > u.idleAt
+		switch {
+		case idle && len(u.open) == 0:
+			delete(m.uses, at)
+			continue
+		case kept.Has(at):
+			continue
+		case urgent:
+			u.pin = retention.Pin{At: at, Inos: slices.Sorted(maps.Keys(u.open))}
+		case idle && !u.narrowed:
+			u.narrow(m.before(ids.Namespace, at+1))
+		}
+		pins = append(pins, u.pin)
+	}
+	maps.DeleteFunc(m.known, func(_ momentKey, is meaning) bool {
+		return m.uses[is.at] == nil && (now > is.until || !kept.Has(is.at))
+	})
+	slices.SortFunc(pins, func(a, b retention.Pin) int { return cmp.Compare(a.At, b.At) })
+	return pins
+}
+
+// narrow shrinks the pin to the open inodes, the trees below open directories, and the directories
+// above them, which path walks pass through. r is the namespace as of the moment.
+func (u *momentUse) narrow(r index.Reader) {
+	u.narrowed = true
+	need := map[ids.Ino]bool{}
+	add := func(ino ids.Ino) (added bool) {
+		if added = !need[ino] && u.pin.Covers(ino); added {
+			need[ino] = true
+		}
+		return added
+	}
+	var dirs []ids.Ino
+	for ino, o := range u.open {
+		if add(ino) && o.dir {
+			dirs = append(dirs, ino)
+		}
+	}
+	roots := dirs
+	for i := 0; i < len(dirs); i++ {
+		namespace.List(r, dirs[i], "", func(_ string, ino ids.Ino, t namespace.Type) bool {
+			if add(ino) && t == namespace.Directory {
+				dirs = append(dirs, ino)
+			}
+			return len(need) <= maxPinnedTree
+		})
+		if len(need) > maxPinnedTree {
+			return
+		}
+	}
+	for _, dir := range roots {
+		for {
+			parent, err := namespace.Parent(r, dir)
+			if err != nil || !add(parent) {
+				break
+			}
+			dir = parent
+		}
+	}
+	u.pin = retention.Pin{At: u.pin.At, Inos: slices.Sorted(maps.Keys(need))}
+}
+
+// carry records the table for the next program. Open inodes follow from the carried handles.
+func (m *moments) carry(c *carried) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for key, is := range m.known {
+		c.meanings = append(c.meanings, carriedMeaning{key, is})
+	}
+	for _, at := range slices.Sorted(maps.Keys(m.uses)) {
+		c.pins = append(c.pins, m.uses[at].pin)
 	}
 }
 
-// inUse returns the moments that are in use. What is not kept of the others may be deleted from now on.
-func (m *moments) inUse(now hlc.Timestamp) []hlc.Timestamp {
+// adopt restores what carry recorded.
+func (m *moments) adopt(c *carried) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	maps.DeleteFunc(m.known, func(_ momentKey, is meaning) bool { return now > is.until && m.open[is.at] == 0 })
-	all := slices.Collect(maps.Keys(m.open))
-	for _, is := range m.known {
-		all = append(all, is.at)
+	for _, is := range c.meanings {
+		m.known[is.momentKey] = is.meaning
 	}
-	return all
+	for _, pin := range c.pins {
+		u := m.useLocked(pin.At)
+		u.pin = pin
+		u.progress(m.now())
+	}
+}
+
+// adoptHandle counts a handle of a historical node that the previous program opened.
+func (m *moments) adoptHandle(n *node, dir bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.countLocked(n, dir)
 }
 
 func goneMoment(at hlc.Timestamp) error {

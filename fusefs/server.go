@@ -14,9 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/errs"
-	"dfs/hlc"
 	"dfs/ids"
 	"dfs/mountpoint"
+	"dfs/retention"
 )
 
 // Server is one mount.
@@ -112,7 +112,7 @@ func (s *Server) heed() {
 	store := s.cfg.Store
 	store.OnAcknowledge(s.f.grants.acknowledged) // before the kernel is told anything that these take back
 	store.OnApply(s.f.applied)
-	store.OnSweep(func() []hlc.Timestamp { return s.f.moments.inUse(store.Physical()) })
+	store.OnSweep(func(urgent bool) retention.Pins { return s.f.moments.pins(store.Physical(), urgent) })
 }
 
 // help starts what works beside the requests, until the mount is gone or endHelpers is called.

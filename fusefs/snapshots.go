@@ -14,7 +14,7 @@ import (
 // kept returns err, or that the node's moment was let go: then what was read may be of no moment at all. So it is called
 // after reading.
 func (f *filesystem) kept(n *node, err error) error {
-	if n.sort == sortPast && !f.moments.has(n.at) {
+	if n.sort == sortPast && !f.moments.has(n.at, n.ino) {
 		return goneMoment(n.at)
 	}
 	return err

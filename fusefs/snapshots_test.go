@@ -28,12 +28,18 @@ func (s *fake) letGo() {
 
 // sweep deletes what no kept moment sees, and none that is in use.
 func (s *fake) sweep() {
-	kept := s.Kept().With(s.inUse())
+	kept, pins := s.Kept(), s.inUse(false)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	tx := s.index.Begin()
 	for sub := range ids.Subgroup(1 + s.shards) {
-		rows, _ := s.index.Sweep(sub, kept.Any).Next(1 << 20)
+		owner := objects.Owner
+		if sub == ids.Namespace {
+			owner = namespace.Owner
+		}
+		rows, _ := s.index.Sweep(sub, func(key []byte, since, until hlc.Timestamp) bool {
+			return kept.Any(since, until) || pins.Any(owner(key), since, until)
+		}).Next(1 << 20)
 		tx.Forget(rows)
 	}
 	if err := tx.Commit(); err != nil {
@@ -142,7 +148,7 @@ func TestLetGo(t *testing.T) {
 	if got := m.sh(t, "cat @t="+then+"/f; ls @t="+then); got != "onef" {
 		t.Errorf("the moment before is %q", got)
 	}
-	m.f.moments.inUse(hlc.Latest) // long after
+	m.f.moments.pins(hlc.Latest, false) // long after
 	m.store.sweep()
 	buf := make([]byte, 20)
 	if n, _ := f.ReadAt(buf, 4); string(buf[:n]) != " longer" {
@@ -157,7 +163,7 @@ func TestLetGo(t *testing.T) {
 	}
 	must(t, f.Close())
 	must(t, d.Close())
-	eventually(t, "the moment is not used any more", func() bool { return len(m.f.moments.inUse(hlc.Latest)) == 0 })
+	eventually(t, "the moment is not used any more", func() bool { return len(m.f.moments.pins(hlc.Latest, false)) == 0 })
 	m.store.sweep()
 	if got := read(t, p("@t="+then+"/f")); got != "one" {
 		t.Errorf("the moment before is %q", got)

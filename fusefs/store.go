@@ -62,9 +62,9 @@ type Store interface {
 	// node shows what it did; and with no operation whenever it is not known what may have changed. What Now shows after fn
 	// began is with the operation. fn may hold the node up for some milliseconds.
 	OnAcknowledge(fn func(sub ids.Subgroup, op []byte))
-	// OnSweep has fn asked for moments that are in use here, before what no kept moment sees is deleted on this node: what those
-	// see stays as well.
-	OnSweep(fn func() []hlc.Timestamp)
+	// OnSweep has fn asked for this node's pins before discarded history is deleted here. urgent
+	// means that the local disk is nearly full.
+	OnSweep(fn func(urgent bool) retention.Pins)
 	// Vouched returns for how long what Now shows is the present though nothing more is heard of the other nodes, but
 	// for what OnAcknowledge tells.
 	Vouched() time.Duration

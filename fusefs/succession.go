@@ -171,11 +171,7 @@ func (f *filesystem) carry() *carried {
 	c := &carried{tickets: f.locks.tickets.Load()}
 	handles := f.handles.carry(c)
 	f.nodes.carry(c, handles)
-	f.moments.mu.Lock()
-	for key, is := range f.moments.known {
-		c.meanings = append(c.meanings, carriedMeaning{key, is})
-	}
-	f.moments.mu.Unlock()
+	f.moments.carry(c)
 	f.forget.mu.Lock()
 	c.stale = slices.Collect(maps.Keys(f.forget.stale))
 	f.forget.mu.Unlock()
@@ -281,9 +277,7 @@ func (f *filesystem) adopt(c *carried) error {
 		lockers.all[l.owner] = h
 		lockers.count.Store(int32(len(lockers.all)))
 	}
-	for _, m := range c.meanings {
-		f.moments.known[m.momentKey] = m.meaning
-	}
+	f.moments.adopt(c)
 	for _, ino := range c.stale {
 		f.forget.note(ino)
 	}
@@ -306,8 +300,7 @@ func (f *filesystem) adoptHandle(n *node, is *carriedHandle) *handle {
 		n.use().changes.lastCut.Store(1) // others may have cut it meanwhile
 	}
 	if n.sort == sortPast {
-		f.moments.open[n.at]++
-		n.visits++
+		f.moments.adoptHandle(n, is.dir != nil)
 	}
 	if is.run != runNone {
 		h.reachLocked(is.run)

@@ -12,7 +12,7 @@ import (
 type Sweep struct {
 	x    *Index
 	sub  ids.Subgroup
-	seen func(since, until hlc.Timestamp) bool
+	seen func(key []byte, since, until hlc.Timestamp) bool
 
 	at, end []byte // of what is left, in the store
 	group   []byte // what the rows of the present key begin with
@@ -22,9 +22,9 @@ type Sweep struct {
 	older   [][]byte      // the same of rows below the newest
 }
 
-// Sweep begins to look through the history of a subgroup. seen reports whether somebody may still read as of a moment from
+// Sweep begins to look through the history of a subgroup. seen reports whether key may still be read as of a moment from
 // since until just before until. What it denies once it must deny for ever.
-func (x *Index) Sweep(sub ids.Subgroup, seen func(since, until hlc.Timestamp) bool) *Sweep {
+func (x *Index) Sweep(sub ids.Subgroup, seen func(key []byte, since, until hlc.Timestamp) bool) *Sweep {
 	lo, hi := historyRange(sub, nil, nil)
 	return &Sweep{x: x, sub: sub, seen: seen, at: lo, end: hi}
 }
@@ -54,7 +54,7 @@ func (s *Sweep) look(rows [][]byte, k []byte, r row) [][]byte {
 		s.group = bytes.Clone(k[:len(k)-8])
 		s.key = appendUnescaped(s.key[:0], s.group[prefixLen:len(s.group)-2])
 		s.until = since + 1
-		if !s.seen(since, s.until) { // else it does not matter when it ended
+		if !s.seen(s.key, since, s.until) { // else it does not matter when it ended
 			s.until = s.live()
 		}
 	}
@@ -62,7 +62,7 @@ func (s *Sweep) look(rows [][]byte, k []byte, r row) [][]byte {
 	s.until = since
 	switch {
 	case newest && until <= since: // hidden, and may become the place of what hides it (X5)
-	case !s.seen(since, until):
+	case !s.seen(s.key, since, until):
 		rows = append(rows, bytes.Clone(k))
 	case !r.deleted():
 		s.deleted, s.older = nil, nil

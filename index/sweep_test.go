@@ -59,7 +59,7 @@ func TestSweep(t *testing.T) {
 		for range 150 {
 			now = randomWrites(t, x, m, rng, now)
 			k.advance(rng, now)
-			s, more := x.Sweep(randomSub(rng), k.seen), true
+			s, more := x.Sweep(randomSub(rng), anyKey(k.seen)), true
 			for more {
 				var rows [][]byte
 				rows, more = s.Next(1 + rng.IntN(30))
@@ -95,7 +95,7 @@ func TestSweepHidden(t *testing.T) {
 	change(10, "old")
 	change(20, "kept")
 	k := keeping{from: 30, cuts: []hlc.Timestamp{20}}
-	rows, _ := x.Sweep(1, k.seen).Next(100)
+	rows, _ := x.Sweep(1, anyKey(k.seen)).Next(100)
 	change(40, "new")
 	forget(t, x, rows)
 	if v, ok := x.At(1, 20).Get([]byte("k")); string(v) != "kept" {
@@ -123,7 +123,7 @@ func TestSweepLeavesNothing(t *testing.T) {
 	}
 	k := &keeping{from: now + 1}
 	for _, sub := range subs {
-		s, more := x.Sweep(sub, k.seen), true
+		s, more := x.Sweep(sub, anyKey(k.seen)), true
 		for more {
 			var rows [][]byte
 			rows, more = s.Next(7)
@@ -172,4 +172,9 @@ func TestValues(t *testing.T) {
 	if seen["d3"] || seen["a1"] {
 		t.Error("a value was met that is not in the range, or never was")
 	}
+}
+
+// anyKey applies one retention rule to all keys.
+func anyKey(seen func(since, until hlc.Timestamp) bool) func([]byte, hlc.Timestamp, hlc.Timestamp) bool {
+	return func(_ []byte, since, until hlc.Timestamp) bool { return seen(since, until) }
 }

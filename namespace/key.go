@@ -61,3 +61,13 @@ func XattrKey(ino ids.Ino, name string) []byte {
 func orphanKey(ino ids.Ino) []byte { return inoKey(tableOrphan, ino, 0) }
 
 func counterKey() []byte { return []byte{tableCounter} }
+
+// Owner returns the inode whose attributes, directory entry or extended attribute is stored under
+// key, and 0 for any other key. An entry belongs to the directory that contains it.
+func Owner(key []byte) ids.Ino {
+	switch key[0] {
+	case tableInode, tableDirent, tableXattr:
+		return keyIno(key)
+	}
+	return 0
+}

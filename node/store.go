@@ -11,6 +11,7 @@ import (
 	"dfs/ids"
 	"dfs/index"
 	"dfs/namespace"
+	"dfs/retention"
 	"dfs/shards"
 )
 
@@ -24,7 +25,7 @@ type store struct {
 	patient time.Duration // for so long files without a name are kept for silent nodes
 	applied atomic.Pointer[func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)]
 	acked   atomic.Pointer[func(sub ids.Subgroup, op []byte)]
-	used    atomic.Pointer[func() []hlc.Timestamp]
+	used    atomic.Pointer[func(urgent bool) retention.Pins]
 }
 
 // call is an operation under way as the mount sees it.
@@ -49,9 +50,9 @@ func newStore(engine *shards.Node, x *index.Index, room *space, incarnation uint
 			(*fn)(sub, op)
 		}
 	})
-	engine.OnSweep(func() []hlc.Timestamp {
+	engine.OnSweep(func() retention.Pins {
 		if fn := s.used.Load(); fn != nil {
-			return (*fn)()
+			return (*fn)(room.low())
 		}
 		return nil
 	})
@@ -69,8 +70,8 @@ func (s *store) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Time
 // OnAcknowledge tells the mount what is about to be acknowledged.
 func (s *store) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) { s.acked.Store(&fn) }
 
-// OnSweep asks the mount which moments are in use.
-func (s *store) OnSweep(fn func() []hlc.Timestamp) { s.used.Store(&fn) }
+// OnSweep asks the mount for its pins.
+func (s *store) OnSweep(fn func(urgent bool) retention.Pins) { s.used.Store(&fn) }
 
 // Submit passes an operation to the engine.
 func (s *store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Call, error) {

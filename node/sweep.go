@@ -19,14 +19,20 @@ const (
 	sweepHurt = 10             // the disk is low when less than one part in so many is free
 )
 
+// spared is what a sweep leaves alone.
+type spared struct {
+	kept retention.Kept
+	pins retention.Pins
+}
+
 // sweepOften gives back space until ctx ends.
 func (n *instance) sweepOften(ctx context.Context) {
-	var done retention.Kept // what was kept when everything else was given back
+	var done spared
 	var last time.Time
 	wait := sweepLook
 	for pause(ctx, wait) == nil {
 		wait = sweepLook
-		if reflect.DeepEqual(n.engine.Spared(), done) && time.Since(last) < sweepEach {
+		if reflect.DeepEqual(spared{n.engine.Kept(), n.engine.Pins()}, done) && time.Since(last) < sweepEach {
 			continue
 		}
 		began := time.Now()
@@ -46,16 +52,16 @@ func (n *instance) sweepOften(ctx context.Context) {
 }
 
 // sweep gives back once what can be, and returns what was kept then.
-func (n *instance) sweep(ctx context.Context) (retention.Kept, error) {
+func (n *instance) sweep(ctx context.Context) (spared, error) {
 	began := n.clock()
 	s := n.engine.NewSweep(n.sweepPace(ctx))
 	if s == nil {
-		return retention.Kept{}, nil
+		return spared{}, nil
 	}
 	for more := true; more; {
 		var err error
 		if more, err = s.Next(ctx); err != nil {
-			return retention.Kept{}, err
+			return spared{}, err
 		}
 	}
 	if s.Freed > 0 {
@@ -65,7 +71,7 @@ func (n *instance) sweep(ctx context.Context) (retention.Kept, error) {
 		defer n.mu.Unlock()
 		n.swept = &control.Sweep{Ended: ended, Freed: s.Freed, Rows: s.Rows}
 	}
-	return s.Kept, nil
+	return spared{s.Kept, s.Pins}, nil
 }
 
 // sweepPace returns a function that keeps who calls it before each piece of work to sweepRate.

@@ -48,3 +48,11 @@ func quotaKey(q ids.Quota) []byte {
 
 // tableRange returns the bounds of a table.
 func tableRange(table byte) (from, to []byte) { return []byte{table}, []byte{table + 1} }
+
+// Owner returns the file whose attributes or extent is stored under key, and 0 for any other key.
+func Owner(key []byte) ids.Ino {
+	if key[0] != tableAttr && key[0] != tableExtent {
+		return 0
+	}
+	return ids.Ino(binary.BigEndian.Uint64(key[1:]))
+}

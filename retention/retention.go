@@ -44,17 +44,5 @@ func (k Kept) First(t hlc.Timestamp) hlc.Timestamp {
 	return k.From
 }
 
-// With returns what is kept if some more moments are.
-func (k Kept) With(moments []hlc.Timestamp) Kept {
-	cuts := slices.Clone(k.Cuts)
-	for _, t := range moments {
-		if t < k.From {
-			cuts = append(cuts, t)
-		}
-	}
-	slices.Sort(cuts)
-	return Kept{From: k.From, Cuts: slices.Compact(cuts)}
-}
-
 // Any says whether a kept moment sees what was valid from since until just before until (R5).
 func (k Kept) Any(since, until hlc.Timestamp) bool { return k.First(since) < until }

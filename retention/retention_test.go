@@ -9,6 +9,7 @@ import (
 
 	"dfs/errs"
 	"dfs/hlc"
+	"dfs/ids"
 	"dfs/tests/testenv"
 )
 
@@ -135,15 +136,15 @@ func TestValidate(t *testing.T) {
 	}
 }
 
-func TestWith(t *testing.T) {
-	k := Kept{From: 20, Cuts: []hlc.Timestamp{3, 11}}
-	more := k.With([]hlc.Timestamp{25, 11, 7, 20, 1, 7})
-	for at := range hlc.Timestamp(30) {
-		if want := k.Has(at) || at == 7 || at == 1; more.Has(at) != want {
-			t.Errorf("%v is kept: %v", at, !want)
+func TestPins(t *testing.T) {
+	pins := Pins{{At: 3, Inos: []ids.Ino{5, 9}}, {At: 7, All: true}}
+	for _, c := range []struct {
+		ino          ids.Ino
+		since, until hlc.Timestamp
+		want         bool
+	}{{9, 3, 4, true}, {9, 1, 3, false}, {9, 4, 7, false}, {6, 1, 7, false}, {6, 1, 8, true}, {0, 7, 8, true}} {
+		if got := pins.Any(c.ino, c.since, c.until); got != c.want {
+			t.Errorf("inode %d during [%d, %d) is pinned: %v", c.ino, c.since, c.until, got)
 		}
-	}
-	if len(k.Cuts) != 2 {
-		t.Errorf("what is kept has changed to %v", k)
 	}
 }

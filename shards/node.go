@@ -15,6 +15,7 @@ import (
 	"dfs/index"
 	"dfs/multicast"
 	"dfs/record"
+	"dfs/retention"
 	"dfs/sst"
 	"dfs/threads"
 	"dfs/versionlog"
@@ -224,7 +225,7 @@ type Node struct {
 	toldBehind   bool          // the log says that this node catches up
 	onApply      []func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)
 	onAck        func(sub ids.Subgroup, op []byte)
-	inUse        func() []hlc.Timestamp // see OnSweep
+	pins         func() retention.Pins // see OnSweep
 
 	settled map[uint64]packedSo // segments that were packed as far as it is worth it; Sweep's
 	base    base                // Sweep's

@@ -43,6 +43,7 @@ type Sweep struct {
 	copies     [][]byte // rows of the index about copies of what is gone from the last one, to be deleted
 
 	Kept  retention.Kept // what it leaves alone
+	Pins  retention.Pins // likewise
 	Rows  int64          // deleted from the index
 	Freed int64          // bytes of the log on disk
 }
@@ -65,23 +66,30 @@ func (n *Node) NewSweep(pace func(bytes int) error) *Sweep {
 	if safe := hlc.Timestamp(o.safe.Load()); safe < o.timeNow() {
 		_, kept = namespace.Retained(n.cfg.Index.At(ids.Namespace, safe))
 	}
-	return &Sweep{n: n, pace: pace, Kept: n.spared(kept)}
+	return &Sweep{n: n, pace: pace, Kept: kept, Pins: n.Pins()}
 }
 
-// OnSweep has fn asked for moments that are in use on this node, before a sweep begins: it leaves alone what they see, too. fn must
-// return each that is not kept any more from before it was let go until it is not used any more.
-func (n *Node) OnSweep(fn func() []hlc.Timestamp) { n.inUse = fn }
+// OnSweep registers the source of this node's pins. Each sweep calls fn after it has read what is
+// kept, so a reader that starts later has found its moment kept by a state at least as new.
+func (n *Node) OnSweep(fn func() retention.Pins) { n.pins = fn }
 
-// Spared returns what a sweep would leave alone that began now.
-func (n *Node) Spared() retention.Kept { return n.spared(n.Kept()) }
-
-// spared adds what is in use to what is kept. The latter was read before: whoever begins to use a moment meanwhile finds it kept by
-// a newer state.
-func (n *Node) spared(kept retention.Kept) retention.Kept {
-	if n.inUse == nil {
-		return kept
+// Pins returns what a sweep that began now would leave alone besides the kept moments.
+func (n *Node) Pins() retention.Pins {
+	if n.pins == nil {
+		return nil
 	}
-	return kept.With(n.inUse())
+	return n.pins()
+}
+
+// visible returns the test for whether a row of a subgroup's history can still be read.
+func (s *Sweep) visible(sub ids.Subgroup) func(key []byte, since, until hlc.Timestamp) bool {
+	owner := objects.Owner
+	if sub == ids.Namespace {
+		owner = namespace.Owner
+	}
+	return func(key []byte, since, until hlc.Timestamp) bool {
+		return s.Kept.Any(since, until) || s.Pins.Any(owner(key), since, until)
+	}
 }
 
 // Ready reports whether Next would not wait for the steps.
@@ -108,7 +116,7 @@ func (s *Sweep) Next(ctx context.Context) (more bool, err error) {
 	case s.rows != nil:
 		err = s.forget()
 	case !s.marking && int(s.next) <= s.n.cfg.Shards:
-		s.rows = s.n.cfg.Index.Sweep(s.next, s.Kept.Any)
+		s.rows = s.n.cfg.Index.Sweep(s.next, s.visible(s.next))
 		s.next++
 	case !s.marking:
 		s.marking, s.next = true, 1

@@ -3,7 +3,7 @@ package mutants
 // sweeping holds the bugs that would delete too much, or leave what nobody finds.
 var sweeping = []mutant{
 	one("a sweep forgets the single moments that are kept", simulation, "shards/sweep.go",
-		"s.n.cfg.Index.Sweep(s.next, s.Kept.Any)", "s.n.cfg.Index.Sweep(s.next, retention.Kept{From: s.Kept.From}.Any)"),
+		"s.Kept.Any(since, until)", "retention.Kept{From: s.Kept.From}.Any(since, until)"),
 	one("only what files have now is marked", simulation, "index/sweep.go",
 		"if x.each(lo, hi, see); going {", "if x.each(lo, hi, see); going && lo == nil {"),
 	one("copies are taken to be wanted by their own place", "./versionlog TestPack", "versionlog/pack.go",

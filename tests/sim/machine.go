@@ -200,7 +200,7 @@ func (m *machine) begin(node *shards.Node) {
 	m.kept = kept{}
 	node.OnAcknowledge(m.kept.told)
 	m.using = nil
-	node.OnSweep(func() []hlc.Timestamp { return m.using })
+	node.OnSweep(m.pins)
 	node.Start(&watchedFabric{m.fab, m})
 	if m.ended() { // a node alone writes down its view at once
 		return

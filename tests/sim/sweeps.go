@@ -2,8 +2,10 @@ package sim
 
 import (
 	"context"
+	"slices"
 	"time"
 
+	"dfs/retention"
 	"dfs/shards"
 )
 
@@ -58,4 +60,12 @@ func (w *world) sweepAll() {
 	}) {
 		w.fail("W9: a sweep does not end")
 	}
+}
+
+// pins returns the moments that clients of the machine are reading.
+func (m *machine) pins() (pins retention.Pins) {
+	for _, at := range slices.Sorted(slices.Values(m.using)) {
+		pins = append(pins, retention.Pin{At: at, All: true})
+	}
+	return pins
 }

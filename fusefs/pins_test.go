@@ -1,0 +1,77 @@
+package fusefs
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/hlc"
+)
+
+// U3: what is open in a discarded moment stays readable and pins no more than it needs. Everything
+// else fails with ESTALE, even though the kernel still has its name.
+func TestPinScope(t *testing.T) {
+	for _, c := range []struct {
+		name         string
+		idle, urgent bool
+		readable     map[string]bool
+	}{
+		{"active", false, false, map[string]bool{"other": true, "dir/sub/below": true}},
+		{"idle", true, false, map[string]bool{"other": false, "dir/sub/below": true}},
+		{"disk full", false, true, map[string]bool{"other": false, "dir/sub/below": false}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			m := mount(t)
+			m.sh(t, "mkdir -p dir/sub; for f in open other dir/sub/below; do printf old > $f; done")
+			past := filepath.Join(m.dir, "@t="+m.moment())
+			m.sh(t, "for f in open other dir/sub/below; do printf newer > $f; done; mv dir/sub moved")
+			open := func(name string, flags int) *os.File {
+				f, err := os.OpenFile(filepath.Join(past, name), flags, 0)
+				must(t, err)
+				t.Cleanup(func() { f.Close() })
+				return f
+			}
+			file, dir := open("open", os.O_RDONLY), open("dir", os.O_RDONLY)
+			paths := map[string]string{}
+			for name := range c.readable {
+				paths[name] = fmt.Sprint("/proc/self/fd/", open(name, unix.O_PATH).Fd())
+			}
+
+			m.store.letGo()
+			now := m.store.Physical()
+			if c.idle {
+				now = hlc.Latest
+			}
+			pins := m.f.moments.pins(now, c.urgent)
+			m.store.sweep() // neither idle nor urgent: the pins must not grow back
+
+			buf := make([]byte, 10)
+			if n, err := file.Read(buf); string(buf[:n]) != "old" {
+				t.Errorf("the open file holds %q, %v", buf[:n], err)
+			}
+			if names, err := dir.Readdirnames(-1); fmt.Sprint(names) != "[sub]" {
+				t.Errorf("the open directory lists %v, %v", names, err)
+			}
+			for name, readable := range c.readable {
+				if got, err := os.ReadFile(paths[name]); !readable {
+					want(t, name, err, unix.ESTALE)
+				} else if string(got) != "old" {
+					t.Errorf("%s holds %q, %v", name, got, err)
+				}
+			}
+
+			var state carried
+			m.f.moments.carry(&state)
+			state, err := decodeCarried(state.encode())
+			must(t, err)
+			next := newMoments(m.store.Kept, m.store.Physical, m.store.Before)
+			next.adopt(&state)
+			if got := next.pins(m.store.Physical(), false); fmt.Sprint(got) != fmt.Sprint(pins) {
+				t.Errorf("pins after a reload are %v, want %v", got, pins)
+			}
+		})
+	}
+}
