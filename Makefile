@@ -70,16 +70,18 @@ test: ## all tests, below 10 minutes on 2 cores
 check: test lint race demo mutants ## everything that must pass before a commit; .ci/run adds faults, fuzz and lab
 
 unit: prepare ## tests of the packages, and the rules of the house
+	@scripts/prepare fuse programs
 	$(gotest) -timeout 5m $$(go list ./... | grep -v -e /tests/cluster -e /tests/faults -e /tests/posix -e /tests/sim)
 
 # The pure cores have nothing that could race.
 CONCURRENT := ./bench/... ./cmd/... ./control/... ./devcluster/... ./fabric/... ./fusefs/... ./index/... ./node/... ./nvm/... ./shards/... ./versionlog/...
 
 race: prepare-race ## tests of the packages with goroutines under the race detector
+	@scripts/prepare fuse programs
 	CGO_ENABLED=1 $(gotest) -race -short -timeout 15m $(CONCURRENT)
 
 cluster: build ## tests of real clusters with real mounts, and of nodes killed, stopped and cut off
-	@scripts/prepare fuse git net
+	@scripts/prepare fuse git net programs
 	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 9m ./tests/cluster/... ./tests/faults
 
 faults: build ## kill nodes under load CYCLES=50 times, check HISTORIES=50 of calls for linearizability

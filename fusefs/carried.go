@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"math"
+	"unique"
 
 	"dfs/errs"
 	"dfs/fields"
@@ -106,8 +107,13 @@ func (c *carried) encode() []byte {
 	b = appendAll(b, c.requests, fields.AppendBytes[[]byte])
 	b = fields.AppendUvarints(b, uint64(c.nextNode))
 	b = appendAll(b, c.nodes, func(b []byte, n carriedNode) []byte {
-		b = fields.AppendUvarints(b, uint64(n.sort), uint64(n.ino), uint64(n.at), uint64(n.door))
+		b = fields.AppendUvarints(b, uint64(n.sort), uint64(n.ino), uint64(n.at), uint64(n.parent))
 		b = fields.AppendBytes(b, n.name)
+		if n.sort == sortPast {
+			t := n.tree.Value()
+			b = fields.AppendUvarints(b, uint64(t.door), uint64(t.top))
+			b = fields.AppendBytes(fields.AppendBytes(b, t.route), t.snapshot)
+		}
 		b = fields.AppendUvarints(b, uint64(n.id), n.lookups, n.spot.parent)
 		b = fields.AppendBytes(b, n.spot.name)
 		b = fields.AppendUvarints(b, n.quota, uint64(n.size), n.losses.failures, uint64(n.losses.failed), n.losses.told)
@@ -194,8 +200,11 @@ func (d *carriedDecoder) inos() []ids.Ino {
 
 func (d *carriedDecoder) node() (n carriedNode) {
 	sort := d.Byte()
-	d.Require(sort <= byte(sortSnapshots))
-	n.nodeKey = nodeKey{sort: nodeSort(sort), ino: ids.Ino(d.Uvarint()), at: d.time(), door: ids.Ino(d.Uvarint()), name: d.name()}
+	d.Require(sort <= byte(sortAnchor))
+	n.nodeKey = nodeKey{sort: nodeSort(sort), ino: ids.Ino(d.Uvarint()), at: d.time(), parent: ids.Ino(d.Uvarint()), name: d.name()}
+	if n.sort == sortPast {
+		n.tree = unique.Make(pastTree{door: ids.Ino(d.Uvarint()), top: ids.Ino(d.Uvarint()), route: d.name(), snapshot: d.name()})
+	}
 	n.id, n.lookups = nodeID(d.Uvarint()), d.Uvarint()
 	n.spot = spot{d.Uvarint(), d.name()}
 	n.quota, n.size = d.Uvarint(), int64(d.Uvarint())

@@ -74,7 +74,7 @@ func (f *filesystem) Mknod(cancel <-chan struct{}, in *fuse.MknodIn, name string
 // Mkdir is mkdir(2).
 func (f *filesystem) Mkdir(cancel <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
 	if dir := f.nodes.find(in.NodeId); dir != nil && dir.sort == sortSnapshots {
-		return f.fail("mkdir", f.makeSnapshot(cancel, &in.InHeader, dir, name, out))
+		return f.fail("mkdir", f.makeSnapshot(cancel, in, dir, name, out))
 	}
 	return f.fail("mkdir", f.make(cancel, &in.InHeader, newDir(in, name), out))
 }
@@ -153,6 +153,9 @@ func (f *filesystem) remove(cancel <-chan struct{}, h *fuse.InHeader, name strin
 
 // Rename is renameat2(2).
 func (f *filesystem) Rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, newName string) fuse.Status {
+	if dir := f.nodes.find(in.NodeId); dir != nil && dir.sort == sortSnapshots && in.Newdir == in.NodeId {
+		return f.fail("rename", f.renameSnapshot(cancel, in, oldName, newName))
+	}
 	return f.fail("rename", f.rename(cancel, in, oldName, newName))
 }
 
@@ -268,11 +271,16 @@ func (f *filesystem) GetXAttr(cancel <-chan struct{}, h *fuse.InHeader, attr str
 	if !knownXattr(attr) {
 		return 0, f.fail("getxattr", errs.NotSupported)
 	}
-	if n.virtual() && attr != aclAccess {
+	if n.virtual() && attr != aclAccess || n.isSnapshotDir() && attr == aclAccess {
 		return 0, f.fail("getxattr", errs.NoAttribute)
 	}
 	ctx := f.caller(cancel, h)
 	defer ctx.end()
+	if strings.HasPrefix(attr, "user.") { // these take read permission, see xattr(7)
+		if err := f.viewer(ctx).authorize(n.nodeKey, namespace.MayRead); err != nil {
+			return 0, f.fail("getxattr", err)
+		}
+	}
 	r, err := f.through(ctx, n)
 	if err != nil {
 		return 0, f.fail("getxattr", err)
@@ -302,6 +310,9 @@ func (f *filesystem) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dest []
 	names, err := namespace.ListXattr(r, n.ino)
 	if err = f.kept(n, gone(n, err)); err != nil {
 		return 0, f.fail("listxattr", err)
+	}
+	if n.isSnapshotDir() {
+		names = slices.DeleteFunc(names, func(name string) bool { return name == aclAccess })
 	}
 	isTrusted := func(name string) bool { return strings.HasPrefix(name, "trusted.") }
 	if slices.ContainsFunc(names, isTrusted) && !administrates(h.Pid) {

@@ -30,6 +30,8 @@ type Config struct {
 	Cache time.Duration
 	// NoAtime leaves the times alone at which something is read.
 	NoAtime bool
+	// History says which users may use the names that lead into history.
+	History HistoryAccess
 	// Zone is that of times in names that have none; nil is the node's own.
 	Zone *time.Location
 	// Logger gets what went wrong; nil is slog.Default.

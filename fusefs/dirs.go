@@ -33,7 +33,7 @@ type lister func(after string, fn func(e dirEntry) bool)
 // who begins in the middle goes on where somebody has left off, and sees the same moment.
 type dirStream struct {
 	// open returns how to list the directory, as of a moment or, with 0, as it is now, and the moment that this is.
-	open   func(ctx context.Context, at hlc.Timestamp) (lister, hlc.Timestamp, error)
+	open   func(ctx *caller, at hlc.Timestamp) (lister, hlc.Timestamp, error)
 	n      *node
 	recent *recentDirs
 
@@ -61,6 +61,9 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
+	if err := f.viewer(ctx).authorize(n.nodeKey, namespace.MayRead); err != nil {
+		return f.fail("opendir", err)
+	}
 	f.nodes.open(n)
 	dots, err := f.dots(ctx, n)
 	if err != nil {
@@ -79,12 +82,12 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 }
 
 func (f *filesystem) newStream(n *node, flags uint32, dots [2]uint64) *dirStream {
-	return &dirStream{n: n, recent: &f.recentDirs, dots: dots, open: func(ctx context.Context, at hlc.Timestamp) (list lister, _ hlc.Timestamp, err error) {
+	return &dirStream{n: n, recent: &f.recentDirs, dots: dots, open: func(ctx *caller, at hlc.Timestamp) (list lister, _ hlc.Timestamp, err error) {
 		switch n.sort {
 		case sortHistory:
-			list, err = f.listHistory(ctx, n)
+			list, err = f.listHistory(f.viewer(ctx), n)
 		case sortTrail:
-			list, err = f.listTrail(ctx, n)
+			list, err = f.listTrail(f.viewer(ctx), n)
 		case sortSnapshots:
 			list, err = f.listSnapshots(ctx, n)
 		default:
@@ -121,8 +124,7 @@ func (f *filesystem) lister(ctx context.Context, n *node, flags uint32, at hlc.T
 		namespace.List(r, n.ino, after, func(name string, ino ids.Ino, t namespace.Type) bool {
 			key := nodeKey{ino: ino}
 			if n.sort == sortPast {
-				key = n.nodeKey
-				key.ino = ino
+				key = n.child(name, ino)
 			}
 			return fn(dirEntry{name: name, key: key, mode: t.Mode()})
 		})
@@ -158,13 +160,13 @@ func (f *filesystem) inoOf(key nodeKey) uint64 {
 	case sortLive:
 		return uint64(key.ino)
 	case sortPast:
-		return pastIno(key.ino, key.at)
+		return f.pastInoOf(key)
 	}
 	return virtualIno(key)
 }
 
 // rewind begins anew with the directory as it is now.
-func (d *dirStream) rewind(ctx context.Context) error {
+func (d *dirStream) rewind(ctx *caller) error {
 	list, at, err := d.open(ctx, 0)
 	if err != nil {
 		return err
@@ -174,7 +176,7 @@ func (d *dirStream) rewind(ctx context.Context) error {
 }
 
 // resume goes on where another Server of the mount has stopped.
-func (d *dirStream) resume(ctx context.Context) error {
+func (d *dirStream) resume(ctx *caller) error {
 	list, at, err := d.open(ctx, d.at)
 	if err != nil {
 		return err
@@ -186,7 +188,7 @@ func (d *dirStream) resume(ctx context.Context) error {
 // goOn takes the place of who has read the directory last, and reports whether that is known.
 func (d *dirStream) goOn() bool {
 	before := d.recent.of(d.n)
-	if before == nil {
+	if before == nil || d.n.virtual() { // listings of @history depend on the caller
 		return false
 	}
 	before.mu.Lock() // it has been read, so it waits for no other
@@ -272,7 +274,7 @@ func (d *dirStream) fill() bool {
 }
 
 // read calls add for the entries from an offset on until it returns false. after is the offset behind an entry.
-func (d *dirStream) read(ctx context.Context, off uint64, add func(e dirEntry, after uint64) bool) error {
+func (d *dirStream) read(ctx *caller, off uint64, add func(e dirEntry, after uint64) bool) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var err error
@@ -357,17 +359,7 @@ func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *f
 		if entry == nil {
 			return false
 		}
-		if after <= dotEntries {
-			return true
-		}
-		var err error
-		switch {
-		case e.key.sort == sortPast && h.n.sort != sortSnapshots:
-			err = f.pastEntry(ctx, e.key, entry)
-		case h.n.live() && f.cfg.Cache > 0:
-			err = f.liveEntry(ctx, h.n, e.name, in.Pid, entry)
-		}
-		if err != nil {
+		if after > dotEntries && h.n.live() && f.cfg.Cache > 0 && f.liveEntry(ctx, h.n, e.name, in.Pid, entry) != nil {
 			*entry = fuse.EntryOut{} // the lookup that follows will say why
 		}
 		return true

@@ -54,15 +54,15 @@
 // reading as of a moment whoever answers looks whether it still is: if not, the answer is ESTALE, and the kernel, which
 // keeps no name that leads into the past, looks it up again.
 //
-// The past has the permissions that it had then, and is entered with those that the directory has now. Its inode
-// numbers are hashes of inode and moment with the top bit set, the same on every node. The kernel may keep
-// everything else that it is told of the past.
+// The mount authorizes each access to history against the permissions of the time and the latest ones
+// (history_access.go, history_rules.go). Historical inode numbers are hashes with the top bit set,
+// the same on every node. docs/history.md describes the behaviour for users.
 //
 // A version in @history is the end of a run of writes through one handle. When one run of a file ends, so do the others on that
 // node, and on other nodes when they hear of it (closes.go): who goes on writing begins a new one. The first operation of a run
 // says so, and the history of the file's attributes keeps that (objects.Begin). A truncation by path is a run of its own. What only sets times, as
 // touch(1) does, makes no version. What had another name before begins with a version at the moment of the rename. A directory has a
-// version wherever its entries were left alone for a second. Of the time before everything is kept there is a version for each
+// version wherever its tree was left alone for a second. Of the time before everything is kept there is a version for each
 // state that a kept moment sees.
 //
 // # Invariants
@@ -102,9 +102,13 @@
 //	    What is appended in one call stays in its order, though the kernel sends it in pieces, all at once.
 //	U18  what a program appends past the page cache stays, though another changes the same page through a mapping here.
 //	U19  when another Server takes over the mount, programs there see a pause and nothing else.
+//	U20  history shows a caller only what the caller could reach at that time and has not been denied since.
+//	U21  a relative symbolic link in history never leads the kernel to the present or to another time.
+//	U22  before a directory was created, its history is that of the directory that had its path.
+//	U23  inode numbers repeat in successive snapshots of one name, and otherwise differ between timestamps.
 //
 // Locks: nodeTable.mu, handleTable.mu, handle.mu, writes.mu, dirStream.mu, loop.mu, pieces.mu, lockers.mu and those of lockTable,
-// promises, asking, reaper, forgetter, grants, leases, accesses, closes, moments and limiter. dirStream.mu is held while the Store is
+// promises, asking, reaper, forgetter, grants, leases, accesses, closes, moments, ruleTable, dirNames and limiter. dirStream.mu is held while the Store is
 // asked and may be held around nodeTable.mu, recentDirs.mu and accesses.mu; writes.mu may be held around handle.mu, and edge.mu around
 // whatever it takes to submit a write without waiting; no other two are held
 // together, and none while waiting for the Store or the kernel. Only asking.telling, accesses.sending, closes.sending, lockers.ending and gatherer.sending are held

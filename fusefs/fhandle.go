@@ -16,10 +16,10 @@ import (
 // gets the number of one that is gone. Those of the past are known as long as the mount is there and the kernel has them.
 
 // lookupSelf answers for ".": what is known by a number, or is a live inode with a name.
-func (f *filesystem) lookupSelf(ctx context.Context, id uint64, out *fuse.EntryOut) error {
+func (f *filesystem) lookupSelf(ctx *caller, id uint64, out *fuse.EntryOut) error {
 	n := f.nodes.find(id)
 	if n != nil && !n.live() {
-		return f.pastEntry(ctx, n.nodeKey, out)
+		return f.pastEntry(f.viewer(ctx), n.nodeKey, out)
 	}
 	r, err := f.now(ctx, ids.Namespace)
 	if err != nil {

@@ -40,6 +40,8 @@ type filesystem struct {
 	accesses   *accesses
 	closes     *closes
 	recentDirs recentDirs
+	dirNames   dirNames
+	rules      *ruleTable
 	quotas     quotas
 	gather     *gatherer
 
@@ -59,6 +61,7 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 		prune: func([]ids.Ino) {}, catchUp: func() {},
 	}
 	f.forget, f.grants = newForgetter(f, func(ids.Ino, int64) error { return nil }), newGrants(cfg.Store.Vouched)
+	f.rules = &ruleTable{store: cfg.Store, names: &f.dirNames}
 	f.reaper = newReaper(f)
 	f.locks = newLockTable(f)
 	f.accesses = newAccesses(f)
@@ -71,6 +74,9 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 // applied is called with each operation in order of delivery, by the engine: it must not block.
 func (f *filesystem) applied(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
 	f.present()
+	if sub == ids.Namespace {
+		f.rules.epoch.Add(1)
+	}
 	f.forget.applied(sub, origin, at, op)
 	if f.notifier != nil {
 		f.notifier.applied(sub, origin, op)

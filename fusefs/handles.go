@@ -208,3 +208,13 @@ func (t *handleTable) count() int {
 	defer t.mu.RUnlock()
 	return len(t.all)
 }
+
+// nodes returns the node of each open handle.
+func (t *handleTable) nodes() (all []*node) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for _, h := range t.all {
+		all = append(all, h.n)
+	}
+	return all
+}

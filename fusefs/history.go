@@ -4,8 +4,9 @@ import (
 	"bytes"
 	"context"
 	"hash/fnv"
+	"iter"
 	"slices"
-	"time"
+	"sort"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
@@ -28,7 +29,7 @@ func virtualIno(key nodeKey) uint64 {
 // virtualAttr fills the attributes of @history and what is below: who may read the directory may read it. Who may write to the root
 // may write to @snapshots.
 func (f *filesystem) virtualAttr(ctx context.Context, n *node, out *fuse.Attr) error {
-	r, err := f.now(ctx, ids.Namespace)
+	r, err := f.through(ctx, &node{nodeKey: nodeKey{ino: n.ino}})
 	if err != nil {
 		return err
 	}
@@ -43,159 +44,251 @@ func (f *filesystem) virtualAttr(ctx context.Context, n *node, out *fuse.Attr) e
 		Ino: virtualIno(n.nodeKey), Mode: dir.Mode, Nlink: 2, Owner: fuse.Owner{Uid: dir.UID, Gid: dir.GID},
 		Size: directorySize, Blocks: directorySize / 512, Blksize: blockSize,
 	}
+	if n.sort == sortAnchor {
+		out.Mode, out.Nlink, out.Size = namespace.Symlink.Mode()|0o777, 1, uint64(len(n.name))
+	}
 	out.Atime, out.Atimensec = split(dir.Atime)
 	out.Mtime, out.Mtimensec = split(dir.Mtime)
 	out.Ctime, out.Ctimensec = split(dir.Ctime)
 	return nil
 }
 
-// lookupTrail finds @history/NAME.
-func (f *filesystem) lookupTrail(ctx context.Context, dir *node, name string, out *fuse.EntryOut) error {
-	if len(f.tenures(f.store.Kept(), dir.ino, name)) == 0 {
-		return errs.NotFound
+// historyDirs returns the directories whose entries DIR/@history shows; see lineage.
+func (f *filesystem) historyDirs(v *viewer, kept retention.Kept, dir ids.Ino) ([]tenure, error) {
+	path, err := v.livePath(dir)
+	if err != nil {
+		return nil, err
 	}
-	return f.pastEntry(ctx, nodeKey{sort: sortTrail, ino: dir.ino, name: name}, out)
+	return f.lineage(kept, path), nil
 }
 
-// lookupVersion finds @history/NAME/TIME: NAME as it was at that time, whether or not it is a listed one. If that moment is not kept
-// any more, the first after it that is may see the same.
-func (f *filesystem) lookupVersion(ctx context.Context, trail *node, name string, out *fuse.EntryOut) error {
+// findVisible fails with errs.NotFound unless o allows one of the tenures at some timestamp.
+func findVisible(o *openings, tenures []tenure) error {
+	for _, t := range tenures {
+		if _, err := o.first(t.dir, t.since, t.until); kindOf(err) != errs.AccessDenied {
+			return err
+		}
+	}
+	return errs.NotFound
+}
+
+// lookupTrail looks up @history/NAME.
+func (f *filesystem) lookupTrail(v *viewer, dir *node, name string, out *fuse.EntryOut) error {
+	kept := f.store.Kept()
+	dirs, err := f.historyDirs(v, kept, dir.ino)
+	if err != nil {
+		return err
+	}
+	if err := findVisible(v.openings(v.search), f.tenuresIn(kept, dirs, name)); err != nil {
+		return err
+	}
+	return f.pastEntry(v, nodeKey{sort: sortTrail, ino: dir.ino, name: name}, out)
+}
+
+// lookupVersion looks up @history/NAME/TIME: NAME as it was at that time, whether or not that is a
+// listed version.
+func (f *filesystem) lookupVersion(v *viewer, trail *node, name string, out *fuse.EntryOut) error {
 	asked, err := parseVersionName(name)
 	if err != nil {
 		return err
 	}
 	kept := f.store.Kept()
-	at := kept.First(asked)
-	r, err := f.at(ctx, at)
-	if err != nil {
+	if _, err := f.at(v.ctx, kept.First(asked)); err != nil {
 		f.limited.warn("a name of the past leads nowhere", "name", name, "directory", trail.ino, "reason", err)
 		return err
 	}
-	ino, _, err := namespace.Lookup(r, trail.ino, trail.name)
+	dirs, err := f.historyDirs(v, kept, trail.ino)
 	if err != nil {
 		return err
 	}
-	if at != asked {
-		if r, err = f.pastOf(ctx, f.store.DataShard(ino), at); err != nil {
+	for _, t := range f.tenuresIn(kept, dirs, trail.name) {
+		if t.since > asked || asked >= t.until {
+			continue
+		}
+		at, err := v.openings(v.search).first(t.dir, asked, t.until)
+		if err == nil {
+			err = f.checkUnchanged(v.ctx, t, asked, at)
+		}
+		if kindOf(err) == errs.AccessDenied {
+			break
+		}
+		if err != nil {
 			return err
 		}
-		a, _ := objects.Stat(r, ino)
-		if a.Written > int64(asked) || !slices.ContainsFunc(f.tenures(kept, trail.ino, trail.name), func(t tenure) bool {
-			return t.since <= asked && at < t.until
-		}) {
-			return errs.New(errs.NotFound, "no kept moment sees what %q was at %v", trail.name, asked)
+		return f.pastEntry(v, versionKey(trail, version{asked, t}, at), out)
+	}
+	return errs.NotFound
+}
+
+// checkUnchanged fails with errs.NotFound unless t has the same contents at two timestamps. A
+// version whose own timestamp has expired, or is closed to the caller, is read at a later one.
+func (f *filesystem) checkUnchanged(ctx context.Context, t tenure, from, to hlc.Timestamp) error {
+	changed := false
+	switch {
+	case from == to:
+	case t.typ == namespace.Regular:
+		r, err := f.pastOf(ctx, f.store.DataShard(t.ino), to)
+		if err != nil {
+			return err
+		}
+		a, _ := objects.Stat(r, t.ino)
+		changed = a.Written > int64(from)
+	case t.typ == namespace.Directory:
+		t.since, t.until = from, to+1
+		changes, err := f.changesBelow(ctx, f.store.Kept(), t)
+		if err != nil {
+			return err
+		}
+		changed = len(changes) > 1
+	}
+	if changed {
+		return errs.NotFound
+	}
+	return nil
+}
+
+// versionKey returns the key of a version that is read at a timestamp.
+func versionKey(trail *node, ver version, at hlc.Timestamp) nodeKey {
+	route := historyName + "/" + trail.name + "/" + formatVersion(ver.at)
+	return pastTree{door: trail.ino, route: route, top: ver.ino}.key(at, ver.dir, trail.name)
+}
+
+// namesEver yields, in order, the names greater than after that the directories have or had.
+func (f *filesystem) namesEver(dirs []tenure, after string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for {
+			var names []string // a page from each source
+			for _, dir := range dirs {
+				end := len(names) + batchSize
+				namespace.List(f.store.Applied(ids.Namespace), dir.ino, after, func(name string, _ ids.Ino, _ namespace.Type) bool {
+					names = append(names, name)
+					return len(names) < end
+				})
+				end = len(names) + batchSize
+				from, to := append(namespace.DirentKey(dir.ino, after), 0), namespace.DirentKey(dir.ino+1, "")
+				f.store.HistoryKeys(ids.Namespace, from, to, func(key []byte) bool {
+					names = append(names, string(key[len(to):]))
+					return len(names) < end
+				})
+			}
+			slices.Sort(names)
+			names = slices.Compact(names)
+			for _, after = range names[:min(batchSize, len(names))] {
+				if !yield(after) {
+					return
+				}
+			}
+			if len(names) < batchSize {
+				return
+			}
 		}
 	}
-	return f.pastEntry(ctx, versionKey(trail, ino, at), out)
 }
 
-func versionKey(trail *node, ino ids.Ino, at hlc.Timestamp) nodeKey {
-	return nodeKey{sort: sortPast, ino: ino, at: at, door: trail.ino, name: historyName + "/" + trail.name}
-}
-
-// listHistory lists the names in @history: those that the directory has, and those that it had.
-func (f *filesystem) listHistory(ctx context.Context, n *node) (lister, error) {
-	r, err := f.now(ctx, ids.Namespace)
+// listHistory lists @history: the names that the caller could list at some retained timestamp.
+func (f *filesystem) listHistory(v *viewer, n *node) (lister, error) {
+	kept := f.store.Kept()
+	dirs, err := f.historyDirs(v, kept, n.ino)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := namespace.Stat(r, n.ino); err != nil {
-		return nil, err
-	}
-	line := func(name string) dirEntry {
-		return dirEntry{name: name, key: nodeKey{sort: sortTrail, ino: n.ino, name: name}, mode: namespace.Directory.Mode()}
-	}
-	kept := f.store.Kept()
-	return func(after string, fn func(e dirEntry) bool) {
-		// A page of each kind, merged: both are in the order of their names.
-		var names []string
-		namespace.List(r, n.ino, after, func(name string, _ ids.Ino, _ namespace.Type) bool {
-			names = append(names, name)
-			return len(names) < batchSize
-		})
-		live := len(names)
-		prefix := namespace.DirentKey(n.ino, "")
-		from, to := append(namespace.DirentKey(n.ino, after), 0), namespace.DirentKey(n.ino+1, "")
-		if after == "" {
-			from = prefix
-		}
-		f.store.HistoryKeys(ids.Namespace, from, to, func(key []byte) bool {
-			if name := string(key[len(prefix):]); len(f.tenures(kept, n.ino, name)) > 0 {
-				names = append(names, name)
-			}
-			return len(names) < live+batchSize
-		})
-		slices.Sort(names)
-		names = slices.Compact(names)
-		for _, name := range names[:min(batchSize, len(names))] {
-			if !fn(line(name)) {
-				return
-			}
-		}
-	}, nil
-}
-
-// listTrail lists the versions of a name.
-func (f *filesystem) listTrail(ctx context.Context, n *node) (lister, error) {
-	kept := f.store.Kept()
-	for _, t := range f.tenures(kept, n.ino, n.name) { // what was written, too, has to be here
-		if _, err := f.now(ctx, f.store.DataShard(t.ino)); err != nil {
+	o := v.openings(v.list)
+	var entries []dirEntry
+	for name := range f.namesEver(dirs, "") {
+		switch err := findVisible(o, f.tenuresIn(kept, dirs, name)); kindOf(err) {
+		case errs.OK:
+			entries = append(entries, dirEntry{name, nodeKey{sort: sortTrail, ino: n.ino, name: name}, namespace.Directory.Mode()})
+		case errs.NotFound, errs.Stale:
+		default:
 			return nil, err
 		}
 	}
-	versions := f.versions(kept, n.ino, n.name)
-	if len(versions) == 0 {
-		return nil, errs.NotFound
-	}
-	// Asking for the newest first makes the rest cheap: nothing has to be waited for or noted any more.
-	if _, err := f.pastOf(ctx, ids.Namespace, kept.First(versions[len(versions)-1].at)); err != nil {
+	return listSorted(entries), nil
+}
+
+// listTrail lists the versions of a name that the caller could reach.
+func (f *filesystem) listTrail(v *viewer, n *node) (lister, error) {
+	kept := f.store.Kept()
+	dirs, err := f.historyDirs(v, kept, n.ino)
+	if err != nil {
 		return nil, err
 	}
-	return func(after string, fn func(e dirEntry) bool) {
-		for _, v := range versions {
-			name := formatVersion(v.at)
-			if name > after && !fn(dirEntry{name: name, key: versionKey(n, v.ino, kept.First(v.at)), mode: v.typ.Mode()}) {
-				return
-			}
+	versions, err := f.versions(v.ctx, kept, f.tenuresIn(kept, dirs, n.name))
+	if err != nil {
+		return nil, err
+	}
+	o := v.openings(v.search)
+	var entries []dirEntry
+	until := hlc.Latest
+	for _, ver := range slices.Backward(versions) { // newest first, so only one timestamp is waited for
+		at, err := o.first(ver.dir, ver.at, min(until, ver.until))
+		if err == nil && at != kept.First(ver.at) {
+			err = f.checkUnchanged(v.ctx, ver.tenure, ver.at, at)
 		}
-	}, nil
+		switch kindOf(err) {
+		case errs.OK:
+			entries = append(entries, dirEntry{formatVersion(ver.at), versionKey(n, ver, at), ver.typ.Mode()})
+		case errs.AccessDenied, errs.NotFound, errs.Stale:
+		default:
+			return nil, err
+		}
+		until = ver.at
+	}
+	slices.Reverse(entries)
+	return listSorted(entries), nil
 }
 
-// version is a state of a name worth listing.
+// listSorted returns a lister for entries that are sorted by name.
+func listSorted(entries []dirEntry) lister {
+	return func(after string, fn func(e dirEntry) bool) {
+		i := sort.Search(len(entries), func(i int) bool { return entries[i].name > after })
+		for i < len(entries) && fn(entries[i]) {
+			i++
+		}
+	}
+}
+
+// version is a state of a name that @history lists.
 type version struct {
-	at  hlc.Timestamp
-	ino ids.Ino
-	typ namespace.Type
+	at hlc.Timestamp
+	tenure
 }
 
-// tenure is a time during which a name meant one inode: from since on, before until.
+// tenure is an interval [since, until) in which a name in dir meant one inode.
 type tenure struct {
-	ino          ids.Ino
+	dir, ino     ids.Ino
 	typ          namespace.Type
 	since, until hlc.Timestamp
 }
 
-// versions returns the versions of a name in a directory, oldest first, through all inodes that it meant. They are those
-// that a kept moment sees, so that every node lists the same, whichever has deleted what of the others.
-func (f *filesystem) versions(kept retention.Kept, dir ids.Ino, name string) []version {
+// versions returns the versions of a name, oldest first. Only retained timestamps count, so every
+// node lists the same versions however far its garbage collection has come.
+func (f *filesystem) versions(ctx context.Context, kept retention.Kept, tenures []tenure) ([]version, error) {
 	var all []version
-	for _, t := range f.tenures(kept, dir, name) {
+	for _, t := range tenures {
 		var found []hlc.Timestamp // newest first
 		switch t.typ {
 		case namespace.Regular:
+			if _, err := f.now(ctx, f.store.DataShard(t.ino)); err != nil {
+				return nil, err
+			}
 			found = f.fileVersions(kept, t)
 		case namespace.Directory:
-			found = f.dirVersions(kept, t)
+			changes, err := f.changesBelow(ctx, kept, t)
+			if err != nil {
+				return nil, err
+			}
+			found = changes.versions(kept, t.until)
 		}
 		if len(found) == 0 {
 			found = []hlc.Timestamp{t.since}
 		}
 		for _, at := range found {
-			all = append(all, version{at: at, ino: t.ino, typ: t.typ})
+			all = append(all, version{at, t})
 		}
 	}
 	slices.Reverse(all)
-	return all
+	return all, nil
 }
 
 // tenures returns what a name meant at kept moments, newest first. Each ends just after the last of them.
@@ -205,7 +298,7 @@ func (f *filesystem) tenures(kept retention.Kept, dir ids.Ino, name string) []te
 	f.store.History(ids.Namespace, namespace.DirentKey(dir, name), func(since hlc.Timestamp, value []byte, deleted bool) bool {
 		if last, ok := kept.Resolve(until - 1); ok && last >= since && !deleted {
 			if ino, typ, err := namespace.DecodeDirent(value); err == nil {
-				all = append(all, tenure{ino: ino, typ: typ, since: since, until: last + 1})
+				all = append(all, tenure{dir: dir, ino: ino, typ: typ, since: since, until: last + 1})
 			}
 		}
 		until = since
@@ -318,35 +411,4 @@ func (r *runs) end() {
 		r.found = append(r.found, r.at)
 	}
 	r.at, r.written = 0, false
-}
-
-// dirPause separates versions of a directory: changes in quicker succession count as one.
-const dirPause = time.Second
-
-// dirVersions returns the moments at which entries of a directory had changed and then did not for a while.
-func (f *filesystem) dirVersions(kept retention.Kept, t tenure) []hlc.Timestamp {
-	var found []hlc.Timestamp
-	newer, until := hlc.Latest, t.until
-	f.store.History(ids.Namespace, namespace.InodeKey(t.ino), func(since hlc.Timestamp, value []byte, deleted bool) bool {
-		ends := until
-		until = min(until, since)
-		if since >= t.until || deleted {
-			return true
-		}
-		since = max(since, t.since)
-		if since <= kept.From {
-			if kept.Any(since, ends) {
-				found = append(found, since)
-			}
-			return since > t.since
-		}
-		if inode, err := namespace.DecodeInode(value); since == t.since || err == nil && inode.Mtime == int64(since) {
-			if newer-since >= hlc.Timestamp(dirPause) {
-				found = append(found, since)
-			}
-			newer = since
-		}
-		return since > t.since
-	})
-	return found
 }

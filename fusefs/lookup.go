@@ -36,16 +36,16 @@ func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 	}
 	switch parent.sort {
 	case sortPast:
-		return f.lookupPast(ctx, parent, name, out)
+		return f.lookupPast(f.viewer(ctx), parent, name, out)
 	case sortHistory:
-		return f.lookupTrail(ctx, parent, name, out)
+		return f.lookupTrail(f.viewer(ctx), parent, name, out)
 	case sortTrail:
-		return f.lookupVersion(ctx, parent, name, out)
+		return f.lookupVersion(f.viewer(ctx), parent, name, out)
 	case sortSnapshots:
-		return f.lookupSnapshot(ctx, parent, name, out)
+		return f.lookupSnapshot(f.viewer(ctx), parent, name, out)
 	}
 	if reserved(name) {
-		if done, err := f.lookupDoor(ctx, h, parent, name, out); done {
+		if done, err := f.lookupDoor(ctx, parent, name, out); done {
 			return err
 		}
 	}
@@ -53,7 +53,7 @@ func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 	if errs.KindOf(err) != errs.NotFound {
 		return err
 	}
-	if done, err := f.lookupDoor(ctx, h, parent, name, out); done {
+	if done, err := f.lookupDoor(ctx, parent, name, out); done {
 		return err
 	}
 	if f.cfg.Cache > 0 {
@@ -132,25 +132,6 @@ func (f *filesystem) grantOpen(n *node, inode *namespace.Inode, attr *fuse.Attr,
 	return f.grants.giveFile(n, entry{}, before)
 }
 
-// lookupPast finds a name in a directory of the past.
-func (f *filesystem) lookupPast(ctx context.Context, parent *node, name string, out *fuse.EntryOut) error {
-	r, err := f.names(ctx, parent)
-	if err != nil {
-		return err
-	}
-	ino, _, err := namespace.Lookup(r, parent.ino, name)
-	if errs.KindOf(err) == errs.NotFound {
-		out.SetEntryTimeout(pastValid) // NodeId 0: there is no such name, and never will be
-		return f.kept(parent, nil)
-	}
-	if err != nil {
-		return err
-	}
-	key := parent.nodeKey
-	key.ino = ino
-	return f.pastEntry(ctx, key, out)
-}
-
 // entryOf fills the reply for a live inode whose record is at hand, and counts the kernel's reference.
 func (f *filesystem) entryOf(ctx context.Context, ino ids.Ino, inode *namespace.Inode, at spot, out *fuse.EntryOut) error {
 	return f.referred(ctx, f.nodes.refLive(ino, inode.IsDir(), at), inode, out)
@@ -186,21 +167,6 @@ func (f *filesystem) identify(n *node, inode *namespace.Inode, out *fuse.EntryOu
 	out.SetEntryTimeout(f.cfg.Cache)
 }
 
-// pastEntry fills the reply for a node of the past, and counts the kernel's reference.
-func (f *filesystem) pastEntry(ctx context.Context, key nodeKey, out *fuse.EntryOut) error {
-	n := f.nodes.ref(key)
-	if _, err := f.attr(ctx, n, &out.Attr); err != nil {
-		f.nodes.forget(uint64(n.id), 1)
-		return err
-	}
-	out.NodeId, out.Generation = uint64(n.id), f.generation()
-	if n.sort == sortPast {
-		out.SetEntryTimeout(pastValid)
-		out.SetAttrTimeout(pastValid)
-	}
-	return nil
-}
-
 // Forget takes back references of the kernel.
 func (f *filesystem) Forget(id, count uint64) {
 	if ino, gone := f.nodes.forget(id, count); gone {
@@ -216,12 +182,14 @@ func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fu
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	if n.sort == sortPast {
-		out.SetTimeout(pastValid)
-	}
 	before := f.grants.ask()
 	inode, err := f.attr(ctx, n, &out.Attr)
-	if err != nil || !n.live() {
+	if err != nil {
+		return f.fail("getattr", err)
+	}
+	if !n.live() {
+		valid, err := f.authorizeStat(ctx, n, &out.Attr)
+		out.SetTimeout(valid)
 		return f.fail("getattr", err)
 	}
 	switch {
@@ -253,6 +221,7 @@ func (f *filesystem) attr(ctx context.Context, n *node, out *fuse.Attr) (inode n
 	if err != nil {
 		return inode, f.kept(n, gone(n, err))
 	}
+	f.applySnapshotAttr(n, &inode)
 	return inode, f.kept(n, f.fillAttr(ctx, n, &inode, out, true))
 }
 
@@ -306,7 +275,7 @@ func (f *filesystem) show(n *node, inode *namespace.Inode, a objects.Attr, out *
 		Rdev: inode.Rdev, Blksize: blockSize,
 	}
 	if n.sort == sortPast {
-		out.Ino = pastIno(n.ino, n.at)
+		out.Ino = f.pastInoOf(n.nodeKey)
 	}
 	switch inode.Type() {
 	case namespace.Regular:
@@ -350,6 +319,9 @@ func (f *filesystem) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte,
 	if err != nil {
 		return nil, f.fail("readlink", err)
 	}
+	if n.sort == sortAnchor {
+		return []byte(n.name), fuse.OK
+	}
 	ctx := f.caller(cancel, h)
 	defer ctx.end()
 	r, err := f.names(ctx, n)
@@ -362,6 +334,10 @@ func (f *filesystem) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte,
 	}
 	if inode.Type() != namespace.Symlink {
 		return nil, fuse.EINVAL
+	}
+	if n.sort == sortPast {
+		target, err := f.viewer(ctx).linkTarget(n, r, inode.Target)
+		return []byte(target), f.fail("readlink", err)
 	}
 	f.accesses.readInode(n, 0, &inode)
 	return []byte(inode.Target), fuse.OK

@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"fmt"
 	"strings"
 	"time"
 
@@ -33,6 +34,8 @@ type pastName struct {
 	base string // the name before "@t=", or "" if the directory itself is meant
 	text string // after "@t="
 	spec Spec
+	// anchored says that the name came from anchorName, and means exactly spec.At.
+	anchored bool
 }
 
 // parsePastName takes a name that may ask for the past. asks is false for ordinary names; err says why a name
@@ -55,9 +58,25 @@ func parsePastName(name string, zone *time.Location) (p pastName, asks bool, err
 	if strings.HasPrefix(name[i:], versionPrefix) {
 		p.text = "v=" + p.text
 	}
+	if span, seconds, ok := strings.Cut(p.text, anchorMark); ok && strings.HasPrefix(span, "-") {
+		if s, err := ParseSpec(seconds, zone); err == nil && unixSpec(s.At) == seconds {
+			p.spec, p.anchored = s, true
+			return p, true, nil
+		}
+	}
 	p.spec, err = ParseSpec(p.text, zone)
 	return p, true, err
 }
+
+// anchorMark separates a relative name from the timestamp that it is anchored to.
+const anchorMark = "="
+
+// anchorName fixes a relative name at a timestamp, as in @t=-2m=1795342927.250000000. It has no
+// colon, which rsync, make and $PATH would treat as a separator.
+func anchorName(name string, at hlc.Timestamp) string { return name + anchorMark + unixSpec(at) }
+
+// unixSpec returns the SPEC of a timestamp in Unix seconds.
+func unixSpec(at hlc.Timestamp) string { return fmt.Sprintf("%d.%09d", at/1e9, at%1e9) }
 
 // formatVersion returns the name of a version in @history.
 func formatVersion(at hlc.Timestamp) string { return at.Time().Format(versionLayout) }

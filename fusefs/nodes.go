@@ -4,6 +4,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"unique"
 
 	"dfs/hlc"
 	"dfs/ids"
@@ -37,19 +38,17 @@ const (
 	sortHistory                   // DIR/@history
 	sortTrail                     // DIR/@history/NAME
 	sortSnapshots                 // @snapshots in the root
+	sortAnchor                    // a symbolic link from a relative time to its anchorName
 )
 
 // nodeKey says what a node is. Two lookups that come to the same key are the same node.
-//
-// A directory must not be reachable by two paths, or the kernel would move it from one to the other and ".."
-// would lead astray. So a node of the past also remembers the door it was entered by: the live directory, and
-// the name there if it was not the directory itself that was asked for. st_ino does not depend on the door.
 type nodeKey struct {
-	sort nodeSort
-	ino  ids.Ino       // of a virtual directory: the one that it is in
-	at   hlc.Timestamp // sortPast
-	door ids.Ino       // sortPast
-	name string        // sortPast: the name in the door; sortTrail: NAME
+	sort   nodeSort
+	ino    ids.Ino                 // of a virtual node: the directory that it is in
+	at     hlc.Timestamp           // sortPast
+	tree   unique.Handle[pastTree] // sortPast
+	parent ids.Ino                 // sortPast: the directory that held it at that time; 0 for the root
+	name   string                  // sortPast: its name there, "" for DIR/@t=T; sortTrail: NAME; sortAnchor: the target
 }
 
 // node is something that the kernel knows by number.
@@ -102,7 +101,7 @@ func (n *node) use() *used {
 	return n.usage.Load()
 }
 
-// virtual says whether the node is a directory that exists only as a name.
+// virtual says whether the node exists only as a name.
 func (n *node) virtual() bool { return n.sort > sortPast }
 
 // live says whether the node is an inode now, so that it can be changed.
@@ -178,6 +177,13 @@ func (t *nodeTable) ref(key nodeKey) *node {
 	}
 	n.lookups++
 	return n
+}
+
+// has reports whether there is a node with this key.
+func (t *nodeTable) has(key nodeKey) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.get(key) != nil
 }
 
 // refLive is ref for a live inode that is found at a place.
@@ -431,10 +437,10 @@ func (t *nodeTable) counts() (live, past int) {
 	return len(t.live), len(t.byKey)
 }
 
-// pastIno is the st_ino of an inode as of a moment: the same on every node and after every restart, and never
-// that of a live one. The mixing is that of splitmix64.
-func pastIno(ino ids.Ino, at hlc.Timestamp) uint64 {
-	return mix(mix(uint64(ino))^uint64(at)) | pastBit
+// pastIno derives a historical st_ino. It is the same on every node and after every restart, and
+// never that of a live inode. The mixing function is that of splitmix64.
+func pastIno(ino ids.Ino, salt uint64) uint64 {
+	return mix(mix(uint64(ino))^salt) | pastBit
 }
 
 func mix(x uint64) uint64 {

@@ -143,17 +143,27 @@ func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Ope
 	if err != nil {
 		return f.fail("open", err)
 	}
-	if !n.live() {
-		return f.fail("open", f.openPast(n, in, out))
-	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
+	if !n.live() {
+		return f.fail("open", f.openPast(ctx, n, in, out))
+	}
 	return f.fail("open", f.open(ctx, n, in, out))
 }
 
-func (f *filesystem) openPast(n *node, in *fuse.OpenIn, out *fuse.OpenOut) error {
+// openExec is the kernel's __FMODE_EXEC: the file is opened by execve(2).
+const openExec = 0x20
+
+func (f *filesystem) openPast(ctx *caller, n *node, in *fuse.OpenIn, out *fuse.OpenOut) error {
 	if writing(in.Flags) || in.Flags&syscall.O_TRUNC != 0 {
 		return errs.New(errs.ReadOnly, "the past cannot be changed")
+	}
+	want := namespace.MayRead
+	if in.Flags&openExec != 0 {
+		want = namespace.MayExecute
+	}
+	if err := f.viewer(ctx).authorize(n.nodeKey, want); err != nil {
+		return err
 	}
 	if err := f.moments.opened(n, false); err != nil {
 		return err

@@ -1,40 +1,88 @@
 package fusefs
 
 import (
-	"context"
+	"fmt"
+	"hash/fnv"
+	"os"
+	"strings"
+	"time"
+	"unique"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/errs"
 	"dfs/hlc"
 	"dfs/ids"
+	"dfs/index"
 	"dfs/namespace"
 )
 
-// lookupDoor finds a name that leads into the past. done is false for other names. What cannot be answered does
-// not exist; the log says why.
-func (f *filesystem) lookupDoor(ctx context.Context, h *fuse.InHeader, parent *node, name string, out *fuse.EntryOut) (done bool, err error) {
+// pastTree says how a historical tree was entered. Each route gets its own nodes: the kernel allows
+// one path per directory, and would otherwise move a working directory from route to route.
+type pastTree struct {
+	door     ids.Ino // the live directory
+	route    string  // the path from door to top: "@t=T", "NAME@t=T", "@history/NAME/T" or "@snapshots/NAME"
+	top      ids.Ino
+	snapshot string // the snapshot that route names, if any
+}
+
+func (t pastTree) inSnapshots() bool { return strings.HasPrefix(t.route, snapshotsName+"/") }
+
+// key returns the key of the tree's top, which was called name in the directory parent.
+func (t pastTree) key(at hlc.Timestamp, parent ids.Ino, name string) nodeKey {
+	return nodeKey{sort: sortPast, ino: t.top, at: at, tree: unique.Make(t), parent: parent, name: name}
+}
+
+// child returns the key of an entry of a historical directory.
+func (k nodeKey) child(name string, ino ids.Ino) nodeKey {
+	k.ino, k.parent, k.name = ino, k.ino, name
+	return k
+}
+
+// pastInoOf returns the st_ino of a historical node (U23). In a snapshot it derives from the name,
+// so that backup tools recognize files in tonight's "backup" from last night's. A tree that is still
+// in use when another snapshot takes its name reverts to numbers derived from its timestamp.
+func (f *filesystem) pastInoOf(key nodeKey) uint64 {
+	if name := key.tree.Value().snapshot; name != "" {
+		if at, err := namespace.FindSnapshot(f.store.Applied(ids.Namespace), name); err != nil || at == key.at {
+			h := fnv.New64a()
+			h.Write([]byte(name))
+			return pastIno(key.ino, h.Sum64())
+		}
+	}
+	return pastIno(key.ino, uint64(key.at))
+}
+
+// lookupDoor looks up a name that leads from a live directory into history. done is false for other
+// names. A name that cannot be resolved does not exist, and the log says why.
+func (f *filesystem) lookupDoor(ctx *caller, parent *node, name string, out *fuse.EntryOut) (done bool, err error) {
+	p, asks, err := parsePastName(name, f.cfg.Zone)
+	if f.cfg.History == HistoryOff || !asks && !reserved(name) {
+		return false, nil
+	}
+	v := f.viewer(ctx)
 	switch {
+	case !reserved(name) && v.admit() != nil:
+		return true, errs.NotFound // an ordinary name, which the caller may create
 	case name == historyName:
-		return true, f.pastEntry(ctx, nodeKey{sort: sortHistory, ino: parent.ino}, out)
+		return true, f.pastEntry(v, nodeKey{sort: sortHistory, ino: parent.ino}, out)
 	case name == snapshotsName && parent.ino == ids.RootIno:
-		return true, f.pastEntry(ctx, nodeKey{sort: sortSnapshots, ino: parent.ino}, out)
+		return true, f.pastEntry(v, nodeKey{sort: sortSnapshots, ino: parent.ino}, out)
 	case name == snapshotsName:
 		return true, errs.NotFound
 	}
-	p, asks, err := parsePastName(name, f.cfg.Zone)
-	if !asks {
-		return false, nil
-	}
+	tree := pastTree{door: parent.ino, route: name}
 	if err != nil || f.hasSnapshot(p.text) {
 		if at, unknown := f.snapshot(ctx, p.text); kindOf(unknown) != errs.NotFound {
-			p.spec, err = Spec{At: at}, unknown
+			p.spec, p.anchored, tree.snapshot, err = Spec{At: at}, false, p.text, unknown
 		}
 	}
 	if err == nil {
-		err = f.enter(ctx, h, parent, name, p, out)
+		err = f.enter(v, parent, tree, p, out)
 	}
-	if k := kindOf(err); k != errs.OK && k != errs.Interrupted {
+	switch k := kindOf(err); k {
+	case errs.OK, errs.Interrupted, errs.AccessDenied, errs.ReadOnly:
+	default:
 		f.limited.warn("a name of the past leads nowhere", "name", name, "directory", parent.ino, "reason", err)
 		if k != errs.IO && k != errs.Corrupt && k != errs.Unavailable {
 			err = errs.NotFound
@@ -43,45 +91,175 @@ func (f *filesystem) lookupDoor(ctx context.Context, h *fuse.InHeader, parent *n
 	return true, err
 }
 
-// enter answers the lookup of a name of the past whose SPEC was understood.
-func (f *filesystem) enter(ctx context.Context, h *fuse.InHeader, parent *node, name string, p pastName, out *fuse.EntryOut) error {
-	at, err := f.moment(h, parent, name, p.spec)
+// enter answers the lookup of a historical name whose SPEC is valid.
+func (f *filesystem) enter(v *viewer, parent *node, tree pastTree, p pastName, out *fuse.EntryOut) error {
+	at, err := f.moment(v, parent, tree, p)
 	if err != nil {
 		return err
 	}
-	r, err := f.at(ctx, at)
-	if err != nil {
-		return err
+	key, err := f.treeTop(v, tree, p.base, at)
+	if err == nil && p.spec.Relative() && readIntent(v.ctx.thread).entersDirectory() {
+		// The name will mean a later timestamp to the next process, and the kernel would then detach
+		// this caller's working directory. Redirect the caller to a name that never changes.
+		key = nodeKey{sort: sortAnchor, ino: parent.ino, name: anchorName(tree.route, at)}
 	}
-	if _, err := namespace.Stat(r, parent.ino); err != nil {
-		return errs.Wrap(kindOf(err), err, "the directory did not exist at %v", at)
+	if err == nil {
+		err = f.pastEntry(v, key, out)
 	}
-	ino := parent.ino
-	if p.base != "" {
-		if ino, _, err = namespace.Lookup(r, parent.ino, p.base); err != nil {
-			return errs.Wrap(kindOf(err), err, "%q did not exist at %v", p.base, at)
-		}
-	}
-	err = f.pastEntry(ctx, nodeKey{sort: sortPast, ino: ino, at: at, door: parent.ino, name: p.base}, out)
-	out.SetEntryTimeout(0) // the same name means something else later: time passes, and moments are let go
+	out.SetEntryTimeout(0) // the same name means another timestamp later
 	return err
 }
 
-// moment returns the kept moment that a SPEC leads to.
-func (f *filesystem) moment(h *fuse.InHeader, parent *node, name string, s Spec) (at hlc.Timestamp, err error) {
-	now, asked := f.store.Physical(), s.At
+// treeTop returns the key of tree.door at a timestamp or, if base is not empty, of that entry.
+func (f *filesystem) treeTop(v *viewer, tree pastTree, base string, at hlc.Timestamp) (nodeKey, error) {
+	r, err := f.at(v.ctx, at)
+	if err != nil {
+		return nodeKey{}, err
+	}
+	dir, err := v.dirThen(r, tree.door)
+	if err != nil {
+		return nodeKey{}, errs.Wrap(kindOf(err), err, "the directory did not exist at %v", at)
+	}
+	if base == "" {
+		tree.top = dir
+		return tree.key(at, parentOf(r, dir), ""), nil
+	}
+	if base == "." || base == ".." { // not entries: ".." would lead out of a bind mount
+		return nodeKey{}, errs.NotFound
+	}
+	if tree.top, _, err = namespace.Lookup(r, dir, base); err != nil {
+		if denied := v.search(dir, at); denied != nil {
+			return nodeKey{}, denied
+		}
+		return nodeKey{}, errs.Wrap(kindOf(err), err, "%q did not exist at %v", base, at)
+	}
+	return tree.key(at, dir, base), nil
+}
+
+// dirThen returns what a live directory was in the historical state r.
+func (v *viewer) dirThen(r index.Reader, dir ids.Ino) (ids.Ino, error) {
+	if _, err := namespace.Stat(r, dir); err == nil {
+		return dir, nil
+	}
+	path, err := v.livePath(dir)
+	if err != nil {
+		return 0, err
+	}
+	return dirThen(r, path)
+}
+
+// moment returns the retained timestamp that a name leads the caller to.
+func (f *filesystem) moment(v *viewer, parent *node, tree pastTree, p pastName) (at hlc.Timestamp, err error) {
+	now, asked := f.store.Physical(), p.spec.At
 	switch {
-	case s.Version != 0:
-		if asked, err = f.store.TimeOf(s.Version); err != nil {
+	case p.spec.Version != 0:
+		if asked, err = f.store.TimeOf(p.spec.Version); err != nil {
 			return 0, err
 		}
-	case s.Relative():
-		asked = now - hlc.Timestamp(s.Back)
+	case p.anchored && !f.store.Kept().Has(asked):
+		return asked, nil // never an earlier timestamp; the lookup fails unless this one is pinned
+	case p.spec.Relative():
+		if at, ok := f.workingMoment(v, tree, p.base); ok {
+			return at, nil
+		}
+		asked = now - hlc.Timestamp(p.spec.Back)
 	}
-	key := momentKey{process: process(h.Pid), dir: parent.id, name: name}
-	at, ok := f.moments.resolve(key, now, asked, s.Relative())
+	key := momentKey{process: process(v.ctx.thread), dir: parent.id, name: tree.route}
+	at, ok := f.moments.resolve(key, now, asked, p.spec.Relative())
 	if !ok {
 		return 0, errs.New(errs.BeforeBeginning, "nothing that old is kept: see dfs retention")
 	}
 	return at, nil
+}
+
+// workingMoment returns the timestamp of the caller's working directory if that was entered through
+// the same relative name. Shells resolve $PWD again for every cd, and it must stay the same place.
+func (f *filesystem) workingMoment(v *viewer, tree pastTree, base string) (hlc.Timestamp, bool) {
+	cwd, _ := os.Readlink(fmt.Sprintf("/proc/%d/cwd", v.ctx.thread))
+	_, rest, ok := strings.Cut(cwd, "/"+tree.route+anchorMark)
+	if !ok {
+		return 0, false
+	}
+	seconds, _, _ := strings.Cut(rest, "/")
+	s, err := ParseSpec(seconds, f.cfg.Zone)
+	if err != nil {
+		return 0, false
+	}
+	tree.route = anchorName(tree.route, s.At)
+	key, err := f.treeTop(v, tree, base, s.At)
+	return s.At, err == nil && f.nodes.has(key) && f.moments.has(key.at, key.ino)
+}
+
+// lookupPast looks up a name in a historical directory.
+func (f *filesystem) lookupPast(v *viewer, parent *node, name string, out *fuse.EntryOut) error {
+	r, err := f.names(v.ctx, parent)
+	if err != nil {
+		return err
+	}
+	ino, _, err := namespace.Lookup(r, parent.ino, name)
+	if err == nil {
+		return f.pastEntry(v, parent.child(name, ino), out)
+	}
+	if denied := v.authorize(parent.child(name, 0), 0); denied != nil {
+		err = denied
+	}
+	return f.kept(parent, err)
+}
+
+// pastEntry authorizes the lookup of a node that is not live, fills the reply, and counts the
+// kernel's reference.
+func (f *filesystem) pastEntry(v *viewer, key nodeKey, out *fuse.EntryOut) error {
+	known := f.nodes.has(key)
+	n := f.nodes.ref(key)
+	_, err := f.attr(v.ctx, n, &out.Attr)
+	dir := out.IsDir()
+	// Refusing a directory that the kernel has would detach it for every process. The caller is
+	// refused by the GETATTR that follows.
+	if err == nil && !(known && dir) {
+		err = v.authorize(key, 0)
+	}
+	if err == nil && !dir && !out.IsSymlink() {
+		err = v.answerAccess(key, false)
+	}
+	if err != nil {
+		f.nodes.forget(uint64(n.id), 1)
+		return err
+	}
+	out.NodeId, out.Generation = uint64(n.id), f.generation()
+	if n.sort != sortPast {
+		return nil
+	}
+	if t := key.tree.Value(); !known && t.snapshot != "" && key.ino == t.top {
+		f.renumberOpenFiles(t.snapshot, key.at)
+	}
+	if dir {
+		out.SetEntryTimeout(pastValid)
+	} else {
+		out.SetAttrTimeout(pastValid)
+	}
+	return nil
+}
+
+// renumberOpenFiles makes the kernel fetch the st_ino of files that are still open in earlier
+// snapshots with this name; see pastInoOf.
+func (f *filesystem) renumberOpenFiles(snapshot string, at hlc.Timestamp) {
+	for _, n := range f.handles.nodes() {
+		if n.sort == sortPast && n.at != at && n.tree.Value().snapshot == snapshot {
+			f.grants.tell(n.id)
+		}
+	}
+}
+
+// authorizeStat authorizes GETATTR and STATX of a node that is not live, and returns how long the
+// kernel may cache the reply. Files were authorized when they were looked up.
+func (f *filesystem) authorizeStat(ctx *caller, n *node, attr *fuse.Attr) (valid time.Duration, err error) {
+	if !attr.IsDir() {
+		return pastValid, nil
+	}
+	v := f.viewer(ctx)
+	// An open directory can outlive the history of its ancestors.
+	if err := v.authorize(n.nodeKey, 0); err != nil && kindOf(err) != errs.Stale {
+		return 0, err
+	}
+	return 0, v.answerAccess(n.nodeKey, true)
 }

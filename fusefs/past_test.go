@@ -168,7 +168,7 @@ func TestPastThatIsNot(t *testing.T) {
 	must(t, os.Mkdir(filepath.Join(m.dir, "young"), 0o755))
 	for name, reason := range map[string]string{
 		"@t=soon":                  "is no time",
-		"@t=2999-01-01":            "out of the range",
+		"@t=2999-01-01":            "outside the years",
 		"@t=2200-01-01":            "has not come yet",
 		"@t=2001-01-01":            "the filesystem began at",
 		"@v=9.9":                   "no version 9.9",
@@ -501,30 +501,12 @@ func TestWriteWhileFirstMayFail(t *testing.T) {
 	}
 }
 
-// Who may not read a directory may not read its history either.
-func TestPastPermissions(t *testing.T) {
-	m := mount(t)
-	m.sh(t, "mkdir -m 700 private; echo secret >private/f; chmod 644 private/f; mkdir public; echo x >public/f; chmod 600 public/f")
-	closed := m.moment()
-	m.sh(t, "chmod 644 public/f; chmod 755 private")
-	opened := m.moment()
-	m.sh(t, "chmod 700 private")
-	nobody := func(script string) string {
-		return m.sh(t, "setpriv --reuid 65534 --regid 65534 --clear-groups sh -c '("+script+") 2>&1' || true")
-	}
-	for script, want := range map[string]string{
-		"cat private/@t=" + opened + "/f": "Permission denied", // may not pass the door now
-		"cat @t=" + closed + "/private/f": "Permission denied", // could not then
-		"cat @t=" + opened + "/private/f": "secret",            // could then
-		"cat public/@t=" + closed + "/f":  "Permission denied",
-		"cat public/f@t=" + opened:        "x",
-		"ls private/@history":             "Permission denied",
-		"ls public/@history/f | wc -l":    "1",
-	} {
-		if got := nobody(script); !strings.Contains(got, want) {
-			t.Errorf("%s: %q, want %q", script, got, want)
-		}
-	}
+func versionsInRoot(t testing.TB, f *filesystem, name string) []version {
+	t.Helper()
+	kept := f.store.Kept()
+	all, err := f.versions(t.Context(), kept, f.tenures(kept, ids.RootIno, name))
+	must(t, err)
+	return all
 }
 
 // The namespace state machine must keep the past for names to be found there.
@@ -564,7 +546,7 @@ func testVersionsOfRename(t *testing.T, marks bool) {
 	moved := s.must(ids.Namespace, namespace.Rename{OldParent: ids.RootIno, OldName: "b", NewParent: ids.RootIno, NewName: "a"}.Encode())
 	want = append(want, moved.Timestamp, put(b, "6", true), put(b, "7", true))
 	f := newFilesystem(t.Context(), Config{Store: s}.withDefaults())
-	got := f.versions(s.Kept(), ids.RootIno, "a")
+	got := versionsInRoot(t, f, "a")
 	if len(got) != len(want) {
 		t.Fatalf("U8: %d versions, want %d: %v", len(got), len(want), got)
 	}

@@ -301,13 +301,15 @@ func TestHistoryWaitsForWrites(t *testing.T) {
 	trail := w.f.nodes.ref(nodeKey{sort: sortTrail, ino: ids.RootIno, name: "f"})
 	over, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := w.f.listTrail(over, trail); err != nil {
+	dead := &fuse.InHeader{Caller: fuse.Caller{Pid: 1 << 30}} // waits for nothing
+	v := w.f.viewer(w.f.caller(over.Done(), dead))
+	if _, err := w.f.listTrail(v, trail); err != nil {
 		t.Fatal(err)
 	}
 	w.store.hold(true)
 	defer w.store.hold(false)
 	w.store.submit(fakeSelf+1, w.store.DataShard(n.ino), objects.Write{Ino: n.ino}.Encode(), []byte("new"))
-	if _, err := w.f.listTrail(over, trail); errs.KindOf(err) != errs.Interrupted {
+	if _, err := w.f.listTrail(v, trail); errs.KindOf(err) != errs.Interrupted {
 		t.Errorf("U2: the versions are listed without the last one: %v", err)
 	}
 }

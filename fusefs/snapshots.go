@@ -30,18 +30,37 @@ func (f *filesystem) snapshot(ctx context.Context, name string) (hlc.Timestamp, 
 }
 
 // lookupSnapshot finds @snapshots/NAME: the root as of then.
-func (f *filesystem) lookupSnapshot(ctx context.Context, dir *node, name string, out *fuse.EntryOut) error {
-	at, err := f.snapshot(ctx, name)
+func (f *filesystem) lookupSnapshot(v *viewer, dir *node, name string, out *fuse.EntryOut) error {
+	at, err := f.snapshot(v.ctx, name)
 	if err != nil {
 		return err
 	}
-	err = f.pastEntry(ctx, snapshotKey(dir, name, at), out)
+	err = f.pastEntry(v, snapshotKey(dir, name, at), out)
 	out.SetEntryTimeout(0) // another node may remove it, and use the name again
 	return err
 }
 
 func snapshotKey(dir *node, name string, at hlc.Timestamp) nodeKey {
-	return nodeKey{sort: sortPast, ino: dir.ino, at: at, door: dir.ino, name: snapshotsName + "/" + name}
+	return pastTree{door: dir.ino, route: snapshotsName + "/" + name, top: dir.ino, snapshot: name}.key(at, 0, "")
+}
+
+// isSnapshotDir reports whether n is @snapshots/NAME itself.
+func (n *node) isSnapshotDir() bool {
+	return n.sort == sortPast && n.ino == ids.RootIno && n.tree.Value().inSnapshots()
+}
+
+// applySnapshotAttr makes @snapshots/NAME look like the directory that mkdir(2) asked for: it has
+// that owner and mode, the time of the call, and no ACL. The root's own permissions still apply to
+// the contents (viewer.authorize).
+func (f *filesystem) applySnapshotAttr(n *node, root *namespace.Inode) {
+	if !n.isSnapshotDir() {
+		return
+	}
+	at, attr, err := namespace.StatSnapshot(f.store.Applied(ids.Namespace), n.tree.Value().snapshot)
+	if err == nil && at == n.at && attr.Mode != 0 {
+		root.Mode, root.UID, root.GID = attr.Mode, attr.UID, attr.GID
+	}
+	root.Atime, root.Mtime, root.Ctime, root.Btime = int64(n.at), int64(n.at), int64(n.at), int64(n.at)
 }
 
 // listSnapshots lists the names in @snapshots.
@@ -57,17 +76,41 @@ func (f *filesystem) listSnapshots(ctx context.Context, dir *node) (lister, erro
 	}, nil
 }
 
-// makeSnapshot is mkdir(2) in @snapshots.
-func (f *filesystem) makeSnapshot(cancel <-chan struct{}, h *fuse.InHeader, dir *node, name string, out *fuse.EntryOut) error {
-	if f.isSpec(name) {
+// checkSnapshotName refuses a name that @t= would read as a time.
+func (f *filesystem) checkSnapshotName(name string) error {
+	if p, _, _ := parsePastName(timePrefix+name, f.cfg.Zone); p.anchored || f.isSpec(name) {
 		return errs.New(errs.Invalid, "%q cannot be a snapshot's name: @t=%s is a time", name, name)
 	}
-	ctx := f.caller(cancel, h)
-	defer ctx.end()
-	if _, err := f.do(ctx, ids.Namespace, namespace.Snapshot{Name: name}.Encode()); err != nil {
+	return nil
+}
+
+// makeSnapshot is mkdir(2) in @snapshots.
+func (f *filesystem) makeSnapshot(cancel <-chan struct{}, in *fuse.MkdirIn, dir *node, name string, out *fuse.EntryOut) error {
+	if err := f.checkSnapshotName(name); err != nil {
 		return err
 	}
-	return f.lookupSnapshot(ctx, dir, name, out)
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.end()
+	mode := namespace.Directory.Mode() | in.Mode&^in.Umask&namespace.ModePerm
+	op := namespace.Snapshot{Name: name, Attr: namespace.SnapshotAttr{Mode: mode, UID: in.Uid, GID: in.Gid}}
+	if _, err := f.do(ctx, ids.Namespace, op.Encode()); err != nil {
+		return err
+	}
+	return f.lookupSnapshot(f.viewer(ctx), dir, name, out)
+}
+
+// renameSnapshot is rename(2) within @snapshots. It never replaces a snapshot.
+func (f *filesystem) renameSnapshot(cancel <-chan struct{}, in *fuse.RenameIn, oldName, newName string) error {
+	if namespace.RenameFlags(in.Flags)&^namespace.RenameNoReplace != 0 {
+		return errs.New(errs.Invalid, "rename a snapshot with flags %#x", in.Flags)
+	}
+	if err := f.checkSnapshotName(newName); err != nil {
+		return err
+	}
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.end()
+	_, err := f.do(ctx, ids.Namespace, namespace.RenameSnapshot{OldName: oldName, NewName: newName}.Encode())
+	return err
 }
 
 // removeSnapshot is rmdir(2) in @snapshots.

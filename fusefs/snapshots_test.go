@@ -95,7 +95,7 @@ func TestSnapshots(t *testing.T) {
 	want(t, "a time for a name", os.Mkdir(p("@snapshots/2026-11-22"), 0o755), unix.EINVAL)
 	want(t, "a name with @t=", os.Mkdir(p("@snapshots/a@t=b"), 0o755), unix.EINVAL)
 	want(t, "a file", os.WriteFile(p("@snapshots/file"), nil, 0o644), unix.EROFS)
-	want(t, "rename", os.Rename(p("@snapshots/after"), p("@snapshots/later")), unix.EROFS)
+	want(t, "rename out", os.Rename(p("@snapshots/after"), p("later")), unix.EROFS)
 	want(t, "removal of all", unix.Rmdir(p("@snapshots")), unix.EROFS)
 	want(t, "removal by @t=", unix.Rmdir(p("@t=after")), unix.EROFS)
 	want(t, "change", os.Mkdir(p("@snapshots/after/x"), 0o755), unix.EROFS)
@@ -254,7 +254,7 @@ func TestVersionsAfterSweep(t *testing.T) {
 		less := newFilesystem(t.Context(), Config{Store: swept{s}}.withDefaults())
 		kept := s.Kept()
 		for _, name := range names {
-			a, b := all.versions(kept, ids.RootIno, name), less.versions(kept, ids.RootIno, name)
+			a, b := versionsInRoot(t, all, name), versionsInRoot(t, less, name)
 			if !slices.Equal(a, b) {
 				t.Fatalf("U8: seed %d: versions of %s are %v, after a sweep %v; kept %v", seed, name, a, b, kept)
 			}

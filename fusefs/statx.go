@@ -13,13 +13,17 @@ func (f *filesystem) Statx(cancel <-chan struct{}, in *fuse.StatxIn, out *fuse.S
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	if n.sort == sortPast {
-		out.SetTimeout(pastValid)
-	}
 	var a fuse.Attr
 	inode, err := f.attr(ctx, n, &a)
 	if err != nil {
 		return f.fail("statx", err)
+	}
+	if !n.live() {
+		valid, err := f.authorizeStat(ctx, n, &a)
+		if err != nil {
+			return f.fail("statx", err)
+		}
+		out.SetTimeout(valid)
 	}
 	fillStatx(&a, &out.Statx)
 	if inode.Btime != 0 {

@@ -84,7 +84,7 @@ func TestSuccession(t *testing.T) {
 
 // carriedSample has something of everything.
 func carriedSample() carried {
-	past := nodeKey{sort: sortPast, ino: 7, at: 5, door: 1, name: "x"}
+	past := pastTree{door: 1, route: "x@t=s", top: 7, snapshot: "s"}.key(5, 2, "x")
 	return carried{
 		mount: mountpoint.Mount{Path: "/m", Type: mountpoint.Type, Source: "s", ID: "9"}, greeting: greeting{[]byte{1}, []byte{2}},
 		requests: [][]byte{{3, 4}}, nextNode: pastBit + 2,

@@ -15,6 +15,7 @@ import (
 
 	"dfs/advice"
 	"dfs/errs"
+	"dfs/fusefs"
 	"dfs/ids"
 	"dfs/mountpoint"
 )
@@ -47,6 +48,11 @@ const (
 	NoAtime  = "noatime"  // reading leaves the atime alone
 )
 
+// historyModes maps the values of Config.History to those of the mount.
+var historyModes = map[string]fusefs.HistoryAccess{
+	"on": fusefs.HistoryOn, "root": fusefs.HistoryRoot, "off": fusefs.HistoryOff,
+}
+
 // The values of Config.Relay.
 const (
 	RelayAuto = "auto" // when it is faster
@@ -68,6 +74,7 @@ type Config struct {
 	Consistency string            `toml:"consistency,omitempty"`    // Causal or Strict
 	Cache       Duration          `toml:"cache,omitempty"`          // for how long the kernel keeps names and attributes; 0: only while nobody can change them
 	Atime       string            `toml:"atime,omitempty"`          // Relatime or NoAtime
+	History     string            `toml:"history,omitempty"`        // which users may use history through the mount: on, root or off
 	AllowOther  *bool             `toml:"allow_other,omitempty"`    // other users may use the mount; default: when root mounts
 	Soft        Duration          `toml:"soft,omitempty"`           // calls fail with EIO when there is no majority for so long; 0: they wait
 	Suid        bool              `toml:"suid,omitempty"`           // set-user-id bits count when a program of the mount is run; only root may say so
@@ -91,6 +98,7 @@ func (c Config) withDefaults() Config {
 	}
 	c.Consistency = cmp.Or(c.Consistency, Causal)
 	c.Atime = cmp.Or(c.Atime, Relatime)
+	c.History = cmp.Or(c.History, "on")
 	c.Fabric = cmp.Or(c.Fabric, FabricAuto)
 	c.Relay = cmp.Or(c.Relay, RelayAuto)
 	c.CatchUp = cmp.Or(c.CatchUp, Duration(DefaultCatchUp))
@@ -184,6 +192,9 @@ func (c Config) Validate() error {
 	}
 	if c.Atime != Relatime && c.Atime != NoAtime {
 		wrong("atime: %q is neither %q nor %q", c.Atime, Relatime, NoAtime)
+	}
+	if _, ok := historyModes[c.History]; !ok {
+		wrong(`history: %q is none of "on", "root", "off"`, c.History)
 	}
 	if c.Fabric != FabricAuto && c.Fabric != FabricVerbs && c.Fabric != FabricTCP {
 		wrong("fabric: %q is none of %q, %q, %q", c.Fabric, FabricAuto, FabricVerbs, FabricTCP)

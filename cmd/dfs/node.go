@@ -33,6 +33,7 @@ say. Otherwise the configuration comes from a file, from flags, or both: a flag 
   consistency = "causal"       # or "strict": write() waits until every node has it
   cache = "0s"                 # with "30s" the kernel keeps names and attributes so long: faster, and others' changes show a moment later
   atime = "relatime"           # or "noatime": reading leaves no trace
+  history = "on"               # which users may use @t=, @history and @snapshots here: "on", "root" or "off"
   allow_other = true           # other users may use the mount; the default when root mounts
   soft = "30s"                 # calls fail with EIO when most nodes are missing for so long; without it they wait
   suid = false                 # honour set-user-id bits in the mount; only root may

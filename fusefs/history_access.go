@@ -1,0 +1,205 @@
+package fusefs
+
+import (
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/errs"
+	"dfs/hlc"
+	"dfs/ids"
+	"dfs/index"
+	"dfs/namespace"
+)
+
+// The kernel checks only the permissions that it is shown, which are the historical ones below the
+// name that leads into history. The mount checks the rest (U20). To see every access, it lets the
+// kernel cache neither the attributes of historical directories nor the names of historical files.
+// The names of directories stay cached, because a failed revalidation would detach the working
+// directories of other processes.
+
+// HistoryAccess says which users may use history through a mount.
+type HistoryAccess uint8
+
+// The values of Config.History.
+const (
+	HistoryOn   HistoryAccess = iota // every user, subject to permissions
+	HistoryRoot                      // user ID 0 only
+	HistoryOff                       // the names of history do not exist
+)
+
+// viewer authorizes the use of history by the caller of one request.
+type viewer struct {
+	f       *filesystem
+	ctx     *caller
+	creds   *credentials // nil until needed
+	current bool         // the namespace has been waited for
+}
+
+func (f *filesystem) viewer(ctx *caller) *viewer { return &viewer{f: f, ctx: ctx} }
+
+func (v *viewer) credentials() *credentials {
+	if v.creds == nil {
+		c := readCredentials(v.ctx.thread)
+		v.creds = &c
+	}
+	return v.creds
+}
+
+// admit applies Config.History.
+func (v *viewer) admit() error {
+	if mode := v.f.cfg.History; mode == HistoryOff || mode == HistoryRoot && !v.credentials().is(0) {
+		return errs.AccessDenied
+	}
+	return nil
+}
+
+// now returns the current namespace or, without a quorum, the newest one that this node has.
+func (v *viewer) now() (index.Reader, error) {
+	if f := v.f; !v.current && (!f.cutOff() || f.store.NowReady(ids.Namespace)) {
+		if _, err := f.through(v.ctx, f.nodes.find(uint64(ids.RootIno))); err != nil {
+			return nil, err
+		}
+	}
+	v.current = true
+	return v.f.store.Applied(ids.Namespace), nil
+}
+
+// livePath returns the directories from the root to a live directory.
+func (v *viewer) livePath(dir ids.Ino) ([]pathStep, error) {
+	r, err := v.now()
+	if err != nil {
+		return nil, err
+	}
+	return v.f.dirNames.path(r, dir)
+}
+
+// check fails with errs.AccessDenied unless the caller may search a directory and, if u is not
+// zero, use one of its entries. A key.dir of 0 is the parent of the root.
+func (v *viewer) check(key searchKey, u inodeUse) error {
+	if err := v.admit(); err != nil {
+		return err
+	}
+	if _, err := v.now(); err != nil {
+		return err
+	}
+	then, err := v.f.pastOf(v.ctx, ids.Namespace, key.at)
+	var s searchRules
+	if err == nil && key.dir != 0 {
+		s, err = v.f.rules.search(then, key, 0)
+	}
+	if err == nil && u.want != 0 {
+		s.rules, _, err = v.f.rules.use(then, s, u)
+	}
+	if err == nil && slices.ContainsFunc(s.rules, v.fails) {
+		return errs.AccessDenied
+	}
+	return err
+}
+
+func (v *viewer) fails(r rule) bool {
+	c := v.credentials()
+	return !c.may(r.perm, r.want) && !(r.deleted && c.is(r.perm.UID))
+}
+
+// search checks the right to look up names in a directory that the kernel has not checked.
+func (v *viewer) search(dir ids.Ino, at hlc.Timestamp) error {
+	return v.check(searchKey{dir: dir, at: at}, inodeUse{})
+}
+
+// list checks the right to read the names in a directory that the kernel has not checked.
+func (v *viewer) list(dir ids.Ino, at hlc.Timestamp) error {
+	then, err := v.f.pastOf(v.ctx, ids.Namespace, at)
+	if err != nil {
+		return err
+	}
+	return v.check(searchKey{dir: parentOf(then, dir), at: at}, inodeUse{ino: dir, want: namespace.MayRead})
+}
+
+// parentOf returns the parent of a directory, or 0 for the root.
+func parentOf(r index.Reader, dir ids.Ino) (parent ids.Ino) {
+	if dir != ids.RootIno {
+		parent, _ = namespace.Parent(r, dir)
+	}
+	return parent
+}
+
+// authorize checks that the caller may reach a node and has a right on it; want may be 0.
+func (v *viewer) authorize(key nodeKey, want namespace.Right) error {
+	if key.sort == sortLive {
+		return nil
+	}
+	if key.sort != sortPast {
+		return v.admit()
+	}
+	t := key.tree.Value()
+	parent := searchKey{dir: key.parent, at: key.at}
+	checked := !t.inSnapshots() // there, the kernel sees the snapshot's owner in place of the root's
+	if checked && key.ino != t.top {
+		parent.checkedFrom = t.top
+	}
+	return v.check(parent, inodeUse{ino: key.ino, name: key.name, want: want, checked: checked})
+}
+
+// answerAccess completes access(2) for a node that is not live. The kernel decides from the mode,
+// and the mode keeps its write bits so that restored copies have them.
+func (v *viewer) answerAccess(key nodeKey, dir bool) error {
+	in := readIntent(v.ctx.thread)
+	switch mode := in.accessMode(); {
+	case key.sort == sortSnapshots:
+	case mode&unix.W_OK != 0 && !(dir && in.climbs()): // ".." may lead back to the present
+		return errs.ReadOnly
+	case mode&unix.R_OK != 0 && !dir:
+		return v.authorize(key, namespace.MayRead)
+	}
+	return nil
+}
+
+// openings finds the timestamps at which a caller could use a directory.
+type openings struct {
+	store   Store
+	check   func(dir ids.Ino, at hlc.Timestamp) error // viewer.search or viewer.list
+	changes map[ids.Ino][]hlc.Timestamp               // caches permissionChanges
+}
+
+func (v *viewer) openings(check func(ids.Ino, hlc.Timestamp) error) *openings {
+	return &openings{v.f.store, check, map[ids.Ino][]hlc.Timestamp{}}
+}
+
+// first returns the first retained timestamp in [since, until) at which the check passes. It is
+// later than since when, for example, cp -a filled a private directory and then opened it.
+func (o *openings) first(dir ids.Ino, since, until hlc.Timestamp) (hlc.Timestamp, error) {
+	kept := o.store.Kept()
+	for at := kept.First(since); at < until; {
+		if err := o.check(dir, at); kindOf(err) != errs.AccessDenied {
+			return at, err
+		}
+		if o.changes[dir] == nil {
+			o.changes[dir] = append(permissionChanges(o.store, dir), hlc.Latest)
+		}
+		next, _ := slices.BinarySearch(o.changes[dir], at+1)
+		at = kept.First(o.changes[dir][next])
+	}
+	return 0, errs.AccessDenied
+}
+
+// permissionChanges returns, in ascending order, the timestamps at which dir or any directory that
+// was ever above it may have moved or got other permissions.
+func permissionChanges(store Store, dir ids.Ino) (all []hlc.Timestamp) {
+	from := store.Kept().From
+	for dirs, i := []ids.Ino{dir}, 0; i < len(dirs); i++ {
+		store.History(ids.Namespace, namespace.InodeKey(dirs[i]), func(since hlc.Timestamp, value []byte, deleted bool) bool {
+			if inode, err := namespace.DecodeInode(value); err == nil && !deleted {
+				if since <= from || inode.Mtime != int64(since) { // otherwise only the entries changed
+					all = append(all, since)
+				}
+				if !slices.Contains(dirs, inode.Parent) {
+					dirs = append(dirs, inode.Parent)
+				}
+			}
+			return true
+		})
+	}
+	slices.Sort(all)
+	return all
+}

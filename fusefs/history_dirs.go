@@ -1,0 +1,99 @@
+package fusefs
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"dfs/hlc"
+	"dfs/ids"
+	"dfs/namespace"
+	"dfs/objects"
+	"dfs/retention"
+)
+
+// dirPause separates the versions of a directory: changes in quicker succession count as one.
+const dirPause = hlc.Timestamp(time.Second)
+
+// treeChanges holds the timestamps of the retained changes below a directory, each with the number
+// of names that it added. The number is negative for a removal and 0 for a write or a rename.
+type treeChanges map[hlc.Timestamp]int
+
+// changesBelow returns the changes to a directory and to everything below it during t. It takes
+// time proportional to the history of the subtree, and ends early if the caller is killed.
+func (f *filesystem) changesBelow(ctx context.Context, kept retention.Kept, t tenure) (changes treeChanges, err error) {
+	err = patiently(ctx, func(ctx context.Context) error {
+		changes = treeChanges{t.since: 0}
+		return f.collectChanges(ctx, kept, t, changes)
+	})
+	return changes, err
+}
+
+func (f *filesystem) collectChanges(ctx context.Context, kept retention.Kept, t tenure, changes treeChanges) error {
+	// rows adds the rows of a key that a retained timestamp sees, except for updates of the atime.
+	rows := func(sub ids.Subgroup, key []byte, ctime func(value []byte) int64) {
+		until := t.until
+		f.store.History(sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+			if !deleted && kept.Any(since, until) {
+				changes[max(t.since, min(since, hlc.Timestamp(ctime(value))))] += 0
+			}
+			until = min(until, since)
+			return since > t.since
+		})
+	}
+	rows(ids.Namespace, namespace.InodeKey(t.ino), func(value []byte) int64 {
+		inode, _ := namespace.DecodeInode(value)
+		return inode.Ctime
+	})
+	if t.typ == namespace.Regular {
+		if _, err := f.store.Now(ctx, f.store.DataShard(t.ino)); err != nil {
+			return err
+		}
+		rows(f.store.DataShard(t.ino), objects.AttrKey(t.ino), func(value []byte) int64 {
+			a, _ := objects.DecodeAttr(value)
+			return a.Ctime
+		})
+	}
+	if t.typ != namespace.Directory {
+		return ctx.Err()
+	}
+	dirs := []tenure{t}
+	for name := range f.namesEver(dirs, "") {
+		for _, child := range f.tenuresIn(kept, dirs, name) {
+			changes[child.since]++
+			if child.until < t.until && child.until > kept.From {
+				changes[child.until]--
+			}
+			if err := f.collectChanges(ctx, kept, child, changes); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// versions returns the timestamps of a directory's versions, newest first (U8). A version is a
+// state that lasted for dirPause, or the last state before a burst of removals. Where retention has
+// thinned history, it is each state that a retained timestamp sees. until is when the directory
+// lost its name.
+func (c treeChanges) versions(kept retention.Kept, until hlc.Timestamp) (found []hlc.Timestamp) {
+	times := slices.Sorted(maps.Keys(c))
+	var lastRemoval hlc.Timestamp
+	for i, at := range times {
+		next, removes := until, true
+		if i+1 < len(times) {
+			next, removes = times[i+1], c[times[i+1]] < 0
+		}
+		if c[at] < 0 {
+			lastRemoval = at
+		}
+		// The last state counts too, unless it is what rm -r left over.
+		final := next == until && c[at] >= 0
+		if kept.Any(at, next) && (at <= kept.From || next-at >= dirPause || removes && next-lastRemoval >= dirPause || final) {
+			found = append(found, at)
+		}
+	}
+	slices.Reverse(found)
+	return found
+}

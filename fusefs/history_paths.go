@@ -1,0 +1,127 @@
+package fusefs
+
+import (
+	"slices"
+	"sync"
+
+	"dfs/errs"
+	"dfs/hlc"
+	"dfs/ids"
+	"dfs/index"
+	"dfs/namespace"
+	"dfs/retention"
+)
+
+// dirNames finds the names of directories. An inode records its parent but not its name, so the
+// name takes a scan of the parent, whose results are cached as hints. The zero value works.
+type dirNames struct {
+	mu    sync.Mutex
+	hints map[ids.Ino]string
+}
+
+const maxNameHints = 1 << 16
+
+// find returns the name of dir in parent, or "" if it has none there.
+func (d *dirNames) find(r index.Reader, parent, dir ids.Ino) string {
+	d.mu.Lock()
+	hint := d.hints[dir]
+	d.mu.Unlock()
+	if ino, _, _ := namespace.Lookup(r, parent, hint); ino == dir {
+		return hint
+	}
+	found := map[ids.Ino]string{}
+	namespace.List(r, parent, "", func(name string, ino ids.Ino, t namespace.Type) bool {
+		if t == namespace.Directory {
+			found[ino] = name
+		}
+		return true
+	})
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.hints == nil || len(d.hints) > maxNameHints {
+		d.hints = map[ids.Ino]string{}
+	}
+	for ino, name := range found {
+		d.hints[ino] = name
+	}
+	return found[dir]
+}
+
+// pathStep is one directory of a path.
+type pathStep struct {
+	ino  ids.Ino
+	name string // "" for the root and for a removed directory
+	born hlc.Timestamp
+}
+
+// path returns the directories from the root to dir.
+func (d *dirNames) path(r index.Reader, dir ids.Ino) ([]pathStep, error) {
+	var path []pathStep
+	for seen := map[ids.Ino]bool{}; dir != ids.RootIno; {
+		inode, err := namespace.Stat(r, dir)
+		if err != nil {
+			return nil, err
+		}
+		if seen[dir] { // rows of an expired timestamp need not form a tree
+			return nil, errs.Stale
+		}
+		seen[dir] = true
+		path = append(path, pathStep{dir, d.find(r, inode.Parent, dir), hlc.Timestamp(inode.Btime)})
+		dir = inode.Parent
+	}
+	path = append(path, pathStep{ino: ids.RootIno})
+	slices.Reverse(path)
+	return path, nil
+}
+
+// dirThen returns what the live directory at the end of path was in the historical state r: the
+// same inode if it existed, otherwise the directory that had its name (U22).
+func dirThen(r index.Reader, path []pathStep) (ids.Ino, error) {
+	last := path[len(path)-1]
+	if _, err := namespace.Stat(r, last.ino); err == nil || len(path) == 1 {
+		return last.ino, err
+	}
+	parent, err := dirThen(r, path[:len(path)-1])
+	if err != nil {
+		return 0, err
+	}
+	if ino, t, err := namespace.Lookup(r, parent, last.name); err == nil && t == namespace.Directory {
+		return ino, nil
+	}
+	return 0, errs.NotFound
+}
+
+// lineage is dirThen for all retained timestamps. It returns disjoint intervals, newest first.
+func (f *filesystem) lineage(kept retention.Kept, path []pathStep) []tenure {
+	last := path[len(path)-1]
+	all := []tenure{{ino: last.ino, typ: namespace.Directory, since: last.born, until: hlc.Latest}}
+	if len(path) == 1 {
+		return all
+	}
+	for _, t := range f.tenuresIn(kept, f.lineage(kept, path[:len(path)-1]), last.name) {
+		if t, ok := t.within(kept, 0, last.born); ok && t.typ == namespace.Directory {
+			all = append(all, t)
+		}
+	}
+	return all
+}
+
+// tenuresIn returns what a name meant in the directories of a lineage, newest first.
+func (f *filesystem) tenuresIn(kept retention.Kept, dirs []tenure, name string) []tenure {
+	var all []tenure
+	for _, dir := range dirs {
+		for _, t := range f.tenures(kept, dir.ino, name) {
+			if t, ok := t.within(kept, dir.since, dir.until); ok {
+				all = append(all, t)
+			}
+		}
+	}
+	return all
+}
+
+// within clips t to [since, until) and reports whether a retained timestamp is left.
+func (t tenure) within(kept retention.Kept, since, until hlc.Timestamp) (tenure, bool) {
+	last, ok := kept.Resolve(min(t.until, until) - 1)
+	t.since, t.until = max(t.since, since), last+1
+	return t, ok && t.since < t.until
+}

@@ -1,0 +1,199 @@
+package fusefs
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"dfs/errs"
+	"dfs/hlc"
+	"dfs/ids"
+	"dfs/index"
+	"dfs/namespace"
+)
+
+// rule is one permission check that a caller must pass to read history.
+type rule struct {
+	perm namespace.Permission
+	want namespace.Right
+	// deleted exempts the owner, which can no longer use chmod(2) to regain the right.
+	deleted bool
+}
+
+// rules is an immutable set. It omits the checks that every user passes, so it is usually empty.
+type rules []rule
+
+func (rs rules) with(r rule) rules {
+	if r.perm.AllowsAll(r.want) || slices.Contains(rs, r) {
+		return rs
+	}
+	return append(slices.Clip(rs), r)
+}
+
+// ruleTable derives the rules for historical inodes (U20). They cover the permissions at the
+// timestamp and the latest permissions, of the inode and of all its ancestors. Rules do not depend
+// on the caller, and are cached until the namespace changes.
+type ruleTable struct {
+	store Store
+	names *dirNames
+	epoch atomic.Uint64 // counts applied namespace operations
+
+	mu    sync.Mutex
+	cache map[searchKey]searchRules
+}
+
+// searchKey is a directory at a timestamp. The kernel checks the historical permissions from the
+// directory checkedFrom downward; that is 0 if it checks none.
+type searchKey struct {
+	dir, checkedFrom ids.Ino
+	at               hlc.Timestamp
+}
+
+// searchRules are the rules for looking up names in a directory.
+type searchRules struct {
+	rules
+	dir       ids.Ino
+	successor ids.Ino // dir or, if that was deleted, the last directory at its path
+	epoch     uint64
+}
+
+const (
+	maxCachedRules = 1 << 14
+	// maxHistoryDepth ends walks through rows of expired timestamps, which need not form a tree.
+	maxHistoryDepth = 1 << 14
+)
+
+// search returns the rules for a directory. then is the namespace at key.at.
+func (t *ruleTable) search(then index.Reader, key searchKey, depth int) (searchRules, error) {
+	epoch := t.epoch.Load()
+	t.mu.Lock()
+	s, ok := t.cache[key]
+	t.mu.Unlock()
+	if ok && s.epoch == epoch {
+		return s, nil
+	}
+	inode, err := namespace.Stat(then, key.dir)
+	if err != nil || depth > maxHistoryDepth {
+		return s, goneMoment(key.at)
+	}
+	var parent searchRules
+	if key.dir != ids.RootIno {
+		up := searchKey{inode.Parent, key.checkedFrom, key.at}
+		if key.dir == key.checkedFrom {
+			up.checkedFrom = 0
+		}
+		if parent, err = t.search(then, up, depth+1); err != nil {
+			return s, err
+		}
+	}
+	s = searchRules{dir: key.dir, epoch: epoch}
+	s.rules, s.successor, err = t.use(then, parent, inodeUse{
+		ino: key.dir, want: namespace.MayExecute, checked: key.checkedFrom != 0,
+	})
+	if err != nil {
+		return s, err
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.cache == nil || len(t.cache) >= maxCachedRules {
+		t.cache = map[searchKey]searchRules{}
+	}
+	t.cache[key] = s
+	return s, nil
+}
+
+// inodeUse is the exercise of a right on a historical inode.
+type inodeUse struct {
+	ino     ids.Ino
+	name    string // in its parent; not needed for a directory
+	want    namespace.Right
+	checked bool // the kernel checks the historical permission
+}
+
+// use returns the rules for u, including those of its parent, and the last inode at its path.
+func (t *ruleTable) use(then index.Reader, parent searchRules, u inodeUse) (_ rules, successor ids.Ino, _ error) {
+	was, err := namespace.Stat(then, u.ino)
+	if err != nil {
+		return nil, 0, errs.Stale
+	}
+	rs, perm := parent.rules, namespace.PermissionOf(then, u.ino, &was)
+	if !u.checked {
+		rs = rs.with(rule{perm: perm, want: u.want})
+	}
+	require := func(is latestInode) {
+		if is.found && is.IsDir() == was.IsDir() && is.perm != perm {
+			rs = rs.with(is.rule(u.want))
+		}
+	}
+	is := t.latest(u.ino)
+	require(is)
+	if is.Parent != was.Parent {
+		rs = t.withAncestors(rs, is.Parent)
+	}
+	if was.IsDir() {
+		if !is.deleted {
+			return rs, u.ino, nil
+		}
+		u.name = t.names.find(then, was.Parent, u.ino)
+	}
+	// Editors and git replace inodes, so the permissions of the replacement count too.
+	successor = u.ino
+	for _, dir := range slices.Compact([]ids.Ino{parent.dir, parent.successor}) {
+		if ino := t.lastNamed(dir, u.name); ino != 0 && ino != u.ino {
+			successor = ino
+			require(t.latest(ino))
+		}
+	}
+	return rs, successor, nil
+}
+
+// withAncestors adds the latest search permission of dir and of the directories above it.
+func (t *ruleTable) withAncestors(rs rules, dir ids.Ino) rules {
+	for range maxHistoryDepth {
+		is := t.latest(dir)
+		if !is.found || dir == ids.RootIno { // every set has the root's rules already
+			break
+		}
+		rs, dir = rs.with(is.rule(namespace.MayExecute)), is.Parent
+	}
+	return rs
+}
+
+// latestInode is the current state of an inode, or its last state if it was deleted.
+type latestInode struct {
+	namespace.Inode
+	perm           namespace.Permission
+	found, deleted bool
+}
+
+func (is *latestInode) rule(want namespace.Right) rule { return rule{is.perm, want, is.deleted} }
+
+func (t *ruleTable) latest(ino ids.Ino) latestInode {
+	r := t.store.Applied(ids.Namespace)
+	inode, err := namespace.Stat(r, ino)
+	deleted := err != nil || inode.Nlink == 0
+	if err != nil {
+		t.store.History(ids.Namespace, namespace.InodeKey(ino), func(since hlc.Timestamp, value []byte, tombstone bool) bool {
+			if !tombstone {
+				r = t.store.Before(ids.Namespace, since+1)
+				inode, err = namespace.DecodeInode(value)
+			}
+			return tombstone
+		})
+	}
+	return latestInode{inode, namespace.PermissionOf(r, ino, &inode), err == nil, deleted}
+}
+
+// lastNamed returns the inode that has a name, or that had it last, or 0.
+func (t *ruleTable) lastNamed(dir ids.Ino, name string) ids.Ino {
+	ino, _, err := namespace.Lookup(t.store.Applied(ids.Namespace), dir, name)
+	if err != nil {
+		t.store.History(ids.Namespace, namespace.DirentKey(dir, name), func(_ hlc.Timestamp, value []byte, tombstone bool) bool {
+			if !tombstone {
+				ino, _, _ = namespace.DecodeDirent(value)
+			}
+			return tombstone
+		})
+	}
+	return ino
+}

@@ -1,0 +1,134 @@
+package fusefs
+
+import (
+	"slices"
+	"strings"
+
+	"dfs/errs"
+	"dfs/ids"
+	"dfs/index"
+	"dfs/namespace"
+)
+
+// maxSymlinks is the kernel's limit on the links in one path; see path_resolution(7).
+const maxSymlinks = 40
+
+// linkTarget returns the text that the kernel gets for the historical symbolic link n (U21).
+//
+// The kernel resolves the text from the place where it found the link. A relative link that is the
+// top of its tree, or climbs above the top, would arrive in the present, so it is rewritten to enter
+// history again at the same timestamp. The rewritten link climbs through real ".." entries and so
+// cannot leave a bind mount or chroot.
+func (v *viewer) linkTarget(n *node, then index.Reader, target string) (string, error) {
+	t := n.tree.Value()
+	isTop, words := n.ino == t.top, strings.Split(target, "/")
+	if strings.HasPrefix(target, "/") || !isTop && !slices.Contains(words, "..") {
+		return target, nil
+	}
+	// Backup tools need the stored text. LINK@t=T withholds it, because realpath(3) would resolve
+	// it in the live directory.
+	route, name := strings.Split(t.route, "/"), n.name
+	if isTop {
+		name = route[len(route)-1]
+	}
+	if (!isTop || len(route) > 1) && readIntent(v.ctx.thread).readsLink(name) {
+		return target, nil
+	}
+	path, err := v.f.dirNames.path(then, n.parent)
+	if err != nil {
+		return "", err
+	}
+	top := slices.IndexFunc(path, func(s pathStep) bool { return s.ino == t.top })
+	toDoor := len(route) - 1 // how many ".." lead from the link to the live directory
+	if !isTop {
+		toDoor += len(path) - top
+	}
+	w := linkWalk{r: then, path: path, rest: words, shortest: len(path)}
+	switch err := w.run(func(dir ids.Ino) error { return v.search(dir, n.at) }); {
+	case !isTop && w.shortest > top && kindOf(err) != errs.AccessDenied:
+		return target, nil
+	case err != nil:
+		return "", err
+	case w.absolute:
+		return strings.Join(w.rest, "/"), nil
+	}
+	text, err := v.reenter(n, &w)
+	return strings.Repeat("../", toDoor) + text, err
+}
+
+// reenter returns a path from the live directory above n's tree to the destination of w. It enters
+// history at the nearest live ancestor that contained the destination.
+func (v *viewer) reenter(n *node, w *linkWalk) (string, error) {
+	t := n.tree.Value()
+	spec := t.snapshot
+	if at, _ := namespace.FindSnapshot(v.f.store.Applied(ids.Namespace), spec); at != n.at {
+		spec = unixSpec(n.at)
+	}
+	if !v.f.store.Kept().Has(n.at) { // spec would lead to an earlier timestamp
+		return "", goneMoment(n.at)
+	}
+	live, err := v.livePath(t.door)
+	if err != nil {
+		return "", err
+	}
+	var words []string
+	for ; len(live) > 0; live = live[:len(live)-1] {
+		dir, _ := dirThen(w.r, live)
+		if i := slices.IndexFunc(w.path, func(s pathStep) bool { return s.ino == dir }); i >= 0 {
+			words = append(words, timePrefix+spec)
+			for _, s := range w.path[i+1:] {
+				words = append(words, s.name)
+			}
+			return strings.Join(append(words, w.rest...), "/"), nil
+		}
+		words = append(words, "..")
+	}
+	return "", goneMoment(n.at)
+}
+
+// linkWalk resolves a link's text in one state of the namespace, up to its last "..".
+type linkWalk struct {
+	r        index.Reader
+	path     []pathStep // from the root to the directory reached
+	rest     []string   // components not yet resolved
+	shortest int        // the least length of path so far
+	absolute bool       // an absolute link ended the walk, and rest is an absolute path
+}
+
+// run calls search before it looks up a name in a directory.
+func (w *linkWalk) run(search func(dir ids.Ino) error) error {
+	for links := 0; !w.absolute && slices.Contains(w.rest, ".."); {
+		name, dir := w.rest[0], w.path[len(w.path)-1].ino
+		w.rest = w.rest[1:]
+		if name == "" || name == "." {
+			continue
+		}
+		if name == ".." {
+			w.path = w.path[:len(w.path)-1]
+			if w.shortest = min(w.shortest, len(w.path)); w.shortest == 0 {
+				return errs.New(errs.NotFound, "the link leaves the filesystem")
+			}
+			continue
+		}
+		if err := search(dir); err != nil {
+			return err
+		}
+		ino, t, err := namespace.Lookup(w.r, dir, name)
+		switch {
+		case err != nil:
+			return err
+		case t == namespace.Directory:
+			w.path = append(w.path, pathStep{ino: ino, name: name})
+		case t != namespace.Symlink:
+			return errs.NotDirectory
+		default:
+			link, err := namespace.Stat(w.r, ino)
+			if links++; err != nil || links > maxSymlinks {
+				return errs.NotFound
+			}
+			w.absolute = strings.HasPrefix(link.Target, "/")
+			w.rest = append(strings.Split(link.Target, "/"), w.rest...)
+		}
+	}
+	return nil
+}
