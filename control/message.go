@@ -78,6 +78,9 @@ type Response struct {
 	Quotas *Quotas  `json:"quotas,omitempty"`
 	Moving bool     `json:"moving,omitempty"` // leave: the others do not have all data yet; ask again
 
+	Pending   bool       `json:"pending,omitempty"`   // move: there is no quorum; the node commits it later
+	Displaced ids.NodeID `json:"displaced,omitempty"` // move: another node that still has the address
+
 	Moment  *Moment  `json:"moment,omitempty"`
 	Entries *Entries `json:"entries,omitempty"`
 	Changes *Changes `json:"changes,omitempty"`

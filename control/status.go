@@ -55,14 +55,15 @@ const (
 
 // Node is a configured node of the cluster.
 type Node struct {
-	Node      ids.NodeID `json:"node"`
-	Address   string     `json:"address,omitempty"`
-	InView    bool       `json:"in_view"`
-	Connected bool       `json:"connected"`           // the node itself counts as connected
-	Expected  bool       `json:"expected,omitempty"`  // it was let in, and has not come into the configuration yet
-	Full      bool       `json:"full,omitempty"`      // its disk has no room for new data, which is refused everywhere
-	Transport string     `json:"transport,omitempty"` // "tcp" or "verbs ADAPTER", while connected
-	Why       string     `json:"why,omitempty"`       // why not verbs, or why not connected
+	Node        ids.NodeID `json:"node"`
+	Address     string     `json:"address,omitempty"`
+	MovePending bool       `json:"move_pending,omitempty"` // Address is not committed yet
+	InView      bool       `json:"in_view"`
+	Connected   bool       `json:"connected"`           // the node itself counts as connected
+	Expected    bool       `json:"expected,omitempty"`  // it was let in, and has not come into the configuration yet
+	Full        bool       `json:"full,omitempty"`      // its disk has no room for new data, which is refused everywhere
+	Transport   string     `json:"transport,omitempty"` // "tcp" or "verbs ADAPTER", while connected
+	Why         string     `json:"why,omitempty"`       // why not verbs, or why not connected
 }
 
 // Member is one node of the view.

@@ -14,8 +14,9 @@
 // "dfs-join/1": the node shows its certificate and the authority's, of which the joiner knows the fingerprint from
 // the token; the joiner has no certificate yet and then shows the token:
 //
-//	joiner  Request{token, certificate request, address}
-//	member  has the use of the token noted in the cluster's one order, where the first to use it has it,
+//	joiner  Request{token, certificate request, address, nonce}
+//	member  connects to the address, where the joiner must answer with the nonce,
+//	        has the use of the token noted in the cluster's one order, where the first to use it has it,
 //	        Answer{number, certificate, authority, configuration} or Answer{failure}
 //
 // each as JSON behind its length, 4 bytes little-endian.

@@ -31,6 +31,8 @@ type Request struct {
 	Token   string `json:"token"`
 	CSR     []byte `json:"csr"` // the public key, and the proof that the joiner has the other half
 	Address string `json:"address"`
+	// Nonce lets the member verify that Address leads to the joiner. Older joiners send none.
+	Nonce []byte `json:"nonce,omitempty"`
 }
 
 // Answer is what it gets: Failure, or all the rest.
@@ -55,6 +57,8 @@ type Wish struct {
 	Format int  `json:"format"`
 	Leave  bool `json:"leave,omitempty"`
 	Belong bool `json:"belong,omitempty"`
+	// Addresses may accompany Belong: where the sender dials each node.
+	Addresses []Peer `json:"addresses,omitempty"`
 }
 
 // Check fails if the wish is not understood.
@@ -195,7 +199,7 @@ func ReadRequest(r io.Reader) (req Request, err error) {
 
 // ReadWish reads a wish.
 func ReadWish(r io.Reader) (w Wish, err error) {
-	err = readMessage(r, maxRequest, &w)
+	err = readMessage(r, maxAnswer, &w) // like an answer, it can list every node
 	return w, err
 }
 

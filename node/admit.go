@@ -35,20 +35,21 @@ type inOrder func(ctx context.Context, op namespace.Op) (errs.Kind, []byte, erro
 
 // admission makes tokens, and lets in who shows one, whichever node has made it.
 type admission struct {
-	creds    *identity.Credentials
-	roster   *roster
-	listen   string
-	shards   int
-	replicas int
-	insecure bool
-	clock    func() time.Time
-	log      *slog.Logger
-	change   changeConfig
-	apply    inOrder
-	claims   func() index.Reader         // where this node sees who has which token
-	present  func(context.Context) error // waits until no majority knows more than this node
-	runs     func(ids.NodeID) bool       // this node, or one to which there is a connection
-	busy     chan struct{}               // a slot for each join under way
+	creds      *identity.Credentials
+	roster     *roster
+	advertised string
+	shards     int
+	replicas   int
+	insecure   bool
+	clock      func() time.Time
+	log        *slog.Logger
+	change     changeConfig
+	apply      inOrder
+	claims     func() index.Reader                    // where this node sees who has which token
+	present    func(context.Context) error            // waits until no majority knows more than this node
+	runs       func(ids.NodeID) bool                  // this node, or one to which there is a connection
+	announced  func(context.Context, []identity.Peer) // receives the addresses that a member dials
+	busy       chan struct{}                          // a slot for each join under way
 }
 
 // newToken makes a token; replace is the number to take over, 0 for a new one.
@@ -65,11 +66,13 @@ func (a *admission) newToken(lifetime time.Duration, replace ids.NodeID) (string
 
 // addresses returns where a joiner may ask: here first, then at those that run, then at the others.
 func (a *admission) addresses(without ids.NodeID) []string {
-	run, rest := []string{a.listen}, []string(nil)
-	for _, p := range a.roster.all() {
-		const most = 255 // see identity.Token
+	var run, rest []string
+	if checkDialable(a.advertised) == nil {
+		run = append(run, a.advertised)
+	}
+	for _, p := range a.roster.withMoves(a.roster.all()) {
 		switch {
-		case p.Node == a.creds.Name.Node || p.Node == without || len(p.Addr) > most:
+		case slices.Contains(run, p.Addr) || p.Node == without || len(p.Addr) > maxAddress:
 		case a.runs(p.Node):
 			run = append(run, p.Addr)
 		default:
@@ -130,6 +133,12 @@ func (a *admission) admit(ctx context.Context, req identity.Request) (identity.A
 	if err == nil {
 		err = checkDialable(req.Address)
 	}
+	if err == nil {
+		err = a.placeFor(token, sha256.Sum256(key), req.Address) // explains more than a failed probe
+	}
+	if err == nil && req.Nonce != nil {
+		err = probeJoiner(ctx, req.Address, req.Nonce)
+	}
 	if err != nil {
 		return identity.Answer{}, err
 	}
@@ -160,7 +169,7 @@ func (a *admission) admit(ctx context.Context, req identity.Request) (identity.A
 	if err != nil {
 		return identity.Answer{}, err
 	}
-	nodes := slices.DeleteFunc(a.roster.all(), func(p identity.Peer) bool { return p.Node == claim.Node })
+	nodes := slices.DeleteFunc(a.roster.withMoves(a.roster.all()), func(p identity.Peer) bool { return p.Node == claim.Node })
 	nodes = append(nodes, identity.Peer{Node: claim.Node, Addr: claim.Address})
 	a.log.Info("let a node in", "new", claim.Node, "address", claim.Address, "replaces", token.Replace != 0)
 	return identity.Answer{
@@ -217,7 +226,7 @@ func (a *admission) placeFor(token identity.Token, key namespace.KeyHash, addres
 		}
 		return true
 	})
-	nodes := a.roster.all()
+	nodes := a.roster.withMoves(a.roster.all())
 	for _, p := range nodes {
 		if p.Addr == address && p.Node != token.Replace && p.Node != mine {
 			err := errs.New(errs.Exists, "node %d of the cluster listens on %s", p.Node, p.Addr)
@@ -278,10 +287,11 @@ func (a *admission) usher(ctx context.Context, me identity.Peer) error {
 	defer cancel()
 	err := a.change(ctx, func(now []identity.Peer) []identity.Peer {
 		came := slices.ContainsFunc(now, func(p identity.Peer) bool { return p.Node == me.Node })
-		if came || !a.expects(me.Node) { // who removed it found it in no configuration, and does not come again
+		address := addressOf(a.expected(), me.Node) // it may have moved meanwhile
+		if came || address == "" {                  // who removed it found it in no configuration, and does not come again
 			return now
 		}
-		return append(slices.Clone(now), me)
+		return append(slices.Clone(now), identity.Peer{Node: me.Node, Addr: address})
 	})
 	if err == nil && a.belongs(me.Node) {
 		a.log.Info("a node that was let in has come", "new", me.Node, "address", me.Addr)
@@ -304,26 +314,4 @@ func (a *admission) closeClaims(ctx context.Context, which func(openClaim) bool)
 		}
 	}
 	return nil
-}
-
-// checkDialable wants an address that other machines can dial.
-func checkDialable(address string) error {
-	if err := checkAddress(address, false); err != nil {
-		return err
-	}
-	host, _, _ := net.SplitHostPort(address)
-	if ip := net.ParseIP(host); ip != nil && (ip.IsUnspecified() || ip.IsMulticast()) {
-		return errs.New(errs.Invalid, "%s is not an address that other nodes can dial", address)
-	}
-	return nil
-}
-
-// isLoopback reports whether only this machine can dial the address.
-func isLoopback(address string) bool {
-	host, _, err := net.SplitHostPort(address)
-	if err != nil {
-		return false
-	}
-	ip := net.ParseIP(host)
-	return host == "localhost" || ip != nil && ip.IsLoopback()
 }

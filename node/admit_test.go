@@ -187,7 +187,7 @@ func (d *doorman) restart(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.admission = &admission{
-		creds: creds, roster: r, listen: c.Listen, shards: 4, replicas: 3, clock: d.now,
+		creds: creds, roster: r, advertised: c.Listen, shards: 4, replicas: 3, clock: d.now,
 		log: slog.New(slog.NewTextHandler(d, nil)), apply: d.order.apply,
 		change: func(ctx context.Context, change func([]identity.Peer) []identity.Peer) error {
 			err := d.cluster.change(ctx, change)
@@ -200,7 +200,7 @@ func (d *doorman) restart(t *testing.T) {
 			defer d.mu2.Unlock()
 			return !slices.Contains(d.down, id)
 		},
-		busy: make(chan struct{}, maxJoins),
+		busy: make(chan struct{}, maxJoins), announced: func(context.Context, []identity.Peer) {},
 	}
 	d.serving.Store(d.admission)
 }
@@ -245,7 +245,7 @@ func TestJoin(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := []identity.Peer{{Node: 1, Addr: d.listen}, second, {Node: 3, Addr: c.Listen}}
+	want := []identity.Peer{{Node: 1, Addr: d.advertised}, second, {Node: 3, Addr: c.Listen}}
 	if made.Config.ID != 3 || !reflect.DeepEqual(made.Nodes, want) || d.cluster.changes != 0 || !slices.Equal(d.expected(), want[2:]) {
 		t.Errorf("node %d, nodes %v, %d changes, expected %v", made.Config.ID, made.Nodes, d.cluster.changes, d.expected())
 	}
@@ -293,7 +293,7 @@ func TestTokenAtAnyNode(t *testing.T) {
 		a := d.creds.Authority
 		var addresses []string
 		for _, door := range doors {
-			addresses = append(addresses, door.listen)
+			addresses = append(addresses, door.advertised)
 		}
 		again, err := a.NewToken(token.Cluster, addresses, time.Hour, token.Replace, time.Now())
 		if err != nil {
@@ -301,7 +301,7 @@ func TestTokenAtAnyNode(t *testing.T) {
 		}
 		return again.Encode()
 	}
-	if token, err := identity.ParseToken(d.token(t, 0)); err != nil || !slices.Equal(token.Addresses, []string{d.listen, second.Addr}) {
+	if token, err := identity.ParseToken(d.token(t, 0)); err != nil || !slices.Equal(token.Addresses, []string{d.advertised, second.Addr}) {
 		t.Errorf("the token names %v, %v", token.Addresses, err)
 	}
 	used := at(d.token(t, 0), o)
@@ -354,7 +354,7 @@ func TestTokenAtAnyNode(t *testing.T) {
 	}
 
 	// The first address leads nowhere, at the second there is no majority.
-	gone := &doorman{admission: &admission{listen: freeAddress(t)}}
+	gone := &doorman{admission: &admission{advertised: freeAddress(t)}}
 	alone := d.beside(t)
 	alone.apply = func(context.Context, namespace.Op) (errs.Kind, []byte, error) {
 		return 0, nil, errs.New(errs.Unavailable, "no majority")
@@ -429,7 +429,7 @@ func TestDiesInTheMidst(t *testing.T) {
 		if err := os.Remove(filepath.Join(c.Data, identityName)); err != nil { // as if the answer had been lost
 			t.Fatal(err)
 		}
-		o.serving.Load().listen = d.listen // it is asked at the same address
+		o.serving.Load().advertised = d.advertised // it is asked at the same address
 		d.serving.Store(o.serving.Load())
 		if back, err := Join(t.Context(), token, c); err != nil || back.Config.ID != made.Config.ID {
 			t.Fatalf("at another node: %+v, %v", back, err)
@@ -477,7 +477,7 @@ func TestJoinRefused(t *testing.T) {
 	forged := parse(d.token(t, 0))
 	forged.ID[0]++
 	foreign := parse(other.token(t, 0))
-	foreign.Addresses = []string{d.listen} // another cluster's token, shown here
+	foreign.Addresses = []string{d.advertised} // another cluster's token, shown here
 	d.ahead.Store(int64(-2 * time.Hour))
 	old := d.token(t, 0)
 	longer := parse(old)
@@ -647,7 +647,7 @@ func TestReplace(t *testing.T) {
 	d.cluster.err = nil
 	o := d.beside(t)
 	o.stop(3)
-	o.listen = d.listen
+	o.advertised = d.advertised
 	d.serving.Store(o.admission) // the first one died
 	made, err := Join(t.Context(), token, fresh)
 	if err != nil || made.Config.ID != 3 {
@@ -657,7 +657,7 @@ func TestReplace(t *testing.T) {
 		t.Errorf("configuration %v: it must go before it comes", got)
 	}
 	o.start(t)
-	want := []identity.Peer{{Node: 1, Addr: d.listen}, second, {Node: 3, Addr: fresh.Listen}}
+	want := []identity.Peer{{Node: 1, Addr: d.advertised}, second, {Node: 3, Addr: fresh.Listen}}
 	if !reflect.DeepEqual(d.cluster.nodes, want) || d.cluster.changes != 3 {
 		t.Errorf("configuration %v after %d changes", d.cluster.nodes, d.cluster.changes)
 	}

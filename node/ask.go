@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,7 +43,7 @@ func (n *instance) askOthers(ctx context.Context, wish identity.Wish) error {
 	others := n.roster.others()
 	var all []error
 	for _, id := range slices.Sorted(maps.Keys(others)) {
-		err := n.askOne(ctx, id, others[id], wish)
+		err := askOne(ctx, n.creds, id, others[id], wish)
 		if err == nil {
 			return nil
 		}
@@ -52,7 +53,7 @@ func (n *instance) askOthers(ctx context.Context, wish identity.Wish) error {
 }
 
 // askOne asks a node for something. errs.Unavailable if it cannot be reached.
-func (n *instance) askOne(ctx context.Context, id ids.NodeID, address string, wish identity.Wish) error {
+func askOne(ctx context.Context, creds *identity.Credentials, id ids.NodeID, address string, wish identity.Wish) error {
 	ctx, cancel := context.WithTimeout(ctx, joinChange)
 	defer cancel()
 	var d net.Dialer
@@ -62,7 +63,7 @@ func (n *instance) askOne(ctx context.Context, id ids.NodeID, address string, wi
 	}
 	defer nc.Close()
 	defer context.AfterFunc(ctx, func() { nc.Close() })()
-	secured, err := n.creds.DialAsk(ctx, nc, id)
+	secured, err := creds.DialAsk(ctx, nc, id)
 	if err != nil {
 		return errs.Wrap(errs.KindOf(err), err, "secure the connection")
 	}
@@ -111,7 +112,7 @@ func (n *instance) inquireAll(ctx context.Context) (removed []ids.NodeID, news b
 		if n.links.connected(id) {
 			continue
 		}
-		err := n.askOne(ctx, id, others[id], identity.Wish{Format: identity.Format, Belong: true})
+		err := askOne(ctx, n.creds, id, others[id], identity.Wish{Format: identity.Format, Belong: true})
 		reason := fmt.Sprintf("node %d refuses this one: %v", id, err)
 		switch kind := errs.KindOf(err); {
 		case kind == errs.NotFound:
@@ -119,6 +120,7 @@ func (n *instance) inquireAll(ctx context.Context) (removed []ids.NodeID, news b
 		case id > n.cfg.ID:
 			continue // this node calls, and hears why not
 		case err == nil:
+			announce(ctx, n.creds, n.roster, identity.Peer{Node: id, Addr: others[id]}) // it may have missed a move
 			if pause(ctx, callsSoon) != nil || n.links.reaches(id) {
 				continue // it has just come back, or what it was told then is the reason
 			}
@@ -155,10 +157,18 @@ func notMember(format string, args ...any) error {
 
 // unreached says why nodes do not call that run and have nothing against this one.
 func (n *instance) unreached() string {
-	known := n.roster.address(n.cfg.ID)
-	if known == n.cfg.Listen || checkDialable(n.cfg.Listen) != nil {
-		return fmt.Sprintf("the others cannot connect to this node at %s: is there a firewall, or does it listen elsewhere?", known)
+	return cmp.Or(n.unannouncedMove(), fmt.Sprintf(
+		"the others cannot connect to this node at %s: is there a firewall, or does it listen elsewhere?",
+		n.roster.address(n.cfg.ID)))
+}
+
+// unannouncedMove says what to do if the cluster has another address for this node than its
+// configuration, and otherwise returns "".
+func (n *instance) unannouncedMove() string {
+	known, actual := n.roster.address(n.cfg.ID), n.cfg.advertised()
+	if known == "" || known == actual || checkDialable(actual) != nil {
+		return ""
 	}
-	return fmt.Sprintf("the others look for this node at %s, and it listens on %s: change that back, or type on another node: dfs node move %d %s",
-		known, n.cfg.Listen, n.cfg.ID, n.cfg.Listen)
+	return fmt.Sprintf("the others look for this node at %s, and it listens on %s: "+
+		"change that back, or type on another node: dfs node move %d %s", known, actual, n.cfg.ID, actual)
 }

@@ -66,6 +66,7 @@ type Config struct {
 	Cluster     string            `toml:"cluster"`                  // name of the cluster, the same on all nodes
 	ID          ids.NodeID        `toml:"id"`                       // this node's number in it, from 1
 	Listen      string            `toml:"listen,omitempty"`         // HOST:PORT for the other nodes; empty for a node alone
+	Advertise   string            `toml:"advertise,omitempty"`      // HOST:PORT that the other nodes dial; default: Listen
 	Peers       map[string]string `toml:"peers,omitempty"`          // the other nodes: id = "HOST:PORT"
 	Data        string            `toml:"data"`                     // directory of the log and the index
 	Mount       string            `toml:"mount,omitempty"`          // where the filesystem is mounted; empty for a replica without a mount
@@ -96,6 +97,7 @@ func (c Config) withDefaults() Config {
 	if c.ID == 0 && len(c.Peers) == 0 {
 		c.ID = 1
 	}
+	c.Listen, c.Advertise = withPortOf(c.Listen, c.Advertise), withPortOf(c.Advertise, c.Listen)
 	c.Consistency = cmp.Or(c.Consistency, Causal)
 	c.Atime = cmp.Or(c.Atime, Relatime)
 	c.History = cmp.Or(c.History, "on")
@@ -272,6 +274,13 @@ func (c Config) clusterMistakes() (found Mistakes) {
 	if c.Listen != "" {
 		if err := checkAddress(c.Listen, true); err != nil {
 			wrong("listen: %v", err)
+		}
+	}
+	if c.Advertise != "" {
+		if c.Listen == "" {
+			wrong("advertise: the node also needs an address to listen on")
+		} else if err := checkDialable(c.Advertise); err != nil {
+			wrong("advertise: %v", err)
 		}
 	}
 	return found

@@ -69,8 +69,8 @@ func (id whose) nodes() []identity.Peer {
 
 // IsDataDir reports whether a node keeps its data in dir.
 func IsDataDir(dir string) bool {
-	_, err := os.Stat(filepath.Join(dir, identityName))
-	return err == nil
+	_, err := readIdentity(dir)
+	return !errors.Is(err, errs.NotFound)
 }
 
 // DataDir is a node's data directory, locked for this process and checked to be its own (ND2).
@@ -189,9 +189,6 @@ func checkEmpty(dir string, allowed ...string) error {
 		name := e.Name()
 		if name != control.LockName && name != lostFound && name != viewName && !strings.HasSuffix(name, ".tmp") && !slices.Contains(allowed, name) {
 			err := errs.New(errs.NotEmpty, "%s is not empty and not a data directory of dfs (it has %s)", dir, name)
-			if _, missing := os.Stat(filepath.Join(dir, segmentsName)); missing == nil {
-				return advice.Add(err, "if it was one, the file %s is missing: restore that from a backup. Otherwise choose another one with --data", identityName)
-			}
 			return advice.Add(err, "choose a new or empty directory with --data")
 		}
 	}
@@ -213,20 +210,21 @@ func readIdentity(dir string) (whose, error) {
 	path := filepath.Join(dir, identityName)
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
-		err := errs.New(errs.NotFound, "%s is not a data directory of dfs", dir)
-		return whose{}, advice.Add(err, "name one with --data: it has a file called %s", identityName)
+		return whose{}, missingIdentity(dir)
 	}
 	if err != nil {
 		return whose{}, errs.Wrap(errs.IO, err, "read the identity of the data directory")
 	}
 	var id whose
-	if err := toml.NewDecoder(bytes.NewReader(text)).Decode(&id); err != nil || id.Format < 1 {
-		err := errs.New(errs.Corrupt, "%s is damaged", path)
-		return whose{}, advice.Add(err, "restore that file from a backup; the log beside it is not touched")
+	if err := toml.NewDecoder(bytes.NewReader(text)).Decode(&id); err != nil || id.Format < 1 || id.Format <= Format && id.Node == 0 {
+		return whose{}, damagedIdentity(dir, "is damaged")
 	}
 	if id.Format < oldestFormat || id.Format > Format {
 		err := errs.New(errs.NotSupported, "data directory %s has format %d, another version of dfs wrote it: this one knows format %d", dir, id.Format, Format)
 		return whose{}, advice.Add(err, "use the dfs program that wrote it; see: dfs version")
+	}
+	if err := id.verify(dir); err != nil {
+		return whose{}, err
 	}
 	return id, nil
 }

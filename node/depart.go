@@ -39,7 +39,11 @@ func (a *admission) hear(ctx context.Context, nc net.Conn, id ids.NodeID) error 
 		return err
 	}
 	if wish.Belong {
-		return a.vouch(ctx, id)
+		err := a.vouch(ctx, id)
+		if err == nil && len(wish.Addresses) > 0 {
+			a.announced(ctx, wish.Addresses)
+		}
+		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, joinChange)
 	defer cancel()
@@ -129,28 +133,4 @@ func (a *admission) enough(nodes []identity.Peer) error {
 	}
 	err := errs.New(errs.Unavailable, "of %d nodes that would be left, %s would be missing: too few to go on", len(nodes), ids.Names(missing))
 	return advice.Add(err, "start the others first, or take those that are dead out: dfs node remove ID")
-}
-
-// moveNode changes the address of a node; errs.NotFound if it is not in the configuration.
-func moveNode(ctx context.Context, change changeConfig, to identity.Peer) error {
-	var refused error
-	err := change(ctx, func(now []identity.Peer) []identity.Peer {
-		refused = nil
-		i := slices.IndexFunc(now, func(p identity.Peer) bool { return p.Node == to.Node })
-		if i < 0 {
-			refused = errs.New(errs.NotFound, "the cluster has no node %d", to.Node)
-			return now
-		}
-		if who := slices.IndexFunc(now, func(p identity.Peer) bool { return p.Addr == to.Addr }); who >= 0 && who != i {
-			refused = errs.New(errs.Exists, "node %d of the cluster listens on %s", now[who].Node, to.Addr)
-			return now
-		}
-		now = slices.Clone(now)
-		now[i].Addr = to.Addr
-		return now
-	})
-	if err == nil {
-		err = refused
-	}
-	return err
 }

@@ -20,7 +20,7 @@
 // A data directory of such a cluster has beside log and index:
 //
 //	keys/    certificates and keys of the node and of the authority
-//	roster   when the latest certificate of each node was issued, and who belonged to the cluster last
+//	roster   when the latest certificate of each node was issued, the last configuration, and pending moves
 //	left     when the node left the cluster, after which the directory cannot be started again
 //	node.toml, the configuration that Init or Join wrote
 //
@@ -54,4 +54,6 @@
 //	     were interrupted can be done again.
 //	ND8  when a node is replaced by another program (reload.go), programs at its mount keep what they have open and locked. If the new one
 //	     does not come to serve, the mount ends as after a crash, and others get the locks.
+//	ND9  an address that was set without a quorum only changes where nodes dial. It enters the
+//	     configuration once there is a quorum and the node has proven its identity there (move.go).
 package node

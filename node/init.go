@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/ed25519"
+	"crypto/rand"
 	"errors"
 	"net"
 	"os"
@@ -56,7 +57,7 @@ func Init(c Config) (*New, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &New{Config: c, Authority: authority.Fingerprint(), Nodes: []identity.Peer{{Node: c.ID, Addr: c.Listen}}}
+	n := &New{Config: c, Authority: authority.Fingerprint(), Nodes: []identity.Peer{{Node: c.ID, Addr: c.advertised()}}}
 	if err := saveAuthority(c.Data, authority); err != nil {
 		return nil, adviseDisk(err, c.Data)
 	}
@@ -83,7 +84,7 @@ func Join(ctx context.Context, text string, c Config) (*New, error) {
 	if err != nil {
 		return nil, adviseDisk(err, c.Data)
 	}
-	answer, err := ask(ctx, token, key, c.Listen)
+	answer, err := ask(ctx, token, key, c)
 	if err != nil {
 		return nil, err
 	}
@@ -109,8 +110,9 @@ func prepare(c Config) (Config, *control.Lock, error) {
 	if err := c.Validate(); err != nil {
 		return c, nil, adviseConfig(err)
 	}
-	if err := checkDialable(c.Listen); err != nil {
-		return c, nil, advice.Add(errs.Wrap(errs.Invalid, err, "listen"), "name an address of this machine: --listen 10.0.0.1:7940")
+	if err := checkDialable(c.advertised()); err != nil {
+		return c, nil, advice.Add(errs.Wrap(errs.Invalid, err, "listen"),
+			"add the address at which other nodes reach this one: --advertise 10.0.0.1:7940")
 	}
 	if c.Mount != "" {
 		if err := mountpoint.Check(c.Mount, c.Data); err != nil {
@@ -136,6 +138,9 @@ func prepare(c Config) (Config, *control.Lock, error) {
 			return c, nil, advice.Add(err, "that node has left the cluster: remove its directory, or choose another")
 		}
 		return c, nil, advice.Add(err, "start that node: dfs node --data %s   (or choose another directory)", advice.Quote(c.Data))
+	} else if !errors.Is(err, errs.NotFound) {
+		lock.Release()
+		return c, nil, adviseDisk(err, c.Data)
 	}
 	if err := checkEmpty(c.Data, keysName, ConfigName, rosterName); err != nil {
 		lock.Release()
@@ -168,7 +173,10 @@ func (n *New) finish(dataShards, replicas int) error {
 
 // forFile leaves out what is the default anyway.
 func forFile(c Config) Config {
-	short := Config{Cluster: c.Cluster, ID: c.ID, Listen: c.Listen, Data: c.Data, Mount: c.Mount, Insecure: c.Insecure}
+	short := Config{
+		Cluster: c.Cluster, ID: c.ID, Listen: c.Listen, Advertise: c.Advertise,
+		Data: c.Data, Mount: c.Mount, Insecure: c.Insecure,
+	}
 	if c.Consistency != Causal {
 		short.Consistency = c.Consistency
 	}
@@ -176,17 +184,23 @@ func forFile(c Config) Config {
 }
 
 // ask shows the token at its addresses, until a node there lets this one in or says that no node would.
-func ask(ctx context.Context, token identity.Token, key ed25519.PrivateKey, listen string) (identity.Answer, error) {
-	req, err := identity.NewRequest(token, key, listen)
+func ask(ctx context.Context, token identity.Token, key ed25519.PrivateKey, c Config) (identity.Answer, error) {
+	req, err := identity.NewRequest(token, key, c.advertised())
 	if err != nil {
 		return identity.Answer{}, err
 	}
 	if now := time.Now(); now.After(token.Expires) {
 		return identity.Answer{}, adviseToken(identity.ErrExpired(token.Expires))
 	}
+	req.Nonce = []byte(rand.Text())
 	var all []error
 	for _, address := range token.Addresses {
+		stop, err := answerProbe(c.Listen, req.Nonce)
+		if err != nil {
+			return identity.Answer{}, err
+		}
 		answer, err := askAt(ctx, token, address, req)
+		stop()
 		failed := err == nil && answer.Failure != nil
 		if err == nil && (!failed || answer.Failure.Kind != errs.Unavailable && answer.Failure.Kind != errs.Busy) {
 			return answer, nil

@@ -44,6 +44,7 @@ type instance struct {
 	roster    *roster
 	creds     *identity.Credentials // nil where the cluster has no authority
 	admission *admission            // nil likewise
+	mover     *mover                // nil likewise
 	engine    *shards.Node
 	store     *store
 	fab       network
@@ -196,7 +197,7 @@ func (n *instance) openIdentity() (err error) {
 		return err
 	}
 	n.admission = &admission{
-		creds: n.creds, roster: n.roster, listen: n.cfg.Listen, shards: n.data.Shards, replicas: n.data.Replicas,
+		creds: n.creds, roster: n.roster, advertised: n.cfg.advertised(), shards: n.data.Shards, replicas: n.data.Replicas,
 		insecure: n.data.whose.Insecure, clock: n.clock, log: n.log, change: n.changeConfig, apply: n.inOrder,
 		claims: func() index.Reader { return n.index.At(ids.Namespace, hlc.Latest) },
 		runs:   func(id ids.NodeID) bool { return id == n.cfg.ID || n.links.connected(id) },
@@ -206,6 +207,8 @@ func (n *instance) openIdentity() (err error) {
 		},
 		busy: make(chan struct{}, maxJoins),
 	}
+	n.mover = &mover{admission: n.admission, redial: n.connectPeers, added: make(chan struct{}, 1)}
+	n.admission.announced = n.mover.learn
 	return nil
 }
 
@@ -274,7 +277,7 @@ func (n *instance) openEngine(listener net.Listener) error {
 	}
 	n.onClose("floor", floor.close)
 	if len(durable.View.Nodes) > 0 {
-		n.adopt(durable.View.Nodes)
+		n.roster.adopt(durable.View.Nodes)
 	}
 	if n.logLost && len(n.roster.others()) == 0 {
 		return errLogLost(n.cfg.ID) // nobody would ever give it back

@@ -28,7 +28,8 @@ func loadNodeKey(data string) (ed25519.PrivateKey, error) {
 	path := filepath.Join(dir, nodeKeyName)
 	text, err := os.ReadFile(path)
 	if err == nil {
-		return decodeFile(path, text, identity.DecodeKey)
+		key, err := decodeFile(path, text, identity.DecodeKey)
+		return key, advice.Add(err, "remove that file and run this command again")
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
 		return nil, errs.Wrap(errs.IO, err, "read the key of this node")
@@ -90,7 +91,7 @@ func adviseKeys(err error, data string) error {
 		return nil
 	}
 	err = errs.Wrap(errs.KindOf(err), err, "%s", filepath.Join(data, keysName))
-	return advice.Add(err, "restore that directory from a backup, or replace this node: dfs node replace, on another one")
+	return adviseRestore(err, data, "that directory")
 }
 
 func decodeCredentials(files map[string][]byte, clock func() time.Time) (*identity.Credentials, error) {

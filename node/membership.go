@@ -103,23 +103,14 @@ func (n *instance) follow(v views.View) {
 // Not in it yet is a node that is only about to come. The engine calls it like follow.
 func (n *instance) learn(nodes []views.Peer) {
 	if !slices.ContainsFunc(nodes, func(p views.Peer) bool { return p.Node == n.cfg.ID }) {
-		nodes = append(slices.Clone(nodes), views.Peer{Node: n.cfg.ID, Addr: n.cfg.Listen})
+		nodes = append(slices.Clone(nodes), views.Peer{Node: n.cfg.ID, Addr: n.cfg.advertised()})
 	}
 	n.belong(nodes)
 }
 
-// adopt makes nodes the configuration.
-func (n *instance) adopt(nodes []views.Peer) {
-	peers := make([]identity.Peer, len(nodes))
-	for i, p := range nodes {
-		peers[i] = identity.Peer(p)
-	}
-	n.roster.set(peers)
-}
-
 // belong makes nodes the configuration, connects with them, and notes it beside.
 func (n *instance) belong(nodes []views.Peer) {
-	n.adopt(nodes)
+	n.roster.adopt(nodes)
 	n.connectPeers()
 	if n.creds == nil {
 		return // the configuration file says it
@@ -135,7 +126,7 @@ func (n *instance) belong(nodes []views.Peer) {
 func (n *instance) wanted() map[ids.NodeID]string {
 	want := n.roster.others()
 	if n.admission != nil {
-		for _, p := range n.admission.expected() {
+		for _, p := range n.roster.withMoves(n.admission.expected()) {
 			want[p.Node] = p.Addr
 		}
 	}

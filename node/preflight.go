@@ -28,6 +28,9 @@ func preflight(c Config, from *Estate) (nodes, metrics net.Listener, err error) 
 	if err := control.CheckFree(c.Data); err != nil {
 		return nil, nil, adviseDisk(err, c.Data)
 	}
+	if !exists(c.Data, identityName) && exists(c.Data, keysName, nodeKeyName) {
+		return nil, nil, missingIdentity(c.Data)
+	}
 	if c.Mount != "" && !from.hasMount() {
 		if err := mountpoint.CheckFUSE(fuseDevice); err != nil {
 			return nil, nil, err

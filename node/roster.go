@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -40,6 +41,8 @@ type past struct {
 	Issues map[ids.NodeID]int64 `json:"issues,omitempty"`
 	// Nodes is the configuration, for a node that has lost its view state (forget).
 	Nodes []identity.Peer `json:"nodes,omitempty"`
+	// Moves holds the new addresses that the cluster has not committed yet (move.go).
+	Moves map[ids.NodeID]string `json:"moves,omitempty"`
 }
 
 // newRoster reads what was stored; nodes is the configuration as far as it is known.
@@ -51,11 +54,14 @@ func newRoster(data string, self ids.NodeID, nodes []identity.Peer, fixed map[id
 	}
 	if err == nil {
 		if err := json.Unmarshal(text, &r.past); err != nil {
-			return nil, advice.Add(damaged(r.path), "remove that file: it says which nodes were replaced, as it does on the others")
+			return nil, advice.Add(damaged(r.path), "remove that file and start the node: it rebuilds it")
 		}
 	}
 	if r.past.Issues == nil {
 		r.past.Issues = map[ids.NodeID]int64{}
+	}
+	if r.past.Moves == nil {
+		r.past.Moves = map[ids.NodeID]string{}
 	}
 	if len(r.past.Nodes) > 0 {
 		nodes = r.past.Nodes
@@ -64,17 +70,33 @@ func newRoster(data string, self ids.NodeID, nodes []identity.Peer, fixed map[id
 	return r, nil
 }
 
+// storedRoster returns the roster of a stopped node, with the latest configuration on its disk.
+func storedRoster(data string, id whose) (*roster, error) {
+	r, err := newRoster(data, id.Node, id.nodes(), nil)
+	if err != nil {
+		return nil, err
+	}
+	if state, _, err := (&DataDir{Path: data}).loadView(); err == nil && len(state.View.Nodes) > 0 {
+		r.adopt(state.View.Nodes)
+	}
+	return r, nil
+}
+
+// adopt replaces the configuration with that of a view.
+func (r *roster) adopt(nodes []views.Peer) {
+	peers := make([]identity.Peer, len(nodes))
+	for i, p := range nodes {
+		peers[i] = identity.Peer(p)
+	}
+	r.set(peers)
+}
+
 // set replaces the configuration.
 func (r *roster) set(nodes []identity.Peer) {
-	nodes = slices.Clone(nodes)
+	nodes = withAddresses(nodes, r.fixed)
 	slices.SortFunc(nodes, func(a, b identity.Peer) int { return int(int64(a.Node) - int64(b.Node)) })
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for i := range nodes {
-		if addr := r.fixed[nodes[i].Node]; addr != "" {
-			nodes[i].Addr = addr
-		}
-	}
 	r.nodes = nodes
 }
 
@@ -97,7 +119,7 @@ func (r *roster) configured() []views.Peer {
 // others returns where the other nodes listen.
 func (r *roster) others() map[ids.NodeID]string {
 	others := map[ids.NodeID]string{}
-	for _, p := range r.all() {
+	for _, p := range r.withMoves(r.all()) {
 		if p.Node != r.self {
 			others[p.Node] = p.Addr
 		}
@@ -118,13 +140,36 @@ func (r *roster) hadOthers() bool {
 }
 
 // address returns where a node is expected to listen, "" if it does not belong to the cluster.
-func (r *roster) address(node ids.NodeID) string {
-	for _, p := range r.all() {
-		if p.Node == node {
-			return p.Addr
-		}
+func (r *roster) address(node ids.NodeID) string { return addressOf(r.withMoves(r.all()), node) }
+
+// moves returns the pending moves.
+func (r *roster) moves() map[ids.NodeID]string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return maps.Clone(r.past.Moves)
+}
+
+// withMoves returns nodes with the addresses to dial, which include pending moves.
+func (r *roster) withMoves(nodes []identity.Peer) []identity.Peer {
+	return withAddresses(nodes, r.moves())
+}
+
+// addMove durably stores a pending move, replacing an earlier one of the same node.
+func (r *roster) addMove(to identity.Peer) error {
+	r.mu.Lock()
+	r.past.Moves[to.Node] = to.Addr
+	r.mu.Unlock()
+	return r.save()
+}
+
+// dropMove removes a pending move, unless a later one has replaced it.
+func (r *roster) dropMove(to identity.Peer) error {
+	r.mu.Lock()
+	if r.past.Moves[to.Node] == to.Addr {
+		delete(r.past.Moves, to.Node)
 	}
-	return ""
+	r.mu.Unlock()
+	return r.save()
 }
 
 // accept checks a name that a certificate proves against what was seen before.

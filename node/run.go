@@ -231,6 +231,7 @@ func (n *instance) serve(ctx context.Context, ready func(Config)) error {
 	if n.admission != nil {
 		n.background.Go(func() { n.usherAll(engineCtx) })
 		n.background.Go(func() { n.inquire(engineCtx) })
+		n.background.Go(func() { n.mover.run(engineCtx) })
 		n.background.Go(func() { every(engineCtx, stayAfter, func() { n.stay(engineCtx) }) })
 	}
 	defer func() {
@@ -261,6 +262,9 @@ func (n *instance) serve(ctx context.Context, ready func(Config)) error {
 	}
 	n.setPhase(control.Serving)
 	n.log.Info("serving", "mount", n.cfg.Mount)
+	if moved := n.unannouncedMove(); moved != "" {
+		n.log.Warn("address mismatch", "reason", moved)
+	}
 	ready(n.cfg)
 	left, err := n.attend(ctx, &server, ended)
 	if errors.Is(err, errCeding) {

@@ -39,7 +39,10 @@ func (n *instance) answer(ctx context.Context, req control.Request) (control.Res
 	case control.CommandRemove:
 		return control.Response{}, n.removeOther(ctx, req)
 	case control.CommandMove:
-		return control.Response{}, n.move(ctx, identity.Peer{Node: req.Node, Addr: req.Address})
+		if n.mover == nil {
+			return control.Response{}, errStaticMove(n.cfg.Cluster)
+		}
+		return n.mover.move(ctx, identity.Peer{Node: req.Node, Addr: req.Address})
 	case control.CommandLeave:
 		moving, err := n.askToLeave(ctx, req.Force)
 		return control.Response{Moving: moving}, err
@@ -144,8 +147,12 @@ func (n *instance) status(ctx context.Context) (*control.Status, error) {
 
 // addIdentity fills in who belongs to the cluster, and how they talk.
 func (n *instance) addIdentity(st *control.Status) {
-	for _, p := range n.roster.all() {
-		st.Nodes = append(st.Nodes, control.Node{Node: p.Node, Address: p.Addr, Connected: p.Node == n.cfg.ID || n.links.connected(p.Node)})
+	moves := n.roster.moves()
+	for _, p := range withAddresses(n.roster.all(), moves) {
+		st.Nodes = append(st.Nodes, control.Node{
+			Node: p.Node, Address: p.Addr, MovePending: moves[p.Node] != "",
+			Connected: p.Node == n.cfg.ID || n.links.connected(p.Node),
+		})
 	}
 	if n.cfg.Listen != "" {
 		st.Links = control.LinksPlain
@@ -168,7 +175,7 @@ func (n *instance) addEngine(st *control.Status, engine *shards.Status) {
 		st.Reason = fmt.Sprintf("nothing of this cluster is at %s: are the disks there mounted? If they are lost for good: dfs node recover", ids.Names(engine.Blank))
 	}
 	addresses := n.roster.others()
-	addresses[n.cfg.ID] = n.cfg.Listen
+	addresses[n.cfg.ID] = n.cfg.advertised()
 	st.View = engine.View.ID
 	for _, m := range engine.View.Members {
 		st.Members = append(st.Members, control.Member{
@@ -220,6 +227,9 @@ func (n *instance) addEngine(st *control.Status, engine *shards.Status) {
 // waitingFor says in words why the node does not serve yet.
 func (n *instance) waitingFor() string {
 	if trouble := n.links.trouble(); trouble != "" {
+		if moved := n.unannouncedMove(); moved != "" && !strings.Contains(trouble, moved) {
+			trouble += "; " + moved
+		}
 		return trouble
 	}
 	return "agreeing with the other nodes on where to go on"

@@ -1,6 +1,8 @@
 package node
 
 import (
+	"net"
+
 	"dfs/control"
 	"dfs/errs"
 	"dfs/fabric/tcp"
@@ -21,6 +23,11 @@ func (n *instance) transport(cfg tcp.Config) (network, error) {
 	c := verbs.Config{TCP: cfg, Mode: verbs.Mode(n.cfg.Fabric), Device: n.cfg.Device}
 	if c.Mode == verbs.Auto && cfg.Identify != nil {
 		c.Mode, c.Why = verbs.Off, `links are encrypted and RDMA is not (fabric = "verbs" allows it)`
+	}
+	if c.Mode != verbs.Off && n.cfg.Advertise != "" {
+		if a, err := net.ResolveTCPAddr("tcp", n.cfg.Advertise); err == nil { // only a preference
+			c.Advertised = a.IP
+		}
 	}
 	f, err := verbs.New(c)
 	if err != nil && c.Mode == verbs.Required {

@@ -22,7 +22,7 @@ func newInit(e *env) *cobra.Command {
 		Short: "Make a new cluster, and its first node",
 		Long:  initHelp,
 		Example: `  dfs init --data /var/lib/dfs --listen 10.0.0.1:7940 --mount /mnt/dfs
-  dfs init --data /var/lib/dfs --listen 10.0.0.1:7940 --cluster photos`,
+  dfs init --data /var/lib/dfs --listen 0.0.0.0:7940 --advertise 10.0.0.1:7940 --cluster photos`,
 		Args: needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := needFlags(cmd, "data", "listen"); err != nil {
@@ -45,10 +45,13 @@ func newInit(e *env) *cobra.Command {
 	return cmd
 }
 
+const advertiseUsage = "`host:port` that the other nodes dial (default: the address of --listen)"
+
 // newNodeFlags are the settings of a node that is being made.
 func newNodeFlags(cmd *cobra.Command, c *node.Config) {
 	cmd.Flags().StringVar(&c.Data, "data", "", "data directory of the new node")
-	cmd.Flags().StringVar(&c.Listen, "listen", "", "`host:port` on which the other nodes reach this one")
+	cmd.Flags().StringVar(&c.Listen, "listen", "", "`host:port` to listen on for the other nodes")
+	cmd.Flags().StringVar(&c.Advertise, "advertise", "", advertiseUsage)
 	cmd.Flags().StringVar(&c.Mount, "mount", "", "mount point (default: none)")
 	cmd.Flags().StringVar(&c.Consistency, "consistency", "", "causal or strict (default causal)")
 }

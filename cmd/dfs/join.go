@@ -17,6 +17,9 @@ it is shown the token. The new node gets its number, its certificate and the lis
 DIR/node.toml. Nothing is started, unless --start says so: run the node with dfs node --data DIR. It is expected from now
 on, and counts as one of the cluster once it has what the others have.
 
+Before the token is spent, the cluster connects back to the address of --advertise or --listen. If that fails, correct the
+address and use the same token.
+
 A token lets in one node. Should the connection break, or the node that was asked, the same command can be given again.`
 
 func newJoin(e *env) *cobra.Command {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"time"
 
 	"dfs/advice"
@@ -99,20 +100,38 @@ func newNodeMove(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "move ID HOST:PORT",
 		Short: "Tell the cluster that a node has another address",
-		Long: `Tell the cluster on which address a node listens from now on, and change listen in that node's node.toml. Give the command on a
-node that runs, while the one that moves is stopped.`,
-		Example: "  dfs node move 3 10.0.1.3:7940",
-		Args:    needArgs("the number of a node", "its new address"),
+		Long: `Tell the cluster the address at which a node is reachable from now on. Also edit listen or advertise in that node's
+node.toml and restart it; this command does neither.
+
+Run it on any node. If that node is stopped or has no quorum, as after all addresses have changed, the move is pending: the node
+dials the new address, passes it on to the others, and commits it once there is a quorum and the moved node answers there.`,
+		Example: `  dfs node move 3 10.0.1.3:7940
+  dfs node move 3 10.0.1.3:7940 --data /var/lib/dfs      # also while that node is stopped`,
+		Args: needArgs("the number of a node", "its new address"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			id, err := parseNode(cmd, args[0])
 			if err != nil {
 				return err
 			}
-			_, err = e.askNode(cmd.Context(), data, control.Request{Command: control.CommandMove, Node: id, Address: args[1]})
-			if err == nil {
-				e.say("node %d is expected at %s", id, args[1])
+			req := control.Request{Command: control.CommandMove, Node: id, Address: args[1]}
+			resp, err := e.askNode(cmd.Context(), data, req)
+			if errors.Is(err, control.ErrNotRunning) {
+				if data == "" {
+					return advice.Add(err, "name the data directory of a stopped node with --data")
+				}
+				resp.Pending, err = true, node.Move(data, id, req.Address)
 			}
-			return err
+			if err != nil {
+				return err
+			}
+			e.say("node %d is expected at %s", id, req.Address)
+			if resp.Pending {
+				e.say("the move is pending until this node runs and has a quorum")
+			}
+			if resp.Displaced != 0 {
+				e.say("node %d still has the same address: dfs node move %[1]d HOST:PORT", resp.Displaced)
+			}
+			return nil
 		},
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory of the node that is asked (default: the one mounted here)")

@@ -25,7 +25,8 @@ say. Otherwise the configuration comes from a file, from flags, or both: a flag 
 
   cluster = "photos"           # the same on all nodes
   id = 1                       # this node's number, never given to another
-  listen = "10.0.0.1:7940"     # for the other nodes
+  listen = "0.0.0.0:7940"      # for the other nodes
+  advertise = "10.0.0.1:7940"  # the address that they dial, if it differs from listen
   data = "/var/lib/dfs"        # log and index
   mount = "/mnt/dfs"           # leave out for a replica without a mount
   shards = 128                 # data shards; fixed when the data directory is made
@@ -65,26 +66,18 @@ func newNode(e *env) *cobra.Command {
 		Args: needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			becomeFlusher()
-			var c node.Config
 			if file == "" && !cmd.Flags().Changed("data") {
 				return usageError("for example: "+firstExample(cmd), "dfs node needs --data DIRECTORY or --config FILE")
 			}
-			if own := filepath.Join(flags.config.Data, node.ConfigName); file == "" {
-				if _, err := os.Stat(own); !errors.Is(err, fs.ErrNotExist) { // one that may not be read is there too
-					file = own
-				} else if !cmd.Flags().Changed("id") && !node.IsDataDir(flags.config.Data) {
-					return usageError("dfs init and dfs join make one; --id says that a new one is wanted here",
-						"there is no node in data directory %s", flags.config.Data)
-				}
+			data := flags.config.Data
+			_, err := os.Stat(filepath.Join(data, node.ConfigName))
+			if file == "" && errors.Is(err, fs.ErrNotExist) && !cmd.Flags().Changed("id") && !node.IsDataDir(data) {
+				return usageError("dfs init and dfs join make one; --id says that a new one is wanted here",
+					"there is no node in data directory %s", data)
 			}
-			if file != "" {
-				var err error
-				if c, err = node.ReadConfig(file); err != nil {
-					return usage{err}
-				}
-			}
-			if err := flags.apply(cmd.Flags(), &c); err != nil {
-				return err
+			c, err := node.LoadConfig(file, data, func(c *node.Config) error { return flags.apply(cmd.Flags(), c) })
+			if err != nil {
+				return usage{err}
 			}
 			return e.serve(cmd.Context(), c, "")
 		},
@@ -107,6 +100,7 @@ func (f *nodeFlags) register(set *pflag.FlagSet) {
 	set.StringVar(&f.config.Cluster, "cluster", "", "name of the cluster")
 	set.Uint32Var(&f.id, "id", 0, "number of this node, from 1")
 	set.StringVar(&f.config.Listen, "listen", "", "`host:port` for the other nodes")
+	set.StringVar(&f.config.Advertise, "advertise", "", advertiseUsage)
 	set.StringArrayVar(&f.peers, "peer", nil, "another node, as `id=host:port`; once for each")
 	set.StringVar(&f.config.Data, "data", "", "data directory")
 	set.StringVar(&f.config.Mount, "mount", "", "mount point")
@@ -125,7 +119,7 @@ func (f *nodeFlags) apply(set *pflag.FlagSet, c *node.Config) error {
 		"cluster": {&f.config.Cluster, &c.Cluster}, "listen": {&f.config.Listen, &c.Listen},
 		"data": {&f.config.Data, &c.Data}, "mount": {&f.config.Mount, &c.Mount},
 		"consistency": {&f.config.Consistency, &c.Consistency}, "log-level": {&f.config.LogLevel, &c.LogLevel},
-		"metrics": {&f.config.Metrics, &c.Metrics},
+		"metrics": {&f.config.Metrics, &c.Metrics}, "advertise": {&f.config.Advertise, &c.Advertise},
 	} {
 		if set.Changed(name) {
 			*field.to = *field.from

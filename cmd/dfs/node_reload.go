@@ -29,7 +29,7 @@ func newNodeReload(e *env) *cobra.Command {
 		Long: `Have the running node of this machine go on with the program that now lies where it was started from, and with the configuration as it
 is now. Programs at the mount see a pause, of a second or so: they keep open files, working directories and locks. This is how to upgrade.
 
-If the new program or its configuration cannot take over, the node goes on as it was, and this command says why. Addresses, and what has to do
+If the new program or its configuration cannot take over, the node goes on as it was, and this command says why. Listening addresses, and what has to do
 with the mount itself, such as allow_other, change only by a restart.`,
 		Example: `  dfs node reload
   dfs node reload --data /var/lib/dfs`,

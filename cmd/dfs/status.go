@@ -187,6 +187,9 @@ func nodeText(n control.Node, self ids.NodeID) string {
 	case n.Connected:
 		text = "connected"
 	}
+	if n.MovePending {
+		text += ", move pending"
+	}
 	switch {
 	case n.Full:
 		return text + ", in the view, its disk is full"

@@ -25,9 +25,9 @@ func choose(found []string, c Config, root fs.FS) (port, error) {
 	if c.Device != "" && !slices.Contains(found, c.Device) {
 		return port{}, fmt.Errorf("there is no adapter %s; there is: %s", c.Device, strings.Join(append(found, "none")[:max(1, len(found))], ", "))
 	}
-	var mine net.IP
+	mine := c.Advertised
 	if c.TCP.Listener != nil {
-		if a, ok := c.TCP.Listener.Addr().(*net.TCPAddr); ok {
+		if a, ok := c.TCP.Listener.Addr().(*net.TCPAddr); ok && !a.IP.IsUnspecified() {
 			mine = a.IP.To16()
 		}
 	}

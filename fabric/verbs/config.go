@@ -3,6 +3,7 @@ package verbs
 import (
 	"errors"
 	"fmt"
+	"net"
 	"time"
 
 	"dfs/fabric"
@@ -29,6 +30,8 @@ type Config struct {
 	// Device is the name of the adapter to use, "" for the first that fits, above all one that has the
 	// address that TCP.Listener listens on.
 	Device string
+	// Advertised selects the adapter instead if TCP.Listener listens on all addresses. It may be nil.
+	Advertised net.IP
 
 	// MaxQueued is how many bytes of words, messages and short writes may wait for one peer before its link is
 	// given up. Default 256 MiB.

@@ -119,6 +119,15 @@ func TestChoose(t *testing.T) {
 			t.Errorf("address %d of %s, want 1", p.gidIndex, p.device)
 		}
 	}
+	wildcard, err := net.Listen("tcp", ":0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer wildcard.Close()
+	advertising := Config{TCP: tcp.Config{Listener: wildcard}, Advertised: net.IPv4(127, 0, 0, 1)}
+	if p, err := choose(all, advertising, root); err != nil || p.device != "card1" {
+		t.Errorf("with an advertised address: %+v, %v", p, err)
+	}
 	top := "sys/class/infiniband/card0/"
 	root[top+"ports/1/link_layer"] = &fstest.MapFile{Data: []byte("InfiniBand\n")}
 	root[top+"ports/1/gid_attrs/types/1"] = &fstest.MapFile{Data: []byte("IB/RoCE v1\n")}
