@@ -49,10 +49,11 @@ func TestAccessControlLists(t *testing.T) {
 	}
 	want(t, "who is in the list", as("65534", "d/f"), 0)
 	want(t, "who is not", as("65533", "d/f"), syscall.EACCES)
+	want(t, "history with the ACL", as("65534", "d/f@t="+listed), 0)
 	must(t, unix.Removexattr(filepath.Join(dir, "f"), "system.posix_acl_access"))
 	want(t, "removal of a list that is not there", unix.Removexattr(filepath.Join(dir, "f"), "system.posix_acl_access"), 0)
 	want(t, "without the list", as("65534", "d/f"), syscall.EACCES)
-	want(t, "with the list then", as("65534", "d/f@t="+listed), 0)
+	want(t, "history after the ACL was removed", as("65534", "d/f@t="+listed), syscall.EACCES)
 	// The mask makes the permission bits of the directory say more than the group has; so @history needs the list too.
 	if _, err := m.run("setpriv --reuid 65533 --regid 0 --clear-groups ls d/@history"); err == nil {
 		t.Error("the group, which may not read the directory, reads its history")

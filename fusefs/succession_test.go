@@ -161,7 +161,7 @@ func TestHandoverFormat(t *testing.T) {
 		all = binary.NativeEndian.AppendUint32(all, v)
 	}
 	_, reply := w.call(opInit, 0, append(all, make([]byte, 44)...))
-	const agreed = "1: 070000001c000000000010007ff45470800060000000100000000000000100001001000001000000000000000000000000000000000000000000000000000000"
+	const agreed = "2: 070000001c000000000010007ff45470800060000000100000000000000100001001000001000000000000000000000000000000000000000000000000000000"
 	if got := fmt.Sprintf("%d: %x", HandoverFormat, reply); got != agreed {
 		t.Errorf("U19: the kernel is told %q, was %q", got, agreed)
 	}
