@@ -12,8 +12,11 @@ import (
 	"dfs/errs"
 )
 
-// line is what a processor's cache moves to memory at once.
-const line = 64
+const (
+	wordSize = 8  // bytes that reach storage atomically (N2)
+	line     = 64 // bytes that the CPU cache writes back as a unit
+	pageSize = 4096
+)
 
 // flusher is how stores become durable on persistent memory. A fence holds for the processor that runs it, and so for
 // stores made before it by the same one.

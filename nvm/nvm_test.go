@@ -26,7 +26,7 @@ func TestOS(t *testing.T) {
 }
 
 func TestStrict(t *testing.T) {
-	nvmtest.Run(t, func(*testing.T) nvm.Dir { return nvm.NewStrict() })
+	nvmtest.Run(t, func(*testing.T) nvm.Dir { return nvmtest.NewCrashableDir() })
 }
 
 // Errors name the file and have their kinds.
@@ -68,7 +68,7 @@ func TestCrashKeepsPersistedWords(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	sawOld, sawNew := false, false
 	for range 50 {
-		s := nvm.NewStrict()
+		s := nvmtest.NewCrashableDir()
 		f, _ := s.Create("a", 20_000)
 		fill(t, f, 0, 10_000, 1)
 		if err := f.Persist(); err != nil {
@@ -113,7 +113,7 @@ func TestCrashKeepsPersistedWords(t *testing.T) {
 
 // N3: what is read is a copy, and so is what is written.
 func TestNothingIsShared(t *testing.T) {
-	s := nvm.NewStrict()
+	s := nvmtest.NewCrashableDir()
 	f, _ := s.Create("a", 8)
 	p := []byte("original")
 	if err := f.WriteAt(0, p); err != nil {
@@ -133,7 +133,7 @@ func TestCrashNames(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	seen := make(map[string]bool)
 	for range 100 {
-		s := nvm.NewStrict()
+		s := nvmtest.NewCrashableDir()
 		f, _ := s.Create("old", 100)
 		if err := errors.Join(f.Persist(), s.Sync(), s.Remove("old")); err != nil {
 			t.Fatal(err)
@@ -161,7 +161,7 @@ func TestCrashNames(t *testing.T) {
 
 // N5: a later Persist does not make up for one that failed.
 func TestFailedPersistIsNotMadeUpFor(t *testing.T) {
-	s := nvm.NewStrict()
+	s := nvmtest.NewCrashableDir()
 	f, _ := s.Create("a", 8192)
 	if err := errors.Join(f.Persist(), s.Sync()); err != nil {
 		t.Fatal(err)
@@ -196,9 +196,9 @@ func TestFailedPersistIsNotMadeUpFor(t *testing.T) {
 
 // A failing write may happen in part, and after DieAt nothing works.
 func TestFaults(t *testing.T) {
-	s := nvm.NewStrict()
+	s := nvmtest.NewCrashableDir()
 	f, _ := s.Create("a", 100)
-	s.FailNth(1, errs.NoSpace, true, func(op nvm.Op) bool { return op.Verb == nvm.Write })
+	s.FailNth(1, errs.NoSpace, true, func(op nvmtest.Op) bool { return op.Verb == nvmtest.Write })
 	fill(t, f, 0, 8, 1)
 	if err := f.WriteAt(8, []byte("12345678")); !errors.Is(err, errs.NoSpace) {
 		t.Fatalf("%v", err)

@@ -7,7 +7,7 @@ import (
 	"dfs/errs"
 	"dfs/ids"
 	"dfs/index"
-	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/versionlog"
 )
 
@@ -20,7 +20,7 @@ func FuzzState(f *testing.F) {
 	}
 	n := &Node{}
 	n.cfg.NewCopy = func() (Copy, error) {
-		return Copy{Log: versionlog.NewImport(nvm.NewStrict()), Index: index.NewMem()}, nil
+		return Copy{Log: versionlog.NewImport(nvmtest.NewCrashableDir()), Index: index.NewMem()}, nil
 	}
 	f.Fuzz(func(t *testing.T, kind byte, b []byte) {
 		c := &copying{}
@@ -48,7 +48,7 @@ func TestOneCopyAtATime(t *testing.T) {
 		if open++; open > 1 {
 			t.Error("a second transfer makes room for itself where the first one is")
 		}
-		return Copy{Log: versionlog.NewImport(nvm.NewStrict()), Index: &place{index.NewMem(), &open}}, nil
+		return Copy{Log: versionlog.NewImport(nvmtest.NewCrashableDir()), Index: &place{index.NewMem(), &open}}, nil
 	}
 	var works []func()
 	n.cfg.Work = func(fn func()) { works = append(works, fn) }

@@ -13,6 +13,7 @@ import (
 
 	"dfs/hlc"
 	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/record"
 	"dfs/tests/testenv"
 )
@@ -99,7 +100,7 @@ func TestConcurrent(t *testing.T) {
 
 // A record that an Append tries again keeps its memory, its content and its place.
 func TestAppendReusesMemory(t *testing.T) {
-	l := open(t, nvm.NewStrict())
+	l := open(t, nvmtest.NewCrashableDir())
 	r := rec(1, 5000)
 	first := l.mustAppend(t, r)[0]
 	r.Deliver(version(2), hlc.Timestamp(7))

@@ -8,6 +8,7 @@ import (
 
 	"dfs/errs"
 	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/record"
 	"dfs/tests/testenv"
 )
@@ -58,7 +59,7 @@ func (w *workload) run(d nvm.Dir) error {
 }
 
 // recoverAndGoOn opens what a crash left, checks it, and finishes the workload on it.
-func (w *workload) recoverAndGoOn(t *testing.T, d *nvm.Strict, rng *rand.Rand) {
+func (w *workload) recoverAndGoOn(t *testing.T, d *nvmtest.CrashableDir, rng *rand.Rand) {
 	t.Helper()
 	l, err := Open(Config{Dir: d, SegmentSize: testSize})
 	if err != nil {
@@ -90,13 +91,13 @@ func (w *workload) recoverAndGoOn(t *testing.T, d *nvm.Strict, rng *rand.Rand) {
 // L1, L3, L7: the power is cut at every operation of a workload, with nothing, half or all of the
 // write that it hits done, and storage then shows any mix of what was not synced.
 func TestCrashAtEveryOperation(t *testing.T) {
-	d := nvm.NewStrict()
+	d := nvmtest.NewCrashableDir()
 	if err := newWorkload(1).run(d); err != nil {
 		t.Fatal(err)
 	}
 	for n := range d.Ops() {
 		for variant, keep := range []int{0, 10_000, 1 << 30} {
-			d := nvm.NewStrict()
+			d := nvmtest.NewCrashableDir()
 			d.DieAt(n, keep)
 			w := newWorkload(1)
 			if err := w.run(d); !errors.Is(err, errs.IO) {
@@ -112,12 +113,12 @@ func TestCrashAtEveryOperation(t *testing.T) {
 
 // L1: recovery itself may be interrupted at any operation.
 func TestCrashDuringRecovery(t *testing.T) {
-	d := nvm.NewStrict()
+	d := nvmtest.NewCrashableDir()
 	if err := newWorkload(2).run(d); err != nil {
 		t.Fatal(err)
 	}
 	w, half := newWorkload(2), d.Ops()/2
-	d = nvm.NewStrict()
+	d = nvmtest.NewCrashableDir()
 	d.DieAt(half, 30_000)
 	if err := w.run(d); err == nil {
 		t.Fatal("the workload has fewer operations")
@@ -169,13 +170,13 @@ func TestTornAtEveryWord(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			for keep := 0; ; keep += 8 {
-				d := nvm.NewStrict()
+				d := nvmtest.NewCrashableDir()
 				l := open(t, d)
 				l.mustAppend(t, rec(1, 10), rec(2, c.before))
 				l.mustSync(t)
 				r := c.make(3)
-				d.SetHook(func(op nvm.Op) (int, error) {
-					if op.Verb != nvm.Write {
+				d.SetHook(func(op nvmtest.Op) (int, error) {
+					if op.Verb != nvmtest.Write {
 						return 0, nil
 					}
 					return keep, errs.New(errs.IO, "torn")
@@ -210,10 +211,10 @@ func TestTornAtEveryWord(t *testing.T) {
 func TestFailEveryOperation(t *testing.T) {
 	for _, kind := range []errs.Kind{errs.IO, errs.NoSpace} {
 		for n := 0; ; n++ {
-			d, seen := nvm.NewStrict(), 0
-			d.FailNth(n, kind, n%2 == 0, func(op nvm.Op) bool {
+			d, seen := nvmtest.NewCrashableDir(), 0
+			d.FailNth(n, kind, n%2 == 0, func(op nvmtest.Op) bool {
 				// Reading and syncing need no space.
-				match := kind != errs.NoSpace || op.Verb == nvm.Create || op.Verb == nvm.Write
+				match := kind != errs.NoSpace || op.Verb == nvmtest.Create || op.Verb == nvmtest.Write
 				if match {
 					seen++
 				}
@@ -239,7 +240,7 @@ func TestFailEveryOperation(t *testing.T) {
 // have, so it must be written again before it is said to be durable.
 func TestOpenAfterFailedSync(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 20) {
-		d := nvm.NewStrict()
+		d := nvmtest.NewCrashableDir()
 		l := open(t, d)
 		sizes := []int{0, 100, 5000, testSize - 2000, 5000}
 		l.mustAppend(t, rec(1, sizes[1]))
@@ -247,7 +248,7 @@ func TestOpenAfterFailedSync(t *testing.T) {
 		for i := 2; i <= 4; i++ {
 			l.mustAppend(t, rec(i, sizes[i]))
 		}
-		d.FailNth(int(seed%2), errs.IO, false, func(op nvm.Op) bool { return op.Verb == nvm.Persist })
+		d.FailNth(int(seed%2), errs.IO, false, func(op nvmtest.Op) bool { return op.Verb == nvmtest.Persist })
 		if _, err := l.Sync(); !errors.Is(err, errs.IO) {
 			t.Fatal(err)
 		}
@@ -265,7 +266,7 @@ func TestOpenAfterFailedSync(t *testing.T) {
 
 // runWithRetry is workload.run, which tries again what found no space, and checks that any other error
 // is final.
-func runWithRetry(t *testing.T, w *workload, d *nvm.Strict) error {
+func runWithRetry(t *testing.T, w *workload, d *nvmtest.CrashableDir) error {
 	l, err := Open(Config{Dir: d, SegmentSize: testSize})
 	if err != nil {
 		return err

@@ -9,6 +9,7 @@ import (
 	"dfs/errs"
 	"dfs/ids"
 	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/record"
 	"dfs/tests/testenv"
 )
@@ -25,7 +26,7 @@ func TestCutAndCrash(t *testing.T) {
 func testCutAndCrash(t *testing.T, again int) {
 	const records, keep = 40, 17
 	for fail := 0; ; fail++ {
-		dir := nvm.NewStrict()
+		dir := nvmtest.NewCrashableDir()
 		cfg := Config{Dir: dir, SegmentSize: MinSegmentSize}
 		l, err := Open(cfg)
 		if err != nil {
@@ -42,11 +43,11 @@ func testCutAndCrash(t *testing.T, again int) {
 			t.Fatal(err)
 		}
 		seen := 0
-		dir.FailNth(fail, errs.IO, true, func(nvm.Op) bool { seen++; return true })
+		dir.FailNth(fail, errs.IO, true, func(nvmtest.Op) bool { seen++; return true })
 		cut, found := Cut(cfg, ids.MakeVersion(1, keep)), LSN(0)
 		whole := seen <= fail // no operation failed; a read that did may have been made good by another one
 		if cut != nil && again >= 0 {
-			dir.FailNth(again, errs.IO, true, func(nvm.Op) bool { return true })
+			dir.FailNth(again, errs.IO, true, func(nvmtest.Op) bool { return true })
 			if l, err := Open(cfg); err == nil {
 				found = l.End()
 				_ = l.Close()
@@ -60,7 +61,7 @@ func testCutAndCrash(t *testing.T, again int) {
 		for seed := range crashes {
 			rng := rand.New(rand.NewPCG(uint64(fail), seed))
 			if seed == 0 {
-				rng = rand.New(nvm.Least{})
+				rng = rand.New(nvmtest.DurableOnly{})
 			}
 			cfg.Dir = dir.Crash(rng)
 			if l, err = Open(cfg); err != nil {
@@ -99,7 +100,7 @@ func testCutAndCrash(t *testing.T, again int) {
 func TestCutKeepsCopies(t *testing.T) {
 	const hollow, keep, records = 9, 12, 30
 	for fail, whole := 0, false; !whole; fail++ {
-		dir := nvm.NewStrict()
+		dir := nvmtest.NewCrashableDir()
 		cfg := Config{Dir: dir, SegmentSize: MinSegmentSize}
 		l, err := Open(cfg)
 		if err != nil {
@@ -128,14 +129,14 @@ func TestCutKeepsCopies(t *testing.T) {
 			t.Fatal(err)
 		}
 		seen := 0
-		dir.FailNth(fail, errs.IO, true, func(nvm.Op) bool { seen++; return true })
+		dir.FailNth(fail, errs.IO, true, func(nvmtest.Op) bool { seen++; return true })
 		cut := Cut(cfg, ids.MakeVersion(1, keep))
 		whole = seen <= fail
 		dir.SetHook(nil)
 		for seed := range testenv.Seeds(t, 0, 6) {
 			rng := rand.New(rand.NewPCG(uint64(fail), seed))
 			if seed == 0 {
-				rng = rand.New(nvm.Least{})
+				rng = rand.New(nvmtest.DurableOnly{})
 			}
 			cfg.Dir = dir.Crash(rng)
 			if l, err = Open(cfg); err != nil {
@@ -171,7 +172,7 @@ func TestCutKeepsCopies(t *testing.T) {
 // A log whose data is damaged in places can be cut too, before or behind them: the data is got from others afterwards.
 func TestCutWithDamage(t *testing.T) {
 	for damaged := range 5 {
-		dir := nvm.NewStrict()
+		dir := nvmtest.NewCrashableDir()
 		l := open(t, dir)
 		var lsns []LSN
 		for i := range 5 {

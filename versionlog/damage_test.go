@@ -10,6 +10,7 @@ import (
 
 	"dfs/errs"
 	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/record"
 )
 
@@ -36,9 +37,9 @@ func imageOf(t testing.TB, d nvm.Dir) image {
 	return m
 }
 
-func (m image) dir(t testing.TB) *nvm.Strict {
+func (m image) dir(t testing.TB) *nvmtest.CrashableDir {
 	t.Helper()
-	d := nvm.NewStrict()
+	d := nvmtest.NewCrashableDir()
 	for name, b := range m {
 		f, err := d.Create(name, int64(len(b)))
 		if err == nil {
@@ -53,7 +54,7 @@ func (m image) dir(t testing.TB) *nvm.Strict {
 
 // smallLog returns a log of a few records, in two segments, and how much of the files is in use.
 func smallLog(t testing.TB) (m image, sizes []int, used map[string]int) {
-	d := nvm.NewStrict()
+	d := nvmtest.NewCrashableDir()
 	l := open(t, d)
 	sizes = []int{0, 0, 200, 4100, 0, testSize - 5500, 300, 0}
 	for i := 1; i < len(sizes); i++ {
@@ -70,7 +71,7 @@ func smallLog(t testing.TB) (m image, sizes []int, used map[string]int) {
 }
 
 // flip returns a copy of a directory with one bit flipped.
-func flip(t *testing.T, d *nvm.Strict, name string, at int) *nvm.Strict {
+func flip(t *testing.T, d *nvmtest.CrashableDir, name string, at int) *nvmtest.CrashableDir {
 	t.Helper()
 	d = d.Crash(nil)
 	f, err := d.OpenWrite(name, 0)
@@ -259,8 +260,8 @@ func TestReadErrorIsNoEnd(t *testing.T) {
 	for _, lasting := range []bool{false, true} {
 		for n := 0; ; n++ {
 			d, reads := m.dir(t), 0
-			d.SetHook(func(op nvm.Op) (int, error) {
-				if op.Verb != nvm.Read {
+			d.SetHook(func(op nvmtest.Op) (int, error) {
+				if op.Verb != nvmtest.Read {
 					return op.Len, nil
 				}
 				if reads++; reads == n+1 || lasting && reads > n {
@@ -346,7 +347,7 @@ func FuzzRecover(f *testing.F) {
 
 // L3: what a crash left of a log whose first segment is not in the directory is no log: recovery returns a prefix.
 func TestFirstSegmentMissing(t *testing.T) {
-	dir := nvm.NewStrict()
+	dir := nvmtest.NewCrashableDir()
 	l, err := Open(Config{Dir: dir, SegmentSize: MinSegmentSize})
 	if err != nil {
 		t.Fatal(err)

@@ -10,7 +10,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 
 	"dfs/errs"
-	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/record"
 )
 
@@ -31,7 +31,7 @@ func TestGolden(t *testing.T) {
 		if strings.Contains(path, "fuzz") {
 			return
 		}
-		s := &script{d: nvm.NewStrict()}
+		s := &script{d: nvmtest.NewCrashableDir()}
 		datadriven.RunTest(t, path, func(t *testing.T, td *datadriven.TestData) string {
 			s.trace.Reset()
 			s.d.SetHook(s.hook)
@@ -45,17 +45,17 @@ func TestGolden(t *testing.T) {
 }
 
 type script struct {
-	d     *nvm.Strict
+	d     *nvmtest.CrashableDir
 	l     *Log
 	i     int
-	fail  nvm.Verb
+	fail  nvmtest.Verb
 	half  bool
 	trace strings.Builder
 }
 
 // hook writes down everything that changes something.
-func (s *script) hook(op nvm.Op) (int, error) {
-	if op.Verb != nvm.Read && op.Verb != nvm.List && op.Verb != nvm.Open {
+func (s *script) hook(op nvmtest.Op) (int, error) {
+	if op.Verb != nvmtest.Read && op.Verb != nvmtest.List && op.Verb != nvmtest.Open {
 		fmt.Fprintln(&s.trace, op)
 	}
 	if op.Verb != s.fail {
@@ -102,7 +102,7 @@ func (s *script) run(t *testing.T, td *datadriven.TestData) {
 		td.ScanArgs(t, "bytes", &n)
 		s.d.SetCapacity(n)
 	case "fail":
-		s.fail, s.half = nvm.Verb(td.CmdArgs[0].Key), td.HasArg("half")
+		s.fail, s.half = nvmtest.Verb(td.CmdArgs[0].Key), td.HasArg("half")
 	case "crash":
 		var rng *rand.Rand
 		if len(td.CmdArgs) > 0 {

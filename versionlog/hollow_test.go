@@ -8,13 +8,13 @@ import (
 
 	"dfs/errs"
 	"dfs/ids"
-	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/record"
 )
 
 // L9, L1: hollow records and copies survive crashes and cuts as others do, and data is read from copies only.
 func TestHollowRecords(t *testing.T) {
-	dir := nvm.NewStrict()
+	dir := nvmtest.NewCrashableDir()
 	cfg := Config{Dir: dir, SegmentSize: MinSegmentSize}
 	l, err := Open(cfg)
 	if err != nil {
@@ -124,7 +124,7 @@ func TestHollowRecords(t *testing.T) {
 
 // Find extends what it knows of the segment that is appended to.
 func TestFindWhileAppending(t *testing.T) {
-	l, err := Open(Config{Dir: nvm.NewStrict(), SegmentSize: MinSegmentSize})
+	l, err := Open(Config{Dir: nvmtest.NewCrashableDir(), SegmentSize: MinSegmentSize})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,6 +12,7 @@ import (
 	"dfs/hlc"
 	"dfs/ids"
 	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/record"
 )
 
@@ -91,7 +92,7 @@ func dirs(t *testing.T) map[string]nvm.Dir {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return map[string]nvm.Dir{"os": d, "strict": nvm.NewStrict(), "traced": nvm.NewTraced()}
+	return map[string]nvm.Dir{"os": d, "strict": nvmtest.NewCrashableDir(), "traced": nvm.NewTraced()}
 }
 
 // What is appended is read back, also after opening again.
@@ -155,7 +156,7 @@ func TestAppendRead(t *testing.T) {
 
 // A record that ends exactly with its segment needs no filler.
 func TestExactFit(t *testing.T) {
-	d := nvm.NewStrict()
+	d := nvmtest.NewCrashableDir()
 	l := open(t, d)
 	size := testSize - headerSize
 	dataLen := size - 128 // a first guess; the sums take room too
@@ -179,7 +180,7 @@ func TestExactFit(t *testing.T) {
 		if n := checkPrefix(t, l, sizes); n != i {
 			t.Fatalf("%d records of %d", n, i)
 		}
-		d = l.dir.(*nvm.Strict)
+		d = l.dir.(*nvmtest.CrashableDir)
 	}
 	if _, err := l.Append([]record.Record{rec(1, testSize)}); !errors.Is(err, errs.TooLarge) {
 		t.Fatalf("a record larger than a segment: %v", err)
@@ -204,7 +205,7 @@ func (l *Log) mustAppend(t testing.TB, recs ...record.Record) []LSN {
 
 // Reads outside of the log or of a record, or where no record starts, are seen as damage.
 func TestReadDataArguments(t *testing.T) {
-	l := open(t, nvm.NewStrict())
+	l := open(t, nvmtest.NewCrashableDir())
 	lsn := l.mustAppend(t, rec(1, 5000), rec(2, 10))[0]
 	p := make([]byte, 10)
 	for _, c := range []struct {
@@ -223,7 +224,7 @@ func TestReadDataArguments(t *testing.T) {
 }
 
 func TestFindVersion(t *testing.T) {
-	l := open(t, nvm.NewStrict())
+	l := open(t, nvmtest.NewCrashableDir())
 	// Odd subgroups are another order, whose versions run behind.
 	odd := func(s ids.Subgroup) bool { return s%2 == 1 }
 	even := func(s ids.Subgroup) bool { return s%2 == 0 }
@@ -253,7 +254,7 @@ func TestFindVersion(t *testing.T) {
 }
 
 func TestVersionAt(t *testing.T) {
-	l := open(t, nvm.NewStrict())
+	l := open(t, nvmtest.NewCrashableDir())
 	const n = 100 // in some segments
 	for i := 1; i <= n; i++ {
 		r := rec(i, 3000)
@@ -276,7 +277,7 @@ func TestVersionAt(t *testing.T) {
 
 // A log keeps its segment size whatever the configuration says later.
 func TestSegmentSizeStays(t *testing.T) {
-	d := nvm.NewStrict()
+	d := nvmtest.NewCrashableDir()
 	l := open(t, d)
 	sizes := []int{0, 50_000, 50_000, 50_000}
 	for i := 1; i <= 3; i++ {
@@ -302,7 +303,7 @@ func TestConfigValidate(t *testing.T) {
 			t.Errorf("%s is not reported: %v", field, err)
 		}
 	}
-	if err := (Config{Dir: nvm.NewStrict()}).Validate(); err != nil {
+	if err := (Config{Dir: nvmtest.NewCrashableDir()}).Validate(); err != nil {
 		t.Error(err)
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"dfs/errs"
-	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/record"
 	"dfs/tests/testenv"
 )
@@ -23,7 +23,7 @@ func TestMend(t *testing.T) {
 	}()
 	for seed := range testenv.Seeds(t, 0, 100) {
 		rng := rand.New(rand.NewPCG(seed, 7))
-		dir := nvm.NewStrict()
+		dir := nvmtest.NewCrashableDir()
 		l := open(t, dir)
 		var all []record.Record
 		var hollow []bool // here
@@ -107,6 +107,6 @@ func TestMend(t *testing.T) {
 			t.Errorf("seed %d: a gap that is closed: %v", seed, err)
 		}
 		_ = l.Close()
-		_ = open(t, dir.Crash(rand.New(nvm.Least{}))).Scan(0, check) // it was durable
+		_ = open(t, dir.Crash(rand.New(nvmtest.DurableOnly{}))).Scan(0, check) // it was durable
 	}
 }

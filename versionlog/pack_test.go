@@ -11,7 +11,7 @@ import (
 
 	"dfs/errs"
 	"dfs/ids"
-	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/record"
 	"dfs/tests/testenv"
 )
@@ -29,14 +29,14 @@ func keeping(wanted ...LSN) Packing {
 // A packable is a log with what it has by position, to be compared after packing.
 type packable struct {
 	*Log
-	dir  *nvm.Strict
+	dir  *nvmtest.CrashableDir
 	lsns []LSN
 	was  map[LSN]record.Record
 }
 
 // newPackable makes a log with records of all sorts: with data that compresses and such that does not, without data, hollow, and copies.
 func newPackable(t testing.TB, seed uint64, records int) *packable {
-	p := &packable{dir: nvm.NewStrict(), was: map[LSN]record.Record{}}
+	p := &packable{dir: nvmtest.NewCrashableDir(), was: map[LSN]record.Record{}}
 	p.Log = open(t, p.dir)
 	rng := rand.New(rand.NewPCG(seed, 5))
 	for i := 1; i <= records; i++ {
@@ -402,12 +402,12 @@ func TestPackUnreadable(t *testing.T) {
 			}
 			bad[at] = true
 		}
-		p.dir.SetHook(func(op nvm.Op) (int, error) {
+		p.dir.SetHook(func(op nvmtest.Op) (int, error) {
 			for at := range bad {
 				switch hit := op.Name == segmentName(0) && op.Off <= at && at < op.Off+int64(op.Len); {
-				case hit && op.Verb == nvm.Write, op.Verb == nvm.Rename: // it is another sector from then on
+				case hit && op.Verb == nvmtest.Write, op.Verb == nvmtest.Rename: // it is another sector from then on
 					delete(bad, at)
-				case hit && op.Verb == nvm.Read:
+				case hit && op.Verb == nvmtest.Read:
 					return 0, errs.New(errs.IO, "injected: %v", op)
 				}
 			}

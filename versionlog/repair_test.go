@@ -7,14 +7,14 @@ import (
 
 	"dfs/errs"
 	"dfs/ids"
-	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/record"
 	"dfs/tests/testenv"
 )
 
 // L5: damaged data is found by reading, a copy with the same sums heals it for good, any other is refused.
 func TestRepair(t *testing.T) {
-	dir := nvm.NewStrict()
+	dir := nvmtest.NewCrashableDir()
 	l, err := Open(Config{Dir: dir, SegmentSize: MinSegmentSize})
 	if err != nil {
 		t.Fatal(err)
@@ -69,7 +69,7 @@ func TestRepair(t *testing.T) {
 
 // A sector that the disk does not read any more is damage like any other, and is good again when it is written.
 func TestRepairUnreadable(t *testing.T) {
-	dir := nvm.NewStrict()
+	dir := nvmtest.NewCrashableDir()
 	l := open(t, dir)
 	good := opRecord(ids.MakeVersion(1, 1), 9000)
 	copyOf := append(record.Record(nil), good...)
@@ -87,14 +87,14 @@ func TestRepairUnreadable(t *testing.T) {
 
 // L6: when the sync of a repair fails, what was appended to the same file may be lost with it, and the next sync would not tell.
 func TestFailedRepair(t *testing.T) {
-	dir := nvm.NewStrict()
+	dir := nvmtest.NewCrashableDir()
 	l := open(t, dir)
 	good := opRecord(ids.MakeVersion(1, 1), 9000)
 	copyOf := append(record.Record(nil), good...)
 	lsn := l.mustAppend(t, good)[0]
 	l.mustSync(t)
 	l.mustAppend(t, opRecord(ids.MakeVersion(1, 2), 100))
-	dir.FailNth(0, errs.IO, false, func(op nvm.Op) bool { return op.Verb == nvm.Persist })
+	dir.FailNth(0, errs.IO, false, func(op nvmtest.Op) bool { return op.Verb == nvmtest.Persist })
 	if err := l.Repair(lsn, copyOf); errs.KindOf(err) != errs.IO {
 		t.Fatalf("the repair ends with %v", err)
 	}

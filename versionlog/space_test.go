@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"dfs/errs"
-	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/record"
 	"dfs/tests/testenv"
 )
@@ -15,7 +15,7 @@ import (
 // applied, and all goes on when there is room again.
 func TestFullDisk(t *testing.T) {
 	const room = markSize + 2*testSize
-	d := nvm.NewStrict()
+	d := nvmtest.NewCrashableDir()
 	d.SetCapacity(room)
 	sizes := make([]int, 1000)
 	l := open(t, d)
@@ -75,14 +75,14 @@ func TestFullDisk(t *testing.T) {
 // back as a record (L3).
 func TestWriteFindsNoSpace(t *testing.T) {
 	for _, first := range []int{100, testSize - 1500} { // within a segment, and into the next
-		d := nvm.NewStrict()
+		d := nvmtest.NewCrashableDir()
 		l := open(t, d)
 		sizes := []int{0, first, 100, 100, 100}
 		l.mustAppend(t, rec(1, first))
 		l.mustSync(t)
 		writes := 0
-		d.SetHook(func(op nvm.Op) (int, error) {
-			if op.Verb != nvm.Write {
+		d.SetHook(func(op nvmtest.Op) (int, error) {
+			if op.Verb != nvmtest.Write {
 				return 0, nil
 			}
 			// The last write of the batch happens wholly, and fails all the same.
@@ -96,7 +96,7 @@ func TestWriteFindsNoSpace(t *testing.T) {
 		}
 		d.SetHook(nil)
 		l.mustAppend(t, rec(2, 100))
-		for _, crashed := range []*nvm.Strict{d.Crash(nil), d} {
+		for _, crashed := range []*nvmtest.CrashableDir{d.Crash(nil), d} {
 			if n := checkPrefix(t, open(t, crashed), sizes); n != 2 {
 				t.Fatalf("L3: %d records", n)
 			}
@@ -106,7 +106,7 @@ func TestWriteFindsNoSpace(t *testing.T) {
 
 // L3: what a failed append wrote into the next segment does not come back when another one has taken its place.
 func TestNextSegmentFindsNoSpace(t *testing.T) {
-	d := nvm.NewStrict()
+	d := nvmtest.NewCrashableDir()
 	l := open(t, d)
 	sizes := []int{0, testSize - 2000, 100, 100, 1600}
 	for i := 1; i <= 2; i++ { // the second sync makes the name of the spare durable
@@ -114,8 +114,8 @@ func TestNextSegmentFindsNoSpace(t *testing.T) {
 		l.mustSync(t)
 	}
 	writes := 0
-	d.SetHook(func(op nvm.Op) (int, error) {
-		if op.Verb != nvm.Write {
+	d.SetHook(func(op nvmtest.Op) (int, error) {
+		if op.Verb != nvmtest.Write {
 			return 0, nil
 		}
 		if writes++; writes == 1 {
@@ -138,12 +138,12 @@ func TestNextSegmentFindsNoSpace(t *testing.T) {
 // L3: who fails to append and goes on without it is not surprised by it after a crash.
 func TestSettle(t *testing.T) {
 	for _, batch := range [][]record.Record{{rec(2, 100)}, {rec(2, 100), rec(3, testSize-2000), rec(4, 5000)}} {
-		d := nvm.NewStrict()
+		d := nvmtest.NewCrashableDir()
 		l := open(t, d)
 		l.mustAppend(t, rec(1, 100))
 		l.mustSync(t)
-		d.SetHook(func(op nvm.Op) (int, error) {
-			if op.Verb == nvm.Write {
+		d.SetHook(func(op nvmtest.Op) (int, error) {
+			if op.Verb == nvmtest.Write {
 				return op.Len, errs.New(errs.NoSpace, "disk full")
 			}
 			return 0, nil
@@ -170,14 +170,14 @@ func TestSettle(t *testing.T) {
 // nothing is appended before it is done.
 func TestNoSpaceToScrub(t *testing.T) {
 	for failing := range 4 {
-		d := nvm.NewStrict()
+		d := nvmtest.NewCrashableDir()
 		l := open(t, d)
 		sizes := []int{0, 100, 100, 100}
 		l.mustAppend(t, rec(1, 100))
 		l.mustSync(t)
 		writes := 0
-		d.SetHook(func(op nvm.Op) (int, error) {
-			if op.Verb == nvm.Write {
+		d.SetHook(func(op nvmtest.Op) (int, error) {
+			if op.Verb == nvmtest.Write {
 				if writes++; writes <= 1+failing {
 					return op.Len / 2, errs.New(errs.NoSpace, "disk full")
 				}

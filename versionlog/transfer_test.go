@@ -8,15 +8,15 @@ import (
 
 	"dfs/errs"
 	"dfs/ids"
-	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/record"
 	"dfs/tests/testenv"
 )
 
 // copyLog exports a log into another directory; meanwhile is called between the pieces.
-func copyLog(t testing.TB, l *Log, most int, meanwhile func()) *nvm.Strict {
+func copyLog(t testing.TB, l *Log, most int, meanwhile func()) *nvmtest.CrashableDir {
 	t.Helper()
-	dir := nvm.NewStrict()
+	dir := nvmtest.NewCrashableDir()
 	to := NewImport(dir)
 	from, err := l.Export()
 	if err != nil {
@@ -35,7 +35,7 @@ func copyLog(t testing.TB, l *Log, most int, meanwhile func()) *nvm.Strict {
 	if err := errors.Join(to.Finish(from.End()), from.Close(), to.Close()); err != nil {
 		t.Fatal(err)
 	}
-	return dir.Crash(rand.New(nvm.Least{}))
+	return dir.Crash(rand.New(nvmtest.DurableOnly{}))
 }
 
 // L11: an exported log is the same at every position, though the first one grows and is packed meanwhile.
@@ -84,7 +84,7 @@ func TestImportRefuses(t *testing.T) {
 		"huge":             {Number: 1, Size: 1 << 50},
 		"the same segment": good,
 	} {
-		i := NewImport(nvm.NewStrict())
+		i := NewImport(nvmtest.NewCrashableDir())
 		if what != "another segment" {
 			if err := i.Put(good); err != nil {
 				t.Fatal(err)

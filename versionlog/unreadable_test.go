@@ -8,18 +8,19 @@ import (
 	"dfs/errs"
 	"dfs/ids"
 	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/record"
 )
 
 // badSector makes reads of 4096 bytes of the first segment fail, until they are written.
-func badSector(dir *nvm.Strict, from int64) {
+func badSector(dir *nvmtest.CrashableDir, from int64) {
 	bad := true
-	dir.SetHook(func(op nvm.Op) (int, error) {
+	dir.SetHook(func(op nvmtest.Op) (int, error) {
 		touched := op.Name == segmentName(0) && op.Off < from+4096 && op.Off+int64(op.Len) > from
 		switch {
-		case touched && op.Verb == nvm.Write:
+		case touched && op.Verb == nvmtest.Write:
 			bad = false
-		case touched && op.Verb == nvm.Read && bad:
+		case touched && op.Verb == nvmtest.Read && bad:
 			return 0, errs.New(errs.IO, "injected: %v", op)
 		}
 		return op.Len, nil
@@ -28,7 +29,7 @@ func badSector(dir *nvm.Strict, from int64) {
 
 // L5: a scan says where the record is that the disk does not read, after those before it, and goes on behind it once it is repaired.
 func TestScanUnreadable(t *testing.T) {
-	dir := nvm.NewStrict()
+	dir := nvmtest.NewCrashableDir()
 	l := open(t, dir)
 	var copies []record.Record
 	var lsns []LSN
@@ -86,7 +87,7 @@ func TestScanUnreadableHead(t *testing.T) {
 // heads.
 func TestScanDamagedHead(t *testing.T) {
 	for _, packs := range []bool{false, true} {
-		p := &packable{dir: nvm.NewStrict(), was: map[LSN]record.Record{}}
+		p := &packable{dir: nvmtest.NewCrashableDir(), was: map[LSN]record.Record{}}
 		p.Log = open(t, p.dir)
 		for i := 1; i <= 2000; i++ {
 			p.append(t, rec(i, i%3))
@@ -144,7 +145,7 @@ func (f *partly) ReadAt(p []byte, off int64) (int, error) {
 
 // A disk tries for seconds before it gives up a sector, so what comes before that is not read again for each record.
 func TestReadsBadSectorOnce(t *testing.T) {
-	dir := nvm.NewStrict()
+	dir := nvmtest.NewCrashableDir()
 	f, err := dir.Create("file", 1<<20)
 	if err != nil {
 		t.Fatal(err)
@@ -166,7 +167,7 @@ func TestReadsBadSectorOnce(t *testing.T) {
 
 // L5: what keeps a program from its data is damage, also if it is not the data itself that the disk did not read: the file when it was opened, or the head.
 func TestReadOfWhatIsUnread(t *testing.T) {
-	dir := nvm.NewStrict()
+	dir := nvmtest.NewCrashableDir()
 	l := open(t, dir)
 	lsn := l.mustAppend(t, opRecord(ids.MakeVersion(1, 1), 9000))[0]
 	l.mustSync(t)
@@ -176,7 +177,7 @@ func TestReadOfWhatIsUnread(t *testing.T) {
 			t.Fatal(err)
 		}
 		l = open(t, dir)
-		dir.FailNth(nth, errs.IO, false, func(op nvm.Op) bool { return op.Verb == nvm.Read })
+		dir.FailNth(nth, errs.IO, false, func(op nvmtest.Op) bool { return op.Verb == nvmtest.Read })
 		err := l.ReadData(lsn, 0, make([]byte, 9000))
 		dir.SetHook(nil)
 		if err == nil {

@@ -8,7 +8,7 @@ import (
 	"dfs/errs"
 	"dfs/ids"
 	"dfs/index"
-	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/views"
 )
 
@@ -103,7 +103,7 @@ func (c *changes) goAway(m *machine) {
 		c.replaced = nil
 	}
 	m.end()
-	m.disk, m.kv, m.base, m.state, m.floor, m.rot = nvm.NewStrict(), index.NewMem(), index.NewMem(), views.Durable{}, 0, nil
+	m.disk, m.kv, m.base, m.state, m.floor, m.rot = nvmtest.NewCrashableDir(), index.NewMem(), index.NewMem(), views.Durable{}, 0, nil
 	m.pos, m.synced, m.claimed, m.diverged, m.sick, m.badFiles, m.lost = 0, 0, 0, false, false, false, false
 	c.w.order.crashed(m)
 }

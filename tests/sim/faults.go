@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"dfs/errs"
-	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 )
 
 // faults is what goes wrong in a run: some kinds of trouble, each at its own pace.
@@ -51,8 +51,8 @@ func newFaults(w *world) *faults {
 		{"kill all", 8 * time.Second, func() { f.crashAll(false) }},
 		{"power all", 6 * time.Second, func() { f.crashAll(true) }},
 		{"flush", 700 * time.Millisecond, func() { f.anyone().flushIndex() }},
-		{"bad sync", 6 * time.Second, func() { f.badDisk(nvm.Persist) }},
-		{"bad write", 6 * time.Second, func() { f.badDisk(nvm.Write) }},
+		{"bad sync", 6 * time.Second, func() { f.badDisk(nvmtest.Persist) }},
+		{"bad write", 6 * time.Second, func() { f.badDisk(nvmtest.Write) }},
 		{"bad files", 6 * time.Second, f.badFiles},
 		{"full", 4 * time.Second, f.full},
 		{"clock", 3 * time.Second, f.clock},
@@ -142,7 +142,7 @@ func (f *faults) end() {
 	}
 	if f.w.rng.IntN(4) == 0 {
 		// The last trouble is one that no other covers up.
-		f.badDisk(pick(f.w.rng, nvm.Persist, nvm.Write))
+		f.badDisk(pick(f.w.rng, nvmtest.Persist, nvmtest.Write))
 	}
 }
 
@@ -181,7 +181,7 @@ func (f *faults) restart(m *machine, power bool) {
 		if m.life == life && m.outages == power0 {
 			m.heal()
 			if f.on && f.w.rng.IntN(6) == 0 {
-				f.worsen(m, pick(f.w.rng, nvm.Open, nvm.List, nvm.Read, nvm.Create, nvm.Remove, nvm.Sync, nvm.Write, nvm.Persist))
+				f.worsen(m, pick(f.w.rng, nvmtest.Open, nvmtest.List, nvmtest.Read, nvmtest.Create, nvmtest.Remove, nvmtest.Sync, nvmtest.Write, nvmtest.Persist))
 			}
 			m.start()
 		}
@@ -278,11 +278,11 @@ func (f *faults) breakLink() {
 }
 
 // badDisk makes the next operation of a kind fail.
-func (f *faults) badDisk(verb nvm.Verb) { f.worsen(f.anyone(), verb) }
+func (f *faults) badDisk(verb nvmtest.Verb) { f.worsen(f.anyone(), verb) }
 
-func (f *faults) worsen(m *machine, verb nvm.Verb) {
+func (f *faults) worsen(m *machine, verb nvmtest.Verb) {
 	m.sick, m.unsure = true, true
-	m.disk.FailNth(f.w.rng.IntN(3), errs.IO, f.w.rng.IntN(2) == 0, func(op nvm.Op) bool { return op.Verb == verb })
+	m.disk.FailNth(f.w.rng.IntN(3), errs.IO, f.w.rng.IntN(2) == 0, func(op nvmtest.Op) bool { return op.Verb == verb })
 }
 
 // badFiles makes writes of small files fail until the process ends.
@@ -300,8 +300,8 @@ func (f *faults) full() {
 	m.sick = true
 	m.disk.SetCapacity(0)
 	if f.w.rng.IntN(2) == 0 {
-		m.disk.SetHook(func(op nvm.Op) (int, error) {
-			if op.Verb == nvm.Write && op.Name != "mark" && f.w.rng.IntN(3) > 0 {
+		m.disk.SetHook(func(op nvmtest.Op) (int, error) {
+			if op.Verb == nvmtest.Write && op.Name != "mark" && f.w.rng.IntN(3) > 0 {
 				return f.w.rng.IntN(op.Len), errs.New(errs.NoSpace, "injected: %v", op)
 			}
 			return 0, nil

@@ -14,7 +14,7 @@ import (
 	"dfs/hlc"
 	"dfs/ids"
 	"dfs/index"
-	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/record"
 	"dfs/shards"
 	"dfs/versionlog"
@@ -31,7 +31,7 @@ type machine struct {
 	gone   bool         // it was taken out, or is about to be; its number is not given to another
 
 	// On disk. The incarnation and the state of views are written through; the floor survives only the process.
-	disk     *nvm.Strict
+	disk     *nvmtest.CrashableDir
 	life     uint32
 	state    views.Durable
 	floor    hlc.Timestamp
@@ -40,7 +40,7 @@ type machine struct {
 	baseUpTo ids.Version // it has nothing after that
 	lost     bool        // its log is not the one that it had when it was in a view last
 	coming   struct {    // what it gets of the state of another one
-		disk *nvm.Strict
+		disk *nvmtest.CrashableDir
 		kv   *index.Mem
 	}
 	offset time.Duration // of its clock
@@ -123,7 +123,7 @@ func (m *machine) start() {
 			return
 		}
 		if errors.Is(err, shards.ErrNotWhole) {
-			m.replace(nvm.NewStrict(), index.NewMem())
+			m.replace(nvmtest.NewCrashableDir(), index.NewMem())
 			return
 		}
 	}
@@ -148,7 +148,7 @@ func (m *machine) config() shards.Config {
 			return func(upTo ids.Version) error { m.base, m.baseUpTo = kv, upTo; return nil }, err
 		},
 		NewCopy: func() (shards.Copy, error) {
-			m.coming.disk, m.coming.kv = nvm.NewStrict(), index.NewMem()
+			m.coming.disk, m.coming.kv = nvmtest.NewCrashableDir(), index.NewMem()
 			for _, o := range m.w.present() { // also where it comes from
 				o.sweep()
 			}
@@ -259,7 +259,7 @@ func b2u(b bool) uint64 {
 }
 
 // reopen opens the log on a copy of a disk.
-func (m *machine) reopen(disk *nvm.Strict) *versionlog.Log {
+func (m *machine) reopen(disk *nvmtest.CrashableDir) *versionlog.Log {
 	disk = m.unrotten(disk.Crash(nil))
 	disk.SetCapacity(1 << 40)
 	log, err := versionlog.Open(versionlog.Config{Dir: disk, SegmentSize: m.w.segmentSize})
@@ -417,7 +417,7 @@ func (m *machine) cut(after ids.Version) {
 }
 
 // replace ends the process and starts it again with another log and index, as one that has lost its own.
-func (m *machine) replace(disk *nvm.Strict, kv *index.Mem) {
+func (m *machine) replace(disk *nvmtest.CrashableDir, kv *index.Mem) {
 	m.end()
 	m.disk, m.rot, m.kv, m.base, m.lost, m.diverged = disk, nil, kv, index.NewMem(), m.state.View.ID > 0, false
 	m.pos = m.recovered()

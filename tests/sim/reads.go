@@ -12,7 +12,7 @@ import (
 	"dfs/ids"
 	"dfs/index"
 	"dfs/namespace"
-	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/objects"
 	"dfs/retention"
 	"dfs/shards"
@@ -304,7 +304,7 @@ func (r *reads) synced(m *machine, counter uint64, place int, rng *rand.Rand) {
 
 // persisted checks that the entries before place survive on m's disk whatever happens.
 func (r *reads) persisted(why string, m *machine, place int) {
-	last, _ := m.reopen(m.disk.Crash(rand.New(nvm.Least{}))).Last()
+	last, _ := m.reopen(m.disk.Crash(rand.New(nvmtest.DurableOnly{}))).Last()
 	if have := r.w.order.ofVersion(last); have < place {
 		r.w.fail("%s: the disk of node %d has persisted %d operations, it was said to be %d", why, m.id, have, place)
 	}

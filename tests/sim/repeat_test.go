@@ -6,7 +6,7 @@ import (
 	"dfs/hlc"
 	"dfs/ids"
 	"dfs/index"
-	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/objects"
 	"dfs/record"
 	"dfs/shards"
@@ -20,7 +20,7 @@ func TestRepeatedOperationIsAppliedOnce(t *testing.T) {
 	const ino = 7
 	sub := shards.ShardOf(ino, dataShards)
 	op, data := objects.Append{Ino: ino}.Encode(), []byte("once")
-	log, err := versionlog.Open(versionlog.Config{Dir: nvm.NewStrict()})
+	log, err := versionlog.Open(versionlog.Config{Dir: nvmtest.NewCrashableDir()})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,7 +8,7 @@ import (
 
 	"dfs/errs"
 	"dfs/ids"
-	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/record"
 	"dfs/versionlog"
 	"dfs/views"
@@ -31,7 +31,7 @@ type flip struct {
 func (f *flip) there(m *machine) bool { return f.on(m.disk, m.w.segmentSize) }
 
 // on reports whether the bit is wrong on a disk. In a segment that was packed it is not: what was needed was repaired before.
-func (f *flip) on(disk *nvm.Strict, segmentSize int64) bool {
+func (f *flip) on(disk *nvmtest.CrashableDir, segmentSize int64) bool {
 	return disk.Size(f.file) == segmentSize && disk.Rot(f.file, f.off, 0) == f.good^f.bits
 }
 
@@ -40,7 +40,7 @@ func (m *machine) mend() {
 	if len(m.rot) == 0 {
 		return
 	}
-	durable := m.disk.Crash(rand.New(nvm.Least{})) // a repair may be under way
+	durable := m.disk.Crash(rand.New(nvmtest.DurableOnly{})) // a repair may be under way
 	m.rot = slices.DeleteFunc(m.rot, func(f flip) bool {
 		if f.there(m) || f.on(durable, m.w.segmentSize) {
 			return false
@@ -56,7 +56,7 @@ func (m *machine) headless() bool {
 }
 
 // unrotten undoes on a copy of a machine's disk what rot did. A referee that reads a log wants to see what was written.
-func (m *machine) unrotten(disk *nvm.Strict) *nvm.Strict {
+func (m *machine) unrotten(disk *nvmtest.CrashableDir) *nvmtest.CrashableDir {
 	for _, f := range m.rot {
 		if f.on(disk, m.w.segmentSize) {
 			disk.Rot(f.file, f.off, f.bits)

@@ -11,7 +11,7 @@ import (
 	"dfs/ids"
 	"dfs/index"
 	"dfs/multicast"
-	"dfs/nvm"
+	"dfs/nvm/nvmtest"
 	"dfs/shards"
 	"dfs/versionlog"
 	"dfs/views"
@@ -229,7 +229,7 @@ func newWorld(seed uint64) *world {
 	}
 	for i := range size + w.spares {
 		w.machines = append(w.machines, &machine{
-			w: w, id: ids.NodeID(i + 1), disk: nvm.NewStrict(), kv: index.NewMem(), base: index.NewMem(), offset: w.delays.offset(w.rng), nodes: w.nodes, absent: i >= size,
+			w: w, id: ids.NodeID(i + 1), disk: nvmtest.NewCrashableDir(), kv: index.NewMem(), base: index.NewMem(), offset: w.delays.offset(w.rng), nodes: w.nodes, absent: i >= size,
 		})
 	}
 	if own := rand.New(rand.NewPCG(seed, 0x63e6)); own.IntN(4) == 0 {

@@ -1,4 +1,4 @@
-package nvm
+package nvmtest
 
 import (
 	"bytes"
@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"dfs/errs"
+	"dfs/nvm"
 )
 
 const (
@@ -17,9 +18,9 @@ const (
 	wordSize = 8
 )
 
-// Strict is a Dir in memory that knows what is durable and what is not, fails on demand, and is the
+// CrashableDir is a Dir in memory that knows what is durable and what is not, fails on demand, and is the
 // same in every run.
-type Strict struct {
+type CrashableDir struct {
 	mu       sync.Mutex
 	now      map[string]*strictFile
 	durable  map[string]*strictFile // by the names that a crash cannot take away
@@ -38,13 +39,13 @@ type strictFile struct {
 	lost         map[int]bool // pages whose last Persist failed: only a new write makes them dirty again (N5)
 }
 
-// NewStrict returns an empty directory.
-func NewStrict() *Strict {
-	return &Strict{now: make(map[string]*strictFile), durable: make(map[string]*strictFile), capacity: 1 << 62}
+// NewCrashableDir returns an empty directory.
+func NewCrashableDir() *CrashableDir {
+	return &CrashableDir{now: make(map[string]*strictFile), durable: make(map[string]*strictFile), capacity: 1 << 62}
 }
 
 // SetCapacity bounds the sum of the sizes of the files.
-func (s *Strict) SetCapacity(n int64) {
+func (s *CrashableDir) SetCapacity(n int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.capacity = n
@@ -52,13 +53,13 @@ func (s *Strict) SetCapacity(n int64) {
 
 // Crash returns the directory as a power failure may leave it: all that is durable, and of the rest
 // what rng picks. With a nil rng everything survives, as when only the process dies. s stays as it is.
-func (s *Strict) Crash(rng *rand.Rand) *Strict {
+func (s *CrashableDir) Crash(rng *rand.Rand) *CrashableDir {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if rng != nil && rng.IntN(4) == 0 {
-		rng = rand.New(Least{}) // of many pages none would hardly ever be left out by chance
+		rng = rand.New(DurableOnly{}) // of many pages none would hardly ever be left out by chance
 	}
-	c := NewStrict()
+	c := NewCrashableDir()
 	c.capacity = s.capacity
 	names := maps.Clone(s.durable)
 	maps.Copy(names, s.now)
@@ -75,11 +76,11 @@ func (s *Strict) Crash(rng *rand.Rand) *Strict {
 	return c
 }
 
-// Least is a source of chance for Crash that keeps only what is durable: it draws the first of everything.
-type Least struct{}
+// DurableOnly is a source of chance for Crash that keeps only what is durable: it draws the first of everything.
+type DurableOnly struct{}
 
 // Uint64 implements rand.Source.
-func (Least) Uint64() uint64 { return 1 << 32 }
+func (DurableOnly) Uint64() uint64 { return 1 << 32 }
 
 // crash returns the file as a power failure may leave it.
 func (f *strictFile) crash(rng *rand.Rand) *strictFile {
@@ -132,7 +133,7 @@ func crashPage(durable, now *[pageSize]byte, rng *rand.Rand) *[pageSize]byte {
 }
 
 // Create makes a file.
-func (s *Strict) Create(name string, size int64) (File, error) {
+func (s *CrashableDir) Create(name string, size int64) (nvm.File, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, err := s.begin(Op{Verb: Create, Name: name, Len: int(size)}); err != nil {
@@ -149,7 +150,7 @@ func (s *Strict) Create(name string, size int64) (File, error) {
 	return &strictOpen{s: s, f: f, writable: true}, nil
 }
 
-func (s *Strict) extend(f *strictFile, size int64) error {
+func (s *CrashableDir) extend(f *strictFile, size int64) error {
 	used := size - f.size
 	for _, other := range s.now {
 		used += other.size
@@ -164,12 +165,14 @@ func (s *Strict) extend(f *strictFile, size int64) error {
 }
 
 // Open opens a file for reading.
-func (s *Strict) Open(name string) (File, error) { return s.open(name, false, 0) }
+func (s *CrashableDir) Open(name string) (nvm.File, error) { return s.open(name, false, 0) }
 
 // OpenWrite opens a file for reading and writing.
-func (s *Strict) OpenWrite(name string, size int64) (File, error) { return s.open(name, true, size) }
+func (s *CrashableDir) OpenWrite(name string, size int64) (nvm.File, error) {
+	return s.open(name, true, size)
+}
 
-func (s *Strict) open(name string, writable bool, size int64) (File, error) {
+func (s *CrashableDir) open(name string, writable bool, size int64) (nvm.File, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, err := s.begin(Op{Verb: Open, Name: name}); err != nil {
@@ -188,21 +191,21 @@ func (s *Strict) open(name string, writable bool, size int64) (File, error) {
 }
 
 // List returns the files.
-func (s *Strict) List() ([]Entry, error) {
+func (s *CrashableDir) List() ([]nvm.Entry, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, err := s.begin(Op{Verb: List}); err != nil {
 		return nil, err
 	}
-	var all []Entry
+	var all []nvm.Entry
 	for _, name := range slices.Sorted(maps.Keys(s.now)) {
-		all = append(all, Entry{Name: name, Size: s.now[name].size})
+		all = append(all, nvm.Entry{Name: name, Size: s.now[name].size})
 	}
 	return all, nil
 }
 
 // Remove removes a name.
-func (s *Strict) Remove(name string) error {
+func (s *CrashableDir) Remove(name string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, err := s.begin(Op{Verb: Remove, Name: name}); err != nil {
@@ -216,7 +219,7 @@ func (s *Strict) Remove(name string) error {
 }
 
 // Rename gives a file another name.
-func (s *Strict) Rename(from, to string) error {
+func (s *CrashableDir) Rename(from, to string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, err := s.begin(Op{Verb: Rename, Name: from}); err != nil {
@@ -232,7 +235,7 @@ func (s *Strict) Rename(from, to string) error {
 }
 
 // Sync makes the names durable.
-func (s *Strict) Sync() error {
+func (s *CrashableDir) Sync() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, err := s.begin(Op{Verb: Sync}); err != nil {
@@ -243,11 +246,11 @@ func (s *Strict) Sync() error {
 }
 
 // String names the directory.
-func (s *Strict) String() string { return "strict" }
+func (s *CrashableDir) String() string { return "strict" }
 
 // strictOpen is an open file.
 type strictOpen struct {
-	s        *Strict
+	s        *CrashableDir
 	f        *strictFile
 	writable bool
 	closed   bool
@@ -290,7 +293,10 @@ func (o *strictOpen) ReadAt(p []byte, off int64) (int, error) {
 func (o *strictOpen) WriteAt(off int64, parts ...[]byte) error {
 	o.s.mu.Lock()
 	defer o.s.mu.Unlock()
-	n := total(parts)
+	var n int64
+	for _, p := range parts {
+		n += int64(len(p))
+	}
 	keep, err := o.begin(Write, off, int(n))
 	switch {
 	case !o.writable:

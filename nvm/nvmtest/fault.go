@@ -1,4 +1,4 @@
-package nvm
+package nvmtest
 
 import (
 	"fmt"
@@ -9,7 +9,7 @@ import (
 // Verb says what an operation does.
 type Verb string
 
-// The operations of a Strict that are counted and may fail.
+// The operations of a CrashableDir that are counted and may fail.
 const (
 	Create  Verb = "create"
 	Open    Verb = "open"
@@ -22,9 +22,9 @@ const (
 	Persist Verb = "persist"
 )
 
-// Op is one operation on a Strict.
+// Op is one operation on a CrashableDir.
 type Op struct {
-	N    int // counts from 0 since the Strict was made
+	N    int // counts from 0 since the CrashableDir was made
 	Verb Verb
 	Name string
 	Off  int64
@@ -45,25 +45,25 @@ func (o Op) String() string {
 }
 
 // Hook sees each operation before it happens. If it returns an error, the operation fails with it; of a
-// write, the first keep bytes happen all the same. It is called with the Strict locked.
+// write, the first keep bytes happen all the same. It is called with the CrashableDir locked.
 type Hook func(op Op) (keep int, err error)
 
 // SetHook makes h see all operations from now on; nil ends that.
-func (s *Strict) SetHook(h Hook) {
+func (s *CrashableDir) SetHook(h Hook) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.hook = h
 }
 
 // Ops returns the number of operations so far.
-func (s *Strict) Ops() int {
+func (s *CrashableDir) Ops() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.ops
 }
 
 // begin counts an operation, with s.mu held, and asks the hook.
-func (s *Strict) begin(op Op) (keep int, err error) {
+func (s *CrashableDir) begin(op Op) (keep int, err error) {
 	op.N = s.ops
 	s.ops++
 	if s.hook == nil {
@@ -75,7 +75,7 @@ func (s *Strict) begin(op Op) (keep int, err error) {
 // FailNth makes the operation that is n operations away fail, 0 being the next; those after it are well
 // again. The operations are those for which match is true, all if it is nil. half says that half of a
 // failing write happens.
-func (s *Strict) FailNth(n int, kind errs.Kind, half bool, match func(Op) bool) {
+func (s *CrashableDir) FailNth(n int, kind errs.Kind, half bool, match func(Op) bool) {
 	s.SetHook(func(op Op) (int, error) {
 		if match != nil && !match(op) {
 			return 0, nil
@@ -94,7 +94,7 @@ func (s *Strict) FailNth(n int, kind errs.Kind, half bool, match func(Op) bool) 
 
 // DieAt cuts the power: the operation with the number n and all after it fail. Of that one, if it is a
 // write, the first keep bytes happen, without being durable.
-func (s *Strict) DieAt(n, keep int) {
+func (s *CrashableDir) DieAt(n, keep int) {
 	s.SetHook(func(op Op) (int, error) {
 		switch {
 		case op.N < n:
@@ -107,7 +107,7 @@ func (s *Strict) DieAt(n, keep int) {
 }
 
 // Size returns the size of a file, 0 if there is none.
-func (s *Strict) Size(name string) int64 {
+func (s *CrashableDir) Size(name string) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if f := s.now[name]; f != nil {
@@ -118,7 +118,7 @@ func (s *Strict) Size(name string) int64 {
 
 // Rot flips bits of a byte of a file, as it lies there and as it is durable, and returns what it is then: what disks do
 // now and then by themselves. With no bits to flip it only looks.
-func (s *Strict) Rot(name string, off int64, bits byte) byte {
+func (s *CrashableDir) Rot(name string, off int64, bits byte) byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f := s.now[name]
