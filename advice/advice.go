@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// hinted is an error with a hint.
+// hinted wraps an error with a hint.
 type hinted struct {
 	error
 	hint string
@@ -14,7 +14,7 @@ type hinted struct {
 
 func (h *hinted) Unwrap() error { return h.error }
 
-// Add returns err with a hint (A2). A nil err stays nil.
+// Add attaches a formatted hint to err (A2). It returns nil if err is nil.
 func Add(err error, format string, args ...any) error {
 	if err == nil {
 		return nil
@@ -22,7 +22,7 @@ func Add(err error, format string, args ...any) error {
 	return &hinted{err, fmt.Sprintf(format, args...)}
 }
 
-// Of returns the outermost hint of err, or "" (A1).
+// Of returns the outermost hint in err's chain (A1), or "" if there is none.
 func Of(err error) string {
 	var h *hinted
 	if errors.As(err, &h) {
@@ -31,7 +31,7 @@ func Of(err error) string {
 	return ""
 }
 
-// Quote returns the argument as it must be typed in a shell.
+// Quote quotes arg, if necessary, so that a POSIX shell reads it as a single word.
 func Quote(arg string) string {
 	const plain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_@%+=:,./-"
 	if arg != "" && strings.Trim(arg, plain) == "" {

@@ -1,14 +1,14 @@
-// Package advice joins to an error what the user can do about it: the next command to type. The command
-// line prints the two on two lines:
+// Package advice attaches hints to errors. A hint tells the user what to do next, usually as a
+// command that can be pasted into a shell. The command line prints it below the error:
 //
 //	dfs: error: mount point /mnt/dfs does not exist
 //	dfs: hint: mkdir -p /mnt/dfs
 //
-// An error says what is wrong, in terms of what the user gave; the hint says what to do, and most hints
-// can be typed as they are. An error without an obvious next step has no hint: a bad one is worse.
+// The error describes the problem in terms of the user's input. Add a hint only if the next step is
+// obvious: a misleading hint is worse than none.
 //
-// Invariants
+// # Invariants
 //
-//	A1  the hint nearest to the outside wins: who knows more of the user's purpose wraps last.
-//	A2  advice changes neither the text, the kind nor the chain of an error.
+//	A1  The outermost hint wins, because outer callers know more about the user's intent.
+//	A2  A hint does not change an error's text, kind or chain.
 package advice

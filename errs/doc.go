@@ -1,14 +1,13 @@
-// Package errs holds the kinds of operating errors that dfs knows. A Kind travels over the wire and in
-// the results of operations as its number; the mount turns it into an errno in one table.
+// Package errs classifies operational errors. A Kind is encoded as its number on the wire and in
+// operation results, and package fusefs maps it to an errno.
 //
-// An operating error is something that a user, a disk or a peer can cause. A broken invariant is not
-// an error: it panics where it is found, with its number.
+// An operational error is one that a user, a disk or a peer can cause. An invariant violation is a
+// bug instead: the code that detects it panics with the invariant's number.
 //
-// Invariants
+// Create errors with New or Wrap. Inspect them with KindOf or errors.Is, never by their text.
 //
-//	E1  the number of a Kind never changes and is never used again: it is in logs on disk.
-//	E2  every error that leaves a package of dfs has a Kind; what has none counts as IO.
+// # Invariants
 //
-// To make an error use New or Wrap; to decide on one use KindOf or errors.Is with a Kind. Never decide
-// on an error's text.
+//	E1  A Kind's number is never changed or reused, because logs on disk contain it.
+//	E2  Every error that a dfs package returns has a Kind. An error without one counts as IO.
 package errs

@@ -5,43 +5,43 @@ import (
 	"fmt"
 )
 
-// Kind classifies an operating error. A Kind is itself an error, so errors.Is(err, errs.NotFound)
-// works through every wrapping.
+// Kind classifies an operational error. It implements error, so errors.Is(err, errs.NotFound) works
+// on wrapped errors.
 type Kind uint16
 
-// The kinds. Numbers are part of the log and wire formats (E1): only append.
+// Error kinds. The numbers are part of the log and wire formats, so this list is append-only (E1).
 const (
 	OK              Kind = 0  // no error
-	IO              Kind = 1  // a disk or a peer failed, or the cause is not known
-	NotFound        Kind = 2  // no such name, inode, version or attribute holder
-	Exists          Kind = 3  // the name is taken
-	NotDirectory    Kind = 4  // a directory was needed
-	IsDirectory     Kind = 5  // a directory was given where none may be
+	IO              Kind = 1  // disk or peer failure, or unknown cause
+	NotFound        Kind = 2  // no such name, inode or version
+	Exists          Kind = 3  // the name already exists
+	NotDirectory    Kind = 4  // the operation requires a directory
+	IsDirectory     Kind = 5  // the operation is not valid on a directory
 	NotEmpty        Kind = 6  // the directory has entries
-	Invalid         Kind = 7  // an argument has no meaning here
-	ReadOnly        Kind = 8  // the past cannot be changed
-	NameTooLong     Kind = 9  // a name over 255 bytes or a target over 4095
+	Invalid         Kind = 7  // invalid argument
+	ReadOnly        Kind = 8  // historical state cannot be modified
+	NameTooLong     Kind = 9  // name over 255 bytes, or symlink target over 4095
 	TooManyLinks    Kind = 10 // the link count would overflow
 	NotPermitted    Kind = 11 // the operation is never allowed on this object
 	AccessDenied    Kind = 12 // the caller lacks permission
 	NoSpace         Kind = 13 // the disk or the log is full
-	TooLarge        Kind = 14 // beyond the largest file size or value size
+	TooLarge        Kind = 14 // maximum file or value size exceeded
 	NoAttribute     Kind = 15 // no such extended attribute
-	Range           Kind = 16 // the buffer given is too small
-	NotSupported    Kind = 17 // known, but not offered
-	Busy            Kind = 18 // in use by someone else
-	CrossDevice     Kind = 19 // would leave the filesystem, or cross between past and present
-	Stale           Kind = 20 // the object is gone for good
-	Interrupted     Kind = 21 // the caller gave up waiting
-	Unavailable     Kind = 22 // the cluster cannot serve this now (no view, shutting down)
-	Corrupt         Kind = 23 // stored or received bytes fail their checksum or make no sense
-	WouldLoop       Kind = 24 // a directory would become its own ancestor, or too many links followed
-	Future          Kind = 25 // a time that has not come yet
-	BeforeBeginning Kind = 26 // a time before the filesystem existed
-	WouldBlock      Kind = 27 // somebody else has the lock
-	Deadlock        Kind = 28 // waiting for the lock would never end
+	Range           Kind = 16 // the caller's buffer is too small
+	NotSupported    Kind = 17 // valid but unsupported operation
+	Busy            Kind = 18 // the resource is in use
+	CrossDevice     Kind = 19 // crosses filesystems, or historical and current state
+	Stale           Kind = 20 // the object no longer exists
+	Interrupted     Kind = 21 // the caller cancelled the wait
+	Unavailable     Kind = 22 // no active view, or the node is shutting down
+	Corrupt         Kind = 23 // stored or received data is malformed or fails its checksum
+	WouldLoop       Kind = 24 // directory cycle, or too many symlinks followed
+	Future          Kind = 25 // the timestamp is in the future
+	BeforeBeginning Kind = 26 // the timestamp precedes the creation of the filesystem
+	WouldBlock      Kind = 27 // another owner holds the lock
+	Deadlock        Kind = 28 // waiting for the lock would deadlock
 	NoLocks         Kind = 29 // too many locks on one file
-	OverQuota       Kind = 30 // the quota of the directory is used up
+	OverQuota       Kind = 30 // directory quota exceeded
 	numKinds        Kind = 31
 )
 
@@ -49,11 +49,12 @@ var names = [numKinds]string{
 	"no error", "input/output error", "not found", "already exists", "not a directory", "is a directory",
 	"directory not empty", "invalid argument", "read-only", "name too long", "too many links", "not permitted",
 	"access denied", "no space left", "too large", "no such attribute", "buffer too small", "not supported",
-	"busy", "cross-device", "stale", "interrupted", "unavailable", "corrupt", "would make a loop",
-	"in the future", "before the beginning", "locked by somebody else", "would be a deadlock", "too many locks", "quota exceeded",
+	"busy", "cross-device", "stale", "interrupted", "unavailable", "corrupt", "would create a loop",
+	"in the future", "before the beginning", "locked by another owner",
+	"would deadlock", "too many locks", "quota exceeded",
 }
 
-// Kinds returns all kinds but OK, for tables that must be complete.
+// Kinds returns every Kind except OK, for checking that a table covers them all.
 func Kinds() []Kind {
 	all := make([]Kind, 0, numKinds-1)
 	for k := OK + 1; k < numKinds; k++ {
@@ -62,7 +63,7 @@ func Kinds() []Kind {
 	return all
 }
 
-// Error returns the kind in words.
+// Error returns a short description of k.
 func (k Kind) Error() string {
 	if k < numKinds {
 		return names[k]
@@ -70,38 +71,39 @@ func (k Kind) Error() string {
 	return fmt.Sprintf("error kind %d", uint16(k))
 }
 
-// detailed is an error of a kind with a message.
-type detailed struct {
+// kindError is an error with a Kind, a message and an optional cause.
+type kindError struct {
 	kind  Kind
 	text  string
 	cause error
 }
 
-func (e *detailed) Error() string {
+func (e *kindError) Error() string {
 	if e.cause != nil {
 		return e.text + ": " + e.cause.Error()
 	}
 	return e.text
 }
 
-func (e *detailed) Unwrap() []error {
+func (e *kindError) Unwrap() []error {
 	if e.cause != nil {
 		return []error{e.kind, e.cause}
 	}
 	return []error{e.kind}
 }
 
-// New returns an error of the kind whose text is the formatted message.
+// New returns an error of the given kind. Its text is the formatted message.
 func New(kind Kind, format string, args ...any) error {
-	return &detailed{kind: kind, text: fmt.Sprintf(format, args...)}
+	return &kindError{kind: kind, text: fmt.Sprintf(format, args...)}
 }
 
-// Wrap returns an error of the kind whose text is the formatted message followed by the cause.
+// Wrap returns an error of the given kind that wraps cause. Its text is "message: cause".
 func Wrap(kind Kind, cause error, format string, args ...any) error {
-	return &detailed{kind: kind, text: fmt.Sprintf(format, args...), cause: cause}
+	return &kindError{kind: kind, text: fmt.Sprintf(format, args...), cause: cause}
 }
 
-// KindOf returns the kind of err: OK for nil, IO for an error that has none (E2).
+// KindOf returns the outermost Kind in err's chain. It returns OK for nil, and IO if the chain has
+// no Kind (E2).
 func KindOf(err error) Kind {
 	if err == nil {
 		return OK

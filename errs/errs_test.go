@@ -10,22 +10,25 @@ import (
 func TestKindOf(t *testing.T) {
 	err := fmt.Errorf("outer: %w", Wrap(NoSpace, io.ErrShortWrite, "append to %s", "log"))
 	if KindOf(err) != NoSpace || !errors.Is(err, NoSpace) || !errors.Is(err, io.ErrShortWrite) {
-		t.Fatalf("lost its kind or cause: %v", err)
+		t.Fatalf("wrapped error lost its kind or cause: %v", err)
 	}
 	if got := err.Error(); got != "outer: append to log: short write" {
-		t.Fatalf("text %q", got)
+		t.Fatalf("Error() = %q", got)
 	}
 	if KindOf(nil) != OK || KindOf(io.EOF) != IO {
-		t.Fatal("E2: nil is OK and a foreign error is IO")
+		t.Fatal("E2: want OK for nil and IO for an error without a kind")
 	}
 }
 
-// E1: numbers are on disk. This table is written out on purpose: it must be edited by hand.
+// E1: the numbers are stored on disk. The list is duplicated here to catch accidental renumbering.
 func TestNumbersAreFixed(t *testing.T) {
 	fixed := []Kind{
-		OK, IO, NotFound, Exists, NotDirectory, IsDirectory, NotEmpty, Invalid, ReadOnly, NameTooLong, // 0 to 9
-		TooManyLinks, NotPermitted, AccessDenied, NoSpace, TooLarge, NoAttribute, Range, NotSupported, Busy, CrossDevice, // 10 to 19
-		Stale, Interrupted, Unavailable, Corrupt, WouldLoop, Future, BeforeBeginning, WouldBlock, Deadlock, NoLocks, // 20 to 29
+		OK, IO, NotFound, Exists, NotDirectory, IsDirectory, NotEmpty, Invalid, ReadOnly, NameTooLong, // 0-9
+		// 10-19
+		TooManyLinks, NotPermitted, AccessDenied, NoSpace, TooLarge, NoAttribute, Range,
+		NotSupported, Busy, CrossDevice,
+		// 20-29
+		Stale, Interrupted, Unavailable, Corrupt, WouldLoop, Future, BeforeBeginning, WouldBlock, Deadlock, NoLocks,
 		OverQuota,
 	}
 	for n, k := range fixed {
@@ -34,7 +37,7 @@ func TestNumbersAreFixed(t *testing.T) {
 		}
 	}
 	if len(fixed) != int(numKinds) {
-		t.Errorf("%d kinds are here, there are %d", len(fixed), numKinds)
+		t.Errorf("test lists %d kinds, want %d", len(fixed), numKinds)
 	}
 	for _, k := range Kinds() {
 		if k.Error() == "" {

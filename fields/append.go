@@ -2,7 +2,7 @@ package fields
 
 import "encoding/binary"
 
-// AppendBool appends what Decoder.Bool takes.
+// AppendBool appends v as one byte, 0 or 1.
 func AppendBool(b []byte, v bool) []byte {
 	if v {
 		return append(b, 1)
@@ -10,12 +10,12 @@ func AppendBool(b []byte, v bool) []byte {
 	return append(b, 0)
 }
 
-// AppendBytes appends what Decoder.Bytes and Decoder.String take.
+// AppendBytes appends v with a uvarint length prefix. Decoder.Bytes and Decoder.String read it.
 func AppendBytes[T ~string | ~[]byte](b []byte, v T) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(v))), v...)
 }
 
-// AppendUvarints appends numbers, without saying how many.
+// AppendUvarints appends each value as a uvarint, without a count.
 func AppendUvarints(b []byte, values ...uint64) []byte {
 	for _, v := range values {
 		b = binary.AppendUvarint(b, v)
@@ -23,7 +23,7 @@ func AppendUvarints(b []byte, values ...uint64) []byte {
 	return b
 }
 
-// AppendList appends a list of numbers that List takes.
+// AppendList appends the length of list and then its elements, all as uvarints. List reads it.
 func AppendList[T ~uint32 | ~uint64](b []byte, list []T) []byte {
 	b = binary.AppendUvarint(b, uint64(len(list)))
 	for _, v := range list {

@@ -5,29 +5,30 @@ import (
 	"math"
 )
 
-// Decoder takes fields off the front of some bytes. Callers check once, at the end, with Done.
+// Decoder reads consecutive fields from a byte slice. Failure is sticky: after one read fails, all
+// reads return zero values, so the caller checks Done only once, at the end.
 type Decoder struct {
-	rest []byte // nil after a failure, so that no further field is there (D2)
+	rest []byte // unread input; nil after a failure (D2)
 }
 
-// NewDecoder returns a decoder of b, which must stay as it is while what Take and Bytes return is in use: they do not
-// copy. It fails from the start if b is nil.
+// NewDecoder returns a Decoder that reads b. The results of Take and Bytes alias b. If b is nil,
+// the Decoder starts in the failed state.
 func NewDecoder(b []byte) Decoder { return Decoder{rest: b} }
 
-// Done reports whether every field was there and allowed, and nothing is left.
+// Done reports whether all reads succeeded and consumed the entire input.
 func (d *Decoder) Done() bool { return d.rest != nil && len(d.rest) == 0 }
 
-// Len returns how many bytes are left, 0 after a failure.
+// Len returns the number of unread bytes, or 0 after a failure.
 func (d *Decoder) Len() int { return len(d.rest) }
 
-// Require fails the decoder unless ok. It is for what only the caller knows of a field.
+// Require fails the decoder unless ok is true. Callers use it to validate decoded values.
 func (d *Decoder) Require(ok bool) {
 	if !ok {
 		d.rest = nil
 	}
 }
 
-// Take takes n bytes.
+// Take reads n bytes without copying them.
 func (d *Decoder) Take(n int) []byte {
 	if uint(n) > uint(len(d.rest)) {
 		d.Require(false)
@@ -38,7 +39,7 @@ func (d *Decoder) Take(n int) []byte {
 	return b
 }
 
-// Byte takes a single byte.
+// Byte reads one byte.
 func (d *Decoder) Byte() byte {
 	if len(d.rest) == 0 {
 		d.Require(false)
@@ -49,14 +50,14 @@ func (d *Decoder) Byte() byte {
 	return b
 }
 
-// Bool takes a byte that is 0 or 1.
+// Bool reads one byte, which must be 0 or 1.
 func (d *Decoder) Bool() bool {
 	b := d.Byte()
 	d.Require(b <= 1)
 	return b == 1
 }
 
-// Uvarint takes an unsigned number.
+// Uvarint reads an unsigned varint.
 func (d *Decoder) Uvarint() uint64 {
 	v, n := binary.Uvarint(d.rest)
 	if n <= 0 {
@@ -67,7 +68,7 @@ func (d *Decoder) Uvarint() uint64 {
 	return v
 }
 
-// Varint takes a signed number.
+// Varint reads a signed varint.
 func (d *Decoder) Varint() int64 {
 	v, n := binary.Varint(d.rest)
 	if n <= 0 {
@@ -78,7 +79,7 @@ func (d *Decoder) Varint() int64 {
 	return v
 }
 
-// Uint32 takes an unsigned number that fits.
+// Uint32 reads an unsigned varint, which must fit in 32 bits.
 func (d *Decoder) Uint32() uint32 {
 	v := d.Uvarint()
 	if v > math.MaxUint32 {
@@ -88,7 +89,8 @@ func (d *Decoder) Uint32() uint32 {
 	return uint32(v)
 }
 
-// Count takes the length of a list of at most limit items, each of which has at least one byte (D3).
+// Count reads the length of a list whose items take at least one byte each. It fails if the length
+// exceeds limit or the remaining input (D3).
 func (d *Decoder) Count(limit int) int {
 	n := d.Uvarint()
 	if n > uint64(limit) || n > uint64(len(d.rest)) {
@@ -98,13 +100,14 @@ func (d *Decoder) Count(limit int) int {
 	return int(n)
 }
 
-// Bytes takes a length of at most limit and that many bytes.
+// Bytes reads a length-prefixed byte string of at most limit bytes without copying it.
 func (d *Decoder) Bytes(limit int) []byte { return d.Take(d.Count(limit)) }
 
-// String takes what Bytes does.
+// String is like Bytes but returns a string.
 func (d *Decoder) String(limit int) string { return string(d.Bytes(limit)) }
 
-// List returns the n items of a list, which item takes one by one; n is what Count returned. An empty list is nil.
+// List calls item n times and returns the results, or nil if n is 0. n should come from
+// Decoder.Count, which bounds the allocation.
 func List[T any](n int, item func() T) []T {
 	if n == 0 {
 		return nil

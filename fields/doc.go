@@ -1,15 +1,15 @@
-// Package fields reads and writes the fields that operations, records and messages are made of, one after the other
-// and without names: who reads them knows their order.
+// Package fields implements the binary encoding of operations, index records and messages. Fields
+// are concatenated without tags, so the reader must know their order.
 //
-//	number       a varint as in encoding/binary, unsigned or signed
-//	bool         a byte, 0 or 1
-//	bytes, list  how many there are, as a number, and then these
+//	integer      signed or unsigned varint, as in encoding/binary
+//	bool         one byte, 0 or 1
+//	bytes, list  unsigned varint length, followed by the elements
 //
-// The bytes that it makes are on disks and cross the wire between versions of dfs, so they never change.
+// The encoding is stored on disk and exchanged between versions of dfs, so it must not change.
 //
-// Invariants
+// # Invariants
 //
-//	D1  a Decoder never panics, whatever the bytes are.
-//	D2  after the first field that is not there or not allowed every further one is zero, and Done is false.
-//	D3  a length that was read makes no more room than there are bytes, nor more than its limit.
+//	D1  A Decoder never panics on any input.
+//	D2  After a missing or invalid field, all reads return zero values and Done returns false.
+//	D3  A decoded length exceeds neither its limit nor the remaining input, which bounds allocation.
 package fields

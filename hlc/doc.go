@@ -1,18 +1,19 @@
-// Package hlc is a hybrid logical clock (Kulkarni et al., "Logical Physical Clocks", 2014) kept in one
-// int64 of unix nanoseconds: the physical time where it moves, one more than the last value where
-// it does not. Physical time is an argument, so the package reads no clock.
+// Package hlc implements a hybrid logical clock (Kulkarni et al., "Logical Physical Clocks", 2014)
+// as a single int64 of Unix nanoseconds. The clock follows physical time while that advances, and
+// otherwise increments by one. The caller supplies physical time; the package reads no clock.
 //
-// A Timestamp is also the coordinate of the past: each delivered message has one, those of a group
-// increase strictly, and the state "as of T" is made of the messages with a timestamp of at most T.
+// Timestamps also address historical state. Every delivered message has one, they increase strictly
+// within a group, and the state "as of T" is the result of all messages with a timestamp of at most
+// T.
 //
-// Invariants
+// The package does not monitor clock skew. The code that manages peer connections does so with
+// Check.
 //
-//	H1  what Now returns increases strictly on one node.
-//	H2  after Observe(t), Now returns more than t.
-//	H3  a timestamp too far ahead of the physical clock is refused by Check, never absorbed.
+// ParseSpan and FormatSpan handle human-readable durations such as 90s or 3d12h.
 //
-// Lengths of time as people write them, 90s or 3d12h, are read here too (ParseSpan).
+// # Invariants
 //
-// The caller serialises all calls on one Clock. The package does not compare clocks between nodes;
-// the owner of the links does, with Check.
+//	H1  Successive calls to Now on one Clock return strictly increasing values.
+//	H2  After Observe(t), Now returns a value greater than t.
+//	H3  Check rejects a timestamp too far ahead of physical time, so the clock never adopts it.
 package hlc

@@ -6,13 +6,13 @@ import (
 	"time"
 )
 
-// Timestamp is a moment in nanoseconds since the unix epoch. 0 means before everything.
+// Timestamp is a point in time, in nanoseconds since the Unix epoch. Zero precedes all messages.
 type Timestamp int64
 
-// Latest is later than every timestamp that a message can have.
+// Latest is greater than the timestamp of any message.
 const Latest Timestamp = math.MaxInt64
 
-// FromTime converts a wall-clock time. Times outside of the years 1678 to 2262 are clamped.
+// FromTime converts t to a Timestamp, clamping it to the representable years 1678 to 2262.
 func FromTime(t time.Time) Timestamp {
 	switch {
 	case t.Before(time.Unix(0, math.MinInt64)):
@@ -23,29 +23,30 @@ func FromTime(t time.Time) Timestamp {
 	return Timestamp(t.UnixNano())
 }
 
-// Time converts to a wall-clock time in UTC.
+// Time converts t to a time.Time in UTC.
 func (t Timestamp) Time() time.Time { return time.Unix(0, int64(t)).UTC() }
 
-// String prints RFC 3339 in UTC with nanoseconds.
+// String formats t as RFC 3339 in UTC, with nine fractional digits.
 func (t Timestamp) String() string { return t.Time().Format("2006-01-02T15:04:05.000000000Z07:00") }
 
-// Clock is one node's hybrid clock. The zero value is ready. Its owner serialises the calls.
+// Clock is a node's hybrid logical clock. The zero value is ready to use. It is not safe for
+// concurrent use.
 type Clock struct{ last Timestamp }
 
-// Now returns a timestamp after every one that was returned or observed before (H1, H2), and not
-// before physical.
+// Now returns a timestamp that is at least physical, and greater than any returned or observed
+// before (H1, H2).
 func (c *Clock) Now(physical Timestamp) Timestamp {
 	c.last = max(c.last+1, physical)
 	return c.last
 }
 
-// Observe moves the clock past t, which came from another node or from a delivered message.
+// Observe advances the clock to at least t, the timestamp of a peer or of a delivered message.
 func (c *Clock) Observe(t Timestamp) { c.last = max(c.last, t) }
 
 // Last returns the greatest timestamp returned or observed so far.
 func (c *Clock) Last() Timestamp { return c.last }
 
-// SkewError says that a peer's clock is too far from this node's.
+// SkewError reports that a peer's clock differs from the local one by more than Bound.
 type SkewError struct {
 	Theirs, Ours Timestamp
 	Bound        time.Duration
@@ -56,8 +57,8 @@ func (e *SkewError) Error() string {
 		time.Duration(e.Theirs-e.Ours), e.Theirs, e.Ours, e.Bound)
 }
 
-// Check returns a *SkewError if theirs, just received, differs from the physical clock by more than
-// bound (H3).
+// Check returns a *SkewError if theirs, a timestamp just received from a peer, differs from
+// physical by more than bound in either direction (H3).
 func Check(theirs, physical Timestamp, bound time.Duration) error {
 	if d := time.Duration(theirs - physical); d > bound || d < -bound {
 		return &SkewError{Theirs: theirs, Ours: physical, Bound: bound}

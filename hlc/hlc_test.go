@@ -9,7 +9,7 @@ import (
 	"dfs/errs"
 )
 
-// H1 and H2 under a physical clock that stands, jumps forward and steps back.
+// H1 and H2 hold while the physical clock stalls, jumps forward and jumps back.
 func TestClockIsMonotone(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	var c Clock
@@ -38,7 +38,7 @@ func TestClockIsMonotone(t *testing.T) {
 	}
 }
 
-// H3: a clock that is off in either direction is refused.
+// H3: Check rejects excessive skew in either direction.
 func TestCheck(t *testing.T) {
 	at := FromTime(time.Date(2026, 11, 22, 10, 42, 0, 0, time.UTC))
 	bound := 500 * time.Millisecond
@@ -58,17 +58,20 @@ func TestCheck(t *testing.T) {
 func TestSpans(t *testing.T) {
 	const day = 24 * time.Hour
 	for text, want := range map[string]time.Duration{
-		"90s": 90 * time.Second, "1w": 7 * day, "3d12h": 3*day + 12*time.Hour, "1h30m": 90 * time.Minute, "5ms": 5 * time.Millisecond, "0s": 0,
+		"90s": 90 * time.Second, "1w": 7 * day, "3d12h": 3*day + 12*time.Hour,
+		"1h30m": 90 * time.Minute, "5ms": 5 * time.Millisecond, "0s": 0,
 	} {
 		got, err := ParseSpan(text)
 		if err != nil || got != want {
 			t.Errorf("%s: %v, %v", text, got, err)
 		}
 		if back, err := ParseSpan(FormatSpan(want)); err != nil || back != want {
-			t.Errorf("%v is written as %s", want, FormatSpan(want))
+			t.Errorf("FormatSpan(%v) = %s, which does not round-trip", want, FormatSpan(want))
 		}
 	}
-	for _, text := range []string{"", "5", "h", "-1h", "5x", "1m1h", "1h1h", "1h ", "99999999999999999999s", "999999999w", "1.5h"} {
+	for _, text := range []string{
+		"", "5", "h", "-1h", "5x", "1m1h", "1h1h", "1h ", "99999999999999999999s", "999999999w", "1.5h",
+	} {
 		if got, err := ParseSpan(text); errs.KindOf(err) != errs.Invalid {
 			t.Errorf("%q: %v, %v", text, got, err)
 		}

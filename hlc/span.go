@@ -9,16 +9,20 @@ import (
 	"dfs/errs"
 )
 
-// units of a span, in the order in which they must stand.
+// units lists the duration units in the order in which they must appear.
 var units = []struct {
 	suffix string
 	length time.Duration
 }{
-	{"w", 7 * 24 * time.Hour}, {"d", 24 * time.Hour}, {"h", time.Hour}, {"m", time.Minute}, {"s", time.Second}, {"ms", time.Millisecond},
+	{"w", 7 * 24 * time.Hour}, {"d", 24 * time.Hour}, {"h", time.Hour}, {"m", time.Minute},
+	{"s", time.Second}, {"ms", time.Millisecond},
 }
 
-// ParseSpan reads a length of time such as 90s, 3d or 1h30m. A day is 24 hours, whatever the clocks of a zone do meanwhile.
-// An error is a predicate: "needs a number and a unit".
+// ParseSpan parses a duration such as 90s, 3d or 1h30m: one or more non-negative integers with
+// units w, d, h, m, s or ms, largest unit first. A day is always 24 hours.
+//
+// Errors have kind errs.Invalid. Their text, such as "needs a number and a unit", is meant to
+// follow the offending input in the caller's message.
 func ParseSpan(text string) (time.Duration, error) {
 	span, next := time.Duration(0), 0
 	for text != "" || next == 0 {
@@ -46,7 +50,7 @@ func ParseSpan(text string) (time.Duration, error) {
 	return span, nil
 }
 
-// FormatSpan writes what ParseSpan reads, to the millisecond.
+// FormatSpan formats span in the syntax of ParseSpan, truncated to milliseconds.
 func FormatSpan(span time.Duration) string {
 	var b strings.Builder
 	for _, u := range units[1:] { // no weeks: 10d, not 1w3d

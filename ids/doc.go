@@ -1,15 +1,15 @@
-// Package ids holds the names by which the parts of dfs speak of nodes, views, subgroups, inodes and
-// versions, each a type of its own so that the compiler keeps them apart.
+// Package ids defines the identifiers of nodes, views, subgroups, inodes and versions. Each is a
+// distinct type so that the compiler catches mix-ups.
 //
-// A cluster is a set of nodes (NodeID). A view (ViewID) is the list of nodes that are members now;
-// a member's position in it is its Rank. Files and directories are inodes (Ino). Each inode belongs
-// to a replicated state machine, a Subgroup; subgroups with the same replicas share one Group, which
-// is one total order of messages. A Version is a message's place in that order.
+// A cluster is a set of nodes (NodeID). A view (ViewID) lists the current members, and a member's
+// index in that list is its Rank. Files and directories are inodes (Ino). Each inode belongs to a
+// replicated state machine, a Subgroup. Subgroups with the same replicas share a Group, which is
+// one total order of messages. A Version identifies a message in that order.
 //
-// Invariants
+// # Invariants
 //
-//	I1  0 is no node, no view, no inode and no version.
-//	I2  versions of one group compare in delivery order, over all views.
-//	I3  a Version is made of a view and a message number that fit; MakeVersion panics otherwise. It is
-//	    never a slot of a ring, a log position or a timestamp: those have types of their own.
+//	I1  Zero is not a valid node, view, inode or version; it means "none".
+//	I2  The versions of a group compare in delivery order, across all views.
+//	I3  A Version consists of a view and a sequence number that are both in range; MakeVersion
+//	    panics otherwise. Ring slots, LSNs and timestamps are separate types.
 package ids

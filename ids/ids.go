@@ -6,10 +6,10 @@ import (
 	"strings"
 )
 
-// NodeID names one node of a cluster for its whole life. 0 is no node.
+// NodeID identifies a node within its cluster, across restarts. Zero means none.
 type NodeID uint32
 
-// Names returns how messages name some nodes: "node 3", "the nodes 1, 3", "no node".
+// Names formats nodes for use in a sentence: "node 3", "the nodes 1, 3" or "no node".
 func Names(nodes []NodeID) string {
 	if len(nodes) == 0 {
 		return "no node"
@@ -24,47 +24,48 @@ func Names(nodes []NodeID) string {
 	return "the nodes " + strings.Join(text, ", ")
 }
 
-// Rank is a node's position in the member list of a view, from 0.
+// Rank is a node's zero-based index in the member list of a view.
 type Rank int
 
-// ViewID numbers the views of a cluster consecutively from 1. 0 is "no view yet".
+// ViewID numbers the views of a cluster consecutively from 1. Zero means none.
 type ViewID uint32
 
-// Subgroup numbers the replicated state machines of a cluster: Namespace, then the data shards from 1.
+// Subgroup identifies a replicated state machine: Namespace, or a data shard numbered from 1.
 type Subgroup uint16
 
 // Namespace is the subgroup that holds directories and inodes.
 const Namespace Subgroup = 0
 
-// Group numbers the total orders of a view. Subgroups whose replicas are the same nodes share one
-// group, so that what one node does to all of them is ordered without waiting.
+// Group identifies a total order within a view. Subgroups with the same replicas share a group, so
+// a node's operations on them stay ordered without waiting for each other.
 type Group uint16
 
-// Ino is a live inode number. 0 is none; RootIno is the root directory.
+// Ino is an inode number in the live filesystem. Zero means none.
 type Ino uint64
 
-// RootIno is the inode number of the root directory, as FUSE demands.
+// RootIno is the inode number of the root directory. FUSE requires it to be 1.
 const RootIno Ino = 1
 
-// Quota numbers the limits that directories have for what is below them. 0 is none.
+// Quota identifies a quota on a directory tree. Zero means none.
 type Quota uint64
 
-// seqBits is how many low bits of a Version count the messages of one view: 2^40 messages at a
-// million a second last twelve days, after which a new view must be installed.
+// seqBits is the number of low bits of a Version that hold the sequence number. At a million
+// messages per second, 2^40 numbers last twelve days, by which time a new view is required.
 const seqBits = 40
 
-// MaxSeq is the last message number that a view may use, and MaxView the last view.
+// MaxSeq and MaxView are the largest sequence number and view ID that fit in a Version.
 const (
 	MaxSeq  = 1<<seqBits - 1
 	MaxView = ViewID(1<<(63-seqBits) - 1)
 )
 
-// Version names one delivered message of a group: the view it was delivered in and its number
-// there, counted from 1 over messages (nulls are not counted). Versions of one group increase
-// strictly; version+1 is not the next version, for a view may end anywhere.
+// Version identifies a delivered message of a group by its view and its sequence number in that
+// view. Sequence numbers start at 1 and do not count nulls. Versions increase strictly but are not
+// contiguous, because a view may end at any sequence number.
 type Version uint64
 
-// MakeVersion joins a view and a message number; seq must not exceed MaxSeq.
+// MakeVersion combines a view and a sequence number. It panics if view exceeds MaxView or seq
+// exceeds MaxSeq (I3).
 func MakeVersion(view ViewID, seq uint64) Version {
 	if seq > MaxSeq || view > MaxView {
 		panic(fmt.Sprintf("ids: version %d.%d is out of range (%d.%d)", view, seq, MaxView, uint64(MaxSeq)))
@@ -75,13 +76,13 @@ func MakeVersion(view ViewID, seq uint64) Version {
 // View returns the view that delivered the message.
 func (v Version) View() ViewID { return ViewID(v >> seqBits) }
 
-// Seq returns the message's number in its view.
+// Seq returns the message's sequence number within its view.
 func (v Version) Seq() uint64 { return uint64(v) & MaxSeq }
 
-// String prints VIEW.SEQ, the form that @v= and the tools accept.
+// String formats v as VIEW.SEQ, the syntax of @v= paths and the command line.
 func (v Version) String() string { return fmt.Sprintf("%d.%d", v.View(), v.Seq()) }
 
-// ParseVersion reads the form VIEW.SEQ.
+// ParseVersion parses VIEW.SEQ. It fails if either number is malformed or out of range.
 func ParseVersion(s string) (Version, error) {
 	a, b, ok := strings.Cut(s, ".")
 	view, err1 := strconv.ParseUint(a, 10, 32)

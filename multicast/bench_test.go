@@ -10,25 +10,28 @@ import (
 	"dfs/sst"
 )
 
-// fleet runs the groups of one view in one goroutine on shared memory: what a step writes is in the memory
-// of the others at once. It is the least that any fabric costs.
-type fleet struct {
-	tb    testing.TB
-	nodes []*actor
-	now   hlc.Timestamp
-	op    []byte
-	data  []byte
-	per   int // messages that a sender adds in a round
+// benchCluster runs all members of a group on one goroutine and applies their writes immediately.
+// It gives a lower bound for the cost on any fabric.
+type benchCluster struct {
+	tb       testing.TB
+	nodes    []*testNode
+	now      hlc.Timestamp
+	op       []byte
+	data     []byte
+	perRound int // messages per sender and round
 }
 
-func newFleet(tb testing.TB, n, ring, opLen, dataLen int) *fleet {
-	f := &fleet{
+func newBenchCluster(tb testing.TB, n, ring, opLen, dataLen int) *benchCluster {
+	f := &benchCluster{
 		tb: tb, now: 1, op: make([]byte, opLen), data: make([]byte, dataLen),
-		per: max(1, min(256, ring/8/record.Size(opLen, dataLen))),
+		perRound: max(1, min(256, ring/8/record.Size(opLen, dataLen))),
 	}
 	layout := sst.Layout{Members: n, Groups: 1}
 	for i := range n {
-		a := &actor{id: i, place: i, rank: ids.Rank(i), clock: &hlc.Clock{}, mem: make([]uint64, layout.Words()), snap: sst.NewSnapshot(layout)}
+		a := &testNode{
+			id: i, groupRank: i, rank: ids.Rank(i), clock: &hlc.Clock{},
+			mem: make([]uint64, layout.Words()), snap: sst.NewSnapshot(layout),
+		}
 		a.table = sst.New(layout, a.rank, a.mem)
 		for range n {
 			a.rings = append(a.rings, make([]byte, ring))
@@ -43,8 +46,8 @@ func newFleet(tb testing.TB, n, ring, opLen, dataLen int) *fleet {
 	return f
 }
 
-// send puts up to count messages into a's outbox, as far as there is room.
-func (f *fleet) send(a *actor, count int) (sent int) {
+// send commits up to count messages to a's outbox, stopping when the ring is full.
+func (f *benchCluster) send(a *testNode, count int) (sent int) {
 	for sent < count {
 		r, ok := a.g.Outbox().Reserve(len(f.op), len(f.data))
 		if !ok {
@@ -58,8 +61,8 @@ func (f *fleet) send(a *actor, count int) (sent int) {
 	return sent
 }
 
-// round is one turn of every member.
-func (f *fleet) round() {
+// round steps every member once.
+func (f *benchCluster) round() {
 	f.now += 1000
 	for _, a := range f.nodes {
 		a.g.Collect()
@@ -89,14 +92,15 @@ func (f *fleet) round() {
 	}
 }
 
-// run sends total messages from the first senders of the members and waits until all have delivered all.
-func (f *fleet) run(senders, total int) {
+// run sends total messages from members 0 to senders-1, and steps until every member has delivered
+// them.
+func (f *benchCluster) run(senders, total int) {
 	want := f.nodes[0].seen + total
 	for sent, rounds := 0, 0; ; rounds++ {
 		done := true
 		for i, a := range f.nodes {
 			if i < senders && sent < total {
-				sent += f.send(a, min(f.per, total-sent))
+				sent += f.send(a, min(f.perRound, total-sent))
 			}
 			done = done && a.seen == want
 		}
@@ -104,38 +108,39 @@ func (f *fleet) run(senders, total int) {
 			return
 		}
 		if rounds > 1000+10*total {
-			f.tb.Fatalf("stuck: %d of %d", f.nodes[0].seen, want)
+			f.tb.Fatalf("stuck after delivering %d of %d messages", f.nodes[0].seen, want)
 		}
 		f.round()
 	}
 }
 
-// The steady path allocates nothing.
+// Sending and delivering do not allocate in the steady state.
 func TestSteadyPathAllocatesNothing(t *testing.T) {
 	for _, senders := range []int{1, 3} {
-		f := newFleet(t, 3, 1<<16, 32, 600)
-		f.run(senders, 2000) // everything has its size, and the rings have wrapped
+		f := newBenchCluster(t, 3, 1<<16, 32, 600)
+		f.run(senders, 2000) // warm up: grow the buffers and wrap the rings
 		if n := testing.AllocsPerRun(100, func() { f.run(senders, 50) }); n != 0 {
 			t.Errorf("%d senders: %v allocations", senders, n)
 		}
 	}
 }
 
-// The whole way of a message, in a group of which all members are in one goroutine: build, publish, copy to the
-// others, receive, acknowledge, deliver everywhere, give back. Time is per message delivered by all.
+// BenchmarkGroup measures the full path of a message: build, publish, copy, receive, acknowledge,
+// deliver and release. One operation is one message delivered by all members.
 func BenchmarkGroup(b *testing.B) {
 	for _, c := range []struct {
 		n, senders, op, data int
 	}{
-		{3, 1, 64, 0}, {3, 3, 64, 0}, {3, 1, 256, 0}, {3, 3, 256, 0}, {3, 3, 64, 4 << 10}, {3, 3, 64, 64 << 10}, {3, 3, 64, 1 << 20},
+		{3, 1, 64, 0}, {3, 3, 64, 0}, {3, 1, 256, 0}, {3, 3, 256, 0}, {3, 3, 64, 4 << 10},
+		{3, 3, 64, 64 << 10}, {3, 3, 64, 1 << 20},
 		{1, 1, 64, 0}, {5, 5, 64, 0}, {8, 8, 64, 0}, {16, 16, 64, 0}, {16, 1, 64, 0},
 	} {
 		b.Run(fmt.Sprintf("n=%d/senders=%d/size=%d", c.n, c.senders, c.op+c.data), func(b *testing.B) {
 			ring := 16 << 20
 			if c.n > 3 {
-				ring = 1 << 20 // n*n of them
+				ring = 1 << 20 // there are n*n rings
 			}
-			f := newFleet(b, c.n, ring, c.op, c.data)
+			f := newBenchCluster(b, c.n, ring, c.op, c.data)
 			f.run(c.senders, 1000)
 			b.ReportAllocs()
 			b.SetBytes(int64(c.op + c.data))
@@ -146,20 +151,20 @@ func BenchmarkGroup(b *testing.B) {
 	}
 }
 
-// One message alone: the turns of three members until all have delivered it.
+// BenchmarkOneMessage measures delivering an unbatched message to three members.
 func BenchmarkOneMessage(b *testing.B) {
-	f := newFleet(b, 3, 1<<20, 64, 0)
+	f := newBenchCluster(b, 3, 1<<20, 64, 0)
 	f.run(1, 1000)
 	for b.Loop() {
 		f.run(1, 1)
 	}
 }
 
-// A turn in which nothing happens.
+// BenchmarkIdleStep measures a step that has no work.
 func BenchmarkIdleStep(b *testing.B) {
 	for _, n := range []int{3, 16} {
 		b.Run(fmt.Sprintf("n=%d", n), func(b *testing.B) {
-			f := newFleet(b, n, 1<<16, 64, 0)
+			f := newBenchCluster(b, n, 1<<16, 64, 0)
 			f.run(1, 10)
 			a := f.nodes[0]
 			for b.Loop() {

@@ -9,45 +9,47 @@ import (
 	"dfs/sst"
 )
 
-// deliverStable delivers what all members have received, up to the cap on a batch, and no more than most messages (M3).
-func (g *Group) deliverStable(s *sst.Snapshot, now hlc.Timestamp, most int) {
+// deliverStable delivers the messages that all members have received (M3), limited by maxMessages
+// and Config.MaxBatchBytes.
+func (g *Group) deliverStable(s *sst.Snapshot, now hlc.Timestamp, maxMessages int) {
 	n := uint64(len(g.members))
 	known := uint64(none)
 	for i := range g.members {
 		m := &g.members[i]
 		known = min(known, m.received*n+uint64(i))
 		m.stable = m.received
-		if m.q.next == m.q.whole {
+		if m.q.next == m.q.complete {
 			continue
 		}
 		for j := range g.members {
-			if j != g.place {
+			if j != g.self {
 				m.stable = min(m.stable, s.Get(g.members[j].rank, g.col.received[i]))
 			}
 		}
 	}
-	g.pace.received(g.members[g.place].stable, now)
-	g.deliver(known, most, g.cfg.MaxBatchBytes)
+	g.selector.onStable(g.members[g.self].stable, now)
+	g.deliver(known, maxMessages, g.cfg.MaxBatchBytes)
 }
 
-// deliver delivers messages in the order of their positions (M2) while they lie below known and below
-// stable of their sender. Whole runs of nulls are passed at once: only messages are looked at (M6).
+// deliver delivers messages in position order (M2). It stops at the first that is neither delivered
+// by a peer, nor stable and below position known. It visits only messages, so runs of nulls cost
+// nothing (M6).
 func (g *Group) deliver(known uint64, maxMessages, maxBytes int) {
 	n := uint64(len(g.members))
 	for i := range g.members {
 		g.members[i].findHead(n, uint64(i))
 	}
 	for bytes := 0; ; {
-		place, head := 0, uint64(none)
+		groupRank, head := 0, uint64(none)
 		for i := range g.members {
 			if h := g.members[i].head; h < head {
-				place, head = i, h
+				groupRank, head = i, h
 			}
 		}
-		m := &g.members[place]
-		// A sound member acknowledges a message in the push in which it gives up the slots before it, so
-		// what is stable is known; but that is the peers' word, and known is what is seen here.
-		if head == none || head >= g.vouched && (head >= known || head/n >= m.stable) {
+		m := &g.members[groupRank]
+		// A correct peer acknowledges a message and skips its earlier slots in the same push, so
+		// stable should imply known. Check both rather than trust the peer.
+		if head == none || head >= g.maxPeerDelivered && (head >= known || head/n >= m.stable) {
 			return
 		}
 		e := m.q.at(m.q.next)
@@ -57,21 +59,23 @@ func (g *Group) deliver(known uint64, maxMessages, maxBytes int) {
 			return
 		}
 		g.deliverOne(m, e)
-		m.findHead(n, uint64(place))
+		m.findHead(n, uint64(groupRank))
 	}
 }
 
-// findHead finds the member's first message that is not delivered. One beyond the trim is none at all.
-func (m *member) findHead(n, place uint64) {
+// findHead sets m.head to the position of m's first undelivered message, ignoring messages past the
+// trim.
+func (m *member) findHead(n, groupRank uint64) {
 	m.head = none
-	if m.q.next < m.q.whole {
+	if m.q.next < m.q.complete {
 		if index := m.q.at(m.q.next).index; index < m.limit {
-			m.head = index*n + place
+			m.head = index*n + groupRank
 		}
 	}
 }
 
-// deliverOne fixes the version and the timestamp of the message (M7, M10).
+// deliverOne assigns the message its version and final timestamp (M7, M10) and appends it to the
+// effects.
 func (g *Group) deliverOne(m *member, e *entry) {
 	if e.index < m.done {
 		panic(fmt.Sprintf("multicast: M2: slot %d of member %d after slot %d", e.index, m.rank, m.done))
@@ -88,15 +92,15 @@ func (g *Group) deliverOne(m *member, e *entry) {
 	m.q.next++
 	g.backlog.remove(e)
 	r := m.record(e)
-	if g.trimmed != nil && m == &g.members[g.place] && e.index >= m.atAll {
-		r = slices.Clone(r) // a link may still be reading it, for a member that is left out (M14)
+	if g.trimmed != nil && m == &g.members[g.self] && e.index >= m.preTrimStable {
+		r = slices.Clone(r) // a link to an excluded member may still be reading it (M14)
 	}
 	r.Deliver(ids.MakeVersion(g.cfg.View, uint64(g.seq)), t)
 	g.effects.Deliveries = append(g.effects.Deliveries, Delivery{Sender: m.rank, Seq: g.seq, Timestamp: t, Record: r})
 }
 
-// Logged says that all deliveries up to seq are logged and applied here. The bytes of their records are
-// given back to their senders (M1).
+// Logged records that all deliveries up to seq are logged and applied locally, and releases their
+// ring space to the senders (M1). It panics if seq decreases or has not been delivered.
 func (g *Group) Logged(seq Seq) {
 	if seq < g.logged || seq > g.seq {
 		panic(fmt.Sprintf("multicast: M10: logged up to %d after %d, delivered up to %d", seq, g.logged, g.seq))
@@ -113,13 +117,13 @@ func (g *Group) Logged(seq Seq) {
 			position = max(position, e.index*n+uint64(i)+1)
 			g.loggedTime = max(g.loggedTime, e.time)
 			m.q.logged++
-			if i != g.place {
+			if i != g.self {
 				m.q.first, m.released = m.q.logged, e.end
-				g.unpushedN++
+				g.unpushedMsgs++
 			}
 		}
-		if i != g.place {
-			g.unpushed += int(m.released - before)
+		if i != g.self {
+			g.unpushedBytes += int(m.released - before)
 		}
 	}
 	g.logged = seq
@@ -128,27 +132,30 @@ func (g *Group) Logged(seq Seq) {
 	}
 	g.table.SetQuiet(g.col.delivered, position)
 	g.free()
-	// Nobody waits for these words but a sender that may use no more of its ring, so while nothing else is to be
-	// pushed, they go once they are worth it.
-	if g.unpushed >= g.cfg.MaxQuiet || g.unpushedN >= g.cfg.MaxInFlight/8 {
+	// Only a sender that is short of ring space needs this update, so force a push only once enough
+	// space has been released.
+	if g.unpushedBytes >= g.cfg.MaxQuiet || g.unpushedMsgs >= g.cfg.MaxInFlight/8 {
 		g.table.Touch()
-		g.unpushed, g.unpushedN = 0, 0
+		g.unpushedBytes, g.unpushedMsgs = 0, 0
 	}
 }
 
-// Acknowledged returns the position just beyond the last message that was received here: all that any
-// member may have delivered by now lies before it, if the row was pushed.
+// Acknowledged returns the position just past the last message received locally. Once the row has
+// been pushed, every message that any member can have delivered precedes it.
 func (g *Group) Acknowledged() Slot { return g.acked }
 
-// Applied returns the position just beyond the last message reported by Logged. Once it reaches what Acknowledged was,
-// everything acknowledged then is logged and applied here.
+// Applied returns the position just past the last message passed to Logged. When it reaches an
+// earlier result of Acknowledged, every message acknowledged at that time is applied locally.
 func (g *Group) Applied() Slot { return Slot(g.table.Get(g.col.delivered)) }
 
-// LastLogged returns the last message reported by Logged, and its timestamp, or 0 and Config.After.
+// LastLogged returns the sequence number and timestamp of the last message passed to Logged, or 0
+// and Config.After if there is none.
 func (g *Group) LastLogged() (Seq, hlc.Timestamp) { return g.logged, g.loggedTime }
 
-// LastDelivered returns the last message delivered, and its timestamp, or 0 and Config.After.
+// LastDelivered returns the sequence number and timestamp of the last delivered message, or 0 and
+// Config.After if there is none.
 func (g *Group) LastDelivered() (Seq, hlc.Timestamp) { return g.seq, g.timestamp }
 
-// WornOut reports that half of the positions of this view are used up: another view is to begin before there are no more.
+// NeedsRollover reports whether half of the view's sequence space is used. The caller should then
+// start a new view.
 func (g *Group) WornOut() bool { return g.Applied() > ids.MaxSeq/2 }

@@ -7,15 +7,15 @@ import (
 	"dfs/sst"
 )
 
-// TimeFrontier returns the time up to which this node has logged and applied everything: no message
-// with a timestamp at or before it will be delivered here any more (M8). It never decreases.
+// TimeFrontier returns the timestamp up to which the local state is final: every message at or
+// before it is logged and applied, and no more will be delivered (M8). It never decreases.
 func (g *Group) TimeFrontier() hlc.Timestamp {
 	least := hlc.Latest
 	for i := range g.members {
 		m := &g.members[i]
 		t := m.frontier
-		// What is in the queue may be older than the promise, which is about what comes after it. Its
-		// stamps ascend, and a null has none and holds up nothing (M6).
+		// The promise covers only future messages; queued ones may be older. Their stamps ascend,
+		// so checking the first is enough. Nulls have no stamp (M6).
 		if m.q.logged < m.q.last {
 			t = min(t, m.q.at(m.q.logged).time-1)
 		}
@@ -25,8 +25,8 @@ func (g *Group) TimeFrontier() hlc.Timestamp {
 	return g.timeFrontier
 }
 
-// PromiseFrontier promises that this member stamps nothing at or before now any more (M8). A wedged
-// member promises nothing (M4).
+// PromiseFrontier promises all peers that this member's future stamps will be later than now (M8).
+// It does nothing if the group is wedged (M4).
 func (g *Group) PromiseFrontier(now hlc.Timestamp) {
 	if g.wedged {
 		return
@@ -37,10 +37,10 @@ func (g *Group) PromiseFrontier(now hlc.Timestamp) {
 	}
 }
 
-// promise raises the own Frontier to t, which the clock has passed, and reports whether that was higher.
-// It goes with the next push.
+// promise raises the local Frontier to t without requesting a push, and reports whether it
+// increased. The clock must already have reached t.
 func (g *Group) promise(t hlc.Timestamp) bool {
-	own := &g.members[g.place]
+	own := &g.members[g.self]
 	if t <= own.frontier {
 		return false
 	}
@@ -48,9 +48,9 @@ func (g *Group) promise(t hlc.Timestamp) bool {
 	return g.table.SetQuiet(g.col.frontier, uint64(t))
 }
 
-// WantFrontier asks all members to promise t at once, and does so itself. t should not be far ahead of
-// the physical clock (Config.MaxAhead). TimeFrontier reaches t when all have heard of it and what they had sent is
-// applied here.
+// WantFrontier raises the local Frontier to t and asks all peers to do so immediately. t must be
+// within Config.MaxAhead of their clocks. TimeFrontier reaches t once all have responded and their
+// earlier messages are applied locally.
 func (g *Group) WantFrontier(t hlc.Timestamp) {
 	if g.wedged || t <= g.timeFrontier {
 		return
@@ -62,12 +62,12 @@ func (g *Group) WantFrontier(t hlc.Timestamp) {
 	g.promise(t)
 }
 
-// watchTime takes note of the promises of others, and makes those that they ask for. If the row is to
-// be pushed anyhow, the own promise travels along.
-func (g *Group) watchTime(s *sst.Snapshot, now hlc.Timestamp) {
-	own, wanted := &g.members[g.place], hlc.Timestamp(0)
+// updateFrontiers records the peers' frontiers and answers their WantFrontier requests. It also
+// piggybacks a fresh promise on any push to all peers.
+func (g *Group) updateFrontiers(s *sst.Snapshot, now hlc.Timestamp) {
+	own, wanted := &g.members[g.self], hlc.Timestamp(0)
 	for i := range g.members {
-		if m := &g.members[i]; i != g.place {
+		if m := &g.members[i]; i != g.self {
 			m.frontier = max(m.frontier, hlc.Timestamp(s.Get(m.rank, g.col.frontier)))
 			wanted = max(wanted, hlc.Timestamp(s.Get(m.rank, g.col.wantFrontier)))
 		}
@@ -75,13 +75,15 @@ func (g *Group) watchTime(s *sst.Snapshot, now hlc.Timestamp) {
 	if wanted > own.frontier {
 		g.clock.Observe(wanted)
 		g.PromiseFrontier(now)
-	} else if g.table.DirtyForAll() { // who asks for a time that was promised before must have heard of that
+	} else if g.table.DirtyForAll() {
+		// Every peer must learn of a promise, because a later request for it gets no reply.
 		g.clock.Observe(now)
 		g.promise(g.clock.Last())
 	}
 }
 
-// SetPersisted says that all messages up to seq, which are logged, are durable here.
+// SetPersisted records that all messages up to seq are durable locally, and requests a push to the
+// peers that wait for this. It panics if seq has not been passed to Logged.
 func (g *Group) SetPersisted(seq Seq) {
 	if seq > g.logged {
 		panic(fmt.Sprintf("multicast: M10: persisted up to %d, logged up to %d", seq, g.logged))
@@ -91,54 +93,57 @@ func (g *Group) SetPersisted(seq Seq) {
 		return
 	}
 	for i := range g.members {
-		if m := &g.members[i]; m.wants > old {
+		if m := &g.members[i]; m.wantPersisted > old {
 			g.table.TouchFor(m.rank)
 		}
 	}
 }
 
-// PersistedByAll returns the last message that is durable at every member, as of the last Step.
+// PersistedByAll returns the sequence number up to which all members have persisted, as of the last
+// Step.
 func (g *Group) PersistedByAll() Seq {
-	return min(g.persistedElsewhere, Seq(g.table.Get(g.col.persisted)))
+	return min(g.minPeerPersisted, Seq(g.table.Get(g.col.persisted)))
 }
 
-// WantPersisted asks all members to persist the messages up to seq soon.
+// WantPersisted asks all members to persist the messages up to seq promptly.
 func (g *Group) WantPersisted(seq Seq) {
 	if uint64(seq) > g.table.Get(g.col.wantPersisted) {
 		g.table.Set(g.col.wantPersisted, uint64(seq))
 	}
 }
 
-// WillWantPersisted is WantPersisted for messages about to be sent: it travels with the push that tells of
-// them, so that who has them knows at once that it should persist them.
+// WillWantPersisted is like WantPersisted, for messages that are about to be sent. The request
+// piggybacks on the push that announces them, so receivers can sync without further delay.
 func (g *Group) WillWantPersisted(seq Seq) {
 	if uint64(seq) > g.table.Get(g.col.wantPersisted) {
 		g.table.SetQuiet(g.col.wantPersisted, uint64(seq))
 	}
 }
 
-// SyncNow reports that some member waits for messages that are logged here but not persisted: sync the
-// log, then call SetPersisted. Messages only: a null is in no log, so nobody waits for one (M6).
+// NeedsSync reports whether a member waits for messages that are logged locally but not yet
+// durable. If so, the caller syncs the log and calls SetPersisted. Nulls are not logged and never
+// need a sync (M6).
 func (g *Group) SyncNow() bool {
 	persisted := g.table.Get(g.col.persisted)
 	return uint64(g.logged) > persisted && max(uint64(g.wantedSeq), g.table.Get(g.col.wantPersisted)) > persisted
 }
 
-// watchPersistence takes note of what others have persisted and want. It goes on in a wedged group.
-func (g *Group) watchPersistence(s *sst.Snapshot) {
+// updatePersistence records the peers' Persisted and WantPersisted columns. It also runs while the
+// group is wedged.
+func (g *Group) updatePersistence(s *sst.Snapshot) {
 	least := Seq(none)
 	for i := range g.members {
 		m := &g.members[i]
-		if i == g.place {
+		if i == g.self {
 			continue
 		}
 		least = min(least, Seq(s.Get(m.rank, g.col.persisted)))
 		wants := Seq(s.Get(m.rank, g.col.wantPersisted))
-		if wants > m.wants && Seq(g.table.Get(g.col.persisted)) > m.wants {
-			g.table.TouchFor(m.rank) // it went beyond what this member wanted, so quietly
+		if wants > m.wantPersisted && Seq(g.table.Get(g.col.persisted)) > m.wantPersisted {
+			g.table.TouchFor(m.rank) // progress past its previous request was not pushed
 		}
-		m.wants = wants
+		m.wantPersisted = wants
 		g.wantedSeq = max(g.wantedSeq, wants)
 	}
-	g.persistedElsewhere = least
+	g.minPeerPersisted = least
 }

@@ -12,31 +12,37 @@ import (
 	"dfs/sst"
 )
 
-// Slot is a position in the total order of a view: slot k of the member at place r, of n, is k*n+r.
+// Slot is a position in the total order of a view. In a group of n members, slot k of group rank r
+// has position k*n+r.
 type Slot uint64
 
-// Seq numbers the delivered messages of a view from 1 (M10). 0 is before the first.
+// Seq is the sequence number of a delivered message within its view, starting at 1 (M10).
 type Seq uint64
 
-// Range is a run of bytes of a ring.
+// Range is a contiguous byte range of a ring.
 type Range struct{ Off, Len int }
 
-// Delivery is one message at its place in the order.
+// Delivery is a delivered message.
 type Delivery struct {
-	Sender    ids.Rank      // in the view
-	Seq       Seq           // in the view
-	Timestamp hlc.Timestamp // as decided by delivery; it is in the record too
-	Record    record.Record // in ring memory until Logged; version and timestamp are set, the log's fields are not
+	Sender    ids.Rank      // rank in the view
+	Seq       Seq           // sequence number in the view
+	Timestamp hlc.Timestamp // final timestamp, also stored in Record
+	// Record points into the ring and is valid until Logged. Its version and timestamp are set; the
+	// fields that the log assigns are not.
+	Record record.Record
 }
 
-// Effects are what a step asks of its caller, beside what WritesFor says. Their slices are used again by the next Step.
+// Effects is the work that Step leaves to the caller, in addition to WritesFor. The next Step
+// reuses its slices.
 type Effects struct {
-	Deliveries []Delivery // to be logged and applied in this order, then reported by Logged
-	// More: step again at once, after Logged; the cap on a batch was reached, or ring room is to be given back.
+	Deliveries []Delivery // log and apply these in order, then call Logged
+	// More requests another Step right after Logged, because the batch limit was reached or ring
+	// space can be released.
 	More bool
 }
 
-// MemberError says that what a member wrote makes no sense; the member is broken (M11).
+// MemberError reports invalid input from the member at Rank. The caller should treat that member as
+// faulty (M11).
 type MemberError struct {
 	Rank ids.Rank
 	Err  error // of kind errs.Corrupt
@@ -49,31 +55,43 @@ func (e *MemberError) Error() string {
 // Unwrap returns the cause.
 func (e *MemberError) Unwrap() error { return e.Err }
 
-// Config is what a Group is made of.
+// Config configures a Group.
 type Config struct {
-	Table   *sst.Table
-	Group   ids.Group
-	View    ids.ViewID
-	Members []ids.Rank    // of the view, in this group, ascending, this node among them; nil means all
-	Rings   [][]byte      // by place in Members; [place of this node] is its own ring. Same power of two; their contents do not matter
-	Clock   *hlc.Clock    // of the node; used in Step, New, PromiseFrontier and Trim
-	After   hlc.Timestamp // all timestamps of this view are later than this; the same at every member
+	Table *sst.Table
+	Group ids.Group
+	View  ids.ViewID
+	// Members lists the view ranks of the group's members in ascending order, including this node.
+	// nil means all members of the view.
+	Members []ids.Rank
+	// Rings holds one ring per entry of Members: this node's own ring and its mirrors of the
+	// others. All have the same size, a power of two from 4 KiB to 4 GiB. They need not be zeroed.
+	Rings [][]byte
+	Clock *hlc.Clock    // the node's clock, which the group reads and advances
+	After hlc.Timestamp // all timestamps of the view are later; equal on all members
 
-	Subgroups int                               // numbered from 0, to which messages may belong; 0 means any
-	Keeps     func(ids.Rank, ids.Subgroup) bool // does a member get the data of a subgroup; the same at every member; nil: all do
-	Relay     Relay                             // the way of large messages; "" means RelayAuto
-	RelayFrom int                               // bytes of data that make a message large; 0 means 128 KiB
+	// Subgroups is the exclusive upper bound for the subgroup of a received message. Zero disables
+	// the check.
+	Subgroups int
+	// IsReplica reports whether a member stores the data of a subgroup. All members must agree on
+	// it. If it is nil, every member stores all data.
+	Keeps     func(ids.Rank, ids.Subgroup) bool
+	Relay     Relay // how large messages are sent; default RelayAuto
+	RelayFrom int   // minimum data bytes to relay; default 128 KiB
 
-	MaxInFlight   int           // own messages reserved and not yet logged everywhere, the same at all; 0 means 65536
-	MaxQuiet      int           // bytes of others' rings given back without a push of their own; 0 means an eighth of a ring
-	MaxBatch      int           // messages delivered in a step; 0 means 512
-	MaxBatchBytes int           // bytes of records delivered in a step; 0 means 8 MiB
-	MaxAhead      hlc.Timestamp // how far beyond the clock a peer's time may lie; 0 means 10 seconds
+	// MaxInFlight limits this node's messages that are reserved but not yet logged by all members.
+	// It must be equal on all members. The default is 65536.
+	MaxInFlight   int
+	MaxQuiet      int           // released bytes of peers' rings that force a push; default 1/8 ring
+	MaxBatch      int           // messages delivered per step; default 512
+	MaxBatchBytes int           // record bytes delivered per step; default 8 MiB
+	MaxAhead      hlc.Timestamp // nanoseconds that a peer's clock may be ahead; default 10 s
 }
 
 const (
-	defaultInFlight   = 1 << 16
-	defaultBatch      = 512 // applied in some ten milliseconds, well within a heartbeat even where others want the processor
+	defaultInFlight = 1 << 16
+	// A batch of this size takes on the order of 10 ms to apply, well within a heartbeat interval
+	// even under CPU contention.
+	defaultBatch      = 512
 	defaultBatchBytes = 8 << 20
 	defaultAhead      = hlc.Timestamp(10e9)
 	defaultRelayFrom  = 128 << 10
@@ -111,29 +129,29 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// member is what this node knows of one member of the group, itself included.
+// member is the local state for one member of the group, which may be this node.
 type member struct {
-	rank     ids.Rank
-	ring     []byte        // its ring; this node's copy of it
-	q        queue         // its messages
-	arrived  uint64        // where in q the messages begin that the last step received
-	seen     uint64        // its slots of which the heads are in q
-	parsed   uint64        // bytes of the ring taken into q
-	released uint64        // bytes of the ring given back: logged here, or for the own ring by all
-	used     uint64        // position just beyond its last message received
-	told     uint64        // of the own receipts when it was told of them last
-	received uint64        // its slots received here; for this node, its slots used up
-	stamp    hlc.Timestamp // of its last message received
-	frontier hlc.Timestamp // its promise as of the last step
-	done     uint64        // its slots below this are done: its last delivered message was just before
-	head     uint64        // position of its first message to deliver, or none
-	stable   uint64        // its slots below this are received by all, or within the trim
-	atAll    uint64        // of a trimmed group: its slots below this are received by all
-	limit    uint64        // its slots from this on are nulls: the trim, or none
-	wants    Seq           // its WantPersisted
+	rank          ids.Rank
+	ring          []byte        // local copy of the member's ring
+	q             queue         // the member's unreleased messages
+	arrived       uint64        // index in q of the first message that the last step received
+	seen          uint64        // number of slots whose metadata has been parsed into q
+	parsed        uint64        // total ring bytes parsed into q
+	released      uint64        // total ring bytes logged locally; for this node, logged by all
+	used          uint64        // position just past the last message received from the member
+	lastAck       uint64        // Group.receipts at the last acknowledgement sent to the member
+	received      uint64        // slots received from the member; for this node, slots used
+	stamp         hlc.Timestamp // stamp of the member's latest message
+	frontier      hlc.Timestamp // the member's Frontier as of the last step
+	done          uint64        // slot index just past the member's last delivered message
+	head          uint64        // position of the next message to deliver, or none
+	stable        uint64        // slots below this are received by all, or within the trim
+	preTrimStable uint64        // value of stable before Trim overwrote it
+	limit         uint64        // slots from here on are nulls; none until the group is trimmed
+	wantPersisted Seq           // the member's WantPersisted
 }
 
-// none is a position after every message.
+// none is a sentinel that is greater than any position.
 const none = 1<<64 - 1
 
 func (m *member) record(e *entry) record.Record {
@@ -141,59 +159,60 @@ func (m *member) record(e *entry) record.Record {
 	return m.ring[start : start+uint64(e.size) : start+uint64(e.size)]
 }
 
-// columns are the group's words in a row; received and passed are by place.
+// columns caches the group's SST columns. The slices are indexed by group rank.
 type columns struct {
 	tail, sent, delivered, persisted, frontier, wantPersisted, wantFrontier, wantDelivered sst.Column
 
-	received, passed []sst.Column
+	received, forwarded []sst.Column
 }
 
-// Group is one member's side of one total order in one view.
+// Group is one member's state for one total order in one view. It is not safe for concurrent use.
 type Group struct {
 	cfg     Config
 	table   *sst.Table
 	clock   *hlc.Clock
 	col     columns
-	place   int      // of this node in members
-	members []member // by place
+	self    int      // this node's group rank
+	members []member // by group rank
 	outbox  Outbox
 	effects Effects
-	err     error // the first *MemberError; nothing is received, published or delivered after it
+	err     error // first *MemberError; stops receiving, publishing and delivery
 	wedged  bool
-	trimmed []uint64 // the trim, once there is one
+	trimmed []uint64 // argument of Trim, or nil
 
 	// Sending.
-	ready     []span // committed messages that are not yet published
-	writes    []part // of the own ring, by the last step
-	pace      pace
-	tail      uint64 // bytes of the own ring that are published
-	freed     uint64 // own messages whose bytes are given back
-	elsewhere uint64 // least Delivered of the other members
-	vouched   uint64 // greatest Delivered of the other members: all have received what lies before it
+	ready            []span      // committed messages that are not yet published
+	writes           []ringWrite // ranges of the local ring that the last step published
+	selector         relaySelector
+	tail             uint64 // total bytes published in the local ring
+	freed            uint64 // number of local messages whose ring space is released
+	minPeerDelivered uint64 // minimum Delivered over all peers
+	maxPeerDelivered uint64 // maximum Delivered over all peers; earlier messages are stable
 
 	// Relaying.
-	passes []pass  // by the last step
-	route  []Share // that is being looked at
+	forwards []forward // shares that the last step queued for forwarding
+	route    []Share   // scratch space for Route
 
 	// Delivering.
-	seq        Seq           // the last message delivered
-	timestamp  hlc.Timestamp // its timestamp, or Config.After
-	acked      Slot          // beyond the last message received
-	logged     Seq           // the last message logged and applied
-	loggedTime hlc.Timestamp // its timestamp, or Config.After
-	unpushed   int           // bytes of others' rings given back quietly
-	unpushedN  int           // messages in them
+	seq           Seq           // last delivered message
+	timestamp     hlc.Timestamp // timestamp of message seq, or Config.After
+	acked         Slot          // position just past the last received message
+	logged        Seq           // last logged and applied message
+	loggedTime    hlc.Timestamp // timestamp of message logged, or Config.After
+	unpushedBytes int           // bytes of peers' rings released since Logged last forced a push
+	unpushedMsgs  int           // peers' messages released since Logged last forced a push
 
-	receipts uint64 // messages of others received
+	receipts uint64 // number of messages received from peers
 	backlog  backlog
 
 	// Persistence and time.
-	persistedElsewhere Seq           // least Persisted of the other members
-	wantedSeq          Seq           // greatest WantPersisted of the other members
-	timeFrontier       hlc.Timestamp // the greatest that TimeFrontier returned
+	minPeerPersisted Seq           // minimum Persisted over all peers
+	wantedSeq        Seq           // maximum WantPersisted over all peers
+	timeFrontier     hlc.Timestamp // last result of TimeFrontier
 }
 
-// New makes the group of one view. The group's columns in the own row must be unused.
+// New returns a Group for one view. The group's columns in the local row must still be zero. It
+// returns errs.Invalid if cfg is invalid.
 func New(cfg Config) (*Group, error) {
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
@@ -204,133 +223,146 @@ func New(cfg Config) (*Group, error) {
 		cfg: cfg, table: cfg.Table, clock: cfg.Clock, members: make([]member, len(cfg.Members)),
 		timestamp: cfg.After, loggedTime: cfg.After, timeFrontier: cfg.After,
 		col: columns{
-			tail: l.Tail(cfg.Group), sent: l.Sent(cfg.Group), delivered: l.Delivered(cfg.Group), persisted: l.Persisted(cfg.Group),
-			frontier: l.Frontier(cfg.Group), wantPersisted: l.WantPersisted(cfg.Group), wantFrontier: l.WantFrontier(cfg.Group),
+			tail:          l.Tail(cfg.Group),
+			sent:          l.Sent(cfg.Group),
+			delivered:     l.Delivered(cfg.Group),
+			persisted:     l.Persisted(cfg.Group),
+			frontier:      l.Frontier(cfg.Group),
+			wantPersisted: l.WantPersisted(cfg.Group),
+			wantFrontier:  l.WantFrontier(cfg.Group),
 			wantDelivered: l.WantDelivered(cfg.Group),
 		},
 	}
 	for i, rank := range cfg.Members {
 		g.members[i] = member{rank: rank, ring: cfg.Rings[i], stamp: cfg.After, frontier: cfg.After, limit: none}
 		g.col.received = append(g.col.received, l.Received(cfg.Group, rank))
-		g.col.passed = append(g.col.passed, l.Passed(cfg.Group, rank))
+		g.col.forwarded = append(g.col.forwarded, l.Passed(cfg.Group, rank))
 		if rank == g.table.Self() {
-			g.place = i
+			g.self = i
 		}
 	}
-	g.outbox = Outbox{ring: cfg.Rings[g.place], limit: uint64(cfg.MaxInFlight)}
+	g.outbox = Outbox{ring: cfg.Rings[g.self], limit: uint64(cfg.MaxInFlight)}
 	g.clock.Observe(cfg.After)
 	return g, nil
 }
 
-// validate reports everything that is wrong with the configuration.
+// validate returns an error that lists all problems with c, or nil.
 func (c Config) validate() error {
-	var bad []string
-	wrong := func(format string, args ...any) { bad = append(bad, fmt.Sprintf(format, args...)) }
+	var problems []string
+	addProblem := func(format string, args ...any) { problems = append(problems, fmt.Sprintf(format, args...)) }
 	if c.Table == nil || c.Clock == nil {
-		return errs.New(errs.Invalid, "multicast: Table and Clock must be given")
+		return errs.New(errs.Invalid, "multicast: Table and Clock are required")
 	}
 	if l := c.Table.Layout(); int(c.Group) >= l.Groups {
-		wrong("Group is %d of %d", c.Group, l.Groups)
+		addProblem("Group is %d of %d", c.Group, l.Groups)
 	}
-	here := false
+	hasSelf := false
 	for i, r := range c.Members {
-		here = here || r == c.Table.Self()
+		hasSelf = hasSelf || r == c.Table.Self()
 		if r < 0 || int(r) >= c.Table.Layout().Members || i > 0 && r <= c.Members[i-1] {
-			wrong("Members[%d] is %d; ranks must ascend below %d", i, r, c.Table.Layout().Members)
+			addProblem("Members[%d] is %d; ranks must ascend below %d", i, r, c.Table.Layout().Members)
 		}
 	}
-	if !here {
-		wrong("Members lacks this node, %d", c.Table.Self())
+	if !hasSelf {
+		addProblem("Members lacks this node, %d", c.Table.Self())
 	}
 	if len(c.Rings) != len(c.Members) {
-		wrong("there are %d Rings for %d Members", len(c.Rings), len(c.Members))
+		addProblem("there are %d Rings for %d Members", len(c.Rings), len(c.Members))
 	}
 	for i, ring := range c.Rings {
 		if n := len(ring); n != len(c.Rings[0]) || n < minRing || n > maxRing || n&(n-1) != 0 {
-			wrong("Rings[%d] has %d bytes; all must have the same power of two from %d to %d", i, n, minRing, maxRing)
+			addProblem("Rings[%d] has %d bytes; sizes must be equal powers of two from %d to %d",
+				i, n, minRing, maxRing)
 		}
 	}
-	if c.MaxInFlight < 0 || c.MaxQuiet < 0 || c.MaxBatch < 0 || c.MaxBatchBytes < 0 || c.MaxAhead < 0 || c.After < 0 || c.RelayFrom < 0 {
-		wrong("MaxInFlight %d, MaxQuiet %d, MaxBatch %d, MaxBatchBytes %d, MaxAhead %d, After %d and RelayFrom %d must not be negative",
+	if c.MaxInFlight < 0 || c.MaxQuiet < 0 || c.MaxBatch < 0 || c.MaxBatchBytes < 0 ||
+		c.MaxAhead < 0 || c.After < 0 || c.RelayFrom < 0 {
+		addProblem("MaxInFlight %d, MaxQuiet %d, MaxBatch %d, MaxBatchBytes %d, "+
+			"MaxAhead %d, After %d and RelayFrom %d must not be negative",
 			c.MaxInFlight, c.MaxQuiet, c.MaxBatch, c.MaxBatchBytes, c.MaxAhead, c.After, c.RelayFrom)
 	}
-	if bad != nil {
-		return errs.New(errs.Invalid, "multicast: %s", strings.Join(bad, "; "))
+	if problems != nil {
+		return errs.New(errs.Invalid, "multicast: %s", strings.Join(problems, "; "))
 	}
 	return nil
 }
 
-// Outbox returns the sending side.
+// Outbox returns the Outbox through which this member sends messages.
 func (g *Group) Outbox() *Outbox { return &g.outbox }
 
-// Step does all that the snapshot allows: it receives, gives up slots, publishes what was collected, and
-// delivers. now is the physical clock. The effects are valid until the next Step and may be empty. An
-// error is a *MemberError; from then on each Step returns it, and does nothing (M11).
+// Step makes all progress that snapshot s allows: it receives, publishes collected messages, sends
+// nulls and delivers. now is the physical time. The effects may be empty and are valid until the
+// next Step.
+//
+// Any error is a *MemberError and is permanent: later calls return it without receiving, publishing
+// or delivering (M11).
 func (g *Group) Step(s *sst.Snapshot, now hlc.Timestamp) (*Effects, error) {
 	g.effects.Deliveries, g.effects.More = g.effects.Deliveries[:0], false
-	g.writes, g.passes = g.writes[:0], g.passes[:0]
+	g.writes, g.forwards = g.writes[:0], g.forwards[:0]
 	for i := range g.members {
-		g.members[i].arrived = g.members[i].q.whole
+		g.members[i].arrived = g.members[i].q.complete
 	}
-	g.watchPersistence(s)
+	g.updatePersistence(s)
 	if g.wedged || g.err != nil {
 		return &g.effects, g.err
 	}
 	physical := now
 	now = max(now, g.clock.Last())
-	judge := g.accepted(now)
+	reference := g.referenceTime(now)
 	for i := range g.members {
 		m := &g.members[i]
-		if i == g.place {
+		if i == g.self {
 			continue
 		}
-		err := g.checkRow(s, i, m, judge)
+		err := g.checkRow(s, i, m, reference)
 		if err == nil {
-			err = g.take(s, i, m, judge)
+			err = g.scanRing(s, i, m, reference)
 		}
 		if err == nil {
 			err = g.receive(s, i, m)
 		}
 		if err != nil {
-			return &g.effects, g.blame(m.rank, err)
+			return &g.effects, g.fail(m.rank, err)
 		}
 	}
-	g.vouch()
-	g.elsewhere, g.vouched = none, 0
+	g.announceForwards()
+	g.minPeerDelivered, g.maxPeerDelivered = none, 0
 	for i := range g.members {
-		if i != g.place {
+		if i != g.self {
 			delivered := s.Get(g.members[i].rank, g.col.delivered)
-			g.elsewhere, g.vouched = min(g.elsewhere, delivered), max(g.vouched, delivered)
+			g.minPeerDelivered = min(g.minPeerDelivered, delivered)
+			g.maxPeerDelivered = max(g.maxPeerDelivered, delivered)
 		}
 	}
 	g.free()
 	g.publish(now)
-	all := g.settle(physical)
-	if most := g.atOnce(); most > 0 {
-		g.deliverStable(s, now, most)
+	all := g.maybeFlush(physical)
+	if budget := g.deliveryBudget(); budget > 0 {
+		g.deliverStable(s, now, budget)
 	}
-	g.tell(s, all)
-	g.watchTime(s, now)
-	g.effects.More = g.effects.More || g.freed != g.outbox.finished || g.frees()
+	g.sendAcks(s, all)
+	g.updateFrontiers(s, now)
+	g.effects.More = g.effects.More || g.freed != g.outbox.finished || g.canFree()
 	return &g.effects, nil
 }
 
-// accepted returns the time by which peers are judged: that of the clock, or the latest that was accepted from them before. So a step back of
-// this node's physical clock does not accuse them, also where they send nothing but promises.
-func (g *Group) accepted(now hlc.Timestamp) hlc.Timestamp {
+// referenceTime returns the time against which peers' timestamps are validated: the later of now
+// and the highest frontier already accepted. A backward jump of the local clock thus does not make
+// peers look faulty, even if they send only promises.
+func (g *Group) referenceTime(now hlc.Timestamp) hlc.Timestamp {
 	for i := range g.members {
 		now = max(now, g.members[i].frontier)
 	}
 	return now
 }
 
-// blame ends this group because of an error of member m, if err does not name another one. Nothing that the step found
-// goes out.
-func (g *Group) blame(m ids.Rank, err error) error {
+// fail stops the group and discards the step's pending writes. It attributes err to member m,
+// unless err is already a *MemberError.
+func (g *Group) fail(m ids.Rank, err error) error {
 	var other *MemberError
 	if !errors.As(err, &other) {
 		other = &MemberError{Rank: m, Err: err}
 	}
-	g.err, g.writes, g.passes = other, g.writes[:0], g.passes[:0]
+	g.err, g.writes, g.forwards = other, g.writes[:0], g.forwards[:0]
 	return g.err
 }

@@ -16,17 +16,18 @@ import (
 	"dfs/sst"
 )
 
-// pair is a member at place 0 of two whose peer is played by the test, which writes its ring and row.
+// pair is a two-member group. Member 0 is real; the test acts as its peer by writing the peer's
+// ring and row.
 type pair struct {
 	t     testing.TB
 	table *sst.Table
 	snap  *sst.Snapshot
 	rings [][]byte
-	row   []uint64 // the peer's
+	row   []uint64 // the peer's row
 	g     *Group
 	l     sst.Layout
 	now   hlc.Timestamp
-	tail  uint64 // of the peer's ring
+	tail  uint64 // tail of the peer's ring
 }
 
 func newPair(t testing.TB) *pair {
@@ -34,7 +35,9 @@ func newPair(t testing.TB) *pair {
 	mem := make([]uint64, l.Words())
 	p := &pair{t: t, table: sst.New(l, 0, mem), snap: sst.NewSnapshot(l), row: mem[l.RowWords():], l: l, now: 1000}
 	p.rings = [][]byte{make([]byte, 4096), make([]byte, 4096)}
-	g, err := New(Config{Table: p.table, View: 1, Rings: p.rings, Clock: &hlc.Clock{}, After: 100, MaxAhead: 500, Subgroups: 4})
+	g, err := New(Config{
+		Table: p.table, View: 1, Rings: p.rings, Clock: &hlc.Clock{}, After: 100, MaxAhead: 500, Subgroups: 4,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,7 +45,7 @@ func newPair(t testing.TB) *pair {
 	return p
 }
 
-// put lays a record into the peer's ring and returns its bytes.
+// put appends a record to the peer's ring and returns its bytes.
 func (p *pair) put(kind record.Kind, stamp hlc.Timestamp, position uint64, dataLen int) []byte {
 	off := p.tail & 4095
 	n := record.Size(0, dataLen)
@@ -70,20 +73,26 @@ func (p *pair) step() (*Effects, error) {
 	return p.g.Step(p.snap, p.now)
 }
 
-// M11: whatever makes no sense in what a peer wrote is an error that names it, stays one, and stops the group; nothing
-// of it is acknowledged or delivered.
-func TestBrokenPeer(t *testing.T) {
+// M11: invalid peer input stops the group with a permanent error that names the peer. The input is
+// neither acknowledged nor delivered.
+func TestFaultyPeer(t *testing.T) {
 	cases := []struct {
 		name string
 		do   func(p *pair)
 		want string
 	}{
 		{"no record", func(p *pair) { p.row[p.l.Tail(0)] = 64; p.sent(2) }, "magic"},
-		{"damaged record", func(p *pair) { p.put(record.Op, 900, 3, 0)[20] ^= 1; p.sent(2) }, "checksum"},
-		{"position of another", func(p *pair) { p.put(record.Op, 900, 2, 0); p.sent(2) }, "position 2"},
-		{"slot that was counted", func(p *pair) { p.put(record.Op, 900, 1, 0); p.sent(2) }, "position 1"},
-		{"slots in the wrong order", func(p *pair) { p.put(record.Op, 900, 5, 0); p.put(record.Op, 901, 3, 0); p.sent(3) }, "position 3"},
-		{"slot beyond all", func(p *pair) { p.put(record.Op, 900, 1<<50+1, 0); p.sent(3) }, "position"},
+		{"corrupt record", func(p *pair) { p.put(record.Op, 900, 3, 0)[20] ^= 1; p.sent(2) }, "checksum"},
+		{"another member's position", func(p *pair) { p.put(record.Op, 900, 2, 0); p.sent(2) }, "position 2"},
+		{"slot already counted", func(p *pair) { p.put(record.Op, 900, 1, 0); p.sent(2) }, "position 1"},
+		{
+			"slots out of order", func(p *pair) {
+				p.put(record.Op, 900, 5, 0)
+				p.put(record.Op, 901, 3, 0)
+				p.sent(3)
+			}, "position 3",
+		},
+		{"slot out of range", func(p *pair) { p.put(record.Op, 900, 1<<50+1, 0); p.sent(3) }, "position"},
 		{"same stamp", func(p *pair) { p.put(record.Op, 900, 3, 0); p.put(record.Op, 900, 5, 0); p.sent(3) }, "M8"},
 		{"stamp before the view", func(p *pair) { p.put(record.Op, 100, 3, 0); p.sent(2) }, "M8"},
 		{"stamp ahead", func(p *pair) { p.put(record.Op, 1502, 3, 0); p.sent(2) }, "too far ahead"},
@@ -96,8 +105,8 @@ func TestBrokenPeer(t *testing.T) {
 			p.sent(2)
 		}, "M8"},
 		{"promise ahead", func(p *pair) { p.row[p.l.Frontier(0)] = 1502 }, "too far ahead"},
-		{"wish ahead", func(p *pair) { p.row[p.l.WantFrontier(0)] = 1502 }, "too far ahead"},
-		{"record of the log", func(p *pair) { p.put(record.Mark, 900, 3, 0); p.sent(2) }, "kind 4"},
+		{"requested frontier ahead", func(p *pair) { p.row[p.l.WantFrontier(0)] = 1502 }, "too far ahead"},
+		{"log-only record kind", func(p *pair) { p.put(record.Mark, 900, 3, 0); p.sent(2) }, "kind 4"},
 		{"large record", func(p *pair) { p.put(record.Op, 900, 3, 1024); p.sent(2) }, "message of"},
 		{"unknown subgroup", func(p *pair) {
 			h := record.Header{Kind: record.Op, Timestamp: 900, Position: 3, Subgroup: 4}
@@ -118,8 +127,8 @@ func TestBrokenPeer(t *testing.T) {
 			p.row[p.l.Tail(0)] += 64
 			p.sent(12)
 		}, "M1"},
-		{"delivered what this member did not send", func(p *pair) { p.row[p.l.Delivered(0)] = 5 }, "this member"},
-		{"delivered what it did not send", func(p *pair) { p.mySlots(9); p.row[p.l.Delivered(0)] = 5 }, "used its own"},
+		{"delivered past local slots", func(p *pair) { p.row[p.l.Delivered(0)] = 5 }, "this member"},
+		{"delivered past own slots", func(p *pair) { p.publish(9); p.row[p.l.Delivered(0)] = 5 }, "its own next"},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
@@ -131,16 +140,17 @@ func TestBrokenPeer(t *testing.T) {
 			c.do(p)
 			var bad *MemberError
 			e, err := p.step()
-			if !errors.As(err, &bad) || bad.Rank != 1 || !errors.Is(err, errs.Corrupt) || !strings.Contains(err.Error(), c.want) {
+			if !errors.As(err, &bad) || bad.Rank != 1 || !errors.Is(err, errs.Corrupt) ||
+				!strings.Contains(err.Error(), c.want) {
 				t.Fatalf("M11: got %v, want an error with %q", err, c.want)
 			}
 			if got := p.table.Get(p.l.Received(0, 1)); got != 1 || len(e.Deliveries) != 0 {
 				t.Errorf("M11: received %d slots, %d deliveries", got, len(e.Deliveries))
 			}
 			if _, again := p.step(); again != err {
-				t.Errorf("M11: then got %v", again)
+				t.Errorf("M11: next step returned %v, want the same error", again)
 			}
-			// The end of the view goes on as usual.
+			// The group can still be wedged and trimmed.
 			p.g.Wedge()
 			if _, err := p.g.Trim(p.g.ReceivedVector(nil)); err != nil {
 				t.Errorf("trim: %v", err)
@@ -149,19 +159,19 @@ func TestBrokenPeer(t *testing.T) {
 	}
 }
 
-// mySlots makes the group publish n messages.
-func (p *pair) mySlots(n int) {
-	p.mySlotsQueued(n)
+// publish commits and publishes n local messages.
+func (p *pair) publish(n int) {
+	p.commit(n)
 	p.g.Collect()
 	if _, err := p.step(); err != nil {
 		p.t.Fatal(err)
 	}
 }
 
-// M4, M8: a wedged group does nothing but persist.
-func TestWedgedGroupIsStill(t *testing.T) {
+// M4, M8: a wedged group only logs and persists.
+func TestWedgedGroupOnlyPersists(t *testing.T) {
 	p := newPair(t)
-	p.mySlots(1)
+	p.publish(1)
 	p.row[p.l.Received(0, 0)] = 1
 	p.sent(1)
 	e, err := p.step()
@@ -169,12 +179,12 @@ func TestWedgedGroupIsStill(t *testing.T) {
 		t.Fatalf("%v, %d deliveries", err, len(e.Deliveries))
 	}
 	before := append([]uint64(nil), p.table.Row()...)
-	p.mySlotsQueued(1)
+	p.commit(1)
 	p.g.Collect()
-	p.mySlotsQueued(1)
+	p.commit(1)
 	p.g.Wedge()
 	if got := len(p.g.Unsent()); got != 2 {
-		t.Errorf("M9: %d messages to send again", got)
+		t.Errorf("M9: %d unsent messages, want 2", got)
 	}
 	p.put(record.Op, 900, 3, 0)
 	p.sent(2)
@@ -192,22 +202,23 @@ func TestWedgedGroupIsStill(t *testing.T) {
 		}
 	}
 	if _, ok := p.g.Outbox().Reserve(0, 0); ok {
-		t.Error("M4: a reservation in a wedged group")
+		t.Error("M4: Reserve succeeded in a wedged group")
 	}
 	p.g.Logged(1)
 	if !p.g.SyncNow() {
-		t.Error("nobody asks to persist")
+		t.Error("the peer's persistence request was ignored")
 	}
 	p.g.SetPersisted(1)
 	if p.table.Get(p.l.Persisted(0)) != 1 || !p.table.Dirty() {
-		t.Error("not persisted")
+		t.Error("Persisted was not updated and marked for a push")
 	}
 }
 
-// M14: a peer that has not received a message is perhaps left out with the view, and a link may still be reading the message.
+// M14: Trim does not modify unstable messages in place, because a link to an excluded peer may
+// still be reading them.
 func TestTrimLeavesTheRingAlone(t *testing.T) {
 	p := newPair(t)
-	p.mySlots(2)
+	p.publish(2)
 	own := p.rings[0]
 	before := slices.Clone(own)
 	p.g.Wedge()
@@ -226,8 +237,8 @@ func TestTrimLeavesTheRingAlone(t *testing.T) {
 	}
 }
 
-// mySlotsQueued commits n messages.
-func (p *pair) mySlotsQueued(n int) {
+// commit commits n local messages without publishing them.
+func (p *pair) commit(n int) {
 	for range n {
 		r, _ := p.g.Outbox().Reserve(0, 0)
 		record.Build(r.Buf, record.Header{Kind: record.Op}, nil)
@@ -235,8 +246,8 @@ func (p *pair) mySlotsQueued(n int) {
 	}
 }
 
-// S3: Tail may be fresher than Sent. A message whose slot is not counted yet is not received yet either, so that
-// it arrives in the step that acknowledges it.
+// S3: Tail may be fresher than Sent. A message is not received until Sent covers it, so it arrives
+// in the step that acknowledges it.
 func TestTailAheadOfSent(t *testing.T) {
 	p := newPair(t)
 	p.put(record.Op, 900, 1, 0)
@@ -254,11 +265,11 @@ func TestTailAheadOfSent(t *testing.T) {
 	}
 }
 
-// M3: a sound member acknowledges a message together with the slots that it gives up for it, so what is
-// stable is known. That is not left to the peers: here one has received slot 1 and not given up its slot 0.
+// M3: delivery does not assume that all positions before a stable message are known. Here a faulty
+// peer acknowledges slot 1 without skipping its own slot 0.
 func TestStableIsNotEnough(t *testing.T) {
 	p := newPair(t)
-	p.mySlots(2)
+	p.publish(2)
 	p.row[p.l.Received(0, 0)] = 2
 	if e, err := p.step(); err != nil || len(e.Deliveries) != 1 || e.Deliveries[0].Record.Position() != 0 {
 		t.Fatalf("M3: %v, %+v", err, e)
@@ -272,10 +283,10 @@ func TestStableIsNotEnough(t *testing.T) {
 	}
 }
 
-// M1: what this member has delivered and not logged is not written again, though all others have done with it.
+// M1: ring space is not reused until the sender has logged the message, even if all peers have.
 func TestOwnUnloggedBytesStay(t *testing.T) {
 	p := newPair(t)
-	p.mySlots(1)
+	p.publish(1)
 	p.row[p.l.Received(0, 0)] = 1
 	p.sent(1)
 	e, err := p.step()
@@ -284,23 +295,23 @@ func TestOwnUnloggedBytesStay(t *testing.T) {
 	}
 	p.row[p.l.Delivered(0)] = 1
 	if e, err = p.step(); err != nil || !e.More || p.g.Collect() {
-		t.Fatalf("M1: %v, more %v, or room for what is not logged", err, e.More)
+		t.Fatalf("M1: err %v, More %v; want nil, true and no space released", err, e.More)
 	}
 	p.g.Logged(1)
 	if !p.g.Collect() {
-		t.Error("M1: no room though all is logged")
+		t.Error("M1: no space released after all members logged")
 	}
 }
 
-// Callers' mistakes panic with the number of what they break.
+// API misuse panics with the number of the violated invariant.
 func TestMisuse(t *testing.T) {
 	p := newPair(t)
 	mustPanic(t, "M9", func() { p.g.Outbox().Reserve(0, 1025) })
 	r, _ := p.g.Outbox().Reserve(0, 0)
 	if p.g.Outbox().Open() != 1 {
-		t.Error("open reservations")
+		t.Error("want one open reservation")
 	}
-	mustPanic(t, "M9", func() { p.g.Outbox().Commit(r) }) // nothing was built
+	mustPanic(t, "M9", func() { p.g.Outbox().Commit(r) }) // Buf holds no record
 	p.g.Wedge()
 	mustPanic(t, "M9", func() { p.g.Unsent() })
 	record.Build(r.Buf, record.Header{Kind: record.Op}, nil)
@@ -333,7 +344,10 @@ func TestConfig(t *testing.T) {
 		want []string
 	}{
 		{Config{}, []string{"Table and Clock"}},
-		{Config{Table: table, Clock: &hlc.Clock{}, Group: 1, Rings: [][]byte{ring(4096), ring(2048), ring(5000)}, MaxInFlight: -1}, []string{
+		{Config{
+			Table: table, Clock: &hlc.Clock{}, Group: 1,
+			Rings: [][]byte{ring(4096), ring(2048), ring(5000)}, MaxInFlight: -1,
+		}, []string{
 			"Group is 1", "Rings[1] has 2048", "Rings[2] has 5000", "MaxInFlight -1",
 		}},
 		{Config{Table: table, Clock: &hlc.Clock{}, Members: []ids.Rank{2, 0, 3}, Rings: [][]byte{ring(4096)}}, []string{
@@ -351,7 +365,9 @@ func TestConfig(t *testing.T) {
 			}
 		}
 	}
-	g, err := New(Config{Table: table, Clock: &hlc.Clock{}, Members: []ids.Rank{1, 2}, Rings: [][]byte{ring(4096), ring(4096)}, After: 7})
+	g, err := New(Config{
+		Table: table, Clock: &hlc.Clock{}, Members: []ids.Rank{1, 2}, Rings: [][]byte{ring(4096), ring(4096)}, After: 7,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -363,8 +379,8 @@ func TestConfig(t *testing.T) {
 	}
 }
 
-// M11: whatever a peer writes into its ring and its row, with right checksums or without, is refused or
-// makes sense; nothing panics, and what is delivered is in order.
+// M11: arbitrary ring and row contents, with or without valid checksums, are either rejected or
+// delivered in order. They never cause a panic.
 func FuzzPeer(f *testing.F) {
 	f.Add(uint64(1), []byte("\x00\x10\x20\x03\x44\x55\x66"))
 	f.Add(uint64(2), []byte{1, 1, 1, 2, 1, 1, 3, 3, 3, 7, 7, 7})
@@ -374,15 +390,15 @@ func FuzzPeer(f *testing.F) {
 		slot := uint64(0)
 		for i := 0; i+1 < len(script) && i < 200; i += 2 {
 			p.now += 10
-			p.peerDoes(script[i], uint64(script[i+1]), &slot, rng)
+			p.fuzzAction(script[i], uint64(script[i+1]), &slot, rng)
 			if rng.IntN(3) == 0 {
-				p.mySlotsSoft()
+				p.tryCommit()
 			}
 			p.g.Collect()
 			e, err := p.step()
 			if err != nil {
 				if !errors.Is(err, errs.Corrupt) {
-					t.Fatalf("M11: kind of %v", err)
+					t.Fatalf("M11: got %v, want errs.Corrupt", err)
 				}
 				break
 			}
@@ -403,15 +419,16 @@ func FuzzPeer(f *testing.F) {
 	})
 }
 
-func (p *pair) mySlotsSoft() {
+func (p *pair) tryCommit() {
 	if r, ok := p.g.Outbox().Reserve(3, 100); ok {
 		record.Build(r.Buf, record.Header{Kind: record.Op}, []byte("abc"), make([]byte, 100))
 		p.g.Outbox().Commit(r)
 	}
 }
 
-// peerDoes writes one thing: mostly what a sound peer would, with arguments that may be off.
-func (p *pair) peerDoes(what byte, arg uint64, slot *uint64, rng *rand.Rand) {
+// fuzzAction performs one peer action. Most resemble those of a correct peer, but with possibly
+// invalid arguments.
+func (p *pair) fuzzAction(what byte, arg uint64, slot *uint64, rng *rand.Rand) {
 	l := p.l
 	switch what % 10 {
 	case 0, 1, 2:

@@ -13,104 +13,104 @@ import (
 	"dfs/sst"
 )
 
-// The harness runs the groups of one view in one goroutine. Between any two of them is a link that carries, in order,
-// what the one wrote: ring bytes, copied from the sender's memory only when they arrive, as a fabric
-// may do, and rows, which arrive word by word.
+// The harness runs all members of a group on one goroutine, connected by FIFO links. Like a real
+// fabric, a link may read ring bytes from the sender's memory as late as their arrival, and
+// transfers rows word by word.
 
-// parcel is one write under way: bytes of a ring, or a row.
-type parcel struct {
-	of   int    // whose ring, by place
-	off  int    // in the ring, or in the table in words
-	ring []byte // memory of the sender, nil for a row
-	row  []uint64
-	done int // bytes or words that have arrived
+// packet is a write in flight: either ring bytes or a row.
+type packet struct {
+	owner int    // group rank of the ring's owner
+	off   int    // byte offset in the ring, or word offset in the table
+	ring  []byte // aliases the sender's memory; nil for a row
+	row   []uint64
+	done  int // bytes or words that have arrived
 }
 
-type link struct{ parcels []*parcel }
+type link struct{ packets []*packet }
 
 type openMessage struct {
-	r  Reservation
-	at uint64 // its number at its origin
+	r       Reservation
+	counter uint64 // the origin's message counter
 }
 
-// actor is one node: a member of the group in this view.
-type actor struct {
-	id    int      // for all views
-	rank  ids.Rank // in this view
-	place int      // in this group
-	clock *hlc.Clock
-	skew  hlc.Timestamp
+// testNode is one member of the group.
+type testNode struct {
+	id        int      // constant across views
+	rank      ids.Rank // rank in the current view
+	groupRank int      // index in cluster.nodes
+	clock     *hlc.Clock
+	skew      hlc.Timestamp
 
 	table *sst.Table
 	snap  *sst.Snapshot
 	mem   []uint64
 	rings [][]byte
 	g     *Group
-	links []*link // to each place
+	links []*link // outgoing links, by group rank
 
 	open     []openMessage
 	sent     uint64          // messages reserved in all views
-	seen     int             // deliveries of this view
-	arrived  map[uint64]bool // positions of the messages that Arrived has named
+	seen     int             // messages delivered in the current view
+	arrived  map[uint64]bool // positions reported by Arrived
 	unlogged []Delivery      // delivered, not logged
 	frontier hlc.Timestamp
 	dead     bool
 }
 
-// event is one delivery, as the first member that made it saw it.
+// event is a delivery as observed by the first member to make it.
 type event struct {
 	origin  int
 	counter uint64
 	time    hlc.Timestamp
 }
 
-// world is a view of a cluster, with its referees.
-type world struct {
-	t      testing.TB
-	rng    *rand.Rand
-	view   ids.ViewID
-	now    hlc.Timestamp
-	actors []*actor
-	order  []event        // of this view
-	last   map[int]uint64 // by origin: the last message delivered, over all views
-	latest hlc.Timestamp  // timestamp of the last delivery, over all views
-	limits Config         // MaxInFlight, MaxBatch, MaxBatchBytes, Relay, RelayFrom
-	few    int            // so many members keep the data of a subgroup; 0: all
-	subs   int            // subgroups, 1 if it is 0
-	ring   int
-	spare  int // members of the view that are not in the group
+// cluster is a simulated group that checks invariants as it runs.
+type cluster struct {
+	t        testing.TB
+	rng      *rand.Rand
+	view     ids.ViewID
+	now      hlc.Timestamp
+	nodes    []*testNode
+	order    []event        // deliveries of the current view
+	last     map[int]uint64 // last delivered counter of each origin, across views
+	latest   hlc.Timestamp  // timestamp of the last delivery, across views
+	limits   Config         // MaxInFlight, MaxBatch, MaxBatchBytes, Relay, RelayFrom
+	replicas int            // replicas per subgroup; 0 means all members
+	subs     int            // number of subgroups; 0 means 1
+	ring     int
+	spare    int // members of the view that are not in the group
 }
 
-func newWorld(t testing.TB, rng *rand.Rand, n, ring int) *world {
-	w := &world{t: t, rng: rng, now: 1_000_000, last: map[int]uint64{}, ring: ring}
+func newCluster(t testing.TB, rng *rand.Rand, n, ring int) *cluster {
+	w := &cluster{t: t, rng: rng, now: 1_000_000, last: map[int]uint64{}, ring: ring}
 	for i := range n {
-		w.actors = append(w.actors, &actor{id: i, clock: &hlc.Clock{}})
+		w.nodes = append(w.nodes, &testNode{id: i, clock: &hlc.Clock{}})
 	}
 	return w
 }
 
-// install starts the next view with those who are in w.actors.
-func (w *world) install() {
-	n := len(w.actors)
+// install starts the next view with w.nodes as the group.
+func (w *cluster) install() {
+	n := len(w.nodes)
 	w.view++
 	w.order = nil
 	after := w.latest
 	ranks := make([]ids.Rank, 0, n)
 	for r := range n + w.spare {
-		// The group is the last n of the view's members, or all.
+		// The group consists of the last n members of the view.
 		if r >= w.spare {
 			ranks = append(ranks, ids.Rank(r))
 		}
 	}
-	for _, a := range w.actors {
+	for _, a := range w.nodes {
 		if a.g != nil {
 			after = max(after, hlc.Timestamp(a.table.Get(a.table.Layout().Frontier(1))))
 		}
 	}
 	layout := sst.Layout{Members: n + w.spare, Groups: 2}
-	for i, a := range w.actors {
-		own := a.place // of the last view
-		a.rank, a.place, a.seen, a.open, a.unlogged = ranks[i], i, 0, nil, nil
+	for i, a := range w.nodes {
+		own := a.groupRank // in the previous view
+		a.rank, a.groupRank, a.seen, a.open, a.unlogged = ranks[i], i, 0, nil, nil
 		a.arrived = map[uint64]bool{}
 		a.mem = make([]uint64, layout.Words())
 		a.table, a.snap = sst.New(layout, a.rank, a.mem), sst.NewSnapshot(layout)
@@ -118,8 +118,8 @@ func (w *world) install() {
 		a.rings, a.links = nil, nil
 		for r := range n {
 			a.links = append(a.links, &link{})
-			if r < len(used) && r != a.place && r != own {
-				a.rings = append(a.rings, used[r]) // with what others wrote there in the last view
+			if r < len(used) && r != a.groupRank && r != own {
+				a.rings = append(a.rings, used[r]) // reuse with stale contents
 			} else {
 				a.rings = append(a.rings, make([]byte, w.ring))
 			}
@@ -127,7 +127,7 @@ func (w *world) install() {
 		g, err := New(Config{
 			Table: a.table, Group: 1, View: w.view, Members: ranks, Rings: a.rings, Clock: a.clock, After: after,
 			MaxInFlight: w.limits.MaxInFlight, MaxBatch: w.limits.MaxBatch, MaxBatchBytes: w.limits.MaxBatchBytes,
-			Relay: w.limits.Relay, RelayFrom: w.limits.RelayFrom, Keeps: w.keeps(),
+			Relay: w.limits.Relay, RelayFrom: w.limits.RelayFrom, Keeps: w.isReplica(),
 		})
 		if err != nil {
 			w.t.Fatal(err)
@@ -137,17 +137,17 @@ func (w *world) install() {
 	w.latest = max(w.latest, after)
 }
 
-// keeps says who gets the data of a subgroup: some members that follow each other.
-func (w *world) keeps() func(ids.Rank, ids.Subgroup) bool {
-	if w.few == 0 {
+// isReplica returns a Config.IsReplica that places each subgroup on consecutive members.
+func (w *cluster) isReplica() func(ids.Rank, ids.Subgroup) bool {
+	if w.replicas == 0 {
 		return nil
 	}
-	n := len(w.actors)
-	return func(r ids.Rank, sub ids.Subgroup) bool { return (int(r)-w.spare+int(sub))%n < w.few }
+	n := len(w.nodes)
+	return func(r ids.Rank, sub ids.Subgroup) bool { return (int(r)-w.spare+int(sub))%n < w.replicas }
 }
 
-// text is what the message says: its name and some filler that depends on it.
-func text(id int, counter uint64, n int) []byte {
+// payload returns deterministic message contents: "id/counter ", padded to n bytes.
+func payload(id int, counter uint64, n int) []byte {
 	b := fmt.Appendf(nil, "%d/%d ", id, counter)
 	for i := len(b); i < n; i++ {
 		b = append(b, byte(i*7+id*31+int(counter)))
@@ -155,9 +155,9 @@ func text(id int, counter uint64, n int) []byte {
 	return b
 }
 
-// reserve makes the next message of a, with opLen and dataLen bytes, ready to be committed.
-func (w *world) reserve(a *actor, opLen, dataLen int) bool {
-	op := text(a.id, a.sent+1, opLen)
+// reserve builds a's next message without committing it, and reports whether there was space.
+func (w *cluster) reserve(a *testNode, opLen, dataLen int) bool {
+	op := payload(a.id, a.sent+1, opLen)
 	if !a.g.Outbox().Fits(len(op), dataLen) {
 		return false
 	}
@@ -166,20 +166,23 @@ func (w *world) reserve(a *actor, opLen, dataLen int) bool {
 		return false
 	}
 	a.sent++
-	h := record.Header{Kind: record.Op, Origin: ids.NodeID(a.id), Counter: a.sent, Subgroup: ids.Subgroup(1 + int(a.sent)%max(1, w.subs))}
-	record.Build(r.Buf, h, op, text(a.id, a.sent, dataLen)[:dataLen])
-	a.open = append(a.open, openMessage{r: r, at: a.sent})
+	h := record.Header{
+		Kind: record.Op, Origin: ids.NodeID(a.id), Counter: a.sent,
+		Subgroup: ids.Subgroup(1 + int(a.sent)%max(1, w.subs)),
+	}
+	record.Build(r.Buf, h, op, payload(a.id, a.sent, dataLen)[:dataLen])
+	a.open = append(a.open, openMessage{r: r, counter: a.sent})
 	return true
 }
 
-// commit finishes one of the open messages.
-func (w *world) commit(a *actor, i int) {
+// commit commits a's i-th open reservation.
+func (w *cluster) commit(a *testNode, i int) {
 	a.g.Outbox().Commit(a.open[i].r)
 	a.open = append(a.open[:i], a.open[i+1:]...)
 }
 
-// again sends what a could not deliver in the view before, as far as there is room.
-func (w *world) again(a *actor, unsent []record.Record) []record.Record {
+// resend commits as many unsent messages of the previous view as fit, and returns the rest.
+func (w *cluster) resend(a *testNode, unsent []record.Record) []record.Record {
 	for len(unsent) > 0 {
 		h := unsent[0].Header()
 		r, ok := a.g.Outbox().Reserve(int(h.OpLen), int(h.DataLen))
@@ -193,8 +196,8 @@ func (w *world) again(a *actor, unsent []record.Record) []record.Record {
 	return unsent
 }
 
-// step is one turn of a's loop; what was delivered is not logged yet.
-func (w *world) step(a *actor, heartbeat bool) *Effects {
+// step runs one iteration of a's event loop, but does not log the deliveries.
+func (w *cluster) step(a *testNode, heartbeat bool) *Effects {
 	a.g.Collect()
 	if err := a.table.Snapshot(a.snap); err != nil {
 		w.t.Fatalf("node %d: %v", a.id, err)
@@ -208,101 +211,109 @@ func (w *world) step(a *actor, heartbeat bool) *Effects {
 	w.write(a)
 	w.push(a, heartbeat)
 	for _, d := range e.Deliveries {
-		w.delivered(a, d, false)
+		w.checkDelivery(a, d, false)
 	}
 	a.unlogged = append(a.unlogged, e.Deliveries...)
 	return e
 }
 
-// write puts what a step has of the rings on the links.
-func (w *world) write(a *actor) {
+// write queues the ring writes of a's last step on its links.
+func (w *cluster) write(a *testNode) {
 	for i, l := range a.links {
 		runs := 0
-		if i != a.place {
-			a.g.WritesFor(w.actors[i].rank, func(ring ids.Rank, r Range) {
-				of := int(ring) - w.spare
-				l.parcels = append(l.parcels, &parcel{of: of, off: r.Off, ring: a.rings[of][r.Off : r.Off+r.Len]})
-				if of == i {
-					w.t.Fatalf("M1: node %d writes into node %d's own ring", a.id, w.actors[i].id)
+		if i != a.groupRank {
+			a.g.WritesFor(w.nodes[i].rank, func(ring ids.Rank, r Range) {
+				owner := int(ring) - w.spare
+				l.packets = append(l.packets, &packet{
+					owner: owner, off: r.Off, ring: a.rings[owner][r.Off : r.Off+r.Len],
+				})
+				if owner == i {
+					w.t.Fatalf("M1: node %d writes into node %d's own ring", a.id, w.nodes[i].id)
 				}
 				runs++
 			})
 		}
-		if runs > 2 && w.few == 0 && w.limits.Relay == RelayOff {
+		if runs > 2 && w.replicas == 0 && w.limits.Relay == RelayOff {
 			w.t.Fatalf("node %d: %d ranges in one step", a.id, runs)
 		}
 	}
 }
 
-// push puts the row on the links to those that it is for.
-func (w *world) push(a *actor, heartbeat bool) {
+// push queues a's row for the peers that need it, or for all peers on a heartbeat.
+func (w *cluster) push(a *testNode, heartbeat bool) {
 	for i, l := range a.links {
-		if i == a.place {
+		if i == a.groupRank {
 			continue
 		}
-		if a.table.DirtyFor(w.actors[i].rank) || heartbeat {
-			l.parcels = append(l.parcels, &parcel{off: a.table.RowOffset() / 8, row: append([]uint64(nil), a.table.Row()...)})
+		if a.table.DirtyFor(w.nodes[i].rank) || heartbeat {
+			l.packets = append(l.packets, &packet{
+				off: a.table.RowOffset() / 8, row: append([]uint64(nil), a.table.Row()...),
+			})
 		}
 	}
 	a.table.Pushed()
 }
 
-// underWay reports whether anything that a sent has not arrived.
-func (a *actor) underWay() bool {
+// hasInFlight reports whether any of a's writes has yet to arrive.
+func (a *testNode) hasInFlight() bool {
 	for _, l := range a.links {
-		if len(l.parcels) > 0 {
+		if len(l.packets) > 0 {
 			return true
 		}
 	}
 	return false
 }
 
-// hasten has delivered what lies somewhere undelivered because nobody waits for it: somebody wants it, or time passes (M15).
-func (w *world) hasten() (moved bool) {
-	patient := slices.DeleteFunc(slices.Clone(w.actors), func(a *actor) bool { return !a.g.Unsettled() })
-	if len(patient) == 0 {
+// flushDeferred triggers deferred work by calling WantDelivered or advancing the clock (M15). It
+// reports whether there was any.
+func (w *cluster) flushDeferred() (moved bool) {
+	deferring := slices.DeleteFunc(slices.Clone(w.nodes), func(a *testNode) bool { return !a.g.Unsettled() })
+	if len(deferring) == 0 {
 		return false
 	}
-	if a := patient[0]; w.rng == nil || w.rng.IntN(2) == 0 || !a.g.WantDelivered(a.g.Acknowledged()) {
+	if a := deferring[0]; w.rng == nil || w.rng.IntN(2) == 0 || !a.g.WantDelivered(a.g.Acknowledged()) {
 		w.now += hlc.Timestamp(Patience)
 	}
 	return true
 }
 
-// checkSilence checks what holds when nothing moves.
-func (w *world) checkSilence() {
-	for _, a := range w.actors {
+// checkIdle checks that an idle group has nothing left to push or apply.
+func (w *cluster) checkIdle() {
+	for _, a := range w.nodes {
 		if a.table.Dirty() || a.g.Applied() != a.g.Acknowledged() {
-			w.t.Fatalf("M5: node %d: in silence, %d is acknowledged and %d applied, dirty %v", a.id, a.g.Acknowledged(), a.g.Applied(), a.table.Dirty())
+			w.t.Fatalf("M5: idle node %d: acknowledged %d, applied %d, dirty %v",
+				a.id, a.g.Acknowledged(), a.g.Applied(), a.table.Dirty())
 		}
 	}
 }
 
-// carry moves up to size bytes or words of the first parcel from a to the member at place to.
-func (w *world) carry(a *actor, to, size int) bool {
+// transmit transfers up to size bytes or words of the first packet from a to group rank to. It
+// returns false if the link is empty.
+func (w *cluster) transmit(a *testNode, to, size int) bool {
 	l := a.links[to]
-	if len(l.parcels) == 0 {
+	if len(l.packets) == 0 {
 		return false
 	}
-	p, b := l.parcels[0], w.actors[to]
+	p, b := l.packets[0], w.nodes[to]
 	if p.ring != nil {
 		size = min(size, len(p.ring)-p.done)
-		copy(b.rings[p.of][p.off+p.done:], p.ring[p.done:p.done+size])
+		copy(b.rings[p.owner][p.off+p.done:], p.ring[p.done:p.done+size])
 	} else {
 		size = min(size, len(p.row)-p.done)
 		copy(b.mem[p.off+p.done:], p.row[p.done:p.done+size])
 	}
-	if p.done += size; p.done == len(p.ring)+len(p.row) {
-		l.parcels = l.parcels[1:]
+	p.done += size
+	if p.done == len(p.ring)+len(p.row) {
+		l.packets = l.packets[1:]
 	}
 	return true
 }
 
-// carryAll empties every link.
-func (w *world) carryAll() (moved bool) {
-	for _, a := range w.actors {
-		for to := range w.actors {
-			for w.carry(a, to, 1<<30) {
+// transmitAll drains every link and reports whether it transferred anything.
+func (w *cluster) transmitAll() (moved bool) {
+	for _, a := range w.nodes {
+		for to := range w.nodes {
+			for w.transmit(a, to, 1<<30) {
 				moved = true
 			}
 		}
@@ -310,9 +321,9 @@ func (w *world) carryAll() (moved bool) {
 	return moved
 }
 
-// log reports everything up to the i-th unlogged delivery as logged, after a last look at its bytes: nobody
-// may have touched them (M1).
-func (w *world) log(a *actor, n int) {
+// log marks a's first n unlogged deliveries as logged, after checking that their bytes were not
+// overwritten (M1).
+func (w *cluster) log(a *testNode, n int) {
 	for _, d := range a.unlogged[:n] {
 		w.checkContent(a, d)
 	}
@@ -322,50 +333,56 @@ func (w *world) log(a *actor, n int) {
 	}
 }
 
-func (w *world) checkContent(a *actor, d Delivery) {
+func (w *cluster) checkContent(a *testNode, d Delivery) {
 	h := d.Record.Header()
-	want := text(int(h.Origin), h.Counter, int(h.OpLen))
-	data := text(int(h.Origin), h.Counter, int(h.DataLen))[:h.DataLen]
-	keeps := w.keeps()
-	if keeps != nil && d.Sender != a.rank && !keeps(a.rank, h.Subgroup) {
+	want := payload(int(h.Origin), h.Counter, int(h.OpLen))
+	data := payload(int(h.Origin), h.Counter, int(h.DataLen))[:h.DataLen]
+	isReplica := w.isReplica()
+	if isReplica != nil && d.Sender != a.rank && !isReplica(a.rank, h.Subgroup) {
 		data = d.Record.Data()
 	}
 	if !bytes.Equal(d.Record.Op(), want) || !bytes.Equal(d.Record.Data(), data) {
-		w.t.Fatalf("M1: node %d: bytes of message %d/%d are damaged: %q", a.id, h.Origin, h.Counter, d.Record.Op())
+		w.t.Fatalf("M1: node %d: message %d/%d is corrupt: %q", a.id, h.Origin, h.Counter, d.Record.Op())
 	}
 }
 
-// checkArrivals is the referee of Arrived: it names the messages that this step acknowledged, and no others.
-func (w *world) checkArrivals(a *actor, before []uint64) {
+// checkArrivals checks that Arrived reports only messages that this step acknowledged, and records
+// them for checkDelivery.
+func (w *cluster) checkArrivals(a *testNode, before []uint64) {
 	after := a.g.ReceivedVector(nil)
 	a.g.Arrived(func(sender ids.Rank, r record.Record) {
-		place := int(sender) - w.spare
-		if k := r.Position() / uint64(len(w.actors)); k < before[place] || k >= after[place] {
-			w.t.Fatalf("node %d: slot %d of %d arrived while received went from %d to %d", a.id, k, place, before[place], after[place])
+		groupRank := int(sender) - w.spare
+		if k := r.Position() / uint64(len(w.nodes)); k < before[groupRank] || k >= after[groupRank] {
+			w.t.Fatalf("node %d: slot %d of %d arrived while received went from %d to %d",
+				a.id, k, groupRank, before[groupRank], after[groupRank])
 		}
 		a.arrived[r.Position()] = true
 	})
 }
 
-// delivered is the referee of what is delivered, by a, now.
-func (w *world) delivered(a *actor, d Delivery, trimmed bool) {
+// checkDelivery checks a delivery at a against M1 to M3 and M7 to M10, and records it.
+func (w *cluster) checkDelivery(a *testNode, d Delivery, trimmed bool) {
 	h := d.Record.Header()
 	e := event{origin: int(h.Origin), counter: h.Counter, time: d.Timestamp}
 	w.checkContent(a, d)
 	if int(d.Seq) != a.seen+1 || h.Version != ids.MakeVersion(w.view, uint64(d.Seq)) || h.Timestamp != d.Timestamp {
-		w.t.Fatalf("M10: node %d: delivery %d has number %d, version %v, timestamp %d of %d", a.id, a.seen+1, d.Seq, h.Version, h.Timestamp, d.Timestamp)
+		w.t.Fatalf("M10: node %d: delivery %d has seq %d, version %v, timestamps %d and %d",
+			a.id, a.seen+1, d.Seq, h.Version, h.Timestamp, d.Timestamp)
 	}
 	if d.Timestamp <= a.frontier {
 		w.t.Fatalf("M8: node %d delivers %v, its time frontier was %d", a.id, e, a.frontier)
 	}
 	if !trimmed {
-		k := h.Position / uint64(len(w.actors))
-		for _, b := range w.actors {
-			if got := b.table.Get(b.table.Layout().Received(1, d.Sender)); got <= k || uint64(b.g.Acknowledged()) <= h.Position {
-				w.t.Fatalf("M3: node %d delivers slot %d of member %d, node %d received %d", a.id, k, d.Sender, b.id, got)
+		k := h.Position / uint64(len(w.nodes))
+		for _, b := range w.nodes {
+			got := b.table.Get(b.table.Layout().Received(1, d.Sender))
+			if got <= k || uint64(b.g.Acknowledged()) <= h.Position {
+				w.t.Fatalf("M3: node %d delivers slot %d of member %d, node %d received %d",
+					a.id, k, d.Sender, b.id, got)
 			}
 			if b.rank != d.Sender && !b.arrived[h.Position] {
-				w.t.Fatalf("M3: node %d delivers position %d, node %d was not told of its arrival", a.id, h.Position, b.id)
+				w.t.Fatalf("M3: node %d delivers position %d before Arrived reported it at node %d",
+					a.id, h.Position, b.id)
 			}
 		}
 	}
@@ -386,9 +403,9 @@ func (w *world) delivered(a *actor, d Delivery, trimmed bool) {
 	a.seen++
 }
 
-// frontier asks a for its time frontier. Whatever it returned is checked with every later delivery, and at
-// the end of the view against the deliveries of all.
-func (w *world) askFrontier(a *actor) hlc.Timestamp {
+// checkFrontier checks and returns a's time frontier. It records the value, which later deliveries
+// and the end of the view are checked against.
+func (w *cluster) checkFrontier(a *testNode) hlc.Timestamp {
 	f := a.g.TimeFrontier()
 	if f < a.frontier {
 		w.t.Fatalf("M8: node %d: time frontier went from %d to %d", a.id, a.frontier, f)
@@ -401,29 +418,30 @@ func (w *world) askFrontier(a *actor) hlc.Timestamp {
 	return f
 }
 
-// settle lets everything commit, arrive and be logged until nothing moves; it fails if that does not end.
-func (w *world) settle() {
-	for _, a := range w.actors {
+// quiesce commits, transmits, steps and logs until the group is idle. It fails the test if that
+// does not happen.
+func (w *cluster) quiesce() {
+	for _, a := range w.nodes {
 		for len(a.open) > 0 {
 			w.commit(a, 0)
 		}
 	}
 	for round := 0; ; round++ {
-		moved := w.carryAll()
-		for _, a := range w.actors {
+		moved := w.transmitAll()
+		for _, a := range w.nodes {
 			e := w.step(a, false)
 			w.log(a, len(a.unlogged))
-			moved = moved || len(e.Deliveries) > 0 || e.More || a.underWay() || a.table.Dirty()
+			moved = moved || len(e.Deliveries) > 0 || e.More || a.hasInFlight() || a.table.Dirty()
 		}
-		if !moved && w.hasten() {
+		if !moved && w.flushDeferred() {
 			moved = true
 		}
 		if !moved {
-			w.checkSilence()
+			w.checkIdle()
 			return
 		}
 		if round > 10_000 {
-			w.t.Fatal("M5: the group does not fall silent")
+			w.t.Fatal("M5: the group never becomes idle")
 		}
 	}
 }

@@ -6,52 +6,57 @@ import (
 	"dfs/record"
 )
 
-// maxShare is the part of a ring that one message may take: with its padding it takes at most twice as
-// much, so a message always fits into an empty ring.
+// maxShare limits a message to 1/maxShare of the ring. Padding at most doubles its size, so a
+// message always fits in an empty ring.
 const maxShare = 4
 
-// Outbox is the sending side of a Group's own ring, shared by many goroutines under a mutex of the
-// caller: Reserve with the mutex held, build the record without it, Commit with it.
+// Outbox allocates space in the local ring to concurrent senders. The caller guards it with a
+// mutex, the outbox lock: Reserve under the lock, build the record without it, and Commit under the
+// lock.
 type Outbox struct {
 	ring     []byte
-	limit    uint64 // reservations that may be in flight
-	tail     uint64 // bytes of the ring reserved, absolute
-	freed    uint64 // bytes of the ring that may be written again, absolute (M1)
-	finished uint64 // reservations whose bytes are freed
-	closed   bool   // wedged: no more reservations
-	open     int    // reserved and not committed
+	limit    uint64 // maximum number of reservations in flight
+	tail     uint64 // total ring bytes reserved
+	freed    uint64 // total ring bytes released for reuse (M1)
+	finished uint64 // number of reservations released
+	closed   bool   // the group is wedged; Reserve fails
+	open     int    // number of uncommitted reservations
 
-	// The reservations from collected to reserved; number i is at i modulo the length, a power of two.
+	// spans is a circular buffer of the reservations with IDs in [collected, reserved). Its length
+	// is a power of two.
 	spans               []span
 	collected, reserved uint64
 }
 
-// span is where a message lies, or will lie, in the own ring.
+// span is the location of a reserved message in the local ring.
 type span struct {
-	start     uint64 // of the record, in absolute bytes
-	pad       uint32 // bytes before it up to the end of the ring, to be filled with a Pad
+	start     uint64 // absolute byte offset of the record
+	pad       uint32 // size of the Pad record that precedes it to fill the end of the ring, or 0
 	size      uint32
 	committed bool
 }
 
-// Reservation is room in the own ring for one message. Build the record in Buf (record.Build, or a copy
-// of a record of the same size), then Commit.
+// Reservation is space for one message in the local ring. Fill Buf with record.Build, or with a
+// copy of a record of the same size, then call Commit.
 type Reservation struct {
 	Buf []byte
 	id  uint64
 }
 
-// Fits reports whether a message can be sent at all: it takes at most a quarter of the ring.
+// Fits reports whether a message with the given operation and data lengths can ever be sent. Its
+// record may take at most a quarter of the ring.
 func (o *Outbox) Fits(opLen, dataLen int) bool {
 	return opLen >= 0 && opLen <= record.MaxOp && dataLen >= 0 && dataLen <= record.MaxData &&
 		record.Size(opLen, dataLen) <= len(o.ring)/maxShare
 }
 
-// Reserve, with the outbox, gives room for a message of that size, which must fit. It returns false
-// while the ring is full or too many messages are in flight, and for ever once the group is wedged.
+// Reserve allocates ring space for a message. It returns false if the ring is full, too many
+// messages are in flight, or the group is wedged. It panics unless Fits(opLen, dataLen). The caller
+// must hold the outbox lock.
 func (o *Outbox) Reserve(opLen, dataLen int) (Reservation, bool) {
 	if !o.Fits(opLen, dataLen) {
-		panic(fmt.Sprintf("multicast: M9: a message of %d and %d bytes for a ring of %d", opLen, dataLen, len(o.ring)))
+		panic(fmt.Sprintf("multicast: M9: message of %d+%d bytes is too large for a ring of %d",
+			opLen, dataLen, len(o.ring)))
 	}
 	if o.closed || o.reserved-o.finished >= o.limit {
 		return Reservation{}, false
@@ -75,7 +80,7 @@ func (o *Outbox) at(id uint64) *span { return &o.spans[id&uint64(len(o.spans)-1)
 
 func (o *Outbox) append(p span) {
 	if o.reserved-o.collected == uint64(len(o.spans)) {
-		grown := make([]span, max(firstQueue, 2*len(o.spans)))
+		grown := make([]span, max(minQueueSize, 2*len(o.spans)))
 		for i := o.collected; i < o.reserved; i++ {
 			grown[i&uint64(len(grown)-1)] = *o.at(i)
 		}
@@ -85,28 +90,30 @@ func (o *Outbox) append(p span) {
 	o.reserved++
 }
 
-// Commit, with the outbox, says that the record in r.Buf is complete. Messages are published in the
-// order of their reservations, up to the first that is not committed (M9), so commit soon.
+// Commit marks the record in r.Buf as complete. Messages are published in reservation order (M9),
+// so an uncommitted reservation blocks all later ones. Commit panics if r was already committed or
+// Buf does not hold an operation of the reserved size. The caller must hold the outbox lock.
 func (o *Outbox) Commit(r Reservation) {
 	if r.id < o.collected || r.id >= o.reserved || o.at(r.id).committed {
-		panic(fmt.Sprintf("multicast: M9: reservation %d is committed twice, or of another ring (%d to %d are known)",
+		panic(fmt.Sprintf("multicast: M9: reservation %d is already committed or not in [%d, %d)",
 			r.id, o.collected, o.reserved))
 	}
 	size, err := record.PeekSize(r.Buf)
 	if p := o.at(r.id); err != nil || size != int(p.size) || record.Record(r.Buf).Kind() != record.Op {
-		panic(fmt.Sprintf("multicast: M9: committed is not an operation of %d bytes but %d bytes (%v)", p.size, size, err))
+		panic(fmt.Sprintf("multicast: M9: want an operation record of %d bytes, got %d bytes (%v)", p.size, size, err))
 	}
 	o.at(r.id).committed = true
 	o.open--
 }
 
-// Open, with the outbox, returns the number of reservations that are not committed.
+// Open returns the number of uncommitted reservations. The caller must hold the outbox lock.
 func (o *Outbox) Open() int { return o.open }
 
-// Used, with the outbox, returns the bytes of the own ring that some member has not logged yet.
+// Used returns the number of reserved ring bytes that some member has yet to log. The caller must
+// hold the outbox lock.
 func (o *Outbox) Used() int { return int(o.tail - o.freed) }
 
-// take appends the committed spans, in order of reservation, up to the first that is not (M9).
+// take moves spans to dst in reservation order, stopping at the first uncommitted one (M9).
 func (o *Outbox) take(dst []span) []span {
 	for o.collected < o.reserved && o.at(o.collected).committed {
 		dst = append(dst, *o.at(o.collected))

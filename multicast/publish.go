@@ -7,28 +7,30 @@ import (
 	"dfs/record"
 )
 
-// Collect, with the outbox, takes over what was committed for the next Step to publish, and gives back
-// what the last Step found free of the ring. It reports whether there is more room than before.
-func (g *Group) Collect() (room bool) {
+// Collect takes the committed messages from the Outbox for the next Step to publish, and returns
+// released ring space to it. It reports whether any space was released. The caller must hold the
+// outbox lock.
+func (g *Group) Collect() (released bool) {
 	g.ready = g.outbox.take(g.ready)
-	o, own := &g.outbox, &g.members[g.place]
-	room = o.finished != g.freed
+	o, own := &g.outbox, &g.members[g.self]
+	released = o.finished != g.freed
 	o.freed, o.finished = own.released, g.freed
-	return room
+	return released
 }
 
-// frees reports whether reporting all deliveries as logged would free own messages.
-func (g *Group) frees() bool {
-	own := &g.members[g.place]
-	return own.q.first < own.q.next && own.q.at(own.q.first).index*uint64(len(g.members))+uint64(g.place) < g.elsewhere
+// canFree reports whether logging all delivered messages would release space in the local ring.
+func (g *Group) canFree() bool {
+	own := &g.members[g.self]
+	return own.q.first < own.q.next &&
+		own.q.at(own.q.first).index*uint64(len(g.members))+uint64(g.self) < g.minPeerDelivered
 }
 
-// free finds which of the own messages every member has delivered and logged (M1).
+// free releases the local messages that every member has delivered and logged (M1).
 func (g *Group) free() {
-	own, n := &g.members[g.place], uint64(len(g.members))
+	own, n := &g.members[g.self], uint64(len(g.members))
 	for own.q.first < own.q.logged {
 		e := own.q.at(own.q.first)
-		if e.index*n+uint64(g.place) >= g.elsewhere {
+		if e.index*n+uint64(g.self) >= g.minPeerDelivered {
 			return
 		}
 		own.released = e.end
@@ -37,30 +39,32 @@ func (g *Group) free() {
 	}
 }
 
-// wanted returns how many slots this member must have used up by the null rule (M5).
-func (g *Group) wanted() uint64 {
+// requiredSlots returns the number of slots that the null rule requires this member to have used
+// (M5).
+func (g *Group) requiredSlots() uint64 {
 	want := uint64(0)
 	for i := range g.members {
 		switch sent := g.members[i].received; {
-		case i > g.place:
+		case i > g.self:
 			want = max(want, sent)
-		case i < g.place && sent > 0:
+		case i < g.self && sent > 0:
 			want = max(want, sent-1)
 		}
 	}
 	return want
 }
 
-// publish gives slots to all messages that wait, then gives up what slots the null rule asks for.
+// publish assigns slots and stamps to all collected messages, then adds the nulls that the null
+// rule requires.
 func (g *Group) publish(now hlc.Timestamp) {
-	own, n := &g.members[g.place], uint64(len(g.members))
+	own, n := &g.members[g.self], uint64(len(g.members))
 	ring, sent := uint64(len(own.ring)), own.received
 	for _, p := range g.ready {
 		off := p.start & (ring - 1)
 		if p.pad > 0 {
 			at := ring - uint64(p.pad)
 			record.BuildPad(own.ring[at:], record.Header{})
-			g.write(part{off: int(at), end: int(at) + record.HeaderSize, to: everyone})
+			g.write(ringWrite{off: int(at), end: int(at) + record.HeaderSize, to: toAll})
 		}
 		stamp := g.clock.Now(now)
 		if stamp <= own.stamp || stamp <= own.frontier {
@@ -68,23 +72,23 @@ func (g *Group) publish(now hlc.Timestamp) {
 		}
 		own.stamp = stamp
 		r := record.Record(own.ring[off : off+uint64(p.size)])
-		relayed := g.relays(r, sent)
-		r.Stamp(stamp, sent*n+uint64(g.place), relayed)
+		relayed := g.shouldRelay(r, sent)
+		r.Stamp(stamp, sent*n+uint64(g.self), relayed)
 		g.writeMessage(int(off), r, relayed)
 		g.tail = p.start + uint64(p.size)
 		own.q.push(entry{index: sent, end: g.tail, time: stamp, size: p.size})
-		own.q.whole = own.q.last
+		own.q.complete = own.q.last
 		g.backlog.add(own.q.at(own.q.last - 1))
 		sent++
 	}
 	if len(g.ready) > 0 {
-		g.acked = max(g.acked, Slot((sent-1)*n+uint64(g.place)+1))
+		g.acked = max(g.acked, Slot((sent-1)*n+uint64(g.self)+1))
 		g.ready = g.ready[:0]
-		g.table.Set(g.col.tail, g.tail) // to all, with whatever else is new
+		g.table.Set(g.col.tail, g.tail) // triggers a push to all peers
 		g.promise(own.stamp)
 	}
-	own.seen = max(sent, g.wanted())
+	own.seen = max(sent, g.requiredSlots())
 	own.received = own.seen
-	g.table.SetQuiet(g.col.sent, own.received) // who waits for a null hears of it with the receipt that made it necessary
-	g.table.SetQuiet(g.col.received[g.place], own.received)
+	g.table.SetQuiet(g.col.sent, own.received) // nulls piggyback on the acknowledgement
+	g.table.SetQuiet(g.col.received[g.self], own.received)
 }

@@ -2,36 +2,35 @@ package multicast
 
 import "dfs/hlc"
 
-// entry is a message in a ring.
+// entry describes a message in a ring.
 type entry struct {
-	index uint64        // which slot of its sender
-	end   uint64        // where it ends, in absolute bytes of the ring
-	time  hlc.Timestamp // the sender's stamp; from delivery on, the message's timestamp
-	seq   Seq           // 0 until it is delivered
-	size  uint32        // of the record
-	waits bool          // others pass on parts of its data to this member
+	index       uint64        // the sender's slot index
+	end         uint64        // absolute byte offset just past the record
+	time        hlc.Timestamp // the sender's stamp; after delivery, the final timestamp
+	seq         Seq           // 0 until delivered
+	size        uint32        // record size in bytes
+	needsShares bool          // part of the data arrives through relays
 }
 
-// queue holds the messages of one sender in order:
+// queue holds one sender's messages in slot order. Five cursors divide it:
 //
-//	first <= logged <= next <= whole <= last
-//	first..logged  logged here, kept because others may still need the bytes (own messages only)
-//	logged..next   delivered, not yet reported as logged
-//	next..whole    received, not yet delivered
-//	whole..last    of the first of these parts are still on their way; nothing but its head is looked at
+//	[first, logged)    logged locally, but peers may still need the bytes (local ring only)
+//	[logged, next)     delivered, not yet logged
+//	[next, complete)   received, not yet delivered
+//	[complete, last)   metadata parsed; the first still awaits relayed shares
 type queue struct {
-	buf                              []entry // entry i is at i modulo its length, a power of two
-	first, logged, next, whole, last uint64
+	buf                                 []entry // circular; the length is a power of two
+	first, logged, next, complete, last uint64
 }
 
-const firstQueue = 16 // entries of a queue at first
+const minQueueSize = 16 // entries
 
 func (q *queue) at(i uint64) *entry { return &q.buf[i&uint64(len(q.buf)-1)] }
 
-// push appends. A queue never holds more messages than fit its ring, so it stops growing.
+// push appends e, growing the buffer if necessary. The ring size bounds the growth.
 func (q *queue) push(e entry) {
 	if q.last-q.first == uint64(len(q.buf)) {
-		grown := make([]entry, max(firstQueue, 2*len(q.buf)))
+		grown := make([]entry, max(minQueueSize, 2*len(q.buf)))
 		for i := q.first; i < q.last; i++ {
 			grown[i&uint64(len(grown)-1)] = *q.at(i)
 		}

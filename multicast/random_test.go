@@ -12,10 +12,10 @@ import (
 	"dfs/tests/testenv"
 )
 
-var seedsFlag = flag.Int("seeds", 40, "how many seeds the random test runs")
+var seedsFlag = flag.Int("seeds", 40, "number of seeds for TestRandom")
 
-// TestRandom runs groups of 1 to 7 members through several views, with links that carry as they please, and
-// with referees (see harness_test.go) for M1 to M12.
+// TestRandom runs groups of 1 to 7 members through several views with random link delays. The
+// harness checks M1 to M12.
 func TestRandom(t *testing.T) {
 	for seed := range testenv.Seeds(t, 1, *seedsFlag) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) { runSeed(t, seed) })
@@ -25,20 +25,21 @@ func TestRandom(t *testing.T) {
 func runSeed(t *testing.T, seed uint64) {
 	rng := rand.New(rand.NewPCG(seed, 42))
 	n := 1 + rng.IntN(7)
-	w := newWorld(t, rng, n, 1<<[]int{12, 13, 14, 15, 18, 20}[rng.IntN(6)]) // in the last two something may lie for a while
+	// The two largest ring sizes allow delayed delivery.
+	w := newCluster(t, rng, n, 1<<[]int{12, 13, 14, 15, 18, 20}[rng.IntN(6)])
 	w.spare = rng.IntN(2)
 	w.limits = Config{
 		MaxInFlight: []int{0, 1, 3, 20}[rng.IntN(4)], MaxBatch: []int{0, 1, 7}[rng.IntN(3)],
 		MaxBatchBytes: []int{0, 1, 5000}[rng.IntN(3)],
 		Relay:         []Relay{RelayOff, RelayOn, RelayAuto}[rng.IntN(3)], RelayFrom: 1 + rng.IntN(5000),
 	}
-	w.few, w.subs = []int{0, 1 + rng.IntN(n)}[rng.IntN(2)], 1+rng.IntN(3)
+	w.replicas, w.subs = []int{0, 1 + rng.IntN(n)}[rng.IntN(2)], 1+rng.IntN(3)
 	unsent := map[int][]record.Record{}
 	for views := 1 + rng.IntN(3); ; views-- {
 		w.install()
-		// Who died with unsent messages is gone; the others send them again before anything new.
-		for _, a := range w.actors {
-			unsent[a.id] = w.again(a, unsent[a.id])
+		// Survivors resend their unsent messages before new ones. Those of failed nodes are lost.
+		for _, a := range w.nodes {
+			unsent[a.id] = w.resend(a, unsent[a.id])
 		}
 		w.run(200+rng.IntN(800), unsent)
 		if views == 0 {
@@ -46,26 +47,26 @@ func runSeed(t *testing.T, seed uint64) {
 		}
 		w.endOfView(unsent)
 	}
-	w.settle()
+	w.quiesce()
 	for rest := true; rest; {
 		rest = false
-		for _, a := range w.actors {
-			unsent[a.id] = w.again(a, unsent[a.id])
+		for _, a := range w.nodes {
+			unsent[a.id] = w.resend(a, unsent[a.id])
 			rest = rest || len(unsent[a.id]) > 0
 		}
-		w.settle()
+		w.quiesce()
 	}
 	w.finish()
 }
 
-// run does random things in the view.
-func (w *world) run(actions int, unsent map[int][]record.Record) {
-	busy := w.rng.IntN(len(w.actors)) + 1 // how many members send
-	eager := w.rng.IntN(10)               // how often links carry
-	lazy := 1 + w.rng.IntN(20)            // how seldom what was delivered is logged at once
-	large := w.rng.IntN(3)                // how large messages may be
+// run performs the given number of random actions in the current view.
+func (w *cluster) run(actions int, unsent map[int][]record.Record) {
+	busy := w.rng.IntN(len(w.nodes)) + 1 // number of members that send
+	eager := w.rng.IntN(10)              // transfers per link action
+	lazy := 1 + w.rng.IntN(20)           // deliveries are logged with probability 1/lazy
+	large := w.rng.IntN(3)               // largest message size class
 	for range actions {
-		a := w.actors[w.rng.IntN(len(w.actors))]
+		a := w.nodes[w.rng.IntN(len(w.nodes))]
 		if a.dead {
 			continue
 		}
@@ -75,7 +76,8 @@ func (w *world) run(actions int, unsent map[int][]record.Record) {
 		}
 		switch action := w.rng.IntN(20); {
 		case action < 4:
-			if unsent[a.id] = w.again(a, unsent[a.id]); a.place < busy && len(unsent[a.id]) == 0 {
+			unsent[a.id] = w.resend(a, unsent[a.id])
+			if a.groupRank < busy && len(unsent[a.id]) == 0 {
 				w.reserve(a, w.rng.IntN(200), []int{0, w.rng.IntN(300), w.rng.IntN(w.ring / 4)}[w.rng.IntN(1+large)])
 			}
 		case action < 8 && len(a.open) > 0:
@@ -88,7 +90,7 @@ func (w *world) run(actions int, unsent map[int][]record.Record) {
 			w.timeAndPersistence(a)
 		default:
 			for range eager {
-				w.carry(a, w.rng.IntN(len(w.actors)), 1+w.rng.IntN(1<<w.rng.IntN(12)))
+				w.transmit(a, w.rng.IntN(len(w.nodes)), 1+w.rng.IntN(1<<w.rng.IntN(12)))
 			}
 		}
 		if len(a.unlogged) > 0 && w.rng.IntN(lazy) == 0 {
@@ -97,8 +99,9 @@ func (w *world) run(actions int, unsent map[int][]record.Record) {
 	}
 }
 
-// timeAndPersistence plays with what is not needed for delivery, and checks what it says.
-func (w *world) timeAndPersistence(a *actor) {
+// timeAndPersistence makes a random frontier, persistence or delivery request at a, then checks
+// TimeFrontier and PersistedByAll.
+func (w *cluster) timeAndPersistence(a *testNode) {
 	switch w.rng.IntN(5) {
 	case 0:
 		a.g.PromiseFrontier(w.now + a.skew)
@@ -115,27 +118,28 @@ func (w *world) timeAndPersistence(a *actor) {
 	case 4:
 		a.g.WantDelivered(a.g.Acknowledged())
 	}
-	w.askFrontier(a)
+	w.checkFrontier(a)
 	all := a.g.PersistedByAll()
-	for _, b := range w.actors {
+	for _, b := range w.nodes {
 		if p := b.table.Get(b.table.Layout().Persisted(1)); uint64(all) > p {
-			w.t.Fatalf("node %d says that all persisted %d, node %d persisted %d", a.id, all, b.id, p)
+			w.t.Fatalf("node %d: PersistedByAll() = %d, but node %d persisted %d", a.id, all, b.id, p)
 		}
 	}
 }
 
-// endOfView lets some members die and the others agree on the trim: all of them wedge, each when it comes to it,
-// and take the minimum once they see that all have (S3, M4).
-func (w *world) endOfView(unsent map[int][]record.Record) {
-	survivors := w.actors[:0:0]
-	for _, a := range w.actors {
-		if a.dead = w.rng.IntN(4) == 0; !a.dead {
+// endOfView fails random members. The survivors wedge at different times, and compute the trim once
+// each sees all of them wedged (S3, M4).
+func (w *cluster) endOfView(unsent map[int][]record.Record) {
+	survivors := w.nodes[:0:0]
+	for _, a := range w.nodes {
+		a.dead = w.rng.IntN(4) == 0
+		if !a.dead {
 			survivors = append(survivors, a)
 		}
 	}
 	if len(survivors) == 0 {
-		w.actors[0].dead = false
-		survivors = w.actors[:1]
+		w.nodes[0].dead = false
+		survivors = w.nodes[:1]
 	}
 	for _, i := range w.rng.Perm(len(survivors)) {
 		a := survivors[i]
@@ -148,10 +152,10 @@ func (w *world) endOfView(unsent map[int][]record.Record) {
 		w.push(a, true)
 	}
 	w.run(w.rng.IntN(60), unsent)
-	// What the dead had sent arrives, or does not; between survivors everything does.
-	for _, a := range w.actors {
-		for to := range w.actors {
-			for w.carry(a, to, 1<<w.rng.IntN(12)) {
+	// All writes from survivors arrive. Writes from failed nodes may be lost.
+	for _, a := range w.nodes {
+		for to := range w.nodes {
+			for w.transmit(a, to, 1<<w.rng.IntN(12)) {
 				if a.dead && w.rng.IntN(10) == 0 {
 					break
 				}
@@ -159,8 +163,8 @@ func (w *world) endOfView(unsent map[int][]record.Record) {
 		}
 	}
 	w.trim(survivors, unsent)
-	for _, a := range w.actors {
-		// M12 and M8 for the dead: what they delivered is delivered, and what they believed to be the past is.
+	for _, a := range w.nodes {
+		// M12, M8: the survivors must honour the deliveries and time frontiers of failed nodes.
 		if a.seen > len(w.order) {
 			w.t.Fatalf("M12: node %d delivered %d messages, survivors %d", a.id, a.seen, len(w.order))
 		}
@@ -168,21 +172,21 @@ func (w *world) endOfView(unsent map[int][]record.Record) {
 			w.t.Fatalf("M8: survivors deliver %v, dead node %d had time frontier %d", w.order[a.seen], a.id, a.frontier)
 		}
 	}
-	w.actors = survivors
+	w.nodes = survivors
 }
 
-func (w *world) trim(survivors []*actor, unsent map[int][]record.Record) {
+func (w *cluster) trim(survivors []*testNode, unsent map[int][]record.Record) {
 	var agreed []uint64
 	for _, a := range survivors {
 		w.step(a, false)
 		l := a.table.Layout()
-		trim := slices.Repeat([]uint64{none}, len(w.actors))
+		trim := slices.Repeat([]uint64{none}, len(w.nodes))
 		for _, b := range survivors {
 			if a.snap.Get(b.rank, l.Wedged()) != 1 {
 				w.t.Fatalf("node %d does not see node %d wedged", a.id, b.id)
 			}
 			for i := range trim {
-				trim[i] = min(trim[i], a.snap.Get(b.rank, l.Received(1, w.actors[i].rank)))
+				trim[i] = min(trim[i], a.snap.Get(b.rank, l.Received(1, w.nodes[i].rank)))
 			}
 		}
 		if agreed == nil {
@@ -192,9 +196,9 @@ func (w *world) trim(survivors []*actor, unsent map[int][]record.Record) {
 			w.t.Fatalf("M4: trim %v at node %d, %v elsewhere", trim, a.id, agreed)
 		}
 	}
-	for _, a := range w.actors {
-		for to := range w.actors {
-			a.links[to].parcels = nil // the links are cut before delivery patches the rings
+	for _, a := range w.nodes {
+		for to := range w.nodes {
+			a.links[to].packets = nil // close the links before delivery modifies the rings
 		}
 	}
 	for _, a := range survivors {
@@ -203,7 +207,7 @@ func (w *world) trim(survivors []*actor, unsent map[int][]record.Record) {
 			w.t.Fatalf("node %d: %v", a.id, err)
 		}
 		for _, d := range deliveries {
-			w.delivered(a, d, true)
+			w.checkDelivery(a, d, true)
 		}
 		a.unlogged = append(a.unlogged, deliveries...)
 		w.log(a, len(a.unlogged))
@@ -215,7 +219,7 @@ func (w *world) trim(survivors []*actor, unsent map[int][]record.Record) {
 			size += len(r)
 		}
 		if size > w.ring {
-			w.t.Fatalf("M9: node %d: %d bytes to be sent again do not fit an empty ring", a.id, size)
+			w.t.Fatalf("M9: node %d: %d unsent bytes do not fit in an empty ring", a.id, size)
 		}
 		unsent[a.id] = append(back, unsent[a.id]...)
 	}
@@ -226,41 +230,41 @@ func (w *world) trim(survivors []*actor, unsent map[int][]record.Record) {
 	}
 }
 
-// finish checks that nothing is missing at the end, and that everything moves that should.
-func (w *world) finish() {
-	for _, a := range w.actors {
+// finish checks that all messages were delivered and that the group can still make progress.
+func (w *cluster) finish() {
+	for _, a := range w.nodes {
 		if a.seen != len(w.order) {
 			w.t.Fatalf("node %d delivered %d of %d", a.id, a.seen, len(w.order))
 		}
 		if w.last[a.id] != a.sent {
-			w.t.Fatalf("M9: of node %d's %d messages %d were delivered", a.id, a.sent, w.last[a.id])
+			w.t.Fatalf("M9: node %d sent %d messages, but %d were delivered", a.id, a.sent, w.last[a.id])
 		}
 	}
-	// Room comes back: anyone can send the largest message, again and again.
+	// Ring space is released, so every member can repeatedly send a maximum-size message.
 	for range 6 {
-		for _, a := range w.actors {
-			if !w.reserve(a, 64, w.ring/4-64-64-64-w.ring/4096) { // the last are the sums of its blocks
-				w.t.Fatalf("M1: node %d has no room in a silent group", a.id)
+		for _, a := range w.nodes {
+			if !w.reserve(a, 64, w.ring/4-64-64-64-w.ring/4096) { // the last term is for checksums
+				w.t.Fatalf("M1: node %d has no ring space in an idle group", a.id)
 			}
 		}
-		w.settle()
+		w.quiesce()
 	}
-	// Nobody waits for a null: time reaches what is wanted, and persistence the last message (M6).
+	// Nulls block neither the time frontier nor persistence (M6).
 	w.now += 10_000
-	for _, a := range w.actors {
+	for _, a := range w.nodes {
 		a.g.WantFrontier(w.now)
 		logged, _ := a.g.LastLogged()
 		a.g.WantPersisted(logged)
 	}
-	w.settle()
-	for _, a := range w.actors {
+	w.quiesce()
+	for _, a := range w.nodes {
 		if logged, _ := a.g.LastLogged(); a.g.SyncNow() {
 			a.g.SetPersisted(logged)
 		}
 	}
-	w.settle()
-	for _, a := range w.actors {
-		if f := w.askFrontier(a); f < w.now {
+	w.quiesce()
+	for _, a := range w.nodes {
+		if f := w.checkFrontier(a); f < w.now {
 			w.t.Fatalf("M6: node %d: time frontier %d, wanted %d", a.id, f, w.now)
 		}
 		if p := a.g.PersistedByAll(); int(p) != len(w.order) {

@@ -8,36 +8,39 @@ import (
 	"dfs/sst"
 )
 
-// checkRow checks what member m says of this group beyond what the table knows to check (M11).
-func (g *Group) checkRow(s *sst.Snapshot, place int, m *member, now hlc.Timestamp) error {
+// checkRow validates m's columns for this group, beyond the checks in package sst (M11).
+func (g *Group) checkRow(s *sst.Snapshot, groupRank int, m *member, now hlc.Timestamp) error {
 	n := uint64(len(g.members))
 	delivered := s.Get(m.rank, g.col.delivered)
-	// To pass a position a member must know the slots of all before it, its own and this one's.
-	if own := g.members[g.place].received*n + uint64(g.place); delivered > own {
-		return errs.New(errs.Corrupt, "delivered up to position %d, this member used them up to %d", delivered, own)
+	// A member can deliver a position only after every member has used its earlier slots.
+	if own := g.members[g.self].received*n + uint64(g.self); delivered > own {
+		return errs.New(errs.Corrupt, "delivered up to position %d, past this member's next position %d",
+			delivered, own)
 	}
-	if its := s.Get(m.rank, g.col.sent)*n + uint64(place); delivered > its {
-		return errs.New(errs.Corrupt, "delivered up to position %d and used its own up to %d", delivered, its)
+	if peer := s.Get(m.rank, g.col.sent)*n + uint64(groupRank); delivered > peer {
+		return errs.New(errs.Corrupt, "delivered up to position %d, past its own next position %d", delivered, peer)
 	}
 	for _, c := range [...]sst.Column{g.col.frontier, g.col.wantFrontier} {
 		if t := hlc.Timestamp(s.Get(m.rank, c)); t > now+g.cfg.MaxAhead {
-			return errs.New(errs.Corrupt, "its time %v is too far ahead of %v", t, now)
+			return errs.New(errs.Corrupt, "frontier %v is too far ahead of %v", t, now)
 		}
 	}
 	return nil
 }
 
-// take looks at the heads of what member m has published as of the snapshot, and passes on what it is to relay.
+// scanRing parses the metadata of m's newly published records into its queue, and queues this
+// node's shares of relayed records for forwarding.
 //
-// Only records of slots below Sent are taken, though Tail may be fresher and cover more: so what one
-// step receives is what its push acknowledges, and Arrived can name it.
-func (g *Group) take(s *sst.Snapshot, place int, m *member, now hlc.Timestamp) error {
+// It stops at slot Sent even if Tail is fresher and covers more. A step thus receives exactly the
+// messages that its push acknowledges, which Arrived relies on.
+func (g *Group) scanRing(s *sst.Snapshot, groupRank int, m *member, now hlc.Timestamp) error {
 	sent, tail := s.Get(m.rank, g.col.sent), s.Get(m.rank, g.col.tail)
 	if sent == m.seen {
 		return nil
 	}
 	if tail%record.Align != 0 || tail-m.released > uint64(len(m.ring)) {
-		return errs.New(errs.Corrupt, "published %d bytes of a ring of %d, only %d are given back (M1)", tail, len(m.ring), m.released)
+		return errs.New(errs.Corrupt, "invalid tail %d for a ring of %d bytes with %d released (M1)",
+			tail, len(m.ring), m.released)
 	}
 	next := m.seen
 	for m.parsed < tail {
@@ -49,40 +52,40 @@ func (g *Group) take(s *sst.Snapshot, place int, m *member, now hlc.Timestamp) e
 			m.parsed += uint64(r.Size())
 			continue
 		}
-		index, err := g.checkRecord(r, place, m, next, now)
+		index, err := g.checkRecord(r, groupRank, m, next, now)
 		if err != nil {
 			return err
 		}
 		if index >= sent {
 			break
 		}
-		waits := false
+		needsShares := false
 		if r.Relayed() {
-			if waits, err = g.pass(place, m, r, index); err != nil {
+			if needsShares, err = g.forwardShare(groupRank, m, r, index); err != nil {
 				return err
 			}
 		}
 		m.parsed += uint64(len(r))
 		m.stamp = r.Timestamp()
-		m.q.push(entry{index: index, end: m.parsed, time: m.stamp, size: uint32(len(r)), waits: waits})
+		m.q.push(entry{index: index, end: m.parsed, time: m.stamp, size: uint32(len(r)), needsShares: needsShares})
 		next = index + 1
 	}
 	m.seen = sent
 	return nil
 }
 
-// receive counts the slots of member m up to the first message that is not whole, and acknowledges them in the own row (M13).
-func (g *Group) receive(s *sst.Snapshot, place int, m *member) error {
+// receive acknowledges m's slots in the local row, up to the first incomplete message (M13).
+func (g *Group) receive(s *sst.Snapshot, groupRank int, m *member) error {
 	received := m.seen
-	for ; m.q.whole < m.q.last; m.q.whole++ {
-		e := m.q.at(m.q.whole)
-		if !e.waits {
+	for ; m.q.complete < m.q.last; m.q.complete++ {
+		e := m.q.at(m.q.complete)
+		if !e.needsShares {
 			g.backlog.add(e)
 			continue
 		}
-		if whole, err := g.whole(s, place, m, e); err != nil {
+		if complete, err := g.hasAllShares(s, groupRank, m, e); err != nil {
 			return err
-		} else if !whole {
+		} else if !complete {
 			received = e.index
 			break
 		}
@@ -92,17 +95,17 @@ func (g *Group) receive(s *sst.Snapshot, place int, m *member) error {
 		return nil
 	}
 	m.received = received
-	g.table.SetQuiet(g.col.received[place], received)
-	if m.arrived == m.q.whole {
-		return nil // only nulls: nobody waits to hear of them (M6)
+	g.table.SetQuiet(g.col.received[groupRank], received)
+	if m.arrived == m.q.complete {
+		return nil // only nulls, which need no acknowledgement (M6)
 	}
-	g.receipts += m.q.whole - m.arrived
-	m.used = m.q.at(m.q.whole-1).index*uint64(len(g.members)) + uint64(place) + 1
+	g.receipts += m.q.complete - m.arrived
+	m.used = m.q.at(m.q.complete-1).index*uint64(len(g.members)) + uint64(groupRank) + 1
 	g.acked = max(g.acked, Slot(m.used))
 	return nil
 }
 
-// parse verifies the record at the place up to which m's ring was read.
+// parse validates and returns the next record in m's ring.
 func (g *Group) parse(m *member, tail uint64) (record.Record, error) {
 	ring := uint64(len(m.ring))
 	off := m.parsed & (ring - 1)
@@ -113,50 +116,55 @@ func (g *Group) parse(m *member, tail uint64) (record.Record, error) {
 	size := uint64(r.Size())
 	switch kind := r.Kind(); {
 	case kind == record.Pad && (off+size != ring || m.parsed+size > tail):
-		return nil, errs.New(errs.Corrupt, "ring at byte %d: a pad of %d bytes does not end the ring of %d", m.parsed, size, ring)
+		return nil, errs.New(errs.Corrupt, "ring at byte %d: pad of %d bytes does not end the ring of %d",
+			m.parsed, size, ring)
 	case kind != record.Pad && kind != record.Op || r.Hollow():
-		return nil, errs.New(errs.Corrupt, "ring at byte %d: a record of kind %d", m.parsed, kind)
+		return nil, errs.New(errs.Corrupt, "ring at byte %d: unexpected record of kind %d", m.parsed, kind)
 	case kind == record.Op && size > ring/maxShare:
-		return nil, errs.New(errs.Corrupt, "ring at byte %d: a message of %d bytes in a ring of %d", m.parsed, size, ring)
+		return nil, errs.New(errs.Corrupt, "ring at byte %d: message of %d bytes is too large for a ring of %d",
+			m.parsed, size, ring)
 	}
 	return r, nil
 }
 
-// checkRecord returns the slot of a record of m, which must be one from next on, and checks its stamp
-// against what m sent and promised before (M8).
-func (g *Group) checkRecord(r record.Record, place int, m *member, next uint64, now hlc.Timestamp) (index uint64, err error) {
+// checkRecord validates a record from m and returns its slot index, which must be at least next.
+// Its stamp must be later than m's previous stamp and frontier (M8).
+func (g *Group) checkRecord(
+	r record.Record, groupRank int, m *member, next uint64, now hlc.Timestamp,
+) (index uint64, err error) {
 	n, pos, t := uint64(len(g.members)), r.Position(), r.Timestamp()
 	index = pos / n
 	switch {
-	case pos%n != uint64(place) || index < next || index > sst.MaxSlots:
-		return 0, errs.New(errs.Corrupt, "ring at byte %d: position %d, want one of place %d of %d from slot %d on",
-			m.parsed, pos, place, n, next)
+	case pos%n != uint64(groupRank) || index < next || index > sst.MaxSlots:
+		return 0, errs.New(errs.Corrupt, "ring at byte %d: position %d, want group rank %d of %d and slot >= %d",
+			m.parsed, pos, groupRank, n, next)
 	case t <= m.stamp || t <= m.frontier:
-		return 0, errs.New(errs.Corrupt, "ring at byte %d: stamp %v after stamp %v and frontier %v (M8)",
+		return 0, errs.New(errs.Corrupt, "ring at byte %d: stamp %v is not after stamp %v and frontier %v (M8)",
 			m.parsed, t, m.stamp, m.frontier)
 	case g.cfg.Subgroups > 0 && int(r.Subgroup()) >= g.cfg.Subgroups:
-		return 0, errs.New(errs.Corrupt, "ring at byte %d: a message for subgroup %d of %d", m.parsed, r.Subgroup(), g.cfg.Subgroups)
+		return 0, errs.New(errs.Corrupt, "ring at byte %d: invalid subgroup %d of %d",
+			m.parsed, r.Subgroup(), g.cfg.Subgroups)
 	case t > now+g.cfg.MaxAhead:
 		return 0, errs.New(errs.Corrupt, "ring at byte %d: stamp %v is too far ahead of %v", m.parsed, t, now)
 	}
 	return index, nil
 }
 
-// Published calls fn with each own message that the last Step gave a slot, before its writes make it known. It is to be
-// called before Logged.
+// Published calls fn for each local message that the last Step published. Peers do not see these
+// messages until the caller executes WritesFor. It must be called before Logged.
 func (g *Group) Published(fn func(r record.Record)) {
-	own := &g.members[g.place]
-	for j := own.arrived; j < own.q.whole; j++ {
+	own := &g.members[g.self]
+	for j := own.arrived; j < own.q.complete; j++ {
 		fn(own.record(own.q.at(j)))
 	}
 }
 
-// Arrived calls fn with each message of other members that the last Step counted as received, and
-// so acknowledges with the next push of the row. It is to be called before Logged.
+// Arrived calls fn for each peer message that the last Step received, and that the next push will
+// acknowledge. It must be called before Logged.
 func (g *Group) Arrived(fn func(sender ids.Rank, r record.Record)) {
 	for i := range g.members {
-		if m := &g.members[i]; i != g.place {
-			for j := m.arrived; j < m.q.whole; j++ {
+		if m := &g.members[i]; i != g.self {
+			for j := m.arrived; j < m.q.complete; j++ {
 				fn(m.rank, m.record(m.q.at(j)))
 			}
 		}

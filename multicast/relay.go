@@ -7,23 +7,25 @@ import (
 	"dfs/sst"
 )
 
-// Relay says how the data of large messages gets to the members that keep it.
+// Relay selects how the data of large messages reaches the replicas.
 type Relay string
 
-// The ways of large messages.
+// Relay modes.
 const (
-	RelayAuto Relay = "auto" // the way that was faster lately, see pace
-	RelayOn   Relay = "on"   // each of them gets a share from the sender and passes it on to the others
-	RelayOff  Relay = "off"  // the sender writes all of it at each of them
+	RelayAuto Relay = "auto" // use the mode that recently measured faster
+	RelayOn   Relay = "on"   // each replica gets one share and forwards it to the others
+	RelayOff  Relay = "off"  // the sender writes all data to every replica
 )
 
-// Share is the part of a relayed message's data that its sender writes at one member, and this one at the others.
+// Share is the part of a relayed message's data that the sender writes to Member, and that Member
+// forwards to the other replicas.
 type Share struct {
 	Member   ids.Rank
-	Off, End int // in the data, both on bounds of blocks, or at the end
+	Off, End int // byte range of the data; block-aligned except at the end of the data
 }
 
-// span returns where the share lies in the record. The last one takes the filler behind the data along.
+// span returns the share's byte range within r. The last share includes the record's trailing
+// padding.
 func (s Share) span(r record.Record) (off, end int) {
 	if s.End == r.DataLen() {
 		return r.DataOffset() + s.Off, r.Size()
@@ -31,12 +33,13 @@ func (s Share) span(r record.Record) (off, end int) {
 	return r.DataOffset() + s.Off, r.DataOffset() + s.End
 }
 
-// Route appends to dst who passes what of a relayed message on: the data is cut into one share for each member that keeps
-// it, but for the sender. Sender, relays and receivers all ask here, so they agree. Of little data some get no share.
+// Route splits dataLen bytes evenly among the replicas of sub other than sender, and appends the
+// shares to dst. If there are fewer blocks than replicas, some replicas get no share. The result is
+// the same on every member.
 func (g *Group) Route(dst []Share, sender ids.Rank, sub ids.Subgroup, dataLen int) []Share {
 	n, k, blocks := g.receivers(sender, sub), 0, (dataLen+record.BlockSize-1)/record.BlockSize
 	for i := range g.members {
-		if r := g.members[i].rank; r != sender && g.keeps(r, sub) {
+		if r := g.members[i].rank; r != sender && g.isReplica(r, sub) {
 			off, end := blocks*k/n*record.BlockSize, min(blocks*(k+1)/n*record.BlockSize, dataLen)
 			if off < end {
 				dst = append(dst, Share{Member: r, Off: off, End: end})
@@ -47,85 +50,93 @@ func (g *Group) Route(dst []Share, sender ids.Rank, sub ids.Subgroup, dataLen in
 	return dst
 }
 
-// receivers counts the members that get data of a subgroup from sender.
+// receivers returns the number of replicas of sub other than sender.
 func (g *Group) receivers(sender ids.Rank, sub ids.Subgroup) (n int) {
 	for i := range g.members {
-		if r := g.members[i].rank; r != sender && g.keeps(r, sub) {
+		if r := g.members[i].rank; r != sender && g.isReplica(r, sub) {
 			n++
 		}
 	}
 	return n
 }
 
-func (g *Group) keeps(r ids.Rank, sub ids.Subgroup) bool {
+func (g *Group) isReplica(r ids.Rank, sub ids.Subgroup) bool {
 	return g.cfg.Keeps == nil || g.cfg.Keeps(r, sub)
 }
 
-// relays decides how an own message goes that is published now in a slot.
-func (g *Group) relays(r record.Record, slot uint64) bool {
-	own := &g.members[g.place]
+// shouldRelay reports whether to relay the local message r, which is being published in slot.
+func (g *Group) shouldRelay(r record.Record, slot uint64) bool {
+	own := &g.members[g.self]
 	if r.DataLen() < g.cfg.RelayFrom || g.cfg.Relay == RelayOff || g.receivers(own.rank, r.Subgroup()) < 2 {
 		return false
 	}
-	return g.cfg.Relay == RelayOn || g.pace.choose(own.stamp, slot, r.DataLen())
+	return g.cfg.Relay == RelayOn || g.selector.choose(own.stamp, slot, r.DataLen())
 }
 
-// pass is a share that this member writes on into the ring that it came in, at the others that keep the data.
-type pass struct {
-	place    int    // whose ring
-	index    uint64 // the slot of the message
-	off, end int    // in the ring
+// forward is a share that this member must write to the other replicas' mirrors of the sender's
+// ring.
+type forward struct {
+	sender   int    // group rank of the message's sender
+	index    uint64 // slot index of the message
+	off, end int    // byte range in the ring
 	sub      ids.Subgroup
 }
 
-// pass finds this member's share of a message whose head was taken. It reports whether others have shares for this member.
-func (g *Group) pass(place int, m *member, r record.Record, index uint64) (waits bool, err error) {
-	self, sub := g.members[g.place].rank, r.Subgroup()
-	if !g.keeps(self, sub) {
+// forwardShare verifies this member's share of the relayed record r and queues it for forwarding.
+// It reports whether this member must wait for other shares.
+func (g *Group) forwardShare(groupRank int, m *member, r record.Record, index uint64) (needsShares bool, err error) {
+	self, sub := g.members[g.self].rank, r.Subgroup()
+	if !g.isReplica(self, sub) {
 		return false, nil
 	}
 	g.route = g.Route(g.route[:0], m.rank, sub, r.DataLen())
 	for _, s := range g.route {
 		if s.Member != self {
-			waits = true
+			needsShares = true
 			continue
 		}
 		if !r.VerifyPart(s.Off, r.Data()[s.Off:s.End]) {
-			return false, errs.New(errs.Corrupt, "ring at byte %d: the data from %d to %d fails its checksums", m.parsed, s.Off, s.End)
+			return false, errs.New(errs.Corrupt, "ring at byte %d: checksum mismatch in data range [%d, %d)",
+				m.parsed, s.Off, s.End)
 		}
 		off, end := s.span(r)
 		at := int(m.parsed) & (len(m.ring) - 1)
-		g.passes = append(g.passes, pass{place: place, index: index, off: at + off, end: at + end, sub: sub})
+		g.forwards = append(g.forwards, forward{
+			sender: groupRank, index: index, off: at + off, end: at + end, sub: sub,
+		})
 	}
-	return waits, nil
+	return needsShares, nil
 }
 
-// vouch counts in Passed what this step passes on, once nothing can stop that from going out before the row.
-func (g *Group) vouch() {
-	for _, p := range g.passes {
-		g.table.SetQuiet(g.col.passed[p.place], p.index+1)
+// announceForwards updates the Forwarded columns for this step's shares. It must run only after the
+// step can no longer fail, so that the shares are certain to precede the row.
+func (g *Group) announceForwards() {
+	for _, p := range g.forwards {
+		g.table.SetQuiet(g.col.forwarded[p.sender], p.index+1)
 		for i := range g.members {
-			if i != g.place && i != p.place && g.keeps(g.members[i].rank, p.sub) {
+			if i != g.self && i != p.sender && g.isReplica(g.members[i].rank, p.sub) {
 				g.table.TouchFor(g.members[i].rank)
 			}
 		}
 	}
 }
 
-// whole reports whether all shares of a message are here. Each is vouched for by the row of the member that passed it on, for
-// it came over the same link; no other counter says anything about it. What was passed on must be what the sender summed (M13).
-func (g *Group) whole(s *sst.Snapshot, place int, m *member, e *entry) (bool, error) {
-	r, self := m.record(e), g.members[g.place].rank
+// hasAllShares reports whether every share of a relayed message has arrived. Only a relay's own
+// Forwarded column confirms its share, because both use the same link. A share that fails the
+// sender's checksums yields a *MemberError for its relay (M13).
+func (g *Group) hasAllShares(s *sst.Snapshot, groupRank int, m *member, e *entry) (bool, error) {
+	r, self := m.record(e), g.members[g.self].rank
 	g.route = g.Route(g.route[:0], m.rank, r.Subgroup(), r.DataLen())
 	for _, sh := range g.route {
-		if sh.Member != self && s.Get(sh.Member, g.col.passed[place]) <= e.index {
+		if sh.Member != self && s.Get(sh.Member, g.col.forwarded[groupRank]) <= e.index {
 			return false, nil
 		}
 	}
 	for _, sh := range g.route {
 		if sh.Member != self && !r.VerifyPart(sh.Off, r.Data()[sh.Off:sh.End]) {
 			return false, &MemberError{Rank: sh.Member, Err: errs.New(errs.Corrupt,
-				"what it passed on of slot %d of member %d, the data from %d to %d, fails its checksums", e.index, m.rank, sh.Off, sh.End)}
+				"forwarded slot %d of member %d: checksum mismatch in data range [%d, %d)",
+				e.index, m.rank, sh.Off, sh.End)}
 		}
 	}
 	return true, nil

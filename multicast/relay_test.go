@@ -12,34 +12,35 @@ import (
 	"dfs/record"
 )
 
-// relayWorld is a view of n members that relay all data.
-func relayWorld(t *testing.T, n, ring int) *world {
-	w := newWorld(t, rand.New(rand.NewPCG(1, uint64(n))), n, ring)
+// newRelayCluster returns a group of n members that relays all data.
+func newRelayCluster(t *testing.T, n, ring int) *cluster {
+	w := newCluster(t, rand.New(rand.NewPCG(1, uint64(n))), n, ring)
 	w.limits = Config{Relay: RelayOn, RelayFrom: 1}
 	w.install()
 	return w
 }
 
-// The shares of a route lie side by side, as even as blocks allow, and cover the data, for every sender, size and number of
-// those who keep it.
+// For every sender, size and replica count, the shares are contiguous, cover the data, and are as
+// equal as block alignment allows.
 func TestRoute(t *testing.T) {
 	for n := 2; n <= 16; n++ {
-		for few := 0; few <= n; few++ {
-			w := newWorld(t, nil, n, 1<<12)
-			w.few = few
+		for replicas := 0; replicas <= n; replicas++ {
+			w := newCluster(t, nil, n, 1<<12)
+			w.replicas = replicas
 			w.install()
-			for sender := range w.actors {
+			for sender := range w.nodes {
 				for _, size := range []int{1, 4095, 4096, 4097, 60_000, 1<<20 + 1} {
-					route := w.actors[0].g.Route(nil, ids.Rank(sender), 1, size)
+					route := w.nodes[0].g.Route(nil, ids.Rank(sender), 1, size)
 					end, least, most := 0, size, 0
 					for i, s := range route {
-						if s.Off != end || s.Member == ids.Rank(sender) || i > 0 && s.Member <= route[i-1].Member || !w.actors[0].g.keeps(s.Member, 1) {
-							t.Fatalf("%d of %d members, sender %d, %d bytes: %v", few, n, sender, size, route)
+						if s.Off != end || s.Member == ids.Rank(sender) ||
+							i > 0 && s.Member <= route[i-1].Member || !w.nodes[0].g.isReplica(s.Member, 1) {
+							t.Fatalf("%d of %d members, sender %d, %d bytes: %v", replicas, n, sender, size, route)
 						}
 						end, least, most = s.End, min(least, s.End-s.Off), max(most, s.End-s.Off)
 					}
 					if len(route) > 0 && (end != size || most-least > 2*record.BlockSize) {
-						t.Fatalf("%d of %d members, sender %d, %d bytes: %v", few, n, sender, size, route)
+						t.Fatalf("%d of %d members, sender %d, %d bytes: %v", replicas, n, sender, size, route)
 					}
 				}
 			}
@@ -47,29 +48,29 @@ func TestRoute(t *testing.T) {
 	}
 }
 
-// What a sender writes is its data once, whatever the size of the group, and each member is written each byte once.
+// In a group of any size, the sender writes the data once and each peer receives each byte once.
 func TestRelayedOnce(t *testing.T) {
 	for n := 3; n <= 16; n++ {
 		for _, size := range []int{1, 4097, 60_001} {
-			w := relayWorld(t, n, 1<<18)
+			w := newRelayCluster(t, n, 1<<18)
 			sent, got := make([]int, n), make([]int, n)
-			if !w.reserve(w.actors[0], 10, size) {
-				t.Fatal("no room")
+			if !w.reserve(w.nodes[0], 10, size) {
+				t.Fatal("ring is full")
 			}
-			w.commit(w.actors[0], 0)
+			w.commit(w.nodes[0], 0)
 			for range 4 {
-				for _, a := range w.actors {
+				for _, a := range w.nodes {
 					w.step(a, false)
-					for _, b := range w.actors {
+					for _, b := range w.nodes {
 						a.g.WritesFor(b.rank, func(_ ids.Rank, r Range) {
 							if a != b {
-								sent[a.place] += r.Len
-								got[b.place] += r.Len
+								sent[a.groupRank] += r.Len
+								got[b.groupRank] += r.Len
 							}
 						})
 					}
 				}
-				w.carryAll()
+				w.transmitAll()
 			}
 			head := record.Size(10, size) - (size+63)&^63
 			if want := (size+63)&^63 + (n-1)*head; sent[0] != want {
@@ -77,10 +78,11 @@ func TestRelayedOnce(t *testing.T) {
 			}
 			for i := 1; i < n; i++ {
 				if got[i] != record.Size(10, size) {
-					t.Errorf("%d members, %d bytes: member %d was written %d of %d", n, size, i, got[i], record.Size(10, size))
+					t.Errorf("%d members, %d bytes: member %d received %d bytes, want %d",
+						n, size, i, got[i], record.Size(10, size))
 				}
 			}
-			w.settle()
+			w.quiesce()
 			if len(w.order) != 1 {
 				t.Errorf("%d members, %d bytes: not delivered", n, size)
 			}
@@ -88,52 +90,52 @@ func TestRelayedOnce(t *testing.T) {
 	}
 }
 
-// M13, M12: a relay dies with its share passed on to some, to nobody, or in part. Who has the whole message counts it, no
-// survivor delivers half of one, and the sender sends it again if nobody could deliver it.
+// M12, M13: a relay fails after forwarding its share to no member, to some, or in part. No survivor
+// delivers an incomplete message, and the message is either delivered or resent.
 func TestRelayDies(t *testing.T) {
 	for n := 3; n <= 16; n++ {
 		for _, carried := range []int{0, 2, n} {
-			w := relayWorld(t, n, 1<<16)
-			sender, relay := w.actors[0], w.actors[1]
+			w := newRelayCluster(t, n, 1<<16)
+			sender, relay := w.nodes[0], w.nodes[1]
 			w.reserve(sender, 10, 16_001)
 			w.commit(sender, 0)
 			w.step(sender, false)
-			w.carryAll()
-			for _, a := range w.actors[1:] {
+			w.transmitAll()
+			for _, a := range w.nodes[1:] {
 				w.step(a, false)
 			}
-			for to := range w.actors {
-				for w.carry(relay, to, 1+w.rng.IntN(5000)) && (to < carried || w.rng.IntN(3) > 0) {
+			for to := range w.nodes {
+				for w.transmit(relay, to, 1+w.rng.IntN(5000)) && (to < carried || w.rng.IntN(3) > 0) {
 				}
 			}
 			relay.dead, relay.links = true, nil
-			for range w.actors {
+			for range w.nodes {
 				relay.links = append(relay.links, &link{})
 			}
 			for range 3 {
-				w.carryAll()
-				for _, a := range w.actors {
+				w.transmitAll()
+				for _, a := range w.nodes {
 					if !a.dead {
 						w.step(a, false)
 					}
 				}
 			}
-			survivors := slices.DeleteFunc(slices.Clone(w.actors), func(a *actor) bool { return a.dead })
+			survivors := slices.DeleteFunc(slices.Clone(w.nodes), func(a *testNode) bool { return a.dead })
 			for _, a := range survivors {
 				a.g.Wedge()
 				a.table.Set(a.table.Layout().Wedged(), 1)
 				w.push(a, true)
 			}
-			w.carryAll()
+			w.transmitAll()
 			unsent := map[int][]record.Record{}
 			w.trim(survivors, unsent)
 			if len(w.order)+len(unsent[0]) != 1 {
-				t.Fatalf("%d members: delivered %d, to be sent again %d", n, len(w.order), len(unsent[0]))
+				t.Fatalf("%d members: %d delivered and %d unsent, want 1 in total", n, len(w.order), len(unsent[0]))
 			}
-			w.actors = survivors
+			w.nodes = survivors
 			w.install()
-			w.again(sender, unsent[0])
-			w.settle()
+			w.resend(sender, unsent[0])
+			w.quiesce()
 			if w.last[0] != 1 {
 				t.Fatalf("%d members: the message is lost", n)
 			}
@@ -141,33 +143,33 @@ func TestRelayDies(t *testing.T) {
 	}
 }
 
-// M13: a counter does not make bytes right. Who passed on what the sender did not sum is named, and so is the sender if its
-// own share is wrong.
-func TestWrongShare(t *testing.T) {
+// M13: shares are verified against the checksums. The error names the member that wrote the corrupt
+// share, whether relay or sender.
+func TestCorruptShare(t *testing.T) {
 	for _, c := range []struct {
 		what  string
-		at    int // which share, of three
+		at    int // index of the corrupt share
 		blame ids.Rank
 	}{
 		{"a relay's", 1, 2}, {"the sender's", 0, 0},
 	} {
-		w := relayWorld(t, 4, 1<<18)
-		sender, victim := w.actors[0], w.actors[1]
+		w := newRelayCluster(t, 4, 1<<18)
+		sender, victim := w.nodes[0], w.nodes[1]
 		w.reserve(sender, 10, 30_000)
 		w.commit(sender, 0)
 		w.step(sender, false)
-		w.carryAll()
+		w.transmitAll()
 		shares := sender.g.Route(nil, 0, 1, 30_000)
 		r := record.Record(sender.rings[0][:record.Size(10, 30_000)])
-		spoil := func() { victim.rings[0][r.DataOffset()+shares[c.at].Off+5]++ }
+		corrupt := func() { victim.rings[0][r.DataOffset()+shares[c.at].Off+5]++ }
 		if c.at == 0 {
-			spoil()
+			corrupt()
 		} else {
-			for _, a := range w.actors[1:] {
+			for _, a := range w.nodes[1:] {
 				w.step(a, false)
 			}
-			w.carryAll()
-			spoil()
+			w.transmitAll()
+			corrupt()
 		}
 		if err := victim.table.Snapshot(victim.snap); err != nil {
 			t.Fatal(err)
@@ -175,25 +177,26 @@ func TestWrongShare(t *testing.T) {
 		_, err := victim.g.Step(victim.snap, w.now)
 		var m *MemberError
 		if !errors.As(err, &m) || m.Rank != c.blame || errs.KindOf(err) != errs.Corrupt {
-			t.Errorf("%s share is wrong: %v", c.what, err)
+			t.Errorf("%s share is corrupt: got %v", c.what, err)
 		}
-		victim.g.WritesFor(2, func(ids.Rank, Range) { t.Errorf("%s share is wrong, and something is passed on", c.what) })
+		victim.g.WritesFor(2, func(ids.Rank, Range) { t.Errorf("%s share is corrupt, but data was forwarded", c.what) })
 	}
 }
 
-// G9 of package shards: what a member is sent is all but the data that it does not keep, in as few runs as that takes.
+// G9 of package shards: a member receives all metadata but only the data that it replicates, in as
+// few ranges as possible.
 func TestWritesFor(t *testing.T) {
-	w := newWorld(t, rand.New(rand.NewPCG(1, 1)), 3, 1<<16)
-	w.few, w.subs, w.limits = 1, 2, Config{Relay: RelayOff}
+	w := newCluster(t, rand.New(rand.NewPCG(1, 1)), 3, 1<<16)
+	w.replicas, w.subs, w.limits = 1, 2, Config{Relay: RelayOff}
 	w.install()
-	a := w.actors[0]
+	a := w.nodes[0]
 	sizes := []int{0, 100, 5000, 0, 4096, 64}
 	for _, n := range sizes {
 		w.reserve(a, 20, n)
 		w.commit(a, 0)
 	}
 	w.step(a, false)
-	for _, b := range w.actors[1:] {
+	for _, b := range w.nodes[1:] {
 		ring, last := make([]byte, w.ring), -1
 		a.g.WritesFor(b.rank, func(_ ids.Rank, r Range) {
 			if r.Off <= last || r.Len <= 0 {
@@ -208,24 +211,24 @@ func TestWritesFor(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if there := r.VerifyData() == nil; n > 0 && there != w.keeps()(b.rank, r.Subgroup()) {
-				t.Errorf("data of subgroup %d is sent to member %d: %v", r.Subgroup(), b.rank, there)
+			if there := r.VerifyData() == nil; n > 0 && there != w.isReplica()(b.rank, r.Subgroup()) {
+				t.Errorf("data of subgroup %d sent to member %d = %v", r.Subgroup(), b.rank, there)
 			}
 			at += len(r)
 		}
 	}
 }
 
-// The way of large messages is the one that takes less time, and the other one is tried now and then.
-func TestPace(t *testing.T) {
+// The selector mostly uses the faster mode but keeps probing the other.
+func TestRelaySelector(t *testing.T) {
 	for _, c := range []struct {
-		direct, relayed hlc.Timestamp // nanoseconds for a message
+		direct, relayed hlc.Timestamp // nanoseconds per message
 		want            bool
 	}{
 		{2000, 1000, true}, {1000, 2000, false}, {1000, 950, false},
 	} {
-		var p pace
-		now, relayed, total := hlc.Timestamp(0), 0, 100*perTurn*perRound
+		var p relaySelector
+		now, relayed, total := hlc.Timestamp(0), 0, 100*messagesPerRun*runsPerRound
 		for i := range total {
 			took := c.direct
 			if p.choose(now, uint64(i), 1000) {
@@ -233,38 +236,40 @@ func TestPace(t *testing.T) {
 				relayed++
 			}
 			now += took
-			p.received(uint64(i+1), now)
-			now += 5000 // nothing to send: this counts for neither
+			p.onStable(uint64(i+1), now)
+			now += 5000 // idle time is not measured
 		}
-		if share := float64(relayed) / float64(total); c.want != (share > 0.9) || !c.want != (share < 0.1) || relayed == 0 || relayed == total {
-			t.Errorf("%d and %d ns: %.2f are relayed", c.direct, c.relayed, share)
+		share := float64(relayed) / float64(total)
+		if c.want != (share > 0.9) || !c.want != (share < 0.1) || relayed == 0 || relayed == total {
+			t.Errorf("direct %d ns, relayed %d ns: relayed fraction = %.2f", c.direct, c.relayed, share)
 		}
-		if len(p.flying) != 0 {
-			t.Errorf("%d messages are still on their way", len(p.flying))
+		if len(p.inFlight) != 0 {
+			t.Errorf("%d messages are still in flight", len(p.inFlight))
 		}
 	}
 }
 
-// M8: a message of which a share is missing holds up time, whatever its sender has promised since.
-func TestHalfMessageHoldsUpTime(t *testing.T) {
-	w := relayWorld(t, 4, 1<<16)
-	sender, waits, relay := w.actors[0], w.actors[1], w.actors[2]
+// M8: a message with a missing share holds back the time frontier, regardless of its sender's later
+// promises.
+func TestIncompleteMessageBlocksFrontier(t *testing.T) {
+	w := newRelayCluster(t, 4, 1<<16)
+	sender, needsShares, relay := w.nodes[0], w.nodes[1], w.nodes[2]
 	w.reserve(sender, 10, 12_000)
 	w.commit(sender, 0)
 	w.step(sender, false)
-	w.carryAll()
+	w.transmitAll()
 	w.now += 1000
-	for _, a := range w.actors {
+	for _, a := range w.nodes {
 		if a != relay {
 			w.step(a, false)
 		}
 		a.g.PromiseFrontier(w.now)
 		w.push(a, true)
 	}
-	w.carryAll()
-	w.step(waits, false)
-	if f, stamp := w.askFrontier(waits), record.Record(sender.rings[0]).Timestamp(); f >= stamp {
-		t.Fatalf("M8: the time frontier is %d, a message of %d is on its way", f, stamp)
+	w.transmitAll()
+	w.step(needsShares, false)
+	if f, stamp := w.checkFrontier(needsShares), record.Record(sender.rings[0]).Timestamp(); f >= stamp {
+		t.Fatalf("M8: time frontier is %d, but a message stamped %d is incomplete", f, stamp)
 	}
-	w.settle()
+	w.quiesce()
 }

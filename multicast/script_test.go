@@ -17,52 +17,68 @@ import (
 	"dfs/sst"
 )
 
-// TestScripts plays the scripts in testdata. Nodes are A, B, C, ... ; the verbs:
+// TestScripts runs the data-driven scripts in testdata. Nodes are named A, B, C and so on. The
+// commands are:
 //
-//	cluster n=3 [ring=4096] [inflight=N] [batch=BYTES] [relay=BYTES]   starts a view; data from so many bytes on is relayed
-//	send A TEXT... [data=BYTES]    commits messages, as far as there is room
-//	reserve A TEXT [op=BYTES] / commit A TEXT
-//	turn [A...] [nolog]            one turn of their loops, in the given order
-//	log A                          what was delivered is logged and applied
-//	carry [A-B...] [words=N]       brings what is under way, or only its next N words or bytes
-//	rows                           the table, each row as its owner has it
-//	time now=T, promise A, want A t=T, frontier
-//	persist A seq=N, wantpersisted A seq=N, persisted
-//	wantdelivered A    as a reader who waits for all that was received
-//	wedge A..., trim A 1 1 0, unsent A, received A
+//	cluster n=N [ring=BYTES] [inflight=N] [batch=BYTES] [messages=N] [relay=BYTES]
+//	                              start a view; relay is the minimum data size to relay
+//	send A TEXT... [data=BYTES]   commit messages until the ring is full
+//	reserve A TEXT [op=BYTES]     build a message without committing it
+//	commit A TEXT                 commit a reserved message
+//	step [A...] [nolog]           run one event loop iteration on each node, in order
+//	log A                         mark A's deliveries as logged
+//	transmit [A-B...] [words=N]   drain links, or transfer only N words or bytes
+//	rows                          print each node's own row
+//	time now=T                    set the physical clock
+//	promise A                     call PromiseFrontier
+//	want A t=T                    call WantFrontier
+//	frontier                      print each node's TimeFrontier
+//	persist A seq=N               call SetPersisted
+//	wantpersisted A seq=N         call WantPersisted
+//	willwantpersisted A seq=N     call WillWantPersisted
+//	persisted                     print each node's PersistedByAll and NeedsSync
+//	wantdelivered A               call WantDelivered for all received messages
+//	wedge A...                    wedge the nodes and push their rows
+//	trim A N...                   call Trim
+//	unsent A                      print Unsent
+//	received A                    print ReceivedVector
 func TestScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata/scripts", func(t *testing.T, path string) {
-		var p *play
+		var p *scriptRunner
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			if d.Cmd == "cluster" {
-				p = newPlay(t, d)
+				p = newScriptRunner(t, d)
 				return ""
 			}
 			p.t, p.out = t, strings.Builder{}
-			p.act(d)
+			p.exec(d)
 			return p.out.String()
 		})
 	})
 }
 
-// play is a world that prints what happens instead of judging it.
-type play struct {
-	*world
-	pushed   map[int][]uint64 // the row that a node pushed last
+// scriptRunner drives a cluster and prints its events instead of checking them.
+type scriptRunner struct {
+	*cluster
+	pushed   map[int][]uint64 // last row pushed by each node
 	out      strings.Builder
 	reserved map[string]Reservation
 }
 
-func newPlay(t *testing.T, d *datadriven.TestData) *play {
+func newScriptRunner(t *testing.T, d *datadriven.TestData) *scriptRunner {
 	n, ring := 3, 4096
 	d.ScanArgs(t, "n", &n)
 	d.MaybeScanArgs(t, "ring", &ring)
-	p := &play{world: newWorld(t, rand.New(rand.NewPCG(1, 1)), n, ring), reserved: map[string]Reservation{}, pushed: map[int][]uint64{}}
+	p := &scriptRunner{
+		cluster:  newCluster(t, rand.New(rand.NewPCG(1, 1)), n, ring),
+		reserved: map[string]Reservation{}, pushed: map[int][]uint64{},
+	}
 	d.MaybeScanArgs(t, "inflight", &p.limits.MaxInFlight)
 	d.MaybeScanArgs(t, "batch", &p.limits.MaxBatchBytes)
 	d.MaybeScanArgs(t, "messages", &p.limits.MaxBatch)
 	p.limits.Relay = RelayOff
-	if d.MaybeScanArgs(t, "relay", &p.limits.RelayFrom); p.limits.RelayFrom > 0 {
+	d.MaybeScanArgs(t, "relay", &p.limits.RelayFrom)
+	if p.limits.RelayFrom > 0 {
 		p.limits.Relay = RelayOn
 	}
 	p.now = 1000
@@ -72,11 +88,11 @@ func newPlay(t *testing.T, d *datadriven.TestData) *play {
 
 func name(i int) string { return string(rune('A' + i)) }
 
-func (p *play) printf(format string, args ...any) { fmt.Fprintf(&p.out, format+"\n", args...) }
+func (p *scriptRunner) printf(format string, args ...any) { fmt.Fprintf(&p.out, format+"\n", args...) }
 
-func (p *play) actor(s string) *actor { return p.actors[s[0]-'A'] }
+func (p *scriptRunner) node(s string) *testNode { return p.nodes[s[0]-'A'] }
 
-func (p *play) act(d *datadriven.TestData) {
+func (p *scriptRunner) exec(d *datadriven.TestData) {
 	var words []string // arguments without a value
 	for _, a := range d.CmdArgs {
 		if len(a.Vals) == 0 {
@@ -90,74 +106,74 @@ func (p *play) act(d *datadriven.TestData) {
 	}
 	switch d.Cmd {
 	case "send":
-		p.sendAll(p.actor(words[0]), words[1:], number("data"))
+		p.sendAll(p.node(words[0]), words[1:], number("data"))
 	case "reserve":
-		p.reserveOne(p.actor(words[0]), words[1], number("op"))
+		p.reserveOne(p.node(words[0]), words[1], number("op"))
 	case "commit":
-		p.actor(words[0]).g.Outbox().Commit(p.reserved[words[1]])
-	case "turn":
-		p.turns(words)
+		p.node(words[0]).g.Outbox().Commit(p.reserved[words[1]])
+	case "step":
+		p.stepNodes(words)
 	case "log":
-		p.log(p.actor(words[0]))
-	case "carry":
-		p.carryScript(words, number("words"))
+		p.log(p.node(words[0]))
+	case "transmit":
+		p.transmitLinks(words, number("words"))
 	case "rows":
-		p.rows()
+		p.printRows()
 	case "received":
-		p.printf("%v", p.actor(words[0]).g.ReceivedVector(nil))
+		p.printf("%v", p.node(words[0]).g.ReceivedVector(nil))
 	default:
-		p.actMore(d.Cmd, words, number)
+		p.execControl(d.Cmd, words, number)
 	}
 }
 
-func (p *play) actMore(cmd string, words []string, number func(string) int) {
+func (p *scriptRunner) execControl(cmd string, words []string, number func(string) int) {
 	switch cmd {
 	case "time":
 		p.now = hlc.Timestamp(number("now"))
 	case "promise":
-		p.actor(words[0]).g.PromiseFrontier(p.now)
+		p.node(words[0]).g.PromiseFrontier(p.now)
 	case "want":
-		p.actor(words[0]).g.WantFrontier(hlc.Timestamp(number("t")))
+		p.node(words[0]).g.WantFrontier(hlc.Timestamp(number("t")))
 	case "frontier":
-		for _, a := range p.actors {
+		for _, a := range p.nodes {
 			p.printf("%s: everything up to %d is applied", name(a.id), a.g.TimeFrontier())
 		}
 	case "persist":
-		p.actor(words[0]).g.SetPersisted(Seq(number("seq")))
+		p.node(words[0]).g.SetPersisted(Seq(number("seq")))
 	case "wantdelivered":
-		g := p.actor(words[0]).g
+		g := p.node(words[0]).g
 		g.WantDelivered(g.Acknowledged())
 	case "wantpersisted":
-		p.actor(words[0]).g.WantPersisted(Seq(number("seq")))
+		p.node(words[0]).g.WantPersisted(Seq(number("seq")))
 	case "willwantpersisted":
-		p.actor(words[0]).g.WillWantPersisted(Seq(number("seq")))
+		p.node(words[0]).g.WillWantPersisted(Seq(number("seq")))
 	case "persisted":
-		for _, a := range p.actors {
+		for _, a := range p.nodes {
 			p.printf("%s: persisted by all up to #%d, sync now: %v", name(a.id), a.g.PersistedByAll(), a.g.SyncNow())
 		}
 	case "wedge":
 		for _, w := range words {
-			a := p.actor(w)
+			a := p.node(w)
 			a.g.Wedge()
 			a.table.Set(a.table.Layout().Wedged(), 1)
 			p.push(a, true)
 		}
 	case "trim":
-		p.trimOne(p.actor(words[0]), words[1:])
+		p.trimOne(p.node(words[0]), words[1:])
 	case "unsent":
-		for _, r := range p.actor(words[0]).g.Unsent() {
+		for _, r := range p.node(words[0]).g.Unsent() {
 			p.printf("%s", r.Op())
 		}
 	default:
-		p.t.Fatalf("unknown verb %q", cmd)
+		p.t.Fatalf("unknown command %q", cmd)
 	}
 }
 
-func (p *play) sendAll(a *actor, texts []string, dataLen int) {
+func (p *scriptRunner) sendAll(a *testNode, texts []string, dataLen int) {
 	for _, s := range texts {
 		r, ok := a.g.Outbox().Reserve(len(s), dataLen)
 		if !ok {
-			p.printf("%s: no room for %s", name(a.id), s)
+			p.printf("%s: no ring space for %s", name(a.id), s)
 			return
 		}
 		record.Build(r.Buf, record.Header{Kind: record.Op}, []byte(s), make([]byte, dataLen))
@@ -165,39 +181,39 @@ func (p *play) sendAll(a *actor, texts []string, dataLen int) {
 	}
 }
 
-func (p *play) reserveOne(a *actor, s string, opLen int) {
+func (p *scriptRunner) reserveOne(a *testNode, s string, opLen int) {
 	op := append([]byte(s), make([]byte, max(0, opLen-len(s)))...)
 	r, ok := a.g.Outbox().Reserve(len(op), 0)
 	if !ok {
-		p.printf("%s: no room for %s", name(a.id), s)
+		p.printf("%s: no ring space for %s", name(a.id), s)
 		return
 	}
 	record.Build(r.Buf, record.Header{Kind: record.Op}, op)
 	p.reserved[s] = r
 }
 
-func (p *play) turns(words []string) {
-	var who []*actor
+func (p *scriptRunner) stepNodes(words []string) {
+	var nodes []*testNode
 	nolog := false
 	for _, w := range words {
 		if w == "nolog" {
 			nolog = true
 		} else {
-			who = append(who, p.actor(w))
+			nodes = append(nodes, p.node(w))
 		}
 	}
-	if who == nil {
-		who = p.actors
+	if nodes == nil {
+		nodes = p.nodes
 	}
-	for _, a := range who {
-		p.turn(a, nolog)
+	for _, a := range nodes {
+		p.stepNode(a, nolog)
 	}
 }
 
-// turn is one turn of a's loop, told.
-func (p *play) turn(a *actor, nolog bool) {
+// stepNode runs one iteration of a's event loop and prints its effects.
+func (p *scriptRunner) stepNode(a *testNode, nolog bool) {
 	if a.g.Collect() {
-		p.printf("%s: there is room again", name(a.id))
+		p.printf("%s: ring space released", name(a.id))
 	}
 	if err := a.table.Snapshot(a.snap); err != nil {
 		p.t.Fatal(err)
@@ -209,7 +225,7 @@ func (p *play) turn(a *actor, nolog bool) {
 	a.g.Arrived(func(sender ids.Rank, r record.Record) {
 		p.printf("%s: receives %q from %s", name(a.id), short(r.Op()), name(int(sender)))
 	})
-	p.writes(a)
+	p.printWrites(a)
 	if a.table.Dirty() {
 		p.printf("%s: pushes %s", name(a.id), p.changes(a))
 	}
@@ -217,23 +233,27 @@ func (p *play) turn(a *actor, nolog bool) {
 	p.push(a, false)
 	p.deliveries(a, e.Deliveries)
 	if e.More {
-		p.printf("%s: there is more to do", name(a.id))
+		p.printf("%s: needs another step", name(a.id))
 	}
 	if !nolog {
 		p.log(a)
 	}
 }
 
-// writes tells what a writes at the others, once if it is the same for all.
-func (p *play) writes(a *actor) {
+// printWrites prints a's ring writes to each peer, or just once if they are the same for all.
+func (p *scriptRunner) printWrites(a *testNode) {
 	var all []string
-	for _, b := range p.actors {
+	for _, b := range p.nodes {
 		if a == b {
 			continue
 		}
 		text := ""
 		a.g.WritesFor(b.rank, func(ring ids.Rank, w Range) {
-			text += fmt.Sprintf("%s: writes %d bytes of %s at %d", name(a.id), w.Len, map[bool]string{true: "its ring", false: name(int(ring)) + "'s ring"}[ring == a.rank], w.Off) + "%s\n"
+			owner := "its ring"
+			if ring != a.rank {
+				owner = name(int(ring)) + "'s ring"
+			}
+			text += fmt.Sprintf("%s: writes %d bytes of %s at %d", name(a.id), w.Len, owner, w.Off) + "%s\n"
 		})
 		all = append(all, text)
 	}
@@ -241,29 +261,30 @@ func (p *play) writes(a *actor) {
 		p.out.WriteString(strings.ReplaceAll(all[0], "%s", ""))
 		return
 	}
-	for i, b := range slices.DeleteFunc(slices.Clone(p.actors), func(b *actor) bool { return b == a }) {
+	for i, b := range slices.DeleteFunc(slices.Clone(p.nodes), func(b *testNode) bool { return b == a }) {
 		p.out.WriteString(strings.ReplaceAll(all[i], "%s", " to "+name(b.id)))
 	}
 }
 
 func short(op []byte) []byte { return op[:min(len(op), 8)] }
 
-func (p *play) deliveries(a *actor, all []Delivery) {
+func (p *scriptRunner) deliveries(a *testNode, all []Delivery) {
 	for _, d := range all {
-		p.printf("%s: delivers #%d %q from %s, slot %d, time %d", name(a.id), d.Seq, short(d.Record.Op()), name(int(d.Sender)), d.Record.Position(), d.Timestamp)
+		p.printf("%s: delivers #%d %q from %s, slot %d, time %d",
+			name(a.id), d.Seq, short(d.Record.Op()), name(int(d.Sender)), d.Record.Position(), d.Timestamp)
 	}
 	a.unlogged = append(a.unlogged, all...)
 }
 
-func (p *play) log(a *actor) {
+func (p *scriptRunner) log(a *testNode) {
 	if n := len(a.unlogged); n > 0 {
 		a.g.Logged(a.unlogged[n-1].Seq)
 		a.unlogged = nil
 	}
 }
 
-// changes names the words of a's row that differ from those pushed before.
-func (p *play) changes(a *actor) string {
+// changes formats the columns of a's row that changed since its last push.
+func (p *scriptRunner) changes(a *testNode) string {
 	var all []string
 	before := p.pushed[a.id]
 	if before == nil {
@@ -283,20 +304,26 @@ type namedColumn struct {
 	at   sst.Column
 }
 
-func (p *play) columns(l sst.Layout) []namedColumn {
+func (p *scriptRunner) columns(l sst.Layout) []namedColumn {
 	all := []namedColumn{{"tail", l.Tail(1)}, {"sent", l.Sent(1)}}
-	for i := range p.actors {
+	for i := range p.nodes {
 		all = append(all, namedColumn{"received " + name(i), l.Received(1, ids.Rank(i))})
 	}
-	for i := range p.actors {
-		all = append(all, namedColumn{"passed " + name(i), l.Passed(1, ids.Rank(i))})
+	for i := range p.nodes {
+		all = append(all, namedColumn{"forwarded " + name(i), l.Passed(1, ids.Rank(i))})
 	}
-	return append(all, namedColumn{"delivered", l.Delivered(1)}, namedColumn{"persisted", l.Persisted(1)}, namedColumn{"frontier", l.Frontier(1)},
-		namedColumn{"wantPersisted", l.WantPersisted(1)}, namedColumn{"wantFrontier", l.WantFrontier(1)}, namedColumn{"wantDelivered", l.WantDelivered(1)}, namedColumn{"wedged", l.Wedged()})
+	return append(all,
+		namedColumn{"delivered", l.Delivered(1)},
+		namedColumn{"persisted", l.Persisted(1)},
+		namedColumn{"frontier", l.Frontier(1)},
+		namedColumn{"wantPersisted", l.WantPersisted(1)},
+		namedColumn{"wantFrontier", l.WantFrontier(1)},
+		namedColumn{"wantDelivered", l.WantDelivered(1)},
+		namedColumn{"wedged", l.Wedged()})
 }
 
-func (p *play) rows() {
-	for _, a := range p.actors {
+func (p *scriptRunner) printRows() {
+	for _, a := range p.nodes {
 		var all []string
 		for _, c := range p.columns(a.table.Layout()) {
 			if v := a.table.Get(c.at); v != 0 {
@@ -307,22 +334,22 @@ func (p *play) rows() {
 	}
 }
 
-func (p *play) carryScript(pairs []string, size int) {
+func (p *scriptRunner) transmitLinks(pairs []string, size int) {
 	if len(pairs) == 0 {
-		p.carryAll()
+		p.transmitAll()
 	}
 	for _, pair := range pairs {
-		a, to := p.actor(pair[:1]), int(pair[2]-'A')
+		a, to := p.node(pair[:1]), int(pair[2]-'A')
 		if size > 0 {
-			p.carry(a, to, size)
+			p.transmit(a, to, size)
 			continue
 		}
-		for p.carry(a, to, 1<<30) {
+		for p.transmit(a, to, 1<<30) {
 		}
 	}
 }
 
-func (p *play) trimOne(a *actor, words []string) {
+func (p *scriptRunner) trimOne(a *testNode, words []string) {
 	var trim []uint64
 	for _, w := range words {
 		v, err := strconv.ParseUint(w, 10, 64)

@@ -9,8 +9,9 @@ import (
 	"dfs/record"
 )
 
-// Wedge, with the outbox, ends receiving, publishing, delivering and promising (M4), and refuses all
-// reservations to come. What was delivered may still be logged and persisted.
+// Wedge permanently stops receiving, publishing, delivering and promising (M4), and closes the
+// Outbox. Delivered messages may still be logged and persisted. The caller must hold the outbox
+// lock.
 func (g *Group) Wedge() {
 	g.wedged = true
 	g.outbox.closed = true
@@ -19,7 +20,7 @@ func (g *Group) Wedge() {
 // Wedged reports whether the group is wedged.
 func (g *Group) Wedged() bool { return g.wedged }
 
-// ReceivedVector appends to dst how many slots of each member, by place, were received here.
+// ReceivedVector appends to dst the number of slots received from each member, by group rank.
 func (g *Group) ReceivedVector(dst []uint64) []uint64 {
 	for i := range g.members {
 		dst = append(dst, g.members[i].received)
@@ -27,13 +28,17 @@ func (g *Group) ReceivedVector(dst []uint64) []uint64 {
 	return dst
 }
 
-// Trim delivers, in order and all at once, what remains of a wedged group: the messages in slots below
-// trim[i] of the member at place i, where trim is the minimum of Received over the members that agreed on it. Whether others
-// have received them does not matter any more; that the trim was agreed on and recorded before is the
-// caller's duty. A member that was not asked may lack slots below the trim: it delivers up to the first of them, which
-// is a beginning of what the others deliver. The deliveries are valid until the next Step or Trim. It fails with errs.Corrupt if the trim is
-// not one of this group: short of what was delivered (M12). A second Trim must be the
-// same and delivers nothing.
+// Trim delivers, in one batch, the remaining messages of a wedged group: those of group rank i in
+// slots below trim[i]. trim is the minimum of ReceivedVector over the survivors. Trim does not
+// check stability, so the caller must first have agreed on the trim and persisted it. The
+// deliveries are valid until the next Step or Trim.
+//
+// A member that did not contribute to the trim may lack slots below it. It stops at the first
+// missing slot, and so delivers a prefix of the survivors' sequence.
+//
+// Repeating a trim delivers nothing. Trim returns errs.Corrupt if trim has the wrong length,
+// differs from an earlier one, or excludes a delivered message (M12). It panics if the group is not
+// wedged.
 func (g *Group) Trim(trim []uint64) ([]Delivery, error) {
 	switch {
 	case !g.wedged:
@@ -45,7 +50,8 @@ func (g *Group) Trim(trim []uint64) ([]Delivery, error) {
 	}
 	for i := range g.members {
 		if m := &g.members[i]; trim[i] < m.done {
-			return nil, errs.New(errs.Corrupt, "trim %v has %d slots of member %d; %d were passed here", trim, trim[i], m.rank, m.done)
+			return nil, errs.New(errs.Corrupt, "trim %v has %d slots of member %d, but %d are already delivered",
+				trim, trim[i], m.rank, m.done)
 		}
 	}
 	if g.trimmed != nil {
@@ -56,24 +62,26 @@ func (g *Group) Trim(trim []uint64) ([]Delivery, error) {
 	n, known := uint64(len(g.members)), uint64(none)
 	for i := range g.members {
 		m := &g.members[i]
-		m.atAll = m.stable
+		m.preTrimStable = m.stable
 		m.stable, m.limit = trim[i], trim[i]
 		if m.received < trim[i] {
-			known = min(known, m.received*n+uint64(i)) // the first that is not here
+			known = min(known, m.received*n+uint64(i)) // first missing position
 		}
 	}
 	g.deliver(known, math.MaxInt, math.MaxInt)
 	return g.effects.Deliveries, nil
 }
 
-// Unsent, with the outbox, returns the own messages that were not delivered, in the order of their
-// reservations, in ring memory; all reservations must be committed. They fit an empty ring of the same size.
-// After Trim nobody delivers them, and they are to be sent again. Without a Trim, when the others go on without this node, the
-// published ones may or may not have been delivered.
+// Unsent returns the undelivered local messages in reservation order. They point into the ring, and
+// together fit in an empty ring of the same size. After Trim, no member will deliver them and the
+// caller should resend them. Without a Trim, as when this node was excluded, peers may or may not
+// have delivered the published ones.
+//
+// The group must be wedged and all reservations committed. The caller must hold the outbox lock.
 func (g *Group) Unsent() []record.Record {
-	o, own := &g.outbox, &g.members[g.place]
+	o, own := &g.outbox, &g.members[g.self]
 	if !g.wedged || o.open != 0 {
-		panic(fmt.Sprintf("multicast: M9: messages taken back with %d reservations open, wedged %v", o.open, g.wedged))
+		panic(fmt.Sprintf("multicast: M9: Unsent called with %d open reservations, wedged %v", o.open, g.wedged))
 	}
 	g.ready = o.take(g.ready)
 	unsent := make([]record.Record, 0, int(own.q.last-own.q.next)+len(g.ready))

@@ -5,30 +5,31 @@ import (
 	"dfs/record"
 )
 
-// part is a run of bytes of the own ring that goes to some members.
-type part struct {
+// ringWrite is a byte range of the local ring and its destination.
+type ringWrite struct {
 	off, end int
-	to       ids.Rank     // a member, everyone or keepers
-	sub      ids.Subgroup // for keepers: of what
+	to       ids.Rank     // a member's rank, toAll or toReplicas
+	sub      ids.Subgroup // subgroup for toReplicas
 }
 
 const (
-	everyone ids.Rank = -1 // all other members
-	keepers  ids.Rank = -2 // those that keep the data of a subgroup
+	toAll      ids.Rank = -1 // all peers
+	toReplicas ids.Rank = -2 // the replicas of a subgroup
 )
 
-// WritesFor calls write with the runs of bytes of each ring that member to must get before the row, as of the last Step: what
-// is new in the own ring, and what this member passes on of others' rings.
+// WritesFor calls write for each ring range that must reach member to before the next push of the
+// row. These are the ranges from the last Step: new bytes in the local ring, and forwarded shares
+// in peers' rings. ring is the view rank of the ring's owner.
 func (g *Group) WritesFor(to ids.Rank, write func(ring ids.Rank, w Range)) {
-	for _, p := range g.passes {
-		if ring := g.members[p.place].rank; to != ring && g.keeps(to, p.sub) {
+	for _, p := range g.forwards {
+		if ring := g.members[p.sender].rank; to != ring && g.isReplica(to, p.sub) {
 			write(ring, Range{Off: p.off, Len: p.end - p.off})
 		}
 	}
-	own, off, end := g.members[g.place].rank, 0, 0
+	own, off, end := g.members[g.self].rank, 0, 0
 	for i := range g.writes {
 		p := &g.writes[i]
-		if p.to != everyone && p.to != to && (p.to != keepers || !g.keeps(to, p.sub)) {
+		if p.to != toAll && p.to != to && (p.to != toReplicas || !g.isReplica(to, p.sub)) {
 			continue
 		}
 		if p.off != end {
@@ -44,31 +45,33 @@ func (g *Group) WritesFor(to ids.Rank, write func(ring ids.Rank, w Range)) {
 	}
 }
 
-// writeMessage has an own message written: its head at everyone, its data at those who keep it, or of a relayed one its share
-// at each of them. What lies at the place of the data elsewhere is never looked at.
+// writeMessage queues the writes for a local message. The metadata goes to all peers. The data goes
+// to the replicas, one share each if it is relayed. Other members never read the data range of
+// their mirror.
 func (g *Group) writeMessage(off int, r record.Record, relayed bool) {
 	end := off + len(r)
 	if r.DataLen() == 0 || !relayed && g.cfg.Keeps == nil {
-		g.write(part{off: off, end: end, to: everyone})
+		g.write(ringWrite{off: off, end: end, to: toAll})
 		return
 	}
 	data := off + r.DataOffset()
-	g.write(part{off: off, end: data, to: everyone})
+	g.write(ringWrite{off: off, end: data, to: toAll})
 	if !relayed {
-		g.write(part{off: data, end: end, to: keepers, sub: r.Subgroup()})
+		g.write(ringWrite{off: data, end: end, to: toReplicas, sub: r.Subgroup()})
 		return
 	}
-	g.route = g.Route(g.route[:0], g.members[g.place].rank, r.Subgroup(), r.DataLen())
+	g.route = g.Route(g.route[:0], g.members[g.self].rank, r.Subgroup(), r.DataLen())
 	for _, s := range g.route {
 		from, upto := s.span(r)
-		g.write(part{off: off + from, end: off + upto, to: s.Member})
+		g.write(ringWrite{off: off + from, end: off + upto, to: s.Member})
 	}
 }
 
-// write adds bytes of the own ring to the step's writes. What everyone gets becomes one run where it touches, and the ring
-// wraps at most once in a step.
-func (g *Group) write(p part) {
-	if last := len(g.writes) - 1; last >= 0 && p.to == everyone && g.writes[last].to == everyone && g.writes[last].end == p.off {
+// write queues p, merging adjacent ranges that go to all peers. The ring wraps at most once per
+// step, so a step with only such writes yields at most two ranges.
+func (g *Group) write(p ringWrite) {
+	last := len(g.writes) - 1
+	if last >= 0 && p.to == toAll && g.writes[last].to == toAll && g.writes[last].end == p.off {
 		g.writes[last].end = p.end
 		return
 	}

@@ -1,54 +1,65 @@
-// Package sst is the shared state table of one view: a row of 8-byte words per member, of which every
-// member keeps a whole copy, writes only its own row, and pushes that row to the same place in the
-// copies of the others. All agreement in dfs is deduced from these rows; nothing is asked or answered.
+// Package sst implements the shared state table (SST) of one view, after Derecho (Jha et al., TOCS
+// 2019). The table has one row of 8-byte words per member. Every member holds a full copy, writes
+// only its own row, and pushes that row to the same offset in its peers' copies. Within a view,
+// members coordinate by reading these rows instead of exchanging requests and replies.
 //
-//	row of member m (n members, G groups), lowest address first:
+// The row of member m in a view of n members, lowest address first:
 //
-//	for each group   Tail           bytes of its ring that m published, absolute
-//	                 Sent           slots that m used up, messages and nulls
-//	                 Received[n]    slots of each member that m has received
-//	                 Passed[n]      slots of each member whose data m has passed on, as far as m relays it
-//	                 Delivered      position in the order up to which m delivered and logged
-//	                 Persisted      number of the last message that is durable at m
-//	                 Frontier       m's promise: whatever it sends beyond Sent is stamped later
-//	                 WantPersisted  message that m wants to be durable everywhere
-//	                 WantFrontier   time that m wants every Frontier to reach
-//	                 WantDelivered  position in the order up to which m wants to deliver at once
-//	Echo[n]          the last Heartbeat of each member that m has seen
-//	Low              odd while m's disk has no room for new data
-//	Wedged           1: m neither sends nor receives in this view any more
-//	WantEcho         the Heartbeat that m wants to be echoed at once
-//	Heartbeat        grows while m lives
-//	(zeros up to a multiple of 8 words, so that rows start on cache lines of their own)
+//	for each group:
+//	  Tail           total bytes that m has published in its ring
+//	  Sent           slots that m has used, for messages or nulls
+//	  Received[n]    slots that m has received from each member
+//	  Forwarded[n]   slots of each member for which m has relayed its share of the data
+//	  Delivered      position up to which m has delivered and logged
+//	  Persisted      sequence number of the last message that is durable at m
+//	  Frontier       m's promise that its messages past Sent have later timestamps
+//	  WantPersisted  sequence number that m wants all members to persist
+//	  WantFrontier   timestamp that m wants every Frontier to reach
+//	  WantDelivered  position up to which m wants delivery without delay
+//	Echo[n]          latest Heartbeat that m has seen from each member
+//	DiskFull         odd while m has no disk space for new data
+//	Backfilled       1 once m has all data that the target placement assigns to it
+//	TailFingerprint  fingerprint of the end of m's log when the view started
+//	CatchUpBytes     log bytes that m has served to nodes that are catching up
+//	Wedged           1 once m has stopped sending and receiving in this view
+//	WantEcho         Heartbeat that m wants echoed immediately
+//	Heartbeat        increases while m is running
+//	(zero padding to a multiple of 8 words, so that rows do not share cache lines)
 //
-// A push stores the words of a row in ascending order of address, each atomically (fabric, F2), after
-// the ring bytes that were written before (F1). A snapshot loads them in descending order. So when
-// the loads meet a push in the middle, or many pushes, it still holds that of two words of one
-// row the lower one is at least as fresh as the higher one: the higher was loaded first, and
-// whoever stored it had stored the lower before. Therefore whatever a word vouches for stands below it:
+// # Memory ordering
 //
-//	ring bytes < Tail < Sent          a slot below Sent without a record below Tail is a null
-//	bytes passed on < Passed          of m's link only: what others pass on, their own rows vouch for
-//	Sent < Frontier                   what was sent before the promise is counted in Sent
-//	Delivered < Persisted             what is durable was delivered
-//	Received, Frontier < Wedged       the words of a wedged member are its last
-//	Echo < Wedged                     who wedged has seen no later heartbeat in the view
-//	everything < Heartbeat            a row is at least as fresh as its heartbeat
+// A push stores the words of a row atomically in ascending address order (fabric, F2), after any
+// ring bytes written earlier (F1). A snapshot loads them in descending order. Even if it overlaps
+// one or more pushes, the lower of two words is therefore at least as fresh as the higher: the
+// higher word was loaded first, and the push that stored it had already stored the lower one. A
+// word thus guards everything below it, and the columns are ordered to exploit this:
 //
-// Invariants
+//	ring bytes < Tail < Sent      a slot below Sent without a record below Tail is a null
+//	relayed bytes < Forwarded     covers only the bytes that m itself relayed
+//	Sent < Frontier               Sent counts every message sent before the promise
+//	Delivered < Persisted         a durable message has been delivered
+//	Received, Frontier < Wedged   these words are final once m has wedged
+//	Echo < Wedged                 a wedged member echoes no further heartbeat in the view
+//	everything < Heartbeat        a row is at least as fresh as its heartbeat
 //
-//	S1  a word has one writer, the member whose row it is in. Setters exist for the own row only.
-//	S2  a word never decreases in a view. A setter that would break this panics.
-//	S3  in a snapshot, of two words of one row the lower one is at least as fresh, and every guarded
-//	    word stands below its guard.
-//	S4  a step decides on one snapshot; no word of another member is read twice for one decision.
-//	S5  the memory of a table belongs to one view. A next view has memory of its own, so a late write of
-//	    the old one lands nowhere.
-//	S6  rows of others are outside bytes: one that breaks S2 or a bound is refused with errs.Corrupt,
-//	    and what it held before stays in the snapshot for good. No later code meets a refused value.
+// # Usage
 //
-// The caller owns the memory and the pushing: after its steps, if Dirty, it writes Row at RowOffset to
-// every other member that it is DirtyFor, and calls Pushed. Words set quietly do not make the table dirty; they travel with
-// the next push, so the caller pushes at every heartbeat in any case. One goroutine owns a Table and
-// its Snapshots; only the fabric writes beside it, into rows of others.
+// The caller provides the memory and does the pushing. After a step, if the table is Dirty, it
+// writes Row at RowOffset to every peer for which DirtyFor is true, and calls Pushed. SetQuiet does
+// not mark the table dirty; such updates piggyback on the next push, so the caller must also push
+// at every heartbeat. One goroutine owns a Table and its Snapshots. Only the fabric writes
+// concurrently, and only to peers' rows.
+//
+// # Invariants
+//
+//	S1  Each word has a single writer, the owner of its row. Only the local row has setters.
+//	S2  A word never decreases within a view. A setter panics rather than decrease one.
+//	S3  In a snapshot, the lower of two words of a row is at least as fresh as the higher, and every
+//	    guarded word is below its guard.
+//	S4  A step works from one snapshot. No decision reads a peer's word twice from shared memory.
+//	S5  A table's memory belongs to one view. The next view has its own, so a late write from the
+//	    old view cannot reach it.
+//	S6  Peers' rows are untrusted input. A row that violates S2 or a bound is rejected with
+//	    errs.Corrupt, and the snapshot keeps its last valid contents permanently. Callers never see
+//	    a rejected value.
 package sst

@@ -6,20 +6,21 @@ import (
 	"dfs/ids"
 )
 
-// Column is the place of a word in every row, counted in words.
+// Column is the index of a word within a row.
 type Column int
 
-// Layout says where the columns are. Equal layouts have equal columns, so members that agree on
-// the view agree on the table.
+// Layout computes column indexes. They depend only on its fields, so members that agree on the view
+// agree on the table. In the method comments, the owner is the member that writes the row. Methods
+// panic if a group or rank is out of range.
 type Layout struct {
-	Members int // of the view, at least 1
-	Groups  int // total orders in the view
+	Members int // number of members in the view, at least 1
+	Groups  int // number of total orders in the view
 }
 
 const (
 	lineWords = 8 // words in a cache line
-	perGroup  = 8 // columns of a group beside Received and Passed
-	fixed     = 7 // columns of a row beside those of groups and Echo
+	perGroup  = 8 // columns per group, excluding Received and Forwarded
+	fixed     = 7 // columns per row, excluding groups and Echo
 )
 
 func (l Layout) groupWords() int { return perGroup + 2*l.Members }
@@ -34,10 +35,10 @@ func (l Layout) group(g ids.Group) Column {
 // Tail is the number of bytes that the owner has published in its ring of group g.
 func (l Layout) Tail(g ids.Group) Column { return l.group(g) }
 
-// Sent is the number of slots that the owner has used up in group g; it vouches for Tail.
+// Sent is the number of slots that the owner has used in group g. It guards Tail.
 func (l Layout) Sent(g ids.Group) Column { return l.group(g) + 1 }
 
-// Received is the number of slots of sender that the owner has received in group g.
+// Received is the number of slots that the owner has received from sender in group g.
 func (l Layout) Received(g ids.Group, sender ids.Rank) Column {
 	if sender < 0 || int(sender) >= l.Members {
 		panic(fmt.Sprintf("sst: S1: member %d of %d", sender, l.Members))
@@ -45,7 +46,8 @@ func (l Layout) Received(g ids.Group, sender ids.Rank) Column {
 	return l.group(g) + 2 + Column(sender)
 }
 
-// Passed is the number of slots of sender in group g of which the owner has passed on what it is to relay.
+// Forwarded is the number of sender's slots in group g for which the owner has relayed its share of
+// the data.
 func (l Layout) Passed(g ids.Group, sender ids.Rank) Column {
 	return l.Received(g, sender) + Column(l.Members)
 }
@@ -54,23 +56,24 @@ func (l Layout) Passed(g ids.Group, sender ids.Rank) Column {
 // every message.
 func (l Layout) Delivered(g ids.Group) Column { return l.group(g) + 2 + 2*Column(l.Members) }
 
-// Persisted is the number of the last message of group g that is durable at the owner.
+// Persisted is the sequence number of the last message of group g that is durable at the owner.
 func (l Layout) Persisted(g ids.Group) Column { return l.Delivered(g) + 1 }
 
-// Frontier is the owner's promise about group g: what it sends beyond Sent is stamped later than this.
+// Frontier is the owner's promise that its messages in group g past Sent will have later timestamps
+// than this.
 func (l Layout) Frontier(g ids.Group) Column { return l.Delivered(g) + 2 }
 
-// WantPersisted is the message of group g that the owner wants to be durable at every member.
+// WantPersisted is the sequence number in group g that the owner wants all members to persist.
 func (l Layout) WantPersisted(g ids.Group) Column { return l.Delivered(g) + 3 }
 
-// WantFrontier is the time that the owner wants every member's Frontier of group g to reach.
+// WantFrontier is the timestamp that the owner wants every member's Frontier in group g to reach.
 func (l Layout) WantFrontier(g ids.Group) Column { return l.Delivered(g) + 4 }
 
-// WantDelivered is the position in the order of group g up to which the owner wants to deliver as soon as it can.
+// WantDelivered is the position in group g up to which the owner wants delivery without delay.
 func (l Layout) WantDelivered(g ids.Group) Column { return l.Delivered(g) + 5 }
 
-// Echo is the newest Heartbeat of another member that the owner has seen. It tells that member that the owner was
-// not wedged when it saw it.
+// Echo is the latest Heartbeat that the owner has seen from the given member. It proves that the
+// owner had not wedged when it saw that heartbeat, and so renews the member's read lease.
 func (l Layout) Echo(of ids.Rank) Column {
 	if of < 0 || int(of) >= l.Members {
 		panic(fmt.Sprintf("sst: S1: member %d of %d", of, l.Members))
@@ -78,33 +81,37 @@ func (l Layout) Echo(of ids.Rank) Column {
 	return Column(l.Groups*l.groupWords()) + Column(of)
 }
 
-// Low is odd while the owner's disk has no room for new data.
+// DiskFull is odd while the owner has no disk space for new data. It is a counter because words
+// cannot decrease (S2).
 func (l Layout) Low() Column { return Column(l.Groups*l.groupWords() + l.Members) }
 
-// Whole is 1 once the owner has, durably, all data that the layout of the view's configured nodes gives it.
+// Backfilled is 1 once the owner durably stores all data that the view's target placement assigns
+// to it.
 func (l Layout) Whole() Column { return l.Low() + 1 }
 
-// Past is a sum of what the owner's log ended with when the view began. All members' logs ended with the same.
+// TailFingerprint is a checksum of the end of the owner's log when the view started. It is the same
+// for all members unless their logs have diverged.
 func (l Layout) Past() Column { return l.Whole() + 1 }
 
-// Given is how much of its log, in bytes, the owner has given to nodes that catch up with the view.
+// CatchUpBytes is the number of log bytes that the owner has served to nodes catching up with the
+// view.
 func (l Layout) Given() Column { return l.Past() + 1 }
 
-// Wedged is 1 once the owner neither sends nor receives in this view any more. It vouches for the
-// owner's Received and Frontier columns of all groups: they are final.
+// Wedged is 1 once the owner has stopped sending and receiving in this view. It guards the Received
+// and Frontier columns of all groups, which are then final.
 func (l Layout) Wedged() Column { return l.Given() + 1 }
 
-// WantEcho is the Heartbeat of the owner that it wants to be echoed at once.
+// WantEcho is the Heartbeat value that the owner wants its peers to echo immediately.
 func (l Layout) WantEcho() Column { return l.Wedged() + 1 }
 
-// Heartbeat grows while the owner lives. It vouches for the whole row.
+// Heartbeat increases while the owner is running. It guards the entire row.
 func (l Layout) Heartbeat() Column { return l.WantEcho() + 1 }
 
-// RowWords is the length of a row, a multiple of a cache line.
+// RowWords returns the length of a row in words, rounded up to whole cache lines.
 func (l Layout) RowWords() int {
 	used := l.Groups*l.groupWords() + l.Members + fixed
 	return (used + lineWords - 1) / lineWords * lineWords
 }
 
-// Words is the length of the whole table.
+// Words returns the length of the table in words.
 func (l Layout) Words() int { return l.Members * l.RowWords() }

@@ -12,13 +12,13 @@ import (
 	"dfs/ids"
 )
 
-// allColumns returns every column of a row with its name, groups first.
+// allColumns maps every column to its name. It panics if two columns overlap.
 func allColumns(l Layout) (names map[Column]string) {
 	names = map[Column]string{}
 	add := func(c Column, format string, args ...any) {
 		name := fmt.Sprintf(format, args...)
 		if old, ok := names[c]; ok {
-			panic(name + " lies on " + old)
+			panic(name + " overlaps " + old)
 		}
 		names[c] = name
 	}
@@ -28,7 +28,7 @@ func allColumns(l Layout) (names map[Column]string) {
 		add(l.Sent(g), "sent %d", g)
 		for m := range l.Members {
 			add(l.Received(g, ids.Rank(m)), "received %d %d", g, m)
-			add(l.Passed(g, ids.Rank(m)), "passed %d %d", g, m)
+			add(l.Passed(g, ids.Rank(m)), "forwarded %d %d", g, m)
 		}
 		add(l.Delivered(g), "delivered %d", g)
 		add(l.Persisted(g), "persisted %d", g)
@@ -40,18 +40,18 @@ func allColumns(l Layout) (names map[Column]string) {
 	for m := range l.Members {
 		add(l.Echo(ids.Rank(m)), "echo %d", m)
 	}
-	add(l.Low(), "low")
-	add(l.Whole(), "whole")
-	add(l.Past(), "past")
-	add(l.Given(), "given")
+	add(l.Low(), "diskFull")
+	add(l.Whole(), "backfilled")
+	add(l.Past(), "tailFingerprint")
+	add(l.Given(), "catchUpBytes")
 	add(l.Wedged(), "wedged")
 	add(l.WantEcho(), "wantEcho")
 	add(l.Heartbeat(), "heartbeat")
 	return names
 }
 
-// Each column has a word of its own, rows are whole cache lines, and what is guarded stands below its
-// guard (S3).
+// Columns do not overlap, rows fill whole cache lines, and guarded words are below their guards
+// (S3).
 func TestLayout(t *testing.T) {
 	for _, l := range []Layout{{1, 1}, {3, 1}, {3, 2}, {7, 5}, {64, 1}, {65, 3}, {200, 0}} {
 		names := allColumns(l)
@@ -61,7 +61,7 @@ func TestLayout(t *testing.T) {
 		last := l.Heartbeat()
 		for c, name := range names {
 			if c > last {
-				t.Errorf("%+v: S3: %s stands above heartbeat", l, name)
+				t.Errorf("%+v: S3: %s is above heartbeat", l, name)
 			}
 		}
 		for g := range ids.Group(l.Groups) {
@@ -74,7 +74,7 @@ func TestLayout(t *testing.T) {
 				{l.Sent(g), l.Frontier(g), "sent, frontier"},
 				{l.Delivered(g), l.Persisted(g), "delivered, persisted"},
 				{l.Received(g, ids.Rank(l.Members-1)), l.Wedged(), "received, wedged"},
-				{l.Passed(g, ids.Rank(l.Members-1)), l.Wedged(), "passed, wedged"},
+				{l.Passed(g, ids.Rank(l.Members-1)), l.Wedged(), "forwarded, wedged"},
 				{l.Frontier(g), l.Wedged(), "frontier, wedged"},
 				{l.Echo(ids.Rank(l.Members - 1)), l.Wedged(), "echo, wedged"},
 			}
@@ -87,8 +87,8 @@ func TestLayout(t *testing.T) {
 	}
 }
 
-// S3 with real threads: a pusher stores rows upwards while snapshots are taken; in each snapshot the
-// lower of two words is at least as fresh as the higher.
+// S3: while another goroutine stores rows in ascending order, the lower of two words in a snapshot
+// is always at least as fresh as the higher.
 func TestSnapshotDuringPush(t *testing.T) {
 	l := Layout{Members: 2, Groups: 1}
 	mem := make([]uint64, l.Words())
@@ -128,26 +128,26 @@ func TestSnapshotDuringPush(t *testing.T) {
 	}
 	stop.Store(true)
 	wg.Wait()
-	t.Logf("%d steps between fresher and older words seen", torn)
+	t.Logf("observed %d tears between adjacent words", torn)
 }
 
-// S1, S2: the own row only grows, and only what grew makes it dirty.
+// S1, S2: local words cannot decrease, and only an increase marks the table dirty.
 func TestSetters(t *testing.T) {
 	l := Layout{Members: 70, Groups: 2}
 	table := New(l, 66, make([]uint64, l.Words()))
 	if table.Dirty() || table.RowOffset() != 66*l.RowWords()*8 || table.Self() != 66 || table.Layout() != l {
-		t.Fatal("new table")
+		t.Fatal("wrong initial state")
 	}
 	table.Set(l.Sent(1), 0)
 	if table.Dirty() {
-		t.Error("dirty without news")
+		t.Error("Set of an unchanged value marked the table dirty")
 	}
 	if !table.SetQuiet(l.Sent(1), 5) || table.SetQuiet(l.Sent(1), 5) || table.Dirty() {
-		t.Error("quiet word")
+		t.Error("SetQuiet returned the wrong result or marked the table dirty")
 	}
 	table.Touch()
 	if !table.Dirty() || table.Row()[l.Sent(1)] != 5 || table.Get(l.Sent(1)) != 5 {
-		t.Error("touched")
+		t.Error("want a dirty table with the new value after Touch")
 	}
 	table.Pushed()
 	s := NewSnapshot(l)
@@ -173,8 +173,8 @@ func mustPanic(t *testing.T, number string, fn func()) {
 	fn()
 }
 
-// S4, S6: a row that makes no sense is refused as a whole and for good, others are taken.
-func TestRefusedRow(t *testing.T) {
+// S4, S6: an invalid row is rejected entirely and permanently. Other rows are still copied.
+func TestInvalidRow(t *testing.T) {
 	l := Layout{Members: 3, Groups: 1}
 	cases := []struct {
 		name string
@@ -182,14 +182,14 @@ func TestRefusedRow(t *testing.T) {
 	}{
 		{"decrease", func(row []uint64) { row[l.Sent(0)] = 4 }},
 		{"huge", func(row []uint64) { row[l.Frontier(0)] = 1 << 63 }},
-		{"heard what was not said", func(row []uint64) { row[l.Echo(0)] = 1 }},
+		{"echo of unsent heartbeat", func(row []uint64) { row[l.Echo(0)] = 1 }},
 		{"wedged", func(row []uint64) { row[l.Wedged()] = 2 }},
 		{"slots", func(row []uint64) { row[l.Sent(0)] = MaxSlots + 1 }},
-		{"slots of a third", func(row []uint64) { row[l.Received(0, 2)] = MaxSlots + 1 }},
-		{"received what was not sent", func(row []uint64) { row[l.Received(0, 0)] = 8 }},
-		{"passed on slots of a third", func(row []uint64) { row[l.Passed(0, 2)] = MaxSlots + 1 }},
-		{"passed on what was not sent", func(row []uint64) { row[l.Passed(0, 0)] = 8 }},
-		{"received its own unsent", func(row []uint64) { row[l.Received(0, 1)] = 7 }},
+		{"received out of range", func(row []uint64) { row[l.Received(0, 2)] = MaxSlots + 1 }},
+		{"received more than sent", func(row []uint64) { row[l.Received(0, 0)] = 8 }},
+		{"forwarded out of range", func(row []uint64) { row[l.Passed(0, 2)] = MaxSlots + 1 }},
+		{"forwarded more than sent", func(row []uint64) { row[l.Passed(0, 0)] = 8 }},
+		{"received own unsent slots", func(row []uint64) { row[l.Received(0, 1)] = 7 }},
 		{"persisted", func(row []uint64) { row[l.Persisted(0)] = 10 }},
 		{"wants", func(row []uint64) { row[l.WantPersisted(0)] = ids.MaxSeq + 1 }},
 	}
@@ -201,7 +201,7 @@ func TestRefusedRow(t *testing.T) {
 			row := mem[l.RowWords() : 2*l.RowWords()]
 			row[l.Sent(0)], row[l.Delivered(0)] = 6, 9
 			if err := table.Snapshot(s); err != nil || !s.Changed() {
-				t.Fatalf("good row: %v", err)
+				t.Fatalf("valid row rejected: %v", err)
 			}
 			good := append([]uint64(nil), row...)
 			c.bad(row)
@@ -221,14 +221,14 @@ func TestRefusedRow(t *testing.T) {
 				}
 			}
 			if s.Get(2, 0) != 64 {
-				t.Error("the next row was left out")
+				t.Error("the row after the invalid one was not copied")
 			}
 		})
 	}
 }
 
-// A member that says it is wedged has said its last word about sending and receiving (S3), while it may
-// still log and persist. Two bad rows are reported one after the other (S6). A frozen row stays.
+// A wedged member's send and receive counters are final (S3), but it may still log and persist. Two
+// invalid rows are reported by successive calls (S6). A frozen row does not change.
 func TestWedgedAndFrozen(t *testing.T) {
 	l := Layout{Members: 3, Groups: 2}
 	for _, c := range []Column{l.Tail(1), l.Sent(1), l.Received(1, 2), l.Passed(1, 2), l.Frontier(1)} {
@@ -250,7 +250,7 @@ func TestWedgedAndFrozen(t *testing.T) {
 		for _, want := range []ids.Rank{0, 1} {
 			var bad *RowError
 			if err := table.Snapshot(s); !errors.As(err, &bad) || bad.Rank != want {
-				t.Errorf("word %d: got %v, want an error of member %d", c, err, want)
+				t.Errorf("word %d: got %v, want a RowError for member %d", c, err, want)
 			}
 		}
 	}
@@ -263,8 +263,7 @@ func TestWedgedAndFrozen(t *testing.T) {
 	}
 }
 
-// S6: whatever is in a row, validation answers with an error of kind Corrupt or nil, and what it accepts
-// has not decreased.
+// S6: for any row, Validate returns nil or errs.Corrupt, and never accepts a decrease.
 func FuzzValidate(f *testing.F) {
 	l := Layout{Members: 3, Groups: 2}
 	f.Add(uint64(1), uint64(2), []byte{1, 2, 3})
@@ -274,13 +273,14 @@ func FuzzValidate(f *testing.F) {
 		for i := range prev {
 			own[i] = rng.Uint64() >> (1 + rng.IntN(63))
 			prev[i] = rng.Uint64() >> rng.IntN(64)
-			if cur[i] = prev[i]; i < len(b) {
+			cur[i] = prev[i]
+			if i < len(b) {
 				cur[i] += uint64(b[i])
 			}
 		}
 		switch err := l.Validate(0, 1, prev, cur, own); {
 		case err != nil && !errors.Is(err, errs.Corrupt):
-			t.Fatalf("kind of %v", err)
+			t.Fatalf("got %v, want errs.Corrupt", err)
 		case err == nil:
 			for i := range cur {
 				if cur[i] < prev[i] || cur[i] > MaxWord {

@@ -9,16 +9,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Bell wakes a goroutine that waits in the kernel. To wake one that waits for a channel, the scheduler wakes two threads: one to run it, and
-// that one another to look for more work. But who waits in the kernel for long keeps the monitor awake (Turns), so after a while the
-// goroutine waits for a channel all the same.
+// Bell is a doorbell that wakes a goroutine blocked in the kernel. This is cheaper than a channel,
+// for which the Go scheduler wakes two threads: one to run the goroutine and one to look for more
+// work. A long system call keeps the runtime's monitor thread polling, however (see Rescheduler),
+// so after a few milliseconds the waiter parks on a channel instead.
 type Bell struct {
-	fd     int           // of eventfd(2)
-	parked atomic.Bool   // somebody waits for woken
-	woken  chan struct{} // gets one for each time that parked was reset by Ring
+	fd     int           // eventfd(2) descriptor
+	parked atomic.Bool   // the waiter is parked on woken
+	woken  chan struct{} // receives a value each time Ring clears parked
 }
 
-// NewBell returns a Bell, which must be closed.
+// NewBell returns a Bell, which the caller must close. It fails if eventfd(2) does.
 func NewBell() (*Bell, error) {
 	fd, err := unix.Eventfd(0, unix.EFD_CLOEXEC)
 	if err != nil {
@@ -27,7 +28,7 @@ func NewBell() (*Bell, error) {
 	return &Bell{fd: fd, woken: make(chan struct{}, 1)}, nil
 }
 
-// Ring ends a Wait, the next one if nobody waits. It does not block.
+// Ring wakes the current Wait call, or the next one if there is none. It does not block.
 func (b *Bell) Ring() {
 	one := uint64(1)
 	_, _, _ = syscall.RawSyscall(syscall.SYS_WRITE, uintptr(b.fd), uintptr(unsafe.Pointer(&one)), 8)
@@ -36,25 +37,26 @@ func (b *Bell) Ring() {
 	}
 }
 
-// Wait returns when somebody has rung since the last Wait. One goroutine may wait.
+// Wait blocks until Ring has been called since the last Wait. Only one goroutine may wait at a
+// time.
 func (b *Bell) Wait() {
-	if !b.rung(int(turnTime.Milliseconds())) {
+	if !b.poll(int(yieldInterval.Milliseconds())) {
 		b.parked.Store(true)
-		if !b.rung(0) || !b.parked.Swap(false) {
+		if !b.poll(0) || !b.parked.Swap(false) {
 			<-b.woken
 		}
 	}
 	var rung uint64
-	for rung == 0 { // a signal interrupts it
+	for rung == 0 { // retry on EINTR
 		_, _, _ = syscall.Syscall(syscall.SYS_READ, uintptr(b.fd), uintptr(unsafe.Pointer(&rung)), 8)
 	}
 }
 
-// rung reports whether somebody rings within so many milliseconds.
-func (b *Bell) rung(within int) bool {
-	n, _ := unix.Poll([]unix.PollFd{{Fd: int32(b.fd), Events: unix.POLLIN}}, within)
+// poll waits up to timeoutMillis for a Ring and reports whether there was one.
+func (b *Bell) poll(timeoutMillis int) bool {
+	n, _ := unix.Poll([]unix.PollFd{{Fd: int32(b.fd), Events: unix.POLLIN}}, timeoutMillis)
 	return n > 0
 }
 
-// Close ends the use of a Bell for which nobody waits.
+// Close releases the eventfd. No goroutine may be waiting.
 func (b *Bell) Close() error { return unix.Close(b.fd) }

@@ -1,9 +1,13 @@
-// Package threads is about the threads below the goroutines of a node. The Go scheduler counts who waits in a system call
-// as busy until it looks after some time. With as many such threads as processors all other goroutines would wait for that,
-// and what comes from other nodes with them: Wait makes room. Yield is for a thread that has done what others wait for, and goes on with
-// what nobody does.
+// Package threads helps goroutines that block in system calls to cooperate with the Go scheduler.
 //
-// Invariants
+// A thread in a system call keeps its processor (P) until the runtime's monitor thread, sysmon,
+// reclaims it. If such threads hold all processors, every other goroutine stalls until then,
+// including those that handle peer traffic. Reserve prevents this by raising GOMAXPROCS. Yield is
+// for a thread that switches from latency-critical work to background work. Bell and Rescheduler
+// avoid needless thread wakeups.
 //
-//	T1  GOMAXPROCS is what it was when all who waited are done; if it was set in the environment it stays so.
+// # Invariants
+//
+//	T1  GOMAXPROCS returns to its original value once all reservations are released. A value set in
+//	    the environment is never changed.
 package threads

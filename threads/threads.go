@@ -9,12 +9,13 @@ import (
 )
 
 var (
-	mu    sync.Mutex                      // serialises changes of GOMAXPROCS
-	fixed = os.Getenv("GOMAXPROCS") != "" // by who started the program
+	mu    sync.Mutex                      // serializes changes to GOMAXPROCS
+	fixed = os.Getenv("GOMAXPROCS") != "" // the user chose the value
 )
 
-// Wait lets the scheduler run as many threads more as wait in system calls, until done is called. It stops all goroutines
-// for a moment, so it is for those who wait all the time.
+// Reserve raises GOMAXPROCS by count, the number of goroutines that will block in system calls,
+// until done is called. Changing GOMAXPROCS stops the world, so use it only for long-lived
+// goroutines.
 func Wait(count int) (done func()) {
 	if fixed {
 		return func() {}
@@ -29,19 +30,20 @@ func add(count int) {
 	runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + count)
 }
 
-// Yield lets other threads on this machine run first, those of other processes included (sched_yield(2)).
+// Yield offers the CPU to other threads, including those of other processes. See sched_yield(2).
 func Yield() { _, _, _ = syscall.RawSyscall(syscall.SYS_SCHED_YIELD, 0, 0, 0) }
 
-// Turns is for a goroutine that goes from one system call to the next: the monitor of the Go runtime takes the processor of who stays on
-// it for 10 ms without going through the scheduler, and after each time looks around every 20 µs for some milliseconds.
+// Rescheduler periodically sends a goroutine that loops over system calls through the Go scheduler.
+// After 10 ms without rescheduling, sysmon would take the goroutine's processor away and then poll
+// every 20 µs for several milliseconds. The zero value is ready to use.
 type Turns struct{ last time.Time }
 
-// turnTime is well below what the monitor allows.
-const turnTime = 5 * time.Millisecond
+// yieldInterval is well below sysmon's 10 ms limit.
+const yieldInterval = 5 * time.Millisecond
 
-// Pass goes through the scheduler if it is time to.
+// MaybeYield calls runtime.Gosched, at most once every 5 ms.
 func (t *Turns) Pass() {
-	if now := time.Now(); now.Sub(t.last) > turnTime {
+	if now := time.Now(); now.Sub(t.last) > yieldInterval {
 		t.last = now
 		runtime.Gosched()
 	}

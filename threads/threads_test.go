@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// T1.
-func TestWait(t *testing.T) {
+// T1: concurrent reservations raise GOMAXPROCS, and releasing them restores it.
+func TestReserve(t *testing.T) {
 	before, more := runtime.GOMAXPROCS(0), 2
 	if fixed {
 		more = 0
@@ -17,7 +17,7 @@ func TestWait(t *testing.T) {
 		all.Go(func() {
 			done := Wait(2)
 			if now := runtime.GOMAXPROCS(0); now < before+more {
-				t.Errorf("T1: %d threads while 2 of them wait, %d before", now, before)
+				t.Errorf("T1: GOMAXPROCS = %d with 2 reserved, was %d", now, before)
 			}
 			done()
 			done()
@@ -25,7 +25,7 @@ func TestWait(t *testing.T) {
 	}
 	all.Wait()
 	if now := runtime.GOMAXPROCS(0); now != before {
-		t.Errorf("T1: %d threads afterwards, %d before", now, before)
+		t.Errorf("T1: GOMAXPROCS = %d after release, want %d", now, before)
 	}
 }
 
@@ -36,30 +36,33 @@ func TestBell(t *testing.T) {
 	}
 	b.Ring()
 	b.Ring()
-	b.Wait() // for both
-	back := make(chan struct{})
+	b.Wait() // consumes both rings
+	woken := make(chan struct{})
 	go func() {
 		b.Wait()
-		close(back)
+		close(woken)
 	}()
 	select {
-	case <-back:
-		t.Error("a ring ends two waits")
+	case <-woken:
+		t.Error("second Wait returned without a new Ring")
 	default:
 	}
 	b.Ring()
-	<-back
+	<-woken
 	if err := b.Close(); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestTurns(t *testing.T) {
-	var turns Turns
-	turns.Pass()
-	if first := turns.last; first.IsZero() {
-		t.Error("the first turn was not taken")
-	} else if turns.Pass(); turns.last != first && turns.last.Sub(first) < turnTime {
-		t.Error("the second was taken at once")
+func TestRescheduler(t *testing.T) {
+	var r Turns
+	r.Pass()
+	first := r.last
+	if first.IsZero() {
+		t.Fatal("first call did not yield")
+	}
+	r.Pass()
+	if r.last != first && r.last.Sub(first) < yieldInterval {
+		t.Error("second call yielded before the interval elapsed")
 	}
 }

@@ -13,39 +13,40 @@ import (
 	"dfs/tests/testenv"
 )
 
-// A cluster of cores whose links deliver in order, at random moments. In a view only its first member sends; a node's
-// log is the list of what was delivered, of which a crash takes some of the end that was not synced.
+// cluster simulates Cores connected by FIFO links with random delays. Only the member of rank 0
+// sends in a view. A node's log is the list of messages that it delivered; a crash drops part of
+// the unsynced suffix.
 type cluster struct {
 	t     *testing.T
 	rng   *rand.Rand
 	now   time.Duration
 	nodes []*node
-	links map[[2]int][][]byte // in flight, by (from, to)
+	links map[[2]int][][]byte // messages in flight, by (from, to)
 	up    map[[2]int]bool
-	trims map[ids.ViewID]*Trim // V3: the one trim delivered for a view
-	views map[ids.ViewID]View  // V1: the one view of a number
-	sent  map[ids.ViewID]int   // messages sent in a view
-	next  int                  // payload of the next message
-	body  map[ids.Version]int  // payloads
-	safe  []entry              // V6: persisted by all members of a view
-	left  map[memberOf]int     // what a member had received when it left a view
+	trims map[ids.ViewID]*Trim // V3: the trim delivered for each view
+	views map[ids.ViewID]View  // V1: the view installed under each ID
+	sent  map[ids.ViewID]int   // number of messages sent in each view
+	next  int                  // most recently assigned payload
+	body  map[ids.Version]int  // payload of each message
+	safe  []entry              // V6: entries persisted by all members of a view
+	left  map[memberOf]int     // messages that a member had received when it wedged
 
-	replicas int // nodes that keep the data of a message; 0: all
-	calm     int // one of so many things that happen is a certain fault
-	moving   int // views activated while data was moving
+	replicas    int // replication factor; 0 means all nodes
+	faultOdds   int // each fault case has probability 1/faultOdds per step
+	rebalancing int // view activations during a rebalance
 }
 
-// memberOf is a node in one of its lives, in a view.
+// memberOf identifies an incarnation of a node in one view.
 type memberOf struct {
 	view ids.ViewID
 	Member
 }
 
-// shards is how many shards there are; the payload of a message says to which it belongs.
+// shards is the number of shards. A message belongs to shard payload%shards.
 const shards = 4
 
-// keepers is a layout: replicas nodes one after the other.
-func (c *cluster) keepers(nodes []ids.NodeID) [][]ids.NodeID {
+// replicasOf places each shard on c.replicas consecutive nodes.
+func (c *cluster) replicasOf(nodes []ids.NodeID) [][]ids.NodeID {
 	out := make([][]ids.NodeID, shards)
 	for s := range out {
 		for i := range min(c.replicas, len(nodes)) {
@@ -55,28 +56,31 @@ func (c *cluster) keepers(nodes []ids.NodeID) [][]ids.NodeID {
 	return out
 }
 
-// keeps reports whether one of the layouts has a node keep the data of a message.
-func (c *cluster) keeps(n *node, payload int, layouts ...[]ids.NodeID) bool {
-	return c.replicas == 0 || slices.ContainsFunc(layouts, func(nodes []ids.NodeID) bool {
-		return slices.Contains(c.keepers(nodes)[payload%shards], n.id)
+// isReplica reports whether any of the placements assigns a message's data to n.
+func (c *cluster) isReplica(n *node, payload int, placements ...[]ids.NodeID) bool {
+	return c.replicas == 0 || slices.ContainsFunc(placements, func(nodes []ids.NodeID) bool {
+		return slices.Contains(c.replicasOf(nodes)[payload%shards], n.id)
 	})
 }
 
-// whole reports whether a node has all data that the layout gives it.
-func (c *cluster) whole(n *node, layouts ...[]ids.NodeID) bool {
-	return !slices.ContainsFunc(n.log, func(e entry) bool { return !n.has[e.payload] && c.keeps(n, e.payload, layouts...) })
+// backfilled reports whether n has all data that the placements assign to it.
+func (c *cluster) backfilled(n *node, placements ...[]ids.NodeID) bool {
+	return !slices.ContainsFunc(n.log, func(e entry) bool {
+		return !n.has[e.payload] && c.isReplica(n, e.payload, placements...)
+	})
 }
 
-// getData gets some of what a node lacks from those it has links to, and reports whether it then has all that it should.
-func (c *cluster) getData(n *node, layouts ...[]ids.NodeID) bool {
+// backfill copies a random part of n's missing data from connected peers, and reports whether n now
+// has all of it.
+func (c *cluster) backfill(n *node, placements ...[]ids.NodeID) bool {
 	for _, e := range n.log {
 		for _, o := range c.nodes {
-			if c.keeps(n, e.payload, layouts...) && o.has[e.payload] && c.up[c.key(n, o)] && c.rng.IntN(4) == 0 {
+			if c.isReplica(n, e.payload, placements...) && o.has[e.payload] && c.up[c.key(n, o)] && c.rng.IntN(4) == 0 {
 				n.has[e.payload] = true
 			}
 		}
 	}
-	return c.whole(n, layouts...)
+	return c.backfilled(n, placements...)
 }
 
 type entry struct {
@@ -85,22 +89,22 @@ type entry struct {
 }
 
 type node struct {
-	id       ids.NodeID
-	core     *Core
-	durable  Durable
-	log      []entry
-	synced   int
-	inc      uint32
-	pending  []Effect // effects not yet carried out
-	fetching *Effect
-	view     View
-	received int
-	trimmed  bool
-	open     bool
-	cuts     int
-	has      map[int]bool // payloads whose data is here
-	wiped    bool         // it lost its disk, and was in no view since
-	lost     bool         // it lost its log alone
+	id          ids.NodeID
+	core        *Core
+	durable     Durable
+	log         []entry
+	synced      int
+	inc         uint32
+	pending     []Effect // effects not yet executed
+	fetching    *Effect
+	view        View
+	received    int
+	trimmed     bool
+	open        bool
+	truncations int
+	has         map[int]bool // payloads whose data the node stores
+	wiped       bool         // the node lost its disk and has not joined a view since
+	lost        bool         // the node lost its log but not its view state
 }
 
 func (n *node) end() []ids.Version {
@@ -112,9 +116,10 @@ func (n *node) end() []ids.Version {
 
 func newCluster(t *testing.T, seed uint64, size, replicas int) *cluster {
 	c := &cluster{
-		replicas: replicas, calm: 160 << (seed / 10 % 5),
+		replicas: replicas, faultOdds: 160 << (seed / 10 % 5),
 		t: t, rng: rand.New(rand.NewPCG(seed, 1)), links: map[[2]int][][]byte{}, up: map[[2]int]bool{},
-		trims: map[ids.ViewID]*Trim{}, views: map[ids.ViewID]View{}, sent: map[ids.ViewID]int{}, body: map[ids.Version]int{}, left: map[memberOf]int{},
+		trims: map[ids.ViewID]*Trim{}, views: map[ids.ViewID]View{}, sent: map[ids.ViewID]int{},
+		body: map[ids.Version]int{}, left: map[memberOf]int{},
 	}
 	for i := range size {
 		c.nodes = append(c.nodes, &node{id: ids.NodeID(i + 1), has: map[int]bool{}})
@@ -125,10 +130,12 @@ func newCluster(t *testing.T, seed uint64, size, replicas int) *cluster {
 	return c
 }
 
-func (c *cluster) ends(n *node) func() Ends {
+func (c *cluster) logStatus(n *node) func() Ends {
 	return func() Ends {
-		whole := c.whole(n, n.durable.View.NodeIDs())
-		return Ends{End: n.end(), Floor: hlc.Timestamp(c.now), Now: hlc.Timestamp(c.now), Whole: whole, Lost: n.lost}
+		backfilled := c.backfilled(n, n.durable.View.NodeIDs())
+		return Ends{
+			End: n.end(), Floor: hlc.Timestamp(c.now), Now: hlc.Timestamp(c.now), Whole: backfilled, Lost: n.lost,
+		}
 	}
 }
 
@@ -144,14 +151,15 @@ func (c *cluster) start(n *node) {
 	n.inc++
 	n.pending, n.fetching, n.view, n.open, n.trimmed = nil, nil, View{}, false, false
 	cfg := Config{
-		Self: Member{Node: n.id, Incarnation: n.inc}, Nodes: c.peers(), Durable: n.durable, Grace: 50 * time.Millisecond,
-		Ends: c.ends(n),
+		Self: Member{Node: n.id, Incarnation: n.inc}, Nodes: c.peers(),
+		Durable: n.durable, Grace: 50 * time.Millisecond,
+		Ends: c.logStatus(n),
 	}
 	if c.replicas > 0 {
-		cfg.Keepers = c.keepers
+		cfg.Keepers = c.replicasOf
 		cfg.Full = func(nodes []ids.NodeID) []ids.Version {
 			for _, e := range n.log {
-				if !n.has[e.payload] && c.keeps(n, e.payload, nodes) {
+				if !n.has[e.payload] && c.isReplica(n, e.payload, nodes) {
 					return []ids.Version{e.version - 1}
 				}
 			}
@@ -159,11 +167,11 @@ func (c *cluster) start(n *node) {
 		}
 	}
 	n.core = New(cfg)
-	c.do(n, n.core.Start(c.now))
+	c.apply(n, n.core.Start(c.now))
 }
 
-// do carries out effects in order.
-func (c *cluster) do(n *node, effects []Effect) {
+// apply executes effects in order.
+func (c *cluster) apply(n *node, effects []Effect) {
 	n.pending = append(n.pending, effects...)
 	for len(n.pending) > 0 {
 		e := n.pending[0]
@@ -182,7 +190,7 @@ func (c *cluster) do(n *node, effects []Effect) {
 			b := e.Durable.Encode()
 			d, err := DecodeDurable(b)
 			if err != nil || !reflect.DeepEqual(d, e.Durable) {
-				c.t.Fatalf("%+v is read as %+v, %v", e.Durable, d, err)
+				c.t.Fatalf("%+v decoded as %+v, %v", e.Durable, d, err)
 			}
 			n.durable = d
 		case DeliverTrim:
@@ -209,7 +217,8 @@ func (c *cluster) deliverTrim(n *node, trim *Trim) {
 	c.trims[trim.View] = trim
 	upto := int(trim.Upto[0][0])
 	if trim.View != n.view.ID {
-		c.t.Fatalf("V3: node %d in view %d is to deliver %d of %d received in view %d", n.id, n.view.ID, upto, n.received, trim.View)
+		c.t.Fatalf("V3: node %d in view %d told to deliver %d of %d received messages for view %d",
+			n.id, n.view.ID, upto, n.received, trim.View)
 	}
 	have := 0
 	for _, e := range n.log {
@@ -220,13 +229,13 @@ func (c *cluster) deliverTrim(n *node, trim *Trim) {
 	if have > upto {
 		c.t.Fatalf("V3: node %d has %d messages of view %d, which ends at %d", n.id, have, n.view.ID, upto)
 	}
-	if last := min(upto, n.received); last > have { // else it was fetched
+	if last := min(upto, n.received); last > have { // otherwise already fetched
 		c.deliver(n, last)
 	}
 	n.trimmed, n.synced = true, len(n.log)
 }
 
-// deliver brings a node's log to a message of its view.
+// deliver appends the messages of n's view to its log, up to sequence number upto.
 func (c *cluster) deliver(n *node, upto int) {
 	have := 0
 	if v := n.end()[0]; v.View() == n.view.ID {
@@ -238,7 +247,7 @@ func (c *cluster) deliver(n *node, upto int) {
 	for i := have + 1; i <= upto; i++ {
 		v := ids.MakeVersion(n.view.ID, uint64(i))
 		n.log = append(n.log, entry{v, c.body[v]})
-		n.has[c.body[v]] = c.keeps(n, c.body[v], n.view.Layouts()...)
+		n.has[c.body[v]] = c.isReplica(n, c.body[v], n.view.Layouts()...)
 	}
 }
 
@@ -249,12 +258,12 @@ func (c *cluster) activate(n *node, v View) {
 	if v.ID <= n.view.ID {
 		c.t.Fatalf("V1: node %d goes from view %d to %d", n.id, n.view.ID, v.ID)
 	}
-	if !v.decides(func(m ids.NodeID) bool { return v.Rank(m) >= 0 }) {
-		c.t.Fatalf("V6: view %+v has no majority", v)
+	if !v.isQuorum(func(m ids.NodeID) bool { return v.Rank(m) >= 0 }) {
+		c.t.Fatalf("V6: view %+v has no quorum", v)
 	}
 	c.views[v.ID] = v
 	if len(v.Layouts()) > 1 {
-		c.moving++
+		c.rebalancing++
 	}
 	n.view, n.received, n.trimmed, n.synced = v, 0, false, len(n.log)
 	n.wiped, n.fetching = false, nil
@@ -263,11 +272,11 @@ func (c *cluster) activate(n *node, v View) {
 			c.t.Fatalf("V6: node %d is in view %d without %v, which was persisted everywhere", n.id, v.ID, e)
 		}
 	}
-	if !c.whole(n, v.settled()) {
-		c.t.Fatalf("V8: node %d is in view %d without data that the layout of %v gives it", n.id, v.ID, v.settled())
+	if !c.backfilled(n, v.stablePlacement()) {
+		c.t.Fatalf("V8: node %d is in view %d without data assigned by placement %v", n.id, v.ID, v.stablePlacement())
 	}
-	if !n.core.keptBy(v.settled(), func(m ids.NodeID) bool { return v.Rank(m) >= 0 }) {
-		c.t.Fatalf("V8: no member of view %+v has the data of some shard", v)
+	if !n.core.coversAllShards(v.stablePlacement(), func(m ids.NodeID) bool { return v.Rank(m) >= 0 }) {
+		c.t.Fatalf("V8: a shard has no replica in view %+v", v)
 	}
 }
 
@@ -294,8 +303,8 @@ func (c *cluster) breakLink(a, b *node) {
 	c.up[k] = false
 	delete(c.links, [2]int{k[0], k[1]})
 	delete(c.links, [2]int{k[1], k[0]})
-	c.do(a, a.core.PeerDown(b.id))
-	c.do(b, b.core.PeerDown(a.id))
+	c.apply(a, a.core.PeerDown(b.id))
+	c.apply(b, b.core.PeerDown(a.id))
 }
 
 func (c *cluster) makeLink(a, b *node) {
@@ -304,13 +313,13 @@ func (c *cluster) makeLink(a, b *node) {
 		return
 	}
 	c.up[k] = true
-	c.do(a, a.core.PeerUp(b.id))
-	c.do(b, b.core.PeerUp(a.id))
+	c.apply(a, a.core.PeerUp(b.id))
+	c.apply(b, b.core.PeerUp(a.id))
 }
 
-// crash takes some of what a node has not synced, and starts it again.
+// crash drops a random part of n's unsynced log and restarts n.
 func (c *cluster) crash(n *node) {
-	c.cut(n, n.synced+c.rng.IntN(len(n.log)-n.synced+1))
+	c.truncate(n, n.synced+c.rng.IntN(len(n.log)-n.synced+1))
 	c.restart(n)
 }
 
@@ -322,15 +331,15 @@ func (c *cluster) restart(n *node) {
 			c.up[k] = false
 			delete(c.links, [2]int{k[0], k[1]})
 			delete(c.links, [2]int{k[1], k[0]})
-			c.do(o, o.core.PeerDown(n.id))
+			c.apply(o, o.core.PeerDown(n.id))
 		}
 	}
 	n.core = core
 	c.start(n)
 }
 
-// cut leaves so many entries of a log.
-func (c *cluster) cut(n *node, left int) {
+// truncate shortens n's log to left entries.
+func (c *cluster) truncate(n *node, left int) {
 	for _, e := range n.log[left:] {
 		delete(n.has, e.payload)
 	}
@@ -339,45 +348,47 @@ func (c *cluster) cut(n *node, left int) {
 
 func (c *cluster) pick() *node { return c.nodes[c.rng.IntN(len(c.nodes))] }
 
-// step lets one thing happen: a message arrives, a fetch ends, an active node sends, receives, delivers or syncs.
+// step runs one random event: a message arrives, a fetch progresses, the clock ticks, or a member
+// works in its view.
 func (c *cluster) step() {
 	n := c.pick()
 	switch c.rng.IntN(6) {
 	case 0:
 		c.fetch(n)
 	case 1:
-		c.live(n)
+		c.work(n)
 	case 2:
 		c.now += time.Duration(c.rng.IntN(int(2 * time.Millisecond)))
-		c.do(n, n.core.Tick(c.now))
+		c.apply(n, n.core.Tick(c.now))
 	default:
 		c.receive(n, c.pick())
 	}
 }
 
-// receive brings the oldest message that is on its way from one node to another, if there is one.
+// receive delivers the oldest message in flight on a link, if any.
 func (c *cluster) receive(from, to *node) {
 	k := [2]int{int(from.id), int(to.id)}
 	q := c.links[k]
 	if len(q) == 0 {
 		return
 	}
-	c.links[k] = slices.Clip(q[1:]) // clones share what is behind
+	c.links[k] = slices.Clip(q[1:]) // clones share the backing array
 	effects, err := to.core.Message(from.id, q[0])
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	c.do(to, effects)
+	c.apply(to, effects)
 }
 
-// fetch ends a fetch if the source can serve it.
+// fetch executes n's pending Fetch or CatchUp if the source can serve it.
 func (c *cluster) fetch(n *node) {
 	f := n.fetching
 	if f == nil || f.To != n.id && !c.up[c.key(n, c.nodes[f.To-1])] {
 		return
 	}
 	src := c.nodes[f.To-1]
-	if num, complete := src.core.Number(); f.Kind == Fetch && src != n && (!complete || num != f.Number) || f.Kind == CatchUp && !src.core.Active() {
+	num, complete := src.core.Number()
+	if f.Kind == Fetch && src != n && (!complete || num != f.Number) || f.Kind == CatchUp && !src.core.Active() {
 		return
 	}
 	common := 0
@@ -385,48 +396,48 @@ func (c *cluster) fetch(n *node) {
 		common++
 	}
 	if common < len(n.log) && (f.Kind == Fetch || n.end()[0].View() < src.view.ID) {
-		n.cuts++
+		n.truncations++
 		if i := slices.IndexFunc(n.log[common:], func(e entry) bool { return slices.Contains(c.safe, e) }); i >= 0 {
-			c.t.Fatalf("V6: node %d must cut %v, which was persisted everywhere", n.id, n.log[common+i])
+			c.t.Fatalf("V6: node %d must truncate %v, which all members persisted", n.id, n.log[common+i])
 		}
-		c.cut(n, common)
-		c.crash(n) // it starts again with what is left
+		c.truncate(n, common)
+		c.crash(n) // truncation requires a restart
 		return
 	}
 	for _, e := range src.log[min(len(n.log), len(src.log)):] {
 		n.log = append(n.log, e)
-		n.has[e.payload] = src.has[e.payload] && c.keeps(n, e.payload, f.Layouts...)
+		n.has[e.payload] = src.has[e.payload] && c.isReplica(n, e.payload, f.Layouts...)
 	}
 	n.synced = len(n.log)
-	if !c.getData(n, f.Layouts...) {
-		return // a keeper is not there now
+	if !c.backfill(n, f.Layouts...) {
+		return // some data is still missing; retry later
 	}
 	n.fetching = nil
 	if f.Kind == Fetch {
-		c.do(n, n.core.Finished(f.Number))
+		c.apply(n, n.core.Finished(f.Number))
 	} else {
-		c.do(n, n.core.CaughtUp())
+		c.apply(n, n.core.CaughtUp())
 	}
 }
 
-// live lets a member of an open view do something in it.
-func (c *cluster) live(n *node) {
+// work makes a member of an open view backfill, send and receive, deliver, or sync.
+func (c *cluster) work(n *node) {
 	if !n.open {
 		return
 	}
 	v := n.view.ID
 	switch c.rng.IntN(4) {
 	case 3:
-		whole := true
+		backfilled := true
 		for _, m := range n.view.Members {
 			o := c.nodes[m.Node-1]
-			whole = whole && o.inc == m.Incarnation && o.view.ID == v && c.whole(o, n.view.NodeIDs())
+			backfilled = backfilled && o.inc == m.Incarnation && o.view.ID == v && c.backfilled(o, n.view.NodeIDs())
 		}
-		if nodes := n.view.NodeIDs(); !c.getData(n, nodes) || !whole || len(n.view.Members) < len(nodes) {
+		if nodes := n.view.NodeIDs(); !c.backfill(n, nodes) || !backfilled || len(n.view.Members) < len(nodes) {
 			return
 		}
 		if n.view.Rank(n.id) == 0 {
-			c.do(n, n.core.Settle())
+			c.apply(n, n.core.Settle())
 		}
 	case 0:
 		if n.view.Rank(n.id) == 0 {
@@ -441,7 +452,7 @@ func (c *cluster) live(n *node) {
 			if o := c.nodes[m.Node-1]; o.view.ID == v && o.inc == m.Incarnation {
 				low = min(low, o.received)
 			} else {
-				low = min(low, c.left[memberOf{v, m}]) // its last word; nothing if it never had one
+				low = min(low, c.left[memberOf{v, m}]) // final count, or 0 if it never wedged
 			}
 		}
 		if have := n.end()[0]; low > 0 && (have.View() < v || int(have.Seq()) < low) {
@@ -453,7 +464,7 @@ func (c *cluster) live(n *node) {
 	}
 }
 
-// persisted notes what all members of a view have synced.
+// persisted extends c.safe to the entries that all members of v have synced.
 func (c *cluster) persisted(v View) {
 	least := 1 << 30
 	for _, m := range v.Members {
@@ -476,8 +487,8 @@ func (c *cluster) heal() {
 	}
 }
 
-// settled reports whether all configured nodes are in one open view.
-func (c *cluster) settled() bool {
+// converged reports whether all configured nodes are in one open view that is not rebalancing.
+func (c *cluster) converged() bool {
 	var last View
 	for _, n := range c.nodes {
 		if n.durable.View.ID > last.ID {
@@ -492,26 +503,28 @@ func (c *cluster) settled() bool {
 	return len(last.Nodes) > 0 && len(last.Members) == len(last.Nodes) && len(last.Layouts()) == 1
 }
 
-func (c *cluster) settle() {
+func (c *cluster) converge() {
 	c.t.Helper()
-	for i := 0; !c.settled(); i++ {
+	for i := 0; !c.converged(); i++ {
 		if i > 300_000 {
 			for _, n := range c.nodes {
-				c.t.Logf("node %d: phase %d, attempt %d, ballot %v, view %d %v, accepted %v, current %d, source %d, log %d, waiting %v", n.id,
-					n.core.phase, n.core.attempt, n.core.ballot, n.durable.View.ID, n.durable.View.Members, n.durable.Accepted,
-					n.core.current, n.core.source, len(n.log), n.core.Waiting())
+				c.t.Logf("node %d: phase %d, attempt %d, ballot %v, view %d %v, accepted %v, "+
+					"caught up with %d, source %d, log %d, waiting %v", n.id,
+					n.core.phase, n.core.attempt, n.core.ballot, n.durable.View.ID,
+					n.durable.View.Members, n.durable.Accepted,
+					n.core.caughtUpView, n.core.source, len(n.log), n.core.Waiting())
 				c.t.Logf("fetching %+v active %v states %+v", n.fetching, n.core.Active(), n.core.states)
 			}
-			c.t.Fatal("no view after everything healed")
+			c.t.Fatal("cluster did not converge after all links healed")
 		}
-		c.heal() // whoever cut its log starts again
+		c.heal() // reconnect nodes that restarted after truncation
 		c.step()
 	}
 }
 
-// fault breaks or mends something, or changes the configuration.
+// fault randomly injects a fault, restores links, changes the configuration or runs a normal step.
 func (c *cluster) fault() {
-	switch n := c.pick(); c.rng.IntN(c.calm) {
+	switch n := c.pick(); c.rng.IntN(c.faultOdds) {
 	case 0, 1:
 		c.breakLink(n, c.pick())
 	case 2:
@@ -521,12 +534,14 @@ func (c *cluster) fault() {
 			c.breakLink(n, o)
 		}
 	case 13:
-		if c.replicas > 0 && !c.settled() {
-			return // this may be the last one that has its data
+		if c.replicas > 0 && !c.converged() {
+			return // n may hold the last copy of some data
 		}
-		if len(c.nodes) > 2 && !slices.ContainsFunc(c.nodes, func(o *node) bool { return o.wiped || o.durable.View.ID == 0 }) {
+		if len(c.nodes) > 2 && !slices.ContainsFunc(c.nodes, func(o *node) bool {
+			return o.wiped || o.durable.View.ID == 0
+		}) {
 			n.wiped = true // V7
-			c.cut(n, 0)
+			c.truncate(n, 0)
 			n.durable = Durable{}
 			c.crash(n)
 		}
@@ -536,7 +551,7 @@ func (c *cluster) fault() {
 			if len(v.Nodes) == len(c.nodes) {
 				change = change[:len(change)-1]
 			}
-			c.do(n, n.core.Change(change))
+			c.apply(n, n.core.Change(change))
 		}
 	case 5, 6, 7, 8, 9, 10, 11:
 		c.makeLink(n, c.pick())
@@ -547,35 +562,37 @@ func (c *cluster) fault() {
 	}
 }
 
-// V1 to V8 under random breaks, crashes, lost disks and changes; once these stop, everyone is in one view again.
+// V1 to V8 hold under random link failures, crashes, disk losses and configuration changes. Once
+// the faults stop, all nodes converge on one view.
 func TestAgreement(t *testing.T) {
 	var seeds []uint64
 	for seed := range uint64(200) {
 		seeds = append(seeds, seed+1)
 	}
-	seeds = append(seeds, 1592, 1782, 2392) // found: a lost disk was taken to prove that a view never opened
+	// Regression seeds: a lost disk was treated as proof that a view never opened.
+	seeds = append(seeds, 1592, 1782, 2392)
 	seed, replay := testenv.Replay(t)
 	if replay {
 		seeds = []uint64{seed}
 	}
-	views, cuts, moving := 0, 0, 0
+	views, truncations, moving := 0, 0, 0
 	for _, seed := range seeds {
 		t.Run(fmt.Sprint("DFS_SEED=", seed), func(t *testing.T) {
 			c := newCluster(t, seed, 1+int(seed%5), int(seed/5%2)*2)
-			for range 20 * c.calm {
+			for range 20 * c.faultOdds {
 				c.fault()
 			}
 			c.heal()
-			c.settle()
+			c.converge()
 			for range 200 {
 				c.step()
 			}
 			views += len(c.views)
-			moving += c.moving
+			moving += c.rebalancing
 			for _, n := range c.nodes {
-				cuts += n.cuts
+				truncations += n.truncations
 			}
 		})
 	}
-	t.Logf("%d views, %d times one while data was moving, %d logs cut", views, moving, cuts)
+	t.Logf("%d views, %d activations during a rebalance, %d log truncations", views, moving, truncations)
 }

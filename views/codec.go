@@ -25,7 +25,7 @@ func (e *encoder) member(m Member) { e.u64(uint64(m.Node)); e.u64(uint64(m.Incar
 
 func (e *encoder) ballot(b Ballot) { e.u64(b.Round); e.u64(uint64(b.Node)) }
 
-// leavingBit says with the number of a node that it is leaving.
+// leavingBit is set in the encoded node ID of a Peer that is leaving.
 const leavingBit = 1 << 32
 
 func (e *encoder) peers(peers []Peer) {
@@ -94,7 +94,7 @@ func (d *decoder) node() ids.NodeID { return ids.NodeID(d.Uint32()) }
 
 func (d *decoder) member() Member { return Member{Node: d.node(), Incarnation: d.Uint32()} }
 
-// ballot refuses rounds that Number or the next round would overflow with.
+// ballot decodes a ballot. It rejects rounds large enough to overflow Number once incremented.
 func (d *decoder) ballot() Ballot { return Ballot{Round: d.round(), Node: d.node()} }
 
 func (d *decoder) round() uint64 {
@@ -103,7 +103,7 @@ func (d *decoder) round() uint64 {
 	return r
 }
 
-// peers reads a list of configured nodes, which must be in order.
+// peers decodes a configuration, which must be sorted by node ID.
 func (d *decoder) peers() []Peer {
 	peers := fields.List(d.Count(maxMembers), func() Peer {
 		node := d.Uvarint()
@@ -118,7 +118,7 @@ func (d *decoder) peers() []Peer {
 
 func (d *decoder) nodes() []ids.NodeID { return fields.List(d.Count(maxMembers), d.node) }
 
-// maxSets is more than the layouts that a view can have.
+// maxSets is the maximum number of placements in a view: target and stable.
 const maxSets = 2
 
 func (d *decoder) sets() [][]ids.NodeID { return fields.List(d.Count(maxSets), d.nodes) }
@@ -138,7 +138,7 @@ func (d *decoder) trim() *Trim {
 	return &Trim{View: ids.ViewID(d.Uint32()), Upto: d.vectors()}
 }
 
-// view reads a view, whose members must be in order.
+// view decodes a view, whose members must be sorted by node ID.
 func (d *decoder) view() View {
 	v := View{ID: ids.ViewID(d.Uint32()), Floor: hlc.Timestamp(d.Uvarint())}
 	d.Require(v.ID < ids.MaxView)
@@ -169,7 +169,7 @@ func (d *decoder) done(what string) error {
 
 const durableFormat = 4
 
-// Encode returns the bytes that DecodeDurable reads.
+// Encode serializes s for DecodePersistentState.
 func (s *Durable) Encode() []byte {
 	var e encoder
 	e.u64(durableFormat)
@@ -179,11 +179,13 @@ func (s *Durable) Encode() []byte {
 	return e.b
 }
 
-// DecodeDurable reads what Encode wrote; it fails with errs.Corrupt, or errs.NotSupported for another format.
+// DecodePersistentState parses the output of Encode. It returns errs.NotSupported for an unknown
+// format version and errs.Corrupt for malformed input.
 func DecodeDurable(b []byte) (Durable, error) {
 	d := decoder{fields.NewDecoder(b)}
 	if f := d.Uvarint(); f != durableFormat {
-		return Durable{}, errs.New(errs.NotSupported, "the view state has format %d, another version of dfs wrote it: this one knows format %d", f, durableFormat)
+		return Durable{}, errs.New(errs.NotSupported,
+			"view state has format %d, want %d: it was written by another version of dfs", f, durableFormat)
 	}
 	s := Durable{View: d.view(), Promised: d.ballot(), Accepted: d.proposal()}
 	return s, d.done("view state")

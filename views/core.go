@@ -9,62 +9,70 @@ import (
 	"dfs/ids"
 )
 
-// Config is what a Core is made of.
+// Config configures a Core.
 type Config struct {
 	Self    Member
-	Nodes   []Peer  // the configured nodes; a persisted view knows better
-	Durable Durable // as persisted before, zero for a new node
-	// Ends returns where the log ends. Called when a report is made.
+	Nodes   []Peer  // initial configuration; a persisted view overrides it
+	Durable Durable // as last persisted; zero for a new node
+	// LogStatus returns the current state of the local log and clock, for reports to the leader.
 	Ends func() Ends
-	// Full returns, for each group, a version up to which this node has, durably, all data that the layout of the nodes
-	// gives it; at least the end of the log if it lacks nothing. nil: it never lacks any.
+	// CompleteUpTo returns, for each group, a version up to which this node durably stores all data
+	// that the placement over nodes assigns to it. If no data is missing, the version is at or past
+	// the end of the log. A nil function means that data is never missing.
 	Full func(nodes []ids.NodeID) []ids.Version
-	// Written returns for each shard the version of the last operation with data of it that the log has, or a later one. nil: the log ends
-	// with data of all.
+	// LastWritten returns, for each shard, an upper bound on the version of the last logged
+	// operation that carries data for the shard. If it is nil, the end of the log is assumed.
 	Written func() []ids.Version
-	// Keepers returns for each shard which of the nodes keep its data, a function of the set of nodes alone. nil: all keep
-	// all, as one shard.
+	// ReplicasOf returns the replica set of each shard. The result must depend only on the set of
+	// nodes. If it is nil, there is one shard, stored on every node.
 	Keepers func(nodes []ids.NodeID) [][]ids.NodeID
-	// Grace is how long the first view after a start waits for configured nodes that are missing, when a
-	// majority is there without them, and any view for those who alone have the data of what was delivered last; 0 means not at all.
+	// Grace is how long a leader that has a quorum still waits for absent nodes: for any configured
+	// node in the first view change after startup, and for the only replicas of recently delivered
+	// data in every view change. Zero disables waiting.
 	Grace time.Duration
-	// MaxSkew is how far the clocks of two nodes may be apart.
+	// MaxSkew is the maximum difference between the clocks of two nodes.
 	MaxSkew time.Duration
 }
 
-// EffectKind says what the owner must do. Effects are carried out in order.
+// EffectKind identifies an action that the caller must execute.
 type EffectKind int
 
-// The effects.
+// Effect kinds. The comments refer to fields of Effect.
 const (
-	// Send Message to To. It may be dropped when the link is down.
+	// Send transmits Message to node To. The message may be dropped if the link is down.
 	Send EffectKind = iota
-	// Wedge the active view, then call Wedged.
+	// Wedge wedges the active view. The caller then calls Wedged.
 	Wedge
-	// Persist Durable before carrying out what follows.
+	// Persist makes State durable. It must complete before any later effect is executed.
 	Persist
-	// DeliverTrim: deliver in the rings of the wedged view what is there of Trim, if it is not nil, in any case sync the
-	// log, then call Finished(Number); begin to get the data that is lacking.
+	// DeliverTrim delivers the messages in the wedged view's rings up to Trim, unless Trim is nil.
+	// In either case the caller then syncs the log, calls Finished(Number) and starts to backfill
+	// missing data.
 	DeliverTrim
-	// Fetch from To or Others what the log lacks (nothing, if To is this node), and from anyone the data, sync, then call
-	// Finished(Number). A later Fetch or CatchUp replaces it.
+	// Fetch copies missing log records from To or Others (none if To is this node) and missing data
+	// from any replica. The caller then syncs and calls Finished(Number). A later Fetch or CatchUp
+	// supersedes it.
 	Fetch
-	// CatchUp with To, a member of a view that goes on without this node, or with Others, which are too: fetch what their
-	// logs have by now, and from anyone the data, sync, then call CaughtUp.
+	// CatchUp copies the current log from To or Others, which are members of an active view that
+	// excludes this node, and missing data from any replica. The caller then syncs and calls
+	// CaughtUp.
 	CatchUp
-	// Cut from the log what is behind the end that Finished reported, if there is anything: the next view is to begin there, and that is
-	// final now. A node never has both, the view and more than that.
+	// Truncate drops any log records past the end that Finished reported, now that the next view is
+	// certain to start there. It precedes Persist, so a node never has both the new view and such
+	// records.
 	Cut
-	// Activate View: make its rings, register them. Nothing is written to peers yet.
+	// Activate allocates and registers the rings of View. The caller must not write to peers yet.
 	Activate
-	// Open: every member has activated the view; writing may begin.
+	// Open signals that every member has activated View, so writing may begin.
 	Open
-	// Belong: View, a later one than this node was in, has other configured nodes than it may know of: View.Nodes, and nothing
-	// else of it, is given. It is to have links to them, or it would never be taken in.
+	// ConfigChanged reports the configuration of a view newer than the installed one. Only View.ID
+	// and View.Nodes are set. The caller must connect to these nodes, or this node can never be
+	// admitted.
 	Belong
 )
 
-// Effect is one thing for the owner to do; the fields used depend on Kind.
+// Effect is an action for the caller. Effects must be executed in order. Kind determines which
+// fields are set.
 type Effect struct {
 	Kind    EffectKind
 	To      ids.NodeID
@@ -74,59 +82,62 @@ type Effect struct {
 	Trim    *Trim
 	View    View
 	Number  uint64
-	// Unsure says of a view to activate that somebody who is not in it may still take itself to be in an earlier one, as far as
-	// those can tell that take part.
+	// MustAwaitLeases is set on Activate if the participants cannot rule out that an excluded node
+	// still considers an earlier view active, and so may hold a read lease.
 	Unsure bool
-	// Layouts: this node is to get all data that these sets of nodes, by their layouts, say it keeps.
+	// Placements lists the placements whose data this node must obtain, where it is a replica.
 	Layouts [][]ids.NodeID
 }
 
-// phase is how far this node is with the proposal that it follows.
+// phase is this node's progress through a view change.
 type phase int
 
 const (
-	seeking   phase = iota // no ballot is followed
-	promised               // a leader collects reports
-	accepted               // a proposal is persisted
-	finishing              // delivering or fetching
-	ready                  // the log ends where the view ends
-	active                 // the view is installed
+	seeking   phase = iota // not following a ballot
+	promised               // promise sent; the leader is collecting reports
+	accepted               // proposal persisted
+	finishing              // delivering up to the trim, or fetching
+	ready                  // log synced and its end reported to the leader
+	active                 // view installed
 )
 
-// retryAfter is when a leader whose ballot gets no answer, or a learner that is not taken in, tries again.
+// retryAfter is how long a leader waits before retrying an undecided ballot, and how long a
+// caught-up node waits for admission before catching up again.
 const retryAfter = time.Second
 
-// Core is the membership state of one node. All calls come from one goroutine.
+// Core is the membership state machine of one node. It is not safe for concurrent use.
 type Core struct {
-	cfg     Config
-	durable Durable
-	now     time.Duration
-	began   time.Duration
+	cfg       Config
+	durable   Durable
+	now       time.Duration
+	startedAt time.Duration
 
-	attempt uint64
-	phase   phase
-	ballot  Ballot // being followed, unless seeking
-	opened  bool
-	holds   bool       // the rings of durable.View are still here (a survivor)
-	recv    [][]uint64 // what they received
-	current ids.ViewID // the view that this node has caught up with from outside
-	change  []Peer     // the configuration asked for, for the view after durable.View
-	away    bool       // see Abstain
-	belong  ids.ViewID // the latest view of others whose configured nodes were told to the owner
+	attempt      uint64 // incremented whenever this node restarts its view change
+	phase        phase
+	ballot       Ballot     // ballot being followed; unused while seeking
+	opened       bool       // every member has activated the installed view
+	survivor     bool       // this node still holds the rings of durable.View
+	received     [][]uint64 // slots received in the wedged view, by group and rank
+	caughtUpView ids.ViewID // view that this node has caught up with as a non-member
+	change       []Peer     // configuration requested for the successor of durable.View
+	evicted      bool       // see SetEvicted
+	configView   ids.ViewID // latest view reported in a ConfigChanged effect
 
-	source    ids.NodeID    // whom this node catches up with, 0 for nobody
-	goesOn    ids.ViewID    // the view that the source is in
-	caughtUp  time.Duration // when it last had
-	up        map[ids.NodeID]bool
-	states    map[ids.NodeID]state
-	spent     []uint64               // by rank, the attempts that led to the installed view: older states are history
-	installed map[ids.NodeID]message // the last installedMsg of each peer
-	lead      leader
-	effects   []Effect
-	inbox     []message // own messages to itself
+	source     ids.NodeID           // node to catch up from, or 0
+	sourceView ids.ViewID           // active view of source
+	caughtUpAt time.Duration        // time of the last CaughtUp call
+	up         map[ids.NodeID]bool  // connected nodes, including this one
+	states     map[ids.NodeID]state // latest state of each connected node
+	// joinAttempts holds, by rank, the attempt in which each member joined the installed view. An
+	// inactive state from that attempt or an earlier one is stale.
+	joinAttempts []uint64
+	installed    map[ids.NodeID]message // last installedMsg from each peer
+	lead         leader
+	effects      []Effect
+	inbox        []message // messages from this node to itself
 }
 
-// New returns a core that has seen nothing; Start makes it act.
+// New returns an idle Core. Call Start before feeding it events.
 func New(cfg Config) *Core {
 	c := &Core{
 		cfg: cfg, durable: cfg.Durable, up: map[ids.NodeID]bool{cfg.Self.Node: true},
@@ -144,22 +155,23 @@ func sortPeers(peers []Peer) []Peer {
 	return slices.CompactFunc(peers, func(a, b Peer) bool { return a.Node == b.Node })
 }
 
-// Start begins the first attempt. now is any clock that does not go back; Tick tells it again.
+// Start begins the first attempt to join a view. now is a reading of any monotonic clock.
 func (c *Core) Start(now time.Duration) []Effect {
-	c.now, c.began = now, now
+	c.now, c.startedAt = now, now
 	c.newAttempt()
-	return c.take()
+	return c.takeEffects()
 }
 
-// Tick tells the time. Call it several times a second.
+// Tick advances the clock passed to Start and handles timeouts. Call it several times a second.
 func (c *Core) Tick(now time.Duration) []Effect {
 	c.now = now
 	c.proceed()
-	return c.take()
+	return c.takeEffects()
 }
 
-// take hands out the effects and handles what this node sent to itself.
-func (c *Core) take() []Effect {
+// takeEffects handles the messages that this node sent to itself, then returns and clears the
+// pending effects.
+func (c *Core) takeEffects() []Effect {
 	for len(c.inbox) > 0 {
 		m := c.inbox[0]
 		c.inbox = c.inbox[1:]
@@ -170,17 +182,17 @@ func (c *Core) take() []Effect {
 	return out
 }
 
-func (c *Core) effect(e Effect) { c.effects = append(c.effects, e) }
+func (c *Core) emit(e Effect) { c.effects = append(c.effects, e) }
 
-func (c *Core) persist() { c.effect(Effect{Kind: Persist, Durable: c.durable}) }
+func (c *Core) persist() { c.emit(Effect{Kind: Persist, Durable: c.durable}) }
 
-// Active reports whether a view is installed and open here.
+// Active reports whether this node is in an installed, open view.
 func (c *Core) Active() bool { return c.phase == active && c.opened }
 
-// View returns the last installed view; its ID is 0 if there never was one.
+// View returns the last installed view. Its ID is 0 if there is none.
 func (c *Core) View() View { return c.durable.View }
 
-// Waiting returns the configured nodes that are not there while this node is in no view.
+// Waiting returns the configured nodes that are unreachable, or nil while this node is in a view.
 func (c *Core) Waiting() []ids.NodeID {
 	var out []ids.NodeID
 	if c.phase != active {
@@ -193,28 +205,30 @@ func (c *Core) Waiting() []ids.NodeID {
 	return out
 }
 
-// Forgetful returns the nodes that know of no view though others here do, if nobody can go on for that (V7). They have lost their disks.
+// NodesWithLostState returns the connected nodes that have no view state although others do, which
+// means that they lost their disks. It returns nil unless they are numerous enough to block the
+// view change (V7).
 func (c *Core) Forgetful() []ids.NodeID {
-	nodes, blank, knows := c.durable.View.Nodes, []ids.NodeID(nil), 0
+	nodes, stateless, withState := c.durable.View.Nodes, []ids.NodeID(nil), 0
 	for _, p := range nodes {
 		switch s, ok := c.states[p.Node]; {
 		case !ok || !c.up[p.Node]:
 		case s.installed > 0:
-			knows++
+			withState++
 		default:
-			blank = append(blank, p.Node)
+			stateless = append(stateless, p.Node)
 		}
 	}
-	if c.phase == active || knows == 0 || len(blank) < c.durable.View.Majority() {
+	if c.phase == active || withState == 0 || len(stateless) < c.durable.View.Majority() {
 		return nil
 	}
-	return blank
+	return stateless
 }
 
-// Connected returns the nodes that this node has a link to, itself included.
+// Connected returns the sorted IDs of this node and all peers that it has a link to.
 func (c *Core) Connected() []ids.NodeID {
 	var out []ids.NodeID
-	// In any order: they are sorted below.
+	// In any order: the result is sorted below.
 	for n, up := range c.up {
 		if up {
 			out = append(out, n)
@@ -224,19 +238,21 @@ func (c *Core) Connected() []ids.NodeID {
 	return out
 }
 
-// Incarnation returns which start of a linked node said last how it stands, 0 if none has.
+// Incarnation returns the incarnation in the last state received from a connected node, or 0 if
+// there is none.
 func (c *Core) Incarnation(node ids.NodeID) uint32 { return c.states[node].member.Incarnation }
 
-// Number returns the ballot that this node follows, and whether its log is complete for it: then it may serve
-// those that fetch.
+// Number returns the number of the ballot that this node follows, and whether its log is complete
+// for that ballot. Only a complete log may serve a peer's Fetch.
 func (c *Core) Number() (number uint64, complete bool) {
 	return c.ballot.Number(), c.phase >= ready
 }
 
-// PeerUp says that a link to peer is there.
+// PeerUp records that a link to peer was established.
 func (c *Core) PeerUp(peer ids.NodeID) []Effect { return c.link(peer, true) }
 
-// PeerDown says that the link to peer broke, or was given up because peer is suspected or stops. Saying so twice does nothing.
+// PeerDown records that the link to peer failed, or was closed because peer is suspected or
+// shutting down. It is idempotent.
 func (c *Core) PeerDown(peer ids.NodeID) []Effect { return c.link(peer, false) }
 
 func (c *Core) link(peer ids.NodeID, up bool) []Effect {
@@ -251,101 +267,106 @@ func (c *Core) link(peer ids.NodeID, up bool) []Effect {
 	}
 	switch {
 	case c.phase == active && c.durable.View.Rank(peer) >= 0:
-		c.stop()
+		c.wedge()
 	case c.phase == active:
-		c.tell() // a node that is not in this view learns that it goes on
+		c.broadcastState() // let the non-member know that a view is active
 	default:
 		c.newAttempt()
 	}
-	return c.take()
+	return c.takeEffects()
 }
 
-// stop leaves the active view (V2). The owner calls Wedged next.
-func (c *Core) stop() {
+// wedge leaves the active view (V2). The caller responds to the effect by calling Wedged.
+func (c *Core) wedge() {
 	if c.phase == active {
 		c.phase, c.opened = seeking, false
-		c.effect(Effect{Kind: Wedge})
+		c.emit(Effect{Kind: Wedge})
 	}
 }
 
-// Wedged says that the active view is wedged: received is what its rings hold, by group and rank. It
-// does not change any more.
+// Wedged completes a Wedge effect. received holds the final number of slots received, by group and
+// rank. Wedged panics if the node is in a view or follows a ballot.
 func (c *Core) Wedged(received [][]uint64) []Effect {
 	if c.phase != seeking {
 		panic(fmt.Sprintf("views: V2: wedged in phase %d", c.phase))
 	}
-	c.holds, c.recv = true, received
+	c.survivor, c.received = true, received
 	c.newAttempt()
-	return c.take()
+	return c.takeEffects()
 }
 
-// Break says that this node found the active view broken: it stops, and so will the others.
+// Break ends the active view because of a locally detected fault. The other members wedge when they
+// learn of it.
 func (c *Core) Break() []Effect {
-	c.stop()
-	return c.take()
+	c.wedge()
+	return c.takeEffects()
 }
 
-// Change asks for a view in which the configured nodes are nodes instead. Whether it comes the next view tells:
-// another change, or a failure, may be first. It has no effect while this node is in no view.
+// Change starts a view change that replaces the configuration with nodes. A competing change or a
+// failure may preempt it, so the caller must check the next view. It does nothing unless this node
+// is in a view.
 func (c *Core) Change(nodes []Peer) []Effect {
 	if c.phase == active {
 		c.change = sortPeers(nodes)
-		c.stop()
+		c.wedge()
 	}
-	return c.take()
+	return c.takeEffects()
 }
 
-// Settle ends the view so that the next one may rely on the layout of the configured nodes: every member is whole by
-// it. It has no effect while this node is in no view, or where there is nothing to settle.
+// FinishRebalance ends the view so that its successor can make the target placement stable. Call it
+// once every member has finished backfill. It does nothing unless this node is in a view that is
+// rebalancing.
 func (c *Core) Settle() []Effect {
 	if c.phase == active && len(c.durable.View.Layouts()) > 1 {
-		c.stop()
+		c.wedge()
 	}
-	return c.take()
+	return c.takeEffects()
 }
 
-// Abstain says whether this node takes no part though it lives, because it has no room for what the others do. It leaves the
-// view, and says that it is linked to nobody, so the others go on without it; once it takes part again, it catches up.
-func (c *Core) Abstain(away bool) []Effect {
-	if c.away = away; c.phase == active {
-		c.stop()
+// SetEvicted starts or ends self-eviction, for example while the disk is full. An evicted node
+// leaves the view and advertises no links, so its peers continue without it. Once the eviction
+// ends, it catches up and rejoins.
+func (c *Core) Abstain(evicted bool) []Effect {
+	c.evicted = evicted
+	if c.phase == active {
+		c.wedge()
 	} else {
 		c.source = 0
 		c.newAttempt()
 	}
-	return c.take()
+	return c.takeEffects()
 }
 
-// CaughtUp says that the log is where the source of CatchUp was a moment ago.
+// CaughtUp completes a CatchUp effect: the local log has reached a recent end of the source's log.
 func (c *Core) CaughtUp() []Effect {
 	if c.phase != active && c.source != 0 {
-		c.caughtUp, c.current = c.now, c.goesOn
-		c.tell()
+		c.caughtUpAt, c.caughtUpView = c.now, c.sourceView
+		c.broadcastState()
 	}
-	return c.take()
+	return c.takeEffects()
 }
 
-// newAttempt voids what this node took part in and says how it stands.
+// newAttempt abandons any ballot that this node leads or follows, and broadcasts its state.
 func (c *Core) newAttempt() {
 	c.attempt++
 	c.phase, c.ballot, c.opened = seeking, Ballot{}, false
 	c.lead.reset()
-	c.tell()
+	c.broadcastState()
 	c.proceed()
 }
 
-// tell says to everyone how this node stands.
-func (c *Core) tell() {
-	var layouts [][]ids.NodeID
+// broadcastState sends this node's state to all connected nodes.
+func (c *Core) broadcastState() {
+	var placements [][]ids.NodeID
 	if c.phase == active {
-		layouts = c.durable.View.Layouts()
+		placements = c.durable.View.Layouts()
 	}
 	s := state{
 		member: c.cfg.Self, attempt: c.attempt, installed: c.durable.View.ID, active: c.phase == active,
-		survivor: c.holds, current: c.current, round: c.durable.Promised.Round, links: c.Connected(),
-		layouts: layouts, nodes: c.durable.View.Nodes,
+		survivor: c.survivor, caughtUpView: c.caughtUpView, round: c.durable.Promised.Round, links: c.Connected(),
+		placements: placements, nodes: c.durable.View.Nodes,
 	}
-	if c.away {
+	if c.evicted {
 		s.links = nil
 	}
 	c.states[c.cfg.Self.Node] = s
@@ -362,24 +383,25 @@ func (c *Core) send(to ids.NodeID, m message) {
 	if to == c.cfg.Self.Node {
 		c.inbox = append(c.inbox, m)
 	} else if c.up[to] {
-		c.effect(Effect{Kind: Send, To: to, Message: m.encode()})
+		c.emit(Effect{Kind: Send, To: to, Message: m.encode()})
 	}
 }
 
-// Message handles a message of a peer; it fails with errs.Corrupt if it makes no sense.
+// Message handles an encoded message from a peer. It returns errs.Corrupt if the message is
+// malformed or names a different sender.
 func (c *Core) Message(from ids.NodeID, b []byte) ([]Effect, error) {
 	m, err := decodeMessage(b)
 	if err != nil {
 		return nil, err
 	}
 	if m.kind == stateMsg && m.state.member.Node != from || m.kind == promiseMsg && m.report.member.Node != from {
-		return nil, errs.New(errs.Corrupt, "view message of node %d in another's name", from)
+		return nil, errs.New(errs.Corrupt, "view message from node %d names a different sender", from)
 	}
 	if !c.up[from] {
-		return nil, nil // of a link that was given up
+		return nil, nil // late message from a closed link
 	}
 	c.handle(from, m)
-	return c.take(), nil
+	return c.takeEffects(), nil
 }
 
 func (c *Core) handle(from ids.NodeID, m message) {
@@ -396,61 +418,62 @@ func (c *Core) handle(from ids.NodeID, m message) {
 		c.onDecided(m)
 	case commitMsg:
 		if c.phase == ready && m.ballot == c.ballot && len(m.attempts) == len(c.durable.Accepted.View.Members) &&
-			c.durable.Accepted.View.Rank(c.cfg.Self.Node) >= 0 { // if in an earlier life, it is soon over
+			c.durable.Accepted.View.Rank(c.cfg.Self.Node) >= 0 { // if as an old incarnation, the view soon ends
 			c.install(&m)
 		}
 	case promiseMsg, acceptedMsg, readyMsg:
-		c.onAnswer(from, m)
+		c.onReply(from, m)
 	case installedMsg:
 		c.installed[from] = m
-		c.open()
+		c.maybeOpen()
 	}
 }
 
-// onState follows how a peer stands.
+// onState records a peer's state and reacts to it.
 func (c *Core) onState(from ids.NodeID, s state) {
 	c.states[from] = s
-	if s.installed > max(c.belong, c.durable.View.ID) {
-		c.belong = s.installed
-		c.effect(Effect{Kind: Belong, View: View{ID: s.installed, Nodes: s.nodes}})
+	if s.installed > max(c.configView, c.durable.View.ID) {
+		c.configView = s.installed
+		c.emit(Effect{Kind: Belong, View: View{ID: s.installed, Nodes: s.nodes}})
 	}
 	if c.phase != active {
 		c.proceed()
 		return
 	}
-	if rank := c.durable.View.Rank(from); rank >= 0 && c.left(rank, &s) {
-		c.stop()
+	if rank := c.durable.View.Rank(from); rank >= 0 && c.hasLeft(rank, &s) {
+		c.wedge()
 		return
 	}
-	c.admit()
+	c.maybeAdmit()
 }
 
-// left reports whether the member at rank has left the installed view, or never installed it.
-func (c *Core) left(rank ids.Rank, s *state) bool {
-	return s.member != c.durable.View.Members[rank] || !s.active && s.attempt > c.spent[rank]
+// hasLeft reports whether s shows that the member at rank has left the installed view, or gave up
+// before installing it.
+func (c *Core) hasLeft(rank ids.Rank, s *state) bool {
+	return s.member != c.durable.View.Members[rank] || !s.active && s.attempt > c.joinAttempts[rank]
 }
 
-// admit ends the view for the sake of a node that may enter, if this node leads it. It is called whenever what that
-// rests on may have changed.
-func (c *Core) admit() {
+// maybeAdmit ends the view if this node has rank 0 and a configured non-member is ready to join. It
+// must be called whenever the result of ReadyToJoin may have changed.
+func (c *Core) maybeAdmit() {
 	view := &c.durable.View
 	if view.Members[0].Node != c.cfg.Self.Node {
 		return
 	}
 	for _, p := range view.Nodes {
 		if view.Rank(p.Node) < 0 && c.MayEnter(p.Node) {
-			c.stop()
+			c.wedge()
 			return
 		}
 	}
 }
 
-// MayEnter reports whether a node that is not in the open view has caught up with it, and has links to all of its
-// members: a change of views now would take it in.
+// ReadyToJoin reports whether a non-member has caught up with the open view and is connected to all
+// of its members, so that a view change would admit it.
 func (c *Core) MayEnter(node ids.NodeID) bool {
 	view := &c.durable.View
 	s, known := c.states[node]
-	if !c.Active() || !known || s.active || s.current != view.ID {
+	if !c.Active() || !known || s.active || s.caughtUpView != view.ID {
 		return false
 	}
 	return !slices.ContainsFunc(view.Members, func(m Member) bool {

@@ -1,63 +1,80 @@
-// Package views decides who the members are and where one view ends and the next begins. It is a pure
-// core: the owner feeds it what happened (links up and down, messages, finished local work, the time) and
-// carries out the effects it answers with, in order.
+// Package views implements group membership: it decides which nodes are members, and where one view
+// ends and the next begins. It is a pure state machine. The caller feeds it events (link changes,
+// messages, completed local work, clock ticks) and executes the returned effects in order.
 //
-// A view is a list of members, each with its incarnation (which start of that node), and the list of the
-// cluster's configured nodes. While a view is active, messages flow through the rings and rows of that view.
-// When a link breaks, or a member says that it stopped, every member that hears of it wedges: it sends and
-// receives no more in that view. Those who can reach each other then agree on the end of the view and on the
-// next one. It takes a majority of the configured nodes of the last view; who is not among them stays
-// wedged, so there is one line of views.
+// A view consists of its members, each with an incarnation number, and the configuration: the list
+// of all nodes of the cluster. While a view is active, messages flow through its rings and SST
+// rows. When a link fails or a member reports that it has stopped, every member that learns of this
+// wedges: it stops sending and receiving in that view. The nodes that can still reach each other
+// then agree on the end of the view and on its successor. This requires a quorum, a majority of the
+// last view's configuration. The other nodes stay wedged, so views form a single sequence.
 //
-//	node                                     leader (of those linked to each other the lowest that has installed the latest view)
-//	state, to everyone, at each change  ->
-//	                                    <-   Prepare{ballot}
-//	persist the promise                 ->   Promise{installed view, received, accepted, log}
-//	                                    <-   Propose{next view, trim}, when all have promised
-//	persist it                          ->   Accepted
-//	                                    <-   Decided{sources}, when all have accepted
-//	deliver up to the trim, or fetch what
-//	is missing from a source; sync      ->   Ready{end of log, of data}
-//	                                    <-   Commit, when all are at the same end
-//	persist the view, install it        ->   Installed, to every member
+// # View change
 //
-// Promise to Accepted is Paxos (Lamport, The Part-Time Parliament), one instance for each view number, with
-// the configured nodes of the view before as acceptors: a proposal that may have been decided is taken up by
-// every later leader, with its trim. Anything that breaks on the way (a link, a node) voids the ballot, and the
-// leader of those who are left begins a higher one.
+// The leader is chosen from a fully connected set of nodes: it has the lowest ID among those that
+// have installed the latest view.
 //
-// A survivor is a member that still holds the rings of the last view. The trim says, for each group
-// and sender, up to which slot messages are delivered: the least that a survivor received. What any
-// member delivered before was received by all, so it lies within the trim. A restarted member has
-// only its log; it fetches the rest from those who have it. With no survivor the longest log counts.
+//	participant                             leader
+//	broadcast State on every change    ->
+//	                                   <-   Prepare{ballot}
+//	persist the promise                ->   Promise{installed view, received, accepted, log}
+//	                                   <-   Propose{next view, trim}, once all have promised
+//	persist the proposal               ->   Accepted
+//	                                   <-   Decided{sources}, once all have accepted
+//	deliver up to the trim, or fetch
+//	missing records; sync              ->   Ready{end of log, end of data}
+//	                                   <-   Commit, once all logs end at the same version
+//	persist and install the view       ->   Installed, to every member
 //
-// A node that is left out while a view goes on catches up with a member of it (CatchUp) and says so; the first
-// member then ends the view to take it in, which leaves only the last moments to be fetched. It may not know all nodes of the cluster
-// any more, and needs links to all members: from the states of others it learns who belongs to it now (Belong). A node that cannot do
-// its part for a while, though it lives, is left out the same way (Abstain).
+// Prepare through Accepted is Paxos (Lamport, The Part-Time Parliament), with one instance per view
+// number and the previous view's configuration as acceptors. Every later leader adopts a proposal
+// that may have been decided, including its trim. Any link or node failure aborts the ballot, and
+// the leader of the remaining nodes starts a higher one.
 //
-// Invariants
+// A survivor is a member that still holds the rings of the last view. The trim gives, for each
+// group and sender, the number of slots to deliver: the minimum that any survivor received. A
+// message that was delivered anywhere had been received by all members, so it is within the trim. A
+// restarted member has only its log and fetches the rest from its peers. If there is no survivor,
+// the longest log wins.
 //
-//	V1  view numbers increase, and of a number there is one view: it is installed after a majority of the configured
-//	    nodes of the view before has accepted it, and by a member only when its log is complete.
-//	V2  a wedged member stays wedged until the next view; a suspicion is not taken back.
-//	V3  all survivors deliver the same trim: it is part of the decided proposal.
-//	V4  a ballot below the one that a node promised to wait for is refused; an attempt that began anew voids what
-//	    the ballot rested on.
-//	V5  nothing of view k+1 is delivered before every member's log ends where view k ended, and each of them has
-//	    installed view k+1.
-//	V6  the members of a view are a majority of its configured nodes, so of any two majorities that decide on its
-//	    successor one has a member with all that was persisted everywhere.
-//	V7  what was decided is known to one of those who decide next, though nodes that have lost their disks, or are
-//	    new, have a say too.
-//	V8  every member has all data that the layout of the settled nodes gives it, and of each shard there is a member; the
-//	    settled nodes become the configured ones only when all members have what the layout of those gives them.
-//	V9  a cluster begins with all its configured nodes: a majority whose disks are empty may have lost them.
+// # Joining
 //
-// Not every member need keep all data: Config.Keepers says for a set of nodes who keeps what. When the configured nodes
-// change, the layout does, and data moves while views go on; until it is moved, the settled nodes are those of before. A node that is
-// leaving counts as all do, but is to keep nothing: when its data is moved, nothing changes when it goes.
-// The end of a view is then no further than somebody is left who has the data.
+// A node outside the active view catches up from a member (CatchUp) and announces when it is done.
+// The member of rank 0 then ends the view to admit it, so that only the most recent records are
+// fetched during the view change. The joining node needs links to all members, but its
+// configuration may be stale; it learns the current one from its peers' State messages
+// (ConfigChanged). A running node that temporarily cannot do its work evicts itself and later
+// rejoins in the same way (SetEvicted).
 //
-// The package does not move data: fetching from the source is the owner's work.
+// # Data placement
+//
+// A member need not store all data. Config.ReplicasOf maps a set of nodes to the replicas of each
+// shard, so this package represents a placement by that set of nodes. A configuration change yields
+// a new target placement, and data is rebalanced while views remain active. Until that finishes,
+// the previous placement remains the stable placement. A leaving node votes like any other but is
+// not part of the target placement, so removing it after the rebalance moves no data. A view can
+// end only at a version up to which the remaining nodes have the data.
+//
+// The package moves no data itself; the caller does the fetching.
+//
+// # Invariants
+//
+//	V1  View numbers increase, and each number identifies one view. A view is installed only after a
+//	    quorum of the previous configuration has accepted it, and a member installs it only once its
+//	    log is complete.
+//	V2  A wedged member stays wedged until the next view. Suspicion is never withdrawn.
+//	V3  All survivors deliver up to the same trim, which is part of the decided proposal.
+//	V4  A node rejects ballots below the one that it promised. Starting a new attempt aborts its
+//	    participation in the current ballot.
+//	V5  No message of view k+1 is delivered until every member's log ends where view k ended and
+//	    every member has installed view k+1.
+//	V6  The members of a view are a quorum of its configuration. Any quorum that decides its
+//	    successor therefore includes a member with every record that all members persisted.
+//	V7  At least one participant of a ballot knows the previous decision, even though new nodes and
+//	    nodes that lost their disks also vote.
+//	V8  Every member has all data that the stable placement assigns to it, and every shard has a
+//	    replica among the members. The target placement becomes stable only when all members have
+//	    the data that it assigns to them.
+//	V9  The first view requires all configured nodes, because a quorum of nodes with empty disks may
+//	    have lost their state rather than be new.
 package views

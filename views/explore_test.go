@@ -13,36 +13,41 @@ import (
 )
 
 var (
-	failuresFlag = flag.Int("failures", 0, "TestExplore: search with so many failures, and -mends, instead of the short searches")
-	mendsFlag    = flag.Int("mends", 0, "TestExplore: how many links come back")
-	busyFlag     = flag.Bool("busy", false, "TestExplore: links come back at any time, not only when nothing is under way")
+	failuresFlag = flag.Int("failures", 0, "TestExplore: run one search with this many failures and -mends")
+	mendsFlag    = flag.Int("mends", 0, "TestExplore: number of link recoveries")
+	busyFlag     = flag.Bool("busy", false, "TestExplore: recover links at any time, not only when idle")
 )
 
-// TestExplore visits every state that a cluster of three can get into: from an open view of which the nodes have received 4, 3 and
-// 2 messages, delivered some and synced one, with every order in which the messages of links, which keep theirs in order, arrive
-// and fetches end. At any moment one of the failures may come: a link breaks, a process dies, or a machine loses its power. When nothing
-// is under way any more time passes, or a link comes back. It ends by itself; nothing is drawn or left out.
+// TestExplore is an exhaustive model check of a three-node cluster. It starts from an open view in
+// which the nodes have received 4, 3 and 2 messages, delivered some and synced one. It explores
+// every interleaving of message arrivals (FIFO per link) and fetch completions. A link failure,
+// process crash or power loss may occur at any point. When the cluster is idle, time advances or a
+// link recovers. There is no sampling and no depth limit.
 //
-// It checks V1, V3, V5 and V6 at each step, and that changes of views come to an end: with as many members as links
-// allow, and after not more views than shortest is told.
+// It checks V1, V3, V5 and V6 at every step. It also checks that view changes terminate, within
+// search.views views and with as many members as the links allow.
 func TestExplore(t *testing.T) {
-	searches := []search{{failures: 2, views: 3}, {failures: 1, mends: 1, views: 4}}
+	searches := []search{{failures: 2, views: 3}, {failures: 1, recoveries: 1, views: 4}}
 	if *failuresFlag > 0 {
-		searches = []search{{failures: *failuresFlag, mends: *mendsFlag, views: ids.ViewID(1 + 3*(*failuresFlag+*mendsFlag))}}
+		searches = []search{
+			{failures: *failuresFlag, recoveries: *mendsFlag, views: ids.ViewID(1 + 3*(*failuresFlag+*mendsFlag))},
+		}
 	}
 	for _, x := range searches {
-		t.Run(fmt.Sprintf("%d failures, %d links come back", x.failures, x.mends), func(t *testing.T) {
+		t.Run(fmt.Sprintf("%d failures, %d link recoveries", x.failures, x.recoveries), func(t *testing.T) {
 			x.t, x.seed, x.seen, x.messages = t, maphash.MakeSeed(), map[uint64]bool{}, map[string]message{}
-			start := situation{begun(t), x.failures, x.mends}
+			start := modelState{newBusyCluster(t), x.failures, x.recoveries}
 			x.visit(start, x.hash(start))
-			t.Logf("%d states, %d of them ends, up to view %d, after up to %d things that happened", len(x.seen), x.ends, x.newest, x.deepest)
+			t.Logf("%d states, %d terminal, highest view %d, maximum depth %d",
+				len(x.seen), x.ends, x.newest, x.deepest)
 		})
 	}
 }
 
-// begun is a cluster of three in an open view in which messages were sent, and received by some more than by others.
-func begun(t *testing.T) *cluster {
-	c := formed(t)
+// newBusyCluster returns three nodes in an open view that have received different numbers of
+// messages.
+func newBusyCluster(t *testing.T) *cluster {
+	c := newActiveCluster(t)
 	v := c.nodes[0].view.ID
 	c.sent[v], c.next = 4, 4
 	for i := 1; i <= 4; i++ {
@@ -60,25 +65,25 @@ func begun(t *testing.T) *cluster {
 	return c
 }
 
-// situation is a state of the cluster, and what may still happen to it.
-type situation struct {
+// modelState is a cluster state with its remaining budget of failures and link recoveries.
+type modelState struct {
 	*cluster
-	failures, mends int
+	failures, recoveries int
 }
 
-// action is one thing that happens.
+// action is a transition of the model.
 type action struct {
-	what string
-	a, b int // nodes
+	kind string
+	a, b int // node indexes
 }
 
-func (a action) String() string { return fmt.Sprintf("%s %d %d", a.what, a.a+1, a.b+1) }
+func (a action) String() string { return fmt.Sprintf("%s %d %d", a.kind, a.a+1, a.b+1) }
 
-// after returns what an action leads to.
-func (s situation) after(a action) situation {
+// after returns the state that results from applying a to a copy of s.
+func (s modelState) after(a action) modelState {
 	s.cluster = s.clone(a)
 	n, o := s.nodes[a.a], s.nodes[a.b]
-	switch a.what {
+	switch a.kind {
 	case "receive":
 		s.receive(o, n)
 	case "fetch":
@@ -86,33 +91,33 @@ func (s situation) after(a action) situation {
 	case "wait":
 		s.now += 2 * retryAfter
 		for _, n := range s.nodes {
-			s.do(n, n.core.Tick(s.now))
+			s.apply(n, n.core.Tick(s.now))
 		}
-	case "mend":
-		s.mends--
+	case "reconnect":
+		s.recoveries--
 		s.makeLink(n, o)
 	case "break":
 		s.failures--
 		s.breakLink(n, o)
 	case "lose power":
 		s.failures--
-		s.cut(n, n.synced)
+		s.truncate(n, n.synced)
 		s.restart(n)
-	case "die":
+	case "crash":
 		s.failures--
 		s.restart(n)
 	}
 	return s
 }
 
-// clone returns a copy for an action. It shares what is never changed (messages, views, proposals and reports), and of what
-// is received only one node has to do with.
+// clone returns a copy of c to which a can be applied. It shares immutable values (messages, views,
+// proposals and reports) and, for a receive action, all nodes but the receiver.
 func (c *cluster) clone(a action) *cluster {
 	d := *c
 	d.links, d.up, d.trims, d.views = maps.Clone(c.links), maps.Clone(c.up), maps.Clone(c.trims), maps.Clone(c.views)
 	d.left, d.nodes = maps.Clone(c.left), slices.Clone(c.nodes)
 	for i, n := range c.nodes {
-		if a.what == "receive" && i != a.a {
+		if a.kind == "receive" && i != a.a {
 			continue
 		}
 		m, core := *n, *n.core
@@ -121,14 +126,14 @@ func (c *cluster) clone(a action) *cluster {
 		l := &core.lead
 		l.reports, l.accepted, l.ready = maps.Clone(l.reports), maps.Clone(l.accepted), maps.Clone(l.ready)
 		m.core = &core
-		core.cfg.Ends = d.ends(&m)
+		core.cfg.Ends = d.logStatus(&m)
 		d.nodes[i] = &m
 	}
 	return &d
 }
 
-// moves returns what may happen at a node by itself.
-func (s situation) moves(i int) (out []action) {
+// moves returns the fault-free actions that are enabled at node i.
+func (s modelState) moves(i int) (out []action) {
 	for j, o := range s.nodes {
 		if len(s.links[[2]int{int(o.id), int(s.nodes[i].id)}]) > 0 {
 			out = append(out, action{"receive", i, j})
@@ -140,18 +145,18 @@ func (s situation) moves(i int) (out []action) {
 	return out
 }
 
-// accidents returns what may break, and where nothing is under way what may come back.
-func (s situation) accidents(quiet bool) (out []action) {
+// faults returns the enabled failures and, if the cluster is idle, link recoveries.
+func (s modelState) faults(quiet bool) (out []action) {
 	for i, n := range s.nodes {
 		for j, o := range s.nodes[:i] {
 			if up := s.up[s.key(n, o)]; up && s.failures > 0 {
 				out = append(out, action{"break", i, j})
-			} else if !up && s.mends > 0 && (quiet || *busyFlag) {
-				out = append(out, action{"mend", i, j})
+			} else if !up && s.recoveries > 0 && (quiet || *busyFlag) {
+				out = append(out, action{"reconnect", i, j})
 			}
 		}
 		if s.failures > 0 {
-			out = append(out, action{"die", i, i})
+			out = append(out, action{"crash", i, i})
 			if n.synced < len(n.log) {
 				out = append(out, action{"lose power", i, i})
 			}
@@ -160,11 +165,11 @@ func (s situation) accidents(quiet bool) (out []action) {
 	return out
 }
 
-// apart reports whether what a node receives next may just as well be received before anything else happens: whatever the others
-// do meanwhile leads to the same states, so no other order need be tried. That is when nothing more can break; when from
-// every node that has a link to it something has arrived, so that what they send comes later; and when nobody fetches from it, or it
-// from anyone, for a fetch looks at both.
-func (s situation) apart(n *node) bool {
+// independent reports whether n's next receive commutes with all actions of other nodes, so that no
+// other order needs exploring (partial-order reduction). This holds if no failures remain, every
+// link to n already has a message queued ahead of any new one, and n is at neither end of a fetch,
+// which reads both nodes.
+func (s modelState) independent(n *node) bool {
 	if s.failures > 0 || n.fetching != nil || n.core.phase == ready {
 		return false
 	}
@@ -174,7 +179,7 @@ func (s situation) apart(n *node) bool {
 			continue
 		}
 		empty, up := len(s.links[[2]int{int(o.id), int(n.id)}]) == 0, s.up[s.key(n, o)]
-		if up && empty || !up && s.mends > 0 && *busyFlag {
+		if up && empty || !up && s.recoveries > 0 && *busyFlag {
 			return false
 		}
 		if o.fetching != nil && o.fetching.To == n.id || n.core.phase == active && n.view.ID > o.core.durable.View.ID {
@@ -185,30 +190,30 @@ func (s situation) apart(n *node) bool {
 	return some
 }
 
-// search visits states depth first.
+// search is a depth-first search of the state space.
 type search struct {
-	failures, mends int
-	views           ids.ViewID // no later one may come
+	failures, recoveries int
+	views                ids.ViewID // highest view ID allowed
 
 	t        *testing.T
 	seed     maphash.Seed
 	seen     map[uint64]bool
-	messages map[string]message // decoded
-	buf      []byte             // of hash
+	messages map[string]message // cache of decoded messages
+	buf      []byte             // scratch space for hash
 	path     []action
 	newest   ids.ViewID
 	deepest  int
 	ends     int
 }
 
-// step is an action with what it leads to.
+// step is an action and its resulting state.
 type step struct {
 	action
-	next situation
+	next modelState
 	hash uint64
 }
 
-func (x *search) visit(s situation, h uint64) {
+func (x *search) visit(s modelState, h uint64) {
 	if x.seen[h] {
 		return
 	}
@@ -217,19 +222,19 @@ func (x *search) visit(s situation, h uint64) {
 	for v := range s.views {
 		x.newest = max(x.newest, v)
 	}
-	problem := s.problem()
+	problem := s.checkSafety()
 	if x.newest > x.views {
-		problem = fmt.Sprintf("there is a view %d", x.newest)
+		problem = fmt.Sprintf("too many view changes: reached view %d", x.newest)
 	}
 	steps, quiet := x.steps(s, h)
 	if quiet && len(steps) == 0 {
 		x.ends++
-		problem += s.stuck()
+		problem += s.checkLiveness()
 	}
 	if problem != "" {
 		x.t.Fatalf("%s after %v", problem, x.path)
 	}
-	for _, a := range s.accidents(quiet) {
+	for _, a := range s.faults(quiet) {
 		next := s.after(a)
 		steps = append(steps, step{a, next, x.hash(next)})
 	}
@@ -240,8 +245,8 @@ func (x *search) visit(s situation, h uint64) {
 	}
 }
 
-// steps returns what happens next by itself; quiet says that nothing does but that time passes.
-func (x *search) steps(s situation, h uint64) (steps []step, quiet bool) {
+// steps returns the fault-free transitions from s. quiet reports that only time can advance.
+func (x *search) steps(s modelState, h uint64) (steps []step, quiet bool) {
 	try := func(a action) {
 		next := s.after(a)
 		if after := x.hash(next); after != h {
@@ -249,12 +254,16 @@ func (x *search) steps(s situation, h uint64) (steps []step, quiet bool) {
 		}
 	}
 	for i, n := range s.nodes {
-		if s.apart(n) {
+		if s.independent(n) {
 			for _, a := range s.moves(i) {
 				try(a)
 			}
-			// What is checked of several nodes must not change, for it is in other orders that something else may be seen.
-			if !slices.ContainsFunc(steps, func(e step) bool { m := e.next.nodes[i]; return m.open != n.open || m.view.ID != n.view.ID }) {
+			// Reduce only if the steps are invisible to the cross-node checks. Otherwise a
+			// different order could expose a violation.
+			if !slices.ContainsFunc(steps, func(e step) bool {
+				m := e.next.nodes[i]
+				return m.open != n.open || m.view.ID != n.view.ID
+			}) {
 				return steps, false
 			}
 			steps = nil
@@ -265,14 +274,16 @@ func (x *search) steps(s situation, h uint64) (steps []step, quiet bool) {
 			try(a)
 		}
 	}
-	if quiet = len(steps) == 0; quiet {
+	quiet = len(steps) == 0
+	if quiet {
 		try(action{"wait", 0, 0})
 	}
 	return steps, quiet
 }
 
-// problem says what does not hold in a state, beyond what the cluster checks at each effect (V1, V3, V5, V6).
-func (c *cluster) problem() string {
+// checkSafety describes a violated invariant, or returns "". It complements the checks that the
+// cluster runs on each effect (V1, V3, V5, V6).
+func (c *cluster) checkSafety() string {
 	for i, a := range c.nodes {
 		for _, b := range c.nodes[:i] {
 			if a.view.ID == b.view.ID && !reflect.DeepEqual(a.view, b.view) {
@@ -290,8 +301,8 @@ func (c *cluster) problem() string {
 	return ""
 }
 
-// stuck says what is wrong in a state in which nothing happens any more.
-func (c *cluster) stuck() string {
+// checkLiveness describes why a terminal state has the wrong number of active nodes, or returns "".
+func (c *cluster) checkLiveness() string {
 	links, active := 0, 0
 	for i, a := range c.nodes {
 		if a.core.Active() {

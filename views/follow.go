@@ -6,24 +6,26 @@ import (
 	"dfs/ids"
 )
 
-// pending reports whether a linked peer has yet to say how it stands, or to leave its view, or goes on in one and will
-// take this node in.
-func (c *Core) pending() bool {
+// awaitingPeers reports whether it is too early for a ballot because a connected peer has not sent
+// its state or is still in a view. Such a peer will either wedge or admit this node.
+func (c *Core) awaitingPeers() bool {
 	return slices.ContainsFunc(c.Connected(), func(n ids.NodeID) bool {
 		s, known := c.states[n]
 		return !known || s.active && s.installed >= c.durable.View.ID
 	})
 }
 
-// clique returns the nodes that should decide on the next view as far as this node knows: configured, by the last view or
-// by the accepted one or by a later one that they have installed, or caught up, out of any view, and linked to each other. The largest such set counts, of equal ones
-// that with the lowest nodes.
+// clique returns the fully connected set of nodes that, to this node's knowledge, should decide the
+// next view. A candidate must not be in an active view. It must also be configured in the installed
+// or accepted view, have installed a later view, or have caught up. The largest set found wins;
+// ties go to the lowest node IDs.
 func (c *Core) clique() []ids.NodeID {
 	var nodes []ids.NodeID
 	next := c.durable.Accepted
 	for _, n := range c.Connected() {
 		configured := c.durable.View.Configured(n) || next != nil && next.View.Configured(n)
-		if s, known := c.states[n]; known && !s.active && (configured || s.installed > c.durable.View.ID || s.current > 0) {
+		s, known := c.states[n]
+		if known && !s.active && (configured || s.installed > c.durable.View.ID || s.caughtUpView > 0) {
 			nodes = append(nodes, n)
 		}
 	}
@@ -32,7 +34,10 @@ func (c *Core) clique() []ids.NodeID {
 		var set []ids.NodeID
 		for _, n := range append(nodes[i:len(nodes):len(nodes)], nodes[:i]...) {
 			s := c.states[n]
-			if !slices.ContainsFunc(set, func(o ids.NodeID) bool { p := c.states[o]; return !s.linked(o) || !p.linked(n) }) {
+			if !slices.ContainsFunc(set, func(o ids.NodeID) bool {
+				p := c.states[o]
+				return !s.linked(o) || !p.linked(n)
+			}) {
 				set = append(set, n)
 			}
 		}
@@ -44,9 +49,9 @@ func (c *Core) clique() []ids.NodeID {
 	return best
 }
 
-// leaderOf returns the lowest node of a clique of those that have installed the latest view, or 0. They know who is configured
-// by now; others may remember who was, so that each would wait for another one. Before the first view it is the lowest
-// configured node.
+// leaderOf returns the lowest node in clique that has installed the latest view, or 0. Only such
+// nodes know the current configuration; with stale configurations, nodes could each wait for
+// another to lead. Before the first view, the lowest configured node leads.
 func (c *Core) leaderOf(clique []ids.NodeID) ids.NodeID {
 	latest := ids.ViewID(0)
 	for _, n := range clique {
@@ -60,15 +65,15 @@ func (c *Core) leaderOf(clique []ids.NodeID) ids.NodeID {
 	return 0
 }
 
-// proceed does what this node can do by itself: lead, or catch up.
+// proceed takes the actions that need no message from a leader: catching up and starting a ballot.
 func (c *Core) proceed() {
-	if c.phase == active || c.away {
+	if c.phase == active || c.evicted {
 		return
 	}
-	if c.phase != seeking && c.leftOut() {
+	if c.phase != seeking && c.excluded() {
 		c.phase = seeking
-		c.attempt++ // a leader that waits for this node is to know
-		c.tell()
+		c.attempt++ // a leader that waits for this node must notice
+		c.broadcastState()
 	}
 	if c.phase == seeking {
 		c.catchUp()
@@ -76,12 +81,13 @@ func (c *Core) proceed() {
 	c.tryLead()
 }
 
-// leftOut reports whether others are in a newer view, and not because of a proposal that this node is to be a member by.
-func (c *Core) leftOut() bool {
+// excluded reports whether a peer is active in a newer view while this node has not accepted a
+// proposal that makes it a member.
+func (c *Core) excluded() bool {
 	if a := c.durable.Accepted; c.phase >= accepted && slices.Contains(a.View.Members, c.cfg.Self) {
 		return false
 	}
-	// In any order: one is enough.
+	// In any order: one match is enough.
 	for n, s := range c.states {
 		if n != c.cfg.Self.Node && s.active && s.installed > c.durable.View.ID {
 			return true
@@ -90,20 +96,21 @@ func (c *Core) leftOut() bool {
 	return false
 }
 
-// catchUp fetches from a view that goes on without this node.
+// catchUp starts catching up with the newest active view, unless a catch-up is running or has just
+// finished.
 func (c *Core) catchUp() {
-	if c.source != 0 && (c.current != c.goesOn || c.now-c.caughtUp < retryAfter) {
-		if s, ok := c.states[c.source]; ok && s.active && s.installed == c.goesOn {
+	if c.source != 0 && (c.caughtUpView != c.sourceView || c.now-c.caughtUpAt < retryAfter) {
+		if s, ok := c.states[c.source]; ok && s.active && s.installed == c.sourceView {
 			return
 		}
 	}
-	source, newest := ids.NodeID(0), max(c.durable.View.ID+1, c.current)-1 // who was further does not go back
+	source, newest := ids.NodeID(0), max(c.durable.View.ID+1, c.caughtUpView)-1 // never regress
 	for _, n := range c.Connected() {
 		if s, ok := c.states[n]; ok && s.active && s.installed > newest {
 			source, newest = n, s.installed
 		}
 	}
-	c.source, c.goesOn = source, newest
+	c.source, c.sourceView = source, newest
 	if source != 0 {
 		var others []ids.NodeID
 		for _, n := range c.Connected() {
@@ -111,44 +118,47 @@ func (c *Core) catchUp() {
 				others = append(others, n)
 			}
 		}
-		c.effect(Effect{Kind: CatchUp, To: source, Others: others, Layouts: c.entered(c.states[source])})
+		c.emit(Effect{Kind: CatchUp, To: source, Others: others, Layouts: c.placementsAfterJoin(c.states[source])})
 	}
 }
 
-// entered returns the layouts of the view that a node is in as they will be with this one: if it is not configured yet, it will be.
-func (c *Core) entered(s state) [][]ids.NodeID {
-	layouts := s.layouts
-	if len(layouts) == 0 || slices.ContainsFunc(s.nodes, func(p Peer) bool { return p.Node == c.cfg.Self.Node }) {
-		return layouts
+// placementsAfterJoin returns the placements of the view described by s, with this node added to
+// the target placement if it is not yet configured.
+func (c *Core) placementsAfterJoin(s state) [][]ids.NodeID {
+	placements := s.placements
+	if len(placements) == 0 || slices.ContainsFunc(s.nodes, func(p Peer) bool { return p.Node == c.cfg.Self.Node }) {
+		return placements
 	}
-	joined := append(slices.Clone(layouts[0]), c.cfg.Self.Node)
+	joined := append(slices.Clone(placements[0]), c.cfg.Self.Node)
 	slices.Sort(joined)
-	return append([][]ids.NodeID{joined}, layouts[1:]...)
+	return append([][]ids.NodeID{joined}, placements[1:]...)
 }
 
-// onPrepare promises to follow a ballot if it is the highest one and its leader is the one that this node expects.
+// onPrepare promises ballot b if it is the highest so far and comes from the expected leader.
 func (c *Core) onPrepare(from ids.NodeID, b Ballot) {
-	if c.phase == active || c.away || b.Node != from || b.Compare(c.durable.Promised) <= 0 || c.leaderOf(c.clique()) != from {
+	if c.phase == active || c.evicted || b.Node != from ||
+		b.Compare(c.durable.Promised) <= 0 || c.leaderOf(c.clique()) != from {
 		return
 	}
 	if c.phase != seeking && c.ballot.Node != from {
-		c.attempt++ // whoever led before must not wait for this node, nor count on it
-		c.tell()
+		c.attempt++ // the previous leader must neither wait for this node nor count it
+		c.broadcastState()
 	}
 	c.durable.Promised = b
 	c.persist()
 	c.phase, c.ballot = promised, b
 	r := report{
-		member: c.cfg.Self, attempt: c.attempt, view: c.durable.View, survivor: c.holds, accepted: c.durable.Accepted,
-		current: c.current, change: c.change, ends: c.cfg.Ends(),
+		member: c.cfg.Self, attempt: c.attempt, view: c.durable.View,
+		survivor: c.survivor, accepted: c.durable.Accepted,
+		caughtUpView: c.caughtUpView, change: c.change, log: c.cfg.Ends(),
 	}
-	if c.holds {
-		r.received = c.recv
+	if c.survivor {
+		r.received = c.received
 	}
 	c.send(from, message{kind: promiseMsg, ballot: b, report: r})
 }
 
-// onPropose accepts a proposal of the leader that this node follows (V1).
+// onPropose accepts a proposal of the ballot that this node follows (V1).
 func (c *Core) onPropose(p *Proposal) {
 	if c.phase != promised || p.Ballot != c.ballot || p.View.ID <= c.durable.View.ID {
 		return
@@ -159,48 +169,51 @@ func (c *Core) onPropose(p *Proposal) {
 	c.send(p.Ballot.Node, message{kind: acceptedMsg, ballot: p.Ballot})
 }
 
-// onDecided brings the log to where the base view ends: first with what the own rings have, and, when the leader knows all
-// ends and this is not the last of them, from the source that it names.
+// onDecided brings the log to the end of the base view. The first Decided message makes the node
+// deliver from its own rings. If the leader then finds that the log differs from the chosen one or
+// lacks data, it sends another with the sources to fetch from.
 func (c *Core) onDecided(m message) {
 	if m.ballot != c.ballot || c.phase != accepted && c.phase != ready {
-		return // there is no proposal yet, or not any more
+		return // this ballot has no accepted proposal to act on
 	}
 	p := c.durable.Accepted
-	number, layouts := p.Ballot.Number(), [][]ids.NodeID{p.View.settled()}
+	number, placements := p.Ballot.Number(), [][]ids.NodeID{p.View.stablePlacement()}
 	switch {
 	case c.phase == accepted && len(m.sources) == 0:
-		e := Effect{Kind: DeliverTrim, Number: number, Layouts: layouts}
-		// The base view may be one that others have installed while this node was away.
+		e := Effect{Kind: DeliverTrim, Number: number, Layouts: placements}
+		// If the base view was installed without this node, its Ended trim applies to these rings.
 		for _, t := range []*Trim{p.Trim, p.Base.Ended} {
-			if c.holds && t != nil && t.View == c.durable.View.ID {
+			if c.survivor && t != nil && t.View == c.durable.View.ID {
 				e.Trim = t
 			}
 		}
 		c.phase = finishing
-		c.effect(e)
+		c.emit(e)
 	case c.phase == ready && len(m.sources) > 0:
-		c.phase, c.source = finishing, 0 // a Fetch takes the place of a CatchUp
+		c.phase, c.source = finishing, 0 // a Fetch supersedes a CatchUp
 		if slices.Contains(m.sources, c.cfg.Self.Node) {
 			m.sources = []ids.NodeID{c.cfg.Self.Node}
 		}
-		c.effect(Effect{Kind: Fetch, To: m.sources[0], Others: m.sources[1:], Number: number, Layouts: layouts})
+		c.emit(Effect{Kind: Fetch, To: m.sources[0], Others: m.sources[1:], Number: number, Layouts: placements})
 	}
 }
 
-// Finished says that the work of DeliverTrim or Fetch with that number is done and durable.
+// Finished completes the DeliverTrim or Fetch effect with the given Number. The result must be
+// durable. Calls for an abandoned ballot are ignored.
 func (c *Core) Finished(number uint64) []Effect {
 	if c.phase == finishing && number == c.ballot.Number() {
-		c.finished()
+		c.sendReady()
 	}
-	return c.take()
+	return c.takeEffects()
 }
 
-func (c *Core) finished() {
+func (c *Core) sendReady() {
 	c.phase = ready
 	m := message{kind: readyMsg, ballot: c.ballot, end: c.cfg.Ends().End}
-	if m.full, m.had = m.end, m.end; c.cfg.Full != nil {
+	m.nextData, m.baseData = m.end, m.end
+	if c.cfg.Full != nil {
 		p := c.durable.Accepted
-		m.full, m.had = c.cfg.Full(p.View.settled()), c.cfg.Full(p.Base.settled())
+		m.nextData, m.baseData = c.cfg.Full(p.View.stablePlacement()), c.cfg.Full(p.Base.stablePlacement())
 	}
 	if c.cfg.Written != nil {
 		m.written = c.cfg.Written()
@@ -208,30 +221,30 @@ func (c *Core) finished() {
 	c.send(c.ballot.Node, m)
 }
 
-// install makes the proposed view the current one (V1).
+// install makes the accepted view the current one (V1).
 func (c *Core) install(commit *message) {
 	p := c.durable.Accepted
-	c.effect(Effect{Kind: Cut})
+	c.emit(Effect{Kind: Cut})
 	c.durable = Durable{View: p.View, Promised: c.durable.Promised}
-	c.holds, c.recv, c.current, c.change, c.source = false, nil, 0, nil, 0
+	c.survivor, c.received, c.caughtUpView, c.change, c.source = false, nil, 0, nil, 0
 	c.phase, c.opened = active, false
-	c.spent = commit.attempts
+	c.joinAttempts = commit.attempts
 	c.lead.reset()
 	c.persist()
-	c.effect(Effect{Kind: Activate, View: p.View, Unsure: commit.unsure})
-	c.tell()
+	c.emit(Effect{Kind: Activate, View: p.View, Unsure: commit.awaitLeases})
+	c.broadcastState()
 	c.broadcast(message{kind: installedMsg, view: p.View.ID, incarnation: c.cfg.Self.Incarnation})
 	for r, m := range p.View.Members {
-		// Over a new link nothing may have come yet: what comes will tell.
-		if s, known := c.states[m.Node]; m != c.cfg.Self && (!c.up[m.Node] || known && c.left(ids.Rank(r), &s)) {
-			c.stop() // it is decided that the view has a member that is not there any more
+		// A new link may not have carried a state yet. onState checks it when it arrives.
+		if s, known := c.states[m.Node]; m != c.cfg.Self && (!c.up[m.Node] || known && c.hasLeft(ids.Rank(r), &s)) {
+			c.wedge() // the decided view includes a member that is already gone
 			return
 		}
 	}
 }
 
-// open lets writing begin once every member has activated the view.
-func (c *Core) open() {
+// maybeOpen opens the view for writing once every member has activated it.
+func (c *Core) maybeOpen() {
 	if c.phase != active || c.opened {
 		return
 	}
@@ -241,6 +254,6 @@ func (c *Core) open() {
 		}
 	}
 	c.opened = true
-	c.effect(Effect{Kind: Open, View: c.durable.View})
-	c.admit() // who has caught up with this view through another member
+	c.emit(Effect{Kind: Open, View: c.durable.View})
+	c.maybeAdmit() // a node may already have caught up from another member
 }

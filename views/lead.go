@@ -8,151 +8,158 @@ import (
 	"dfs/ids"
 )
 
-// leader is what a node keeps while it leads.
+// leader holds the state of the ballot that this node leads.
 type leader struct {
-	ballot   Ballot // zero while it does not lead
-	since    time.Duration
-	basis    []state // of those that take part, as it was when the ballot began
-	reports  map[ids.NodeID]*report
-	opened   ids.ViewID // no later view was ever open
-	proposal *Proposal
-	accepted map[ids.NodeID]bool
-	decided  bool
-	ready    map[ids.NodeID]logEnd
-	waits    bool // for those who have the data of what would be lost without them
+	ballot       Ballot        // zero if this node is not leading
+	since        time.Duration // when the ballot started
+	participants []state       // state of each participant when the ballot started
+	reports      map[ids.NodeID]*report
+	opened       ids.ViewID // latest view that may have opened
+	proposal     *Proposal
+	accepted     map[ids.NodeID]bool
+	decided      bool
+	ready        map[ids.NodeID]logEnd
+	awaitingData bool // waiting for absent replicas before discarding records whose data only they have
 }
 
-// logEnd is how far a log goes, and its data by the settled layouts of the next view and of the one before; and, by shard, up to where
-// there is data of it in that log.
-type logEnd struct{ end, full, had, written []ids.Version }
+// logEnd is the content of a participant's Ready message. See message for the fields.
+type logEnd struct{ end, nextData, baseData, written []ids.Version }
 
-// all reports whether who has all data of a shard up to some place has all that there is of it.
-func (e *logEnd) all(shard int, has []ids.Version) bool {
+// covered reports whether a replica whose data is complete up to has stores all of the shard's data
+// in this log.
+func (e *logEnd) covered(shard int, has []ids.Version) bool {
 	return slices.Compare(has, e.end) >= 0 || len(has) == 1 && shard < len(e.written) && has[0] >= e.written[shard]
 }
 
 func (l *leader) reset() { *l = leader{} }
 
-// takesPart reports whether node was asked for a promise.
-func (l *leader) takesPart(node ids.NodeID) bool {
-	return slices.ContainsFunc(l.basis, func(s state) bool { return s.member.Node == node })
+// isParticipant reports whether node was asked for a promise.
+func (l *leader) isParticipant(node ids.NodeID) bool {
+	return slices.ContainsFunc(l.participants, func(s state) bool { return s.member.Node == node })
 }
 
-// tryLead begins a ballot if it is this node's turn and nothing is under way that may still succeed.
+// tryLead starts a ballot if this node is the leader and has no ballot that may still succeed.
 func (c *Core) tryLead() {
-	if c.pending() {
+	if c.awaitingPeers() {
 		return
 	}
 	clique := c.clique()
-	if c.leaderOf(clique) != c.cfg.Self.Node || c.early(clique) {
+	if c.leaderOf(clique) != c.cfg.Self.Node || c.tooFewToLead(clique) {
 		return
 	}
-	var basis []state
+	var participants []state
 	round := c.durable.Promised.Round
 	for _, n := range clique {
 		s := c.states[n]
 		round = max(round, s.round)
-		basis = append(basis, s)
+		participants = append(participants, s)
 	}
 	l := &c.lead
-	same := slices.EqualFunc(l.basis, basis, func(a, b state) bool {
-		return a.member == b.member && a.attempt == b.attempt && a.current == b.current && a.installed == b.installed
+	same := slices.EqualFunc(l.participants, participants, func(a, b state) bool {
+		return a.member == b.member && a.attempt == b.attempt &&
+			a.caughtUpView == b.caughtUpView && a.installed == b.installed
 	})
 	if l.ballot != (Ballot{}) && same && (l.decided || c.now-l.since < retryAfter) {
-		if l.waits {
+		if l.awaitingData {
 			c.compareEnds()
 		}
 		return
 	}
 	l.reset()
-	l.ballot, l.since, l.basis = Ballot{Round: round + 1, Node: c.cfg.Self.Node}, c.now, basis
+	l.ballot, l.since, l.participants = Ballot{Round: round + 1, Node: c.cfg.Self.Node}, c.now, participants
 	l.reports, l.accepted, l.ready = map[ids.NodeID]*report{}, map[ids.NodeID]bool{}, map[ids.NodeID]logEnd{}
 	for _, n := range clique {
 		c.send(n, message{kind: prepareMsg, ballot: l.ballot})
 	}
 }
 
-// early reports whether a ballot of these nodes has no chance, or should wait a moment for those that a whole cluster
-// that starts again would lack. The first view takes all nodes: who is missing may know that there was one, and have its data.
-func (c *Core) early(clique []ids.NodeID) bool {
+// tooFewToLead reports whether a ballot among clique must wait for more nodes. It always needs a
+// quorum. After a restart of the whole cluster, absent nodes get Config.Grace to come up. The first
+// view needs all nodes, because an absent one may hold an earlier view and its data.
+func (c *Core) tooFewToLead(clique []ids.NodeID) bool {
 	in := func(n ids.NodeID) bool { return slices.Contains(clique, n) }
-	if !c.durable.View.decides(in) {
+	if !c.durable.View.isQuorum(in) {
 		return true
 	}
 	survivors := slices.ContainsFunc(clique, func(n ids.NodeID) bool { return c.states[n].survivor })
 	missing := slices.ContainsFunc(c.durable.View.Nodes, func(p Peer) bool { return !in(p.Node) })
 	first := !slices.ContainsFunc(clique, func(n ids.NodeID) bool { return c.states[n].installed > 0 })
-	return missing && (first || !survivors && c.now-c.began < c.cfg.Grace) // V9
+	return missing && (first || !survivors && c.now-c.startedAt < c.cfg.Grace) // V9
 }
 
-// onAnswer counts the answers to this leader's ballot.
-func (c *Core) onAnswer(from ids.NodeID, m message) {
+// onReply handles a participant's reply to this leader's ballot.
+func (c *Core) onReply(from ids.NodeID, m message) {
 	l := &c.lead
-	if m.ballot != l.ballot || !l.takesPart(from) {
+	if m.ballot != l.ballot || !l.isParticipant(from) {
 		return
 	}
 	switch m.kind {
 	case promiseMsg:
 		l.reports[from] = &m.report
-		if len(l.reports) == len(l.basis) && l.proposal == nil {
+		if len(l.reports) == len(l.participants) && l.proposal == nil {
 			c.propose()
 		}
 	case acceptedMsg:
 		l.accepted[from] = true
-		if len(l.accepted) == len(l.basis) && !l.decided {
+		if len(l.accepted) == len(l.participants) && !l.decided {
 			l.decided = true
-			for _, s := range l.basis {
+			for _, s := range l.participants {
 				c.send(s.member.Node, message{kind: decidedMsg, ballot: l.ballot})
 			}
 		}
 	case readyMsg:
 		if l.decided {
-			l.ready[from] = logEnd{m.end, m.full, m.had, m.written}
+			l.ready[from] = logEnd{m.end, m.nextData, m.baseData, m.written}
 			c.compareEnds()
 		}
 	}
 }
 
-// propose proposes what the reports allow (V1, V3).
+// propose derives a proposal from the participants' reports and sends it, if it is safe to do so
+// (V1, V3).
 func (c *Core) propose() {
 	l := &c.lead
 	base, chosen := c.base()
 	l.opened = l.lastOpened(&base)
-	if !base.decides(l.takesPart) || !c.remembers(&base) {
-		return // more nodes than this one knew of have to decide
+	if !base.isQuorum(l.isParticipant) || !c.intersectsAllQuorums(&base) {
+		return // the base view requires more participants than this node assumed
 	}
-	if !slices.ContainsFunc(l.basis, func(s state) bool { return l.knows(s.member.Node) }) {
-		return // nobody who is here knows how the base view ended
+	if !slices.ContainsFunc(l.participants, func(s state) bool { return l.upToDate(s.member.Node) }) {
+		return // no participant knows how the base view ended
 	}
 	p := &Proposal{Base: base}
 	if chosen != nil {
 		p.View, p.Trim = chosen.View, chosen.Trim
-	} else if p.Trim = l.leastReceived(&base); !c.nextView(p) {
-		return
+	} else {
+		p.Trim = l.leastReceived(&base)
+		if !c.nextView(p) {
+			return
+		}
 	}
 	p.Ballot = l.ballot
 	l.proposal = p
-	for _, s := range l.basis {
+	for _, s := range l.participants {
 		c.send(s.member.Node, message{kind: proposeMsg, proposal: p})
 	}
 }
 
-// remembers reports whether of any majority that may have decided on something one is here that has not forgotten it
-// (V7).
-func (c *Core) remembers(base *View) bool {
+// intersectsAllQuorums reports whether every quorum of base contains a participant that has not
+// lost its state, so that no earlier decision can be missed (V7).
+func (c *Core) intersectsAllQuorums(base *View) bool {
 	count := 0
 	for _, p := range base.Nodes {
-		if r := c.lead.reports[p.Node]; r != nil && !r.blank(base.ID) {
+		if r := c.lead.reports[p.Node]; r != nil && !r.stateless(base.ID) {
 			count++
 		}
 	}
 	return count > len(base.Nodes)-base.Majority()
 }
 
-// base returns the newest view that anyone here knows to be installed somewhere, and the proposal for its successor
-// that must be taken up because it may have been decided: that of the highest ballot, as in Paxos.
+// base returns the newest view that any participant knows to be installed, and the accepted
+// proposal for its successor with the highest ballot, if any. As in Paxos, the leader must adopt
+// that proposal because it may have been decided.
 func (c *Core) base() (base View, chosen *Proposal) {
-	for _, s := range c.lead.basis {
+	for _, s := range c.lead.participants {
 		r := c.lead.reports[s.member.Node]
 		if r.view.ID > base.ID || base.Nodes == nil {
 			base = r.view
@@ -161,7 +168,7 @@ func (c *Core) base() (base View, chosen *Proposal) {
 			base = r.accepted.Base
 		}
 	}
-	for _, s := range c.lead.basis {
+	for _, s := range c.lead.participants {
 		a := c.lead.reports[s.member.Node].accepted
 		if a != nil && a.View.ID == base.ID+1 && (chosen == nil || a.Ballot.Compare(chosen.Ballot) > 0) {
 			chosen = a
@@ -170,14 +177,15 @@ func (c *Core) base() (base View, chosen *Proposal) {
 	return base, chosen
 }
 
-// lastOpened returns the last view that may have been open: for that all its members had to install it, which are a
-// majority. Who knows of no view may have forgotten.
+// lastOpened returns the latest view that may have opened. A view opens only after all of its
+// members, which are a quorum, have installed it. A node that reports no view is no evidence
+// against this, because it may have lost its disk.
 func (l *leader) lastOpened(base *View) ids.ViewID {
 	if base.ID == 0 {
 		return 0
 	}
-	views := []ids.ViewID{base.ID, base.ID - 1} // and where somebody is: in between nothing changes
-	// In any order: they are sorted below.
+	views := []ids.ViewID{base.ID, base.ID - 1} // candidates, along with the reported views
+	// In any order: the candidates are sorted below.
 	for _, r := range l.reports {
 		views = append(views, min(r.view.ID, base.ID))
 	}
@@ -189,8 +197,9 @@ func (l *leader) lastOpened(base *View) ids.ViewID {
 			if r == nil || r.view.ID >= v || r.view.ID == 0 {
 				continue
 			}
-			if have--; v == base.ID && base.Rank(p.Node) >= 0 {
-				have = 0 // a member that has not
+			have--
+			if v == base.ID && base.Rank(p.Node) >= 0 {
+				have = 0 // a member never installed the view
 			}
 		}
 		if have >= base.Majority() {
@@ -200,26 +209,27 @@ func (l *leader) lastOpened(base *View) ids.ViewID {
 	return 0
 }
 
-// knows reports whether a node's log has all that was persisted everywhere: it is a member of the last view that was
-// open, or of a later one.
-func (l *leader) knows(node ids.NodeID) bool {
+// upToDate reports whether node's log is known to contain every record that all members persisted:
+// node was a member of the last opened view or a later one, and has not lost its log.
+func (l *leader) upToDate(node ids.NodeID) bool {
 	r := l.reports[node]
-	return r.view.ID >= l.opened && (r.view.ID == 0 || r.view.Rank(node) >= 0) && !r.ends.Lost
+	return r.view.ID >= l.opened && (r.view.ID == 0 || r.view.Rank(node) >= 0) && !r.log.Lost
 }
 
-// leastReceived returns where the base view ends if that was not decided before: at the least that a survivor received.
-// What any member delivered before was received by all, so it lies within. It is nil if nobody here has the rings.
+// leastReceived computes a new trim for base: the minimum that any survivor received. Every
+// delivered message was received by all members, so the trim includes it. The result is nil if no
+// participant is a survivor.
 func (l *leader) leastReceived(base *View) (least *Trim) {
-	for _, s := range l.basis {
+	for _, s := range l.participants {
 		if r := l.reports[s.member.Node]; r.survivor && r.view.ID == base.ID {
-			least = lower(least, base.ID, r.received)
+			least = minTrim(least, base.ID, r.received)
 		}
 	}
 	return least
 }
 
-// lower returns the element-wise minimum of t and received.
-func lower(t *Trim, view ids.ViewID, received [][]uint64) *Trim {
+// minTrim lowers t to the element-wise minimum of t and received. It allocates t if it is nil.
+func minTrim(t *Trim, view ids.ViewID, received [][]uint64) *Trim {
 	if t == nil {
 		t = &Trim{View: view}
 		for _, row := range received {
@@ -235,18 +245,18 @@ func lower(t *Trim, view ids.ViewID, received [][]uint64) *Trim {
 	return t
 }
 
-// nextView fills in a view of all that have what the base view had, or nearly; of the others only if it takes
-// them. It reports whether there is one: at least a majority of the configured nodes.
+// nextView computes p.View from the reports, and reports whether the view has enough members (see
+// chooseMembers).
 func (c *Core) nextView(p *Proposal) bool {
 	l := &c.lead
 	v := &p.View
-	*v = View{ID: p.Base.ID + 1, Nodes: p.Base.Nodes, Settled: p.Base.settled(), Ended: p.Base.Ended}
+	*v = View{ID: p.Base.ID + 1, Nodes: p.Base.Nodes, Settled: p.Base.stablePlacement(), Ended: p.Base.Ended}
 	if p.Trim != nil {
 		v.Ended = p.Trim
 	}
 	present, survivors := 0, false
 	var now hlc.Timestamp
-	for _, s := range l.basis {
+	for _, s := range l.participants {
 		r := l.reports[s.member.Node]
 		if r.change != nil && r.view.ID == p.Base.ID && p.Base.ID > 0 {
 			v.Nodes = r.change
@@ -255,113 +265,121 @@ func (c *Core) nextView(p *Proposal) bool {
 			present++
 		}
 		survivors = survivors || r.survivor && r.view.ID == p.Base.ID
-		v.Floor, now = max(v.Floor, r.ends.Floor), max(now, r.ends.Now)
+		v.Floor, now = max(v.Floor, r.log.Floor), max(now, r.log.Now)
 	}
 	if !survivors && present < len(p.Base.Members) {
-		// Who is missing may have answered about moments that only the rings of those who restarted knew of.
+		// An absent member may have served historical reads based on frontier promises that the
+		// participants lost when they restarted.
 		v.Floor = max(v.Floor, now+hlc.Timestamp(c.cfg.MaxSkew))
 	}
-	ok := c.fill(v, p.Base.ID)
+	ok := c.chooseMembers(v, p.Base.ID)
 	if !ok && !slices.Equal(v.Nodes, p.Base.Nodes) {
-		v.Nodes = p.Base.Nodes // the change would leave too few
-		ok = c.fill(v, p.Base.ID)
+		v.Nodes = p.Base.Nodes // drop the configuration change: it leaves too few members
+		ok = c.chooseMembers(v, p.Base.ID)
 	}
-	if c.settles(v, &p.Base) {
-		v.Settled = v.staying()
+	if c.rebalanced(v, &p.Base) {
+		v.Settled = v.targetPlacement()
 	}
 	return ok
 }
 
-// fill chooses the members and reports whether they are enough: a majority, and of each shard a keeper.
-func (c *Core) fill(v *View, base ids.ViewID) bool {
-	is := func(n ids.NodeID) bool { return v.Rank(n) >= 0 }
+// chooseMembers sets v.Members and reports whether they include a quorum and a replica of every
+// shard. It picks the participants that installed or caught up with base, and adds the lagging ones
+// only if necessary.
+func (c *Core) chooseMembers(v *View, base ids.ViewID) bool {
+	isMember := func(n ids.NodeID) bool { return v.Rank(n) >= 0 }
 	for _, all := range []bool{false, true} {
 		v.Members = nil
-		for _, s := range c.lead.basis {
+		for _, s := range c.lead.participants {
 			r := c.lead.reports[s.member.Node]
-			if v.Configured(s.member.Node) && (all || r.view.ID == base || base > 0 && r.current == base) {
+			if v.Configured(s.member.Node) && (all || r.view.ID == base || base > 0 && r.caughtUpView == base) {
 				v.Members = append(v.Members, r.member)
 			}
 		}
-		if v.decides(is) && c.keptBy(v.Settled, is) {
+		if v.isQuorum(isMember) && c.coversAllShards(v.Settled, isMember) {
 			return true
 		}
 	}
 	return false
 }
 
-// compareEnds commits once the logs of all members that are here end at the same place (V5), the furthest one. Who is not
-// there fetches what it lacks, or is cut.
+// compareEnds commits the view once the logs of all participating members end at the version chosen
+// by chooseEnd (V5). It tells the members that differ to fetch or truncate.
 func (c *Core) compareEnds() {
 	l := &c.lead
-	for _, s := range l.basis {
+	for _, s := range l.participants {
 		n := s.member.Node
-		if _, ok := l.ready[n]; !ok && (l.knows(n) || l.proposal.View.Rank(n) >= 0) {
+		if _, ok := l.ready[n]; !ok && (l.upToDate(n) || l.proposal.View.Rank(n) >= 0) {
 			return
 		}
 	}
-	end, sources := c.furthest(l.proposal)
-	l.waits = len(sources) > 0 && l.loses(end) && c.now-l.since < c.cfg.Grace
-	if len(sources) == 0 || l.waits {
+	end, sources := c.chooseEnd(l.proposal)
+	l.awaitingData = len(sources) > 0 && l.wouldDiscard(end) && c.now-l.since < c.cfg.Grace
+	if len(sources) == 0 || l.awaitingData {
 		return
 	}
 	same := true
 	for _, m := range l.proposal.View.Members {
-		if r, ok := l.ready[m.Node]; ok && (!slices.Equal(r.end, end) || slices.Compare(r.full, end) < 0) {
+		if r, ok := l.ready[m.Node]; ok && (!slices.Equal(r.end, end) || slices.Compare(r.nextData, end) < 0) {
 			same = false
 			delete(l.ready, m.Node)
 			c.send(m.Node, message{kind: decidedMsg, ballot: l.ballot, sources: sources})
 		}
 	}
 	in := func(n ids.NodeID) bool { _, ok := l.ready[n]; return ok && l.proposal.View.Rank(n) >= 0 }
-	if same && c.keptBy(l.proposal.View.settled(), in) { // else a member is not here that the data is to be with
+	if same && c.coversAllShards(l.proposal.View.stablePlacement(), in) { // every shard needs a ready replica
 		c.commit()
 	}
 }
 
-// reaches reports whether a node's log has all that was persisted everywhere though it is no member that knows: it was catching up
-// with the last view that was open, and is as far as somebody who knows.
-func (l *leader) reaches(end []ids.Version) bool {
-	return len(end) > 0 && end[0].View() == l.opened && slices.ContainsFunc(l.basis, func(s state) bool {
+// caughtUpToMember reports whether a non-member's log that ends at end contains every record that
+// all members persisted: it ends in the last opened view and is at least as long as an up-to-date
+// log.
+func (l *leader) caughtUpToMember(end []ids.Version) bool {
+	return len(end) > 0 && end[0].View() == l.opened && slices.ContainsFunc(l.participants, func(s state) bool {
 		r, ok := l.ready[s.member.Node]
-		return ok && l.knows(s.member.Node) && slices.Compare(end, r.end) >= 0
+		return ok && l.upToDate(s.member.Node) && slices.Compare(end, r.end) >= 0
 	})
 }
 
-// loses reports whether somebody who knows has more than there is up to end.
-func (l *leader) loses(end []ids.Version) bool {
-	return slices.ContainsFunc(l.basis, func(s state) bool {
+// wouldDiscard reports whether an up-to-date participant has records past end.
+func (l *leader) wouldDiscard(end []ids.Version) bool {
+	return slices.ContainsFunc(l.participants, func(s state) bool {
 		r, ok := l.ready[s.member.Node]
-		return ok && l.knows(s.member.Node) && slices.Compare(r.end, end) > 0
+		return ok && l.upToDate(s.member.Node) && slices.Compare(r.end, end) > 0
 	})
 }
 
-// furthest returns where the log may go on, and those whose logs end there: the longest log of those who know, or reach as far,
-// of which all data is here. It has all that a survivor delivered (but what none of those who kept it has any more), and
-// with no survivor all that was persisted everywhere. It is none while data that was persisted is only with nodes that
-// are not here; if all are, nobody has it.
-func (c *Core) furthest(p *Proposal) (end []ids.Version, sources []ids.NodeID) {
-	if end, sources = c.furthestOf(p, c.dataIsHere); len(sources) == 0 && c.allReady(p) {
-		return c.furthestOf(p, func(*Proposal, *logEnd) bool { return true })
+// chooseEnd returns the version after which the next view starts, and the nodes whose logs end
+// there. It picks the longest up-to-date or caught-up log whose data is available from the
+// participants. That log contains every record that a survivor delivered, unless all replicas lost
+// its data, and in any case every record that all members persisted.
+//
+// It returns no sources while absent nodes may hold the only copy of persisted data. If no node is
+// absent, the data is lost and no longer holds up the view.
+func (c *Core) chooseEnd(p *Proposal) (end []ids.Version, sources []ids.NodeID) {
+	end, sources = c.longestLog(p, c.dataAvailable)
+	if len(sources) == 0 && c.allReady(p) {
+		return c.longestLog(p, func(*Proposal, *logEnd) bool { return true })
 	}
 	return end, sources
 }
 
-// allReady reports whether every node that can have data of before is here.
+// allReady reports whether every node that may store data of the base view has sent Ready.
 func (c *Core) allReady(p *Proposal) bool {
-	return !slices.ContainsFunc(append(p.Base.NodeIDs(), p.Base.settled()...), func(n ids.NodeID) bool {
+	return !slices.ContainsFunc(append(p.Base.NodeIDs(), p.Base.stablePlacement()...), func(n ids.NodeID) bool {
 		_, ok := c.lead.ready[n]
 		return !ok
 	})
 }
 
-// furthestOf is furthest of the logs that are good.
-func (c *Core) furthestOf(p *Proposal, good func(*Proposal, *logEnd) bool) (end []ids.Version, sources []ids.NodeID) {
+// longestLog is like chooseEnd, but considers the logs for which good returns true.
+func (c *Core) longestLog(p *Proposal, good func(*Proposal, *logEnd) bool) (end []ids.Version, sources []ids.NodeID) {
 	l := &c.lead
-	for _, s := range l.basis {
+	for _, s := range l.participants {
 		n := s.member.Node
 		r, ok := l.ready[n]
-		if !ok || !l.knows(n) && !l.reaches(r.end) || !good(p, &r) {
+		if !ok || !l.upToDate(n) && !l.caughtUpToMember(r.end) || !good(p, &r) {
 			continue
 		}
 		if further := slices.Compare(r.end, end); len(sources) == 0 || further > 0 {
@@ -373,15 +391,18 @@ func (c *Core) furthestOf(p *Proposal, good func(*Proposal, *logEnd) bool) (end 
 	return end, sources
 }
 
-// dataIsHere reports whether of each shard somebody who takes part has the data that there is up to the end of a log (V8), by the layout of
-// before or by the next one. His own log may be shorter: of operations without data, and with data of other shards, he gets what he lacks.
-func (c *Core) dataIsHere(p *Proposal, log *logEnd) bool {
-	had, has := c.keepers(p.Base.settled()), c.keepers(p.View.settled())
+// dataAvailable reports whether, for every shard, some participant stores all of the shard's data
+// in log, as a replica in the base view or the next one (V8). The replica's own log may be shorter:
+// it can fetch the operations that carry no data for this shard.
+func (c *Core) dataAvailable(p *Proposal, log *logEnd) bool {
+	had, has := c.replicasOf(p.Base.stablePlacement()), c.replicasOf(p.View.stablePlacement())
 	for shard := range has {
-		if !slices.ContainsFunc(c.lead.basis, func(s state) bool {
+		if !slices.ContainsFunc(c.lead.participants, func(s state) bool {
 			n := s.member.Node
 			r, ok := c.lead.ready[n]
-			return ok && (slices.Contains(had[shard], n) && log.all(shard, r.had) || slices.Contains(has[shard], n) && log.all(shard, r.full))
+			return ok &&
+				(slices.Contains(had[shard], n) && log.covered(shard, r.baseData) ||
+					slices.Contains(has[shard], n) && log.covered(shard, r.nextData))
 		}) {
 			return false
 		}
@@ -389,30 +410,36 @@ func (c *Core) dataIsHere(p *Proposal, log *logEnd) bool {
 	return true
 }
 
-// keepers returns which of the nodes keep the data of each shard.
-func (c *Core) keepers(nodes []ids.NodeID) [][]ids.NodeID {
+// replicasOf returns the replica set of each shard in the placement over nodes.
+func (c *Core) replicasOf(nodes []ids.NodeID) [][]ids.NodeID {
 	if c.cfg.Keepers == nil {
 		return [][]ids.NodeID{nodes}
 	}
 	return c.cfg.Keepers(nodes)
 }
 
-// keptBy reports whether of each shard, by the layout of the nodes, a keeper is one of those for whom in returns true.
-func (c *Core) keptBy(nodes []ids.NodeID, in func(ids.NodeID) bool) bool {
-	return !slices.ContainsFunc(c.keepers(nodes), func(keep []ids.NodeID) bool { return !slices.ContainsFunc(keep, in) })
+// coversAllShards reports whether in is true for at least one replica of every shard in the
+// placement over nodes.
+func (c *Core) coversAllShards(nodes []ids.NodeID, in func(ids.NodeID) bool) bool {
+	return !slices.ContainsFunc(c.replicasOf(nodes), func(replicas []ids.NodeID) bool {
+		return !slices.ContainsFunc(replicas, in)
+	})
 }
 
-// settles reports whether all members of v, the successor of base, will be whole by the layout of its configured nodes: they
-// were, or gain nothing by it, or are new and fetch before they enter (V8).
-func (c *Core) settles(v, base *View) bool {
-	had, has, will := c.keepers(base.settled()), c.keepers(base.staying()), c.keepers(v.staying())
-	for shard, keep := range will {
-		for _, n := range keep {
+// rebalanced reports whether the target placement of v, the successor of base, can become stable
+// (V8). Every replica must be a member that already stored its shard, has finished backfill, or is
+// joining and will fetch the data first.
+func (c *Core) rebalanced(v, base *View) bool {
+	had, has := c.replicasOf(base.stablePlacement()), c.replicasOf(base.targetPlacement())
+	target := c.replicasOf(v.targetPlacement())
+	for shard, replicas := range target {
+		for _, n := range replicas {
 			r := c.lead.reports[n]
 			if r == nil || v.Rank(n) < 0 {
 				return false
 			}
-			if r.view.ID == base.ID && base.ID > 0 && !slices.Contains(had[shard], n) && !(r.ends.Whole && slices.Contains(has[shard], n)) {
+			if r.view.ID == base.ID && base.ID > 0 && !slices.Contains(had[shard], n) &&
+				!(r.log.Whole && slices.Contains(has[shard], n)) {
 				return false
 			}
 		}
@@ -420,38 +447,40 @@ func (c *Core) settles(v, base *View) bool {
 	return true
 }
 
-// commit has the members install the view.
+// commit tells the members to install the view.
 func (c *Core) commit() {
 	l := &c.lead
 	attempts := make([]uint64, len(l.proposal.View.Members))
-	for _, s := range l.basis {
+	for _, s := range l.participants {
 		if r := l.proposal.View.Rank(s.member.Node); r >= 0 {
-			attempts[r] = l.reports[s.member.Node].attempt // it may have begun after the ballot did, and then promised
+			attempts[r] = l.reports[s.member.Node].attempt // may be newer than s.attempt
 		}
 	}
 	for r, m := range l.proposal.View.Members {
 		if attempts[r] > 0 {
-			c.send(m.Node, message{kind: commitMsg, ballot: l.ballot, attempts: attempts, unsure: l.unsure()})
+			c.send(m.Node, message{
+				kind: commitMsg, ballot: l.ballot, attempts: attempts, awaitLeases: l.mustAwaitLeases(),
+			})
 		}
 	}
 }
 
-// unsure reports whether somebody who is not in the next view may still take itself to be in an earlier one. Who took part
-// until the last one had ended there does not.
-func (l *leader) unsure() bool {
+// mustAwaitLeases reports whether a node outside the next view may still consider an earlier view
+// active, and so hold a read lease. A participant that has sent Ready does not.
+func (l *leader) mustAwaitLeases() bool {
 	base, next := &l.proposal.Base, &l.proposal.View
-	away := func(n ids.NodeID) bool {
+	absent := func(n ids.NodeID) bool {
 		_, ended := l.ready[n]
 		return next.Rank(n) < 0 && !ended
 	}
-	survivors, sure := false, false
-	for _, s := range l.basis {
+	survivors, expired := false, false
+	for _, s := range l.participants {
 		if r := l.reports[s.member.Node]; r.view.ID == base.ID && r.survivor {
-			survivors, sure = true, sure || r.ends.Sure
+			survivors, expired = true, expired || r.log.Sure
 		}
 	}
-	if sure {
-		return slices.ContainsFunc(base.Members, func(m Member) bool { return away(m.Node) })
+	if expired {
+		return slices.ContainsFunc(base.Members, func(m Member) bool { return absent(m.Node) })
 	}
-	return base.ID > 0 && (survivors || slices.ContainsFunc(base.Nodes, func(p Peer) bool { return away(p.Node) }))
+	return base.ID > 0 && (survivors || slices.ContainsFunc(base.Nodes, func(p Peer) bool { return absent(p.Node) }))
 }

@@ -7,37 +7,37 @@ import (
 	"dfs/ids"
 )
 
-// messageKind is the first number of an encoded message.
+// messageKind is the first field of an encoded message.
 type messageKind uint64
 
 const (
-	stateMsg     messageKind = 1 // to everyone: how the sender stands
-	prepareMsg   messageKind = 2 // leader: promise to follow this ballot
-	promiseMsg   messageKind = 3 // the promise, and a report
-	proposeMsg   messageKind = 4 // leader: accept this proposal
-	acceptedMsg  messageKind = 5 // it is persisted
-	decidedMsg   messageKind = 6 // leader: a majority has; bring the log to the end
-	readyMsg     messageKind = 7 // it is there, and durable
-	commitMsg    messageKind = 8 // leader: install
-	installedMsg messageKind = 9 // to everyone: the sender can be written to
+	stateMsg     messageKind = 1 // broadcast: the sender's state
+	prepareMsg   messageKind = 2 // from the leader: promise this ballot
+	promiseMsg   messageKind = 3 // to the leader: promise and report
+	proposeMsg   messageKind = 4 // from the leader: accept this proposal
+	acceptedMsg  messageKind = 5 // to the leader: the proposal is persisted
+	decidedMsg   messageKind = 6 // from the leader: all accepted; complete the log
+	readyMsg     messageKind = 7 // to the leader: the log is complete and durable
+	commitMsg    messageKind = 8 // from the leader: install the view
+	installedMsg messageKind = 9 // broadcast: the sender's rings accept writes
 )
 
-// message is any of the messages; the fields used depend on the kind.
+// message is the union of all protocol messages. Field comments name the kinds that use the field.
 type message struct {
 	kind        messageKind
 	state       state
-	ballot      Ballot // all but state, propose and installed
+	ballot      Ballot // all kinds except state, propose and installed
 	report      report // promise
 	proposal    *Proposal
-	sources     []ids.NodeID  // decided: who has the whole log, nobody to begin with
-	end         []ids.Version // ready
-	full        []ids.Version // ready: up to where the data is there that the next view's settled layout asks for
-	had         []ids.Version // ready: the same for the view before
-	written     []ids.Version // ready: see Config.Written
-	attempts    []uint64      // commit: of each member by rank, the attempt that the ballot rested on, 0 for none
-	unsure      bool          // commit: see Effect
+	sources     []ids.NodeID  // decided: nodes to fetch from; empty in the first round
+	end         []ids.Version // ready: last version in the log, by group
+	nextData    []ids.Version // ready: Config.CompleteUpTo for the next stable placement
+	baseData    []ids.Version // ready: Config.CompleteUpTo for the base stable placement
+	written     []ids.Version // ready: Config.LastWritten
+	attempts    []uint64      // commit: attempt of each member's promise, by rank, or 0
+	awaitLeases bool          // commit: see Effect.MustAwaitLeases
 	view        ids.ViewID    // installed
-	incarnation uint32        // installed: the sender's
+	incarnation uint32        // installed: the sender's incarnation
 }
 
 func (m *message) encode() []byte {
@@ -51,11 +51,11 @@ func (m *message) encode() []byte {
 		e.u64(uint64(s.installed))
 		e.flag(s.active)
 		e.flag(s.survivor)
-		e.u64(uint64(s.current))
+		e.u64(uint64(s.caughtUpView))
 		e.u64(s.round)
 		e.nodes(s.links)
 		e.peers(s.nodes)
-		e.sets(s.layouts)
+		e.sets(s.placements)
 	case promiseMsg:
 		e.ballot(m.ballot)
 		e.report(&m.report)
@@ -68,11 +68,11 @@ func (m *message) encode() []byte {
 		e.ballot(m.ballot)
 		e.nodes(m.sources)
 		e.versions(m.end)
-		e.versions(m.full)
-		e.versions(m.had)
+		e.versions(m.nextData)
+		e.versions(m.baseData)
 		e.versions(m.written)
 		e.vectors([][]uint64{m.attempts})
-		e.flag(m.unsure)
+		e.flag(m.awaitLeases)
 	}
 	return e.b
 }
@@ -84,14 +84,14 @@ func (e *encoder) report(r *report) {
 	e.flag(r.survivor)
 	e.vectors(r.received)
 	e.proposal(r.accepted)
-	e.u64(uint64(r.current))
+	e.u64(uint64(r.caughtUpView))
 	e.peers(r.change)
-	e.versions(r.ends.End)
-	e.u64(uint64(r.ends.Floor))
-	e.u64(uint64(r.ends.Now))
-	e.flag(r.ends.Whole)
-	e.flag(r.ends.Sure)
-	e.flag(r.ends.Lost)
+	e.versions(r.log.End)
+	e.u64(uint64(r.log.Floor))
+	e.u64(uint64(r.log.Now))
+	e.flag(r.log.Whole)
+	e.flag(r.log.Sure)
+	e.flag(r.log.Lost)
 }
 
 func decodeMessage(b []byte) (message, error) {
@@ -101,8 +101,9 @@ func decodeMessage(b []byte) (message, error) {
 	case stateMsg:
 		m.state = state{
 			member: d.member(), attempt: d.Uvarint(), installed: ids.ViewID(d.Uint32()),
-			active: d.Bool(), survivor: d.Bool(), current: ids.ViewID(d.Uint32()), round: d.round(), links: d.nodes(), nodes: d.peers(),
-			layouts: d.sets(),
+			active: d.Bool(), survivor: d.Bool(), caughtUpView: ids.ViewID(d.Uint32()),
+			round: d.round(), links: d.nodes(), nodes: d.peers(),
+			placements: d.sets(),
 		}
 	case promiseMsg:
 		m.ballot = d.ballot()
@@ -116,15 +117,15 @@ func decodeMessage(b []byte) (message, error) {
 	case prepareMsg, acceptedMsg, decidedMsg, readyMsg, commitMsg:
 		m.ballot = d.ballot()
 		m.sources = d.nodes()
-		m.end, m.full, m.had, m.written = d.versions(), d.versions(), d.versions(), d.versions()
+		m.end, m.nextData, m.baseData, m.written = d.versions(), d.versions(), d.versions(), d.versions()
 		if v := d.vectors(); len(v) == 1 {
 			m.attempts = v[0]
 		} else {
 			d.Require(false)
 		}
-		m.unsure = d.Bool()
+		m.awaitLeases = d.Bool()
 	default:
-		return m, errs.New(errs.Corrupt, "view message has kind %d", m.kind)
+		return m, errs.New(errs.Corrupt, "view message has unknown kind %d", m.kind)
 	}
 	return m, d.done("view message")
 }
@@ -132,7 +133,10 @@ func decodeMessage(b []byte) (message, error) {
 func (d *decoder) report() report {
 	return report{
 		member: d.member(), attempt: d.Uvarint(), view: d.view(), survivor: d.Bool(), received: d.vectors(),
-		accepted: d.proposal(), current: ids.ViewID(d.Uint32()), change: d.peers(),
-		ends: Ends{End: d.versions(), Floor: hlc.Timestamp(d.Uvarint()), Now: hlc.Timestamp(d.Uvarint()), Whole: d.Bool(), Sure: d.Bool(), Lost: d.Bool()},
+		accepted: d.proposal(), caughtUpView: ids.ViewID(d.Uint32()), change: d.peers(),
+		log: Ends{
+			End: d.versions(), Floor: hlc.Timestamp(d.Uvarint()), Now: hlc.Timestamp(d.Uvarint()),
+			Whole: d.Bool(), Sure: d.Bool(), Lost: d.Bool(),
+		},
 	}
 }

@@ -8,49 +8,51 @@ import (
 	"dfs/ids"
 )
 
-// Peer is a configured node of the cluster and where it listens, as host:port.
+// Peer is a configured node of the cluster. Addr is its listen address, as host:port.
 type Peer struct {
 	Node ids.NodeID
 	Addr string
-	// Leaving nodes take part as all do, but are to keep no data: it moves to the others, and then nobody needs them.
+	// Leaving marks a node that is being decommissioned. It still votes, but its data moves to
+	// other nodes so that it can be removed.
 	Leaving bool
 }
 
-// Member is a node in one of its lives.
+// Member is one incarnation of a node. Each restart begins a new incarnation.
 type Member struct {
 	Node        ids.NodeID
 	Incarnation uint32
 }
 
-// View is a numbered list of members; a member's rank is its index.
+// View is a numbered list of members. A member's rank is its index in the list.
 type View struct {
 	ID      ids.ViewID
-	Members []Member // by rank, in the order of their nodes
-	// Nodes are the configured nodes of the cluster as of this view, by number. A majority of them decides what
-	// comes after it, and at least a majority of them are its members.
+	Members []Member // sorted by node ID
+	// Nodes is the cluster configuration as of this view, sorted by node ID. A quorum of these
+	// nodes decides the next view, and the members include at least a quorum of them.
 	Nodes []Peer
-	// Settled are the nodes by whose layout every member has its data whole. They are the configured ones that do not leave, except while
-	// data moves to the members that the layout of these gives more than they had.
+	// StablePlacement lists the nodes of the last placement whose rebalancing finished: every
+	// member has all data that it assigns to that member. Except during a rebalance, these are the
+	// configured nodes that are not leaving.
 	Settled []ids.NodeID
-	// Floor is a moment before which no message of the view may be stamped: everything that was
-	// answered about the past before the view began stays true.
+	// Floor is a lower bound for the timestamps of the view's messages. It keeps the results of
+	// historical reads served in earlier views valid.
 	Floor hlc.Timestamp
-	// Ended is where the view before ended, or the last one of which somebody held the rings; nil if there was none. Who still
-	// holds them and has not heard of it delivers what lies in them up to there.
+	// Ended is the trim of the most recent earlier view that had a survivor, or nil. A survivor of
+	// that view that missed the view change delivers up to this trim when it returns.
 	Ended *Trim
 }
 
-// Rank returns the rank of node, or -1.
+// Rank returns the rank of node, or -1 if it is not a member.
 func (v *View) Rank(node ids.NodeID) ids.Rank {
 	return ids.Rank(slices.IndexFunc(v.Members, func(m Member) bool { return m.Node == node }))
 }
 
-// Configured reports whether node is one of the cluster's.
+// Configured reports whether node is in the view's configuration.
 func (v *View) Configured(node ids.NodeID) bool {
 	return slices.ContainsFunc(v.Nodes, func(p Peer) bool { return p.Node == node })
 }
 
-// NodeIDs returns the numbers of the configured nodes.
+// NodeIDs returns the IDs of the configured nodes in ascending order.
 func (v *View) NodeIDs() []ids.NodeID {
 	out := make([]ids.NodeID, len(v.Nodes))
 	for i, p := range v.Nodes {
@@ -59,8 +61,9 @@ func (v *View) NodeIDs() []ids.NodeID {
 	return out
 }
 
-// staying returns the nodes that are to keep data: the configured ones but for those that are leaving, unless all are.
-func (v *View) staying() []ids.NodeID {
+// targetPlacement returns the nodes that should store data: the configured nodes that are not
+// leaving, or all of them if all are leaving.
+func (v *View) targetPlacement() []ids.NodeID {
 	var out []ids.NodeID
 	for _, p := range v.Nodes {
 		if !p.Leaving {
@@ -73,24 +76,28 @@ func (v *View) staying() []ids.NodeID {
 	return out
 }
 
-// Layouts returns the sets of nodes whose layouts say where data of this view is kept: by the settled one it is to be
-// had, and if data is moving, by the other one it will.
+// Placements returns the node sets that determine where the view's data is stored. During a
+// rebalance these are the target placement followed by the stable placement. Otherwise the two are
+// equal and the result has one element.
 func (v *View) Layouts() [][]ids.NodeID {
-	nodes := v.staying()
+	nodes := v.targetPlacement()
 	if v.Settled == nil || slices.Equal(v.Settled, nodes) {
 		return [][]ids.NodeID{nodes}
 	}
 	return [][]ids.NodeID{nodes, v.Settled}
 }
 
-// settled returns the set of nodes by whose layout data is to be had.
-func (v *View) settled() []ids.NodeID { layouts := v.Layouts(); return layouts[len(layouts)-1] }
+// stablePlacement returns the nodes of the placement that reads can rely on.
+func (v *View) stablePlacement() []ids.NodeID {
+	placements := v.Layouts()
+	return placements[len(placements)-1]
+}
 
-// Majority returns how many of the configured nodes it takes to decide.
+// Quorum returns the size of a quorum: a majority of the configured nodes.
 func (v *View) Majority() int { return len(v.Nodes)/2 + 1 }
 
-// decides reports whether those for whom in returns true are a majority of the configured nodes.
-func (v *View) decides(in func(ids.NodeID) bool) bool {
+// isQuorum reports whether in is true for a quorum of the configured nodes.
+func (v *View) isQuorum(in func(ids.NodeID) bool) bool {
 	count := 0
 	for _, p := range v.Nodes {
 		if in(p.Node) {
@@ -100,96 +107,98 @@ func (v *View) decides(in func(ids.NodeID) bool) bool {
 	return count >= v.Majority()
 }
 
-// Trim is where each group's last view ends: Upto[g][r] slots of rank r are delivered.
+// Trim defines the end of a view: in group g, the first Upto[g][r] slots of rank r are delivered
+// and the rest are discarded.
 type Trim struct {
 	View ids.ViewID
 	Upto [][]uint64
 }
 
-// Ballot orders the attempts of all leaders to get a next view accepted, as in Paxos.
+// Ballot is a Paxos ballot. It orders all leaders' attempts to get the next view accepted.
 type Ballot struct {
 	Round uint64
-	Node  ids.NodeID // whose ballot it is
+	Node  ids.NodeID // leader of the ballot
 }
 
-// Compare orders ballots by round, then by node.
+// Compare orders ballots by round, then by node. It returns -1, 0 or +1.
 func (b Ballot) Compare(o Ballot) int {
 	return cmp.Or(cmp.Compare(b.Round, o.Round), cmp.Compare(b.Node, o.Node))
 }
 
-// Number is the ballot as one number, which orders alike.
+// Number packs the ballot into an integer that sorts in the same order as Compare.
 func (b Ballot) Number() uint64 { return b.Round<<32 | uint64(b.Node) }
 
-// Proposal is a next view and how the one before it ends.
+// Proposal is the value that Paxos decides: the next view and the end of its predecessor.
 type Proposal struct {
 	Ballot Ballot
 	View   View
-	Base   View  // the view before, which is installed somewhere
-	Trim   *Trim // where it ends; nil if nobody holds its rings any more
+	Base   View  // predecessor of View; installed on at least one node
+	Trim   *Trim // end of Base; nil if it has no survivor
 }
 
-// Durable is what a node must persist of views: the last view it installed, the ballot it promised to wait for,
-// and the last proposal that it accepted.
+// PersistentState is the state that must survive a restart: the last installed view, the highest
+// promised ballot and the last accepted proposal.
 type Durable struct {
 	View     View
 	Promised Ballot
 	Accepted *Proposal
 }
 
-// Without returns the state with which what is left of a cluster goes on after a majority of its nodes is lost for good. It breaks V1
-// on purpose: should the lost ones come back, they know nothing of it, and must be refused. Who is left must all be given the
-// same. Data stays where it is until the next views have moved it.
+// Without returns the state with the lost nodes forcibly removed, for recovery from permanent
+// quorum loss. It deliberately violates V1: the lost nodes do not know of the change and must be
+// rejected if they return. All remaining nodes must apply the same change. The stable placement is
+// preserved until later views rebalance the data.
 func (d Durable) Without(lost []ids.NodeID) Durable {
 	gone := func(n ids.NodeID) bool { return slices.Contains(lost, n) }
 	v := d.View
-	v.Settled = v.settled()
+	v.Settled = v.stablePlacement()
 	v.Nodes = slices.DeleteFunc(slices.Clone(v.Nodes), func(p Peer) bool { return gone(p.Node) })
 	v.Members = slices.DeleteFunc(slices.Clone(v.Members), func(m Member) bool { return gone(m.Node) })
 	return Durable{View: v, Promised: d.Promised}
 }
 
-// Ends is what a node says of its log and its clock when it reports.
+// LogStatus describes a node's log and clock in its report to the leader.
 type Ends struct {
-	End   []ids.Version // the last version in its log, by group
-	Floor hlc.Timestamp // the latest moment that it answered about or promised anything for
-	Now   hlc.Timestamp // its wall clock
-	Whole bool          // it has, durably, the data that the layout of its view's configured nodes gives it
-	Sure  bool          // of the view that it was in: nobody else can take itself to be in an earlier one
-	Lost  bool          // the log that it had in that view is gone
+	End   []ids.Version // last version in the log, by group
+	Floor hlc.Timestamp // latest timestamp that the node has read at or promised
+	Now   hlc.Timestamp // wall clock
+	Whole bool          // all data assigned by the target placement is durable
+	Sure  bool          // no node can still be active in a view before the installed one
+	Lost  bool          // the log of the installed view was lost
 }
 
-// state is what every node tells every other of itself whenever it changes.
+// state describes a node to its peers. The node broadcasts it on every change.
 type state struct {
-	member    Member
-	attempt   uint64       // changes whenever its links or its phase do
-	installed ids.ViewID   // the last view it installed, 0 for none
-	active    bool         // it is in that view
-	survivor  bool         // it left that view and still holds its rings
-	current   ids.ViewID   // the view that it has caught up with from outside, 0 for none
-	round     uint64       // of the highest ballot it promised
-	links     []ids.NodeID // the nodes it has a link to, itself included
-	nodes     []Peer       // the configured nodes of the last view it installed
+	member       Member
+	attempt      uint64       // incremented whenever the node restarts its view change
+	installed    ids.ViewID   // last installed view, or 0
+	active       bool         // the node has not left the installed view
+	survivor     bool         // the node left the installed view but still holds its rings
+	caughtUpView ids.ViewID   // view that the node has caught up with as a non-member, or 0
+	round        uint64       // round of the highest promised ballot
+	links        []ids.NodeID // connected nodes, including the node itself
+	nodes        []Peer       // configuration of the installed view
 
-	layouts [][]ids.NodeID // of that view, if it is active
+	placements [][]ids.NodeID // placements of the installed view; set only while active
 }
 
 func (s *state) linked(node ids.NodeID) bool { return slices.Contains(s.links, node) }
 
-// report is what a node tells the leader with its promise.
+// report is the state that a participant sends to the leader with its promise.
 type report struct {
-	member   Member
-	attempt  uint64
-	view     View       // the last view it installed
-	survivor bool       // it holds the rings of that view
-	received [][]uint64 // what they received, by group and rank
-	accepted *Proposal
-	current  ids.ViewID
-	change   []Peer // the configuration that it was asked to bring about, nil for none
-	ends     Ends
+	member       Member
+	attempt      uint64
+	view         View       // last installed view
+	survivor     bool       // the node still holds the rings of view
+	received     [][]uint64 // slots received in view, by group and rank
+	accepted     *Proposal
+	caughtUpView ids.ViewID
+	change       []Peer // requested configuration, or nil
+	log          Ends
 }
 
-// blank reports whether a node knows nothing though there were views: it is new, or has lost its disk and with it what
-// it promised.
-func (r *report) blank(base ids.ViewID) bool {
+// stateless reports whether the node has no view state although views exist. It is either new, or
+// has lost its disk and with it its promises.
+func (r *report) stateless(base ids.ViewID) bool {
 	return base > 0 && r.view.ID == 0 && r.accepted == nil
 }

@@ -10,32 +10,33 @@ import (
 )
 
 const (
-	bandwidth = 12.5e9 // bytes a second, each way
-	latency   = 2e-6   // of a hop, in seconds
+	bandwidth = 12.5e9 // bytes per second in each direction
+	latency   = 2e-6   // seconds per hop
 	messages  = 100
-	size      = 1 << 20 // of a message
+	size      = 1 << 20 // bytes per message
 )
 
-// transfer is one write: a share from the sender, or one that is passed on.
+// transfer is one write of a share, by the sender or by a relay.
 type transfer struct {
-	to    int
-	bytes float64
-	after *float64 // when its bytes are at the member that writes; negative: not yet
-	there *float64 // when they are at to; may be nil
+	to      int
+	bytes   float64
+	after   *float64 // time at which the writer has the bytes; negative until known
+	arrival *float64 // receives the arrival time; may be nil
 }
 
-// spread returns the time until all n members have all messages by the routes that g gives. Links are full-duplex, and the
-// switch between them is no bottleneck. Each member makes its writes in order, beginning with its neighbour.
-func spread(g *Group, n int) float64 {
+// relayTime models the seconds until all n members have all messages, using g's routes. Links are
+// full duplex and the switch is non-blocking. Each member writes sequentially, starting with its
+// neighbour.
+func relayTime(g *Group, n int) float64 {
 	begin, todo := 0.0, make([][]transfer, n)
 	for range messages {
 		for _, s := range g.Route(nil, 0, 1, size) {
-			there := -1.0
+			arrival := -1.0
 			share := float64(s.End - s.Off)
-			todo[0] = append(todo[0], transfer{int(s.Member), share, &begin, &there})
+			todo[0] = append(todo[0], transfer{int(s.Member), share, &begin, &arrival})
 			for i := 1; i < n-1; i++ {
 				to := 1 + (int(s.Member)-1+i)%(n-1)
-				todo[s.Member] = append(todo[s.Member], transfer{to, share, &there, nil})
+				todo[s.Member] = append(todo[s.Member], transfer{to, share, &arrival, nil})
 			}
 		}
 	}
@@ -56,14 +57,14 @@ func spread(g *Group, n int) float64 {
 		todo[first] = todo[first][1:]
 		done := at + s.bytes/bandwidth
 		out[first], in[s.to], end = done, done, max(end, done+latency)
-		if s.there != nil {
-			*s.there = done + latency
+		if s.arrival != nil {
+			*s.arrival = done + latency
 		}
 	}
 }
 
-// The table and the plot in docs/large-messages.md are what the routes give. No group takes more than one and a half times as
-// long as one of two.
+// The table and plot in docs/large-messages.md match the model, and no group takes more than 1.5
+// times as long as a group of two.
 func TestTable(t *testing.T) {
 	var table, plot strings.Builder
 	table.WriteString("| members | one by one, ms | relayed, ms | of two |\n|---|---|---|---|\n")
@@ -73,11 +74,12 @@ func TestTable(t *testing.T) {
 		for r := range n {
 			g.members = append(g.members, member{rank: ids.Rank(r)})
 		}
-		took := spread(g, n)
+		took := relayTime(g, n)
 		if n == 2 {
 			base = took
 		}
-		fmt.Fprintf(&table, "| %d | %.1f | %.2f | %.2f |\n", n, float64(n-1)*messages*size/bandwidth*1e3, took*1e3, took/base)
+		fmt.Fprintf(&table, "| %d | %.1f | %.2f | %.2f |\n",
+			n, float64(n-1)*messages*size/bandwidth*1e3, took*1e3, took/base)
 		fmt.Fprintf(&plot, "    %3d  %s %.1f\n", n, strings.Repeat("#", int(took*1e3*2.5+0.5)), took*1e3)
 		if took > 1.5*base {
 			t.Errorf("%d members take %.2f times as long as two", n, took/base)
@@ -86,7 +88,7 @@ func TestTable(t *testing.T) {
 	doc, err := os.ReadFile("../docs/large-messages.md")
 	for _, text := range []string{table.String(), plot.String()} {
 		if !strings.Contains(string(doc), text) {
-			t.Errorf("docs/large-messages.md (%v) does not have what the routes give:\n%s", err, text)
+			t.Errorf("docs/large-messages.md (read error: %v) does not contain:\n%s", err, text)
 		}
 	}
 }

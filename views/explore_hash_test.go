@@ -8,13 +8,14 @@ import (
 	"dfs/ids"
 )
 
-// hash names a state of TestExplore: all that cores, logs and links hold. Of attempts only the order matters, of rounds how far they
-// are apart, and of moments whether time has passed since; states that differ in nothing else are the same.
-func (x *search) hash(s situation) uint64 {
-	p := printer{now: s.now, first: 1 << 62}
-	for _, p.noting = range []bool{true, false} {
+// hash fingerprints a TestExplore state: all Cores, logs and links. To merge equivalent states, it
+// preserves only the order of attempts, the differences between rounds, and whether each recorded
+// time equals the current time.
+func (x *search) hash(s modelState) uint64 {
+	p := stateEncoder{now: s.now, first: 1 << 62}
+	for _, p.collecting = range []bool{true, false} {
 		p.b = x.buf[:0]
-		p.numbers(uint64(s.failures), uint64(s.mends))
+		p.numbers(uint64(s.failures), uint64(s.recoveries))
 		for _, n := range s.nodes {
 			p.node(n)
 			for _, o := range s.nodes {
@@ -37,7 +38,7 @@ func (x *search) hash(s situation) uint64 {
 	return maphash.Bytes(x.seed, p.b)
 }
 
-// decoded returns a message that was decoded before, most often.
+// decoded is a memoized decodeMessage.
 func (x *search) decoded(b []byte) *message {
 	m, ok := x.messages[string(b)]
 	if !ok {
@@ -50,31 +51,32 @@ func (x *search) decoded(b []byte) *message {
 	return &m
 }
 
-// printer writes a state down, twice: first it takes note of attempts and rounds.
-type printer struct {
+// stateEncoder serializes a state in canonical form. It runs twice; the first pass collects the
+// attempts and rounds to normalize.
+type stateEncoder struct {
 	encoder
-	now      time.Duration
-	noting   bool
-	attempts [3][]uint64 // of each node
-	first    uint64      // round
+	now        time.Duration
+	collecting bool
+	attempts   [3][]uint64 // attempts seen, by node
+	first      uint64      // lowest round seen
 }
 
-func (p *printer) numbers(all ...uint64) {
+func (p *stateEncoder) numbers(all ...uint64) {
 	for _, v := range all {
 		p.u64(v)
 	}
 }
 
-func (p *printer) flags(all ...bool) {
+func (p *stateEncoder) flags(all ...bool) {
 	for _, v := range all {
 		p.flag(v)
 	}
 }
 
-func (p *printer) attempt(node ids.NodeID, a uint64) {
+func (p *stateEncoder) attempt(node ids.NodeID, a uint64) {
 	if all := &p.attempts[node-1]; a == 0 {
 		p.u64(0)
-	} else if p.noting {
+	} else if p.collecting {
 		*all = append(*all, a)
 	} else {
 		i, _ := slices.BinarySearch(*all, a)
@@ -82,14 +84,14 @@ func (p *printer) attempt(node ids.NodeID, a uint64) {
 	}
 }
 
-// spent prints the attempt of each member of a view.
-func (p *printer) spent(attempts []uint64, v *View) {
+// joinAttempts encodes the attempt of each member of v.
+func (p *stateEncoder) joinAttempts(attempts []uint64, v *View) {
 	for r, a := range attempts {
 		p.attempt(v.Members[r].Node, a)
 	}
 }
 
-func (p *printer) round(r uint64) {
+func (p *stateEncoder) round(r uint64) {
 	if r > 0 {
 		p.first = min(p.first, r)
 		r -= p.first - 1
@@ -97,10 +99,11 @@ func (p *printer) round(r uint64) {
 	p.u64(r)
 }
 
-func (p *printer) ballot(b Ballot) { p.round(b.Round); p.u64(uint64(b.Node)) }
+func (p *stateEncoder) ballot(b Ballot) { p.round(b.Round); p.u64(uint64(b.Node)) }
 
-func (p *printer) proposal(a *Proposal) {
-	if p.flag(a != nil); a != nil {
+func (p *stateEncoder) proposal(a *Proposal) {
+	p.flag(a != nil)
+	if a != nil {
 		p.ballot(a.Ballot)
 		p.view(&a.View)
 		p.view(&a.Base)
@@ -108,30 +111,32 @@ func (p *printer) proposal(a *Proposal) {
 	}
 }
 
-func (p *printer) state(s *state) {
-	if p.member(s.member); s.member.Node > 0 {
+func (p *stateEncoder) state(s *state) {
+	p.member(s.member)
+	if s.member.Node > 0 {
 		p.attempt(s.member.Node, s.attempt)
-		p.numbers(uint64(s.installed), uint64(s.current))
+		p.numbers(uint64(s.installed), uint64(s.caughtUpView))
 		p.flags(s.active, s.survivor)
 		p.round(s.round)
 		p.nodes(s.links)
 	}
 }
 
-func (p *printer) report(r *report) {
-	if p.flag(r != nil); r != nil {
+func (p *stateEncoder) report(r *report) {
+	p.flag(r != nil)
+	if r != nil {
 		p.member(r.member)
 		p.attempt(r.member.Node, r.attempt)
 		p.view(&r.view)
-		p.flags(r.survivor, r.ends.Sure)
+		p.flags(r.survivor, r.log.Sure)
 		p.vectors(r.received)
 		p.proposal(r.accepted)
-		p.u64(uint64(r.current))
-		p.versions(r.ends.End)
+		p.u64(uint64(r.caughtUpView))
+		p.versions(r.log.End)
 	}
 }
 
-func (p *printer) message(m *message, to *Core) {
+func (p *stateEncoder) message(m *message, to *Core) {
 	p.u64(uint64(m.kind))
 	switch m.kind {
 	case stateMsg:
@@ -147,13 +152,13 @@ func (p *printer) message(m *message, to *Core) {
 		p.ballot(m.ballot)
 		p.nodes(m.sources)
 		p.versions(m.end)
-		if a := to.durable.Accepted; a != nil && a.Ballot == m.ballot { // else it comes in vain
-			p.spent(m.attempts, &a.View)
+		if a := to.durable.Accepted; a != nil && a.Ballot == m.ballot { // otherwise it is ignored
+			p.joinAttempts(m.attempts, &a.View)
 		}
 	}
 }
 
-func (p *printer) node(n *node) {
+func (p *stateEncoder) node(n *node) {
 	c := n.core
 	p.numbers(uint64(n.inc), uint64(len(n.log)), uint64(n.synced), uint64(n.received))
 	for _, m := range n.log {
@@ -167,12 +172,12 @@ func (p *printer) node(n *node) {
 	p.view(&c.durable.View)
 	p.ballot(c.durable.Promised)
 	p.proposal(c.durable.Accepted)
-	p.flags(c.began == p.now, c.caughtUp == p.now, c.opened, c.holds)
+	p.flags(c.startedAt == p.now, c.caughtUpAt == p.now, c.opened, c.survivor)
 	p.attempt(n.id, c.attempt)
 	p.ballot(c.ballot)
-	p.vectors(c.recv)
-	p.numbers(uint64(c.phase), uint64(c.current), uint64(c.source), uint64(c.goesOn))
-	p.spent(c.spent, &c.durable.View)
+	p.vectors(c.received)
+	p.numbers(uint64(c.phase), uint64(c.caughtUpView), uint64(c.source), uint64(c.sourceView))
+	p.joinAttempts(c.joinAttempts, &c.durable.View)
 	for id := ids.NodeID(1); id <= 3; id++ {
 		s, i := c.states[id], c.installed[id]
 		p.flag(c.up[id])
@@ -182,14 +187,15 @@ func (p *printer) node(n *node) {
 	p.leader(&c.lead)
 }
 
-func (p *printer) leader(l *leader) {
-	if p.ballot(l.ballot); l.ballot == (Ballot{}) {
+func (p *stateEncoder) leader(l *leader) {
+	p.ballot(l.ballot)
+	if l.ballot == (Ballot{}) {
 		return
 	}
 	p.flags(l.since == p.now, l.decided)
 	p.u64(uint64(l.opened))
-	for i := range l.basis {
-		p.state(&l.basis[i])
+	for i := range l.participants {
+		p.state(&l.participants[i])
 	}
 	p.proposal(l.proposal)
 	for id := ids.NodeID(1); id <= 3; id++ {
