@@ -1,21 +1,19 @@
-// Package bench measures dfs: atomic multicast alone, the engine of a node, and filesystems through
-// their mounts. It is a library; the command line starts it and prints what it returns.
+// Package bench implements the benchmarks of "dfs bench". It returns results; the command prints
+// them. There are three levels:
 //
-// Absolute figures of one machine move from day to day, so whatever a figure is compared with is measured in
-// the same run: bare TCP between the same processes beside multicast, a plain loopback mount beside a
-// mount of dfs, in turns.
+//   - Multicast measures atomic multicast without a log or a state machine. Each member runs in a
+//     worker process (RunWorker), or all run in this process over shared memory.
+//   - Replication measures complete engines of package shards, with log and index.
+//   - FS runs application workloads on one or more mounts of a filesystem.
 //
-//	multicast    Multicast.Run: workers, each a process with one member (Work), or all in this process
-//	             (memory); member is the loop around a multicast.Group with no log and no state machine
-//	             behind it; bare is the same traffic without any protocol
-//	replication  Replication.Run: whole engines of package shards, with log and index
-//	filesystem   FS.Run: what programs do to files, in directories of one or several mounts
+// Absolute numbers vary from day to day even on one machine, so each benchmark alternates with a
+// baseline in the same run: plain TCP between the same processes, or a FUSE loopback mount.
 //
-// Invariants
+// # Invariants
 //
-//	B1  a rate is that of the slowest member, by its own clock.
-//	B2  rounds take turns over all that is compared, and what is told is their median.
-//	B3  nothing is counted before everyone works, nor after someone stopped.
-//	B4  a time told by a Histogram is wrong by less than two percent, and no time is left out.
-//	B5  a filesystem workload leaves nothing behind in the directories that it was given.
+//	B1  A reported rate is that of the slowest member, measured by its own clock.
+//	B2  Each round runs every case and its baseline. The reported rate is the median of the rounds.
+//	B3  Measurement starts after all members are running and ends before any of them stops.
+//	B4  A Histogram drops no samples, and its quantiles have an error below two percent.
+//	B5  A filesystem benchmark leaves no files in the directories that it was given.
 package bench

@@ -25,7 +25,7 @@ import (
 	"dfs/views"
 )
 
-// engine is a whole node without its mount: rings, order, log on disk, index, state machines.
+// engine is a node without a mount: multicast, on-disk log, index and state machines.
 type engine struct {
 	rank    ids.Rank
 	node    *shards.Node
@@ -33,16 +33,18 @@ type engine struct {
 	vlog    *versionlog.Log
 	index   *index.Index
 	stop    context.CancelFunc
-	ended   chan error
-	applied atomic.Uint64 // operations, of all members
+	runErr  chan error
+	applied atomic.Uint64 // operations applied here, from all members
 }
 
-// dataShards is how many data shards the engines have.
+// dataShards is the number of data shards in the benchmark cluster.
 const dataShards = 4
 
 // startEngine starts the member at rank and waits for the first view.
-func startEngine(ctx context.Context, dir string, rank ids.Rank, addrs []string, l net.Listener) (e *engine, err error) {
-	e = &engine{rank: rank, ended: make(chan error, 1)}
+func startEngine(
+	ctx context.Context, dir string, rank ids.Rank, addrs []string, l net.Listener,
+) (e *engine, err error) {
+	e = &engine{rank: rank, runErr: make(chan error, 1)}
 	defer func() {
 		if err != nil {
 			e, err = nil, errors.Join(err, e.close())
@@ -55,7 +57,8 @@ func startEngine(ctx context.Context, dir string, rank ids.Rank, addrs []string,
 	peers := map[ids.NodeID]string{}
 	for r, addr := range addrs {
 		id := node(ids.Rank(r))
-		if nodes = append(nodes, views.Peer{Node: id, Addr: addr}); ids.Rank(r) != rank {
+		nodes = append(nodes, views.Peer{Node: id, Addr: addr})
+		if ids.Rank(r) != rank {
 			peers[id], _ = splitAddr(addr)
 		}
 	}
@@ -68,14 +71,15 @@ func startEngine(ctx context.Context, dir string, rank ids.Rank, addrs []string,
 		return e, err
 	}
 	e.node.OnApply(func(ids.Subgroup, ids.NodeID, hlc.Timestamp, []byte) { e.applied.Add(1) })
-	if e.fab, err = tcp.New(tcp.Config{Self: node(rank), Peers: peers, Listener: l, Events: e.node.Events()}); err != nil {
+	e.fab, err = tcp.New(tcp.Config{Self: node(rank), Peers: peers, Listener: l, Events: e.node.Events()})
+	if err != nil {
 		return e, err
 	}
-	var life context.Context
-	life, e.stop = context.WithCancel(context.WithoutCancel(ctx))
+	var runCtx context.Context
+	runCtx, e.stop = context.WithCancel(context.WithoutCancel(ctx))
 	e.node.Start(e.fab)
 	e.fab.Start()
-	go func() { e.ended <- e.node.Run(life) }()
+	go func() { e.runErr <- e.node.Run(runCtx) }()
 	_, err = e.node.Now(ctx, ids.Namespace)
 	return e, err
 }
@@ -101,12 +105,12 @@ func (e *engine) open(dir string) error {
 	return nil
 }
 
-// close ends the engine. What it stored is the caller's to remove.
+// close stops the engine. The caller must remove its files.
 func (e *engine) close() error {
 	var all []error
 	if e.stop != nil {
 		e.stop()
-		all = append(all, <-e.ended)
+		all = append(all, <-e.runErr)
 	}
 	if e.fab != nil {
 		all = append(all, e.fab.Close())
@@ -120,7 +124,7 @@ func (e *engine) close() error {
 	return errors.Join(all...)
 }
 
-// session is one case on a member.
+// session is the state of one benchmark case on one engine.
 type session struct {
 	e        *engine
 	load     Load
@@ -128,12 +132,12 @@ type session struct {
 	ctx      context.Context
 	mu       sync.Mutex
 	latency  Histogram // guarded by mu
-	err      error     // guarded by mu; the first
+	err      error     // first client error; guarded by mu
 	clients  sync.WaitGroup
 }
 
-// measure has the clients of this member write, and counts what is applied here.
-func (e *engine) measure(ctx context.Context, load Load) (c Count, err error) {
+// measure runs this member's clients, if it is a sender, and counts the operations applied locally.
+func (e *engine) measure(ctx context.Context, load Load) (c Measurement, err error) {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	s := &session{e: e, load: load, ctx: ctx}
@@ -141,9 +145,9 @@ func (e *engine) measure(ctx context.Context, load Load) (c Count, err error) {
 		for k := range load.Clients {
 			s.clients.Go(func() {
 				if load.Window > 1 {
-					s.pipeline(k)
+					s.runPipelined(k)
 				} else {
-					s.closed(k)
+					s.runClosedLoop(k)
 				}
 			})
 		}
@@ -152,7 +156,7 @@ func (e *engine) measure(ctx context.Context, load Load) (c Count, err error) {
 	s.counting.Store(true)
 	cpu, start, before := cpuTime(), time.Now(), e.applied.Load()
 	time.Sleep(load.Time)
-	c = Count{Delivered: e.applied.Load() - before, Elapsed: time.Since(start), CPU: cpuTime() - cpu}
+	c = Measurement{Delivered: e.applied.Load() - before, Elapsed: time.Since(start), CPU: cpuTime() - cpu}
 	s.counting.Store(false)
 	stop()
 	s.clients.Wait()
@@ -160,8 +164,8 @@ func (e *engine) measure(ctx context.Context, load Load) (c Count, err error) {
 	return c, err
 }
 
-// end notes how a client ended. That measuring ended is no error.
-func (s *session) end(latency *Histogram, err error) {
+// finish records a client's latencies and error. It ignores errors after the measurement has ended.
+func (s *session) finish(latency *Histogram, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.latency.Merge(latency)
@@ -170,18 +174,18 @@ func (s *session) end(latency *Histogram, err error) {
 	}
 }
 
-// extent is the part of its file that a client overwrites.
-const extent = 1 << 20
+// clientFileSize is the size in bytes of the range that each client overwrites.
+const clientFileSize = 1 << 20
 
-// submit writes somewhere in the client's file.
+// submit submits a write at a random offset in the client's file.
 func (s *session) submit(rng *rand.Rand, client int, payload []byte) (*shards.Call, error) {
 	ino := ids.Ino(1000 + 100*int(s.e.rank) + client)
-	slots := max(extent/len(payload), 1)
+	slots := max(clientFileSize/len(payload), 1)
 	op := objects.Write{Ino: ino, Off: int64(rng.IntN(slots) * len(payload))}
 	return s.e.node.Submit(s.ctx, s.e.node.DataShard(ino), op.Encode(), payload)
 }
 
-// wait waits until the write is received by all or, with Sync, persisted by all.
+// wait blocks until all members have received the write or, with Load.Sync, have persisted it.
 func (s *session) wait(call *shards.Call) error {
 	r, err := call.Wait(s.ctx)
 	if err == nil && r.Kind != errs.OK {
@@ -193,8 +197,8 @@ func (s *session) wait(call *shards.Call) error {
 	return err
 }
 
-// closed writes one after the other.
-func (s *session) closed(client int) {
+// runClosedLoop runs a client with one write in flight.
+func (s *session) runClosedLoop(client int) {
 	var latency Histogram
 	rng, payload := rand.New(rand.NewPCG(1, uint64(client))), make([]byte, s.load.Size)
 	for {
@@ -204,7 +208,7 @@ func (s *session) closed(client int) {
 			err = s.wait(call)
 		}
 		if err != nil {
-			s.end(&latency, err)
+			s.finish(&latency, err)
 			return
 		}
 		if count {
@@ -213,20 +217,21 @@ func (s *session) closed(client int) {
 	}
 }
 
-// pipeline has Window writes under way.
-func (s *session) pipeline(client int) {
+// runPipelined runs a client with Load.Window writes in flight.
+func (s *session) runPipelined(client int) {
 	type sent struct {
 		call  *shards.Call
 		start time.Time
 		count bool
 	}
-	// One more is waited for, and one waits for room here.
-	under, over := make(chan sent, s.load.Window-2), make(chan struct{})
+	// Two writes are in flight outside the channel: one held by the receiver and one by the blocked
+	// sender.
+	inFlight, done := make(chan sent, s.load.Window-2), make(chan struct{})
 	var latency Histogram
 	var failed error
 	go func() {
-		defer close(over)
-		for w := range under {
+		defer close(done)
+		for w := range inFlight {
 			if failed == nil {
 				failed = s.wait(w.call)
 			}
@@ -240,12 +245,12 @@ func (s *session) pipeline(client int) {
 		w := sent{start: time.Now(), count: s.counting.Load()}
 		var err error
 		if w.call, err = s.submit(rng, client, payload); err != nil {
-			s.end(&Histogram{}, err)
+			s.finish(&Histogram{}, err)
 			break
 		}
-		under <- w
+		inFlight <- w
 	}
-	close(under)
-	<-over
-	s.end(&latency, failed)
+	close(inFlight)
+	<-done
+	s.finish(&latency, failed)
 }

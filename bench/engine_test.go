@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// An engine that does not start is closed once: a worker that waited for its end again would stay.
-func TestEngineThatFails(t *testing.T) {
+// An engine that fails to start is closed only once. A second close would hang the worker.
+func TestEngineStartFailure(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -15,8 +15,9 @@ func TestEngineThatFails(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	w := &worker{listener: l}
-	if err := w.obey(ctx, order{Do: "engine", Dir: t.TempDir(), Addrs: []string{l.Addr().String(), "127.0.0.1:1"}}, &reply{}); err == nil {
-		t.Error("it serves without the other")
+	cmd := command{Do: "engine", Dir: t.TempDir(), Addrs: []string{l.Addr().String(), "127.0.0.1:1"}}
+	if err := w.execute(ctx, cmd, &reply{}); err == nil {
+		t.Error("engine started without its peer")
 	}
 	w.close()
 }

@@ -15,88 +15,93 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// FS says what to measure of a filesystem: what programs do, through mounts.
+// FS configures the filesystem benchmark, which runs application workloads through mounts.
 type FS struct {
-	Dirs    []string // directories in mounts of one filesystem; what needs another mount takes the next
-	Only    []string // names of workloads; none: all
-	Rounds  int      // medians are told
-	Scale   float64  // of the amount of work, 1 by default
-	DiskDir string   // a directory on the same disk for what is compared with; empty: compare with nothing
-	Drop    bool     // before cold reads have the kernel drop all its caches, if it lets us; else those of the file
+	// Dirs is the same directory in one or more mounts of a filesystem. Workloads that need several
+	// mounts use the entries round-robin.
+	Dirs    []string
+	Only    []string // workloads to run; empty means all
+	Rounds  int      // repetitions; the median is reported
+	Scale   float64  // multiplier for the amount of work, normally 1
+	DiskDir string   // directory on the same disk for the baseline; empty means no baseline
+	// Drop makes cold reads drop all kernel caches first, if permitted. Otherwise only the file's
+	// pages are dropped.
+	Drop bool
 
-	// Pids are the processes that serve Dirs, if known: their CPU time is told too.
+	// Pids lists the processes that serve Dirs, if known. Their CPU time is reported.
 	Pids []int
 
-	// Floor starts the process that runs Loopback from one directory to another.
+	// Baseline returns a command that runs Loopback to mount dir on mount.
 	Floor    func(ctx context.Context, dir, mount string) *exec.Cmd
 	Progress func(text string)
 }
 
-// FSResult is one row.
+// FSResult is the result of one workload.
 type FSResult struct {
 	Name    string      `json:"name"`
-	Unit    string      `json:"unit"` // of the rate
-	Rate    float64     `json:"rate"` // the median of the rounds
+	Unit    string      `json:"unit"` // unit of Rate: "MiB/s" or "/s"
+	Rate    float64     `json:"rate"` // median of Rates, which has one entry per round
 	Rates   []float64   `json:"rates"`
 	Latency Percentiles `json:"latency"`
-	Stale   float64     `json:"stale,omitempty"` // share of first looks from another mount that saw what was before
-	// CPU is the time of all processes that serve the filesystem, for one of what the rate counts.
+	// Stale is the fraction of first reads on another mount that returned stale data.
+	Stale float64 `json:"stale,omitempty"`
+	// CPU is the CPU time of all serving processes per MiB or per operation.
 	CPU   time.Duration `json:"cpu_ns,omitempty"`
-	Floor *FSFloor      `json:"floor,omitempty"`
-	Ratio float64       `json:"ratio,omitempty"` // of the rates
+	Floor *FSBaseline   `json:"floor,omitempty"`
+	Ratio float64       `json:"ratio,omitempty"` // Rate divided by Baseline.Rate
 }
 
-// FSFloor is the same on a plain loopback mount.
-type FSFloor struct {
+// FSBaseline is the result of a workload on the loopback mount. The fields are as in FSResult.
+type FSBaseline struct {
 	Rate    float64       `json:"rate"`
 	Rates   []float64     `json:"rates"`
 	Latency Percentiles   `json:"latency"`
 	CPU     time.Duration `json:"cpu_ns,omitempty"`
 }
 
-// place is a filesystem under test with its working directory, which every mount has.
-type place struct {
-	mounts []string
-	work   string // in each mount
-	made   string // what is to be removed
-	pids   []int  // who serves it
-	drop   bool
+// target is a filesystem under test, with a working directory that is visible in all its mounts.
+type target struct {
+	mounts  []string
+	workDir string // name of the working directory, relative to each mount
+	created string // path to remove on cleanup, or ""
+	pids    []int  // processes that serve the filesystem
+	drop    bool
 }
 
-// at returns the working directory on mount i, counted around.
-func (p *place) at(i int) string { return filepath.Join(p.mounts[i%len(p.mounts)], p.work) }
+// dir returns the working directory on mount i, modulo the number of mounts.
+func (p *target) dir(i int) string { return filepath.Join(p.mounts[i%len(p.mounts)], p.workDir) }
 
-// outcome is what one run of a workload brought.
+// outcome is the result of one run of a workload.
 type outcome struct {
-	rate    float64
-	count   int           // what was done, in the workload's unit
-	cpu     time.Duration // of those who serve
-	latency Histogram
-	looks   int // from another mount, for the first time
-	stale   int // of these
+	rate       float64
+	count      int           // work done, in MiB or operations
+	cpu        time.Duration // CPU time of the serving processes
+	latency    Histogram
+	firstReads int // first reads of a change from another mount
+	stale      int // first reads that returned stale data
 }
 
-// sum collects the outcomes of all rounds.
-type sum struct {
-	rates        []float64
-	count        int
-	cpu          time.Duration
-	latency      Histogram
-	looks, stale int
+// totals accumulates the outcomes of all rounds.
+type totals struct {
+	rates             []float64
+	count             int
+	cpu               time.Duration
+	latency           Histogram
+	firstReads, stale int
 }
 
-func (s *sum) add(o *outcome) {
+func (s *totals) add(o *outcome) {
 	s.rates = append(s.rates, o.rate)
 	s.count, s.cpu = s.count+o.count, s.cpu+o.cpu
 	s.latency.Merge(&o.latency)
-	s.looks, s.stale = s.looks+o.looks, s.stale+o.stale
+	s.firstReads, s.stale = s.firstReads+o.firstReads, s.stale+o.stale
 }
 
-func (s *sum) each() time.Duration { return s.cpu / time.Duration(max(s.count, 1)) }
+func (s *totals) cpuPerUnit() time.Duration { return s.cpu / time.Duration(max(s.count, 1)) }
 
-func (s *sum) rate() float64 { return medianBy(s.rates, func(f float64) float64 { return f }) }
+func (s *totals) rate() float64 { return medianBy(s.rates, func(f float64) float64 { return f }) }
 
-// Names returns the names of all workloads.
+// WorkloadNames returns the names of all filesystem workloads, in execution order.
 func Names() []string {
 	var all []string
 	for _, w := range workloads {
@@ -105,32 +110,33 @@ func Names() []string {
 	return all
 }
 
-// Run measures all workloads. Rounds take turns between what is measured and what it is compared with.
+// Run measures the selected workloads and returns one result for each. The filesystem and the
+// baseline alternate in going first from round to round.
 func (c FS) Run(ctx context.Context) (rows []FSResult, err error) {
-	places := []*place{{mounts: c.Dirs, pids: c.Pids, drop: c.Drop}}
+	targets := []*target{{mounts: c.Dirs, pids: c.Pids, drop: c.Drop}}
 	defer func() {
-		for _, p := range places {
-			err = errors.Join(err, p.remove())
+		for _, p := range targets {
+			err = errors.Join(err, p.cleanUp())
 		}
 	}()
 	if c.DiskDir != "" {
 		var stop func() error
 		var mount string
 		var pid int
-		if stop, mount, pid, err = c.startFloor(ctx); err != nil {
+		if stop, mount, pid, err = c.startBaseline(ctx); err != nil {
 			return nil, err
 		}
-		places = append(places, &place{mounts: []string{mount}, pids: []int{pid}, drop: c.Drop})
-		defer func() { err = errors.Join(err, places[1].remove(), stop()) }()
+		targets = append(targets, &target{mounts: []string{mount}, pids: []int{pid}, drop: c.Drop})
+		defer func() { err = errors.Join(err, targets[1].cleanUp(), stop()) }()
 	}
-	chosen, err := c.choose()
+	chosen, err := c.selectWorkloads()
 	if err != nil {
 		return nil, err
 	}
-	sums := make([][2]sum, len(chosen))
+	sums := make([][2]totals, len(chosen))
 	for round := range max(c.Rounds, 1) {
-		for _, p := range places {
-			if err := p.make(); err != nil {
+		for _, p := range targets {
+			if err := p.setUp(); err != nil {
 				return nil, err
 			}
 		}
@@ -139,32 +145,32 @@ func (c FS) Run(ctx context.Context) (rows []FSResult, err error) {
 				return nil, err
 			}
 			c.Progress(fmt.Sprintf("round %d: %s", round+1, w.name))
-			for k := range places {
-				k = (k + round) % len(places)
-				o, err := w.measure(places[k], c.Scale)
+			for k := range targets {
+				k = (k + round) % len(targets)
+				o, err := w.measure(targets[k], c.Scale)
 				if err != nil {
-					return nil, fmt.Errorf("%s in %s: %w", w.name, places[k].mounts[0], err)
+					return nil, fmt.Errorf("%s in %s: %w", w.name, targets[k].mounts[0], err)
 				}
 				sums[i][k].add(o)
 			}
 		}
-		for _, p := range places {
-			if err := p.remove(); err != nil {
+		for _, p := range targets {
+			if err := p.cleanUp(); err != nil {
 				return nil, err
 			}
 		}
 	}
 	for i, w := range chosen {
-		rows = append(rows, w.row(&sums[i], len(places) > 1))
+		rows = append(rows, w.row(&sums[i], len(targets) > 1))
 	}
 	return rows, nil
 }
 
-// choose returns the workloads that were asked for, and those that leave files for them.
-func (c FS) choose() ([]*workload, error) {
+// selectWorkloads returns the requested workloads and their prerequisites, in execution order.
+func (c FS) selectWorkloads() ([]*workload, error) {
 	for _, name := range c.Only {
 		if !slices.Contains(Names(), name) {
-			return nil, fmt.Errorf("no workload %q; there are: %s", name, strings.Join(Names(), ", "))
+			return nil, fmt.Errorf("unknown workload %q; available: %s", name, strings.Join(Names(), ", "))
 		}
 	}
 	wanted := func(name string) bool { return len(c.Only) == 0 || slices.Contains(c.Only, name) }
@@ -182,45 +188,51 @@ func (c FS) choose() ([]*workload, error) {
 	return chosen, nil
 }
 
-func (w *workload) row(s *[2]sum, compared bool) FSResult {
-	r := FSResult{Name: w.name, Unit: w.unit, Rate: s[0].rate(), Rates: s[0].rates, Latency: s[0].latency.Percentiles(), CPU: s[0].each()}
-	if s[0].looks > 0 {
-		r.Stale = float64(s[0].stale) / float64(s[0].looks)
+// row builds the result from the totals of the filesystem, s[0], and of the baseline, s[1].
+func (w *workload) row(s *[2]totals, hasBaseline bool) FSResult {
+	r := FSResult{
+		Name: w.name, Unit: w.unit, Rate: s[0].rate(), Rates: s[0].rates,
+		Latency: s[0].latency.Percentiles(), CPU: s[0].cpuPerUnit(),
 	}
-	if compared {
-		r.Floor = &FSFloor{Rate: s[1].rate(), Rates: s[1].rates, Latency: s[1].latency.Percentiles(), CPU: s[1].each()}
+	if s[0].firstReads > 0 {
+		r.Stale = float64(s[0].stale) / float64(s[0].firstReads)
+	}
+	if hasBaseline {
+		r.Floor = &FSBaseline{
+			Rate: s[1].rate(), Rates: s[1].rates, Latency: s[1].latency.Percentiles(), CPU: s[1].cpuPerUnit(),
+		}
 		r.Ratio = r.Rate / r.Floor.Rate
 	}
 	return r
 }
 
-// make makes a new working directory.
-func (p *place) make() error {
+// setUp creates a new working directory and checks that it is visible in every mount.
+func (p *target) setUp() error {
 	dir, err := os.MkdirTemp(p.mounts[0], "dfs-bench-")
 	if err != nil {
 		return err
 	}
-	p.made, p.work = dir, filepath.Base(dir)
+	p.created, p.workDir = dir, filepath.Base(dir)
 	for _, m := range p.mounts[1:] {
-		if _, err := os.Stat(filepath.Join(m, p.work)); err != nil {
+		if _, err := os.Stat(filepath.Join(m, p.workDir)); err != nil {
 			return fmt.Errorf("%s and %s are not mounts of one filesystem: %w", p.mounts[0], m, err)
 		}
 	}
 	return nil
 }
 
-// remove removes the working directory (B5).
-func (p *place) remove() error {
-	if p.made == "" {
+// cleanUp removes the working directory (B5).
+func (p *target) cleanUp() error {
+	if p.created == "" {
 		return nil
 	}
-	made := p.made
-	p.made = ""
+	made := p.created
+	p.created = ""
 	return os.RemoveAll(made)
 }
 
-// startFloor mounts a directory of the disk through a process of its own.
-func (c FS) startFloor(ctx context.Context) (stop func() error, mount string, pid int, err error) {
+// startBaseline starts a process that serves a loopback mount of a new directory in c.DiskDir.
+func (c FS) startBaseline(ctx context.Context) (stop func() error, mount string, pid int, err error) {
 	top, err := os.MkdirTemp(c.DiskDir, "dfs-bench-floor-")
 	if err != nil {
 		return nil, "", 0, err
@@ -240,7 +252,7 @@ func (c FS) startFloor(ctx context.Context) (stop func() error, mount string, pi
 	stop = func() error {
 		_ = in.Close()
 		err := cmd.Wait()
-		// What is mounted must not be removed through the mount.
+		// Do not remove mount recursively: it may still be mounted.
 		return errors.Join(err, os.Remove(mount), os.RemoveAll(dir), os.Remove(top))
 	}
 	if _, err := bufio.NewReader(out).ReadString('\n'); err != nil {
@@ -250,10 +262,10 @@ func (c FS) startFloor(ctx context.Context) (stop func() error, mount string, pi
 }
 
 // measure runs a workload once.
-func (w *workload) measure(p *place, scale float64) (*outcome, error) {
-	unix.Sync() // or this one waits for the disk to write what the one before has left
-	r := &run{place: p, scale: scale}
-	r.begin()
+func (w *workload) measure(p *target, scale float64) (*outcome, error) {
+	unix.Sync() // keep the previous workload's writeback out of this measurement
+	r := &run{target: p, scale: scale}
+	r.resetCPU()
 	if err := w.fn(r); err != nil {
 		return nil, err
 	}
@@ -267,18 +279,18 @@ func (w *workload) measure(p *place, scale float64) (*outcome, error) {
 // run is one run of a workload.
 type run struct {
 	outcome
-	*place
+	*target
 	scale   float64
 	elapsed time.Duration
 }
 
-// begin counts the time of processors from now on.
-func (r *run) begin() { r.cpu = -cpuTimeOf(r.pids) }
+// resetCPU starts or restarts the measurement of CPU time.
+func (r *run) resetCPU() { r.cpu = -cpuTimeOf(r.pids) }
 
-// n scales an amount of work.
-func (r *run) n(full int) int { return max(int(float64(full)*r.scale), 4) }
+// scaled applies FS.Scale to an amount of work. The result is at least 4.
+func (r *run) scaled(full int) int { return max(int(float64(full)*r.scale), 4) }
 
-// time runs fn and counts what it did.
+// time adds the duration of fn and count units of work to the run.
 func (r *run) time(count int, fn func() error) error {
 	start := time.Now()
 	err := fn()
@@ -287,8 +299,8 @@ func (r *run) time(count int, fn func() error) error {
 	return err
 }
 
-// each does something so many times and notes how long each took.
-func (r *run) each(times int, fn func(i int) error) error {
+// timeEach calls fn the given number of times and records the latency of each call.
+func (r *run) timeEach(times int, fn func(i int) error) error {
 	return r.time(times, func() error {
 		for i := range times {
 			start := time.Now()

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// B2, B5: every workload runs, in turns with what it is compared to, and leaves nothing behind.
+// B2, B5: every workload runs once per round and leaves no files behind.
 func TestWorkloads(t *testing.T) {
 	dir := t.TempDir()
 	c := FS{Dirs: []string{dir, dir, dir}, Rounds: 2, Scale: 0.01, Progress: func(text string) { t.Log(text) }}
@@ -19,22 +19,22 @@ func TestWorkloads(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(rows) != len(Names()) {
-		t.Fatalf("%d rows of %d", len(rows), len(Names()))
+		t.Fatalf("got %d rows, want %d", len(rows), len(Names()))
 	}
 	for _, r := range rows {
 		if r.Rate <= 0 || len(r.Rates) != 2 || r.Latency.P50 > r.Latency.P999 {
 			t.Errorf("B2: %+v", r)
 		}
 		if r.Stale > 0 {
-			t.Errorf("%s: stale looks in one directory", r.Name)
+			t.Errorf("%s: stale reads within a single local directory", r.Name)
 		}
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
-		t.Errorf("B5: %v, %v", left, err)
+		t.Errorf("B5: files left behind: %v, %v", left, err)
 	}
 }
 
-// B5: also after a failure; and directories that are not one filesystem are refused.
+// B5: Run rejects directories that do not show the same files, and still cleans up.
 func TestNotOneFilesystem(t *testing.T) {
 	one, two := t.TempDir(), t.TempDir()
 	c := FS{Dirs: []string{one, two}, Scale: 0.01, Progress: func(string) {}}
@@ -43,13 +43,13 @@ func TestNotOneFilesystem(t *testing.T) {
 	}
 	for _, dir := range []string{one, two} {
 		if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
-			t.Errorf("B5: %v, %v", left, err)
+			t.Errorf("B5: files left behind: %v, %v", left, err)
 		}
 	}
 }
 
-// B5: that the loopback mount did not end in order is told.
-func TestFloorThatFails(t *testing.T) {
+// B5: Run reports an unclean exit of the baseline process, and still cleans up.
+func TestBaselineProcessFailure(t *testing.T) {
 	dir := t.TempDir()
 	c := FS{Dirs: []string{dir}, Only: []string{"mkdir"}, Scale: 0.01, DiskDir: dir, Progress: func(string) {}}
 	c.Floor = func(ctx context.Context, _, _ string) *exec.Cmd {
@@ -59,13 +59,13 @@ func TestFloorThatFails(t *testing.T) {
 		t.Errorf("got %v", rows)
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
-		t.Errorf("B5: %v, %v", left, err)
+		t.Errorf("B5: files left behind: %v, %v", left, err)
 	}
 }
 
-// What a workload needs runs before it, and nothing else.
-func TestChoose(t *testing.T) {
-	chosen, err := FS{Only: []string{"unlink", "mkdir"}}.choose()
+// Selecting a workload also selects its prerequisites, and nothing else.
+func TestSelectWorkloads(t *testing.T) {
+	chosen, err := FS{Only: []string{"unlink", "mkdir"}}.selectWorkloads()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -76,47 +76,47 @@ func TestChoose(t *testing.T) {
 	if got := filepath.Join(names...); got != "create + write 4 KiB + close/rename/unlink/mkdir" {
 		t.Errorf("got %v", names)
 	}
-	if _, err := (FS{Only: []string{"fly"}}).choose(); err == nil {
+	if _, err := (FS{Only: []string{"fly"}}).selectWorkloads(); err == nil {
 		t.Error("an unknown workload was accepted")
 	}
 	for _, w := range workloads {
 		if strings.Contains(w.name, ",") {
-			t.Errorf("%q cannot be chosen in a list", w.name)
+			t.Errorf("%q cannot be used in a comma-separated list", w.name)
 		}
 		for _, need := range w.needs {
-			if _, err := (FS{Only: []string{need}}).choose(); err != nil {
+			if _, err := (FS{Only: []string{need}}).selectWorkloads(); err != nil {
 				t.Errorf("%s needs %s: %v", w.name, need, err)
 			}
 		}
 	}
 }
 
-// A look that has to wait counts as one that saw what was before.
-func TestSee(t *testing.T) {
+// A missing counter reads as 0, and awaitCounter returns once the counter reaches its target.
+func TestAwaitCounter(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "number")
-	if got, err := get(name); err != nil || got != 0 {
+	if got, err := readCounter(name); err != nil || got != 0 {
 		t.Fatalf("%d, %v", got, err)
 	}
 	seen := make(chan int, 1)
 	go func() {
-		looks, err := see(name, 2)
+		reads, err := awaitCounter(name, 2)
 		if err != nil {
 			t.Error(err)
 		}
-		seen <- looks
+		seen <- reads
 	}()
-	if err := set(name, 1); err != nil {
+	if err := writeCounter(name, 1); err != nil {
 		t.Fatal(err)
 	}
-	if err := set(name, 2); err != nil {
+	if err := writeCounter(name, 2); err != nil {
 		t.Fatal(err)
 	}
 	select {
-	case looks := <-seen:
-		if looks < 1 {
-			t.Errorf("%d looks", looks)
+	case reads := <-seen:
+		if reads < 1 {
+			t.Errorf("got %d reads, want at least 1", reads)
 		}
-	case <-time.After(lookLimit):
-		t.Fatal("not seen")
+	case <-time.After(visibilityTimeout):
+		t.Fatal("awaitCounter did not return")
 	}
 }

@@ -7,17 +7,18 @@ import (
 	"strconv"
 )
 
-// A tree is like the sources of a program: files of up to treeLargest bytes, treeFiles in a directory, and half of the directories in another one.
+// The tree workloads model a source tree: treeDirs directories, half of them nested, each with
+// treeFiles files of up to treeLargest bytes.
 const (
 	treeDirs    = 100
 	treeFiles   = 20
 	treeLargest = 16 << 10
 )
 
-func (r *run) tree() string { return filepath.Join(r.at(0), "tree") }
+func (r *run) tree() string { return filepath.Join(r.dir(0), "tree") }
 
-// dirOf names directory i of the tree. Those with odd numbers lie in the one before.
-func (r *run) dirOf(i int) string {
+// treeDir returns the path of directory i. An odd-numbered directory is a child of directory i-1.
+func (r *run) treeDir(i int) string {
 	return filepath.Join(r.tree(), "dir"+strconv.Itoa(i/2), []string{"", "below"}[i%2])
 }
 
@@ -25,14 +26,15 @@ func writeTree(r *run) error {
 	if err := os.Mkdir(r.tree(), 0o700); err != nil {
 		return err
 	}
-	p, dirs := fill(treeLargest), r.n(treeDirs)
+	p, dirs := randomBytes(treeLargest), r.scaled(treeDirs)
 	return r.time(dirs*(treeFiles+1), func() error {
 		for i := range dirs {
-			if err := os.Mkdir(r.dirOf(i), 0o700); err != nil {
+			if err := os.Mkdir(r.treeDir(i), 0o700); err != nil {
 				return err
 			}
 			for k := range treeFiles {
-				if err := put(filepath.Join(r.dirOf(i), strconv.Itoa(k)), p[:treeLargest*(k+1)/treeFiles]); err != nil {
+				name := filepath.Join(r.treeDir(i), strconv.Itoa(k))
+				if err := writeFile(name, p[:treeLargest*(k+1)/treeFiles]); err != nil {
 					return err
 				}
 			}
@@ -42,7 +44,7 @@ func writeTree(r *run) error {
 }
 
 func readTree(r *run) error {
-	return r.time(r.n(treeDirs)*(treeFiles+1), func() error {
+	return r.time(r.scaled(treeDirs)*(treeFiles+1), func() error {
 		return filepath.WalkDir(r.tree(), func(name string, d fs.DirEntry, err error) error {
 			if err != nil || d.IsDir() {
 				return err
@@ -54,5 +56,5 @@ func readTree(r *run) error {
 }
 
 func removeTree(r *run) error {
-	return r.time(r.n(treeDirs)*(treeFiles+1), func() error { return os.RemoveAll(r.tree()) })
+	return r.time(r.scaled(treeDirs)*(treeFiles+1), func() error { return os.RemoveAll(r.tree()) })
 }

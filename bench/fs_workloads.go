@@ -1,9 +1,9 @@
 package bench
 
-// workload is something that programs do.
+// workload is one access pattern of the filesystem benchmark.
 type workload struct {
 	name, unit string
-	needs      []string // workloads that leave what this one works on
+	needs      []string // workloads that prepare the files for this one
 	fn         func(r *run) error
 }
 
@@ -12,7 +12,7 @@ const (
 	perSecond = "/s"
 )
 
-// workloads are all, in the order in which they run: later ones use what earlier ones left.
+// workloads lists all workloads in execution order. Later ones use the files of earlier ones.
 var workloads = []workload{
 	{"sequential write + fsync", mebibytes, nil, seqWrite},
 	{"cold sequential read", mebibytes, []string{"sequential write + fsync"}, seqReadCold},
@@ -23,9 +23,9 @@ var workloads = []workload{
 	{"4 KiB random writes + one fsync", perSecond, []string{"sequential write + fsync"}, randomWrite},
 	{"4 KiB sequential writes + one fsync", perSecond, nil, smallWrites},
 	{"cold 4 KiB random read", perSecond, []string{"sequential write + fsync"}, randomRead},
-	{"create + write 4 KiB + close", perSecond, nil, createOne},
-	{"create by 4 threads", perSecond, nil, createFour},
-	{"create beside a large write", perSecond, nil, createBeside},
+	{"create + write 4 KiB + close", perSecond, nil, createSerial},
+	{"create by 4 threads", perSecond, nil, createParallel},
+	{"create beside a large write", perSecond, nil, createDuringLargeWrite},
 	{"stat", perSecond, []string{"create + write 4 KiB + close"}, statAll},
 	{"read 4 KiB files", perSecond, []string{"create + write 4 KiB + close"}, readSmall},
 	{"read 4 KiB files at another mount", perSecond, []string{"create + write 4 KiB + close"}, readSmallOther},
@@ -36,7 +36,7 @@ var workloads = []workload{
 	{"read a tree", perSecond, []string{"write a tree"}, readTree},
 	{"remove a tree", perSecond, []string{"write a tree"}, removeTree},
 	{"open + write 4 KiB + close of one file", perSecond, nil, rewrite},
-	{"close to seen on another mount", perSecond, nil, closeToSeen},
+	{"close to seen on another mount", perSecond, nil, closeToVisible},
 	{"ping-pong between two mounts", perSecond, nil, pingPong},
 	{"three writers", mebibytes, nil, threeWriters},
 }

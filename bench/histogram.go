@@ -2,111 +2,65 @@ package bench
 
 import (
 	"encoding/json"
-	"math/bits"
+	"math"
 	"time"
+
+	"github.com/HdrHistogram/hdrhistogram-go"
 )
 
-// fineBits is how finely a Histogram tells values apart: 1/2^fineBits of the value.
-const fineBits = 6
+// significantDigits is the precision of a Histogram. Two digits bound the error at one percent.
+const significantDigits = 2
 
-// Histogram counts durations with an error below two percent, in fixed memory. The zero value is empty.
+// Histogram is an HDR histogram of durations (B4). The zero value is empty and ready to use. Copies
+// of a non-empty Histogram share its samples. It is not safe for concurrent use.
 type Histogram struct {
-	counts [(64 - fineBits) << fineBits]uint64
-	n      uint64
-	sum    time.Duration
+	hdr *hdrhistogram.Histogram // in nanoseconds; allocated by samples
 }
 
-// bucket returns where d is counted. Below 2^(fineBits+1) every value has a bucket of its own; above, the
-// leading fineBits+1 bits decide.
-func bucket(d time.Duration) int {
-	v := uint64(max(d, 0))
-	shift := bits.Len64(v|1<<fineBits) - fineBits - 1
-	return shift<<fineBits + int(v>>shift)
-}
-
-// middle is a duration in the middle of bucket i.
-func middle(i int) time.Duration {
-	if i < 2<<fineBits {
-		return time.Duration(i)
+// samples returns the underlying histogram, allocating it on first use.
+func (h *Histogram) samples() *hdrhistogram.Histogram {
+	if h.hdr == nil {
+		h.hdr = hdrhistogram.New(1, math.MaxInt64, significantDigits)
 	}
-	shift := i>>fineBits - 1
-	low := uint64(i-shift<<fineBits) << shift
-	return time.Duration(low + 1<<shift/2)
+	return h.hdr
 }
 
-// Add counts a duration.
+// Add records a sample. A negative duration counts as 0.
 func (h *Histogram) Add(d time.Duration) {
-	h.counts[bucket(d)]++
-	h.n++
-	h.sum += d
+	_ = h.samples().RecordValue(int64(max(d, 0))) // always in range
 }
 
-// Merge adds all that o counted.
-func (h *Histogram) Merge(o *Histogram) {
-	for i, c := range o.counts {
-		h.counts[i] += c
-	}
-	h.n += o.n
-	h.sum += o.sum
-}
+// Merge adds all samples of o to h.
+func (h *Histogram) Merge(o *Histogram) { h.samples().Merge(o.samples()) }
 
-// Count returns how many durations were counted.
-func (h *Histogram) Count() uint64 { return h.n }
+// Count returns the number of samples.
+func (h *Histogram) Count() uint64 { return uint64(h.samples().TotalCount()) }
 
-// Mean returns the mean, 0 of none.
-func (h *Histogram) Mean() time.Duration {
-	if h.n == 0 {
-		return 0
-	}
-	return h.sum / time.Duration(h.n)
-}
+// Mean returns the approximate mean, or 0 if h is empty.
+func (h *Histogram) Mean() time.Duration { return time.Duration(h.samples().Mean()) }
 
-// Quantile returns the least duration that the share q of all does not exceed, 0 of none.
+// Quantile returns the q-quantile for q in [0, 1], or 0 if h is empty.
 func (h *Histogram) Quantile(q float64) time.Duration {
-	rank := max(uint64(q*float64(h.n)+0.999999), 1)
-	seen := uint64(0)
-	for i, c := range h.counts {
-		if seen += c; seen >= rank && c > 0 {
-			return middle(i)
-		}
-	}
-	return 0
+	return time.Duration(h.samples().ValueAtPercentile(100 * q))
 }
 
-// wire is a Histogram between two processes: pairs of bucket and count.
-type wire struct {
-	Sum     time.Duration
-	Buckets [][2]uint64
-}
+// MarshalJSON implements json.Marshaler, so that a worker can send h to its parent.
+func (h *Histogram) MarshalJSON() ([]byte, error) { return json.Marshal(h.samples().Export()) }
 
-// MarshalJSON writes the buckets that are not empty.
-func (h *Histogram) MarshalJSON() ([]byte, error) {
-	w := wire{Sum: h.sum}
-	for i, c := range h.counts {
-		if c > 0 {
-			w.Buckets = append(w.Buckets, [2]uint64{uint64(i), c})
-		}
-	}
-	return json.Marshal(w)
-}
-
-// UnmarshalJSON reads what MarshalJSON wrote; buckets that do not exist are left out.
+// UnmarshalJSON implements json.Unmarshaler.
 func (h *Histogram) UnmarshalJSON(b []byte) error {
-	var w wire
-	if err := json.Unmarshal(b, &w); err != nil {
+	var s hdrhistogram.Snapshot
+	if err := json.Unmarshal(b, &s); err != nil {
 		return err
 	}
-	*h = Histogram{sum: w.Sum}
-	for _, p := range w.Buckets {
-		if p[0] < uint64(len(h.counts)) {
-			h.counts[p[0]] += p[1]
-			h.n += p[1]
-		}
+	if err := s.Validate(); err != nil {
+		return err
 	}
+	h.hdr = hdrhistogram.Import(&s)
 	return nil
 }
 
-// Percentiles are what is told of a Histogram.
+// Percentiles summarizes a Histogram of N samples.
 type Percentiles struct {
 	P50  time.Duration `json:"p50_ns"`
 	P99  time.Duration `json:"p99_ns"`
@@ -115,7 +69,9 @@ type Percentiles struct {
 	N    uint64        `json:"n"`
 }
 
-// Percentiles sums the histogram up.
+// Percentiles returns the summary of h, which is all zeros if h is empty.
 func (h *Histogram) Percentiles() Percentiles {
-	return Percentiles{P50: h.Quantile(0.5), P99: h.Quantile(0.99), P999: h.Quantile(0.999), Mean: h.Mean(), N: h.n}
+	return Percentiles{
+		P50: h.Quantile(0.5), P99: h.Quantile(0.99), P999: h.Quantile(0.999), Mean: h.Mean(), N: h.Count(),
+	}
 }

@@ -28,10 +28,12 @@ func TestQuantiles(t *testing.T) {
 	}
 }
 
-// B4: small values are exact, the greatest has a bucket.
-func TestBuckets(t *testing.T) {
+// B4: small values are exact, and extreme values are not dropped.
+func TestHistogramRange(t *testing.T) {
 	for d := range time.Duration(128) {
-		if got := middle(bucket(d)); got != d {
+		var h Histogram
+		h.Add(d)
+		if got := h.Quantile(0.5); got != d {
 			t.Errorf("B4: %d became %d", d, got)
 		}
 	}
@@ -43,7 +45,7 @@ func TestBuckets(t *testing.T) {
 	}
 }
 
-// B4: a histogram travels whole, and merging counts everything.
+// B4: neither a JSON round trip nor a merge loses samples.
 func TestHistogramJSON(t *testing.T) {
 	var a, b Histogram
 	for i := range 1000 {
@@ -53,15 +55,15 @@ func TestHistogramJSON(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := json.Unmarshal(text, &b); err != nil || b != a {
-		t.Fatalf("B4: %v", err)
+	if err := json.Unmarshal(text, &b); err != nil || !b.hdr.Equals(a.hdr) {
+		t.Fatalf("B4: histogram changed in the round trip; error %v", err)
 	}
 	b.Merge(&a)
 	if b.Count() != 2000 || b.Mean() != a.Mean() || b.Quantile(0.9) != a.Quantile(0.9) {
 		t.Errorf("B4: %+v", b.Percentiles())
 	}
 	if (&Histogram{}).Percentiles() != (Percentiles{}) {
-		t.Error("B4: percentiles of nothing")
+		t.Error("B4: empty histogram has nonzero percentiles")
 	}
 }
 

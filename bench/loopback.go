@@ -10,14 +10,15 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
-// Loopback mounts an ordinary directory on another through go-fuse, as its example does: what a filesystem
-// in user space costs that does nothing. It says so on ready and serves until ctx ends.
+// Loopback mounts dir on mount with the loopback filesystem of go-fuse, as a baseline for the cost
+// of FUSE itself. It writes one line to ready once mounted, and serves until ctx is done. timeout
+// is how long the kernel may cache dentries and attributes; 0 is the fair comparison for a
+// filesystem whose changes are immediately visible on other machines.
 //
-// Requests for data go through the process, as they must where bytes are not in one local file: the kernel
-// refuses passthrough with a depth of stacking that it does not know. timeout is how long the kernel may keep names and
-// attributes without asking; 0 is fair to a filesystem of which others see changes at once. All else is as go-fuse has it by default: the
-// kernel forgets the pages of a file that is opened again, and moves 128 KiB at a time. A MiB in the page cache costs three times as
-// much processor time by that, and one that is written one and a half times as much.
+// An invalid stack depth makes the kernel refuse FUSE passthrough, so data flows through the
+// process, as it must when it is not in a single local file. All other options are the defaults of
+// go-fuse: the kernel drops a file's cached pages on open and transfers 128 KiB per request. These
+// defaults triple the CPU cost of a cached read and raise that of a write by half.
 func Loopback(ctx context.Context, dir, mount string, timeout time.Duration, ready io.Writer) error {
 	root, err := fs.NewLoopbackRoot(dir)
 	if err != nil {

@@ -2,11 +2,12 @@ package bench
 
 import "slices"
 
-// medianBy returns the element in the middle by what of returns; of an even number, the lower one.
-func medianBy[T any](all []T, of func(T) float64) T {
+// medianBy returns the element with the median key, or the lower of the two middle elements. all
+// must not be empty.
+func medianBy[T any](all []T, key func(T) float64) T {
 	sorted := slices.Clone(all)
 	slices.SortFunc(sorted, func(a, b T) int {
-		switch x, y := of(a), of(b); {
+		switch x, y := key(a), key(b); {
 		case x < y:
 			return -1
 		case x > y:

@@ -11,97 +11,100 @@ import (
 	"dfs/ids"
 )
 
-// Multicast says which cases of multicast to measure.
+// Multicast configures the atomic multicast benchmark. Each combination of Senders and Sizes is one
+// case, which is measured for Time after WarmUp.
 type Multicast struct {
 	Members   int
-	Senders   []int // how many members send, case by case
-	Sizes     []int // of messages, in bytes
-	Window    int   // own messages in flight
-	Ring      int   // bytes
+	Senders   []int // numbers of sending members
+	Sizes     []int // message sizes in bytes
+	Window    int   // messages in flight per sender
+	Ring      int   // ring size in bytes
 	Time      time.Duration
 	WarmUp    time.Duration
-	Rounds    int    // all cases, so often; medians are told
-	InProcess bool   // all members in this process, over shared memory
-	Latency   bool   // measure the closed loop too
-	Profile   string // a directory for CPU profiles; empty: none
-	Fabric    string // between processes: tcp, the default, or verbs for an RDMA adapter of this machine
+	Rounds    int    // repetitions; the median is reported
+	InProcess bool   // run all members in this process, over shared memory
+	Latency   bool   // also measure closed-loop latency
+	Profile   string // directory for CPU profiles; empty disables profiling
+	Fabric    string // transport between processes: "tcp" (default), or "verbs" for RDMA
 
-	// Worker starts a worker process; its streams are connected by the caller of Worker.
+	// Worker returns a command that calls RunWorker. Run connects its standard input and output and
+	// starts it.
 	Worker func(ctx context.Context) *exec.Cmd
-	// Progress is told what is about to be measured.
+	// Progress is called with a description of each case before it runs.
 	Progress func(text string)
 }
 
-// MulticastResult is one row.
+// MulticastResult is the result of one case.
 type MulticastResult struct {
-	Transport string `json:"transport"` // tcp: processes over TCP loopback; verbs: over an adapter; memory: one process
+	Transport string `json:"transport"` // "tcp" (loopback), "verbs" (RDMA) or "memory"
 	Members   int    `json:"members"`
 	Senders   int    `json:"senders"`
 	Size      int    `json:"size"`
 	Window    int    `json:"window"`
-	// PerSecond counts delivered messages of all senders together on the slowest member's clock.
+	// PerSecond is the rate at which the slowest member delivers the messages of all senders (B1).
 	PerSecond float64 `json:"messages_per_second"`
 	BytesRate float64 `json:"bytes_per_second"`
-	// Limit is what bare TCP between the same processes moves in bytes of messages, in the same run.
+	// Limit is the payload throughput of plain TCP between the same processes in the same run, in
+	// bytes per second. Ratio is BytesRate divided by Limit.
 	Limit float64 `json:"limit_bytes_per_second,omitempty"`
 	Ratio float64 `json:"ratio,omitempty"`
-	// Batch is how many messages a member delivers in a step; CPU how many processors all members
-	// together keep busy.
+	// Batch is the mean number of messages delivered per step. CPU is the number of cores that all
+	// members together keep busy.
 	Batch float64 `json:"batch"`
 	CPU   float64 `json:"cpu"`
-	// Cost is the CPU time of all members together for one message; LimitCost that of bare TCP for its bytes. On
-	// a machine that is busy with other things they tell more than the rates.
+	// Cost is the CPU time per message, summed over all members. LimitCost is the CPU time of plain
+	// TCP for the same bytes. On a loaded machine these are more reliable than the rates.
 	Cost      time.Duration `json:"cpu_per_message_ns"`
 	LimitCost time.Duration `json:"limit_cpu_per_message_ns,omitempty"`
-	// Closed is the time from sending to delivery at the sender, one message of each sender at a time, and
-	// ClosedCost the CPU time of all members together for each. Bare is the same for a message sent to all others
-	// over bare TCP, and their answers.
+	// Closed is the latency from send to delivery at the sender, with one message in flight per
+	// sender. ClosedCost is the CPU time per message in that mode, summed over all members. Bare
+	// and BareCost are the same figures for a plain TCP round trip to all peers.
 	Closed     *Percentiles  `json:"closed_loop,omitempty"`
 	ClosedCost time.Duration `json:"closed_loop_cpu_per_message_ns,omitempty"`
 	Bare       *Percentiles  `json:"bare_closed_loop,omitempty"`
 	BareCost   time.Duration `json:"bare_closed_loop_cpu_per_message_ns,omitempty"`
 }
 
-// host runs one case on all members.
+// host runs one case on all members. If raw is set, run measures the TCP baseline instead.
 type host interface {
-	run(load Load, raw bool, profile string) ([]Count, error)
+	run(load Load, raw bool, profile string) ([]Measurement, error)
 	close() error
 }
 
-// Run measures all cases.
+// Run measures all cases and returns one result for each, ordered by Senders and then by Sizes.
 func (c Multicast) Run(ctx context.Context) ([]MulticastResult, error) {
 	h, err := c.open(ctx)
 	if err != nil {
 		return nil, err
 	}
 	results, err := c.rounds(ctx, h)
-	return results, ended(ctx, errors.Join(err, h.close()))
+	return results, preferContextErr(ctx, errors.Join(err, h.close()))
 }
 
 func (c Multicast) open(ctx context.Context) (host, error) {
 	if c.InProcess {
 		return &inProcess{}, nil
 	}
-	return startWorkers(ctx, c.Members, c.Worker, order{Do: "join", Fabric: c.Fabric})
+	return startWorkers(ctx, c.Members, c.Worker, command{Do: "join", Fabric: c.Fabric})
 }
 
-// key names a case.
-type key struct{ senders, size int }
+// caseKey identifies a case.
+type caseKey struct{ senders, size int }
 
-// tally is what the rounds of one case brought.
-type tally struct {
-	open         []MulticastResult
-	limits       []rate
-	closed, bare loop
+// caseResults accumulates the results of one case over all rounds.
+type caseResults struct {
+	open             []MulticastResult
+	limits           []tcpRate
+	closed, baseline latencyTotals
 }
 
-// loop sums up closed loops.
-type loop struct {
+// latencyTotals accumulates the latency and CPU time of closed-loop runs.
+type latencyTotals struct {
 	latency Histogram
 	cpu     time.Duration
 }
 
-func (l *loop) add(counts []Count, oneProcess bool) {
+func (l *latencyTotals) add(counts []Measurement, oneProcess bool) {
 	for i := range counts {
 		l.latency.Merge(&counts[i].Latency)
 		if i == 0 || !oneProcess {
@@ -110,13 +113,13 @@ func (l *loop) add(counts []Count, oneProcess bool) {
 	}
 }
 
-func (l *loop) result() (*Percentiles, time.Duration) {
+func (l *latencyTotals) result() (*Percentiles, time.Duration) {
 	p := l.latency.Percentiles()
 	return &p, l.cpu / time.Duration(max(p.N, 1))
 }
 
 func (c Multicast) rounds(ctx context.Context, h host) ([]MulticastResult, error) {
-	cases := map[key]*tally{}
+	cases := map[caseKey]*caseResults{}
 	var all []MulticastResult
 	for round := range max(c.Rounds, 1) {
 		for _, senders := range c.Senders {
@@ -124,11 +127,12 @@ func (c Multicast) rounds(ctx context.Context, h host) ([]MulticastResult, error
 				if err := ctx.Err(); err != nil {
 					return nil, err
 				}
-				k := key{senders, size}
+				k := caseKey{senders, size}
 				if cases[k] == nil {
-					cases[k] = &tally{}
+					cases[k] = &caseResults{}
 				}
-				c.Progress(fmt.Sprintf("round %d: %d of %d members send %s", round+1, senders, c.Members, SizeText(size)))
+				c.Progress(fmt.Sprintf("round %d: %d of %d members send %s",
+					round+1, senders, c.Members, SizeText(size)))
 				if err := c.round(h, k, cases[k]); err != nil {
 					return nil, err
 				}
@@ -137,38 +141,39 @@ func (c Multicast) rounds(ctx context.Context, h host) ([]MulticastResult, error
 	}
 	for _, senders := range c.Senders {
 		for _, size := range c.Sizes {
-			all = append(all, c.row(cases[key{senders, size}]))
+			all = append(all, c.row(cases[caseKey{senders, size}]))
 		}
 	}
 	return all, nil
 }
 
-// round measures one case, and beside it what it is compared to.
-func (c Multicast) round(h host, k key, t *tally) error {
+// round measures one case and its baseline once.
+func (c Multicast) round(h host, k caseKey, t *caseResults) error {
 	load := Load{
-		Members: c.Members, Senders: k.senders, Size: k.size, Window: c.Window, Ring: c.Ring, WarmUp: c.WarmUp, Time: c.Time,
+		Members: c.Members, Senders: k.senders, Size: k.size, Window: c.Window, Ring: c.Ring,
+		WarmUp: c.WarmUp, Time: c.Time,
 	}
-	if c.compared() {
+	if c.hasBaseline() {
 		counts, err := h.run(load, true, "")
 		if err != nil {
 			return err
 		}
-		t.limits = append(t.limits, limit(load, counts))
+		t.limits = append(t.limits, baselineRate(load, counts))
 	}
 	counts, err := h.run(load, false, c.profileName(k, "open"))
 	if err != nil {
 		return err
 	}
-	t.open = append(t.open, c.sum(load, counts))
+	t.open = append(t.open, c.summarize(load, counts))
 	if !c.Latency {
 		return nil
 	}
-	load.Closed, load.Window = true, 1
-	if c.compared() {
+	load.ClosedLoop, load.Window = true, 1
+	if c.hasBaseline() {
 		if counts, err = h.run(load, true, ""); err != nil {
 			return err
 		}
-		t.bare.add(counts, false)
+		t.baseline.add(counts, false)
 	}
 	if counts, err = h.run(load, false, c.profileName(k, "closed")); err != nil {
 		return err
@@ -177,38 +182,39 @@ func (c Multicast) round(h host, k key, t *tally) error {
 	return nil
 }
 
-// compared says whether there are others that bare TCP can reach.
-func (c Multicast) compared() bool { return !c.InProcess && c.Members > 1 }
+// hasBaseline reports whether the TCP baseline applies, which needs at least two processes.
+func (c Multicast) hasBaseline() bool { return !c.InProcess && c.Members > 1 }
 
-// row makes the result of a case.
-func (c Multicast) row(t *tally) MulticastResult {
+// row reduces the rounds of a case to its result.
+func (c Multicast) row(t *caseResults) MulticastResult {
 	r := medianBy(t.open, func(r MulticastResult) float64 { return r.PerSecond })
 	if t.limits != nil {
-		median := medianBy(t.limits, func(r rate) float64 { return r.bytes })
+		median := medianBy(t.limits, func(r tcpRate) float64 { return r.bytes })
 		r.Limit, r.Ratio = median.bytes, r.BytesRate/median.bytes
 		r.LimitCost = time.Duration(median.cpu / median.bytes * float64(r.Size) * 1e9)
 	}
 	if c.Latency {
 		r.Closed, r.ClosedCost = t.closed.result()
 	}
-	if c.Latency && c.compared() {
-		r.Bare, r.BareCost = t.bare.result()
+	if c.Latency && c.hasBaseline() {
+		r.Bare, r.BareCost = t.baseline.result()
 	}
 	return r
 }
 
-func (c Multicast) profileName(k key, what string) string {
+func (c Multicast) profileName(k caseKey, what string) string {
 	if c.Profile == "" {
 		return ""
 	}
 	return filepath.Join(c.Profile, fmt.Sprintf("multicast-%s-%d-senders-%d-bytes", what, k.senders, k.size))
 }
 
-// rate is what bare TCP does in a second.
-type rate struct{ bytes, cpu float64 }
+// tcpRate is the result of the TCP baseline: payload bytes and CPU seconds per second.
+type tcpRate struct{ bytes, cpu float64 }
 
-// limit sums up bare TCP: each byte of a message is received by all members but its sender.
-func limit(load Load, counts []Count) (r rate) {
+// baselineRate combines the members' measurements of the TCP baseline. Each payload byte counts
+// once, although every member but its sender receives it.
+func baselineRate(load Load, counts []Measurement) (r tcpRate) {
 	for _, n := range counts {
 		r.bytes += float64(n.Delivered) / n.Elapsed.Seconds() / float64(load.Members-1)
 		r.cpu += n.CPU.Seconds() / n.Elapsed.Seconds()
@@ -216,9 +222,11 @@ func limit(load Load, counts []Count) (r rate) {
 	return r
 }
 
-// sum makes a row of what the members counted.
-func (c Multicast) sum(load Load, counts []Count) MulticastResult {
-	r := MulticastResult{Transport: "tcp", Members: load.Members, Senders: load.Senders, Size: load.Size, Window: load.Window}
+// summarize combines the members' measurements of one round.
+func (c Multicast) summarize(load Load, counts []Measurement) MulticastResult {
+	r := MulticastResult{
+		Transport: "tcp", Members: load.Members, Senders: load.Senders, Size: load.Size, Window: load.Window,
+	}
 	if c.InProcess {
 		r.Transport = "memory"
 	} else if c.Fabric != "" {
@@ -244,10 +252,10 @@ func (c Multicast) sum(load Load, counts []Count) MulticastResult {
 // inProcess runs all members in this process.
 type inProcess struct{ view ids.ViewID }
 
-func (h *inProcess) run(load Load, _ bool, profileName string) ([]Count, error) {
+func (h *inProcess) run(load Load, _ bool, profileName string) ([]Measurement, error) {
 	h.view++
 	members := make([]*member, load.Members)
-	fabs := newMemory(load.Members, func(r ids.Rank) { members[r].bell.Ring() })
+	fabs := newMemFabrics(load.Members, func(r ids.Rank) { members[r].bell.Ring() })
 	for r := range members {
 		var err error
 		if members[r], err = newMember(load, ids.Rank(r), h.view, fabs[r]); err != nil {
@@ -258,7 +266,7 @@ func (h *inProcess) run(load Load, _ bool, profileName string) ([]Count, error) 
 	if err != nil {
 		return nil, err
 	}
-	counts, errs := make([]Count, load.Members), make([]error, load.Members)
+	counts, errs := make([]Measurement, load.Members), make([]error, load.Members)
 	done := make(chan struct{})
 	for r, m := range members {
 		m.start()

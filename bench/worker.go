@@ -17,56 +17,56 @@ import (
 	"dfs/ids"
 )
 
-// A worker is a process that holds one member. Its parent tells it what to do, a JSON value a line, and
-// it answers each with one line:
+// A worker is a process that hosts one member. It reads commands from its parent, one JSON value
+// per line, and writes one reply for each:
 //
-//	join     the members' addresses; answered when all links are up
-//	engine   as join, but the process hosts a whole engine instead; answered when it serves
-//	prepare  make the member of a case; answered when peers may write
-//	go       measure; answered with the Count. The member goes on serving the others
-//	end      the case is over
+//	join     connect to the other members; reply when all links are up
+//	engine   like join, but start a complete engine; reply when it is serving
+//	prepare  set up the member for a case; reply when peers may write to it
+//	go       measure and reply with the Measurement; keep serving the peers
+//	end      tear down the case
 //
-// It ends with its input.
+// The worker exits when its input is closed.
 
-// order is what a parent says.
-type order struct {
-	Do     string
-	Rank   ids.Rank
-	Addrs  []string   // join, engine
-	Fabric string     // join: tcp or verbs
-	Dir    string     // engine: where log and index go
-	Raw    bool       // prepare: bare sockets instead of a group
-	View   ids.ViewID // prepare: another one for each case
-	Load   Load       // prepare
-	// Profile is a file for the CPU profile of the counting; empty: none.
-	Profile string // go
+// command is a request from the parent. Each field comment names the commands that use the field.
+type command struct {
+	Do      string
+	Rank    ids.Rank
+	Addrs   []string   // join, engine: addresses of all members, by rank
+	Fabric  string     // join: tcp or verbs
+	Dir     string     // engine: directory for the log and the index
+	Raw     bool       // prepare: run the TCP baseline
+	View    ids.ViewID // prepare: unique for each case
+	Load    Load       // prepare
+	Profile string     // go: file for the CPU profile; empty disables profiling
 }
 
-// reply is what a worker answers.
+// reply is a worker's response to a command.
 type reply struct {
-	Addr  string // the first reply, before any order
-	Count Count
+	Addr  string // fabric and baseline addresses, space-separated; sent once at startup
+	Count Measurement
 	Err   string
 }
 
-// worker is the state of Work.
+// worker is the state of a worker process.
 type worker struct {
 	rank     ids.Rank
 	addrs    []string
 	dir      string
 	listener net.Listener
-	raw      net.Listener // for bare sockets
+	raw      net.Listener // for the TCP baseline
 	fab      fabric.Fabric
-	ups      chan struct{}
+	linkUp   chan struct{}
 	current  atomic.Pointer[member]
-	bare     *bare
+	baseline *tcpBaseline
 	engine   *engine
-	load     Load // of the engine
+	load     Load // load for the engine's next measurement
 }
 
-// Work is the whole life of a worker process.
+// RunWorker is the main loop of a worker process. It executes commands from in and writes replies
+// to out, until in reaches EOF.
 func Work(ctx context.Context, in io.Reader, out io.Writer) error {
-	w := &worker{ups: make(chan struct{}, 64)}
+	w := &worker{linkUp: make(chan struct{}, 64)}
 	var err error
 	if w.listener, err = net.Listen("tcp", "127.0.0.1:0"); err != nil {
 		return err
@@ -75,21 +75,21 @@ func Work(ctx context.Context, in io.Reader, out io.Writer) error {
 		return err
 	}
 	enc := json.NewEncoder(out)
-	if err := enc.Encode(reply{Addr: w.listener.Addr().String() + " " + w.raw.Addr().String()}); err != nil {
+	if err := enc.Encode(&reply{Addr: w.listener.Addr().String() + " " + w.raw.Addr().String()}); err != nil {
 		return err
 	}
 	defer w.close()
-	orders := json.NewDecoder(in)
+	commands := json.NewDecoder(in)
 	for {
-		var o order
-		if err := orders.Decode(&o); err != nil {
+		var o command
+		if err := commands.Decode(&o); err != nil {
 			if errors.Is(err, io.EOF) {
 				return nil
 			}
 			return err
 		}
 		var r reply
-		if err := w.obey(ctx, o, &r); err != nil {
+		if err := w.execute(ctx, o, &r); err != nil {
 			r.Err = err.Error()
 		}
 		if err := enc.Encode(&r); err != nil {
@@ -107,7 +107,7 @@ func (w *worker) close() {
 	}
 }
 
-func (w *worker) obey(ctx context.Context, o order, r *reply) (err error) {
+func (w *worker) execute(ctx context.Context, o command, r *reply) (err error) {
 	switch o.Do {
 	case "join":
 		return w.join(ctx, o)
@@ -117,7 +117,7 @@ func (w *worker) obey(ctx context.Context, o order, r *reply) (err error) {
 		return err
 	case "prepare":
 		if o.Raw {
-			w.bare, err = newBare(o.Load, w.rank, w.addrs, w.raw, w.dir)
+			w.baseline, err = newTCPBaseline(o.Load, w.rank, w.addrs, w.raw, w.dir)
 			return err
 		}
 		if w.engine != nil {
@@ -136,8 +136,8 @@ func (w *worker) obey(ctx context.Context, o order, r *reply) (err error) {
 			return err
 		}
 		defer stop()
-		if w.bare != nil {
-			r.Count, err = w.bare.measure()
+		if w.baseline != nil {
+			r.Count, err = w.baseline.measure()
 			return err
 		}
 		if w.engine != nil {
@@ -149,19 +149,19 @@ func (w *worker) obey(ctx context.Context, o order, r *reply) (err error) {
 		r.Count, err = m.measure()
 		return err
 	case "end":
-		if w.bare != nil {
-			w.bare.close()
-			w.bare = nil
+		if w.baseline != nil {
+			w.baseline.close()
+			w.baseline = nil
 		} else if m := w.current.Load(); m != nil {
 			m.close()
 		}
 		return nil
 	}
-	return fmt.Errorf("unknown order %q", o.Do)
+	return fmt.Errorf("unknown command %q", o.Do)
 }
 
-// join connects to all others.
-func (w *worker) join(ctx context.Context, o order) (err error) {
+// join starts the fabric and waits until all peers are connected.
+func (w *worker) join(ctx context.Context, o command) (err error) {
 	w.rank, w.addrs = o.Rank, o.Addrs
 	peers := map[ids.NodeID]string{}
 	for r, addr := range o.Addrs {
@@ -172,7 +172,7 @@ func (w *worker) join(ctx context.Context, o order) (err error) {
 	if err := w.connect(o.Fabric, tcp.Config{
 		Self: node(o.Rank), Peers: peers, Listener: w.listener,
 		Events: fabric.Events{
-			Up: func(ids.NodeID) { w.ups <- struct{}{} },
+			Up: func(ids.NodeID) { w.linkUp <- struct{}{} },
 			Wake: func() {
 				if m := w.current.Load(); m != nil {
 					m.bell.Ring()
@@ -180,7 +180,7 @@ func (w *worker) join(ctx context.Context, o order) (err error) {
 			},
 			Drained: func() {
 				if m := w.current.Load(); m != nil {
-					m.answer()
+					m.tryStep()
 				}
 			},
 		},
@@ -189,7 +189,7 @@ func (w *worker) join(ctx context.Context, o order) (err error) {
 	}
 	for range peers {
 		select {
-		case <-w.ups:
+		case <-w.linkUp:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -197,7 +197,7 @@ func (w *worker) join(ctx context.Context, o order) (err error) {
 	return nil
 }
 
-// connect starts the fabric that a name stands for.
+// connect starts the RDMA fabric if name is "verbs", and the TCP fabric otherwise.
 func (w *worker) connect(name string, cfg tcp.Config) error {
 	if name == "verbs" {
 		f, err := verbs.New(verbs.Config{TCP: cfg, Mode: verbs.Required})
@@ -217,7 +217,7 @@ func (w *worker) connect(name string, cfg tcp.Config) error {
 	return nil
 }
 
-// profile writes the CPU profile of what happens until stop is called to a file, if it has a name.
+// profile writes a CPU profile to the named file until stop is called. An empty name disables it.
 func profile(name string) (stop func(), err error) {
 	if name == "" {
 		return func() {}, nil

@@ -22,42 +22,44 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MaxNodes is the largest cluster that is made on one machine.
+// MaxNodes is the maximum size of a development cluster.
 const MaxNodes = 16
 
-// Node is one node of the cluster.
+// Node is one node of the cluster. N is its ID, starting at 1.
 type Node struct {
 	N      int
 	Dir    string // DIR/nodeN
 	Config node.Config
 }
 
-// ConfigPath is where the configuration stands, LogPath what the process says.
+// ConfigPath returns the path of the node's configuration file.
 func (n *Node) ConfigPath() string { return filepath.Join(n.Dir, "node.toml") }
 
-// freshPath is where a configuration stands until it is whole.
-func (n *Node) freshPath() string { return n.ConfigPath() + ".new" }
+// tempConfigPath returns the path to which the configuration is written before it is renamed.
+func (n *Node) tempConfigPath() string { return n.ConfigPath() + ".new" }
 
-// LogPath is the file with the process's output.
+// LogPath returns the path of the file that receives the node's standard output and error.
 func (n *Node) LogPath() string { return filepath.Join(n.Dir, "log") }
 
-// Cluster is a directory with nodes in it, opened by one command (DC4).
+// Cluster is an open cluster directory. It holds an exclusive lock until Close (DC4).
 type Cluster struct {
 	Dir   string
 	Nodes []*Node
 	lock  *os.File
 }
 
-// Options are what Create can be told about the nodes.
+// Options configures the cluster that Create sets up. Nodes must be between 1 and MaxNodes. The
+// other fields are passed to node.Config, where zero values select the defaults.
 type Options struct {
 	Nodes       int
-	Shards      int    // 0: the node's default
-	Replicas    int    // 0: the node's default
-	Consistency string // "": the node's default
+	Shards      int
+	Replicas    int
+	Consistency string
 	Cache       time.Duration
 }
 
-// Open opens the cluster in dir; errs.NotFound when there is none.
+// Open opens and locks the cluster in dir. It returns errs.NotFound if dir has no cluster, and
+// errs.Busy if another command holds the lock.
 func Open(dir string) (*Cluster, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -67,7 +69,8 @@ func Open(dir string) (*Cluster, error) {
 	for n := 1; n <= MaxNodes; n++ {
 		node, err := c.read(n)
 		if errors.Is(err, fs.ErrNotExist) && n > 1 && n <= len(c.Nodes[0].Config.Peers) {
-			node, err = c.node(n, c.Nodes[0].Config), nil // who made the cluster was killed before this one's turn
+			// Create was killed before it wrote this node's configuration (DC5).
+			node, err = c.node(n, c.Nodes[0].Config), nil
 		}
 		if errors.Is(err, fs.ErrNotExist) {
 			break
@@ -78,34 +81,36 @@ func Open(dir string) (*Cluster, error) {
 		c.Nodes = append(c.Nodes, node)
 	}
 	if len(c.Nodes) == 0 {
-		return nil, advice.Add(errs.New(errs.NotFound, "there is no cluster in %s", dir), "dfs dev start %s", advice.Quote(dir))
+		err := errs.New(errs.NotFound, "there is no cluster in %s", dir)
+		return nil, advice.Add(err, "dfs dev start %s", advice.Quote(dir))
 	}
 	return c, c.takeLock()
 }
 
-// node is one that is configured like another, but for its address.
-func (c *Cluster) node(n int, like node.Config) *Node {
+// node returns node n, configured like template but with its own ID and paths, and no addresses.
+func (c *Cluster) node(n int, template node.Config) *Node {
 	dir := filepath.Join(c.Dir, "node"+strconv.Itoa(n))
-	like.ID, like.Listen, like.Peers = ids.NodeID(n), "", nil
-	like.Data, like.Mount = filepath.Join(dir, "data"), filepath.Join(c.Dir, "mnt"+strconv.Itoa(n))
-	return &Node{N: n, Dir: dir, Config: like}
+	template.ID, template.Listen, template.Peers = ids.NodeID(n), "", nil
+	template.Data, template.Mount = filepath.Join(dir, "data"), filepath.Join(c.Dir, "mnt"+strconv.Itoa(n))
+	return &Node{N: n, Dir: dir, Config: template}
 }
 
 func (c *Cluster) read(n int) (*Node, error) {
 	m := c.node(n, node.Config{})
 	if _, err := os.Stat(m.ConfigPath()); err != nil {
-		return nil, adviseDir(err)
+		return nil, addDirHint(err)
 	}
 	var err error
 	m.Config, err = node.ReadConfig(m.ConfigPath())
 	return m, err
 }
 
-func adviseDir(err error) error {
+func addDirHint(err error) error {
 	return advice.Add(err, "choose a directory where you may write, or run as the owner of this one")
 }
 
-// Create makes the directories and configurations of a new cluster in dir, which must be empty or not exist.
+// Create writes the directories and configuration files of a new cluster and locks it. It does not
+// start the nodes. It returns errs.NotEmpty unless dir is empty or missing.
 func Create(dir string, o Options) (*Cluster, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -116,7 +121,7 @@ func Create(dir string, o Options) (*Cluster, error) {
 		return nil, err
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return nil, adviseDir(errs.Wrap(errs.IO, err, "make the cluster's directory"))
+		return nil, addDirHint(errs.Wrap(errs.IO, err, "create the cluster's directory"))
 	}
 	if err := c.takeLock(); err != nil {
 		return nil, err
@@ -132,11 +137,12 @@ func Create(dir string, o Options) (*Cluster, error) {
 	return c, nil
 }
 
-// checkEmpty wants an empty directory, but for what a Create left that was killed before the first node had its configuration.
+// checkEmpty checks that the cluster directory is empty. It first removes the leftovers of a Create
+// that was killed before it finished the first configuration file.
 func (c *Cluster) checkEmpty() error {
 	first := c.node(1, node.Config{})
-	_ = os.Remove(first.freshPath())
-	_ = os.Remove(first.Dir) // fails if there is anything else in it
+	_ = os.Remove(first.tempConfigPath())
+	_ = os.Remove(first.Dir) // fails unless empty
 	entries, err := os.ReadDir(c.Dir)
 	if err != nil {
 		return errs.Wrap(errs.IO, err, "read the cluster's directory")
@@ -148,7 +154,7 @@ func (c *Cluster) checkEmpty() error {
 	return nil
 }
 
-// plan says how the nodes will be, if they can be so.
+// plan validates o and builds the node configurations in memory.
 func (c *Cluster) plan(o Options) error {
 	if o.Nodes < 1 || o.Nodes > MaxNodes {
 		return node.Mistakes{fmt.Sprintf("nodes: %d is not between 1 and %d", o.Nodes, MaxNodes)}
@@ -164,10 +170,10 @@ func (c *Cluster) plan(o Options) error {
 	return c.Nodes[0].Config.Validate()
 }
 
-// assignPorts gives the cluster a loopback address and every node a port there, and writes all configurations. No node may
-// be running.
+// assignPorts picks a loopback address for the cluster and a port for each node, and writes all
+// configuration files. No node may be running.
 func (c *Cluster) assignPorts() error {
-	host := ownLoopback()
+	host := randomLoopback()
 	ports, err := freePorts(host, len(c.Nodes))
 	if err != nil {
 		return err
@@ -183,11 +189,11 @@ func (c *Cluster) assignPorts() error {
 			return err
 		}
 		if err := os.MkdirAll(n.Dir, 0o700); err != nil {
-			return errs.Wrap(errs.IO, err, "make the node's directory")
+			return errs.Wrap(errs.IO, err, "create the node's directory")
 		}
-		text = append(fmt.Appendf(nil, "# Node %d of a cluster made by: dfs dev start %s\n", n.N, c.Dir), text...)
-		if err = os.WriteFile(n.freshPath(), text, 0o600); err == nil {
-			err = os.Rename(n.freshPath(), n.ConfigPath())
+		text = append(fmt.Appendf(nil, "# Node %d of a cluster created by: dfs dev start %s\n", n.N, c.Dir), text...)
+		if err = os.WriteFile(n.tempConfigPath(), text, 0o600); err == nil {
+			err = os.Rename(n.tempConfigPath(), n.ConfigPath())
 		}
 		if err != nil {
 			return errs.Wrap(errs.IO, err, "write the node's configuration")
@@ -196,8 +202,8 @@ func (c *Cluster) assignPorts() error {
 	return nil
 }
 
-// portsFree reports whether every node could listen where all configurations say: who wrote them may have been killed
-// in between.
+// portsFree reports whether all configurations agree on the addresses and all of those are free.
+// They can disagree if assignPorts was interrupted.
 func (c *Cluster) portsFree() bool {
 	for _, n := range c.Nodes {
 		if !maps.Equal(n.Config.Peers, c.Nodes[0].Config.Peers) {
@@ -212,14 +218,15 @@ func (c *Cluster) portsFree() bool {
 	return true
 }
 
-// ownLoopback returns an address of this machine that hardly anybody else listens on: all of 127.0.0.0/8 is. So a node that
-// is stopped, while the others know it by its port, does not lose that to another cluster or to an outgoing connection.
-func ownLoopback() net.IP {
+// randomLoopback returns a random address in 127.0.0.0/8. On an address of its own, a stopped node
+// is unlikely to lose its port, which its peers still dial, to another cluster or to an outgoing
+// connection.
+func randomLoopback() net.IP {
 	return net.IPv4(127, byte(1+mathrand.IntN(254)), byte(mathrand.IntN(256)), byte(1+mathrand.IntN(254)))
 }
 
-// freePorts finds ports that nobody listens on, below those that the kernel hands out for outgoing connections: a program
-// that listens on all addresses would be in the way.
+// freePorts returns n unused ports on host. It stays below the ephemeral range, where the kernel
+// could assign the same port to a process that listens on all addresses.
 func freePorts(host net.IP, n int) ([]int, error) {
 	const low, high, tries = 17000, 32000, 1000
 	var ports []int
@@ -228,15 +235,16 @@ func freePorts(host net.IP, n int) ([]int, error) {
 		if err != nil {
 			continue
 		}
-		defer l.Close() // kept until all are found, so that none is found twice
-		if ports = append(ports, l.Addr().(*net.TCPAddr).Port); len(ports) == n {
+		defer l.Close() // hold the port until all are found, to avoid duplicates
+		ports = append(ports, l.Addr().(*net.TCPAddr).Port)
+		if len(ports) == n {
 			return ports, nil
 		}
 	}
-	return nil, errs.New(errs.Unavailable, "no %d free ports on %v between %d and %d", n, host, low, high)
+	return nil, errs.New(errs.Unavailable, "cannot find %d free ports on %v between %d and %d", n, host, low, high)
 }
 
-// takeLock keeps other commands away (DC4).
+// takeLock locks the cluster directory against other commands (DC4).
 func (c *Cluster) takeLock() error {
 	f, err := os.Open(c.Dir)
 	if err != nil {
@@ -244,23 +252,25 @@ func (c *Cluster) takeLock() error {
 	}
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		f.Close()
-		return advice.Add(errs.New(errs.Busy, "another dfs dev command is at work on %s", c.Dir), "wait for it, then try again")
+		err := errs.New(errs.Busy, "another dfs dev command is using %s", c.Dir)
+		return advice.Add(err, "wait for it, then try again")
 	}
 	c.lock = f
 	return nil
 }
 
-// Close lets other commands in. The nodes go on.
+// Close releases the lock. The nodes keep running.
 func (c *Cluster) Close() error { return c.lock.Close() }
 
-// Select returns the nodes that the argument names: a number, or "all".
+// Select returns the nodes named by which: a node number or "all". It returns errs.Invalid for
+// anything else.
 func (c *Cluster) Select(which string) ([]*Node, error) {
 	if which == "all" {
 		return c.Nodes, nil
 	}
 	n, err := strconv.Atoi(which)
 	if err != nil || n < 1 || n > len(c.Nodes) {
-		err := errs.New(errs.Invalid, "%q is none of the nodes 1 to %d", which, len(c.Nodes))
+		err := errs.New(errs.Invalid, "%q is not a node number between 1 and %d", which, len(c.Nodes))
 		return nil, advice.Add(err, "dfs dev status %s", advice.Quote(c.Dir))
 	}
 	return c.Nodes[n-1 : n], nil

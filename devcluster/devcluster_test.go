@@ -21,8 +21,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The tests run clusters whose nodes are this test binary: with fakeEnv set it behaves like `dfs node`, as far as
-// this package can tell, without a filesystem. Files beside a node's configuration make it misbehave.
+// fakeEnv makes the test binary act as "dfs node" without a filesystem, so that the tests can use
+// it as the node binary. Marker files next to a node's configuration inject faults: "fail" at
+// startup, "wait" for peers, or "die" on the next control request.
 const fakeEnv = "DFS_DEVCLUSTER_FAKE_NODE"
 
 func TestMain(m *testing.M) {
@@ -38,7 +39,7 @@ func TestMain(m *testing.M) {
 }
 
 func fakeNode(configPath string) error {
-	told := func(what string) bool {
+	hasMarker := func(what string) bool {
 		_, err := os.Stat(filepath.Join(filepath.Dir(configPath), what))
 		return err == nil
 	}
@@ -48,7 +49,7 @@ func fakeNode(configPath string) error {
 	if err != nil {
 		return err
 	}
-	if told("fail") {
+	if hasMarker("fail") {
 		return advice.Add(errs.New(errs.Busy, "port in use"), "ss -ltn")
 	}
 	data, err := node.OpenDataDir(config)
@@ -57,14 +58,15 @@ func fakeNode(configPath string) error {
 	}
 	defer data.Close()
 	phase := control.Serving
-	if told("wait") {
+	if hasMarker("wait") {
 		phase = control.Waiting
 	}
 	server, err := control.Serve(config.Data, func(context.Context, control.Request) (control.Response, error) {
 		if os.Remove(filepath.Join(filepath.Dir(configPath), "die")) == nil {
 			os.Exit(1)
 		}
-		return control.Response{Status: &control.Status{Node: config.ID, Phase: phase, Reason: "no peers", Incarnation: data.Incarnation}}, nil
+		status := &control.Status{Node: config.ID, Phase: phase, Reason: "no peers", Incarnation: data.Incarnation}
+		return control.Response{Status: status}, nil
 	})
 	if err != nil {
 		return err
@@ -74,8 +76,8 @@ func fakeNode(configPath string) error {
 	return nil
 }
 
-// self is the program to start.
-func self(t *testing.T) string {
+// testBinary returns the path of the running test binary.
+func testBinary(t *testing.T) string {
 	t.Helper()
 	path, err := os.Executable()
 	if err != nil {
@@ -84,7 +86,7 @@ func self(t *testing.T) string {
 	return path
 }
 
-// create makes a cluster that is stopped when the test ends.
+// create returns a new cluster whose nodes are killed when the test ends.
 func create(t *testing.T, nodes int) *Cluster {
 	t.Helper()
 	c, err := Create(filepath.Join(t.TempDir(), "cluster"), Options{Nodes: nodes})
@@ -102,35 +104,35 @@ func mustStart(t *testing.T, c *Cluster, want int) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	started, err := c.Start(ctx, self(t), c.Nodes)
+	started, err := c.Start(ctx, testBinary(t), c.Nodes)
 	if err != nil || len(started) != want {
 		t.Fatalf("started %d nodes, want %d: %v, hint %q", len(started), want, err, advice.Of(err))
 	}
 }
 
-func TestLife(t *testing.T) {
+func TestLifecycle(t *testing.T) {
 	c := create(t, 3)
 	mustStart(t, c, 3)
-	mustStart(t, c, 0) // all run already
-	first, life := map[int]int{}, map[int]uint32{}
+	mustStart(t, c, 0) // all nodes are already running
+	first, incarnation := map[int]int{}, map[int]uint32{}
 	for _, n := range c.Nodes {
 		s := n.State(t.Context())
 		if !s.Serving() || s.PID == 0 || s.Status.Incarnation == 0 {
 			t.Fatalf("node %d: %+v", n.N, s)
 		}
-		first[n.N], life[n.N] = s.PID, s.Status.Incarnation
+		first[n.N], incarnation[n.N] = s.PID, s.Status.Incarnation
 	}
 	if err := c.Kill(c.Nodes[1:2]); err != nil {
 		t.Fatal(err)
 	}
 	if s := c.Nodes[1].State(t.Context()); s.PID != 0 || s.Serving() {
-		t.Fatalf("killed, but %+v", s)
+		t.Fatalf("state after Kill: %+v", s)
 	}
 	mustStart(t, c, 1)
-	if s := c.Nodes[1].State(t.Context()); s.PID == first[2] || s.Status.Incarnation <= life[2] {
-		t.Fatalf("restarted, but %+v", s)
+	if s := c.Nodes[1].State(t.Context()); s.PID == first[2] || s.Status.Incarnation <= incarnation[2] {
+		t.Fatalf("state after restart: %+v", s)
 	}
-	// DC3: also a stopped process ends, in order.
+	// DC3: even a suspended process shuts down cleanly.
 	if err := unix.Kill(first[1], unix.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
@@ -143,12 +145,12 @@ func TestLife(t *testing.T) {
 		}
 	}
 	if _, err := c.Stop(c.Nodes); err != nil {
-		t.Errorf("stopping what does not run: %v", err)
+		t.Errorf("Stop of a stopped cluster: %v", err)
 	}
 }
 
-// A node that was killed is not there for long, but it is for a moment: it is started again, not taken for running.
-func TestStartOfOneThatDies(t *testing.T) {
+// A dying node still holds its lock briefly. Start must restart it, not treat it as running.
+func TestStartRestartsDyingNode(t *testing.T) {
 	c := create(t, 2)
 	mustStart(t, c, 2)
 	if err := os.Mkdir(c.Nodes[1].Dir+"/die", 0o700); err != nil {
@@ -157,18 +159,18 @@ func TestStartOfOneThatDies(t *testing.T) {
 	mustStart(t, c, 1)
 }
 
-// DC2: when one node fails, none is left, and the error is what that node said.
+// DC2: if one node fails to start, Start stops the others and returns that node's error.
 func TestFailedStart(t *testing.T) {
 	c := create(t, 3)
 	if err := os.Mkdir(c.Nodes[1].Dir+"/fail", 0o700); err != nil {
 		t.Fatal(err)
 	}
-	_, err := c.Start(t.Context(), self(t), c.Nodes)
+	_, err := c.Start(t.Context(), testBinary(t), c.Nodes)
 	if err == nil || err.Error() != "node 2 did not start: port in use" || advice.Of(err) != "ss -ltn" {
 		t.Errorf("got %v, hint %q", err, advice.Of(err))
 	}
 	if running, err := c.running(t.Context()); err != nil || len(running) != 0 {
-		t.Errorf("DC2: %v still run, %v", running, err)
+		t.Errorf("DC2: nodes %v are still running; error %v", running, err)
 	}
 	if err := os.Remove(c.Nodes[1].Dir + "/fail"); err != nil {
 		t.Fatal(err)
@@ -176,14 +178,14 @@ func TestFailedStart(t *testing.T) {
 	mustStart(t, c, 3)
 }
 
-func TestStartThatTakesTooLong(t *testing.T) {
+func TestStartCancelled(t *testing.T) {
 	c := create(t, 2)
 	if err := os.Mkdir(c.Nodes[0].Dir+"/wait", 0o700); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	go func() { // enough, once node 1 waits
+	go func() { // cancel as soon as node 1 is waiting for peers
 		tick := time.NewTicker(5 * time.Millisecond)
 		defer tick.Stop()
 		for range tick.C {
@@ -193,16 +195,17 @@ func TestStartThatTakesTooLong(t *testing.T) {
 			}
 		}
 	}()
-	_, err := c.Start(ctx, self(t), c.Nodes)
-	if err == nil || err.Error() != "node 1 does not serve: waiting: no peers" {
+	_, err := c.Start(ctx, testBinary(t), c.Nodes)
+	if err == nil || err.Error() != "node 1 is not serving: waiting: no peers" {
 		t.Errorf("got %v", err)
 	}
 	if running, err := c.running(t.Context()); err != nil || len(running) != 0 {
-		t.Errorf("DC2: %v still run, %v", running, err)
+		t.Errorf("DC2: nodes %v are still running; error %v", running, err)
 	}
 }
 
-// DC5: the configurations are written one after the other, of a new cluster and of one that gets other ports.
+// DC5: a start can be repeated after a kill while the configuration files were being written, both
+// for a new cluster and during a change of ports.
 func TestKilledWhileWriting(t *testing.T) {
 	remove := func(nodes []*Node) (err error) {
 		for _, n := range nodes {
@@ -211,14 +214,15 @@ func TestKilledWhileWriting(t *testing.T) {
 		return err
 	}
 	for when, kill := range map[string]func(c *Cluster) error{
-		"while the first was written": func(c *Cluster) error {
-			return errors.Join(os.Rename(c.Nodes[0].ConfigPath(), c.Nodes[0].freshPath()), remove(c.Nodes[1:]))
+		"during the first file": func(c *Cluster) error {
+			return errors.Join(os.Rename(c.Nodes[0].ConfigPath(), c.Nodes[0].tempConfigPath()), remove(c.Nodes[1:]))
 		},
-		"after the first": func(c *Cluster) error { return remove(c.Nodes[1:]) },
-		"while the ports changed": func(c *Cluster) error {
+		"after the first file": func(c *Cluster) error { return remove(c.Nodes[1:]) },
+		"during a port change": func(c *Cluster) error {
 			defer func(dir string) { c.Nodes[1].Dir = dir }(c.Nodes[1].Dir)
-			if c.Nodes[1].Dir = "/dev/null/node2"; c.assignPorts() == nil {
-				return errors.New("all have new ports")
+			c.Nodes[1].Dir = "/dev/null/node2"
+			if c.assignPorts() == nil {
+				return errors.New("assignPorts succeeded, want a failure at node 2")
 			}
 			return nil
 		},
@@ -239,19 +243,21 @@ func TestKilledWhileWriting(t *testing.T) {
 			mustStart(t, again, 3)
 			for _, n := range again.Nodes {
 				if len(n.Config.Peers) != 3 || !maps.Equal(n.Config.Peers, again.Nodes[0].Config.Peers) {
-					t.Errorf("DC5: node %d knows the others at %v, node 1 at %v", n.N, n.Config.Peers, again.Nodes[0].Config.Peers)
+					t.Errorf("DC5: node %d has peers %v, node 1 has %v",
+						n.N, n.Config.Peers, again.Nodes[0].Config.Peers)
 				}
 			}
 		})
 	}
 }
 
-// DC5: who started a node may have been killed before that had its lock, so that the next start begins another.
+// DC5: if a start is killed before its node has taken the lock, the next start launches a second
+// process for the same node. It must succeed whichever process wins.
 func TestStartedTwice(t *testing.T) {
 	c := create(t, 1)
-	var both []*starting
+	var both []*startup
 	for range 2 {
-		s, err := c.Nodes[0].begin(self(t))
+		s, err := c.Nodes[0].launch(testBinary(t))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -264,34 +270,35 @@ func TestStartedTwice(t *testing.T) {
 	}
 }
 
-// A node that waits for one that does not run is left to it, though most run: otherwise neither could be started before the other.
-func TestStartOfOneThatNeedsAnother(t *testing.T) {
+// A node that waits for a stopped peer is left running, even if a quorum is up. Otherwise two nodes
+// that need each other could not be started one at a time.
+func TestStartWithPeerDown(t *testing.T) {
 	c := create(t, 3)
 	if err := os.Mkdir(c.Nodes[1].Dir+"/wait", 0o700); err != nil {
 		t.Fatal(err)
 	}
-	s, err := c.Nodes[1].begin(self(t))
+	s, err := c.Nodes[1].launch(testBinary(t))
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.few = true // returns once the node waits
+	s.noQuorum = true // await returns as soon as the node is waiting
 	if err := s.await(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	late, cancel := context.WithDeadline(t.Context(), time.Now())
+	expired, cancel := context.WithDeadline(t.Context(), time.Now())
 	defer cancel()
-	s.few, s.lacking = false, true
-	if err := s.await(late); err != nil {
-		t.Errorf("one of the others does not run: %v", err)
+	s.noQuorum, s.peersDown = false, true
+	if err := s.await(expired); err != nil {
+		t.Errorf("await with a peer down: %v", err)
 	}
-	s.lacking = false
-	if err := s.await(late); err == nil {
-		t.Error("all run, and a node that does not serve is no failure")
+	s.peersDown = false
+	if err := s.await(expired); err == nil {
+		t.Error("await succeeded although all peers are up and the node is not serving")
 	}
 }
 
-// DC1: a lock file whose process is gone names nobody.
-func TestStaleLockIsNobody(t *testing.T) {
+// DC1: a PID in a lock file is not signalled unless that process holds the lock.
+func TestStalePIDIsNotSignalled(t *testing.T) {
 	c := create(t, 1)
 	data := c.Nodes[0].Config.Data
 	if err := os.MkdirAll(data, 0o700); err != nil {
@@ -300,13 +307,13 @@ func TestStaleLockIsNobody(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(data, control.LockName), fmt.Appendln(nil, os.Getpid()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.Kill(c.Nodes); err != nil { // DC1: would end this test
+	if err := c.Kill(c.Nodes); err != nil { // a violation of DC1 would kill the test process
 		t.Error(err)
 	}
 }
 
-// DC4: one command at a time.
-func TestOneAtATime(t *testing.T) {
+// DC4: only one command at a time can open a cluster.
+func TestClusterLock(t *testing.T) {
 	c := create(t, 1)
 	if _, err := Open(c.Dir); errs.KindOf(err) != errs.Busy || advice.Of(err) == "" {
 		t.Errorf("DC4: got %v", err)
@@ -319,8 +326,8 @@ func TestOneAtATime(t *testing.T) {
 	c.lock = again.lock
 }
 
-// Each cluster listens at an address of its own: what is stopped does not lose its ports to another cluster.
-func TestOwnAddresses(t *testing.T) {
+// Each cluster has its own loopback address, so a stopped one cannot lose its ports to another.
+func TestDistinctLoopbackAddresses(t *testing.T) {
 	hosts := map[string]bool{}
 	for range 3 {
 		c := create(t, 2)

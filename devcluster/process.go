@@ -16,14 +16,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// process is a node's process, known by a descriptor so that a signal cannot hit another one (DC1).
+// process refers to a node's process by pidfd, so that PID reuse cannot misdirect a signal (DC1).
 type process struct {
 	pid int
 	fd  int
 }
 
-// find returns the node's process, or nil when it does not run.
-func (n *Node) find() (*process, error) {
+// findProcess returns the node's process, or nil if the node is not running.
+func (n *Node) findProcess() (*process, error) {
 	for {
 		pid, err := control.Holder(n.Config.Data)
 		if pid == 0 || err != nil {
@@ -31,12 +31,12 @@ func (n *Node) find() (*process, error) {
 		}
 		fd, err := unix.PidfdOpen(pid, 0)
 		if err == unix.ESRCH {
-			continue // it ended since
+			continue // the process has just exited
 		}
 		if err != nil {
 			return nil, errs.Wrap(errs.IO, err, "open process %d", pid)
 		}
-		// The descriptor stands for the process with that id now: does that one hold the lock?
+		// The PID may have been reused before PidfdOpen, so check that it still holds the lock.
 		if again, err := control.Holder(n.Config.Data); err == nil && again == pid {
 			return &process{pid, fd}, nil
 		}
@@ -53,7 +53,7 @@ func (p *process) signal(s unix.Signal) error {
 	return nil
 }
 
-// wait waits for the end of the process; false when it did not end in time.
+// wait reports whether the process exits within limit.
 func (p *process) wait(limit time.Duration) bool {
 	deadline := time.Now().Add(limit)
 	for {
@@ -68,56 +68,58 @@ func (p *process) wait(limit time.Duration) bool {
 	}
 }
 
-// How long a node may take to stop in order before it is killed, and to disappear after that.
+// Timeouts for a process to exit after SIGTERM (stopTimeout) and after SIGKILL (killTimeout).
 const (
-	stopPatience = 20 * time.Second
-	lastWord     = time.Second // after which a killed one does not end by itself
-	killPatience = 10 * time.Second
+	stopTimeout = 20 * time.Second
+	exitGrace   = time.Second // a killed process that takes longer is considered stuck
+	killTimeout = 10 * time.Second
 )
 
-// end ends the node's process and takes its mount away (DC3). It reports whether the process went in order; one
-// that was not running did.
-func (n *Node) end(gently bool) (inOrder bool, err error) {
-	p, err := n.find()
+// stop terminates the node's process. If graceful is set, it tries SIGTERM before SIGKILL and then
+// detaches the mount (DC3). clean is false if a graceful stop had to resort to SIGKILL.
+func (n *Node) stop(graceful bool) (clean bool, err error) {
+	p, err := n.findProcess()
 	if err != nil {
 		return false, err
 	}
-	inOrder = true
+	clean = true
 	if p != nil {
 		defer p.close()
-		if gently {
-			// A process that was stopped with SIGSTOP hears nothing until it goes on.
+		if graceful {
+			// A process suspended by SIGSTOP handles SIGTERM only after SIGCONT.
 			err = errors.Join(p.signal(unix.SIGTERM), p.signal(unix.SIGCONT))
-			inOrder = err == nil && p.wait(stopPatience)
+			clean = err == nil && p.wait(stopTimeout)
 		}
-		if !gently || !inOrder {
+		if !graceful || !clean {
 			if err := p.signal(unix.SIGKILL); err != nil {
 				return false, err
 			}
-			if !p.wait(lastWord) {
-				// A thread of it waits in the kernel for a page that is locked until the node answers a read. Ending the
-				// connection ends both; that the mount is busy does not matter.
+			if !p.wait(exitGrace) {
+				// One of its threads is blocked in the kernel on a page that stays locked until the
+				// node answers a read. MNT_FORCE aborts the FUSE connection and breaks this
+				// deadlock, even if the unmount itself fails with EBUSY.
 				_ = unix.Unmount(n.Config.Mount, unix.MNT_FORCE|unix.UMOUNT_NOFOLLOW)
 			}
-			if !p.wait(killPatience) {
-				return false, errs.New(errs.Busy, "process %d of node %d does not end", p.pid, n.N)
+			if !p.wait(killTimeout) {
+				return false, errs.New(errs.Busy, "process %d of node %d did not exit after SIGKILL", p.pid, n.N)
 			}
 		}
 	}
-	if gently {
+	if graceful {
 		err = mountpoint.Detach(n.Config.Mount)
 	}
-	return inOrder, err
+	return clean, err
 }
 
-// begin starts the node's process, its output appended to its log.
-func (n *Node) begin(program string) (*starting, error) {
-	if !mountpoint.Left(n.Config.Mount, n.Config.Data) { // that the node replaces itself
+// launch starts the node's process, with its output appended to the log file.
+func (n *Node) launch(binary string) (*startup, error) {
+	// The node replaces its own stale mount, so leave that in place.
+	if !mountpoint.Left(n.Config.Mount, n.Config.Data) {
 		if err := mountpoint.Detach(n.Config.Mount); err != nil {
 			return nil, err
 		}
 		if err := os.MkdirAll(n.Config.Mount, 0o755); err != nil {
-			return nil, errs.Wrap(errs.IO, err, "make the mount point of node %d", n.N)
+			return nil, errs.Wrap(errs.IO, err, "create the mount point of node %d", n.N)
 		}
 	}
 	log, err := os.OpenFile(n.LogPath(), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
@@ -127,13 +129,14 @@ func (n *Node) begin(program string) (*starting, error) {
 	defer log.Close()
 	from, err := log.Seek(0, io.SeekEnd)
 	if err != nil {
-		return nil, errs.Wrap(errs.IO, err, "log of node %d", n.N)
+		return nil, errs.Wrap(errs.IO, err, "seek in the log of node %d", n.N)
 	}
-	cmd := exec.Command(program, "node", "--config", n.ConfigPath())
+	cmd := exec.Command(binary, "node", "--config", n.ConfigPath())
 	cmd.Dir = n.Dir
 	cmd.Stdout, cmd.Stderr = log, log
-	// A group of its own, out of reach of ^C. Not a session: the kernel would share out the processors by sessions first (sched(7),
-	// autogroup), and let threads wait that everybody waits for.
+	// A separate process group shields the node from ^C. Avoid a separate session: the kernel would
+	// divide CPU time among sessions first (autogroup, see sched(7)) and delay threads on the
+	// critical path.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := cmd.Start(); err != nil {
 		return nil, errs.Wrap(errs.IO, err, "start node %d", n.N)
@@ -143,27 +146,27 @@ func (n *Node) begin(program string) (*starting, error) {
 		cmd.Wait()
 		close(exited)
 	}()
-	return &starting{node: n, cmd: cmd, exited: exited, logFrom: from}, nil
+	return &startup{node: n, cmd: cmd, exited: exited, logFrom: from}, nil
 }
 
-// State is how a node is.
+// State describes a node's process, mount and status.
 type State struct {
 	Node   *Node
-	PID    int              // 0 when it does not run
-	Mount  mountpoint.State // what is at its mount point
-	Status *control.Status  // nil when it does not run or does not answer
-	Err    error            // why not
+	PID    int              // 0 if the node is not running
+	Mount  mountpoint.State // state of the node's mount point
+	Status *control.Status  // nil if the node is not running or does not respond
+	Err    error            // error from looking up PID or Status
 }
 
-// Serving reports whether the node serves and its mount is there.
+// Serving reports whether the node is serving and its mount, if it has one, is live.
 func (s *State) Serving() bool {
 	return s.Status != nil && s.Status.Phase == control.Serving && (s.Status.Mount == "" || s.Mount == mountpoint.Live)
 }
 
-// waiting reports whether the node runs and waits for others.
+// waiting reports whether the node is running and waiting for peers.
 func (s *State) waiting() bool { return s.Status != nil && s.Status.Phase == control.Waiting }
 
-// State asks how the node is.
+// State queries the current state of the node.
 func (n *Node) State(ctx context.Context) State {
 	s := State{Node: n, Mount: mountpoint.StateOf(n.Config.Mount)}
 	s.PID, s.Err = control.Holder(n.Config.Data)

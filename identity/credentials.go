@@ -15,51 +15,57 @@ import (
 	"dfs/ids"
 )
 
-// The protocols inside TLS.
+// ALPN protocol names (RFC 7301). They tell apart the kinds of connections on a node's port.
 const (
-	linkProtocol = "dfs-link/1"
-	joinProtocol = "dfs-join/1"
-	askProtocol  = "dfs-ask/1"
+	linkProtocol       = "dfs-link/1"
+	joinProtocol       = "dfs-join/1"
+	membershipProtocol = "dfs-ask/1"
 )
 
-// Credentials are what a node shows to others, and checks others with. Its methods may be called by many
-// goroutines.
+// Credentials holds the certificates and keys with which a node authenticates itself and verifies
+// its peers. Its methods are safe for concurrent use.
 type Credentials struct {
 	Authority *Authority
 	Name      Name
 	Key       ed25519.PrivateKey
 	Clock     func() time.Time
-	// Accept, if set, is asked about each name that was verified, and may refuse it (ID2).
+	// Accept, if set, is called with the name of each verified peer. It returns an error to reject
+	// the peer, for example because it was replaced (ID2).
 	Accept func(Name) error
 
 	mu   sync.Mutex
 	cert *x509.Certificate // guarded by mu
 }
 
-// NewCredentials puts them together and checks that they belong together.
-func NewCredentials(a *Authority, certificate []byte, key ed25519.PrivateKey, clock func() time.Time) (*Credentials, error) {
+// NewCredentials returns the credentials for a DER-encoded node certificate. It returns
+// errs.Corrupt if the certificate is malformed or does not match key, and errs.AccessDenied if a
+// did not issue it.
+func NewCredentials(
+	a *Authority, certificate []byte, key ed25519.PrivateKey, clock func() time.Time,
+) (*Credentials, error) {
 	cert, err := x509.ParseCertificate(certificate)
 	if err != nil {
-		return nil, errs.Wrap(errs.Corrupt, err, "certificate of this node")
+		return nil, errs.Wrap(errs.Corrupt, err, "parse node certificate")
 	}
 	if pub, ok := cert.PublicKey.(ed25519.PublicKey); !ok || !pub.Equal(key.Public()) {
-		return nil, errs.New(errs.Corrupt, "key of this node does not belong to its certificate")
+		return nil, errs.New(errs.Corrupt, "node key does not match the node certificate")
 	}
-	// An expired one is none the less this node's: it is renewed.
+	// Accept an expired certificate; Certificate renews it.
 	name, err := a.Verify(cert, cert.NotAfter)
 	if err != nil {
-		return nil, errs.Wrap(errs.KindOf(err), err, "this node")
+		return nil, errs.Wrap(errs.KindOf(err), err, "verify node certificate")
 	}
 	return &Credentials{Authority: a, Name: name, Key: key, Clock: clock, cert: cert}, nil
 }
 
-// Certificate returns the node's certificate, a new one if less than a third of its time is left, or if that has not begun because the
-// clock was wrong when it was issued, and this node holds the authority's key.
+// Certificate returns the node's certificate. If the node has the CA key, it first renews a
+// certificate that has less than a third of its lifetime left, or that is not valid yet because the
+// clock was wrong when it was issued.
 func (c *Credentials) Certificate() *x509.Certificate {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := c.Clock()
-	if c.Authority.Key != nil && (now.After(c.cert.NotAfter.Add(-nodeTime/3)) || now.Before(c.cert.NotBefore)) {
+	if c.Authority.Key != nil && (now.After(c.cert.NotAfter.Add(-nodeCertLifetime/3)) || now.Before(c.cert.NotBefore)) {
 		if fresh, err := c.Authority.Issue(c.Name, c.Key.Public().(ed25519.PublicKey), now); err == nil {
 			c.cert = fresh
 		}
@@ -67,34 +73,39 @@ func (c *Credentials) Certificate() *x509.Certificate {
 	return c.cert
 }
 
-// shown is what TLS shows to the other end. The authority's certificate is for joiners, who know its fingerprint.
-func (c *Credentials) shown() *tls.Certificate {
+// tlsCertificate returns the chain to present in a handshake. It includes the CA certificate for
+// joining nodes, which know only its fingerprint.
+func (c *Credentials) tlsCertificate() *tls.Certificate {
 	return &tls.Certificate{Certificate: [][]byte{c.Certificate().Raw, c.Authority.Cert.Raw}, PrivateKey: c.Key}
 }
 
-// Secure wraps a connection to or from another node and shakes hands. On a connection that comes in, for which peer
-// is 0, the other end may want something else than a link: see Joining and Asking.
+// Secure wraps nc in TLS and performs the handshake. peer is the expected node for an outgoing
+// connection, and 0 for an incoming one. An incoming connection is not necessarily a link; see
+// IsJoinConn and IsMembershipConn.
 func (c *Credentials) Secure(ctx context.Context, nc net.Conn, peer ids.NodeID) (net.Conn, error) {
-	tc := tls.Client(nc, c.client(peer, linkProtocol))
+	tc := tls.Client(nc, c.clientConfig(peer, linkProtocol))
 	if peer == 0 {
-		tc = tls.Server(nc, c.server())
+		tc = tls.Server(nc, c.serverConfig())
 	}
 	return tc, tc.HandshakeContext(ctx)
 }
 
-// base is what both ends have in common. Go's own check of certificates is about names of hosts; Verify takes its
-// place at both ends, and is called in every handshake, for there are no resumed ones.
-func (c *Credentials) base() *tls.Config {
+// baseConfig returns the settings common to client and server. It disables the standard
+// verification, which is based on host names; both ends call Authority.Verify instead. Session
+// resumption is off, so every handshake verifies a certificate.
+func (c *Credentials) baseConfig() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13, Time: c.Clock, SessionTicketsDisabled: true,
 		InsecureSkipVerify: true,
 	}
 }
 
-func (c *Credentials) client(peer ids.NodeID, protocol string) *tls.Config {
-	cfg := c.base()
+func (c *Credentials) clientConfig(peer ids.NodeID, protocol string) *tls.Config {
+	cfg := c.baseConfig()
 	cfg.NextProtos = []string{protocol}
-	cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return c.shown(), nil }
+	cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		return c.tlsCertificate(), nil
+	}
 	cfg.VerifyConnection = func(s tls.ConnectionState) error {
 		name, err := c.verify(s)
 		if err == nil {
@@ -108,14 +119,16 @@ func (c *Credentials) client(peer ids.NodeID, protocol string) *tls.Config {
 	return cfg
 }
 
-func (c *Credentials) server() *tls.Config {
-	link := c.base()
-	link.NextProtos = []string{linkProtocol, askProtocol}
-	link.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.shown(), nil }
+func (c *Credentials) serverConfig() *tls.Config {
+	link := c.baseConfig()
+	link.NextProtos = []string{linkProtocol, membershipProtocol}
+	link.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.tlsCertificate(), nil }
 	link.ClientAuth = tls.RequireAnyClientCert
 	link.VerifyConnection = func(s tls.ConnectionState) error {
 		name, err := c.verify(s)
-		if err == nil && s.NegotiatedProtocol != askProtocol { // who asks gets a reason in words, see Identify
+		// For membership requests, Identify calls Accept after the handshake, so that the peer can
+		// be told why it is rejected.
+		if err == nil && s.NegotiatedProtocol != membershipProtocol {
 			err = c.accept(name)
 		}
 		return err
@@ -124,7 +137,7 @@ func (c *Credentials) server() *tls.Config {
 		if !slices.Contains(hello.SupportedProtos, joinProtocol) {
 			return nil, nil
 		}
-		join := c.base()
+		join := c.baseConfig()
 		join.GetCertificate = link.GetCertificate
 		join.NextProtos = []string{joinProtocol}
 		return join, nil
@@ -132,14 +145,15 @@ func (c *Credentials) server() *tls.Config {
 	return link
 }
 
-// verify returns the name that the other end of a link has proven.
+// verify checks the peer's certificate and returns the name in it.
 func (c *Credentials) verify(s tls.ConnectionState) (Name, error) {
 	if s.NegotiatedProtocol == "" || len(s.PeerCertificates) == 0 {
-		return Name{}, errs.New(errs.AccessDenied, "the other end does not speak %s", linkProtocol)
+		return Name{}, errs.New(errs.AccessDenied, "peer did not negotiate protocol %s", linkProtocol)
 	}
 	name, err := c.Authority.Verify(s.PeerCertificates[0], c.Clock())
 	if err == nil && name.Cluster != c.Name.Cluster {
-		err = errs.New(errs.AccessDenied, "node %d belongs to cluster %q, not to %q", name.Node, name.Cluster, c.Name.Cluster)
+		err = errs.New(errs.AccessDenied, "node %d belongs to cluster %q, not to %q",
+			name.Node, name.Cluster, c.Name.Cluster)
 	}
 	return name, err
 }
@@ -151,15 +165,16 @@ func (c *Credentials) accept(name Name) error {
 	return c.Accept(name)
 }
 
-// Identify returns the node at the other end of a connection that Secure returned. If that is Asking and Accept refuses it, it fails
-// with errs.NotFound: a node that was replaced does not belong to the cluster any more, and can be told so.
+// Identify returns the ID of the peer on a connection returned by Secure, or errs.AccessDenied if
+// the peer is not authenticated. If Accept rejects the peer of a membership connection, Identify
+// returns errs.NotFound, so that the caller can tell a replaced node that it is no longer a member.
 func (c *Credentials) Identify(nc net.Conn) (ids.NodeID, error) {
 	p := protocol(nc)
-	if p != linkProtocol && p != askProtocol {
-		return 0, errs.New(errs.AccessDenied, "the other end has not shown a certificate")
+	if p != linkProtocol && p != membershipProtocol {
+		return 0, errs.New(errs.AccessDenied, "peer did not present a certificate")
 	}
 	name, err := NameOf(nc.(*tls.Conn).ConnectionState().PeerCertificates[0]) // verified in the handshake
-	if err == nil && p == askProtocol {
+	if err == nil && p == membershipProtocol {
 		if refused := c.accept(name); refused != nil {
 			err = errs.Wrap(errs.NotFound, refused, "not in the cluster any more")
 		}
@@ -167,14 +182,15 @@ func (c *Credentials) Identify(nc net.Conn) (ids.NodeID, error) {
 	return name.Node, err
 }
 
-// Joining reports whether the other end of a connection that Secure returned has no certificate and wants to join.
+// IsJoinConn reports whether a connection returned by Secure carries a JoinRequest. The peer of
+// such a connection has no certificate.
 func Joining(nc net.Conn) bool { return protocol(nc) == joinProtocol }
 
-// Asking reports whether the other end of a connection that Secure returned is a node, see Identify, that wants
-// something from this one.
-func Asking(nc net.Conn) bool { return protocol(nc) == askProtocol }
+// IsMembershipConn reports whether a connection returned by Secure carries a MembershipRequest.
+// Identify returns the requesting node.
+func Asking(nc net.Conn) bool { return protocol(nc) == membershipProtocol }
 
-// protocol returns what is spoken inside TLS; "" where there is none.
+// protocol returns the negotiated ALPN protocol, or "" if there is none.
 func protocol(nc net.Conn) string {
 	tc, ok := nc.(*tls.Conn)
 	if !ok {
@@ -183,13 +199,14 @@ func protocol(nc net.Conn) string {
 	return tc.ConnectionState().NegotiatedProtocol
 }
 
-// DialAsk shakes hands with another node, to ask it for something.
+// DialMembership performs the mutual TLS handshake on nc for a MembershipRequest to peer.
 func (c *Credentials) DialAsk(ctx context.Context, nc net.Conn, peer ids.NodeID) (net.Conn, error) {
-	tc := tls.Client(nc, c.client(peer, askProtocol))
+	tc := tls.Client(nc, c.clientConfig(peer, membershipProtocol))
 	return tc, tc.HandshakeContext(ctx)
 }
 
-// DialJoin shakes hands, as one who wants to join, with a member of the cluster that the fingerprint names.
+// DialJoin performs the TLS handshake on nc for a JoinRequest. It fails unless the server is a node
+// of the cluster whose CA has the fingerprint want.
 func DialJoin(ctx context.Context, nc net.Conn, want Fingerprint, clock func() time.Time) (net.Conn, error) {
 	tc := tls.Client(nc, &tls.Config{
 		MinVersion: tls.VersionTLS13, Time: clock, InsecureSkipVerify: true, NextProtos: []string{joinProtocol},
@@ -198,13 +215,15 @@ func DialJoin(ctx context.Context, nc net.Conn, want Fingerprint, clock func() t
 	return tc, tc.HandshakeContext(ctx)
 }
 
-// checkPinned wants the chain of a node of the cluster.
+// checkPinned verifies that the server presented a node certificate issued by the CA with the
+// fingerprint want.
 func checkPinned(s tls.ConnectionState, want Fingerprint, now time.Time) error {
 	if s.NegotiatedProtocol != joinProtocol {
-		return errs.New(errs.AccessDenied, "the other end does not speak %s", joinProtocol)
+		return errs.New(errs.AccessDenied, "peer did not negotiate protocol %s", joinProtocol)
 	}
 	if n := len(s.PeerCertificates); n != 2 || sha256.Sum256(s.PeerCertificates[1].Raw) != want {
-		return errs.New(errs.AccessDenied, "the node there does not belong to the cluster of the token, %s", want.Short())
+		return errs.New(errs.AccessDenied, "the remote node does not belong to the cluster of the token (%s)",
+			want.Short())
 	}
 	a, err := ParseAuthority(s.PeerCertificates[1].Raw, nil)
 	if err != nil {

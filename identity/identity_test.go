@@ -14,7 +14,7 @@ import (
 	"dfs/ids"
 )
 
-// noon is when the tests take place.
+// noon is the fixed current time of the tests.
 var noon = time.Date(2026, 11, 22, 12, 0, 0, 0, time.UTC)
 
 func at(t time.Time) func() time.Time { return func() time.Time { return t } }
@@ -30,10 +30,10 @@ func must[T any](t testing.TB) func(T, error) T {
 }
 
 func newAuthority(t testing.TB, cluster string) *Authority {
-	return must[*Authority](t)(NewAuthority(cluster, noon.Add(-3*nodeTime)))
+	return must[*Authority](t)(NewAuthority(cluster, noon.Add(-3*nodeCertLifetime)))
 }
 
-// node makes the credentials of a node.
+// node returns credentials with a new key and a certificate issued at the given time.
 func node(t testing.TB, a *Authority, name Name, issued time.Time) *Credentials {
 	t.Helper()
 	key := must[ed25519.PrivateKey](t)(NewKey())
@@ -41,7 +41,8 @@ func node(t testing.TB, a *Authority, name Name, issued time.Time) *Credentials 
 	return must[*Credentials](t)(NewCredentials(a, cert.Raw, key, at(noon)))
 }
 
-// link has two nodes shake hands over loopback; the dialer believes that it calls peer.
+// link runs a handshake over loopback and returns the errors of both ends. The dialer expects to
+// reach peer.
 func link(t *testing.T, dialer, accepter *Credentials, peer ids.NodeID) (dialed, accepted error) {
 	t.Helper()
 	near, far := pair(t)
@@ -51,7 +52,7 @@ func link(t *testing.T, dialer, accepter *Credentials, peer ids.NodeID) (dialed,
 		if err == nil {
 			var id ids.NodeID
 			if id, err = accepter.Identify(nc); err == nil && id != dialer.Name.Node {
-				t.Errorf("identified as node %d, it is %d", id, dialer.Name.Node)
+				t.Errorf("identified as node %d, want %d", id, dialer.Name.Node)
 			}
 			_, _ = nc.Write([]byte("x"))
 		} else {
@@ -61,7 +62,7 @@ func link(t *testing.T, dialer, accepter *Credentials, peer ids.NodeID) (dialed,
 	}()
 	nc, err := dialer.Secure(t.Context(), near, peer)
 	if err == nil {
-		_, err = nc.Read(make([]byte, 1)) // only this tells whether the other end accepted
+		_, err = nc.Read(make([]byte, 1)) // a TLS 1.3 client sees a rejection only when it reads
 	} else {
 		_ = near.Close()
 	}
@@ -78,31 +79,35 @@ func pair(t *testing.T) (near, far net.Conn) {
 	return near, far
 }
 
-// ID1: who gets a link, and what is said to those who do not.
+// ID1: only a valid node certificate establishes a link, and each rejection states its reason.
 func TestLinks(t *testing.T) {
 	ours, others := newAuthority(t, "photos"), newAuthority(t, "photos")
 	name := func(n ids.NodeID) Name { return Name{"photos", n, noon.Unix()} }
 	one := node(t, ours, name(1), noon)
 	foreign := node(t, others, name(2), noon)
-	old := node(t, &Authority{ours.Cert, ours.Key}, name(2), noon.Add(-2*nodeTime))
-	old.Authority = must[*Authority](t)(ParseAuthority(ours.Cert.Raw, nil)) // it cannot renew
+	old := node(t, &Authority{ours.Cert, ours.Key}, name(2), noon.Add(-2*nodeCertLifetime))
+	old.Authority = must[*Authority](t)(ParseAuthority(ours.Cert.Raw, nil)) // prevents renewal
 	early := node(t, ours, name(2), noon.Add(48*time.Hour))
 	early.Authority = old.Authority
-	elsewhere := node(t, ours, Name{"music", 2, noon.Unix()}, noon)
-	posing := node(t, ours, name(2), noon)
+	otherCluster := node(t, ours, Name{"music", 2, noon.Unix()}, noon)
+	stolen := node(t, ours, name(2), noon)
 	ca := &Credentials{Authority: ours, Name: name(2), Key: ours.Key, Clock: at(noon), cert: ours.Cert}
-	posing.Key = one.Key // has the certificate of 2, but not its key
+	stolen.Key = one.Key // node 2's certificate with the wrong key
 	for what, c := range map[string]struct {
 		two  *Credentials
 		want string
 	}{
-		"right":           {node(t, ours, name(2), noon), ""},
-		"foreign":         {foreign, `the certificate of node 2 of cluster "photos" was not signed by this cluster, ` + ours.Fingerprint().Short()},
-		"expired":         {old, `the certificate of node 2 of cluster "photos" expired at 2025-11-22T12:00:00Z, it is 2026-11-22T12:00:00Z`},
-		"early":           {early, `the certificate of node 2 of cluster "photos" holds from 2026-11-24T11:00:00Z on`},
-		"other name":      {elsewhere, `node 2 belongs to cluster "music", not to "photos"`},
-		"stolen":          {posing, "tls: "},
-		"the authority's": {ca, "the certificate is not one of a node"},
+		"right": {node(t, ours, name(2), noon), ""},
+		"foreign": {foreign,
+			`the certificate of node 2 of cluster "photos" was not signed by this cluster, ` +
+				ours.Fingerprint().Short()},
+		"expired": {old,
+			`the certificate of node 2 of cluster "photos" expired at 2025-11-22T12:00:00Z (now 2026-11-22T12:00:00Z)`},
+		"early": {early,
+			`the certificate of node 2 of cluster "photos" is not valid before 2026-11-24T11:00:00Z`},
+		"other cluster":  {otherCluster, `node 2 belongs to cluster "music", not to "photos"`},
+		"stolen":         {stolen, "tls: "},
+		"CA certificate": {ca, "not a node certificate"},
 	} {
 		for _, dials := range []bool{true, false} {
 			a, b, peer := one, c.two, ids.NodeID(2)
@@ -110,28 +115,30 @@ func TestLinks(t *testing.T) {
 				a, b, peer = c.two, one, 1
 			}
 			dialed, accepted := link(t, a, b, peer)
-			mine := dialed // what node 1 found
+			got := dialed // the error seen by node 1
 			if dials {
-				mine = accepted
+				got = accepted
 			}
 			switch {
 			case c.want == "" && (dialed != nil || accepted != nil):
 				t.Errorf("%s, dialling %v: %v, %v", what, dials, dialed, accepted)
-			case c.want != "" && dials && mine != nil && strings.HasPrefix(mine.Error(), "remote error: tls: bad certificate"):
-				// It did not like node 1 any better, and said so first.
-			case c.want != "" && (mine == nil || !strings.Contains(mine.Error(), c.want)):
-				t.Errorf("ID1: %s, dialling %v: %v, want %q", what, dials, mine, c.want)
+			case c.want != "" && dials && got != nil &&
+				strings.HasPrefix(got.Error(), "remote error: tls: bad certificate"):
+				// Node 2 rejected the certificate of node 1 first.
+			case c.want != "" && (got == nil || !strings.Contains(got.Error(), c.want)):
+				t.Errorf("ID1: %s, dialling %v: %v, want %q", what, dials, got, c.want)
 			case c.want != "" && dialed == nil:
-				t.Errorf("ID1: %s, dialling %v: the dialer has a link", what, dials)
+				t.Errorf("ID1: %s, dialling %v: the dialer was not rejected", what, dials)
 			}
 		}
 	}
-	if err, _ := link(t, one, node(t, ours, name(3), noon), 2); err == nil || !strings.Contains(err.Error(), "node 3 answers at the address of node 2") {
-		t.Errorf("ID1: node 3 in the place of node 2: %v", err)
+	err, _ := link(t, one, node(t, ours, name(3), noon), 2)
+	if err == nil || !strings.Contains(err.Error(), "node 3 answers at the address of node 2") {
+		t.Errorf("ID1: dialled node 2 and reached node 3: %v", err)
 	}
 }
 
-// ID2: who checks certificates may refuse one that was replaced.
+// ID2: the Accept callback can reject the certificate of a replaced node.
 func TestAccept(t *testing.T) {
 	a := newAuthority(t, "photos")
 	one, two := node(t, a, Name{"photos", 1, 100}, noon), node(t, a, Name{"photos", 2, 100}, noon)
@@ -145,9 +152,10 @@ func TestAccept(t *testing.T) {
 		t.Errorf("ID2: %v", err)
 	}
 	if err, accepted := link(t, node(t, a, Name{"photos", 2, 200}, noon), one, 1); err != nil || accepted != nil {
-		t.Errorf("ID2: the later one: %v, %v", err, accepted)
+		t.Errorf("ID2: replacement node was rejected: %v, %v", err, accepted)
 	}
-	// One that asks is not let in either, but can be told why.
+	// On a membership connection the handshake succeeds, and Identify returns the reason for the
+	// rejection.
 	near, far := pair(t)
 	done := make(chan error, 1)
 	go func() {
@@ -158,42 +166,44 @@ func TestAccept(t *testing.T) {
 		done <- err
 	}()
 	_, err := two.DialAsk(t.Context(), near, 1)
-	if told := <-done; err != nil || errs.KindOf(told) != errs.NotFound || !strings.Contains(told.Error(), "node 2 was replaced") {
-		t.Errorf("ID2: who asks: %v, %v", err, told)
+	if identifyErr := <-done; err != nil || errs.KindOf(identifyErr) != errs.NotFound ||
+		!strings.Contains(identifyErr.Error(), "node 2 was replaced") {
+		t.Errorf("ID2: membership connection: dial error %v, Identify error %v", err, identifyErr)
 	}
 }
 
-// A node with the authority's key renews its certificate, under the same name.
+// A node that has the CA key renews its certificate and keeps its name.
 func TestRenewal(t *testing.T) {
 	a := newAuthority(t, "photos")
 	c := node(t, a, Name{"photos", 3, 100}, noon)
-	c.Clock = at(noon.Add(nodeTime/2 - time.Hour))
-	if before := c.Certificate(); before != c.Certificate() || !before.NotAfter.Equal(noon.Add(nodeTime)) {
+	c.Clock = at(noon.Add(nodeCertLifetime/2 - time.Hour))
+	if before := c.Certificate(); before != c.Certificate() || !before.NotAfter.Equal(noon.Add(nodeCertLifetime)) {
 		t.Error("renewed too early")
 	}
-	for _, later := range []time.Duration{nodeTime * 3 / 4, 3 * nodeTime} {
+	for _, later := range []time.Duration{nodeCertLifetime * 3 / 4, 3 * nodeCertLifetime} {
 		c.Clock = at(noon.Add(later))
 		fresh := c.Certificate()
 		if name, err := a.Verify(fresh, noon.Add(later)); err != nil || name != c.Name {
 			t.Errorf("after %v: %v, %v", later, name, err)
 		}
 	}
-	// The clock was ahead when the cluster was made.
+	// The clock was ahead when the cluster was created.
 	young, early := must[*Authority](t)(NewAuthority("photos", noon)), noon.Add(-8*time.Hour)
 	c = node(t, young, Name{"photos", 3, 100}, noon)
 	c.Clock = at(early)
 	if name, err := young.Verify(c.Certificate(), early); err != nil || name != c.Name {
-		t.Errorf("before its time: %v, %v", name, err)
+		t.Errorf("after the clock was set back: %v, %v", name, err)
 	}
-	bare := node(t, a, Name{"photos", 4, 100}, noon)
-	bare.Authority = must[*Authority](t)(ParseAuthority(a.Cert.Raw, nil))
-	bare.Clock = at(noon.Add(nodeTime * 3 / 4))
-	if got := bare.Certificate(); !got.NotAfter.Equal(noon.Add(nodeTime)) {
-		t.Error("renewed without a key")
+	keyless := node(t, a, Name{"photos", 4, 100}, noon)
+	keyless.Authority = must[*Authority](t)(ParseAuthority(a.Cert.Raw, nil))
+	keyless.Clock = at(noon.Add(nodeCertLifetime * 3 / 4))
+	if got := keyless.Certificate(); !got.NotAfter.Equal(noon.Add(nodeCertLifetime)) {
+		t.Error("renewed without the CA key")
 	}
 }
 
-// A joiner talks to nobody but a node of the cluster in its token; a link cannot be had that way.
+// A joiner accepts only a node of the token's cluster, and a join connection cannot serve as a
+// link.
 func TestDialJoin(t *testing.T) {
 	a, b := newAuthority(t, "photos"), newAuthority(t, "photos")
 	one := node(t, a, Name{"photos", 1, 100}, noon)
@@ -206,38 +216,42 @@ func TestDialJoin(t *testing.T) {
 		go func() {
 			nc, err := one.Secure(context.Background(), far, 0)
 			if err == nil && !Joining(nc) {
-				t.Error("not seen as one that joins")
+				t.Error("not recognized as a join connection")
 			}
 			if err == nil {
 				if _, err := one.Identify(nc); err == nil {
-					t.Error("ID1: a joiner was taken for a node")
+					t.Error("ID1: Identify accepted a joiner as a node")
 				}
 			}
 			done <- err
 		}()
 		_, err := DialJoin(t.Context(), near, c.want, at(noon))
-		if (err == nil) != c.ok || !c.ok && !strings.Contains(err.Error(), "does not belong to the cluster of the token") {
-			t.Errorf("%v: %v", c.ok, err)
+		if (err == nil) != c.ok ||
+			!c.ok && !strings.Contains(err.Error(), "does not belong to the cluster of the token") {
+			t.Errorf("want success %v, got error %v", c.ok, err)
 		}
 		_ = near.Close()
 		<-done
 	}
-	// An impostor may show the authority's certificate behind one of its own making.
+	// An impostor can append the real CA certificate to a forged node certificate.
 	fake := node(t, b, Name{"photos", 1, 100}, noon)
 	s := tls.ConnectionState{NegotiatedProtocol: joinProtocol, PeerCertificates: []*x509.Certificate{fake.cert, a.Cert}}
 	if err := checkPinned(s, a.Fingerprint(), noon); err == nil {
-		t.Error("ID1: an impostor was believed")
+		t.Error("ID1: forged chain was accepted")
 	}
 }
 
-// ID1: a node that asks another for something proves who it is as on a link.
-func TestDialAsk(t *testing.T) {
+// ID1: a membership connection is authenticated like a link.
+func TestDialMembership(t *testing.T) {
 	a := newAuthority(t, "photos")
 	one := node(t, a, Name{"photos", 1, 100}, noon)
 	for _, c := range []struct {
-		asks *Credentials
-		ok   bool
-	}{{node(t, a, Name{"photos", 2, 100}, noon), true}, {node(t, newAuthority(t, "photos"), Name{"photos", 2, 100}, noon), false}} {
+		client *Credentials
+		ok     bool
+	}{
+		{node(t, a, Name{"photos", 2, 100}, noon), true},
+		{node(t, newAuthority(t, "photos"), Name{"photos", 2, 100}, noon), false},
+	} {
 		near, far := pair(t)
 		done := make(chan error, 1)
 		go func() {
@@ -249,7 +263,7 @@ func TestDialAsk(t *testing.T) {
 			}
 			done <- err
 		}()
-		_, err := c.asks.DialAsk(t.Context(), near, 1)
+		_, err := c.client.DialAsk(t.Context(), near, 1)
 		_ = near.Close()
 		if accepted := <-done; (err == nil && accepted == nil) != c.ok {
 			t.Errorf("ID1: %v: %v, %v", c.ok, err, accepted)
@@ -257,26 +271,28 @@ func TestDialAsk(t *testing.T) {
 	}
 }
 
-func TestFiles(t *testing.T) {
+func TestPEMRoundTrip(t *testing.T) {
 	a := newAuthority(t, "photos")
 	der := must[[]byte](t)(DecodeCertificate(EncodeCertificate(a.Cert.Raw)))
 	key := must[ed25519.PrivateKey](t)(DecodeKey(must[[]byte](t)(EncodeKey(a.Key))))
-	back := must[*Authority](t)(ParseAuthority(der, key))
-	if back.Fingerprint() != a.Fingerprint() || !back.Key.Equal(a.Key) {
-		t.Error("came back as another")
+	decoded := must[*Authority](t)(ParseAuthority(der, key))
+	if decoded.Fingerprint() != a.Fingerprint() || !decoded.Key.Equal(a.Key) {
+		t.Error("authority changed in the round trip")
 	}
 	if _, err := ParseAuthority(der, must[ed25519.PrivateKey](t)(NewKey())); errs.KindOf(err) != errs.Corrupt {
 		t.Errorf("with another key: %v", err)
 	}
-	if _, err := ParseAuthority(node(t, a, Name{"photos", 1, 1}, noon).cert.Raw, nil); errs.KindOf(err) != errs.Corrupt {
-		t.Errorf("a node as authority: %v", err)
+	nodeCert := node(t, a, Name{"photos", 1, 1}, noon).cert
+	if _, err := ParseAuthority(nodeCert.Raw, nil); errs.KindOf(err) != errs.Corrupt {
+		t.Errorf("node certificate as CA: %v", err)
 	}
-	if _, err := back.Issue(Name{"a b", 1, 1}, key.Public().(ed25519.PublicKey), noon); errs.KindOf(err) != errs.Invalid {
-		t.Errorf("a bad name: %v", err)
+	pub := key.Public().(ed25519.PublicKey)
+	if _, err := decoded.Issue(Name{"a b", 1, 1}, pub, noon); errs.KindOf(err) != errs.Invalid {
+		t.Errorf("invalid cluster name: %v", err)
 	}
 }
 
-// ID5: whatever comes as a certificate is refused or understood.
+// ID5: arbitrary bytes are either rejected or parsed as a certificate with a valid name.
 func FuzzCertificate(f *testing.F) {
 	a := newAuthority(f, "photos")
 	f.Add(node(f, a, Name{"photos", 1, 1}, noon).cert.Raw)

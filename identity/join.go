@@ -14,28 +14,29 @@ import (
 	"dfs/ids"
 )
 
-// Format is the version of requests and answers.
+// Format is the version of the join and membership messages.
 const Format = 2
 
-const adviceVersion = "use the same version of dfs on both; see: dfs version"
+const versionHint = "use the same version of dfs on both nodes; see: dfs version"
 
-// Limits of what goes over the wire (ID5).
+// Message size limits in bytes (ID5).
 const (
-	maxRequest = 16 << 10
-	maxAnswer  = 256 << 10
+	maxRequest  = 16 << 10
+	maxResponse = 256 << 10
 )
 
-// Request is what a joiner asks.
+// JoinRequest asks a member to admit a new node that listens at Address (host:port).
 type Request struct {
 	Format  int    `json:"format"`
 	Token   string `json:"token"`
-	CSR     []byte `json:"csr"` // the public key, and the proof that the joiner has the other half
+	CSR     []byte `json:"csr"` // PKCS #10: the public key and proof of possession
 	Address string `json:"address"`
 	// Nonce lets the member verify that Address leads to the joiner. Older joiners send none.
 	Nonce []byte `json:"nonce,omitempty"`
 }
 
-// Answer is what it gets: Failure, or all the rest.
+// Response is the reply to a JoinRequest or a MembershipRequest. If Failure is set, the fields
+// after it are empty. Certificates and keys are DER-encoded.
 type Answer struct {
 	Format  int      `json:"format"`
 	Failure *Failure `json:"failure,omitempty"`
@@ -45,52 +46,54 @@ type Answer struct {
 	Certificate  []byte     `json:"certificate,omitempty"`
 	Authority    []byte     `json:"authority,omitempty"`
 	AuthorityKey []byte     `json:"authority_key,omitempty"`
-	Nodes        []Peer     `json:"nodes,omitempty"` // the configuration, with the joiner in it
+	Nodes        []Peer     `json:"nodes,omitempty"` // all configured nodes, including the joiner
 	Shards       int        `json:"shards,omitempty"`
 	Replicas     int        `json:"replicas,omitempty"`
 	Insecure     bool       `json:"insecure,omitempty"` // links are not encrypted
 }
 
-// Wish is what a node asks another for: to be taken out of the configuration, or just whether it belongs to the
-// cluster. It gets an Answer with nothing in it, or a Failure.
+// MembershipRequest asks a peer either to remove the sender from the configuration (Leave) or to
+// confirm that the sender is a member (CheckMembership). The Response is empty on success.
 type Wish struct {
 	Format int  `json:"format"`
 	Leave  bool `json:"leave,omitempty"`
 	Belong bool `json:"belong,omitempty"`
-	// Addresses may accompany Belong: where the sender dials each node.
+	// Addresses may accompany CheckMembership. It lists the address at which the sender dials each
+	// node.
 	Addresses []Peer `json:"addresses,omitempty"`
 }
 
-// Check fails if the wish is not understood.
+// Check returns errs.NotSupported unless the request has the current format and exactly one action.
 func (w *Wish) Check() error {
 	if w.Format != Format || w.Leave == w.Belong {
-		err := errs.New(errs.NotSupported, "a wish of format %d is not understood, this node knows %d", w.Format, Format)
-		return advice.Add(err, adviceVersion)
+		err := errs.New(errs.NotSupported, "unsupported membership request: format %d, this node uses %d",
+			w.Format, Format)
+		return advice.Add(err, versionHint)
 	}
 	return nil
 }
 
-// Peer is a configured node and where it listens.
+// Peer is a configured node and its address (host:port).
 type Peer struct {
 	Node ids.NodeID `json:"node"`
 	Addr string     `json:"addr"`
-	// Leaving nodes are about to leave: what they keep is moving to the others.
+	// Leaving is set while the node is being decommissioned and its data moves to other nodes.
 	Leaving bool `json:"leaving,omitempty"`
 }
 
-// Failure is an error on its way to the joiner.
+// Failure is the wire form of an error.
 type Failure struct {
 	Kind errs.Kind `json:"kind"`
 	Text string    `json:"text"`
 	Hint string    `json:"hint,omitempty"`
 }
 
-// Failed packs an error.
+// ErrorResponse returns a Response that carries the kind, message and hint of err.
 func Failed(err error) Answer {
 	return Answer{Format: Format, Failure: &Failure{Kind: errs.KindOf(err), Text: err.Error(), Hint: advice.Of(err)}}
 }
 
-// Err unpacks it; nil if there is none.
+// Err returns the error that the response carries, or nil.
 func (a *Answer) Err() error {
 	if a.Failure == nil {
 		return nil
@@ -102,20 +105,22 @@ func (a *Answer) Err() error {
 	return err
 }
 
-// NewRequest makes the request of the holder of key.
+// NewJoinRequest builds the request for a node that has the given key and listens at address.
 func NewRequest(t Token, key ed25519.PrivateKey, address string) (Request, error) {
 	csr, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
-		return Request{}, errs.Wrap(errs.Invalid, err, "make a certificate request")
+		return Request{}, errs.Wrap(errs.Invalid, err, "create certificate request")
 	}
 	return Request{Format: Format, Token: t.Encode(), CSR: csr, Address: address}, nil
 }
 
-// Check returns what the request says, if it makes sense. Whether the token is good is another matter.
+// Check parses the request and returns its token and the joiner's public key. It returns
+// errs.NotSupported for another format and errs.Invalid for a malformed request. The caller must
+// still verify the token with Authority.CheckToken.
 func (r *Request) Check() (t Token, key ed25519.PublicKey, err error) {
 	if r.Format != Format {
-		err := errs.New(errs.NotSupported, "the joiner speaks format %d, this node %d", r.Format, Format)
-		return t, nil, advice.Add(err, adviceVersion)
+		err := errs.New(errs.NotSupported, "the joining node uses format %d, this node uses %d", r.Format, Format)
+		return t, nil, advice.Add(err, versionHint)
 	}
 	if t, err = ParseToken(r.Token); err != nil {
 		return t, nil, err
@@ -125,7 +130,7 @@ func (r *Request) Check() (t Token, key ed25519.PublicKey, err error) {
 		err = csr.CheckSignature()
 	}
 	if err != nil {
-		return t, nil, errs.Wrap(errs.Invalid, err, "certificate request")
+		return t, nil, errs.Wrap(errs.Invalid, err, "invalid certificate request")
 	}
 	key, ok := csr.PublicKey.(ed25519.PublicKey)
 	if !ok {
@@ -134,18 +139,18 @@ func (r *Request) Check() (t Token, key ed25519.PublicKey, err error) {
 	return t, key, nil
 }
 
-// Check looks at an answer that is no failure: it must be of the authority of the fingerprint, for the key. It
-// returns the authority, with its key if it came along.
+// Check validates a successful join response: the CA must have the fingerprint want, and the node
+// certificate must match key. It returns the CA, with its private key if the response includes it.
 func (a *Answer) Check(want Fingerprint, key ed25519.PrivateKey) (*Authority, error) {
 	if a.Format != Format {
-		return nil, errs.New(errs.NotSupported, "the member speaks format %d, this program %d", a.Format, Format)
+		return nil, errs.New(errs.NotSupported, "the member uses format %d, this binary uses %d", a.Format, Format)
 	}
 	var authorityKey ed25519.PrivateKey
 	if a.AuthorityKey != nil {
-		any, err := x509.ParsePKCS8PrivateKey(a.AuthorityKey)
-		k, ok := any.(ed25519.PrivateKey)
+		parsed, err := x509.ParsePKCS8PrivateKey(a.AuthorityKey)
+		k, ok := parsed.(ed25519.PrivateKey)
 		if err != nil || !ok {
-			return nil, errs.New(errs.Corrupt, "the answer has a key of the cluster that is none")
+			return nil, errs.New(errs.Corrupt, "join response has an invalid CA key")
 		}
 		authorityKey = k
 	}
@@ -154,31 +159,34 @@ func (a *Answer) Check(want Fingerprint, key ed25519.PrivateKey) (*Authority, er
 		return nil, err
 	}
 	if authority.Fingerprint() != want {
-		return nil, errs.New(errs.AccessDenied, "the answer is of cluster %s, the token of %s", authority.Fingerprint().Short(), want.Short())
+		return nil, errs.New(errs.AccessDenied, "join response is from cluster %s, but the token is for %s",
+			authority.Fingerprint().Short(), want.Short())
 	}
 	c, err := NewCredentials(authority, a.Certificate, key, nil)
 	if err != nil {
 		return nil, err
 	}
 	if c.Name.Node != a.Node || c.Name.Cluster != a.Cluster || a.Shards < 1 || a.Replicas < 1 || len(a.Nodes) == 0 {
-		return nil, errs.New(errs.Corrupt, "the answer contradicts itself")
+		return nil, errs.New(errs.Corrupt, "join response is inconsistent")
 	}
 	return authority, nil
 }
 
-// EncodeAuthorityKey returns the bytes of Answer.AuthorityKey.
+// EncodeAuthorityKey encodes the CA key as PKCS #8 for Response.AuthorityKey. It returns nil if a
+// has no key.
 func EncodeAuthorityKey(a *Authority) ([]byte, error) {
 	if a.Key == nil {
 		return nil, nil
 	}
 	der, err := x509.MarshalPKCS8PrivateKey(a.Key)
 	if err != nil {
-		return nil, errs.Wrap(errs.Invalid, err, "encode the key of the cluster")
+		return nil, errs.Wrap(errs.Invalid, err, "encode CA key")
 	}
 	return der, nil
 }
 
-// WriteMessage sends a request or an answer.
+// WriteMessage writes a request or response as length-prefixed JSON. It returns errs.Unavailable if
+// the write fails.
 func WriteMessage(w io.Writer, v any) error {
 	body, err := json.Marshal(v)
 	if err != nil {
@@ -191,21 +199,23 @@ func WriteMessage(w io.Writer, v any) error {
 	return nil
 }
 
-// ReadRequest reads a request.
+// ReadJoinRequest reads a JoinRequest of at most 16 KiB. It returns errs.Unavailable if the read
+// fails, errs.TooLarge if the message is too long, and errs.Invalid if it is malformed.
 func ReadRequest(r io.Reader) (req Request, err error) {
 	err = readMessage(r, maxRequest, &req)
 	return req, err
 }
 
-// ReadWish reads a wish.
+// ReadMembershipRequest reads a MembershipRequest of at most 256 KiB. The errors are those of
+// ReadJoinRequest.
 func ReadWish(r io.Reader) (w Wish, err error) {
-	err = readMessage(r, maxAnswer, &w) // like an answer, it can list every node
+	err = readMessage(r, maxResponse, &w) // like a response, it can list every node
 	return w, err
 }
 
-// ReadAnswer reads an answer.
+// ReadResponse reads a Response of at most 256 KiB. The errors are those of ReadJoinRequest.
 func ReadAnswer(r io.Reader) (a Answer, err error) {
-	err = readMessage(r, maxAnswer, &a)
+	err = readMessage(r, maxResponse, &a)
 	return a, err
 }
 
@@ -216,31 +226,31 @@ func readMessage(r io.Reader, limit int, into any) error {
 	}
 	size := binary.LittleEndian.Uint32(head[:])
 	if uint64(size) > uint64(limit) {
-		return errs.New(errs.TooLarge, "a message of %d bytes is longer than %d", size, limit)
+		return errs.New(errs.TooLarge, "message of %d bytes exceeds the limit of %d", size, limit)
 	}
-	// What has not come is not allocated for.
+	// Grow the buffer as data arrives instead of trusting the length prefix.
 	body, err := io.ReadAll(io.LimitReader(r, int64(size)))
 	if err != nil {
 		return errs.Wrap(errs.Unavailable, err, "read message")
 	}
 	if len(body) != int(size) {
-		return errs.New(errs.Unavailable, "the message was cut off after %d of %d bytes", len(body), size)
+		return errs.New(errs.Unavailable, "message truncated after %d of %d bytes", len(body), size)
 	}
 	return decodeJSON(body, limit, into)
 }
 
-// decodeJSON reads one value strictly (ID5).
+// decodeJSON decodes one value and rejects unknown fields and trailing data (ID5).
 func decodeJSON(b []byte, limit int, into any) error {
 	if len(b) > limit {
-		return errs.New(errs.TooLarge, "%d bytes are more than %d", len(b), limit)
+		return errs.New(errs.TooLarge, "message of %d bytes exceeds the limit of %d", len(b), limit)
 	}
 	dec := json.NewDecoder(bytes.NewReader(b))
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(into); err != nil {
-		return advice.Add(errs.Wrap(errs.Invalid, err, "not understood"), adviceVersion)
+		return advice.Add(errs.Wrap(errs.Invalid, err, "decode message"), versionHint)
 	}
-	if _, err := dec.Token(); err != io.EOF { // More would overlook a bracket
-		return errs.New(errs.Invalid, "something stands behind the end")
+	if _, err := dec.Token(); err != io.EOF { // dec.More would miss a stray closing bracket
+		return errs.New(errs.Invalid, "trailing data after message")
 	}
 	return nil
 }

@@ -13,14 +13,15 @@ import (
 	"dfs/ids"
 )
 
-// Name is who a certificate speaks for.
+// Name is the identity in a node certificate.
 type Name struct {
 	Cluster string
 	Node    ids.NodeID
-	Issue   int64 // unix seconds at which the node was let in (ID2)
+	Issue   int64 // time of the node's admission, in Unix seconds (ID2)
 }
 
-// ValidCluster reports whether a cluster may have the name: it can stand anywhere unquoted.
+// ValidCluster reports whether s is a valid cluster name: 1 to 64 ASCII letters, digits, dots,
+// hyphens or underscores. Such a name never needs quoting.
 func ValidCluster(s string) bool {
 	const allowed = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_"
 	return s != "" && len(s) <= 64 && strings.Trim(s, allowed) == ""
@@ -28,7 +29,7 @@ func ValidCluster(s string) bool {
 
 func (n Name) validate() error {
 	if !ValidCluster(n.Cluster) || n.Node == 0 || n.Issue <= 0 {
-		return errs.New(errs.Invalid, "%+v is no node's name", n)
+		return errs.New(errs.Invalid, "invalid node name %+v", n)
 	}
 	return nil
 }
@@ -37,9 +38,10 @@ func (n Name) url() *url.URL {
 	return &url.URL{Scheme: "dfs", Path: fmt.Sprintf("/%s/%d/%d", n.Cluster, n.Node, n.Issue)}
 }
 
-// NameOf reads the name in a certificate. It does not say that the certificate is good: Verify does.
+// NameOf extracts the name from a node certificate, and returns errs.AccessDenied for any other
+// certificate. It does not verify the certificate; see Authority.Verify.
 func NameOf(cert *x509.Certificate) (Name, error) {
-	bad := errs.New(errs.AccessDenied, "the certificate is not one of a node")
+	bad := errs.New(errs.AccessDenied, "not a node certificate")
 	if len(cert.URIs) != 1 || cert.URIs[0].Scheme != "dfs" || cert.URIs[0].Host != "" || cert.IsCA {
 		return Name{}, bad
 	}
@@ -56,7 +58,8 @@ func NameOf(cert *x509.Certificate) (Name, error) {
 	return n, nil
 }
 
-// Verify checks that the authority signed the certificate for a node, and that it holds at the moment (ID1).
+// Verify checks that the CA issued cert to a node and that cert is valid at time now (ID1). It
+// returns the node's name, or errs.AccessDenied.
 func (a *Authority) Verify(cert *x509.Certificate, now time.Time) (Name, error) {
 	roots := x509.NewCertPool()
 	roots.AddCert(a.Cert)
@@ -69,24 +72,27 @@ func (a *Authority) Verify(cert *x509.Certificate, now time.Time) (Name, error) 
 	return NameOf(cert)
 }
 
-// explain says in words why a certificate does not verify, and what to do.
+// explain converts a verification error into a message with the cause and a remedy.
 func (a *Authority) explain(cert *x509.Certificate, now time.Time, err error) error {
-	who := "a certificate"
+	subject := "a certificate"
 	if name, err := NameOf(cert); err == nil {
-		who = fmt.Sprintf("the certificate of node %d of cluster %q", name.Node, name.Cluster)
+		subject = fmt.Sprintf("the certificate of node %d of cluster %q", name.Node, name.Cluster)
 	}
 	const form = "2006-01-02T15:04:05Z07:00"
 	var unknown x509.UnknownAuthorityError
 	switch {
 	case errors.As(err, &unknown):
-		return errs.New(errs.AccessDenied, "%s was not signed by this cluster, %s: a node comes in with a token (dfs token create here, dfs join there)",
-			who, a.Fingerprint().Short())
+		return errs.New(errs.AccessDenied,
+			"%s was not signed by this cluster, %s: add nodes with dfs token create here and dfs join there",
+			subject, a.Fingerprint().Short())
 	case now.After(cert.NotAfter):
-		return errs.New(errs.AccessDenied, "%s expired at %s, it is %s: compare the clocks; a node renews its certificate whenever it starts",
-			who, cert.NotAfter.UTC().Format(form), now.UTC().Format(form))
+		return errs.New(errs.AccessDenied,
+			"%s expired at %s (now %s): compare the clocks; a node renews its certificate on every start",
+			subject, cert.NotAfter.UTC().Format(form), now.UTC().Format(form))
 	case now.Before(cert.NotBefore):
-		return errs.New(errs.AccessDenied, "%s holds from %s on, it is %s: set the clocks (chronyc tracking)",
-			who, cert.NotBefore.UTC().Format(form), now.UTC().Format(form))
+		return errs.New(errs.AccessDenied,
+			"%s is not valid before %s (now %s): synchronize the clocks (chronyc tracking)",
+			subject, cert.NotBefore.UTC().Format(form), now.UTC().Format(form))
 	}
-	return errs.Wrap(errs.AccessDenied, err, "%s is not good", who)
+	return errs.Wrap(errs.AccessDenied, err, "%s is invalid", subject)
 }

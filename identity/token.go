@@ -13,69 +13,84 @@ import (
 	"dfs/ids"
 )
 
-// Token lets one node into a cluster, once. What it says is sealed by the cluster's authority, so every node can tell
-// whether one is genuine, and none has to remember it.
+// Token is a single-use credential that admits one node to a cluster. It is signed by the CA, so
+// any node can verify it and none has to store it.
 //
-//	"dfs2_" and, in base64 for URLs: fingerprint 32, number of the token 16, expiry in unix seconds 8, number of the
-//	node to replace or 0 4, length and name of the cluster, addresses with their lengths, 1 byte each, the
-//	authority's signature of all that 64, CRC-32C of all that 4. Numbers are little-endian.
+// Its text form is "dfs2_" followed by these fields in unpadded URL-safe base64. Integers are
+// little-endian.
+//
+//	bytes  field
+//	32     CA fingerprint
+//	16     token ID
+//	8      expiry time in Unix seconds
+//	4      ID of the node to replace, or 0
+//	1+n    length and name of the cluster
+//	1+n    length and text of an address, repeated for each address
+//	64     CA signature over the preceding fields
+//	4      CRC-32C of the preceding fields
 type Token struct {
 	Authority Fingerprint
-	ID        [16]byte // random; tells tokens apart
+	ID        [16]byte // random
 	Expires   time.Time
-	Replace   ids.NodeID // the number to take over; 0 for a new one
+	Replace   ids.NodeID // ID of the node to replace, or 0 to add a node
 	Cluster   string
-	Addresses []string // where nodes of the cluster listen, most useful first
+	Addresses []string // host:port of cluster nodes, in order of preference
 	Seal      [ed25519.SignatureSize]byte
 }
 
-// MaxAddresses is how many addresses a token names.
+// MaxAddresses is the maximum number of addresses in a token.
 const MaxAddresses = 8
 
-// maxLifetime is how long a token can be used at most.
+// maxLifetime is the longest validity period of a token.
 const maxLifetime = 30 * 24 * time.Hour
 
-// sealed is what the authority's key signs nothing else behind.
-const sealed = "dfs token 2\x00"
+// signingPrefix is prepended to the signed bytes for domain separation: nothing else that the CA
+// key signs starts with it.
+const signingPrefix = "dfs token 2\x00"
 
-// NewToken makes a token of the authority, which must have its key. Of the addresses the first MaxAddresses count.
-func (a *Authority) NewToken(cluster string, addresses []string, lifetime time.Duration, replace ids.NodeID, now time.Time) (Token, error) {
+// NewToken returns a signed token with the first MaxAddresses of addresses. It returns
+// errs.NotPermitted if a.Key is nil, and errs.Invalid unless lifetime is between one second and 30
+// days.
+func (a *Authority) NewToken(
+	cluster string, addresses []string, lifetime time.Duration, replace ids.NodeID, now time.Time,
+) (Token, error) {
 	if a.Key == nil {
-		return Token{}, errs.New(errs.NotPermitted, "this node does not hold the key of the cluster")
+		return Token{}, errs.New(errs.NotPermitted, "this node does not have the cluster's CA key")
 	}
 	if lifetime < time.Second || lifetime > maxLifetime {
-		return Token{}, errs.New(errs.Invalid, "a token expires after at least a second and at most %v", maxLifetime)
+		return Token{}, errs.New(errs.Invalid, "token lifetime must be between 1s and %v", maxLifetime)
 	}
 	t := Token{
 		Authority: a.Fingerprint(), Expires: time.Unix(now.Add(lifetime).Unix(), 0), Replace: replace, Cluster: cluster,
 		Addresses: addresses[:min(len(addresses), MaxAddresses)],
 	}
-	_, _ = rand.Read(t.ID[:]) // it never fails
-	copy(t.Seal[:], ed25519.Sign(a.Key, t.body([]byte(sealed))))
+	_, _ = rand.Read(t.ID[:]) // never fails
+	copy(t.Seal[:], ed25519.Sign(a.Key, t.appendBody([]byte(signingPrefix))))
 	return t, nil
 }
 
-// CheckToken fails with errs.AccessDenied unless the authority has sealed the token for the cluster, and it has not expired.
-// Whether it was used is another matter.
+// CheckToken returns errs.AccessDenied unless the CA signed t for this cluster and t has not
+// expired. It does not check whether t has already been used.
 func (a *Authority) CheckToken(t Token, cluster string, now time.Time) error {
 	key, ok := a.Cert.PublicKey.(ed25519.PublicKey)
 	switch {
 	case t.Authority != a.Fingerprint() || t.Cluster != cluster:
-		return errs.New(errs.AccessDenied, "the token is one of cluster %q, %s, this is %q, %s", t.Cluster, t.Authority.Short(), cluster, a.Fingerprint().Short())
-	case !ok || !ed25519.Verify(key, t.body([]byte(sealed)), t.Seal[:]):
-		return errs.New(errs.AccessDenied, "the cluster has made no such token")
+		return errs.New(errs.AccessDenied, "the token is for cluster %q (%s), but this is %q (%s)",
+			t.Cluster, t.Authority.Short(), cluster, a.Fingerprint().Short())
+	case !ok || !ed25519.Verify(key, t.appendBody([]byte(signingPrefix)), t.Seal[:]):
+		return errs.New(errs.AccessDenied, "the token has an invalid signature")
 	case !now.Before(t.Expires):
 		return ErrExpired(t.Expires)
 	}
 	return nil
 }
 
-// ErrExpired says that a token cannot be used any more.
+// ErrExpired returns the errs.AccessDenied error for a token that expired at the given time.
 func ErrExpired(at time.Time) error {
 	return errs.New(errs.AccessDenied, "the token expired at %s", at.UTC().Format(time.RFC3339))
 }
 
-// Limits of a token.
+// Token encoding; sizes are in bytes.
 const (
 	tokenPrefix = "dfs2_"
 	maxToken    = 8192
@@ -85,8 +100,9 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// body appends what is sealed. Names and addresses are at most 255 bytes long.
-func (t Token) body(b []byte) []byte {
+// appendBody appends the signed fields to b. The cluster name and each address must be at most 255
+// bytes long.
+func (t Token) appendBody(b []byte) []byte {
 	b = append(append(b, t.Authority[:]...), t.ID[:]...)
 	b = binary.LittleEndian.AppendUint64(b, uint64(t.Expires.Unix()))
 	b = binary.LittleEndian.AppendUint32(b, uint32(t.Replace))
@@ -96,21 +112,22 @@ func (t Token) body(b []byte) []byte {
 	return b
 }
 
-// Encode returns the token as it is typed.
+// Encode returns the text form of the token.
 func (t Token) Encode() string {
-	b := append(t.body(nil), t.Seal[:]...)
+	b := append(t.appendBody(nil), t.Seal[:]...)
 	b = binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 	return tokenPrefix + base64.RawURLEncoding.EncodeToString(b)
 }
 
-// ParseToken reads a token as it was typed.
+// ParseToken parses the text form of a token, ignoring surrounding white space. It returns
+// errs.Invalid if the text is malformed or fails its checksum. It does not verify the signature.
 func ParseToken(text string) (Token, error) {
 	text = strings.TrimSpace(text)
 	body, ok := strings.CutPrefix(text, tokenPrefix)
 	if !ok || len(text) > maxToken {
-		return Token{}, errs.New(errs.Invalid, "this is no token: one begins with %s", tokenPrefix)
+		return Token{}, errs.New(errs.Invalid, "not a join token: tokens begin with %s", tokenPrefix)
 	}
-	damaged := errs.New(errs.Invalid, "the token is damaged: not all of it was copied, or something was changed")
+	damaged := errs.New(errs.Invalid, "the token is damaged: it was truncated or altered")
 	b, err := base64.RawURLEncoding.Strict().DecodeString(body)
 	if err != nil || len(b) < tokenHead+tokenTail {
 		return Token{}, damaged
@@ -120,8 +137,8 @@ func ParseToken(text string) (Token, error) {
 		return Token{}, damaged
 	}
 	var t Token
-	b, seal := b[:len(b)-ed25519.SignatureSize], b[len(b)-ed25519.SignatureSize:]
-	copy(t.Seal[:], seal)
+	b, signature := b[:len(b)-ed25519.SignatureSize], b[len(b)-ed25519.SignatureSize:]
+	copy(t.Seal[:], signature)
 	copy(t.Authority[:], b)
 	copy(t.ID[:], b[32:])
 	t.Expires = time.Unix(int64(binary.LittleEndian.Uint64(b[48:])), 0)

@@ -22,59 +22,62 @@ func TestToken(t *testing.T) {
 	want := sampleToken(t, a)
 	text := want.Encode()
 	if got, err := ParseToken(" " + text + "\n"); err != nil || !reflect.DeepEqual(got, want) {
-		t.Errorf("%s came back as %+v, %v", text, got, err)
+		t.Errorf("ParseToken(%s) = %+v, %v", text, got, err)
 	}
 	for i := range text {
 		broken := []byte(text)
-		if broken[i]++; broken[i] == 'z'+1 {
+		broken[i]++
+		if broken[i] == 'z'+1 {
 			broken[i] = 'a'
 		}
 		if _, err := ParseToken(string(broken)); errs.KindOf(err) != errs.Invalid {
 			t.Errorf("ID5: changed at %d: %v", i, err)
 		}
 		if _, err := ParseToken(text[:i]); errs.KindOf(err) != errs.Invalid {
-			t.Errorf("ID5: cut at %d: %v", i, err)
+			t.Errorf("ID5: truncated at %d: %v", i, err)
 		}
 	}
 }
 
-// ID3, ID4: a token is taken from whoever has it, until it expires, and only as the authority sealed it: what nodes keep of
-// it, its number, is not enough.
-func TestTokenIsSealed(t *testing.T) {
+// ID3, ID4: a token is valid until it expires, and only exactly as the CA signed it. Its ID, which
+// nodes store, is not enough to forge it.
+func TestTokenSignature(t *testing.T) {
 	a := newAuthority(t, "photos")
 	good := sampleToken(t, a)
 	if err := a.CheckToken(good, "photos", noon.Add(time.Hour-1)); err != nil {
 		t.Error(err)
 	}
 	if other := sampleToken(t, a); other.ID == good.ID {
-		t.Error("two tokens are one")
+		t.Error("two tokens have the same ID")
 	}
 	for what, c := range map[string]struct {
 		change func(*Token)
 		want   string
 	}{
-		"a longer life":   {func(t *Token) { t.Expires = t.Expires.Add(time.Hour) }, "has made no such token"},
-		"another number":  {func(t *Token) { t.ID[3]++ }, "has made no such token"},
-		"another node":    {func(t *Token) { t.Replace = 0 }, "has made no such token"},
-		"another address": {func(t *Token) { t.Addresses = t.Addresses[:1] }, "has made no such token"},
-		"ID4: no seal":    {func(t *Token) { clear(t.Seal[:]) }, "has made no such token"},
-		"another cluster": {func(t *Token) { t.Cluster = "music" }, `the token is one of cluster "music"`},
+		"later expiry":    {func(t *Token) { t.Expires = t.Expires.Add(time.Hour) }, "invalid signature"},
+		"another ID":      {func(t *Token) { t.ID[3]++ }, "invalid signature"},
+		"another node":    {func(t *Token) { t.Replace = 0 }, "invalid signature"},
+		"another address": {func(t *Token) { t.Addresses = t.Addresses[:1] }, "invalid signature"},
+		"ID4: unsigned":   {func(t *Token) { clear(t.Seal[:]) }, "invalid signature"},
+		"another cluster": {func(t *Token) { t.Cluster = "music" }, `the token is for cluster "music"`},
 	} {
 		forged := good
 		c.change(&forged)
-		if err := a.CheckToken(forged, "photos", noon); errs.KindOf(err) != errs.AccessDenied || !strings.Contains(err.Error(), c.want) {
+		err := a.CheckToken(forged, "photos", noon)
+		if errs.KindOf(err) != errs.AccessDenied || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("ID3: %s: %v", what, err)
 		}
 	}
-	if err := a.CheckToken(good, "photos", noon.Add(time.Hour)); errs.KindOf(err) != errs.AccessDenied || !strings.Contains(err.Error(), "expired at 2026-11-22T13:00:00Z") {
+	err := a.CheckToken(good, "photos", noon.Add(time.Hour))
+	if errs.KindOf(err) != errs.AccessDenied || !strings.Contains(err.Error(), "expired at 2026-11-22T13:00:00Z") {
 		t.Errorf("expired: %v", err)
 	}
 	if err := newAuthority(t, "photos").CheckToken(good, "photos", noon); errs.KindOf(err) != errs.AccessDenied {
-		t.Errorf("of another authority: %v", err)
+		t.Errorf("token from another CA: %v", err)
 	}
 	for _, d := range []time.Duration{0, -time.Hour, maxLifetime + 1} {
 		if _, err := a.NewToken("photos", []string{"a:1"}, d, 0, noon); errs.KindOf(err) != errs.Invalid {
-			t.Errorf("a token for %v: %v", d, err)
+			t.Errorf("lifetime %v: %v", d, err)
 		}
 	}
 	many := make([]string, 2*MaxAddresses)
@@ -82,10 +85,12 @@ func TestTokenIsSealed(t *testing.T) {
 		many[i] = strings.Repeat("a", 250) + ":7940"
 	}
 	long := must[Token](t)(a.NewToken("photos", many, time.Hour, 0, noon))
-	if back, err := ParseToken(long.Encode()); err != nil || len(back.Addresses) != MaxAddresses {
+	if decoded, err := ParseToken(long.Encode()); err != nil || len(decoded.Addresses) != MaxAddresses {
 		t.Errorf("the longest token: %v", err)
 	}
-	if _, err := (&Authority{Cert: a.Cert}).NewToken("photos", []string{"a:1"}, time.Hour, 0, noon); errs.KindOf(err) != errs.NotPermitted {
+	keyless := &Authority{Cert: a.Cert}
+	_, err = keyless.NewToken("photos", []string{"a:1"}, time.Hour, 0, noon)
+	if errs.KindOf(err) != errs.NotPermitted {
 		t.Errorf("without the key: %v", err)
 	}
 }
@@ -96,12 +101,12 @@ func FuzzToken(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		tok, err := ParseToken(text)
 		if err == nil && tok.Encode() != strings.TrimSpace(text) {
-			t.Errorf("ID5: %q came back as %q", text, tok.Encode())
+			t.Errorf("ID5: %q was re-encoded as %q", text, tok.Encode())
 		}
 	})
 }
 
-// The way of a request and its answer.
+// Join requests and responses survive a round trip, and Check detects tampering.
 func TestJoin(t *testing.T) {
 	a := newAuthority(t, "photos")
 	priv := must[ed25519.PrivateKey](t)(NewKey())
@@ -119,38 +124,42 @@ func TestJoin(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ans := Answer{
-		Format: Format, Cluster: "photos", Node: 4, Certificate: cert.Raw, Authority: a.Cert.Raw, AuthorityKey: must[[]byte](t)(EncodeAuthorityKey(a)),
+	resp := Answer{
+		Format: Format, Cluster: "photos", Node: 4, Certificate: cert.Raw,
+		Authority: a.Cert.Raw, AuthorityKey: must[[]byte](t)(EncodeAuthorityKey(a)),
 		Nodes: []Peer{{1, "10.0.0.1:7940", false}, {4, "10.0.0.4:7940", true}}, Shards: 4, Replicas: 3,
 	}
-	if err := WriteMessage(&wire, ans); err != nil {
+	if err := WriteMessage(&wire, resp); err != nil {
 		t.Fatal(err)
 	}
-	back := must[Answer](t)(ReadAnswer(&wire))
-	if got, err := back.Check(a.Fingerprint(), priv); err != nil || !reflect.DeepEqual(back, ans) || !got.Key.Equal(a.Key) {
-		t.Errorf("answer %+v, %v", back, err)
+	decoded := must[Answer](t)(ReadAnswer(&wire))
+	got, err := decoded.Check(a.Fingerprint(), priv)
+	if err != nil || !reflect.DeepEqual(decoded, resp) || !got.Key.Equal(a.Key) {
+		t.Errorf("response %+v, %v", decoded, err)
 	}
-	if _, err := back.Check(newAuthority(t, "photos").Fingerprint(), priv); errs.KindOf(err) != errs.AccessDenied {
-		t.Errorf("an answer of another cluster: %v", err)
+	if _, err := decoded.Check(newAuthority(t, "photos").Fingerprint(), priv); errs.KindOf(err) != errs.AccessDenied {
+		t.Errorf("response from another cluster: %v", err)
 	}
-	if _, err := back.Check(a.Fingerprint(), must[ed25519.PrivateKey](t)(NewKey())); err == nil {
-		t.Error("an answer for another key was accepted")
+	if _, err := decoded.Check(a.Fingerprint(), must[ed25519.PrivateKey](t)(NewKey())); err == nil {
+		t.Error("response for another key was accepted")
 	}
-	back.Node = 5
-	if _, err := back.Check(a.Fingerprint(), priv); errs.KindOf(err) != errs.Corrupt {
-		t.Errorf("a certificate of another number: %v", err)
+	decoded.Node = 5
+	if _, err := decoded.Check(a.Fingerprint(), priv); errs.KindOf(err) != errs.Corrupt {
+		t.Errorf("certificate for another node ID: %v", err)
 	}
-	no := Failed(advice.Add(errs.New(errs.AccessDenied, "the token expired"), "dfs token create"))
-	if err := no.Err(); errs.KindOf(err) != errs.AccessDenied || err.Error() != "the token expired" || advice.Of(err) != "dfs token create" {
+	failure := Failed(advice.Add(errs.New(errs.AccessDenied, "the token expired"), "dfs token create"))
+	err = failure.Err()
+	if errs.KindOf(err) != errs.AccessDenied || err.Error() != "the token expired" ||
+		advice.Of(err) != "dfs token create" {
 		t.Errorf("failure %v", err)
 	}
 	req.CSR[len(req.CSR)-1] ^= 1
 	if _, _, err := req.Check(); errs.KindOf(err) != errs.Invalid {
-		t.Errorf("a request that proves nothing: %v", err)
+		t.Errorf("certificate request with a bad signature: %v", err)
 	}
 }
 
-// ID5: lengths are believed only as far as bytes come.
+// ID5: oversized, truncated and malformed messages are rejected.
 func TestMessageLimits(t *testing.T) {
 	for _, c := range []struct {
 		b    []byte
@@ -169,14 +178,15 @@ func TestMessageLimits(t *testing.T) {
 	}
 }
 
-// A joiner of another version is told so, also if its request has more in it.
+// A request in another format gets the version hint, even if it has unknown fields.
 func TestOtherVersion(t *testing.T) {
 	for _, text := range []string{`{"format": 3}`, `{"format": 3, "mood": "good"}`} {
-		req, err := ReadRequest(bytes.NewReader(append(binary.LittleEndian.AppendUint32(nil, uint32(len(text))), text...)))
+		msg := append(binary.LittleEndian.AppendUint32(nil, uint32(len(text))), text...)
+		req, err := ReadRequest(bytes.NewReader(msg))
 		if err == nil {
 			_, _, err = req.Check()
 		}
-		if advice.Of(err) != adviceVersion {
+		if advice.Of(err) != versionHint {
 			t.Errorf("%s: %v, hint %q", text, err, advice.Of(err))
 		}
 	}
@@ -184,7 +194,8 @@ func TestOtherVersion(t *testing.T) {
 
 func FuzzRequest(f *testing.F) {
 	var b bytes.Buffer
-	_ = WriteMessage(&b, must[Request](f)(NewRequest(sampleToken(f, newAuthority(f, "photos")), must[ed25519.PrivateKey](f)(NewKey()), "h:1")))
+	token, key := sampleToken(f, newAuthority(f, "photos")), must[ed25519.PrivateKey](f)(NewKey())
+	_ = WriteMessage(&b, must[Request](f)(NewRequest(token, key, "h:1")))
 	f.Add(b.Bytes())
 	f.Fuzz(func(t *testing.T, p []byte) {
 		if req, err := ReadRequest(bytes.NewReader(p)); err == nil {
@@ -196,7 +207,7 @@ func FuzzRequest(f *testing.F) {
 	})
 }
 
-func FuzzAnswer(f *testing.F) {
+func FuzzResponse(f *testing.F) {
 	var b bytes.Buffer
 	_ = WriteMessage(&b, Failed(errs.NotFound))
 	f.Add(b.Bytes())

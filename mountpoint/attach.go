@@ -4,28 +4,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// beneath is MOVE_MOUNT_BENEATH: below the mount that is there, not on it. Linux knows it since 6.5.
-const beneath = 0x200
+// moveMountBeneath is MOVE_MOUNT_BENEATH (Linux 6.5), which inserts a mount under the topmost one.
+const moveMountBeneath = 0x200
 
-// Attach gives a mount of source that has no place yet its place on path, where that is fit (Check). Only root can do that.
+// Attach attaches a detached mount of source at path. tree is a descriptor from fsmount(2), and
+// path must have passed Check. Attach requires root.
 //
-// What source left there when its process was killed is taken away once the new mount is below it, so nobody finds the bare
-// directory and writes to that (MP4).
-func Attach(tree int, path, source string) error { return attach(tree, path, source, beneath) }
+// If path has a stale mount of source, Attach inserts the new mount beneath it before detaching it,
+// so that no application can write to the underlying directory in between (MP4).
+func Attach(tree int, path, source string) error { return attach(tree, path, source, moveMountBeneath) }
 
 func attach(tree int, path, source string, beneath int) error {
-	move := func(how int) error {
-		return unix.MoveMount(tree, "", unix.AT_FDCWD, path, unix.MOVE_MOUNT_F_EMPTY_PATH|how)
+	move := func(flags int) error {
+		return unix.MoveMount(tree, "", unix.AT_FDCWD, path, unix.MOVE_MOUNT_F_EMPTY_PATH|flags)
 	}
 	old, _ := At(path)
-	if !old.left(source) {
+	if !old.isStaleMountOf(source) {
 		return move(0)
 	}
 	if move(beneath) == nil {
 		return unmountOne(old.Path, unix.MNT_DETACH)
 	}
-	// An older kernel: the dead mount stays, under the new one. Of two that are there already the upper one goes first.
-	if count(old.Path) > 1 {
+	// Older kernels: mount on top of the stale mount. If two are already stacked, remove the upper
+	// one first, so that they do not accumulate.
+	if countMounts(old.Path) > 1 {
 		if err := unmountOne(old.Path, unix.MNT_DETACH); err != nil {
 			return err
 		}
@@ -33,8 +35,8 @@ func attach(tree int, path, source string, beneath int) error {
 	return move(0)
 }
 
-// count returns how many mounts are on a path.
-func count(path string) int {
+// countMounts returns the number of mounts stacked on path.
+func countMounts(path string) int {
 	all, _ := List()
 	n := 0
 	for _, m := range all {

@@ -1,22 +1,20 @@
-// Package mountpoint looks after the places where dfs is mounted: is this directory fit to mount on, what is
-// mounted there, is it a mount whose process died, and how to take it away.
+// Package mountpoint manages the directories on which dfs is mounted. It checks whether a directory
+// is suitable, lists mounts, detects stale mounts whose process has died, and unmounts them.
 //
-//	free ---- mount ----> live ---- process dies ----> stale ("transport endpoint is not connected")
+//	free ---- mount ----> live ---- process dies ----> stale (ENOTCONN)
 //	  ^                    |                              |
 //	  +---- Unmount -------+------------ Detach ----------+
 //	                       ^                              |
 //	                       +----------- Attach -----------+
 //
-// A process that waits for a filesystem may wait for ever when its cluster does, so nothing here touches a
-// live dfs mount without a deadline.
+// A call to a live mount can block for as long as its cluster is unavailable, so every access has a
+// timeout. The package uses system calls when running as root, and fusermount3 otherwise.
 //
-// Invariants
+// # Invariants
 //
-//	MP1  Check changes nothing, and every error it returns has a hint.
-//	MP2  no call blocks longer than its deadline on a filesystem that does not answer.
-//	MP3  only a mount of the type fuse.dfs is ever taken away.
-//	MP4  the mount of a killed process stays until the next one of the same source takes its place: whoever writes there
-//	     meanwhile gets an error, and no file lands in the directory below.
-//
-// Works for root by system calls, and for others through fusermount3.
+//	MP1  Check has no side effects, and every error that it returns has a hint.
+//	MP2  No call blocks beyond its timeout on an unresponsive filesystem.
+//	MP3  Only mounts of type fuse.dfs are ever unmounted.
+//	MP4  The mount of a killed process stays until a new mount of the same source replaces it. In
+//	     between, writes fail instead of creating files in the underlying directory.
 package mountpoint

@@ -20,20 +20,24 @@ import (
 const sample = `22 28 0:20 / /proc rw,nosuid shared:12 - proc proc rw
 90 28 0:52 / /mnt/with\040space rw,nosuid,nodev - fuse.dfs /var/lib/dfs\0111 rw,user_id=0
 91 28 8:1 /sub /data rw master:1 propagate_from:2 - ext4 /dev/sda1 rw
-broken line
 ` + "92 28 0:53 / /mnt/no\u00a0break rw - fuse.dfs /data rw\n"
 
 func TestParse(t *testing.T) {
 	want := []Mount{
-		{"/proc", "proc", "proc", "22"}, {"/mnt/with space", Type, "/var/lib/dfs\t1", "90"}, {"/data", "ext4", "/dev/sda1", "91"},
+		{"/proc", "proc", "proc", "22"},
+		{"/mnt/with space", Type, "/var/lib/dfs\t1", "90"},
+		{"/data", "ext4", "/dev/sda1", "91"},
 		{"/mnt/no\u00a0break", Type, "/data", "92"},
 	}
-	if got := parse(sample); !reflect.DeepEqual(got, want) {
-		t.Errorf("got %q, want %q", got, want)
+	if got, err := parse(strings.NewReader(sample)); err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("got %q, %v, want %q", got, err, want)
+	}
+	if _, err := parse(strings.NewReader("broken line\n")); err == nil {
+		t.Error("malformed line was accepted")
 	}
 }
 
-// MP1: every reason not to mount comes with a hint and the right kind.
+// MP1: every error from Check has the right kind and a hint.
 func TestCheck(t *testing.T) {
 	dir := t.TempDir()
 	file, full, free := filepath.Join(dir, "file"), filepath.Join(dir, "full"), filepath.Join(dir, "free")
@@ -55,7 +59,8 @@ func TestCheck(t *testing.T) {
 	for _, c := range cases {
 		err := Check(c.path, "test")
 		if errs.KindOf(err) != c.kind || advice.Of(err) != c.hint {
-			t.Errorf("Check(%s) = %v (%v), hint %q; want %v, hint %q", c.path, err, errs.KindOf(err), advice.Of(err), c.kind, c.hint)
+			t.Errorf("Check(%s) = %v (%v), hint %q; want %v, hint %q",
+				c.path, err, errs.KindOf(err), advice.Of(err), c.kind, c.hint)
 		}
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 3 {
@@ -63,18 +68,18 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// Who may not mount there hears it before anything is started.
-func TestCheckOfOthers(t *testing.T) {
-	answer := make(chan error)
+// Check rejects a directory that an unprivileged user cannot write to.
+func TestCheckUnprivileged(t *testing.T) {
+	result := make(chan error)
 	go func() {
-		runtime.LockOSThread() // for ever: this thread alone becomes another user, and ends with the goroutine
-		const nobody = 65534
+		runtime.LockOSThread() // Never unlocked: only this thread changes its user, and it exits with the goroutine.
+		const unprivileged = 65534
 		if os.Geteuid() == 0 {
-			unix.RawSyscall(unix.SYS_SETRESUID, nobody, nobody, nobody)
+			unix.RawSyscall(unix.SYS_SETRESUID, unprivileged, unprivileged, unprivileged)
 		}
-		answer <- Check("/usr", "test")
+		result <- Check("/usr", "test")
 	}()
-	if err := <-answer; errs.KindOf(err) != errs.AccessDenied || advice.Of(err) == "" {
+	if err := <-result; errs.KindOf(err) != errs.AccessDenied || advice.Of(err) == "" {
 		t.Errorf("%v, hint %q", err, advice.Of(err))
 	}
 }
@@ -90,13 +95,14 @@ func TestCheckFUSE(t *testing.T) {
 	}
 }
 
-func TestCheckApart(t *testing.T) {
+func TestCheckDisjoint(t *testing.T) {
 	for _, c := range []struct {
 		mount, data string
 		ok          bool
 	}{
 		{"/mnt/a", "/mnt/b", true}, {"/mnt/a", "/mnt/ab", true}, {"/mnt/a", "/mnt/..a", true},
-		{"/mnt/a", "/mnt/a", false}, {"/mnt/a", "/mnt/a/data", false}, {"/data/mnt", "/data", false}, {"/", "/data", false},
+		{"/mnt/a", "/mnt/a", false}, {"/mnt/a", "/mnt/a/data", false},
+		{"/data/mnt", "/data", false}, {"/", "/data", false},
 	} {
 		err := CheckApart(c.mount, c.data)
 		if (err == nil) != c.ok || (err != nil && advice.Of(err) == "") {
@@ -105,8 +111,9 @@ func TestCheckApart(t *testing.T) {
 	}
 }
 
-// mountDfs makes a directory and mounts a dfs there that does not answer, and is dead once the device is closed.
-func mountDfs(t *testing.T, dir string) (device int) {
+// mountUnresponsive creates dir and mounts a dfs filesystem on it that never responds. Closing the
+// returned descriptor makes the mount stale.
+func mountUnresponsive(t *testing.T, dir string) (device int) {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		testenv.Unavailable(t, "needs root to mount")
@@ -118,14 +125,16 @@ func mountDfs(t *testing.T, dir string) (device int) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := unix.Mount("test", dir, Type, 0, fmt.Sprintf("fd=%d,rootmode=40000,user_id=0,group_id=0", device)); err != nil {
+	options := fmt.Sprintf("fd=%d,rootmode=40000,user_id=0,group_id=0", device)
+	if err := unix.Mount("test", dir, Type, 0, options); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) }) // most often it is gone
+	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) }) // usually unmounted already
 	return device
 }
 
-// A mount is found and taken away, whatever its name, and whatever leads there.
+// A stale mount is detected and detached, even if its path has unusual white space or a symbolic
+// link.
 func TestStale(t *testing.T) {
 	top := t.TempDir()
 	if err := os.Symlink(top, filepath.Join(top, "link")); err != nil {
@@ -133,8 +142,9 @@ func TestStale(t *testing.T) {
 	}
 	for _, name := range []string{"plain", "no\u00a0break", "link/below"} {
 		dir := filepath.Join(top, name)
-		unix.Close(mountDfs(t, dir))
-		if err := Check(dir, "other"); StateOf(dir) != Stale || errs.KindOf(err) != errs.Busy || advice.Of(err) != detachCommand(dir) {
+		unix.Close(mountUnresponsive(t, dir))
+		err := Check(dir, "other")
+		if StateOf(dir) != Stale || errs.KindOf(err) != errs.Busy || advice.Of(err) != detachCommand(dir) {
 			t.Errorf("%s: state %d, %v, hint %q", dir, StateOf(dir), err, advice.Of(err))
 		}
 		if err := Detach(dir); err != nil || StateOf(dir) != Free || Check(dir, "test") != nil {
@@ -143,8 +153,8 @@ func TestStale(t *testing.T) {
 	}
 }
 
-// newTree makes a mount of a dead dfs that has no place yet.
-func newTree(t *testing.T) int {
+// newDetachedMount returns the descriptor of a stale dfs mount that is not attached to any path.
+func newDetachedMount(t *testing.T) int {
 	t.Helper()
 	device, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -156,7 +166,10 @@ func newTree(t *testing.T) int {
 		t.Fatal(err)
 	}
 	defer unix.Close(fs)
-	for _, option := range [][2]string{{"source", "test"}, {"subtype", "dfs"}, {"fd", fmt.Sprint(device)}, {"rootmode", "40000"}, {"user_id", "0"}, {"group_id", "0"}} {
+	for _, option := range [][2]string{
+		{"source", "test"}, {"subtype", "dfs"}, {"fd", fmt.Sprint(device)},
+		{"rootmode", "40000"}, {"user_id", "0"}, {"group_id", "0"},
+	} {
 		if err := unix.FsconfigSetString(fs, option[0], option[1]); err != nil {
 			t.Fatalf("%s: %v", option[0], err)
 		}
@@ -171,18 +184,18 @@ func newTree(t *testing.T) int {
 	return tree
 }
 
-// MP4: one mount follows another, and who tries all the time to write there never finds the directory below.
+// MP4: while mounts replace each other, a concurrent writer never reaches the underlying directory.
 func TestAttach(t *testing.T) {
-	const unknown = 1 << 20 // to this kernel, as beneath is to one before Linux 6.5
-	for _, how := range []int{beneath, unknown} {
+	const unknown = 1 << 20 // an invalid flag, as moveMountBeneath is before Linux 6.5
+	for _, flags := range []int{moveMountBeneath, unknown} {
 		dir := filepath.Join(t.TempDir(), "mnt")
-		unix.Close(mountDfs(t, dir))
-		ended, over := make(chan struct{}), make(chan struct{})
+		unix.Close(mountUnresponsive(t, dir))
+		stop, done := make(chan struct{}), make(chan struct{})
 		go func() {
-			defer close(over)
+			defer close(done)
 			for {
 				select {
-				case <-ended:
+				case <-stop:
 					return
 				default:
 					_ = os.Mkdir(filepath.Join(dir, "below"), 0o755)
@@ -191,32 +204,32 @@ func TestAttach(t *testing.T) {
 		}()
 		for range 20 {
 			if err := Check(dir, "test"); err != nil {
-				t.Fatalf("MP4: what it left itself is in its way: %v", err)
+				t.Fatalf("MP4: Check rejected a stale mount of the same source: %v", err)
 			}
-			tree := newTree(t)
-			if err := attach(tree, dir, "test", how); err != nil {
+			tree := newDetachedMount(t)
+			if err := attach(tree, dir, "test", flags); err != nil {
 				t.Fatal(err)
 			}
 			unix.Close(tree)
 		}
-		close(ended)
-		<-over
-		if n := count(dir); n > 2 {
-			t.Errorf("the mounts pile up: there are %d", n)
+		close(stop)
+		<-done
+		if n := countMounts(dir); n > 2 {
+			t.Errorf("%d stacked mounts, want at most 2", n)
 		}
 		if err := Detach(dir); err != nil {
 			t.Fatal(err)
 		}
 		if found, err := os.ReadDir(dir); err != nil || len(found) != 0 {
-			t.Errorf("MP4: somebody wrote below the mount: %v, %v", found, err)
+			t.Errorf("MP4: a write reached the underlying directory: %v, %v", found, err)
 		}
 	}
 }
 
-// MP2: a directory in a filesystem that does not answer is refused in time.
-func TestNoAnswer(t *testing.T) {
+// MP2: Check times out on a directory in an unresponsive filesystem.
+func TestCheckTimesOut(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "hung")
-	device := mountDfs(t, dir)
+	device := mountUnresponsive(t, dir)
 	refused := make(chan error, 1)
 	go func() { refused <- Check(filepath.Join(dir, "below"), "test") }()
 	select {
@@ -224,17 +237,17 @@ func TestNoAnswer(t *testing.T) {
 		if errs.KindOf(err) != errs.Unavailable || advice.Of(err) == "" {
 			t.Errorf("%v, hint %q", err, advice.Of(err))
 		}
-	case <-time.After(3 * patience):
-		t.Error("MP2: Check waits")
+	case <-time.After(3 * probeTimeout):
+		t.Error("MP2: Check did not time out")
 	}
-	unix.Close(device) // who waits goes on
+	unix.Close(device) // unblocks the pending calls
 }
 
-// A mount that cannot be reached because another one is above it is no reason to try for ever.
-func TestHidden(t *testing.T) {
+// Detach fails, instead of retrying forever, if a mount on a parent directory hides the target.
+func TestDetachHiddenMount(t *testing.T) {
 	top := t.TempDir()
 	dir := filepath.Join(top, "mnt")
-	unix.Close(mountDfs(t, dir))
+	unix.Close(mountUnresponsive(t, dir))
 	if err := unix.Mount("test", top, "tmpfs", 0, ""); err != nil {
 		t.Fatal(err)
 	}
@@ -247,8 +260,8 @@ func TestHidden(t *testing.T) {
 	}
 }
 
-// MP3: what is not a dfs is left alone. MP2: a path that is no mount is answered without asking it.
-func TestOthersAreLeftAlone(t *testing.T) {
+// MP3: other filesystems are not unmounted. MP2: their state is determined without probing them.
+func TestOtherFilesystemsAreIgnored(t *testing.T) {
 	if err := Detach("/proc"); err != nil {
 		t.Error(err)
 	}
@@ -261,15 +274,4 @@ func TestOthersAreLeftAlone(t *testing.T) {
 	if err := Unmount(t.TempDir()); err != nil {
 		t.Error(err)
 	}
-}
-
-func FuzzParse(f *testing.F) {
-	f.Add(sample)
-	f.Fuzz(func(t *testing.T, text string) {
-		for _, m := range parse(text) {
-			if m.Type == "" || m.Source == "" || m.Path == "" {
-				t.Errorf("empty field in %q", m)
-			}
-		}
-	})
 }

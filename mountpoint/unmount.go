@@ -11,14 +11,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Unmount takes away the dfs mounted on path; it fails with errs.Busy when somebody uses it.
+// Unmount unmounts dfs from path. It returns errs.Busy if the mount is in use.
 func Unmount(path string) error { return unmount(path, 0) }
 
-// Detach takes away the dfs mounted on path from the tree at once; who uses it keeps it until they let go. It
-// is what a stale mount needs. A path without a dfs is left alone (MP3).
+// Detach lazily unmounts dfs from path (MNT_DETACH, see umount(2)): the mount disappears at once,
+// but existing references remain valid. Use it for stale mounts. It does nothing if dfs is not
+// mounted on path (MP3).
 func Detach(path string) error { return unmount(path, unix.MNT_DETACH) }
 
-// DetachLeft is Detach for what source left there when its process was killed, and leaves everything else alone.
+// DetachStale is like Detach, but only if path has a stale mount of source.
 func DetachLeft(path, source string) error {
 	if !Left(path, source) {
 		return nil
@@ -26,8 +27,8 @@ func DetachLeft(path, source string) error {
 	return Detach(path)
 }
 
-// Abort is Detach that also ends the connection: whoever uses the mount gets errors from now on. Only root can do that; for
-// others it is Detach.
+// Abort is like Detach, but also aborts the FUSE connection, so that calls on open files fail.
+// Without root privileges it is the same as Detach.
 func Abort(path string) error { return unmount(path, unix.MNT_DETACH|unix.MNT_FORCE) }
 
 func unmount(path string, flags int) error {
@@ -39,7 +40,7 @@ func unmount(path string, flags int) error {
 		if err := unmountOne(m.Path, flags); err != nil {
 			return err
 		}
-		// Of several mounts on one path each try takes the topmost.
+		// Repeat: mounts may be stacked, and each call removes only the topmost.
 	}
 }
 
@@ -47,11 +48,13 @@ func unmountOne(path string, flags int) error {
 	if os.Geteuid() == 0 {
 		err := unix.Unmount(path, flags|unix.UMOUNT_NOFOLLOW)
 		if err == unix.EBUSY {
-			return advice.Add(errs.New(errs.Busy, "%s is in use", path), "see who uses it: fuser -vm %s", advice.Quote(path))
+			err := errs.New(errs.Busy, "%s is in use", path)
+			return advice.Add(err, "list the processes using it: fuser -vm %s", advice.Quote(path))
 		}
-		if err == unix.EINVAL { // gone meanwhile, or out of reach
+		if err == unix.EINVAL { // already unmounted, or unreachable
 			if _, still := At(path); still {
-				err := errs.New(errs.Busy, "unmount %s: something is mounted above it, or it belongs to the host of this container", path)
+				err := errs.New(errs.Busy,
+					"unmount %s: it is hidden by another mount or belongs to the container's host", path)
 				return advice.Add(err, "see what is mounted: findmnt")
 			}
 			return nil
@@ -68,12 +71,12 @@ func unmountOne(path string, flags int) error {
 	out, err := exec.Command("fusermount3", args...).CombinedOutput()
 	if _, still := At(path); err != nil && still {
 		err := errs.New(errs.Busy, "unmount %s: %s", path, strings.TrimSpace(string(out)))
-		return advice.Add(err, "see who uses it: fuser -vm %s", advice.Quote(path))
+		return advice.Add(err, "list the processes using it: fuser -vm %s", advice.Quote(path))
 	}
 	return nil
 }
 
-// detachCommand is what the user types to take a stale mount away.
+// detachCommand returns the shell command with which the current user can detach a stale mount.
 func detachCommand(path string) string {
 	if os.Geteuid() == 0 {
 		return "umount -l " + advice.Quote(path)

@@ -489,12 +489,12 @@ func TestJoinRefused(t *testing.T) {
 		logged            string
 	}{
 		"used":     {used, "the token was used at", "dfs token create", "the token was used at"},
-		"forged":   {forged.Encode(), "has made no such token", "dfs token create", "has made no such token"},
+		"forged":   {forged.Encode(), "has an invalid signature", "dfs token create", "has an invalid signature"},
 		"expired":  {old, "the token expired at", "dfs token create", ""},
-		"changed":  {longer.Encode(), "has made no such token", "dfs token create", "has made no such token"},
+		"changed":  {longer.Encode(), "has an invalid signature", "dfs token create", "has an invalid signature"},
 		"foreign":  {foreign.Encode(), "does not belong to the cluster of the token", "dfs token create", ""},
 		"damaged":  {used[:len(used)-3], "the token is damaged", "copy the whole line", ""},
-		"nonsense": {"dfs", "this is no token", "copy the whole line", ""},
+		"nonsense": {"dfs", "not a join token", "copy the whole line", ""},
 		"nobody":   {gone, "connection refused", "does any node of the cluster run", ""},
 	} {
 		config := joiner(t)

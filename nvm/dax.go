@@ -13,51 +13,53 @@ import (
 )
 
 const (
-	wordSize = 8  // bytes that reach storage atomically (N2)
-	line     = 64 // bytes that the CPU cache writes back as a unit
-	pageSize = 4096
+	wordSize  = 8  // bytes that reach storage atomically (N2)
+	cacheLine = 64 // bytes that the CPU cache writes back as a unit
+	pageSize  = 4096
 )
 
-// flusher is how stores become durable on persistent memory. A fence holds for the processor that runs it, and so for
-// stores made before it by the same one.
+// flusher abstracts the CPU instructions that make stores to persistent memory durable. A fence
+// covers only the earlier stores of the CPU that executes it.
 type flusher interface {
-	// store copies into the cache.
+	// store copies src to dst through the CPU cache.
 	store(dst, src []byte)
-	// stream copies whole lines past the cache.
+	// stream copies whole cache lines with non-temporal stores, which bypass the cache.
 	stream(dst, src []byte)
-	// flush begins to write the lines that hold dst back.
+	// flush starts writeback of the cache lines that contain dst.
 	flush(dst []byte)
-	// fence waits until all that was streamed and flushed is in the domain of persistence.
+	// fence waits until all streamed and flushed lines have reached the persistence domain.
 	fence()
 }
 
-// OpenBest opens a directory with the best that works there, and says what that is in words for people: "dax", or
-// "file" and why not dax.
-func OpenBest(path string) (dir Dir, how string, err error) {
+// OpenBest opens a directory as persistent memory if the CPU and the filesystem support DAX, and
+// like OpenOS otherwise. mode describes the choice for display: "dax", or "file (REASON)" with the
+// reason why DAX is unavailable.
+func OpenBest(path string) (dir Dir, mode string, err error) {
 	files, err := OpenOS(path)
 	if err != nil {
 		return nil, "", err
 	}
-	f, why := findFlusher()
-	if why == "" {
-		why = probe(path)
+	f, reason := findFlusher()
+	if reason == "" {
+		reason = probeDAX(path)
 	}
-	if why != "" {
-		return files, fmt.Sprintf("file (%s)", why), nil
+	if reason != "" {
+		return files, fmt.Sprintf("file (%s)", reason), nil
 	}
 	return &daxDir{osDir: *files.(*osDir), fl: f}, "dax", nil
 }
 
-// probe tries what a file in the directory would need. Only this tells: a file system may be mounted with
-// the option dax and do without.
-func probe(path string) (why string) {
+// probeDAX allocates a temporary file in path and maps it with MAP_SYNC. It returns the reason for
+// a failure, or "" on success. Checking mount options is not enough: a filesystem mounted with -o
+// dax may still fall back to the page cache.
+func probeDAX(path string) (reason string) {
 	f, err := os.CreateTemp(path, "probe-")
 	if err != nil {
-		return "no probe: " + err.Error()
+		return "cannot create probe file: " + err.Error()
 	}
 	defer f.Close()
 	defer os.Remove(f.Name())
-	if err := control(f, func(fd int) error { return unix.Fallocate(fd, 0, 0, pageSize) }); err != nil {
+	if err := withFD(f, func(fd int) error { return unix.Fallocate(fd, 0, 0, pageSize) }); err != nil {
 		return "no fallocate: " + err.Error()
 	}
 	mem, err := mapSync(f, pageSize, true)
@@ -68,7 +70,8 @@ func probe(path string) (why string) {
 	return ""
 }
 
-// daxDir is a directory on a DAX file system. Names and sizes are the file system's, as in osDir.
+// daxDir is a directory on a DAX filesystem. It uses osDir for names and sizes, and memory mappings
+// for file contents.
 type daxDir struct {
 	osDir
 	fl flusher
@@ -80,11 +83,12 @@ func (d *daxDir) Create(name string, size int64) (File, error) {
 		return nil, err
 	}
 	of := f.(*osFile)
-	// A page fault makes durable what finding its bytes takes, but a file without any must have its size too.
+	// With MAP_SYNC, a write fault persists the metadata of the page that it touches. The size must
+	// be durable even if the file is never written, so sync it here.
 	err = of.Persist()
 	var mapped File
 	if err == nil {
-		mapped, err = d.mapped(of, true)
+		mapped, err = d.mapFile(of, true)
 	}
 	if err != nil {
 		_ = of.Close()
@@ -99,7 +103,7 @@ func (d *daxDir) Open(name string) (File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return d.mapped(f.(*osFile), false)
+	return d.mapFile(f.(*osFile), false)
 }
 
 func (d *daxDir) OpenWrite(name string, size int64) (File, error) {
@@ -112,31 +116,31 @@ func (d *daxDir) OpenWrite(name string, size int64) (File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return d.mapped(f.(*osFile), true)
+	return d.mapFile(f.(*osFile), true)
 }
 
-// mapped maps a file and closes its descriptor, which the mapping does not need.
-func (d *daxDir) mapped(f *osFile, writable bool) (File, error) {
+// mapFile maps f and closes its descriptor, which the mapping does not need.
+func (d *daxDir) mapFile(f *osFile, writable bool) (File, error) {
 	defer f.File.Close()
 	m := &daxFile{name: f.Name(), writable: writable, fl: d.fl, unmap: unix.Munmap}
 	if f.size > 0 {
 		var err error
 		if m.mem, err = mapSync(f.File, int(f.size), writable); err != nil {
-			return nil, failed(err, "map", f.Name())
+			return nil, wrapOSError(err, "map", f.Name())
 		}
 	}
 	return m, nil
 }
 
-// daxFile is a file in persistent memory. Its writes are durable when they return: they end in a fence of their own,
-// for the one who persists may run on another processor, whose fence would say nothing about them.
+// daxFile is a mapped file in persistent memory. Each write ends with a fence and is durable when
+// it returns. The fence cannot be left to Persist, which may run on a different CPU.
 type daxFile struct {
 	name     string
 	writable bool
 	fl       flusher
 	unmap    func([]byte) error
 
-	mu     sync.RWMutex // held shared while mem is used
+	mu     sync.RWMutex // read-locked while mem is accessed, so that Close cannot unmap it
 	closed bool
 	mem    []byte
 }
@@ -150,11 +154,11 @@ func (f *daxFile) ReadAt(p []byte, off int64) (n int, err error) {
 	case f.closed:
 		return 0, errs.New(errs.IO, "read %s: the file is closed", f.name)
 	case off < 0:
-		return 0, errs.New(errs.Invalid, "read %s: at %d", f.name, off)
+		return 0, errs.New(errs.Invalid, "read %s: negative offset %d", f.name, off)
 	case off >= int64(len(f.mem)):
 		return 0, io.EOF
 	}
-	err = f.guard("read", func() { n = copy(p, f.mem[off:]) })
+	err = f.catchFault("read", func() { n = copy(p, f.mem[off:]) })
 	if err == nil && n < len(p) {
 		err = io.EOF
 	}
@@ -164,56 +168,61 @@ func (f *daxFile) ReadAt(p []byte, off int64) (n int, err error) {
 func (f *daxFile) WriteAt(off int64, parts ...[]byte) error {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	switch n := total(parts); {
+	switch n := totalLen(parts); {
 	case f.closed || !f.writable:
-		return errs.New(errs.IO, "write %s: the file is closed, or open for reading", f.name)
+		return errs.New(errs.IO, "write %s: the file is closed or read-only", f.name)
 	case off < 0 || off+n > int64(len(f.mem)):
-		return errs.New(errs.Invalid, "write %s: %d bytes at %d are outside of its %d", f.name, n, off, len(f.mem))
+		return errs.New(errs.Invalid, "write %s: %d bytes at offset %d do not fit the file size %d",
+			f.name, n, off, len(f.mem))
 	case n == 0:
 		return nil
 	}
-	return f.guard("write", func() {
-		open := -1
+	return f.catchFault("write", func() {
+		dirtyLine := -1
 		for _, p := range parts {
-			open = f.put(int(off), p, open)
+			dirtyLine = f.put(int(off), p, dirtyLine)
 			off += int64(len(p))
 		}
-		f.flush(open)
+		f.flush(dirtyLine)
 		f.fl.fence()
 	})
 }
 
-// put copies p to off: whole lines past the cache, what is before and behind them through it. Parts may meet within a
-// line, so the line stored to last stays open: it is flushed when the next one is begun.
-func (f *daxFile) put(off int, p []byte, open int) int {
+// put copies p to offset off. It streams whole cache lines and stores partial lines through the
+// cache.
+//
+// Consecutive parts of a write may share a line, so a partial line is flushed only when a store
+// moves on to another one. dirtyLine is the index of the line that still needs a flush, or -1; put
+// returns the new value.
+func (f *daxFile) put(off int, p []byte, dirtyLine int) int {
 	for len(p) > 0 {
-		n := min(len(p), line-off%line)
-		if n == line {
-			n = len(p) / line * line
+		n := min(len(p), cacheLine-off%cacheLine)
+		if n == cacheLine {
+			n = len(p) / cacheLine * cacheLine
 			f.fl.stream(f.mem[off:off+n], p[:n])
 		} else {
-			if off/line != open {
-				f.flush(open)
-				open = off / line
+			if off/cacheLine != dirtyLine {
+				f.flush(dirtyLine)
+				dirtyLine = off / cacheLine
 			}
 			f.fl.store(f.mem[off:off+n], p[:n])
 		}
 		off, p = off+n, p[n:]
 	}
-	return open
+	return dirtyLine
 }
 
-// flush begins to write a line back, if there is one.
+// flush starts writeback of the cache line with index l. It does nothing if l is negative.
 func (f *daxFile) flush(l int) {
 	if l >= 0 {
-		f.fl.flush(f.mem[l*line : min((l+1)*line, len(f.mem))])
+		f.fl.flush(f.mem[l*cacheLine : min((l+1)*cacheLine, len(f.mem))])
 	}
 }
 
-// Hurry has nothing to do: the bytes are there.
+// StartWriteback is a no-op: writes are durable when they return.
 func (f *daxFile) Hurry(off, n int64) {}
 
-// Persist has nothing left to do but to say whether the file is there.
+// Persist only checks that the file is open: writes are durable when they return.
 func (f *daxFile) Persist() error {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
@@ -236,13 +245,14 @@ func (f *daxFile) Close() error {
 	mem := f.mem
 	f.mem = nil
 	if err := f.unmap(mem); err != nil {
-		return failed(err, "close", f.name)
+		return wrapOSError(err, "close", f.name)
 	}
 	return nil
 }
 
-// guard makes an error of memory that cannot be read or written any more, which the kernel tells by a signal.
-func (f *daxFile) guard(verb string, fn func()) (err error) {
+// catchFault runs fn and converts a memory fault into errs.IO. The kernel reports media errors in a
+// mapping with a signal.
+func (f *daxFile) catchFault(verb string, fn func()) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if r := recover(); r != nil {

@@ -7,21 +7,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mapSync maps a file so that what is stored into it needs nothing but the processor's own flushes to be durable. The
-// kernel refuses where that is not so.
+// mapSync maps the first n bytes of f with MAP_SYNC, so that flushing the CPU cache is enough to
+// make a store durable. It fails if the file does not support DAX; see mmap(2).
 func mapSync(f *os.File, n int, writable bool) (mem []byte, err error) {
 	prot := unix.PROT_READ
 	if writable {
 		prot |= unix.PROT_WRITE
 	}
-	err = control(f, func(fd int) error {
+	err = withFD(f, func(fd int) error {
 		mem, err = unix.Mmap(fd, 0, n, prot, unix.MAP_SHARED_VALIDATE|unix.MAP_SYNC)
 		return err
 	})
 	return mem, err
 }
 
-// Written in dax_linux_amd64.s. lines counts cache lines from p, which is the start of one.
+// These functions are implemented in dax_linux_amd64.s. p and dst must be aligned to a cache line,
+// and lines must be at least 1.
 func cpuid(leaf, sub uint32) (a, b, c, d uint32)
 func flushCLWB(p unsafe.Pointer, lines int)
 func flushCLFLUSHOPT(p unsafe.Pointer, lines int)
@@ -29,38 +30,39 @@ func flushCLFLUSH(p unsafe.Pointer, lines int)
 func streamLines(dst, src unsafe.Pointer, lines int)
 func storeFence()
 
-// processor is the flusher of this machine.
-type processor struct {
-	write func(p unsafe.Pointer, lines int)
+// cpuFlusher implements flusher with x86-64 instructions.
+type cpuFlusher struct {
+	flushLines func(p unsafe.Pointer, lines int)
 }
 
-// findFlusher takes the best of the instructions that the processor has: CLWB keeps the line in the cache, CLFLUSHOPT
-// does not, and CLFLUSH waits for each.
+// findFlusher selects the best flush instruction that the CPU supports, or returns the reason why
+// there is none. CLWB keeps the line cached, CLFLUSHOPT evicts it, and CLFLUSH also serializes the
+// flushes.
 func findFlusher() (flusher, string) {
-	if most, _, _, _ := cpuid(0, 0); most >= 7 {
+	if maxLeaf, _, _, _ := cpuid(0, 0); maxLeaf >= 7 {
 		_, b, _, _ := cpuid(7, 0)
 		switch {
 		case b>>24&1 != 0:
-			return processor{flushCLWB}, ""
+			return cpuFlusher{flushCLWB}, ""
 		case b>>23&1 != 0:
-			return processor{flushCLFLUSHOPT}, ""
+			return cpuFlusher{flushCLFLUSHOPT}, ""
 		}
 	}
 	if _, _, _, d := cpuid(1, 0); d>>19&1 != 0 {
-		return processor{flushCLFLUSH}, ""
+		return cpuFlusher{flushCLFLUSH}, ""
 	}
 	return nil, "the processor has no CLFLUSH"
 }
 
-func (processor) store(dst, src []byte) { copy(dst, src) }
+func (cpuFlusher) store(dst, src []byte) { copy(dst, src) }
 
-func (processor) stream(dst, src []byte) {
-	streamLines(unsafe.Pointer(&dst[0]), unsafe.Pointer(&src[0]), len(dst)/line)
+func (cpuFlusher) stream(dst, src []byte) {
+	streamLines(unsafe.Pointer(&dst[0]), unsafe.Pointer(&src[0]), len(dst)/cacheLine)
 }
 
-func (c processor) flush(dst []byte) {
-	first := uintptr(unsafe.Pointer(&dst[0])) % line
-	c.write(unsafe.Pointer(uintptr(unsafe.Pointer(&dst[0]))-first), (int(first)+len(dst)+line-1)/line)
+func (c cpuFlusher) flush(dst []byte) {
+	first := uintptr(unsafe.Pointer(&dst[0])) % cacheLine
+	c.flushLines(unsafe.Pointer(uintptr(unsafe.Pointer(&dst[0]))-first), (int(first)+len(dst)+cacheLine-1)/cacheLine)
 }
 
-func (processor) fence() { storeFence() }
+func (cpuFlusher) fence() { storeFence() }

@@ -15,8 +15,8 @@ func TestTraced(t *testing.T) {
 	nvmtest.Run(t, func(*testing.T) nvm.Dir { return nvm.NewTraced() })
 }
 
-// N1, N2: whatever the caches do, what a write has returned from is there, and of one under way each word is old or
-// new. No flush and no fence can be spared.
+// N1, N2: in every possible crash state, completed writes are durable and each word of the write in
+// progress is either old or new. Omitting any flush or fence breaks this.
 func TestDAXOrder(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	tr := nvm.NewTraced()
@@ -24,10 +24,12 @@ func TestDAXOrder(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var done []int // events when each write had returned
+	var done []int // length of the trace after each write
 	state := make([]byte, 4096)
 	states := [][]byte{bytes.Clone(state)}
-	for _, w := range []struct{ off, n int }{{0, 64}, {3, 20}, {60, 10}, {128, 300}, {1, 2}, {1000, 0}, {1030, 700}, {100, 28}, {130, 1}} {
+	for _, w := range []struct{ off, n int }{
+		{0, 64}, {3, 20}, {60, 10}, {128, 300}, {1, 2}, {1000, 0}, {1030, 700}, {100, 28}, {130, 1},
+	} {
 		p := make([]byte, w.n)
 		for i := range p {
 			p[i] = byte(1 + rng.IntN(255))
@@ -40,17 +42,18 @@ func TestDAXOrder(t *testing.T) {
 		done = append(done, len(tr.Events()))
 	}
 	events := tr.Events()
-	holds := func(after, skip int) (good bool) {
+	consistent := func(after, skip int) (good bool) {
 		n := 0
 		for n < len(done) && done[n] <= after {
 			n++
 		}
-		was, next := states[n], states[min(n+1, len(states)-1)]
+		old, next := states[n], states[min(n+1, len(states)-1)]
 		good = true
 		nvm.Choices(1000, rng, func(pick func(int) int) {
 			mem := contents(t, tr.Crash(after, skip, pick))
 			for i := 0; i < len(mem); i += 8 {
-				if w := mem[i : i+8]; !bytes.Equal(w, was[i:i+8]) && !bytes.Equal(w, next[i:i+8]) && !between(w, was[i:i+8], next[i:i+8]) {
+				w, oldWord, newWord := mem[i:i+8], old[i:i+8], next[i:i+8]
+				if !bytes.Equal(w, oldWord) && !bytes.Equal(w, newWord) && !bytewiseMix(w, oldWord, newWord) {
 					good = false
 				}
 			}
@@ -58,28 +61,29 @@ func TestDAXOrder(t *testing.T) {
 		return good
 	}
 	for after := range len(events) + 1 {
-		if !holds(after, -1) {
-			t.Fatalf("N1: after %d of %d steps: neither the old nor the new", after, len(events))
+		if !consistent(after, -1) {
+			t.Fatalf("N1: crash after %d of %d events left neither old nor new data", after, len(events))
 		}
 	}
 	for skip, e := range events {
 		if e.Kind != nvm.Flushed && e.Kind != nvm.Fenced || skip > 0 && events[skip-1].Kind == nvm.Fenced {
-			continue // a fence with nothing before it
+			continue // not a flush or fence, or a fence with nothing to order
 		}
 		caught := false
 		for _, after := range done {
-			caught = caught || after > skip && !holds(after, skip)
+			caught = caught || after > skip && !consistent(after, skip)
 		}
 		if !caught {
-			t.Errorf("N1: step %d, %+v, can be left out unnoticed", skip, e.Kind)
+			t.Errorf("N1: omitting event %d (kind %+v) lost no data", skip, e.Kind)
 		}
 	}
 }
 
-// between allows words that two parts of one write share: each part's bytes are old or new.
-func between(w, was, next []byte) bool {
+// bytewiseMix reports whether each byte of w has its old or its new value. Two parts of one write
+// may share a word, and they are stored separately.
+func bytewiseMix(w, old, next []byte) bool {
 	for i := range w {
-		if w[i] != was[i] && w[i] != next[i] {
+		if w[i] != old[i] && w[i] != next[i] {
 			return false
 		}
 	}
@@ -98,7 +102,7 @@ func contents(t *testing.T, d nvm.Dir) []byte {
 	return p
 }
 
-// Choices tries every possibility once if there are few.
+// Choices tries each combination exactly once if there are fewer than the limit.
 func TestChoices(t *testing.T) {
 	seen := map[[3]int]int{}
 	nvm.Choices(100, rand.New(rand.NewPCG(1, 2)), func(pick func(int) int) {
@@ -109,7 +113,7 @@ func TestChoices(t *testing.T) {
 		seen[a]++
 	})
 	if len(seen) != 1+2*2*4 {
-		t.Errorf("%d of 17 possibilities", len(seen))
+		t.Errorf("tried %d combinations, want 17", len(seen))
 	}
 	for a, n := range seen {
 		if n != 1 {
@@ -118,8 +122,9 @@ func TestChoices(t *testing.T) {
 	}
 }
 
-// DFS_DAX names a directory that must have DAX; make lab sets it. Without it, the best there is passes the suite too,
-// and says why it is no DAX.
+// The directory that OpenBest returns passes the conformance suite. If DFS_DAX is set, as in "make
+// lab", it names a directory that must support DAX. Otherwise OpenBest may fall back to files, but
+// must give a reason.
 func TestBest(t *testing.T) {
 	open := func(t *testing.T) (nvm.Dir, string) {
 		dir, err := os.MkdirTemp(os.Getenv("DFS_DAX"), "best-")
@@ -127,32 +132,32 @@ func TestBest(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = os.RemoveAll(dir) })
-		d, how, err := nvm.OpenBest(dir)
+		d, mode, err := nvm.OpenBest(dir)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if l, err := d.List(); err != nil || len(l) > 0 {
-			t.Fatalf("the probe is still there: %v, %v", l, err)
+			t.Fatalf("probe file was not removed: %v, %v", l, err)
 		}
-		return d, how
+		return d, mode
 	}
-	_, how := open(t)
-	t.Log("nvm:", how)
-	if os.Getenv("DFS_DAX") != "" && how != "dax" || !strings.HasPrefix(how, "file (") && how != "dax" {
-		t.Fatalf("nvm: %s", how)
+	_, mode := open(t)
+	t.Log("nvm:", mode)
+	if os.Getenv("DFS_DAX") != "" && mode != "dax" || !strings.HasPrefix(mode, "file (") && mode != "dax" {
+		t.Fatalf("unexpected mode %q", mode)
 	}
 	nvmtest.Run(t, func(t *testing.T) nvm.Dir { d, _ := open(t); return d })
 }
 
 func BenchmarkDAXAppend(b *testing.B) {
-	d, how, err := nvm.OpenBest(b.TempDir())
+	d, mode, err := nvm.OpenBest(b.TempDir())
 	if dir := os.Getenv("DFS_DAX"); dir != "" {
-		d, how, err = nvm.OpenBest(dir)
+		d, mode, err = nvm.OpenBest(dir)
 	}
 	if err != nil {
 		b.Fatal(err)
 	}
-	b.Log("nvm:", how)
+	b.Log("nvm:", mode)
 	_ = d.Remove("bench")
 	f, err := d.Create("bench", 1<<20)
 	if err != nil {

@@ -1,31 +1,34 @@
-// Package nvm is storage whose durability is explicit: flat directories of preallocated files, written
-// in place, durable when Persist says so. The implementations of Dir and File:
+// Package nvm provides storage with explicit durability: flat directories of preallocated files
+// that are written in place and made durable by Persist. Dir and File have these implementations:
 //
-//	OpenOS     files of the operating system: fallocate, pwritev, fdatasync
-//	OpenBest   persistent memory behind a DAX file system where there is some, else as OpenOS
-//	NewStrict  memory that forgets in Crash what was not persisted, for tests
-//	NewTraced  memory with the code of persistent memory, which tells what each order of its stores leaves, for tests
+//	OpenOS                   regular files, using fallocate, pwritev and fdatasync
+//	OpenBest                 persistent memory on a DAX filesystem; falls back to OpenOS
+//	NewTraced                for tests: the DAX code on ordinary memory, with store-level crashes
+//	nvmtest.NewCrashableDir  for tests: in memory, with page-level crashes and fault injection
 //
-// Persistent memory is used where a mapping with MAP_SYNC can be made: only then does the kernel promise that stores
-// need nothing but the processor to be durable. Whole cache lines are copied past the cache, their rests stored and
-// flushed by CLWB, CLFLUSHOPT or CLFLUSH, and each write ends in a store fence of its own, for a fence says
-// nothing about other processors. What moves a goroutine to another processor in the middle of a write has locked
-// instructions on its way, which are as good as a fence. So Persist has nothing left to do. Reads are copies. Memory that
-// fails gives errs.IO. Nothing of it is registered with RDMA adapters: those refuse the memory of a DAX file system.
+// Errors name the file and have the kind errs.NoSpace, errs.NotFound, errs.Exists, errs.Invalid or
+// errs.IO. File names must not contain a slash. A File is safe for concurrent use, but the caller
+// must avoid overlapping concurrent writes. Package nvmtest has the conformance suite.
 //
-// Invariants
+// # Persistent memory
 //
-//	N1  bytes are durable when a Persist of their file, begun after they were written, has returned; a
-//	    name or its removal is durable when a Sync of the directory has. Before that they may be durable
-//	    or not, each on its own.
-//	N2  an aligned word of 8 bytes is on storage as it was before a write or as it is after; nothing
-//	    larger is atomic.
-//	N3  only offsets leave the package, never pointers into storage.
-//	N4  a file has the size it was created with, and reads as zeros where it was not written.
-//	N5  after a Persist failed, what it should have made durable may be lost even if a later one
-//	    succeeds. The caller must not retry and go on.
+// Persistent memory is used only if a file can be mapped with MAP_SYNC, the kernel's guarantee that
+// flushing the CPU cache makes a store durable. A write copies whole cache lines with non-temporal
+// stores, and flushes partial lines with CLWB, CLFLUSHOPT or CLFLUSH. A store fence covers only one
+// CPU, so each write ends with its own fence and Persist has no work left. If the goroutine
+// migrates to another CPU during a write, the scheduler's locked instructions act as a fence.
 //
-// Errors carry a kind, errs.NoSpace, errs.NotFound, errs.Exists, errs.Invalid or errs.IO, and name the
-// file. Names have no slash. A File may be used by many goroutines at once; writes that overlap are the
-// caller's to avoid. The package nvmtest holds the tests that every implementation passes.
+// Reads copy the data, and media errors are returned as errs.IO. The mappings are not registered
+// with RDMA adapters, which reject the memory of a DAX filesystem.
+//
+// # Invariants
+//
+//	N1  Data is durable once a Persist of its file, started after the write, has returned. The
+//	    creation or removal of a name is durable once a Sync of the directory has returned. Until
+//	    then, each change may or may not survive a crash, independently of the others.
+//	N2  Writes of aligned 8-byte words are atomic across a crash. Larger writes may be torn.
+//	N3  The API deals in offsets and copies. It never exposes pointers into storage.
+//	N4  A file keeps the size that it was created with. Unwritten ranges read as zeros.
+//	N5  After a failed Persist, the data that it covered may be lost even if a later Persist
+//	    succeeds. The caller must not retry and continue.
 package nvm

@@ -2,29 +2,29 @@ package nvm
 
 // Dir is a directory of files, without subdirectories.
 type Dir interface {
-	// Create makes a file of size zero bytes with its space reserved, and opens it for reading and
-	// writing. It fails with errs.Exists if the name is taken and with errs.NoSpace, without a trace,
-	// if the space cannot be had.
+	// Create creates a zero-filled file of size bytes, reserves its space, and opens it for reading
+	// and writing. It returns errs.Exists if the name is in use. If the space cannot be reserved,
+	// it returns errs.NoSpace and leaves no file behind.
 	Create(name string, size int64) (File, error)
-	// Open opens a file for reading.
+	// Open opens a file for reading. It returns errs.NotFound if the file does not exist.
 	Open(name string) (File, error)
-	// OpenWrite opens a file for reading and writing. If a crash left it shorter than size, it is
-	// extended and its space reserved.
+	// OpenWrite opens an existing file for reading and writing. If a crash left the file shorter
+	// than size bytes, OpenWrite extends it and reserves the space.
 	OpenWrite(name string, size int64) (File, error)
-	// List returns the files, by name.
+	// List returns the files, sorted by name.
 	List() ([]Entry, error)
-	// Remove removes the name. Those who have the file open may use it until they close it.
+	// Remove unlinks a file. Open handles remain usable until they are closed.
 	Remove(name string) error
-	// Rename gives a file another name, which it takes from the file that has it, if one does. Those who have that one
-	// open may use it until they close it.
+	// Rename renames a file, replacing any file named to. Open handles of the replaced file remain
+	// usable until they are closed.
 	Rename(from, to string) error
 	// Sync makes all creations, removals and renames so far durable (N1).
 	Sync() error
-	// String names the directory in messages.
+	// String returns a name for use in messages.
 	String() string
 }
 
-// Entry is a name in a Dir.
+// Entry is the name of a file in a Dir and its size in bytes.
 type Entry struct {
 	Name string
 	Size int64
@@ -32,23 +32,23 @@ type Entry struct {
 
 // File is an open file.
 type File interface {
-	// ReadAt reads as io.ReaderAt does.
+	// ReadAt implements io.ReaderAt.
 	ReadAt(p []byte, off int64) (int, error)
-	// WriteAt writes the parts one behind the other, starting at off. All of it must lie within the
-	// file. After an error any part may have been written.
+	// WriteAt writes the concatenation of parts at off. It returns errs.Invalid unless the whole
+	// range lies within the file. After an error, any subset of the data may have been written.
 	WriteAt(off int64, parts ...[]byte) error
-	// Hurry has storage begin to take in n bytes that were written at off, for a Persist that comes soon. It is advice, and
-	// promises nothing.
+	// StartWriteback starts writing the n bytes at off to storage, to shorten an imminent Persist.
+	// It is a hint and does not guarantee durability.
 	Hurry(off, n int64)
 	// Persist makes everything written so far durable (N1, N5).
 	Persist() error
-	// Close ends the use of the file. It persists nothing.
+	// Close releases the file without persisting it.
 	Close() error
-	// String names the file in messages.
+	// String returns a name for use in messages.
 	String() string
 }
 
-func total(parts [][]byte) int64 {
+func totalLen(parts [][]byte) int64 {
 	n := int64(0)
 	for _, p := range parts {
 		n += int64(len(p))

@@ -25,18 +25,18 @@ func TestOS(t *testing.T) {
 	})
 }
 
-func TestStrict(t *testing.T) {
+func TestCrashableDir(t *testing.T) {
 	nvmtest.Run(t, func(*testing.T) nvm.Dir { return nvmtest.NewCrashableDir() })
 }
 
-// Errors name the file and have their kinds.
+// Errors name the file and have the documented kinds.
 func TestOSErrors(t *testing.T) {
 	dir := t.TempDir()
 	d, err := nvm.OpenOS(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	// More than any disk has: no space, and no trace of the file.
+	// A file too large for any disk fails with NoSpace and is removed again.
 	_, err = d.Create("huge", 1<<60)
 	if !errors.Is(err, errs.NoSpace) || !strings.Contains(err.Error(), filepath.Join(dir, "huge")) {
 		t.Fatalf("%v: want no space, naming the file", err)
@@ -63,7 +63,7 @@ func fill(t *testing.T, f nvm.File, off int64, n int, with byte) {
 	}
 }
 
-// N1 and N2: a crash keeps all that was persisted, and of the rest whole words.
+// N1, N2: a crash preserves all persisted data, and tears other writes only at word boundaries.
 func TestCrashKeepsPersistedWords(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	sawOld, sawNew := false, false
@@ -107,12 +107,12 @@ func TestCrashKeepsPersistedWords(t *testing.T) {
 		}
 	}
 	if !sawOld || !sawNew {
-		t.Fatal("crashes never differ")
+		t.Fatal("crashes did not produce both old and new words")
 	}
 }
 
-// N3: what is read is a copy, and so is what is written.
-func TestNothingIsShared(t *testing.T) {
+// N3: reads and writes copy their data.
+func TestBuffersAreCopied(t *testing.T) {
 	s := nvmtest.NewCrashableDir()
 	f, _ := s.Create("a", 8)
 	p := []byte("original")
@@ -128,7 +128,7 @@ func TestNothingIsShared(t *testing.T) {
 	}
 }
 
-// N1: names, and sizes of files that were not persisted, may or may not survive.
+// N1: unsynced directory changes and file sizes may or may not survive a crash.
 func TestCrashNames(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	seen := make(map[string]bool)
@@ -159,8 +159,8 @@ func TestCrashNames(t *testing.T) {
 	}
 }
 
-// N5: a later Persist does not make up for one that failed.
-func TestFailedPersistIsNotMadeUpFor(t *testing.T) {
+// N5: a successful Persist does not recover the data of an earlier failed one.
+func TestFailedPersistLosesData(t *testing.T) {
 	s := nvmtest.NewCrashableDir()
 	f, _ := s.Create("a", 8192)
 	if err := errors.Join(f.Persist(), s.Sync()); err != nil {
@@ -170,7 +170,7 @@ func TestFailedPersistIsNotMadeUpFor(t *testing.T) {
 	fill(t, f, 4096, 8, 7)
 	s.FailNth(0, errs.IO, false, nil)
 	if err := f.Persist(); !errors.Is(err, errs.IO) {
-		t.Fatalf("the injected error is %v", err)
+		t.Fatalf("got %v, want the injected error", err)
 	}
 	fill(t, f, 4096, 8, 8)
 	if err := f.Persist(); err != nil {
@@ -185,16 +185,16 @@ func TestFailedPersistIsNotMadeUpFor(t *testing.T) {
 			t.Fatal(err)
 		}
 		if p[4096] != 8 {
-			t.Fatal("N1: what was written after the failure and persisted is gone")
+			t.Fatal("N1: data written and persisted after the failure was lost")
 		}
 		lost = lost || p[0] == 0
 	}
 	if !lost {
-		t.Fatal("N5: the failed persist did no harm")
+		t.Fatal("N5: no crash lost the data of the failed Persist")
 	}
 }
 
-// A failing write may happen in part, and after DieAt nothing works.
+// A failed write may be partial, and every operation fails after CutPowerAt.
 func TestFaults(t *testing.T) {
 	s := nvmtest.NewCrashableDir()
 	f, _ := s.Create("a", 100)
@@ -235,7 +235,7 @@ func BenchmarkOSWritePersist4K(b *testing.B) {
 	}
 }
 
-// Long writes are cut into pieces, and nothing of them is lost or written twice.
+// Splitting a long write into several system calls neither drops nor repeats bytes.
 func TestLongWrites(t *testing.T) {
 	dir, err := nvm.OpenOS(t.TempDir())
 	if err != nil {
@@ -253,7 +253,7 @@ func TestLongWrites(t *testing.T) {
 		var parts [][]byte
 		var want []byte
 		for len(want) < size {
-			// Lengths around where a piece ends, and some of nothing.
+			// Use lengths near the split size, and some empty parts.
 			n := []int{0, 1, 4096, piece / 4, piece - 1, piece, piece + piece/3, rng.IntN(2 * piece)}[rng.IntN(8)]
 			n = min(n, size-len(want))
 			b := bytes.Repeat([]byte{byte(round + len(parts))}, n)
@@ -267,7 +267,7 @@ func TestLongWrites(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !bytes.Equal(got, want) {
-			t.Fatalf("round %d: what was read is not what was written", round)
+			t.Fatalf("round %d: data read differs from data written", round)
 		}
 	}
 }

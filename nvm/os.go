@@ -14,21 +14,23 @@ import (
 	"dfs/errs"
 )
 
-// maxParts is how many parts one pwritev takes (IOV_MAX).
+// maxParts is the maximum number of buffers per pwritev (IOV_MAX).
 const maxParts = 1024
 
-// maxPiece is about how many bytes one pwritev takes. The kernel takes a folio as large as the write into its page
-// cache, and in a virtual machine that gives free memory back to its host, the largest blocks are those that
-// the host has taken: writes of 2 MiB and more then cost ten times as much as these.
-const maxPiece = 512 << 10
+// maxWriteBytes is the approximate maximum size of one pwritev. The kernel allocates page cache
+// folios as large as the write. In a virtual machine that returns free memory to its host, the
+// largest free blocks are the ones that the host has reclaimed, which makes writes of 2 MiB and
+// more ten times as expensive.
+const maxWriteBytes = 512 << 10
 
+// osDir implements Dir with a directory of regular files.
 type osDir struct {
 	path string
-	sync func(fd int) error // of what a file holds, and its size; but in tests, fdatasync
+	sync func(fd int) error // fdatasync; replaced in tests
 }
 
-// OpenOS opens a directory of the operating system, and makes it if it is missing; its parent must
-// exist.
+// OpenOS opens a directory of regular files, creating it if necessary. The parent must exist. It
+// returns errs.NotDirectory if path exists and is not a directory.
 func OpenOS(path string) (Dir, error) {
 	switch err := os.Mkdir(path, 0o700); {
 	case err == nil:
@@ -36,19 +38,19 @@ func OpenOS(path string) (Dir, error) {
 			return nil, err
 		}
 	case !errors.Is(err, fs.ErrExist):
-		return nil, failed(err, "make directory", path)
+		return nil, wrapOSError(err, "create directory", path)
 	}
 	switch info, err := os.Stat(path); {
 	case err != nil:
-		return nil, failed(err, "open", path)
+		return nil, wrapOSError(err, "open", path)
 	case !info.IsDir():
 		return nil, errs.New(errs.NotDirectory, "%s is not a directory", path)
 	}
 	return &osDir{path, unix.Fdatasync}, nil
 }
 
-// failed gives an error of the operating system its kind and the name of the file.
-func failed(err error, verb, path string) error {
+// wrapOSError adds an error kind, the operation and the path to an operating system error.
+func wrapOSError(err error, verb, path string) error {
 	kind := errs.IO
 	switch {
 	case errors.Is(err, unix.ENOSPC), errors.Is(err, unix.EDQUOT), errors.Is(err, unix.EFBIG):
@@ -58,7 +60,7 @@ func failed(err error, verb, path string) error {
 	case errors.Is(err, fs.ErrExist):
 		kind = errs.Exists
 	}
-	// The cause without the path, which os puts into it too.
+	// Unwrap a PathError so that the path appears only once.
 	var pathErr *fs.PathError
 	if errors.As(err, &pathErr) {
 		err = pathErr.Err
@@ -73,28 +75,28 @@ func (d *osDir) Create(name string, size int64) (File, error) {
 	// os.OpenFile sets O_CLOEXEC.
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
-		return nil, failed(err, "create", path)
+		return nil, wrapOSError(err, "create", path)
 	}
 	if err := reserve(f, size); err != nil {
 		_ = f.Close()
 		_ = os.Remove(path)
-		return nil, failed(err, "reserve space for", path)
+		return nil, wrapOSError(err, "reserve space for", path)
 	}
 	return &osFile{File: f, size: size, sync: d.sync}, nil
 }
 
-// reserve makes f size bytes long, with space on disk behind it where the file system can.
+// reserve extends f to size bytes and allocates its blocks if the filesystem supports that.
 func reserve(f *os.File, size int64) error {
-	err := control(f, func(fd int) error { return unix.Fallocate(fd, 0, 0, size) })
+	err := withFD(f, func(fd int) error { return unix.Fallocate(fd, 0, 0, size) })
 	if errors.Is(err, unix.EOPNOTSUPP) {
-		// Full disks then show up in WriteAt.
+		// Without preallocation, a full disk is only detected by WriteAt.
 		return f.Truncate(size)
 	}
 	return err
 }
 
-// control calls fn with the descriptor, which stays open meanwhile, until no signal interrupts it.
-func control(f *os.File, fn func(fd int) error) error {
+// withFD calls fn with the descriptor of f, which stays open during the call. It retries on EINTR.
+func withFD(f *os.File, fn func(fd int) error) error {
 	conn, err := f.SyscallConn()
 	if err != nil {
 		return err
@@ -114,9 +116,9 @@ func (d *osDir) Open(name string) (File, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Twice as much is read ahead then, in large blocks; small reads here and there are not affected. It is advice:
-	// that it was not taken is no error.
-	_ = control(f.File, func(fd int) error { return unix.Fadvise(fd, 0, 0, unix.FADV_SEQUENTIAL) })
+	// Double the kernel's read-ahead window; small random reads are unaffected. This is only a
+	// hint, so errors are ignored.
+	_ = withFD(f.File, func(fd int) error { return unix.Fadvise(fd, 0, 0, unix.FADV_SEQUENTIAL) })
 	return f, nil
 }
 
@@ -132,7 +134,7 @@ func (d *osDir) open(name string, flag int, size int64) (*osFile, error) {
 	path := filepath.Join(d.path, name)
 	f, err := os.OpenFile(path, flag, 0)
 	if err != nil {
-		return nil, failed(err, "open", path)
+		return nil, wrapOSError(err, "open", path)
 	}
 	info, err := f.Stat()
 	if err == nil && info.Size() < size {
@@ -140,7 +142,7 @@ func (d *osDir) open(name string, flag int, size int64) (*osFile, error) {
 	}
 	if err != nil {
 		_ = f.Close()
-		return nil, failed(err, "open", path)
+		return nil, wrapOSError(err, "open", path)
 	}
 	return &osFile{File: f, size: max(info.Size(), size), sync: d.sync}, nil
 }
@@ -148,7 +150,7 @@ func (d *osDir) open(name string, flag int, size int64) (*osFile, error) {
 func (d *osDir) List() ([]Entry, error) {
 	found, err := os.ReadDir(d.path) // sorted
 	if err != nil {
-		return nil, failed(err, "list", d.path)
+		return nil, wrapOSError(err, "list", d.path)
 	}
 	var all []Entry
 	for _, e := range found {
@@ -157,10 +159,10 @@ func (d *osDir) List() ([]Entry, error) {
 		}
 		info, err := e.Info()
 		if errors.Is(err, fs.ErrNotExist) {
-			continue // removed meanwhile
+			continue // removed since ReadDir
 		}
 		if err != nil {
-			return nil, failed(err, "list", d.path)
+			return nil, wrapOSError(err, "list", d.path)
 		}
 		all = append(all, Entry{Name: e.Name(), Size: info.Size()})
 	}
@@ -170,7 +172,7 @@ func (d *osDir) List() ([]Entry, error) {
 func (d *osDir) Remove(name string) error {
 	path := filepath.Join(d.path, name)
 	if err := os.Remove(path); err != nil {
-		return failed(err, "remove", path)
+		return wrapOSError(err, "remove", path)
 	}
 	return nil
 }
@@ -180,9 +182,9 @@ func (d *osDir) Rename(from, to string) error {
 	if err := os.Rename(path, filepath.Join(d.path, to)); err != nil {
 		var link *os.LinkError
 		if errors.As(err, &link) {
-			err = link.Err // without the names
+			err = link.Err // avoid repeating the paths
 		}
-		return failed(err, "rename to "+to, path)
+		return wrapOSError(err, "rename to "+to, path)
 	}
 	return nil
 }
@@ -192,43 +194,45 @@ func (d *osDir) Sync() error { return syncDir(d.path) }
 func syncDir(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
-		return failed(err, "open", path)
+		return wrapOSError(err, "open", path)
 	}
 	defer f.Close()
 	if err := f.Sync(); err != nil {
-		return failed(err, "sync", path)
+		return wrapOSError(err, "sync", path)
 	}
 	return nil
 }
 
+// osFile implements File with a regular file.
 type osFile struct {
 	*os.File
 	size int64
 	sync func(fd int) error
 
-	nearby nearby
+	prefetcher prefetcher
 }
 
 func (f *osFile) String() string { return f.Name() }
 
 func (f *osFile) ReadAt(p []byte, off int64) (int, error) {
-	if f.nearby.count(off, len(p), time.Now()) {
-		go f.fetch(off)
+	if f.prefetcher.recordRead(off, len(p), time.Now()) {
+		go f.prefetch(off)
 	}
 	n, err := f.File.ReadAt(p, off)
 	if err != nil && !errors.Is(err, io.EOF) {
-		err = failed(err, "read", f.Name())
+		err = wrapOSError(err, "read", f.Name())
 	}
 	return n, err
 }
 
 func (f *osFile) WriteAt(off int64, parts ...[]byte) error {
-	if n := total(parts); off < 0 || off+n > f.size {
-		return errs.New(errs.Invalid, "write %s: %d bytes at %d are outside of its %d", f.Name(), n, off, f.size)
+	if n := totalLen(parts); off < 0 || off+n > f.size {
+		return errs.New(errs.Invalid, "write %s: %d bytes at offset %d do not fit the file size %d",
+			f.Name(), n, off, f.size)
 	}
-	err := control(f.File, func(fd int) error {
+	err := withFD(f.File, func(fd int) error {
 		for len(parts) > 0 {
-			n, err := unix.Pwritev(fd, cut(parts), off)
+			n, err := unix.Pwritev(fd, nextBatch(parts), off)
 			if err != nil {
 				return err
 			}
@@ -238,20 +242,22 @@ func (f *osFile) WriteAt(off int64, parts ...[]byte) error {
 		return nil
 	})
 	if err != nil {
-		return failed(err, "write", f.Name())
+		return wrapOSError(err, "write", f.Name())
 	}
 	return nil
 }
 
-// cut returns what one system call writes of parts: at most maxParts, and about maxPiece bytes.
-func cut(parts [][]byte) [][]byte {
+// nextBatch returns the prefix of parts for one pwritev: at most maxParts buffers and about
+// maxWriteBytes bytes.
+func nextBatch(parts [][]byte) [][]byte {
 	size := 0
 	for i, p := range parts {
 		if i == maxParts {
 			return parts[:i]
 		}
-		if size += len(p); size > maxPiece {
-			if over := size - maxPiece; over > maxPiece/4 {
+		size += len(p)
+		if size > maxWriteBytes {
+			if over := size - maxWriteBytes; over > maxWriteBytes/4 {
 				last := p[: len(p)-over : len(p)-over]
 				return append(parts[:i:i], last)
 			}
@@ -261,7 +267,7 @@ func cut(parts [][]byte) [][]byte {
 	return parts
 }
 
-// skip returns parts without their first n bytes, and without empty parts in front.
+// skip drops the first n bytes of parts, and any empty parts that follow them.
 func skip(parts [][]byte, n int) [][]byte {
 	for len(parts) > 0 && n >= len(parts[0]) {
 		n -= len(parts[0])
@@ -275,20 +281,20 @@ func skip(parts [][]byte, n int) [][]byte {
 }
 
 func (f *osFile) Hurry(off, n int64) {
-	// What goes wrong is for fdatasync to tell.
-	_ = control(f.File, func(fd int) error { return unix.SyncFileRange(fd, off, n, unix.SYNC_FILE_RANGE_WRITE) })
+	// The next fdatasync reports any writeback error.
+	_ = withFD(f.File, func(fd int) error { return unix.SyncFileRange(fd, off, n, unix.SYNC_FILE_RANGE_WRITE) })
 }
 
 func (f *osFile) Persist() error {
-	if err := control(f.File, f.sync); err != nil {
-		return failed(err, "persist", f.Name())
+	if err := withFD(f.File, f.sync); err != nil {
+		return wrapOSError(err, "persist", f.Name())
 	}
 	return nil
 }
 
 func (f *osFile) Close() error {
 	if err := f.File.Close(); err != nil {
-		return failed(err, "close", f.Name())
+		return wrapOSError(err, "close", f.Name())
 	}
 	return nil
 }

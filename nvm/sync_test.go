@@ -6,9 +6,10 @@ import (
 	"testing"
 )
 
-// N1 on files: what is synced, and when. No crash that a test can make shows what the kernel had not written yet.
+// N1: files are synced at the right points. A test cannot make the kernel lose dirty pages, so this
+// one intercepts fdatasync instead.
 func TestFilesAreSynced(t *testing.T) {
-	var sizes []int64 // of the file, each time that it was synced
+	var sizes []int64 // file size at each sync
 	var file string
 	files := osDir{path: t.TempDir(), sync: func(int) error {
 		info, err := os.Stat(file)
@@ -23,13 +24,13 @@ func TestFilesAreSynced(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(sizes) != 0 {
-		t.Fatal("a new file is synced, which its owner does with its first bytes")
+		t.Fatal("Create synced the file; that should be left to the first Persist")
 	}
 	if err := f.Persist(); err != nil || !slices.Equal(sizes, []int64{4096}) {
-		t.Fatalf("N1: synced with the sizes %d, %v", sizes, err)
+		t.Fatalf("N1: synced at sizes %d, want [4096]; error %v", sizes, err)
 	}
-	// What is mapped is never synced again, so its size must be before. On a file system without DAX there is no mapping: an error, but
-	// one that comes later.
+	// A mapped file is never synced again, so its size must be synced before it is mapped. Without
+	// DAX the mapping fails, but only after the sync.
 	dax := daxDir{osDir: files}
 	for _, open := range []struct {
 		name string
@@ -41,12 +42,12 @@ func TestFilesAreSynced(t *testing.T) {
 			_ = f.Close()
 		}
 		if !slices.Equal(sizes, []int64{open.size}) {
-			t.Errorf("N1: %s, to be mapped with %d bytes, was synced with the sizes %d", open.name, open.size, sizes)
+			t.Errorf("N1: %s: want one sync at size %d before mapping, got syncs at %d", open.name, open.size, sizes)
 		}
 	}
 }
 
-// A file that is to be mapped and cannot be made durable is closed again.
+// OpenWrite closes the descriptor if the sync before mapping fails.
 func TestFailedOpenLeaksNothing(t *testing.T) {
 	dax := daxDir{osDir: osDir{path: t.TempDir(), sync: func(int) error { return os.ErrInvalid }}}
 	path := dax.path + "/a"
@@ -54,7 +55,7 @@ func TestFailedOpenLeaksNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := dax.OpenWrite("a", 4096); err == nil {
-		t.Fatal("a file is open that could not be synced")
+		t.Fatal("OpenWrite succeeded although the sync failed")
 	}
 	open, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
@@ -62,7 +63,7 @@ func TestFailedOpenLeaksNothing(t *testing.T) {
 	}
 	for _, fd := range open {
 		if name, _ := os.Readlink("/proc/self/fd/" + fd.Name()); name == path {
-			t.Errorf("descriptor %s is left", fd.Name())
+			t.Errorf("descriptor %s leaked", fd.Name())
 		}
 	}
 }

@@ -9,43 +9,44 @@ import (
 	"dfs/errs"
 )
 
-// Traced is a Dir in memory that runs the code of persistent memory, and keeps every store, flush and fence of it. From
-// that it makes what memory may hold if the power fails in between. Names are durable at once; Strict is for those.
+// Traced is an in-memory Dir for tests. It runs the DAX write path and records every store, flush
+// and fence. From this trace, Crash derives the states that a power failure could leave. Directory
+// changes are durable immediately; use nvmtest.CrashableDir to test those.
 type Traced struct {
 	mu     sync.Mutex
 	files  map[string]*tracedFile
 	events []Event
 }
 
-// Event is one step of the code.
+// Event is one recorded store, flush or fence.
 type Event struct {
 	Kind EventKind
 	Name string
 	file *tracedFile
 	off  int
-	data []byte // stored or streamed; of a flush only its length counts
+	data []byte // bytes written; for a flush, only the length matters
 }
 
-// EventKind says what a step does.
+// EventKind is the type of an Event.
 type EventKind int
 
-// The steps.
+// The kinds of events.
 const (
-	Stored   EventKind = iota // into the cache: durable when flushed and fenced, or whenever the cache likes
-	Streamed                  // past the cache: durable when fenced, or earlier, word by word
+	Stored   EventKind = iota // cached store: durable after flush and fence, or on eviction
+	Streamed                  // non-temporal store: durable after a fence, or earlier by word
 	Flushed
-	Fenced // for all files
+	Fenced // applies to all files
 )
 
 type tracedFile struct {
-	mem   []byte
-	first []byte // as it was when tracing began
+	mem     []byte
+	initial []byte // contents at the start of the trace
 }
 
 // NewTraced returns an empty directory.
 func NewTraced() *Traced { return &Traced{files: map[string]*tracedFile{}} }
 
-// Events returns all steps so far.
+// Events returns a copy of the trace.
 func (t *Traced) Events() []Event {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -58,7 +59,7 @@ func (t *Traced) add(e Event) {
 	t.events = append(t.events, e)
 }
 
-// tracer is the flusher of one file.
+// tracer is a flusher that records the events of one file.
 type tracer struct {
 	t    *Traced
 	name string
@@ -66,45 +67,47 @@ type tracer struct {
 	mem  []byte
 }
 
-// at is where dst begins: slices of a file reach to its end.
-func (r tracer) at(dst []byte) int { return cap(r.mem) - cap(dst) }
+// offset returns the file offset of dst. It relies on the capacity of dst extending to the end of
+// the file.
+func (r tracer) offset(dst []byte) int { return cap(r.mem) - cap(dst) }
 
 func (r tracer) store(dst, src []byte) {
-	r.t.add(Event{Stored, r.name, r.file, r.at(dst), slices.Clone(src)})
+	r.t.add(Event{Stored, r.name, r.file, r.offset(dst), slices.Clone(src)})
 	copy(dst, src)
 }
 
 func (r tracer) stream(dst, src []byte) {
-	r.t.add(Event{Streamed, r.name, r.file, r.at(dst), slices.Clone(src)})
+	r.t.add(Event{Streamed, r.name, r.file, r.offset(dst), slices.Clone(src)})
 	copy(dst, src)
 }
 
 func (r tracer) flush(dst []byte) {
-	r.t.add(Event{Flushed, r.name, r.file, r.at(dst), make([]byte, len(dst))})
+	r.t.add(Event{Flushed, r.name, r.file, r.offset(dst), make([]byte, len(dst))})
 }
 func (r tracer) fence() { r.t.add(Event{Kind: Fenced}) }
 
-// pending is what is not durable yet of one cache line: the steps that changed it, in order.
-type pending struct {
-	steps   []Event // each within the line
-	through int     // so many of them are flushed or streamed: the next fence makes them durable
+// pendingLine holds the stores to one cache line that are not durable yet.
+type pendingLine struct {
+	stores  []Event // in program order, clipped to the line
+	flushed int     // number of leading stores that the next fence makes durable
 }
 
-// Crash returns memory as it may be when the power fails after so many steps, with the step skip left out (none if it
-// is negative). pick(n) chooses one of n possibilities, as often as it is asked; see Choices.
+// Crash replays Events()[:after] and returns one state that a power failure could leave at that
+// point. If skip is not negative, the event with that index is omitted. Crash calls pick(n) for
+// each nondeterministic choice; pick must return a value in [0, n). See Choices.
 func (t *Traced) Crash(after, skip int, pick func(n int) int) *Traced {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	m := image{mems: map[*tracedFile][]byte{}, lines: map[*tracedFile]map[int]*pending{}}
+	m := image{mems: map[*tracedFile][]byte{}, lines: map[*tracedFile]map[int]*pendingLine{}}
 	for _, f := range t.files {
-		m.mems[f], m.lines[f] = slices.Clone(f.first), map[int]*pending{}
+		m.mems[f], m.lines[f] = slices.Clone(f.initial), map[int]*pendingLine{}
 	}
 	for i, e := range t.events[:after] {
 		switch {
 		case e.Kind == Fenced:
 			m.fence(i == skip)
-		case i != skip && m.lines[e.file] != nil: // else it was removed
-			eachLine(e, m.step)
+		case i != skip && m.lines[e.file] != nil: // nil if the file was removed
+			eachLine(e, m.apply)
 		}
 	}
 	c := NewTraced()
@@ -113,60 +116,62 @@ func (t *Traced) Crash(after, skip int, pick func(n int) int) *Traced {
 		for _, l := range slices.Sorted(maps.Keys(m.lines[f])) {
 			m.lines[f][l].survive(m.mems[f], pick)
 		}
-		c.files[name] = &tracedFile{mem: m.mems[f], first: slices.Clone(m.mems[f])}
+		c.files[name] = &tracedFile{mem: m.mems[f], initial: slices.Clone(m.mems[f])}
 	}
 	return c
 }
 
-// image is memory, and what is on its way to it.
+// image is the state of a replay: the durable contents and the pending stores of each file.
 type image struct {
 	mems  map[*tracedFile][]byte
-	lines map[*tracedFile]map[int]*pending
+	lines map[*tracedFile]map[int]*pendingLine
 }
 
-// step takes a step within a line.
-func (m image) step(l int, e Event) {
+// apply replays a store or flush that lies within cache line l.
+func (m image) apply(l int, e Event) {
 	p := m.lines[e.file][l]
 	if p == nil {
-		p = &pending{}
+		p = &pendingLine{}
 		m.lines[e.file][l] = p
 	}
 	if e.Kind != Flushed {
-		p.steps = append(p.steps, e)
+		p.stores = append(p.stores, e)
 	}
 	if e.Kind != Stored {
-		p.through = len(p.steps)
+		p.flushed = len(p.stores)
 	}
 }
 
-// fence makes durable what is on its way. If it is left out, a later one does not do it either: that may be another
-// processor's.
-func (m image) fence(leftOut bool) {
-	for file, of := range m.lines {
-		for l, p := range of {
-			if !leftOut {
-				for _, s := range p.steps[:p.through] {
+// fence makes all flushed and streamed stores durable. If the fence is omitted, later fences do not
+// cover those stores either, because they might run on another CPU.
+func (m image) fence(omitted bool) {
+	for file, lines := range m.lines {
+		for l, p := range lines {
+			if !omitted {
+				for _, s := range p.stores[:p.flushed] {
 					copy(m.mems[file][s.off:], s.data)
 				}
-				p.steps = p.steps[p.through:]
+				p.stores = p.stores[p.flushed:]
 			}
-			if p.through = 0; len(p.steps) == 0 {
-				delete(of, l)
+			p.flushed = 0
+			if len(p.stores) == 0 {
+				delete(lines, l)
 			}
 		}
 	}
 }
 
-// survive picks what of a line has reached memory: some of its steps in order, and words of the one after.
-func (p *pending) survive(mem []byte, pick func(n int) int) {
-	whole := pick(len(p.steps) + 1)
-	for _, s := range p.steps[:whole] {
+// survive copies to mem the stores that survive a crash: a prefix of p.stores, and a subset of the
+// words of the next store.
+func (p *pendingLine) survive(mem []byte, pick func(n int) int) {
+	complete := pick(len(p.stores) + 1)
+	for _, s := range p.stores[:complete] {
 		copy(mem[s.off:], s.data)
 	}
-	if whole == len(p.steps) {
+	if complete == len(p.stores) {
 		return
 	}
-	s := p.steps[whole]
+	s := p.stores[complete]
 	for from := 0; from < len(s.data); {
 		to := min(len(s.data), from+wordSize-(s.off+from)%wordSize)
 		if pick(2) == 1 {
@@ -176,24 +181,26 @@ func (p *pending) survive(mem []byte, pick func(n int) int) {
 	}
 }
 
-// eachLine cuts a step at the borders of cache lines.
+// eachLine splits e at cache line boundaries and calls fn with each line index and part.
 func eachLine(e Event, fn func(l int, part Event)) {
 	for from := 0; from < len(e.data); {
 		at := e.off + from
-		to := min(len(e.data), from+line-at%line)
-		fn(at/line, Event{e.Kind, e.Name, e.file, at, e.data[from:to]})
+		to := min(len(e.data), from+cacheLine-at%cacheLine)
+		fn(at/cacheLine, Event{e.Kind, e.Name, e.file, at, e.data[from:to]})
 		from = to
 	}
 }
 
-// Choices calls try with different picks: with all there are, if those are not many more than limit, else with limit at
-// random.
+// Choices explores the decisions that try makes by calling pick. It estimates the number of
+// combinations from a first run. If the estimate is at most limit, it enumerates them, stopping
+// after 8*limit further runs. Otherwise it makes random choices, for limit runs in total.
 func Choices(limit int, rng *rand.Rand, try func(pick func(n int) int)) {
 	var radix, digits []int
 	run := func() {
 		at := 0
 		try(func(n int) int {
-			if at++; at > len(digits) {
+			at++
+			if at > len(digits) {
 				digits, radix = append(digits, 0), append(radix, n)
 			}
 			return digits[at-1]
@@ -202,7 +209,8 @@ func Choices(limit int, rng *rand.Rand, try func(pick func(n int) int)) {
 	run()
 	total := 1
 	for _, n := range radix {
-		if total *= n; total > limit {
+		total *= n
+		if total > limit {
 			break
 		}
 	}
@@ -224,22 +232,22 @@ func Choices(limit int, rng *rand.Rand, try func(pick func(n int) int)) {
 	}
 }
 
-// Create makes a file.
+// Create implements Dir.
 func (t *Traced) Create(name string, size int64) (File, error) {
 	t.mu.Lock()
 	if t.files[name] != nil {
 		t.mu.Unlock()
 		return nil, errs.New(errs.Exists, "create %s: already exists", name)
 	}
-	t.files[name] = &tracedFile{mem: make([]byte, size), first: make([]byte, size)}
+	t.files[name] = &tracedFile{mem: make([]byte, size), initial: make([]byte, size)}
 	t.mu.Unlock()
 	return t.OpenWrite(name, size)
 }
 
-// Open opens a file for reading.
+// Open implements Dir.
 func (t *Traced) Open(name string) (File, error) { return t.open(name, 0, false) }
 
-// OpenWrite opens a file for reading and writing.
+// OpenWrite implements Dir.
 func (t *Traced) OpenWrite(name string, size int64) (File, error) { return t.open(name, size, true) }
 
 func (t *Traced) open(name string, size int64, writable bool) (File, error) {
@@ -250,13 +258,16 @@ func (t *Traced) open(name string, size int64, writable bool) (File, error) {
 		return nil, errs.New(errs.NotFound, "open %s: not found", name)
 	}
 	if more := size - int64(len(f.mem)); more > 0 {
-		f.mem, f.first = append(f.mem, make([]byte, more)...), append(f.first, make([]byte, more)...)
+		f.mem, f.initial = append(f.mem, make([]byte, more)...), append(f.initial, make([]byte, more)...)
 	}
 	mem := f.mem[:len(f.mem):len(f.mem)]
-	return &daxFile{name: name, writable: writable, mem: mem, fl: tracer{t, name, f, mem}, unmap: func([]byte) error { return nil }}, nil
+	return &daxFile{
+		name: name, writable: writable, mem: mem, fl: tracer{t, name, f, mem},
+		unmap: func([]byte) error { return nil },
+	}, nil
 }
 
-// List returns the files.
+// List implements Dir.
 func (t *Traced) List() ([]Entry, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -267,7 +278,7 @@ func (t *Traced) List() ([]Entry, error) {
 	return all, nil
 }
 
-// Remove removes a name.
+// Remove implements Dir.
 func (t *Traced) Remove(name string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -278,7 +289,7 @@ func (t *Traced) Remove(name string) error {
 	return nil
 }
 
-// Rename gives a file another name.
+// Rename implements Dir.
 func (t *Traced) Rename(from, to string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -291,8 +302,8 @@ func (t *Traced) Rename(from, to string) error {
 	return nil
 }
 
-// Sync has nothing to do.
+// Sync implements Dir. It is a no-op.
 func (t *Traced) Sync() error { return nil }
 
-// String names the directory.
+// String implements Dir.
 func (t *Traced) String() string { return "traced" }

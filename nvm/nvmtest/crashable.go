@@ -18,102 +18,110 @@ const (
 	wordSize = 8
 )
 
-// CrashableDir is a Dir in memory that knows what is durable and what is not, fails on demand, and is the
-// same in every run.
+// CrashableDir is a deterministic in-memory nvm.Dir. It tracks which data is durable, so that it
+// can simulate a power failure (Crash), and it injects I/O errors on demand (SetHook).
 type CrashableDir struct {
 	mu       sync.Mutex
-	now      map[string]*strictFile
-	durable  map[string]*strictFile // by the names that a crash cannot take away
+	current  map[string]*memFile
+	durable  map[string]*memFile // directory entries as of the last Sync
 	capacity int64
 	ops      int
 	hook     Hook
 }
 
-// strictFile holds pages that were never written as nil. A page in now is the same array as in durable
-// if it is persisted, and is copied before it is written.
-type strictFile struct {
-	name         string
-	size         int64 // as it is now
-	durableSize  int64
-	now, durable []*[pageSize]byte
-	lost         map[int]bool // pages whose last Persist failed: only a new write makes them dirty again (N5)
+// memFile holds the current and the durable contents of a file. Pages that were never written are
+// nil. A persisted page is shared between current and durable, and is copied on write.
+type memFile struct {
+	name             string
+	size             int64 // current size in bytes
+	durableSize      int64
+	current, durable []*[pageSize]byte
+	// lost marks the pages whose last Persist failed. Persist skips them until they are written
+	// again (N5).
+	lost map[int]bool
 }
 
 // NewCrashableDir returns an empty directory.
 func NewCrashableDir() *CrashableDir {
-	return &CrashableDir{now: make(map[string]*strictFile), durable: make(map[string]*strictFile), capacity: 1 << 62}
+	return &CrashableDir{current: make(map[string]*memFile), durable: make(map[string]*memFile), capacity: 1 << 62}
 }
 
-// SetCapacity bounds the sum of the sizes of the files.
+// SetCapacity limits the total size of all files to n bytes. Creating or extending a file beyond
+// the limit fails with errs.NoSpace.
 func (s *CrashableDir) SetCapacity(n int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.capacity = n
 }
 
-// Crash returns the directory as a power failure may leave it: all that is durable, and of the rest
-// what rng picks. With a nil rng everything survives, as when only the process dies. s stays as it is.
+// Crash returns a copy of the directory as a power failure might leave it: all durable changes, and
+// a subset of the others chosen by rng. With a nil rng everything survives, as in a process crash.
+// Crash does not modify s.
 func (s *CrashableDir) Crash(rng *rand.Rand) *CrashableDir {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if rng != nil && rng.IntN(4) == 0 {
-		rng = rand.New(DurableOnly{}) // of many pages none would hardly ever be left out by chance
+		// Force the worst case: independent choices would almost never drop all of many dirty
+		// pages.
+		rng = rand.New(DurableOnly{})
 	}
 	c := NewCrashableDir()
 	c.capacity = s.capacity
 	names := maps.Clone(s.durable)
-	maps.Copy(names, s.now)
+	maps.Copy(names, s.current)
 	for _, name := range slices.Sorted(maps.Keys(names)) {
-		f, was := s.now[name], s.durable[name]
-		if f != was && rng != nil && rng.IntN(2) == 0 {
-			f = was // the directory is as it was
+		f, old := s.current[name], s.durable[name]
+		if f != old && rng != nil && rng.IntN(2) == 0 {
+			f = old // the unsynced directory change is lost
 		}
 		if f != nil {
 			f = f.crash(rng)
-			c.now[name], c.durable[name] = f, f
+			c.current[name], c.durable[name] = f, f
 		}
 	}
 	return c
 }
 
-// DurableOnly is a source of chance for Crash that keeps only what is durable: it draws the first of everything.
+// DurableOnly is a rand.Source that makes Crash discard everything that is not durable. It always
+// selects the first alternative.
 type DurableOnly struct{}
 
 // Uint64 implements rand.Source.
 func (DurableOnly) Uint64() uint64 { return 1 << 32 }
 
-// crash returns the file as a power failure may leave it.
-func (f *strictFile) crash(rng *rand.Rand) *strictFile {
-	c := &strictFile{name: f.name, size: f.size, now: slices.Clone(f.now)}
+// crash returns a copy of the file as a power failure might leave it.
+func (f *memFile) crash(rng *rand.Rand) *memFile {
+	c := &memFile{name: f.name, size: f.size, current: slices.Clone(f.current)}
 	if rng != nil {
 		if f.size != f.durableSize {
 			c.size = []int64{f.durableSize, f.size, f.durableSize + rng.Int64N(f.size-f.durableSize)}[rng.IntN(3)]
 		}
-		for i := range c.now {
-			if f.now[i] != f.durable[i] {
-				c.now[i] = crashPage(f.durable[i], f.now[i], rng)
+		for i := range c.current {
+			if f.current[i] != f.durable[i] {
+				c.current[i] = crashPage(f.durable[i], f.current[i], rng)
 			}
 		}
 	}
-	c.now = c.now[:pages(c.size)]
-	if cut := c.size % pageSize; cut != 0 && c.now[len(c.now)-1] != nil {
-		p := *c.now[len(c.now)-1]
-		clear(p[cut:])
-		c.now[len(c.now)-1] = &p
+	c.current = c.current[:pages(c.size)]
+	if tail := c.size % pageSize; tail != 0 && c.current[len(c.current)-1] != nil {
+		p := *c.current[len(c.current)-1]
+		clear(p[tail:])
+		c.current[len(c.current)-1] = &p
 	}
-	c.durable, c.durableSize = slices.Clone(c.now), c.size
+	c.durable, c.durableSize = slices.Clone(c.current), c.size
 	return c
 }
 
 func pages(size int64) int { return int((size + pageSize - 1) / pageSize) }
 
-// crashPage mixes a page: often all of it is there or nothing, else each word is or is not (N2).
-func crashPage(durable, now *[pageSize]byte, rng *rand.Rand) *[pageSize]byte {
+// crashPage returns the contents of a dirty page after a crash: all old, all new, or a random mix
+// of old and new words (N2).
+func crashPage(durable, current *[pageSize]byte, rng *rand.Rand) *[pageSize]byte {
 	switch rng.IntN(4) {
 	case 0:
 		return durable
 	case 1:
-		return now
+		return current
 	}
 	var p [pageSize]byte
 	if durable != nil {
@@ -125,49 +133,49 @@ func crashPage(durable, now *[pageSize]byte, rng *rand.Rand) *[pageSize]byte {
 			coins = rng.Uint64()
 		}
 		if coins&1 != 0 {
-			binary.LittleEndian.PutUint64(p[i:], binary.LittleEndian.Uint64(now[i:]))
+			binary.LittleEndian.PutUint64(p[i:], binary.LittleEndian.Uint64(current[i:]))
 		}
 		coins >>= 1
 	}
 	return &p
 }
 
-// Create makes a file.
+// Create implements nvm.Dir.
 func (s *CrashableDir) Create(name string, size int64) (nvm.File, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, err := s.begin(Op{Verb: Create, Name: name, Len: int(size)}); err != nil {
 		return nil, err
 	}
-	if s.now[name] != nil {
+	if s.current[name] != nil {
 		return nil, errs.New(errs.Exists, "create %s: already exists", name)
 	}
-	f := &strictFile{name: name}
+	f := &memFile{name: name}
 	if err := s.extend(f, size); err != nil {
 		return nil, err
 	}
-	s.now[name] = f
-	return &strictOpen{s: s, f: f, writable: true}, nil
+	s.current[name] = f
+	return &handle{s: s, f: f, writable: true}, nil
 }
 
-func (s *CrashableDir) extend(f *strictFile, size int64) error {
+func (s *CrashableDir) extend(f *memFile, size int64) error {
 	used := size - f.size
-	for _, other := range s.now {
+	for _, other := range s.current {
 		used += other.size
 	}
 	if used > s.capacity {
 		return errs.New(errs.NoSpace, "reserve space for %s: %d bytes of %d", f.name, used, s.capacity)
 	}
 	f.size = size
-	f.now = append(f.now, make([]*[pageSize]byte, pages(size)-len(f.now))...)
+	f.current = append(f.current, make([]*[pageSize]byte, pages(size)-len(f.current))...)
 	f.durable = append(f.durable, make([]*[pageSize]byte, pages(size)-len(f.durable))...)
 	return nil
 }
 
-// Open opens a file for reading.
+// Open implements nvm.Dir.
 func (s *CrashableDir) Open(name string) (nvm.File, error) { return s.open(name, false, 0) }
 
-// OpenWrite opens a file for reading and writing.
+// OpenWrite implements nvm.Dir.
 func (s *CrashableDir) OpenWrite(name string, size int64) (nvm.File, error) {
 	return s.open(name, true, size)
 }
@@ -178,7 +186,7 @@ func (s *CrashableDir) open(name string, writable bool, size int64) (nvm.File, e
 	if _, err := s.begin(Op{Verb: Open, Name: name}); err != nil {
 		return nil, err
 	}
-	f := s.now[name]
+	f := s.current[name]
 	if f == nil {
 		return nil, errs.New(errs.NotFound, "open %s: not found", name)
 	}
@@ -187,10 +195,10 @@ func (s *CrashableDir) open(name string, writable bool, size int64) (nvm.File, e
 			return nil, err
 		}
 	}
-	return &strictOpen{s: s, f: f, writable: writable}, nil
+	return &handle{s: s, f: f, writable: writable}, nil
 }
 
-// List returns the files.
+// List implements nvm.Dir.
 func (s *CrashableDir) List() ([]nvm.Entry, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -198,68 +206,68 @@ func (s *CrashableDir) List() ([]nvm.Entry, error) {
 		return nil, err
 	}
 	var all []nvm.Entry
-	for _, name := range slices.Sorted(maps.Keys(s.now)) {
-		all = append(all, nvm.Entry{Name: name, Size: s.now[name].size})
+	for _, name := range slices.Sorted(maps.Keys(s.current)) {
+		all = append(all, nvm.Entry{Name: name, Size: s.current[name].size})
 	}
 	return all, nil
 }
 
-// Remove removes a name.
+// Remove implements nvm.Dir.
 func (s *CrashableDir) Remove(name string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, err := s.begin(Op{Verb: Remove, Name: name}); err != nil {
 		return err
 	}
-	if s.now[name] == nil {
+	if s.current[name] == nil {
 		return errs.New(errs.NotFound, "remove %s: not found", name)
 	}
-	delete(s.now, name)
+	delete(s.current, name)
 	return nil
 }
 
-// Rename gives a file another name.
+// Rename implements nvm.Dir.
 func (s *CrashableDir) Rename(from, to string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, err := s.begin(Op{Verb: Rename, Name: from}); err != nil {
 		return err
 	}
-	f := s.now[from]
+	f := s.current[from]
 	if f == nil {
 		return errs.New(errs.NotFound, "rename %s: not found", from)
 	}
-	delete(s.now, from)
-	s.now[to], f.name = f, to
+	delete(s.current, from)
+	s.current[to], f.name = f, to
 	return nil
 }
 
-// Sync makes the names durable.
+// Sync implements nvm.Dir.
 func (s *CrashableDir) Sync() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, err := s.begin(Op{Verb: Sync}); err != nil {
 		return err
 	}
-	s.durable = maps.Clone(s.now)
+	s.durable = maps.Clone(s.current)
 	return nil
 }
 
-// String names the directory.
-func (s *CrashableDir) String() string { return "strict" }
+// String implements nvm.Dir.
+func (s *CrashableDir) String() string { return "crashable" }
 
-// strictOpen is an open file.
-type strictOpen struct {
+// handle is an open memFile. It implements nvm.File.
+type handle struct {
 	s        *CrashableDir
-	f        *strictFile
+	f        *memFile
 	writable bool
 	closed   bool
 }
 
-func (o *strictOpen) String() string { return o.f.name }
+func (o *handle) String() string { return o.f.name }
 
-// begin starts an operation on an open file, with s.mu held.
-func (o *strictOpen) begin(verb Verb, off int64, n int) (keep int, err error) {
+// begin checks that the handle is open and calls the directory's hook. o.s.mu must be held.
+func (o *handle) begin(verb Verb, off int64, n int) (keep int, err error) {
 	op := Op{Verb: verb, Name: o.f.name, Off: off, Len: n}
 	if o.closed {
 		return 0, errs.New(errs.IO, "%v: the file is closed", op)
@@ -267,7 +275,7 @@ func (o *strictOpen) begin(verb Verb, off int64, n int) (keep int, err error) {
 	return o.s.begin(op)
 }
 
-func (o *strictOpen) ReadAt(p []byte, off int64) (int, error) {
+func (o *handle) ReadAt(p []byte, off int64) (int, error) {
 	o.s.mu.Lock()
 	defer o.s.mu.Unlock()
 	if _, err := o.begin(Read, off, len(p)); err != nil {
@@ -277,7 +285,7 @@ func (o *strictOpen) ReadAt(p []byte, off int64) (int, error) {
 	for at := 0; at < n; {
 		page, from := int(off+int64(at))/pageSize, int(off+int64(at))%pageSize
 		part := p[at:min(n, at+pageSize-from)]
-		if src := o.f.now[page]; src != nil {
+		if src := o.f.current[page]; src != nil {
 			copy(part, src[from:])
 		} else {
 			clear(part)
@@ -290,7 +298,7 @@ func (o *strictOpen) ReadAt(p []byte, off int64) (int, error) {
 	return n, nil
 }
 
-func (o *strictOpen) WriteAt(off int64, parts ...[]byte) error {
+func (o *handle) WriteAt(off int64, parts ...[]byte) error {
 	o.s.mu.Lock()
 	defer o.s.mu.Unlock()
 	var n int64
@@ -300,9 +308,10 @@ func (o *strictOpen) WriteAt(off int64, parts ...[]byte) error {
 	keep, err := o.begin(Write, off, int(n))
 	switch {
 	case !o.writable:
-		return errs.New(errs.IO, "write %s: opened for reading", o.f.name)
+		return errs.New(errs.IO, "write %s: the file is read-only", o.f.name)
 	case off < 0 || off+n > o.f.size:
-		return errs.New(errs.Invalid, "write %s: %d bytes at %d are outside of its %d", o.f.name, n, off, o.f.size)
+		return errs.New(errs.Invalid, "write %s: %d bytes at offset %d do not fit the file size %d",
+			o.f.name, n, off, o.f.size)
 	case err != nil:
 		o.f.write(off, bytes.Join(parts, nil)[:min(keep, int(n))])
 		return err
@@ -314,26 +323,26 @@ func (o *strictOpen) WriteAt(off int64, parts ...[]byte) error {
 	return nil
 }
 
-func (f *strictFile) write(off int64, p []byte) {
+func (f *memFile) write(off int64, p []byte) {
 	for len(p) > 0 {
 		page, from := int(off/pageSize), int(off%pageSize)
 		n := min(len(p), pageSize-from)
 		switch {
-		case f.now[page] == nil:
-			f.now[page] = new([pageSize]byte)
-		case f.now[page] == f.durable[page]:
-			fresh := *f.now[page]
-			f.now[page] = &fresh
+		case f.current[page] == nil:
+			f.current[page] = new([pageSize]byte)
+		case f.current[page] == f.durable[page]:
+			fresh := *f.current[page]
+			f.current[page] = &fresh
 		}
-		copy(f.now[page][from:], p[:n])
+		copy(f.current[page][from:], p[:n])
 		delete(f.lost, page)
 		p, off = p[n:], off+int64(n)
 	}
 }
 
-func (o *strictOpen) Hurry(off, n int64) {}
+func (o *handle) Hurry(off, n int64) {}
 
-func (o *strictOpen) Persist() error {
+func (o *handle) Persist() error {
 	o.s.mu.Lock()
 	defer o.s.mu.Unlock()
 	_, err := o.begin(Persist, 0, 0)
@@ -343,19 +352,19 @@ func (o *strictOpen) Persist() error {
 	} else if f.lost == nil {
 		f.lost = make(map[int]bool)
 	}
-	for i := range f.now {
+	for i := range f.current {
 		switch {
-		case f.now[i] == f.durable[i]:
+		case f.current[i] == f.durable[i]:
 		case err != nil:
 			f.lost[i] = true
 		case !f.lost[i]:
-			f.durable[i] = f.now[i]
+			f.durable[i] = f.current[i]
 		}
 	}
 	return err
 }
 
-func (o *strictOpen) Close() error {
+func (o *handle) Close() error {
 	o.s.mu.Lock()
 	defer o.s.mu.Unlock()
 	if o.closed {

@@ -6,10 +6,10 @@ import (
 	"dfs/errs"
 )
 
-// Verb says what an operation does.
+// Verb is the type of an Op.
 type Verb string
 
-// The operations of a CrashableDir that are counted and may fail.
+// The operations that a CrashableDir counts and passes to its Hook.
 const (
 	Create  Verb = "create"
 	Open    Verb = "open"
@@ -24,14 +24,14 @@ const (
 
 // Op is one operation on a CrashableDir.
 type Op struct {
-	N    int // counts from 0 since the CrashableDir was made
+	N    int // sequence number within the directory, starting at 0
 	Verb Verb
 	Name string
 	Off  int64
 	Len  int
 }
 
-// String prints the operation without its number.
+// String formats the operation without its sequence number.
 func (o Op) String() string {
 	switch o.Verb {
 	case List, Sync:
@@ -44,11 +44,11 @@ func (o Op) String() string {
 	return fmt.Sprintf("%s %s", o.Verb, o.Name)
 }
 
-// Hook sees each operation before it happens. If it returns an error, the operation fails with it; of a
-// write, the first keep bytes happen all the same. It is called with the CrashableDir locked.
+// Hook is called before each operation, with the directory locked. If it returns an error, the
+// operation fails with that error. A failed write still stores its first keep bytes.
 type Hook func(op Op) (keep int, err error)
 
-// SetHook makes h see all operations from now on; nil ends that.
+// SetHook installs h, replacing any previous hook. A nil h removes the hook.
 func (s *CrashableDir) SetHook(h Hook) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -62,7 +62,7 @@ func (s *CrashableDir) Ops() int {
 	return s.ops
 }
 
-// begin counts an operation, with s.mu held, and asks the hook.
+// begin numbers an operation and calls the hook. s.mu must be held.
 func (s *CrashableDir) begin(op Op) (keep int, err error) {
 	op.N = s.ops
 	s.ops++
@@ -72,9 +72,9 @@ func (s *CrashableDir) begin(op Op) (keep int, err error) {
 	return s.hook(op)
 }
 
-// FailNth makes the operation that is n operations away fail, 0 being the next; those after it are well
-// again. The operations are those for which match is true, all if it is nil. half says that half of a
-// failing write happens.
+// FailNth installs a hook that lets n matching operations succeed and fails the next one with kind.
+// Later operations succeed again. A nil match matches all operations. If half is set, a failing
+// write stores the first half of its data.
 func (s *CrashableDir) FailNth(n int, kind errs.Kind, half bool, match func(Op) bool) {
 	s.SetHook(func(op Op) (int, error) {
 		if match != nil && !match(op) {
@@ -92,8 +92,8 @@ func (s *CrashableDir) FailNth(n int, kind errs.Kind, half bool, match func(Op) 
 	})
 }
 
-// DieAt cuts the power: the operation with the number n and all after it fail. Of that one, if it is a
-// write, the first keep bytes happen, without being durable.
+// CutPowerAt installs a hook that fails the operation with sequence number n, and all later ones,
+// with errs.IO. If operation n is a write, its first keep bytes are stored but are not durable.
 func (s *CrashableDir) DieAt(n, keep int) {
 	s.SetHook(func(op Op) (int, error) {
 		switch {
@@ -106,37 +106,38 @@ func (s *CrashableDir) DieAt(n, keep int) {
 	})
 }
 
-// Size returns the size of a file, 0 if there is none.
+// Size returns the size of a file in bytes, or 0 if the file does not exist.
 func (s *CrashableDir) Size(name string) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if f := s.now[name]; f != nil {
+	if f := s.current[name]; f != nil {
 		return f.size
 	}
 	return 0
 }
 
-// Rot flips bits of a byte of a file, as it lies there and as it is durable, and returns what it is then: what disks do
-// now and then by themselves. With no bits to flip it only looks.
+// FlipBits simulates bit rot. It XORs bits into the byte at off, in both the current and the
+// durable contents, and returns the new value; with bits == 0 it only reads the byte. If the byte
+// does not exist or its page was never written, FlipBits changes nothing and returns 0.
 func (s *CrashableDir) Rot(name string, off int64, bits byte) byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	f := s.now[name]
-	if f == nil || off >= f.size || f.now[off/pageSize] == nil {
+	f := s.current[name]
+	if f == nil || off >= f.size || f.current[off/pageSize] == nil {
 		return 0
 	}
 	page, at := off/pageSize, off%pageSize
-	was, durable := f.now[page], f.durable[page]
-	rotten := *was
-	rotten[at] ^= bits
-	f.now[page] = &rotten
+	old, durable := f.current[page], f.durable[page]
+	flipped := *old
+	flipped[at] ^= bits
+	f.current[page] = &flipped
 	switch {
-	case durable == was:
-		f.durable[page] = &rotten
+	case durable == old:
+		f.durable[page] = &flipped
 	case durable != nil:
 		d := *durable
 		d[at] ^= bits
 		f.durable[page] = &d
 	}
-	return rotten[at]
+	return flipped[at]
 }

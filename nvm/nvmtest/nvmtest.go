@@ -1,9 +1,10 @@
-// Package nvmtest holds the tests that every implementation of nvm.Dir passes. They check what can be
-// seen without a crash; what a crash leaves is checked on nvm.Strict.
+// Package nvmtest provides test support for package nvm. Run is a conformance suite for the
+// behaviour of an nvm.Dir in the absence of crashes. CrashableDir is an in-memory nvm.Dir that
+// simulates power failures, I/O errors and bit rot.
 //
-// Invariants
+// # Invariants
 //
-//	NT1  a test uses only the Dir it is given, and leaves nothing open.
+//	NT1  A conformance test uses only the Dir that it is given, and closes every file.
 package nvmtest
 
 import (
@@ -18,19 +19,19 @@ import (
 	"dfs/nvm"
 )
 
-// Run runs all tests; open returns an empty directory.
+// Run runs the conformance suite. open must return a new, empty directory for each test.
 func Run(t *testing.T, open func(t *testing.T) nvm.Dir) {
 	for name, test := range map[string]func(*testing.T, nvm.Dir){
-		"CreateIsZeroed":    createIsZeroed,
-		"WriteParts":        writeParts,
-		"Bounds":            bounds,
-		"Names":             names,
-		"ReadOnly":          readOnly,
-		"Extend":            extend,
-		"RemovedButOpen":    removedButOpen,
-		"Rename":            rename,
-		"ManyReaders":       manyReaders,
-		"MorePartsThanOnce": moreParts,
+		"CreateIsZeroed":   createIsZeroed,
+		"WriteParts":       writeParts,
+		"Bounds":           bounds,
+		"Names":            names,
+		"ReadOnly":         readOnly,
+		"Extend":           extend,
+		"RemovedButOpen":   removedButOpen,
+		"Rename":           rename,
+		"ConcurrentAccess": concurrentAccess,
+		"ManyParts":        manyParts,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, open(t)) })
 	}
@@ -67,14 +68,14 @@ func read(t *testing.T, f nvm.File, off int64, n int) []byte {
 	return p[:got]
 }
 
-// N4: a new file has its size and is zero.
+// N4: a new file has the requested size and reads as zeros.
 func createIsZeroed(t *testing.T, d nvm.Dir) {
 	f := create(t, d, "a", 10_000)
 	if got := read(t, f, 0, 20_000); !bytes.Equal(got, make([]byte, 10_000)) {
-		t.Fatalf("N4: read %d bytes, or they are not zero", len(got))
+		t.Fatalf("N4: read %d bytes, want 10000 zero bytes", len(got))
 	}
 	if _, err := f.ReadAt(make([]byte, 1), 10_000); !errors.Is(err, io.EOF) {
-		t.Fatalf("read behind the end: %v, want EOF", err)
+		t.Fatalf("read past the end: %v, want EOF", err)
 	}
 	must(t, f.Close())
 }
@@ -98,7 +99,7 @@ func writeParts(t *testing.T, d nvm.Dir) {
 	must(t, f.Close())
 }
 
-// N4: nothing is written outside of a file.
+// N4: writes outside the file are rejected, as are writes after Close.
 func bounds(t *testing.T, d nvm.Dir) {
 	f := create(t, d, "a", 100)
 	wantKind(t, f.WriteAt(96, []byte("12345")), errs.Invalid)
@@ -139,12 +140,12 @@ func readOnly(t *testing.T, d nvm.Dir) {
 	must(t, err)
 	wantKind(t, f.WriteAt(0, []byte("x")), errs.IO)
 	if got := read(t, f, 0, 1); got[0] != 0 {
-		t.Fatal("the write happened")
+		t.Fatal("write through a read-only handle changed the file")
 	}
 	must(t, f.Close())
 }
 
-// A file that a crash left short is extended, and keeps what it has.
+// OpenWrite extends a short file and preserves its contents. It never shrinks a file.
 func extend(t *testing.T, d nvm.Dir) {
 	f := create(t, d, "a", 100)
 	must(t, f.WriteAt(0, []byte("keep")))
@@ -152,14 +153,15 @@ func extend(t *testing.T, d nvm.Dir) {
 	f, err := d.OpenWrite("a", 9000)
 	must(t, err)
 	must(t, f.WriteAt(8990, []byte("0123456789")))
-	if got := read(t, f, 0, 10_000); len(got) != 9000 || string(got[:5]) != "keep\x00" || string(got[8990:]) != "0123456789" {
+	got := read(t, f, 0, 10_000)
+	if len(got) != 9000 || string(got[:5]) != "keep\x00" || string(got[8990:]) != "0123456789" {
 		t.Fatalf("read %d bytes", len(got))
 	}
 	must(t, f.Close())
 	f, err = d.OpenWrite("a", 100)
 	must(t, err)
 	if got := read(t, f, 0, 10_000); len(got) != 9000 {
-		t.Fatalf("a smaller size cut the file to %d", len(got))
+		t.Fatalf("OpenWrite truncated the file to %d bytes", len(got))
 	}
 	must(t, f.Close())
 }
@@ -176,28 +178,28 @@ func removedButOpen(t *testing.T, d nvm.Dir) {
 }
 
 func rename(t *testing.T, d nvm.Dir) {
-	was := create(t, d, "b", 4)
-	must(t, was.WriteAt(0, []byte("past")))
+	old := create(t, d, "b", 4)
+	must(t, old.WriteAt(0, []byte("past")))
 	f := create(t, d, "a", 3)
 	must(t, f.WriteAt(0, []byte("new")))
 	must(t, f.Persist())
 	must(t, d.Rename("a", "b"))
 	must(t, d.Sync())
-	if got := read(t, was, 0, 4); string(got) != "past" {
-		t.Fatalf("who had the file open that lost its name reads %q", got)
+	if got := read(t, old, 0, 4); string(got) != "past" {
+		t.Fatalf("open handle of the replaced file read %q", got)
 	}
-	now, err := d.Open("b")
+	current, err := d.Open("b")
 	must(t, err)
-	if got := read(t, now, 0, 3); string(got) != "new" {
+	if got := read(t, current, 0, 3); string(got) != "new" {
 		t.Fatalf("read %q", got)
 	}
 	_, err = d.Open("a")
 	wantKind(t, err, errs.NotFound)
 	wantKind(t, d.Rename("a", "b"), errs.NotFound)
-	must(t, errors.Join(was.Close(), f.Close(), now.Close()))
+	must(t, errors.Join(old.Close(), f.Close(), current.Close()))
 }
 
-func manyReaders(t *testing.T, d nvm.Dir) {
+func concurrentAccess(t *testing.T, d nvm.Dir) {
 	f := create(t, d, "a", 1<<16)
 	var wg sync.WaitGroup
 	for g := range 4 {
@@ -223,7 +225,8 @@ func manyReaders(t *testing.T, d nvm.Dir) {
 	must(t, f.Close())
 }
 
-func moreParts(t *testing.T, d nvm.Dir) {
+// A write may have more parts than one pwritev accepts.
+func manyParts(t *testing.T, d nvm.Dir) {
 	var parts [][]byte
 	var want []byte
 	for i := range 3000 {
@@ -233,7 +236,7 @@ func moreParts(t *testing.T, d nvm.Dir) {
 	f := create(t, d, "a", 1<<16)
 	must(t, f.WriteAt(5, parts...))
 	if got := read(t, f, 5, len(want)); !bytes.Equal(got, want) {
-		t.Fatal("parts are not where they belong")
+		t.Fatal("data read differs from the concatenated parts")
 	}
 	must(t, f.Close())
 }

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// cpuTime is how long this process has computed so far, in user and kernel.
+// cpuTime returns the user and system CPU time that this process has used.
 func cpuTime() time.Duration {
 	var u unix.Rusage
 	if unix.Getrusage(unix.RUSAGE_SELF, &u) != nil {
@@ -19,17 +19,18 @@ func cpuTime() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// tick is what the kernel counts CPU time of other processes in.
+// tick is the unit of the CPU times in proc_pid_stat(5).
 const tick = time.Second / 100
 
-// cpuTimeOf is how long other processes have computed so far, those that are gone left out.
+// cpuTimeOf returns the total CPU time of the given processes, ignoring any that have exited.
 func cpuTimeOf(pids []int) (sum time.Duration) {
 	for _, pid := range pids {
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 		if err != nil {
 			continue
 		}
-		// The name, which may have spaces, ends with the last parenthesis; user and system time are fields 14 and 15.
+		// Field 2, the command name, may contain spaces and ends at the last parenthesis. User and
+		// system time are fields 14 and 15.
 		fields := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
 		for _, i := range []int{14 - 3, 15 - 3} {
 			if i < len(fields) {

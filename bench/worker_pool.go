@@ -11,7 +11,7 @@ import (
 	"dfs/ids"
 )
 
-// process is a worker as its parent sees it.
+// process is the parent's handle on a worker process.
 type process struct {
 	cmd *exec.Cmd
 	in  io.WriteCloser
@@ -19,19 +19,22 @@ type process struct {
 	dec *json.Decoder
 }
 
-// workers are the members as processes.
-type workers struct {
+// workerPool is a host that runs each member in its own worker process.
+type workerPool struct {
 	all  []*process
 	view ids.ViewID
 }
 
-// startWorkers starts processes and has them join, each by the order with its rank and all addresses.
-func startWorkers(ctx context.Context, n int, start func(context.Context) *exec.Cmd, join order) (_ *workers, err error) {
-	w := &workers{}
+// startWorkers starts n workers and sends each the join command, completed with its rank and all
+// addresses.
+func startWorkers(
+	ctx context.Context, n int, start func(context.Context) *exec.Cmd, join command,
+) (_ *workerPool, err error) {
+	w := &workerPool{}
 	defer func() {
 		if err != nil {
 			_ = w.close()
-			err = ended(ctx, err)
+			err = preferContextErr(ctx, err)
 		}
 	}()
 	var addrs []string
@@ -49,31 +52,32 @@ func startWorkers(ctx context.Context, n int, start func(context.Context) *exec.
 			return nil, fmt.Errorf("start a member: %w", err)
 		}
 		w.all = append(w.all, p)
-		r, err := p.answer()
+		r, err := p.readReply()
 		if err != nil {
 			return nil, err
 		}
 		addrs = append(addrs, r.Addr)
 	}
-	_, err = w.tell(func(r ids.Rank) order {
+	_, err = w.broadcast(func(r ids.Rank) command {
 		join.Rank, join.Addrs = r, addrs
 		return join
 	})
 	return w, err
 }
 
-// ended returns err, but the end of ctx if that came first: it kills the workers, which says nothing of them.
-func ended(ctx context.Context, err error) error {
+// preferContextErr replaces a non-nil err with the error of ctx if ctx is done. Cancellation kills
+// the workers, so their errors are then meaningless.
+func preferContextErr(ctx context.Context, err error) error {
 	if err != nil && ctx.Err() != nil {
 		return ctx.Err()
 	}
 	return err
 }
 
-// answer waits for a worker's reply.
-func (p *process) answer() (r reply, err error) {
+// readReply waits for the worker's next reply.
+func (p *process) readReply() (r reply, err error) {
 	if err := p.dec.Decode(&r); err != nil {
-		return r, fmt.Errorf("a member process ended early: %w", err)
+		return r, fmt.Errorf("read reply from member process: %w", err)
 	}
 	if r.Err != "" {
 		return r, errors.New(r.Err)
@@ -81,30 +85,30 @@ func (p *process) answer() (r reply, err error) {
 	return r, nil
 }
 
-// tell gives an order to all workers, and waits for their replies.
-func (w *workers) tell(o func(r ids.Rank) order) ([]reply, error) {
+// broadcast sends a command to every worker and waits for all replies.
+func (w *workerPool) broadcast(o func(r ids.Rank) command) ([]reply, error) {
 	for r, p := range w.all {
 		if err := p.enc.Encode(o(ids.Rank(r))); err != nil {
-			return nil, fmt.Errorf("a member process is gone: %w", err)
+			return nil, fmt.Errorf("send command to member process: %w", err)
 		}
 	}
 	replies, all := make([]reply, len(w.all)), error(nil)
 	for i, p := range w.all {
 		var err error
-		replies[i], err = p.answer()
+		replies[i], err = p.readReply()
 		all = errors.Join(all, err)
 	}
 	return replies, all
 }
 
-func (w *workers) run(load Load, raw bool, profileName string) ([]Count, error) {
+func (w *workerPool) run(load Load, raw bool, profileName string) ([]Measurement, error) {
 	w.view++
-	_, err := w.tell(func(ids.Rank) order { return order{Do: "prepare", Load: load, Raw: raw, View: w.view} })
+	_, err := w.broadcast(func(ids.Rank) command { return command{Do: "prepare", Load: load, Raw: raw, View: w.view} })
 	if err != nil {
 		return nil, err
 	}
-	replies, err := w.tell(func(r ids.Rank) order {
-		o := order{Do: "go"}
+	replies, err := w.broadcast(func(r ids.Rank) command {
+		o := command{Do: "go"}
 		if profileName != "" {
 			o.Profile = fmt.Sprintf("%s.%d", profileName, r+1)
 		}
@@ -113,16 +117,16 @@ func (w *workers) run(load Load, raw bool, profileName string) ([]Count, error) 
 	if err != nil {
 		return nil, err
 	}
-	counts := make([]Count, len(replies))
+	counts := make([]Measurement, len(replies))
 	for i := range replies {
 		counts[i] = replies[i].Count
 	}
-	_, err = w.tell(func(ids.Rank) order { return order{Do: "end"} })
+	_, err = w.broadcast(func(ids.Rank) command { return command{Do: "end"} })
 	return counts, err
 }
 
-// close ends the workers: they end with their input.
-func (w *workers) close() error {
+// close closes the input of each worker and waits for all to exit.
+func (w *workerPool) close() error {
 	var all error
 	for _, p := range w.all {
 		_ = p.in.Close()

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// TimeText prints a time with about three digits.
+// FormatDuration formats d with about three significant digits.
 func TimeText(d time.Duration) string {
 	switch {
 	case d < 10*time.Microsecond:
@@ -18,7 +18,7 @@ func TimeText(d time.Duration) string {
 	return d.Round(time.Millisecond).String()
 }
 
-// SizeText prints a number of bytes.
+// FormatSize formats n bytes in the largest of MiB, KiB and B that divides n evenly.
 func SizeText(n int) string {
 	switch {
 	case n >= 1<<20 && n%(1<<20) == 0:

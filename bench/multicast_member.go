@@ -14,25 +14,27 @@ import (
 	"dfs/sst"
 )
 
-// Load is what the members of one group do.
+// Load describes the traffic of one benchmark case.
 type Load struct {
-	Members int           // of the group
-	Senders int           // the first so many send
-	Size    int           // of a message in bytes, without what the record adds
-	Window  int           // own messages that a sender has in flight; ignored if Closed
-	Closed  bool          // a sender waits for each message before it sends the next
-	Ring    int           // bytes of a ring
-	WarmUp  time.Duration // before counting
-	Time    time.Duration // of counting
+	Members    int           // group size
+	Senders    int           // members with a rank below Senders send
+	Size       int           // message size in bytes, excluding record overhead
+	Window     int           // messages in flight per sender; multicast ignores it if ClosedLoop
+	ClosedLoop bool          // a sender waits for each delivery before sending again
+	Ring       int           // ring size in bytes
+	WarmUp     time.Duration // time before the measurement starts
+	Time       time.Duration // duration of the measurement
 
-	Clients int  // of replication: how many a sender has
-	Sync    bool // of replication: wait for persistence
+	Clients int  // replication only: concurrent clients per sender
+	Sync    bool // replication only: wait until each write is durable
 }
 
-// opLimit is up to which size a message is an operation without data: as in the filesystem, where names and
-// numbers are operations, and contents are data with sums of its own.
+// opLimit is the largest message, in bytes, that is sent as an operation without data. This mirrors
+// the filesystem, which sends metadata as operations and file contents as separately checksummed
+// data.
 const opLimit = 1024
 
+// lengths splits a message into the operation and data lengths of its record.
 func (l Load) lengths() (op, data int) {
 	if l.Size <= opLimit {
 		return l.Size, 0
@@ -40,55 +42,56 @@ func (l Load) lengths() (op, data int) {
 	return 32, l.Size
 }
 
-// Count is what one member saw.
-type Count struct {
-	Delivered uint64        // messages of all senders
+// Measurement is one member's result for one case.
+type Measurement struct {
+	Delivered uint64        // messages delivered, from all senders
 	Elapsed   time.Duration // by this member's clock
 	Steps     uint64
-	CPU       time.Duration // of the process, if it is the member's own
-	Latency   Histogram     // from sending to own delivery, if Closed
+	CPU       time.Duration // CPU time of the whole process that hosts the member
+	Latency   Histogram     // from send to local delivery, in a closed loop
 }
 
-// member is one member of a group of its own: rings, table and the loop around them, with no log and
-// no state machine behind.
+// member is a member of a standalone multicast group: rings, SST and event loop, without a log or a
+// state machine.
 type member struct {
 	load Load
 	rank ids.Rank
 	view ids.ViewID
 	fab  fabric.Fabric
 
-	bell  *fabric.Doorbell
-	stop  chan struct{}
-	ended sync.Once // stop
-	done  sync.WaitGroup
+	bell     *fabric.Doorbell
+	stop     chan struct{}
+	stopOnce sync.Once // closes stop
+	done     sync.WaitGroup
 
-	// Owned by whoever is on duty.
+	// Owned by the goroutine that is running step; the doorbell admits one at a time.
 	table *sst.Table
 	snap  *sst.Snapshot
 	group *multicast.Group
 	clock hlc.Clock
 	rings [][]byte
-	// release ends the own ring's being a source.
+	// release unregisters this member's ring as a source of fabric writes.
 	release func()
-	err     error // set before stop is closed for it
+	err     error // error from step; set before stop is closed
 
-	beat      atomic.Bool // push the row in any case
-	delivered atomic.Uint64
-	steps     atomic.Uint64
-	own       chan struct{} // a message of this member's was delivered; used if Closed
+	heartbeatDue atomic.Bool // the next step pushes the SST row even if unchanged
+	delivered    atomic.Uint64
+	steps        atomic.Uint64
+	ownDelivery  chan struct{} // signals delivery of an own message in a closed loop
 
 	// mu guards the outbox.
-	mu      sync.Mutex
-	room    sync.Cond
-	sent    uint64
-	mine    atomic.Uint64 // own messages delivered
-	sending bool
+	mu           sync.Mutex
+	canSend      sync.Cond
+	sent         uint64
+	ownDelivered atomic.Uint64 // number of own messages delivered
+	sending      bool
 }
 
 const heartbeat = 100 * time.Millisecond
 
-// patience is how many times longer counting lasts at most, until there is something to count.
-const patience = 50
+// maxIntervals limits how many periods of Load.Time a measurement may take when too few messages
+// are delivered in one.
+const maxIntervals = 50
 
 func node(r ids.Rank) ids.NodeID { return ids.NodeID(r + 1) }
 
@@ -98,13 +101,14 @@ func ringRegion(v ids.ViewID, owner ids.Rank) fabric.RegionID {
 	return fabric.RegionID(uint64(v)<<32 | uint64(owner))
 }
 
-// newMember makes a member and lets its peers write. The loop starts with start, once all members are made.
+// newMember creates a member and registers its memory for writes by peers. Call start once all
+// members exist.
 func newMember(load Load, rank ids.Rank, view ids.ViewID, fab fabric.Fabric) (*member, error) {
 	m := &member{
 		load: load, rank: rank, view: view, fab: fab,
-		bell: fabric.NewDoorbell(), stop: make(chan struct{}), own: make(chan struct{}, 1),
+		bell: fabric.NewDoorbell(), stop: make(chan struct{}), ownDelivery: make(chan struct{}, 1),
 	}
-	m.room.L = &m.mu
+	m.canSend.L = &m.mu
 	layout := sst.Layout{Members: load.Members, Groups: 1}
 	mem := fabric.Alloc(8 * layout.Words())
 	m.table, m.snap = sst.New(layout, rank, fabric.Words(mem)), sst.NewSnapshot(layout)
@@ -112,11 +116,14 @@ func newMember(load Load, rank ids.Rank, view ids.ViewID, fab fabric.Fabric) (*m
 		m.rings = append(m.rings, fabric.Alloc(load.Ring))
 	}
 	var err error
-	if m.group, err = multicast.New(multicast.Config{Table: m.table, View: view, Rings: m.rings, Clock: &m.clock, Relay: multicast.RelayOff}); err != nil {
+	m.group, err = multicast.New(multicast.Config{
+		Table: m.table, View: view, Rings: m.rings, Clock: &m.clock, Relay: multicast.RelayOff,
+	})
+	if err != nil {
 		return nil, err
 	}
 	if op, data := load.lengths(); !m.group.Outbox().Fits(op, data) {
-		return nil, fmt.Errorf("messages of %d bytes do not fit rings of %d", load.Size, load.Ring)
+		return nil, fmt.Errorf("messages of %d bytes do not fit in rings of %d bytes", load.Size, load.Ring)
 	}
 	for r := range load.Members {
 		if ids.Rank(r) != rank {
@@ -128,15 +135,15 @@ func newMember(load Load, rank ids.Rank, view ids.ViewID, fab fabric.Fabric) (*m
 	return m, nil
 }
 
-// start runs the loop.
+// start starts the event loop.
 func (m *member) start() { m.done.Go(m.loop) }
 
-// end has the loop end.
-func (m *member) end() { m.ended.Do(func() { close(m.stop) }) }
+// signalStop tells the event loop to exit.
+func (m *member) signalStop() { m.stopOnce.Do(func() { close(m.stop) }) }
 
-// close ends the loop; nothing is written into the member's memory any more.
+// close stops the event loop and deregisters the member's memory.
 func (m *member) close() {
-	m.end()
+	m.signalStop()
 	m.done.Wait()
 	m.fab.Deregister(tableRegion(m.view))
 	for r := range m.load.Members {
@@ -147,12 +154,13 @@ func (m *member) close() {
 	m.release()
 }
 
-// answer steps here and now, if nobody does.
-func (m *member) answer() { m.bell.Answer(m.mustStep, 2) }
+// tryStep runs the event loop on the calling goroutine if it is idle.
+func (m *member) tryStep() { m.bell.Answer(m.stepOrStop, 2) }
 
-// loop steps the member when something happened and nobody else steps, and at every heartbeat.
+// loop runs step on every heartbeat, and when the doorbell rings while no other goroutine is
+// running it.
 func (m *member) loop() {
-	m.bell.Work(m.mustStep)
+	m.bell.Work(m.stepOrStop)
 	beat := time.NewTicker(heartbeat)
 	defer beat.Stop()
 	for {
@@ -161,16 +169,16 @@ func (m *member) loop() {
 			m.bell.Stop()
 			return
 		case <-m.bell.Duty():
-			m.bell.Work(m.mustStep)
+			m.bell.Work(m.stepOrStop)
 		case <-beat.C:
-			m.beat.Store(true)
+			m.heartbeatDue.Store(true)
 			m.bell.Ring()
 		}
 	}
 }
 
-// mustStep steps, and ends everything if that fails.
-func (m *member) mustStep() (again bool) {
+// stepOrStop runs one step. On an error it stops the sender and the event loop.
+func (m *member) stepOrStop() (again bool) {
 	if m.err != nil {
 		return false
 	}
@@ -181,20 +189,21 @@ func (m *member) mustStep() (again bool) {
 	m.err = err
 	m.mu.Lock()
 	m.sending = false
-	m.room.Broadcast()
+	m.canSend.Broadcast()
 	m.mu.Unlock()
-	m.end()
+	m.signalStop()
 	return false
 }
 
-// step is the step of package multicast's doc, with a log that takes no time.
+// step runs one iteration of the loop described in package multicast. Deliveries count as logged
+// immediately.
 func (m *member) step() (again bool, err error) {
-	if m.beat.Swap(false) {
+	if m.heartbeatDue.Swap(false) {
 		m.table.Touch()
 	}
 	m.mu.Lock()
 	if m.group.Collect() {
-		m.room.Signal()
+		m.canSend.Signal()
 	}
 	m.mu.Unlock()
 	if err := m.table.Snapshot(m.snap); err != nil {
@@ -221,7 +230,7 @@ func (m *member) step() (again bool, err error) {
 	return eff.More, nil
 }
 
-// push sends the own row if it has news.
+// push sends this member's SST row to the peers if it has changed.
 func (m *member) push() {
 	if !m.table.Dirty() {
 		return
@@ -236,28 +245,28 @@ func (m *member) push() {
 }
 
 func (m *member) deliver(ds []multicast.Delivery) {
-	mine := uint64(0)
+	own := uint64(0)
 	for i := range ds {
 		if ds[i].Sender == m.rank {
-			mine++
+			own++
 		}
 	}
 	m.delivered.Add(uint64(len(ds)))
-	if mine == 0 {
+	if own == 0 {
 		return
 	}
-	m.mine.Add(mine)
-	if m.load.Closed {
-		m.own <- struct{}{} // has room: one message is under way
+	m.ownDelivered.Add(own)
+	if m.load.ClosedLoop {
+		m.ownDelivery <- struct{}{} // never blocks: only one message is in flight
 		return
 	}
 	m.mu.Lock()
-	m.room.Signal()
+	m.canSend.Signal()
 	m.mu.Unlock()
 }
 
-// measure sends, if this member is a sender, and counts.
-func (m *member) measure() (c Count, err error) {
+// measure generates load, if this member is a sender, and counts deliveries.
+func (m *member) measure() (c Measurement, err error) {
 	m.mu.Lock()
 	m.sending = true
 	m.mu.Unlock()
@@ -266,15 +275,15 @@ func (m *member) measure() (c Count, err error) {
 	var sender sync.WaitGroup
 	switch {
 	case int(m.rank) >= m.load.Senders:
-	case m.load.Closed:
-		sender.Go(func() { m.sendClosed(&latency, counting) })
+	case m.load.ClosedLoop:
+		sender.Go(func() { m.sendClosedLoop(&latency, counting) })
 	default:
 		sender.Go(m.sendWindow)
 	}
 	m.wait(m.load.WarmUp)
 	counting.Store(true)
 	cpu, start, before, steps := cpuTime(), time.Now(), m.delivered.Load(), m.steps.Load()
-	for range patience {
+	for range maxIntervals {
 		m.wait(m.load.Time)
 		if m.delivered.Load()-before >= uint64(2*m.load.Senders) {
 			break
@@ -284,7 +293,7 @@ func (m *member) measure() (c Count, err error) {
 	c.Steps, c.CPU = m.steps.Load()-steps, cpuTime()-cpu
 	m.mu.Lock()
 	m.sending = false
-	m.room.Broadcast()
+	m.canSend.Broadcast()
 	m.mu.Unlock()
 	sender.Wait()
 	c.Latency = latency
@@ -296,7 +305,7 @@ func (m *member) measure() (c Count, err error) {
 	}
 }
 
-// wait waits for d, or for the end of the loop.
+// wait sleeps for d or until the member is stopped.
 func (m *member) wait(d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -306,7 +315,8 @@ func (m *member) wait(d time.Duration) {
 	}
 }
 
-// send puts one message into the ring, waiting for room. It returns false when sending is over.
+// send appends one message to the ring, blocking while the ring or the window is full. It returns
+// false once sending has been stopped.
 func (m *member) send(payload []byte, window uint64) bool {
 	op, data := m.load.lengths()
 	m.mu.Lock()
@@ -316,11 +326,11 @@ func (m *member) send(payload []byte, window uint64) bool {
 			m.mu.Unlock()
 			return false
 		}
-		if m.sent-m.mine.Load() < window {
+		if m.sent-m.ownDelivered.Load() < window {
 			slot, ok = m.group.Outbox().Reserve(op, data)
 		}
 		if !ok {
-			m.room.Wait()
+			m.canSend.Wait()
 		}
 	}
 	m.sent++
@@ -330,8 +340,8 @@ func (m *member) send(payload []byte, window uint64) bool {
 	m.mu.Lock()
 	m.group.Outbox().Commit(slot)
 	m.mu.Unlock()
-	if m.load.Closed {
-		m.answer() // there is nothing else to do
+	if m.load.ClosedLoop {
+		m.tryStep() // this goroutine would only wait otherwise
 	} else {
 		m.bell.Ring()
 	}
@@ -344,7 +354,7 @@ func (m *member) sendWindow() {
 	}
 }
 
-func (m *member) sendClosed(latency *Histogram, counting *atomic.Bool) {
+func (m *member) sendClosedLoop(latency *Histogram, counting *atomic.Bool) {
 	payload := make([]byte, max(m.load.Size, opLimit))
 	for {
 		count, start := counting.Load(), time.Now()
@@ -352,7 +362,7 @@ func (m *member) sendClosed(latency *Histogram, counting *atomic.Bool) {
 			return
 		}
 		select {
-		case <-m.own:
+		case <-m.ownDelivery:
 		case <-m.stop:
 			return
 		}

@@ -8,8 +8,8 @@ import (
 	"dfs/ids"
 )
 
-// A member without room on its disk fails, and the others do not wait for it.
-func TestBareWithoutDisk(t *testing.T) {
+// A member that cannot create its file fails without blocking its peers.
+func TestBaselineFileError(t *testing.T) {
 	dirs := []string{filepath.Join(t.TempDir(), "missing"), t.TempDir()}
 	var listeners []net.Listener
 	var addrs []string
@@ -21,9 +21,9 @@ func TestBareWithoutDisk(t *testing.T) {
 		defer l.Close()
 		listeners, addrs = append(listeners, l), append(addrs, " "+l.Addr().String())
 	}
-	load := Load{Members: 2, Senders: 1, Size: 10, Closed: true, Sync: true}
+	load := Load{Members: 2, Senders: 1, Size: 10, ClosedLoop: true, Sync: true}
 	for r, dir := range dirs {
-		b, err := newBare(load, ids.Rank(r), addrs, listeners[r], dir)
+		b, err := newTCPBaseline(load, ids.Rank(r), addrs, listeners[r], dir)
 		if (err != nil) != (r == 0) {
 			t.Errorf("member %d: %v", r+1, err)
 		}
