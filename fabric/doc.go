@@ -1,31 +1,37 @@
-// Package fabric is one-sided writing into the memory of peers: the one way in which nodes talk.
+// Package fabric defines the transport between nodes: one-sided, RDMA-style writes into a peer's
+// memory, plus control messages.
 //
-// A node registers regions of its memory; a peer writes bytes into them at an offset, without the
-// node taking part. Control messages travel on the same ordered link for what is rare (handshakes,
-// view changes, catching up). Implementations: fabric/tcp (a reader goroutine stores what arrives),
-// fabric/sim (deterministic, for tests), and fabric/verbs (RDMA). fabric/fabrictest is the suite
-// that each of them passes.
+// A node registers regions of its memory, and peers write into them at an offset without involving
+// that node's event loop. Control messages share the same ordered connection and carry infrequent
+// traffic such as handshakes, view changes and catch-up.
+//
+// There are three implementations: fabric/tcp (a reader goroutine stores incoming writes),
+// fabric/verbs (RDMA) and fabric/sim (deterministic, for tests). All pass the conformance suite in
+// fabric/fabrictest. The code that uses a Fabric and receives its Events is called its owner.
 //
 // Invariants
 //
-//	F1  words (WriteWords) and messages (Send) from one node to one peer take effect in the order sent, and behind all bytes
-//	    (Write) that were sent before them: a counter is seen after the bytes that it counts. But what is written needs
-//	    nobody at the peer. Bytes may land ahead of anything, and words ahead of messages, that was sent before them. So
-//	    bytes are written over others only after the peer is known to have used those.
-//	F2  each word of WriteWords is stored atomically, in ascending order of address.
-//	F3  a connection that breaks is reported by Down exactly once, and nothing sent on it takes effect
-//	    after Down was called; a later connection is reported by Up.
-//	F4  a write to a region that is not registered, or outside of it, has no effect but a counter: it
-//	    belongs to an epoch that is over.
-//	F5  what one node writes into one region of a peer arrives as a prefix: writes to a region go only
-//	    over the connection that carried the first of them. After it broke, or if there was none then,
-//	    they are dropped. So a counter never arrives over a new connection ahead of bytes that an old
-//	    one lost, however late the owner handles Down. A region of the next epoch starts afresh.
+//	F1  Words (WriteWords) and messages (Send) from one node to one peer take effect in the order
+//	    sent, and after all bytes (Write) sent before them, so a counter becomes visible only after
+//	    the bytes it counts. Because writes need no action by the receiver, they may overtake: bytes
+//	    may land before anything sent earlier, and words before earlier messages. A sender must
+//	    therefore not overwrite bytes until it knows that the peer has consumed them.
+//	F2  WriteWords stores each word atomically, in ascending address order.
+//	F3  Down reports a broken connection exactly once, and nothing sent on that connection takes
+//	    effect after Down is called. Up reports the next connection.
+//	F4  A write to an unregistered region, or out of a region's bounds, belongs to an epoch that has
+//	    ended. It is counted and discarded.
+//	F5  A region receives a prefix of the writes that a node sends to it. Writes to a region use
+//	    only the connection that carried the first of them, and are dropped if that connection has
+//	    broken or there was none. So a counter never arrives on a new connection without bytes lost
+//	    on an old one, however late the owner handles Down. The next epoch uses new regions and is
+//	    unaffected.
 //
-// F5 is about what was sent; a peer that registers a region late has missed what came before (F4).
-// So a node registers the regions of a view before it tells anyone that it is ready for that view.
+// F5 constrains only the sender: a peer that registers a region late misses the earlier writes
+// (F4). A node therefore registers a view's regions before announcing that it is ready for the
+// view.
 //
-// The callbacks of Events come from the implementation's goroutines, one at a time per peer, with no lock
-// held, and must not block. Write, WriteWords, Send and Flush are called by one goroutine at a time, which
-// may be one that runs a callback, and never block.
+// Events callbacks run on the implementation's goroutines, one at a time per peer, with no lock
+// held. They must not block. Write, WriteWords, Send and Flush never block. They must not be called
+// concurrently, but may be called from a callback.
 package fabric

@@ -2,65 +2,68 @@ package fabric
 
 import "sync/atomic"
 
-// Doorbell decides which goroutine does the work of an owner when something happened: one at a time, always
-// one that looks after the last ring, and if possible the one at hand. Waking another goroutine costs more
-// than most steps do, above all on another processor; so whoever has nothing else to do uses Answer, and
-// whoever is in a hurry uses Ring. The goroutine that works is said to be on duty.
+// Doorbell selects the goroutine that runs an event loop. At most one goroutine, the worker, runs
+// it at a time, and every ring is followed by an iteration that starts after the ring.
 //
-// One goroutine, the owner's, waits for Duty. It takes over what Answer leaves.
+// Waking a goroutine, especially on another CPU, costs more than a typical iteration. An otherwise
+// idle goroutine should therefore call RingAndRun and run the loop itself; a busy one should call
+// Ring. One dedicated goroutine, the owner, receives from Handoff and does all remaining work.
 type Doorbell struct {
-	rings    atomic.Int64  // since the one on duty last looked; 0: nobody is on duty
-	duty     chan struct{} // passes duty to the owner's goroutine
-	stopping atomic.Bool   // set before a last ring: duty goes to the owner's goroutine
+	rings    atomic.Int64  // nonzero while there is a worker; each ring increments it
+	handoff  chan struct{} // makes the owner the worker
+	stopping atomic.Bool   // set by Stop before its ring; the worker must hand off to the owner
 }
 
-// NewDoorbell returns a doorbell with its maker on duty, who gives duty up by Work.
+// NewDoorbell returns a doorbell whose initial worker is the caller. Run releases that role.
 func NewDoorbell() *Doorbell {
-	d := &Doorbell{duty: make(chan struct{}, 1)}
+	d := &Doorbell{handoff: make(chan struct{}, 1)}
 	d.rings.Store(1)
 	return d
 }
 
-// Ring says that something happened, and leaves the work to others. It never waits.
+// Ring signals new work and wakes the owner if there is no worker. It never blocks.
 func (d *Doorbell) Ring() {
 	if d.rings.Add(1) == 1 {
-		d.duty <- struct{}{} // has room: there is one duty
+		d.handoff <- struct{}{} // cannot block: there is only one worker
 	}
 }
 
-// Answer says that something happened, and does the work if nobody is on duty: at most so many times, and
-// what is left after that is the owner's.
-func (d *Doorbell) Answer(work func() (again bool), times int) {
-	if d.rings.Add(1) == 1 && !d.try(work, times) {
-		d.duty <- struct{}{}
+// RingAndRun signals new work and, if there is no worker, calls work on the calling goroutine.
+// After maxRuns calls it hands any remaining work to the owner.
+func (d *Doorbell) Answer(work func() (again bool), maxRuns int) {
+	if d.rings.Add(1) == 1 && !d.tryRun(work, maxRuns) {
+		d.handoff <- struct{}{}
 	}
 }
 
-// Duty is received from by the owner's goroutine, which is then on duty and must call Work or Stop.
-func (d *Doorbell) Duty() <-chan struct{} { return d.duty }
+// Handoff returns the channel on which the owner waits. A receive makes the owner the worker, and
+// it must then call Run.
+func (d *Doorbell) Duty() <-chan struct{} { return d.handoff }
 
-// Work works until nothing is left and nobody has rung since, and ends the duty of the caller.
+// Run calls work until it returns false and no ring arrived during the call, then releases the
+// worker role. The caller must be the worker.
 func (d *Doorbell) Work(work func() (again bool)) {
-	for !d.try(work, 1<<30) {
+	for !d.tryRun(work, 1<<30) {
 	}
 }
 
-// Rung reports whether anyone rang since it was asked last. It is for one who is on duty for good and works
-// at times of his own.
+// Rung reports whether the doorbell rang since the previous call. It is for a caller that keeps the
+// worker role permanently and schedules the work itself, such as a simulator.
 func (d *Doorbell) Rung() bool { return d.rings.Swap(1) > 1 }
 
-// Stop waits until nobody else works, and nobody will ever again. It is for the owner's goroutine, which
-// is not on duty.
+// Stop waits for the current worker to finish and prevents all further work. Only the owner may
+// call it, and not while it is the worker.
 func (d *Doorbell) Stop() {
 	d.stopping.Store(true)
 	if d.rings.Add(1) > 1 {
-		<-d.duty
+		<-d.handoff
 	}
 }
 
-// try works at most so many times. It reports whether that was all, and duty was given up.
-func (d *Doorbell) try(work func() (again bool), times int) bool {
-	for range times {
+// tryRun calls work at most maxRuns times. It reports whether it finished all work and released the
+// worker role.
+func (d *Doorbell) tryRun(work func() (again bool), maxRuns int) bool {
+	for range maxRuns {
 		seen := d.rings.Load()
 		if d.stopping.Load() {
 			return false

@@ -6,27 +6,28 @@ import (
 	"testing"
 )
 
-// Whatever was done before a ring is seen by work that begins after it, one goroutine works at a time, and
-// after Stop nobody works.
+// Every update made before a ring is seen by a later call of work, calls never overlap, and no call
+// follows Stop.
 func TestDoorbell(t *testing.T) {
 	const ringers, each = 4, 20_000
 	d := NewDoorbell()
-	var made atomic.Int64
-	var seen int64 // by those on duty, one after the other
+	var produced atomic.Int64
+	var seen int64 // accessed only by the current worker
 	working := atomic.Bool{}
 	all := make(chan struct{})
 	work := func() bool {
 		if !working.CompareAndSwap(false, true) {
-			t.Error("two work at once")
+			t.Error("work ran concurrently")
 		}
 		before := seen
-		if seen = made.Load(); seen == ringers*each && before < seen {
+		seen = produced.Load()
+		if seen == ringers*each && before < seen {
 			close(all)
 		}
 		working.Store(false)
-		return seen%7 == 1 && before < seen // sometimes there is more to do
+		return seen%7 == 1 && before < seen // occasionally request another run
 	}
-	var owner, rest sync.WaitGroup
+	var owner, producers sync.WaitGroup
 	stop := make(chan struct{})
 	owner.Go(func() {
 		d.Work(work)
@@ -41,9 +42,9 @@ func TestDoorbell(t *testing.T) {
 		}
 	})
 	for r := range ringers {
-		rest.Go(func() {
+		producers.Go(func() {
 			for i := range each {
-				made.Add(1)
+				produced.Add(1)
 				if (i+r)%3 == 0 {
 					d.Ring()
 				} else {
@@ -52,36 +53,37 @@ func TestDoorbell(t *testing.T) {
 			}
 		})
 	}
-	rest.Wait()
+	producers.Wait()
 	<-all
 	close(stop)
 	owner.Wait()
-	seen = -1 // a race if anyone works yet
+	seen = -1 // a data race if a worker is still running
 	d.Ring()
 	d.Answer(work, 2)
 	if seen != -1 {
-		t.Error("work after Stop")
+		t.Error("work ran after Stop")
 	}
 }
 
-// Stop takes duty over from one who is working, however often that one would, and from the channel.
+// Stop takes over the worker role from a pending handoff, and from a running worker for any
+// maxRuns.
 func TestDoorbellStop(t *testing.T) {
 	d := NewDoorbell()
 	d.Work(func() bool { return false })
 	d.Ring()
 	d.Stop()
-	for times := range 3 {
+	for maxRuns := range 3 {
 		d = NewDoorbell()
 		d.Work(func() bool { return false })
 		busy, release := make(chan struct{}), make(chan struct{})
-		go d.Answer(func() bool { close(busy); <-release; return false }, times+1)
+		go d.Answer(func() bool { close(busy); <-release; return false }, maxRuns+1)
 		<-busy
 		stopped := make(chan struct{})
 		go func() { d.Stop(); close(stopped) }()
 		for d.rings.Load() == 1 {
 			select {
 			case <-stopped:
-				t.Fatal("stopped while someone worked")
+				t.Fatal("Stop returned while work was running")
 			default:
 			}
 		}
@@ -90,16 +92,16 @@ func TestDoorbellStop(t *testing.T) {
 	}
 }
 
-// One who is on duty for good sees each ring once.
+// A permanent worker observes each ring exactly once.
 func TestDoorbellRung(t *testing.T) {
 	d := NewDoorbell()
 	for i, want := range []bool{false, true, false, true} {
 		if want {
 			d.Ring()
-			d.Answer(func() bool { t.Error("someone else worked"); return false }, 1)
+			d.Answer(func() bool { t.Error("RingAndRun ran work despite a permanent worker"); return false }, 1)
 		}
 		if d.Rung() != want {
-			t.Errorf("look %d: rung %v", i, !want)
+			t.Errorf("call %d: Rung() = %v", i, !want)
 		}
 	}
 }

@@ -6,32 +6,33 @@ import (
 	"dfs/ids"
 )
 
-// ErrEnded is why a connection broke that the other end has closed: the peer gave it up, or its process is gone. Of a
-// peer that is held up or cut off nothing like that comes.
+// ErrPeerClosed is wrapped by the error passed to Events.Down when the peer closed the connection
+// or its process exited. It is never reported for a peer that is merely hung or partitioned.
 var ErrEnded = errors.New("closed by the peer")
 
-// RegionID names registered memory. Both ends compute it alike from what the region is for and the
-// view that it belongs to, so that a write of an old view finds no region (F4).
+// RegionID identifies a registered memory region. Both ends derive it from the region's purpose and
+// view, so a write from an old view finds no region (F4).
 type RegionID uint64
 
-// Events are what a fabric tells its owner. Functions left nil are not called.
+// Events holds the callbacks through which a fabric notifies its owner. Any of them may be nil.
 type Events struct {
-	// Up: a connection to peer is there; what is sent from now on will arrive or Down is called.
+	// Up reports a new connection to peer. From now on, either everything sent arrives or Down is
+	// called.
 	Up func(peer ids.NodeID)
-	// Down: the connection to peer broke; err says why. Called once for each Up (F3), but not for
-	// the connections that Close ends.
+	// Down reports that the connection to peer broke because of err. It is called once for each Up
+	// (F3), except for connections ended by Close.
 	Down func(peer ids.NodeID, err error)
-	// Message: a control message arrived. The callee owns msg.
+	// Message delivers a control message. The callee owns msg.
 	Message func(peer ids.NodeID, msg []byte)
-	// Wake: something was written into a registered region. May be called once for many writes.
+	// Wake reports that a peer wrote to a registered region. One call may cover many writes.
 	Wake func()
-	// Drained is called in place of Wake when the peer's bytes are used up for the moment. The goroutine
-	// that calls it has nothing better to do, so the callee may do what follows from the write then
-	// and there, and save waking another. If it is nil, Wake is called.
+	// Drained is called instead of Wake when no more input is pending. The calling goroutine is
+	// about to go idle, so the callee may process the writes inline and avoid waking another
+	// goroutine. If Drained is nil, Wake is called.
 	Drained func()
 }
 
-// WithDefaults returns events in which every function can be called.
+// WithDefaults returns a copy of e in which no callback is nil.
 func (e Events) WithDefaults() Events {
 	if e.Up == nil {
 		e.Up = func(ids.NodeID) {}
@@ -53,46 +54,55 @@ func (e Events) WithDefaults() Events {
 
 // Fabric connects a node to its peers.
 type Fabric interface {
-	// Register lets peers write into mem, whose address must be a multiple of 64. The id must not be
-	// registered already.
+	// Register allows peers to write into mem. It panics if mem is not 64-byte aligned (see Alloc)
+	// or id is already registered.
 	Register(id RegionID, mem []byte)
-	// Deregister ends that: when it returns, no write lands in the region's memory any more.
+	// Deregister removes a region. After it returns, no write lands in the region's memory. An
+	// unknown id is ignored.
 	Deregister(id RegionID)
-	// Source announces memory, as Alloc makes it, that Write will be given parts of: an adapter can then read it where it lies.
-	// release may be called at any time.
+	// Source declares that slices of mem, which must come from Alloc or AllocUninit, will be passed
+	// to Write, so that an RDMA adapter can send them without a copy. release undoes this and may
+	// be called at any time.
 	Source(mem []byte) (release func())
-	// Write queues src to be written into peer's region at off, in bytes. src must stay unchanged until
-	// the peer is known to have it, or until Down(peer). It is dropped where F5 says so.
+	// Write queues a write of src to byte offset off of peer's region. The caller must not modify
+	// src until the peer is known to have received it, or until Down(peer). The write is dropped if
+	// F5 requires it.
 	Write(peer ids.NodeID, region RegionID, off int, src []byte)
-	// WriteWords queues 8-byte words to be stored atomically at off, a multiple of 8 bytes (F2). words may be
-	// reused at once. It may replace words queued before for the same place if nothing was queued since, and words that are as
-	// this node has written them there last need not be sent: nobody else may write there.
+	// WriteWords queues words to be stored, each atomically (F2), at byte offset off, which must be
+	// a multiple of 8. The caller may reuse words immediately.
+	//
+	// The fabric may coalesce consecutive calls for the same range, and may skip words that are
+	// unchanged since this node last wrote them. This node must therefore be the range's only
+	// writer.
 	WriteWords(peer ids.NodeID, region RegionID, off int, words []uint64)
-	// Send queues a control message; msg may be reused at once. It is dropped if peer is not connected.
+	// Send queues a control message of at most MaxMessage bytes. The caller may reuse msg
+	// immediately. The message is dropped if peer is not connected.
 	Send(peer ids.NodeID, msg []byte)
-	// Flush posts everything queued.
+	// Flush starts sending everything queued. It does not wait for delivery.
 	Flush()
-	// Sever gives up the connection to peer, if there is one, because of why: Down(peer) follows at both ends, at
-	// this one even if peer does not answer. A later connection is reported by Up as ever.
-	Sever(peer ids.NodeID, why error)
-	// Heard counts the bytes that have come from peer. While it grows the peer lives, though what it says about itself may
-	// be far behind in what is on its way: of a hung peer no more comes than the network had accepted. Bytes that an
-	// adapter puts into memory need not be counted.
+	// Disconnect drops the connection to peer, if any, with the given cause. Down follows at both
+	// ends; locally it does so even if the peer is unresponsive. The fabric reconnects as usual.
+	Sever(peer ids.NodeID, cause error)
+	// ReceivedFrom returns the total number of bytes received from peer, for failure detection. A
+	// growing count shows that the peer is alive even if its heartbeats are queued behind bulk
+	// data, because a hung peer delivers only what the network had already accepted. Bytes stored
+	// directly by an RDMA adapter need not be counted.
 	Heard(peer ids.NodeID) uint64
-	// Stats returns the counters so far.
+	// Stats returns the current traffic counters.
 	Stats() Stats
-	// Close ends all connections and goroutines; no callback runs after it returned. What was flushed before still goes out, but for a
-	// peer that is slow to take it. It must not be called from a callback.
+	// Close closes all connections and stops all goroutines. No callback runs after it returns.
+	// Data already flushed is still sent unless the peer is slow to accept it. Close must not be
+	// called from a callback.
 	Close() error
 }
 
-// Stats counts what one node's fabric did since it was made.
+// Stats holds a fabric's cumulative traffic counters.
 type Stats struct {
-	Sent      uint64 // bytes handed to the network, framing included
-	Received  uint64 // bytes that came from it
-	Discarded uint64 // writes of peers that found no region or did not fit it (F4)
-	Dropped   uint64 // own writes and messages not sent for want of a connection (F5)
+	Sent      uint64 // bytes sent, including framing
+	Received  uint64 // bytes received, including framing
+	Discarded uint64 // incoming writes with an unknown region or out-of-bounds range (F4)
+	Dropped   uint64 // outgoing writes and messages that had no usable connection (F5)
 }
 
-// MaxMessage is the longest control message in bytes.
+// MaxMessage is the maximum size of a control message in bytes.
 const MaxMessage = 4 << 20

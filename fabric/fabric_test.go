@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// F5: a region keeps to the connection of its first write.
+// F5: a region is bound to the connection that carried its first write.
 func TestFence(t *testing.T) {
 	var f Fence
 	if f.Open() || f.Allows(1) {
@@ -47,12 +47,12 @@ func TestAlloc(t *testing.T) {
 	}
 }
 
-// Memory that is not cleared is as fit for Register as any.
+// AllocUninit returns aligned memory of the requested size that survives garbage collection.
 func TestAllocUnset(t *testing.T) {
 	for _, n := range []int{0, 1, 64, 4096, 16 << 20} {
 		b := AllocUnset(n)
 		if len(b) != n || cap(b) != n || !Aligned(b) {
-			t.Errorf("%d bytes, %d with what follows, at a multiple of 64: %v; want %d", len(b), cap(b), Aligned(b), n)
+			t.Errorf("len %d, cap %d, aligned %v; want %d aligned bytes", len(b), cap(b), Aligned(b), n)
 		}
 		for i := range b {
 			b[i] = byte(i)

@@ -1,26 +1,27 @@
 package fabric
 
-// Fence keeps F5 for one peer: it remembers over which connection each region was first written. The
-// zero value is not connected. Implementations of Fabric ask it before each write.
+// Fence enforces F5 for one peer by recording the connection on which each region was first
+// written. Fabric implementations consult it before every write. The zero value is disconnected. A
+// Fence is not safe for concurrent use.
 type Fence struct {
-	made uint64 // connections so far; each is known by its number
-	conn uint64 // the connection that is up; 0 is none
-	// first is the number of the connection up at a region's first write, 0 if there was none. It grows
-	// by the regions of each view, a few dozen bytes each, and is kept as long as the node lives.
+	connCount uint64 // connections established so far; they are numbered from 1
+	conn      uint64 // number of the current connection; 0 if disconnected
+	// first maps each region to the value of conn at its first write. Entries are never removed;
+	// each view adds a few dozen bytes per region.
 	first map[RegionID]uint64
-	// last is the region asked for most recently, and lastFirst its entry: most writes ask again.
-	last      RegionID
-	lastFirst uint64
-	lastKnown bool
+	// A one-entry cache of first, because consecutive writes usually target the same region.
+	cachedRegion RegionID
+	cachedFirst  uint64
+	cacheValid   bool
 }
 
-// Connected starts a new connection.
+// Connected records that a new connection is up.
 func (f *Fence) Connected() {
-	f.made++
-	f.conn = f.made
+	f.connCount++
+	f.conn = f.connCount
 }
 
-// Disconnected ends the connection.
+// Disconnected records that the current connection is down.
 func (f *Fence) Disconnected() { f.conn = 0 }
 
 // Open reports whether there is a connection.
@@ -28,7 +29,7 @@ func (f *Fence) Open() bool { return f.conn != 0 }
 
 // Allows reports whether a write to the region may be sent now (F5).
 func (f *Fence) Allows(id RegionID) bool {
-	if !f.lastKnown || f.last != id {
+	if !f.cacheValid || f.cachedRegion != id {
 		first, ok := f.first[id]
 		if !ok {
 			if f.first == nil {
@@ -37,7 +38,7 @@ func (f *Fence) Allows(id RegionID) bool {
 			first = f.conn
 			f.first[id] = first
 		}
-		f.last, f.lastFirst, f.lastKnown = id, first, true
+		f.cachedRegion, f.cachedFirst, f.cacheValid = id, first, true
 	}
-	return f.conn != 0 && f.lastFirst == f.conn
+	return f.conn != 0 && f.cachedFirst == f.conn
 }

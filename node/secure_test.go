@@ -102,7 +102,7 @@ func TestStrangersAreRefused(t *testing.T) {
 	}{
 		{issue(theirs, 2, time.Now()), 2, `the certificate of node 2 of cluster \"photos\" was not signed by this cluster`},
 		{issue(ours.Authority, 2, time.Now().Add(48*time.Hour)), 2, "set the clocks (chronyc tracking)"},
-		{issue(ours.Authority, 9, time.Now()), 9, "node 1 knows no node 9: it was never let in, or was removed"},
+		{issue(ours.Authority, 9, time.Now()), 9, "node 1 does not know node 9: it never joined or was removed"},
 		{nil, 9, "does not look like a TLS handshake"},
 	} {
 		stranger(t, s.creds, s.id, c.Listen)

@@ -1,12 +1,12 @@
-// Package fabrictest is the suite that every implementation of fabric.Fabric passes: what a node may
-// rely on, tried from outside, with faults.
+// Package fabrictest is the conformance suite for implementations of fabric.Fabric. It tests the
+// interface's guarantees as a black box, with injected faults.
 //
-// An implementation gives Run a function that opens a Net. In a Net with goroutines of its own the suite
-// waits for callbacks; in one that is stepped by hand it calls Step until what it waits for has
-// happened. There is no sleeping in either.
+// An implementation passes Run a function that creates a Net. If the Net runs on its own
+// goroutines, the suite waits for callbacks. Otherwise it calls Net.Step until the awaited
+// condition holds. The suite never sleeps.
 //
 // Invariants
 //
-//	The suite checks F1 to F5 of package fabric; each test names those it tries. It knows nothing of an
-//	implementation but the fields of Net.
+//	The suite checks F1 to F5 of package fabric, and each test cites the ones it covers.
+//	It accesses an implementation only through the fields of Net.
 package fabrictest

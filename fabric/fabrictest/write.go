@@ -14,7 +14,7 @@ import (
 	"dfs/ids"
 )
 
-// F1: a counter written after bytes is seen after them, whatever the sizes.
+// F1: a counter written after bytes becomes visible after them, for writes of any size.
 func testBytesBeforeCounter(t *testing.T, o Open) {
 	const size, rounds = 1 << 20, 400
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -26,58 +26,58 @@ func testBytesBeforeCounter(t *testing.T, o Open) {
 	check := func() {
 		if n := int(atomic.LoadUint64(counter)); n > checked {
 			if !bytes.Equal(mem[64+checked:64+n], src[checked:n]) {
-				text := fmt.Sprintf("F1: the counter says %d, but bytes from %d on are not there", n, checked)
+				text := fmt.Sprintf("F1: counter is %d, but bytes after offset %d are missing", n, checked)
 				bad.CompareAndSwap(nil, &text)
 			}
 			checked = n
 		}
 	}
-	b := open(t, o, 2, func(n *node) {
+	h := newHarness(t, o, 2, func(n *node) {
 		if n.id == 2 {
 			n.onWake = check
 		}
 	})
-	b.nodes[2].Register(7, mem)
-	b.barrierBack()
+	h.nodes[2].Register(7, mem)
+	h.awaitReceiverReady()
 	sent := 0
 	for range rounds {
 		n := min(1+rng.IntN(1<<rng.IntN(17)), size-sent)
-		b.nodes[1].Write(2, 7, 64+sent, src[sent:sent+n])
+		h.nodes[1].Write(2, 7, 64+sent, src[sent:sent+n])
 		sent += n
-		b.nodes[1].WriteWords(2, 7, 0, []uint64{uint64(sent)})
+		h.nodes[1].WriteWords(2, 7, 0, []uint64{uint64(sent)})
 		if rng.IntN(3) > 0 {
-			b.nodes[1].Flush()
+			h.nodes[1].Flush()
 		}
 	}
-	b.nodes[1].Flush()
-	b.wait("the last counter", func() bool { return int(atomic.LoadUint64(counter)) == sent })
+	h.nodes[1].Flush()
+	h.wait("the last counter", func() bool { return int(atomic.LoadUint64(counter)) == sent })
 	if text := bad.Load(); text != nil {
 		t.Fatal(*text)
 	}
 }
 
-// F2: words are stored one by one in ascending order: reading from the top down, none is older than
-// the one above it.
+// F2: words are stored in ascending order, so a reader that scans downwards never finds a word
+// older than the one above it.
 func testWordsAscending(t *testing.T, o Open) {
 	const width, rounds = 24, 1000
-	b := open(t, o, 2, nil)
+	h := newHarness(t, o, 2, nil)
 	mem := fabric.Alloc(8 * width)
 	words := fabric.Words(mem)
-	b.nodes[2].Register(1, mem)
-	b.barrierBack()
+	h.nodes[2].Register(1, mem)
+	h.awaitReceiverReady()
 	check := func() bool {
 		above := uint64(0)
 		for i := width - 1; i >= 0; i-- {
 			v := atomic.LoadUint64(&words[i])
 			if v < above {
-				t.Errorf("F2: word %d is %d, and the word above it was %d before", i, v, above)
+				t.Errorf("F2: word %d is %d, but the word above it was already %d", i, v, above)
 			}
 			above = v
 		}
 		return above == rounds || t.Failed()
 	}
 	var wg sync.WaitGroup
-	if b.net.Step == nil { // somebody who looks at any time, not only when woken
+	if h.net.Step == nil { // also poll continuously, not just on Wake
 		wg.Go(func() {
 			for !check() {
 				runtime.Gosched()
@@ -89,67 +89,68 @@ func testWordsAscending(t *testing.T, o Open) {
 		for k := range row {
 			row[k] = i
 		}
-		b.nodes[1].WriteWords(2, 1, 0, row)
-		b.nodes[1].Flush()
-		if i%16 == 0 && b.net.Step != nil {
-			b.net.Step()
+		h.nodes[1].WriteWords(2, 1, 0, row)
+		h.nodes[1].Flush()
+		if i%16 == 0 && h.net.Step != nil {
+			h.net.Step()
 			check()
 		}
 	}
-	b.wait("the last row", check)
+	h.wait("the last row", check)
 	wg.Wait()
 }
 
-// Large, tiny, empty and oddly placed writes arrive as they were sent, and nothing around them changes.
+// Large, tiny, empty and unaligned writes arrive intact and leave adjacent memory unchanged.
 func testSizesAndOffsets(t *testing.T, o Open) {
-	b := open(t, o, 2, nil)
+	h := newHarness(t, o, 2, nil)
 	const size = 12 << 20
 	mem := fabric.Alloc(size)
-	b.nodes[2].Register(1, mem)
-	b.barrierBack()
+	h.nodes[2].Register(1, mem)
+	h.awaitReceiverReady()
 	rng := rand.New(rand.NewPCG(2, 2))
 	want := make([]byte, size)
 	for _, w := range []struct{ off, n int }{
-		{0, 1}, {3, 0}, {5, 7}, {63, 2}, {100, 511}, {1001, 512}, {2003, 513}, {5001, 4095}, {9999, 4096}, {15000, 4097},
+		{0, 1}, {3, 0}, {5, 7}, {63, 2}, {100, 511}, {1001, 512}, {2003, 513},
+		{5001, 4095}, {9999, 4096}, {15000, 4097},
 		{20001, 65536}, {100001, 131072 - 24}, {300000, 131073}, {1 << 20, 8<<20 + 13}, {size - 1, 1}, {size, 0},
 	} {
 		src := randomBytes(rng, w.n)
 		copy(want[w.off:], src)
-		b.nodes[1].Write(2, 1, w.off, src)
+		h.nodes[1].Write(2, 1, w.off, src)
 		if rng.IntN(2) == 0 {
-			b.nodes[1].Flush()
+			h.nodes[1].Flush()
 		}
 	}
-	b.barrier(1, 2)
+	h.barrier(1, 2)
 	if !bytes.Equal(mem, want) {
-		t.Fatalf("memory differs from byte %d on", firstDifference(mem, want))
+		t.Fatalf("memory differs at byte %d", firstDifference(mem, want))
 	}
-	if d := b.nodes[2].Stats().Discarded; d != 0 {
+	if d := h.nodes[2].Stats().Discarded; d != 0 {
 		t.Errorf("%d writes were discarded", d)
 	}
 }
 
-// Words may be reused at once; of words for one place the last are what remains, and words in between are
-// not lost when something else was queued since.
-func testWordsReplaced(t *testing.T, o Open) {
-	b := open(t, o, 2, nil)
+// The caller may reuse the slice passed to WriteWords immediately. The last write to a range wins,
+// and coalescing loses no write to a different range.
+func testWordsCoalesced(t *testing.T, o Open) {
+	h := newHarness(t, o, 2, nil)
 	mem := fabric.Alloc(4096)
 	words := fabric.Words(mem)
-	b.nodes[2].Register(1, mem)
-	b.barrierBack()
+	h.nodes[2].Register(1, mem)
+	h.awaitReceiverReady()
 	row := []uint64{0, 0}
 	for i := uint64(1); i <= 100; i++ {
 		row[0], row[1] = i, 2*i
-		b.nodes[1].WriteWords(2, 1, 128, row)
+		h.nodes[1].WriteWords(2, 1, 128, row)
 	}
 	row[0], row[1] = 7, 8
-	b.nodes[1].WriteWords(2, 1, 256, row)
-	b.nodes[1].WriteWords(2, 1, 256, row[:1]) // shorter: not the same place
+	h.nodes[1].WriteWords(2, 1, 256, row)
+	h.nodes[1].WriteWords(2, 1, 256, row[:1]) // shorter, so it must not replace the previous write
 	row[0], row[1] = 9, 10
-	b.nodes[1].Write(2, 1, 512, []byte("between"))
-	b.nodes[1].WriteWords(2, 1, 264, row)
+	h.nodes[1].Write(2, 1, 512, []byte("between"))
+	h.nodes[1].WriteWords(2, 1, 264, row)
 	row[0], row[1] = 0, 0
-	b.barrier(1, 2)
+	h.barrier(1, 2)
 	for i, want := range map[int]uint64{16: 100, 17: 200, 32: 7, 33: 9, 34: 10} {
 		if got := atomic.LoadUint64(&words[i]); got != want {
 			t.Errorf("word %d is %d, want %d", i, got, want)
@@ -157,23 +158,23 @@ func testWordsReplaced(t *testing.T, o Open) {
 	}
 }
 
-// Many regions at once, each with its own bytes.
+// Interleaved writes to many regions each land in the right one.
 func testManyRegions(t *testing.T, o Open) {
-	b := open(t, o, 2, nil)
+	h := newHarness(t, o, 2, nil)
 	const regions = 300
 	mems := make([][]byte, regions)
 	for i := range mems {
 		mems[i] = fabric.Alloc(1024)
-		b.nodes[2].Register(fabric.RegionID(1<<40+i*3), mems[i])
+		h.nodes[2].Register(fabric.RegionID(1<<40+i*3), mems[i])
 	}
-	b.barrierBack()
+	h.awaitReceiverReady()
 	for round := range 3 {
 		for i := range mems {
-			b.nodes[1].Write(2, fabric.RegionID(1<<40+i*3), 8*round, fmt.Appendf(nil, "%8d", i*10+round))
+			h.nodes[1].Write(2, fabric.RegionID(1<<40+i*3), 8*round, fmt.Appendf(nil, "%8d", i*10+round))
 		}
-		b.nodes[1].Flush()
+		h.nodes[1].Flush()
 	}
-	b.barrier(1, 2)
+	h.barrier(1, 2)
 	for i, mem := range mems {
 		if want := fmt.Sprintf("%8d%8d%8d", i*10, i*10+1, i*10+2); string(mem[:24]) != want {
 			t.Fatalf("region %d holds %q, want %q", i, mem[:24], want)
@@ -181,23 +182,23 @@ func testManyRegions(t *testing.T, o Open) {
 	}
 }
 
-// Three nodes write into each other's memory at once; each finds what was meant for it.
-func testEveryoneToEveryone(t *testing.T, o Open) {
+// Three nodes write to each other concurrently, and each receives exactly its own data.
+func testAllToAll(t *testing.T, o Open) {
 	const nodes, rounds, area = 3, 300, 1 << 20
-	b := open(t, o, nodes, nil)
+	h := newHarness(t, o, nodes, nil)
 	mems := map[ids.NodeID][]byte{}
-	for id, nd := range b.nodes {
+	for id, nd := range h.nodes {
 		mems[id] = fabric.Alloc(area * (nodes + 1))
 		nd.Register(5, mems[id])
 	}
-	b.barrierAll()
+	h.barrierAll()
 	want := map[ids.NodeID][]byte{}
-	for id := range b.nodes {
+	for id := range h.nodes {
 		want[id] = make([]byte, area*(nodes+1))
 	}
 	rng := rand.New(rand.NewPCG(3, 3))
 	var keep [][]byte
-	used := map[[2]ids.NodeID]int{} // nothing is written twice (F1)
+	used := map[[2]ids.NodeID]int{} // bytes used per direction; writes must not overlap (F1)
 	for range rounds {
 		from, to := ids.NodeID(1+rng.IntN(nodes)), ids.NodeID(1+rng.IntN(nodes))
 		if from == to {
@@ -205,36 +206,37 @@ func testEveryoneToEveryone(t *testing.T, o Open) {
 		}
 		src := randomBytes(rng, 1+rng.IntN(9000))
 		keep = append(keep, src)
-		way := [2]ids.NodeID{from, to}
-		off := int(from)*area + used[way] + rng.IntN(100)
-		used[way] = off + len(src) - int(from)*area
+		direction := [2]ids.NodeID{from, to}
+		off := int(from)*area + used[direction] + rng.IntN(100)
+		used[direction] = off + len(src) - int(from)*area
 		copy(want[to][off:], src)
-		b.nodes[from].Write(to, 5, off, src)
+		h.nodes[from].Write(to, 5, off, src)
 		if rng.IntN(4) == 0 {
-			b.nodes[from].Flush()
+			h.nodes[from].Flush()
 		}
 	}
-	b.barrierAll()
-	for id := range b.nodes {
+	h.barrierAll()
+	for id := range h.nodes {
 		if !bytes.Equal(mems[id], want[id]) {
-			t.Errorf("memory of node %d differs from byte %d on", id, firstDifference(mems[id], want[id]))
+			t.Errorf("memory of node %d differs at byte %d", id, firstDifference(mems[id], want[id]))
 		}
 	}
 	runtime.KeepAlive(keep)
 }
 
-// barrierBack waits until node 1 knows that node 2 is ready, as a node would before it writes.
-func (b *bench) barrierBack() {
-	b.t.Helper()
-	b.barrier(2, 1)
+// awaitReceiverReady has node 2 tell node 1 that its regions are registered, as a real node would
+// before being written to.
+func (h *harness) awaitReceiverReady() {
+	h.t.Helper()
+	h.barrier(2, 1)
 }
 
-func (b *bench) barrierAll() {
-	b.t.Helper()
-	for from := range b.nodes {
-		for to := range b.nodes {
+func (h *harness) barrierAll() {
+	h.t.Helper()
+	for from := range h.nodes {
+		for to := range h.nodes {
 			if from != to {
-				b.barrier(from, to)
+				h.barrier(from, to)
 			}
 		}
 	}

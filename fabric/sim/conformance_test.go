@@ -33,7 +33,8 @@ func TestConformance(t *testing.T) {
 		{Seed: 4, Early: 0.5},
 		{Seed: 5, Early: 0.5, Tear: 0.5, MinDelay: 0, MaxDelay: 5_000_000},
 	} {
-		t.Run(fmt.Sprintf("Zero=%v,Tear=%v,MaxDelay=%v,Early=%v", cfg.Zero, cfg.Tear, cfg.MaxDelay, cfg.Early), func(t *testing.T) {
+		name := fmt.Sprintf("Zero=%v,Tear=%v,MaxDelay=%v,Early=%v", cfg.Zero, cfg.Tear, cfg.MaxDelay, cfg.Early)
+		t.Run(name, func(t *testing.T) {
 			fabrictest.Run(t, testNet(cfg))
 		})
 	}

@@ -1,15 +1,16 @@
 package sim
 
-// early puts some of what is on its way to a node into its memory ahead of its turn, as an adapter does, which needs nobody
-// there: bytes in any order, words behind all that was written before them, neither behind messages (F1). It reports whether there was any.
-func (n *Network) early(e *end) (landed bool) {
-	gap := false // something is not there yet that words must not overtake
-	for _, it := range e.in.all() {
+// landEarly stores a random subset of the writes in flight to e before they are delivered, as an
+// RDMA adapter may. Bytes land in any order, words only after all earlier writes, and both may
+// overtake messages (F1). It reports whether anything landed.
+func (n *Network) landEarly(e *linkEnd) (landed bool) {
+	gap := false // an earlier write has not landed, so words must wait
+	for _, it := range e.inbox.all() {
 		if it.data == nil {
 			if it.up {
 				continue
 			}
-			break // what comes over the next connection lands when this one is gone
+			break // Down: data of the next connection must not land before it
 		}
 		for i := range it.data.frames {
 			f := &it.data.frames[i]

@@ -15,18 +15,18 @@ type Endpoint struct {
 	id      ids.NodeID
 	events  fabric.Events
 	regions map[fabric.RegionID][]byte
-	ends    map[ids.NodeID]*end
-	dirty   []*end // with something queued
+	ends    map[ids.NodeID]*linkEnd
+	dirty   []*linkEnd // link ends with unflushed frames
 	crashed bool
 	stats   fabric.Stats
 }
 
 var _ fabric.Fabric = (*Endpoint)(nil)
 
-// packet is what one Flush sends to one peer.
+// packet holds the frames that one Flush sends to one peer.
 type packet struct {
 	frames []frame
-	words  []uint64 // of all frames
+	words  []uint64 // payloads of all WriteWords frames, concatenated
 	bytes  int
 }
 
@@ -35,13 +35,14 @@ type frame struct {
 	kind   kind
 	region fabric.RegionID
 	off    int
-	src    []byte // of a Write: the sender's memory; of a Send: the message
-	first  int    // of WriteWords: where its words start
-	n      int    // and how many they are
-	// Of a piece of a torn frame, the whole frame: it has an effect or none (F4).
+	src    []byte // Write: aliases the sender's memory; Send: a copy of the message
+	first  int    // WriteWords: index of the payload in packet.words
+	n      int    // WriteWords: number of words
+	// For a piece of a torn frame, the range of the original frame. The bounds check uses it, so
+	// that the pieces are stored or discarded together (F4).
 	wholeOff, wholeSize int
-	more                bool // another piece follows
-	landed              bool // is in the peer's memory ahead of its turn
+	more                bool // another piece of the torn frame follows
+	landed              bool // already stored by landEarly
 }
 
 type kind uint8
@@ -52,13 +53,13 @@ const (
 	kindMessage
 )
 
-// frameBytes stands for a frame's header in the counters.
-const frameBytes = 24
+// frameHeaderSize is the per-frame overhead in bytes that Stats accounts for.
+const frameHeaderSize = 24
 
 // Register implements fabric.Fabric.
 func (ep *Endpoint) Register(id fabric.RegionID, mem []byte) {
 	if !fabric.Aligned(mem) || ep.regions[id] != nil {
-		panic(fmt.Sprintf("fabric/sim: region %#x at %p is not aligned to 64 bytes (F2), or registered already", id, mem))
+		panic(fmt.Sprintf("fabric/sim: region %#x at %p is not 64-byte aligned (F2) or already registered", id, mem))
 	}
 	if !ep.crashed {
 		ep.regions[id] = mem
@@ -71,37 +72,39 @@ func (ep *Endpoint) Deregister(id fabric.RegionID) { delete(ep.regions, id) }
 // Source implements fabric.Fabric.
 func (ep *Endpoint) Source([]byte) (release func()) { return func() {} }
 
-// queue returns the packet to add to, or nil if what is sent to peer is dropped.
-func (ep *Endpoint) queue(peer ids.NodeID, allowed func(e *end) bool) *packet {
+// queue returns the unflushed packet for peer. If the frame must be dropped, it counts the drop and
+// returns nil.
+func (ep *Endpoint) queue(peer ids.NodeID, allowed func(e *linkEnd) bool) *packet {
 	e := ep.ends[peer]
 	if e == nil || ep.crashed || !allowed(e) {
 		ep.stats.Dropped++
 		return nil
 	}
-	if !e.waiting {
-		e.waiting = true
+	if !e.dirty {
+		e.dirty = true
 		ep.dirty = append(ep.dirty, e)
 	}
 	if e.out == nil {
-		e.out = ep.net.packet()
+		e.out = ep.net.newPacket()
 	}
 	return e.out
 }
 
 // Write implements fabric.Fabric.
 func (ep *Endpoint) Write(peer ids.NodeID, region fabric.RegionID, off int, src []byte) {
-	p := ep.queue(peer, func(e *end) bool { return e.fence.Allows(region) })
+	p := ep.queue(peer, func(e *linkEnd) bool { return e.fence.Allows(region) })
 	if p != nil && len(src) > 0 {
 		p.add(frame{kind: kindWrite, region: region, off: off, src: src}, len(src))
 	}
 }
 
-// WriteWords implements fabric.Fabric. Words for the place of the last frame replace that, sometimes.
+// WriteWords implements fabric.Fabric. It decides at random whether to coalesce consecutive writes
+// to the same range.
 func (ep *Endpoint) WriteWords(peer ids.NodeID, region fabric.RegionID, off int, words []uint64) {
 	if off%8 != 0 {
-		panic(fmt.Sprintf("fabric/sim: offset %d is no multiple of 8 (F2)", off))
+		panic(fmt.Sprintf("fabric/sim: offset %d is not a multiple of 8 (F2)", off))
 	}
-	p := ep.queue(peer, func(e *end) bool { return e.fence.Allows(region) })
+	p := ep.queue(peer, func(e *linkEnd) bool { return e.fence.Allows(region) })
 	if p == nil || len(words) == 0 {
 		return
 	}
@@ -121,16 +124,16 @@ func (ep *Endpoint) WriteWords(peer ids.NodeID, region fabric.RegionID, off int,
 // Send implements fabric.Fabric.
 func (ep *Endpoint) Send(peer ids.NodeID, msg []byte) {
 	if len(msg) > fabric.MaxMessage {
-		panic(fmt.Sprintf("fabric/sim: a message of %d bytes is longer than %d", len(msg), fabric.MaxMessage))
+		panic(fmt.Sprintf("fabric/sim: message of %d bytes exceeds the limit of %d", len(msg), fabric.MaxMessage))
 	}
-	if p := ep.queue(peer, func(e *end) bool { return e.fence.Open() }); p != nil {
+	if p := ep.queue(peer, func(e *linkEnd) bool { return e.fence.Open() }); p != nil {
 		p.add(frame{kind: kindMessage, src: slices.Clone(msg)}, len(msg))
 	}
 }
 
 func (p *packet) add(f frame, payload int) {
 	p.frames = append(p.frames, f)
-	p.bytes += frameBytes + payload
+	p.bytes += frameHeaderSize + payload
 }
 
 // Flush implements fabric.Fabric.
@@ -138,11 +141,11 @@ func (ep *Endpoint) Flush() {
 	n := ep.net
 	for _, e := range ep.dirty {
 		p := e.out
-		e.waiting, e.out = false, nil
+		e.dirty, e.out = false, nil
 		switch {
 		case p == nil || ep.crashed:
 		case e.conn == nil || e.conn.broken:
-			n.recycle(p) // lost on a connection whose end the node has not been told, or was told since
+			n.recycle(p) // the connection broke, whether or not the node has seen Down yet
 		default:
 			ep.stats.Sent += uint64(p.bytes)
 			if n.cfg.Tear > 0 && n.rng.Float64() < n.cfg.Tear {
@@ -155,8 +158,9 @@ func (ep *Endpoint) Flush() {
 	ep.dirty = ep.dirty[:0]
 }
 
-// tear sends a packet in pieces: each frame by itself, a Write cut at random, words one by one.
-func (n *Network) tear(e *end, p *packet) {
+// tear sends each frame of p separately, splitting a Write at random points and WriteWords into
+// single words.
+func (n *Network) tear(e *linkEnd, p *packet) {
 	for _, f := range p.frames {
 		pieces := 1
 		switch f.kind {
@@ -167,7 +171,7 @@ func (n *Network) tear(e *end, p *packet) {
 		}
 		off, size := f.off, len(f.src)+8*f.n
 		for i := range pieces {
-			part, piece := n.packet(), f
+			part, piece := n.newPacket(), f
 			piece.wholeOff, piece.wholeSize, piece.more = off, size, i < pieces-1
 			switch f.kind {
 			case kindWords:
@@ -180,24 +184,24 @@ func (n *Network) tear(e *end, p *packet) {
 				}
 			}
 			part.add(piece, 0)
-			part.bytes = p.bytes / (pieces * len(p.frames)) // near enough for a counter
+			part.bytes = p.bytes / (pieces * len(p.frames)) // an approximation is enough for Stats
 			n.send(e.other, item{conn: e.conn, data: part})
 		}
 	}
 	n.recycle(p)
 }
 
-// take lets a packet take effect: frame by frame in the order sent (F1), but for what has landed already.
-func (ep *Endpoint) take(peer ids.NodeID, p *packet) {
+// receive applies the frames of p in the order sent (F1), skipping those that landed early.
+func (ep *Endpoint) receive(peer ids.NodeID, p *packet) {
 	ep.stats.Received += uint64(p.bytes)
 	if e := ep.ends[peer]; e != nil {
-		e.heard += uint64(p.bytes)
+		e.received += uint64(p.bytes)
 	}
 	landed := false
 	for i := range p.frames {
 		f := &p.frames[i]
 		if ep.crashed {
-			return // by a callback of a frame before
+			return // the callback for an earlier frame crashed the node
 		}
 		switch {
 		case f.kind == kindMessage:
@@ -216,7 +220,8 @@ func (ep *Endpoint) take(peer ids.NodeID, p *packet) {
 	}
 }
 
-// store puts a frame into memory. It reports false if there is no such place (F4).
+// store copies a frame's payload into its region. It returns false if the region is unknown or the
+// range is out of bounds (F4).
 func (ep *Endpoint) store(p *packet, f *frame) bool {
 	off, size := f.wholeOff, f.wholeSize
 	if size == 0 { // not torn
@@ -238,18 +243,18 @@ func (ep *Endpoint) store(p *packet, f *frame) bool {
 	return true
 }
 
-// Heard implements fabric.Fabric.
+// ReceivedFrom implements fabric.Fabric.
 func (ep *Endpoint) Heard(peer ids.NodeID) uint64 {
 	if e := ep.ends[peer]; e != nil {
-		return e.heard
+		return e.received
 	}
 	return 0
 }
 
-// Sever implements fabric.Fabric.
-func (ep *Endpoint) Sever(peer ids.NodeID, why error) {
+// Disconnect implements fabric.Fabric.
+func (ep *Endpoint) Sever(peer ids.NodeID, cause error) {
 	if e := ep.ends[peer]; e != nil && !ep.crashed {
-		ep.net.disconnect(e.link, true, why)
+		ep.net.disconnect(e.link, true, cause)
 	}
 }
 
@@ -264,7 +269,7 @@ func (ep *Endpoint) Close() error {
 	return nil
 }
 
-// detach copies what a packet still has in its sender's memory.
+// detach copies the payloads that still alias the sender's memory.
 func (p *packet) detach() {
 	for i := range p.frames {
 		if f := &p.frames[i]; f.kind == kindWrite {
@@ -273,7 +278,7 @@ func (p *packet) detach() {
 	}
 }
 
-func (n *Network) packet() *packet {
+func (n *Network) newPacket() *packet {
 	if k := len(n.free); k > 0 {
 		p := n.free[k-1]
 		n.free = n.free[:k-1]

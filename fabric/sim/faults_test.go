@@ -20,20 +20,20 @@ const (
 	streamSize  = 2048
 )
 
-// trial is a cluster whose nodes stream to each other while faults come and go, and a referee who looks
-// on. An owner here is careless: it may go on with a stream long after it was told Down.
+// trial is a cluster whose nodes stream data to each other under random faults and check what they
+// receive. The nodes are deliberately careless: they may continue a stream long after Down.
 type trial struct {
 	t     *testing.T
 	net   *Network
-	rng   *rand.Rand // of the program and the faults, apart from the network's
-	nodes map[ids.NodeID]*owner
+	rng   *rand.Rand // drives the workload and faults; independent of the network's
+	nodes map[ids.NodeID]*trialNode
 	end   Nanos
-	// contents are the streams by region, as they should be.
+	// contents holds the expected stream for each region.
 	contents map[fabric.RegionID][]byte
 }
 
-// owner is one node of a trial.
-type owner struct {
+// trialNode is one node of a trial.
+type trialNode struct {
 	trial *trial
 	id    ids.NodeID
 	ep    *Endpoint
@@ -42,22 +42,22 @@ type owner struct {
 	seen  map[fabric.RegionID]uint64 // the counter when last checked
 }
 
-// stream is what an owner keeps of one peer.
+// stream is a trialNode's state for one peer.
 type stream struct {
-	up        bool
-	epoch     uint64
-	src       []byte
-	at        int
-	sentMsgs  uint64 // over this connection
-	recvMsgs  uint64
-	firstLost bool // Down came: the epoch must be over for the peer
+	up       bool
+	epoch    uint64
+	src      []byte
+	at       int
+	sentMsgs uint64 // messages sent on the current connection
+	recvMsgs uint64
+	fenced   bool // Down was called, so no more of this epoch may reach the peer
 }
 
 func regionOf(from, to ids.NodeID, epoch uint64) fabric.RegionID {
 	return fabric.RegionID(uint64(from)<<48 | uint64(to)<<32 | epoch)
 }
 
-// content returns what a region should hold.
+// content returns the expected contents of a region.
 func (tr *trial) content(id fabric.RegionID) []byte {
 	if p := tr.contents[id]; p != nil {
 		return p
@@ -72,18 +72,20 @@ func (tr *trial) content(id fabric.RegionID) []byte {
 }
 
 func newTrial(t *testing.T, seed uint64) *trial {
-	tr := &trial{t: t, rng: rand.New(rand.NewPCG(seed, 1)), nodes: map[ids.NodeID]*owner{}, end: 60_000_000,
+	tr := &trial{t: t, rng: rand.New(rand.NewPCG(seed, 1)), nodes: map[ids.NodeID]*trialNode{}, end: 60_000_000,
 		contents: map[fabric.RegionID][]byte{}}
-	tr.net = New(Config{Seed: seed, Tear: float64(seed%3) / 4, MaxDelay: 20_000 + 200_000*Nanos(seed%5), MaxRetry: 2_000_000})
+	tr.net = New(Config{
+		Seed: seed, Tear: float64(seed%3) / 4, MaxDelay: 20_000 + 200_000*Nanos(seed%5), MaxRetry: 2_000_000,
+	})
 	for id := ids.NodeID(1); id <= trialNodes; id++ {
 		tr.start(id)
 	}
 	return tr
 }
 
-// start runs a node, for the first time or after a crash. Epochs go on from where a clock would put them.
+// start starts or restarts a node. Epochs keep increasing across restarts.
 func (tr *trial) start(id ids.NodeID) {
-	o := &owner{trial: tr, id: id, peers: map[ids.NodeID]*stream{}, mem: map[fabric.RegionID][]byte{},
+	o := &trialNode{trial: tr, id: id, peers: map[ids.NodeID]*stream{}, mem: map[fabric.RegionID][]byte{},
 		seen: map[fabric.RegionID]uint64{}}
 	base := uint64(0)
 	if old := tr.nodes[id]; old != nil {
@@ -107,7 +109,7 @@ func (tr *trial) start(id ids.NodeID) {
 	tr.net.At(tr.net.Now(), o.tick)
 }
 
-func (o *owner) up(peer ids.NodeID) {
+func (o *trialNode) up(peer ids.NodeID) {
 	s := o.peers[peer]
 	if s.up {
 		o.trial.t.Errorf("F3: node %d: Up of %d twice", o.id, peer)
@@ -115,19 +117,19 @@ func (o *owner) up(peer ids.NodeID) {
 	s.up, s.sentMsgs, s.recvMsgs = true, 0, 0
 }
 
-func (o *owner) down(peer ids.NodeID, err error) {
+func (o *trialNode) down(peer ids.NodeID, err error) {
 	s := o.peers[peer]
 	if !s.up || err == nil {
 		o.trial.t.Errorf("F3: node %d: Down of %d while up is %v, error %v", o.id, peer, s.up, err)
 	}
 	s.up = false
-	s.firstLost = true
-	for i := range s.src { // the memory is the owner's again
+	s.fenced = true
+	for i := range s.src { // after Down, the sender may reuse its buffer
 		s.src[i] ^= 0xff
 	}
 }
 
-func (o *owner) message(peer ids.NodeID, msg []byte) {
+func (o *trialNode) message(peer ids.NodeID, msg []byte) {
 	s := o.peers[peer]
 	s.recvMsgs++
 	if n := binary.LittleEndian.Uint64(msg); !s.up || n != s.recvMsgs {
@@ -135,8 +137,8 @@ func (o *owner) message(peer ids.NodeID, msg []byte) {
 	}
 }
 
-// check compares what has landed with what was sent (F1, F5).
-func (o *owner) check() {
+// check compares the received bytes with the expected streams (F1, F5).
+func (o *trialNode) check() {
 	for id, mem := range o.mem {
 		n := fabric.Words(mem)[0]
 		if n == o.seen[id] {
@@ -144,13 +146,13 @@ func (o *owner) check() {
 		}
 		o.seen[id] = n
 		if !bytes.Equal(mem[64:64+n], o.trial.content(id)[:n]) {
-			o.trial.t.Fatalf("F1: node %d: region %#x: the counter says %d, but bytes differ", o.id, id, n)
+			o.trial.t.Fatalf("F1: node %d: region %#x: counter is %d, but the bytes differ", o.id, id, n)
 		}
 	}
 }
 
-// tick is a node's own activity.
-func (o *owner) tick() {
+// tick sends data and messages to random peers and reschedules itself.
+func (o *trialNode) tick() {
 	tr := o.trial
 	if tr.nodes[o.id] != o || o.ep.crashed || tr.net.Now() > tr.end {
 		return
@@ -161,8 +163,8 @@ func (o *owner) tick() {
 		if s == nil {
 			continue
 		}
-		if (s.firstLost && tr.rng.IntN(3) == 0 || s.at == streamSize) && s.up && s.epoch+1 < trialEpochs {
-			s.epoch, s.at, s.firstLost = s.epoch+1, 0, false
+		if (s.fenced && tr.rng.IntN(3) == 0 || s.at == streamSize) && s.up && s.epoch+1 < trialEpochs {
+			s.epoch, s.at, s.fenced = s.epoch+1, 0, false
 			s.src = bytes.Clone(tr.content(regionOf(o.id, peer, s.epoch)))
 		}
 		o.stream(peer, s)
@@ -177,7 +179,7 @@ func (o *owner) tick() {
 	tr.net.At(tr.net.Now()+1+tr.rng.Int64N(300_000), o.tick)
 }
 
-func (o *owner) stream(peer ids.NodeID, s *stream) {
+func (o *trialNode) stream(peer ids.NodeID, s *stream) {
 	n := min(o.trial.rng.IntN(200), streamSize-s.at)
 	if n == 0 {
 		return
@@ -188,7 +190,7 @@ func (o *owner) stream(peer ids.NodeID, s *stream) {
 	o.ep.WriteWords(peer, id, 0, []uint64{uint64(s.at)})
 }
 
-// fault does one thing to the network.
+// fault starts or ends one random fault and reschedules itself.
 func (tr *trial) fault() {
 	n, rng := tr.net, tr.rng
 	a := ids.NodeID(1 + rng.IntN(trialNodes))
@@ -238,7 +240,7 @@ func (tr *trial) heal() {
 	}
 }
 
-// run runs a seed to its end: faults, then peace, in which all must be connected again.
+// run injects faults until the trial ends, heals them, and checks that all nodes reconnect.
 func (tr *trial) run() {
 	tr.net.At(1_000_000, tr.fault)
 	last := Nanos(0)
@@ -255,21 +257,21 @@ func (tr *trial) run() {
 		o.check()
 		for peer, s := range o.peers {
 			if !s.up || !tr.net.Connected(id, peer) {
-				tr.t.Errorf("node %d is not connected to node %d in the end", id, peer)
+				tr.t.Errorf("node %d did not reconnect to node %d", id, peer)
 			}
 		}
 	}
 }
 
-// F1 to F5, Y2, Y4: whatever happens, each region holds a prefix of its stream, messages of a connection come
-// without a gap, and Up and Down take turns.
+// F1 to F5, Y2, Y4: under any faults, each region holds a prefix of its stream, a connection's
+// messages arrive without gaps, and Up and Down alternate.
 func TestFaults(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, *seeds) {
 		newTrial(t, seed).run()
 	}
 }
 
-// Y1: the same seed gives the same run, another seed another.
+// Y1: equal seeds give equal traces, and different seeds give different ones.
 func TestSameSeedSameTrace(t *testing.T) {
 	hashes := map[uint64]uint64{}
 	for seed := range uint64(10) {
@@ -290,8 +292,8 @@ func TestSameSeedSameTrace(t *testing.T) {
 	}
 }
 
-// A node that was paused while a peer went for good hears of it when it goes on.
-func TestPausedWhilePeerGoes(t *testing.T) {
+// If a peer exits while a node is paused, the node gets Down when it resumes.
+func TestPeerExitsWhilePaused(t *testing.T) {
 	n := New(Config{Seed: 1})
 	up, down := false, false
 	n.Endpoint(1, fabric.Events{Up: func(ids.NodeID) { up = true }, Down: func(ids.NodeID, error) { down = true }})
@@ -305,12 +307,12 @@ func TestPausedWhilePeerGoes(t *testing.T) {
 	for n.Step() {
 	}
 	if down {
-		t.Fatal("a paused node hears something")
+		t.Fatal("a paused node got Down")
 	}
 	n.Resume(1)
 	for n.Step() {
 	}
 	if !up || !down {
-		t.Errorf("the connection came up: %v, and went: %v", up, down)
+		t.Errorf("got Up: %v, got Down: %v; want both", up, down)
 	}
 }

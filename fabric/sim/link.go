@@ -5,77 +5,77 @@ import (
 	"dfs/ids"
 )
 
-// conn is one connection of a link. Its ends are told Up and Down through their inboxes.
+// conn is one connection over a link. Both ends receive its Up and Down through their inboxes.
 type conn struct {
 	number uint64
-	broken bool // what is sent on it now is lost
+	broken bool // further packets are lost
 }
 
-// link joins two nodes, running or not.
+// link is the path between two nodes. It outlives their connections and crashes.
 type link struct {
 	pair
-	ends       [2]*end // of a and of b
-	conn       *conn   // the connection that is not broken, or nil
-	attempting bool    // an attempt to connect is scheduled
-	cut        bool
-	cuts       uint64 // counts Cut, so that the end of an earlier one's patience is no matter
+	ends         [2]*linkEnd // the ends of nodes a and b, in that order
+	conn         *conn       // the live connection, or nil
+	attempting   bool        // a connection attempt is scheduled
+	partitioned  bool
+	partitionSeq uint64 // counts Partition calls, so that stale timeouts are ignored
 }
 
-// end is one node's end of a link: what it sends, and what is on the way to it.
-type end struct {
-	link    *link
-	id      ids.NodeID
-	peer    ids.NodeID
-	other   *end
-	owner   *Endpoint    // nil if the node does not run
-	conn    *conn        // the connection as the owner was told; nil after Down
-	fence   fabric.Fence // of the owner's writes (F5)
-	out     *packet      // queued, not flushed; may be nil
-	waiting bool         // is in the owner's list of ends to flush
+// linkEnd is one node's end of a link, with its unflushed output and its inbox.
+type linkEnd struct {
+	link  *link
+	id    ids.NodeID
+	peer  ids.NodeID
+	other *linkEnd
+	owner *Endpoint    // nil while the node is not running
+	conn  *conn        // the connection last reported by Up; nil after Down
+	fence fabric.Fence // enforces F5 for the owner's writes
+	out   *packet      // frames queued but not flushed; may be nil
+	dirty bool         // this end is in Endpoint.dirty
 
-	in      fifo[item]
-	armed   bool // an event for the head of in is scheduled
-	clogged bool // data from the peer waits
-	heard   uint64
+	inbox    fifo[item]
+	armed    bool // delivery of the first inbox item is scheduled
+	clogged  bool // incoming data is held by Clog
+	received uint64
 }
 
-// item is something that reaches a node: the news of a connection, or data.
+// item is an inbox entry: a packet, or an Up or Down notification.
 type item struct {
 	at   Nanos
 	conn *conn
-	up   bool    // with no packet: Up, or else Down
-	data *packet // nil: news
-	err  error   // of Down
+	up   bool    // if data is nil, selects Up rather than Down
+	data *packet // nil for a notification
+	err  error   // the error passed to Down
 }
 
 func newLink(x, y ids.NodeID) *link {
 	l := &link{pair: pair{min(x, y), max(x, y)}}
-	l.ends[0] = &end{link: l, id: l.a, peer: l.b}
-	l.ends[1] = &end{link: l, id: l.b, peer: l.a}
+	l.ends[0] = &linkEnd{link: l, id: l.a, peer: l.b}
+	l.ends[1] = &linkEnd{link: l, id: l.b, peer: l.a}
 	l.ends[0].other, l.ends[1].other = l.ends[1], l.ends[0]
 	return l
 }
 
-func (l *link) end(id ids.NodeID) *end {
+func (l *link) end(id ids.NodeID) *linkEnd {
 	if id == l.a {
 		return l.ends[0]
 	}
 	return l.ends[1]
 }
 
-// open reports whether a handshake would get through.
-func (n *Network) open(l *link) bool {
+// canConnect reports whether a handshake over l would succeed.
+func (n *Network) canConnect(l *link) bool {
 	for _, e := range l.ends {
 		if e.owner == nil || e.clogged || n.paused[e.id] {
 			return false
 		}
 	}
-	return !l.cut
+	return !l.partitioned
 }
 
-// maybeConnect schedules an attempt to connect, if one could succeed.
+// maybeConnect schedules a connection attempt if one could succeed.
 func (n *Network) maybeConnect(l *link) {
-	if l.conn != nil || l.attempting || !n.open(l) {
+	if l.conn != nil || l.attempting || !n.canConnect(l) {
 		return
 	}
 	l.attempting = true
@@ -86,11 +86,11 @@ func (n *Network) maybeConnect(l *link) {
 	n.schedule(event{at: at, link: l})
 }
 
-// connect makes the connection that was attempted, if nothing prevents it. If something does, the end of that
-// makes another attempt.
+// connect runs a scheduled connection attempt. If a fault blocks it, resumeLink schedules another
+// when the fault ends.
 func (n *Network) connect(l *link) {
 	l.attempting = false
-	if l.conn != nil || !n.open(l) {
+	if l.conn != nil || !n.canConnect(l) {
 		return
 	}
 	n.conns++
@@ -101,7 +101,8 @@ func (n *Network) connect(l *link) {
 	}
 }
 
-// disconnect breaks a link's connection. If keep is set, a random part of what is in flight still arrives.
+// disconnect breaks l's connection. If keep is set, a random prefix of the data in flight still
+// arrives.
 func (n *Network) disconnect(l *link, keep bool, err error) {
 	c := l.conn
 	if c == nil {
@@ -116,15 +117,15 @@ func (n *Network) disconnect(l *link, keep bool, err error) {
 		if keep {
 			kept = n.rng.IntN(e.inFlight(c) + 1)
 		}
-		e.lose(c, kept)
+		e.dropInFlight(c, kept)
 		n.send(e, item{conn: c, err: err})
 	}
 	n.maybeConnect(l)
 }
 
-// inFlight counts the packets of a connection on their way to e.
-func (e *end) inFlight(c *conn) (k int) {
-	for _, it := range e.in.all() {
+// inFlight returns the number of c's packets in e's inbox.
+func (e *linkEnd) inFlight(c *conn) (k int) {
+	for _, it := range e.inbox.all() {
 		if it.conn == c && it.data != nil {
 			k++
 		}
@@ -132,13 +133,14 @@ func (e *end) inFlight(c *conn) (k int) {
 	return k
 }
 
-// lose drops what a connection has in flight to e but for its first packets. Those no longer look at the
-// sender's memory, which the sender may change once it is told.
-func (e *end) lose(c *conn, keep int) {
-	all, k := e.in.all(), 0
+// dropInFlight drops all but the first keep packets of c from e's inbox. It copies the payloads of
+// the survivors, because the sender may reuse its memory after Down.
+func (e *linkEnd) dropInFlight(c *conn, keep int) {
+	all, k := e.inbox.all(), 0
 	for _, it := range all {
 		if it.conn == c && it.data != nil {
-			if keep--; keep < 0 {
+			keep--
+			if keep < 0 {
 				continue
 			}
 			it.data.detach()
@@ -146,52 +148,54 @@ func (e *end) lose(c *conn, keep int) {
 		all[k] = it
 		k++
 	}
-	e.in.truncate(k)
+	e.inbox.truncate(k)
 }
 
-// send puts an item on its way to e, after all that is on its way already (F1): one that is faster waits behind
-// the slower ones.
-func (n *Network) send(e *end, it item) {
+// send appends an item to e's inbox with a random delay. An item that is due sooner still waits for
+// those ahead of it (F1).
+func (n *Network) send(e *linkEnd, it item) {
 	it.at = n.now + n.delay()
-	e.in.push(it)
+	e.inbox.push(it)
 	n.arm(e)
 }
 
-// held reports whether the head of the inbox must wait for the end of a fault.
-func (n *Network) held(e *end) bool {
-	it := e.in.first()
-	return n.paused[e.id] || it.data != nil && !it.conn.broken && (e.clogged || e.link.cut)
+// held reports whether a fault blocks the first item in e's inbox.
+func (n *Network) held(e *linkEnd) bool {
+	it := e.inbox.first()
+	return n.paused[e.id] || it.data != nil && !it.conn.broken && (e.clogged || e.link.partitioned)
 }
 
-// arm schedules the delivery of the head of an inbox. Only one event an inbox is scheduled at a time.
-func (n *Network) arm(e *end) {
-	if e.armed || e.in.len() == 0 || n.held(e) {
+// arm schedules delivery of the first item in e's inbox. Each inbox has at most one scheduled
+// event.
+func (n *Network) arm(e *linkEnd) {
+	if e.armed || e.inbox.len() == 0 || n.held(e) {
 		return
 	}
 	e.armed = true
-	n.schedule(event{at: max(n.now, e.in.first().at), in: e})
+	n.schedule(event{at: max(n.now, e.inbox.first().at), in: e})
 }
 
-// deliver hands the head of an inbox to its node.
-func (n *Network) deliver(e *end) {
+// deliver passes the first item in e's inbox to its node.
+func (n *Network) deliver(e *linkEnd) {
 	e.armed = false
 	defer n.arm(e)
-	// A fault may have begun, or the inbox been emptied, since this was scheduled.
-	if e.in.len() == 0 || e.in.first().at > n.now || n.held(e) {
+	// A fault may have started or emptied the inbox since this event was scheduled.
+	if e.inbox.len() == 0 || e.inbox.first().at > n.now || n.held(e) {
 		return
 	}
-	if !e.clogged && !e.link.cut && n.cfg.Early > 0 && n.rng.Float64() < n.cfg.Early && n.early(e) && n.rng.IntN(2) == 0 {
-		e.in.first().at = n.now + n.delay() // the node may look before anything is told
+	tryEarly := !e.clogged && !e.link.partitioned && n.cfg.Early > 0 && n.rng.Float64() < n.cfg.Early
+	if tryEarly && n.landEarly(e) && n.rng.IntN(2) == 0 {
+		e.inbox.first().at = n.now + n.delay() // let the node see the writes before any callback
 		return
 	}
-	it, ep := e.in.pop(), e.owner
+	it, ep := e.inbox.pop(), e.owner
 	n.mix(3<<48 | uint64(e.peer)<<24 | uint64(e.id))
 	n.mix(it.conn.number)
 	switch {
-	case it.data != nil && (e.clogged || e.link.cut):
-		e.lose(it.conn, 0) // broken, or it would be held: nothing of it comes through any more (Y4)
+	case it.data != nil && (e.clogged || e.link.partitioned):
+		e.dropInFlight(it.conn, 0) // not held, so the connection is broken: lose the whole suffix (Y4)
 	case it.data != nil:
-		ep.take(e.peer, it.data)
+		ep.receive(e.peer, it.data)
 		n.recycle(it.data)
 	case it.up:
 		e.conn = it.conn
@@ -200,7 +204,7 @@ func (n *Network) deliver(e *end) {
 			ep.events.Up(e.peer)
 		}
 	default:
-		e.conn, e.out = nil, nil // what was queued must not go over the next connection (F5)
+		e.conn, e.out = nil, nil // queued frames must not use the next connection (F5)
 		e.fence.Disconnected()
 		if ep.events.Down != nil {
 			ep.events.Down(e.peer, it.err)

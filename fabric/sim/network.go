@@ -12,25 +12,25 @@ import (
 	"dfs/ids"
 )
 
-// Nanos is a virtual time or a span of it, in nanoseconds from the start of the simulation.
+// Nanos is a virtual duration, or a time since the start of the simulation, in nanoseconds.
 type Nanos = int64
 
-// Config says how a network behaves. The zero value has sensible delays.
+// Config configures a Network. The zero value is valid.
 type Config struct {
-	// Seed makes the run.
+	// Seed determines all of the network's random choices.
 	Seed uint64
-	// Zero delivers everything without delay, in the order flushed, and keeps no trace hash: for
-	// benchmarks of what uses the network.
+	// Zero disables delays and the trace hash, so packets arrive in flush order. It is for
+	// benchmarking code that uses the network.
 	Zero bool
-	// MinDelay and MaxDelay bound the time a packet travels. One packet in 64 takes up to ten times
-	// as long. Defaults 5 us and 50 us.
+	// MinDelay and MaxDelay bound a packet's latency, except that one packet in 64 takes up to ten
+	// times as long. The defaults are 5 us and 50 us.
 	MinDelay, MaxDelay Nanos
-	// MinRetry and MaxRetry bound the time until a broken connection is made again. Defaults 1 ms
-	// and 20 ms.
+	// MinRetry and MaxRetry bound the delay before reconnecting. The defaults are 1 ms and 20 ms.
 	MinRetry, MaxRetry Nanos
-	// Tear is the share of packets, from 0 to 1, that arrive in pieces.
+	// Tear is the probability, from 0 to 1, that a packet arrives in pieces.
 	Tear float64
-	// Early is how often, from 0 to 1, some of what is on its way lands ahead of what is delivered, as F1 allows.
+	// Early is the probability per delivery, from 0 to 1, that some writes in flight land ahead of
+	// it, as F1 allows.
 	Early float64
 }
 
@@ -42,12 +42,12 @@ func (c Config) withDefaults() Config {
 		c.MinRetry, c.MaxRetry = 1_000_000, 20_000_000
 	}
 	if c.MinDelay < 0 || c.MaxDelay < c.MinDelay || c.MinRetry < 0 || c.MaxRetry < c.MinRetry {
-		panic(fmt.Sprintf("fabric/sim: delays must not be negative nor the other way round: %+v", c))
+		panic(fmt.Sprintf("fabric/sim: delays must satisfy 0 <= min <= max: %+v", c))
 	}
 	return c
 }
 
-// Network is a simulated network. It and all its endpoints belong to one goroutine.
+// Network is a simulated network. It and its endpoints must be used from a single goroutine.
 type Network struct {
 	cfg    Config
 	rng    *rand.Rand
@@ -57,14 +57,14 @@ type Network struct {
 	paused map[ids.NodeID]bool
 	links  map[pair]*link
 	conns  uint64    // connections made so far
-	free   []*packet // for reuse
+	free   []*packet // recycled packets
 	hash   uint64
 }
 
-// pair names a link; a < b.
+// pair identifies a link by its nodes, with a < b.
 type pair struct{ a, b ids.NodeID }
 
-// New returns a network with no nodes.
+// New returns a network with no nodes. It panics if cfg has an invalid delay range.
 func New(cfg Config) *Network {
 	return &Network{
 		cfg: cfg.withDefaults(), rng: rand.New(rand.NewPCG(cfg.Seed, 0xfab)),
@@ -83,7 +83,7 @@ func (n *Network) Next() (at Nanos, ok bool) {
 	return n.events.heap[0].at, true
 }
 
-// Step takes the next event. It returns false if there is none.
+// Step advances the time to the next event and runs it. It returns false if there is none.
 func (n *Network) Step() bool {
 	if len(n.events.heap) == 0 {
 		return false
@@ -102,23 +102,27 @@ func (n *Network) Step() bool {
 	return true
 }
 
-// At schedules fn for a time; if that is past, for now.
+// At schedules fn to run at the given time, or at the current time if that is later.
 func (n *Network) At(at Nanos, fn func()) { n.schedule(event{at: max(at, n.now), fn: fn}) }
 
-// Hash returns a hash over everything that has happened: equal runs have equal hashes (Y1).
+// Hash returns the trace hash, which covers all events so far. Equal runs have equal hashes (Y1).
 func (n *Network) Hash() uint64 { return n.hash }
 
-// Note adds what else the simulator wants to be the same in equal runs to the hash.
+// Note mixes v into the trace hash, so that the determinism check also covers the simulator's
+// state.
 func (n *Network) Note(v uint64) { n.mix(v) }
 
-// Endpoint starts a node, or starts it again after Crash or Close: with no memory registered and nothing
-// of what was on its way.
+// Endpoint starts a node, or restarts it after Crash or Close, with no registered regions and empty
+// inboxes. It panics if the node is already running.
 func (n *Network) Endpoint(id ids.NodeID, events fabric.Events) *Endpoint {
 	if n.nodes[id] != nil {
-		panic(fmt.Sprintf("fabric/sim: node %d runs already", id))
+		panic(fmt.Sprintf("fabric/sim: node %d is already running", id))
 	}
-	ep := &Endpoint{net: n, id: id, events: events, regions: map[fabric.RegionID][]byte{}, ends: map[ids.NodeID]*end{}}
-	for _, peer := range n.ids() {
+	ep := &Endpoint{
+		net: n, id: id, events: events,
+		regions: map[fabric.RegionID][]byte{}, ends: map[ids.NodeID]*linkEnd{},
+	}
+	for _, peer := range n.runningNodes() {
 		l := n.link(id, peer)
 		if l == nil {
 			l = newLink(id, peer)
@@ -130,7 +134,7 @@ func (n *Network) Endpoint(id ids.NodeID, events fabric.Events) *Endpoint {
 		far.owner, n.nodes[peer].ends[id] = n.nodes[peer], far
 	}
 	n.nodes[id] = ep
-	for _, peer := range n.ids() {
+	for _, peer := range n.runningNodes() {
 		if peer != id {
 			n.maybeConnect(n.link(id, peer))
 		}
@@ -138,12 +142,13 @@ func (n *Network) Endpoint(id ids.NodeID, events fabric.Events) *Endpoint {
 	return ep
 }
 
-// ids returns the nodes that run, in order: nothing may depend on the order of a map (Y1).
-func (n *Network) ids() []ids.NodeID { return slices.Sorted(maps.Keys(n.nodes)) }
+// runningNodes returns the IDs of the running nodes, sorted so that map order cannot affect a run
+// (Y1).
+func (n *Network) runningNodes() []ids.NodeID { return slices.Sorted(maps.Keys(n.nodes)) }
 
 func (n *Network) link(a, b ids.NodeID) *link { return n.links[pair{min(a, b), max(a, b)}] }
 
-// delay draws how long a packet travels.
+// delay returns a random packet latency.
 func (n *Network) delay() Nanos {
 	if n.cfg.Zero {
 		return 0
@@ -157,7 +162,7 @@ func (n *Network) delay() Nanos {
 
 func (n *Network) between(low, high Nanos) Nanos { return low + n.rng.Int64N(high-low+1) }
 
-// mix adds a value to the trace hash, with the time.
+// mix adds v and the current time to the trace hash.
 func (n *Network) mix(v uint64) {
 	if !n.cfg.Zero {
 		n.hash = (bits.RotateLeft64(n.hash, 5) ^ v ^ uint64(n.now)<<20) * 0x9e3779b97f4a7c15

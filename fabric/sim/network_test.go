@@ -10,7 +10,7 @@ import (
 	"dfs/tests/testenv"
 )
 
-// recorder is a node that writes down what it is told.
+// recorder is a node that logs its callbacks.
 type recorder struct {
 	*Endpoint
 	log  []string
@@ -18,14 +18,14 @@ type recorder struct {
 	wake int
 }
 
-// world is a network of n recorders, each with 1 KiB as region 1, all connected.
-func world(t testing.TB, n int, cfg Config) (*Network, map[ids.NodeID]*recorder) {
+// newCluster returns a network of n connected recorders, each with a 1 KiB region of ID 1.
+func newCluster(t testing.TB, n int, cfg Config) (*Network, map[ids.NodeID]*recorder) {
 	network, nodes := New(cfg), map[ids.NodeID]*recorder{}
 	for id := ids.NodeID(1); id <= ids.NodeID(n); id++ {
 		nodes[id] = &recorder{}
 		nodes[id].start(network, id)
 	}
-	settle(network)
+	runUntilIdle(network)
 	for a := range nodes {
 		for b := range nodes {
 			if a != b && !network.Connected(a, b) {
@@ -49,7 +49,7 @@ func (r *recorder) start(n *Network, id ids.NodeID) {
 	r.Register(1, r.mem)
 }
 
-func (r *recorder) say(peer ids.NodeID, what string) {
+func (r *recorder) sendNow(peer ids.NodeID, what string) {
 	r.Send(peer, []byte(what))
 	r.Flush()
 }
@@ -57,122 +57,124 @@ func (r *recorder) say(peer ids.NodeID, what string) {
 func (r *recorder) expect(t *testing.T, want ...string) {
 	t.Helper()
 	if !slices.Equal(r.log, want) {
-		t.Fatalf("node %d was told %q, want %q", r.id, r.log, want)
+		t.Fatalf("node %d got %q, want %q", r.id, r.log, want)
 	}
 	r.log = nil
 }
 
-// settle takes events until there are none.
-func settle(n *Network) {
+// runUntilIdle runs events until none are left.
+func runUntilIdle(n *Network) {
 	for n.Step() {
 	}
 }
 
 // Clogging one direction leaves the other open, and loses nothing.
 func TestClog(t *testing.T) {
-	n, nodes := world(t, 3, Config{Seed: 1})
+	n, nodes := newCluster(t, 3, Config{Seed: 1})
 	n.Clog(1, 2)
-	nodes[1].say(2, "a")
-	nodes[1].say(3, "b")
-	nodes[2].say(1, "c")
-	settle(n)
+	nodes[1].sendNow(2, "a")
+	nodes[1].sendNow(3, "b")
+	nodes[2].sendNow(1, "c")
+	runUntilIdle(n)
 	nodes[1].expect(t, "c 2")
 	nodes[2].expect(t)
 	nodes[3].expect(t, "b 1")
-	nodes[1].say(2, "d")
+	nodes[1].sendNow(2, "d")
 	n.Unclog(1, 2)
-	settle(n)
+	runUntilIdle(n)
 	nodes[2].expect(t, "a 1", "d 1")
 }
 
-// A cut that heals in time is but a delay; one that does not breaks the connection, and all that waited
-// is lost.
-func TestCut(t *testing.T) {
-	n, nodes := world(t, 2, Config{Seed: 2})
+// A partition that heals before its timeout only delays traffic. Otherwise the connection breaks
+// and the held traffic is lost.
+func TestPartition(t *testing.T) {
+	n, nodes := newCluster(t, 2, Config{Seed: 2})
 	n.Cut(1, 2, 1_000_000_000)
-	nodes[1].say(2, "a")
+	nodes[1].sendNow(2, "a")
 	healAt := n.Now() + 500_000_000
 	n.At(healAt, func() { n.Heal(1, 2) })
-	n.At(healAt+1, func() { n.Cut(1, 2, 1_000_000_000) }) // the first cut's patience is no matter
+	n.At(healAt+1, func() { n.Cut(1, 2, 1_000_000_000) }) // the first timeout must be ignored
 	n.At(healAt+999_000_000, func() { n.Heal(1, 2) })
-	settle(n)
+	runUntilIdle(n)
 	nodes[1].expect(t)
 	nodes[2].expect(t, "a 1")
 
 	n.Cut(1, 2, 1_000)
-	nodes[1].say(2, "lost")
-	settle(n)
+	nodes[1].sendNow(2, "lost")
+	runUntilIdle(n)
 	nodes[1].expect(t, "down 2")
 	nodes[2].expect(t, "down 1")
 	if n.Connected(1, 2) {
-		t.Error("connected over a cut")
+		t.Error("connected despite the partition")
 	}
 	n.Heal(1, 2)
-	settle(n)
+	runUntilIdle(n)
 	nodes[1].expect(t, "up 2")
 	nodes[2].expect(t, "up 1")
 	n.Cut(1, 2, 0)
 	n.Heal(1, 2)
-	settle(n)
+	runUntilIdle(n)
 	nodes[1].expect(t, "down 2", "up 2")
 }
 
-// A paused node is told nothing, not even Down, until it goes on; then everything in order.
+// A paused node gets no callbacks, not even Down. After Resume it gets them all in order.
 func TestPause(t *testing.T) {
-	n, nodes := world(t, 3, Config{Seed: 3})
+	n, nodes := newCluster(t, 3, Config{Seed: 3})
 	n.Pause(2)
-	nodes[1].say(2, "a")
-	settle(n)
+	nodes[1].sendNow(2, "a")
+	runUntilIdle(n)
 	n.Break(1, 2)
-	settle(n)
+	runUntilIdle(n)
 	nodes[2].expect(t)
 	nodes[1].expect(t, "down 2")
 	if !n.Paused(2) {
 		t.Error("not paused")
 	}
-	nodes[3].say(2, "b")
+	nodes[3].sendNow(2, "b")
 	n.Resume(2)
-	settle(n)
+	runUntilIdle(n)
 	got := slices.Clone(nodes[2].log)
 	slices.Sort(got)
-	if want := []string{"b 3", "down 1", "up 1"}; !slices.Equal(got, want) && !slices.Equal(got, append([]string{"a 1"}, want...)) {
-		t.Errorf("node 2 was told %q", nodes[2].log)
+	want := []string{"b 3", "down 1", "up 1"}
+	if !slices.Equal(got, want) && !slices.Equal(got, append([]string{"a 1"}, want...)) {
+		t.Errorf("node 2 got %q", nodes[2].log)
 	}
 	nodes[1].expect(t, "up 2")
 }
 
-// A node that crashed is gone with its memory; when it runs again, its peers reach it in new regions.
+// A crashed node loses its memory and cannot send. After a restart, peers can write to its new
+// regions only.
 func TestCrash(t *testing.T) {
-	n, nodes := world(t, 3, Config{Seed: 4})
+	n, nodes := newCluster(t, 3, Config{Seed: 4})
 	nodes[1].WriteWords(2, 1, 0, []uint64{1})
 	nodes[1].Flush()
-	settle(n)
+	runUntilIdle(n)
 	dead := nodes[2].Endpoint
 	n.Crash(2)
-	n.Crash(2) // again: no effect
-	settle(n)
+	n.Crash(2) // a second Crash has no effect
+	runUntilIdle(n)
 	nodes[1].expect(t, "down 2")
 	nodes[3].expect(t, "down 2")
 	nodes[2].expect(t)
-	dead.Send(1, []byte("from the grave"))
-	dead.Write(1, 1, 0, []byte("from the grave"))
+	dead.Send(1, []byte("after crash"))
+	dead.Write(1, 1, 0, []byte("after crash"))
 	dead.Register(9, nodes[2].mem)
 	dead.Flush()
-	settle(n)
+	runUntilIdle(n)
 	nodes[1].expect(t)
 
 	nodes[2].start(n, 2)
-	settle(n)
+	runUntilIdle(n)
 	nodes[1].expect(t, "up 2")
 	slices.Sort(nodes[2].log)
 	nodes[2].expect(t, "up 1", "up 3")
 	nodes[2].Register(2, fabric.Alloc(64))
-	nodes[1].WriteWords(2, 1, 0, []uint64{2}) // F5: begun over the old connection
+	nodes[1].WriteWords(2, 1, 0, []uint64{2}) // F5: region 1 is bound to the old connection
 	nodes[1].WriteWords(2, 2, 0, []uint64{2})
 	nodes[1].Flush()
-	settle(n)
+	runUntilIdle(n)
 	if v := fabric.Words(nodes[2].mem)[0]; v != 0 {
-		t.Errorf("F5: memory of the node that runs again has %d", v)
+		t.Errorf("F5: the restarted node's old region holds %d, want 0", v)
 	}
 	if nodes[2].wake != 2 {
 		t.Errorf("woken %d times, want twice", nodes[2].wake)
@@ -185,33 +187,33 @@ func TestCrash(t *testing.T) {
 	n.Endpoint(1, fabric.Events{})
 }
 
-// What a node had queued when it crashed is no matter to the one that runs in its place.
+// Frames that a node had queued when it crashed do not affect its next incarnation.
 func TestFlushAfterCrash(t *testing.T) {
-	n, nodes := world(t, 2, Config{Seed: 4})
+	n, nodes := newCluster(t, 2, Config{Seed: 4})
 	dead := nodes[2].Endpoint
 	dead.Send(1, []byte("lost"))
 	n.Crash(2)
 	nodes[2].start(n, 2)
-	settle(n)
+	runUntilIdle(n)
 	nodes[1].expect(t, "down 2", "up 2")
 	nodes[2].Send(1, []byte("a"))
 	dead.Flush()
 	nodes[2].Flush()
-	settle(n)
+	runUntilIdle(n)
 	nodes[1].expect(t, "a 2")
 }
 
-// Y4: what a broken connection still delivers is a prefix, even if a clog comes and goes meanwhile.
-func TestBreakBehindClog(t *testing.T) {
+// Y4: a broken connection delivers a prefix, even if it is clogged and unclogged while draining.
+func TestClogAfterBreak(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 200) {
-		n, nodes := world(t, 2, Config{Seed: seed})
+		n, nodes := newCluster(t, 2, Config{Seed: seed})
 		for i := range 8 {
-			nodes[1].say(2, fmt.Sprint(i))
+			nodes[1].sendNow(2, fmt.Sprint(i))
 		}
 		n.Break(1, 2)
 		n.At(n.Now()+n.rng.Int64N(50_000), func() { n.Clog(1, 2) })
 		n.At(n.Now()+50_000+n.rng.Int64N(50_000), func() { n.Unclog(1, 2) })
-		settle(n)
+		runUntilIdle(n)
 		for i, what := range nodes[2].log[:len(nodes[2].log)-2] {
 			if what != fmt.Sprint(i, " ", 1) {
 				t.Fatalf("Y4: seed %d: %q", seed, nodes[2].log)
@@ -220,9 +222,9 @@ func TestBreakBehindClog(t *testing.T) {
 	}
 }
 
-// Torn packets show a write in part, and words one by one, upwards.
+// Torn packets expose partial writes, and words one at a time in ascending order.
 func TestTear(t *testing.T) {
-	n, nodes := world(t, 2, Config{Seed: 5, Tear: 1})
+	n, nodes := newCluster(t, 2, Config{Seed: 5, Tear: 1})
 	part, src := 0, []byte("abcdefgh")
 	for range 20 {
 		clear(nodes[2].mem)
@@ -249,7 +251,8 @@ func TestTear(t *testing.T) {
 	}
 }
 
-// Y2, Y3: events of one time run in the order scheduled, those of the past now; Next tells what comes.
+// Y2, Y3: simultaneous events run in the order scheduled, overdue events run at the current time,
+// and Next returns the earliest time.
 func TestAt(t *testing.T) {
 	n := New(Config{Seed: 6})
 	var order []int
@@ -260,21 +263,21 @@ func TestAt(t *testing.T) {
 	if at, ok := n.Next(); !ok || at != 10 {
 		t.Errorf("Next: %d, %v", at, ok)
 	}
-	settle(n)
+	runUntilIdle(n)
 	if want := []int{1, 3, 2, 20, 0, 4}; !slices.Equal(order, want) {
 		t.Errorf("order %v, want %v", order, want)
 	}
 	if _, ok := n.Next(); ok || n.Now() != 30 {
-		t.Errorf("at the end it is %d, and there is more: %v", n.Now(), ok)
+		t.Errorf("final time %d, events left: %v; want 30, false", n.Now(), ok)
 	}
 	before := n.Hash()
 	n.Note(1)
 	if n.Hash() == before {
-		t.Error("Note changed nothing")
+		t.Error("Note did not change the hash")
 	}
 }
 
-// The queue pops in order whatever was pushed.
+// The queue pops events in (time, sequence) order.
 func TestEventQueue(t *testing.T) {
 	var q eventQueue
 	rng := New(Config{Seed: 7}).rng
@@ -291,34 +294,34 @@ func TestEventQueue(t *testing.T) {
 	}
 }
 
-// In Zero mode nothing takes time, and sending allocates nothing.
+// With Config.Zero, time does not advance and sending does not allocate.
 func TestZero(t *testing.T) {
-	n, nodes := world(t, 2, Config{Zero: true})
+	n, nodes := newCluster(t, 2, Config{Zero: true})
 	row, src := make([]uint64, 8), make([]byte, 300)
 	if allocs := testing.AllocsPerRun(200, func() {
 		nodes[1].Write(2, 1, 64, src)
 		nodes[1].WriteWords(2, 1, 0, row)
 		nodes[1].Flush()
-		settle(n)
+		runUntilIdle(n)
 	}); allocs != 0 {
-		t.Errorf("%v allocations a round", allocs)
+		t.Errorf("%v allocations per round, want 0", allocs)
 	}
 	if n.Now() != 0 {
-		t.Errorf("it is %d", n.Now())
+		t.Errorf("Now() = %d, want 0", n.Now())
 	}
 }
 
 func BenchmarkRoundTrip(b *testing.B) {
 	for _, cfg := range []Config{{Zero: true}, {Seed: 1}} {
 		b.Run(fmt.Sprintf("Zero=%v", cfg.Zero), func(b *testing.B) {
-			n, nodes := world(b, 2, cfg)
+			n, nodes := newCluster(b, 2, cfg)
 			row := make([]uint64, 8)
 			for b.Loop() {
 				for id := ids.NodeID(1); id <= 2; id++ {
 					peer := 3 - id
 					nodes[id].WriteWords(peer, 1, 0, row)
 					nodes[id].Flush()
-					settle(n)
+					runUntilIdle(n)
 				}
 			}
 		})

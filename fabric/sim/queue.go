@@ -1,56 +1,57 @@
 package sim
 
-// event is something due: a function, the head of an inbox, or an attempt to connect.
+// event is a scheduled function call (fn), inbox delivery (in) or connection attempt (link).
 type event struct {
 	at   Nanos
-	seq  uint64 // order of scheduling, which decides between equal times (Y2)
+	seq  uint64 // scheduling order; breaks ties between equal times (Y2)
 	fn   func()
-	in   *end
+	in   *linkEnd
 	link *link
 }
 
 func (e *event) before(o *event) bool { return e.at < o.at || e.at == o.at && e.seq < o.seq }
 
-// eventQueue is a binary heap of events. What is moved about in it has no pointers, since it is moved all the time.
+// eventQueue is a binary min-heap of events. The heap entries are pointer-free, so that moving them
+// is cheap.
 type eventQueue struct {
-	heap   []due
+	heap   []heapEntry
 	events []event
-	free   []int32 // places in events
+	free   []int32 // unused indexes in events
 	seq    uint64
 }
 
-type due struct {
+type heapEntry struct {
 	at    Nanos
 	seq   uint64
-	place int32 // in events
+	index int32 // index in eventQueue.events
 }
 
-func (d *due) before(o *due) bool { return d.at < o.at || d.at == o.at && d.seq < o.seq }
+func (d *heapEntry) before(o *heapEntry) bool { return d.at < o.at || d.at == o.at && d.seq < o.seq }
 
 func (q *eventQueue) push(e event) {
 	q.seq++
 	e.seq = q.seq
-	d := due{at: e.at, seq: e.seq, place: int32(len(q.events))}
+	d := heapEntry{at: e.at, seq: e.seq, index: int32(len(q.events))}
 	if last := len(q.free) - 1; last >= 0 {
-		d.place, q.free = q.free[last], q.free[:last]
-		q.events[d.place] = e
+		d.index, q.free = q.free[last], q.free[:last]
+		q.events[d.index] = e
 	} else {
 		q.events = append(q.events, e)
 	}
 	q.heap = append(q.heap, d)
 	h, i := q.heap, len(q.heap)-1
 	for ; i > 0; i = (i - 1) / 2 {
-		up := &h[(i-1)/2]
-		if !d.before(up) {
+		parent := &h[(i-1)/2]
+		if !d.before(parent) {
 			break
 		}
-		h[i] = *up
+		h[i] = *parent
 	}
 	h[i] = d
 }
 
 func (q *eventQueue) pop() event {
-	h, place := q.heap, q.heap[0].place
+	h, index := q.heap, q.heap[0].index
 	d := h[len(h)-1]
 	h = h[:len(h)-1]
 	q.heap = h
@@ -65,9 +66,9 @@ func (q *eventQueue) pop() event {
 		}
 		h[i], i = h[child], child
 	}
-	e := q.events[place]
-	q.events[place] = event{}
-	q.free = append(q.free, place)
+	e := q.events[index]
+	q.events[index] = event{}
+	q.free = append(q.free, index)
 	return e
 }
 
@@ -97,7 +98,7 @@ func (f *fifo[T]) pop() T {
 	return v
 }
 
-// truncate keeps the first n.
+// truncate keeps only the first n items.
 func (f *fifo[T]) truncate(n int) {
 	clear(f.items[f.head+n:])
 	f.items = f.items[:f.head+n]

@@ -7,56 +7,58 @@ import (
 )
 
 const (
-	// copyMax is the longest write that is copied next to its header: cheaper than a piece of its own.
+	// copyMax is the largest write that is copied next to its header. Up to this size a copy is
+	// cheaper than a separate iovec.
 	copyMax = 512
-	// keepBytes and keepPieces are how much memory a batch holds on to without needing it.
+	// keepBytes and keepPieces limit the capacity that reset retains in a mostly unused batch.
 	keepBytes  = 1 << 20
 	keepPieces = 1 << 12
 )
 
-// piece is a run of bytes to send: the caller's memory, or a part of the batch's own.
+// piece is a contiguous run of bytes to send, in either the caller's memory or batch.buf.
 type piece struct {
-	src        []byte // the caller's, nil if the batch's own
-	start, end int    // in batch.own
+	src        []byte // the caller's memory; nil if the bytes are in batch.buf
+	start, end int    // range in batch.buf
 }
 
-// batch is frames queued to be sent together. Headers and all that must be copied lie in one growing
-// buffer, so that a run of small frames is one piece.
+// batch is a sequence of frames to be sent together. Headers and copied payloads share one buffer,
+// so consecutive small frames form a single piece.
 type batch struct {
-	own    []byte
+	buf    []byte
 	pieces []piece
-	size   int // bytes in all pieces
+	size   int // total bytes in pieces
 
-	// tail is the last frame if it is Words: what the next WriteWords may replace.
+	// tail is the header of the last frame if that is a Words frame, which the next WriteWords may
+	// overwrite.
 	tail   header
-	tailAt int // where its payload starts in own; 0 if the last frame is not Words
+	tailAt int // offset of tail's payload in buf; 0 if the last frame is not Words
 
-	// sent and sentIn are how far sending has come: whole pieces, and bytes of the next one.
-	sent, sentIn int
+	// sent counts fully sent pieces, and sentPartial the bytes sent of the next piece.
+	sent, sentPartial int
 }
 
 func (b *batch) empty() bool { return len(b.pieces) == 0 }
 func (b *batch) done() bool  { return b.sent == len(b.pieces) }
 
-// extend appends n bytes to the batch's own memory and returns them.
+// extend appends n bytes to buf and returns them.
 func (b *batch) extend(n int) []byte {
-	start := len(b.own)
-	if cap(b.own)-start < n {
-		grown := make([]byte, start, max(2*cap(b.own), start+n, 4096))
-		copy(grown, b.own)
-		b.own = grown
+	start := len(b.buf)
+	if cap(b.buf)-start < n {
+		grown := make([]byte, start, max(2*cap(b.buf), start+n, 4096))
+		copy(grown, b.buf)
+		b.buf = grown
 	}
-	b.own = b.own[:start+n]
+	b.buf = b.buf[:start+n]
 	if k := len(b.pieces); k > 0 && b.pieces[k-1].src == nil {
-		b.pieces[k-1].end += n // own pieces follow each other without a gap
+		b.pieces[k-1].end += n // the last piece ends where the new bytes start
 	} else {
 		b.pieces = append(b.pieces, piece{start: start, end: start + n})
 	}
 	b.size += n
-	return b.own[start:]
+	return b.buf[start:]
 }
 
-// write queues a Write frame. src is kept, not copied, unless it is short.
+// write queues a Write frame. It retains src if src is longer than copyMax.
 func (b *batch) write(id fabric.RegionID, off int, src []byte) {
 	h := header{kind: frameWrite, size: len(src), region: id, off: uint64(off)}
 	b.tailAt = 0
@@ -71,15 +73,16 @@ func (b *batch) write(id fabric.RegionID, off int, src []byte) {
 	b.size += len(src)
 }
 
-// words queues a Words frame, or replaces the last frame if that stores words to the same place.
+// words queues a Words frame, or overwrites the last frame if that is a Words frame for the same
+// range.
 func (b *batch) words(id fabric.RegionID, off int, words []uint64) {
 	h := header{kind: frameWords, size: 8 * len(words), region: id, off: uint64(off)}
 	if b.tailAt == 0 || b.tail != h {
 		frame := b.extend(headerSize + h.size)
 		h.put(frame)
-		b.tail, b.tailAt = h, len(b.own)-h.size
+		b.tail, b.tailAt = h, len(b.buf)-h.size
 	}
-	payload := b.own[b.tailAt:]
+	payload := b.buf[b.tailAt:]
 	for i, w := range words {
 		binary.LittleEndian.PutUint64(payload[8*i:], w)
 	}
@@ -93,41 +96,41 @@ func (b *batch) message(msg []byte) {
 	b.tailAt = 0
 }
 
-// rest returns the i-th of the pieces not yet sent, without the part already sent.
-func (b *batch) rest(i int) []byte {
+// unsent returns the unsent bytes of the i-th remaining piece.
+func (b *batch) unsent(i int) []byte {
 	p := b.pieces[b.sent+i]
 	bytes := p.src
 	if bytes == nil {
-		bytes = b.own[p.start:p.end]
+		bytes = b.buf[p.start:p.end]
 	}
 	if i == 0 {
-		bytes = bytes[b.sentIn:]
+		bytes = bytes[b.sentPartial:]
 	}
 	return bytes
 }
 
-// advance takes note that n more bytes were sent.
+// advance records that n more bytes were sent.
 func (b *batch) advance(n int) {
 	for n > 0 {
-		left := len(b.rest(0))
+		left := len(b.unsent(0))
 		if n < left {
-			b.sentIn += n
+			b.sentPartial += n
 			return
 		}
 		n -= left
-		b.sent, b.sentIn = b.sent+1, 0
+		b.sent, b.sentPartial = b.sent+1, 0
 	}
 }
 
-// reset empties the batch and keeps its memory for the next one, unless it is a lot and was hardly used.
+// reset empties the batch. It retains the buffers unless they are large and were mostly unused.
 func (b *batch) reset() {
-	clear(b.pieces) // let go of the callers' memory
-	own, pieces := b.own[:0], b.pieces[:0]
-	if cap(own) > keepBytes && len(b.own) < cap(own)/8 {
-		own = nil
+	clear(b.pieces) // drop references to callers' memory
+	buf, pieces := b.buf[:0], b.pieces[:0]
+	if cap(buf) > keepBytes && len(b.buf) < cap(buf)/8 {
+		buf = nil
 	}
 	if cap(pieces) > keepPieces && len(b.pieces) < cap(pieces)/8 {
 		pieces = nil
 	}
-	*b = batch{own: own, pieces: pieces}
+	*b = batch{buf: buf, pieces: pieces}
 }

@@ -11,11 +11,11 @@ import (
 	"dfs/ids"
 )
 
-// pair starts two connected fabrics; wakes of node id go to wake[id].
-func pair(b testing.TB, edit func(cfg *Config)) (one, two *Fabric, wake map[ids.NodeID]chan struct{}) {
+// startPair starts two connected fabrics. Each node's Wake signals wake[id].
+func startPair(b testing.TB, edit func(cfg *Config)) (one, two *Fabric, wake map[ids.NodeID]chan struct{}) {
 	up := make(chan struct{}, 2)
 	wake = map[ids.NodeID]chan struct{}{1: make(chan struct{}, 1), 2: make(chan struct{}, 1)}
-	all := cluster(b, 2, func(cfg *Config) {
+	all := startCluster(b, 2, func(cfg *Config) {
 		w := wake[cfg.Self]
 		cfg.Events.Up = func(ids.NodeID) { up <- struct{}{} }
 		cfg.Events.Wake = func() {
@@ -31,23 +31,24 @@ func pair(b testing.TB, edit func(cfg *Config)) (one, two *Fabric, wake map[ids.
 	return all[1], all[2], wake
 }
 
-func plain(*Config) {}
+func defaultConfig(*Config) {}
 
-// BenchmarkRoundTrip sends a row of 64 bytes to and fro. Who reads it answers, as nodes do with most of what comes.
+// BenchmarkRoundTrip bounces a 64-byte row between two nodes. The reader goroutine replies inline,
+// as it usually does in a real node.
 func BenchmarkRoundTrip(b *testing.B) {
 	for _, c := range []struct {
 		name string
 		edit func(cfg *Config)
-	}{{"unix", plain}, {"TCP", far}, {"net.Conn", func(cfg *Config) { cfg.Secure = hide }}} {
+	}{{"unix", defaultConfig}, {"TCP", forceTCP}, {"net.Conn", func(cfg *Config) { cfg.Secure = wrapConn }}} {
 		b.Run(c.name, func(b *testing.B) {
 			var nodes [3]*Fabric
 			mem := [3][]byte{1: fabric.Alloc(64), 2: fabric.Alloc(64)}
-			over := make(chan struct{})
+			done := make(chan struct{})
 			answer := func(id ids.NodeID) {
 				trip := atomic.LoadUint64(&fabric.Words(mem[id])[0])
 				if id == 1 {
 					if trip == uint64(b.N) {
-						close(over)
+						close(done)
 						return
 					}
 					trip++
@@ -55,7 +56,7 @@ func BenchmarkRoundTrip(b *testing.B) {
 				nodes[id].WriteWords(3-id, 1, 0, []uint64{trip, 0, 0, 0, 0, 0, 0, 0})
 				nodes[id].Flush()
 			}
-			nodes[1], nodes[2], _ = pair(b, func(cfg *Config) {
+			nodes[1], nodes[2], _ = startPair(b, func(cfg *Config) {
 				id := cfg.Self
 				cfg.Events.Drained = func() { answer(id) }
 				c.edit(cfg)
@@ -65,7 +66,7 @@ func BenchmarkRoundTrip(b *testing.B) {
 			b.ReportAllocs()
 			b.ResetTimer()
 			answer(1)
-			<-over
+			<-done
 		})
 	}
 	b.Run("raw", func(b *testing.B) {
@@ -86,7 +87,8 @@ func BenchmarkRoundTrip(b *testing.B) {
 	})
 }
 
-// echo sends the counter in mem back to node 1 when it has grown by step, and at last.
+// echo acknowledges the counter in mem to node 1 whenever it has grown by step, and when it reaches
+// last.
 func echo(f *Fabric, mem []byte, wake chan struct{}, step int, last uint64) {
 	row, word := make([]uint64, 8), &fabric.Words(mem)[0]
 	for row[0] < last {
@@ -99,17 +101,21 @@ func echo(f *Fabric, mem []byte, wake chan struct{}, step int, last uint64) {
 	}
 }
 
-// BenchmarkOneWay streams writes, with a counter before each Flush as a sender of a ring does, at most 16 MiB
-// ahead of the receiver, which acknowledges each quarter of that.
+// BenchmarkOneWay streams writes with a counter before each Flush, like a multicast sender. The
+// window is 16 MiB, and the receiver acknowledges every quarter of it.
 func BenchmarkOneWay(b *testing.B) {
 	for _, size := range []int{256, 4 << 10, 64 << 10, 1 << 20} {
 		for _, batch := range []int{1, 16} {
-			b.Run(fmt.Sprintf("%dB/flush%d/unix", size, batch), func(b *testing.B) { benchOneWay(b, size, batch, plain) })
-			b.Run(fmt.Sprintf("%dB/flush%d/TCP", size, batch), func(b *testing.B) { benchOneWay(b, size, batch, far) })
+			b.Run(fmt.Sprintf("%dB/flush%d/unix", size, batch), func(b *testing.B) {
+				benchOneWay(b, size, batch, defaultConfig)
+			})
+			b.Run(fmt.Sprintf("%dB/flush%d/TCP", size, batch), func(b *testing.B) {
+				benchOneWay(b, size, batch, forceTCP)
+			})
 		}
 		if size >= 64<<10 {
 			b.Run(fmt.Sprintf("%dB/net.Conn", size), func(b *testing.B) {
-				benchOneWay(b, size, 1, func(cfg *Config) { cfg.Secure = hide })
+				benchOneWay(b, size, 1, func(cfg *Config) { cfg.Secure = wrapConn })
 			})
 		}
 		b.Run(fmt.Sprintf("%dB/raw", size), func(b *testing.B) { benchRaw(b, size) })
@@ -118,7 +124,7 @@ func BenchmarkOneWay(b *testing.B) {
 
 func benchOneWay(b *testing.B, size, batch int, edit func(cfg *Config)) {
 	const window = 16 << 20
-	one, two, wake := pair(b, edit)
+	one, two, wake := startPair(b, edit)
 	ring, back := fabric.Alloc(64+window), fabric.Alloc(64)
 	one.Register(1, back)
 	two.Register(1, ring)
@@ -147,7 +153,7 @@ func benchOneWay(b *testing.B, size, batch int, edit func(cfg *Config)) {
 	}
 }
 
-// benchRaw is what bare TCP makes of the same: from one ring into another.
+// benchRaw is the baseline: it copies from one ring to another over plain TCP.
 func benchRaw(b *testing.B, size int) {
 	const window = 16 << 20
 	x, y := sockets(b)

@@ -14,61 +14,69 @@ import (
 	"dfs/ids"
 )
 
-// Config says what a Fabric is made of. Self and Listener must be set; the rest may be left zero.
+// Config configures a Fabric. Self and Listener are required; all other fields are optional.
 type Config struct {
-	// Self is this node's id.
+	// Self is this node's ID.
 	Self ids.NodeID
-	// Peers are the addresses of the other nodes known at the start; AddPeer adds more, RemovePeer takes away.
-	// Those with a lower id dial this node and may have the address "".
+	// Peers maps the initial peers to their addresses; see also AddPeer and RemovePeer. Peers with
+	// a lower ID dial this node, so their address may be empty.
 	Peers map[ids.NodeID]string
-	// Listener accepts the connections of nodes with a lower id. The Fabric closes it.
+	// Listener accepts connections from nodes with a lower ID. The Fabric closes it.
 	Listener net.Listener
-	// Hello returns what to tell a peer in the handshake, at most MaxHello bytes. Hello, Check, Secure and
-	// Identify are called by several goroutines.
+	// Hello returns the payload to send in the handshake, at most MaxHello bytes. Hello, Check,
+	// Secure and Identify must be safe for concurrent use.
 	Hello func() []byte
-	// Check looks at a peer's hello; its error refuses the peer and is told to it.
+	// Check validates a peer's Hello payload. An error refuses the connection, and its text is sent
+	// to the peer.
 	Check func(peer ids.NodeID, hello []byte) error
-	// Refused, if set, is told when a peer refused this node, with the reason: once for each new reason.
+	// Refused is called when a peer refuses this node. It is not called again until the reason
+	// changes.
 	Refused func(peer ids.NodeID, reason string)
 	// Events are the owner's callbacks.
 	Events fabric.Events
-	// Patient says that Events.Message may wait: then each connection is read by a goroutine of its own.
-	Patient bool
-	// Logger gets what an operator should know: refusals and peers that cannot be reached.
+	// MessageMayBlock allows Events.Message to block. Each connection is then read by its own
+	// goroutine instead of a shared poller.
+	MessageMayBlock bool
+	// Logger receives warnings about refused connections and unreachable peers.
 	Logger *slog.Logger
 
-	// Dial opens a connection to an address. By default it takes the unix socket of a node on this machine that has one (Listen).
+	// Dial connects to an address. The default prefers the Unix socket of a node on the same
+	// machine (see Listen) and otherwise uses TCP.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
-	// Secure wraps a fresh connection, for example in TLS, and ends its handshake before ctx does. The peer is
-	// 0 on the accepting side, which does not know it yet.
+	// Secure wraps a new connection, for example in TLS, and must finish its handshake before ctx
+	// is done. On the accepting side the peer is not yet known, and is 0.
 	Secure func(ctx context.Context, conn net.Conn, peer ids.NodeID) (net.Conn, error)
-	// Identify returns the node that the other end of a secured connection has proven to be. A
-	// hello in the name of another node is refused.
+	// Identify returns the authenticated node ID of a secured connection. A Hello that claims a
+	// different ID is refused.
 	Identify func(conn net.Conn) (ids.NodeID, error)
-	// Divert, if set, looks at a secured connection that came in. Where it does not return nil, the connection
-	// is not a link: what it returned serves it, until ctx ends with the fabric, and then it is closed.
+	// Divert lets other protocols share the port. It is called for each incoming connection after
+	// Secure. If it returns a function, the Fabric calls that instead of performing the handshake,
+	// and then closes the connection. ctx is cancelled when the Fabric is closed.
 	Divert func(conn net.Conn) (serve func(ctx context.Context))
 
-	// HandshakeTimeout bounds dialling, and the handshake after it. Default 5 s.
+	// HandshakeTimeout limits dialling and the handshake together. The default is 5 s.
 	HandshakeTimeout time.Duration
-	// RetryMin and RetryMax bound the pause before dialling again. Defaults 20 ms and 1 s.
+	// RetryMin and RetryMax bound the exponential backoff between dials. The defaults are 20 ms and
+	// 1 s.
 	RetryMin, RetryMax time.Duration
-	// Jitter returns numbers in [0,1) that spread the pauses. It is called by several goroutines.
+	// Jitter returns a number in [0,1) that randomizes the backoff. It must be safe for concurrent
+	// use.
 	Jitter func() float64
-	// DeadAfter breaks a connection whose peer's machine does not answer for so long, or takes no data. The
-	// views suspect a peer earlier; this frees the socket. Default 10 s.
+	// DeadAfter is how long a peer's machine may be unresponsive, or accept no data, before the
+	// connection is dropped. Failure detection suspects the peer sooner; this timeout only frees
+	// the socket. The default is 10 s.
 	DeadAfter time.Duration
-	// MaxQueued is how many bytes of small writes, words and messages may wait for one peer before the
-	// connection is given up. Default 256 MiB.
+	// MaxQueued limits the bytes of small writes, words and messages queued for one peer. Exceeding
+	// it drops the connection. The minimum is fabric.MaxMessage and the default 256 MiB.
 	MaxQueued int
 }
 
-// MaxHello is the longest hello in bytes.
+// MaxHello is the maximum size of a Hello payload in bytes.
 const MaxHello = 1<<16 - 1
 
 // withDefaults returns the configuration with the zero fields filled in.
 func (c Config) withDefaults() Config {
-	peers := make(map[ids.NodeID]string, len(c.Peers)) // AddPeer changes it until Start
+	peers := make(map[ids.NodeID]string, len(c.Peers)) // copied because AddPeer modifies it before Start
 	maps.Copy(peers, c.Peers)
 	c.Peers = peers
 	if c.Hello == nil {
@@ -101,15 +109,15 @@ func setDefault[T time.Duration | int](field *T, value T) {
 	}
 }
 
-// validate reports all mistakes of a configuration with its defaults filled in.
+// validate returns all errors in c, which must have its defaults filled in.
 func (c Config) validate() error {
 	var all []error
-	wrong := func(format string, args ...any) { all = append(all, fmt.Errorf("fabric/tcp: "+format, args...)) }
+	invalid := func(format string, args ...any) { all = append(all, fmt.Errorf("fabric/tcp: "+format, args...)) }
 	if c.Self == 0 {
-		wrong("Self must not be 0")
+		invalid("Self must not be 0")
 	}
 	if c.Listener == nil {
-		wrong("Listener must be set")
+		invalid("Listener must be set")
 	}
 	for id, addr := range c.Peers {
 		if err := c.validPeer(id, addr); err != nil {
@@ -117,13 +125,13 @@ func (c Config) validate() error {
 		}
 	}
 	if c.HandshakeTimeout < 0 || c.DeadAfter < time.Millisecond {
-		wrong("HandshakeTimeout %v and DeadAfter %v must be positive", c.HandshakeTimeout, c.DeadAfter)
+		invalid("HandshakeTimeout %v and DeadAfter %v must be positive", c.HandshakeTimeout, c.DeadAfter)
 	}
 	if c.RetryMin < 0 || c.RetryMax < c.RetryMin {
-		wrong("RetryMin %v must be from 0 to RetryMax %v", c.RetryMin, c.RetryMax)
+		invalid("RetryMin %v must be between 0 and RetryMax %v", c.RetryMin, c.RetryMax)
 	}
 	if c.MaxQueued < fabric.MaxMessage {
-		wrong("MaxQueued %d must not be below %d", c.MaxQueued, fabric.MaxMessage)
+		invalid("MaxQueued %d must be at least %d", c.MaxQueued, fabric.MaxMessage)
 	}
 	return errors.Join(all...)
 }
@@ -131,11 +139,11 @@ func (c Config) validate() error {
 func (c Config) validPeer(id ids.NodeID, addr string) error {
 	switch {
 	case id == 0:
-		return errors.New("fabric/tcp: peer 0 is no node")
+		return errors.New("fabric/tcp: peer ID must not be 0")
 	case id == c.Self:
 		return fmt.Errorf("fabric/tcp: peer %d is this node itself", id)
 	case id > c.Self && addr == "":
-		return fmt.Errorf("fabric/tcp: peer %d has no address, and this node %d must dial it", id, c.Self)
+		return fmt.Errorf("fabric/tcp: peer %d has no address, but this node (%d) must dial it", id, c.Self)
 	}
 	return nil
 }

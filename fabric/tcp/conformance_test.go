@@ -12,13 +12,15 @@ import (
 	"dfs/ids"
 )
 
-// hidden makes a connection look like one that is not a TCP socket.
-type hidden struct{ net.Conn }
+// wrappedConn hides a connection's socket, as TLS does.
+type wrappedConn struct{ net.Conn }
 
-func hide(_ context.Context, nc net.Conn, _ ids.NodeID) (net.Conn, error) { return hidden{nc}, nil }
+func wrapConn(_ context.Context, nc net.Conn, _ ids.NodeID) (net.Conn, error) {
+	return wrappedConn{nc}, nil
+}
 
-// cluster starts n fabrics on loopback. edit may change each node's configuration.
-func cluster(t testing.TB, n int, edit func(cfg *Config)) map[ids.NodeID]*Fabric {
+// startCluster starts n fabrics on loopback. edit may change each node's configuration.
+func startCluster(t testing.TB, n int, edit func(cfg *Config)) map[ids.NodeID]*Fabric {
 	t.Helper()
 	addrs, listeners := map[ids.NodeID]string{}, map[ids.NodeID]net.Listener{}
 	for id := ids.NodeID(1); id <= ids.NodeID(n); id++ {
@@ -51,7 +53,7 @@ func cluster(t testing.TB, n int, edit func(cfg *Config)) map[ids.NodeID]*Fabric
 	return all
 }
 
-// breakLink cuts f's connection to a peer.
+// breakLink fails f's connection to a peer.
 func breakLink(f *Fabric, peer ids.NodeID) {
 	p := f.peer(peer)
 	p.mu.Lock()
@@ -62,10 +64,10 @@ func breakLink(f *Fabric, peer ids.NodeID) {
 	}
 }
 
-// testNet gives the suite a network of fabrics, and its faults through their insides.
+// testNet adapts this package to the conformance suite, injecting faults through internal state.
 func testNet(edit func(cfg *Config)) fabrictest.Open {
 	return func(t *testing.T, n int, events func(ids.NodeID) fabric.Events) *fabrictest.Net {
-		all := cluster(t, n, func(cfg *Config) {
+		all := startCluster(t, n, func(cfg *Config) {
 			cfg.Events = events(cfg.Self)
 			edit(cfg)
 		})
@@ -75,7 +77,7 @@ func testNet(edit func(cfg *Config)) fabrictest.Open {
 		}
 		tn.Break = func(a, b ids.NodeID) { breakLink(all[a], b) }
 		tn.Stall = func(id ids.NodeID) func() {
-			all[id].regions.mu.Lock() // its readers can store nothing
+			all[id].regions.mu.Lock() // blocks the node's readers
 			return all[id].regions.mu.Unlock
 		}
 		return tn
@@ -84,11 +86,11 @@ func testNet(edit func(cfg *Config)) fabrictest.Open {
 
 func TestConformance(t *testing.T) {
 	t.Run("unix", func(t *testing.T) { fabrictest.Run(t, testNet(func(*Config) {})) })
-	t.Run("TCP", func(t *testing.T) { fabrictest.Run(t, testNet(far)) })
+	t.Run("TCP", func(t *testing.T) { fabrictest.Run(t, testNet(forceTCP)) })
 }
 
-// far has links made as if the nodes were on different machines.
-func far(cfg *Config) {
+// forceTCP bypasses the Unix socket, as if the nodes were on different machines.
+func forceTCP(cfg *Config) {
 	cfg.Dial = func(ctx context.Context, address string) (net.Conn, error) {
 		var d net.Dialer
 		return d.DialContext(ctx, "tcp", address)

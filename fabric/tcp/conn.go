@@ -16,62 +16,64 @@ import (
 	"dfs/fabric"
 )
 
-// readBuffer is how much a connection reads at once where it does not read into a region.
-const readBuffer = 64 << 10
+// readBufferSize is the size of the per-connection buffer for bytes that are not read directly into
+// a region.
+const readBufferSize = 64 << 10
 
-// maxRecord is the most that TLS hands out at once; who gets less has it all, as a rule.
-const maxRecord = 16 << 10
+// maxTLSRecord is the most that one read of a TLS connection returns. A shorter read usually means
+// that no more input is pending.
+const maxTLSRecord = 16 << 10
 
 var (
 	errReplaced = errors.New("replaced by a newer connection")
 	errClosed   = errors.New("closed by this node")
 )
 
-// conn is one connection after its handshake. The goroutine that runs it reads; a second one writes what
-// Flush could not.
+// conn is an established connection. The goroutine in peer.run reads it or hands it to a poller. A
+// writer goroutine sends the data that Flush could not send without blocking.
 type conn struct {
 	p *peer
-	link
+	transport
 
-	late atomic.Bool // who wrote was told that the peer does not answer; the kernel says so only once
-	once sync.Once
-	err  error         // why the connection ended; set before dead is closed
-	dead chan struct{} // closed when the connection is ending
-	done chan struct{} // closed when it has ended and Down was called
+	writeTimedOut atomic.Bool // a write got ETIMEDOUT, which the kernel reports only once
+	once          sync.Once
+	err           error         // why the connection ended; set before dead is closed
+	dead          chan struct{} // closed when shutdown starts
+	done          chan struct{} // closed after shutdown has finished and Down has returned
 
-	// next collects what is queued. busy is the token: whoever set it may send cur, and no one
-	// else (K1). All three are guarded by p.mu.
-	next *batch
-	busy bool
-	full bool          // too much was queued
-	idle chan struct{} // if not nil: closed when the token is free
+	// next accumulates queued frames. busy is the send token: only the goroutine that set it may
+	// send cur (K1). The fields in this group are guarded by p.mu.
+	next       *batch
+	busy       bool
+	overflowed bool          // the queue exceeded Config.MaxQueued
+	idle       chan struct{} // if not nil, closed when the token is released
 
-	// cur belongs to the holder of the token.
+	// cur is the batch being sent. The token holder owns it.
 	cur  *batch
 	kick chan struct{} // passes the token to the writer goroutine
 }
 
-// link is a connection as it is used, and the one below it that closing does not wait for: closing a TLS
-// connection writes to it.
-type link struct {
+// transport is the byte stream under a conn. I/O uses nc, which may wrap base in TLS. Shutdown
+// closes base, because closing a TLS connection writes to it and may block.
+type transport struct {
 	nc, base net.Conn
-	sock     *socket // in place of both, if there is nothing between
+	sock     *socket // replaces nc and base if the socket is not wrapped
 }
 
-// newConn takes a link over. It must be freed when nobody reads it any more.
-func newConn(p *peer, l link) *conn {
+// newConn takes ownership of l. The caller must call free once reading has stopped.
+func newConn(p *peer, l transport) *conn {
 	if s := detach(l.nc, p.f.cfg.DeadAfter); s != nil {
-		l = link{sock: s}
+		l = transport{sock: s}
 	}
 	return &conn{
-		p: p, link: l,
+		p: p, transport: l,
 		dead: make(chan struct{}), done: make(chan struct{}),
 		next: &batch{}, cur: &batch{},
 		kick: make(chan struct{}, 1),
 	}
 }
 
-// free ends the connection if it has not ended, and lets go of it.
+// free shuts the connection down if necessary and releases its descriptor.
 func (c *conn) free() {
 	c.fail(errClosed)
 	if c.sock != nil {
@@ -79,12 +81,12 @@ func (c *conn) free() {
 	}
 }
 
-// fail ends the connection. When it returns, no system call on the socket is in progress: closing
-// waits for that, and so does once.
+// fail shuts the connection down; the first error wins. When it returns, no system call on the
+// socket is in progress: Close waits for them, and concurrent callers wait in once.Do.
 func (c *conn) fail(err error) {
 	c.once.Do(func() {
-		for _, ended := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.EPIPE} {
-			if errors.Is(err, ended) {
+		for _, closeErr := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.EPIPE} {
+			if errors.Is(err, closeErr) {
 				err = fabric.ErrEnded
 			}
 		}
@@ -98,20 +100,20 @@ func (c *conn) fail(err error) {
 	})
 }
 
-// read serves the connection until it breaks.
-func (c *conn) read() error {
+// readLoop processes incoming frames until the connection breaks.
+func (c *conn) readLoop() error {
 	f := c.p.f
 	d := &decoder{regions: &f.regions, discarded: &f.discarded}
-	d.message = func(msg []byte) { f.cfg.Events.Message(c.p.id, msg) }
-	buf := make([]byte, readBuffer)
+	d.onMessage = func(msg []byte) { f.cfg.Events.Message(c.p.id, msg) }
+	buf := make([]byte, readBufferSize)
 	next := func() (n int, drained bool, err error) {
 		if n, err = c.nc.Read(buf); n > 0 {
 			err = errors.Join(d.consume(buf[:n]), err)
 		}
-		return n, n < maxRecord, err
+		return n, n < maxTLSRecord, err
 	}
 	switch {
-	case c.sock != nil && !f.cfg.Patient:
+	case c.sock != nil && !f.cfg.MessageMayBlock:
 		return f.pollerOf(c.p.id).read(c, d, buf)
 	case c.sock != nil:
 		next = func() (int, bool, error) {
@@ -121,22 +123,23 @@ func (c *conn) read() error {
 	}
 	for {
 		n, drained, err := next()
-		c.count(n)
-		f.landed(d.takeLanded(), drained)
+		c.countReceived(n)
+		f.notify(d.takeLanded(), drained)
 		if err != nil {
 			return err
 		}
 	}
 }
 
-// count takes note of bytes that have come.
-func (c *conn) count(n int) {
+// countReceived adds n bytes to the receive counters.
+func (c *conn) countReceived(n int) {
 	c.p.f.received.Add(uint64(n))
-	c.p.heard.Add(uint64(n))
+	c.p.received.Add(uint64(n))
 }
 
-// write is the writer goroutine: it sends what it is passed, then all that was queued meanwhile.
-func (c *conn) write() {
+// writeLoop is the writer goroutine. Each time it receives the token, it sends cur and then any
+// frames queued in the meantime.
+func (c *conn) writeLoop() {
 	var out *bufio.Writer
 	if c.sock == nil {
 		out = bufio.NewWriterSize(c.nc, 64<<10)
@@ -155,45 +158,46 @@ func (c *conn) write() {
 				err = writePieces(out, c.cur)
 			}
 			if err != nil {
-				c.end(c.noted(err))
+				c.failAfterLinger(c.recordTimeout(err))
 				return
 			}
-			more = c.sent()
+			more = c.finishBatch()
 		}
 	}
 }
 
-// end leaves a connection on which nothing can be sent to the reader for a moment: the peer may have ended it, and what
-// it said before is not read yet.
-func (c *conn) end(err error) {
+// failAfterLinger fails the connection after a write error. It first gives the reader up to
+// lingerTimeout, because the peer may have sent final messages before closing.
+func (c *conn) failAfterLinger(err error) {
 	select {
 	case <-c.dead:
-	case <-time.After(lastWords):
+	case <-time.After(lingerTimeout):
 		c.fail(err)
 	}
 }
 
-// noted returns an error of writing after a look at it.
-func (c *conn) noted(err error) error {
+// recordTimeout sets writeTimedOut if the write error err is a timeout. It returns err.
+func (c *conn) recordTimeout(err error) error {
 	if errors.Is(err, syscall.ETIMEDOUT) {
-		c.late.Store(true)
+		c.writeTimedOut.Store(true)
 	}
 	return err
 }
 
-// why returns why the connection has ended. Of a peer that did not answer in time the reader takes the end for the peer's.
-func (c *conn) why() error {
-	if errors.Is(c.err, fabric.ErrEnded) && c.late.Load() {
+// cause returns the error that ended the connection. If a write consumed the kernel's ETIMEDOUT,
+// the reader sees only end of file, which must not be reported as a close by the peer.
+func (c *conn) cause() error {
+	if errors.Is(c.err, fabric.ErrEnded) && c.writeTimedOut.Load() {
 		return syscall.ETIMEDOUT
 	}
 	return c.err
 }
 
-// writePieces sends a batch through a net.Conn. Short pieces are joined, for a TLS record each
-// would cost more.
+// writePieces sends a batch through a net.Conn. Buffering merges short pieces, which would
+// otherwise cost one TLS record each.
 func writePieces(out *bufio.Writer, b *batch) error {
 	for !b.done() {
-		p := b.rest(0)
+		p := b.unsent(0)
 		if _, err := out.Write(p); err != nil {
 			return err
 		}
@@ -202,15 +206,15 @@ func writePieces(out *bufio.Writer, b *batch) error {
 	return out.Flush()
 }
 
-// sent is called by the holder of the token when cur is sent. It gives the token back, or goes on with what
-// was queued meanwhile.
-func (c *conn) sent() (more bool) {
+// finishBatch is called by the token holder after sending cur. If more frames are queued, it moves
+// them to cur and returns true. Otherwise it releases the token.
+func (c *conn) finishBatch() (more bool) {
 	c.p.f.sent.Add(uint64(c.cur.size))
 	c.cur.reset()
 	c.p.mu.Lock()
 	defer c.p.mu.Unlock()
 	c.busy = false
-	if c.takeLocked() {
+	if c.acquireTokenLocked() {
 		return true
 	}
 	if c.idle != nil {
@@ -220,8 +224,9 @@ func (c *conn) sent() (more bool) {
 	return false
 }
 
-// finish returns when everything that was flushed is on its way, the connection has ended, or late is closed.
-func (c *conn) finish(late <-chan struct{}) {
+// drain waits until all flushed data is written to the socket, the connection fails, or timeout is
+// closed.
+func (c *conn) drain(timeout <-chan struct{}) {
 	c.p.mu.Lock()
 	if !c.busy {
 		c.p.mu.Unlock()
@@ -233,13 +238,14 @@ func (c *conn) finish(late <-chan struct{}) {
 	select {
 	case <-idle:
 	case <-c.dead:
-	case <-late:
+	case <-timeout:
 	}
 }
 
-// takeLocked takes the token and what is queued, if there is something and the token is free. If it is not, its
-// holder will find what is queued. The caller holds p.mu.
-func (c *conn) takeLocked() bool {
+// acquireTokenLocked takes the send token and moves the queued frames to cur. It returns false if
+// nothing is queued, or if the token is held, in which case the holder will send the frames. The
+// caller holds p.mu.
+func (c *conn) acquireTokenLocked() bool {
 	if c.busy || c.next.empty() {
 		return false
 	}
@@ -248,21 +254,22 @@ func (c *conn) takeLocked() bool {
 	return true
 }
 
-// flush sends cur as far as it goes without waiting (K2). The owner's goroutine calls it with the token.
+// flush sends as much of cur as it can without blocking (K2) and leaves the rest to the writer
+// goroutine. The caller holds the token.
 func (c *conn) flush() {
-	// An error is left to the writer, which meets it again: closing the socket may wait.
-	if c.sock != nil && c.noted(c.sock.write(c.cur, false)) == nil && c.cur.done() && !c.sent() {
+	// Closing the socket may block, so errors are left for the writer goroutine to hit again.
+	if c.sock != nil && c.recordTimeout(c.sock.write(c.cur, false)) == nil && c.cur.done() && !c.finishBatch() {
 		return
 	}
-	c.kick <- struct{}{} // has room: there is one token
+	c.kick <- struct{}{} // cannot block: there is only one token
 }
 
-// fullLocked reports whether more is queued than a connection may hold. It then ends the connection; until
-// that is done all is dropped, lest something arrive after a gap (F5).
-func (c *conn) fullLocked() bool {
-	if !c.full && len(c.next.own) > c.p.f.cfg.MaxQueued {
-		c.full = true
-		go c.fail(fmt.Errorf("the peer is too slow: %d bytes wait for it", len(c.next.own)))
+// checkOverflowLocked reports whether the queue has exceeded Config.MaxQueued, and if so fails the
+// connection in the background. The result is sticky, so that no frame follows a dropped one (F5).
+func (c *conn) checkOverflowLocked() bool {
+	if !c.overflowed && len(c.next.buf) > c.p.f.cfg.MaxQueued {
+		c.overflowed = true
+		go c.fail(fmt.Errorf("peer is too slow: %d bytes are queued", len(c.next.buf)))
 	}
-	return c.full
+	return c.overflowed
 }

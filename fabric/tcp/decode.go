@@ -6,104 +6,108 @@ import (
 	"unsafe"
 )
 
-// directMin is the least rest of a payload that is worth reading straight into the region. Less
-// is cheaper to copy from the buffer that later frames are read into anyway.
+// directMin is the smallest remaining payload that is read directly into its region. Smaller ones
+// are cheaper to copy from the read buffer, which also picks up the following frames.
 const directMin = 4096
 
-// decoder turns the byte stream of one connection, cut anywhere, into stores into registered memory and
-// messages. It does no I/O.
+// decoder parses one connection's byte stream, which may be split anywhere. It stores writes in
+// registered memory and delivers messages. It does no I/O.
 type decoder struct {
 	regions   *registry
-	message   func(msg []byte) // called with no lock held
-	discarded *atomic.Uint64   // F4
+	onMessage func(msg []byte) // called with no lock held
+	discarded *atomic.Uint64   // counts discarded writes (F4)
 
-	head  [headerSize]byte // a header cut by the end of what was read
-	headN int
+	headerBuf [headerSize]byte // a header split across reads
+	headerLen int
 
-	open   bool    // a frame's header was read, its end was not
-	h      header  // of that frame
-	left   int     // bytes of payload to come
-	target *region // where they go; nil: nowhere (F4)
-	at     int     // offset in target of the next byte, or of the word begun
-	word   [8]byte // a word cut by the end of what was read
-	wordN  int
-	msg    []byte // of a message, what has come
+	inFrame   bool    // a header is parsed and its payload is incomplete
+	h         header  // header of the current frame
+	remaining int     // payload bytes still to be read
+	target    *region // destination of the payload; nil to discard it (F4)
+	off       int     // offset in target of the next byte or the partial word
+	wordBuf   [8]byte // a word split across reads
+	wordLen   int
+	msg       []byte // the part of the current message received so far
 
-	landed bool // see takeLanded
+	landed bool // a write completed since the last takeLanded
 }
 
-// consume takes the next bytes of the stream. After an error the stream makes no sense any more.
+// consume processes the next bytes of the stream. After an error the decoder must not be used.
 func (d *decoder) consume(p []byte) error {
 	d.regions.mu.RLock()
 	defer d.regions.mu.RUnlock()
 	for len(p) > 0 {
-		if !d.open {
+		if !d.inFrame {
 			var err error
-			if p, err = d.header(p); err != nil {
+			if p, err = d.consumeHeader(p); err != nil {
 				return err
 			}
-			if !d.open {
+			if !d.inFrame {
 				return nil
 			}
 		}
-		k := min(len(p), d.left)
-		d.payload(p[:k])
+		k := min(len(p), d.remaining)
+		d.consumePayload(p[:k])
 		p = p[k:]
-		if d.left == 0 {
-			d.end()
+		if d.remaining == 0 {
+			d.finishFrame()
 		}
 	}
 	return nil
 }
 
-// header takes bytes of a header and opens the frame when it is whole.
-func (d *decoder) header(p []byte) ([]byte, error) {
+// consumeHeader consumes header bytes from p and returns the rest. Once the header is complete, it
+// starts the frame.
+func (d *decoder) consumeHeader(p []byte) ([]byte, error) {
 	src := p
-	if d.headN == 0 && len(p) >= headerSize {
+	if d.headerLen == 0 && len(p) >= headerSize {
 		p = p[headerSize:]
 	} else {
-		k := copy(d.head[d.headN:], p)
+		k := copy(d.headerBuf[d.headerLen:], p)
 		p = p[k:]
-		if d.headN += k; d.headN < headerSize {
+		d.headerLen += k
+		if d.headerLen < headerSize {
 			return p, nil
 		}
-		src, d.headN = d.head[:], 0
+		src, d.headerLen = d.headerBuf[:], 0
 	}
 	h, err := parseHeader(src)
 	if err != nil {
 		return nil, err
 	}
-	d.open, d.h, d.left, d.target = true, h, h.size, nil
+	d.inFrame, d.h, d.remaining, d.target = true, h, h.size, nil
 	if h.kind != frameMessage {
-		if d.target = d.regions.findLocked(h.region, h.off, h.size); d.target == nil {
+		d.target = d.regions.findLocked(h.region, h.off, h.size)
+		if d.target == nil {
 			d.discarded.Add(1)
 		} else {
-			d.at = int(h.off)
+			d.off = int(h.off)
 		}
 	}
 	return p, nil
 }
 
-// payload takes bytes of the open frame's payload, at most what is left of it.
-func (d *decoder) payload(p []byte) {
-	d.left -= len(p)
+// consumePayload processes payload bytes of the current frame. len(p) must not exceed d.remaining.
+func (d *decoder) consumePayload(p []byte) {
+	d.remaining -= len(p)
 	if d.h.kind == frameMessage {
-		d.msg = append(d.msg, p...) // grows by what came, whatever the header claimed (K4)
+		d.msg = append(d.msg, p...) // allocate for the bytes received, not the size claimed (K4)
 		return
 	}
-	mem := d.memory()
+	mem := d.targetMemory()
 	if mem == nil {
 		return
 	}
 	if d.h.kind == frameWrite {
-		d.at += copy(mem[d.at:], p)
+		d.off += copy(mem[d.off:], p)
 		return
 	}
-	d.words(mem, p)
+	d.storeWords(mem, p)
 }
 
-// memory returns the open frame's region, nil if there is none or it was deregistered meanwhile.
-func (d *decoder) memory() []byte {
+// targetMemory returns the memory of the current frame's region, or nil if it is unknown or has
+// been deregistered.
+func (d *decoder) targetMemory() []byte {
 	if d.target == nil {
 		return nil
 	}
@@ -115,28 +119,29 @@ func (d *decoder) memory() []byte {
 	return d.target.mem
 }
 
-// words stores whole words, ascending (F2), and keeps a cut one for later.
-func (d *decoder) words(mem, p []byte) {
+// storeWords stores complete words in ascending order (F2) and buffers a trailing partial word.
+func (d *decoder) storeWords(mem, p []byte) {
 	for len(p) > 0 {
 		src := p
-		if d.wordN == 0 && len(p) >= 8 {
+		if d.wordLen == 0 && len(p) >= 8 {
 			p = p[8:]
 		} else {
-			k := copy(d.word[d.wordN:], p)
+			k := copy(d.wordBuf[d.wordLen:], p)
 			p = p[k:]
-			if d.wordN += k; d.wordN < 8 {
+			d.wordLen += k
+			if d.wordLen < 8 {
 				return
 			}
-			src, d.wordN = d.word[:], 0
+			src, d.wordLen = d.wordBuf[:], 0
 		}
-		atomic.StoreUint64((*uint64)(unsafe.Pointer(&mem[d.at])), binary.LittleEndian.Uint64(src))
-		d.at += 8
+		atomic.StoreUint64((*uint64)(unsafe.Pointer(&mem[d.off])), binary.LittleEndian.Uint64(src))
+		d.off += 8
 	}
 }
 
-// end closes the open frame, whose payload is complete.
-func (d *decoder) end() {
-	d.open, d.wordN = false, 0
+// finishFrame ends the current frame once its payload is complete.
+func (d *decoder) finishFrame() {
+	d.inFrame, d.wordLen = false, 0
 	if d.h.kind != frameMessage {
 		d.landed = d.landed || d.target != nil
 		d.target = nil
@@ -146,33 +151,34 @@ func (d *decoder) end() {
 	d.msg = nil
 	d.regions.mu.RUnlock()
 	defer d.regions.mu.RLock()
-	d.message(msg)
+	d.onMessage(msg)
 }
 
-// takeLanded reports whether something was stored since it was asked last.
+// takeLanded reports whether a write has completed since the previous call.
 func (d *decoder) takeLanded() bool {
 	landed := d.landed
 	d.landed = false
 	return landed
 }
 
-// direct returns the memory that the next bytes of the stream belong into, if it is worth reading them
-// straight there; else nil. advance tells how many came. Both under the registry's lock.
+// direct returns the region memory into which the caller may read the next bytes of the stream, or
+// nil if a direct read is not worthwhile. The caller passes the number of bytes read to advance,
+// and holds the registry's lock across both calls.
 func (d *decoder) direct() []byte {
-	if !d.open || d.h.kind != frameWrite || d.left < directMin {
+	if !d.inFrame || d.h.kind != frameWrite || d.remaining < directMin {
 		return nil
 	}
-	mem := d.memory()
+	mem := d.targetMemory()
 	if mem == nil {
 		return nil
 	}
-	return mem[d.at : d.at+d.left]
+	return mem[d.off : d.off+d.remaining]
 }
 
 func (d *decoder) advance(n int) {
-	d.at += n
-	d.left -= n
-	if d.open && d.left == 0 {
-		d.end()
+	d.off += n
+	d.remaining -= n
+	if d.inFrame && d.remaining == 0 {
+		d.finishFrame()
 	}
 }

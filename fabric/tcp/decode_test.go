@@ -11,9 +11,10 @@ import (
 	"dfs/tests/testenv"
 )
 
-// reference stores a whole stream the slow and plain way. It returns the memory, the messages, the
-// writes discarded, and whether the stream is malformed.
-func reference(stream []byte, size int) (mem []byte, msgs [][]byte, discarded uint64, bad bool) {
+// referenceDecode is a simple model of the decoder that takes the whole stream at once. It returns
+// the contents of region 1, the messages, the number of discarded writes, and whether the stream is
+// malformed.
+func referenceDecode(stream []byte, size int) (mem []byte, msgs [][]byte, discarded uint64, bad bool) {
 	mem = make([]byte, size)
 	for len(stream) >= headerSize {
 		kind, n := binary.LittleEndian.Uint32(stream), int(binary.LittleEndian.Uint32(stream[4:]))
@@ -44,7 +45,7 @@ func reference(stream []byte, size int) (mem []byte, msgs [][]byte, discarded ui
 	return mem, msgs, discarded, false
 }
 
-// feed cuts a stream at random and gives it to a decoder, part of it through direct as a socket would.
+// feed passes a stream to d in random pieces, some through direct as a socket would.
 func feed(d *decoder, stream []byte, rng *rand.Rand) error {
 	for len(stream) > 0 {
 		n := min(1+rng.IntN(1<<rng.IntN(14)), len(stream))
@@ -70,11 +71,11 @@ func testDecoder(t *testing.T, stream []byte, seed uint64) {
 	mem := fabric.Alloc(size)
 	regions := &registry{regions: map[fabric.RegionID]*region{}}
 	regions.add(1, mem)
-	d := &decoder{regions: regions, discarded: &discarded, message: func(msg []byte) { msgs = append(msgs, msg) }}
+	d := &decoder{regions: regions, discarded: &discarded, onMessage: func(msg []byte) { msgs = append(msgs, msg) }}
 	err := feed(d, stream, rand.New(rand.NewPCG(seed, 0)))
-	wantMem, wantMsgs, wantDiscarded, wantBad := reference(stream, size)
+	wantMem, wantMsgs, wantDiscarded, wantBad := referenceDecode(stream, size)
 	if (err != nil) != wantBad {
-		t.Fatalf("error %v, want one: %v", err, wantBad)
+		t.Fatalf("got error %v, want error: %v", err, wantBad)
 	}
 	if !bytes.Equal(mem, wantMem) || discarded.Load() != wantDiscarded || len(msgs) != len(wantMsgs) {
 		t.Fatalf("memory equal: %v; %d discarded, want %d; %d messages, want %d",
@@ -87,7 +88,7 @@ func testDecoder(t *testing.T, stream []byte, seed uint64) {
 	}
 }
 
-// randomStream makes frames as a sender would, now and then with nonsense in them.
+// randomStream returns a sequence of random frames, sometimes truncated or corrupted.
 func randomStream(rng *rand.Rand) []byte {
 	b := &batch{}
 	for range 1 + rng.IntN(20) {
@@ -114,7 +115,7 @@ func randomStream(rng *rand.Rand) []byte {
 	}
 	var stream []byte
 	for i := range b.pieces {
-		stream = append(stream, b.rest(i)...)
+		stream = append(stream, b.unsent(i)...)
 	}
 	if rng.IntN(3) == 0 {
 		stream = stream[:rng.IntN(len(stream)+1)]
@@ -125,7 +126,7 @@ func randomStream(rng *rand.Rand) []byte {
 	return stream
 }
 
-// F1, F2, F4, K4: wherever the stream is cut, the decoder does what the reference does.
+// F1, F2, F4, K4: the decoder matches the reference however the stream is split.
 func TestDecoderRandomStreams(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 800) {
 		testDecoder(t, randomStream(rand.New(rand.NewPCG(seed, 1))), seed)
@@ -139,8 +140,8 @@ func FuzzDecoder(f *testing.F) {
 	f.Fuzz(testDecoder)
 }
 
-// K4: a header that claims a long message makes the decoder allocate no more than what came.
-func TestDecoderAllocatesWhatCame(t *testing.T) {
+// K4: the decoder allocates for the bytes received, not for the size that a header claims.
+func TestDecoderBoundsAllocation(t *testing.T) {
 	var head [headerSize]byte
 	header{kind: frameMessage, size: fabric.MaxMessage}.put(head[:])
 	d := &decoder{regions: &registry{}, discarded: new(atomic.Uint64)}
@@ -148,16 +149,16 @@ func TestDecoderAllocatesWhatCame(t *testing.T) {
 		t.Fatal(err)
 	}
 	if cap(d.msg) > 1024 {
-		t.Errorf("100 bytes came, and %d were allocated", cap(d.msg))
+		t.Errorf("allocated %d bytes after receiving 100", cap(d.msg))
 	}
 	header{kind: frameMessage, size: fabric.MaxMessage + 1}.put(head[:])
 	d = &decoder{regions: &registry{}, discarded: new(atomic.Uint64)}
 	if err := d.consume(head[:]); err == nil {
-		t.Error("a message longer than fabric.MaxMessage was begun")
+		t.Error("accepted a message longer than fabric.MaxMessage")
 	}
 }
 
-// K1: a batch sends the same bytes wherever the socket stops taking them.
+// K1: a batch sends the same bytes regardless of short writes.
 func TestBatchAdvance(t *testing.T) {
 	rng := rand.New(rand.NewPCG(3, 3))
 	b := &batch{}
@@ -167,13 +168,13 @@ func TestBatchAdvance(t *testing.T) {
 	}
 	var whole, cut []byte
 	for i := range b.pieces {
-		whole = append(whole, b.rest(i)...)
+		whole = append(whole, b.unsent(i)...)
 	}
 	if len(whole) != b.size {
 		t.Fatalf("size %d, but %d bytes", b.size, len(whole))
 	}
 	for !b.done() {
-		part := b.rest(0)
+		part := b.unsent(0)
 		part = part[:1+rng.IntN(len(part))]
 		cut = append(cut, part...)
 		b.advance(len(part))
@@ -182,19 +183,19 @@ func TestBatchAdvance(t *testing.T) {
 		t.Error("bytes differ")
 	}
 	b.reset()
-	if !b.empty() || b.size != 0 || len(b.own) != 0 {
-		t.Error("reset left something")
+	if !b.empty() || b.size != 0 || len(b.buf) != 0 {
+		t.Error("batch is not empty after reset")
 	}
 }
 
-// Words for the place of the last frame replace it; anything queued in between prevents that (F1).
-func TestBatchReplaces(t *testing.T) {
+// Consecutive Words frames for the same range are coalesced, but not across another frame (F1).
+func TestBatchCoalescesWords(t *testing.T) {
 	b := &batch{}
 	b.words(1, 8, []uint64{1})
 	one := b.size
 	b.words(1, 8, []uint64{2})
-	if b.size != one || binary.LittleEndian.Uint64(b.own[headerSize:]) != 2 {
-		t.Errorf("not replaced: %d bytes", b.size)
+	if b.size != one || binary.LittleEndian.Uint64(b.buf[headerSize:]) != 2 {
+		t.Errorf("not coalesced: %d bytes", b.size)
 	}
 	for i, queue := range []func(){
 		func() { b.words(1, 16, []uint64{3}) },
@@ -209,7 +210,7 @@ func TestBatchReplaces(t *testing.T) {
 		before := b.size
 		b.words(1, 8, []uint64{5})
 		if b.size == before {
-			t.Errorf("case %d: words were replaced though something was queued after them", i)
+			t.Errorf("case %d: words were coalesced across another frame", i)
 		}
 	}
 }

@@ -1,58 +1,62 @@
-// Package tcp is the fabric over TCP: one connection for each pair of nodes, over which one-sided
-// writes travel as frames that a goroutine of the receiver stores into registered memory.
+// Package tcp implements the fabric over TCP, with one connection per pair of nodes. One-sided
+// writes travel as frames, which a goroutine on the receiver stores in registered memory.
 //
-//	owner's goroutine                          peer
-//	Write, WriteWords, Send: queue             a reader goroutine:
-//	Flush: one non-blocking writev  ---------> header into its buffer, payload into the region,
-//	  what does not fit: the writer goroutine  words by atomic stores, Wake once a batch
+//	sender                                      receiver (reader goroutine)
+//	Write, WriteWords, Send: queue frames       reads headers into a buffer
+//	Flush: non-blocking writev  ------------->  reads payloads into regions
+//	writer goroutine: sends the remainder       stores words atomically
+//	                                            calls Wake once per batch
 //
-// Nodes on one machine use a unix socket instead (Listen). Bytes that come are read by a few goroutines that wait in epoll(7) for all peers
-// (poller).
+// Nodes on the same machine use a Unix socket instead (see Listen). A few poller goroutines read
+// from all peers using epoll(7).
 //
-// Of two nodes the one with the lower id dials. A broken connection is dialled again with a growing,
-// jittered pause; a connection that comes in while an older one of the same peer still seems alive
-// replaces it, for only a node that lost the old one dials.
+// The node with the lower ID dials, and redials with jittered exponential backoff. An incoming
+// connection replaces any existing one from the same peer, because a peer dials only after losing
+// its connection.
 //
-// Handshake, all numbers little-endian. The dialer sends Hello; the other answers Hello or Refusal; the
-// dialer answers Ready or Refusal. After Ready both ends speak frames.
+// In the handshake, the dialer sends Hello, the acceptor replies with Hello or Refusal, and the
+// dialer replies with Ready or Refusal. After Ready, both ends send frames. All integers are
+// little-endian. A handshake message is:
 //
 //	offset size field   meaning
 //	     0    4 magic   "dfsF"
-//	     4    1 format  1; this header is the same in all formats, so that a refusal can be read
+//	     4    1 format  1; all formats share this header, so a refusal is always readable
 //	     5    1 kind    1 Hello, 2 Refusal, 3 Ready
-//	     6    2 size    bytes of body
-//	     8    4 from    the sender's node id
-//	    12    4 to      the node id that it wants to talk to
-//	    16 size body    Hello: Config.Hello; Refusal: the reason in words; Ready: nothing
+//	     6    2 size    body length in bytes
+//	     8    4 from    sender's node ID
+//	    12    4 to      intended receiver's node ID
+//	    16 size body    Hello: Config.Hello; Refusal: the reason as text; Ready: empty
 //
-// Frame:
+// A frame is:
 //
 //	offset size field   meaning
 //	     0    1 kind    1 Write, 2 Words, 3 Message
-//	     1    3 zero    zeros
-//	     4    4 size    bytes of payload, at most 1 GiB (Message: fabric.MaxMessage)
-//	     8    8 region  where the payload goes; 0 in a Message
+//	     1    3 zero    reserved, must be zero
+//	     4    4 size    payload length in bytes, at most 1 GiB (Message: fabric.MaxMessage)
+//	     8    8 region  destination region; 0 in a Message
 //	    16    8 off     byte offset in the region; a multiple of 8 for Words; 0 in a Message
 //	    24 size payload Words: 8-byte words
 //
-// TLS: Config.Secure wraps a connection before anything is sent on it, and Config.Identify says which
-// node the other end has proven to be. Config.Divert takes connections that come for something else than a
-// link, so that a node needs one port. A connection with something between it and its socket is written by its
-// writer goroutine only, since it cannot be written without blocking.
+// For TLS, Config.Secure wraps a connection before anything is sent, and Config.Identify returns
+// the peer's authenticated ID. Config.Divert hands connections to other protocols, so that a node
+// needs only one port. A wrapped connection has no non-blocking write, so only its writer goroutine
+// writes to it.
 //
 // Invariants
 //
-//	K1  bytes of one connection leave in the order queued: whoever sends holds the connection's token
-//	    (conn.busy), and there is one.
-//	K2  no call of the owner but Close waits for the network, a peer, or a goroutine that does.
-//	K3  memory given to Write is not read after Down, and a region's memory is not written after
-//	    Deregister: the reader stores only under the registry's lock, and holds it only for copies and
-//	    reads that do not block.
-//	K4  a peer can make this node close the connection and count, but not panic or allocate more
-//	    than it has sent.
-//	K5  connections of one peer are reported one after the other: Up, messages, Down, then the next Up.
-//	K6  connections that do not show who they are keep no peer out, and there is a bound to them (lobby).
+//	K1  A connection sends bytes in the order queued: only the holder of its single send token
+//	    (conn.busy) may send.
+//	K2  Except for Close, no call by the owner waits for the network or a peer, directly or through
+//	    another goroutine.
+//	K3  Memory passed to Write is not read after Down, and a region is not written after Deregister.
+//	    Readers store only under the registry's lock, and hold it only for copies and non-blocking
+//	    reads.
+//	K4  Bad input from a peer may close the connection or increment a counter. It cannot cause a
+//	    panic or an allocation larger than the input.
+//	K5  Callbacks for a peer's connections never interleave: Up, messages, Down, then the next Up.
+//	K6  Unauthenticated connections are limited in number and cannot lock out a peer
+//	    (pendingHandshakes).
 //
-// Locks: Fabric.mu, then peer.mu. registry.mu is taken with no other lock held. No callback is called
-// with a lock held.
+// The lock order is Fabric.mu, then peer.mu. registry.mu is taken with neither held. Callbacks run
+// with no lock held.
 package tcp

@@ -7,7 +7,7 @@ import (
 	"dfs/fabric"
 )
 
-// Kinds of frames.
+// Frame kinds.
 const (
 	frameWrite   = 1
 	frameWords   = 2
@@ -16,11 +16,11 @@ const (
 
 const (
 	headerSize = 24
-	// maxPayload is the most that one frame carries; longer writes are cut.
+	// maxPayload is the maximum payload of a frame in bytes. Longer writes are split.
 	maxPayload = 1 << 30
 )
 
-// header is what precedes a frame's payload.
+// header is a decoded frame header. The package comment describes the encoding.
 type header struct {
 	kind   uint8
 	size   int
@@ -36,7 +36,7 @@ func (h header) put(b []byte) {
 	binary.LittleEndian.PutUint64(b[16:], h.off)
 }
 
-// parseHeader decodes the first headerSize bytes of b.
+// parseHeader decodes the first headerSize bytes of b. An invalid header yields errs.Corrupt.
 func parseHeader(b []byte) (header, error) {
 	kind, size := binary.LittleEndian.Uint32(b[0:]), binary.LittleEndian.Uint32(b[4:])
 	h := header{
@@ -55,7 +55,8 @@ func parseHeader(b []byte) (header, error) {
 		valid = size <= fabric.MaxMessage && h.region == 0 && h.off == 0
 	}
 	if !valid {
-		return header{}, errs.New(errs.Corrupt, "frame of kind %d, %d bytes at region %#x offset %d makes no sense", kind, size, h.region, h.off)
+		return header{}, errs.New(errs.Corrupt, "invalid frame: kind %d, size %d, region %#x, offset %d",
+			kind, size, h.region, h.off)
 	}
 	return h, nil
 }

@@ -14,74 +14,76 @@ import (
 	"dfs/ids"
 )
 
-// peer is another node, connected or not. It is kept when it is removed, for its fence.
+// peer is the state for another node, connected or not. It outlives RemovePeer so that its fence is
+// preserved (F5).
 type peer struct {
 	f  *Fabric
 	id ids.NodeID
 
-	// flushing says that the peer is in Fabric.dirty. Only the owner's goroutine uses it.
-	flushing bool
+	// dirty is set while the peer is in Fabric.dirty. Only the owner's goroutine uses it.
+	dirty bool
 
-	heard atomic.Uint64 // bytes that came
+	received atomic.Uint64 // total bytes received from the peer
 
-	mu     sync.Mutex
-	addr   string
-	ctx    context.Context // ends when the peer is removed or the fabric closed
-	cancel context.CancelFunc
-	fence  fabric.Fence
-	conn   *conn  // takes what is queued; nil if not connected
-	tail   *conn  // the newest connection, which may wait for older ones to end (K5)
-	told   string // the trouble last logged
-	dialed string // the address that it is about
+	mu       sync.Mutex
+	addr     string
+	ctx      context.Context // cancelled by RemovePeer and Close
+	cancel   context.CancelFunc
+	fence    fabric.Fence
+	conn     *conn  // the active connection; nil if disconnected
+	newest   *conn  // the newest connection; it may be waiting for older ones to end (K5)
+	lastErr  string // last connection error, to suppress repeated log lines
+	lastAddr string // the address to which lastErr applies
 }
 
-// gone reports whether the peer was removed.
-func (p *peer) gone() bool {
+// removed reports whether the peer was removed or the fabric closed.
+func (p *peer) removed() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.ctx.Err() != nil
 }
 
-// dialLoop keeps the peer connected until ctx ends.
+// dialLoop keeps the peer connected until ctx is cancelled.
 func (p *peer) dialLoop(ctx context.Context) {
 	for attempt := 0; ; attempt++ {
 		l, err := p.dial(ctx)
 		if err == nil {
 			start := time.Now()
 			p.run(ctx, l)
-			// A connection that does not last, say because two nodes go by one id, is a failure too.
+			// Keep backing off after a short-lived connection, as when two nodes share an ID.
 			if time.Since(start) > p.f.cfg.RetryMax {
 				attempt = 0
 			}
 		} else {
 			p.report(err)
 		}
-		if !p.pause(ctx, attempt) {
+		if !p.backoff(ctx, attempt) {
 			return
 		}
 	}
 }
 
-// dial opens a connection and shakes hands.
-func (p *peer) dial(ctx context.Context) (link, error) {
+// dial connects to the peer and performs the handshake.
+func (p *peer) dial(ctx context.Context) (transport, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.f.cfg.HandshakeTimeout)
 	defer cancel()
 	p.mu.Lock()
 	addr := p.addr
-	if p.dialed != addr {
-		p.dialed, p.told = addr, "" // trouble at a new address is news, though only the numbers differ
+	if p.lastAddr != addr {
+		p.lastAddr, p.lastErr = addr, "" // log errors for a new address even if only digits differ
 	}
 	p.mu.Unlock()
 	nc, err := p.f.cfg.Dial(ctx, addr)
 	if err != nil {
-		return link{}, fmt.Errorf("cannot reach node %d: %w", p.id, err)
+		return transport{}, fmt.Errorf("cannot reach node %d: %w", p.id, err)
 	}
-	return p.f.shake(ctx, nc, p.id, func(nc net.Conn) error { return p.f.greet(nc, p.id) })
+	return p.f.establish(ctx, nc, p.id, func(nc net.Conn) error { return p.f.clientHandshake(nc, p.id) })
 }
 
-// pause waits before the next attempt: twice as long after each failure, half of it at random, so that
-// the nodes of a cluster that comes back do not all dial at once.
-func (p *peer) pause(ctx context.Context, attempt int) bool {
+// backoff sleeps before the next dial, and returns false if ctx is cancelled. The delay doubles
+// with each attempt. Half of it is random, so that the nodes of a restarting cluster do not all
+// dial at once.
+func (p *peer) backoff(ctx context.Context, attempt int) bool {
 	cfg := &p.f.cfg
 	d := cfg.RetryMin
 	for ; attempt > 0 && d < cfg.RetryMax; attempt-- {
@@ -99,16 +101,17 @@ func (p *peer) pause(ctx context.Context, attempt int) bool {
 }
 
 // run serves a connection until it ends.
-func (p *peer) run(ctx context.Context, l link) {
+func (p *peer) run(ctx context.Context, l transport) {
 	c := newConn(p, l)
 	defer close(c.done)
 	defer c.free()
 	defer context.AfterFunc(ctx, func() { c.fail(errClosed) })()
 
-	// One after the other (K5), the newest last. One that was replaced while it waited is dead already.
+	// Shut down the previous connection and wait for its Down (K5). A still newer connection may
+	// replace this one in the meantime.
 	p.mu.Lock()
-	older := p.tail
-	p.tail = c
+	older := p.newest
+	p.newest = c
 	p.mu.Unlock()
 	if older != nil {
 		older.fail(errReplaced)
@@ -121,56 +124,58 @@ func (p *peer) run(ctx context.Context, l link) {
 	}
 
 	p.mu.Lock()
-	p.conn, p.told = c, ""
+	p.conn, p.lastErr = c, ""
 	p.fence.Connected()
 	p.mu.Unlock()
-	written := make(chan struct{})
+	writerDone := make(chan struct{})
 	go func() {
-		defer close(written)
-		c.write()
+		defer close(writerDone)
+		c.writeLoop()
 	}()
 	p.f.cfg.Events.Up(p.id)
 
-	c.fail(c.read())
-	<-written
+	c.fail(c.readLoop())
+	<-writerDone
 	p.mu.Lock()
 	p.conn = nil
 	p.fence.Disconnected()
 	p.mu.Unlock()
 	if p.f.ctx.Err() == nil {
-		p.f.cfg.Events.Down(p.id, fmt.Errorf("connection to node %d: %w", p.id, c.why()))
+		p.f.cfg.Events.Down(p.id, fmt.Errorf("connection to node %d: %w", p.id, c.cause()))
 	}
 	p.mu.Lock()
-	if p.tail == c {
-		p.tail = nil // to let go of its memory
+	if p.newest == c {
+		p.newest = nil // allow the buffers to be collected
 	}
 	p.mu.Unlock()
 }
 
-// report logs why there is no connection, and tells the owner of a refusal: once for each new reason.
+// report logs a failure to connect and passes refusals to Config.Refused. It skips repeats of the
+// previous error.
 func (p *peer) report(err error) {
-	if p.gone() {
+	if p.removed() {
 		return
 	}
 	p.mu.Lock()
-	news := !sameTrouble(p.told, err.Error())
-	p.told = err.Error()
+	changed := !sameError(p.lastErr, err.Error())
+	p.lastErr = err.Error()
 	p.mu.Unlock()
-	if !news {
+	if !changed {
 		return
 	}
-	p.f.cfg.Logger.Warn("no connection", "peer", p.id, "reason", err)
-	var r *refusal
+	p.f.cfg.Logger.Warn("cannot connect to peer", "peer", p.id, "reason", err)
+	var r *refusedError
 	if errors.As(err, &r) && p.f.cfg.Refused != nil {
 		p.f.cfg.Refused(p.id, r.reason)
 	}
 }
 
-// sameTrouble compares texts but for the numbers in them.
-func sameTrouble(a, b string) bool { return withoutNumbers(a) == withoutNumbers(b) }
+// sameError reports whether two error texts are equal, ignoring digits.
+func sameError(a, b string) bool { return stripDigits(a) == stripDigits(b) }
 
-// withoutNumbers leaves out what differs each time: ports and clock offsets.
-func withoutNumbers(text string) string {
+// stripDigits removes the parts of an error text that vary between attempts, such as ports and
+// clock offsets.
+func stripDigits(text string) string {
 	return strings.Map(func(r rune) rune {
 		if r >= '0' && r <= '9' {
 			return -1
@@ -180,6 +185,6 @@ func withoutNumbers(text string) string {
 }
 
 func isRefusal(err error) bool {
-	var r *refusal
+	var r *refusedError
 	return errors.As(err, &r)
 }

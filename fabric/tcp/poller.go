@@ -13,100 +13,102 @@ import (
 	"dfs/threads"
 )
 
-// pollerCount is how many goroutines of a Fabric wait for what its peers send over bare sockets, each with a thread of its own.
+// pollerCount returns the number of pollers per Fabric. Each occupies an OS thread.
 func pollerCount() int { return max(1, min(4, runtime.NumCPU()/4)) }
 
-// poller reads what comes over several sockets. What comes from all of them at a time is handled at once.
+// poller reads several raw sockets on one goroutine. It notifies the owner once for all sockets
+// that are ready together.
 type poller struct {
-	f      *Fabric
-	epoll  int // descriptors
-	leave  int // eventfd(2) that ends the poller
-	reader sync.WaitGroup
-	ending sync.Once
-	thread func() // gives back what start took
+	f             *Fabric
+	epoll         int // epoll(7) descriptor
+	stopFD        int // eventfd(2) that stops the poller; its key is 0
+	reader        sync.WaitGroup
+	closeOnce     sync.Once
+	releaseThread func() // undoes the thread reservation made by start
 
-	mu    sync.Mutex
-	conns map[int32]*reading // by number, which are never used again
-	last  int32
+	mu      sync.Mutex
+	conns   map[int32]*polledConn // by epoll key; keys are never reused
+	lastKey int32
 }
 
-// reading is a connection that a poller reads.
-type reading struct {
-	c   *conn
-	d   *decoder
-	buf []byte
-	end chan error // gets why there is nothing more to read
+// polledConn is a connection registered with a poller.
+type polledConn struct {
+	c    *conn
+	d    *decoder
+	buf  []byte
+	done chan error // receives the error that ended reading
 }
 
-// newPoller returns a poller that does nothing until start. It must be closed.
+// newPoller returns a poller that is idle until start. The caller must close it.
 func newPoller(f *Fabric) (*poller, error) {
-	p := &poller{f: f, thread: func() {}, conns: map[int32]*reading{}}
+	p := &poller{f: f, releaseThread: func() {}, conns: map[int32]*polledConn{}}
 	var err error
 	if p.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err != nil {
 		return nil, os.NewSyscallError("epoll_create1", err)
 	}
-	if err := unix.SetNonblock(p.epoll, true); err != nil { // or the runtime's poller would not take it (park)
+	if err := unix.SetNonblock(p.epoll, true); err != nil { // required by the runtime's netpoller; see park
 		_ = unix.Close(p.epoll)
 		return nil, os.NewSyscallError("fcntl", err)
 	}
-	if p.leave, err = unix.Eventfd(0, unix.EFD_CLOEXEC); err != nil {
+	if p.stopFD, err = unix.Eventfd(0, unix.EFD_CLOEXEC); err != nil {
 		_ = unix.Close(p.epoll)
 		return nil, os.NewSyscallError("eventfd", err)
 	}
-	if err := p.watch(p.leave, 0); err != nil {
+	if err := p.watch(p.stopFD, 0); err != nil {
 		return nil, errors.Join(err, p.close())
 	}
 	return p, nil
 }
 
-func (p *poller) watch(fd int, number int32) error {
-	return os.NewSyscallError("epoll_ctl", unix.EpollCtl(p.epoll, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: number}))
+func (p *poller) watch(fd int, key int32) error {
+	event := unix.EpollEvent{Events: unix.EPOLLIN, Fd: key}
+	return os.NewSyscallError("epoll_ctl", unix.EpollCtl(p.epoll, unix.EPOLL_CTL_ADD, fd, &event))
 }
 
 func (p *poller) start() {
-	p.thread = threads.Wait(1)
+	p.releaseThread = threads.Wait(1)
 	p.reader.Go(p.run)
 }
 
-// close ends the poller, which has nothing to read any more.
+// close stops the poller. All of its connections must have ended.
 func (p *poller) close() (err error) {
-	p.ending.Do(func() {
-		_, err = unix.Write(p.leave, []byte{1, 0, 0, 0, 0, 0, 0, 0})
+	p.closeOnce.Do(func() {
+		_, err = unix.Write(p.stopFD, []byte{1, 0, 0, 0, 0, 0, 0, 0})
 		p.reader.Wait()
-		p.thread()
-		err = errors.Join(err, unix.Close(p.leave), unix.Close(p.epoll))
+		p.releaseThread()
+		err = errors.Join(err, unix.Close(p.stopFD), unix.Close(p.epoll))
 	})
 	return err
 }
 
-// read has the connection's socket read until it breaks.
+// read registers c with the poller and blocks until reading fails.
 func (p *poller) read(c *conn, d *decoder, buf []byte) error {
-	r := &reading{c: c, d: d, buf: buf, end: make(chan error, 1)}
+	r := &polledConn{c: c, d: d, buf: buf, done: make(chan error, 1)}
 	p.mu.Lock()
-	p.last++
-	number := p.last
-	p.conns[number] = r
+	p.lastKey++
+	key := p.lastKey
+	p.conns[key] = r
 	p.mu.Unlock()
 	defer func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		delete(p.conns, number)
+		delete(p.conns, key)
 	}()
-	if err := p.watch(c.sock.fd, number); err != nil {
+	if err := p.watch(c.sock.fd, key); err != nil {
 		return err
 	}
-	return <-r.end
+	return <-r.done
 }
 
 func (p *poller) run() {
 	events := make([]unix.EpollEvent, 64)
 	var turns threads.Turns
-	var w waiting
+	var w activity
 	for {
 		turns.Pass()
 		n, err := p.wait(&w, events)
 		if err != nil && !errors.Is(err, unix.EINTR) {
-			panic(fmt.Sprintf("fabric/tcp: epoll_wait: %v", err)) // its arguments are wrong
+			panic(fmt.Sprintf("fabric/tcp: epoll_wait: %v", err)) // only invalid arguments can cause this
 		}
 		landed, drained := false, true
 		for _, e := range events[:max(0, n)] {
@@ -116,50 +118,55 @@ func (p *poller) run() {
 			p.mu.Lock()
 			r := p.conns[e.Fd]
 			p.mu.Unlock()
-			some, all := p.serve(r)
-			landed, drained = landed || some, drained && all
+			connLanded, connDrained := p.readOnce(r)
+			landed, drained = landed || connLanded, drained && connDrained
 		}
-		p.f.landed(landed, drained)
+		p.f.notify(landed, drained)
 	}
 }
 
-// waiting is how a poller waits. While much comes it is woken by the kernel. Otherwise it waits as other goroutines do: the monitor of the
-// Go runtime looks around for milliseconds whenever somebody waits in a system call, and an idle node is woken by heartbeats.
-type waiting struct {
-	last  time.Time // when something came
-	close int       // how often in a row that was soon after the last time
-	until time.Time // much comes
+// activity tracks the event rate, which selects how a poller waits. A busy poller blocks in
+// epoll_wait, so that the kernel wakes it directly. An idle poller parks in the runtime's
+// netpoller: a blocking system call keeps the runtime's sysmon thread polling for milliseconds, and
+// an idle node would pay that on every heartbeat.
+type activity struct {
+	last      time.Time // time of the last wakeup
+	burst     int       // consecutive wakeups at most burstGap apart
+	busyUntil time.Time // the poller counts as busy until this time
 }
 
 const (
-	closeBy   = 5 * time.Millisecond
-	manyClose = 16
-	muchFor   = time.Second // after that many came so close to each other
+	burstGap    = 5 * time.Millisecond
+	burstLength = 16
+	busyPeriod  = time.Second // how long a poller stays busy after a burst of burstLength wakeups
 )
 
-// wait waits for events.
-func (p *poller) wait(w *waiting, events []unix.EpollEvent) (n int, err error) {
-	if left := w.until.Sub(w.last); left > 0 {
+// wait blocks until events are ready and updates w.
+func (p *poller) wait(w *activity, events []unix.EpollEvent) (n int, err error) {
+	if left := w.busyUntil.Sub(w.last); left > 0 {
 		n, err = unix.EpollWait(p.epoll, events, int(left.Milliseconds())+1)
 	}
 	if n == 0 && err == nil {
 		n, err = p.park(events)
 	}
 	now := time.Now()
-	if w.close++; now.Sub(w.last) > closeBy {
-		w.close = 0
+	w.burst++
+	if now.Sub(w.last) > burstGap {
+		w.burst = 0
 	}
-	if w.last = now; w.close >= manyClose {
-		w.until = now.Add(muchFor)
+	w.last = now
+	if w.burst >= burstLength {
+		w.busyUntil = now.Add(busyPeriod)
 	}
 	return n, err
 }
 
-// park waits for events by way of the runtime's poller, which knows of this one only meanwhile.
+// park waits for events in the runtime's netpoller. It uses a duplicate of the epoll descriptor, so
+// that the netpoller watches it only during the call.
 func (p *poller) park(events []unix.EpollEvent) (n int, err error) {
 	fd, err := unix.FcntlInt(uintptr(p.epoll), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
-		return unix.EpollWait(p.epoll, events, -1) // there is no descriptor left
+		return unix.EpollWait(p.epoll, events, -1) // out of descriptors
 	}
 	f := os.NewFile(uintptr(fd), "epoll")
 	defer f.Close()
@@ -174,13 +181,14 @@ func (p *poller) park(events []unix.EpollEvent) (n int, err error) {
 	return n, errors.Join(err, rerr)
 }
 
-// serve reads once. It reports whether something was stored, and whether that was all that had come.
-func (p *poller) serve(r *reading) (landed, drained bool) {
+// readOnce reads from r once. It reports whether a write completed and whether the socket is
+// drained.
+func (p *poller) readOnce(r *polledConn) (landed, drained bool) {
 	n, drained, err := r.c.sock.read(r.d, r.buf)
-	r.c.count(n)
+	r.c.countReceived(n)
 	if err != nil {
 		_ = unix.EpollCtl(p.epoll, unix.EPOLL_CTL_DEL, r.c.sock.fd, nil)
-		r.end <- err
+		r.done <- err
 	}
 	return r.d.takeLanded(), drained
 }

@@ -7,8 +7,9 @@ import (
 	"unsafe"
 )
 
-// The race detector does not see system calls. These tell it what package syscall would: that what was
-// done before a write is seen after the read of it, and which memory the kernel read and wrote.
+// The race detector cannot see raw system calls. The functions in this file add the annotations
+// that package syscall would: a happens-before edge from a socket write to the read, through
+// ioSync, and the memory ranges that the kernel accessed.
 
 var ioSync int64
 

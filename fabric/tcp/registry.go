@@ -7,12 +7,12 @@ import (
 	"dfs/fabric"
 )
 
-// region is registered memory. A frame being stored keeps a pointer to it between reads.
+// region is registered memory. A decoder holds a pointer to it while a frame spans several reads.
 type region struct {
 	mem []byte // nil once deregistered; guarded by registry.mu
 }
 
-// registry holds the regions of one node. Reader goroutines hold mu shared while they store (K3).
+// registry holds a node's regions. Readers hold a read lock on mu while storing into them (K3).
 type registry struct {
 	mu      sync.RWMutex
 	regions map[fabric.RegionID]*region
@@ -25,7 +25,7 @@ func (r *registry) add(id fabric.RegionID, mem []byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.regions[id] != nil {
-		panic(fmt.Sprintf("fabric/tcp: region %#x is registered already", id))
+		panic(fmt.Sprintf("fabric/tcp: region %#x is already registered", id))
 	}
 	r.regions[id] = &region{mem: mem}
 }
@@ -39,7 +39,7 @@ func (r *registry) remove(id fabric.RegionID) {
 	}
 }
 
-// findLocked returns the region that size bytes at off fit in, or nil (F4).
+// findLocked returns region id if it exists and contains [off, off+size), and nil otherwise (F4).
 func (r *registry) findLocked(id fabric.RegionID, off uint64, size int) *region {
 	reg := r.regions[id]
 	if reg == nil || off > uint64(len(reg.mem)) || uint64(size) > uint64(len(reg.mem))-off {

@@ -21,7 +21,7 @@ import (
 	"dfs/ids"
 )
 
-// authority signs the certificates of test nodes, which carry the node id as their name.
+// authority is a test CA. Its certificates carry the node ID as the common name.
 type authority struct {
 	t    testing.TB
 	cert *x509.Certificate
@@ -36,7 +36,9 @@ func newAuthority(t testing.TB) *authority {
 	return a
 }
 
-func (a *authority) sign(name string, parent *x509.Certificate, signer ed25519.PrivateKey) (*x509.Certificate, ed25519.PrivateKey) {
+func (a *authority) sign(
+	name string, parent *x509.Certificate, signer ed25519.PrivateKey,
+) (*x509.Certificate, ed25519.PrivateKey) {
 	a.t.Helper()
 	pub, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
@@ -63,11 +65,12 @@ func (a *authority) sign(name string, parent *x509.Certificate, signer ed25519.P
 	return cert, key
 }
 
-// secure makes a node speak mutual TLS with a certificate for the node named.
+// secure configures mutual TLS with a certificate for the given node.
 func (a *authority) secure(cfg *Config, name ids.NodeID) {
 	cert, key := a.sign(strconv.Itoa(int(name)), a.cert, a.key)
 	tc := &tls.Config{
-		MinVersion: tls.VersionTLS13, ServerName: "dfs", RootCAs: a.pool, ClientCAs: a.pool, ClientAuth: tls.RequireAndVerifyClientCert,
+		MinVersion: tls.VersionTLS13, ServerName: "dfs",
+		RootCAs: a.pool, ClientCAs: a.pool, ClientAuth: tls.RequireAndVerifyClientCert,
 		Certificates: []tls.Certificate{{Certificate: [][]byte{cert.Raw}, PrivateKey: key}},
 	}
 	cfg.Secure = func(ctx context.Context, nc net.Conn, peer ids.NodeID) (net.Conn, error) {
@@ -83,20 +86,20 @@ func (a *authority) secure(cfg *Config, name ids.NodeID) {
 	}
 }
 
-// The suite over mutual TLS.
+// The conformance suite passes over mutual TLS.
 func TestConformanceTLS(t *testing.T) {
 	a := newAuthority(t)
 	fabrictest.Run(t, testNet(func(cfg *Config) { a.secure(cfg, cfg.Self) }))
 }
 
-// A node with another node's certificate, or one of another authority, does not get in.
+// A node that presents another node's certificate, or one from another CA, is refused.
 func TestWrongCertificate(t *testing.T) {
 	a, b := newAuthority(t), newAuthority(t)
 	refused := make(chan string, 1)
-	var log logbook
+	var log logBuffer
 	seen := make(chan struct{}, 100)
-	cluster(t, 3, func(cfg *Config) {
-		cfg.Events.Up = func(peer ids.NodeID) { t.Errorf("node %d let node %d in", cfg.Self, peer) }
+	startCluster(t, 3, func(cfg *Config) {
+		cfg.Events.Up = func(peer ids.NodeID) { t.Errorf("node %d accepted node %d", cfg.Self, peer) }
 		switch cfg.Self {
 		case 1:
 			a.secure(cfg, 7)
@@ -110,26 +113,26 @@ func TestWrongCertificate(t *testing.T) {
 			cfg.Secure = func(ctx context.Context, nc net.Conn, peer ids.NodeID) (net.Conn, error) {
 				c, err := secure(ctx, nc, peer)
 				if err == nil {
-					t.Error("a certificate of another authority was accepted")
+					t.Error("a certificate from another CA was accepted")
 				}
 				seen <- struct{}{}
 				return c, err
 			}
 		}
 	})
-	if reason := await(t, "the refusal", refused); reason != "node 1 has the certificate of node 7" {
+	if reason := await(t, "the refusal", refused); reason != "node 1 presented the certificate of node 7" {
 		t.Errorf("refused with %q", reason)
 	}
 	for range 5 {
-		await(t, "a try", seen)
+		await(t, "a connection attempt", seen)
 	}
 	if n := log.count("securing the connection"); n == 0 || n > 2 {
 		t.Errorf("logged %d times", n)
 	}
 }
 
-// pipes is a network of net.Pipe, in which nothing is buffered: addresses are numbers.
-type pipes struct {
+// pipeNetwork is an unbuffered in-memory network built on net.Pipe. Its addresses are node IDs.
+type pipeNetwork struct {
 	mu        sync.Mutex
 	listeners map[string]*pipeListener
 }
@@ -141,7 +144,7 @@ type pipeListener struct {
 	once  sync.Once
 }
 
-func (n *pipes) listen(name string) net.Listener {
+func (n *pipeNetwork) listen(name string) net.Listener {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	l := &pipeListener{name: name, conns: make(chan net.Conn), done: make(chan struct{})}
@@ -149,7 +152,7 @@ func (n *pipes) listen(name string) net.Listener {
 	return l
 }
 
-func (n *pipes) dial(ctx context.Context, name string) (net.Conn, error) {
+func (n *pipeNetwork) dial(ctx context.Context, name string) (net.Conn, error) {
 	n.mu.Lock()
 	l := n.listeners[name]
 	n.mu.Unlock()
@@ -180,10 +183,10 @@ func (l *pipeListener) Close() error {
 
 func (l *pipeListener) Addr() net.Addr { return &net.UnixAddr{Name: l.name, Net: "pipe"} }
 
-// The suite over connections that are no sockets and buffer nothing.
+// The conformance suite passes over unbuffered connections that are not sockets.
 func TestConformancePipe(t *testing.T) {
 	fabrictest.Run(t, func(t *testing.T, n int, events func(ids.NodeID) fabric.Events) *fabrictest.Net {
-		network := &pipes{listeners: map[string]*pipeListener{}}
+		network := &pipeNetwork{listeners: map[string]*pipeListener{}}
 		for id := 1; id <= n; id++ {
 			network.listen(fmt.Sprint(id))
 		}

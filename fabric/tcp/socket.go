@@ -12,59 +12,62 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxIovecs is IOV_MAX, the most pieces that one writev takes.
+// maxIovecs is IOV_MAX, the maximum number of buffers per writev(2).
 const maxIovecs = 1024
 
-// directMax bounds one read straight into a region, and with it the time that the registry is held.
+// directMax limits one direct read into a region, and thus how long the registry's lock is held.
 const directMax = 1 << 20
 
-// socket is a connected TCP or unix socket that the poller of the Go runtime does not know: those who have to wait for it wait in system
-// calls of their own, so what a peer sends wakes the one thread that is to handle it. The runtime would wake another one as
-// well, to look for more work.
+// socket is a connected TCP or Unix socket that bypasses the runtime's netpoller. Callers wait for
+// it in their own system calls, so incoming data wakes only the thread that handles it. The runtime
+// would wake a second thread to look for more work.
 type socket struct {
 	fd int
 
-	mu     sync.RWMutex // held shared during system calls on fd
+	mu     sync.RWMutex // read-locked during reads and writes of fd
 	closed bool
 
-	patience int // milliseconds that a unix socket may take nothing; of TCP the kernel keeps the time, and this is -1
+	// writeTimeoutMs limits how long a write to a Unix socket may make no progress. It is -1 for
+	// TCP, where TCP_USER_TIMEOUT applies.
+	writeTimeoutMs int
 
-	iov [maxIovecs]unix.Iovec // of the call to write in progress: there is one (K1)
+	iov [maxIovecs]unix.Iovec // scratch space for write, which never runs concurrently (K1)
 }
 
-// detach takes the socket out of a connection, which must not be used any more. It returns nil, and leaves the connection as it is, if
-// there is something between.
+// detach takes over the socket of nc and closes nc. If nc is wrapped, for example in TLS, it
+// returns nil and leaves nc untouched.
 func detach(nc net.Conn, deadAfter time.Duration) *socket {
-	rc := rawOf(nc)
+	rc := rawConn(nc)
 	if rc == nil {
 		return nil
 	}
 	fd, err := -1, error(nil)
-	if cerr := rc.Control(func(old uintptr) { fd, err = unix.FcntlInt(old, unix.F_DUPFD_CLOEXEC, 0) }); cerr != nil || err != nil {
+	cerr := rc.Control(func(old uintptr) { fd, err = unix.FcntlInt(old, unix.F_DUPFD_CLOEXEC, 0) })
+	if cerr != nil || err != nil {
 		return nil
 	}
-	_ = nc.Close() // the other descriptor keeps the connection
-	s := &socket{fd: fd, patience: -1}
+	_ = nc.Close() // the duplicate keeps the connection open
+	s := &socket{fd: fd, writeTimeoutMs: -1}
 	if _, local := nc.(*net.UnixConn); local {
-		s.patience = int(deadAfter.Milliseconds())
+		s.writeTimeoutMs = int(deadAfter.Milliseconds())
 	}
 	return s
 }
 
-// Close ends the connection. When it returns, no system call reads or writes memory, and none will; free must follow once nobody
-// waits for the socket.
+// Close shuts the connection down. After it returns, no system call on the socket accesses memory.
+// The caller must call free once no goroutine is waiting on the descriptor.
 func (s *socket) Close() error {
-	err := unix.Shutdown(s.fd, unix.SHUT_RDWR) // wakes who waits in wait
+	err := unix.Shutdown(s.fd, unix.SHUT_RDWR) // wakes goroutines blocked in await
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.closed = true
 	return err
 }
 
-// free lets go of the descriptor of a closed socket.
+// free releases the descriptor after Close.
 func (s *socket) free() { _ = unix.Close(s.fd) }
 
-// write sends as much of b as the socket takes; if wait is set, all of it.
+// write sends as much of b as it can without blocking, or all of b if wait is set.
 func (s *socket) write(b *batch, wait bool) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -74,7 +77,8 @@ func (s *socket) write(b *batch, wait bool) error {
 		}
 		iov, size := s.gather(b)
 		raceRelease()
-		n, _, errno := syscall.RawSyscall(unix.SYS_WRITEV, uintptr(s.fd), uintptr(unsafe.Pointer(&iov[0])), uintptr(len(iov)))
+		n, _, errno := syscall.RawSyscall(unix.SYS_WRITEV,
+			uintptr(s.fd), uintptr(unsafe.Pointer(&iov[0])), uintptr(len(iov)))
 		switch errno {
 		case 0:
 			b.advance(int(n))
@@ -90,24 +94,25 @@ func (s *socket) write(b *batch, wait bool) error {
 		if !wait {
 			return nil
 		}
-		if !s.await(unix.POLLOUT, s.patience) {
+		if !s.await(unix.POLLOUT, s.writeTimeoutMs) {
 			return os.NewSyscallError("writev", syscall.ETIMEDOUT)
 		}
 	}
 	return nil
 }
 
-// await returns when the socket is ready for something, or closed, and false if neither comes in so many milliseconds.
-func (s *socket) await(events int16, patience int) bool {
-	n, err := unix.Poll([]unix.PollFd{{Fd: int32(s.fd), Events: events}}, patience)
-	return n > 0 || err != nil // an error is left to the call that follows
+// await blocks until the socket is ready for the poll(2) events or is shut down. It returns false
+// on timeout. A negative timeoutMs means no timeout.
+func (s *socket) await(events int16, timeoutMs int) bool {
+	n, err := unix.Poll([]unix.PollFd{{Fd: int32(s.fd), Events: events}}, timeoutMs)
+	return n > 0 || err != nil // the next read or write reports any error
 }
 
-// gather lays out what is left of the batch for writev.
+// gather returns iovecs for the unsent part of b, up to maxIovecs, and their total size.
 func (s *socket) gather(b *batch) (iov []unix.Iovec, size int) {
 	k := min(len(b.pieces)-b.sent, maxIovecs)
 	for i := range k {
-		p := b.rest(i)
+		p := b.unsent(i)
 		raceReads(p)
 		s.iov[i].Base = unsafe.SliceData(p)
 		s.iov[i].SetLen(len(p))
@@ -116,8 +121,9 @@ func (s *socket) gather(b *batch) (iov []unix.Iovec, size int) {
 	return s.iov[:k], size
 }
 
-// read hands the decoder what has come, and reads long payloads straight into their regions; buf is for the rest. It does not
-// wait. It returns how many bytes came, and whether they were all.
+// read passes available input to d without blocking. Large payloads go directly into their regions,
+// and everything else through buf. It returns the number of bytes read and whether the socket is
+// drained.
 func (s *socket) read(d *decoder, buf []byte) (n int, drained bool, err error) {
 	direct, n, drained, err := s.receive(d, buf)
 	if err != nil {
@@ -126,7 +132,8 @@ func (s *socket) read(d *decoder, buf []byte) (n int, drained bool, err error) {
 	return direct + n, drained, d.consume(buf[:n])
 }
 
-// receive reads once. Direct bytes came into a region, n into buf. The registry is locked for one read that does not block (K3).
+// receive performs one non-blocking readv under the registry's lock (K3). It returns the number of
+// bytes read into a region (direct) and into buf (n).
 func (s *socket) receive(d *decoder, buf []byte) (direct, n int, drained bool, err error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -146,8 +153,8 @@ func (s *socket) receive(d *decoder, buf []byte) (direct, n int, drained bool, e
 		iov[0].SetLen(len(mem))
 		k = 1
 	}
-	// The buffer takes what follows, unless the payload goes on after this read.
-	if len(mem) == 0 || len(mem) == d.left {
+	// Read the following frames into buf, unless the payload extends beyond mem.
+	if len(mem) == 0 || len(mem) == d.remaining {
 		iov[k].Base = unsafe.SliceData(buf)
 		iov[k].SetLen(len(buf))
 		k++

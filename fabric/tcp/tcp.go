@@ -15,32 +15,32 @@ import (
 	"dfs/ids"
 )
 
-// Fabric is a node's end of the links to its peers.
+// Fabric implements fabric.Fabric over TCP and Unix sockets.
 type Fabric struct {
 	cfg     Config
 	regions registry
 	pollers []*poller
 
-	ctx    context.Context // ends with Close
+	ctx    context.Context // cancelled by Close
 	cancel context.CancelFunc
-	wg     sync.WaitGroup // all goroutines that may call the owner
+	wg     sync.WaitGroup // tracks the goroutines that may invoke callbacks
 
-	mu      sync.Mutex // guards changes of peers, and wg.Add against Close
+	mu      sync.Mutex // serializes updates of peers, and wg.Add with Close
 	started bool       // guarded by mu
 	peers   atomic.Pointer[map[ids.NodeID]*peer]
 
-	// dirty are the peers for which something was queued since the last Flush. Only the owner's
-	// goroutine uses it.
+	// dirty lists the peers with frames queued since the last Flush. Only the owner's goroutine
+	// uses it.
 	dirty []*peer
 
-	lobby lobby
+	pending pendingHandshakes
 
 	sent, received, discarded, dropped atomic.Uint64
 }
 
 var _ fabric.Fabric = (*Fabric)(nil)
 
-// New returns a fabric that does nothing until Start.
+// New validates cfg and returns a fabric that is idle until Start. The caller must close it.
 func New(cfg Config) (*Fabric, error) {
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
@@ -52,7 +52,7 @@ func New(cfg Config) (*Fabric, error) {
 	for range pollerCount() {
 		p, err := newPoller(f)
 		if err != nil {
-			return nil, errors.Join(err, f.closepollerCount())
+			return nil, errors.Join(err, f.closePollers())
 		}
 		f.pollers = append(f.pollers, p)
 	}
@@ -60,7 +60,7 @@ func New(cfg Config) (*Fabric, error) {
 	return f, nil
 }
 
-// Start begins to accept and to dial. Callbacks may come before it returns.
+// Start starts accepting and dialling. Callbacks may run before it returns.
 func (f *Fabric) Start() {
 	for _, p := range f.pollers {
 		p.start()
@@ -71,14 +71,14 @@ func (f *Fabric) Start() {
 		f.addLocked(id, addr)
 	}
 	f.mu.Unlock()
-	f.wg.Go(f.accept) // who dials now is no stranger
+	f.wg.Go(f.acceptLoop) // after adding the peers, so that they are not refused as unknown
 	context.AfterFunc(f.ctx, func() { _ = f.cfg.Listener.Close() })
 }
 
-// pollerOf returns who reads what comes from a peer.
+// pollerOf returns the poller that reads from a peer.
 func (f *Fabric) pollerOf(id ids.NodeID) *poller { return f.pollers[int(id)%len(f.pollers)] }
 
-func (f *Fabric) closepollerCount() error {
+func (f *Fabric) closePollers() error {
 	var all []error
 	for _, p := range f.pollers {
 		all = append(all, p.close())
@@ -86,18 +86,19 @@ func (f *Fabric) closepollerCount() error {
 	return errors.Join(all...)
 }
 
-// landed tells the owner if peers have written something; drained says that there is no more for the moment.
-func (f *Fabric) landed(some, drained bool) {
+// notify calls Wake if writes have landed, or Drained if in addition no input is pending.
+func (f *Fabric) notify(landed, drained bool) {
 	switch {
-	case some && drained:
+	case landed && drained:
 		f.cfg.Events.Drained()
-	case some:
+	case landed:
 		f.cfg.Events.Wake()
 	}
 }
 
-// AddPeer makes a node a peer, to be dialled at addr if its id is higher, or changes its address: a connection
-// that is there stays, the next one goes to addr. It does not wait.
+// AddPeer adds a peer or updates its address, without blocking. This node dials addr if id is
+// higher than its own. An address change does not affect an existing connection. AddPeer fails if
+// id is 0 or this node's, if a required address is empty, or after Close.
 func (f *Fabric) AddPeer(id ids.NodeID, addr string) error {
 	if err := f.cfg.validPeer(id, addr); err != nil {
 		return err
@@ -109,13 +110,13 @@ func (f *Fabric) AddPeer(id ids.NodeID, addr string) error {
 	}
 	if f.started {
 		f.addLocked(id, addr)
-	} else { // nobody would read what it sends
+	} else { // the pollers are not running yet; Start adds the peer
 		f.cfg.Peers[id] = addr
 	}
 	return nil
 }
 
-// addLocked does what AddPeer says. The caller holds f.mu.
+// addLocked implements AddPeer. The caller holds f.mu.
 func (f *Fabric) addLocked(id ids.NodeID, addr string) {
 	p := f.peer(id)
 	if p == nil {
@@ -124,7 +125,7 @@ func (f *Fabric) addLocked(id ids.NodeID, addr string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	peers := maps.Clone(*f.peers.Load())
-	peers[id] = p // for all to find, but not to use before it is complete
+	peers[id] = p // holding p.mu keeps other goroutines out until p is initialized
 	f.peers.Store(&peers)
 	p.addr = addr
 	if p.ctx != nil && p.ctx.Err() == nil {
@@ -137,8 +138,8 @@ func (f *Fabric) addLocked(id ids.NodeID, addr string) {
 	}
 }
 
-// RemovePeer ends the connection to a node and refuses new ones, with a line in the log. It does not wait: Down
-// comes later.
+// RemovePeer closes the connection to a node, and refuses and logs its further attempts. It does
+// not wait for Down.
 func (f *Fabric) RemovePeer(id ids.NodeID) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -152,11 +153,11 @@ func (f *Fabric) RemovePeer(id ids.NodeID) {
 	}
 }
 
-// peer returns the peer, nil if it never was one.
+// peer returns the peer with the given ID, or nil if it was never added.
 func (f *Fabric) peer(id ids.NodeID) *peer { return (*f.peers.Load())[id] }
 
-// accept takes connections until the fabric is closed.
-func (f *Fabric) accept() {
+// acceptLoop accepts connections until the fabric is closed.
+func (f *Fabric) acceptLoop() {
 	for attempt := 0; ; attempt++ {
 		nc, err := f.cfg.Listener.Accept()
 		if f.ctx.Err() != nil {
@@ -165,7 +166,7 @@ func (f *Fabric) accept() {
 			}
 			return
 		}
-		if err != nil { // out of descriptors, most likely
+		if err != nil { // most likely out of descriptors
 			if attempt == 0 {
 				f.cfg.Logger.Error("cannot accept connections", "reason", err)
 			}
@@ -176,28 +177,29 @@ func (f *Fabric) accept() {
 			continue
 		}
 		attempt = -1
-		f.lobby.enter(nc)
+		f.pending.add(nc)
 		f.wg.Go(func() { f.serve(nc) })
 	}
 }
 
-// serve shakes hands on a connection that came in and runs it.
+// serve performs the handshake on an incoming connection and runs it until it ends.
 func (f *Fabric) serve(nc net.Conn) {
 	var p *peer
 	var diverted func(ctx context.Context)
 	ctx, cancel := context.WithTimeout(f.ctx, f.cfg.HandshakeTimeout)
-	l, err := f.shake(ctx, nc, 0, func(nc net.Conn) (err error) {
+	l, err := f.establish(ctx, nc, 0, func(nc net.Conn) (err error) {
 		if f.cfg.Divert != nil {
-			if diverted = f.cfg.Divert(nc); diverted != nil {
+			diverted = f.cfg.Divert(nc)
+			if diverted != nil {
 				return nil
 			}
 		}
-		p, err = f.welcome(nc)
+		p, err = f.serverHandshake(nc)
 		return err
 	})
 	cancel()
-	if !f.lobby.leave(nc) {
-		err = errCrowded
+	if !f.pending.remove(nc) {
+		err = errEvicted
 	}
 	switch {
 	case err == nil && diverted != nil:
@@ -211,39 +213,43 @@ func (f *Fabric) serve(nc net.Conn) {
 		p.mu.Unlock()
 		p.run(ctx, l)
 	case f.ctx.Err() != nil:
-	case p != nil && !p.gone():
+	case p != nil && !p.removed():
 		p.report(err)
 	default:
-		if f.lobby.news(err) {
+		if f.pending.shouldLog(err) {
 			f.cfg.Logger.Warn("refused a connection", "from", nc.RemoteAddr(), "reason", err)
 		}
 	}
 }
 
-// shake prepares a fresh connection, secures it and shakes hands, all before ctx ends.
-func (f *Fabric) shake(ctx context.Context, nc net.Conn, peer ids.NodeID, hands func(net.Conn) error) (link, error) {
+// establish sets socket options on a new connection, secures it and calls handshake. It closes nc
+// if that fails or ctx expires first.
+func (f *Fabric) establish(
+	ctx context.Context, nc net.Conn, peer ids.NodeID, handshake func(net.Conn) error,
+) (transport, error) {
 	stop := context.AfterFunc(ctx, func() { _ = nc.Close() })
-	tune(nc, f.cfg.DeadAfter)
-	l, err := link{nc: nc, base: nc}, error(nil)
+	setSocketOptions(nc, f.cfg.DeadAfter)
+	l, err := transport{nc: nc, base: nc}, error(nil)
 	if f.cfg.Secure != nil {
 		if l.nc, err = f.cfg.Secure(ctx, nc, peer); err != nil {
 			if refusedByTLS(err) {
-				err = errs.Wrap(errs.AccessDenied, err, "the other end does not accept this node's certificate, its log says why")
+				err = errs.Wrap(errs.AccessDenied, err,
+					"the remote end does not accept this node's certificate; see its log")
 			}
 			err = fmt.Errorf("securing the connection: %w", err)
 		}
 	}
 	if err == nil {
-		err = hands(l.nc)
+		err = handshake(l.nc)
 	}
 	if !stop() {
-		err = fmt.Errorf("handshake: not done after %v", f.cfg.HandshakeTimeout)
+		err = fmt.Errorf("handshake: timed out after %v", f.cfg.HandshakeTimeout)
 	}
 	if err != nil {
 		_ = nc.Close()
-		return link{}, err
+		return transport{}, err
 	}
-	bound(nc)
+	limitSendBuffer(nc)
 	return l, nil
 }
 
@@ -253,17 +259,17 @@ func (f *Fabric) Register(id fabric.RegionID, mem []byte) { f.regions.add(id, me
 // Deregister implements fabric.Fabric. It waits for copies in progress, not for the network.
 func (f *Fabric) Deregister(id fabric.RegionID) { f.regions.remove(id) }
 
-// Source implements fabric.Fabric. The kernel reads any memory.
+// Source implements fabric.Fabric. It is a no-op, because the kernel can send from any memory.
 func (f *Fabric) Source([]byte) (release func()) { return func() {} }
 
-// Write implements fabric.Fabric. Short writes are copied, others sent from src.
+// Write implements fabric.Fabric. Small writes are copied; larger ones are sent directly from src.
 func (f *Fabric) Write(peer ids.NodeID, region fabric.RegionID, off int, src []byte) {
-	p, c := f.lock(peer)
+	p, c := f.lockPeer(peer)
 	if p == nil {
 		return
 	}
 	defer p.mu.Unlock()
-	if !p.fence.Allows(region) || c.fullLocked() {
+	if !p.fence.Allows(region) || c.checkOverflowLocked() {
 		f.dropped.Add(1)
 		return
 	}
@@ -279,14 +285,15 @@ func (f *Fabric) Write(peer ids.NodeID, region fabric.RegionID, off int, src []b
 // WriteWords implements fabric.Fabric.
 func (f *Fabric) WriteWords(peer ids.NodeID, region fabric.RegionID, off int, words []uint64) {
 	if off%8 != 0 || len(words) > maxPayload/8 {
-		panic(fmt.Sprintf("fabric/tcp: %d words at offset %d, which is no multiple of 8, or too many (F2)", len(words), off))
+		panic(fmt.Sprintf("fabric/tcp: %d words at offset %d: unaligned offset or too many words (F2)",
+			len(words), off))
 	}
-	p, c := f.lock(peer)
+	p, c := f.lockPeer(peer)
 	if p == nil {
 		return
 	}
 	defer p.mu.Unlock()
-	if !p.fence.Allows(region) || c.fullLocked() {
+	if !p.fence.Allows(region) || c.checkOverflowLocked() {
 		f.dropped.Add(1)
 		return
 	}
@@ -298,46 +305,46 @@ func (f *Fabric) WriteWords(peer ids.NodeID, region fabric.RegionID, off int, wo
 // Send implements fabric.Fabric.
 func (f *Fabric) Send(peer ids.NodeID, msg []byte) {
 	if len(msg) > fabric.MaxMessage {
-		panic(fmt.Sprintf("fabric/tcp: a message of %d bytes is longer than %d", len(msg), fabric.MaxMessage))
+		panic(fmt.Sprintf("fabric/tcp: message of %d bytes exceeds the limit of %d", len(msg), fabric.MaxMessage))
 	}
-	p, c := f.lock(peer)
+	p, c := f.lockPeer(peer)
 	if p == nil {
 		return
 	}
 	defer p.mu.Unlock()
-	if c == nil || c.fullLocked() {
+	if c == nil || c.checkOverflowLocked() {
 		f.dropped.Add(1)
 		return
 	}
 	c.next.message(msg)
 }
 
-// lock returns the peer with its lock held, and its connection, nil if there is none. If the node is no
-// peer, it counts that as dropped and returns nil.
-func (f *Fabric) lock(id ids.NodeID) (*peer, *conn) {
+// lockPeer marks a peer dirty, locks it, and returns it with its connection, which is nil if
+// disconnected. For an unknown peer it counts a drop and returns nil, nil.
+func (f *Fabric) lockPeer(id ids.NodeID) (*peer, *conn) {
 	p := f.peer(id)
 	if p == nil {
 		f.dropped.Add(1)
 		return nil, nil
 	}
-	if !p.flushing {
-		p.flushing = true
+	if !p.dirty {
+		p.dirty = true
 		f.dirty = append(f.dirty, p)
 	}
 	p.mu.Lock()
 	return p, p.conn
 }
 
-// Heard implements fabric.Fabric.
+// ReceivedFrom implements fabric.Fabric.
 func (f *Fabric) Heard(peer ids.NodeID) uint64 {
 	if p := f.peer(peer); p != nil {
-		return p.heard.Load()
+		return p.received.Load()
 	}
 	return 0
 }
 
-// Sever implements fabric.Fabric.
-func (f *Fabric) Sever(peer ids.NodeID, why error) {
+// Disconnect implements fabric.Fabric.
+func (f *Fabric) Sever(peer ids.NodeID, cause error) {
 	p := f.peer(peer)
 	if p == nil {
 		return
@@ -346,19 +353,19 @@ func (f *Fabric) Sever(peer ids.NodeID, why error) {
 	c := p.conn
 	p.mu.Unlock()
 	if c != nil {
-		c.fail(why)
+		c.fail(cause)
 	}
 }
 
 // Flush implements fabric.Fabric.
 func (f *Fabric) Flush() {
 	for _, p := range f.dirty {
-		p.flushing = false
+		p.dirty = false
 		p.mu.Lock()
 		c := p.conn
-		some := c != nil && c.takeLocked()
+		acquired := c != nil && c.acquireTokenLocked()
 		p.mu.Unlock()
-		if some {
+		if acquired {
 			c.flush()
 		}
 	}
@@ -373,20 +380,21 @@ func (f *Fabric) Stats() fabric.Stats {
 	}
 }
 
-// lastWords is how long Close lets a slow peer take for what was flushed before, and how long what a peer said last is read when
-// nothing can be sent to it. It may be a goodbye, and saves who hears it from waiting for that node.
-const lastWords = 50 * time.Millisecond
+// lingerTimeout is how long Close waits for flushed data to be sent, and how long reading continues
+// after a write error. A connection's last message may be a shutdown notice, which spares the
+// receiver a timeout.
+const lingerTimeout = 50 * time.Millisecond
 
 // Close implements fabric.Fabric.
 func (f *Fabric) Close() error {
-	late, cancel := context.WithTimeout(context.Background(), lastWords)
+	linger, cancel := context.WithTimeout(context.Background(), lingerTimeout)
 	defer cancel()
 	for _, p := range *f.peers.Load() {
 		p.mu.Lock()
 		c := p.conn
 		p.mu.Unlock()
 		if c != nil {
-			c.finish(late.Done())
+			c.drain(linger.Done())
 		}
 	}
 	f.mu.Lock()
@@ -394,5 +402,5 @@ func (f *Fabric) Close() error {
 	f.mu.Unlock()
 	_ = f.cfg.Listener.Close() // Start's AfterFunc may be closing it too
 	f.wg.Wait()
-	return f.closepollerCount()
+	return f.closePollers()
 }

@@ -11,7 +11,7 @@ import (
 	"dfs/ids"
 )
 
-// onDevice uses the adapter that DFS_VERBS names, or one in memory.
+// onDevice configures the adapter named by DFS_VERBS, or an in-memory fake if it is unset.
 func onDevice() func(cfg *Config) {
 	name := os.Getenv("DFS_VERBS")
 	if name == "" {
@@ -20,19 +20,19 @@ func onDevice() func(cfg *Config) {
 	return func(cfg *Config) { cfg.Mode, cfg.Device = Required, name }
 }
 
-// bench is two nodes, each with a region of n bytes. What they do when something was written there they do on
-// the goroutine that saw it, as shards does.
+// bench is a pair of nodes with one region each. They react to writes on the reader goroutine, as
+// shards does.
 type bench struct {
 	all    map[ids.NodeID]*Fabric
 	mems   map[ids.NodeID][]byte
-	landed map[ids.NodeID]*atomic.Pointer[func()]
+	onWake map[ids.NodeID]*atomic.Pointer[func()]
 	broken chan error
 }
 
-// wait waits until over is closed. Over a link that breaks nothing more would come.
-func (x *bench) wait(b *testing.B, over chan struct{}) {
+// wait blocks until done is closed, or fails the benchmark if the link breaks.
+func (x *bench) wait(b *testing.B, done chan struct{}) {
 	select {
-	case <-over:
+	case <-done:
 	case err := <-x.broken:
 		b.Fatalf("the link broke: %v", err)
 	}
@@ -41,16 +41,20 @@ func (x *bench) wait(b *testing.B, over chan struct{}) {
 func newBench(b *testing.B, n int) *bench {
 	ready, up := make(chan struct{}, 4), make(chan struct{}, 4)
 	device := onDevice()
-	x := &bench{broken: make(chan error, 4), mems: map[ids.NodeID][]byte{}, landed: map[ids.NodeID]*atomic.Pointer[func()]{1: {}, 2: {}}}
-	x.all = cluster(b, 2, func(cfg *Config) {
+	x := &bench{
+		broken: make(chan error, 4),
+		mems:   map[ids.NodeID][]byte{},
+		onWake: map[ids.NodeID]*atomic.Pointer[func()]{1: {}, 2: {}},
+	}
+	x.all = startCluster(b, 2, func(cfg *Config) {
 		device(cfg)
-		mine := x.landed[cfg.TCP.Self]
+		onWake := x.onWake[cfg.TCP.Self]
 		cfg.TCP.Events = fabric.Events{
 			Up:      func(ids.NodeID) { up <- struct{}{} },
 			Down:    func(_ ids.NodeID, err error) { x.broken <- err },
 			Message: func(ids.NodeID, []byte) { ready <- struct{}{} },
 			Wake: func() {
-				if fn := mine.Load(); fn != nil {
+				if fn := onWake.Load(); fn != nil {
 					(*fn)()
 				}
 			},
@@ -69,19 +73,20 @@ func newBench(b *testing.B, n int) *bench {
 	return x
 }
 
-// last is the word that node id sees change last, at the end of n bytes.
+// last returns the last word of the first n bytes of a node's region, which a write stores last.
 func (x *bench) last(id ids.NodeID, n int) *uint64 { return &fabric.Words(x.mems[id])[n/8-1] }
 
-// pingPong lets 64 bytes go there and back, b.N times. It tells the median of half of that time, as ib_write_lat does.
+// pingPong runs b.N round trips of 64 bytes. Like ib_write_lat, it reports half the median
+// round-trip time.
 func pingPong(b *testing.B, write func(f *Fabric, to ids.NodeID, count uint64)) {
 	x := newBench(b, 4096)
-	over := make(chan struct{})
-	var there uint64 // of node 2
+	done := make(chan struct{})
+	var echoed uint64 // last counter that node 2 echoed
 	times := make([]time.Duration, 0, b.N)
-	var began time.Time
+	var start time.Time
 	pong := func() {
-		if n := atomic.LoadUint64(x.last(2, 64)); n > there {
-			there = n
+		if n := atomic.LoadUint64(x.last(2, 64)); n > echoed {
+			echoed = n
 			write(x.all[2], 1, n)
 		}
 	}
@@ -90,25 +95,26 @@ func pingPong(b *testing.B, write func(f *Fabric, to ids.NodeID, count uint64)) 
 			return
 		}
 		now := time.Now()
-		if times = append(times, now.Sub(began)); len(times) == b.N {
-			close(over)
+		times = append(times, now.Sub(start))
+		if len(times) == b.N {
+			close(done)
 			return
 		}
-		began = now
+		start = now
 		write(x.all[1], 2, uint64(len(times))+1)
 	}
-	x.landed[1].Store(&ping)
-	x.landed[2].Store(&pong)
+	x.onWake[1].Store(&ping)
+	x.onWake[2].Store(&pong)
 	b.ResetTimer()
-	began = time.Now()
+	start = time.Now()
 	write(x.all[1], 2, 1)
-	x.wait(b, over)
+	x.wait(b, done)
 	b.StopTimer()
 	slices.Sort(times)
 	b.ReportMetric(float64(times[len(times)/2].Nanoseconds())/2000, "p50-us")
 }
 
-// Bytes there and bytes back, as ib_write_lat has it.
+// BenchmarkLatency64 measures the latency of Write, for comparison with ib_write_lat.
 func BenchmarkLatency64(b *testing.B) {
 	bufs := map[ids.NodeID][]byte{1: fabric.Alloc(64), 2: fabric.Alloc(64)}
 	pingPong(b, func(f *Fabric, to ids.NodeID, count uint64) {
@@ -118,7 +124,7 @@ func BenchmarkLatency64(b *testing.B) {
 	})
 }
 
-// A row of eight words there and one back: whole words, in order.
+// BenchmarkLatencyRow measures the latency of WriteWords for a row of eight words.
 func BenchmarkLatencyRow(b *testing.B) {
 	pingPong(b, func(f *Fabric, to ids.NodeID, count uint64) {
 		f.WriteWords(to, 1, 0, []uint64{count, 0, 0, 0, 0, 0, 0, count})
@@ -126,25 +132,26 @@ func BenchmarkLatencyRow(b *testing.B) {
 	})
 }
 
-// Pieces, as many under way as there is room for, from memory that the adapter reads itself. A counter goes behind each MiB.
+// The bandwidth benchmarks keep a full window of zero-copy writes in flight, with a counter after
+// each MiB.
 func BenchmarkBandwidth64K(b *testing.B) { bandwidth(b, 64<<10, 16, true) }
 func BenchmarkBandwidth1M(b *testing.B)  { bandwidth(b, 1<<20, 1, true) }
 
-// A counter behind each piece, and all that follows from it.
+// BenchmarkCounted64K adds the cost of a counter, wakeup and acknowledgement for every write.
 func BenchmarkCounted64K(b *testing.B) { bandwidth(b, 64<<10, 1, true) }
 
-// From memory that must be copied.
+// BenchmarkCopied64K sends through the staging buffer.
 func BenchmarkCopied64K(b *testing.B) { bandwidth(b, 64<<10, 16, false) }
 
 func bandwidth(b *testing.B, size, batch int, source bool) {
-	const bytes = 8 << 20 // under way, as ib_write_bw has at 64 KiB
+	const bytes = 8 << 20 // bytes in flight; matches ib_write_bw at 64 KiB
 	ahead := bytes / size
 	x := newBench(b, 64+bytes)
 	src := fabric.Alloc(bytes)
 	if source {
 		defer x.all[1].Source(src)()
 	}
-	over := make(chan struct{})
+	done := make(chan struct{})
 	var sent int
 	var seen uint64
 	receive := func() {
@@ -158,7 +165,7 @@ func bandwidth(b *testing.B, size, batch int, source bool) {
 		got := int(atomic.LoadUint64(x.last(1, 8)))
 		if got == b.N && sent == got {
 			sent++
-			close(over)
+			close(done)
 		}
 		for sent < b.N && sent+min(batch, b.N-sent) <= got+ahead {
 			for range min(batch, b.N-sent) {
@@ -171,11 +178,11 @@ func bandwidth(b *testing.B, size, batch int, source bool) {
 		}
 	}
 	b.SetBytes(int64(size))
-	x.landed[1].Store(&send)
-	x.landed[2].Store(&receive)
+	x.onWake[1].Store(&send)
+	x.onWake[2].Store(&receive)
 	b.ResetTimer()
 	x.all[2].WriteWords(1, 1, 8, []uint64{1}) // wakes node 1
 	x.all[2].Flush()
-	x.wait(b, over)
+	x.wait(b, done)
 	b.StopTimer()
 }

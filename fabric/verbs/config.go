@@ -11,61 +11,67 @@ import (
 	"dfs/ids"
 )
 
-// Mode says when links use RDMA.
+// Mode selects when links use RDMA. The default is Auto.
 type Mode string
 
-// The modes.
+// Values of Mode.
 const (
-	Auto     Mode = "auto"  // where both ends can
-	Required Mode = "verbs" // or not at all
-	Off      Mode = "tcp"   // never
+	Auto     Mode = "auto"  // use RDMA if both ends support it, and TCP otherwise
+	Required Mode = "verbs" // use RDMA or fail to connect
+	Off      Mode = "tcp"   // always use TCP
 )
 
-// Config is what a fabric needs to know. TCP must be filled in as for tcp.New; its Events are the owner's.
+// Config configures a Fabric. TCP must be valid for tcp.New, and TCP.Events receives the callbacks
+// for both transports. All other fields are optional.
 type Config struct {
 	TCP  tcp.Config
 	Mode Mode
-	// Why is what Links says of a link where Mode is Off; a default names the configuration.
+	// OffReason is the Link.Reason reported when Mode is Off. The default cites the configuration
+	// key.
 	Why string
-	// Device is the name of the adapter to use, "" for the first that fits, above all one that has the
-	// address that TCP.Listener listens on.
+	// Device names the adapter to use. If it is empty, the fabric prefers the adapter with the
+	// address of TCP.Listener, then the first usable one.
 	Device string
-	// Advertised selects the adapter instead if TCP.Listener listens on all addresses. It may be nil.
+	// Advertised selects the adapter instead if TCP.Listener listens on all addresses. It may be
+	// nil.
 	Advertised net.IP
 
-	// MaxQueued is how many bytes of words, messages and short writes may wait for one peer before its link is
-	// given up. Default 256 MiB.
+	// MaxQueued limits the bytes of small writes, words and messages queued for one peer. Exceeding
+	// it drops the link. The minimum is fabric.MaxMessage and the default 256 MiB.
 	MaxQueued int
-	// RevokeTimeout is how long Deregister waits for its peers before it ends the links of those that do not answer. Default 2 s.
+	// RevokeTimeout is how long Deregister waits for peers to acknowledge before it drops their
+	// links. The default is 2 s.
 	RevokeTimeout time.Duration
-	// ProveTimeout bounds the proof that a new queue pair reaches its peer. Default 3 s.
-	ProveTimeout time.Duration
-	// Spin is how long a reader looks for more before it sleeps, at most. Default 100 us.
+	// ProbeTimeout limits the check that a new queue pair can reach its peer. The default is 3 s.
+	ProbeTimeout time.Duration
+	// Spin is the longest that a link's reader busy-polls before it sleeps. The default is 100 us.
 	Spin time.Duration
 
-	sizes sizes                          // tests make them small
-	find  func(c Config) (device, error) // tests bring their own
+	sizes queueSizes                     // overridden by tests
+	find  func(c Config) (device, error) // opens the adapter; overridden by tests
 }
 
 const (
 	minReceives = 16
 	minChunk    = 256
-	// sparedCredits and sparedSlots are kept for credits, so that two ends that wait for them get them.
-	sparedCredits = 8
-	sparedSlots   = 8
-	// pieceMax is the most that one write carries.
-	pieceMax = 128 << 10
-	// looks is how often a reader that has nothing else to do looks for completions in one call. It holds the lock of the
-	// link meanwhile, which those who write want.
-	looks = 32
-	// window is how many bytes may be on their way.
-	window = 8 << 20
-	// copyMax is the longest write that is copied when it is queued.
+	// reservedCredits and reservedSendSlots are held back for credit updates, so that two ends that
+	// both need credits cannot deadlock.
+	reservedCredits   = 8
+	reservedSendSlots = 8
+	// maxWriteSize is the maximum size of one RDMA WRITE in bytes.
+	maxWriteSize = 128 << 10
+	// pollAttempts is how many times an idle reader polls for completions per call. It holds the
+	// peer's lock meanwhile, which delays senders.
+	pollAttempts = 32
+	// maxInFlight limits a link's posted but uncompleted bytes.
+	maxInFlight = 8 << 20
+	// copyMax is the largest write that is copied when queued.
 	copyMax = 512
-	// flaky is how many links in a row may fail early before TCP is taken.
-	flaky = 3
-	// earlyLife is how long a link must live to be no early failure.
-	earlyLife = 10 * time.Second
+	// maxEarlyFailures is the number of consecutive early failures after which a link falls back to
+	// TCP.
+	maxEarlyFailures = 3
+	// minStableUptime is the uptime below which a link's failure counts as early.
+	minStableUptime = 10 * time.Second
 )
 
 func (c Config) withDefaults() Config {
@@ -78,14 +84,14 @@ func (c Config) withDefaults() Config {
 	if c.RevokeTimeout == 0 {
 		c.RevokeTimeout = 2 * time.Second
 	}
-	if c.ProveTimeout == 0 {
-		c.ProveTimeout = 3 * time.Second
+	if c.ProbeTimeout == 0 {
+		c.ProbeTimeout = 3 * time.Second
 	}
 	if c.Spin == 0 {
 		c.Spin = 100 * time.Microsecond
 	}
-	if c.sizes == (sizes{}) {
-		c.sizes = sizes{sends: 256, receives: 256, chunk: 4096, stage: 1 << 20}
+	if c.sizes == (queueSizes{}) {
+		c.sizes = queueSizes{sends: 256, receives: 256, chunk: 4096, stage: 1 << 20}
 	}
 	if c.find == nil {
 		c.find = findDevice
@@ -97,21 +103,22 @@ func (c Config) withDefaults() Config {
 func (c Config) validate() error {
 	var all []error
 	if c.Mode != Auto && c.Mode != Required && c.Mode != Off {
-		all = append(all, fmt.Errorf("fabric/verbs: Mode %q is none of %q, %q, %q", c.Mode, Auto, Required, Off))
+		all = append(all, fmt.Errorf("fabric/verbs: Mode %q must be %q, %q or %q", c.Mode, Auto, Required, Off))
 	}
 	if c.MaxQueued < fabric.MaxMessage {
-		all = append(all, fmt.Errorf("fabric/verbs: MaxQueued %d must not be below %d", c.MaxQueued, fabric.MaxMessage))
+		all = append(all, fmt.Errorf("fabric/verbs: MaxQueued %d must be at least %d", c.MaxQueued, fabric.MaxMessage))
 	}
-	if s := c.sizes; s.sends < 4*sparedSlots || s.receives < minReceives || s.receives > maxCredits || s.chunk < minChunk || s.stage < 8*s.chunk {
-		all = append(all, fmt.Errorf("fabric/verbs: sizes %+v are too small", s))
+	if s := c.sizes; s.sends < 4*reservedSendSlots || s.receives < minReceives || s.receives > maxCredits ||
+		s.chunk < minChunk || s.stage < 8*s.chunk {
+		all = append(all, fmt.Errorf("fabric/verbs: queue sizes %+v are out of range", s))
 	}
 	return errors.Join(all...)
 }
 
-// Link is how one peer is reached.
+// Link describes the connection to one peer.
 type Link struct {
 	Peer      ids.NodeID
 	Up        bool
 	Transport string // "tcp" or "verbs DEVICE"; "" if not connected
-	Reason    string // why not verbs, or why not connected
+	Reason    string // why the link is down or not using RDMA
 }

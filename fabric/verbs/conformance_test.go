@@ -14,8 +14,8 @@ import (
 	"dfs/ids"
 )
 
-// cluster starts n fabrics on loopback. edit may change each node's configuration.
-func cluster(t testing.TB, n int, edit func(cfg *Config)) map[ids.NodeID]*Fabric {
+// startCluster starts n fabrics on loopback. edit may change each node's configuration.
+func startCluster(t testing.TB, n int, edit func(cfg *Config)) map[ids.NodeID]*Fabric {
 	t.Helper()
 	addrs, listeners := map[ids.NodeID]string{}, map[ids.NodeID]net.Listener{}
 	for id := ids.NodeID(1); id <= ids.NodeID(n); id++ {
@@ -33,7 +33,9 @@ func cluster(t testing.TB, n int, edit func(cfg *Config)) map[ids.NodeID]*Fabric
 				peers[other] = addr
 			}
 		}
-		cfg := Config{TCP: tcp.Config{Self: id, Peers: peers, Listener: l, RetryMin: time.Millisecond, RetryMax: 20 * time.Millisecond}}
+		cfg := Config{TCP: tcp.Config{
+			Self: id, Peers: peers, Listener: l, RetryMin: time.Millisecond, RetryMax: 20 * time.Millisecond,
+		}}
 		edit(&cfg)
 		f, err := New(cfg)
 		if err != nil {
@@ -48,22 +50,22 @@ func cluster(t testing.TB, n int, edit func(cfg *Config)) map[ids.NodeID]*Fabric
 	return all
 }
 
-// inMemory gives nodes adapters of one network in memory.
+// inMemory returns a function that gives each node a fake adapter on a shared memNetwork.
 func inMemory() func(cfg *Config) {
-	return (&adapters{pairs: map[uint32]*memPair{}}).use
+	return (&memNetwork{pairs: map[uint32]*memPair{}}).use
 }
 
-func (a *adapters) use(cfg *Config) {
+func (a *memNetwork) use(cfg *Config) {
 	dev := &memDevice{net: a}
 	cfg.find = func(Config) (device, error) { return dev, nil }
 	cfg.Mode = Required
 }
 
-// testNet gives the suite a network of fabrics, and its faults through their insides.
+// testNet adapts this package to the conformance suite, injecting faults through internal state.
 func testNet(edit func() func(cfg *Config)) fabrictest.Open {
 	return func(t *testing.T, n int, events func(ids.NodeID) fabric.Events) *fabrictest.Net {
 		more := edit()
-		all := cluster(t, n, func(cfg *Config) {
+		all := startCluster(t, n, func(cfg *Config) {
 			cfg.TCP.Events = events(cfg.TCP.Self)
 			more(cfg)
 		})
@@ -71,10 +73,10 @@ func testNet(edit func() func(cfg *Config)) fabrictest.Open {
 		for id, f := range all {
 			tn.Nodes[id] = f
 		}
-		tn.Break = func(a, b ids.NodeID) { all[a].breakControl(all[a].peer(b), errors.New("broken by the test")) }
+		tn.Break = func(a, b ids.NodeID) { all[a].disconnect(all[a].peer(b), errors.New("broken by the test")) }
 		tn.Stall = func(id ids.NodeID) func() {
 			for _, p := range *all[id].peers.Load() {
-				p.mu.Lock() // its readers can take nothing
+				p.mu.Lock() // blocks the node's readers
 			}
 			return sync.OnceFunc(func() {
 				for _, p := range *all[id].peers.Load() {
@@ -86,7 +88,8 @@ func testNet(edit func() func(cfg *Config)) fabrictest.Open {
 	}
 }
 
-// The suite over adapters in memory; with small queues everything is often full.
+// The conformance suite passes on fake adapters. The Small variant uses tiny queues to exercise
+// flow control.
 func TestConformance(t *testing.T) {
 	fabrictest.Run(t, testNet(inMemory))
 }
@@ -96,22 +99,25 @@ func TestConformanceSmall(t *testing.T) {
 		adapters := inMemory()
 		return func(cfg *Config) {
 			adapters(cfg)
-			cfg.sizes = sizes{sends: 4 * sparedSlots, receives: minReceives + 4, chunk: minChunk, stage: 8 << 10}
+			cfg.sizes = queueSizes{
+				sends: 4 * reservedSendSlots, receives: minReceives + 4, chunk: minChunk, stage: 8 << 10,
+			}
 		}
 	}))
 }
 
-// The same where the peer's reader stores the words: adapters that store them in parts, or, as iWARP, in no order.
-func TestConformanceNoWords(t *testing.T) {
-	small := sizes{sends: 4 * sparedSlots, receives: minReceives + 4, chunk: minChunk, stage: 8 << 10}
+// The conformance suite passes when words must be sent by SEND, because the adapters tear words or,
+// like iWARP, reorder writes.
+func TestConformanceUnorderedAdapter(t *testing.T) {
+	small := queueSizes{sends: 4 * reservedSendSlots, receives: minReceives + 4, chunk: minChunk, stage: 8 << 10}
 	for _, c := range []struct {
 		name  string
 		iwarp bool
-		sizes sizes
-	}{{"parts", false, small}, {"iWARP", true, sizes{}}, {"iWARP, small", true, small}} {
+		sizes queueSizes
+	}{{"torn words", false, small}, {"iWARP", true, queueSizes{}}, {"iWARP, small", true, small}} {
 		t.Run(c.name, func(t *testing.T) {
 			fabrictest.Run(t, testNet(func() func(*Config) {
-				network := &adapters{pairs: map[uint32]*memPair{}, parts: true, iwarp: c.iwarp}
+				network := &memNetwork{pairs: map[uint32]*memPair{}, tearsWords: true, iwarp: c.iwarp}
 				return func(cfg *Config) {
 					network.use(cfg)
 					cfg.sizes = c.sizes
@@ -121,7 +127,7 @@ func TestConformanceNoWords(t *testing.T) {
 	}
 }
 
-// Links that agree on TCP are as good.
+// The conformance suite passes when links fall back to TCP.
 func TestConformanceOff(t *testing.T) {
 	fabrictest.Run(t, testNet(func() func(*Config) {
 		adapters := inMemory()
@@ -135,11 +141,11 @@ func TestConformanceOff(t *testing.T) {
 	}))
 }
 
-// The suite over this machine's adapter. make lab runs it on software RDMA.
+// The conformance suite passes on a real adapter. "make lab" runs this on software RDMA.
 func TestConformanceDevice(t *testing.T) {
 	name := os.Getenv("DFS_VERBS")
 	if name == "" {
-		t.Skip("DFS_VERBS names no adapter")
+		t.Skip("DFS_VERBS is not set")
 	}
 	fabrictest.Run(t, testNet(func() func(*Config) {
 		return func(cfg *Config) { cfg.Mode, cfg.Device = Required, name }

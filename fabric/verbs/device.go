@@ -2,27 +2,29 @@ package verbs
 
 import "time"
 
-// device is an adapter. ibv.go has the real one.
+// device is an RDMA adapter. ibv.go implements it with libibverbs.
 type device interface {
 	name() string
-	// ordered reports whether what a peer writes into one cache line is stored here with each word whole, in ascending order and
-	// behind the writes before it (Q3). Else this node's reader stores words.
+	// ordered reports whether the adapter stores an incoming write within one cache line without
+	// tearing words, in ascending order, and after all earlier writes (Q3). If not, peers SEND
+	// their words and this node's reader stores them.
 	ordered() bool
-	// immediate reports whether a write can carry immediate data, which wakes the peer's reader.
+	// immediate reports whether an RDMA WRITE can carry immediate data, which wakes the peer's
+	// reader.
 	immediate() bool
-	open(s sizes) (pair, error)
+	open(s queueSizes) (queuePair, error)
 	close()
 }
 
-// sizes are what a pair is made with.
-type sizes struct {
-	sends    int // slots of the send queue
-	receives int // slots of the receive queue
-	chunk    int // bytes of a receive slot
-	stage    int // bytes to send from
+// queueSizes holds the dimensions of a queue pair.
+type queueSizes struct {
+	sends    int // send queue depth
+	receives int // receive queue depth, in slots
+	chunk    int // size of a receive slot in bytes
+	stage    int // size of the staging buffer in bytes
 }
 
-// queue is one of the two completion queues of a pair.
+// queue selects one of a queue pair's two completion queues.
 type queue int
 
 const (
@@ -30,69 +32,76 @@ const (
 	receiveQueue
 )
 
-// pair is a queue pair with its protection domain, completion queues and channel, and memory to send from and
-// to receive into. Only establish and wait may be called beside others.
-type pair interface {
+// queuePair is a reliable connected queue pair with its protection domain, completion queues,
+// completion channel, staging buffer and receive slots. Only establish and wait may be called
+// concurrently with other methods.
+type queuePair interface {
 	local() endpoint
-	// connect makes the pair ready to receive and to send, or begins to. All receive slots are posted by then.
+	// connect makes the pair ready to receive and send; on iWARP it only starts connecting. All
+	// receive slots must already be posted.
 	connect(remote endpoint) error
-	// establish waits for the other end, where connecting takes both. It reports whether this end may send before it
-	// has received something.
+	// establish waits for an iWARP connection to complete, and returns immediately on other
+	// transports. It reports whether this end may send before it has received anything.
 	establish(deadline time.Time) (first bool, err error)
-	// inline is the longest payload that may be posted with flagInline.
-	inline() int
-	stage() ([]byte, key)
+	// maxInline returns the largest payload that may be posted with flagInline.
+	maxInline() int
+	stage() ([]byte, memoryKey)
 	slot(i int) []byte
 	register(mem []byte, remote bool) (registration, error)
-	receive(slots []uint32) error
+	postReceives(slots []uint32) error
 	post(wrs []request) error
-	// poll takes completions. If there are none it looks again, so many times in all.
-	poll(q queue, into []completion, looks int) (int, error)
-	// arm makes the next completion of q end a wait.
+	// poll reads completions from q and returns their number. It tries up to attempts times while q
+	// is empty.
+	poll(q queue, into []completion, attempts int) (int, error)
+	// arm requests that the next completion on q wake wait.
 	arm(q queue) error
-	// wait sleeps until a completion of an armed queue, the deadline if it is not zero, or close.
+	// wait blocks until an armed queue has a completion, the deadline passes, or close is called. A
+	// zero deadline means no timeout.
 	wait(deadline time.Time) error
-	// close ends the queue pair, and a wait; when it returns nothing lands any more (Q4). release gives back the
-	// rest, once the registrations are closed.
+	// close destroys the queue pair and interrupts wait. After it returns, no write lands (Q4).
+	// release frees the remaining resources, and must be called after all registrations are closed.
 	close()
 	release()
 }
 
-type key struct {
+// memoryKey holds the address, local key (lkey) and remote key (rkey) of registered memory.
+type memoryKey struct {
 	addr   uint64
 	local  uint32
 	remote uint32
 }
 
+// registration is memory registered in a queue pair's protection domain. close deregisters it.
 type registration interface {
-	key() key
+	key() memoryKey
 	close() error
 }
 
-// endpoint is how a queue pair is reached.
+// endpoint is the address of a queue pair.
 type endpoint struct {
-	number   uint32 // of the queue pair
-	sequence uint32 // of its first packet
+	number   uint32 // queue pair number (QPN)
+	sequence uint32 // initial packet sequence number (PSN)
 	lid      uint16
 	ethernet bool
-	iwarp    bool  // number is then the port, and gid the address, where a connection manager listens
-	mtu      uint8 // as the verbs code it: 1 is 256 bytes, 5 is 4096
+	iwarp    bool  // if set, gid and number are the connection manager's IP address and port
+	mtu      uint8 // enum ibv_mtu: 1 is 256 bytes, 5 is 4096
 	gid      [16]byte
 }
 
-// Operations of a request.
+// Values of request.op.
 const (
 	opWrite    = 0
 	opWriteImm = 1
 	opSend     = 2
 )
 
+// Bits of request.flags.
 const (
 	flagSignalled = 1
 	flagInline    = 2
 )
 
-// request is one entry of the send queue, laid out as struct dfs_request.
+// request is a send work request. Its layout matches struct dfs_request.
 type request struct {
 	id     uint64
 	local  uint64
@@ -105,7 +114,8 @@ type request struct {
 	flags  uint32
 }
 
-// completion is one entry of a completion queue, laid out as struct dfs_completion. Of a receive, id is the slot.
+// completion is a work completion. Its layout matches struct dfs_completion. For a receive, id is
+// the slot index.
 type completion struct {
 	id     uint64
 	size   uint32

@@ -9,7 +9,7 @@ import (
 	"dfs/ids"
 )
 
-func descriptors(t *testing.T) int {
+func countDescriptors(t *testing.T) int {
 	all, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
 		t.Fatal(err)
@@ -17,14 +17,14 @@ func descriptors(t *testing.T) int {
 	return len(all)
 }
 
-// Q4, Q5 on this machine's adapter: views and links come and go, and no descriptor is left.
+// Q4, Q5: on a real adapter, view changes and reconnects leak no descriptors or registrations.
 func TestNothingLeaksOnDevice(t *testing.T) {
 	if os.Getenv("DFS_VERBS") == "" {
-		t.Skip("DFS_VERBS names no adapter")
+		t.Skip("DFS_VERBS is not set")
 	}
 	w := map[ids.NodeID]*watcher{}
 	device := onDevice()
-	all := cluster(t, 2, func(cfg *Config) {
+	all := startCluster(t, 2, func(cfg *Config) {
 		device(cfg)
 		w[cfg.TCP.Self] = watch(cfg)
 	})
@@ -34,7 +34,7 @@ func TestNothingLeaksOnDevice(t *testing.T) {
 		}
 	}
 	up(1)
-	before := descriptors(t)
+	before := countDescriptors(t)
 	for v := range 50 {
 		for _, f := range all {
 			f.Register(fabric.RegionID(v), fabric.Alloc(1<<20))
@@ -50,13 +50,13 @@ func TestNothingLeaksOnDevice(t *testing.T) {
 			up(n + 1)
 		}
 	}
-	if after := descriptors(t); after > before {
-		t.Errorf("Q4: %d descriptors, %d before 50 views and 10 links", after, before)
+	if after := countDescriptors(t); after > before {
+		t.Errorf("Q4: %d descriptors after 50 views and 10 reconnects, %d before", after, before)
 	}
 	for _, f := range all {
 		f.eachLink(func(l *link) {
-			if len(l.mine) > 0 {
-				t.Errorf("Q5: %d regions are registered after all views", len(l.mine))
+			if len(l.localRegions) > 0 {
+				t.Errorf("Q5: %d regions are still registered", len(l.localRegions))
 			}
 		})
 	}

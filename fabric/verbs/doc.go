@@ -1,82 +1,93 @@
-// Package verbs is the fabric over RDMA: one-sided writes that the adapters carry out, without the peer's
-// processor. It stands on fabric/tcp: each link begins as a TCP connection with its handshake, its
-// encryption and its checks, over which the two ends agree whether they have adapters that reach each
-// other. If so, everything of the owner goes over a reliable connected queue pair; if not, that link stays
-// what it is, and Links says why.
+// Package verbs implements the fabric over RDMA, where adapters perform one-sided writes without
+// the peer's CPU.
 //
-//	TCP connection up      both ends send Offer: an adapter's address, or why there is none
-//	both have one          each connects its queue pair and says Connected
-//	peer is connected      each sends an empty message over the pair; when it is acknowledged: Result
-//	both Results are good  the link is up, over the pair. Else it is up over TCP
+// It builds on fabric/tcp. Every link starts as a TCP connection, with the usual handshake,
+// encryption and checks, over which the two ends negotiate whether their adapters can reach each
+// other. If so, all of the owner's traffic uses a reliable connected queue pair. Otherwise the link
+// stays on TCP, and Links reports why.
 //
-// # What goes over a queue pair
+//	TCP connection is up    each end sends Offer: its endpoint, or why it has none
+//	both have an endpoint   each connects its queue pair and sends Connected
+//	peer sent Connected     each probes the queue pair with an empty SEND, then sends Result
+//	both Results are known  the link is up: over RDMA if both succeeded, otherwise over TCP
 //
-// Write is one RDMA WRITE for each 128 KiB, WriteWords one for each cache line, without the words that the peer
-// has from before. The last of what one
-// Flush posts carries immediate data, which raises a completion at the peer: its reader looks for
-// completions for a moment and then sleeps on the completion channel. Control messages go by SEND over the
-// same pair and not over the TCP connection, for F1 wants them in order with the writes; the
-// connection then carries nothing but its own end, which is how the death of a process shows at once.
+// # Traffic on a queue pair
 //
-// Not every adapter keeps the words of a write whole, and behind the writes before it. iWARP promises only that a SEND is
-// delivered when all writes before it are in place (RFC 5040): TCP segments may be placed as they come. And software copies
-// strings of bytes, perhaps words in parts. There WriteWords goes by SEND, and the peer's reader stores the words. iWARP has no
-// immediate data either: an empty SEND behind the writes wakes the reader, and what would be immediate data of a SEND is the first 8
-// bytes of its payload.
+// Write posts one RDMA WRITE per 128 KiB. WriteWords posts one per cache line and skips unchanged
+// words. The last request of each Flush carries immediate data, which raises a completion at the
+// peer. The peer's reader goroutine polls for completions briefly and then sleeps on the completion
+// channel.
 //
-// The 32 bits of immediate data of each SEND and of each WRITE that has them:
+// Control messages use SEND on the same queue pair, because F1 orders them with the writes. The TCP
+// connection stays open but idle, so that the death of a peer's process is detected immediately.
 //
-//	bits 28-31  kind: 0 wake, 1 message, 2 notes, 3 nothing but credits, 4 words: region, offset, and the words
-//	bit  27     the message ends here
-//	bits 0-15   credits: receive slots free again
+// Some adapters tear or reorder words. iWARP may place TCP segments in arrival order, and
+// guarantees only that a SEND is delivered after all earlier writes are placed (RFC 5040). Software
+// adapters copy bytes and may tear words. For such a peer, WriteWords uses SEND and the peer's
+// reader stores the words. iWARP also lacks immediate data, so an empty SEND after the writes wakes
+// the reader, and each SEND carries its immediate data in the first 8 bytes of the payload.
 //
-// # Memory
+// The 32 bits of immediate data are:
 //
-// A peer must know address and key of a region before it can write there. Each link has a protection
-// domain of its own and registers each region in it, so that a key is of use to one peer only, over one
-// connection only. Notes over the pair say which regions there are and which end:
+//	bits 28-31  kind: 0 wake, 1 message, 2 notices, 3 credits only,
+//	            4 words (payload: region, offset, words)
+//	bit  27     last chunk of a message
+//	bits 0-15   flow control credits: the number of reposted receive slots
+//
+// # Memory registration
+//
+// A peer needs a region's address and key to write to it. Each link registers every region in its
+// own protection domain, so a key is valid for one peer and one connection only. The ends announce
+// and revoke regions by sending notices over the queue pair:
 //
 //	offset size field
-//	     0    4 kind    1 region, 2 revoke, 3 revoked, 4 discarded, 5 wanted, 6 absent
-//	     4    4 key     remote key, of a region
-//	     8    8 id      fabric.RegionID; of discarded: how many writes
-//	    16    8 address of a region
-//	    24    8 size    of a region in bytes
+//	     0    4 kind     1 region, 2 revoke, 3 revoked, 4 discarded, 5 lookup, 6 absent
+//	     4    4 key      remote key (kind region only)
+//	     8    8 id       fabric.RegionID; for kind discarded, a number of writes
+//	    16    8 address  start address (kind region only)
+//	    24    8 size     length in bytes (kind region only)
 //
-// Whoever writes to a region that it knows nothing of asks first, and what is queued waits for the answer: the peer may have
-// registered it and said so to a third node, whose word was faster than the note. Discarding the write and carrying
-// out the next would show a counter ahead of its bytes (F5).
+// Before writing to an unknown region, the sender sends a lookup and stalls its queue until the
+// reply. The region may exist: the sender may have learned through a third node that the peer is
+// ready, before the peer's notice arrived. Discarding this write and performing the next could
+// expose a counter without its bytes (F5).
 //
-// Deregister must not pull memory away from under writes on their way: an adapter answers that by ending the
-// connection. It revokes the region instead and waits for the answer, which the peer's reader gives
-// without its owner, in order behind what was posted. A peer that does not answer loses its connection.
+// Deregistering memory with writes in flight would make the adapter break the connection.
+// Deregister therefore revokes the region and waits for the acknowledgement, which the peer's
+// reader sends after its posted writes, without involving its owner. A peer that does not
+// acknowledge is disconnected.
 //
-// Regions are memory of the Go heap, which does not move, pinned while registered. What is sent is copied into
-// memory registered for that, unless the owner has announced it by Source, as shards does for the ring of the own node: then
-// the adapter reads it where it lies, and it stays registered, beyond its release, until what was posted of it is sent.
+// Regions live on the Go heap, which does not move, and are pinned while registered. Outgoing data
+// is copied to a registered staging buffer unless the owner has declared it with Source, as shards
+// does for the local node's ring. The adapter reads a source in place, so a released source stays
+// registered until its posted requests complete.
 //
-// # The build
+// # Building
 //
-// The build tag verbs, with cgo, compiles the part that talks to adapters (ibv.go). It needs the headers
-// of rdma-core, and loads the library when the program runs. Without the tag, or without library or
-// adapter, all links stay on TCP. Queue pairs are connected by the numbers that the ends exchange; those of iWARP only by a
-// connection manager, librdmacm (iwarp.go): one end listens, the other dials, and both show the numbers.
+// The adapter code (ibv.go) requires cgo, the build tag verbs and the rdma-core headers. It loads
+// libibverbs at run time. Without the tag, the library or an adapter, all links use TCP. InfiniBand
+// and RoCE queue pairs are connected directly from the exchanged endpoints. iWARP requires the
+// connection manager librdmacm (iwarp.go): one end listens, the other dials, and both present the
+// exchanged sequence numbers.
 //
 // Invariants
 //
-//	Q1  what is posted to a queue pair is in the order queued; nothing overtakes but notes, and Revoked
-//	    stands behind every write to its region.
-//	Q2  no more is outstanding than the send queue, the stage and the peer's receive slots hold. The rest
-//	    waits in memory, up to MaxQueued, and the owner never waits.
-//	Q3  an aligned word is never copied in parts, nor seen ahead of what was written before it: no write of words is longer than
-//	    the peer's adapter stores in order, and where that promises nothing the peer's reader stores them.
-//	Q4  when Down is called the queue pair is gone: nothing lands, and no memory is read.
-//	Q5  a region's key ends with Deregister or with the link, whichever comes first; a source's with its release, once all
-//	    that was posted of it is sent, or with the link.
-//	Q6  a peer can make this node end the link, and count, but not panic, read or allocate more than it sent.
-//	Q7  both ends decide alike which way a link goes.
-//	Q8  an idle link uses no processor.
+//	Q1  Requests are posted in the order queued. Only notices may overtake, and a revoked notice
+//	    follows every write to its region.
+//	Q2  Outstanding requests never exceed the send queue, the staging buffer or the peer's receive
+//	    slots. The excess is queued in memory, up to MaxQueued, and the owner never blocks.
+//	Q3  An aligned word is never torn, or visible before earlier writes. An RDMA WRITE of words is
+//	    no longer than the peer's adapter stores in order, and if the adapter guarantees no order,
+//	    the peer's reader stores the words.
+//	Q4  The queue pair is destroyed before Down is called, so no memory is written or read
+//	    afterwards.
+//	Q5  A region's key is valid until Deregister or the end of the link. A source's key is valid
+//	    until it is released and its posted requests have completed, or until the end of the link.
+//	Q6  Bad input from a peer may end the link or increment a counter. It cannot cause a panic, or a
+//	    read or allocation larger than the input.
+//	Q7  Both ends of a link choose the same transport.
+//	Q8  An idle link uses no CPU.
 //
-// Locks: Fabric.reg, then peer.mu, then Fabric.ctl. A link is guarded by its peer's. No callback is called with a
-// lock held.
+// The lock order is Fabric.regionsMu, peer.mu, Fabric.tcpMu. A link is guarded by its peer's mu.
+// Callbacks run with no lock held.
 package verbs

@@ -10,17 +10,17 @@ import (
 	"dfs/ids"
 )
 
-// liar is a node 2 of which the test says what it says about its link to node 1, an honest one.
-type liar struct {
-	honest *Fabric
-	w      *watcher // of the honest node
-	tcp    *tcp.Fabric
-	up     chan struct{}
-	heard  chan saying
-	down   chan struct{}
+// forger plays node 2 and sends arbitrary setup messages to an honest node 1.
+type forger struct {
+	honest   *Fabric
+	w        *watcher // records the honest node's callbacks
+	tcp      *tcp.Fabric
+	up       chan struct{}
+	received chan setupMsg
+	down     chan struct{}
 }
 
-func newLiar(t *testing.T) *liar {
+func newForger(t *testing.T) *forger {
 	t.Helper()
 	listeners := map[ids.NodeID]net.Listener{}
 	for id := ids.NodeID(1); id <= 2; id++ {
@@ -30,8 +30,10 @@ func newLiar(t *testing.T) *liar {
 		}
 		listeners[id] = l
 	}
-	x := &liar{up: make(chan struct{}, 64), heard: make(chan saying, 64), down: make(chan struct{}, 64)}
-	cfg := Config{TCP: tcp.Config{Self: 1, Listener: listeners[1], Peers: map[ids.NodeID]string{2: listeners[2].Addr().String()}}}
+	x := &forger{up: make(chan struct{}, 64), received: make(chan setupMsg, 64), down: make(chan struct{}, 64)}
+	cfg := Config{TCP: tcp.Config{
+		Self: 1, Listener: listeners[1], Peers: map[ids.NodeID]string{2: listeners[2].Addr().String()},
+	}}
 	inMemory()(&cfg)
 	cfg.Mode = Auto
 	x.w = watch(&cfg)
@@ -45,10 +47,10 @@ func newLiar(t *testing.T) *liar {
 			Up:   func(ids.NodeID) { x.up <- struct{}{} },
 			Down: func(ids.NodeID, error) { x.down <- struct{}{} },
 			Message: func(_ ids.NodeID, b []byte) {
-				if s, err := decodeSaying(b); err == nil {
+				if s, err := decodeSetup(b); err == nil {
 					select {
-					case x.heard <- s:
-					default: // the connections of before
+					case x.received <- s:
+					default: // the channel is full of messages from earlier connections
 					}
 				}
 			},
@@ -64,38 +66,42 @@ func newLiar(t *testing.T) *liar {
 	return x
 }
 
-func (x *liar) say(b []byte) {
+func (x *forger) send(b []byte) {
 	x.tcp.Send(1, b)
 	x.tcp.Flush()
 }
 
-// offered is an offer as a peer makes it whose adapter is in order.
-func goodOffer() saying {
-	return saying{kind: sayOffer, yes: true, end: endpoint{number: 77, sequence: 5, mtu: 3, ethernet: true}, receives: 64, chunk: 4096}
+// goodOffer returns a well-formed Offer.
+func goodOffer() setupMsg {
+	return setupMsg{
+		kind: setupOffer, ok: true,
+		end:      endpoint{number: 77, sequence: 5, mtu: 3, ethernet: true},
+		receives: 64, chunk: 4096,
+	}
 }
 
-// Q6: offers that make no sense end the connection, and leave no queue pair and no registration.
+// Q6: an invalid Offer drops the connection and leaks no queue pair or registration.
 func TestForgedOffers(t *testing.T) {
 	for name, forge := range map[string]func() []byte{
-		"a queue pair number of 25 bits": func() []byte { s := goodOffer(); s.end.number = 1 << 24; return s.encode() },
-		"a packet number of 25 bits":     func() []byte { s := goodOffer(); s.end.sequence = 1 << 24; return s.encode() },
-		"no packet size":                 func() []byte { s := goodOffer(); s.end.mtu = 0; return s.encode() },
-		"a packet size there is not":     func() []byte { s := goodOffer(); s.end.mtu = 6; return s.encode() },
-		"too few receive slots":          func() []byte { s := goodOffer(); s.receives = minReceives - 1; return s.encode() },
-		"slots of no bytes":              func() []byte { s := goodOffer(); s.chunk = 0; return s.encode() },
-		"slots longer than any message":  func() []byte { s := goodOffer(); s.chunk = fabric.MaxMessage + 1; return s.encode() },
-		"half an offer":                  func() []byte { return goodOffer().encode()[:saySize-1] },
-		"an endless reason":              func() []byte { return append(goodOffer().encode(), make([]byte, maxReason+1)...) },
-		"an unknown flag":                func() []byte { b := goodOffer().encode(); b[6] |= 1 << 7; return b },
-		"an unknown kind":                func() []byte { b := goodOffer().encode(); b[5] = 9; return b },
-		"another format":                 func() []byte { b := goodOffer().encode(); b[4]++; return b },
-		"no offer at all":                func() []byte { return []byte("GET / HTTP/1.1\r\n\r\n") },
-		"a result before an offer":       func() []byte { return saying{kind: sayResult, yes: true}.encode() },
-		"connected before an offer":      func() []byte { return saying{kind: sayConnected}.encode() },
+		"25-bit QPN":       func() []byte { s := goodOffer(); s.end.number = 1 << 24; return s.encode() },
+		"25-bit PSN":       func() []byte { s := goodOffer(); s.end.sequence = 1 << 24; return s.encode() },
+		"zero MTU":         func() []byte { s := goodOffer(); s.end.mtu = 0; return s.encode() },
+		"unknown MTU":      func() []byte { s := goodOffer(); s.end.mtu = 6; return s.encode() },
+		"too few slots":    func() []byte { s := goodOffer(); s.receives = minReceives - 1; return s.encode() },
+		"empty slots":      func() []byte { s := goodOffer(); s.chunk = 0; return s.encode() },
+		"oversized slots":  func() []byte { s := goodOffer(); s.chunk = fabric.MaxMessage + 1; return s.encode() },
+		"truncated":        func() []byte { return goodOffer().encode()[:setupSize-1] },
+		"oversized reason": func() []byte { return append(goodOffer().encode(), make([]byte, maxReason+1)...) },
+		"unknown flag":     func() []byte { b := goodOffer().encode(); b[6] |= 1 << 7; return b },
+		"unknown kind":     func() []byte { b := goodOffer().encode(); b[5] = 9; return b },
+		"unknown format":   func() []byte { b := goodOffer().encode(); b[4]++; return b },
+		"garbage":          func() []byte { return []byte("GET / HTTP/1.1\r\n\r\n") },
+		"early Result":     func() []byte { return setupMsg{kind: setupResult, ok: true}.encode() },
+		"early Connected":  func() []byte { return setupMsg{kind: setupConnected}.encode() },
 	} {
 		t.Run(name, func(t *testing.T) {
-			x := newLiar(t)
-			x.say(forge())
+			x := newForger(t)
+			x.send(forge())
 			<-x.down
 			x.w.mu.Lock()
 			if n := x.w.ups[2]; n > 0 {
@@ -105,49 +111,56 @@ func TestForgedOffers(t *testing.T) {
 			if err := x.honest.Close(); err != nil {
 				t.Error(err)
 			}
-			d := device1(x.honest)
-			if n, m := d.open_.Load(), d.registrations.Load(); n != 0 || m != 0 {
+			d := deviceOf(x.honest)
+			if n, m := d.openPairs.Load(), d.registrations.Load(); n != 0 || m != 0 {
 				t.Errorf("Q6: %d queue pairs and %d registrations are left", n, m)
 			}
 		})
 	}
 }
 
-// Q6, Q7: an offer that makes sense and leads nowhere, a second one, and a proof of what was never connected.
-func TestForgedAgreement(t *testing.T) {
-	nobody, iwarp := goodOffer(), goodOffer()
+// Q6, Q7: a well-formed but unusable Offer causes a fallback to TCP. A second Offer or a premature
+// Result drops the connection.
+func TestForgedNegotiation(t *testing.T) {
+	unreachable, iwarp := goodOffer(), goodOffer()
 	iwarp.end.iwarp = true
-	for reason, offer := range map[string]saying{"no such queue pair": nobody, "the adapters are of different kinds": iwarp} {
+	for reason, offer := range map[string]setupMsg{
+		"no such queue pair":        unreachable,
+		"different RDMA transports": iwarp,
+	} {
 		t.Run(reason, func(t *testing.T) {
-			x := newLiar(t)
-			x.say(offer.encode())
-			<-x.heard // its offer
-			if s := <-x.heard; s.kind != sayResult || s.yes || !strings.Contains(s.reason, reason) {
-				t.Errorf("Q7: node 1 says %+v, want %s", s, reason)
+			x := newForger(t)
+			x.send(offer.encode())
+			<-x.received // skip node 1's Offer
+			if s := <-x.received; s.kind != setupResult || s.ok || !strings.Contains(s.reason, reason) {
+				t.Errorf("Q7: node 1 sent %+v, want a failed Result with %q", s, reason)
 			}
-			x.say(saying{kind: sayResult, yes: true}.encode())
+			x.send(setupMsg{kind: setupResult, ok: true}.encode())
 			x.w.wait(t, "the link", func() bool { return x.w.ups[2] > 0 })
 			if l := x.honest.Links()[0]; l.Transport != "tcp" {
-				t.Errorf("Q7: the link is up as %+v", l)
+				t.Errorf("Q7: link is %+v, want TCP", l)
 			}
-			if n := device1(x.honest).open_.Load(); n != 0 {
+			if n := deviceOf(x.honest).openPairs.Load(); n != 0 {
 				t.Errorf("Q6: %d queue pairs are left", n)
 			}
 		})
 	}
-	for name, second := range map[string]saying{"offered twice": goodOffer(), "proven before it was connected": {kind: sayResult, yes: true}} {
+	for name, second := range map[string]setupMsg{
+		"second Offer":            goodOffer(),
+		"Result before Connected": {kind: setupResult, ok: true},
+	} {
 		t.Run(name, func(t *testing.T) {
-			x := newLiar(t)
+			x := newForger(t)
 			dev := x.honest.dev.(*memDevice)
-			far, err := dev.open(sizes{sends: 64, receives: 64, chunk: 4096, stage: 1 << 16})
+			remote, err := dev.open(queueSizes{sends: 64, receives: 64, chunk: 4096, stage: 1 << 16})
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer far.close()
+			defer remote.close()
 			offer := goodOffer()
-			offer.end = far.local()
-			x.say(offer.encode())
-			x.say(second.encode())
+			offer.end = remote.local()
+			x.send(offer.encode())
+			x.send(second.encode())
 			<-x.down
 			x.w.mu.Lock()
 			defer x.w.mu.Unlock()
@@ -158,16 +171,16 @@ func TestForgedAgreement(t *testing.T) {
 	}
 }
 
-// Q6: a peer that says a region is longer than it is, or elsewhere, or has another key, gets its link ended by its own
-// adapter, when something is written there, and nothing lands.
+// Q6: if a peer announces a region with the wrong size, address or key, its own adapter rejects the
+// write and breaks the link, and no memory changes.
 func TestForgedRegions(t *testing.T) {
-	for name, forge := range map[string]func(n *note){
-		"longer than it is": func(n *note) { n.size += 1 << 20 },
-		"elsewhere":         func(n *note) { n.addr -= 1 << 20 },
-		"another key":       func(n *note) { n.key += 1000 },
+	for name, forge := range map[string]func(n *notice){
+		"wrong size":    func(n *notice) { n.size += 1 << 20 },
+		"wrong address": func(n *notice) { n.addr -= 1 << 20 },
+		"wrong key":     func(n *notice) { n.key += 1000 },
 	} {
 		t.Run(name, func(t *testing.T) {
-			all, w := two(t, nil)
+			all, w := startPair(t, nil)
 			mem := fabric.Alloc(4096)
 			all[2].Register(3, mem)
 			all[2].Send(1, []byte("ready"))
@@ -175,21 +188,21 @@ func TestForgedRegions(t *testing.T) {
 			w[1].wait(t, "node 2", func() bool { return len(w[1].messages) == 1 })
 			p := all[2].peer(1)
 			p.mu.Lock()
-			n := p.link.mine[3].note
+			n := p.link.localRegions[3].notice
 			forge(&n)
-			p.link.send(n.append(nil), immNotes<<immKind)
+			p.link.send(n.append(nil), immNotices<<immKindShift)
 			p.link.post()
 			p.mu.Unlock()
 			all[2].Send(1, []byte("forged"))
 			all[2].Flush()
-			w[1].wait(t, "the forged note", func() bool { return len(w[1].messages) == 2 })
+			w[1].wait(t, "the forged notice", func() bool { return len(w[1].messages) == 2 })
 			off := int(n.size) - 64
 			all[1].Write(2, 3, off, []byte("somewhere"))
 			all[1].Flush()
-			w[1].wait(t, "the end of the link", func() bool { return w[1].downs[2] > 0 })
+			w[1].wait(t, "Down", func() bool { return w[1].downs[2] > 0 })
 			for i, b := range mem {
 				if b != 0 {
-					t.Fatalf("Q6: something landed at %d", i)
+					t.Fatalf("Q6: memory changed at byte %d", i)
 				}
 			}
 		})

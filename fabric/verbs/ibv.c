@@ -11,10 +11,11 @@
 
 #include "ibv.h"
 
-// Some of these are macros in the header that add arguments or look into the library's insides.
+// The header defines these as macros that add arguments or access library internals.
 #undef ibv_reg_mr
 #undef ibv_query_port
 
+// The libibverbs entry points, in the order of the names in dfs_load.
 static struct {
 	struct ibv_device **(*get_device_list)(int *);
 	void (*free_device_list)(struct ibv_device **);
@@ -50,7 +51,7 @@ const char *dfs_load(void) {
 		return "the library libibverbs.so.1 is not installed";
 	void **to = (void **)&lib;
 	for (size_t i = 0; i < sizeof(names) / sizeof(*names); i++) {
-		// The newest version of a symbol, which is the one that the header describes.
+		// dlsym returns the newest version of a symbol, which matches the header.
 		if (!(to[i] = dlsym(handle, names[i])))
 			return "the library libibverbs.so.1 is too old";
 	}
@@ -106,7 +107,8 @@ int dfs_query_port(struct ibv_context *c, int port, struct dfs_port *p) {
 	return 0;
 }
 
-int dfs_register(struct dfs_pair *p, uint64_t at, uint64_t size, int remote, struct ibv_mr **mr, uint32_t *lkey, uint32_t *rkey) {
+int dfs_register(struct dfs_pair *p, uint64_t at, uint64_t size, int remote,
+	struct ibv_mr **mr, uint32_t *lkey, uint32_t *rkey) {
 	int access = IBV_ACCESS_LOCAL_WRITE | (remote ? IBV_ACCESS_REMOTE_WRITE : 0);
 	*mr = lib.reg_mr(p->pd, (void *)(uintptr_t)at, size, access);
 	if (!*mr)
@@ -120,10 +122,10 @@ int dfs_deregister(struct ibv_mr *mr) { return lib.dereg_mr(mr); }
 
 uint32_t dfs_key(struct ibv_mr *mr) { return mr->lkey; }
 
-static int why(void) { return errno ? errno : EINVAL; }
+static int last_error(void) { return errno ? errno : EINVAL; }
 
 static int make_qp(struct dfs_pair *p, uint32_t sends, uint32_t receives) {
-	// An adapter that takes no payload into its queue, or less of it, is as good.
+	// Inline data is only an optimization, so try smaller limits until the adapter accepts one.
 	static const uint32_t inlines[] = {220, 92, 60, 28, 0};
 	for (size_t i = 0; i < sizeof(inlines) / sizeof(*inlines); i++) {
 		struct ibv_qp_init_attr init;
@@ -133,7 +135,7 @@ static int make_qp(struct dfs_pair *p, uint32_t sends, uint32_t receives) {
 		init.qp_type = IBV_QPT_RC;
 		init.cap.max_send_wr = sends;
 		init.cap.max_recv_wr = receives;
-		init.cap.max_send_sge = p->heads_at ? 2 : 1;
+		init.cap.max_send_sge = p->imms_at ? 2 : 1;
 		init.cap.max_recv_sge = 1;
 		init.cap.max_inline_data = inlines[i];
 		errno = 0;
@@ -142,29 +144,29 @@ static int make_qp(struct dfs_pair *p, uint32_t sends, uint32_t receives) {
 			return 0;
 		}
 	}
-	return why();
+	return last_error();
 }
 
 int dfs_pair_open(struct dfs_pair *p, struct ibv_context *c, uint32_t sends, uint32_t receives, uint32_t chunk,
-	void *stage, uint64_t stage_size, void *slots, uint64_t *heads) {
+	void *stage, uint64_t stage_size, void *slots, uint64_t *imms) {
 	p->context = c;
 	p->sends = sends;
-	p->chunk = chunk + (heads ? HEAD : 0);
+	p->chunk = chunk + (imms ? IMM_PREFIX : 0);
 	p->slots_at = (uint64_t)(uintptr_t)slots;
-	p->heads_at = heads;
+	p->imms_at = imms;
 	errno = 0;
 	if (!(p->pd = lib.alloc_pd(c)) || !(p->channel = lib.create_comp_channel(c)))
-		return why();
+		return last_error();
 	p->fd = p->channel->fd;
 	if (fcntl(p->fd, F_SETFL, fcntl(p->fd, F_GETFL) | O_NONBLOCK) < 0)
-		return why();
+		return last_error();
 	if (!(p->cq[0] = lib.create_cq(c, (int)sends + 8, NULL, p->channel, 0)) ||
 	    !(p->cq[1] = lib.create_cq(c, (int)receives + 8, NULL, p->channel, 0)))
-		return why();
+		return last_error();
 	if (!(p->stage = lib.reg_mr(p->pd, stage, stage_size, IBV_ACCESS_LOCAL_WRITE)) ||
 	    !(p->slots = lib.reg_mr(p->pd, slots, (size_t)receives * p->chunk, IBV_ACCESS_LOCAL_WRITE)) ||
-	    (heads && !(p->heads = lib.reg_mr(p->pd, heads, (size_t)sends * HEAD, IBV_ACCESS_LOCAL_WRITE))))
-		return why();
+	    (imms && !(p->imms = lib.reg_mr(p->pd, imms, (size_t)sends * IMM_PREFIX, IBV_ACCESS_LOCAL_WRITE))))
+		return last_error();
 	int err = make_qp(p, sends, receives);
 	if (err)
 		return err;
@@ -178,7 +180,8 @@ int dfs_pair_open(struct dfs_pair *p, struct ibv_context *c, uint32_t sends, uin
 
 uint32_t dfs_pair_number(struct dfs_pair *p) { return p->qp->qp_num; }
 
-int dfs_pair_connect(struct dfs_pair *p, int port, int gid_index, const struct dfs_endpoint *local, const struct dfs_endpoint *remote) {
+int dfs_pair_connect(struct dfs_pair *p, int port, int gid_index,
+	const struct dfs_endpoint *local, const struct dfs_endpoint *remote) {
 	struct ibv_qp_attr attr;
 	memset(&attr, 0, sizeof attr);
 	attr.qp_state = IBV_QPS_RTR;
@@ -200,12 +203,12 @@ int dfs_pair_connect(struct dfs_pair *p, int port, int gid_index, const struct d
 		return err;
 	memset(&attr, 0, sizeof attr);
 	attr.qp_state = IBV_QPS_RTS;
-	attr.timeout = 17; // 0.5 s, seven times: a machine that is gone is noticed within 5 s
+	attr.timeout = 17; // 0.5 s; with seven retries, a dead machine is detected within 5 s
 	attr.retry_cnt = 7;
-	attr.rnr_retry = 7; // for ever: slots are counted by credits, this is for what is slow to post them
+	attr.rnr_retry = 7; // unlimited: credits guarantee a slot, but it may be posted late
 	attr.sq_psn = local->sequence;
-	return lib.modify_qp(p->qp, &attr, IBV_QP_STATE | IBV_QP_TIMEOUT | IBV_QP_RETRY_CNT | IBV_QP_RNR_RETRY | IBV_QP_SQ_PSN |
-		IBV_QP_MAX_QP_RD_ATOMIC);
+	return lib.modify_qp(p->qp, &attr, IBV_QP_STATE | IBV_QP_TIMEOUT | IBV_QP_RETRY_CNT | IBV_QP_RNR_RETRY |
+		IBV_QP_SQ_PSN | IBV_QP_MAX_QP_RD_ATOMIC);
 }
 
 void dfs_pair_stop(struct dfs_pair *p) {
@@ -220,8 +223,8 @@ void dfs_pair_close(struct dfs_pair *p) {
 		lib.dereg_mr(p->stage);
 	if (p->slots)
 		lib.dereg_mr(p->slots);
-	if (p->heads)
-		lib.dereg_mr(p->heads);
+	if (p->imms)
+		lib.dereg_mr(p->imms);
 	for (int q = 0; q < 2; q++)
 		if (p->cq[q])
 			lib.destroy_cq(p->cq[q]);
@@ -239,7 +242,8 @@ int dfs_pair_receive(struct dfs_pair *p, const uint32_t *slots, int n) {
 		int k = n < 32 ? n : 32;
 		for (int i = 0; i < k; i++) {
 			sge[i] = (struct ibv_sge){p->slots_at + (uint64_t)slots[i] * p->chunk, p->chunk, p->slots->lkey};
-			wr[i] = (struct ibv_recv_wr){.wr_id = slots[i], .next = i + 1 < k ? &wr[i + 1] : NULL, .sg_list = &sge[i], .num_sge = 1};
+			wr[i] = (struct ibv_recv_wr){.wr_id = slots[i], .next = i + 1 < k ? &wr[i + 1] : NULL,
+				.sg_list = &sge[i], .num_sge = 1};
 		}
 		int err = ibv_post_recv(p->qp, wr, &bad);
 		if (err)
@@ -254,7 +258,7 @@ int dfs_pair_post(struct dfs_pair *p, const struct dfs_request *r, int n) {
 	static const enum ibv_wr_opcode ops[] = {IBV_WR_RDMA_WRITE, IBV_WR_RDMA_WRITE_WITH_IMM, IBV_WR_SEND_WITH_IMM};
 	while (n > 0) {
 		struct ibv_send_wr wr[32], *bad;
-		struct ibv_sge sge[32], headed[32][2];
+		struct ibv_sge sge[32], prefixed[32][2];
 		int k = n < 32 ? n : 32;
 		for (int i = 0; i < k; i++, r++) {
 			sge[i] = (struct ibv_sge){r->local, r->size, r->lkey};
@@ -268,13 +272,13 @@ int dfs_pair_post(struct dfs_pair *p, const struct dfs_request *r, int n) {
 			wr[i].imm_data = htonl(r->imm);
 			wr[i].wr.rdma.remote_addr = r->remote;
 			wr[i].wr.rdma.rkey = r->rkey;
-			if (p->heads_at && wr[i].opcode == IBV_WR_SEND_WITH_IMM) {
-				uint64_t *head = &p->heads_at[r->id % p->sends]; // free again when the request is
-				*head = r->imm;
-				headed[i][0] = (struct ibv_sge){(uint64_t)(uintptr_t)head, HEAD, p->heads->lkey};
-				headed[i][1] = sge[i];
+			if (p->imms_at && wr[i].opcode == IBV_WR_SEND_WITH_IMM) {
+				uint64_t *imm = &p->imms_at[r->id % p->sends]; // in use until the request completes
+				*imm = r->imm;
+				prefixed[i][0] = (struct ibv_sge){(uint64_t)(uintptr_t)imm, IMM_PREFIX, p->imms->lkey};
+				prefixed[i][1] = sge[i];
 				wr[i].opcode = IBV_WR_SEND;
-				wr[i].sg_list = headed[i];
+				wr[i].sg_list = prefixed[i];
 				wr[i].num_sge++;
 			}
 		}
@@ -286,12 +290,12 @@ int dfs_pair_post(struct dfs_pair *p, const struct dfs_request *r, int n) {
 	return 0;
 }
 
-int dfs_pair_poll(struct dfs_pair *p, int q, struct dfs_completion *into, int n, int looks) {
+int dfs_pair_poll(struct dfs_pair *p, int q, struct dfs_completion *into, int n, int attempts) {
 	struct ibv_wc wc[64];
 	int got;
 	do
 		got = ibv_poll_cq(p->cq[q], n < 64 ? n : 64, wc);
-	while (got == 0 && --looks > 0);
+	while (got == 0 && --attempts > 0);
 	if (got < 0)
 		return -EIO;
 	for (int i = 0; i < got; i++) {
@@ -300,9 +304,9 @@ int dfs_pair_poll(struct dfs_pair *p, int q, struct dfs_completion *into, int n,
 		into[i].has_imm = wc[i].status == IBV_WC_SUCCESS && (wc[i].wc_flags & IBV_WC_WITH_IMM) != 0;
 		into[i].size = wc[i].status == IBV_WC_SUCCESS ? wc[i].byte_len : 0;
 		into[i].imm = into[i].has_imm ? ntohl(wc[i].imm_data) : 0;
-		if (p->heads_at && q == 1 && wc[i].status == IBV_WC_SUCCESS && wc[i].byte_len >= HEAD) {
+		if (p->imms_at && q == 1 && wc[i].status == IBV_WC_SUCCESS && wc[i].byte_len >= IMM_PREFIX) {
 			into[i].has_imm = 1;
-			into[i].size -= HEAD;
+			into[i].size -= IMM_PREFIX;
 			into[i].imm = (uint32_t)*(uint64_t *)(uintptr_t)(p->slots_at + wc[i].wr_id * p->chunk);
 		}
 	}
@@ -316,7 +320,7 @@ int dfs_pair_event(struct dfs_pair *p) {
 	void *context;
 	errno = 0;
 	if (lib.get_cq_event(p->channel, &cq, &context))
-		return why();
+		return last_error();
 	lib.ack_cq_events(cq, 1);
 	return 0;
 }

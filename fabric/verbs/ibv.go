@@ -23,41 +23,42 @@ import (
 	"unsafe"
 )
 
-// adapter is a device of this machine, with the port and address that links use.
+// adapter implements device with libibverbs, for one port and address.
 type adapter struct {
 	context *C.struct_ibv_context
-	title   string
+	devName string
 	port    port
 	end     endpoint
 }
 
-// loaded loads the library once; a program cannot do without it again.
-var loaded = sync.OnceValue(func() string {
-	return reason(C.dfs_load())
+// loadVerbs loads libibverbs once and returns an error text, or "" on success. The library is never
+// unloaded.
+var loadVerbs = sync.OnceValue(func() string {
+	return errorText(C.dfs_load())
 })
 
-func reason(why *C.char) string {
-	if why == nil {
+func errorText(reason *C.char) string {
+	if reason == nil {
 		return ""
 	}
-	return C.GoString(why)
+	return C.GoString(reason)
 }
 
-// findDevice opens the adapter that the configuration wants.
+// findDevice selects an adapter according to c and opens it.
 func findDevice(c Config) (device, error) {
-	if why := loaded(); why != "" {
-		return nil, fmt.Errorf("%s", why)
+	if reason := loadVerbs(); reason != "" {
+		return nil, fmt.Errorf("%s", reason)
 	}
 	var names [4096]byte
 	n := C.dfs_list((*C.char)(unsafe.Pointer(&names[0])), C.int(len(names)))
-	if n == -C.int(syscall.ENOSYS) { // the kernel has no driver for any
+	if n == -C.int(syscall.ENOSYS) { // the kernel has no RDMA support
 		n = 0
 	}
 	if n < 0 {
-		return nil, fmt.Errorf("looking for adapters: %w", syscall.Errno(-n))
+		return nil, fmt.Errorf("listing adapters: %w", syscall.Errno(-n))
 	}
 	found := strings.SplitN(string(names[:]), "\x00", int(n)+1)[:n]
-	p, err := choose(found, c, os.DirFS("/"))
+	p, err := selectPort(found, c, os.DirFS("/"))
 	if err != nil {
 		return nil, err
 	}
@@ -69,9 +70,9 @@ func openAdapter(p port) (device, error) {
 	defer C.free(unsafe.Pointer(name))
 	context := C.dfs_open(name)
 	if context == nil {
-		return nil, fmt.Errorf("adapter %s cannot be opened; is /dev/infiniband readable?", p.device)
+		return nil, fmt.Errorf("cannot open adapter %s; is /dev/infiniband readable?", p.device)
 	}
-	d := &adapter{context: context, title: p.device, port: p}
+	d := &adapter{context: context, devName: p.device, port: p}
 	var attr C.struct_dfs_port
 	err := errnoOf(C.dfs_query_port(context, C.int(p.number), &attr))
 	switch {
@@ -80,13 +81,15 @@ func openAdapter(p port) (device, error) {
 	case attr.active == 0:
 		err = fmt.Errorf("port %d of %s is not active", p.number, p.device)
 	case p.iwarp:
-		p.gid, err = managed(p.device)
+		p.gid, err = iwarpAddress(p.device)
 	}
 	if err != nil {
 		d.close()
 		return nil, err
 	}
-	d.end = endpoint{lid: uint16(attr.lid), ethernet: attr.ethernet != 0, iwarp: p.iwarp, mtu: uint8(attr.mtu), gid: p.gid}
+	d.end = endpoint{
+		lid: uint16(attr.lid), ethernet: attr.ethernet != 0, iwarp: p.iwarp, mtu: uint8(attr.mtu), gid: p.gid,
+	}
 	return d, nil
 }
 
@@ -97,31 +100,31 @@ func errnoOf(n C.int) error {
 	return syscall.Errno(n)
 }
 
-func (d *adapter) name() string    { return d.title }
+func (d *adapter) name() string    { return d.devName }
 func (d *adapter) ordered() bool   { return d.port.ordered }
 func (d *adapter) immediate() bool { return !d.port.iwarp }
 func (d *adapter) close()          { C.dfs_close(d.context) }
 
-// queuePair is a pair of an adapter. Its C part lies in C's memory; what adapters read and write is
-// mapped.
-type queuePair struct {
-	d        *adapter
-	c        *C.struct_dfs_pair
-	stageMem []byte
-	slotMem  []byte
-	headMem  []byte // of iWARP
-	head     int    // bytes in each slot in front of the payload
-	chunk    int
-	manager  *manager // of iWARP
-	end      endpoint
-	events   *os.File // the completion channel, for the runtime's poller
-	raw      syscall.RawConn
-	waiting  sync.Mutex // held by wait, so that the channel outlives it
-	deadline time.Time  // of the channel; guarded by waiting
+// ibvPair implements queuePair with libibverbs. Its C state is on the C heap, and its buffers are
+// allocated with mmap.
+type ibvPair struct {
+	d         *adapter
+	c         *C.struct_dfs_pair
+	stageMem  []byte
+	slotMem   []byte
+	immMem    []byte // iWARP only: the emulated immediate data of each send request
+	immPrefix int    // bytes before the payload in each receive slot; 0 unless iWARP
+	chunk     int
+	manager   *connManager // iWARP only
+	end       endpoint
+	events    *os.File // the completion channel, registered with the runtime's netpoller
+	raw       syscall.RawConn
+	waitMu    sync.Mutex // held while waiting, so that close does not return during a wait
+	deadline  time.Time  // current read deadline of events; guarded by waitMu
 }
 
-func (d *adapter) open(s sizes) (pair, error) {
-	q := &queuePair{d: d, chunk: s.chunk, end: d.end}
+func (d *adapter) open(s queueSizes) (queuePair, error) {
+	q := &ibvPair{d: d, chunk: s.chunk, end: d.end}
 	q.c = (*C.struct_dfs_pair)(C.calloc(1, C.sizeof_struct_dfs_pair))
 	err := q.build(s)
 	if err != nil {
@@ -132,7 +135,7 @@ func (d *adapter) open(s sizes) (pair, error) {
 	q.end.number = uint32(C.dfs_pair_number(q.c))
 	q.end.sequence = rand.Uint32() & 0xffffff
 	if d.port.iwarp {
-		if q.manager, err = manage(d, q.end); err != nil {
+		if q.manager, err = newConnManager(d, q.end); err != nil {
 			q.close()
 			q.release()
 			return nil, err
@@ -142,25 +145,25 @@ func (d *adapter) open(s sizes) (pair, error) {
 	return q, nil
 }
 
-func (q *queuePair) build(s sizes) (err error) {
-	if q.stageMem, err = mapped(s.stage); err != nil {
+func (q *ibvPair) build(s queueSizes) (err error) {
+	if q.stageMem, err = mmapAnon(s.stage); err != nil {
 		return err
 	}
-	var heads *C.uint64_t
+	var imms *C.uint64_t
 	if q.d.port.iwarp {
-		q.head = C.HEAD
-		if q.headMem, err = mapped(s.sends * q.head); err != nil {
+		q.immPrefix = C.IMM_PREFIX
+		if q.immMem, err = mmapAnon(s.sends * q.immPrefix); err != nil {
 			return err
 		}
-		heads = (*C.uint64_t)(unsafe.Pointer(&q.headMem[0]))
+		imms = (*C.uint64_t)(unsafe.Pointer(&q.immMem[0]))
 	}
-	if q.slotMem, err = mapped(s.receives * (s.chunk + q.head)); err != nil {
+	if q.slotMem, err = mmapAnon(s.receives * (s.chunk + q.immPrefix)); err != nil {
 		return err
 	}
 	err = errnoOf(C.dfs_pair_open(q.c, q.d.context, C.uint32_t(s.sends), C.uint32_t(s.receives), C.uint32_t(s.chunk),
-		unsafe.Pointer(&q.stageMem[0]), C.uint64_t(len(q.stageMem)), unsafe.Pointer(&q.slotMem[0]), heads))
+		unsafe.Pointer(&q.stageMem[0]), C.uint64_t(len(q.stageMem)), unsafe.Pointer(&q.slotMem[0]), imms))
 	if err != nil {
-		return advised(err)
+		return withMemlockHint(err)
 	}
 	fd, _, errno := syscall.Syscall(syscall.SYS_FCNTL, uintptr(q.c.fd), syscall.F_DUPFD_CLOEXEC, 0)
 	if errno != 0 {
@@ -171,23 +174,26 @@ func (q *queuePair) build(s sizes) (err error) {
 	return err
 }
 
-func mapped(n int) ([]byte, error) {
-	return syscall.Mmap(-1, 0, (n+4095)&^4095, syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_PRIVATE|syscall.MAP_ANONYMOUS)
+func mmapAnon(n int) ([]byte, error) {
+	return syscall.Mmap(-1, 0, (n+4095)&^4095,
+		syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_PRIVATE|syscall.MAP_ANONYMOUS)
 }
 
-func (q *queuePair) local() endpoint { return q.end }
-func (q *queuePair) inline() int     { return int(q.c.inline_max) - q.head }
-func (q *queuePair) slot(i int) []byte {
-	at := i * (q.chunk + q.head)
-	return q.slotMem[at+q.head : at+q.head+q.chunk]
+func (q *ibvPair) local() endpoint { return q.end }
+func (q *ibvPair) maxInline() int  { return int(q.c.inline_max) - q.immPrefix }
+func (q *ibvPair) slot(i int) []byte {
+	at := i * (q.chunk + q.immPrefix)
+	return q.slotMem[at+q.immPrefix : at+q.immPrefix+q.chunk]
 }
 
-func (q *queuePair) stage() ([]byte, key) {
-	return q.stageMem, key{addr: uint64(uintptr(unsafe.Pointer(&q.stageMem[0]))), local: uint32(C.dfs_key(q.c.stage))}
+func (q *ibvPair) stage() ([]byte, memoryKey) {
+	addr := uint64(uintptr(unsafe.Pointer(&q.stageMem[0])))
+	return q.stageMem, memoryKey{addr: addr, local: uint32(C.dfs_key(q.c.stage))}
 }
 
 func (e endpoint) c() (c C.struct_dfs_endpoint) {
-	c.number, c.sequence, c.lid, c.mtu = C.uint32_t(e.number), C.uint32_t(e.sequence), C.uint16_t(e.lid), C.uint8_t(e.mtu)
+	c.number, c.sequence = C.uint32_t(e.number), C.uint32_t(e.sequence)
+	c.lid, c.mtu = C.uint16_t(e.lid), C.uint8_t(e.mtu)
 	if e.ethernet {
 		c.ethernet = 1
 	}
@@ -197,35 +203,35 @@ func (e endpoint) c() (c C.struct_dfs_endpoint) {
 	return c
 }
 
-func (q *queuePair) connect(remote endpoint) error {
+func (q *ibvPair) connect(remote endpoint) error {
 	if q.manager != nil {
 		return q.manager.connect(remote)
 	}
-	here, there := q.end.c(), remote.c()
-	return errnoOf(C.dfs_pair_connect(q.c, C.int(q.d.port.number), C.int(q.d.port.gidIndex), &here, &there))
+	src, dst := q.end.c(), remote.c()
+	return errnoOf(C.dfs_pair_connect(q.c, C.int(q.d.port.number), C.int(q.d.port.gidIndex), &src, &dst))
 }
 
-func (q *queuePair) establish(deadline time.Time) (first bool, err error) {
+func (q *ibvPair) establish(deadline time.Time) (first bool, err error) {
 	if q.manager == nil {
 		return true, nil
 	}
-	q.waiting.Lock()
-	defer q.waiting.Unlock()
+	q.waitMu.Lock()
+	defer q.waitMu.Unlock()
 	return q.manager.establish(deadline)
 }
 
-// memoryRegion is registered memory. Its owner keeps it pinned.
+// memoryRegion is a registered ibv_mr. The caller of register keeps the memory pinned.
 type memoryRegion struct {
 	mr *C.struct_ibv_mr
-	k  key
+	k  memoryKey
 }
 
-func (q *queuePair) register(mem []byte, remote bool) (registration, error) {
+func (q *ibvPair) register(mem []byte, remote bool) (registration, error) {
 	writable := C.int(0)
 	if remote {
 		writable = 1
 	}
-	r := &memoryRegion{k: key{addr: uint64(uintptr(unsafe.Pointer(unsafe.SliceData(mem))))}}
+	r := &memoryRegion{k: memoryKey{addr: uint64(uintptr(unsafe.Pointer(unsafe.SliceData(mem))))}}
 	var lkey, rkey C.uint32_t
 	var mr *C.struct_ibv_mr
 	err := errnoOf(C.dfs_register(q.c, C.uint64_t(r.k.addr), C.uint64_t(len(mem)), writable, &mr, &lkey, &rkey))
@@ -234,7 +240,7 @@ func (q *queuePair) register(mem []byte, remote bool) (registration, error) {
 	return r, err
 }
 
-func (r *memoryRegion) key() key { return r.k }
+func (r *memoryRegion) key() memoryKey { return r.k }
 
 func (r *memoryRegion) close() error {
 	if r.mr == nil {
@@ -245,33 +251,34 @@ func (r *memoryRegion) close() error {
 	return errnoOf(C.dfs_deregister(mr))
 }
 
-func (q *queuePair) receive(slots []uint32) error {
+func (q *ibvPair) postReceives(slots []uint32) error {
 	if len(slots) == 0 {
 		return nil
 	}
 	return errnoOf(C.dfs_pair_receive(q.c, (*C.uint32_t)(unsafe.Pointer(&slots[0])), C.int(len(slots))))
 }
 
-func (q *queuePair) post(wrs []request) error {
+func (q *ibvPair) post(wrs []request) error {
 	if len(wrs) == 0 {
 		return nil
 	}
 	return errnoOf(C.dfs_pair_post(q.c, (*C.struct_dfs_request)(unsafe.Pointer(&wrs[0])), C.int(len(wrs))))
 }
 
-func (q *queuePair) poll(which queue, into []completion, looks int) (int, error) {
-	n := C.dfs_pair_poll(q.c, C.int(which), (*C.struct_dfs_completion)(unsafe.Pointer(&into[0])), C.int(len(into)), C.int(looks))
+func (q *ibvPair) poll(which queue, into []completion, attempts int) (int, error) {
+	n := C.dfs_pair_poll(q.c, C.int(which), (*C.struct_dfs_completion)(unsafe.Pointer(&into[0])),
+		C.int(len(into)), C.int(attempts))
 	if n < 0 {
 		return 0, syscall.Errno(-n)
 	}
 	return int(n), nil
 }
 
-func (q *queuePair) arm(which queue) error { return errnoOf(C.dfs_pair_arm(q.c, C.int(which))) }
+func (q *ibvPair) arm(which queue) error { return errnoOf(C.dfs_pair_arm(q.c, C.int(which))) }
 
-func (q *queuePair) wait(deadline time.Time) error {
-	q.waiting.Lock()
-	defer q.waiting.Unlock()
+func (q *ibvPair) wait(deadline time.Time) error {
+	q.waitMu.Lock()
+	defer q.waitMu.Unlock()
 	if deadline != q.deadline {
 		if err := q.events.SetReadDeadline(deadline); err != nil {
 			return err
@@ -289,23 +296,23 @@ func (q *queuePair) wait(deadline time.Time) error {
 	return err
 }
 
-func (q *queuePair) close() {
+func (q *ibvPair) close() {
 	if q.c == nil {
 		return
 	}
 	C.dfs_pair_stop(q.c)
 	if q.events != nil {
-		_ = q.events.Close() // ends a wait
+		_ = q.events.Close() // interrupts wait
 	}
 	if q.manager != nil {
 		_ = q.manager.events.Close()
 	}
-	q.waiting.Lock()
-	defer q.waiting.Unlock()
+	q.waitMu.Lock()
+	defer q.waitMu.Unlock()
 }
 
-// release gives back what close leaves for the registrations: the protection domain, above all.
-func (q *queuePair) release() {
+// release frees the resources that must outlive the registrations, notably the protection domain.
+func (q *ibvPair) release() {
 	if q.c == nil {
 		return
 	}
@@ -315,10 +322,10 @@ func (q *queuePair) release() {
 	C.dfs_pair_close(q.c)
 	C.free(unsafe.Pointer(q.c))
 	q.c = nil
-	for _, m := range [][]byte{q.stageMem, q.slotMem, q.headMem} {
+	for _, m := range [][]byte{q.stageMem, q.slotMem, q.immMem} {
 		if m != nil {
 			_ = syscall.Munmap(m)
 		}
 	}
-	q.stageMem, q.slotMem, q.headMem = nil, nil, nil
+	q.stageMem, q.slotMem, q.immMem = nil, nil, nil
 }

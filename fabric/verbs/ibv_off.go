@@ -5,5 +5,5 @@ package verbs
 import "errors"
 
 func findDevice(Config) (device, error) {
-	return nil, errors.New("this program was built without RDMA")
+	return nil, errors.New("this binary was built without RDMA")
 }

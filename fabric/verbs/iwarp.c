@@ -11,6 +11,7 @@
 
 #include "ibv.h"
 
+// The librdmacm entry points, in the order of the names in dfs_cm_load.
 static struct {
 	struct rdma_event_channel *(*create_event_channel)(void);
 	void (*destroy_event_channel)(struct rdma_event_channel *);
@@ -30,9 +31,9 @@ static struct {
 
 const char *dfs_cm_load(void) {
 	static const char *const names[] = {
-		"rdma_create_event_channel", "rdma_destroy_event_channel", "rdma_create_id", "rdma_destroy_id", "rdma_bind_addr",
-		"rdma_resolve_addr", "rdma_resolve_route", "rdma_connect", "rdma_listen", "rdma_accept", "rdma_reject",
-		"rdma_get_cm_event", "rdma_ack_cm_event", "rdma_get_src_port",
+		"rdma_create_event_channel", "rdma_destroy_event_channel", "rdma_create_id", "rdma_destroy_id",
+		"rdma_bind_addr", "rdma_resolve_addr", "rdma_resolve_route", "rdma_connect", "rdma_listen", "rdma_accept",
+		"rdma_reject", "rdma_get_cm_event", "rdma_ack_cm_event", "rdma_get_src_port",
 	};
 	_Static_assert(sizeof(names) / sizeof(*names) == sizeof(lib) / sizeof(void *), "a name for each function");
 	void *handle = dlopen("librdmacm.so.1", RTLD_NOW);
@@ -46,9 +47,9 @@ const char *dfs_cm_load(void) {
 	return NULL;
 }
 
-static int why(void) { return errno ? errno : EINVAL; }
+static int last_error(void) { return errno ? errno : EINVAL; }
 
-// The 16 bytes are an address of IPv6, or one of IPv4 mapped there.
+// sockaddr_of fills s from a port and an IPv6 or IPv4-mapped address.
 static struct sockaddr *sockaddr_of(struct sockaddr_storage *s, const uint8_t ip[16], uint16_t port) {
 	static const uint8_t mapped[12] = {[10] = 0xff, [11] = 0xff};
 	memset(s, 0, sizeof *s);
@@ -70,15 +71,16 @@ int dfs_cm_open(struct dfs_cm *c, const char *device, const uint8_t ip[16], uint
 	struct sockaddr_storage s;
 	errno = 0;
 	if (!(c->channel = lib.create_event_channel()))
-		return why();
+		return last_error();
 	c->fd = c->channel->fd;
 	if (fcntl(c->fd, F_SETFL, fcntl(c->fd, F_GETFL) | O_NONBLOCK) < 0 ||
-	    lib.create_id(c->channel, &c->listener, NULL, RDMA_PS_TCP) || lib.bind_addr(c->listener, sockaddr_of(&s, ip, 0)))
-		return why();
+	    lib.create_id(c->channel, &c->listener, NULL, RDMA_PS_TCP) ||
+	    lib.bind_addr(c->listener, sockaddr_of(&s, ip, 0)))
+		return last_error();
 	if (!c->listener->verbs || strcmp(c->listener->verbs->device->name, device) != 0)
 		return ENODEV;
 	if (lib.listen(c->listener, 4))
-		return why();
+		return last_error();
 	*port = ntohs(lib.get_src_port(c->listener));
 	return 0;
 }
@@ -86,45 +88,47 @@ int dfs_cm_open(struct dfs_cm *c, const char *device, const uint8_t ip[16], uint
 int dfs_cm_dial(struct dfs_cm *c, const uint8_t ip[16], uint16_t port) {
 	struct sockaddr_storage s;
 	errno = 0;
-	if (lib.create_id(c->channel, &c->id, NULL, RDMA_PS_TCP) || lib.resolve_addr(c->id, NULL, sockaddr_of(&s, ip, port), 2000))
-		return why();
+	if (lib.create_id(c->channel, &c->id, NULL, RDMA_PS_TCP) ||
+	    lib.resolve_addr(c->id, NULL, sockaddr_of(&s, ip, port), 2000))
+		return last_error();
 	return 0;
 }
 
-// answer lets in who knows both ends' secrets. Others are refused, and waited on.
-static int answer(struct dfs_cm *c, struct rdma_cm_id *id, int known, struct rdma_conn_param *mine) {
-	if (!known || c->id) {
+// accept_or_reject accepts the first connection request that presents both secrets. It rejects
+// any other, and the caller keeps waiting.
+static int accept_or_reject(struct dfs_cm *c, struct rdma_cm_id *id, int authentic, struct rdma_conn_param *param) {
+	if (!authentic || c->id) {
 		lib.reject(id, NULL, 0);
 		lib.destroy_id(id);
 		return EINPROGRESS;
 	}
 	c->id = id;
-	return lib.accept(id, mine) ? why() : EINPROGRESS;
+	return lib.accept(id, param) ? last_error() : EINPROGRESS;
 }
 
 int dfs_cm_event(struct dfs_cm *c) {
 	struct rdma_cm_event *e;
 	errno = 0;
 	if (lib.get_cm_event(c->channel, &e))
-		return why();
+		return last_error();
 	enum rdma_cm_event_type type = e->event;
 	struct rdma_cm_id *id = e->id;
 	int status = e->status;
-	int known = type == RDMA_CM_EVENT_CONNECT_REQUEST && e->param.conn.private_data_len >= sizeof c->secret &&
+	int authentic = type == RDMA_CM_EVENT_CONNECT_REQUEST && e->param.conn.private_data_len >= sizeof c->secret &&
 		memcmp(e->param.conn.private_data, c->secret, sizeof c->secret) == 0;
 	lib.ack_cm_event(e);
-	struct rdma_conn_param mine;
-	memset(&mine, 0, sizeof mine);
-	mine.private_data = c->secret;
-	mine.private_data_len = sizeof c->secret;
-	mine.qp_num = c->qp;
+	struct rdma_conn_param param;
+	memset(&param, 0, sizeof param);
+	param.private_data = c->secret;
+	param.private_data_len = sizeof c->secret;
+	param.qp_num = c->qp;
 	switch (type) {
 	case RDMA_CM_EVENT_ADDR_RESOLVED:
-		return lib.resolve_route(id, 2000) ? why() : EINPROGRESS;
+		return lib.resolve_route(id, 2000) ? last_error() : EINPROGRESS;
 	case RDMA_CM_EVENT_ROUTE_RESOLVED:
-		return lib.connect(id, &mine) ? why() : EINPROGRESS;
+		return lib.connect(id, &param) ? last_error() : EINPROGRESS;
 	case RDMA_CM_EVENT_CONNECT_REQUEST:
-		return answer(c, id, known, &mine);
+		return accept_or_reject(c, id, authentic, &param);
 	case RDMA_CM_EVENT_ESTABLISHED:
 		return 0;
 	default:

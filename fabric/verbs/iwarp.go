@@ -19,23 +19,25 @@ import (
 	"unsafe"
 )
 
-// manager connects one queue pair of iWARP, which runs over a TCP connection of the adapters: one end listens, the other dials.
-type manager struct {
+// connManager connects one iWARP queue pair through rdma_cm(7). iWARP runs over a TCP connection
+// between the adapters, so one end listens and the other dials.
+type connManager struct {
 	c       *C.struct_dfs_cm
-	mine    endpoint
-	port    uint32 // where it listens
+	local   endpoint
+	port    uint32 // listening port
 	dials   bool
 	started bool
-	events  *os.File // its event channel, for the runtime's poller
+	events  *os.File // the event channel, registered with the runtime's netpoller
 	raw     syscall.RawConn
 }
 
-var loadedManager = sync.OnceValue(func() string { return reason(C.dfs_cm_load()) })
+var loadConnManager = sync.OnceValue(func() string { return errorText(C.dfs_cm_load()) })
 
-// managed returns the address by which a connection manager reaches the adapter.
-func managed(device string) (ip [16]byte, err error) {
-	if why := loadedManager(); why != "" {
-		return ip, errors.New(why)
+// iwarpAddress returns the local IP address that the connection manager resolves to the given
+// adapter.
+func iwarpAddress(device string) (ip [16]byte, err error) {
+	if reason := loadConnManager(); reason != "" {
+		return ip, errors.New(reason)
 	}
 	all, err := net.InterfaceAddrs()
 	if err != nil {
@@ -55,27 +57,27 @@ func managed(device string) (ip [16]byte, err error) {
 	return ip, fmt.Errorf("the network device of adapter %s has no address", device)
 }
 
-func listen(device string, ip [16]byte) (*manager, error) {
-	m := &manager{c: (*C.struct_dfs_cm)(C.calloc(1, C.sizeof_struct_dfs_cm))}
+func listen(device string, ip [16]byte) (*connManager, error) {
+	m := &connManager{c: (*C.struct_dfs_cm)(C.calloc(1, C.sizeof_struct_dfs_cm))}
 	name := C.CString(device)
 	defer C.free(unsafe.Pointer(name))
 	var port C.uint16_t
 	if err := errnoOf(C.dfs_cm_open(m.c, name, (*C.uint8_t)(unsafe.Pointer(&ip[0])), &port)); err != nil {
 		m.release()
-		return nil, fmt.Errorf("listening for the adapter at %v: %w", net.IP(ip[:]), err)
+		return nil, fmt.Errorf("connection manager: listening on %v: %w", net.IP(ip[:]), err)
 	}
 	m.port = uint32(port)
 	return m, nil
 }
 
-// manage listens for the peer of a queue pair.
-func manage(d *adapter, end endpoint) (*manager, error) {
-	m, err := listen(d.title, end.gid)
+// newConnManager starts listening for the peer of the queue pair at end.
+func newConnManager(d *adapter, end endpoint) (*connManager, error) {
+	m, err := listen(d.devName, end.gid)
 	if err != nil {
 		return nil, err
 	}
-	m.c.qp, m.mine = C.uint32_t(end.number), end
-	m.mine.number = m.port
+	m.c.qp, m.local = C.uint32_t(end.number), end
+	m.local.number = m.port
 	fd, _, errno := syscall.Syscall(syscall.SYS_FCNTL, uintptr(m.c.fd), syscall.F_DUPFD_CLOEXEC, 0)
 	if errno != 0 {
 		m.release()
@@ -90,13 +92,14 @@ func manage(d *adapter, end endpoint) (*manager, error) {
 	return m, nil
 }
 
-// connect begins to. The end with the lower address dials; both say what the two ends have told each other over the connection of
-// the nodes, lest a stranger be let in.
-func (m *manager) connect(remote endpoint) error {
-	place := func(e endpoint) []byte { return binary.BigEndian.AppendUint32(e.gid[:], e.number) }
-	dialer, listener := m.mine, remote
-	if m.dials = bytes.Compare(place(m.mine), place(remote)) < 0; !m.dials {
-		dialer, listener = remote, m.mine
+// connect starts connecting to remote. The end with the lower address dials. To keep third parties
+// out, both ends present the sequence numbers that they exchanged over the nodes' TCP connection.
+func (m *connManager) connect(remote endpoint) error {
+	sortKey := func(e endpoint) []byte { return binary.BigEndian.AppendUint32(e.gid[:], e.number) }
+	dialer, listener := m.local, remote
+	m.dials = bytes.Compare(sortKey(m.local), sortKey(remote)) < 0
+	if !m.dials {
+		dialer, listener = remote, m.local
 	}
 	m.c.secret[0], m.c.secret[1] = C.uint32_t(dialer.sequence), C.uint32_t(listener.sequence)
 	m.started = true
@@ -106,11 +109,12 @@ func (m *manager) connect(remote endpoint) error {
 	return errnoOf(C.dfs_cm_dial(m.c, (*C.uint8_t)(unsafe.Pointer(&remote.gid[0])), C.uint16_t(remote.number)))
 }
 
-// establish waits until the queue pair is connected. Who has dialled sends first: the other end may still be in its handshake when
-// that comes, but not the reverse.
-func (m *manager) establish(deadline time.Time) (first bool, err error) {
+// establish waits until the queue pair is connected and reports whether this end sends first. The
+// dialer does, because only the listener can cope with data that arrives while it is still
+// finishing the handshake.
+func (m *connManager) establish(deadline time.Time) (first bool, err error) {
 	if !m.started {
-		return false, errors.New("the queue pair was not connected")
+		return false, errors.New("establish called before connect")
 	}
 	if err := m.events.SetReadDeadline(deadline); err != nil {
 		return false, err
@@ -118,7 +122,8 @@ func (m *manager) establish(deadline time.Time) (first bool, err error) {
 	var failed error
 	err = m.raw.Read(func(uintptr) bool {
 		for {
-			if failed = errnoOf(C.dfs_cm_event(m.c)); failed != syscall.EINPROGRESS {
+			failed = errnoOf(C.dfs_cm_event(m.c))
+			if failed != syscall.EINPROGRESS {
 				return failed != syscall.EAGAIN
 			}
 		}
@@ -129,7 +134,7 @@ func (m *manager) establish(deadline time.Time) (first bool, err error) {
 	return m.dials, err
 }
 
-func (m *manager) release() {
+func (m *connManager) release() {
 	C.dfs_cm_close(m.c)
 	C.free(unsafe.Pointer(m.c))
 }

@@ -21,7 +21,7 @@ type watcher struct {
 	downs    map[ids.NodeID]int
 	messages []string
 	wakes    int
-	why      error
+	downErr  error
 	refused  string
 }
 
@@ -36,7 +36,7 @@ func watch(cfg *Config) *watcher {
 	}
 	cfg.TCP.Events = fabric.Events{
 		Up:      func(p ids.NodeID) { do(func() { w.ups[p]++ }) },
-		Down:    func(p ids.NodeID, err error) { do(func() { w.downs[p]++; w.why = err }) },
+		Down:    func(p ids.NodeID, err error) { do(func() { w.downs[p]++; w.downErr = err }) },
 		Message: func(_ ids.NodeID, m []byte) { do(func() { w.messages = append(w.messages, string(m)) }) },
 		Wake:    func() { do(func() { w.wakes++ }) },
 	}
@@ -46,24 +46,29 @@ func watch(cfg *Config) *watcher {
 
 func (w *watcher) wait(t *testing.T, what string, done func() bool) {
 	t.Helper()
-	late := time.AfterFunc(2*time.Minute, func() { w.mu.Lock(); w.refused += " (too late)"; w.mu.Unlock(); w.changed.Broadcast() })
-	defer late.Stop()
+	timeout := time.AfterFunc(2*time.Minute, func() {
+		w.mu.Lock()
+		w.refused += " (timed out)"
+		w.mu.Unlock()
+		w.changed.Broadcast()
+	})
+	defer timeout.Stop()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for !done() {
-		if strings.Contains(w.refused, "(too late)") {
-			t.Fatalf("waiting for %s: not after 2 minutes", what)
+		if strings.Contains(w.refused, "(timed out)") {
+			t.Fatalf("timed out waiting for %s", what)
 		}
 		w.changed.Wait()
 	}
 }
 
-// two starts the nodes 1 and 2 with adapters in memory and waits until each has said to be up.
-func two(t *testing.T, edit func(cfg *Config)) (all map[ids.NodeID]*Fabric, w map[ids.NodeID]*watcher) {
+// startPair starts nodes 1 and 2 on fake adapters and waits until both report Up.
+func startPair(t *testing.T, edit func(cfg *Config)) (all map[ids.NodeID]*Fabric, w map[ids.NodeID]*watcher) {
 	t.Helper()
 	w = map[ids.NodeID]*watcher{}
 	memory := inMemory()
-	all = cluster(t, 2, func(cfg *Config) {
+	all = startCluster(t, 2, func(cfg *Config) {
 		memory(cfg)
 		cfg.Mode = Auto
 		w[cfg.TCP.Self] = watch(cfg)
@@ -83,17 +88,19 @@ func pairOf(p *peer) *memPair {
 	return p.link.pair.(*memPair)
 }
 
-func device1(f *Fabric) *memDevice { return f.dev.(*memDevice) }
+func deviceOf(f *Fabric) *memDevice { return f.dev.(*memDevice) }
 
-// Q7: both ends agree on what a link uses, and each says why.
-func TestAgreement(t *testing.T) {
+// Q7: both ends choose the same transport, and each reports the reason for a fallback.
+func TestNegotiation(t *testing.T) {
 	for name, c := range map[string]struct {
 		edit      func(cfg *Config)
 		transport string
-		why       [2]string // parts of the reasons of node 1 and 2
+		why       [2]string // substrings of Link.Reason on nodes 1 and 2
 	}{
-		"both":    {nil, "verbs memory0", [2]string{"", ""}},
-		"one off": {func(cfg *Config) { cfg.Mode = map[ids.NodeID]Mode{1: Off, 2: Auto}[cfg.TCP.Self] }, "tcp", [2]string{"configured", "node 1: configured"}},
+		"both": {nil, "verbs memory0", [2]string{"", ""}},
+		"one off": {func(cfg *Config) {
+			cfg.Mode = map[ids.NodeID]Mode{1: Off, 2: Auto}[cfg.TCP.Self]
+		}, "tcp", [2]string{"configured", "node 1: configured"}},
 		"no adapter": {func(cfg *Config) {
 			if cfg.TCP.Self == 2 {
 				cfg.find = func(Config) (device, error) { return nil, errors.New("no adapter here") }
@@ -102,19 +109,20 @@ func TestAgreement(t *testing.T) {
 		"no queue pairs": {func(cfg *Config) {
 			dev, _ := cfg.find(*cfg)
 			dev.(*memDevice).fails.Store(int64(2 * (cfg.TCP.Self % 2)))
-		}, "tcp", [2]string{"no queue pairs left", "node 1: no queue pair"}},
-		"not reached": {func(cfg *Config) {
+		}, "tcp", [2]string{"no queue pairs left", "node 1: cannot create queue pair"}},
+		"unreachable": {func(cfg *Config) {
 			dev, _ := cfg.find(*cfg)
-			dev.(*memDevice).net.cut = true
-			cfg.ProveTimeout = 50 * time.Millisecond
+			dev.(*memDevice).net.partitioned = true
+			cfg.ProbeTimeout = 50 * time.Millisecond
 		}, "tcp", [2]string{"", ""}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			all, w := two(t, c.edit)
+			all, w := startPair(t, c.edit)
 			for id, f := range all {
 				l := f.Links()[0]
 				if !l.Up || l.Transport != c.transport || !strings.Contains(l.Reason, c.why[id-1]) {
-					t.Errorf("Q7: node %d says %+v, want %q because of %q", id, l, c.transport, c.why[id-1])
+					t.Errorf("Q7: node %d reports %+v, want transport %q and reason %q",
+						id, l, c.transport, c.why[id-1])
 				}
 			}
 			all[1].Send(2, []byte("hello"))
@@ -124,25 +132,27 @@ func TestAgreement(t *testing.T) {
 	}
 }
 
-// A peer whose adapter writes is heard, also in the middle of a large write.
-func TestHeard(t *testing.T) {
-	all, w := two(t, nil)
-	const size = 4 * window
+// ReceivedFrom grows during a large RDMA write, not only at its end.
+func TestReceivedFrom(t *testing.T) {
+	all, w := startPair(t, nil)
+	const size = 4 * maxInFlight
 	all[2].Register(1, fabric.Alloc(size))
 	before := all[2].Heard(1)
 	all[1].Write(2, 1, 0, make([]byte, size))
 	all[1].Flush()
-	w[2].wait(t, "a piece of each window", func() bool { return all[2].Heard(1)-before >= size/window*pieceMax })
+	w[2].wait(t, "one counted write per window", func() bool {
+		return all[2].Heard(1)-before >= size/maxInFlight*maxWriteSize
+	})
 	if all[2].Heard(9) != 0 {
-		t.Error("nobody is heard")
+		t.Error("counted bytes from an unknown peer")
 	}
 }
 
-// A link that must use verbs and cannot does not come up, and the operator is told.
+// If RDMA is required but unavailable, the link stays down and Refused reports why.
 func TestRequired(t *testing.T) {
 	memory := inMemory()
 	var w [3]*watcher
-	cluster(t, 2, func(cfg *Config) {
+	startCluster(t, 2, func(cfg *Config) {
 		memory(cfg)
 		w[cfg.TCP.Self] = watch(cfg)
 		if cfg.TCP.Self == 2 {
@@ -150,48 +160,49 @@ func TestRequired(t *testing.T) {
 		}
 	})
 	w[1].wait(t, "the refusal", func() bool { return strings.Contains(w[1].refused, "must use verbs") })
-	if w[1].mu.Lock(); w[1].ups[2] > 0 {
+	w[1].mu.Lock()
+	if w[1].ups[2] > 0 {
 		t.Error("the link is up")
 	}
 	w[1].mu.Unlock()
-	if _, err := New(Config{Mode: Required, TCP: w0(t)}); err == nil {
+	if _, err := New(Config{Mode: Required, TCP: idleTCPConfig(t)}); err == nil {
 		t.Error("a node without an adapter started with verbs required")
 	}
 }
 
-// Q5, Q6: forged notes and immediate data end the link, and the next one is as good.
-func TestForged(t *testing.T) {
+// Q5, Q6: a forged notice, key or immediate data breaks the link, and the nodes reconnect.
+func TestForgedRequests(t *testing.T) {
 	for name, forge := range map[string]func(l *link){
-		"half a note":  func(l *link) { l.send([]byte("too short"), immNotes<<immKind) },
-		"unknown note": func(l *link) { l.send(note{kind: 77}.append(nil), immNotes<<immKind) },
-		"endless region": func(l *link) {
-			l.send(note{kind: noteRegion, addr: 1 << 63, size: 1 << 63}.append(nil), immNotes<<immKind)
+		"truncated notice": func(l *link) { l.send([]byte("too short"), immNotices<<immKindShift) },
+		"unknown notice":   func(l *link) { l.send(notice{kind: 77}.append(nil), immNotices<<immKindShift) },
+		"overflowing region": func(l *link) {
+			l.send(notice{kind: noticeRegion, addr: 1 << 63, size: 1 << 63}.append(nil), immNotices<<immKindShift)
 		},
-		"words for nowhere": func(l *link) { l.send(make([]byte, wordsHead+8), immWords<<immKind) },
-		"unknown kind":      func(l *link) { l.send([]byte("?"), 9<<immKind) },
-		"too many credits":  func(l *link) { l.send(nil, immCredits<<immKind|maxCredits) },
-		"key of nobody": func(l *link) {
+		"words without region": func(l *link) { l.send(make([]byte, wordsHeaderSize+8), immWords<<immKindShift) },
+		"unknown kind":         func(l *link) { l.send([]byte("?"), 9<<immKindShift) },
+		"too many credits":     func(l *link) { l.send(nil, immCredits<<immKindShift|maxCredits) },
+		"unknown key": func(l *link) {
 			r := request{op: opWrite, remote: 4096, rkey: 12345, size: 8}
 			l.stage.fill(&r, make([]byte, 8), 0)
-			l.put(r, 8)
+			l.addRequest(r, 8)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			all, w := two(t, nil)
+			all, w := startPair(t, nil)
 			p := all[1].peer(2)
 			p.mu.Lock()
 			forge(p.link)
 			p.link.post()
 			p.mu.Unlock()
-			w[2].wait(t, "the end of the link", func() bool { return w[2].downs[1] > 0 })
-			w[2].wait(t, "another link", func() bool { return w[2].ups[1] > 1 })
+			w[2].wait(t, "Down", func() bool { return w[2].downs[1] > 0 })
+			w[2].wait(t, "a reconnect", func() bool { return w[2].ups[1] > 1 })
 		})
 	}
 }
 
-// Q4, Q5: nothing stays registered, and no queue pair open, after many views and broken links.
+// Q4, Q5: view changes and reconnects leak no registrations or queue pairs.
 func TestNothingLeaks(t *testing.T) {
-	all, w := two(t, nil)
+	all, w := startPair(t, nil)
 	views, size := 1000, 1<<12
 	if testing.Short() {
 		views = 100
@@ -211,62 +222,62 @@ func TestNothingLeaks(t *testing.T) {
 			n := w[1].ups[2]
 			all[1].Sever(2, errors.New("broken by the test"))
 			for id, other := range map[ids.NodeID]ids.NodeID{1: 2, 2: 1} {
-				w[id].wait(t, "another link", func() bool { return w[id].ups[other] > n })
+				w[id].wait(t, "a reconnect", func() bool { return w[id].ups[other] > n })
 			}
 		}
 	}
 	for id, f := range all {
-		if n := device1(f).registrations.Load(); n != 0 {
+		if n := deviceOf(f).registrations.Load(); n != 0 {
 			t.Errorf("Q5: node %d: %d registrations are left after %d views", id, n, views)
 		}
-		if n := device1(f).open_.Load(); n != 1 {
+		if n := deviceOf(f).openPairs.Load(); n != 1 {
 			t.Errorf("Q4: node %d: %d queue pairs are open, want 1", id, n)
 		}
 	}
 	for id, f := range all {
 		_ = f.Close()
-		if n := device1(f).open_.Load(); n != 0 {
+		if n := deviceOf(f).openPairs.Load(); n != 0 {
 			t.Errorf("Q4: node %d: %d queue pairs are open after Close", id, n)
 		}
 	}
 }
 
-// Q5: a peer that does not answer a revocation loses its link, and Deregister returns.
-func TestDeregisterFromHung(t *testing.T) {
-	all, w := two(t, func(cfg *Config) { cfg.RevokeTimeout = 30 * time.Millisecond })
+// Q5: if a peer does not acknowledge a revocation, Deregister drops its link and returns.
+func TestDeregisterWithHungPeer(t *testing.T) {
+	all, w := startPair(t, func(cfg *Config) { cfg.RevokeTimeout = 30 * time.Millisecond })
 	mem := fabric.Alloc(4096)
 	all[1].Register(7, mem)
 	hung := all[2].peer(1)
-	hung.mu.Lock() // its reader takes nothing
+	hung.mu.Lock() // blocks the peer's reader
 	all[1].Deregister(7)
-	if n := device1(all[1]).registrations.Load(); n != 0 {
-		t.Errorf("Q5: %d keys are good after Deregister", n)
+	if n := deviceOf(all[1]).registrations.Load(); n != 0 {
+		t.Errorf("Q5: %d keys are still valid after Deregister", n)
 	}
 	hung.mu.Unlock()
-	w[1].wait(t, "the end of the link", func() bool { return w[1].downs[2] > 0 })
-	if !strings.Contains(w[1].why.Error(), "did not give up region") {
-		t.Errorf("down because of %v", w[1].why)
+	w[1].wait(t, "Down", func() bool { return w[1].downs[2] > 0 })
+	if !strings.Contains(w[1].downErr.Error(), "did not release region") {
+		t.Errorf("unexpected Down error: %v", w[1].downErr)
 	}
 }
 
-// Who may not lock the memory of the rings is told what to do.
+// A failure to lock memory is reported with a hint about ulimit.
 func TestMemoryLimit(t *testing.T) {
-	all, w := two(t, nil)
-	device1(all[1]).full.Store(true)
+	all, w := startPair(t, nil)
+	deviceOf(all[1]).memlockFull.Store(true)
 	all[1].Register(7, fabric.Alloc(4096))
-	w[1].wait(t, "the end of the link", func() bool { return w[1].downs[2] > 0 })
-	if !strings.Contains(w[1].why.Error(), "ulimit -l") {
-		t.Errorf("down because of %v", w[1].why)
+	w[1].wait(t, "Down", func() bool { return w[1].downs[2] > 0 })
+	if !strings.Contains(w[1].downErr.Error(), "ulimit -l") {
+		t.Errorf("unexpected Down error: %v", w[1].downErr)
 	}
 }
 
-// Two peers that hang are waited for together.
-func TestDeregisterFromTwoHung(t *testing.T) {
-	const patience = 3 * time.Second
+// Two hung peers share one RevokeTimeout.
+func TestDeregisterWithTwoHungPeers(t *testing.T) {
+	const timeout = 3 * time.Second
 	memory, up := inMemory(), make(chan ids.NodeID, 99)
-	all := cluster(t, 3, func(cfg *Config) {
+	all := startCluster(t, 3, func(cfg *Config) {
 		memory(cfg)
-		cfg.RevokeTimeout = patience
+		cfg.RevokeTimeout = timeout
 		if cfg.TCP.Self == 1 {
 			cfg.TCP.Events.Up = func(p ids.NodeID) { up <- p }
 		}
@@ -276,41 +287,41 @@ func TestDeregisterFromTwoHung(t *testing.T) {
 	all[1].Register(7, fabric.Alloc(4096))
 	for id := ids.NodeID(2); id <= 3; id++ {
 		hung := all[id].peer(1)
-		hung.mu.Lock() // its reader takes nothing
+		hung.mu.Lock() // blocks the peer's reader
 		defer hung.mu.Unlock()
 	}
-	began := time.Now()
+	start := time.Now()
 	all[1].Deregister(7)
-	if took := time.Since(began); took < patience || took > 2*patience {
-		t.Errorf("two hung peers were waited for %v, want %v", took, patience)
+	if took := time.Since(start); took < timeout || took > 2*timeout {
+		t.Errorf("Deregister with two hung peers took %v, want %v", took, timeout)
 	}
 }
 
-// Who learns late that a link has failed does not break the one that came after it: Deregister may have waited for another peer
-// meanwhile.
-func TestLateNewsOfFailure(t *testing.T) {
-	all, w := two(t, nil)
+// Noticing late that a link has failed must not break its successor. This happens when Deregister
+// first waits for another peer.
+func TestStaleLinkFailure(t *testing.T) {
+	all, w := startPair(t, nil)
 	p := all[1].peer(2)
 	p.mu.Lock()
 	old := p.link
 	old.fail(errors.New("broken by the test"))
 	p.mu.Unlock()
 	for id, other := range map[ids.NodeID]ids.NodeID{1: 2, 2: 1} {
-		w[id].wait(t, "another link", func() bool { return w[id].ups[other] > 1 })
+		w[id].wait(t, "a reconnect", func() bool { return w[id].ups[other] > 1 })
 	}
 	old.awaitRevoked(7, time.Now())
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.link == nil || p.link == old || p.link.dead != nil {
-		t.Errorf("the link of now is broken because of the one before")
+	if p.link == nil || p.link == old || p.link.err != nil {
+		t.Errorf("the old link's failure broke the new link")
 	}
 }
 
-// Deregister may be called from a callback of the reader that it waits for.
+// Deregister does not deadlock when called from a callback on the link's own reader.
 func TestDeregisterInCallback(t *testing.T) {
 	var f [3]*Fabric
 	done := make(chan bool, 1)
-	all, _ := two(t, func(cfg *Config) {
+	all, _ := startPair(t, func(cfg *Config) {
 		if cfg.TCP.Self == 2 {
 			message := cfg.TCP.Events.Message
 			cfg.TCP.Events.Message = func(p ids.NodeID, m []byte) {
@@ -322,14 +333,14 @@ func TestDeregisterInCallback(t *testing.T) {
 	})
 	f[2] = all[2]
 	all[2].Register(1, fabric.Alloc(4096))
-	all[1].Send(2, []byte("end it"))
+	all[1].Send(2, []byte("deregister"))
 	all[1].Flush()
 	<-done
 }
 
-// Q2: what waits is bounded: a peer too slow loses its link.
+// Q2: a peer whose queue exceeds MaxQueued is disconnected.
 func TestTooMuchQueued(t *testing.T) {
-	all, w := two(t, func(cfg *Config) { cfg.MaxQueued = fabric.MaxMessage })
+	all, w := startPair(t, func(cfg *Config) { cfg.MaxQueued = fabric.MaxMessage })
 	p := all[2].peer(1)
 	p.mu.Lock()
 	msg := make([]byte, fabric.MaxMessage)
@@ -337,18 +348,18 @@ func TestTooMuchQueued(t *testing.T) {
 		all[1].Send(2, msg)
 		all[1].Flush()
 	}
-	w[1].wait(t, "the end of the link", func() bool { return w[1].downs[2] > 0 })
+	w[1].wait(t, "Down", func() bool { return w[1].downs[2] > 0 })
 	p.mu.Unlock()
 }
 
 // Q3: no write of words crosses a cache line.
-func TestWordsAreCut(t *testing.T) {
-	all, _ := two(t, nil)
+func TestWordsSplitAtCacheLines(t *testing.T) {
+	all, _ := startPair(t, nil)
 	p := all[1].peer(2)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l := p.link
-	l.directory[5] = note{kind: noteRegion, id: 5, addr: 1 << 20, size: 4096}
+	l.remoteRegions[5] = notice{kind: noticeRegion, id: 5, addr: 1 << 20, size: 4096}
 	l.queueWords(5, 40, make([]uint64, 30))
 	var sizes []uint32
 	for l.step() {
@@ -359,27 +370,27 @@ func TestWordsAreCut(t *testing.T) {
 		sizes = append(sizes, r.size)
 	}
 	if len(sizes) != 5 || sizes[0] != 24 {
-		t.Errorf("Q3: cut into %v", sizes)
+		t.Errorf("Q3: split into writes of sizes %v", sizes)
 	}
 	l.reqs = nil // never posted
 	l.fail(errors.New("the test is over"))
 }
 
-// Q3: how words are written is up to the adapter that stores them, not to the one that sends them.
-func TestWordsForAnotherAdapter(t *testing.T) {
-	all, _ := two(t, func(cfg *Config) {
+// Q3: the receiver's adapter, not the sender's, determines how words are sent.
+func TestWordsFollowReceiverOrdering(t *testing.T) {
+	all, _ := startPair(t, func(cfg *Config) {
 		dev, _ := cfg.find(*cfg)
-		dev.(*memDevice).parts = cfg.TCP.Self == 2
+		dev.(*memDevice).tearsWords = cfg.TCP.Self == 2
 	})
 	for id, want := range map[ids.NodeID]uint32{1: opSend, 2: opWrite} {
 		p := all[id].peer(3 - id)
 		p.mu.Lock()
 		l := p.link
-		l.directory[5] = note{kind: noteRegion, id: 5, addr: 1 << 20, size: 4096}
+		l.remoteRegions[5] = notice{kind: noticeRegion, id: 5, addr: 1 << 20, size: 4096}
 		l.queueWords(5, 0, make([]uint64, 8))
-		l.notes = nil
+		l.notices = nil
 		if !l.step() || l.reqs[0].op != want {
-			t.Errorf("Q3: node %d writes words by %+v, want operation %d", id, l.reqs, want)
+			t.Errorf("Q3: node %d sends words as %+v, want operation %d", id, l.reqs, want)
 		}
 		l.reqs = nil // never posted
 		l.fail(errors.New("the test is over"))
@@ -387,10 +398,10 @@ func TestWordsForAnotherAdapter(t *testing.T) {
 	}
 }
 
-// F2: of a row only what has changed is sent, and all of it where something else was written across it, to another
-// place, or to memory that the peer has registered anew.
-func TestRowsAreSentOnce(t *testing.T) {
-	all, w := two(t, nil)
+// F2: only the changed words of a row are sent. The whole row is sent again after an overlapping
+// Write, a WriteWords to another range, or a re-registration of the region.
+func TestUnchangedWordsAreSkipped(t *testing.T) {
+	all, w := startPair(t, nil)
 	mem := fabric.Alloc(4096)
 	all[2].Register(5, mem)
 	all[2].Send(1, []byte("ready"))
@@ -398,7 +409,7 @@ func TestRowsAreSentOnce(t *testing.T) {
 	w[1].wait(t, "node 2", func() bool { return len(w[1].messages) == 1 })
 	p, sent := all[1].peer(2), 0
 	row := make([]uint64, 24)
-	check := func(what string, want ...uint64) { // offsets and sizes, in words
+	check := func(what string, want ...uint64) { // want: (offset, size) pairs, in words
 		t.Helper()
 		p.mu.Lock()
 		l := p.link
@@ -407,7 +418,7 @@ func TestRowsAreSentOnce(t *testing.T) {
 		for l.step() {
 		}
 		for _, r := range l.reqs {
-			got = append(got, (r.remote-l.directory[5].addr-128)/8, uint64(r.size)/8)
+			got = append(got, (r.remote-l.remoteRegions[5].addr-128)/8, uint64(r.size)/8)
 		}
 		l.pump()
 		p.mu.Unlock()
@@ -422,29 +433,29 @@ func TestRowsAreSentOnce(t *testing.T) {
 			t.Errorf("F2: %s: the row is %v, want %v", what, fabric.Words(mem)[16:40], row)
 		}
 	}
-	check("the first", 0, 8, 8, 8, 16, 8)
-	check("the same")
+	check("first write", 0, 8, 8, 8, 16, 8)
+	check("unchanged")
 	row[3], row[5], row[23] = 1, 2, 3
 	check("three words", 3, 3, 23, 1)
 	all[1].Write(2, 5, 128+8*4, []byte("across  "))
 	all[1].Flush()
 	row[20] = 9
-	check("something across it", 0, 8, 8, 8, 16, 8)
+	check("after an overlapping write", 0, 8, 8, 8, 16, 8)
 	all[1].WriteWords(2, 5, 128+8*8, []uint64{77})
 	all[1].Flush()
-	check("words at another place", 0, 8, 8, 8, 16, 8)
+	check("after words to another range", 0, 8, 8, 8, 16, 8)
 	all[2].Deregister(5)
 	mem = fabric.Alloc(4096)
 	all[2].Register(5, mem)
 	all[2].Send(1, []byte("ready"))
 	all[2].Flush()
 	w[1].wait(t, "node 2", func() bool { return len(w[1].messages) == 2 })
-	check("registered anew", 0, 8, 8, 8, 16, 8)
+	check("after re-registration", 0, 8, 8, 8, 16, 8)
 }
 
-// Q1, Q8: sources are sent without a copy, and an idle link polls nothing.
+// Q1, Q8: sources are sent without a copy, and an idle link stops polling.
 func TestSourceAndIdle(t *testing.T) {
-	all, w := two(t, nil)
+	all, w := startPair(t, nil)
 	src, mem := fabric.Alloc(1<<20), fabric.Alloc(1<<20)
 	for i := range src {
 		src[i] = byte(i * 7)
@@ -465,28 +476,29 @@ func TestSourceAndIdle(t *testing.T) {
 	p.mu.Unlock()
 	all[1].Send(2, []byte("sent"))
 	all[1].Flush()
-	w[2].wait(t, "the message behind it", func() bool { return len(w[2].messages) == 1 })
+	w[2].wait(t, "the message after the write", func() bool { return len(w[2].messages) == 1 })
 	if !bytes.Equal(src, mem) {
 		t.Error("Q1: the message overtook the bytes")
 	}
 	release()
 	idle := pairOf(all[2].peer(1))
 	polled := idle.polls.Load()
-	for range 100 { // what release has told still comes, and a reader looks for a while
+	for range 100 { // release may still cause a completion, after which the reader spins briefly
 		quiet := time.NewTimer(50 * time.Millisecond)
 		<-quiet.C
 		before := polled
-		if polled = idle.polls.Load(); polled-before <= 2 {
+		polled = idle.polls.Load()
+		if polled-before <= 2 {
 			return
 		}
 	}
-	t.Error("Q8: an idle link polls again and again")
+	t.Error("Q8: an idle link keeps polling")
 }
 
-// Q5: a source that is released while the adapter may still read it stays registered until that is over, and what is not
-// posted by then is copied.
+// Q5: a released source stays registered while the adapter may still read it, and any part not yet
+// posted is copied.
 func TestSourceReleased(t *testing.T) {
-	all, w := two(t, nil)
+	all, w := startPair(t, nil)
 	src, mem := fabric.Alloc(2<<20), fabric.Alloc(2<<20)
 	for i := range src {
 		src[i] = byte(i * 7)
@@ -496,54 +508,59 @@ func TestSourceReleased(t *testing.T) {
 	all[2].Send(1, []byte("ready"))
 	all[2].Flush()
 	w[1].wait(t, "node 2", func() bool { return len(w[1].messages) == 1 })
-	before := device1(all[1]).registrations.Load()
-	far := pairOf(all[2].peer(1))
-	far.mu.Lock()              // nothing lands there
-	all[1].Write(2, 1, 0, src) // more than is on its way at once
+	before := deviceOf(all[1]).registrations.Load()
+	remote := pairOf(all[2].peer(1))
+	remote.mu.Lock()           // stalls incoming writes
+	all[1].Write(2, 1, 0, src) // takes several requests
 	all[1].Flush()
 	release()
-	n := device1(all[1]).registrations.Load()
-	far.mu.Unlock()
+	n := deviceOf(all[1]).registrations.Load()
+	remote.mu.Unlock()
 	if n != before {
-		t.Fatalf("Q5: %d registrations, %d before the release of what is being sent", n, before)
+		t.Fatalf("Q5: %d registrations after releasing a source in flight, want %d", n, before)
 	}
 	all[1].Send(2, []byte("sent"))
 	all[1].Flush()
-	w[2].wait(t, "the message behind it", func() bool { return len(w[2].messages) == 1 })
+	w[2].wait(t, "the message after the write", func() bool { return len(w[2].messages) == 1 })
 	if !bytes.Equal(src, mem) {
-		t.Error("Q1: not all that was written before the release has arrived")
+		t.Error("Q1: data written before the release is missing")
 	}
 	w[1].wait(t, "the source to be deregistered", func() bool {
 		time.AfterFunc(time.Millisecond, w[1].changed.Broadcast)
-		return device1(all[1]).registrations.Load() == before-1
+		return deviceOf(all[1]).registrations.Load() == before-1
 	})
 	if n := w[1].downs[2]; n > 0 {
-		t.Error("the link broke:", w[1].why)
+		t.Error("the link broke:", w[1].downErr)
 	}
 }
 
-// A queue pair that breaks early again and again is given up for TCP.
-func TestFlaky(t *testing.T) {
-	all, w := two(t, nil)
-	for i := range flaky {
+// A link falls back to TCP after repeated early failures.
+func TestFallbackAfterEarlyFailures(t *testing.T) {
+	all, w := startPair(t, nil)
+	for i := range maxEarlyFailures {
 		p := all[1].peer(2)
 		p.mu.Lock()
 		p.link.fail(errors.New("broken by the test"))
 		p.mu.Unlock()
 		all[1].Sever(2, errors.New("broken"))
-		w[1].wait(t, "another link", func() bool { return w[1].ups[2] > i+1 })
+		w[1].wait(t, "a reconnect", func() bool { return w[1].ups[2] > i+1 })
 	}
-	if l := all[1].Links()[0]; l.Transport != "tcp" || !strings.Contains(l.Reason, "3 queue pairs in a row broke at once, so none until the next connection") {
-		t.Errorf("after %d broken queue pairs: %+v", flaky, l)
+	const want = "3 consecutive queue pairs failed early; using TCP until the next connection"
+	if l := all[1].Links()[0]; l.Transport != "tcp" || !strings.Contains(l.Reason, want) {
+		t.Errorf("after %d broken queue pairs: %+v", maxEarlyFailures, l)
 	}
 }
 
-// A peer may have larger receive slots than fit into the memory that this end sends from.
+// Messages arrive even if the peer's receive slots are larger than the local staging buffer.
 func TestLargerSlots(t *testing.T) {
-	all, w := two(t, func(cfg *Config) {
-		cfg.sizes = sizes{sends: 4 * sparedSlots, receives: minReceives, chunk: minChunk, stage: 8 * minChunk}
+	all, w := startPair(t, func(cfg *Config) {
+		cfg.sizes = queueSizes{
+			sends: 4 * reservedSendSlots, receives: minReceives, chunk: minChunk, stage: 8 * minChunk,
+		}
 		if cfg.TCP.Self == 2 {
-			cfg.sizes = sizes{sends: 4 * sparedSlots, receives: minReceives, chunk: 16 * minChunk, stage: 8 * 16 * minChunk}
+			cfg.sizes = queueSizes{
+				sends: 4 * reservedSendSlots, receives: minReceives, chunk: 16 * minChunk, stage: 8 * 16 * minChunk,
+			}
 		}
 	})
 	msg := strings.Repeat("long", 4*minChunk)
@@ -552,45 +569,46 @@ func TestLargerSlots(t *testing.T) {
 	w[2].wait(t, "a long message", func() bool { return len(w[2].messages) == 1 && w[2].messages[0] == msg })
 }
 
-// Q2: what is posted does not wait any more, and takes no memory, though the queue never runs empty.
-func TestOnlyWhatWaitsCounts(t *testing.T) {
+// Q2: posted operations neither count towards MaxQueued nor hold memory, even if the queue is never
+// empty.
+func TestQueueCompaction(t *testing.T) {
 	l := &link{f: &Fabric{cfg: Config{MaxQueued: fabric.MaxMessage}}, closed: true}
 	msg := make([]byte, 1<<20)
 	l.queueMessage(msg)
 	for i := range 100 {
 		msg[0] = byte(i + 1)
 		l.queueMessage(msg)
-		if l.tooFull() {
-			t.Fatalf("Q2: after %d messages, of which 2 wait: %v", i+2, l.dead)
+		if l.checkOverflow() {
+			t.Fatalf("Q2: overflow after %d messages with only 2 queued: %v", i+2, l.err)
 		}
 		if got := l.payload(&l.pending[l.head])[0]; got != byte(i) {
 			t.Fatalf("Q1: message %d is next, want %d", got, i)
 		}
-		l.progress(&l.pending[l.head], len(msg))
+		l.advance(&l.pending[l.head], len(msg))
 	}
-	if cap(l.own) > 8*len(msg) {
-		t.Errorf("Q2: %d bytes are kept for one message", cap(l.own))
+	if cap(l.buf) > 8*len(msg) {
+		t.Errorf("Q2: %d bytes are allocated for one queued message", cap(l.buf))
 	}
 }
 
-// Q6: a message that never ends is refused when it is longer than messages are.
-func TestEndlessMessage(t *testing.T) {
+// Q6: an unterminated message is rejected once it exceeds MaxMessage.
+func TestOversizedMessage(t *testing.T) {
 	l := &link{}
 	chunk := make([]byte, 1<<20)
 	for range fabric.MaxMessage / len(chunk) {
-		if err := l.message(chunk, false); err != nil {
+		if err := l.receiveChunk(chunk, false); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := l.message(chunk[:1], false); err == nil {
-		t.Error("Q6: a message of more than MaxMessage bytes was taken")
+	if err := l.receiveChunk(chunk[:1], false); err == nil {
+		t.Error("Q6: accepted a message longer than MaxMessage")
 	}
 }
 
-// F5, Q1: a write to a region that the peer's note has not told yet waits for it, and what is behind it too; if there is
-// no such region, what was written before the question is discarded, and nothing after.
-func TestWantedRegion(t *testing.T) {
-	all, w := two(t, nil)
+// F5, Q1: a write to an unannounced region stalls the queue until the lookup is answered. If the
+// region does not exist, only writes queued before the lookup are discarded.
+func TestRegionLookup(t *testing.T) {
+	all, w := startPair(t, nil)
 	mem := fabric.Alloc(4096)
 	all[2].Register(3, mem)
 	all[2].Send(1, []byte("ready"))
@@ -598,46 +616,46 @@ func TestWantedRegion(t *testing.T) {
 	w[1].wait(t, "node 2", func() bool { return len(w[1].messages) == 1 })
 	p := all[1].peer(2)
 	p.mu.Lock()
-	delete(p.link.directory, 3) // as if the note were still on its way
+	delete(p.link.remoteRegions, 3) // as if the notice were still in flight
 	p.mu.Unlock()
 	all[1].Write(2, 4, 0, []byte("nowhere"))
 	all[1].Write(2, 3, 64, []byte("bytes"))
 	all[1].WriteWords(2, 3, 0, []uint64{5})
 	all[1].Send(2, []byte("behind"))
 	all[1].Flush()
-	w[2].wait(t, "the message behind", func() bool { return len(w[2].messages) == 1 })
+	w[2].wait(t, "the message after the writes", func() bool { return len(w[2].messages) == 1 })
 	if string(mem[64:69]) != "bytes" || fabric.Words(mem)[0] != 5 {
 		t.Errorf("Q1: bytes %q, counter %d", mem[64:69], fabric.Words(mem)[0])
 	}
 	if n := all[2].Stats().Discarded; n != 1 {
-		t.Errorf("F4: %d writes are discarded, want 1", n)
+		t.Errorf("F4: %d writes were discarded, want 1", n)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l := p.link
 	l.queueWords(9, 0, []uint64{1})
-	l.step() // asks
+	l.step() // starts the lookup
 	l.queueWords(9, 0, []uint64{2})
 	if n := len(l.pending) - l.head; n != 2 {
-		t.Errorf("F5: words written after the question are put into %d of 2 ops, and would be discarded with them", n)
+		t.Errorf("F5: %d operations queued, want 2: words were coalesced across a lookup", n)
 	}
-	if err := l.noted(note{kind: noteAbsent, id: 9}); err != nil || !l.isAbsent(9) {
-		t.Error("the answer is not taken", err)
+	if err := l.handleNotice(notice{kind: noticeAbsent, id: 9}); err != nil || !l.isAbsent(9) {
+		t.Error("the absent reply was ignored:", err)
 	}
-	l.progress(&l.pending[l.head], 8)
+	l.advance(&l.pending[l.head], 8)
 	if l.isAbsent(9) {
-		t.Error("F5: the answer is taken for what was written after the question")
+		t.Error("F5: the absent reply was applied to a write queued after the lookup")
 	}
 	l.fail(errors.New("the test is over"))
 }
 
-// While a queue pair is found not to reach a peer, others are heard.
-func TestProofHoldsUpNobody(t *testing.T) {
-	net := &adapters{pairs: map[uint32]*memPair{}, cut: true}
+// Probing an unreachable peer does not block messages from other peers.
+func TestProbeDoesNotBlockOtherPeers(t *testing.T) {
+	net := &memNetwork{pairs: map[uint32]*memPair{}, partitioned: true}
 	w := map[ids.NodeID]*watcher{}
-	all := cluster(t, 3, func(cfg *Config) {
+	all := startCluster(t, 3, func(cfg *Config) {
 		net.use(cfg)
-		cfg.Mode, cfg.ProveTimeout = Auto, 200*time.Millisecond
+		cfg.Mode, cfg.ProbeTimeout = Auto, 200*time.Millisecond
 		if cfg.TCP.Self == 3 {
 			cfg.Mode = Off
 		}
@@ -645,20 +663,20 @@ func TestProofHoldsUpNobody(t *testing.T) {
 	})
 	one := w[1]
 	one.wait(t, "links", func() bool { return len(one.ups) == 2 })
-	all[1].Sever(2, errors.New("node 2 starts again"))
-	proving := func() bool { return all[1].dev.(*memDevice).waits.Load() > 0 }
-	heard := 0
+	all[1].Sever(2, errors.New("node 2 restarted"))
+	probing := func() bool { return all[1].dev.(*memDevice).waits.Load() > 0 }
+	duringProbe := 0
 	for sent, again := 0, false; !again; {
-		before := proving()
+		before := probing()
 		all[3].Send(1, []byte("x"))
 		all[3].Flush()
 		sent++
 		one.wait(t, "a message", func() bool { again = one.ups[2] > 1; return len(one.messages) == sent })
-		if before && proving() {
-			heard++
+		if before && probing() {
+			duringProbe++
 		}
 	}
-	if heard == 0 {
-		t.Error("nothing of node 3 was heard during the proof with node 2")
+	if duringProbe == 0 {
+		t.Error("no message from node 3 arrived while node 2 was being probed")
 	}
 }

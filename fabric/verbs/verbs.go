@@ -16,29 +16,29 @@ import (
 	"dfs/ids"
 )
 
-// Fabric is a node's end of the links to its peers.
+// Fabric implements fabric.Fabric, using RDMA or TCP for each peer as negotiated.
 type Fabric struct {
-	cfg   Config
-	inner *tcp.Fabric
-	peers atomic.Pointer[map[ids.NodeID]*peer]
-	grow  sync.Mutex // guards changes of peers
-	ctl   sync.Mutex // serialises calls of inner that are one goroutine's at a time
+	cfg     Config
+	inner   *tcp.Fabric
+	peers   atomic.Pointer[map[ids.NodeID]*peer]
+	peersMu sync.Mutex // serializes updates of peers
+	tcpMu   sync.Mutex // serializes inner's Write, WriteWords, Send and Flush
 
-	dev    device // nil if there is none
-	devWhy string // why
+	dev         device // nil if RDMA is unavailable or off
+	noDevReason string // why dev is nil
 
-	reg     sync.Mutex // guards regions and sources, and which of them links have
-	regions map[fabric.RegionID]*region
-	sources map[*source]bool
+	regionsMu sync.Mutex // guards regions, sources and their registration with links
+	regions   map[fabric.RegionID]*region
+	sources   map[*source]bool
 
-	// dirty are the peers for which something was queued since the last Flush, and plain says that inner
-	// has something. Only the owner's goroutine uses them.
-	dirty []*peer
-	plain bool
+	// dirty lists the RDMA peers with operations queued since the last Flush, and tcpDirty is set
+	// if inner has any. Only the owner's goroutine uses them.
+	dirty    []*peer
+	tcpDirty bool
 
-	wg      sync.WaitGroup // readers of links
-	closing atomic.Bool
-	closed  sync.Once
+	wg        sync.WaitGroup // tracks the links' reader goroutines
+	closing   atomic.Bool
+	closeOnce sync.Once
 
 	sent, received, discarded, dropped atomic.Uint64
 }
@@ -53,19 +53,20 @@ type region struct {
 type source struct {
 	mem  []byte
 	pin  runtime.Pinner
-	uses atomic.Int64 // by its owner, and by links that have it registered
+	refs atomic.Int64 // one for the owner, plus one per link that has it registered
 }
 
-// drop ends one use.
-func (s *source) drop() {
-	if s.uses.Add(-1) == 0 {
+// unref drops a reference and unpins the memory after the last one.
+func (s *source) unref() {
+	if s.refs.Add(-1) == 0 {
 		s.pin.Unpin()
 	}
 }
 
 var _ fabric.Fabric = (*Fabric)(nil)
 
-// New returns a fabric that does nothing until Start.
+// New returns a fabric that is idle until Start. It fails if cfg is invalid, or if Mode is Required
+// and there is no usable adapter.
 func New(cfg Config) (*Fabric, error) {
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
@@ -76,23 +77,23 @@ func New(cfg Config) (*Fabric, error) {
 	}
 	f.peers.Store(&map[ids.NodeID]*peer{})
 	for id := range cfg.TCP.Peers {
-		f.know(id)
+		f.ensurePeer(id)
 	}
 	inner := cfg.TCP
 	inner.Events = fabric.Events{
-		Up: f.controlUp, Down: f.controlDown, Message: f.controlMessage,
+		Up: f.onTCPUp, Down: f.onTCPDown, Message: f.onTCPMessage,
 		Wake: cfg.TCP.Events.Wake, Drained: cfg.TCP.Events.Drained,
 	}
 	var err error
 	if cfg.Mode == Off {
-		f.devWhy = cmp.Or(cfg.Why, `configured: fabric = "tcp"`)
+		f.noDevReason = cmp.Or(cfg.Why, `configured: fabric = "tcp"`)
 	} else if f.dev, err = cfg.find(cfg); err != nil {
 		if cfg.Mode == Required {
 			return nil, fmt.Errorf("fabric/verbs: %w", err)
 		}
-		f.dev, f.devWhy = nil, err.Error()
+		f.dev, f.noDevReason = nil, err.Error()
 	}
-	inner.Patient = f.dev != nil // a queue pair is proven in controlMessage
+	inner.MessageMayBlock = f.dev != nil // onTCPMessage blocks while it probes a queue pair
 	if f.inner, err = tcp.New(inner); err != nil {
 		if f.dev != nil {
 			f.dev.close()
@@ -102,24 +103,24 @@ func New(cfg Config) (*Fabric, error) {
 	return f, nil
 }
 
-// Start begins to accept and to dial. Callbacks may come before it returns.
+// Start starts accepting and dialling. Callbacks may run before it returns.
 func (f *Fabric) Start() { f.inner.Start() }
 
-// Available says which adapter links use where their peers can, or why there is none.
-func (f *Fabric) Available() (device, why string) {
+// Available returns the name of the adapter in use, or "" and the reason why there is none.
+func (f *Fabric) Available() (device, reason string) {
 	if f.dev == nil {
-		return "", f.devWhy
+		return "", f.noDevReason
 	}
 	return f.dev.name(), ""
 }
 
-// Links says how each peer is reached, ascending.
+// Links returns the state of the link to each peer, sorted by node ID.
 func (f *Fabric) Links() []Link {
 	var all []Link
 	for _, id := range slices.Sorted(maps.Keys(*f.peers.Load())) {
 		p := f.peer(id)
 		p.mu.Lock()
-		l := Link{Peer: id, Up: p.state == stateUp, Reason: p.why}
+		l := Link{Peer: id, Up: p.state == stateUp, Reason: p.reason}
 		switch {
 		case !l.Up:
 		case p.link != nil:
@@ -137,19 +138,19 @@ func (f *Fabric) Links() []Link {
 func (f *Fabric) Register(id fabric.RegionID, mem []byte) {
 	f.inner.Register(id, mem)
 	r := &region{mem: mem}
-	f.reg.Lock()
-	defer f.reg.Unlock()
+	f.regionsMu.Lock()
+	defer f.regionsMu.Unlock()
 	if f.dev != nil && len(mem) > 0 && !f.closing.Load() {
 		r.pin.Pin(unsafe.SliceData(mem))
 	}
 	f.regions[id] = r
 	f.eachLink(func(l *link) {
-		l.offer(id, r)
+		l.announce(id, r)
 		l.pump()
 	})
 }
 
-// eachLink calls fn for each queue pair, with its peer's lock held.
+// eachLink calls fn for each established RDMA link, with its peer's lock held.
 func (f *Fabric) eachLink(fn func(l *link)) {
 	for _, p := range *f.peers.Load() {
 		p.mu.Lock()
@@ -160,11 +161,12 @@ func (f *Fabric) eachLink(fn func(l *link)) {
 	}
 }
 
-// Deregister implements fabric.Fabric. It waits for the readers of the peers, but not for their owners, and no longer than
-// RevokeTimeout for all of them: its caller is silent meanwhile, and is not to be taken for dead itself.
+// Deregister implements fabric.Fabric. It waits for the peers' readers to acknowledge, but not for
+// their owners. All peers share one RevokeTimeout, because the caller sends no heartbeats while it
+// waits and must not be suspected itself.
 func (f *Fabric) Deregister(id fabric.RegionID) {
 	f.inner.Deregister(id)
-	f.reg.Lock()
+	f.regionsMu.Lock()
 	r := f.regions[id]
 	delete(f.regions, id)
 	var waiting []*link
@@ -173,51 +175,51 @@ func (f *Fabric) Deregister(id fabric.RegionID) {
 			waiting = append(waiting, l)
 		}
 	})
-	f.reg.Unlock()
-	asked := time.Now()
+	f.regionsMu.Unlock()
+	revokedAt := time.Now()
 	for _, l := range waiting {
-		l.awaitRevoked(id, asked)
+		l.awaitRevoked(id, revokedAt)
 	}
 	if r != nil {
 		r.pin.Unpin()
 	}
 }
 
-// Source implements fabric.Fabric. What a link has posted of the memory when it is released keeps it registered there until
-// it is sent.
+// Source implements fabric.Fabric. After release, the memory stays registered with each link until
+// that link's outstanding requests complete.
 func (f *Fabric) Source(mem []byte) (release func()) {
 	if f.dev == nil || len(mem) == 0 {
 		return func() {}
 	}
 	s := &source{mem: mem}
-	s.uses.Store(1)
+	s.refs.Store(1)
 	s.pin.Pin(unsafe.SliceData(mem))
-	f.reg.Lock()
-	defer f.reg.Unlock()
+	f.regionsMu.Lock()
+	defer f.regionsMu.Unlock()
 	f.sources[s] = true
 	f.eachLink(func(l *link) { l.addSource(s) })
 	return sync.OnceFunc(func() {
-		f.reg.Lock()
-		defer f.reg.Unlock()
+		f.regionsMu.Lock()
+		defer f.regionsMu.Unlock()
 		f.eachLink(func(l *link) { l.dropSource(s) })
-		if f.sources[s] { // else Close has dropped it
+		if f.sources[s] { // otherwise Close has dropped the reference
 			delete(f.sources, s)
-			s.drop()
+			s.unref()
 		}
 	})
 }
 
 // Write implements fabric.Fabric.
 func (f *Fabric) Write(id ids.NodeID, region fabric.RegionID, off int, src []byte) {
-	p := f.lock(id, func(p *peer) bool { return p.fence.Allows(region) })
+	p := f.lockPeer(id, func(p *peer) bool { return p.fence.Allows(region) })
 	if p == nil {
 		return
 	}
 	defer p.mu.Unlock()
 	if p.link == nil {
-		f.ctl.Lock()
+		f.tcpMu.Lock()
 		f.inner.Write(id, region, off, src)
-		f.ctl.Unlock()
+		f.tcpMu.Unlock()
 		return
 	}
 	if len(src) > 0 {
@@ -228,17 +230,17 @@ func (f *Fabric) Write(id ids.NodeID, region fabric.RegionID, off int, src []byt
 // WriteWords implements fabric.Fabric.
 func (f *Fabric) WriteWords(id ids.NodeID, region fabric.RegionID, off int, words []uint64) {
 	if off%8 != 0 {
-		panic(fmt.Sprintf("fabric/verbs: words at offset %d, which is no multiple of 8 (F2)", off))
+		panic(fmt.Sprintf("fabric/verbs: offset %d is not a multiple of 8 (F2)", off))
 	}
-	p := f.lock(id, func(p *peer) bool { return p.fence.Allows(region) })
+	p := f.lockPeer(id, func(p *peer) bool { return p.fence.Allows(region) })
 	if p == nil {
 		return
 	}
 	defer p.mu.Unlock()
 	if p.link == nil {
-		f.ctl.Lock()
+		f.tcpMu.Lock()
 		f.inner.WriteWords(id, region, off, words)
-		f.ctl.Unlock()
+		f.tcpMu.Unlock()
 		return
 	}
 	if len(words) > 0 {
@@ -249,40 +251,40 @@ func (f *Fabric) WriteWords(id ids.NodeID, region fabric.RegionID, off int, word
 // Send implements fabric.Fabric.
 func (f *Fabric) Send(id ids.NodeID, msg []byte) {
 	if len(msg) > fabric.MaxMessage {
-		panic(fmt.Sprintf("fabric/verbs: a message of %d bytes is longer than %d", len(msg), fabric.MaxMessage))
+		panic(fmt.Sprintf("fabric/verbs: message of %d bytes exceeds the limit of %d", len(msg), fabric.MaxMessage))
 	}
-	p := f.lock(id, func(p *peer) bool { return p.fence.Open() })
+	p := f.lockPeer(id, func(p *peer) bool { return p.fence.Open() })
 	if p == nil {
 		return
 	}
 	defer p.mu.Unlock()
 	if p.link == nil {
-		f.ctl.Lock()
+		f.tcpMu.Lock()
 		f.inner.Send(id, msg)
-		f.ctl.Unlock()
+		f.tcpMu.Unlock()
 		return
 	}
 	p.link.queueMessage(msg)
 }
 
-// lock returns the peer with its lock held, if something may be sent to it now. Otherwise it counts a drop and
-// returns nil.
-func (f *Fabric) lock(id ids.NodeID, allows func(*peer) bool) *peer {
+// lockPeer marks a peer for the next Flush and returns it locked. If the operation cannot be sent,
+// it counts a drop and returns nil.
+func (f *Fabric) lockPeer(id ids.NodeID, allows func(*peer) bool) *peer {
 	p := f.peer(id)
 	if p == nil {
 		f.dropped.Add(1)
 		return nil
 	}
 	p.mu.Lock()
-	if !allows(p) || p.link != nil && p.link.tooFull() {
+	if !allows(p) || p.link != nil && p.link.checkOverflow() {
 		p.mu.Unlock()
 		f.dropped.Add(1)
 		return nil
 	}
 	if p.link == nil {
-		f.plain = true
-	} else if !p.flushing {
-		p.flushing = true
+		f.tcpDirty = true
+	} else if !p.dirty {
+		p.dirty = true
 		f.dirty = append(f.dirty, p)
 	}
 	return p
@@ -291,7 +293,7 @@ func (f *Fabric) lock(id ids.NodeID, allows func(*peer) bool) *peer {
 // Flush implements fabric.Fabric.
 func (f *Fabric) Flush() {
 	for _, p := range f.dirty {
-		p.flushing = false
+		p.dirty = false
 		p.mu.Lock()
 		if p.link != nil {
 			p.link.pump()
@@ -299,11 +301,11 @@ func (f *Fabric) Flush() {
 		p.mu.Unlock()
 	}
 	f.dirty = f.dirty[:0]
-	if f.plain {
-		f.plain = false
-		f.ctl.Lock()
+	if f.tcpDirty {
+		f.tcpDirty = false
+		f.tcpMu.Lock()
 		f.inner.Flush()
-		f.ctl.Unlock()
+		f.tcpMu.Unlock()
 	}
 }
 
@@ -320,18 +322,18 @@ func (f *Fabric) Stats() fabric.Stats {
 // Close implements fabric.Fabric.
 func (f *Fabric) Close() error {
 	f.closing.Store(true)
-	f.endLinks()           // those who wait for a queue pair go on
-	err := f.inner.Close() // no callback of it runs after this
-	f.closed.Do(func() {
-		f.endLinks()
+	f.closeLinks()         // unblocks goroutines waiting on a queue pair
+	err := f.inner.Close() // no TCP callback runs after this
+	f.closeOnce.Do(func() {
+		f.closeLinks()
 		f.wg.Wait()
-		f.reg.Lock()
-		defer f.reg.Unlock()
+		f.regionsMu.Lock()
+		defer f.regionsMu.Unlock()
 		for _, r := range f.regions {
 			r.pin.Unpin()
 		}
 		for s := range f.sources {
-			s.drop()
+			s.unref()
 		}
 		clear(f.sources)
 		if f.dev != nil {
@@ -341,12 +343,12 @@ func (f *Fabric) Close() error {
 	return err
 }
 
-func (f *Fabric) endLinks() {
+func (f *Fabric) closeLinks() {
 	for _, p := range *f.peers.Load() {
 		p.mu.Lock()
-		for _, l := range []*link{p.trial, p.link} {
+		for _, l := range []*link{p.candidate, p.link} {
 			if l != nil {
-				l.end(errClosed)
+				l.close(errClosed)
 			}
 		}
 		p.state = stateOffline
@@ -355,35 +357,37 @@ func (f *Fabric) endLinks() {
 	}
 }
 
-// AddPeer makes a node a peer, to be dialled at addr if its id is higher, or changes its address.
+// AddPeer adds a peer or updates its address. See tcp.Fabric.AddPeer.
 func (f *Fabric) AddPeer(id ids.NodeID, addr string) error {
-	f.know(id)
+	f.ensurePeer(id)
 	return f.inner.AddPeer(id, addr)
 }
 
-// RemovePeer ends the connection to a node and refuses new ones.
+// RemovePeer closes the connection to a node and refuses new ones.
 func (f *Fabric) RemovePeer(id ids.NodeID) { f.inner.RemovePeer(id) }
 
-// Heard implements fabric.Fabric: of what goes over TCP, and of what the peer's adapter told of.
+// ReceivedFrom implements fabric.Fabric. It counts TCP traffic and the RDMA traffic that raised
+// completions.
 func (f *Fabric) Heard(id ids.NodeID) uint64 {
 	p := f.peer(id)
 	if p == nil {
 		return 0
 	}
-	return f.inner.Heard(id) + p.heard.Load()
+	return f.inner.Heard(id) + p.received.Load()
 }
 
-// Sever implements fabric.Fabric.
-func (f *Fabric) Sever(id ids.NodeID, why error) {
+// Disconnect implements fabric.Fabric.
+func (f *Fabric) Sever(id ids.NodeID, reason error) {
 	if p := f.peer(id); p != nil {
-		f.breakControl(p, why)
+		f.disconnect(p, reason)
 	}
 }
 
-// know makes an entry for a peer, which stays, for its fence.
-func (f *Fabric) know(id ids.NodeID) {
-	f.grow.Lock()
-	defer f.grow.Unlock()
+// ensurePeer creates the entry for a peer if necessary. Entries are never removed, so that their
+// fences are preserved (F5).
+func (f *Fabric) ensurePeer(id ids.NodeID) {
+	f.peersMu.Lock()
+	defer f.peersMu.Unlock()
 	if f.peer(id) == nil {
 		peers := maps.Clone(*f.peers.Load())
 		peers[id] = &peer{f: f, id: id}

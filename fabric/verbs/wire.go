@@ -7,37 +7,39 @@ import (
 	"dfs/fabric"
 )
 
-// Immediate data.
+// Kinds and layout of immediate data; see the package comment.
 const (
 	immWake    = 0
 	immMessage = 1
-	immNotes   = 2
+	immNotices = 2
 	immCredits = 3
 	immWords   = 4
 
-	immLast    = 1 << 27
-	immKind    = 28
-	immSize    = 4
-	maxCredits = 1<<16 - 1
+	immLast      = 1 << 27
+	immKindShift = 28
+	immSize      = 4
+	maxCredits   = 1<<16 - 1
 )
 
-// Kinds of notes.
+// Values of notice.kind.
 const (
-	noteRegion    = 1
-	noteRevoke    = 2
-	noteRevoked   = 3
-	noteDiscarded = 4
-	noteWanted    = 5
-	noteAbsent    = 6
+	noticeRegion    = 1
+	noticeRevoke    = 2
+	noticeRevoked   = 3
+	noticeDiscarded = 4
+	noticeLookup    = 5
+	noticeAbsent    = 6
 )
 
-const noteSize = 32
+const noticeSize = 32
 
-// wordsHead is in front of words that the peer's reader stores: region and offset.
-const wordsHead = 16
+// wordsHeaderSize is the size of the region ID and offset that precede the words in an immWords
+// SEND.
+const wordsHeaderSize = 16
 
-// note is what the readers of a link tell each other, in order with all else.
-type note struct {
+// notice is a region management message, sent in-band over the queue pair. The package comment
+// describes the encoding.
+type notice struct {
 	kind uint32
 	key  uint32
 	id   fabric.RegionID
@@ -45,7 +47,7 @@ type note struct {
 	size uint64
 }
 
-func (n note) append(b []byte) []byte {
+func (n notice) append(b []byte) []byte {
 	b = binary.LittleEndian.AppendUint32(b, n.kind)
 	b = binary.LittleEndian.AppendUint32(b, n.key)
 	b = binary.LittleEndian.AppendUint64(b, uint64(n.id))
@@ -53,23 +55,23 @@ func (n note) append(b []byte) []byte {
 	return binary.LittleEndian.AppendUint64(b, n.size)
 }
 
-// eachNote decodes a chunk of notes.
-func eachNote(b []byte, fn func(note) error) error {
-	if len(b)%noteSize != 0 {
-		return errs.New(errs.Corrupt, "%d bytes are no whole number of notes", len(b))
+// eachNotice decodes the notices in b and calls fn for each, stopping at the first error.
+func eachNotice(b []byte, fn func(notice) error) error {
+	if len(b)%noticeSize != 0 {
+		return errs.New(errs.Corrupt, "truncated notice in a chunk of %d bytes", len(b))
 	}
-	for ; len(b) > 0; b = b[noteSize:] {
-		n := note{
+	for ; len(b) > 0; b = b[noticeSize:] {
+		n := notice{
 			kind: binary.LittleEndian.Uint32(b), key: binary.LittleEndian.Uint32(b[4:]),
 			id:   fabric.RegionID(binary.LittleEndian.Uint64(b[8:])),
 			addr: binary.LittleEndian.Uint64(b[16:]), size: binary.LittleEndian.Uint64(b[24:]),
 		}
 		valid := n.addr+n.size >= n.addr && n.size <= 1<<47
-		if n.kind != noteRegion {
+		if n.kind != noticeRegion {
 			valid = n.key == 0 && n.addr == 0 && n.size == 0
 		}
-		if !valid || n.kind < noteRegion || n.kind > noteAbsent {
-			return errs.New(errs.Corrupt, "note of kind %d about %#x makes no sense", n.kind, uint64(n.id))
+		if !valid || n.kind < noticeRegion || n.kind > noticeAbsent {
+			return errs.New(errs.Corrupt, "invalid notice: kind %d, region %#x", n.kind, uint64(n.id))
 		}
 		if err := fn(n); err != nil {
 			return err
@@ -78,59 +80,66 @@ func eachNote(b []byte, fn func(note) error) error {
 	return nil
 }
 
-// Kinds of what the two ends say over the TCP connection before a link is up.
+// Values of setupMsg.kind.
 const (
-	sayOffer     = 1
-	sayConnected = 2
-	sayResult    = 3
+	setupOffer     = 1
+	setupConnected = 2
+	setupResult    = 3
 )
 
 const (
-	sayMagic  = "dfsQ"
-	sayFormat = 3
-	saySize   = 48
-	maxReason = 512
+	setupMagic  = "dfsQ"
+	setupFormat = 3
+	setupSize   = 48
+	maxReason   = 512
 )
 
-// Flags of a saying.
+// Flag bits of an encoded setupMsg.
 const (
-	saysYes      = 1 // Offer: there is an adapter; Result: the pair works
-	saysEthernet = 2
-	saysRequired = 4 // over verbs or not at all
-	saysIWARP    = 8
-	saysOrdered  = 16
+	setupFlagOK       = 1 // Offer: the sender has a queue pair; Result: the probe succeeded
+	setupFlagEthernet = 2
+	setupFlagRequired = 4 // the sender's Mode is Required
+	setupFlagIWARP    = 8
+	setupFlagOrdered  = 16
 )
 
-// saying is one message of the agreement about a link.
+// setupMsg is a message of the transport negotiation, sent over TCP before the link is up. Integers
+// are little-endian.
 //
 //	offset size field
 //	     0    4 magic "dfsQ"
 //	     4    1 format
 //	     5    1 kind
 //	     6    1 flags
-//	     7    1 mtu
-//	     8    4 number of the queue pair
-//	    12    4 first packet's sequence number
-//	    16    2 lid
-//	    18    2 receive slots
-//	    20    4 bytes of a receive slot
-//	    24   16 gid
+//	     7    1 MTU
+//	     8    4 queue pair number
+//	    12    4 initial packet sequence number
+//	    16    2 LID
+//	    18    2 number of receive slots
+//	    20    4 size of a receive slot in bytes
+//	    24   16 GID
 //	    40    8 zero
-//	    48      reason, if the answer is no
-type saying struct {
+//	    48      reason, if setupFlagOK is clear
+type setupMsg struct {
 	kind            uint8
-	yes, required   bool
+	ok, required    bool
 	end             endpoint
 	receives, chunk int
-	ordered         bool // see device
+	ordered         bool // the sender's device.ordered
 	reason          string
 }
 
-func (s saying) encode() []byte {
-	b := make([]byte, saySize, saySize+maxReason)
-	copy(b, sayMagic)
-	b[4], b[5], b[7] = sayFormat, s.kind, s.end.mtu
-	for flag, set := range map[byte]bool{saysYes: s.yes, saysEthernet: s.end.ethernet, saysRequired: s.required, saysIWARP: s.end.iwarp, saysOrdered: s.ordered} {
+func (s setupMsg) encode() []byte {
+	b := make([]byte, setupSize, setupSize+maxReason)
+	copy(b, setupMagic)
+	b[4], b[5], b[7] = setupFormat, s.kind, s.end.mtu
+	for flag, set := range map[byte]bool{
+		setupFlagOK:       s.ok,
+		setupFlagEthernet: s.end.ethernet,
+		setupFlagRequired: s.required,
+		setupFlagIWARP:    s.end.iwarp,
+		setupFlagOrdered:  s.ordered,
+	} {
 		if set {
 			b[6] |= flag
 		}
@@ -144,30 +153,33 @@ func (s saying) encode() []byte {
 	return append(b, s.reason[:min(len(s.reason), maxReason)]...)
 }
 
-func decodeSaying(b []byte) (s saying, err error) {
-	if len(b) < saySize || len(b) > saySize+maxReason || string(b[:4]) != sayMagic {
-		return s, errs.New(errs.Corrupt, "%d bytes are no agreement about a link", len(b))
+func decodeSetup(b []byte) (s setupMsg, err error) {
+	if len(b) < setupSize || len(b) > setupSize+maxReason || string(b[:4]) != setupMagic {
+		return s, errs.New(errs.Corrupt, "malformed setup message of %d bytes", len(b))
 	}
-	if b[4] != sayFormat {
-		return s, errs.New(errs.NotSupported, "the peer agrees about links in format %d, this node in %d; run the same version on both", b[4], sayFormat)
+	if b[4] != setupFormat {
+		return s, errs.New(errs.NotSupported,
+			"peer uses link setup format %d, this node uses %d; run the same version on both", b[4], setupFormat)
 	}
 	flags := b[6]
-	s = saying{
-		kind: b[5], yes: flags&saysYes != 0, required: flags&saysRequired != 0,
+	s = setupMsg{
+		kind: b[5], ok: flags&setupFlagOK != 0, required: flags&setupFlagRequired != 0,
 		end: endpoint{
 			number: binary.LittleEndian.Uint32(b[8:]), sequence: binary.LittleEndian.Uint32(b[12:]),
-			lid: binary.LittleEndian.Uint16(b[16:]), ethernet: flags&saysEthernet != 0, iwarp: flags&saysIWARP != 0, mtu: b[7], gid: [16]byte(b[24:40]),
+			lid: binary.LittleEndian.Uint16(b[16:]), ethernet: flags&setupFlagEthernet != 0,
+			iwarp: flags&setupFlagIWARP != 0, mtu: b[7], gid: [16]byte(b[24:40]),
 		},
-		receives: int(binary.LittleEndian.Uint16(b[18:])), chunk: int(binary.LittleEndian.Uint32(b[20:])), ordered: flags&saysOrdered != 0,
-		reason: string(b[saySize:]),
+		receives: int(binary.LittleEndian.Uint16(b[18:])), chunk: int(binary.LittleEndian.Uint32(b[20:])),
+		ordered: flags&setupFlagOrdered != 0,
+		reason:  string(b[setupSize:]),
 	}
-	valid := s.kind >= sayOffer && s.kind <= sayResult && flags < 32
-	if s.kind == sayOffer && s.yes {
+	valid := s.kind >= setupOffer && s.kind <= setupResult && flags < 32
+	if s.kind == setupOffer && s.ok {
 		valid = valid && s.end.mtu >= 1 && s.end.mtu <= 5 && s.end.number < 1<<24 && s.end.sequence < 1<<24 &&
 			s.receives >= minReceives && s.chunk >= minChunk && s.chunk <= fabric.MaxMessage
 	}
 	if !valid {
-		return s, errs.New(errs.Corrupt, "the peer says kind %d with flags %#x about a link, which makes no sense", s.kind, flags)
+		return s, errs.New(errs.Corrupt, "invalid setup message: kind %d, flags %#x", s.kind, flags)
 	}
 	return s, nil
 }

@@ -12,8 +12,8 @@ import (
 	"dfs/ids"
 )
 
-// w0 is a configuration of TCP for a node that is never started.
-func w0(t *testing.T) tcp.Config {
+// idleTCPConfig returns a TCP configuration for a node that is never started.
+func idleTCPConfig(t *testing.T) tcp.Config {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -22,43 +22,45 @@ func w0(t *testing.T) tcp.Config {
 	return tcp.Config{Self: 1, Listener: l, Peers: map[ids.NodeID]string{2: "127.0.0.1:1"}}
 }
 
-// Q6: what a peer says about a link is understood or refused, and nothing else.
-func FuzzSaying(f *testing.F) {
-	f.Add(saying{kind: sayOffer, yes: true, end: endpoint{number: 17, mtu: 3, gid: [16]byte{1}}, receives: 64, chunk: 4096}.encode())
-	f.Add(saying{kind: sayResult, reason: "no"}.encode())
+// Q6: any input is either rejected or decodes to a setup message that survives a round trip.
+func FuzzSetupMsg(f *testing.F) {
+	f.Add(setupMsg{
+		kind: setupOffer, ok: true, end: endpoint{number: 17, mtu: 3, gid: [16]byte{1}}, receives: 64, chunk: 4096,
+	}.encode())
+	f.Add(setupMsg{kind: setupResult, reason: "no"}.encode())
 	f.Add([]byte("dfsQ"))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		s, err := decodeSaying(b)
+		s, err := decodeSetup(b)
 		if err != nil {
 			return
 		}
-		again, err := decodeSaying(s.encode())
+		again, err := decodeSetup(s.encode())
 		if err != nil || again != s {
-			t.Fatalf("%+v is said as %+v, %v", s, again, err)
+			t.Fatalf("%+v round-trips to %+v, %v", s, again, err)
 		}
 	})
 }
 
-// Q6: notes likewise.
-func FuzzNotes(f *testing.F) {
-	f.Add(note{kind: noteRegion, key: 1, id: 2, addr: 3, size: 4}.append(nil))
-	f.Add(note{kind: noteRevoked, id: 2}.append(note{kind: noteDiscarded, id: 9}.append(nil)))
+// Q6: any input is either rejected or decodes to notices that survive a round trip.
+func FuzzNotices(f *testing.F) {
+	f.Add(notice{kind: noticeRegion, key: 1, id: 2, addr: 3, size: 4}.append(nil))
+	f.Add(notice{kind: noticeRevoked, id: 2}.append(notice{kind: noticeDiscarded, id: 9}.append(nil)))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var again []byte
-		err := eachNote(b, func(n note) error {
+		err := eachNotice(b, func(n notice) error {
 			if n.addr+n.size < n.addr {
-				t.Fatalf("a region of %d bytes at %#x", n.size, n.addr)
+				t.Fatalf("accepted an overflowing region of %d bytes at %#x", n.size, n.addr)
 			}
 			again = n.append(again)
 			return nil
 		})
 		if err == nil && !bytes.Equal(b, again) {
-			t.Fatal("notes are not what they were")
+			t.Fatal("notices changed in a round trip")
 		}
 	})
 }
 
-// Q6: words for the reader to store land where the peer may write, or nowhere.
+// Q6: storeWords never writes outside the announced region.
 func FuzzWords(f *testing.F) {
 	words := func(id, off uint64, b string) []byte {
 		return append(binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, id), off), b...)
@@ -71,10 +73,10 @@ func FuzzWords(f *testing.F) {
 	f.Add(words(7, 0, "1234"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		mem := fabric.Alloc(192)
-		l := &link{mine: map[fabric.RegionID]*offered{7: {mem: mem[64:128]}}}
+		l := &link{localRegions: map[fabric.RegionID]*localRegion{7: {mem: mem[64:128]}}}
 		want := make([]byte, 192)
 		if l.storeWords(b) == nil {
-			copy(want[64+binary.LittleEndian.Uint64(b[8:]):], b[wordsHead:])
+			copy(want[64+binary.LittleEndian.Uint64(b[8:]):], b[wordsHeaderSize:])
 		}
 		if !bytes.Equal(mem, want) {
 			t.Fatalf("memory is %x, want %x", mem, want)
@@ -82,8 +84,8 @@ func FuzzWords(f *testing.F) {
 	})
 }
 
-// Adapters are chosen by name, by the address that the node listens on, or as the first that fits.
-func TestChoose(t *testing.T) {
+// An adapter is selected by name, then by the node's address, then by order.
+func TestSelectPort(t *testing.T) {
 	root := fstest.MapFS{}
 	add := func(name, gid string, card bool) {
 		top := "sys/class/infiniband/" + name + "/"
@@ -108,15 +110,20 @@ func TestChoose(t *testing.T) {
 		want    string
 		ordered bool
 	}{
-		{all, "", "card1", true}, {all, "card0", "card0", true}, {all[:1], "", "card0", true}, {all, "soft0", "soft0", false}, {all[2:], "", "soft0", false},
-		{nil, "", "", false}, {all, "card9", "", false},
+		{all, "", "card1", true},
+		{all, "card0", "card0", true},
+		{all[:1], "", "card0", true},
+		{all, "soft0", "soft0", false},
+		{all[2:], "", "soft0", false},
+		{nil, "", "", false},
+		{all, "card9", "", false},
 	} {
-		p, err := choose(c.found, Config{Device: c.device, TCP: w0(t)}, root)
+		p, err := selectPort(c.found, Config{Device: c.device, TCP: idleTCPConfig(t)}, root)
 		if p.device != c.want || p.ordered != c.ordered || (err == nil) != (c.want != "") {
-			t.Errorf("of %v, configured %q: %+v, %v", c.found, c.device, p, err)
+			t.Errorf("found %v, configured %q: got %+v, %v", c.found, c.device, p, err)
 		}
 		if err == nil && p.gidIndex != 1 {
-			t.Errorf("address %d of %s, want 1", p.gidIndex, p.device)
+			t.Errorf("GID index %d on %s, want 1", p.gidIndex, p.device)
 		}
 	}
 	wildcard, err := net.Listen("tcp", ":0")
@@ -125,17 +132,17 @@ func TestChoose(t *testing.T) {
 	}
 	defer wildcard.Close()
 	advertising := Config{TCP: tcp.Config{Listener: wildcard}, Advertised: net.IPv4(127, 0, 0, 1)}
-	if p, err := choose(all, advertising, root); err != nil || p.device != "card1" {
+	if p, err := selectPort(all, advertising, root); err != nil || p.device != "card1" {
 		t.Errorf("with an advertised address: %+v, %v", p, err)
 	}
 	top := "sys/class/infiniband/card0/"
 	root[top+"ports/1/link_layer"] = &fstest.MapFile{Data: []byte("InfiniBand\n")}
 	root[top+"ports/1/gid_attrs/types/1"] = &fstest.MapFile{Data: []byte("IB/RoCE v1\n")}
-	if p, err := choose(all[:1], Config{TCP: w0(t)}, root); err != nil || p.gidIndex != 1 || p.iwarp {
+	if p, err := selectPort(all[:1], Config{TCP: idleTCPConfig(t)}, root); err != nil || p.gidIndex != 1 || p.iwarp {
 		t.Errorf("InfiniBand: %+v, %v", p, err)
 	}
 	root[top+"node_type"] = &fstest.MapFile{Data: []byte("4: RNIC\n")}
-	if p, err := choose(all[:1], Config{TCP: w0(t)}, root); err != nil || !p.iwarp || p.ordered {
+	if p, err := selectPort(all[:1], Config{TCP: idleTCPConfig(t)}, root); err != nil || !p.iwarp || p.ordered {
 		t.Errorf("Q3: iWARP: %+v, %v", p, err)
 	}
 }

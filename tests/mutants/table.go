@@ -202,21 +202,21 @@ var engine = []mutant{
 		"err = l.mark.f.Persist()", "err = nil"),
 
 	// Links.
-	{"words of a row are not sent though the memory is another", "./fabric/verbs TestRowsAreSentOnce", []edit{
-		{"fabric/verbs/link.go", "l.directory[n.id] = n\n\t\tdelete(l.rows, n.id)", "l.directory[n.id] = n"},
-		{"fabric/verbs/link.go", "delete(l.directory, n.id)\n\t\tdelete(l.rows, n.id)", "delete(l.directory, n.id)"},
+	{"row cache survives re-registration of its region", "./fabric/verbs TestUnchangedWordsAreSkipped", []edit{
+		{"fabric/verbs/regions.go", "l.remoteRegions[n.id] = n\n\t\tdelete(l.rows, n.id)", "l.remoteRegions[n.id] = n"},
+		{"fabric/verbs/regions.go", "delete(l.remoteRegions, n.id)\n\t\tdelete(l.rows, n.id)", "delete(l.remoteRegions, n.id)"},
 	}},
-	one("words of a row are not sent though something was written across it", "./fabric/verbs TestRowsAreSentOnce", "fabric/verbs/row.go",
-		"delete(l.rows, o.region)", "_ = size"),
-	one("words are written as the own adapter stores them", "./fabric/verbs TestWordsForAnotherAdapter", "fabric/verbs/peer.go",
+	one("row cache survives an overlapping write", "./fabric/verbs TestUnchangedWordsAreSkipped",
+		"fabric/verbs/row_cache.go", "delete(l.rows, o.region)", "_ = size"),
+	one("sender's adapter decides word order", "./fabric/verbs TestWordsFollowReceiverOrdering", "fabric/verbs/negotiate.go",
 		"len(l.stage.mem)/8), s.ordered", "len(l.stage.mem)/8), p.f.dev.ordered()"),
-	one("the next link is broken because of the last one", "./fabric/verbs TestLateNewsOfFailure", "fabric/verbs/link.go",
+	one("a failed link disconnects its successor", "./fabric/verbs TestStaleLinkFailure", "fabric/verbs/link.go",
 		"l.failed && l.p.link == l", "l.failed"),
-	one("a source is deregistered while it is being sent", "./fabric/verbs TestSourceReleased", "fabric/verbs/link.go",
-		"l.leaving[0].until <= l.freed", "l.leaving[0].until > 0"),
+	one("a source is deregistered while it is being sent", "./fabric/verbs TestSourceReleased", "fabric/verbs/regions.go",
+		"l.draining[0].until <= l.completed", "l.draining[0].until > 0"),
 
 	// Persistent memory.
-	one("words land ahead of bytes that were sent before them", simulation, "fabric/sim/early.go",
+	one("words overtake earlier bytes", simulation, "fabric/sim/early.go",
 		"f.kind == kindWords && gap || ", "gap && n == nil || "),
 	one("Persist does not sync", "./nvm TestFilesAreSynced", "nvm/os.go",
 		"withFD(f.File, f.sync)", "error(nil)"),

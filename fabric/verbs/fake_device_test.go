@@ -14,35 +14,45 @@ import (
 	"dfs/fabric"
 )
 
-// adapters is a network of adapters in memory: what queue pairs do, done by goroutines. An access that a real
-// adapter refuses ends both queue pairs here too.
-type adapters struct {
-	mu    sync.Mutex
-	pairs map[uint32]*memPair
-	last  uint32
-	cut   bool // no queue pair reaches another
-	parts bool // they store words in parts
-	iwarp bool // writes carry no immediate data, and the older queue pair sends first
+// memNetwork is a network of fake adapters, in which goroutines execute the work requests. As on
+// real hardware, an invalid access breaks both queue pairs.
+type memNetwork struct {
+	mu          sync.Mutex
+	pairs       map[uint32]*memPair
+	last        uint32
+	partitioned bool // queue pairs cannot reach each other
+	tearsWords  bool // all adapters report that they may tear words
+	iwarp       bool // writes carry no immediate data, and the older queue pair sends first
 }
+
+// Completion statuses, from enum ibv_wc_status.
+const (
+	statusLocalProtection  = 4
+	statusFlushed          = 5
+	statusInvalidRequest   = 9
+	statusRemoteAccess     = 10
+	statusRetryExceeded    = 12
+	statusReceiverNotReady = 13
+)
 
 // memDevice is one node's adapter.
 type memDevice struct {
-	net   *adapters
-	fails atomic.Int64 // so many opens fail
-	full  atomic.Bool  // no more memory can be locked
-	parts bool         // it does, whatever others do
-	// registrations counts what is registered.
+	net         *memNetwork
+	fails       atomic.Int64 // number of upcoming open calls that fail
+	memlockFull atomic.Bool  // register fails with ENOMEM
+	tearsWords  bool         // this adapter reports that it may tear words
+	// registrations counts the open memory registrations.
 	registrations atomic.Int64
-	open_         atomic.Int64
-	waits         atomic.Int64 // for completions, now
+	openPairs     atomic.Int64
+	waits         atomic.Int64 // goroutines currently in memPair.wait
 }
 
 func (d *memDevice) name() string    { return "memory0" }
 func (d *memDevice) immediate() bool { return !d.net.iwarp }
 func (d *memDevice) close()          {}
-func (d *memDevice) ordered() bool   { return !d.parts && !d.net.parts && !d.net.iwarp }
+func (d *memDevice) ordered() bool   { return !d.tearsWords && !d.net.tearsWords && !d.net.iwarp }
 
-func (d *memDevice) open(s sizes) (pair, error) {
+func (d *memDevice) open(s queueSizes) (queuePair, error) {
 	if d.fails.Add(-1) >= 0 {
 		return nil, errors.New("no queue pairs left")
 	}
@@ -51,16 +61,16 @@ func (d *memDevice) open(s sizes) (pair, error) {
 	d.net.last++
 	p := &memPair{
 		dev: d, id: d.net.last, mem: fabric.Alloc(s.stage), slots: make([]byte, s.receives*s.chunk), chunk: s.chunk,
-		keys: map[uint32][]byte{}, event: make(chan struct{}, 1), over: make(chan struct{}), depth: s.sends,
+		keys: map[uint32][]byte{}, event: make(chan struct{}, 1), closed: make(chan struct{}), depth: s.sends,
 	}
 	p.work = sync.NewCond(&p.mu)
-	p.keyed(p.mem)
+	p.addKey(p.mem)
 	d.net.pairs[p.id] = p
-	d.open_.Add(1)
+	d.openPairs.Add(1)
 	return p, nil
 }
 
-// memPair is a queue pair. Its goroutine is the sending half of the adapter.
+// memPair is a fake queuePair. Its run goroutine acts as the adapter's send engine.
 type memPair struct {
 	dev   *memDevice
 	id    uint32
@@ -74,40 +84,42 @@ type memPair struct {
 	remote  *memPair
 	keys    map[uint32][]byte
 	lastKey uint32
-	free    []uint32 // posted receives
+	free    []uint32 // posted receive slots
 	sends   []request
-	taken   [][]byte // beside sends: payloads taken at once
+	inlined [][]byte // parallel to sends: inline payloads, copied when posted
 	posted  int
 	done    [2][]completion
 	armed   [2]bool
 	broken  bool
 
-	polls atomic.Int64
-	event chan struct{}
-	over  chan struct{}
-	once  sync.Once
-	wg    sync.WaitGroup
+	polls  atomic.Int64
+	event  chan struct{}
+	closed chan struct{}
+	once   sync.Once
+	wg     sync.WaitGroup
 }
 
 func (p *memPair) local() endpoint {
 	return endpoint{number: p.id, mtu: 3, ethernet: true, iwarp: p.dev.net.iwarp}
 }
-func (p *memPair) inline() int           { return 128 }
-func (p *memPair) slot(i int) []byte     { return p.slots[i*p.chunk : (i+1)*p.chunk] }
-func (p *memPair) stage() ([]byte, key)  { return p.mem, key{addr: address(p.mem), local: 1} }
-func address(b []byte) uint64            { return uint64(uintptr(unsafe.Pointer(unsafe.SliceData(b)))) }
-func (p *memPair) keyed(b []byte) uint32 { p.lastKey++; p.keys[p.lastKey] = b; return p.lastKey }
+func (p *memPair) maxInline() int    { return 128 }
+func (p *memPair) slot(i int) []byte { return p.slots[i*p.chunk : (i+1)*p.chunk] }
+func (p *memPair) stage() ([]byte, memoryKey) {
+	return p.mem, memoryKey{addr: address(p.mem), local: 1}
+}
+func address(b []byte) uint64             { return uint64(uintptr(unsafe.Pointer(unsafe.SliceData(b)))) }
+func (p *memPair) addKey(b []byte) uint32 { p.lastKey++; p.keys[p.lastKey] = b; return p.lastKey }
 
 func (p *memPair) connect(remote endpoint) error {
 	p.dev.net.mu.Lock()
-	other, cut := p.dev.net.pairs[remote.number], p.dev.net.cut
+	other, partitioned := p.dev.net.pairs[remote.number], p.dev.net.partitioned
 	p.dev.net.mu.Unlock()
 	if other == nil {
 		return errors.New("no such queue pair")
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !cut {
+	if !partitioned {
 		p.remote = other
 	}
 	p.wg.Go(p.run)
@@ -123,35 +135,35 @@ func (p *memPair) establish(time.Time) (first bool, err error) {
 type memRegistration struct {
 	p    *memPair
 	mem  []byte
-	key_ uint32
+	id   uint32
 	once sync.Once
 }
 
 func (p *memPair) register(mem []byte, _ bool) (registration, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.dev.full.Load() {
+	if p.dev.memlockFull.Load() {
 		return nil, syscall.ENOMEM
 	}
 	p.dev.registrations.Add(1)
-	return &memRegistration{p: p, mem: mem, key_: p.keyed(mem)}, nil
+	return &memRegistration{p: p, mem: mem, id: p.addKey(mem)}, nil
 }
 
-func (r *memRegistration) key() key {
-	return key{addr: address(r.mem), local: r.key_, remote: r.key_}
+func (r *memRegistration) key() memoryKey {
+	return memoryKey{addr: address(r.mem), local: r.id, remote: r.id}
 }
 
 func (r *memRegistration) close() error {
 	r.once.Do(func() {
 		r.p.mu.Lock()
 		defer r.p.mu.Unlock()
-		delete(r.p.keys, r.key_)
+		delete(r.p.keys, r.id)
 		r.p.dev.registrations.Add(-1)
 	})
 	return nil
 }
 
-func (p *memPair) receive(slots []uint32) error {
+func (p *memPair) postReceives(slots []uint32) error {
 	p.mu.Lock()
 	p.free = append(p.free, slots...)
 	remote := p.remote
@@ -165,27 +177,28 @@ func (p *memPair) receive(slots []uint32) error {
 func (p *memPair) post(wrs []request) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.posted += len(wrs); p.posted > p.depth {
+	p.posted += len(wrs)
+	if p.posted > p.depth {
 		return errors.New("Q2: the send queue is full")
 	}
 	for _, r := range wrs {
 		if r.op == opWriteImm && p.dev.net.iwarp {
 			return errors.New("iWARP has no immediate data")
 		}
-		var taken []byte
+		var inlined []byte
 		if r.flags&flagInline != 0 {
 			if r.size > 128 {
 				return errors.New("too long to be inline")
 			}
-			taken = slices.Clone(p.memoryLocked(r.lkey, r.local, r.size))
+			inlined = slices.Clone(p.memoryLocked(r.lkey, r.local, r.size))
 		}
-		p.sends, p.taken = append(p.sends, r), append(p.taken, taken)
+		p.sends, p.inlined = append(p.sends, r), append(p.inlined, inlined)
 	}
 	p.work.Broadcast()
 	return nil
 }
 
-// memoryLocked returns registered memory, nil if it is not.
+// memoryLocked returns the given range, or nil if key k does not cover it.
 func (p *memPair) memoryLocked(k uint32, addr uint64, size uint32) []byte {
 	mem := p.keys[k]
 	at := addr - address(mem)
@@ -195,7 +208,7 @@ func (p *memPair) memoryLocked(k uint32, addr uint64, size uint32) []byte {
 	return mem[at : at+uint64(size)]
 }
 
-// run carries out what is posted, in order.
+// run executes the posted requests in order.
 func (p *memPair) run() {
 	signalled := 0
 	for {
@@ -207,15 +220,15 @@ func (p *memPair) run() {
 			p.mu.Unlock()
 			return
 		}
-		r, src, remote := p.sends[0], p.taken[0], p.remote
-		p.sends, p.taken = p.sends[1:], p.taken[1:]
+		r, src, remote := p.sends[0], p.inlined[0], p.remote
+		p.sends, p.inlined = p.sends[1:], p.inlined[1:]
 		if src == nil && r.size > 0 {
 			src = p.memoryLocked(r.lkey, r.local, r.size)
 		}
 		p.mu.Unlock()
-		status := uint32(4)
+		status := uint32(statusLocalProtection)
 		if src != nil || r.size == 0 {
-			status = p.carryOut(&r, src, remote)
+			status = p.execute(&r, src, remote)
 		}
 		p.mu.Lock()
 		signalled++
@@ -229,15 +242,15 @@ func (p *memPair) run() {
 		p.mu.Unlock()
 		if status != 0 {
 			remote.mu.Lock()
-			remote.breakLocked(5)
+			remote.breakLocked(statusFlushed)
 			remote.mu.Unlock()
 			return
 		}
 	}
 }
 
-// carryOut does one request at the other end, and returns its status.
-func (p *memPair) carryOut(r *request, src []byte, q *memPair) uint32 {
+// execute applies one request to the remote pair q and returns its completion status.
+func (p *memPair) execute(r *request, src []byte, q *memPair) uint32 {
 	slot := uint32(0)
 	if r.op != opWrite {
 		for {
@@ -247,22 +260,22 @@ func (p *memPair) carryOut(r *request, src []byte, q *memPair) uint32 {
 			}
 			q.mu.Unlock()
 			if p.dev.net.iwarp {
-				return 13 // there is no second try
+				return statusReceiverNotReady // iWARP does not retry
 			}
 			p.mu.Lock()
-			if !p.broken { // woken by a receive of the other end, or soon enough
+			if !p.broken { // wait for the remote end to post a receive, or retry after 1 ms
 				time.AfterFunc(time.Millisecond, p.work.Broadcast)
 				p.work.Wait()
 			}
 			broken := p.broken
 			p.mu.Unlock()
 			if broken {
-				return 5
+				return statusFlushed
 			}
 		}
 		if q.broken {
 			q.mu.Unlock()
-			return 12
+			return statusRetryExceeded
 		}
 		slot, q.free = q.free[0], q.free[1:]
 	} else {
@@ -270,17 +283,17 @@ func (p *memPair) carryOut(r *request, src []byte, q *memPair) uint32 {
 	}
 	defer q.mu.Unlock()
 	if q.broken {
-		return 12
+		return statusRetryExceeded
 	}
 	if r.op == opSend {
 		if int(r.size) > q.chunk {
-			return 9
+			return statusInvalidRequest
 		}
 		copy(q.slot(int(slot)), src)
 	} else if r.size > 0 {
 		dst := q.memoryLocked(r.rkey, r.remote, r.size)
 		if dst == nil {
-			return 10
+			return statusRemoteAccess
 		}
 		store(dst, src)
 	}
@@ -290,7 +303,7 @@ func (p *memPair) carryOut(r *request, src []byte, q *memPair) uint32 {
 	return 0
 }
 
-// store copies whole words where it can.
+// store copies src to dst, with atomic word stores if the range is aligned.
 func store(dst, src []byte) {
 	if len(src)%8 != 0 || address(dst)%8 != 0 {
 		copy(dst, src)
@@ -312,14 +325,14 @@ func (p *memPair) completeLocked(q queue, c completion) {
 	}
 }
 
-// breakLocked ends the pair with an error.
+// breakLocked puts the pair into the error state.
 func (p *memPair) breakLocked(status uint32) {
 	if p.broken {
 		return
 	}
 	p.broken = true
 	p.completeLocked(sendQueue, completion{status: status})
-	p.completeLocked(receiveQueue, completion{status: 5})
+	p.completeLocked(receiveQueue, completion{status: statusFlushed})
 	p.work.Broadcast()
 }
 
@@ -342,25 +355,25 @@ func (p *memPair) arm(q queue) error {
 func (p *memPair) wait(deadline time.Time) error {
 	p.dev.waits.Add(1)
 	defer p.dev.waits.Add(-1)
-	var late <-chan time.Time
+	var timeout <-chan time.Time
 	if !deadline.IsZero() {
 		t := time.NewTimer(time.Until(deadline))
 		defer t.Stop()
-		late = t.C
+		timeout = t.C
 	}
 	select {
 	case <-p.event:
 		return nil
-	case <-p.over:
+	case <-p.closed:
 		return os.ErrClosed
-	case <-late:
+	case <-timeout:
 		return os.ErrDeadlineExceeded
 	}
 }
 
 func (p *memPair) close() {
 	p.once.Do(func() {
-		close(p.over)
+		close(p.closed)
 		p.mu.Lock()
 		p.broken = true
 		p.work.Broadcast()
@@ -373,7 +386,7 @@ func (p *memPair) close() {
 		p.dev.net.mu.Lock()
 		delete(p.dev.net.pairs, p.id)
 		p.dev.net.mu.Unlock()
-		p.dev.open_.Add(-1)
+		p.dev.openPairs.Add(-1)
 	})
 }
 func (p *memPair) release() {}

@@ -14,7 +14,7 @@ import (
 	"dfs/ids"
 )
 
-// trace hands out what happened as text, one event at a time.
+// trace returns callbacks that send each event to c as text.
 func trace(c chan string) fabric.Events {
 	return fabric.Events{
 		Up:      func(ids.NodeID) { c <- "up" },
@@ -27,18 +27,18 @@ func expect(t *testing.T, c chan string, want ...string) {
 	t.Helper()
 	for _, w := range want {
 		if got := await(t, w, c); got != w {
-			t.Fatalf("%s, want %s", got, w)
+			t.Fatalf("got %s, want %s", got, w)
 		}
 	}
 }
 
-// K5, F3: a new connection of a peer ends the older one, whose end does not have to notice.
+// K5, F3: a new connection from a peer replaces the old one, even if that still looks healthy.
 func TestReplaced(t *testing.T) {
 	c := make(chan string, 100)
-	f := alone(t, func(cfg *Config) { cfg.Events = trace(c) })
+	f := startSingle(t, func(cfg *Config) { cfg.Events = trace(c) })
 	var newest net.Conn
 	for round := range 3 {
-		newest = befriend(t, f)
+		newest = connectFakePeer(t, f)
 		if round > 0 {
 			expect(t, c, "down")
 		}
@@ -55,14 +55,14 @@ func TestReplaced(t *testing.T) {
 	expect(t, c, "down")
 }
 
-// A node that starts again at the same address is connected again, and regions of before are closed (F5).
+// A node that restarts at the same address is reconnected, and its old regions are fenced (F5).
 func TestRestart(t *testing.T) {
 	first := listen(t, "127.0.0.1:0")
 	addr := first.Addr().String()
 	_ = first.Close()
 	c := make(chan string, 100)
-	one, err := New(Config{Self: 1, Peers: map[ids.NodeID]string{2: addr}, Listener: listen(t, "127.0.0.1:0"), Events: trace(c),
-		RetryMin: time.Millisecond, RetryMax: 10 * time.Millisecond})
+	one, err := New(Config{Self: 1, Peers: map[ids.NodeID]string{2: addr}, Listener: listen(t, "127.0.0.1:0"),
+		Events: trace(c), RetryMin: time.Millisecond, RetryMax: 10 * time.Millisecond})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -96,7 +96,7 @@ func TestRestart(t *testing.T) {
 	}
 }
 
-// listen listens at an address. The test that is given the listener closes it.
+// listen returns a TCP listener on addr. The caller must close it unless the port is ephemeral.
 func listen(t *testing.T, addr string) net.Listener {
 	t.Helper()
 	l, err := net.Listen("tcp", addr)
@@ -109,12 +109,12 @@ func listen(t *testing.T, addr string) net.Listener {
 	return l
 }
 
-// A peer that is removed is cut off and refused; added again, it is connected again.
+// A removed peer is disconnected and refused. It reconnects once it is added again.
 func TestRemovePeer(t *testing.T) {
 	c1, c2 := make(chan string, 100), make(chan string, 100)
 	refused := make(chan string, 10)
-	var logs [3]logbook
-	all := cluster(t, 2, func(cfg *Config) {
+	var logs [3]logBuffer
+	all := startCluster(t, 2, func(cfg *Config) {
 		logs[cfg.Self].more = make(chan struct{}, 1)
 		cfg.Logger = logs[cfg.Self].logger()
 		cfg.Events = trace(map[ids.NodeID]chan string{1: c1, 2: c2}[cfg.Self])
@@ -125,7 +125,8 @@ func TestRemovePeer(t *testing.T) {
 	all[2].RemovePeer(1)
 	expect(t, c2, "down")
 	expect(t, c1, "down")
-	if reason := await(t, "the refusal", refused); reason != "node 1 was removed from the cluster, says node 2" {
+	reason := await(t, "the refusal", refused)
+	if reason != "node 1 was removed from the cluster, according to node 2" {
 		t.Errorf("refused with %q", reason)
 	}
 	for id := 1; id <= 2; id++ {
@@ -159,15 +160,16 @@ func TestRemovePeer(t *testing.T) {
 	}
 }
 
-// A peer that cannot be reached at its new address either is reported again: the log names the address that is tried.
-func TestLostAtNewAddress(t *testing.T) {
+// An unreachable peer is logged again when its address changes, so that the log shows the current
+// address.
+func TestUnreachableAtNewAddress(t *testing.T) {
 	closed := func() string {
 		l := listen(t, "127.0.0.1:0")
 		defer l.Close()
 		return l.Addr().String()
 	}
-	log := logbook{more: make(chan struct{}, 1)}
-	all := cluster(t, 2, func(cfg *Config) {
+	log := logBuffer{more: make(chan struct{}, 1)}
+	all := startCluster(t, 2, func(cfg *Config) {
 		if cfg.Self == 1 {
 			cfg.Logger = log.logger()
 			cfg.Peers = map[ids.NodeID]string{2: closed()}
@@ -181,10 +183,10 @@ func TestLostAtNewAddress(t *testing.T) {
 	log.expect(t, moved)
 }
 
-// A peer that moves is found at its new address.
+// An address change keeps the current connection and applies to the next dial.
 func TestMovedPeer(t *testing.T) {
 	c1, c2 := make(chan string, 100), make(chan string, 100)
-	all := cluster(t, 2, func(cfg *Config) {
+	all := startCluster(t, 2, func(cfg *Config) {
 		cfg.Events = trace(map[ids.NodeID]chan string{1: c1, 2: c2}[cfg.Self])
 	})
 	expect(t, c1, "up")
@@ -195,7 +197,7 @@ func TestMovedPeer(t *testing.T) {
 	}
 	select {
 	case what := <-c1:
-		t.Errorf("%q because of a new address", what)
+		t.Errorf("got %q after an address change", what)
 	default:
 	}
 	if err := all[2].Close(); err != nil {
@@ -212,10 +214,11 @@ func TestMovedPeer(t *testing.T) {
 	expect(t, c2, "up")
 }
 
-// A connection for something else is handed on, and does not count as a handshake; Close ends it.
+// A diverted connection goes to its handler, is exempt from the handshake limits, and ends with
+// Close.
 func TestDivert(t *testing.T) {
 	got, ended := make(chan string, 1), make(chan struct{})
-	f := alone(t, func(cfg *Config) {
+	f := startSingle(t, func(cfg *Config) {
 		cfg.HandshakeTimeout = 50 * time.Millisecond
 		cfg.Divert = func(nc net.Conn) func(context.Context) {
 			word := make([]byte, 4)
@@ -238,9 +241,10 @@ func TestDivert(t *testing.T) {
 	if _, err := io.WriteString(nc, "join"); err != nil {
 		t.Fatal(err)
 	}
-	time.Sleep(100 * time.Millisecond) // longer than a handshake may take
-	if f.lobby.leave(nil); len(f.lobby.waiting) != 0 {
-		t.Error("it holds up others' handshakes")
+	time.Sleep(100 * time.Millisecond) // longer than HandshakeTimeout
+	f.pending.remove(nil)              // takes the lock, to synchronize with serve
+	if len(f.pending.conns) != 0 {
+		t.Error("the diverted connection still counts as a pending handshake")
 	}
 	if _, err := io.WriteString(nc, "me"); err != nil {
 		t.Fatal(err)
@@ -254,15 +258,15 @@ func TestDivert(t *testing.T) {
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "the end", ended)
+	await(t, "the handler to return", ended)
 }
 
-// K2: a peer that takes nothing for too long loses its connection, not this node its memory; and what is
-// sent meanwhile is dropped, not sent after a gap.
+// K2: a stalled peer is disconnected before its queue exhausts memory. Further traffic is dropped
+// rather than sent after a gap.
 func TestTooSlow(t *testing.T) {
 	downs := make(chan error, 1)
 	c2 := make(chan string, 100)
-	all := cluster(t, 2, func(cfg *Config) {
+	all := startCluster(t, 2, func(cfg *Config) {
 		cfg.MaxQueued = fabric.MaxMessage
 		if cfg.Self == 1 {
 			cfg.Events.Down = func(_ ids.NodeID, err error) { downs <- err }
@@ -290,9 +294,9 @@ func TestTooSlow(t *testing.T) {
 	expect(t, c2, "up")
 }
 
-// The steady path of a sender allocates nothing.
+// Sending does not allocate in the steady state.
 func TestNoAllocation(t *testing.T) {
-	one, two, _ := pair(t, plain)
+	one, two, _ := startPair(t, defaultConfig)
 	two.Register(1, fabric.Alloc(1<<20))
 	one.Register(1, fabric.Alloc(1<<20))
 	src, row := make([]byte, 2000), make([]uint64, 8)
@@ -301,21 +305,24 @@ func TestNoAllocation(t *testing.T) {
 		one.Write(2, 1, 64, src[:100])
 		one.WriteWords(2, 1, 0, row)
 		one.Flush()
-	}); n >= 1 { // other goroutines of the process count too, now and then
-		t.Errorf("%v allocations a round", n)
+	}); n >= 1 { // tolerate occasional allocations by other goroutines
+		t.Errorf("%v allocations per round, want 0", n)
 	}
 }
 
-// Registering twice or askew is a mistake of the owner.
+// Registering a duplicate ID or unaligned memory panics.
 func TestRegisterPanics(t *testing.T) {
 	r := registry{regions: map[fabric.RegionID]*region{}}
 	mem := fabric.Alloc(256)
 	r.add(1, mem)
-	for name, add := range map[string]func(){"twice": func() { r.add(1, mem) }, "askew": func() { r.add(2, mem[8:]) }} {
+	for name, add := range map[string]func(){
+		"duplicate": func() { r.add(1, mem) },
+		"unaligned": func() { r.add(2, mem[8:]) },
+	} {
 		func() {
 			defer func() {
 				if recover() == nil {
-					t.Errorf("registered %s", name)
+					t.Errorf("%s: no panic", name)
 				}
 			}()
 			add()
@@ -323,39 +330,39 @@ func TestRegisterPanics(t *testing.T) {
 	}
 }
 
-// A listener that fails does not stop the node from accepting later.
+// The fabric keeps accepting after transient Accept errors.
 func TestAcceptFails(t *testing.T) {
-	l := &failing{Listener: listen(t, "127.0.0.1:0")}
+	l := &failingListener{Listener: listen(t, "127.0.0.1:0")}
 	l.fail.Store(3)
 	c := make(chan string, 10)
-	f := alone(t, func(cfg *Config) {
+	f := startSingle(t, func(cfg *Config) {
 		_ = cfg.Listener.Close()
 		cfg.Listener, cfg.Events = l, trace(c)
 		cfg.RetryMin, cfg.RetryMax = time.Millisecond, time.Millisecond
 		cfg.Peers = map[ids.NodeID]string{1: ""}
 	})
-	befriend(t, f)
+	connectFakePeer(t, f)
 	expect(t, c, "up")
 }
 
-type failing struct {
+type failingListener struct {
 	net.Listener
 	fail atomic.Int32
 }
 
-func (l *failing) Accept() (net.Conn, error) {
+func (l *failingListener) Accept() (net.Conn, error) {
 	if l.fail.Add(-1) >= 0 {
 		return nil, errors.New("too many open files")
 	}
 	return l.Listener.Accept()
 }
 
-// K3: after Down the sender's memory is its own again: what it writes there reaches nobody.
+// K3: the sender may reuse its buffer after Down, and the new contents never reach the peer.
 func TestSourceAfterDown(t *testing.T) {
-	for _, secure := range []func(cfg *Config){plain, func(cfg *Config) { cfg.Secure = hide }} {
+	for _, secure := range []func(cfg *Config){defaultConfig, func(cfg *Config) { cfg.Secure = wrapConn }} {
 		src, mem := make([]byte, 1<<20), fabric.Alloc(1<<20)
 		downs, ups := [3]chan struct{}{1: make(chan struct{}, 10), 2: make(chan struct{}, 10)}, make(chan struct{}, 10)
-		all := cluster(t, 2, func(cfg *Config) {
+		all := startCluster(t, 2, func(cfg *Config) {
 			secure(cfg)
 			cfg.Events.Up = func(ids.NodeID) { ups <- struct{}{} }
 			cfg.Events.Down = func(ids.NodeID, error) {
@@ -390,10 +397,10 @@ func TestSourceAfterDown(t *testing.T) {
 	}
 }
 
-// Drained is called when the peer's bytes are used up, and Wake when there may be more.
+// Drained is called when no input is pending, and Wake when there may be more.
 func TestDrained(t *testing.T) {
 	drained, woken := make(chan struct{}, 1000), make(chan struct{}, 1000)
-	one, two, _ := pair(t, func(cfg *Config) {
+	one, two, _ := startPair(t, func(cfg *Config) {
 		cfg.Events.Wake = func() { woken <- struct{}{} }
 		cfg.Events.Drained = func() { drained <- struct{}{} }
 	})
@@ -404,21 +411,21 @@ func TestDrained(t *testing.T) {
 	if len(woken) > 0 {
 		t.Error("Wake after a few bytes")
 	}
-	for range 4 * readBuffer / copyMax { // small writes, which are read into the buffer
+	for range 4 * readBufferSize / copyMax { // small writes, which are read into the buffer
 		one.Write(2, 1, 0, make([]byte, copyMax))
 	}
 	one.Flush()
-	await(t, "Wake in the midst of many", woken)
-	await(t, "Drained after many", drained)
+	await(t, "Wake during a burst", woken)
+	await(t, "Drained after a burst", drained)
 }
 
-// What was flushed before Close arrives, though another goroutine is still writing then.
-func TestLastWords(t *testing.T) {
+// Data flushed before Close arrives even if the writer goroutine is still sending it.
+func TestCloseSendsFlushedData(t *testing.T) {
 	for _, secure := range []bool{false, true} {
 		one, two := make(chan string, 100), make(chan string, 100)
-		all := cluster(t, 2, func(cfg *Config) {
+		all := startCluster(t, 2, func(cfg *Config) {
 			if secure {
-				cfg.Secure = hide
+				cfg.Secure = wrapConn
 			}
 			cfg.Events = trace(map[ids.NodeID]chan string{1: one, 2: two}[cfg.Self])
 		})
@@ -436,44 +443,44 @@ func TestLastWords(t *testing.T) {
 	}
 }
 
-// What a peer said before it closed the connection is read, though nothing can be sent to it any more.
-func TestLastWordsOfAPeer(t *testing.T) {
+// A peer's final messages are delivered even if writes to it already fail.
+func TestReadAfterWriteError(t *testing.T) {
 	c, hold := make(chan string, 100), make(chan struct{})
-	f := alone(t, func(cfg *Config) {
+	f := startSingle(t, func(cfg *Config) {
 		cfg.Events = trace(c)
 		cfg.Events.Message = func(_ ids.NodeID, msg []byte) {
 			c <- string(msg)
 			<-hold
 		}
 	})
-	nc := befriend(t, f)
+	nc := connectFakePeer(t, f)
 	expect(t, c, "up")
-	say := func(text string) {
+	send := func(text string) {
 		var frame [headerSize]byte
 		header{kind: frameMessage, size: len(text)}.put(frame[:])
 		if _, err := nc.Write(append(frame[:], text...)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	say("hello")
+	send("hello")
 	expect(t, c, "hello")
-	say("goodbye")
-	f.Send(1, []byte("never read, so the end of the connection is a reset"))
+	send("goodbye")
+	f.Send(1, []byte("left unread, so that the close causes a reset"))
 	f.Flush()
 	_ = nc.Close()
 	link := f.peer(1).conn
-	for range 2 { // the first may still be sent
-		f.Send(1, []byte("in vain"))
+	for range 2 { // the first write may still succeed
+		f.Send(1, []byte("undeliverable"))
 		f.Flush()
 	}
 	for n := 0; len(link.kick) > 0 || n < 1000; n++ {
-		runtime.Gosched() // the writer finds out
+		runtime.Gosched() // let the writer goroutine hit the error
 	}
 	close(hold)
 	expect(t, c, "goodbye", "down")
 }
 
-// Nodes on one machine talk over a unix socket, if it is theirs.
+// Nodes on one machine connect over a Unix socket if there is one, and over TCP otherwise.
 func TestLocalLink(t *testing.T) {
 	l, err := Listen("127.0.0.1:0")
 	if err != nil {
@@ -482,53 +489,56 @@ func TestLocalLink(t *testing.T) {
 	defer l.Close()
 	address := l.Addr().String()
 	for _, want := range []string{"unix", "tcp"} {
-		if want == "tcp" { // the port is still there, the name is not
-			if err := l.(*listener).local.Close(); err != nil {
+		if want == "tcp" { // close only the Unix listener
+			if err := l.(*dualListener).local.Close(); err != nil {
 				t.Fatal(err)
 			}
 		}
-		there := make(chan net.Conn, 1)
+		incoming := make(chan net.Conn, 1)
 		go func() {
 			for {
 				nc, err := l.Accept()
 				if err == nil {
-					there <- nc
+					incoming <- nc
 					return
 				}
 			}
 		}()
-		here, err := dial(t.Context(), address)
+		client, err := dial(t.Context(), address)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if nc := await(t, "a connection", there); here.RemoteAddr().Network() != want || nc.LocalAddr().Network() != want {
-			t.Errorf("a link is over %s, want %s", here.RemoteAddr().Network(), want)
-		} else if err := errors.Join(here.Close(), nc.Close()); err != nil {
+		nc := await(t, "a connection", incoming)
+		if client.RemoteAddr().Network() != want || nc.LocalAddr().Network() != want {
+			t.Errorf("connected over %s, want %s", client.RemoteAddr().Network(), want)
+		} else if err := errors.Join(client.Close(), nc.Close()); err != nil {
 			t.Error(err)
 		}
 	}
-	for address, want := range map[string]bool{"127.0.0.1:7940": true, "[::1]:7940": true, "10.0.0.1:7940": false, "localhost:7940": false, "": false} {
+	for address, want := range map[string]bool{
+		"127.0.0.1:7940": true, "[::1]:7940": true, "10.0.0.1:7940": false, "localhost:7940": false, "": false,
+	} {
 		if _, local := localName(address); local != want {
-			t.Errorf("%q is taken for an address of this machine alone: %v", address, local)
+			t.Errorf("localName(%q) returned ok = %v", address, local)
 		}
 	}
 }
 
-// A peer that hangs has not closed its connection: that is said only of one that is gone (fabric.ErrEnded).
-func TestHungPeerHasNotEnded(t *testing.T) {
+// A hung peer is never reported as fabric.ErrPeerClosed.
+func TestHungPeerIsNotReportedClosed(t *testing.T) {
 	for _, secure := range []bool{false, true} {
 		var downs []chan error
-		for range 8 { // the kernel tells who writes or who reads
+		for range 8 { // the kernel may report the timeout to either the writer or the reader
 			up, down := make(chan struct{}, 1), make(chan error, 1)
-			f := alone(t, func(cfg *Config) {
+			f := startSingle(t, func(cfg *Config) {
 				cfg.DeadAfter = time.Second
 				if secure {
-					cfg.Secure = hide
+					cfg.Secure = wrapConn
 				}
 				cfg.Events.Up = func(ids.NodeID) { up <- struct{}{} }
 				cfg.Events.Down = func(_ ids.NodeID, err error) { down <- err }
 			})
-			befriend(t, f) // and reads nothing
+			connectFakePeer(t, f) // the fake peer never reads
 			await(t, "up", up)
 			for range 8 {
 				f.Send(1, make([]byte, 1<<20))
@@ -538,7 +548,7 @@ func TestHungPeerHasNotEnded(t *testing.T) {
 		}
 		for _, down := range downs {
 			if err := await(t, "down", down); errors.Is(err, fabric.ErrEnded) {
-				t.Errorf("secure %v: of a peer that hangs it is said: %v", secure, err)
+				t.Errorf("secure %v: hung peer reported as: %v", secure, err)
 			}
 		}
 	}

@@ -9,26 +9,28 @@ import (
 	"strings"
 )
 
-// port is one address of a port of an adapter.
+// port identifies an adapter port and one of its addresses (GIDs).
 type port struct {
 	device   string
 	number   int
 	gidIndex int
 	gid      [16]byte
-	ordered  bool // see device
-	iwarp    bool // its gid says nothing then
+	ordered  bool // see device.ordered
+	iwarp    bool // the adapter uses iWARP, so sysfs has no meaningful GID
 }
 
-// choose takes, of the adapters found, the one configured, else one that has the address that the node
-// listens on, else the first that fits. It reads what the kernel says of them below sys and proc.
-func choose(found []string, c Config, root fs.FS) (port, error) {
+// selectPort picks a port among the adapters in found. It uses the configured adapter if there is
+// one, and prefers the port with the node's address, then the first usable port. It reads adapter
+// attributes from sys/class/infiniband under root.
+func selectPort(found []string, c Config, root fs.FS) (port, error) {
 	if c.Device != "" && !slices.Contains(found, c.Device) {
-		return port{}, fmt.Errorf("there is no adapter %s; there is: %s", c.Device, strings.Join(append(found, "none")[:max(1, len(found))], ", "))
+		return port{}, fmt.Errorf("adapter %s not found; available: %s",
+			c.Device, strings.Join(append(found, "none")[:max(1, len(found))], ", "))
 	}
-	mine := c.Advertised
+	nodeIP := c.Advertised
 	if c.TCP.Listener != nil {
 		if a, ok := c.TCP.Listener.Addr().(*net.TCPAddr); ok && !a.IP.IsUnspecified() {
-			mine = a.IP.To16()
+			nodeIP = a.IP.To16()
 		}
 	}
 	var best *port
@@ -37,9 +39,9 @@ func choose(found []string, c Config, root fs.FS) (port, error) {
 		if c.Device != "" && name != c.Device {
 			continue
 		}
-		for _, p := range addresses(name, root) {
-			p.ordered = ordered(p, root)
-			if best == nil || mine != nil && net.IP(p.gid[:]).Equal(mine) {
+		for _, p := range portAddresses(name, root) {
+			p.ordered = storesInOrder(p, root)
+			if best == nil || nodeIP != nil && net.IP(p.gid[:]).Equal(nodeIP) {
 				best = &p
 			}
 		}
@@ -53,17 +55,18 @@ func choose(found []string, c Config, root fs.FS) (port, error) {
 	return *best, nil
 }
 
-// ordered reports whether the adapter stores words as device wants it. A card stores a cache line at once. Software copies strings of
-// bytes, perhaps in parts. And iWARP promises an order only to who waits for a SEND behind the writes (RFC 5040, 5.5):
-// segments may be placed as they come.
-func ordered(p port, root fs.FS) bool {
+// storesInOrder reports whether p's adapter meets the requirements of device.ordered. Hardware
+// stores a cache line at once, but a software adapter copies bytes and may tear words. iWARP may
+// place segments in arrival order, and guarantees ordering only to a receiver that waits for a SEND
+// after the writes (RFC 5040, section 5.5).
+func storesInOrder(p port, root fs.FS) bool {
 	_, err := fs.Stat(root, "sys/class/infiniband/"+p.device+"/device")
 	return err == nil && !p.iwarp
 }
 
-// addresses returns the addresses of an adapter's first port, for which queue pairs are made, if it is active. The best comes first:
-// IPv4 before others, link-local ones last.
-func addresses(name string, root fs.FS) (all []port) {
+// portAddresses returns the addresses of an adapter's first port, the only one used, or nil if it
+// is inactive. They are sorted by preference: IPv4 first, link-local last.
+func portAddresses(name string, root fs.FS) (all []port) {
 	read := func(file string) string {
 		b, _ := fs.ReadFile(root, "sys/class/infiniband/"+name+"/"+file)
 		return string(b)
@@ -75,7 +78,8 @@ func addresses(name string, root fs.FS) (all []port) {
 		return []port{{device: name, number: 1, iwarp: true}}
 	}
 	ethernet := !strings.Contains(read("ports/1/link_layer"), "InfiniBand")
-	// The table may have a thousand places. The kernel takes the first that is free, so behind many of them there is nothing.
+	// The GID table may have a thousand entries. The kernel fills the first free one, so stop after
+	// a long run of free entries.
 	for i, free := 0, 0; free < 64; i++ {
 		gid, ok := parseGID(read(fmt.Sprintf("ports/1/gids/%d", i)))
 		if !ok {
@@ -84,7 +88,7 @@ func addresses(name string, root fs.FS) (all []port) {
 		}
 		free = 0
 		kind := read(fmt.Sprintf("ports/1/gid_attrs/types/%d", i))
-		if kind == "" || ethernet && strings.Contains(kind, "RoCE v1") { // of InfiniBand the kernel says "IB/RoCE v1"
+		if kind == "" || ethernet && strings.Contains(kind, "RoCE v1") { // InfiniBand GIDs have the type "IB/RoCE v1"
 			continue
 		}
 		all = append(all, port{device: name, number: 1, gidIndex: i, gid: gid})
@@ -101,7 +105,7 @@ func addresses(name string, root fs.FS) (all []port) {
 	return all
 }
 
-// parseGID reads a gid as the kernel prints it.
+// parseGID parses a GID in sysfs format. ok is false if it is malformed or zero.
 func parseGID(s string) (gid [16]byte, ok bool) {
 	b, err := hex.DecodeString(strings.ReplaceAll(strings.TrimSpace(s), ":", ""))
 	if err != nil || len(b) != 16 || [16]byte(b) == gid {

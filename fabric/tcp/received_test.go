@@ -7,12 +7,12 @@ import (
 	"dfs/fabric"
 )
 
-// What has come of a long write counts as heard before its end is there, on sockets and on other connections.
-func TestHeard(t *testing.T) {
+// ReceivedFrom counts the bytes of a large write as they arrive, on raw and wrapped connections.
+func TestReceivedFrom(t *testing.T) {
 	for _, secure := range []bool{false, true} {
-		one, two, wake := pair(t, func(cfg *Config) {
+		one, two, wake := startPair(t, func(cfg *Config) {
 			if secure {
-				cfg.Secure = hide
+				cfg.Secure = wrapConn
 			}
 		})
 		const size = 8 << 20
@@ -30,10 +30,10 @@ func TestHeard(t *testing.T) {
 			<-wake[2]
 		}
 		if more := two.Heard(1) - before; more < size || more > size+1<<10 {
-			t.Errorf("secure %v: %d bytes were heard of a write of %d", secure, more, size)
+			t.Errorf("secure %v: counted %d bytes for a write of %d", secure, more, size)
 		}
 		if two.Heard(9) != 0 {
-			t.Error("nobody is heard")
+			t.Error("counted bytes from an unknown peer")
 		}
 	}
 }
