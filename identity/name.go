@@ -91,7 +91,7 @@ func (a *Authority) explain(cert *x509.Certificate, now time.Time, err error) er
 			subject, cert.NotAfter.UTC().Format(form), now.UTC().Format(form))
 	case now.Before(cert.NotBefore):
 		return errs.New(errs.AccessDenied,
-			"%s is not valid before %s (now %s): synchronize the clocks (chronyc tracking)",
+			"%s is not valid before %s (now %s): set the clocks (chronyc tracking)",
 			subject, cert.NotBefore.UTC().Format(form), now.UTC().Format(form))
 	}
 	return errs.Wrap(errs.AccessDenied, err, "%s is invalid", subject)
