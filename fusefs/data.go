@@ -448,7 +448,7 @@ func (f *filesystem) roomFor(ctx context.Context, n *node, off, length int64) er
 	if err != nil {
 		return err
 	}
-	if length > a.Bytes && uint64(length-a.Bytes) > f.store.Space().FreeBytes {
+	if length > a.Bytes && uint64(length-a.Bytes) > f.store.Space().FileFreeBytes {
 		return errs.NoSpace
 	}
 	return f.afford(ctx, n, length, off, length)

@@ -104,5 +104,6 @@ type Result struct {
 // Space is what statfs(2) shows: how much there is in all, and how much of that is free.
 type Space struct {
 	TotalBytes, FreeBytes uint64
+	FileFreeBytes         uint64 // of FreeBytes, what any single file can take
 	Files, FreeFiles      uint64
 }

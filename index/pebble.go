@@ -2,6 +2,7 @@ package index
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 
@@ -98,6 +99,18 @@ func (p *Pebble) Checkpoint(dir string) error {
 	}
 	if err := p.disk.db.Checkpoint(dir); err != nil {
 		return kindOf(err, "checkpoint of the index")
+	}
+	return p.disk.Err()
+}
+
+// Size returns the bytes that the store's current tables take on disk.
+func (p *Pebble) Size() int64 { return int64(p.disk.db.Metrics().Table.Local.LiveSize) }
+
+// Compact rewrites the store without the rows that were deleted before the last Flush. It needs up to
+// Size bytes of free space.
+func (p *Pebble) Compact(ctx context.Context) error {
+	if err := p.disk.db.Compact(ctx, []byte{0}, []byte{0xff}, false); err != nil {
+		return kindOf(err, "compact the index")
 	}
 	return p.disk.Err()
 }

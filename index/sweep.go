@@ -20,6 +20,8 @@ type Sweep struct {
 	until   hlc.Timestamp // when the row above, which is the next one in time, began; 0 above the first
 	deleted []byte        // the newest row says that the key was deleted, and no value that is seen came below it yet
 	older   [][]byte      // the same of rows below the newest
+
+	Bytes int64 // in the keys and values of the superseded rows found so far
 }
 
 // Sweep begins to look through the history of a subgroup. seen reports whether key may still be read as of a moment from
@@ -64,6 +66,7 @@ func (s *Sweep) look(rows [][]byte, k []byte, r row) [][]byte {
 	case newest && until <= since: // hidden, and may become the place of what hides it (X5)
 	case !s.seen(s.key, since, until):
 		rows = append(rows, bytes.Clone(k))
+		s.Bytes += int64(len(k) + len(r))
 	case !r.deleted():
 		s.deleted, s.older = nil, nil
 	case newest:

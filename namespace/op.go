@@ -233,6 +233,19 @@ type ReleaseAll struct {
 // of them. Result: none.
 type Dropped struct{ Inos []ids.Ino }
 
+// Optional reports whether an encoded operation that makes nothing new can be refused on a full disk
+// without keeping anyone from deleting files, releasing locks or administering the cluster.
+func Optional(op []byte) bool {
+	if len(op) == 0 {
+		return false
+	}
+	switch code(op[0]) {
+	case codeRename, codeSetAttr, codeSetFlags, codeRemoveXattr, codeTouch, codeSetLock, codeTestLock, codeSnapshot:
+		return true
+	}
+	return false
+}
+
 // Grows reports whether an encoded operation makes something new. Where there is no room such operations are refused,
 // while others go on: who deletes, renames or corrects something must be able to.
 func Grows(op []byte) bool {

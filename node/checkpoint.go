@@ -27,7 +27,7 @@ func checkpointsOf(data string) string { return filepath.Join(data, checkpointsN
 
 // checkpoint copies the index, for shards.Config.
 func (n *instance) checkpoint() (keep func(upTo ids.Version) error, err error) {
-	if n.space.low() {
+	if needFree(n.data.Path, indexRoom) != nil {
 		return nil, nil // an index that has no room is no use any more
 	}
 	dir := checkpointsOf(n.data.Path)

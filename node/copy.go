@@ -35,9 +35,24 @@ func (d *DataDir) newCopy() (shards.Copy, error) {
 	if err != nil {
 		return c, err
 	}
-	c.Log = versionlog.NewImport(dir)
+	c.Log = versionlog.NewImport(copyDir{dir, d.Path})
+	c.Discard = func() { _ = os.RemoveAll(coming.Path) } // the next attempt or start tries again
 	c.Index, err = index.OpenPebble(coming.Index(), index.PebbleConfig{})
 	return c, err
+}
+
+// copyDir receives the log of another node. It refuses a segment that would leave the index no room.
+type copyDir struct {
+	nvm.Dir
+	data string
+}
+
+// Create makes a file if there is room.
+func (d copyDir) Create(name string, size int64) (nvm.File, error) {
+	if err := needFree(d.data, size+indexReserve); err != nil {
+		return nil, err
+	}
+	return d.Dir.Create(name, size)
 }
 
 // adoptCopy puts the state of another node, which is whole, in the place of this one's.

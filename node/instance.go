@@ -226,7 +226,11 @@ func (n *instance) openStorage() error {
 		return err
 	}
 	n.storage = how
-	if n.vlog, err = versionlog.Open(versionlog.Config{Dir: dir, Alone: n.alone()}); err != nil {
+	n.vlog, err = versionlog.Open(versionlog.Config{
+		Dir: dir, Alone: n.alone(), KeepFree: indexReserve,
+		Free: func() (int64, error) { _, free, err := statDisk(n.data.Segments()); return free, err },
+	})
+	if err != nil {
 		return err
 	}
 	n.onClose("log", func() error {
@@ -254,7 +258,7 @@ func (n *instance) openStorage() error {
 		}
 		return errors.Join(err, n.index.Close())
 	})
-	n.space, err = newSpace(n.data.Path)
+	n.space, err = newSpace(n.data.Segments(), n.vlog, n.kv)
 	return err
 }
 
@@ -285,10 +289,10 @@ func (n *instance) openEngine(listener net.Listener) error {
 	n.engine, err = shards.New(shards.Config{
 		Self: views.Member{Node: n.cfg.ID, Incarnation: n.data.Incarnation}, Nodes: n.roster.configured(), Shards: n.data.Shards,
 		Replicas: n.data.Replicas, Relay: shards.Relay(n.cfg.Relay),
-		Log: n.vlog, Index: n.index, Durable: durable, Floor: latest, LogLost: n.logLost,
+		Log: n.vlog, Index: n.index, Durable: durable, Floor: latest, LogLost: n.logLost, NoOpenFiles: !n.estate.hasMount(),
 		CatchUp: time.Duration(n.cfg.CatchUp), NewCopy: n.data.newCopy, Checkpoint: n.checkpoint,
 		OnView: n.follow, OnNodes: n.learn, SaveState: state.save, SaveFloor: floor.save,
-		Physical: n.physical, Monotonic: sinceBoot, MaxSkew: n.skew(), Soft: time.Duration(n.cfg.Soft), Full: n.space.full, LetIn: n.space.letIn, GiveWay: threads.Yield, Logger: n.log,
+		Physical: n.physical, Monotonic: sinceBoot, MaxSkew: n.skew(), Soft: time.Duration(n.cfg.Soft), Disk: n.space.disk, GiveWay: threads.Yield, Logger: n.log,
 	})
 	if err != nil {
 		return err

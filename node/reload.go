@@ -129,16 +129,10 @@ func (n *instance) pause(ctx context.Context, server *fusefs.Server) error {
 	return err
 }
 
-// indexRoom is more than the index ever has to write out.
-const indexRoom = 96 << 20
-
 // calm brings to the disks what would take time during a pause. The node would not go on as it was if the index did not find room.
 func (n *instance) calm(ctx context.Context) error {
-	if err := n.space.look(); err != nil {
-		return err
-	}
-	if n.space.free.Load() < indexRoom {
-		return advice.Add(errs.New(errs.NoSpace, "the disk of %s is full", n.data.Path), "the node goes on as it was. Make room first; see: df -h")
+	if err := needFree(n.data.Path, indexRoom); err != nil {
+		return advice.Add(err, "the node goes on as it was. Make room first; see: df -h")
 	}
 	ctx, cancel := context.WithTimeout(ctx, calmPatience)
 	defer cancel()

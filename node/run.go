@@ -224,7 +224,7 @@ func (n *instance) serve(ctx context.Context, ready func(Config)) error {
 		ended <- n.engine.Run(engineCtx)
 		close(ended) // who asks again hears that it is over
 	}()
-	go n.space.watch(engineCtx)
+	n.background.Go(func() { n.space.watch(engineCtx) })
 	n.background.Go(func() { n.thinAll(engineCtx) })
 	n.background.Go(func() { n.inheritAll(engineCtx) })
 	n.background.Go(func() { n.sweepOften(engineCtx) })

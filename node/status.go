@@ -132,8 +132,7 @@ func (n *instance) status(ctx context.Context) (*control.Status, error) {
 	st.Log.Bytes, st.Log.Segments = n.vlog.Size()
 	st.Log.Storage, st.Log.Sweep = n.storage, swept
 	st.Log.End, st.Log.Durable = uint64(n.vlog.End()), uint64(n.vlog.Durable())
-	_, free := n.space.sizes()
-	st.Log.Free = int64(free)
+	st.Log.Free = max(0, n.space.disk().Room)
 	st.Retention = n.retention()
 	ctx, cancel := context.WithTimeout(ctx, statusPatience)
 	defer cancel()

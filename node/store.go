@@ -19,7 +19,6 @@ import (
 type store struct {
 	*shards.Node
 	index   *index.Index
-	space   *space
 	life    uint32 // the node's incarnation
 	silent  func(node ids.NodeID, long time.Duration) bool
 	patient time.Duration // for so long files without a name are kept for silent nodes
@@ -39,7 +38,7 @@ func (c call) Wait(ctx context.Context) (fusefs.Result, error) {
 
 // newStore must be called before the engine starts.
 func newStore(engine *shards.Node, x *index.Index, room *space, incarnation uint32) *store {
-	s := &store{Node: engine, index: x, space: room, life: incarnation}
+	s := &store{Node: engine, index: x, life: incarnation}
 	engine.OnApply(func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
 		if fn := s.applied.Load(); fn != nil {
 			(*fn)(sub, origin, at, op)
@@ -52,7 +51,7 @@ func newStore(engine *shards.Node, x *index.Index, room *space, incarnation uint
 	})
 	engine.OnSweep(func() retention.Pins {
 		if fn := s.used.Load(); fn != nil {
-			return (*fn)(room.low())
+			return (*fn)(room.nearlyFull())
 		}
 		return nil
 	})
@@ -113,20 +112,23 @@ func (s *store) Incarnation() uint32 { return s.life }
 // Silent says that a node has been missing for long.
 func (s *store) Silent(node ids.NodeID) bool { return s.silent(node, lockPatience) }
 
-// Members returns the configured nodes but for those that have been missing for too long.
+// Members returns the configured nodes but for those that have been missing for too long or are stranded.
 func (s *store) Members() []ids.NodeID {
-	return slices.DeleteFunc(s.Node.Members(), func(node ids.NodeID) bool { return s.silent(node, s.patient) })
+	return slices.DeleteFunc(s.Node.Members(), func(node ids.NodeID) bool {
+		return s.silent(node, s.patient) || s.Stranded(node)
+	})
 }
 
-// Space is what statfs(2) shows: the disk of this node, with nothing free while another node's is full, and how many
-// files there are everywhere.
+// Space is what statfs(2) shows: the capacity of the cluster, and how many files there are.
 func (s *store) Space() fusefs.Space {
-	total, free := s.space.sizes()
-	if s.Low() {
-		free = 0
-	}
+	c := s.Capacity()
+	free := uint64(c.Free)
 	files := namespace.Count(s.index.At(ids.Namespace, hlc.Latest))
-	// Each new file costs at least a record in the log.
+	// Each new file costs at least a record in the log of every node.
 	const perFile = 512
-	return fusefs.Space{TotalBytes: total, FreeBytes: free, Files: files + free/perFile, FreeFiles: free / perFile}
+	freeFiles := uint64(c.FileFree) / perFile
+	return fusefs.Space{
+		TotalBytes: uint64(c.Total), FreeBytes: free, FileFreeBytes: uint64(c.FileFree),
+		Files: files + freeFiles, FreeFiles: freeFiles,
+	}
 }

@@ -8,6 +8,7 @@ import (
 	"dfs/control"
 	"dfs/errs"
 	"dfs/retention"
+	"dfs/shards"
 )
 
 // Space that nothing needs which is kept is given back in the background (shards.Sweep).
@@ -16,7 +17,6 @@ const (
 	sweepRest = 10             // a sweep is followed by a rest that is so many times as long
 	sweepRate = 64 << 20       // bytes a second are worked on, unless the disk is low
 	sweepEach = 24 * time.Hour // even if no moment was let go: the order of long ago may go (shards.Config.CatchUp)
-	sweepHurt = 10             // the disk is low when less than one part in so many is free
 )
 
 // spared is what a sweep leaves alone.
@@ -25,43 +25,78 @@ type spared struct {
 	pins retention.Pins
 }
 
+// lastSweep is what decides when the next sweep is due.
+type lastSweep struct {
+	spared
+	began      time.Time
+	rested     time.Time // the end of the rest after it
+	room       int64     // on the disk when it began or ended, whichever is more
+	unfinished bool      // see shards.Sweep
+}
+
+// due reports whether to sweep. On a low disk the rest is cut short, and shrinking room is a reason
+// too, because it makes more segments worth packing.
+func (l lastSweep) due(now time.Time, current spared, disk shards.Disk) bool {
+	changed := !reflect.DeepEqual(current, l.spared)
+	shrunk := l.room-disk.Room > max(l.room/4, 1<<20) || disk.Full() && l.room > 0
+	if disk.Low() && (changed || shrunk) {
+		return true
+	}
+	return now.After(l.rested) && (changed || l.unfinished || now.Sub(l.began) >= sweepEach)
+}
+
 // sweepOften gives back space until ctx ends.
 func (n *instance) sweepOften(ctx context.Context) {
-	var done spared
-	var last time.Time
-	wait := sweepLook
-	for pause(ctx, wait) == nil {
-		wait = sweepLook
-		if reflect.DeepEqual(spared{n.engine.Kept(), n.engine.Pins()}, done) && time.Since(last) < sweepEach {
+	var last lastSweep
+	var deadRows int64 // bytes deleted from the index since it was compacted
+	for pause(ctx, sweepLook) == nil {
+		began, disk := time.Now(), n.space.disk()
+		if !last.due(began, spared{n.engine.Kept(), n.engine.Pins()}, disk) {
 			continue
 		}
-		began := time.Now()
-		last = began
-		kept, err := n.sweep(ctx)
-		took := time.Since(began)
+		s := n.engine.NewSweep(n.sweepPace(ctx))
+		if s == nil {
+			continue
+		}
+		err := n.sweep(ctx, s)
+		if deadRows += s.RowBytes; err == nil {
+			deadRows, err = n.compactIndex(ctx, deadRows)
+		}
+		rest := sweepRest * time.Since(began)
 		if err != nil && ctx.Err() == nil {
 			n.log.Error("cannot give back the space of what is not kept", "err", err)
-			took = max(took, time.Minute)
-		} else if err == nil {
-			done = kept
+			rest = max(rest, sweepRest*time.Minute)
+		} else if s.Unfinished && (s.Freed > 0 || !last.unfinished) {
+			rest = 0
 		}
-		if !n.space.low() {
-			wait = max(sweepLook, sweepRest*took)
+		last = lastSweep{
+			spared: spared{s.Kept, s.Pins}, began: began, rested: time.Now().Add(rest),
+			room: max(disk.Room, n.space.disk().Room), unfinished: s.Unfinished || err != nil,
 		}
 	}
 }
 
-// sweep gives back once what can be, and returns what was kept then.
-func (n *instance) sweep(ctx context.Context) (spared, error) {
-	began := n.clock()
-	s := n.engine.NewSweep(n.sweepPace(ctx))
-	if s == nil {
-		return spared{}, nil
+// compactIndex reclaims the space of deleted rows if the disk is low and they matter: by itself the
+// index compacts only when it is written to. It returns how many of the dead bytes remain.
+func (n *instance) compactIndex(ctx context.Context, dead int64) (int64, error) {
+	disk, size := n.space.disk(), n.kv.Size()
+	worth := disk.Low() && min(dead, size) > max(disk.Room/8, size/16, 1<<20)
+	if !worth || needFree(n.data.Path, indexRoom) != nil {
+		return dead, nil
 	}
+	if err := n.kv.Flush(); err != nil || needFree(n.data.Path, n.kv.Size()+indexRoom/4) != nil {
+		return dead, err
+	}
+	return 0, n.kv.Compact(ctx)
+}
+
+// sweep runs a sweep to its end.
+func (n *instance) sweep(ctx context.Context, s *shards.Sweep) error {
+	began := n.clock()
 	for more := true; more; {
 		var err error
 		if more, err = s.Next(ctx); err != nil {
-			return spared{}, err
+			return err
 		}
 	}
 	if s.Freed > 0 {
@@ -71,7 +106,7 @@ func (n *instance) sweep(ctx context.Context) (spared, error) {
 		defer n.mu.Unlock()
 		n.swept = &control.Sweep{Ended: ended, Freed: s.Freed, Rows: s.Rows}
 	}
-	return spared{s.Kept, s.Pins}, nil
+	return nil
 }
 
 // sweepPace returns a function that keeps who calls it before each piece of work to sweepRate.
@@ -82,7 +117,7 @@ func (n *instance) sweepPace(ctx context.Context) func(bytes int) error {
 			return nil
 		}
 		wait := time.Duration(ahead) * time.Second / sweepRate
-		if ahead = 0; n.space.low() {
+		if ahead = 0; n.space.disk().Low() {
 			wait = 0
 		}
 		return pause(ctx, wait)

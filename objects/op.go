@@ -52,6 +52,19 @@ func Begin(op []byte) []byte {
 // Begins reports whether an encoded operation was marked by Begin.
 func Begins(op []byte) bool { return len(op) > 0 && code(op[0])&begins != 0 }
 
+// Optional reports whether an encoded operation without data can be refused on a full disk without
+// keeping anyone from freeing space.
+func Optional(encoded []byte) bool {
+	op, _ := Decode(encoded)
+	switch op := op.(type) {
+	case SetTimes, Touch, Allocate, Clone, PunchHole, ZeroRange:
+		return true
+	case Truncate:
+		return op.Size > 0
+	}
+	return false
+}
+
 // Writes returns the file whose contents an operation changes, or 0.
 func Writes(op Op) ids.Ino {
 	switch op := op.(type) {

@@ -38,4 +38,5 @@
 //	R3  Finish changes nothing that the sums of the data cover, so data is summed once, by its sender.
 //	R4  a hollow record has, but for the magic, the head of the full one, so it verifies data from elsewhere.
 //	R5  data that is gone at one place is read nowhere any more: no replica lacks it or looks for it.
+//	R6  an erased block matches its sum but is not file contents: readers check for the Tombstone.
 package record

@@ -231,7 +231,10 @@ func (r *DataRead) Wait(ctx context.Context) error {
 			return err
 		}
 		at := max(r.off, w.off)
-		copy(r.p[at-r.off:], w.data[at-w.off:])
+		n := copy(r.p[at-r.off:], w.data[at-w.off:])
+		if erased := w.head.Tombstone(); erased.In(w.data, at-w.off, at-w.off+n) {
+			return versionlog.ErrErased
+		}
 	}
 	return nil
 }

@@ -389,8 +389,12 @@ func (n *Node) onReply(from ids.NodeID, b []byte) error {
 	if err != nil {
 		return err
 	}
+	// A full node takes operations without their data, to learn of the deletions that follow them.
+	full := n.admitCopies() != nil
 	for i, r := range recs {
-		recs[i] = n.stored(&n.aims, r)
+		if recs[i] = n.stored(&n.aims, r); full {
+			recs[i] = r.Hollowed()
+		}
 	}
 	if len(recs) > 0 {
 		switch err := n.ingest(o, recs); {
@@ -401,6 +405,9 @@ func (n *Node) onReply(from ids.NodeID, b []byte) error {
 			n.fail(err)
 			return nil
 		}
+	}
+	if f.ahead && n.cfg.Disk().Full() {
+		n.noteFetched(from)
 	}
 	if from == f.sources[0] {
 		f.wait = min(2*(n.cfg.Monotonic()-f.asked), mostPatience)

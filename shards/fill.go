@@ -286,6 +286,11 @@ func copies(batch map[ids.Version]record.Record, b []byte) (out []record.Record,
 }
 
 func (n *Node) appendCopies(recs []record.Record) error {
+	if slices.ContainsFunc(recs, func(r record.Record) bool { return !r.Hollow() }) {
+		if err := n.admitCopies(); err != nil {
+			return err
+		}
+	}
 	lsns, err := n.append(recs)
 	if err != nil {
 		return errs.Wrap(errs.KindOf(err), err, "appending data to the log")

@@ -96,8 +96,8 @@ func TestNoRoomForTheEnd(t *testing.T) {
 	for range 3 {
 		n.Step()
 	}
-	noRoom := true
-	n.cfg.Full = func(int) bool { return noRoom }
+	disk := Disk{Total: 1 << 30, Room: -rejoinOverdraft}
+	n.cfg.Disk = func() Disk { return disk }
 	n.carryOut(n.core.Break()) // it is to agree with itself on the end of the view
 	pass := func(d time.Duration) {
 		for end := *now + d; *now < end; n.Step() {
@@ -111,7 +111,7 @@ func TestNoRoomForTheEnd(t *testing.T) {
 	if pass(2 * n.cfg.SuspectAfter); !n.absence.away {
 		t.Error("the replica comes back while there is little room")
 	}
-	noRoom = false
+	disk.Room = 1 << 20
 	if pass(2 * n.cfg.SuspectAfter); n.absence.away || !n.view.open || !call.Ready() {
 		t.Errorf("with room again it takes part: %v, and what was under way is done: %v", n.view.open, call.Ready())
 	}
@@ -177,7 +177,7 @@ func TestNoRoomToCatchUp(t *testing.T) {
 func TestFullDiskRefuses(t *testing.T) {
 	n, now := alone(t, &silentFabric{}, 1)
 	serve(t, n, now)
-	n.cfg.Full = func(int) bool { return true }
+	n.cfg.Disk = func() Disk { return Disk{Total: 1 << 30} }
 	for _, c := range []struct {
 		op  namespace.Op
 		new bool
@@ -205,25 +205,20 @@ func TestFullDiskRefuses(t *testing.T) {
 	}
 }
 
-// What waits for room in the ring and is tried again and again takes no more of the disk than what is tried once.
-func TestLetInOnce(t *testing.T) {
+// A writer has no more data in flight than the fullest disk has room for.
+func TestWritesInFlightFit(t *testing.T) {
 	n, now := alone(t, &silentFabric{}, 1)
+	const room = 5 << 20
+	n.cfg.Disk = func() Disk { return Disk{Total: 1 << 30, Room: room} }
 	serve(t, n, now)
-	let := 0
-	n.cfg.LetIn = func(bytes int) { let += bytes }
-	op, data, want := objects.Append{Ino: 7}.Encode(), make([]byte, MaxData), 0
-	for waits := 0; waits < 10; {
-		_, room, err := n.TrySubmit(1, op, data)
-		if err != nil {
+	n.watchDisk(true)
+	op, data := objects.Append{Ino: 7}.Encode(), make([]byte, 1<<20)
+	for sent := 0; sent <= room; sent += len(data) {
+		if _, wait, err := n.TrySubmit(1, op, data); err != nil {
 			t.Fatal(err)
-		}
-		if room != nil {
-			waits++
-		} else {
-			want += len(op) + len(data)
+		} else if wait != nil {
+			return
 		}
 	}
-	if let != want {
-		t.Errorf("%d bytes were let in, of %d that were submitted", let, want)
-	}
+	t.Error("more data was submitted than there is room for")
 }

@@ -3,6 +3,9 @@ package shards
 import (
 	"math/bits"
 
+	"dfs/ids"
+	"dfs/objects"
+	"dfs/record"
 	"dfs/versionlog"
 )
 
@@ -18,9 +21,9 @@ const (
 	maxBits   = 1 << 29
 )
 
-// newMarks returns an empty set for places before end.
-func newMarks(end versionlog.LSN) marks {
-	m := marks{shift: 6, chunks: map[uint64]*[chunkBits / 64]uint64{}} // records begin at multiples of 64
+// newMarks returns an empty set for places before end that are at least grain bytes apart, a power of two.
+func newMarks(end versionlog.LSN, grain uint) marks {
+	m := marks{shift: uint(bits.TrailingZeros(grain)), chunks: map[uint64]*[chunkBits / 64]uint64{}}
 	for uint64(end)>>m.shift > maxBits {
 		m.shift++
 	}
@@ -51,4 +54,42 @@ func (m *marks) has(lsn versionlog.LSN) bool {
 	bit := uint64(lsn) >> m.shift
 	c := m.chunks[bit/chunkBits]
 	return c != nil && c[bit%chunkBits/64]&(1<<(bit%64)) != 0
+}
+
+// liveData is the data in the log that the index refers to. It errs on the side of keeping.
+type liveData struct {
+	end     versionlog.LSN // everything from here on counts as live
+	records marks
+	// blocks has the position of a record plus the offset of a block in its data. Only the shards in
+	// byBlock are tracked: the records of the others are hollow, and would cover their neighbours.
+	blocks  marks
+	byBlock map[ids.Subgroup]bool
+}
+
+func newLiveData(end versionlog.LSN) liveData {
+	return liveData{
+		end: end, records: newMarks(end, record.Align), blocks: newMarks(end, record.BlockSize),
+		byBlock: map[ids.Subgroup]bool{},
+	}
+}
+
+func (l *liveData) add(sub ids.Subgroup, ref objects.DataRef) {
+	lsn := versionlog.LSN(ref.LSN)
+	l.records.add(lsn)
+	if l.byBlock[sub] {
+		for at := ref.Off - ref.Off%record.BlockSize; at < ref.Off+ref.Len; at += record.BlockSize {
+			l.blocks.add(lsn + versionlog.LSN(at))
+		}
+	}
+}
+
+func (l *liveData) hasRecord(lsn versionlog.LSN) bool { return lsn >= l.end || l.records.has(lsn) }
+
+func (l *liveData) hasBlock(sub ids.Subgroup, lsn versionlog.LSN, off int) bool {
+	return lsn >= l.end || !l.byBlock[sub] || l.blocks.has(lsn+versionlog.LSN(off))
+}
+
+// count returns a number that falls whenever data between two positions dies.
+func (l *liveData) count(from, to versionlog.LSN) int {
+	return l.records.count(from, to) + l.blocks.count(from, to)
 }

@@ -190,3 +190,11 @@ func (l *memLog) Ended(uint64) hlc.Timestamp { return 0 }
 func (l *memLog) Whole() (versionlog.LSN, ids.Version) { return 0, 0 }
 
 func (l *memLog) Export() (*versionlog.Export, error) { panic("a log in memory has no files") }
+
+func (l *memLog) Weigh(uint64, versionlog.Packing) (versionlog.Weight, error) {
+	return versionlog.Weight{}, nil
+}
+
+func (l *memLog) Active() uint64 { return 0 }
+
+func (l *memLog) Seal(uint64) error { return nil }

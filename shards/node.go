@@ -34,18 +34,19 @@ type Config struct {
 	Durable  views.Durable // what SaveState saved last
 	Floor    hlc.Timestamp // what SaveFloor saved last
 	LogLost  bool          // the log that belonged to Durable is gone; so until this node is in a view again
+	// NoOpenFiles promises that no program has a file open on this node before it enters a view.
+	NoOpenFiles bool
 
-	SaveState func(views.Durable) error  // persist before returning
-	SaveFloor func(hlc.Timestamp) error  // survive the end of the process; may be nil
-	OnView    func(views.View)           // a view was installed; called by whoever steps, must not block; may be nil
-	OnNodes   func([]views.Peer)         // these belong to the cluster by now, says a view without this node; called like OnView
-	Physical  func() hlc.Timestamp       // the wall clock
-	Monotonic func() time.Duration       // a clock that nobody sets; nil: that of the Go runtime
-	Work      func(fn func())            // have fn run soon, beside the steps; nil: by goroutines
-	GiveWay   func()                     // let others on this machine run first; nil: they have to wait
-	Sync      func()                     // have Log.Sync called soon, then Synced; nil: Run does it
-	Full      func(recordBytes int) bool // refuse new data: the disk is nearly full; nil: never
-	LetIn     func(recordBytes int)      // new data was not refused and is on its way to the disk; may be nil
+	SaveState func(views.Durable) error // persist before returning
+	SaveFloor func(hlc.Timestamp) error // survive the end of the process; may be nil
+	OnView    func(views.View)          // a view was installed; called by whoever steps, must not block; may be nil
+	OnNodes   func([]views.Peer)        // these belong to the cluster by now, says a view without this node; called like OnView
+	Physical  func() hlc.Timestamp      // the wall clock
+	Monotonic func() time.Duration      // a clock that nobody sets; nil: that of the Go runtime
+	Work      func(fn func())           // have fn run soon, beside the steps; nil: by goroutines
+	GiveWay   func()                    // let others on this machine run first; nil: they have to wait
+	Sync      func()                    // have Log.Sync called soon, then Synced; nil: Run does it
+	Disk      func() Disk               // the local disk; called often, by any goroutine; nil: unlimited
 	Logger    *slog.Logger
 
 	Relay     Relay // the way of large messages; "" means that the faster one is found out
@@ -95,6 +96,9 @@ type Log interface {
 	Locate(v ids.Version) (versionlog.LSN, ids.Version)
 	Packable(upTo ids.Version) []uint64
 	Pack(number uint64, how versionlog.Packing) (freed int64, settled bool, err error)
+	Weigh(number uint64, how versionlog.Packing) (versionlog.Weight, error)
+	Active() uint64
+	Seal(number uint64) error
 	Positions(number uint64) (from, to versionlog.LSN)
 	Ended(number uint64) hlc.Timestamp
 	Whole() (from versionlog.LSN, after ids.Version)
@@ -146,11 +150,8 @@ func (c Config) withDefaults() Config {
 	if c.GiveWay == nil {
 		c.GiveWay = func() {}
 	}
-	if c.Full == nil {
-		c.Full = func(int) bool { return false }
-	}
-	if c.LetIn == nil {
-		c.LetIn = func(int) {}
+	if c.Disk == nil {
+		c.Disk = func() Disk { return unlimited }
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
@@ -227,15 +228,17 @@ type Node struct {
 	onAck        func(sub ids.Subgroup, op []byte)
 	pins         func() retention.Pins // see OnSweep
 
-	settled map[uint64]packedSo // segments that were packed as far as it is worth it; Sweep's
-	base    base                // Sweep's
-	exports atomic.Int32        // how many copies of the state others are getting
+	settled map[uint64]*settledSegment // segments that were packed as far as it is worth it; Sweep's
+	base    base                       // Sweep's
+	fetched atomic.Pointer[moment]     // see noteFetched
+	exports atomic.Int32               // how many copies of the state others are getting
 
 	patient   bool         // something lies here undelivered, for nobody seems to wait for it
 	settling  atomic.Bool  // settler runs
 	attentive atomic.Int32 // how many wait for what others do
 	reserving atomic.Bool  // the log's next segment is being made
 
+	disks   disks
 	units   units
 	workers workers
 
@@ -246,7 +249,7 @@ type Node struct {
 	reading    atomic.Bool                  // it was, since the last heartbeat
 	configured atomic.Pointer[[]views.Peer] // of the last view
 	woken      atomic.Bool                  // goroutines that waited
-	low        atomic.Bool                  // some member's disk has no room for new data
+	low        atomic.Bool                  // another member's disk has no room for new data
 
 	// mu guards what the methods for other goroutines share with Step. Nothing else is locked while
 	// it is held.
@@ -303,6 +306,7 @@ type event struct {
 	given   int // bytes of the log here, with msg
 	copy    *copying
 	rows    [][]byte
+	segment uint64
 	done    chan struct{}
 }
 
@@ -320,6 +324,7 @@ const (
 	lackFound
 	answerMade
 	rowsFound
+	sealAsked
 	repairMade
 	mendAsked
 	gapMended
@@ -334,7 +339,7 @@ func New(cfg Config) (*Node, error) {
 	n := &Node{
 		cfg: cfg.withDefaults(), bell: fabric.NewDoorbell(), fatal: make(chan error, 1),
 		room: make(chan struct{}), gone: make(chan struct{}), origins: map[ids.NodeID]origin{}, served: map[ids.NodeID]fetchPlace{}, sending: map[ids.NodeID]*sending{},
-		repairs: map[ids.Version]*repairs{}, settled: map[uint64]packedSo{},
+		repairs: map[ids.Version]*repairs{}, settled: map[uint64]*settledSegment{},
 	}
 	n.subs, n.acked = make([]SubgroupStatus, n.cfg.Shards+1), make([]atomic.Uint64, n.cfg.Shards+1)
 	n.built = sync.NewCond(&n.mu)
@@ -343,6 +348,8 @@ func New(cfg Config) (*Node, error) {
 		n.configured.Store(&nodes)
 	}
 	n.log = n.cfg.Logger
+	n.disks.reports = map[ids.NodeID]diskReport{}
+	n.noteDisk(n.cfg.Self.Node, diskReport{Disk: n.cfg.Disk()})
 	// So that an answer to an earlier life, which a source may send over the next link, is none to this one.
 	n.readNumber = uint64(n.cfg.Self.Incarnation) << 32
 	n.fillNumber, n.copyNumber = n.readNumber, n.readNumber

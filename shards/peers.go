@@ -59,6 +59,7 @@ func (n *Node) tick() {
 	}
 	passed = min(passed, n.cfg.Heartbeat)
 	n.watchClock(now)
+	n.watchDisk(true)
 	n.ping()
 	n.tickRoom(passed)
 	for _, p := range n.core.Connected() {
@@ -97,7 +98,7 @@ func (n *Node) tick() {
 func (n *Node) ping() {
 	for _, p := range n.core.Connected() {
 		if p != n.cfg.Self.Node && !n.sharesView(p) {
-			n.fab.Send(p, []byte{forPing})
+			n.fab.Send(p, n.pingMessage())
 		}
 	}
 }
@@ -204,7 +205,7 @@ func (n *Node) heardOf(p ids.NodeID) { n.peers.silence[p] = 0 }
 func (n *Node) hear(v *activeView) (any bool) {
 	l := v.table.Layout()
 	now := n.cfg.Monotonic()
-	low := v.table.Get(l.Low())%2 == 1
+	low := false
 	for r, m := range v.Members {
 		r := ids.Rank(r)
 		if r == v.rank {
@@ -316,10 +317,6 @@ func (n *Node) onGoodbye(p ids.NodeID) {
 
 // setLow tells the others whether the disk here has room for new data.
 func (n *Node) setLow(v *activeView) {
-	if full := n.cfg.Full(0); full != n.full {
-		n.full = full
-		n.log.Warn("room for new data", "left", !full)
-	}
 	low := v.table.Layout().Low()
 	if word := v.table.Get(low); (word%2 == 1) != n.full {
 		v.table.Set(low, word+1)

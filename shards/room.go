@@ -46,7 +46,7 @@ func (n *Node) tickRoom(passed time.Duration) {
 		a.away, a.until = true, now+a.pause
 		n.fetching, n.fill = nil, nil
 		n.carryOut(n.core.Abstain(true))
-	case a.away && now >= a.until && !hangs && !n.cfg.Full(0):
+	case a.away && now >= a.until && !hangs && n.cfg.Disk().Room > -rejoinOverdraft:
 		n.log.Info("this node takes part again: catching up")
 		a.lacking, a.away = nil, false
 		n.carryOut(n.core.Abstain(false))

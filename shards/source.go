@@ -143,7 +143,7 @@ func (n *Node) onReadWanted(from ids.NodeID, b []byte) error {
 		if err == nil {
 			_, err = n.readHere(lsn, int(le.Uint32(b[16:])), msg[head:])
 		}
-		if err != nil {
+		if err != nil && !errors.Is(err, versionlog.ErrErased) { // the reader may want other blocks of the unit
 			msg = msg[:head]
 			msg[head-1] = readMissing
 			if errs.KindOf(err) == errs.Stale || n.leftOut(ids.Version(le.Uint64(b[8:])), err) {

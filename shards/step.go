@@ -60,7 +60,7 @@ func (n *Node) takeEvents() {
 		case peerUp:
 			n.log.Info("link is up", "peer", e.peer)
 			n.peers.mute[e.peer] = true
-			n.fab.Send(e.peer, []byte{forPing})
+			n.fab.Send(e.peer, n.pingMessage())
 		case peerDown:
 			n.log.Warn("link broke", "peer", e.peer, "err", e.err)
 			n.forgetFetches(e.peer)
@@ -71,6 +71,8 @@ func (n *Node) takeEvents() {
 			n.lostFetchSource(e.peer)
 			n.lostCopySource(e.peer)
 			n.lostLearner(e.peer)
+			n.disks.unstrand(e.peer)
+			n.sumMemberDisks()
 		case peerMessage:
 			n.heardOf(e.peer)
 			n.greet(e.peer)
@@ -108,6 +110,8 @@ func (n *Node) takeEvents() {
 			}
 		case rowsFound:
 			n.onRowsFound(e.rows, e.done)
+		case sealAsked:
+			n.onSealAsked(e.segment, e.done)
 		case changeAsked:
 			n.changes = append(n.changes, e.change)
 			n.endChanges()
@@ -164,6 +168,7 @@ func (n *Node) stepView(v *activeView) (again bool) {
 			n.cfg.GiveWay() // nobody waits here, but maybe somebody who was just sent the acknowledgement
 		}
 		n.deliver(o, eff.Deliveries)
+		n.watchDisk(false)
 		again = again || eff.More && len(o.stalled) == 0 // a full log is tried again by the heartbeat
 		n.advance(v, o)
 		n.callBack() // now that reads here need not wait for what is answered
@@ -210,7 +215,6 @@ func (n *Node) heartbeat(v *activeView, now hlc.Timestamp, leased bool) {
 	for _, o := range n.orders {
 		o.mc.PromiseFrontier(now)
 	}
-	n.setLow(v)
 	beat := v.table.Layout().Heartbeat()
 	number := v.table.Get(beat) + 1
 	v.sent[number%uint64(len(v.sent))] = n.cfg.Monotonic() // before anyone can answer it

@@ -21,20 +21,20 @@ const MaxData = 2 << 20
 // over all subgroups of a group. It waits only for room in the ring or for a view. An error means
 // that nothing was submitted: errs.Interrupted, errs.NoSpace, errs.TooLarge, errs.Unavailable.
 func (n *Node) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
-	if err := n.refuse(sub, op, data); err != nil {
-		return nil, err
-	}
-	return n.submit(ctx, sub, op, data)
+	return n.submit(ctx, sub, op, data, false)
 }
 
 // SubmitOwed is Submit of data that somebody was promised while HasRoom said so: it does not fail with errs.NoSpace, though the disk of a node
 // may have filled up since. As much may be on its way in any case.
 func (n *Node) SubmitOwed(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
-	return n.submit(ctx, sub, op, data)
+	return n.submit(ctx, sub, op, data, true)
 }
 
-func (n *Node) submit(ctx context.Context, sub ids.Subgroup, op []byte, data [][]byte) (*Call, error) {
+func (n *Node) submit(ctx context.Context, sub ids.Subgroup, op []byte, data [][]byte, owed bool) (*Call, error) {
 	for {
+		if err := n.refuse(sub, op, data); err != nil && !owed { // a disk may fill up during the wait
+			return nil, err
+		}
 		call, room, err := n.trySubmit(sub, op, data)
 		if room == nil {
 			return call, err
@@ -54,22 +54,6 @@ func (n *Node) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (call *Cal
 		return nil, nil, err
 	}
 	return n.trySubmit(sub, op, data)
-}
-
-// HasRoom reports whether the disks of all members have room for new data.
-func (n *Node) HasRoom() bool { return !n.Low() && !n.cfg.Full(0) }
-
-// refuse fails if an operation brings something new for which a disk has no room.
-func (n *Node) refuse(sub ids.Subgroup, op []byte, data [][]byte) error {
-	if size := dataSize(data); grows(sub, op, size) && (n.Low() || n.cfg.Full(size+len(op))) {
-		return errs.New(errs.NoSpace, "the disk of a node is nearly full: dfs status says which")
-	}
-	return nil
-}
-
-// grows reports whether an operation brings something new.
-func grows(sub ids.Subgroup, op []byte, size int) bool {
-	return size > 0 || sub == ids.Namespace && namespace.Grows(op)
 }
 
 func dataSize(data [][]byte) (size int) {
@@ -98,7 +82,7 @@ func (n *Node) trySubmit(sub ids.Subgroup, op []byte, data [][]byte) (call *Call
 	if n.robsLocked(sub, op) {
 		op = namespace.Nothing()
 	}
-	if out != nil && (size == 0 || !n.crowdsLocked(o)) && !n.outrunsLocked(size) {
+	if out != nil && (size == 0 || !n.crowdsLocked(o) && !n.overfillsLocked(o)) && !n.outrunsLocked(size) {
 		slot, ok = out.Reserve(len(op), size)
 	}
 	if !ok {
@@ -111,9 +95,6 @@ func (n *Node) trySubmit(sub ids.Subgroup, op []byte, data [][]byte) (call *Call
 	o.calls.push(call)
 	n.building++
 	n.mu.Unlock()
-	if grows(sub, op, size) { // once, however often it was tried
-		n.cfg.LetIn(size + len(op))
-	}
 
 	record.Build(slot.Buf, record.Header{
 		Origin: n.cfg.Self.Node, Incarnation: n.cfg.Self.Incarnation, Counter: call.counter, Subgroup: sub, Kind: record.Op,
@@ -138,9 +119,6 @@ func (n *Node) robsLocked(sub ids.Subgroup, op []byte) bool {
 	from, _, ok := namespace.TakesLocks(op, n.cfg.Self.Node)
 	return ok && slices.ContainsFunc(n.members, func(m views.Member) bool { return m.Node == from })
 }
-
-// Low reports whether the disk of a member has no room for anything new.
-func (n *Node) Low() bool { return n.low.Load() }
 
 func (n *Node) usableLocked() error {
 	if n.closed {

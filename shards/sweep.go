@@ -22,6 +22,7 @@ import (
 //  2. What is left in the index refers to the data that is still needed: all of it is marked.
 //  3. Segments of the log in which much is not marked are packed without that. The heads of operations stay for a while, for nodes
 //     that catch up (Config.CatchUp); then what is not marked goes as a whole.
+//  4. If the disk is still low, segments with less dead data are packed too (squeeze.go).
 //
 // Only segments are packed that were complete before the marking began. Whatever is referred to since then was referred to at
 // that time, or lies behind them.
@@ -36,9 +37,10 @@ type Sweep struct {
 
 	next       ids.Subgroup  // to be looked at in this phase
 	rows       *index.Sweep  // of the one before, in phase 1
-	forgetting chan struct{} // closed when what was found last is deleted
+	forgetting chan struct{} // closed when the steps have done what was asked last
 	marking    bool
-	marks      marks
+	live       liveData
+	squeeze    squeeze
 	segments   []uint64 // to be packed
 	copies     [][]byte // rows of the index about copies of what is gone from the last one, to be deleted
 
@@ -46,6 +48,9 @@ type Sweep struct {
 	Pins  retention.Pins // likewise
 	Rows  int64          // deleted from the index
 	Freed int64          // bytes of the log on disk
+
+	RowBytes   int64 // in the deleted rows, uncompressed
+	Unfinished bool  // another sweep can free more, even if nothing else is discarded
 }
 
 // sweepRows is how many rows of the index are looked at at a time: deleting as many must not hold up a step.
@@ -59,11 +64,12 @@ const markPace = 16 << 10
 // persisted: soon after a start.
 func (n *Node) NewSweep(pace func(bytes int) error) *Sweep {
 	o := n.orders[0]
-	if o.durable.Load() == 0 {
+	durable := n.durableEverywhere()
+	if durable.ver == 0 {
 		return nil
 	}
 	kept := n.Kept()
-	if safe := hlc.Timestamp(o.safe.Load()); safe < o.timeNow() {
+	if safe := durable.at; safe < o.timeNow() {
 		_, kept = namespace.Retained(n.cfg.Index.At(ids.Namespace, safe))
 	}
 	return &Sweep{n: n, pace: pace, Kept: kept, Pins: n.Pins()}
@@ -120,9 +126,7 @@ func (s *Sweep) Next(ctx context.Context) (more bool, err error) {
 		s.next++
 	case !s.marking:
 		s.marking, s.next = true, 1
-		s.segments = s.n.cfg.Log.Packable(ids.Version(s.n.orders[0].durable.Load()))
-		s.marks = newMarks(s.n.cfg.Log.End())
-		err = s.checkpoint()
+		err = s.beginMarking()
 	case int(s.next) <= s.n.cfg.Shards:
 		err = s.mark()
 		s.next++
@@ -131,10 +135,10 @@ func (s *Sweep) Next(ctx context.Context) (more bool, err error) {
 		s.remove(s.copies[:some])
 		s.copies = s.copies[some:]
 	case len(s.segments) > 0:
-		err = s.pack()
+		err = s.pack(s.segments[0], false)
 		s.segments = s.segments[1:]
 	default:
-		return false, nil
+		return s.squeezeNext()
 	}
 	return err == nil, err
 }
@@ -146,6 +150,7 @@ func (s *Sweep) forget() error {
 	}
 	rows, more := s.rows.Next(sweepRows)
 	if !more {
+		s.RowBytes += s.rows.Bytes
 		s.rows = nil
 	}
 	if len(rows) > 0 {
@@ -172,11 +177,43 @@ func (n *Node) onRowsFound(rows [][]byte, done chan struct{}) {
 	close(done)
 }
 
+// noteFetched lets a node sweep that is too full to catch up. Its log is a prefix of the source's, so
+// what the source knows to be persisted by all members holds for it too (G11).
+func (n *Node) noteFetched(source ids.NodeID) {
+	o, theirs := n.orders[0], n.disks.reports[source].durable
+	n.fetched.Store(&moment{min(theirs.ver, o.last), min(theirs.at, o.stamp)})
+}
+
+// durableEverywhere returns the last operation in the log that all members of a view have persisted.
+func (n *Node) durableEverywhere() moment {
+	o := n.orders[0]
+	own := moment{ids.Version(o.durable.Load()), hlc.Timestamp(o.safe.Load())}
+	if fetched := n.fetched.Load(); fetched != nil && fetched.ver > own.ver {
+		return *fetched
+	}
+	return own
+}
+
+// beginMarking chooses the segments to pack.
+func (s *Sweep) beginMarking() error {
+	log := s.n.cfg.Log
+	if s.n.fetched.Load() != nil || s.n.cfg.Disk().Low() { // fetched operations or a seal may not be durable yet
+		if _, err := log.Sync(); err != nil {
+			return err
+		}
+	}
+	s.segments = log.Packable(s.n.durableEverywhere().ver)
+	s.squeeze = squeeze{unweighed: s.segments, packable: uint64(len(s.segments))}
+	s.live = newLiveData(log.End())
+	return s.checkpoint()
+}
+
 // mark marks the data that a subgroup refers to.
 func (s *Sweep) mark() error {
+	s.live.byBlock[s.next] = slices.Contains(Keepers(s.n.Members(), s.next, s.n.cfg.Replicas), s.n.cfg.Self.Node)
 	found := 0
-	err := objects.References(s.n.cfg.Index, s.next, func(lsn uint64) error {
-		s.marks.add(versionlog.LSN(lsn))
+	err := objects.References(s.n.cfg.Index, s.next, func(ref objects.DataRef) error {
+		s.live.add(s.next, ref)
 		if found++; found%markPace == 0 {
 			return s.pace(1 << 20)
 		}
@@ -189,6 +226,12 @@ func (s *Sweep) mark() error {
 type packedSo struct {
 	marked int // places in it
 	sparse bool
+}
+
+// settledSegment is a segment that sweeps need not read again until its marks change.
+type settledSegment struct {
+	packedSo
+	weight *versionlog.Weight // nil until it is needed
 }
 
 // old reports whether nobody is expected any more who needs to know all that happened in a segment, nor anybody who asks for it:
@@ -246,23 +289,33 @@ func (s *Sweep) covered(number uint64) bool {
 	return slices.Contains(s.n.cfg.Log.Packable(s.n.base.upTo), number)
 }
 
+// packing returns the rules for packing a segment.
+func (s *Sweep) packing(sparse bool) versionlog.Packing {
+	return versionlog.Packing{Wanted: s.live.hasRecord, WantedBlock: s.live.hasBlock, Pace: s.pace, Sparse: sparse}
+}
+
 // pack gives back what is not marked in a segment. What is damaged in it is repaired first, and it is packed by the next sweep.
-func (s *Sweep) pack() error {
-	number := s.segments[0]
+func (s *Sweep) pack(number uint64, force bool) error {
 	from, to := s.n.cfg.Log.Positions(number)
 	if err := s.keepBase(); err != nil {
 		return err
 	}
-	so := packedSo{marked: s.marks.count(from, to), sparse: s.old(number) && s.covered(number) && s.n.exports.Load() == 0}
-	if last, ok := s.n.settled[number]; ok && last == so {
+	so := packedSo{marked: s.live.count(from, to), sparse: s.old(number) && s.covered(number) && s.n.exports.Load() == 0}
+	if last, ok := s.n.settled[number]; ok && last.packedSo == so && !force {
 		return nil // marks only ever go, so they are the same
 	}
-	freed, settled, err := s.n.cfg.Log.Pack(number, versionlog.Packing{Wanted: s.marks.has, Pace: s.pace, Sparse: so.sparse})
+	delete(s.n.settled, number)
+	how := s.packing(so.sparse)
+	how.Force = force
+	freed, settled, err := s.n.cfg.Log.Pack(number, how)
 	if s.Freed += freed; settled {
-		s.n.settled[number] = so
+		s.n.settled[number] = &settledSegment{packedSo: so}
+		if force {
+			s.n.settled[number].weight = &versionlog.Weight{} // nothing is left to gain
+		}
 	}
 	if freed > 0 {
-		s.copies = s.n.goneCopies(from, to, &s.marks)
+		s.copies = s.n.goneCopies(from, to, &s.live.records)
 	}
 	var damage *versionlog.Damage
 	if errors.As(err, &damage) {
@@ -272,6 +325,7 @@ func (s *Sweep) pack() error {
 	}
 	switch errs.KindOf(err) {
 	case errs.NoSpace:
+		s.Unfinished = true
 		return nil // there may be room when others are done
 	case errs.Corrupt, errs.IO: // nobody can repair that, and the others are packed all the same
 		s.n.log.Error("a part of the log cannot be packed", "err", err)

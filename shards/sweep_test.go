@@ -94,8 +94,8 @@ func TestFailedCheckpointCoversNothing(t *testing.T) {
 // When hollow records lose their data for good, the index need not know any more where the copies of them are.
 func TestSweepForgetsCopies(t *testing.T) {
 	s := sweepOf(t, &packLog{fails: []error{nil, errs.New(errs.NoSpace, "no room")}}, 0, 1)
-	s.marks = newMarks(4096)
-	s.marks.add(128)
+	s.live = newLiveData(4096)
+	s.live.records.add(128)
 	var all []copied
 	for of := versionlog.LSN(64); of < 2048; of += 64 {
 		all = append(all, copied{of: of, at: of + 4096})

@@ -48,6 +48,8 @@ const noPiece = math.MaxUint64
 type Copy struct {
 	Log   *versionlog.Import
 	Index index.KV
+	// Discard, if set, frees the space of a copy that was given up, after both places are closed.
+	Discard func()
 }
 
 // CopiedError is why a node stops that has a whole copy of another one's state, durably. It is to start with that in place of its own,
@@ -306,7 +308,13 @@ func (c *copying) close() error {
 	return errors.Join(into.Log.Close(), into.Index.Close())
 }
 
-func (c *copying) giveUp() { _ = c.close() } // the next attempt begins with nothing
+func (c *copying) giveUp() {
+	into := c.into
+	_ = c.close() // the next attempt begins with nothing
+	if into != nil && into.Discard != nil {
+		into.Discard()
+	}
+}
 
 // giveUpCopy ends a transfer to this node, if there is one.
 func (n *Node) giveUpCopy() {

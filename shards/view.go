@@ -27,7 +27,7 @@ const (
 	forViews      = 1
 	forFetch      = 2
 	forReply      = 3
-	forPing       = 4 // a sign of life, nothing else
+	forPing       = 4 // a sign of life, with a diskReport
 	forGoodbye    = 5 // the sender stops
 	forCopy       = 6 // of a record that is damaged at the sender
 	forCopied     = 7
@@ -58,6 +58,7 @@ func (n *Node) onMessage(from ids.NodeID, msg []byte) {
 	case forReply:
 		err = n.onReply(from, body)
 	case forPing:
+		err = n.onPing(from, body)
 	case forCopy:
 		err = n.onCopyWanted(from, body)
 	case forCopied:
@@ -272,6 +273,7 @@ func (n *Node) activate(view views.View, unsure bool) {
 	v.table.Set(layout.Past(), n.past())
 	n.fab.Register(tableRegion(view.ID), mem)
 	n.view = v
+	n.sumMemberDisks()
 	n.mu.Lock()
 	n.headway = headway{}
 	n.mu.Unlock()

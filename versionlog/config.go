@@ -25,6 +25,11 @@ type Config struct {
 	// ReserveBytes is the end of the last segment that is kept for records without data when the disk
 	// has no room for another segment.
 	ReserveBytes int64
+	// Free returns the free bytes of the disk. If it is set, the log tracks Room and protects the
+	// space that Pack needs.
+	Free func() (int64, error)
+	// KeepFree is how many bytes new segments leave to other files, on top of the space for Pack.
+	KeepFree int64
 	// HeadCacheBytes bounds the memory for the checksums of records read lately.
 	HeadCacheBytes int
 	// MaxOpenFiles bounds the files open for reading.

@@ -37,8 +37,8 @@
 // Pack gives space back: it writes an old segment again without the data that nobody needs any more, compressed (see packed),
 // and puts that in its place. Positions stay as they are, so nothing that refers to the log has to change. The heads of
 // all records stay too: who joins gets the whole order. A record whose data went says so (package record, R5), and filler
-// stands where the data was. The data of a record stays as a whole while any of it is needed, so a large write that was
-// overwritten in part keeps its space.
+// stands where the data was. Of a large write that was overwritten in part, the unneeded blocks are
+// erased (record.Tombstone). Seal ends the active segment early so that it can be packed too.
 //
 // When nobody is expected to need the order so far back, Pack may leave out whole records too: such a segment is sparse. From a log
 // that is not whole (see Log.Whole) nobody can learn all that ever happened. Who needs that gets the log itself, file by file (see
@@ -51,6 +51,9 @@
 // are left in it, so that what is already under way can still be delivered; from there on only
 // records without data, so that files can be deleted. Then Append fails with errs.NoSpace, as often
 // as it is tried, until there is room again.
+//
+// Pack needs room for a second copy of one segment. Given Config.Free, the log allocates no segment
+// in that room, and on a disk that is filling up a ballast file holds it against other writers.
 //
 // # Locks
 //
@@ -76,6 +79,7 @@
 //	    one only those with data that is needed, and the first. Only what is durable, here and at all nodes, is packed: recovery
 //	    never writes there, and no cut reaches into it.
 //	L11 an exported log has the same records at the same positions, and is as whole.
+//	L12 a new segment leaves room for Pack, and Config.KeepFree bytes more.
 //
 // Package versionlog does not order or interpret records, keeps no index, removes no segment, and does not know which data is
 // needed.

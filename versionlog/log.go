@@ -41,6 +41,7 @@ type Log struct {
 
 	reads reader
 	finds finder
+	space space
 
 	written LSN // Append has written bytes or zeros up to here
 }
@@ -186,6 +187,7 @@ type plan struct {
 	end    LSN
 	last   segment   // what the log holds afterwards
 	opened []segment // segments that are begun
+	seals  bool      // see Seal
 }
 
 // plan finds a place for each record, and makes the segments that are needed.
@@ -294,6 +296,9 @@ func (l *Log) write(p *plan) error {
 		l.full = append(l.full, l.spares[:n-1]...)
 		l.active, l.spares = l.spares[n-1], l.spares[n:]
 		l.segs = append(l.segs, p.opened...)
+	}
+	if p.seals {
+		l.space.sealed, l.space.filler = l.end, int64(p.end-l.end)
 	}
 	l.end, l.last = p.end, p.last
 	return nil
@@ -415,6 +420,9 @@ func (l *Log) Reserved() bool {
 // wantedSpares returns how many segments are to be ready: one more if a segment fills up faster than the disk takes it, for
 // so busy it makes none in time. l.mu is held.
 func (l *Log) wantedSpares() int {
+	if sealed := l.space.sealed; sealed > 0 && l.end < l.start(l.number(sealed)+1)+LSN(l.size)/2 {
+		return 0 // the disk is nearly full, and the active segment has just begun
+	}
 	if l.end-l.durable > LSN(l.size)/2 {
 		return 2
 	}
@@ -438,7 +446,11 @@ func (l *Log) ensure(n int) error {
 		if have >= n {
 			return nil
 		}
-		f, err := l.dir.Create(segmentName(number), l.size)
+		var f nvm.File
+		err := l.admitSegmentLocked(number)
+		if err == nil {
+			f, err = l.dir.Create(segmentName(number), l.size)
+		}
 		l.mu.Lock()
 		l.noSpace = errors.Is(err, errs.NoSpace)
 		if err == nil {

@@ -51,6 +51,9 @@ func openLog(cfg Config) (*Log, error) {
 // begin opens for writing what the recovery found, takes away what does not belong to the log, and makes
 // all that durable. A crash before it is done leaves a log that recovers to the same end.
 func (l *Log) begin(r *recovery) (err error) {
+	if err := l.removeScratch(); err != nil {
+		return err
+	}
 	for _, number := range r.remove {
 		if err := l.dir.Remove(segmentName(number)); err != nil {
 			return err

@@ -28,6 +28,11 @@ const (
 type Packing struct {
 	// Wanted reports whether anybody needs the data of the record at a position, where it is or in a copy.
 	Wanted func(LSN) bool
+	// WantedBlock reports whether the block at a byte offset in the data of a wanted record is needed.
+	// The others are erased (see record.Tombstone). If it is nil, all are needed.
+	WantedBlock func(sub ids.Subgroup, lsn LSN, off int) bool
+	// Force packs the segment however little that frees.
+	Force bool
 	// Sparse leaves out all of a record whose data nobody needs, or which has none. See Log.Whole.
 	Sparse bool
 	// Pace is called before so many bytes are read and written; it may wait. Its error ends the work.
@@ -75,58 +80,106 @@ func (l *Log) Positions(number uint64) (from, to LSN) { return l.start(number), 
 func (l *Log) Pack(number uint64, how Packing) (freed int64, settled bool, err error) {
 	l.packing.Lock()
 	defer l.packing.Unlock()
-	f, err := l.reads.acquire(number)
+	w, err := l.Weigh(number, how)
 	if err != nil {
 		return 0, false, err
 	}
-	defer l.reads.release(f)
-	before, after, copies, err := l.weigh(f.File, number, how)
-	if err != nil || before-after < max(before/worthPacking, l.size/leastFreed) {
-		return 0, err == nil && !copies, err
+	worth := w.Size-w.Packed >= max(w.Size/worthPacking, l.size/leastFreed)
+	if !worth && !how.Force && !l.justSealed(number) {
+		return 0, !w.Copies, nil
 	}
-	after, err = l.replace(f.File, number, how, nil)
+	size, err := l.rewriteSegment(number, w.Packed, how, nil)
 	if err != nil {
 		return 0, false, err
 	}
-	return before - after, !copies, nil
+	return w.Size - size, !w.Copies, nil
 }
 
-// weigh says what a segment takes on disk, and about how much it would if it were packed; and whether it has copies, which are
-// wanted by other positions.
-func (l *Log) weigh(f nvm.File, number uint64, how Packing) (before, after int64, copies bool, err error) {
-	var headBytes, keptHeads, data, kept int64
-	w := l.headWindow(f, number)
-	err = w.heads(headerSize, l.size, func(off int64, r record.Record, _ int) bool {
+// Weight describes what packing a segment would gain. Sizes are bytes on disk.
+type Weight struct {
+	Size   int64 // now
+	Packed int64 // after packing, estimated
+	Dead   int64 // of the difference, what is unwanted rather than filler or compressible
+	Copies bool  // the segment holds copies, which are wanted by positions outside of it
+}
+
+// Weigh reads the heads of a segment, which may be the active one, and estimates the result of Pack.
+func (l *Log) Weigh(number uint64, how Packing) (Weight, error) {
+	f, err := l.reads.acquire(number)
+	if err != nil {
+		return Weight{}, err
+	}
+	defer l.reads.release(f)
+	p, _ := f.File.(*packed)
+	w := Weight{Size: l.size}
+	var headBytes, keptHeads int64
+	stop := min(l.size, int64(l.End()-l.start(number)))
+	err = l.headWindow(f.File, number).heads(headerSize, stop, func(off int64, r record.Record, _ int) bool {
 		if r.Kind() == record.Pad {
 			return true
 		}
 		wanted := needed(r, how.Wanted)
 		headBytes += int64(r.DataOffset())
-		if wanted || !how.Sparse {
+		if wanted || !how.Sparse || off == headerSize {
 			keptHeads += int64(r.DataOffset())
 		}
-		if r.Hollow() {
-			return true
-		}
-		copies = copies || r.Kind() == record.Copy
-		data += int64(r.DataLen())
-		if wanted {
-			kept += int64(r.DataLen())
+		if !r.Hollow() {
+			w.Copies = w.Copies || r.Kind() == record.Copy
+			stored, kept := how.weighData(p, off, r, wanted)
+			w.Packed, w.Dead = w.Packed+kept, w.Dead+stored-kept
 		}
 		return true
 	})
-	before, stored, heads := l.size, data, headBytes/4 // when compressed
-	if p, ok := f.(*packed); ok {
-		before, _ = l.packedSize(number)
-		heads, stored = 0, 0
+	heads := headBytes / 4 // when compressed
+	if p != nil {
+		heads = 0
 		for _, q := range p.heads {
 			heads += int64(q.inner)
 		}
-		for _, q := range p.data {
-			stored += int64(q.inner)
+		w.Size, _ = l.packedSize(number)
+	}
+	kept := share(heads, keptHeads, headBytes)
+	w.Packed, w.Dead = w.Packed+kept, w.Dead+heads-kept
+	return w, err
+}
+
+// weighData returns the bytes that the data of the record at off takes on disk, and an estimate
+// of what remains after packing. p is nil unless the segment is packed.
+func (how Packing) weighData(p *packed, off int64, r record.Record, wanted bool) (stored, kept int64) {
+	for at := 0; at < r.DataLen(); at += partSize {
+		size := min(partSize, r.DataLen()-at)
+		now := size
+		if p != nil {
+			if i := p.dataAt(off + int64(r.DataOffset()+at)); i < len(p.data) {
+				now = int(p.data[i].inner)
+			}
+		}
+		stored += int64(now)
+		if !wanted {
+			continue
+		}
+		// A smaller difference is what remains of blocks that were erased before.
+		if live := size - len(how.deadBlocks(r, at, size))*record.BlockSize; now-live > record.BlockSize*3/4 {
+			now = live
+		}
+		kept += int64(now)
+	}
+	return stored, kept
+}
+
+// deadBlocks returns the offsets of the unwanted whole blocks among size bytes of a wanted record's
+// data. from is a multiple of the block size.
+func (how Packing) deadBlocks(r record.Record, from, size int) (offsets []int) {
+	if how.WantedBlock == nil {
+		return nil
+	}
+	sub := r.Header().Subgroup
+	for at := from; at+record.BlockSize <= from+size; at += record.BlockSize {
+		if !needed(r, func(lsn LSN) bool { return how.WantedBlock(sub, lsn, at) }) {
+			offsets = append(offsets, at)
 		}
 	}
-	return before, share(heads, keptHeads, headBytes) + share(stored, kept, data), copies, err
+	return offsets
 }
 
 // share returns as much of n as part is of whole.
@@ -154,8 +207,8 @@ type patch struct {
 
 // replace puts the packed form of a segment in its place. l.packing is held.
 func (l *Log) replace(f nvm.File, number uint64, how Packing, heal *patch) (size int64, err error) {
-	p := &packer{dir: l.dir, from: f, pace: how.Pace, sparse: how.Sparse, buf: make([]byte, headerSize+packedHeader)}
-	if err := l.dir.Remove(packName); err != nil && !errors.Is(err, errs.NotFound) {
+	p := &packer{dir: l.dir, from: f, how: how, buf: make([]byte, headerSize+packedHeader)}
+	if err := l.removeIfExists(packName); err != nil {
 		return 0, err
 	}
 	if p.zstd, err = newEncoder(); err != nil {
@@ -209,14 +262,13 @@ func newEncoder() (*zstd.Encoder, error) {
 
 // packer writes a packed segment.
 type packer struct {
-	dir    nvm.Dir
-	from   nvm.File // the segment as it is
-	pace   func(int) error
-	sparse bool
-	zstd   *zstd.Encoder
-	first  nvm.File // the new file, opened before anything was written, so that Persist tells of every failure
-	size   int64    // of the file
-	buf    []byte   // to be written behind that
+	dir   nvm.Dir
+	from  nvm.File // the segment as it is
+	how   Packing
+	zstd  *zstd.Encoder
+	first nvm.File // the new file, opened before anything was written, so that Persist tells of every failure
+	size  int64    // of the file
+	buf   []byte   // to be written behind that
 
 	heads   []byte // to be the next part
 	headsAt int64
@@ -230,7 +282,7 @@ const (
 
 // add takes over the record at off.
 func (p *packer) add(off int64, head record.Record, needed bool, heal *patch) error {
-	if p.sparse && !needed && off > headerSize { // the first one stays, so that the heads begin where the segment does
+	if p.how.Sparse && !needed && off > headerSize { // the first one stays, so that the heads begin where the segment does
 		return nil
 	}
 	full := head.DataLen() > 0 && !head.Hollow()
@@ -256,7 +308,7 @@ func (p *packer) add(off int64, head record.Record, needed bool, heal *patch) er
 			copy(b, heal.data[at:])
 			return nil
 		})
-	case packed:
+	case packed && len(p.how.deadBlocks(head, 0, head.DataLen())) == 0:
 		return p.take(from, off+int64(at), head, heal != nil)
 	}
 	return p.addData(off+int64(at), head, func(b []byte, at int) error {
@@ -275,6 +327,10 @@ func (p *packer) addData(off int64, head record.Record, read func(b []byte, at i
 		}
 		if err != nil {
 			return p.damage(head, off+int64(at), err)
+		}
+		tombstone := head.Tombstone()
+		for _, dead := range p.how.deadBlocks(head, at, len(b)) {
+			tombstone.Erase(b[dead-at:][:record.BlockSize])
 		}
 		if err := p.pack(ofData, off+int64(at), b); err != nil {
 			return err
@@ -322,7 +378,7 @@ func (p *packer) pack(kind int, off int64, b []byte) error {
 
 // put writes a part as it is to lie in the file.
 func (p *packer) put(kind int, q part, b []byte) error {
-	if err := p.pace(int(q.size)); err != nil {
+	if err := p.how.Pace(int(q.size)); err != nil {
 		return err
 	}
 	q.at, q.inner = uint32(p.size+int64(len(p.buf))), uint32(len(b))

@@ -48,6 +48,7 @@ type head struct {
 	dataAt  int64 // offset in the segment
 	dataLen int
 	sums    []uint32
+	erased  record.Tombstone
 	hollow  bool
 	gone    bool
 	used    bool
@@ -151,6 +152,7 @@ func (r *reader) close() error {
 
 func newHead(lsn LSN, offset int64, rec record.Record) *head {
 	h := &head{lsn: lsn, dataAt: offset + int64(rec.DataOffset()), dataLen: rec.DataLen(), hollow: rec.Hollow(), gone: rec.Gone()}
+	h.erased = rec.Tombstone()
 	h.sums = make([]uint32, (h.dataLen+record.BlockSize-1)/record.BlockSize)
 	for i := range h.sums {
 		h.sums[i] = rec.Sum(i)
@@ -235,8 +237,15 @@ func (r *reader) data(f *openFile, h *head, off int, p []byte) error {
 	if &buf[0] != &p[0] {
 		copy(p, buf[off-from:])
 	}
+	if h.erased.In(buf, 0, len(buf)) {
+		return ErrErased
+	}
 	return nil
 }
+
+// ErrErased, of kind errs.Stale, is the error of a read that touches an erased block (see
+// record.Tombstone). The buffer then holds the verified bytes as they are stored.
+var ErrErased = errs.New(errs.Stale, "the data was erased: no kept moment needs it")
 
 // unread makes damage of what the disk does not read: what rots there it most often refuses to read. So the data comes from another replica.
 func unread(err error) error {

@@ -82,12 +82,8 @@ func (l *Log) overwrite(at LSN, b []byte) error {
 
 // repack writes a packed segment again with good data in one place. l.packing is held.
 func (l *Log) repack(lsn LSN, data []byte) error {
-	f, err := l.reads.acquire(l.number(lsn))
-	if err != nil {
-		return err
-	}
-	defer l.reads.release(f)
 	all := Packing{Wanted: func(LSN) bool { return true }, Pace: func(int) error { return nil }}
-	_, err = l.replace(f.File, l.number(lsn), all, &patch{lsn: lsn, data: data})
+	size, _ := l.packedSize(l.number(lsn))
+	_, err := l.rewriteSegment(l.number(lsn), size, all, &patch{lsn: lsn, data: data})
 	return err
 }

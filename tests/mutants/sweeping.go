@@ -22,6 +22,14 @@ var sweeping = []mutant{
 		"err == nil && !head.VerifyPart(at, b) {", "head == nil {"),
 	one("a cut reaches into a packed segment", "./versionlog TestPackable", "versionlog/cut.go",
 		"if inPacked { // L10", "if inPacked && at == 0 {"),
+	one("the block in which an extent ends is erased", simulation, "shards/marks.go",
+		"at < ref.Off+ref.Len;", "at+record.BlockSize <= ref.Off+ref.Len;"),
+	one("an erased block is served", "./versionlog TestPackErasesBlocks", "versionlog/read.go",
+		"h.erased.In(buf, 0, len(buf))", "h.erased.In(buf, 0, 0)"),
+	one("an erased block from another node is served", "./shards TestRemoteReadOfErasedBlock", "shards/elsewhere.go",
+		"at-w.off, at-w.off+n)", "n, 0)"),
+	one("the log takes the space that packing needs", "./versionlog TestPackOnFullDisk", "versionlog/space.go",
+		"< l.rewriteBytes()+l.cfg.KeepFree {", "< 0 {"),
 
 	// Records that are left out, and copies of the state.
 	one("records are left out that no copy of the index has", "./shards TestRecordsAreLeftOutOfCoveredSegments", "shards/sweep.go",

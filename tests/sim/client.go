@@ -122,6 +122,9 @@ func (c *client) send(sub ids.Subgroup, op, data []byte, over, sent func()) {
 	}
 	call, room, err := m.node.TrySubmit(sub, op, parts...)
 	switch {
+	case errs.KindOf(err) == errs.NoSpace && m.space().Full():
+		m.await("space", m.node.HasRoom, func() { c.send(sub, op, data, over, sent) })
+		return
 	case err != nil:
 		m.w.fail("node %d refuses an operation: %v", m.id, err)
 	case room != nil:

@@ -61,6 +61,7 @@ type machine struct {
 	stepAt    time.Duration   // when it steps next
 	paused    time.Duration   // it does nothing before
 	hangs     time.Duration   // its disk makes nothing durable before
+	fullUntil time.Duration   // see space
 	sick      bool            // its disk failed, so it may fail
 	badFiles  bool            // small files cannot be written
 	unsure    bool            // a write to its disk failed: what is read may come from memory, and be worse on the disk
@@ -108,6 +109,7 @@ func (m *machine) start() {
 		return
 	}
 	m.life++
+	m.fullUntil = m.w.now() + time.Second
 	log, err := versionlog.Open(versionlog.Config{Dir: m.disk, SegmentSize: m.w.segmentSize})
 	if err == nil {
 		m.log = log
@@ -154,7 +156,7 @@ func (m *machine) config() shards.Config {
 			}
 			return shards.Copy{Log: versionlog.NewImport(m.coming.disk), Index: m.coming.kv}, nil
 		},
-		Physical: m.physical, Sync: m.startSync, Monotonic: m.monotonic,
+		Disk: m.space, Physical: m.physical, Sync: m.startSync, Monotonic: m.monotonic,
 		Work: m.work, Replicas: m.w.replicas, Relay: m.w.relay, RelayFrom: m.w.relayFrom, SuspectAfter: suspectAfter, Grace: heartbeat,
 		Logger: slog.New(&logHandler{m: m, life: m.life}), RingBytes: m.w.ringBytes, Heartbeat: heartbeat, SyncAfter: syncAfter,
 	}
@@ -163,7 +165,7 @@ func (m *machine) config() shards.Config {
 // enter notes that the machine has installed a view; of a number there is one (W3).
 func (m *machine) enter(v views.View) {
 	w := m.w
-	m.lost = false
+	m.lost, m.fullUntil = false, 0
 	if old, ok := w.views[v.ID]; ok && !reflect.DeepEqual(old, v) {
 		w.fail("W3: view %d of node %d is %+v, elsewhere it is %+v", v.ID, m.id, v, old)
 	}

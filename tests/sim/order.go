@@ -49,7 +49,17 @@ func hasData(r record.Record, data []byte) bool {
 	if r.Hollow() {
 		return r.DataLen() == len(data) && r.VerifyPart(0, data)
 	}
-	return bytes.Equal(r.Data(), data)
+	return sameBlocks(r, data)
+}
+
+// sameBlocks reports whether a record holds data, but for erased blocks. Reads find out whether a block
+// was erased that is still needed.
+func sameBlocks(r record.Record, data []byte) bool {
+	erased := r.Tombstone()
+	blocks := func(b []byte) [][]byte { return slices.Collect(slices.Chunk(b, record.BlockSize)) }
+	return slices.EqualFunc(blocks(r.Data()), blocks(data), func(got, want []byte) bool {
+		return bytes.Equal(got, want) || erased.In(got, 0, len(got))
+	})
 }
 
 // order is the referee of W1, W2, W4 and W6: the one sequence that all logs are prefixes of.

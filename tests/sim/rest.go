@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"bytes"
 	"context"
 	"slices"
 	"time"
@@ -168,7 +167,7 @@ func (w *world) keeps(m *machine) {
 		}
 		place := w.order.ofVersion(r.Header().Version) - 1
 		// What is gone and should not be, reads find out.
-		if place >= 0 && place < len(w.order.entries) && (r.Gone() || !r.Hollow() && bytes.Equal(r.Data(), w.order.entries[place].data)) {
+		if place >= 0 && place < len(w.order.entries) && (r.Gone() || !r.Hollow() && sameBlocks(r, w.order.entries[place].data)) {
 			has[r.Header().Version] = true
 		}
 		return nil

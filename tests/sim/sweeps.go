@@ -69,3 +69,16 @@ func (m *machine) pins() (pins retention.Pins) {
 	}
 	return pins
 }
+
+// space is what a node is told about its disk. In every other life it is low, so that sweeps pack
+// and seal eagerly and writers are throttled. Such a life starts with a full disk, on which
+// the node has to catch up.
+func (m *machine) space() shards.Disk {
+	disk := shards.Disk{Total: 1 << 30, Room: 1 << 29}
+	if m.w.program.thins && (uint32(m.id)+m.life)%2 == 0 {
+		if disk.Room = 16 << 10; m.w.now() < m.fullUntil {
+			disk.Room = -40 << 20
+		}
+	}
+	return disk
+}

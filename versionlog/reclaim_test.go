@@ -1,0 +1,138 @@
+package versionlog
+
+import (
+	"bytes"
+	"errors"
+	"math/rand/v2"
+	"testing"
+
+	"dfs/errs"
+	"dfs/ids"
+	"dfs/nvm"
+	"dfs/record"
+)
+
+// noise is rec with data that does not compress.
+func noise(i, n int) record.Record {
+	r, data := rec(i, n), make([]byte, n)
+	rand.NewChaCha8([32]byte{byte(i), byte(i >> 8)}).Read(data)
+	return record.Build(make([]byte, len(r)), r.Header(), r.Op(), data)
+}
+
+// onSmallDisk opens a log on a disk of eight segments, of which it leaves one to other files.
+func onSmallDisk(t *testing.T, dir *nvm.Strict) *Log {
+	const capacity = 8 * testSize
+	dir.SetCapacity(capacity)
+	l, err := Open(Config{Dir: dir, SegmentSize: testSize, KeepFree: testSize, Free: func() (int64, error) {
+		files, err := dir.List()
+		free := int64(capacity)
+		for _, f := range files {
+			free -= f.Size
+		}
+		return free, err
+	}})
+	if err == nil {
+		err = l.Measure()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
+
+// L12: every segment can be packed after the log and another program have taken all they can get.
+func TestPackOnFullDisk(t *testing.T) {
+	dir := nvm.NewStrict()
+	l := onSmallDisk(t, dir)
+	room, dead := l.Room(), []LSN(nil)
+	for i := 1; ; i++ {
+		lsns, err := l.Append([]record.Record{noise(i, 2000)})
+		if errors.Is(err, errs.NoSpace) {
+			break
+		} else if err != nil {
+			t.Fatal(err)
+		}
+		if i%20 == 0 {
+			dead = append(dead, lsns[0])
+		}
+		if got, want := l.Room(), room-int64(l.End()); got != want {
+			t.Fatalf("room is %d after %d records, want %d", got, i, want)
+		}
+	}
+	l.mustSync(t)
+	free, _ := l.cfg.Free()
+	if free < l.cfg.KeepFree {
+		t.Fatalf("L12: the log left %d bytes free", free)
+	}
+	if _, err := dir.Create("other", free); err != nil {
+		t.Fatal(err)
+	}
+	how := allBut(dead...)
+	how.Force = true
+	if freed := packAll(t, l, how); freed < int64(len(dead)-2)*2000 {
+		t.Errorf("%d bytes freed of %d dead records", freed, len(dead))
+	}
+	if size := dir.Size(ballastName); size != l.rewriteBytes() {
+		t.Errorf("the ballast has %d bytes after packing", size)
+	}
+}
+
+// Sealing costs no room, and the log recovers from a crash at each stage.
+func TestSeal(t *testing.T) {
+	dir := nvm.NewStrict()
+	l := onSmallDisk(t, dir)
+	live := noise(2, 5000)
+	lsns := l.mustAppend(t, noise(1, 5000), live)
+	l.mustSync(t)
+	recovers := func() {
+		t.Helper()
+		for seed := range uint64(10) {
+			again, got := onSmallDisk(t, dir.Crash(rand.New(rand.NewPCG(seed, 1)))), make([]byte, 5000)
+			again.mustAppend(t, rec(3, 10))
+			if err := again.ReadData(lsns[1], 0, got); err != nil || !bytes.Equal(got, live.Data()) {
+				t.Fatalf("seed %d: the live record is lost: %v", seed, err)
+			}
+		}
+	}
+	room := l.Room()
+	if err := l.Seal(l.Active()); err != nil || l.Room() != room {
+		t.Fatalf("room went from %d to %d: %v", room, l.Room(), err)
+	}
+	recovers()
+	l.mustSync(t)
+	if packAll(t, l, allBut(lsns[0])); l.Room() < room+4500 || l.Room() > room+5500 {
+		t.Errorf("packing 5000 dead bytes gained %d", l.Room()-room)
+	}
+	recovers()
+}
+
+// R6: the dead blocks of a live record are reclaimed, also from a packed segment. The record still
+// verifies, and reads never return an erased block.
+func TestPackErasesBlocks(t *testing.T) {
+	const blocks = 12
+	l, r := open(t, nvm.NewStrict()), noise(1, blocks*record.BlockSize+100)
+	lsn := l.mustAppend(t, r, noise(2, 30_000))[0]
+	l.mustSync(t)
+	dead := map[int]bool{}
+	how := allBut()
+	how.Force = true
+	how.WantedBlock = func(_ ids.Subgroup, _ LSN, off int) bool { return !dead[off/record.BlockSize] }
+	for _, block := range []int{3, 0, 8, 11} {
+		dead[block] = true
+		before, _ := l.Weigh(0, how)
+		freed := packAll(t, l, how)
+		if after, _ := l.Weigh(0, how); before.Dead < 3500 || freed < 3500 || after.Dead != 0 {
+			t.Errorf("block %d: %d bytes were dead, %d are freed, %d remain", block, before.Dead, freed, after.Dead)
+		}
+		if _, err := l.Record(lsn); err != nil {
+			t.Fatal(err)
+		}
+		for i := range blocks + 1 {
+			off, got := i*record.BlockSize+50, make([]byte, 50)
+			err := l.ReadData(lsn, off, got)
+			if dead[i] && !errors.Is(err, errs.Stale) || !dead[i] && (err != nil || !bytes.HasPrefix(r.Data()[off:], got)) {
+				t.Errorf("block %d (dead: %v) reads as %x, %v", i, dead[i], got, err)
+			}
+		}
+	}
+}

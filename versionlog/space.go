@@ -1,0 +1,185 @@
+package versionlog
+
+import (
+	"errors"
+
+	"dfs/errs"
+)
+
+// The ballast is a file that holds the space for one rewrite of a segment, so that nothing else on
+// the disk can take it. It is created once fewer than ballastBelow segments fit on the disk.
+const (
+	ballastName  = "ballast"
+	ballastBelow = 64
+)
+
+// space is the log's account of its disk.
+type space struct {
+	// Guarded by Log.grow.
+	ballast   bool // the ballast exists, or a rewrite has borrowed its space
+	rewriting bool // two versions of a segment are on disk, so the free space is misleading
+
+	// Guarded by Log.mu.
+	limit  int64 // the position at which the log would fill the disk, the ballast's space included
+	sealed LSN   // where the last Seal ended a segment; 0 if there was none
+	filler int64 // bytes behind sealed, until that segment is packed
+}
+
+// rewriteBytes is the most that a packed segment takes: its contents and their table.
+func (l *Log) rewriteBytes() int64 { return l.size + l.size/32 }
+
+// Room returns the bytes of the disk that hold nothing: the free space as of the last Measure, plus
+// what the log has allocated and not written, minus what was appended since. Unlike the free space
+// it does not jump when a segment is allocated or rewritten. It requires Config.Free.
+func (l *Log) Room() int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.space.limit + l.space.filler - int64(l.end)
+}
+
+// Measure updates Room for what other files have taken or released, and creates the ballast if it is
+// due. The owner calls it after Open and then periodically.
+func (l *Log) Measure() error {
+	l.grow.Lock()
+	defer l.grow.Unlock()
+	return l.measureLocked()
+}
+
+// measureLocked is Measure with l.grow held.
+func (l *Log) measureLocked() error {
+	if l.cfg.Free == nil || l.space.rewriting || l.Err() != nil {
+		return nil
+	}
+	free, err := l.cfg.Free()
+	if err != nil {
+		return err
+	}
+	if l.space.ballast {
+		free += l.rewriteBytes()
+	} else if free < ballastBelow*l.size && free >= l.rewriteBytes()+l.cfg.KeepFree/4 {
+		l.createBallastLocked()
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.space.limit = int64(l.start(l.nextNumber())) + free
+	if _, packed := l.packed[l.number(l.space.sealed)]; packed {
+		l.space.filler = 0
+	}
+	return nil
+}
+
+// createBallastLocked leaves it to the next Measure to retry a failure. l.grow is held.
+func (l *Log) createBallastLocked() {
+	f, err := l.dir.Create(ballastName, l.rewriteBytes())
+	if l.space.ballast = err == nil; err == nil {
+		_ = f.Close() // nothing was written
+	}
+}
+
+// admitSegmentLocked fails with errs.NoSpace if a new segment would take protected space (L12).
+// l.grow is held.
+func (l *Log) admitSegmentLocked(number uint64) error {
+	if l.cfg.Free == nil {
+		return nil
+	}
+	if err := l.measureLocked(); err != nil {
+		return err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.space.limit-int64(l.start(number+1)) < l.rewriteBytes()+l.cfg.KeepFree {
+		return errs.New(errs.NoSpace, "%v: the remaining space is reserved for compaction", l.dir)
+	}
+	return nil
+}
+
+// rewriteSegment packs a segment into about size bytes, using the space of the ballast, and returns its new
+// size. l.packing is held.
+func (l *Log) rewriteSegment(number uint64, size int64, how Packing, heal *patch) (int64, error) {
+	if err := l.beginRewrite(size); err != nil {
+		return 0, err
+	}
+	defer l.endRewrite() // after the old file is closed, which frees its space
+	f, err := l.reads.acquire(number)
+	if err != nil {
+		return 0, err
+	}
+	defer l.reads.release(f)
+	return l.replace(f.File, number, how, heal)
+}
+
+func (l *Log) beginRewrite(size int64) error {
+	l.grow.Lock()
+	defer l.grow.Unlock()
+	switch {
+	case l.space.ballast:
+		if err := l.removeIfExists(ballastName); err != nil {
+			return err
+		}
+	case l.cfg.Free != nil: // an attempt that is bound to fail would fill the disk for other writers
+		if free, err := l.cfg.Free(); err == nil && free < size {
+			return errs.New(errs.NoSpace, "%v: packing a segment needs %d bytes, %d are free", l.dir, size, free)
+		}
+	}
+	l.space.rewriting = true
+	return nil
+}
+
+func (l *Log) endRewrite() {
+	l.grow.Lock()
+	defer l.grow.Unlock()
+	if l.space.rewriting = false; l.space.ballast {
+		l.createBallastLocked()
+	}
+	_ = l.measureLocked() // the next Measure reports it
+}
+
+func (l *Log) removeIfExists(name string) error {
+	if err := l.dir.Remove(name); !errors.Is(err, errs.NotFound) {
+		return err
+	}
+	return nil
+}
+
+// removeScratch removes the ballast and the output of an interrupted Pack, which gives a process
+// that starts on a full disk room to recover.
+func (l *Log) removeScratch() error {
+	files, err := l.dir.List()
+	for _, f := range files {
+		if err == nil && (f.Name == ballastName || f.Name == packName) {
+			err = l.dir.Remove(f.Name)
+		}
+	}
+	return err
+}
+
+// Active returns the number of the segment that was appended to last.
+func (l *Log) Active() uint64 { return l.number(max(l.End(), 1) - 1) }
+
+// Seal ends a segment early if it is still the active one and holds records, so that it can be packed
+// after the next Sync. It must not run concurrently with Append, and fails as Append does.
+func (l *Log) Seal(number uint64) error {
+	if err := l.Settle(); err != nil {
+		return err
+	}
+	l.mu.Lock()
+	end, durable := l.end, l.durable
+	p := &plan{end: end, last: l.last, seals: true}
+	l.mu.Unlock()
+	if l.number(end) != number || l.offset(end) <= headerSize {
+		return nil
+	}
+	p.writes = []write{{number: number, off: l.offset(end)}}
+	if err := l.next(p, durable); err != nil {
+		return err
+	}
+	return l.write(p)
+}
+
+// justSealed reports whether Room counts the filler of a segment as free.
+func (l *Log) justSealed(number uint64) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_, packed := l.packed[number]
+	return l.space.filler > 0 && l.number(l.space.sealed) == number && !packed
+}
