@@ -38,6 +38,8 @@ type Config struct {
 	Logger *slog.Logger
 	// MaxPending bounds the writes of one file that were answered but not delivered yet.
 	MaxPending int
+	// Watchdog has a helper process end the mount if this one dies; see package watchdog.
+	Watchdog bool
 	// Device is /dev/fuse.
 	Device string
 

@@ -17,6 +17,7 @@ import (
 	"dfs/ids"
 	"dfs/mountpoint"
 	"dfs/retention"
+	"dfs/watchdog"
 )
 
 // Server is one mount.
@@ -36,6 +37,7 @@ type Server struct {
 	turning    sync.Mutex // held while the mount begins to pause or goes on: it is not cleaned up meanwhile, and afterwards neither happens
 
 	unreadable []byte // a page, see lengthen
+	unwatch    func() // stops the watchdog
 }
 
 const (
@@ -54,6 +56,7 @@ func Mount(cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s := newServer(cfg, fd)
+	s.mount, _ = mountpoint.At(cfg.MountPoint)
 	if cfg.serve != nil {
 		return s, cfg.serve(s)
 	}
@@ -69,7 +72,6 @@ func Mount(cfg Config) (*Server, error) {
 		_ = mountpoint.Detach(cfg.MountPoint)
 		return nil, err
 	}
-	s.mount, _ = mountpoint.At(cfg.MountPoint)
 	refusePoll(cfg.MountPoint)
 	if err := raiseReadAhead(cfg.MountPoint); err != nil && !errors.Is(err, os.ErrPermission) {
 		cfg.Logger.Info("read-ahead stays at the kernel's default; sequential reads are slower", "error", err)
@@ -79,7 +81,7 @@ func Mount(cfg Config) (*Server, error) {
 
 // newServer returns a Server for a connection to the kernel, of which it owns the descriptor.
 func newServer(cfg Config, fd int) *Server {
-	s := &Server{cfg: cfg, fd: fd, done: make(chan struct{}), endHelpers: func() {}}
+	s := &Server{cfg: cfg, fd: fd, done: make(chan struct{}), endHelpers: func() {}, unwatch: func() {}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.f = newFilesystem(s.ctx, cfg)
 	s.f.forget, s.f.prune = newForgetter(s.f, s.invalidate), s.pruneNodes
@@ -103,6 +105,9 @@ func (s *Server) connect() (err error) {
 		t := newNotifier(s.f.nodes, s.cfg.Store.Self())
 		t.forget, t.doubt, t.drop = s.invalidateAttr, s.f.forget.note, s.dropName
 		s.f.notifier = t
+	}
+	if s.cfg.Watchdog {
+		s.unwatch = watchdog.Watch(s.fd, s.mount, s.cfg.Logger)
 	}
 	return nil
 }
@@ -174,6 +179,7 @@ func (s *Server) finish() {
 	if s.loop.err != nil {
 		s.err = errs.Wrap(errs.IO, s.loop.err, "the mount at %s ended", s.cfg.MountPoint)
 	}
+	s.unwatch()
 	unix.Close(s.fd)
 	_ = unix.Munmap(s.unreadable)
 	close(s.done)

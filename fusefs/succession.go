@@ -160,6 +160,7 @@ func (s *Server) Continue() {
 func (s *Server) GiveUp() {
 	s.cancel()
 	s.f.grants.end()
+	s.unwatch()
 	unix.Close(s.fd)
 	if s.unreadable != nil {
 		_ = unix.Munmap(s.unreadable)

@@ -35,6 +35,8 @@ type instance struct {
 	began   time.Time
 	stop    context.CancelFunc // begins the orderly stop
 
+	watchdog bool // see Options.Watchdog
+
 	data      *DataDir
 	vlog      *versionlog.Log
 	kv        *index.Pebble
@@ -351,6 +353,7 @@ func (n *instance) mount() (*fusefs.Server, error) {
 
 func (n *instance) mountConfig() fusefs.Config {
 	return fusefs.Config{
+		Watchdog:   n.watchdog,
 		MountPoint: n.cfg.Mount, Store: n.store, Source: n.data.Path, Strict: n.cfg.Consistency == Strict,
 		Cache: n.cache(), AllowOther: *n.cfg.AllowOther, Suid: n.cfg.Suid, Dev: n.cfg.Dev, NoAtime: n.cfg.Atime == NoAtime, Logger: n.log,
 		History: historyModes[n.cfg.History],

@@ -10,6 +10,7 @@ import (
 	"dfs/control"
 	"dfs/errs"
 	"dfs/mountpoint"
+	"dfs/watchdog"
 
 	"golang.org/x/sys/unix"
 )
@@ -23,6 +24,9 @@ const fuseDevice = "/dev/fuse"
 func preflight(c Config, from *Estate) (nodes, metrics net.Listener, err error) {
 	if err := c.Validate(); err != nil {
 		return nil, nil, adviseConfig(err)
+	}
+	if pid, _ := control.Holder(c.Data); pid != 0 { // CheckFree reports errors
+		watchdog.Rescue(pid, c.Mount, c.Data)
 	}
 	// Who starts a node twice must not be told to take away its mount.
 	if err := control.CheckFree(c.Data); err != nil {

@@ -19,6 +19,7 @@ import (
 	"dfs/nvm"
 	"dfs/shards"
 	"dfs/versionlog"
+	"dfs/watchdog"
 )
 
 // Options are what Run needs beside the configuration.
@@ -32,6 +33,8 @@ type Options struct {
 	Reload *Reload
 	// Estate is what another program has left for this one; nil: nothing.
 	Estate *Estate
+	// Watchdog enables the helper processes of package watchdog. The program must call watchdog.Main.
+	Watchdog bool
 }
 
 // Times of a life.
@@ -69,7 +72,7 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 		case errors.As(err, &ceded):
 			o.Estate = ceded.to
 			o.Ready = onceReady(ready)
-			err := o.Reload.Exec(o.Estate)
+			err := o.exec(ctx, c)
 			o.logger(c).Error("the program was not replaced; this one goes on", "err", err)
 		case ctx.Err() != nil:
 			return err
@@ -98,6 +101,15 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 			return err
 		}
 	}
+}
+
+// exec replaces the program. It returns only if that fails or the node is stopping.
+func (o *Options) exec(ctx context.Context, c Config) error {
+	exec := func() error { return o.Reload.Exec(o.Estate) }
+	if !o.Watchdog {
+		return exec()
+	}
+	return watchdog.GuardExec(ctx, c.Mount, c.Data, exec)
 }
 
 func onceReady(ready func(Config)) func(Config) {
@@ -141,6 +153,7 @@ func run(ctx context.Context, c Config, o Options) error {
 	}
 	n.began = n.clock()
 	n.log = o.logger(c)
+	n.watchdog = o.Watchdog
 	if err = n.open(listener, metrics); err == nil {
 		err = n.serve(ctx, o.Ready)
 		var left *Estate

@@ -5,12 +5,22 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"os/signal"
 	"syscall"
+
+	"dfs/watchdog"
 )
 
 func main() {
+	if os.Args[0] == watchdog.Name {
+		if err := watchdog.Main(os.Args[1:]); err != nil {
+			fmt.Fprintf(os.Stderr, "%s: %v\n", watchdog.Name, err)
+			os.Exit(1)
+		}
+		return
+	}
 	lookAway()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	// The first signal asks for an orderly end; a second one is not caught any more and ends the process.

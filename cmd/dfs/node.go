@@ -13,6 +13,7 @@ import (
 	"dfs/errs"
 	"dfs/ids"
 	"dfs/node"
+	"dfs/watchdog"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -160,13 +161,14 @@ func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error 
 		e.print("%s", says)
 		return err
 	}
+	watchdog.ReleaseGuard()
 	estate, err := inherit()
 	if err != nil {
 		return err
 	}
 	ready := false
 	options := node.Options{
-		Program: programVersion(), Reload: e.reload(ctx, c), Estate: estate,
+		Program: programVersion(), Reload: e.reload(ctx, c), Estate: estate, Watchdog: true,
 		Logger: func(level slog.Level) *slog.Logger {
 			return slog.New(slog.NewTextHandler(e.stderr, &slog.HandlerOptions{Level: level}))
 		},

@@ -138,7 +138,7 @@ func (e *env) reload(ctx context.Context, c node.Config) *node.Reload {
 			if err := notify("RELOADING=1"); err != nil {
 				e.say("%v", err)
 			}
-			if err := ctx.Err(); err != nil { // the last moment: the new program would not know that it is to end
+			if err := ctx.Err(); err != nil { // the new program would not know that it is to end
 				return err
 			}
 			return errs.Wrap(errs.IO, syscall.Exec(path, os.Args, append(os.Environ(), estateVariable+"="+text)), "execute %s", path)

@@ -20,6 +20,7 @@ import (
 	"dfs/control"
 	"dfs/mountpoint"
 	"dfs/tests/testenv"
+	"dfs/watchdog"
 
 	"github.com/rogpeppe/go-internal/testscript"
 )
@@ -28,7 +29,7 @@ var update = flag.Bool("rewrite", false, "rewrite the golden parts of the script
 
 // TestMain lets the scripts run dfs as a command of its own process.
 func TestMain(m *testing.M) {
-	testscript.Main(m, map[string]func(){"dfs": main})
+	testscript.Main(m, map[string]func(){"dfs": main, watchdog.Name: main})
 }
 
 // TestScripts runs the scripts of testdata: every message that a user reads is in one of them.

@@ -1,0 +1,99 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/control"
+	"dfs/mountpoint"
+	"dfs/watchdog"
+)
+
+// pid returns the process that holds the data directory of node n, or 0.
+func (c *cluster) pid(n int) int {
+	pid, _ := control.Holder(c.data(n))
+	return pid
+}
+
+// helpers returns the running watchdog processes whose parent is pid.
+func helpers(pid int) (found []int) {
+	all, _ := filepath.Glob("/proc/[0-9]*/stat")
+	for _, path := range all {
+		stat, _ := os.ReadFile(path)
+		f := strings.Fields(string(stat))
+		if len(f) > 3 && f[1] == "("+watchdog.Name+")" && f[2] != "Z" && f[3] == strconv.Itoa(pid) {
+			helper, _ := strconv.Atoi(f[0])
+			found = append(found, helper)
+		}
+	}
+	return found
+}
+
+func exited(pid int) bool {
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	return err != nil || strings.Contains(string(stat), ") Z ")
+}
+
+// WD1, WD2: a node has exactly one watchdog, also after a reload and after the watchdog is killed.
+func TestNodeKeepsWatchdog(t *testing.T) {
+	c := start(t)
+	c.dfs("node", "reload", "--data", c.data(1))
+	node := c.pid(1)
+	first := helpers(node)
+	if len(first) != 1 {
+		t.Fatalf("helpers after a reload: %v", first)
+	}
+	if err := unix.Kill(first[0], unix.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	var second []int
+	waitFor(t, "a new watchdog", func() bool {
+		second = helpers(node)
+		return len(second) == 1 && !slices.Equal(first, second)
+	})
+	c.write(1, "file", "the mount still works")
+	c.dfs("dev", "kill", c.dir, "1")
+	waitFor(t, "the watchdog to exit", func() bool { return exited(second[0]) })
+}
+
+// WD3: a stop signal unmounts even before the new program can handle it. A crash does not.
+func TestSignalDuringReload(t *testing.T) {
+	own, _, install := installed(t)
+	c := startProgram(t, own)
+	c.program = binary
+	for i, tc := range []struct {
+		signal unix.Signal
+		want   mountpoint.State
+	}{{unix.SIGTERM, mountpoint.Free}, {unix.SIGINT, mountpoint.Free}, {unix.SIGKILL, mountpoint.Stale}} {
+		n, started := i+1, filepath.Join(t.TempDir(), "started")
+		const script = "#!/bin/sh\ncase \"$*\" in *--succession) exec '%s' \"$@\";; esac\n: >'%s'\nexec sleep 120\n"
+		install(fmt.Appendf(nil, script, binary, started))
+		node := c.pid(n)
+		reload := exec.Command(binary, "node", "reload", "--data", c.data(n))
+		if err := reload.Start(); err != nil {
+			t.Fatal(err)
+		}
+		waitFor(t, "the new program", func() bool { _, err := os.Stat(started); return err == nil })
+		processes := append(helpers(node), node)
+		if err := errors.Join(reload.Process.Kill(), unix.Kill(node, tc.signal)); err != nil {
+			t.Fatal(err)
+		}
+		_ = reload.Wait()
+		for _, pid := range processes {
+			waitFor(t, "the node and its helper to exit", func() bool { return exited(pid) })
+		}
+		if got := mountpoint.StateOf(c.path(n)); got != tc.want {
+			t.Errorf("%v: the mount point is in state %v, want %v", tc.signal, got, tc.want)
+		}
+		c.dfs("dev", "restart", c.dir, strconv.Itoa(n))
+	}
+}

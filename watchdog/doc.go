@@ -1,0 +1,20 @@
+// Package watchdog runs the helper processes that clean up a FUSE mount when its server cannot.
+//
+// A thread that sends a FUSE notification, or uses its own mount, can sleep uninterruptibly on a
+// page or directory lock that is held until the server answers a request. If the server dies then,
+// the thread keeps /dev/fuse open, and the kernel fails requests only once /dev/fuse is closed
+// (fuse_dev_release in Linux's fs/fuse/dev.c). Only another process can break that cycle; [Watch]
+// starts one.
+//
+// A Go program cannot block or catch SIGTERM between execve(2) and its call to signal.Notify: the
+// runtime unblocks the signal at startup. [GuardExec] starts a process that unmounts for a server
+// that is terminated in that interval.
+//
+// Helpers are the running executable started under [Name]; its main function must call [Main].
+//
+// # Invariants
+//
+//	WD1  once a watched server starts to exit, all its requests fail and the process ends.
+//	WD2  a helper does nothing while its server is alive, even if stopped, and exits after it.
+//	WD3  SIGTERM or SIGINT during a guarded exec stops the server and leaves no mount.
+package watchdog
