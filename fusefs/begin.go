@@ -235,7 +235,7 @@ func (f *filesystem) beginSettling(h header, body []byte, answer answerer) bool 
 		return false
 	}
 	file := f.handles.get(binary.NativeEndian.Uint64(body))
-	if file == nil || file.dir != nil || !file.n.live() || !f.gather.flushNow() {
+	if file == nil || file.dir != nil || file.internal || !file.n.live() || !f.gather.flushNow() {
 		return false
 	}
 	if h.opcode == opFlush {

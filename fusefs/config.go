@@ -38,6 +38,8 @@ type Config struct {
 	Logger *slog.Logger
 	// MaxPending bounds the writes of one file that were answered but not delivered yet.
 	MaxPending int
+	// Standalone says that there is no other node, so locks need not publish mapped pages.
+	Standalone bool
 	// Watchdog has a helper process end the mount if this one dies; see package watchdog.
 	Watchdog bool
 	// Device is /dev/fuse.

@@ -36,13 +36,17 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 	if !h.accessed.Load() && h.n.live() {
 		f.accesses.readUnasked(ctx, h)
 	}
-	if in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.n.live() { // of what goes past its pages the kernel says who reads
+	cached := in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.n.live() // only direct reads name their caller
+	if cached {
 		h.n.use().edge.filling(h)
 	}
 	f.moments.reading(h.n)
 	n, err := f.read(ctx, h, int64(in.Offset), buf)
 	if err = f.kept(h.n, err); err != nil {
 		return nil, f.fail("read", err)
+	}
+	if cached {
+		f.twins.set(h.n.ino, int64(in.Offset), buf[:n])
 	}
 	if n < len(buf) {
 		h.n.asked.shorter(int64(in.Offset) + int64(n)) // the kernel concludes that the file ends there
@@ -68,6 +72,11 @@ func (f *filesystem) readOnce(ctx context.Context, h *handle, off int64, buf []b
 	if err != nil {
 		return 0, err
 	}
+	return int(length), f.readPieces(ctx, h.n, pieces, off, buf)
+}
+
+// readPieces reads pieces of a file into buf, which starts at file offset off.
+func (f *filesystem) readPieces(ctx context.Context, n *node, pieces []objects.Piece, off int64, buf []byte) error {
 	for _, p := range pieces {
 		part := buf[p.FileOff-off:][:p.Len]
 		if p.Hole {
@@ -76,10 +85,10 @@ func (f *filesystem) readOnce(ctx context.Context, h *handle, off int64, buf []b
 		}
 		err := patiently(ctx, func(ctx context.Context) error { return f.store.ReadData(ctx, p.LSN, int(p.Off), part) })
 		if err != nil {
-			return 0, errs.Wrap(kindOf(err), err, "read inode %d at %d", h.n.ino, p.FileOff)
+			return errs.Wrap(kindOf(err), err, "read inode %d at %d", n.ino, p.FileOff)
 		}
 	}
-	return int(length), nil
+	return nil
 }
 
 // lookUp returns where the bytes of a file are, and how many.
@@ -155,6 +164,7 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 	if err = f.write(ctx, h, in, data); errors.Is(err, errLater) {
 		return 0, later
 	} else if err != nil {
+		f.twins.drop(h.n.ino, int64(in.Offset))
 		return 0, f.fail("write", err)
 	}
 	return uint32(len(data)), fuse.OK
@@ -200,9 +210,15 @@ func (f *filesystem) write(ctx context.Context, h *handle, in *fuse.WriteIn, dat
 	synced := in.Flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0
 	submit := func() error { return f.submitWrite(ctx, w, !f.cfg.Strict && !synced) }
 	var err error
-	if atEnd {
+	if !cached {
+		f.twins.wrote(w, in.Flags)
+	}
+	switch {
+	case atEnd:
 		err = f.append(ctx, w, submit)
-	} else {
+	case cached && f.mayBeShared(n):
+		err = f.submitPages(ctx, w, submit)
+	default:
 		err = submit()
 	}
 	if err != nil || !f.cfg.Strict && !synced {
@@ -261,6 +277,11 @@ func (f *filesystem) writeNow(request []byte) bool {
 	}
 	quota := ids.Quota(n.quota.Load())
 	w := fileWrite{h, quota, int64(off), atEnd, request[fixed:]}
+	if how&fuse.WRITE_CACHE == 0 {
+		f.twins.wrote(w, flags)
+	} else if f.mayBeShared(n) {
+		return false
+	}
 	submit := func() bool {
 		return (quota == 0 || f.quotas.take(quota, int64(size))) && (f.gather.addNow(w) || f.submitNow(w))
 	}

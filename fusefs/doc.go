@@ -106,6 +106,9 @@
 //	U21  a relative symbolic link in history never leads the kernel to the present or to another time.
 //	U22  before a directory was created, its history is that of the directory that had its path.
 //	U23  inode numbers repeat in successive snapshots of one name, and otherwise differ between timestamps.
+//	U24  what was stored through a mapping is submitted before this mount releases any lock, and otherwise within about
+//	     writebackInterval. When a lock is granted, all mappings show what was submitted before its release.
+//	U25  writing back a page of a file that another node writes too changes only the bytes that were changed here.
 //
 // Locks: nodeTable.mu, handleTable.mu, handle.mu, writes.mu, dirStream.mu, loop.mu, pieces.mu, lockers.mu and those of lockTable,
 // promises, asking, reaper, forgetter, grants, leases, accesses, closes, moments, ruleTable, dirNames and limiter. dirStream.mu is held while the Store is
@@ -114,6 +117,7 @@
 // together, and none while waiting for the Store or the kernel. Only asking.telling, accesses.sending, closes.sending, lockers.ending and gatherer.sending are held
 // meanwhile, and around others: no reader of requests waits for them, nor does READ, and WRITE only for the last, or for the first if it goes past
 // the page cache. They are turns: who is being killed does not wait for his. grants.mu is held while the kernel is told to forget attributes, which waits for nobody.
+// writeback.busy is a turn too, which READ and WRITE never wait for; writeback.mu may be held around twins.mu.
 // A Server that hands over holds several together: nothing else goes on then. Server.turning may be held around all.
 //
 // A node has one Server at a time: mounting releases what the node had open before, taking over a mount does not (succession.go). Its owner calls

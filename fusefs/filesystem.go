@@ -44,6 +44,8 @@ type filesystem struct {
 	rules      *ruleTable
 	quotas     quotas
 	gather     *gatherer
+	writeback  *writeback
+	twins      twins
 
 	mapsDirect  bool                      // the kernel lets programs map what is opened past the page cache; set before anything is opened
 	inVain      atomic.Pointer[time.Time] // since when the present of the root is waited for; nil if it is there. See through
@@ -64,6 +66,7 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 	f.rules = &ruleTable{store: cfg.Store, names: &f.dirNames}
 	f.reaper = newReaper(f)
 	f.locks = newLockTable(f)
+	f.writeback = newWriteback(f)
 	f.accesses = newAccesses(f)
 	f.closes = &closes{f: f, wake: make(chan struct{}, 1)}
 	f.quotas.forget()
@@ -77,6 +80,7 @@ func (f *filesystem) applied(sub ids.Subgroup, origin ids.NodeID, at hlc.Timesta
 	if sub == ids.Namespace {
 		f.rules.epoch.Add(1)
 	}
+	f.twins.applied(sub, op)
 	f.forget.applied(sub, origin, at, op)
 	if f.notifier != nil {
 		f.notifier.applied(sub, origin, op)

@@ -1,8 +1,11 @@
 package fusefs
 
 import (
+	"cmp"
 	"context"
+	"maps"
 	"math"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -40,8 +43,9 @@ type forgetter struct {
 
 // note is that a file was changed by another node.
 type note struct {
-	seq uint64
-	due time.Time
+	seq   uint64
+	due   time.Time
+	since hlc.Timestamp // of the first change that the kernel's pages lack; 0 if unknown
 }
 
 // forgetDelay is how long a mapping may show what it was. Meanwhile whoever reads the file has most likely asked for its
@@ -77,8 +81,9 @@ func (g *forgetter) applied(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestam
 		if n := g.f.nodes.known(ino); n != nil {
 			_, cut := o.(objects.Truncate)
 			g.changed(n, at, cut)
+			g.f.writeback.shared(n)
 		}
-		g.note(ino)
+		g.noteAt(ino, at)
 	}
 	if o, ok := o.(objects.Closed); ok {
 		g.f.closedElsewhere(o.Inos)
@@ -86,7 +91,10 @@ func (g *forgetter) applied(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestam
 }
 
 // note has the kernel forget a file's pages soon. The change shows already, and who must see it has not been answered.
-func (g *forgetter) note(ino ids.Ino) {
+func (g *forgetter) note(ino ids.Ino) { g.noteAt(ino, 0) }
+
+// noteAt is note for a change whose time is known.
+func (g *forgetter) noteAt(ino ids.Ino, at hlc.Timestamp) {
 	if g.f.nodes.known(ino) == nil {
 		return
 	}
@@ -97,19 +105,11 @@ func (g *forgetter) note(ino ids.Ino) {
 		s.due = time.Now().Add(forgetDelay)
 	}
 	g.seq++
-	s.seq = g.seq
+	s.seq, s.since = g.seq, cmp.Or(s.since, at)
 	g.stale[ino] = s
 	g.mu.Unlock()
 	if !known {
-		g.poke()
-	}
-}
-
-// poke has run look at what is due.
-func (g *forgetter) poke() {
-	select {
-	case g.wake <- struct{}{}:
-	default:
+		poke(g.wake)
 	}
 }
 
@@ -177,6 +177,22 @@ func (g *forgetter) renew(ctx context.Context, n *node) {
 	g.shorten(ctx, n)
 }
 
+// renewOpen returns when the mappings of all files show the changes applied here so far.
+func (g *forgetter) renewOpen(ctx context.Context) {
+	if g.count.Load() == 0 {
+		return
+	}
+	g.mu.Lock()
+	stale := slices.Collect(maps.Keys(g.stale))
+	g.mu.Unlock()
+	for _, ino := range stale {
+		if n := g.f.nodes.known(ino); n != nil && g.f.nodes.isOpen(n) {
+			g.remind(ctx, n)
+			g.shorten(ctx, n)
+		}
+	}
+}
+
 // insist makes the kernel forget a file's pages now, and know of at least the length that the file has: it may ignore the
 // answer that says so. That the file is shorter it sees by what it reads. The caller has n.asked.telling.
 func (g *forgetter) insist(ctx context.Context, n *node) {
@@ -226,7 +242,7 @@ func (g *forgetter) drop(ino ids.Ino, seq uint64) {
 		g.count.Add(-1)
 		return
 	}
-	s.due = time.Now().Add(forgetDelay)
+	s.due, s.since = time.Now().Add(forgetDelay), 0
 	g.stale[ino] = s
-	g.poke()
+	poke(g.wake)
 }

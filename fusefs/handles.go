@@ -16,6 +16,7 @@ type handle struct {
 	dir   *dirStream // directories
 
 	direct     bool // files: what is read and written goes past the page cache
+	internal   bool // opened by writeback; its FSYNC persists nothing
 	appendOnly bool // the file was append-only when it was opened for writing
 	maps       bool // counts as one of edge.mappers; guarded by edge.mu
 

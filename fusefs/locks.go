@@ -277,9 +277,21 @@ func (f *filesystem) SetLk(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
 	return f.fail("lock", err)
 }
 
+// beforeRelease submits what was written through mappings, of any file, before a lock can pass to
+// another node (U24).
+func (f *filesystem) beforeRelease(ctx context.Context) error {
+	if f.cfg.Standalone {
+		return nil
+	}
+	return f.writeback.flush(ctx)
+}
+
 // unlock gives a lock up. What was written under it comes first.
 func (f *filesystem) unlock(ctx context.Context, w *wanted) error {
 	if err := w.h.n.file().writes.settle(ctx); err != nil {
+		return err
+	}
+	if err := f.beforeRelease(ctx); err != nil {
 		return err
 	}
 	op := namespace.Unlock{Ino: w.ino, Owner: w.lock.Owner, Whole: w.lock.Whole, Start: w.lock.Start, End: w.lock.End}
@@ -305,6 +317,9 @@ func (f *filesystem) tryLock(ctx context.Context, w *wanted) (had bool, err erro
 			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for the node to be ready")
 		}
 	})
+	if err == nil && w.mayRelease() {
+		err = f.beforeRelease(ctx)
+	}
 	if err != nil {
 		return false, err
 	}
@@ -340,6 +355,13 @@ func (f *filesystem) locked(ctx context.Context, w *wanted) {
 	if w.h.n.live() {
 		f.forget.renew(ctx, w.h.n)
 	}
+	f.forget.renewOpen(ctx) // the lock may guard other files
+}
+
+// mayRelease reports whether the request can give up a lock that its owner holds: by a downgrade,
+// or by a conversion of flock(2), which is not atomic.
+func (w *wanted) mayRelease() bool {
+	return (!w.lock.Exclusive || w.lock.Whole) && w.h.n.file().lockers.has(w.lock.Owner.ID)
 }
 
 // noted has the lock freed when the file is closed.
@@ -462,6 +484,9 @@ func (f *filesystem) afterwards(n *node, do func() error) {
 
 // freeOwner gives up the locks that an owner has of a file. It returns when that is submitted.
 func (f *filesystem) freeOwner(ctx context.Context, n *node, owner uint64) (last Call, err error) {
+	if err := f.beforeRelease(ctx); err != nil {
+		return nil, err
+	}
 	for _, whole := range []bool{false, true} {
 		op := namespace.Unlock{Ino: ids.Ino(f.inoOf(n.nodeKey)), Owner: f.lockOwner(owner), Whole: whole, End: namespace.MaxLockEnd}
 		call, err := f.submit(ctx, ids.Namespace, op.Encode())

@@ -24,6 +24,9 @@ func (f *filesystem) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) error {
 	ctx := f.caller(cancel, h)
 	defer ctx.end()
+	if f.writeback.thread.sent(h.Pid) {
+		return f.writeback.serveLookup(ctx, name, out)
+	}
 	switch name {
 	case ".":
 		return f.lookupSelf(ctx, h.NodeId, out)

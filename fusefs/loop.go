@@ -35,7 +35,7 @@ type loop struct {
 	begin  func(h header, request []byte, answer answerer) bool
 	gaveUp func() // told of callers who were killed while they waited for such an answer
 	log    func(msg string, args ...any)
-	agreed func(reply []byte) // told of the answer to INIT, before anything else is served
+	agreed func(greeting) // told of INIT and its answer, before anything else is served
 
 	large sync.Pool // *[]byte of maxIO+headRoom
 	small sync.Pool // *[]byte of quickReply
@@ -444,7 +444,7 @@ func (l *loop) answer(request, reply []byte) (took time.Duration) {
 	}
 	if h.opcode == opInit {
 		l.greeting = greeting{slices.Clone(request), slices.Clone(reply[:n])}
-		l.agreed(reply[:n])
+		l.agreed(l.greeting)
 		l.greet()
 	}
 	return took

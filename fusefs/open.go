@@ -110,7 +110,9 @@ func (f *filesystem) openMade(in *fuse.CreateIn, out *fuse.CreateOut) fuse.Statu
 	f.nodes.open(n)
 	f.grants.opened(n.ino)
 	out.OpenFlags = f.openFlags(in.Flags, n)
-	out.Fh = f.handles.add(&handle{n: n, flags: in.Flags, direct: out.OpenFlags&fuse.FOPEN_DIRECT_IO != 0})
+	h := &handle{n: n, flags: in.Flags, direct: out.OpenFlags&fuse.FOPEN_DIRECT_IO != 0}
+	f.writeback.opened(h)
+	out.Fh = f.handles.add(h)
 	return fuse.OK
 }
 
@@ -131,9 +133,12 @@ func (f *filesystem) openFlags(flags uint32, n *node) uint32 {
 }
 
 // agreed is told of the kernel's and our capabilities.
-func (f *filesystem) agreed(reply []byte) {
+func (f *filesystem) agreed(g greeting) {
+	var in fuse.InitIn
+	copy(bytesOf(&in), g.request)
+	f.writeback.needsFsync = in.Minor < directWritebackMinor
 	var out fuse.InitOut
-	copy(bytesOf(&out), reply[min(outHeaderSize, len(reply)):])
+	copy(bytesOf(&out), g.reply[min(outHeaderSize, len(g.reply)):])
 	f.mapsDirect = out.Flags64()&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0
 }
 
@@ -142,6 +147,10 @@ func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Ope
 	n, err := f.node(in.NodeId)
 	if err != nil {
 		return f.fail("open", err)
+	}
+	if f.writeback.thread.sent(in.Pid) {
+		f.writeback.serveOpen(n, out)
+		return fuse.OK
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
@@ -206,6 +215,7 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 	}
 	h.direct = out.OpenFlags&fuse.FOPEN_DIRECT_IO != 0
 	n.file().writes.opened(h)
+	f.writeback.opened(h)
 	out.Fh = f.handles.add(h)
 	return nil
 }
@@ -274,7 +284,7 @@ func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status
 	if h == nil {
 		return fuse.EBADF
 	}
-	if !h.n.live() {
+	if !h.n.live() || h.internal {
 		return fuse.OK
 	}
 	ctx := f.caller(cancel, &in.InHeader)
@@ -307,6 +317,7 @@ func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 		}
 	}
 	h.n.file().edge.closed(h)
+	f.writeback.released(h)
 	f.releaseLocks(h)
 	f.moments.closed(h.n)
 	f.nodes.close(h.n)

@@ -200,7 +200,7 @@ func (l *loop) adopt(g greeting, requests [][]byte) error {
 		return errs.New(errs.NotSupported, "this program would have agreed with the kernel on another protocol")
 	}
 	l.greeting = g
-	l.agreed(g.reply)
+	l.agreed(g)
 	for _, request := range requests {
 		if h, _ := parseHeader(request); h.opcode == opWrite {
 			l.came(request)

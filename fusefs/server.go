@@ -96,6 +96,7 @@ func (s *Server) connect() (err error) {
 	}
 	s.loop.inline, s.loop.writeNow, s.loop.asked = s.f.inline, s.f.writeNow, s.f.grants.leases.asked
 	s.f.forget.lengthen, s.f.forget.apart = s.lengthen, s.loop.isApart
+	s.f.writeback.openRoot = s.openRoot
 	s.f.grants.leases.held = s.loop.relieveAll
 	s.loop.came, s.f.catchUp = s.f.came, s.loop.catchUp
 	s.loop.begin, s.loop.gaveUp = s.f.begin, func() { s.f.interrupted.Add(1) }
@@ -126,6 +127,7 @@ func (s *Server) help() {
 	s.endHelpers = cancel
 	runs := []func(ctx context.Context){
 		s.f.reaper.run, s.f.forget.run, s.f.forget.measurer.run, s.f.accesses.run, s.f.closes.run, s.f.gather.run,
+		s.f.writeback.run,
 	}
 	if s.f.notifier != nil {
 		runs = append(runs, s.f.notifier.run)
@@ -198,6 +200,7 @@ func (s *Server) Done() <-chan struct{} { return s.done }
 // disappears from the tree at once, and who uses it keeps it until they let go. A container keeps what it has mounted either way.
 func (s *Server) Unmount(lazy bool) error {
 	if lazy {
+		s.f.writeback.last()
 		defer s.f.gather.last() // the process may end while somebody still has files open
 		return mountpoint.Detach(s.place())
 	}

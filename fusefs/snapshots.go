@@ -91,6 +91,9 @@ func (f *filesystem) makeSnapshot(cancel <-chan struct{}, in *fuse.MkdirIn, dir 
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
+	if err := f.writeback.flush(ctx); err != nil {
+		return err
+	}
 	mode := namespace.Directory.Mode() | in.Mode&^in.Umask&namespace.ModePerm
 	op := namespace.Snapshot{Name: name, Attr: namespace.SnapshotAttr{Mode: mode, UID: in.Uid, GID: in.Gid}}
 	if _, err := f.do(ctx, ids.Namespace, op.Encode()); err != nil {

@@ -306,6 +306,7 @@ func (f *filesystem) adoptHandle(n *node, is *carriedHandle) *handle {
 	if is.run != runNone {
 		h.reachLocked(is.run)
 	}
+	f.writeback.opened(h)
 	if is.maps {
 		n.use().edge.mappers++
 	}

@@ -185,6 +185,13 @@ func (w *writes) opened(h *handle) {
 	h.synced = w.told
 }
 
+// everFailed reports whether a write to the file has failed after it was answered.
+func (w *writes) everFailed() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.failures > 0
+}
+
 // lost returns what went wrong with writes to the file, through any handle, since an fsync through this one was last told.
 func (w *writes) lost(h *handle) errs.Kind {
 	w.mu.Lock()

@@ -221,6 +221,9 @@ func loadLocks(r index.Reader, ino ids.Ino) fileLocks {
 	return f
 }
 
+// Locks returns the locks that are held on a file, ordered by their first byte.
+func Locks(r index.Reader, ino ids.Ino) []Lock { return loadLocks(r, ino).held }
+
 // Waits says whether somebody is known to wait for a lock with a ticket. When the locks of the file have changed
 // since the Reader's moment it may say no although he does.
 func Waits(r index.Reader, ino ids.Ino, o LockOwner, ticket uint64) bool {

@@ -353,7 +353,7 @@ func (n *instance) mount() (*fusefs.Server, error) {
 
 func (n *instance) mountConfig() fusefs.Config {
 	return fusefs.Config{
-		Watchdog:   n.watchdog,
+		Watchdog: n.watchdog, Standalone: n.cfg.Listen == "",
 		MountPoint: n.cfg.Mount, Store: n.store, Source: n.data.Path, Strict: n.cfg.Consistency == Strict,
 		Cache: n.cache(), AllowOther: *n.cfg.AllowOther, Suid: n.cfg.Suid, Dev: n.cfg.Dev, NoAtime: n.cfg.Atime == NoAtime, Logger: n.log,
 		History: historyModes[n.cfg.History],

@@ -1,0 +1,264 @@
+package fusefs
+
+import (
+	"container/list"
+	"context"
+	"os"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+
+	"dfs/ids"
+	"dfs/index"
+	"dfs/namespace"
+	"dfs/objects"
+)
+
+// The kernel writes back whole pages. If two nodes change different records of one mapped page,
+// each under its own lock, either page would undo the other node's change. So for a file that other
+// nodes write too, the mount keeps a twin of each page, a copy of what it last exchanged with the
+// kernel, and submits only the bytes that differ from the twin (U25). This is the multiple-writer
+// protocol of TreadMarks (Keleher et al., USENIX Winter 1994).
+
+const (
+	maxTwinBytes = 32 << 20 // for all files
+	maxDiffParts = 4096     // in one operation
+)
+
+var pageSize = os.Getpagesize()
+
+// twins is an LRU cache of the twins of tracked files. The zero value is empty.
+type twins struct {
+	tracked atomic.Int32 // len(files), so that the common case takes no lock
+
+	mu    sync.Mutex
+	files map[ids.Ino]map[int64]*list.Element // by the offset of the page
+	lru   list.List                           // of *twin, oldest first
+}
+
+type twin struct {
+	ino  ids.Ino
+	off  int64
+	data []byte // pageSize bytes
+}
+
+func (t *twins) track(ino ids.Ino) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.files == nil {
+		t.files = map[ids.Ino]map[int64]*list.Element{}
+	}
+	if t.files[ino] == nil {
+		t.files[ino] = map[int64]*list.Element{}
+		t.tracked.Add(1)
+	}
+}
+
+func (t *twins) untrack(ino ids.Ino) {
+	t.with(ino, func(pages map[int64]*list.Element) {
+		for _, e := range pages {
+			t.lru.Remove(e)
+		}
+		delete(t.files, ino)
+		t.tracked.Add(-1)
+	})
+}
+
+func (t *twins) tracks(ino ids.Ino) (ok bool) {
+	t.with(ino, func(map[int64]*list.Element) { ok = true })
+	return ok
+}
+
+// with calls do with t.mu held, if the file is tracked.
+func (t *twins) with(ino ids.Ino, do func(pages map[int64]*list.Element)) {
+	if t.tracked.Load() == 0 {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if pages := t.files[ino]; pages != nil {
+		do(pages)
+	}
+}
+
+func (t *twins) removeLocked(e *list.Element) *twin {
+	old := t.lru.Remove(e).(*twin)
+	delete(t.files[old.ino], old.off)
+	return old
+}
+
+// set records that the kernel's pages hold data from the page boundary off on, and zeros in the
+// rest of the last page.
+func (t *twins) set(ino ids.Ino, off int64, data []byte) {
+	t.with(ino, func(pages map[int64]*list.Element) {
+		for page := range slices.Chunk(data, pageSize) {
+			var buf []byte
+			switch {
+			case pages[off] != nil:
+				buf = t.removeLocked(pages[off]).data
+			case t.lru.Len()*pageSize >= maxTwinBytes:
+				buf = t.removeLocked(t.lru.Front()).data
+			default:
+				buf = make([]byte, pageSize)
+			}
+			clear(buf[copy(buf, page):])
+			pages[off] = t.lru.PushBack(&twin{ino, off, buf})
+			off += int64(pageSize)
+		}
+	})
+}
+
+// get copies the twin of the page at off to buf, and reports whether there is one.
+func (t *twins) get(ino ids.Ino, off int64, buf []byte) (ok bool) {
+	t.with(ino, func(pages map[int64]*list.Element) {
+		if ok = pages[off] != nil; ok {
+			copy(buf, pages[off].Value.(*twin).data)
+		}
+	})
+	return ok
+}
+
+// wrote applies a write(2) with these open flags to the twins, as the kernel does to its pages.
+func (t *twins) wrote(w fileWrite, flags uint32) {
+	t.with(w.h.n.ino, func(pages map[int64]*list.Element) {
+		for off := w.off - w.off%int64(pageSize); off-w.off < int64(len(w.data)); off += int64(pageSize) {
+			switch e := pages[off]; {
+			case e == nil:
+			case w.h.direct || flags&syscall.O_DIRECT != 0:
+				t.removeLocked(e)
+			default:
+				copy(e.Value.(*twin).data[max(w.off-off, 0):], w.data[max(off-w.off, 0):])
+			}
+		}
+	})
+}
+
+// drop discards the twins of the pages that end after offset from.
+func (t *twins) drop(ino ids.Ino, from int64) {
+	t.with(ino, func(pages map[int64]*list.Element) {
+		for off, e := range pages {
+			if off > from-int64(pageSize) {
+				t.removeLocked(e)
+			}
+		}
+	})
+}
+
+// applied discards the twins of pages that the kernel changes without a READ or WRITE.
+func (t *twins) applied(sub ids.Subgroup, op []byte) {
+	if sub == ids.Namespace || t.tracked.Load() == 0 {
+		return
+	}
+	decoded, _ := objects.Decode(op)
+	switch o := decoded.(type) {
+	case objects.Truncate:
+		t.drop(o.Ino, o.Size)
+	case objects.PunchHole:
+		t.drop(o.Ino, o.Off)
+	case objects.ZeroRange:
+		t.drop(o.Ino, o.Off)
+	case objects.Clone:
+		t.drop(o.Dst, o.DstOff)
+	}
+}
+
+// diff returns the ranges in which data differs from base. Both start at file offset off.
+func diff(off int64, base, data []byte) (parts []objects.Part) {
+	for i := 0; i < len(data); i++ {
+		start := i
+		for i < len(data) && data[i] != base[i] {
+			i++
+		}
+		if i > start {
+			parts = append(parts, objects.Part{Off: off + int64(start), Len: int64(i - start)})
+		}
+	}
+	return parts
+}
+
+// mayBeShared reports whether written-back pages of a file must go through submitPages.
+func (f *filesystem) mayBeShared(n *node) bool {
+	return !f.cfg.Standalone && n.file().lockers.used.Load() || f.twins.tracks(n.ino)
+}
+
+// submitPages submits pages that the kernel writes back: whole if no other node can be changing
+// them, and otherwise only the bytes that were changed here.
+func (f *filesystem) submitPages(ctx context.Context, w fileWrite, whole func() error) error {
+	n := w.h.n
+	r, err := f.now(ctx, ids.Namespace)
+	if err != nil {
+		return err
+	}
+	exclusive := false
+	for _, l := range namespace.Locks(r, n.ino) {
+		if l.Owner.Node != f.store.Self() {
+			f.writeback.shared(n)
+		} else if l.Exclusive && l.Start <= uint64(w.off) && l.End >= uint64(w.off)+uint64(len(w.data)-1) {
+			exclusive = true
+		}
+	}
+	// After a write has failed, a twin may hold bytes that the file does not.
+	if exclusive || !f.twins.tracks(n.ino) || n.file().writes.everFailed() {
+		err = whole()
+	} else {
+		err = f.submitDiff(ctx, w)
+	}
+	if err == nil {
+		f.twins.set(n.ino, w.off, w.data)
+	}
+	return err
+}
+
+func (f *filesystem) submitDiff(ctx context.Context, w fileWrite) error {
+	n, off, base := w.h.n, w.off, make([]byte, len(w.data))
+	for page := range slices.Chunk(base, pageSize) {
+		if !f.twins.get(n.ino, off, page) {
+			if err := f.rebuildTwin(ctx, n, off, page); err != nil {
+				return err
+			}
+		}
+		off += int64(pageSize)
+	}
+	for parts := range slices.Chunk(diff(w.off, base, w.data), maxDiffParts) {
+		var data []byte
+		for _, p := range parts {
+			data = append(data, w.data[p.Off-w.off:][:p.Len]...)
+		}
+		op := w.h.inRun(objects.WriteMany{Ino: n.ino, Parts: parts, Quota: w.quota}.Encode())
+		call, err := f.submit(ctx, f.store.DataShard(n.ino), op, data)
+		if err != nil {
+			w.h.withdraw(op)
+			return err
+		}
+		f.pending(w, call)
+	}
+	return nil
+}
+
+// rebuildTwin fills page with the contents at off without the remote changes that the kernel has
+// yet to see. If their time is unknown it uses the present contents, which amounts to writing the
+// whole page.
+func (f *filesystem) rebuildTwin(ctx context.Context, n *node, off int64, page []byte) error {
+	var pieces []objects.Piece
+	locate := func(r index.Reader) {
+		pieces = nil
+		objects.Map(r, n.ino, off, int64(len(page)), func(p objects.Piece) bool {
+			pieces = append(pieces, p)
+			return true
+		})
+	}
+	r, err := f.contents(ctx, n)
+	if err != nil {
+		return err
+	}
+	locate(r)
+	sub := f.store.DataShard(n.ino)
+	if _, err := f.now(ctx, sub); err != nil { // every change that r showed is noted after this
+		return err
+	}
+	if s, _ := f.forget.noted(n.ino); s.since != 0 && f.store.Kept().Has(s.since-1) {
+		locate(f.store.Before(sub, s.since))
+	}
+	return f.readPieces(ctx, n, pieces, off, page)
+}

@@ -1,0 +1,291 @@
+package fusefs
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+
+	"dfs/errs"
+	"dfs/objects"
+)
+
+// writeback makes the kernel send the pages that programs have dirtied through shared mappings:
+// before a lock is released, and once per writebackInterval (U24). Left alone, the kernel keeps
+// them for half a minute.
+//
+// FUSE reports neither mmap(2) nor write faults, so any file that is open with O_RDWR may have
+// dirty pages, and any lock may guard them. The periodic pass is one syncfs(2), which starts the
+// writes but need not wait for them. flush must wait, so it opens each file and calls
+// sync_file_range(2), which sends no request if the file is clean. A file that cannot be opened is
+// invalidated instead, which also writes it back but empties its cache.
+type writeback struct {
+	f        *filesystem
+	openRoot func() (fd int, private bool, err error)
+	thread   ownThread
+	wake     chan struct{} // a descriptor may be unused
+	// needsFsync is set for kernels on which a page counts as written before WRITE is answered.
+	needsFsync bool
+
+	mu      sync.Mutex
+	handles map[*node]int // number of O_RDWR handles
+	holding bool          // root is open
+
+	busy    turn // guards the fields below; held while waiting for the kernel
+	running bool // descriptors may be opened
+	root    int  // -1 if closed
+	private bool // root does not keep the mount busy
+	files   map[*node]int
+}
+
+const (
+	writebackInterval = time.Second
+	// rootLinger is how long an unused root stays open; cloning a mount is slow.
+	rootLinger = 50 * time.Millisecond
+	// maxWritebackFiles bounds the descriptors kept between flushes.
+	maxWritebackFiles = 2048
+	// nodePrefix, followed by a node ID, names that node in the root, for writeback.thread only.
+	nodePrefix = "@v=node-"
+	// directWritebackMinor is the FUSE version of Linux 6.16, which stopped copying dirty pages.
+	directWritebackMinor = 44
+)
+
+func newWriteback(f *filesystem) *writeback {
+	return &writeback{f: f, wake: make(chan struct{}, 1), handles: map[*node]int{}, root: -1, files: map[*node]int{}}
+}
+
+// mayMap reports whether a writable shared mapping can be made through the handle.
+func (h *handle) mayMap() bool { return h.dir == nil && h.flags&syscall.O_ACCMODE == syscall.O_RDWR }
+
+// opened registers a new handle.
+func (w *writeback) opened(h *handle) {
+	if h.mayMap() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.handles[h.n]++
+	}
+}
+
+// released unregisters a handle. The kernel has written back the mappings made through it.
+func (w *writeback) released(h *handle) {
+	if !h.mayMap() {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.handles[h.n]--; w.handles[h.n] > 0 {
+		return
+	}
+	delete(w.handles, h.n)
+	w.f.twins.untrack(h.n.ino)
+	if w.holding {
+		poke(w.wake)
+	}
+}
+
+// poke wakes the goroutine that receives from a channel of capacity 1.
+func poke(wake chan<- struct{}) {
+	select {
+	case wake <- struct{}{}:
+	default:
+	}
+}
+
+// shared records that another node writes to a file too.
+func (w *writeback) shared(n *node) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.handles[n] > 0 {
+		w.f.twins.track(n.ino)
+	}
+}
+
+// candidates returns the files that may have dirty pages.
+func (w *writeback) candidates() []*node {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.Collect(maps.Keys(w.handles))
+}
+
+// flush returns when the WRITEs of all pages dirtied before the call are answered, so that they
+// precede whatever the caller submits next (U17). It fails only if ctx ends: the kernel reports a
+// failed WRITE to the next msync(2) or fsync(2).
+func (w *writeback) flush(ctx context.Context) error {
+	nodes := w.candidates()
+	if len(nodes) == 0 {
+		return nil
+	}
+	if err := w.busy.lock(ctx); err != nil {
+		return err
+	}
+	done := make(chan struct{})
+	w.f.errand(func() { // the system calls cannot be interrupted
+		defer close(done)
+		defer w.busy.unlock()
+		for _, n := range nodes {
+			w.flushFile(n)
+		}
+	})
+	return patiently(ctx, func(ctx context.Context) error {
+		select {
+		case <-done:
+			return nil
+		case <-ctx.Done():
+			return errs.Wrap(errs.Interrupted, ctx.Err(), "writing back mapped pages")
+		}
+	})
+}
+
+// flushFile writes back one file. The caller holds w.busy.
+func (w *writeback) flushFile(n *node) {
+	fd, ok := w.files[n]
+	if !ok {
+		if w.empty(n) { // as most lock files are
+			return
+		}
+		if fd, ok = w.open(n); !ok {
+			w.f.forget.forget(n, 0)
+			return
+		}
+		if len(w.files) < maxWritebackFiles {
+			w.files[n] = fd
+			poke(w.wake) // its last handle may have been released meanwhile
+		} else {
+			defer unix.Close(fd)
+		}
+	}
+	if w.needsFsync {
+		_ = unix.Fdatasync(fd)
+	} else {
+		_ = unix.SyncFileRange(fd, 0, 0, unix.SYNC_FILE_RANGE_WRITE_AND_WAIT)
+	}
+}
+
+func (w *writeback) empty(n *node) bool {
+	if !n.file().writes.quiet() {
+		return false
+	}
+	a, _ := objects.Stat(w.f.store.Applied(w.f.store.DataShard(n.ino)), n.ino)
+	return a.Size == 0
+}
+
+// open opens a file through the mount. The caller holds w.busy.
+func (w *writeback) open(n *node) (fd int, ok bool) {
+	if !w.holdRoot() {
+		return -1, false
+	}
+	name := nodePrefix + strconv.FormatUint(uint64(n.id), 10)
+	fd, err := w.thread.openat(w.root, name, unix.O_RDONLY|unix.O_NONBLOCK) // do not wait for a lease
+	return fd, err == nil
+}
+
+// serveLookup answers the LOOKUP that open causes.
+func (w *writeback) serveLookup(ctx *caller, name string, out *fuse.EntryOut) error {
+	id, err := strconv.ParseUint(strings.TrimPrefix(name, nodePrefix), 10, 64)
+	if err != nil {
+		return errs.NotFound
+	}
+	defer out.SetEntryTimeout(0) // or other processes could use the name
+	return w.f.lookupSelf(ctx, id, out)
+}
+
+// serveOpen answers the OPEN that open causes.
+func (w *writeback) serveOpen(n *node, out *fuse.OpenOut) {
+	w.f.nodes.open(n)
+	out.Fh = w.f.handles.add(&handle{n: n, internal: true})
+	out.OpenFlags = fuse.FOPEN_KEEP_CACHE | fuse.FOPEN_NOFLUSH
+}
+
+// holdRoot opens w.root if necessary, and reports whether it is open. The caller holds w.busy.
+func (w *writeback) holdRoot() bool {
+	if w.root < 0 && w.running {
+		if fd, private, err := w.openRoot(); err == nil {
+			w.mu.Lock()
+			w.root, w.private, w.holding = fd, private, true
+			w.mu.Unlock()
+			poke(w.wake)
+		}
+	}
+	return w.root >= 0
+}
+
+// run does the periodic pass and closes unused descriptors, until ctx ends.
+func (w *writeback) run(ctx context.Context) {
+	w.exclusively(func() { w.running = true })
+	tick := time.NewTicker(writebackInterval)
+	defer tick.Stop()
+	var linger <-chan time.Time
+	for {
+		select {
+		case <-tick.C:
+			w.exclusively(w.startAll)
+		case <-w.wake:
+			w.exclusively(func() { w.closeUnused(!w.private) })
+			linger = time.After(rootLinger)
+		case <-linger:
+			w.exclusively(func() { w.closeUnused(true) })
+		case <-ctx.Done():
+			w.exclusively(func() {
+				w.running = false
+				w.closeUnused(true)
+			})
+			return
+		}
+	}
+}
+
+func (w *writeback) exclusively(do func()) {
+	_ = w.busy.lock(context.Background()) // fails only if the context ends
+	defer w.busy.unlock()
+	do()
+}
+
+// startAll starts writeback of all dirty pages. The caller holds w.busy.
+func (w *writeback) startAll() {
+	nodes := w.candidates()
+	if len(nodes) > 0 && w.holdRoot() {
+		_ = unix.Syncfs(w.root) // see flush for errors
+		return
+	}
+	for _, n := range nodes {
+		w.flushFile(n)
+	}
+}
+
+// closeUnused closes the descriptors of files that are no longer candidates and, if there are no
+// candidates and root is set, that of the root. The caller holds w.busy.
+func (w *writeback) closeUnused(root bool) {
+	var unused []int
+	w.mu.Lock()
+	for n, fd := range w.files {
+		if w.handles[n] == 0 || !w.running {
+			unused = append(unused, fd)
+			delete(w.files, n)
+		}
+	}
+	if root && w.holding && (len(w.handles) == 0 || !w.running) {
+		unused = append(unused, w.root)
+		w.root, w.holding = -1, false
+	}
+	w.mu.Unlock()
+	for _, fd := range unused {
+		unix.Close(fd)
+	}
+}
+
+// last writes back what programs still have mapped when the mount is detached.
+func (w *writeback) last() {
+	const timeout = 2 * time.Second
+	ctx, cancel := context.WithTimeout(w.f.ctx, timeout)
+	defer cancel()
+	if err := w.flush(ctx); err != nil {
+		w.f.log.Warn("mapped pages were not written back before the unmount", "error", err)
+	}
+}
