@@ -38,8 +38,9 @@ const (
 	Renamed    = "rename"
 	Attributes = "attrib"
 	Truncated  = "truncate"
-	Modified   = "modify" // somebody begins to write
-	Written    = "write"  // who wrote has closed the file; not told if that node crashed just then
+	Modified   = "modify"  // somebody begins to write
+	Written    = "write"   // who wrote has closed the file; not told if that node crashed just then
+	Thinned    = "thinned" // what happened in this directory is unknown: a history budget discarded it
 )
 
 // Change is what an operation did. One that exchanges two names, or is about several files,

@@ -35,6 +35,9 @@ const (
 	CommandLimit  = "limit"  // give directory Request.Ino the quota Request.Limits, or none
 	CommandQuotas = "quotas" // behind Request.Quota, or that of directory Request.Ino; answer: Response.Quotas
 
+	CommandBudget  = "budget"  // set the cluster's history budget to Request.Limits.History
+	CommandHistory = "history" // measure the space that history takes; answer: Response.History
+
 	CommandMoment  = "moment"  // when version Request.After was, or the last one at Request.Since, or the newest; answer: Response.Moment
 	CommandEntries = "entries" // of directory Request.Ino at Request.At, names after Request.Name; answer: Response.Entries
 	CommandChanges = "changes" // after version Request.After; waits a while if there are none; answer: Response.Changes
@@ -45,6 +48,7 @@ var commands = map[string]time.Duration{
 	CommandStatus: Patience, CommandStop: Patience, CommandToken: Patience,
 	CommandRemove: LongPatience, CommandLeave: LongPatience, CommandMove: LongPatience, CommandReload: LongPatience,
 	CommandScrub: LongPatience, CommandRetain: LongPatience, CommandLimit: LongPatience, CommandQuotas: LongPatience,
+	CommandBudget: LongPatience, CommandHistory: LongPatience,
 	CommandMoment: LongPatience, CommandEntries: LongPatience, CommandChanges: LongPatience,
 }
 
@@ -81,6 +85,7 @@ type Response struct {
 	Pending   bool       `json:"pending,omitempty"`   // move: there is no quorum; the node commits it later
 	Displaced ids.NodeID `json:"displaced,omitempty"` // move: another node that still has the address
 
+	History *History `json:"history,omitempty"`
 	Moment  *Moment  `json:"moment,omitempty"`
 	Entries *Entries `json:"entries,omitempty"`
 	Changes *Changes `json:"changes,omitempty"`

@@ -6,6 +6,8 @@ import "dfs/ids"
 type Limits struct {
 	Bytes uint64 `json:"bytes"`
 	Files uint64 `json:"files"`
+
+	History uint64 `json:"history,omitempty"` // budget in bytes; 0 for the default
 }
 
 // Quotas are some of the quotas of the cluster, by number.
@@ -22,4 +24,7 @@ type Quota struct {
 	Limits   Limits    `json:"limits"`
 	Used     Limits    `json:"used"`
 	Counting bool      `json:"counting,omitempty"` // what was there before the quota is not all counted yet
+
+	Metadata      uint64 `json:"metadata"` // bytes of names, symlink targets and extended attributes
+	MetadataLimit uint64 `json:"metadata_limit"`
 }

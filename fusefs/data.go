@@ -108,10 +108,11 @@ func (f *filesystem) lookUp(ctx context.Context, h *handle, off int64, size int,
 	look(r)
 	if n.live() && !h.direct { // what goes past the kernel's pages ends where the answer does
 		if was := f.forget.uncut(n); was != nil {
-			look(was)
+			r = was
+			look(r)
 		}
 	}
-	return pieces, length, nil
+	return pieces, length, f.thinned(n.ino, index.MomentOf(r), namespace.Intact)
 }
 
 // fileAttr returns the data shard's part of a regular file's attributes.
@@ -186,7 +187,8 @@ func (f *filesystem) write(ctx context.Context, h *handle, in *fuse.WriteIn, dat
 			return nil
 		}
 	}
-	if err := f.mayChange(ctx, h); err != nil && !cached { // what was written to a mapping was allowed then
+	// A mapped page was changed before the file became immutable, but it still needs space.
+	if err := f.mayChange(ctx, h); err != nil && (!cached || kindOf(err) == errs.OverQuota) {
 		return err
 	}
 	if in.WriteFlags&fuse.WRITE_KILL_SUIDGID != 0 {
@@ -203,12 +205,13 @@ func (f *filesystem) write(ctx context.Context, h *handle, in *fuse.WriteIn, dat
 			return err
 		}
 	}
-	if err := f.afford(ctx, n, int64(len(data)), int64(in.Offset), over); err != nil {
-		return err
-	}
 	w := fileWrite{h, ids.Quota(n.quota.Load()), int64(in.Offset), atEnd, data}
 	synced := in.Flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0
-	submit := func() error { return f.submitWrite(ctx, w, !f.cfg.Strict && !synced) }
+	submit := func() error {
+		return f.afford(ctx, n, int64(len(data)), w.off, over, func() error {
+			return f.submitWrite(ctx, w, !f.cfg.Strict && !synced)
+		})
+	}
 	var err error
 	if !cached {
 		f.twins.wrote(w, in.Flags)
@@ -283,7 +286,11 @@ func (f *filesystem) writeNow(request []byte) bool {
 		return false
 	}
 	submit := func() bool {
-		return (quota == 0 || f.quotas.take(quota, int64(size))) && (f.gather.addNow(w) || f.submitNow(w))
+		if quota != 0 && !f.quotas.take(quota, int64(size)) {
+			return false
+		}
+		defer f.quotas.submitted(quota, int64(size))
+		return f.gather.addNow(w) || f.submitNow(w)
 	}
 	if !atEnd {
 		return submit()
@@ -428,7 +435,8 @@ func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fus
 	var op func() objects.Op
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	if err := f.mayChange(ctx, h); err != nil {
+	deletes := in.Mode&unix.FALLOC_FL_PUNCH_HOLE != 0
+	if err := f.mayChange(ctx, h); err != nil && !(deletes && kindOf(err) == errs.OverQuota) {
 		return f.fail("fallocate", err)
 	}
 	if in.Mode&^unix.FALLOC_FL_KEEP_SIZE != 0 {
@@ -472,7 +480,7 @@ func (f *filesystem) roomFor(ctx context.Context, n *node, off, length int64) er
 	if length > a.Bytes && uint64(length-a.Bytes) > f.store.Space().FileFreeBytes {
 		return errs.NoSpace
 	}
-	return f.afford(ctx, n, length, off, length)
+	return f.afford(ctx, n, length, off, length, func() error { return nil })
 }
 
 // CopyFileRange is copy_file_range(2). Within one shard the copy shares the bytes; across shards EXDEV makes the
@@ -500,11 +508,12 @@ func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRang
 	const most = 1<<32 - 4096 // the reply has 32 bits
 	op := objects.Clone{Src: src.n.ino, SrcOff: int64(in.OffIn), Dst: dst.n.ino, DstOff: int64(in.OffOut), Len: int64(min(in.Len, most)),
 		Quota: ids.Quota(dst.n.quota.Load())}
-	if err := f.affordCopy(ctx, src.n, dst.n, &op); err != nil {
-		return 0, f.fail("copy_file_range", err)
-	}
-	f.killUnlessRoot(ctx, dst.n, &in.Caller)
-	res, err := f.do(ctx, sub, dst.part(op.Encode()))
+	var res Result
+	err := f.affordCopy(ctx, src.n, dst.n, &op, func() (err error) {
+		f.killUnlessRoot(ctx, dst.n, &in.Caller)
+		res, err = f.do(ctx, sub, dst.part(op.Encode()))
+		return err
+	})
 	if err != nil {
 		return 0, f.fail("copy_file_range", err)
 	}

@@ -101,7 +101,7 @@ func (f *filesystem) newStream(n *node, flags uint32, dots [2]uint64) *dirStream
 // if that is not 0 and still kept.
 func (f *filesystem) lister(ctx context.Context, n *node, flags uint32, at hlc.Timestamp) (list lister, _ hlc.Timestamp, err error) {
 	began, r := f.store.Physical(), index.Reader(nil)
-	if n.live() && at != 0 && at != hlc.Latest && f.store.Kept().From <= at {
+	if n.live() && at != 0 && at != hlc.Latest && f.store.Kept().From <= at && f.intact(n.ino, at) {
 		began = at
 		r, err = f.pastOf(ctx, ids.Namespace, at)
 	} else {
@@ -117,7 +117,7 @@ func (f *filesystem) lister(ctx context.Context, n *node, flags uint32, at hlc.T
 	f.accesses.readInode(n, flags, &inode)
 	return func(after string, fn func(e dirEntry) bool) {
 		r := r // others may list at the same time
-		if n.live() && f.store.Kept().From > began {
+		if n.live() && (f.store.Kept().From > began || !f.intact(n.ino, index.MomentOf(r))) {
 			// Of a name that has led elsewhere since, nothing may be left of what it was: it would be missed.
 			r = f.store.Applied(ids.Namespace)
 		}
@@ -342,7 +342,7 @@ func (f *filesystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.
 	err := h.dir.read(ctx, in.Offset, func(e dirEntry, after uint64) bool {
 		return out.AddDirEntry(f.line(h, e, after))
 	})
-	return f.fail("readdir", f.kept(h.n, err))
+	return f.fail("readdir", f.keptEntries(h.n, err))
 }
 
 // ReadDirPlus is readdir(3) that looks the entries up at once. Where the kernel keeps no live entries that would be for nothing;
@@ -364,7 +364,7 @@ func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *f
 		}
 		return true
 	})
-	return f.fail("readdir", f.kept(h.n, err))
+	return f.fail("readdir", f.keptEntries(h.n, err))
 }
 
 // ReleaseDir is closedir(3).

@@ -339,6 +339,9 @@ func (s *fake) At(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index
 		return nil, errs.New(errs.BeforeBeginning, "the filesystem began at %v", s.born)
 	}
 	s.clock.Observe(t)
+	if sub == ids.Namespace {
+		return namespace.Past(s.index, t), nil
+	}
 	return s.index.At(sub, t), nil
 }
 

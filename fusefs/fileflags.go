@@ -137,8 +137,8 @@ func (f *filesystem) mayOverwrite(ctx context.Context, h *handle) error {
 	return nil
 }
 
-// mayChange refuses to change a file that was made immutable after it was opened, and notes what quota it counts for. As long as
-// nobody sets flags or quotas of any file that costs nothing.
+// mayChange refuses to change a file that was made immutable after it was opened or whose producer
+// is refused, and notes which quota it counts for. It is free until flags or quotas change.
 func (f *filesystem) mayChange(ctx context.Context, h *handle) error {
 	changes := f.ruleChanges.Load()
 	if h.ruleChanges.Load() == changes {
@@ -155,6 +155,9 @@ func (f *filesystem) mayChange(ctx context.Context, h *handle) error {
 	h.n.quota.Store(uint64(inode.Quota))
 	if inode.Flags&namespace.Immutable != 0 {
 		return errs.New(errs.NotPermitted, "the file is immutable")
+	}
+	if namespace.Refused(r, &inode) {
+		return errs.New(errs.OverQuota, "snapshots exceed the history budget")
 	}
 	h.ruleChanges.Store(changes)
 	return nil

@@ -65,7 +65,7 @@ func (f *filesystem) historyDirs(v *viewer, kept retention.Kept, dir ids.Ino) ([
 // findVisible fails with errs.NotFound unless o allows one of the tenures at some timestamp.
 func findVisible(o *openings, tenures []tenure) error {
 	for _, t := range tenures {
-		if _, err := o.first(t.dir, t.since, t.until); kindOf(err) != errs.AccessDenied {
+		if _, err := o.first(t, t.since, t.until); kindOf(err) != errs.AccessDenied {
 			return err
 		}
 	}
@@ -105,7 +105,7 @@ func (f *filesystem) lookupVersion(v *viewer, trail *node, name string, out *fus
 		if t.since > asked || asked >= t.until {
 			continue
 		}
-		at, err := v.openings(v.search).first(t.dir, asked, t.until)
+		at, err := v.openings(v.search).first(t, asked, t.until)
 		if err == nil {
 			err = f.checkUnchanged(v.ctx, t, asked, at)
 		}
@@ -221,7 +221,7 @@ func (f *filesystem) listTrail(v *viewer, n *node) (lister, error) {
 	var entries []dirEntry
 	until := hlc.Latest
 	for _, ver := range slices.Backward(versions) { // newest first, so only one timestamp is waited for
-		at, err := o.first(ver.dir, ver.at, min(until, ver.until))
+		at, err := o.first(ver.tenure, ver.at, min(until, ver.until))
 		if err == nil && at != kept.First(ver.at) {
 			err = f.checkUnchanged(v.ctx, ver.tenure, ver.at, at)
 		}
@@ -272,13 +272,13 @@ func (f *filesystem) versions(ctx context.Context, kept retention.Kept, tenures 
 			if _, err := f.now(ctx, f.store.DataShard(t.ino)); err != nil {
 				return nil, err
 			}
-			found = f.fileVersions(kept, t)
+			found = f.fileVersions(t.readable(f.store, kept), t)
 		case namespace.Directory:
 			changes, err := f.changesBelow(ctx, kept, t)
 			if err != nil {
 				return nil, err
 			}
-			found = changes.versions(kept, t.until)
+			found = changes.versions(t.readable(f.store, kept), t.until)
 		}
 		if len(found) == 0 {
 			found = []hlc.Timestamp{t.since}
@@ -296,9 +296,11 @@ func (f *filesystem) tenures(kept retention.Kept, dir ids.Ino, name string) []te
 	var all []tenure
 	until := hlc.Latest
 	f.store.History(ids.Namespace, namespace.DirentKey(dir, name), func(since hlc.Timestamp, value []byte, deleted bool) bool {
-		if last, ok := kept.Resolve(until - 1); ok && last >= since && !deleted {
-			if ino, typ, err := namespace.DecodeDirent(value); err == nil {
-				all = append(all, tenure{dir: dir, ino: ino, typ: typ, since: since, until: last + 1})
+		if !deleted && kept.Any(since, until) {
+			ino, typ, err := namespace.DecodeDirent(value)
+			t := tenure{dir: dir, ino: ino, typ: typ, since: since, until: until}
+			if t, ok := t.within(t.readable(f.store, kept), since, until); ok && err == nil {
+				all = append(all, t)
 			}
 		}
 		until = since

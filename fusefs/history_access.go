@@ -168,10 +168,11 @@ func (v *viewer) openings(check func(ids.Ino, hlc.Timestamp) error) *openings {
 
 // first returns the first retained timestamp in [since, until) at which the check passes. It is
 // later than since when, for example, cp -a filled a private directory and then opened it.
-func (o *openings) first(dir ids.Ino, since, until hlc.Timestamp) (hlc.Timestamp, error) {
-	kept := o.store.Kept()
+func (o *openings) first(t tenure, since, until hlc.Timestamp) (hlc.Timestamp, error) {
+	dir, kept := t.dir, t.readable(o.store, o.store.Kept())
 	for at := kept.First(since); at < until; {
-		if err := o.check(dir, at); kindOf(err) != errs.AccessDenied {
+		// Stale means that an ancestor was thinned, which a later timestamp may not be.
+		if err := o.check(dir, at); kindOf(err) != errs.AccessDenied && kindOf(err) != errs.Stale {
 			return at, err
 		}
 		if o.changes[dir] == nil {

@@ -31,11 +31,12 @@ func (f *filesystem) changesBelow(ctx context.Context, kept retention.Kept, t te
 }
 
 func (f *filesystem) collectChanges(ctx context.Context, kept retention.Kept, t tenure, changes treeChanges) error {
+	readable := t.readable(f.store, kept)
 	// rows adds the rows of a key that a retained timestamp sees, except for updates of the atime.
 	rows := func(sub ids.Subgroup, key []byte, ctime func(value []byte) int64) {
 		until := t.until
 		f.store.History(sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
-			if !deleted && kept.Any(since, until) {
+			if !deleted && readable.Any(since, until) {
 				changes[max(t.since, min(since, hlc.Timestamp(ctime(value))))] += 0
 			}
 			until = min(until, since)

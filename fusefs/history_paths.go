@@ -44,6 +44,9 @@ func (d *dirNames) find(r index.Reader, parent, dir ids.Ino) string {
 	for ino, name := range found {
 		d.hints[ino] = name
 	}
+	if ino, _, _ := namespace.Lookup(r, parent, found[dir]); ino != dir {
+		return "" // the listing of a thinned directory is not reliable
+	}
 	return found[dir]
 }
 
@@ -80,6 +83,9 @@ func dirThen(r index.Reader, path []pathStep) (ids.Ino, error) {
 	last := path[len(path)-1]
 	if _, err := namespace.Stat(r, last.ino); err == nil || len(path) == 1 {
 		return last.ino, err
+	}
+	if last.born <= index.MomentOf(r) {
+		return 0, errs.New(errs.Stale, "its history was thinned: see dfs retention")
 	}
 	parent, err := dirThen(r, path[:len(path)-1])
 	if err != nil {

@@ -77,6 +77,9 @@ func (v *viewer) reenter(n *node, w *linkWalk) (string, error) {
 		if i := slices.IndexFunc(w.path, func(s pathStep) bool { return s.ino == dir }); i >= 0 {
 			words = append(words, timePrefix+spec)
 			for _, s := range w.path[i+1:] {
+				if s.name == "" {
+					return "", goneMoment(n.at)
+				}
 				words = append(words, s.name)
 			}
 			return strings.Join(append(words, w.rest...), "/"), nil

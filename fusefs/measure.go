@@ -201,7 +201,8 @@ func (g *forgetter) shorten(ctx context.Context, n *node) {
 func (g *forgetter) uncut(n *node) index.Reader {
 	u := n.file()
 	known := hlc.Timestamp(u.changes.known.Load())
-	if known == 0 || !u.changes.doubtful() || u.runs.Load() > 0 || g.measurer.thread.Load() == 0 || !g.f.store.Kept().Has(known) {
+	if known == 0 || !u.changes.doubtful() || u.runs.Load() > 0 || g.measurer.thread.Load() == 0 || !g.f.store.Kept().Has(known) ||
+		!g.f.intact(n.ino, known) {
 		return nil // who writes here too has to find that
 	}
 	g.note(n.ino) // the kernel has old pages now

@@ -203,7 +203,7 @@ func (f *filesystem) lookupPast(v *viewer, parent *node, name string, out *fuse.
 	if denied := v.authorize(parent.child(name, 0), 0); denied != nil {
 		err = denied
 	}
-	return f.kept(parent, err)
+	return f.keptEntries(parent, err)
 }
 
 // pastEntry authorizes the lookup of a node that is not live, fills the reply, and counts the

@@ -32,14 +32,19 @@ type quotas struct {
 	mu     sync.Mutex
 	shares map[ids.Quota]share
 	held   map[ids.Quota]time.Time // when room was last waited for in vain
+	flows  map[ids.Quota]flow
 }
+
+// flow tracks the writes that this node has admitted and that the shards may not count yet. All
+// fields are running totals of bytes, with admitted >= submitted >= applied.
+type flow struct{ admitted, submitted, applied int64 }
 
 type share struct {
 	bytes int64
 	until time.Time
 }
 
-// take uses a part of the share, if it is enough.
+// take uses a part of the share, if it is enough. The caller must then call submitted.
 func (q *quotas) take(id ids.Quota, bytes int64) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -49,7 +54,32 @@ func (q *quotas) take(id ids.Quota, bytes int64) bool {
 	}
 	s.bytes -= bytes
 	q.shares[id] = s
+	fl := q.flows[id]
+	fl.admitted += bytes
+	q.flows[id] = fl
 	return true
+}
+
+// update changes the flow of a quota atomically.
+func (q *quotas) update(id ids.Quota, fn func(*flow)) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	fl := q.flows[id]
+	fn(&fl)
+	q.flows[id] = fl
+}
+
+// submitted records that admitted bytes were submitted, or never will be.
+func (q *quotas) submitted(id ids.Quota, bytes int64) {
+	if id != 0 {
+		q.update(id, func(fl *flow) { fl.submitted += bytes })
+	}
+}
+
+func (q *quotas) flow(id ids.Quota) flow {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.flows[id]
 }
 
 // give replaces the share.
@@ -77,6 +107,9 @@ func (q *quotas) forget() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.shares, q.held = map[ids.Quota]share{}, map[ids.Quota]time.Time{}
+	if q.flows == nil {
+		q.flows = map[ids.Quota]flow{}
+	}
 }
 
 // charged returns how many bytes count for a quota, in all shards.
@@ -87,27 +120,40 @@ func (f *filesystem) charged(id ids.Quota) (bytes uint64) {
 	return bytes
 }
 
-// afford fails if the quota of a file has no room for so many bytes in a range of it. Those that the range has already count for it.
-func (f *filesystem) afford(ctx context.Context, n *node, bytes, off, length int64) error {
+// afford calls submit if the quota of a file has room for so many bytes in a range of it. Bytes that
+// the range already has need no room.
+func (f *filesystem) afford(ctx context.Context, n *node, bytes, off, length int64, submit func() error) (err error) {
 	id := ids.Quota(n.quota.Load())
-	if id == 0 || f.quotas.take(id, bytes) {
-		return nil
+	if id != 0 && !f.quotas.take(id, bytes) {
+		if bytes, err = f.admit(ctx, n, id, bytes, off, length); err != nil {
+			return err
+		}
 	}
+	defer f.quotas.submitted(id, bytes)
+	return submit()
+}
+
+// admit is the slow path of afford. It returns how many bytes it added to the quota's flow.
+func (f *filesystem) admit(ctx context.Context, n *node, id ids.Quota, bytes, off, length int64) (int64, error) {
 	q, ok := namespace.GetQuota(f.store.Applied(ids.Namespace), id)
 	if !ok || q.Bytes == 0 {
 		f.quotas.give(id, math.MaxInt64)
-		return nil
+		return 0, nil
 	}
 	room := func() int64 { return int64(q.Bytes - min(q.Bytes, f.charged(id))) }
-	if part := room() / quotaShare / int64(len(f.store.Members())+1); part >= quotaLeast {
-		f.quotas.give(id, part)
-		if f.quotas.take(id, bytes) {
-			return nil
+	fl := f.quotas.flow(id)
+	if left, parts := room(), quotaShare*int64(len(f.store.Members())+1); left/parts >= max(quotaLeast, bytes) {
+		if fl.admitted-fl.applied > left/2 {
+			if err := f.drain(ctx, id); err != nil {
+				return 0, err
+			}
+		} else if f.quotas.give(id, left/parts); f.quotas.take(id, bytes) {
+			return bytes, nil
 		}
 	}
 	r, err := f.contents(ctx, n)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	objects.Map(r, n.ino, off, length, func(p objects.Piece) bool {
 		if !p.Hole {
@@ -116,19 +162,44 @@ func (f *filesystem) afford(ctx context.Context, n *node, bytes, off, length int
 		return true
 	})
 	if bytes <= 0 {
-		return nil
+		return 0, nil
 	}
-	fits := func() bool { return bytes <= room() }
-	if fits() || !f.quotas.hopeless(id) && f.awaitRoom(ctx, id, fits) {
-		return nil
+	f.quotas.give(id, 0) // the share did not allow for this write
+	for fits := func() bool { return bytes <= room() }; ; {
+		applied := f.quotas.flow(id).applied // read first: room then reflects at least these
+		left := room()
+		f.quotas.update(id, func(fl *flow) {
+			if ok = bytes <= left-(fl.admitted-applied); ok {
+				fl.admitted += bytes
+			}
+		})
+		switch {
+		case ok:
+			return bytes, nil
+		case bytes <= left:
+			if err := f.drain(ctx, id); err != nil {
+				return 0, err
+			}
+		case f.quotas.hopeless(id) || !f.awaitRoom(ctx, id, fits):
+			return 0, errs.New(errs.OverQuota, "the quota of directory %d is used up", q.Dir)
+		}
 	}
-	return errs.New(errs.OverQuota, "the quota of directory %d is used up", q.Dir)
+}
+
+// drain waits until the shards count all writes that this node has submitted for a quota.
+func (f *filesystem) drain(ctx context.Context, id ids.Quota) error {
+	submitted := f.quotas.flow(id).submitted
+	if _, err := f.do(ctx, ids.Namespace, namespace.Nothing()); err != nil {
+		return err
+	}
+	f.quotas.update(id, func(fl *flow) { fl.applied = max(fl.applied, submitted) })
+	return nil
 }
 
 // affordCopy is afford for the bytes that are copied from another file.
-func (f *filesystem) affordCopy(ctx context.Context, src, dst *node, op *objects.Clone) error {
+func (f *filesystem) affordCopy(ctx context.Context, src, dst *node, op *objects.Clone, submit func() error) error {
 	if op.Quota == 0 {
-		return nil
+		return submit()
 	}
 	r, err := f.contents(ctx, src)
 	if err != nil {
@@ -141,7 +212,7 @@ func (f *filesystem) affordCopy(ctx context.Context, src, dst *node, op *objects
 		}
 		return true
 	})
-	return f.afford(ctx, dst, bytes, op.DstOff, length)
+	return f.afford(ctx, dst, bytes, op.DstOff, length, submit)
 }
 
 // awaitRoom waits for room if files were removed that still count, and says whether there is some: a program that has removed a file

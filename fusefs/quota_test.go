@@ -1,9 +1,11 @@
 package fusefs
 
 import (
+	"context"
 	"encoding/binary"
 	"os"
 	"testing"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -61,5 +63,31 @@ func TestSignalWhileRoomIsAwaited(t *testing.T) {
 	looks := 0
 	if !w.f.awaitRoom(ctx, id, func() bool { looks++; return looks == 2 }) {
 		t.Error("there is no room though there would be")
+	}
+}
+
+// The pieces of one asynchronous write arrive together, before any of them is counted.
+func TestWritesInFlightAreCharged(t *testing.T) {
+	const piece = 128 << 10
+	for _, fit := range []int{2, 32} { // without and with a share
+		w, node, _ := limited(t, fit*piece, 0)
+		n := w.f.nodes.find(node)
+		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+		w.store.hold(true)
+		admitted := 0
+		var next func() error
+		next = func() error {
+			return w.f.afford(ctx, n, piece, 0, 0, func() error {
+				if admitted++; admitted > fit {
+					return nil
+				}
+				return next()
+			})
+		}
+		if err := next(); err == nil || admitted == 0 {
+			t.Errorf("%d pieces were admitted where %d fit: %v", admitted, fit, err)
+		}
+		cancel()
+		w.store.hold(false)
 	}
 }

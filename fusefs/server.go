@@ -119,6 +119,7 @@ func (s *Server) heed() {
 	store.OnAcknowledge(s.f.grants.acknowledged) // before the kernel is told anything that these take back
 	store.OnApply(s.f.applied)
 	store.OnSweep(func(urgent bool) retention.Pins { return s.f.moments.pins(store.Physical(), urgent) })
+	s.f.noteRefusals()
 }
 
 // help starts what works beside the requests, until the mount is gone or endHelpers is called.

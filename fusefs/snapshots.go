@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -16,6 +17,9 @@ import (
 func (f *filesystem) kept(n *node, err error) error {
 	if n.sort == sortPast && !f.moments.has(n.at, n.ino) {
 		return goneMoment(n.at)
+	}
+	if n.sort == sortPast {
+		return cmp.Or(f.thinned(n.ino, n.at, namespace.Traversable), err)
 	}
 	return err
 }

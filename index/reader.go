@@ -18,11 +18,14 @@ type view struct {
 
 // MomentOf returns as of when a Reader of an Index shows it; hlc.Latest for one that shows what is newest.
 func MomentOf(r Reader) hlc.Timestamp {
-	if v, ok := r.(*view); ok {
-		return v.at
+	if v, ok := r.(interface{ Moment() hlc.Timestamp }); ok {
+		return v.Moment()
 	}
 	return hlc.Latest
 }
+
+// Moment returns the moment that the view shows.
+func (v *view) Moment() hlc.Timestamp { return v.at }
 
 // cached looks for the newest row of key in the cache; nil with ok set means absent since then. It is
 // apart from newest so that the key stays on the stack.

@@ -78,16 +78,7 @@ func (s *Sweep) look(rows [][]byte, k []byte, r row) [][]byte {
 }
 
 // live returns since when the present key has the value that it has now, hlc.Latest if it has none.
-func (s *Sweep) live() hlc.Timestamp {
-	r, ok, err := s.x.kv.Get(appendLive(nil, s.sub, s.key))
-	if err != nil {
-		s.x.fail(err)
-	}
-	if !ok || err != nil {
-		return hlc.Latest
-	}
-	return row(r).since()
-}
+func (s *Sweep) live() hlc.Timestamp { return s.x.liveSince(s.sub, s.key) }
 
 // finish ends the present key: where no value is left below, nothing has to say that it was deleted.
 func (s *Sweep) finish(rows [][]byte) [][]byte {

@@ -14,17 +14,26 @@ import (
 // functions read. It is a function of the state, the operation and the timestamp only (T1). With any
 // kind but errs.OK the state is as before (T5) and there is no result.
 func Apply(w index.Writer, now hlc.Timestamp, op []byte) (errs.Kind, []byte) {
-	o, err := Decode(op)
-	if err != nil {
-		return errs.Invalid, nil
-	}
 	c := newChange(w, int64(now))
-	kind, result := o.apply(c)
+	kind, result := c.run(op)
 	if kind != errs.OK {
 		return kind, nil
 	}
 	c.commit(w)
 	return errs.OK, result
+}
+
+// run collects the writes of an encoded operation.
+func (c *change) run(op []byte) (errs.Kind, []byte) {
+	o, err := Decode(op)
+	if err != nil {
+		return errs.Invalid, nil
+	}
+	kind, result := o.apply(c)
+	if kind == errs.OK {
+		kind = c.meter(op)
+	}
+	return kind, result
 }
 
 // checkName says whether an entry may have the name.

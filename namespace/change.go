@@ -30,8 +30,9 @@ type change struct {
 // one directory in an operation mean the same one.
 type loaded struct {
 	Inode
-	ino   ids.Ino
-	dirty bool
+	ino    ids.Ino
+	dirty  bool
+	stored footprint // before the operation; zero for a new inode
 }
 
 // write is a record to put or to delete.
@@ -67,6 +68,7 @@ func (c *change) inode(ino ids.Ino) *loaded {
 		return nil
 	}
 	n := &loaded{Inode: mustInode(ino, v), ino: ino}
+	n.stored = n.footprint()
 	c.inodes = append(c.inodes, n)
 	return n
 }

@@ -59,7 +59,13 @@ func (d *decoder) op() Op {
 		return SetFlags{Ino: d.ino(), Flags: FileFlags(d.Byte())}
 	case codeClaim, codeClaimFree, codeRaiseClaim:
 		return d.claimOp(c)
-	case codeSetQuota, codeInherit, codeInherited:
+	case codeSetBudget:
+		return SetBudget{Bytes: d.Uvarint()}
+	case codeTrim:
+		return d.trim()
+	case codeRefuse:
+		return Refuse{Producer: d.producer(), Refused: d.Bool()}
+	case codeSetQuota, codeSetMeteredQuota, codeMeterQuota, codeInherit, codeInherited:
 		return d.quotaOp(c)
 	case codeSetPolicy, codeThin, codeSnapshot, codeRenameSnapshot, codeRemoveSnapshot:
 		return d.retainOp(c)

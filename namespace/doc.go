@@ -7,6 +7,9 @@
 // Records, by key. The first byte is the table, inode numbers are 8 bytes big-endian, so that the
 // entries of a directory lie together in the order of their names:
 //
+//	'b'               the history budget of the cluster, the number of Trims, their latest cutoff
+//	'h' inode         a horizon: the last inode that it covers, Before, Stable
+//	'u' quota uid     a producer (key in varints): bytes thinned, when last, whether it is refused
 //	'd' parent name   what the name means: inode number, type byte
 //	'i' inode         the inode: format (1), flags (1: linkable, 2: a quota follows, others as in FileFlags), mode, uid, gid, nlink, length of the
 //	                  list of attribute names; btime; atime, mtime, ctime less btime; then of a
@@ -18,7 +21,8 @@
 //	                  less the one before
 //	'n'               the highest number that was given to a node of the cluster
 //	'p' name          a snapshot: its timestamp, then optionally mode, uid and gid
-//	'q' quota         whether Inherit is due (0 or 1), the directory, the most bytes and files that may be there, files
+//	'q' quota         whether Inherit is due (0 or 1), the directory, the most bytes and files that may be there, files;
+//	                  if metered, the history budget, bytes of metadata, bytes logged and when
 //	's'               the next inode number, which may be that of a quota, and the number of inodes
 //	't' token(16)     who has a token with which nodes come into the cluster: state, key (32), number, address, when
 //	                  it was used, when it expires
@@ -65,6 +69,8 @@
 // RemoveSnapshot say what is wanted; Thin, which somebody proposes from time to time, lets the rest go. Nothing is deleted
 // by that: each node does so by itself, later.
 //
+// Trim discards more of single inodes, by giving them a Horizon. Package budget chooses them.
+//
 // # The end of an inode
 //
 // An inode that loses its last link gets an orphan record. Each node says with Release
@@ -95,6 +101,10 @@
 //
 //	T11  the files that count for a quota are those in the tree that name it; it is of a directory that does. What does not
 //	     count for the same quota as its directory was there before that had it, or has another name elsewhere.
+//	T12  horizons only advance and never affect a snapshot. What VisibilityAt allows reads as it did
+//	     before any Trim, except for the times and counts of a Traversable directory.
+//	T13  a quota's Metadata is at most that of the inodes that name it, and equal if it was always
+//	     metered. Only SetQuota and Inherit take it beyond the limit.
 //
 // Check verifies T2, T3, T6, T7, T8, T9 and T11 over a whole state.
 package namespace

@@ -8,6 +8,9 @@ import (
 
 // The first byte of a key says which table it belongs to.
 const (
+	tableBudget   = 'b'
+	tableHorizon  = 'h'
+	tableProducer = 'u'
 	tableDirent   = 'd'
 	tableInode    = 'i'
 	tableKept     = 'k'

@@ -59,6 +59,12 @@ const (
 	codeClaimFree code = 30 // codeClaim displaces who has the address
 
 	codeRenameSnapshot code = 31
+
+	codeSetMeteredQuota code = 32
+	codeMeterQuota      code = 33
+	codeSetBudget       code = 34
+	codeTrim            code = 35
+	codeRefuse          code = 36
 )
 
 // Op is one operation on the namespace. Encode gives the bytes that Apply and Decode take.

@@ -619,8 +619,28 @@ func (w *oracle) dump() string {
 	fmt.Fprintf(&b, "count %d\n", len(w.objs))
 	for _, id := range slices.Sorted(maps.Keys(w.quotas)) {
 		q := *w.quotas[id]
-		q.Used = w.used(id)
+		q.Used, q.Metered, q.Metadata = w.used(id), true, w.metadata(id)
 		fmt.Fprintf(&b, "quota %d %+v\n", id, q)
 	}
 	return b.String() + describeKept(w.policy, w.kept, w.snapshots)
+}
+
+// metadata adds up what counts for a quota's Meter (T13).
+func (w *oracle) metadata(id ids.Quota) (bytes uint64) {
+	names := map[*obj]int{}
+	for _, dir := range w.objs {
+		for _, o := range dir.kids {
+			names[o]++
+		}
+	}
+	for _, o := range w.objs {
+		if o.quota != id {
+			continue
+		}
+		bytes += uint64(max(1, names[o])*nameCost + len(o.target))
+		for name, value := range o.xattrs {
+			bytes += uint64(xattrCost + len(name) + len(value))
+		}
+	}
+	return bytes
 }

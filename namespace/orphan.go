@@ -103,9 +103,12 @@ func (c *change) release(ino ids.Ino, o Orphan, node ids.NodeID, members []ids.N
 func (c *change) reap(ino ids.Ino, inode *Inode) {
 	c.delete(InodeKey(ino))
 	c.counters().inodes--
+	quota := c.account(inode.Quota)
+	quota.grow(-inode.footprint().bytes)
 	if inode.XattrBytes > 0 {
 		from, to := inoRange(tableXattr, ino)
-		c.r.Scan(from, to, func(k, _ []byte) bool {
+		c.r.Scan(from, to, func(k, v []byte) bool {
+			quota.grow(-xattrSize(k, v))
 			c.delete(slices.Clone(k))
 			return true
 		})

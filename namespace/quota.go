@@ -2,6 +2,7 @@ package namespace
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"dfs/errs"
 	"dfs/fields"
@@ -13,6 +14,8 @@ import (
 type Limits struct {
 	Bytes uint64 // in files. Package objects counts them, and who writes sees to it
 	Files uint64 // of all types, the directory itself included
+
+	History uint64 // bytes of history; 0 is the default, see HistoryBudget
 }
 
 // Quota limits what is in a directory and everywhere below it, but for what is below a directory that has a quota of its own.
@@ -21,6 +24,8 @@ type Quota struct {
 	Dir     ids.Ino
 	Used    uint64 // files that count for it
 	Pending bool   // Inherit is due below Dir
+	Metered bool   // false for a quota of an older data format until MeterQuota
+	Meter
 }
 
 // SetQuota limits what is below a directory, or says that it is not limited any more. What is there already may be more than
@@ -28,7 +33,12 @@ type Quota struct {
 type SetQuota struct {
 	Dir ids.Ino
 	Limits
+	unmetered bool // the encoding of older data formats, which only logs have
 }
+
+// MeterQuota starts the Meter of a quota of an older data format. Existing metadata is not counted.
+// Result: none. Kinds: NotFound.
+type MeterQuota struct{ Quota ids.Quota }
 
 // Inherit has what is in a directory count for the same quota as the directory, from a name on. New files do so anyway.
 // Result: DecodeNext.
@@ -45,12 +55,20 @@ const inheritAtOnce = 512
 
 // ChangesQuotas says of an encoded operation whether it may change what files count for, or how much is allowed.
 func ChangesQuotas(op []byte) bool {
-	return len(op) > 0 && (code(op[0]) == codeSetQuota || code(op[0]) == codeInherit)
+	return len(op) > 0 && slices.Contains([]code{codeSetQuota, codeSetMeteredQuota, codeInherit, codeRefuse}, code(op[0]))
 }
 
 // Encode returns the operation's bytes.
 func (o SetQuota) Encode() []byte {
-	return fields.AppendUvarints([]byte{byte(codeSetQuota)}, uint64(o.Dir), o.Bytes, o.Files)
+	if o.unmetered {
+		return fields.AppendUvarints([]byte{byte(codeSetQuota)}, uint64(o.Dir), o.Bytes, o.Files)
+	}
+	return fields.AppendUvarints([]byte{byte(codeSetMeteredQuota)}, uint64(o.Dir), o.Bytes, o.Files, o.History)
+}
+
+// Encode returns the operation's bytes.
+func (o MeterQuota) Encode() []byte {
+	return fields.AppendUvarints([]byte{byte(codeMeterQuota)}, uint64(o.Quota))
 }
 
 // Encode returns the operation's bytes.
@@ -66,7 +84,11 @@ func (o Inherited) Encode() []byte {
 func (d *decoder) quotaOp(c code) Op {
 	switch c {
 	case codeSetQuota:
-		return SetQuota{Dir: d.ino(), Limits: Limits{Bytes: d.Uvarint(), Files: d.Uvarint()}}
+		return SetQuota{Dir: d.ino(), Limits: Limits{Bytes: d.Uvarint(), Files: d.Uvarint()}, unmetered: true}
+	case codeSetMeteredQuota:
+		return SetQuota{Dir: d.ino(), Limits: Limits{Bytes: d.Uvarint(), Files: d.Uvarint(), History: d.Uvarint()}}
+	case codeMeterQuota:
+		return MeterQuota{Quota: ids.Quota(d.Uvarint())}
 	case codeInherit:
 		return Inherit{Dir: d.ino(), After: d.name()}
 	}
@@ -102,12 +124,19 @@ func Quotas(r index.Reader, fn func(id ids.Quota, q Quota) bool) {
 }
 
 func (q *Quota) encode() []byte {
-	return fields.AppendUvarints(fields.AppendBool(nil, q.Pending), uint64(q.Dir), q.Bytes, q.Files, q.Used)
+	b := fields.AppendUvarints(fields.AppendBool(nil, q.Pending), uint64(q.Dir), q.Bytes, q.Files, q.Used)
+	if q.Metered {
+		b = fields.AppendUvarints(b, q.History, q.Metadata, q.logged, uint64(q.loggedAt))
+	}
+	return b
 }
 
 func decodeQuota(b []byte) (Quota, error) {
 	d := decoder{fields.NewDecoder(b)}
 	q := Quota{Pending: d.Bool(), Dir: d.ino(), Limits: Limits{Bytes: d.Uvarint(), Files: d.Uvarint()}, Used: d.Uvarint()}
+	if q.Metered = d.Len() > 0; q.Metered {
+		q.History, q.Metadata, q.logged, q.loggedAt = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.timestamp()
+	}
 	if !d.Done() {
 		return Quota{}, errs.New(errs.Corrupt, "quota record %x cannot be read", b)
 	}
@@ -126,6 +155,7 @@ func mustQuota(id ids.Quota, v []byte) Quota {
 type account struct {
 	Quota
 	id      ids.Quota
+	growth  int64 // of the metadata, by this operation
 	changed bool
 	gone    bool // it was taken away, by this operation if changed
 }
@@ -214,9 +244,11 @@ func (o SetQuota) apply(c *change) (errs.Kind, []byte) {
 	switch {
 	case o.Limits != Limits{} && own != nil:
 		own.Limits, own.changed = o.Limits, true
+		own.Metered = own.Metered || !o.unmetered
 	case o.Limits != Limits{}:
 		number := c.counters()
 		own = &account{Quota: Quota{Limits: o.Limits, Dir: dir.ino, Pending: dir.Entries > 0}, id: ids.Quota(number.next)}
+		own.Metered = !o.unmetered
 		number.next++
 		c.accounts = append(c.accounts, own)
 		c.recount(dir, own)
@@ -269,6 +301,15 @@ func (o Inherited) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, nil
 }
 
+func (o MeterQuota) apply(c *change) (errs.Kind, []byte) {
+	a := c.account(o.Quota)
+	if a == nil {
+		return errs.NotFound, nil
+	}
+	a.Metered, a.changed = true, true
+	return errs.OK, nil
+}
+
 func quotaKey(id ids.Quota) []byte {
 	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 9), tableQuota), uint64(id))
 }
@@ -276,7 +317,11 @@ func quotaKey(id ids.Quota) []byte {
 // quotas checks the quotas, given how many files in the tree count for each.
 func (c *checker) quotas() {
 	files := map[ids.Quota]uint64{}
-	for _, n := range c.inodes {
+	metadata := map[ids.Quota]int64{}
+	for ino, n := range c.inodes {
+		if n.Quota != 0 {
+			metadata[n.Quota] += n.footprint().bytes + xattrsSize(c.r, ino)
+		}
 		if n.Nlink > 0 {
 			files[n.Quota]++
 		}
@@ -284,6 +329,9 @@ func (c *checker) quotas() {
 	Quotas(c.r, func(id ids.Quota, q Quota) bool {
 		if dir, ok := c.inodes[q.Dir]; !ok || !dir.IsDir() || dir.Quota != id || dir.Nlink == 0 {
 			c.report("T11: quota %d is of inode %d, which does not have it", id, q.Dir)
+		}
+		if int64(q.Metadata) > metadata[id] {
+			c.report("T13: quota %d has %d bytes of metadata, counted %d", id, q.Metadata, metadata[id])
 		}
 		if q.Used != files[id] {
 			c.report("T11: %d files count for quota %d, counted %d", q.Used, id, files[id])

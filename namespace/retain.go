@@ -61,12 +61,7 @@ func Thinned(r index.Reader, now hlc.Timestamp) (policy retention.Policy, kept, 
 	if root, err := Stat(r, ids.RootIno); err == nil {
 		kept.From = max(kept.From, hlc.Timestamp(root.Btime)) // there was nothing before
 	}
-	var snapshots []hlc.Timestamp
-	Snapshots(r, "", func(_ string, at hlc.Timestamp) bool {
-		snapshots = append(snapshots, at)
-		return true
-	})
-	return policy, kept, policy.Next(kept, snapshots, now)
+	return policy, kept, policy.Next(kept, SnapshotTimes(r), now)
 }
 
 // retainOp takes an operation on what is kept.

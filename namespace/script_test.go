@@ -286,7 +286,8 @@ func (h *harness) query(verb string, a args) (string, bool) {
 	case "quotas":
 		var all []string
 		Quotas(r, func(id ids.Quota, q Quota) bool {
-			all = append(all, fmt.Sprintf("%d: %+v", id, q))
+			all = append(all, fmt.Sprintf("%d: dir=%d limits=%+v files=%d metadata=%d pending=%t",
+				id, q.Dir, q.Limits, q.Used, q.Metadata, q.Pending))
 			return true
 		})
 		return strings.Join(all, "\n  "), true

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -128,6 +129,10 @@ func (n *instance) entries(ctx context.Context, req control.Request) (*control.E
 		}
 		return !out.More
 	})
+	if n.thinned(req.Ino, req.At) {
+		err := errs.New(errs.Stale, "the history of directory %d at %v was thinned", req.Ino, req.At)
+		return nil, advice.Add(err, "dfs retention")
+	}
 	return out, n.stillKept(req.At)
 }
 
@@ -210,7 +215,52 @@ func (n *instance) change(h *record.Header, b []byte) []control.Change {
 		return nil
 	}
 	d := difference{before: n.index.At(ids.Namespace, h.Timestamp-1), after: n.index.At(ids.Namespace, h.Timestamp), base: c}
-	return d.by(op)
+	return n.unlessThinned(c, op, d.by(op))
+}
+
+func (n *instance) thinned(ino ids.Ino, at hlc.Timestamp) bool {
+	return namespace.VisibilityAt(n.engine.Applied(ids.Namespace), ino, at) != namespace.Intact
+}
+
+// unlessThinned returns the changes found for an operation if the records that they were derived from
+// are intact. Otherwise it returns what can be told from the operation alone.
+func (n *instance) unlessThinned(base control.Change, op namespace.Op, found []control.Change) []control.Change {
+	what, inos := subjects(op)
+	if !slices.ContainsFunc(inos, func(ino ids.Ino) bool { return n.thinned(ino, base.At-1) }) {
+		return found
+	}
+	var out []control.Change
+	for _, ino := range inos {
+		base.What, base.Ino = what, ino
+		out = append(out, base)
+	}
+	return out
+}
+
+// subjects returns the inodes whose records show the effect of an operation, and what to report
+// without those records.
+func subjects(op namespace.Op) (what string, inos []ids.Ino) {
+	switch op := op.(type) {
+	case namespace.Create:
+		return control.Thinned, []ids.Ino{op.Parent}
+	case namespace.Link:
+		return control.Thinned, []ids.Ino{op.Parent}
+	case namespace.Unlink:
+		return control.Thinned, []ids.Ino{op.Parent}
+	case namespace.Rmdir:
+		return control.Thinned, []ids.Ino{op.Parent}
+	case namespace.Rename:
+		return control.Thinned, []ids.Ino{op.OldParent, op.NewParent}
+	case namespace.SetAttr:
+		return control.Attributes, []ids.Ino{op.Ino}
+	case namespace.SetXattr:
+		return control.Attributes, []ids.Ino{op.Ino}
+	case namespace.RemoveXattr:
+		return control.Attributes, []ids.Ino{op.Ino}
+	case namespace.SetFlags:
+		return control.Attributes, []ids.Ino{op.Ino}
+	}
+	return "", nil
 }
 
 // contentsChanges says what an operation did to files. Of a run of writes the first one is told, and when the file is closed.

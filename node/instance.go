@@ -307,6 +307,7 @@ func (n *instance) openEngine(listener net.Listener) error {
 		n.mountedIn = n.estate.life
 	}
 	n.store = newStore(n.engine, n.index, n.space, n.mountedIn)
+	n.engine.OnApply(n.watchBudgets())
 	n.store.silent, n.store.patient = n.lockers.silent, min(openPatience, time.Duration(n.cfg.CatchUp))
 	if err := n.takeOver(); err != nil {
 		return err

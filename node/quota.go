@@ -28,6 +28,9 @@ func (n *instance) inheritAll(ctx context.Context) {
 			return
 		}
 		namespace.Quotas(n.index.At(ids.Namespace, hlc.Latest), func(id ids.Quota, q namespace.Quota) bool {
+			if !q.Metered {
+				_, _ = n.agree(ctx, ids.Namespace, namespace.MeterQuota{Quota: id}.Encode()) // retried next period
+			}
 			if q.Pending {
 				if err := n.inherit(ctx, id, q.Dir); err != nil && ctx.Err() == nil {
 					n.log.Debug("what is below a quota is counted later", "directory", q.Dir, "reason", err)
@@ -130,7 +133,7 @@ func (n *instance) charge(ctx context.Context, id ids.Quota, files []ids.Ino) (c
 
 // limit answers control.CommandLimit.
 func (n *instance) limit(ctx context.Context, req control.Request) error {
-	op := namespace.SetQuota{Dir: req.Ino, Limits: namespace.Limits{Bytes: req.Limits.Bytes, Files: req.Limits.Files}}
+	op := namespace.SetQuota{Dir: req.Ino, Limits: namespace.Limits(req.Limits)}
 	kind, _, err := n.inOrder(ctx, op)
 	if err == nil && kind != errs.OK {
 		err = errs.New(kind, "the quota was refused: %v", kind)
@@ -144,7 +147,7 @@ func (n *instance) limit(ctx context.Context, req control.Request) error {
 // quotas answers control.CommandQuotas.
 func (n *instance) quotas(req control.Request) *control.Quotas {
 	names, out := n.index.At(ids.Namespace, hlc.Latest), &control.Quotas{}
-	paths := pathFinder{names: names, known: map[ids.Ino]string{ids.RootIno: n.cfg.Mount}, listed: map[ids.Ino]bool{}}
+	paths := n.newPathFinder()
 	namespace.Quotas(names, func(id ids.Quota, q namespace.Quota) bool {
 		if id <= req.Quota || req.Ino != 0 && req.Ino != q.Dir {
 			return true
@@ -157,8 +160,9 @@ func (n *instance) quotas(req control.Request) *control.Quotas {
 			used += uint64(objects.Charged(n.index.At(ids.Subgroup(sub+1), hlc.Latest), id))
 		}
 		out.Quotas = append(out.Quotas, control.Quota{
-			Quota: id, Ino: q.Dir, Path: paths.of(q.Dir), Limits: control.Limits{Bytes: q.Bytes, Files: q.Files},
+			Quota: id, Ino: q.Dir, Path: paths.of(q.Dir), Limits: control.Limits(q.Limits),
 			Used: control.Limits{Bytes: used, Files: q.Used}, Counting: q.Pending,
+			Metadata: q.Metadata, MetadataLimit: q.MetadataLimit(),
 		})
 		return true
 	})
@@ -170,6 +174,13 @@ type pathFinder struct {
 	names  index.Reader
 	known  map[ids.Ino]string
 	listed map[ids.Ino]bool
+}
+
+func (n *instance) newPathFinder() *pathFinder {
+	return &pathFinder{
+		names: n.index.At(ids.Namespace, hlc.Latest),
+		known: map[ids.Ino]string{ids.RootIno: n.cfg.Mount}, listed: map[ids.Ino]bool{},
+	}
 }
 
 // of returns the path of a directory, nothing if it was removed.

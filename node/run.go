@@ -239,6 +239,8 @@ func (n *instance) serve(ctx context.Context, ready func(Config)) error {
 	}()
 	n.background.Go(func() { n.space.watch(engineCtx) })
 	n.background.Go(func() { n.thinAll(engineCtx) })
+	n.background.Go(func() { n.store.history.run(engineCtx, n.store, n.vlog.Last) })
+	n.background.Go(func() { n.enforceBudgets(engineCtx) })
 	n.background.Go(func() { n.inheritAll(engineCtx) })
 	n.background.Go(func() { n.sweepOften(engineCtx) })
 	if n.admission != nil {

@@ -52,6 +52,11 @@ func (n *instance) answer(ctx context.Context, req control.Request) (control.Res
 		return n.scrub(req)
 	case control.CommandRetain:
 		return control.Response{}, n.setPolicy(ctx, req.Policy)
+	case control.CommandBudget:
+		return control.Response{}, n.setBudget(ctx, req.Limits.History)
+	case control.CommandHistory:
+		h, err := n.historyReport(ctx)
+		return control.Response{History: h}, err
 	case control.CommandLimit:
 		return control.Response{}, n.limit(ctx, req)
 	case control.CommandQuotas:

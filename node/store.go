@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/errs"
 	"dfs/fusefs"
 	"dfs/hlc"
 	"dfs/ids"
@@ -19,6 +20,7 @@ import (
 type store struct {
 	*shards.Node
 	index   *index.Index
+	history historyGauge
 	life    uint32 // the node's incarnation
 	silent  func(node ids.NodeID, long time.Duration) bool
 	patient time.Duration // for so long files without a name are kept for silent nodes
@@ -74,6 +76,16 @@ func (s *store) OnSweep(fn func(urgent bool) retention.Pins) { s.used.Store(&fn)
 
 // Submit passes an operation to the engine.
 func (s *store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Call, error) {
+	if sub == ids.Namespace && namespace.Bulky(op) {
+		r, err := s.Now(ctx, sub)
+		if err != nil {
+			return nil, err
+		}
+		if kind := namespace.Try(r, s.Physical(), op); kind != errs.OK {
+			return nil, kind
+		}
+	}
+	s.history.wait(op, data)
 	c, err := s.Node.Submit(ctx, sub, op, data...)
 	if err != nil {
 		return nil, err
@@ -83,6 +95,7 @@ func (s *store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ..
 
 // SubmitOwed passes an operation to the engine with data that was promised.
 func (s *store) SubmitOwed(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Call, error) {
+	s.history.wait(op, data)
 	c, err := s.Node.SubmitOwed(ctx, sub, op, data...)
 	if err != nil {
 		return nil, err
@@ -92,6 +105,9 @@ func (s *store) SubmitOwed(ctx context.Context, sub ids.Subgroup, op []byte, dat
 
 // TrySubmit passes an operation to the engine if that need not wait.
 func (s *store) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Call, bool) {
+	if delay, _ := s.history.delay(op, data); delay > 0 || sub == ids.Namespace && namespace.Bulky(op) {
+		return nil, false
+	}
 	c, room, err := s.Node.TrySubmit(sub, op, data...)
 	return call{c}, room == nil && err == nil
 }

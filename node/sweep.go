@@ -21,8 +21,9 @@ const (
 
 // spared is what a sweep leaves alone.
 type spared struct {
-	kept retention.Kept
-	pins retention.Pins
+	kept  retention.Kept
+	pins  retention.Pins
+	trims uint64
 }
 
 // lastSweep is what decides when the next sweep is due.
@@ -35,11 +36,13 @@ type lastSweep struct {
 }
 
 // due reports whether to sweep. On a low disk the rest is cut short, and shrinking room is a reason
-// too, because it makes more segments worth packing.
+// too, because it makes more segments worth packing. It is also cut short while a producer that is
+// over its history budget uses up room.
 func (l lastSweep) due(now time.Time, current spared, disk shards.Disk) bool {
 	changed := !reflect.DeepEqual(current, l.spared)
 	shrunk := l.room-disk.Room > max(l.room/4, 1<<20) || disk.Full() && l.room > 0
-	if disk.Low() && (changed || shrunk) {
+	outrun := current.trims != l.trims && l.room-disk.Room > min(l.room/8, 256<<20)
+	if disk.Low() && (changed || shrunk) || outrun {
 		return true
 	}
 	return now.After(l.rested) && (changed || l.unfinished || now.Sub(l.began) >= sweepEach)
@@ -51,7 +54,7 @@ func (n *instance) sweepOften(ctx context.Context) {
 	var deadRows int64 // bytes deleted from the index since it was compacted
 	for pause(ctx, sweepLook) == nil {
 		began, disk := time.Now(), n.space.disk()
-		if !last.due(began, spared{n.engine.Kept(), n.engine.Pins()}, disk) {
+		if !last.due(began, spared{n.engine.Kept(), n.engine.Pins(), n.engine.Trims()}, disk) {
 			continue
 		}
 		s := n.engine.NewSweep(n.sweepPace(ctx))
@@ -70,7 +73,7 @@ func (n *instance) sweepOften(ctx context.Context) {
 			rest = 0
 		}
 		last = lastSweep{
-			spared: spared{s.Kept, s.Pins}, began: began, rested: time.Now().Add(rest),
+			spared: spared{s.Kept, s.Pins, s.Trims}, began: began, rested: time.Now().Add(rest),
 			room: max(disk.Room, n.space.disk().Room), unfinished: s.Unfinished || err != nil,
 		}
 	}

@@ -31,6 +31,9 @@ func ExtentKey(ino ids.Ino, epoch Epoch, off int64) []byte {
 	return binary.BigEndian.AppendUint64(k, uint64(off))
 }
 
+// IsExtentKey reports whether a key was made by ExtentKey.
+func IsExtentKey(key []byte) bool { return key[0] == tableExtent }
+
 func garbageKey(ino ids.Ino, epoch Epoch) []byte {
 	k := binary.BigEndian.AppendUint64(append(make([]byte, 0, 13), tableGarbage), uint64(ino))
 	return binary.BigEndian.AppendUint32(k, uint32(epoch))

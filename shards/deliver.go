@@ -143,6 +143,7 @@ func (n *Node) apply(o *order, lsns []versionlog.LSN, recs []record.Record, next
 			continue
 		}
 		changed[h.Origin] = true
+		n.volume.Add(opOverhead + int64(len(r.Op())) + int64(h.DataLen))
 		n.subs[h.Subgroup].Applied++
 		n.subs[h.Subgroup].Version = h.Version
 		results[i].Kind, results[i].Body = n.run(tx.Writer(h.Subgroup, h.Timestamp), h, lsns[i], r)
@@ -161,6 +162,12 @@ func (n *Node) apply(o *order, lsns []versionlog.LSN, recs []record.Record, next
 	o.frontier.Store(max(o.frontier.Load(), int64(h.Timestamp)))
 	return results, nil
 }
+
+// opOverhead is roughly how many bytes of index rows an operation supersedes.
+const opOverhead = 384
+
+// AppliedBytes estimates the space taken by the operations applied since this node started.
+func (n *Node) AppliedBytes() int64 { return n.volume.Load() }
 
 // commit tells the index of what is in the log. If that finds no room it is errs.IO: the same must not be appended again, and the
 // index takes nothing more in this life.

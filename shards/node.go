@@ -243,6 +243,7 @@ type Node struct {
 	workers workers
 
 	failed     atomic.Pointer[error]
+	volume     atomic.Int64                 // see AppliedBytes
 	bornAt     atomic.Int64                 // applied.born, for others
 	lease      atomic.Int64                 // of Monotonic: until then the present may be read here
 	ending     atomic.Bool                  // the view is wedged: nothing is vouched for any more

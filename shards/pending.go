@@ -10,6 +10,7 @@ import (
 	"dfs/hlc"
 	"dfs/ids"
 	"dfs/index"
+	"dfs/namespace"
 )
 
 // Pending is a read or a Sync that was asked for and is answered by Step. AskNow, AskAt and AskSync do not
@@ -53,6 +54,9 @@ func (p *Pending) Wait(ctx context.Context) (index.Reader, error) {
 	}
 	if err := p.n.answered(p.at); err != nil {
 		return nil, err
+	}
+	if p.sub == ids.Namespace {
+		return namespace.Past(p.n.cfg.Index, p.at), nil
 	}
 	return p.n.cfg.Index.At(p.sub, p.at), nil
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"dfs/budget"
 	"dfs/errs"
 	"dfs/hlc"
 	"dfs/ids"
@@ -32,8 +33,9 @@ import (
 //
 // The index may lose the end of its work in a crash; the next Sweep does it again.
 type Sweep struct {
-	n    *Node
-	pace func(bytes int) error
+	n        *Node
+	pace     func(bytes int) error
+	horizons *budget.Filter
 
 	next       ids.Subgroup  // to be looked at in this phase
 	rows       *index.Sweep  // of the one before, in phase 1
@@ -46,6 +48,7 @@ type Sweep struct {
 
 	Kept  retention.Kept // what it leaves alone
 	Pins  retention.Pins // likewise
+	Trims uint64         // how many namespace.Trim operations it carries out
 	Rows  int64          // deleted from the index
 	Freed int64          // bytes of the log on disk
 
@@ -68,16 +71,18 @@ func (n *Node) NewSweep(pace func(bytes int) error) *Sweep {
 	if durable.ver == 0 {
 		return nil
 	}
-	kept := n.Kept()
-	if safe := durable.at; safe < o.timeNow() {
-		_, kept = namespace.Retained(n.cfg.Index.At(ids.Namespace, safe))
-	}
-	return &Sweep{n: n, pace: pace, Kept: kept, Pins: n.Pins()}
+	names := n.cfg.Index.At(ids.Namespace, min(durable.at, o.timeNow()))
+	_, kept := namespace.Retained(names)
+	return &Sweep{n: n, pace: pace, Kept: kept, Pins: n.Pins(),
+		Trims: namespace.GetBudget(names).Trims, horizons: budget.NewFilter(names)}
 }
 
 // OnSweep registers the source of this node's pins. Each sweep calls fn after it has read what is
 // kept, so a reader that starts later has found its moment kept by a state at least as new.
 func (n *Node) OnSweep(fn func() retention.Pins) { n.pins = fn }
+
+// Trims returns how many namespace.Trim operations this node has applied.
+func (n *Node) Trims() uint64 { return namespace.GetBudget(n.Applied(ids.Namespace)).Trims }
 
 // Pins returns what a sweep that began now would leave alone besides the kept moments.
 func (n *Node) Pins() retention.Pins {
@@ -94,7 +99,8 @@ func (s *Sweep) visible(sub ids.Subgroup) func(key []byte, since, until hlc.Time
 		owner = namespace.Owner
 	}
 	return func(key []byte, since, until hlc.Timestamp) bool {
-		return s.Kept.Any(since, until) || s.Pins.Any(owner(key), since, until)
+		ino := owner(key)
+		return s.horizons.Keeps(ino, since, until, s.Kept.Any(since, until) || s.Pins.Any(ino, since, until))
 	}
 }
 

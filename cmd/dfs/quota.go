@@ -24,9 +24,9 @@ func newQuota(e *env) *cobra.Command {
 		Long: `Show the directories that may only hold so many bytes or files, and how much they do: all of them, or those below DIR and the one
 that limits it.
 
-A file counts for the nearest directory above it that has a quota. Bytes are those of the files as they are now, without holes; the past
-does not count. Who goes beyond gets the error "disk quota exceeded", on every node. df shows the quota of the directory that it
-is given.
+A file counts for the nearest directory above it that has a quota. Bytes are those of the files as they are now, without holes; history
+has a budget of its own, which dfs retention shows. Names, symlinks and extended attributes may take as many bytes again.
+Exceeding a limit fails with "disk quota exceeded", on every node. df shows the quota of the directory that it is given.
 
 As on other filesystems a file cannot be renamed or linked to where it would count for another directory. mv copies it then.`,
 		Example: `  dfs quota
@@ -95,18 +95,20 @@ func about(dir string, all []control.Quota) []control.Quota {
 func newQuotaSet(e *env) *cobra.Command {
 	var size bytesFlag
 	var files uint64
+	var history budgetFlag
 	cmd := &cobra.Command{
 		Use:   "set DIR",
 		Short: "Limit what a directory may hold",
 		Long: `Limit how many bytes, or files of all types, a directory may hold with everything below it. What a flag does not name stays as
 it is. What is there already is counted first, and stays even if it is too much.`,
 		Example: `  dfs quota set /mnt/dfs/home/ann --size 10GiB --files 100000
-  dfs quota set /mnt/dfs/home/ann --files 0      # as many as there is room for`,
+  dfs quota set /mnt/dfs/home/ann --files 0      # as many as there is room for
+  dfs quota set /mnt/dfs/db --history 50GiB`,
 		Args: needArgs("a directory"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			given := cmd.Flags().Changed
-			if !given("size") && !given("files") {
-				return usageError("for example: "+firstExample(cmd), "dfs quota set needs --size or --files")
+			if !given("size") && !given("files") && !given("history") {
+				return usageError("for example: "+firstExample(cmd), "dfs quota set needs --size, --files or --history")
 			}
 			at, err := e.quotaDir(cmd.Context(), args[0])
 			if err != nil {
@@ -122,6 +124,9 @@ it is. What is there already is counted first, and stays even if it is too much.
 			if given("files") {
 				q.Limits.Files = files
 			}
+			if given("history") {
+				q.Limits.History = uint64(history)
+			}
 			if q.Limits == (control.Limits{}) {
 				return usageError("dfs quota remove "+advice.Quote(args[0]), "that is no limit")
 			}
@@ -133,6 +138,7 @@ it is. What is there already is counted first, and stays even if it is too much.
 	}
 	cmd.Flags().Var(&size, "size", "bytes in files, such as 10GiB; 0 for no limit")
 	cmd.Flags().Uint64Var(&files, "files", 0, "files and directories, DIR included; 0 for no limit")
+	cmd.Flags().Var(&history, "history", "budget for old versions: a size, unlimited, or default (4 times --size)")
 	return cmd
 }
 
@@ -210,6 +216,9 @@ func quotasText(all []control.Quota) string {
 		path := q.Path
 		if q.Counting {
 			path += " (still being counted)"
+		}
+		if q.Metadata > q.MetadataLimit/2 {
+			path += fmt.Sprintf(" (metadata: %s of %s)", bytesText(int64(q.Metadata)), bytesText(int64(q.MetadataLimit)))
 		}
 		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\n", bytesText(int64(q.Used.Bytes)), bytes, q.Used.Files, files, path)
 	}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"strings"
 	"text/tabwriter"
@@ -18,26 +19,44 @@ import (
 
 func newRetention(e *env) *cobra.Command {
 	var data string
+	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "retention",
 		Short: "Show or change what is kept of the past",
 		Long: `Show what the cluster keeps of the past: every moment for some time, then one an hour, then one a day, and snapshots. A name
 like @t=-3d shows the last moment kept at or before it.
 
-Snapshots are directories: mkdir MOUNT/@snapshots/NAME makes one, rmdir removes it. They are kept whatever the policy says.`,
+Snapshots are directories: mkdir MOUNT/@snapshots/NAME makes one, rmdir removes it. They are kept whatever the policy says.
+
+History also has a space budget, for the cluster and for each quota directory. The table shows how much history each producer
+has, and whether it was thinned or is refused. A producer is a quota directory, or else the owner of the files.`,
 		Example: `  dfs retention
   dfs retention set --all 24h --hourly 7d --daily 30d
   dfs retention set --all forever`,
 		Args: needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			r, err := e.keptBy(cmd.Context(), data)
-			if err == nil {
-				e.print("%s", retentionText(r))
+			if err != nil {
+				return err
 			}
-			return err
+			resp, err := e.askNode(cmd.Context(), data, control.Request{Command: control.CommandHistory})
+			if err != nil {
+				return err
+			}
+			if !asJSON {
+				e.print("%s", retentionText(r, resp.History))
+				return nil
+			}
+			enc := json.NewEncoder(e.stdout)
+			enc.SetIndent("", "  ")
+			return enc.Encode(struct {
+				*control.Retention
+				History *control.History `json:"history"`
+			}{r, resp.History})
 		},
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory of the node that is asked (default: the one mounted here)")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	cmd.AddCommand(newRetentionSet(e))
 	return cmd
 }
@@ -45,19 +64,22 @@ Snapshots are directories: mkdir MOUNT/@snapshots/NAME makes one, rmdir removes 
 func newRetentionSet(e *env) *cobra.Command {
 	var data string
 	var flags control.Policy
+	var budget budgetFlag
 	cmd := &cobra.Command{
 		Use:   "set",
 		Short: "Change for how long the past is kept",
-		Long: `Change for how long the past is kept, in the whole cluster. What a flag does not name stays as it is.
+		Long: `Change for how long the past is kept and how much space it may take, in the whole cluster. What a flag does not name stays as it is.
 
 What is not to be kept any more goes within seconds, and does not come back.`,
 		Example: `  dfs retention set --all 24h --hourly 7d --daily 30d
-  dfs retention set --all forever`,
+  dfs retention set --budget 200GiB
+  dfs retention set --all forever --budget unlimited`,
 		Args: needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			given := cmd.Flags().Changed
-			if !given("all") && !given("hourly") && !given("daily") {
-				return usageError("for example: "+firstExample(cmd), "dfs retention set needs --all, --hourly or --daily")
+			times := given("all") || given("hourly") || given("daily")
+			if !times && !given("budget") {
+				return usageError("for example: "+firstExample(cmd), "dfs retention set needs --all, --hourly, --daily or --budget")
 			}
 			r, err := e.keptBy(cmd.Context(), data)
 			if err != nil {
@@ -73,10 +95,19 @@ What is not to be kept any more goes within seconds, and does not come back.`,
 			if given("daily") {
 				wanted.Daily = flags.Daily
 			}
-			if _, err := e.askNode(cmd.Context(), data, control.Request{Command: control.CommandRetain, Policy: wanted}); err != nil {
-				return err
+			if times {
+				if _, err := e.askNode(cmd.Context(), data, control.Request{Command: control.CommandRetain, Policy: wanted}); err != nil {
+					return err
+				}
+				e.say("the cluster keeps %s", policyText(wanted))
 			}
-			e.say("the cluster keeps %s", policyText(wanted))
+			if given("budget") {
+				req := control.Request{Command: control.CommandBudget, Limits: control.Limits{History: uint64(budget)}}
+				if _, err := e.askNode(cmd.Context(), data, req); err != nil {
+					return err
+				}
+				e.say("the history budget of the cluster is %s", budgetText(int64(budget)))
+			}
 			return nil
 		},
 	}
@@ -84,6 +115,7 @@ What is not to be kept any more goes within seconds, and does not come back.`,
 	cmd.Flags().Var((*span)(&flags.All), "all", "keep every moment for so long, or forever")
 	cmd.Flags().Var((*span)(&flags.Hourly), "hourly", "keep one moment an hour for so long")
 	cmd.Flags().Var((*span)(&flags.Daily), "daily", "keep one moment a day for so long")
+	cmd.Flags().Var(&budget, "budget", "space for history: a size, unlimited, or default (half of what current data leaves)")
 	return cmd
 }
 
@@ -162,14 +194,15 @@ func keptText(r *control.Retention) string {
 }
 
 // retentionText is what is kept for people.
-func retentionText(r *control.Retention) string {
+func retentionText(r *control.Retention, h *control.History) string {
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(w, "policy\t%s\n", policyText(r.Policy))
 	fmt.Fprintf(w, "kept\t%s\n", keptText(r))
+	fmt.Fprintf(w, "history\t%s\n", historyText(h))
 	for _, s := range r.Snapshots {
 		fmt.Fprintf(w, "snapshot\t%s, at %s\n", s.Name, momentText(s.At))
 	}
 	w.Flush()
-	return b.String()
+	return b.String() + producersText(h.Producers)
 }

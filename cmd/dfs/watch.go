@@ -105,6 +105,10 @@ func (w *watch) run(ctx context.Context, dir string) error {
 			return quiet(ctx, err)
 		}
 		for _, c := range resp.Changes.Changes {
+			if c.What == control.Thinned && w.tree.known[c.Ino] {
+				err := errs.New(errs.Stale, "the changes in %q at %v were thinned", w.tree.of(c.Ino), c.At)
+				return advice.Add(err, "dfs retention")
+			}
 			h, unknown := w.tree.change(&c)
 			if unknown != 0 { // a directory has come from outside
 				w.at = c.At

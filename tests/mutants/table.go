@@ -24,7 +24,7 @@ func one(name, by, file, old, new string) mutant {
 }
 
 // table holds all mutants; those of the change of views have a file of their own.
-var table = slices.Concat(engine, membership, sweeping)
+var table = slices.Concat(engine, membership, sweeping, budgets)
 
 // engine holds what is not of views.
 var engine = []mutant{

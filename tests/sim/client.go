@@ -81,7 +81,7 @@ func (c *client) act() {
 	case n < 1:
 		c.burst(c.rng.IntN(60))
 	case n < 55:
-		sub, op, data := c.m.w.program.operation(c.rng, c.own)
+		sub, op, data := c.operation()
 		c.submit(sub, op, data, c.rng.IntN(2) == 0)
 	case n < 75:
 		c.now()
@@ -98,7 +98,7 @@ func (c *client) burst(n int) {
 		c.later()
 		return
 	}
-	sub, op, data := c.m.w.program.operation(c.rng, c.own)
+	sub, op, data := c.operation()
 	c.send(sub, op, data, nil, func() { c.burst(n - 1) })
 }
 

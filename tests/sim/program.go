@@ -21,6 +21,7 @@ type program struct {
 	sizes   []int // of data, at most; in bytes
 	thins   bool  // moments of the past are let go
 	forgets bool  // as soon as possible
+	trims   bool  // single inodes are thinned too
 }
 
 func newProgram(ringBytes int) *program {

@@ -89,7 +89,7 @@ func (r *reads) at(m *machine, sub ids.Subgroup, reader index.Reader, t hlc.Time
 	}
 	r.compare("W8", m, sub, reader, t, rng)
 	known := slices.ContainsFunc(r.past, func(a answer) bool { return a.sub == sub && a.at == t })
-	if !known && rng.IntN(4) > 0 {
+	if !known && rng.IntN(4) > 0 || !m.untrimmed(t) {
 		return
 	}
 	hash := digest(sub, reader)
@@ -149,19 +149,27 @@ func digest(sub ids.Subgroup, r index.Reader) uint64 {
 func (r *reads) compare(why string, m *machine, sub ids.Subgroup, got index.Reader, at hlc.Timestamp, rng *rand.Rand) {
 	r.w.order.run(r.w.order.upTo(at))
 	want := r.w.order.model.at(sub, at)
-	if rng.IntN(6) == 0 {
+	if rng.IntN(6) == 0 && m.untrimmed(at) {
 		if a, b := digest(sub, got), digest(sub, want); a != b {
 			r.w.fail("%s: node %d has digest %x of subgroup %d at %d, the model %x", why, m.id, a, sub, int64(at), b)
 		}
 	}
 	if sub == ids.Namespace {
 		dir := r.w.program.dir(rng)
-		if a, b := listing(got, dir), listing(want, dir); a != b {
+		intact := m.intact(dir, at)
+		namespace.List(want, dir, "", func(_ string, ino ids.Ino, _ namespace.Type) bool {
+			intact = intact && m.intact(ino, at)
+			return intact
+		})
+		if a, b := listing(got, dir), listing(want, dir); intact && a != b {
 			r.w.fail("%s: node %d lists directory %d at %d as %x, the model as %x", why, m.id, dir, int64(at), a, b)
 		}
 		return
 	}
 	ino := r.w.program.file(rng)
+	if !m.intact(ino, at) {
+		return
+	}
 	var asked []*shards.DataRead
 	a := contents(got, ino, func(p objects.Piece, buf []byte) {
 		asked = append(asked, m.node.AskData(p.LSN, int(p.Off), buf))
@@ -174,7 +182,7 @@ func (r *reads) compare(why string, m *machine, sub ids.Subgroup, got index.Read
 	m.await("data", func() bool {
 		return !slices.ContainsFunc(asked, func(d *shards.DataRead) bool { return !d.Ready() })
 	}, func() {
-		if !m.keeps(at) {
+		if !m.keeps(at) || !m.intact(ino, at) {
 			r.w.count.stale++
 			return
 		}
@@ -184,7 +192,9 @@ func (r *reads) compare(why string, m *machine, sub ids.Subgroup, got index.Read
 					r.w.count.unread++
 					return
 				}
-				if errs.KindOf(err) == errs.Stale && slices.ContainsFunc(r.w.machines, func(o *machine) bool { return o.up() && !o.node.Kept().Has(at) }) {
+				if errs.KindOf(err) == errs.Stale && slices.ContainsFunc(r.w.machines, func(o *machine) bool {
+					return o.up() && !(o.node.Kept().Has(at) && o.intact(ino, at))
+				}) {
 					r.w.count.stale++ // another node has let the moment go already
 					return
 				}
@@ -215,7 +225,7 @@ func (r *reads) history(m *machine, sub ids.Subgroup, rng *rand.Rand) {
 		return true
 	})
 	slices.Reverse(known)
-	kept := m.node.Kept()
+	kept := m.keptOf(sub, []byte(key))
 	want, got := seen(past, kept), seen(known, kept)
 	if !slices.EqualFunc(want, got, func(a, b value) bool {
 		return a.at == b.at && a.deleted == b.deleted && (a.deleted || same(sub, key, a.bytes, b.bytes))

@@ -217,6 +217,7 @@ func newWorld(seed uint64) *world {
 	w.delays.draw(w.rng)
 	w.program = newProgram(w.ringBytes)
 	w.program.thins = rand.New(rand.NewPCG(seed, 0x7e7)).IntN(4) == 0
+	w.program.trims = w.program.thins && seed%3 == 0
 	if w.program.thins && !w.rots { // else a copy may come with bits that are not good, and nobody who looks at it knows
 		if w.catchUp = pick(rand.New(rand.NewPCG(seed, 0xca7)), 0, 10*time.Millisecond, 300*time.Millisecond); w.catchUp > 0 {
 			// So that there are segments of which little is needed.

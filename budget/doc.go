@@ -1,0 +1,20 @@
+// Package budget keeps history within its space budgets. It does no I/O of its own.
+//
+// The leader measures history with TakeCensus, and Census.Plan turns the result into namespace.Trim
+// and namespace.Refuse operations. A census is an estimate that only the leader acts on. The
+// operations name inodes and moments, so every replica applies them alike. Each node's sweep then
+// asks a Filter which index rows are still needed. A Throttle slows writers that replace data faster
+// than these steps can return the space.
+//
+// A budget is divided by max-min fairness (Bertsekas and Gallager, Data Networks, section 6.5.2):
+// among producers, then among the file owners of a producer, then among the sources of an owner. A
+// source is an existing inode, or everything that was deleted from one existing directory. A source
+// that exceeds its share loses its oldest versions.
+//
+// Invariants
+//
+//	BU1  a producer, owner or source that is within its share loses nothing.
+//	BU2  a Filter keeps every row that a snapshot sees or namespace.VisibilityAt lets a reader use.
+//	BU3  a producer is refused only while snapshots, which cannot be thinned, exceed a budget.
+//	BU4  a plan discards no version that was current after the cutoff of its census.
+package budget

@@ -1,0 +1,90 @@
+package main
+
+import (
+	"fmt"
+	"strings"
+	"text/tabwriter"
+
+	"dfs/advice"
+	"dfs/control"
+	"dfs/node"
+)
+
+// budgetFlag is a history budget in bytes: a size, "unlimited", or "default", which is 0.
+type budgetFlag uint64
+
+// Set implements pflag.Value.
+func (b *budgetFlag) Set(text string) error {
+	var size node.Size
+	switch text {
+	case "default":
+	case "unlimited":
+		size = control.Unlimited
+	default:
+		if size.UnmarshalText([]byte(text)) != nil || size == 0 {
+			return fmt.Errorf("%q is not a budget: use a size above 0 such as 10GiB, unlimited or default", text)
+		}
+	}
+	*b = budgetFlag(size)
+	return nil
+}
+
+// String implements pflag.Value. It is empty, because a budget that is not given stays unchanged.
+func (b *budgetFlag) String() string { return "" }
+
+// Type implements pflag.Value.
+func (b *budgetFlag) Type() string { return "size" }
+
+func budgetText(bytes int64) string {
+	switch bytes {
+	case 0:
+		return "the default"
+	case control.Unlimited:
+		return "unlimited"
+	}
+	return bytesText(bytes)
+}
+
+// historyText summarizes the cluster's history in one line.
+func historyText(h *control.History) string {
+	text := fmt.Sprintf("%s, of which %s in snapshots; budget %s",
+		bytesText(h.Bytes), bytesText(h.Snapshots), budgetText(h.Budget))
+	if h.Automatic {
+		text += " (follows the free space)"
+	}
+	return text
+}
+
+// producersText is the table of producers, followed by what to do about those that are refused.
+func producersText(all []control.Producer) string {
+	if len(all) == 0 {
+		return ""
+	}
+	var table, notes strings.Builder
+	w := tabwriter.NewWriter(&table, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "\nHISTORY\tIN SNAPSHOTS\tBUDGET\tPRODUCER\tSTATE")
+	for _, p := range all {
+		budget, state, raise := "-", "ok", "dfs retention set --budget SIZE"
+		if p.Budget != 0 && p.Budget != control.Unlimited {
+			budget = bytesText(p.Budget)
+			if p.Snapshots > p.Budget || p.LogFull {
+				raise = "dfs quota set " + advice.Quote(p.Path) + " --history SIZE"
+			}
+		}
+		if p.Thinned > 0 {
+			state = fmt.Sprintf("thinned by %s, last at %s", bytesText(p.Thinned), momentText(p.ThinnedAt))
+		}
+		switch {
+		case p.Refused:
+			state = "refused"
+			fmt.Fprintf(&notes, "\n%s cannot write: snapshots hold more of its history than the budget allows.\n"+
+				"Remove snapshots, or raise the budget: %s\n", p.Name(), raise)
+		case p.LogFull:
+			fmt.Fprintf(&notes, "\n%s is refused long extended attributes and names: it wrote %s of them this week.\n"+
+				"Wait, or raise the budget: %s\n", p.Name(), bytesText(p.Logged), raise)
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", bytesText(p.Bytes), bytesText(p.Snapshots), budget, p.Name(), state)
+	}
+	w.Flush()
+	return table.String() + notes.String()
+}

@@ -1,0 +1,49 @@
+package fusefs
+
+import (
+	"cmp"
+
+	"dfs/errs"
+	"dfs/hlc"
+	"dfs/ids"
+	"dfs/namespace"
+	"dfs/retention"
+)
+
+// thinned fails with errs.Stale if a history budget has left less than need of an inode at a moment.
+// Callers check after reading. Pins do not protect against thinning, because a user could otherwise
+// exceed any budget by keeping old versions open.
+func (f *filesystem) thinned(ino ids.Ino, at hlc.Timestamp, need namespace.Visibility) error {
+	if namespace.VisibilityAt(f.store.Applied(ids.Namespace), ino, at) <= need {
+		return nil
+	}
+	return errs.New(errs.Stale, "inode %d at %v was thinned to meet a history budget: see dfs retention", ino, at)
+}
+
+// intact reports whether no history budget has affected an inode at a moment.
+func (f *filesystem) intact(ino ids.Ino, at hlc.Timestamp) bool {
+	return f.thinned(ino, at, namespace.Intact) == nil
+}
+
+// keptEntries is kept for answers that depend on all entries of a directory: a listing, or that a
+// name did not exist.
+func (f *filesystem) keptEntries(n *node, err error) error {
+	if n.sort == sortPast && (err == nil || kindOf(err) == errs.NotFound) {
+		err = cmp.Or(f.thinned(n.ino, n.at, namespace.Intact), err)
+	}
+	return f.kept(n, err)
+}
+
+// readable narrows the kept moments to those at which history budgets have left a tenure readable.
+func (t tenure) readable(store Store, kept retention.Kept) retention.Kept {
+	return namespace.KeptOfEntry(store.Applied(ids.Namespace), kept, t.dir, t.ino, t.until)
+}
+
+// noteRefusals makes mayChange check each handle if a producer was refused before the mount began.
+func (f *filesystem) noteRefusals() {
+	namespace.Producers(f.store.Applied(ids.Namespace), func(_ namespace.Producer, s namespace.ProducerState) {
+		if s.Refused {
+			f.ruleChanges.Add(1)
+		}
+	})
+}

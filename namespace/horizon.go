@@ -1,0 +1,309 @@
+package namespace
+
+import (
+	"slices"
+
+	"dfs/errs"
+	"dfs/fields"
+	"dfs/hlc"
+	"dfs/ids"
+	"dfs/index"
+	"dfs/retention"
+)
+
+// A Horizon limits the history of one inode: its attributes, extended attributes, contents and
+// directory entries. The zero value limits nothing.
+type Horizon struct {
+	// Before is the oldest moment at which the inode can be read, snapshots aside.
+	Before hlc.Timestamp
+	// Stable is at most Before. A directory had the same parent, owner, permissions and extended
+	// attributes from Stable to Before, so paths still lead through it at those moments.
+	Stable hlc.Timestamp
+}
+
+// Erased is the horizon of a deleted inode that has no history left outside of snapshots.
+var Erased = Horizon{Before: hlc.Latest - 1, Stable: hlc.Latest - 1}
+
+// InodeHorizon is the horizon of an inode.
+type InodeHorizon struct {
+	Ino ids.Ino
+	Horizon
+}
+
+// MaxTrim is the most inodes that one Trim names.
+const MaxTrim = 1024
+
+// Trim advances the horizons of inodes. It skips a horizon that would move back, Erased for an inode
+// that exists, and a horizon whose moment the retention policy has discarded in the meantime.
+// Result: none. Kinds: Invalid.
+type Trim struct {
+	Producer Producer
+	Bytes    uint64         // estimate of the history discarded, for ProducerState.Thinned
+	Cutoff   hlc.Timestamp  // no horizon is later, and Erased inodes were deleted by then
+	Inodes   []InodeHorizon // in strictly ascending order
+}
+
+// Encode returns the operation's bytes.
+func (o Trim) Encode() []byte {
+	b := o.Producer.append([]byte{byte(codeTrim)})
+	b = fields.AppendUvarints(b, o.Bytes, uint64(o.Cutoff), uint64(len(o.Inodes)))
+	for _, h := range o.Inodes {
+		b = h.append(b)
+	}
+	return b
+}
+
+func (d *decoder) trim() Trim {
+	return Trim{Producer: d.producer(), Bytes: d.Uvarint(), Cutoff: d.timestamp(),
+		Inodes: fields.List(d.Count(MaxTrim), d.inodeHorizon)}
+}
+
+func (h InodeHorizon) append(b []byte) []byte {
+	return fields.AppendUvarints(b, uint64(h.Ino), uint64(h.Before), uint64(h.Stable))
+}
+
+func (d *decoder) inodeHorizon() InodeHorizon {
+	return InodeHorizon{d.ino(), Horizon{Before: d.timestamp(), Stable: d.timestamp()}}
+}
+
+func (o Trim) valid(c *change) bool {
+	previous, next := ids.Ino(0), loadCounters(c.r).next
+	for _, h := range o.Inodes {
+		if h.Ino <= previous || h.Ino >= next || h.Stable > h.Before || h.Before > o.Cutoff && h.Horizon != Erased {
+			return false
+		}
+		previous = h.Ino
+	}
+	return int64(o.Cutoff) <= c.now
+}
+
+func (o Trim) apply(c *change) (errs.Kind, []byte) {
+	if !o.valid(c) {
+		return errs.Invalid, nil
+	}
+	_, kept := Retained(c.r)
+	var run span
+	for _, h := range o.Inodes {
+		switch {
+		case h.Before <= HorizonOf(c.r, h.Ino).Before || !kept.Has(h.Before):
+		case h.Horizon != Erased:
+			c.putSpan(span{h.Ino, h.Ino, h.Horizon})
+		case Deleted(c.r, h.Ino):
+			run = c.erase(h.Ino, run)
+		}
+	}
+	b := GetBudget(c.r)
+	b.Trims, b.Cutoff = b.Trims+1, max(b.Cutoff, o.Cutoff)
+	c.put(budgetKey, b.encode())
+	s := GetProducer(c.r, o.Producer)
+	s.Thinned, s.ThinnedAt = s.Thinned+o.Bytes, hlc.Timestamp(c.now)
+	c.put(o.Producer.key(), s.encode())
+	return errs.OK, nil
+}
+
+// Deleted reports whether neither an inode nor its contents exist.
+func Deleted(r index.Reader, ino ids.Ino) bool {
+	_, exists := r.Get(InodeKey(ino))
+	_, orphan := r.Get(orphanKey(ino))
+	return !exists && !orphan
+}
+
+// A span is a horizon record. It covers one inode, or consecutive Erased ones, so that creating and
+// deleting files in a loop does not leave a record for each.
+type span struct {
+	first, last ids.Ino
+	Horizon
+}
+
+func (c *change) putSpan(s span) {
+	c.put(inoKey(tableHorizon, s.first, 0), InodeHorizon{s.last, s.Horizon}.append(nil))
+}
+
+// erase marks an inode Erased, merges it with its Erased neighbours and returns the resulting span.
+// run is the result of the previous call, which c.r does not show yet.
+func (c *change) erase(ino ids.Ino, run span) span {
+	if run.last != ino-1 {
+		run = spanOf(c.r, ino-1)
+	}
+	if run.Horizon == Erased {
+		c.delete(inoKey(tableHorizon, ino, 0))
+		run.last = ino
+	} else {
+		run = span{ino, ino, Erased}
+	}
+	if next := spanOf(c.r, ino+1); next.Horizon == Erased {
+		c.delete(inoKey(tableHorizon, next.first, 0))
+		run.last = next.last
+	}
+	c.putSpan(run)
+	return run
+}
+
+// spanOf returns the span that covers an inode, or the zero span.
+func spanOf(r index.Reader, ino ids.Ino) span {
+	if _, ok := r.Get(budgetKey); !ok {
+		return span{} // nothing was ever thinned, and Get is cached
+	}
+	k, v, ok := r.Last([]byte{tableHorizon}, inoKey(tableHorizon, ino+1, 0))
+	if !ok {
+		return span{}
+	}
+	d := decoder{fields.NewDecoder(v)}
+	last := d.inodeHorizon()
+	if !d.Done() {
+		panicf("T6: horizon record %x cannot be read", v)
+	}
+	if last.Ino < ino {
+		return span{}
+	}
+	return span{keyIno(k), last.Ino, last.Horizon}
+}
+
+// HorizonOf returns the horizon of an inode.
+func HorizonOf(r index.Reader, ino ids.Ino) Horizon { return spanOf(r, ino).Horizon }
+
+// SnapshotTimes returns the moments of all snapshots in ascending order.
+func SnapshotTimes(r index.Reader) (times []hlc.Timestamp) {
+	Snapshots(r, "", func(_ string, at hlc.Timestamp) bool {
+		times = append(times, at)
+		return true
+	})
+	slices.Sort(times)
+	return times
+}
+
+// KeptOf narrows the moments that the cluster keeps to those at which an inode is Intact.
+func KeptOf(r index.Reader, kept retention.Kept, ino ids.Ino) retention.Kept {
+	return keptFrom(r, kept, HorizonOf(r, ino).Before)
+}
+
+// KeptOfEntry is KeptOf for an inode that is reached through an entry of dir which ended at until.
+func KeptOfEntry(r index.Reader, kept retention.Kept, dir, ino ids.Ino, until hlc.Timestamp) retention.Kept {
+	h := HorizonOf(r, dir)
+	reachable := h.Before
+	if until > h.Before {
+		reachable = h.Stable
+	}
+	return keptFrom(r, kept, max(reachable, HorizonOf(r, ino).Before))
+}
+
+// keptFrom drops the moments before a horizon, except for snapshots.
+func keptFrom(r index.Reader, kept retention.Kept, before hlc.Timestamp) retention.Kept {
+	if before == 0 {
+		return kept
+	}
+	cuts := slices.DeleteFunc(SnapshotTimes(r), func(t hlc.Timestamp) bool { return t >= before || !kept.Has(t) })
+	first, _ := slices.BinarySearch(kept.Cuts, before)
+	return retention.Kept{From: max(kept.From, before), Cuts: append(cuts, kept.Cuts[first:]...)}
+}
+
+// Visibility is what a horizon leaves of an inode at some moment.
+type Visibility int
+
+// The degrees of visibility.
+const (
+	Intact      Visibility = iota // everything
+	Traversable                   // a directory's permissions, and the entries that lasted until its horizon
+	Invisible                     // nothing
+)
+
+// VisibilityAt returns what is left of an inode at a moment, according to the newest state r. A read
+// of the past is valid only if VisibilityAt allows it afterwards (T12).
+func VisibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) Visibility {
+	v, _ := visibilityAt(r, ino, at)
+	return v
+}
+
+// visibilityAt also returns the moment at which to read the inode's records.
+func visibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) (Visibility, hlc.Timestamp) {
+	if at >= GetBudget(r).Cutoff {
+		return Intact, at
+	}
+	h := HorizonOf(r, ino)
+	if at >= h.Before || slices.Contains(SnapshotTimes(r), at) {
+		return Intact, at
+	}
+	if _, kept := Retained(r); at >= h.Stable && kept.Has(at) {
+		return Traversable, h.Before
+	}
+	return Invisible, at
+}
+
+// Past returns a reader of the namespace at a moment whose Get respects horizons, whether or not this
+// node has swept yet. It finds no record of an Invisible inode. Of a Traversable directory it finds
+// the inode as of the horizon, and the other records that did not change until then. Callers of Scan
+// and Last must check that the inode is Intact.
+func Past(x *index.Index, at hlc.Timestamp) index.Reader {
+	return &past{Reader: x.At(ids.Namespace, at), newest: x.At(ids.Namespace, hlc.Latest), x: x, at: at}
+}
+
+type past struct {
+	index.Reader
+	newest index.Reader
+	x      *index.Index
+	at     hlc.Timestamp
+}
+
+// Moment returns the moment that the reader shows; see index.MomentOf.
+func (p *past) Moment() hlc.Timestamp { return p.at }
+
+// Get implements index.Reader.
+func (p *past) Get(key []byte) ([]byte, bool) {
+	value, ok := p.Reader.Get(key)
+	ino := Owner(key)
+	for readAt := p.at; ino != 0; {
+		v, at := visibilityAt(p.newest, ino, p.at)
+		if v == Invisible {
+			return nil, false
+		}
+		if at == readAt {
+			break
+		}
+		readAt = at
+		if value, ok = p.x.At(ids.Namespace, at).Get(key); ok && key[0] == tableDirent {
+			if since, _ := p.x.Since(ids.Namespace, key, at); since > p.at {
+				value, ok = nil, false
+			}
+		}
+	}
+	return value, ok
+}
+
+// IsInodeKey reports whether a key was made by InodeKey.
+func IsInodeKey(key []byte) bool { return key[0] == tableInode }
+
+// IsDirentKey reports whether a key was made by DirentKey.
+func IsDirentKey(key []byte) bool { return key[0] == tableDirent }
+
+// NextHorizon returns the horizon that discards an inode's history before a kept moment, which must
+// be later than its current horizon.
+func NextHorizon(x *index.Index, ino ids.Ino, before hlc.Timestamp) Horizon {
+	h := Horizon{Before: before, Stable: before}
+	r := x.At(ids.Namespace, before)
+	dir, err := Stat(r, ino)
+	if err != nil || !dir.IsDir() {
+		return h
+	}
+	old := HorizonOf(x.At(ids.Namespace, hlc.Latest), ino)
+	x.History(ids.Namespace, InodeKey(ino), func(since hlc.Timestamp, value []byte, deleted bool) bool {
+		if since > before || deleted {
+			return true
+		}
+		n := mustInode(ino, value)
+		if n.Mode != dir.Mode || n.UID != dir.UID || n.GID != dir.GID || n.Parent != dir.Parent ||
+			n.XattrBytes != dir.XattrBytes {
+			return false
+		}
+		if h.Stable = since; since <= old.Before {
+			h.Stable = old.Stable // older versions may have been swept
+		}
+		return since > old.Before
+	})
+	from, to := inoRange(tableXattr, ino)
+	r.Scan(from, to, func(k, _ []byte) bool {
+		since, _ := x.Since(ids.Namespace, k, before)
+		h.Stable = max(h.Stable, min(since, before))
+		return true
+	})
+	return h
+}

@@ -1,0 +1,165 @@
+package namespace
+
+import (
+	"math/bits"
+	"time"
+
+	"dfs/errs"
+	"dfs/hlc"
+	"dfs/ids"
+	"dfs/index"
+)
+
+// Apply depends on these numbers, so they are part of the data format.
+const (
+	nameCost    = 256     // metadata bytes per link of an inode, or for an inode without links
+	xattrCost   = 32      // metadata bytes per extended attribute, besides its name and value
+	minMetadata = 1 << 20 // least Limits.MetadataLimit
+
+	historyFactor = 4        // default history budget, as a multiple of Limits.Bytes
+	minHistory    = 32 << 20 // least default history budget
+
+	// The log retains operations for about logPeriod even if their history is thinned. What an
+	// operation has beyond freeOpBytes is therefore limited to one history budget per logPeriod.
+	freeOpBytes = 128
+	logPeriod   = 7 * 24 * time.Hour
+)
+
+// MetadataLimit returns the most bytes of names, symlink targets and extended attributes allowed.
+func (l Limits) MetadataLimit() uint64 {
+	if l.Bytes == 0 {
+		return Unlimited
+	}
+	return max(l.Bytes, minMetadata)
+}
+
+// HistoryBudget returns the history budget in bytes, at most Unlimited.
+func (l Limits) HistoryBudget() uint64 {
+	switch {
+	case l.History > 0:
+		return min(l.History, Unlimited)
+	case l.Bytes == 0 || l.Bytes > Unlimited/historyFactor:
+		return Unlimited
+	}
+	return max(historyFactor*l.Bytes, minHistory)
+}
+
+// A Meter counts what a quota directory stores besides file contents.
+type Meter struct {
+	Metadata uint64 // bytes in existing inodes, orphans included
+
+	logged   uint64 // level of the leaky bucket of large operations, in bytes
+	loggedAt hlc.Timestamp
+}
+
+// Logged returns how many bytes of large operations count against the history budget at a time.
+func (q *Quota) Logged(now hlc.Timestamp) uint64 {
+	elapsed := min(max(time.Duration(now-q.loggedAt), 0), logPeriod)
+	hi, lo := bits.Mul64(q.HistoryBudget(), uint64(elapsed))
+	leaked, _ := bits.Div64(hi, lo, uint64(logPeriod))
+	return q.logged - min(q.logged, leaked)
+}
+
+// footprint is the metadata of an inode, without its extended attributes, and the quota it counts for.
+type footprint struct {
+	quota ids.Quota
+	bytes int64
+}
+
+func (n *Inode) footprint() footprint {
+	names := int64(1)
+	if !n.IsDir() {
+		names = max(1, int64(n.Nlink))
+	}
+	return footprint{n.Quota, names*nameCost + int64(len(n.Target))}
+}
+
+func xattrSize(key, value []byte) int64 { return int64(xattrCost + len(keyName(key)) + len(value)) }
+
+// xattrsSize returns the size of the extended attributes that an inode has in r.
+func xattrsSize(r index.Reader, ino ids.Ino) (bytes int64) {
+	from, to := inoRange(tableXattr, ino)
+	r.Scan(from, to, func(k, v []byte) bool {
+		bytes += xattrSize(k, v)
+		return true
+	})
+	return bytes
+}
+
+// xattrGrowth returns by how much the operation's writes grow an inode's extended attributes.
+func (c *change) xattrGrowth(ino ids.Ino) (bytes int64) {
+	for _, w := range c.writes {
+		if w.key[0] != tableXattr || keyIno(w.key) != ino {
+			continue
+		}
+		if old, ok := c.r.Get(w.key); ok {
+			bytes -= xattrSize(w.key, old)
+		}
+		if !w.remove {
+			bytes += xattrSize(w.key, w.value)
+		}
+	}
+	return bytes
+}
+
+// grow adds metadata to a quota, if there is one.
+func (a *account) grow(bytes int64) {
+	if a != nil {
+		a.growth += bytes
+	}
+}
+
+// meter charges a successful operation to the quotas of the inodes that it changes. It returns
+// errs.OverQuota if the operation must not take effect (T13).
+func (c *change) meter(op []byte) errs.Kind {
+	var last *loaded // the inode that a growing operation is about is loaded after its directory
+	for _, n := range c.inodes {
+		if !n.dirty {
+			continue
+		}
+		if last = n; n.Quota == 0 && n.stored.quota == 0 {
+			continue
+		}
+		var moved int64
+		if n.Quota != n.stored.quota && n.XattrBytes > 0 {
+			moved = xattrsSize(c.r, n.ino)
+		}
+		c.account(n.stored.quota).grow(-n.stored.bytes - moved)
+		c.account(n.Quota).grow(n.footprint().bytes + moved + c.xattrGrowth(n.ino))
+	}
+	if last != nil && Grows(op) && Refused(c.r, &last.Inode) {
+		return errs.OverQuota
+	}
+	limited := Grows(op) || code(op[0]) == codeRename
+	for _, a := range c.accounts {
+		if a.gone || !a.Metered {
+			continue
+		}
+		if a.growth != 0 {
+			// Metadata that predates MeterQuota was never added, so the sum can be negative.
+			a.Metadata, a.changed = uint64(max(0, int64(a.Metadata)+a.growth)), true
+			if limited && a.growth > 0 && a.Metadata > a.MetadataLimit() {
+				return errs.OverQuota
+			}
+		}
+		if now := hlc.Timestamp(c.now); limited && len(op) > freeOpBytes {
+			a.logged, a.loggedAt, a.changed = a.Logged(now)+uint64(len(op)-freeOpBytes), now, true
+			if a.logged > a.HistoryBudget() {
+				return errs.OverQuota
+			}
+		}
+	}
+	return errs.OK
+}
+
+// Bulky reports whether an encoded operation carries a long extended attribute or symlink target.
+// The log stores failed operations too, so callers submit a bulky one only if Try accepts it.
+func Bulky(op []byte) bool {
+	return len(op) > freeOpBytes && code(op[0]) == codeSetXattr || len(op) > 2*MaxName && code(op[0]) == codeCreate
+}
+
+// Try returns the kind that Apply would return in state r, and changes nothing.
+func Try(r index.Reader, now hlc.Timestamp, op []byte) errs.Kind {
+	kind, _ := newChange(r, int64(now)).run(op)
+	return kind
+}

@@ -1,0 +1,51 @@
+package sim
+
+import (
+	"math/rand/v2"
+	"slices"
+
+	"dfs/hlc"
+	"dfs/ids"
+	"dfs/namespace"
+	"dfs/objects"
+	"dfs/retention"
+)
+
+// operation draws the client's next operation.
+func (c *client) operation() (sub ids.Subgroup, op, data []byte) {
+	if p := c.m.w.program; !p.trims || c.m.pos == 0 || c.rng.IntN(20) > 0 {
+		return p.operation(c.rng, c.own)
+	}
+	return ids.Namespace, c.m.trim(c.rng).Encode(), nil
+}
+
+// trim draws an operation that thins the history of one inode.
+func (m *machine) trim(rng *rand.Rand) namespace.Trim {
+	at := m.w.order.entries[rng.IntN(m.pos)].time
+	ino := pick(rng, m.w.program.file(rng), m.w.program.dir(rng))
+	horizon := namespace.InodeHorizon{Ino: ino, Horizon: namespace.Horizon{Before: at, Stable: at}}
+	return namespace.Trim{Cutoff: at, Inodes: []namespace.InodeHorizon{horizon}}
+}
+
+// intact reports whether no Trim that this machine has applied affects an inode at a moment.
+func (m *machine) intact(ino ids.Ino, at hlc.Timestamp) bool {
+	return namespace.VisibilityAt(m.node.Applied(ids.Namespace), ino, at) == namespace.Intact
+}
+
+// untrimmed is intact for all records.
+func (m *machine) untrimmed(at hlc.Timestamp) bool {
+	names := m.node.Applied(ids.Namespace)
+	return at >= namespace.GetBudget(names).Cutoff || slices.Contains(namespace.SnapshotTimes(names), at)
+}
+
+// keptOf returns the moments at which this machine must have a key.
+func (m *machine) keptOf(sub ids.Subgroup, key []byte) retention.Kept {
+	owner, names, kept := objects.Owner, m.node.Applied(ids.Namespace), m.node.Kept()
+	if sub == ids.Namespace {
+		owner = namespace.Owner
+	}
+	if cutoff := namespace.GetBudget(names).Cutoff; cutoff > 0 && owner(key) == 0 {
+		return retention.Kept{From: max(kept.From, cutoff)}
+	}
+	return namespace.KeptOf(names, kept, owner(key))
+}
