@@ -42,7 +42,8 @@ const (
 	Deadlock        Kind = 28 // waiting for the lock would never end
 	NoLocks         Kind = 29 // too many locks on one file
 	OverQuota       Kind = 30 // the quota of the directory is used up
-	numKinds        Kind = 31
+	TextBusy        Kind = 31 // the file is a running program
+	numKinds        Kind = 32
 )
 
 var names = [numKinds]string{
@@ -51,6 +52,7 @@ var names = [numKinds]string{
 	"access denied", "no space left", "too large", "no such attribute", "buffer too small", "not supported",
 	"busy", "cross-device", "stale", "interrupted", "unavailable", "corrupt", "would make a loop",
 	"in the future", "before the beginning", "locked by somebody else", "would be a deadlock", "too many locks", "quota exceeded",
+	"text file busy",
 }
 
 // Kinds returns all kinds but OK, for tables that must be complete.

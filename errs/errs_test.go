@@ -26,7 +26,7 @@ func TestNumbersAreFixed(t *testing.T) {
 		OK, IO, NotFound, Exists, NotDirectory, IsDirectory, NotEmpty, Invalid, ReadOnly, NameTooLong, // 0 to 9
 		TooManyLinks, NotPermitted, AccessDenied, NoSpace, TooLarge, NoAttribute, Range, NotSupported, Busy, CrossDevice, // 10 to 19
 		Stale, Interrupted, Unavailable, Corrupt, WouldLoop, Future, BeforeBeginning, WouldBlock, Deadlock, NoLocks, // 20 to 29
-		OverQuota,
+		OverQuota, TextBusy,
 	}
 	for n, k := range fixed {
 		if int(k) != n {

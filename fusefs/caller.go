@@ -190,3 +190,10 @@ func statusLine(thread uint32, word string) string {
 	}
 	return ""
 }
+
+// systemCall returns the number and arguments of the system call in which a thread is blocked, as
+// in proc_pid_syscall(5), or nothing if they cannot be read.
+func systemCall(thread uint32) []string {
+	call, _ := os.ReadFile(fmt.Sprintf("/proc/%d/syscall", thread))
+	return strings.Fields(string(call))
+}

@@ -86,7 +86,7 @@
 //	U10  a lock that was given to a program is freed when POSIX says so, at the latest when the handle that it was asked
 //	     for through is closed, and when the node starts anew; nobody else has what it excludes until then,
 //	     unless the node has been silent for long (Store.Silent). Then its mount is dead before it changes anything more.
-//	U11  the kernel never finds by one number a directory at another place than where it has it.
+//	U11  no program finds a directory by one number under another parent than where the kernel has it.
 //	U12  a file handle of a live inode leads to it as long as it has a name, at every node and after every restart, and
 //	     never to another.
 //	U13  the kernel uses no attributes that are older than what any node shows: it is told to forget them before this node
@@ -109,6 +109,8 @@
 //	U24  what was stored through a mapping is submitted before this mount releases any lock, and otherwise within about
 //	     writebackInterval. When a lock is granted, all mappings show what was submitted before its release.
 //	U25  writing back a page of a file that another node writes too changes only the bytes that were changed here.
+//	U26  the kernel moves a directory that another node has renamed, with the working directories and mounts below it.
+//	U27  a file that another node executes cannot be opened for writing or truncated: ETXTBSY.
 //
 // Locks: nodeTable.mu, handleTable.mu, handle.mu, writes.mu, dirStream.mu, loop.mu, pieces.mu, lockers.mu and those of lockTable,
 // promises, asking, reaper, forgetter, grants, leases, accesses, closes, moments, ruleTable, dirNames and limiter. dirStream.mu is held while the Store is

@@ -40,6 +40,7 @@ var errnos = map[errs.Kind]syscall.Errno{
 	errs.Deadlock:     syscall.EDEADLK,
 	errs.NoLocks:      syscall.ENOLCK,
 	errs.OverQuota:    syscall.EDQUOT,
+	errs.TextBusy:     syscall.ETXTBSY,
 	// The past is asked for by name, and a name that leads nowhere does not exist. The log says why.
 	errs.Future:          syscall.ENOENT,
 	errs.BeforeBeginning: syscall.ENOENT,

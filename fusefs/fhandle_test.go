@@ -81,6 +81,8 @@ func TestFileHandles(t *testing.T) {
 func TestFileHandlesOfMovedDirectories(t *testing.T) {
 	m := mount(t)
 	m.sh(t, `mkdir -p from/d to; echo text >from/d/f`)
+	m.endHelpers() // or the follower might move the directory first
+	m.helper.Wait()
 	before := m.handleOf(t, "from/d")
 	root := ids.RootIno
 	from, to := ids.Ino(stat(t, filepath.Join(m.dir, "from")).Ino), ids.Ino(stat(t, filepath.Join(m.dir, "to")).Ino)

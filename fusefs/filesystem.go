@@ -34,6 +34,7 @@ type filesystem struct {
 	notifier *notifier            // nil if the kernel keeps nothing for long
 	prune    func(inos []ids.Ino) // makes it forget what it only keeps in case it is asked for
 	catchUp  func()               // returns when came was told of all WRITEs that the kernel has sent
+	willWait func()               // has another goroutine read requests; the caller may be the only reader
 	reaper   *reaper
 	locks    *lockTable
 
@@ -45,6 +46,7 @@ type filesystem struct {
 	quotas     quotas
 	gather     *gatherer
 	writeback  *writeback
+	follower   *follower
 	twins      twins
 
 	mapsDirect  bool                      // the kernel lets programs map what is opened past the page cache; set before anything is opened
@@ -60,13 +62,14 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 		cfg:           cfg, store: cfg.Store, log: cfg.Logger, ctx: ctx,
 		limited: newLimiter(cfg.Logger),
 		nodes:   newNodeTable(), handles: newHandleTable(), moments: newMoments(cfg.Store.Kept, cfg.Store.Physical, cfg.Store.Before),
-		prune: func([]ids.Ino) {}, catchUp: func() {},
+		prune: func([]ids.Ino) {}, catchUp: func() {}, willWait: func() {},
 	}
 	f.forget, f.grants = newForgetter(f, func(ids.Ino, int64) error { return nil }), newGrants(cfg.Store.Vouched)
 	f.rules = &ruleTable{store: cfg.Store, names: &f.dirNames}
 	f.reaper = newReaper(f)
 	f.locks = newLockTable(f)
 	f.writeback = newWriteback(f)
+	f.follower = &follower{f: f, renamed: make(chan entry, maxRenamed)}
 	f.accesses = newAccesses(f)
 	f.closes = &closes{f: f, wake: make(chan struct{}, 1)}
 	f.quotas.forget()
@@ -81,6 +84,7 @@ func (f *filesystem) applied(sub ids.Subgroup, origin ids.NodeID, at hlc.Timesta
 		f.rules.epoch.Add(1)
 	}
 	f.twins.applied(sub, op)
+	f.follower.applied(sub, origin, op)
 	f.forget.applied(sub, origin, at, op)
 	if f.notifier != nil {
 		f.notifier.applied(sub, origin, op)

@@ -3,9 +3,7 @@ package fusefs
 import (
 	"context"
 	"errors"
-	"os"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -554,11 +552,7 @@ const fcntlOpenFile = 38
 // no deadlock may be seen in such locks: one thread may wait for what another frees. The thread's second argument is
 // the command. Where that cannot be read the lock is taken to be a process's.
 func asksForOpenFile(thread uint32) bool {
-	call, err := os.ReadFile("/proc/" + strconv.FormatUint(uint64(thread), 10) + "/syscall")
-	if err != nil {
-		return false
-	}
-	fields := strings.Fields(string(call))
+	fields := systemCall(thread)
 	if len(fields) < 3 || fields[0] != strconv.Itoa(unix.SYS_FCNTL) {
 		return false
 	}

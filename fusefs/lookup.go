@@ -86,7 +86,11 @@ func (f *filesystem) liveEntry(ctx context.Context, parent *node, name string, t
 	if err != nil {
 		return err
 	}
-	if err := f.entryOf(ctx, ino, &inode, spot{uint64(parent.id), name}, out); err != nil {
+	where := spot{uint64(parent.id), name}
+	if inode.IsDir() {
+		f.follower.found(ino, where, thread)
+	}
+	if err := f.entryOf(ctx, ino, &inode, where, out); err != nil {
 		return err
 	}
 	if f.cfg.Cache > 0 {

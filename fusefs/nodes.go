@@ -112,7 +112,8 @@ func (n *node) live() bool { return n.sort == sortLive }
 // When another node moves a directory that the kernel knows, the kernel still has it at its old place. Finding it at
 // the new one, the kernel would move it there, but it cannot while it looks names up for a rename itself: that
 // fails with ESTALE. So a directory that is found at another place gets another number, and to the kernel it is
-// another directory, with the same st_ino; the old one goes when nobody uses it any more.
+// another directory, with the same st_ino; the old one goes when nobody uses it any more. The follower
+// avoids that where it can.
 type spot struct {
 	parent uint64 // by the kernel's number
 	name   string
@@ -258,6 +259,16 @@ func (t *nodeTable) nodesOf(ino ids.Ino) []*node {
 		all = append(all, n)
 	}
 	return all
+}
+
+// spotOf returns where the kernel has the newest node of a live directory, or the zero spot.
+func (t *nodeTable) spotOf(ino ids.Ino) spot {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if n := t.live[ino]; n != nil {
+		return n.spot
+	}
+	return spot{}
 }
 
 // moved is told that the kernel has moved a directory.

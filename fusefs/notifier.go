@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"dfs/ids"
+	"dfs/namespace"
 )
 
 // notifier lets the kernel keep names and attributes for long (Config.Cache): it tells the kernel what other nodes have changed, right
@@ -47,7 +48,7 @@ func (t *notifier) applied(sub ids.Subgroup, origin ids.NodeID, op []byte) {
 		names[at] = false
 	}
 	for _, at := range c.at {
-		names[at] = true
+		names[at] = !namespace.IsRename(op) // what was renamed stays for the follower
 	}
 	news := false
 	for _, ino := range c.inos {

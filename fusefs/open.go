@@ -217,6 +217,7 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 	n.file().writes.opened(h)
 	f.writeback.opened(h)
 	out.Fh = f.handles.add(h)
+	f.beginExec(ctx, h, out.Fh)
 	return nil
 }
 
@@ -233,7 +234,10 @@ func (f *filesystem) openable(ctx context.Context, n *node, how uint32) (inode n
 		return inode, errs.New(errs.Stale, "inode %d was removed", n.ino)
 	}
 	n.quota.Store(uint64(inode.Quota))
-	return inode, mayOpen(&inode, how)
+	if err = mayOpen(&inode, how); err == nil && (writing(how) || how&syscall.O_TRUNC != 0) {
+		err = f.checkNotRunning(ctx, r, n)
+	}
+	return inode, err
 }
 
 // unchanged says whether the file is what it was when it was last opened here, so that the kernel may keep its
@@ -319,6 +323,7 @@ func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	h.n.file().edge.closed(h)
 	f.writeback.released(h)
 	f.releaseLocks(h)
+	f.endExec(h, in.Fh)
 	f.moments.closed(h.n)
 	f.nodes.close(h.n)
 	f.reaper.letGo(h.n.ino)

@@ -96,8 +96,8 @@ func (s *Server) connect() (err error) {
 	}
 	s.loop.inline, s.loop.writeNow, s.loop.asked = s.f.inline, s.f.writeNow, s.f.grants.leases.asked
 	s.f.forget.lengthen, s.f.forget.apart = s.lengthen, s.loop.isApart
-	s.f.writeback.openRoot = s.openRoot
-	s.f.grants.leases.held = s.loop.relieveAll
+	s.f.writeback.openRoot, s.f.follower.openRoot = s.openRoot, s.openRoot
+	s.f.grants.leases.held, s.f.willWait = s.loop.relieveAll, s.loop.relieveAll
 	s.loop.came, s.f.catchUp = s.f.came, s.loop.catchUp
 	s.loop.begin, s.loop.gaveUp = s.f.begin, func() { s.f.interrupted.Add(1) }
 	s.loop.log, s.loop.agreed = s.f.limited.warn, s.f.agreed
@@ -128,7 +128,7 @@ func (s *Server) help() {
 	s.endHelpers = cancel
 	runs := []func(ctx context.Context){
 		s.f.reaper.run, s.f.forget.run, s.f.forget.measurer.run, s.f.accesses.run, s.f.closes.run, s.f.gather.run,
-		s.f.writeback.run,
+		s.f.writeback.run, s.f.follower.run,
 	}
 	if s.f.notifier != nil {
 		runs = append(runs, s.f.notifier.run)

@@ -37,6 +37,11 @@ func (f *filesystem) setAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 			return err
 		}
 	}
+	if in.Valid&(fuse.FATTR_SIZE|fuse.FATTR_FH) == fuse.FATTR_SIZE { // truncate(2)
+		if err := f.checkNotRunning(ctx, r, n); err != nil {
+			return err
+		}
+	}
 	if in.Valid&(fuse.FATTR_ATIME|fuse.FATTR_ATIME_NOW) != 0 {
 		if err := f.accesses.setting(ctx, n.ino); err != nil {
 			return err

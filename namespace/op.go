@@ -353,3 +353,6 @@ func (o ReleaseAll) Encode() []byte {
 
 // Encode returns the operation's bytes.
 func (o Dropped) Encode() []byte { return fields.AppendList([]byte{byte(codeDropped)}, o.Inos) }
+
+// IsRename reports whether an encoded operation is a Rename, without decoding it.
+func IsRename(op []byte) bool { return len(op) > 0 && op[0] == byte(codeRename) }
