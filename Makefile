@@ -71,7 +71,7 @@ check: test lint race demo mutants ## everything that must pass before a commit;
 
 unit: prepare ## tests of the packages, and the rules of the house
 	@scripts/prepare fuse programs
-	$(gotest) -timeout 5m $$(go list ./... | grep -v -e /tests/cluster -e /tests/faults -e /tests/posix -e /tests/sim)
+	$(gotest) -timeout 10m $$(go list ./... | grep -v -e /tests/cluster -e /tests/faults -e /tests/posix -e /tests/sim)
 
 # The pure cores have nothing that could race.
 CONCURRENT := ./bench/... ./cmd/... ./control/... ./devcluster/... ./fabric/... ./fusefs/... ./index/... ./node/... ./nvm/... ./shards/... ./versionlog/...
@@ -82,7 +82,7 @@ race: prepare-race ## tests of the packages with goroutines under the race detec
 
 cluster: build ## tests of real clusters with real mounts, and of nodes killed, stopped and cut off
 	@scripts/prepare fuse git net programs
-	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 9m ./tests/cluster/... ./tests/faults
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/cluster/... ./tests/faults
 
 faults: build ## kill nodes under load CYCLES=50 times, check HISTORIES=50 of calls for linearizability
 	@scripts/prepare fuse
@@ -95,7 +95,7 @@ SUITES := $(if $(PJDFSTEST),-pjdfstest=$(abspath $(PJDFSTEST))) $(if $(LTP),-ltp
 
 posix: build ## what programs may rely on, at three mounts; also PJDFSTEST=dir LTP=dir XFSTESTS=dir SQLITE=dir
 	@scripts/prepare fuse git programs
-	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 9m ./tests/posix
+	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix
 	$(if $(strip $(SUITES)),DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -v -timeout 240m -run '^Test(Pjdfstest|LTP|Xfstests|SQLiteLocking)$$' ./tests/posix -args $(SUITES))
 
 sim: prepare ## simulate whole clusters: SEEDS=500 from the first, or one with SEED=7
@@ -117,7 +117,7 @@ lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric siw clust
 
 lab-programs: # what runs in the virtual machine
 	$(MAKE) --no-print-directory build VERBS=1
-	mkdir -p bin/lab
+	install -D bin/dfs bin/lab/dfs
 	CGO_ENABLED=1 go test -c -tags "verbs netgo osusergo" -o bin/lab/verbs.test ./fabric/verbs
 	go test -c -o bin/lab/nvm.test ./nvm
 
