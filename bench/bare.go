@@ -95,12 +95,10 @@ func (b *bare) measure() (c Count, err error) {
 			b.done.Go(func() { b.read(conn) })
 		}
 	}
-	t := time.NewTimer(b.load.WarmUp)
-	<-t.C
+	time.Sleep(b.load.WarmUp)
 	counting.Store(true)
 	cpu, start, before := cpuTime(), time.Now(), b.moved.Load()
-	t.Reset(b.load.Time)
-	<-t.C
+	time.Sleep(b.load.Time)
 	c = Count{Delivered: b.moved.Load() - before, Elapsed: time.Since(start), CPU: cpuTime() - cpu}
 	for _, conn := range b.out {
 		_ = conn.SetDeadline(time.Now())

@@ -35,18 +35,19 @@ func TestKeepSavesRequests(t *testing.T) {
 			t.Error("there is a file that nobody made")
 		}
 	}
-	look()
-	before := m.requests()
-	if look(); m.requests() != before {
-		t.Errorf("looking again takes %d requests", m.requests()-before)
-	}
+	// The shell's RELEASE is asynchronous, so it can be counted after the shell has exited.
+	eventually(t, "looking again takes no request", func() bool {
+		before := m.requests()
+		look()
+		return m.requests() == before
+	})
 	// A listing brings the attributes along.
 	const files = 300
 	dir := ids.Ino(stat(t, filepath.Join(m.dir, "a")).Ino)
 	for i := range files {
 		m.store.as(fakeOther, ids.Namespace, namespace.Create{Parent: dir, Name: fmt.Sprint(i), Mode: unix.S_IFREG | 0o644}.Encode())
 	}
-	before = m.requests()
+	before := m.requests()
 	m.sh(t, "test $(du -a a | wc -l) = 303")
 	if n := m.requests() - before; n > files/5 {
 		t.Errorf("looking at %d files takes %d requests", files, n)

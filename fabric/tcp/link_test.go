@@ -214,15 +214,16 @@ func TestMovedPeer(t *testing.T) {
 
 // A connection for something else is handed on, and does not count as a handshake; Close ends it.
 func TestDivert(t *testing.T) {
-	got, ended := make(chan string, 1), make(chan struct{})
+	got, diverted, ended := make(chan string, 1), make(chan struct{}), make(chan struct{})
 	f := alone(t, func(cfg *Config) {
-		cfg.HandshakeTimeout = 50 * time.Millisecond
+		cfg.HandshakeTimeout = time.Second
 		cfg.Divert = func(nc net.Conn) func(context.Context) {
 			word := make([]byte, 4)
 			if _, err := io.ReadFull(nc, word); err != nil || string(word) != "join" {
 				return nil
 			}
 			return func(ctx context.Context) {
+				close(diverted)
 				defer close(ended)
 				line, _ := io.ReadAll(nc)
 				got <- string(line)
@@ -238,7 +239,8 @@ func TestDivert(t *testing.T) {
 	if _, err := io.WriteString(nc, "join"); err != nil {
 		t.Fatal(err)
 	}
-	time.Sleep(100 * time.Millisecond) // longer than a handshake may take
+	await(t, "the diversion", diverted)
+	time.Sleep(f.cfg.HandshakeTimeout) // the deadline of the handshake must no longer apply
 	if f.lobby.leave(nil); len(f.lobby.waiting) != 0 {
 		t.Error("it holds up others' handshakes")
 	}

@@ -473,8 +473,7 @@ func TestSourceAndIdle(t *testing.T) {
 	idle := pairOf(all[2].peer(1))
 	polled := idle.polls.Load()
 	for range 100 { // what release has told still comes, and a reader looks for a while
-		quiet := time.NewTimer(50 * time.Millisecond)
-		<-quiet.C
+		time.Sleep(50 * time.Millisecond)
 		before := polled
 		if polled = idle.polls.Load(); polled-before <= 2 {
 			return
