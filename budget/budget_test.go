@@ -14,6 +14,7 @@ import (
 	"dfs/namespace"
 	"dfs/objects"
 	"dfs/retention"
+	"dfs/tests/testenv"
 )
 
 var unlimited = Limit{Bytes: namespace.Unlimited}
@@ -133,7 +134,7 @@ func TestSnapshotsRefuseTheirProducer(t *testing.T) {
 // BU2, BU4, T12: after any mix of thinning, expiry and partial sweeps, a read is right or refused.
 func TestThinnedIsNeverWrong(t *testing.T) {
 	seen := map[namespace.Visibility]int{}
-	for seed := range uint64(20) {
+	for seed := range testenv.Seeds(t, 0, 20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w, rng := newWorld(t), rand.New(rand.NewPCG(seed, 0))
 			w.must(namespace.SetPolicy{Policy: retention.Policy{All: 150, Thin: []retention.Tier{{Every: 20, For: 400}}}})

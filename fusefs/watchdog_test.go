@@ -79,12 +79,12 @@ func newCgroup(t *testing.T) *os.File {
 	must(t, err)
 	i := slices.IndexFunc(mounts, func(m mountpoint.Mount) bool { return m.Type == "cgroup2" })
 	if i < 0 {
-		t.Skip("needs cgroup v2")
+		testenv.Unavailable(t, "needs cgroup v2")
 	}
 	_, own, _ := strings.Cut(read(t, "/proc/self/cgroup"), "0::")
 	dir, err := os.MkdirTemp(mounts[i].Path+strings.TrimSpace(own), "dfs-test")
 	if err != nil {
-		t.Skipf("needs a writable cgroup: %v", err)
+		testenv.Unavailable(t, "needs a writable cgroup: %v", err)
 	}
 	t.Cleanup(func() { eventually(t, "the cgroup is empty", func() bool { return os.Remove(dir) == nil }) })
 	group, err := os.Open(dir)

@@ -24,6 +24,7 @@ import (
 	"dfs/ids"
 	"dfs/index"
 	"dfs/namespace"
+	"dfs/tests/testenv"
 )
 
 // assembly is a cluster that consists of its configuration.
@@ -117,7 +118,7 @@ var second = identity.Peer{Node: 2, Addr: "127.0.0.1:2"}
 // newDoorman makes a cluster and lets its first node answer.
 func newDoorman(t *testing.T, cluster string) *doorman {
 	t.Helper()
-	made, err := Init(Config{Cluster: cluster, Data: filepath.Join(t.TempDir(), "data"), Listen: freeAddress(t)})
+	made, err := Init(Config{Cluster: cluster, Data: filepath.Join(t.TempDir(), "data"), Listen: testenv.FreeAddress(t)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -134,7 +135,7 @@ func newDoorman(t *testing.T, cluster string) *doorman {
 func (d *doorman) beside(t *testing.T) *doorman {
 	t.Helper()
 	o := &doorman{cluster: d.cluster, order: d.order, config: d.config}
-	o.config.Listen = freeAddress(t)
+	o.config.Listen = testenv.FreeAddress(t)
 	o.answer(t)
 	return o
 }
@@ -234,7 +235,7 @@ func (d *doorman) token(t *testing.T, replace ids.NodeID) string {
 // joiner is the configuration of one that wants in.
 func joiner(t *testing.T) Config {
 	t.Helper()
-	return Config{Data: filepath.Join(t.TempDir(), "data"), Listen: freeAddress(t)}
+	return Config{Data: filepath.Join(t.TempDir(), "data"), Listen: testenv.FreeAddress(t)}
 }
 
 // A node comes in with a token, and has then all that it needs to start.
@@ -354,7 +355,7 @@ func TestTokenAtAnyNode(t *testing.T) {
 	}
 
 	// The first address leads nowhere, at the second there is no majority.
-	gone := &doorman{admission: &admission{advertised: freeAddress(t)}}
+	gone := &doorman{admission: &admission{advertised: testenv.FreeAddress(t)}}
 	alone := d.beside(t)
 	alone.apply = func(context.Context, namespace.Op) (errs.Kind, []byte, error) {
 		return 0, nil, errs.New(errs.Unavailable, "no majority")
@@ -385,7 +386,7 @@ func TestOneAddressAtOneMoment(t *testing.T) {
 		made  *New
 		err   error
 	}
-	results, address := make(chan result, 2), freeAddress(t)
+	results, address := make(chan result, 2), testenv.FreeAddress(t)
 	for _, door := range []*doorman{d, o} {
 		r := result{token: door.token(t, 0), c: joiner(t)}
 		r.c.Listen = address
@@ -408,7 +409,7 @@ func TestOneAddressAtOneMoment(t *testing.T) {
 	if got := d.expected(); !slices.Equal(got, []identity.Peer{{Node: in.made.Config.ID, Addr: address}}) {
 		t.Errorf("expected are %v", got)
 	}
-	out.c.Listen = freeAddress(t)
+	out.c.Listen = testenv.FreeAddress(t)
 	if _, err := Join(t.Context(), out.token, out.c); err != nil || len(d.expected()) != 2 {
 		t.Errorf("on another address: %v, expected %v", err, d.expected())
 	}
@@ -483,7 +484,7 @@ func TestJoinRefused(t *testing.T) {
 	longer := parse(old)
 	longer.Expires = time.Now().Add(time.Hour) // changed by who has it
 	d.ahead.Store(0)
-	gone := readdress(d.token(t, 0), freeAddress(t))
+	gone := readdress(d.token(t, 0), testenv.FreeAddress(t))
 	for what, c := range map[string]struct {
 		token, want, hint string
 		logged            string
@@ -689,7 +690,7 @@ func TestJoinAddress(t *testing.T) {
 		!strings.Contains(advice.Of(err), "dfs node replace 3") {
 		t.Errorf("the address of another node: %v", err)
 	}
-	taken.Listen = freeAddress(t)
+	taken.Listen = testenv.FreeAddress(t)
 	if made, err := Join(t.Context(), token, taken); err != nil || made.Config.ID != 4 {
 		t.Errorf("on another address, with the same token: %+v, %v", made, err)
 	}

@@ -14,6 +14,7 @@ import (
 	"dfs/errs"
 	"dfs/identity"
 	"dfs/ids"
+	"dfs/tests/testenv"
 )
 
 // A node is not taken out if those that are left and run could not go on.
@@ -75,7 +76,7 @@ func TestDismissed(t *testing.T) {
 
 // Keys that are damaged or missing are named, with what to do.
 func TestDamagedKeys(t *testing.T) {
-	c := Config{Data: filepath.Join(t.TempDir(), "data"), Listen: freeAddress(t)}
+	c := Config{Data: filepath.Join(t.TempDir(), "data"), Listen: testenv.FreeAddress(t)}
 	made, err := Init(c)
 	if err != nil {
 		t.Fatal(err)

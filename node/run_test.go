@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -258,13 +257,13 @@ func TestStatusAndStop(t *testing.T) {
 // A node that waits for others says for whom, and can be stopped.
 func TestWaitingForPeers(t *testing.T) {
 	c := testConfig(t)
-	c.Listen = freeAddress(t)
+	c.Listen = testenv.FreeAddress(t)
 	waits(t, c, Options{})("not connected to the nodes 1, 3")
 }
 
 // Nodes whose clocks differ too much refuse each other, and both say why.
 func TestClocksApart(t *testing.T) {
-	one, two := freeAddress(t), freeAddress(t)
+	one, two := testenv.FreeAddress(t), testenv.FreeAddress(t)
 	c1 := Config{ID: 1, Listen: one, Peers: map[string]string{"2": two}, Data: filepath.Join(t.TempDir(), "data")}
 	c2 := Config{ID: 2, Listen: two, Peers: map[string]string{"1": one}, Data: filepath.Join(t.TempDir(), "data")}
 	first := waits(t, c1, Options{})
@@ -312,17 +311,6 @@ func waits(t *testing.T, c Config, o Options) func(texts ...string) {
 // rounded replaces times a little below two seconds: the greeting takes a moment.
 func rounded(reason string) string {
 	return regexp.MustCompile(`(1\.9\d*|2\.0\d*)s`).ReplaceAllString(reason, "2s")
-}
-
-// freeAddress is a loopback address that nobody listens on now.
-func freeAddress(t *testing.T) string {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
 }
 
 // What the mount remembers because the kernel does is not counted as if a collection could free it.

@@ -15,6 +15,7 @@ import (
 
 	"dfs/identity"
 	"dfs/ids"
+	"dfs/tests/testenv"
 )
 
 // book collects what a node logs.
@@ -51,7 +52,7 @@ func (b *book) await(t *testing.T, text string) {
 
 // ND5: whoever has no good certificate gets no link, is told so, and a line in the log says why and what to do.
 func TestStrangersAreRefused(t *testing.T) {
-	c := Config{Cluster: "photos", Data: filepath.Join(t.TempDir(), "data"), Listen: freeAddress(t)}
+	c := Config{Cluster: "photos", Data: filepath.Join(t.TempDir(), "data"), Listen: testenv.FreeAddress(t)}
 	made, err := Init(c)
 	if err != nil {
 		t.Fatal(err)

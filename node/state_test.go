@@ -14,6 +14,7 @@ import (
 	"dfs/errs"
 	"dfs/identity"
 	"dfs/ids"
+	"dfs/tests/testenv"
 	"dfs/views"
 )
 
@@ -156,7 +157,7 @@ func TestOlderViewState(t *testing.T) {
 
 // A node that does not know any more who belongs to its cluster says so, and does not begin another one.
 func TestForgotten(t *testing.T) {
-	made, err := Init(Config{Cluster: "photos", Data: filepath.Join(t.TempDir(), "data"), Listen: freeAddress(t)})
+	made, err := Init(Config{Cluster: "photos", Data: filepath.Join(t.TempDir(), "data"), Listen: testenv.FreeAddress(t)})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,6 +10,7 @@ import (
 	"dfs/ids"
 	"dfs/nvm"
 	"dfs/record"
+	"dfs/tests/testenv"
 )
 
 // noise is rec with data that does not compress.
@@ -86,7 +87,7 @@ func TestSeal(t *testing.T) {
 	l.mustSync(t)
 	recovers := func() {
 		t.Helper()
-		for seed := range uint64(10) {
+		for seed := range testenv.Seeds(t, 0, 10) {
 			again, got := onSmallDisk(t, dir.Crash(rand.New(rand.NewPCG(seed, 1)))), make([]byte, 5000)
 			again.mustAppend(t, rec(3, 10))
 			if err := again.ReadData(lsns[1], 0, got); err != nil || !bytes.Equal(got, live.Data()) {

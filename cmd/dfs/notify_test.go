@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"dfs/node"
+	"dfs/tests/testenv"
 )
 
 // A service of Type=notify counts as started once its node serves.
@@ -23,10 +24,7 @@ func TestNotifyReady(t *testing.T) {
 	}
 	defer manager.Close()
 	t.Setenv("NOTIFY_SOCKET", socket)
-	address, err := freeAddress()
-	if err != nil {
-		t.Fatal(err)
-	}
+	address := testenv.FreeAddress(t)
 
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -90,9 +88,7 @@ func TestScripts(t *testing.T) {
 			},
 			// address NAME: set NAME to an address on loopback where nobody listens. No outgoing connection gets its port meanwhile.
 			"address": func(ts *testscript.TestScript, _ bool, args []string) {
-				address, err := freeAddress()
-				ts.Check(err)
-				ts.Setenv(args[0], address)
+				ts.Setenv(args[0], testenv.FreeAddress(t))
 			},
 			// die DIR: kill the node of the data directory with SIGKILL.
 			"die": func(ts *testscript.TestScript, _ bool, args []string) {
@@ -139,19 +135,6 @@ func leaveNothing(dir string) {
 			syscall.Kill(pid, syscall.SIGKILL)
 		}
 	}
-}
-
-// freeAddress returns an address of this machine on which nobody listens.
-func freeAddress() (string, error) {
-	var l net.Listener
-	if !eventually(func() (free bool) {
-		var err error
-		l, err = net.Listen("tcp", fmt.Sprint("127.0.0.1:", 17000+rand.IntN(15000)))
-		return err == nil
-	}) {
-		return "", errors.New("no free port")
-	}
-	return l.Addr().String(), l.Close()
 }
 
 // exitText is the exit code of a finished command.

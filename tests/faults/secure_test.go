@@ -3,8 +3,6 @@ package faults
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -15,6 +13,7 @@ import (
 	"dfs/errs"
 	"dfs/ids"
 	"dfs/node"
+	"dfs/tests/testenv"
 )
 
 // secure is a cluster as dfs init and dfs join make it, whose nodes come and go.
@@ -55,23 +54,11 @@ func (c *secure) config(t testing.TB) node.Config {
 		t.Fatal(err)
 	}
 	return node.Config{
-		Cluster: "faults", Listen: freeAddress(t), Data: filepath.Join(c.dir, "node"+strconv.Itoa(c.number), "data"), Mount: mount,
+		Cluster: "faults", Listen: testenv.FreeAddress(t), Data: filepath.Join(c.dir, "node"+strconv.Itoa(c.number), "data"), Mount: mount,
 	}
 }
 
 func noSettings(*node.Config) {}
-
-// freeAddress is one that nobody listens on, below those that the kernel gives to connections that go out.
-func freeAddress(t testing.TB) string {
-	for range 1000 {
-		if l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", 17000+rand.IntN(15000))); err == nil {
-			defer l.Close()
-			return l.Addr().String()
-		}
-	}
-	t.Fatal("no free port")
-	return ""
-}
 
 // add puts the configuration of a node where package devcluster reads it.
 func (c *secure) add(t testing.TB, made *node.New) *devcluster.Node {
