@@ -13,6 +13,9 @@ import (
 )
 
 const (
+	// MetadataWeight is how many bytes of disk a byte of metadata takes: it is in the log and in the
+	// index, and nodes reserve up to twice the size of the index for compacting it.
+	MetadataWeight = 4
 	// rowOverhead is what a version costs in bytes besides its key and value: timestamps, a
 	// tombstone, and the versions of counters that came with it.
 	rowOverhead = 64
@@ -24,13 +27,14 @@ const (
 type Usage struct {
 	Thinnable int64
 	Snapshots int64 // no longer current, but visible in a snapshot
+	Fragments int64 // no longer current, but in the same blocks as current data; not part of Total
 }
 
 // Total returns all bytes of history.
 func (u Usage) Total() int64 { return u.Thinnable + u.Snapshots }
 
 func (u Usage) plus(v Usage) Usage {
-	return Usage{u.Thinnable + v.Thinnable, u.Snapshots + v.Snapshots}
+	return Usage{u.Thinnable + v.Thinnable, u.Snapshots + v.Snapshots, u.Fragments + v.Fragments}
 }
 
 // A Census is a measurement of retained history.
@@ -65,20 +69,30 @@ type step struct {
 	bytes int64
 }
 
-// TakeCensus measures the history in an index whose data shards are numbered 1 to shards. Versions
-// that were current after cutoff are counted, but not offered for thinning. It reads every row of
-// history, and may run while operations are applied. It fails if ctx ends or the index fails.
-func TakeCensus(ctx context.Context, x *index.Index, shards int, cutoff hlc.Timestamp) (*Census, error) {
+// Store describes where a node keeps file data.
+type Store interface {
+	// DataShards returns the number of data shards, which are numbered from 1.
+	DataShards() int
+	DataShard(ids.Ino) ids.Subgroup
+	// DataLen returns the bytes of data in a log record, or 0 if it cannot be read.
+	DataLen(lsn uint64) int64
+}
+
+// TakeCensus measures the history in an index. Versions that were current after cutoff are counted,
+// but not offered for thinning. It reads every row of history, and may run while operations are
+// applied. It fails if ctx ends or the index fails.
+func TakeCensus(ctx context.Context, x *index.Index, store Store, cutoff hlc.Timestamp) (*Census, error) {
 	c := &Census{
 		Producers: map[namespace.Producer]Usage{}, inodes: map[ids.Ino]*inode{},
 		x: x, names: x.At(ids.Namespace, hlc.Latest), cutoff: cutoff,
 		filter: NewFilter(x.At(ids.Namespace, x.Newest(ids.Namespace))),
 	}
 	// The namespace comes last, so that it has the names of the deleted files found in the shards.
-	for sub := range shards {
+	for sub := range store.DataShards() {
 		c.scanShard(ctx, ids.Subgroup(sub+1))
 	}
 	c.scanNamespace(ctx)
+	c.countFragments(store)
 	for _, n := range c.inodes {
 		if now, err := namespace.Stat(c.names, n.ino); err == nil {
 			n.quota, n.uid, n.linked = now.Quota, now.UID, now.Nlink > 0
@@ -184,7 +198,7 @@ func (c *Census) scan(ctx context.Context, sub ids.Subgroup, owner func([]byte) 
 // count charges the index row of a version, unless it only awaits the sweep.
 func (c *Census) count(n *inode, v index.Version) (retained, inSnapshot bool) {
 	n.changed = max(n.changed, v.Until)
-	bytes := int64(len(v.Key) + len(v.Value) + rowOverhead)
+	bytes := int64(MetadataWeight*(len(v.Key)+len(v.Value)) + rowOverhead)
 	switch {
 	case c.filter.snapshots.Any(v.Since, v.Until):
 		n.Snapshots += bytes

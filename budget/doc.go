@@ -15,6 +15,6 @@
 //
 //	BU1  a producer, owner or source that is within its share loses nothing.
 //	BU2  a Filter keeps every row that a snapshot sees or namespace.VisibilityAt lets a reader use.
-//	BU3  a producer is refused only while snapshots, which cannot be thinned, exceed a budget.
+//	BU3  a producer is refused only while what cannot be thinned exceeds a budget.
 //	BU4  a plan discards no version that was current after the cutoff of its census.
 package budget

@@ -23,10 +23,12 @@ type world struct {
 	rows  *index.Mem
 	model *index.Index // has the same operations, but is never swept
 	now   hlc.Timestamp
+	sizes map[uint64]int64 // of log records
 }
 
 func newWorld(t *testing.T) *world {
 	w := &world{T: t, rows: index.NewMem(), model: index.New(index.NewMem(), index.Config{})}
+	w.sizes = map[uint64]int64{}
 	w.x = index.New(w.rows, index.Config{})
 	w.must(namespace.Init{})
 	return w
@@ -65,7 +67,12 @@ func (w *world) data(op objects.Op, size int) {
 	w.apply(shard, func(to index.Writer) {
 		objects.Apply(to, w.now, op.Encode(), objects.DataRef{LSN: uint64(w.now), Len: size})
 	})
+	w.sizes[uint64(w.now)] = int64(size)
 }
+
+func (w *world) DataShards() int                { return 1 }
+func (w *world) DataShard(ids.Ino) ids.Subgroup { return shard }
+func (w *world) DataLen(lsn uint64) int64       { return w.sizes[lsn] }
 
 func (w *world) names() index.Reader { return w.x.At(ids.Namespace, w.now) }
 
@@ -94,7 +101,7 @@ func (w *world) reap() {
 }
 
 func (w *world) census(cutoff hlc.Timestamp) *Census {
-	c, err := TakeCensus(w.Context(), w.x, 1, cutoff)
+	c, err := TakeCensus(w.Context(), w.x, w, cutoff)
 	if err != nil {
 		w.Fatal(err)
 	}

@@ -10,6 +10,9 @@ import (
 	"dfs/namespace"
 )
 
+// ScarceBytes is the free space below which any cluster is short of it: two segments of the log.
+const ScarceBytes = 128 << 20
+
 // Limit is the history budget of the cluster.
 type Limit struct {
 	Bytes int64
@@ -26,7 +29,7 @@ func ClusterLimit(configured uint64, history, capacity, free int64) Limit {
 	if configured > 0 {
 		return Limit{Bytes: int64(configured), Hard: true}
 	}
-	return Limit{Bytes: max((history+free)/2, capacity/20), Hard: free < max(capacity/10, 128<<20)}
+	return Limit{Bytes: max((history+free)/2, capacity/20), Hard: free < max(capacity/10, ScarceBytes)}
 }
 
 // A Plan is what brings history within its budgets.
@@ -60,7 +63,11 @@ func (c *Census) Plan(limit Limit) Plan {
 	groups := groupBy(slices.Collect(maps.Values(c.inodes)), func(n *inode) namespace.Producer { return n.producer })
 	for _, p := range c.AllProducers() {
 		u := c.Producers[p]
-		if refuse := u.Snapshots > min(snapshotShare, budget(p)); refuse != namespace.GetProducer(c.names, p).Refused {
+		if u.Fragments > budget(p) {
+			plan.Headroom = min(plan.Headroom, 0) // deleting even a small file may end the refusal
+		}
+		refuse := u.Snapshots > snapshotShare || max(u.Snapshots, u.Fragments) > budget(p)
+		if refuse != namespace.GetProducer(c.names, p).Refused {
 			plan.Ops = append(plan.Ops, namespace.Refuse{Producer: p, Refused: refuse})
 		}
 		// Snapshots count against the share, but leave some of it for recent history. Thinning goes

@@ -4,9 +4,9 @@ import "time"
 
 // Space returns some seconds after data was replaced: the leader must thin, and every node compact.
 const (
-	fillTime = 12 * time.Second // new history takes at least this long to fill the free space
-	burst    = 2 * time.Second  // how far it may run ahead of that rate
-	minFree  = 32 << 20         // less free space does not lower the rate further
+	fillTime = 8 * time.Second // new history takes at least this long to fill the free space
+	burst    = 2 * time.Second // how far it may run ahead of that rate
+	minFree  = 32 << 20        // less free space does not lower the rate further
 
 	throttledRate = 1 << 20 // bytes per second of one writer while the throttle is engaged
 	exemptBytes   = 1 << 10 // smaller operations are never delayed

@@ -31,7 +31,9 @@ type Producer struct {
 	Budget    int64         `json:"budget,omitempty"` // of a quota directory
 	Thinned   int64         `json:"thinned_bytes"`    // discarded so far to meet a budget
 	ThinnedAt hlc.Timestamp `json:"thinned_at,omitempty"`
-	Refused   bool          `json:"refused"` // writes fail because snapshots exceed a budget
+	Refused   bool          `json:"refused"` // writes fail because Snapshots or Fragments exceed a budget
+
+	Fragments int64 `json:"fragment_bytes,omitempty"` // overwritten, but in blocks that are still in use
 
 	Logged  int64 `json:"logged_bytes,omitempty"` // long names and extended attributes written recently
 	LogFull bool  `json:"log_full,omitempty"`     // more of them may fail because Logged is at the budget

@@ -157,7 +157,7 @@ func (f *filesystem) mayChange(ctx context.Context, h *handle) error {
 		return errs.New(errs.NotPermitted, "the file is immutable")
 	}
 	if namespace.Refused(r, &inode) {
-		return errs.New(errs.OverQuota, "snapshots exceed the history budget")
+		return errs.New(errs.OverQuota, "the history budget is exceeded")
 	}
 	h.ruleChanges.Store(changes)
 	return nil

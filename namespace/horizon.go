@@ -148,15 +148,30 @@ func spanOf(r index.Reader, ino ids.Ino) span {
 	if !ok {
 		return span{}
 	}
+	if s := mustSpan(k, v); s.last >= ino {
+		return s
+	}
+	return span{}
+}
+
+func mustSpan(k, v []byte) span {
 	d := decoder{fields.NewDecoder(v)}
 	last := d.inodeHorizon()
 	if !d.Done() {
 		panicf("T6: horizon record %x cannot be read", v)
 	}
-	if last.Ino < ino {
-		return span{}
-	}
 	return span{keyIno(k), last.Ino, last.Horizon}
+}
+
+// Trimmed calls fn for each inode that has a horizon other than Erased.
+func Trimmed(r index.Reader, fn func(ids.Ino)) {
+	from, to := tableRange(tableHorizon)
+	r.Scan(from, to, func(k, v []byte) bool {
+		if s := mustSpan(k, v); s.Horizon != Erased {
+			fn(s.first)
+		}
+		return true
+	})
 }
 
 // HorizonOf returns the horizon of an inode.

@@ -61,7 +61,7 @@ func (g *historyGauge) run(ctx context.Context, s *store, last func() (ids.Versi
 		if now := s.AppliedBytes(); now != applied {
 			before := applied - live
 			applied, live = now, current()
-			grown, free = max(0, applied-live-before), int64(s.Space().FreeBytes)
+			grown, free = max(0, applied-live-before), int64(s.Space().FileFreeBytes)
 		}
 		g.produced.Add(grown)
 		g.setThrottled(throttle.Observe(grown, free, budgetPeriod))
@@ -83,7 +83,7 @@ func (g *historyGauge) delay(op []byte, data [][]byte) (d time.Duration, release
 	if throttled == nil {
 		return 0, nil
 	}
-	size := len(op)
+	size := budget.MetadataWeight * len(op)
 	for _, part := range data {
 		size += len(part)
 	}
@@ -101,8 +101,30 @@ func (g *historyGauge) wait(op []byte, data [][]byte) {
 	}
 }
 
+// admitBulky keeps a namespace.Bulky operation out of the log if it would fail. It also refuses very
+// large ones before the disks are full, because their space is slow to come back.
+func (s *store) admitBulky(ctx context.Context, op []byte) error {
+	if len(op) > 2*namespace.MaxTarget && s.Capacity().FileFree < budget.ScarceBytes {
+		return errs.New(errs.NoSpace, "too little space is left for large extended attributes")
+	}
+	r, err := s.Now(ctx, ids.Namespace)
+	if err != nil {
+		return err
+	}
+	if kind := namespace.Try(r, s.Physical(), op); kind != errs.OK {
+		return kind
+	}
+	return nil
+}
+
 // enforceBudgets thins history and refuses producers whenever this node leads, until ctx ends.
 func (n *instance) enforceBudgets(ctx context.Context) {
+	if n.data.preBudget { // thinning cannot be undone, so the operator gets time to choose budgets
+		n.log.Warn("history now has a space budget; see dfs retention", "enforced_in", settleTime)
+		if pause(ctx, settleTime) != nil {
+			return
+		}
+	}
 	gauge := &n.store.history
 	var (
 		headroom        int64 = -1 // as of the last census, like the following
@@ -144,7 +166,7 @@ func (n *instance) enforceBudgets(ctx context.Context) {
 }
 
 func (n *instance) census(ctx context.Context) (*budget.Census, error) {
-	return budget.TakeCensus(ctx, n.index, n.engine.DataShards(), hlc.Timestamp(n.store.history.cutoff.Load()))
+	return budget.TakeCensus(ctx, n.index, n.engine, hlc.Timestamp(n.store.history.cutoff.Load()))
 }
 
 // clusterLimit returns the cluster's budget while it has so many bytes of history.
@@ -184,10 +206,10 @@ func (n *instance) logEnforcement(op namespace.Op) {
 	case namespace.Refuse:
 		name := describeProducer(n.newPathFinder(), op.Producer).Name()
 		if op.Refused {
-			n.log.Warn("refusing writes: snapshots exceed the history budget; remove snapshots or raise the budget",
+			n.log.Warn("refusing writes: history that cannot be thinned exceeds its budget; see dfs retention",
 				"producer", name)
 		} else {
-			n.log.Info("accepting writes again: snapshots are within the history budget", "producer", name)
+			n.log.Info("accepting writes again: history is within its budget", "producer", name)
 		}
 	}
 }
@@ -218,7 +240,8 @@ func (n *instance) historyReport(ctx context.Context) (*control.History, error) 
 	all := census.AllProducers()
 	for _, p := range all[:min(len(all), maxProducers)] {
 		d := describeProducer(paths, p)
-		d.Bytes, d.Snapshots = census.Producers[p].Total(), census.Producers[p].Snapshots
+		u := census.Producers[p]
+		d.Bytes, d.Snapshots, d.Fragments = u.Total(), u.Snapshots, u.Fragments
 		if q, ok := namespace.GetQuota(paths.names, p.Quota); ok {
 			d.Logged = int64(q.Logged(n.physical()))
 			d.LogFull = d.Logged > 0 && d.Logged > d.Budget-namespace.MaxXattr-namespace.MaxXattrName

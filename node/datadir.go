@@ -30,6 +30,7 @@ import (
 const (
 	Format       = 11
 	oldestFormat = 2
+	budgetFormat = 11 // the first with history budgets
 )
 
 // Names in the data directory.
@@ -81,6 +82,7 @@ type DataDir struct {
 	Shards      int
 	Replicas    int
 	Incarnation uint32 // of this start (ND3)
+	preBudget   bool   // this start took the directory over from a format without history budgets
 	lock        *control.Lock
 }
 
@@ -123,6 +125,7 @@ func (d *DataDir) open(c Config) error {
 	if err := id.check(c); err != nil {
 		return err
 	}
+	d.preBudget = id.Format < budgetFormat
 	if err := id.takeOver(d.Path); err != nil {
 		return err
 	}

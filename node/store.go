@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/errs"
 	"dfs/fusefs"
 	"dfs/hlc"
 	"dfs/ids"
@@ -77,12 +76,8 @@ func (s *store) OnSweep(fn func(urgent bool) retention.Pins) { s.used.Store(&fn)
 // Submit passes an operation to the engine.
 func (s *store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Call, error) {
 	if sub == ids.Namespace && namespace.Bulky(op) {
-		r, err := s.Now(ctx, sub)
-		if err != nil {
+		if err := s.admitBulky(ctx, op); err != nil {
 			return nil, err
-		}
-		if kind := namespace.Try(r, s.Physical(), op); kind != errs.OK {
-			return nil, kind
 		}
 	}
 	s.history.wait(op, data)

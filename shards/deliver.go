@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"dfs/budget"
 	"dfs/errs"
 	"dfs/hlc"
 	"dfs/ids"
@@ -143,7 +144,7 @@ func (n *Node) apply(o *order, lsns []versionlog.LSN, recs []record.Record, next
 			continue
 		}
 		changed[h.Origin] = true
-		n.volume.Add(opOverhead + int64(len(r.Op())) + int64(h.DataLen))
+		n.volume.Add(opOverhead + budget.MetadataWeight*int64(len(r.Op())) + int64(h.DataLen))
 		n.subs[h.Subgroup].Applied++
 		n.subs[h.Subgroup].Version = h.Version
 		results[i].Kind, results[i].Body = n.run(tx.Writer(h.Subgroup, h.Timestamp), h, lsns[i], r)
@@ -163,8 +164,8 @@ func (n *Node) apply(o *order, lsns []versionlog.LSN, recs []record.Record, next
 	return results, nil
 }
 
-// opOverhead is roughly how many bytes of index rows an operation supersedes.
-const opOverhead = 384
+// opOverhead is roughly what the index rows that an operation supersedes cost, in bytes.
+const opOverhead = 768
 
 // AppliedBytes estimates the space taken by the operations applied since this node started.
 func (n *Node) AppliedBytes() int64 { return n.volume.Load() }

@@ -195,6 +195,8 @@ func (l *memLog) Weigh(uint64, versionlog.Packing) (versionlog.Weight, error) {
 	return versionlog.Weight{}, nil
 }
 
+func (l *memLog) HeadBytes(uint64) int64 { return 0 }
+
 func (l *memLog) Active() uint64 { return 0 }
 
 func (l *memLog) Seal(uint64) error { return nil }

@@ -97,6 +97,7 @@ type Log interface {
 	Packable(upTo ids.Version) []uint64
 	Pack(number uint64, how versionlog.Packing) (freed int64, settled bool, err error)
 	Weigh(number uint64, how versionlog.Packing) (versionlog.Weight, error)
+	HeadBytes(number uint64) int64
 	Active() uint64
 	Seal(number uint64) error
 	Positions(number uint64) (from, to versionlog.LSN)
@@ -228,10 +229,11 @@ type Node struct {
 	onAck        func(sub ids.Subgroup, op []byte)
 	pins         func() retention.Pins // see OnSweep
 
-	settled map[uint64]*settledSegment // segments that were packed as far as it is worth it; Sweep's
-	base    base                       // Sweep's
-	fetched atomic.Pointer[moment]     // see noteFetched
-	exports atomic.Int32               // how many copies of the state others are getting
+	settled    map[uint64]*settledSegment // segments that were packed as far as it is worth it; Sweep's
+	truncation truncation
+	base       base                   // Sweep's
+	fetched    atomic.Pointer[moment] // see noteFetched
+	exports    atomic.Int32           // how many copies of the state others are getting
 
 	patient   bool         // something lies here undelivered, for nobody seems to wait for it
 	settling  atomic.Bool  // settler runs

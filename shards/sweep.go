@@ -211,6 +211,7 @@ func (s *Sweep) beginMarking() error {
 	s.segments = log.Packable(s.n.durableEverywhere().ver)
 	s.squeeze = squeeze{unweighed: s.segments, packable: uint64(len(s.segments))}
 	s.live = newLiveData(log.End())
+	s.truncateEarly()
 	return s.checkpoint()
 }
 
@@ -245,7 +246,8 @@ type settledSegment struct {
 func (s *Sweep) old(number uint64) bool {
 	n := s.n
 	ended := n.cfg.Log.Ended(number)
-	return len(*n.configured.Load()) > 1 && ended < s.Kept.From && ended+hlc.Timestamp(n.cfg.CatchUp) < n.cfg.Physical()
+	expired := ended < s.Kept.From && ended+hlc.Timestamp(n.cfg.CatchUp) < n.cfg.Physical()
+	return len(*n.configured.Load()) > 1 && (expired || ended < n.truncation.before)
 }
 
 // base is the copy of the index that is left when records were left out of the log. It must have nothing that may be cut off the log

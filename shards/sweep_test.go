@@ -5,10 +5,12 @@ import (
 	"slices"
 	"testing"
 
+	"dfs/budget"
 	"dfs/errs"
 	"dfs/hlc"
 	"dfs/ids"
 	"dfs/index"
+	"dfs/namespace"
 	"dfs/record"
 	"dfs/versionlog"
 	"dfs/views"
@@ -151,5 +153,35 @@ func TestRecordsAreLeftOutOfCoveredSegments(t *testing.T) {
 	}
 	if want := []bool{true, false}; !slices.Equal(log.sparse, want) {
 		t.Errorf("G12: records are left out of segments: %v, want %v", log.sparse, want)
+	}
+}
+
+// headyLog is a log whose segment i ended at time i and has 100 bytes of heads.
+type headyLog struct{ packLog }
+
+func (*headyLog) Ended(number uint64) hlc.Timestamp { return hlc.Timestamp(number) }
+func (*headyLog) HeadBytes(uint64) int64            { return 100 }
+
+// Heads go before CatchUp only if history was thinned and they are what fills the disk.
+func TestEarlyTruncation(t *testing.T) {
+	for _, c := range []struct {
+		cutoff hlc.Timestamp
+		disk   Disk
+		want   bool
+	}{
+		{2, Disk{Total: 1000, Room: 300}, true},
+		{2, Disk{Total: 1000, Room: 500}, false},
+		{2, Disk{Total: 9000}, false},
+		{0, Disk{Total: 1000}, false},
+	} {
+		tx := index.New(index.NewMem(), index.Config{}).Begin()
+		names := tx.Writer(ids.Namespace, 9)
+		namespace.Apply(names, 9, namespace.Trim{Cutoff: c.cutoff}.Encode())
+		s := sweepOf(t, &headyLog{}, 0, 1, 2)
+		s.n.configured.Store(&[]views.Peer{{Node: 1}, {Node: 2}})
+		s.horizons, s.n.cfg.Disk = budget.NewFilter(names), func() Disk { return c.disk }
+		if s.truncateEarly(); s.old(1) != c.want || s.old(2) {
+			t.Errorf("%+v: truncates segment 1: %t, segment 2: %t", c, s.old(1), s.old(2))
+		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"dfs/multicast"
 	"dfs/namespace"
 	"dfs/retention"
+	"dfs/versionlog"
 )
 
 // waiter is someone who waits for a condition that Step brings about.
@@ -174,6 +175,15 @@ func (n *Node) Kept() retention.Kept {
 
 // DataShard returns the subgroup that holds the contents of a file.
 func (n *Node) DataShard(ino ids.Ino) ids.Subgroup { return ShardOf(ino, n.cfg.Shards) }
+
+// DataLen returns the bytes of data in a log record, or 0 if its head cannot be read.
+func (n *Node) DataLen(lsn uint64) int64 {
+	head, err := n.cfg.Log.Head(versionlog.LSN(lsn))
+	if err != nil {
+		return 0
+	}
+	return int64(head.DataLen())
+}
 
 // Applied returns the newest state of a subgroup that this node has. Others may show a newer one.
 func (n *Node) Applied(sub ids.Subgroup) index.Reader { return n.cfg.Index.At(sub, hlc.Latest) }

@@ -143,6 +143,28 @@ func (l *Log) Weigh(number uint64, how Packing) (Weight, error) {
 	return w, err
 }
 
+// HeadBytes returns what the heads of a packed segment take on disk. It returns 0 for a segment that
+// is not packed, is sparse already, or cannot be read.
+func (l *Log) HeadBytes(number uint64) (bytes int64) {
+	l.mu.Lock()
+	s := l.segs[number-l.segs[0].number]
+	l.mu.Unlock()
+	if !s.packed || s.sparse {
+		return 0
+	}
+	f, err := l.reads.acquire(number)
+	if err != nil {
+		return 0
+	}
+	defer l.reads.release(f)
+	if p, ok := f.File.(*packed); ok {
+		for _, q := range p.heads {
+			bytes += int64(q.inner)
+		}
+	}
+	return bytes
+}
+
 // weighData returns the bytes that the data of the record at off takes on disk, and an estimate
 // of what remains after packing. p is nil unless the segment is packed.
 func (how Packing) weighData(p *packed, off int64, r record.Record, wanted bool) (stored, kept int64) {

@@ -67,7 +67,7 @@ func producersText(all []control.Producer) string {
 		budget, state, raise := "-", "ok", "dfs retention set --budget SIZE"
 		if p.Budget != 0 && p.Budget != control.Unlimited {
 			budget = bytesText(p.Budget)
-			if p.Snapshots > p.Budget || p.LogFull {
+			if max(p.Snapshots, p.Fragments) > p.Budget || p.LogFull {
 				raise = "dfs quota set " + advice.Quote(p.Path) + " --history SIZE"
 			}
 		}
@@ -75,6 +75,11 @@ func producersText(all []control.Producer) string {
 			state = fmt.Sprintf("thinned by %s, last at %s", bytesText(p.Thinned), momentText(p.ThinnedAt))
 		}
 		switch {
+		case p.Refused && p.Fragments > p.Budget:
+			state = "refused"
+			fmt.Fprintf(&notes, "\n%s cannot write: overlapping writes have left %s in partly used blocks.\n"+
+				"Delete those files or move them out and back, or raise the budget: %s\n",
+				p.Name(), bytesText(p.Fragments), raise)
 		case p.Refused:
 			state = "refused"
 			fmt.Fprintf(&notes, "\n%s cannot write: snapshots hold more of its history than the budget allows.\n"+
