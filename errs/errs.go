@@ -42,7 +42,8 @@ const (
 	Deadlock        Kind = 28 // waiting for the lock would deadlock
 	NoLocks         Kind = 29 // too many locks on one file
 	OverQuota       Kind = 30 // directory quota exceeded
-	numKinds        Kind = 31
+	TextBusy        Kind = 31 // the file is a running executable
+	numKinds        Kind = 32
 )
 
 var names = [numKinds]string{
@@ -51,7 +52,7 @@ var names = [numKinds]string{
 	"access denied", "no space left", "too large", "no such attribute", "buffer too small", "not supported",
 	"busy", "cross-device", "stale", "interrupted", "unavailable", "corrupt", "would create a loop",
 	"in the future", "before the beginning", "locked by another owner",
-	"would deadlock", "too many locks", "quota exceeded",
+	"would deadlock", "too many locks", "quota exceeded", "text file busy",
 }
 
 // Kinds returns every Kind except OK, for checking that a table covers them all.

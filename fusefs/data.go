@@ -36,13 +36,17 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 	if !h.accessed.Load() && h.n.live() {
 		f.accesses.readUnasked(ctx, h)
 	}
-	if in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.n.live() { // of what goes past its pages the kernel says who reads
+	cached := in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.n.live() // only direct reads name their caller
+	if cached {
 		h.n.use().edge.filling(h)
 	}
 	f.moments.reading(h.n)
 	n, err := f.read(ctx, h, int64(in.Offset), buf)
 	if err = f.kept(h.n, err); err != nil {
 		return nil, f.fail("read", err)
+	}
+	if cached {
+		f.twins.set(h.n.ino, int64(in.Offset), buf[:n])
 	}
 	if n < len(buf) {
 		h.n.asked.shorter(int64(in.Offset) + int64(n)) // the kernel concludes that the file ends there
@@ -68,6 +72,11 @@ func (f *filesystem) readOnce(ctx context.Context, h *handle, off int64, buf []b
 	if err != nil {
 		return 0, err
 	}
+	return int(length), f.readPieces(ctx, h.n, pieces, off, buf)
+}
+
+// readPieces reads pieces of a file into buf, which starts at file offset off.
+func (f *filesystem) readPieces(ctx context.Context, n *node, pieces []objects.Piece, off int64, buf []byte) error {
 	for _, p := range pieces {
 		part := buf[p.FileOff-off:][:p.Len]
 		if p.Hole {
@@ -76,10 +85,10 @@ func (f *filesystem) readOnce(ctx context.Context, h *handle, off int64, buf []b
 		}
 		err := patiently(ctx, func(ctx context.Context) error { return f.store.ReadData(ctx, p.LSN, int(p.Off), part) })
 		if err != nil {
-			return 0, errs.Wrap(kindOf(err), err, "read inode %d at %d", h.n.ino, p.FileOff)
+			return errs.Wrap(kindOf(err), err, "read inode %d at %d", n.ino, p.FileOff)
 		}
 	}
-	return int(length), nil
+	return nil
 }
 
 // lookUp returns where the bytes of a file are, and how many.
@@ -99,10 +108,11 @@ func (f *filesystem) lookUp(ctx context.Context, h *handle, off int64, size int,
 	look(r)
 	if n.live() && !h.direct { // what goes past the kernel's pages ends where the answer does
 		if was := f.forget.uncut(n); was != nil {
-			look(was)
+			r = was
+			look(r)
 		}
 	}
-	return pieces, length, nil
+	return pieces, length, f.thinned(n.ino, index.MomentOf(r), namespace.Intact)
 }
 
 // fileAttr returns the data shard's part of a regular file's attributes.
@@ -155,6 +165,7 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 	if err = f.write(ctx, h, in, data); errors.Is(err, errLater) {
 		return 0, later
 	} else if err != nil {
+		f.twins.drop(h.n.ino, int64(in.Offset))
 		return 0, f.fail("write", err)
 	}
 	return uint32(len(data)), fuse.OK
@@ -176,7 +187,8 @@ func (f *filesystem) write(ctx context.Context, h *handle, in *fuse.WriteIn, dat
 			return nil
 		}
 	}
-	if err := f.mayChange(ctx, h); err != nil && !cached { // what was written to a mapping was allowed then
+	// A mapped page was changed before the file became immutable, but it still needs space.
+	if err := f.mayChange(ctx, h); err != nil && (!cached || kindOf(err) == errs.OverQuota) {
 		return err
 	}
 	if in.WriteFlags&fuse.WRITE_KILL_SUIDGID != 0 {
@@ -193,16 +205,23 @@ func (f *filesystem) write(ctx context.Context, h *handle, in *fuse.WriteIn, dat
 			return err
 		}
 	}
-	if err := f.afford(ctx, n, int64(len(data)), int64(in.Offset), over); err != nil {
-		return err
-	}
 	w := fileWrite{h, ids.Quota(n.quota.Load()), int64(in.Offset), atEnd, data}
 	synced := in.Flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0
-	submit := func() error { return f.submitWrite(ctx, w, !f.cfg.Strict && !synced) }
+	submit := func() error {
+		return f.afford(ctx, n, int64(len(data)), w.off, over, func() error {
+			return f.submitWrite(ctx, w, !f.cfg.Strict && !synced)
+		})
+	}
 	var err error
-	if atEnd {
+	if !cached {
+		f.twins.wrote(w, in.Flags)
+	}
+	switch {
+	case atEnd:
 		err = f.append(ctx, w, submit)
-	} else {
+	case cached && f.mayBeShared(n):
+		err = f.submitPages(ctx, w, submit)
+	default:
 		err = submit()
 	}
 	if err != nil || !f.cfg.Strict && !synced {
@@ -261,8 +280,17 @@ func (f *filesystem) writeNow(request []byte) bool {
 	}
 	quota := ids.Quota(n.quota.Load())
 	w := fileWrite{h, quota, int64(off), atEnd, request[fixed:]}
+	if how&fuse.WRITE_CACHE == 0 {
+		f.twins.wrote(w, flags)
+	} else if f.mayBeShared(n) {
+		return false
+	}
 	submit := func() bool {
-		return (quota == 0 || f.quotas.take(quota, int64(size))) && (f.gather.addNow(w) || f.submitNow(w))
+		if quota != 0 && !f.quotas.take(quota, int64(size)) {
+			return false
+		}
+		defer f.quotas.submitted(quota, int64(size))
+		return f.gather.addNow(w) || f.submitNow(w)
 	}
 	if !atEnd {
 		return submit()
@@ -407,7 +435,8 @@ func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fus
 	var op func() objects.Op
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	if err := f.mayChange(ctx, h); err != nil {
+	deletes := in.Mode&unix.FALLOC_FL_PUNCH_HOLE != 0
+	if err := f.mayChange(ctx, h); err != nil && !(deletes && kindOf(err) == errs.OverQuota) {
 		return f.fail("fallocate", err)
 	}
 	if in.Mode&^unix.FALLOC_FL_KEEP_SIZE != 0 {
@@ -448,10 +477,10 @@ func (f *filesystem) roomFor(ctx context.Context, n *node, off, length int64) er
 	if err != nil {
 		return err
 	}
-	if length > a.Bytes && uint64(length-a.Bytes) > f.store.Space().FreeBytes {
+	if length > a.Bytes && uint64(length-a.Bytes) > f.store.Space().FileFreeBytes {
 		return errs.NoSpace
 	}
-	return f.afford(ctx, n, length, off, length)
+	return f.afford(ctx, n, length, off, length, func() error { return nil })
 }
 
 // CopyFileRange is copy_file_range(2). Within one shard the copy shares the bytes; across shards EXDEV makes the
@@ -479,11 +508,12 @@ func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRang
 	const most = 1<<32 - 4096 // the reply has 32 bits
 	op := objects.Clone{Src: src.n.ino, SrcOff: int64(in.OffIn), Dst: dst.n.ino, DstOff: int64(in.OffOut), Len: int64(min(in.Len, most)),
 		Quota: ids.Quota(dst.n.quota.Load())}
-	if err := f.affordCopy(ctx, src.n, dst.n, &op); err != nil {
-		return 0, f.fail("copy_file_range", err)
-	}
-	f.killUnlessRoot(ctx, dst.n, &in.Caller)
-	res, err := f.do(ctx, sub, dst.part(op.Encode()))
+	var res Result
+	err := f.affordCopy(ctx, src.n, dst.n, &op, func() (err error) {
+		f.killUnlessRoot(ctx, dst.n, &in.Caller)
+		res, err = f.do(ctx, sub, dst.part(op.Encode()))
+		return err
+	})
 	if err != nil {
 		return 0, f.fail("copy_file_range", err)
 	}

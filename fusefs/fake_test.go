@@ -339,6 +339,9 @@ func (s *fake) At(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index
 		return nil, errs.New(errs.BeforeBeginning, "the filesystem began at %v", s.born)
 	}
 	s.clock.Observe(t)
+	if sub == ids.Namespace {
+		return namespace.Past(s.index, t), nil
+	}
 	return s.index.At(sub, t), nil
 }
 
@@ -420,5 +423,5 @@ func (s *fake) Incarnation() uint32      { return 1 + s.life }
 func (s *fake) Members() []ids.NodeID    { return []ids.NodeID{fakeSelf} }
 func (s *fake) DataShards() int          { return s.shards }
 func (s *fake) Space() Space {
-	return Space{TotalBytes: 1 << 40, FreeBytes: 1 << 39, Files: 1000 + 1<<30, FreeFiles: 1 << 30}
+	return Space{TotalBytes: 1 << 40, FreeBytes: 1 << 39, FileFreeBytes: 1 << 39, Files: 1000 + 1<<30, FreeFiles: 1 << 30}
 }

@@ -24,6 +24,9 @@ func (f *filesystem) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) error {
 	ctx := f.caller(cancel, h)
 	defer ctx.end()
+	if f.writeback.thread.sent(h.Pid) {
+		return f.writeback.serveLookup(ctx, name, out)
+	}
 	switch name {
 	case ".":
 		return f.lookupSelf(ctx, h.NodeId, out)
@@ -83,7 +86,11 @@ func (f *filesystem) liveEntry(ctx context.Context, parent *node, name string, t
 	if err != nil {
 		return err
 	}
-	if err := f.entryOf(ctx, ino, &inode, spot{uint64(parent.id), name}, out); err != nil {
+	where := spot{uint64(parent.id), name}
+	if inode.IsDir() {
+		f.follower.found(ino, where, thread)
+	}
+	if err := f.entryOf(ctx, ino, &inode, where, out); err != nil {
 		return err
 	}
 	if f.cfg.Cache > 0 {

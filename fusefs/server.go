@@ -17,6 +17,7 @@ import (
 	"dfs/ids"
 	"dfs/mountpoint"
 	"dfs/retention"
+	"dfs/watchdog"
 )
 
 // Server is one mount.
@@ -36,6 +37,7 @@ type Server struct {
 	turning    sync.Mutex // held while the mount begins to pause or goes on: it is not cleaned up meanwhile, and afterwards neither happens
 
 	unreadable []byte // a page, see lengthen
+	unwatch    func() // stops the watchdog
 }
 
 const (
@@ -54,6 +56,7 @@ func Mount(cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s := newServer(cfg, fd)
+	s.mount, _ = mountpoint.At(cfg.MountPoint)
 	if cfg.serve != nil {
 		return s, cfg.serve(s)
 	}
@@ -69,7 +72,6 @@ func Mount(cfg Config) (*Server, error) {
 		_ = mountpoint.Detach(cfg.MountPoint)
 		return nil, err
 	}
-	s.mount, _ = mountpoint.At(cfg.MountPoint)
 	refusePoll(cfg.MountPoint)
 	if err := raiseReadAhead(cfg.MountPoint); err != nil && !errors.Is(err, os.ErrPermission) {
 		cfg.Logger.Info("read-ahead stays at the kernel's default; sequential reads are slower", "error", err)
@@ -79,7 +81,7 @@ func Mount(cfg Config) (*Server, error) {
 
 // newServer returns a Server for a connection to the kernel, of which it owns the descriptor.
 func newServer(cfg Config, fd int) *Server {
-	s := &Server{cfg: cfg, fd: fd, done: make(chan struct{}), endHelpers: func() {}}
+	s := &Server{cfg: cfg, fd: fd, done: make(chan struct{}), endHelpers: func() {}, unwatch: func() {}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.f = newFilesystem(s.ctx, cfg)
 	s.f.forget, s.f.prune = newForgetter(s.f, s.invalidate), s.pruneNodes
@@ -94,7 +96,8 @@ func (s *Server) connect() (err error) {
 	}
 	s.loop.inline, s.loop.writeNow, s.loop.asked = s.f.inline, s.f.writeNow, s.f.grants.leases.asked
 	s.f.forget.lengthen, s.f.forget.apart = s.lengthen, s.loop.isApart
-	s.f.grants.leases.held = s.loop.relieveAll
+	s.f.writeback.openRoot, s.f.follower.openRoot = s.openRoot, s.openRoot
+	s.f.grants.leases.held, s.f.willWait = s.loop.relieveAll, s.loop.relieveAll
 	s.loop.came, s.f.catchUp = s.f.came, s.loop.catchUp
 	s.loop.begin, s.loop.gaveUp = s.f.begin, func() { s.f.interrupted.Add(1) }
 	s.loop.log, s.loop.agreed = s.f.limited.warn, s.f.agreed
@@ -103,6 +106,9 @@ func (s *Server) connect() (err error) {
 		t := newNotifier(s.f.nodes, s.cfg.Store.Self())
 		t.forget, t.doubt, t.drop = s.invalidateAttr, s.f.forget.note, s.dropName
 		s.f.notifier = t
+	}
+	if s.cfg.Watchdog {
+		s.unwatch = watchdog.Watch(s.fd, s.mount, s.cfg.Logger)
 	}
 	return nil
 }
@@ -113,6 +119,7 @@ func (s *Server) heed() {
 	store.OnAcknowledge(s.f.grants.acknowledged) // before the kernel is told anything that these take back
 	store.OnApply(s.f.applied)
 	store.OnSweep(func(urgent bool) retention.Pins { return s.f.moments.pins(store.Physical(), urgent) })
+	s.f.noteRefusals()
 }
 
 // help starts what works beside the requests, until the mount is gone or endHelpers is called.
@@ -121,6 +128,7 @@ func (s *Server) help() {
 	s.endHelpers = cancel
 	runs := []func(ctx context.Context){
 		s.f.reaper.run, s.f.forget.run, s.f.forget.measurer.run, s.f.accesses.run, s.f.closes.run, s.f.gather.run,
+		s.f.writeback.run, s.f.follower.run,
 	}
 	if s.f.notifier != nil {
 		runs = append(runs, s.f.notifier.run)
@@ -174,6 +182,7 @@ func (s *Server) finish() {
 	if s.loop.err != nil {
 		s.err = errs.Wrap(errs.IO, s.loop.err, "the mount at %s ended", s.cfg.MountPoint)
 	}
+	s.unwatch()
 	unix.Close(s.fd)
 	_ = unix.Munmap(s.unreadable)
 	close(s.done)
@@ -192,6 +201,7 @@ func (s *Server) Done() <-chan struct{} { return s.done }
 // disappears from the tree at once, and who uses it keeps it until they let go. A container keeps what it has mounted either way.
 func (s *Server) Unmount(lazy bool) error {
 	if lazy {
+		s.f.writeback.last()
 		defer s.f.gather.last() // the process may end while somebody still has files open
 		return mountpoint.Detach(s.place())
 	}

@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -16,6 +17,9 @@ import (
 func (f *filesystem) kept(n *node, err error) error {
 	if n.sort == sortPast && !f.moments.has(n.at, n.ino) {
 		return goneMoment(n.at)
+	}
+	if n.sort == sortPast {
+		return cmp.Or(f.thinned(n.ino, n.at, namespace.Traversable), err)
 	}
 	return err
 }
@@ -91,6 +95,9 @@ func (f *filesystem) makeSnapshot(cancel <-chan struct{}, in *fuse.MkdirIn, dir 
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
+	if err := f.writeback.flush(ctx); err != nil {
+		return err
+	}
 	mode := namespace.Directory.Mode() | in.Mode&^in.Umask&namespace.ModePerm
 	op := namespace.Snapshot{Name: name, Attr: namespace.SnapshotAttr{Mode: mode, UID: in.Uid, GID: in.Gid}}
 	if _, err := f.do(ctx, ids.Namespace, op.Encode()); err != nil {

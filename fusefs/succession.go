@@ -160,6 +160,7 @@ func (s *Server) Continue() {
 func (s *Server) GiveUp() {
 	s.cancel()
 	s.f.grants.end()
+	s.unwatch()
 	unix.Close(s.fd)
 	if s.unreadable != nil {
 		_ = unix.Munmap(s.unreadable)
@@ -305,6 +306,7 @@ func (f *filesystem) adoptHandle(n *node, is *carriedHandle) *handle {
 	if is.run != runNone {
 		h.reachLocked(is.run)
 	}
+	f.writeback.opened(h)
 	if is.maps {
 		n.use().edge.mappers++
 	}

@@ -20,6 +20,8 @@ type Sweep struct {
 	until   hlc.Timestamp // when the row above, which is the next one in time, began; 0 above the first
 	deleted []byte        // the newest row says that the key was deleted, and no value that is seen came below it yet
 	older   [][]byte      // the same of rows below the newest
+
+	Bytes int64 // in the keys and values of the superseded rows found so far
 }
 
 // Sweep begins to look through the history of a subgroup. seen reports whether key may still be read as of a moment from
@@ -64,6 +66,7 @@ func (s *Sweep) look(rows [][]byte, k []byte, r row) [][]byte {
 	case newest && until <= since: // hidden, and may become the place of what hides it (X5)
 	case !s.seen(s.key, since, until):
 		rows = append(rows, bytes.Clone(k))
+		s.Bytes += int64(len(k) + len(r))
 	case !r.deleted():
 		s.deleted, s.older = nil, nil
 	case newest:
@@ -75,16 +78,7 @@ func (s *Sweep) look(rows [][]byte, k []byte, r row) [][]byte {
 }
 
 // live returns since when the present key has the value that it has now, hlc.Latest if it has none.
-func (s *Sweep) live() hlc.Timestamp {
-	r, ok, err := s.x.kv.Get(appendLive(nil, s.sub, s.key))
-	if err != nil {
-		s.x.fail(err)
-	}
-	if !ok || err != nil {
-		return hlc.Latest
-	}
-	return row(r).since()
-}
+func (s *Sweep) live() hlc.Timestamp { return s.x.liveSince(s.sub, s.key) }
 
 // finish ends the present key: where no value is left below, nothing has to say that it was deleted.
 func (s *Sweep) finish(rows [][]byte) [][]byte {

@@ -59,6 +59,12 @@ const (
 	codeClaimFree code = 30 // codeClaim displaces who has the address
 
 	codeRenameSnapshot code = 31
+
+	codeSetMeteredQuota code = 32
+	codeMeterQuota      code = 33
+	codeSetBudget       code = 34
+	codeTrim            code = 35
+	codeRefuse          code = 36
 )
 
 // Op is one operation on the namespace. Encode gives the bytes that Apply and Decode take.
@@ -233,6 +239,19 @@ type ReleaseAll struct {
 // of them. Result: none.
 type Dropped struct{ Inos []ids.Ino }
 
+// Optional reports whether an encoded operation that makes nothing new can be refused on a full disk
+// without keeping anyone from deleting files, releasing locks or administering the cluster.
+func Optional(op []byte) bool {
+	if len(op) == 0 {
+		return false
+	}
+	switch code(op[0]) {
+	case codeRename, codeSetAttr, codeSetFlags, codeRemoveXattr, codeTouch, codeSetLock, codeTestLock, codeSnapshot:
+		return true
+	}
+	return false
+}
+
 // Grows reports whether an encoded operation makes something new. Where there is no room such operations are refused,
 // while others go on: who deletes, renames or corrects something must be able to.
 func Grows(op []byte) bool {
@@ -334,3 +353,6 @@ func (o ReleaseAll) Encode() []byte {
 
 // Encode returns the operation's bytes.
 func (o Dropped) Encode() []byte { return fields.AppendList([]byte{byte(codeDropped)}, o.Inos) }
+
+// IsRename reports whether an encoded operation is a Rename, without decoding it.
+func IsRename(op []byte) bool { return len(op) > 0 && op[0] == byte(codeRename) }

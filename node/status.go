@@ -52,6 +52,11 @@ func (n *instance) answer(ctx context.Context, req control.Request) (control.Res
 		return n.scrub(req)
 	case control.CommandRetain:
 		return control.Response{}, n.setPolicy(ctx, req.Policy)
+	case control.CommandBudget:
+		return control.Response{}, n.setBudget(ctx, req.Limits.History)
+	case control.CommandHistory:
+		h, err := n.historyReport(ctx)
+		return control.Response{History: h}, err
 	case control.CommandLimit:
 		return control.Response{}, n.limit(ctx, req)
 	case control.CommandQuotas:
@@ -132,8 +137,7 @@ func (n *instance) status(ctx context.Context) (*control.Status, error) {
 	st.Log.Bytes, st.Log.Segments = n.vlog.Size()
 	st.Log.Storage, st.Log.Sweep = n.storage, swept
 	st.Log.End, st.Log.Durable = uint64(n.vlog.End()), uint64(n.vlog.Durable())
-	_, free := n.space.sizes()
-	st.Log.Free = int64(free)
+	st.Log.Free = max(0, n.space.disk().Room)
 	st.Retention = n.retention()
 	ctx, cancel := context.WithTimeout(ctx, statusPatience)
 	defer cancel()

@@ -5,10 +5,12 @@ import (
 	"slices"
 	"testing"
 
+	"dfs/budget"
 	"dfs/errs"
 	"dfs/hlc"
 	"dfs/ids"
 	"dfs/index"
+	"dfs/namespace"
 	"dfs/record"
 	"dfs/versionlog"
 	"dfs/views"
@@ -94,8 +96,8 @@ func TestFailedCheckpointCoversNothing(t *testing.T) {
 // When hollow records lose their data for good, the index need not know any more where the copies of them are.
 func TestSweepForgetsCopies(t *testing.T) {
 	s := sweepOf(t, &packLog{fails: []error{nil, errs.New(errs.NoSpace, "no room")}}, 0, 1)
-	s.marks = newMarks(4096)
-	s.marks.add(128)
+	s.live = newLiveData(4096)
+	s.live.records.add(128)
 	var all []copied
 	for of := versionlog.LSN(64); of < 2048; of += 64 {
 		all = append(all, copied{of: of, at: of + 4096})
@@ -151,5 +153,35 @@ func TestRecordsAreLeftOutOfCoveredSegments(t *testing.T) {
 	}
 	if want := []bool{true, false}; !slices.Equal(log.sparse, want) {
 		t.Errorf("G12: records are left out of segments: %v, want %v", log.sparse, want)
+	}
+}
+
+// headyLog is a log whose segment i ended at time i and has 100 bytes of heads.
+type headyLog struct{ packLog }
+
+func (*headyLog) Ended(number uint64) hlc.Timestamp { return hlc.Timestamp(number) }
+func (*headyLog) HeadBytes(uint64) int64            { return 100 }
+
+// Heads go before CatchUp only if history was thinned and they are what fills the disk.
+func TestEarlyTruncation(t *testing.T) {
+	for _, c := range []struct {
+		cutoff hlc.Timestamp
+		disk   Disk
+		want   bool
+	}{
+		{2, Disk{Total: 1000, Room: 300}, true},
+		{2, Disk{Total: 1000, Room: 500}, false},
+		{2, Disk{Total: 9000}, false},
+		{0, Disk{Total: 1000}, false},
+	} {
+		tx := index.New(index.NewMem(), index.Config{}).Begin()
+		names := tx.Writer(ids.Namespace, 9)
+		namespace.Apply(names, 9, namespace.Trim{Cutoff: c.cutoff}.Encode())
+		s := sweepOf(t, &headyLog{}, 0, 1, 2)
+		s.n.configured.Store(&[]views.Peer{{Node: 1}, {Node: 2}})
+		s.horizons, s.n.cfg.Disk = budget.NewFilter(names), func() Disk { return c.disk }
+		if s.truncateEarly(); s.old(1) != c.want || s.old(2) {
+			t.Errorf("%+v: truncates segment 1: %t, segment 2: %t", c, s.old(1), s.old(2))
+		}
 	}
 }

@@ -217,15 +217,16 @@ func TestMovedPeer(t *testing.T) {
 // A diverted connection goes to its handler, is exempt from the handshake limits, and ends with
 // Close.
 func TestDivert(t *testing.T) {
-	got, ended := make(chan string, 1), make(chan struct{})
+	got, diverted, ended := make(chan string, 1), make(chan struct{}), make(chan struct{})
 	f := startSingle(t, func(cfg *Config) {
-		cfg.HandshakeTimeout = 50 * time.Millisecond
+		cfg.HandshakeTimeout = time.Second
 		cfg.Divert = func(nc net.Conn) func(context.Context) {
 			word := make([]byte, 4)
 			if _, err := io.ReadFull(nc, word); err != nil || string(word) != "join" {
 				return nil
 			}
 			return func(ctx context.Context) {
+				close(diverted)
 				defer close(ended)
 				line, _ := io.ReadAll(nc)
 				got <- string(line)
@@ -241,7 +242,8 @@ func TestDivert(t *testing.T) {
 	if _, err := io.WriteString(nc, "join"); err != nil {
 		t.Fatal(err)
 	}
-	time.Sleep(100 * time.Millisecond) // longer than HandshakeTimeout
+	await(t, "the diversion", diverted)
+	time.Sleep(f.cfg.HandshakeTimeout) // the deadline of the handshake must no longer apply
 	f.pending.remove(nil)              // takes the lock, to synchronize with serve
 	if len(f.pending.conns) != 0 {
 		t.Error("the diverted connection still counts as a pending handshake")

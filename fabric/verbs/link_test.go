@@ -484,8 +484,7 @@ func TestSourceAndIdle(t *testing.T) {
 	idle := pairOf(all[2].peer(1))
 	polled := idle.polls.Load()
 	for range 100 { // release may still cause a completion, after which the reader spins briefly
-		quiet := time.NewTimer(50 * time.Millisecond)
-		<-quiet.C
+		time.Sleep(50 * time.Millisecond)
 		before := polled
 		polled = idle.polls.Load()
 		if polled-before <= 2 {

@@ -24,7 +24,7 @@ func one(name, by, file, old, new string) mutant {
 }
 
 // table holds all mutants; those of the change of views have a file of their own.
-var table = slices.Concat(engine, membership, sweeping)
+var table = slices.Concat(engine, membership, sweeping, budgets)
 
 // engine holds what is not of views.
 var engine = []mutant{
@@ -241,15 +241,15 @@ var engine = []mutant{
 	one("a replica without room leaves though the others cannot go on", "./shards TestNoRoomForTheLog", "shards/room.go",
 		"return with >= n.view.Majority()", "return with >= 0"),
 	one("a replica comes back before there is room", "./shards TestNoRoomForTheEnd", "shards/room.go",
-		"&& !n.cfg.Full(0)", ""),
+		"&& n.cfg.Disk().Room > -rejoinOverdraft", ""),
 	one("count on a link of which the other end does nothing", "./tests/sim TestStuckNode", "shards/step.go",
 		"n.peers.mute[e.peer] = true\n", "n.peers.mute[e.peer] = true\n\t\t\tn.greet(e.peer)\n"),
 	one("a disk that hangs is waited for", "./tests/sim TestDiskHangs/in_a_view", "shards/room.go",
 		"return further >= v.Majority()", "return false"),
 	one("a disk that hangs is waited for between views", "./tests/sim TestDiskHangs/between_views", "shards/room.go",
 		"return n.fetching != nil && !n.fetching.ahead", "return false"),
-	one("what waits for room is counted each time", "./shards TestLetInOnce", "shards/submit.go",
-		"if out != nil && (size == 0 ||", "if n.cfg.LetIn(size); out != nil && (size == 0 ||"),
+	one("whole rings are sent to a disk that is nearly full", "./shards TestWritesInFlightFit", "shards/submit.go",
+		" && !n.overfillsLocked(o)", ""),
 	one("a full log is tried again at once", simulation, "shards/step.go",
 		"eff.More && len(o.stalled) == 0", "eff.More"),
 	one("members with another history go on together", "./shards TestMembersWithOtherPast", "shards/past.go",
