@@ -74,7 +74,7 @@ unit: prepare ## tests of the packages, and the rules of the house
 	$(gotest) -timeout 10m $$(go list ./... | grep -v -e /tests/cluster -e /tests/faults -e /tests/posix -e /tests/sim)
 
 # The pure cores have nothing that could race.
-CONCURRENT := ./bench/... ./cmd/... ./control/... ./devcluster/... ./fabric/... ./fusefs/... ./index/... ./node/... ./nvm/... ./shards/... ./versionlog/...
+CONCURRENT := ./internal/bench/... ./cmd/... ./internal/control/... ./internal/devcluster/... ./internal/fabric/... ./fusefs/... ./internal/index/... ./internal/node/... ./nvm/... ./shards/... ./versionlog/...
 
 race: prepare-race ## tests of the packages with goroutines under the race detector
 	@scripts/prepare fuse programs
@@ -113,19 +113,19 @@ bench: build ## benchmarks of the packages, then of a cluster through its mounts
 lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric siw cluster nvm power" CUTS=3
 	@scripts/prepare go git cc lab
 	$(MAKE) --no-print-directory lab-programs
-	CUTS=$(CUTS) lab/run $(JOBS)
+	CUTS=$(CUTS) tests/lab/run $(JOBS)
 
 lab-programs: # what runs in the virtual machine
 	$(MAKE) --no-print-directory build VERBS=1
 	install -D bin/dfs bin/lab/dfs
-	CGO_ENABLED=1 go test -c -tags "verbs netgo osusergo" -o bin/lab/verbs.test ./fabric/verbs
+	CGO_ENABLED=1 go test -c -tags "verbs netgo osusergo" -o bin/lab/verbs.test ./internal/fabric/verbs
 	go test -c -o bin/lab/nvm.test ./nvm
 
 lint: prepare ## go vet, staticcheck, gofmt
 	@test -z "$$(gofmt -l $$(git ls-files '*.go'))" || { gofmt -l $$(git ls-files '*.go'); echo 'dfs: hint: gofmt -w the files above'; exit 1; }
 	go vet ./...
 	go tool staticcheck ./...
-	$(if $(VERBS),CGO_ENABLED=1 go vet -tags verbs ./fabric/verbs)
+	$(if $(VERBS),CGO_ENABLED=1 go vet -tags verbs ./internal/fabric/verbs)
 
 fuzz: prepare ## fuzz every decoder with FUZZTIME=5000x inputs, or for a time: FUZZTIME=1m
 	scripts/fuzz $(FUZZTIME)

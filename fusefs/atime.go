@@ -10,10 +10,10 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
 )
 
 // accesses notes when something is read here, by the rule of relatime: if it was changed since it was last read, or has not

@@ -10,10 +10,10 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
 )
 
 // answerer tells the kernel how a request went and, if it went well, what else it is to know. It reports whether the kernel hears it.

@@ -16,7 +16,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 )
 
 // caller is the context of one request, which ends with the first signal that the caller gets. Only patiently

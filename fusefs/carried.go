@@ -4,12 +4,12 @@ import (
 	"math"
 	"unique"
 
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/mountpoint"
-	"dfs/retention"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/mountpoint"
+	"dfs/internal/retention"
 )
 
 // carried is what one Server of a mount knows and the next one must: what the kernel has in hand by number, and what it was
@@ -91,7 +91,7 @@ const HandoverFormat = 2
 const maxCarried = math.MaxInt32
 
 func appendAll[T any](b []byte, list []T, one func(b []byte, v T) []byte) []byte {
-	b = fields.AppendUvarints(b, uint64(len(list)))
+	b = codec.AppendUvarints(b, uint64(len(list)))
 	for _, v := range list {
 		b = one(b, v)
 	}
@@ -99,65 +99,65 @@ func appendAll[T any](b []byte, list []T, one func(b []byte, v T) []byte) []byte
 }
 
 func (c *carried) encode() []byte {
-	b := fields.AppendUvarints(make([]byte, 0, 4096+64*len(c.nodes)), HandoverFormat)
+	b := codec.AppendUvarints(make([]byte, 0, 4096+64*len(c.nodes)), HandoverFormat)
 	for _, text := range []string{c.mount.Path, c.mount.Type, c.mount.Source, c.mount.ID} {
-		b = fields.AppendBytes(b, text)
+		b = codec.AppendBytes(b, text)
 	}
-	b = fields.AppendBytes(fields.AppendBytes(b, c.greeting.request), c.greeting.reply)
-	b = appendAll(b, c.requests, fields.AppendBytes[[]byte])
-	b = fields.AppendUvarints(b, uint64(c.nextNode))
+	b = codec.AppendBytes(codec.AppendBytes(b, c.greeting.request), c.greeting.reply)
+	b = appendAll(b, c.requests, codec.AppendBytes[[]byte])
+	b = codec.AppendUvarints(b, uint64(c.nextNode))
 	b = appendAll(b, c.nodes, func(b []byte, n carriedNode) []byte {
-		b = fields.AppendUvarints(b, uint64(n.sort), uint64(n.ino), uint64(n.at), uint64(n.parent))
-		b = fields.AppendBytes(b, n.name)
+		b = codec.AppendUvarints(b, uint64(n.sort), uint64(n.ino), uint64(n.at), uint64(n.parent))
+		b = codec.AppendBytes(b, n.name)
 		if n.sort == sortPast {
 			t := n.tree.Value()
-			b = fields.AppendUvarints(b, uint64(t.door), uint64(t.top))
-			b = fields.AppendBytes(fields.AppendBytes(b, t.route), t.snapshot)
+			b = codec.AppendUvarints(b, uint64(t.door), uint64(t.top))
+			b = codec.AppendBytes(codec.AppendBytes(b, t.route), t.snapshot)
 		}
-		b = fields.AppendUvarints(b, uint64(n.id), n.lookups, n.spot.parent)
-		b = fields.AppendBytes(b, n.spot.name)
-		b = fields.AppendUvarints(b, n.quota, uint64(n.size), n.losses.failures, uint64(n.losses.failed), n.losses.told)
-		return fields.AppendBool(fields.AppendBool(b, n.newest), n.wasLocked)
+		b = codec.AppendUvarints(b, uint64(n.id), n.lookups, n.spot.parent)
+		b = codec.AppendBytes(b, n.spot.name)
+		b = codec.AppendUvarints(b, n.quota, uint64(n.size), n.losses.failures, uint64(n.losses.failed), n.losses.told)
+		return codec.AppendBool(codec.AppendBool(b, n.newest), n.wasLocked)
 	})
-	b = fields.AppendList(b, c.released)
-	b = fields.AppendUvarints(b, c.nextHandle)
+	b = codec.AppendList(b, c.released)
+	b = codec.AppendUvarints(b, c.nextHandle)
 	b = appendAll(b, c.handles, appendHandle)
 	b = appendAll(b, c.lockers, func(b []byte, l carriedLocker) []byte {
-		return fields.AppendUvarints(b, uint64(l.node), l.owner, l.handle)
+		return codec.AppendUvarints(b, uint64(l.node), l.owner, l.handle)
 	})
-	b = fields.AppendUvarints(b, c.tickets)
+	b = codec.AppendUvarints(b, c.tickets)
 	b = appendAll(b, c.meanings, func(b []byte, m carriedMeaning) []byte {
-		b = fields.AppendBytes(fields.AppendUvarints(b, uint64(m.process), uint64(m.dir)), m.name)
-		return fields.AppendUvarints(b, uint64(m.asked), uint64(m.at), uint64(m.since), uint64(m.until))
+		b = codec.AppendBytes(codec.AppendUvarints(b, uint64(m.process), uint64(m.dir)), m.name)
+		return codec.AppendUvarints(b, uint64(m.asked), uint64(m.at), uint64(m.since), uint64(m.until))
 	})
 	b = appendAll(b, c.pins, func(b []byte, p retention.Pin) []byte {
-		return fields.AppendList(fields.AppendBool(fields.AppendUvarints(b, uint64(p.At)), p.All), p.Inos)
+		return codec.AppendList(codec.AppendBool(codec.AppendUvarints(b, uint64(p.At)), p.All), p.Inos)
 	})
-	b = fields.AppendList(fields.AppendList(b, c.stale), c.changed)
+	b = codec.AppendList(codec.AppendList(b, c.stale), c.changed)
 	return appendAll(b, c.names, func(b []byte, n carriedName) []byte {
-		return fields.AppendBool(fields.AppendBytes(fields.AppendUvarints(b, uint64(n.parent)), n.name), n.moved)
+		return codec.AppendBool(codec.AppendBytes(codec.AppendUvarints(b, uint64(n.parent)), n.name), n.moved)
 	})
 }
 
 func appendHandle(b []byte, h carriedHandle) []byte {
-	b = fields.AppendUvarints(b, h.number, uint64(h.node), uint64(h.flags))
+	b = codec.AppendUvarints(b, h.number, uint64(h.node), uint64(h.flags))
 	for _, is := range []bool{h.direct, h.appendOnly, h.maps} {
-		b = fields.AppendBool(b, is)
+		b = codec.AppendBool(b, is)
 	}
-	b = fields.AppendUvarints(b, uint64(h.failed), h.synced, uint64(h.run))
-	b = fields.AppendBool(fields.AppendList(b, h.locked), h.dir != nil)
+	b = codec.AppendUvarints(b, uint64(h.failed), h.synced, uint64(h.run))
+	b = codec.AppendBool(codec.AppendList(b, h.locked), h.dir != nil)
 	if d := h.dir; d != nil {
-		b = fields.AppendUvarints(b, d.dots[0], d.dots[1], uint64(d.at), d.next)
-		b = appendAll(fields.AppendBytes(b, d.last), d.marks, fields.AppendBytes[string])
+		b = codec.AppendUvarints(b, d.dots[0], d.dots[1], uint64(d.at), d.next)
+		b = appendAll(codec.AppendBytes(b, d.last), d.marks, codec.AppendBytes[string])
 	}
 	return b
 }
 
 // carriedDecoder takes apart what encode returned.
-type carriedDecoder struct{ fields.Decoder }
+type carriedDecoder struct{ codec.Decoder }
 
 func decodeCarried(b []byte) (c carried, err error) {
-	d := carriedDecoder{fields.NewDecoder(b)}
+	d := carriedDecoder{codec.NewDecoder(b)}
 	if version := d.Uvarint(); version != HandoverFormat {
 		return c, errs.New(errs.NotSupported, "another version of dfs has left the mount: format %d, not %d", version, HandoverFormat)
 	}
@@ -165,24 +165,24 @@ func decodeCarried(b []byte) (c carried, err error) {
 		*text = d.String(maxCarried)
 	}
 	c.greeting = greeting{request: d.Bytes(smallReply), reply: d.Bytes(smallReply)}
-	c.requests = fields.List(d.Count(maxCarried), func() []byte { return d.Bytes(maxIO + headRoom) })
+	c.requests = codec.List(d.Count(maxCarried), func() []byte { return d.Bytes(maxIO + headRoom) })
 	c.nextNode = nodeID(d.Uvarint())
-	c.nodes = fields.List(d.Count(maxCarried), d.node)
+	c.nodes = codec.List(d.Count(maxCarried), d.node)
 	c.released = d.inos()
 	c.nextHandle = d.Uvarint()
-	c.handles = fields.List(d.Count(maxCarried), d.handle)
-	c.lockers = fields.List(d.Count(maxCarried), func() carriedLocker {
+	c.handles = codec.List(d.Count(maxCarried), d.handle)
+	c.lockers = codec.List(d.Count(maxCarried), func() carriedLocker {
 		return carriedLocker{nodeID(d.Uvarint()), d.Uvarint(), d.Uvarint()}
 	})
 	c.tickets = d.Uvarint()
-	c.meanings = fields.List(d.Count(maxCarried), func() carriedMeaning {
+	c.meanings = codec.List(d.Count(maxCarried), func() carriedMeaning {
 		return carriedMeaning{momentKey{d.Uint32(), nodeID(d.Uvarint()), d.name()}, meaning{d.time(), d.time(), d.time(), d.time()}}
 	})
-	c.pins = fields.List(d.Count(maxCarried), func() retention.Pin {
+	c.pins = codec.List(d.Count(maxCarried), func() retention.Pin {
 		return retention.Pin{At: d.time(), All: d.Bool(), Inos: d.inos()}
 	})
 	c.stale, c.changed = d.inos(), d.inos()
-	c.names = fields.List(d.Count(maxCarried), func() carriedName {
+	c.names = codec.List(d.Count(maxCarried), func() carriedName {
 		return carriedName{entry{ids.Ino(d.Uvarint()), d.name()}, d.Bool()}
 	})
 	if !d.Done() {
@@ -195,7 +195,7 @@ func (d *carriedDecoder) time() hlc.Timestamp { return hlc.Timestamp(d.Uvarint()
 func (d *carriedDecoder) name() string        { return d.String(maxCarried) }
 
 func (d *carriedDecoder) inos() []ids.Ino {
-	return fields.List(d.Count(maxCarried), func() ids.Ino { return ids.Ino(d.Uvarint()) })
+	return codec.List(d.Count(maxCarried), func() ids.Ino { return ids.Ino(d.Uvarint()) })
 }
 
 func (d *carriedDecoder) node() (n carriedNode) {
@@ -220,10 +220,10 @@ func (d *carriedDecoder) handle() (h carriedHandle) {
 	run := d.Byte()
 	d.Require(run <= byte(runWrote))
 	h.run = runState(run)
-	h.locked = fields.List(d.Count(maxCarried), d.Uvarint)
+	h.locked = codec.List(d.Count(maxCarried), d.Uvarint)
 	if d.Bool() {
 		h.dir = &carriedStream{dots: [2]uint64{d.Uvarint(), d.Uvarint()}, at: d.time(), next: d.Uvarint(), last: d.name()}
-		h.dir.marks = fields.List(d.Count(maxCarried), d.name)
+		h.dir.marks = codec.List(d.Count(maxCarried), d.name)
 	}
 	return h
 }

@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/ids"
-	"dfs/objects"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 )
 
 // closes tells those who watch the filesystem which files were closed after something was written to them: several at a

@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"dfs/errs"
-	"dfs/timefmt"
+	"dfs/internal/errs"
+	"dfs/internal/timefmt"
 )
 
 // Config says what to mount where. MountPoint and Store must be set; the zero value of the rest works.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 )
 
 // errnos is the one table from kinds of errors to what a system call returns (U1).

@@ -7,7 +7,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 )
 
 // U1: every kind is in the table, and what is unknown is an input/output error.

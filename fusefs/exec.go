@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/namespace"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 	"dfs/namespace"
 )
 

@@ -10,10 +10,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
 )
 
 // forgetter makes this node's kernel forget the pages of files that other nodes change (U2).

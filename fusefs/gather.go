@@ -6,9 +6,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/objects"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 )
 
 // gatherer makes one operation of small writes to a file, as Nagle's algorithm does with small packets

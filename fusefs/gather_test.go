@@ -11,7 +11,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/objects"
+	"dfs/internal/objects"
 )
 
 // written returns the writes that wait for the engine, a word each.

@@ -5,9 +5,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/ids"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
 )
 
 // grants are the attributes that the kernel may use for a time without asking (U13): of directories, which it needs at

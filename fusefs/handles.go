@@ -5,8 +5,8 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"dfs/errs"
-	"dfs/objects"
+	"dfs/internal/errs"
+	"dfs/internal/objects"
 )
 
 // handle is one open file or directory.

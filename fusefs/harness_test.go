@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 	"dfs/namespace"
 )
 

@@ -10,12 +10,12 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/internal/retention"
 	"dfs/namespace"
-	"dfs/objects"
-	"dfs/retention"
 )
 
 // virtualIno is the st_ino of the directories that exist only as names.

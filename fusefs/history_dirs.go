@@ -6,11 +6,11 @@ import (
 	"slices"
 	"time"
 
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/internal/retention"
 	"dfs/namespace"
-	"dfs/objects"
-	"dfs/retention"
 )
 
 // dirPause separates the versions of a directory: changes in quicker succession count as one.

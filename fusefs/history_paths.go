@@ -4,12 +4,12 @@ import (
 	"slices"
 	"sync"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/retention"
 	"dfs/namespace"
-	"dfs/retention"
 )
 
 // dirNames finds the names of directories. An inode records its parent but not its name, so the

@@ -5,10 +5,10 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/namespace"
 )
 

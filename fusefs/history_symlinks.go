@@ -4,9 +4,9 @@ import (
 	"slices"
 	"strings"
 
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/namespace"
 )
 

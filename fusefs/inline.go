@@ -6,7 +6,7 @@ import (
 	"strings"
 	"syscall"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 	"dfs/namespace"
 )
 

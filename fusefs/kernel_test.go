@@ -17,12 +17,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/advice"
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/mountpoint"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/ids"
+	"dfs/internal/mountpoint"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
 	"dfs/tests/testenv"
 )
 
@@ -301,11 +301,11 @@ func TestUnmountBesideContainer(t *testing.T) {
 func TestUnmount(t *testing.T) {
 	m := mount(t)
 	f := m.openFile(t, "f", os.O_RDWR)
-	if err := m.Unmount(false); errs.KindOf(err) != errs.Busy || advice.Of(err) == "" {
+	if err := m.Unmount(false); errs.KindOf(err) != errs.Busy || hint.Of(err) == "" {
 		t.Errorf("unmounting a busy filesystem: %v", err)
 	}
 	cfg := m.cfg
-	if _, err := Mount(cfg); errs.KindOf(err) != errs.Busy || advice.Of(err) == "" {
+	if _, err := Mount(cfg); errs.KindOf(err) != errs.Busy || hint.Of(err) == "" {
 		t.Errorf("mounting twice: %v", err)
 	}
 	must(t, f.Close())
@@ -315,11 +315,11 @@ func TestUnmount(t *testing.T) {
 	}
 	m.unmount(t)
 	cfg.MountPoint = filepath.Join(m.dir, "none")
-	if _, err := Mount(cfg); errs.KindOf(err) != errs.NotFound || !strings.Contains(advice.Of(err), "mkdir -p") {
+	if _, err := Mount(cfg); errs.KindOf(err) != errs.NotFound || !strings.Contains(hint.Of(err), "mkdir -p") {
 		t.Errorf("mounting on nothing: %v", err)
 	}
 	cfg.MountPoint, cfg.Device = m.dir, filepath.Join(m.dir, "fuse")
-	if _, err := Mount(cfg); errs.KindOf(err) != errs.Unavailable || advice.Of(err) == "" {
+	if _, err := Mount(cfg); errs.KindOf(err) != errs.Unavailable || hint.Of(err) == "" {
 		t.Errorf("mounting without FUSE: %v", err)
 	}
 	if _, err := Mount(Config{MaxPending: -1, MountPoint: "x"}); errs.KindOf(err) != errs.Invalid || strings.Count(err.Error(), "\n") != 2 {

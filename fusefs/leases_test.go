@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 	"dfs/namespace"
 )
 

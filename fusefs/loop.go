@@ -13,7 +13,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/threads"
+	"dfs/internal/sched"
 )
 
 // loop serves one connection to the kernel (U6). Readers take requests with blocking reads. Whoever has read a
@@ -138,7 +138,7 @@ func (l *loop) start() {
 }
 
 func (l *loop) prepare() {
-	l.threads = threads.Wait(readers())
+	l.threads = sched.Reserve(readers())
 	for range readers() {
 		l.places = append(l.places, &place{in: l.large.Get().(*[]byte)})
 	}
@@ -253,13 +253,13 @@ func (l *loop) rejoin(unique uint64) *place {
 // serve reads and answers requests until it is not needed any more.
 func (l *loop) serve(p *place) {
 	defer l.serving.Done()
-	var turns threads.Turns
+	var turns sched.Rescheduler
 	for p != nil {
 		if l.rest.stopped.Load() {
 			l.vacate(p)
 			return
 		}
-		turns.Pass()
+		turns.MaybeYield()
 		n, errno := l.next(p)
 		switch errno {
 		case 0:

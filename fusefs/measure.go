@@ -11,9 +11,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 )
 
 // measurer has the kernel ask how long a file is.

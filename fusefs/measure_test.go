@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/ids"
-	"dfs/objects"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 )
 
 // U2: who seeks to the end of a file that another node has cut finds the new end at once.

@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/advice"
-	"dfs/errs"
-	"dfs/mountpoint"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/mountpoint"
 )
 
 // maxIO is the largest READ and WRITE; the kernel's default limit of 256 pages is the same.
@@ -45,7 +45,7 @@ func openMount(cfg *Config) (int, error) {
 // there would be hidden then. It mounts what nobody serves. The configuration needs no Store.
 func Cover(cfg Config) error {
 	cfg = cfg.withDefaults()
-	if mountpoint.Left(cfg.MountPoint, cfg.Source) {
+	if mountpoint.HasStale(cfg.MountPoint, cfg.Source) {
 		return nil // covered by who was killed
 	}
 	fd, err := openMount(&cfg)
@@ -117,9 +117,9 @@ func mountError(cfg *Config, err error) error {
 	wrapped := errs.Wrap(errs.IO, err, "mount %s", cfg.MountPoint)
 	switch {
 	case errors.Is(err, unix.EPERM):
-		return advice.Add(wrapped, "run as root, and in a container with --cap-add SYS_ADMIN")
+		return hint.Add(wrapped, "run as root, and in a container with --cap-add SYS_ADMIN")
 	case errors.Is(err, unix.ENODEV):
-		return advice.Add(wrapped, "modprobe fuse")
+		return hint.Add(wrapped, "modprobe fuse")
 	}
 	return wrapped
 }
@@ -142,7 +142,7 @@ func fusermount(cfg *Config) (int, error) {
 	if cfg.NoAtime {
 		options = append(options, "noatime")
 	}
-	if err := mountpoint.DetachLeft(cfg.MountPoint, cfg.Source); err != nil { // it refuses to mount there
+	if err := mountpoint.DetachStale(cfg.MountPoint, cfg.Source); err != nil { // it refuses to mount there
 		return -1, err
 	}
 	cmd := exec.Command("fusermount3", "-o", strings.Join(options, ","), "--", cfg.MountPoint)
@@ -151,7 +151,7 @@ func fusermount(cfg *Config) (int, error) {
 	if out, err := cmd.CombinedOutput(); err != nil {
 		err := errs.Wrap(errs.IO, err, "mount %s: %s", cfg.MountPoint, strings.TrimSpace(string(out)))
 		if cfg.AllowOther {
-			err = advice.Add(err, "run as root, or add a line user_allow_other to /etc/fuse.conf")
+			err = hint.Add(err, "run as root, or add a line user_allow_other to /etc/fuse.conf")
 		}
 		return -1, err
 	}

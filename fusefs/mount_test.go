@@ -14,8 +14,8 @@ import (
 	"github.com/hanwen/go-fuse/v2/posixtest"
 	"golang.org/x/sys/unix"
 
-	"dfs/errs"
-	"dfs/mountpoint"
+	"dfs/internal/errs"
+	"dfs/internal/mountpoint"
 	"dfs/tests/testenv"
 )
 

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"time"
 
-	"dfs/errs"
-	"dfs/hlc"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
 )
 
 // The names of the past. They are looked up in every live directory and appear in no listing.

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"unique"
 
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 )
 
 // nodeID is the number by which the kernel speaks of an inode. That of a live inode is its ids.Ino; a directory that was

@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 	"dfs/namespace"
 )
 

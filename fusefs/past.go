@@ -10,10 +10,10 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/namespace"
 )
 

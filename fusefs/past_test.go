@@ -10,12 +10,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/internal/retention"
 	"dfs/namespace"
-	"dfs/objects"
-	"dfs/retention"
 )
 
 // moment returns a SPEC for now: whatever happens after this call is later.

@@ -7,12 +7,12 @@ import (
 	"sync"
 	"time"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/retention"
 	"dfs/namespace"
-	"dfs/retention"
 )
 
 // moments tracks the past moments that programs on this node use. It has two jobs.

@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/hlc"
+	"dfs/internal/hlc"
 )
 
 // U3: what is open in a discarded moment stays readable and pins no more than it needs. Everything

@@ -6,10 +6,10 @@ import (
 	"sync"
 	"time"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
 )
 
 // A quota limits files when they are made, which the namespace sees to, and bytes when they are written, which is done here: an

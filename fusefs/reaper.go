@@ -7,10 +7,10 @@ import (
 	"sync"
 	"time"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
 )
 
 // reaper finishes off what was removed (U9). An inode without a name lives on while somebody has it open. When this

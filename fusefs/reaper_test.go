@@ -14,11 +14,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
 )
 
 // make creates a file, as another node does, and removes its name again.

@@ -11,11 +11,11 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
 )
 
 // wire talks the kernel's protocol to a filesystem, without a kernel.

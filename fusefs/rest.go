@@ -12,7 +12,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 )
 
 // A loop rests when nothing of it is under way: no request is being served, and nobody reads any. To the programs at the mount that is a

@@ -6,9 +6,9 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/ids"
-	"dfs/index"
-	"dfs/objects"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
 )
 
 // seekBlock is what data and holes are made of for lseek(2). Extents may begin and end at any byte; but programs know

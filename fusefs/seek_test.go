@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/objects"
+	"dfs/internal/objects"
 )
 
 // Data and holes are of whole blocks, whatever was written; fallocate promises no more than there is.

@@ -13,11 +13,11 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/mountpoint"
-	"dfs/retention"
-	"dfs/watchdog"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/mountpoint"
+	"dfs/internal/retention"
+	"dfs/internal/watchdog"
 )
 
 // Server is one mount.

@@ -5,10 +5,10 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
 )
 
 // SetAttr is chmod, chown, truncate and utimensat.

@@ -12,11 +12,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/internal/retention"
 	"dfs/namespace"
-	"dfs/objects"
-	"dfs/retention"
 	"dfs/tests/testenv"
 )
 

@@ -7,11 +7,11 @@ import (
 	"strings"
 	"time"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/timefmt"
 	"dfs/namespace"
-	"dfs/timefmt"
 )
 
 // Spec is a parsed SPEC: what stands behind "@t=" in a name. Exactly one of the three is meant.

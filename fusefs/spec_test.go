@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/namespace"
 )
 

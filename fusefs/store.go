@@ -4,11 +4,11 @@ import (
 	"context"
 	"time"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
-	"dfs/retention"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/retention"
 )
 
 // Store is what the mount needs of the node that it runs on: the replicated state machines, their past and

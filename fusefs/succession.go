@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 )
 
 // A mount outlives the Server that serves it if another one takes over (U19): another life of the node, most often in another program.

@@ -18,9 +18,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/mountpoint"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/mountpoint"
 	"dfs/tests/testenv"
 )
 

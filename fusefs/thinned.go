@@ -3,11 +3,11 @@ package fusefs
 import (
 	"cmp"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/retention"
 	"dfs/namespace"
-	"dfs/retention"
 )
 
 // thinned fails with errs.Stale if a history budget has left less than need of an inode at a moment.

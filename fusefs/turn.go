@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 )
 
 // turn is a mutex for what is held while the Store or the kernel is waited for. That may take as long as there is no majority: who

@@ -9,10 +9,10 @@ import (
 	"sync/atomic"
 	"syscall"
 
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
 )
 
 // The kernel writes back whole pages. If two nodes change different records of one mapped page,

@@ -14,10 +14,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/ids"
-	"dfs/mountpoint"
+	"dfs/internal/ids"
+	"dfs/internal/mountpoint"
+	"dfs/internal/watchdog"
 	"dfs/tests/testenv"
-	"dfs/watchdog"
 )
 
 func TestMain(m *testing.M) {

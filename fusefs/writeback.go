@@ -13,8 +13,8 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/errs"
-	"dfs/objects"
+	"dfs/internal/errs"
+	"dfs/internal/objects"
 )
 
 // writeback makes the kernel send the pages that programs have dirtied through shared mappings:

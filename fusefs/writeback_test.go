@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/ids"
-	"dfs/objects"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 )
 
 // U24: each way of writing pages back works, and none keeps a handle or the mount in use.

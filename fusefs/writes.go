@@ -5,7 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 )
 
 // pendingWrite is an operation on a file's contents that was answered but maybe not delivered yet.

@@ -4,10 +4,10 @@ import (
 	"fmt"
 	"testing"
 
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/sst"
+	"dfs/versionlog/record"
 )
 
 // benchCluster runs all members of a group on one goroutine and applies their writes immediately.

@@ -3,7 +3,7 @@ package multicast
 import (
 	"time"
 
-	"dfs/hlc"
+	"dfs/internal/hlc"
 	"dfs/sst"
 )
 
@@ -12,7 +12,7 @@ import (
 
 // MaxDeliveryDelay is how long acknowledgement and delivery may be deferred while no caller waits
 // for them. At 5 ms, the timers of three nodes on two CPUs accounted for a tenth of mkdir latency.
-const Patience = 20 * time.Millisecond
+const MaxDeliveryDelay = 20 * time.Millisecond
 
 const (
 	// These divisors bound deferred work, because a larger backlog indicates a streaming sender
@@ -42,7 +42,7 @@ func (b *backlog) remove(e *entry) { b.out, b.bytes = b.out+1, b.bytes-int(e.siz
 
 // HasDeferredWork reports whether a peer's message is undelivered or an acknowledgement is unsent.
 // If so, the caller must Step again after MaxDeliveryDelay.
-func (g *Group) Unsettled() bool {
+func (g *Group) HasDeferredWork() bool {
 	for i := range g.members {
 		if i != g.self && g.members[i].lastAck < g.receipts {
 			return true
@@ -58,9 +58,9 @@ func (g *Group) Unsettled() bool {
 // physical time, which may jump backwards.
 func (g *Group) maybeFlush(now hlc.Timestamp) (due bool) {
 	b := &g.backlog
-	expired := now < b.lastFlush || now-b.lastFlush >= hlc.Timestamp(Patience) ||
+	expired := now < b.lastFlush || now-b.lastFlush >= hlc.Timestamp(MaxDeliveryDelay) ||
 		b.in-b.due > uint64(g.cfg.MaxInFlight/flushMessagesDiv)
-	if !expired || !g.Unsettled() {
+	if !expired || !g.HasDeferredWork() {
 		return false
 	}
 	b.lastFlush, b.due = now, b.in

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"slices"
 
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/sst"
 )
 
@@ -158,4 +158,4 @@ func (g *Group) LastDelivered() (Seq, hlc.Timestamp) { return g.seq, g.timestamp
 
 // NeedsRollover reports whether half of the view's sequence space is used. The caller should then
 // start a new view.
-func (g *Group) WornOut() bool { return g.Applied() > ids.MaxSeq/2 }
+func (g *Group) NeedsRollover() bool { return g.Applied() > ids.MaxSeq/2 }

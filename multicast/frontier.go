@@ -3,7 +3,7 @@ package multicast
 import (
 	"fmt"
 
-	"dfs/hlc"
+	"dfs/internal/hlc"
 	"dfs/sst"
 )
 
@@ -123,7 +123,7 @@ func (g *Group) WillWantPersisted(seq Seq) {
 // NeedsSync reports whether a member waits for messages that are logged locally but not yet
 // durable. If so, the caller syncs the log and calls SetPersisted. Nulls are not logged and never
 // need a sync (M6).
-func (g *Group) SyncNow() bool {
+func (g *Group) NeedsSync() bool {
 	persisted := g.table.Get(g.col.persisted)
 	return uint64(g.logged) > persisted && max(uint64(g.wantedSeq), g.table.Get(g.col.wantPersisted)) > persisted
 }

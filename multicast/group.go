@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"strings"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/sst"
+	"dfs/versionlog/record"
 )
 
 // Slot is a position in the total order of a view. In a group of n members, slot k of group rank r
@@ -74,7 +74,7 @@ type Config struct {
 	Subgroups int
 	// IsReplica reports whether a member stores the data of a subgroup. All members must agree on
 	// it. If it is nil, every member stores all data.
-	Keeps     func(ids.Rank, ids.Subgroup) bool
+	IsReplica func(ids.Rank, ids.Subgroup) bool
 	Relay     Relay // how large messages are sent; default RelayAuto
 	RelayFrom int   // minimum data bytes to relay; default 128 KiB
 
@@ -236,7 +236,7 @@ func New(cfg Config) (*Group, error) {
 	for i, rank := range cfg.Members {
 		g.members[i] = member{rank: rank, ring: cfg.Rings[i], stamp: cfg.After, frontier: cfg.After, limit: none}
 		g.col.received = append(g.col.received, l.Received(cfg.Group, rank))
-		g.col.forwarded = append(g.col.forwarded, l.Passed(cfg.Group, rank))
+		g.col.forwarded = append(g.col.forwarded, l.Forwarded(cfg.Group, rank))
 		if rank == g.table.Self() {
 			g.self = i
 		}

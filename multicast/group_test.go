@@ -9,11 +9,11 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/sst"
+	"dfs/versionlog/record"
 )
 
 // pair is a two-member group. Member 0 is real; the test acts as its peer by writing the peer's
@@ -205,7 +205,7 @@ func TestWedgedGroupOnlyPersists(t *testing.T) {
 		t.Error("M4: Reserve succeeded in a wedged group")
 	}
 	p.g.Logged(1)
-	if !p.g.SyncNow() {
+	if !p.g.NeedsSync() {
 		t.Error("the peer's persistence request was ignored")
 	}
 	p.g.SetPersisted(1)
@@ -371,7 +371,7 @@ func TestConfig(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if seq, at := g.LastLogged(); seq != 0 || at != 7 || g.TimeFrontier() != 7 || g.WornOut() {
+	if seq, at := g.LastLogged(); seq != 0 || at != 7 || g.TimeFrontier() != 7 || g.NeedsRollover() {
 		t.Errorf("new group: %d, %d, %d", seq, at, g.TimeFrontier())
 	}
 	if seq, at := g.LastDelivered(); seq != 0 || at != 7 {

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/sst"
+	"dfs/versionlog/record"
 )
 
 // The harness runs all members of a group on one goroutine, connected by FIFO links. Like a real
@@ -127,7 +127,7 @@ func (w *cluster) install() {
 		g, err := New(Config{
 			Table: a.table, Group: 1, View: w.view, Members: ranks, Rings: a.rings, Clock: a.clock, After: after,
 			MaxInFlight: w.limits.MaxInFlight, MaxBatch: w.limits.MaxBatch, MaxBatchBytes: w.limits.MaxBatchBytes,
-			Relay: w.limits.Relay, RelayFrom: w.limits.RelayFrom, Keeps: w.isReplica(),
+			Relay: w.limits.Relay, RelayFrom: w.limits.RelayFrom, IsReplica: w.isReplica(),
 		})
 		if err != nil {
 			w.t.Fatal(err)
@@ -267,12 +267,12 @@ func (a *testNode) hasInFlight() bool {
 // flushDeferred triggers deferred work by calling WantDelivered or advancing the clock (M15). It
 // reports whether there was any.
 func (w *cluster) flushDeferred() (moved bool) {
-	deferring := slices.DeleteFunc(slices.Clone(w.nodes), func(a *testNode) bool { return !a.g.Unsettled() })
+	deferring := slices.DeleteFunc(slices.Clone(w.nodes), func(a *testNode) bool { return !a.g.HasDeferredWork() })
 	if len(deferring) == 0 {
 		return false
 	}
 	if a := deferring[0]; w.rng == nil || w.rng.IntN(2) == 0 || !a.g.WantDelivered(a.g.Acknowledged()) {
-		w.now += hlc.Timestamp(Patience)
+		w.now += hlc.Timestamp(MaxDeliveryDelay)
 	}
 	return true
 }

@@ -3,7 +3,7 @@ package multicast
 import (
 	"fmt"
 
-	"dfs/record"
+	"dfs/versionlog/record"
 )
 
 // maxShare limits a message to 1/maxShare of the ring. Padding at most doubles its size, so a

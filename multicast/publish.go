@@ -3,8 +3,8 @@ package multicast
 import (
 	"fmt"
 
-	"dfs/hlc"
-	"dfs/record"
+	"dfs/internal/hlc"
+	"dfs/versionlog/record"
 )
 
 // Collect takes the committed messages from the Outbox for the next Step to publish, and returns

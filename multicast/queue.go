@@ -1,6 +1,6 @@
 package multicast
 
-import "dfs/hlc"
+import "dfs/internal/hlc"
 
 // entry describes a message in a ring.
 type entry struct {

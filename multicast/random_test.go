@@ -7,9 +7,9 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/hlc"
-	"dfs/record"
+	"dfs/internal/hlc"
 	"dfs/tests/testenv"
+	"dfs/versionlog/record"
 )
 
 var seedsFlag = flag.Int("seeds", 40, "number of seeds for TestRandom")
@@ -258,7 +258,7 @@ func (w *cluster) finish() {
 	}
 	w.quiesce()
 	for _, a := range w.nodes {
-		if logged, _ := a.g.LastLogged(); a.g.SyncNow() {
+		if logged, _ := a.g.LastLogged(); a.g.NeedsSync() {
 			a.g.SetPersisted(logged)
 		}
 	}

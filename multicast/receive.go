@@ -1,11 +1,11 @@
 package multicast
 
 import (
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/sst"
+	"dfs/versionlog/record"
 )
 
 // checkRow validates m's columns for this group, beyond the checks in package sst (M11).

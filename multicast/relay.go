@@ -1,10 +1,10 @@
 package multicast
 
 import (
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/sst"
+	"dfs/versionlog/record"
 )
 
 // Relay selects how the data of large messages reaches the replicas.
@@ -61,7 +61,7 @@ func (g *Group) receivers(sender ids.Rank, sub ids.Subgroup) (n int) {
 }
 
 func (g *Group) isReplica(r ids.Rank, sub ids.Subgroup) bool {
-	return g.cfg.Keeps == nil || g.cfg.Keeps(r, sub)
+	return g.cfg.IsReplica == nil || g.cfg.IsReplica(r, sub)
 }
 
 // shouldRelay reports whether to relay the local message r, which is being published in slot.

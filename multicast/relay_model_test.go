@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 )
 
 const (

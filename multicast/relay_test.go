@@ -6,10 +6,10 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/versionlog/record"
 )
 
 // newRelayCluster returns a group of n members that relays all data.

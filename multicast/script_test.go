@@ -10,11 +10,11 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/sst"
+	"dfs/versionlog/record"
 )
 
 // TestScripts runs the data-driven scripts in testdata. Nodes are named A, B, C and so on. The
@@ -149,7 +149,7 @@ func (p *scriptRunner) execControl(cmd string, words []string, number func(strin
 		p.node(words[0]).g.WillWantPersisted(Seq(number("seq")))
 	case "persisted":
 		for _, a := range p.nodes {
-			p.printf("%s: persisted by all up to #%d, sync now: %v", name(a.id), a.g.PersistedByAll(), a.g.SyncNow())
+			p.printf("%s: persisted by all up to #%d, sync now: %v", name(a.id), a.g.PersistedByAll(), a.g.NeedsSync())
 		}
 	case "wedge":
 		for _, w := range words {
@@ -310,7 +310,7 @@ func (p *scriptRunner) columns(l sst.Layout) []namedColumn {
 		all = append(all, namedColumn{"received " + name(i), l.Received(1, ids.Rank(i))})
 	}
 	for i := range p.nodes {
-		all = append(all, namedColumn{"forwarded " + name(i), l.Passed(1, ids.Rank(i))})
+		all = append(all, namedColumn{"forwarded " + name(i), l.Forwarded(1, ids.Rank(i))})
 	}
 	return append(all,
 		namedColumn{"delivered", l.Delivered(1)},

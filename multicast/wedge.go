@@ -5,8 +5,8 @@ import (
 	"math"
 	"slices"
 
-	"dfs/errs"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/versionlog/record"
 )
 
 // Wedge permanently stops receiving, publishing, delivering and promising (M4), and closes the

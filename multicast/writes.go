@@ -1,8 +1,8 @@
 package multicast
 
 import (
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/ids"
+	"dfs/versionlog/record"
 )
 
 // ringWrite is a byte range of the local ring and its destination.
@@ -50,7 +50,7 @@ func (g *Group) WritesFor(to ids.Rank, write func(ring ids.Rank, w Range)) {
 // their mirror.
 func (g *Group) writeMessage(off int, r record.Record, relayed bool) {
 	end := off + len(r)
-	if r.DataLen() == 0 || !relayed && g.cfg.Keeps == nil {
+	if r.DataLen() == 0 || !relayed && g.cfg.IsReplica == nil {
 		g.write(ringWrite{off: off, end: end, to: toAll})
 		return
 	}

@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 )
 
 // Access control lists are kept as the kernel hands them over, in two extended attributes. Checking

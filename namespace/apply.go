@@ -4,10 +4,10 @@ import (
 	"math"
 	"strings"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 )
 
 // Apply carries out one encoded operation at its timestamp and returns its result, which the Decode

@@ -1,7 +1,7 @@
 package namespace
 
 import (
-	"dfs/errs"
+	"dfs/internal/errs"
 )
 
 // capabilities is the attribute that gives a program capabilities; it goes where setuid goes.

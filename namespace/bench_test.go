@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"testing"
 
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 )
 
 // batch is how many operations the benchmarks commit at once, as an engine under load does.

@@ -4,11 +4,11 @@ import (
 	"encoding/binary"
 	"math"
 
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 )
 
 // Unlimited is a history budget that is never exceeded.
@@ -50,7 +50,7 @@ func (o SetBudget) Encode() []byte { return binary.AppendUvarint([]byte{byte(cod
 
 // Encode returns the operation's bytes.
 func (o Refuse) Encode() []byte {
-	return fields.AppendBool(o.Producer.append([]byte{byte(codeRefuse)}), o.Refused)
+	return codec.AppendBool(o.Producer.append([]byte{byte(codeRefuse)}), o.Refused)
 }
 
 // ChangesBudgets reports whether an encoded operation may change a history budget, or what counts
@@ -91,7 +91,7 @@ func GetBudget(r index.Reader) Budget {
 	if !ok {
 		return Budget{}
 	}
-	d := decoder{fields.NewDecoder(v)}
+	d := decoder{codec.NewDecoder(v)}
 	b := Budget{Bytes: d.Uvarint(), Trims: d.Uvarint(), Cutoff: d.timestamp()}
 	if !d.Done() {
 		panicf("T6: budget record %x cannot be read", v)
@@ -124,7 +124,7 @@ func GetProducer(r index.Reader, p Producer) ProducerState {
 func Producers(r index.Reader, fn func(Producer, ProducerState)) {
 	from, to := tableRange(tableProducer)
 	r.Scan(from, to, func(k, v []byte) bool {
-		d := decoder{fields.NewDecoder(k[1:])}
+		d := decoder{codec.NewDecoder(k[1:])}
 		fn(d.producer(), mustProducerState(v))
 		return true
 	})
@@ -133,13 +133,13 @@ func Producers(r index.Reader, fn func(Producer, ProducerState)) {
 var budgetKey = []byte{tableBudget}
 
 func (b Budget) encode() []byte {
-	return fields.AppendUvarints(nil, b.Bytes, b.Trims, uint64(b.Cutoff))
+	return codec.AppendUvarints(nil, b.Bytes, b.Trims, uint64(b.Cutoff))
 }
 
 func (p Producer) key() []byte { return p.append(append(make([]byte, 0, 16), tableProducer)) }
 
 func (p Producer) append(b []byte) []byte {
-	return fields.AppendUvarints(b, uint64(p.Quota), uint64(p.UID))
+	return codec.AppendUvarints(b, uint64(p.Quota), uint64(p.UID))
 }
 
 func (d *decoder) producer() Producer {
@@ -153,11 +153,11 @@ func (d *decoder) timestamp() hlc.Timestamp {
 }
 
 func (s ProducerState) encode() []byte {
-	return fields.AppendBool(fields.AppendUvarints(nil, s.Thinned, uint64(s.ThinnedAt)), s.Refused)
+	return codec.AppendBool(codec.AppendUvarints(nil, s.Thinned, uint64(s.ThinnedAt)), s.Refused)
 }
 
 func mustProducerState(v []byte) ProducerState {
-	d := decoder{fields.NewDecoder(v)}
+	d := decoder{codec.NewDecoder(v)}
 	s := ProducerState{Thinned: d.Uvarint(), ThinnedAt: d.timestamp(), Refused: d.Bool()}
 	if !d.Done() {
 		panicf("T6: producer record %x cannot be read", v)

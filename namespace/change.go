@@ -4,10 +4,10 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 )
 
 // change is what one operation will do: it reads the state and collects writes, which reach the
@@ -196,7 +196,7 @@ func loadCounters(r index.Reader) counters {
 	if !ok {
 		return counters{next: ids.RootIno}
 	}
-	d := decoder{fields.NewDecoder(v)}
+	d := decoder{codec.NewDecoder(v)}
 	n := counters{next: d.ino(), inodes: d.Uvarint()}
 	if !d.Done() {
 		panicf("T6: counters %x cannot be read", v)

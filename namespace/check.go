@@ -5,9 +5,9 @@ import (
 	"maps"
 	"slices"
 
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 )
 
 // Check reads every record and calls report for each breach of T2, T3, T6, T7, T8, T9 and T11. Its memory grows with

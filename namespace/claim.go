@@ -4,10 +4,10 @@ import (
 	"encoding/binary"
 	"time"
 
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 )
 
 // TokenID tells tokens apart with which nodes come into the cluster.
@@ -92,8 +92,8 @@ func (o Claim) Encode() []byte {
 		c = codeClaim
 	}
 	b := append(append([]byte{byte(c)}, o.Token[:]...), o.Key[:]...)
-	b = binary.AppendVarint(fields.AppendBytes(b, o.Address), o.Expires)
-	return fields.AppendUvarints(b, uint64(o.Replace), uint64(o.Highest))
+	b = binary.AppendVarint(codec.AppendBytes(b, o.Address), o.Expires)
+	return codec.AppendUvarints(b, uint64(o.Replace), uint64(o.Highest))
 }
 
 // Encode returns the operation's bytes.
@@ -128,7 +128,7 @@ func (d *decoder) claimState() ClaimState {
 
 func (r ClaimRecord) encode() []byte {
 	b := append([]byte{byte(r.State)}, r.Key[:]...)
-	b = fields.AppendBytes(binary.AppendUvarint(b, uint64(r.Node)), r.Address)
+	b = codec.AppendBytes(binary.AppendUvarint(b, uint64(r.Node)), r.Address)
 	return binary.AppendVarint(binary.AppendVarint(b, r.At), r.Expires)
 }
 
@@ -142,7 +142,7 @@ func (d *decoder) claim() (r ClaimRecord) {
 
 // DecodeClaimResult reads the result of Claim.
 func DecodeClaimResult(b []byte) (ClaimResult, error) {
-	d := decoder{fields.NewDecoder(b)}
+	d := decoder{codec.NewDecoder(b)}
 	r := ClaimResult{d.claim()}
 	return r, d.resultErr("claim", b)
 }
@@ -235,7 +235,7 @@ func lastNode(r index.Reader) ids.NodeID {
 	if !ok {
 		return 0
 	}
-	d := decoder{fields.NewDecoder(v)}
+	d := decoder{codec.NewDecoder(v)}
 	n := d.node()
 	if !d.Done() {
 		panicf("T6: the highest number of a node is %x", v)

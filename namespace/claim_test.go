@@ -6,8 +6,8 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 )
 
 func (h *harness) claim(o Claim) ClaimRecord {

@@ -6,10 +6,10 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/retention"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/retention"
 )
 
 // ops has one operation of each kind with every field set.

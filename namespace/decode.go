@@ -1,18 +1,18 @@
 package namespace
 
 import (
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/ids"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 )
 
 // decoder takes the fields of operations, results and records.
-type decoder struct{ fields.Decoder }
+type decoder struct{ codec.Decoder }
 
 // Decode reads an encoded operation. It fails with errs.Invalid. Names longer than the limits decode:
 // refusing them, with a better kind, is Apply's part.
 func Decode(b []byte) (Op, error) {
-	d := decoder{fields.NewDecoder(b)}
+	d := decoder{codec.NewDecoder(b)}
 	op := d.op()
 	if op == nil || !d.Done() {
 		return nil, errs.New(errs.Invalid, "namespace operation of %d bytes cannot be read", len(b))
@@ -48,7 +48,7 @@ func (d *decoder) op() Op {
 	case codeRemoveXattr:
 		return RemoveXattr{Ino: d.ino(), Name: d.name()}
 	case codeTouch:
-		return Touch{Inodes: fields.List(d.Count(MaxBatch), d.access)}
+		return Touch{Inodes: codec.List(d.Count(MaxBatch), d.access)}
 	case codeRelease:
 		return Release{Node: d.node(), Members: d.nodes(), Inos: d.inos()}
 	case codeReleaseAll:
@@ -80,9 +80,9 @@ func (d *decoder) ino() ids.Ino { return ids.Ino(d.Uvarint()) }
 
 func (d *decoder) node() ids.NodeID { return ids.NodeID(d.Uint32()) }
 
-func (d *decoder) inos() []ids.Ino { return fields.List(d.Count(MaxBatch), d.ino) }
+func (d *decoder) inos() []ids.Ino { return codec.List(d.Count(MaxBatch), d.ino) }
 
-func (d *decoder) nodes() []ids.NodeID { return fields.List(d.Count(MaxMembers), d.node) }
+func (d *decoder) nodes() []ids.NodeID { return codec.List(d.Count(MaxMembers), d.node) }
 
 func (d *decoder) access() Access {
 	a := Access{Ino: d.ino(), Was: d.Varint()}

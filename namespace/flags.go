@@ -1,9 +1,9 @@
 package namespace
 
 import (
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/ids"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 )
 
 // FileFlags are what chattr(1) sets, with the numbers of ioctl_iflags(2).
@@ -26,7 +26,7 @@ type SetFlags struct {
 
 // Encode returns the operation's bytes.
 func (o SetFlags) Encode() []byte {
-	return append(fields.AppendUvarints([]byte{byte(codeSetFlags)}, uint64(o.Ino)), byte(o.Flags))
+	return append(codec.AppendUvarints([]byte{byte(codeSetFlags)}, uint64(o.Ino)), byte(o.Flags))
 }
 
 // ChangesFlags says of an encoded operation whether it may change the flags of a file.

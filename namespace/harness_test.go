@@ -9,11 +9,11 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
-	"dfs/retention"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/retention"
 )
 
 // harness is a namespace over an index in memory, with a clock that goes in steps of 10.

@@ -3,12 +3,12 @@ package namespace
 import (
 	"slices"
 
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
-	"dfs/retention"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/retention"
 )
 
 // A Horizon limits the history of one inode: its attributes, extended attributes, contents and
@@ -46,7 +46,7 @@ type Trim struct {
 // Encode returns the operation's bytes.
 func (o Trim) Encode() []byte {
 	b := o.Producer.append([]byte{byte(codeTrim)})
-	b = fields.AppendUvarints(b, o.Bytes, uint64(o.Cutoff), uint64(len(o.Inodes)))
+	b = codec.AppendUvarints(b, o.Bytes, uint64(o.Cutoff), uint64(len(o.Inodes)))
 	for _, h := range o.Inodes {
 		b = h.append(b)
 	}
@@ -55,11 +55,11 @@ func (o Trim) Encode() []byte {
 
 func (d *decoder) trim() Trim {
 	return Trim{Producer: d.producer(), Bytes: d.Uvarint(), Cutoff: d.timestamp(),
-		Inodes: fields.List(d.Count(MaxTrim), d.inodeHorizon)}
+		Inodes: codec.List(d.Count(MaxTrim), d.inodeHorizon)}
 }
 
 func (h InodeHorizon) append(b []byte) []byte {
-	return fields.AppendUvarints(b, uint64(h.Ino), uint64(h.Before), uint64(h.Stable))
+	return codec.AppendUvarints(b, uint64(h.Ino), uint64(h.Before), uint64(h.Stable))
 }
 
 func (d *decoder) inodeHorizon() InodeHorizon {
@@ -155,7 +155,7 @@ func spanOf(r index.Reader, ino ids.Ino) span {
 }
 
 func mustSpan(k, v []byte) span {
-	d := decoder{fields.NewDecoder(v)}
+	d := decoder{codec.NewDecoder(v)}
 	last := d.inodeHorizon()
 	if !d.Done() {
 		panicf("T6: horizon record %x cannot be read", v)

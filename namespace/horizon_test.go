@@ -3,9 +3,9 @@ package namespace
 import (
 	"testing"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 )
 
 // T12: a leader's plan may be out of date by the time it is applied.

@@ -3,9 +3,9 @@ package namespace
 import (
 	"encoding/binary"
 
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/ids"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 )
 
 // Type is what an inode is: the type bits of st_mode shifted down, which are also the d_type of readdir.
@@ -110,7 +110,7 @@ func (n *Inode) Encode() []byte {
 	case CharDev, BlockDev:
 		b = binary.AppendUvarint(b, uint64(n.Rdev))
 	case Symlink:
-		b = fields.AppendBytes(b, n.Target)
+		b = codec.AppendBytes(b, n.Target)
 	}
 	if moved {
 		b = binary.AppendUvarint(b, uint64(n.Parent))
@@ -120,7 +120,7 @@ func (n *Inode) Encode() []byte {
 
 // DecodeInode reads an inode's record. It fails with errs.Corrupt.
 func DecodeInode(b []byte) (Inode, error) {
-	d := decoder{fields.NewDecoder(b)}
+	d := decoder{codec.NewDecoder(b)}
 	n := d.inode()
 	if !d.Done() {
 		return Inode{}, errs.New(errs.Corrupt, "inode record %x cannot be read", b)
@@ -169,7 +169,7 @@ func encodeDirent(ino ids.Ino, t Type) []byte {
 // DecodeDirent reads the value of a directory entry: the inode that it names. It fails with
 // errs.Corrupt.
 func DecodeDirent(b []byte) (ids.Ino, Type, error) {
-	d := decoder{fields.NewDecoder(b)}
+	d := decoder{codec.NewDecoder(b)}
 	ino, t := d.ino(), Type(d.Byte())
 	if !d.Done() || !t.valid() {
 		return 0, 0, errs.New(errs.Corrupt, "directory entry %x cannot be read", b)

@@ -3,7 +3,7 @@ package namespace
 import (
 	"encoding/binary"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 )
 
 // The first byte of a key says which table it belongs to.

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 )
 
 // edit changes an inode's record behind the back of the state machine, to reach limits quickly.

@@ -5,10 +5,10 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 )
 
 // MaxLockEnd is the end of a lock that reaches as far as a file may.
@@ -153,8 +153,8 @@ const (
 
 func (a *Lock) append(b []byte, detect bool) []byte {
 	flags := byte(b2i(a.Exclusive)*lockExclusive | b2i(a.Whole)*lockWhole | b2i(detect)*lockDetect)
-	b = fields.AppendUvarints(append(b, flags), uint64(a.Owner.Node), uint64(a.Owner.Incarnation), a.Owner.ID)
-	return fields.AppendUvarints(b, a.Start, a.End-a.Start, uint64(a.PID))
+	b = codec.AppendUvarints(append(b, flags), uint64(a.Owner.Node), uint64(a.Owner.Incarnation), a.Owner.ID)
+	return codec.AppendUvarints(b, a.Start, a.End-a.Start, uint64(a.PID))
 }
 
 // lock takes a lock; what cannot be one fails.
@@ -192,12 +192,12 @@ const maxHeld = 4 * MaxLocks
 func (f *fileLocks) most() int { return len(f.held) + 2*len(f.waiting) }
 
 func decodeLocks(b []byte) (f fileLocks, err error) {
-	d := decoder{fields.NewDecoder(b)}
-	f.held = fields.List(d.Count(maxHeld), func() Lock {
+	d := decoder{codec.NewDecoder(b)}
+	f.held = codec.List(d.Count(maxHeld), func() Lock {
 		l, _ := d.lock()
 		return l
 	})
-	f.waiting = fields.List(d.Count(maxHeld), func() (w waiter) {
+	f.waiting = codec.List(d.Count(maxHeld), func() (w waiter) {
 		w.Lock, w.detect = d.lock()
 		w.ticket = d.Uvarint()
 		return w

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/tests/testenv"
 )
 

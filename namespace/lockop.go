@@ -4,9 +4,9 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/ids"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 )
 
 // SetLock takes a lock, in place of what the owner has in the range. If somebody else's lock stands in the way it is
@@ -58,13 +58,13 @@ type LockResult struct {
 }
 
 func (r LockResult) encode() []byte {
-	b := fields.AppendBool(fields.AppendBool(make([]byte, 0, 32), r.Granted), r.Waiting)
+	b := codec.AppendBool(codec.AppendBool(make([]byte, 0, 32), r.Granted), r.Waiting)
 	return r.Holder.append(b, false)
 }
 
 // DecodeLockResult reads the result of SetLock, TestLock and CancelLock.
 func DecodeLockResult(b []byte) (LockResult, error) {
-	d := decoder{fields.NewDecoder(b)}
+	d := decoder{codec.NewDecoder(b)}
 	r := LockResult{Granted: d.Bool(), Waiting: d.Bool()}
 	r.Holder, _ = d.lock()
 	return r, d.resultErr("lock", b)
@@ -96,7 +96,7 @@ func Nothing() []byte { return ReleaseNode{}.Encode() }
 // Encode returns the operation's bytes.
 func (o SetLock) Encode() []byte {
 	b := binary.AppendUvarint(append(make([]byte, 0, 64), byte(codeSetLock)), uint64(o.Ino))
-	b = fields.AppendBool(o.Lock.append(b, o.Detect), o.Wait)
+	b = codec.AppendBool(o.Lock.append(b, o.Detect), o.Wait)
 	return binary.AppendUvarint(b, o.Ticket)
 }
 
@@ -114,13 +114,13 @@ func (o TestLock) Encode() []byte {
 
 // Encode returns the operation's bytes.
 func (o CancelLock) Encode() []byte {
-	return fields.AppendUvarints([]byte{byte(codeCancelLock)}, uint64(o.Ino),
+	return codec.AppendUvarints([]byte{byte(codeCancelLock)}, uint64(o.Ino),
 		uint64(o.Owner.Node), uint64(o.Owner.Incarnation), o.Owner.ID, o.Ticket)
 }
 
 // Encode returns the operation's bytes.
 func (o ReleaseNode) Encode() []byte {
-	return fields.AppendUvarints([]byte{byte(codeReleaseNode)}, uint64(o.Node), uint64(o.Incarnation))
+	return codec.AppendUvarints([]byte{byte(codeReleaseNode)}, uint64(o.Node), uint64(o.Incarnation))
 }
 
 // lockOp takes an operation on locks.

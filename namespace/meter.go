@@ -4,10 +4,10 @@ import (
 	"math/bits"
 	"time"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 )
 
 // Apply depends on these numbers, so they are part of the data format.

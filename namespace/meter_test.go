@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 )
 
 // limitedRoot returns a namespace with one file, whose root has a quota.

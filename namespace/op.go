@@ -3,9 +3,9 @@ package namespace
 import (
 	"encoding/binary"
 
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/ids"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 )
 
 // Limits of what an operation may carry.
@@ -267,49 +267,49 @@ func Grows(op []byte) bool {
 
 // Encode returns the operation's bytes.
 func (o Init) Encode() []byte {
-	return fields.AppendUvarints([]byte{byte(codeInit)}, uint64(o.UID), uint64(o.GID))
+	return codec.AppendUvarints([]byte{byte(codeInit)}, uint64(o.UID), uint64(o.GID))
 }
 
 // Encode returns the operation's bytes.
 func (o Create) Encode() []byte {
 	b := append(make([]byte, 0, 48+len(o.Name)+len(o.Target)), byte(codeCreate))
-	b = fields.AppendBytes(binary.AppendUvarint(b, uint64(o.Parent)), o.Name)
-	b = fields.AppendUvarints(b, uint64(o.Mode), uint64(o.Umask), uint64(o.UID), uint64(o.GID), uint64(o.Rdev))
-	return fields.AppendBool(fields.AppendBytes(b, o.Target), o.Exclusive)
+	b = codec.AppendBytes(binary.AppendUvarint(b, uint64(o.Parent)), o.Name)
+	b = codec.AppendUvarints(b, uint64(o.Mode), uint64(o.Umask), uint64(o.UID), uint64(o.GID), uint64(o.Rdev))
+	return codec.AppendBool(codec.AppendBytes(b, o.Target), o.Exclusive)
 }
 
 // Encode returns the operation's bytes.
 func (o Tmpfile) Encode() []byte {
-	b := fields.AppendUvarints([]byte{byte(codeTmpfile)}, uint64(o.Parent),
+	b := codec.AppendUvarints([]byte{byte(codeTmpfile)}, uint64(o.Parent),
 		uint64(o.Mode), uint64(o.Umask), uint64(o.UID), uint64(o.GID))
-	return fields.AppendBool(b, o.Linkable)
+	return codec.AppendBool(b, o.Linkable)
 }
 
 // Encode returns the operation's bytes.
 func (o Link) Encode() []byte {
-	return fields.AppendBytes(fields.AppendUvarints([]byte{byte(codeLink)}, uint64(o.Ino), uint64(o.Parent)), o.Name)
+	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeLink)}, uint64(o.Ino), uint64(o.Parent)), o.Name)
 }
 
 // Encode returns the operation's bytes.
 func (o Unlink) Encode() []byte {
-	return fields.AppendBytes(fields.AppendUvarints([]byte{byte(codeUnlink)}, uint64(o.Parent)), o.Name)
+	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeUnlink)}, uint64(o.Parent)), o.Name)
 }
 
 // Encode returns the operation's bytes.
 func (o Rmdir) Encode() []byte {
-	return fields.AppendBytes(fields.AppendUvarints([]byte{byte(codeRmdir)}, uint64(o.Parent)), o.Name)
+	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeRmdir)}, uint64(o.Parent)), o.Name)
 }
 
 // Encode returns the operation's bytes.
 func (o Rename) Encode() []byte {
-	b := fields.AppendBytes(fields.AppendUvarints([]byte{byte(codeRename)}, uint64(o.OldParent)), o.OldName)
-	b = fields.AppendBytes(fields.AppendUvarints(b, uint64(o.NewParent)), o.NewName)
-	return fields.AppendUvarints(b, uint64(o.Flags), uint64(o.UID), uint64(o.GID))
+	b := codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeRename)}, uint64(o.OldParent)), o.OldName)
+	b = codec.AppendBytes(codec.AppendUvarints(b, uint64(o.NewParent)), o.NewName)
+	return codec.AppendUvarints(b, uint64(o.Flags), uint64(o.UID), uint64(o.GID))
 }
 
 // Encode returns the operation's bytes.
 func (o SetAttr) Encode() []byte {
-	b := fields.AppendUvarints([]byte{byte(codeSetAttr)}, uint64(o.Ino), uint64(o.Valid),
+	b := codec.AppendUvarints([]byte{byte(codeSetAttr)}, uint64(o.Ino), uint64(o.Valid),
 		uint64(o.Mode), uint64(o.UID), uint64(o.GID))
 	for _, t := range [...]int64{o.Atime, o.Mtime, o.Ctime} {
 		b = binary.AppendVarint(b, t)
@@ -320,13 +320,13 @@ func (o SetAttr) Encode() []byte {
 // Encode returns the operation's bytes.
 func (o SetXattr) Encode() []byte {
 	b := append(make([]byte, 0, 32+len(o.Name)+len(o.Value)), byte(codeSetXattr))
-	b = fields.AppendBytes(fields.AppendUvarints(b, uint64(o.Ino)), o.Name)
-	return fields.AppendUvarints(fields.AppendBytes(b, o.Value), uint64(o.Flags))
+	b = codec.AppendBytes(codec.AppendUvarints(b, uint64(o.Ino)), o.Name)
+	return codec.AppendUvarints(codec.AppendBytes(b, o.Value), uint64(o.Flags))
 }
 
 // Encode returns the operation's bytes.
 func (o RemoveXattr) Encode() []byte {
-	return fields.AppendBytes(fields.AppendUvarints([]byte{byte(codeRemoveXattr)}, uint64(o.Ino)), o.Name)
+	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeRemoveXattr)}, uint64(o.Ino)), o.Name)
 }
 
 // Encode returns the operation's bytes.
@@ -341,18 +341,18 @@ func (o Touch) Encode() []byte {
 
 // Encode returns the operation's bytes.
 func (o Release) Encode() []byte {
-	b := fields.AppendUvarints([]byte{byte(codeRelease)}, uint64(o.Node))
-	return fields.AppendList(fields.AppendList(b, o.Members), o.Inos)
+	b := codec.AppendUvarints([]byte{byte(codeRelease)}, uint64(o.Node))
+	return codec.AppendList(codec.AppendList(b, o.Members), o.Inos)
 }
 
 // Encode returns the operation's bytes.
 func (o ReleaseAll) Encode() []byte {
-	b := fields.AppendUvarints([]byte{byte(codeReleaseAll)}, uint64(o.Node))
-	return fields.AppendUvarints(fields.AppendList(b, o.Members), uint64(o.After))
+	b := codec.AppendUvarints([]byte{byte(codeReleaseAll)}, uint64(o.Node))
+	return codec.AppendUvarints(codec.AppendList(b, o.Members), uint64(o.After))
 }
 
 // Encode returns the operation's bytes.
-func (o Dropped) Encode() []byte { return fields.AppendList([]byte{byte(codeDropped)}, o.Inos) }
+func (o Dropped) Encode() []byte { return codec.AppendList([]byte{byte(codeDropped)}, o.Inos) }
 
 // IsRename reports whether an encoded operation is a Rename, without decoding it.
 func IsRename(op []byte) bool { return len(op) > 0 && op[0] == byte(codeRename) }

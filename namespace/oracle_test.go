@@ -6,10 +6,10 @@ import (
 	"slices"
 	"strings"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/retention"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/retention"
 )
 
 // oracle is the namespace done in the most stupid way: a tree in memory, where everything that the

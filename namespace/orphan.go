@@ -3,17 +3,17 @@ package namespace
 import (
 	"slices"
 
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/ids"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 )
 
 func (o Orphan) encode() []byte {
-	return fields.AppendList(fields.AppendBool(make([]byte, 0, 2+2*len(o.Released)), o.Gone), o.Released)
+	return codec.AppendList(codec.AppendBool(make([]byte, 0, 2+2*len(o.Released)), o.Gone), o.Released)
 }
 
 func decodeOrphan(b []byte) (Orphan, error) {
-	d := decoder{fields.NewDecoder(b)}
+	d := decoder{codec.NewDecoder(b)}
 	o := Orphan{Gone: d.Bool(), Released: d.nodes()}
 	if !d.Done() {
 		return Orphan{}, errs.New(errs.Corrupt, "orphan record %x cannot be read", b)

@@ -3,8 +3,8 @@ package namespace
 import (
 	"slices"
 
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 )
 
 // Right is one permission bit of a class in a mode.

@@ -11,11 +11,11 @@ import (
 	"testing"
 	"time"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
-	"dfs/retention"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/retention"
 	"dfs/tests/testenv"
 )
 

@@ -5,9 +5,9 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 )
 
 // Stat returns an inode, which may be an orphan. It fails with errs.NotFound.

@@ -4,10 +4,10 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 )
 
 // Limits are what a quota allows; 0 is no limit.
@@ -61,24 +61,24 @@ func ChangesQuotas(op []byte) bool {
 // Encode returns the operation's bytes.
 func (o SetQuota) Encode() []byte {
 	if o.unmetered {
-		return fields.AppendUvarints([]byte{byte(codeSetQuota)}, uint64(o.Dir), o.Bytes, o.Files)
+		return codec.AppendUvarints([]byte{byte(codeSetQuota)}, uint64(o.Dir), o.Bytes, o.Files)
 	}
-	return fields.AppendUvarints([]byte{byte(codeSetMeteredQuota)}, uint64(o.Dir), o.Bytes, o.Files, o.History)
+	return codec.AppendUvarints([]byte{byte(codeSetMeteredQuota)}, uint64(o.Dir), o.Bytes, o.Files, o.History)
 }
 
 // Encode returns the operation's bytes.
 func (o MeterQuota) Encode() []byte {
-	return fields.AppendUvarints([]byte{byte(codeMeterQuota)}, uint64(o.Quota))
+	return codec.AppendUvarints([]byte{byte(codeMeterQuota)}, uint64(o.Quota))
 }
 
 // Encode returns the operation's bytes.
 func (o Inherit) Encode() []byte {
-	return fields.AppendBytes(fields.AppendUvarints([]byte{byte(codeInherit)}, uint64(o.Dir)), o.After)
+	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeInherit)}, uint64(o.Dir)), o.After)
 }
 
 // Encode returns the operation's bytes.
 func (o Inherited) Encode() []byte {
-	return fields.AppendUvarints([]byte{byte(codeInherited)}, uint64(o.Quota))
+	return codec.AppendUvarints([]byte{byte(codeInherited)}, uint64(o.Quota))
 }
 
 func (d *decoder) quotaOp(c code) Op {
@@ -97,7 +97,7 @@ func (d *decoder) quotaOp(c code) Op {
 
 // DecodeNext reads the result of Inherit: the After of the next one, or nothing if that was all. It fails with errs.Corrupt.
 func DecodeNext(b []byte) (string, error) {
-	d := decoder{fields.NewDecoder(b)}
+	d := decoder{codec.NewDecoder(b)}
 	after := d.String(MaxName)
 	return after, d.resultErr("inherit", b)
 }
@@ -124,15 +124,15 @@ func Quotas(r index.Reader, fn func(id ids.Quota, q Quota) bool) {
 }
 
 func (q *Quota) encode() []byte {
-	b := fields.AppendUvarints(fields.AppendBool(nil, q.Pending), uint64(q.Dir), q.Bytes, q.Files, q.Used)
+	b := codec.AppendUvarints(codec.AppendBool(nil, q.Pending), uint64(q.Dir), q.Bytes, q.Files, q.Used)
 	if q.Metered {
-		b = fields.AppendUvarints(b, q.History, q.Metadata, q.logged, uint64(q.loggedAt))
+		b = codec.AppendUvarints(b, q.History, q.Metadata, q.logged, uint64(q.loggedAt))
 	}
 	return b
 }
 
 func decodeQuota(b []byte) (Quota, error) {
-	d := decoder{fields.NewDecoder(b)}
+	d := decoder{codec.NewDecoder(b)}
 	q := Quota{Pending: d.Bool(), Dir: d.ino(), Limits: Limits{Bytes: d.Uvarint(), Files: d.Uvarint()}, Used: d.Uvarint()}
 	if q.Metered = d.Len() > 0; q.Metered {
 		q.History, q.Metadata, q.logged, q.loggedAt = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.timestamp()
@@ -289,7 +289,7 @@ func (o Inherit) apply(c *change) (errs.Kind, []byte) {
 		}
 		return left > 0
 	})
-	return errs.OK, fields.AppendBytes(nil, next)
+	return errs.OK, codec.AppendBytes(nil, next)
 }
 
 func (o Inherited) apply(c *change) (errs.Kind, []byte) {

@@ -3,8 +3,8 @@ package namespace
 import (
 	"math"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 )
 
 // move is a Rename with what its names mean.

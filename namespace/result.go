@@ -3,9 +3,9 @@ package namespace
 import (
 	"encoding/binary"
 
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/ids"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 )
 
 // InodeResult is what Init, Link, SetAttr, SetXattr and RemoveXattr return: the inode as they left it.
@@ -54,20 +54,20 @@ func (r InodeResult) encode() []byte {
 }
 
 func (r CreateResult) encode() []byte {
-	b := fields.AppendBool(make([]byte, 0, 64), r.Existed)
+	b := codec.AppendBool(make([]byte, 0, 64), r.Existed)
 	return append(binary.AppendUvarint(b, uint64(r.Ino)), r.Inode.Encode()...)
 }
 
 func (r UnlinkResult) encode() []byte {
-	return fields.AppendBool(append(binary.AppendUvarint(nil, uint64(r.Ino)), byte(r.Type)), r.Orphan)
+	return codec.AppendBool(append(binary.AppendUvarint(nil, uint64(r.Ino)), byte(r.Type)), r.Orphan)
 }
 
 func (r RenameResult) encode() []byte {
-	return fields.AppendBool(append(fields.AppendUvarints(nil, uint64(r.Ino), uint64(r.Replaced)), byte(r.Type)), r.Orphan)
+	return codec.AppendBool(append(codec.AppendUvarints(nil, uint64(r.Ino), uint64(r.Replaced)), byte(r.Type)), r.Orphan)
 }
 
 func (r ReleaseResult) encode() []byte {
-	b := fields.AppendUvarints(nil, uint64(r.Next), uint64(len(r.Gone)))
+	b := codec.AppendUvarints(nil, uint64(r.Next), uint64(len(r.Gone)))
 	for _, g := range r.Gone {
 		b = append(binary.AppendUvarint(b, uint64(g.Ino)), byte(g.Type))
 	}
@@ -77,14 +77,14 @@ func (r ReleaseResult) encode() []byte {
 // DecodeInodeResult reads the result of Init, Link, SetAttr, SetXattr and RemoveXattr. It fails with
 // errs.Corrupt, as do the other decoders of results.
 func DecodeInodeResult(b []byte) (InodeResult, error) {
-	d := decoder{fields.NewDecoder(b)}
+	d := decoder{codec.NewDecoder(b)}
 	r := InodeResult{Ino: d.ino(), Inode: d.inode()}
 	return r, d.resultErr("inode", b)
 }
 
 // DecodeCreateResult reads the result of Create and Tmpfile.
 func DecodeCreateResult(b []byte) (CreateResult, error) {
-	d := decoder{fields.NewDecoder(b)}
+	d := decoder{codec.NewDecoder(b)}
 	existed := d.Bool()
 	r := CreateResult{Ino: d.ino(), Inode: d.inode(), Existed: existed}
 	return r, d.resultErr("create", b)
@@ -92,22 +92,22 @@ func DecodeCreateResult(b []byte) (CreateResult, error) {
 
 // DecodeUnlinkResult reads the result of Unlink and Rmdir.
 func DecodeUnlinkResult(b []byte) (UnlinkResult, error) {
-	d := decoder{fields.NewDecoder(b)}
+	d := decoder{codec.NewDecoder(b)}
 	r := UnlinkResult{Ino: d.ino(), Type: Type(d.Byte()), Orphan: d.Bool()}
 	return r, d.resultErr("unlink", b)
 }
 
 // DecodeRenameResult reads the result of Rename.
 func DecodeRenameResult(b []byte) (RenameResult, error) {
-	d := decoder{fields.NewDecoder(b)}
+	d := decoder{codec.NewDecoder(b)}
 	r := RenameResult{Ino: d.ino(), Replaced: d.ino(), Type: Type(d.Byte()), Orphan: d.Bool()}
 	return r, d.resultErr("rename", b)
 }
 
 // DecodeReleaseResult reads the result of Release and ReleaseAll.
 func DecodeReleaseResult(b []byte) (ReleaseResult, error) {
-	d := decoder{fields.NewDecoder(b)}
-	r := ReleaseResult{Next: d.ino(), Gone: fields.List(d.Count(MaxBatch), func() Gone {
+	d := decoder{codec.NewDecoder(b)}
+	r := ReleaseResult{Next: d.ino(), Gone: codec.List(d.Count(MaxBatch), func() Gone {
 		return Gone{Ino: d.ino(), Type: Type(d.Byte())}
 	})}
 	return r, d.resultErr("release", b)

@@ -4,12 +4,12 @@ import (
 	"encoding/binary"
 	"time"
 
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
-	"dfs/retention"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/retention"
 )
 
 // SetPolicy changes how much of the past is kept; the next Thin follows it. Result: none. Kinds: Invalid.
@@ -82,16 +82,16 @@ func (d *decoder) retainOp(c code) Op {
 }
 
 func appendPolicy(b []byte, p retention.Policy) []byte {
-	b = fields.AppendUvarints(b, uint64(p.All), uint64(len(p.Thin)))
+	b = codec.AppendUvarints(b, uint64(p.All), uint64(len(p.Thin)))
 	for _, t := range p.Thin {
-		b = fields.AppendUvarints(b, uint64(t.Every), uint64(t.For))
+		b = codec.AppendUvarints(b, uint64(t.Every), uint64(t.For))
 	}
 	return b
 }
 
 func (d *decoder) policy() (p retention.Policy) {
 	p.All = time.Duration(d.Uvarint())
-	p.Thin = fields.List(d.Count(retention.MaxTiers), func() retention.Tier {
+	p.Thin = codec.List(d.Count(retention.MaxTiers), func() retention.Tier {
 		return retention.Tier{Every: time.Duration(d.Uvarint()), For: time.Duration(d.Uvarint())}
 	})
 	return p
@@ -99,7 +99,7 @@ func (d *decoder) policy() (p retention.Policy) {
 
 // encodeKept returns the record of policy and kept moments: each cut less the one before.
 func encodeKept(p retention.Policy, k retention.Kept) []byte {
-	b := fields.AppendUvarints(appendPolicy(nil, p), uint64(k.From), uint64(len(k.Cuts)))
+	b := codec.AppendUvarints(appendPolicy(nil, p), uint64(k.From), uint64(len(k.Cuts)))
 	last := hlc.Timestamp(0)
 	for _, cut := range k.Cuts {
 		b = binary.AppendUvarint(b, uint64(cut-last))
@@ -109,11 +109,11 @@ func encodeKept(p retention.Policy, k retention.Kept) []byte {
 }
 
 func decodeKept(v []byte) (p retention.Policy, k retention.Kept, err error) {
-	d := decoder{fields.NewDecoder(v)}
+	d := decoder{codec.NewDecoder(v)}
 	p = d.policy()
 	k.From = hlc.Timestamp(d.Uvarint())
 	last := hlc.Timestamp(0)
-	k.Cuts = fields.List(d.Count(d.Len()), func() hlc.Timestamp {
+	k.Cuts = codec.List(d.Count(d.Len()), func() hlc.Timestamp {
 		last += hlc.Timestamp(d.Uvarint())
 		return last
 	})

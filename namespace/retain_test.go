@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"testing"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/retention"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/retention"
 )
 
 func snapshots(h *harness) map[string]hlc.Timestamp {

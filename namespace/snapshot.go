@@ -3,10 +3,10 @@ package namespace
 import (
 	"strings"
 
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/hlc"
-	"dfs/index"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/index"
 )
 
 // MaxSnapshots is how many snapshots may exist at a time.
@@ -33,17 +33,17 @@ type SnapshotAttr struct{ Mode, UID, GID uint32 }
 
 // Encode returns the operation's bytes.
 func (o Snapshot) Encode() []byte {
-	return o.Attr.append(fields.AppendBytes([]byte{byte(codeSnapshot)}, o.Name))
+	return o.Attr.append(codec.AppendBytes([]byte{byte(codeSnapshot)}, o.Name))
 }
 
 // Encode returns the operation's bytes.
 func (o RenameSnapshot) Encode() []byte {
-	return fields.AppendBytes(fields.AppendBytes([]byte{byte(codeRenameSnapshot)}, o.OldName), o.NewName)
+	return codec.AppendBytes(codec.AppendBytes([]byte{byte(codeRenameSnapshot)}, o.OldName), o.NewName)
 }
 
 // Encode returns the operation's bytes.
 func (o RemoveSnapshot) Encode() []byte {
-	return fields.AppendBytes([]byte{byte(codeRemoveSnapshot)}, o.Name)
+	return codec.AppendBytes([]byte{byte(codeRemoveSnapshot)}, o.Name)
 }
 
 // Snapshots calls fn for the snapshots whose names are greater than after, in byte order, until fn
@@ -88,7 +88,7 @@ func (o Snapshot) apply(c *change) (errs.Kind, []byte) {
 	if count >= MaxSnapshots {
 		return errs.TooManyLinks, nil
 	}
-	c.put(snapshotKey(o.Name), o.Attr.append(fields.AppendUvarints(nil, uint64(c.now))))
+	c.put(snapshotKey(o.Name), o.Attr.append(codec.AppendUvarints(nil, uint64(c.now))))
 	return errs.OK, nil
 }
 
@@ -132,7 +132,7 @@ func (a SnapshotAttr) append(b []byte) []byte {
 	if a == (SnapshotAttr{}) {
 		return b
 	}
-	return fields.AppendUvarints(b, uint64(a.Mode), uint64(a.UID), uint64(a.GID))
+	return codec.AppendUvarints(b, uint64(a.Mode), uint64(a.UID), uint64(a.GID))
 }
 
 func (d *decoder) snapshotAttr() SnapshotAttr {
@@ -145,7 +145,7 @@ func (d *decoder) snapshotAttr() SnapshotAttr {
 }
 
 func mustSnapshot(k, v []byte) (hlc.Timestamp, SnapshotAttr) {
-	d := decoder{fields.NewDecoder(v)}
+	d := decoder{codec.NewDecoder(v)}
 	at, attr := hlc.Timestamp(d.Uvarint()), d.snapshotAttr()
 	if !d.Done() {
 		panicf("T6: the record of snapshot %q is %x", k[1:], v)

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"strings"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 )
 
 func (o SetXattr) apply(c *change) (errs.Kind, []byte) {

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 )
 
 const (
@@ -220,7 +220,7 @@ func (f *daxFile) flush(l int) {
 }
 
 // StartWriteback is a no-op: writes are durable when they return.
-func (f *daxFile) Hurry(off, n int64) {}
+func (f *daxFile) StartWriteback(off, n int64) {}
 
 // Persist only checks that the file is open: writes are durable when they return.
 func (f *daxFile) Persist() error {

@@ -39,7 +39,7 @@ type File interface {
 	WriteAt(off int64, parts ...[]byte) error
 	// StartWriteback starts writing the n bytes at off to storage, to shorten an imminent Persist.
 	// It is a hint and does not guarantee durability.
-	Hurry(off, n int64)
+	StartWriteback(off, n int64)
 	// Persist makes everything written so far durable (N1, N5).
 	Persist() error
 	// Close releases the file without persisting it.

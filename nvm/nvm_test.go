@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 	"dfs/nvm"
 	"dfs/nvm/nvmtest"
 )
@@ -208,7 +208,7 @@ func TestFaults(t *testing.T) {
 		t.Fatalf("%q, %v", p, err)
 	}
 	fill(t, f, 8, 8, 1)
-	s.DieAt(s.Ops(), 0)
+	s.CutPowerAt(s.Ops(), 0)
 	for range 3 {
 		if err := f.Persist(); !errors.Is(err, errs.IO) {
 			t.Fatalf("%v", err)

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 )
 
 // maxParts is the maximum number of buffers per pwritev (IOV_MAX).
@@ -280,7 +280,7 @@ func skip(parts [][]byte, n int) [][]byte {
 	return parts
 }
 
-func (f *osFile) Hurry(off, n int64) {
+func (f *osFile) StartWriteback(off, n int64) {
 	// The next fdatasync reports any writeback error.
 	_ = withFD(f.File, func(fd int) error { return unix.SyncFileRange(fd, off, n, unix.SYNC_FILE_RANGE_WRITE) })
 }

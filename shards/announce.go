@@ -3,8 +3,8 @@ package shards
 import (
 	"time"
 
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/ids"
+	"dfs/versionlog/record"
 )
 
 // OnAcknowledge has fn called with each operation before this node acknowledges it, or publishes it if it is its own, and

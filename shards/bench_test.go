@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"testing"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 	"dfs/namespace"
 )
 

@@ -3,9 +3,9 @@ package shards
 import (
 	"context"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 )
 
 // Result is what applying an operation answered. It is the same at every replica.

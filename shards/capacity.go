@@ -6,12 +6,12 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
 	"dfs/versionlog"
 )
 
@@ -60,12 +60,12 @@ type diskReport struct {
 }
 
 func (r diskReport) encode() []byte {
-	b := fields.AppendUvarints([]byte{forPing}, uint64(r.Total), uint64(r.durable.ver), uint64(r.durable.at))
-	return fields.AppendBool(fields.AppendBool(binary.AppendVarint(b, r.Room), r.exhausted), r.stranded)
+	b := codec.AppendUvarints([]byte{forPing}, uint64(r.Total), uint64(r.durable.ver), uint64(r.durable.at))
+	return codec.AppendBool(codec.AppendBool(binary.AppendVarint(b, r.Room), r.exhausted), r.stranded)
 }
 
 func decodeDiskReport(b []byte) (r diskReport, err error) {
-	d := fields.NewDecoder(b)
+	d := codec.NewDecoder(b)
 	r.Total = int64(d.Uvarint())
 	r.durable = moment{ids.Version(d.Uvarint()), hlc.Timestamp(d.Uvarint())}
 	r.Room, r.exhausted, r.stranded = d.Varint(), d.Bool(), d.Bool()

@@ -3,11 +3,11 @@ package shards
 import (
 	"testing"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
-	"dfs/record"
+	"dfs/versionlog/record"
 	"dfs/views"
 )
 

@@ -4,8 +4,8 @@ import (
 	"context"
 	"slices"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/views"
 )
 
@@ -108,7 +108,7 @@ func (n *Node) endChanges() {
 
 // mayEnter reports whether a change of views would take in those of the nodes that are new.
 func (n *Node) mayEnter(view *views.View, nodes []views.Peer) bool {
-	return !slices.ContainsFunc(nodes, func(p views.Peer) bool { return !view.Configured(p.Node) && !n.core.MayEnter(p.Node) })
+	return !slices.ContainsFunc(nodes, func(p views.Peer) bool { return !view.Configured(p.Node) && !n.core.ReadyToJoin(p.Node) })
 }
 
 // abandoned reports whether whoever wanted the change has given up.

@@ -3,8 +3,8 @@ package shards
 import (
 	"time"
 
-	"dfs/errs"
-	"dfs/hlc"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
 )
 
 // Whoever is linked has compared clocks. If the wall clock of one node is set to a wrong time after that, the timestamps of all
@@ -31,7 +31,7 @@ func (n *Node) watchClock(now time.Duration) {
 	n.unset = unset
 	for _, p := range n.core.Connected() {
 		if p != n.cfg.Self.Node {
-			n.fab.Sever(p, errs.New(errs.Invalid, "the clock of this node was set forward by %v", by))
+			n.fab.Disconnect(p, errs.New(errs.Invalid, "the clock of this node was set forward by %v", by))
 		}
 	}
 	if len(n.core.Connected()) > 1 {

@@ -6,10 +6,10 @@ import (
 	"testing"
 	"time"
 
-	"dfs/errs"
-	"dfs/fabric"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/fabric"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/namespace"
 	"dfs/views"
 )

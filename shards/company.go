@@ -3,7 +3,7 @@ package shards
 import (
 	"time"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 )
 
 // What a node sends waits until all that was sent before it, by anyone, is logged everywhere, and so does whoever reads the present. A

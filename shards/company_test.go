@@ -4,9 +4,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/ids"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
 	"dfs/views"
 )
 

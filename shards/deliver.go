@@ -5,16 +5,16 @@ import (
 	"slices"
 	"time"
 
-	"dfs/budget"
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/budget"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
 	"dfs/multicast"
 	"dfs/namespace"
-	"dfs/objects"
-	"dfs/record"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // appliedMark is what the index has of the log; it is kept in the index, atomically with it.

@@ -10,10 +10,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // Data that others keep is read from them, in units:

@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/versionlog/record"
 )
 
 // Readers of data wait for every node that should have it, and hear that it is lost once all of them have said so. Of damaged

@@ -8,11 +8,11 @@ import (
 	"slices"
 	"time"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // Fetching brings a log up to the end of another's: between two views, or with a view that goes on without

@@ -7,13 +7,13 @@ import (
 	"testing"
 	"time"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
-	"dfs/objects"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 	"dfs/views"
 )
 
@@ -508,7 +508,7 @@ func TestCutWhenFinal(t *testing.T) {
 		if !begins {
 			n.carryOut([]views.Effect{{Kind: views.DeliverTrim}})
 		}
-		n.carryOut([]views.Effect{{Kind: views.Cut}})
+		n.carryOut([]views.Effect{{Kind: views.Truncate}})
 		var cut *CutError
 		if errors.As(n.Err(), &cut) != begins {
 			t.Errorf("the view begins: %v; the node says %v", begins, n.Err())

@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // Filling brings data to a node that is to keep it and has the records without it: because it was away, or came, or

@@ -5,14 +5,14 @@ import (
 	"testing"
 	"time"
 
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
 	"dfs/multicast"
 	"dfs/namespace"
-	"dfs/objects"
-	"dfs/record"
 	"dfs/sst"
+	"dfs/versionlog/record"
 	"dfs/views"
 )
 
@@ -62,7 +62,7 @@ func TestNoRoomForTheLog(t *testing.T) {
 		layout := n.view.table.Layout()
 		mem := make([]uint64, layout.Words())
 		n.view.table = sst.New(layout, 0, mem)
-		mem[layout.RowWords()+int(layout.Low())] = full
+		mem[layout.RowWords()+int(layout.DiskFull())] = full
 		if err := n.view.table.Snapshot(n.view.snap); err != nil {
 			t.Fatal(err)
 		}

@@ -3,7 +3,7 @@ package shards
 import (
 	"time"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 	"dfs/versionlog"
 )
 
@@ -35,14 +35,14 @@ type headway struct {
 // gave counts what a node got that is not in the view.
 func (n *Node) gave(to ids.NodeID, bytes int) {
 	if v := n.view; v != nil && v.open && v.Rank(to) < 0 {
-		given := v.table.Layout().Given()
+		given := v.table.Layout().CatchUpBytes()
 		v.table.Set(given, v.table.Get(given)+uint64(bytes))
 	}
 }
 
 // letCatchUp reckons how much may be written, as of the last snapshot.
 func (n *Node) letCatchUp(v *activeView) {
-	given, column := uint64(0), v.table.Layout().Given()
+	given, column := uint64(0), v.table.Layout().CatchUpBytes()
 	for r := range v.Members {
 		given += v.snap.Get(ids.Rank(r), column)
 	}

@@ -5,11 +5,11 @@ import (
 	"testing"
 	"time"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/objects"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/versionlog/record"
 	"dfs/views"
 )
 
@@ -41,7 +41,7 @@ func TestWritersLetOthersCatchUp(t *testing.T) {
 	n.cfg.Monotonic = func() time.Duration { return now }
 	l := n.view.table.Layout()
 	give := func(bytes int) {
-		f.table[l.RowWords()+int(l.Given())] += uint64(bytes)
+		f.table[l.RowWords()+int(l.CatchUpBytes())] += uint64(bytes)
 		n.stepView(n.view)
 	}
 	var room <-chan struct{}
@@ -113,7 +113,7 @@ func TestWritersLetASlowOneCatchUp(t *testing.T) {
 	const turn = 3 * getsOn
 	for range 3 {
 		now += turn
-		f.table[l.RowWords()+int(l.Given())] += piece
+		f.table[l.RowWords()+int(l.CatchUpBytes())] += piece
 		n.stepView(n.view)
 		write(n.cfg.RingBytes + piece)
 	}
@@ -136,7 +136,7 @@ func TestGivenIsCounted(t *testing.T) {
 			t.Fatal(err)
 		}
 		n.Step()
-		return n.view.table.Get(n.view.table.Layout().Given())
+		return n.view.table.Get(n.view.table.Layout().CatchUpBytes())
 	}
 	if given := ask(2); given != 0 {
 		t.Errorf("a member got %d bytes", given)
@@ -148,7 +148,7 @@ func TestGivenIsCounted(t *testing.T) {
 	if err := n.onFillWanted(3, binary.LittleEndian.AppendUint64(make([]byte, 8), uint64(ids.MakeVersion(1, 1)))); err != nil {
 		t.Fatal(err)
 	}
-	if n.Step(); n.view.table.Get(n.view.table.Layout().Given()) < given+100 {
+	if n.Step(); n.view.table.Get(n.view.table.Layout().CatchUpBytes()) < given+100 {
 		t.Error("the data that node 3 got is not counted")
 	}
 }

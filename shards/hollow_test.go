@@ -7,12 +7,12 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
-	"dfs/record"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // has returns the records of an inode's shard that a node has with their data, and without, by version.

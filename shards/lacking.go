@@ -5,12 +5,12 @@ import (
 	"errors"
 	"slices"
 
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/multicast"
-	"dfs/record"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // What the log has without its data is followed by shard: where the first record is that may lack it. That is kept in

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 )
 
 // DefaultReplicas is how many nodes keep the data of a shard unless it is said otherwise.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 )
 
 // someNodes returns count nodes with random numbers, in order.

@@ -3,10 +3,10 @@ package shards
 import (
 	"math/bits"
 
-	"dfs/ids"
-	"dfs/objects"
-	"dfs/record"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // marks is a set of places in the log, in bounded memory: the longer the log is, the coarser it gets. It may say

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // A damaged head hides what an operation was, and where the next one begins. All logs have the same operations in the same order, so another

@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/ids"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
 	"dfs/views"
 )
 
@@ -42,7 +42,7 @@ func (c *testCluster) settle(by int, replicas int, nodes ...ids.NodeID) {
 		if err != nil {
 			c.t.Fatal(err)
 		}
-		if s.Open && slices.Equal(s.View.NodeIDs(), nodes) && len(s.View.Layouts()) == 1 && len(s.View.Members) == len(nodes) {
+		if s.Open && slices.Equal(s.View.NodeIDs(), nodes) && len(s.View.Placements()) == 1 && len(s.View.Members) == len(nodes) {
 			break
 		}
 		if time.Now().After(limit) {

@@ -8,17 +8,17 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/errs"
-	"dfs/fabric"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/fabric"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/retention"
+	"dfs/internal/sched"
 	"dfs/multicast"
-	"dfs/record"
-	"dfs/retention"
 	"dfs/sst"
-	"dfs/threads"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 	"dfs/views"
 )
 
@@ -31,22 +31,22 @@ type Config struct {
 	Replicas int
 	Log      Log
 	Index    *index.Index
-	Durable  views.Durable // what SaveState saved last
-	Floor    hlc.Timestamp // what SaveFloor saved last
-	LogLost  bool          // the log that belonged to Durable is gone; so until this node is in a view again
+	Durable  views.PersistentState // what SaveState saved last
+	Floor    hlc.Timestamp         // what SaveFloor saved last
+	LogLost  bool                  // the log that belonged to Durable is gone; so until this node is in a view again
 	// NoOpenFiles promises that no program has a file open on this node before it enters a view.
 	NoOpenFiles bool
 
-	SaveState func(views.Durable) error // persist before returning
-	SaveFloor func(hlc.Timestamp) error // survive the end of the process; may be nil
-	OnView    func(views.View)          // a view was installed; called by whoever steps, must not block; may be nil
-	OnNodes   func([]views.Peer)        // these belong to the cluster by now, says a view without this node; called like OnView
-	Physical  func() hlc.Timestamp      // the wall clock
-	Monotonic func() time.Duration      // a clock that nobody sets; nil: that of the Go runtime
-	Work      func(fn func())           // have fn run soon, beside the steps; nil: by goroutines
-	GiveWay   func()                    // let others on this machine run first; nil: they have to wait
-	Sync      func()                    // have Log.Sync called soon, then Synced; nil: Run does it
-	Disk      func() Disk               // the local disk; called often, by any goroutine; nil: unlimited
+	SaveState func(views.PersistentState) error // persist before returning
+	SaveFloor func(hlc.Timestamp) error         // survive the end of the process; may be nil
+	OnView    func(views.View)                  // a view was installed; called by whoever steps, must not block; may be nil
+	OnNodes   func([]views.Peer)                // these belong to the cluster by now, says a view without this node; called like OnView
+	Physical  func() hlc.Timestamp              // the wall clock
+	Monotonic func() time.Duration              // a clock that nobody sets; nil: that of the Go runtime
+	Work      func(fn func())                   // have fn run soon, beside the steps; nil: by goroutines
+	GiveWay   func()                            // let others on this machine run first; nil: they have to wait
+	Sync      func()                            // have Log.Sync called soon, then Synced; nil: Run does it
+	Disk      func() Disk                       // the local disk; called often, by any goroutine; nil: unlimited
 	Logger    *slog.Logger
 
 	Relay     Relay // the way of large messages; "" means that the faster one is found out
@@ -367,14 +367,14 @@ func New(cfg Config) (*Node, error) {
 	if n.cfg.Work == nil {
 		n.cfg.Work = n.workers.do
 	}
-	n.homes = newHomes(cfg.Durable.View.Layouts(), n.cfg.Shards, n.cfg.Replicas)
+	n.homes = newHomes(cfg.Durable.View.Placements(), n.cfg.Shards, n.cfg.Replicas)
 	if err := n.recover(); err != nil {
 		return nil, err
 	}
 	n.whole = cfg.Durable.View.ID > 0 && !n.lacksAny(&n.homes)
 	n.core = views.New(views.Config{
-		Self: n.cfg.Self, Nodes: n.cfg.Nodes, Durable: n.cfg.Durable, Ends: n.ends, Grace: n.cfg.Grace, MaxSkew: n.cfg.MaxSkew,
-		Keepers: n.keepers, Full: n.fullUpTo, Written: func() []ids.Version { return n.written[1:] },
+		Self: n.cfg.Self, Nodes: n.cfg.Nodes, State: n.cfg.Durable, LogStatus: n.ends, Grace: n.cfg.Grace, MaxSkew: n.cfg.MaxSkew,
+		ReplicasOf: n.keepers, CompleteUpTo: n.fullUpTo, LastWritten: func() []ids.Version { return n.written[1:] },
 	})
 	return n, nil
 }
@@ -430,7 +430,7 @@ func (n *Node) notify() { n.bell.Ring() }
 // attend does what is to be done if nobody else is at it. It is for goroutines that would only wait for it: to wake another one
 // costs more than a step.
 func (n *Node) attend() {
-	n.bell.Answer(n.Step, stepsAtHand)
+	n.bell.RingAndRun(n.Step, stepsAtHand)
 	n.makeWay()
 }
 
@@ -458,12 +458,12 @@ func (n *Node) Run(ctx context.Context) error {
 	defer n.alarm.Stop()
 	n.opener = time.AfterFunc(n.cfg.Heartbeat, n.notify)
 	defer n.opener.Stop()
-	n.settler = time.AfterFunc(multicast.Patience, func() {
+	n.settler = time.AfterFunc(multicast.MaxDeliveryDelay, func() {
 		n.settling.Store(false)
 		n.notify()
 	})
 	defer n.settler.Stop()
-	n.bell.Work(n.Step)
+	n.bell.Run(n.Step)
 	for {
 		select {
 		case <-ctx.Done():
@@ -473,15 +473,15 @@ func (n *Node) Run(ctx context.Context) error {
 		case err := <-n.fatal:
 			n.bell.Stop()
 			return err
-		case <-n.bell.Duty():
-			n.bell.Work(n.Step)
+		case <-n.bell.Handoff():
+			n.bell.Run(n.Step)
 		}
 	}
 }
 
 // beginSyncing has the log synced beside the steps when they ask for it, until end is called.
 func (n *Node) beginSyncing() (end func(), err error) {
-	bell, err := threads.NewBell()
+	bell, err := sched.NewBell()
 	if err != nil {
 		return nil, err
 	}
@@ -489,13 +489,13 @@ func (n *Node) beginSyncing() (end func(), err error) {
 	var ending atomic.Bool
 	var syncer sync.WaitGroup
 	syncer.Go(func() {
-		defer threads.Wait(1)()
-		var turns threads.Turns
+		defer sched.Reserve(1)()
+		var turns sched.Rescheduler
 		for bell.Wait(); !ending.Load(); bell.Wait() {
 			lsn, err := n.cfg.Log.Sync()
 			n.enqueue(event{kind: logSynced, lsn: lsn, err: err})
 			n.attend()
-			turns.Pass()
+			turns.MaybeYield()
 		}
 	})
 	return func() {

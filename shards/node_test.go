@@ -12,14 +12,14 @@ import (
 	"testing"
 	"time"
 
-	"dfs/errs"
-	"dfs/fabric/tcp"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/fabric/tcp"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
 	"dfs/multicast"
 	"dfs/namespace"
-	"dfs/objects"
 	"dfs/versionlog"
 	"dfs/views"
 )
@@ -29,7 +29,7 @@ type member struct {
 	node    *Node
 	fab     *tcp.Fabric
 	log     *memLog
-	durable views.Durable
+	durable views.PersistentState
 	inc     uint32
 	addr    string
 	door    net.Listener // of the first start: held, lest another takes the port for a connection
@@ -91,7 +91,7 @@ func (c *testCluster) start(i int) {
 	node, err := New(Config{
 		Self: views.Member{Node: ids.NodeID(i + 1), Incarnation: m.inc}, Nodes: nodes, Shards: 2,
 		Log: m.log, Index: index.New(index.NewMem(), index.Config{}), Durable: m.durable,
-		SaveState: func(d views.Durable) error { m.durable = d; return nil },
+		SaveState: func(d views.PersistentState) error { m.durable = d; return nil },
 		Physical:  m.physical,
 		Logger:    logger, RingBytes: 1 << 20, Soft: c.soft, Replicas: c.replicas,
 		Relay: multicast.RelayOn, RelayFrom: 1,

@@ -6,11 +6,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/multicast"
-	"dfs/record"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // order is one group, that is one total order, as this node keeps it over all views.

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"slices"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 )
 
 // PastError is why a node stops whose log has other operations than those of other nodes under the same versions. That
@@ -32,7 +32,7 @@ func (n *Node) past() (sum uint64) {
 // version (V5). Who has what most of them do not have stops.
 func (n *Node) comparePasts(v *activeView) {
 	v.compared = true
-	past, own := v.table.Layout().Past(), v.table.Get(v.table.Layout().Past())
+	past, own := v.table.Layout().TailFingerprint(), v.table.Get(v.table.Layout().TailFingerprint())
 	var others []ids.NodeID
 	for r, m := range v.Members {
 		if r := ids.Rank(r); r != v.rank && v.snap.Get(r, past) != own {

@@ -5,11 +5,11 @@ import (
 	"testing"
 	"time"
 
-	"dfs/errs"
-	"dfs/fabric"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/objects"
+	"dfs/internal/errs"
+	"dfs/internal/fabric"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/sst"
 	"dfs/views"
 )
@@ -53,11 +53,11 @@ func TestMembersWithOtherPast(t *testing.T) {
 		layout := sst.Layout{Members: len(c.stamps) + 1, Groups: 1}
 		words := fabric.Words(fabric.Alloc(layout.Words() * 8))
 		v := &activeView{table: sst.New(layout, 0, words), snap: sst.NewSnapshot(layout)}
-		v.table.Set(layout.Past(), n.past())
+		v.table.Set(layout.TailFingerprint(), n.past())
 		v.Members = []views.Member{{Node: 1}}
 		for i, stamp := range c.stamps {
 			v.Members = append(v.Members, views.Member{Node: ids.NodeID(i + 2)})
-			words[(i+1)*layout.RowWords()+int(layout.Past())] = uint64(stamp)
+			words[(i+1)*layout.RowWords()+int(layout.TailFingerprint())] = uint64(stamp)
 		}
 		if err := v.table.Snapshot(v.snap); err != nil {
 			t.Fatal(err)

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/multicast"
 	"dfs/views"
 )
@@ -34,7 +34,7 @@ func newPeers(now time.Duration) peers {
 // much that may have to be tried again.
 func (n *Node) Due() time.Duration {
 	if n.patient && n.view != nil && n.view.open {
-		return multicast.Patience
+		return multicast.MaxDeliveryDelay
 	}
 	return n.tickDue()
 }
@@ -67,7 +67,7 @@ func (n *Node) tick() {
 			continue
 		}
 		// Its heartbeat may be behind a ring of data on a slow network.
-		if heard := n.fab.Heard(p); heard != n.peers.heard[p] {
+		if heard := n.fab.ReceivedFrom(p); heard != n.peers.heard[p] {
 			n.peers.heard[p] = heard
 			n.heardOf(p)
 			continue
@@ -75,7 +75,7 @@ func (n *Node) tick() {
 		if n.peers.silence[p] += passed; n.peers.silence[p] >= n.cfg.SuspectAfter {
 			n.log.Warn("no sign of life: the link is given up", "peer", p, "after", n.peers.silence[p])
 			n.heardOf(p)
-			n.fab.Sever(p, errs.New(errs.Unavailable, "no sign of life of node %d for %v", p, n.cfg.SuspectAfter))
+			n.fab.Disconnect(p, errs.New(errs.Unavailable, "no sign of life of node %d for %v", p, n.cfg.SuspectAfter))
 		}
 	}
 	maps.DeleteFunc(n.peers.granted, func(_ views.Member, heard time.Duration) bool { return now > heard+n.leaseOver() })
@@ -150,7 +150,7 @@ func (n *Node) openWhenDue() {
 // renewView has the first member end a view whose positions run out: versions have room for so many (ids.MaxSeq).
 func (n *Node) renewView() {
 	v := n.view
-	if v == nil || !v.open || v.rank != 0 || !slices.ContainsFunc(n.orders, func(o *order) bool { return o.mc.WornOut() }) {
+	if v == nil || !v.open || v.rank != 0 || !slices.ContainsFunc(n.orders, func(o *order) bool { return o.mc.NeedsRollover() }) {
 		return
 	}
 	n.log.Info("the view has used up half of its positions", "view", v.ID)
@@ -161,10 +161,10 @@ func (n *Node) renewView() {
 // the next view rely on that.
 func (n *Node) settleLayout() {
 	v := n.view
-	if v == nil || !v.open || len(v.Layouts()) == 1 {
+	if v == nil || !v.open || len(v.Placements()) == 1 {
 		return
 	}
-	whole := v.table.Layout().Whole()
+	whole := v.table.Layout().Backfilled()
 	if n.whole && v.table.Get(whole) == 0 {
 		v.table.Set(whole, 1)
 	}
@@ -176,8 +176,8 @@ func (n *Node) settleLayout() {
 			return
 		}
 	}
-	n.log.Info("all data is where it should be", "nodes", v.Layouts()[0])
-	n.carryOut(n.core.Settle())
+	n.log.Info("all data is where it should be", "nodes", v.Placements()[0])
+	n.carryOut(n.core.FinishRebalance())
 }
 
 // sharesView reports whether rows are exchanged with p.
@@ -223,7 +223,7 @@ func (n *Node) hear(v *activeView) (any bool) {
 			n.noteReader(v, r, reads)
 			any = true
 		}
-		low = low || v.snap.Get(r, l.Low())%2 == 1
+		low = low || v.snap.Get(r, l.DiskFull())%2 == 1
 	}
 	n.low.Store(low)
 	n.lease.Store(int64(v.leasedUntil(n.cfg.LeaseFor)))
@@ -237,7 +237,7 @@ func (v *activeView) leasedUntil(leaseFor time.Duration) time.Duration {
 	if !v.seenOpen() {
 		return 0
 	}
-	need := len(v.Nodes) - v.Majority()
+	need := len(v.Nodes) - v.Quorum()
 	if need == 0 {
 		return math.MaxInt64
 	}
@@ -317,7 +317,7 @@ func (n *Node) onGoodbye(p ids.NodeID) {
 
 // setLow tells the others whether the disk here has room for new data.
 func (n *Node) setLow(v *activeView) {
-	low := v.table.Layout().Low()
+	low := v.table.Layout().DiskFull()
 	if word := v.table.Get(low); (word%2 == 1) != n.full {
 		v.table.Set(low, word+1)
 	}

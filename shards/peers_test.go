@@ -6,17 +6,17 @@ import (
 	"testing"
 	"time"
 
-	"dfs/errs"
-	"dfs/fabric"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/fabric"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
 	"dfs/multicast"
 	"dfs/namespace"
-	"dfs/objects"
-	"dfs/record"
 	"dfs/sst"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 	"dfs/views"
 )
 
@@ -29,12 +29,12 @@ type silentFabric struct {
 	sent    [][]byte // by this node, but for pings and what is for views
 }
 
-func (f *silentFabric) Register(fabric.RegionID, []byte) {}
-func (f *silentFabric) Deregister(fabric.RegionID)       {}
-func (f *silentFabric) Source([]byte) func()             { return func() {} }
-func (f *silentFabric) Flush()                           {}
-func (f *silentFabric) Sever(peer ids.NodeID, why error) { f.severed = append(f.severed, peer) }
-func (f *silentFabric) Heard(ids.NodeID) uint64          { return f.heard }
+func (f *silentFabric) Register(fabric.RegionID, []byte)      {}
+func (f *silentFabric) Deregister(fabric.RegionID)            {}
+func (f *silentFabric) Source([]byte) func()                  { return func() {} }
+func (f *silentFabric) Flush()                                {}
+func (f *silentFabric) Disconnect(peer ids.NodeID, why error) { f.severed = append(f.severed, peer) }
+func (f *silentFabric) ReceivedFrom(ids.NodeID) uint64        { return f.heard }
 func (f *silentFabric) Send(_ ids.NodeID, msg []byte) {
 	switch msg[0] {
 	case forPing:
@@ -62,7 +62,7 @@ func inLife(t *testing.T, life uint32, f fabric.Fabric, nodes int) (n *Node, now
 	now = new(time.Duration)
 	cfg := Config{
 		Self: views.Member{Node: 1, Incarnation: life}, Shards: 1, Log: &memLog{}, Index: index.New(index.NewMem(), index.Config{}),
-		SaveState: func(views.Durable) error { return nil }, Sync: func() {}, Work: func(fn func()) { fn() },
+		SaveState: func(views.PersistentState) error { return nil }, Sync: func() {}, Work: func(fn func()) { fn() },
 		Physical:  func() hlc.Timestamp { return hlc.Timestamp(time.Hour + *now) },
 		Monotonic: func() time.Duration { return *now },
 	}
@@ -334,7 +334,7 @@ func TestRingsServeAgain(t *testing.T) {
 	view := views.View{ID: 2, Members: []views.Member{{Node: 1, Incarnation: 1}, {Node: 2, Incarnation: 1}, {Node: 3, Incarnation: 1}}, Nodes: n.cfg.Nodes}
 	n.activate(view, false)
 	old := slices.Clone(n.orders[0].rings)
-	n.view.table.SetQuiet(n.view.table.Layout().Passed(0, 1), 1) // and nobody has said that it has it
+	n.view.table.SetQuiet(n.view.table.Layout().Forwarded(0, 1), 1) // and nobody has said that it has it
 	n.orders[0].mc.Wedge()
 	view.ID, view.Members = 3, view.Members[:2]
 	n.activate(view, false)

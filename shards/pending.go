@@ -6,10 +6,10 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/namespace"
 )
 

@@ -9,10 +9,10 @@ import (
 	"slices"
 	"time"
 
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // Damaged data is fetched again from another replica:

@@ -4,10 +4,10 @@ import (
 	"net/netip"
 	"slices"
 
-	"dfs/fabric"
-	"dfs/ids"
+	"dfs/internal/fabric"
+	"dfs/internal/ids"
 	"dfs/multicast"
-	"dfs/record"
+	"dfs/versionlog/record"
 	"dfs/views"
 )
 
@@ -19,7 +19,7 @@ func (o *order) newRings(members, size int) {
 		if len(free) > 0 {
 			o.rings[r], free = free[0], free[1:]
 		} else {
-			o.rings[r] = fabric.AllocUnset(size) // everyone waits for a view
+			o.rings[r] = fabric.AllocUninit(size) // everyone waits for a view
 		}
 	}
 }
@@ -40,7 +40,7 @@ func (o *order) freeRings(v *activeView) {
 func (o *order) passing(v *activeView, ring ids.Rank) bool {
 	l := v.table.Layout()
 	for r := range v.Members {
-		if r := ids.Rank(r); r != v.rank && r != ring && v.snap.Get(r, l.Received(o.id, ring)) < v.table.Get(l.Passed(o.id, ring)) {
+		if r := ids.Rank(r); r != v.rank && r != ring && v.snap.Get(r, l.Received(o.id, ring)) < v.table.Get(l.Forwarded(o.id, ring)) {
 			return true
 		}
 	}

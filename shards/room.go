@@ -3,8 +3,8 @@ package shards
 import (
 	"time"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 )
 
 // absence is why and for how long a replica takes no part. One whose log has no room waits, and everyone with it. When that lasts
@@ -45,11 +45,11 @@ func (n *Node) tickRoom(passed time.Duration) {
 		a.pause = min(max(2*a.pause, n.cfg.SuspectAfter), maxPause*n.cfg.SuspectAfter)
 		a.away, a.until = true, now+a.pause
 		n.fetching, n.fill = nil, nil
-		n.carryOut(n.core.Abstain(true))
+		n.carryOut(n.core.SetEvicted(true))
 	case a.away && now >= a.until && !hangs && n.cfg.Disk().Room > -rejoinOverdraft:
 		n.log.Info("this node takes part again: catching up")
 		a.lacking, a.away = nil, false
-		n.carryOut(n.core.Abstain(false))
+		n.carryOut(n.core.SetEvicted(false))
 	}
 }
 
@@ -57,11 +57,11 @@ func (n *Node) tickRoom(passed time.Duration) {
 func (n *Node) othersHaveRoom() bool {
 	with := 0
 	for r := range n.view.Members {
-		if ids.Rank(r) != n.view.rank && n.view.snap.Get(ids.Rank(r), n.view.table.Layout().Low())%2 == 0 {
+		if ids.Rank(r) != n.view.rank && n.view.snap.Get(ids.Rank(r), n.view.table.Layout().DiskFull())%2 == 0 {
 			with++
 		}
 	}
-	return with >= n.view.Majority()
+	return with >= n.view.Quorum()
 }
 
 // othersWait reports whether this node holds up others by what it has not made durable: they agree on where to go on and cannot without it, or
@@ -78,5 +78,5 @@ func (n *Node) othersWait() bool {
 			further++
 		}
 	}
-	return further >= v.Majority()
+	return further >= v.Quorum()
 }

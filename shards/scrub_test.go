@@ -5,10 +5,10 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
 	"dfs/versionlog"
 )
 

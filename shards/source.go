@@ -4,11 +4,11 @@ import (
 	"encoding/binary"
 	"errors"
 
-	"dfs/errs"
-	"dfs/fabric"
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/internal/fabric"
+	"dfs/internal/ids"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // A source answers from its log, off the steps, whatever view it is in.

@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"slices"
 
-	"dfs/errs"
-	"dfs/record"
+	"dfs/internal/errs"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // squeeze is the last phase of a Sweep, for a disk that is low. It packs the segments whose share of

@@ -3,9 +3,9 @@ package shards
 import (
 	"context"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/views"
 )
 
@@ -70,9 +70,9 @@ func (n *Node) Status(ctx context.Context) (Status, error) {
 
 // status makes the answer, in Step.
 func (n *Node) status() Status {
-	s := Status{View: n.core.View(), Waiting: n.core.Waiting(), Blank: n.core.Forgetful(), Awaited: n.awaited(), Born: n.born(), Linked: n.core.Connected()}
+	s := Status{View: n.core.View(), Waiting: n.core.Waiting(), Blank: n.core.NodesWithLostState(), Awaited: n.awaited(), Born: n.born(), Linked: n.core.Connected()}
 	s.Subs = append(s.Subs, n.subs...)
-	layouts := s.View.Layouts()
+	layouts := s.View.Placements()
 	has, gets := newHomes(layouts[len(layouts)-1:], n.cfg.Shards, n.cfg.Replicas), newHomes(layouts[:1], n.cfg.Shards, n.cfg.Replicas)
 	for sub := range s.Subs {
 		for _, m := range s.View.Members {
@@ -86,7 +86,7 @@ func (n *Node) status() Status {
 	}
 	s.Open, s.Leased = n.view != nil && n.view.open, n.leased()
 	if s.Open {
-		low := n.view.table.Layout().Low()
+		low := n.view.table.Layout().DiskFull()
 		for r, m := range n.view.Members {
 			if ids.Rank(r) == n.view.rank && n.full || n.view.snap.Get(ids.Rank(r), low)%2 == 1 {
 				s.Full = append(s.Full, m.Node)

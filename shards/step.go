@@ -4,9 +4,9 @@ import (
 	"errors"
 	"time"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/multicast"
 	"dfs/sst"
 	"dfs/versionlog"
@@ -173,7 +173,7 @@ func (n *Node) stepView(v *activeView) (again bool) {
 		n.advance(v, o)
 		n.callBack() // now that reads here need not wait for what is answered
 		again = n.attentive.Load() > 0 && n.hurry(o) || again
-		patient = patient || o.mc.Unsettled()
+		patient = patient || o.mc.HasDeferredWork()
 	}
 	n.lookAgain(patient)
 	return again
@@ -183,7 +183,7 @@ func (n *Node) stepView(v *activeView) (again bool) {
 func (n *Node) lookAgain(patient bool) {
 	n.patient = patient
 	if patient && n.settler != nil && n.settling.CompareAndSwap(false, true) {
-		n.settler.Reset(multicast.Patience)
+		n.settler.Reset(multicast.MaxDeliveryDelay)
 	}
 }
 
@@ -252,7 +252,7 @@ func (n *Node) broken(err error) {
 	}
 	peer := n.view.Members[rank].Node
 	n.log.Error(what, "peer", peer, "err", err)
-	n.fab.Sever(peer, err)
+	n.fab.Disconnect(peer, err)
 	n.carryOut(n.core.Break())
 }
 
@@ -260,7 +260,7 @@ func (n *Node) broken(err error) {
 func (n *Node) syncHot() {
 	now := n.cfg.Monotonic() // the wall clock may be set back, and then nothing would be due for as long
 	for _, o := range n.orders {
-		if o.mc.SyncNow() {
+		if o.mc.NeedsSync() {
 			n.hot = now + hotFor
 		}
 		if o.unsynced.len() > 0 && (now < n.hot || now-o.timeOfOldest >= n.cfg.SyncAfter) {

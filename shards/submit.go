@@ -4,11 +4,11 @@ import (
 	"context"
 	"slices"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/multicast"
 	"dfs/namespace"
-	"dfs/record"
+	"dfs/versionlog/record"
 	"dfs/views"
 )
 

@@ -8,10 +8,10 @@ import (
 	"sync"
 	"time"
 
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/versionlog"
 )
 
@@ -184,7 +184,7 @@ func (s *sending) nextRows() ([]byte, error) {
 		if len(b) >= piece {
 			return b, nil
 		}
-		b = fields.AppendBytes(fields.AppendBytes(b, s.rows.Key()), s.rows.Value())
+		b = codec.AppendBytes(codec.AppendBytes(b, s.rows.Key()), s.rows.Value())
 	}
 	rows := s.rows
 	s.rows = nil
@@ -289,7 +289,7 @@ func (c *copying) take(n *Node, kind byte, b []byte) error {
 }
 
 func decodeRows(b []byte) (rows []index.Change, err error) {
-	d := fields.NewDecoder(b)
+	d := codec.NewDecoder(b)
 	for d.Len() > 0 {
 		rows = append(rows, index.Change{Key: d.Bytes(len(b)), Value: d.Bytes(len(b))})
 	}

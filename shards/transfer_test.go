@@ -4,9 +4,9 @@ import (
 	"encoding/binary"
 	"testing"
 
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/nvm/nvmtest"
 	"dfs/versionlog"
 )

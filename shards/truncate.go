@@ -1,6 +1,6 @@
 package shards
 
-import "dfs/hlc"
+import "dfs/internal/hlc"
 
 // Thinning does not remove the heads of operations, which stay for Config.CatchUp. Metadata churn
 // could therefore fill a disk with heads alone. As a last resort the log is truncated early; a node

@@ -3,15 +3,15 @@ package shards
 import (
 	"errors"
 
-	"dfs/errs"
-	"dfs/fabric"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/fabric"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/multicast"
 	"dfs/namespace"
-	"dfs/record"
 	"dfs/sst"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 	"dfs/views"
 )
 
@@ -95,7 +95,7 @@ func (n *Node) carryOut(effects []views.Effect) {
 		case views.Wedge:
 			effects = append(effects, n.core.Wedged(n.wedge())...)
 		case views.Persist:
-			if err := n.cfg.SaveState(e.Durable); err != nil {
+			if err := n.cfg.SaveState(e.State); err != nil {
 				n.fail(errs.Wrap(errs.KindOf(err), err, "persisting the view"))
 				return
 			}
@@ -107,19 +107,19 @@ func (n *Node) carryOut(effects []views.Effect) {
 				n.serveFetches()
 			}
 		case views.Fetch:
-			n.startFetch(append([]ids.NodeID{e.To}, e.Others...), e.Number, false, e.Layouts)
+			n.startFetch(append([]ids.NodeID{e.To}, e.Others...), e.Number, false, e.Placements)
 		case views.CatchUp:
 			n.cut = nil
-			n.startFetch(append([]ids.NodeID{e.To}, e.Others...), 0, true, e.Layouts)
-		case views.Cut:
+			n.startFetch(append([]ids.NodeID{e.To}, e.Others...), 0, true, e.Placements)
+		case views.Truncate:
 			if n.cut != nil {
 				n.fail(n.cut)
 			}
 		case views.Activate:
-			n.activate(e.View, e.Unsure)
+			n.activate(e.View, e.MustAwaitLeases)
 		case views.Open:
 			n.opening = true
-		case views.Belong:
+		case views.ConfigChanged:
 			n.cfg.OnNodes(e.View.Nodes)
 		}
 	}
@@ -127,8 +127,8 @@ func (n *Node) carryOut(effects []views.Effect) {
 
 // ends is what a report says of the log: the last version of each order, and a moment before which
 // the next view must not stamp anything.
-func (n *Node) ends() views.Ends {
-	ends := views.Ends{End: make([]ids.Version, len(n.orders)), Floor: n.clock.Last(), Now: n.cfg.Physical(), Whole: n.whole, Lost: n.cfg.LogLost}
+func (n *Node) ends() views.LogStatus {
+	ends := views.LogStatus{End: make([]ids.Version, len(n.orders)), Floor: n.clock.Last(), Now: n.cfg.Physical(), Backfilled: n.whole, Lost: n.cfg.LogLost}
 	for g, o := range n.orders {
 		ends.End[g] = min(o.last, n.goodUpTo())
 		if v := n.view; v != nil {
@@ -136,7 +136,7 @@ func (n *Node) ends() views.Ends {
 			ends.Floor = max(ends.Floor, hlc.Timestamp(v.table.Get(v.table.Layout().Frontier(o.id))))
 		}
 	}
-	ends.Sure = n.view != nil && (!n.view.unsure || n.view.seenOpen()) // it opens only when that is so
+	ends.OldLeasesExpired = n.view != nil && (!n.view.unsure || n.view.seenOpen()) // it opens only when that is so
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	ends.Floor = max(ends.Floor, n.floor)
@@ -236,7 +236,7 @@ func (n *Node) activate(view views.View, unsure bool) {
 	v := &activeView{View: view, rank: view.Rank(n.cfg.Self.Node), unsure: unsure}
 	v.table = sst.New(layout, v.rank, fabric.Words(mem))
 	v.snap, v.heard, v.reads = sst.NewSnapshot(layout), make([]uint64, size), make([]int, size)
-	v.homes = newHomes(view.Layouts(), n.cfg.Shards, n.cfg.Replicas)
+	v.homes = newHomes(view.Placements(), n.cfg.Shards, n.cfg.Replicas)
 	n.homes, n.aims = v.homes, v.homes
 	n.lease.Store(int64(v.leasedUntil(n.cfg.LeaseFor)))
 	n.announceAll()
@@ -250,7 +250,7 @@ func (n *Node) activate(view views.View, unsure bool) {
 		o.newRings(size, n.cfg.RingBytes)
 		mc, err := multicast.New(multicast.Config{
 			Table: v.table, Group: o.id, View: view.ID, Rings: o.rings, Clock: &n.clock, After: after,
-			Subgroups: len(n.subs), Keeps: v.keeps(), Relay: relay, RelayFrom: n.cfg.RelayFrom, MaxQuiet: n.cfg.RingBytes / quiet,
+			Subgroups: len(n.subs), IsReplica: v.keeps(), Relay: relay, RelayFrom: n.cfg.RelayFrom, MaxQuiet: n.cfg.RingBytes / quiet,
 		})
 		if err != nil {
 			n.fail(errs.Wrap(errs.Invalid, err, "making group %d", o.id))
@@ -270,7 +270,7 @@ func (n *Node) activate(view views.View, unsure bool) {
 			}
 		}
 	}
-	v.table.Set(layout.Past(), n.past())
+	v.table.Set(layout.TailFingerprint(), n.past())
 	n.fab.Register(tableRegion(view.ID), mem)
 	n.view = v
 	n.sumMemberDisks()

@@ -3,13 +3,13 @@ package shards
 import (
 	"context"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/retention"
 	"dfs/multicast"
 	"dfs/namespace"
-	"dfs/retention"
 	"dfs/versionlog"
 )
 

@@ -3,7 +3,7 @@ package sst
 import (
 	"fmt"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 )
 
 // Column is the index of a word within a row.
@@ -48,7 +48,7 @@ func (l Layout) Received(g ids.Group, sender ids.Rank) Column {
 
 // Forwarded is the number of sender's slots in group g for which the owner has relayed its share of
 // the data.
-func (l Layout) Passed(g ids.Group, sender ids.Rank) Column {
+func (l Layout) Forwarded(g ids.Group, sender ids.Rank) Column {
 	return l.Received(g, sender) + Column(l.Members)
 }
 
@@ -83,23 +83,23 @@ func (l Layout) Echo(of ids.Rank) Column {
 
 // DiskFull is odd while the owner has no disk space for new data. It is a counter because words
 // cannot decrease (S2).
-func (l Layout) Low() Column { return Column(l.Groups*l.groupWords() + l.Members) }
+func (l Layout) DiskFull() Column { return Column(l.Groups*l.groupWords() + l.Members) }
 
 // Backfilled is 1 once the owner durably stores all data that the view's target placement assigns
 // to it.
-func (l Layout) Whole() Column { return l.Low() + 1 }
+func (l Layout) Backfilled() Column { return l.DiskFull() + 1 }
 
 // TailFingerprint is a checksum of the end of the owner's log when the view started. It is the same
 // for all members unless their logs have diverged.
-func (l Layout) Past() Column { return l.Whole() + 1 }
+func (l Layout) TailFingerprint() Column { return l.Backfilled() + 1 }
 
 // CatchUpBytes is the number of log bytes that the owner has served to nodes catching up with the
 // view.
-func (l Layout) Given() Column { return l.Past() + 1 }
+func (l Layout) CatchUpBytes() Column { return l.TailFingerprint() + 1 }
 
 // Wedged is 1 once the owner has stopped sending and receiving in this view. It guards the Received
 // and Frontier columns of all groups, which are then final.
-func (l Layout) Wedged() Column { return l.Given() + 1 }
+func (l Layout) Wedged() Column { return l.CatchUpBytes() + 1 }
 
 // WantEcho is the Heartbeat value that the owner wants its peers to echo immediately.
 func (l Layout) WantEcho() Column { return l.Wedged() + 1 }

@@ -3,8 +3,8 @@ package sst
 import (
 	"fmt"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 )
 
 // Upper bounds for the values in a peer's row. They are far beyond what a view can reach, but low
@@ -120,14 +120,14 @@ func (l Layout) validateGroup(g ids.Group, self, m ids.Rank, cur, own []uint64) 
 		if v := cur[l.Received(g, ids.Rank(s))]; v > MaxSlots {
 			return errs.New(errs.Corrupt, "group %d: received count %d for member %d is out of range", g, v, s)
 		}
-		if v := cur[l.Passed(g, ids.Rank(s))]; v > MaxSlots {
+		if v := cur[l.Forwarded(g, ids.Rank(s))]; v > MaxSlots {
 			return errs.New(errs.Corrupt, "group %d: forwarded count %d for member %d is out of range", g, v, s)
 		}
 	}
 	if v, limit := cur[l.Received(g, self)], own[l.Sent(g)]; v > limit {
 		return errs.New(errs.Corrupt, "group %d: received %d slots, but this node sent only %d", g, v, limit)
 	}
-	if v, limit := cur[l.Passed(g, self)], own[l.Sent(g)]; v > limit {
+	if v, limit := cur[l.Forwarded(g, self)], own[l.Sent(g)]; v > limit {
 		return errs.New(errs.Corrupt, "group %d: forwarded %d slots, but this node sent only %d", g, v, limit)
 	}
 	// Sent is below Received, so it is at least as fresh (S3).

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 )
 
 // allColumns maps every column to its name. It panics if two columns overlap.
@@ -28,7 +28,7 @@ func allColumns(l Layout) (names map[Column]string) {
 		add(l.Sent(g), "sent %d", g)
 		for m := range l.Members {
 			add(l.Received(g, ids.Rank(m)), "received %d %d", g, m)
-			add(l.Passed(g, ids.Rank(m)), "forwarded %d %d", g, m)
+			add(l.Forwarded(g, ids.Rank(m)), "forwarded %d %d", g, m)
 		}
 		add(l.Delivered(g), "delivered %d", g)
 		add(l.Persisted(g), "persisted %d", g)
@@ -40,10 +40,10 @@ func allColumns(l Layout) (names map[Column]string) {
 	for m := range l.Members {
 		add(l.Echo(ids.Rank(m)), "echo %d", m)
 	}
-	add(l.Low(), "diskFull")
-	add(l.Whole(), "backfilled")
-	add(l.Past(), "tailFingerprint")
-	add(l.Given(), "catchUpBytes")
+	add(l.DiskFull(), "diskFull")
+	add(l.Backfilled(), "backfilled")
+	add(l.TailFingerprint(), "tailFingerprint")
+	add(l.CatchUpBytes(), "catchUpBytes")
 	add(l.Wedged(), "wedged")
 	add(l.WantEcho(), "wantEcho")
 	add(l.Heartbeat(), "heartbeat")
@@ -74,7 +74,7 @@ func TestLayout(t *testing.T) {
 				{l.Sent(g), l.Frontier(g), "sent, frontier"},
 				{l.Delivered(g), l.Persisted(g), "delivered, persisted"},
 				{l.Received(g, ids.Rank(l.Members-1)), l.Wedged(), "received, wedged"},
-				{l.Passed(g, ids.Rank(l.Members-1)), l.Wedged(), "forwarded, wedged"},
+				{l.Forwarded(g, ids.Rank(l.Members-1)), l.Wedged(), "forwarded, wedged"},
 				{l.Frontier(g), l.Wedged(), "frontier, wedged"},
 				{l.Echo(ids.Rank(l.Members - 1)), l.Wedged(), "echo, wedged"},
 			}
@@ -99,7 +99,7 @@ func TestSnapshotDuringPush(t *testing.T) {
 	wg.Go(func() {
 		for v := uint64(1); !stop.Load(); v++ {
 			for i := range row {
-				if c := Column(i); c != l.Wedged() && c != l.Echo(0) && c != l.Received(0, 0) && c != l.Passed(0, 0) {
+				if c := Column(i); c != l.Wedged() && c != l.Echo(0) && c != l.Received(0, 0) && c != l.Forwarded(0, 0) {
 					atomic.StoreUint64(&row[i], v)
 				}
 			}
@@ -113,7 +113,7 @@ func TestSnapshotDuringPush(t *testing.T) {
 		prev := uint64(1<<63 - 1)
 		for i := range row {
 			c := Column(i)
-			if c == l.Wedged() || c == l.Echo(0) || c == l.Received(0, 0) || c == l.Passed(0, 0) {
+			if c == l.Wedged() || c == l.Echo(0) || c == l.Received(0, 0) || c == l.Forwarded(0, 0) {
 				continue
 			}
 			if v := s.Get(1, c); v > prev {
@@ -187,8 +187,8 @@ func TestInvalidRow(t *testing.T) {
 		{"slots", func(row []uint64) { row[l.Sent(0)] = MaxSlots + 1 }},
 		{"received out of range", func(row []uint64) { row[l.Received(0, 2)] = MaxSlots + 1 }},
 		{"received more than sent", func(row []uint64) { row[l.Received(0, 0)] = 8 }},
-		{"forwarded out of range", func(row []uint64) { row[l.Passed(0, 2)] = MaxSlots + 1 }},
-		{"forwarded more than sent", func(row []uint64) { row[l.Passed(0, 0)] = 8 }},
+		{"forwarded out of range", func(row []uint64) { row[l.Forwarded(0, 2)] = MaxSlots + 1 }},
+		{"forwarded more than sent", func(row []uint64) { row[l.Forwarded(0, 0)] = 8 }},
 		{"received own unsent slots", func(row []uint64) { row[l.Received(0, 1)] = 7 }},
 		{"persisted", func(row []uint64) { row[l.Persisted(0)] = 10 }},
 		{"wants", func(row []uint64) { row[l.WantPersisted(0)] = ids.MaxSeq + 1 }},
@@ -231,7 +231,7 @@ func TestInvalidRow(t *testing.T) {
 // invalid rows are reported by successive calls (S6). A frozen row does not change.
 func TestWedgedAndFrozen(t *testing.T) {
 	l := Layout{Members: 3, Groups: 2}
-	for _, c := range []Column{l.Tail(1), l.Sent(1), l.Received(1, 2), l.Passed(1, 2), l.Frontier(1)} {
+	for _, c := range []Column{l.Tail(1), l.Sent(1), l.Received(1, 2), l.Forwarded(1, 2), l.Frontier(1)} {
 		mem := make([]uint64, l.Words())
 		table, s := New(l, 2, mem), NewSnapshot(l)
 		table.Set(l.Sent(1), 5)

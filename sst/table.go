@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 )
 
 // Table is one member's copy of the shared state table of a view.

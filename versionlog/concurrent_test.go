@@ -11,11 +11,11 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"dfs/hlc"
+	"dfs/internal/hlc"
 	"dfs/nvm"
 	"dfs/nvm/nvmtest"
-	"dfs/record"
 	"dfs/tests/testenv"
+	"dfs/versionlog/record"
 )
 
 // One goroutine appends while others sync, read, scan and search.

@@ -3,7 +3,7 @@ package versionlog
 import (
 	"errors"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 	"dfs/nvm"
 )
 

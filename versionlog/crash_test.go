@@ -6,11 +6,11 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 	"dfs/nvm"
 	"dfs/nvm/nvmtest"
-	"dfs/record"
 	"dfs/tests/testenv"
+	"dfs/versionlog/record"
 )
 
 // workload appends and syncs as its seed says, until it is done or something fails.
@@ -98,7 +98,7 @@ func TestCrashAtEveryOperation(t *testing.T) {
 	for n := range d.Ops() {
 		for variant, keep := range []int{0, 10_000, 1 << 30} {
 			d := nvmtest.NewCrashableDir()
-			d.DieAt(n, keep)
+			d.CutPowerAt(n, keep)
 			w := newWorkload(1)
 			if err := w.run(d); !errors.Is(err, errs.IO) {
 				t.Fatalf("operation %d failed, and the workload said %v", n, err)
@@ -119,7 +119,7 @@ func TestCrashDuringRecovery(t *testing.T) {
 	}
 	w, half := newWorkload(2), d.Ops()/2
 	d = nvmtest.NewCrashableDir()
-	d.DieAt(half, 30_000)
+	d.CutPowerAt(half, 30_000)
 	if err := w.run(d); err == nil {
 		t.Fatal("the workload has fewer operations")
 	}
@@ -127,7 +127,7 @@ func TestCrashDuringRecovery(t *testing.T) {
 		crashed := d.Crash(rand.New(rand.NewPCG(seed, 0)))
 		for n := 0; ; n++ {
 			d := crashed.Crash(nil)
-			d.DieAt(n, 100)
+			d.CutPowerAt(n, 100)
 			l, err := Open(Config{Dir: d, SegmentSize: testSize})
 			if err == nil {
 				if err := l.reads.close(); err != nil {

@@ -7,10 +7,10 @@ import (
 	"math"
 	"slices"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/nvm"
-	"dfs/record"
+	"dfs/versionlog/record"
 )
 
 // A file of this name says that the log is being cut: magic, position, size of a segment, and their CRC-32C. As long as

@@ -6,12 +6,12 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/nvm"
 	"dfs/nvm/nvmtest"
-	"dfs/record"
 	"dfs/tests/testenv"
+	"dfs/versionlog/record"
 )
 
 // L8: a crash at any operation of a cut leaves the log whole or cut, and the next Open ends what had begun. That one may fail too.

@@ -8,10 +8,10 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 	"dfs/nvm"
 	"dfs/nvm/nvmtest"
-	"dfs/record"
+	"dfs/versionlog/record"
 )
 
 // image is the files of a log.

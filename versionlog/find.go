@@ -4,10 +4,10 @@ import (
 	"sort"
 	"sync"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/nvm"
-	"dfs/record"
+	"dfs/versionlog/record"
 )
 
 // Versions of Op records increase through the log, so one is found between two places that are known. Of every segment

@@ -9,9 +9,9 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 	"dfs/nvm/nvmtest"
-	"dfs/record"
+	"dfs/versionlog/record"
 )
 
 // TestGolden runs the scripts in testdata: what is written, synced, made and removed, and in which order.

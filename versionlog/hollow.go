@@ -4,8 +4,8 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"dfs/errs"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/versionlog/record"
 )
 
 // HollowError says that a record has no data in this log (L9). It is of kind errs.Unavailable.

@@ -6,10 +6,10 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/nvm/nvmtest"
-	"dfs/record"
+	"dfs/versionlog/record"
 )
 
 // L9, L1: hollow records and copies survive crashes and cuts as others do, and data is read from copies only.

@@ -6,11 +6,11 @@ import (
 	"math"
 	"sync"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/nvm"
-	"dfs/record"
+	"dfs/versionlog/record"
 )
 
 // Log is an open log. One goroutine appends; all other methods may be called by any.

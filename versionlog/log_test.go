@@ -8,12 +8,12 @@ import (
 	"path/filepath"
 	"testing"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/nvm"
 	"dfs/nvm/nvmtest"
-	"dfs/record"
+	"dfs/versionlog/record"
 )
 
 // testSize is small, so that tests go through many segments.

@@ -6,7 +6,7 @@ import (
 	"hash/crc32"
 	"io"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 	"dfs/nvm"
 )
 

@@ -4,10 +4,10 @@ import (
 	"errors"
 	"slices"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/versionlog/record"
 )
 
 // Gap is a stretch of the log that a damaged head hides: nothing here says what is in it. All replicas have the same operations in the same

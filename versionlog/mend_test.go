@@ -6,10 +6,10 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 	"dfs/nvm/nvmtest"
-	"dfs/record"
 	"dfs/tests/testenv"
+	"dfs/versionlog/record"
 )
 
 // What a damaged head hides is written again from what another replica says: with its data, or without it where that is here still. Whatever does not
@@ -46,7 +46,7 @@ func TestMend(t *testing.T) {
 			to = (from/sector + 1) * sector
 		}
 		for off := from; off < to; off++ {
-			dir.Rot(segmentName(l.number(hit)), off, 0x55)
+			dir.FlipBits(segmentName(l.number(hit)), off, 0x55)
 		}
 		seen, healed := 0, 0
 		check := func(lsn LSN, r record.Record) error {

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"slices"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 )
 
 // Open opens the log in cfg.Dir, and makes it if there is none. What a crash left torn at the end is cut

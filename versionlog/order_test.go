@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"dfs/nvm"
-	"dfs/record"
+	"dfs/versionlog/record"
 )
 
 // traced is a log on persistent memory with all its stores, and what it had promised after each.

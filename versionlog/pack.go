@@ -8,11 +8,11 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/nvm"
-	"dfs/record"
+	"dfs/versionlog/record"
 )
 
 // packName is the file that takes the place of a segment when it is complete.

@@ -9,11 +9,11 @@ import (
 	"sort"
 	"testing"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/nvm/nvmtest"
-	"dfs/record"
 	"dfs/tests/testenv"
+	"dfs/versionlog/record"
 )
 
 // allBut wants everything but what is named.
@@ -285,7 +285,7 @@ func TestCrashWhilePacking(t *testing.T) {
 		for variant, keep := range []int{0, 3000, 1 << 30} {
 			d := p.dir.Crash(nil)
 			l := open(t, d)
-			d.DieAt(d.Ops()+n, keep)
+			d.CutPowerAt(d.Ops()+n, keep)
 			var err error
 			for _, number := range l.Packable(^ids.Version(0)) {
 				if _, _, err = l.Pack(number, Packing{Wanted: wanted, Pace: func(int) error { return nil }}); err != nil {
@@ -318,7 +318,7 @@ func TestFlippedBitsInPacked(t *testing.T) {
 	healed := 0
 	for at := int64(0); at < size; at += 1 + at/60 {
 		d := p.dir.Crash(nil)
-		d.Rot(segmentName(0), at, 1<<(at%8))
+		d.FlipBits(segmentName(0), at, 1<<(at%8))
 		l, err := Open(Config{Dir: d})
 		if err != nil {
 			if errs.KindOf(err) != errs.Corrupt {
@@ -360,7 +360,7 @@ func TestPackDamaged(t *testing.T) {
 			bad = lsn
 		}
 	}
-	p.dir.Rot(segmentName(0), int64(bad)+int64(p.was[bad].DataOffset()), 1)
+	p.dir.FlipBits(segmentName(0), int64(bad)+int64(p.was[bad].DataOffset()), 1)
 	var damage *Damage
 	if _, _, err := p.Pack(0, keeping(bad)); !errors.As(err, &damage) || damage.LSN != bad {
 		t.Fatalf("damaged data was packed: %v", err)

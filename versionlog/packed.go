@@ -9,9 +9,9 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 	"dfs/nvm"
-	"dfs/record"
+	"dfs/versionlog/record"
 )
 
 // A packed segment is a segment that was written again, smaller: without the data that nobody needs any more, and

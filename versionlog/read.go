@@ -9,9 +9,9 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 	"dfs/nvm"
-	"dfs/record"
+	"dfs/versionlog/record"
 )
 
 // firstRead is how much is read of a record whose head is not known: the sums of 400 KiB of data fit.

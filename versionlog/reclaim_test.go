@@ -6,11 +6,11 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/nvm"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/nvm/nvmtest"
 	"dfs/tests/testenv"
+	"dfs/versionlog/record"
 )
 
 // noise is rec with data that does not compress.
@@ -21,7 +21,7 @@ func noise(i, n int) record.Record {
 }
 
 // onSmallDisk opens a log on a disk of eight segments, of which it leaves one to other files.
-func onSmallDisk(t *testing.T, dir *nvm.Strict) *Log {
+func onSmallDisk(t *testing.T, dir *nvmtest.CrashableDir) *Log {
 	const capacity = 8 * testSize
 	dir.SetCapacity(capacity)
 	l, err := Open(Config{Dir: dir, SegmentSize: testSize, KeepFree: testSize, Free: func() (int64, error) {
@@ -43,7 +43,7 @@ func onSmallDisk(t *testing.T, dir *nvm.Strict) *Log {
 
 // L12: every segment can be packed after the log and another program have taken all they can get.
 func TestPackOnFullDisk(t *testing.T) {
-	dir := nvm.NewStrict()
+	dir := nvmtest.NewCrashableDir()
 	l := onSmallDisk(t, dir)
 	room, dead := l.Room(), []LSN(nil)
 	for i := 1; ; i++ {
@@ -80,7 +80,7 @@ func TestPackOnFullDisk(t *testing.T) {
 
 // Sealing costs no room, and the log recovers from a crash at each stage.
 func TestSeal(t *testing.T) {
-	dir := nvm.NewStrict()
+	dir := nvmtest.NewCrashableDir()
 	l := onSmallDisk(t, dir)
 	live := noise(2, 5000)
 	lsns := l.mustAppend(t, noise(1, 5000), live)
@@ -111,7 +111,7 @@ func TestSeal(t *testing.T) {
 // verifies, and reads never return an erased block.
 func TestPackErasesBlocks(t *testing.T) {
 	const blocks = 12
-	l, r := open(t, nvm.NewStrict()), noise(1, blocks*record.BlockSize+100)
+	l, r := open(t, nvmtest.NewCrashableDir()), noise(1, blocks*record.BlockSize+100)
 	lsn := l.mustAppend(t, r, noise(2, 30_000))[0]
 	l.mustSync(t)
 	dead := map[int]bool{}

@@ -7,9 +7,9 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 	"dfs/nvm"
-	"dfs/record"
+	"dfs/versionlog/record"
 )
 
 // recovery finds out what a log holds, without changing it. The log is the chain of segments from

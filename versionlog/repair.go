@@ -4,8 +4,8 @@ import (
 	"errors"
 	"slices"
 
-	"dfs/errs"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/versionlog/record"
 )
 
 // Head returns the verified head of the record at lsn.

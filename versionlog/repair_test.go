@@ -5,11 +5,11 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/nvm/nvmtest"
-	"dfs/record"
 	"dfs/tests/testenv"
+	"dfs/versionlog/record"
 )
 
 // L5: damaged data is found by reading, a copy with the same sums heals it for good, any other is refused.

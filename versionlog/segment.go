@@ -9,11 +9,11 @@ import (
 	"strconv"
 	"strings"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/nvm"
-	"dfs/record"
+	"dfs/versionlog/record"
 )
 
 // LSN is a position in the log: the number of bytes before it, over all segments that ever were.

@@ -5,10 +5,10 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 	"dfs/nvm/nvmtest"
-	"dfs/record"
 	"dfs/tests/testenv"
+	"dfs/versionlog/record"
 )
 
 // A full disk: data is refused first, small records as long as there is any room, nothing is half

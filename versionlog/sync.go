@@ -4,7 +4,7 @@ import (
 	"errors"
 	"slices"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 	"dfs/nvm"
 )
 
@@ -52,7 +52,7 @@ func (l *Log) Hurry(from LSN) {
 	active, end := l.active, l.end
 	l.mu.Unlock()
 	if n := end - from; n <= briefSync && l.number(from) == l.number(end) {
-		active.Hurry(l.offset(from), int64(n))
+		active.StartWriteback(l.offset(from), int64(n))
 	}
 }
 

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"io"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 	"dfs/nvm"
 )
 

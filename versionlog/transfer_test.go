@@ -6,11 +6,11 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/nvm/nvmtest"
-	"dfs/record"
 	"dfs/tests/testenv"
+	"dfs/versionlog/record"
 )
 
 // copyLog exports a log into another directory; meanwhile is called between the pieces.

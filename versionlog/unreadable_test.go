@@ -5,11 +5,11 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/nvm"
 	"dfs/nvm/nvmtest"
-	"dfs/record"
+	"dfs/versionlog/record"
 )
 
 // badSector makes reads of 4096 bytes of the first segment fail, until they are written.

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/tests/testenv"
 )
 
@@ -91,7 +91,7 @@ type entry struct {
 type node struct {
 	id          ids.NodeID
 	core        *Core
-	durable     Durable
+	durable     PersistentState
 	log         []entry
 	synced      int
 	inc         uint32
@@ -130,11 +130,11 @@ func newCluster(t *testing.T, seed uint64, size, replicas int) *cluster {
 	return c
 }
 
-func (c *cluster) logStatus(n *node) func() Ends {
-	return func() Ends {
+func (c *cluster) logStatus(n *node) func() LogStatus {
+	return func() LogStatus {
 		backfilled := c.backfilled(n, n.durable.View.NodeIDs())
-		return Ends{
-			End: n.end(), Floor: hlc.Timestamp(c.now), Now: hlc.Timestamp(c.now), Whole: backfilled, Lost: n.lost,
+		return LogStatus{
+			End: n.end(), Floor: hlc.Timestamp(c.now), Now: hlc.Timestamp(c.now), Backfilled: backfilled, Lost: n.lost,
 		}
 	}
 }
@@ -152,12 +152,12 @@ func (c *cluster) start(n *node) {
 	n.pending, n.fetching, n.view, n.open, n.trimmed = nil, nil, View{}, false, false
 	cfg := Config{
 		Self: Member{Node: n.id, Incarnation: n.inc}, Nodes: c.peers(),
-		Durable: n.durable, Grace: 50 * time.Millisecond,
-		Ends: c.logStatus(n),
+		State: n.durable, Grace: 50 * time.Millisecond,
+		LogStatus: c.logStatus(n),
 	}
 	if c.replicas > 0 {
-		cfg.Keepers = c.replicasOf
-		cfg.Full = func(nodes []ids.NodeID) []ids.Version {
+		cfg.ReplicasOf = c.replicasOf
+		cfg.CompleteUpTo = func(nodes []ids.NodeID) []ids.Version {
 			for _, e := range n.log {
 				if !n.has[e.payload] && c.isReplica(n, e.payload, nodes) {
 					return []ids.Version{e.version - 1}
@@ -187,10 +187,10 @@ func (c *cluster) apply(n *node, effects []Effect) {
 			c.left[memberOf{n.view.ID, Member{n.id, n.inc}}] = n.received
 			n.pending = append(n.pending, n.core.Wedged([][]uint64{v})...)
 		case Persist:
-			b := e.Durable.Encode()
-			d, err := DecodeDurable(b)
-			if err != nil || !reflect.DeepEqual(d, e.Durable) {
-				c.t.Fatalf("%+v decoded as %+v, %v", e.Durable, d, err)
+			b := e.State.Encode()
+			d, err := DecodePersistentState(b)
+			if err != nil || !reflect.DeepEqual(d, e.State) {
+				c.t.Fatalf("%+v decoded as %+v, %v", e.State, d, err)
 			}
 			n.durable = d
 		case DeliverTrim:
@@ -247,7 +247,7 @@ func (c *cluster) deliver(n *node, upto int) {
 	for i := have + 1; i <= upto; i++ {
 		v := ids.MakeVersion(n.view.ID, uint64(i))
 		n.log = append(n.log, entry{v, c.body[v]})
-		n.has[c.body[v]] = c.isReplica(n, c.body[v], n.view.Layouts()...)
+		n.has[c.body[v]] = c.isReplica(n, c.body[v], n.view.Placements()...)
 	}
 }
 
@@ -262,7 +262,7 @@ func (c *cluster) activate(n *node, v View) {
 		c.t.Fatalf("V6: view %+v has no quorum", v)
 	}
 	c.views[v.ID] = v
-	if len(v.Layouts()) > 1 {
+	if len(v.Placements()) > 1 {
 		c.rebalancing++
 	}
 	n.view, n.received, n.trimmed, n.synced = v, 0, false, len(n.log)
@@ -406,10 +406,10 @@ func (c *cluster) fetch(n *node) {
 	}
 	for _, e := range src.log[min(len(n.log), len(src.log)):] {
 		n.log = append(n.log, e)
-		n.has[e.payload] = src.has[e.payload] && c.isReplica(n, e.payload, f.Layouts...)
+		n.has[e.payload] = src.has[e.payload] && c.isReplica(n, e.payload, f.Placements...)
 	}
 	n.synced = len(n.log)
-	if !c.backfill(n, f.Layouts...) {
+	if !c.backfill(n, f.Placements...) {
 		return // some data is still missing; retry later
 	}
 	n.fetching = nil
@@ -437,7 +437,7 @@ func (c *cluster) work(n *node) {
 			return
 		}
 		if n.view.Rank(n.id) == 0 {
-			c.apply(n, n.core.Settle())
+			c.apply(n, n.core.FinishRebalance())
 		}
 	case 0:
 		if n.view.Rank(n.id) == 0 {
@@ -500,7 +500,7 @@ func (c *cluster) converged() bool {
 			return false
 		}
 	}
-	return len(last.Nodes) > 0 && len(last.Members) == len(last.Nodes) && len(last.Layouts()) == 1
+	return len(last.Nodes) > 0 && len(last.Members) == len(last.Nodes) && len(last.Placements()) == 1
 }
 
 func (c *cluster) converge() {
@@ -542,7 +542,7 @@ func (c *cluster) fault() {
 		}) {
 			n.wiped = true // V7
 			c.truncate(n, 0)
-			n.durable = Durable{}
+			n.durable = PersistentState{}
 			c.crash(n)
 		}
 	case 4:

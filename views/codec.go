@@ -3,10 +3,10 @@ package views
 import (
 	"encoding/binary"
 
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 )
 
 const (
@@ -19,7 +19,7 @@ type encoder struct{ b []byte }
 
 func (e *encoder) u64(v uint64) { e.b = binary.AppendUvarint(e.b, v) }
 
-func (e *encoder) flag(v bool) { e.b = fields.AppendBool(e.b, v) }
+func (e *encoder) flag(v bool) { e.b = codec.AppendBool(e.b, v) }
 
 func (e *encoder) member(m Member) { e.u64(uint64(m.Node)); e.u64(uint64(m.Incarnation)) }
 
@@ -36,13 +36,13 @@ func (e *encoder) peers(peers []Peer) {
 			node |= leavingBit
 		}
 		e.u64(node)
-		e.b = fields.AppendBytes(e.b, p.Addr)
+		e.b = codec.AppendBytes(e.b, p.Addr)
 	}
 }
 
-func (e *encoder) nodes(nodes []ids.NodeID) { e.b = fields.AppendList(e.b, nodes) }
+func (e *encoder) nodes(nodes []ids.NodeID) { e.b = codec.AppendList(e.b, nodes) }
 
-func (e *encoder) versions(v []ids.Version) { e.b = fields.AppendList(e.b, v) }
+func (e *encoder) versions(v []ids.Version) { e.b = codec.AppendList(e.b, v) }
 
 func (e *encoder) sets(sets [][]ids.NodeID) {
 	e.u64(uint64(len(sets)))
@@ -54,7 +54,7 @@ func (e *encoder) sets(sets [][]ids.NodeID) {
 func (e *encoder) vectors(v [][]uint64) {
 	e.u64(uint64(len(v)))
 	for _, row := range v {
-		e.b = fields.AppendList(e.b, row)
+		e.b = codec.AppendList(e.b, row)
 	}
 }
 
@@ -74,7 +74,7 @@ func (e *encoder) view(v *View) {
 		e.member(m)
 	}
 	e.peers(v.Nodes)
-	e.nodes(v.Settled)
+	e.nodes(v.StablePlacement)
 	e.trim(v.Ended)
 }
 
@@ -88,7 +88,7 @@ func (e *encoder) proposal(p *Proposal) {
 	}
 }
 
-type decoder struct{ fields.Decoder }
+type decoder struct{ codec.Decoder }
 
 func (d *decoder) node() ids.NodeID { return ids.NodeID(d.Uint32()) }
 
@@ -105,7 +105,7 @@ func (d *decoder) round() uint64 {
 
 // peers decodes a configuration, which must be sorted by node ID.
 func (d *decoder) peers() []Peer {
-	peers := fields.List(d.Count(maxMembers), func() Peer {
+	peers := codec.List(d.Count(maxMembers), func() Peer {
 		node := d.Uvarint()
 		d.Require(node < 2*leavingBit)
 		return Peer{Node: ids.NodeID(node % leavingBit), Addr: d.String(maxAddr), Leaving: node >= leavingBit}
@@ -116,19 +116,19 @@ func (d *decoder) peers() []Peer {
 	return peers
 }
 
-func (d *decoder) nodes() []ids.NodeID { return fields.List(d.Count(maxMembers), d.node) }
+func (d *decoder) nodes() []ids.NodeID { return codec.List(d.Count(maxMembers), d.node) }
 
 // maxSets is the maximum number of placements in a view: target and stable.
 const maxSets = 2
 
-func (d *decoder) sets() [][]ids.NodeID { return fields.List(d.Count(maxSets), d.nodes) }
+func (d *decoder) sets() [][]ids.NodeID { return codec.List(d.Count(maxSets), d.nodes) }
 
 func (d *decoder) vectors() [][]uint64 {
-	return fields.List(d.Count(maxGroups), func() []uint64 { return fields.List(d.Count(maxMembers), d.Uvarint) })
+	return codec.List(d.Count(maxGroups), func() []uint64 { return codec.List(d.Count(maxMembers), d.Uvarint) })
 }
 
 func (d *decoder) versions() []ids.Version {
-	return fields.List(d.Count(maxGroups), func() ids.Version { return ids.Version(d.Uvarint()) })
+	return codec.List(d.Count(maxGroups), func() ids.Version { return ids.Version(d.Uvarint()) })
 }
 
 func (d *decoder) trim() *Trim {
@@ -142,11 +142,11 @@ func (d *decoder) trim() *Trim {
 func (d *decoder) view() View {
 	v := View{ID: ids.ViewID(d.Uint32()), Floor: hlc.Timestamp(d.Uvarint())}
 	d.Require(v.ID < ids.MaxView)
-	v.Members = fields.List(d.Count(maxMembers), d.member)
+	v.Members = codec.List(d.Count(maxMembers), d.member)
 	for i := 1; i < len(v.Members); i++ {
 		d.Require(v.Members[i-1].Node < v.Members[i].Node)
 	}
-	v.Nodes, v.Settled, v.Ended = d.peers(), d.nodes(), d.trim()
+	v.Nodes, v.StablePlacement, v.Ended = d.peers(), d.nodes(), d.trim()
 	d.Require(v.Ended == nil || v.Ended.View < v.ID)
 	return v
 }
@@ -170,7 +170,7 @@ func (d *decoder) done(what string) error {
 const durableFormat = 4
 
 // Encode serializes s for DecodePersistentState.
-func (s *Durable) Encode() []byte {
+func (s *PersistentState) Encode() []byte {
 	var e encoder
 	e.u64(durableFormat)
 	e.view(&s.View)
@@ -181,12 +181,12 @@ func (s *Durable) Encode() []byte {
 
 // DecodePersistentState parses the output of Encode. It returns errs.NotSupported for an unknown
 // format version and errs.Corrupt for malformed input.
-func DecodeDurable(b []byte) (Durable, error) {
-	d := decoder{fields.NewDecoder(b)}
+func DecodePersistentState(b []byte) (PersistentState, error) {
+	d := decoder{codec.NewDecoder(b)}
 	if f := d.Uvarint(); f != durableFormat {
-		return Durable{}, errs.New(errs.NotSupported,
+		return PersistentState{}, errs.New(errs.NotSupported,
 			"view state has format %d, want %d: it was written by another version of dfs", f, durableFormat)
 	}
-	s := Durable{View: d.view(), Promised: d.ballot(), Accepted: d.proposal()}
+	s := PersistentState{View: d.view(), Promised: d.ballot(), Accepted: d.proposal()}
 	return s, d.done("view state")
 }

@@ -5,27 +5,27 @@ import (
 	"slices"
 	"time"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 )
 
 // Config configures a Core.
 type Config struct {
-	Self    Member
-	Nodes   []Peer  // initial configuration; a persisted view overrides it
-	Durable Durable // as last persisted; zero for a new node
+	Self  Member
+	Nodes []Peer          // initial configuration; a persisted view overrides it
+	State PersistentState // as last persisted; zero for a new node
 	// LogStatus returns the current state of the local log and clock, for reports to the leader.
-	Ends func() Ends
+	LogStatus func() LogStatus
 	// CompleteUpTo returns, for each group, a version up to which this node durably stores all data
 	// that the placement over nodes assigns to it. If no data is missing, the version is at or past
 	// the end of the log. A nil function means that data is never missing.
-	Full func(nodes []ids.NodeID) []ids.Version
+	CompleteUpTo func(nodes []ids.NodeID) []ids.Version
 	// LastWritten returns, for each shard, an upper bound on the version of the last logged
 	// operation that carries data for the shard. If it is nil, the end of the log is assumed.
-	Written func() []ids.Version
+	LastWritten func() []ids.Version
 	// ReplicasOf returns the replica set of each shard. The result must depend only on the set of
 	// nodes. If it is nil, there is one shard, stored on every node.
-	Keepers func(nodes []ids.NodeID) [][]ids.NodeID
+	ReplicasOf func(nodes []ids.NodeID) [][]ids.NodeID
 	// Grace is how long a leader that has a quorum still waits for absent nodes: for any configured
 	// node in the first view change after startup, and for the only replicas of recently delivered
 	// data in every view change. Zero disables waiting.
@@ -60,7 +60,7 @@ const (
 	// Truncate drops any log records past the end that Finished reported, now that the next view is
 	// certain to start there. It precedes Persist, so a node never has both the new view and such
 	// records.
-	Cut
+	Truncate
 	// Activate allocates and registers the rings of View. The caller must not write to peers yet.
 	Activate
 	// Open signals that every member has activated View, so writing may begin.
@@ -68,7 +68,7 @@ const (
 	// ConfigChanged reports the configuration of a view newer than the installed one. Only View.ID
 	// and View.Nodes are set. The caller must connect to these nodes, or this node can never be
 	// admitted.
-	Belong
+	ConfigChanged
 )
 
 // Effect is an action for the caller. Effects must be executed in order. Kind determines which
@@ -78,15 +78,15 @@ type Effect struct {
 	To      ids.NodeID
 	Others  []ids.NodeID
 	Message []byte
-	Durable Durable
+	State   PersistentState
 	Trim    *Trim
 	View    View
 	Number  uint64
 	// MustAwaitLeases is set on Activate if the participants cannot rule out that an excluded node
 	// still considers an earlier view active, and so may hold a read lease.
-	Unsure bool
+	MustAwaitLeases bool
 	// Placements lists the placements whose data this node must obtain, where it is a replica.
-	Layouts [][]ids.NodeID
+	Placements [][]ids.NodeID
 }
 
 // phase is this node's progress through a view change.
@@ -108,7 +108,7 @@ const retryAfter = time.Second
 // Core is the membership state machine of one node. It is not safe for concurrent use.
 type Core struct {
 	cfg       Config
-	durable   Durable
+	durable   PersistentState
 	now       time.Duration
 	startedAt time.Duration
 
@@ -140,7 +140,7 @@ type Core struct {
 // New returns an idle Core. Call Start before feeding it events.
 func New(cfg Config) *Core {
 	c := &Core{
-		cfg: cfg, durable: cfg.Durable, up: map[ids.NodeID]bool{cfg.Self.Node: true},
+		cfg: cfg, durable: cfg.State, up: map[ids.NodeID]bool{cfg.Self.Node: true},
 		states: map[ids.NodeID]state{}, installed: map[ids.NodeID]message{},
 	}
 	if c.durable.View.Nodes == nil {
@@ -184,7 +184,7 @@ func (c *Core) takeEffects() []Effect {
 
 func (c *Core) emit(e Effect) { c.effects = append(c.effects, e) }
 
-func (c *Core) persist() { c.emit(Effect{Kind: Persist, Durable: c.durable}) }
+func (c *Core) persist() { c.emit(Effect{Kind: Persist, State: c.durable}) }
 
 // Active reports whether this node is in an installed, open view.
 func (c *Core) Active() bool { return c.phase == active && c.opened }
@@ -208,7 +208,7 @@ func (c *Core) Waiting() []ids.NodeID {
 // NodesWithLostState returns the connected nodes that have no view state although others do, which
 // means that they lost their disks. It returns nil unless they are numerous enough to block the
 // view change (V7).
-func (c *Core) Forgetful() []ids.NodeID {
+func (c *Core) NodesWithLostState() []ids.NodeID {
 	nodes, stateless, withState := c.durable.View.Nodes, []ids.NodeID(nil), 0
 	for _, p := range nodes {
 		switch s, ok := c.states[p.Node]; {
@@ -219,7 +219,7 @@ func (c *Core) Forgetful() []ids.NodeID {
 			stateless = append(stateless, p.Node)
 		}
 	}
-	if c.phase == active || withState == 0 || len(stateless) < c.durable.View.Majority() {
+	if c.phase == active || withState == 0 || len(stateless) < c.durable.View.Quorum() {
 		return nil
 	}
 	return stateless
@@ -316,8 +316,8 @@ func (c *Core) Change(nodes []Peer) []Effect {
 // FinishRebalance ends the view so that its successor can make the target placement stable. Call it
 // once every member has finished backfill. It does nothing unless this node is in a view that is
 // rebalancing.
-func (c *Core) Settle() []Effect {
-	if c.phase == active && len(c.durable.View.Layouts()) > 1 {
+func (c *Core) FinishRebalance() []Effect {
+	if c.phase == active && len(c.durable.View.Placements()) > 1 {
 		c.wedge()
 	}
 	return c.takeEffects()
@@ -326,7 +326,7 @@ func (c *Core) Settle() []Effect {
 // SetEvicted starts or ends self-eviction, for example while the disk is full. An evicted node
 // leaves the view and advertises no links, so its peers continue without it. Once the eviction
 // ends, it catches up and rejoins.
-func (c *Core) Abstain(evicted bool) []Effect {
+func (c *Core) SetEvicted(evicted bool) []Effect {
 	c.evicted = evicted
 	if c.phase == active {
 		c.wedge()
@@ -359,7 +359,7 @@ func (c *Core) newAttempt() {
 func (c *Core) broadcastState() {
 	var placements [][]ids.NodeID
 	if c.phase == active {
-		placements = c.durable.View.Layouts()
+		placements = c.durable.View.Placements()
 	}
 	s := state{
 		member: c.cfg.Self, attempt: c.attempt, installed: c.durable.View.ID, active: c.phase == active,
@@ -434,7 +434,7 @@ func (c *Core) onState(from ids.NodeID, s state) {
 	c.states[from] = s
 	if s.installed > max(c.configView, c.durable.View.ID) {
 		c.configView = s.installed
-		c.emit(Effect{Kind: Belong, View: View{ID: s.installed, Nodes: s.nodes}})
+		c.emit(Effect{Kind: ConfigChanged, View: View{ID: s.installed, Nodes: s.nodes}})
 	}
 	if c.phase != active {
 		c.proceed()
@@ -461,7 +461,7 @@ func (c *Core) maybeAdmit() {
 		return
 	}
 	for _, p := range view.Nodes {
-		if view.Rank(p.Node) < 0 && c.MayEnter(p.Node) {
+		if view.Rank(p.Node) < 0 && c.ReadyToJoin(p.Node) {
 			c.wedge()
 			return
 		}
@@ -470,7 +470,7 @@ func (c *Core) maybeAdmit() {
 
 // ReadyToJoin reports whether a non-member has caught up with the open view and is connected to all
 // of its members, so that a view change would admit it.
-func (c *Core) MayEnter(node ids.NodeID) bool {
+func (c *Core) ReadyToJoin(node ids.NodeID) bool {
 	view := &c.durable.View
 	s, known := c.states[node]
 	if !c.Active() || !known || s.active || s.caughtUpView != view.ID {

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 )
 
 func TestPersistentStateRoundTrip(t *testing.T) {
@@ -16,10 +16,10 @@ func TestPersistentStateRoundTrip(t *testing.T) {
 		Ended: &Trim{View: 5, Upto: [][]uint64{{8}}},
 	}
 	next := View{ID: 8, Floor: 99, Members: []Member{{1, 2}}, Nodes: []Peer{{1, "a:1", false}}}
-	want := Durable{View: base, Promised: Ballot{5, 3}, Accepted: &Proposal{
+	want := PersistentState{View: base, Promised: Ballot{5, 3}, Accepted: &Proposal{
 		Ballot: Ballot{4, 1}, View: next, Base: base, Trim: &Trim{View: 7, Upto: [][]uint64{{1, 2}}},
 	}}
-	got, err := DecodeDurable(want.Encode())
+	got, err := DecodePersistentState(want.Encode())
 	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Fatalf("%+v, %v", got, err)
 	}
@@ -47,12 +47,12 @@ func FuzzMessage(f *testing.F) {
 		f.Add(m.encode())
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		_, _ = DecodeDurable(b)
+		_, _ = DecodePersistentState(b)
 		for self := ids.NodeID(1); self <= 2; self++ { // as leader, then as follower
 			for stage := range len(bootstrapMessages(3 - self)) {
 				core := New(Config{
 					Self: Member{self, 1}, Nodes: []Peer{{Node: 1}, {Node: 2}},
-					Ends: func() Ends { return Ends{End: []ids.Version{0}} },
+					LogStatus: func() LogStatus { return LogStatus{End: []ids.Version{0}} },
 				})
 				core.Start(0)
 				core.PeerUp(3 - self)
@@ -77,7 +77,7 @@ func bootstrapMessages(from ids.NodeID) []message {
 		return append(all,
 			message{
 				kind: promiseMsg, ballot: ballot,
-				report: report{member: Member{2, 1}, attempt: 1, log: Ends{End: []ids.Version{0}}},
+				report: report{member: Member{2, 1}, attempt: 1, log: LogStatus{End: []ids.Version{0}}},
 			},
 			message{kind: acceptedMsg, ballot: ballot},
 			message{
@@ -102,7 +102,7 @@ func TestInstallsOwnViews(t *testing.T) {
 	for _, members := range [][]Member{{{1, 1}, {2, 1}}, {{1, 1}, {3, 1}}} {
 		core := New(Config{
 			Self: Member{2, 1}, Nodes: []Peer{{Node: 1}, {Node: 2}},
-			Ends: func() Ends { return Ends{End: []ids.Version{0}} },
+			LogStatus: func() LogStatus { return LogStatus{End: []ids.Version{0}} },
 		})
 		core.Start(0)
 		core.PeerUp(1)
@@ -211,7 +211,7 @@ func TestLateSurvivorDeliversTrim(t *testing.T) {
 	end := &Trim{View: 7, Upto: [][]uint64{{3, 4}}}
 	mine := View{ID: 7, Members: []Member{{1, 1}, {2, 1}}, Nodes: []Peer{{Node: 1}, {Node: 2}, {Node: 3}}}
 	theirs := View{ID: 8, Members: []Member{{2, 2}, {3, 2}}, Nodes: mine.Nodes, Ended: end}
-	c := New(Config{Self: Member{1, 1}, Durable: Durable{View: mine}, Ends: func() Ends { return Ends{} }})
+	c := New(Config{Self: Member{1, 1}, State: PersistentState{View: mine}, LogStatus: func() LogStatus { return LogStatus{} }})
 	c.survivor = true
 	p := &Proposal{Ballot: Ballot{9, 2}, Base: theirs}
 	for _, s := range []Member{{1, 1}, {2, 3}, {3, 2}} {
@@ -251,7 +251,7 @@ func testLostDisk(t *testing.T, all bool) {
 	}
 	d.lost = !all
 	if all {
-		d.durable = Durable{}
+		d.durable = PersistentState{}
 	}
 	c.truncate(d, 0)
 	c.crash(d)
@@ -274,7 +274,7 @@ func TestBootstrapNeedsAllNodes(t *testing.T) {
 		if used {
 			c = newActiveCluster(t)
 			for _, n := range c.nodes[:2] {
-				n.durable = Durable{}
+				n.durable = PersistentState{}
 				c.truncate(n, 0)
 				c.restart(n)
 				c.breakLink(n, c.nodes[2])
@@ -343,8 +343,8 @@ func TestLeaderHasLatestView(t *testing.T) {
 // do. Here node 1 replaced a lost node while node 3 was down.
 func TestCliqueIncludesNewNodes(t *testing.T) {
 	c := New(Config{
-		Self:    Member{3, 1},
-		Durable: Durable{View: View{ID: 19, Members: []Member{{2, 1}, {3, 1}}, Nodes: []Peer{{Node: 2}, {Node: 3}}}},
+		Self:  Member{3, 1},
+		State: PersistentState{View: View{ID: 19, Members: []Member{{2, 1}, {3, 1}}, Nodes: []Peer{{Node: 2}, {Node: 3}}}},
 	})
 	all := []ids.NodeID{1, 2, 3}
 	for _, n := range all {
@@ -365,7 +365,7 @@ func TestFloorBeyondOtherClocks(t *testing.T) {
 	c.lead = leader{reports: map[ids.NodeID]*report{}}
 	for _, m := range []Member{{1, 2}, {2, 2}} {
 		c.lead.participants = append(c.lead.participants, state{member: m})
-		c.lead.reports[m.Node] = &report{member: m, view: base, log: Ends{Floor: 7, Now: 1000}}
+		c.lead.reports[m.Node] = &report{member: m, view: base, log: LogStatus{Floor: 7, Now: 1000}}
 	}
 	p := &Proposal{Base: base}
 	if want := 1000 + hlc.Timestamp(time.Minute); !c.nextView(p) || p.View.Floor != want {
@@ -401,7 +401,7 @@ func TestSources(t *testing.T) {
 // A delayed state message does not make a node catch up with an older view than it already has.
 func TestCatchesUpForward(t *testing.T) {
 	c := New(Config{
-		Self: Member{2, 1}, Durable: Durable{View: View{ID: 2, Nodes: []Peer{{Node: 1}, {Node: 2}, {Node: 3}}}},
+		Self: Member{2, 1}, State: PersistentState{View: View{ID: 2, Nodes: []Peer{{Node: 1}, {Node: 2}, {Node: 3}}}},
 	})
 	c.up[1], c.up[3], c.caughtUpView = true, true, 4
 	late := memberState(3, []ids.NodeID{1, 2, 3})
@@ -435,7 +435,7 @@ func TestPromise(t *testing.T) {
 	}
 	high := Ballot{n.core.durable.Promised.Round + 9, 1}
 	got := answers(high)
-	persisted := slices.IndexFunc(got, func(e Effect) bool { return e.Kind == Persist && e.Durable.Promised == high })
+	persisted := slices.IndexFunc(got, func(e Effect) bool { return e.Kind == Persist && e.State.Promised == high })
 	promised := slices.IndexFunc(got, func(e Effect) bool {
 		m, err := decodeMessage(e.Message)
 		return e.Kind == Send && err == nil && m.kind == promiseMsg
@@ -467,7 +467,7 @@ func TestAdmitWhenFullyConnected(t *testing.T) {
 			c.maybeOpen()
 		},
 	} {
-		c := New(Config{Self: Member{Node: 1, Incarnation: 1}, Durable: Durable{View: View{
+		c := New(Config{Self: Member{Node: 1, Incarnation: 1}, State: PersistentState{View: View{
 			ID: 5, Members: []Member{{1, 1}, {2, 1}}, Nodes: []Peer{{Node: 1}, {Node: 2}, {Node: 3}},
 		}}})
 		c.phase, c.opened, c.joinAttempts = active, true, []uint64{0, 0}
@@ -513,7 +513,7 @@ func TestMustAwaitLeases(t *testing.T) {
 		l := leader{
 			participants: []state{{member: Member{1, 1}}, {member: Member{2, 1}}},
 			reports: map[ids.NodeID]*report{
-				1: {survivor: c.survives, view: View{ID: 4}, log: Ends{Sure: c.expired}}, 2: {view: View{ID: 4}},
+				1: {survivor: c.survives, view: View{ID: 4}, log: LogStatus{OldLeasesExpired: c.expired}}, 2: {view: View{ID: 4}},
 			},
 			proposal: &Proposal{
 				Base: View{ID: 4, Members: c.base, Nodes: nodes}, View: View{ID: 5, Members: c.next, Nodes: nodes},
@@ -554,7 +554,7 @@ func TestLastOpened(t *testing.T) {
 // A returning node gets a ConfigChanged effect only for views newer than any that it has seen.
 func TestConfigChanged(t *testing.T) {
 	before, now := []Peer{{Node: 1}, {Node: 2}, {Node: 3}}, []Peer{{Node: 1}, {Node: 2}, {Node: 4, Addr: "new:1"}}
-	c := New(Config{Self: Member{Node: 1, Incarnation: 1}, Durable: Durable{View: View{ID: 5, Nodes: before}}})
+	c := New(Config{Self: Member{Node: 1, Incarnation: 1}, State: PersistentState{View: View{ID: 5, Nodes: before}}})
 	c.PeerUp(2)
 	reported := func(installed ids.ViewID, nodes []Peer) (out []Peer) {
 		t.Helper()
@@ -566,7 +566,7 @@ func TestConfigChanged(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, e := range effects {
-			if e.Kind == Belong {
+			if e.Kind == ConfigChanged {
 				out = e.View.Nodes
 			}
 		}
@@ -589,7 +589,7 @@ func TestSelfEviction(t *testing.T) {
 	c := newActiveCluster(t)
 	away, other := c.nodes[2], c.nodes[0]
 	before := other.view.ID
-	c.apply(away, away.core.Abstain(true))
+	c.apply(away, away.core.SetEvicted(true))
 	for i := 0; !other.open || other.view.ID == before; i++ {
 		if i > 100_000 {
 			t.Fatal("remaining nodes did not form a view")
@@ -602,7 +602,7 @@ func TestSelfEviction(t *testing.T) {
 	if len(other.view.Members) != 2 || away.core.Active() || away.core.caughtUpView != 0 {
 		t.Errorf("evicted node still participates: members = %v", other.view.Members)
 	}
-	c.apply(away, away.core.Abstain(false))
+	c.apply(away, away.core.SetEvicted(false))
 	c.converge()
 	if len(other.view.Members) != 3 {
 		t.Errorf("node was not readmitted after eviction: members = %v", other.view.Members)
@@ -639,7 +639,7 @@ func TestChooseEnd(t *testing.T) {
 			return logEnd{end: []ids.Version{v}, nextData: []ids.Version{full}, baseData: []ids.Version{full}}
 		}
 		l.ready = map[ids.NodeID]logEnd{2: ends(ids.MakeVersion(9, 5), 0), 3: ends(c.catching, c.catching)}
-		core := &Core{cfg: Config{Keepers: func([]ids.NodeID) [][]ids.NodeID { return [][]ids.NodeID{{3}} }}, lead: l}
+		core := &Core{cfg: Config{ReplicasOf: func([]ids.NodeID) [][]ids.NodeID { return [][]ids.NodeID{{3}} }}, lead: l}
 		end, sources := core.chooseEnd(&Proposal{Base: base, View: base})
 		if c.source == 0 && len(sources) == 0 {
 			continue
@@ -653,17 +653,17 @@ func TestChooseEnd(t *testing.T) {
 // V8: the target placement omits leaving nodes, unless all nodes are leaving. Removing a drained
 // node does not change the placement.
 func TestLeaving(t *testing.T) {
-	v := View{Nodes: []Peer{{Node: 1}, {Node: 2, Leaving: true}, {Node: 3}}, Settled: []ids.NodeID{1, 2, 3}}
-	if l := v.Layouts(); len(l) != 2 || !slices.Equal(l[0], []ids.NodeID{1, 3}) {
+	v := View{Nodes: []Peer{{Node: 1}, {Node: 2, Leaving: true}, {Node: 3}}, StablePlacement: []ids.NodeID{1, 2, 3}}
+	if l := v.Placements(); len(l) != 2 || !slices.Equal(l[0], []ids.NodeID{1, 3}) {
 		t.Errorf("node 2 leaving: placements = %v", l)
 	}
-	v.Settled = []ids.NodeID{1, 3}
-	left := View{Nodes: []Peer{{Node: 1}, {Node: 3}}, Settled: v.Settled}
-	if l := left.Layouts(); len(v.Layouts()) != 1 || len(l) != 1 || !slices.Equal(l[0], v.Layouts()[0]) {
-		t.Errorf("removing node 2 changed the placements from %v to %v", v.Layouts(), l)
+	v.StablePlacement = []ids.NodeID{1, 3}
+	left := View{Nodes: []Peer{{Node: 1}, {Node: 3}}, StablePlacement: v.StablePlacement}
+	if l := left.Placements(); len(v.Placements()) != 1 || len(l) != 1 || !slices.Equal(l[0], v.Placements()[0]) {
+		t.Errorf("removing node 2 changed the placements from %v to %v", v.Placements(), l)
 	}
 	v.Nodes[0].Leaving, v.Nodes[2].Leaving = true, true
-	if l := v.Layouts(); len(l[0]) != 3 {
+	if l := v.Placements(); len(l[0]) != 3 {
 		t.Errorf("all nodes leaving: placements = %v", l)
 	}
 }
@@ -678,7 +678,7 @@ func TestKeepsSuffixWithoutShardData(t *testing.T) {
 	long, short := []ids.Version{ids.MakeVersion(9, 5)}, []ids.Version{ids.MakeVersion(9, 4)}
 	replicasOf := func([]ids.NodeID) [][]ids.NodeID { return [][]ids.NodeID{{1}, {2, 3}} }
 	for _, c := range []struct{ written, end ids.Version }{{short[0], long[0]}, {long[0], short[0]}} {
-		core := &Core{cfg: Config{Keepers: replicasOf}, lead: leader{
+		core := &Core{cfg: Config{ReplicasOf: replicasOf}, lead: leader{
 			opened: 9, reports: map[ids.NodeID]*report{1: {view: base}, 2: {view: base}},
 			participants: []state{{member: base.Members[0]}, {member: base.Members[1]}},
 			ready: map[ids.NodeID]logEnd{
@@ -736,7 +736,7 @@ func TestCommitNeedsReplicas(t *testing.T) {
 			l.reports[n], l.ready[n] = &report{view: base, attempt: 1}, logEnd{end, end, end, nil}
 		}
 		core := &Core{
-			cfg: Config{Self: Member{Node: 1, Incarnation: 1}, Keepers: replicasOf},
+			cfg: Config{Self: Member{Node: 1, Incarnation: 1}, ReplicasOf: replicasOf},
 			up:  map[ids.NodeID]bool{2: true, 3: true}, lead: l,
 		}
 		core.compareEnds()

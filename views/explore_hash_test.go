@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 )
 
 // hash fingerprints a TestExplore state: all Cores, logs and links. To merge equivalent states, it
@@ -128,7 +128,7 @@ func (p *stateEncoder) report(r *report) {
 		p.member(r.member)
 		p.attempt(r.member.Node, r.attempt)
 		p.view(&r.view)
-		p.flags(r.survivor, r.log.Sure)
+		p.flags(r.survivor, r.log.OldLeasesExpired)
 		p.vectors(r.received)
 		p.proposal(r.accepted)
 		p.u64(uint64(r.caughtUpView))

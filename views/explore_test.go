@@ -9,7 +9,7 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 )
 
 var (
@@ -126,7 +126,7 @@ func (c *cluster) clone(a action) *cluster {
 		l := &core.lead
 		l.reports, l.accepted, l.ready = maps.Clone(l.reports), maps.Clone(l.accepted), maps.Clone(l.ready)
 		m.core = &core
-		core.cfg.Ends = d.logStatus(&m)
+		core.cfg.LogStatus = d.logStatus(&m)
 		d.nodes[i] = &m
 	}
 	return &d

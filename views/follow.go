@@ -3,7 +3,7 @@ package views
 import (
 	"slices"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 )
 
 // awaitingPeers reports whether it is too early for a ballot because a connected peer has not sent
@@ -118,7 +118,7 @@ func (c *Core) catchUp() {
 				others = append(others, n)
 			}
 		}
-		c.emit(Effect{Kind: CatchUp, To: source, Others: others, Layouts: c.placementsAfterJoin(c.states[source])})
+		c.emit(Effect{Kind: CatchUp, To: source, Others: others, Placements: c.placementsAfterJoin(c.states[source])})
 	}
 }
 
@@ -150,7 +150,7 @@ func (c *Core) onPrepare(from ids.NodeID, b Ballot) {
 	r := report{
 		member: c.cfg.Self, attempt: c.attempt, view: c.durable.View,
 		survivor: c.survivor, accepted: c.durable.Accepted,
-		caughtUpView: c.caughtUpView, change: c.change, log: c.cfg.Ends(),
+		caughtUpView: c.caughtUpView, change: c.change, log: c.cfg.LogStatus(),
 	}
 	if c.survivor {
 		r.received = c.received
@@ -180,7 +180,7 @@ func (c *Core) onDecided(m message) {
 	number, placements := p.Ballot.Number(), [][]ids.NodeID{p.View.stablePlacement()}
 	switch {
 	case c.phase == accepted && len(m.sources) == 0:
-		e := Effect{Kind: DeliverTrim, Number: number, Layouts: placements}
+		e := Effect{Kind: DeliverTrim, Number: number, Placements: placements}
 		// If the base view was installed without this node, its Ended trim applies to these rings.
 		for _, t := range []*Trim{p.Trim, p.Base.Ended} {
 			if c.survivor && t != nil && t.View == c.durable.View.ID {
@@ -194,7 +194,7 @@ func (c *Core) onDecided(m message) {
 		if slices.Contains(m.sources, c.cfg.Self.Node) {
 			m.sources = []ids.NodeID{c.cfg.Self.Node}
 		}
-		c.emit(Effect{Kind: Fetch, To: m.sources[0], Others: m.sources[1:], Number: number, Layouts: placements})
+		c.emit(Effect{Kind: Fetch, To: m.sources[0], Others: m.sources[1:], Number: number, Placements: placements})
 	}
 }
 
@@ -209,14 +209,14 @@ func (c *Core) Finished(number uint64) []Effect {
 
 func (c *Core) sendReady() {
 	c.phase = ready
-	m := message{kind: readyMsg, ballot: c.ballot, end: c.cfg.Ends().End}
+	m := message{kind: readyMsg, ballot: c.ballot, end: c.cfg.LogStatus().End}
 	m.nextData, m.baseData = m.end, m.end
-	if c.cfg.Full != nil {
+	if c.cfg.CompleteUpTo != nil {
 		p := c.durable.Accepted
-		m.nextData, m.baseData = c.cfg.Full(p.View.stablePlacement()), c.cfg.Full(p.Base.stablePlacement())
+		m.nextData, m.baseData = c.cfg.CompleteUpTo(p.View.stablePlacement()), c.cfg.CompleteUpTo(p.Base.stablePlacement())
 	}
-	if c.cfg.Written != nil {
-		m.written = c.cfg.Written()
+	if c.cfg.LastWritten != nil {
+		m.written = c.cfg.LastWritten()
 	}
 	c.send(c.ballot.Node, m)
 }
@@ -224,14 +224,14 @@ func (c *Core) sendReady() {
 // install makes the accepted view the current one (V1).
 func (c *Core) install(commit *message) {
 	p := c.durable.Accepted
-	c.emit(Effect{Kind: Cut})
-	c.durable = Durable{View: p.View, Promised: c.durable.Promised}
+	c.emit(Effect{Kind: Truncate})
+	c.durable = PersistentState{View: p.View, Promised: c.durable.Promised}
 	c.survivor, c.received, c.caughtUpView, c.change, c.source = false, nil, 0, nil, 0
 	c.phase, c.opened = active, false
 	c.joinAttempts = commit.attempts
 	c.lead.reset()
 	c.persist()
-	c.emit(Effect{Kind: Activate, View: p.View, Unsure: commit.awaitLeases})
+	c.emit(Effect{Kind: Activate, View: p.View, MustAwaitLeases: commit.awaitLeases})
 	c.broadcastState()
 	c.broadcast(message{kind: installedMsg, view: p.View.ID, incarnation: c.cfg.Self.Incarnation})
 	for r, m := range p.View.Members {

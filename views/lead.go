@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 )
 
 // leader holds the state of the ballot that this node leads.
@@ -152,7 +152,7 @@ func (c *Core) intersectsAllQuorums(base *View) bool {
 			count++
 		}
 	}
-	return count > len(base.Nodes)-base.Majority()
+	return count > len(base.Nodes)-base.Quorum()
 }
 
 // base returns the newest view that any participant knows to be installed, and the accepted
@@ -202,7 +202,7 @@ func (l *leader) lastOpened(base *View) ids.ViewID {
 				have = 0 // a member never installed the view
 			}
 		}
-		if have >= base.Majority() {
+		if have >= base.Quorum() {
 			return v
 		}
 	}
@@ -250,7 +250,7 @@ func minTrim(t *Trim, view ids.ViewID, received [][]uint64) *Trim {
 func (c *Core) nextView(p *Proposal) bool {
 	l := &c.lead
 	v := &p.View
-	*v = View{ID: p.Base.ID + 1, Nodes: p.Base.Nodes, Settled: p.Base.stablePlacement(), Ended: p.Base.Ended}
+	*v = View{ID: p.Base.ID + 1, Nodes: p.Base.Nodes, StablePlacement: p.Base.stablePlacement(), Ended: p.Base.Ended}
 	if p.Trim != nil {
 		v.Ended = p.Trim
 	}
@@ -278,7 +278,7 @@ func (c *Core) nextView(p *Proposal) bool {
 		ok = c.chooseMembers(v, p.Base.ID)
 	}
 	if c.rebalanced(v, &p.Base) {
-		v.Settled = v.targetPlacement()
+		v.StablePlacement = v.targetPlacement()
 	}
 	return ok
 }
@@ -296,7 +296,7 @@ func (c *Core) chooseMembers(v *View, base ids.ViewID) bool {
 				v.Members = append(v.Members, r.member)
 			}
 		}
-		if v.isQuorum(isMember) && c.coversAllShards(v.Settled, isMember) {
+		if v.isQuorum(isMember) && c.coversAllShards(v.StablePlacement, isMember) {
 			return true
 		}
 	}
@@ -412,10 +412,10 @@ func (c *Core) dataAvailable(p *Proposal, log *logEnd) bool {
 
 // replicasOf returns the replica set of each shard in the placement over nodes.
 func (c *Core) replicasOf(nodes []ids.NodeID) [][]ids.NodeID {
-	if c.cfg.Keepers == nil {
+	if c.cfg.ReplicasOf == nil {
 		return [][]ids.NodeID{nodes}
 	}
-	return c.cfg.Keepers(nodes)
+	return c.cfg.ReplicasOf(nodes)
 }
 
 // coversAllShards reports whether in is true for at least one replica of every shard in the
@@ -439,7 +439,7 @@ func (c *Core) rebalanced(v, base *View) bool {
 				return false
 			}
 			if r.view.ID == base.ID && base.ID > 0 && !slices.Contains(had[shard], n) &&
-				!(r.log.Whole && slices.Contains(has[shard], n)) {
+				!(r.log.Backfilled && slices.Contains(has[shard], n)) {
 				return false
 			}
 		}
@@ -476,7 +476,7 @@ func (l *leader) mustAwaitLeases() bool {
 	survivors, expired := false, false
 	for _, s := range l.participants {
 		if r := l.reports[s.member.Node]; r.view.ID == base.ID && r.survivor {
-			survivors, expired = true, expired || r.log.Sure
+			survivors, expired = true, expired || r.log.OldLeasesExpired
 		}
 	}
 	if expired {

@@ -1,10 +1,10 @@
 package views
 
 import (
-	"dfs/errs"
-	"dfs/fields"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 )
 
 // messageKind is the first field of an encoded message.
@@ -89,13 +89,13 @@ func (e *encoder) report(r *report) {
 	e.versions(r.log.End)
 	e.u64(uint64(r.log.Floor))
 	e.u64(uint64(r.log.Now))
-	e.flag(r.log.Whole)
-	e.flag(r.log.Sure)
+	e.flag(r.log.Backfilled)
+	e.flag(r.log.OldLeasesExpired)
 	e.flag(r.log.Lost)
 }
 
 func decodeMessage(b []byte) (message, error) {
-	d := decoder{fields.NewDecoder(b)}
+	d := decoder{codec.NewDecoder(b)}
 	m := message{kind: messageKind(d.Uvarint())}
 	switch m.kind {
 	case stateMsg:
@@ -134,9 +134,9 @@ func (d *decoder) report() report {
 	return report{
 		member: d.member(), attempt: d.Uvarint(), view: d.view(), survivor: d.Bool(), received: d.vectors(),
 		accepted: d.proposal(), caughtUpView: ids.ViewID(d.Uint32()), change: d.peers(),
-		log: Ends{
+		log: LogStatus{
 			End: d.versions(), Floor: hlc.Timestamp(d.Uvarint()), Now: hlc.Timestamp(d.Uvarint()),
-			Whole: d.Bool(), Sure: d.Bool(), Lost: d.Bool(),
+			Backfilled: d.Bool(), OldLeasesExpired: d.Bool(), Lost: d.Bool(),
 		},
 	}
 }

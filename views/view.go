@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"slices"
 
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 )
 
 // Peer is a configured node of the cluster. Addr is its listen address, as host:port.
@@ -33,7 +33,7 @@ type View struct {
 	// StablePlacement lists the nodes of the last placement whose rebalancing finished: every
 	// member has all data that it assigns to that member. Except during a rebalance, these are the
 	// configured nodes that are not leaving.
-	Settled []ids.NodeID
+	StablePlacement []ids.NodeID
 	// Floor is a lower bound for the timestamps of the view's messages. It keeps the results of
 	// historical reads served in earlier views valid.
 	Floor hlc.Timestamp
@@ -79,22 +79,22 @@ func (v *View) targetPlacement() []ids.NodeID {
 // Placements returns the node sets that determine where the view's data is stored. During a
 // rebalance these are the target placement followed by the stable placement. Otherwise the two are
 // equal and the result has one element.
-func (v *View) Layouts() [][]ids.NodeID {
+func (v *View) Placements() [][]ids.NodeID {
 	nodes := v.targetPlacement()
-	if v.Settled == nil || slices.Equal(v.Settled, nodes) {
+	if v.StablePlacement == nil || slices.Equal(v.StablePlacement, nodes) {
 		return [][]ids.NodeID{nodes}
 	}
-	return [][]ids.NodeID{nodes, v.Settled}
+	return [][]ids.NodeID{nodes, v.StablePlacement}
 }
 
 // stablePlacement returns the nodes of the placement that reads can rely on.
 func (v *View) stablePlacement() []ids.NodeID {
-	placements := v.Layouts()
+	placements := v.Placements()
 	return placements[len(placements)-1]
 }
 
 // Quorum returns the size of a quorum: a majority of the configured nodes.
-func (v *View) Majority() int { return len(v.Nodes)/2 + 1 }
+func (v *View) Quorum() int { return len(v.Nodes)/2 + 1 }
 
 // isQuorum reports whether in is true for a quorum of the configured nodes.
 func (v *View) isQuorum(in func(ids.NodeID) bool) bool {
@@ -104,7 +104,7 @@ func (v *View) isQuorum(in func(ids.NodeID) bool) bool {
 			count++
 		}
 	}
-	return count >= v.Majority()
+	return count >= v.Quorum()
 }
 
 // Trim defines the end of a view: in group g, the first Upto[g][r] slots of rank r are delivered
@@ -138,7 +138,7 @@ type Proposal struct {
 
 // PersistentState is the state that must survive a restart: the last installed view, the highest
 // promised ballot and the last accepted proposal.
-type Durable struct {
+type PersistentState struct {
 	View     View
 	Promised Ballot
 	Accepted *Proposal
@@ -148,23 +148,23 @@ type Durable struct {
 // quorum loss. It deliberately violates V1: the lost nodes do not know of the change and must be
 // rejected if they return. All remaining nodes must apply the same change. The stable placement is
 // preserved until later views rebalance the data.
-func (d Durable) Without(lost []ids.NodeID) Durable {
+func (d PersistentState) Without(lost []ids.NodeID) PersistentState {
 	gone := func(n ids.NodeID) bool { return slices.Contains(lost, n) }
 	v := d.View
-	v.Settled = v.stablePlacement()
+	v.StablePlacement = v.stablePlacement()
 	v.Nodes = slices.DeleteFunc(slices.Clone(v.Nodes), func(p Peer) bool { return gone(p.Node) })
 	v.Members = slices.DeleteFunc(slices.Clone(v.Members), func(m Member) bool { return gone(m.Node) })
-	return Durable{View: v, Promised: d.Promised}
+	return PersistentState{View: v, Promised: d.Promised}
 }
 
 // LogStatus describes a node's log and clock in its report to the leader.
-type Ends struct {
-	End   []ids.Version // last version in the log, by group
-	Floor hlc.Timestamp // latest timestamp that the node has read at or promised
-	Now   hlc.Timestamp // wall clock
-	Whole bool          // all data assigned by the target placement is durable
-	Sure  bool          // no node can still be active in a view before the installed one
-	Lost  bool          // the log of the installed view was lost
+type LogStatus struct {
+	End              []ids.Version // last version in the log, by group
+	Floor            hlc.Timestamp // latest timestamp that the node has read at or promised
+	Now              hlc.Timestamp // wall clock
+	Backfilled       bool          // all data assigned by the target placement is durable
+	OldLeasesExpired bool          // no node can still be active in a view before the installed one
+	Lost             bool          // the log of the installed view was lost
 }
 
 // state describes a node to its peers. The node broadcasts it on every change.
@@ -194,7 +194,7 @@ type report struct {
 	accepted     *Proposal
 	caughtUpView ids.ViewID
 	change       []Peer // requested configuration, or nil
-	log          Ends
+	log          LogStatus
 }
 
 // stateless reports whether the node has no view state although views exist. It is either new, or

@@ -12,10 +12,10 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"dfs/bench"
-	"dfs/control"
-	"dfs/devcluster"
-	"dfs/mountpoint"
+	"dfs/internal/bench"
+	"dfs/internal/control"
+	"dfs/internal/devcluster"
+	"dfs/internal/mountpoint"
 
 	"github.com/spf13/cobra"
 )
@@ -34,7 +34,7 @@ The same is done in turns on a loopback mount of a directory on the same disk, b
 filesystem in user space costs that does nothing. The ratio of the two rates stands beside them.
 
 Workloads:
-  ` + strings.Join(bench.Names(), "\n  "),
+  ` + strings.Join(bench.WorkloadNames(), "\n  "),
 		Example: `  dfs bench fs --cluster
   dfs bench fs /tmp/dfs/mnt1 /tmp/dfs/mnt2 /tmp/dfs/mnt3 --disk /tmp
   dfs bench fs --cluster --only stat,rename --rounds 5`,
@@ -58,7 +58,7 @@ Workloads:
 			if err != nil {
 				return err
 			}
-			c.Floor = func(ctx context.Context, dir, mount string) *exec.Cmd {
+			c.Baseline = func(ctx context.Context, dir, mount string) *exec.Cmd {
 				w := exec.CommandContext(context.WithoutCancel(ctx), self, "bench", "loopback", dir, mount, "--timeout", timeout.String())
 				w.Stderr = e.stderr
 				return w
@@ -150,15 +150,15 @@ func fsText(rows []bench.FSResult) string {
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
 	fmt.Fprint(w, "WORKLOAD\tRATE\tP50\tP99\tP99.9\tCPU EACH")
-	compared := len(rows) > 0 && rows[0].Floor != nil
+	compared := len(rows) > 0 && rows[0].Baseline != nil
 	if compared {
 		fmt.Fprint(w, "\tLOOPBACK\tP50\tP99\tCPU EACH\tRATIO")
 	}
 	fmt.Fprintln(w)
 	for _, r := range rows {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s", r.Name, rateText(r.Rate, r.Unit), latencyText(r.Latency, true), bench.TimeText(r.CPU))
-		if f := r.Floor; f != nil {
-			fmt.Fprintf(w, "\t%s\t%s\t%s\t%.2f", rateText(f.Rate, r.Unit), latencyText(f.Latency, false), bench.TimeText(f.CPU), r.Ratio)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s", r.Name, rateText(r.Rate, r.Unit), latencyText(r.Latency, true), bench.FormatDuration(r.CPU))
+		if f := r.Baseline; f != nil {
+			fmt.Fprintf(w, "\t%s\t%s\t%s\t%.2f", rateText(f.Rate, r.Unit), latencyText(f.Latency, false), bench.FormatDuration(f.CPU), r.Ratio)
 		}
 		if r.Stale > 0 {
 			fmt.Fprintf(w, "\t%.1f %% stale", 100*r.Stale)
@@ -174,7 +174,7 @@ func rateText(rate float64, unit string) string { return fmt.Sprintf("%.0f %s", 
 func latencyText(p bench.Percentiles, all bool) string {
 	times := []string{"", "", ""}
 	if p.N > 0 {
-		times = []string{bench.TimeText(p.P50), bench.TimeText(p.P99), bench.TimeText(p.P999)}
+		times = []string{bench.FormatDuration(p.P50), bench.FormatDuration(p.P99), bench.FormatDuration(p.P999)}
 	}
 	if !all {
 		times = times[:2]

@@ -9,7 +9,7 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"dfs/bench"
+	"dfs/internal/bench"
 
 	"github.com/spf13/cobra"
 )
@@ -79,7 +79,7 @@ func newBenchMember(e *env) *cobra.Command {
 		Args:   needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			// The parent decides when this ends, also after an interrupt.
-			return bench.Work(context.WithoutCancel(cmd.Context()), e.stdin, e.stdout)
+			return bench.RunWorker(context.WithoutCancel(cmd.Context()), e.stdin, e.stdout)
 		},
 	}
 }
@@ -142,13 +142,13 @@ func multicastText(rows []bench.MulticastResult) string {
 	}
 	fmt.Fprintln(w)
 	for _, r := range rows {
-		fmt.Fprintf(w, "%d of %d\t%s\t%.0f\t%.1f\t%.1f\t%.2f\t%s\t", r.Senders, r.Members, bench.SizeText(r.Size),
-			r.PerSecond, r.BytesRate/1e6, r.Batch, r.CPU, bench.TimeText(r.Cost))
+		fmt.Fprintf(w, "%d of %d\t%s\t%.0f\t%.1f\t%.1f\t%.2f\t%s\t", r.Senders, r.Members, bench.FormatSize(r.Size),
+			r.PerSecond, r.BytesRate/1e6, r.Batch, r.CPU, bench.FormatDuration(r.Cost))
 		if compared {
 			fmt.Fprintf(w, "%.2f\t%.2f\t", r.Ratio, float64(r.Cost)/float64(max(r.LimitCost, 1)))
 		}
 		if p := r.Closed; p != nil {
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t", bench.TimeText(p.P50), bench.TimeText(p.P99), bench.TimeText(p.P999), bench.TimeText(r.ClosedCost))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t", bench.FormatDuration(p.P50), bench.FormatDuration(p.P99), bench.FormatDuration(p.P999), bench.FormatDuration(r.ClosedCost))
 		}
 		if p := r.Bare; p != nil {
 			fmt.Fprintf(w, "%.2f\t%.2f\t", float64(r.Closed.P50)/float64(max(p.P50, 1)), float64(r.ClosedCost)/float64(max(r.BareCost, 1)))

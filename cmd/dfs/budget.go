@@ -5,9 +5,9 @@ import (
 	"strings"
 	"text/tabwriter"
 
-	"dfs/advice"
-	"dfs/control"
-	"dfs/node"
+	"dfs/internal/control"
+	"dfs/internal/hint"
+	"dfs/internal/node"
 )
 
 // budgetFlag is a history budget in bytes: a size, "unlimited", or "default", which is 0.
@@ -68,7 +68,7 @@ func producersText(all []control.Producer) string {
 		if p.Budget != 0 && p.Budget != control.Unlimited {
 			budget = bytesText(p.Budget)
 			if max(p.Snapshots, p.Fragments) > p.Budget || p.LogFull {
-				raise = "dfs quota set " + advice.Quote(p.Path) + " --history SIZE"
+				raise = "dfs quota set " + hint.Quote(p.Path) + " --history SIZE"
 			}
 		}
 		if p.Thinned > 0 {

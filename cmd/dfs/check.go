@@ -1,9 +1,9 @@
 package main
 
 import (
-	"dfs/advice"
-	"dfs/errs"
-	"dfs/node"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/node"
 
 	"github.com/spf13/cobra"
 )
@@ -36,8 +36,8 @@ reported with file and offset, and changes nothing; the exit code is 5.`,
 
 func (e *env) check(data string, logOnly bool) (err error) {
 	i, err := node.Inspect(data, true)
-	if errs.KindOf(err) == errs.Corrupt && advice.Of(err) == "" {
-		return advice.Add(err, "start the node: it gets what is damaged from the others, or says what to do")
+	if errs.KindOf(err) == errs.Corrupt && hint.Of(err) == "" {
+		return hint.Add(err, "start the node: it gets what is damaged from the others, or says what to do")
 	}
 	if err != nil {
 		return err
@@ -79,7 +79,7 @@ func (e *env) check(data string, logOnly bool) (err error) {
 	}
 	if problems > 0 {
 		err := errs.New(errs.Corrupt, "%d things in the index of %s do not fit together", problems, data)
-		return advice.Add(err, "the index can be made anew from the log: remove %s/index and start the node", advice.Quote(data))
+		return hint.Add(err, "the index can be made anew from the log: remove %s/index and start the node", hint.Quote(data))
 	}
 	e.print("index: sound\n")
 	return nil

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"time"
 
-	"dfs/advice"
-	"dfs/devcluster"
-	"dfs/errs"
-	"dfs/mountpoint"
+	"dfs/internal/devcluster"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/mountpoint"
 
 	"github.com/spf13/cobra"
 )
@@ -94,7 +94,7 @@ func openOrCreate(cmd *cobra.Command, dir string, o devcluster.Options) (c *devc
 		if cmd.Flags().Changed(flag.name) && flag.different {
 			c.Close()
 			err := errs.New(errs.Exists, "the cluster in %s was made with another --%s", c.Dir, flag.name)
-			return nil, false, advice.Add(err, "choose a new directory, or leave out --%s", flag.name)
+			return nil, false, hint.Add(err, "choose a new directory, or leave out --%s", flag.name)
 		}
 	}
 	return c, false, nil

@@ -5,9 +5,9 @@ import (
 	"strconv"
 	"text/tabwriter"
 
-	"dfs/control"
-	"dfs/devcluster"
-	"dfs/mountpoint"
+	"dfs/internal/control"
+	"dfs/internal/devcluster"
+	"dfs/internal/mountpoint"
 
 	"github.com/spf13/cobra"
 )

@@ -3,9 +3,9 @@ package main
 import (
 	"time"
 
-	"dfs/advice"
-	"dfs/control"
-	"dfs/devcluster"
+	"dfs/internal/control"
+	"dfs/internal/devcluster"
+	"dfs/internal/hint"
 
 	"github.com/spf13/cobra"
 )
@@ -85,7 +85,7 @@ A mount that a killed node left behind is taken away first. A node that needs ot
 			started, err := start(cmd.Context(), c, nodes, patience)
 			for _, n := range started {
 				if s := n.State(cmd.Context()); s.Status != nil && s.Status.Phase == control.Waiting {
-					e.say("node %d runs and waits for others that do not run; to start them: dfs dev start %s", n.N, advice.Quote(args[0]))
+					e.say("node %d runs and waits for others that do not run; to start them: dfs dev start %s", n.N, hint.Quote(args[0]))
 				}
 			}
 			return err

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"io"
 
-	"dfs/node"
+	"dfs/internal/node"
 	"dfs/versionlog"
 
 	"github.com/spf13/cobra"

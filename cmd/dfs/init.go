@@ -1,8 +1,8 @@
 package main
 
 import (
-	"dfs/advice"
-	"dfs/node"
+	"dfs/internal/hint"
+	"dfs/internal/node"
 
 	"github.com/spf13/cobra"
 )
@@ -33,7 +33,7 @@ func newInit(e *env) *cobra.Command {
 				return refused{err}
 			}
 			e.say("made cluster %q, %s, with node 1 in %s", made.Config.Cluster, made.Authority.Short(), made.Config.Data)
-			e.say("start it with: dfs node --data %s", advice.Quote(made.Config.Data))
+			e.say("start it with: dfs node --data %s", hint.Quote(made.Config.Data))
 			return nil
 		},
 	}

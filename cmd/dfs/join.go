@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"strings"
 
-	"dfs/advice"
-	"dfs/node"
+	"dfs/internal/hint"
+	"dfs/internal/node"
 
 	"github.com/spf13/cobra"
 )
@@ -53,7 +53,7 @@ func newJoin(e *env) *cobra.Command {
 			if start {
 				return e.serve(cmd.Context(), made.Config, "")
 			}
-			e.say("start it with: dfs node --data %s", advice.Quote(made.Config.Data))
+			e.say("start it with: dfs node --data %s", hint.Quote(made.Config.Data))
 			return nil
 		},
 	}

@@ -10,7 +10,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"dfs/watchdog"
+	"dfs/internal/watchdog"
 )
 
 func main() {

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 
 	"github.com/spf13/cobra"
 )

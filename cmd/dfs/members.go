@@ -4,10 +4,10 @@ import (
 	"errors"
 	"time"
 
-	"dfs/advice"
-	"dfs/control"
-	"dfs/ids"
-	"dfs/node"
+	"dfs/internal/control"
+	"dfs/internal/hint"
+	"dfs/internal/ids"
+	"dfs/internal/node"
 
 	"github.com/spf13/cobra"
 )
@@ -117,7 +117,7 @@ dials the new address, passes it on to the others, and commits it once there is 
 			resp, err := e.askNode(cmd.Context(), data, req)
 			if errors.Is(err, control.ErrNotRunning) {
 				if data == "" {
-					return advice.Add(err, "name the data directory of a stopped node with --data")
+					return hint.Add(err, "name the data directory of a stopped node with --data")
 				}
 				resp.Pending, err = true, node.Move(data, id, req.Address)
 			}
@@ -172,7 +172,7 @@ the others were lost. If a lost node comes back, it is refused: never use this b
 			if r.ByHand {
 				e.say("name no others as peers in its configuration")
 			}
-			e.say("start it with: dfs node --data %s", advice.Quote(data))
+			e.say("start it with: dfs node --data %s", hint.Quote(data))
 			return nil
 		},
 	}

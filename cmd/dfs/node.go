@@ -10,10 +10,10 @@ import (
 	"strings"
 	"time"
 
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/node"
-	"dfs/watchdog"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/node"
+	"dfs/internal/watchdog"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"

@@ -11,11 +11,11 @@ import (
 	"syscall"
 	"time"
 
-	"dfs/advice"
-	"dfs/control"
-	"dfs/devcluster"
-	"dfs/errs"
-	"dfs/node"
+	"dfs/internal/control"
+	"dfs/internal/devcluster"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/node"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -82,7 +82,7 @@ func (e *env) nextLife(ctx context.Context, data string, before *control.Status)
 		}
 		if err != nil && errors.Is(syscall.Kill(before.PID, 0), syscall.ESRCH) {
 			err := errs.New(errs.Unavailable, "the new program has ended, and the mount with it")
-			return nil, advice.Add(err, "its log says why: journalctl -u dfs")
+			return nil, hint.Add(err, "its log says why: journalctl -u dfs")
 		}
 		select {
 		case <-look.C:

@@ -5,7 +5,7 @@ import (
 	"net"
 	"os"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 )
 
 // notify tells systemd how the node is: READY=1 when the mount is there, so that it starts what needs that; see Type=notify in

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/node"
+	"dfs/internal/node"
 	"dfs/tests/testenv"
 )
 

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"syscall"
 
-	"dfs/advice"
-	"dfs/errs"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
 )
 
 // output is where data goes. It remembers whether that arrived, so that no command needs to ask after each line.
@@ -54,7 +54,7 @@ func (o *output) close() error {
 	}
 	err = errs.Wrap(errs.IO, err, "the output cannot be written")
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-		return advice.Add(err, "make room there, or send it elsewhere")
+		return hint.Add(err, "make room there, or send it elsewhere")
 	}
 	return err
 }

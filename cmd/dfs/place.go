@@ -9,11 +9,11 @@ import (
 	"strings"
 	"syscall"
 
-	"dfs/advice"
-	"dfs/control"
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/mountpoint"
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/ids"
+	"dfs/internal/mountpoint"
 )
 
 // place is a directory in a mount.
@@ -38,11 +38,11 @@ func findDir(dir string) (place, error) {
 		return place{}, errs.Wrap(errs.NotFound, err, "look for the directory")
 	}
 	if !info.IsDir() {
-		return place{}, advice.Add(errs.New(errs.NotDirectory, "%s is not a directory", dir), "name the directory that it is in")
+		return place{}, hint.Add(errs.New(errs.NotDirectory, "%s is not a directory", dir), "name the directory that it is in")
 	}
 	data, ok := nodeOf(path)
 	if !ok {
-		return place{}, advice.Add(errs.New(errs.Invalid, "%s is not in a dfs", dir), adviceMounted)
+		return place{}, hint.Add(errs.New(errs.Invalid, "%s is not in a dfs", dir), adviceMounted)
 	}
 	return place{path, ids.Ino(info.Sys().(*syscall.Stat_t).Ino), data}, nil
 }
@@ -56,15 +56,15 @@ func realPath(path string) (string, error) {
 		full, err = filepath.EvalSymlinks(full)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
-		return "", advice.Add(errs.New(errs.NotFound, "%s does not exist", path), adviceMounted)
+		return "", hint.Add(errs.New(errs.NotFound, "%s does not exist", path), adviceMounted)
 	}
 	if errors.Is(err, syscall.ENOTCONN) {
 		hint := "the process behind the mount is gone: start the node again"
 		data := nodeNear(path)
 		if pid, _ := control.Holder(data); pid != 0 {
-			hint = "its node has been started again and is not ready yet: dfs status --data " + advice.Quote(data)
+			hint = "its node has been started again and is not ready yet: dfs status --data " + hint.Quote(data)
 		}
-		return "", advice.Add(errs.Wrap(errs.Unavailable, err, "look for %s", path), "%s", hint)
+		return "", hint.Add(errs.Wrap(errs.Unavailable, err, "look for %s", path), "%s", hint)
 	}
 	if err != nil {
 		return "", errs.Wrap(errs.IO, err, "look for %s", path)
@@ -121,7 +121,7 @@ func nodeHere() (string, error) {
 		return "", err
 	}
 	if len(nodes) > 1 {
-		return "", usageError("cd to the mount of one, or add: --data "+advice.Quote(nodes[0]), "%d nodes are mounted here: which one is meant?", len(nodes))
+		return "", usageError("cd to the mount of one, or add: --data "+hint.Quote(nodes[0]), "%d nodes are mounted here: which one is meant?", len(nodes))
 	}
 	return nodes[0], nil
 }

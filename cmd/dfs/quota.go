@@ -8,10 +8,10 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"dfs/advice"
-	"dfs/control"
-	"dfs/errs"
-	"dfs/node"
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/node"
 
 	"github.com/spf13/cobra"
 )
@@ -128,7 +128,7 @@ it is. What is there already is counted first, and stays even if it is too much.
 				q.Limits.History = uint64(history)
 			}
 			if q.Limits == (control.Limits{}) {
-				return usageError("dfs quota remove "+advice.Quote(args[0]), "that is no limit")
+				return usageError("dfs quota remove "+hint.Quote(args[0]), "that is no limit")
 			}
 			if _, err := e.askNode(cmd.Context(), at.data, control.Request{Command: control.CommandLimit, Ino: at.ino, Limits: q.Limits}); err != nil {
 				return err
@@ -164,7 +164,7 @@ func newQuotaRemove(e *env) *cobra.Command {
 func (e *env) quotaDir(ctx context.Context, dir string) (place, error) {
 	at, err := e.findDir(ctx, dir)
 	if err == nil && isPast(at.ino) {
-		err = advice.Add(errs.New(errs.ReadOnly, "%s is in the past, which does not change", dir), "name the directory as it is now")
+		err = hint.Add(errs.New(errs.ReadOnly, "%s is in the past, which does not change", dir), "name the directory as it is now")
 	}
 	return at, err
 }

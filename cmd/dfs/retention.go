@@ -8,11 +8,11 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"dfs/advice"
-	"dfs/control"
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/retention"
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/hlc"
+	"dfs/internal/retention"
 
 	"github.com/spf13/cobra"
 )
@@ -123,7 +123,7 @@ What is not to be kept any more goes within seconds, and does not come back.`,
 func (e *env) keptBy(ctx context.Context, data string) (*control.Retention, error) {
 	resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandStatus})
 	if err == nil && (resp.Status == nil || resp.Status.Retention == nil) {
-		err = advice.Add(errs.New(errs.Unavailable, "the node is starting"), "try again when it serves: dfs status")
+		err = hint.Add(errs.New(errs.Unavailable, "the node is starting"), "try again when it serves: dfs status")
 	}
 	if err != nil {
 		return nil, err

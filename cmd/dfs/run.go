@@ -11,11 +11,11 @@ import (
 	"strings"
 	"sync"
 
-	"dfs/advice"
-	"dfs/control"
-	"dfs/devcluster"
-	"dfs/errs"
-	"dfs/node"
+	"dfs/internal/control"
+	"dfs/internal/devcluster"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/node"
 
 	"github.com/spf13/cobra"
 )
@@ -72,7 +72,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	root.SetErr(stderr)
 	cmd, err := root.ExecuteContextC(ctx)
 	if cmd.Name() != "node" && errors.As(err, new(node.Mistakes)) {
-		err = advice.Add(err, "%s --help", cmd.CommandPath()) // only dfs node has all that a file can say
+		err = hint.Add(err, "%s --help", cmd.CommandPath()) // only dfs node has all that a file can say
 	}
 	if lost := out.close(); lost != nil {
 		err = lost // what else went wrong came of it, most often
@@ -91,7 +91,7 @@ func report(w io.Writer, err error) {
 		text = "interrupted"
 	}
 	fmt.Fprintf(w, "%s%s\n", devcluster.ErrorPrefix, text)
-	if hint := advice.Of(err); hint != "" {
+	if hint := hint.Of(err); hint != "" {
 		fmt.Fprintf(w, "%s%s\n", devcluster.HintPrefix, hint)
 	}
 }
@@ -103,7 +103,7 @@ func (u usage) Unwrap() error { return u.error }
 
 // usageError returns one, with the next command to type.
 func usageError(hint, format string, args ...any) error {
-	return usage{advice.Add(errs.New(errs.Invalid, format, args...), "%s", hint)}
+	return usage{hint.Add(errs.New(errs.Invalid, format, args...), "%s", hint)}
 }
 
 // refused is an error found before anything was started.
@@ -158,7 +158,7 @@ func newRoot(e *env) *cobra.Command {
 	}
 	root.SetVersionTemplate("{{.Version}}")
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		return usage{advice.Add(errs.Wrap(errs.Invalid, err, "%s", cmd.CommandPath()), "%s --help", cmd.CommandPath())}
+		return usage{hint.Add(errs.Wrap(errs.Invalid, err, "%s", cmd.CommandPath()), "%s --help", cmd.CommandPath())}
 	})
 	root.SetHelpCommand(newHelp())
 	plainFlags(root)

@@ -15,10 +15,10 @@ import (
 	"testing"
 	"time"
 
-	"dfs/control"
-	"dfs/mountpoint"
+	"dfs/internal/control"
+	"dfs/internal/mountpoint"
+	"dfs/internal/watchdog"
 	"dfs/tests/testenv"
-	"dfs/watchdog"
 
 	"github.com/rogpeppe/go-internal/testscript"
 )

@@ -3,9 +3,9 @@ package main
 import (
 	"context"
 
-	"dfs/advice"
-	"dfs/control"
-	"dfs/errs"
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
 
 	"github.com/spf13/cobra"
 )
@@ -52,8 +52,8 @@ func (e *env) scrub(ctx context.Context, data string) error {
 	}
 	if sum.Lost > 0 {
 		err := errs.New(errs.Corrupt, "no other node has a good copy of some data that is damaged here")
-		return advice.Add(err, "start all nodes and try again; if that does not help, restore the files that cannot be read, from their past or a backup")
+		return hint.Add(err, "start all nodes and try again; if that does not help, restore the files that cannot be read, from their past or a backup")
 	}
 	err := errs.New(errs.Corrupt, "the log is damaged where it could not be repaired")
-	return advice.Add(err, "stop the node, remove segments and index from its data directory, and start it again: it gets everything from the others")
+	return hint.Add(err, "stop the node, remove segments and index from its data directory, and start it again: it gets everything from the others")
 }

@@ -11,12 +11,12 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"dfs/advice"
-	"dfs/control"
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/mountpoint"
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/mountpoint"
 
 	"github.com/spf13/cobra"
 )
@@ -64,7 +64,7 @@ func mountedNodes() ([]string, error) {
 		}
 	}
 	if len(found) == 0 {
-		return nil, advice.Add(errNotMounted{}, "start one with dfs node --data DIR or dfs up MOUNT; name one that has no mount with --data")
+		return nil, hint.Add(errNotMounted{}, "start one with dfs node --data DIR or dfs up MOUNT; name one that has no mount with --data")
 	}
 	return found, nil
 }

@@ -4,11 +4,11 @@ import (
 	"context"
 	"time"
 
-	"dfs/advice"
-	"dfs/control"
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/node"
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/ids"
+	"dfs/internal/node"
 
 	"github.com/spf13/cobra"
 )
@@ -65,7 +65,7 @@ func (e *env) printToken(ctx context.Context, data string, expires time.Duration
 func parseNode(cmd *cobra.Command, text string) (ids.NodeID, error) {
 	id, err := node.ParseID(text)
 	if err != nil {
-		return 0, usage{advice.Add(errs.Wrap(errs.Invalid, err, "%s", cmd.CommandPath()), "dfs status shows the numbers")}
+		return 0, usage{hint.Add(errs.Wrap(errs.Invalid, err, "%s", cmd.CommandPath()), "dfs status shows the numbers")}
 	}
 	return id, nil
 }

@@ -6,8 +6,8 @@ import (
 	"os"
 	"path/filepath"
 
-	"dfs/errs"
-	"dfs/node"
+	"dfs/internal/errs"
+	"dfs/internal/node"
 
 	"github.com/spf13/cobra"
 )

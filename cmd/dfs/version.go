@@ -5,8 +5,8 @@ import (
 	"runtime"
 	"runtime/debug"
 
-	"dfs/control"
-	"dfs/node"
+	"dfs/internal/control"
+	"dfs/internal/node"
 
 	"github.com/spf13/cobra"
 )

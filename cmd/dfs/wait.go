@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
-	"dfs/advice"
-	"dfs/control"
+	"dfs/internal/control"
+	"dfs/internal/hint"
 )
 
 // longWait is after how long a command says what it waits for, and how often it looks until there is something to say.
@@ -70,10 +70,10 @@ func whyWaiting(ctx context.Context, data string) (why, hint string) {
 		return "the filesystem does not answer", "dfs status"
 	}
 	st, err := control.GetStatus(ctx, data)
-	hint = "dfs status --data " + advice.Quote(data)
+	hint = "dfs status --data " + hint.Quote(data)
 	switch {
 	case err != nil:
-		return err.Error(), advice.Of(err)
+		return err.Error(), hint.Of(err)
 	case st.Phase == control.Waiting:
 		return st.Reason, "a majority of the nodes must run; see: " + hint
 	}
@@ -89,7 +89,7 @@ func (e *env) askNode(ctx context.Context, data string, req control.Request) (re
 	}
 	resp, err = await(ctx, e, data, func() (control.Response, error) { return control.Ask(ctx, data, req) })
 	if ctx.Err() != nil && changesCluster(req.Command) {
-		err = advice.Add(ctx.Err(), "the node was asked already, and may do it all the same once a majority runs")
+		err = hint.Add(ctx.Err(), "the node was asked already, and may do it all the same once a majority runs")
 	}
 	return resp, err
 }

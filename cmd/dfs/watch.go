@@ -9,11 +9,11 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"dfs/advice"
-	"dfs/control"
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 
 	"github.com/spf13/cobra"
 )
@@ -42,7 +42,7 @@ rename) is not valid UTF-8, its wrong bytes are shown as U+FFFD, and the object 
 		Args: needArgs("a directory"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if once && after == "" {
-				return usageError("dfs watch --once --after 3.1042 "+advice.Quote(args[0]), "dfs watch --once needs --after")
+				return usageError("dfs watch --once --after 3.1042 "+hint.Quote(args[0]), "dfs watch --once needs --after")
 			}
 			w := &watch{env: e, once: once, json: asJSON}
 			if v, err := ids.ParseVersion(after); err == nil {
@@ -92,7 +92,7 @@ func (w *watch) run(ctx context.Context, dir string) error {
 		return err
 	}
 	if isPast(at.ino) {
-		return advice.Add(errs.New(errs.ReadOnly, "%s is in the past, which does not change", dir), "to see what was done since then: dfs watch --after VERSION DIR")
+		return hint.Add(errs.New(errs.ReadOnly, "%s is in the past, which does not change", dir), "to see what was done since then: dfs watch --after VERSION DIR")
 	}
 	w.data, w.tree = at.data, newTree(at.ino, filepath.Clean(dir))
 	now, err := await(ctx, w.env, w.data, func() (ids.Version, error) { return w.begin(ctx) })
@@ -107,7 +107,7 @@ func (w *watch) run(ctx context.Context, dir string) error {
 		for _, c := range resp.Changes.Changes {
 			if c.What == control.Thinned && w.tree.known[c.Ino] {
 				err := errs.New(errs.Stale, "the changes in %q at %v were thinned", w.tree.of(c.Ino), c.At)
-				return advice.Add(err, "dfs retention")
+				return hint.Add(err, "dfs retention")
 			}
 			h, unknown := w.tree.change(&c)
 			if unknown != 0 { // a directory has come from outside

@@ -4,8 +4,8 @@ import (
 	"path/filepath"
 	"slices"
 
-	"dfs/control"
-	"dfs/ids"
+	"dfs/internal/control"
+	"dfs/internal/ids"
 )
 
 // tree is where everything is below a directory. It follows each directory whose entries it has learned, also one that was moved

@@ -3,8 +3,8 @@ package main
 import (
 	"testing"
 
-	"dfs/control"
-	"dfs/ids"
+	"dfs/internal/control"
+	"dfs/internal/ids"
 )
 
 // at is a name in a directory.

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"sync"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 	"dfs/nvm"
 )
 
@@ -340,7 +340,7 @@ func (f *memFile) write(off int64, p []byte) {
 	}
 }
 
-func (o *handle) Hurry(off, n int64) {}
+func (o *handle) StartWriteback(off, n int64) {}
 
 func (o *handle) Persist() error {
 	o.s.mu.Lock()

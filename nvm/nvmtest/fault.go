@@ -3,7 +3,7 @@ package nvmtest
 import (
 	"fmt"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 )
 
 // Verb is the type of an Op.
@@ -94,7 +94,7 @@ func (s *CrashableDir) FailNth(n int, kind errs.Kind, half bool, match func(Op) 
 
 // CutPowerAt installs a hook that fails the operation with sequence number n, and all later ones,
 // with errs.IO. If operation n is a write, its first keep bytes are stored but are not durable.
-func (s *CrashableDir) DieAt(n, keep int) {
+func (s *CrashableDir) CutPowerAt(n, keep int) {
 	s.SetHook(func(op Op) (int, error) {
 		switch {
 		case op.N < n:
@@ -119,7 +119,7 @@ func (s *CrashableDir) Size(name string) int64 {
 // FlipBits simulates bit rot. It XORs bits into the byte at off, in both the current and the
 // durable contents, and returns the new value; with bits == 0 it only reads the byte. If the byte
 // does not exist or its page was never written, FlipBits changes nothing and returns 0.
-func (s *CrashableDir) Rot(name string, off int64, bits byte) byte {
+func (s *CrashableDir) FlipBits(name string, off int64, bits byte) byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f := s.current[name]

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/control"
+	"dfs/internal/control"
 )
 
 func (c *cluster) retention(node int, args ...string) string {

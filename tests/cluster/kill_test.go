@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/control"
-	"dfs/mountpoint"
-	"dfs/watchdog"
+	"dfs/internal/control"
+	"dfs/internal/mountpoint"
+	"dfs/internal/watchdog"
 )
 
 // pid returns the process that holds the data directory of node n, or 0.

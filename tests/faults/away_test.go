@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"dfs/control"
-	"dfs/node"
+	"dfs/internal/control"
+	"dfs/internal/node"
 	"dfs/tests/testenv"
 )
 

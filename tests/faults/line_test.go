@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/node"
+	"dfs/internal/node"
 	"dfs/tests/testenv"
 
 	"golang.org/x/sys/unix"

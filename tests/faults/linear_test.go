@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"dfs/devcluster"
-	"dfs/node"
+	"dfs/internal/devcluster"
+	"dfs/internal/node"
 	"dfs/tests/testenv"
 
 	"github.com/anishathalye/porcupine"

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"dfs/control"
-	"dfs/devcluster"
+	"dfs/internal/control"
+	"dfs/internal/devcluster"
 	"dfs/tests/program"
 
 	"golang.org/x/sys/unix"

@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/control"
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/tests/testenv"
 )
 

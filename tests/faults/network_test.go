@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	"dfs/devcluster"
-	"dfs/ids"
-	"dfs/node"
+	"dfs/internal/devcluster"
+	"dfs/internal/ids"
+	"dfs/internal/node"
 	"dfs/tests/testenv"
 )
 

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/node"
+	"dfs/internal/node"
 )
 
 // Losses of the network: a majority goes on, who is cut off answers nothing stale, all agree afterwards.

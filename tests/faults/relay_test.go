@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"dfs/devcluster"
-	"dfs/node"
+	"dfs/internal/devcluster"
+	"dfs/internal/node"
 	"dfs/tests/testenv"
 )
 

@@ -8,11 +8,11 @@ import (
 	"strconv"
 	"testing"
 
-	"dfs/control"
-	"dfs/devcluster"
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/node"
+	"dfs/internal/control"
+	"dfs/internal/devcluster"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/node"
 	"dfs/tests/testenv"
 )
 

@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/control"
-	"dfs/devcluster"
-	"dfs/node"
+	"dfs/internal/control"
+	"dfs/internal/devcluster"
+	"dfs/internal/node"
 	"dfs/tests/testenv"
 
 	"golang.org/x/sys/unix"

@@ -88,8 +88,8 @@ func TestOnlyTheCommandLineEndsTheProcess(t *testing.T) {
 
 // tricks says which packages may touch memory behind the compiler's back, or call the kernel directly.
 var tricks = map[string][]string{
-	"unsafe":  {"fabric", "fabric/tcp", "fabric/verbs", "nvm", "sst", "fusefs", "threads", "watchdog"},
-	"syscall": {"fabric/tcp", "fabric/verbs", "nvm", "fusefs", "node", "devcluster", "control", "cmd/dfs", "threads", "watchdog"},
+	"unsafe":  {"internal/fabric", "internal/fabric/tcp", "internal/fabric/verbs", "nvm", "sst", "fusefs", "internal/sched", "internal/watchdog"},
+	"syscall": {"internal/fabric/tcp", "internal/fabric/verbs", "nvm", "fusefs", "internal/node", "internal/devcluster", "internal/control", "cmd/dfs", "internal/sched", "internal/watchdog"},
 }
 
 // P5: unsafe and system calls have their places.

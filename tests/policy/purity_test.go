@@ -9,7 +9,7 @@ import (
 )
 
 // pure lists the cores. Nothing leaves this list.
-var pure = []string{"ids", "errs", "hlc", "fields", "record", "retention", "sst", "multicast", "views", "namespace", "objects"}
+var pure = []string{"internal/ids", "internal/errs", "internal/hlc", "internal/codec", "versionlog/record", "internal/retention", "sst", "multicast", "views", "namespace", "internal/objects"}
 
 // impure are imports that a core has no use for.
 var impure = map[string]string{

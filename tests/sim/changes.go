@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"dfs/errs"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/nvm/nvmtest"
 	"dfs/views"
 )
@@ -64,7 +64,7 @@ func (c *changes) pending() bool {
 // atRest returns the newest view if by it all data is where it should be, and nobody comes or goes.
 func (w *world) atRest() (views.View, bool) {
 	v := w.changes.newest
-	return v, v.ID > 0 && len(v.Layouts()) == 1 && w.changes.replaced == nil && !w.changes.pending()
+	return v, v.ID > 0 && len(v.Placements()) == 1 && w.changes.replaced == nil && !w.changes.pending()
 }
 
 // follow takes note of a view that was installed: whoever it lets in starts, and whoever it lacks is taken away.
@@ -103,7 +103,7 @@ func (c *changes) goAway(m *machine) {
 		c.replaced = nil
 	}
 	m.end()
-	m.disk, m.kv, m.base, m.state, m.floor, m.rot = nvmtest.NewCrashableDir(), index.NewMem(), index.NewMem(), views.Durable{}, 0, nil
+	m.disk, m.kv, m.base, m.state, m.floor, m.rot = nvmtest.NewCrashableDir(), index.NewMem(), index.NewMem(), views.PersistentState{}, 0, nil
 	m.pos, m.synced, m.claimed, m.diverged, m.sick, m.badFiles, m.lost = 0, 0, 0, false, false, false, false
 	c.w.order.crashed(m)
 }

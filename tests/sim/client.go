@@ -6,9 +6,9 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/namespace"
 	"dfs/shards"
 )

@@ -4,7 +4,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"dfs/fabric/sim"
+	"dfs/internal/fabric/sim"
 )
 
 // delays say how long things take in this run.

@@ -4,7 +4,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"dfs/errs"
+	"dfs/internal/errs"
 	"dfs/nvm/nvmtest"
 )
 
@@ -124,7 +124,7 @@ func (f *faults) provoke() {
 func (f *faults) end() {
 	f.on = false
 	f.w.delays.calm()
-	f.w.net.Calm()
+	f.w.net.DisableEarly()
 	for _, undo := range f.undo {
 		undo()
 	}
@@ -264,7 +264,7 @@ func (f *faults) cut() {
 		return
 	}
 	f.w.count.breaks++
-	f.w.net.Cut(a.id, b.id, int64(about(f.w.rng, 100*time.Millisecond)))
+	f.w.net.Partition(a.id, b.id, int64(about(f.w.rng, 100*time.Millisecond)))
 	f.during(about(f.w.rng, 200*time.Millisecond), func() { f.w.net.Heal(a.id, b.id) })
 }
 

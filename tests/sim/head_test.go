@@ -4,9 +4,9 @@ import (
 	"testing"
 	"time"
 
-	"dfs/objects"
-	"dfs/record"
+	"dfs/internal/objects"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // W11: a damaged head hides an operation, and what is behind it from whoever looks for that. It is written again, as another node has it, when
@@ -42,7 +42,7 @@ func TestDamagedHead(t *testing.T) {
 	}
 	damage := func(lsn versionlog.LSN) {
 		f := flip{lsn: lsn, size: 8, file: "segment-0000000000", off: int64(lsn) + 8, bits: 1, head: true}
-		f.good = bad.disk.Rot(f.file, f.off, f.bits) ^ f.bits
+		f.good = bad.disk.FlipBits(f.file, f.off, f.bits) ^ f.bits
 		bad.rot = append(bad.rot, f)
 	}
 	write()

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 )
 
 // quietWorld is a world of three machines to which nothing happens but what the test does: that of a seed, or of the next one that has such.

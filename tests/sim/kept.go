@@ -3,7 +3,7 @@ package sim
 import (
 	"time"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 )
 
 // kept is what somebody beside a node keeps of what he read there, as the kernel keeps attributes: until he is told that it may be

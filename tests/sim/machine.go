@@ -9,15 +9,15 @@ import (
 	"reflect"
 	"time"
 
-	"dfs/errs"
-	"dfs/fabric"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/fabric"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/nvm/nvmtest"
-	"dfs/record"
 	"dfs/shards"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 	"dfs/views"
 )
 
@@ -33,7 +33,7 @@ type machine struct {
 	// On disk. The incarnation and the state of views are written through; the floor survives only the process.
 	disk     *nvmtest.CrashableDir
 	life     uint32
-	state    views.Durable
+	state    views.PersistentState
 	floor    hlc.Timestamp
 	kv       *index.Mem
 	base     *index.Mem  // a copy of the index of some time ago
@@ -141,7 +141,7 @@ func (m *machine) config() shards.Config {
 	return shards.Config{
 		Self: views.Member{Node: m.id, Incarnation: m.life}, Nodes: m.nodes, Shards: dataShards,
 		Log: &watchedLog{m.log, m}, Index: m.index, Durable: m.state, Floor: m.floor,
-		SaveState: func(d views.Durable) error { m.w.accepted(d); return m.save(func() { m.state = d }) },
+		SaveState: func(d views.PersistentState) error { m.w.accepted(d); return m.save(func() { m.state = d }) },
 		SaveFloor: func(t hlc.Timestamp) error { return m.save(func() { m.floor = t }) },
 		OnView:    m.enter, LogLost: m.lost, CatchUp: m.w.catchUp,
 		Checkpoint: func() (func(ids.Version) error, error) {

@@ -4,7 +4,7 @@ import (
 	"math/bits"
 	"testing"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 	"dfs/namespace"
 )
 

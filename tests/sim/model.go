@@ -6,9 +6,9 @@ import (
 	"slices"
 	"sort"
 
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 )
 
 // model is the state that the order leads to, kept as simply as can be: every key with all the values it ever

@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"slices"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
-	"dfs/record"
+	"dfs/versionlog/record"
 	"dfs/views"
 )
 

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/views"
 )
 

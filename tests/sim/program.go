@@ -4,11 +4,11 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"dfs/hlc"
-	"dfs/ids"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/internal/retention"
 	"dfs/namespace"
-	"dfs/objects"
-	"dfs/retention"
 	"dfs/shards"
 )
 

@@ -7,14 +7,14 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"dfs/errs"
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
+	"dfs/internal/retention"
 	"dfs/namespace"
 	"dfs/nvm/nvmtest"
-	"dfs/objects"
-	"dfs/retention"
 	"dfs/shards"
 )
 

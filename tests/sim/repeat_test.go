@@ -3,14 +3,14 @@ package sim
 import (
 	"testing"
 
-	"dfs/hlc"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
 	"dfs/nvm/nvmtest"
-	"dfs/objects"
-	"dfs/record"
 	"dfs/shards"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 	"dfs/views"
 )
 

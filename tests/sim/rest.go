@@ -5,12 +5,12 @@ import (
 	"slices"
 	"time"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/objects"
-	"dfs/record"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // patience is how long a healed cluster may take until everything has come to an end (W9).
@@ -177,7 +177,7 @@ func (w *world) keeps(m *machine) {
 	}
 	view := w.views[m.ringView]
 	_, whole := m.log.Whole()
-	for _, nodes := range view.Layouts() {
+	for _, nodes := range view.Placements() {
 		for _, e := range w.order.entries {
 			if _, there := heads[e.version]; !there && e.version <= whole {
 				continue // nobody needs it; what is left out and should not be, reads find out
@@ -238,5 +238,5 @@ func (w *world) resting() bool {
 			return false
 		}
 	}
-	return v.ID > 0 && len(v.Layouts()) == 1 && len(v.Members) == len(v.Nodes) && w.changes.replaced == nil
+	return v.ID > 0 && len(v.Placements()) == 1 && len(v.Members) == len(v.Nodes) && w.changes.replaced == nil
 }

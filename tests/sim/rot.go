@@ -6,11 +6,11 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"dfs/errs"
-	"dfs/ids"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/nvm/nvmtest"
-	"dfs/record"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 	"dfs/views"
 )
 
@@ -32,7 +32,7 @@ func (f *flip) there(m *machine) bool { return f.on(m.disk, m.w.segmentSize) }
 
 // on reports whether the bit is wrong on a disk. In a segment that was packed it is not: what was needed was repaired before.
 func (f *flip) on(disk *nvmtest.CrashableDir, segmentSize int64) bool {
-	return disk.Size(f.file) == segmentSize && disk.Rot(f.file, f.off, 0) == f.good^f.bits
+	return disk.Size(f.file) == segmentSize && disk.FlipBits(f.file, f.off, 0) == f.good^f.bits
 }
 
 // mend takes off what was repaired.
@@ -59,7 +59,7 @@ func (m *machine) headless() bool {
 func (m *machine) unrotten(disk *nvmtest.CrashableDir) *nvmtest.CrashableDir {
 	for _, f := range m.rot {
 		if f.on(disk, m.w.segmentSize) {
-			disk.Rot(f.file, f.off, f.bits)
+			disk.FlipBits(f.file, f.off, f.bits)
 		}
 	}
 	return disk
@@ -120,7 +120,7 @@ func (f *faults) bitRot() {
 	if slices.ContainsFunc(m.rot, func(f flip) bool { return f.file == hit.file && f.off == hit.off }) {
 		return // of two bad bits in a byte neither could be told
 	}
-	hit.good = m.disk.Rot(hit.file, hit.off, hit.bits) ^ hit.bits
+	hit.good = m.disk.FlipBits(hit.file, hit.off, hit.bits) ^ hit.bits
 	m.rot = append(m.rot, hit)
 	w.count.rotten++
 	w.note(m.id, "bit rot", uint64(hit.version), uint64(hit.lsn))
@@ -142,10 +142,10 @@ func (m *machine) hasData(v ids.Version) bool {
 // elsewhere reports whether another member keeps the data of a version of a shard, durably and undamaged.
 func (w *world) elsewhere(m *machine, view views.View, v ids.Version, sub ids.Subgroup) bool {
 	place := w.order.ofVersion(v)
-	return slices.ContainsFunc(w.keepersOf(view.Layouts()[0], sub), func(n ids.NodeID) bool {
+	return slices.ContainsFunc(w.keepersOf(view.Placements()[0], sub), func(n ids.NodeID) bool {
 		o := w.machines[n-1]
 		return o != m && view.Rank(n) >= 0 && o.synced >= place && o.hasData(v) && !slices.ContainsFunc(o.rot, func(f flip) bool { return f.version == v })
-	}) && slices.Contains(w.keepersOf(view.Layouts()[0], sub), m.id)
+	}) && slices.Contains(w.keepersOf(view.Placements()[0], sub), m.id)
 }
 
 // scrub reads all that is rotten at a machine; that repairs it.

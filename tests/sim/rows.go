@@ -3,10 +3,10 @@ package sim
 import (
 	"math/rand/v2"
 
-	"dfs/fabric"
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/fabric"
+	"dfs/internal/ids"
 	"dfs/sst"
+	"dfs/versionlog/record"
 	"dfs/views"
 )
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"dfs/retention"
+	"dfs/internal/retention"
 	"dfs/shards"
 )
 

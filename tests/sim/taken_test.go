@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 	"dfs/namespace"
 )
 

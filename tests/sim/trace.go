@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"dfs/ids"
+	"dfs/internal/ids"
 )
 
 // happening is one line of the trace.

@@ -1,11 +1,11 @@
 package sim
 
 import (
-	"dfs/errs"
-	"dfs/fabric"
-	"dfs/ids"
-	"dfs/record"
+	"dfs/internal/errs"
+	"dfs/internal/fabric"
+	"dfs/internal/ids"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // watchedLog shows the referees what a machine appends and syncs.

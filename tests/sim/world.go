@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"dfs/fabric/sim"
-	"dfs/ids"
-	"dfs/index"
+	"dfs/internal/fabric/sim"
+	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/multicast"
 	"dfs/nvm/nvmtest"
 	"dfs/shards"
@@ -165,7 +165,7 @@ func (w *world) dataAway(m *machine, v ids.ViewID, nodes []ids.NodeID) bool {
 		})
 	}
 	for sub := range ids.Subgroup(dataShards + 1) {
-		layouts := view.Layouts()
+		layouts := view.Placements()
 		keep := w.keepersOf(layouts[len(layouts)-1], sub)
 		if !slices.ContainsFunc(keep, there) {
 			return true
@@ -175,7 +175,7 @@ func (w *world) dataAway(m *machine, v ids.ViewID, nodes []ids.NodeID) bool {
 }
 
 // accepted notes where a view is to end by a proposal that a node has accepted.
-func (w *world) accepted(d views.Durable) {
+func (w *world) accepted(d views.PersistentState) {
 	p := d.Accepted
 	if p == nil {
 		return

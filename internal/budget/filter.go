@@ -1,0 +1,50 @@
+package budget
+
+import (
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/retention"
+	"dfs/namespace"
+)
+
+// A Filter applies horizons to rows of history. It is not safe for concurrent use.
+type Filter struct {
+	names     index.Reader
+	kept      retention.Kept
+	snapshots retention.Kept
+	cutoff    hlc.Timestamp
+
+	ino     ids.Ino // of the previous call: the rows of an inode are adjacent
+	horizon namespace.Horizon
+}
+
+// NewFilter returns the filter for a state of the namespace. names must read at a fixed moment.
+func NewFilter(names index.Reader) *Filter {
+	_, kept := namespace.Retained(names)
+	return &Filter{
+		names: names, kept: kept, cutoff: namespace.GetBudget(names).Cutoff,
+		snapshots: retention.Kept{From: hlc.Latest, Cuts: namespace.SnapshotTimes(names)},
+	}
+}
+
+// Cutoff returns the latest cutoff of a namespace.Trim, or 0.
+func (f *Filter) Cutoff() hlc.Timestamp { return f.cutoff }
+
+// Keeps reports whether a row of an inode that was current during [since, until) is needed (BU2).
+// wanted is the answer if there were no budgets. ino is 0 for bookkeeping such as counters, which
+// changes with every operation and which no reader of the past uses.
+func (f *Filter) Keeps(ino ids.Ino, since, until hlc.Timestamp, wanted bool) bool {
+	if f.cutoff == 0 || f.snapshots.Any(since, until) {
+		return wanted
+	}
+	if ino == 0 {
+		return wanted && until > f.cutoff
+	}
+	if ino != f.ino {
+		f.ino, f.horizon = ino, namespace.HorizonOf(f.names, ino)
+	}
+	h := f.horizon
+	traversed := since <= h.Before && f.kept.Any(h.Stable, h.Before)
+	return until > h.Before && (wanted || traversed)
+}

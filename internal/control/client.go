@@ -1,0 +1,88 @@
+package control
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"path/filepath"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+
+	"golang.org/x/sys/unix"
+)
+
+// ErrNotRunning says that no node serves the data directory.
+var ErrNotRunning = errs.New(errs.Unavailable, "no node is running")
+
+const adviceOwner = "run as the user that started the node, or as root"
+
+// Ask sends a request to the node of the data directory and returns its answer. errors.Is(err, ErrNotRunning)
+// when there is none.
+func Ask(ctx context.Context, data string, req Request) (Response, error) {
+	dir, err := openDir(data)
+	if err != nil {
+		if errs.KindOf(err) == errs.AccessDenied {
+			return Response{}, hint.Add(err, adviceOwner)
+		}
+		return Response{}, hint.Add(err, "name the data directory of a node with --data")
+	}
+	defer unix.Close(dir)
+	patience := max(Patience, commands[req.Command])
+	caller := ctx
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	var dialer net.Dialer
+	conn, err := dialer.DialContext(ctx, "unix", socketPath(dir))
+	switch {
+	case errors.Is(err, unix.ECONNREFUSED), errors.Is(err, unix.ENOENT):
+		return Response{}, hint.Add(notRunning{data}, "start it with dfs up, dfs node or dfs dev start; to see those that are mounted: dfs status")
+	case errors.Is(err, unix.EACCES), errors.Is(err, unix.EPERM):
+		return Response{}, hint.Add(errs.Wrap(errs.AccessDenied, err, "talk to the node of %s", data), adviceOwner)
+	case err != nil:
+		return Response{}, errs.Wrap(errs.Unavailable, err, "talk to the node of %s", data)
+	}
+	defer conn.Close()
+	deadline, _ := ctx.Deadline()
+	conn.SetDeadline(deadline)
+	defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })()
+	req.Protocol = Protocol
+	if err := encodeLine(conn, req); err != nil {
+		return Response{}, errs.Wrap(errs.Unavailable, err, "ask the node of %s", data)
+	}
+	resp, err := DecodeResponse(conn)
+	if err != nil && errors.Is(caller.Err(), context.Canceled) {
+		return Response{}, caller.Err() // who gave up knows why; the connection would say that the time is up
+	}
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		err := errs.New(errs.Unavailable, "the node of %s does not answer", data)
+		return Response{}, hint.Add(err, "its log may say why, and this whether its process was stopped (T): ps -o stat -p $(cat %s)", hint.Quote(filepath.Join(data, LockName)))
+	}
+	if err != nil {
+		return Response{}, errs.Wrap(errs.KindOf(err), err, "ask the node of %s", data)
+	}
+	if resp.Error != nil {
+		return Response{}, resp.Error.err()
+	}
+	return resp, nil
+}
+
+// GetStatus asks the node of the data directory for its status.
+func GetStatus(ctx context.Context, data string) (*Status, error) {
+	resp, err := Ask(ctx, data, Request{Command: CommandStatus})
+	if err != nil {
+		return nil, err
+	}
+	if resp.Status == nil {
+		return nil, errs.New(errs.Corrupt, "the node of %s answered without a status", data)
+	}
+	return resp.Status, nil
+}
+
+// notRunning is ErrNotRunning with the directory.
+type notRunning struct{ data string }
+
+func (e notRunning) Error() string { return "no node is running with the data directory " + e.data }
+func (e notRunning) Unwrap() error { return ErrNotRunning }

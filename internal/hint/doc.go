@@ -1,0 +1,14 @@
+// Package hint attaches hints to errors. A hint tells the user what to do next, usually as a
+// command that can be pasted into a shell. The command line prints it below the error:
+//
+//	dfs: error: mount point /mnt/dfs does not exist
+//	dfs: hint: mkdir -p /mnt/dfs
+//
+// The error describes the problem in terms of the user's input. Add a hint only if the next step is
+// obvious: a misleading hint is worse than none.
+//
+// # Invariants
+//
+//	A1  The outermost hint wins, because outer callers know more about the user's intent.
+//	A2  A hint does not change an error's text, kind or chain.
+package hint

@@ -1,0 +1,171 @@
+package identity
+
+import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/hex"
+	"encoding/pem"
+	"math/big"
+	"net/url"
+	"time"
+
+	"dfs/internal/errs"
+)
+
+// Certificate lifetimes. Credentials renews a node certificate when a third of its lifetime
+// remains.
+const (
+	authorityYears   = 50
+	nodeCertLifetime = 365 * 24 * time.Hour
+	// backdate makes a new certificate valid immediately despite clock skew.
+	backdate = time.Hour
+)
+
+// Fingerprint is the SHA-256 hash of a CA certificate. It identifies the cluster.
+type Fingerprint [sha256.Size]byte
+
+// String returns the fingerprint in hexadecimal.
+func (f Fingerprint) String() string { return hex.EncodeToString(f[:]) }
+
+// Short returns the first eight hexadecimal digits, for use in messages.
+func (f Fingerprint) Short() string { return hex.EncodeToString(f[:4]) }
+
+// Authority is a cluster's certificate authority (CA). It signs node certificates and join tokens.
+type Authority struct {
+	Cert *x509.Certificate
+	Key  ed25519.PrivateKey // nil if the Authority is used only for verification
+}
+
+// NewAuthority generates the key and the self-signed CA certificate of a new cluster.
+func NewAuthority(cluster string, now time.Time) (*Authority, error) {
+	pub, key, err := ed25519.GenerateKey(rand.Reader)
+	if err != nil {
+		return nil, errs.Wrap(errs.IO, err, "generate CA key")
+	}
+	template := &x509.Certificate{
+		SerialNumber: serial(), Subject: pkix.Name{CommonName: "dfs " + cluster},
+		// Valid since the epoch, because a new machine's clock may be hours ahead and this
+		// certificate cannot be renewed.
+		NotBefore: time.Unix(0, 0), NotAfter: now.AddDate(authorityYears, 0, 0),
+		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign,
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, pub, key)
+	if err != nil {
+		return nil, errs.Wrap(errs.Invalid, err, "create CA certificate")
+	}
+	return ParseAuthority(der, key)
+}
+
+// ParseAuthority parses a DER-encoded CA certificate. key may be nil. It returns errs.Corrupt
+// unless the certificate is a self-signed Ed25519 CA certificate that matches key.
+func ParseAuthority(der []byte, key ed25519.PrivateKey) (*Authority, error) {
+	cert, err := x509.ParseCertificate(der)
+	if err != nil {
+		return nil, errs.Wrap(errs.Corrupt, err, "parse CA certificate")
+	}
+	pub, ok := cert.PublicKey.(ed25519.PublicKey)
+	if !ok || !cert.IsCA ||
+		cert.CheckSignature(cert.SignatureAlgorithm, cert.RawTBSCertificate, cert.Signature) != nil {
+		return nil, errs.New(errs.Corrupt, "cluster certificate is not a self-signed Ed25519 CA certificate")
+	}
+	if key != nil && !pub.Equal(key.Public()) {
+		return nil, errs.New(errs.Corrupt, "CA key does not match the CA certificate")
+	}
+	return &Authority{cert, key}, nil
+}
+
+// Fingerprint returns the fingerprint of the authority.
+func (a *Authority) Fingerprint() Fingerprint { return sha256.Sum256(a.Cert.Raw) }
+
+// Issue signs a certificate that binds pub to name for one year. It returns errs.NotPermitted if
+// a.Key is nil, and errs.Invalid if name is malformed.
+func (a *Authority) Issue(name Name, pub ed25519.PublicKey, now time.Time) (*x509.Certificate, error) {
+	if a.Key == nil {
+		return nil, errs.New(errs.NotPermitted, "this node does not have the cluster's CA key")
+	}
+	if err := name.validate(); err != nil {
+		return nil, err
+	}
+	template := &x509.Certificate{
+		SerialNumber: serial(), URIs: []*url.URL{name.url()},
+		NotBefore: now.Add(-backdate), NotAfter: now.Add(nodeCertLifetime),
+		KeyUsage: x509.KeyUsageDigitalSignature, BasicConstraintsValid: true,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, a.Cert, pub, a.Key)
+	if err != nil {
+		return nil, errs.Wrap(errs.Invalid, err, "create certificate for node %d", name.Node)
+	}
+	cert, err := x509.ParseCertificate(der)
+	if err != nil {
+		return nil, errs.Wrap(errs.Invalid, err, "create certificate for node %d", name.Node)
+	}
+	return cert, nil
+}
+
+// serial returns a random 127-bit serial number, so that issuers need no shared counter.
+func serial() *big.Int {
+	b := make([]byte, 16)
+	_, _ = rand.Read(b) // never fails
+	b[0] &= 0x7f
+	return new(big.Int).SetBytes(b)
+}
+
+// NewKey generates a private key for a node.
+func NewKey() (ed25519.PrivateKey, error) {
+	_, key, err := ed25519.GenerateKey(rand.Reader)
+	if err != nil {
+		return nil, errs.Wrap(errs.IO, err, "generate key")
+	}
+	return key, nil
+}
+
+// PEM block types (RFC 7468).
+const (
+	pemCertificate = "CERTIFICATE"
+	pemKey         = "PRIVATE KEY"
+)
+
+// EncodeCertificate converts a certificate from DER to PEM.
+func EncodeCertificate(der []byte) []byte {
+	return pem.EncodeToMemory(&pem.Block{Type: pemCertificate, Bytes: der})
+}
+
+// DecodeCertificate converts a certificate from PEM to DER. It returns errs.Corrupt unless text
+// holds exactly one certificate.
+func DecodeCertificate(text []byte) ([]byte, error) { return decodePEM(text, pemCertificate) }
+
+// EncodeKey encodes a private key as PKCS #8 in PEM.
+func EncodeKey(key ed25519.PrivateKey) ([]byte, error) {
+	der, err := x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		return nil, errs.Wrap(errs.Invalid, err, "encode key")
+	}
+	return pem.EncodeToMemory(&pem.Block{Type: pemKey, Bytes: der}), nil
+}
+
+// DecodeKey is the inverse of EncodeKey. It returns errs.Corrupt unless text holds exactly one
+// Ed25519 key.
+func DecodeKey(text []byte) (ed25519.PrivateKey, error) {
+	der, err := decodePEM(text, pemKey)
+	if err != nil {
+		return nil, err
+	}
+	parsed, err := x509.ParsePKCS8PrivateKey(der)
+	key, ok := parsed.(ed25519.PrivateKey)
+	if err != nil || !ok {
+		return nil, errs.New(errs.Corrupt, "not an Ed25519 key")
+	}
+	return key, nil
+}
+
+func decodePEM(text []byte, kind string) ([]byte, error) {
+	block, rest := pem.Decode(text)
+	if block == nil || block.Type != kind || len(rest) != 0 {
+		return nil, errs.New(errs.Corrupt, "expected exactly one PEM block of type %s", kind)
+	}
+	return block.Bytes, nil
+}

@@ -1,0 +1,234 @@
+package identity
+
+import (
+	"context"
+	"crypto/ed25519"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+)
+
+// ALPN protocol names (RFC 7301). They tell apart the kinds of connections on a node's port.
+const (
+	linkProtocol       = "dfs-link/1"
+	joinProtocol       = "dfs-join/1"
+	membershipProtocol = "dfs-ask/1"
+)
+
+// Credentials holds the certificates and keys with which a node authenticates itself and verifies
+// its peers. Its methods are safe for concurrent use.
+type Credentials struct {
+	Authority *Authority
+	Name      Name
+	Key       ed25519.PrivateKey
+	Clock     func() time.Time
+	// Accept, if set, is called with the name of each verified peer. It returns an error to reject
+	// the peer, for example because it was replaced (ID2).
+	Accept func(Name) error
+
+	mu   sync.Mutex
+	cert *x509.Certificate // guarded by mu
+}
+
+// NewCredentials returns the credentials for a DER-encoded node certificate. It returns
+// errs.Corrupt if the certificate is malformed or does not match key, and errs.AccessDenied if a
+// did not issue it.
+func NewCredentials(
+	a *Authority, certificate []byte, key ed25519.PrivateKey, clock func() time.Time,
+) (*Credentials, error) {
+	cert, err := x509.ParseCertificate(certificate)
+	if err != nil {
+		return nil, errs.Wrap(errs.Corrupt, err, "parse node certificate")
+	}
+	if pub, ok := cert.PublicKey.(ed25519.PublicKey); !ok || !pub.Equal(key.Public()) {
+		return nil, errs.New(errs.Corrupt, "node key does not match the node certificate")
+	}
+	// Accept an expired certificate; Certificate renews it.
+	name, err := a.Verify(cert, cert.NotAfter)
+	if err != nil {
+		return nil, errs.Wrap(errs.KindOf(err), err, "verify node certificate")
+	}
+	return &Credentials{Authority: a, Name: name, Key: key, Clock: clock, cert: cert}, nil
+}
+
+// Certificate returns the node's certificate. If the node has the CA key, it first renews a
+// certificate that has less than a third of its lifetime left, or that is not valid yet because the
+// clock was wrong when it was issued.
+func (c *Credentials) Certificate() *x509.Certificate {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := c.Clock()
+	if c.Authority.Key != nil && (now.After(c.cert.NotAfter.Add(-nodeCertLifetime/3)) || now.Before(c.cert.NotBefore)) {
+		if fresh, err := c.Authority.Issue(c.Name, c.Key.Public().(ed25519.PublicKey), now); err == nil {
+			c.cert = fresh
+		}
+	}
+	return c.cert
+}
+
+// tlsCertificate returns the chain to present in a handshake. It includes the CA certificate for
+// joining nodes, which know only its fingerprint.
+func (c *Credentials) tlsCertificate() *tls.Certificate {
+	return &tls.Certificate{Certificate: [][]byte{c.Certificate().Raw, c.Authority.Cert.Raw}, PrivateKey: c.Key}
+}
+
+// Secure wraps nc in TLS and performs the handshake. peer is the expected node for an outgoing
+// connection, and 0 for an incoming one. An incoming connection is not necessarily a link; see
+// IsJoinConn and IsMembershipConn.
+func (c *Credentials) Secure(ctx context.Context, nc net.Conn, peer ids.NodeID) (net.Conn, error) {
+	tc := tls.Client(nc, c.clientConfig(peer, linkProtocol))
+	if peer == 0 {
+		tc = tls.Server(nc, c.serverConfig())
+	}
+	return tc, tc.HandshakeContext(ctx)
+}
+
+// baseConfig returns the settings common to client and server. It disables the standard
+// verification, which is based on host names; both ends call Authority.Verify instead. Session
+// resumption is off, so every handshake verifies a certificate.
+func (c *Credentials) baseConfig() *tls.Config {
+	return &tls.Config{
+		MinVersion: tls.VersionTLS13, Time: c.Clock, SessionTicketsDisabled: true,
+		InsecureSkipVerify: true,
+	}
+}
+
+func (c *Credentials) clientConfig(peer ids.NodeID, protocol string) *tls.Config {
+	cfg := c.baseConfig()
+	cfg.NextProtos = []string{protocol}
+	cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		return c.tlsCertificate(), nil
+	}
+	cfg.VerifyConnection = func(s tls.ConnectionState) error {
+		name, err := c.verify(s)
+		if err == nil {
+			err = c.accept(name)
+		}
+		if err == nil && name.Node != peer {
+			err = errs.New(errs.AccessDenied, "node %d answers at the address of node %d", name.Node, peer)
+		}
+		return err
+	}
+	return cfg
+}
+
+func (c *Credentials) serverConfig() *tls.Config {
+	link := c.baseConfig()
+	link.NextProtos = []string{linkProtocol, membershipProtocol}
+	link.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.tlsCertificate(), nil }
+	link.ClientAuth = tls.RequireAnyClientCert
+	link.VerifyConnection = func(s tls.ConnectionState) error {
+		name, err := c.verify(s)
+		// For membership requests, Identify calls Accept after the handshake, so that the peer can
+		// be told why it is rejected.
+		if err == nil && s.NegotiatedProtocol != membershipProtocol {
+			err = c.accept(name)
+		}
+		return err
+	}
+	link.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if !slices.Contains(hello.SupportedProtos, joinProtocol) {
+			return nil, nil
+		}
+		join := c.baseConfig()
+		join.GetCertificate = link.GetCertificate
+		join.NextProtos = []string{joinProtocol}
+		return join, nil
+	}
+	return link
+}
+
+// verify checks the peer's certificate and returns the name in it.
+func (c *Credentials) verify(s tls.ConnectionState) (Name, error) {
+	if s.NegotiatedProtocol == "" || len(s.PeerCertificates) == 0 {
+		return Name{}, errs.New(errs.AccessDenied, "peer did not negotiate protocol %s", linkProtocol)
+	}
+	name, err := c.Authority.Verify(s.PeerCertificates[0], c.Clock())
+	if err == nil && name.Cluster != c.Name.Cluster {
+		err = errs.New(errs.AccessDenied, "node %d belongs to cluster %q, not to %q",
+			name.Node, name.Cluster, c.Name.Cluster)
+	}
+	return name, err
+}
+
+func (c *Credentials) accept(name Name) error {
+	if c.Accept == nil {
+		return nil
+	}
+	return c.Accept(name)
+}
+
+// Identify returns the ID of the peer on a connection returned by Secure, or errs.AccessDenied if
+// the peer is not authenticated. If Accept rejects the peer of a membership connection, Identify
+// returns errs.NotFound, so that the caller can tell a replaced node that it is no longer a member.
+func (c *Credentials) Identify(nc net.Conn) (ids.NodeID, error) {
+	p := protocol(nc)
+	if p != linkProtocol && p != membershipProtocol {
+		return 0, errs.New(errs.AccessDenied, "peer did not present a certificate")
+	}
+	name, err := NameOf(nc.(*tls.Conn).ConnectionState().PeerCertificates[0]) // verified in the handshake
+	if err == nil && p == membershipProtocol {
+		if refused := c.accept(name); refused != nil {
+			err = errs.Wrap(errs.NotFound, refused, "not in the cluster any more")
+		}
+	}
+	return name.Node, err
+}
+
+// IsJoinConn reports whether a connection returned by Secure carries a JoinRequest. The peer of
+// such a connection has no certificate.
+func IsJoinConn(nc net.Conn) bool { return protocol(nc) == joinProtocol }
+
+// IsMembershipConn reports whether a connection returned by Secure carries a MembershipRequest.
+// Identify returns the requesting node.
+func IsMembershipConn(nc net.Conn) bool { return protocol(nc) == membershipProtocol }
+
+// protocol returns the negotiated ALPN protocol, or "" if there is none.
+func protocol(nc net.Conn) string {
+	tc, ok := nc.(*tls.Conn)
+	if !ok {
+		return ""
+	}
+	return tc.ConnectionState().NegotiatedProtocol
+}
+
+// DialMembership performs the mutual TLS handshake on nc for a MembershipRequest to peer.
+func (c *Credentials) DialMembership(ctx context.Context, nc net.Conn, peer ids.NodeID) (net.Conn, error) {
+	tc := tls.Client(nc, c.clientConfig(peer, membershipProtocol))
+	return tc, tc.HandshakeContext(ctx)
+}
+
+// DialJoin performs the TLS handshake on nc for a JoinRequest. It fails unless the server is a node
+// of the cluster whose CA has the fingerprint want.
+func DialJoin(ctx context.Context, nc net.Conn, want Fingerprint, clock func() time.Time) (net.Conn, error) {
+	tc := tls.Client(nc, &tls.Config{
+		MinVersion: tls.VersionTLS13, Time: clock, InsecureSkipVerify: true, NextProtos: []string{joinProtocol},
+		VerifyConnection: func(s tls.ConnectionState) error { return checkPinned(s, want, clock()) },
+	})
+	return tc, tc.HandshakeContext(ctx)
+}
+
+// checkPinned verifies that the server presented a node certificate issued by the CA with the
+// fingerprint want.
+func checkPinned(s tls.ConnectionState, want Fingerprint, now time.Time) error {
+	if s.NegotiatedProtocol != joinProtocol {
+		return errs.New(errs.AccessDenied, "peer did not negotiate protocol %s", joinProtocol)
+	}
+	if n := len(s.PeerCertificates); n != 2 || sha256.Sum256(s.PeerCertificates[1].Raw) != want {
+		return errs.New(errs.AccessDenied, "the remote node does not belong to the cluster of the token (%s)",
+			want.Short())
+	}
+	a, err := ParseAuthority(s.PeerCertificates[1].Raw, nil)
+	if err != nil {
+		return err
+	}
+	_, err = a.Verify(s.PeerCertificates[0], now)
+	return err
+}

@@ -1,0 +1,83 @@
+package index
+
+import (
+	"bytes"
+	"fmt"
+	"math/rand/v2"
+	"testing"
+
+	"dfs/internal/hlc"
+)
+
+// X6: whatever is evicted, what the cache shows of a key is the last that was published, and a row that somebody keeps does not change.
+func TestCacheShowsTheLast(t *testing.T) {
+	c := newCache(1 << 20)
+	rng := rand.New(rand.NewPCG(3, 4))
+	type state struct {
+		r     row
+		since hlc.Timestamp
+	}
+	want, hits, absent := map[string]state{}, 0, 0
+	var kept [][2][]byte // rows that were read, and as they were then
+	for n := range 200_000 {
+		key := fmt.Appendf(nil, "key %d", int(rng.ExpFloat64()*3000))
+		if rng.IntN(3) > 0 {
+			s := state{since: hlc.Timestamp(n)}
+			if rng.IntN(4) > 0 {
+				s.r = appendRow(nil, s.since, bytes.Repeat([]byte{byte(n)}, rng.IntN(200)))
+			}
+			if rng.IntN(1000) == 0 {
+				s.r = appendRow(nil, s.since, make([]byte, 10_000)) // too large
+			}
+			c.publish(key, s.r, s.since)
+			want[string(key)] = s
+			continue
+		}
+		s, hash := c.at(key)
+		r, since, ok := s.get(hash, key)
+		if w := want[string(key)]; ok && (since != w.since || (r == nil) != (w.r == nil) || !bytes.Equal(r, w.r)) {
+			t.Fatalf("%s is %x since %d, want %x since %d", key, r, since, w.r, w.since)
+		}
+		switch {
+		case !ok:
+			continue
+		case r == nil:
+			absent++
+		case rng.IntN(100) == 0:
+			kept = append(kept, [2][]byte{r, bytes.Clone(r)})
+		}
+		hits++
+	}
+	for _, r := range kept {
+		if !bytes.Equal(r[0], r[1]) {
+			t.Errorf("a row that somebody keeps became %x, it was %x", r[0], r[1])
+		}
+	}
+	if hits < 20_000 || absent < 1000 {
+		t.Errorf("%d of some 66000 reads were answered, %d of them that there is nothing", hits, absent)
+	}
+	size := 0
+	for i := range c.shards {
+		for _, chunk := range c.shards[i].chunks {
+			size += cap(chunk)
+		}
+	}
+	if size > 1<<20+cacheShards*(1<<20/cacheShards/chunksKept) {
+		t.Errorf("the cache takes %d bytes, want one chunk of each part above 1 MiB at most", size)
+	}
+}
+
+// What is asked for stays, however much else goes through.
+func TestCacheKeepsWhatIsAskedFor(t *testing.T) {
+	c := newCache(1 << 20)
+	hot := []byte("hot")
+	c.publish(hot, appendRow(nil, 1, []byte("value")), 1)
+	for n := range 100_000 {
+		c.publish(fmt.Appendf(nil, "cold %d", n), appendRow(nil, 2, make([]byte, 50)), 2)
+		if s, hash := c.at(hot); n%100 == 0 {
+			if _, _, ok := s.get(hash, hot); !ok {
+				t.Fatalf("it is gone after %d others", n)
+			}
+		}
+	}
+}

@@ -1,0 +1,180 @@
+package index
+
+import (
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+)
+
+// keeping is which moments are kept: all since from, and the cuts before.
+type keeping struct {
+	from hlc.Timestamp
+	cuts []hlc.Timestamp
+}
+
+func (k *keeping) seen(since, until hlc.Timestamp) bool {
+	return until > max(since, k.from) || slices.ContainsFunc(k.cuts, func(c hlc.Timestamp) bool { return since <= c && c < until })
+}
+
+// advance lets some moments go.
+func (k *keeping) advance(rng *rand.Rand, now hlc.Timestamp) {
+	from := k.from + hlc.Timestamp(rng.Int64N(int64(now-k.from)+1))
+	for range rng.IntN(3) {
+		if from > k.from {
+			k.cuts = append(k.cuts, k.from+hlc.Timestamp(rng.Int64N(int64(from-k.from))))
+		}
+	}
+	k.from = from
+	k.cuts = slices.DeleteFunc(k.cuts, func(hlc.Timestamp) bool { return rng.IntN(4) == 0 })
+}
+
+func forget(t *testing.T, x *Index, rows [][]byte) {
+	t.Helper()
+	tx := x.Begin()
+	tx.Forget(rows)
+	if err := tx.Commit(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// X8: what is kept reads as before, while a Sweep is under way in pieces of any size between other changes, and after.
+func TestSweep(t *testing.T) {
+	stores(t, func(t *testing.T, kv KV) {
+		x := New(kv, Config{})
+		rng := rand.New(rand.NewPCG(3, 4))
+		m, now, k := make(model), hlc.Timestamp(100), &keeping{}
+		check := func() {
+			for range 3 {
+				sub, at := randomSub(rng), k.from+hlc.Timestamp(rng.Int64N(int64(now-k.from)+1))
+				if len(k.cuts) > 0 && rng.IntN(2) == 0 {
+					at = k.cuts[rng.IntN(len(k.cuts))]
+				}
+				m.check(t, x.At(sub, at), rng, sub, at)
+			}
+		}
+		found := 0
+		for range 150 {
+			now = randomWrites(t, x, m, rng, now)
+			k.advance(rng, now)
+			s, more := x.Sweep(randomSub(rng), anyKey(k.seen)), true
+			for more {
+				var rows [][]byte
+				rows, more = s.Next(1 + rng.IntN(30))
+				found += len(rows)
+				for rng.IntN(3) == 0 {
+					now = randomWrites(t, x, m, rng, now+1)
+				}
+				forget(t, x, rows)
+				check()
+			}
+		}
+		if found < 100 {
+			t.Fatalf("only %d rows were found", found)
+		}
+		if err := x.Err(); err != nil {
+			t.Fatal(err)
+		}
+	})
+}
+
+// X8: a deletion that hides behind a value of the same moment is left alone: the value takes its place when it is superseded.
+func TestSweepHidden(t *testing.T) {
+	x := New(NewMem(), Config{})
+	change := func(at hlc.Timestamp, value string) {
+		tx := x.Begin()
+		w := tx.Writer(1, at)
+		w.Delete([]byte("k"))
+		w.Put([]byte("k"), []byte(value))
+		if err := tx.Commit(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	change(10, "old")
+	change(20, "kept")
+	k := keeping{from: 30, cuts: []hlc.Timestamp{20}}
+	rows, _ := x.Sweep(1, anyKey(k.seen)).Next(100)
+	change(40, "new")
+	forget(t, x, rows)
+	if v, ok := x.At(1, 20).Get([]byte("k")); string(v) != "kept" {
+		t.Fatalf("X8: at a kept moment it is %q, %v", v, ok)
+	}
+	if _, ok := x.At(1, 10).Get([]byte("k")); ok {
+		t.Fatal("X8: what nobody needs was not found")
+	}
+}
+
+// X8: when only the present is kept, nothing else stays.
+func TestSweepLeavesNothing(t *testing.T) {
+	kv := NewMem()
+	x := New(kv, Config{})
+	rng := rand.New(rand.NewPCG(5, 6))
+	m, now := make(model), hlc.Timestamp(100)
+	subs := []ids.Subgroup{0, 1, 255, 256, 65535}
+	for range 50 {
+		now = randomWrites(t, x, m, rng, now+1)
+	}
+	// Tombstones of keys that were made again at the same moment hide behind the live row.
+	hidden := func(sub ids.Subgroup, key string) bool {
+		_, ok := m.get(sub, key, now)
+		return ok
+	}
+	k := &keeping{from: now + 1}
+	for _, sub := range subs {
+		s, more := x.Sweep(sub, anyKey(k.seen)), true
+		for more {
+			var rows [][]byte
+			rows, more = s.Next(7)
+			forget(t, x, rows)
+		}
+		lo, hi := historyRange(sub, nil, nil)
+		x.each(lo, hi, func(key, value []byte) bool {
+			raw := appendUnescaped(nil, key[prefixLen:len(key)-historyEnd])
+			if !row(value).deleted() || !hidden(sub, string(raw)) {
+				t.Errorf("X8: %q of %d is left, as of %d", raw, sub, rowTime(key))
+			}
+			return true
+		})
+		m.check(t, x.At(sub, now), rng, sub, now)
+	}
+}
+
+// Values meets every value that is there from the beginning to the end of the call, whatever moves meanwhile.
+func TestValues(t *testing.T) {
+	x := New(NewMem(), Config{})
+	put := func(at hlc.Timestamp, key, value string) {
+		tx := x.Begin()
+		tx.Writer(1, at).Put([]byte(key), []byte(value))
+		if err := tx.Commit(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, v := range []version{{at: 10, value: "1"}, {at: 10, value: "2"}, {at: 20, value: "3"}} {
+		for _, key := range []string{"a", "b", "c", "d"} {
+			put(v.at, key, key+v.value)
+		}
+	}
+	seen := map[string]bool{}
+	at := hlc.Timestamp(30)
+	x.Values(1, []byte("a"), []byte("d"), func(value []byte) bool {
+		seen[string(value)] = true
+		put(at, "c", "c4")
+		at++
+		return true
+	})
+	for _, want := range []string{"a2", "a3", "b2", "b3", "c2", "c3"} {
+		if !seen[want] {
+			t.Errorf("%s was not met", want)
+		}
+	}
+	if seen["d3"] || seen["a1"] {
+		t.Error("a value was met that is not in the range, or never was")
+	}
+}
+
+// anyKey applies one retention rule to all keys.
+func anyKey(seen func(since, until hlc.Timestamp) bool) func([]byte, hlc.Timestamp, hlc.Timestamp) bool {
+	return func(_ []byte, since, until hlc.Timestamp) bool { return seen(since, until) }
+}

@@ -1,0 +1,103 @@
+package node
+
+import (
+	"context"
+	"net/http/httptest"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"dfs/fusefs"
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"github.com/prometheus/client_golang/prometheus/testutil"
+)
+
+// What a node in a view says of itself, as Prometheus gets it.
+func TestMetrics(t *testing.T) {
+	until := time.Unix(2_000_000_000, 0)
+	st := &control.Status{
+		Node: 2, Cluster: "photos", Program: "v1", Phase: control.Serving, View: 7, Certificate: &until,
+		Members: make([]control.Member, 2),
+		Nodes:   []control.Node{{Node: 1, Connected: true}, {Node: 2, Connected: true}, {Node: 3}, {Node: 4, Expected: true}},
+		Log:     control.Log{Bytes: 1 << 20, End: 5000, Durable: 4000, Free: 1 << 30},
+		Groups:  []control.Group{{Pending: 3, Rings: []control.Ring{{Used: 1, Size: 4}}}},
+		Subgroups: []control.Subgroup{
+			{Frontier: hlc.Timestamp(11 * time.Second)}, {Frontier: hlc.Timestamp(10 * time.Second), Gaining: []ids.NodeID{2}},
+		},
+		Retention: &control.Retention{From: hlc.Timestamp(5 * time.Second), Snapshots: make([]control.Snapshot, 1)},
+	}
+	request := fusefs.RequestCount{Name: "lookup", Count: 3, Total: 10 * time.Second}
+	request.Upto[len(request.Upto)-1] = 2
+	g := &gauges{
+		ask:      func(context.Context) (*control.Status, error) { return st, nil },
+		requests: func() []fusefs.RequestCount { return []fusefs.RequestCount{request} },
+	}
+	if problems, err := testutil.CollectAndLint(g); err != nil || len(problems) > 0 {
+		t.Errorf("%v %v", problems, err)
+	}
+	const want = `
+		dfs_certificate_expiry_timestamp_seconds 2e+09
+		dfs_disk_free_bytes 1.073741824e+09
+		dfs_history_timestamp_seconds 5
+		dfs_log_disk_bytes 1.048576e+06
+		dfs_log_unsynced_bytes 1000
+		dfs_log_written_bytes_total 5000
+		dfs_members 2
+		dfs_node_info{cluster="photos",node="2",version="v1"} 1
+		dfs_nodes 3
+		dfs_operations_pending 3
+		dfs_peer_connected{peer="1"} 1
+		dfs_peer_connected{peer="3"} 0
+		dfs_readable_timestamp_seconds 10
+		dfs_request_duration_seconds_bucket{request="lookup",le="+Inf"} 3
+		dfs_request_duration_seconds_bucket{request="lookup",le="5"} 2
+		dfs_request_duration_seconds_count{request="lookup"} 3
+		dfs_request_duration_seconds_sum{request="lookup"} 10
+		dfs_ring_used_ratio 0.25
+		dfs_serving 1
+		dfs_shards_moving 1
+		dfs_snapshots 1
+		dfs_view 7`
+	got := text(t, g)
+	for line := range strings.Lines(want) {
+		if line = strings.TrimSpace(line); line != "" && !strings.Contains(got, "\n"+line+"\n") {
+			t.Errorf("missing: %s", line)
+		}
+	}
+	// The rules that come with dfs ask for nothing that there is not.
+	alerts, err := os.ReadFile("../../scripts/packaging/alerts.yml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range regexp.MustCompile(`dfs_[a-z_]+`).FindAllString(string(alerts), -1) {
+		if !strings.Contains(got, "\n"+name+" ") {
+			t.Errorf("alerts.yml: there is no %s", name)
+		}
+	}
+	if t.Failed() {
+		t.Log(got)
+	}
+
+	g.ask = func(context.Context) (*control.Status, error) { return nil, errs.New(errs.Unavailable, "stopping") }
+	if _, err := testutil.CollectAndLint(g); err == nil {
+		t.Error("a node that does not say how it is has metrics")
+	}
+}
+
+// text is what Prometheus reads.
+func text(t *testing.T, c prometheus.Collector) string {
+	t.Helper()
+	registry := prometheus.NewPedanticRegistry()
+	registry.MustRegister(c)
+	answer := httptest.NewRecorder()
+	promhttp.HandlerFor(registry, promhttp.HandlerOpts{}).ServeHTTP(answer, httptest.NewRequest("GET", "/metrics", nil))
+	return answer.Body.String()
+}

@@ -1,0 +1,133 @@
+package objects
+
+import (
+	"encoding/binary"
+
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+)
+
+// decoder takes the fields of operations, results and records.
+type decoder struct {
+	codec.Decoder
+	counted bool // a quota is still to come
+}
+
+// Done is that of all fields, also of the quota.
+func (d *decoder) Done() bool { return !d.counted && d.Decoder.Done() }
+
+// Decode reads an encoded operation. It fails with errs.Invalid.
+func Decode(b []byte) (Op, error) {
+	d := decoder{Decoder: codec.NewDecoder(b)}
+	op := d.op()
+	if op == nil || !d.Done() {
+		return nil, errs.New(errs.Invalid, "objects operation of %d bytes cannot be read", len(b))
+	}
+	return op, nil
+}
+
+// op takes a whole operation. Fields of composite literals are evaluated in the order written.
+func (d *decoder) op() Op {
+	c := code(d.Byte()) &^ begins
+	d.counted = c&counted != 0
+	switch c &^ counted {
+	case codeWrite:
+		return Write{Ino: d.ino(), Off: d.size(), Quota: d.quota()}
+	case codeWriteMany:
+		return WriteMany{Ino: d.ino(), Parts: d.parts(), Quota: d.quota()}
+	case codeAppend:
+		return Append{Ino: d.ino(), Quota: d.quota()}
+	case codeTruncate:
+		return Truncate{Ino: d.ino(), Size: d.size()}
+	case codeSetTimes:
+		return SetTimes{Ino: d.ino(), Atime: d.time(), Mtime: d.time(), KeepCtime: d.Bool()}
+	case codeDrop:
+		return Drop{Inos: d.inos()}
+	case codePunchHole:
+		return PunchHole{Ino: d.ino(), Off: d.size(), Len: d.size()}
+	case codeZeroRange:
+		return ZeroRange{Ino: d.ino(), Off: d.size(), Len: d.size(), KeepSize: d.Bool()}
+	case codeAllocate:
+		return Allocate{Ino: d.ino(), Off: d.size(), Len: d.size(), KeepSize: d.Bool()}
+	case codeClone:
+		return Clone{Src: d.ino(), SrcOff: d.size(), Dst: d.ino(), DstOff: d.size(), Len: d.size(), Quota: d.quota()}
+	case codePurge:
+		return Purge{}
+	case codeTouch:
+		return Touch{Files: codec.List(d.Count(MaxBatch), d.access)}
+	case codeClosed:
+		return Closed{Inos: d.inos()}
+	case codeCharge:
+		return Charge{Quota: ids.Quota(d.Uvarint()), Inos: d.inos()}
+	}
+	return nil
+}
+
+func (d *decoder) ino() ids.Ino { return ids.Ino(d.Uvarint()) }
+
+// size takes an offset or a length.
+func (d *decoder) size() int64 {
+	v := d.Uvarint()
+	if v > MaxSize {
+		d.Require(false)
+		return 0
+	}
+	return int64(v)
+}
+
+// quota takes a quota, which is there if a bit before said so.
+func (d *decoder) quota() ids.Quota {
+	if !d.counted {
+		return 0
+	}
+	d.counted = false
+	q := ids.Quota(d.Uvarint())
+	d.Require(q != 0)
+	return q
+}
+
+func (d *decoder) time() Time {
+	t := Time{Kind: TimeKind(d.Byte()), At: d.Varint()}
+	d.Require(t.Kind <= TimeAt)
+	return t
+}
+
+func (d *decoder) inos() []ids.Ino { return codec.List(d.Count(MaxBatch), d.ino) }
+
+func (d *decoder) parts() []Part {
+	return codec.List(d.Count(MaxBatch), func() Part { return Part{Off: d.size(), Len: d.size()} })
+}
+
+func (d *decoder) access() Access {
+	a := Access{Ino: d.ino(), Was: d.Varint()}
+	a.At = a.Was + d.Varint()
+	return a
+}
+
+// DecodeOffset reads the result of Append: where the data went. It fails with errs.Corrupt.
+func DecodeOffset(b []byte) (int64, error) { return decodeSize(b) }
+
+// DecodeLength reads the result of Clone: how many bytes were copied. It fails with errs.Corrupt.
+func DecodeLength(b []byte) (int64, error) { return decodeSize(b) }
+
+func decodeSize(b []byte) (int64, error) {
+	d := decoder{Decoder: codec.NewDecoder(b)}
+	n := d.size()
+	if !d.Done() {
+		return 0, errs.New(errs.Corrupt, "result %x cannot be read", b)
+	}
+	return n, nil
+}
+
+func encodeSize(n int64) []byte { return binary.AppendUvarint(nil, uint64(n)) }
+
+// DecodeMore reads the result of Purge: whether there is more garbage. It fails with errs.Corrupt.
+func DecodeMore(b []byte) (bool, error) {
+	d := decoder{Decoder: codec.NewDecoder(b)}
+	more := d.Bool()
+	if !d.Done() {
+		return false, errs.New(errs.Corrupt, "result %x cannot be read", b)
+	}
+	return more, nil
+}

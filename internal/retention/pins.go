@@ -1,0 +1,38 @@
+package retention
+
+import (
+	"cmp"
+	"slices"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+)
+
+// A Pin protects a discarded moment, or part of it, from deletion on one node while programs there
+// still read it.
+type Pin struct {
+	At   hlc.Timestamp
+	All  bool      // the whole moment is pinned
+	Inos []ids.Ino // otherwise the pinned inodes, ascending
+}
+
+// Covers reports whether the pin protects the records of an inode. Records that belong to no inode
+// have ino 0.
+func (p Pin) Covers(ino ids.Ino) bool {
+	_, found := slices.BinarySearch(p.Inos, ino)
+	return p.All || found
+}
+
+// Pins is a set of pins, ascending by At.
+type Pins []Pin
+
+// Any reports whether a pin protects a record of ino that was valid during [since, until).
+func (ps Pins) Any(ino ids.Ino, since, until hlc.Timestamp) bool {
+	i, _ := slices.BinarySearchFunc(ps, since, func(p Pin, t hlc.Timestamp) int { return cmp.Compare(p.At, t) })
+	for ; i < len(ps) && ps[i].At < until; i++ {
+		if ps[i].Covers(ino) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,13 @@
+// Package sched helps goroutines that block in system calls to cooperate with the Go scheduler.
+//
+// A thread in a system call keeps its processor (P) until the runtime's monitor thread, sysmon,
+// reclaims it. If such threads hold all processors, every other goroutine stalls until then,
+// including those that handle peer traffic. Reserve prevents this by raising GOMAXPROCS. Yield is
+// for a thread that switches from latency-critical work to background work. Bell and Rescheduler
+// avoid needless thread wakeups.
+//
+// # Invariants
+//
+//	T1  GOMAXPROCS returns to its original value once all reservations are released. A value set in
+//	    the environment is never changed.
+package sched

@@ -1,0 +1,50 @@
+package sched
+
+import (
+	"os"
+	"runtime"
+	"sync"
+	"syscall"
+	"time"
+)
+
+var (
+	mu    sync.Mutex                      // serializes changes to GOMAXPROCS
+	fixed = os.Getenv("GOMAXPROCS") != "" // the user chose the value
+)
+
+// Reserve raises GOMAXPROCS by count, the number of goroutines that will block in system calls,
+// until done is called. Changing GOMAXPROCS stops the world, so use it only for long-lived
+// goroutines.
+func Reserve(count int) (done func()) {
+	if fixed {
+		return func() {}
+	}
+	add(count)
+	return sync.OnceFunc(func() { add(-count) })
+}
+
+func add(count int) {
+	mu.Lock()
+	defer mu.Unlock()
+	runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + count)
+}
+
+// Yield offers the CPU to other threads, including those of other processes. See sched_yield(2).
+func Yield() { _, _, _ = syscall.RawSyscall(syscall.SYS_SCHED_YIELD, 0, 0, 0) }
+
+// Rescheduler periodically sends a goroutine that loops over system calls through the Go scheduler.
+// After 10 ms without rescheduling, sysmon would take the goroutine's processor away and then poll
+// every 20 µs for several milliseconds. The zero value is ready to use.
+type Rescheduler struct{ last time.Time }
+
+// yieldInterval is well below sysmon's 10 ms limit.
+const yieldInterval = 5 * time.Millisecond
+
+// MaybeYield calls runtime.Gosched, at most once every 5 ms.
+func (t *Rescheduler) MaybeYield() {
+	if now := time.Now(); now.Sub(t.last) > yieldInterval {
+		t.last = now
+		runtime.Gosched()
+	}
+}
