@@ -191,14 +191,14 @@ func (s *startup) timeoutError(state State) error {
 
 // exitError returns the error that the process logged before it exited.
 func (s *startup) exitError() error {
-	text, hint := lastError(s.node.LogPath(), s.logFrom)
+	text, suggestion := lastError(s.node.LogPath(), s.logFrom)
 	if text == "" {
 		text = "the process exited without an error message"
 	}
-	if hint == "" {
-		hint = "less " + hint.Quote(s.node.LogPath())
+	if suggestion == "" {
+		suggestion = "less " + hint.Quote(s.node.LogPath())
 	}
-	return hint.Add(errs.New(errs.Unavailable, "node %d did not start: %s", s.node.N, text), "%s", hint)
+	return hint.Add(errs.New(errs.Unavailable, "node %d did not start: %s", s.node.N, text), "%s", suggestion)
 }
 
 // ErrorPrefix and HintPrefix begin the lines in which the dfs command prints an error and its hint.
@@ -207,8 +207,8 @@ const (
 	HintPrefix  = "dfs: hint: "
 )
 
-// lastError returns the last error and hint in the log file at path, starting at offset from.
-func lastError(path string, from int64) (text, hint string) {
+// lastError returns the last error and suggestion in the log file at path, starting at offset from.
+func lastError(path string, from int64) (text, suggestion string) {
 	f, err := os.Open(path)
 	if err != nil {
 		return "", ""
@@ -222,12 +222,12 @@ func lastError(path string, from int64) (text, hint string) {
 	for line := range bytes.Lines(tail) {
 		line := strings.TrimSuffix(string(line), "\n")
 		if rest, ok := strings.CutPrefix(line, ErrorPrefix); ok {
-			text, hint = rest, ""
+			text, suggestion = rest, ""
 		} else if rest, ok := strings.CutPrefix(line, HintPrefix); ok {
-			hint = rest
+			suggestion = rest
 		}
 	}
-	return text, hint
+	return text, suggestion
 }
 
 // Stop shuts the nodes down gracefully and detaches their mounts (DC3). forced lists the nodes that

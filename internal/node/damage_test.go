@@ -35,13 +35,13 @@ func eachTruncation(t *testing.T, path, upTo string, check func(content []byte))
 // The error names the damaged file, and suggests replacing the node only if there are others.
 func TestDamagedIdentityAndKeys(t *testing.T) {
 	c := newMovingCluster(t, 1)
-	check := func(hint string) {
+	check := func(suggestion string) {
 		for name, upTo := range map[string]string{identityName: "'", filepath.Join(keysName, nodeCrtName): "-----BEGIN"} {
 			eachTruncation(t, filepath.Join(c.config[1].Data, name), upTo, func(content []byte) {
 				err := Run(t.Context(), *c.config[1], Options{Ready: func(Config) { t.Fatalf("serves with %q", content) }})
 				if errs.KindOf(err) != errs.Corrupt || !strings.Contains(err.Error(), filepath.Base(name)) ||
-					!strings.Contains(hint.Of(err), hint) {
-					t.Fatalf("%s is %q: got %v, hint %q", name, content, err, hint.Of(err))
+					!strings.Contains(hint.Of(err), suggestion) {
+					t.Fatalf("%s is %q: got %v, suggestion %q", name, content, err, hint.Of(err))
 				}
 			})
 		}
@@ -56,7 +56,7 @@ func TestDamagedIdentityAndKeys(t *testing.T) {
 	check("dfs node replace 1")
 }
 
-// The hint for a damaged configuration contains one that works.
+// The suggestion for a damaged configuration contains one that works.
 func TestDamagedConfig(t *testing.T) {
 	made, err := Join(t.Context(), newDoorman(t, "photos").token(t, 0), joiner(t))
 	if err != nil {
@@ -66,9 +66,9 @@ func TestDamagedConfig(t *testing.T) {
 	eachTruncation(t, filepath.Join(data, ConfigName), made.Config.Listen+"'", func(content []byte) {
 		_, err := LoadConfig("", data, func(c *Config) error { c.Data = data; return nil })
 		_, settings, _ := strings.Cut(hint.Of(err), "\n")
-		hinted, _ := ParseConfig([]byte(settings))
-		if err == nil || !strings.Contains(err.Error(), ConfigName) || !reflect.DeepEqual(hinted, forFile(made.Config)) {
-			t.Fatalf("%q: got %v, hint %q", content, err, hint.Of(err))
+		suggestioned, _ := ParseConfig([]byte(settings))
+		if err == nil || !strings.Contains(err.Error(), ConfigName) || !reflect.DeepEqual(suggestioned, forFile(made.Config)) {
+			t.Fatalf("%q: got %v, suggestion %q", content, err, hint.Of(err))
 		}
 	})
 }
