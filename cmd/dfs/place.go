@@ -59,12 +59,12 @@ func realPath(path string) (string, error) {
 		return "", hint.Add(errs.New(errs.NotFound, "%s does not exist", path), adviceMounted)
 	}
 	if errors.Is(err, syscall.ENOTCONN) {
-		hint := "the process behind the mount is gone: start the node again"
+		next := "the process behind the mount is gone: start the node again"
 		data := nodeNear(path)
 		if pid, _ := control.Holder(data); pid != 0 {
-			hint = "its node has been started again and is not ready yet: dfs status --data " + hint.Quote(data)
+			next = "its node has been started again and is not ready yet: dfs status --data " + hint.Quote(data)
 		}
-		return "", hint.Add(errs.Wrap(errs.Unavailable, err, "look for %s", path), "%s", hint)
+		return "", hint.Add(errs.Wrap(errs.Unavailable, err, "look for %s", path), "%s", next)
 	}
 	if err != nil {
 		return "", errs.Wrap(errs.IO, err, "look for %s", path)

@@ -207,7 +207,7 @@ const (
 	HintPrefix  = "dfs: hint: "
 )
 
-// lastError returns the last error and suggestion in the log file at path, starting at offset from.
+// lastError returns the last error and hint in the log file at path, starting at offset from.
 func lastError(path string, from int64) (text, suggestion string) {
 	f, err := os.Open(path)
 	if err != nil {

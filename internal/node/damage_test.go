@@ -66,8 +66,8 @@ func TestDamagedConfig(t *testing.T) {
 	eachTruncation(t, filepath.Join(data, ConfigName), made.Config.Listen+"'", func(content []byte) {
 		_, err := LoadConfig("", data, func(c *Config) error { c.Data = data; return nil })
 		_, settings, _ := strings.Cut(hint.Of(err), "\n")
-		suggestioned, _ := ParseConfig([]byte(settings))
-		if err == nil || !strings.Contains(err.Error(), ConfigName) || !reflect.DeepEqual(suggestioned, forFile(made.Config)) {
+		suggested, _ := ParseConfig([]byte(settings))
+		if err == nil || !strings.Contains(err.Error(), ConfigName) || !reflect.DeepEqual(suggested, forFile(made.Config)) {
 			t.Fatalf("%q: got %v, suggestion %q", content, err, hint.Of(err))
 		}
 	})
