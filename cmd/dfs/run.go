@@ -91,8 +91,8 @@ func report(w io.Writer, err error) {
 		text = "interrupted"
 	}
 	fmt.Fprintf(w, "%s%s\n", devcluster.ErrorPrefix, text)
-	if hint := hint.Of(err); hint != "" {
-		fmt.Fprintf(w, "%s%s\n", devcluster.HintPrefix, hint)
+	if next := hint.Of(err); next != "" {
+		fmt.Fprintf(w, "%s%s\n", devcluster.HintPrefix, next)
 	}
 }
 
@@ -102,8 +102,8 @@ type usage struct{ error }
 func (u usage) Unwrap() error { return u.error }
 
 // usageError returns one, with the next command to type.
-func usageError(hint, format string, args ...any) error {
-	return usage{hint.Add(errs.New(errs.Invalid, format, args...), "%s", hint)}
+func usageError(next, format string, args ...any) error {
+	return usage{hint.Add(errs.New(errs.Invalid, format, args...), "%s", next)}
 }
 
 // refused is an error found before anything was started.

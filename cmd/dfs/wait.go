@@ -48,15 +48,15 @@ func (e *env) explain(ctx context.Context, data string) {
 			return
 		case <-look.C:
 		}
-		why, hint := whyWaiting(ctx, data)
+		why, next := whyWaiting(ctx, data)
 		if ctx.Err() != nil {
 			return
 		}
 		if why != "" {
 			e.explained.Do(func() {
 				e.say("waiting: %s", why)
-				if hint != "" {
-					e.say("hint: %s", hint)
+				if next != "" {
+					e.say("hint: %s", next)
 				}
 			})
 			return
@@ -65,19 +65,19 @@ func (e *env) explain(ctx context.Context, data string) {
 }
 
 // whyWaiting returns what a node waits for, and what to do; nothing if it is at work.
-func whyWaiting(ctx context.Context, data string) (why, hint string) {
+func whyWaiting(ctx context.Context, data string) (why, next string) {
 	if data == "" {
 		return "the filesystem does not answer", "dfs status"
 	}
 	st, err := control.GetStatus(ctx, data)
-	hint = "dfs status --data " + hint.Quote(data)
+	next = "dfs status --data " + hint.Quote(data)
 	switch {
 	case err != nil:
 		return err.Error(), hint.Of(err)
 	case st.Phase == control.Waiting:
-		return st.Reason, "a majority of the nodes must run; see: " + hint
+		return st.Reason, "a majority of the nodes must run; see: " + next
 	}
-	return st.Reason, hint
+	return st.Reason, next
 }
 
 // askNode asks the node of the data directory, or the one that is mounted here.
