@@ -10,8 +10,6 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
-	"dfs/internal/objects"
-	"dfs/namespace"
 	"dfs/versionlog"
 )
 
@@ -215,11 +213,8 @@ func (n *Node) HasRoom() bool { return !n.low.Load() && !n.cfg.Disk().Full() }
 
 // refuse fails with errs.NoSpace if a member's disk has no room for an operation.
 func (n *Node) refuse(sub ids.Subgroup, op []byte, data [][]byte) error {
-	grows, optional := dataSize(data) > 0, objects.Optional
-	if sub == ids.Namespace {
-		grows, optional = grows || namespace.Grows(op), namespace.Optional
-	}
-	if grows && !n.HasRoom() || n.disks.members.Load().exhausted && optional(op) {
+	grows := dataSize(data) > 0 || n.cfg.Machine.Grows(sub, op)
+	if grows && !n.HasRoom() || n.disks.members.Load().exhausted && n.cfg.Machine.Optional(sub, op) {
 		return errs.New(errs.NoSpace, "the disk of a node is nearly full: dfs status says which")
 	}
 	return nil

@@ -5,14 +5,12 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/budget"
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
-	"dfs/internal/objects"
 	"dfs/multicast"
-	"dfs/namespace"
+	"dfs/shards/statemachine"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )
@@ -144,10 +142,11 @@ func (n *Node) apply(o *order, lsns []versionlog.LSN, recs []record.Record, next
 			continue
 		}
 		changed[h.Origin] = true
-		n.volume.Add(opOverhead + budget.MetadataWeight*int64(len(r.Op())) + int64(h.DataLen))
+		n.volume.Add(n.cfg.Machine.Cost(r.Op()) + int64(h.DataLen))
 		n.subs[h.Subgroup].Applied++
 		n.subs[h.Subgroup].Version = h.Version
-		results[i].Kind, results[i].Body = n.run(tx.Writer(h.Subgroup, h.Timestamp), h, lsns[i], r)
+		w, data := tx.Writer(h.Subgroup, h.Timestamp), statemachine.DataRef{LSN: uint64(lsns[i]), Len: int(h.DataLen)}
+		results[i].Kind, results[i].Body = n.cfg.Machine.Apply(w, h.Subgroup, h.Timestamp, r.Op(), data)
 	}
 	n.applied.next = next
 	n.saveMarks(tx, o, h, changed)
@@ -163,9 +162,6 @@ func (n *Node) apply(o *order, lsns []versionlog.LSN, recs []record.Record, next
 	o.frontier.Store(max(o.frontier.Load(), int64(h.Timestamp)))
 	return results, nil
 }
-
-// opOverhead is roughly what the index rows that an operation supersedes cost, in bytes.
-const opOverhead = 768
 
 // AppliedBytes estimates the space taken by the operations applied since this node started.
 func (n *Node) AppliedBytes() int64 { return n.volume.Load() }
@@ -192,13 +188,6 @@ func (n *Node) first(h record.Header) bool {
 	}
 	n.origins[h.Origin] = origin{incarnation: h.Incarnation, counter: h.Counter}
 	return true
-}
-
-func (n *Node) run(w index.Writer, h record.Header, lsn versionlog.LSN, r record.Record) (errs.Kind, []byte) {
-	if h.Subgroup == ids.Namespace {
-		return namespace.Apply(w, h.Timestamp, r.Op())
-	}
-	return objects.Apply(w, h.Timestamp, r.Op(), objects.DataRef{LSN: uint64(lsn), Len: int(h.DataLen)})
 }
 
 func (n *Node) saveMarks(tx *index.Tx, o *order, last record.Header, changed map[ids.NodeID]bool) {

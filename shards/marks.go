@@ -4,7 +4,7 @@ import (
 	"math/bits"
 
 	"dfs/internal/ids"
-	"dfs/internal/objects"
+	"dfs/shards/statemachine"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )
@@ -73,7 +73,7 @@ func newLiveData(end versionlog.LSN) liveData {
 	}
 }
 
-func (l *liveData) add(sub ids.Subgroup, ref objects.DataRef) {
+func (l *liveData) add(sub ids.Subgroup, ref statemachine.DataRef) {
 	lsn := versionlog.LSN(ref.LSN)
 	l.records.add(lsn)
 	if l.byBlock[sub] {

@@ -16,6 +16,7 @@ import (
 	"dfs/internal/retention"
 	"dfs/internal/sched"
 	"dfs/multicast"
+	"dfs/shards/statemachine"
 	"dfs/sst"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
@@ -24,6 +25,8 @@ import (
 
 // Config is what a Node is made of. The owner opened the log and the index; the Node does not close them.
 type Config struct {
+	Machine StateMachine // the replicated application; the same on every node
+
 	Self   views.Member
 	Nodes  []views.Peer // the configured nodes of the cluster; a persisted view knows better
 	Shards int          // data shards, at least 1; the same at every member, for ever
@@ -71,6 +74,9 @@ type Config struct {
 	NewCopy    func() (Copy, error)
 	Checkpoint func() (keep func(upTo ids.Version) error, err error)
 }
+
+// StateMachine is the application that a Node replicates.
+type StateMachine = statemachine.Machine
 
 // Relay says whether those who get the data of a large message pass it on to each other.
 type Relay = multicast.Relay
@@ -266,9 +272,9 @@ type Node struct {
 	hopeless bool          // no view was open for Config.Soft
 	waiters  []*waiter
 	held     []heldAnswer
-	due      []func()       // to be called without mu
-	floor    hlc.Timestamp  // moments up to here may have been answered about
-	members  []views.Member // of the view that was open last
+	due      []func()      // to be called without mu
+	floor    hlc.Timestamp // moments up to here may have been answered about
+	members  []ids.NodeID  // of the view that was open last
 	headway  headway
 }
 
@@ -287,6 +293,13 @@ type activeView struct {
 	reads  []int             // of each, how many in a row said that the present is read there
 
 	compared bool // see comparePasts
+}
+
+func (v *activeView) memberIDs() (nodes []ids.NodeID) {
+	for _, m := range v.Members {
+		nodes = append(nodes, m.Node)
+	}
+	return nodes
 }
 
 // event is something that happened outside of Step.

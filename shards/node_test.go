@@ -14,6 +14,7 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/fabric/tcp"
+	"dfs/internal/fsmachine"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
@@ -89,7 +90,8 @@ func (c *testCluster) start(i int) {
 		logger = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("node", i+1)
 	}
 	node, err := New(Config{
-		Self: views.Member{Node: ids.NodeID(i + 1), Incarnation: m.inc}, Nodes: nodes, Shards: 2,
+		Machine: fsmachine.Machine{},
+		Self:    views.Member{Node: ids.NodeID(i + 1), Incarnation: m.inc}, Nodes: nodes, Shards: 2,
 		Log: m.log, Index: index.New(index.NewMem(), index.Config{}), Durable: m.durable,
 		SaveState: func(d views.PersistentState) error { m.durable = d; return nil },
 		Physical:  m.physical,

@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/fabric"
+	"dfs/internal/fsmachine"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
@@ -61,7 +62,8 @@ func inLife(t *testing.T, life uint32, f fabric.Fabric, nodes int) (n *Node, now
 	t.Helper()
 	now = new(time.Duration)
 	cfg := Config{
-		Self: views.Member{Node: 1, Incarnation: life}, Shards: 1, Log: &memLog{}, Index: index.New(index.NewMem(), index.Config{}),
+		Machine: fsmachine.Machine{},
+		Self:    views.Member{Node: 1, Incarnation: life}, Shards: 1, Log: &memLog{}, Index: index.New(index.NewMem(), index.Config{}),
 		SaveState: func(views.PersistentState) error { return nil }, Sync: func() {}, Work: func(fn func()) { fn() },
 		Physical:  func() hlc.Timestamp { return hlc.Timestamp(time.Hour + *now) },
 		Monotonic: func() time.Duration { return *now },

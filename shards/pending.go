@@ -10,7 +10,6 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
-	"dfs/namespace"
 )
 
 // Pending is a read or a Sync that was asked for and is answered by Step. AskNow, AskAt and AskSync do not
@@ -55,10 +54,7 @@ func (p *Pending) Wait(ctx context.Context) (index.Reader, error) {
 	if err := p.n.answered(p.at); err != nil {
 		return nil, err
 	}
-	if p.sub == ids.Namespace {
-		return namespace.Past(p.n.cfg.Index, p.at), nil
-	}
-	return p.n.cfg.Index.At(p.sub, p.at), nil
+	return p.n.cfg.Machine.ReadAt(p.n.cfg.Index, p.sub, p.at), nil
 }
 
 // Then has fn called once a Sync is over: by the caller if it is so already, or else by the goroutine that steps, which it must not hold up.

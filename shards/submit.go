@@ -2,14 +2,11 @@ package shards
 
 import (
 	"context"
-	"slices"
 
 	"dfs/internal/errs"
 	"dfs/internal/ids"
 	"dfs/multicast"
-	"dfs/namespace"
 	"dfs/versionlog/record"
-	"dfs/views"
 )
 
 // MaxData is the most data that one operation may carry, in bytes. It leaves room in a control message
@@ -79,8 +76,8 @@ func (n *Node) trySubmit(sub ids.Subgroup, op []byte, data [][]byte) (call *Call
 	}
 	var slot multicast.Reservation
 	out, ok := o.outbox, false
-	if n.robsLocked(sub, op) {
-		op = namespace.Nothing()
+	if substitute := n.fenceLocked(sub, op); substitute != nil {
+		op = substitute
 	}
 	if out != nil && (size == 0 || !n.crowdsLocked(o) && !n.overfillsLocked(o)) && !n.outrunsLocked(size) {
 		slot, ok = out.Reserve(len(op), size)
@@ -110,14 +107,9 @@ func (n *Node) trySubmit(sub ids.Subgroup, op []byte, data [][]byte) (call *Call
 	return call, nil, nil
 }
 
-// robsLocked reports whether an operation takes locks from a member of the open view. It was meant for a time without that node, and must not
-// be in the order now (G14). That goes for locks of former lives too: the node knows which of its programs have lived on.
-func (n *Node) robsLocked(sub ids.Subgroup, op []byte) bool {
-	if sub != ids.Namespace {
-		return false
-	}
-	from, _, ok := namespace.TakesLocks(op, n.cfg.Self.Node)
-	return ok && slices.ContainsFunc(n.members, func(m views.Member) bool { return m.Node == from })
+// fenceLocked returns a substitute if op must not be sent in the open view (G14), or nil.
+func (n *Node) fenceLocked(sub ids.Subgroup, op []byte) []byte {
+	return n.cfg.Machine.Fence(sub, op, n.cfg.Self.Node, n.members)
 }
 
 func (n *Node) usableLocked() error {

@@ -5,14 +5,12 @@ import (
 	"errors"
 	"slices"
 
-	"dfs/internal/budget"
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
-	"dfs/internal/objects"
 	"dfs/internal/retention"
-	"dfs/namespace"
+	"dfs/shards/statemachine"
 	"dfs/versionlog"
 )
 
@@ -33,9 +31,10 @@ import (
 //
 // The index may lose the end of its work in a crash; the next Sweep does it again.
 type Sweep struct {
-	n        *Node
-	pace     func(bytes int) error
-	horizons *budget.Filter
+	n      *Node
+	pace   func(bytes int) error
+	filter statemachine.RowFilter
+	cutoff hlc.Timestamp // of the latest history trim
 
 	next       ids.Subgroup  // to be looked at in this phase
 	rows       *index.Sweep  // of the one before, in phase 1
@@ -71,10 +70,11 @@ func (n *Node) NewSweep(pace func(bytes int) error) *Sweep {
 	if durable.ver == 0 {
 		return nil
 	}
-	names := n.cfg.Index.At(ids.Namespace, min(durable.at, o.timeNow()))
-	_, kept := namespace.Retained(names)
-	return &Sweep{n: n, pace: pace, Kept: kept, Pins: n.Pins(),
-		Trims: namespace.GetBudget(names).Trims, horizons: budget.NewFilter(names)}
+	root := n.cfg.Index.At(ids.Namespace, min(durable.at, o.timeNow()))
+	s := &Sweep{n: n, pace: pace, Kept: n.cfg.Machine.Retained(root), Pins: n.Pins()}
+	s.Trims, s.cutoff = n.cfg.Machine.Trims(root)
+	s.filter = n.cfg.Machine.Visible(root, s.Pins)
+	return s
 }
 
 // OnSweep registers the source of this node's pins. Each sweep calls fn after it has read what is
@@ -82,7 +82,10 @@ func (n *Node) NewSweep(pace func(bytes int) error) *Sweep {
 func (n *Node) OnSweep(fn func() retention.Pins) { n.pins = fn }
 
 // Trims returns how many namespace.Trim operations this node has applied.
-func (n *Node) Trims() uint64 { return namespace.GetBudget(n.Applied(ids.Namespace)).Trims }
+func (n *Node) Trims() uint64 {
+	count, _ := n.cfg.Machine.Trims(n.Applied(ids.Namespace))
+	return count
+}
 
 // Pins returns what a sweep that began now would leave alone besides the kept moments.
 func (n *Node) Pins() retention.Pins {
@@ -94,14 +97,7 @@ func (n *Node) Pins() retention.Pins {
 
 // visible returns the test for whether a row of a subgroup's history can still be read.
 func (s *Sweep) visible(sub ids.Subgroup) func(key []byte, since, until hlc.Timestamp) bool {
-	owner := objects.Owner
-	if sub == ids.Namespace {
-		owner = namespace.Owner
-	}
-	return func(key []byte, since, until hlc.Timestamp) bool {
-		ino := owner(key)
-		return s.horizons.Keeps(ino, since, until, s.Kept.Any(since, until) || s.Pins.Any(ino, since, until))
-	}
+	return func(key []byte, since, until hlc.Timestamp) bool { return s.filter(sub, key, since, until) }
 }
 
 // Ready reports whether Next would not wait for the steps.
@@ -219,7 +215,7 @@ func (s *Sweep) beginMarking() error {
 func (s *Sweep) mark() error {
 	s.live.byBlock[s.next] = slices.Contains(Keepers(s.n.Members(), s.next, s.n.cfg.Replicas), s.n.cfg.Self.Node)
 	found := 0
-	err := objects.References(s.n.cfg.Index, s.next, func(ref objects.DataRef) error {
+	err := s.n.cfg.Machine.References(s.n.cfg.Index, s.next, func(ref statemachine.DataRef) error {
 		s.live.add(s.next, ref)
 		if found++; found%markPace == 0 {
 			return s.pace(1 << 20)

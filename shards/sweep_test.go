@@ -5,8 +5,8 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/budget"
 	"dfs/internal/errs"
+	"dfs/internal/fsmachine"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
@@ -38,7 +38,8 @@ func (l *packLog) Positions(number uint64) (from, to versionlog.LSN) {
 // sweepOf returns a sweep of a node that does not run, which is about to pack segments.
 func sweepOf(t *testing.T, log Log, segments ...uint64) *Sweep {
 	n, err := New(Config{
-		Self: views.Member{Node: 1, Incarnation: 1}, Nodes: []views.Peer{{Node: 1}}, Shards: 1, Log: log,
+		Machine: fsmachine.Machine{},
+		Self:    views.Member{Node: 1, Incarnation: 1}, Nodes: []views.Peer{{Node: 1}}, Shards: 1, Log: log,
 		Index: index.New(index.NewMem(), index.Config{}), Physical: func() hlc.Timestamp { return 1 },
 	})
 	if err != nil {
@@ -179,7 +180,8 @@ func TestEarlyTruncation(t *testing.T) {
 		namespace.Apply(names, 9, namespace.Trim{Cutoff: c.cutoff}.Encode())
 		s := sweepOf(t, &headyLog{}, 0, 1, 2)
 		s.n.configured.Store(&[]views.Peer{{Node: 1}, {Node: 2}})
-		s.horizons, s.n.cfg.Disk = budget.NewFilter(names), func() Disk { return c.disk }
+		_, s.cutoff = s.n.cfg.Machine.Trims(names)
+		s.n.cfg.Disk = func() Disk { return c.disk }
 		if s.truncateEarly(); s.old(1) != c.want || s.old(2) {
 			t.Errorf("%+v: truncates segment 1: %t, segment 2: %t", c, s.old(1), s.old(2))
 		}

@@ -15,7 +15,7 @@ type truncation struct {
 // truncateEarly gives up the heads of the segments that ended before the latest Trim, if they take
 // more than half as much as the room that is left and a sixteenth of the disk.
 func (s *Sweep) truncateEarly() {
-	n, t, cutoff := s.n, &s.n.truncation, s.horizons.Cutoff()
+	n, t, cutoff := s.n, &s.n.truncation, s.cutoff
 	if cutoff <= t.before || len(*n.configured.Load()) == 1 {
 		return
 	}

@@ -8,7 +8,6 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/multicast"
-	"dfs/namespace"
 	"dfs/sst"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
@@ -333,7 +332,7 @@ func (n *Node) open() {
 	n.opening = false
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.members = n.view.Members
+	n.members = n.view.memberIDs()
 	own := n.origins[n.cfg.Self.Node]
 	for _, o := range n.orders {
 		o.setDurable(o.last) // every member synced its log before it installed the view
@@ -343,8 +342,7 @@ func (n *Node) open() {
 			if own.incarnation == h.Incarnation && h.Counter <= own.counter {
 				continue
 			}
-			if n.robsLocked(h.Subgroup, r.Op()) {
-				op := namespace.Nothing()
+			if op := n.fenceLocked(h.Subgroup, r.Op()); op != nil {
 				r = record.Build(make([]byte, record.Size(len(op), 0)), h, op)
 				h = r.Header()
 			}

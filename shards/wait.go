@@ -9,7 +9,6 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/retention"
 	"dfs/multicast"
-	"dfs/namespace"
 	"dfs/versionlog"
 )
 
@@ -169,8 +168,7 @@ func (n *Node) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte
 // Kept returns which moments of the past are kept, as far as this node has heard. What a read at a moment said counts
 // only if it is still kept afterwards: what no kept moment sees may go meanwhile.
 func (n *Node) Kept() retention.Kept {
-	_, kept := namespace.Retained(n.cfg.Index.At(ids.Namespace, hlc.Latest))
-	return kept
+	return n.cfg.Machine.Retained(n.Applied(ids.Namespace))
 }
 
 // DataShard returns the subgroup that holds the contents of a file.

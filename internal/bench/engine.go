@@ -14,6 +14,7 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/fabric/tcp"
+	"dfs/internal/fsmachine"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
@@ -63,6 +64,8 @@ func startEngine(
 		}
 	}
 	e.node, err = shards.New(shards.Config{
+		Machine: fsmachine.Machine{},
+
 		Self: views.Member{Node: node(rank), Incarnation: 1}, Nodes: nodes, Shards: dataShards,
 		Log: e.vlog, Index: e.index, SaveState: func(views.PersistentState) error { return nil },
 		Physical: func() hlc.Timestamp { return hlc.FromTime(time.Now()) }, GiveWay: sched.Yield,

@@ -28,9 +28,6 @@ func NewFilter(names index.Reader) *Filter {
 	}
 }
 
-// Cutoff returns the latest cutoff of a namespace.Trim, or 0.
-func (f *Filter) Cutoff() hlc.Timestamp { return f.cutoff }
-
 // Keeps reports whether a row of an inode that was current during [since, until) is needed (BU2).
 // wanted is the answer if there were no budgets. ino is 0 for bookkeeping such as counters, which
 // changes with every operation and which no reader of the past uses.

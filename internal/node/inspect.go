@@ -10,6 +10,7 @@ import (
 
 	"dfs/internal/control"
 	"dfs/internal/errs"
+	"dfs/internal/fsmachine"
 	"dfs/internal/hint"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
@@ -155,6 +156,8 @@ func (i *Inspection) replay(x *index.Index) error {
 		return err
 	}
 	engine, err := shards.New(shards.Config{
+		Machine: fsmachine.Machine{},
+
 		Self: views.Member{Node: i.id.Node}, Nodes: peersOf(i.id.Members), Shards: i.id.Shards, Replicas: i.id.Replicas, Log: i.vlog, Index: x, Durable: durable,
 		Physical: func() hlc.Timestamp { return 0 },
 	})

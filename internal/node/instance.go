@@ -14,6 +14,7 @@ import (
 	"dfs/fusefs"
 	"dfs/internal/control"
 	"dfs/internal/errs"
+	"dfs/internal/fsmachine"
 	"dfs/internal/hlc"
 	"dfs/internal/identity"
 	"dfs/internal/ids"
@@ -289,6 +290,8 @@ func (n *instance) openEngine(listener net.Listener) error {
 		return errLogLost(n.cfg.ID) // nobody would ever give it back
 	}
 	n.engine, err = shards.New(shards.Config{
+		Machine: fsmachine.Machine{},
+
 		Self: views.Member{Node: n.cfg.ID, Incarnation: n.data.Incarnation}, Nodes: n.roster.configured(), Shards: n.data.Shards,
 		Replicas: n.data.Replicas, Relay: shards.Relay(n.cfg.Relay),
 		Log: n.vlog, Index: n.index, Durable: durable, Floor: latest, LogLost: n.logLost, NoOpenFiles: !n.estate.hasMount(),

@@ -2,8 +2,8 @@ package mutants
 
 // sweeping holds the bugs that would delete too much, or leave what nobody finds.
 var sweeping = []mutant{
-	one("a sweep forgets the single moments that are kept", simulation, "shards/sweep.go",
-		"s.Kept.Any(since, until)", "retention.Kept{From: s.Kept.From}.Any(since, until)"),
+	one("a sweep forgets the single moments that are kept", simulation, "internal/fsmachine/machine.go",
+		"retained.Any(since, until)", "retention.Kept{From: retained.From}.Any(since, until)"),
 	one("only what files have now is marked", simulation, "internal/index/sweep.go",
 		"if x.each(lo, hi, see); going {", "if x.each(lo, hi, see); going && lo == nil {"),
 	one("copies are taken to be wanted by their own place", "./versionlog TestPack", "versionlog/pack.go",

@@ -11,6 +11,7 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/fabric"
+	"dfs/internal/fsmachine"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
@@ -139,6 +140,8 @@ func (m *machine) start() {
 
 func (m *machine) config() shards.Config {
 	return shards.Config{
+		Machine: fsmachine.Machine{},
+
 		Self: views.Member{Node: m.id, Incarnation: m.life}, Nodes: m.nodes, Shards: dataShards,
 		Log: &watchedLog{m.log, m}, Index: m.index, Durable: m.state, Floor: m.floor,
 		SaveState: func(d views.PersistentState) error { m.w.accepted(d); return m.save(func() { m.state = d }) },

@@ -3,6 +3,7 @@ package sim
 import (
 	"testing"
 
+	"dfs/internal/fsmachine"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
@@ -44,6 +45,8 @@ func TestRepeatedOperationIsAppliedOnce(t *testing.T) {
 	for range 2 { // recovered from nothing, then from what was applied
 		x := index.New(kv, index.Config{})
 		_, err = shards.New(shards.Config{
+			Machine: fsmachine.Machine{},
+
 			Self: views.Member{Node: 1, Incarnation: 3}, Nodes: []views.Peer{{Node: 1}}, Shards: dataShards,
 			Log: log, Index: x, Physical: func() hlc.Timestamp { return epoch },
 		})

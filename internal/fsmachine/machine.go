@@ -1,0 +1,98 @@
+package fsmachine
+
+import (
+	"slices"
+
+	"dfs/internal/budget"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
+	"dfs/internal/retention"
+	"dfs/namespace"
+	"dfs/shards/statemachine"
+)
+
+// Machine is the filesystem's statemachine.Machine. All of its state is in the index.
+type Machine struct{}
+
+// Apply executes an operation on the namespace or on file contents.
+func (Machine) Apply(
+	w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
+) (errs.Kind, []byte) {
+	if sub == ids.Namespace {
+		return namespace.Apply(w, at, op)
+	}
+	return objects.Apply(w, at, op, objects.DataRef(data))
+}
+
+// References reports the data of every extent in a data shard.
+func (Machine) References(x *index.Index, sub ids.Subgroup, fn func(statemachine.DataRef) error) error {
+	return objects.References(x, sub, func(ref objects.DataRef) error { return fn(statemachine.DataRef(ref)) })
+}
+
+// Grows reports whether op adds to the namespace.
+func (Machine) Grows(sub ids.Subgroup, op []byte) bool {
+	return sub == ids.Namespace && namespace.Grows(op)
+}
+
+// Optional reports whether space can be freed without op.
+func (Machine) Optional(sub ids.Subgroup, op []byte) bool {
+	if sub == ids.Namespace {
+		return namespace.Optional(op)
+	}
+	return objects.Optional(op)
+}
+
+// opOverhead approximates the bytes of the index rows that one operation supersedes.
+const opOverhead = 768
+
+// Cost estimates the bytes of history that op adds, weighted as in history budgets.
+func (Machine) Cost(op []byte) int64 { return opOverhead + budget.MetadataWeight*int64(len(op)) }
+
+// Fence replaces the revocation of a member's locks with a no-op (FM1), because it was meant for a
+// view without that node. This includes locks of earlier incarnations: only the node itself knows
+// which of its applications survived a restart.
+func (Machine) Fence(sub ids.Subgroup, op []byte, origin ids.NodeID, members []ids.NodeID) []byte {
+	if sub != ids.Namespace {
+		return nil
+	}
+	if holder, _, ok := namespace.TakesLocks(op, origin); ok && slices.Contains(members, holder) {
+		return namespace.Nothing()
+	}
+	return nil
+}
+
+// ReadAt returns the state at t, without the inodes whose history a budget has discarded.
+func (Machine) ReadAt(x *index.Index, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
+	if sub == ids.Namespace {
+		return namespace.Past(x, t)
+	}
+	return x.At(sub, t)
+}
+
+// Retained returns the timestamps that the retention policy and the snapshots preserve.
+func (Machine) Retained(names index.Reader) retention.Kept {
+	_, retained := namespace.Retained(names)
+	return retained
+}
+
+// Trims returns the number of namespace.Trim operations and their latest cutoff.
+func (Machine) Trims(names index.Reader) (count uint64, cutoff hlc.Timestamp) {
+	b := namespace.GetBudget(names)
+	return b.Trims, b.Cutoff
+}
+
+// Visible accepts the rows that are retained or pinned, subject to the horizon of their inode.
+func (m Machine) Visible(names index.Reader, pins retention.Pins) statemachine.RowFilter {
+	retained, horizons := m.Retained(names), budget.NewFilter(names)
+	return func(sub ids.Subgroup, key []byte, since, until hlc.Timestamp) bool {
+		owner := objects.Owner
+		if sub == ids.Namespace {
+			owner = namespace.Owner
+		}
+		ino := owner(key)
+		return horizons.Keeps(ino, since, until, retained.Any(since, until) || pins.Any(ino, since, until))
+	}
+}

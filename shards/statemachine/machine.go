@@ -1,0 +1,94 @@
+package statemachine
+
+import (
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/retention"
+)
+
+// A Machine is a replicated application. Its methods may be called concurrently and must not modify
+// or retain op. A simple machine embeds Defaults and implements only Apply and References.
+type Machine interface {
+	// Apply executes an operation and returns its outcome and a reply for the submitter (SM1). It
+	// runs on the event loop of every node and must not block. It can store a reference to the
+	// operation's data but cannot read the data, which only some nodes have.
+	Apply(w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data DataRef) (errs.Kind, []byte)
+	// References calls fn for all data that a current or historical row of sub refers to, and
+	// returns fn's first error. The engine garbage-collects all other data (SM2).
+	References(x *index.Index, sub ids.Subgroup, fn func(DataRef) error) error
+
+	Admission
+	History
+}
+
+// DataRef locates a byte range of an operation's data in the local log.
+type DataRef struct {
+	LSN uint64 // position of the record
+	Off int    // offset within the record's data
+	Len int
+}
+
+// Admission tells the engine which operations it may send.
+type Admission interface {
+	// Grows reports whether op adds state, and so must be refused while a disk is full.
+	Grows(sub ids.Subgroup, op []byte) bool
+	// Optional reports whether op may be refused to save a disk's last reserve for deletions.
+	Optional(sub ids.Subgroup, op []byte) bool
+	// Cost estimates the bytes of history that op adds, excluding its data.
+	Cost(op []byte) int64
+	// Fence returns a substitute if origin must not send op in a view with the given members, and
+	// otherwise nil. It is called on submission, and again if op is resent in a later view. Only
+	// operations without data may be replaced.
+	Fence(sub ids.Subgroup, op []byte, origin ids.NodeID, members []ids.NodeID) []byte
+}
+
+// History tells the engine which historical states are readable. root is a state of subgroup 0.
+type History interface {
+	// ReadAt returns a reader for the state of sub at t.
+	ReadAt(x *index.Index, sub ids.Subgroup, t hlc.Timestamp) index.Reader
+	// Retained returns the timestamps that must stay readable.
+	Retained(root index.Reader) retention.Kept
+	// Trims counts how often part of the history at retained timestamps was discarded to save
+	// space, and returns the time up to which that was last done, or 0.
+	Trims(root index.Reader) (count uint64, cutoff hlc.Timestamp)
+	// Visible returns the row filter for one garbage collection run. It must accept the rows that
+	// can be read at a retained timestamp or through one of pins.
+	Visible(root index.Reader, pins retention.Pins) RowFilter
+}
+
+// A RowFilter reports whether the value that key had during [since, until) is still needed. It is
+// used by one goroutine at a time.
+type RowFilter func(sub ids.Subgroup, key []byte, since, until hlc.Timestamp) bool
+
+// Defaults implements Admission and History for a machine that retains its entire history.
+type Defaults struct{}
+
+// Grows returns true: no operation frees space.
+func (Defaults) Grows(ids.Subgroup, []byte) bool { return true }
+
+// Optional returns true.
+func (Defaults) Optional(ids.Subgroup, []byte) bool { return true }
+
+// Cost returns the length of op.
+func (Defaults) Cost(op []byte) int64 { return int64(len(op)) }
+
+// Fence returns nil: every operation is valid in every view.
+func (Defaults) Fence(ids.Subgroup, []byte, ids.NodeID, []ids.NodeID) []byte { return nil }
+
+// ReadAt reads the index unfiltered.
+func (Defaults) ReadAt(x *index.Index, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
+	return x.At(sub, t)
+}
+
+// Retained returns all timestamps.
+func (Defaults) Retained(index.Reader) retention.Kept { return retention.Kept{} }
+
+// Trims returns zeros.
+func (Defaults) Trims(index.Reader) (uint64, hlc.Timestamp) { return 0, 0 }
+
+// Visible accepts every row.
+func (Defaults) Visible(index.Reader, retention.Pins) RowFilter {
+	return func(ids.Subgroup, []byte, hlc.Timestamp, hlc.Timestamp) bool { return true }
+}
