@@ -29,9 +29,9 @@ func newBenchFS(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "fs DIR...",
 		Short: "Measure a filesystem through its mounts",
-		Long: `Do what programs do to files, in directories on one or several mounts of the same filesystem, and measure rates and times.
-The same is done in turns on a loopback mount of a directory on the same disk, by go-fuse's example as it comes: about what a
-filesystem in user space costs that does nothing. The ratio of the two rates stands beside them.
+		Long: `Run file workloads in directories on one or more mounts of a filesystem, and report throughput and
+latency. Rounds alternate with a baseline: go-fuse's loopback filesystem on the same disk, which
+shows the cost of FUSE alone. RATIO is the throughput relative to that baseline.
 
 Workloads:
   ` + strings.Join(bench.WorkloadNames(), "\n  "),
@@ -53,8 +53,8 @@ Workloads:
 			if c.DiskDir = disk; plain {
 				c.DiskDir = ""
 			}
-			c.Pids = servers(cmd.Context(), c.Dirs)
-			self, err := program()
+			c.Pids = serverPIDs(cmd.Context(), c.Dirs)
+			self, err := executable()
 			if err != nil {
 				return err
 			}
@@ -76,21 +76,21 @@ Workloads:
 		},
 	}
 	f := cmd.Flags()
-	f.BoolVar(&cluster, "cluster", false, "start a cluster for it, and remove it at the end")
-	f.IntVar(&o.Nodes, "nodes", 3, "nodes of that cluster")
-	f.StringVar(&o.Consistency, "consistency", "", "of that cluster: causal or strict")
+	f.BoolVar(&cluster, "cluster", false, "run on a temporary local cluster")
+	f.IntVar(&o.Nodes, "nodes", 3, "number of nodes for --cluster")
+	f.StringVar(&o.Consistency, "consistency", "", "consistency mode for --cluster: causal or strict")
 	f.StringVar(&disk, "disk", os.TempDir(), "directory on the disk that the filesystem stores its data on")
-	f.BoolVar(&c.Drop, "drop-caches", true, "before cold reads, have the kernel drop all its caches (as root)")
-	f.BoolVar(&plain, "alone", false, "compare with nothing")
-	f.DurationVar(&timeout, "floor-timeout", 0, "how long the kernel may keep names and attributes of the loopback mount")
-	f.StringSliceVar(&c.Only, "only", nil, "only these workloads, and those that they need")
-	f.IntVar(&c.Rounds, "rounds", 3, "how often all is done; medians are printed")
-	f.Float64Var(&c.Scale, "scale", 1, "how much is done, as a factor")
+	f.BoolVar(&c.Drop, "drop-caches", true, "drop the kernel's caches before cold reads (needs root)")
+	f.BoolVar(&plain, "alone", false, "skip the loopback baseline")
+	f.DurationVar(&timeout, "floor-timeout", 0, "entry and attribute cache timeout of the loopback mount")
+	f.StringSliceVar(&c.Only, "only", nil, "run only these workloads and their prerequisites")
+	f.IntVar(&c.Rounds, "rounds", 3, "number of rounds; medians are reported")
+	f.Float64Var(&c.Scale, "scale", 1, "factor for the size of each workload")
 	f.BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }
 
-// benchCluster starts a cluster of this program in a new directory; stop ends and removes it.
+// benchCluster starts a cluster in a temporary directory. stop shuts it down and removes it.
 func (e *env) benchCluster(ctx context.Context, disk string, o devcluster.Options) (mounts []string, stop func() error, err error) {
 	if err := mountpoint.CheckFUSE("/dev/fuse"); err != nil {
 		return nil, nil, refused{err}
@@ -114,8 +114,8 @@ func (e *env) benchCluster(ctx context.Context, disk string, o devcluster.Option
 	return mounts, stop, nil
 }
 
-// servers finds the processes of this machine's nodes that serve directories.
-func servers(ctx context.Context, dirs []string) (pids []int) {
+// serverPIDs returns the process IDs of the local nodes that serve dirs.
+func serverPIDs(ctx context.Context, dirs []string) (pids []int) {
 	for _, dir := range dirs {
 		if data, ok := nodeOf(dir); ok {
 			if st, err := control.GetStatus(ctx, data); err == nil && !slices.Contains(pids, st.PID) {
@@ -126,7 +126,7 @@ func servers(ctx context.Context, dirs []string) (pids []int) {
 	return pids
 }
 
-// newBenchLoopback is the process that serves the loopback mount; it ends with its input.
+// newBenchLoopback returns the hidden command that serves the baseline mount until stdin closes.
 func newBenchLoopback(e *env) *cobra.Command {
 	var timeout time.Duration
 	cmd := &cobra.Command{
@@ -142,7 +142,7 @@ func newBenchLoopback(e *env) *cobra.Command {
 			return bench.Loopback(ctx, args[0], args[1], timeout, e.stdout)
 		},
 	}
-	cmd.Flags().DurationVar(&timeout, "timeout", 0, "of names and attributes")
+	cmd.Flags().DurationVar(&timeout, "timeout", 0, "entry and attribute cache timeout")
 	return cmd
 }
 

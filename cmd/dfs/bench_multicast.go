@@ -21,9 +21,9 @@ func newBenchMulticast(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "multicast",
 		Short: "Measure atomic multicast, without log and filesystem",
-		Long: `Start member processes that send each other messages over TCP on this machine, and measure how many are delivered
-per second, of all senders together on the slowest member's clock; and, with one message at a time, how long it takes from
-sending to delivery. Beside the rate stands its ratio to what bare TCP moves between the same processes.`,
+		Long: `Start member processes that multicast to each other over TCP on this machine. Report the delivery
+rate of all senders together, as seen by the slowest member, and the latency from send to delivery
+with one message in flight. BARE columns are ratios to plain TCP between the same processes.`,
 		Example: `  dfs bench multicast
   dfs bench multicast --sizes 256,64k --senders all
   dfs bench multicast --in-process --sizes 64`,
@@ -40,7 +40,7 @@ sending to delivery. Beside the rate stands its ratio to what bare TCP moves bet
 				return err
 			}
 			if c.Fabric != "tcp" && c.Fabric != "verbs" {
-				return usageError("one of: tcp, verbs", "%q is no fabric", c.Fabric)
+				return usageError("one of: tcp, verbs", "unknown fabric %q", c.Fabric)
 			}
 			c.Progress = e.benchProgress(asJSON)
 			rows, err := c.Run(cmd.Context())
@@ -60,25 +60,25 @@ sending to delivery. Beside the rate stands its ratio to what bare TCP moves bet
 	f.StringSliceVar(&sizes, "sizes", []string{"64", "256", "4k", "64k", "1m"}, "sizes of messages")
 	f.IntVar(&c.Window, "window", 5000, "messages that a sender has in flight")
 	f.IntVar(&c.Ring, "ring", 16<<20, "bytes of a sender's ring, a power of two")
-	f.DurationVar(&c.Time, "time", 2*time.Second, "how long each case is counted")
-	f.DurationVar(&c.WarmUp, "warm-up", 300*time.Millisecond, "how long each case runs before that")
-	f.IntVar(&c.Rounds, "rounds", 3, "how often all cases are run; medians are printed")
+	f.DurationVar(&c.Time, "time", 2*time.Second, "measurement time per case")
+	f.DurationVar(&c.WarmUp, "warm-up", 300*time.Millisecond, "warm-up time per case")
+	f.IntVar(&c.Rounds, "rounds", 3, "number of rounds; medians are reported")
 	f.StringVar(&c.Fabric, "fabric", "tcp", "between processes: tcp, or verbs for an RDMA adapter of this machine")
 	f.BoolVar(&c.InProcess, "in-process", false, "all members in one process, over shared memory")
-	f.BoolVar(&c.Latency, "latency", true, "measure one message at a time too")
+	f.BoolVar(&c.Latency, "latency", true, "also measure latency with one message in flight")
 	f.StringVar(&c.Profile, "profile", "", "directory to write CPU profiles to")
 	f.BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }
 
-// newBenchMember is a member process of the former.
+// newBenchMember returns the hidden command that runs one benchmark worker.
 func newBenchMember(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:    "member",
 		Hidden: true,
 		Args:   needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			// The parent decides when this ends, also after an interrupt.
+			// Ignore interrupts: the parent stops its workers.
 			return bench.RunWorker(context.WithoutCancel(cmd.Context()), e.stdin, e.stdout)
 		},
 	}
@@ -90,7 +90,7 @@ func (e *env) printJSON(v any) error {
 	return enc.Encode(v)
 }
 
-// parseSizes reads numbers with k and m for the powers of 1024.
+// parseSizes parses byte counts with an optional suffix k (KiB) or m (MiB).
 func parseSizes(texts []string) ([]int, error) {
 	var all []int
 	for _, text := range texts {
@@ -120,7 +120,7 @@ func parseSenders(texts []string, members int) ([]int, error) {
 		default:
 			var err error
 			if n, err = strconv.Atoi(text); err != nil || n < 1 || n > members {
-				return nil, usageError("for example: --senders all,one", "%q is neither all nor one nor a number up to %d", text, members)
+				return nil, usageError("for example: --senders all,one", "invalid sender count %q: want all, one or a number up to %d", text, members)
 			}
 		}
 		all = append(all, n)
@@ -136,7 +136,7 @@ func multicastText(rows []bench.MulticastResult) string {
 	if compared {
 		fmt.Fprint(w, "RATE:BARE\tCPU:BARE\t")
 	}
-	fmt.Fprint(w, "ALONE P50\tP99\tP99.9\tCPU\t")
+	fmt.Fprint(w, "LATENCY P50\tP99\tP99.9\tCPU\t")
 	if compared {
 		fmt.Fprint(w, "P50:BARE\tCPU:BARE\t")
 	}

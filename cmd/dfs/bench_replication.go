@@ -20,10 +20,10 @@ func newBenchReplication(e *env) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "replication",
-		Short: "Measure the engine: order, log and index of three processes, without mounts",
-		Long: `Start processes with a whole node each but for the mount, and write to files from one of them: an operation after
-the other from one client and from many, waiting until all members have received it, or until all have it on disk; and pipelined.
-Beside one client's time stands that of a leader with followers over bare TCP, without any protocol.`,
+		Short: "Measure the replication engine (multicast, log and index) without mounts",
+		Long: `Start nodes without mounts and submit writes on one of them: from one client, from many clients,
+and pipelined, waiting either for delivery or for durability on all members. The baseline for one
+client is a round trip from a leader to its followers over plain TCP.`,
 		Example: `  dfs bench replication
   dfs bench replication --size 4k --dir /var/tmp`,
 		Args: needArgs(),
@@ -52,19 +52,19 @@ Beside one client's time stands that of a leader with followers over bare TCP, w
 	f.IntVar(&c.Members, "members", 3, "members")
 	f.StringVar(&size, "size", "256", "size of a write")
 	f.IntSliceVar(&c.Clients, "clients", []int{1, 64}, "clients at one member")
-	f.IntVar(&c.Window, "window", 256, "operations under way when pipelined")
-	f.StringVar(&c.Dir, "dir", os.TempDir(), "where logs and indexes go while it runs")
-	f.DurationVar(&c.Time, "time", 2*time.Second, "how long each case is counted")
-	f.DurationVar(&c.WarmUp, "warm-up", 300*time.Millisecond, "how long each case runs before that")
-	f.IntVar(&c.Rounds, "rounds", 3, "how often all cases are run; medians are printed")
+	f.IntVar(&c.Window, "window", 256, "operations in flight when pipelined")
+	f.StringVar(&c.Dir, "dir", os.TempDir(), "directory for temporary logs and indexes")
+	f.DurationVar(&c.Time, "time", 2*time.Second, "measurement time per case")
+	f.DurationVar(&c.WarmUp, "warm-up", 300*time.Millisecond, "warm-up time per case")
+	f.IntVar(&c.Rounds, "rounds", 3, "number of rounds; medians are reported")
 	f.StringVar(&c.Profile, "profile", "", "directory to write CPU profiles to")
 	f.BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }
 
-// benchWorker starts this program as a worker.
+// benchWorker returns a function that builds the command for a worker process.
 func (e *env) benchWorker() (func(ctx context.Context) *exec.Cmd, error) {
-	self, err := program()
+	self, err := executable()
 	return func(ctx context.Context) *exec.Cmd {
 		w := exec.CommandContext(ctx, self, "bench", "member")
 		w.Stderr = e.stderr
@@ -72,7 +72,7 @@ func (e *env) benchWorker() (func(ctx context.Context) *exec.Cmd, error) {
 	}, err
 }
 
-// benchProgress says what is being measured, if people look on.
+// benchProgress returns a function that prints progress to stderr unless quiet is set.
 func (e *env) benchProgress(quiet bool) func(string) {
 	return func(text string) {
 		if !quiet {

@@ -72,7 +72,7 @@ func producersText(all []control.Producer) string {
 			}
 		}
 		if p.Thinned > 0 {
-			state = fmt.Sprintf("thinned by %s, last at %s", bytesText(p.Thinned), momentText(p.ThinnedAt))
+			state = fmt.Sprintf("thinned by %s, last at %s", bytesText(p.Thinned), timestampText(p.ThinnedAt))
 		}
 		switch {
 		case p.Refused && p.Fragments > p.Budget:

@@ -13,12 +13,12 @@ func newCheck(e *env) *cobra.Command {
 	var logOnly bool
 	cmd := &cobra.Command{
 		Use:   "check --data DIR",
-		Short: "Verify what a stopped node keeps",
-		Long: `Read every byte of the log in the data directory of a node that does not run, verify all checksums and the order of
-versions and times, bring the index up to date, and check that names, link counts, sizes and extents fit together.
+		Short: "Verify the data directory of a stopped node",
+		Long: `Read the whole log of a stopped node and verify its checksums and the order of versions and
+timestamps. Then bring the index up to date and check names, link counts, sizes and extents.
 
-A torn end, as a crash leaves it, is no damage: it is cut off, as the next start would do. The first damage before it is
-reported with file and offset, and changes nothing; the exit code is 5.`,
+A torn tail left by a crash is truncated, as it would be at the next start. Corruption before the
+tail is reported with file and offset and left in place; the exit code is then 5.`,
 		Example: `  dfs check --data /var/lib/dfs
   dfs check --data /tmp/dfs/node1/data --log-only`,
 		Args: needArgs(),
@@ -30,14 +30,14 @@ reported with file and offset, and changes nothing; the exit code is 5.`,
 		},
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory")
-	cmd.Flags().BoolVar(&logOnly, "log-only", false, "do not look at the index")
+	cmd.Flags().BoolVar(&logOnly, "log-only", false, "skip the index")
 	return cmd
 }
 
 func (e *env) check(data string, logOnly bool) (err error) {
 	i, err := node.Inspect(data, true)
 	if errs.KindOf(err) == errs.Corrupt && hint.Of(err) == "" {
-		return hint.Add(err, "start the node: it gets what is damaged from the others, or says what to do")
+		return hint.Add(err, "start the node: it repairs the log from other replicas, or says what to do")
 	}
 	if err != nil {
 		return err
@@ -63,7 +63,7 @@ func (e *env) check(data string, logOnly bool) (err error) {
 		return err
 	}
 	size, segments := i.Size()
-	e.print("log: %d records with %s of data, %s in %d segments: sound\n", records, bytesText(bytes), bytesText(size), segments)
+	e.print("log: %d records with %s of data, %s in %d segments: ok\n", records, bytesText(bytes), bytesText(size), segments)
 	if last.Version != "" {
 		e.print("log ends with version %s of %v\n", last.Version, last.Time)
 	}
@@ -78,9 +78,9 @@ func (e *env) check(data string, logOnly bool) (err error) {
 		return err
 	}
 	if problems > 0 {
-		err := errs.New(errs.Corrupt, "%d things in the index of %s do not fit together", problems, data)
-		return hint.Add(err, "the index can be made anew from the log: remove %s/index and start the node", hint.Quote(data))
+		err := errs.New(errs.Corrupt, "found %d inconsistencies in the index of %s", problems, data)
+		return hint.Add(err, "to rebuild the index from the log, remove %s/index and start the node", hint.Quote(data))
 	}
-	e.print("index: sound\n")
+	e.print("index: ok\n")
 	return nil
 }

@@ -4,11 +4,11 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const devHelp = `Run a whole cluster on this machine, for trying dfs out and for development.
+const devHelp = `Run a whole cluster on this machine, to try dfs or to develop it.
 
-All of it is in one directory: DIR/mnt1, DIR/mnt2 … are the mounts, DIR/node1, DIR/node2 … hold each
-node's configuration (node.toml), data (data) and what its process says (log). The nodes are ordinary
-processes on loopback ports; they go on when the command that started them ends.`
+DIR/mnt1, DIR/mnt2 … are the mounts. DIR/node1, DIR/node2 … hold each node's configuration
+(node.toml), data directory (data) and log output (log). The nodes are background processes that
+listen on loopback ports.`
 
 func newDev(e *env) *cobra.Command {
 	dev := &cobra.Command{
@@ -20,7 +20,7 @@ func newDev(e *env) *cobra.Command {
   dfs dev kill /tmp/dfs 2      # as a crash would
   dfs dev restart /tmp/dfs 2
   dfs dev stop /tmp/dfs`,
-		RunE: group,
+		RunE: runGroup,
 	}
 	dev.AddCommand(newDevStart(e), newDevStop(e), newDevKill(e), newDevRestart(e), newDevStatus(e))
 	return dev

@@ -16,30 +16,30 @@ import (
 
 func newDevStart(e *env) *cobra.Command {
 	var o devcluster.Options
-	var patience time.Duration
+	var timeout time.Duration
 	cmd := &cobra.Command{
 		Use:   "start DIR",
-		Short: "Start a cluster, or what of it does not run",
-		Long: `Make a cluster in DIR, or take up the one that is there, start its nodes, and return when all of them are
-mounted and serve. Nodes that run already are left as they are.`,
+		Short: "Create a cluster, or start its stopped nodes",
+		Long: `Create a cluster in DIR unless there is one, start its nodes, and return when all of them are
+mounted and serving. Running nodes are left alone.`,
 		Example: `  dfs dev start /tmp/dfs
   dfs dev start /tmp/one --nodes 1
   dfs dev start /tmp/strict --consistency strict`,
 		Args: needArgs("a directory"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return e.devStart(cmd, args[0], o, patience)
+			return e.devStart(cmd, args[0], o, timeout)
 		},
 	}
 	cmd.Flags().IntVar(&o.Nodes, "nodes", 3, "number of nodes of a new cluster")
 	cmd.Flags().IntVar(&o.Shards, "shards", 0, "number of data shards of a new cluster (default 128)")
-	cmd.Flags().IntVar(&o.Replicas, "replicas", 0, "number of nodes that keep the data of a shard, for a new cluster (default 3)")
+	cmd.Flags().IntVar(&o.Replicas, "replicas", 0, "replicas per data shard, for a new cluster (default 3)")
 	cmd.Flags().StringVar(&o.Consistency, "consistency", "", "causal or strict, for a new cluster (default causal)")
-	cmd.Flags().DurationVar(&o.Cache, "cache", 0, "how long kernels keep names and attributes, for a new cluster (default 0s: only while nobody can change them)")
-	cmd.Flags().DurationVar(&patience, "wait", time.Minute, "how long the nodes may take to serve")
+	cmd.Flags().DurationVar(&o.Cache, "cache", 0, "kernel cache timeout for names and attributes, for a new cluster (default 0s: coherent)")
+	cmd.Flags().DurationVar(&timeout, "wait", time.Minute, "how long to wait for the nodes to serve")
 	return cmd
 }
 
-func (e *env) devStart(cmd *cobra.Command, dir string, o devcluster.Options, patience time.Duration) error {
+func (e *env) devStart(cmd *cobra.Command, dir string, o devcluster.Options, timeout time.Duration) error {
 	if err := mountpoint.CheckFUSE("/dev/fuse"); err != nil {
 		return refused{err}
 	}
@@ -49,9 +49,9 @@ func (e *env) devStart(cmd *cobra.Command, dir string, o devcluster.Options, pat
 	}
 	defer c.Close()
 	if made {
-		e.say("made a cluster of %s in %s", nodesText(len(c.Nodes)), c.Dir)
+		e.say("created a cluster of %s in %s", nodesText(len(c.Nodes)), c.Dir)
 	}
-	started, err := start(cmd.Context(), c, c.Nodes, patience)
+	started, err := start(cmd.Context(), c, c.Nodes, timeout)
 	if err != nil {
 		return err
 	}
@@ -71,7 +71,8 @@ func nodesText(n int) string {
 	return fmt.Sprintf("%d nodes", n)
 }
 
-// openOrCreate opens the cluster, or makes it.
+// openOrCreate opens the cluster in dir, or creates it. It fails if a flag contradicts an existing
+// cluster.
 func openOrCreate(cmd *cobra.Command, dir string, o devcluster.Options) (c *devcluster.Cluster, made bool, err error) {
 	c, err = devcluster.Open(dir)
 	if errors.Is(err, errs.NotFound) {
@@ -93,20 +94,20 @@ func openOrCreate(cmd *cobra.Command, dir string, o devcluster.Options) (c *devc
 	} {
 		if cmd.Flags().Changed(flag.name) && flag.different {
 			c.Close()
-			err := errs.New(errs.Exists, "the cluster in %s was made with another --%s", c.Dir, flag.name)
+			err := errs.New(errs.Exists, "the cluster in %s was created with a different --%s", c.Dir, flag.name)
 			return nil, false, hint.Add(err, "choose a new directory, or leave out --%s", flag.name)
 		}
 	}
 	return c, false, nil
 }
 
-// start starts nodes with this program.
-func start(ctx context.Context, c *devcluster.Cluster, nodes []*devcluster.Node, patience time.Duration) ([]*devcluster.Node, error) {
-	self, err := program()
+// start runs the nodes with the current binary and returns those that were not already running.
+func start(ctx context.Context, c *devcluster.Cluster, nodes []*devcluster.Node, timeout time.Duration) ([]*devcluster.Node, error) {
+	self, err := executable()
 	if err != nil {
 		return nil, err
 	}
-	limited, cancel := context.WithTimeout(ctx, patience)
+	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	started, err := c.Start(limited, self, nodes)
 	if ctx.Err() != nil {

@@ -15,8 +15,8 @@ import (
 func newDevStatus(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:     "status DIR",
-		Short:   "Show how the nodes of a cluster are",
-		Long:    "Show each node of the cluster in DIR: process, phase, what it delivered and has durable, log size, mount.",
+		Short:   "Show the state of each node",
+		Long:    "Show each node's process, state, delivered and persisted versions, log size and mount.",
 		Example: "  dfs dev status /tmp/dfs",
 		Args:    needArgs("a directory"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -35,7 +35,7 @@ func newDevStatus(e *env) *cobra.Command {
 	}
 }
 
-// devStatusRow is one line of the table.
+// devStatusRow formats one node as a table row.
 func devStatusRow(s devcluster.State) string {
 	process, state, view, delivered, persisted, size := "-", "stopped", "-", "-", "-", "-"
 	if s.PID != 0 {
@@ -60,7 +60,7 @@ func devStatusRow(s devcluster.State) string {
 	return fmt.Sprintf("%d\t%s\t%s\t%s\t%s\t%s\t%s\t%s", s.Node.N, process, state, view, delivered, persisted, size, mount)
 }
 
-// frontiers returns those of the namespace.
+// frontiers returns the delivered and persisted versions of the namespace.
 func frontiers(st *control.Status) (delivered, persisted string) {
 	if len(st.Subgroups) == 0 {
 		return "-", "-"
@@ -68,7 +68,7 @@ func frontiers(st *control.Status) (delivered, persisted string) {
 	return st.Subgroups[0].Delivered, st.Subgroups[0].Persisted
 }
 
-// bytesText prints a size for people.
+// bytesText formats a size with a binary unit, such as "1.5 MiB".
 func bytesText(n int64) string {
 	const unit = 1024
 	if n < unit {

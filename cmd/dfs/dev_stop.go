@@ -13,9 +13,9 @@ import (
 func newDevStop(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:   "stop DIR",
-		Short: "Stop a cluster and take its mounts away",
-		Long: `Stop all nodes of the cluster in DIR in order, wait for their end, and take their mounts away, also those
-that a killed node left behind. The data stays: dfs dev start goes on with it.`,
+		Short: "Stop a cluster and unmount it",
+		Long: `Shut down all nodes of the cluster in DIR, wait for them to exit, and remove their mounts, including
+stale ones. The data is kept for the next dfs dev start.`,
 		Example: "  dfs dev stop /tmp/dfs",
 		Args:    needArgs("a directory"),
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -32,7 +32,7 @@ that a killed node left behind. The data stays: dfs dev start goes on with it.`,
 func (e *env) stop(c *devcluster.Cluster, nodes []*devcluster.Node) error {
 	forced, err := c.Stop(nodes)
 	for _, n := range forced {
-		e.say("node %d did not stop in order and was killed; see %s", n.N, n.LogPath())
+		e.say("node %d did not shut down cleanly and was killed; see %s", n.N, n.LogPath())
 	}
 	return err
 }
@@ -40,9 +40,9 @@ func (e *env) stop(c *devcluster.Cluster, nodes []*devcluster.Node) error {
 func newDevKill(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:   "kill DIR N|all",
-		Short: "Kill a node as a crash would",
-		Long: `Kill the process of node N, or of all nodes, with SIGKILL. What it had not made durable is lost, and its mount
-says "transport endpoint is not connected", as after a crash. dfs dev restart or dfs dev stop clean that up.`,
+		Short: "Kill a node to simulate a crash",
+		Long: `Send SIGKILL to node N or to all nodes. Changes that the node has not logged are lost, and its mount
+fails with "transport endpoint is not connected" until dfs dev restart or dfs dev stop.`,
 		Example: "  dfs dev kill /tmp/dfs 2\n  dfs dev kill /tmp/dfs all",
 		Args:    needArgs("a directory", "the number of a node, or all"),
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -61,12 +61,12 @@ says "transport endpoint is not connected", as after a crash. dfs dev restart or
 }
 
 func newDevRestart(e *env) *cobra.Command {
-	var patience time.Duration
+	var timeout time.Duration
 	cmd := &cobra.Command{
 		Use:   "restart DIR N|all",
-		Short: "Stop a node, if it runs, and start it again",
-		Long: `Stop node N, or all nodes, in order if they run, start them again, and return when they are mounted and serve.
-A mount that a killed node left behind is taken away first. A node that needs others which do not run is left waiting for them.`,
+		Short: "Restart a node",
+		Long: `Stop node N or all nodes, remove stale mounts, start the nodes, and return when they are serving.
+A node that lacks a quorum is left running and waits for one.`,
 		Example: "  dfs dev restart /tmp/dfs 2\n  dfs dev restart /tmp/dfs all",
 		Args:    needArgs("a directory", "the number of a node, or all"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -82,15 +82,15 @@ A mount that a killed node left behind is taken away first. A node that needs ot
 			if err := e.stop(c, nodes); err != nil {
 				return err
 			}
-			started, err := start(cmd.Context(), c, nodes, patience)
+			started, err := start(cmd.Context(), c, nodes, timeout)
 			for _, n := range started {
 				if s := n.State(cmd.Context()); s.Status != nil && s.Status.Phase == control.Waiting {
-					e.say("node %d runs and waits for others that do not run; to start them: dfs dev start %s", n.N, hint.Quote(args[0]))
+					e.say("node %d is waiting for a quorum; to start the other nodes: dfs dev start %s", n.N, hint.Quote(args[0]))
 				}
 			}
 			return err
 		},
 	}
-	cmd.Flags().DurationVar(&patience, "wait", time.Minute, "how long the nodes may take to serve")
+	cmd.Flags().DurationVar(&timeout, "wait", time.Minute, "how long to wait for the nodes to serve")
 	return cmd
 }

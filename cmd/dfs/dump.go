@@ -16,17 +16,17 @@ import (
 func newDump(e *env) *cobra.Command {
 	dump := &cobra.Command{
 		Use:     "dump",
-		Short:   "Print what a stopped node keeps",
-		Long:    "Print the structures in the data directory of a node that does not run.",
+		Short:   "Print the stored data of a stopped node",
+		Long:    "Print the structures in the data directory of a stopped node.",
 		Example: "  dfs dump log --data /var/lib/dfs",
-		RunE:    group,
+		RunE:    runGroup,
 	}
 	dump.AddCommand(newDumpLog(e))
 	return dump
 }
 
-// errEnough ends a dump that was to be short.
-var errEnough = errors.New("enough")
+// errCountReached stops the scan after --count records.
+var errCountReached = errors.New("enough")
 
 func newDumpLog(e *env) *cobra.Command {
 	var data string
@@ -36,8 +36,8 @@ func newDumpLog(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "log --data DIR",
 		Short: "Print the log",
-		Long: `Print the records of the log in order, one on a line: position, version, time, who sent it (node, start of the node,
-number of the operation), subgroup, bytes of data, and the operation. With --json, one object on a line.`,
+		Long: `Print the log, one record per line: LSN, version, timestamp, origin (node.incarnation.counter),
+subgroup, data size and operation. With --json, print one object per line.`,
 		Example: `  dfs dump log --data /var/lib/dfs
   dfs dump log --data /var/lib/dfs --json | jq -c 'select(.origin == 2)'`,
 		Args: needArgs(),
@@ -59,19 +59,19 @@ number of the operation), subgroup, bytes of data, and the operation. With --jso
 					return cmd.Context().Err()
 				}
 				if count--; count < 0 {
-					return errEnough
+					return errCountReached
 				}
 				return show(out, entry)
 			})
-			if errors.Is(err, errEnough) {
+			if errors.Is(err, errCountReached) {
 				err = nil
 			}
 			return errors.Join(err, out.Flush(), i.Close())
 		},
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory")
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON, one object on a line")
-	cmd.Flags().Uint64Var(&from, "from", 0, "position of the first record to print")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print one JSON object per line")
+	cmd.Flags().Uint64Var(&from, "from", 0, "LSN of the first record to print")
 	cmd.Flags().IntVar(&count, "count", 1<<62, "how many records to print")
 	cmd.Flags().Lookup("count").DefValue = "all"
 	return cmd

@@ -10,24 +10,24 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const joinHelp = `Make a node of an existing cluster on this machine, with a token that dfs token create printed on another.
+const joinHelp = `Add this machine to a cluster, using a token from dfs token create.
 
-The token names the cluster and some of its nodes, of which one must run. That one must prove to belong to the cluster before
-it is shown the token. The new node gets its number, its certificate and the list of nodes; its settings are written to
-DIR/node.toml. Nothing is started, unless --start says so: run the node with dfs node --data DIR. It is expected from now
-on, and counts as one of the cluster once it has what the others have.
+The token lists some members, of which one must be running. That member is authenticated before it
+sees the token. The new node receives its ID, its certificate and the member list, and its settings
+are written to DIR/node.toml. Run it with dfs node --data DIR, or pass --start. It becomes a voting
+member once it has caught up.
 
-Before the token is spent, the cluster connects back to the address of --advertise or --listen. If that fails, correct the
-address and use the same token.
+Before the token is spent, the cluster connects back to the address of --advertise or --listen. If
+that fails, correct the address and use the same token.
 
-A token lets in one node. Should the connection break, or the node that was asked, the same command can be given again.`
+A token admits one node. If the join is interrupted, repeat the same command.`
 
 func newJoin(e *env) *cobra.Command {
 	var c node.Config
 	var start bool
 	cmd := &cobra.Command{
 		Use:   "join TOKEN",
-		Short: "Make a node of an existing cluster",
+		Short: "Add this machine to a cluster",
 		Long:  joinHelp,
 		Example: `  dfs join dfs2_… --data /var/lib/dfs --listen 10.0.0.2:7940 --mount /mnt/dfs
   dfs join dfs2_… --data /var/lib/dfs --listen 10.0.0.2:7940 --start`,
@@ -49,7 +49,7 @@ func newJoin(e *env) *cobra.Command {
 					others = append(others, fmt.Sprint(p.Node))
 				}
 			}
-			e.say("made node %d of cluster %q, %s, beside %s, in %s", made.Config.ID, made.Config.Cluster, made.Authority.Short(), strings.Join(others, ", "), made.Config.Data)
+			e.say("created node %d of cluster %q, %s, with peers %s, in %s", made.Config.ID, made.Config.Cluster, made.Authority.Short(), strings.Join(others, ", "), made.Config.Data)
 			if start {
 				return e.serve(cmd.Context(), made.Config, "")
 			}
@@ -58,6 +58,6 @@ func newJoin(e *env) *cobra.Command {
 		},
 	}
 	newNodeFlags(cmd, &c)
-	cmd.Flags().BoolVar(&start, "start", false, "go on as dfs node would")
+	cmd.Flags().BoolVar(&start, "start", false, "run the node after joining")
 	return cmd
 }

@@ -1,6 +1,6 @@
-// Command dfs is the replicated filesystem with a past: it runs nodes, looks at them, and checks what they keep.
+// Command dfs runs, administers and inspects the nodes of a replicated, versioned filesystem.
 //
-// One file per command; run.go holds what they share: how errors are said and which exit codes they have.
+// Each command has its own file. run.go holds error reporting and the exit codes.
 package main
 
 import (
@@ -21,9 +21,9 @@ func main() {
 		}
 		return
 	}
-	lookAway()
+	unsetPWDAfterReload()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
-	// The first signal asks for an orderly end; a second one is not caught any more and ends the process.
+	// The first signal starts a clean shutdown. A second one kills the process.
 	context.AfterFunc(ctx, stop)
 	os.Exit(run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
 }

@@ -59,7 +59,7 @@ func manualPage(w io.Writer, cmd *cobra.Command) {
 	}
 	section("SYNOPSIS", cmd.UseLine())
 	section("DESCRIPTION", cmd.Long)
-	section("OPTIONS", plain(cmd.LocalFlags().FlagUsages()))
+	section("OPTIONS", hideBoolValues(cmd.LocalFlags().FlagUsages()))
 	section("EXAMPLES", cmd.Example)
 	var others []string
 	if cmd.HasParent() {

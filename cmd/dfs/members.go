@@ -17,12 +17,13 @@ func newNodeLeave(e *env) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use:   "leave",
-		Short: "Take a running node out of its cluster for good, and stop it",
-		Long: `Take the running node of this machine out of its cluster: it hands over the data that it keeps, unmounts, waits until the others
-have on their disks what it did, and leaves. Its number is not given to another node; its data directory cannot be started again.
+		Short: "Decommission this node and stop it",
+		Long: `Remove the local node from its cluster. The node moves its data to other nodes, unmounts, waits
+until its writes are durable elsewhere, and exits. Its ID and data directory cannot be used again.
 
-Until everything is handed over it works as ever. That takes a while where there are more nodes than copies; if you interrupt that, the
-node stays. With --force it leaves at once, and there is a copy less of what it kept until the others have made a new one.`,
+The node keeps serving while data moves, which takes time if there are more nodes than replicas.
+Interrupting the command cancels the removal. With --force the node leaves at once, and its data has
+one replica fewer until backfill completes.`,
 		Example: `  dfs node leave
   dfs node leave --data /var/lib/dfs`,
 		Args: needArgs(),
@@ -32,13 +33,13 @@ node stays. With --force it leaves at once, and there is a copy less of what it 
 				resp, err = e.askNode(cmd.Context(), data, control.Request{Command: control.CommandLeave, Force: force})
 			}
 			if err == nil {
-				e.say("the node has left its cluster; its data directory is of no use any more")
+				e.say("the node has left its cluster; its data directory can be deleted")
 			}
 			return err
 		},
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory of the node (default: the one mounted here)")
-	cmd.Flags().BoolVar(&force, "force", false, "do not wait until the others have what it keeps")
+	cmd.Flags().BoolVar(&force, "force", false, "do not wait for the node's data to move")
 	return cmd
 }
 
@@ -47,11 +48,12 @@ func newNodeRemove(e *env) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use:   "remove ID",
-		Short: "Take a dead node out of the cluster",
-		Long: `Have a running node take another one, which is dead or must not be trusted any more, out of the cluster. The others do
-not wait for it any more and refuse it. Its number is not given to another node.
+		Short: "Remove a dead node from the cluster",
+		Long: `Remove a node that is dead or no longer trusted. It stops counting towards the quorum, and the other
+nodes refuse its connections. Its ID is never reused.
 
-Every node holds the key with which certificates are made: if somebody broke into the node, make a new cluster.`,
+Every node holds the key of the certificate authority. If a node was compromised, create a new
+cluster.`,
 		Example: `  dfs node remove 3
   dfs node remove 3 --data /var/lib/dfs`,
 		Args: needArgs("the number of a node"),
@@ -67,8 +69,8 @@ Every node holds the key with which certificates are made: if somebody broke int
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&data, "data", "", "data directory of the node that is asked (default: the one mounted here)")
-	cmd.Flags().BoolVar(&force, "force", false, "also a node that is running")
+	cmd.Flags().StringVar(&data, "data", "", "data directory of the node (default: the one mounted here)")
+	cmd.Flags().BoolVar(&force, "force", false, "remove the node even if it is running")
 	return cmd
 }
 
@@ -77,9 +79,9 @@ func newNodeReplace(e *env) *cobra.Command {
 	var expires time.Duration
 	cmd := &cobra.Command{
 		Use:   "replace ID",
-		Short: "Print a token for a node that takes the place of a lost one",
-		Long: `Print a token for dfs join, with which a node that lost its disk comes back under its number, with a new data directory: it
-gets everything from the others. From then on the old directory is refused, should it turn up again.`,
+		Short: "Print a token to replace a lost node",
+		Long: `Print a token for dfs join that gives a new data directory the ID of a lost node. The new node
+copies all data from the others. From then on the old data directory is refused.`,
 		Example: `  dfs node replace 3
   dfs join dfs2_… --data /var/lib/dfs --listen 10.0.0.3:7940      # on the machine with the new disk`,
 		Args: needArgs("the number of a node"),
@@ -99,7 +101,7 @@ func newNodeMove(e *env) *cobra.Command {
 	var data string
 	cmd := &cobra.Command{
 		Use:   "move ID HOST:PORT",
-		Short: "Tell the cluster that a node has another address",
+		Short: "Change the address of a node",
 		Long: `Tell the cluster the address at which a node is reachable from now on. Also edit listen or advertise in that node's
 node.toml and restart it; this command does neither.
 
@@ -134,7 +136,7 @@ dials the new address, passes it on to the others, and commits it once there is 
 			return nil
 		},
 	}
-	cmd.Flags().StringVar(&data, "data", "", "data directory of the node that is asked (default: the one mounted here)")
+	cmd.Flags().StringVar(&data, "data", "", "data directory of the node (default: the one mounted here)")
 	return cmd
 }
 
@@ -143,13 +145,14 @@ func newNodeRecover(e *env) *cobra.Command {
 	var texts []string
 	cmd := &cobra.Command{
 		Use:   "recover --data DIR --lost ID...",
-		Short: "Have a stopped node go on though most of the cluster is lost",
-		Long: `When most nodes are lost for good, those that are left wait for them for ever: two halves of a cluster must never go on
-separately. This command tells the stopped node of a data directory that it need not wait. Give it on each node that is left, with the
-same list of lost ones, and then start them.
+		Short: "Force a new quorum after most nodes are lost",
+		Long: `When a majority of the nodes is lost permanently, the rest wait forever, because they cannot tell
+that from a partition. This command removes the lost nodes from a stopped node's configuration. Run
+it on every surviving node with the same list, then start them.
 
-The node tells up to when it knows all changes. Later ones were on the lost nodes only: there are such if this one was down before
-the others were lost. If a lost node comes back, it is refused: never use this because the network is down. New machines come in with dfs token create and dfs join.`,
+It prints the time of the last change that the node has. If the node was down before the others were
+lost, later changes are gone. Lost nodes are refused if they return, so never use this during a
+network partition. Add new machines with dfs token create and dfs join.`,
 		Example: "  dfs node recover --data /var/lib/dfs --lost 2,3",
 		Args:    needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -168,15 +171,15 @@ the others were lost. If a lost node comes back, it is refused: never use this b
 			if err != nil {
 				return err
 			}
-			e.say("node %d goes on with all changes up to %v; the cluster is %s now", r.Node, r.Upto, ids.Names(r.Left))
+			e.say("node %d has all changes up to %v; the cluster is now %s", r.Node, r.Upto, ids.Names(r.Left))
 			if r.ByHand {
-				e.say("name no others as peers in its configuration")
+				e.say("remove the lost nodes from peers in its configuration")
 			}
 			e.say("start it with: dfs node --data %s", hint.Quote(data))
 			return nil
 		},
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory of the stopped node")
-	cmd.Flags().StringSliceVar(&texts, "lost", nil, "number of a lost node; once for each, or separated by commas")
+	cmd.Flags().StringSliceVar(&texts, "lost", nil, "ID of a lost node; repeat the flag or separate IDs by commas")
 	return cmd
 }

@@ -21,36 +21,36 @@ import (
 
 const nodeHelp = `Run one node of a cluster in the foreground, until SIGINT or SIGTERM.
 
-The data directory that dfs init or dfs join has made has its configuration in it: dfs node --data DIR is all there is to
-say. Otherwise the configuration comes from a file, from flags, or both: a flag wins over the file. A complete file:
+A data directory created by dfs init or dfs join contains its configuration, so --data is enough.
+Otherwise use --config, flags, or both; flags override the file. All settings:
 
   cluster = "photos"           # the same on all nodes
-  id = 1                       # this node's number, never given to another
-  listen = "0.0.0.0:7940"      # for the other nodes
-  advertise = "10.0.0.1:7940"  # the address that they dial, if it differs from listen
-  data = "/var/lib/dfs"        # log and index
-  mount = "/mnt/dfs"           # leave out for a replica without a mount
-  shards = 128                 # data shards; fixed when the data directory is made
-  replicas = 3                 # nodes that keep the data of a shard; fixed likewise
-  consistency = "causal"       # or "strict": write() waits until every node has it
-  cache = "0s"                 # with "30s" the kernel keeps names and attributes so long: faster, and others' changes show a moment later
-  atime = "relatime"           # or "noatime": reading leaves no trace
-  history = "on"               # which users may use @t=, @history and @snapshots here: "on", "root" or "off"
-  allow_other = true           # other users may use the mount; the default when root mounts
-  soft = "30s"                 # calls fail with EIO when most nodes are missing for so long; without it they wait
-  suid = false                 # honour set-user-id bits in the mount; only root may
-  dev = false                  # honour device nodes in the mount; only root may
-  catch_up = "168h"            # for so long it is remembered what nodes miss that are away; later they get a copy of everything
+  id = 1                       # node ID, never reused
+  listen = "0.0.0.0:7940"      # address for connections from other nodes
+  advertise = "10.0.0.1:7940"  # address that other nodes dial, if it differs from listen
+  data = "/var/lib/dfs"        # directory of the log and the index
+  mount = "/mnt/dfs"           # omit for a replica without a mount
+  shards = 128                 # data shards; fixed at creation
+  replicas = 3                 # replicas per data shard; fixed at creation
+  consistency = "causal"       # "strict": write() waits until every node has received the data
+  cache = "0s"                 # kernel cache timeout; above 0, remote changes appear slightly late
+  atime = "relatime"           # "noatime": reads do not update access times
+  history = "on"               # access to @t=, @history and @snapshots: "on", "root" or "off"
+  allow_other = true           # other users may use the mount; the default for root
+  soft = "30s"                 # fail with EIO after this long without a quorum; omit to wait
+  suid = false                 # honour set-user-ID bits; needs root
+  dev = false                  # honour device nodes; needs root
+  catch_up = "168h"            # log kept for absent nodes; after that they need a state transfer
   max_clock_skew = "500ms"     # nodes whose clocks differ by more refuse each other
-  memory = "384MiB"            # soft limit of this process
+  memory = "384MiB"            # soft memory limit
   log_level = "info"           # debug, info, warn, error
-  metrics = "127.0.0.1:9740"   # for Prometheus, in the clear; left out, nobody may ask
-  insecure = true              # links to other machines in the clear: only where certificates are not wanted
-  fabric = "auto"              # over RDMA where both ends can; "verbs": only so; "tcp": never
-  rdma_device = "mlx5_0"       # the RDMA adapter, where the first that fits is not meant
-  relay = "auto"               # nodes pass large writes on to each other when that is faster; "on", "off": always, never
+  metrics = "127.0.0.1:9740"   # Prometheus endpoint, unencrypted; omit to disable
+  insecure = true              # do not encrypt links to other machines
+  fabric = "auto"              # RDMA where possible; "verbs": RDMA only; "tcp": TCP only
+  rdma_device = "mlx5_0"       # RDMA adapter; omit to choose automatically
+  relay = "auto"               # receivers relay large writes when that is faster; or "on", "off"
 
-  [peers]                      # all other nodes, where dfs init and dfs join were not used
+  [peers]                      # the other nodes, only without dfs init and dfs join
   2 = "10.0.0.2:7940"
   3 = "10.0.0.3:7940"`
 
@@ -73,7 +73,7 @@ func newNode(e *env) *cobra.Command {
 			data := flags.config.Data
 			_, err := os.Stat(filepath.Join(data, node.ConfigName))
 			if file == "" && errors.Is(err, fs.ErrNotExist) && !cmd.Flags().Changed("id") && !node.IsDataDir(data) {
-				return usageError("dfs init and dfs join make one; --id says that a new one is wanted here",
+				return usageError("create one with dfs init or dfs join, or pass --id to configure one by hand",
 					"there is no node in data directory %s", data)
 			}
 			c, err := node.LoadConfig(file, data, func(c *node.Config) error { return flags.apply(cmd.Flags(), c) })
@@ -85,7 +85,7 @@ func newNode(e *env) *cobra.Command {
 	}
 	cmd.Flags().StringVar(&file, "config", "", "configuration `file` (TOML; default: node.toml in the data directory, if there is one)")
 	flags.register(cmd.Flags())
-	e.registerSuccession(cmd.Flags())
+	e.registerFingerprintFlag(cmd.Flags())
 	cmd.AddCommand(newNodeReload(e), newNodeLeave(e), newNodeRemove(e), newNodeReplace(e), newNodeMove(e), newNodeRecover(e))
 	return cmd
 }
@@ -99,22 +99,22 @@ type nodeFlags struct {
 
 func (f *nodeFlags) register(set *pflag.FlagSet) {
 	set.StringVar(&f.config.Cluster, "cluster", "", "name of the cluster")
-	set.Uint32Var(&f.id, "id", 0, "number of this node, from 1")
+	set.Uint32Var(&f.id, "id", 0, "node ID, starting at 1")
 	set.StringVar(&f.config.Listen, "listen", "", "`host:port` for the other nodes")
 	set.StringVar(&f.config.Advertise, "advertise", "", advertiseUsage)
-	set.StringArrayVar(&f.peers, "peer", nil, "another node, as `id=host:port`; once for each")
+	set.StringArrayVar(&f.peers, "peer", nil, "another node, as `id=host:port`; repeatable")
 	set.StringVar(&f.config.Data, "data", "", "data directory")
 	set.StringVar(&f.config.Mount, "mount", "", "mount point")
 	set.IntVar(&f.config.Shards, "shards", 0, "number of data shards, for a new data directory")
-	set.IntVar(&f.config.Replicas, "replicas", 0, "number of nodes that keep the data of a shard, for a new data directory")
+	set.IntVar(&f.config.Replicas, "replicas", 0, "replicas per data shard, for a new data directory")
 	set.StringVar(&f.config.Consistency, "consistency", "", "causal or strict")
-	set.DurationVar((*time.Duration)(&f.config.Cache), "cache", 0, "how long the kernel keeps names and attributes; others' changes then show a moment later")
-	set.BoolVar(&f.config.Insecure, "insecure", false, "talk to nodes on other machines in the clear")
+	set.DurationVar((*time.Duration)(&f.config.Cache), "cache", 0, "kernel cache timeout for names and attributes")
+	set.BoolVar(&f.config.Insecure, "insecure", false, "do not encrypt links to other machines")
 	set.StringVar(&f.config.LogLevel, "log-level", "", "debug, info, warn or error")
-	set.StringVar(&f.config.Metrics, "metrics", "", "`host:port` where Prometheus may ask for metrics")
+	set.StringVar(&f.config.Metrics, "metrics", "", "`host:port` of the Prometheus endpoint")
 }
 
-// apply puts the flags that were given over the configuration.
+// apply overrides c with the flags that were given.
 func (f *nodeFlags) apply(set *pflag.FlagSet, c *node.Config) error {
 	for name, field := range map[string]struct{ from, to *string }{
 		"cluster": {&f.config.Cluster, &c.Cluster}, "listen": {&f.config.Listen, &c.Listen},
@@ -154,21 +154,21 @@ func (f *nodeFlags) apply(set *pflag.FlagSet, c *node.Config) error {
 	return nil
 }
 
-// serve runs a node until ctx ends, which is how it is meant to end.
+// serve runs a node until ctx is cancelled, which is a normal exit.
 func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error {
-	if e.succession {
-		says, err := node.Succession(c)
-		e.print("%s", says)
+	if e.printFingerprint {
+		fingerprint, err := node.Succession(c)
+		e.print("%s", fingerprint)
 		return err
 	}
 	watchdog.ReleaseGuard()
-	estate, err := inherit()
+	state, err := inheritedState()
 	if err != nil {
 		return err
 	}
 	ready := false
 	options := node.Options{
-		Program: programVersion(), Reload: e.reload(ctx, c), Estate: estate, Watchdog: true,
+		Program: binaryVersion(), Reload: e.reload(ctx, c), Estate: state, Watchdog: true,
 		Logger: func(level slog.Level) *slog.Logger {
 			return slog.New(slog.NewTextHandler(e.stderr, &slog.HandlerOptions{Level: level}))
 		},

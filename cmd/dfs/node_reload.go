@@ -25,19 +25,19 @@ func newNodeReload(e *env) *cobra.Command {
 	var data string
 	cmd := &cobra.Command{
 		Use:   "reload",
-		Short: "Replace the program of a running node, while its mount stays",
-		Long: `Have the running node of this machine go on with the program that now lies where it was started from, and with the configuration as it
-is now. Programs at the mount see a pause, of a second or so: they keep open files, working directories and locks. This is how to upgrade.
+		Short: "Upgrade a running node without unmounting",
+		Long: `Make the local node execute the binary now installed at its path and read its configuration again.
+Applications pause for about a second and keep their open files, working directories and locks.
 
-If the new program or its configuration cannot take over, the node goes on as it was, and this command says why. Listening addresses, and what has to do
-with the mount itself, such as allow_other, change only by a restart.`,
+If the new binary or configuration is incompatible, the node continues unchanged and this command
+says why. Listening addresses and mount options such as allow_other need a restart.`,
 		Example: `  dfs node reload
   dfs node reload --data /var/lib/dfs`,
 		Args: needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			ctx := cmd.Context()
 			if data == "" {
-				if data, err = await(ctx, e, nodeNear("."), nodeHere); err != nil {
+				if data, err = await(ctx, e, guessNode("."), defaultNode); err != nil {
 					return err
 				}
 			}
@@ -48,13 +48,13 @@ with the mount itself, such as allow_other, change only by a restart.`,
 			if _, err := e.askNode(ctx, data, control.Request{Command: control.CommandReload}); err != nil {
 				return err
 			}
-			now, err := e.nextLife(ctx, data, before)
+			now, err := e.awaitReload(ctx, data, before)
 			if err != nil {
 				return err
 			}
-			e.say("node %d goes on with program %s", now.Node, now.Program)
+			e.say("node %d now runs version %s", now.Node, now.Program)
 			if now.Phase != control.Serving {
-				e.say("programs there wait: %s", now.Reason)
+				e.say("the mount is waiting: %s", now.Reason)
 			}
 			return nil
 		},
@@ -64,28 +64,29 @@ with the mount itself, such as allow_other, change only by a restart.`,
 }
 
 const (
-	lifeLook = 20 * time.Millisecond // how often it is asked whether a node is back
-	lifeWait = time.Minute           // for so long the others are waited for: whoever installs packages does not wait for a majority for ever
+	reloadPollInterval  = 20 * time.Millisecond
+	reloadQuorumTimeout = time.Minute // a package upgrade must not wait for a quorum forever
 )
 
-// nextLife waits until a node serves again that is being replaced, or until it is back and has waited for others for long. It returns its status.
-func (e *env) nextLife(ctx context.Context, data string, before *control.Status) (*control.Status, error) {
-	look := time.NewTicker(lifeLook)
-	defer look.Stop()
+// awaitReload returns the status of the node's next incarnation once it is serving, or once it has
+// waited reloadQuorumTimeout for a quorum.
+func (e *env) awaitReload(ctx context.Context, data string, before *control.Status) (*control.Status, error) {
+	ticker := time.NewTicker(reloadPollInterval)
+	defer ticker.Stop()
 	for began := time.Now(); ; {
 		now, err := control.GetStatus(ctx, data)
 		if err == nil && now.Incarnation != before.Incarnation {
-			late := now.Phase == control.Waiting && time.Since(began) > lifeWait
+			late := now.Phase == control.Waiting && time.Since(began) > reloadQuorumTimeout
 			if now.Phase == control.Serving || late {
 				return now, nil
 			}
 		}
 		if err != nil && errors.Is(syscall.Kill(before.PID, 0), syscall.ESRCH) {
-			err := errs.New(errs.Unavailable, "the new program has ended, and the mount with it")
+			err := errs.New(errs.Unavailable, "the new binary exited, and the mount is gone")
 			return nil, hint.Add(err, "its log says why: journalctl -u dfs")
 		}
 		select {
-		case <-look.C:
+		case <-ticker.C:
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
@@ -93,44 +94,44 @@ func (e *env) nextLife(ctx context.Context, data string, before *control.Status)
 }
 
 const (
-	// successionFlag asks a program what it could take over, if it were started with these arguments.
-	successionFlag = "succession"
-	// estateVariable is in the environment of a program that takes over.
-	estateVariable = "DFS_ESTATE"
+	// fingerprintFlag makes a binary print its upgrade fingerprint instead of running a node.
+	fingerprintFlag = "succession"
+	// upgradeStateVariable passes the upgrade state across execve(2).
+	upgradeStateVariable = "DFS_ESTATE"
 )
 
-func (e *env) registerSuccession(set *pflag.FlagSet) {
-	set.BoolVar(&e.succession, successionFlag, false, "print what this program could take over, and end")
-	if err := set.MarkHidden(successionFlag); err != nil {
-		panic(err) // it was just made
+func (e *env) registerFingerprintFlag(set *pflag.FlagSet) {
+	set.BoolVar(&e.printFingerprint, fingerprintFlag, false, "print the upgrade fingerprint and exit")
+	if err := set.MarkHidden(fingerprintFlag); err != nil {
+		panic(err) // the flag was registered above
 	}
 }
 
-// reload is how a node with a configuration is replaced, until ctx ends.
+// reload returns the hooks that check and execute a new binary. Exec fails once ctx is cancelled.
 func (e *env) reload(ctx context.Context, c node.Config) *node.Reload {
 	return &node.Reload{
 		Check: func(ctx context.Context) error {
-			path, err := program()
+			path, err := executable()
 			if err != nil {
 				return err
 			}
 			cmd := exec.CommandContext(ctx, path)
-			cmd.Args = append(slices.Clone(os.Args), "--"+successionFlag)
-			var talk bytes.Buffer
-			cmd.Stderr = &talk
-			says, err := cmd.Output()
+			cmd.Args = append(slices.Clone(os.Args), "--"+fingerprintFlag)
+			var stderr bytes.Buffer
+			cmd.Stderr = &stderr
+			fingerprint, err := cmd.Output()
 			if err != nil {
-				why, _, _ := strings.Cut(strings.TrimPrefix(talk.String(), devcluster.ErrorPrefix), "\n")
+				why, _, _ := strings.Cut(strings.TrimPrefix(stderr.String(), devcluster.ErrorPrefix), "\n")
 				return errs.New(errs.NotSupported, "%s cannot take over: %v: %s", path, err, why)
 			}
-			return node.CheckSuccession(c, string(says))
+			return node.CheckSuccession(c, string(fingerprint))
 		},
-		Exec: func(estate *node.Estate) error {
-			path, err := program()
+		Exec: func(state *node.Estate) error {
+			path, err := executable()
 			if err != nil {
 				return err
 			}
-			text, undo, err := estate.Pass()
+			text, undo, err := state.Pass()
 			if err != nil {
 				return err
 			}
@@ -138,29 +139,29 @@ func (e *env) reload(ctx context.Context, c node.Config) *node.Reload {
 			if err := notify("RELOADING=1"); err != nil {
 				e.say("%v", err)
 			}
-			if err := ctx.Err(); err != nil { // the new program would not know that it is to end
+			if err := ctx.Err(); err != nil { // exec would lose the shutdown request
 				return err
 			}
-			return errs.Wrap(errs.IO, syscall.Exec(path, os.Args, append(os.Environ(), estateVariable+"="+text)), "execute %s", path)
+			return errs.Wrap(errs.IO, syscall.Exec(path, os.Args, append(os.Environ(), upgradeStateVariable+"="+text)), "execute %s", path)
 		},
 	}
 }
 
-// lookAway keeps a program that is to take over a mount from waiting for itself: package os asks what $PWD leads to, which is the mount if
-// the node was started from there.
-func lookAway() {
-	if _, ok := os.LookupEnv(estateVariable); ok {
-		_ = os.Unsetenv("PWD") // it fails for no such name
+// unsetPWDAfterReload prevents a deadlock in a reloaded node that was started inside its own mount:
+// os.Getwd stats $PWD, and the mount is paused.
+func unsetPWDAfterReload() {
+	if _, ok := os.LookupEnv(upgradeStateVariable); ok {
+		_ = os.Unsetenv("PWD") // cannot fail for a valid name
 	}
 }
 
-// inherit returns what another program has left for this one, if there was one.
-func inherit() (*node.Estate, error) {
-	text, ok := os.LookupEnv(estateVariable)
+// inheritedState returns the upgrade state from the previous binary, or nil on a normal start.
+func inheritedState() (*node.Estate, error) {
+	text, ok := os.LookupEnv(upgradeStateVariable)
 	if !ok {
 		return nil, nil
 	}
-	if err := os.Unsetenv(estateVariable); err != nil {
+	if err := os.Unsetenv(upgradeStateVariable); err != nil {
 		return nil, errs.Wrap(errs.IO, err, "change the environment")
 	}
 	return node.Inherit(text)

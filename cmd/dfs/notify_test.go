@@ -38,18 +38,18 @@ func TestNotifyReady(t *testing.T) {
 	word := make([]byte, 100)
 	n, _, err := manager.ReadFrom(word)
 	if err != nil || string(word[:n]) != "READY=1" {
-		t.Errorf("systemd was told %q, %v", word[:n], err)
+		t.Errorf("systemd received %q, %v", word[:n], err)
 	}
 	stop()
 	if code := <-ended; code != exitOK {
-		t.Errorf("the node ended with exit code %d", code)
+		t.Errorf("the node exited with code %d", code)
 	}
 }
 
-// A node that is to end is not replaced: the new program would not know of it.
+// A node that is shutting down does not exec, which would lose the shutdown request.
 func TestStopBeforeExec(t *testing.T) {
-	if _, ok := os.LookupEnv(estateVariable); ok {
-		t.Fatal("the program was replaced")
+	if _, ok := os.LookupEnv(upgradeStateVariable); ok {
+		t.Fatal("the process executed a new binary")
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	stop()

@@ -11,10 +11,10 @@ import (
 	"dfs/internal/hint"
 )
 
-// output is where data goes. It remembers whether that arrived, so that no command needs to ask after each line.
+// output wraps stdout and records the first write error, so commands need not check each write.
 type output struct {
 	io.Writer
-	failed func() // called at the first failure, so that a command without an end has one
+	failed func() // called on the first error, to stop streaming commands
 
 	mu    sync.Mutex
 	wrote bool  // guarded by mu
@@ -33,13 +33,14 @@ func (o *output) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// close returns an error if not everything arrived.
+// close returns an error if any output was lost.
 func (o *output) close() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	err := o.err
 	if f, ok := o.Writer.(*os.File); ok && o.wrote && err == nil {
-		// Some filesystems, dfs among them, tell only who closes a file. Any descriptor of it will do.
+		// Some filesystems, including dfs, report write errors at close. Closing a duplicate
+		// suffices.
 		var again int
 		if again, err = syscall.Dup(int(f.Fd())); err == nil {
 			err = syscall.Close(again)

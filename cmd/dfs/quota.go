@@ -20,15 +20,15 @@ func newQuota(e *env) *cobra.Command {
 	var data string
 	cmd := &cobra.Command{
 		Use:   "quota [DIR]",
-		Short: "Show or change how much directories may hold",
-		Long: `Show the directories that may only hold so many bytes or files, and how much they do: all of them, or those below DIR and the one
-that limits it.
+		Short: "Show or change directory quotas",
+		Long: `Show the limits and usage of all quotas, or of those at, below and directly above DIR.
 
-A file counts for the nearest directory above it that has a quota. Bytes are those of the files as they are now, without holes; history
-has a budget of its own, which dfs retention shows. Names, symlinks and extended attributes may take as many bytes again.
-Exceeding a limit fails with "disk quota exceeded", on every node. df shows the quota of the directory that it is given.
+A file is charged to the nearest ancestor with a quota. Bytes are current file sizes without holes;
+history has its own budget, which dfs retention shows. Names, symlinks and extended attributes may
+take as many bytes again. Exceeding a limit fails with "disk quota exceeded" on every node. df shows
+the quota of the directory that it is given.
 
-As on other filesystems a file cannot be renamed or linked to where it would count for another directory. mv copies it then.`,
+Files cannot be renamed or linked across quota boundaries; mv copies them instead.`,
 		Example: `  dfs quota
   dfs quota set /mnt/dfs/home/ann --size 10GiB --files 100000
   dfs quota remove /mnt/dfs/home/ann`,
@@ -51,7 +51,7 @@ As on other filesystems a file cannot be renamed or linked to where it would cou
 			if err != nil {
 				return err
 			}
-			if all = about(dir, all); len(all) == 0 {
+			if all = relevantQuotas(dir, all); len(all) == 0 {
 				e.say("no directory has a quota; see: dfs quota set --help")
 				return nil
 			}
@@ -59,7 +59,7 @@ As on other filesystems a file cannot be renamed or linked to where it would cou
 			return nil
 		},
 	}
-	cmd.Flags().StringVar(&data, "data", "", "data directory of the node that is asked (default: the one mounted here)")
+	cmd.Flags().StringVar(&data, "data", "", "data directory of the node (default: the one mounted here)")
 	cmd.AddCommand(newQuotaSet(e), newQuotaRemove(e))
 	return cmd
 }
@@ -78,8 +78,9 @@ func (e *env) allQuotas(ctx context.Context, data string) (all []control.Quota, 
 	return all, nil
 }
 
-// about returns the quotas of what is at or below a directory, or all if it is nothing, and the one that limits it.
-func about(dir string, all []control.Quota) []control.Quota {
+// relevantQuotas returns the quotas at or below dir and the one that applies to dir. An empty dir
+// selects all.
+func relevantQuotas(dir string, all []control.Quota) []control.Quota {
 	below := func(path, top string) bool {
 		return path == top || strings.HasPrefix(path, strings.TrimSuffix(top, "/")+"/")
 	}
@@ -98,9 +99,9 @@ func newQuotaSet(e *env) *cobra.Command {
 	var history budgetFlag
 	cmd := &cobra.Command{
 		Use:   "set DIR",
-		Short: "Limit what a directory may hold",
-		Long: `Limit how many bytes, or files of all types, a directory may hold with everything below it. What a flag does not name stays as
-it is. What is there already is counted first, and stays even if it is too much.`,
+		Short: "Set the quota of a directory",
+		Long: `Limit the bytes or the number of files in a directory tree. Limits that are not given stay
+unchanged. Existing files are counted, and are kept even if they exceed the limit.`,
 		Example: `  dfs quota set /mnt/dfs/home/ann --size 10GiB --files 100000
   dfs quota set /mnt/dfs/home/ann --files 0      # as many as there is room for
   dfs quota set /mnt/dfs/db --history 50GiB`,
@@ -145,7 +146,7 @@ it is. What is there already is counted first, and stays even if it is too much.
 func newQuotaRemove(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:     "remove DIR",
-		Short:   "Take the limit off a directory",
+		Short:   "Remove the quota of a directory",
 		Example: "  dfs quota remove /mnt/dfs/home/ann",
 		Args:    needArgs("a directory"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -154,23 +155,23 @@ func newQuotaRemove(e *env) *cobra.Command {
 				_, err = e.askNode(cmd.Context(), at.data, control.Request{Command: control.CommandLimit, Ino: at.ino})
 			}
 			if err == nil {
-				e.say("%s may hold what there is room for", args[0])
+				e.say("removed the quota of %s", args[0])
 			}
 			return err
 		},
 	}
 }
 
-func (e *env) quotaDir(ctx context.Context, dir string) (place, error) {
+func (e *env) quotaDir(ctx context.Context, dir string) (mountDir, error) {
 	at, err := e.findDir(ctx, dir)
-	if err == nil && isPast(at.ino) {
+	if err == nil && isHistorical(at.ino) {
 		err = hint.Add(errs.New(errs.ReadOnly, "%s is in the past, which does not change", dir), "name the directory as it is now")
 	}
 	return at, err
 }
 
 // quotaOf returns the quota of a directory, which is empty if there is none.
-func (e *env) quotaOf(ctx context.Context, at place) (control.Quota, error) {
+func (e *env) quotaOf(ctx context.Context, at mountDir) (control.Quota, error) {
 	resp, err := e.askNode(ctx, at.data, control.Request{Command: control.CommandQuotas, Ino: at.ino})
 	if err != nil || len(resp.Quotas.Quotas) == 0 {
 		return control.Quota{}, err
@@ -178,8 +179,8 @@ func (e *env) quotaOf(ctx context.Context, at place) (control.Quota, error) {
 	return resp.Quotas.Quotas[0], nil
 }
 
-// awaitCount waits until everything in a directory is counted, and prints how much that is.
-func (e *env) awaitCount(ctx context.Context, at place) error {
+// awaitCount waits until the existing files are charged to the quota, then prints its usage.
+func (e *env) awaitCount(ctx context.Context, at mountDir) error {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -193,14 +194,14 @@ func (e *env) awaitCount(ctx context.Context, at place) error {
 		}
 		select {
 		case <-ctx.Done():
-			e.say("the limit is set; what was there before is still being counted")
+			e.say("the limit is set; existing files are still being counted")
 			return nil
 		case <-tick.C:
 		}
 	}
 }
 
-// quotasText is quotas for people.
+// quotasText formats quotas as a table.
 func quotasText(all []control.Quota) string {
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
@@ -229,10 +230,10 @@ func quotasText(all []control.Quota) string {
 // bytesFlag is a flag such as 10GiB.
 type bytesFlag node.Size
 
-// Set reads it.
+// Set implements pflag.Value.
 func (b *bytesFlag) Set(text string) error { return (*node.Size)(b).UnmarshalText([]byte(text)) }
 
-// String prints it; none is nothing, so that the help does not call it the default.
+// String implements pflag.Value. Zero is empty, so the help shows no default.
 func (b *bytesFlag) String() string {
 	if *b == 0 {
 		return ""
@@ -240,5 +241,5 @@ func (b *bytesFlag) String() string {
 	return node.Size(*b).String()
 }
 
-// Type names it in the help.
+// Type implements pflag.Value.
 func (b *bytesFlag) Type() string { return "size" }

@@ -22,20 +22,22 @@ func newRetention(e *env) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "retention",
-		Short: "Show or change what is kept of the past",
-		Long: `Show what the cluster keeps of the past: every moment for some time, then one an hour, then one a day, and snapshots. A name
-like @t=-3d shows the last moment kept at or before it.
+		Short: "Show or change history retention",
+		Long: `Show the retention policy: every moment for some time, then one per hour, then one per day. A name
+like @t=-3d shows the latest retained moment at or before that time.
 
-Snapshots are directories: mkdir MOUNT/@snapshots/NAME makes one, rmdir removes it. They are kept whatever the policy says.
+Snapshots are retained regardless of the policy. Create and remove them with mkdir and rmdir in
+MOUNT/@snapshots.
 
-History also has a space budget, for the cluster and for each quota directory. The table shows how much history each producer
-has, and whether it was thinned or is refused. A producer is a quota directory, or else the owner of the files.`,
+History also has a space budget, for the cluster and for each quota directory. The table shows how
+much history each producer has, and whether it was thinned or is refused. A producer is a quota
+directory, or else the owner of the files.`,
 		Example: `  dfs retention
   dfs retention set --all 24h --hourly 7d --daily 30d
   dfs retention set --all forever`,
 		Args: needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			r, err := e.keptBy(cmd.Context(), data)
+			r, err := e.getRetention(cmd.Context(), data)
 			if err != nil {
 				return err
 			}
@@ -55,7 +57,7 @@ has, and whether it was thinned or is refused. A producer is a quota directory, 
 			}{r, resp.History})
 		},
 	}
-	cmd.Flags().StringVar(&data, "data", "", "data directory of the node that is asked (default: the one mounted here)")
+	cmd.Flags().StringVar(&data, "data", "", "data directory of the node (default: the one mounted here)")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	cmd.AddCommand(newRetentionSet(e))
 	return cmd
@@ -67,10 +69,9 @@ func newRetentionSet(e *env) *cobra.Command {
 	var budget budgetFlag
 	cmd := &cobra.Command{
 		Use:   "set",
-		Short: "Change for how long the past is kept",
-		Long: `Change for how long the past is kept and how much space it may take, in the whole cluster. What a flag does not name stays as it is.
-
-What is not to be kept any more goes within seconds, and does not come back.`,
+		Short: "Change the retention policy or the history budget",
+		Long: `Change how long the cluster retains history and how much space it may take. Settings that are not
+given stay unchanged. History outside the new limits is discarded within seconds, irreversibly.`,
 		Example: `  dfs retention set --all 24h --hourly 7d --daily 30d
   dfs retention set --budget 200GiB
   dfs retention set --all forever --budget unlimited`,
@@ -81,7 +82,7 @@ What is not to be kept any more goes within seconds, and does not come back.`,
 			if !times && !given("budget") {
 				return usageError("for example: "+firstExample(cmd), "dfs retention set needs --all, --hourly, --daily or --budget")
 			}
-			r, err := e.keptBy(cmd.Context(), data)
+			r, err := e.getRetention(cmd.Context(), data)
 			if err != nil {
 				return err
 			}
@@ -111,16 +112,16 @@ What is not to be kept any more goes within seconds, and does not come back.`,
 			return nil
 		},
 	}
-	cmd.Flags().StringVar(&data, "data", "", "data directory of the node that is asked (default: the one mounted here)")
-	cmd.Flags().Var((*span)(&flags.All), "all", "keep every moment for so long, or forever")
-	cmd.Flags().Var((*span)(&flags.Hourly), "hourly", "keep one moment an hour for so long")
-	cmd.Flags().Var((*span)(&flags.Daily), "daily", "keep one moment a day for so long")
+	cmd.Flags().StringVar(&data, "data", "", "data directory of the node (default: the one mounted here)")
+	cmd.Flags().Var((*durationFlag)(&flags.All), "all", "how long to keep every moment, or forever")
+	cmd.Flags().Var((*durationFlag)(&flags.Hourly), "hourly", "how long to keep one moment per hour")
+	cmd.Flags().Var((*durationFlag)(&flags.Daily), "daily", "how long to keep one moment per day")
 	cmd.Flags().Var(&budget, "budget", "space for history: a size, unlimited, or default (half of what current data leaves)")
 	return cmd
 }
 
-// keptBy asks a node what is kept.
-func (e *env) keptBy(ctx context.Context, data string) (*control.Retention, error) {
+// getRetention asks a node for the retention state.
+func (e *env) getRetention(ctx context.Context, data string) (*control.Retention, error) {
 	resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandStatus})
 	if err == nil && (resp.Status == nil || resp.Status.Retention == nil) {
 		err = hint.Add(errs.New(errs.Unavailable, "the node is starting"), "try again when it serves: dfs status")
@@ -131,14 +132,14 @@ func (e *env) keptBy(ctx context.Context, data string) (*control.Retention, erro
 	return resp.Status.Retention, nil
 }
 
-// span is a flag such as 7d.
-type span time.Duration
+// durationFlag is a flag such as 7d or forever.
+type durationFlag time.Duration
 
-// Set reads it.
-func (s *span) Set(text string) error {
+// Set implements pflag.Value.
+func (s *durationFlag) Set(text string) error {
 	switch text {
 	case "forever":
-		*s = span(retention.Forever)
+		*s = durationFlag(retention.Forever)
 		return nil
 	case "0":
 		*s = 0
@@ -148,12 +149,12 @@ func (s *span) Set(text string) error {
 	if err != nil {
 		return fmt.Errorf("%q %w; for example: 24h or 7d", text, err)
 	}
-	*s = span(d)
+	*s = durationFlag(d)
 	return nil
 }
 
-// String prints it; none is nothing, so that the help does not call it the default: what is not given stays as it is.
-func (s *span) String() string {
+// String implements pflag.Value. Zero is empty, so the help shows no default.
+func (s *durationFlag) String() string {
 	switch time.Duration(*s) {
 	case 0:
 		return ""
@@ -163,10 +164,10 @@ func (s *span) String() string {
 	return hlc.FormatSpan(time.Duration(*s))
 }
 
-// Type names it in the help.
-func (s *span) Type() string { return "time" }
+// Type implements pflag.Value.
+func (s *durationFlag) Type() string { return "time" }
 
-// policyText is a policy for people.
+// policyText describes a policy in one line.
 func policyText(p control.Policy) string {
 	if p.All == retention.Forever {
 		return "every moment for ever"
@@ -181,27 +182,27 @@ func policyText(p control.Policy) string {
 	return text
 }
 
-// keptText says in a line what is kept.
-func keptText(r *control.Retention) string {
+// retainedText describes the retained timestamps in one line.
+func retainedText(r *control.Retention) string {
 	text := "every moment so far"
 	if r.From > 0 {
-		text = "every moment since " + momentText(r.From)
+		text = "every moment since " + timestampText(r.From)
 	}
 	if n := len(r.Cuts); n > 0 {
-		text += fmt.Sprintf(", and %d before, the first at %s", n, momentText(r.Cuts[0]))
+		text += fmt.Sprintf(", and %d before, the first at %s", n, timestampText(r.Cuts[0]))
 	}
 	return text
 }
 
-// retentionText is what is kept for people.
+// retentionText formats the output of dfs retention.
 func retentionText(r *control.Retention, h *control.History) string {
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(w, "policy\t%s\n", policyText(r.Policy))
-	fmt.Fprintf(w, "kept\t%s\n", keptText(r))
+	fmt.Fprintf(w, "kept\t%s\n", retainedText(r))
 	fmt.Fprintf(w, "history\t%s\n", historyText(h))
 	for _, s := range r.Snapshots {
-		fmt.Fprintf(w, "snapshot\t%s, at %s\n", s.Name, momentText(s.At))
+		fmt.Fprintf(w, "snapshot\t%s, at %s\n", s.Name, timestampText(s.At))
 	}
 	w.Flush()
 	return b.String() + producersText(h.Producers)

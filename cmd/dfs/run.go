@@ -20,46 +20,46 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// Exit codes. They are part of the interface: scripts decide on them.
+// Exit codes. Scripts depend on them.
 const (
 	exitOK          = 0
-	exitFailed      = 1   // what was asked for failed
+	exitFailed      = 1   // the operation failed
 	exitUsage       = 2   // the command line or the configuration is wrong
-	exitRefused     = 3   // this machine, directory or disk is not fit; nothing was started
-	exitNotRunning  = 4   // no node runs where one was expected
+	exitRefused     = 3   // a precondition failed; nothing was started
+	exitNotRunning  = 4   // the node is not running
 	exitCorrupt     = 5   // stored data fails verification
-	exitNotMember   = 6   // the node does not belong to its cluster any more
-	exitInterrupted = 130 // by a signal, before it was done
+	exitNotMember   = 6   // the node is no longer a member
+	exitInterrupted = 130 // interrupted by a signal
 )
 
 const exitCodeHelp = `Exit codes:
-  0    done
-  1    what was asked for failed
-  2    the command line or the configuration is wrong
-  3    something here is not fit (mount point, port, disk, clock, /dev/fuse); nothing was started
-  4    no node runs where one was expected
-  5    stored data fails verification
-  6    the node was removed from its cluster, or has left it: it is no use to start it again
+  0    success
+  1    the operation failed
+  2    invalid command line or configuration
+  3    a precondition failed (mount point, port, disk, clock, /dev/fuse); nothing was started
+  4    the node is not running
+  5    stored data is corrupt
+  6    the node has left or was removed from its cluster; do not restart it
   130  interrupted
 `
 
-// env is what a command gets from outside.
+// env holds the standard streams and the state that commands share.
 type env struct {
 	stdin  io.Reader
 	stdout io.Writer // data only
-	stderr io.Writer // talk
+	stderr io.Writer // progress, errors and hints
 
-	explained  sync.Once // what it waits for
-	succession bool      // a node is only to say what it could take over
+	explained        sync.Once // the reason for a long wait is printed once
+	printFingerprint bool      // see fingerprintFlag
 }
 
-// say prints a line of talk.
+// say prints a message to stderr.
 func (e *env) say(format string, args ...any) { fmt.Fprintf(e.stderr, "dfs: "+format+"\n", args...) }
 
-// print prints data.
+// print prints a result to stdout.
 func (e *env) print(format string, args ...any) { fmt.Fprintf(e.stdout, format, args...) }
 
-// run is the whole program; it returns the exit code.
+// run executes a command line and returns the exit code.
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -72,10 +72,10 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	root.SetErr(stderr)
 	cmd, err := root.ExecuteContextC(ctx)
 	if cmd.Name() != "node" && errors.As(err, new(node.Mistakes)) {
-		err = hint.Add(err, "%s --help", cmd.CommandPath()) // only dfs node has all that a file can say
+		err = hint.Add(err, "%s --help", cmd.CommandPath()) // the default hint refers to dfs node
 	}
 	if lost := out.close(); lost != nil {
-		err = lost // what else went wrong came of it, most often
+		err = lost // usually the cause of any other error
 	}
 	if err == nil {
 		return exitOK
@@ -101,7 +101,7 @@ type usage struct{ error }
 
 func (u usage) Unwrap() error { return u.error }
 
-// usageError returns one, with the next command to type.
+// usageError returns a usage error whose hint is next.
 func usageError(next, format string, args ...any) error {
 	return usage{hint.Add(errs.New(errs.Invalid, format, args...), "%s", next)}
 }
@@ -132,10 +132,11 @@ func exitCode(err error) int {
 	return exitFailed
 }
 
-const rootHelp = `dfs is a filesystem that several machines mount at once: the same files everywhere, every byte on
-several of them, and every past moment readable under names like @t=-10m.
+const rootHelp = `dfs is a replicated, versioned filesystem. Every machine mounts the same files, each file is stored
+on several machines, and every past moment is readable under a name like @t=-10m.
 
 Try it on one machine:
+
   dfs dev start /tmp/dfs            # three nodes, mounted at /tmp/dfs/mnt1 to mnt3
   echo hello > /tmp/dfs/mnt1/file
   cat /tmp/dfs/mnt2/file            # the same file
@@ -147,10 +148,10 @@ Try it on one machine:
 func newRoot(e *env) *cobra.Command {
 	root := &cobra.Command{
 		Use:               "dfs",
-		Short:             "A replicated filesystem with a past",
+		Short:             "A replicated, versioned filesystem",
 		Long:              rootHelp,
 		Args:              cobra.ArbitraryArgs,
-		RunE:              group,
+		RunE:              runGroup,
 		SilenceErrors:     true,
 		SilenceUsage:      true,
 		DisableAutoGenTag: true,
@@ -161,12 +162,12 @@ func newRoot(e *env) *cobra.Command {
 		return usage{hint.Add(errs.Wrap(errs.Invalid, err, "%s", cmd.CommandPath()), "%s --help", cmd.CommandPath())}
 	})
 	root.SetHelpCommand(newHelp())
-	plainFlags(root)
+	simplifyUsage(root)
 	root.AddCommand(newUp(e), newInit(e), newJoin(e), newToken(e), newNode(e), newDev(e), newStatus(e), newRetention(e), newQuota(e), newCheck(e), newScrub(e), newWatch(e), newDump(e), newBench(e), newVersion(e), newManual())
 	return root
 }
 
-// newHelp makes dfs help COMMAND, which many type for dfs COMMAND --help.
+// newHelp returns "dfs help COMMAND", an alias of "dfs COMMAND --help".
 func newHelp() *cobra.Command {
 	return &cobra.Command{
 		Use:    "help [COMMAND]",
@@ -175,7 +176,7 @@ func newHelp() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			about, rest, err := cmd.Root().Find(args)
 			if err != nil || len(rest) > 0 {
-				return group(about, rest)
+				return runGroup(about, rest)
 			}
 			about.InitDefaultHelpFlag()
 			return about.Help()
@@ -183,8 +184,8 @@ func newHelp() *cobra.Command {
 	}
 }
 
-// plainFlags has the help show switches as plain does.
-func plainFlags(root *cobra.Command) {
+// simplifyUsage applies hideBoolValues to the usage text of all commands.
+func simplifyUsage(root *cobra.Command) {
 	write := root.UsageFunc()
 	root.SetUsageFunc(func(cmd *cobra.Command) error {
 		out := cmd.OutOrStderr()
@@ -194,25 +195,25 @@ func plainFlags(root *cobra.Command) {
 		if err := write(cmd); err != nil {
 			return err
 		}
-		_, err := io.WriteString(out, plain(text.String()))
+		_, err := io.WriteString(out, hideBoolValues(text.String()))
 		return err
 	})
 }
 
-// plain shows a switch as --json, where pflag writes --json[=true|false].
-func plain(usages string) string {
+// hideBoolValues rewrites pflag's --json[=true|false] as --json.
+func hideBoolValues(usages string) string {
 	const noise = "[=true|false]"
 	lines := strings.SplitAfter(usages, "\n")
 	for i, line := range lines {
-		if name, usage, found := strings.Cut(line, noise); found { // what follows stays in its column
+		if name, usage, found := strings.Cut(line, noise); found { // pad to keep the columns aligned
 			lines[i] = name + strings.Repeat(" ", len(noise)) + usage
 		}
 	}
 	return strings.Join(lines, "")
 }
 
-// group is what a command does that only holds others: help, or the word that was meant.
-func group(cmd *cobra.Command, args []string) error {
+// runGroup runs a command that only has subcommands. It prints the help or suggests a subcommand.
+func runGroup(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return cmd.Help()
 	}
@@ -227,7 +228,7 @@ func group(cmd *cobra.Command, args []string) error {
 	return usageError(hint, "%s has no command %q", cmd.CommandPath(), args[0])
 }
 
-// needArgs wants exactly the named arguments.
+// needArgs requires exactly one argument for each name.
 func needArgs(names ...string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		hint := cmd.CommandPath() + " --help"
@@ -251,11 +252,11 @@ func firstExample(cmd *cobra.Command) string {
 	return strings.TrimSpace(line)
 }
 
-// program is the path of this program, to start it again as a node.
-func program() (string, error) {
+// executable returns the path of the running binary.
+func executable() (string, error) {
 	path, err := os.Executable()
 	if err != nil {
-		return "", errs.Wrap(errs.IO, err, "find the dfs program itself")
+		return "", errs.Wrap(errs.IO, err, "locate the dfs binary")
 	}
 	return path, nil
 }

@@ -25,12 +25,12 @@ import (
 
 var update = flag.Bool("rewrite", false, "rewrite the golden parts of the scripts in testdata")
 
-// TestMain lets the scripts run dfs as a command of its own process.
+// TestMain makes the test binary available to scripts as the dfs command.
 func TestMain(m *testing.M) {
 	testscript.Main(m, map[string]func(){"dfs": main, watchdog.Name: main})
 }
 
-// TestScripts runs the scripts of testdata: every message that a user reads is in one of them.
+// TestScripts runs the scripts in testdata, which check the command line's messages.
 func TestScripts(t *testing.T) {
 	t.Setenv("GOTMPDIR", t.TempDir()) // testscript removes its own directory there only if all scripts run
 	testscript.Run(t, testscript.Params{
@@ -39,7 +39,7 @@ func TestScripts(t *testing.T) {
 		UpdateScripts:       *update,
 		Setup: func(e *testscript.Env) error {
 			e.Setenv("TZ", "UTC")
-			e.Defer(func() { leaveNothing(e.WorkDir) })
+			e.Defer(func() { cleanUp(e.WorkDir) })
 			return nil
 		},
 		Condition: func(cond string) (bool, error) {
@@ -83,10 +83,10 @@ func TestScripts(t *testing.T) {
 			"appears": func(ts *testscript.TestScript, _ bool, args []string) {
 				want, text := regexp.MustCompile("(?m)"+args[0]), []byte(nil)
 				if !eventually(func() bool { text, _ = os.ReadFile(ts.MkAbs(args[1])); return want.Match(text) }) {
-					ts.Fatalf("%s has no %s, but: %s", args[1], want, text)
+					ts.Fatalf("%s does not match %s: %s", args[1], want, text)
 				}
 			},
-			// address NAME: set NAME to an address on loopback where nobody listens. No outgoing connection gets its port meanwhile.
+			// address NAME: set NAME to a reserved, unused loopback address.
 			"address": func(ts *testscript.TestScript, _ bool, args []string) {
 				ts.Setenv(args[0], testenv.FreeAddress(t))
 			},
@@ -98,7 +98,7 @@ func TestScripts(t *testing.T) {
 				}
 				ts.Check(syscall.Kill(pid, syscall.SIGKILL))
 			},
-			// detach DIR: take away whatever dfs is mounted there.
+			// detach DIR: lazily unmount the dfs mount at DIR.
 			"detach": func(ts *testscript.TestScript, _ bool, args []string) {
 				ts.Check(mountpoint.Detach(ts.MkAbs(args[0])))
 			},
@@ -106,7 +106,7 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// eventually reports whether something comes true within half a minute.
+// eventually polls a condition for up to 30 seconds.
 func eventually(is func() bool) bool {
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
@@ -121,8 +121,8 @@ func eventually(is func() bool) bool {
 	return true
 }
 
-// leaveNothing takes away mounts and clusters that a failed script left below dir.
-func leaveNothing(dir string) {
+// cleanUp removes the mounts and processes that a failed script left below dir.
+func cleanUp(dir string) {
 	mounts, _ := mountpoint.List()
 	for _, m := range mounts {
 		if m.Type == mountpoint.Type && strings.HasPrefix(m.Path, dir+"/") {
@@ -149,7 +149,7 @@ func exitText(err error) string {
 	return "of " + err.Error()
 }
 
-// The same voice from a call within the process: run returns the exit code and touches nothing else.
+// run returns the exit code instead of exiting.
 func TestRunReturnsCodes(t *testing.T) {
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {

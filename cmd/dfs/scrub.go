@@ -14,11 +14,11 @@ func newScrub(e *env) *cobra.Command {
 	var data string
 	cmd := &cobra.Command{
 		Use:   "scrub",
-		Short: "Verify what a running node keeps, and repair it from the others",
-		Long: `Have a running node read its whole log and verify all checksums. Data that is damaged is written again from another node's
-copy. What cannot be repaired is reported with file and offset; the exit code is 5 then.
+		Short: "Verify and repair the data of a running node",
+		Long: `Read the whole log of a running node, verify all checksums, and repair corrupt data from other
+replicas. Data that cannot be repaired is reported with file and offset; the exit code is then 5.
 
-It reads as fast as the disk allows, and can be interrupted at any time.`,
+The scrub is not throttled, and can be interrupted at any time.`,
 		Example: `  dfs scrub
   dfs scrub --data /var/lib/dfs`,
 		Args: needArgs(),
@@ -37,7 +37,7 @@ func (e *env) scrub(ctx context.Context, data string) error {
 		}
 		s := resp.Scrub
 		if s == nil || !s.Done && s.Next <= sum.Next {
-			return errs.New(errs.Invalid, "the node's answer makes no sense")
+			return errs.New(errs.Invalid, "invalid response from the node")
 		}
 		sum.Next, sum.Done = s.Next, s.Done
 		sum.Records, sum.Bytes, sum.Repaired = sum.Records+s.Records, sum.Bytes+s.Bytes, sum.Repaired+s.Repaired
@@ -51,9 +51,9 @@ func (e *env) scrub(ctx context.Context, data string) error {
 		e.print("damaged: %s\n", d)
 	}
 	if sum.Lost > 0 {
-		err := errs.New(errs.Corrupt, "no other node has a good copy of some data that is damaged here")
-		return hint.Add(err, "start all nodes and try again; if that does not help, restore the files that cannot be read, from their past or a backup")
+		err := errs.New(errs.Corrupt, "some corrupt data has no intact replica")
+		return hint.Add(err, "start all nodes and try again; otherwise restore the files from history or a backup")
 	}
-	err := errs.New(errs.Corrupt, "the log is damaged where it could not be repaired")
-	return hint.Add(err, "stop the node, remove segments and index from its data directory, and start it again: it gets everything from the others")
+	err := errs.New(errs.Corrupt, "the log has corruption that cannot be repaired in place")
+	return hint.Add(err, "stop the node, remove segments and index from its data directory, and start it to resynchronize")
 }

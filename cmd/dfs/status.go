@@ -26,11 +26,11 @@ func newStatus(e *env) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Show how a node is",
-		Long: `Show a running node: its view and members, the subgroups and their replicas, how far each order of messages is
-delivered, persisted and readable by time, how full the rings are, and the size of the log.
+		Short: "Show the status of a node",
+		Long: `Show a running node's view and members, the replicas of each subgroup, the delivered and persisted
+versions, ring usage and log size.
 
-Without --data it shows every node that has a mount on this machine. With --json it prints one object a node.`,
+Without --data, show every node mounted on this machine. With --json, print one object per node.`,
 		Example: `  dfs status
   dfs status --data /var/lib/dfs
   dfs status --json | jq .subgroups[].persisted`,
@@ -51,7 +51,8 @@ Without --data it shows every node that has a mount on this machine. With --json
 	return cmd
 }
 
-// mountedNodes finds the data directories of the dfs mounts of this machine: a mount shows its node's as source.
+// mountedNodes returns the data directories of all local dfs mounts, taken from their mount
+// sources.
 func mountedNodes() ([]string, error) {
 	mounts, err := mountpoint.List()
 	if err != nil {
@@ -100,7 +101,7 @@ func (e *env) status(ctx context.Context, nodes []string, asJSON bool) error {
 	return errors.Join(all...)
 }
 
-// statusText is the status for people.
+// statusText formats the output of dfs status.
 func statusText(st *control.Status) string {
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
@@ -116,13 +117,13 @@ func statusText(st *control.Status) string {
 	line("log\t%s, %s of it not yet on disk; %s reserved in %d segments, %s free", bytesText(int64(st.Log.End)),
 		bytesText(int64(st.Log.End-st.Log.Durable)), bytesText(st.Log.Bytes), st.Log.Segments, bytesText(st.Log.Free))
 	if s := st.Log.Sweep; s != nil {
-		line("space\t%s of the log given back %v ago", bytesText(s.Freed), st.Now.Sub(s.Ended).Round(time.Second))
+		line("space\t%s reclaimed %v ago", bytesText(s.Freed), st.Now.Sub(s.Ended).Round(time.Second))
 	}
 	if st.Log.Storage != "" {
 		line("nvm\t%s", st.Log.Storage)
 	}
 	if st.Retention != nil {
-		line("past\t%s, %d snapshots", keptText(st.Retention), len(st.Retention.Snapshots))
+		line("history\t%s, %d snapshots", retainedText(st.Retention), len(st.Retention.Snapshots))
 	}
 	line("memory\t%s resident, %s heap, soft limit %s", bytesText(st.Memory.Resident), bytesText(st.Memory.Heap), bytesText(st.Memory.Limit))
 	if st.Certificate != nil {
@@ -137,7 +138,7 @@ func statusText(st *control.Status) string {
 	if st.View == 0 {
 		line("view\tnone yet")
 	} else {
-		line("view\t%d of the nodes %s", st.View, membersText(st.Members))
+		line("view\t%d with members %s", st.View, membersText(st.Members))
 	}
 	w.Flush()
 
@@ -145,25 +146,25 @@ func statusText(st *control.Status) string {
 	return b.String()
 }
 
-// writeTables writes what there is a line for of each node, subgroup and order.
+// writeTables writes the tables of nodes, subgroups and multicast groups.
 func writeTables(w *tabwriter.Writer, st *control.Status, noRDMA string) {
 	line := func(format string, args ...any) { fmt.Fprintf(w, format+"\n", args...) }
 	if len(st.Nodes) > 1 {
-		line("\nNODE\tADDRESS\tIS\tLINK")
+		line("\nNODE\tADDRESS\tSTATE\tLINK")
 		for _, n := range st.Nodes {
 			line("%d\t%s\t%s\t%s", n.Node, n.Address, nodeText(n, st.Node), linkText(n, noRDMA))
 		}
 		w.Flush()
 	}
 	if len(st.Subgroups) > 0 {
-		line("\nSUBGROUP\tREPLICAS\tORDER\tDELIVERED\tPERSISTED\tREADABLE UP TO")
+		line("\nSUBGROUP\tREPLICAS\tGROUP\tDELIVERED\tPERSISTED\tREADABLE UP TO")
 		for _, l := range subgroupLines(st.Subgroups) {
 			line("%s", l)
 		}
 		w.Flush()
 	}
 	if len(st.Groups) > 0 {
-		line("\nORDER\tUNDER WAY\tRING")
+		line("\nGROUP\tPENDING\tRING")
 		for _, g := range st.Groups {
 			line("%d\t%d\t%s", g.Group, g.Pending, ringsText(g.Rings))
 		}
@@ -178,7 +179,7 @@ func linksText(links string) string {
 	return "not encrypted"
 }
 
-// nodeText says how a configured node is, as far as this one knows.
+// nodeText describes the state of node n as seen by self.
 func nodeText(n control.Node, self ids.NodeID) string {
 	text := "not connected"
 	switch {
@@ -196,7 +197,7 @@ func nodeText(n control.Node, self ids.NodeID) string {
 	case n.InView:
 		return text + ", in the view"
 	case n.Expected:
-		return text + ", let in, has not come yet"
+		return text + ", admitted, not a member yet"
 	}
 	return text + ", not in the view"
 }
@@ -208,12 +209,12 @@ func orNone(s string) string {
 	return s
 }
 
-// subgroupLines describes the subgroups, a line for all data shards that are alike.
+// subgroupLines formats the subgroups, merging data shards with identical rows.
 func subgroupLines(subs []control.Subgroup) []string {
 	var texts []string
 	alike := map[string][]ids.Subgroup{}
 	for _, s := range subs {
-		text := fmt.Sprintf("\t%s\t%d\t%s\t%s\t%s", replicasText(s), s.Group, s.Delivered, s.Persisted, momentText(s.Frontier))
+		text := fmt.Sprintf("\t%s\t%d\t%s\t%s\t%s", replicasText(s), s.Group, s.Delivered, s.Persisted, timestampText(s.Frontier))
 		if s.Subgroup == ids.Namespace {
 			text = s.Name + text
 		}
@@ -230,7 +231,7 @@ func subgroupLines(subs []control.Subgroup) []string {
 	return texts
 }
 
-// shardsText names data shards, or counts them where there are too many to name; --json has them one by one.
+// shardsText lists data shards, or counts them if the list would be long.
 func shardsText(shards []ids.Subgroup) string {
 	text := "data " + rangesText(shards)
 	if len(text) > 20 {
@@ -257,7 +258,7 @@ func rangesText(numbers []ids.Subgroup) string {
 	return strings.Join(parts, ",")
 }
 
-// replicasText says who has the data of a subgroup, and who is getting it.
+// replicasText lists a subgroup's replicas and its backfill targets.
 func replicasText(s control.Subgroup) string {
 	if len(s.Gaining) == 0 {
 		return idsText(s.Replicas)
@@ -273,7 +274,7 @@ func idsText(nodes []ids.NodeID) string {
 	return strings.Join(parts, ",")
 }
 
-// membersText lists the members, and says who is not connected.
+// membersText lists the members and marks the disconnected ones.
 func membersText(members []control.Member) string {
 	parts := make([]string, len(members))
 	for i, m := range members {
@@ -285,8 +286,8 @@ func membersText(members []control.Member) string {
 	return strings.Join(parts, ", ")
 }
 
-// momentText prints a moment in the form that @t= takes.
-func momentText(t hlc.Timestamp) string {
+// timestampText formats a timestamp in a form that @t= accepts.
+func timestampText(t hlc.Timestamp) string {
 	if t <= 0 {
 		return "-"
 	}
@@ -321,7 +322,7 @@ func whyNoRDMA(st *control.Status) string {
 	return why
 }
 
-// linkText says over what a node is reached, and why not over RDMA, unless that was said of all.
+// linkText describes a node's transport and why it is not RDMA, unless that reason equals said.
 func linkText(n control.Node, said string) string {
 	switch {
 	case n.Transport == "" && n.Why == "":

@@ -16,9 +16,9 @@ import (
 func newToken(e *env) *cobra.Command {
 	token := &cobra.Command{
 		Use:     "token",
-		Short:   "Make tokens with which other nodes join",
+		Short:   "Manage join tokens",
 		Example: "  dfs token create --expires 15m",
-		RunE:    group,
+		RunE:    runGroup,
 	}
 	token.AddCommand(newTokenCreate(e))
 	return token
@@ -29,9 +29,9 @@ func newTokenCreate(e *env) *cobra.Command {
 	var expires time.Duration
 	cmd := &cobra.Command{
 		Use:   "create",
-		Short: "Print a token that lets one node in",
-		Long: `Print a token for dfs join. It lets one node in, once, until it expires, through any node of the cluster that runs then.
-Treat it as a password: who has it first is in.`,
+		Short: "Print a token that admits one node",
+		Long: `Print a token for dfs join. It admits one node, through any running member, until it expires.
+Treat it as a password.`,
 		Example: `  dfs token create
   dfs token create --expires 15m --data /var/lib/dfs`,
 		Args: needArgs(),
@@ -44,11 +44,11 @@ Treat it as a password: who has it first is in.`,
 }
 
 func tokenFlags(cmd *cobra.Command, data *string, expires *time.Duration) {
-	cmd.Flags().StringVar(data, "data", "", "data directory of the node that is asked (default: the one mounted here)")
+	cmd.Flags().StringVar(data, "data", "", "data directory of the node (default: the one mounted here)")
 	cmd.Flags().DurationVar(expires, "expires", node.DefaultLifetime, "how long the token can be used")
 }
 
-// printToken has the node make a token; replace is the number that the new node takes over.
+// printToken requests a token and prints it. replace is the ID that the new node takes over, or 0.
 func (e *env) printToken(ctx context.Context, data string, expires time.Duration, replace ids.NodeID) error {
 	if expires < time.Second {
 		return usageError("for example: --expires 15m", "--expires %v is less than a second", expires)
@@ -61,7 +61,7 @@ func (e *env) printToken(ctx context.Context, data string, expires time.Duration
 	return nil
 }
 
-// parseNode reads the number of a node.
+// parseNode parses a node ID.
 func parseNode(cmd *cobra.Command, text string) (ids.NodeID, error) {
 	id, err := node.ParseID(text)
 	if err != nil {

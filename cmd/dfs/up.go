@@ -17,11 +17,11 @@ func newUp(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:        "up MOUNT",
 		SuggestFor: []string{"mount", "start", "run"},
-		Short:      "Mount a filesystem of this machine alone",
-		Long: `Run one node that needs no others, mount it on the directory MOUNT, and serve until ^C, which unmounts it.
+		Short:      "Mount a single-node filesystem",
+		Long: `Run a standalone node, mount it on MOUNT, and serve until ^C, which unmounts it.
 
-The data goes to --data. Without it, to a directory of its own for each mount point, below $XDG_DATA_HOME/dfs or
-~/.local/share/dfs, or below /var/lib/dfs where there is no home directory.`,
+Without --data, each mount point gets its own data directory below $XDG_DATA_HOME/dfs,
+~/.local/share/dfs or, if there is no home directory, /var/lib/dfs.`,
 		Example: `  dfs up /mnt/dfs
   dfs up ~/files --data /big/disk/dfs`,
 		Args: needArgs("a mount point"),
@@ -41,7 +41,7 @@ The data goes to --data. Without it, to a directory of its own for each mount po
 	cmd.Flags().StringVar(&c.Data, "data", "", "data directory (default: one for each mount point)")
 	cmd.Flags().StringVar(&c.Consistency, "consistency", "", "causal or strict (default causal)")
 	cmd.Flags().IntVar(&c.Shards, "shards", 0, "number of data shards, for a new data directory (default 128)")
-	e.registerSuccession(cmd.Flags())
+	e.registerFingerprintFlag(cmd.Flags())
 	cmd.Flags().StringVar(&c.LogLevel, "log-level", "warn", "debug, info, warn or error")
 	return cmd
 }

@@ -14,8 +14,8 @@ import (
 // revision is set by the build (see Makefile).
 var revision string
 
-// programVersion names the source that this program was built from.
-func programVersion() string {
+// binaryVersion returns the source revision of this binary.
+func binaryVersion() string {
 	if revision != "" {
 		return revision
 	}
@@ -32,14 +32,14 @@ func programVersion() string {
 // versionLine is what dfs version and dfs --version print.
 func versionLine() string {
 	return fmt.Sprintf("dfs %s, data format %d, control protocol %d, %s %s/%s\n",
-		programVersion(), node.Format, control.Protocol, runtime.Version(), runtime.GOOS, runtime.GOARCH)
+		binaryVersion(), node.Format, control.Protocol, runtime.Version(), runtime.GOOS, runtime.GOARCH)
 }
 
 func newVersion(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:     "version",
-		Short:   "Print which dfs this is",
-		Long:    "Print the source revision, the newest data format that this program knows, and the protocol of its tools.",
+		Short:   "Print the version",
+		Long:    "Print the source revision, the data format and the control protocol version.",
 		Example: "  dfs version",
 		Args:    needArgs(),
 		RunE: func(*cobra.Command, []string) error {

@@ -9,21 +9,21 @@ import (
 	"dfs/internal/hint"
 )
 
-// longWait is after how long a command says what it waits for, and how often it looks until there is something to say.
+// longWait is the interval at which a blocked command looks for a reason to print.
 const longWait = 2 * time.Second
 
-// await does what may have to wait for a majority of the nodes, and says so if it takes long. data is the data directory of the
-// node that has to do with it, "" if that is not known. If ctx ends first, fn is left behind: a question to a filesystem cannot be
-// taken back, and the process is about to end.
+// await calls fn, which may block without a quorum, and prints the reason if it takes long. data is
+// the node's data directory, or "" if unknown. If ctx ends first, fn is abandoned: a filesystem
+// call cannot be cancelled, and the process is about to exit.
 func await[T any](ctx context.Context, e *env, data string, fn func() (T, error)) (T, error) {
 	type answer struct {
 		value T
 		err   error
 	}
-	over := make(chan answer, 1)
+	done := make(chan answer, 1)
 	go func() {
 		value, err := fn()
-		over <- answer{value, err}
+		done <- answer{value, err}
 	}()
 	var explaining sync.WaitGroup
 	waiting, end := context.WithCancel(ctx)
@@ -31,22 +31,22 @@ func await[T any](ctx context.Context, e *env, data string, fn func() (T, error)
 	defer explaining.Wait()
 	defer end()
 	select {
-	case a := <-over:
+	case a := <-done:
 		return a.value, a.err
 	case <-ctx.Done():
 		return answer{}.value, ctx.Err()
 	}
 }
 
-// explain says why a node keeps a command waiting, once in its life, unless ctx ends before there is a reason.
+// explain polls the node until ctx ends and prints, once per command, why it is not serving.
 func (e *env) explain(ctx context.Context, data string) {
-	look := time.NewTicker(longWait)
-	defer look.Stop()
+	ticker := time.NewTicker(longWait)
+	defer ticker.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-look.C:
+		case <-ticker.C:
 		}
 		why, next := whyWaiting(ctx, data)
 		if ctx.Err() != nil {
@@ -64,7 +64,7 @@ func (e *env) explain(ctx context.Context, data string) {
 	}
 }
 
-// whyWaiting returns what a node waits for, and what to do; nothing if it is at work.
+// whyWaiting returns why a node is not serving, and a hint. why is empty for a serving node.
 func whyWaiting(ctx context.Context, data string) (why, next string) {
 	if data == "" {
 		return "the filesystem does not answer", "dfs status"
@@ -80,16 +80,16 @@ func whyWaiting(ctx context.Context, data string) (why, next string) {
 	return st.Reason, next
 }
 
-// askNode asks the node of the data directory, or the one that is mounted here.
+// askNode sends a request to the node of a data directory, or to defaultNode if data is empty.
 func (e *env) askNode(ctx context.Context, data string, req control.Request) (resp control.Response, err error) {
 	if data == "" {
-		if data, err = await(ctx, e, nodeNear("."), nodeHere); err != nil {
+		if data, err = await(ctx, e, guessNode("."), defaultNode); err != nil {
 			return resp, err
 		}
 	}
 	resp, err = await(ctx, e, data, func() (control.Response, error) { return control.Ask(ctx, data, req) })
 	if ctx.Err() != nil && changesCluster(req.Command) {
-		err = hint.Add(ctx.Err(), "the node was asked already, and may do it all the same once a majority runs")
+		err = hint.Add(ctx.Err(), "the request was already sent, and may still take effect once there is a quorum")
 	}
 	return resp, err
 }

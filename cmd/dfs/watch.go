@@ -23,17 +23,19 @@ func newWatch(e *env) *cobra.Command {
 	var once, asJSON bool
 	cmd := &cobra.Command{
 		Use:   "watch DIR",
-		Short: "Print what any node changes below a directory",
-		Long: `Print what is changed below a directory, by programs on any node, in the order in which it happened, until interrupted.
+		Short: "Stream the changes below a directory",
+		Long: `Print the changes below a directory, from all nodes and in order, until interrupted.
 
-A line has the time, the version, the node, what was done (create, link, remove, rename, attrib, truncate, modify or write), and the path.
-"modify" is when a program begins to write to a file, "write" when it closes that. What is printed is on the disks of all replicas, so it stays true
-whatever crashes. To go on later where it ended, name the last version that was printed: nothing is missed or told twice, as long as
-every moment since then is kept (dfs retention). It also begins after a time, written as behind @t=. With --once it ends when it has told everything so far:
-what has changed since the last backup, and when did that file disappear?
+Each line has the time, version, node, event and path. Events are create, link, remove, rename,
+attrib, truncate, modify (a program began to write) and write (it closed the file). A change is
+printed once it is durable on all replicas.
 
-Names may have any bytes. A line quotes a path that has others than printable ones, as Go does. JSON is text: where "path" (or "to", the new path of a
-rename) is not valid UTF-8, its wrong bytes are shown as U+FFFD, and the object also has "path_base64" ("to_base64"), which is exact.`,
+To resume without gaps or repeats, pass the last printed version to --after. That works while every
+moment since then is retained (dfs retention). --after also takes any time that @t= does. With
+--once, the command exits when it has caught up.
+
+Paths with unprintable bytes are quoted as in Go. In JSON, invalid UTF-8 in "path" or "to" becomes
+U+FFFD, and "path_base64" or "to_base64" has the exact bytes.`,
 		Example: `  dfs watch /mnt/dfs/src
   dfs watch --after 3.1042 --once /mnt/dfs/src
   dfs watch --after -2h --once /mnt/dfs/home | grep remove
@@ -53,9 +55,9 @@ rename) is not valid UTF-8, its wrong bytes are shown as U+FFFD, and the object 
 			return w.run(cmd.Context(), args[0])
 		},
 	}
-	cmd.Flags().StringVar(&after, "after", "", "begin after this version or time, not now")
-	cmd.Flags().BoolVar(&once, "once", false, "end when all that has happened so far is told")
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print an object a line")
+	cmd.Flags().StringVar(&after, "after", "", "start after this version or time (default: now)")
+	cmd.Flags().BoolVar(&once, "once", false, "exit after the changes made so far")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print one JSON object per line")
 	return cmd
 }
 
@@ -64,15 +66,15 @@ type watch struct {
 	env   *env
 	once  bool
 	json  bool
-	data  string // of the node that is asked
+	data  string // data directory of the node
 	after ids.Version
-	since string // if there is no version to begin after
+	since string // start time, used if after is 0
 	at    hlc.Timestamp
 	tree  *tree
 }
 
-// happened is what is printed of a change.
-type happened struct {
+// watchEvent is a change as it is printed.
+type watchEvent struct {
 	When    string     `json:"time"`
 	Version string     `json:"version"`
 	Node    ids.NodeID `json:"node"`
@@ -81,7 +83,7 @@ type happened struct {
 	To      string     `json:"to,omitempty"` // rename: the new path
 	Dir     bool       `json:"dir,omitempty"`
 
-	// The same paths, where JSON cannot have them.
+	// The exact bytes of Path and To, if they are not valid UTF-8.
 	PathBytes []byte `json:"path_base64,omitempty"`
 	ToBytes   []byte `json:"to_base64,omitempty"`
 }
@@ -91,7 +93,7 @@ func (w *watch) run(ctx context.Context, dir string) error {
 	if err != nil {
 		return err
 	}
-	if isPast(at.ino) {
+	if isHistorical(at.ino) {
 		return hint.Add(errs.New(errs.ReadOnly, "%s is in the past, which does not change", dir), "to see what was done since then: dfs watch --after VERSION DIR")
 	}
 	w.data, w.tree = at.data, newTree(at.ino, filepath.Clean(dir))
@@ -102,18 +104,18 @@ func (w *watch) run(ctx context.Context, dir string) error {
 	for !w.once || w.after < now {
 		resp, err := w.ask(ctx, control.Request{Command: control.CommandChanges, After: w.after})
 		if err != nil {
-			return quiet(ctx, err)
+			return ignoreInterrupt(ctx, err)
 		}
 		for _, c := range resp.Changes.Changes {
 			if c.What == control.Thinned && w.tree.known[c.Ino] {
-				err := errs.New(errs.Stale, "the changes in %q at %v were thinned", w.tree.of(c.Ino), c.At)
+				err := errs.New(errs.Stale, "the changes in %q at %v were thinned", w.tree.inodePath(c.Ino), c.At)
 				return hint.Add(err, "dfs retention")
 			}
 			h, unknown := w.tree.change(&c)
-			if unknown != 0 { // a directory has come from outside
+			if unknown != 0 { // a directory was moved into the tree
 				w.at = c.At
-				if err := w.learn(ctx, unknown); err != nil {
-					return quiet(ctx, err)
+				if err := w.loadSubtree(ctx, unknown); err != nil {
+					return ignoreInterrupt(ctx, err)
 				}
 			}
 			if h.Path != "" {
@@ -125,7 +127,7 @@ func (w *watch) run(ctx context.Context, dir string) error {
 	return nil
 }
 
-// begin learns what is there at the version to begin after, and returns the newest one.
+// begin loads the tree as of the starting version, and returns the cluster's newest version.
 func (w *watch) begin(ctx context.Context) (now ids.Version, err error) {
 	newest, err := w.ask(ctx, control.Request{Command: control.CommandMoment})
 	if err != nil {
@@ -138,19 +140,19 @@ func (w *watch) begin(ctx context.Context) (now ids.Version, err error) {
 		}
 	}
 	w.after, w.at = begin.Moment.Version, begin.Moment.At
-	return newest.Moment.Version, w.learn(ctx, w.tree.root)
+	return newest.Moment.Version, w.loadSubtree(ctx, w.tree.root)
 }
 
-// quiet makes the end by a signal no error.
-func quiet(ctx context.Context, err error) error {
+// ignoreInterrupt returns nil if the command was interrupted, and err otherwise.
+func ignoreInterrupt(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil
 	}
 	return err
 }
 
-// learn adds all that is below a directory to the tree, as of the present moment of the watch.
-func (w *watch) learn(ctx context.Context, dir ids.Ino) error {
+// loadSubtree adds everything below dir, as of w.at, to the tree.
+func (w *watch) loadSubtree(ctx context.Context, dir ids.Ino) error {
 	for dirs := []ids.Ino{dir}; len(dirs) > 0; {
 		dir, dirs = dirs[len(dirs)-1], dirs[:len(dirs)-1]
 		req := control.Request{Command: control.CommandEntries, Ino: dir, At: w.at}
@@ -159,7 +161,7 @@ func (w *watch) learn(ctx context.Context, dir ids.Ino) error {
 			if err != nil {
 				return err
 			}
-			w.tree.know(dir)
+			w.tree.track(dir)
 			for _, e := range resp.Entries.Entries {
 				w.tree.add(e.Ino, control.Place{Parent: dir, Name: e.Name})
 				if req.Name = e.Name; e.Dir {
@@ -172,10 +174,10 @@ func (w *watch) learn(ctx context.Context, dir ids.Ino) error {
 	return nil
 }
 
-// askAgain is how often a node that is not there is asked.
-const askAgain = time.Second
+// retryInterval is the delay between requests to an unavailable node.
+const retryInterval = time.Second
 
-// ask asks the node, and if that is stopped or cannot answer now, waits for it.
+// ask sends a request and retries while the node is unavailable.
 func (w *watch) ask(ctx context.Context, req control.Request) (control.Response, error) {
 	for told := false; ; told = true {
 		resp, err := control.Ask(ctx, w.data, req)
@@ -188,35 +190,35 @@ func (w *watch) ask(ctx context.Context, req control.Request) (control.Response,
 		select {
 		case <-ctx.Done():
 			return resp, ctx.Err()
-		case <-time.After(askAgain):
+		case <-time.After(retryInterval):
 		}
 	}
 }
 
-func (w *watch) print(h *happened) {
+func (w *watch) print(h *watchEvent) {
 	if w.json {
-		h.PathBytes, h.ToBytes = unlessText(h.Path), unlessText(h.To)
-		line, _ := json.Marshal(h) // it has nothing that cannot be encoded
+		h.PathBytes, h.ToBytes = bytesIfNotUTF8(h.Path), bytesIfNotUTF8(h.To)
+		line, _ := json.Marshal(h) // cannot fail for this type
 		w.env.print("%s\n", line)
 		return
 	}
-	path := shown(h.Path)
+	path := quotePath(h.Path)
 	if h.To != "" {
-		path += " -> " + shown(h.To)
+		path += " -> " + quotePath(h.To)
 	}
 	w.env.print("%s  %-8s  node %d  %-8s  %s\n", h.When, h.Version, h.Node, h.What, path)
 }
 
-// unlessText returns the bytes of a path that JSON would lose.
-func unlessText(path string) []byte {
+// bytesIfNotUTF8 returns the bytes of a path that a JSON string cannot represent, or nil.
+func bytesIfNotUTF8(path string) []byte {
 	if utf8.ValidString(path) {
 		return nil
 	}
 	return []byte(path)
 }
 
-// shown quotes a path that would not be one on a line.
-func shown(path string) string {
+// quotePath quotes a path that would be ambiguous in a line of output.
+func quotePath(path string) string {
 	if q := strconv.Quote(path); len(q) != len(path)+2 || strings.Contains(path, " -> ") {
 		return q
 	}

@@ -8,83 +8,83 @@ import (
 	"dfs/internal/ids"
 )
 
-// tree is where everything is below a directory. It follows each directory whose entries it has learned, also one that was moved
-// out meanwhile: it may come back.
+// tree maps inodes to paths below the watched directory. It keeps tracking directories that were
+// moved out, because they may be moved back.
 type tree struct {
-	root   ids.Ino
-	path   string                      // of the root, as it is printed
-	known  map[ids.Ino]bool            // directories of which all entries are here
-	places map[ids.Ino]control.Place   // of what has one name, or the first of several
-	others map[ids.Ino][]control.Place // further names
+	root  ids.Ino
+	path  string                      // path of the root, as printed
+	known map[ids.Ino]bool            // directories whose entries are all tracked
+	names map[ids.Ino]control.Place   // first name of each inode
+	links map[ids.Ino][]control.Place // additional hard links
 }
 
 func newTree(root ids.Ino, path string) *tree {
-	return &tree{root: root, path: path, known: map[ids.Ino]bool{}, places: map[ids.Ino]control.Place{}, others: map[ids.Ino][]control.Place{}}
+	return &tree{root: root, path: path, known: map[ids.Ino]bool{}, names: map[ids.Ino]control.Place{}, links: map[ids.Ino][]control.Place{}}
 }
 
-// know says that the entries of a directory are being added.
-func (t *tree) know(dir ids.Ino) { t.known[dir] = true }
+// track marks a directory's entries as tracked.
+func (t *tree) track(dir ids.Ino) { t.known[dir] = true }
 
-// add notes a name.
+// add records a name of an inode.
 func (t *tree) add(ino ids.Ino, at control.Place) {
-	if _, more := t.places[ino]; more {
-		t.others[ino] = append(t.others[ino], at)
+	if _, more := t.names[ino]; more {
+		t.links[ino] = append(t.links[ino], at)
 	} else {
-		t.places[ino] = at
+		t.names[ino] = at
 	}
 }
 
 func same(a, b control.Place) bool { return a.Parent == b.Parent && string(a.Name) == string(b.Name) }
 
-// remove forgets a name, and with the last one the inode.
+// remove deletes a name, and the inode with its last name.
 func (t *tree) remove(ino ids.Ino, at control.Place) {
-	others := t.others[ino]
-	if p, ok := t.places[ino]; !ok || !same(p, at) {
+	others := t.links[ino]
+	if p, ok := t.names[ino]; !ok || !same(p, at) {
 		others = slices.DeleteFunc(others, func(p control.Place) bool { return same(p, at) })
 	} else if len(others) > 0 {
-		t.places[ino], others = others[0], others[1:]
+		t.names[ino], others = others[0], others[1:]
 	} else {
-		delete(t.places, ino)
+		delete(t.names, ino)
 	}
-	if t.others[ino] = others; len(others) == 0 {
-		delete(t.others, ino)
+	if t.links[ino] = others; len(others) == 0 {
+		delete(t.links, ino)
 	}
 }
 
-// inside returns the path of a name, or "" if that is not below the root.
-func (t *tree) inside(at control.Place) string {
+// entryPath returns the path of a directory entry, or "" if it is not below the root.
+func (t *tree) entryPath(at control.Place) string {
 	if at.Parent == t.root {
 		return filepath.Join(t.path, string(at.Name))
 	}
-	up, ok := t.places[at.Parent]
+	up, ok := t.names[at.Parent]
 	if !ok {
 		return ""
 	}
-	dir := t.inside(up)
+	dir := t.entryPath(up)
 	if dir == "" {
 		return ""
 	}
 	return filepath.Join(dir, string(at.Name))
 }
 
-// of returns a path of an inode, or "".
-func (t *tree) of(ino ids.Ino) string {
+// inodePath returns one path of an inode, or "".
+func (t *tree) inodePath(ino ids.Ino) string {
 	if ino == t.root {
 		return t.path
 	}
-	if at, ok := t.places[ino]; ok {
-		return t.inside(at)
+	if at, ok := t.names[ino]; ok {
+		return t.entryPath(at)
 	}
 	return ""
 }
 
-// change follows a change and returns what to print; nothing if Path is empty. unknown is a directory that is in the tree now and
-// whose entries are not known.
-func (t *tree) change(c *control.Change) (h happened, unknown ids.Ino) {
-	h = happened{When: c.At.String(), Version: c.Version.String(), Node: c.Node, What: c.What, Dir: c.Dir}
-	from := func() { // what leaves its place
+// change applies c and returns the event to print, whose Path is empty if there is none. unknown is
+// a directory that entered the tree and whose entries must be loaded, or 0.
+func (t *tree) change(c *control.Change) (h watchEvent, unknown ids.Ino) {
+	h = watchEvent{When: c.At.String(), Version: c.Version.String(), Node: c.Node, What: c.What, Dir: c.Dir}
+	from := func() { // removes the old name
 		if c.From != nil && t.known[c.From.Parent] {
-			h.Path = t.inside(*c.From)
+			h.Path = t.entryPath(*c.From)
 			t.remove(c.Ino, *c.From)
 		}
 	}
@@ -93,13 +93,13 @@ func (t *tree) change(c *control.Change) (h happened, unknown ids.Ino) {
 			return ""
 		}
 		t.add(c.Ino, *c.To)
-		return t.inside(*c.To)
+		return t.entryPath(*c.To)
 	}
 	switch c.What {
 	case control.Created, control.Linked:
 		h.Path = to()
 		if c.Dir && t.known[c.To.Parent] {
-			t.know(c.Ino) // it is empty
+			t.track(c.Ino) // a new directory is empty
 		}
 	case control.Removed:
 		from()
@@ -112,7 +112,7 @@ func (t *tree) change(c *control.Change) (h happened, unknown ids.Ino) {
 		from()
 		h.To = to()
 		switch {
-		case h.Path == "" && h.To != "": // it came from outside
+		case h.Path == "" && h.To != "": // moved in from outside
 			h.What, h.Path, h.To = control.Created, h.To, ""
 		case h.Path != "" && h.To == "":
 			h.What = control.Removed
@@ -121,7 +121,7 @@ func (t *tree) change(c *control.Change) (h happened, unknown ids.Ino) {
 			unknown = c.Ino
 		}
 	default:
-		h.Path = t.of(c.Ino)
+		h.Path = t.inodePath(c.Ino)
 	}
 	return h, unknown
 }

@@ -5,32 +5,32 @@ import (
 	"dfs/internal/ids"
 )
 
-// Moment is a version and when it was.
+// Position is a version and the timestamp of its delivery.
 type Moment struct {
 	Version ids.Version   `json:"version"`
 	At      hlc.Timestamp `json:"at"`
 }
 
-// Entries are some of a directory, by name.
+// Entries is one page of a directory listing, sorted by name.
 type Entries struct {
 	Entries []Entry `json:"entries,omitempty"`
-	More    bool    `json:"more,omitempty"` // behind the last of them
+	More    bool    `json:"more,omitempty"` // another page follows
 }
 
-// Entry is a name in a directory. Names are any bytes.
+// Entry is a directory entry. Name need not be valid UTF-8.
 type Entry struct {
 	Name []byte  `json:"name"`
 	Ino  ids.Ino `json:"ino"`
 	Dir  bool    `json:"dir,omitempty"`
 }
 
-// Changes are what was done in the whole cluster, in order.
+// Changes is one page of the cluster's change feed, in delivery order.
 type Changes struct {
 	Changes []Change    `json:"changes,omitempty"`
-	Next    ids.Version `json:"next"` // up to here; more comes after it
+	Next    ids.Version `json:"next"` // cursor for the next Request.After
 }
 
-// What a Change is.
+// The values of Change.What.
 const (
 	Created    = "create"
 	Linked     = "link" // one more name, or the first one of a temporary file
@@ -38,26 +38,26 @@ const (
 	Renamed    = "rename"
 	Attributes = "attrib"
 	Truncated  = "truncate"
-	Modified   = "modify"  // somebody begins to write
-	Written    = "write"   // who wrote has closed the file; not told if that node crashed just then
+	Modified   = "modify"  // an application began to write
+	Written    = "write"   // the writer closed the file; may be lost if its node crashes
 	Thinned    = "thinned" // what happened in this directory is unknown: a history budget discarded it
 )
 
-// Change is what an operation did. One that exchanges two names, or is about several files,
-// is several changes with one version.
+// Change is one effect of an operation. An operation on several names or files yields several
+// changes with the same version.
 type Change struct {
 	Version  ids.Version   `json:"version"`
 	At       hlc.Timestamp `json:"at"`
-	Node     ids.NodeID    `json:"node"` // where it was done
+	Node     ids.NodeID    `json:"node"` // origin of the operation
 	What     string        `json:"what"`
 	Ino      ids.Ino       `json:"ino"`
 	Dir      bool          `json:"dir,omitempty"`
 	From     *Place        `json:"from,omitempty"`     // Removed, Renamed: the name before
 	To       *Place        `json:"to,omitempty"`       // Created, Linked, Renamed: the name after
-	Replaced ids.Ino       `json:"replaced,omitempty"` // Renamed: what had that name and has it no more
+	Replaced ids.Ino       `json:"replaced,omitempty"` // Renamed: the inode that was overwritten
 }
 
-// Place is a name in a directory.
+// Dentry is a name in a directory.
 type Place struct {
 	Parent ids.Ino `json:"parent"`
 	Name   []byte  `json:"name"`

@@ -17,22 +17,23 @@ import (
 // ErrNotRunning says that no node serves the data directory.
 var ErrNotRunning = errs.New(errs.Unavailable, "no node is running")
 
-const adviceOwner = "run as the user that started the node, or as root"
+const hintOwner = "run as the user that started the node, or as root"
 
-// Ask sends a request to the node of the data directory and returns its answer. errors.Is(err, ErrNotRunning)
-// when there is none.
+// Ask sends a request to the node of a data directory and returns its response. It fails with
+// ErrNotRunning if there is no node, errs.Unavailable on a timeout, or the error that the node
+// sent.
 func Ask(ctx context.Context, data string, req Request) (Response, error) {
 	dir, err := openDir(data)
 	if err != nil {
 		if errs.KindOf(err) == errs.AccessDenied {
-			return Response{}, hint.Add(err, adviceOwner)
+			return Response{}, hint.Add(err, hintOwner)
 		}
 		return Response{}, hint.Add(err, "name the data directory of a node with --data")
 	}
 	defer unix.Close(dir)
-	patience := max(Patience, commands[req.Command])
+	timeout := max(Patience, commands[req.Command])
 	caller := ctx
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var dialer net.Dialer
 	conn, err := dialer.DialContext(ctx, "unix", socketPath(dir))
@@ -40,7 +41,7 @@ func Ask(ctx context.Context, data string, req Request) (Response, error) {
 	case errors.Is(err, unix.ECONNREFUSED), errors.Is(err, unix.ENOENT):
 		return Response{}, hint.Add(notRunning{data}, "start it with dfs up, dfs node or dfs dev start; to see those that are mounted: dfs status")
 	case errors.Is(err, unix.EACCES), errors.Is(err, unix.EPERM):
-		return Response{}, hint.Add(errs.Wrap(errs.AccessDenied, err, "talk to the node of %s", data), adviceOwner)
+		return Response{}, hint.Add(errs.Wrap(errs.AccessDenied, err, "talk to the node of %s", data), hintOwner)
 	case err != nil:
 		return Response{}, errs.Wrap(errs.Unavailable, err, "talk to the node of %s", data)
 	}
@@ -54,11 +55,11 @@ func Ask(ctx context.Context, data string, req Request) (Response, error) {
 	}
 	resp, err := DecodeResponse(conn)
 	if err != nil && errors.Is(caller.Err(), context.Canceled) {
-		return Response{}, caller.Err() // who gave up knows why; the connection would say that the time is up
+		return Response{}, caller.Err() // report the cancellation, not the deadline that it caused
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		err := errs.New(errs.Unavailable, "the node of %s does not answer", data)
-		return Response{}, hint.Add(err, "its log may say why, and this whether its process was stopped (T): ps -o stat -p $(cat %s)", hint.Quote(filepath.Join(data, LockName)))
+		return Response{}, hint.Add(err, "check its log, and whether its process is stopped (T): ps -o stat -p $(cat %s)", hint.Quote(filepath.Join(data, LockName)))
 	}
 	if err != nil {
 		return Response{}, errs.Wrap(errs.KindOf(err), err, "ask the node of %s", data)

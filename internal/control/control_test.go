@@ -56,8 +56,8 @@ func TestExchange(t *testing.T) {
 	}
 }
 
-// C3: who waits for an answer in vain hears why, and not only that it took too long.
-func TestAnswerInTime(t *testing.T) {
+// C3: the handler times out before the client, so the client learns the cause.
+func TestHandlerTimesOutFirst(t *testing.T) {
 	dir := t.TempDir()
 	left := make(chan time.Duration, 1)
 	s, err := Serve(dir, func(ctx context.Context, _ Request) (Response, error) {
@@ -69,17 +69,17 @@ func TestAnswerInTime(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	for command, patience := range commands {
+	for command, timeout := range commands {
 		if _, err := Ask(t.Context(), dir, Request{Command: command}); err != nil {
 			t.Fatal(err)
 		}
-		if got := <-left; got > patience*9/10 {
-			t.Errorf("C3: %s may take %v, the client waits for %v", command, got, patience)
+		if got := <-left; got > timeout*9/10 {
+			t.Errorf("C3: %s may take %v, the client waits for %v", command, got, timeout)
 		}
 	}
 }
 
-// Who asks a node to stop hears that it does, however fast it is.
+// The response to a stop request arrives even if the server closes at once.
 func TestAnswerWhileClosing(t *testing.T) {
 	for range 200 {
 		dir, closed := t.TempDir(), make(chan error, 1)
@@ -104,8 +104,8 @@ func TestAnswerWhileClosing(t *testing.T) {
 	}
 }
 
-// Who gives up waiting gets the error of having done so, not one of the connection: the exit code of a command depends on it.
-func TestGiveUp(t *testing.T) {
+// Cancellation yields context.Canceled, not a connection error. The exit code depends on it.
+func TestCancel(t *testing.T) {
 	dir := t.TempDir()
 	ctx, cancel := context.WithCancel(t.Context())
 	s, err := Serve(dir, func(ctx context.Context, _ Request) (Response, error) {
@@ -122,7 +122,7 @@ func TestGiveUp(t *testing.T) {
 	}
 }
 
-// A node that hangs is named, and where to look.
+// The error for a hung node names the node and has a hint.
 func TestNoAnswer(t *testing.T) {
 	dir, ended := t.TempDir(), make(chan struct{})
 	s, err := Serve(dir, func(context.Context, Request) (Response, error) { <-ended; return Response{}, nil })
@@ -139,13 +139,13 @@ func TestNoAnswer(t *testing.T) {
 	}
 }
 
-// A user who may not look into the data directory is told who may, and not to name another one.
+// An inaccessible data directory yields a hint about permissions.
 func TestClosedDirectory(t *testing.T) {
 	closed := filepath.Join(t.TempDir(), "closed")
 	if err := os.Mkdir(closed, 0); err != nil {
 		t.Fatal(err)
 	}
-	if os.Geteuid() == 0 { // root may look anywhere, so this thread is somebody else for a while
+	if os.Geteuid() == 0 { // root bypasses permissions, so switch this thread to another user
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		if err := unix.Setfsuid(65534); err != nil {
@@ -154,7 +154,7 @@ func TestClosedDirectory(t *testing.T) {
 		defer unix.Setfsuid(0)
 	}
 	_, err := Ask(t.Context(), filepath.Join(closed, "data"), Request{Command: CommandStatus})
-	if errs.KindOf(err) != errs.AccessDenied || hint.Of(err) != adviceOwner {
+	if errs.KindOf(err) != errs.AccessDenied || hint.Of(err) != hintOwner {
 		t.Errorf("got %v, hint %q", err, hint.Of(err))
 	}
 }
@@ -186,7 +186,7 @@ func TestStaleSocketIsReplaced(t *testing.T) {
 	}
 }
 
-// C1, C2: what is too long or not understood is refused.
+// C1, C2: oversized and malformed requests are rejected.
 func TestBadRequests(t *testing.T) {
 	for text, want := range map[string]errs.Kind{
 		"":                                  errs.Unavailable,
@@ -210,10 +210,10 @@ func TestBadRequests(t *testing.T) {
 	}
 }
 
-// C2: who asks a node of another version what it does not know is told which program to use.
+// C2: an unknown protocol, command or field yields a hint to use the node's binary.
 func TestOtherVersion(t *testing.T) {
 	for _, text := range []string{`{"protocol":2,"command":"status"}`, `{"protocol":1,"command":"format"}`, `{"protocol":1,"command":"status","mood":2}`} {
-		if _, err := DecodeRequest(strings.NewReader(text)); hint.Of(err) != adviceVersion {
+		if _, err := DecodeRequest(strings.NewReader(text)); hint.Of(err) != hintVersion {
 			t.Errorf("C2: %s: %v, hint %q", text, err, hint.Of(err))
 		}
 	}
@@ -240,7 +240,7 @@ func (c *counted) Read(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// C3: a silent client holds up nobody, and closing the server does not wait for it.
+// C3: a silent client blocks neither other clients nor Close.
 func TestSilentClient(t *testing.T) {
 	dir := t.TempDir()
 	s, err := Serve(dir, answer)
@@ -264,7 +264,7 @@ func TestSilentClient(t *testing.T) {
 	}
 }
 
-// While descriptors are short the server waits for them, and does not spin.
+// The server does not spin while the process is out of file descriptors.
 func TestNoDescriptors(t *testing.T) {
 	dir := t.TempDir()
 	serve(t, dir)
@@ -293,7 +293,7 @@ func TestNoDescriptors(t *testing.T) {
 		t.Fatal(err)
 	}
 	if spent > 30*time.Millisecond {
-		t.Errorf("took %v of the processor in 300ms", spent)
+		t.Errorf("used %v of CPU in 300ms", spent)
 	}
 	if _, err := unix.Write(client, []byte("\n")); err != nil {
 		t.Fatal(err)
@@ -306,7 +306,7 @@ func TestNoDescriptors(t *testing.T) {
 func TestLock(t *testing.T) {
 	dir := t.TempDir()
 	if pid, err := Holder(dir); pid != 0 || err != nil {
-		t.Fatalf("holder of nothing: %d, %v", pid, err)
+		t.Fatalf("Holder of an unlocked directory = %d, %v", pid, err)
 	}
 	lock, err := TakeLock(dir)
 	if err != nil {
@@ -318,7 +318,7 @@ func TestLock(t *testing.T) {
 	if _, err := TakeLock(dir); errs.KindOf(err) != errs.Busy || hint.Of(err) != "dfs status --data "+dir {
 		t.Errorf("second lock: %v, hint %q", err, hint.Of(err))
 	}
-	// Who has locked it a moment ago has not said yet who that is.
+	// Simulate a holder that has not written its PID yet.
 	if err := os.Truncate(filepath.Join(dir, LockName), 0); err != nil {
 		t.Fatal(err)
 	}
@@ -333,7 +333,7 @@ func TestLock(t *testing.T) {
 	}
 }
 
-// C1, C2: no bytes make the decoder panic or accept what it would not write itself.
+// C1, C2: the decoders never panic, and accepted input can be encoded again.
 func FuzzDecodeRequest(f *testing.F) {
 	f.Add([]byte(`{"protocol":1,"command":"status"}` + "\n"))
 	f.Add([]byte(`{"error":{"kind":65535,"text":"\ud800"}}`))
@@ -342,7 +342,7 @@ func FuzzDecodeRequest(f *testing.F) {
 		if err == nil {
 			var out bytes.Buffer
 			if encodeLine(&out, req) != nil {
-				t.Fatal("accepted what cannot be written")
+				t.Fatal("an accepted request cannot be encoded")
 			}
 			if back, err := DecodeRequest(&out); err != nil || !reflect.DeepEqual(back, req) {
 				t.Fatalf("%+v came back as %+v, %v", req, back, err)
@@ -357,7 +357,7 @@ func FuzzDecodeRequest(f *testing.F) {
 	})
 }
 
-// A newer node may say more than this program knows.
+// Unknown fields in the response of a newer node are ignored.
 func TestNewerNode(t *testing.T) {
 	if _, err := DecodeResponse(strings.NewReader(`{"status": {"mood": "good"}, "weather": "fine"}` + "\n")); err != nil {
 		t.Errorf("answer of a newer node: %v", err)

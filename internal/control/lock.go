@@ -15,27 +15,27 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// LockName is the lock file's name in the data directory. It holds the process id of who locked it last.
+// LockName is the name of the lock file in the data directory. It contains the last holder's PID.
 const LockName = "lock"
 
-// Lock is the right to use a data directory. The kernel takes it back when the process ends, however it ends.
+// Lock is an exclusive lock on a data directory. The kernel releases it when the process exits.
 type Lock struct{ file *os.File }
 
-// TakeLock locks the data directory for this process; errs.Busy when another one has it.
+// TakeLock locks a data directory. It fails with errs.Busy if the lock is held.
 func TakeLock(data string) (*Lock, error) {
 	path := filepath.Join(data, LockName)
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, errs.Wrap(errs.IO, err, "lock the data directory")
 	}
-	// A lock of the open file description, not of the process: it also keeps two nodes in one process apart,
-	// and a look at it (Holder) does not take it for a moment, as flock would.
+	// An OFD lock excludes other nodes in the same process, and unlike flock it can be tested
+	// without being taken (Holder).
 	if err := unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK}); err != nil {
 		f.Close()
 		if err != unix.EAGAIN && err != unix.EACCES {
 			return nil, errs.Wrap(errs.IO, err, "lock %s", path)
 		}
-		pid, _ := Holder(data) // 0 if that is not known yet, or any more
+		pid, _ := Holder(data) // 0 if unknown
 		return nil, inUse(data, pid)
 	}
 	if err := writePID(f); err != nil {
@@ -45,7 +45,7 @@ func TakeLock(data string) (*Lock, error) {
 	return &Lock{f}, nil
 }
 
-// CheckFree fails as TakeLock does when another process has the data directory, and changes nothing.
+// CheckFree fails with errs.Busy if the data directory is locked. It does not take the lock.
 func CheckFree(data string) error {
 	pid, err := Holder(data)
 	if err == nil && pid != 0 {
@@ -71,22 +71,23 @@ func writePID(f *os.File) error {
 	return err
 }
 
-// Release gives the lock back.
+// Release unlocks the data directory.
 func (l *Lock) Release() error { return l.file.Close() }
 
-// Holder returns the process that has the data directory locked, or 0 when none has.
+// Holder returns the PID of the lock holder, or 0 if the directory is unlocked. It fails with
+// errs.Busy if the holder has not written its PID yet.
 func Holder(data string) (int, error) {
 	f, err := os.Open(filepath.Join(data, LockName))
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, nil
 	}
 	if err != nil {
-		return 0, errs.Wrap(errs.IO, err, "look at the lock of the data directory")
+		return 0, errs.Wrap(errs.IO, err, "open the lock file of the data directory")
 	}
 	defer f.Close()
 	look := unix.Flock_t{Type: unix.F_RDLCK}
 	if err := unix.FcntlFlock(f.Fd(), unix.F_OFD_GETLK, &look); err != nil {
-		return 0, errs.Wrap(errs.IO, err, "look at the lock of %s", data)
+		return 0, errs.Wrap(errs.IO, err, "test the lock of %s", data)
 	}
 	if look.Type == unix.F_UNLCK {
 		return 0, nil
@@ -95,7 +96,7 @@ func Holder(data string) (int, error) {
 	n, _ := f.ReadAt(text, 0)
 	pid, err := strconv.Atoi(strings.TrimSpace(string(text[:n])))
 	if err != nil || pid <= 0 {
-		return 0, errs.New(errs.Busy, "%s is locked, but by whom is not known yet", data)
+		return 0, errs.New(errs.Busy, "%s is locked by an unknown process", data)
 	}
 	return pid, nil
 }

@@ -12,38 +12,38 @@ import (
 	"dfs/internal/ids"
 )
 
-// Limits of the two lines, newline included (C1).
+// Maximum message sizes in bytes (C1).
 const (
 	MaxRequest  = 4 << 10
 	MaxResponse = 4 << 20
 )
 
-// Protocol is the version of requests and answers.
+// Protocol is the version of the message format.
 const Protocol = 1
 
 // The commands.
 const (
-	CommandStatus = "status" // answer: Response.Status
-	CommandStop   = "stop"   // begin an orderly shutdown; answered before it is done
-	CommandToken  = "token"  // make a token to join with; Request.Lifetime, Request.Node; answer: Response.Token
-	CommandRemove = "remove" // take Request.Node out of the cluster
-	CommandLeave  = "leave"  // take the node itself out of the cluster, and stop
-	CommandReload = "reload" // replace the program by the one that lies at its path now; answered when the mount pauses
-	CommandMove   = "move"   // Request.Node listens on Request.Address now
-	CommandScrub  = "scrub"  // verify a part of the log from Request.From on; answer: Response.Scrub
-	CommandRetain = "retain" // keep the past by Request.Policy
-	CommandLimit  = "limit"  // give directory Request.Ino the quota Request.Limits, or none
-	CommandQuotas = "quotas" // behind Request.Quota, or that of directory Request.Ino; answer: Response.Quotas
+	CommandStatus = "status" // returns Response.Status
+	CommandStop   = "stop"   // starts a clean shutdown and returns at once
+	CommandToken  = "token"  // returns Response.Token for Request.Lifetime and Request.Node
+	CommandRemove = "remove" // removes Request.Node from the cluster
+	CommandLeave  = "leave"  // decommissions and stops this node
+	CommandReload = "reload" // executes the installed binary; returns when the mount pauses
+	CommandMove   = "move"   // sets the address of Request.Node to Request.Address
+	CommandScrub  = "scrub"  // verifies part of the log from Request.From; returns Response.Scrub
+	CommandRetain = "retain" // sets the retention policy to Request.Policy
+	CommandLimit  = "limit"  // sets the quota of Request.Ino to Request.Limits; zero removes it
+	CommandQuotas = "quotas" // returns Response.Quotas after Request.Quota, or for Request.Ino
 
-	CommandBudget  = "budget"  // set the cluster's history budget to Request.Limits.History
-	CommandHistory = "history" // measure the space that history takes; answer: Response.History
+	CommandBudget  = "budget"  // sets the cluster's history budget to Request.Limits.History
+	CommandHistory = "history" // measures the space used by history; returns Response.History
 
-	CommandMoment  = "moment"  // when version Request.After was, or the last one at Request.Since, or the newest; answer: Response.Moment
-	CommandEntries = "entries" // of directory Request.Ino at Request.At, names after Request.Name; answer: Response.Entries
-	CommandChanges = "changes" // after version Request.After; waits a while if there are none; answer: Response.Changes
+	CommandMoment  = "moment"  // returns the Position of Request.After or Request.Since, or the newest
+	CommandEntries = "entries" // lists directory Request.Ino at Request.At, after Request.Name
+	CommandChanges = "changes" // long-polls for the changes after Request.After
 )
 
-// commands says how long the answer to each may take (C3). What changes the cluster needs the others' consent.
+// commands maps each command to its timeout (C3). Commands that need a quorum get longer.
 var commands = map[string]time.Duration{
 	CommandStatus: Patience, CommandStop: Patience, CommandToken: Patience,
 	CommandRemove: LongPatience, CommandLeave: LongPatience, CommandMove: LongPatience, CommandReload: LongPatience,
@@ -52,35 +52,35 @@ var commands = map[string]time.Duration{
 	CommandMoment: LongPatience, CommandEntries: LongPatience, CommandChanges: LongPatience,
 }
 
-// Request is what a tool asks.
+// Request is a command and its arguments. The Command constants say which fields apply.
 type Request struct {
 	Protocol int    `json:"protocol"`
 	Command  string `json:"command"`
 
-	Lifetime int64      `json:"lifetime,omitempty"` // of a token, in seconds
-	Node     ids.NodeID `json:"node,omitempty"`     // token: the number to take over, 0 for a new one; remove, move: whom
-	Force    bool       `json:"force,omitempty"`    // remove: also one that is there; leave: at once
+	Lifetime int64      `json:"lifetime,omitempty"` // token: validity in seconds
+	Node     ids.NodeID `json:"node,omitempty"`     // token: ID to replace, or 0; remove, move: the target
+	Force    bool       `json:"force,omitempty"`    // remove: even if running; leave: without moving data
 	Address  string     `json:"address,omitempty"`
-	From     uint64     `json:"from,omitempty"` // scrub: a position in the log
+	From     uint64     `json:"from,omitempty"` // scrub: LSN to start at
 	Policy   Policy     `json:"policy,omitzero"`
 	Limits   Limits     `json:"limits,omitzero"`
 	Quota    ids.Quota  `json:"quota,omitempty"`
 
 	After ids.Version   `json:"after,omitempty"`
-	Since string        `json:"since,omitempty"` // a time, written as behind @t=
+	Since string        `json:"since,omitempty"` // a time in any format of @t=
 	Ino   ids.Ino       `json:"ino,omitempty"`
 	At    hlc.Timestamp `json:"at,omitempty"`
 	Name  []byte        `json:"name,omitempty"`
 }
 
-// Response is the answer: an error, or what the command is to return.
+// Response holds either Error or the result of the command.
 type Response struct {
 	Error  *Failure `json:"error,omitempty"`
 	Status *Status  `json:"status,omitempty"`
 	Token  string   `json:"token,omitempty"`
 	Scrub  *Scrub   `json:"scrub,omitempty"`
 	Quotas *Quotas  `json:"quotas,omitempty"`
-	Moving bool     `json:"moving,omitempty"` // leave: the others do not have all data yet; ask again
+	Moving bool     `json:"moving,omitempty"` // leave: data is still moving; repeat the request
 
 	Pending   bool       `json:"pending,omitempty"`   // move: there is no quorum; the node commits it later
 	Displaced ids.NodeID `json:"displaced,omitempty"` // move: another node that still has the address
@@ -91,30 +91,30 @@ type Response struct {
 	Changes *Changes `json:"changes,omitempty"`
 }
 
-// Scrub is what was found in a part of the log.
+// Scrub is the result of verifying part of the log.
 type Scrub struct {
-	Next     uint64   `json:"next"` // where to go on
-	Done     bool     `json:"done"` // that was the end
+	Next     uint64   `json:"next"` // LSN for the next Request.From
+	Done     bool     `json:"done"` // the end of the log was reached
 	Records  int64    `json:"records"`
 	Bytes    int64    `json:"bytes"`
 	Repaired int64    `json:"repaired"`
-	Damaged  []string `json:"damaged,omitempty"` // what could not be repaired
-	Lost     int64    `json:"lost,omitempty"`    // of that, what no other node had a good copy of
+	Damaged  []string `json:"damaged,omitempty"` // describes each corruption that was not repaired
+	Lost     int64    `json:"lost,omitempty"`    // how many of Damaged have no intact replica
 }
 
-// Failure is an error on its way through the socket.
+// Failure is the wire form of an error.
 type Failure struct {
 	Kind errs.Kind `json:"kind"`
 	Text string    `json:"text"`
 	Hint string    `json:"hint,omitempty"`
 }
 
-// failure packs err.
+// failure encodes err as a response.
 func failure(err error) Response {
 	return Response{Error: &Failure{Kind: errs.KindOf(err), Text: err.Error(), Hint: hint.Of(err)}}
 }
 
-// err unpacks it.
+// err restores the error with its kind and hint.
 func (f *Failure) err() error {
 	err := errs.New(f.Kind, "%s", f.Text)
 	if f.Hint != "" {
@@ -123,29 +123,29 @@ func (f *Failure) err() error {
 	return err
 }
 
-const adviceVersion = "use the dfs program that the node was started with"
+const hintVersion = "use the dfs program that the node was started with"
 
 // DecodeRequest reads and checks one request (C1, C2).
 func DecodeRequest(r io.Reader) (Request, error) {
 	var req Request
 	err := decodeLine(r, MaxRequest, true, &req)
 	if errs.KindOf(err) == errs.Invalid {
-		err = hint.Add(err, adviceVersion)
+		err = hint.Add(err, hintVersion)
 	}
 	if err != nil {
 		return Request{}, err
 	}
 	if req.Protocol != Protocol {
 		err := errs.New(errs.NotSupported, "the node speaks protocol %d, the request is of protocol %d", Protocol, req.Protocol)
-		return Request{}, hint.Add(err, adviceVersion)
+		return Request{}, hint.Add(err, hintVersion)
 	}
 	if commands[req.Command] == 0 {
-		return Request{}, hint.Add(errs.New(errs.NotSupported, "the node does not know the command %q", req.Command), adviceVersion)
+		return Request{}, hint.Add(errs.New(errs.NotSupported, "the node does not know the command %q", req.Command), hintVersion)
 	}
 	return req, nil
 }
 
-// DecodeResponse reads one answer. What a newer node says in addition is skipped.
+// DecodeResponse reads one response. It ignores unknown fields, which a newer node may send.
 func DecodeResponse(r io.Reader) (Response, error) {
 	var resp Response
 	err := decodeLine(r, MaxResponse, false, &resp)
@@ -163,10 +163,10 @@ func decodeLine(r io.Reader, limit int, strict bool, into any) error {
 		dec.DisallowUnknownFields()
 	}
 	if err := dec.Decode(into); err != nil {
-		return errs.Wrap(errs.Invalid, err, "message is not understood")
+		return errs.Wrap(errs.Invalid, err, "malformed message")
 	}
-	if _, err := dec.Token(); err != io.EOF { // More would overlook a bracket
-		return errs.New(errs.Invalid, "message has something behind its end")
+	if _, err := dec.Token(); err != io.EOF { // dec.More would miss a stray bracket
+		return errs.New(errs.Invalid, "trailing data after the message")
 	}
 	return nil
 }

@@ -2,7 +2,7 @@ package control
 
 import "dfs/internal/ids"
 
-// Limits are those of a quota, 0 for none, or what of them is used.
+// Limits holds the limits of a quota, where 0 is unlimited, or its usage.
 type Limits struct {
 	Bytes uint64 `json:"bytes"`
 	Files uint64 `json:"files"`
@@ -10,20 +10,20 @@ type Limits struct {
 	History uint64 `json:"history,omitempty"` // budget in bytes; 0 for the default
 }
 
-// Quotas are some of the quotas of the cluster, by number.
+// Quotas is one page of the cluster's quotas, sorted by ID.
 type Quotas struct {
 	Quotas []Quota `json:"quotas"`
-	More   bool    `json:"more,omitempty"` // behind the last of them
+	More   bool    `json:"more,omitempty"` // another page follows
 }
 
-// Quota is the limit of what is below a directory.
+// Quota describes the quota of a directory tree.
 type Quota struct {
 	Quota    ids.Quota `json:"quota"`
 	Ino      ids.Ino   `json:"ino"`
-	Path     string    `json:"path"` // where the node that answers has it mounted
+	Path     string    `json:"path"` // path in the responding node's mount
 	Limits   Limits    `json:"limits"`
 	Used     Limits    `json:"used"`
-	Counting bool      `json:"counting,omitempty"` // what was there before the quota is not all counted yet
+	Counting bool      `json:"counting,omitempty"` // existing files are still being counted
 
 	Metadata      uint64 `json:"metadata"` // bytes of names, symlink targets and extended attributes
 	MetadataLimit uint64 `json:"metadata_limit"`

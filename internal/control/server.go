@@ -18,16 +18,16 @@ import (
 // SocketName is the socket's name in the data directory.
 const SocketName = "control.sock"
 
-// Patience is how long one exchange may take, LongPatience one that changes the cluster (C3).
+// Timeout bounds a local request, and LongTimeout a request that needs a quorum (C3).
 const (
 	Patience     = 5 * time.Second
 	LongPatience = time.Minute
 )
 
-// maxClients bounds the exchanges at one moment (C3).
+// maxClients bounds concurrent requests (C3).
 const maxClients = 32
 
-// acceptPause is how long the server waits when it cannot take a connection.
+// acceptPause is the backoff after a failed accept.
 const acceptPause = 20 * time.Millisecond
 
 // Handler answers a request. It may be called by several goroutines.
@@ -44,8 +44,8 @@ type Server struct {
 	ctx      context.Context
 }
 
-// Serve listens in the data directory, whose lock the caller holds; a socket left over by a process that died is
-// replaced. Close ends it.
+// Serve listens on the control socket until Close, replacing a stale socket. The caller must hold
+// the lock of the data directory.
 func Serve(data string, handle Handler) (*Server, error) {
 	dir, err := openDir(data)
 	if err != nil {
@@ -60,7 +60,7 @@ func Serve(data string, handle Handler) (*Server, error) {
 	if err != nil {
 		return nil, errs.Wrap(errs.IO, err, "listen on the control socket in %s", data)
 	}
-	listener.SetUnlinkOnClose(false) // it knows only the path through the descriptor; Close uses the real one
+	listener.SetUnlinkOnClose(false) // path is valid only while dir is open; Close removes the socket
 	if err := os.Chmod(path, 0o600); err != nil {
 		listener.Close()
 		return nil, errs.Wrap(errs.IO, err, "restrict the control socket in %s", data)
@@ -71,7 +71,7 @@ func Serve(data string, handle Handler) (*Server, error) {
 	return s, nil
 }
 
-// Close stops listening and waits for the exchanges that are under way.
+// Close stops listening and waits for requests in flight.
 func (s *Server) Close() error {
 	s.cancel()
 	err := errors.Join(os.Remove(filepath.Join(s.data, SocketName)), s.listener.Close())
@@ -85,7 +85,7 @@ func (s *Server) accept() {
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		if err != nil { // descriptors ran out for a moment
+		if err != nil { // typically out of file descriptors
 			select {
 			case <-time.After(acceptPause):
 			case <-s.ctx.Done():
@@ -111,13 +111,13 @@ func (s *Server) exchange(conn *net.UnixConn) {
 	if !allowed(conn) || conn.SetReadDeadline(time.Now().Add(Patience)) != nil {
 		return
 	}
-	// The end of the server ends reading only: an answer to a stop request must get out although the node is stopping.
+	// Close interrupts only reads, so the response to a stop request is still sent.
 	defer context.AfterFunc(s.ctx, func() { conn.SetReadDeadline(time.Unix(1, 0)) })()
 	req, err := DecodeRequest(conn)
 	var resp Response
 	if err == nil {
-		patience := commands[req.Command] // of the client, who is to hear what took so long
-		ctx, cancel := context.WithTimeout(s.ctx, patience-patience/10)
+		timeout := commands[req.Command] // expire before the client does, so it learns the cause
+		ctx, cancel := context.WithTimeout(s.ctx, timeout-timeout/10)
 		resp, err = s.handle(ctx, req)
 		cancel()
 	}
@@ -128,7 +128,7 @@ func (s *Server) exchange(conn *net.UnixConn) {
 	encodeLine(conn, resp)
 }
 
-// allowed checks who is at the other end (C4). File modes say the same; this holds where they were loosened.
+// allowed checks the peer's user ID, in case the file modes were loosened (C4).
 func allowed(conn *net.UnixConn) bool {
 	raw, err := conn.SyscallConn()
 	if err != nil {

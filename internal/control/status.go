@@ -7,39 +7,39 @@ import (
 	"dfs/internal/ids"
 )
 
-// Phase is where a node is in its life.
+// Phase is the lifecycle state of a node.
 type Phase string
 
 // The phases, in order.
 const (
-	Starting Phase = "starting" // replays its log
-	Waiting  Phase = "waiting"  // for members of its view, see Status.Reason
+	Starting Phase = "starting" // replaying the log
+	Waiting  Phase = "waiting"  // no active view; see Status.Reason
 	Serving  Phase = "serving"
 	Stopping Phase = "stopping"
 	Failed   Phase = "failed" // see Status.Reason; the process is about to end
 )
 
-// Status is all that a node tells about itself. Fields are only ever added.
+// Status is the state of a node, as printed by dfs status --json. Fields are only ever added.
 type Status struct {
 	Node        ids.NodeID `json:"node"`
 	Cluster     string     `json:"cluster"`
 	Phase       Phase      `json:"phase"`
 	Reason      string     `json:"reason,omitempty"`
 	PID         int        `json:"pid"`
-	Program     string     `json:"program"` // version of the program
+	Program     string     `json:"program"` // version of the binary
 	Incarnation uint32     `json:"incarnation"`
 	Started     time.Time  `json:"started"`
 	Now         time.Time  `json:"now"`
 	Mount       string     `json:"mount,omitempty"`
 	Data        string     `json:"data"`
 	Listen      string     `json:"listen,omitempty"`
-	Links       string     `json:"links,omitempty"`       // LinksTLS or LinksPlain; empty for a node alone
-	Certificate *time.Time `json:"certificate,omitempty"` // until when this node's holds; nil where there is none
+	Links       string     `json:"links,omitempty"`       // LinksTLS or LinksPlain; empty if standalone
+	Certificate *time.Time `json:"certificate,omitempty"` // expiry of the node's certificate, if any
 	Consistency string     `json:"consistency"`
 
 	View      ids.ViewID `json:"view"`
 	Members   []Member   `json:"members"`
-	Nodes     []Node     `json:"nodes"` // the configuration of the cluster: who may be in a view
+	Nodes     []Node     `json:"nodes"` // all configured nodes, in the view or not
 	Subgroups []Subgroup `json:"subgroups"`
 	Groups    []Group    `json:"groups"`
 	Log       Log        `json:"log"`
@@ -47,7 +47,7 @@ type Status struct {
 	Memory    Memory     `json:"memory"`
 }
 
-// How nodes talk to each other.
+// The values of Status.Links.
 const (
 	LinksTLS   = "tls"
 	LinksPlain = "plain"
@@ -60,8 +60,8 @@ type Node struct {
 	MovePending bool       `json:"move_pending,omitempty"` // Address is not committed yet
 	InView      bool       `json:"in_view"`
 	Connected   bool       `json:"connected"`           // the node itself counts as connected
-	Expected    bool       `json:"expected,omitempty"`  // it was let in, and has not come into the configuration yet
-	Full        bool       `json:"full,omitempty"`      // its disk has no room for new data, which is refused everywhere
+	Expected    bool       `json:"expected,omitempty"`  // admitted, but not yet in the configuration
+	Full        bool       `json:"full,omitempty"`      // its disk is full, so all nodes refuse new data
 	Transport   string     `json:"transport,omitempty"` // "tcp" or "verbs ADAPTER", while connected
 	Why         string     `json:"why,omitempty"`       // why not verbs, or why not connected
 }
@@ -79,20 +79,20 @@ type Subgroup struct {
 	Name      string        `json:"name"` // "namespace" or "data 1" and so on
 	Group     ids.Group     `json:"group"`
 	Replicas  []ids.NodeID  `json:"replicas"`          // members of the view that have its data
-	Gaining   []ids.NodeID  `json:"gaining,omitempty"` // members to which its data is moving
+	Gaining   []ids.NodeID  `json:"gaining,omitempty"` // members that are backfilling its data
 	Delivered string        `json:"delivered"`         // version of the last message delivered here, VIEW.NUMBER
-	Persisted string        `json:"persisted"`         // up to here every replica has it on its disk
-	Frontier  hlc.Timestamp `json:"frontier"`          // moments up to here can be read without waiting, in nanoseconds
+	Persisted string        `json:"persisted"`         // last version that is durable on every replica
+	Frontier  hlc.Timestamp `json:"frontier"`          // newest timestamp readable without waiting, in Unix ns
 }
 
-// Group is the order of messages that subgroups with the same replicas share.
+// Group is a multicast group: the total order shared by subgroups with the same members.
 type Group struct {
 	Group   ids.Group `json:"group"`
-	Pending int       `json:"pending"` // operations of this node under way
+	Pending int       `json:"pending"` // local operations in flight
 	Rings   []Ring    `json:"rings"`
 }
 
-// Ring is how full one sender's ring is.
+// Ring is the usage of one sender's ring buffer, in bytes.
 type Ring struct {
 	Sender ids.NodeID `json:"sender"`
 	Used   int64      `json:"used"`
@@ -103,36 +103,37 @@ type Ring struct {
 type Log struct {
 	Bytes    int64  `json:"bytes"`
 	Segments int    `json:"segments"`
-	End      uint64 `json:"end"`     // position behind the last record
-	Durable  uint64 `json:"durable"` // everything before is on the disk
+	End      uint64 `json:"end"`     // LSN after the last record
+	Durable  uint64 `json:"durable"` // LSN up to which the log is synced
 	Storage  string `json:"storage"` // "dax", or "file" and why not dax
 	Free     int64  `json:"free"`    // bytes free in the filesystem of the data directory
-	Sweep    *Sweep `json:"sweep"`   // the last one of this life that gave something back
+	Sweep    *Sweep `json:"sweep"`   // last run of this incarnation that freed space, or nil
 }
 
-// Sweep is what was given back because no moment needs it that is kept.
+// GC is the result of a garbage collection run.
 type Sweep struct {
 	Ended time.Time `json:"ended"`
-	Freed int64     `json:"freed"` // bytes of the log on disk
-	Rows  int64     `json:"rows"`  // of the index
+	Freed int64     `json:"freed"` // log bytes reclaimed
+	Rows  int64     `json:"rows"`  // index rows deleted
 }
 
-// Policy says for how long the past is kept: every moment, one an hour, and one a day. In nanoseconds.
+// Policy says how long to retain every timestamp, one per hour and one per day. JSON values are in
+// nanoseconds.
 type Policy struct {
-	All    time.Duration `json:"all"` // 1<<63-1: for ever
+	All    time.Duration `json:"all"` // 1<<63-1 means forever
 	Hourly time.Duration `json:"hourly"`
 	Daily  time.Duration `json:"daily"`
 }
 
-// Retention is what is kept of the past.
+// Retention describes the retained history.
 type Retention struct {
 	Policy    Policy          `json:"policy"`
-	From      hlc.Timestamp   `json:"from"`           // every moment since then; 0: all that ever were
-	Cuts      []hlc.Timestamp `json:"cuts,omitempty"` // and these before, ascending
+	From      hlc.Timestamp   `json:"from"`           // every timestamp from here on is retained
+	Cuts      []hlc.Timestamp `json:"cuts,omitempty"` // retained timestamps before From, ascending
 	Snapshots []Snapshot      `json:"snapshots,omitempty"`
 }
 
-// Snapshot is a moment with a name.
+// Snapshot is a named timestamp.
 type Snapshot struct {
 	Name string        `json:"name"`
 	At   hlc.Timestamp `json:"at"`
