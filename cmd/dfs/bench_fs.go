@@ -50,8 +50,8 @@ Workloads:
 				}
 				defer func() { err = errors.Join(err, stop()) }()
 			}
-			if c.DiskDir = disk; plain {
-				c.DiskDir = ""
+			if !plain {
+				c.DiskDir = disk
 			}
 			c.Pids = serverPIDs(cmd.Context(), c.Dirs)
 			self, err := executable()

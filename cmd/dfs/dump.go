@@ -58,7 +58,8 @@ subgroup, data size and operation. With --json, print one object per line.`,
 				if cmd.Context().Err() != nil {
 					return cmd.Context().Err()
 				}
-				if count--; count < 0 {
+				count--
+				if count < 0 {
 					return errCountReached
 				}
 				return show(out, entry)

@@ -1,27 +1,16 @@
 package main
 
 import (
-	"io"
-	"net"
-	"os"
+	"github.com/coreos/go-systemd/v22/daemon"
 
 	"dfs/internal/errs"
 )
 
-// notify tells systemd how the node is: READY=1 when the mount is there, so that it starts what needs that; see Type=notify in
-// systemd.service(5). It does nothing where nobody wants to know.
+// notify sends a state such as READY=1 to systemd; see sd_notify(3). It does nothing if the process
+// is not a Type=notify service.
 func notify(state string) error {
-	socket := os.Getenv("NOTIFY_SOCKET")
-	if socket == "" {
-		return nil
-	}
-	conn, err := net.Dial("unixgram", socket)
-	if err == nil {
-		defer conn.Close()
-		_, err = io.WriteString(conn, state)
-	}
-	if err != nil {
-		return errs.Wrap(errs.IO, err, "tell systemd %s", state)
+	if _, err := daemon.SdNotify(false, state); err != nil {
+		return errs.Wrap(errs.IO, err, "send %s to systemd", state)
 	}
 	return nil
 }

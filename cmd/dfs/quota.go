@@ -71,7 +71,8 @@ func (e *env) allQuotas(ctx context.Context, data string) (all []control.Quota, 
 		if err != nil {
 			return nil, err
 		}
-		if all, more = append(all, resp.Quotas.Quotas...), resp.Quotas.More; more {
+		all, more = append(all, resp.Quotas.Quotas...), resp.Quotas.More
+		if more {
 			req.Quota = all[len(all)-1].Quota
 		}
 	}

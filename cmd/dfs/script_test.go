@@ -72,14 +72,16 @@ func TestScripts(t *testing.T) {
 				token := strings.TrimSpace(ts.ReadFile(args[0]))
 				ts.Check(ts.Exec("dfs", append([]string{"join", token}, args[1:]...)...))
 			},
-			// await PATTERN COMMAND...: run dfs until its output matches, for at most half a minute.
+			// await PATTERN COMMAND...: run dfs until its output matches, for at most half a
+			// minute.
 			"await": func(ts *testscript.TestScript, _ bool, args []string) {
 				want := regexp.MustCompile("(?m)" + args[0])
 				if !eventually(func() bool { return ts.Exec("dfs", args[1:]...) == nil && want.MatchString(ts.ReadFile("stdout")) }) {
 					ts.Fatalf("dfs %q does not print %s", args[1:], want)
 				}
 			},
-			// appears PATTERN FILE: wait until a file that a command in the background writes matches, for at most half a minute.
+			// appears PATTERN FILE: wait until a file that a command in the background writes
+			// matches, for at most half a minute.
 			"appears": func(ts *testscript.TestScript, _ bool, args []string) {
 				want, text := regexp.MustCompile("(?m)"+args[0]), []byte(nil)
 				if !eventually(func() bool { text, _ = os.ReadFile(ts.MkAbs(args[1])); return want.Match(text) }) {

@@ -164,7 +164,8 @@ func (w *watch) loadSubtree(ctx context.Context, dir ids.Ino) error {
 			w.tree.track(dir)
 			for _, e := range resp.Entries.Entries {
 				w.tree.add(e.Ino, control.Place{Parent: dir, Name: e.Name})
-				if req.Name = e.Name; e.Dir {
+				req.Name = e.Name
+				if e.Dir {
 					dirs = append(dirs, e.Ino)
 				}
 			}

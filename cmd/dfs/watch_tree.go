@@ -46,7 +46,8 @@ func (t *tree) remove(ino ids.Ino, at control.Place) {
 	} else {
 		delete(t.names, ino)
 	}
-	if t.links[ino] = others; len(others) == 0 {
+	t.links[ino] = others
+	if len(others) == 0 {
 		delete(t.links, ino)
 	}
 }

@@ -12,7 +12,8 @@ func at(dir ids.Ino, name string) *control.Place {
 	return &control.Place{Parent: dir, Name: []byte(name)}
 }
 
-// The root is 10 and has the directory 11, "sub", with the file 12, "f". 20 is a directory elsewhere.
+// The root is 10 and has the directory 11, "sub", with the file 12, "f". 20 is a directory
+// elsewhere.
 func TestWatchTree(t *testing.T) {
 	type step struct {
 		c       control.Change

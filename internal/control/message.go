@@ -152,7 +152,8 @@ func DecodeResponse(r io.Reader) (Response, error) {
 	return resp, err
 }
 
-// decodeLine reads one line of at most limit bytes. If strict, it refuses fields that it does not know.
+// decodeLine reads one line of at most limit bytes. If strict, it refuses fields that it does not
+// know.
 func decodeLine(r io.Reader, limit int, strict bool, into any) error {
 	line, err := readLine(r, limit)
 	if err != nil {

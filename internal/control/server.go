@@ -142,8 +142,8 @@ func allowed(conn *net.UnixConn) bool {
 	return err == nil && ok
 }
 
-// openDir opens the data directory. The socket is named through it because the address of a unix socket has
-// room for 107 bytes only, and data directories may have longer names.
+// openDir opens the data directory. The socket is named through it because the address of a unix
+// socket has room for 107 bytes only, and data directories may have longer names.
 func openDir(data string) (int, error) {
 	fd, err := unix.Open(data, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {

@@ -248,7 +248,7 @@ func TestReloadToWhatDies(t *testing.T) {
 	waits := startIn(c, "hold", 2, "shared")
 	waitFor(t, "who waits for it", func() bool { return waits.wrote.Load() > 0 })
 	install([]byte("#!/bin/sh\ncase \"$*\" in *--succession) exec '" + binary + "' \"$@\";; esac\nexit 1\n"))
-	if out, err := runDFS("node", "reload", "--data", c.data(1)); err == nil || !strings.Contains(out, "the new program has ended") {
+	if out, err := runDFS("node", "reload", "--data", c.data(1)); err == nil || !strings.Contains(out, "the new binary exited") {
 		t.Errorf("%v\n%s", err, out)
 	}
 	install(good)
