@@ -1,14 +1,14 @@
-# dfs: what can be done here. `make` alone lists it.
+# Run `make` to list the targets.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 
-# A freshly unpacked Go is found without being on PATH. The one in bin is there if that of the machine was too old (scripts/prepare).
+# Find Go even if it is not on PATH. scripts/prepare installs one in bin/go if the system's is too
+# old.
 export PATH := $(CURDIR)/bin/go/bin:$(PATH):/usr/local/go/bin:/usr/lib/go/bin
 
-# bin/dfs is one static file, unless the headers of rdma-core are here: then it is built with C and speaks to RDMA
-# adapters, looks for their library when it runs, and goes without where that is missing. VERBS= leaves it out.
-# Else only the race detector needs C.
+# bin/dfs is static unless the rdma-core headers are installed. Then it is built with cgo and loads
+# the RDMA libraries at run time, if present. VERBS= disables that.
 export CGO_ENABLED ?= 0
 VERBS ?= $(if $(and $(wildcard /usr/include/rdma/rdma_cma.h),$(shell command -v cc)),1)
 verbs_build := $(if $(VERBS),CGO_ENABLED=1)
@@ -47,7 +47,7 @@ build: prepare ## build bin/dfs
 	@mkdir -p bin
 	$(verbs_build) go build $(verbs_tags) -ldflags '-X main.revision=$(REVISION)' -o bin/dfs ./cmd/dfs
 
-package: build ## make a Debian package of it: bin/dfs_*.deb
+package: build ## build a Debian package: bin/dfs_*.deb
 	@scripts/package bin/dfs
 
 demo: build ## start three nodes, show the tour of the README, stop them
@@ -69,7 +69,7 @@ test: ## all tests, below 10 minutes on 2 cores
 
 check: test lint race demo mutants ## everything that must pass before a commit; .ci/run adds faults, fuzz and lab
 
-unit: prepare ## tests of the packages, and the rules of the house
+unit: prepare ## package tests and policy checks
 	@scripts/prepare fuse programs
 	$(gotest) -timeout 10m $$(go list ./... | grep -v -e /tests/cluster -e /tests/faults -e /tests/posix -e /tests/sim)
 
@@ -80,7 +80,7 @@ race: prepare-race ## tests of the packages with goroutines under the race detec
 	@scripts/prepare fuse programs
 	CGO_ENABLED=1 $(gotest) -race -short -timeout 15m $(CONCURRENT)
 
-cluster: build ## tests of real clusters with real mounts, and of nodes killed, stopped and cut off
+cluster: build ## mounted clusters, with killed, paused and partitioned nodes
 	@scripts/prepare fuse git net programs
 	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/cluster/... ./tests/faults
 
@@ -89,11 +89,11 @@ faults: build ## kill nodes under load CYCLES=50 times, check HISTORIES=50 of ca
 	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run 'KillCycles|Linearizable|CausalOrder' \
 		-args -cycles=$(CYCLES) -histories=$(HISTORIES)
 
-# Suites of others, if they are on the machine.
+# External test suites, if their directories are given.
 SUITES := $(if $(PJDFSTEST),-pjdfstest=$(abspath $(PJDFSTEST))) $(if $(LTP),-ltp=$(abspath $(LTP))) $(if $(XFSTESTS),-xfstests=$(abspath $(XFSTESTS))) \
 	$(if $(SQLITE),-sqlite=$(abspath $(SQLITE)))
 
-posix: build ## what programs may rely on, at three mounts; also PJDFSTEST=dir LTP=dir XFSTESTS=dir SQLITE=dir
+posix: build ## POSIX semantics across three mounts; also PJDFSTEST=dir LTP=dir XFSTESTS=dir SQLITE=dir
 	@scripts/prepare fuse git programs
 	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix
 	$(if $(strip $(SUITES)),DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -v -timeout 240m -run '^Test(Pjdfstest|LTP|Xfstests|SQLiteLocking)$$' ./tests/posix -args $(SUITES))
@@ -115,7 +115,7 @@ lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric siw clust
 	$(MAKE) --no-print-directory lab-programs
 	CUTS=$(CUTS) tests/lab/run $(JOBS)
 
-lab-programs: # what runs in the virtual machine
+lab-programs: # binaries for the guest
 	$(MAKE) --no-print-directory build VERBS=1
 	install -D bin/dfs bin/lab/dfs
 	CGO_ENABLED=1 go test -c -tags "verbs netgo osusergo" -o bin/lab/verbs.test ./internal/fabric/verbs
@@ -130,7 +130,7 @@ lint: prepare ## go vet, staticcheck, gofmt
 fuzz: prepare ## fuzz every decoder with FUZZTIME=5000x inputs, or for a time: FUZZTIME=1m
 	scripts/fuzz $(FUZZTIME)
 
-clean: ## remove what was built
+clean: ## remove build output
 	go clean -testcache
 	rm -rf bin
 

@@ -1,4 +1,4 @@
-# Rules for Prometheus: what somebody should look at.
+# Prometheus alerting rules for dfs.
 groups:
   - name: dfs
     rules:
@@ -6,25 +6,25 @@ groups:
         expr: dfs_serving == 0
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }}: calls wait, for no majority is there or the node is starting"
+          summary: "{{ $labels.instance }}: not serving; there is no quorum or the node is starting"
       - alert: DfsNodeMissing
         expr: dfs_members < dfs_nodes
         for: 5m
         annotations:
-          summary: "{{ $labels.instance }} misses a node; the next loss may stop the cluster"
+          summary: "{{ $labels.instance }} is missing a peer; the next loss may stop the cluster"
       - alert: DfsDiskFull
         expr: dfs_disk_free_bytes < 10e9
         annotations:
-          summary: "{{ $labels.instance }}: soon nobody can write, for a full disk on one node refuses new data on all"
+          summary: "{{ $labels.instance }}: disk nearly full; one full disk stops writes on all nodes"
       - alert: DfsStuck
         expr: time() - dfs_readable_timestamp_seconds > 10
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }}: the order of changes does not advance"
+          summary: "{{ $labels.instance }}: delivery has stalled"
       - alert: DfsViewsChange
         expr: changes(dfs_view[1h]) > 10
         annotations:
-          summary: "{{ $labels.instance }}: nodes come and go; look at the network and at the log of the node"
+          summary: "{{ $labels.instance }}: membership is flapping; check the network and the log"
       - alert: DfsRingFull
         expr: dfs_ring_used_ratio > 0.9
         for: 5m
