@@ -52,6 +52,7 @@ func (w *world) comeToRest() {
 	for _, m := range w.present() {
 		w.tidy(m)
 		w.compareAll(m)
+		w.compareHorizons(m)
 		w.keeps(m)
 	}
 	w.askAgain()

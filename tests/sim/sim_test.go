@@ -21,7 +21,7 @@ var (
 	seedsFlag = flag.Int("seeds", 500, "how many seeds to run")
 	firstFlag = flag.Uint64("first", 1, "the first of the seeds")
 	stopFlag  = flag.Bool("stop", false, "stop at the first seed that fails")
-	withFlag  = flag.String("with", "", "only those of the seeds in which any of this may happen: nodes (come and go), rot (of bits), copies (of the state)")
+	withFlag  = flag.String("with", "", "only those of the seeds in which any of this may happen: nodes (come and go), rot (of bits), trims (of history), copies (of the state)")
 	traceFlag = flag.Bool("trace", false, "show everything that happens, with DFS_SEED")
 )
 
@@ -99,7 +99,7 @@ func TestSim(t *testing.T) {
 
 // has reports whether any of the rare things named may happen, separated by commas; without a name anything will do.
 func (w *world) has(names string) bool {
-	rare := map[string]bool{"": true, "nodes": w.spares > 0, "rot": w.rots, "copies": w.catchUp > 0}
+	rare := map[string]bool{"": true, "nodes": w.spares > 0, "rot": w.rots, "trims": w.program.trims, "copies": w.catchUp > 0}
 	return slices.ContainsFunc(strings.Split(names, ","), func(name string) bool { return rare[name] })
 }
 

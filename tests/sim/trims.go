@@ -13,10 +13,14 @@ import (
 
 // operation draws the client's next operation.
 func (c *client) operation() (sub ids.Subgroup, op, data []byte) {
-	if p := c.m.w.program; !p.trims || c.m.pos == 0 || c.rng.IntN(20) > 0 {
-		return p.operation(c.rng, c.own)
+	p := c.m.w.program
+	switch {
+	case p.trims && namespace.Count(c.m.node.Applied(ids.Namespace)) == 0:
+		return ids.Namespace, namespace.Init{}.Encode(), nil
+	case p.trims && c.m.pos > 0 && c.rng.IntN(20) == 0:
+		return ids.Namespace, c.m.trim(c.rng).Encode(), nil
 	}
-	return ids.Namespace, c.m.trim(c.rng).Encode(), nil
+	return p.operation(c.rng, c.own)
 }
 
 // trim draws an operation that thins the history of one inode.
@@ -48,4 +52,20 @@ func (m *machine) keptOf(sub ids.Subgroup, key []byte) retention.Kept {
 		return retention.Kept{From: max(kept.From, cutoff)}
 	}
 	return namespace.KeptOf(names, kept, owner(key))
+}
+
+// compareHorizons checks that each thinned inode still has the oldest version that can be read.
+func (w *world) compareHorizons(m *machine) {
+	names := m.node.Applied(ids.Namespace)
+	namespace.Trimmed(names, func(ino ids.Ino) {
+		at := m.node.Kept().First(namespace.HorizonOf(names, ino).Before)
+		compare := func(sub ids.Subgroup, key []byte) {
+			got, _ := m.index.At(sub, at).Get(key)
+			if want, _ := w.order.model.at(sub, at).Get(key); !slices.Equal(got, want) {
+				w.fail("W8: node %d has %x for key %x at its horizon %d, the model %x", m.id, got, key, int64(at), want)
+			}
+		}
+		compare(ids.Namespace, namespace.InodeKey(ino))
+		compare(m.node.DataShard(ino), objects.AttrKey(ino))
+	})
 }
