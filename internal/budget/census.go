@@ -61,6 +61,10 @@ type inode struct {
 	parent   ids.Ino       // a directory that it was removed from
 	changed  hlc.Timestamp // the end of its newest superseded version
 	steps    []step        // up to the cutoff
+
+	dir       bool          // it was removed as a directory
+	recurring bool          // it had a frequently reused name
+	unlinked  hlc.Timestamp // when it last lost a name
 }
 
 // A step says that a horizon at until or later discards so many bytes.
@@ -116,11 +120,25 @@ func (c *Census) inode(ino ids.Ino) *inode {
 }
 
 func (c *Census) scanNamespace(ctx context.Context) {
+	var entry string     // key of the directory entry being scanned
+	var holders []*inode // the inodes that it named
 	c.scan(ctx, ids.Namespace, namespace.Owner, func(n *inode, v index.Version) {
 		c.count(n, v)
 		if namespace.IsDirentKey(v.Key) {
-			if child, _, err := namespace.DecodeDirent(v.Value); err == nil {
-				c.inode(child).parent = n.ino
+			ino, t, err := namespace.DecodeDirent(v.Value)
+			if err != nil {
+				return
+			}
+			child := c.inode(ino)
+			child.parent, child.dir, child.unlinked = n.ino, t == namespace.Directory, max(child.unlinked, v.Until)
+			if entry != string(v.Key) {
+				entry, holders = string(v.Key), holders[:0]
+			}
+			holders = append(holders, child)
+			if len(holders) >= recurringName {
+				for _, h := range holders[len(holders)-recurringName:] {
+					h.recurring = true
+				}
 			}
 		} else if namespace.IsInodeKey(v.Key) && !n.owned {
 			last, err := namespace.DecodeInode(v.Value)

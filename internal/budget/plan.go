@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 
-	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/namespace"
 )
@@ -115,52 +114,6 @@ func (c *Census) thin(p namespace.Producer, inodes []*inode, target int64) (ops 
 		ops = append(ops, op)
 	}
 	return ops
-}
-
-// A source is an existing inode, or what was deleted below it.
-type source struct {
-	ino     ids.Ino // 0 for deleted inodes whose directory is unknown
-	deleted bool
-}
-
-func (c *Census) source(n *inode) source {
-	const maxDepth = 256 // former parents can form a cycle
-	for depth := 0; n != nil && depth < maxDepth; depth, n = depth+1, c.inodes[n.parent] {
-		if n.linked {
-			return source{ino: n.ino, deleted: depth > 0}
-		}
-	}
-	return source{deleted: true}
-}
-
-// cutOldest returns the cuts that discard the oldest excess bytes of history, as far as the cutoff allows.
-func (c *Census) cutOldest(inodes []*inode, excess int64) (cuts []cut) {
-	var steps []step
-	for _, n := range inodes {
-		steps = append(steps, n.steps...)
-	}
-	sortSteps(steps)
-	var upTo hlc.Timestamp
-	for ; excess > 0 && len(steps) > 0; steps = steps[1:] {
-		upTo, excess = steps[0].until, excess-steps[0].bytes
-	}
-	for _, n := range inodes {
-		var all step
-		for _, s := range n.steps {
-			if s.until <= upTo {
-				all = step{s.until, all.bytes + s.bytes}
-			}
-		}
-		if all.bytes == 0 {
-			continue
-		}
-		h := namespace.Erased
-		if n.changed > upTo || !c.deletedByCutoff(n.ino) {
-			h = namespace.NextHorizon(c.x, n.ino, all.until)
-		}
-		cuts = append(cuts, cut{namespace.InodeHorizon{Ino: n.ino, Horizon: h}, all.bytes})
-	}
-	return cuts
 }
 
 // deletedByCutoff reports whether an inode is deleted, and was so at the cutoff (BU4).
