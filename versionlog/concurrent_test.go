@@ -88,7 +88,7 @@ func TestConcurrent(t *testing.T) {
 		t.Fatalf("%d files are open for reading, 2 are allowed", n)
 	}
 	if l.reads.bytes > 2000 {
-		t.Fatalf("%d bytes of heads are kept, 2000 are allowed", l.reads.bytes)
+		t.Fatalf("metadata cache has %d bytes, want at most 2000", l.reads.bytes)
 	}
 	if n := checkPrefix(t, l, sizes); n != records {
 		t.Fatalf("%d records", n)
@@ -98,7 +98,7 @@ func TestConcurrent(t *testing.T) {
 	}
 }
 
-// A record that an Append tries again keeps its memory, its content and its place.
+// The caller may modify a record's buffer and append it again without affecting the first copy.
 func TestAppendReusesMemory(t *testing.T) {
 	l := open(t, nvmtest.NewCrashableDir())
 	r := rec(1, 5000)
@@ -171,7 +171,7 @@ func BenchmarkAppendSync(b *testing.B) {
 
 // BenchmarkReadData reads blocks at random from 256 MiB in the page cache.
 func BenchmarkReadData(b *testing.B) {
-	for name, heads := range map[string]int{"heads known": 64 << 20, "heads unknown": 1} {
+	for name, heads := range map[string]int{"metadata cached": 64 << 20, "metadata uncached": 1} {
 		b.Run(name, func(b *testing.B) {
 			l := benchLog(b, Config{HeadCacheBytes: heads})
 			const size = 128 << 10
@@ -191,7 +191,7 @@ func BenchmarkReadData(b *testing.B) {
 	}
 }
 
-// BenchmarkOpen opens a log of 1 GiB that ended without closing, half a segment of it not synced.
+// BenchmarkOpen opens a 1 GiB log that was not closed and has half a segment unsynced.
 func BenchmarkOpen(b *testing.B) {
 	path := filepath.Join(b.TempDir(), "log")
 	d, err := nvm.OpenOS(path)

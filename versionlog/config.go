@@ -16,27 +16,29 @@ const (
 	DefaultMaxOpenFiles   = 64
 )
 
-// Config holds the settings of a Log. Only Dir is needed.
+// Config holds the settings of a Log. Only Dir is required; zero values select the defaults.
 type Config struct {
 	Dir nvm.Dir
-	// SegmentSize is the size of the files of a new log; a log that exists keeps the one it has. No
-	// record can be longer than a segment less 64 bytes.
+	// SegmentSize is the size in bytes of a new log's segment files. An existing log retains its
+	// size. A record can be at most SegmentSize-64 bytes long.
 	SegmentSize int64
-	// ReserveBytes is the end of the last segment that is kept for records without data when the disk
-	// has no room for another segment.
+	// ReserveBytes is the space at the end of the last segment that only records without data may
+	// use when no further segment can be allocated. The default is a quarter of a segment.
 	ReserveBytes int64
-	// Free returns the free bytes of the disk. If it is set, the log tracks Room and protects the
-	// space that Pack needs.
+	// Free returns the free bytes of the disk. If it is set, the log tracks Available and protects
+	// the space that Compact needs.
 	Free func() (int64, error)
-	// KeepFree is how many bytes new segments leave to other files, on top of the space for Pack.
+	// KeepFree is how many bytes new segments leave to other files, on top of the space for
+	// Compact.
 	KeepFree int64
-	// HeadCacheBytes bounds the memory for the checksums of records read lately.
+	// MetadataCacheBytes bounds the cache of block checksums of recently used records.
 	HeadCacheBytes int
 	// MaxOpenFiles bounds the files open for reading.
 	MaxOpenFiles int
-	// VerifyAll makes Open read and verify the whole log, not just what may have been torn.
+	// VerifyAll makes Open verify the whole log, not just the tail that a crash may have torn.
 	VerifyAll bool
-	// Alone says that there is no other replica that could tell what a damaged head hides (see Mend): Open fails then.
+	// Unreplicated means that no other replica exists to repair corrupt record metadata (see
+	// RepairGap), so Open fails when it finds any.
 	Alone bool
 }
 
@@ -55,7 +57,7 @@ func (c *Config) withDefaults() {
 	}
 }
 
-// Validate reports every setting that makes no sense.
+// Validate returns an errs.Invalid error for each invalid setting, joined.
 func (c Config) Validate() error {
 	c.withDefaults()
 	var all []error
@@ -70,7 +72,7 @@ func (c Config) Validate() error {
 		all = append(all, errs.New(errs.Invalid, "ReserveBytes is %d, must be from 0 to SegmentSize", c.ReserveBytes))
 	}
 	if c.HeadCacheBytes < 0 {
-		all = append(all, errs.New(errs.Invalid, "HeadCacheBytes is %d, must not be negative", c.HeadCacheBytes))
+		all = append(all, errs.New(errs.Invalid, "MetadataCacheBytes is %d, must not be negative", c.HeadCacheBytes))
 	}
 	if c.MaxOpenFiles < 1 {
 		all = append(all, errs.New(errs.Invalid, "MaxOpenFiles is %d, must be at least 1", c.MaxOpenFiles))

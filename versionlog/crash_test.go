@@ -13,11 +13,11 @@ import (
 	"dfs/versionlog/record"
 )
 
-// workload appends and syncs as its seed says, until it is done or something fails.
+// workload is a seeded sequence of appends and syncs that stops at the first error.
 type workload struct {
 	sizes     []int
 	attempted int // records given to Append
-	appended  int // records that it took
+	appended  int // records that Append accepted
 	synced    int // records that a Sync covered
 }
 
@@ -27,7 +27,7 @@ func newWorkload(seed uint64) *workload {
 	return &workload{sizes: sizesFor(rand.New(rand.NewPCG(seed, 7)), workloadRecords)}
 }
 
-// run goes on from record w.appended+1.
+// run resumes the workload at record w.appended+1.
 func (w *workload) run(d nvm.Dir) error {
 	l, err := Open(Config{Dir: d, SegmentSize: testSize})
 	if err != nil {
@@ -58,7 +58,7 @@ func (w *workload) run(d nvm.Dir) error {
 	return err
 }
 
-// recoverAndGoOn opens what a crash left, checks it, and finishes the workload on it.
+// recoverAndResume opens the log after a crash, checks it, and finishes the workload on it.
 func (w *workload) recoverAndGoOn(t *testing.T, d *nvmtest.CrashableDir, rng *rand.Rand) {
 	t.Helper()
 	l, err := Open(Config{Dir: d, SegmentSize: testSize})
@@ -73,23 +73,23 @@ func (w *workload) recoverAndGoOn(t *testing.T, d *nvmtest.CrashableDir, rng *ra
 		t.Fatalf("durable %d after opening, end %d", l.Durable(), l.End())
 	}
 	if v, _ := l.Last(); n == 0 && v != 0 {
-		t.Fatalf("last version %v of nothing", v)
+		t.Fatalf("empty log has last version %v", v)
 	}
-	// What Open found stays, whatever comes next (L7).
+	// The recovered records survive another crash (L7).
 	again := *w
 	again.synced, again.appended, again.attempted = n, n, n
 	d = d.Crash(rng)
 	if err := again.run(d); err != nil {
-		t.Fatalf("going on after a crash: %v", err)
+		t.Fatalf("resume after a crash: %v", err)
 	}
 	l = open(t, d.Crash(rng))
 	if n := checkPrefix(t, l, w.sizes); n != workloadRecords {
-		t.Fatalf("L3: %d records of %d after going on", n, workloadRecords)
+		t.Fatalf("L3: %d records after resuming, want %d", n, workloadRecords)
 	}
 }
 
-// L1, L3, L7: the power is cut at every operation of a workload, with nothing, half or all of the
-// write that it hits done, and storage then shows any mix of what was not synced.
+// L1, L3, L7: power fails at each operation of a workload in turn. The interrupted write is lost,
+// partial or complete, and any subset of the unsynced writes survives.
 func TestCrashAtEveryOperation(t *testing.T) {
 	d := nvmtest.NewCrashableDir()
 	if err := newWorkload(1).run(d); err != nil {
@@ -101,7 +101,7 @@ func TestCrashAtEveryOperation(t *testing.T) {
 			d.CutPowerAt(n, keep)
 			w := newWorkload(1)
 			if err := w.run(d); !errors.Is(err, errs.IO) {
-				t.Fatalf("operation %d failed, and the workload said %v", n, err)
+				t.Fatalf("operation %d failed: workload returned %v, want errs.IO", n, err)
 			}
 			w.recoverAndGoOn(t, d.Crash(rand.New(rand.NewPCG(uint64(n), uint64(variant)))), rand.New(rand.NewPCG(uint64(n), 99)))
 			if variant == 2 {
@@ -121,7 +121,7 @@ func TestCrashDuringRecovery(t *testing.T) {
 	d = nvmtest.NewCrashableDir()
 	d.CutPowerAt(half, 30_000)
 	if err := w.run(d); err == nil {
-		t.Fatal("the workload has fewer operations")
+		t.Fatal("workload finished before the power failure")
 	}
 	for seed := range testenv.Seeds(t, 0, 10) {
 		crashed := d.Crash(rand.New(rand.NewPCG(seed, 0)))
@@ -140,7 +140,8 @@ func TestCrashDuringRecovery(t *testing.T) {
 	}
 }
 
-// L1: a write torn at any word, of every kind of record, with and without filler and a new segment.
+// L1: the log recovers from a write torn at any word, for each kind of record, with and without
+// padding and a new segment.
 func TestTornAtEveryWord(t *testing.T) {
 	small := func(kind record.Kind) func(i int) record.Record {
 		return func(i int) record.Record {
@@ -155,17 +156,17 @@ func TestTornAtEveryWord(t *testing.T) {
 	}
 	data := func(n int) func(int) record.Record { return func(i int) record.Record { return rec(i, n) } }
 	for name, c := range map[string]struct {
-		before int // data of the record before, that decides where the torn one goes
+		before int // data size of the preceding record, which positions the torn one
 		make   func(i int) record.Record
 	}{
 		"op":               {100, small(record.Op)},
 		"view":             {100, small(record.View)},
 		"mark":             {100, small(record.Mark)},
 		"data":             {100, data(300)},
-		"more blocks":      {100, data(4200)},
+		"several blocks":   {100, data(4200)},
 		"filler":           {testSize - 800, data(1000)},
-		"filler of 64":     {testSize - 400, data(100)},
-		"no room to fill":  {testSize - headerSize - 192, data(100)},
+		"padding of 64":    {testSize - 400, data(100)},
+		"no padding":       {testSize - headerSize - 192, data(100)},
 		"first in segment": {testSize - 64 - headerSize - 192, small(record.Op)},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -182,7 +183,7 @@ func TestTornAtEveryWord(t *testing.T) {
 					return keep, errs.New(errs.IO, "torn")
 				})
 				if _, err := l.Append([]record.Record{r}); err == nil {
-					t.Fatal("not torn")
+					t.Fatal("Append succeeded despite the torn write")
 				}
 				l = open(t, d.Crash(nil))
 				n := 0
@@ -195,7 +196,7 @@ func TestTornAtEveryWord(t *testing.T) {
 				if err != nil || n < 2 {
 					t.Fatalf("L1: torn at %d: %d records, %v", keep, n, err)
 				}
-				// Of the next one nothing is in the way.
+				// The torn bytes do not obstruct the next append.
 				l.mustAppend(t, rec(3, 20))
 				l.mustSync(t)
 				if keep > len(r)+2000 {
@@ -206,8 +207,8 @@ func TestTornAtEveryWord(t *testing.T) {
 	}
 }
 
-// L6: whichever operation fails, once, the log says so and does not go on, except for lack of space; and
-// what it said to be durable is.
+// L6: a single failure of any operation is reported and, unless it is lack of space, stops the log.
+// Records reported as durable survive.
 func TestFailEveryOperation(t *testing.T) {
 	for _, kind := range []errs.Kind{errs.IO, errs.NoSpace} {
 		for n := 0; ; n++ {
@@ -222,7 +223,7 @@ func TestFailEveryOperation(t *testing.T) {
 			})
 			w := newWorkload(3)
 			err := runWithRetry(t, w, d)
-			// Where lack of space is final it is no longer called that: it is not to be tried again.
+			// A fatal lack of space is reported as errs.IO, so that callers do not retry.
 			if err != nil && !errors.Is(err, kind) && !errors.Is(err, errs.IO) {
 				t.Fatalf("operation %d: error %v, want %v", n, err, kind)
 			}
@@ -230,14 +231,14 @@ func TestFailEveryOperation(t *testing.T) {
 			w.recoverAndGoOn(t, d.Crash(nil), nil)
 			w.recoverAndGoOn(t, d.Crash(rand.New(rand.NewPCG(uint64(n), 5))), rand.New(rand.NewPCG(uint64(n), 6)))
 			if seen <= n {
-				break // all have failed once
+				break // every operation has had its turn
 			}
 		}
 	}
 }
 
-// L4: after a failed sync the log is opened again on the same machine. It shows what storage may not
-// have, so it must be written again before it is said to be durable.
+// L4: when the log is reopened after a failed sync without a reboot, the page cache may hold bytes
+// that the disk lacks. Open must rewrite them before reporting them durable.
 func TestOpenAfterFailedSync(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 20) {
 		d := nvmtest.NewCrashableDir()
@@ -259,13 +260,13 @@ func TestOpenAfterFailedSync(t *testing.T) {
 		}
 		l = open(t, d.Crash(rand.New(rand.NewPCG(seed, 1))))
 		if again := checkPrefix(t, l, sizes); again != n {
-			t.Fatalf("L4: %d records were durable, %d are there", n, again)
+			t.Fatalf("L4: %d records were reported durable, %d survived", n, again)
 		}
 	}
 }
 
-// runWithRetry is workload.run, which tries again what found no space, and checks that any other error
-// is final.
+// runWithRetry is like workload.run, but retries after errs.NoSpace and checks that any other error
+// is sticky.
 func runWithRetry(t *testing.T, w *workload, d *nvmtest.CrashableDir) error {
 	l, err := Open(Config{Dir: d, SegmentSize: testSize})
 	if err != nil {
@@ -283,7 +284,7 @@ func runWithRetry(t *testing.T, w *workload, d *nvmtest.CrashableDir) error {
 			if l.End() != end {
 				t.Fatalf("an append without space moved the end from %d to %d", end, l.End())
 			}
-			// A smaller one, which must not reveal what the larger one left behind (L3).
+			// Retry with a smaller batch, which must not expose remnants of the larger one (L3).
 			w.attempted = w.appended + 1
 			_, err = l.Append([]record.Record{rec(w.attempted, w.sizes[w.attempted])})
 		}

@@ -13,23 +13,27 @@ import (
 	"dfs/versionlog/record"
 )
 
-// A file of this name says that the log is being cut: magic, position, size of a segment, and their CRC-32C. As long as
-// it is there, nothing behind the position counts, whatever a crash has left of it. What is to be appended again has a file of its own:
-// the copies behind the position of what lies hollow before it, one behind the other.
+// Truncation uses two temporary files. The intent file holds a magic, the LSN to truncate at, the
+// segment size, and their CRC-32C. While it exists, everything from that LSN on is invalid,
+// whatever a crash left of it. The saved-copies file is the concatenation of the Copy records past
+// that LSN that hold data of records before it. They are appended again after the truncation.
 const (
 	cutName  = "cut"
 	cutMagic = "dfsCUT01"
 	cutLen   = 32
 	keptName = "kept"
-	keptPart = 4 << 20 // about so much is appended at once
+	keptPart = 4 << 20 // approximate bytes per Append of saved copies
 )
 
-// errFound ends a scan.
+// errFound stops a scan early.
 var errFound = errors.New("found")
 
-// Cut takes off everything behind a version from the log in cfg.Dir, which nobody has open: a replica whose log goes on
-// where no other's does has to forget that. Copies of data that is before it stay. It is done after a crash in the middle too, by the next Open.
-// Positions behind the cut will name other records, so an index made of them must go first.
+// TruncateAfter removes all records after the given version from the log in cfg.Dir, which must not
+// be open. A replica uses it to drop a suffix that no other log has. Copy records with data of the
+// remaining records are preserved. If a crash interrupts the truncation, the next Open completes it
+// (L8). It fails with errs.Corrupt if the suffix reaches into a compacted segment.
+//
+// The removed LSNs will be reused, so the caller must first delete any index that refers to them.
 func Cut(cfg Config, after ids.Version) error {
 	l, err := Open(cfg)
 	if err != nil {
@@ -37,7 +41,7 @@ func Cut(cfg Config, after ids.Version) error {
 	}
 	at := LSN(0)
 	from, _ := l.Locate(after + 1)
-	err = l.Heads(from, func(lsn LSN, r record.Record) error { // damaged data on the way is no hindrance
+	err = l.Heads(from, func(lsn LSN, r record.Record) error { // tolerates corrupt data
 		if h := r.Header(); h.Kind == record.Op && h.Version > after {
 			at = lsn
 			return errFound
@@ -60,7 +64,7 @@ func Cut(cfg Config, after ids.Version) error {
 		return err
 	}
 	if inPacked { // L10
-		return errs.New(errs.Corrupt, "%v: to be cut at position %d, before what all nodes had persisted", cfg.Dir, at)
+		return errs.New(errs.Corrupt, "%v: cannot truncate at LSN %d: all nodes have persisted later records", cfg.Dir, at)
 	}
 	b := make([]byte, cutLen)
 	copy(b, cutMagic)
@@ -77,7 +81,7 @@ func Cut(cfg Config, after ids.Version) error {
 	return finishCut(cfg)
 }
 
-// keepCopies writes the copies behind a position that are of something before it to a file, durably.
+// saveCopies durably saves the Copy records from LSN at on whose original precedes at.
 func (l *Log) keepCopies(at LSN) error {
 	var copies []LSN
 	size := int64(0)
@@ -90,7 +94,7 @@ func (l *Log) keepCopies(at LSN) error {
 		return err
 	})
 	if errs.KindOf(err) == errs.Corrupt {
-		err = nil // nothing behind it can be read
+		err = nil // the rest of the log is unreadable
 	}
 	if err != nil || size == 0 {
 		return err
@@ -107,7 +111,7 @@ func (l *Log) keepCopies(at LSN) error {
 	for _, lsn := range copies {
 		r, err := l.Record(lsn)
 		if errs.KindOf(err) == errs.Corrupt {
-			continue // others may have it
+			continue // another replica may have the data
 		}
 		if err == nil {
 			err = f.WriteAt(off, r)
@@ -120,7 +124,7 @@ func (l *Log) keepCopies(at LSN) error {
 	return errors.Join(f.Persist(), l.dir.Sync())
 }
 
-// appendKept appends the copies that keepCopies has kept.
+// restoreCopies appends the records that saveCopies saved.
 func appendKept(cfg Config) error {
 	f, err := cfg.Dir.Open(keptName)
 	if errors.Is(err, errs.NotFound) {
@@ -154,7 +158,8 @@ func appendKept(cfg Config) error {
 	return errors.Join(err, l.Close())
 }
 
-// kept returns the record at an offset of the file of keepCopies, if there is one.
+// savedCopy returns the record at off in the saved-copies file. more is false at the end of the
+// file.
 func (w *window) kept(off int64) (r record.Record, more bool, err error) {
 	b, err := w.view(off, headerSize)
 	if err != nil || isZero(b) {
@@ -173,7 +178,8 @@ func (w *window) kept(off int64) (r record.Record, more bool, err error) {
 	return slices.Clone(r), true, nil
 }
 
-// finishCut does what the cut file says, if there is one. It may be begun again after a crash or an error at any point.
+// finishTruncation carries out the intent file, if there is one. It is idempotent, so it can be
+// retried after a crash or an error at any point.
 func finishCut(cfg Config) error {
 	dir := cfg.Dir
 	f, err := dir.OpenWrite(cutName, cutLen)
@@ -186,7 +192,8 @@ func finishCut(cfg Config) error {
 	b := make([]byte, cutLen)
 	_, err = f.ReadAt(b, 0)
 	if err = ignoreEOF(err); err == nil {
-		// Who wrote it may have failed before it was durable, and a page that failed to be written is not tried again.
+		// An earlier attempt may have failed to sync the file, and the kernel does not retry a page
+		// whose writeback failed. Write it again.
 		err = errors.Join(f.WriteAt(0, b), f.Persist())
 	}
 	if err := errors.Join(err, f.Close()); err != nil {
@@ -197,19 +204,20 @@ func finishCut(cfg Config) error {
 	}
 	at, size := LSN(binary.LittleEndian.Uint64(b[8:])), int64(binary.LittleEndian.Uint64(b[16:]))
 	good := string(b[:8]) == cutMagic && binary.LittleEndian.Uint32(b[24:]) == crc32.Checksum(b[:24], castagnoli)
-	if good && size >= MinSegmentSize { // else it was torn, and nothing has begun
+	if good && size >= MinSegmentSize { // otherwise the file is torn and truncation never began
 		if err := errors.Join(cutAt(dir, at, size), appendKept(cfg)); err != nil {
 			return err
 		}
 	}
-	// If it comes back, the same is done again; Open makes it durable before it appends.
+	// If a crash undoes the removal, the truncation is repeated. The removal is durable before Open
+	// allows appends.
 	if err := errors.Join(dir.Remove(cutName), dir.Sync()); err != nil {
 		return err
 	}
 	return removeKept(dir)
 }
 
-// removeKept removes the file of keepCopies, if there is one.
+// removeSavedCopies removes the saved-copies file, if it exists.
 func removeKept(dir nvm.Dir) error {
 	f, err := dir.Open(keptName)
 	if errors.Is(err, errs.NotFound) {

@@ -14,15 +14,17 @@ import (
 	"dfs/versionlog/record"
 )
 
-// L8: a crash at any operation of a cut leaves the log whole or cut, and the next Open ends what had begun. That one may fail too.
+// L8: a crash at any point of a truncation leaves the log intact or fully truncated. The next Open
+// completes the truncation, and may itself fail.
 func TestCutAndCrash(t *testing.T) {
 	for again := -1; again < 9; again += 2 {
 		testCutAndCrash(t, again)
 	}
-	testCutAndCrash(t, 1000) // Open ends the cut, and trusts what it finds
+	testCutAndCrash(t, 1000) // Open does not fail, and completes the truncation
 }
 
-// testCutAndCrash has the cut fail at each operation in turn, the next Open, if there is one, at its operation again, and then the power.
+// testTruncateAndCrash fails each operation of TruncateAfter in turn, then operation number again
+// of the next Open (skipped if negative), and then cuts the power.
 func testCutAndCrash(t *testing.T, again int) {
 	const records, keep = 40, 17
 	for fail := 0; ; fail++ {
@@ -34,7 +36,7 @@ func testCutAndCrash(t *testing.T, again int) {
 		}
 		for i := range records {
 			l.mustAppend(t, opRecord(ids.MakeVersion(1, uint64(i+1)), 20_000))
-			if i%7 == 6 { // later records say that this much was durable
+			if i%7 == 6 { // advances the durable field of later records
 				l.mustSync(t)
 			}
 		}
@@ -45,7 +47,7 @@ func testCutAndCrash(t *testing.T, again int) {
 		seen := 0
 		dir.FailNth(fail, errs.IO, true, func(nvmtest.Op) bool { seen++; return true })
 		cut, found := Cut(cfg, ids.MakeVersion(1, keep)), LSN(0)
-		whole := seen <= fail // no operation failed; a read that did may have been made good by another one
+		whole := seen <= fail // no fault was injected; success alone could hide a retried read
 		if cut != nil && again >= 0 {
 			dir.FailNth(again, errs.IO, true, func(nvmtest.Op) bool { return true })
 			if l, err := Open(cfg); err == nil {
@@ -68,7 +70,7 @@ func testCutAndCrash(t *testing.T, again int) {
 				t.Fatalf("L8: operation %d, then %d: %v", fail, again, err)
 			}
 			if found != 0 && l.End() != found {
-				t.Fatalf("L1: operation %d of the cut failed, then the log ended at %d, and after the power failed at %d", fail, found, l.End())
+				t.Fatalf("L1: operation %d failed: log ended at %d before the power failure and at %d after", fail, found, l.End())
 			}
 			n := 0
 			err = l.Scan(0, func(_ LSN, r record.Record) error {
@@ -78,7 +80,7 @@ func testCutAndCrash(t *testing.T, again int) {
 				return nil
 			})
 			if err != nil || n != records && n != keep || cut == nil && n != keep {
-				t.Fatalf("L8: operation %d failed: cut says %v; then there are %d records, %v", fail, cut, n, err)
+				t.Fatalf("L8: operation %d failed: TruncateAfter = %v; recovered %d records, %v", fail, cut, n, err)
 			}
 			l.mustAppend(t, opRecord(ids.MakeVersion(2, 1), 10))
 			l.mustSync(t)
@@ -96,7 +98,8 @@ func testCutAndCrash(t *testing.T, again int) {
 	}
 }
 
-// L8: copies of data that lies hollow before a cut stay, whatever fails and wherever the power does; what is behind it goes with its copies.
+// L8: copies for records before the truncation point survive any error or power failure. Truncated
+// records lose their copies.
 func TestCutKeepsCopies(t *testing.T) {
 	const hollow, keep, records = 9, 12, 30
 	for fail, whole := 0, false; !whole; fail++ {
@@ -114,7 +117,7 @@ func TestCutKeepsCopies(t *testing.T) {
 			}
 			l.mustAppend(t, r)
 			heads = append(heads, r)
-			if of := i - keep - 1; of >= 0 && of < hollow { // one of before the cut, one of behind
+			if of := i - keep - 1; of >= 0 && of < hollow { // one on each side of the truncation
 				for _, head := range []record.Record{heads[of], r} {
 					c, err := CopyOf(head, opRecord(head.Header().Version, 20_000).Data())
 					if err != nil {
@@ -147,7 +150,7 @@ func TestCutKeepsCopies(t *testing.T) {
 				if r.Kind() == record.Op {
 					ops++
 				} else if of, err := CopiedFrom(r); err != nil || of != LSN(heads[r.Header().Version.Seq()-1].Position()) {
-					t.Errorf("a copy of version %v is of position %d, %v", r.Header().Version, of, err)
+					t.Errorf("copy of version %v refers to LSN %d, %v", r.Header().Version, of, err)
 				}
 				copies[r.Header().Version] = copies[r.Header().Version] || r.Kind() == record.Copy
 				return nil
@@ -159,17 +162,18 @@ func TestCutKeepsCopies(t *testing.T) {
 				}
 			}
 			if err != nil || ops != records && ops != keep || cut == nil && ops != keep || had != hollow {
-				t.Fatalf("L8: operation %d failed: cut says %v; then there are %d records and %d of %d copies, %v", fail, cut, ops, had, hollow, err)
+				t.Fatalf("L8: operation %d failed: TruncateAfter = %v; recovered %d records and %d of %d copies, %v", fail, cut, ops, had, hollow, err)
 			}
 			_ = l.Close()
 			if list, err := cfg.Dir.List(); err != nil || slices.ContainsFunc(list, func(e nvm.Entry) bool { return e.Name == keptName || e.Name == cutName }) {
-				t.Fatalf("what the cut needed is left: %v, %v", list, err)
+				t.Fatalf("temporary files remain: %v, %v", list, err)
 			}
 		}
 	}
 }
 
-// A log whose data is damaged in places can be cut too, before or behind them: the data is got from others afterwards.
+// Corrupt data on either side of the truncation point does not prevent truncation. It can be
+// repaired afterwards.
 func TestCutWithDamage(t *testing.T) {
 	for damaged := range 5 {
 		dir := nvmtest.NewCrashableDir()
@@ -183,12 +187,12 @@ func TestCutWithDamage(t *testing.T) {
 		}
 		dir = flip(t, dir, segmentName(0), int(lsns[damaged])+1000)
 		if err := Cut(Config{Dir: dir}, ids.MakeVersion(1, 3)); err != nil {
-			t.Errorf("record %d is damaged: %v", damaged, err)
+			t.Errorf("record %d corrupt: %v", damaged, err)
 			continue
 		}
 		l = open(t, dir)
 		if v, _ := l.Last(); v != ids.MakeVersion(1, 3) || l.End() != lsns[3] {
-			t.Errorf("record %d is damaged: the log ends at %d with %v", damaged, l.End(), v)
+			t.Errorf("record %d corrupt: log ends at %d with version %v", damaged, l.End(), v)
 		}
 		_ = l.Close()
 	}

@@ -14,7 +14,7 @@ import (
 	"dfs/versionlog/record"
 )
 
-// image is the files of a log.
+// image holds the contents of a log's files by name.
 type image map[string][]byte
 
 func imageOf(t testing.TB, d nvm.Dir) image {
@@ -52,7 +52,8 @@ func (m image) dir(t testing.TB) *nvmtest.CrashableDir {
 	return d.Crash(nil)
 }
 
-// smallLog returns a log of a few records, in two segments, and how much of the files is in use.
+// smallLog returns a two-segment log, the data sizes of its records, and the used bytes of each
+// file.
 func smallLog(t testing.TB) (m image, sizes []int, used map[string]int) {
 	d := nvmtest.NewCrashableDir()
 	l := open(t, d)
@@ -89,28 +90,29 @@ func flip(t *testing.T, d *nvmtest.CrashableDir, name string, at int) *nvmtest.C
 	return d
 }
 
-// checkDamaged opens a log with damage: either that is reported, or every record is there and right.
+// checkCorrupt checks that opening a corrupted log either reports the corruption or recovers every
+// record intact.
 func checkDamaged(t *testing.T, d nvm.Dir, sizes []int, what string, at int) {
 	t.Helper()
 	l, err := Open(Config{Dir: d, VerifyAll: true})
 	if err != nil {
 		if !errors.Is(err, errs.Corrupt) || !strings.Contains(err.Error(), what) {
-			t.Fatalf("L5: damage at %d of %s: %v", at, what, err)
+			t.Fatalf("L5: corruption at %d of %s: %v", at, what, err)
 		}
 		return
 	}
 	if n := checkPrefix(t, l, sizes); n != len(sizes)-1 {
-		t.Fatalf("L5: damage at %d of %s: only %d records", at, what, n)
+		t.Fatalf("L5: corruption at %d of %s: only %d records", at, what, n)
 	}
 }
 
-// worthFlipping leaves out most of the inside of the large record's data, and most of the mark between
-// its slots.
+// worthFlipping skips most of the large record's data and most of the space between the watermark's
+// slots.
 func worthFlipping(i, used int) bool {
 	return i < 700 || i > used-700 || i%4096 < 40 || i%61 == 0
 }
 
-// L2, L5: one bit flipped anywhere is reported, or does not matter.
+// L2, L5: any single bit flip is either reported or harmless.
 func TestFlippedBits(t *testing.T) {
 	m, sizes, used := smallLog(t)
 	d := m.dir(t)
@@ -123,7 +125,7 @@ func TestFlippedBits(t *testing.T) {
 	}
 }
 
-// L2: what is damaged while the log is open is not served.
+// L2: data that is corrupted while the log is open is never returned.
 func TestFlippedBitsWhileOpen(t *testing.T) {
 	m, sizes, used := smallLog(t)
 	d := m.dir(t)
@@ -151,7 +153,7 @@ func TestFlippedBitsWhileOpen(t *testing.T) {
 	}
 }
 
-// readAll reads the data of all records by position: right, or an error.
+// readAll checks that reading each record returns either the correct data or errs.Corrupt.
 func readAll(t *testing.T, l *Log, sizes []int) {
 	t.Helper()
 	at := LSN(headerSize)
@@ -170,20 +172,20 @@ func readAll(t *testing.T, l *Log, sizes []int) {
 	}
 }
 
-// L5: segments that are missing, cut or of another log are reported.
+// L5: missing, truncated and swapped segments are reported.
 func TestMissingFiles(t *testing.T) {
 	m, sizes, _ := smallLog(t)
 	for name, c := range map[string]struct {
 		change func(m image)
 		what   string
 	}{
-		"last missing":  {func(m image) { delete(m, segmentName(1)) }, segmentName(1)},
-		"first missing": {func(m image) { delete(m, segmentName(0)) }, ""},
-		"all missing":   {func(m image) { delete(m, segmentName(0)); delete(m, segmentName(1)); delete(m, segmentName(2)) }, "all segments"},
-		"first is cut":  {func(m image) { m[segmentName(0)] = m[segmentName(0)][:30_000] }, segmentName(0)},
-		"last is cut":   {func(m image) { m[segmentName(1)] = m[segmentName(1)][:100] }, segmentName(1)},
-		"last is empty": {func(m image) { m[segmentName(1)] = nil }, segmentName(1)},
-		"exchanged":     {func(m image) { m[segmentName(0)], m[segmentName(1)] = m[segmentName(1)], m[segmentName(0)] }, segmentName(0)},
+		"last missing":    {func(m image) { delete(m, segmentName(1)) }, segmentName(1)},
+		"first missing":   {func(m image) { delete(m, segmentName(0)) }, ""},
+		"all missing":     {func(m image) { delete(m, segmentName(0)); delete(m, segmentName(1)); delete(m, segmentName(2)) }, "all segments"},
+		"first truncated": {func(m image) { m[segmentName(0)] = m[segmentName(0)][:30_000] }, segmentName(0)},
+		"last truncated":  {func(m image) { m[segmentName(1)] = m[segmentName(1)][:100] }, segmentName(1)},
+		"last is empty":   {func(m image) { m[segmentName(1)] = nil }, segmentName(1)},
+		"exchanged":       {func(m image) { m[segmentName(0)], m[segmentName(1)] = m[segmentName(1)], m[segmentName(0)] }, segmentName(0)},
 		"middle missing": {func(m image) {
 			m[segmentName(3)] = m[segmentName(1)]
 			delete(m, segmentName(1))
@@ -213,7 +215,7 @@ func TestMissingFiles(t *testing.T) {
 	}
 }
 
-// L5: a segment that went missing while the log was open is reported as damage.
+// L5: a segment that disappears while the log is open is reported as corruption.
 func TestMissingWhileOpen(t *testing.T) {
 	m, _, _ := smallLog(t)
 	d := m.dir(t)
@@ -226,7 +228,8 @@ func TestMissingWhileOpen(t *testing.T) {
 	}
 }
 
-// L5 without the mark: a record in the middle is damaged, and a later one says that it was durable.
+// L5: without the watermark, a later record's durable field shows that an invalid record is corrupt
+// rather than torn.
 func TestDurableFieldTellsDamage(t *testing.T) {
 	m, _, _ := smallLog(t)
 	delete(m, markName)
@@ -235,7 +238,7 @@ func TestDurableFieldTellsDamage(t *testing.T) {
 	if !errors.Is(err, errs.Corrupt) || !strings.Contains(err.Error(), segmentName(0)+" at offset 64") {
 		t.Fatalf("L5: %v", err)
 	}
-	// The very last record may as well be torn: without the mark nobody knows better.
+	// Without the watermark, corruption of the last record is indistinguishable from a torn write.
 	m, sizes, used := smallLog(t)
 	delete(m, markName)
 	m[segmentName(1)][used[segmentName(1)]-60] ^= 1
@@ -244,7 +247,7 @@ func TestDurableFieldTellsDamage(t *testing.T) {
 	}
 }
 
-// L1: a good record that belongs elsewhere, as a disk that mixes up its blocks may show it, is no record.
+// L1: a valid record at the wrong LSN, as a misdirected write leaves it, is ignored.
 func TestMisplacedRecord(t *testing.T) {
 	m, sizes, used := smallLog(t)
 	end := used[segmentName(1)]
@@ -254,7 +257,8 @@ func TestMisplacedRecord(t *testing.T) {
 	}
 }
 
-// A failing disk is not taken for the end of the log: Open fails, or, if only one read did, it finds everything by another one.
+// A read error is not mistaken for the end of the log. Open fails or, if the error is transient,
+// recovers all records.
 func TestReadErrorIsNoEnd(t *testing.T) {
 	m, sizes, _ := smallLog(t)
 	for _, lasting := range []bool{false, true} {
@@ -277,7 +281,7 @@ func TestReadErrorIsNoEnd(t *testing.T) {
 					t.Fatalf("read %d failed, and Open found %d records", n, found)
 				}
 			case !errors.Is(err, errs.IO) || errors.Is(err, errs.Corrupt):
-				t.Fatalf("read %d failed, and Open said %v", n, err)
+				t.Fatalf("read %d failed: Open returned %v, want errs.IO", n, err)
 			}
 			if reads <= n {
 				break
@@ -286,7 +290,7 @@ func TestReadErrorIsNoEnd(t *testing.T) {
 	}
 }
 
-// A log that was copied with other files around it opens: they are not the log's.
+// Unrelated files in the log's directory are left alone.
 func TestForeignFiles(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
 	d, err := nvm.OpenOS(path)
@@ -308,8 +312,8 @@ func TestForeignFiles(t *testing.T) {
 	}
 }
 
-// L1, L2: whatever lies in a segment, Open finds a log whose records verify, or says what is wrong, and
-// then the log can be appended to.
+// L1, L2: for any segment contents, Open either reports corruption or returns a log that verifies
+// and accepts appends.
 func FuzzRecover(f *testing.F) {
 	m, _, used := smallLog(f)
 	f.Add(m[segmentName(0)][:5000], m[markName][:markLen])
@@ -323,7 +327,7 @@ func FuzzRecover(f *testing.F) {
 		l, err := Open(Config{Dir: image{segmentName(0): file, markName: marks}.dir(t), SegmentSize: testSize})
 		if err != nil {
 			if !errors.Is(err, errs.Corrupt) {
-				t.Fatalf("error without its kind: %v", err)
+				t.Fatalf("got %v, want errs.Corrupt", err)
 			}
 			return
 		}
@@ -345,7 +349,7 @@ func FuzzRecover(f *testing.F) {
 	})
 }
 
-// L3: what a crash left of a log whose first segment is not in the directory is no log: recovery returns a prefix.
+// L3: if a crash loses the first segment's directory entry, the only valid prefix is the empty log.
 func TestFirstSegmentMissing(t *testing.T) {
 	dir := nvmtest.NewCrashableDir()
 	l, err := Open(Config{Dir: dir, SegmentSize: MinSegmentSize})
@@ -369,15 +373,15 @@ func TestFirstSegmentMissing(t *testing.T) {
 	}
 }
 
-// L2, L5: of a record of which only the data is damaged the log knows enough to go on, also where Open reads everything; what is
-// damaged is told to whoever reads it, and can be repaired.
+// L2, L5: recovery continues past a record in which only the data is corrupt, even in a segment
+// that it fully verifies. Reads report the corruption, and Repair fixes it.
 func TestDamagedDataIsNoEnd(t *testing.T) {
 	for _, withMark := range []bool{true, false} {
 		m, sizes, _ := smallLog(t)
 		if !withMark {
-			delete(m, markName) // the records behind say that it was durable
+			delete(m, markName) // later records prove that it was durable
 		}
-		const hit = 3 // in the first segment, of which Open reads all without the mark
+		const hit = 3 // in the first segment, which Open verifies if there is no watermark
 		at := LSN(headerSize)
 		for i := 1; i < hit; i++ {
 			at += LSN(len(rec(i, sizes[i])))
@@ -390,7 +394,7 @@ func TestDamagedDataIsNoEnd(t *testing.T) {
 			t.Fatalf("%d records of %d, %v", n, len(sizes)-1, err)
 		}
 		if err := l.ReadData(at, 0, make([]byte, sizes[hit])); !errors.Is(err, errs.Corrupt) {
-			t.Errorf("L2: damaged data is read: %v", err)
+			t.Errorf("L2: read of corrupt data: got %v, want errs.Corrupt", err)
 		}
 		if err := l.Repair(at, damaged); err != nil {
 			t.Fatal(err)

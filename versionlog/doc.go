@@ -1,86 +1,96 @@
-// Package versionlog is the one physical log of a node: every record delivered to any of its subgroups,
-// in the order of delivery. It is also where the data of files lives: what was written is read back
-// from here.
+// Package versionlog implements a node's single physical log, which holds the records of all its
+// subgroups in delivery order. The log is also the primary store of file data: reads are served
+// from it.
 //
-// The log is a row of segment files of one size, numbered from 0. A position (LSN) counts bytes
-// through all of them, so position / size is the file and position % size the offset. A segment
-// starts with a header of 64 bytes (see segment.encode), records follow without gaps (package record),
-// and filler ends it where the next record did not fit. Behind the end of the log lie zeros.
+// The log is a sequence of equal-sized segment files, numbered from 0. A log sequence number (LSN)
+// is a byte offset into their concatenation, so LSN / size is the segment and LSN % size the offset
+// in it. A segment has a 64-byte header (see segment.encode), contiguous records (package record),
+// and padding where the next record did not fit. All bytes past the end of the log are zero.
 //
-//	segment-0000000007                          segment-0000000008         segment-0000000009
-//	[header][record][record]....[filler]        [header][record]|0000      0000000000000000000
-//	                                     end of the log ...... ^           the spare
+//	segment-0000000007                     segment-0000000008       segment-0000000009
+//	[header][record][record]...[padding]   [header][record]|0000    000000000000000000
+//	                                        end of the log ^        preallocated spare
 //
-// Beside them lies the file mark, which says how far the log is durable.
+// The file "mark" holds the watermark: the LSN up to which the log is durable.
 //
-// Append writes and Sync persists; the owner decides when, nothing happens by itself. A record becomes
-// durable with everything before it.
-//
-// While syncs are brief, which is so when somebody calls fsync again and again, Append also writes zeros ahead of
-// the end, where space was only reserved (see zeroAhead).
+// Append writes records and Sync makes them durable, always as a prefix. The caller schedules both;
+// the log has no background goroutine. During a run of small syncs, as an fsync-heavy workload
+// causes, Append also zero-fills the preallocated space past the end (see zeroAhead).
 //
 // # Recovery
 //
-// Open walks over the records at the end. The first place that does not hold a good record at its own
-// position is the end. Whether it was torn by a crash or damaged later is decided by what is known to
-// have been durable: the mark, and the durable field of any good record behind the place. Torn
-// bytes are wiped out and later segments removed, durably, before anything is appended. Of a record of which
-// only data is damaged the head says what it is and where the next one is, so the log goes on; whoever reads that
-// data finds the damage, and gets it from another replica. So it does with the next good head behind a damaged one, if that was
-// durable too; what lies between them another replica can tell (see Mend). Any other damage is reported and nothing is changed.
+// Open scans the tail of the log. The log ends at the first LSN that does not hold a valid record
+// stamped with that LSN. To tell a torn write from later corruption, Open checks whether that LSN
+// is known to have been durable, from the watermark or from the durable field of any valid record
+// after it.
 //
-// Only segments that the mark does not cover wholly are read, and the last one, with all data; in the
-// others only headers of segments, unless Config.VerifyAll is set. Reads verify what they touch anyway.
+//   - A torn tail is zeroed and later segments are removed, durably, before the first append.
+//   - If only a record's data is corrupt, its metadata locates the next record and recovery
+//     continues. A later read detects the corruption, and the caller repairs it from another
+//     replica.
+//   - If a record's metadata is corrupt, recovery continues at the next valid record, provided that
+//     was durable too. Another replica supplies the records in between (see RepairGap).
+//   - Any other corruption makes Open fail without changing the log.
 //
-// # Packing
+// Open fully verifies the last segment and those that the watermark does not completely cover. Of
+// the others it reads only the header, unless Config.VerifyAll is set. Reads always verify the
+// blocks they touch.
 //
-// Pack gives space back: it writes an old segment again without the data that nobody needs any more, compressed (see packed),
-// and puts that in its place. Positions stay as they are, so nothing that refers to the log has to change. The heads of
-// all records stay too: who joins gets the whole order. A record whose data went says so (package record, R5), and filler
-// stands where the data was. Of a large write that was overwritten in part, the unneeded blocks are
-// erased (record.Tombstone). Seal ends the active segment early so that it can be packed too.
+// # Compaction
 //
-// When nobody is expected to need the order so far back, Pack may leave out whole records too: such a segment is sparse. From a log
-// that is not whole (see Log.Whole) nobody can learn all that ever happened. Who needs that gets the log itself, file by file (see
-// Export), and with it what was made of it.
+// Compact reclaims space by replacing an old segment with a compressed copy that omits dead data
+// (see compactedFile). LSNs do not change, so references into the log stay valid. The metadata of
+// all records is preserved, so that a joining node can replay every operation. A record whose data
+// was dropped is marked as reclaimed (R5 in package record), and padding takes the data's place. In
+// a large write that was partly overwritten, the dead blocks are erased (record.Tombstone). Seal
+// ends the active segment early so that it can be compacted too.
 //
-// # A full disk
+// Once no node is expected to replay a segment, Compact may also drop whole records, which makes
+// the segment sparse. A node that needs operations from before Log.CompactionHorizon gets a state
+// transfer instead: the segment files (see Export) and the index that was built from them.
 //
-// The next segment is reserved ahead of need, by Reserve and Sync. When the disk has no room for it, Low says so,
-// and the log goes on in the segment that is left: records with data are taken until Config.ReserveBytes
-// are left in it, so that what is already under way can still be delivered; from there on only
-// records without data, so that files can be deleted. Then Append fails with errs.NoSpace, as often
-// as it is tried, until there is room again.
+// # Running out of disk space
 //
-// Pack needs room for a second copy of one segment. Given Config.Free, the log allocates no segment
-// in that room, and on a disk that is filling up a ballast file holds it against other writers.
+// Reserve and Sync preallocate the next segment. If that fails, LowOnSpace reports it and appends
+// continue in the active segment. Records with data are accepted until Config.ReserveBytes remain,
+// so that writes in flight can be delivered. After that only records without data are accepted, so
+// that files can still be deleted. Finally Append fails with errs.NoSpace, and may be retried until
+// space is available.
 //
-// # Locks
+// Compact needs space for a second copy of one segment. Given Config.Free, the log allocates no
+// segment in that space, and on a disk that is filling up a ballast file protects it from other
+// writers.
 //
-// Log.packing, then Log.sync, then Log.grow, then Log.mu; reader.mu alone, and packed.mu alone. Only sync is held during a sync of the
-// storage, and grow while a file is made.
+// # Locking
+//
+// The lock order is Log.compactMu, Log.syncMu, Log.allocMu, Log.mu. reader.mu and compactedFile.mu
+// are leaf locks. Sync holds only syncMu while it waits for storage; allocMu is held while a file
+// is created.
 //
 // Invariants
 //
-//	L1  what Open finds is a prefix of what was appended, whole records only, and has at least all
-//	    that a Sync covered.
-//	L2  bytes leave the log only after their checksum was verified.
-//	L3  what a failed Append has written is gone, durably, before another one writes, and when Settle is over.
-//	L4  Durable, the mark and the durable field of records never say more than the storage has.
-//	L5  damage to what was said to be durable is reported, with file and offset, and is never cut off.
-//	    (Nothing can report it if the damage hits the last records and also what was written after
-//	    them: the mark is not synced itself.)
-//	L6  after a failed write or sync nothing more is appended or said to be durable. Only lack of space
-//	    is no failure.
-//	L7  a position that was durable never names another record, unless the log was cut before it.
-//	L8  what is behind a cut is gone as a whole, or, before Cut has ended well, there as a whole.
-//	L9  a record that was appended hollow stays so: its data may come later, in a Copy, and is never read at its place.
-//	L10 a packed segment shows the records that it had, at their positions, and all data but what was named as not needed; a sparse
-//	    one only those with data that is needed, and the first. Only what is durable, here and at all nodes, is packed: recovery
-//	    never writes there, and no cut reaches into it.
-//	L11 an exported log has the same records at the same positions, and is as whole.
-//	L12 a new segment leaves room for Pack, and Config.KeepFree bytes more.
+//	L1  Open recovers a prefix of the appended records that includes every record covered by a Sync.
+//	L2  The log returns bytes only after verifying their checksum.
+//	L3  Bytes written by a failed Append are durably erased before the next Append writes, and when
+//	    DiscardFailedAppend succeeds.
+//	L4  Durable, the watermark and the durable field of records never exceed what is on stable
+//	    storage.
+//	L5  Corruption in the range that was reported durable is reported with file and offset, and
+//	    never truncated away. (It is undetectable if it hits the last records and also everything
+//	    written after them, because the watermark is not synced.)
+//	L6  After a failed write or sync, nothing more is appended or reported durable. Only running out
+//	    of space is retryable.
+//	L7  A durable LSN never refers to a different record, unless the log is truncated before it.
+//	L8  Truncation is atomic: the whole suffix is removed or, until TruncateAfter succeeds, may be
+//	    wholly present.
+//	L9  A record appended as metadata-only stays so. Its data may arrive later in a Copy, and is
+//	    never read at the original LSN.
+//	L10 A compacted segment has the same records at the same LSNs, and all their live data; a sparse
+//	    one has only the first record and those with live data. Only segments that are durable on
+//	    all nodes are compacted, so neither recovery nor truncation writes to them.
+//	L11 An exported log has the same records at the same LSNs, and the same compaction horizon.
+//	L12 Allocating a segment leaves the space that Compact needs, plus Config.KeepFree bytes.
 //
-// Package versionlog does not order or interpret records, keeps no index, removes no segment, and does not know which data is
-// needed.
+// The package does not order, interpret or index records, never removes an old segment, and relies
+// on its caller to say which data is live.
 package versionlog

@@ -10,36 +10,36 @@ import (
 	"dfs/versionlog/record"
 )
 
-// Versions of Op records increase through the log, so one is found between two places that are known. Of every segment
-// that was asked for lately some places are kept in memory.
+// Versions of Op records increase through the log, so Find needs only a sample of their offsets. It
+// caches a table of samples for each recently searched segment.
 const (
-	placeEvery = 32  // records between two places
-	maxTables  = 128 // segments
+	placeEvery = 32  // Op records from one sample to the next
+	maxTables  = 128 // segments with a cached table
 )
 
-// place is where an Op record lies in its segment.
+// A sample is the version of an Op record and its offset in the segment.
 type place struct {
 	version ids.Version
 	off     int64
 }
 
-// table has some places of one segment.
+// sampleTable is a sparse index of one segment.
 type table struct {
-	known  int64 // the segment was looked through up to here
-	count  int   // of Op records since the last place
+	known  int64 // offset up to which the segment has been scanned
+	count  int   // Op records since the last sample
 	places []place
 	used   uint64
 }
 
-// finder finds records by their versions. Its mutex is held while the log is read.
+// finder is an LRU cache of sample tables by segment number. Its mutex is held during I/O.
 type finder struct {
 	mu     sync.Mutex
 	tables map[uint64]*table
 	uses   uint64
 }
 
-// Find returns the position of the Op record with the version v, in a log whose versions increase. It fails with
-// errs.NotFound if there is none.
+// Find returns the LSN of the Op record with version v, or errs.NotFound. It requires that versions
+// increase through the log.
 func (l *Log) Find(v ids.Version) (LSN, error) {
 	l.finds.mu.Lock()
 	defer l.finds.mu.Unlock()
@@ -81,7 +81,7 @@ func (l *Log) findInSegment(number uint64, end LSN, v ids.Version) (lsn LSN, fou
 	return lsn, found, err
 }
 
-// table returns the table of a segment, and lets go of the one that was not used for longest if there are too many.
+// table returns the sample table of a segment. Adding one may evict the least recently used table.
 func (f *finder) table(number uint64) *table {
 	if f.tables == nil {
 		f.tables = map[uint64]*table{}
@@ -105,7 +105,7 @@ func (f *finder) table(number uint64) *table {
 	return t
 }
 
-// extend looks through what is new of the segment.
+// extend samples the records between the scanned part of the segment and offset stop.
 func (t *table) extend(w *window, stop int64) error {
 	return w.heads(t.known, stop, func(off int64, r record.Record, size int) bool {
 		if h := r.Header(); h.Kind == record.Op {
@@ -118,13 +118,13 @@ func (t *table) extend(w *window, stop int64) error {
 	})
 }
 
-// headWindow reads the heads of a segment.
+// metadataWindow returns a window on a segment for reading only record metadata.
 func (l *Log) headWindow(f nvm.File, number uint64) *window {
 	return &window{f: headsOf(f), start: l.start(number), size: l.size, ahead: headAhead}
 }
 
-// heads calls fn with the head and the size of each record from off on, until fn returns false. It ends with a *Damage
-// where a head is damaged, or not read by the disk.
+// scanMetadata calls fn with the metadata and size of each record in [off, stop) until fn returns
+// false. It returns a *CorruptionError at corrupt or unreadable metadata.
 func (w *window) heads(off, stop int64, fn func(off int64, head record.Record, size int) bool) error {
 	for off < stop {
 		r, size, err := w.head(off)
@@ -139,7 +139,8 @@ func (w *window) heads(off, stop int64, fn func(off int64, head record.Record, s
 	return nil
 }
 
-// Heads is Scan of the heads alone: the data is neither read nor verified. Each head is valid only during the call.
+// ScanMetadata is like Scan, but neither reads nor verifies data. The metadata passed to fn is
+// valid only during the call.
 func (l *Log) Heads(from LSN, fn func(lsn LSN, head record.Record) error) error {
 	end := l.End()
 	from = max(from, l.Start())

@@ -14,18 +14,19 @@ import (
 	"dfs/versionlog/record"
 )
 
-// TestGolden runs the scripts in testdata: what is written, synced, made and removed, and in which order.
-// The commands are
+// TestGolden runs the scripts in testdata, which record the exact sequence of storage operations.
+// The commands are:
 //
 //	open
 //	append [BYTES OF DATA]...
 //	sync
+//	reserve
 //	close
-//	capacity BYTES
-//	fail VERB [half]     the next operation with that verb
-//	crash [seed=N]       storage keeps everything, or what the seed picks
+//	capacity bytes=N
+//	fail VERB [half]     fails the next operation with that verb
+//	crash [seed=N]       all unsynced writes survive, or a random subset given a seed
 //
-// Run with -rewrite to take over what happens now; then look at the difference.
+// Run with -rewrite to update the expected output, then review the diff.
 func TestGolden(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		if strings.Contains(path, "fuzz") {
@@ -53,7 +54,7 @@ type script struct {
 	trace strings.Builder
 }
 
-// hook writes down everything that changes something.
+// hook traces every mutating operation and injects the pending failure.
 func (s *script) hook(op nvmtest.Op) (int, error) {
 	if op.Verb != nvmtest.Read && op.Verb != nvmtest.List && op.Verb != nvmtest.Open {
 		fmt.Fprintln(&s.trace, op)

@@ -8,42 +8,45 @@ import (
 	"dfs/versionlog/record"
 )
 
-// HollowError says that a record has no data in this log (L9). It is of kind errs.Unavailable.
+// MetadataOnlyError is returned when reading the data of a metadata-only record (L9). Its kind is
+// errs.Unavailable.
 type HollowError struct{ LSN LSN }
 
 func (e *HollowError) Error() string {
-	return fmt.Sprintf("the data of the record at position %d is not kept here", e.LSN)
+	return fmt.Sprintf("read record at LSN %d: data is not stored on this node", e.LSN)
 }
 
-// Unwrap returns the kind.
+// Unwrap returns errs.Unavailable.
 func (e *HollowError) Unwrap() error { return errs.Unavailable }
 
-// CopyOf makes a record to be appended, a Copy of the data of the hollow record whose head is given, as it lies in this
-// log. It fails with errs.Corrupt if the data is other data.
+// CopyOf builds a Copy record that supplies the data of a metadata-only record. meta must come from
+// the log that the result will be appended to. It fails with errs.Corrupt if data does not match
+// meta's checksums.
 func CopyOf(head record.Record, data []byte) (record.Record, error) {
 	if len(data) != head.DataLen() {
-		return nil, errs.New(errs.Corrupt, "a copy of %d bytes of a record with %d at position %d", len(data), head.DataLen(), head.Position())
+		return nil, errs.New(errs.Corrupt, "copy has %d bytes, want %d for the record at LSN %d", len(data), head.DataLen(), head.Position())
 	}
 	h := head.Header()
 	h.Kind = record.Copy
 	op := binary.LittleEndian.AppendUint64(nil, h.Position)
 	c := record.Build(make([]byte, record.Size(len(op), len(data))), h, op, data)
 	if !c.SameData(head) {
-		return nil, errs.New(errs.Corrupt, "a copy of the record at position %d has other data", head.Position())
+		return nil, errs.New(errs.Corrupt, "copy does not match the checksums of the record at LSN %d", head.Position())
 	}
 	return c, nil
 }
 
-// GoneCopyOf makes a record to be appended which says that no copy will come of the hollow record whose head is given, as it lies
-// in this log: nobody needs the data any more.
+// ReclaimedCopyOf is like CopyOf, but the result records that the data was garbage-collected and
+// will never arrive.
 func GoneCopyOf(head record.Record) record.Record {
 	return head.GoneCopy(binary.LittleEndian.AppendUint64(nil, head.Position()))
 }
 
-// CopiedFrom returns the position of the hollow record that a Copy is of. It fails with errs.Corrupt.
+// CopiedFrom returns the LSN of the metadata-only record whose data c supplies. It fails with
+// errs.Corrupt if c is not a Copy.
 func CopiedFrom(c record.Record) (LSN, error) {
 	if c.Kind() != record.Copy || len(c.Op()) != 8 {
-		return 0, errs.New(errs.Corrupt, "record at position %d is no copy", c.Position())
+		return 0, errs.New(errs.Corrupt, "record at LSN %d is not a copy", c.Position())
 	}
 	return LSN(binary.LittleEndian.Uint64(c.Op())), nil
 }

@@ -12,7 +12,8 @@ import (
 	"dfs/versionlog/record"
 )
 
-// L9, L1: hollow records and copies survive crashes and cuts as others do, and data is read from copies only.
+// L9, L1: metadata-only records and their copies survive crashes and truncation, and the data is
+// readable only at the copy's LSN.
 func TestHollowRecords(t *testing.T) {
 	dir := nvmtest.NewCrashableDir()
 	cfg := Config{Dir: dir, SegmentSize: MinSegmentSize}
@@ -38,7 +39,7 @@ func TestHollowRecords(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := CopyOf(head, make([]byte, 20_000)); errs.KindOf(err) != errs.Corrupt {
-			t.Fatalf("L2: a copy with other data: %v", err)
+			t.Fatalf("L2: CopyOf with wrong data: got %v, want errs.Corrupt", err)
 		}
 		c, err := CopyOf(head, full[i].Data())
 		if err != nil {
@@ -49,7 +50,7 @@ func TestHollowRecords(t *testing.T) {
 			t.Fatalf("copied from %d, %v; want %d", of, err, lsns[i])
 		}
 		if err := l.Repair(lsns[i], full[i]); errs.KindOf(err) != errs.Corrupt {
-			t.Fatalf("L9: data is put in the place of a hollow record: %v", err)
+			t.Fatalf("L9: Repair of a metadata-only record: got %v, want errs.Corrupt", err)
 		}
 	}
 	if v, _ := l.Last(); v != ids.MakeVersion(1, records) {
@@ -82,16 +83,16 @@ func TestHollowRecords(t *testing.T) {
 		}
 	}
 	if head, err = l.Head(none); err != nil || !head.Gone() || head.DataLen() != 20_000 {
-		t.Fatalf("what says that no copy will come is gone %v, %v", head.Gone(), err)
+		t.Fatalf("reclaimed copy: Reclaimed = %v, %v", head.Gone(), err)
 	}
 	if of, err := CopiedFrom(head); err != nil || of != lsns[2] {
-		t.Fatalf("no copy will come of %d, %v; want %d", of, err, lsns[2])
+		t.Fatalf("reclaimed copy: CopiedFrom = %d, %v; want %d", of, err, lsns[2])
 	}
 	if err := l.ReadData(none, 5000, p); errs.KindOf(err) != errs.Stale {
-		t.Fatalf("R5: reading what is gone: %v", err)
+		t.Fatalf("R5: read of reclaimed data: got %v, want errs.Stale", err)
 	}
 	if _, err := l.Find(ids.MakeVersion(1, records+1)); errs.KindOf(err) != errs.NotFound {
-		t.Fatalf("a version that is not there: %v", err)
+		t.Fatalf("Find of an absent version: got %v, want errs.NotFound", err)
 	}
 	count := map[record.Kind]int{}
 	heads := map[LSN]int{}
@@ -102,7 +103,7 @@ func TestHollowRecords(t *testing.T) {
 		t.Fatal(err)
 	}
 	if count[record.Op] != records || count[record.Copy] != len(copies)+1 || len(heads) != records+len(copies)+1 || heads[lsns[3]] != 20_000 {
-		t.Fatalf("scan finds %v, %d heads", count, len(heads))
+		t.Fatalf("Scan found %v, ScanMetadata %d records", count, len(heads))
 	}
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
@@ -122,7 +123,7 @@ func TestHollowRecords(t *testing.T) {
 	}
 }
 
-// Find extends what it knows of the segment that is appended to.
+// Find extends its sample table as the active segment grows.
 func TestFindWhileAppending(t *testing.T) {
 	l, err := Open(Config{Dir: nvmtest.NewCrashableDir(), SegmentSize: MinSegmentSize})
 	if err != nil {
@@ -139,7 +140,7 @@ func TestFindWhileAppending(t *testing.T) {
 			t.Fatalf("version %d of %d is at %d, %v; want %d", want, i, at, err, lsns[want])
 		}
 		if _, err := l.Find(ids.MakeVersion(1, uint64(2*want+1))); errs.KindOf(err) != errs.NotFound {
-			t.Fatalf("a version that is not there: %v", err)
+			t.Fatalf("Find of an absent version: got %v, want errs.NotFound", err)
 		}
 	}
 }

@@ -13,37 +13,38 @@ import (
 	"dfs/versionlog/record"
 )
 
-// Log is an open log. One goroutine appends; all other methods may be called by any.
+// Log is an open log. Only one goroutine at a time may append; other methods are safe for
+// concurrent use unless noted.
 type Log struct {
 	dir  nvm.Dir
 	cfg  Config
-	size int64 // of a segment
+	size int64 // segment size in bytes
 
-	// packing serialises Pack and Repair; sync serialises Sync; grow serialises the making of segments. Order: packing,
-	// sync, grow, mu.
+	// compactMu serializes compaction and repair, syncMu serializes Sync, and allocMu serializes
+	// segment allocation. They are acquired in that order, and before mu.
 	packing, sync, grow sync.Mutex
-	mark                *mark // guarded by sync
+	mark                *mark // guarded by syncMu
 
 	mu      sync.Mutex
-	segs    []segment        // consecutive, the last one is appended to
-	packed  map[uint64]int64 // by number, the size on disk of segments that are packed
-	active  nvm.File         // of the last segment, nil if there is none
-	full    []nvm.File       // earlier segments with bytes that are not durable
-	spares  []nvm.File       // segments after the last, reserved and empty
-	names   bool             // the directory was changed since it was synced last
-	noSpace bool             // the last attempt to make a spare found no space
+	segs    []segment        // consecutive segments; the last is the active one
+	packed  map[uint64]int64 // file sizes of compacted segments, by number
+	active  nvm.File         // file of the last segment; nil if there is none
+	full    []nvm.File       // earlier segments with unsynced bytes
+	spares  []nvm.File       // preallocated empty segments after the active one
+	names   bool             // the directory has unsynced changes
+	noSpace bool             // the last allocation of a spare ran out of space
 	end     LSN
 	durable LSN
-	last    segment // what a segment that started now would have in its header
-	spoiled LSN     // a failed Append may have written up to here, 0 if none did
-	brief   int     // how many syncs in a row had little to make durable
-	err     error   // sticky
+	last    segment // header of a segment that would start at end
+	spoiled LSN     // upper bound of the bytes written by a failed Append, or 0
+	brief   int     // consecutive syncs of at most smallSyncBytes
+	err     error   // first fatal error (L6)
 
 	reads reader
 	finds finder
 	space space
 
-	written LSN // Append has written bytes or zeros up to here
+	written LSN // end of the records or zeros that Append has written
 }
 
 func (l *Log) start(number uint64) LSN { return LSN(number) * LSN(l.size) }
@@ -52,7 +53,7 @@ func (l *Log) number(lsn LSN) uint64 { return uint64(lsn) / uint64(l.size) }
 
 func (l *Log) offset(lsn LSN) int64 { return int64(lsn) % l.size }
 
-// Start returns where the log begins: no record lies before it.
+// Start returns the lowest LSN that a record can have.
 func (l *Log) Start() LSN {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -62,14 +63,14 @@ func (l *Log) Start() LSN {
 	return l.start(l.segs[0].number) + headerSize
 }
 
-// End returns the position behind the last record appended.
+// End returns the LSN just past the last appended record.
 func (l *Log) End() LSN {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.end
 }
 
-// Durable returns the position up to which everything is durable.
+// Durable returns the LSN up to which the log is durable.
 func (l *Log) Durable() LSN {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -83,7 +84,7 @@ func (l *Log) Last() (ids.Version, hlc.Timestamp) {
 	return l.last.lastVersion, l.last.lastTimestamp
 }
 
-// Size returns the bytes on disk that the log takes, and in how many segments.
+// Size returns the log's disk usage in bytes and its number of segments, including spares.
 func (l *Log) Size() (bytes int64, segments int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -95,7 +96,7 @@ func (l *Log) Size() (bytes int64, segments int) {
 	return bytes, segments
 }
 
-// packedSize returns what a segment takes on disk if it is packed.
+// compactedSize reports whether a segment is compacted, and if so its file size.
 func (l *Log) packedSize(number uint64) (size int64, packed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -103,26 +104,26 @@ func (l *Log) packedSize(number uint64) (size int64, packed bool) {
 	return size, packed
 }
 
-// Low reports that the disk has no room for another segment. Records with data are still taken until
-// the reserve begins; who can should stop sending them.
+// LowOnSpace reports whether the disk is too full for another segment. Append still accepts records
+// with data until it reaches Config.ReserveBytes, but the caller should stop admitting new ones.
 func (l *Log) Low() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.noSpace && len(l.spares) == 0
 }
 
-// Err returns the error after which the log takes nothing more (L6).
+// Err returns the fatal error that stopped the log, if any (L6).
 func (l *Log) Err() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.err
 }
 
-// fail makes err sticky and returns the error that is. It is not one of errs.NoSpace: that is what may be
-// tried again.
+// fail stops the log and returns its first fatal error. It converts errs.NoSpace to errs.IO,
+// because callers treat errs.NoSpace as retryable.
 func (l *Log) fail(err error) error {
 	if errors.Is(err, errs.NoSpace) {
-		err = errs.New(errs.IO, "the log takes nothing more: %v", err)
+		err = errs.New(errs.IO, "log stopped accepting writes: %v", err)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -132,9 +133,9 @@ func (l *Log) fail(err error) error {
 	return l.err
 }
 
-// While little is made durable by each sync, because somebody calls fsync again and again, Append writes zeros ahead of
-// the end. The first write to a block that is only reserved has the file system note that it was written, and a sync
-// waits for that too; where zeros lie, a sync is one write to the disk.
+// After smallSyncStreak consecutive syncs of at most smallSyncBytes, Append writes zeroAhead zeros
+// past the end. The first write to a preallocated block changes file system metadata, which a sync
+// must also wait for. Syncing a block that was already zero-filled takes a single disk write.
 const (
 	zeroAhead   = 256 << 10
 	briefSync   = 64 << 10
@@ -143,20 +144,19 @@ const (
 
 var zeros [zeroAhead]byte
 
-// write is what one Append writes to one segment.
+// segmentWrite is the part of an Append that goes to one segment.
 type write struct {
 	number uint64
 	off    int64
 	parts  [][]byte
 }
 
-// Append writes the records behind each other, with one write to each segment that is touched, and
-// returns their positions. Position and durable field are filled in and the headers sealed, in the
-// caller's memory, which is not used after Append returns. What is appended is read at once, but
-// durable only after Sync.
+// Append appends the records with one write per affected segment, and returns their LSNs. It
+// updates each record's position, durable field and checksum in place, and does not retain recs.
+// The records are readable immediately, and durable after Sync.
 //
-// errs.NoSpace means that the disk is full: nothing was appended, and the same records may be tried again
-// later. errs.TooLarge means that a record does not fit a segment. Any other error is final (L6).
+// On errs.NoSpace nothing was appended, and the caller may retry the same records. errs.TooLarge
+// means that a record does not fit a segment. Any other error is fatal (L6).
 func (l *Log) Append(recs []record.Record) ([]LSN, error) {
 	if len(recs) == 0 {
 		return nil, l.Err()
@@ -172,7 +172,7 @@ func (l *Log) Append(recs []record.Record) ([]LSN, error) {
 		return nil, err
 	}
 	for i, lsn := range p.lsns {
-		// It costs more than it saves for records that are read in one piece.
+		// Caching does not pay off for records that are small enough to be read in one piece.
 		if recs[i].DataLen() > 4*record.BlockSize {
 			l.reads.remember(lsn, recs[i])
 		}
@@ -180,17 +180,17 @@ func (l *Log) Append(recs []record.Record) ([]LSN, error) {
 	return p.lsns, nil
 }
 
-// plan is where everything of one Append goes.
+// appendPlan describes the writes of one Append and the resulting state.
 type plan struct {
 	lsns   []LSN
 	writes []write
 	end    LSN
-	last   segment   // what the log holds afterwards
-	opened []segment // segments that are begun
-	seals  bool      // see Seal
+	last   segment   // new value of Log.last
+	opened []segment // segments that the append starts
+	seals  bool      // the plan comes from Seal
 }
 
-// plan finds a place for each record, and makes the segments that are needed.
+// plan assigns an LSN to each record and allocates the segments needed.
 func (l *Log) plan(end LSN, recs []record.Record) (*plan, error) {
 	l.mu.Lock()
 	p := &plan{lsns: make([]LSN, 0, len(recs)), end: end, last: l.last}
@@ -224,7 +224,7 @@ func (l *Log) plan(end LSN, recs []record.Record) (*plan, error) {
 	return p, nil
 }
 
-// room returns how much the segment that p writes to last can still take.
+// remaining returns the unused bytes in the plan's current segment.
 func (l *Log) room(p *plan) int64 {
 	if len(p.writes) == 0 || l.offset(p.end) == 0 {
 		return 0
@@ -232,7 +232,7 @@ func (l *Log) room(p *plan) int64 {
 	return l.size - l.offset(p.end)
 }
 
-// next fills up the segment that p writes to last, and begins another one.
+// rollOver pads the plan's current segment and starts the next one.
 func (l *Log) next(p *plan, durable LSN) error {
 	if err := l.ensure(len(p.opened) + 1); err != nil {
 		return err
@@ -251,15 +251,15 @@ func (l *Log) next(p *plan, durable LSN) error {
 	return nil
 }
 
-// maxBehind in the durable field says nothing: the durable end is further away.
+// unknownLag is the saturated value of a record's durable field. It carries no information.
 const maxBehind = math.MaxUint32
 
-// behind is the durable field of a record at lsn.
+// durableLag returns the durable field for a record at lsn.
 func behind(lsn, durable LSN) uint32 {
 	return uint32(min((lsn-durable)/unit, maxBehind))
 }
 
-// count takes note of a record that is appended.
+// observe updates the versions and timestamp in s for an appended record.
 func (s *segment) count(r record.Record) {
 	if r.Kind() == record.Op {
 		h := r.Header()
@@ -267,11 +267,11 @@ func (s *segment) count(r record.Record) {
 	}
 }
 
-// write carries out a plan.
+// write executes a plan and publishes the new end of the log.
 func (l *Log) write(p *plan) error {
 	l.mu.Lock()
 	files := append([]nvm.File{l.active}, l.spares[:len(p.opened)]...)
-	first := len(files) - len(p.writes) // nothing may go to the active segment
+	first := len(files) - len(p.writes) // 1 if the plan skips the active segment
 	brief := l.brief
 	l.mu.Unlock()
 	if p.end > l.written {
@@ -304,7 +304,8 @@ func (l *Log) write(p *plan) error {
 	return nil
 }
 
-// spoil takes note that a write failed that would have ended at end.
+// writeFailed handles the failure of a write that would have ended at end. Lack of space leaves the
+// range for DiscardFailedAppend; any other error is fatal.
 func (l *Log) spoil(end LSN, err error) error {
 	if !errors.Is(err, errs.NoSpace) {
 		return l.fail(err)
@@ -315,10 +316,11 @@ func (l *Log) spoil(end LSN, err error) error {
 	return err
 }
 
-// Settle wipes out what a failed Append may have left behind the end, and makes that durable: after a crash it must not be
-// found, neither next to what is appended later nor by itself (L3). Append does so first; who tells others where its log
-// ends has to do it too. It must not run beside Append. errs.NoSpace means that there is no space even for that, and that
-// it may be tried again.
+// DiscardFailedAppend durably erases any bytes that a failed Append left past the end, so that
+// recovery cannot resurrect them, alone or after later records (L3). Append calls it implicitly.
+// The caller must also call it before reporting the end of the log to other nodes.
+//
+// It must not run concurrently with Append. On errs.NoSpace it may be retried.
 func (l *Log) Settle() error {
 	l.mu.Lock()
 	end, spoiled, err := l.end, l.spoiled, l.err
@@ -342,7 +344,7 @@ func (l *Log) Settle() error {
 		}
 	}
 	if spoiled <= l.start(number) {
-		spares = nil // it did not get that far
+		spares = nil // the write did not reach them
 	}
 	for i, f := range spares {
 		if err := errors.Join(f.Close(), l.dir.Remove(segmentName(number+uint64(i)))); err != nil {
@@ -358,9 +360,10 @@ func (l *Log) Settle() error {
 	return nil
 }
 
-// wipe overwrites what is not zero from an offset of a segment file to another one, and persists it. First comes what is
-// neither a record nor zero: if zeros fail to be persisted, the operating system may show them and take them for written,
-// while storage still has the records (N5 of nvm), and nobody would wipe there again.
+// wipe durably zeroes the non-zero chunks in [from, to) of a segment file. It first overwrites them
+// with 0xff, which is not a valid record. If it wrote zeros directly and the sync failed, the page
+// cache could show zeros while the disk still held the records (N5 in package nvm), and a retry
+// would skip them.
 func wipe(f nvm.File, size, from, to int64) error {
 	const chunk = 64 << 10
 	for _, with := range [][]byte{bytes.Repeat([]byte{0xff}, chunk), bytes.Repeat([]byte{0}, chunk)} {
@@ -389,7 +392,7 @@ func wipe(f nvm.File, size, from, to int64) error {
 	return nil
 }
 
-// nextNumber returns the number of the segment that would be made next. l.mu is held.
+// nextNumber returns the number of the next segment to allocate. l.mu must be held.
 func (l *Log) nextNumber() uint64 {
 	next := uint64(len(l.spares))
 	if n := len(l.segs); n > 0 {
@@ -398,8 +401,9 @@ func (l *Log) nextNumber() uint64 {
 	return next + l.number(l.end)
 }
 
-// Reserve makes the segments that will be needed next, as Sync does, but need not wait for a sync that takes longer than a
-// segment lasts. Where the disk is busy it takes as long as a sync: call it beside Append. Lack of space is no error (see Low).
+// Reserve preallocates spare segments. Sync does so too, but a sync can take longer than filling a
+// segment. On a busy disk Reserve is as slow as a sync, so it should not run on the appending
+// goroutine. Lack of space is not an error (see LowOnSpace).
 func (l *Log) Reserve() error {
 	l.mu.Lock()
 	n := l.wantedSpares()
@@ -410,15 +414,16 @@ func (l *Log) Reserve() error {
 	return nil
 }
 
-// Reserved reports whether there is nothing for Reserve to do; where the disk is full it is left to Sync to try again.
+// Reserved reports whether calling Reserve is unnecessary. On a full disk it returns true, leaving
+// retries to Sync.
 func (l *Log) Reserved() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.spares) >= l.wantedSpares() || l.noSpace || l.err != nil
 }
 
-// wantedSpares returns how many segments are to be ready: one more if a segment fills up faster than the disk takes it, for
-// so busy it makes none in time. l.mu is held.
+// wantedSpares returns how many spares to preallocate. It asks for a second one when appends
+// outpace syncs, because so busy a disk cannot allocate a segment in time. l.mu must be held.
 func (l *Log) wantedSpares() int {
 	if sealed := l.space.sealed; sealed > 0 && l.end < l.start(l.number(sealed)+1)+LSN(l.size)/2 {
 		return 0 // the disk is nearly full, and the active segment has just begun
@@ -429,12 +434,12 @@ func (l *Log) wantedSpares() int {
 	return 1
 }
 
-// ensure makes segments until n spares are there.
+// ensureSpares allocates segments until there are n spares.
 func (l *Log) ensure(n int) error {
 	l.mu.Lock()
 	enough := len(l.spares) >= n
 	l.mu.Unlock()
-	if enough { // Append need not wait for another one that is being made
+	if enough { // do not make Append wait for an allocation in progress
 		return nil
 	}
 	l.grow.Lock()

@@ -28,7 +28,7 @@ func open(t testing.TB, d nvm.Dir) *Log {
 	return l
 }
 
-// rec makes the i-th record of a test, with n bytes of data; both can be told from the content.
+// rec builds test record number i with n bytes of data. Its contents identify it.
 func rec(i, n int) record.Record {
 	op := fmt.Appendf(nil, "operation %d", i)
 	r := record.Build(make([]byte, record.Size(len(op), n)), record.Header{
@@ -77,7 +77,7 @@ func checkPrefix(t testing.TB, l *Log, sizes []int) int {
 	return n
 }
 
-// sizesFor draws the data sizes of n records, from 1.
+// sizesFor returns random data sizes for records 1 to n.
 func sizesFor(rng *rand.Rand, n int) []int {
 	choices := []int{0, 0, 1, 100, 4096, 5000, 20_000}
 	sizes := make([]int, n+1)
@@ -95,7 +95,7 @@ func dirs(t *testing.T) map[string]nvm.Dir {
 	return map[string]nvm.Dir{"os": d, "strict": nvmtest.NewCrashableDir(), "traced": nvm.NewTraced()}
 }
 
-// What is appended is read back, also after opening again.
+// Appended records can be read back, before and after reopening.
 func TestAppendRead(t *testing.T) {
 	for name, d := range dirs(t) {
 		t.Run(name, func(t *testing.T) {
@@ -142,7 +142,7 @@ func TestAppendRead(t *testing.T) {
 			}
 			l = open(t, d)
 			if l.End() != end || l.Durable() != end {
-				t.Fatalf("end %d, durable %d after opening again, want %d", l.End(), l.Durable(), end)
+				t.Fatalf("end %d, durable %d after reopening, want %d", l.End(), l.Durable(), end)
 			}
 			if n := checkPrefix(t, l, sizes); n != 200 {
 				t.Fatalf("%d records of 200", n)
@@ -154,17 +154,17 @@ func TestAppendRead(t *testing.T) {
 	}
 }
 
-// A record that ends exactly with its segment needs no filler.
+// A record that ends exactly at the end of its segment needs no padding.
 func TestExactFit(t *testing.T) {
 	d := nvmtest.NewCrashableDir()
 	l := open(t, d)
 	size := testSize - headerSize
-	dataLen := size - 128 // a first guess; the sums take room too
+	dataLen := size - 128 // first guess, ignoring the checksums
 	for record.Size(len("operation 1"), dataLen) > size {
 		dataLen -= unit
 	}
 	if record.Size(len("operation 1"), dataLen) != size {
-		t.Fatal("no such record")
+		t.Fatal("no data length fills the segment exactly")
 	}
 	sizes := []int{0, dataLen, dataLen, 10}
 	for i := 1; i <= 3; i++ {
@@ -203,7 +203,7 @@ func (l *Log) mustAppend(t testing.TB, recs ...record.Record) []LSN {
 	return lsns
 }
 
-// Reads outside of the log or of a record, or where no record starts, are seen as damage.
+// A read outside the log or a record, or at an LSN where no record starts, fails with errs.Corrupt.
 func TestReadDataArguments(t *testing.T) {
 	l := open(t, nvmtest.NewCrashableDir())
 	lsn := l.mustAppend(t, rec(1, 5000), rec(2, 10))[0]
@@ -225,7 +225,7 @@ func TestReadDataArguments(t *testing.T) {
 
 func TestFindVersion(t *testing.T) {
 	l := open(t, nvmtest.NewCrashableDir())
-	// Odd subgroups are another order, whose versions run behind.
+	// Odd subgroups form a second total order, whose versions lag.
 	odd := func(s ids.Subgroup) bool { return s%2 == 1 }
 	even := func(s ids.Subgroup) bool { return s%2 == 0 }
 	for i := 1; i <= 100; i++ {
@@ -255,7 +255,7 @@ func TestFindVersion(t *testing.T) {
 
 func TestVersionAt(t *testing.T) {
 	l := open(t, nvmtest.NewCrashableDir())
-	const n = 100 // in some segments
+	const n = 100 // spans several segments
 	for i := 1; i <= n; i++ {
 		r := rec(i, 3000)
 		r.Deliver(version(i), hlc.Timestamp(10*i))
@@ -308,8 +308,8 @@ func TestConfigValidate(t *testing.T) {
 	}
 }
 
-// Zeros that Append writes ahead of the end, when syncs are brief, stay within the segment and are followed by nothing
-// that recovery would stumble over (L1).
+// L1: zero-filling past the end after small syncs stays within the segment and does not confuse
+// recovery.
 func TestZerosAhead(t *testing.T) {
 	for name, d := range dirs(t) {
 		t.Run(name, func(t *testing.T) {
@@ -325,14 +325,14 @@ func TestZerosAhead(t *testing.T) {
 				}
 			}
 			if ahead < len(sizes)/2 {
-				t.Errorf("zeros lay ahead after %d of %d brief syncs", ahead, len(sizes))
+				t.Errorf("log was zero-filled ahead after only %d of %d small syncs", ahead, len(sizes))
 			}
 			if err := l.Close(); err != nil {
 				t.Fatal(err)
 			}
 			l = open(t, d)
 			if n := checkPrefix(t, l, sizes); n != len(sizes)-1 {
-				t.Errorf("L1: %d of %d records are left", n, len(sizes)-1)
+				t.Errorf("L1: recovered %d of %d records", n, len(sizes)-1)
 			}
 			if err := l.Close(); err != nil {
 				t.Fatal(err)
@@ -341,7 +341,7 @@ func TestZerosAhead(t *testing.T) {
 	}
 }
 
-// Whoever is in a hurry finds what he appended, wherever segments end.
+// StartWriteback is safe at any offset, including at segment boundaries.
 func TestHurry(t *testing.T) {
 	d, err := nvm.OpenOS(t.TempDir())
 	if err != nil {
@@ -366,6 +366,6 @@ func TestHurry(t *testing.T) {
 	l = open(t, d)
 	defer l.Close()
 	if n := checkPrefix(t, l, sizes); n != len(sizes)-1 {
-		t.Errorf("L1: %d of %d records are there", n, len(sizes)-1)
+		t.Errorf("L1: recovered %d of %d records", n, len(sizes)-1)
 	}
 }

@@ -18,20 +18,22 @@ const (
 	markLen   = 32
 )
 
-// mark is the file that says how far the log is durable. It is written after every sync and not
-// synced itself, so it may be behind, but it is never ahead. It has two slots, written in turn:
+// durableWatermark is the file that records the durable LSN. It is written after every sync but
+// usually not synced itself, so it may lag and is never ahead. Writes alternate between two slots
+// with this layout:
 //
 //	 0  8  magic "dfsMARK1"
 //	 8  4  CRC-32C of bytes 12 to 32
 //	12  4  zero
-//	16  8  the durable end of the log
+//	16  8  durable LSN
 //	24  8  zero
 type mark struct {
 	f    nvm.File
-	slot int64 // to be written next
+	slot int64 // next slot to write
 }
 
-// readMark returns what the mark of a log says, 0 if there is none, and the slot to be written next.
+// readWatermark returns the recorded durable LSN, or 0 if there is none, and the next slot to
+// write.
 func readMark(dir nvm.Dir) (durable LSN, slot int64, err error) {
 	f, err := dir.Open(markName)
 	if errors.Is(err, errs.NotFound) {
@@ -46,7 +48,7 @@ func readMark(dir nvm.Dir) (durable LSN, slot int64, err error) {
 		if _, err := f.ReadAt(b, i*markSlot); err != nil && err != io.EOF {
 			return 0, 0, err
 		}
-		// A slot that is torn or was never written says nothing.
+		// Ignore a torn or unwritten slot.
 		if at, ok := decodeMark(b); ok && at >= durable {
 			durable, slot = at, 1-i
 		}
@@ -54,7 +56,7 @@ func readMark(dir nvm.Dir) (durable LSN, slot int64, err error) {
 	return durable, slot, nil
 }
 
-// openMark opens the mark for writing, and makes it if there is none.
+// openWatermark opens the watermark file for writing, creating it if necessary.
 func openMark(dir nvm.Dir, slot int64) (*mark, error) {
 	f, err := dir.OpenWrite(markName, markSize)
 	if errors.Is(err, errs.NotFound) {
@@ -73,7 +75,7 @@ func decodeMark(b []byte) (durable LSN, ok bool) {
 	return LSN(binary.LittleEndian.Uint64(b[16:])), true
 }
 
-// write says that the log is durable up to there.
+// write records the durable LSN without syncing the file.
 func (m *mark) write(durable LSN) error {
 	b := make([]byte, markLen)
 	copy(b, markMagic)

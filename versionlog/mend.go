@@ -10,19 +10,21 @@ import (
 	"dfs/versionlog/record"
 )
 
-// Gap is a stretch of the log that a damaged head hides: nothing here says what is in it. All replicas have the same operations in the same
-// order, so another one can tell (see Mend).
+// Gap is a range [From, To) of the log that cannot be parsed because record metadata is corrupt.
+// All replicas log the same operations in the same order, so another replica can supply its
+// contents (see RepairGap).
 type Gap struct {
 	From, To LSN
-	After    ids.Version   // of the last operation before
-	Stamp    hlc.Timestamp // its timestamp
-	Last     ids.Version   // no later one lies in it, and all up to there do
+	After    ids.Version   // version of the last operation before the gap
+	Stamp    hlc.Timestamp // timestamp of the last operation before the gap
+	Last     ids.Version   // the gap holds exactly the versions in (After, Last]
 }
 
-// Gap returns the stretch around a damaged head. It fails with errs.NotFound if none is damaged there any more.
+// Gap returns the gap around the corrupt metadata at lsn. It fails with errs.NotFound if there is
+// no such corruption, and with errs.NotSupported in a compacted segment.
 func (l *Log) Gap(lsn LSN) (g Gap, err error) {
 	if start, end := l.Start(), l.End(); lsn < start || lsn >= end {
-		return g, errs.New(errs.NotFound, "no record at position %d of the log, which has %d to %d", lsn, start, end)
+		return g, errs.New(errs.NotFound, "no record at LSN %d: the log spans %d to %d", lsn, start, end)
 	}
 	number := l.number(lsn)
 	l.mu.Lock()
@@ -33,7 +35,7 @@ func (l *Log) Gap(lsn LSN) (g Gap, err error) {
 	}
 	l.mu.Unlock()
 	if s.packed {
-		return g, errs.New(errs.NotSupported, "heads of a packed segment are damaged")
+		return g, errs.New(errs.NotSupported, "cannot repair corrupt metadata in a compacted segment")
 	}
 	f, err := l.reads.acquire(number)
 	if err != nil {
@@ -44,7 +46,7 @@ func (l *Log) Gap(lsn LSN) (g Gap, err error) {
 	stop := min(l.size, int64(end-w.start))
 	g = Gap{To: w.start + headerSize, After: s.lastVersion, Stamp: s.lastTimestamp, Last: behind.lastVersion}
 	var damage *Damage
-	for g.To <= lsn { // there may be others before
+	for g.To <= lsn { // skip earlier gaps in the segment
 		err := w.heads(int64(g.To-w.start), stop, func(_ int64, r record.Record, _ int) bool {
 			if h := r.Header(); h.Kind == record.Op {
 				g.After, g.Stamp = h.Version, h.Timestamp
@@ -52,7 +54,7 @@ func (l *Log) Gap(lsn LSN) (g Gap, err error) {
 			return true
 		})
 		if err == nil {
-			return g, errs.New(errs.NotFound, "no head is damaged at position %d", lsn)
+			return g, errs.New(errs.NotFound, "no corrupt metadata at LSN %d", lsn)
 		}
 		if !errors.As(err, &damage) {
 			return g, err
@@ -70,21 +72,23 @@ func (l *Log) Gap(lsn LSN) (g Gap, err error) {
 	return g, err
 }
 
-// Mend closes a gap with the operations that lie in it, as another replica has them, and copies of data at places that the owner knows, and makes that
-// durable. The data of what comes without it has to be here still. It is refused as errs.Corrupt unless all that fills the gap just so.
+// RepairGap durably rewrites a gap from ops, its operations as fetched from another replica, and
+// copies, the Copy records that the caller knows it held, by LSN. If a record that was stored with
+// data is passed without it, the data must still be on disk. It fails with errs.Corrupt unless the
+// records fill the gap exactly.
 func (l *Log) Mend(g Gap, ops []record.Record, copies map[LSN]record.Record) error {
 	l.packing.Lock()
 	defer l.packing.Unlock()
 	number := l.number(g.From)
 	if _, packed := l.packedSize(number); packed {
-		return errs.New(errs.NotSupported, "a segment was packed that has a gap at position %d", g.From)
+		return errs.New(errs.NotSupported, "cannot repair the gap at LSN %d: its segment was compacted", g.From)
 	}
 	f, err := l.reads.acquire(number)
 	if err != nil {
 		return err
 	}
 	old := make([]byte, g.To-g.From)
-	_, _ = f.ReadAt(old, l.offset(g.From)) // what cannot be read is not needed, or does not fit
+	_, _ = f.ReadAt(old, l.offset(g.From)) // unreadable bytes are overwritten or fail to verify
 	l.reads.release(f)
 	b, err := l.lay(g, ops, copies, slices.Clone(old), len(ops)+len(copies) == 1)
 	if err != nil {
@@ -96,11 +100,13 @@ func (l *Log) Mend(g Gap, ops []record.Record, copies map[LSN]record.Record) err
 	return l.overwrite(g.From, b)
 }
 
-// lay puts records into b, which is what a gap has now. One that comes without data has that here if some of it is good; a single one also if there is
-// room for it.
+// layOutGap writes the records into b, which holds the gap's current contents. A metadata-only
+// record is restored as a full one if b has a valid block of its data, or if single is set and it
+// fits.
 func (l *Log) lay(g Gap, ops []record.Record, copies map[LSN]record.Record, b []byte, single bool) ([]byte, error) {
-	// Behind the last record may be filler, and then nothing else tells whether the data of one before was here. And in place of copies that the owner
-	// does not know, and nobody needs, filler will do.
+	// Leftover space may be padded in two cases. One is the end of a segment, but there the gap's
+	// length cannot confirm which records had data, so any doubt rules it out. The other is a gap
+	// that held only dead copies, which the caller no longer knows.
 	filler := g.To == l.start(l.number(g.From)+1) || len(ops)+len(copies) == 0 && g.Last == g.After
 	rest := b
 	for {
@@ -119,14 +125,14 @@ func (l *Log) lay(g Gap, ops []record.Record, copies map[LSN]record.Record, b []
 		}
 		size, err := record.PeekSize(r)
 		if err != nil || size > len(rest) {
-			return nil, errs.New(errs.Corrupt, "version %v does not fit a gap of %d bytes at position %d", r.Header().Version, len(b), g.From)
+			return nil, errs.New(errs.Corrupt, "version %v does not fit the gap of %d bytes at LSN %d", r.Header().Version, len(b), g.From)
 		}
 		copy(rest, r)
 		record.Record(rest).Finish(uint64(at), maxBehind)
 		rest = rest[size:]
 	}
 	if len(rest) > 0 && !filler {
-		return nil, errs.New(errs.Corrupt, "%d bytes are left of a gap at position %d", len(rest), g.From)
+		return nil, errs.New(errs.Corrupt, "records leave %d bytes unfilled in the gap at LSN %d", len(rest), g.From)
 	}
 	if len(rest) > 0 {
 		copy(rest, record.PadHead(len(rest), record.Header{Position: uint64(g.To) - uint64(len(rest)), Durable: maxBehind}))
@@ -134,7 +140,8 @@ func (l *Log) lay(g Gap, ops []record.Record, copies map[LSN]record.Record, b []
 	return b, nil
 }
 
-// dataBehind reports whether the data of a record lies where it would follow the head at the beginning of b. Some of it may be damaged.
+// dataFollows reports whether b has at least one valid data block of meta's record, assuming that
+// the record starts at b[0].
 func dataBehind(head record.Record, b []byte) bool {
 	b = b[min(len(b), head.DataOffset()):]
 	for off := 0; off < min(head.DataLen(), len(b)); off += record.BlockSize {

@@ -12,13 +12,13 @@ import (
 	"dfs/versionlog/record"
 )
 
-// What a damaged head hides is written again from what another replica says: with its data, or without it where that is here still. Whatever does not
-// fill the gap just so is refused.
+// RepairGap rebuilds a gap from another replica's records, which may omit data that is still on
+// disk. It rejects records that do not fill the gap exactly.
 func TestMend(t *testing.T) {
 	refused := 0
 	defer func() {
 		if refused > 4 {
-			t.Errorf("%d gaps are refused", refused)
+			t.Errorf("%d repairs were rejected, want at most 4", refused)
 		}
 	}()
 	for seed := range testenv.Seeds(t, 0, 100) {
@@ -26,7 +26,7 @@ func TestMend(t *testing.T) {
 		dir := nvmtest.NewCrashableDir()
 		l := open(t, dir)
 		var all []record.Record
-		var hollow []bool // here
+		var hollow []bool // how each record is stored locally
 		var lsns []LSN
 		for i := 1; l.End() < 2*testSize+testSize/2; i++ {
 			r := rec(i, []int{0, 10, 100, 5000, 20000}[rng.IntN(5)])
@@ -38,7 +38,7 @@ func TestMend(t *testing.T) {
 		}
 		l.mustSync(t)
 
-		// A byte of a head, or a sector with all that is in it but the header of the segment.
+		// Corrupt one byte of metadata, or a whole sector except for the segment header.
 		hit := lsns[rng.IntN(len(lsns))]
 		from, to, sectorLost := l.offset(hit), l.offset(hit)+1, rng.IntN(2) == 0
 		if sectorLost {
@@ -53,10 +53,10 @@ func TestMend(t *testing.T) {
 			seen = max(seen, slices.Index(lsns, lsn)+1)
 			i := slices.Index(lsns, lsn)
 			want := all[i]
-			// Where there is room for it at the end of a segment, it may have got data that it did not have.
+			// At the end of a segment, a metadata-only record may gain its data if that fits.
 			if string(r.Op()) != string(want.Op()) || !r.SameData(want) || r.Header().Version != want.Header().Version ||
 				r.Hollow() && !hollow[i] || !r.Hollow() && string(r.Data()) != string(want.Data()) {
-				t.Fatalf("seed %d: version %v is another one after a repair", seed, want.Header().Version)
+				t.Fatalf("seed %d: version %v differs after the repair", seed, want.Header().Version)
 			}
 			return nil
 		}
@@ -66,7 +66,7 @@ func TestMend(t *testing.T) {
 				t.Fatalf("seed %d: %v", seed, err)
 			}
 			healed++
-			if !damage.Head { // it is the record before the sector that lacks data
+			if !damage.Head { // the preceding record's data extends into the sector
 				if err := l.Repair(damage.LSN, all[slices.Index(lsns, damage.LSN)]); err != nil {
 					t.Fatalf("seed %d: %v", seed, err)
 				}
@@ -86,11 +86,11 @@ func TestMend(t *testing.T) {
 				}
 			}
 			if err := l.Mend(g, append(with, rec(len(all)+1, 0)), nil); errs.KindOf(err) != errs.Corrupt && g.To != l.start(l.number(hit)+1) {
-				t.Errorf("seed %d: one too many is taken: %v", seed, err)
+				t.Errorf("seed %d: repair with an extra record: got %v, want errs.Corrupt", seed, err)
 			}
 			err = l.Mend(g, with, nil)
 			if errs.KindOf(err) == errs.Corrupt && len(with) > 1 && g.To == l.start(l.number(hit)+1) {
-				refused++ // nothing tells where the last ones ended
+				refused++ // the layout at the end of a segment is ambiguous
 				break
 			}
 			if err != nil {
@@ -104,9 +104,9 @@ func TestMend(t *testing.T) {
 			t.Fatalf("seed %d: %d of %d records are read after %d repairs", seed, seen, len(all), healed)
 		}
 		if _, err := l.Gap(hit); errs.KindOf(err) != errs.NotFound {
-			t.Errorf("seed %d: a gap that is closed: %v", seed, err)
+			t.Errorf("seed %d: Gap after the repair: got %v, want errs.NotFound", seed, err)
 		}
 		_ = l.Close()
-		_ = open(t, dir.Crash(rand.New(nvmtest.DurableOnly{}))).Scan(0, check) // it was durable
+		_ = open(t, dir.Crash(rand.New(nvmtest.DurableOnly{}))).Scan(0, check) // the repair is durable
 	}
 }

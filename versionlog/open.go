@@ -7,9 +7,9 @@ import (
 	"dfs/internal/errs"
 )
 
-// Open opens the log in cfg.Dir, and makes it if there is none. What a crash left torn at the end is cut
-// off, durably, before anything is appended. Damage to what is known to have been durable is
-// errs.Corrupt, naming the file and the offset; then nothing is changed.
+// Open opens or creates the log in cfg.Dir, and durably removes a tail that was torn by a crash. If
+// the range known to be durable has corruption that recovery cannot skip, Open changes nothing and
+// fails with errs.Corrupt, naming the file and offset.
 func Open(cfg Config) (*Log, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -20,7 +20,7 @@ func Open(cfg Config) (*Log, error) {
 	return openLog(cfg)
 }
 
-// openLog is Open of a log that is not being cut.
+// openLog opens the log without checking for an unfinished truncation.
 func openLog(cfg Config) (*Log, error) {
 	reserve := cfg.ReserveBytes
 	cfg.withDefaults()
@@ -38,7 +38,7 @@ func openLog(cfg Config) (*Log, error) {
 	cfg.ReserveBytes = min(cfg.ReserveBytes, r.size)
 	l := &Log{
 		dir: cfg.Dir, cfg: cfg, size: r.size, segs: r.chain, packed: r.packed,
-		// What survived a crash beyond the mark need not be durable yet.
+		// Records past the watermark may so far exist only in the page cache.
 		end: r.end, durable: r.mark, last: r.last,
 	}
 	l.reads.init(cfg.Dir, r.size, dec, cfg)
@@ -48,8 +48,8 @@ func openLog(cfg Config) (*Log, error) {
 	return l, nil
 }
 
-// begin opens for writing what the recovery found, takes away what does not belong to the log, and makes
-// all that durable. A crash before it is done leaves a log that recovers to the same end.
+// applyRecovery opens the recovered segments for writing, removes everything past the end, and
+// syncs the result. If it is interrupted, the log recovers to the same end again.
 func (l *Log) begin(r *recovery) (err error) {
 	if err := l.removeScratch(); err != nil {
 		return err
@@ -80,9 +80,9 @@ func (l *Log) begin(r *recovery) (err error) {
 	return err
 }
 
-// rewrite writes again what is not known to be durable. If the process before this one ended because a
-// sync failed, the operating system may show bytes that storage does not have, and take them for
-// written (N5 of nvm).
+// rewriteUnsynced rewrites the bytes that are not known to be durable. If the previous process
+// exited after a failed sync, the page cache may hold them as clean pages that never reached the
+// disk (N5 in package nvm).
 func (l *Log) rewrite() error {
 	files := l.full
 	if l.active != nil {
@@ -106,7 +106,7 @@ func (l *Log) rewrite() error {
 	return nil
 }
 
-// openSegments opens the files that are to be written or made durable.
+// openSegments opens the spares, the active segment and all unsynced segments for writing.
 func (l *Log) openSegments(r *recovery) error {
 	for _, number := range r.spares {
 		f, err := l.dir.OpenWrite(segmentName(number), l.size)
@@ -123,7 +123,7 @@ func (l *Log) openSegments(r *recovery) error {
 		f, err := l.dir.OpenWrite(segmentName(s.number), l.size)
 		switch {
 		case errors.Is(err, errs.NoSpace):
-			return errs.Wrap(errs.NoSpace, err, "a segment was left short by a crash and cannot be extended")
+			return errs.Wrap(errs.NoSpace, err, "extend a segment that a crash left short")
 		case err != nil:
 			return err
 		case last:

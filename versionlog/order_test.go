@@ -11,15 +11,16 @@ import (
 	"dfs/versionlog/record"
 )
 
-// traced is a log on persistent memory with all its stores, and what it had promised after each.
+// traced is a trace of a log's stores to persistent memory, with the guarantees in force after each
+// event.
 type traced struct {
 	dir       *nvm.Traced
 	sizes     []int
-	attempted []int // by events: records given to Append
-	synced    []int // records that a Sync had covered
+	attempted []int // per event, the records passed to Append so far
+	synced    []int // per event, the records covered by a Sync so far
 }
 
-// traceLog writes a few records, over the end of a segment.
+// traceLog appends a few records across a segment boundary.
 func traceLog(t *testing.T) *traced {
 	w := &traced{dir: nvm.NewTraced(), sizes: []int{0, 0, 100, 5000, 0, 40_000, 30_000, 70, 1}}
 	attempted, synced := 0, 0
@@ -54,7 +55,7 @@ func traceLog(t *testing.T) *traced {
 	return w
 }
 
-// recovered opens the log as a power failure may leave it, and reports whether it is what was promised.
+// recovered simulates a power failure and reports whether the recovered log meets the guarantees.
 func (w *traced) recovered(after, skip int, pick func(int) int) bool {
 	l, err := Open(Config{Dir: w.dir.Crash(after, skip, pick), SegmentSize: testSize})
 	if err != nil {
@@ -62,19 +63,19 @@ func (w *traced) recovered(after, skip int, pick func(int) int) bool {
 	}
 	defer l.Close()
 	n := 0
-	err = l.Scan(0, func(_ LSN, r record.Record) error { // verifies them
+	err = l.Scan(0, func(_ LSN, r record.Record) error { // verifies checksums
 		if n++; string(r.Op()) != fmt.Sprintf("operation %d", n) || !bytes.Equal(r.Data(), pattern(n, w.sizes[n])) {
-			return errors.New("another record")
+			return errors.New("wrong record")
 		}
 		return nil
 	})
 	return err == nil && n >= w.synced[after] && n <= w.attempted[after]
 }
 
-// L1: on persistent memory, whatever order the hardware gives to stores that no fence has ordered, what is recovered
-// is a prefix, with all that a Sync covered. And each flush and fence of a segment is needed for that.
+// L1: however persistent memory reorders unfenced stores, recovery yields a prefix with all synced
+// records. Omitting any flush or fence of a segment breaks this.
 func TestStoreOrder(t *testing.T) {
-	t.Parallel() // it takes its time
+	t.Parallel() // slow
 	w := traceLog(t)
 	events := w.dir.Events()
 	limit := 1000
@@ -101,15 +102,16 @@ func TestStoreOrder(t *testing.T) {
 			nvm.Choices(8, rng, func(pick func(int) int) { caught = caught || !w.recovered(after, skip, pick) })
 		}
 		if !caught {
-			t.Errorf("L1: step %d of %d, %s, can be left out unnoticed", skip, len(events), e.Name)
+			t.Errorf("L1: omitting step %d of %d (%s) had no effect", skip, len(events), e.Name)
 		}
 	}
 }
 
-// promises reports whether a step belongs to an Append: those of Open promise nothing yet, and the mark is a hint.
+// isRequired reports whether durability depends on a step. The steps of Open protect no record yet,
+// and the watermark is only a hint.
 func (w *traced) promises(step int) bool {
 	e := w.dir.Events()
-	before := step - 1 // what the fence is for
+	before := step - 1 // the event that the fence orders
 	for before > 0 && e[before].Kind == nvm.Fenced {
 		before--
 	}

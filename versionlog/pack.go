@@ -15,32 +15,36 @@ import (
 	"dfs/versionlog/record"
 )
 
-// packName is the file that takes the place of a segment when it is complete.
+// compactTempName is the output file of a compaction. When complete, it is renamed over the
+// segment.
 const packName = "packing"
 
-// Packing must free, about, this part of what a segment takes on disk, and of a whole segment: 4 KiB of one of 64 MiB.
+// A compaction must be estimated to free 1/minGainOfFile of the segment's current file and
+// 1/minGainOfSegment of the segment size (4 KiB of 64 MiB).
 const (
 	worthPacking = 4
 	leastFreed   = 1 << 14
 )
 
-// Packing is what Pack needs to know.
+// CompactOptions controls Compact, which requires Live and Throttle.
 type Packing struct {
-	// Wanted reports whether anybody needs the data of the record at a position, where it is or in a copy.
+	// Live reports whether the data of the record at an LSN is still needed. For a Copy it is
+	// called with the LSN of the original.
 	Wanted func(LSN) bool
-	// WantedBlock reports whether the block at a byte offset in the data of a wanted record is needed.
+	// LiveBlock reports whether the block at a byte offset in the data of a live record is needed.
 	// The others are erased (see record.Tombstone). If it is nil, all are needed.
 	WantedBlock func(sub ids.Subgroup, lsn LSN, off int) bool
-	// Force packs the segment however little that frees.
+	// Force compacts the segment however little that frees.
 	Force bool
-	// Sparse leaves out all of a record whose data nobody needs, or which has none. See Log.Whole.
+	// Sparse also drops the metadata of records without live data. See Log.CompactionHorizon.
 	Sparse bool
-	// Pace is called before so many bytes are read and written; it may wait. Its error ends the work.
+	// Throttle is called with the size of each chunk that is copied, and may block. An error aborts
+	// the compaction.
 	Pace func(bytes int) error
 }
 
-// Packable returns the segments that may be packed, oldest first: which are durable as a whole, hold no version beyond upTo,
-// and are not the last.
+// Compactable returns the segments that may be compacted, oldest first: those that are fully
+// durable, hold no version after upTo, and are not active.
 func (l *Log) Packable(upTo ids.Version) (numbers []uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -50,8 +54,8 @@ func (l *Log) Packable(upTo ids.Version) (numbers []uint64) {
 	return numbers
 }
 
-// Whole returns the position from which on the log has every record, and the greatest version before it: 0, 0 if none was ever
-// left out.
+// CompactionHorizon returns the LSN from which the log has every record, and the greatest version
+// before it. It returns 0, 0 if no record was ever dropped.
 func (l *Log) Whole() (from LSN, after ids.Version) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -63,20 +67,24 @@ func (l *Log) Whole() (from LSN, after ids.Version) {
 	return 0, 0
 }
 
-// Ended returns the timestamp of the last Op record before the end of a segment that is not the last.
+// SegmentEndTime returns the timestamp of the last Op record up to the end of a segment, which must
+// not be the active one.
 func (l *Log) Ended(number uint64) hlc.Timestamp {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.segs[number-l.segs[0].number+1].lastTimestamp
 }
 
-// Positions returns where a segment begins and ends.
+// SegmentBounds returns the LSN range [from, to) of a segment.
 func (l *Log) Positions(number uint64) (from, to LSN) { return l.start(number), l.start(number + 1) }
 
-// Pack writes a segment again without the data that nobody needs any more, if that frees enough of it, and returns how much
-// it freed. Positions stay; a record whose data went is Gone. The segment must be one of Packable. Data that is wanted and
-// damaged, or that the disk does not read, is a *Damage: it has to be repaired first. settled says that as long as the same positions in the segment
-// are wanted there is nothing more to gain.
+// Compact rewrites a segment without its dead data, if that frees enough space, and returns the
+// bytes freed. The segment must be one that Compactable returned. LSNs do not change; records that
+// lose their data become Reclaimed. final reports that there is nothing more to gain while the same
+// LSNs of the segment stay live.
+//
+// If live data is corrupt or unreadable, Compact returns a *CorruptionError, and the record must be
+// repaired first.
 func (l *Log) Pack(number uint64, how Packing) (freed int64, settled bool, err error) {
 	l.packing.Lock()
 	defer l.packing.Unlock()
@@ -95,15 +103,16 @@ func (l *Log) Pack(number uint64, how Packing) (freed int64, settled bool, err e
 	return w.Size - size, !w.Copies, nil
 }
 
-// Weight describes what packing a segment would gain. Sizes are bytes on disk.
+// CompactionEstimate describes what compacting a segment would gain. Sizes are bytes on disk.
 type Weight struct {
-	Size   int64 // now
-	Packed int64 // after packing, estimated
-	Dead   int64 // of the difference, what is unwanted rather than filler or compressible
-	Copies bool  // the segment holds copies, which are wanted by positions outside of it
+	Size   int64 // current size
+	Packed int64 // estimated size after compaction
+	Dead   int64 // gain from dead data, as opposed to padding or compression
+	Copies bool  // the segment has Copy records, whose liveness depends on LSNs outside it
 }
 
-// Weigh reads the heads of a segment, which may be the active one, and estimates the result of Pack.
+// EstimateCompaction scans the metadata of a segment, which may be the active one, and estimates
+// the result of Compact.
 func (l *Log) Weigh(number uint64, how Packing) (Weight, error) {
 	f, err := l.reads.acquire(number)
 	if err != nil {
@@ -130,7 +139,7 @@ func (l *Log) Weigh(number uint64, how Packing) (Weight, error) {
 		}
 		return true
 	})
-	heads := headBytes / 4 // when compressed
+	heads := headBytes / 4 // estimated compressed size
 	if p != nil {
 		heads = 0
 		for _, q := range p.heads {
@@ -143,8 +152,8 @@ func (l *Log) Weigh(number uint64, how Packing) (Weight, error) {
 	return w, err
 }
 
-// HeadBytes returns what the heads of a packed segment take on disk. It returns 0 for a segment that
-// is not packed, is sparse already, or cannot be read.
+// MetadataBytes returns the disk usage of the record metadata in a compacted segment. It returns 0
+// for a segment that is not compacted, is already sparse, or cannot be read.
 func (l *Log) HeadBytes(number uint64) (bytes int64) {
 	l.mu.Lock()
 	s := l.segs[number-l.segs[0].number]
@@ -165,8 +174,8 @@ func (l *Log) HeadBytes(number uint64) (bytes int64) {
 	return bytes
 }
 
-// weighData returns the bytes that the data of the record at off takes on disk, and an estimate
-// of what remains after packing. p is nil unless the segment is packed.
+// estimateData returns the disk usage of the data of the record at off, and an estimate of what
+// remains after compaction. p is nil unless the segment is compacted.
 func (how Packing) weighData(p *packed, off int64, r record.Record, wanted bool) (stored, kept int64) {
 	for at := 0; at < r.DataLen(); at += partSize {
 		size := min(partSize, r.DataLen()-at)
@@ -189,7 +198,7 @@ func (how Packing) weighData(p *packed, off int64, r record.Record, wanted bool)
 	return stored, kept
 }
 
-// deadBlocks returns the offsets of the unwanted whole blocks among size bytes of a wanted record's
+// deadBlocks returns the offsets of the dead whole blocks in [from, from+size) of a live record's
 // data. from is a multiple of the block size.
 func (how Packing) deadBlocks(r record.Record, from, size int) (offsets []int) {
 	if how.WantedBlock == nil {
@@ -204,7 +213,7 @@ func (how Packing) deadBlocks(r record.Record, from, size int) (offsets []int) {
 	return offsets
 }
 
-// share returns as much of n as part is of whole.
+// prorate returns n * part / whole.
 func share(n, part, whole int64) int64 {
 	if part == whole {
 		return n
@@ -212,7 +221,7 @@ func share(n, part, whole int64) int64 {
 	return int64(float64(n) * float64(part) / float64(whole))
 }
 
-// needed reports whether the data of a record is wanted.
+// isLive reports whether a record's data is live. A Copy is live if its original is.
 func needed(r record.Record, wanted func(LSN) bool) bool {
 	if r.Kind() != record.Copy {
 		return wanted(LSN(r.Position()))
@@ -221,13 +230,14 @@ func needed(r record.Record, wanted func(LSN) bool) bool {
 	return err != nil || wanted(of)
 }
 
-// patch is data that takes the place of what is damaged.
+// A patch replaces the corrupt data of the record at lsn.
 type patch struct {
 	lsn  LSN
 	data []byte
 }
 
-// replace puts the packed form of a segment in its place. l.packing is held.
+// replace writes the compacted form of a segment, applying fix if it is not nil, and renames it
+// over the original. l.compactMu must be held.
 func (l *Log) replace(f nvm.File, number uint64, how Packing, heal *patch) (size int64, err error) {
 	p := &packer{dir: l.dir, from: f, how: how, buf: make([]byte, headerSize+packedHeader)}
 	if err := l.removeIfExists(packName); err != nil {
@@ -259,7 +269,7 @@ func (l *Log) replace(f nvm.File, number uint64, how Packing, heal *patch) (size
 		err = l.dir.Rename(packName, segmentName(number))
 	}
 	if err != nil {
-		_ = l.dir.Remove(packName) // else the next one removes it
+		_ = l.dir.Remove(packName) // on failure the next compaction removes it
 		return 0, err
 	}
 	if err := l.dir.Sync(); err != nil {
@@ -267,12 +277,12 @@ func (l *Log) replace(f nvm.File, number uint64, how Packing, heal *patch) (size
 	}
 	l.finds.mu.Lock()
 	l.reads.renew(number)
-	delete(l.finds.tables, number) // it has places that may be filler now
+	delete(l.finds.tables, number) // samples may point at dropped records
 	l.finds.mu.Unlock()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.packed[number] = p.size
-	l.segs = slices.Clone(l.segs) // others look at what they were
+	l.segs = slices.Clone(l.segs) // readers use the old slice without the lock
 	l.segs[number-l.segs[0].number] = s
 	return p.size, nil
 }
@@ -282,19 +292,19 @@ func newEncoder() (*zstd.Encoder, error) {
 		zstd.WithWindowSize(partSize), zstd.WithEncoderCRC(false), zstd.WithLowerEncoderMem(true))
 }
 
-// packer writes a packed segment.
+// compactor writes a compacted segment.
 type packer struct {
 	dir   nvm.Dir
-	from  nvm.File // the segment as it is
+	from  nvm.File // source segment
 	how   Packing
 	zstd  *zstd.Encoder
-	first nvm.File // the new file, opened before anything was written, so that Persist tells of every failure
-	size  int64    // of the file
-	buf   []byte   // to be written behind that
+	first nvm.File // first handle of the output; its Persist reports all writeback errors
+	size  int64    // bytes written to the output
+	buf   []byte   // output that is not written yet
 
-	heads   []byte // to be the next part
+	heads   []byte // contents of the next metadata chunk
 	headsAt int64
-	table   [2][]part // heads, data
+	table   [2][]part // indexed by metadataChunk and dataChunk
 }
 
 const (
@@ -302,9 +312,10 @@ const (
 	ofData  = 1
 )
 
-// add takes over the record at off.
+// add copies the record at off to the output, without its data unless it is live.
 func (p *packer) add(off int64, head record.Record, needed bool, heal *patch) error {
-	if p.how.Sparse && !needed && off > headerSize { // the first one stays, so that the heads begin where the segment does
+	// the first record stays, so that a metadata chunk covers the start of the segment
+	if p.how.Sparse && !needed && off > headerSize {
 		return nil
 	}
 	full := head.DataLen() > 0 && !head.Hollow()
@@ -339,13 +350,13 @@ func (p *packer) add(off int64, head record.Record, needed bool, heal *patch) er
 	})
 }
 
-// addData adds the data of a record, verified.
+// addData verifies a record's data, erases its dead blocks and writes it to the output.
 func (p *packer) addData(off int64, head record.Record, read func(b []byte, at int) error) error {
 	for at := 0; at < head.DataLen(); at += partSize {
 		b := make([]byte, min(partSize, head.DataLen()-at))
 		err := read(b, at)
 		if err == nil && !head.VerifyPart(at, b) {
-			err = errs.New(errs.Corrupt, "it fails its checksums")
+			err = errs.New(errs.Corrupt, "checksum mismatch")
 		}
 		if err != nil {
 			return p.damage(head, off+int64(at), err)
@@ -361,8 +372,9 @@ func (p *packer) addData(off int64, head record.Record, read func(b []byte, at i
 	return nil
 }
 
-// take takes over parts of data as they are. When another record is healed, damaged ones stay damaged: two of them must not keep
-// each other from being repaired.
+// copyChunks copies a record's data chunks without recompressing them. While another record is
+// being repaired, it copies corrupt chunks too, so that two corrupt records cannot block each
+// other's repair.
 func (p *packer) take(from *packed, off int64, head record.Record, healing bool) error {
 	for i := from.dataAt(off); i < len(from.data) && int64(from.data[i].off) < off+int64(head.DataLen()); i++ {
 		b, err := from.stored(from.data[i])
@@ -389,7 +401,7 @@ func (p *packer) endHeads() error {
 	return err
 }
 
-// pack compresses a part, if that helps.
+// compress writes a chunk, compressed if that makes it smaller.
 func (p *packer) pack(kind int, off int64, b []byte) error {
 	small := p.zstd.EncodeAll(b, nil)
 	if len(small) >= len(b) {
@@ -398,7 +410,7 @@ func (p *packer) pack(kind int, off int64, b []byte) error {
 	return p.put(kind, part{off: uint32(off), size: uint32(len(b)), sum: crc32.Checksum(small, castagnoli)}, small)
 }
 
-// put writes a part as it is to lie in the file.
+// put writes the stored form of a chunk and adds it to the table.
 func (p *packer) put(kind int, q part, b []byte) error {
 	if err := p.how.Pace(int(q.size)); err != nil {
 		return err
@@ -412,7 +424,7 @@ func (p *packer) put(kind int, q part, b []byte) error {
 	return p.flush()
 }
 
-// flush makes the file longer and writes what has come together.
+// flush extends the output file and writes the buffer to it.
 func (p *packer) flush() error {
 	size := p.size + int64(len(p.buf))
 	if p.first == nil {

@@ -16,17 +16,17 @@ import (
 	"dfs/versionlog/record"
 )
 
-// allBut wants everything but what is named.
+// allBut returns options under which all records except the given ones are live.
 func allBut(gone ...LSN) Packing {
 	return Packing{Wanted: func(lsn LSN) bool { return !slices.Contains(gone, lsn) }, Pace: func(int) error { return nil }}
 }
 
-// keeping wants what is named.
+// only returns options under which only the given records are live.
 func keeping(wanted ...LSN) Packing {
 	return Packing{Wanted: func(lsn LSN) bool { return slices.Contains(wanted, lsn) }, Pace: func(int) error { return nil }}
 }
 
-// A packable is a log with what it has by position, to be compared after packing.
+// A fixture is a log plus its original records by LSN, for comparison after compaction.
 type packable struct {
 	*Log
 	dir  *nvmtest.CrashableDir
@@ -34,7 +34,8 @@ type packable struct {
 	was  map[LSN]record.Record
 }
 
-// newPackable makes a log with records of all sorts: with data that compresses and such that does not, without data, hollow, and copies.
+// newFixture builds a log with a mix of compressible, incompressible, empty, metadata-only and Copy
+// records.
 func newPackable(t testing.TB, seed uint64, records int) *packable {
 	p := &packable{dir: nvmtest.NewCrashableDir(), was: map[LSN]record.Record{}}
 	p.Log = open(t, p.dir)
@@ -73,7 +74,7 @@ func (p *packable) append(t testing.TB, r record.Record) {
 	p.lsns, p.was[lsn] = append(p.lsns, lsn), slices.Clone(r)
 }
 
-// origin is the position by which the data of a record is wanted.
+// origin returns the LSN that determines the liveness of the record at lsn.
 func (p *packable) origin(lsn LSN) LSN {
 	if of, err := CopiedFrom(p.was[lsn]); err == nil {
 		return of
@@ -81,7 +82,7 @@ func (p *packable) origin(lsn LSN) LSN {
 	return lsn
 }
 
-// check compares all that can be read with what was there, but for the data that wanted does not name.
+// check compares every read path with the original records. Only dead data may be missing.
 func (p *packable) check(t testing.TB, l *Log, wanted func(LSN) bool) {
 	t.Helper()
 	var seen []LSN
@@ -92,11 +93,11 @@ func (p *packable) check(t testing.TB, l *Log, wanted func(LSN) bool) {
 		t.Fatalf("L10: scan: %v", err)
 	}
 	if !slices.Equal(seen, p.lsns) {
-		t.Fatalf("L10: %d records are seen of %d", len(seen), len(p.lsns))
+		t.Fatalf("L10: Scan found %d of %d records", len(seen), len(p.lsns))
 	}
 	seen = nil
 	if err := l.Heads(0, func(lsn LSN, _ record.Record) error { seen = append(seen, lsn); return nil }); err != nil || !slices.Equal(seen, p.lsns) {
-		t.Fatalf("L10: %d heads are seen of %d, %v", len(seen), len(p.lsns), err)
+		t.Fatalf("L10: ScanMetadata found %d of %d records, %v", len(seen), len(p.lsns), err)
 	}
 	for lsn, was := range p.was {
 		r, err := l.Record(lsn)
@@ -125,12 +126,12 @@ func (p *packable) same(r record.Record, lsn LSN, wanted func(LSN) bool) error {
 	was := p.was[lsn]
 	switch {
 	case r.Gone() && (was.DataLen() == 0 || wanted(p.origin(lsn))):
-		return fmt.Errorf("L10: the record at %d has lost what is wanted", lsn)
+		return fmt.Errorf("L10: record at %d lost live data", lsn)
 	case r.Gone():
 		was = was.Forgotten()
 	}
 	if !bytes.Equal(r, was) {
-		return fmt.Errorf("L10: the record at %d is another one", lsn)
+		return fmt.Errorf("L10: record at %d differs from the original", lsn)
 	}
 	return nil
 }
@@ -147,8 +148,8 @@ func packAll(t testing.TB, l *Log, how Packing) (freed int64) {
 	return freed
 }
 
-// L10: a packed log is the log as it was but for the data that nobody wants, also when it is packed again with less, and when
-// it is opened again.
+// L10: compaction removes only dead data, also when it is repeated with fewer live records and
+// after reopening.
 func TestPack(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 4) {
 		p := newPackable(t, seed, 100)
@@ -169,11 +170,11 @@ func TestPack(t *testing.T) {
 			p.check(t, p.Log, wanted)
 			again, err := Open(Config{Dir: p.dir.Crash(rng), VerifyAll: round%2 == 0})
 			if err != nil {
-				t.Fatalf("seed %d: L10: after packing: %v", seed, err)
+				t.Fatalf("seed %d: L10: after compaction: %v", seed, err)
 			}
 			p.check(t, again, wanted)
 			if size, _ := again.Size(); size != after {
-				t.Fatalf("seed %d: %d bytes when opened again, %d before", seed, size, after)
+				t.Fatalf("seed %d: %d bytes after reopening, want %d", seed, size, after)
 			}
 			if err := again.Close(); err != nil {
 				t.Fatal(err)
@@ -185,7 +186,7 @@ func TestPack(t *testing.T) {
 	}
 }
 
-// L10: a log is read from where a record ended, though that has lost its data, and with it its length.
+// L10: a scan can start at the former end of a record that compaction has shortened.
 func TestScanPackedFromTheEndOfARecord(t *testing.T) {
 	for _, sparse := range []bool{false, true} {
 		p := newPackable(t, 1, 80)
@@ -207,7 +208,7 @@ func TestScanPackedFromTheEndOfARecord(t *testing.T) {
 	}
 }
 
-// Packing works on every kind of storage.
+// Compaction works on every storage backend.
 func TestPackOnAll(t *testing.T) {
 	for name, dir := range dirs(t) {
 		l := open(t, dir)
@@ -219,7 +220,7 @@ func TestPackOnAll(t *testing.T) {
 		}
 		l.mustSync(t)
 		if packAll(t, l, allBut(gone...)) == 0 {
-			t.Fatalf("%s: nothing was packed", name)
+			t.Fatalf("%s: nothing was compacted", name)
 		}
 		if err := l.Close(); err != nil {
 			t.Fatal(err)
@@ -228,7 +229,7 @@ func TestPackOnAll(t *testing.T) {
 		n := 0
 		if err := l.Scan(0, func(lsn LSN, r record.Record) error {
 			if n++; !r.Gone() && !bytes.Equal(r.Data(), pattern(n, 3000)) {
-				return fmt.Errorf("record %d has other data", n)
+				return fmt.Errorf("record %d has wrong data", n)
 			}
 			return nil
 		}); err != nil || n != 60 {
@@ -240,18 +241,19 @@ func TestPackOnAll(t *testing.T) {
 	}
 }
 
-// L10: what is not durable everywhere, not durable here, or written to is not packed, and a cut never reaches into what is.
+// L10: only inactive segments that are durable on all nodes are compactable, and truncation never
+// reaches into a compacted one.
 func TestPackable(t *testing.T) {
 	p := newPackable(t, 1, 150)
 	last := p.number(p.End())
 	if got := p.Packable(^ids.Version(0)); len(got) != int(last) {
-		t.Fatalf("%d segments of %d may be packed", len(got), last)
+		t.Fatalf("%d segments are compactable, want %d", len(got), last)
 	}
 	for i := 1; i <= 150; i++ {
 		for _, number := range p.Packable(version(i)) {
 			for lsn, r := range p.was {
 				if p.number(lsn) == number && r.Kind() == record.Op && r.Header().Version > version(i) {
-					t.Fatalf("L10: segment %d has %v and may be packed up to %v", number, r.Header().Version, version(i))
+					t.Fatalf("L10: segment %d holds %v but is in Compactable(%v)", number, r.Header().Version, version(i))
 				}
 			}
 		}
@@ -261,7 +263,7 @@ func TestPackable(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := Cut(Config{Dir: p.dir}, version(3)); errs.KindOf(err) != errs.Corrupt {
-		t.Fatalf("L10: a packed segment was cut: %v", err)
+		t.Fatalf("L10: truncating a compacted segment: got %v, want errs.Corrupt", err)
 	}
 	p.Log = open(t, p.dir)
 	p.check(t, p.Log, func(LSN) bool { return false })
@@ -269,11 +271,11 @@ func TestPackable(t *testing.T) {
 		t.Fatal(err)
 	}
 	if l := open(t, p.dir); l.last.lastVersion != version(149) {
-		t.Fatalf("cut after %v", l.last.lastVersion)
+		t.Fatalf("last version after truncation is %v", l.last.lastVersion)
 	}
 }
 
-// L10: the power is cut at every operation of packing; the segment is as it was, or packed.
+// L10: a power failure at any point of a compaction leaves either the old or the new segment.
 func TestCrashWhilePacking(t *testing.T) {
 	p := newPackable(t, 3, 40)
 	if err := p.Close(); err != nil {
@@ -305,7 +307,8 @@ func TestCrashWhilePacking(t *testing.T) {
 	}
 }
 
-// L2, L5: a flipped bit anywhere in a packed segment is never served. In data it costs one record, which a copy heals for good.
+// L2, L5: any bit flip in a compacted segment is detected. One in data affects a single record,
+// which Repair fixes durably.
 func TestFlippedBitsInPacked(t *testing.T) {
 	p := newPackable(t, 4, 40)
 	wanted := func(lsn LSN) bool { return lsn%(2*unit) == 0 }
@@ -313,7 +316,7 @@ func TestFlippedBitsInPacked(t *testing.T) {
 	p.check(t, p.Log, wanted)
 	size, packed := p.packedSize(0)
 	if !packed {
-		t.Fatal("nothing was packed")
+		t.Fatal("nothing was compacted")
 	}
 	healed := 0
 	for at := int64(0); at < size; at += 1 + at/60 {
@@ -329,14 +332,14 @@ func TestFlippedBitsInPacked(t *testing.T) {
 		var damage *Damage
 		err = l.Scan(0, func(lsn LSN, r record.Record) error { return p.same(r, lsn, wanted) })
 		if err == nil || errs.KindOf(err) != errs.Corrupt {
-			t.Fatalf("L2: bit at %d is not found: %v", at, err)
+			t.Fatalf("L2: bit flip at %d was not detected: %v", at, err)
 		}
 		if !errors.As(err, &damage) || l.Heads(0, func(LSN, record.Record) error { return nil }) != nil {
-			continue // heads are damaged
+			continue // the flip hit metadata
 		}
 		for lsn := range p.was {
 			if r, err := l.Record(lsn); lsn != damage.LSN && (err != nil || p.same(r, lsn, wanted) != nil) {
-				t.Fatalf("bit at %d, in the data at %d, costs the record at %d: %v", at, damage.LSN, lsn, err)
+				t.Fatalf("bit flip at %d in the data of LSN %d also affects LSN %d: %v", at, damage.LSN, lsn, err)
 			}
 		}
 		if err := l.Repair(damage.LSN, p.was[damage.LSN]); err != nil {
@@ -347,11 +350,11 @@ func TestFlippedBitsInPacked(t *testing.T) {
 		healed++
 	}
 	if healed == 0 {
-		t.Fatal("no data was damaged")
+		t.Fatal("no bit flip hit data")
 	}
 }
 
-// Damaged data that is wanted is not packed away; when it is repaired, it is.
+// Compaction fails on corrupt live data, and succeeds after the repair.
 func TestPackDamaged(t *testing.T) {
 	p := newPackable(t, 5, 40)
 	var bad LSN
@@ -363,7 +366,7 @@ func TestPackDamaged(t *testing.T) {
 	p.dir.FlipBits(segmentName(0), int64(bad)+int64(p.was[bad].DataOffset()), 1)
 	var damage *Damage
 	if _, _, err := p.Pack(0, keeping(bad)); !errors.As(err, &damage) || damage.LSN != bad {
-		t.Fatalf("damaged data was packed: %v", err)
+		t.Fatalf("Compact = %v, want a CorruptionError for the record", err)
 	}
 	if err := p.Repair(bad, p.was[bad]); err != nil {
 		t.Fatal(err)
@@ -374,7 +377,7 @@ func TestPackDamaged(t *testing.T) {
 	p.check(t, p.Log, func(lsn LSN) bool { return p.number(lsn) > 0 || lsn == bad })
 }
 
-// L5: what the disk does not read in a segment is repaired record by record, packed or not, though the others cannot be read either.
+// L5: several unreadable records in one plain or compacted segment can be repaired one at a time.
 func TestPackUnreadable(t *testing.T) {
 	for _, again := range []bool{false, true} {
 		p := newPackable(t, 6, 40)
@@ -405,7 +408,7 @@ func TestPackUnreadable(t *testing.T) {
 		p.dir.SetHook(func(op nvmtest.Op) (int, error) {
 			for at := range bad {
 				switch hit := op.Name == segmentName(0) && op.Off <= at && at < op.Off+int64(op.Len); {
-				case hit && op.Verb == nvmtest.Write, op.Verb == nvmtest.Rename: // it is another sector from then on
+				case hit && op.Verb == nvmtest.Write, op.Verb == nvmtest.Rename: // the sector is replaced
 					delete(bad, at)
 				case hit && op.Verb == nvmtest.Read:
 					return 0, errs.New(errs.IO, "injected: %v", op)
@@ -416,10 +419,10 @@ func TestPackUnreadable(t *testing.T) {
 		for _, lsn := range wanted {
 			var damage *Damage
 			if _, _, err := p.Pack(0, keeping(wanted...)); !errors.As(err, &damage) || damage.LSN != lsn || errs.KindOf(err) != errs.Corrupt {
-				t.Fatalf("packed again %v: packing ends with %v, and the data at %d cannot be read", again, err, lsn)
+				t.Fatalf("recompacting %v: Compact = %v, want a CorruptionError at %d", again, err, lsn)
 			}
 			if err := p.Repair(lsn, p.was[lsn]); err != nil {
-				t.Fatalf("packed again %v: %v", again, err)
+				t.Fatalf("recompacting %v: %v", again, err)
 			}
 		}
 		if _, _, err := p.Pack(0, keeping(wanted...)); err != nil {
@@ -429,7 +432,7 @@ func TestPackUnreadable(t *testing.T) {
 	}
 }
 
-// R1, L2: no content of a packed file makes reading it fail in another way than errs.Corrupt.
+// R1, L2: reading a compacted file with arbitrary contents fails only with errs.Corrupt.
 func FuzzPacked(f *testing.F) {
 	p := newPackable(f, 6, 30)
 	packAll(f, p.Log, allBut(p.lsns[0], p.lsns[3]))
@@ -449,7 +452,7 @@ func FuzzPacked(f *testing.F) {
 		file, err := openSegment(d, 0, testSize, dec)
 		if err != nil {
 			if errs.KindOf(err) != errs.Corrupt {
-				t.Fatalf("error of another kind: %v", err)
+				t.Fatalf("got %v, want errs.Corrupt", err)
 			}
 			return
 		}
@@ -458,7 +461,7 @@ func FuzzPacked(f *testing.F) {
 			_, size, err := w.record(off)
 			if err != nil {
 				if errs.KindOf(err) != errs.Corrupt {
-					t.Fatalf("error of another kind: %v", err)
+					t.Fatalf("got %v, want errs.Corrupt", err)
 				}
 				return
 			}

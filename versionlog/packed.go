@@ -14,38 +14,35 @@ import (
 	"dfs/versionlog/record"
 )
 
-// A packed segment is a segment that was written again, smaller: without the data that nobody needs any more, and
-// compressed. The file has
+// A compacted segment is stored as independently compressed chunks, without its dead data:
 //
-//	  0  64  the header of the segment, with format 2
+//	  0  64  segment header, with format 2 or 3
 //	 64   4  CRC-32C of bytes 68 to 128
-//	 68   4  CRC-32C of the table
-//	 72   4  how many parts are heads
-//	 76   4  how many parts are data
-//	 80   8  where the table begins
+//	 68   4  CRC-32C of the chunk table
+//	 72   4  number of metadata chunks
+//	 76   4  number of data chunks
+//	 80   8  file offset of the chunk table
 //	 88  40  zero
-//	128      the parts, one behind the other
-//	         the table: of each part, heads first and each kind by its place in the segment,
-//	         place, length, place in the file, length there, and CRC-32C of what lies there: 4 bytes each
+//	128      chunks
+//	         chunk table: metadata chunks, then data chunks, each sorted by segment offset
 //
-// In a segment of format 3 there is filler in the place of whole records that nobody needs any more.
-//
-// A part of heads has the heads of consecutive records, each filled up to a multiple of 64 bytes. A part of data has up to
-// partSize bytes of the data of one record, so that damage to data costs no heads and is repaired record by record. Where a
-// part is shorter in the file than in the segment it is a frame of zstd.
+// A metadata chunk holds the metadata of consecutive records, each padded to a multiple of 64
+// bytes. A data chunk holds up to dataChunkSize bytes of one record's data, so corrupt data never
+// affects metadata and can be repaired record by record. A chunk that is stored in fewer bytes than
+// its length is a zstd frame. In a sparse segment (format 3), dropped records read as padding.
 const (
-	packedHeader = 64       // behind the header of the segment
-	partSize     = 32 << 10 // so that a small read unpacks little
-	headsSize    = 32 << 10 // of a part of heads, about
+	packedHeader = 64       // follows the segment header
+	partSize     = 32 << 10 // bounds the decompression work of a small read
+	headsSize    = 32 << 10 // approximate
 	entrySize    = 20
 )
 
-// part is an entry of the table.
+// chunk is an entry of the chunk table. It is encoded as five little-endian uint32s.
 type part struct {
-	off   uint32 // in the segment
+	off   uint32 // offset in the uncompacted segment
 	size  uint32
-	at    uint32 // in the file
-	inner uint32 // size there
+	at    uint32 // offset in the file
+	inner uint32 // length in the file; sum is the CRC-32C of those bytes
 	sum   uint32
 }
 
@@ -63,34 +60,35 @@ func decodePart(b []byte) part {
 	return part{off: le.Uint32(b), size: le.Uint32(b[4:]), at: le.Uint32(b[8:]), inner: le.Uint32(b[12:]), sum: le.Uint32(b[16:])}
 }
 
-// packed shows a packed segment as if it were not: heads where they were, filler in place of the data that is gone.
+// compactedFile presents a compacted segment in the uncompacted layout: records at their original
+// offsets, and padding in place of dropped data.
 type packed struct {
 	nvm.File
 	start       LSN
-	size        int64 // of the segment
-	sparse      bool  // some records are left out
+	size        int64 // uncompacted segment size
+	sparse      bool  // some records were dropped entirely
 	zstd        *zstd.Decoder
 	heads, data []part
 
-	mu        sync.Mutex // guards what was read last
+	mu        sync.Mutex // guards the fields below, which cache the last chunk of each kind
 	runs      []run
 	lastHeads int
 	last      []byte
 	lastData  int
 }
 
-// run is a place in the segment where something lies.
+// A run is a byte string at an offset of the uncompacted segment.
 type run struct {
 	off int64
 	b   []byte
 }
 
-// newDecoder returns a decoder that never makes more than it was given room for.
+// newDecoder returns a decoder whose output is limited to the capacity of the destination buffer.
 func newDecoder() (*zstd.Decoder, error) {
 	return zstd.NewReader(nil, zstd.WithDecoderLowmem(true), zstd.WithDecodeAllCapLimit(true), zstd.WithDecoderMaxWindow(maxPart))
 }
 
-// openSegment opens a segment for reading, packed or not.
+// openSegment opens a plain or compacted segment for reading.
 func openSegment(dir nvm.Dir, number uint64, size int64, dec *zstd.Decoder) (nvm.File, error) {
 	f, err := dir.Open(segmentName(number))
 	if err != nil {
@@ -104,7 +102,7 @@ func openSegment(dir nvm.Dir, number uint64, size int64, dec *zstd.Decoder) (nvm
 	}
 	s, _, err := decodeSegment(b[:n])
 	if err != nil || !s.packed {
-		return f, nil // what is wrong with it shows where it is used
+		return f, nil // any corruption surfaces when the file is read
 	}
 	p := &packed{File: f, start: LSN(number) * LSN(size), size: size, sparse: s.sparse, zstd: dec, lastHeads: -1, lastData: -1}
 	if err := p.load(b[headerSize:n]); err != nil {
@@ -114,8 +112,8 @@ func openSegment(dir nvm.Dir, number uint64, size int64, dec *zstd.Decoder) (nvm
 	return p, nil
 }
 
-// firstFrom returns where the first record of a segment is from an offset on. In a packed one no record needs to begin where one
-// did, or where one ended: there may be filler in the place of all that.
+// firstFrom returns the offset of the first record at or after off, a current or former record
+// boundary. After compaction such a boundary may be in the middle of padding.
 func (l *Log) firstFrom(f nvm.File, number uint64, off int64) (int64, error) {
 	p, ok := f.(*packed)
 	if !ok || off <= headerSize {
@@ -123,7 +121,7 @@ func (l *Log) firstFrom(f nvm.File, number uint64, off int64) (int64, error) {
 	}
 	begin, first := int64(headerSize), l.size
 	if i := p.headsBehind(off); i > 0 {
-		begin = int64(p.heads[i-1].off) // those before may be damaged
+		begin = int64(p.heads[i-1].off) // skip earlier chunks, which may be corrupt
 	}
 	err := l.headWindow(f, number).heads(begin, l.size, func(at int64, _ record.Record, _ int) bool {
 		if at >= off {
@@ -134,7 +132,7 @@ func (l *Log) firstFrom(f nvm.File, number uint64, off int64) (int64, error) {
 	return first, err
 }
 
-// checkThere fails with errs.Stale if a record that began at a position was left out.
+// checkNotDropped fails with errs.Stale if sparse compaction dropped the record at lsn.
 func checkThere(f nvm.File, lsn LSN) error {
 	p, ok := f.(*packed)
 	if !ok || !p.sparse {
@@ -145,27 +143,27 @@ func checkThere(f nvm.File, lsn LSN) error {
 		return err
 	}
 	if isZero(b) || record.Kind(b[58]) == record.Pad {
-		return errs.New(errs.Stale, "the record at position %d is gone: no moment needs it that is kept", lsn)
+		return errs.New(errs.Stale, "read record at LSN %d: record was garbage-collected", lsn)
 	}
 	return nil
 }
 
-// load reads the table.
+// load reads and verifies the chunk table. b holds the bytes after the segment header.
 func (p *packed) load(b []byte) error {
 	le := binary.LittleEndian
 	if len(b) < packedHeader || le.Uint32(b) != crc32.Checksum(b[4:], castagnoli) {
-		return errs.New(errs.Corrupt, "the header of a packed segment fails its checksum")
+		return errs.New(errs.Corrupt, "compacted segment header fails its checksum")
 	}
 	heads, data, at := int64(le.Uint32(b[8:])), int64(le.Uint32(b[12:])), int64(le.Uint64(b[16:]))
 	if most := p.size / record.Align; heads > most || data > most || at < 0 || at > 2*p.size {
-		return errs.New(errs.Corrupt, "a packed segment says that it has %d and %d parts", heads, data)
+		return errs.New(errs.Corrupt, "invalid compacted segment header: %d metadata and %d data chunks", heads, data)
 	}
 	table := make([]byte, (heads+data)*entrySize)
 	if n, err := p.File.ReadAt(table, at); n < len(table) && err != io.EOF {
 		return err
 	}
 	if le.Uint32(b[4:]) != crc32.Checksum(table, castagnoli) {
-		return errs.New(errs.Corrupt, "the table at offset %d fails its checksum", at)
+		return errs.New(errs.Corrupt, "chunk table at offset %d fails its checksum", at)
 	}
 	all := make([]part, heads+data)
 	for i := range all {
@@ -175,13 +173,13 @@ func (p *packed) load(b []byte) error {
 	return p.check()
 }
 
-// check makes sure that the rest of the code can rely on the table.
+// check verifies that the chunks are sorted, aligned and in bounds, as readers assume.
 func (p *packed) check() error {
 	for _, parts := range [][]part{p.heads, p.data} {
 		end := int64(headerSize)
 		for _, q := range parts {
 			if int64(q.off) < end || q.off%record.Align != 0 || q.size == 0 || q.end() > p.size || q.inner > q.size || q.size > maxPart {
-				return errs.New(errs.Corrupt, "the table has a part of %d bytes, %d in the file, for offset %d", q.size, q.inner, q.off)
+				return errs.New(errs.Corrupt, "invalid chunk of %d bytes (%d stored) for offset %d", q.size, q.inner, q.off)
 			}
 			end = q.end()
 		}
@@ -189,10 +187,11 @@ func (p *packed) check() error {
 	return nil
 }
 
-// maxPart bounds what is read of a part: more heads than headsSize are in one when the last of them is long.
+// maxChunkSize bounds the length of a chunk. A metadata chunk can exceed metadataChunkSize by the
+// metadata of its last record.
 const maxPart = headsSize + record.HeaderSize + record.MaxOp + 4*(record.MaxData/record.BlockSize) + record.Align
 
-// ReadAt reads the segment as it was.
+// ReadAt reads from the uncompacted layout.
 func (p *packed) ReadAt(b []byte, off int64) (int, error) {
 	n := int(max(0, min(int64(len(b)), p.size-off)))
 	for done := 0; done < n; {
@@ -208,17 +207,17 @@ func (p *packed) ReadAt(b []byte, off int64) (int, error) {
 	return n, nil
 }
 
-// dataAt returns the first part of data that ends behind off.
+// dataAt returns the index of the first data chunk that ends after off.
 func (p *packed) dataAt(off int64) int {
 	return sort.Search(len(p.data), func(i int) bool { return p.data[i].end() > off })
 }
 
-// headsBehind returns the first part of heads that begins behind off.
+// metadataAfter returns the index of the first metadata chunk that starts after off.
 func (p *packed) headsBehind(off int64) int {
 	return sort.Search(len(p.heads), func(i int) bool { return int64(p.heads[i].off) > off })
 }
 
-// read reads from a part of data, or up to the next one.
+// read reads from off up to the next start or end of a data chunk.
 func (p *packed) read(b []byte, off int64) (int, error) {
 	if i := p.dataAt(off); i < len(p.data) {
 		q := p.data[i]
@@ -238,17 +237,17 @@ func (p *packed) read(b []byte, off int64) (int, error) {
 	return len(b), p.readHeads(b, off)
 }
 
-// readStored reads from a part of data that is not compressed. It is not verified here: who reads data does that by the sums
-// in the head of its record.
+// readStored reads from an uncompressed data chunk without verifying it. Callers verify data
+// against the record's block checksums.
 func (p *packed) readStored(q part, b []byte, at int64) (int, error) {
 	n, err := p.File.ReadAt(b, int64(q.at)+at)
 	if err == io.EOF {
-		err = errs.New(errs.Corrupt, "%v ends at offset %d, within a part", p.File, int64(q.at)+at+int64(n))
+		err = errs.New(errs.Corrupt, "%v is truncated at offset %d, inside a chunk", p.File, int64(q.at)+at+int64(n))
 	}
 	return n, err
 }
 
-// piece returns a part of data.
+// loadData returns the decompressed contents of data chunk i, and caches them.
 func (p *packed) piece(i int) ([]byte, error) {
 	p.mu.Lock()
 	piece, have := p.last, p.lastData == i
@@ -266,22 +265,23 @@ func (p *packed) piece(i int) ([]byte, error) {
 	return piece, nil
 }
 
-// stored returns a part as it lies in the file, and an error if that is damaged.
+// stored returns the stored bytes of a chunk. If they are corrupt, it returns them along with the
+// error.
 func (p *packed) stored(q part) ([]byte, error) {
 	b := make([]byte, q.inner)
 	if n, err := p.File.ReadAt(b, int64(q.at)); n < len(b) {
 		if err == nil || err == io.EOF {
-			err = errs.New(errs.Corrupt, "%v ends at offset %d, within a part", p.File, int64(q.at)+int64(n))
+			err = errs.New(errs.Corrupt, "%v is truncated at offset %d, inside a chunk", p.File, int64(q.at)+int64(n))
 		}
 		return b, err
 	}
 	if got := crc32.Checksum(b, castagnoli); got != q.sum {
-		return b, errs.New(errs.Corrupt, "%v at offset %d: %d bytes have checksum %08x, stored is %08x", p.File, q.at, q.inner, got, q.sum)
+		return b, errs.New(errs.Corrupt, "%v at offset %d: %d bytes have checksum %08x, want %08x", p.File, q.at, q.inner, got, q.sum)
 	}
 	return b, nil
 }
 
-// content returns a part as it lies in the segment.
+// content returns the verified, decompressed contents of a chunk.
 func (p *packed) content(q part) ([]byte, error) {
 	b, err := p.stored(q)
 	if err != nil {
@@ -292,12 +292,12 @@ func (p *packed) content(q part) ([]byte, error) {
 	}
 	out, err := p.zstd.DecodeAll(b, make([]byte, 0, q.size))
 	if err != nil || len(out) != int(q.size) {
-		return nil, errs.New(errs.Corrupt, "%v at offset %d: %d bytes do not unpack to %d: %v", p.File, q.at, q.inner, q.size, err)
+		return nil, errs.New(errs.Corrupt, "%v at offset %d: %d bytes do not decompress to %d: %v", p.File, q.at, q.inner, q.size, err)
 	}
 	return out, nil
 }
 
-// readHeads reads where no data is: heads, filler and zeros.
+// readMetadata fills b with the record metadata and Pad headers at off, and zeros in between.
 func (p *packed) readHeads(b []byte, off int64) error {
 	clear(b)
 	end := off + int64(len(b))
@@ -321,7 +321,7 @@ func (p *packed) readHeads(b []byte, off int64) error {
 	return nil
 }
 
-// runsOf returns the heads of a part, and fillers where data is gone.
+// runsOf returns the runs of metadata chunk i, and caches them.
 func (p *packed) runsOf(i int) ([]run, error) {
 	p.mu.Lock()
 	runs, have := p.runs, p.lastHeads == i
@@ -346,7 +346,8 @@ func (p *packed) runsOf(i int) ([]run, error) {
 	return runs, nil
 }
 
-// spread puts heads to their places from at to end, and fillers between them.
+// expand places the record metadata in b at its offsets in [at, end), and generates Pad headers for
+// the gaps.
 func (p *packed) spread(b []byte, at, end int64) ([]run, error) {
 	var runs []run
 	fill := func(to int64) {
@@ -363,7 +364,7 @@ func (p *packed) spread(b []byte, at, end int64) ([]run, error) {
 		size, err := record.PeekSize(head)
 		n, place := head.DataOffset(), int64(head.Position()-uint64(p.start))
 		if err != nil || n > len(b) || place < at || place%record.Align != 0 || place > end-int64(size) {
-			return nil, errs.New(errs.Corrupt, "a head of %d bytes for position %d does not belong there", n, head.Position())
+			return nil, errs.New(errs.Corrupt, "misplaced metadata of %d bytes for LSN %d", n, head.Position())
 		}
 		fill(place)
 		runs = append(runs, run{place, b[:n:n]})
@@ -373,7 +374,8 @@ func (p *packed) spread(b []byte, at, end int64) ([]run, error) {
 	return runs, nil
 }
 
-// headsOf shows a segment without its data, where only heads are read.
+// metadataOf wraps a compacted segment so that reads skip its data chunks. It returns a plain
+// segment unchanged.
 func headsOf(f nvm.File) nvm.File {
 	if p, ok := f.(*packed); ok {
 		return headsOnly{p}

@@ -14,11 +14,12 @@ import (
 	"dfs/versionlog/record"
 )
 
-// firstRead is how much is read of a record whose head is not known: the sums of 400 KiB of data fit.
+// firstRead is the initial read size for uncached metadata. It covers the checksums of 400 KiB of
+// data.
 const firstRead = 512
 
-// reader reads records at random: it keeps a bounded number of files open, and the heads of records
-// read or appended lately. Its mutex is never held during a read.
+// reader serves random reads. It caches open files and the metadata of recently read or appended
+// records. Its mutex is never held while a record is read.
 type reader struct {
 	dir  nvm.Dir
 	size int64
@@ -28,13 +29,13 @@ type reader struct {
 	files    map[uint64]*openFile
 	maxFiles int
 	useCount uint64
-	heads    map[LSN]*list.Element // of *head, in order
-	order    list.List             // of *head, the one to go first in front
+	heads    map[LSN]*list.Element // elements of order
+	order    list.List             // second-chance eviction queue of *recordInfo
 	bytes    int
 	maxBytes int
 }
 
-// openFile is a segment open for reading. It is closed when it was evicted and nobody reads it.
+// openFile is a segment that is open for reading. It is closed once it is evicted and has no users.
 type openFile struct {
 	nvm.File
 	users   int
@@ -42,7 +43,7 @@ type openFile struct {
 	used    uint64
 }
 
-// head is what is needed to read and verify the data of a record.
+// recordInfo is the metadata needed to read and verify a record's data.
 type head struct {
 	lsn     LSN
 	dataAt  int64 // offset in the segment
@@ -62,7 +63,7 @@ func (r *reader) init(dir nvm.Dir, size int64, dec *zstd.Decoder, cfg Config) {
 	r.heads, r.maxBytes = make(map[LSN]*list.Element), cfg.HeadCacheBytes
 }
 
-// acquire opens a segment for reading; release must follow.
+// acquire opens a segment for reading. The caller must release it.
 func (r *reader) acquire(number uint64) (*openFile, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -84,7 +85,7 @@ func (r *reader) acquire(number uint64) (*openFile, error) {
 	return f, nil
 }
 
-// evictFile lets go of the file that was not used for longest, if there are too many. r.mu is held.
+// evictFile evicts the least recently used file if too many are open. r.mu must be held.
 func (r *reader) evictFile(except uint64) {
 	if len(r.files) <= r.maxFiles {
 		return
@@ -98,7 +99,7 @@ func (r *reader) evictFile(except uint64) {
 	r.evict(oldest)
 }
 
-// evict lets go of a file. r.mu is held.
+// evict removes a file from the cache. r.mu must be held.
 func (r *reader) evict(number uint64) {
 	if f := r.files[number]; f != nil {
 		delete(r.files, number)
@@ -107,7 +108,7 @@ func (r *reader) evict(number uint64) {
 	}
 }
 
-// renew forgets what is known of a segment whose file is another one now.
+// invalidate drops the cached file and metadata of a segment whose file was replaced.
 func (r *reader) renew(number uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -119,7 +120,7 @@ func (r *reader) renew(number uint64) {
 	}
 }
 
-// drop forgets a head. r.mu is held.
+// drop removes a record's metadata from the cache. r.mu must be held.
 func (r *reader) drop(e *list.Element) {
 	h := e.Value.(*head)
 	r.order.Remove(e)
@@ -136,7 +137,7 @@ func (r *reader) release(f *openFile) {
 
 func (r *reader) closeUnused(f *openFile) {
 	if f.evicted && f.users == 0 {
-		// It was only read.
+		// Closing a read-only file cannot lose data.
 		_ = f.Close()
 	}
 }
@@ -160,7 +161,7 @@ func newHead(lsn LSN, offset int64, rec record.Record) *head {
 	return h
 }
 
-// remember keeps the head of a record that was verified or made here.
+// cache caches the metadata of a record that was just verified or appended.
 func (r *reader) remember(lsn LSN, rec record.Record) *head {
 	h := newHead(lsn, int64(lsn)%r.size, rec)
 	r.mu.Lock()
@@ -181,7 +182,7 @@ func (r *reader) remember(lsn LSN, rec record.Record) *head {
 	return h
 }
 
-// head returns the verified head of the record at lsn.
+// info returns the verified metadata of the record at lsn.
 func (r *reader) head(f *openFile, lsn LSN) (*head, error) {
 	r.mu.Lock()
 	if e := r.heads[lsn]; e != nil {
@@ -200,14 +201,15 @@ func (r *reader) head(f *openFile, lsn LSN) (*head, error) {
 		return nil, err
 	}
 	if rec.Kind() == record.Pad {
-		return nil, w.corrupt(int64(lsn)%r.size, errs.New(errs.Corrupt, "filler instead of a record"))
+		return nil, w.corrupt(int64(lsn)%r.size, errs.New(errs.Corrupt, "found padding instead of a record"))
 	}
 	return r.remember(lsn, rec), nil
 }
 
 var blockBufs = sync.Pool{New: func() any { return new([]byte) }}
 
-// data reads data bytes of a record, block by block where they are verified.
+// data reads a record's data at off into p. It widens the read to whole blocks in order to verify
+// them.
 func (r *reader) data(f *openFile, h *head, off int, p []byte) error {
 	first, last := off/record.BlockSize, (off+len(p)-1)/record.BlockSize
 	from, to := first*record.BlockSize, min((last+1)*record.BlockSize, h.dataLen)
@@ -223,14 +225,14 @@ func (r *reader) data(f *openFile, h *head, off int, p []byte) error {
 	at := h.dataAt + int64(from)
 	if n, err := f.ReadAt(buf, at); n < len(buf) {
 		if err == nil || err == io.EOF {
-			err = errs.New(errs.Corrupt, "%v ends at offset %d, within a record", f, at+int64(n))
+			err = errs.New(errs.Corrupt, "%v is truncated at offset %d, inside a record", f, at+int64(n))
 		}
 		return unread(err)
 	}
 	for i := first; i <= last; i++ {
 		block := buf[i*record.BlockSize-from : min((i+1)*record.BlockSize, h.dataLen)-from]
 		if got := crc32.Checksum(block, castagnoli); got != h.sums[i] {
-			return errs.New(errs.Corrupt, "%v at offset %d: data has checksum %08x, stored is %08x",
+			return errs.New(errs.Corrupt, "%v at offset %d: data has checksum %08x, want %08x",
 				f, at+int64(i*record.BlockSize-from), got, h.sums[i])
 		}
 	}
@@ -245,24 +247,28 @@ func (r *reader) data(f *openFile, h *head, off int, p []byte) error {
 
 // ErrErased, of kind errs.Stale, is the error of a read that touches an erased block (see
 // record.Tombstone). The buffer then holds the verified bytes as they are stored.
-var ErrErased = errs.New(errs.Stale, "the data was erased: no kept moment needs it")
+var ErrErased = errs.New(errs.Stale, "data block was garbage-collected")
 
-// unread makes damage of what the disk does not read: what rots there it most often refuses to read. So the data comes from another replica.
+// asCorruption converts an I/O error to errs.Corrupt, so that the caller fetches the data from
+// another replica. Media decay usually shows up as a read error.
 func unread(err error) error {
 	if errs.KindOf(err) == errs.IO {
-		return errs.Wrap(errs.Corrupt, err, "the disk does not read it")
+		return errs.Wrap(errs.Corrupt, err, "disk read failed")
 	}
 	return err
 }
 
-// ReadData reads len(p) bytes of the data of the record at lsn, starting at off, and verifies each block
-// of 4096 bytes that they touch (L2). Damage is errs.Corrupt, naming the file and the offset. What was
-// appended and not yet synced can be read too. After an error p may hold bytes that were not verified.
-// If the data is not in this log, the error is a *HollowError (L9); if nobody needed it any more, errs.Stale.
-// Who asks for what was never there has it from a damaged index, so that is errs.Corrupt as well.
+// ReadData reads len(p) bytes at offset off of the data of the record at lsn, and verifies every
+// 4096-byte block that it touches (L2). The record need not be synced. After an error p may hold
+// unverified bytes. The errors are:
+//
+//   - *MetadataOnlyError if the record is stored without its data (L9).
+//   - errs.Stale if the data was garbage-collected.
+//   - errs.Corrupt, naming the file and offset, if the record is corrupt or unreadable.
+//   - errs.Corrupt if the LSN or range never existed, which implies a corrupt index.
 func (l *Log) ReadData(lsn LSN, off int, p []byte) error {
 	if start, end := l.Start(), l.End(); lsn < start || lsn >= end || lsn%unit != 0 {
-		return errs.New(errs.Corrupt, "no record at position %d of the log, which has %d to %d", lsn, start, end)
+		return errs.New(errs.Corrupt, "no record at LSN %d: the log spans %d to %d", lsn, start, end)
 	}
 	f, err := l.reads.acquire(l.number(lsn))
 	if err != nil {
@@ -274,13 +280,13 @@ func (l *Log) ReadData(lsn LSN, off int, p []byte) error {
 		return unread(err)
 	}
 	if off < 0 || off > h.dataLen || len(p) > h.dataLen-off {
-		return errs.New(errs.Corrupt, "bytes %d to %d of a record with %d at position %d", off, off+len(p), h.dataLen, lsn)
+		return errs.New(errs.Corrupt, "range %d to %d is outside the %d data bytes of the record at LSN %d", off, off+len(p), h.dataLen, lsn)
 	}
 	if len(p) == 0 {
 		return nil
 	}
 	if h.gone {
-		return errs.New(errs.Stale, "the data of the record at position %d is gone: no moment needs it that is kept", lsn)
+		return errs.New(errs.Stale, "read record at LSN %d: data was garbage-collected", lsn)
 	}
 	if h.hollow {
 		return &HollowError{LSN: lsn}

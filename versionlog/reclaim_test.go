@@ -41,7 +41,7 @@ func onSmallDisk(t *testing.T, dir *nvmtest.CrashableDir) *Log {
 	return l
 }
 
-// L12: every segment can be packed after the log and another program have taken all they can get.
+// L12: every segment can be compacted after the log and another application have filled the disk.
 func TestPackOnFullDisk(t *testing.T) {
 	dir := nvmtest.NewCrashableDir()
 	l := onSmallDisk(t, dir)
@@ -57,7 +57,7 @@ func TestPackOnFullDisk(t *testing.T) {
 			dead = append(dead, lsns[0])
 		}
 		if got, want := l.Room(), room-int64(l.End()); got != want {
-			t.Fatalf("room is %d after %d records, want %d", got, i, want)
+			t.Fatalf("Available = %d after %d records, want %d", got, i, want)
 		}
 	}
 	l.mustSync(t)
@@ -74,11 +74,11 @@ func TestPackOnFullDisk(t *testing.T) {
 		t.Errorf("%d bytes freed of %d dead records", freed, len(dead))
 	}
 	if size := dir.Size(ballastName); size != l.rewriteBytes() {
-		t.Errorf("the ballast has %d bytes after packing", size)
+		t.Errorf("the ballast has %d bytes after compaction", size)
 	}
 }
 
-// Sealing costs no room, and the log recovers from a crash at each stage.
+// Sealing does not reduce the available space, and the log recovers from a crash at each stage.
 func TestSeal(t *testing.T) {
 	dir := nvmtest.NewCrashableDir()
 	l := onSmallDisk(t, dir)
@@ -97,18 +97,18 @@ func TestSeal(t *testing.T) {
 	}
 	room := l.Room()
 	if err := l.Seal(l.Active()); err != nil || l.Room() != room {
-		t.Fatalf("room went from %d to %d: %v", room, l.Room(), err)
+		t.Fatalf("Available went from %d to %d: %v", room, l.Room(), err)
 	}
 	recovers()
 	l.mustSync(t)
 	if packAll(t, l, allBut(lsns[0])); l.Room() < room+4500 || l.Room() > room+5500 {
-		t.Errorf("packing 5000 dead bytes gained %d", l.Room()-room)
+		t.Errorf("compacting 5000 dead bytes gained %d", l.Room()-room)
 	}
 	recovers()
 }
 
-// R6: the dead blocks of a live record are reclaimed, also from a packed segment. The record still
-// verifies, and reads never return an erased block.
+// R6: the dead blocks of a live record are reclaimed, also from a compacted segment. The record
+// still verifies, and reads never return an erased block.
 func TestPackErasesBlocks(t *testing.T) {
 	const blocks = 12
 	l, r := open(t, nvmtest.NewCrashableDir()), noise(1, blocks*record.BlockSize+100)

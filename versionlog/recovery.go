@@ -12,31 +12,31 @@ import (
 	"dfs/versionlog/record"
 )
 
-// recovery finds out what a log holds, without changing it. The log is the chain of segments from
-// number 0 on whose headers are good and whose numbers follow each other; its end is the first
-// position in them where no good record is. Behind the end lie zeros, or what was torn by a crash, or,
-// if the place is damaged, what the log goes on with. The last case is told from the others by what is known
-// to have been durable: the mark says so, and every good record behind the end says how far the log was durable
-// when it was appended. It is an error, unless only data of the record is damaged: that can be got from another
-// replica, so the log goes on behind it.
+// recovery determines the contents of a log without modifying it. The log is the chain of
+// consecutive segments from number 0 with valid headers, and it ends at the first LSN without a
+// valid record.
+//
+// That LSN is followed by zeros, by a torn write or, in case of corruption, by the rest of the log.
+// It is corruption if the watermark or the durable field of a later record shows that the LSN was
+// durable. Recovery skips corruption that another replica can repair, and otherwise fails.
 type recovery struct {
 	dir   nvm.Dir
-	size  int64 // of segments
-	all   bool  // verify everything
-	alone bool  // Config.Alone
+	size  int64 // segment size in bytes
+	all   bool  // Config.VerifyAll
+	alone bool  // Config.Unreplicated
 	zstd  *zstd.Decoder
-	mark  LSN   // what the mark says
-	slot  int64 // of the mark, to be written next
+	mark  LSN   // LSN in the watermark file
+	slot  int64 // next watermark slot to write
 
-	durable LSN // what is known of it: by the mark, and by records behind what looked like the end
+	durable LSN // highest LSN known to be durable, from the watermark or from records
 
-	files  []nvm.Entry // the segments, by number
+	files  []nvm.Entry // segment files, sorted by number
 	chain  []segment
-	packed map[uint64]int64 // see Log
+	packed map[uint64]int64 // see Log.compacted
 	end    LSN
-	why    error   // why the log ends there
-	last   segment // what the log holds
-	torn   bool    // the segment of the end is not zero behind it
+	why    error   // verification error at end
+	last   segment // see Log.last
+	torn   bool    // the last segment has non-zero bytes past end
 	spares []uint64
 	remove []uint64
 }
@@ -55,14 +55,14 @@ func (r *recovery) run() error {
 	}
 	for _, e := range entries {
 		if _, ok := parseSegmentName(e.Name); ok {
-			r.files = append(r.files, e) // ten digits or more: sorted by name is sorted by number
+			r.files = append(r.files, e) // zero-padded names sort by number
 		}
 	}
 	if r.mark, r.slot, err = readMark(r.dir); err != nil {
 		return err
 	}
 	for {
-		r.chain, r.spares, r.remove, r.torn = nil, nil, nil, false // whatever the last round found
+		r.chain, r.spares, r.remove, r.torn = nil, nil, nil, false // reset the previous pass
 		if err := r.findChain(); err != nil {
 			return err
 		}
@@ -73,7 +73,7 @@ func (r *recovery) run() error {
 		if err != nil || durable <= r.end {
 			return err
 		}
-		r.durable = durable // so it is not torn there but damaged
+		r.durable = durable // the apparent end is corruption, not a torn write
 	}
 }
 
@@ -86,7 +86,7 @@ func (r *recovery) window(number uint64) (*window, error) {
 	return &window{f: f, start: r.start(number), size: r.size, ahead: scanAhead}, nil
 }
 
-// findChain reads the headers of the segments.
+// findChain reads the segment headers and sets r.chain.
 func (r *recovery) findChain() error {
 	type result struct {
 		segment
@@ -108,7 +108,7 @@ func (r *recovery) findChain() error {
 		var h result
 		h.segment, h.size, h.err = decodeSegment(b[:n])
 		if h.err == nil && h.number != r.number(i) {
-			h.err = errs.New(errs.Corrupt, "segment header says number %d", h.number)
+			h.err = errs.New(errs.Corrupt, "segment header has number %d", h.number)
 		}
 		if h.err != nil {
 			h.err = errs.Wrap(errs.Corrupt, h.err, "%v at offset 0", f)
@@ -123,14 +123,14 @@ func (r *recovery) findChain() error {
 		case r.number(i) != next:
 			h.err = errs.New(errs.Corrupt, "%v: %s is missing", r.dir, segmentName(next))
 		case h.err == nil && h.size != r.size:
-			h.err = errs.New(errs.Corrupt, "%v: %s has segments of %d bytes, the log of %d", r.dir, segmentName(next), h.size, r.size)
+			h.err = errs.New(errs.Corrupt, "%v: %s has segment size %d, want %d", r.dir, segmentName(next), h.size, r.size)
 		}
 		if r.why = h.err; r.why != nil {
 			break
 		}
 		r.chain = append(r.chain, h.segment)
 		if h.packed {
-			// It was durable when it was packed, and so was something behind it.
+			// A segment is compacted only after it and the next segment's header are durable.
 			r.packed[next] = r.files[i].Size
 			r.mark = max(r.mark, r.start(next+1)+headerSize)
 		}
@@ -145,7 +145,7 @@ func ignoreEOF(err error) error {
 	return err
 }
 
-// findEnd verifies the segments that may be torn, and the last one.
+// findEnd sets r.end by verifying the last segment and any others that may be torn.
 func (r *recovery) findEnd() error {
 	r.end, r.durable = r.start(uint64(len(r.chain))), max(r.durable, r.mark)
 	first := max(0, len(r.chain)-1)
@@ -154,7 +154,7 @@ func (r *recovery) findEnd() error {
 	}
 	for i := range r.chain[:first] {
 		if r.files[i].Size < r.size && !r.chain[i].packed {
-			return errs.New(errs.Corrupt, "%v: %s is cut at offset %d", r.dir, r.files[i].Name, r.files[i].Size)
+			return errs.New(errs.Corrupt, "%v: %s is truncated at offset %d", r.dir, r.files[i].Name, r.files[i].Size)
 		}
 	}
 	for i := first; i < len(r.chain); i++ {
@@ -180,17 +180,18 @@ func (r *recovery) findEnd() error {
 	case r.why == nil:
 		r.why = errs.New(errs.Corrupt, "%v: %s is missing", r.dir, segmentName(uint64(r.durable-1)/uint64(r.size)))
 	}
-	return errs.Wrap(errs.Corrupt, r.why, "the log is damaged at position %d, and was durable up to %d", r.end, r.durable)
+	return errs.Wrap(errs.Corrupt, r.why, "log is corrupt at LSN %d but was durable up to %d", r.end, r.durable)
 }
 
-// verify reads a segment up to its end, or to the first thing that is not a good record, which why tells.
+// verify scans a segment and returns the offset at which its records end. If that is before the end
+// of the segment, cause is the verification error there.
 func (r *recovery) verify(number uint64) (off int64, why, err error) {
 	w, err := r.window(number)
 	if err != nil {
 		return 0, nil, err
 	}
 	defer w.f.Close()
-	hidden, hides := int64(0), error(nil) // where a head is damaged behind which no operation was found yet
+	hidden, hides := int64(0), error(nil) // first gap with no Op record after it so far
 	for off = headerSize; off < r.size; {
 		rec, size, err := w.record(off)
 		if errors.Is(err, errs.Corrupt) {
@@ -224,9 +225,10 @@ func (r *recovery) verify(number uint64) (off int64, why, err error) {
 	return off, why, nil
 }
 
-// findRest looks at what lies behind the end, and returns how far the log was durable by that.
+// inspectTail classifies the files past the end as torn, spare or to be removed. It returns the
+// highest durable LSN claimed by a record in them.
 func (r *recovery) findRest() (durable LSN, err error) {
-	next := uint64(len(r.chain)) // the number of the segment that would be the next spare
+	next := uint64(len(r.chain)) // segment number of the next spare
 	for i := range r.files {
 		n := r.number(i)
 		from, spare := int64(0), true
@@ -253,8 +255,8 @@ func (r *recovery) findRest() (durable LSN, err error) {
 	return durable, nil
 }
 
-// search looks for anything but zeros from an offset of a segment on, and for good records that say how
-// far the log was durable.
+// search reports whether a segment has non-zero bytes from an offset on, and the highest durable
+// LSN claimed by a valid record among them.
 func (r *recovery) search(number uint64, from int64) (dirty bool, durable LSN, err error) {
 	w, err := r.window(number)
 	if err != nil {
@@ -278,7 +280,7 @@ func (r *recovery) search(number uint64, from int64) (dirty bool, durable LSN, e
 		case err != nil:
 			return false, 0, err
 		default:
-			// What is in the data of a good record is not the log's.
+			// Skip the record's data, which may itself look like records.
 			durable = max(durable, claim(head))
 		}
 		off += int64(size)
@@ -286,7 +288,7 @@ func (r *recovery) search(number uint64, from int64) (dirty bool, durable LSN, e
 	return dirty, durable, nil
 }
 
-// claim is how far the log was durable when the record was appended, 0 if it does not say.
+// claimedDurable returns the durable LSN at the time r was appended, or 0 if it is unknown.
 func claim(r record.Record) LSN {
 	behind := LSN(r.Header().Durable)
 	if behind == maxBehind || behind*unit > LSN(r.Position()) {

@@ -8,7 +8,8 @@ import (
 	"dfs/versionlog/record"
 )
 
-// Head returns the verified head of the record at lsn.
+// Metadata returns a verified copy of the metadata of the record at lsn. It fails with
+// errs.Corrupt, or with errs.Stale if compaction dropped the record.
 func (l *Log) Head(lsn LSN) (record.Record, error) {
 	f, err := l.reads.acquire(l.number(lsn))
 	if err != nil {
@@ -23,7 +24,7 @@ func (l *Log) Head(lsn LSN) (record.Record, error) {
 	return slices.Clone(rec), err
 }
 
-// Record returns the whole record at lsn, verified.
+// Record returns a verified copy of the whole record at lsn. It fails as Metadata does.
 func (l *Log) Record(lsn LSN) (record.Record, error) {
 	f, err := l.reads.acquire(l.number(lsn))
 	if err != nil {
@@ -38,8 +39,8 @@ func (l *Log) Record(lsn LSN) (record.Record, error) {
 	return slices.Clone(rec), err
 }
 
-// Repair writes the data of a record again that was damaged on storage, and makes that durable. rec is another
-// replica's copy; it is refused as errs.Corrupt unless its data is what the head of the record at lsn says.
+// Repair durably replaces the corrupt data of the record at lsn with that of rec, the same record
+// from another replica. It fails with errs.Corrupt unless rec matches the local metadata.
 func (l *Log) Repair(lsn LSN, rec record.Record) error {
 	l.packing.Lock()
 	defer l.packing.Unlock()
@@ -48,15 +49,15 @@ func (l *Log) Repair(lsn LSN, rec record.Record) error {
 		return err
 	}
 	if head.Hollow() || rec.Hollow() {
-		return errs.New(errs.Corrupt, "no data is to be repaired at position %d, or none has come", lsn)
+		return errs.New(errs.Corrupt, "repair record at LSN %d: the record or its replacement is metadata-only", lsn)
 	}
 	if head.Header().Version != rec.Header().Version || head.DataLen() != rec.DataLen() {
-		return errs.New(errs.Corrupt, "a copy of version %v with %d bytes is not the record at position %d", rec.Header().Version, rec.DataLen(), lsn)
+		return errs.New(errs.Corrupt, "replacement of version %v with %d bytes does not match the record at LSN %d", rec.Header().Version, rec.DataLen(), lsn)
 	}
 	data := rec.Data()
 	for i, block := range slices.Collect(slices.Chunk(data, record.BlockSize)) {
 		if !head.VerifyBlock(i, block) {
-			return errs.New(errs.Corrupt, "a copy of the record at position %d has other data in block %d", lsn, i)
+			return errs.New(errs.Corrupt, "repair record at LSN %d: block %d of the replacement fails its checksum", lsn, i)
 		}
 	}
 	if _, packed := l.packedSize(l.number(lsn)); packed {
@@ -65,7 +66,7 @@ func (l *Log) Repair(lsn LSN, rec record.Record) error {
 	return l.overwrite(lsn+LSN(head.DataOffset()), data)
 }
 
-// overwrite writes something again that was damaged, and makes it durable. l.packing is held.
+// overwrite durably writes b over a corrupt range of a plain segment. l.compactMu must be held.
 func (l *Log) overwrite(at LSN, b []byte) error {
 	f, err := l.dir.OpenWrite(segmentName(l.number(at)), l.size)
 	if err != nil {
@@ -74,13 +75,14 @@ func (l *Log) overwrite(at LSN, b []byte) error {
 	err = f.WriteAt(l.offset(at), b)
 	if err == nil {
 		if err = f.Persist(); err != nil && l.start(l.number(at)+1) > l.Durable() {
-			err = l.fail(err) // with it what was appended since the last sync may be gone, and no later one would tell (L6)
+			err = l.fail(err) // unsynced appends may be lost too, and no later sync would report it (L6)
 		}
 	}
 	return errors.Join(err, f.Close())
 }
 
-// repack writes a packed segment again with good data in one place. l.packing is held.
+// repairCompacted rewrites a compacted segment with new data for the record at lsn. l.compactMu
+// must be held.
 func (l *Log) repack(lsn LSN, data []byte) error {
 	all := Packing{Wanted: func(LSN) bool { return true }, Pace: func(int) error { return nil }}
 	size, _ := l.packedSize(l.number(lsn))

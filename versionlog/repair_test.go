@@ -12,7 +12,8 @@ import (
 	"dfs/versionlog/record"
 )
 
-// L5: damaged data is found by reading, a copy with the same sums heals it for good, any other is refused.
+// L5: reads detect corrupt data. Repair durably fixes it from a matching record and rejects any
+// other.
 func TestRepair(t *testing.T) {
 	dir := nvmtest.NewCrashableDir()
 	l, err := Open(Config{Dir: dir, SegmentSize: MinSegmentSize})
@@ -32,21 +33,21 @@ func TestRepair(t *testing.T) {
 	}
 	p := make([]byte, 9000)
 	if err := l.ReadData(lsn, 0, p); errs.KindOf(err) != errs.Corrupt {
-		t.Fatalf("L2: damaged data is read: %v", err)
+		t.Fatalf("L2: read of corrupt data: got %v, want errs.Corrupt", err)
 	}
 	var damage *Damage
 	err = l.Scan(0, func(LSN, record.Record) error { return nil })
 	if !errors.As(err, &damage) || damage.LSN != lsn || errs.KindOf(err) != errs.Corrupt {
-		t.Fatalf("scan of damaged data: %v", err)
+		t.Fatalf("scan of corrupt data: %v", err)
 	}
 	if head, err := l.Head(lsn); err != nil || head.Header().Version != ids.MakeVersion(1, 1) {
-		t.Fatalf("the head of damaged data: %v", err)
+		t.Fatalf("metadata of a record with corrupt data: %v", err)
 	}
 	other := opRecord(ids.MakeVersion(1, 1), 9000)
 	other[other.DataOffset()] ^= 1
 	for _, bad := range []record.Record{other, opRecord(ids.MakeVersion(1, 2), 9000), opRecord(ids.MakeVersion(1, 1), 8000)} {
 		if err := l.Repair(lsn, bad); errs.KindOf(err) != errs.Corrupt {
-			t.Errorf("a copy that is none: %v", err)
+			t.Errorf("Repair with a mismatched record: got %v, want errs.Corrupt", err)
 		}
 	}
 	if err := l.Repair(lsn, copyOf); err != nil {
@@ -55,7 +56,7 @@ func TestRepair(t *testing.T) {
 	if err := l.ReadData(lsn, 0, p); err != nil {
 		t.Fatalf("after the repair: %v", err)
 	}
-	for seed := range testenv.Seeds(t, 0, 8) { // what was repaired is durable
+	for seed := range testenv.Seeds(t, 0, 8) { // the repair is durable
 		l, err := Open(Config{Dir: dir.Crash(rand.New(rand.NewPCG(seed, 1))), SegmentSize: MinSegmentSize})
 		if err != nil {
 			t.Fatalf("L5: after the repair and a crash: %v", err)
@@ -67,7 +68,7 @@ func TestRepair(t *testing.T) {
 	}
 }
 
-// A sector that the disk does not read any more is damage like any other, and is good again when it is written.
+// An unreadable sector counts as corruption, and rewriting it repairs it.
 func TestRepairUnreadable(t *testing.T) {
 	dir := nvmtest.NewCrashableDir()
 	l := open(t, dir)
@@ -78,14 +79,15 @@ func TestRepairUnreadable(t *testing.T) {
 	badSector(dir, 4096)
 	p := make([]byte, 9000)
 	if err := l.ReadData(lsn, 0, p); errs.KindOf(err) != errs.Corrupt {
-		t.Fatalf("what cannot be read is not taken for damaged, and not got from others: %v", err)
+		t.Fatalf("read of a bad sector: got %v, want errs.Corrupt", err)
 	}
 	if err := errors.Join(l.Repair(lsn, copyOf), l.ReadData(lsn, 0, p)); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// L6: when the sync of a repair fails, what was appended to the same file may be lost with it, and the next sync would not tell.
+// L6: a failed sync during Repair stops the log. Unsynced appends to the same file may be lost, and
+// the next sync would not report that.
 func TestFailedRepair(t *testing.T) {
 	dir := nvmtest.NewCrashableDir()
 	l := open(t, dir)
@@ -96,9 +98,9 @@ func TestFailedRepair(t *testing.T) {
 	l.mustAppend(t, opRecord(ids.MakeVersion(1, 2), 100))
 	dir.FailNth(0, errs.IO, false, func(op nvmtest.Op) bool { return op.Verb == nvmtest.Persist })
 	if err := l.Repair(lsn, copyOf); errs.KindOf(err) != errs.IO {
-		t.Fatalf("the repair ends with %v", err)
+		t.Fatalf("Repair = %v, want errs.IO", err)
 	}
 	if _, err := l.Sync(); err == nil {
-		t.Error("L6: what was appended before a failed sync is said to be durable")
+		t.Error("L6: Sync succeeded after a failed sync of the same file")
 	}
 }

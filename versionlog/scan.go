@@ -12,16 +12,19 @@ import (
 )
 
 const (
-	scanAhead = 1 << 20  // bytes read at once where all is wanted
-	headAhead = 16 << 10 // where only heads are
+	scanAhead = 1 << 20  // read-ahead for scans of whole records
+	headAhead = 16 << 10 // read-ahead for metadata scans
 )
 
-// Damage says that the record at a position fails verification; Err is of kind errs.Corrupt and names file and offset.
+// CorruptionError reports that the record at LSN is unreadable or fails verification. Err has kind
+// errs.Corrupt and names the file and offset.
 type Damage struct {
 	LSN  LSN
 	Err  error
-	Next LSN  // where a Scan that found it can go on
-	Head bool // the head is damaged, and nothing else says where the next record is: Next is the next good one, and there may have been some before
+	Next LSN // where Scan can resume
+	// InMetadata means that the metadata is corrupt, so the record's length is unknown. Next is
+	// then the next valid record, and others may be lost in between.
+	Head bool
 }
 
 func (d *Damage) Error() string { return d.Err.Error() }
@@ -29,10 +32,10 @@ func (d *Damage) Error() string { return d.Err.Error() }
 // Unwrap returns Err.
 func (d *Damage) Unwrap() error { return d.Err }
 
-// Scan calls fn for every record from the position from, where a record must start or have started, up to the end of
-// the log as it is at the call; 0 means the beginning. Each record is verified with its data and valid only
-// during the call. Filler is skipped. Scan stops at the first error of fn, and returns it, or at the first damaged record,
-// with a *Damage.
+// Scan calls fn for each record from LSN from to the end of the log as of the call, skipping
+// padding. from is 0 or a current or former record boundary. Each record is verified, including its
+// data, and is valid only during the call. Scan returns the first error from fn, or a
+// *CorruptionError at the first corrupt record.
 func (l *Log) Scan(from LSN, fn func(lsn LSN, r record.Record) error) error {
 	end := l.End()
 	from = max(from, l.Start())
@@ -45,7 +48,7 @@ func (l *Log) Scan(from LSN, fn func(lsn LSN, r record.Record) error) error {
 	return nil
 }
 
-// scanSegment is Scan within the segment of from. It returns where to go on.
+// scanSegment scans the rest of the segment that contains from, and returns the LSN to continue at.
 func (l *Log) scanSegment(from, end LSN, fn func(lsn LSN, r record.Record) error) (LSN, error) {
 	f, err := l.reads.acquire(l.number(from))
 	if err != nil {
@@ -75,8 +78,9 @@ func (l *Log) scanSegment(from, end LSN, fn func(lsn LSN, r record.Record) error
 	return w.start + LSN(off), nil
 }
 
-// goodBehind returns where the next good head is in the segment of a damaged one, up to an offset, or where the next segment begins. Nothing
-// that the damaged one says is believed, and data is not taken for heads: they say where they lie.
+// nextValid returns the LSN of the first valid record between the corrupt one at lsn and offset
+// stop, or else the start of the next segment. It trusts no field of the corrupt record. Data is
+// not mistaken for a record, because every record contains its own LSN.
 func (l *Log) goodBehind(f nvm.File, lsn LSN, stop int64) LSN {
 	if off, ok := l.headWindow(f, l.number(lsn)).goodBehind(f, l.offset(lsn), stop); ok {
 		return l.start(l.number(lsn)) + LSN(off)
@@ -101,10 +105,11 @@ func (w *window) goodBehind(f nvm.File, off, stop int64) (int64, bool) {
 	return 0, false
 }
 
-// sector is how much a disk reads or does not.
+// sector is the granularity of disk read errors, in bytes.
 const sector = 4096
 
-// behindDamage returns where heads may be readable again behind a place where they are not.
+// skipUnreadable returns the offset of the next sector or metadata chunk after the unreadable
+// offset off.
 func behindDamage(f nvm.File, off int64) int64 {
 	p, ok := f.(*packed)
 	if !ok {
@@ -116,21 +121,22 @@ func behindDamage(f nvm.File, off int64) int64 {
 	return p.size
 }
 
-// damage says why the record at a position cannot be read.
+// corruption wraps the error from reading the record at lsn.
 func (l *Log) damage(lsn, next LSN, head bool, err error) *Damage {
-	if errs.KindOf(err) != errs.Corrupt { // what rots on a disk it most often refuses to read
+	if errs.KindOf(err) != errs.Corrupt { // media decay usually shows up as a read error
 		err = errs.Wrap(errs.Corrupt, err, "%s at offset %d", segmentName(l.number(lsn)), l.offset(lsn))
 	}
 	return &Damage{LSN: lsn, Err: err, Next: next, Head: head}
 }
 
-// FindVersion returns the timestamp of the Op record with the version v. Where the log holds more than
-// one order of messages, of says which subgroups belong to the one that v is of; nil means all.
+// FindVersion returns the timestamp of the Op record with version v, and whether it exists. If the
+// log interleaves several total orders, inOrder selects the subgroups of v's order; nil selects
+// all.
 func (l *Log) FindVersion(v ids.Version, of func(ids.Subgroup) bool) (hlc.Timestamp, bool, error) {
 	l.mu.Lock()
 	segs, end := l.segs, l.end
 	l.mu.Unlock()
-	// In each order versions increase, so the first one of at least v decides.
+	// Versions increase within an order, so the search ends at the first version >= v.
 	for i := firstHolding(segs, v); i < len(segs) && segs[i].maxVersion.View() <= v.View(); i++ {
 		t, found, passed, err := l.findIn(segs[i].number, end, v, of)
 		if err != nil || found || passed {
@@ -167,8 +173,9 @@ func (l *Log) VersionAt(t hlc.Timestamp) (last ids.Version, err error) {
 	return last, err
 }
 
-// Locate returns a position, where a segment begins, before which every version is below v, and the greatest of these,
-// 0 if there is none. Behind it there may be copies only.
+// Locate returns the first record LSN of the first segment that may hold v, and the greatest
+// version before that segment, or 0. The log need not have an Op record after that LSN: there may
+// be only copies.
 func (l *Log) Locate(v ids.Version) (LSN, ids.Version) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -179,14 +186,14 @@ func (l *Log) Locate(v ids.Version) (LSN, ids.Version) {
 	return l.start(s.number) + headerSize, s.maxVersion
 }
 
-// firstHolding returns the first segment that may hold v: the last one that begins when all versions
-// were below v.
+// firstHolding returns the index of the first segment that may hold v: the last one that is
+// preceded only by lower versions.
 func firstHolding(segs []segment, v ids.Version) int {
 	i := sort.Search(len(segs), func(i int) bool { return segs[i].maxVersion >= v })
 	return max(i-1, 0)
 }
 
-// findIn looks for v in one segment. passed says that v is nowhere behind.
+// findIn searches one segment for v. passed reports that no later segment can hold it.
 func (l *Log) findIn(number uint64, end LSN, v ids.Version, of func(ids.Subgroup) bool) (t hlc.Timestamp, found, passed bool, err error) {
 	f, err := l.reads.acquire(number)
 	if err != nil {

@@ -16,12 +16,13 @@ import (
 	"dfs/versionlog/record"
 )
 
-// LSN is a position in the log: the number of bytes before it, over all segments that ever were.
-// Records start on multiples of 64. 0 is no record, for every segment starts with its header.
+// LSN is a log sequence number: a byte offset into the concatenation of all segments, as originally
+// written. Records start on multiples of 64. No record has LSN 0, because each segment starts with
+// a header.
 type LSN uint64
 
 const (
-	headerSize    = 64 // of a segment
+	headerSize    = 64 // length of a segment header
 	segmentMagic  = "dfsLOGv1"
 	formatPlain   = 1
 	formatPacked  = 2
@@ -32,20 +33,20 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// A segment is one file of the log.
+// segment is the decoded header of a segment file.
 type segment struct {
 	number uint64
-	// What the log held before the segment: the version and timestamp of the last Op record, and the
-	// greatest version.
+	// The version and timestamp of the last Op record before the segment, and the greatest version
+	// before it.
 	lastVersion, maxVersion ids.Version
 	lastTimestamp           hlc.Timestamp
-	packed                  bool // as it was found
-	sparse                  bool // packed, and some records are left out
+	packed                  bool // the file has the compacted format
+	sparse                  bool // compaction dropped whole records
 }
 
 func segmentName(number uint64) string { return fmt.Sprintf("%s%010d", segmentPrefix, number) }
 
-// parseSegmentName returns the number of a segment file; other files are not the log's.
+// parseSegmentName returns the number in a segment's file name, or false for any other name.
 func parseSegmentName(name string) (uint64, bool) {
 	digits, ok := strings.CutPrefix(name, segmentPrefix)
 	if !ok || len(digits) < 10 {
@@ -55,15 +56,15 @@ func parseSegmentName(name string) (uint64, bool) {
 	return n, err == nil && segmentName(n) == name
 }
 
-// encode returns the header with which a segment file starts:
+// encode returns the header of the segment file:
 //
 //	 0  8  magic "dfsLOGv1"
 //	 8  4  CRC-32C of bytes 12 to 64
-//	12  4  format, 1; 2 in a packed segment (see packed), 3 in a packed one that lacks records
-//	16  8  number
-//	24  8  size of the segments of this log
+//	12  4  format: 1 plain, 2 compacted (see compactedFile), 3 compacted and sparse
+//	16  8  segment number
+//	24  8  segment size of this log
 //	32  8  version of the last Op record before the segment
-//	40  8  its timestamp
+//	40  8  timestamp of that record
 //	48  8  greatest version before the segment
 //	56  8  zero
 func (s segment) encode(size int64) []byte {
@@ -91,13 +92,13 @@ func decodeSegment(b []byte) (s segment, size int64, err error) {
 	le := binary.LittleEndian
 	switch {
 	case len(b) < headerSize:
-		return s, 0, errs.New(errs.Corrupt, "segment header is cut at %d bytes", len(b))
+		return s, 0, errs.New(errs.Corrupt, "segment header is truncated at %d bytes", len(b))
 	case string(b[:8]) != segmentMagic:
-		return s, 0, errs.New(errs.Corrupt, "segment header starts with %x", b[:8])
+		return s, 0, errs.New(errs.Corrupt, "segment header has invalid magic %x", b[:8])
 	case le.Uint32(b[8:]) != crc32.Checksum(b[12:headerSize], castagnoli):
 		return s, 0, errs.New(errs.Corrupt, "segment header fails its checksum")
 	case le.Uint32(b[12:]) < formatPlain || le.Uint32(b[12:]) > formatSparse:
-		return s, 0, errs.New(errs.Corrupt, "segment format is %d, this program knows 1 to 3", le.Uint32(b[12:]))
+		return s, 0, errs.New(errs.Corrupt, "unsupported segment format %d, want 1 to 3", le.Uint32(b[12:]))
 	}
 	s = segment{
 		number:        le.Uint64(b[16:]),
@@ -109,7 +110,7 @@ func decodeSegment(b []byte) (s segment, size int64, err error) {
 	}
 	size = int64(le.Uint64(b[24:]))
 	if size < MinSegmentSize || size > MaxSegmentSize || size%4096 != 0 {
-		return s, 0, errs.New(errs.Corrupt, "segment header gives a size of %d", size)
+		return s, 0, errs.New(errs.Corrupt, "segment header has invalid size %d", size)
 	}
 	return s, size, nil
 }
@@ -126,18 +127,19 @@ func isZero(b []byte) bool {
 	return bytes.Equal(b, zeros[:len(b)])
 }
 
-// window reads a segment file forward through a buffer. Beyond the end of a file that a crash left
-// short it reads zeros.
+// window reads a segment file through a read-ahead buffer. If a crash left the file short, the
+// missing bytes read as zeros.
 type window struct {
 	f     nvm.File
-	start LSN   // of the segment
-	size  int64 // of the segment
-	ahead int   // bytes read at once
+	start LSN   // LSN of offset 0
+	size  int64 // segment size in bytes
+	ahead int   // read-ahead in bytes
 	buf   []byte
-	off   int64 // of buf in the file
+	off   int64 // file offset of buf
 }
 
-// view returns n bytes at off, valid until the next call; off+n must be inside of the segment.
+// view returns the n bytes at off, which must be inside the segment. They are valid until the next
+// call.
 func (w *window) view(off int64, n int) ([]byte, error) {
 	if off >= w.off && off+int64(n) <= w.off+int64(len(w.buf)) {
 		return w.buf[off-w.off:][:n], nil
@@ -148,7 +150,7 @@ func (w *window) view(off int64, n int) ([]byte, error) {
 	}
 	w.buf, w.off = w.buf[:want], off
 	got, err := w.f.ReadAt(w.buf, off)
-	if got < n && want > n && ignoreEOF(err) != nil { // that may be behind what is asked for
+	if got < n && want > n && ignoreEOF(err) != nil { // the error may be in the read-ahead
 		w.buf = w.buf[:n]
 		got, err = w.f.ReadAt(w.buf, off)
 	}
@@ -164,13 +166,13 @@ func (w *window) view(off int64, n int) ([]byte, error) {
 	return w.buf[:n], nil
 }
 
-// corrupt says what is wrong at an offset of the file.
+// corrupt wraps cause as errs.Corrupt with the file name and offset.
 func (w *window) corrupt(off int64, cause error) error {
 	return errs.Wrap(errs.Corrupt, cause, "%v at offset %d", w.f, off)
 }
 
-// head returns the verified head of the record at off and the record's size. Damage is errs.Corrupt
-// naming the place; other errors are of the storage.
+// metadata returns the verified metadata and the size of the record at off. It fails with
+// errs.Corrupt or with an error from storage.
 func (w *window) head(off int64) (head record.Record, size int, err error) {
 	b, err := w.view(off, headerSize)
 	if err != nil {
@@ -194,13 +196,13 @@ func (w *window) head(off int64) (head record.Record, size int, err error) {
 		return nil, 0, w.corrupt(off, err)
 	}
 	if at := w.start + LSN(off); head.Position() != uint64(at) {
-		return nil, 0, w.corrupt(off, errs.New(errs.Corrupt, "record says it is at position %d, not %d", head.Position(), at))
+		return nil, 0, w.corrupt(off, errs.New(errs.Corrupt, "record has LSN %d, want %d", head.Position(), at))
 	}
 	return head, size, nil
 }
 
-// record returns the verified record at off, with its data verified too, valid until the next call.
-// Of a Pad only the header is there. If only data is damaged, the size is returned all the same.
+// record returns the fully verified record at off, valid until the next call. For a Pad it returns
+// only the header. If only the data is corrupt, size is valid despite the error.
 func (w *window) record(off int64) (r record.Record, size int, err error) {
 	head, size, err := w.head(off)
 	if err != nil || head.Kind() == record.Pad {

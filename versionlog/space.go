@@ -13,39 +13,39 @@ const (
 	ballastBelow = 64
 )
 
-// space is the log's account of its disk.
+// space tracks the disk space available to the log.
 type space struct {
-	// Guarded by Log.grow.
+	// Guarded by Log.allocMu.
 	ballast   bool // the ballast exists, or a rewrite has borrowed its space
 	rewriting bool // two versions of a segment are on disk, so the free space is misleading
 
 	// Guarded by Log.mu.
-	limit  int64 // the position at which the log would fill the disk, the ballast's space included
+	limit  int64 // LSN at which the log would fill the disk, including the ballast's space
 	sealed LSN   // where the last Seal ended a segment; 0 if there was none
-	filler int64 // bytes behind sealed, until that segment is packed
+	filler int64 // bytes of padding after sealed, until that segment is compacted
 }
 
-// rewriteBytes is the most that a packed segment takes: its contents and their table.
+// rewriteBytes returns the maximum size of a compacted segment, including its chunk table.
 func (l *Log) rewriteBytes() int64 { return l.size + l.size/32 }
 
-// Room returns the bytes of the disk that hold nothing: the free space as of the last Measure, plus
-// what the log has allocated and not written, minus what was appended since. Unlike the free space
-// it does not jump when a segment is allocated or rewritten. It requires Config.Free.
+// Available returns the unused bytes of the disk: the free space as of the last Measure, plus what
+// the log has allocated and not written, minus what was appended since. Unlike the free space it
+// does not jump when a segment is allocated or rewritten. It requires Config.Free.
 func (l *Log) Room() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.space.limit + l.space.filler - int64(l.end)
 }
 
-// Measure updates Room for what other files have taken or released, and creates the ballast if it is
-// due. The owner calls it after Open and then periodically.
+// Measure updates Available for the space that other files have taken or released, and creates the
+// ballast if it is due. It should be called after Open and then periodically.
 func (l *Log) Measure() error {
 	l.grow.Lock()
 	defer l.grow.Unlock()
 	return l.measureLocked()
 }
 
-// measureLocked is Measure with l.grow held.
+// measureLocked is Measure with l.allocMu held.
 func (l *Log) measureLocked() error {
 	if l.cfg.Free == nil || l.space.rewriting || l.Err() != nil {
 		return nil
@@ -68,7 +68,8 @@ func (l *Log) measureLocked() error {
 	return nil
 }
 
-// createBallastLocked leaves it to the next Measure to retry a failure. l.grow is held.
+// createBallastLocked creates the ballast. On failure the next Measure retries. l.allocMu must be
+// held.
 func (l *Log) createBallastLocked() {
 	f, err := l.dir.Create(ballastName, l.rewriteBytes())
 	if l.space.ballast = err == nil; err == nil {
@@ -77,7 +78,7 @@ func (l *Log) createBallastLocked() {
 }
 
 // admitSegmentLocked fails with errs.NoSpace if a new segment would take protected space (L12).
-// l.grow is held.
+// l.allocMu must be held.
 func (l *Log) admitSegmentLocked(number uint64) error {
 	if l.cfg.Free == nil {
 		return nil
@@ -93,8 +94,8 @@ func (l *Log) admitSegmentLocked(number uint64) error {
 	return nil
 }
 
-// rewriteSegment packs a segment into about size bytes, using the space of the ballast, and returns its new
-// size. l.packing is held.
+// rewriteSegment compacts a segment into about size bytes, using the space of the ballast, and
+// returns its new size. l.compactMu must be held.
 func (l *Log) rewriteSegment(number uint64, size int64, how Packing, heal *patch) (int64, error) {
 	if err := l.beginRewrite(size); err != nil {
 		return 0, err
@@ -118,7 +119,7 @@ func (l *Log) beginRewrite(size int64) error {
 		}
 	case l.cfg.Free != nil: // an attempt that is bound to fail would fill the disk for other writers
 		if free, err := l.cfg.Free(); err == nil && free < size {
-			return errs.New(errs.NoSpace, "%v: packing a segment needs %d bytes, %d are free", l.dir, size, free)
+			return errs.New(errs.NoSpace, "%v: compacting a segment needs %d bytes, %d are free", l.dir, size, free)
 		}
 	}
 	l.space.rewriting = true
@@ -141,8 +142,8 @@ func (l *Log) removeIfExists(name string) error {
 	return nil
 }
 
-// removeScratch removes the ballast and the output of an interrupted Pack, which gives a process
-// that starts on a full disk room to recover.
+// removeScratch removes the ballast and the output of an interrupted Compact, so that a process
+// that starts on a full disk has space to recover.
 func (l *Log) removeScratch() error {
 	files, err := l.dir.List()
 	for _, f := range files {
@@ -156,8 +157,9 @@ func (l *Log) removeScratch() error {
 // Active returns the number of the segment that was appended to last.
 func (l *Log) Active() uint64 { return l.number(max(l.End(), 1) - 1) }
 
-// Seal ends a segment early if it is still the active one and holds records, so that it can be packed
-// after the next Sync. It must not run concurrently with Append, and fails as Append does.
+// Seal ends a segment early if it is still the active one and holds records, so that it can be
+// compacted after the next Sync. It must not run concurrently with Append, and fails as Append
+// does.
 func (l *Log) Seal(number uint64) error {
 	if err := l.Settle(); err != nil {
 		return err
@@ -176,7 +178,7 @@ func (l *Log) Seal(number uint64) error {
 	return l.write(p)
 }
 
-// justSealed reports whether Room counts the filler of a segment as free.
+// justSealed reports whether Available counts the padding of a segment as free.
 func (l *Log) justSealed(number uint64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

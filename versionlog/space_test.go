@@ -11,8 +11,8 @@ import (
 	"dfs/versionlog/record"
 )
 
-// A full disk: data is refused first, small records as long as there is any room, nothing is half
-// applied, and all goes on when there is room again.
+// As the disk fills, records with data are rejected first, and others only when no space is left.
+// Appends stay atomic and resume once space is available.
 func TestFullDisk(t *testing.T) {
 	const room = markSize + 2*testSize
 	d := nvmtest.NewCrashableDir()
@@ -36,7 +36,7 @@ func TestFullDisk(t *testing.T) {
 		t.Fatalf("data was refused with %d bytes left, the reserve is %d", left, l.cfg.ReserveBytes)
 	}
 	if low < 10 {
-		t.Fatalf("Low said so only %d records ahead", low)
+		t.Fatalf("LowOnSpace warned only %d records in advance", low)
 	}
 	small := 0
 	for ; ; i, small = i+1, small+1 {
@@ -50,7 +50,7 @@ func TestFullDisk(t *testing.T) {
 	if left := 2*testSize - int64(l.End()); left >= int64(len(rec(i, 0))) || small < 100 {
 		t.Fatalf("%d small records fit, %d bytes left", small, left)
 	}
-	// A batch is taken as a whole or not at all, also after opening again.
+	// A batch is all or nothing, also after reopening.
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -71,8 +71,8 @@ func TestFullDisk(t *testing.T) {
 	}
 }
 
-// Where space cannot be reserved, a write may find the disk full. What it left behind does not come
-// back as a record (L3).
+// L3: without preallocation, a write itself can run out of space. Its remnants are never recovered
+// as records.
 func TestWriteFindsNoSpace(t *testing.T) {
 	for _, first := range []int{100, testSize - 1500} { // within a segment, and into the next
 		d := nvmtest.NewCrashableDir()
@@ -85,7 +85,7 @@ func TestWriteFindsNoSpace(t *testing.T) {
 			if op.Verb != nvmtest.Write {
 				return 0, nil
 			}
-			// The last write of the batch happens wholly, and fails all the same.
+			// The last write of the batch takes full effect but reports failure.
 			if writes++; writes == 1 && first > 100 {
 				return 0, nil
 			}
@@ -104,7 +104,8 @@ func TestWriteFindsNoSpace(t *testing.T) {
 	}
 }
 
-// L3: what a failed append wrote into the next segment does not come back when another one has taken its place.
+// L3: bytes that a failed append wrote to the next segment do not reappear after that segment is
+// recreated.
 func TestNextSegmentFindsNoSpace(t *testing.T) {
 	d := nvmtest.NewCrashableDir()
 	l := open(t, d)
@@ -135,7 +136,7 @@ func TestNextSegmentFindsNoSpace(t *testing.T) {
 	}
 }
 
-// L3: who fails to append and goes on without it is not surprised by it after a crash.
+// L3: after DiscardFailedAppend, a crash cannot resurrect the failed append.
 func TestSettle(t *testing.T) {
 	for _, batch := range [][]record.Record{{rec(2, 100)}, {rec(2, 100), rec(3, testSize-2000), rec(4, 5000)}} {
 		d := nvmtest.NewCrashableDir()
@@ -166,8 +167,8 @@ func TestSettle(t *testing.T) {
 	}
 }
 
-// L3, L6: there may be no space even to wipe out what a failed append left. That is tried again too, and
-// nothing is appended before it is done.
+// L3, L6: erasing a failed append can itself run out of space. That is retryable too, and nothing
+// is appended until it succeeds.
 func TestNoSpaceToScrub(t *testing.T) {
 	for failing := range 4 {
 		d := nvmtest.NewCrashableDir()
@@ -189,7 +190,7 @@ func TestNoSpaceToScrub(t *testing.T) {
 				t.Fatalf("%v", err)
 			}
 			if l.Err() != nil {
-				t.Fatalf("L6: %v is final", l.Err())
+				t.Fatalf("L6: %v was treated as fatal", l.Err())
 			}
 		}
 		l.mustAppend(t, rec(2, 100))

@@ -8,12 +8,11 @@ import (
 	"dfs/nvm"
 )
 
-// Sync makes everything durable that was appended before the call, and returns how far the log is
-// durable now. It does not hold up Append. An error is final: nothing is durable beyond Durable, and
-// the log takes no more (L6).
+// Sync makes all records appended before the call durable, and returns the new durable LSN. It does
+// not block Append. Any error is fatal: Durable stops advancing and further appends fail (L6).
 //
-// Sync also reserves the next segment, so that Append seldom has to; that there is no room for it is
-// no error (see Low).
+// Sync also preallocates the next segment, so that Append rarely has to. Lack of space for it is
+// not an error (see LowOnSpace).
 func (l *Log) Sync() (LSN, error) {
 	l.sync.Lock()
 	defer l.sync.Unlock()
@@ -38,15 +37,15 @@ func (l *Log) Sync() (LSN, error) {
 		l.durable, l.full = end, l.full[len(full):]
 		l.mu.Unlock()
 		for _, f := range full {
-			// It is durable; what Close has to say changes nothing.
+			// The file is synced, so an error from Close is harmless.
 			_ = f.Close()
 		}
 	}
 	return end, l.Reserve()
 }
 
-// Hurry has storage begin to take in what was appended from a position on, for a Sync that comes soon. It does nothing if that is
-// much: the caller might have to wait.
+// StartWriteback starts writing the records from LSN from on to disk, to shorten an imminent Sync.
+// It does nothing if the range spans segments, or is so large that the call might block.
 func (l *Log) Hurry(from LSN) {
 	l.mu.Lock()
 	active, end := l.active, l.end
@@ -56,7 +55,7 @@ func (l *Log) Hurry(from LSN) {
 	}
 }
 
-// persist makes the log durable up to end, and then says so in the mark. l.sync is held.
+// persist makes the log durable up to end, then updates the watermark. l.syncMu must be held.
 func (l *Log) persist(end LSN, full []nvm.File, active nvm.File, names bool) error {
 	for _, f := range full {
 		if err := f.Persist(); err != nil {
@@ -77,13 +76,13 @@ func (l *Log) persist(end LSN, full []nvm.File, active nvm.File, names bool) err
 		return err
 	}
 	if len(full) > 0 {
-		// So the mark is never more than a segment behind, and Open has that much to verify.
+		// Syncing the watermark once per segment bounds its lag, and so the work of Open.
 		return l.mark.f.Persist()
 	}
 	return nil
 }
 
-// Close syncs the log and closes it. It must not be used by others any more.
+// Close syncs and closes the log. No other call may be in progress or follow.
 func (l *Log) Close() error {
 	_, err := l.Sync()
 	l.sync.Lock()

@@ -9,29 +9,33 @@ import (
 	"dfs/nvm"
 )
 
-// Piece is a part of the file of a segment. Pieces come in the order of their places.
+// Piece is a byte range of a segment file in a state transfer. Pieces are ordered by segment and
+// offset.
 type Piece struct {
-	Number uint64 // of the segment
-	Size   int64  // of its file
+	Number uint64 // segment number
+	Size   int64  // size of the segment file in bytes
 	Off    int64
-	Data   []byte // the last piece of a segment need not reach the end of the file: there are zeros
+	Data   []byte // contents at Off; the file is zero after its last piece
 }
 
-// Export reads the files of a log as they are, up to a position, for another log that is to be the same, position by position. The
-// log may grow and be packed meanwhile. One goroutine uses it.
+// Export reads the raw segment files of a log for a state transfer, so that the receiver gets the
+// same records at the same LSNs (L11). The log may grow and be compacted meanwhile. An Export is
+// not safe for concurrent use.
 type Export struct {
-	l      *Log
-	end    LSN
-	last   nvm.File // of the segment in which that is: packed it would have what came after it. nil if it is in use, or over
+	l   *Log
+	end LSN
+	// last is the segment that contains end, or nil once Next has reached it. It is opened up front
+	// because its compacted form would include records past end.
+	last   nvm.File
 	number uint64
-	f      nvm.File // of the segment, nil before it is opened
+	f      nvm.File // file of the current segment; nil until opened
 	size   int64
 	off    int64
 }
 
-// Export begins to read the files, up to what is durable now.
+// Export starts an export up to the current durable LSN. The caller must close it.
 func (l *Log) Export() (*Export, error) {
-	l.mu.Lock() // until the file is open no segment can become the one before the last
+	l.mu.Lock() // keeps the last segment from becoming compactable before it is open
 	defer l.mu.Unlock()
 	e := &Export{l: l, end: l.durable}
 	if e.end == 0 {
@@ -44,10 +48,10 @@ func (l *Log) Export() (*Export, error) {
 
 func (e *Export) lastNumber() uint64 { return e.l.number(e.end - 1) }
 
-// End returns the position up to which the log is exported.
+// End returns the LSN at which the exported log ends.
 func (e *Export) End() LSN { return e.end }
 
-// Next returns the next piece, of at most so many bytes; io.EOF when there is none.
+// Next returns the next piece, of at most maxBytes, or io.EOF after the last one.
 func (e *Export) Next(most int) (Piece, error) {
 	if e.l.start(e.number) >= e.end {
 		return Piece{}, io.EOF
@@ -62,7 +66,7 @@ func (e *Export) Next(most int) (Piece, error) {
 	p := Piece{Number: e.number, Size: e.size, Off: e.off, Data: make([]byte, min(int64(most), stop-e.off))}
 	if n, err := e.f.ReadAt(p.Data, e.off); n < len(p.Data) {
 		if err == nil || err == io.EOF {
-			err = errs.New(errs.Corrupt, "%v ends at offset %d", e.f, e.off+int64(n))
+			err = errs.New(errs.Corrupt, "%v is truncated at offset %d", e.f, e.off+int64(n))
 		}
 		return Piece{}, err
 	}
@@ -74,7 +78,7 @@ func (e *Export) Next(most int) (Piece, error) {
 	return p, nil
 }
 
-// open opens the file of the segment. Once open it stays the same, whatever takes its place.
+// open opens the current segment. The handle is unaffected if compaction later replaces the file.
 func (e *Export) open() error {
 	if e.f != nil {
 		return nil
@@ -101,13 +105,13 @@ func (e *Export) open() error {
 	return nil
 }
 
-// packedEnd returns where a packed segment ends: with its table.
+// compactedEnd returns the file size of a compacted segment, which ends with its chunk table.
 func packedEnd(b []byte) int64 {
 	le := binary.LittleEndian
 	return int64(le.Uint64(b[16:])) + (int64(le.Uint32(b[8:]))+int64(le.Uint32(b[12:])))*entrySize
 }
 
-// Close ends the use of the log. It may be called at any time, more than once.
+// Close releases the export's files. It may be called at any time, and more than once.
 func (e *Export) Close() (err error) {
 	for _, f := range []*nvm.File{&e.f, &e.last} {
 		if *f != nil {
@@ -118,26 +122,27 @@ func (e *Export) Close() (err error) {
 	return err
 }
 
-// Import makes a log of what an Export has read, in an empty directory. What is wrong with the pieces but their order Open finds.
+// Import builds a log from the pieces of an Export. It checks only their order and bounds;
+// verifying the contents is left to Open.
 type Import struct {
 	dir  nvm.Dir
-	next uint64   // segment
-	f    nvm.File // of the one before, nil if that is over
+	next uint64   // number of the next segment
+	f    nvm.File // file of segment next-1; nil once it is finished
 	size int64
 	off  int64
 }
 
-// NewImport begins a log in an empty directory.
+// NewImport starts an import into dir, which must be empty.
 func NewImport(dir nvm.Dir) *Import { return &Import{dir: dir} }
 
-// Put takes the next piece. It fails with errs.Corrupt if that is another one.
+// Put writes the next piece. It fails with errs.Corrupt if p is out of order or out of bounds.
 func (i *Import) Put(p Piece) error {
 	if p.Off == 0 {
 		if err := i.endSegment(); err != nil {
 			return err
 		}
 		if p.Number != i.next || p.Size > 2*MaxSegmentSize {
-			return errs.New(errs.Corrupt, "segment %d of %d bytes came, not %d", p.Number, p.Size, i.next)
+			return errs.New(errs.Corrupt, "import: unexpected segment %d of %d bytes, want segment %d", p.Number, p.Size, i.next)
 		}
 		f, err := i.dir.Create(segmentName(p.Number), p.Size)
 		if err != nil {
@@ -146,13 +151,13 @@ func (i *Import) Put(p Piece) error {
 		i.f, i.next, i.size, i.off = f, p.Number+1, p.Size, 0
 	}
 	if i.f == nil || p.Number+1 != i.next || p.Off != i.off || int64(len(p.Data)) > i.size-i.off {
-		return errs.New(errs.Corrupt, "%d bytes came for offset %d of segment %d", len(p.Data), p.Off, p.Number)
+		return errs.New(errs.Corrupt, "import: unexpected piece of %d bytes at offset %d of segment %d", len(p.Data), p.Off, p.Number)
 	}
 	i.off += int64(len(p.Data))
 	return i.f.WriteAt(p.Off, p.Data)
 }
 
-// endSegment makes a segment durable.
+// endSegment syncs and closes the current segment.
 func (i *Import) endSegment() error {
 	if i.f == nil {
 		return nil
@@ -162,7 +167,7 @@ func (i *Import) endSegment() error {
 	return errors.Join(f.Persist(), f.Close())
 }
 
-// Finish makes the log durable, which ends at a position.
+// Finish makes the imported log durable. end is the value of Export.End.
 func (i *Import) Finish(end LSN) error {
 	if err := i.endSegment(); err != nil {
 		return err
@@ -174,7 +179,7 @@ func (i *Import) Finish(end LSN) error {
 	return errors.Join(m.write(end), m.f.Persist(), m.f.Close(), i.dir.Sync())
 }
 
-// Close gives up what is not finished; the files stay.
+// Close abandons an unfinished import without removing its files.
 func (i *Import) Close() error {
 	if i.f == nil {
 		return nil

@@ -38,7 +38,8 @@ func copyLog(t testing.TB, l *Log, most int, meanwhile func()) *nvmtest.Crashabl
 	return dir.Crash(rand.New(nvmtest.DurableOnly{}))
 }
 
-// L11: an exported log is the same at every position, though the first one grows and is packed meanwhile.
+// L11: an exported log matches the source at every LSN, even if the source grows and is compacted
+// meanwhile.
 func TestExport(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 6) {
 		p := newPackable(t, seed, 100)
@@ -74,18 +75,18 @@ func TestExport(t *testing.T) {
 	}
 }
 
-// Pieces from elsewhere may be anything.
+// Import rejects pieces that are out of order or out of bounds.
 func TestImportRefuses(t *testing.T) {
 	good := Piece{Number: 0, Size: 1 << 16, Data: make([]byte, 100)}
 	for what, bad := range map[string]Piece{
-		"another segment":  {Number: 1, Size: 1 << 16},
-		"the second piece": {Number: 0, Size: 1 << 16, Off: 200, Data: make([]byte, 10)},
-		"too much":         {Number: 0, Size: 1 << 16, Off: 100, Data: make([]byte, 1<<16)},
+		"wrong segment":    {Number: 1, Size: 1 << 16},
+		"wrong offset":     {Number: 0, Size: 1 << 16, Off: 200, Data: make([]byte, 10)},
+		"past the end":     {Number: 0, Size: 1 << 16, Off: 100, Data: make([]byte, 1<<16)},
 		"huge":             {Number: 1, Size: 1 << 50},
-		"the same segment": good,
+		"repeated segment": good,
 	} {
 		i := NewImport(nvmtest.NewCrashableDir())
-		if what != "another segment" {
+		if what != "wrong segment" {
 			if err := i.Put(good); err != nil {
 				t.Fatal(err)
 			}
@@ -99,12 +100,13 @@ func TestImportRefuses(t *testing.T) {
 	}
 }
 
-// L10: of a sparse segment all is there that is wanted, at its position, and the log says from where on it has everything.
+// L10: a sparse segment has all live records at their LSNs, and CompactionHorizon reports where the
+// complete log starts.
 func TestSparse(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 6) {
 		p := newPackable(t, seed, 150)
 		if from, after := p.Whole(); from != 0 || after != 0 {
-			t.Fatalf("a whole log begins at %d, after %v", from, after)
+			t.Fatalf("CompactionHorizon = %d, %v before any compaction", from, after)
 		}
 		rng := rand.New(rand.NewPCG(seed, 7))
 		kept := map[LSN]bool{}
@@ -118,7 +120,7 @@ func TestSparse(t *testing.T) {
 		if seed%2 == 0 {
 			packAll(t, p.Log, Packing{Wanted: wanted, Pace: func(int) error { return nil }})
 		}
-		for _, lsn := range p.lsns { // so that places are known of what goes
+		for _, lsn := range p.lsns { // cache samples of records that will be dropped
 			if r := p.was[lsn]; r.Kind() == record.Op {
 				if _, err := p.Find(r.Header().Version); err != nil {
 					t.Fatal(err)
@@ -154,7 +156,7 @@ func (p *packable) checkSparse(t *testing.T, l *Log, wanted func(LSN) bool, spar
 		}
 	}
 	if last == 0 || last > sparse || l.number(from) != uint64(last) {
-		t.Fatalf("L10: the log is whole from %d on, segments up to %d are sparse", from, last)
+		t.Fatalf("L10: horizon is %d, but segments up to %d are sparse", from, last)
 	}
 	there := map[LSN]bool{}
 	if err := l.Heads(0, func(lsn LSN, _ record.Record) error { there[lsn] = true; return nil }); err != nil {
@@ -164,10 +166,10 @@ func (p *packable) checkSparse(t *testing.T, l *Log, wanted func(LSN) bool, spar
 		was, first := p.was[lsn], l.offset(lsn) == headerSize
 		needs := wanted(p.origin(lsn)) || !l.segs[l.number(lsn)].sparse
 		if there[lsn] != (needs || first) {
-			t.Fatalf("L10: the record at %d is there: %v, wanted: %v", lsn, there[lsn], needs)
+			t.Fatalf("L10: record at %d: present = %v, want %v", lsn, there[lsn], needs)
 		}
 		if was.Kind() == record.Op && (was.Header().Version <= after) != (lsn < from) {
-			t.Fatalf("L10: version %v at %d; the log is whole after %v, from %d on", was.Header().Version, lsn, after, from)
+			t.Fatalf("L10: version %v at %d contradicts the horizon (version %v, LSN %d)", was.Header().Version, lsn, after, from)
 		}
 		next := l.End()
 		for _, at := range p.lsns {
@@ -183,10 +185,10 @@ func (p *packable) checkSparse(t *testing.T, l *Log, wanted func(LSN) bool, spar
 		}
 		if !needs {
 			if err := l.ReadData(lsn, 0, make([]byte, 1)); !first && errs.KindOf(err) != errs.Stale {
-				t.Fatalf("L10: the record at %d, which was left out: %v", lsn, err)
+				t.Fatalf("L10: read of dropped record at %d: got %v, want errs.Stale", lsn, err)
 			}
 			if _, err := l.Find(was.Header().Version); was.Kind() == record.Op && !first && errs.KindOf(err) != errs.NotFound {
-				t.Fatalf("L10: version %v, which was left out: %v", was.Header().Version, err)
+				t.Fatalf("L10: Find of dropped version %v: got %v, want errs.NotFound", was.Header().Version, err)
 			}
 			continue
 		}

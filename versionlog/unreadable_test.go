@@ -27,7 +27,8 @@ func badSector(dir *nvmtest.CrashableDir, from int64) {
 	})
 }
 
-// L5: a scan says where the record is that the disk does not read, after those before it, and goes on behind it once it is repaired.
+// L5: Scan returns the records before an unreadable one, reports its LSN, and can resume there
+// after the repair.
 func TestScanUnreadable(t *testing.T) {
 	dir := nvmtest.NewCrashableDir()
 	l := open(t, dir)
@@ -49,15 +50,15 @@ func TestScanUnreadable(t *testing.T) {
 	}
 	var damage *Damage
 	if err := scan(0); !errors.As(err, &damage) || damage.LSN != lsns[2] || errs.KindOf(err) != errs.Corrupt {
-		t.Fatalf("after %v of %v the scan ends with %v", seen, lsns, err)
+		t.Fatalf("scanned %v of %v, then got %v", seen, lsns, err)
 	}
 	if err := errors.Join(l.Repair(damage.LSN, copies[2]), scan(damage.LSN)); err != nil || !slices.Equal(seen, lsns) {
-		t.Errorf("%v of %v are read, %v", seen, lsns, err)
+		t.Errorf("scanned %v, want %v: %v", seen, lsns, err)
 	}
 }
 
-// A sector that holds a head leaves nothing to repair with, but it is reported too, and a scan goes on behind it, or behind a packed segment of
-// which the first sector is lost.
+// Unreadable metadata is reported too, although Repair cannot fix it. Scan resumes after the bad
+// sector, or after a compacted segment whose first sector is bad.
 func TestScanUnreadableHead(t *testing.T) {
 	for _, packed := range []bool{false, true} {
 		p := newPackable(t, 1, 100)
@@ -70,7 +71,7 @@ func TestScanUnreadableHead(t *testing.T) {
 		var damage *Damage
 		err := p.Scan(0, func(LSN, record.Record) error { return nil })
 		if !errors.As(err, &damage) || !damage.Head || damage.LSN > p.lsns[3] {
-			t.Fatalf("the scan ends with %v, and the head at %d cannot be read", err, p.lsns[3])
+			t.Fatalf("Scan = %v, want a metadata CorruptionError at or before %d", err, p.lsns[3])
 		}
 		var seen []LSN
 		if err := p.Scan(damage.Next, func(lsn LSN, _ record.Record) error { seen = append(seen, lsn); return nil }); err != nil {
@@ -78,13 +79,13 @@ func TestScanUnreadableHead(t *testing.T) {
 		}
 		behind := slices.IndexFunc(p.lsns, func(lsn LSN) bool { return p.number(lsn) > 0 || !packed && int64(lsn) >= (bad/sector+2)*sector })
 		if !slices.Equal(seen, p.lsns[behind:]) {
-			t.Errorf("packed %v: %d of %d records behind it are read", packed, len(seen), len(p.lsns)-behind)
+			t.Errorf("compacted %v: scanned %d of %d records after the bad sector", packed, len(seen), len(p.lsns)-behind)
 		}
 	}
 }
 
-// L5: a damaged head is one damage, whatever it says of its length: a scan goes on with the next record, in a packed segment with the next part of
-// heads.
+// L5: corrupt metadata causes exactly one error, even if its length field is wrong. Scan resumes at
+// the next record or, in a compacted segment, at the next metadata chunk.
 func TestScanDamagedHead(t *testing.T) {
 	for _, packs := range []bool{false, true} {
 		p := &packable{dir: nvmtest.NewCrashableDir(), was: map[LSN]record.Record{}}
@@ -93,7 +94,7 @@ func TestScanDamagedHead(t *testing.T) {
 			p.append(t, rec(i, i%3))
 		}
 		p.mustSync(t)
-		lost, at := p.lsns[3:4], int64(p.lsns[3])+52 // how much data it has
+		lost, at := p.lsns[3:4], int64(p.lsns[3])+52 // the dataLen field
 		if packs {
 			packAll(t, p.Log, keeping())
 			f, err := p.reads.acquire(0)
@@ -103,7 +104,7 @@ func TestScanDamagedHead(t *testing.T) {
 			heads := f.File.(*packed).heads
 			p.reads.release(f)
 			if at = int64(heads[0].at) + 10; len(heads) != 2 {
-				t.Fatalf("%d parts of heads", len(heads))
+				t.Fatalf("%d metadata chunks, want 2", len(heads))
 			}
 			lost = p.lsns[:slices.Index(p.lsns, LSN(heads[1].off))]
 		}
@@ -116,18 +117,18 @@ func TestScanDamagedHead(t *testing.T) {
 				break
 			}
 			if damages++; damages > 1 || !errors.As(err, &damage) || !damage.Head {
-				t.Fatalf("packed %v: %d damages, the last is %v", packs, damages, err)
+				t.Fatalf("compacted %v: %d errors, the last is %v", packs, damages, err)
 			}
 			from = damage.Next
 		}
 		want := slices.DeleteFunc(slices.Clone(p.lsns), func(lsn LSN) bool { return slices.Contains(lost, lsn) })
 		if !slices.Equal(seen, want) {
-			t.Errorf("packed %v: %d records are read, want %d of %d", packs, len(seen), len(want), len(p.lsns))
+			t.Errorf("compacted %v: scanned %d records, want %d of %d", packs, len(seen), len(want), len(p.lsns))
 		}
 	}
 }
 
-// partly reads up to a bad place, as an operating system does.
+// shortReadFile returns the bytes before a bad offset along with an error, as the kernel does.
 type partly struct {
 	nvm.File
 	bad   int64
@@ -143,7 +144,8 @@ func (f *partly) ReadAt(p []byte, off int64) (int, error) {
 	return n, errs.New(errs.IO, "injected")
 }
 
-// A disk tries for seconds before it gives up a sector, so what comes before that is not read again for each record.
+// A disk retries a bad sector for seconds, so read-ahead must not hit it again for every preceding
+// record.
 func TestReadsBadSectorOnce(t *testing.T) {
 	dir := nvmtest.NewCrashableDir()
 	f, err := dir.Create("file", 1<<20)
@@ -161,11 +163,12 @@ func TestReadsBadSectorOnce(t *testing.T) {
 		t.Errorf("%d reads", bad.reads)
 	}
 	if _, err := w.view(bad.bad, 64); errs.KindOf(err) != errs.IO {
-		t.Errorf("a bad sector is read: %v", err)
+		t.Errorf("read of a bad sector: got %v, want errs.IO", err)
 	}
 }
 
-// L5: what keeps a program from its data is damage, also if it is not the data itself that the disk did not read: the file when it was opened, or the head.
+// L5: ReadData reports any read error as corruption, whether it hits the segment header, the
+// metadata or the data.
 func TestReadOfWhatIsUnread(t *testing.T) {
 	dir := nvmtest.NewCrashableDir()
 	l := open(t, dir)
@@ -181,13 +184,13 @@ func TestReadOfWhatIsUnread(t *testing.T) {
 		err := l.ReadData(lsn, 0, make([]byte, 9000))
 		dir.SetHook(nil)
 		if err == nil {
-			continue // it was read again, or before
+			continue // the read was retried or not needed
 		}
 		if failed++; errs.KindOf(err) != errs.Corrupt {
 			t.Errorf("read %d fails: %v", nth, err)
 		}
 	}
 	if failed < 2 {
-		t.Errorf("%d reads failed, want that of the file and that of the data at least", failed)
+		t.Errorf("%d reads failed, want at least those of the segment header and the data", failed)
 	}
 }

@@ -51,7 +51,7 @@ func BenchmarkTx(b *testing.B) {
 	})
 }
 
-// BenchmarkTxOf64 is the same for a batch of 64 operations in one Tx; the time is per operation.
+// BenchmarkTxOf64 is BenchmarkTx with 64 operations per Tx. It reports the time per operation.
 func BenchmarkTxOf64(b *testing.B) {
 	benchStores(b, func(b *testing.B, kv KV) {
 		x := New(kv, Config{})
@@ -101,7 +101,7 @@ func fill(b *testing.B, x *Index, n int) {
 	}
 }
 
-// BenchmarkGet reads what is in the cache, what is not, and the past.
+// BenchmarkGet measures cached, uncached, absent and historical lookups.
 func BenchmarkGet(b *testing.B) {
 	const n = 500_000
 	benchStores(b, func(b *testing.B, kv KV) {
@@ -139,7 +139,7 @@ func BenchmarkGet(b *testing.B) {
 	})
 }
 
-// BenchmarkScan lists a directory of 100 entries, now and in the past, and finds its last entry.
+// BenchmarkScan measures current and historical Scan and Last on a directory of 100 entries.
 func BenchmarkScan(b *testing.B) {
 	const n = 500_000
 	benchStores(b, func(b *testing.B, kv KV) {
@@ -175,7 +175,7 @@ func BenchmarkScan(b *testing.B) {
 	})
 }
 
-// BenchmarkScanAfterChurn lists a directory of 10 entries in which 100,000 were made and deleted.
+// BenchmarkScanAfterChurn lists a directory of 10 entries after 100,000 creates and deletes.
 func BenchmarkScanAfterChurn(b *testing.B) {
 	benchStores(b, func(b *testing.B, kv KV) {
 		x := New(kv, Config{})

@@ -2,36 +2,37 @@ package index
 
 import "sync"
 
-// buffer is a KV that keeps what was applied last in memory, and gives it to the store below in large ordered
-// batches. Rows that change with every transaction (counters, marks, a busy directory) reach the store once a
-// batch, and what came and went in between not at all; and a batch in order costs the store a fraction of what
-// the same rows cost one by one.
+// memtable is a KV that buffers recent changes in memory and drains them to the underlying store in
+// large sorted batches. A row that changes in every transaction (a counter, a busy directory)
+// reaches the store once per batch, and a row that is created and deleted between drains never
+// does. A sorted batch is also much cheaper for the store than individual rows.
 //
-//	Apply --> top --> draining --> low        each hides what lies below it
+//	Apply --> active --> draining --> store        each layer shadows those to its right
 //
-// Batches reach low in order, each in one step, so low holds a prefix of the transactions at any time (X2).
+// Batches are applied atomically and in order, so the store always holds a prefix of the
+// transactions (X2).
 type buffer struct {
 	low   KV
-	limit int // bytes of top from which on it is drained
+	limit int // size of active, in bytes, that starts a drain
 
 	mu       sync.Mutex
-	drained  *sync.Cond // draining became nil, or err was set
+	drained  *sync.Cond // signaled when a drain ends
 	top      tree[held]
-	size     int         // of top, about
-	shown    int         // open iterators over top as it is
-	era      uint64      // raised when what they show is not changed any more
-	draining *tree[held] // being applied to low, not changed any more; nil if there is none
-	err      error       // of a drain that failed; what it should have applied stays readable
+	size     int         // approximate bytes in active
+	shown    int         // open iterators that share active's mutable nodes
+	era      uint64      // incremented by detachIters
+	draining *tree[held] // immutable batch being applied to store, or nil
+	err      error       // error of a failed drain, whose batch stays readable
 }
 
-// held is a row of the buffer.
+// memEntry is a value or tombstone in the memtable.
 type held struct {
 	value   []byte
 	deleted bool
-	fresh   bool // nothing below shows the key, so that deleting it leaves nothing to remember
+	fresh   bool // no lower layer has the key, so deleting it needs no tombstone
 }
 
-// heldCost is what a row takes in memory beside its key and its value, about.
+// memEntryOverhead is the approximate size of an entry in bytes, excluding key and value.
 const heldCost = 96
 
 func newBuffer(low KV, limit int) *buffer {
@@ -40,7 +41,7 @@ func newBuffer(low KV, limit int) *buffer {
 	return b
 }
 
-// Err returns the error that ended the store.
+// Err returns the fatal error of a drain or of the underlying store.
 func (b *buffer) Err() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -54,7 +55,7 @@ func (b *buffer) errLocked() error {
 	return b.low.Err()
 }
 
-// Apply makes all changes. It waits only if the store below takes longer for a batch than filling the next one.
+// Apply applies the changes atomically. It blocks only if draining falls behind.
 func (b *buffer) Apply(changes []Change) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -77,7 +78,7 @@ func (b *buffer) Apply(changes []Change) error {
 	return nil
 }
 
-// hold makes one change. b.mu is held.
+// applyLocked applies one change. b.mu must be held.
 func (b *buffer) hold(c *Change) {
 	h, was := b.top.slot(c.Key)
 	if !was {
@@ -92,13 +93,15 @@ func (b *buffer) hold(c *Change) {
 	}
 }
 
-// leave lets the open iterators have what they show: top has nothing in common with it that will be changed. b.mu is held.
+// detachIters stops counting the open iterators, once active no longer shares mutable nodes with
+// them. b.mu must be held.
 func (b *buffer) leave() {
 	b.shown = 0
 	b.era++
 }
 
-// beginDrain moves what top holds out of the way. b.mu is held, and nothing is draining.
+// beginDrain turns the active tree into the draining one and returns it. b.mu must be held, and no
+// drain may be in progress.
 func (b *buffer) beginDrain() *tree[held] {
 	t := b.top
 	b.draining, b.top, b.size = &t, tree[held]{}, 0
@@ -106,7 +109,7 @@ func (b *buffer) beginDrain() *tree[held] {
 	return &t
 }
 
-// drain applies to low what beginDrain has returned.
+// drain applies the tree from beginDrain to the store.
 func (b *buffer) drain(t *tree[held]) {
 	changes := make([]Change, 0, t.count)
 	t.each(func(key []byte, h held) {
@@ -123,7 +126,7 @@ func (b *buffer) drain(t *tree[held]) {
 	b.drained.Broadcast()
 }
 
-// settle waits until nothing is draining. b.mu is held.
+// awaitDrain waits until no drain is in progress. b.mu must be held.
 func (b *buffer) settle() error {
 	for b.draining != nil && b.errLocked() == nil {
 		b.drained.Wait()
@@ -142,11 +145,12 @@ func (b *buffer) Get(key []byte) ([]byte, bool, error) {
 	if ok {
 		return h.value, !h.deleted, nil
 	}
-	return b.low.Get(key) // has what was drained meanwhile, if anything
+	return b.low.Get(key) // includes anything drained since the unlock
 }
 
-// Iter iterates over what lies in the buffer and below it. The lock keeps the next drain from beginning before
-// low is looked at: until then low can only get what the iterator has from draining.
+// Iter returns a merged snapshot of all layers. Holding the lock keeps a new drain from starting
+// before the store's iterator exists, so the store can gain only rows that the snapshot already has
+// from draining.
 func (b *buffer) Iter(from, to []byte) (Iter, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -164,8 +168,8 @@ func (b *buffer) Iter(from, to []byte) (Iter, error) {
 	return it, nil
 }
 
-// shownIter keeps top from being changed in place while it is open. Most iterators are closed before the next change, which
-// then copies nothing.
+// memtableIter prevents in-place updates of the active tree while it is open. Most iterators are
+// closed before the next Apply, which then copies no nodes.
 type shownIter struct {
 	*overIter
 	b   *buffer
@@ -197,7 +201,7 @@ func (b *buffer) Flush() error {
 	return b.low.Flush()
 }
 
-// Close ends the use of the store, once the drain under way is over.
+// Close waits for a drain in progress and closes the store.
 func (b *buffer) Close() error {
 	b.mu.Lock()
 	for b.draining != nil && b.err == nil {

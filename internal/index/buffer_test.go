@@ -10,7 +10,7 @@ import (
 	"dfs/internal/errs"
 )
 
-// changesAt returns random changes, of which those marked New are of keys that m does not have.
+// randomChanges applies random changes to m and returns them, with New set accurately.
 func changesAt(rng *rand.Rand, m *Mem, n int) []Change {
 	var all []Change
 	for k := range 1 + rng.IntN(6) {
@@ -28,7 +28,7 @@ func changesAt(rng *rand.Rand, m *Mem, n int) []Change {
 	return all
 }
 
-// walk moves two iterators in the same way and compares what they show.
+// walk applies the same random moves to two iterators and compares the results.
 func walk(t *testing.T, rng *rand.Rand, got, want Iter) {
 	t.Helper()
 	for step := range 40 {
@@ -47,7 +47,7 @@ func walk(t *testing.T, rng *rand.Rand, got, want Iter) {
 			a, b = got.Prev(), want.Prev()
 		}
 		if a != b || got.Valid() != want.Valid() {
-			t.Fatalf("X4: a move found a row: %v, want %v", a, b)
+			t.Fatalf("X4: iterator valid = %v, want %v", a, b)
 		}
 		if a && (!bytes.Equal(got.Key(), want.Key()) || !bytes.Equal(got.Value(), want.Value())) {
 			t.Fatalf("X4: at %q=%q, want %q=%q", got.Key(), got.Value(), want.Key(), want.Value())
@@ -55,7 +55,8 @@ func walk(t *testing.T, rng *rand.Rand, got, want Iter) {
 	}
 }
 
-// X1, X4: a buffer shows what a store without one shows, while it is drained, to iterators taken at any time.
+// X1, X4: a memtable behaves like an unbuffered store, including for iterators that stay open
+// across drains.
 func TestBufferHidesNothing(t *testing.T) {
 	rng := rand.New(rand.NewPCG(5, 6))
 	want, b := NewMem(), newBuffer(NewMem(), 1<<10)
@@ -92,7 +93,7 @@ func TestBufferHidesNothing(t *testing.T) {
 	}
 }
 
-// gate is a store that applies when it is let, or fails.
+// gate is a store whose Apply waits for its result on the open channel.
 type gate struct {
 	*Mem
 	open    chan error
@@ -110,8 +111,8 @@ func (g *gate) Apply(changes []Change) error {
 	return g.Mem.Apply(changes)
 }
 
-// X2: what came and went between two drains never reaches the store, what changed often reaches it once, and
-// batches are in order. A store that fails is reported, and what it did not take stays readable.
+// X2: short-lived rows never reach the store, repeated updates reach it once, and batches stay in
+// order. A failed drain is reported, and its rows stay readable.
 func TestBufferDrains(t *testing.T) {
 	g := &gate{Mem: NewMem(), open: make(chan error, 1)}
 	b := newBuffer(g, 1<<20)
@@ -131,10 +132,10 @@ func TestBufferDrains(t *testing.T) {
 	apply(Change{Key: []byte("stays"), Value: []byte("3"), New: true})
 	apply(Change{Key: []byte("stays"), Delete: true})
 	if b.top.count != 1 {
-		t.Fatalf("%d rows are held, want the deletion of the key that the store has", b.top.count)
+		t.Fatalf("memtable has %d rows, want only the tombstone of the stored key", b.top.count)
 	}
 	if _, ok, err := b.Get([]byte("stays")); ok || err != nil {
-		t.Fatalf("a deleted key is there: %v", err)
+		t.Fatalf("Get found a deleted key or failed: %v", err)
 	}
 	g.open <- nil
 	if err := b.Flush(); err != nil {
@@ -144,7 +145,7 @@ func TestBufferDrains(t *testing.T) {
 		t.Fatalf("the store got %v", g.batches)
 	}
 	apply(Change{Key: []byte("lost"), Value: []byte("1")})
-	g.open <- errs.New(errs.NoSpace, "no room")
+	g.open <- errs.New(errs.NoSpace, "disk full")
 	if err := b.Flush(); errs.KindOf(err) != errs.NoSpace {
 		t.Fatalf("Flush returned %v", err)
 	}
@@ -152,15 +153,15 @@ func TestBufferDrains(t *testing.T) {
 		t.Fatalf("Apply returned %v after a drain failed", err)
 	}
 	if v, ok, err := b.Get([]byte("lost")); string(v) != "1" || !ok || err != nil {
-		t.Fatalf("what a failed drain held is %q %v %v", v, ok, err)
+		t.Fatalf("Get after a failed drain = %q, %v, %v", v, ok, err)
 	}
 	if err := b.Close(); errs.KindOf(err) != errs.NoSpace {
 		t.Fatalf("Close returned %v", err)
 	}
 }
 
-// X4: a key beyond the greatest live one is absent without a look at the store, but not in the past, nor when it
-// comes back, whether the index was opened before or after its deletion.
+// X4: looking up a key above the greatest live key does not read the store. Historical and
+// recreated values of such a key are still found, also after reopening.
 func TestBeyondTheGreatestKey(t *testing.T) {
 	kv := &watchedKV{KV: NewMem()}
 	x := New(kv, Config{CacheBytes: -1})
@@ -173,7 +174,7 @@ func TestBeyondTheGreatestKey(t *testing.T) {
 		wantGet(t, x, 30, "a7", "")
 		wantGet(t, x, 30, "b", "")
 		if gets > 0 {
-			t.Fatal("the store was asked for keys beyond all that were ever live")
+			t.Fatal("lookup above the greatest key read the store")
 		}
 		wantGet(t, x, 20, "a5", "high")
 		wantGet(t, x, 30, "a5", "")
@@ -187,7 +188,7 @@ func TestBeyondTheGreatestKey(t *testing.T) {
 	wantGet(t, x, 20, "a5", "high")
 }
 
-// Changes are made in place unless somebody is still looking.
+// The active tree is updated in place unless an iterator is open.
 func TestBufferCopiesOnlyForOpenIterators(t *testing.T) {
 	b := newBuffer(NewMem(), 1<<20)
 	change := func(value string) {
@@ -211,7 +212,7 @@ func TestBufferCopiesOnlyForOpenIterators(t *testing.T) {
 	}
 	change("2")
 	if b.top.root != root {
-		t.Error("a change copied what nobody looks at any more")
+		t.Error("Apply copied the tree with no iterator open")
 	}
 	open := iter()
 	defer open.Close()
@@ -219,9 +220,9 @@ func TestBufferCopiesOnlyForOpenIterators(t *testing.T) {
 	copied := b.top.root
 	change("4")
 	if copied == root || b.top.root != copied {
-		t.Error("the first of two changes copies what an open iterator shows, and only that one")
+		t.Error("with an iterator open, want only the first Apply to copy the tree")
 	}
 	if !open.SeekGE([]byte("key")) || string(open.Value()) != "2" {
-		t.Errorf("the iterator shows %q, want what there was when it was made", open.Value())
+		t.Errorf("iterator value = %q, want the value at its creation", open.Value())
 	}
 }

@@ -9,41 +9,43 @@ import (
 	"dfs/internal/hlc"
 )
 
-// cacheShards is a power of two. A commit that changes a shard discards the fills that were under
-// way in it, so there are many.
+// cacheShards is a power of two. It is large because a commit invalidates all concurrent fills of
+// the shards that it touches.
 const cacheShards = 1 << cacheShardBits
 
 const (
 	cacheShardBits = 6
-	chunksKept     = 8 // of a shard
+	chunksKept     = 8
 )
 
-// cache holds newest rows by key. It also holds absence: an entry without a row says that the key has not existed from since on.
+// cache holds the newest row of recently used keys. A negative entry records that a key has been
+// absent since a timestamp.
 //
-// The garbage collector looks at every pointer again and again, and a cache is most of what a node remembers; so there are hardly any.
-// Entries lie one behind the other in chunks of bytes, and are found by a hash of their key. They do not change, since readers keep
-// rows: what is new about a key is added behind all others. When the oldest chunk has to go, entries that were asked for are
-// added again.
+// The cache is most of a node's heap, so it avoids pointers, which the Go garbage collector would
+// have to scan. Entries are appended to byte chunks and located by key hash. Readers retain rows,
+// so an update appends a new entry instead of modifying the old one. When the oldest chunk is
+// evicted, its entries that were read get a second chance.
 type cache struct {
 	shards [cacheShards]cacheShard
 }
 
 type cacheShard struct {
 	mu     sync.Mutex
-	places map[uint64]place // by hash of the key; where two keys have the same one, the entry of the last is there
-	chunks [][]byte         // the oldest first
-	first  uint32           // number of chunks[0]
-	chunk  int              // bytes of a chunk
-	epoch  atomic.Uint64    // raised after each change by a commit, with mu held
+	places map[uint64]place // by key hash; on a collision the last entry wins
+	chunks [][]byte         // oldest first
+	first  uint32           // sequence number of chunks[0]
+	chunk  int              // capacity of a chunk in bytes
+	epoch  atomic.Uint64    // incremented under mu by each publish
 }
 
-// place is where an entry lies: the number of its chunk in the upper half, and the offset there.
+// location addresses an entry: chunk sequence number in the high 32 bits, offset in the low 32.
 type place uint64
 
-// An entry is: flags, length of the key and of the row (little endian), key, row. Of an absent key the row is the moment since then.
+// An entry consists of a flags byte, the key and row lengths (little-endian uint16), the key and
+// the row. A negative entry has a timestamp in place of the row.
 const (
 	entryHead   = 5
-	entryUsed   = 1 // somebody asked for it
+	entryUsed   = 1 // the entry was read
 	entryAbsent = 2
 )
 
@@ -55,13 +57,14 @@ func newCache(limit int) *cache {
 	return c
 }
 
-// at returns where a live key belongs.
+// shardFor returns the shard and hash of a live key.
 func (c *cache) at(live []byte) (s *cacheShard, hash uint64) {
 	hash = hashKey(live)
 	return &c.shards[hash>>(64-cacheShardBits)], hash
 }
 
-// hashKey is the same in every run. It mixes as wyhash does (Wang Yi): the halves of a product of 128 bits.
+// hashKey is deterministic across runs. Like Wang Yi's wyhash, it mixes by folding 128-bit
+// products.
 func hashKey(key []byte) uint64 {
 	const a, b = 0xa0761d6478bd642f, 0xe7037ed1a0b428db
 	h := uint64(len(key)) ^ b
@@ -78,7 +81,8 @@ func hashKey(key []byte) uint64 {
 	return hi ^ lo
 }
 
-// get returns the newest row of a live key, nil if it is absent from since on.
+// get returns the newest row of a live key. On a hit, a nil row means that the key has been absent
+// from since on.
 func (s *cacheShard) get(hash uint64, live []byte) (r row, since hlc.Timestamp, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -97,8 +101,7 @@ func (s *cacheShard) get(hash uint64, live []byte) (r row, since hlc.Timestamp, 
 	return nil, hlc.Timestamp(binary.LittleEndian.Uint64(e.row())), true
 }
 
-// publish shows what a commit has written; the store shows it already. It is only called by the
-// goroutine that writes.
+// publish caches a committed row that the store already has. Only the writing goroutine calls it.
 func (c *cache) publish(live []byte, r row, since hlc.Timestamp) {
 	s, hash := c.at(live)
 	s.mu.Lock()
@@ -107,8 +110,8 @@ func (c *cache) publish(live []byte, r row, since hlc.Timestamp) {
 	s.put(hash, live, r, since)
 }
 
-// fill adds what a reader found in the store, unless a commit reached the shard since the reader
-// took epoch, which it must have done before it asked the store (X6).
+// fill caches a row read from the store, unless a commit has touched the shard since epoch. The
+// caller must load epoch before reading the store (X6).
 func (s *cacheShard) fill(epoch, hash uint64, live []byte, r row, since hlc.Timestamp) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -117,7 +120,7 @@ func (s *cacheShard) fill(epoch, hash uint64, live []byte, r row, since hlc.Time
 	}
 }
 
-// put makes r what is known of a key. What is too large is not kept.
+// put replaces the entry of a key. If the new entry is too large, the key is evicted instead.
 func (s *cacheShard) put(hash uint64, live []byte, r row, since hlc.Timestamp) {
 	head := [entryHead]byte{}
 	if r == nil {
@@ -136,7 +139,7 @@ func (s *cacheShard) put(hash uint64, live []byte, r row, since hlc.Timestamp) {
 	s.add(hash, head[:], live, r)
 }
 
-// add adds an entry to the last chunk, which has room for it.
+// add appends an entry to the last chunk, which must have space for it.
 func (s *cacheShard) add(hash uint64, parts ...[]byte) {
 	last := len(s.chunks) - 1
 	s.places[hash] = place(uint64(s.first+uint32(last))<<32 | uint64(len(s.chunks[last])))
@@ -145,7 +148,8 @@ func (s *cacheShard) add(hash uint64, parts ...[]byte) {
 	}
 }
 
-// next begins another chunk, and gives up the oldest one if there are too many. Of that it keeps what was asked for, up to half a chunk.
+// rotate starts a new chunk and evicts the oldest one if there are too many. Evicted entries that
+// were read move to the new chunk, up to half its size.
 func (s *cacheShard) next() {
 	s.chunks = append(s.chunks, make([]byte, 0, s.chunk))
 	if len(s.chunks) <= chunksKept {
@@ -174,14 +178,15 @@ func (s *cacheShard) entry(at place) entry {
 	return entry(s.chunks[uint32(at>>32)-s.first][uint32(at):]).cut()
 }
 
-// cut returns the entry without what follows it.
+// trim drops the bytes that follow the entry.
 func (e entry) cut() entry {
 	return e[:entryHead+int(binary.LittleEndian.Uint16(e[1:]))+int(binary.LittleEndian.Uint16(e[3:]))]
 }
 
 func (e entry) key() []byte { return e[entryHead:][:binary.LittleEndian.Uint16(e[1:])] }
 
-// row returns the row, of which nothing follows that who keeps it could write to.
+// row returns the row with its capacity clipped, so that appending to it cannot overwrite the next
+// entry.
 func (e entry) row() []byte {
 	r := e[entryHead+len(e.key()):]
 	return r[:len(r):len(r)]

@@ -9,7 +9,8 @@ import (
 	"dfs/internal/hlc"
 )
 
-// X6: whatever is evicted, what the cache shows of a key is the last that was published, and a row that somebody keeps does not change.
+// X6: despite evictions, a hit returns the last published row, and rows that a reader retains never
+// change.
 func TestCacheShowsTheLast(t *testing.T) {
 	c := newCache(1 << 20)
 	rng := rand.New(rand.NewPCG(3, 4))
@@ -18,7 +19,7 @@ func TestCacheShowsTheLast(t *testing.T) {
 		since hlc.Timestamp
 	}
 	want, hits, absent := map[string]state{}, 0, 0
-	var kept [][2][]byte // rows that were read, and as they were then
+	var kept [][2][]byte // returned rows, each with a copy made at that time
 	for n := range 200_000 {
 		key := fmt.Appendf(nil, "key %d", int(rng.ExpFloat64()*3000))
 		if rng.IntN(3) > 0 {
@@ -50,11 +51,11 @@ func TestCacheShowsTheLast(t *testing.T) {
 	}
 	for _, r := range kept {
 		if !bytes.Equal(r[0], r[1]) {
-			t.Errorf("a row that somebody keeps became %x, it was %x", r[0], r[1])
+			t.Errorf("retained row changed to %x from %x", r[0], r[1])
 		}
 	}
 	if hits < 20_000 || absent < 1000 {
-		t.Errorf("%d of some 66000 reads were answered, %d of them that there is nothing", hits, absent)
+		t.Errorf("only %d hits (%d negative) in about 66000 reads", hits, absent)
 	}
 	size := 0
 	for i := range c.shards {
@@ -63,11 +64,11 @@ func TestCacheShowsTheLast(t *testing.T) {
 		}
 	}
 	if size > 1<<20+cacheShards*(1<<20/cacheShards/chunksKept) {
-		t.Errorf("the cache takes %d bytes, want one chunk of each part above 1 MiB at most", size)
+		t.Errorf("cache uses %d bytes, want at most 1 MiB plus one chunk per shard", size)
 	}
 }
 
-// What is asked for stays, however much else goes through.
+// A frequently read entry survives any number of cold insertions.
 func TestCacheKeepsWhatIsAskedFor(t *testing.T) {
 	c := newCache(1 << 20)
 	hot := []byte("hot")
@@ -76,7 +77,7 @@ func TestCacheKeepsWhatIsAskedFor(t *testing.T) {
 		c.publish(fmt.Appendf(nil, "cold %d", n), appendRow(nil, 2, make([]byte, 50)), 2)
 		if s, hash := c.at(hot); n%100 == 0 {
 			if _, _, ok := s.get(hash, hot); !ok {
-				t.Fatalf("it is gone after %d others", n)
+				t.Fatalf("hot entry was evicted after %d insertions", n)
 			}
 		}
 	}

@@ -30,7 +30,8 @@ func openSmall(t testing.TB, fs vfs.FS, beforeFlush func() error) KV {
 	return kv
 }
 
-// commitNumbered commits a random Tx that also says its number and fills memory.
+// commitNumbered commits a random Tx that also stores its number n and a large value to force
+// flushes.
 func commitNumbered(t *testing.T, x *Index, m model, rng *rand.Rand, n int) {
 	t.Helper()
 	at := hlc.Timestamp(10 * n)
@@ -49,18 +50,18 @@ func number(x *Index) int {
 	return n
 }
 
-// X1, X2, X7: after a crash the store holds the effect of a prefix of the transactions, at least those
-// that were flushed, and never of one whose log was not made durable before.
+// X1, X2, X7: after a crash the store holds a prefix of the transactions. It includes all flushed
+// ones and none that is not durable in the log.
 func TestCrashLeavesPrefix(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	fs := vfs.NewCrashableMem()
 	var committed, durable atomic.Int64
 	x := New(openSmall(t, fs, func() error { durable.Store(committed.Load()); return nil }), Config{})
 	m := make(model)
-	snapshots := []model{{}} // by number
+	snapshots := []model{{}} // indexed by transaction number
 	flushed, crashes := 0, 0
 	for n := 1; n <= 160; n++ {
-		// The log has what is about to be committed.
+		// An operation is logged before it is committed.
 		committed.Store(int64(n))
 		commitNumbered(t, x, m, rng, n)
 		snapshots = append(snapshots, m.clone())
@@ -108,7 +109,7 @@ func checkCrash(t *testing.T, fs *vfs.MemFS, snapshots []model, flushed, committ
 	}
 }
 
-// Flush and Close keep everything, and the newest timestamps are known again.
+// Flushed rows and the newest timestamps survive reopening.
 func TestReopen(t *testing.T) {
 	fs, rng, m := vfs.NewMem(), rand.New(rand.NewPCG(3, 4)), make(model)
 	for n := 1; n <= 5; n++ {
@@ -125,7 +126,7 @@ func TestReopen(t *testing.T) {
 		}
 		x = New(openSmall(t, fs, nil), Config{})
 		if x.Newest(7) != hlc.Timestamp(10*n) {
-			t.Fatalf("newest is %d after opening again", x.Newest(7))
+			t.Fatalf("Newest = %d after reopening", x.Newest(7))
 		}
 		for range 20 {
 			sub, at := randomSub(rng), hlc.Timestamp(rng.IntN(10*n+10))
@@ -137,7 +138,7 @@ func TestReopen(t *testing.T) {
 	}
 }
 
-// Mem.Crash has what was flushed.
+// Mem.Crash preserves exactly the flushed state.
 func TestMemCrash(t *testing.T) {
 	kv := NewMem()
 	x := New(kv, Config{})
@@ -157,7 +158,7 @@ func TestMemCrash(t *testing.T) {
 	wantGet(t, crashed, 30, "k", "again")
 }
 
-// failingFS fails the n-th change of the disk, and all after it.
+// failingFS fails every disk mutation once the count in left is used up.
 type failingFS struct {
 	vfs.FS
 	left atomic.Int64
@@ -219,8 +220,8 @@ func (f *failingFile) Sync() error {
 
 func (f *failingFile) SyncData() error { return f.Sync() }
 
-// X2: whichever change of the disk fails, nothing hangs or panics, the index says so and takes no more,
-// and what is on the disk is a prefix.
+// X2: whichever disk mutation fails, the index reports the error and rejects further commits
+// without hanging or panicking, and the disk holds a prefix.
 func TestFailEveryChangeOfDisk(t *testing.T) {
 	for _, c := range []struct {
 		err  error
@@ -239,7 +240,7 @@ func TestFailEveryChangeOfDisk(t *testing.T) {
 			}
 			snapshots, err := workUntilFailure(t, kv)
 			if err == nil {
-				break // it had fewer changes
+				break // the workload has fewer than n mutations
 			}
 			if !errors.Is(err, c.kind) {
 				t.Fatalf("change %d failed: %v, want %v", n, err, c.kind)
@@ -258,8 +259,8 @@ func TestFailEveryChangeOfDisk(t *testing.T) {
 	}
 }
 
-// workUntilFailure commits until that fails, checks that it fails from then on and that reading goes
-// on without harm, and closes the store.
+// workUntilFailure commits until an error occurs, checks that the error is sticky and that reads
+// still work, and closes the store.
 func workUntilFailure(t *testing.T, kv KV) (snapshots []model, err error) {
 	rng, m := rand.New(rand.NewPCG(9, 9)), make(model)
 	snapshots = []model{{}}
@@ -302,7 +303,7 @@ func workUntilFailure(t *testing.T, kv KV) (snapshots []model, err error) {
 	return snapshots, err
 }
 
-// X7: if the log cannot be made durable, nothing reaches the disk any more.
+// X7: after the log fails to sync, the index writes nothing to disk.
 func TestFailingBeforeFlush(t *testing.T) {
 	fs := vfs.NewCrashableMem()
 	broken := false
@@ -342,7 +343,7 @@ func TestPebbleConfigValidate(t *testing.T) {
 	}
 }
 
-// A directory that is no index is refused with its name.
+// Opening a path that is not an index fails with an error that names it.
 func TestOpenPebbleErrors(t *testing.T) {
 	fs := vfs.NewMem()
 	f, err := fs.Create("index", vfs.WriteCategoryUnspecified)
@@ -357,7 +358,7 @@ func TestOpenPebbleErrors(t *testing.T) {
 	}
 }
 
-// A checkpoint has all that was applied before it, also what was not flushed, and nothing of what comes after it.
+// A checkpoint contains all earlier commits, flushed or not, and no later ones.
 func TestCheckpoint(t *testing.T) {
 	dir := t.TempDir()
 	kv, err := OpenPebble(dir+"/index", PebbleConfig{})
@@ -384,7 +385,7 @@ func TestCheckpoint(t *testing.T) {
 	wantGet(t, x, 30, "k", "new")
 }
 
-// On a real disk: two cannot open one index, and it is found again.
+// On a real file system, an index is locked while open and survives reopening.
 func TestPebbleOnDisk(t *testing.T) {
 	dir := t.TempDir()
 	kv, err := OpenPebble(dir, PebbleConfig{})
@@ -409,7 +410,7 @@ func TestPebbleOnDisk(t *testing.T) {
 	}
 }
 
-// heldFS holds up compactions at their first write, and counts what they write.
+// stallingFS blocks compactions at their first write and counts their writes.
 type heldFS struct {
 	vfs.FS
 	once   sync.Once
@@ -438,7 +439,7 @@ func (f *heldFile) Write(p []byte) (int, error) {
 	return f.File.Write(p)
 }
 
-// X2: closing does not wait until a compaction has written everything, and loses nothing that was flushed.
+// X2: Close does not wait for a compaction to finish, and loses no flushed rows.
 func TestCloseDuringCompaction(t *testing.T) {
 	mem := vfs.NewMem()
 	fs := &heldFS{FS: mem, began: make(chan struct{}), hold: make(chan struct{})}
@@ -478,7 +479,7 @@ func TestCloseDuringCompaction(t *testing.T) {
 	}
 	for table := range 4 {
 		if _, ok, err := kv.Get(fmt.Appendf(nil, "01999.%d", table)); !ok || err != nil {
-			t.Errorf("X2: what was flushed is gone: %v", err)
+			t.Errorf("X2: flushed row is missing: %v", err)
 		}
 	}
 	if err := kv.Close(); err != nil {
@@ -486,7 +487,7 @@ func TestCloseDuringCompaction(t *testing.T) {
 	}
 }
 
-// Close does not wait for compactions to the end: none makes a table any more.
+// Close aborts compactions instead of letting them continue in memory.
 func TestCloseEndsCompactions(t *testing.T) {
 	for round := range uint64(10) {
 		kv, err := OpenPebble("index", PebbleConfig{FS: vfs.NewMem(), MemtableBytes: 64 << 10, BufferBytes: 8 << 10, BlockCacheBytes: 1 << 20})
@@ -507,7 +508,7 @@ func TestCloseEndsCompactions(t *testing.T) {
 			t.Fatal(err)
 		}
 		if files, err := kv.disk.fs.memory.List("index"); err == nil && slices.ContainsFunc(files, func(f string) bool { return strings.HasSuffix(f, tableSuffix) }) {
-			t.Fatalf("round %d: tables were made after the end: %v", round, files)
+			t.Fatalf("round %d: sstables were created after Close: %v", round, files)
 		}
 	}
 }

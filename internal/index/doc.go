@@ -1,63 +1,74 @@
-// Package index keeps what the log means: the records of the state machines (inodes, entries, extents),
-// ordered by key, every version of them. A record is a key and a value in a subgroup; each change is
-// tagged with the timestamp of the operation that made it, and a Reader shows the records as they were
-// at one timestamp. The present is the Reader at the newest timestamp: there is one read path.
+// Package index is the multi-version ordered key-value store that holds the state derived from the
+// log: inodes, directory entries and extents. Keys belong to a subgroup. Each change carries the
+// timestamp of its operation, and a Reader sees the state as of one timestamp. Current and
+// historical reads share one path: a current read uses the newest timestamp.
 //
-// Two tables lie in one ordered store (KV):
+// Two tables share one ordered store (KV):
 //
-//	live     subgroup, key            -> since, value   the newest value of each key that exists
-//	history  subgroup, key, since     -> since, value   superseded values, newest first
-//	                                  -> nothing        the key was deleted at since
+//	live     subgroup, key         -> since, value   newest value of each existing key
+//	history  subgroup, key, since  -> since, value   superseded values, newest first
+//	                               -> empty          tombstone: the key was deleted at since
 //
-// A change of a key moves the old value from live to history. So reading the present never meets the
-// past: a file that was overwritten a million times costs one live record, and a directory with a
-// million entries deleted costs a scan nothing but what the store needs to forget them. In front of
-// live stands a cache of newest values by key, bounded in bytes, that also remembers absence. Scans
-// are not cached. What is not in the cache and lies beyond the greatest key of its table (high) is absent, as keys
-// of what is about to be made are, and the store is not asked for it either. Nor is it asked for what lies between two
-// live keys that are known to be neighbours (gaps), which is how Last finds the extent at an offset of a file.
+// Changing a key moves its old value from live to history, so current reads never step over old
+// versions. A file that was overwritten a million times has one live row, and deleted directory
+// entries slow a scan only until the store compacts them away.
 //
-//	At(sub, T).Get    cache, else live; if that is later than T: the newest of history at or before T
-//	At(sub, T).Scan   live alone if nothing later than T was committed, else live merged with history
+//	At(sub, T).Get    cache, else live; if that row is after T, the newest history row <= T
+//	At(sub, T).Scan   live alone if nothing after T was committed, else live merged with history
 //
-// A passing key, changed by PutPassing and DeletePassing, has no history: it costs the same however often it
-// changes, and the past does not have it.
+// An unversioned key (PutUnversioned, DeleteUnversioned) has no history. Its cost does not grow
+// with updates, and its old values cannot be read.
 //
-// In front of the store on disk lies a buffer of ordered rows, which it gets in large batches: a row that changes
-// with every transaction costs the store little, and one that comes and goes nothing.
+// Four structures save accesses to the store:
 //
-// The store is not durable by itself. After a crash it holds the effect of a prefix of the committed
-// transactions; the owner replays its log from the position that it keeps as a Meta value. Flush
-// makes everything durable. Since the store may write out its memory whenever it likes, it calls
-// PebbleConfig.BeforeFlush first: the log must be durable as far as the index is about to be, or the
-// index would survive a crash with effects of operations that the log lost.
+//   - cache holds newest values and negative entries, bounded in bytes. Scans bypass it.
+//   - maxKeys proves that a key above the greatest of its table is absent, which is the usual case
+//     for a key about to be created.
+//   - gaps records empty ranges between adjacent live keys, which lets Last find the extent at a
+//     file offset.
+//   - memtable batches writes to the on-disk store and absorbs frequently updated and short-lived
+//     rows.
+//
+// # Durability
+//
+// The store has no write-ahead log of its own. After a crash it holds a prefix of the committed
+// transactions, and the caller replays its log from a position that it stores with SetMeta. Flush
+// makes all commits durable. The store may also flush at any time, so it first calls
+// PebbleConfig.BeforeFlush to sync the log. Otherwise the index could survive a crash with the
+// effects of operations that the log lost.
 //
 // Invariants
 //
-//	X1  a Tx is atomic: a reader, and a store opened after a crash, shows all of it or nothing.
-//	X2  after a crash the store holds a prefix of the sequence of committed transactions.
-//	X3  timestamps of one subgroup never decrease from one Writer to the next.
-//	X4  a Reader at T shows the state of exactly the commits at T or before, at any time. So once no more
-//	    of them can come, it gives the same answers for as long as T is kept (X8). Of passing keys it shows those that
-//	    have not changed since T.
-//	X5  history holds a row (key, since) only if live holds nothing for the key or something as late as
-//	    since; a row as late as the live one is hidden by it.
-//	X6  the cache never shows a value older than the one it showed before, nor one that is not committed.
-//	X7  nothing of the store becomes durable before BeforeFlush returned after its commit.
-//	X8  Sweep finds only rows that no moment needs which its owner says is kept, and all of them but those of keys that
-//	    change meanwhile.
-//	X9  no live key lies in a gap that is remembered.
+//	X1  A Tx is atomic, both for readers and across a crash.
+//	X2  After a crash the store holds a prefix of the committed transactions.
+//	X3  Within a subgroup, timestamps never decrease from one Writer to the next.
+//	X4  A Reader at T always sees exactly the commits at or before T. Once no more of them can
+//	    arrive, its results are repeatable for as long as T is retained (X8). It sees an unversioned
+//	    key only if that has not changed since T.
+//	X5  History has a row (key, since) only if the key's live row is absent or no older than since.
+//	    The live row shadows a history row with the same timestamp.
+//	X6  The cache never returns an uncommitted value, or one older than it returned before.
+//	X7  A commit becomes durable only after a subsequent call of BeforeFlush has returned.
+//	X8  Sweep finds only rows that no retained timestamp needs. It finds all of them, except for
+//	    keys that change during the sweep.
+//	X9  No recorded gap contains a live key.
 //
-// Order of publication in Commit, on which exactness rests: (1) new keys are taken out of the gaps (X9) and the intent of each
-// subgroup is raised to the newest timestamp of the Tx; (2) the store applies live and history rows in one step; (3) the
-// cache takes the new values; (4) Newest shows the timestamp; (5) deleted keys join the gaps. A scan takes its iterator and then
-// looks at the intent: if the intent is not beyond T, the iterator cannot have seen anything beyond T.
-// A reader that missed the cache fills it only if no commit reached that part of the cache since
-// before it asked the store.
+// # Concurrency
 //
-// One goroutine writes, with one Tx open at a time; readers are many and take no lock that is held
-// across a commit. There is no order of locks: none is taken while another is held. An error of
-// the store is sticky: Err returns it, Commit fails ever after, and what a Reader answered while Err
-// is set must not be used. Package index does not know which moments are kept:
-// its owner deletes what Sweep finds.
+// Consistent reads depend on the order in which Commit publishes:
+//
+//  1. New keys split the gaps (X9); each subgroup's intent rises to its timestamp in the Tx.
+//  2. The store applies the live and history rows atomically.
+//  3. The cache receives the new values.
+//  4. Newest advances.
+//  5. The gaps around deleted keys are merged.
+//
+// A scan at T creates its iterator and then loads the intent. If the intent is not after T, the
+// iterator contains nothing after T. After a cache miss, a reader fills the cache only if no commit
+// has touched that cache shard since before it read the store.
+//
+// One goroutine writes, with one Tx open at a time. Readers run concurrently and take no lock that
+// is held across a commit. Locks are not nested. Store errors are sticky: Err returns the first,
+// all later commits fail, and results read while Err is set must be discarded. The package has no
+// retention policy; the caller supplies one to Sweep and deletes the rows found.
 package index

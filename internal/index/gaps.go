@@ -5,18 +5,20 @@ import (
 	"sync"
 )
 
-// maxGaps bounds what is remembered; beyond it all is forgotten, and learned again as it is asked for.
+// maxGaps bounds the number of recorded gaps. At the limit all are dropped and relearned on demand.
 const maxGaps = 1 << 16
 
-// gaps remembers between which live keys there is none. What a file has at an offset is found by the last extent that
-// begins before it, and files have far fewer extents than offsets: most of such questions need not reach the store.
+// gaps caches the empty ranges between adjacent live keys. A file read looks up the last extent
+// that starts before its offset. Files have far fewer extents than offsets, so most lookups hit a
+// known gap and avoid the store.
 type gaps struct {
 	mu    sync.RWMutex
-	ends  tree[[]byte] // by live key: no key between it and the end is live
-	epoch uint64       // odd while a commit is under way
+	ends  tree[[]byte] // live key -> end; no live key is strictly between them
+	epoch uint64       // seqlock counter; odd during a commit
 }
 
-// now returns the epoch. What was read between two calls that return the same even one is of the same state.
+// loadEpoch returns the epoch. Reads between two calls that return the same even value see one
+// state.
 func (g *gaps) now() uint64 {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
@@ -31,7 +33,7 @@ func (g *gaps) before(key []byte) (last []byte, ok bool) {
 	return last, ok && bytes.Compare(end, key) >= 0
 }
 
-// has says that key lies in a gap. A commit that makes it live may be under way.
+// has reports whether key is in a known gap. A commit that creates it may be in progress.
 func (g *gaps) has(key []byte) bool {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
@@ -39,7 +41,8 @@ func (g *gaps) has(key []byte) bool {
 	return ok && bytes.Compare(end, key) > 0
 }
 
-// learn notes the gap from a live key to an end, as the store showed it after epoch was taken. It keeps both.
+// learn records the gap from a live key to end, which the caller read from the store after loading
+// epoch. It does nothing if a commit intervened. It retains both slices.
 func (g *gaps) learn(epoch uint64, key, end []byte) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -55,7 +58,7 @@ func (g *gaps) set(key, end []byte) {
 	g.ends.set(key, end)
 }
 
-// begin starts a commit: before the store shows a new key, it lies in no gap.
+// beginCommit splits the gaps at the transaction's new keys, before they appear in the store.
 func (g *gaps) begin(over *tree[*pending]) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -74,7 +77,7 @@ func (g *gaps) begin(over *tree[*pending]) {
 	})
 }
 
-// end ends a commit: now that the store does not show the deleted keys any more, the gaps beside each become one.
+// endCommit merges the gaps on both sides of each key that the commit removed from the store.
 func (g *gaps) end(over *tree[*pending]) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -5,12 +5,13 @@ import (
 	"sync/atomic"
 )
 
-// high has for each first byte, which is what names a table of a state machine, a key that no live one with that
-// byte is beyond. What is made gets ascending numbers, so most keys that are looked for and do not exist lie
-// beyond, and the store need not be asked for them.
+// maxKeys holds an upper bound of the live keys for each first key byte, which identifies a table
+// of a state machine. New objects get ascending numbers, so most lookups of absent keys exceed the
+// bound and avoid the store.
 type high [256]atomic.Pointer[[]byte]
 
-// beyond says that key is not live. A commit that makes it live may be under way.
+// beyond reports whether key exceeds the bound and is therefore absent. A commit that creates it
+// may be in progress.
 func (h *high) beyond(key []byte) bool {
 	if len(key) == 0 {
 		return false
@@ -19,14 +20,15 @@ func (h *high) beyond(key []byte) bool {
 	return greatest == nil || bytes.Compare(key, *greatest) > 0
 }
 
-// raise notes that key is about to be live. One goroutine calls it.
+// raise extends the bound to a key that is about to become live. Only the writing goroutine calls
+// it.
 func (h *high) raise(key []byte) {
 	if h.beyond(key) {
 		h[key[0]].Store(&key)
 	}
 }
 
-// load finds the greatest keys of a subgroup in the store.
+// loadMaxKeys initializes the subgroup's bounds from the store.
 func (st *subgroup) load(x *Index) {
 	lo, hi := liveRange(st.id, nil, nil)
 	it := x.iter(lo, hi)

@@ -7,7 +7,7 @@ import (
 	"dfs/internal/hlc"
 )
 
-// Each key that was changed or deleted is told once, however many values it had, and no other.
+// HistoryKeys visits exactly the changed or deleted keys, once each.
 func TestHistoryKeys(t *testing.T) {
 	x := New(NewMem(), Config{})
 	change := func(at int, fn func(w Writer)) {

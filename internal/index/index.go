@@ -13,50 +13,51 @@ import (
 	"dfs/internal/ids"
 )
 
-// Reader reads the records of one subgroup as of one moment. Many goroutines may use it at once, also
-// while a Tx commits.
+// Reader reads one subgroup as of one timestamp. It is safe for concurrent use, including during a
+// commit.
 type Reader interface {
-	// Get returns the value of key, which must not be changed and may be kept.
+	// Get returns the value of key. The caller may retain it but must not modify it.
 	Get(key []byte) (value []byte, ok bool)
 	// Scan calls fn for the keys in [from, to) in ascending order until fn returns false. A nil to
 	// means no bound. key and value are valid only during the call.
 	Scan(from, to []byte, fn func(key, value []byte) bool)
-	// Last returns the greatest key in [from, to) with its value, which must not be changed and may be kept.
+	// Last returns the greatest key in [from, to) and its value. The caller may retain them but
+	// must not modify them.
 	Last(from, to []byte) (key, value []byte, ok bool)
 }
 
-// Writer sees and changes the newest state of one subgroup, with what its Tx has written so far. Only
-// the goroutine of the Tx may use it. During Scan, fn may write: the scan then goes on with the keys
-// beyond the present one as they have become.
+// Writer reads and modifies the newest state of one subgroup, including its Tx's uncommitted
+// changes. Only the Tx's goroutine may use it. A Scan callback may write; the scan sees changes to
+// keys after the current one.
 type Writer interface {
 	Reader
 	// Put sets the value of key. Both are copied.
 	Put(key, value []byte)
-	// Add is Put for a key that does not exist, which the caller knows, so that nobody has to look for it.
+	// Add is Put for a key that the caller knows to be absent. It skips the lookup.
 	Add(key, value []byte)
 	// Delete removes key; if it does not exist nothing happens.
 	Delete(key []byte)
-	// PutPassing and DeletePassing are the same for a key that is of interest only as it is now: what it
-	// was before leaves no trace. A Reader at a moment before the newest change of the key does not see it.
-	// A key is either always changed by these or never.
+	// PutUnversioned and DeleteUnversioned are like Put and Delete but record no history. A Reader
+	// at a timestamp before the key's latest change does not see the key. A key must be either
+	// always or never versioned.
 	PutPassing(key, value []byte)
 	DeletePassing(key []byte)
 }
 
-// DefaultCacheBytes is the size of the cache of newest values.
+// DefaultCacheBytes is the default of Config.CacheBytes.
 const DefaultCacheBytes = 32 << 20
 
-// Config holds the settings of an Index. The zero value is good.
+// Config holds the settings of an Index. The zero value selects the defaults.
 type Config struct {
-	CacheBytes int // bound of the cache of newest values; 0 means DefaultCacheBytes, negative no cache
+	CacheBytes int // CacheBytes bounds the cache of newest values. A negative value disables the cache.
 }
 
-// Index is an ordered set of versioned records in subgroups.
+// Index is a multi-version ordered key-value store, partitioned by subgroup.
 type Index struct {
 	kv    KV
 	cache *cache
 	gaps  gaps
-	tx    Tx // the one transaction
+	tx    Tx // reused by every Begin
 
 	mu   sync.Mutex // serialises additions to subs
 	subs atomic.Pointer[map[ids.Subgroup]*subgroup]
@@ -64,7 +65,7 @@ type Index struct {
 	err atomic.Pointer[error]
 }
 
-// New returns the index that kv holds. It owns kv from then on.
+// New opens the index stored in kv and takes ownership of kv.
 func New(kv KV, cfg Config) *Index {
 	switch {
 	case cfg.CacheBytes == 0:
@@ -90,15 +91,15 @@ func New(kv KV, cfg Config) *Index {
 	return x
 }
 
-// subgroup is what the index knows of one subgroup.
+// subgroup is the in-memory state of one subgroup.
 type subgroup struct {
 	id     ids.Subgroup
-	intent atomic.Int64 // hlc.Timestamp: no commit beyond it has reached the store
+	intent atomic.Int64 // hlc.Timestamp; no later commit has reached the store
 	newest atomic.Int64 // hlc.Timestamp: all commits up to it are visible
-	high   high         // raised before the store shows a key
+	high   high         // raised before a key reaches the store
 }
 
-// subgroup returns the state of a subgroup, made at its first use.
+// subgroup returns the state of a subgroup, creating it on first use.
 func (x *Index) subgroup(sub ids.Subgroup) *subgroup {
 	if st := (*x.subs.Load())[sub]; st != nil {
 		return st
@@ -116,13 +117,14 @@ func (x *Index) subgroup(sub ids.Subgroup) *subgroup {
 	return st
 }
 
-// Newest returns the newest timestamp committed in the subgroup, or 0. A Reader at it is exact.
+// Newest returns the newest timestamp committed in the subgroup, or 0. All commits up to it are
+// fully visible.
 func (x *Index) Newest(sub ids.Subgroup) hlc.Timestamp {
 	return hlc.Timestamp(x.subgroup(sub).newest.Load())
 }
 
-// At returns a Reader of the subgroup as of a moment: a past one, the newest committed, or a later
-// one, which shows what is newest when it is asked.
+// At returns a Reader of the subgroup as of a timestamp. If at is after the newest commit, each
+// read sees the state that is current when it runs.
 func (x *Index) At(sub ids.Subgroup, at hlc.Timestamp) Reader {
 	return &view{x: x, sub: x.subgroup(sub), at: at}
 }
@@ -153,7 +155,7 @@ func (x *Index) History(sub ids.Subgroup, key []byte, fn func(since hlc.Timestam
 	x.each(lo, hi, func(k, value []byte) bool {
 		since := rowTime(k)
 		if live != hlc.Latest && since >= live {
-			return true // hidden (X5), or superseded since live was read
+			return true // shadowed (X5), or superseded after live was read
 		}
 		if r := row(value); !r.deleted() {
 			return fn(since, r.value(), false)
@@ -162,8 +164,8 @@ func (x *Index) History(sub ids.Subgroup, key []byte, fn func(since hlc.Timestam
 	})
 }
 
-// Err returns the first error of the store. What readers answered while it is set must not be used,
-// and nothing can be committed any more.
+// Err returns the first error from the store. Once it is set, commits fail and read results must be
+// discarded.
 func (x *Index) Err() error {
 	if p := x.err.Load(); p != nil {
 		return *p
@@ -171,7 +173,7 @@ func (x *Index) Err() error {
 	return nil
 }
 
-// fail keeps the first error.
+// fail records err if it is the first error.
 func (x *Index) fail(err error) {
 	if errs.KindOf(err) == errs.OK {
 		return
@@ -179,7 +181,8 @@ func (x *Index) fail(err error) {
 	x.err.CompareAndSwap(nil, &err)
 }
 
-// Rows iterates over all rows of the store as they are now. A store that is given the same rows holds the same index.
+// Rows returns an iterator over a snapshot of all raw rows, for a state transfer. Applying them to
+// an empty KV reproduces the index.
 func (x *Index) Rows() (Iter, error) { return x.kv.Iter([]byte{0}, []byte{0xff}) }
 
 // Flush makes everything committed durable.
@@ -190,7 +193,7 @@ func (x *Index) Flush() error {
 	return x.Err()
 }
 
-// Close closes the store. What was not flushed may be lost. No Reader may be in use.
+// Close closes the store. Unflushed commits may be lost. No Reader may be in use.
 func (x *Index) Close() error { return x.kv.Close() }
 
 // each calls fn for the rows of the store in [lo, hi) until it returns false.
@@ -210,7 +213,7 @@ type cursor struct {
 
 func (x *Index) iter(lo, hi []byte) cursor {
 	if bytes.Compare(lo, hi) >= 0 {
-		return cursor{&memIter{}, x} // not every store takes such bounds
+		return cursor{&memIter{}, x} // some stores reject empty or inverted bounds
 	}
 	it, err := x.kv.Iter(lo, hi)
 	if err != nil {

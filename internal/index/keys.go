@@ -8,15 +8,15 @@ import (
 	"dfs/internal/ids"
 )
 
-// Layout of keys in the store: the first byte is the table.
+// Layout of keys in the store. The first byte selects the table.
 //
-//	1 name                                            meta values of the owner
-//	2 subgroup(2)                                     the newest timestamp committed in the subgroup
+//	1 name                                            values stored by SetMeta
+//	2 subgroup(2)                                     newest committed timestamp
 //	3 subgroup(2) key                                 live
 //	4 subgroup(2) escaped(key) 00 01 descending(8)    history
 //
-// escaped replaces 00 by 00 ff, so that what follows the key never decides between two keys. All
-// numbers are big-endian, so that they sort; descending sorts later timestamps first.
+// escaped replaces 00 by 00 ff, so that the suffix never affects the order of two different keys.
+// Integers are big-endian so that they sort numerically; descending sorts later timestamps first.
 const (
 	tableMeta    = 1
 	tableNewest  = 2
@@ -47,7 +47,7 @@ func liveRange(sub ids.Subgroup, from, to []byte) (lo, hi []byte) {
 	return lo, appendLive(make([]byte, 0, prefixLen+len(to)), sub, to)
 }
 
-// after returns the end of the subgroup's part of a table.
+// tableEnd returns the exclusive upper bound of a subgroup's keys in a table.
 func after(table byte, sub ids.Subgroup) []byte {
 	if sub == math.MaxUint16 {
 		return []byte{table + 1}
@@ -65,7 +65,8 @@ func appendEscaped(dst, key []byte) []byte {
 	return dst
 }
 
-// appendHistory is the key of the row of key at or, for a seek, the place of the newest row not later.
+// appendHistory appends the history key for (key, at) to dst. Seeking to it finds the key's newest
+// row at or before at.
 func appendHistory(dst []byte, sub ids.Subgroup, key []byte, at hlc.Timestamp) []byte {
 	dst = appendEscaped(prefix(dst, tableHistory, sub), key)
 	dst = append(dst, 0, 1)
@@ -91,7 +92,7 @@ func historyRange(sub ids.Subgroup, from, to []byte) (lo, hi []byte) {
 
 func descending(at hlc.Timestamp) uint64 { return ^(uint64(at) ^ 1<<63) }
 
-// rowTime is the timestamp in a history key.
+// rowTime returns the timestamp in a history key.
 func rowTime(historyKey []byte) hlc.Timestamp {
 	return hlc.Timestamp(^binary.BigEndian.Uint64(historyKey[len(historyKey)-8:]) ^ 1<<63)
 }
@@ -106,8 +107,8 @@ func appendUnescaped(dst, escaped []byte) []byte {
 	return dst
 }
 
-// A row is what live holds for a key, and history for a superseded value: since and the value. The
-// same bytes move from the one to the other.
+// A row is a value prefixed with the timestamp at which it was written. The live and history tables
+// use the same encoding.
 type row []byte
 
 func appendRow(dst []byte, since hlc.Timestamp, value []byte) []byte {
@@ -118,5 +119,5 @@ func (r row) since() hlc.Timestamp { return hlc.Timestamp(binary.BigEndian.Uint6
 
 func (r row) value() []byte { return r[sinceLen:len(r):len(r)] }
 
-// deleted reports whether a history row says that the key was deleted.
+// deleted reports whether a history row is a tombstone.
 func (r row) deleted() bool { return len(r) == 0 }

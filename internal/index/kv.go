@@ -1,21 +1,20 @@
 package index
 
-// KV is the ordered store below an Index. One goroutine at a time calls Apply; everything else may be
-// called by many at once, also during Apply.
+// KV is the ordered store underlying an Index. Calls to Apply must not overlap. All other methods
+// are safe for concurrent use, including during Apply.
 type KV interface {
-	// Get returns the value of key. It is never changed and may be kept.
+	// Get returns the value of key. The value is immutable, and the caller may retain it.
 	Get(key []byte) (value []byte, ok bool, err error)
-	// Iter returns an unpositioned iterator over the keys in [from, to) as they are now, whatever is
-	// applied later.
+	// Iter returns an unpositioned iterator over a snapshot of the keys in [from, to).
 	Iter(from, to []byte) (Iter, error)
-	// Apply makes all changes in one step (X1). Where a key occurs twice the later change wins. The
-	// store may keep the slices; they are not changed any more.
+	// Apply applies the changes atomically (X1). If a key occurs twice, the later change wins. The
+	// store may retain the keys and values, so the caller must not modify them.
 	Apply(changes []Change) error
-	// Err returns the error after which the store takes nothing more, also one that happened in the background.
+	// Err returns the fatal error that stopped the store, including one from background work.
 	Err() error
 	// Flush makes everything applied so far durable.
 	Flush() error
-	// Close ends the use of the store; what was not flushed may be lost.
+	// Close closes the store. Unflushed changes may be lost.
 	Close() error
 }
 
@@ -23,11 +22,11 @@ type KV interface {
 type Change struct {
 	Key, Value []byte
 	Delete     bool
-	New        bool // the store shows no row of the key: a hint for who has to remember a deletion
+	New        bool // hint: the key is absent, so a buffered delete will need no tombstone
 }
 
-// Iter moves over a moment of a KV. The moves return Valid. Key and Value are valid until the next move.
-// One goroutine uses it.
+// Iter iterates over a snapshot of a KV. The positioning methods return Valid, and invalidate
+// earlier results of Key and Value. An Iter is not safe for concurrent use.
 type Iter interface {
 	SeekGE(key []byte) bool // to the first key >= key
 	SeekLT(key []byte) bool // to the last key < key
@@ -36,5 +35,5 @@ type Iter interface {
 	Valid() bool
 	Key() []byte
 	Value() []byte
-	Close() error // returns the first error that made a move stop early
+	Close() error // returns the first error encountered while iterating
 }

@@ -5,8 +5,7 @@ import (
 	"sync"
 )
 
-// Mem is a KV in memory, for tests and simulation: the same calls give the same content and order. It panics if what is said to be
-// new exists.
+// Mem is a deterministic in-memory KV for tests and simulation.
 type Mem struct {
 	mu      sync.Mutex
 	now     tree[[]byte]
@@ -31,7 +30,7 @@ func (m *Mem) Iter(from, to []byte) (Iter, error) {
 	return &memIter{treeIter[[]byte]{tree: m.now.snapshot(), from: from, to: to}}, nil
 }
 
-// Apply makes all changes.
+// Apply applies the changes atomically. It panics if a key marked New exists.
 func (m *Mem) Apply(changes []Change) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -48,7 +47,7 @@ func (m *Mem) Apply(changes []Change) error {
 	return nil
 }
 
-// Flush remembers the content for Crash.
+// Flush takes the snapshot that Crash returns.
 func (m *Mem) Flush() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -56,14 +55,14 @@ func (m *Mem) Flush() error {
 	return nil
 }
 
-// Crash returns a store with what was flushed last; m itself stays as it is.
+// Crash returns a new store with the contents as of the last Flush. m is unchanged.
 func (m *Mem) Crash() *Mem {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return &Mem{now: m.flushed.snapshot(), flushed: m.flushed.snapshot()}
 }
 
-// Len returns the number of keys, live and past.
+// Len returns the number of rows in all tables.
 func (m *Mem) Len() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()

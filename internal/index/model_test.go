@@ -17,7 +17,7 @@ import (
 	"dfs/internal/ids"
 )
 
-// model is what an Index should be, in the most stupid way: all versions of all keys in a list.
+// model is a naive reference implementation of Index: a list of all versions of each key.
 type model map[ids.Subgroup]map[string][]version
 
 type version struct {
@@ -47,7 +47,7 @@ func (m model) put(sub ids.Subgroup, key string, v version) {
 	m[sub][key] = append(all, v)
 }
 
-// passing says which keys of the tests are passing ones.
+// unversioned reports whether the tests write key without history.
 func passing(key []byte) bool { return len(key) > 0 && key[0] == 2 }
 
 func (m model) write(w Writer, sub ids.Subgroup, key []byte, v version) {
@@ -101,7 +101,7 @@ func (m model) list(sub ids.Subgroup, from, to []byte, at hlc.Timestamp) (all []
 	return all
 }
 
-// check compares every way of reading.
+// check compares Get, Scan and Last with the model.
 func (m model) check(t *testing.T, r Reader, rng *rand.Rand, sub ids.Subgroup, at hlc.Timestamp) {
 	t.Helper()
 	for range 5 {
@@ -145,7 +145,7 @@ func (m model) checkHistory(t *testing.T, x *Index, sub ids.Subgroup, key []byte
 		got = append(got, version{since, string(value), deleted})
 		return true
 	})
-	// A tombstone over nothing is left where a key came and went at one moment; it changes no answer.
+	// Creating and deleting a key at one timestamp leaves a redundant tombstone. Ignore those.
 	want = slices.Clone(m[sub][string(key)])
 	if passing(key) && len(want) > 0 && want[0].deleted {
 		want = nil
@@ -164,7 +164,7 @@ func (m model) checkHistory(t *testing.T, x *Index, sub ids.Subgroup, key []byte
 	}
 }
 
-// randomKey draws from few keys, with the bytes that matter to the encoding.
+// randomKey draws from a small key space that exercises the escaping.
 func randomKey(rng *rand.Rand) []byte {
 	k := make([]byte, rng.IntN(4))
 	for i := range k {
@@ -189,7 +189,8 @@ func stores(t *testing.T, test func(t *testing.T, kv KV)) {
 	})
 }
 
-// randomWrites changes x and m alike, in one Tx, at timestamps after now, and returns the last of them.
+// randomWrites applies one random Tx to both x and m, starting at timestamp now, and returns its
+// last timestamp.
 func randomWrites(t *testing.T, x *Index, m model, rng *rand.Rand, now hlc.Timestamp) hlc.Timestamp {
 	t.Helper()
 	tx := x.Begin()
@@ -200,7 +201,7 @@ func randomWrites(t *testing.T, x *Index, m model, rng *rand.Rand, now hlc.Times
 	return now
 }
 
-// randomTx is randomWrites in a Tx of the caller, at timestamps of now to now+8.
+// randomTx is like randomWrites but uses the caller's Tx. Timestamps range from now to now+8.
 func randomTx(t *testing.T, tx *Tx, m model, rng *rand.Rand, now hlc.Timestamp) hlc.Timestamp {
 	t.Helper()
 	for range 1 + rng.IntN(4) {
@@ -225,7 +226,7 @@ func randomTx(t *testing.T, tx *Tx, m model, rng *rand.Rand, now hlc.Timestamp) 
 	return now
 }
 
-// deleteInScan changes keys before, at and behind the present one from within a Scan.
+// deleteInScan modifies the current key and later keys from within a Scan callback.
 func deleteInScan(t *testing.T, w Writer, m model, sub ids.Subgroup, now hlc.Timestamp) {
 	t.Helper()
 	last := ""
@@ -233,7 +234,7 @@ func deleteInScan(t *testing.T, w Writer, m model, sub ids.Subgroup, now hlc.Tim
 	w.Scan(nil, nil, func(k, v []byte) bool {
 		key := string(k)
 		if want, ok := m.get(sub, key, hlc.Latest); !ok || want != string(v) || n > 0 && key <= last {
-			t.Fatalf("scan that writes shows %q=%q after %q, want %q %v", k, v, last, want, ok)
+			t.Fatalf("mutating scan returned %q=%q after %q, want %q %v", k, v, last, want, ok)
 		}
 		last = key
 		switch n++; n % 3 {
@@ -252,8 +253,8 @@ func deleteInScan(t *testing.T, w Writer, m model, sub ids.Subgroup, now hlc.Tim
 	})
 }
 
-// X4, X5: every way of reading agrees with the model, now and at any moment before, for both stores, with
-// a cache that holds nothing, little, or all.
+// X4, X5: current and historical reads match the model on both stores, with no cache, a small one
+// and a large one.
 func TestModel(t *testing.T) {
 	for _, cacheBytes := range []int{-1, 400_000, 0} {
 		t.Run(fmt.Sprintf("cache=%d", cacheBytes), func(t *testing.T) {
@@ -285,7 +286,7 @@ func TestModel(t *testing.T) {
 	}
 }
 
-// A Tx that is discarded leaves nothing, and the next one starts afresh.
+// A discarded Tx has no effect on the store or on the next Tx.
 func TestDiscard(t *testing.T) {
 	kv := NewMem()
 	x := New(kv, Config{})
@@ -299,18 +300,18 @@ func TestDiscard(t *testing.T) {
 	tx = x.Begin()
 	w := tx.Writer(1, 10)
 	if _, ok := w.Get([]byte("k")); ok || tx.Len() != 0 {
-		t.Fatal("a discarded write is seen")
+		t.Fatal("discarded write is visible")
 	}
 	if err := tx.Commit(); err != nil {
 		t.Fatal(err)
 	}
 	if _, ok := x.Meta("m"); ok || x.Newest(1) != 10 || kv.Len() != 1 {
-		t.Fatalf("discarded meta is there, or newest is %d, or the store has %d rows", x.Newest(1), kv.Len())
+		t.Fatalf("discarded Tx had an effect: Newest = %d, store has %d rows", x.Newest(1), kv.Len())
 	}
 }
 
-// X5: what nobody can see leaves no rows: values of one moment replaced at that moment, and keys that come
-// and go in one Tx, but for a tombstone.
+// X5: a value replaced at its own timestamp leaves no history row, and a key created and deleted in
+// one Tx leaves only a tombstone.
 func TestSameMoment(t *testing.T) {
 	kv := &watchedKV{KV: NewMem()}
 	x := New(kv, Config{})
@@ -335,25 +336,25 @@ func TestSameMoment(t *testing.T) {
 	}
 	commit(10, "aaaa", "v")
 	if counts[tableLive] != 1 || counts[tableHistory] != 0 {
-		t.Fatalf("one key put again and again: %v", counts)
+		t.Fatalf("rows by table after repeated puts: %v", counts)
 	}
 	commit(10, "aaaa", "w")
 	if counts[tableLive] != 1 || counts[tableHistory] != 0 {
-		t.Fatalf("the same in another Tx: %v", counts)
+		t.Fatalf("rows by table after a second Tx at the same timestamp: %v", counts)
 	}
 	commit(11, "b", "")
 	if counts[tableLive] != 0 || counts[tableHistory] != 1 {
-		t.Fatalf("a key that came and went: %v", counts)
+		t.Fatalf("rows by table after create and delete: %v", counts)
 	}
 	wantGet(t, x, 10, "a", "w")
 	wantGet(t, x, 9, "a", "")
 }
 
-// A Tx that read from a store that failed must not be committed: what it wrote may be wrong.
+// A Tx must not commit after a failed read, because its writes may be wrong.
 func TestFailedReadFailsCommit(t *testing.T) {
 	kv := &watchedKV{KV: NewMem()}
 	x := New(kv, Config{})
-	put(t, x, 10, "kk", "so that the store is asked for k")
+	put(t, x, 10, "kk", "raises maxKeys above k")
 	kv.getErr = errs.New(errs.Corrupt, "bad block")
 	kv.beforeApply = func([]Change) { t.Fatal("committed") }
 	tx := x.Begin()
@@ -363,7 +364,7 @@ func TestFailedReadFailsCommit(t *testing.T) {
 	}
 }
 
-// X3: going back in time is a mistake of the caller.
+// X3: a decreasing timestamp panics.
 func TestTimeGoesForward(t *testing.T) {
 	x := New(NewMem(), Config{})
 	tx := x.Begin()
@@ -382,7 +383,7 @@ func TestTimeGoesForward(t *testing.T) {
 	t.Fatal("X3: no panic")
 }
 
-// Live scans do not get slower by what was deleted or overwritten: history is not read at all.
+// Current reads never touch the history table, so old versions cannot slow them down.
 func TestLiveScanReadsNoHistory(t *testing.T) {
 	kv := &watchedKV{KV: NewMem()}
 	x := New(kv, Config{})
@@ -408,11 +409,11 @@ func TestLiveScanReadsNoHistory(t *testing.T) {
 	}
 	x.At(1, 99).Scan(nil, nil, func(_, _ []byte) bool { return true })
 	if tables[tableHistory] != 1 {
-		t.Fatalf("a past scan did not read history: %v", tables)
+		t.Fatalf("historical scan did not read the history table: %v", tables)
 	}
 }
 
-// What Get returns may be kept, and what Put is given may be changed.
+// The caller may retain the results of Get and Last, and reuse the arguments of Put.
 func TestValuesAreCopied(t *testing.T) {
 	stores(t, func(t *testing.T, kv KV) {
 		x := New(kv, Config{})
@@ -444,11 +445,11 @@ func TestValuesAreCopied(t *testing.T) {
 		}
 		for _, v := range [][]byte{live, past, last} {
 			if string(v) != "value" {
-				t.Fatalf("a value that was kept is %q now", v)
+				t.Fatalf("retained value changed to %q", v)
 			}
 		}
 		if string(lastKey) != "key" {
-			t.Fatalf("a key that was kept is %q now", lastKey)
+			t.Fatalf("retained key changed to %q", lastKey)
 		}
 	})
 }

@@ -2,13 +2,13 @@ package index
 
 import "bytes"
 
-// overIter iterates over the rows of a tree laid over those of another iterator: where both have a key the tree's
-// row counts, and what it says is deleted is not shown.
+// overlayIter merges a tree over another iterator. The tree's values and tombstones shadow the rows
+// below.
 type overIter struct {
 	top   treeIter[held]
 	low   Iter
-	order int  // which of the two the present row is of: top below 0, low above, and at 0 both have the key
-	back  bool // the last move went backwards, so both stand at or before the present key
+	order int  // source of the current row: < 0 upper, > 0 lower, 0 both have the key
+	back  bool // the last move was backward, so both are at or before the current key
 	ok    bool
 }
 
@@ -46,7 +46,7 @@ func (i *overIter) Prev() bool {
 	return i.settle()
 }
 
-// step moves off the present key.
+// step advances the iterators that are at the current key.
 func (i *overIter) step() {
 	switch {
 	case i.order > 0:
@@ -64,7 +64,7 @@ func (i *overIter) step() {
 	}
 }
 
-// settle finds out which row is the present one, and passes over keys that are deleted.
+// findVisible selects the current row from the two iterators, skipping deleted keys.
 func (i *overIter) settle() bool {
 	for {
 		switch {

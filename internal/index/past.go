@@ -8,15 +8,15 @@ import (
 	"dfs/internal/ids"
 )
 
-// nearby is how many rows are stepped over before a seek is thought cheaper.
+// stepsBeforeSeek is how many rows an iterator steps over before a seek is assumed to be cheaper.
 const nearby = 8
 
-// merge is Scan where live may hold something beyond the view's moment: of each key either the live
-// row, if it is old enough, or the newest row of history that is.
+// merge implements Scan when the live table may have changed after the reader's timestamp. For each
+// key it yields the live row if that is old enough, and otherwise the newest history row that is.
 //
-// The two iterators need not show the same instant. A commit between them changes no answer at the
-// moment: the rows it adds to history are later than the moment, or copies of rows that live still
-// shows and that are taken from there.
+// The two iterators need not be of the same snapshot. A commit between their creation does not
+// affect the result: the history rows that it adds are either too new, or copies of rows that the
+// live iterator still provides.
 func (v *view) merge(live cursor, lo, from, to []byte, fn func(key, value []byte) bool) {
 	past := v.pastKeys(from, to)
 	defer past.it.close()
@@ -42,7 +42,7 @@ func (v *view) merge(live cursor, lo, from, to []byte, fn func(key, value []byte
 	}
 }
 
-// mergeLast is Last where live may hold something beyond the view's moment.
+// mergeLast implements Last when the live table may have changed after the reader's timestamp.
 func (v *view) mergeLast(live cursor, hi, from, to []byte) (key, value []byte, ok bool) {
 	past := v.pastKeys(from, to)
 	defer past.it.close()
@@ -51,7 +51,7 @@ func (v *view) mergeLast(live cursor, hi, from, to []byte) (key, value []byte, o
 	for live.Valid() || past.ok {
 		order := past.compare(live)
 		if !past.ok || !live.Valid() {
-			order = -order // the only one comes first in this direction too
+			order = -order // the only valid iterator also comes first in reverse
 		}
 		if order >= 0 && row(live.Value()).since() <= v.at {
 			return bytes.Clone(live.Key()[prefixLen:]), bytes.Clone(row(live.Value()).value()), true
@@ -69,15 +69,16 @@ func (v *view) mergeLast(live cursor, hi, from, to []byte) (key, value []byte, o
 	return nil, nil, false
 }
 
-// pastKeys walks the keys that have history, each once, and finds what their rows say about a moment.
+// historyIter iterates over the distinct keys of the history table and looks up their values as of
+// a timestamp.
 type pastKeys struct {
 	it     cursor
 	at     hlc.Timestamp
 	sub    ids.Subgroup
 	lo, hi []byte
-	ok     bool   // there is a present key
-	key    []byte // the present key
-	group  []byte // what its rows, and no others, begin with
+	ok     bool   // the iterator is positioned at a key
+	key    []byte // current key, unescaped
+	group  []byte // prefix of exactly the current key's rows
 	seek   []byte // scratch
 }
 
@@ -100,10 +101,10 @@ func (x *Index) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byt
 func (p *pastKeys) first() { p.land(p.it.SeekGE(p.lo)) }
 func (p *pastKeys) last()  { p.land(p.it.SeekLT(p.hi)) }
 
-// prev moves to the key before the present one.
+// prev moves to the previous key.
 func (p *pastKeys) prev() { p.land(p.it.SeekLT(p.group)) }
 
-// next moves to the key after the present one.
+// next moves to the next key.
 func (p *pastKeys) next() {
 	for range nearby {
 		if !p.it.Valid() || !p.inGroup() {
@@ -117,7 +118,7 @@ func (p *pastKeys) next() {
 	p.land(p.it.SeekGE(p.seek))
 }
 
-// land makes the key of the row under the iterator the present one.
+// loadKey sets the current key from the underlying iterator, if ok.
 func (p *pastKeys) land(ok bool) {
 	if p.ok = ok; ok {
 		r := p.it.Key()
@@ -128,8 +129,7 @@ func (p *pastKeys) land(ok bool) {
 
 func (p *pastKeys) inGroup() bool { return bytes.HasPrefix(p.it.Key(), p.group) }
 
-// seekValue returns the newest value of the present key that is not later than the moment, valid until
-// the iterator moves.
+// seekValue returns the value of the current key as of p.at. It is valid until the iterator moves.
 func (p *pastKeys) seekValue() (value []byte, ok bool) {
 	p.it.SeekGE(p.newest())
 	if !p.it.Valid() || !p.inGroup() {
@@ -138,14 +138,14 @@ func (p *pastKeys) seekValue() (value []byte, ok bool) {
 	return visible(p.it.Value())
 }
 
-// newest returns the place of the row that seekValue wants.
+// seekKey returns the history key for the current key and p.at.
 func (p *pastKeys) newest() []byte {
 	p.seek = binary.BigEndian.AppendUint64(append(p.seek[:0], p.group...), descending(p.at))
 	return p.seek
 }
 
-// value is seekValue for an iterator that stands on the first row of the key. It leaves it on a row of
-// the key, or just behind them.
+// value is a faster seekValue for an iterator at the key's first row. It leaves the iterator on a
+// row of the key or just after the last one.
 func (p *pastKeys) value() (value []byte, ok bool) {
 	want := p.newest()
 	for i := 0; p.it.Valid() && bytes.Compare(p.it.Key(), want) < 0; i++ {
@@ -160,8 +160,7 @@ func (p *pastKeys) value() (value []byte, ok bool) {
 	return visible(p.it.Value())
 }
 
-// compare orders the key under live against the present key of history. Where there is only one, it
-// comes first.
+// compare compares live's key with the current history key. An exhausted iterator sorts last.
 func (p *pastKeys) compare(live cursor) int {
 	switch {
 	case !p.ok:

@@ -21,24 +21,24 @@ const (
 	DefaultBufferBytes     = 4 << 20
 )
 
-// stopMemtables is how many memtables may wait to be written out before commits wait too.
+// stopMemtables is how many of Pebble's memtables may await a flush before commits stall.
 const stopMemtables = 4
 
-// PebbleConfig holds the settings of the store on disk. The zero value is good.
+// PebbleConfig holds the settings of the on-disk store. The zero value selects the defaults.
 type PebbleConfig struct {
-	BlockCacheBytes int64 // of uncompressed blocks
-	MemtableBytes   int   // up to stopMemtables of this are in memory
-	BufferBytes     int   // of changes that are collected before the store gets them; up to three times that is in memory
+	BlockCacheBytes int64 // size of the cache of uncompressed blocks
+	MemtableBytes   int   // size of each of Pebble's own memtables, of which there are up to four
+	BufferBytes     int   // size of a batch passed to Pebble; up to three times this is buffered
 	MaxOpenFiles    int
 
-	// BeforeFlush is called before anything that was committed until then is made durable (X7); it
-	// makes the log durable. If it fails, the store stops at what is on disk. It may be called by any
-	// goroutine, and must not use the index.
+	// BeforeFlush must sync the log. It is called before earlier commits become durable (X7). If it
+	// fails, the store stops writing to disk. It may run on any goroutine and must not use the
+	// index.
 	BeforeFlush func() error
 
 	// FS is the file system, the operating system's if nil.
 	FS vfs.FS
-	// Logf, if set, is told what the store does in the background.
+	// Logf, if set, receives Pebble's log messages.
 	Logf func(format string, args ...any)
 }
 
@@ -60,7 +60,7 @@ func (c *PebbleConfig) withDefaults() {
 	}
 }
 
-// Validate reports every setting that makes no sense.
+// Validate returns an errs.Invalid error for each invalid setting, joined.
 func (c PebbleConfig) Validate() error {
 	c.withDefaults()
 	var all []error
@@ -85,20 +85,21 @@ type pebbleKV struct {
 	fs *stoppableFS
 }
 
-// Pebble is the store on disk, with the buffer in front of it.
+// Pebble is the on-disk KV: a Pebble database with a memtable in front of it.
 type Pebble struct {
 	*buffer
 	disk *pebbleKV
 }
 
-// Checkpoint makes a durable copy, in a directory that does not exist, of everything applied so far. It takes no room at first: the
-// files are shared. But an error, as for lack of room, ends the use of the store.
+// Checkpoint creates a durable copy of everything applied so far in dir, which must not exist. The
+// files are hard-linked, so the copy initially takes no space. A disk error, including lack of
+// space, is fatal to the store.
 func (p *Pebble) Checkpoint(dir string) error {
 	if err := p.Flush(); err != nil {
 		return err
 	}
 	if err := p.disk.db.Checkpoint(dir); err != nil {
-		return kindOf(err, "checkpoint of the index")
+		return kindOf(err, "checkpoint the index")
 	}
 	return p.disk.Err()
 }
@@ -115,7 +116,7 @@ func (p *Pebble) Compact(ctx context.Context) error {
 	return p.disk.Err()
 }
 
-// OpenPebble opens the store in dir, and makes it if there is none.
+// OpenPebble opens or creates the store in dir.
 func OpenPebble(dir string, cfg PebbleConfig) (*Pebble, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -126,7 +127,7 @@ func OpenPebble(dir string, cfg PebbleConfig) (*Pebble, error) {
 	defer opts.Cache.Unref()
 	db, err := pebble.Open(dir, opts)
 	if stopped := kv.fs.Err(); stopped != nil {
-		// What the store made of the failure does not matter.
+		// Report the disk failure, not Pebble's reaction to it.
 		if err == nil {
 			_ = db.Close()
 		}
@@ -144,7 +145,7 @@ func (c PebbleConfig) options(fs *stoppableFS) *pebble.Options {
 		FS:                 fs,
 		DisableWAL:         true,
 		FormatMajorVersion: pebble.FormatTableFormatV6,
-		// Pebble takes the memory of memtables out of the cache; there are seldom more than two.
+		// Pebble charges memtables to the cache; there are rarely more than two.
 		Cache:                       pebble.NewCache(c.BlockCacheBytes + 2*int64(c.MemtableBytes)),
 		MemTableSize:                uint64(c.MemtableBytes),
 		MemTableStopWritesThreshold: stopMemtables,
@@ -155,14 +156,14 @@ func (c PebbleConfig) options(fs *stoppableFS) *pebble.Options {
 		CompactionConcurrencyRange:  func() (int, int) { return 1, 2 },
 		Logger:                      storeLog{c.Logf},
 		EventListener: &pebble.EventListener{
-			BackgroundError: func(err error) { fs.stop(kindOf(err, "index in the background")) },
+			BackgroundError: func(err error) { fs.stop(kindOf(err, "index flush or compaction")) },
 			DataCorruption: func(info pebble.DataCorruptionInfo) {
 				fs.stop(errs.New(errs.Corrupt, "index: %v", info))
 			},
 		},
 	}
 	for i := range o.Levels {
-		o.Levels[i].IndexBlockSize = 256 << 10 // no index of the index
+		o.Levels[i].IndexBlockSize = 256 << 10 // avoids two-level indexes
 		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 		o.Levels[i].Compression = func() *sstable.CompressionProfile { return sstable.SnappyCompression }
 	}
@@ -171,7 +172,7 @@ func (c PebbleConfig) options(fs *stoppableFS) *pebble.Options {
 	return o
 }
 
-// storeLog passes on what Pebble has to say.
+// storeLog adapts PebbleConfig.Logf to pebble.Logger.
 type storeLog struct {
 	logf func(format string, args ...any)
 }
@@ -184,11 +185,11 @@ func (l storeLog) Infof(format string, args ...any) {
 
 func (l storeLog) Errorf(format string, args ...any) { l.Infof(format, args...) }
 
-// Fatalf is what Pebble calls when its own invariants are broken; failures of the disk do not get
-// here, see stoppableFS.
+// Fatalf is called when one of Pebble's invariants is violated. stoppableFS keeps disk failures
+// from reaching it.
 func (l storeLog) Fatalf(format string, args ...any) { panic("index: " + fmt.Sprintf(format, args...)) }
 
-// kindOf gives an error of Pebble its kind.
+// wrapPebbleError wraps err with the matching errs.Kind and the name of the operation.
 func kindOf(err error, what string) error {
 	kind := errs.KindOf(err)
 	switch {
@@ -200,8 +201,8 @@ func kindOf(err error, what string) error {
 	return errs.Wrap(kind, err, "%s", what)
 }
 
-// Get seeks, instead of calling Get of Pebble, which does not ask the filters of the lowest level: most
-// keys that are looked for here and are not in the cache do not exist.
+// Get uses a prefix seek because Pebble's Get skips the Bloom filters of the lowest level, and most
+// keys that miss the cache do not exist.
 func (kv *pebbleKV) Get(key []byte) (value []byte, ok bool, err error) {
 	it, err := kv.db.NewIter(&pebble.IterOptions{UseL6Filters: true})
 	if err != nil {
@@ -224,7 +225,7 @@ func (kv *pebbleKV) Iter(from, to []byte) (Iter, error) {
 	return pebbleIter{it}, nil
 }
 
-// pebbleIter adds the kind to the error at the end.
+// pebbleIter adds an errs.Kind to the error from Close.
 type pebbleIter struct{ *pebble.Iterator }
 
 func (i pebbleIter) Close() error {
@@ -236,15 +237,15 @@ func (i pebbleIter) Close() error {
 
 func (kv *pebbleKV) Err() error { return kv.fs.Err() }
 
-// Apply writes one batch. A batch lies in one memtable, and memtables become durable in order, each
-// whole (X1, X2).
+// Apply writes one batch. A batch never spans Pebble's memtables, which are flushed atomically and
+// in order (X1, X2).
 func (kv *pebbleKV) Apply(changes []Change) error {
 	if err := kv.fs.Err(); err != nil {
 		return err
 	}
 	b := kv.db.NewBatch()
 	for _, c := range changes {
-		// Neither fails on a batch that is not indexed.
+		// Finish cannot fail on an unindexed batch.
 		if c.Delete {
 			op := b.DeleteDeferred(len(c.Key))
 			copy(op.Key, c.Key)
@@ -262,7 +263,7 @@ func (kv *pebbleKV) Apply(changes []Change) error {
 	if err := b.Close(); err != nil {
 		return kindOf(err, "index commit")
 	}
-	// It may have waited for room that came only because the disk was given up.
+	// A stalled commit may have resumed only because a failure redirected writes to memory.
 	return kv.fs.Err()
 }
 
@@ -273,7 +274,8 @@ func (kv *pebbleKV) Flush() error {
 	return kv.fs.Err()
 }
 
-// Close gives up the disk first, as a failure does: Pebble waits for compactions that are under way, and a large one takes minutes.
+// Close first stops disk writes, as a failure would. Otherwise Pebble would wait for running
+// compactions, which can take minutes.
 func (kv *pebbleKV) Close() error {
 	failed := kv.fs.Err()
 	kv.fs.closing.Store(true)

@@ -12,22 +12,21 @@ import (
 	"dfs/internal/errs"
 )
 
-// stoppableFS is the file system under Pebble. When the disk fails, or is full, Pebble tries again at
-// once and for ever, lets commits wait meanwhile, or ends the process. The replica has to leave in
-// order instead. So at the first failure the disk is left as it is, as after a crash: what Pebble
-// writes from then on goes to memory and what it removes stays. Pebble works on, Apply reports the
-// failure, and nothing hangs.
+// stoppableFS shields Pebble from disk failures. On an I/O error or a full disk, Pebble either
+// retries forever while commits stall, or exits the process. The replica needs to shut down cleanly
+// instead. So the first failure freezes the on-disk state, as a crash would: later writes go to
+// memory and removals are ignored. Pebble keeps running, and Apply reports the failure.
 type stoppableFS struct {
 	vfs.FS
 	beforeFlush func() error
 	err         atomic.Pointer[error]
-	memory      *vfs.MemFS  // of files made after the failure
-	closing     atomic.Bool // no more tables are made, so that compactions end
+	memory      *vfs.MemFS  // holds files created after the failure
+	closing     atomic.Bool // refuse new sstables, so that compactions abort
 }
 
 const tableSuffix = ".sst"
 
-// flushCategory is what Pebble says it writes when it writes out a memtable.
+// flushCategory is Pebble's write category for memtable flushes.
 const flushCategory = "pebble-memtable-flush"
 
 func newStoppableFS(fs vfs.FS, beforeFlush func() error) *stoppableFS {
@@ -44,8 +43,8 @@ func (fs *stoppableFS) Err() error {
 
 func (fs *stoppableFS) stop(err error) { fs.err.CompareAndSwap(nil, &err) }
 
-// do changes the disk, unless it is given up. The only error it returns is that a file is not there,
-// which is no failure of the disk.
+// do runs a disk mutation unless the file system is stopped, and stops it if the mutation fails. It
+// returns only os.ErrNotExist errors, which are not disk failures.
 func (fs *stoppableFS) do(what string, change func() error) error {
 	if fs.Err() != nil {
 		return nil
@@ -58,11 +57,11 @@ func (fs *stoppableFS) do(what string, change func() error) error {
 	return nil
 }
 
-// Create makes a file. The first file of a flush waits for the log (X7).
+// Create creates a file. For a memtable flush it first syncs the log (X7).
 func (fs *stoppableFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	if category == flushCategory && fs.beforeFlush != nil && fs.Err() == nil {
 		if err := fs.beforeFlush(); err != nil {
-			fs.stop(errs.Wrap(errs.KindOf(err), err, "index: the log cannot be made durable"))
+			fs.stop(errs.Wrap(errs.KindOf(err), err, "index: sync the log before a flush"))
 		}
 	}
 	return fs.open(name, "create ", func() (vfs.File, error) { return fs.FS.Create(name, category) })
@@ -73,7 +72,7 @@ func (fs *stoppableFS) OpenReadWrite(name string, category vfs.DiskWriteCategory
 	return fs.open(name, "open ", func() (vfs.File, error) { return fs.FS.OpenReadWrite(name, category, opts...) })
 }
 
-// ReuseForWrite makes a file of another one.
+// ReuseForWrite renames a file and opens it for writing.
 func (fs *stoppableFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	return fs.open(newname, "reuse ", func() (vfs.File, error) { return fs.FS.ReuseForWrite(oldname, newname, category) })
 }
@@ -124,7 +123,7 @@ func (fs *stoppableFS) Rename(oldname, newname string) error {
 	return fs.do("rename "+oldname, func() error { return fs.FS.Rename(oldname, newname) })
 }
 
-// Link makes a second name of a file.
+// Link creates a hard link.
 func (fs *stoppableFS) Link(oldname, newname string) error {
 	return fs.do("link "+oldname, func() error { return fs.FS.Link(oldname, newname) })
 }
@@ -139,11 +138,12 @@ func (fs *stoppableFS) Stat(name string) (vfs.FileInfo, error) {
 	return fs.FS.Stat(name)
 }
 
-// Unwrap returns the file system below.
+// Unwrap returns the underlying file system.
 func (fs *stoppableFS) Unwrap() vfs.FS { return fs.FS }
 
-// gatherBytes is how much of a table is written at once. Pebble writes a block at a time, and has a goroutine for that: while it waits
-// for the kernel, the scheduler looks for another thread, finds nothing for it to do, and has it sleep, for each block.
+// writeBufferBytes is the size of sstable writes. Pebble writes each block separately from a
+// dedicated goroutine. Without buffering, every block's system call would make the Go scheduler
+// wake a thread, find no work for it and park it again.
 const gatherBytes = 256 << 10
 
 // stoppableFile is a file or directory on disk that is open for writing.
@@ -151,11 +151,11 @@ type stoppableFile struct {
 	vfs.File
 	fs   *stoppableFS
 	name string
-	held []byte // of a table, not written yet
+	held []byte // buffered sstable bytes
 }
 
-// result is what Pebble is told. Of a table it is told the truth: it makes another one, in memory. Of
-// anything else it believes that it was written.
+// result returns the error to report to Pebble. For an sstable that is the real failure, so that
+// Pebble recreates the table in memory. Writes to other files appear to succeed.
 func (f *stoppableFile) result() error {
 	if strings.HasSuffix(f.name, tableSuffix) {
 		return f.fs.Err()
@@ -184,7 +184,7 @@ func (f *stoppableFile) write(p []byte) error {
 	return f.do("write ", func() error { _, err := f.File.Write(p); return err })
 }
 
-// flush writes what is held.
+// flush writes the buffered bytes.
 func (f *stoppableFile) flush() error {
 	if len(f.held) == 0 {
 		return f.result()

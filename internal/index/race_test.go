@@ -11,7 +11,7 @@ import (
 	"dfs/internal/hlc"
 )
 
-// watchedKV calls back at the moments where a commit may come between the steps of a reader.
+// watchedKV runs hooks at the points where commits and reads can interleave.
 type watchedKV struct {
 	KV
 	afterGet    func()
@@ -71,14 +71,14 @@ func wantGet(t *testing.T, x *Index, at hlc.Timestamp, key, want string) {
 	}
 }
 
-// X6: a reader that asked the store before a commit does not put what it found into the cache after it.
+// X6: a reader that races with a commit does not cache the stale row.
 func TestNoStaleFill(t *testing.T) {
 	for _, before := range []string{"", "old"} {
 		for _, after := range []string{"", "new"} {
 			kv := &watchedKV{KV: NewMem()}
 			warm := New(kv, Config{})
 			put(t, warm, 10, "k", "first")
-			put(t, warm, 10, "kk", "so that the store is asked for k")
+			put(t, warm, 10, "kk", "raises maxKeys above k")
 			put(t, warm, 20, "k", before)
 			x := New(kv, Config{})
 			kv.afterGet = func() {
@@ -94,8 +94,8 @@ func TestNoStaleFill(t *testing.T) {
 	}
 }
 
-// X1, X4: scans are exact when a commit comes between taking the iterator and looking at the intent, when
-// it comes while they run, and between the intent and the store.
+// X1, X4: a scan is consistent if a commit lands after either of its iterators is created, and if
+// it runs in the middle of a commit.
 func TestScanDuringCommit(t *testing.T) {
 	list := func(r Reader) (s string) {
 		r.Scan(nil, nil, func(k, v []byte) bool { s += fmt.Sprintf("%s=%s ", k, v); return true })
@@ -156,15 +156,15 @@ func TestScanDuringCommit(t *testing.T) {
 	}
 }
 
-// The state that TestReadersDuringCommits builds: key k changes at each multiple of k+1, and is deleted
-// at each third of these moments.
+// valueAt returns the expected state in TestReadersDuringCommits: key k changes at each multiple of
+// k+1, and every third change is a deletion.
 func valueAt(k int, at hlc.Timestamp) (string, bool) {
 	n := int64(at) / int64(k+1)
 	return fmt.Sprint(n * int64(k+1)), n > 0 && n%3 != 2
 }
 
-// X1, X4, X6: while one goroutine commits, readers at the newest moment and at all before see exactly the
-// state of their moment.
+// X1, X4, X6: during concurrent commits, current and historical readers see exactly the state at
+// their timestamp.
 func TestReadersDuringCommits(t *testing.T) {
 	const keys, commits = 20, 200
 	stores(t, func(t *testing.T, kv KV) {
@@ -213,7 +213,7 @@ func TestReadersDuringCommits(t *testing.T) {
 
 func checkMoment(r Reader, at hlc.Timestamp, keys int, rng *rand.Rand) error {
 	want, last := "", ""
-	before := make([]string, keys) // the last one before each
+	before := make([]string, keys) // predecessor of each key
 	for k := range keys {
 		before[k] = last
 		if v, ok := valueAt(k, at); ok {
@@ -242,7 +242,7 @@ func checkMoment(r Reader, at hlc.Timestamp, keys int, rng *rand.Rand) error {
 	return nil
 }
 
-// X9: what lies before a key is asked of the store once for each gap between keys, whatever comes and goes there.
+// X9: Last reads the store once per gap, even as keys are created and deleted in it.
 func TestGapsSpareTheStore(t *testing.T) {
 	asked := 0
 	kv := &watchedKV{KV: NewMem(), onIter: func([]byte) { asked++ }}
@@ -250,7 +250,7 @@ func TestGapsSpareTheStore(t *testing.T) {
 	put(t, x, 10, "b", "1")
 	put(t, x, 10, "y", "1")
 	for i, step := range []struct{ key, value, before, want string }{
-		{"", "", "p", "b"}, // the only one for which the store is asked
+		{"", "", "p", "b"}, // the only step that reads the store
 		{"", "", "c", "b"},
 		{"m", "1", "p", "m"},
 		{"", "", "l", "b"},
@@ -264,18 +264,18 @@ func TestGapsSpareTheStore(t *testing.T) {
 		}
 		asked = 0
 		if k, v, ok := x.At(1, at).Last([]byte("a"), []byte(step.before)); !ok || string(k) != step.want || string(v) != "1" {
-			t.Errorf("step %d: before %q lies %q=%q %v, want %q", i, step.before, k, v, ok, step.want)
+			t.Errorf("step %d: Last before %q = %q, %q, %v; want %q", i, step.before, k, v, ok, step.want)
 		}
 		if asked > 0 && i > 0 {
-			t.Errorf("step %d: the store was asked for a gap that was known", i)
+			t.Errorf("step %d: Last read the store for a known gap", i)
 		}
 		if k, _, ok := x.At(1, 10).Last([]byte("a"), []byte("x")); !ok || string(k) != "b" {
-			t.Errorf("X4: step %d: at 10 the last was %q %v", i, k, ok)
+			t.Errorf("X4: step %d: Last at timestamp 10 = %q, %v", i, k, ok)
 		}
 	}
 }
 
-// Neighbouring keys, such as the extents of one file, share the whole cache.
+// Adjacent keys, such as the extents of one file, spread over all cache shards.
 func TestCacheSpreadsNeighbours(t *testing.T) {
 	c := newCache(1 << 20)
 	var hits [cacheShards]int
@@ -290,7 +290,7 @@ func TestCacheSpreadsNeighbours(t *testing.T) {
 	}
 	for s, n := range hits {
 		if n < keys/cacheShards/4 || n > keys/cacheShards*4 {
-			t.Errorf("%d of %d keys are in part %d of %d", n, keys, s, cacheShards)
+			t.Errorf("%d of %d keys are in shard %d of %d", n, keys, s, cacheShards)
 		}
 	}
 }

@@ -6,17 +6,17 @@ import (
 	"dfs/internal/hlc"
 )
 
-// keyRoom is how long a live key may be to be looked up in the cache without an allocation.
+// keyBufSize is the longest live key that can be looked up in the cache without allocating.
 const keyRoom = 320
 
-// view is a Reader.
+// reader implements Reader.
 type view struct {
 	x   *Index
 	sub *subgroup
 	at  hlc.Timestamp
 }
 
-// MomentOf returns as of when a Reader of an Index shows it; hlc.Latest for one that shows what is newest.
+// TimestampOf returns the timestamp at which r reads, or hlc.Latest if r follows the newest state.
 func MomentOf(r Reader) hlc.Timestamp {
 	if v, ok := r.(interface{ Moment() hlc.Timestamp }); ok {
 		return v.Moment()
@@ -24,11 +24,11 @@ func MomentOf(r Reader) hlc.Timestamp {
 	return hlc.Latest
 }
 
-// Moment returns the moment that the view shows.
+// Timestamp returns the timestamp at which v reads.
 func (v *view) Moment() hlc.Timestamp { return v.at }
 
-// cached looks for the newest row of key in the cache; nil with ok set means absent since then. It is
-// apart from newest so that the key stays on the stack.
+// cached looks up the newest row of key in the cache (see cacheShard.get). It is separate from
+// newest so that the encoded key stays on the stack.
 func (v *view) cached(key []byte) (r row, since hlc.Timestamp, ok bool) {
 	var room [keyRoom]byte
 	live := appendLive(room[:0], v.sub.id, key)
@@ -36,8 +36,8 @@ func (v *view) cached(key []byte) (r row, since hlc.Timestamp, ok bool) {
 	return shard.get(hash, live)
 }
 
-// newest returns the newest row of key, nil if it is absent. For an absent key since is a moment from
-// which on it has been absent.
+// newest returns the newest row of key. If the key is absent, the row is nil and since is a
+// timestamp from which it has been absent.
 func (v *view) newest(key []byte) (r row, since hlc.Timestamp, ok bool) {
 	if r, since, ok := v.cached(key); ok {
 		return r, since, r != nil
@@ -59,14 +59,15 @@ func (v *view) newest(key []byte) (r row, since hlc.Timestamp, ok bool) {
 	if ok {
 		since = r.since()
 	} else {
-		// What the store, or above high, showed was committed at the intent or before, seen after it was asked.
+		// The intent is loaded after the lookup, so it bounds every commit that the lookup saw. The
+		// same holds for the shortcuts above.
 		r, since = nil, hlc.Timestamp(v.sub.intent.Load())
 	}
 	shard.fill(epoch, hash, live, r, since)
 	return r, since, ok
 }
 
-// Get returns the value that key had at the view's moment.
+// Get returns the value of key at the reader's timestamp.
 func (v *view) Get(key []byte) ([]byte, bool) {
 	r, since, ok := v.newest(key)
 	switch {
@@ -78,7 +79,7 @@ func (v *view) Get(key []byte) ([]byte, bool) {
 	return nil, false
 }
 
-// past returns the value that key had, from history alone.
+// getHistorical looks up key in the history table only.
 func (v *view) past(key []byte) (value []byte, ok bool) {
 	lo, hi := historyOf(v.sub.id, key, v.at)
 	v.x.each(lo, hi, func(_, row []byte) bool {
@@ -89,7 +90,7 @@ func (v *view) past(key []byte) (value []byte, ok bool) {
 	return value, ok
 }
 
-// visible turns a history row into what a reader sees.
+// visible returns the value in a history row, or false for a tombstone.
 func visible(r row) (value []byte, ok bool) {
 	if r.deleted() {
 		return nil, false
@@ -97,11 +98,11 @@ func visible(r row) (value []byte, ok bool) {
 	return r.value(), true
 }
 
-// exact reports whether an iterator over live that was taken before shows the view's moment. Until
-// a commit beyond the moment begins, it does.
+// isCurrent reports whether no commit after the reader's timestamp has begun. If so, a live
+// iterator created before the call has exactly the state at that timestamp.
 func (v *view) exact() bool { return hlc.Timestamp(v.sub.intent.Load()) <= v.at }
 
-// Scan shows the keys in [from, to) at the view's moment.
+// Scan visits the keys in [from, to) at the reader's timestamp.
 func (v *view) Scan(from, to []byte, fn func(key, value []byte) bool) {
 	lo, hi := liveRange(v.sub.id, from, to)
 	live := v.x.iter(lo, hi)
@@ -117,7 +118,7 @@ func (v *view) Scan(from, to []byte, fn func(key, value []byte) bool) {
 	}
 }
 
-// Last returns the greatest key in [from, to) at the view's moment.
+// Last returns the greatest key in [from, to) at the reader's timestamp.
 func (v *view) Last(from, to []byte) (key, value []byte, ok bool) {
 	lo, hi := liveRange(v.sub.id, from, to)
 	if live, r, known := v.lastKnown(lo, hi); known {
@@ -132,7 +133,7 @@ func (v *view) Last(from, to []byte) (key, value []byte, ok bool) {
 	return unprefixed(live.last(hi, end, epoch))
 }
 
-// unprefixed returns what a reader sees of a live row, which is nil if there is none.
+// unprefixed decodes a live key and its row. ok is false if r is nil.
 func unprefixed(live []byte, r row) (key, value []byte, ok bool) {
 	if r == nil {
 		return nil, nil, false
@@ -140,7 +141,8 @@ func unprefixed(live []byte, r row) (key, value []byte, ok bool) {
 	return live[prefixLen:], r.value(), true
 }
 
-// lastKnown returns the last row in [lo, hi) at the view's moment, or none, if the gaps tell.
+// lastKnown tries to answer Last for [lo, hi) from the gaps. If known is true, r is the last row,
+// or nil if the range is empty.
 func (v *view) lastKnown(lo, hi []byte) (live []byte, r row, known bool) {
 	epoch := v.x.gaps.now()
 	live, known = v.x.gaps.before(hi)
@@ -153,8 +155,8 @@ func (v *view) lastKnown(lo, hi []byte) (live []byte, r row, known bool) {
 	return live, r, known && v.exact() && v.x.gaps.now() == epoch
 }
 
-// last moves to the last row before hi, and remembers how far there is no other. The iterator was made after epoch was taken, and
-// goes on to end.
+// last moves to the last row before hi and records the gap that follows it. The cursor must have
+// been created after epoch was loaded, with upper bound end.
 func (c cursor) last(hi, end []byte, epoch uint64) (live []byte, r row) {
 	if c.SeekGE(hi) {
 		end = bytes.Clone(c.Key())

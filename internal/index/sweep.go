@@ -7,31 +7,33 @@ import (
 	"dfs/internal/ids"
 )
 
-// Sweep finds the rows in the history of a subgroup that nobody needs any more. It only reads: what it finds is given to
-// Tx.Forget, in the order in which it was found. After a crash rows may be back, and the next Sweep finds them again.
+// Sweep is a garbage collection scan that finds the history rows of a subgroup that no retained
+// timestamp needs. It only reads: the caller passes the rows to Tx.DeleteRows in the order found.
+// If a crash undoes the deletions, the next Sweep finds the rows again.
 type Sweep struct {
 	x    *Index
 	sub  ids.Subgroup
 	seen func(key []byte, since, until hlc.Timestamp) bool
 
-	at, end []byte // of what is left, in the store
-	group   []byte // what the rows of the present key begin with
+	at, end []byte // range of store keys that remains to be scanned
+	group   []byte // prefix of the current key's rows
 	key     []byte
-	until   hlc.Timestamp // when the row above, which is the next one in time, began; 0 above the first
-	deleted []byte        // the newest row says that the key was deleted, and no value that is seen came below it yet
-	older   [][]byte      // the same of rows below the newest
+	until   hlc.Timestamp // timestamp of the current key's next newer row
+	deleted []byte        // the key's newest row, if a tombstone with no retained value under it so far
+	older   [][]byte      // older tombstones with no retained value under them so far
 
-	Bytes int64 // in the keys and values of the superseded rows found so far
+	Bytes int64 // total key and value size of the superseded rows found so far
 }
 
-// Sweep begins to look through the history of a subgroup. seen reports whether key may still be read as of a moment from
-// since until just before until. What it denies once it must deny for ever.
+// Sweep starts a scan of a subgroup's history. retained reports whether key may still be read at
+// some timestamp in [since, until). Once it returns false for an interval, it must always do so.
 func (x *Index) Sweep(sub ids.Subgroup, seen func(key []byte, since, until hlc.Timestamp) bool) *Sweep {
 	lo, hi := historyRange(sub, nil, nil)
 	return &Sweep{x: x, sub: sub, seen: seen, at: lo, end: hi}
 }
 
-// Next looks at up to limit rows. more is false at the end.
+// Next examines up to limit rows and returns the store keys of the garbage found. more is false at
+// the end.
 func (s *Sweep) Next(limit int) (rows [][]byte, more bool) {
 	it := s.x.iter(s.at, s.end)
 	defer it.close()
@@ -47,7 +49,7 @@ func (s *Sweep) Next(limit int) (rows [][]byte, more bool) {
 	return s.finish(rows), false
 }
 
-// look decides on a row.
+// visit examines one history row and appends any garbage to rows.
 func (s *Sweep) look(rows [][]byte, k []byte, r row) [][]byte {
 	since := rowTime(k)
 	newest := s.group == nil || !bytes.HasPrefix(k, s.group)
@@ -56,14 +58,14 @@ func (s *Sweep) look(rows [][]byte, k []byte, r row) [][]byte {
 		s.group = bytes.Clone(k[:len(k)-8])
 		s.key = appendUnescaped(s.key[:0], s.group[prefixLen:len(s.group)-2])
 		s.until = since + 1
-		if !s.seen(s.key, since, s.until) { // else it does not matter when it ended
+		if !s.seen(s.key, since, s.until) { // otherwise the row's end is irrelevant
 			s.until = s.live()
 		}
 	}
 	until := s.until
 	s.until = since
 	switch {
-	case newest && until <= since: // hidden, and may become the place of what hides it (X5)
+	case newest && until <= since: // shadowed; the live row may later move to this key (X5)
 	case !s.seen(s.key, since, until):
 		rows = append(rows, bytes.Clone(k))
 		s.Bytes += int64(len(k) + len(r))
@@ -77,10 +79,10 @@ func (s *Sweep) look(rows [][]byte, k []byte, r row) [][]byte {
 	return rows
 }
 
-// live returns since when the present key has the value that it has now, hlc.Latest if it has none.
+// live returns the timestamp of the current key's live row, or hlc.Latest if there is none.
 func (s *Sweep) live() hlc.Timestamp { return s.x.liveSince(s.sub, s.key) }
 
-// finish ends the present key: where no value is left below, nothing has to say that it was deleted.
+// finish completes the current key. Tombstones with no retained value under them are garbage.
 func (s *Sweep) finish(rows [][]byte) [][]byte {
 	rows = append(rows, s.older...)
 	if s.deleted != nil && s.live() > rowTime(s.deleted) {
@@ -90,7 +92,8 @@ func (s *Sweep) finish(rows [][]byte) [][]byte {
 	return rows
 }
 
-// MetaRows returns the rows of what SetMeta stored under keys in [from, to), for Forget. They end with the keys.
+// MetaRows returns the store keys of the SetMeta keys in [from, to), for DeleteRows. Each has its
+// SetMeta key as a suffix.
 func (x *Index) MetaRows(from, to string) (rows [][]byte) {
 	x.each(metaKey(from), metaKey(to), func(k, _ []byte) bool {
 		rows = append(rows, bytes.Clone(k))
@@ -99,15 +102,16 @@ func (x *Index) MetaRows(from, to string) (rows [][]byte) {
 	return rows
 }
 
-// Forget deletes rows that a Sweep or MetaRows has found.
+// DeleteRows deletes rows returned by Sweep.Next or MetaRows.
 func (t *Tx) Forget(rows [][]byte) {
 	for _, k := range rows {
 		t.out = append(t.out, Change{Key: k, Delete: true})
 	}
 }
 
-// Values calls fn for every value that a key in [from, to) has, and then for every one that a key had and that was not
-// forgotten. What moves from live to history meanwhile is met at least once. value is valid only during the call.
+// Values calls fn for the live values and then the historical values of the keys in [from, to),
+// until fn returns false. A value that moves to history during the call is visited at least once.
+// value is valid only during the call.
 func (x *Index) Values(sub ids.Subgroup, from, to []byte, fn func(value []byte) bool) {
 	going := true
 	see := func(_, value []byte) bool {

@@ -9,7 +9,7 @@ import (
 	"dfs/internal/ids"
 )
 
-// keeping is which moments are kept: all since from, and the cuts before.
+// retention is a set of retained timestamps: all at or after from, plus the earlier cuts.
 type keeping struct {
 	from hlc.Timestamp
 	cuts []hlc.Timestamp
@@ -19,7 +19,7 @@ func (k *keeping) seen(since, until hlc.Timestamp) bool {
 	return until > max(since, k.from) || slices.ContainsFunc(k.cuts, func(c hlc.Timestamp) bool { return since <= c && c < until })
 }
 
-// advance lets some moments go.
+// advance expires random timestamps.
 func (k *keeping) advance(rng *rand.Rand, now hlc.Timestamp) {
 	from := k.from + hlc.Timestamp(rng.Int64N(int64(now-k.from)+1))
 	for range rng.IntN(3) {
@@ -40,7 +40,8 @@ func forget(t *testing.T, x *Index, rows [][]byte) {
 	}
 }
 
-// X8: what is kept reads as before, while a Sweep is under way in pieces of any size between other changes, and after.
+// X8: reads at retained timestamps are unaffected by a Sweep that is interleaved with writes, in
+// batches of any size.
 func TestSweep(t *testing.T) {
 	stores(t, func(t *testing.T, kv KV) {
 		x := New(kv, Config{})
@@ -80,7 +81,8 @@ func TestSweep(t *testing.T) {
 	})
 }
 
-// X8: a deletion that hides behind a value of the same moment is left alone: the value takes its place when it is superseded.
+// X8: Sweep spares a tombstone that is shadowed by a live row with the same timestamp, because that
+// row takes over its history key when superseded.
 func TestSweepHidden(t *testing.T) {
 	x := New(NewMem(), Config{})
 	change := func(at hlc.Timestamp, value string) {
@@ -99,14 +101,14 @@ func TestSweepHidden(t *testing.T) {
 	change(40, "new")
 	forget(t, x, rows)
 	if v, ok := x.At(1, 20).Get([]byte("k")); string(v) != "kept" {
-		t.Fatalf("X8: at a kept moment it is %q, %v", v, ok)
+		t.Fatalf("X8: Get at a retained timestamp = %q, %v", v, ok)
 	}
 	if _, ok := x.At(1, 10).Get([]byte("k")); ok {
-		t.Fatal("X8: what nobody needs was not found")
+		t.Fatal("X8: expired version was not collected")
 	}
 }
 
-// X8: when only the present is kept, nothing else stays.
+// X8: if only the current state is retained, Sweep collects all history.
 func TestSweepLeavesNothing(t *testing.T) {
 	kv := NewMem()
 	x := New(kv, Config{})
@@ -116,7 +118,8 @@ func TestSweepLeavesNothing(t *testing.T) {
 	for range 50 {
 		now = randomWrites(t, x, m, rng, now+1)
 	}
-	// Tombstones of keys that were made again at the same moment hide behind the live row.
+	// The tombstone of a key recreated at the same timestamp is shadowed by the live row and
+	// remains.
 	hidden := func(sub ids.Subgroup, key string) bool {
 		_, ok := m.get(sub, key, now)
 		return ok
@@ -133,7 +136,7 @@ func TestSweepLeavesNothing(t *testing.T) {
 		x.each(lo, hi, func(key, value []byte) bool {
 			raw := appendUnescaped(nil, key[prefixLen:len(key)-historyEnd])
 			if !row(value).deleted() || !hidden(sub, string(raw)) {
-				t.Errorf("X8: %q of %d is left, as of %d", raw, sub, rowTime(key))
+				t.Errorf("X8: key %q of subgroup %d still has a row at %d", raw, sub, rowTime(key))
 			}
 			return true
 		})
@@ -141,7 +144,7 @@ func TestSweepLeavesNothing(t *testing.T) {
 	}
 }
 
-// Values meets every value that is there from the beginning to the end of the call, whatever moves meanwhile.
+// Values visits every value that exists throughout the call, even if it moves to history meanwhile.
 func TestValues(t *testing.T) {
 	x := New(NewMem(), Config{})
 	put := func(at hlc.Timestamp, key, value string) {
@@ -166,11 +169,11 @@ func TestValues(t *testing.T) {
 	})
 	for _, want := range []string{"a2", "a3", "b2", "b3", "c2", "c3"} {
 		if !seen[want] {
-			t.Errorf("%s was not met", want)
+			t.Errorf("%s was not visited", want)
 		}
 	}
 	if seen["d3"] || seen["a1"] {
-		t.Error("a value was met that is not in the range, or never was")
+		t.Error("visited a value that is out of range or was never visible")
 	}
 }
 

@@ -5,40 +5,39 @@ import (
 	"slices"
 )
 
-// maxItems bounds a node: it splits in two when it would hold more.
+// maxItems is the maximum number of keys in a node.
 const maxItems = 48
 
-// tree is an ordered map from byte strings, a B+ tree whose nodes are shared between snapshots and
-// copied when one of them is written. Nodes vanish when they are empty and are not merged before: a
-// tree that shrinks keeps some slack. Keys and values are kept as given and must not change. The
-// zero value is empty. Many may read a tree at once while nobody writes it; a snapshot is a tree of
-// its own.
+// Tree is an ordered map with byte-string keys. It retains the keys passed to it, which must not be
+// modified afterwards. The zero value is an empty tree. Concurrent reads are safe while there is no
+// writer; a snapshot is an independent tree.
 type tree[V any] struct {
 	root  *node[V]
-	owner *owner // nodes of this owner may be written in place
+	owner *owner // nodes with this owner may be modified in place
 	count int
 }
 
-// owner is an identity; it has a size so that no two have the same address.
+// owner is an identity token. Its size is non-zero so that each has a distinct address.
 type owner struct{ _ byte }
 
 type node[V any] struct {
 	owner *owner
-	keys  [][]byte // of a leaf: its keys; else keys[i] is the least key that may be below kids[i+1]
+	keys  [][]byte // in an inner node, keys[i] is the lower bound of children[i+1]
 	vals  []V
 	kids  []*node[V] // nil in a leaf
 }
 
-// share makes changes to come copy the nodes that there are now, so that a copy of t keeps the present content.
+// Share makes future writes copy the existing nodes, which turns earlier copies of *t into
+// read-only snapshots.
 func (t *tree[V]) share() { t.owner = nil }
 
-// snapshot returns a tree with the present content.
+// Snapshot returns an independent copy of t in constant time. It counts as a write to t.
 func (t *tree[V]) snapshot() tree[V] {
 	t.share()
 	return tree[V]{root: t.root, count: t.count}
 }
 
-// find returns the place of key in n.keys, or where it would be, and whether it is there.
+// find returns the index or insertion point of key in n.keys, and whether it is present.
 func (n *node[V]) find(key []byte) (int, bool) {
 	lo, hi := 0, len(n.keys)
 	for lo < hi {
@@ -55,7 +54,7 @@ func (n *node[V]) find(key []byte) (int, bool) {
 	return lo, false
 }
 
-// kid returns which child of the inner node n may hold key.
+// childIndex returns which child of the inner node n may hold key.
 func (n *node[V]) kid(key []byte) int {
 	i, equal := n.find(key)
 	if equal {
@@ -99,8 +98,8 @@ func (t *tree[V]) set(key []byte, v V) {
 	*slot = v
 }
 
-// slot returns where the value of key lies until the next change of the tree, and whether it was there before. A
-// new one is zero.
+// Slot returns a pointer to the value of key, inserting a zero value if the key did not exist. The
+// pointer is valid until the next write to t.
 func (t *tree[V]) slot(key []byte) (v *V, was bool) {
 	if t.root == nil {
 		t.root = &node[V]{}
@@ -113,8 +112,8 @@ func (t *tree[V]) slot(key []byte) (v *V, was bool) {
 	return v, was
 }
 
-// insert finds or makes the place of key below the writable n. If n had to split, it returns the new right half
-// and its least key.
+// insert implements Slot for the subtree of the writable node n. If n splits, it also returns the
+// new right sibling and its lower bound.
 func (t *tree[V]) insert(n *node[V], key []byte) (v *V, was bool, least []byte, right *node[V]) {
 	if n.kids != nil {
 		i := n.kid(key)
@@ -140,7 +139,7 @@ func (t *tree[V]) insert(n *node[V], key []byte) (v *V, was bool, least []byte, 
 	return &n.vals[i], false, least, right
 }
 
-// split parts n in two if it holds too much.
+// split splits n if it is overfull, and returns the new right sibling and its lower bound.
 func (n *node[V]) split() (least []byte, right *node[V]) {
 	if len(n.keys) <= maxItems {
 		return nil, nil
@@ -177,7 +176,8 @@ func (t *tree[V]) delete(key []byte) {
 	}
 }
 
-// remove takes the existing key from below the writable n and reports whether n is empty now.
+// remove deletes an existing key from the subtree of the writable node n, and reports whether n
+// became empty.
 func (t *tree[V]) remove(n *node[V], key []byte) bool {
 	if n.kids == nil {
 		i, _ := n.find(key)
@@ -193,13 +193,13 @@ func (t *tree[V]) remove(n *node[V], key []byte) bool {
 	if len(n.kids) == 0 {
 		return true
 	}
-	// The bound that parted the child from a neighbour goes with it.
+	// Remove the separator between the child and one of its siblings.
 	k := max(i-1, 0)
 	n.keys = slices.Delete(n.keys, k, k+1)
 	return false
 }
 
-// each calls fn for all keys in order. fn must not change the tree.
+// Each calls fn for all keys in ascending order. fn must not modify the tree.
 func (t *tree[V]) each(fn func(key []byte, v V)) {
 	if t.root != nil {
 		t.root.each(fn)
@@ -215,7 +215,7 @@ func (n *node[V]) each(fn func(key []byte, v V)) {
 	}
 }
 
-// ceil returns the least key >= key, or > key if beyond is set.
+// Ceil returns the least key >= key, or > key if strict is set.
 func (t *tree[V]) ceil(key []byte, beyond bool) (k []byte, v V, ok bool) {
 	if t.root == nil {
 		return nil, v, false
@@ -235,7 +235,7 @@ func (n *node[V]) ceil(key []byte, beyond bool) (k []byte, v V, ok bool) {
 		return n.keys[i], n.vals[i], true
 	}
 	for i := n.kid(key); i < len(n.kids); i++ {
-		// At most two turns: no node is empty.
+		// At most two iterations, because no node is empty.
 		if k, v, ok = n.kids[i].ceil(key, beyond); ok {
 			return k, v, true
 		}
@@ -243,7 +243,7 @@ func (n *node[V]) ceil(key []byte, beyond bool) (k []byte, v V, ok bool) {
 	return nil, v, false
 }
 
-// lower returns the greatest key < key.
+// Lower returns the greatest key < key.
 func (t *tree[V]) lower(key []byte) (k []byte, v V, ok bool) {
 	if t.root == nil {
 		return nil, v, false

@@ -14,8 +14,8 @@ import (
 	"dfs/internal/ids"
 )
 
-// The tree agrees with a map and a sorted list while it grows to several levels and shrinks again, and
-// snapshots stay as they were.
+// The tree matches a map while it grows to several levels and shrinks again, and snapshots do not
+// change.
 func TestTree(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	var tr tree[int]
@@ -90,8 +90,8 @@ func checkTree(t *testing.T, tr *tree[int], want map[string]int, rng *rand.Rand)
 	}
 }
 
-// FuzzKeys: history keys sort by subgroup, key and then the later timestamp first, and lie in the ranges
-// in which they are looked for.
+// History keys sort by subgroup, key and descending timestamp, and fall within the bounds used to
+// search for them.
 func FuzzKeys(f *testing.F) {
 	f.Add([]byte("a"), []byte("a\x00"), int64(1), int64(2))
 	f.Add([]byte{0}, []byte{0, 0xff}, int64(-1), int64(1<<62))
@@ -119,11 +119,11 @@ func FuzzKeys(f *testing.F) {
 			t.Fatalf("%x in [%x, %x)", k2, k1, k2)
 		}
 		if lo, hi := historyRange(sub, k1, nil); !in(lo, hi, h1) || in(lo, hi, appendHistory(nil, sub+1, k1, 0)) {
-			t.Fatalf("the rest from %x on", k1)
+			t.Fatalf("wrong bounds for the open range from %x", k1)
 		}
 		lo, hi = historyOf(sub, k1, hlc.Timestamp(t1))
 		if got, want := in(lo, hi, h2), bytes.Equal(k1, k2) && t2 <= t1; got != want {
-			t.Fatalf("%x at %d among those of %x until %d: %v", k2, t2, k1, t1, got)
+			t.Fatalf("%x at %d in historyOf(%x, %d) = %v", k2, t2, k1, t1, got)
 		}
 		r := row(appendRow(nil, hlc.Timestamp(t1), k2))
 		if r.since() != hlc.Timestamp(t1) || !bytes.Equal(r.value(), k2) || binary.BigEndian.Uint64(r) != uint64(t1) {

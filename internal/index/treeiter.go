@@ -2,7 +2,7 @@ package index
 
 import "bytes"
 
-// treeIter moves over the keys [from, to) of a tree that does not change.
+// treeIter iterates over the keys in [from, to) of an immutable tree.
 type treeIter[V any] struct {
 	tree     tree[V]
 	from, to []byte

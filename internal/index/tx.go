@@ -10,23 +10,23 @@ import (
 	"dfs/internal/ids"
 )
 
-// Tx is a transaction: changes of any number of subgroups at any number of timestamps, committed
-// together (X1). Live rows wait in an overlay until Commit, so that a key changed often in one Tx is
-// written to live once; history rows are final when they are made.
+// Tx is an atomic transaction that may span subgroups and timestamps (X1). Live rows are buffered
+// in an overlay until Commit, so a key that changes repeatedly is written to the live table once.
+// History rows are final when they are created.
 type Tx struct {
 	x       *Index
 	open    bool
-	over    tree[*pending] // by live key
-	changed int            // counts changes of over, so that a Scan knows when to look again
-	out     []Change       // history and meta rows, then in Commit the others
+	over    tree[*pending] // uncommitted rows by live key
+	changed int            // counts overlay updates, so that Scan knows when to seek again
+	out     []Change       // history and meta rows; Commit adds the rest
 	subs    []touched
 }
 
-// pending is the row that a live key will have.
+// pending is the uncommitted state of a live key.
 type pending struct {
-	row   row // nil: absent
+	row   row // nil if the key is deleted
 	since hlc.Timestamp
-	had   bool // live holds the key in the store
+	had   bool // the store has a live row for the key
 }
 
 type touched struct {
@@ -34,7 +34,7 @@ type touched struct {
 	at hlc.Timestamp
 }
 
-// Begin opens the transaction. There is one at a time; the goroutine that opens it uses it.
+// Begin opens a transaction for use by the calling goroutine. It panics if one is already open.
 func (x *Index) Begin() *Tx {
 	if x.tx.open {
 		panic("index: Begin while a transaction is open")
@@ -43,8 +43,8 @@ func (x *Index) Begin() *Tx {
 	return &x.tx
 }
 
-// Writer returns a Writer of the subgroup whose changes are tagged at. For each subgroup at must not be
-// less than before, in this Tx and in those committed (X3).
+// Writer returns a Writer whose changes to the subgroup have timestamp at. It panics if at precedes
+// a timestamp already used for the subgroup, in this Tx or a committed one (X3).
 func (t *Tx) Writer(sub ids.Subgroup, at hlc.Timestamp) Writer {
 	st := t.x.subgroup(sub)
 	t.touch(st, at)
@@ -68,13 +68,13 @@ func (t *Tx) touch(st *subgroup, at hlc.Timestamp) {
 	}
 }
 
-// SetMeta stores an unversioned value of the owner, with the rest of the Tx. Readers of Meta see it
-// after Commit.
+// SetMeta stores an unversioned value outside all subgroups, atomically with the Tx. Meta returns
+// it after Commit.
 func (t *Tx) SetMeta(key string, value []byte) {
 	t.out = append(t.out, Change{Key: metaKey(key), Value: bytes.Clone(value)})
 }
 
-// Len returns the number of records changed so far, so that the owner can bound a Tx.
+// Len returns the number of keys changed so far, so that the caller can bound a Tx.
 func (t *Tx) Len() int { return t.over.count }
 
 // Discard ends the Tx without effect.
@@ -84,8 +84,8 @@ func (t *Tx) Discard() {
 	*t = Tx{x: t.x, out: t.out[:0], subs: t.subs[:0]}
 }
 
-// Commit makes the changes visible to new Readers, all at once, and ends the Tx. If it fails, nothing
-// of it is visible, and the index takes no more (see Err).
+// Commit atomically makes the changes visible and ends the Tx. If it fails, none are visible and
+// all later commits fail (see Err).
 func (t *Tx) Commit() error {
 	defer t.Discard()
 	if err := t.x.Err(); err != nil {
@@ -99,7 +99,7 @@ func (t *Tx) Commit() error {
 			t.out = append(t.out, Change{Key: live, Delete: true})
 		}
 	})
-	// The order of what follows is explained in the package comment.
+	// The package comment explains the order of the following steps.
 	t.x.gaps.begin(&t.over)
 	defer t.x.gaps.end(&t.over)
 	for _, s := range t.subs {

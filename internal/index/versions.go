@@ -53,7 +53,7 @@ func (x *Index) Since(sub ids.Subgroup, key []byte, at hlc.Timestamp) (since hlc
 }
 
 // liveSince returns when key got its current value, or hlc.Latest if it has none. It bypasses the
-// cache, so that scans do not evict what programs use.
+// cache, so that background scans do not evict the working set.
 func (x *Index) liveSince(sub ids.Subgroup, key []byte) hlc.Timestamp {
 	r, ok, err := x.kv.Get(appendLive(nil, sub, key))
 	if err != nil {

@@ -6,10 +6,10 @@ import (
 	"dfs/internal/hlc"
 )
 
-// writer is a Writer: the newest state below the overlay.
+// writer implements Writer by layering the Tx's overlay over the newest committed state.
 type writer struct {
 	t    *Tx
-	view view // of the newest committed state
+	view view // reads at hlc.Latest
 	tag  hlc.Timestamp
 	room [keyRoom]byte
 }
@@ -49,7 +49,7 @@ func (w *writer) Put(key, value []byte) {
 
 // Add sets the value of a key that does not exist.
 func (w *writer) Add(key, value []byte) {
-	var old row // of a key that was deleted in this Tx
+	var old row // the key may have been deleted earlier in this Tx
 	p, ok := w.pending(key)
 	if ok {
 		old = p.row
@@ -57,7 +57,7 @@ func (w *writer) Add(key, value []byte) {
 	w.put(key, value, old, p)
 }
 
-// PutPassing sets key to value and forgets what it was.
+// PutUnversioned sets key to value without recording history.
 func (w *writer) PutPassing(key, value []byte) {
 	old, p := w.newest(key)
 	w.put(key, value, old, p)
@@ -80,20 +80,20 @@ func (w *writer) Delete(key []byte) {
 		return
 	}
 	w.supersede(key, old)
-	// The tombstone is also needed for a key made at the same moment: older rows may lie below it.
+	// Even a key created at this timestamp needs a tombstone, because it may have older rows.
 	w.t.out = append(w.t.out, Change{Key: w.historyKey(key, w.tag)})
 	w.set(appendLive(nil, w.view.sub.id, key), nil, old, p)
 }
 
-// DeletePassing removes key and forgets what it was.
+// DeleteUnversioned removes key without recording history.
 func (w *writer) DeletePassing(key []byte) {
 	if old, p := w.newest(key); old != nil {
 		w.set(appendLive(nil, w.view.sub.id, key), nil, old, p)
 	}
 }
 
-// supersede moves the old row of key to history, unless it is of the same moment: then nobody can see
-// it any more.
+// supersede moves the old row of key to history, unless it has the writer's timestamp and so can
+// never be read again.
 func (w *writer) supersede(key []byte, old row) {
 	if old != nil && old.since() < w.tag {
 		w.t.out = append(w.t.out, Change{Key: w.historyKey(key, old.since()), Value: old})
@@ -104,7 +104,8 @@ func (w *writer) historyKey(key []byte, since hlc.Timestamp) []byte {
 	return appendHistory(make([]byte, 0, prefixLen+len(key)+historyEnd+2), w.view.sub.id, key, since)
 }
 
-// set makes r the row of a live key; old is its row so far and p its entry, if it has one.
+// set stores r in the overlay. old is the key's previous row and p its overlay entry; either may be
+// nil.
 func (w *writer) set(live []byte, r, old row, p *pending) {
 	w.t.changed++
 	if p != nil {
@@ -114,7 +115,7 @@ func (w *writer) set(live []byte, r, old row, p *pending) {
 	w.t.over.set(live, &pending{row: r, since: w.tag, had: old != nil})
 }
 
-// Scan shows the newest keys in [from, to): what the store has, covered by the overlay.
+// Scan visits the keys in [from, to), merging the overlay over the store.
 func (w *writer) Scan(from, to []byte, fn func(key, value []byte) bool) {
 	lo, hi := liveRange(w.view.sub.id, from, to)
 	it := w.view.x.iter(lo, hi)
@@ -157,7 +158,7 @@ func (w *writer) Last(from, to []byte) (key, value []byte, ok bool) {
 			if p.row != nil {
 				return unprefixed(k, p.row)
 			}
-			known = !bytes.Equal(k, live) // else it was deleted, and the one before it counts
+			known = !bytes.Equal(k, live) // if this Tx deleted live, its predecessor is needed
 		}
 		if known {
 			return unprefixed(live, r)

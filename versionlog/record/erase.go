@@ -9,13 +9,14 @@ import (
 // A Tombstone replaces the blocks of one record's data that are no longer referenced while other
 // blocks of it still are. An erased block holds the tombstone, zeros, and four bytes chosen so that
 // the block keeps its checksum. It compresses to almost nothing, and the record can still be verified,
-// replicated and repaired against the head that every node has (R6).
+// replicated and repaired against the metadata that every node has (R6).
 //
 // The tombstone contains the record's version and timestamp. Both are assigned after the data was
 // submitted, so file contents are not mistaken for it, even if they are a copy of a log.
 type Tombstone [24]byte
 
-// Tombstone returns the tombstone of a delivered record, which its copies share. The head is enough.
+// Tombstone returns the tombstone of a delivered record, which its copies share. It reads only r's
+// metadata.
 func (r Record) Tombstone() (t Tombstone) {
 	copy(t[:], "dfsERASE")
 	copy(t[8:], r[8:24])

@@ -2,7 +2,7 @@ package record
 
 import "testing"
 
-// R6: an erased block keeps its sum, and counts as erased only in its own record.
+// R6: an erased block keeps its checksum, and counts as erased only in its own record.
 func FuzzErase(f *testing.F) {
 	f.Add([]byte("contents"))
 	f.Fuzz(func(t *testing.T, contents []byte) {

@@ -8,13 +8,13 @@ import (
 	"dfs/internal/errs"
 )
 
-// R1: a head is verified without the data, and not when it is cut.
+// R1: metadata verifies without the data, and is rejected if truncated or corrupt.
 func TestParseHead(t *testing.T) {
 	data := make([]byte, 100_000)
 	r := build("operation", data)
 	n, err := HeadSize(r[:HeaderSize])
 	if err != nil || n != HeaderSize+4*25+len("operation") {
-		t.Fatalf("head of %d bytes, %v", n, err)
+		t.Fatalf("MetadataSize = %d, %v", n, err)
 	}
 	head, err := ParseHead(r[:n])
 	if err != nil || string(head.Op()) != "operation" || head.DataOffset() != r.DataOffset() || head.Header() != r.Header() {
@@ -25,19 +25,19 @@ func TestParseHead(t *testing.T) {
 	}
 	for cut := range n {
 		if _, err := ParseHead(r[:cut]); !errors.Is(err, errs.Corrupt) {
-			t.Fatalf("cut at %d: %v", cut, err)
+			t.Fatalf("truncated at %d: %v", cut, err)
 		}
 	}
 	for i := range n {
 		r[i] ^= 0x10
 		if _, err := ParseHead(r[:n]); !errors.Is(err, errs.Corrupt) {
-			t.Fatalf("flip in byte %d went unseen: %v", i, err)
+			t.Fatalf("bit flip in byte %d was not detected: %v", i, err)
 		}
 		r[i] ^= 0x10
 	}
 }
 
-// R1: HeadSize and ParseHead accept what Parse accepts.
+// R1: ParseMetadata accepts every record that Parse accepts.
 func FuzzParseHead(f *testing.F) {
 	f.Add([]byte(build("operation", make([]byte, 5000))))
 	f.Add([]byte(build("operation", make([]byte, 5000)).Hollowed()))
@@ -46,15 +46,15 @@ func FuzzParseHead(f *testing.F) {
 		head, err := ParseHead(b)
 		if err != nil {
 			if !errors.Is(err, errs.Corrupt) {
-				t.Fatalf("error without its kind: %v", err)
+				t.Fatalf("got %v, want errs.Corrupt", err)
 			}
 			if _, err := Parse(b); err == nil {
-				t.Fatal("Parse accepts a record whose head is bad")
+				t.Fatal("Parse accepted a record with invalid metadata")
 			}
 			return
 		}
 		if len(head) > len(b) {
-			t.Fatal("longer than its buffer")
+			t.Fatal("metadata is longer than its buffer")
 		}
 		_, _, _ = head.Header(), head.Op(), head.DataOffset()
 	})

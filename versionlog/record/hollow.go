@@ -2,40 +2,43 @@ package record
 
 import "encoding/binary"
 
-// These stand in place of magic where the data is left out. The header's checksum does not cover them.
+// Magics of records that are stored without their data. The metadata checksum does not cover the
+// magic.
 const (
-	hollowMagic = 0x48736664 // "dfsH": it is elsewhere
-	goneMagic   = 0x47736664 // "dfsG": nobody needs it any more
+	hollowMagic = 0x48736664 // "dfsH": the data is stored elsewhere
+	goneMagic   = 0x47736664 // "dfsG": the data was garbage-collected
 )
 
-// Hollow reports whether the record is there without its data, which is elsewhere or gone.
+// MetadataOnly reports whether the record's data was omitted, because it is stored elsewhere or was
+// reclaimed.
 func (r Record) Hollow() bool {
 	m := binary.LittleEndian.Uint32(r)
 	return m == hollowMagic || m == goneMagic
 }
 
-// Gone reports whether the record is there without its data because nobody needs that any more (R5).
+// Reclaimed reports whether the record's data was garbage-collected (R5).
 func (r Record) Gone() bool { return binary.LittleEndian.Uint32(r) == goneMagic }
 
-// Hollowed returns a copy of an operation without its data, or r itself if it has none, or none any more. All but the
-// data is as it was, so data that is brought from elsewhere is verified by it (R4). The head of r is enough.
+// WithoutData returns a metadata-only copy of an Op record, which can still verify the data (R4). A
+// record of another kind, or one with no data to omit, is returned as it is. It reads only r's
+// metadata.
 func (r Record) Hollowed() Record {
 	switch {
 	case r.Kind() != Op:
 		return r
 	case !r.Hollow() && r.DataLen() > 0:
 		return r.without(hollowMagic)
-	case len(r) < r.DataOffset(): // only the head
+	case len(r) < r.DataOffset(): // r came from ParseMetadata and lacks its padding
 		return r.without(binary.LittleEndian.Uint32(r))
 	}
 	return r
 }
 
-// Forgotten returns a copy of a record with data that says that the data is gone. The head of r is enough.
+// AsReclaimed returns a metadata-only copy of r that is marked as reclaimed. r.DataLen must be
+// positive. It reads only r's metadata.
 func (r Record) Forgotten() Record { return r.without(goneMagic) }
 
-// GoneCopy returns a Copy without data of a record with data, which says that the data is gone. op takes the place of the
-// operation. The head of r is enough.
+// ReclaimedCopy is like AsReclaimed, but the result has kind Copy and op as its operation.
 func (r Record) GoneCopy(op []byte) Record {
 	h := r.Header()
 	h.Kind, h.OpLen = Copy, uint32(len(op))
@@ -49,7 +52,8 @@ func (r Record) GoneCopy(op []byte) Record {
 	return c
 }
 
-// Filled returns the head of a record as it is where the data follows. The head of r is enough.
+// AsFull returns a copy of r's metadata with the magic of a full record, for the caller to place in
+// front of the data.
 func (r Record) Filled() Record { return r.without(magic) }
 
 func (r Record) without(magic uint32) Record {
@@ -59,7 +63,7 @@ func (r Record) without(magic uint32) Record {
 	return h
 }
 
-// SameData reports whether r and o are records of as much data with the same sums.
+// SameData reports whether r and o have the same data length and block checksums.
 func (r Record) SameData(o Record) bool {
 	if r.DataLen() != o.DataLen() {
 		return false
@@ -68,8 +72,9 @@ func (r Record) SameData(o Record) bool {
 	return string(r[HeaderSize:HeaderSize+n]) == string(o[HeaderSize:HeaderSize+n])
 }
 
-// VerifyPart reports whether data, which begins at off, a multiple of BlockSize, and ends with a block or with the data
-// of the record, is what the sender summed.
+// VerifyPart reports whether data matches the checksums of the record's data at byte offset off. It
+// returns false unless the range is non-empty, starts on a block boundary, and ends on one or at
+// the end of the record's data.
 func (r Record) VerifyPart(off int, data []byte) bool {
 	end := off + len(data)
 	if len(data) == 0 || off%BlockSize != 0 || end > r.DataLen() || end%BlockSize != 0 && end != r.DataLen() {

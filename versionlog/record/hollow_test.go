@@ -8,14 +8,14 @@ import (
 	"dfs/internal/errs"
 )
 
-// R4: a hollow record is as the full one, without the data, and verifies that.
+// R4: a metadata-only record has the full record's metadata and can verify its data.
 func TestHollow(t *testing.T) {
 	for _, n := range []int{1, 4096, 4097, 100_000} {
 		data := bytes.Repeat([]byte("0123456789abc"), n/13+1)[:n]
 		r := build("operation", data)
 		h := r.Hollowed()
 		if !h.Hollow() || r.Hollow() || len(h) != r.DataOffset() || len(h)%Align != 0 {
-			t.Fatalf("%d bytes: hollow %v of %d bytes", n, h.Hollow(), len(h))
+			t.Fatalf("%d bytes: MetadataOnly = %v, length %d", n, h.Hollow(), len(h))
 		}
 		h.Deliver(9, 100)
 		h.Finish(640, 3)
@@ -26,7 +26,7 @@ func TestHollow(t *testing.T) {
 		r.Deliver(9, 100)
 		r.Finish(640, 3)
 		if got.Header() != r.Header() || !bytes.Equal(got[4:], r[4:r.DataOffset()]) || !got.SameData(r) || got.DataLen() != n {
-			t.Fatalf("%d bytes: the head differs", n)
+			t.Fatalf("%d bytes: metadata differs", n)
 		}
 		if size, err := PeekSize(h); err != nil || size != len(h) {
 			t.Fatalf("%d bytes: size %d, %v", n, size, err)
@@ -36,31 +36,31 @@ func TestHollow(t *testing.T) {
 		}
 		data[n-1] ^= 1
 		if got.VerifyPart(0, data) || got.VerifyPart(0, nil) || got.VerifyPart(1, data[1:]) {
-			t.Fatalf("%d bytes: other data verifies", n)
+			t.Fatalf("%d bytes: wrong data passed verification", n)
 		}
 		if again := h.Hollowed(); &again[0] != &h[0] {
-			t.Fatal("made hollow twice")
+			t.Fatal("WithoutData copied a metadata-only record")
 		}
 	}
 	for _, r := range []Record{build("operation", nil), build("operation", make([]byte, 5000)).Hollowed()} {
 		head, err := ParseHead(r)
 		if got := head.Hollowed(); err != nil || !bytes.Equal(got, r) {
-			t.Errorf("of the head of %x: %x, %v", r, got, err)
+			t.Errorf("WithoutData on the metadata of %x = %x, %v", r, got, err)
 		}
 	}
 	if r := build("op", nil); r.Hollowed().Hollow() {
-		t.Fatal("a record without data is hollow")
+		t.Fatal("record with empty data became metadata-only")
 	}
 	for _, magic := range []string{"dfsH", "dfsG"} {
 		r := build("op", nil)
 		copy(r, magic)
 		if _, err := Parse(r); !errors.Is(err, errs.Corrupt) {
-			t.Fatalf("%s with nothing to leave out: %v", magic, err)
+			t.Fatalf("magic %s with empty data: got %v, want errs.Corrupt", magic, err)
 		}
 	}
 }
 
-// R5: a record whose data is gone says so, and is as a hollow one otherwise.
+// R5: a reclaimed record differs from a metadata-only one only in its magic.
 func TestForgotten(t *testing.T) {
 	r := build("operation", make([]byte, 9000))
 	h := r.Hollowed()
@@ -72,10 +72,10 @@ func TestForgotten(t *testing.T) {
 		g := from.Forgotten()
 		got, err := Parse(g)
 		if err != nil || !got.Gone() || !got.Hollow() || h.Gone() || r.Gone() || got.Data() != nil {
-			t.Fatalf("gone %v, hollow %v, %v", got.Gone(), got.Hollow(), err)
+			t.Fatalf("Reclaimed = %v, MetadataOnly = %v, %v", got.Gone(), got.Hollow(), err)
 		}
 		if !bytes.Equal(got[4:], h[4:]) || got.Hollowed().Gone() != true {
-			t.Fatal("the head differs")
+			t.Fatal("metadata differs")
 		}
 	}
 }

@@ -13,9 +13,9 @@ import (
 const (
 	HeaderSize = 64      // the fixed header
 	Align      = 64      // every record and its data start on a multiple of this
-	BlockSize  = 4096    // data bytes under one sum
-	MaxOp      = 1 << 20 // longest operation
-	MaxData    = 8 << 20 // longest data
+	BlockSize  = 4096    // data covered by one checksum
+	MaxOp      = 1 << 20 // maximum length of an operation
+	MaxData    = 8 << 20 // maximum length of the data
 )
 
 const (
@@ -23,21 +23,21 @@ const (
 	format = 1
 )
 
-// Kind says what a record is.
+// Kind is the type of a record. Its values are stored.
 type Kind uint8
 
 // The kinds of record.
 const (
 	Op   Kind = 1 // an operation of a subgroup
-	Pad  Kind = 2 // filler up to the end of a ring or segment; dataLen says how much, its data is not summed
+	Pad  Kind = 2 // pads a ring or segment with dataLen bytes that have no checksums
 	View Kind = 3 // a view was installed on this node; the operation is the view
-	Mark Kind = 4 // written after a sync when nothing else was, so that its durable field says so
-	Copy Kind = 5 // data of a record that lies hollow in the same log; the operation is the position of that, u64
+	Mark Kind = 4 // carries only a durable field, after a sync with no record following
+	Copy Kind = 5 // data of an earlier metadata-only record; the operation is its LSN (uint64)
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Header is the fixed part of a record.
+// Header is the fixed-size part of a record. The package comment describes its fields.
 type Header struct {
 	Version     ids.Version
 	Timestamp   hlc.Timestamp
@@ -52,7 +52,7 @@ type Header struct {
 	Durable     uint32
 }
 
-// Record is the bytes of one whole record, verified by Parse or made by Build.
+// Record is an encoded record, as returned by Parse or Build.
 type Record []byte
 
 func roundUp(n int) int { return (n + Align - 1) &^ (Align - 1) }
@@ -66,7 +66,7 @@ func sumsLen(k Kind, dataLen int) int {
 	return 4 * blocks(dataLen)
 }
 
-// Size returns the whole length in bytes of a record that is not a Pad.
+// Size returns the encoded length in bytes of a full record other than a Pad.
 func Size(opLen, dataLen int) int {
 	return roundUp(HeaderSize+sumsLen(Op, dataLen)+opLen) + roundUp(dataLen)
 }
@@ -87,8 +87,9 @@ func put(b []byte, h *Header) {
 	le.PutUint32(b[60:], h.Durable)
 }
 
-// Build writes a record into dst, which must be Size(len(op), sum of data) bytes long, and returns it.
-// The lengths in h are set from op and data. The only copy of the data is the one into dst.
+// Build encodes a record into dst and returns it. The record's data is the concatenation of data,
+// and dst must be exactly Size(len(op), total data length) bytes long. The lengths in h are
+// ignored. The data is copied only once.
 func Build(dst []byte, h Header, op []byte, data ...[]byte) Record {
 	n := 0
 	for _, d := range data {
@@ -107,10 +108,11 @@ func Build(dst []byte, h Header, op []byte, data ...[]byte) Record {
 	return r
 }
 
-// fill copies data into dst, which is as long, and the sum of each block into sums: block by block, so that
-// what is summed is in the processor's cache.
+// copyAndChecksum concatenates data into dst, which has exactly that length, and writes the block
+// checksums to sums. It checksums each block right after copying it, while the block is in the CPU
+// cache.
 func fill(dst, sums []byte, data [][]byte) {
-	got := 0 // bytes of the first block of dst
+	got := 0 // bytes copied into the current block
 	for _, d := range data {
 		for len(d) > 0 {
 			block := dst[:min(BlockSize, len(dst))]
@@ -125,8 +127,8 @@ func fill(dst, sums []byte, data [][]byte) {
 	}
 }
 
-// BuildPad writes the header of a Pad that fills dst, whose length must be a multiple of Align and at
-// least HeaderSize. What lies behind the header stays as it is.
+// BuildPad writes the header of a Pad that fills dst, and leaves the rest of dst untouched.
+// len(dst) must be a multiple of Align and at least HeaderSize.
 func BuildPad(dst []byte, h Header) Record {
 	h.Kind, h.OpLen, h.DataLen = Pad, 0, uint32(len(dst)-HeaderSize)
 	put(dst, &h)
@@ -143,14 +145,14 @@ func (r Record) seal() {
 	binary.LittleEndian.PutUint32(r[4:], crc32.Checksum(r[8:r.headEnd()], castagnoli))
 }
 
-// Begins reports whether a record may begin with b, which has at least four bytes.
+// HasMagic reports whether b, which must hold at least four bytes, starts with a record magic.
 func Begins(b []byte) bool {
 	m := binary.LittleEndian.Uint32(b)
 	return m == magic || m == hollowMagic || m == goneMagic
 }
 
-// PeekSize reads the length of the whole record from its first HeaderSize bytes, without verifying
-// its checksum. It fails with errs.Corrupt if they cannot be a header.
+// PeekSize returns a record's encoded length from its first HeaderSize bytes, without verifying the
+// checksum. It fails with errs.Corrupt if the header is malformed.
 func PeekSize(b []byte) (int, error) {
 	if len(b) < HeaderSize {
 		return 0, errs.New(errs.Corrupt, "record of %d bytes is shorter than a header", len(b))
@@ -162,47 +164,47 @@ func PeekSize(b []byte) (int, error) {
 		return 0, errs.New(errs.Corrupt, "record magic is %#x, want %#x", m, uint32(magic))
 	}
 	if b[59] != format {
-		return 0, errs.New(errs.Corrupt, "record format is %d, this program knows %d", b[59], format)
+		return 0, errs.New(errs.Corrupt, "unsupported record format %d, want %d", b[59], format)
 	}
 	kind, opLen, dataLen := Kind(b[58]), le.Uint32(b[48:]), le.Uint32(b[52:])
 	switch {
 	case kind < Op || kind > Copy:
-		return 0, errs.New(errs.Corrupt, "record kind is %d", kind)
+		return 0, errs.New(errs.Corrupt, "unknown record kind %d", kind)
 	case hollow && kind != Op && (kind != Copy || m != goneMagic):
-		return 0, errs.New(errs.Corrupt, "record of kind %d without its data", kind)
+		return 0, errs.New(errs.Corrupt, "record of kind %d cannot be metadata-only", kind)
 	case kind == Pad && (opLen != 0 || dataLen%Align != 0):
-		return 0, errs.New(errs.Corrupt, "pad with an operation of %d and %d bytes", opLen, dataLen)
+		return 0, errs.New(errs.Corrupt, "invalid pad: operation length %d, data length %d", opLen, dataLen)
 	case kind == Pad:
 		return HeaderSize + int(dataLen), nil
 	case opLen > MaxOp || dataLen > MaxData:
-		return 0, errs.New(errs.Corrupt, "record claims an operation of %d and data of %d bytes", opLen, dataLen)
+		return 0, errs.New(errs.Corrupt, "record too large: operation length %d, data length %d", opLen, dataLen)
 	case hollow && dataLen == 0:
-		return 0, errs.New(errs.Corrupt, "record without its data, which is of no bytes")
+		return 0, errs.New(errs.Corrupt, "metadata-only record has data length 0")
 	case hollow:
 		return roundUp(HeaderSize + sumsLen(kind, int(dataLen)) + int(opLen)), nil
 	}
 	return Size(int(opLen), int(dataLen)), nil
 }
 
-// Parse verifies the record at the start of b and returns it, cut to its length; bytes behind it are
-// ignored. The sums of the data are not verified (see VerifyData). It fails with errs.Corrupt (R1).
+// Parse verifies the metadata of the record at the start of b and returns the record, ignoring any
+// trailing bytes. It does not verify the data (see VerifyData). It fails with errs.Corrupt (R1).
 func Parse(b []byte) (Record, error) {
 	n, err := PeekSize(b)
 	if err != nil {
 		return nil, err
 	}
-	// A pad's filler need not be there: only its header is read.
+	// Only the header of a Pad has to be present.
 	if n > len(b) && Kind(b[58]) != Pad {
-		return nil, errs.New(errs.Corrupt, "record of %d bytes is cut at %d", n, len(b))
+		return nil, errs.New(errs.Corrupt, "record of %d bytes is truncated at %d", n, len(b))
 	}
 	r := Record(b[:min(n, len(b))])
 	if want, got := binary.LittleEndian.Uint32(r[4:]), crc32.Checksum(r[8:r.headEnd()], castagnoli); want != got {
-		return nil, errs.New(errs.Corrupt, "record header has checksum %08x, stored is %08x", got, want)
+		return nil, errs.New(errs.Corrupt, "record header has checksum %08x, want %08x", got, want)
 	}
 	return r, nil
 }
 
-// Header returns the fixed part.
+// Header decodes the record's header.
 func (r Record) Header() Header {
 	le := binary.LittleEndian
 	return Header{
@@ -220,10 +222,11 @@ func (r Record) Header() Header {
 	}
 }
 
-// Kind returns what the record is.
+// Kind returns the record's type.
 func (r Record) Kind() Kind { return Kind(r[58]) }
 
-// Size returns the length of the whole record, also of a Pad whose filler is not in r.
+// Size returns the record's encoded length. For a Pad that includes the padding, even if r holds
+// only the header.
 func (r Record) Size() int {
 	if r.Kind() == Pad {
 		return HeaderSize + r.DataLen()
@@ -231,10 +234,10 @@ func (r Record) Size() int {
 	return len(r)
 }
 
-// Subgroup returns whose operation the record is.
+// Subgroup returns the subgroup that the operation belongs to.
 func (r Record) Subgroup() ids.Subgroup { return ids.Subgroup(binary.LittleEndian.Uint16(r[56:])) }
 
-// DataLen returns the number of data bytes, also of a hollow record.
+// DataLen returns the length of the data in bytes, even if the record is metadata-only.
 func (r Record) DataLen() int { return int(binary.LittleEndian.Uint32(r[52:])) }
 
 // Position returns the slot (in a ring) or the LSN (in the log).
@@ -252,7 +255,8 @@ func (r Record) Op() []byte {
 // DataOffset returns where the data starts in the record.
 func (r Record) DataOffset() int { return roundUp(r.headEnd()) }
 
-// Data returns the data, unverified, sharing r's memory (R2); that of a hollow record is not there.
+// Data returns the unverified data, which shares r's memory (R2). It returns nil for a Pad or a
+// metadata-only record.
 func (r Record) Data() []byte {
 	if r.Kind() == Pad || r.Hollow() {
 		return nil
@@ -261,10 +265,10 @@ func (r Record) Data() []byte {
 	return r[at : at+r.DataLen() : at+r.DataLen()]
 }
 
-// Sum returns the stored checksum of data block i.
+// Checksum returns the stored CRC-32C of data block i.
 func (r Record) Sum(i int) uint32 { return binary.LittleEndian.Uint32(r[HeaderSize+4*i:]) }
 
-// VerifyBlock reports whether data is what the sender summed as block i.
+// VerifyBlock reports whether data matches the checksum of block i.
 func (r Record) VerifyBlock(i int, data []byte) bool {
 	return crc32.Checksum(data, castagnoli) == r.Sum(i)
 }
@@ -292,17 +296,19 @@ func (r Record) Stamp(t hlc.Timestamp, slot uint64, relayed bool) {
 	r.seal()
 }
 
-// Relayed reports whether the data of a record in a ring comes in parts, by way of those who get it.
+// Relayed reports whether the sender of a record in a ring splits its data among the receivers,
+// which forward their parts to each other.
 func (r Record) Relayed() bool { return binary.LittleEndian.Uint32(r[60:]) != 0 }
 
-// Deliver sets what delivery decides.
+// Deliver sets the version and timestamp assigned at delivery. The metadata checksum is invalid
+// until Finish.
 func (r Record) Deliver(v ids.Version, t hlc.Timestamp) {
 	binary.LittleEndian.PutUint64(r[8:], uint64(v))
 	binary.LittleEndian.PutUint64(r[16:], uint64(t))
 }
 
-// Finish sets what the log decides, and makes the header's checksum match again (R3). It comes after
-// Deliver.
+// Finish sets the fields that the log assigns and recomputes the metadata checksum (R3). It is
+// called after Deliver.
 func (r Record) Finish(lsn uint64, durable uint32) {
 	binary.LittleEndian.PutUint64(r[24:], lsn)
 	binary.LittleEndian.PutUint32(r[60:], durable)

@@ -33,7 +33,7 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-// R3: what delivery and the log fill in leaves the data verified.
+// R3: a record still verifies after Stamp, Deliver and Finish.
 func TestFinish(t *testing.T) {
 	r := build("op", make([]byte, 5000))
 	r.Stamp(99, 4, true)
@@ -48,7 +48,7 @@ func TestFinish(t *testing.T) {
 	}
 }
 
-// R1 and R2: every flipped bit is found by Parse or by VerifyData, but for the padding.
+// R1, R2: Parse or VerifyData detects every bit flip outside the padding.
 func TestFlippedBits(t *testing.T) {
 	r := build("operation", bytes.Repeat([]byte{0xa5}, 4100))
 	head, dataAt, dataEnd := r.headEnd(), r.DataOffset(), r.DataOffset()+4100
@@ -63,7 +63,7 @@ func TestFlippedBits(t *testing.T) {
 				err = got.VerifyData()
 			}
 			if !errors.Is(err, errs.Corrupt) {
-				t.Fatalf("flip of bit %d of byte %d went unseen: %v", bit, i, err)
+				t.Fatalf("flip of bit %d of byte %d was not detected: %v", bit, i, err)
 			}
 			r[i] ^= 1 << bit
 		}
@@ -91,7 +91,7 @@ func FuzzParse(f *testing.F) {
 		r, err := Parse(b)
 		if err != nil {
 			if !errors.Is(err, errs.Corrupt) {
-				t.Fatalf("error without its kind: %v", err)
+				t.Fatalf("got %v, want errs.Corrupt", err)
 			}
 			return
 		}
@@ -103,7 +103,7 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// However the data comes in pieces, the record and its sums are the same.
+// The result of Build does not depend on how the data is split into slices.
 func TestPieces(t *testing.T) {
 	data := bytes.Repeat([]byte("0123456789abc"), 3*BlockSize/13+7)
 	h := Header{Origin: 3, Incarnation: 5, Counter: 9, Kind: Op}
@@ -117,12 +117,12 @@ func TestPieces(t *testing.T) {
 			pieces = append(pieces, rest[:min(n, len(rest))], nil)
 		}
 		if r := Build(make([]byte, len(whole)), h, []byte("op"), pieces...); !bytes.Equal(r, whole) {
-			t.Errorf("in pieces of %d bytes the record differs", n)
+			t.Errorf("record built from %d-byte slices differs", n)
 		}
 	}
 }
 
-// BenchmarkBuild lays records into a ring that does not fit the processor's cache, as senders do.
+// BenchmarkBuild builds records in a ring that is larger than the CPU cache, as senders do.
 func BenchmarkBuild(b *testing.B) {
 	for _, n := range []int{256, BlockSize, 16 * BlockSize, 256 * BlockSize} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
