@@ -24,7 +24,7 @@ func TestConcurrent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l, err := Open(Config{Dir: d, SegmentSize: testSize, MaxOpenFiles: 2, HeadCacheBytes: 2000})
+	l, err := Open(Config{Dir: d, SegmentSize: testSize, MaxOpenFiles: 2, MetadataCacheBytes: 2000})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,7 +38,8 @@ func TestConcurrent(t *testing.T) {
 		rng := rand.New(rand.NewPCG(seeds.Uint64(), 1))
 		wg.Go(func() {
 			for n := 0; n < records; {
-				if n = int(done.Load()); n == 0 {
+				n = int(done.Load())
+				if n == 0 {
 					runtime.Gosched()
 				} else if err := fn(rng, n); err != nil {
 					t.Error(err)
@@ -84,11 +85,11 @@ func TestConcurrent(t *testing.T) {
 		}
 	}
 	wg.Wait()
-	if n := len(l.reads.files); n > 2 {
+	if n := len(l.reader.files); n > 2 {
 		t.Fatalf("%d files are open for reading, 2 are allowed", n)
 	}
-	if l.reads.bytes > 2000 {
-		t.Fatalf("metadata cache has %d bytes, want at most 2000", l.reads.bytes)
+	if l.reader.bytes > 2000 {
+		t.Fatalf("metadata cache has %d bytes, want at most 2000", l.reader.bytes)
 	}
 	if n := checkPrefix(t, l, sizes); n != records {
 		t.Fatalf("%d records", n)
@@ -134,7 +135,8 @@ func benchLog(b *testing.B, cfg Config) *Log {
 	return l
 }
 
-// BenchmarkAppend appends batches without syncing; each run is bounded so that it fits a small disk.
+// BenchmarkAppend appends batches without syncing; each run is bounded so that it fits a small
+// disk.
 func BenchmarkAppend(b *testing.B) {
 	for _, batch := range []int{1, 64} {
 		for _, size := range []int{256, 128 << 10} {
@@ -148,7 +150,8 @@ func BenchmarkAppend(b *testing.B) {
 				b.SetBytes(int64(batch * size))
 				b.ReportAllocs()
 				for b.Loop() {
-					if bytes += int64(batch * size); bytes > 1<<30 {
+					bytes += int64(batch * size)
+					if bytes > 1<<30 {
 						b.StopTimer()
 						l = benchLog(b, Config{})
 						bytes = 0
@@ -171,9 +174,9 @@ func BenchmarkAppendSync(b *testing.B) {
 
 // BenchmarkReadData reads blocks at random from 256 MiB in the page cache.
 func BenchmarkReadData(b *testing.B) {
-	for name, heads := range map[string]int{"metadata cached": 64 << 20, "metadata uncached": 1} {
+	for name, metadata := range map[string]int{"metadata cached": 64 << 20, "metadata uncached": 1} {
 		b.Run(name, func(b *testing.B) {
-			l := benchLog(b, Config{HeadCacheBytes: heads})
+			l := benchLog(b, Config{MetadataCacheBytes: metadata})
 			const size = 128 << 10
 			var at []LSN
 			for i := range 2048 {

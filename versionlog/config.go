@@ -9,11 +9,11 @@ import (
 
 // Bounds and defaults of Config.
 const (
-	DefaultSegmentSize    = 64 << 20
-	MinSegmentSize        = 64 << 10
-	MaxSegmentSize        = 1 << 30
-	DefaultHeadCacheBytes = 4 << 20
-	DefaultMaxOpenFiles   = 64
+	DefaultSegmentSize        = 64 << 20
+	MinSegmentSize            = 64 << 10
+	MaxSegmentSize            = 1 << 30
+	DefaultMetadataCacheBytes = 4 << 20
+	DefaultMaxOpenFiles       = 64
 )
 
 // Config holds the settings of a Log. Only Dir is required; zero values select the defaults.
@@ -32,7 +32,7 @@ type Config struct {
 	// Compact.
 	KeepFree int64
 	// MetadataCacheBytes bounds the cache of block checksums of recently used records.
-	HeadCacheBytes int
+	MetadataCacheBytes int
 	// MaxOpenFiles bounds the files open for reading.
 	MaxOpenFiles int
 	// VerifyAll makes Open verify the whole log, not just the tail that a crash may have torn.
@@ -49,8 +49,8 @@ func (c *Config) withDefaults() {
 	if c.ReserveBytes == 0 {
 		c.ReserveBytes = c.SegmentSize / 4
 	}
-	if c.HeadCacheBytes == 0 {
-		c.HeadCacheBytes = DefaultHeadCacheBytes
+	if c.MetadataCacheBytes == 0 {
+		c.MetadataCacheBytes = DefaultMetadataCacheBytes
 	}
 	if c.MaxOpenFiles == 0 {
 		c.MaxOpenFiles = DefaultMaxOpenFiles
@@ -71,8 +71,9 @@ func (c Config) Validate() error {
 	if c.ReserveBytes < 0 || c.ReserveBytes > c.SegmentSize {
 		all = append(all, errs.New(errs.Invalid, "ReserveBytes is %d, must be from 0 to SegmentSize", c.ReserveBytes))
 	}
-	if c.HeadCacheBytes < 0 {
-		all = append(all, errs.New(errs.Invalid, "MetadataCacheBytes is %d, must not be negative", c.HeadCacheBytes))
+	if c.MetadataCacheBytes < 0 {
+		all = append(all, errs.New(errs.Invalid, "MetadataCacheBytes is %d, must not be negative",
+			c.MetadataCacheBytes))
 	}
 	if c.MaxOpenFiles < 1 {
 		all = append(all, errs.New(errs.Invalid, "MaxOpenFiles is %d, must be at least 1", c.MaxOpenFiles))

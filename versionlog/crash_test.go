@@ -41,12 +41,12 @@ func (w *workload) run(d nvm.Dir) error {
 		}
 		w.attempted = w.appended + len(batch)
 		if _, err := l.Append(batch); err != nil {
-			return errors.Join(err, l.reads.close())
+			return errors.Join(err, l.reader.close())
 		}
 		w.appended = w.attempted
 		if rng.IntN(3) == 0 {
 			if _, err := l.Sync(); err != nil {
-				return errors.Join(err, l.reads.close())
+				return errors.Join(err, l.reader.close())
 			}
 			w.synced = w.appended
 		}
@@ -59,7 +59,7 @@ func (w *workload) run(d nvm.Dir) error {
 }
 
 // recoverAndResume opens the log after a crash, checks it, and finishes the workload on it.
-func (w *workload) recoverAndGoOn(t *testing.T, d *nvmtest.CrashableDir, rng *rand.Rand) {
+func (w *workload) recoverAndResume(t *testing.T, d *nvmtest.CrashableDir, rng *rand.Rand) {
 	t.Helper()
 	l, err := Open(Config{Dir: d, SegmentSize: testSize})
 	if err != nil {
@@ -103,9 +103,10 @@ func TestCrashAtEveryOperation(t *testing.T) {
 			if err := w.run(d); !errors.Is(err, errs.IO) {
 				t.Fatalf("operation %d failed: workload returned %v, want errs.IO", n, err)
 			}
-			w.recoverAndGoOn(t, d.Crash(rand.New(rand.NewPCG(uint64(n), uint64(variant)))), rand.New(rand.NewPCG(uint64(n), 99)))
+			w.recoverAndResume(t, d.Crash(rand.New(rand.NewPCG(uint64(n), uint64(variant)))),
+				rand.New(rand.NewPCG(uint64(n), 99)))
 			if variant == 2 {
-				w.recoverAndGoOn(t, d.Crash(nil), nil)
+				w.recoverAndResume(t, d.Crash(nil), nil)
 			}
 		}
 	}
@@ -130,12 +131,12 @@ func TestCrashDuringRecovery(t *testing.T) {
 			d.CutPowerAt(n, 100)
 			l, err := Open(Config{Dir: d, SegmentSize: testSize})
 			if err == nil {
-				if err := l.reads.close(); err != nil {
+				if err := l.reader.close(); err != nil {
 					t.Fatal(err)
 				}
 				break
 			}
-			w.recoverAndGoOn(t, d.Crash(rand.New(rand.NewPCG(seed, uint64(n)))), nil)
+			w.recoverAndResume(t, d.Crash(rand.New(rand.NewPCG(seed, uint64(n)))), nil)
 		}
 	}
 }
@@ -164,7 +165,7 @@ func TestTornAtEveryWord(t *testing.T) {
 		"mark":             {100, small(record.Mark)},
 		"data":             {100, data(300)},
 		"several blocks":   {100, data(4200)},
-		"filler":           {testSize - 800, data(1000)},
+		"padding":          {testSize - 800, data(1000)},
 		"padding of 64":    {testSize - 400, data(100)},
 		"no padding":       {testSize - headerSize - 192, data(100)},
 		"first in segment": {testSize - 64 - headerSize - 192, small(record.Op)},
@@ -188,7 +189,8 @@ func TestTornAtEveryWord(t *testing.T) {
 				l = open(t, d.Crash(nil))
 				n := 0
 				err := l.Scan(0, func(_ LSN, got record.Record) error {
-					if n++; n > 2 && !bytes.Equal(got, r) {
+					n++
+					if n > 2 && !bytes.Equal(got, r) {
 						t.Fatalf("L1: torn at %d of %d: not the record that was appended", keep, len(r))
 					}
 					return nil
@@ -228,8 +230,8 @@ func TestFailEveryOperation(t *testing.T) {
 				t.Fatalf("operation %d: error %v, want %v", n, err, kind)
 			}
 			d.SetHook(nil)
-			w.recoverAndGoOn(t, d.Crash(nil), nil)
-			w.recoverAndGoOn(t, d.Crash(rand.New(rand.NewPCG(uint64(n), 5))), rand.New(rand.NewPCG(uint64(n), 6)))
+			w.recoverAndResume(t, d.Crash(nil), nil)
+			w.recoverAndResume(t, d.Crash(rand.New(rand.NewPCG(uint64(n), 5))), rand.New(rand.NewPCG(uint64(n), 6)))
 			if seen <= n {
 				break // every operation has had its turn
 			}

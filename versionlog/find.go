@@ -13,36 +13,36 @@ import (
 // Versions of Op records increase through the log, so Find needs only a sample of their offsets. It
 // caches a table of samples for each recently searched segment.
 const (
-	placeEvery = 32  // Op records from one sample to the next
-	maxTables  = 128 // segments with a cached table
+	sampleInterval = 32  // Op records from one sample to the next
+	maxTables      = 128 // segments with a cached table
 )
 
 // A sample is the version of an Op record and its offset in the segment.
-type place struct {
+type sample struct {
 	version ids.Version
 	off     int64
 }
 
 // sampleTable is a sparse index of one segment.
-type table struct {
-	known  int64 // offset up to which the segment has been scanned
-	count  int   // Op records since the last sample
-	places []place
-	used   uint64
+type sampleTable struct {
+	scanned int64 // offset up to which the segment has been scanned
+	count   int   // Op records since the last sample
+	samples []sample
+	lastUse uint64
 }
 
 // finder is an LRU cache of sample tables by segment number. Its mutex is held during I/O.
 type finder struct {
 	mu     sync.Mutex
-	tables map[uint64]*table
+	tables map[uint64]*sampleTable
 	uses   uint64
 }
 
 // Find returns the LSN of the Op record with version v, or errs.NotFound. It requires that versions
 // increase through the log.
 func (l *Log) Find(v ids.Version) (LSN, error) {
-	l.finds.mu.Lock()
-	defer l.finds.mu.Unlock()
+	l.finder.mu.Lock()
+	defer l.finder.mu.Unlock()
 	l.mu.Lock()
 	segs, end := l.segs, l.end
 	l.mu.Unlock()
@@ -56,22 +56,22 @@ func (l *Log) Find(v ids.Version) (LSN, error) {
 }
 
 func (l *Log) findInSegment(number uint64, end LSN, v ids.Version) (lsn LSN, found bool, err error) {
-	f, err := l.reads.acquire(number)
+	f, err := l.reader.acquire(number)
 	if err != nil {
 		return 0, false, err
 	}
-	defer l.reads.release(f)
-	w := l.headWindow(f.File, number)
+	defer l.reader.release(f)
+	w := l.metadataWindow(f.File, number)
 	stop := min(l.size, int64(end-w.start))
-	t := l.finds.table(number)
+	t := l.finder.table(number)
 	if err := t.extend(w, stop); err != nil {
 		return 0, false, err
 	}
-	i := sort.Search(len(t.places), func(i int) bool { return t.places[i].version > v }) - 1
+	i := sort.Search(len(t.samples), func(i int) bool { return t.samples[i].version > v }) - 1
 	if i < 0 {
 		return 0, false, nil
 	}
-	err = w.heads(t.places[i].off, stop, func(off int64, r record.Record, _ int) bool {
+	err = w.scanMetadata(t.samples[i].off, stop, func(off int64, r record.Record, _ int) bool {
 		h := r.Header()
 		if h.Kind == record.Op && h.Version == v {
 			lsn, found = w.start+LSN(off), true
@@ -82,52 +82,53 @@ func (l *Log) findInSegment(number uint64, end LSN, v ids.Version) (lsn LSN, fou
 }
 
 // table returns the sample table of a segment. Adding one may evict the least recently used table.
-func (f *finder) table(number uint64) *table {
+func (f *finder) table(number uint64) *sampleTable {
 	if f.tables == nil {
-		f.tables = map[uint64]*table{}
+		f.tables = map[uint64]*sampleTable{}
 	}
 	t := f.tables[number]
 	if t == nil {
 		if len(f.tables) >= maxTables {
 			oldest := number
 			for n, t := range f.tables {
-				if oldest == number || t.used < f.tables[oldest].used {
+				if oldest == number || t.lastUse < f.tables[oldest].lastUse {
 					oldest = n
 				}
 			}
 			delete(f.tables, oldest)
 		}
-		t = &table{known: headerSize, count: placeEvery}
+		t = &sampleTable{scanned: headerSize, count: sampleInterval}
 		f.tables[number] = t
 	}
 	f.uses++
-	t.used = f.uses
+	t.lastUse = f.uses
 	return t
 }
 
 // extend samples the records between the scanned part of the segment and offset stop.
-func (t *table) extend(w *window, stop int64) error {
-	return w.heads(t.known, stop, func(off int64, r record.Record, size int) bool {
+func (t *sampleTable) extend(w *window, stop int64) error {
+	return w.scanMetadata(t.scanned, stop, func(off int64, r record.Record, size int) bool {
 		if h := r.Header(); h.Kind == record.Op {
-			if t.count++; t.count > placeEvery {
-				t.places, t.count = append(t.places, place{h.Version, off}), 1
+			t.count++
+			if t.count > sampleInterval {
+				t.samples, t.count = append(t.samples, sample{h.Version, off}), 1
 			}
 		}
-		t.known = off + int64(size)
+		t.scanned = off + int64(size)
 		return true
 	})
 }
 
 // metadataWindow returns a window on a segment for reading only record metadata.
-func (l *Log) headWindow(f nvm.File, number uint64) *window {
-	return &window{f: headsOf(f), start: l.start(number), size: l.size, ahead: headAhead}
+func (l *Log) metadataWindow(f nvm.File, number uint64) *window {
+	return &window{f: metadataOf(f), start: l.start(number), size: l.size, ahead: metadataAhead}
 }
 
 // scanMetadata calls fn with the metadata and size of each record in [off, stop) until fn returns
 // false. It returns a *CorruptionError at corrupt or unreadable metadata.
-func (w *window) heads(off, stop int64, fn func(off int64, head record.Record, size int) bool) error {
+func (w *window) scanMetadata(off, stop int64, fn func(off int64, meta record.Record, size int) bool) error {
 	for off < stop {
-		r, size, err := w.head(off)
+		r, size, err := w.metadata(off)
 		if err != nil {
 			return &Damage{LSN: w.start + LSN(off), Err: err, Next: w.start + LSN(w.size), Head: true}
 		}
@@ -141,12 +142,12 @@ func (w *window) heads(off, stop int64, fn func(off int64, head record.Record, s
 
 // ScanMetadata is like Scan, but neither reads nor verifies data. The metadata passed to fn is
 // valid only during the call.
-func (l *Log) Heads(from LSN, fn func(lsn LSN, head record.Record) error) error {
+func (l *Log) Heads(from LSN, fn func(lsn LSN, meta record.Record) error) error {
 	end := l.End()
 	from = max(from, l.Start())
 	for from < end {
 		next := l.start(l.number(from) + 1)
-		if err := l.headsOfSegment(from, end, fn); err != nil {
+		if err := l.scanSegmentMetadata(from, end, fn); err != nil {
 			return err
 		}
 		from = next
@@ -154,19 +155,19 @@ func (l *Log) Heads(from LSN, fn func(lsn LSN, head record.Record) error) error 
 	return nil
 }
 
-func (l *Log) headsOfSegment(from, end LSN, fn func(lsn LSN, head record.Record) error) error {
-	f, err := l.reads.acquire(l.number(from))
+func (l *Log) scanSegmentMetadata(from, end LSN, fn func(lsn LSN, meta record.Record) error) error {
+	f, err := l.reader.acquire(l.number(from))
 	if err != nil {
 		return err
 	}
-	defer l.reads.release(f)
-	w := l.headWindow(f.File, l.number(from))
+	defer l.reader.release(f)
+	w := l.metadataWindow(f.File, l.number(from))
 	first, err := l.firstFrom(f.File, l.number(from), l.offset(from))
 	if err != nil {
 		return err
 	}
 	var stopped error
-	err = w.heads(first, min(l.size, int64(end-w.start)), func(off int64, r record.Record, _ int) bool {
+	err = w.scanMetadata(first, min(l.size, int64(end-w.start)), func(off int64, r record.Record, _ int) bool {
 		if r.Kind() != record.Pad {
 			stopped = fn(w.start+LSN(off), r)
 		}

@@ -22,27 +22,27 @@ type Log struct {
 
 	// compactMu serializes compaction and repair, syncMu serializes Sync, and allocMu serializes
 	// segment allocation. They are acquired in that order, and before mu.
-	packing, sync, grow sync.Mutex
-	mark                *mark // guarded by syncMu
+	compactMu, syncMu, allocMu sync.Mutex
+	watermark                  *durableWatermark // guarded by syncMu
 
-	mu      sync.Mutex
-	segs    []segment        // consecutive segments; the last is the active one
-	packed  map[uint64]int64 // file sizes of compacted segments, by number
-	active  nvm.File         // file of the last segment; nil if there is none
-	full    []nvm.File       // earlier segments with unsynced bytes
-	spares  []nvm.File       // preallocated empty segments after the active one
-	names   bool             // the directory has unsynced changes
-	noSpace bool             // the last allocation of a spare ran out of space
-	end     LSN
-	durable LSN
-	last    segment // header of a segment that would start at end
-	spoiled LSN     // upper bound of the bytes written by a failed Append, or 0
-	brief   int     // consecutive syncs of at most smallSyncBytes
-	err     error   // first fatal error (L6)
+	mu         sync.Mutex
+	segs       []segment        // consecutive segments; the last is the active one
+	compacted  map[uint64]int64 // file sizes of compacted segments, by number
+	active     nvm.File         // file of the last segment; nil if there is none
+	full       []nvm.File       // earlier segments with unsynced bytes
+	spares     []nvm.File       // preallocated empty segments after the active one
+	dirDirty   bool             // the directory has unsynced changes
+	noSpace    bool             // the last allocation of a spare ran out of space
+	end        LSN
+	durable    LSN
+	last       segment // header of a segment that would start at end
+	dirtyEnd   LSN     // upper bound of the bytes written by a failed Append, or 0
+	smallSyncs int     // consecutive syncs of at most smallSyncBytes
+	err        error   // first fatal error (L6)
 
-	reads reader
-	finds finder
-	space space
+	reader reader
+	finder finder
+	space  space
 
 	written LSN // end of the records or zeros that Append has written
 }
@@ -89,19 +89,19 @@ func (l *Log) Size() (bytes int64, segments int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	segments = len(l.segs) + len(l.spares)
-	bytes = int64(segments-len(l.packed)) * l.size
-	for _, n := range l.packed {
+	bytes = int64(segments-len(l.compacted)) * l.size
+	for _, n := range l.compacted {
 		bytes += n
 	}
 	return bytes, segments
 }
 
 // compactedSize reports whether a segment is compacted, and if so its file size.
-func (l *Log) packedSize(number uint64) (size int64, packed bool) {
+func (l *Log) compactedSize(number uint64) (size int64, compacted bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	size, packed = l.packed[number]
-	return size, packed
+	size, compacted = l.compacted[number]
+	return size, compacted
 }
 
 // LowOnSpace reports whether the disk is too full for another segment. Append still accepts records
@@ -137,15 +137,15 @@ func (l *Log) fail(err error) error {
 // past the end. The first write to a preallocated block changes file system metadata, which a sync
 // must also wait for. Syncing a block that was already zero-filled takes a single disk write.
 const (
-	zeroAhead   = 256 << 10
-	briefSync   = 64 << 10
-	briefInARow = 4
+	zeroAhead       = 256 << 10
+	smallSyncBytes  = 64 << 10
+	smallSyncStreak = 4
 )
 
 var zeros [zeroAhead]byte
 
 // segmentWrite is the part of an Append that goes to one segment.
-type write struct {
+type segmentWrite struct {
 	number uint64
 	off    int64
 	parts  [][]byte
@@ -174,16 +174,16 @@ func (l *Log) Append(recs []record.Record) ([]LSN, error) {
 	for i, lsn := range p.lsns {
 		// Caching does not pay off for records that are small enough to be read in one piece.
 		if recs[i].DataLen() > 4*record.BlockSize {
-			l.reads.remember(lsn, recs[i])
+			l.reader.cache(lsn, recs[i])
 		}
 	}
 	return p.lsns, nil
 }
 
 // appendPlan describes the writes of one Append and the resulting state.
-type plan struct {
+type appendPlan struct {
 	lsns   []LSN
-	writes []write
+	writes []segmentWrite
 	end    LSN
 	last   segment   // new value of Log.last
 	opened []segment // segments that the append starts
@@ -191,41 +191,41 @@ type plan struct {
 }
 
 // plan assigns an LSN to each record and allocates the segments needed.
-func (l *Log) plan(end LSN, recs []record.Record) (*plan, error) {
+func (l *Log) plan(end LSN, recs []record.Record) (*appendPlan, error) {
 	l.mu.Lock()
-	p := &plan{lsns: make([]LSN, 0, len(recs)), end: end, last: l.last}
+	p := &appendPlan{lsns: make([]LSN, 0, len(recs)), end: end, last: l.last}
 	durable, started := l.durable, len(l.segs) > 0
 	l.mu.Unlock()
 	if started && l.offset(end) != 0 {
-		p.writes = append(p.writes, write{number: l.number(end), off: l.offset(end)})
+		p.writes = append(p.writes, segmentWrite{number: l.number(end), off: l.offset(end)})
 	}
 	for _, r := range recs {
 		n := int64(len(r))
 		if n > l.size-headerSize {
 			return nil, errs.New(errs.TooLarge, "record of %d bytes does not fit a segment of %d", n, l.size)
 		}
-		if n > l.room(p) {
-			if err := l.next(p, durable); err != nil {
+		if n > l.remaining(p) {
+			if err := l.rollOver(p, durable); err != nil {
 				return nil, err
 			}
 		}
 		if r.DataLen() > 0 && !r.Hollow() && l.offset(p.end)+n > l.size-l.cfg.ReserveBytes {
-			if err := l.ensure(len(p.opened) + 1); err != nil {
+			if err := l.ensureSpares(len(p.opened) + 1); err != nil {
 				return nil, err
 			}
 		}
-		r.Finish(uint64(p.end), behind(p.end, durable))
+		r.Finish(uint64(p.end), durableLag(p.end, durable))
 		w := &p.writes[len(p.writes)-1]
 		w.parts = append(w.parts, r)
 		p.lsns = append(p.lsns, p.end)
 		p.end += LSN(n)
-		p.last.count(r)
+		p.last.observe(r)
 	}
 	return p, nil
 }
 
 // remaining returns the unused bytes in the plan's current segment.
-func (l *Log) room(p *plan) int64 {
+func (l *Log) remaining(p *appendPlan) int64 {
 	if len(p.writes) == 0 || l.offset(p.end) == 0 {
 		return 0
 	}
@@ -233,34 +233,34 @@ func (l *Log) room(p *plan) int64 {
 }
 
 // rollOver pads the plan's current segment and starts the next one.
-func (l *Log) next(p *plan, durable LSN) error {
-	if err := l.ensure(len(p.opened) + 1); err != nil {
+func (l *Log) rollOver(p *appendPlan, durable LSN) error {
+	if err := l.ensureSpares(len(p.opened) + 1); err != nil {
 		return err
 	}
-	if room := l.room(p); room > 0 {
+	if left := l.remaining(p); left > 0 {
 		w := &p.writes[len(p.writes)-1]
-		pad := record.PadHead(int(room), record.Header{Position: uint64(p.end), Durable: behind(p.end, durable)})
+		pad := record.PadHead(int(left), record.Header{Position: uint64(p.end), Durable: durableLag(p.end, durable)})
 		w.parts = append(w.parts, pad)
-		p.end += LSN(room)
+		p.end += LSN(left)
 	}
 	s := p.last
 	s.number = l.number(p.end)
 	p.opened = append(p.opened, s)
-	p.writes = append(p.writes, write{number: s.number, parts: [][]byte{s.encode(l.size)}})
+	p.writes = append(p.writes, segmentWrite{number: s.number, parts: [][]byte{s.encode(l.size)}})
 	p.end += headerSize
 	return nil
 }
 
 // unknownLag is the saturated value of a record's durable field. It carries no information.
-const maxBehind = math.MaxUint32
+const unknownLag = math.MaxUint32
 
 // durableLag returns the durable field for a record at lsn.
-func behind(lsn, durable LSN) uint32 {
-	return uint32(min((lsn-durable)/unit, maxBehind))
+func durableLag(lsn, durable LSN) uint32 {
+	return uint32(min((lsn-durable)/unit, unknownLag))
 }
 
 // observe updates the versions and timestamp in s for an appended record.
-func (s *segment) count(r record.Record) {
+func (s *segment) observe(r record.Record) {
 	if r.Kind() == record.Op {
 		h := r.Header()
 		s.lastVersion, s.lastTimestamp, s.maxVersion = h.Version, h.Timestamp, max(s.maxVersion, h.Version)
@@ -268,15 +268,15 @@ func (s *segment) count(r record.Record) {
 }
 
 // write executes a plan and publishes the new end of the log.
-func (l *Log) write(p *plan) error {
+func (l *Log) write(p *appendPlan) error {
 	l.mu.Lock()
 	files := append([]nvm.File{l.active}, l.spares[:len(p.opened)]...)
 	first := len(files) - len(p.writes) // 1 if the plan skips the active segment
-	brief := l.brief
+	smallSyncs := l.smallSyncs
 	l.mu.Unlock()
 	if p.end > l.written {
 		l.written = p.end
-		if n := min(zeroAhead, l.room(p)); brief >= briefInARow && n > 0 {
+		if n := min(zeroAhead, l.remaining(p)); smallSyncs >= smallSyncStreak && n > 0 {
 			w := &p.writes[len(p.writes)-1]
 			w.parts = append(w.parts, zeros[:n])
 			l.written += LSN(n)
@@ -284,7 +284,7 @@ func (l *Log) write(p *plan) error {
 	}
 	for i, w := range p.writes {
 		if err := files[first+i].WriteAt(w.off, w.parts...); err != nil {
-			return l.spoil(p.end, err)
+			return l.writeFailed(p.end, err)
 		}
 	}
 	l.mu.Lock()
@@ -298,7 +298,7 @@ func (l *Log) write(p *plan) error {
 		l.segs = append(l.segs, p.opened...)
 	}
 	if p.seals {
-		l.space.sealed, l.space.filler = l.end, int64(p.end-l.end)
+		l.space.sealed, l.space.padding = l.end, int64(p.end-l.end)
 	}
 	l.end, l.last = p.end, p.last
 	return nil
@@ -306,13 +306,13 @@ func (l *Log) write(p *plan) error {
 
 // writeFailed handles the failure of a write that would have ended at end. Lack of space leaves the
 // range for DiscardFailedAppend; any other error is fatal.
-func (l *Log) spoil(end LSN, err error) error {
+func (l *Log) writeFailed(end LSN, err error) error {
 	if !errors.Is(err, errs.NoSpace) {
 		return l.fail(err)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.spoiled = max(l.spoiled, end)
+	l.dirtyEnd = max(l.dirtyEnd, end)
 	return err
 }
 
@@ -323,19 +323,19 @@ func (l *Log) spoil(end LSN, err error) error {
 // It must not run concurrently with Append. On errs.NoSpace it may be retried.
 func (l *Log) Settle() error {
 	l.mu.Lock()
-	end, spoiled, err := l.end, l.spoiled, l.err
+	end, dirtyEnd, err := l.end, l.dirtyEnd, l.err
 	l.mu.Unlock()
-	if err != nil || spoiled <= end {
+	if err != nil || dirtyEnd <= end {
 		return err
 	}
-	l.grow.Lock()
-	defer l.grow.Unlock()
+	l.allocMu.Lock()
+	defer l.allocMu.Unlock()
 	l.mu.Lock()
 	active, spares := l.active, l.spares
 	number := l.nextNumber() - uint64(len(spares))
 	l.mu.Unlock()
 	if off := l.offset(end); active != nil && off != 0 {
-		err := wipe(active, l.size, off, min(l.size, off+int64(spoiled-end)))
+		err := wipe(active, l.size, off, min(l.size, off+int64(dirtyEnd-end)))
 		if errors.Is(err, errs.NoSpace) {
 			return err
 		}
@@ -343,7 +343,7 @@ func (l *Log) Settle() error {
 			return l.fail(err)
 		}
 	}
-	if spoiled <= l.start(number) {
+	if dirtyEnd <= l.start(number) {
 		spares = nil // the write did not reach them
 	}
 	for i, f := range spares {
@@ -356,7 +356,7 @@ func (l *Log) Settle() error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.spoiled, l.spares = 0, l.spares[len(spares):]
+	l.dirtyEnd, l.spares = 0, l.spares[len(spares):]
 	return nil
 }
 
@@ -366,7 +366,7 @@ func (l *Log) Settle() error {
 // would skip them.
 func wipe(f nvm.File, size, from, to int64) error {
 	const chunk = 64 << 10
-	for _, with := range [][]byte{bytes.Repeat([]byte{0xff}, chunk), bytes.Repeat([]byte{0}, chunk)} {
+	for _, pattern := range [][]byte{bytes.Repeat([]byte{0xff}, chunk), bytes.Repeat([]byte{0}, chunk)} {
 		w, clean := window{f: f, size: size, ahead: chunk}, true
 		for off := from; off < to; off += chunk {
 			n := int(min(chunk, to-off))
@@ -378,7 +378,7 @@ func wipe(f nvm.File, size, from, to int64) error {
 				continue
 			}
 			clean = false
-			if err := f.WriteAt(off, with[:n]); err != nil {
+			if err := f.WriteAt(off, pattern[:n]); err != nil {
 				return err
 			}
 		}
@@ -408,7 +408,7 @@ func (l *Log) Reserve() error {
 	l.mu.Lock()
 	n := l.wantedSpares()
 	l.mu.Unlock()
-	if err := l.ensure(n); !errors.Is(err, errs.NoSpace) {
+	if err := l.ensureSpares(n); !errors.Is(err, errs.NoSpace) {
 		return err
 	}
 	return nil
@@ -435,15 +435,15 @@ func (l *Log) wantedSpares() int {
 }
 
 // ensureSpares allocates segments until there are n spares.
-func (l *Log) ensure(n int) error {
+func (l *Log) ensureSpares(n int) error {
 	l.mu.Lock()
 	enough := len(l.spares) >= n
 	l.mu.Unlock()
 	if enough { // do not make Append wait for an allocation in progress
 		return nil
 	}
-	l.grow.Lock()
-	defer l.grow.Unlock()
+	l.allocMu.Lock()
+	defer l.allocMu.Unlock()
 	for {
 		l.mu.Lock()
 		have, number := len(l.spares), l.nextNumber()
@@ -459,7 +459,7 @@ func (l *Log) ensure(n int) error {
 		l.mu.Lock()
 		l.noSpace = errors.Is(err, errs.NoSpace)
 		if err == nil {
-			l.spares, l.names = append(l.spares, f), true
+			l.spares, l.dirDirty = append(l.spares, f), true
 		}
 		l.mu.Unlock()
 		switch {

@@ -92,7 +92,7 @@ func dirs(t *testing.T) map[string]nvm.Dir {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return map[string]nvm.Dir{"os": d, "strict": nvmtest.NewCrashableDir(), "traced": nvm.NewTraced()}
+	return map[string]nvm.Dir{"os": d, "crashable": nvmtest.NewCrashableDir(), "traced": nvm.NewTraced()}
 }
 
 // Appended records can be read back, before and after reopening.
@@ -132,7 +132,8 @@ func TestAppendRead(t *testing.T) {
 				}
 				off := rng.IntN(sizes[i])
 				p := make([]byte, 1+rng.IntN(sizes[i]-off))
-				if err := l.ReadData(at[i-1], off, p); err != nil || !bytes.Equal(p, pattern(i, sizes[i])[off:off+len(p)]) {
+				if err := l.ReadData(at[i-1], off, p); err != nil ||
+					!bytes.Equal(p, pattern(i, sizes[i])[off:off+len(p)]) {
 					t.Fatalf("record %d, bytes %d+%d: %v", i, off, len(p), err)
 				}
 			}
@@ -230,7 +231,8 @@ func TestFindVersion(t *testing.T) {
 	even := func(s ids.Subgroup) bool { return s%2 == 0 }
 	for i := 1; i <= 100; i++ {
 		for sub := range 2 {
-			r := record.Build(make([]byte, record.Size(0, 3000)), record.Header{Subgroup: ids.Subgroup(sub), Kind: record.Op}, nil, pattern(i, 3000))
+			r := record.Build(make([]byte, record.Size(0, 3000)),
+				record.Header{Subgroup: ids.Subgroup(sub), Kind: record.Op}, nil, pattern(i, 3000))
 			r.Deliver(ids.MakeVersion(ids.ViewID(1+i/50), uint64(10*i/(1+sub))), hlc.Timestamp(1000*i+sub))
 			l.mustAppend(t, r)
 		}
@@ -297,8 +299,8 @@ func TestSegmentSizeStays(t *testing.T) {
 }
 
 func TestConfigValidate(t *testing.T) {
-	err := Config{SegmentSize: 5, ReserveBytes: -1, HeadCacheBytes: -1, MaxOpenFiles: -1}.Validate()
-	for _, field := range []string{"Dir", "SegmentSize", "ReserveBytes", "HeadCacheBytes", "MaxOpenFiles"} {
+	err := Config{SegmentSize: 5, ReserveBytes: -1, MetadataCacheBytes: -1, MaxOpenFiles: -1}.Validate()
+	for _, field := range []string{"Dir", "SegmentSize", "ReserveBytes", "MetadataCacheBytes", "MaxOpenFiles"} {
 		if err == nil || !bytes.Contains([]byte(err.Error()), []byte(field)) {
 			t.Errorf("%s is not reported: %v", field, err)
 		}
@@ -342,7 +344,7 @@ func TestZerosAhead(t *testing.T) {
 }
 
 // StartWriteback is safe at any offset, including at segment boundaries.
-func TestHurry(t *testing.T) {
+func TestStartWriteback(t *testing.T) {
 	d, err := nvm.OpenOS(t.TempDir())
 	if err != nil {
 		t.Fatal(err)

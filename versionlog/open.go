@@ -14,7 +14,7 @@ func Open(cfg Config) (*Log, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	if err := finishCut(cfg); err != nil {
+	if err := finishTruncation(cfg); err != nil {
 		return nil, err
 	}
 	return openLog(cfg)
@@ -28,7 +28,10 @@ func openLog(cfg Config) (*Log, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := recovery{dir: cfg.Dir, size: cfg.SegmentSize, all: cfg.VerifyAll, alone: cfg.Alone, zstd: dec, packed: map[uint64]int64{}}
+	r := recovery{
+		dir: cfg.Dir, size: cfg.SegmentSize, verifyAll: cfg.VerifyAll, unreplicated: cfg.Alone,
+		zstd: dec, compacted: map[uint64]int64{},
+	}
 	if err := r.run(); err != nil {
 		return nil, err
 	}
@@ -37,12 +40,12 @@ func openLog(cfg Config) (*Log, error) {
 	}
 	cfg.ReserveBytes = min(cfg.ReserveBytes, r.size)
 	l := &Log{
-		dir: cfg.Dir, cfg: cfg, size: r.size, segs: r.chain, packed: r.packed,
+		dir: cfg.Dir, cfg: cfg, size: r.size, segs: r.chain, compacted: r.compacted,
 		// Records past the watermark may so far exist only in the page cache.
-		end: r.end, durable: r.mark, last: r.last,
+		end: r.end, durable: r.watermark, last: r.last,
 	}
-	l.reads.init(cfg.Dir, r.size, dec, cfg)
-	if err := l.begin(&r); err != nil {
+	l.reader.init(cfg.Dir, r.size, dec, cfg)
+	if err := l.applyRecovery(&r); err != nil {
 		return nil, errors.Join(err, l.release())
 	}
 	return l, nil
@@ -50,7 +53,7 @@ func openLog(cfg Config) (*Log, error) {
 
 // applyRecovery opens the recovered segments for writing, removes everything past the end, and
 // syncs the result. If it is interrupted, the log recovers to the same end again.
-func (l *Log) begin(r *recovery) (err error) {
+func (l *Log) applyRecovery(r *recovery) (err error) {
 	if err := l.removeScratch(); err != nil {
 		return err
 	}
@@ -59,7 +62,7 @@ func (l *Log) begin(r *recovery) (err error) {
 			return err
 		}
 	}
-	if l.mark, err = openMark(l.dir, r.slot); err != nil {
+	if l.watermark, err = openWatermark(l.dir, r.slot); err != nil {
 		return err
 	}
 	if err := l.openSegments(r); err != nil {
@@ -70,7 +73,7 @@ func (l *Log) begin(r *recovery) (err error) {
 			return err
 		}
 	}
-	if err := l.rewrite(); err != nil {
+	if err := l.rewriteUnsynced(); err != nil {
 		return err
 	}
 	if err := l.dir.Sync(); err != nil {
@@ -83,7 +86,7 @@ func (l *Log) begin(r *recovery) (err error) {
 // rewriteUnsynced rewrites the bytes that are not known to be durable. If the previous process
 // exited after a failed sync, the page cache may hold them as clean pages that never reached the
 // disk (N5 in package nvm).
-func (l *Log) rewrite() error {
+func (l *Log) rewriteUnsynced() error {
 	files := l.full
 	if l.active != nil {
 		files = append(slices.Clone(l.full), l.active)

@@ -29,7 +29,7 @@ type reader struct {
 	files    map[uint64]*openFile
 	maxFiles int
 	useCount uint64
-	heads    map[LSN]*list.Element // elements of order
+	infos    map[LSN]*list.Element // elements of order
 	order    list.List             // second-chance eviction queue of *recordInfo
 	bytes    int
 	maxBytes int
@@ -40,27 +40,27 @@ type openFile struct {
 	nvm.File
 	users   int
 	evicted bool
-	used    uint64
+	lastUse uint64
 }
 
 // recordInfo is the metadata needed to read and verify a record's data.
-type head struct {
-	lsn     LSN
-	dataAt  int64 // offset in the segment
-	dataLen int
-	sums    []uint32
-	erased  record.Tombstone
-	hollow  bool
-	gone    bool
-	used    bool
+type recordInfo struct {
+	lsn          LSN
+	dataAt       int64 // offset in the segment
+	dataLen      int
+	sums         []uint32
+	erased       record.Tombstone
+	metadataOnly bool
+	reclaimed    bool
+	used         bool
 }
 
-func (h *head) size() int { return 200 + 4*len(h.sums) }
+func (h *recordInfo) size() int { return 200 + 4*len(h.sums) }
 
 func (r *reader) init(dir nvm.Dir, size int64, dec *zstd.Decoder, cfg Config) {
 	r.dir, r.size, r.zstd = dir, size, dec
 	r.files, r.maxFiles = make(map[uint64]*openFile), cfg.MaxOpenFiles
-	r.heads, r.maxBytes = make(map[LSN]*list.Element), cfg.HeadCacheBytes
+	r.infos, r.maxBytes = make(map[LSN]*list.Element), cfg.MetadataCacheBytes
 }
 
 // acquire opens a segment for reading. The caller must release it.
@@ -81,7 +81,7 @@ func (r *reader) acquire(number uint64) (*openFile, error) {
 		r.evictFile(number)
 	}
 	r.useCount++
-	f.users, f.used = f.users+1, r.useCount
+	f.users, f.lastUse = f.users+1, r.useCount
 	return f, nil
 }
 
@@ -92,7 +92,7 @@ func (r *reader) evictFile(except uint64) {
 	}
 	oldest := except
 	for n, f := range r.files {
-		if n != except && (oldest == except || f.used < r.files[oldest].used) {
+		if n != except && (oldest == except || f.lastUse < r.files[oldest].lastUse) {
 			oldest = n
 		}
 	}
@@ -109,11 +109,11 @@ func (r *reader) evict(number uint64) {
 }
 
 // invalidate drops the cached file and metadata of a segment whose file was replaced.
-func (r *reader) renew(number uint64) {
+func (r *reader) invalidate(number uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.evict(number)
-	for lsn, e := range r.heads {
+	for lsn, e := range r.infos {
 		if uint64(lsn)/uint64(r.size) == number {
 			r.drop(e)
 		}
@@ -122,9 +122,9 @@ func (r *reader) renew(number uint64) {
 
 // drop removes a record's metadata from the cache. r.mu must be held.
 func (r *reader) drop(e *list.Element) {
-	h := e.Value.(*head)
+	h := e.Value.(*recordInfo)
 	r.order.Remove(e)
-	delete(r.heads, h.lsn)
+	delete(r.infos, h.lsn)
 	r.bytes -= h.size()
 }
 
@@ -151,8 +151,11 @@ func (r *reader) close() error {
 	return nil
 }
 
-func newHead(lsn LSN, offset int64, rec record.Record) *head {
-	h := &head{lsn: lsn, dataAt: offset + int64(rec.DataOffset()), dataLen: rec.DataLen(), hollow: rec.Hollow(), gone: rec.Gone()}
+func newRecordInfo(lsn LSN, offset int64, rec record.Record) *recordInfo {
+	h := &recordInfo{
+		lsn: lsn, dataAt: offset + int64(rec.DataOffset()), dataLen: rec.DataLen(),
+		metadataOnly: rec.Hollow(), reclaimed: rec.Gone(),
+	}
 	h.erased = rec.Tombstone()
 	h.sums = make([]uint32, (h.dataLen+record.BlockSize-1)/record.BlockSize)
 	for i := range h.sums {
@@ -162,17 +165,17 @@ func newHead(lsn LSN, offset int64, rec record.Record) *head {
 }
 
 // cache caches the metadata of a record that was just verified or appended.
-func (r *reader) remember(lsn LSN, rec record.Record) *head {
-	h := newHead(lsn, int64(lsn)%r.size, rec)
+func (r *reader) cache(lsn LSN, rec record.Record) *recordInfo {
+	h := newRecordInfo(lsn, int64(lsn)%r.size, rec)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if old := r.heads[lsn]; old != nil {
-		return old.Value.(*head)
+	if old := r.infos[lsn]; old != nil {
+		return old.Value.(*recordInfo)
 	}
-	r.heads[lsn] = r.order.PushBack(h)
+	r.infos[lsn] = r.order.PushBack(h)
 	for r.bytes += h.size(); r.bytes > r.maxBytes; {
 		e := r.order.Front()
-		if old := e.Value.(*head); old.used {
+		if old := e.Value.(*recordInfo); old.used {
 			old.used = false
 			r.order.MoveToBack(e)
 		} else {
@@ -183,34 +186,34 @@ func (r *reader) remember(lsn LSN, rec record.Record) *head {
 }
 
 // info returns the verified metadata of the record at lsn.
-func (r *reader) head(f *openFile, lsn LSN) (*head, error) {
+func (r *reader) info(f *openFile, lsn LSN) (*recordInfo, error) {
 	r.mu.Lock()
-	if e := r.heads[lsn]; e != nil {
-		h := e.Value.(*head)
+	if e := r.infos[lsn]; e != nil {
+		h := e.Value.(*recordInfo)
 		h.used = true
 		r.mu.Unlock()
 		return h, nil
 	}
 	r.mu.Unlock()
-	if err := checkThere(f.File, lsn); err != nil {
+	if err := checkNotDropped(f.File, lsn); err != nil {
 		return nil, err
 	}
-	w := window{f: headsOf(f.File), start: lsn - lsn%LSN(r.size), size: r.size, ahead: firstRead}
-	rec, _, err := w.head(int64(lsn) % r.size)
+	w := window{f: metadataOf(f.File), start: lsn - lsn%LSN(r.size), size: r.size, ahead: firstRead}
+	rec, _, err := w.metadata(int64(lsn) % r.size)
 	if err != nil {
 		return nil, err
 	}
 	if rec.Kind() == record.Pad {
 		return nil, w.corrupt(int64(lsn)%r.size, errs.New(errs.Corrupt, "found padding instead of a record"))
 	}
-	return r.remember(lsn, rec), nil
+	return r.cache(lsn, rec), nil
 }
 
 var blockBufs = sync.Pool{New: func() any { return new([]byte) }}
 
 // data reads a record's data at off into p. It widens the read to whole blocks in order to verify
 // them.
-func (r *reader) data(f *openFile, h *head, off int, p []byte) error {
+func (r *reader) data(f *openFile, h *recordInfo, off int, p []byte) error {
 	first, last := off/record.BlockSize, (off+len(p)-1)/record.BlockSize
 	from, to := first*record.BlockSize, min((last+1)*record.BlockSize, h.dataLen)
 	buf := p
@@ -227,7 +230,7 @@ func (r *reader) data(f *openFile, h *head, off int, p []byte) error {
 		if err == nil || err == io.EOF {
 			err = errs.New(errs.Corrupt, "%v is truncated at offset %d, inside a record", f, at+int64(n))
 		}
-		return unread(err)
+		return asCorruption(err)
 	}
 	for i := first; i <= last; i++ {
 		block := buf[i*record.BlockSize-from : min((i+1)*record.BlockSize, h.dataLen)-from]
@@ -251,7 +254,7 @@ var ErrErased = errs.New(errs.Stale, "data block was garbage-collected")
 
 // asCorruption converts an I/O error to errs.Corrupt, so that the caller fetches the data from
 // another replica. Media decay usually shows up as a read error.
-func unread(err error) error {
+func asCorruption(err error) error {
 	if errs.KindOf(err) == errs.IO {
 		return errs.Wrap(errs.Corrupt, err, "disk read failed")
 	}
@@ -270,26 +273,27 @@ func (l *Log) ReadData(lsn LSN, off int, p []byte) error {
 	if start, end := l.Start(), l.End(); lsn < start || lsn >= end || lsn%unit != 0 {
 		return errs.New(errs.Corrupt, "no record at LSN %d: the log spans %d to %d", lsn, start, end)
 	}
-	f, err := l.reads.acquire(l.number(lsn))
+	f, err := l.reader.acquire(l.number(lsn))
 	if err != nil {
-		return unread(err)
+		return asCorruption(err)
 	}
-	defer l.reads.release(f)
-	h, err := l.reads.head(f, lsn)
+	defer l.reader.release(f)
+	h, err := l.reader.info(f, lsn)
 	if err != nil {
-		return unread(err)
+		return asCorruption(err)
 	}
 	if off < 0 || off > h.dataLen || len(p) > h.dataLen-off {
-		return errs.New(errs.Corrupt, "range %d to %d is outside the %d data bytes of the record at LSN %d", off, off+len(p), h.dataLen, lsn)
+		return errs.New(errs.Corrupt, "range %d to %d is outside the %d data bytes of the record at LSN %d",
+			off, off+len(p), h.dataLen, lsn)
 	}
 	if len(p) == 0 {
 		return nil
 	}
-	if h.gone {
+	if h.reclaimed {
 		return errs.New(errs.Stale, "read record at LSN %d: data was garbage-collected", lsn)
 	}
-	if h.hollow {
+	if h.metadataOnly {
 		return &HollowError{LSN: lsn}
 	}
-	return l.reads.data(f, h, off, p)
+	return l.reader.data(f, h, off, p)
 }

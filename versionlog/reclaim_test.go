@@ -42,7 +42,7 @@ func onSmallDisk(t *testing.T, dir *nvmtest.CrashableDir) *Log {
 }
 
 // L12: every segment can be compacted after the log and another application have filled the disk.
-func TestPackOnFullDisk(t *testing.T) {
+func TestCompactOnFullDisk(t *testing.T) {
 	dir := nvmtest.NewCrashableDir()
 	l := onSmallDisk(t, dir)
 	room, dead := l.Room(), []LSN(nil)
@@ -68,9 +68,9 @@ func TestPackOnFullDisk(t *testing.T) {
 	if _, err := dir.Create("other", free); err != nil {
 		t.Fatal(err)
 	}
-	how := allBut(dead...)
-	how.Force = true
-	if freed := packAll(t, l, how); freed < int64(len(dead)-2)*2000 {
+	opts := allBut(dead...)
+	opts.Force = true
+	if freed := compactAll(t, l, opts); freed < int64(len(dead)-2)*2000 {
 		t.Errorf("%d bytes freed of %d dead records", freed, len(dead))
 	}
 	if size := dir.Size(ballastName); size != l.rewriteBytes() {
@@ -101,7 +101,8 @@ func TestSeal(t *testing.T) {
 	}
 	recovers()
 	l.mustSync(t)
-	if packAll(t, l, allBut(lsns[0])); l.Room() < room+4500 || l.Room() > room+5500 {
+	compactAll(t, l, allBut(lsns[0]))
+	if l.Room() < room+4500 || l.Room() > room+5500 {
 		t.Errorf("compacting 5000 dead bytes gained %d", l.Room()-room)
 	}
 	recovers()
@@ -109,20 +110,20 @@ func TestSeal(t *testing.T) {
 
 // R6: the dead blocks of a live record are reclaimed, also from a compacted segment. The record
 // still verifies, and reads never return an erased block.
-func TestPackErasesBlocks(t *testing.T) {
+func TestCompactErasesBlocks(t *testing.T) {
 	const blocks = 12
 	l, r := open(t, nvmtest.NewCrashableDir()), noise(1, blocks*record.BlockSize+100)
 	lsn := l.mustAppend(t, r, noise(2, 30_000))[0]
 	l.mustSync(t)
 	dead := map[int]bool{}
-	how := allBut()
-	how.Force = true
-	how.WantedBlock = func(_ ids.Subgroup, _ LSN, off int) bool { return !dead[off/record.BlockSize] }
+	opts := allBut()
+	opts.Force = true
+	opts.WantedBlock = func(_ ids.Subgroup, _ LSN, off int) bool { return !dead[off/record.BlockSize] }
 	for _, block := range []int{3, 0, 8, 11} {
 		dead[block] = true
-		before, _ := l.Weigh(0, how)
-		freed := packAll(t, l, how)
-		if after, _ := l.Weigh(0, how); before.Dead < 3500 || freed < 3500 || after.Dead != 0 {
+		before, _ := l.Weigh(0, opts)
+		freed := compactAll(t, l, opts)
+		if after, _ := l.Weigh(0, opts); before.Dead < 3500 || freed < 3500 || after.Dead != 0 {
 			t.Errorf("block %d: %d bytes were dead, %d are freed, %d remain", block, before.Dead, freed, after.Dead)
 		}
 		if _, err := l.Record(lsn); err != nil {
@@ -131,7 +132,8 @@ func TestPackErasesBlocks(t *testing.T) {
 		for i := range blocks + 1 {
 			off, got := i*record.BlockSize+50, make([]byte, 50)
 			err := l.ReadData(lsn, off, got)
-			if dead[i] && !errors.Is(err, errs.Stale) || !dead[i] && (err != nil || !bytes.HasPrefix(r.Data()[off:], got)) {
+			if dead[i] && !errors.Is(err, errs.Stale) ||
+				!dead[i] && (err != nil || !bytes.HasPrefix(r.Data()[off:], got)) {
 				t.Errorf("block %d (dead: %v) reads as %x, %v", i, dead[i], got, err)
 			}
 		}

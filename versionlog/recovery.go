@@ -20,25 +20,25 @@ import (
 // It is corruption if the watermark or the durable field of a later record shows that the LSN was
 // durable. Recovery skips corruption that another replica can repair, and otherwise fails.
 type recovery struct {
-	dir   nvm.Dir
-	size  int64 // segment size in bytes
-	all   bool  // Config.VerifyAll
-	alone bool  // Config.Unreplicated
-	zstd  *zstd.Decoder
-	mark  LSN   // LSN in the watermark file
-	slot  int64 // next watermark slot to write
+	dir          nvm.Dir
+	size         int64 // segment size in bytes
+	verifyAll    bool  // Config.VerifyAll
+	unreplicated bool  // Config.Unreplicated
+	zstd         *zstd.Decoder
+	watermark    LSN   // LSN in the watermark file
+	slot         int64 // next watermark slot to write
 
 	durable LSN // highest LSN known to be durable, from the watermark or from records
 
-	files  []nvm.Entry // segment files, sorted by number
-	chain  []segment
-	packed map[uint64]int64 // see Log.compacted
-	end    LSN
-	why    error   // verification error at end
-	last   segment // see Log.last
-	torn   bool    // the last segment has non-zero bytes past end
-	spares []uint64
-	remove []uint64
+	files     []nvm.Entry // segment files, sorted by number
+	chain     []segment
+	compacted map[uint64]int64 // see Log.compacted
+	end       LSN
+	cause     error   // verification error at end
+	last      segment // see Log.last
+	torn      bool    // the last segment has non-zero bytes past end
+	spares    []uint64
+	remove    []uint64
 }
 
 func (r *recovery) start(number uint64) LSN { return LSN(number) * LSN(r.size) }
@@ -58,7 +58,7 @@ func (r *recovery) run() error {
 			r.files = append(r.files, e) // zero-padded names sort by number
 		}
 	}
-	if r.mark, r.slot, err = readMark(r.dir); err != nil {
+	if r.watermark, r.slot, err = readWatermark(r.dir); err != nil {
 		return err
 	}
 	for {
@@ -69,7 +69,7 @@ func (r *recovery) run() error {
 		if err := r.findEnd(); err != nil {
 			return err
 		}
-		durable, err := r.findRest()
+		durable, err := r.inspectTail()
 		if err != nil || durable <= r.end {
 			return err
 		}
@@ -123,16 +123,18 @@ func (r *recovery) findChain() error {
 		case r.number(i) != next:
 			h.err = errs.New(errs.Corrupt, "%v: %s is missing", r.dir, segmentName(next))
 		case h.err == nil && h.size != r.size:
-			h.err = errs.New(errs.Corrupt, "%v: %s has segment size %d, want %d", r.dir, segmentName(next), h.size, r.size)
+			h.err = errs.New(errs.Corrupt, "%v: %s has segment size %d, want %d",
+				r.dir, segmentName(next), h.size, r.size)
 		}
-		if r.why = h.err; r.why != nil {
+		r.cause = h.err
+		if r.cause != nil {
 			break
 		}
 		r.chain = append(r.chain, h.segment)
-		if h.packed {
+		if h.compacted {
 			// A segment is compacted only after it and the next segment's header are durable.
-			r.packed[next] = r.files[i].Size
-			r.mark = max(r.mark, r.start(next+1)+headerSize)
+			r.compacted[next] = r.files[i].Size
+			r.watermark = max(r.watermark, r.start(next+1)+headerSize)
 		}
 	}
 	return nil
@@ -147,13 +149,13 @@ func ignoreEOF(err error) error {
 
 // findEnd sets r.end by verifying the last segment and any others that may be torn.
 func (r *recovery) findEnd() error {
-	r.end, r.durable = r.start(uint64(len(r.chain))), max(r.durable, r.mark)
+	r.end, r.durable = r.start(uint64(len(r.chain))), max(r.durable, r.watermark)
 	first := max(0, len(r.chain)-1)
-	for first > 0 && (r.all || r.start(r.chain[first].number) > r.mark) {
+	for first > 0 && (r.verifyAll || r.start(r.chain[first].number) > r.watermark) {
 		first--
 	}
 	for i := range r.chain[:first] {
-		if r.files[i].Size < r.size && !r.chain[i].packed {
+		if r.files[i].Size < r.size && !r.chain[i].compacted {
 			return errs.New(errs.Corrupt, "%v: %s is truncated at offset %d", r.dir, r.files[i].Name, r.files[i].Size)
 		}
 	}
@@ -162,12 +164,12 @@ func (r *recovery) findEnd() error {
 		if i == first {
 			r.last = s
 		}
-		off, why, err := r.verify(s.number)
+		off, cause, err := r.verify(s.number)
 		if err != nil {
 			return err
 		}
-		if why != nil {
-			r.chain, r.end, r.why = r.chain[:i+1], r.start(s.number)+LSN(off), why
+		if cause != nil {
+			r.chain, r.end, r.cause = r.chain[:i+1], r.start(s.number)+LSN(off), cause
 			break
 		}
 	}
@@ -176,58 +178,59 @@ func (r *recovery) findEnd() error {
 	}
 	switch {
 	case len(r.files) == 0:
-		r.why = errs.New(errs.Corrupt, "%v: all segments are missing", r.dir)
-	case r.why == nil:
-		r.why = errs.New(errs.Corrupt, "%v: %s is missing", r.dir, segmentName(uint64(r.durable-1)/uint64(r.size)))
+		r.cause = errs.New(errs.Corrupt, "%v: all segments are missing", r.dir)
+	case r.cause == nil:
+		r.cause = errs.New(errs.Corrupt, "%v: %s is missing", r.dir, segmentName(uint64(r.durable-1)/uint64(r.size)))
 	}
-	return errs.Wrap(errs.Corrupt, r.why, "log is corrupt at LSN %d but was durable up to %d", r.end, r.durable)
+	return errs.Wrap(errs.Corrupt, r.cause, "log is corrupt at LSN %d but was durable up to %d", r.end, r.durable)
 }
 
 // verify scans a segment and returns the offset at which its records end. If that is before the end
 // of the segment, cause is the verification error there.
-func (r *recovery) verify(number uint64) (off int64, why, err error) {
+func (r *recovery) verify(number uint64) (off int64, cause, err error) {
 	w, err := r.window(number)
 	if err != nil {
 		return 0, nil, err
 	}
 	defer w.f.Close()
-	hidden, hides := int64(0), error(nil) // first gap with no Op record after it so far
+	gapOff, gapErr := int64(0), error(nil) // first gap with no Op record after it so far
 	for off = headerSize; off < r.size; {
 		rec, size, err := w.record(off)
 		if errors.Is(err, errs.Corrupt) {
-			why = err
-			rec, size, err = w.head(off)
-			if errors.Is(err, errs.Corrupt) && !r.all && !r.alone {
-				if next, ok := w.goodBehind(w.f, off, r.size); ok && w.start+LSN(next) < r.durable {
-					if hides == nil {
-						hidden, hides = off, why
+			cause = err
+			rec, size, err = w.metadata(off)
+			if errors.Is(err, errs.Corrupt) && !r.verifyAll && !r.unreplicated {
+				if next, ok := w.nextValid(w.f, off, r.size); ok && w.start+LSN(next) < r.durable {
+					if gapErr == nil {
+						gapOff, gapErr = off, cause
 					}
 					off = next
 					continue
 				}
 			}
-			if errors.Is(err, errs.Corrupt) || r.all || w.start+LSN(off)+LSN(size) > r.durable {
+			if errors.Is(err, errs.Corrupt) || r.verifyAll || w.start+LSN(off)+LSN(size) > r.durable {
 				break
 			}
 		}
 		if err != nil {
 			return off, nil, err
 		}
-		if why = nil; rec.Kind() == record.Op {
-			hides = nil
+		cause = nil
+		if rec.Kind() == record.Op {
+			gapErr = nil
 		}
-		r.last.count(rec)
+		r.last.observe(rec)
 		off += int64(size)
 	}
-	if hides != nil {
-		return hidden, hides, nil
+	if gapErr != nil {
+		return gapOff, gapErr, nil
 	}
-	return off, why, nil
+	return off, cause, nil
 }
 
 // inspectTail classifies the files past the end as torn, spare or to be removed. It returns the
 // highest durable LSN claimed by a record in them.
-func (r *recovery) findRest() (durable LSN, err error) {
+func (r *recovery) inspectTail() (durable LSN, err error) {
 	next := uint64(len(r.chain)) // segment number of the next spare
 	for i := range r.files {
 		n := r.number(i)
@@ -273,7 +276,7 @@ func (r *recovery) search(number uint64, from int64) (dirty bool, durable LSN, e
 			continue
 		}
 		dirty = true
-		head, size, err := w.head(off)
+		meta, size, err := w.metadata(off)
 		switch {
 		case errors.Is(err, errs.Corrupt):
 			size = unit
@@ -281,7 +284,7 @@ func (r *recovery) search(number uint64, from int64) (dirty bool, durable LSN, e
 			return false, 0, err
 		default:
 			// Skip the record's data, which may itself look like records.
-			durable = max(durable, claim(head))
+			durable = max(durable, claimedDurable(meta))
 		}
 		off += int64(size)
 	}
@@ -289,10 +292,10 @@ func (r *recovery) search(number uint64, from int64) (dirty bool, durable LSN, e
 }
 
 // claimedDurable returns the durable LSN at the time r was appended, or 0 if it is unknown.
-func claim(r record.Record) LSN {
-	behind := LSN(r.Header().Durable)
-	if behind == maxBehind || behind*unit > LSN(r.Position()) {
+func claimedDurable(r record.Record) LSN {
+	lag := LSN(r.Header().Durable)
+	if lag == unknownLag || lag*unit > LSN(r.Position()) {
 		return 0
 	}
-	return LSN(r.Position()) - behind*unit
+	return LSN(r.Position()) - lag*unit
 }

@@ -11,27 +11,27 @@ import (
 // Metadata returns a verified copy of the metadata of the record at lsn. It fails with
 // errs.Corrupt, or with errs.Stale if compaction dropped the record.
 func (l *Log) Head(lsn LSN) (record.Record, error) {
-	f, err := l.reads.acquire(l.number(lsn))
+	f, err := l.reader.acquire(l.number(lsn))
 	if err != nil {
 		return nil, err
 	}
-	defer l.reads.release(f)
-	if err := checkThere(f.File, lsn); err != nil {
+	defer l.reader.release(f)
+	if err := checkNotDropped(f.File, lsn); err != nil {
 		return nil, err
 	}
-	w := window{f: headsOf(f.File), start: lsn - lsn%LSN(l.size), size: l.size, ahead: firstRead}
-	rec, _, err := w.head(l.offset(lsn))
+	w := window{f: metadataOf(f.File), start: lsn - lsn%LSN(l.size), size: l.size, ahead: firstRead}
+	rec, _, err := w.metadata(l.offset(lsn))
 	return slices.Clone(rec), err
 }
 
 // Record returns a verified copy of the whole record at lsn. It fails as Metadata does.
 func (l *Log) Record(lsn LSN) (record.Record, error) {
-	f, err := l.reads.acquire(l.number(lsn))
+	f, err := l.reader.acquire(l.number(lsn))
 	if err != nil {
 		return nil, err
 	}
-	defer l.reads.release(f)
-	if err := checkThere(f.File, lsn); err != nil {
+	defer l.reader.release(f)
+	if err := checkNotDropped(f.File, lsn); err != nil {
 		return nil, err
 	}
 	w := window{f: f.File, start: lsn - lsn%LSN(l.size), size: l.size, ahead: firstRead}
@@ -42,28 +42,30 @@ func (l *Log) Record(lsn LSN) (record.Record, error) {
 // Repair durably replaces the corrupt data of the record at lsn with that of rec, the same record
 // from another replica. It fails with errs.Corrupt unless rec matches the local metadata.
 func (l *Log) Repair(lsn LSN, rec record.Record) error {
-	l.packing.Lock()
-	defer l.packing.Unlock()
-	head, err := l.Head(lsn)
+	l.compactMu.Lock()
+	defer l.compactMu.Unlock()
+	meta, err := l.Head(lsn)
 	if err != nil {
 		return err
 	}
-	if head.Hollow() || rec.Hollow() {
+	if meta.Hollow() || rec.Hollow() {
 		return errs.New(errs.Corrupt, "repair record at LSN %d: the record or its replacement is metadata-only", lsn)
 	}
-	if head.Header().Version != rec.Header().Version || head.DataLen() != rec.DataLen() {
-		return errs.New(errs.Corrupt, "replacement of version %v with %d bytes does not match the record at LSN %d", rec.Header().Version, rec.DataLen(), lsn)
+	if meta.Header().Version != rec.Header().Version || meta.DataLen() != rec.DataLen() {
+		return errs.New(errs.Corrupt, "replacement of version %v with %d bytes does not match the record at LSN %d",
+			rec.Header().Version, rec.DataLen(), lsn)
 	}
 	data := rec.Data()
 	for i, block := range slices.Collect(slices.Chunk(data, record.BlockSize)) {
-		if !head.VerifyBlock(i, block) {
-			return errs.New(errs.Corrupt, "repair record at LSN %d: block %d of the replacement fails its checksum", lsn, i)
+		if !meta.VerifyBlock(i, block) {
+			return errs.New(errs.Corrupt, "repair record at LSN %d: block %d of the replacement fails its checksum",
+				lsn, i)
 		}
 	}
-	if _, packed := l.packedSize(l.number(lsn)); packed {
-		return l.repack(lsn, data)
+	if _, compacted := l.compactedSize(l.number(lsn)); compacted {
+		return l.repairCompacted(lsn, data)
 	}
-	return l.overwrite(lsn+LSN(head.DataOffset()), data)
+	return l.overwrite(lsn+LSN(meta.DataOffset()), data)
 }
 
 // overwrite durably writes b over a corrupt range of a plain segment. l.compactMu must be held.
@@ -83,9 +85,9 @@ func (l *Log) overwrite(at LSN, b []byte) error {
 
 // repairCompacted rewrites a compacted segment with new data for the record at lsn. l.compactMu
 // must be held.
-func (l *Log) repack(lsn LSN, data []byte) error {
+func (l *Log) repairCompacted(lsn LSN, data []byte) error {
 	all := Packing{Wanted: func(LSN) bool { return true }, Pace: func(int) error { return nil }}
-	size, _ := l.packedSize(l.number(lsn))
+	size, _ := l.compactedSize(l.number(lsn))
 	_, err := l.rewriteSegment(l.number(lsn), size, all, &patch{lsn: lsn, data: data})
 	return err
 }

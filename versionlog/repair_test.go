@@ -28,24 +28,27 @@ func TestRepair(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(f.WriteAt(int64(lsn)+int64(good.DataOffset())+5000, []byte{1, 2, 3}), f.Persist()); err != nil {
+	off := int64(lsn) + int64(good.DataOffset()) + 5000
+	if err := errors.Join(f.WriteAt(off, []byte{1, 2, 3}), f.Persist()); err != nil {
 		t.Fatal(err)
 	}
 	p := make([]byte, 9000)
 	if err := l.ReadData(lsn, 0, p); errs.KindOf(err) != errs.Corrupt {
 		t.Fatalf("L2: read of corrupt data: got %v, want errs.Corrupt", err)
 	}
-	var damage *Damage
+	var corruption *Damage
 	err = l.Scan(0, func(LSN, record.Record) error { return nil })
-	if !errors.As(err, &damage) || damage.LSN != lsn || errs.KindOf(err) != errs.Corrupt {
+	if !errors.As(err, &corruption) || corruption.LSN != lsn || errs.KindOf(err) != errs.Corrupt {
 		t.Fatalf("scan of corrupt data: %v", err)
 	}
-	if head, err := l.Head(lsn); err != nil || head.Header().Version != ids.MakeVersion(1, 1) {
+	if meta, err := l.Head(lsn); err != nil || meta.Header().Version != ids.MakeVersion(1, 1) {
 		t.Fatalf("metadata of a record with corrupt data: %v", err)
 	}
 	other := opRecord(ids.MakeVersion(1, 1), 9000)
 	other[other.DataOffset()] ^= 1
-	for _, bad := range []record.Record{other, opRecord(ids.MakeVersion(1, 2), 9000), opRecord(ids.MakeVersion(1, 1), 8000)} {
+	for _, bad := range []record.Record{
+		other, opRecord(ids.MakeVersion(1, 2), 9000), opRecord(ids.MakeVersion(1, 1), 8000),
+	} {
 		if err := l.Repair(lsn, bad); errs.KindOf(err) != errs.Corrupt {
 			t.Errorf("Repair with a mismatched record: got %v, want errs.Corrupt", err)
 		}

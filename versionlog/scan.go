@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	scanAhead = 1 << 20  // read-ahead for scans of whole records
-	headAhead = 16 << 10 // read-ahead for metadata scans
+	scanAhead     = 1 << 20  // read-ahead for scans of whole records
+	metadataAhead = 16 << 10 // read-ahead for metadata scans
 )
 
 // CorruptionError reports that the record at LSN is unreadable or fails verification. Err has kind
@@ -50,23 +50,23 @@ func (l *Log) Scan(from LSN, fn func(lsn LSN, r record.Record) error) error {
 
 // scanSegment scans the rest of the segment that contains from, and returns the LSN to continue at.
 func (l *Log) scanSegment(from, end LSN, fn func(lsn LSN, r record.Record) error) (LSN, error) {
-	f, err := l.reads.acquire(l.number(from))
+	f, err := l.reader.acquire(l.number(from))
 	if err != nil {
-		return from, l.damage(from, l.start(l.number(from)+1), true, err)
+		return from, l.corruption(from, l.start(l.number(from)+1), true, err)
 	}
-	defer l.reads.release(f)
+	defer l.reader.release(f)
 	w := window{f: f.File, start: l.start(l.number(from)), size: l.size, ahead: scanAhead}
 	stop := min(l.size, int64(end-w.start))
 	off, err := l.firstFrom(f.File, l.number(from), l.offset(from))
 	if err != nil {
-		return from, l.damage(from, l.goodBehind(f.File, from, stop), true, err)
+		return from, l.corruption(from, l.nextValid(f.File, from, stop), true, err)
 	}
 	for off < stop {
 		r, size, err := w.record(off)
 		if lsn := w.start + LSN(off); err != nil && size == 0 {
-			return from, l.damage(lsn, l.goodBehind(f.File, lsn, stop), true, err)
+			return from, l.corruption(lsn, l.nextValid(f.File, lsn, stop), true, err)
 		} else if err != nil {
-			return from, l.damage(lsn, lsn+LSN(size), false, err)
+			return from, l.corruption(lsn, lsn+LSN(size), false, err)
 		}
 		if r.Kind() != record.Pad {
 			if err := fn(w.start+LSN(off), r); err != nil {
@@ -81,22 +81,22 @@ func (l *Log) scanSegment(from, end LSN, fn func(lsn LSN, r record.Record) error
 // nextValid returns the LSN of the first valid record between the corrupt one at lsn and offset
 // stop, or else the start of the next segment. It trusts no field of the corrupt record. Data is
 // not mistaken for a record, because every record contains its own LSN.
-func (l *Log) goodBehind(f nvm.File, lsn LSN, stop int64) LSN {
-	if off, ok := l.headWindow(f, l.number(lsn)).goodBehind(f, l.offset(lsn), stop); ok {
+func (l *Log) nextValid(f nvm.File, lsn LSN, stop int64) LSN {
+	if off, ok := l.metadataWindow(f, l.number(lsn)).nextValid(f, l.offset(lsn), stop); ok {
 		return l.start(l.number(lsn)) + LSN(off)
 	}
 	return l.start(l.number(lsn) + 1)
 }
 
-func (w *window) goodBehind(f nvm.File, off, stop int64) (int64, bool) {
+func (w *window) nextValid(f nvm.File, off, stop int64) (int64, bool) {
 	for off += unit; off < stop; {
 		b, err := w.view(off, unit)
 		if err != nil {
-			off = behindDamage(f, off)
+			off = skipUnreadable(f, off)
 			continue
 		}
 		if record.Begins(b) {
-			if _, _, err := w.head(off); err == nil {
+			if _, _, err := w.metadata(off); err == nil {
 				return off, true
 			}
 		}
@@ -110,35 +110,35 @@ const sector = 4096
 
 // skipUnreadable returns the offset of the next sector or metadata chunk after the unreadable
 // offset off.
-func behindDamage(f nvm.File, off int64) int64 {
-	p, ok := f.(*packed)
+func skipUnreadable(f nvm.File, off int64) int64 {
+	p, ok := f.(*compactedFile)
 	if !ok {
 		return (off/sector + 1) * sector
 	}
-	if i := p.headsBehind(off); i < len(p.heads) {
-		return int64(p.heads[i].off)
+	if i := p.metadataAfter(off); i < len(p.metadata) {
+		return int64(p.metadata[i].off)
 	}
 	return p.size
 }
 
 // corruption wraps the error from reading the record at lsn.
-func (l *Log) damage(lsn, next LSN, head bool, err error) *Damage {
+func (l *Log) corruption(lsn, next LSN, meta bool, err error) *Damage {
 	if errs.KindOf(err) != errs.Corrupt { // media decay usually shows up as a read error
 		err = errs.Wrap(errs.Corrupt, err, "%s at offset %d", segmentName(l.number(lsn)), l.offset(lsn))
 	}
-	return &Damage{LSN: lsn, Err: err, Next: next, Head: head}
+	return &Damage{LSN: lsn, Err: err, Next: next, Head: meta}
 }
 
 // FindVersion returns the timestamp of the Op record with version v, and whether it exists. If the
 // log interleaves several total orders, inOrder selects the subgroups of v's order; nil selects
 // all.
-func (l *Log) FindVersion(v ids.Version, of func(ids.Subgroup) bool) (hlc.Timestamp, bool, error) {
+func (l *Log) FindVersion(v ids.Version, inOrder func(ids.Subgroup) bool) (hlc.Timestamp, bool, error) {
 	l.mu.Lock()
 	segs, end := l.segs, l.end
 	l.mu.Unlock()
 	// Versions increase within an order, so the search ends at the first version >= v.
 	for i := firstHolding(segs, v); i < len(segs) && segs[i].maxVersion.View() <= v.View(); i++ {
-		t, found, passed, err := l.findIn(segs[i].number, end, v, of)
+		t, found, passed, err := l.findIn(segs[i].number, end, v, inOrder)
 		if err != nil || found || passed {
 			return t, found, err
 		}
@@ -194,15 +194,17 @@ func firstHolding(segs []segment, v ids.Version) int {
 }
 
 // findIn searches one segment for v. passed reports that no later segment can hold it.
-func (l *Log) findIn(number uint64, end LSN, v ids.Version, of func(ids.Subgroup) bool) (t hlc.Timestamp, found, passed bool, err error) {
-	f, err := l.reads.acquire(number)
+func (l *Log) findIn(
+	number uint64, end LSN, v ids.Version, inOrder func(ids.Subgroup) bool,
+) (t hlc.Timestamp, found, passed bool, err error) {
+	f, err := l.reader.acquire(number)
 	if err != nil {
 		return 0, false, false, err
 	}
-	defer l.reads.release(f)
-	w := l.headWindow(f.File, number)
-	err = w.heads(headerSize, min(l.size, int64(end-w.start)), func(_ int64, r record.Record, _ int) bool {
-		if h := r.Header(); h.Kind == record.Op && h.Version >= v && (of == nil || of(h.Subgroup)) {
+	defer l.reader.release(f)
+	w := l.metadataWindow(f.File, number)
+	err = w.scanMetadata(headerSize, min(l.size, int64(end-w.start)), func(_ int64, r record.Record, _ int) bool {
+		if h := r.Header(); h.Kind == record.Op && h.Version >= v && (inOrder == nil || inOrder(h.Subgroup)) {
 			t, found, passed = h.Timestamp, h.Version == v, true
 		}
 		return !passed

@@ -22,13 +22,13 @@ import (
 type LSN uint64
 
 const (
-	headerSize    = 64 // length of a segment header
-	segmentMagic  = "dfsLOGv1"
-	formatPlain   = 1
-	formatPacked  = 2
-	formatSparse  = 3
-	segmentPrefix = "segment-"
-	unit          = record.Align
+	headerSize      = 64 // length of a segment header
+	segmentMagic    = "dfsLOGv1"
+	formatPlain     = 1
+	formatCompacted = 2
+	formatSparse    = 3
+	segmentPrefix   = "segment-"
+	unit            = record.Align
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -40,7 +40,7 @@ type segment struct {
 	// before it.
 	lastVersion, maxVersion ids.Version
 	lastTimestamp           hlc.Timestamp
-	packed                  bool // the file has the compacted format
+	compacted               bool // the file has the compacted format
 	sparse                  bool // compaction dropped whole records
 }
 
@@ -75,8 +75,8 @@ func (s segment) encode(size int64) []byte {
 	switch {
 	case s.sparse:
 		le.PutUint32(b[12:], formatSparse)
-	case s.packed:
-		le.PutUint32(b[12:], formatPacked)
+	case s.compacted:
+		le.PutUint32(b[12:], formatCompacted)
 	}
 	le.PutUint64(b[16:], s.number)
 	le.PutUint64(b[24:], uint64(size))
@@ -105,7 +105,7 @@ func decodeSegment(b []byte) (s segment, size int64, err error) {
 		lastVersion:   ids.Version(le.Uint64(b[32:])),
 		lastTimestamp: hlc.Timestamp(le.Uint64(b[40:])),
 		maxVersion:    ids.Version(le.Uint64(b[48:])),
-		packed:        le.Uint32(b[12:]) >= formatPacked,
+		compacted:     le.Uint32(b[12:]) >= formatCompacted,
 		sparse:        le.Uint32(b[12:]) == formatSparse,
 	}
 	size = int64(le.Uint64(b[24:]))
@@ -173,7 +173,7 @@ func (w *window) corrupt(off int64, cause error) error {
 
 // metadata returns the verified metadata and the size of the record at off. It fails with
 // errs.Corrupt or with an error from storage.
-func (w *window) head(off int64) (head record.Record, size int, err error) {
+func (w *window) metadata(off int64) (meta record.Record, size int, err error) {
 	b, err := w.view(off, headerSize)
 	if err != nil {
 		return nil, 0, err
@@ -192,21 +192,21 @@ func (w *window) head(off int64) (head record.Record, size int, err error) {
 	if b, err = w.view(off, n); err != nil {
 		return nil, 0, err
 	}
-	if head, err = record.ParseHead(b); err != nil {
+	if meta, err = record.ParseHead(b); err != nil {
 		return nil, 0, w.corrupt(off, err)
 	}
-	if at := w.start + LSN(off); head.Position() != uint64(at) {
-		return nil, 0, w.corrupt(off, errs.New(errs.Corrupt, "record has LSN %d, want %d", head.Position(), at))
+	if at := w.start + LSN(off); meta.Position() != uint64(at) {
+		return nil, 0, w.corrupt(off, errs.New(errs.Corrupt, "record has LSN %d, want %d", meta.Position(), at))
 	}
-	return head, size, nil
+	return meta, size, nil
 }
 
 // record returns the fully verified record at off, valid until the next call. For a Pad it returns
 // only the header. If only the data is corrupt, size is valid despite the error.
 func (w *window) record(off int64) (r record.Record, size int, err error) {
-	head, size, err := w.head(off)
-	if err != nil || head.Kind() == record.Pad {
-		return head, size, err
+	meta, size, err := w.metadata(off)
+	if err != nil || meta.Kind() == record.Pad {
+		return meta, size, err
 	}
 	b, err := w.view(off, size)
 	if err != nil {

@@ -20,9 +20,9 @@ type space struct {
 	rewriting bool // two versions of a segment are on disk, so the free space is misleading
 
 	// Guarded by Log.mu.
-	limit  int64 // LSN at which the log would fill the disk, including the ballast's space
-	sealed LSN   // where the last Seal ended a segment; 0 if there was none
-	filler int64 // bytes of padding after sealed, until that segment is compacted
+	limit   int64 // LSN at which the log would fill the disk, including the ballast's space
+	sealed  LSN   // where the last Seal ended a segment; 0 if there was none
+	padding int64 // bytes of padding after sealed, until that segment is compacted
 }
 
 // rewriteBytes returns the maximum size of a compacted segment, including its chunk table.
@@ -34,14 +34,14 @@ func (l *Log) rewriteBytes() int64 { return l.size + l.size/32 }
 func (l *Log) Room() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.space.limit + l.space.filler - int64(l.end)
+	return l.space.limit + l.space.padding - int64(l.end)
 }
 
 // Measure updates Available for the space that other files have taken or released, and creates the
 // ballast if it is due. It should be called after Open and then periodically.
 func (l *Log) Measure() error {
-	l.grow.Lock()
-	defer l.grow.Unlock()
+	l.allocMu.Lock()
+	defer l.allocMu.Unlock()
 	return l.measureLocked()
 }
 
@@ -62,8 +62,8 @@ func (l *Log) measureLocked() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.space.limit = int64(l.start(l.nextNumber())) + free
-	if _, packed := l.packed[l.number(l.space.sealed)]; packed {
-		l.space.filler = 0
+	if _, compacted := l.compacted[l.number(l.space.sealed)]; compacted {
+		l.space.padding = 0
 	}
 	return nil
 }
@@ -72,7 +72,8 @@ func (l *Log) measureLocked() error {
 // held.
 func (l *Log) createBallastLocked() {
 	f, err := l.dir.Create(ballastName, l.rewriteBytes())
-	if l.space.ballast = err == nil; err == nil {
+	l.space.ballast = err == nil
+	if err == nil {
 		_ = f.Close() // nothing was written
 	}
 }
@@ -96,22 +97,22 @@ func (l *Log) admitSegmentLocked(number uint64) error {
 
 // rewriteSegment compacts a segment into about size bytes, using the space of the ballast, and
 // returns its new size. l.compactMu must be held.
-func (l *Log) rewriteSegment(number uint64, size int64, how Packing, heal *patch) (int64, error) {
+func (l *Log) rewriteSegment(number uint64, size int64, opts Packing, fix *patch) (int64, error) {
 	if err := l.beginRewrite(size); err != nil {
 		return 0, err
 	}
 	defer l.endRewrite() // after the old file is closed, which frees its space
-	f, err := l.reads.acquire(number)
+	f, err := l.reader.acquire(number)
 	if err != nil {
 		return 0, err
 	}
-	defer l.reads.release(f)
-	return l.replace(f.File, number, how, heal)
+	defer l.reader.release(f)
+	return l.replace(f.File, number, opts, fix)
 }
 
 func (l *Log) beginRewrite(size int64) error {
-	l.grow.Lock()
-	defer l.grow.Unlock()
+	l.allocMu.Lock()
+	defer l.allocMu.Unlock()
 	switch {
 	case l.space.ballast:
 		if err := l.removeIfExists(ballastName); err != nil {
@@ -127,9 +128,10 @@ func (l *Log) beginRewrite(size int64) error {
 }
 
 func (l *Log) endRewrite() {
-	l.grow.Lock()
-	defer l.grow.Unlock()
-	if l.space.rewriting = false; l.space.ballast {
+	l.allocMu.Lock()
+	defer l.allocMu.Unlock()
+	l.space.rewriting = false
+	if l.space.ballast {
 		l.createBallastLocked()
 	}
 	_ = l.measureLocked() // the next Measure reports it
@@ -147,7 +149,7 @@ func (l *Log) removeIfExists(name string) error {
 func (l *Log) removeScratch() error {
 	files, err := l.dir.List()
 	for _, f := range files {
-		if err == nil && (f.Name == ballastName || f.Name == packName) {
+		if err == nil && (f.Name == ballastName || f.Name == compactTempName) {
 			err = l.dir.Remove(f.Name)
 		}
 	}
@@ -166,13 +168,13 @@ func (l *Log) Seal(number uint64) error {
 	}
 	l.mu.Lock()
 	end, durable := l.end, l.durable
-	p := &plan{end: end, last: l.last, seals: true}
+	p := &appendPlan{end: end, last: l.last, seals: true}
 	l.mu.Unlock()
 	if l.number(end) != number || l.offset(end) <= headerSize {
 		return nil
 	}
-	p.writes = []write{{number: number, off: l.offset(end)}}
-	if err := l.next(p, durable); err != nil {
+	p.writes = []segmentWrite{{number: number, off: l.offset(end)}}
+	if err := l.rollOver(p, durable); err != nil {
 		return err
 	}
 	return l.write(p)
@@ -182,6 +184,6 @@ func (l *Log) Seal(number uint64) error {
 func (l *Log) justSealed(number uint64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	_, packed := l.packed[number]
-	return l.space.filler > 0 && l.number(l.space.sealed) == number && !packed
+	_, compacted := l.compacted[number]
+	return l.space.padding > 0 && l.number(l.space.sealed) == number && !compacted
 }

@@ -14,7 +14,7 @@ import (
 // As the disk fills, records with data are rejected first, and others only when no space is left.
 // Appends stay atomic and resume once space is available.
 func TestFullDisk(t *testing.T) {
-	const room = markSize + 2*testSize
+	const room = watermarkSize + 2*testSize
 	d := nvmtest.NewCrashableDir()
 	d.SetCapacity(room)
 	sizes := make([]int, 1000)
@@ -86,12 +86,15 @@ func TestWriteFindsNoSpace(t *testing.T) {
 				return 0, nil
 			}
 			// The last write of the batch takes full effect but reports failure.
-			if writes++; writes == 1 && first > 100 {
+			writes++
+			if writes == 1 && first > 100 {
 				return 0, nil
 			}
 			return op.Len, errs.New(errs.NoSpace, "disk full")
 		})
-		if _, err := l.Append([]record.Record{rec(2, 100), rec(3, 100), rec(4, 1000), rec(5, 100)}); !errors.Is(err, errs.NoSpace) {
+		if _, err := l.Append([]record.Record{
+			rec(2, 100), rec(3, 100), rec(4, 1000), rec(5, 100),
+		}); !errors.Is(err, errs.NoSpace) {
 			t.Fatal(err)
 		}
 		d.SetHook(nil)
@@ -119,7 +122,8 @@ func TestNextSegmentFindsNoSpace(t *testing.T) {
 		if op.Verb != nvmtest.Write {
 			return 0, nil
 		}
-		if writes++; writes == 1 {
+		writes++
+		if writes == 1 {
 			return 0, nil
 		}
 		return op.Len, errs.New(errs.NoSpace, "disk full")
@@ -137,7 +141,7 @@ func TestNextSegmentFindsNoSpace(t *testing.T) {
 }
 
 // L3: after DiscardFailedAppend, a crash cannot resurrect the failed append.
-func TestSettle(t *testing.T) {
+func TestDiscardFailedAppend(t *testing.T) {
 	for _, batch := range [][]record.Record{{rec(2, 100)}, {rec(2, 100), rec(3, testSize-2000), rec(4, 5000)}} {
 		d := nvmtest.NewCrashableDir()
 		l := open(t, d)
@@ -169,7 +173,7 @@ func TestSettle(t *testing.T) {
 
 // L3, L6: erasing a failed append can itself run out of space. That is retryable too, and nothing
 // is appended until it succeeds.
-func TestNoSpaceToScrub(t *testing.T) {
+func TestNoSpaceToDiscard(t *testing.T) {
 	for failing := range 4 {
 		d := nvmtest.NewCrashableDir()
 		l := open(t, d)
@@ -179,7 +183,8 @@ func TestNoSpaceToScrub(t *testing.T) {
 		writes := 0
 		d.SetHook(func(op nvmtest.Op) (int, error) {
 			if op.Verb == nvmtest.Write {
-				if writes++; writes <= 1+failing {
+				writes++
+				if writes <= 1+failing {
 					return op.Len / 2, errs.New(errs.NoSpace, "disk full")
 				}
 			}

@@ -14,15 +14,16 @@ import (
 // Sync also preallocates the next segment, so that Append rarely has to. Lack of space for it is
 // not an error (see LowOnSpace).
 func (l *Log) Sync() (LSN, error) {
-	l.sync.Lock()
-	defer l.sync.Unlock()
+	l.syncMu.Lock()
+	defer l.syncMu.Unlock()
 	l.mu.Lock()
-	end, durable, names, err := l.end, l.durable, l.names, l.err
+	end, durable, dirDirty, err := l.end, l.durable, l.dirDirty, l.err
 	full, active := l.full, l.active
 	if end != durable {
-		l.names = false
-		if l.brief++; end-durable > briefSync {
-			l.brief = 0
+		l.dirDirty = false
+		l.smallSyncs++
+		if end-durable > smallSyncBytes {
+			l.smallSyncs = 0
 		}
 	}
 	l.mu.Unlock()
@@ -30,7 +31,7 @@ func (l *Log) Sync() (LSN, error) {
 		return durable, err
 	}
 	if end != durable {
-		if err := l.persist(end, full, active, names); err != nil {
+		if err := l.persist(end, full, active, dirDirty); err != nil {
 			return durable, l.fail(err)
 		}
 		l.mu.Lock()
@@ -50,13 +51,13 @@ func (l *Log) Hurry(from LSN) {
 	l.mu.Lock()
 	active, end := l.active, l.end
 	l.mu.Unlock()
-	if n := end - from; n <= briefSync && l.number(from) == l.number(end) {
+	if n := end - from; n <= smallSyncBytes && l.number(from) == l.number(end) {
 		active.StartWriteback(l.offset(from), int64(n))
 	}
 }
 
 // persist makes the log durable up to end, then updates the watermark. l.syncMu must be held.
-func (l *Log) persist(end LSN, full []nvm.File, active nvm.File, names bool) error {
+func (l *Log) persist(end LSN, full []nvm.File, active nvm.File, dirDirty bool) error {
 	for _, f := range full {
 		if err := f.Persist(); err != nil {
 			return err
@@ -67,17 +68,17 @@ func (l *Log) persist(end LSN, full []nvm.File, active nvm.File, names bool) err
 			return err
 		}
 	}
-	if names {
+	if dirDirty {
 		if err := l.dir.Sync(); err != nil {
 			return err
 		}
 	}
-	if err := l.mark.write(end); err != nil {
+	if err := l.watermark.write(end); err != nil {
 		return err
 	}
 	if len(full) > 0 {
 		// Syncing the watermark once per segment bounds its lag, and so the work of Open.
-		return l.mark.f.Persist()
+		return l.watermark.f.Persist()
 	}
 	return nil
 }
@@ -85,10 +86,10 @@ func (l *Log) persist(end LSN, full []nvm.File, active nvm.File, names bool) err
 // Close syncs and closes the log. No other call may be in progress or follow.
 func (l *Log) Close() error {
 	_, err := l.Sync()
-	l.sync.Lock()
-	defer l.sync.Unlock()
+	l.syncMu.Lock()
+	defer l.syncMu.Unlock()
 	if err == nil {
-		err = l.mark.f.Persist()
+		err = l.watermark.f.Persist()
 	}
 	return errors.Join(err, l.release())
 }
@@ -104,11 +105,11 @@ func (l *Log) release() error {
 	if l.active != nil {
 		files = append(files, l.active)
 	}
-	if l.mark != nil {
-		files = append(files, l.mark.f)
+	if l.watermark != nil {
+		files = append(files, l.watermark.f)
 	}
 	l.full, l.spares, l.active = nil, nil, nil
-	all := []error{l.reads.close()}
+	all := []error{l.reader.close()}
 	for _, f := range files {
 		all = append(all, f.Close())
 	}

@@ -52,7 +52,7 @@ func (e *Export) lastNumber() uint64 { return e.l.number(e.end - 1) }
 func (e *Export) End() LSN { return e.end }
 
 // Next returns the next piece, of at most maxBytes, or io.EOF after the last one.
-func (e *Export) Next(most int) (Piece, error) {
+func (e *Export) Next(maxBytes int) (Piece, error) {
 	if e.l.start(e.number) >= e.end {
 		return Piece{}, io.EOF
 	}
@@ -63,14 +63,15 @@ func (e *Export) Next(most int) (Piece, error) {
 	if e.number == e.lastNumber() {
 		stop = int64(e.end - e.l.start(e.number))
 	}
-	p := Piece{Number: e.number, Size: e.size, Off: e.off, Data: make([]byte, min(int64(most), stop-e.off))}
+	p := Piece{Number: e.number, Size: e.size, Off: e.off, Data: make([]byte, min(int64(maxBytes), stop-e.off))}
 	if n, err := e.f.ReadAt(p.Data, e.off); n < len(p.Data) {
 		if err == nil || err == io.EOF {
 			err = errs.New(errs.Corrupt, "%v is truncated at offset %d", e.f, e.off+int64(n))
 		}
 		return Piece{}, err
 	}
-	if e.off += int64(len(p.Data)); e.off == stop {
+	e.off += int64(len(p.Data))
+	if e.off == stop {
 		err := e.f.Close()
 		e.f, e.number, e.off = nil, e.number+1, 0
 		return p, err
@@ -93,20 +94,20 @@ func (e *Export) open() error {
 		return err
 	}
 	e.f = f
-	b := make([]byte, headerSize+packedHeader)
+	b := make([]byte, headerSize+compactedHeaderSize)
 	if _, err := f.ReadAt(b, 0); err != nil {
 		return err
 	}
 	if s, _, err := decodeSegment(b); err != nil {
 		return errs.Wrap(errs.Corrupt, err, "%v", f)
-	} else if s.packed {
-		e.size = packedEnd(b[headerSize:])
+	} else if s.compacted {
+		e.size = compactedEnd(b[headerSize:])
 	}
 	return nil
 }
 
 // compactedEnd returns the file size of a compacted segment, which ends with its chunk table.
-func packedEnd(b []byte) int64 {
+func compactedEnd(b []byte) int64 {
 	le := binary.LittleEndian
 	return int64(le.Uint64(b[16:])) + (int64(le.Uint32(b[8:]))+int64(le.Uint32(b[12:])))*entrySize
 }
@@ -142,7 +143,8 @@ func (i *Import) Put(p Piece) error {
 			return err
 		}
 		if p.Number != i.next || p.Size > 2*MaxSegmentSize {
-			return errs.New(errs.Corrupt, "import: unexpected segment %d of %d bytes, want segment %d", p.Number, p.Size, i.next)
+			return errs.New(errs.Corrupt, "import: unexpected segment %d of %d bytes, want segment %d",
+				p.Number, p.Size, i.next)
 		}
 		f, err := i.dir.Create(segmentName(p.Number), p.Size)
 		if err != nil {
@@ -151,7 +153,8 @@ func (i *Import) Put(p Piece) error {
 		i.f, i.next, i.size, i.off = f, p.Number+1, p.Size, 0
 	}
 	if i.f == nil || p.Number+1 != i.next || p.Off != i.off || int64(len(p.Data)) > i.size-i.off {
-		return errs.New(errs.Corrupt, "import: unexpected piece of %d bytes at offset %d of segment %d", len(p.Data), p.Off, p.Number)
+		return errs.New(errs.Corrupt, "import: unexpected piece of %d bytes at offset %d of segment %d",
+			len(p.Data), p.Off, p.Number)
 	}
 	i.off += int64(len(p.Data))
 	return i.f.WriteAt(p.Off, p.Data)
@@ -172,7 +175,7 @@ func (i *Import) Finish(end LSN) error {
 	if err := i.endSegment(); err != nil {
 		return err
 	}
-	m, err := openMark(i.dir, 0)
+	m, err := openWatermark(i.dir, 0)
 	if err != nil {
 		return err
 	}

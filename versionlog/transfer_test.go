@@ -14,7 +14,7 @@ import (
 )
 
 // copyLog exports a log into another directory; meanwhile is called between the pieces.
-func copyLog(t testing.TB, l *Log, most int, meanwhile func()) *nvmtest.CrashableDir {
+func copyLog(t testing.TB, l *Log, maxBytes int, meanwhile func()) *nvmtest.CrashableDir {
 	t.Helper()
 	dir := nvmtest.NewCrashableDir()
 	to := NewImport(dir)
@@ -23,7 +23,7 @@ func copyLog(t testing.TB, l *Log, most int, meanwhile func()) *nvmtest.Crashabl
 		t.Fatal(err)
 	}
 	for {
-		p, err := from.Next(most)
+		p, err := from.Next(maxBytes)
 		if err == io.EOF {
 			break
 		}
@@ -42,12 +42,12 @@ func copyLog(t testing.TB, l *Log, most int, meanwhile func()) *nvmtest.Crashabl
 // meanwhile.
 func TestExport(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 6) {
-		p := newPackable(t, seed, 100)
-		wanted := func(lsn LSN) bool { return lsn%(3*unit) != 0 }
-		how := Packing{Wanted: wanted, Pace: func(int) error { return nil }, Sparse: seed%2 == 0}
+		p := newFixture(t, seed, 100)
+		live := func(lsn LSN) bool { return lsn%(3*unit) != 0 }
+		opts := Packing{Wanted: live, Pace: noThrottle, Sparse: seed%2 == 0}
 		numbers := p.Packable(^ids.Version(0))
 		for _, number := range numbers[:len(numbers)/2] {
-			if _, _, err := p.Pack(number, how); err != nil {
+			if _, _, err := p.Pack(number, opts); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -56,16 +56,16 @@ func TestExport(t *testing.T) {
 			i++
 			p.mustAppend(t, rec(i, 300))
 			if i == 1010 {
-				packAll(t, p.Log, how)
+				compactAll(t, p.Log, opts)
 			}
 		})
 		l := open(t, dir)
 		seen := 0
 		err := l.Scan(0, func(lsn LSN, r record.Record) error {
 			seen++
-			return p.same(r, lsn, wanted)
+			return p.same(r, lsn, live)
 		})
-		if err != nil || how.Sparse != (seen < had) || l.End() != p.lsns[had-1]+LSN(len(p.was[p.lsns[had-1]])) {
+		if err != nil || opts.Sparse != (seen < had) || l.End() != p.lsns[had-1]+LSN(len(p.original[p.lsns[had-1]])) {
 			t.Fatalf("seed %d: L11: %d records of %d, up to %d: %v", seed, seen, had, l.End(), err)
 		}
 		l.mustAppend(t, rec(5000, 100))
@@ -104,7 +104,7 @@ func TestImportRefuses(t *testing.T) {
 // complete log starts.
 func TestSparse(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 6) {
-		p := newPackable(t, seed, 150)
+		p := newFixture(t, seed, 150)
 		if from, after := p.Whole(); from != 0 || after != 0 {
 			t.Fatalf("CompactionHorizon = %d, %v before any compaction", from, after)
 		}
@@ -113,15 +113,15 @@ func TestSparse(t *testing.T) {
 		for _, lsn := range p.lsns {
 			kept[lsn] = rng.IntN(4) == 0
 		}
-		wanted := func(lsn LSN) bool { return kept[lsn] }
+		live := func(lsn LSN) bool { return kept[lsn] }
 		if seed == 0 {
-			wanted = func(LSN) bool { return false }
+			live = func(LSN) bool { return false }
 		}
 		if seed%2 == 0 {
-			packAll(t, p.Log, Packing{Wanted: wanted, Pace: func(int) error { return nil }})
+			compactAll(t, p.Log, Packing{Wanted: live, Pace: noThrottle})
 		}
 		for _, lsn := range p.lsns { // cache samples of records that will be dropped
-			if r := p.was[lsn]; r.Kind() == record.Op {
+			if r := p.original[lsn]; r.Kind() == record.Op {
 				if _, err := p.Find(r.Header().Version); err != nil {
 					t.Fatal(err)
 				}
@@ -130,23 +130,23 @@ func TestSparse(t *testing.T) {
 		numbers := p.Packable(^ids.Version(0))
 		sparse := numbers[:len(numbers)-1]
 		for _, number := range sparse {
-			if _, _, err := p.Pack(number, Packing{Wanted: wanted, Pace: func(int) error { return nil }, Sparse: true}); err != nil {
+			if _, _, err := p.Pack(number, Packing{Wanted: live, Pace: noThrottle, Sparse: true}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		p.checkSparse(t, p.Log, wanted, len(sparse))
+		p.checkSparse(t, p.Log, live, len(sparse))
 		again, err := Open(Config{Dir: p.dir.Crash(rng), VerifyAll: true})
 		if err != nil {
 			t.Fatal(err)
 		}
-		p.checkSparse(t, again, wanted, len(sparse))
+		p.checkSparse(t, again, live, len(sparse))
 		if err := errors.Join(again.Close(), p.Close()); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
-func (p *packable) checkSparse(t *testing.T, l *Log, wanted func(LSN) bool, sparse int) {
+func (p *fixture) checkSparse(t *testing.T, l *Log, live func(LSN) bool, sparse int) {
 	t.Helper()
 	from, after := l.Whole()
 	last := 0
@@ -158,22 +158,23 @@ func (p *packable) checkSparse(t *testing.T, l *Log, wanted func(LSN) bool, spar
 	if last == 0 || last > sparse || l.number(from) != uint64(last) {
 		t.Fatalf("L10: horizon is %d, but segments up to %d are sparse", from, last)
 	}
-	there := map[LSN]bool{}
-	if err := l.Heads(0, func(lsn LSN, _ record.Record) error { there[lsn] = true; return nil }); err != nil {
+	present := map[LSN]bool{}
+	if err := l.Heads(0, func(lsn LSN, _ record.Record) error { present[lsn] = true; return nil }); err != nil {
 		t.Fatal(err)
 	}
 	for _, lsn := range p.lsns {
-		was, first := p.was[lsn], l.offset(lsn) == headerSize
-		needs := wanted(p.origin(lsn)) || !l.segs[l.number(lsn)].sparse
-		if there[lsn] != (needs || first) {
-			t.Fatalf("L10: record at %d: present = %v, want %v", lsn, there[lsn], needs)
+		original, first := p.original[lsn], l.offset(lsn) == headerSize
+		needs := live(p.origin(lsn)) || !l.segs[l.number(lsn)].sparse
+		if present[lsn] != (needs || first) {
+			t.Fatalf("L10: record at %d: present = %v, want %v", lsn, present[lsn], needs)
 		}
-		if was.Kind() == record.Op && (was.Header().Version <= after) != (lsn < from) {
-			t.Fatalf("L10: version %v at %d contradicts the horizon (version %v, LSN %d)", was.Header().Version, lsn, after, from)
+		if original.Kind() == record.Op && (original.Header().Version <= after) != (lsn < from) {
+			t.Fatalf("L10: version %v at %d contradicts the horizon (version %v, LSN %d)",
+				original.Header().Version, lsn, after, from)
 		}
 		next := l.End()
 		for _, at := range p.lsns {
-			if at >= lsn && there[at] {
+			if at >= lsn && present[at] {
 				next = at
 				break
 			}
@@ -187,14 +188,15 @@ func (p *packable) checkSparse(t *testing.T, l *Log, wanted func(LSN) bool, spar
 			if err := l.ReadData(lsn, 0, make([]byte, 1)); !first && errs.KindOf(err) != errs.Stale {
 				t.Fatalf("L10: read of dropped record at %d: got %v, want errs.Stale", lsn, err)
 			}
-			if _, err := l.Find(was.Header().Version); was.Kind() == record.Op && !first && errs.KindOf(err) != errs.NotFound {
-				t.Fatalf("L10: Find of dropped version %v: got %v, want errs.NotFound", was.Header().Version, err)
+			if _, err := l.Find(original.Header().Version); original.Kind() == record.Op && !first &&
+				errs.KindOf(err) != errs.NotFound {
+				t.Fatalf("L10: Find of dropped version %v: got %v, want errs.NotFound", original.Header().Version, err)
 			}
 			continue
 		}
 		r, err := l.Record(lsn)
 		if err == nil {
-			err = p.same(r, lsn, wanted)
+			err = p.same(r, lsn, live)
 		}
 		if err != nil {
 			t.Fatal(err)

@@ -48,94 +48,103 @@ func TestScanUnreadable(t *testing.T) {
 			return nil
 		})
 	}
-	var damage *Damage
-	if err := scan(0); !errors.As(err, &damage) || damage.LSN != lsns[2] || errs.KindOf(err) != errs.Corrupt {
+	var corruption *Damage
+	if err := scan(0); !errors.As(err, &corruption) || corruption.LSN != lsns[2] || errs.KindOf(err) != errs.Corrupt {
 		t.Fatalf("scanned %v of %v, then got %v", seen, lsns, err)
 	}
-	if err := errors.Join(l.Repair(damage.LSN, copies[2]), scan(damage.LSN)); err != nil || !slices.Equal(seen, lsns) {
+	if err := errors.Join(l.Repair(corruption.LSN, copies[2]), scan(corruption.LSN)); err != nil ||
+		!slices.Equal(seen, lsns) {
 		t.Errorf("scanned %v, want %v: %v", seen, lsns, err)
 	}
 }
 
 // Unreadable metadata is reported too, although Repair cannot fix it. Scan resumes after the bad
 // sector, or after a compacted segment whose first sector is bad.
-func TestScanUnreadableHead(t *testing.T) {
-	for _, packed := range []bool{false, true} {
-		p := newPackable(t, 1, 100)
+func TestScanUnreadableMetadata(t *testing.T) {
+	for _, compacted := range []bool{false, true} {
+		p := newFixture(t, 1, 100)
 		bad := int64(p.lsns[3])
-		if packed {
-			packAll(t, p.Log, keeping())
+		if compacted {
+			compactAll(t, p.Log, only())
 			bad = 0
 		}
 		badSector(p.dir, bad)
-		var damage *Damage
+		var corruption *Damage
 		err := p.Scan(0, func(LSN, record.Record) error { return nil })
-		if !errors.As(err, &damage) || !damage.Head || damage.LSN > p.lsns[3] {
+		if !errors.As(err, &corruption) || !corruption.Head || corruption.LSN > p.lsns[3] {
 			t.Fatalf("Scan = %v, want a metadata CorruptionError at or before %d", err, p.lsns[3])
 		}
 		var seen []LSN
-		if err := p.Scan(damage.Next, func(lsn LSN, _ record.Record) error { seen = append(seen, lsn); return nil }); err != nil {
+		if err := p.Scan(corruption.Next, func(lsn LSN, _ record.Record) error {
+			seen = append(seen, lsn)
+			return nil
+		}); err != nil {
 			t.Fatal(err)
 		}
-		behind := slices.IndexFunc(p.lsns, func(lsn LSN) bool { return p.number(lsn) > 0 || !packed && int64(lsn) >= (bad/sector+2)*sector })
-		if !slices.Equal(seen, p.lsns[behind:]) {
-			t.Errorf("compacted %v: scanned %d of %d records after the bad sector", packed, len(seen), len(p.lsns)-behind)
+		resume := slices.IndexFunc(p.lsns, func(lsn LSN) bool {
+			return p.number(lsn) > 0 || !compacted && int64(lsn) >= (bad/sector+2)*sector
+		})
+		if !slices.Equal(seen, p.lsns[resume:]) {
+			t.Errorf("compacted %v: scanned %d of %d records after the bad sector",
+				compacted, len(seen), len(p.lsns)-resume)
 		}
 	}
 }
 
 // L5: corrupt metadata causes exactly one error, even if its length field is wrong. Scan resumes at
 // the next record or, in a compacted segment, at the next metadata chunk.
-func TestScanDamagedHead(t *testing.T) {
-	for _, packs := range []bool{false, true} {
-		p := &packable{dir: nvmtest.NewCrashableDir(), was: map[LSN]record.Record{}}
+func TestScanCorruptMetadata(t *testing.T) {
+	for _, compacted := range []bool{false, true} {
+		p := &fixture{dir: nvmtest.NewCrashableDir(), original: map[LSN]record.Record{}}
 		p.Log = open(t, p.dir)
 		for i := 1; i <= 2000; i++ {
 			p.append(t, rec(i, i%3))
 		}
 		p.mustSync(t)
 		lost, at := p.lsns[3:4], int64(p.lsns[3])+52 // the dataLen field
-		if packs {
-			packAll(t, p.Log, keeping())
-			f, err := p.reads.acquire(0)
+		if compacted {
+			compactAll(t, p.Log, only())
+			f, err := p.reader.acquire(0)
 			if err != nil {
 				t.Fatal(err)
 			}
-			heads := f.File.(*packed).heads
-			p.reads.release(f)
-			if at = int64(heads[0].at) + 10; len(heads) != 2 {
-				t.Fatalf("%d metadata chunks, want 2", len(heads))
+			metadata := f.File.(*compactedFile).metadata
+			p.reader.release(f)
+			at = int64(metadata[0].fileOff) + 10
+			if len(metadata) != 2 {
+				t.Fatalf("%d metadata chunks, want 2", len(metadata))
 			}
-			lost = p.lsns[:slices.Index(p.lsns, LSN(heads[1].off))]
+			lost = p.lsns[:slices.Index(p.lsns, LSN(metadata[1].off))]
 		}
 		l := open(t, flip(t, p.dir, segmentName(0), int(at)))
 		var seen []LSN
-		for from, damages := LSN(0), 0; from < l.End(); {
+		for from, failures := LSN(0), 0; from < l.End(); {
 			err := l.Scan(from, func(lsn LSN, _ record.Record) error { seen = append(seen, lsn); return nil })
-			var damage *Damage
+			var corruption *Damage
 			if err == nil {
 				break
 			}
-			if damages++; damages > 1 || !errors.As(err, &damage) || !damage.Head {
-				t.Fatalf("compacted %v: %d errors, the last is %v", packs, damages, err)
+			failures++
+			if failures > 1 || !errors.As(err, &corruption) || !corruption.Head {
+				t.Fatalf("compacted %v: %d errors, the last is %v", compacted, failures, err)
 			}
-			from = damage.Next
+			from = corruption.Next
 		}
 		want := slices.DeleteFunc(slices.Clone(p.lsns), func(lsn LSN) bool { return slices.Contains(lost, lsn) })
 		if !slices.Equal(seen, want) {
-			t.Errorf("compacted %v: scanned %d records, want %d of %d", packs, len(seen), len(want), len(p.lsns))
+			t.Errorf("compacted %v: scanned %d records, want %d of %d", compacted, len(seen), len(want), len(p.lsns))
 		}
 	}
 }
 
 // shortReadFile returns the bytes before a bad offset along with an error, as the kernel does.
-type partly struct {
+type shortReadFile struct {
 	nvm.File
 	bad   int64
 	reads int
 }
 
-func (f *partly) ReadAt(p []byte, off int64) (int, error) {
+func (f *shortReadFile) ReadAt(p []byte, off int64) (int, error) {
 	f.reads++
 	if off+int64(len(p)) <= f.bad {
 		return f.File.ReadAt(p, off)
@@ -152,7 +161,7 @@ func TestReadsBadSectorOnce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	bad := &partly{File: f, bad: 8192}
+	bad := &shortReadFile{File: f, bad: 8192}
 	w := window{f: bad, size: 1 << 20, ahead: 1 << 20}
 	for off := int64(0); off < bad.bad; off += 64 {
 		if _, err := w.view(off, 64); err != nil {
@@ -169,7 +178,7 @@ func TestReadsBadSectorOnce(t *testing.T) {
 
 // L5: ReadData reports any read error as corruption, whether it hits the segment header, the
 // metadata or the data.
-func TestReadOfWhatIsUnread(t *testing.T) {
+func TestReadErrorsAreCorruption(t *testing.T) {
 	dir := nvmtest.NewCrashableDir()
 	l := open(t, dir)
 	lsn := l.mustAppend(t, opRecord(ids.MakeVersion(1, 1), 9000))[0]
@@ -186,7 +195,8 @@ func TestReadOfWhatIsUnread(t *testing.T) {
 		if err == nil {
 			continue // the read was retried or not needed
 		}
-		if failed++; errs.KindOf(err) != errs.Corrupt {
+		failed++
+		if errs.KindOf(err) != errs.Corrupt {
 			t.Errorf("read %d fails: %v", nth, err)
 		}
 	}

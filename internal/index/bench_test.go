@@ -112,7 +112,7 @@ func BenchmarkGet(b *testing.B) {
 			keys  int
 			at    hlc.Timestamp
 		}{
-			{"cached", 0, 10_000, 20}, {"cold", -1, n, 20}, {"absent", -1, n, 20}, {"past", 0, n, 15},
+			{"cached", 0, 10_000, 20}, {"cold", -1, n, 20}, {"absent", -1, n, 20}, {"historical", 0, n, 15},
 		} {
 			b.Run(c.name, func(b *testing.B) {
 				r := New(kv, Config{CacheBytes: c.cache}).At(1, c.at)
@@ -145,7 +145,7 @@ func BenchmarkScan(b *testing.B) {
 	benchStores(b, func(b *testing.B, kv KV) {
 		x := New(kv, Config{})
 		fill(b, x, n)
-		for name, at := range map[string]hlc.Timestamp{"now": 20, "past": 15} {
+		for name, at := range map[string]hlc.Timestamp{"current": 20, "historical": 15} {
 			r := x.At(1, at)
 			rng := rand.New(rand.NewPCG(3, 3))
 			bounds := func() (from, to []byte) {

@@ -15,7 +15,7 @@ const cacheShards = 1 << cacheShardBits
 
 const (
 	cacheShardBits = 6
-	chunksKept     = 8
+	chunksPerShard = 8
 )
 
 // cache holds the newest row of recently used keys. A negative entry records that a key has been
@@ -30,35 +30,35 @@ type cache struct {
 }
 
 type cacheShard struct {
-	mu     sync.Mutex
-	places map[uint64]place // by key hash; on a collision the last entry wins
-	chunks [][]byte         // oldest first
-	first  uint32           // sequence number of chunks[0]
-	chunk  int              // capacity of a chunk in bytes
-	epoch  atomic.Uint64    // incremented under mu by each publish
+	mu        sync.Mutex
+	locations map[uint64]location // by key hash; on a collision the last entry wins
+	chunks    [][]byte            // oldest first
+	first     uint32              // sequence number of chunks[0]
+	chunkSize int                 // capacity of a chunk in bytes
+	epoch     atomic.Uint64       // incremented under mu by each publish
 }
 
 // location addresses an entry: chunk sequence number in the high 32 bits, offset in the low 32.
-type place uint64
+type location uint64
 
 // An entry consists of a flags byte, the key and row lengths (little-endian uint16), the key and
 // the row. A negative entry has a timestamp in place of the row.
 const (
-	entryHead   = 5
-	entryUsed   = 1 // the entry was read
-	entryAbsent = 2
+	entryHeaderSize = 5
+	entryUsed       = 1 // the entry was read
+	entryAbsent     = 2
 )
 
 func newCache(limit int) *cache {
 	c := &cache{}
 	for i := range c.shards {
-		c.shards[i].places, c.shards[i].chunk = map[uint64]place{}, limit/cacheShards/chunksKept
+		c.shards[i].locations, c.shards[i].chunkSize = map[uint64]location{}, limit/cacheShards/chunksPerShard
 	}
 	return c
 }
 
 // shardFor returns the shard and hash of a live key.
-func (c *cache) at(live []byte) (s *cacheShard, hash uint64) {
+func (c *cache) shardFor(live []byte) (s *cacheShard, hash uint64) {
 	hash = hashKey(live)
 	return &c.shards[hash>>(64-cacheShardBits)], hash
 }
@@ -86,7 +86,7 @@ func hashKey(key []byte) uint64 {
 func (s *cacheShard) get(hash uint64, live []byte) (r row, since hlc.Timestamp, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	at, ok := s.places[hash]
+	at, ok := s.locations[hash]
 	if !ok {
 		return nil, 0, false
 	}
@@ -103,7 +103,7 @@ func (s *cacheShard) get(hash uint64, live []byte) (r row, since hlc.Timestamp, 
 
 // publish caches a committed row that the store already has. Only the writing goroutine calls it.
 func (c *cache) publish(live []byte, r row, since hlc.Timestamp) {
-	s, hash := c.at(live)
+	s, hash := c.shardFor(live)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.epoch.Add(1)
@@ -122,17 +122,17 @@ func (s *cacheShard) fill(epoch, hash uint64, live []byte, r row, since hlc.Time
 
 // put replaces the entry of a key. If the new entry is too large, the key is evicted instead.
 func (s *cacheShard) put(hash uint64, live []byte, r row, since hlc.Timestamp) {
-	head := [entryHead]byte{}
+	head := [entryHeaderSize]byte{}
 	if r == nil {
 		head[0], r = entryAbsent, binary.LittleEndian.AppendUint64(nil, uint64(since))
 	}
-	size := entryHead + len(live) + len(r)
-	if size > min(s.chunk/chunksKept, 1<<16) {
-		delete(s.places, hash)
+	size := entryHeaderSize + len(live) + len(r)
+	if size > min(s.chunkSize/chunksPerShard, 1<<16) {
+		delete(s.locations, hash)
 		return
 	}
-	if n := len(s.chunks); n == 0 || len(s.chunks[n-1])+size > s.chunk {
-		s.next()
+	if n := len(s.chunks); n == 0 || len(s.chunks[n-1])+size > s.chunkSize {
+		s.rotate()
 	}
 	binary.LittleEndian.PutUint16(head[1:], uint16(len(live)))
 	binary.LittleEndian.PutUint16(head[3:], uint16(len(r)))
@@ -142,7 +142,7 @@ func (s *cacheShard) put(hash uint64, live []byte, r row, since hlc.Timestamp) {
 // add appends an entry to the last chunk, which must have space for it.
 func (s *cacheShard) add(hash uint64, parts ...[]byte) {
 	last := len(s.chunks) - 1
-	s.places[hash] = place(uint64(s.first+uint32(last))<<32 | uint64(len(s.chunks[last])))
+	s.locations[hash] = location(uint64(s.first+uint32(last))<<32 | uint64(len(s.chunks[last])))
 	for _, p := range parts {
 		s.chunks[last] = append(s.chunks[last], p...)
 	}
@@ -150,22 +150,22 @@ func (s *cacheShard) add(hash uint64, parts ...[]byte) {
 
 // rotate starts a new chunk and evicts the oldest one if there are too many. Evicted entries that
 // were read move to the new chunk, up to half its size.
-func (s *cacheShard) next() {
-	s.chunks = append(s.chunks, make([]byte, 0, s.chunk))
-	if len(s.chunks) <= chunksKept {
+func (s *cacheShard) rotate() {
+	s.chunks = append(s.chunks, make([]byte, 0, s.chunkSize))
+	if len(s.chunks) <= chunksPerShard {
 		return
 	}
 	oldest, number := s.chunks[0], s.first
 	s.chunks, s.first = s.chunks[1:], number+1
 	for off, kept := 0, 0; off < len(oldest); {
-		e := entry(oldest[off:]).cut()
+		e := entry(oldest[off:]).trim()
 		hash := hashKey(e.key())
-		if s.places[hash] == place(uint64(number)<<32|uint64(off)) {
-			if e[0]&entryUsed != 0 && kept+len(e) <= s.chunk/2 {
+		if s.locations[hash] == location(uint64(number)<<32|uint64(off)) {
+			if e[0]&entryUsed != 0 && kept+len(e) <= s.chunkSize/2 {
 				kept += len(e)
 				s.add(hash, []byte{e[0] &^ entryUsed}, e[1:])
 			} else {
-				delete(s.places, hash)
+				delete(s.locations, hash)
 			}
 		}
 		off += len(e)
@@ -174,20 +174,20 @@ func (s *cacheShard) next() {
 
 type entry []byte
 
-func (s *cacheShard) entry(at place) entry {
-	return entry(s.chunks[uint32(at>>32)-s.first][uint32(at):]).cut()
+func (s *cacheShard) entry(at location) entry {
+	return entry(s.chunks[uint32(at>>32)-s.first][uint32(at):]).trim()
 }
 
 // trim drops the bytes that follow the entry.
-func (e entry) cut() entry {
-	return e[:entryHead+int(binary.LittleEndian.Uint16(e[1:]))+int(binary.LittleEndian.Uint16(e[3:]))]
+func (e entry) trim() entry {
+	return e[:entryHeaderSize+int(binary.LittleEndian.Uint16(e[1:]))+int(binary.LittleEndian.Uint16(e[3:]))]
 }
 
-func (e entry) key() []byte { return e[entryHead:][:binary.LittleEndian.Uint16(e[1:])] }
+func (e entry) key() []byte { return e[entryHeaderSize:][:binary.LittleEndian.Uint16(e[1:])] }
 
 // row returns the row with its capacity clipped, so that appending to it cannot overwrite the next
 // entry.
 func (e entry) row() []byte {
-	r := e[entryHead+len(e.key()):]
+	r := e[entryHeaderSize+len(e.key()):]
 	return r[:len(r):len(r)]
 }

@@ -11,7 +11,7 @@ import (
 
 // X6: despite evictions, a hit returns the last published row, and rows that a reader retains never
 // change.
-func TestCacheShowsTheLast(t *testing.T) {
+func TestCacheReturnsLatest(t *testing.T) {
 	c := newCache(1 << 20)
 	rng := rand.New(rand.NewPCG(3, 4))
 	type state struct {
@@ -34,7 +34,7 @@ func TestCacheShowsTheLast(t *testing.T) {
 			want[string(key)] = s
 			continue
 		}
-		s, hash := c.at(key)
+		s, hash := c.shardFor(key)
 		r, since, ok := s.get(hash, key)
 		if w := want[string(key)]; ok && (since != w.since || (r == nil) != (w.r == nil) || !bytes.Equal(r, w.r)) {
 			t.Fatalf("%s is %x since %d, want %x since %d", key, r, since, w.r, w.since)
@@ -63,19 +63,19 @@ func TestCacheShowsTheLast(t *testing.T) {
 			size += cap(chunk)
 		}
 	}
-	if size > 1<<20+cacheShards*(1<<20/cacheShards/chunksKept) {
+	if size > 1<<20+cacheShards*(1<<20/cacheShards/chunksPerShard) {
 		t.Errorf("cache uses %d bytes, want at most 1 MiB plus one chunk per shard", size)
 	}
 }
 
 // A frequently read entry survives any number of cold insertions.
-func TestCacheKeepsWhatIsAskedFor(t *testing.T) {
+func TestCacheRetainsHotEntries(t *testing.T) {
 	c := newCache(1 << 20)
 	hot := []byte("hot")
 	c.publish(hot, appendRow(nil, 1, []byte("value")), 1)
 	for n := range 100_000 {
 		c.publish(fmt.Appendf(nil, "cold %d", n), appendRow(nil, 2, make([]byte, 50)), 2)
-		if s, hash := c.at(hot); n%100 == 0 {
+		if s, hash := c.shardFor(hot); n%100 == 0 {
 			if _, _, ok := s.get(hash, hot); !ok {
 				t.Fatalf("hot entry was evicted after %d insertions", n)
 			}

@@ -23,7 +23,9 @@ import (
 
 func openSmall(t testing.TB, fs vfs.FS, beforeFlush func() error) KV {
 	t.Helper()
-	kv, err := OpenPebble("index", PebbleConfig{FS: fs, MemtableBytes: 64 << 10, BufferBytes: 8 << 10, BlockCacheBytes: 1 << 20, BeforeFlush: beforeFlush})
+	kv, err := OpenPebble("index", PebbleConfig{
+		FS: fs, MemtableBytes: 64 << 10, BufferBytes: 8 << 10, BlockCacheBytes: 1 << 20, BeforeFlush: beforeFlush,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -222,7 +224,7 @@ func (f *failingFile) SyncData() error { return f.Sync() }
 
 // X2: whichever disk mutation fails, the index reports the error and rejects further commits
 // without hanging or panicking, and the disk holds a prefix.
-func TestFailEveryChangeOfDisk(t *testing.T) {
+func TestFailEveryDiskMutation(t *testing.T) {
 	for _, c := range []struct {
 		err  error
 		kind errs.Kind
@@ -231,7 +233,9 @@ func TestFailEveryChangeOfDisk(t *testing.T) {
 			mem := vfs.NewCrashableMem()
 			fs := &failingFS{FS: mem, err: c.err}
 			fs.left.Store(n)
-			kv, err := OpenPebble("index", PebbleConfig{FS: fs, MemtableBytes: 64 << 10, BufferBytes: 8 << 10, BlockCacheBytes: 1 << 20})
+			kv, err := OpenPebble("index", PebbleConfig{
+				FS: fs, MemtableBytes: 64 << 10, BufferBytes: 8 << 10, BlockCacheBytes: 1 << 20,
+			})
 			if err != nil {
 				if !errors.Is(err, c.kind) {
 					t.Fatalf("open with change %d failing: %v, want %v", n, err, c.kind)
@@ -324,7 +328,9 @@ func TestFailingBeforeFlush(t *testing.T) {
 		t.Fatalf("flush: %v", err)
 	}
 	wantGet(t, x, 20, "k", "new")
-	crashed := New(openSmall(t, fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 1))}), nil), Config{})
+	crashed := New(openSmall(t, fs.CrashClone(vfs.CrashCloneCfg{
+		UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 1)),
+	}), nil), Config{})
 	wantGet(t, crashed, 20, "k", "old")
 	if err := crashed.Close(); err != nil {
 		t.Fatal(err)
@@ -411,7 +417,7 @@ func TestPebbleOnDisk(t *testing.T) {
 }
 
 // stallingFS blocks compactions at their first write and counts their writes.
-type heldFS struct {
+type stallingFS struct {
 	vfs.FS
 	once   sync.Once
 	began  chan struct{}
@@ -419,20 +425,20 @@ type heldFS struct {
 	writes atomic.Int64
 }
 
-type heldFile struct {
+type stallingFile struct {
 	vfs.File
-	fs *heldFS
+	fs *stallingFS
 }
 
-func (fs *heldFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
+func (fs *stallingFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
 	f, err := fs.FS.Create(name, c)
 	if err == nil && c == "pebble-compaction" {
-		f = &heldFile{f, fs}
+		f = &stallingFile{f, fs}
 	}
 	return f, err
 }
 
-func (f *heldFile) Write(p []byte) (int, error) {
+func (f *stallingFile) Write(p []byte) (int, error) {
 	f.fs.once.Do(func() { close(f.fs.began) })
 	<-f.fs.hold
 	f.fs.writes.Add(1)
@@ -442,7 +448,7 @@ func (f *heldFile) Write(p []byte) (int, error) {
 // X2: Close does not wait for a compaction to finish, and loses no flushed rows.
 func TestCloseDuringCompaction(t *testing.T) {
 	mem := vfs.NewMem()
-	fs := &heldFS{FS: mem, began: make(chan struct{}), hold: make(chan struct{})}
+	fs := &stallingFS{FS: mem, began: make(chan struct{}), hold: make(chan struct{})}
 	kv, err := OpenPebble("index", PebbleConfig{FS: fs, MemtableBytes: 1 << 20, BlockCacheBytes: 1 << 20})
 	if err != nil {
 		t.Fatal(err)
@@ -490,7 +496,9 @@ func TestCloseDuringCompaction(t *testing.T) {
 // Close aborts compactions instead of letting them continue in memory.
 func TestCloseEndsCompactions(t *testing.T) {
 	for round := range uint64(10) {
-		kv, err := OpenPebble("index", PebbleConfig{FS: vfs.NewMem(), MemtableBytes: 64 << 10, BufferBytes: 8 << 10, BlockCacheBytes: 1 << 20})
+		kv, err := OpenPebble("index", PebbleConfig{
+			FS: vfs.NewMem(), MemtableBytes: 64 << 10, BufferBytes: 8 << 10, BlockCacheBytes: 1 << 20,
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -498,7 +506,9 @@ func TestCloseEndsCompactions(t *testing.T) {
 		for range 200 {
 			var changes []Change
 			for range 50 {
-				changes = append(changes, Change{Key: binary.BigEndian.AppendUint64([]byte("k"), rng.Uint64()), Value: make([]byte, 100)})
+				changes = append(changes, Change{
+					Key: binary.BigEndian.AppendUint64([]byte("k"), rng.Uint64()), Value: make([]byte, 100),
+				})
 			}
 			if err := kv.Apply(changes); err != nil {
 				t.Fatal(err)
@@ -507,7 +517,8 @@ func TestCloseEndsCompactions(t *testing.T) {
 		if err := kv.Close(); err != nil {
 			t.Fatal(err)
 		}
-		if files, err := kv.disk.fs.memory.List("index"); err == nil && slices.ContainsFunc(files, func(f string) bool { return strings.HasSuffix(f, tableSuffix) }) {
+		if files, err := kv.disk.fs.memory.List("index"); err == nil &&
+			slices.ContainsFunc(files, func(f string) bool { return strings.HasSuffix(f, tableSuffix) }) {
 			t.Fatalf("round %d: sstables were created after Close: %v", round, files)
 		}
 	}

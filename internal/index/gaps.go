@@ -3,6 +3,8 @@ package index
 import (
 	"bytes"
 	"sync"
+
+	"dfs/internal/index/btree"
 )
 
 // maxGaps bounds the number of recorded gaps. At the limit all are dropped and relearned on demand.
@@ -13,13 +15,13 @@ const maxGaps = 1 << 16
 // known gap and avoid the store.
 type gaps struct {
 	mu    sync.RWMutex
-	ends  tree[[]byte] // live key -> end; no live key is strictly between them
-	epoch uint64       // seqlock counter; odd during a commit
+	ends  btree.Tree[[]byte] // live key -> end; no live key is strictly between them
+	epoch uint64             // seqlock counter; odd during a commit
 }
 
 // loadEpoch returns the epoch. Reads between two calls that return the same even value see one
 // state.
-func (g *gaps) now() uint64 {
+func (g *gaps) loadEpoch() uint64 {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	return g.epoch
@@ -29,7 +31,7 @@ func (g *gaps) now() uint64 {
 func (g *gaps) before(key []byte) (last []byte, ok bool) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
-	last, end, ok := g.ends.lower(key)
+	last, end, ok := g.ends.Lower(key)
 	return last, ok && bytes.Compare(end, key) >= 0
 }
 
@@ -37,7 +39,7 @@ func (g *gaps) before(key []byte) (last []byte, ok bool) {
 func (g *gaps) has(key []byte) bool {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
-	_, end, ok := g.ends.lower(key)
+	_, end, ok := g.ends.Lower(key)
 	return ok && bytes.Compare(end, key) > 0
 }
 
@@ -52,50 +54,50 @@ func (g *gaps) learn(epoch uint64, key, end []byte) {
 }
 
 func (g *gaps) set(key, end []byte) {
-	if g.ends.count >= maxGaps {
-		g.ends = tree[[]byte]{}
+	if g.ends.Len() >= maxGaps {
+		g.ends = btree.Tree[[]byte]{}
 	}
-	g.ends.set(key, end)
+	g.ends.Set(key, end)
 }
 
 // beginCommit splits the gaps at the transaction's new keys, before they appear in the store.
-func (g *gaps) begin(over *tree[*pending]) {
+func (g *gaps) beginCommit(overlay *btree.Tree[*pending]) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.epoch++
-	if g.ends.count == 0 {
+	if g.ends.Len() == 0 {
 		return
 	}
-	over.each(func(key []byte, p *pending) {
-		if p.row == nil || p.had {
+	overlay.Each(func(key []byte, p *pending) {
+		if p.row == nil || p.inStore {
 			return
 		}
-		if last, end, ok := g.ends.lower(key); ok && bytes.Compare(end, key) > 0 {
-			g.ends.set(last, key)
+		if last, end, ok := g.ends.Lower(key); ok && bytes.Compare(end, key) > 0 {
+			g.ends.Set(last, key)
 			g.set(key, end)
 		}
 	})
 }
 
 // endCommit merges the gaps on both sides of each key that the commit removed from the store.
-func (g *gaps) end(over *tree[*pending]) {
+func (g *gaps) endCommit(overlay *btree.Tree[*pending]) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.epoch++
-	if g.ends.count == 0 {
+	if g.ends.Len() == 0 {
 		return
 	}
-	over.each(func(key []byte, p *pending) {
-		if p.row != nil || !p.had {
+	overlay.Each(func(key []byte, p *pending) {
+		if p.row != nil || !p.inStore {
 			return
 		}
-		beyond, known := g.ends.get(key)
+		beyond, known := g.ends.Get(key)
 		if !known {
 			return
 		}
-		g.ends.delete(key)
-		if last, end, ok := g.ends.lower(key); ok && bytes.Equal(end, key) {
-			g.ends.set(last, beyond)
+		g.ends.Delete(key)
+		if last, end, ok := g.ends.Lower(key); ok && bytes.Equal(end, key) {
+			g.ends.Set(last, beyond)
 		}
 	})
 }

@@ -85,7 +85,7 @@ func New(kv KV, cfg Config) *Index {
 		return true
 	})
 	for _, st := range subs {
-		st.load(x)
+		st.loadMaxKeys(x)
 	}
 	x.subs.Store(&subs)
 	return x
@@ -93,10 +93,10 @@ func New(kv KV, cfg Config) *Index {
 
 // subgroup is the in-memory state of one subgroup.
 type subgroup struct {
-	id     ids.Subgroup
-	intent atomic.Int64 // hlc.Timestamp; no later commit has reached the store
-	newest atomic.Int64 // hlc.Timestamp: all commits up to it are visible
-	high   high         // raised before a key reaches the store
+	id      ids.Subgroup
+	intent  atomic.Int64 // hlc.Timestamp; no later commit has reached the store
+	newest  atomic.Int64 // hlc.Timestamp: all commits up to it are visible
+	maxKeys maxKeys      // raised before a key reaches the store
 }
 
 // subgroup returns the state of a subgroup, creating it on first use.
@@ -126,7 +126,7 @@ func (x *Index) Newest(sub ids.Subgroup) hlc.Timestamp {
 // At returns a Reader of the subgroup as of a timestamp. If at is after the newest commit, each
 // read sees the state that is current when it runs.
 func (x *Index) At(sub ids.Subgroup, at hlc.Timestamp) Reader {
-	return &view{x: x, sub: x.subgroup(sub), at: at}
+	return &reader{x: x, sub: x.subgroup(sub), at: at}
 }
 
 // Meta returns the committed value that SetMeta stored under key.
@@ -140,10 +140,10 @@ func (x *Index) Meta(key string) ([]byte, bool) {
 
 func metaKey(key string) []byte { return append([]byte{tableMeta}, key...) }
 
-// History calls fn for every version of a key, the newest first, until fn returns false. A version with
-// deleted set has no value. value is valid only during the call.
+// History calls fn for every version of a key, the newest first, until fn returns false. A version
+// with deleted set has no value. value is valid only during the call.
 func (x *Index) History(sub ids.Subgroup, key []byte, fn func(since hlc.Timestamp, value []byte, deleted bool) bool) {
-	v := view{x: x, sub: x.subgroup(sub), at: hlc.Latest}
+	v := reader{x: x, sub: x.subgroup(sub), at: hlc.Latest}
 	live := hlc.Latest
 	if r, _, _ := v.newest(key); r != nil {
 		live = r.since()

@@ -42,13 +42,13 @@ func appendLive(dst []byte, sub ids.Subgroup, key []byte) []byte {
 func liveRange(sub ids.Subgroup, from, to []byte) (lo, hi []byte) {
 	lo = appendLive(make([]byte, 0, prefixLen+len(from)), sub, from)
 	if to == nil {
-		return lo, after(tableLive, sub)
+		return lo, tableEnd(tableLive, sub)
 	}
 	return lo, appendLive(make([]byte, 0, prefixLen+len(to)), sub, to)
 }
 
 // tableEnd returns the exclusive upper bound of a subgroup's keys in a table.
-func after(table byte, sub ids.Subgroup) []byte {
+func tableEnd(table byte, sub ids.Subgroup) []byte {
 	if sub == math.MaxUint16 {
 		return []byte{table + 1}
 	}
@@ -85,7 +85,7 @@ func historyOf(sub ids.Subgroup, key []byte, at hlc.Timestamp) (lo, hi []byte) {
 func historyRange(sub ids.Subgroup, from, to []byte) (lo, hi []byte) {
 	lo = appendEscaped(prefix(nil, tableHistory, sub), from)
 	if to == nil {
-		return lo, after(tableHistory, sub)
+		return lo, tableEnd(tableHistory, sub)
 	}
 	return lo, appendEscaped(prefix(nil, tableHistory, sub), to)
 }

@@ -3,13 +3,15 @@ package index
 import (
 	"fmt"
 	"sync"
+
+	"dfs/internal/index/btree"
 )
 
 // Mem is a deterministic in-memory KV for tests and simulation.
 type Mem struct {
 	mu      sync.Mutex
-	now     tree[[]byte]
-	flushed tree[[]byte]
+	current btree.Tree[[]byte]
+	flushed btree.Tree[[]byte]
 }
 
 // NewMem returns an empty store.
@@ -19,7 +21,7 @@ func NewMem() *Mem { return new(Mem) }
 func (m *Mem) Get(key []byte) ([]byte, bool, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	v, ok := m.now.get(key)
+	v, ok := m.current.Get(key)
 	return v, ok, nil
 }
 
@@ -27,7 +29,7 @@ func (m *Mem) Get(key []byte) ([]byte, bool, error) {
 func (m *Mem) Iter(from, to []byte) (Iter, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return &memIter{treeIter[[]byte]{tree: m.now.snapshot(), from: from, to: to}}, nil
+	return &memIter{treeIter[[]byte]{tree: m.current.Snapshot(), from: from, to: to}}, nil
 }
 
 // Apply applies the changes atomically. It panics if a key marked New exists.
@@ -36,12 +38,12 @@ func (m *Mem) Apply(changes []Change) error {
 	defer m.mu.Unlock()
 	for _, c := range changes {
 		if c.Delete {
-			m.now.delete(c.Key)
+			m.current.Delete(c.Key)
 		} else {
-			if _, ok := m.now.get(c.Key); ok && c.New {
+			if _, ok := m.current.Get(c.Key); ok && c.New {
 				panic(fmt.Sprintf("index: %q was added but exists", c.Key))
 			}
-			m.now.set(c.Key, c.Value)
+			m.current.Set(c.Key, c.Value)
 		}
 	}
 	return nil
@@ -51,7 +53,7 @@ func (m *Mem) Apply(changes []Change) error {
 func (m *Mem) Flush() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.flushed = m.now.snapshot()
+	m.flushed = m.current.Snapshot()
 	return nil
 }
 
@@ -59,14 +61,14 @@ func (m *Mem) Flush() error {
 func (m *Mem) Crash() *Mem {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return &Mem{now: m.flushed.snapshot(), flushed: m.flushed.snapshot()}
+	return &Mem{current: m.flushed.Snapshot(), flushed: m.flushed.Snapshot()}
 }
 
 // Len returns the number of rows in all tables.
 func (m *Mem) Len() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.now.count
+	return m.current.Len()
 }
 
 // Close does nothing.

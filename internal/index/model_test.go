@@ -41,24 +41,24 @@ func (m model) put(sub ids.Subgroup, key string, v version) {
 	if len(all) > 0 && newest.at == v.at {
 		all = all[:len(all)-1]
 	}
-	if passing([]byte(key)) {
+	if unversioned([]byte(key)) {
 		all = nil
 	}
 	m[sub][key] = append(all, v)
 }
 
 // unversioned reports whether the tests write key without history.
-func passing(key []byte) bool { return len(key) > 0 && key[0] == 2 }
+func unversioned(key []byte) bool { return len(key) > 0 && key[0] == 2 }
 
 func (m model) write(w Writer, sub ids.Subgroup, key []byte, v version) {
 	_, existed := m.get(sub, string(key), hlc.Latest)
 	m.put(sub, string(key), v)
 	switch {
-	case v.deleted && passing(key):
+	case v.deleted && unversioned(key):
 		w.DeletePassing(key)
 	case v.deleted:
 		w.Delete(key)
-	case passing(key):
+	case unversioned(key):
 		w.PutPassing(key, []byte(v.value))
 	case !existed:
 		w.Add(key, []byte(v.value))
@@ -125,7 +125,8 @@ func (m model) check(t *testing.T, r Reader, rng *rand.Rand, sub ids.Subgroup, a
 		got = append(got, string(k)+"="+string(v))
 		return len(got) < limit
 	})
-	if limit = max(limit, 1); len(want) > limit {
+	limit = max(limit, 1)
+	if len(want) > limit {
 		want = want[:limit]
 	}
 	if !slices.Equal(got, want) {
@@ -147,7 +148,7 @@ func (m model) checkHistory(t *testing.T, x *Index, sub ids.Subgroup, key []byte
 	})
 	// Creating and deleting a key at one timestamp leaves a redundant tombstone. Ignore those.
 	want = slices.Clone(m[sub][string(key)])
-	if passing(key) && len(want) > 0 && want[0].deleted {
+	if unversioned(key) && len(want) > 0 && want[0].deleted {
 		want = nil
 	}
 	slices.Reverse(want)
@@ -181,7 +182,9 @@ func randomSub(rng *rand.Rand) ids.Subgroup {
 func stores(t *testing.T, test func(t *testing.T, kv KV)) {
 	t.Run("mem", func(t *testing.T) { test(t, NewMem()) })
 	t.Run("pebble", func(t *testing.T) {
-		kv, err := OpenPebble("index", PebbleConfig{FS: vfs.NewMem(), MemtableBytes: 64 << 10, BufferBytes: 8 << 10, BlockCacheBytes: 1 << 20})
+		kv, err := OpenPebble("index", PebbleConfig{
+			FS: vfs.NewMem(), MemtableBytes: 64 << 10, BufferBytes: 8 << 10, BlockCacheBytes: 1 << 20,
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -241,12 +244,12 @@ func deleteInScan(t *testing.T, w Writer, m model, sub ids.Subgroup, now hlc.Tim
 		case 0:
 			m.write(w, sub, k, version{at: now, deleted: true})
 		case 1:
-			behind := key + "\x00"
-			m.write(w, sub, []byte(behind), version{at: now, deleted: true})
+			later := key + "\x00"
+			m.write(w, sub, []byte(later), version{at: now, deleted: true})
 		case 2:
-			behind := key + "!"
-			if len(behind) < 6 {
-				m.write(w, sub, []byte(behind), version{at: now, value: "new"})
+			later := key + "!"
+			if len(later) < 6 {
+				m.write(w, sub, []byte(later), version{at: now, value: "new"})
 			}
 		}
 		return true
@@ -312,7 +315,7 @@ func TestDiscard(t *testing.T) {
 
 // X5: a value replaced at its own timestamp leaves no history row, and a key created and deleted in
 // one Tx leaves only a tombstone.
-func TestSameMoment(t *testing.T) {
+func TestSameTimestamp(t *testing.T) {
 	kv := &watchedKV{KV: NewMem()}
 	x := New(kv, Config{})
 	counts := make(map[byte]int)
@@ -326,7 +329,8 @@ func TestSameMoment(t *testing.T) {
 		tx := x.Begin()
 		w := tx.Writer(1, at)
 		for i := range keys {
-			if w.Put([]byte(keys[i:i+1]), []byte(value)); value == "" {
+			w.Put([]byte(keys[i:i+1]), []byte(value))
+			if value == "" {
 				w.Delete([]byte(keys[i : i+1]))
 			}
 		}

@@ -87,7 +87,7 @@ type pebbleKV struct {
 
 // Pebble is the on-disk KV: a Pebble database with a memtable in front of it.
 type Pebble struct {
-	*buffer
+	*memtable
 	disk *pebbleKV
 }
 
@@ -99,7 +99,7 @@ func (p *Pebble) Checkpoint(dir string) error {
 		return err
 	}
 	if err := p.disk.db.Checkpoint(dir); err != nil {
-		return kindOf(err, "checkpoint the index")
+		return wrapPebbleError(err, "checkpoint the index")
 	}
 	return p.disk.Err()
 }
@@ -107,11 +107,11 @@ func (p *Pebble) Checkpoint(dir string) error {
 // Size returns the bytes that the store's current tables take on disk.
 func (p *Pebble) Size() int64 { return int64(p.disk.db.Metrics().Table.Local.LiveSize) }
 
-// Compact rewrites the store without the rows that were deleted before the last Flush. It needs up to
-// Size bytes of free space.
+// Compact rewrites the store without the rows that were deleted before the last Flush. It needs up
+// to Size bytes of free space.
 func (p *Pebble) Compact(ctx context.Context) error {
 	if err := p.disk.db.Compact(ctx, []byte{0}, []byte{0xff}, false); err != nil {
-		return kindOf(err, "compact the index")
+		return wrapPebbleError(err, "compact the index")
 	}
 	return p.disk.Err()
 }
@@ -134,10 +134,10 @@ func OpenPebble(dir string, cfg PebbleConfig) (*Pebble, error) {
 		return nil, stopped
 	}
 	if err != nil {
-		return nil, kindOf(err, "open index "+dir)
+		return nil, wrapPebbleError(err, "open index "+dir)
 	}
 	kv.db = db
-	return &Pebble{newBuffer(kv, cfg.BufferBytes), kv}, nil
+	return &Pebble{newMemtable(kv, cfg.BufferBytes), kv}, nil
 }
 
 func (c PebbleConfig) options(fs *stoppableFS) *pebble.Options {
@@ -149,14 +149,15 @@ func (c PebbleConfig) options(fs *stoppableFS) *pebble.Options {
 		Cache:                       pebble.NewCache(c.BlockCacheBytes + 2*int64(c.MemtableBytes)),
 		MemTableSize:                uint64(c.MemtableBytes),
 		MemTableStopWritesThreshold: stopMemtables,
-		L0CompactionThreshold:       8, // with 2, an rm -r of 100,000 files rewrote each row five times and took a third longer
-		L0StopWritesThreshold:       64,
-		LBaseMaxBytes:               64 << 20,
-		MaxOpenFiles:                c.MaxOpenFiles,
-		CompactionConcurrencyRange:  func() (int, int) { return 1, 2 },
-		Logger:                      storeLog{c.Logf},
+		// with 2, an rm -r of 100,000 files rewrote each row five times and took a third longer
+		L0CompactionThreshold:      8,
+		L0StopWritesThreshold:      64,
+		LBaseMaxBytes:              64 << 20,
+		MaxOpenFiles:               c.MaxOpenFiles,
+		CompactionConcurrencyRange: func() (int, int) { return 1, 2 },
+		Logger:                     storeLog{c.Logf},
 		EventListener: &pebble.EventListener{
-			BackgroundError: func(err error) { fs.stop(kindOf(err, "index flush or compaction")) },
+			BackgroundError: func(err error) { fs.stop(wrapPebbleError(err, "index flush or compaction")) },
 			DataCorruption: func(info pebble.DataCorruptionInfo) {
 				fs.stop(errs.New(errs.Corrupt, "index: %v", info))
 			},
@@ -190,7 +191,7 @@ func (l storeLog) Errorf(format string, args ...any) { l.Infof(format, args...) 
 func (l storeLog) Fatalf(format string, args ...any) { panic("index: " + fmt.Sprintf(format, args...)) }
 
 // wrapPebbleError wraps err with the matching errs.Kind and the name of the operation.
-func kindOf(err error, what string) error {
+func wrapPebbleError(err error, what string) error {
 	kind := errs.KindOf(err)
 	switch {
 	case vfs.IsNoSpaceError(err):
@@ -206,13 +207,13 @@ func kindOf(err error, what string) error {
 func (kv *pebbleKV) Get(key []byte) (value []byte, ok bool, err error) {
 	it, err := kv.db.NewIter(&pebble.IterOptions{UseL6Filters: true})
 	if err != nil {
-		return nil, false, kindOf(err, "index get")
+		return nil, false, wrapPebbleError(err, "index get")
 	}
 	if it.SeekPrefixGE(key) && bytes.Equal(it.Key(), key) {
 		value, ok = append([]byte{}, it.Value()...), true
 	}
 	if err := it.Close(); err != nil {
-		return nil, false, kindOf(err, "index get")
+		return nil, false, wrapPebbleError(err, "index get")
 	}
 	return value, ok, nil
 }
@@ -220,7 +221,7 @@ func (kv *pebbleKV) Get(key []byte) (value []byte, ok bool, err error) {
 func (kv *pebbleKV) Iter(from, to []byte) (Iter, error) {
 	it, err := kv.db.NewIter(&pebble.IterOptions{LowerBound: from, UpperBound: to})
 	if err != nil {
-		return nil, kindOf(err, "index iterator")
+		return nil, wrapPebbleError(err, "index iterator")
 	}
 	return pebbleIter{it}, nil
 }
@@ -230,7 +231,7 @@ type pebbleIter struct{ *pebble.Iterator }
 
 func (i pebbleIter) Close() error {
 	if err := i.Iterator.Close(); err != nil {
-		return kindOf(err, "index iterator")
+		return wrapPebbleError(err, "index iterator")
 	}
 	return nil
 }
@@ -258,10 +259,10 @@ func (kv *pebbleKV) Apply(changes []Change) error {
 		_ = op.Finish()
 	}
 	if err := b.Commit(pebble.NoSync); err != nil {
-		return kindOf(err, "index commit")
+		return wrapPebbleError(err, "index commit")
 	}
 	if err := b.Close(); err != nil {
-		return kindOf(err, "index commit")
+		return wrapPebbleError(err, "index commit")
 	}
 	// A stalled commit may have resumed only because a failure redirected writes to memory.
 	return kv.fs.Err()
@@ -269,7 +270,7 @@ func (kv *pebbleKV) Apply(changes []Change) error {
 
 func (kv *pebbleKV) Flush() error {
 	if err := kv.db.Flush(); err != nil {
-		return kindOf(err, "index flush")
+		return wrapPebbleError(err, "index flush")
 	}
 	return kv.fs.Err()
 }
@@ -281,7 +282,7 @@ func (kv *pebbleKV) Close() error {
 	kv.fs.closing.Store(true)
 	kv.fs.stop(errs.New(errs.Unavailable, "the index is closed"))
 	if err := kv.db.Close(); err != nil {
-		return kindOf(err, "close index")
+		return wrapPebbleError(err, "close index")
 	}
 	return failed
 }

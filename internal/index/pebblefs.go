@@ -53,7 +53,7 @@ func (fs *stoppableFS) do(what string, change func() error) error {
 	if err == nil || errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	fs.stop(kindOf(err, what))
+	fs.stop(wrapPebbleError(err, what))
 	return nil
 }
 
@@ -68,13 +68,17 @@ func (fs *stoppableFS) Create(name string, category vfs.DiskWriteCategory) (vfs.
 }
 
 // OpenReadWrite opens a file for writing.
-func (fs *stoppableFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
+func (fs *stoppableFS) OpenReadWrite(
+	name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption,
+) (vfs.File, error) {
 	return fs.open(name, "open ", func() (vfs.File, error) { return fs.FS.OpenReadWrite(name, category, opts...) })
 }
 
 // ReuseForWrite renames a file and opens it for writing.
 func (fs *stoppableFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	return fs.open(newname, "reuse ", func() (vfs.File, error) { return fs.FS.ReuseForWrite(oldname, newname, category) })
+	return fs.open(newname, "reuse ", func() (vfs.File, error) {
+		return fs.FS.ReuseForWrite(oldname, newname, category)
+	})
 }
 
 // open opens a file for writing: on disk, or after the failure in memory.
@@ -144,14 +148,14 @@ func (fs *stoppableFS) Unwrap() vfs.FS { return fs.FS }
 // writeBufferBytes is the size of sstable writes. Pebble writes each block separately from a
 // dedicated goroutine. Without buffering, every block's system call would make the Go scheduler
 // wake a thread, find no work for it and park it again.
-const gatherBytes = 256 << 10
+const writeBufferBytes = 256 << 10
 
 // stoppableFile is a file or directory on disk that is open for writing.
 type stoppableFile struct {
 	vfs.File
 	fs   *stoppableFS
 	name string
-	held []byte // buffered sstable bytes
+	buf  []byte // buffered sstable bytes
 }
 
 // result returns the error to report to Pebble. For an sstable that is the real failure, so that
@@ -174,7 +178,8 @@ func (f *stoppableFile) Write(p []byte) (int, error) {
 	if !strings.HasSuffix(f.name, tableSuffix) {
 		return len(p), f.write(p)
 	}
-	if f.held = append(f.held, p...); len(f.held) < gatherBytes {
+	f.buf = append(f.buf, p...)
+	if len(f.buf) < writeBufferBytes {
 		return len(p), f.result()
 	}
 	return len(p), f.flush()
@@ -186,11 +191,11 @@ func (f *stoppableFile) write(p []byte) error {
 
 // flush writes the buffered bytes.
 func (f *stoppableFile) flush() error {
-	if len(f.held) == 0 {
+	if len(f.buf) == 0 {
 		return f.result()
 	}
-	err := f.write(f.held)
-	f.held = f.held[:0]
+	err := f.write(f.buf)
+	f.buf = f.buf[:0]
 	return err
 }
 

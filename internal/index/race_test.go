@@ -103,7 +103,7 @@ func TestScanDuringCommit(t *testing.T) {
 		return s + fmt.Sprintf("last %s=%s", k, v)
 	}
 	const want = "a=1 b=1 last b=1"
-	for _, moment := range []byte{tableLive, tableHistory, 0} {
+	for _, table := range []byte{tableLive, tableHistory, 0} {
 		kv := &watchedKV{KV: NewMem()}
 		x := New(kv, Config{})
 		tx := x.Begin()
@@ -133,7 +133,7 @@ func TestScanDuringCommit(t *testing.T) {
 				busy = false
 			}
 		}
-		if moment == 0 {
+		if table == 0 {
 			kv.beforeApply = func([]Change) {
 				if got := list(x.At(1, 10)); got != want || x.Newest(1) != 10 {
 					t.Fatalf("within a commit: %s at %d", got, x.Newest(1))
@@ -143,14 +143,14 @@ func TestScanDuringCommit(t *testing.T) {
 			change()
 		} else {
 			kv.onIter = func(from []byte) {
-				if from[0] == moment {
+				if from[0] == table {
 					once()
 				}
 			}
 		}
 		for range 3 {
 			if got := list(x.At(1, 10)); got != want {
-				t.Fatalf("commit at an iterator of table %d: %s", moment, got)
+				t.Fatalf("commit at an iterator of table %d: %s", table, got)
 			}
 		}
 	}
@@ -179,7 +179,7 @@ func TestReadersDuringCommits(t *testing.T) {
 					if rng.IntN(2) == 0 {
 						at = rng.Int64N(at + 1)
 					}
-					if err := checkMoment(x.At(1, hlc.Timestamp(at)), hlc.Timestamp(at), keys, rng); err != nil {
+					if err := checkStateAt(x.At(1, hlc.Timestamp(at)), hlc.Timestamp(at), keys, rng); err != nil {
 						t.Error(err)
 						return
 					}
@@ -211,7 +211,7 @@ func TestReadersDuringCommits(t *testing.T) {
 	})
 }
 
-func checkMoment(r Reader, at hlc.Timestamp, keys int, rng *rand.Rand) error {
+func checkStateAt(r Reader, at hlc.Timestamp, keys int, rng *rand.Rand) error {
 	want, last := "", ""
 	before := make([]string, keys) // predecessor of each key
 	for k := range keys {
@@ -231,7 +231,8 @@ func checkMoment(r Reader, at hlc.Timestamp, keys int, rng *rand.Rand) error {
 	}
 	for range 10 {
 		k := rng.IntN(keys)
-		if key, v, ok := r.Last([]byte("key"), fmt.Appendf(nil, "key%02d", k)); ok != (before[k] != "") || ok && string(key)+"="+string(v)+" " != before[k] {
+		if key, v, ok := r.Last([]byte("key"), fmt.Appendf(nil, "key%02d", k)); ok != (before[k] != "") ||
+			ok && string(key)+"="+string(v)+" " != before[k] {
 			return fmt.Errorf("X4: last before key%02d at %d: %s=%s, want %s", k, at, key, v, before[k])
 		}
 		want, wantOK := valueAt(k, at)
@@ -243,7 +244,7 @@ func checkMoment(r Reader, at hlc.Timestamp, keys int, rng *rand.Rand) error {
 }
 
 // X9: Last reads the store once per gap, even as keys are created and deleted in it.
-func TestGapsSpareTheStore(t *testing.T) {
+func TestGapsAvoidStoreReads(t *testing.T) {
 	asked := 0
 	kv := &watchedKV{KV: NewMem(), onIter: func([]byte) { asked++ }}
 	x := New(kv, Config{})
@@ -263,7 +264,8 @@ func TestGapsSpareTheStore(t *testing.T) {
 			put(t, x, at, step.key, step.value)
 		}
 		asked = 0
-		if k, v, ok := x.At(1, at).Last([]byte("a"), []byte(step.before)); !ok || string(k) != step.want || string(v) != "1" {
+		if k, v, ok := x.At(1, at).Last([]byte("a"), []byte(step.before)); !ok || string(k) != step.want ||
+			string(v) != "1" {
 			t.Errorf("step %d: Last before %q = %q, %q, %v; want %q", i, step.before, k, v, ok, step.want)
 		}
 		if asked > 0 && i > 0 {
@@ -283,7 +285,7 @@ func TestCacheSpreadsNeighbours(t *testing.T) {
 	for i := range uint64(keys) {
 		live := binary.BigEndian.AppendUint64([]byte("\x03\x00\x01e12345678"), 4096*i)
 		for s := range c.shards {
-			if at, _ := c.at(live); at == &c.shards[s] {
+			if at, _ := c.shardFor(live); at == &c.shards[s] {
 				hits[s]++
 			}
 		}

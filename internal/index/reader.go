@@ -7,10 +7,10 @@ import (
 )
 
 // keyBufSize is the longest live key that can be looked up in the cache without allocating.
-const keyRoom = 320
+const keyBufSize = 320
 
 // reader implements Reader.
-type view struct {
+type reader struct {
 	x   *Index
 	sub *subgroup
 	at  hlc.Timestamp
@@ -25,31 +25,31 @@ func MomentOf(r Reader) hlc.Timestamp {
 }
 
 // Timestamp returns the timestamp at which v reads.
-func (v *view) Moment() hlc.Timestamp { return v.at }
+func (v *reader) Moment() hlc.Timestamp { return v.at }
 
 // cached looks up the newest row of key in the cache (see cacheShard.get). It is separate from
 // newest so that the encoded key stays on the stack.
-func (v *view) cached(key []byte) (r row, since hlc.Timestamp, ok bool) {
-	var room [keyRoom]byte
-	live := appendLive(room[:0], v.sub.id, key)
-	shard, hash := v.x.cache.at(live)
+func (v *reader) cached(key []byte) (r row, since hlc.Timestamp, ok bool) {
+	var buf [keyBufSize]byte
+	live := appendLive(buf[:0], v.sub.id, key)
+	shard, hash := v.x.cache.shardFor(live)
 	return shard.get(hash, live)
 }
 
 // newest returns the newest row of key. If the key is absent, the row is nil and since is a
 // timestamp from which it has been absent.
-func (v *view) newest(key []byte) (r row, since hlc.Timestamp, ok bool) {
+func (v *reader) newest(key []byte) (r row, since hlc.Timestamp, ok bool) {
 	if r, since, ok := v.cached(key); ok {
 		return r, since, r != nil
 	}
-	if v.sub.high.beyond(key) {
+	if v.sub.maxKeys.beyond(key) {
 		return nil, hlc.Timestamp(v.sub.intent.Load()), false
 	}
 	live := appendLive(make([]byte, 0, prefixLen+len(key)), v.sub.id, key)
 	if v.x.gaps.has(live) {
 		return nil, hlc.Timestamp(v.sub.intent.Load()), false
 	}
-	shard, hash := v.x.cache.at(live)
+	shard, hash := v.x.cache.shardFor(live)
 	epoch := shard.epoch.Load()
 	r, ok, err := v.x.kv.Get(live)
 	if err != nil {
@@ -68,11 +68,11 @@ func (v *view) newest(key []byte) (r row, since hlc.Timestamp, ok bool) {
 }
 
 // Get returns the value of key at the reader's timestamp.
-func (v *view) Get(key []byte) ([]byte, bool) {
+func (v *reader) Get(key []byte) ([]byte, bool) {
 	r, since, ok := v.newest(key)
 	switch {
 	case since > v.at:
-		return v.past(key)
+		return v.getHistorical(key)
 	case ok:
 		return r.value(), true
 	}
@@ -80,7 +80,7 @@ func (v *view) Get(key []byte) ([]byte, bool) {
 }
 
 // getHistorical looks up key in the history table only.
-func (v *view) past(key []byte) (value []byte, ok bool) {
+func (v *reader) getHistorical(key []byte) (value []byte, ok bool) {
 	lo, hi := historyOf(v.sub.id, key, v.at)
 	v.x.each(lo, hi, func(_, row []byte) bool {
 		value, ok = visible(row)
@@ -100,14 +100,14 @@ func visible(r row) (value []byte, ok bool) {
 
 // isCurrent reports whether no commit after the reader's timestamp has begun. If so, a live
 // iterator created before the call has exactly the state at that timestamp.
-func (v *view) exact() bool { return hlc.Timestamp(v.sub.intent.Load()) <= v.at }
+func (v *reader) isCurrent() bool { return hlc.Timestamp(v.sub.intent.Load()) <= v.at }
 
 // Scan visits the keys in [from, to) at the reader's timestamp.
-func (v *view) Scan(from, to []byte, fn func(key, value []byte) bool) {
+func (v *reader) Scan(from, to []byte, fn func(key, value []byte) bool) {
 	lo, hi := liveRange(v.sub.id, from, to)
 	live := v.x.iter(lo, hi)
 	defer live.close()
-	if !v.exact() {
+	if !v.isCurrent() {
 		v.merge(live, lo, from, to, fn)
 		return
 	}
@@ -119,15 +119,15 @@ func (v *view) Scan(from, to []byte, fn func(key, value []byte) bool) {
 }
 
 // Last returns the greatest key in [from, to) at the reader's timestamp.
-func (v *view) Last(from, to []byte) (key, value []byte, ok bool) {
+func (v *reader) Last(from, to []byte) (key, value []byte, ok bool) {
 	lo, hi := liveRange(v.sub.id, from, to)
 	if live, r, known := v.lastKnown(lo, hi); known {
 		return unprefixed(live, r)
 	}
-	epoch, end := v.x.gaps.now(), after(tableLive, v.sub.id)
+	epoch, end := v.x.gaps.loadEpoch(), tableEnd(tableLive, v.sub.id)
 	live := v.x.iter(lo, end)
 	defer live.close()
-	if !v.exact() {
+	if !v.isCurrent() {
 		return v.mergeLast(live, hi, from, to)
 	}
 	return unprefixed(live.last(hi, end, epoch))
@@ -143,8 +143,8 @@ func unprefixed(live []byte, r row) (key, value []byte, ok bool) {
 
 // lastKnown tries to answer Last for [lo, hi) from the gaps. If known is true, r is the last row,
 // or nil if the range is empty.
-func (v *view) lastKnown(lo, hi []byte) (live []byte, r row, known bool) {
-	epoch := v.x.gaps.now()
+func (v *reader) lastKnown(lo, hi []byte) (live []byte, r row, known bool) {
+	epoch := v.x.gaps.loadEpoch()
 	live, known = v.x.gaps.before(hi)
 	if !known || epoch%2 != 0 {
 		return nil, nil, false
@@ -152,7 +152,7 @@ func (v *view) lastKnown(lo, hi []byte) (live []byte, r row, known bool) {
 	if bytes.Compare(live, lo) >= 0 {
 		r, _, known = v.newest(live[prefixLen:])
 	}
-	return live, r, known && v.exact() && v.x.gaps.now() == epoch
+	return live, r, known && v.isCurrent() && v.x.gaps.loadEpoch() == epoch
 }
 
 // last moves to the last row before hi and records the gap that follows it. The cursor must have

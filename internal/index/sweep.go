@@ -11,9 +11,9 @@ import (
 // timestamp needs. It only reads: the caller passes the rows to Tx.DeleteRows in the order found.
 // If a crash undoes the deletions, the next Sweep finds the rows again.
 type Sweep struct {
-	x    *Index
-	sub  ids.Subgroup
-	seen func(key []byte, since, until hlc.Timestamp) bool
+	x        *Index
+	sub      ids.Subgroup
+	retained func(key []byte, since, until hlc.Timestamp) bool
 
 	at, end []byte // range of store keys that remains to be scanned
 	group   []byte // prefix of the current key's rows
@@ -27,9 +27,9 @@ type Sweep struct {
 
 // Sweep starts a scan of a subgroup's history. retained reports whether key may still be read at
 // some timestamp in [since, until). Once it returns false for an interval, it must always do so.
-func (x *Index) Sweep(sub ids.Subgroup, seen func(key []byte, since, until hlc.Timestamp) bool) *Sweep {
+func (x *Index) Sweep(sub ids.Subgroup, retained func(key []byte, since, until hlc.Timestamp) bool) *Sweep {
 	lo, hi := historyRange(sub, nil, nil)
-	return &Sweep{x: x, sub: sub, seen: seen, at: lo, end: hi}
+	return &Sweep{x: x, sub: sub, retained: retained, at: lo, end: hi}
 }
 
 // Next examines up to limit rows and returns the store keys of the garbage found. more is false at
@@ -44,13 +44,13 @@ func (s *Sweep) Next(limit int) (rows [][]byte, more bool) {
 			return rows, true
 		}
 		n++
-		rows = s.look(rows, it.Key(), it.Value())
+		rows = s.visit(rows, it.Key(), it.Value())
 	}
 	return s.finish(rows), false
 }
 
 // visit examines one history row and appends any garbage to rows.
-func (s *Sweep) look(rows [][]byte, k []byte, r row) [][]byte {
+func (s *Sweep) visit(rows [][]byte, k []byte, r row) [][]byte {
 	since := rowTime(k)
 	newest := s.group == nil || !bytes.HasPrefix(k, s.group)
 	if newest {
@@ -58,7 +58,7 @@ func (s *Sweep) look(rows [][]byte, k []byte, r row) [][]byte {
 		s.group = bytes.Clone(k[:len(k)-8])
 		s.key = appendUnescaped(s.key[:0], s.group[prefixLen:len(s.group)-2])
 		s.until = since + 1
-		if !s.seen(s.key, since, s.until) { // otherwise the row's end is irrelevant
+		if !s.retained(s.key, since, s.until) { // otherwise the row's end is irrelevant
 			s.until = s.live()
 		}
 	}
@@ -66,7 +66,7 @@ func (s *Sweep) look(rows [][]byte, k []byte, r row) [][]byte {
 	s.until = since
 	switch {
 	case newest && until <= since: // shadowed; the live row may later move to this key (X5)
-	case !s.seen(s.key, since, until):
+	case !s.retained(s.key, since, until):
 		rows = append(rows, bytes.Clone(k))
 		s.Bytes += int64(len(k) + len(r))
 	case !r.deleted():
@@ -121,7 +121,8 @@ func (x *Index) Values(sub ids.Subgroup, from, to []byte, fn func(value []byte) 
 		return going
 	}
 	lo, hi := liveRange(sub, from, to)
-	if x.each(lo, hi, see); going {
+	x.each(lo, hi, see)
+	if going {
 		lo, hi = historyRange(sub, from, to)
 		x.each(lo, hi, see)
 	}

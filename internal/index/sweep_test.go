@@ -10,17 +10,18 @@ import (
 )
 
 // retention is a set of retained timestamps: all at or after from, plus the earlier cuts.
-type keeping struct {
+type retention struct {
 	from hlc.Timestamp
 	cuts []hlc.Timestamp
 }
 
-func (k *keeping) seen(since, until hlc.Timestamp) bool {
-	return until > max(since, k.from) || slices.ContainsFunc(k.cuts, func(c hlc.Timestamp) bool { return since <= c && c < until })
+func (k *retention) retained(since, until hlc.Timestamp) bool {
+	return until > max(since, k.from) ||
+		slices.ContainsFunc(k.cuts, func(c hlc.Timestamp) bool { return since <= c && c < until })
 }
 
 // advance expires random timestamps.
-func (k *keeping) advance(rng *rand.Rand, now hlc.Timestamp) {
+func (k *retention) advance(rng *rand.Rand, now hlc.Timestamp) {
 	from := k.from + hlc.Timestamp(rng.Int64N(int64(now-k.from)+1))
 	for range rng.IntN(3) {
 		if from > k.from {
@@ -31,7 +32,7 @@ func (k *keeping) advance(rng *rand.Rand, now hlc.Timestamp) {
 	k.cuts = slices.DeleteFunc(k.cuts, func(hlc.Timestamp) bool { return rng.IntN(4) == 0 })
 }
 
-func forget(t *testing.T, x *Index, rows [][]byte) {
+func deleteRows(t *testing.T, x *Index, rows [][]byte) {
 	t.Helper()
 	tx := x.Begin()
 	tx.Forget(rows)
@@ -46,7 +47,7 @@ func TestSweep(t *testing.T) {
 	stores(t, func(t *testing.T, kv KV) {
 		x := New(kv, Config{})
 		rng := rand.New(rand.NewPCG(3, 4))
-		m, now, k := make(model), hlc.Timestamp(100), &keeping{}
+		m, now, k := make(model), hlc.Timestamp(100), &retention{}
 		check := func() {
 			for range 3 {
 				sub, at := randomSub(rng), k.from+hlc.Timestamp(rng.Int64N(int64(now-k.from)+1))
@@ -60,7 +61,7 @@ func TestSweep(t *testing.T) {
 		for range 150 {
 			now = randomWrites(t, x, m, rng, now)
 			k.advance(rng, now)
-			s, more := x.Sweep(randomSub(rng), anyKey(k.seen)), true
+			s, more := x.Sweep(randomSub(rng), anyKey(k.retained)), true
 			for more {
 				var rows [][]byte
 				rows, more = s.Next(1 + rng.IntN(30))
@@ -68,7 +69,7 @@ func TestSweep(t *testing.T) {
 				for rng.IntN(3) == 0 {
 					now = randomWrites(t, x, m, rng, now+1)
 				}
-				forget(t, x, rows)
+				deleteRows(t, x, rows)
 				check()
 			}
 		}
@@ -96,10 +97,10 @@ func TestSweepHidden(t *testing.T) {
 	}
 	change(10, "old")
 	change(20, "kept")
-	k := keeping{from: 30, cuts: []hlc.Timestamp{20}}
-	rows, _ := x.Sweep(1, anyKey(k.seen)).Next(100)
+	k := retention{from: 30, cuts: []hlc.Timestamp{20}}
+	rows, _ := x.Sweep(1, anyKey(k.retained)).Next(100)
 	change(40, "new")
-	forget(t, x, rows)
+	deleteRows(t, x, rows)
 	if v, ok := x.At(1, 20).Get([]byte("k")); string(v) != "kept" {
 		t.Fatalf("X8: Get at a retained timestamp = %q, %v", v, ok)
 	}
@@ -124,13 +125,13 @@ func TestSweepLeavesNothing(t *testing.T) {
 		_, ok := m.get(sub, key, now)
 		return ok
 	}
-	k := &keeping{from: now + 1}
+	k := &retention{from: now + 1}
 	for _, sub := range subs {
-		s, more := x.Sweep(sub, anyKey(k.seen)), true
+		s, more := x.Sweep(sub, anyKey(k.retained)), true
 		for more {
 			var rows [][]byte
 			rows, more = s.Next(7)
-			forget(t, x, rows)
+			deleteRows(t, x, rows)
 		}
 		lo, hi := historyRange(sub, nil, nil)
 		x.each(lo, hi, func(key, value []byte) bool {

@@ -8,6 +8,7 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/internal/index/btree"
 )
 
 // Tx is an atomic transaction that may span subgroups and timestamps (X1). Live rows are buffered
@@ -16,17 +17,17 @@ import (
 type Tx struct {
 	x       *Index
 	open    bool
-	over    tree[*pending] // uncommitted rows by live key
-	changed int            // counts overlay updates, so that Scan knows when to seek again
-	out     []Change       // history and meta rows; Commit adds the rest
+	overlay btree.Tree[*pending] // uncommitted rows by live key
+	changed int                  // counts overlay updates, so that Scan knows when to seek again
+	out     []Change             // history and meta rows; Commit adds the rest
 	subs    []touched
 }
 
 // pending is the uncommitted state of a live key.
 type pending struct {
-	row   row // nil if the key is deleted
-	since hlc.Timestamp
-	had   bool // the store has a live row for the key
+	row     row // nil if the key is deleted
+	since   hlc.Timestamp
+	inStore bool // the store has a live row for the key
 }
 
 type touched struct {
@@ -48,7 +49,7 @@ func (x *Index) Begin() *Tx {
 func (t *Tx) Writer(sub ids.Subgroup, at hlc.Timestamp) Writer {
 	st := t.x.subgroup(sub)
 	t.touch(st, at)
-	return &writer{t: t, view: view{x: t.x, sub: st, at: hlc.Latest}, tag: at}
+	return &writer{t: t, committed: reader{x: t.x, sub: st, at: hlc.Latest}, at: at}
 }
 
 func (t *Tx) touch(st *subgroup, at hlc.Timestamp) {
@@ -75,7 +76,7 @@ func (t *Tx) SetMeta(key string, value []byte) {
 }
 
 // Len returns the number of keys changed so far, so that the caller can bound a Tx.
-func (t *Tx) Len() int { return t.over.count }
+func (t *Tx) Len() int { return t.overlay.Len() }
 
 // Discard ends the Tx without effect.
 func (t *Tx) Discard() {
@@ -91,17 +92,17 @@ func (t *Tx) Commit() error {
 	if err := t.x.Err(); err != nil {
 		return err
 	}
-	t.over.each(func(live []byte, p *pending) {
+	t.overlay.Each(func(live []byte, p *pending) {
 		switch {
 		case p.row != nil:
-			t.out = append(t.out, Change{Key: live, Value: p.row, New: !p.had})
-		case p.had:
+			t.out = append(t.out, Change{Key: live, Value: p.row, New: !p.inStore})
+		case p.inStore:
 			t.out = append(t.out, Change{Key: live, Delete: true})
 		}
 	})
 	// The package comment explains the order of the following steps.
-	t.x.gaps.begin(&t.over)
-	defer t.x.gaps.end(&t.over)
+	t.x.gaps.beginCommit(&t.overlay)
+	defer t.x.gaps.endCommit(&t.overlay)
 	for _, s := range t.subs {
 		s.st.intent.Store(int64(s.at))
 		key := prefix(make([]byte, 0, prefixLen+8), tableNewest, s.st.id)
@@ -112,7 +113,7 @@ func (t *Tx) Commit() error {
 		t.x.fail(errs.Wrap(errs.KindOf(err), err, "index: commit"))
 		return t.x.Err()
 	}
-	t.over.each(func(live []byte, p *pending) {
+	t.overlay.Each(func(live []byte, p *pending) {
 		t.x.cache.publish(live, p.row, p.since)
 	})
 	for _, s := range t.subs {

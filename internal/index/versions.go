@@ -41,7 +41,8 @@ func (x *Index) Superseded(sub ids.Subgroup, from, to []byte, fn func(Version) b
 
 // Since returns when key got the value that it had at the given time. ok is false if it had none.
 func (x *Index) Since(sub ids.Subgroup, key []byte, at hlc.Timestamp) (since hlc.Timestamp, ok bool) {
-	if since = x.liveSince(sub, key); since <= at && since != hlc.Latest {
+	since = x.liveSince(sub, key)
+	if since <= at && since != hlc.Latest {
 		return since, true
 	}
 	lo, hi := historyOf(sub, key, at)

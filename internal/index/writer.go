@@ -8,18 +8,18 @@ import (
 
 // writer implements Writer by layering the Tx's overlay over the newest committed state.
 type writer struct {
-	t    *Tx
-	view view // reads at hlc.Latest
-	tag  hlc.Timestamp
-	room [keyRoom]byte
+	t         *Tx
+	committed reader // reads at hlc.Latest
+	at        hlc.Timestamp
+	keyBuf    [keyBufSize]byte
 }
 
 // pending returns the overlay's entry of key.
 func (w *writer) pending(key []byte) (*pending, bool) {
-	if w.t.over.count == 0 {
+	if w.t.overlay.Len() == 0 {
 		return nil, false
 	}
-	return w.t.over.get(appendLive(w.room[:0], w.view.sub.id, key))
+	return w.t.overlay.Get(appendLive(w.keyBuf[:0], w.committed.sub.id, key))
 }
 
 // newest returns the row that key has now, nil if it is absent.
@@ -27,7 +27,7 @@ func (w *writer) newest(key []byte) (r row, p *pending) {
 	if p, ok := w.pending(key); ok {
 		return p.row, p
 	}
-	r, _, _ = w.view.newest(key)
+	r, _, _ = w.committed.newest(key)
 	return r, nil
 }
 
@@ -65,11 +65,11 @@ func (w *writer) PutPassing(key, value []byte) {
 
 func (w *writer) put(key, value []byte, old row, p *pending) {
 	n := prefixLen + len(key)
-	buf := appendLive(make([]byte, 0, n+sinceLen+len(value)), w.view.sub.id, key)
+	buf := appendLive(make([]byte, 0, n+sinceLen+len(value)), w.committed.sub.id, key)
 	if old == nil {
-		w.view.sub.high.raise(buf[prefixLen:n:n])
+		w.committed.sub.maxKeys.raise(buf[prefixLen:n:n])
 	}
-	buf = appendRow(buf, w.tag, value)
+	buf = appendRow(buf, w.at, value)
 	w.set(buf[:n:n], buf[n:], old, p)
 }
 
@@ -81,27 +81,27 @@ func (w *writer) Delete(key []byte) {
 	}
 	w.supersede(key, old)
 	// Even a key created at this timestamp needs a tombstone, because it may have older rows.
-	w.t.out = append(w.t.out, Change{Key: w.historyKey(key, w.tag)})
-	w.set(appendLive(nil, w.view.sub.id, key), nil, old, p)
+	w.t.out = append(w.t.out, Change{Key: w.historyKey(key, w.at)})
+	w.set(appendLive(nil, w.committed.sub.id, key), nil, old, p)
 }
 
 // DeleteUnversioned removes key without recording history.
 func (w *writer) DeletePassing(key []byte) {
 	if old, p := w.newest(key); old != nil {
-		w.set(appendLive(nil, w.view.sub.id, key), nil, old, p)
+		w.set(appendLive(nil, w.committed.sub.id, key), nil, old, p)
 	}
 }
 
 // supersede moves the old row of key to history, unless it has the writer's timestamp and so can
 // never be read again.
 func (w *writer) supersede(key []byte, old row) {
-	if old != nil && old.since() < w.tag {
+	if old != nil && old.since() < w.at {
 		w.t.out = append(w.t.out, Change{Key: w.historyKey(key, old.since()), Value: old})
 	}
 }
 
 func (w *writer) historyKey(key []byte, since hlc.Timestamp) []byte {
-	return appendHistory(make([]byte, 0, prefixLen+len(key)+historyEnd+2), w.view.sub.id, key, since)
+	return appendHistory(make([]byte, 0, prefixLen+len(key)+historyEnd+2), w.committed.sub.id, key, since)
 }
 
 // set stores r in the overlay. old is the key's previous row and p its overlay entry; either may be
@@ -109,28 +109,28 @@ func (w *writer) historyKey(key []byte, since hlc.Timestamp) []byte {
 func (w *writer) set(live []byte, r, old row, p *pending) {
 	w.t.changed++
 	if p != nil {
-		p.row, p.since = r, w.tag
+		p.row, p.since = r, w.at
 		return
 	}
-	w.t.over.set(live, &pending{row: r, since: w.tag, had: old != nil})
+	w.t.overlay.Set(live, &pending{row: r, since: w.at, inStore: old != nil})
 }
 
 // Scan visits the keys in [from, to), merging the overlay over the store.
 func (w *writer) Scan(from, to []byte, fn func(key, value []byte) bool) {
-	lo, hi := liveRange(w.view.sub.id, from, to)
-	it := w.view.x.iter(lo, hi)
+	lo, hi := liveRange(w.committed.sub.id, from, to)
+	it := w.committed.x.iter(lo, hi)
 	defer it.close()
 	it.SeekGE(lo)
-	k, p, over := w.t.over.ceil(lo, false)
+	k, p, inOverlay := w.t.overlay.Ceil(lo, false)
 	changed := w.t.changed
 	for {
-		over = over && bytes.Compare(k, hi) < 0
-		if !over && !it.Valid() {
+		inOverlay = inOverlay && bytes.Compare(k, hi) < 0
+		if !inOverlay && !it.Valid() {
 			return
 		}
 		var key []byte
 		var r row
-		covered := over && (!it.Valid() || bytes.Compare(k, it.Key()) <= 0)
+		covered := inOverlay && (!it.Valid() || bytes.Compare(k, it.Key()) <= 0)
 		if covered {
 			key, r = k, p.row
 		} else {
@@ -141,7 +141,7 @@ func (w *writer) Scan(from, to []byte, fn func(key, value []byte) bool) {
 		}
 		if covered || w.t.changed != changed {
 			changed = w.t.changed
-			k, p, over = w.t.over.ceil(key, true)
+			k, p, inOverlay = w.t.overlay.Ceil(key, true)
 		}
 		if it.Valid() && bytes.Compare(it.Key(), key) <= 0 {
 			it.Next()
@@ -151,30 +151,31 @@ func (w *writer) Scan(from, to []byte, fn func(key, value []byte) bool) {
 
 // Last returns the greatest key in [from, to).
 func (w *writer) Last(from, to []byte) (key, value []byte, ok bool) {
-	lo, hi := liveRange(w.view.sub.id, from, to)
-	k, p, over := w.t.over.lower(hi)
-	if live, r, known := w.view.lastKnown(lo, hi); known {
-		for ; over && bytes.Compare(k, lo) >= 0 && bytes.Compare(k, live) >= 0; k, p, over = w.t.over.lower(k) {
+	lo, hi := liveRange(w.committed.sub.id, from, to)
+	k, p, inOverlay := w.t.overlay.Lower(hi)
+	if live, r, known := w.committed.lastKnown(lo, hi); known {
+		for inOverlay && bytes.Compare(k, lo) >= 0 && bytes.Compare(k, live) >= 0 {
 			if p.row != nil {
 				return unprefixed(k, p.row)
 			}
 			known = !bytes.Equal(k, live) // if this Tx deleted live, its predecessor is needed
+			k, p, inOverlay = w.t.overlay.Lower(k)
 		}
 		if known {
 			return unprefixed(live, r)
 		}
-		k, p, over = w.t.over.lower(hi)
+		k, p, inOverlay = w.t.overlay.Lower(hi)
 	}
-	epoch, end := w.view.x.gaps.now(), after(tableLive, w.view.sub.id)
-	it := w.view.x.iter(lo, end)
+	epoch, end := w.committed.x.gaps.loadEpoch(), tableEnd(tableLive, w.committed.sub.id)
+	it := w.committed.x.iter(lo, end)
 	defer it.close()
 	it.last(hi, end, epoch)
 	for {
-		over = over && bytes.Compare(k, lo) >= 0
-		if !over && !it.Valid() {
+		inOverlay = inOverlay && bytes.Compare(k, lo) >= 0
+		if !inOverlay && !it.Valid() {
 			return nil, nil, false
 		}
-		if !over || it.Valid() && bytes.Compare(it.Key(), k) > 0 {
+		if !inOverlay || it.Valid() && bytes.Compare(it.Key(), k) > 0 {
 			return unprefixed(bytes.Clone(it.Key()), bytes.Clone(it.Value()))
 		}
 		if p.row != nil {
@@ -183,6 +184,6 @@ func (w *writer) Last(from, to []byte) (key, value []byte, ok bool) {
 		if it.Valid() && bytes.Equal(it.Key(), k) {
 			it.Prev()
 		}
-		k, p, over = w.t.over.lower(k)
+		k, p, inOverlay = w.t.overlay.Lower(k)
 	}
 }

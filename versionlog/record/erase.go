@@ -8,8 +8,8 @@ import (
 
 // A Tombstone replaces the blocks of one record's data that are no longer referenced while other
 // blocks of it still are. An erased block holds the tombstone, zeros, and four bytes chosen so that
-// the block keeps its checksum. It compresses to almost nothing, and the record can still be verified,
-// replicated and repaired against the metadata that every node has (R6).
+// the block keeps its checksum. It compresses to almost nothing, and the record can still be
+// verified, replicated and repaired against the metadata that every node has (R6).
 //
 // The tombstone contains the record's version and timestamp. Both are assigned after the data was
 // submitted, so file contents are not mistaken for it, even if they are a copy of a log.

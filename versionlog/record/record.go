@@ -59,7 +59,7 @@ func roundUp(n int) int { return (n + Align - 1) &^ (Align - 1) }
 
 func blocks(dataLen int) int { return (dataLen + BlockSize - 1) / BlockSize }
 
-func sumsLen(k Kind, dataLen int) int {
+func checksumsLen(k Kind, dataLen int) int {
 	if k == Pad {
 		return 0
 	}
@@ -68,10 +68,10 @@ func sumsLen(k Kind, dataLen int) int {
 
 // Size returns the encoded length in bytes of a full record other than a Pad.
 func Size(opLen, dataLen int) int {
-	return roundUp(HeaderSize+sumsLen(Op, dataLen)+opLen) + roundUp(dataLen)
+	return roundUp(HeaderSize+checksumsLen(Op, dataLen)+opLen) + roundUp(dataLen)
 }
 
-func put(b []byte, h *Header) {
+func putHeader(b []byte, h *Header) {
 	le := binary.LittleEndian
 	le.PutUint32(b[0:], magic)
 	le.PutUint64(b[8:], uint64(h.Version))
@@ -96,12 +96,12 @@ func Build(dst []byte, h Header, op []byte, data ...[]byte) Record {
 		n += len(d)
 	}
 	h.OpLen, h.DataLen = uint32(len(op)), uint32(n)
-	put(dst, &h)
-	opAt := HeaderSize + sumsLen(h.Kind, n)
+	putHeader(dst, &h)
+	opAt := HeaderSize + checksumsLen(h.Kind, n)
 	dataAt := roundUp(opAt + len(op))
 	end := opAt + copy(dst[opAt:], op)
 	clear(dst[end:dataAt])
-	fill(dst[dataAt:dataAt+n], dst[HeaderSize:], data)
+	copyAndChecksum(dst[dataAt:dataAt+n], dst[HeaderSize:], data)
 	clear(dst[dataAt+n:])
 	r := Record(dst)
 	r.seal()
@@ -111,14 +111,15 @@ func Build(dst []byte, h Header, op []byte, data ...[]byte) Record {
 // copyAndChecksum concatenates data into dst, which has exactly that length, and writes the block
 // checksums to sums. It checksums each block right after copying it, while the block is in the CPU
 // cache.
-func fill(dst, sums []byte, data [][]byte) {
+func copyAndChecksum(dst, sums []byte, data [][]byte) {
 	got := 0 // bytes copied into the current block
 	for _, d := range data {
 		for len(d) > 0 {
 			block := dst[:min(BlockSize, len(dst))]
 			n := copy(block[got:], d)
 			d = d[n:]
-			if got += n; got < len(block) {
+			got += n
+			if got < len(block) {
 				continue
 			}
 			binary.LittleEndian.PutUint32(sums, crc32.Checksum(block, castagnoli))
@@ -131,24 +132,24 @@ func fill(dst, sums []byte, data [][]byte) {
 // len(dst) must be a multiple of Align and at least HeaderSize.
 func BuildPad(dst []byte, h Header) Record {
 	h.Kind, h.OpLen, h.DataLen = Pad, 0, uint32(len(dst)-HeaderSize)
-	put(dst, &h)
+	putHeader(dst, &h)
 	r := Record(dst)
 	r.seal()
 	return r
 }
 
-func (r Record) headEnd() int {
-	return HeaderSize + sumsLen(r.Kind(), r.DataLen()) + int(binary.LittleEndian.Uint32(r[48:]))
+func (r Record) metadataEnd() int {
+	return HeaderSize + checksumsLen(r.Kind(), r.DataLen()) + int(binary.LittleEndian.Uint32(r[48:]))
 }
 
 func (r Record) seal() {
-	binary.LittleEndian.PutUint32(r[4:], crc32.Checksum(r[8:r.headEnd()], castagnoli))
+	binary.LittleEndian.PutUint32(r[4:], crc32.Checksum(r[8:r.metadataEnd()], castagnoli))
 }
 
 // HasMagic reports whether b, which must hold at least four bytes, starts with a record magic.
 func Begins(b []byte) bool {
 	m := binary.LittleEndian.Uint32(b)
-	return m == magic || m == hollowMagic || m == goneMagic
+	return m == magic || m == metadataOnlyMagic || m == reclaimedMagic
 }
 
 // PeekSize returns a record's encoded length from its first HeaderSize bytes, without verifying the
@@ -159,7 +160,7 @@ func PeekSize(b []byte) (int, error) {
 	}
 	le := binary.LittleEndian
 	m := le.Uint32(b)
-	hollow := m != magic
+	metadataOnly := m != magic
 	if !Begins(b) {
 		return 0, errs.New(errs.Corrupt, "record magic is %#x, want %#x", m, uint32(magic))
 	}
@@ -170,7 +171,7 @@ func PeekSize(b []byte) (int, error) {
 	switch {
 	case kind < Op || kind > Copy:
 		return 0, errs.New(errs.Corrupt, "unknown record kind %d", kind)
-	case hollow && kind != Op && (kind != Copy || m != goneMagic):
+	case metadataOnly && kind != Op && (kind != Copy || m != reclaimedMagic):
 		return 0, errs.New(errs.Corrupt, "record of kind %d cannot be metadata-only", kind)
 	case kind == Pad && (opLen != 0 || dataLen%Align != 0):
 		return 0, errs.New(errs.Corrupt, "invalid pad: operation length %d, data length %d", opLen, dataLen)
@@ -178,10 +179,10 @@ func PeekSize(b []byte) (int, error) {
 		return HeaderSize + int(dataLen), nil
 	case opLen > MaxOp || dataLen > MaxData:
 		return 0, errs.New(errs.Corrupt, "record too large: operation length %d, data length %d", opLen, dataLen)
-	case hollow && dataLen == 0:
+	case metadataOnly && dataLen == 0:
 		return 0, errs.New(errs.Corrupt, "metadata-only record has data length 0")
-	case hollow:
-		return roundUp(HeaderSize + sumsLen(kind, int(dataLen)) + int(opLen)), nil
+	case metadataOnly:
+		return roundUp(HeaderSize + checksumsLen(kind, int(dataLen)) + int(opLen)), nil
 	}
 	return Size(int(opLen), int(dataLen)), nil
 }
@@ -198,7 +199,7 @@ func Parse(b []byte) (Record, error) {
 		return nil, errs.New(errs.Corrupt, "record of %d bytes is truncated at %d", n, len(b))
 	}
 	r := Record(b[:min(n, len(b))])
-	if want, got := binary.LittleEndian.Uint32(r[4:]), crc32.Checksum(r[8:r.headEnd()], castagnoli); want != got {
+	if want, got := binary.LittleEndian.Uint32(r[4:]), crc32.Checksum(r[8:r.metadataEnd()], castagnoli); want != got {
 		return nil, errs.New(errs.Corrupt, "record header has checksum %08x, want %08x", got, want)
 	}
 	return r, nil
@@ -248,12 +249,12 @@ func (r Record) Timestamp() hlc.Timestamp { return hlc.Timestamp(binary.LittleEn
 
 // Op returns the operation's bytes, which share r's memory.
 func (r Record) Op() []byte {
-	end := r.headEnd()
+	end := r.metadataEnd()
 	return r[end-int(binary.LittleEndian.Uint32(r[48:])) : end : end]
 }
 
 // DataOffset returns where the data starts in the record.
-func (r Record) DataOffset() int { return roundUp(r.headEnd()) }
+func (r Record) DataOffset() int { return roundUp(r.metadataEnd()) }
 
 // Data returns the unverified data, which shares r's memory (R2). It returns nil for a Pad or a
 // metadata-only record.
@@ -284,15 +285,16 @@ func (r Record) VerifyData() error {
 	return nil
 }
 
-// Stamp sets the sender's clock and slot, and whether the data is relayed, just before the record is published.
+// Stamp sets the sender's clock and slot, and whether the data is relayed, just before the record
+// is published.
 func (r Record) Stamp(t hlc.Timestamp, slot uint64, relayed bool) {
 	binary.LittleEndian.PutUint64(r[16:], uint64(t))
 	binary.LittleEndian.PutUint64(r[24:], slot)
-	way := uint32(0)
+	flag := uint32(0)
 	if relayed {
-		way = 1
+		flag = 1
 	}
-	binary.LittleEndian.PutUint32(r[60:], way)
+	binary.LittleEndian.PutUint32(r[60:], flag)
 	r.seal()
 }
 

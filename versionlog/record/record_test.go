@@ -26,7 +26,10 @@ func TestRoundTrip(t *testing.T) {
 		if err != nil || got.VerifyData() != nil || string(got.Op()) != "operation" || !bytes.Equal(got.Data(), data) {
 			t.Fatalf("%d bytes: %v", n, err)
 		}
-		want := Header{Position: 7, Timestamp: 11, Origin: 3, Incarnation: 5, Counter: 9, Subgroup: 2, Kind: Op, OpLen: 9, DataLen: uint32(n)}
+		want := Header{
+			Position: 7, Timestamp: 11, Origin: 3, Incarnation: 5, Counter: 9, Subgroup: 2, Kind: Op,
+			OpLen: 9, DataLen: uint32(n),
+		}
 		if got.Header() != want {
 			t.Fatalf("header %+v, want %+v", got.Header(), want)
 		}
@@ -43,7 +46,8 @@ func TestFinish(t *testing.T) {
 	if err != nil || got.VerifyData() != nil {
 		t.Fatalf("after Finish: %v", err)
 	}
-	if h := got.Header(); h.Version != 1<<40|5 || h.Timestamp != 100 || h.Position != 1<<30 || h.Durable != 17 || h.Counter != 9 {
+	if h := got.Header(); h.Version != 1<<40|5 || h.Timestamp != 100 || h.Position != 1<<30 || h.Durable != 17 ||
+		h.Counter != 9 {
 		t.Fatalf("header %+v", h)
 	}
 }
@@ -51,9 +55,9 @@ func TestFinish(t *testing.T) {
 // R1, R2: Parse or VerifyData detects every bit flip outside the padding.
 func TestFlippedBits(t *testing.T) {
 	r := build("operation", bytes.Repeat([]byte{0xa5}, 4100))
-	head, dataAt, dataEnd := r.headEnd(), r.DataOffset(), r.DataOffset()+4100
+	meta, dataAt, dataEnd := r.metadataEnd(), r.DataOffset(), r.DataOffset()+4100
 	for i := range r {
-		if i >= head && i < dataAt || i >= dataEnd {
+		if i >= meta && i < dataAt || i >= dataEnd {
 			continue
 		}
 		for bit := range 8 {
@@ -104,7 +108,7 @@ func FuzzParse(f *testing.F) {
 }
 
 // The result of Build does not depend on how the data is split into slices.
-func TestPieces(t *testing.T) {
+func TestBuildFromSlices(t *testing.T) {
 	data := bytes.Repeat([]byte("0123456789abc"), 3*BlockSize/13+7)
 	h := Header{Origin: 3, Incarnation: 5, Counter: 9, Kind: Op}
 	whole := Build(make([]byte, Size(2, len(data))), h, []byte("op"), data)
@@ -132,7 +136,8 @@ func BenchmarkBuild(b *testing.B) {
 			at := 0
 			for b.Loop() {
 				Build(ring[at:at+size], Header{Kind: Op}, nil, data)
-				if at += size; at+size > len(ring) {
+				at += size
+				if at+size > len(ring) {
 					at = 0
 				}
 			}

@@ -48,7 +48,7 @@ func traceLog(t *testing.T) *traced {
 			w.synced[len(w.synced)-1] = synced
 		}
 	}
-	if err := l.reads.close(); err != nil {
+	if err := l.reader.close(); err != nil {
 		t.Fatal(err)
 	}
 	upTo()
@@ -64,7 +64,8 @@ func (w *traced) recovered(after, skip int, pick func(int) int) bool {
 	defer l.Close()
 	n := 0
 	err = l.Scan(0, func(_ LSN, r record.Record) error { // verifies checksums
-		if n++; string(r.Op()) != fmt.Sprintf("operation %d", n) || !bytes.Equal(r.Data(), pattern(n, w.sizes[n])) {
+		n++
+		if string(r.Op()) != fmt.Sprintf("operation %d", n) || !bytes.Equal(r.Data(), pattern(n, w.sizes[n])) {
 			return errors.New("wrong record")
 		}
 		return nil
@@ -94,7 +95,7 @@ func TestStoreOrder(t *testing.T) {
 	}
 	t.Logf("%d states of %d steps", tried, len(events))
 	for skip, e := range events {
-		if e.Kind != nvm.Flushed && e.Kind != nvm.Fenced || !w.promises(skip) {
+		if e.Kind != nvm.Flushed && e.Kind != nvm.Fenced || !w.isRequired(skip) {
 			continue
 		}
 		caught := false
@@ -109,11 +110,11 @@ func TestStoreOrder(t *testing.T) {
 
 // isRequired reports whether durability depends on a step. The steps of Open protect no record yet,
 // and the watermark is only a hint.
-func (w *traced) promises(step int) bool {
+func (w *traced) isRequired(step int) bool {
 	e := w.dir.Events()
 	before := step - 1 // the event that the fence orders
 	for before > 0 && e[before].Kind == nvm.Fenced {
 		before--
 	}
-	return w.attempted[step] > 0 && e[before].Name != markName && e[step].Name != markName
+	return w.attempted[step] > 0 && e[before].Name != watermarkName && e[step].Name != watermarkName
 }

@@ -9,18 +9,19 @@ import (
 )
 
 // R1: metadata verifies without the data, and is rejected if truncated or corrupt.
-func TestParseHead(t *testing.T) {
+func TestParseMetadata(t *testing.T) {
 	data := make([]byte, 100_000)
 	r := build("operation", data)
 	n, err := HeadSize(r[:HeaderSize])
 	if err != nil || n != HeaderSize+4*25+len("operation") {
 		t.Fatalf("MetadataSize = %d, %v", n, err)
 	}
-	head, err := ParseHead(r[:n])
-	if err != nil || string(head.Op()) != "operation" || head.DataOffset() != r.DataOffset() || head.Header() != r.Header() {
+	meta, err := ParseHead(r[:n])
+	if err != nil || string(meta.Op()) != "operation" || meta.DataOffset() != r.DataOffset() ||
+		meta.Header() != r.Header() {
 		t.Fatalf("%v", err)
 	}
-	if !head.VerifyBlock(24, data[24*BlockSize:]) {
+	if !meta.VerifyBlock(24, data[24*BlockSize:]) {
 		t.Fatal("the last block does not verify")
 	}
 	for cut := range n {
@@ -38,12 +39,12 @@ func TestParseHead(t *testing.T) {
 }
 
 // R1: ParseMetadata accepts every record that Parse accepts.
-func FuzzParseHead(f *testing.F) {
+func FuzzParseMetadata(f *testing.F) {
 	f.Add([]byte(build("operation", make([]byte, 5000))))
 	f.Add([]byte(build("operation", make([]byte, 5000)).Hollowed()))
 	f.Add([]byte(BuildPad(make([]byte, 256), Header{})))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		head, err := ParseHead(b)
+		meta, err := ParseHead(b)
 		if err != nil {
 			if !errors.Is(err, errs.Corrupt) {
 				t.Fatalf("got %v, want errs.Corrupt", err)
@@ -53,16 +54,17 @@ func FuzzParseHead(f *testing.F) {
 			}
 			return
 		}
-		if len(head) > len(b) {
+		if len(meta) > len(b) {
 			t.Fatal("metadata is longer than its buffer")
 		}
-		_, _, _ = head.Header(), head.Op(), head.DataOffset()
+		_, _, _ = meta.Header(), meta.Op(), meta.DataOffset()
 	})
 }
 
-func TestPadHead(t *testing.T) {
+func TestPadHeader(t *testing.T) {
 	dst := make([]byte, 1<<12)
-	if got, want := PadHead(len(dst), Header{Position: 64}), BuildPad(dst, Header{Position: 64}); !bytes.Equal(got, want[:HeaderSize]) {
+	got, want := PadHead(len(dst), Header{Position: 64}), BuildPad(dst, Header{Position: 64})
+	if !bytes.Equal(got, want[:HeaderSize]) {
 		t.Fatalf("%x, want %x", got, want[:HeaderSize])
 	}
 }

@@ -1,6 +1,10 @@
 package index
 
-import "sync"
+import (
+	"sync"
+
+	"dfs/internal/index/btree"
+)
 
 // memtable is a KV that buffers recent changes in memory and drains them to the underlying store in
 // large sorted batches. A row that changes in every transaction (a counter, a busy directory)
@@ -11,52 +15,52 @@ import "sync"
 //
 // Batches are applied atomically and in order, so the store always holds a prefix of the
 // transactions (X2).
-type buffer struct {
-	low   KV
+type memtable struct {
+	store KV
 	limit int // size of active, in bytes, that starts a drain
 
-	mu       sync.Mutex
-	drained  *sync.Cond // signaled when a drain ends
-	top      tree[held]
-	size     int         // approximate bytes in active
-	shown    int         // open iterators that share active's mutable nodes
-	era      uint64      // incremented by detachIters
-	draining *tree[held] // immutable batch being applied to store, or nil
-	err      error       // error of a failed drain, whose batch stays readable
+	mu         sync.Mutex
+	drained    *sync.Cond // signaled when a drain ends
+	active     btree.Tree[memEntry]
+	size       int                   // approximate bytes in active
+	openIters  int                   // open iterators that share active's mutable nodes
+	generation uint64                // incremented by detachIters
+	draining   *btree.Tree[memEntry] // immutable batch being applied to store, or nil
+	err        error                 // error of a failed drain, whose batch stays readable
 }
 
 // memEntry is a value or tombstone in the memtable.
-type held struct {
+type memEntry struct {
 	value   []byte
 	deleted bool
 	fresh   bool // no lower layer has the key, so deleting it needs no tombstone
 }
 
 // memEntryOverhead is the approximate size of an entry in bytes, excluding key and value.
-const heldCost = 96
+const memEntryOverhead = 96
 
-func newBuffer(low KV, limit int) *buffer {
-	b := &buffer{low: low, limit: limit}
+func newMemtable(store KV, limit int) *memtable {
+	b := &memtable{store: store, limit: limit}
 	b.drained = sync.NewCond(&b.mu)
 	return b
 }
 
 // Err returns the fatal error of a drain or of the underlying store.
-func (b *buffer) Err() error {
+func (b *memtable) Err() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.errLocked()
 }
 
-func (b *buffer) errLocked() error {
+func (b *memtable) errLocked() error {
 	if b.err != nil {
 		return b.err
 	}
-	return b.low.Err()
+	return b.store.Err()
 }
 
 // Apply applies the changes atomically. It blocks only if draining falls behind.
-func (b *buffer) Apply(changes []Change) error {
+func (b *memtable) Apply(changes []Change) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for b.size >= 2*b.limit && b.draining != nil && b.errLocked() == nil {
@@ -65,12 +69,12 @@ func (b *buffer) Apply(changes []Change) error {
 	if err := b.errLocked(); err != nil {
 		return err
 	}
-	if b.shown > 0 {
-		b.top.share()
-		b.leave()
+	if b.openIters > 0 {
+		b.active.Share()
+		b.detachIters()
 	}
 	for i := range changes {
-		b.hold(&changes[i])
+		b.applyLocked(&changes[i])
 	}
 	if b.size >= b.limit && b.draining == nil {
 		go b.drain(b.beginDrain())
@@ -79,43 +83,43 @@ func (b *buffer) Apply(changes []Change) error {
 }
 
 // applyLocked applies one change. b.mu must be held.
-func (b *buffer) hold(c *Change) {
-	h, was := b.top.slot(c.Key)
-	if !was {
+func (b *memtable) applyLocked(c *Change) {
+	h, existed := b.active.Slot(c.Key)
+	if !existed {
 		h.fresh = c.New
-		b.size += heldCost + len(c.Key)
+		b.size += memEntryOverhead + len(c.Key)
 	}
 	b.size += len(c.Value) - len(h.value)
 	h.value, h.deleted = c.Value, c.Delete
 	if h.deleted && h.fresh {
-		b.top.delete(c.Key)
-		b.size -= heldCost + len(c.Key)
+		b.active.Delete(c.Key)
+		b.size -= memEntryOverhead + len(c.Key)
 	}
 }
 
 // detachIters stops counting the open iterators, once active no longer shares mutable nodes with
 // them. b.mu must be held.
-func (b *buffer) leave() {
-	b.shown = 0
-	b.era++
+func (b *memtable) detachIters() {
+	b.openIters = 0
+	b.generation++
 }
 
 // beginDrain turns the active tree into the draining one and returns it. b.mu must be held, and no
 // drain may be in progress.
-func (b *buffer) beginDrain() *tree[held] {
-	t := b.top
-	b.draining, b.top, b.size = &t, tree[held]{}, 0
-	b.leave()
+func (b *memtable) beginDrain() *btree.Tree[memEntry] {
+	t := b.active
+	b.draining, b.active, b.size = &t, btree.Tree[memEntry]{}, 0
+	b.detachIters()
 	return &t
 }
 
 // drain applies the tree from beginDrain to the store.
-func (b *buffer) drain(t *tree[held]) {
-	changes := make([]Change, 0, t.count)
-	t.each(func(key []byte, h held) {
+func (b *memtable) drain(t *btree.Tree[memEntry]) {
+	changes := make([]Change, 0, t.Len())
+	t.Each(func(key []byte, h memEntry) {
 		changes = append(changes, Change{Key: key, Value: h.value, Delete: h.deleted})
 	})
-	err := b.low.Apply(changes)
+	err := b.store.Apply(changes)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if err != nil {
@@ -127,7 +131,7 @@ func (b *buffer) drain(t *tree[held]) {
 }
 
 // awaitDrain waits until no drain is in progress. b.mu must be held.
-func (b *buffer) settle() error {
+func (b *memtable) awaitDrain() error {
 	for b.draining != nil && b.errLocked() == nil {
 		b.drained.Wait()
 	}
@@ -135,60 +139,60 @@ func (b *buffer) settle() error {
 }
 
 // Get returns the value of key.
-func (b *buffer) Get(key []byte) ([]byte, bool, error) {
+func (b *memtable) Get(key []byte) ([]byte, bool, error) {
 	b.mu.Lock()
-	h, ok := b.top.get(key)
+	h, ok := b.active.Get(key)
 	if !ok && b.draining != nil {
-		h, ok = b.draining.get(key)
+		h, ok = b.draining.Get(key)
 	}
 	b.mu.Unlock()
 	if ok {
 		return h.value, !h.deleted, nil
 	}
-	return b.low.Get(key) // includes anything drained since the unlock
+	return b.store.Get(key) // includes anything drained since the unlock
 }
 
 // Iter returns a merged snapshot of all layers. Holding the lock keeps a new drain from starting
 // before the store's iterator exists, so the store can gain only rows that the snapshot already has
 // from draining.
-func (b *buffer) Iter(from, to []byte) (Iter, error) {
+func (b *memtable) Iter(from, to []byte) (Iter, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	it, err := b.low.Iter(from, to)
+	it, err := b.store.Iter(from, to)
 	if err != nil {
 		return nil, err
 	}
 	if b.draining != nil {
-		it = newOverIter(*b.draining, it, from, to)
+		it = newOverlayIter(*b.draining, it, from, to)
 	}
-	if b.top.count > 0 {
-		b.shown++
-		it = &shownIter{newOverIter(b.top, it, from, to), b, b.era}
+	if b.active.Len() > 0 {
+		b.openIters++
+		it = &memtableIter{newOverlayIter(b.active, it, from, to), b, b.generation}
 	}
 	return it, nil
 }
 
 // memtableIter prevents in-place updates of the active tree while it is open. Most iterators are
 // closed before the next Apply, which then copies no nodes.
-type shownIter struct {
-	*overIter
-	b   *buffer
-	era uint64
+type memtableIter struct {
+	*overlayIter
+	b          *memtable
+	generation uint64
 }
 
-func (i *shownIter) Close() error {
+func (i *memtableIter) Close() error {
 	i.b.mu.Lock()
-	if i.era == i.b.era {
-		i.b.shown--
+	if i.generation == i.b.generation {
+		i.b.openIters--
 	}
 	i.b.mu.Unlock()
-	return i.overIter.Close()
+	return i.overlayIter.Close()
 }
 
 // Flush makes everything applied so far durable.
-func (b *buffer) Flush() error {
+func (b *memtable) Flush() error {
 	b.mu.Lock()
-	if err := b.settle(); err != nil {
+	if err := b.awaitDrain(); err != nil {
 		b.mu.Unlock()
 		return err
 	}
@@ -198,19 +202,19 @@ func (b *buffer) Flush() error {
 	if err := b.Err(); err != nil {
 		return err
 	}
-	return b.low.Flush()
+	return b.store.Flush()
 }
 
 // Close waits for a drain in progress and closes the store.
-func (b *buffer) Close() error {
+func (b *memtable) Close() error {
 	b.mu.Lock()
 	for b.draining != nil && b.err == nil {
 		b.drained.Wait()
 	}
 	err := b.err
 	b.mu.Unlock()
-	if closed := b.low.Close(); err == nil {
-		err = closed
+	if closeErr := b.store.Close(); err == nil {
+		err = closeErr
 	}
 	return err
 }

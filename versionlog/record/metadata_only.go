@@ -5,19 +5,19 @@ import "encoding/binary"
 // Magics of records that are stored without their data. The metadata checksum does not cover the
 // magic.
 const (
-	hollowMagic = 0x48736664 // "dfsH": the data is stored elsewhere
-	goneMagic   = 0x47736664 // "dfsG": the data was garbage-collected
+	metadataOnlyMagic = 0x48736664 // "dfsH": the data is stored elsewhere
+	reclaimedMagic    = 0x47736664 // "dfsG": the data was garbage-collected
 )
 
 // MetadataOnly reports whether the record's data was omitted, because it is stored elsewhere or was
 // reclaimed.
 func (r Record) Hollow() bool {
 	m := binary.LittleEndian.Uint32(r)
-	return m == hollowMagic || m == goneMagic
+	return m == metadataOnlyMagic || m == reclaimedMagic
 }
 
 // Reclaimed reports whether the record's data was garbage-collected (R5).
-func (r Record) Gone() bool { return binary.LittleEndian.Uint32(r) == goneMagic }
+func (r Record) Gone() bool { return binary.LittleEndian.Uint32(r) == reclaimedMagic }
 
 // WithoutData returns a metadata-only copy of an Op record, which can still verify the data (R4). A
 // record of another kind, or one with no data to omit, is returned as it is. It reads only r's
@@ -27,38 +27,38 @@ func (r Record) Hollowed() Record {
 	case r.Kind() != Op:
 		return r
 	case !r.Hollow() && r.DataLen() > 0:
-		return r.without(hollowMagic)
+		return r.metadataWithMagic(metadataOnlyMagic)
 	case len(r) < r.DataOffset(): // r came from ParseMetadata and lacks its padding
-		return r.without(binary.LittleEndian.Uint32(r))
+		return r.metadataWithMagic(binary.LittleEndian.Uint32(r))
 	}
 	return r
 }
 
 // AsReclaimed returns a metadata-only copy of r that is marked as reclaimed. r.DataLen must be
 // positive. It reads only r's metadata.
-func (r Record) Forgotten() Record { return r.without(goneMagic) }
+func (r Record) Forgotten() Record { return r.metadataWithMagic(reclaimedMagic) }
 
 // ReclaimedCopy is like AsReclaimed, but the result has kind Copy and op as its operation.
 func (r Record) GoneCopy(op []byte) Record {
 	h := r.Header()
 	h.Kind, h.OpLen = Copy, uint32(len(op))
-	opAt := HeaderSize + sumsLen(Copy, r.DataLen())
+	opAt := HeaderSize + checksumsLen(Copy, r.DataLen())
 	c := make(Record, roundUp(opAt+len(op)))
-	put(c, &h)
+	putHeader(c, &h)
 	copy(c[HeaderSize:opAt], r[HeaderSize:])
 	copy(c[opAt:], op)
 	c.seal()
-	binary.LittleEndian.PutUint32(c, goneMagic)
+	binary.LittleEndian.PutUint32(c, reclaimedMagic)
 	return c
 }
 
 // AsFull returns a copy of r's metadata with the magic of a full record, for the caller to place in
 // front of the data.
-func (r Record) Filled() Record { return r.without(magic) }
+func (r Record) Filled() Record { return r.metadataWithMagic(magic) }
 
-func (r Record) without(magic uint32) Record {
+func (r Record) metadataWithMagic(magic uint32) Record {
 	h := make(Record, r.DataOffset())
-	copy(h, r[:r.headEnd()])
+	copy(h, r[:r.metadataEnd()])
 	binary.LittleEndian.PutUint32(h, magic)
 	return h
 }
@@ -68,7 +68,7 @@ func (r Record) SameData(o Record) bool {
 	if r.DataLen() != o.DataLen() {
 		return false
 	}
-	n := sumsLen(Op, r.DataLen())
+	n := checksumsLen(Op, r.DataLen())
 	return string(r[HeaderSize:HeaderSize+n]) == string(o[HeaderSize:HeaderSize+n])
 }
 

@@ -11,11 +11,11 @@ import (
 )
 
 const (
-	markName  = "mark"
-	markMagic = "dfsMARK1"
-	markSize  = 8192
-	markSlot  = 4096
-	markLen   = 32
+	watermarkName  = "mark"
+	watermarkMagic = "dfsMARK1"
+	watermarkSize  = 8192
+	watermarkSlot  = 4096
+	watermarkLen   = 32
 )
 
 // durableWatermark is the file that records the durable LSN. It is written after every sync but
@@ -27,15 +27,15 @@ const (
 //	12  4  zero
 //	16  8  durable LSN
 //	24  8  zero
-type mark struct {
+type durableWatermark struct {
 	f    nvm.File
 	slot int64 // next slot to write
 }
 
 // readWatermark returns the recorded durable LSN, or 0 if there is none, and the next slot to
 // write.
-func readMark(dir nvm.Dir) (durable LSN, slot int64, err error) {
-	f, err := dir.Open(markName)
+func readWatermark(dir nvm.Dir) (durable LSN, slot int64, err error) {
+	f, err := dir.Open(watermarkName)
 	if errors.Is(err, errs.NotFound) {
 		return 0, 0, nil
 	}
@@ -44,12 +44,12 @@ func readMark(dir nvm.Dir) (durable LSN, slot int64, err error) {
 	}
 	defer f.Close()
 	for i := range int64(2) {
-		b := make([]byte, markLen)
-		if _, err := f.ReadAt(b, i*markSlot); err != nil && err != io.EOF {
+		b := make([]byte, watermarkLen)
+		if _, err := f.ReadAt(b, i*watermarkSlot); err != nil && err != io.EOF {
 			return 0, 0, err
 		}
 		// Ignore a torn or unwritten slot.
-		if at, ok := decodeMark(b); ok && at >= durable {
+		if at, ok := decodeWatermark(b); ok && at >= durable {
 			durable, slot = at, 1-i
 		}
 	}
@@ -57,31 +57,32 @@ func readMark(dir nvm.Dir) (durable LSN, slot int64, err error) {
 }
 
 // openWatermark opens the watermark file for writing, creating it if necessary.
-func openMark(dir nvm.Dir, slot int64) (*mark, error) {
-	f, err := dir.OpenWrite(markName, markSize)
+func openWatermark(dir nvm.Dir, slot int64) (*durableWatermark, error) {
+	f, err := dir.OpenWrite(watermarkName, watermarkSize)
 	if errors.Is(err, errs.NotFound) {
-		f, err = dir.Create(markName, markSize)
+		f, err = dir.Create(watermarkName, watermarkSize)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return &mark{f: f, slot: slot}, nil
+	return &durableWatermark{f: f, slot: slot}, nil
 }
 
-func decodeMark(b []byte) (durable LSN, ok bool) {
-	if string(b[:8]) != markMagic || binary.LittleEndian.Uint32(b[8:]) != crc32.Checksum(b[12:markLen], castagnoli) {
+func decodeWatermark(b []byte) (durable LSN, ok bool) {
+	if string(b[:8]) != watermarkMagic ||
+		binary.LittleEndian.Uint32(b[8:]) != crc32.Checksum(b[12:watermarkLen], castagnoli) {
 		return 0, false
 	}
 	return LSN(binary.LittleEndian.Uint64(b[16:])), true
 }
 
 // write records the durable LSN without syncing the file.
-func (m *mark) write(durable LSN) error {
-	b := make([]byte, markLen)
-	copy(b, markMagic)
+func (m *durableWatermark) write(durable LSN) error {
+	b := make([]byte, watermarkLen)
+	copy(b, watermarkMagic)
 	binary.LittleEndian.PutUint64(b[16:], uint64(durable))
 	binary.LittleEndian.PutUint32(b[8:], crc32.Checksum(b[12:], castagnoli))
 	slot := m.slot
 	m.slot = 1 - slot
-	return m.f.WriteAt(slot*markSlot, b)
+	return m.f.WriteAt(slot*watermarkSlot, b)
 }

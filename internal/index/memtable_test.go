@@ -8,10 +8,11 @@ import (
 	"testing"
 
 	"dfs/internal/errs"
+	"dfs/internal/index/btree"
 )
 
 // randomChanges applies random changes to m and returns them, with New set accurately.
-func changesAt(rng *rand.Rand, m *Mem, n int) []Change {
+func randomChanges(rng *rand.Rand, m *Mem, n int) []Change {
 	var all []Change
 	for k := range 1 + rng.IntN(6) {
 		key := fmt.Appendf(nil, "key %d", rng.IntN(60))
@@ -57,13 +58,13 @@ func walk(t *testing.T, rng *rand.Rand, got, want Iter) {
 
 // X1, X4: a memtable behaves like an unbuffered store, including for iterators that stay open
 // across drains.
-func TestBufferHidesNothing(t *testing.T) {
+func TestMemtableMatchesStore(t *testing.T) {
 	rng := rand.New(rand.NewPCG(5, 6))
-	want, b := NewMem(), newBuffer(NewMem(), 1<<10)
+	want, b := NewMem(), newMemtable(NewMem(), 1<<10)
 	type pair struct{ got, want Iter }
 	var kept []pair
 	for n := range 3000 {
-		if err := b.Apply(changesAt(rng, want, n)); err != nil {
+		if err := b.Apply(randomChanges(rng, want, n)); err != nil {
 			t.Fatal(err)
 		}
 		key := fmt.Appendf(nil, "key %d", rng.IntN(60))
@@ -113,9 +114,9 @@ func (g *gate) Apply(changes []Change) error {
 
 // X2: short-lived rows never reach the store, repeated updates reach it once, and batches stay in
 // order. A failed drain is reported, and its rows stay readable.
-func TestBufferDrains(t *testing.T) {
+func TestMemtableDrains(t *testing.T) {
 	g := &gate{Mem: NewMem(), open: make(chan error, 1)}
-	b := newBuffer(g, 1<<20)
+	b := newMemtable(g, 1<<20)
 	apply := func(changes ...Change) {
 		t.Helper()
 		if err := b.Apply(changes); err != nil {
@@ -131,8 +132,8 @@ func TestBufferDrains(t *testing.T) {
 	apply(Change{Key: []byte("goes"), Delete: true}, Change{Key: []byte("stays"), Delete: true})
 	apply(Change{Key: []byte("stays"), Value: []byte("3"), New: true})
 	apply(Change{Key: []byte("stays"), Delete: true})
-	if b.top.count != 1 {
-		t.Fatalf("memtable has %d rows, want only the tombstone of the stored key", b.top.count)
+	if b.active.Len() != 1 {
+		t.Fatalf("memtable has %d rows, want only the tombstone of the stored key", b.active.Len())
 	}
 	if _, ok, err := b.Get([]byte("stays")); ok || err != nil {
 		t.Fatalf("Get found a deleted key or failed: %v", err)
@@ -189,8 +190,8 @@ func TestBeyondTheGreatestKey(t *testing.T) {
 }
 
 // The active tree is updated in place unless an iterator is open.
-func TestBufferCopiesOnlyForOpenIterators(t *testing.T) {
-	b := newBuffer(NewMem(), 1<<20)
+func TestMemtableCopiesOnlyForOpenIterators(t *testing.T) {
+	b := newMemtable(NewMem(), 1<<20)
 	change := func(value string) {
 		t.Helper()
 		if err := b.Apply([]Change{{Key: []byte("key"), Value: []byte(value)}}); err != nil {
@@ -205,21 +206,26 @@ func TestBufferCopiesOnlyForOpenIterators(t *testing.T) {
 		}
 		return it
 	}
+	// A plain copy of the tree shares its nodes, so it sees exactly the updates made in place.
+	sees := func(alias btree.Tree[memEntry], value string) bool {
+		e, _ := alias.Get([]byte("key"))
+		return string(e.value) == value
+	}
 	change("1")
-	root := b.top.root
+	original := b.active
 	if err := iter().Close(); err != nil {
 		t.Fatal(err)
 	}
 	change("2")
-	if b.top.root != root {
+	if !sees(original, "2") {
 		t.Error("Apply copied the tree with no iterator open")
 	}
 	open := iter()
 	defer open.Close()
 	change("3")
-	copied := b.top.root
+	copied := b.active
 	change("4")
-	if copied == root || b.top.root != copied {
+	if !sees(original, "2") || !sees(copied, "4") {
 		t.Error("with an iterator open, want only the first Apply to copy the tree")
 	}
 	if !open.SeekGE([]byte("key")) || string(open.Value()) != "2" {

@@ -16,16 +16,16 @@ import (
 
 // L8: a crash at any point of a truncation leaves the log intact or fully truncated. The next Open
 // completes the truncation, and may itself fail.
-func TestCutAndCrash(t *testing.T) {
+func TestTruncateAndCrash(t *testing.T) {
 	for again := -1; again < 9; again += 2 {
-		testCutAndCrash(t, again)
+		testTruncateAndCrash(t, again)
 	}
-	testCutAndCrash(t, 1000) // Open does not fail, and completes the truncation
+	testTruncateAndCrash(t, 1000) // Open does not fail, and completes the truncation
 }
 
 // testTruncateAndCrash fails each operation of TruncateAfter in turn, then operation number again
 // of the next Open (skipped if negative), and then cuts the power.
-func testCutAndCrash(t *testing.T, again int) {
+func testTruncateAndCrash(t *testing.T, again int) {
 	const records, keep = 40, 17
 	for fail := 0; ; fail++ {
 		dir := nvmtest.NewCrashableDir()
@@ -46,9 +46,9 @@ func testCutAndCrash(t *testing.T, again int) {
 		}
 		seen := 0
 		dir.FailNth(fail, errs.IO, true, func(nvmtest.Op) bool { seen++; return true })
-		cut, found := Cut(cfg, ids.MakeVersion(1, keep)), LSN(0)
+		truncErr, found := Cut(cfg, ids.MakeVersion(1, keep)), LSN(0)
 		whole := seen <= fail // no fault was injected; success alone could hide a retried read
-		if cut != nil && again >= 0 {
+		if truncErr != nil && again >= 0 {
 			dir.FailNth(again, errs.IO, true, func(nvmtest.Op) bool { return true })
 			if l, err := Open(cfg); err == nil {
 				found = l.End()
@@ -70,7 +70,8 @@ func testCutAndCrash(t *testing.T, again int) {
 				t.Fatalf("L8: operation %d, then %d: %v", fail, again, err)
 			}
 			if found != 0 && l.End() != found {
-				t.Fatalf("L1: operation %d failed: log ended at %d before the power failure and at %d after", fail, found, l.End())
+				t.Fatalf("L1: operation %d failed: log ended at %d before the power failure and at %d after",
+					fail, found, l.End())
 			}
 			n := 0
 			err = l.Scan(0, func(_ LSN, r record.Record) error {
@@ -79,8 +80,9 @@ func testCutAndCrash(t *testing.T, again int) {
 				}
 				return nil
 			})
-			if err != nil || n != records && n != keep || cut == nil && n != keep {
-				t.Fatalf("L8: operation %d failed: TruncateAfter = %v; recovered %d records, %v", fail, cut, n, err)
+			if err != nil || n != records && n != keep || truncErr == nil && n != keep {
+				t.Fatalf("L8: operation %d failed: TruncateAfter = %v; recovered %d records, %v",
+					fail, truncErr, n, err)
 			}
 			l.mustAppend(t, opRecord(ids.MakeVersion(2, 1), 10))
 			l.mustSync(t)
@@ -90,8 +92,8 @@ func testCutAndCrash(t *testing.T, again int) {
 			_ = l.Close()
 		}
 		if whole {
-			if cut != nil || fail < 5 {
-				t.Fatalf("%d operations, none failed: %v", fail, cut)
+			if truncErr != nil || fail < 5 {
+				t.Fatalf("%d operations, none failed: %v", fail, truncErr)
 			}
 			return
 		}
@@ -100,8 +102,8 @@ func testCutAndCrash(t *testing.T, again int) {
 
 // L8: copies for records before the truncation point survive any error or power failure. Truncated
 // records lose their copies.
-func TestCutKeepsCopies(t *testing.T) {
-	const hollow, keep, records = 9, 12, 30
+func TestTruncateKeepsCopies(t *testing.T) {
+	const metadataOnly, keep, records = 9, 12, 30
 	for fail, whole := 0, false; !whole; fail++ {
 		dir := nvmtest.NewCrashableDir()
 		cfg := Config{Dir: dir, SegmentSize: MinSegmentSize}
@@ -109,17 +111,17 @@ func TestCutKeepsCopies(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var heads []record.Record
+		var metadata []record.Record
 		for i := range records {
 			r := opRecord(ids.MakeVersion(1, uint64(i+1)), 20_000)
-			if i < hollow || i > keep {
+			if i < metadataOnly || i > keep {
 				r = r.Hollowed()
 			}
 			l.mustAppend(t, r)
-			heads = append(heads, r)
-			if of := i - keep - 1; of >= 0 && of < hollow { // one on each side of the truncation
-				for _, head := range []record.Record{heads[of], r} {
-					c, err := CopyOf(head, opRecord(head.Header().Version, 20_000).Data())
+			metadata = append(metadata, r)
+			if of := i - keep - 1; of >= 0 && of < metadataOnly { // one on each side of the truncation
+				for _, meta := range []record.Record{metadata[of], r} {
+					c, err := CopyOf(meta, opRecord(meta.Header().Version, 20_000).Data())
 					if err != nil {
 						t.Fatal(err)
 					}
@@ -133,7 +135,7 @@ func TestCutKeepsCopies(t *testing.T) {
 		}
 		seen := 0
 		dir.FailNth(fail, errs.IO, true, func(nvmtest.Op) bool { seen++; return true })
-		cut := Cut(cfg, ids.MakeVersion(1, keep))
+		truncErr := Cut(cfg, ids.MakeVersion(1, keep))
 		whole = seen <= fail
 		dir.SetHook(nil)
 		for seed := range testenv.Seeds(t, 0, 6) {
@@ -149,7 +151,8 @@ func TestCutKeepsCopies(t *testing.T) {
 			err = l.Scan(0, func(_ LSN, r record.Record) error {
 				if r.Kind() == record.Op {
 					ops++
-				} else if of, err := CopiedFrom(r); err != nil || of != LSN(heads[r.Header().Version.Seq()-1].Position()) {
+				} else if of, err := CopiedFrom(r); err != nil ||
+					of != LSN(metadata[r.Header().Version.Seq()-1].Position()) {
 					t.Errorf("copy of version %v refers to LSN %d, %v", r.Header().Version, of, err)
 				}
 				copies[r.Header().Version] = copies[r.Header().Version] || r.Kind() == record.Copy
@@ -157,15 +160,19 @@ func TestCutKeepsCopies(t *testing.T) {
 			})
 			had := 0
 			for v, is := range copies {
-				if is && v.Seq() <= hollow {
+				if is && v.Seq() <= metadataOnly {
 					had++
 				}
 			}
-			if err != nil || ops != records && ops != keep || cut == nil && ops != keep || had != hollow {
-				t.Fatalf("L8: operation %d failed: TruncateAfter = %v; recovered %d records and %d of %d copies, %v", fail, cut, ops, had, hollow, err)
+			if err != nil || ops != records && ops != keep || truncErr == nil && ops != keep || had != metadataOnly {
+				t.Fatalf("L8: operation %d failed: TruncateAfter = %v; recovered %d records and %d of %d copies, %v",
+					fail, truncErr, ops, had, metadataOnly, err)
 			}
 			_ = l.Close()
-			if list, err := cfg.Dir.List(); err != nil || slices.ContainsFunc(list, func(e nvm.Entry) bool { return e.Name == keptName || e.Name == cutName }) {
+			if list, err := cfg.Dir.List(); err != nil ||
+				slices.ContainsFunc(list, func(e nvm.Entry) bool {
+					return e.Name == savedCopiesName || e.Name == intentName
+				}) {
 				t.Fatalf("temporary files remain: %v, %v", list, err)
 			}
 		}
@@ -174,7 +181,7 @@ func TestCutKeepsCopies(t *testing.T) {
 
 // Corrupt data on either side of the truncation point does not prevent truncation. It can be
 // repaired afterwards.
-func TestCutWithDamage(t *testing.T) {
+func TestTruncateWithCorruptData(t *testing.T) {
 	for damaged := range 5 {
 		dir := nvmtest.NewCrashableDir()
 		l := open(t, dir)
@@ -202,7 +209,9 @@ func opRecord(v ids.Version, data int) record.Record {
 	payload := make([]byte, data)
 	copy(payload, fmt.Sprint(v))
 	b := make(record.Record, record.Size(2, data))
-	record.Build(b, record.Header{Origin: 1, Incarnation: 1, Counter: v.Seq(), Subgroup: 1, Kind: record.Op}, []byte("op"), payload)
+	record.Build(b, record.Header{
+		Origin: 1, Incarnation: 1, Counter: v.Seq(), Subgroup: 1, Kind: record.Op,
+	}, []byte("op"), payload)
 	b.Deliver(v, 1)
 	return b
 }

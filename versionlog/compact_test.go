@@ -16,28 +16,30 @@ import (
 	"dfs/versionlog/record"
 )
 
+func noThrottle(int) error { return nil }
+
 // allBut returns options under which all records except the given ones are live.
-func allBut(gone ...LSN) Packing {
-	return Packing{Wanted: func(lsn LSN) bool { return !slices.Contains(gone, lsn) }, Pace: func(int) error { return nil }}
+func allBut(dead ...LSN) Packing {
+	return Packing{Wanted: func(lsn LSN) bool { return !slices.Contains(dead, lsn) }, Pace: noThrottle}
 }
 
 // only returns options under which only the given records are live.
-func keeping(wanted ...LSN) Packing {
-	return Packing{Wanted: func(lsn LSN) bool { return slices.Contains(wanted, lsn) }, Pace: func(int) error { return nil }}
+func only(live ...LSN) Packing {
+	return Packing{Wanted: func(lsn LSN) bool { return slices.Contains(live, lsn) }, Pace: noThrottle}
 }
 
 // A fixture is a log plus its original records by LSN, for comparison after compaction.
-type packable struct {
+type fixture struct {
 	*Log
-	dir  *nvmtest.CrashableDir
-	lsns []LSN
-	was  map[LSN]record.Record
+	dir      *nvmtest.CrashableDir
+	lsns     []LSN
+	original map[LSN]record.Record
 }
 
 // newFixture builds a log with a mix of compressible, incompressible, empty, metadata-only and Copy
 // records.
-func newPackable(t testing.TB, seed uint64, records int) *packable {
-	p := &packable{dir: nvmtest.NewCrashableDir(), was: map[LSN]record.Record{}}
+func newFixture(t testing.TB, seed uint64, records int) *fixture {
+	p := &fixture{dir: nvmtest.NewCrashableDir(), original: map[LSN]record.Record{}}
 	p.Log = open(t, p.dir)
 	rng := rand.New(rand.NewPCG(seed, 5))
 	for i := 1; i <= records; i++ {
@@ -69,26 +71,26 @@ func newPackable(t testing.TB, seed uint64, records int) *packable {
 	return p
 }
 
-func (p *packable) append(t testing.TB, r record.Record) {
+func (p *fixture) append(t testing.TB, r record.Record) {
 	lsn := p.mustAppend(t, r)[0]
-	p.lsns, p.was[lsn] = append(p.lsns, lsn), slices.Clone(r)
+	p.lsns, p.original[lsn] = append(p.lsns, lsn), slices.Clone(r)
 }
 
 // origin returns the LSN that determines the liveness of the record at lsn.
-func (p *packable) origin(lsn LSN) LSN {
-	if of, err := CopiedFrom(p.was[lsn]); err == nil {
+func (p *fixture) origin(lsn LSN) LSN {
+	if of, err := CopiedFrom(p.original[lsn]); err == nil {
 		return of
 	}
 	return lsn
 }
 
 // check compares every read path with the original records. Only dead data may be missing.
-func (p *packable) check(t testing.TB, l *Log, wanted func(LSN) bool) {
+func (p *fixture) check(t testing.TB, l *Log, live func(LSN) bool) {
 	t.Helper()
 	var seen []LSN
 	if err := l.Scan(0, func(lsn LSN, r record.Record) error {
 		seen = append(seen, lsn)
-		return p.same(r, lsn, wanted)
+		return p.same(r, lsn, live)
 	}); err != nil {
 		t.Fatalf("L10: scan: %v", err)
 	}
@@ -96,50 +98,52 @@ func (p *packable) check(t testing.TB, l *Log, wanted func(LSN) bool) {
 		t.Fatalf("L10: Scan found %d of %d records", len(seen), len(p.lsns))
 	}
 	seen = nil
-	if err := l.Heads(0, func(lsn LSN, _ record.Record) error { seen = append(seen, lsn); return nil }); err != nil || !slices.Equal(seen, p.lsns) {
+	if err := l.Heads(0, func(lsn LSN, _ record.Record) error { seen = append(seen, lsn); return nil }); err != nil ||
+		!slices.Equal(seen, p.lsns) {
 		t.Fatalf("L10: ScanMetadata found %d of %d records, %v", len(seen), len(p.lsns), err)
 	}
-	for lsn, was := range p.was {
+	for lsn, original := range p.original {
 		r, err := l.Record(lsn)
 		if err == nil {
-			err = p.same(r, lsn, wanted)
+			err = p.same(r, lsn, live)
 		}
 		if err != nil {
 			t.Fatalf("L10: record at %d: %v", lsn, err)
 		}
-		if was.Kind() == record.Op {
-			if at, err := l.Find(was.Header().Version); err != nil || at != lsn {
-				t.Fatalf("L10: version %v is found at %d, not %d: %v", was.Header().Version, at, lsn, err)
+		if original.Kind() == record.Op {
+			if at, err := l.Find(original.Header().Version); err != nil || at != lsn {
+				t.Fatalf("L10: version %v is found at %d, not %d: %v", original.Header().Version, at, lsn, err)
 			}
 		}
-		if was.Hollow() || !wanted(p.origin(lsn)) || was.DataLen() == 0 {
+		if original.Hollow() || !live(p.origin(lsn)) || original.DataLen() == 0 {
 			continue
 		}
-		b := make([]byte, (was.DataLen()+1)/2)
-		if err := l.ReadData(lsn, was.DataLen()/2, b); err != nil || !bytes.Equal(b, was.Data()[was.DataLen()/2:]) {
+		b := make([]byte, (original.DataLen()+1)/2)
+		if err := l.ReadData(lsn, original.DataLen()/2, b); err != nil ||
+			!bytes.Equal(b, original.Data()[original.DataLen()/2:]) {
 			t.Fatalf("L10: data at %d: %v", lsn, err)
 		}
 	}
 }
 
-func (p *packable) same(r record.Record, lsn LSN, wanted func(LSN) bool) error {
-	was := p.was[lsn]
+func (p *fixture) same(r record.Record, lsn LSN, live func(LSN) bool) error {
+	original := p.original[lsn]
 	switch {
-	case r.Gone() && (was.DataLen() == 0 || wanted(p.origin(lsn))):
+	case r.Gone() && (original.DataLen() == 0 || live(p.origin(lsn))):
 		return fmt.Errorf("L10: record at %d lost live data", lsn)
 	case r.Gone():
-		was = was.Forgotten()
+		original = original.Forgotten()
 	}
-	if !bytes.Equal(r, was) {
+	if !bytes.Equal(r, original) {
 		return fmt.Errorf("L10: record at %d differs from the original", lsn)
 	}
 	return nil
 }
 
-func packAll(t testing.TB, l *Log, how Packing) (freed int64) {
+func compactAll(t testing.TB, l *Log, opts Packing) (freed int64) {
 	t.Helper()
 	for _, number := range l.Packable(^ids.Version(0)) {
-		n, _, err := l.Pack(number, how)
+		n, _, err := l.Pack(number, opts)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -150,29 +154,29 @@ func packAll(t testing.TB, l *Log, how Packing) (freed int64) {
 
 // L10: compaction removes only dead data, also when it is repeated with fewer live records and
 // after reopening.
-func TestPack(t *testing.T) {
+func TestCompact(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 4) {
-		p := newPackable(t, seed, 100)
+		p := newFixture(t, seed, 100)
 		rng := rand.New(rand.NewPCG(seed, 6))
 		kept := map[LSN]bool{}
 		for _, lsn := range p.lsns {
 			kept[lsn] = rng.IntN(3) > 0
 		}
-		wanted := func(lsn LSN) bool { return kept[lsn] }
+		live := func(lsn LSN) bool { return kept[lsn] }
 		before, _ := p.Size()
 		for round := range 4 {
-			freed := packAll(t, p.Log, Packing{Wanted: wanted, Pace: func(int) error { return nil }})
+			freed := compactAll(t, p.Log, Packing{Wanted: live, Pace: noThrottle})
 			after, _ := p.Size()
 			if freed != before-after || round == 0 && freed == 0 {
 				t.Fatalf("seed %d: %d bytes were freed, from %d to %d", seed, freed, before, after)
 			}
 			before = after
-			p.check(t, p.Log, wanted)
+			p.check(t, p.Log, live)
 			again, err := Open(Config{Dir: p.dir.Crash(rng), VerifyAll: round%2 == 0})
 			if err != nil {
 				t.Fatalf("seed %d: L10: after compaction: %v", seed, err)
 			}
-			p.check(t, again, wanted)
+			p.check(t, again, live)
 			if size, _ := again.Size(); size != after {
 				t.Fatalf("seed %d: %d bytes after reopening, want %d", seed, size, after)
 			}
@@ -187,20 +191,27 @@ func TestPack(t *testing.T) {
 }
 
 // L10: a scan can start at the former end of a record that compaction has shortened.
-func TestScanPackedFromTheEndOfARecord(t *testing.T) {
+func TestScanCompactedFromRecordEnd(t *testing.T) {
 	for _, sparse := range []bool{false, true} {
-		p := newPackable(t, 1, 80)
-		packAll(t, p.Log, Packing{Wanted: func(LSN) bool { return false }, Pace: func(int) error { return nil }, Sparse: sparse})
-		var there []LSN
-		if err := p.Heads(0, func(lsn LSN, _ record.Record) error { there = append(there, lsn); return nil }); err != nil {
+		p := newFixture(t, 1, 80)
+		compactAll(t, p.Log, Packing{Wanted: func(LSN) bool { return false }, Pace: noThrottle, Sparse: sparse})
+		var present []LSN
+		if err := p.Heads(0, func(lsn LSN, _ record.Record) error {
+			present = append(present, lsn)
+			return nil
+		}); err != nil {
 			t.Fatal(err)
 		}
 		for _, lsn := range p.lsns {
-			after := lsn + LSN(len(p.was[lsn]))
-			want := there[sort.Search(len(there), func(i int) bool { return there[i] >= after }):]
-			for name, scan := range map[string]func(LSN, func(LSN, record.Record) error) error{"Scan": p.Scan, "Heads": p.Heads} {
+			after := lsn + LSN(len(p.original[lsn]))
+			want := present[sort.Search(len(present), func(i int) bool { return present[i] >= after }):]
+			type scanFunc func(LSN, func(LSN, record.Record) error) error
+			for name, scan := range map[string]scanFunc{"Scan": p.Scan, "ScanMetadata": p.Heads} {
 				var got []LSN
-				if err := scan(after, func(lsn LSN, _ record.Record) error { got = append(got, lsn); return nil }); err != nil || !slices.Equal(got, want) {
+				if err := scan(after, func(lsn LSN, _ record.Record) error {
+					got = append(got, lsn)
+					return nil
+				}); err != nil || !slices.Equal(got, want) {
 					t.Fatalf("L10: %s from %d, sparse %v: %v, %v; want %v", name, after, sparse, got, err, want)
 				}
 			}
@@ -209,17 +220,17 @@ func TestScanPackedFromTheEndOfARecord(t *testing.T) {
 }
 
 // Compaction works on every storage backend.
-func TestPackOnAll(t *testing.T) {
+func TestCompactOnAllBackends(t *testing.T) {
 	for name, dir := range dirs(t) {
 		l := open(t, dir)
-		var gone []LSN
+		var dead []LSN
 		for i := 1; i <= 60; i++ {
 			if lsn := l.mustAppend(t, rec(i, 3000))[0]; i%3 == 0 {
-				gone = append(gone, lsn)
+				dead = append(dead, lsn)
 			}
 		}
 		l.mustSync(t)
-		if packAll(t, l, allBut(gone...)) == 0 {
+		if compactAll(t, l, allBut(dead...)) == 0 {
 			t.Fatalf("%s: nothing was compacted", name)
 		}
 		if err := l.Close(); err != nil {
@@ -228,7 +239,8 @@ func TestPackOnAll(t *testing.T) {
 		l = open(t, dir)
 		n := 0
 		if err := l.Scan(0, func(lsn LSN, r record.Record) error {
-			if n++; !r.Gone() && !bytes.Equal(r.Data(), pattern(n, 3000)) {
+			n++
+			if !r.Gone() && !bytes.Equal(r.Data(), pattern(n, 3000)) {
 				return fmt.Errorf("record %d has wrong data", n)
 			}
 			return nil
@@ -243,22 +255,23 @@ func TestPackOnAll(t *testing.T) {
 
 // L10: only inactive segments that are durable on all nodes are compactable, and truncation never
 // reaches into a compacted one.
-func TestPackable(t *testing.T) {
-	p := newPackable(t, 1, 150)
+func TestCompactable(t *testing.T) {
+	p := newFixture(t, 1, 150)
 	last := p.number(p.End())
 	if got := p.Packable(^ids.Version(0)); len(got) != int(last) {
 		t.Fatalf("%d segments are compactable, want %d", len(got), last)
 	}
 	for i := 1; i <= 150; i++ {
 		for _, number := range p.Packable(version(i)) {
-			for lsn, r := range p.was {
+			for lsn, r := range p.original {
 				if p.number(lsn) == number && r.Kind() == record.Op && r.Header().Version > version(i) {
-					t.Fatalf("L10: segment %d holds %v but is in Compactable(%v)", number, r.Header().Version, version(i))
+					t.Fatalf("L10: segment %d holds %v but is in Compactable(%v)",
+						number, r.Header().Version, version(i))
 				}
 			}
 		}
 	}
-	packAll(t, p.Log, keeping())
+	compactAll(t, p.Log, only())
 	if err := p.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -276,12 +289,12 @@ func TestPackable(t *testing.T) {
 }
 
 // L10: a power failure at any point of a compaction leaves either the old or the new segment.
-func TestCrashWhilePacking(t *testing.T) {
-	p := newPackable(t, 3, 40)
+func TestCrashDuringCompaction(t *testing.T) {
+	p := newFixture(t, 3, 40)
 	if err := p.Close(); err != nil {
 		t.Fatal(err)
 	}
-	wanted := func(lsn LSN) bool { return lsn%(2*unit) == 0 }
+	live := func(lsn LSN) bool { return lsn%(2*unit) == 0 }
 	whole := false
 	for n := 0; !whole; n++ {
 		for variant, keep := range []int{0, 3000, 1 << 30} {
@@ -290,7 +303,7 @@ func TestCrashWhilePacking(t *testing.T) {
 			d.CutPowerAt(d.Ops()+n, keep)
 			var err error
 			for _, number := range l.Packable(^ids.Version(0)) {
-				if _, _, err = l.Pack(number, Packing{Wanted: wanted, Pace: func(int) error { return nil }}); err != nil {
+				if _, _, err = l.Pack(number, Packing{Wanted: live, Pace: noThrottle}); err != nil {
 					break
 				}
 			}
@@ -300,25 +313,25 @@ func TestCrashWhilePacking(t *testing.T) {
 			if err != nil {
 				t.Fatalf("L10: operation %d: %v", n, err)
 			}
-			p.check(t, again, wanted)
-			packAll(t, again, Packing{Wanted: wanted, Pace: func(int) error { return nil }})
-			p.check(t, again, wanted)
+			p.check(t, again, live)
+			compactAll(t, again, Packing{Wanted: live, Pace: noThrottle})
+			p.check(t, again, live)
 		}
 	}
 }
 
 // L2, L5: any bit flip in a compacted segment is detected. One in data affects a single record,
 // which Repair fixes durably.
-func TestFlippedBitsInPacked(t *testing.T) {
-	p := newPackable(t, 4, 40)
-	wanted := func(lsn LSN) bool { return lsn%(2*unit) == 0 }
-	packAll(t, p.Log, Packing{Wanted: wanted, Pace: func(int) error { return nil }})
-	p.check(t, p.Log, wanted)
-	size, packed := p.packedSize(0)
-	if !packed {
+func TestFlippedBitsInCompacted(t *testing.T) {
+	p := newFixture(t, 4, 40)
+	live := func(lsn LSN) bool { return lsn%(2*unit) == 0 }
+	compactAll(t, p.Log, Packing{Wanted: live, Pace: noThrottle})
+	p.check(t, p.Log, live)
+	size, compacted := p.compactedSize(0)
+	if !compacted {
 		t.Fatal("nothing was compacted")
 	}
-	healed := 0
+	repaired := 0
 	for at := int64(0); at < size; at += 1 + at/60 {
 		d := p.dir.Crash(nil)
 		d.FlipBits(segmentName(0), at, 1<<(at%8))
@@ -329,79 +342,79 @@ func TestFlippedBitsInPacked(t *testing.T) {
 			}
 			continue
 		}
-		var damage *Damage
-		err = l.Scan(0, func(lsn LSN, r record.Record) error { return p.same(r, lsn, wanted) })
+		var corruption *Damage
+		err = l.Scan(0, func(lsn LSN, r record.Record) error { return p.same(r, lsn, live) })
 		if err == nil || errs.KindOf(err) != errs.Corrupt {
 			t.Fatalf("L2: bit flip at %d was not detected: %v", at, err)
 		}
-		if !errors.As(err, &damage) || l.Heads(0, func(LSN, record.Record) error { return nil }) != nil {
+		if !errors.As(err, &corruption) || l.Heads(0, func(LSN, record.Record) error { return nil }) != nil {
 			continue // the flip hit metadata
 		}
-		for lsn := range p.was {
-			if r, err := l.Record(lsn); lsn != damage.LSN && (err != nil || p.same(r, lsn, wanted) != nil) {
-				t.Fatalf("bit flip at %d in the data of LSN %d also affects LSN %d: %v", at, damage.LSN, lsn, err)
+		for lsn := range p.original {
+			if r, err := l.Record(lsn); lsn != corruption.LSN && (err != nil || p.same(r, lsn, live) != nil) {
+				t.Fatalf("bit flip at %d in the data of LSN %d also affects LSN %d: %v", at, corruption.LSN, lsn, err)
 			}
 		}
-		if err := l.Repair(damage.LSN, p.was[damage.LSN]); err != nil {
+		if err := l.Repair(corruption.LSN, p.original[corruption.LSN]); err != nil {
 			t.Fatalf("L5: bit at %d: %v", at, err)
 		}
-		p.check(t, l, wanted)
-		p.check(t, open(t, d.Crash(rand.New(rand.NewPCG(uint64(at), 1)))), wanted)
-		healed++
+		p.check(t, l, live)
+		p.check(t, open(t, d.Crash(rand.New(rand.NewPCG(uint64(at), 1)))), live)
+		repaired++
 	}
-	if healed == 0 {
+	if repaired == 0 {
 		t.Fatal("no bit flip hit data")
 	}
 }
 
 // Compaction fails on corrupt live data, and succeeds after the repair.
-func TestPackDamaged(t *testing.T) {
-	p := newPackable(t, 5, 40)
+func TestCompactCorruptData(t *testing.T) {
+	p := newFixture(t, 5, 40)
 	var bad LSN
 	for _, lsn := range p.lsns {
-		if r := p.was[lsn]; p.number(lsn) == 0 && r.Kind() == record.Op && !r.Hollow() && r.DataLen() > 1000 {
+		if r := p.original[lsn]; p.number(lsn) == 0 && r.Kind() == record.Op && !r.Hollow() && r.DataLen() > 1000 {
 			bad = lsn
 		}
 	}
-	p.dir.FlipBits(segmentName(0), int64(bad)+int64(p.was[bad].DataOffset()), 1)
-	var damage *Damage
-	if _, _, err := p.Pack(0, keeping(bad)); !errors.As(err, &damage) || damage.LSN != bad {
+	p.dir.FlipBits(segmentName(0), int64(bad)+int64(p.original[bad].DataOffset()), 1)
+	var corruption *Damage
+	if _, _, err := p.Pack(0, only(bad)); !errors.As(err, &corruption) || corruption.LSN != bad {
 		t.Fatalf("Compact = %v, want a CorruptionError for the record", err)
 	}
-	if err := p.Repair(bad, p.was[bad]); err != nil {
+	if err := p.Repair(bad, p.original[bad]); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := p.Pack(0, keeping(bad)); err != nil {
+	if _, _, err := p.Pack(0, only(bad)); err != nil {
 		t.Fatal(err)
 	}
 	p.check(t, p.Log, func(lsn LSN) bool { return p.number(lsn) > 0 || lsn == bad })
 }
 
 // L5: several unreadable records in one plain or compacted segment can be repaired one at a time.
-func TestPackUnreadable(t *testing.T) {
+func TestCompactUnreadable(t *testing.T) {
 	for _, again := range []bool{false, true} {
-		p := newPackable(t, 6, 40)
-		var wanted []LSN
+		p := newFixture(t, 6, 40)
+		var live []LSN
 		for _, lsn := range p.lsns {
-			if r := p.was[lsn]; p.number(lsn) == 0 && r.Kind() == record.Op && !r.Hollow() && r.DataLen() > 4096 {
-				wanted = append(wanted, lsn)
+			if r := p.original[lsn]; p.number(lsn) == 0 && r.Kind() == record.Op && !r.Hollow() && r.DataLen() > 4096 {
+				live = append(live, lsn)
 			}
 		}
 		if again {
-			packAll(t, p.Log, keeping(wanted[:3]...))
+			compactAll(t, p.Log, only(live[:3]...))
 		}
-		wanted = wanted[:2]
+		live = live[:2]
 		bad := map[int64]bool{}
-		for _, lsn := range wanted {
-			at := int64(lsn) + int64(p.was[lsn].DataOffset())
+		for _, lsn := range live {
+			at := int64(lsn) + int64(p.original[lsn].DataOffset())
 			if again {
-				f, err := p.reads.acquire(0)
+				f, err := p.reader.acquire(0)
 				if err != nil {
 					t.Fatal(err)
 				}
-				in := f.File.(*packed)
-				at = int64(in.data[in.dataAt(at)].at)
-				p.reads.release(f)
+				in := f.File.(*compactedFile)
+				at = int64(in.data[in.dataAt(at)].fileOff)
+				p.reader.release(f)
 			}
 			bad[at] = true
 		}
@@ -416,26 +429,27 @@ func TestPackUnreadable(t *testing.T) {
 			}
 			return op.Len, nil
 		})
-		for _, lsn := range wanted {
-			var damage *Damage
-			if _, _, err := p.Pack(0, keeping(wanted...)); !errors.As(err, &damage) || damage.LSN != lsn || errs.KindOf(err) != errs.Corrupt {
+		for _, lsn := range live {
+			var corruption *Damage
+			if _, _, err := p.Pack(0, only(live...)); !errors.As(err, &corruption) || corruption.LSN != lsn ||
+				errs.KindOf(err) != errs.Corrupt {
 				t.Fatalf("recompacting %v: Compact = %v, want a CorruptionError at %d", again, err, lsn)
 			}
-			if err := p.Repair(lsn, p.was[lsn]); err != nil {
+			if err := p.Repair(lsn, p.original[lsn]); err != nil {
 				t.Fatalf("recompacting %v: %v", again, err)
 			}
 		}
-		if _, _, err := p.Pack(0, keeping(wanted...)); err != nil {
+		if _, _, err := p.Pack(0, only(live...)); err != nil {
 			t.Fatal(err)
 		}
-		p.check(t, p.Log, func(lsn LSN) bool { return p.number(lsn) > 0 && !again || slices.Contains(wanted, lsn) })
+		p.check(t, p.Log, func(lsn LSN) bool { return p.number(lsn) > 0 && !again || slices.Contains(live, lsn) })
 	}
 }
 
 // R1, L2: reading a compacted file with arbitrary contents fails only with errs.Corrupt.
-func FuzzPacked(f *testing.F) {
-	p := newPackable(f, 6, 30)
-	packAll(f, p.Log, allBut(p.lsns[0], p.lsns[3]))
+func FuzzCompacted(f *testing.F) {
+	p := newFixture(f, 6, 30)
+	compactAll(f, p.Log, allBut(p.lsns[0], p.lsns[3]))
 	m := imageOf(f, p.dir)
 	f.Add(m[segmentName(0)], uint32(0), byte(0))
 	f.Add(m[segmentName(0)], uint32(200), byte(1))

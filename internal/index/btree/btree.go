@@ -1,4 +1,4 @@
-package index
+package btree
 
 import (
 	"bytes"
@@ -11,7 +11,7 @@ const maxItems = 48
 // Tree is an ordered map with byte-string keys. It retains the keys passed to it, which must not be
 // modified afterwards. The zero value is an empty tree. Concurrent reads are safe while there is no
 // writer; a snapshot is an independent tree.
-type tree[V any] struct {
+type Tree[V any] struct {
 	root  *node[V]
 	owner *owner // nodes with this owner may be modified in place
 	count int
@@ -21,20 +21,20 @@ type tree[V any] struct {
 type owner struct{ _ byte }
 
 type node[V any] struct {
-	owner *owner
-	keys  [][]byte // in an inner node, keys[i] is the lower bound of children[i+1]
-	vals  []V
-	kids  []*node[V] // nil in a leaf
+	owner    *owner
+	keys     [][]byte // in an inner node, keys[i] is the lower bound of children[i+1]
+	vals     []V
+	children []*node[V] // nil in a leaf
 }
 
 // Share makes future writes copy the existing nodes, which turns earlier copies of *t into
 // read-only snapshots.
-func (t *tree[V]) share() { t.owner = nil }
+func (t *Tree[V]) Share() { t.owner = nil }
 
 // Snapshot returns an independent copy of t in constant time. It counts as a write to t.
-func (t *tree[V]) snapshot() tree[V] {
-	t.share()
-	return tree[V]{root: t.root, count: t.count}
+func (t *Tree[V]) Snapshot() Tree[V] {
+	t.Share()
+	return Tree[V]{root: t.root, count: t.count}
 }
 
 // find returns the index or insertion point of key in n.keys, and whether it is present.
@@ -55,7 +55,7 @@ func (n *node[V]) find(key []byte) (int, bool) {
 }
 
 // childIndex returns which child of the inner node n may hold key.
-func (n *node[V]) kid(key []byte) int {
+func (n *node[V]) childIndex(key []byte) int {
 	i, equal := n.find(key)
 	if equal {
 		i++
@@ -63,13 +63,17 @@ func (n *node[V]) kid(key []byte) int {
 	return i
 }
 
-func (t *tree[V]) get(key []byte) (v V, ok bool) {
+// Len returns the number of keys.
+func (t *Tree[V]) Len() int { return t.count }
+
+// Get returns the value of key and whether it exists.
+func (t *Tree[V]) Get(key []byte) (v V, ok bool) {
 	n := t.root
 	if n == nil {
 		return v, false
 	}
-	for n.kids != nil {
-		n = n.kids[n.kid(key)]
+	for n.children != nil {
+		n = n.children[n.childIndex(key)]
 	}
 	if i, ok := n.find(key); ok {
 		return n.vals[i], true
@@ -78,7 +82,7 @@ func (t *tree[V]) get(key []byte) (v V, ok bool) {
 }
 
 // writable returns n if t owns it, else a copy that t owns.
-func (t *tree[V]) writable(n *node[V]) *node[V] {
+func (t *Tree[V]) writable(n *node[V]) *node[V] {
 	if t.owner == nil {
 		t.owner = new(owner)
 	}
@@ -86,54 +90,56 @@ func (t *tree[V]) writable(n *node[V]) *node[V] {
 		return n
 	}
 	return &node[V]{
-		owner: t.owner,
-		keys:  append(make([][]byte, 0, len(n.keys)+1), n.keys...),
-		vals:  append(make([]V, 0, len(n.vals)+1), n.vals...),
-		kids:  slices.Clone(n.kids),
+		owner:    t.owner,
+		keys:     append(make([][]byte, 0, len(n.keys)+1), n.keys...),
+		vals:     append(make([]V, 0, len(n.vals)+1), n.vals...),
+		children: slices.Clone(n.children),
 	}
 }
 
-func (t *tree[V]) set(key []byte, v V) {
-	slot, _ := t.slot(key)
+// Set inserts key or replaces its value.
+func (t *Tree[V]) Set(key []byte, v V) {
+	slot, _ := t.Slot(key)
 	*slot = v
 }
 
 // Slot returns a pointer to the value of key, inserting a zero value if the key did not exist. The
 // pointer is valid until the next write to t.
-func (t *tree[V]) slot(key []byte) (v *V, was bool) {
+func (t *Tree[V]) Slot(key []byte) (v *V, existed bool) {
 	if t.root == nil {
 		t.root = &node[V]{}
 	}
 	t.root = t.writable(t.root)
-	v, was, least, right := t.insert(t.root, key)
+	v, existed, least, right := t.insert(t.root, key)
 	if right != nil {
-		t.root = &node[V]{owner: t.owner, keys: [][]byte{least}, kids: []*node[V]{t.root, right}}
+		t.root = &node[V]{owner: t.owner, keys: [][]byte{least}, children: []*node[V]{t.root, right}}
 	}
-	return v, was
+	return v, existed
 }
 
 // insert implements Slot for the subtree of the writable node n. If n splits, it also returns the
 // new right sibling and its lower bound.
-func (t *tree[V]) insert(n *node[V], key []byte) (v *V, was bool, least []byte, right *node[V]) {
-	if n.kids != nil {
-		i := n.kid(key)
-		n.kids[i] = t.writable(n.kids[i])
-		v, was, least, right = t.insert(n.kids[i], key)
+func (t *Tree[V]) insert(n *node[V], key []byte) (v *V, existed bool, least []byte, right *node[V]) {
+	if n.children != nil {
+		i := n.childIndex(key)
+		n.children[i] = t.writable(n.children[i])
+		v, existed, least, right = t.insert(n.children[i], key)
 		if right == nil {
-			return v, was, nil, nil
+			return v, existed, nil, nil
 		}
-		n.keys, n.kids = slices.Insert(n.keys, i, least), slices.Insert(n.kids, i+1, right)
+		n.keys, n.children = slices.Insert(n.keys, i, least), slices.Insert(n.children, i+1, right)
 		least, right = n.split()
-		return v, was, least, right
+		return v, existed, least, right
 	}
-	i, was := n.find(key)
-	if was {
+	i, existed := n.find(key)
+	if existed {
 		return &n.vals[i], true, nil, nil
 	}
 	var zero V
 	n.keys, n.vals = slices.Insert(n.keys, i, key), slices.Insert(n.vals, i, zero)
 	t.count++
-	if least, right = n.split(); right != nil && i >= len(n.vals) {
+	least, right = n.split()
+	if right != nil && i >= len(n.vals) {
 		return &right.vals[i-len(n.vals)], false, least, right
 	}
 	return &n.vals[i], false, least, right
@@ -147,22 +153,23 @@ func (n *node[V]) split() (least []byte, right *node[V]) {
 	// Keys mostly arrive in ascending order, so the left half is left fuller.
 	at := len(n.keys) * 3 / 4
 	least, right = n.keys[at], &node[V]{owner: n.owner}
-	if n.kids == nil {
+	if n.children == nil {
 		right.keys, right.vals = slices.Clone(n.keys[at:]), slices.Clone(n.vals[at:])
 		clear(n.vals[at:])
 		n.vals = n.vals[:at]
 	} else {
-		right.keys, right.kids = slices.Clone(n.keys[at+1:]), slices.Clone(n.kids[at+1:])
-		clear(n.kids[at+1:])
-		n.kids = n.kids[:at+1]
+		right.keys, right.children = slices.Clone(n.keys[at+1:]), slices.Clone(n.children[at+1:])
+		clear(n.children[at+1:])
+		n.children = n.children[:at+1]
 	}
 	clear(n.keys[at:])
 	n.keys = n.keys[:at]
 	return least, right
 }
 
-func (t *tree[V]) delete(key []byte) {
-	if _, ok := t.get(key); !ok {
+// Delete removes key if it exists.
+func (t *Tree[V]) Delete(key []byte) {
+	if _, ok := t.Get(key); !ok {
 		return
 	}
 	t.root = t.writable(t.root)
@@ -171,26 +178,26 @@ func (t *tree[V]) delete(key []byte) {
 		t.root = nil
 		return
 	}
-	for len(t.root.kids) == 1 {
-		t.root = t.root.kids[0]
+	for len(t.root.children) == 1 {
+		t.root = t.root.children[0]
 	}
 }
 
 // remove deletes an existing key from the subtree of the writable node n, and reports whether n
 // became empty.
-func (t *tree[V]) remove(n *node[V], key []byte) bool {
-	if n.kids == nil {
+func (t *Tree[V]) remove(n *node[V], key []byte) bool {
+	if n.children == nil {
 		i, _ := n.find(key)
 		n.keys, n.vals = slices.Delete(n.keys, i, i+1), slices.Delete(n.vals, i, i+1)
 		return len(n.keys) == 0
 	}
-	i := n.kid(key)
-	n.kids[i] = t.writable(n.kids[i])
-	if !t.remove(n.kids[i], key) {
+	i := n.childIndex(key)
+	n.children[i] = t.writable(n.children[i])
+	if !t.remove(n.children[i], key) {
 		return false
 	}
-	n.kids = slices.Delete(n.kids, i, i+1)
-	if len(n.kids) == 0 {
+	n.children = slices.Delete(n.children, i, i+1)
+	if len(n.children) == 0 {
 		return true
 	}
 	// Remove the separator between the child and one of its siblings.
@@ -200,15 +207,15 @@ func (t *tree[V]) remove(n *node[V], key []byte) bool {
 }
 
 // Each calls fn for all keys in ascending order. fn must not modify the tree.
-func (t *tree[V]) each(fn func(key []byte, v V)) {
+func (t *Tree[V]) Each(fn func(key []byte, v V)) {
 	if t.root != nil {
 		t.root.each(fn)
 	}
 }
 
 func (n *node[V]) each(fn func(key []byte, v V)) {
-	for _, kid := range n.kids {
-		kid.each(fn)
+	for _, child := range n.children {
+		child.each(fn)
 	}
 	for i, v := range n.vals {
 		fn(n.keys[i], v)
@@ -216,17 +223,17 @@ func (n *node[V]) each(fn func(key []byte, v V)) {
 }
 
 // Ceil returns the least key >= key, or > key if strict is set.
-func (t *tree[V]) ceil(key []byte, beyond bool) (k []byte, v V, ok bool) {
+func (t *Tree[V]) Ceil(key []byte, strict bool) (k []byte, v V, ok bool) {
 	if t.root == nil {
 		return nil, v, false
 	}
-	return t.root.ceil(key, beyond)
+	return t.root.ceil(key, strict)
 }
 
-func (n *node[V]) ceil(key []byte, beyond bool) (k []byte, v V, ok bool) {
-	if n.kids == nil {
+func (n *node[V]) ceil(key []byte, strict bool) (k []byte, v V, ok bool) {
+	if n.children == nil {
 		i, equal := n.find(key)
-		if equal && beyond {
+		if equal && strict {
 			i++
 		}
 		if i == len(n.keys) {
@@ -234,9 +241,10 @@ func (n *node[V]) ceil(key []byte, beyond bool) (k []byte, v V, ok bool) {
 		}
 		return n.keys[i], n.vals[i], true
 	}
-	for i := n.kid(key); i < len(n.kids); i++ {
+	for i := n.childIndex(key); i < len(n.children); i++ {
 		// At most two iterations, because no node is empty.
-		if k, v, ok = n.kids[i].ceil(key, beyond); ok {
+		k, v, ok = n.children[i].ceil(key, strict)
+		if ok {
 			return k, v, true
 		}
 	}
@@ -244,7 +252,7 @@ func (n *node[V]) ceil(key []byte, beyond bool) (k []byte, v V, ok bool) {
 }
 
 // Lower returns the greatest key < key.
-func (t *tree[V]) lower(key []byte) (k []byte, v V, ok bool) {
+func (t *Tree[V]) Lower(key []byte) (k []byte, v V, ok bool) {
 	if t.root == nil {
 		return nil, v, false
 	}
@@ -252,15 +260,16 @@ func (t *tree[V]) lower(key []byte) (k []byte, v V, ok bool) {
 }
 
 func (n *node[V]) lower(key []byte) (k []byte, v V, ok bool) {
-	if n.kids == nil {
+	if n.children == nil {
 		i, _ := n.find(key)
 		if i == 0 {
 			return nil, v, false
 		}
 		return n.keys[i-1], n.vals[i-1], true
 	}
-	for i := n.kid(key); i >= 0; i-- {
-		if k, v, ok = n.kids[i].lower(key); ok {
+	for i := n.childIndex(key); i >= 0; i-- {
+		k, v, ok = n.children[i].lower(key)
+		if ok {
 			return k, v, true
 		}
 	}

@@ -68,7 +68,9 @@ func smallLog(t testing.TB) (m image, sizes []int, used map[string]int) {
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	return imageOf(t, d), sizes, map[string]int{segmentName(0): testSize, segmentName(1): int(end), markName: markSize}
+	return imageOf(t, d), sizes, map[string]int{
+		segmentName(0): testSize, segmentName(1): int(end), watermarkName: watermarkSize,
+	}
 }
 
 // flip returns a copy of a directory with one bit flipped.
@@ -92,7 +94,7 @@ func flip(t *testing.T, d *nvmtest.CrashableDir, name string, at int) *nvmtest.C
 
 // checkCorrupt checks that opening a corrupted log either reports the corruption or recovers every
 // record intact.
-func checkDamaged(t *testing.T, d nvm.Dir, sizes []int, what string, at int) {
+func checkCorrupt(t *testing.T, d nvm.Dir, sizes []int, what string, at int) {
 	t.Helper()
 	l, err := Open(Config{Dir: d, VerifyAll: true})
 	if err != nil {
@@ -119,7 +121,7 @@ func TestFlippedBits(t *testing.T) {
 	for name, n := range used {
 		for i := range n {
 			if worthFlipping(i, n) {
-				checkDamaged(t, flip(t, d, name, i), sizes, name, i)
+				checkCorrupt(t, flip(t, d, name, i), sizes, name, i)
 			}
 		}
 	}
@@ -130,13 +132,13 @@ func TestFlippedBitsWhileOpen(t *testing.T) {
 	m, sizes, used := smallLog(t)
 	d := m.dir(t)
 	for name, n := range used {
-		if name == markName {
+		if name == watermarkName {
 			continue
 		}
 		for i := 0; i < n; i += 1 + i/50 {
 			l := open(t, d)
 			l.dir = flip(t, d, name, i)
-			l.reads.init(l.dir, l.size, l.reads.zstd, l.cfg)
+			l.reader.init(l.dir, l.size, l.reader.zstd, l.cfg)
 			k := 0
 			err := l.Scan(0, func(lsn LSN, r record.Record) error {
 				k++
@@ -179,13 +181,19 @@ func TestMissingFiles(t *testing.T) {
 		change func(m image)
 		what   string
 	}{
-		"last missing":    {func(m image) { delete(m, segmentName(1)) }, segmentName(1)},
-		"first missing":   {func(m image) { delete(m, segmentName(0)) }, ""},
-		"all missing":     {func(m image) { delete(m, segmentName(0)); delete(m, segmentName(1)); delete(m, segmentName(2)) }, "all segments"},
+		"last missing":  {func(m image) { delete(m, segmentName(1)) }, segmentName(1)},
+		"first missing": {func(m image) { delete(m, segmentName(0)) }, ""},
+		"all missing": {func(m image) {
+			delete(m, segmentName(0))
+			delete(m, segmentName(1))
+			delete(m, segmentName(2))
+		}, "all segments"},
 		"first truncated": {func(m image) { m[segmentName(0)] = m[segmentName(0)][:30_000] }, segmentName(0)},
 		"last truncated":  {func(m image) { m[segmentName(1)] = m[segmentName(1)][:100] }, segmentName(1)},
 		"last is empty":   {func(m image) { m[segmentName(1)] = nil }, segmentName(1)},
-		"exchanged":       {func(m image) { m[segmentName(0)], m[segmentName(1)] = m[segmentName(1)], m[segmentName(0)] }, segmentName(0)},
+		"exchanged": {func(m image) {
+			m[segmentName(0)], m[segmentName(1)] = m[segmentName(1)], m[segmentName(0)]
+		}, segmentName(0)},
 		"middle missing": {func(m image) {
 			m[segmentName(3)] = m[segmentName(1)]
 			delete(m, segmentName(1))
@@ -193,18 +201,19 @@ func TestMissingFiles(t *testing.T) {
 		}, segmentName(1)},
 		"header is wiped": {func(m image) { clear(m[segmentName(1)][:headerSize]) }, segmentName(1)},
 	} {
-		for _, withMark := range []bool{true, false} {
+		for _, withWatermark := range []bool{true, false} {
 			t.Run(name, func(t *testing.T) {
 				damaged := make(image)
 				for file, b := range m {
 					damaged[file] = bytes.Clone(b)
 				}
 				c.change(damaged)
-				if !withMark {
-					delete(damaged, markName)
+				if !withWatermark {
+					delete(damaged, watermarkName)
 				}
 				l, err := Open(Config{Dir: damaged.dir(t)})
-				if withMark && c.what != "" && (!errors.Is(err, errs.Corrupt) || !strings.Contains(err.Error(), c.what)) {
+				if withWatermark && c.what != "" &&
+					(!errors.Is(err, errs.Corrupt) || !strings.Contains(err.Error(), c.what)) {
 					t.Fatalf("L5: %v", err)
 				}
 				if err == nil && c.what != "" {
@@ -223,16 +232,17 @@ func TestMissingWhileOpen(t *testing.T) {
 	if err := d.Remove(segmentName(0)); err != nil {
 		t.Fatal(err)
 	}
-	if err := l.ReadData(headerSize, 0, nil); !errors.Is(err, errs.Corrupt) || !strings.Contains(err.Error(), segmentName(0)) {
+	if err := l.ReadData(headerSize, 0, nil); !errors.Is(err, errs.Corrupt) ||
+		!strings.Contains(err.Error(), segmentName(0)) {
 		t.Fatalf("L5: %v", err)
 	}
 }
 
 // L5: without the watermark, a later record's durable field shows that an invalid record is corrupt
 // rather than torn.
-func TestDurableFieldTellsDamage(t *testing.T) {
+func TestDurableFieldRevealsCorruption(t *testing.T) {
 	m, _, _ := smallLog(t)
-	delete(m, markName)
+	delete(m, watermarkName)
 	m[segmentName(0)][headerSize+10] ^= 1
 	err := open(t, m.dir(t)).Scan(0, func(LSN, record.Record) error { return nil })
 	if !errors.Is(err, errs.Corrupt) || !strings.Contains(err.Error(), segmentName(0)+" at offset 64") {
@@ -240,7 +250,7 @@ func TestDurableFieldTellsDamage(t *testing.T) {
 	}
 	// Without the watermark, corruption of the last record is indistinguishable from a torn write.
 	m, sizes, used := smallLog(t)
-	delete(m, markName)
+	delete(m, watermarkName)
 	m[segmentName(1)][used[segmentName(1)]-60] ^= 1
 	if n := checkPrefix(t, open(t, m.dir(t)), sizes); n != len(sizes)-2 {
 		t.Fatalf("%d records", n)
@@ -259,7 +269,7 @@ func TestMisplacedRecord(t *testing.T) {
 
 // A read error is not mistaken for the end of the log. Open fails or, if the error is transient,
 // recovers all records.
-func TestReadErrorIsNoEnd(t *testing.T) {
+func TestReadErrorDoesNotEndLog(t *testing.T) {
 	m, sizes, _ := smallLog(t)
 	for _, lasting := range []bool{false, true} {
 		for n := 0; ; n++ {
@@ -268,7 +278,8 @@ func TestReadErrorIsNoEnd(t *testing.T) {
 				if op.Verb != nvmtest.Read {
 					return op.Len, nil
 				}
-				if reads++; reads == n+1 || lasting && reads > n {
+				reads++
+				if reads == n+1 || lasting && reads > n {
 					return 0, errs.New(errs.IO, "injected: %v", op)
 				}
 				return op.Len, nil
@@ -316,15 +327,15 @@ func TestForeignFiles(t *testing.T) {
 // and accepts appends.
 func FuzzRecover(f *testing.F) {
 	m, _, used := smallLog(f)
-	f.Add(m[segmentName(0)][:5000], m[markName][:markLen])
+	f.Add(m[segmentName(0)][:5000], m[watermarkName][:watermarkLen])
 	f.Add(m[segmentName(1)][:used[segmentName(1)]], []byte{})
 	f.Add([]byte{}, []byte{})
 	f.Fuzz(func(t *testing.T, seg, mark []byte) {
 		file := make([]byte, testSize)
 		copy(file, seg)
-		marks := make([]byte, markSize)
+		marks := make([]byte, watermarkSize)
 		copy(marks, mark)
-		l, err := Open(Config{Dir: image{segmentName(0): file, markName: marks}.dir(t), SegmentSize: testSize})
+		l, err := Open(Config{Dir: image{segmentName(0): file, watermarkName: marks}.dir(t), SegmentSize: testSize})
 		if err != nil {
 			if !errors.Is(err, errs.Corrupt) {
 				t.Fatalf("got %v, want errs.Corrupt", err)
@@ -375,11 +386,11 @@ func TestFirstSegmentMissing(t *testing.T) {
 
 // L2, L5: recovery continues past a record in which only the data is corrupt, even in a segment
 // that it fully verifies. Reads report the corruption, and Repair fixes it.
-func TestDamagedDataIsNoEnd(t *testing.T) {
-	for _, withMark := range []bool{true, false} {
+func TestCorruptDataDoesNotEndLog(t *testing.T) {
+	for _, withWatermark := range []bool{true, false} {
 		m, sizes, _ := smallLog(t)
-		if !withMark {
-			delete(m, markName) // later records prove that it was durable
+		if !withWatermark {
+			delete(m, watermarkName) // later records prove that it was durable
 		}
 		const hit = 3 // in the first segment, which Open verifies if there is no watermark
 		at := LSN(headerSize)

@@ -13,7 +13,7 @@ func HeadSize(b []byte) (int, error) {
 	if _, err := PeekSize(b); err != nil {
 		return 0, err
 	}
-	return Record(b).headEnd(), nil
+	return Record(b).metadataEnd(), nil
 }
 
 // ParseMetadata verifies and returns the record metadata at the start of b, which need not contain
@@ -39,7 +39,7 @@ func ParseHead(b []byte) (Record, error) {
 func PadHead(size int, h Header) Record {
 	h.Kind, h.OpLen, h.DataLen = Pad, 0, uint32(size-HeaderSize)
 	r := Record(make([]byte, HeaderSize))
-	put(r, &h)
+	putHeader(r, &h)
 	r.seal()
 	return r
 }

@@ -18,11 +18,11 @@ import (
 // whatever a crash left of it. The saved-copies file is the concatenation of the Copy records past
 // that LSN that hold data of records before it. They are appended again after the truncation.
 const (
-	cutName  = "cut"
-	cutMagic = "dfsCUT01"
-	cutLen   = 32
-	keptName = "kept"
-	keptPart = 4 << 20 // approximate bytes per Append of saved copies
+	intentName        = "cut"
+	intentMagic       = "dfsCUT01"
+	intentLen         = 32
+	savedCopiesName   = "kept"
+	restoreBatchBytes = 4 << 20 // approximate bytes per Append of saved copies
 )
 
 // errFound stops a scan early.
@@ -48,12 +48,12 @@ func Cut(cfg Config, after ids.Version) error {
 		}
 		return nil
 	})
-	size, inPacked := l.size, false
-	for number := range l.packed {
-		inPacked = inPacked || number >= l.number(at)
+	size, inCompacted := l.size, false
+	for number := range l.compacted {
+		inCompacted = inCompacted || number >= l.number(at)
 	}
-	if errors.Is(err, errFound) && !inPacked {
-		if failed := l.keepCopies(at); failed != nil {
+	if errors.Is(err, errFound) && !inCompacted {
+		if failed := l.saveCopies(at); failed != nil {
 			return errors.Join(failed, l.Close())
 		}
 	}
@@ -63,30 +63,31 @@ func Cut(cfg Config, after ids.Version) error {
 	if !errors.Is(err, errFound) {
 		return err
 	}
-	if inPacked { // L10
-		return errs.New(errs.Corrupt, "%v: cannot truncate at LSN %d: all nodes have persisted later records", cfg.Dir, at)
+	if inCompacted { // L10
+		return errs.New(errs.Corrupt, "%v: cannot truncate at LSN %d: all nodes have persisted later records",
+			cfg.Dir, at)
 	}
-	b := make([]byte, cutLen)
-	copy(b, cutMagic)
+	b := make([]byte, intentLen)
+	copy(b, intentMagic)
 	binary.LittleEndian.PutUint64(b[8:], uint64(at))
 	binary.LittleEndian.PutUint64(b[16:], uint64(size))
 	binary.LittleEndian.PutUint32(b[24:], crc32.Checksum(b[:24], castagnoli))
-	f, err := cfg.Dir.Create(cutName, cutLen)
+	f, err := cfg.Dir.Create(intentName, intentLen)
 	if err != nil {
 		return err
 	}
 	if err := errors.Join(f.WriteAt(0, b), f.Close()); err != nil {
 		return err
 	}
-	return finishCut(cfg)
+	return finishTruncation(cfg)
 }
 
 // saveCopies durably saves the Copy records from LSN at on whose original precedes at.
-func (l *Log) keepCopies(at LSN) error {
+func (l *Log) saveCopies(at LSN) error {
 	var copies []LSN
 	size := int64(0)
 	err := l.Heads(at, func(lsn LSN, r record.Record) error {
-		if of, err := CopiedFrom(r); err != nil || of >= at {
+		if original, err := CopiedFrom(r); err != nil || original >= at {
 			return nil
 		}
 		n, err := record.PeekSize(r)
@@ -99,10 +100,10 @@ func (l *Log) keepCopies(at LSN) error {
 	if err != nil || size == 0 {
 		return err
 	}
-	if err := removeKept(l.dir); err != nil {
+	if err := removeSavedCopies(l.dir); err != nil {
 		return err
 	}
-	f, err := l.dir.Create(keptName, size)
+	f, err := l.dir.Create(savedCopiesName, size)
 	if err != nil {
 		return err
 	}
@@ -125,8 +126,8 @@ func (l *Log) keepCopies(at LSN) error {
 }
 
 // restoreCopies appends the records that saveCopies saved.
-func appendKept(cfg Config) error {
-	f, err := cfg.Dir.Open(keptName)
+func restoreCopies(cfg Config) error {
+	f, err := cfg.Dir.Open(savedCopiesName)
 	if errors.Is(err, errs.NotFound) {
 		return nil
 	}
@@ -138,12 +139,12 @@ func appendKept(cfg Config) error {
 	if err != nil {
 		return err
 	}
-	w := window{f: f, size: math.MaxInt64, ahead: keptPart}
+	w := window{f: f, size: math.MaxInt64, ahead: restoreBatchBytes}
 	for off, more := int64(0), true; more && err == nil; {
 		var recs []record.Record
-		for size := 0; more && size < keptPart; {
+		for size := 0; more && size < restoreBatchBytes; {
 			var r record.Record
-			if r, more, err = w.kept(off); err != nil || !more {
+			if r, more, err = w.savedCopy(off); err != nil || !more {
 				break
 			}
 			recs, size, off = append(recs, r), size+len(r), off+int64(len(r))
@@ -160,7 +161,7 @@ func appendKept(cfg Config) error {
 
 // savedCopy returns the record at off in the saved-copies file. more is false at the end of the
 // file.
-func (w *window) kept(off int64) (r record.Record, more bool, err error) {
+func (w *window) savedCopy(off int64) (r record.Record, more bool, err error) {
 	b, err := w.view(off, headerSize)
 	if err != nil || isZero(b) {
 		return nil, false, err
@@ -180,16 +181,16 @@ func (w *window) kept(off int64) (r record.Record, more bool, err error) {
 
 // finishTruncation carries out the intent file, if there is one. It is idempotent, so it can be
 // retried after a crash or an error at any point.
-func finishCut(cfg Config) error {
+func finishTruncation(cfg Config) error {
 	dir := cfg.Dir
-	f, err := dir.OpenWrite(cutName, cutLen)
+	f, err := dir.OpenWrite(intentName, intentLen)
 	if errors.Is(err, errs.NotFound) {
-		return removeKept(dir)
+		return removeSavedCopies(dir)
 	}
 	if err != nil {
 		return err
 	}
-	b := make([]byte, cutLen)
+	b := make([]byte, intentLen)
 	_, err = f.ReadAt(b, 0)
 	if err = ignoreEOF(err); err == nil {
 		// An earlier attempt may have failed to sync the file, and the kernel does not retry a page
@@ -203,33 +204,33 @@ func finishCut(cfg Config) error {
 		return err
 	}
 	at, size := LSN(binary.LittleEndian.Uint64(b[8:])), int64(binary.LittleEndian.Uint64(b[16:]))
-	good := string(b[:8]) == cutMagic && binary.LittleEndian.Uint32(b[24:]) == crc32.Checksum(b[:24], castagnoli)
+	good := string(b[:8]) == intentMagic && binary.LittleEndian.Uint32(b[24:]) == crc32.Checksum(b[:24], castagnoli)
 	if good && size >= MinSegmentSize { // otherwise the file is torn and truncation never began
-		if err := errors.Join(cutAt(dir, at, size), appendKept(cfg)); err != nil {
+		if err := errors.Join(truncateAt(dir, at, size), restoreCopies(cfg)); err != nil {
 			return err
 		}
 	}
 	// If a crash undoes the removal, the truncation is repeated. The removal is durable before Open
 	// allows appends.
-	if err := errors.Join(dir.Remove(cutName), dir.Sync()); err != nil {
+	if err := errors.Join(dir.Remove(intentName), dir.Sync()); err != nil {
 		return err
 	}
-	return removeKept(dir)
+	return removeSavedCopies(dir)
 }
 
 // removeSavedCopies removes the saved-copies file, if it exists.
-func removeKept(dir nvm.Dir) error {
-	f, err := dir.Open(keptName)
+func removeSavedCopies(dir nvm.Dir) error {
+	f, err := dir.Open(savedCopiesName)
 	if errors.Is(err, errs.NotFound) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	return errors.Join(f.Close(), dir.Remove(keptName))
+	return errors.Join(f.Close(), dir.Remove(savedCopiesName))
 }
 
-func cutAt(dir nvm.Dir, at LSN, size int64) error {
+func truncateAt(dir nvm.Dir, at LSN, size int64) error {
 	last := uint64(at) / uint64(size)
 	files, err := dir.List()
 	if err != nil {
@@ -249,7 +250,7 @@ func cutAt(dir nvm.Dir, at LSN, size int64) error {
 	if err := errors.Join(wipe(f, size, int64(at)%size, size), f.Close()); err != nil {
 		return err
 	}
-	m, err := openMark(dir, 0)
+	m, err := openWatermark(dir, 0)
 	if err != nil {
 		return err
 	}

@@ -22,24 +22,25 @@ func (e *HollowError) Unwrap() error { return errs.Unavailable }
 // CopyOf builds a Copy record that supplies the data of a metadata-only record. meta must come from
 // the log that the result will be appended to. It fails with errs.Corrupt if data does not match
 // meta's checksums.
-func CopyOf(head record.Record, data []byte) (record.Record, error) {
-	if len(data) != head.DataLen() {
-		return nil, errs.New(errs.Corrupt, "copy has %d bytes, want %d for the record at LSN %d", len(data), head.DataLen(), head.Position())
+func CopyOf(meta record.Record, data []byte) (record.Record, error) {
+	if len(data) != meta.DataLen() {
+		return nil, errs.New(errs.Corrupt, "copy has %d bytes, want %d for the record at LSN %d",
+			len(data), meta.DataLen(), meta.Position())
 	}
-	h := head.Header()
+	h := meta.Header()
 	h.Kind = record.Copy
 	op := binary.LittleEndian.AppendUint64(nil, h.Position)
 	c := record.Build(make([]byte, record.Size(len(op), len(data))), h, op, data)
-	if !c.SameData(head) {
-		return nil, errs.New(errs.Corrupt, "copy does not match the checksums of the record at LSN %d", head.Position())
+	if !c.SameData(meta) {
+		return nil, errs.New(errs.Corrupt, "copy does not match the checksums of the record at LSN %d", meta.Position())
 	}
 	return c, nil
 }
 
 // ReclaimedCopyOf is like CopyOf, but the result records that the data was garbage-collected and
 // will never arrive.
-func GoneCopyOf(head record.Record) record.Record {
-	return head.GoneCopy(binary.LittleEndian.AppendUint64(nil, head.Position()))
+func GoneCopyOf(meta record.Record) record.Record {
+	return meta.GoneCopy(binary.LittleEndian.AppendUint64(nil, meta.Position()))
 }
 
 // CopiedFrom returns the LSN of the metadata-only record whose data c supplies. It fails with

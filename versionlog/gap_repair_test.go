@@ -14,7 +14,7 @@ import (
 
 // RepairGap rebuilds a gap from another replica's records, which may omit data that is still on
 // disk. It rejects records that do not fill the gap exactly.
-func TestMend(t *testing.T) {
+func TestRepairGap(t *testing.T) {
 	refused := 0
 	defer func() {
 		if refused > 4 {
@@ -26,12 +26,12 @@ func TestMend(t *testing.T) {
 		dir := nvmtest.NewCrashableDir()
 		l := open(t, dir)
 		var all []record.Record
-		var hollow []bool // how each record is stored locally
+		var metadataOnly []bool // how each record is stored locally
 		var lsns []LSN
 		for i := 1; l.End() < 2*testSize+testSize/2; i++ {
 			r := rec(i, []int{0, 10, 100, 5000, 20000}[rng.IntN(5)])
-			all, hollow = append(all, r), append(hollow, r.DataLen() > 0 && rng.IntN(8) == 0)
-			if hollow[i-1] {
+			all, metadataOnly = append(all, r), append(metadataOnly, r.DataLen() > 0 && rng.IntN(8) == 0)
+			if metadataOnly[i-1] {
 				r = r.Hollowed()
 			}
 			lsns = append(lsns, l.mustAppend(t, r)...)
@@ -48,44 +48,46 @@ func TestMend(t *testing.T) {
 		for off := from; off < to; off++ {
 			dir.FlipBits(segmentName(l.number(hit)), off, 0x55)
 		}
-		seen, healed := 0, 0
+		seen, repaired := 0, 0
 		check := func(lsn LSN, r record.Record) error {
 			seen = max(seen, slices.Index(lsns, lsn)+1)
 			i := slices.Index(lsns, lsn)
 			want := all[i]
 			// At the end of a segment, a metadata-only record may gain its data if that fits.
-			if string(r.Op()) != string(want.Op()) || !r.SameData(want) || r.Header().Version != want.Header().Version ||
-				r.Hollow() && !hollow[i] || !r.Hollow() && string(r.Data()) != string(want.Data()) {
+			if string(r.Op()) != string(want.Op()) || !r.SameData(want) ||
+				r.Header().Version != want.Header().Version ||
+				r.Hollow() && !metadataOnly[i] || !r.Hollow() && string(r.Data()) != string(want.Data()) {
 				t.Fatalf("seed %d: version %v differs after the repair", seed, want.Header().Version)
 			}
 			return nil
 		}
 		for err := l.Scan(0, check); err != nil; err = l.Scan(0, check) {
-			var damage *Damage
-			if !errors.As(err, &damage) || healed > 3 {
+			var corruption *Damage
+			if !errors.As(err, &corruption) || repaired > 3 {
 				t.Fatalf("seed %d: %v", seed, err)
 			}
-			healed++
-			if !damage.Head { // the preceding record's data extends into the sector
-				if err := l.Repair(damage.LSN, all[slices.Index(lsns, damage.LSN)]); err != nil {
+			repaired++
+			if !corruption.Head { // the preceding record's data extends into the sector
+				if err := l.Repair(corruption.LSN, all[slices.Index(lsns, corruption.LSN)]); err != nil {
 					t.Fatalf("seed %d: %v", seed, err)
 				}
 				continue
 			}
-			g, err := l.Gap(damage.LSN)
-			if err != nil || g.From != damage.LSN || g.From > hit || g.To <= hit {
+			g, err := l.Gap(corruption.LSN)
+			if err != nil || g.From != corruption.LSN || g.From > hit || g.To <= hit {
 				t.Fatalf("seed %d: the gap around %d is %+v, %v", seed, hit, g, err)
 			}
 			var with []record.Record
 			for i, r := range all {
 				if v := r.Header().Version; v > g.After && v <= g.Last {
-					if hollow[i] || !sectorLost && rng.IntN(2) == 0 {
+					if metadataOnly[i] || !sectorLost && rng.IntN(2) == 0 {
 						r = r.Hollowed()
 					}
 					with = append(with, r)
 				}
 			}
-			if err := l.Mend(g, append(with, rec(len(all)+1, 0)), nil); errs.KindOf(err) != errs.Corrupt && g.To != l.start(l.number(hit)+1) {
+			if err := l.Mend(g, append(with, rec(len(all)+1, 0)), nil); errs.KindOf(err) != errs.Corrupt &&
+				g.To != l.start(l.number(hit)+1) {
 				t.Errorf("seed %d: repair with an extra record: got %v, want errs.Corrupt", seed, err)
 			}
 			err = l.Mend(g, with, nil)
@@ -100,8 +102,8 @@ func TestMend(t *testing.T) {
 		if _, err := l.Gap(hit); err == nil {
 			continue
 		}
-		if seen != len(all) || healed == 0 {
-			t.Fatalf("seed %d: %d of %d records are read after %d repairs", seed, seen, len(all), healed)
+		if seen != len(all) || repaired == 0 {
+			t.Fatalf("seed %d: %d of %d records are read after %d repairs", seed, seen, len(all), repaired)
 		}
 		if _, err := l.Gap(hit); errs.KindOf(err) != errs.NotFound {
 			t.Errorf("seed %d: Gap after the repair: got %v, want errs.NotFound", seed, err)

@@ -17,13 +17,13 @@ import (
 
 // compactTempName is the output file of a compaction. When complete, it is renamed over the
 // segment.
-const packName = "packing"
+const compactTempName = "packing"
 
 // A compaction must be estimated to free 1/minGainOfFile of the segment's current file and
 // 1/minGainOfSegment of the segment size (4 KiB of 64 MiB).
 const (
-	worthPacking = 4
-	leastFreed   = 1 << 14
+	minGainOfFile    = 4
+	minGainOfSegment = 1 << 14
 )
 
 // CompactOptions controls Compact, which requires Live and Throttle.
@@ -85,18 +85,18 @@ func (l *Log) Positions(number uint64) (from, to LSN) { return l.start(number), 
 //
 // If live data is corrupt or unreadable, Compact returns a *CorruptionError, and the record must be
 // repaired first.
-func (l *Log) Pack(number uint64, how Packing) (freed int64, settled bool, err error) {
-	l.packing.Lock()
-	defer l.packing.Unlock()
-	w, err := l.Weigh(number, how)
+func (l *Log) Pack(number uint64, opts Packing) (freed int64, final bool, err error) {
+	l.compactMu.Lock()
+	defer l.compactMu.Unlock()
+	w, err := l.Weigh(number, opts)
 	if err != nil {
 		return 0, false, err
 	}
-	worth := w.Size-w.Packed >= max(w.Size/worthPacking, l.size/leastFreed)
-	if !worth && !how.Force && !l.justSealed(number) {
+	worth := w.Size-w.Packed >= max(w.Size/minGainOfFile, l.size/minGainOfSegment)
+	if !worth && !opts.Force && !l.justSealed(number) {
 		return 0, !w.Copies, nil
 	}
-	size, err := l.rewriteSegment(number, w.Packed, how, nil)
+	size, err := l.rewriteSegment(number, w.Packed, opts, nil)
 	if err != nil {
 		return 0, false, err
 	}
@@ -113,42 +113,42 @@ type Weight struct {
 
 // EstimateCompaction scans the metadata of a segment, which may be the active one, and estimates
 // the result of Compact.
-func (l *Log) Weigh(number uint64, how Packing) (Weight, error) {
-	f, err := l.reads.acquire(number)
+func (l *Log) Weigh(number uint64, opts Packing) (Weight, error) {
+	f, err := l.reader.acquire(number)
 	if err != nil {
 		return Weight{}, err
 	}
-	defer l.reads.release(f)
-	p, _ := f.File.(*packed)
+	defer l.reader.release(f)
+	p, _ := f.File.(*compactedFile)
 	w := Weight{Size: l.size}
-	var headBytes, keptHeads int64
+	var metaBytes, keptMeta int64
 	stop := min(l.size, int64(l.End()-l.start(number)))
-	err = l.headWindow(f.File, number).heads(headerSize, stop, func(off int64, r record.Record, _ int) bool {
+	err = l.metadataWindow(f.File, number).scanMetadata(headerSize, stop, func(off int64, r record.Record, _ int) bool {
 		if r.Kind() == record.Pad {
 			return true
 		}
-		wanted := needed(r, how.Wanted)
-		headBytes += int64(r.DataOffset())
-		if wanted || !how.Sparse || off == headerSize {
-			keptHeads += int64(r.DataOffset())
+		live := isLive(r, opts.Wanted)
+		metaBytes += int64(r.DataOffset())
+		if live || !opts.Sparse || off == headerSize {
+			keptMeta += int64(r.DataOffset())
 		}
 		if !r.Hollow() {
 			w.Copies = w.Copies || r.Kind() == record.Copy
-			stored, kept := how.weighData(p, off, r, wanted)
+			stored, kept := opts.estimateData(p, off, r, live)
 			w.Packed, w.Dead = w.Packed+kept, w.Dead+stored-kept
 		}
 		return true
 	})
-	heads := headBytes / 4 // estimated compressed size
+	metadata := metaBytes / 4 // estimated compressed size
 	if p != nil {
-		heads = 0
-		for _, q := range p.heads {
-			heads += int64(q.inner)
+		metadata = 0
+		for _, q := range p.metadata {
+			metadata += int64(q.storedSize)
 		}
-		w.Size, _ = l.packedSize(number)
+		w.Size, _ = l.compactedSize(number)
 	}
-	kept := share(heads, keptHeads, headBytes)
-	w.Packed, w.Dead = w.Packed+kept, w.Dead+heads-kept
+	kept := prorate(metadata, keptMeta, metaBytes)
+	w.Packed, w.Dead = w.Packed+kept, w.Dead+metadata-kept
 	return w, err
 }
 
@@ -158,17 +158,17 @@ func (l *Log) HeadBytes(number uint64) (bytes int64) {
 	l.mu.Lock()
 	s := l.segs[number-l.segs[0].number]
 	l.mu.Unlock()
-	if !s.packed || s.sparse {
+	if !s.compacted || s.sparse {
 		return 0
 	}
-	f, err := l.reads.acquire(number)
+	f, err := l.reader.acquire(number)
 	if err != nil {
 		return 0
 	}
-	defer l.reads.release(f)
-	if p, ok := f.File.(*packed); ok {
-		for _, q := range p.heads {
-			bytes += int64(q.inner)
+	defer l.reader.release(f)
+	if p, ok := f.File.(*compactedFile); ok {
+		for _, q := range p.metadata {
+			bytes += int64(q.storedSize)
 		}
 	}
 	return bytes
@@ -176,22 +176,23 @@ func (l *Log) HeadBytes(number uint64) (bytes int64) {
 
 // estimateData returns the disk usage of the data of the record at off, and an estimate of what
 // remains after compaction. p is nil unless the segment is compacted.
-func (how Packing) weighData(p *packed, off int64, r record.Record, wanted bool) (stored, kept int64) {
-	for at := 0; at < r.DataLen(); at += partSize {
-		size := min(partSize, r.DataLen()-at)
+func (opts Packing) estimateData(p *compactedFile, off int64, r record.Record, live bool) (stored, kept int64) {
+	for at := 0; at < r.DataLen(); at += dataChunkSize {
+		size := min(dataChunkSize, r.DataLen()-at)
 		now := size
 		if p != nil {
 			if i := p.dataAt(off + int64(r.DataOffset()+at)); i < len(p.data) {
-				now = int(p.data[i].inner)
+				now = int(p.data[i].storedSize)
 			}
 		}
 		stored += int64(now)
-		if !wanted {
+		if !live {
 			continue
 		}
 		// A smaller difference is what remains of blocks that were erased before.
-		if live := size - len(how.deadBlocks(r, at, size))*record.BlockSize; now-live > record.BlockSize*3/4 {
-			now = live
+		liveBytes := size - len(opts.deadBlocks(r, at, size))*record.BlockSize
+		if now-liveBytes > record.BlockSize*3/4 {
+			now = liveBytes
 		}
 		kept += int64(now)
 	}
@@ -200,13 +201,13 @@ func (how Packing) weighData(p *packed, off int64, r record.Record, wanted bool)
 
 // deadBlocks returns the offsets of the dead whole blocks in [from, from+size) of a live record's
 // data. from is a multiple of the block size.
-func (how Packing) deadBlocks(r record.Record, from, size int) (offsets []int) {
-	if how.WantedBlock == nil {
+func (opts Packing) deadBlocks(r record.Record, from, size int) (offsets []int) {
+	if opts.WantedBlock == nil {
 		return nil
 	}
 	sub := r.Header().Subgroup
 	for at := from; at+record.BlockSize <= from+size; at += record.BlockSize {
-		if !needed(r, func(lsn LSN) bool { return how.WantedBlock(sub, lsn, at) }) {
+		if !isLive(r, func(lsn LSN) bool { return opts.WantedBlock(sub, lsn, at) }) {
 			offsets = append(offsets, at)
 		}
 	}
@@ -214,7 +215,7 @@ func (how Packing) deadBlocks(r record.Record, from, size int) (offsets []int) {
 }
 
 // prorate returns n * part / whole.
-func share(n, part, whole int64) int64 {
+func prorate(n, part, whole int64) int64 {
 	if part == whole {
 		return n
 	}
@@ -222,12 +223,12 @@ func share(n, part, whole int64) int64 {
 }
 
 // isLive reports whether a record's data is live. A Copy is live if its original is.
-func needed(r record.Record, wanted func(LSN) bool) bool {
+func isLive(r record.Record, live func(LSN) bool) bool {
 	if r.Kind() != record.Copy {
-		return wanted(LSN(r.Position()))
+		return live(LSN(r.Position()))
 	}
-	of, err := CopiedFrom(r)
-	return err != nil || wanted(of)
+	original, err := CopiedFrom(r)
+	return err != nil || live(original)
 }
 
 // A patch replaces the corrupt data of the record at lsn.
@@ -238,50 +239,50 @@ type patch struct {
 
 // replace writes the compacted form of a segment, applying fix if it is not nil, and renames it
 // over the original. l.compactMu must be held.
-func (l *Log) replace(f nvm.File, number uint64, how Packing, heal *patch) (size int64, err error) {
-	p := &packer{dir: l.dir, from: f, how: how, buf: make([]byte, headerSize+packedHeader)}
-	if err := l.removeIfExists(packName); err != nil {
+func (l *Log) replace(f nvm.File, number uint64, opts Packing, fix *patch) (size int64, err error) {
+	p := &compactor{dir: l.dir, src: f, opts: opts, buf: make([]byte, headerSize+compactedHeaderSize)}
+	if err := l.removeIfExists(compactTempName); err != nil {
 		return 0, err
 	}
 	if p.zstd, err = newEncoder(); err != nil {
 		return 0, err
 	}
-	w := l.headWindow(f, number)
-	if walked := w.heads(headerSize, l.size, func(off int64, r record.Record, _ int) bool {
+	w := l.metadataWindow(f, number)
+	if scanErr := w.scanMetadata(headerSize, l.size, func(off int64, r record.Record, _ int) bool {
 		if r.Kind() != record.Pad {
-			err = p.add(off, r, needed(r, how.Wanted), heal)
+			err = p.add(off, r, isLive(r, opts.Wanted), fix)
 		}
 		return err == nil
 	}); err == nil {
-		err = walked
+		err = scanErr
 	}
 	l.mu.Lock()
 	s := l.segs[number-l.segs[0].number]
 	l.mu.Unlock()
-	s.packed, s.sparse = true, s.sparse || how.Sparse
+	s.compacted, s.sparse = true, s.sparse || opts.Sparse
 	if err == nil {
 		err = p.finish(s.encode(l.size))
 	}
-	if closed := p.close(); err == nil {
-		err = closed
+	if closeErr := p.close(); err == nil {
+		err = closeErr
 	}
 	if err == nil {
-		err = l.dir.Rename(packName, segmentName(number))
+		err = l.dir.Rename(compactTempName, segmentName(number))
 	}
 	if err != nil {
-		_ = l.dir.Remove(packName) // on failure the next compaction removes it
+		_ = l.dir.Remove(compactTempName) // on failure the next compaction removes it
 		return 0, err
 	}
 	if err := l.dir.Sync(); err != nil {
 		return 0, l.fail(err)
 	}
-	l.finds.mu.Lock()
-	l.reads.renew(number)
-	delete(l.finds.tables, number) // samples may point at dropped records
-	l.finds.mu.Unlock()
+	l.finder.mu.Lock()
+	l.reader.invalidate(number)
+	delete(l.finder.tables, number) // samples may point at dropped records
+	l.finder.mu.Unlock()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.packed[number] = p.size
+	l.compacted[number] = p.size
 	l.segs = slices.Clone(l.segs) // readers use the old slice without the lock
 	l.segs[number-l.segs[0].number] = s
 	return p.size, nil
@@ -289,83 +290,83 @@ func (l *Log) replace(f nvm.File, number uint64, how Packing, heal *patch) (size
 
 func newEncoder() (*zstd.Encoder, error) {
 	return zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderLevel(zstd.SpeedFastest),
-		zstd.WithWindowSize(partSize), zstd.WithEncoderCRC(false), zstd.WithLowerEncoderMem(true))
+		zstd.WithWindowSize(dataChunkSize), zstd.WithEncoderCRC(false), zstd.WithLowerEncoderMem(true))
 }
 
 // compactor writes a compacted segment.
-type packer struct {
+type compactor struct {
 	dir   nvm.Dir
-	from  nvm.File // source segment
-	how   Packing
+	src   nvm.File // source segment
+	opts  Packing
 	zstd  *zstd.Encoder
 	first nvm.File // first handle of the output; its Persist reports all writeback errors
 	size  int64    // bytes written to the output
 	buf   []byte   // output that is not written yet
 
-	heads   []byte // contents of the next metadata chunk
-	headsAt int64
-	table   [2][]part // indexed by metadataChunk and dataChunk
+	metadata    []byte // contents of the next metadata chunk
+	metadataOff int64
+	table       [2][]chunk // indexed by metadataChunk and dataChunk
 }
 
 const (
-	ofHeads = 0
-	ofData  = 1
+	metadataChunk = 0
+	dataChunk     = 1
 )
 
 // add copies the record at off to the output, without its data unless it is live.
-func (p *packer) add(off int64, head record.Record, needed bool, heal *patch) error {
+func (p *compactor) add(off int64, meta record.Record, live bool, fix *patch) error {
 	// the first record stays, so that a metadata chunk covers the start of the segment
-	if p.how.Sparse && !needed && off > headerSize {
+	if p.opts.Sparse && !live && off > headerSize {
 		return nil
 	}
-	full := head.DataLen() > 0 && !head.Hollow()
-	if head.DataLen() > 0 && !needed {
-		head, full = head.Forgotten(), false
+	full := meta.DataLen() > 0 && !meta.Hollow()
+	if meta.DataLen() > 0 && !live {
+		meta, full = meta.Forgotten(), false
 	}
-	if len(p.heads) == 0 {
-		p.headsAt = off
+	if len(p.metadata) == 0 {
+		p.metadataOff = off
 	}
-	at := head.DataOffset()
-	p.heads = append(p.heads, head[:min(len(head), at)]...)
-	p.heads = append(p.heads, make([]byte, at-min(len(head), at))...)
-	if len(p.heads) >= headsSize {
-		if err := p.endHeads(); err != nil {
+	at := meta.DataOffset()
+	p.metadata = append(p.metadata, meta[:min(len(meta), at)]...)
+	p.metadata = append(p.metadata, make([]byte, at-min(len(meta), at))...)
+	if len(p.metadata) >= metadataChunkSize {
+		if err := p.flushMetadata(); err != nil {
 			return err
 		}
 	}
-	switch from, packed := p.from.(*packed); {
+	switch from, compacted := p.src.(*compactedFile); {
 	case !full:
 		return nil
-	case heal != nil && uint64(heal.lsn) == head.Position():
-		return p.addData(off+int64(at), head, func(b []byte, at int) error {
-			copy(b, heal.data[at:])
+	case fix != nil && uint64(fix.lsn) == meta.Position():
+		return p.addData(off+int64(at), meta, func(b []byte, at int) error {
+			copy(b, fix.data[at:])
 			return nil
 		})
-	case packed && len(p.how.deadBlocks(head, 0, head.DataLen())) == 0:
-		return p.take(from, off+int64(at), head, heal != nil)
+	case compacted && len(p.opts.deadBlocks(meta, 0, meta.DataLen())) == 0:
+		return p.copyChunks(from, off+int64(at), meta, fix != nil)
 	}
-	return p.addData(off+int64(at), head, func(b []byte, at int) error {
-		_, err := p.from.ReadAt(b, off+int64(head.DataOffset()+at))
+	return p.addData(off+int64(at), meta, func(b []byte, at int) error {
+		_, err := p.src.ReadAt(b, off+int64(meta.DataOffset()+at))
 		return err
 	})
 }
 
 // addData verifies a record's data, erases its dead blocks and writes it to the output.
-func (p *packer) addData(off int64, head record.Record, read func(b []byte, at int) error) error {
-	for at := 0; at < head.DataLen(); at += partSize {
-		b := make([]byte, min(partSize, head.DataLen()-at))
+func (p *compactor) addData(off int64, meta record.Record, read func(b []byte, at int) error) error {
+	for at := 0; at < meta.DataLen(); at += dataChunkSize {
+		b := make([]byte, min(dataChunkSize, meta.DataLen()-at))
 		err := read(b, at)
-		if err == nil && !head.VerifyPart(at, b) {
+		if err == nil && !meta.VerifyPart(at, b) {
 			err = errs.New(errs.Corrupt, "checksum mismatch")
 		}
 		if err != nil {
-			return p.damage(head, off+int64(at), err)
+			return p.corruption(meta, off+int64(at), err)
 		}
-		tombstone := head.Tombstone()
-		for _, dead := range p.how.deadBlocks(head, at, len(b)) {
+		tombstone := meta.Tombstone()
+		for _, dead := range p.opts.deadBlocks(meta, at, len(b)) {
 			tombstone.Erase(b[dead-at:][:record.BlockSize])
 		}
-		if err := p.pack(ofData, off+int64(at), b); err != nil {
+		if err := p.compress(dataChunk, off+int64(at), b); err != nil {
 			return err
 		}
 	}
@@ -375,47 +376,47 @@ func (p *packer) addData(off int64, head record.Record, read func(b []byte, at i
 // copyChunks copies a record's data chunks without recompressing them. While another record is
 // being repaired, it copies corrupt chunks too, so that two corrupt records cannot block each
 // other's repair.
-func (p *packer) take(from *packed, off int64, head record.Record, healing bool) error {
-	for i := from.dataAt(off); i < len(from.data) && int64(from.data[i].off) < off+int64(head.DataLen()); i++ {
+func (p *compactor) copyChunks(from *compactedFile, off int64, meta record.Record, repairing bool) error {
+	for i := from.dataAt(off); i < len(from.data) && int64(from.data[i].off) < off+int64(meta.DataLen()); i++ {
 		b, err := from.stored(from.data[i])
-		if err != nil && !healing {
-			return p.damage(head, int64(from.data[i].off), err)
+		if err != nil && !repairing {
+			return p.corruption(meta, int64(from.data[i].off), err)
 		}
-		if err := p.put(ofData, from.data[i], b); err != nil {
+		if err := p.put(dataChunk, from.data[i], b); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (p *packer) damage(head record.Record, off int64, err error) *Damage {
-	return &Damage{LSN: LSN(head.Position()), Err: errs.Wrap(errs.Corrupt, err, "%v: data at offset %d", p.from, off)}
+func (p *compactor) corruption(meta record.Record, off int64, err error) *Damage {
+	return &Damage{LSN: LSN(meta.Position()), Err: errs.Wrap(errs.Corrupt, err, "%v: data at offset %d", p.src, off)}
 }
 
-func (p *packer) endHeads() error {
-	if len(p.heads) == 0 {
+func (p *compactor) flushMetadata() error {
+	if len(p.metadata) == 0 {
 		return nil
 	}
-	err := p.pack(ofHeads, p.headsAt, p.heads)
-	p.heads = p.heads[:0]
+	err := p.compress(metadataChunk, p.metadataOff, p.metadata)
+	p.metadata = p.metadata[:0]
 	return err
 }
 
 // compress writes a chunk, compressed if that makes it smaller.
-func (p *packer) pack(kind int, off int64, b []byte) error {
+func (p *compactor) compress(kind int, off int64, b []byte) error {
 	small := p.zstd.EncodeAll(b, nil)
 	if len(small) >= len(b) {
 		small = b
 	}
-	return p.put(kind, part{off: uint32(off), size: uint32(len(b)), sum: crc32.Checksum(small, castagnoli)}, small)
+	return p.put(kind, chunk{off: uint32(off), size: uint32(len(b)), sum: crc32.Checksum(small, castagnoli)}, small)
 }
 
 // put writes the stored form of a chunk and adds it to the table.
-func (p *packer) put(kind int, q part, b []byte) error {
-	if err := p.how.Pace(int(q.size)); err != nil {
+func (p *compactor) put(kind int, q chunk, b []byte) error {
+	if err := p.opts.Pace(int(q.size)); err != nil {
 		return err
 	}
-	q.at, q.inner = uint32(p.size+int64(len(p.buf))), uint32(len(b))
+	q.fileOff, q.storedSize = uint32(p.size+int64(len(p.buf))), uint32(len(b))
 	p.table[kind] = append(p.table[kind], q)
 	p.buf = append(p.buf, b...)
 	if len(p.buf) < scanAhead {
@@ -425,10 +426,10 @@ func (p *packer) put(kind int, q part, b []byte) error {
 }
 
 // flush extends the output file and writes the buffer to it.
-func (p *packer) flush() error {
+func (p *compactor) flush() error {
 	size := p.size + int64(len(p.buf))
 	if p.first == nil {
-		f, err := p.dir.Create(packName, size)
+		f, err := p.dir.Create(compactTempName, size)
 		if err != nil {
 			return err
 		}
@@ -437,7 +438,7 @@ func (p *packer) flush() error {
 		p.size, p.buf = size, p.buf[:0]
 		return err
 	}
-	f, err := p.dir.OpenWrite(packName, size)
+	f, err := p.dir.OpenWrite(compactTempName, size)
 	if err != nil {
 		return err
 	}
@@ -447,14 +448,14 @@ func (p *packer) flush() error {
 }
 
 // finish writes the table and the headers, and makes the file durable.
-func (p *packer) finish(header []byte) error {
-	if err := p.endHeads(); err != nil {
+func (p *compactor) finish(header []byte) error {
+	if err := p.flushMetadata(); err != nil {
 		return err
 	}
 	at := p.size + int64(len(p.buf))
 	var table []byte
-	for _, parts := range p.table {
-		for _, q := range parts {
+	for _, chunks := range p.table {
+		for _, q := range chunks {
 			table = q.encode(table)
 		}
 	}
@@ -463,20 +464,20 @@ func (p *packer) finish(header []byte) error {
 		return err
 	}
 	le := binary.LittleEndian
-	b := make([]byte, packedHeader)
+	b := make([]byte, compactedHeaderSize)
 	le.PutUint32(b[4:], crc32.Checksum(table, castagnoli))
-	le.PutUint32(b[8:], uint32(len(p.table[ofHeads])))
-	le.PutUint32(b[12:], uint32(len(p.table[ofData])))
+	le.PutUint32(b[8:], uint32(len(p.table[metadataChunk])))
+	le.PutUint32(b[12:], uint32(len(p.table[dataChunk])))
 	le.PutUint64(b[16:], uint64(at))
 	le.PutUint32(b, crc32.Checksum(b[4:], castagnoli))
-	f, err := p.dir.OpenWrite(packName, p.size)
+	f, err := p.dir.OpenWrite(compactTempName, p.size)
 	if err != nil {
 		return err
 	}
 	return errors.Join(f.WriteAt(0, header, b), f.Persist(), f.Close(), p.first.Persist())
 }
 
-func (p *packer) close() error {
+func (p *compactor) close() error {
 	if p.first == nil {
 		return nil
 	}

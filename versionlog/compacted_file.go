@@ -31,50 +31,53 @@ import (
 // affects metadata and can be repaired record by record. A chunk that is stored in fewer bytes than
 // its length is a zstd frame. In a sparse segment (format 3), dropped records read as padding.
 const (
-	packedHeader = 64       // follows the segment header
-	partSize     = 32 << 10 // bounds the decompression work of a small read
-	headsSize    = 32 << 10 // approximate
-	entrySize    = 20
+	compactedHeaderSize = 64       // follows the segment header
+	dataChunkSize       = 32 << 10 // bounds the decompression work of a small read
+	metadataChunkSize   = 32 << 10 // approximate
+	entrySize           = 20
 )
 
 // chunk is an entry of the chunk table. It is encoded as five little-endian uint32s.
-type part struct {
-	off   uint32 // offset in the uncompacted segment
-	size  uint32
-	at    uint32 // offset in the file
-	inner uint32 // length in the file; sum is the CRC-32C of those bytes
-	sum   uint32
+type chunk struct {
+	off        uint32 // offset in the uncompacted segment
+	size       uint32
+	fileOff    uint32 // offset in the file
+	storedSize uint32 // length in the file; sum is the CRC-32C of those bytes
+	sum        uint32
 }
 
-func (p part) encode(b []byte) []byte {
-	for _, v := range [...]uint32{p.off, p.size, p.at, p.inner, p.sum} {
+func (p chunk) encode(b []byte) []byte {
+	for _, v := range [...]uint32{p.off, p.size, p.fileOff, p.storedSize, p.sum} {
 		b = binary.LittleEndian.AppendUint32(b, v)
 	}
 	return b
 }
 
-func (q part) end() int64 { return int64(q.off) + int64(q.size) }
+func (q chunk) end() int64 { return int64(q.off) + int64(q.size) }
 
-func decodePart(b []byte) part {
+func decodeChunk(b []byte) chunk {
 	le := binary.LittleEndian
-	return part{off: le.Uint32(b), size: le.Uint32(b[4:]), at: le.Uint32(b[8:]), inner: le.Uint32(b[12:]), sum: le.Uint32(b[16:])}
+	return chunk{
+		off: le.Uint32(b), size: le.Uint32(b[4:]), fileOff: le.Uint32(b[8:]),
+		storedSize: le.Uint32(b[12:]), sum: le.Uint32(b[16:]),
+	}
 }
 
 // compactedFile presents a compacted segment in the uncompacted layout: records at their original
 // offsets, and padding in place of dropped data.
-type packed struct {
+type compactedFile struct {
 	nvm.File
-	start       LSN
-	size        int64 // uncompacted segment size
-	sparse      bool  // some records were dropped entirely
-	zstd        *zstd.Decoder
-	heads, data []part
+	start          LSN
+	size           int64 // uncompacted segment size
+	sparse         bool  // some records were dropped entirely
+	zstd           *zstd.Decoder
+	metadata, data []chunk
 
-	mu        sync.Mutex // guards the fields below, which cache the last chunk of each kind
-	runs      []run
-	lastHeads int
-	last      []byte
-	lastData  int
+	mu           sync.Mutex // guards the fields below, which cache the last chunk of each kind
+	runs         []run
+	lastMetadata int
+	last         []byte
+	lastData     int
 }
 
 // A run is a byte string at an offset of the uncompacted segment.
@@ -85,7 +88,8 @@ type run struct {
 
 // newDecoder returns a decoder whose output is limited to the capacity of the destination buffer.
 func newDecoder() (*zstd.Decoder, error) {
-	return zstd.NewReader(nil, zstd.WithDecoderLowmem(true), zstd.WithDecodeAllCapLimit(true), zstd.WithDecoderMaxWindow(maxPart))
+	return zstd.NewReader(nil, zstd.WithDecoderLowmem(true), zstd.WithDecodeAllCapLimit(true),
+		zstd.WithDecoderMaxWindow(maxChunkSize))
 }
 
 // openSegment opens a plain or compacted segment for reading.
@@ -94,17 +98,20 @@ func openSegment(dir nvm.Dir, number uint64, size int64, dec *zstd.Decoder) (nvm
 	if err != nil {
 		return nil, err
 	}
-	b := make([]byte, headerSize+packedHeader)
+	b := make([]byte, headerSize+compactedHeaderSize)
 	n, err := f.ReadAt(b, 0)
 	if err != nil && err != io.EOF {
 		_ = f.Close()
 		return nil, err
 	}
 	s, _, err := decodeSegment(b[:n])
-	if err != nil || !s.packed {
+	if err != nil || !s.compacted {
 		return f, nil // any corruption surfaces when the file is read
 	}
-	p := &packed{File: f, start: LSN(number) * LSN(size), size: size, sparse: s.sparse, zstd: dec, lastHeads: -1, lastData: -1}
+	p := &compactedFile{
+		File: f, start: LSN(number) * LSN(size), size: size, sparse: s.sparse, zstd: dec,
+		lastMetadata: -1, lastData: -1,
+	}
 	if err := p.load(b[headerSize:n]); err != nil {
 		_ = f.Close()
 		return nil, errs.Wrap(errs.KindOf(err), err, "%v", f)
@@ -115,15 +122,15 @@ func openSegment(dir nvm.Dir, number uint64, size int64, dec *zstd.Decoder) (nvm
 // firstFrom returns the offset of the first record at or after off, a current or former record
 // boundary. After compaction such a boundary may be in the middle of padding.
 func (l *Log) firstFrom(f nvm.File, number uint64, off int64) (int64, error) {
-	p, ok := f.(*packed)
+	p, ok := f.(*compactedFile)
 	if !ok || off <= headerSize {
 		return max(off, headerSize), nil
 	}
 	begin, first := int64(headerSize), l.size
-	if i := p.headsBehind(off); i > 0 {
-		begin = int64(p.heads[i-1].off) // skip earlier chunks, which may be corrupt
+	if i := p.metadataAfter(off); i > 0 {
+		begin = int64(p.metadata[i-1].off) // skip earlier chunks, which may be corrupt
 	}
-	err := l.headWindow(f, number).heads(begin, l.size, func(at int64, _ record.Record, _ int) bool {
+	err := l.metadataWindow(f, number).scanMetadata(begin, l.size, func(at int64, _ record.Record, _ int) bool {
 		if at >= off {
 			first = at
 		}
@@ -133,13 +140,13 @@ func (l *Log) firstFrom(f nvm.File, number uint64, off int64) (int64, error) {
 }
 
 // checkNotDropped fails with errs.Stale if sparse compaction dropped the record at lsn.
-func checkThere(f nvm.File, lsn LSN) error {
-	p, ok := f.(*packed)
+func checkNotDropped(f nvm.File, lsn LSN) error {
+	p, ok := f.(*compactedFile)
 	if !ok || !p.sparse {
 		return nil
 	}
 	b := make([]byte, headerSize)
-	if err := p.readHeads(b, int64(lsn-p.start)); err != nil {
+	if err := p.readMetadata(b, int64(lsn-p.start)); err != nil {
 		return err
 	}
 	if isZero(b) || record.Kind(b[58]) == record.Pad {
@@ -149,37 +156,40 @@ func checkThere(f nvm.File, lsn LSN) error {
 }
 
 // load reads and verifies the chunk table. b holds the bytes after the segment header.
-func (p *packed) load(b []byte) error {
+func (p *compactedFile) load(b []byte) error {
 	le := binary.LittleEndian
-	if len(b) < packedHeader || le.Uint32(b) != crc32.Checksum(b[4:], castagnoli) {
+	if len(b) < compactedHeaderSize || le.Uint32(b) != crc32.Checksum(b[4:], castagnoli) {
 		return errs.New(errs.Corrupt, "compacted segment header fails its checksum")
 	}
-	heads, data, at := int64(le.Uint32(b[8:])), int64(le.Uint32(b[12:])), int64(le.Uint64(b[16:]))
-	if most := p.size / record.Align; heads > most || data > most || at < 0 || at > 2*p.size {
-		return errs.New(errs.Corrupt, "invalid compacted segment header: %d metadata and %d data chunks", heads, data)
+	metadata, data, at := int64(le.Uint32(b[8:])), int64(le.Uint32(b[12:])), int64(le.Uint64(b[16:]))
+	if maxBytes := p.size / record.Align; metadata > maxBytes || data > maxBytes || at < 0 || at > 2*p.size {
+		return errs.New(errs.Corrupt, "invalid compacted segment header: %d metadata and %d data chunks",
+			metadata, data)
 	}
-	table := make([]byte, (heads+data)*entrySize)
+	table := make([]byte, (metadata+data)*entrySize)
 	if n, err := p.File.ReadAt(table, at); n < len(table) && err != io.EOF {
 		return err
 	}
 	if le.Uint32(b[4:]) != crc32.Checksum(table, castagnoli) {
 		return errs.New(errs.Corrupt, "chunk table at offset %d fails its checksum", at)
 	}
-	all := make([]part, heads+data)
+	all := make([]chunk, metadata+data)
 	for i := range all {
-		all[i] = decodePart(table[i*entrySize:])
+		all[i] = decodeChunk(table[i*entrySize:])
 	}
-	p.heads, p.data = all[:heads:heads], all[heads:]
+	p.metadata, p.data = all[:metadata:metadata], all[metadata:]
 	return p.check()
 }
 
 // check verifies that the chunks are sorted, aligned and in bounds, as readers assume.
-func (p *packed) check() error {
-	for _, parts := range [][]part{p.heads, p.data} {
+func (p *compactedFile) check() error {
+	for _, chunks := range [][]chunk{p.metadata, p.data} {
 		end := int64(headerSize)
-		for _, q := range parts {
-			if int64(q.off) < end || q.off%record.Align != 0 || q.size == 0 || q.end() > p.size || q.inner > q.size || q.size > maxPart {
-				return errs.New(errs.Corrupt, "invalid chunk of %d bytes (%d stored) for offset %d", q.size, q.inner, q.off)
+		for _, q := range chunks {
+			if int64(q.off) < end || q.off%record.Align != 0 || q.size == 0 || q.end() > p.size ||
+				q.storedSize > q.size || q.size > maxChunkSize {
+				return errs.New(errs.Corrupt, "invalid chunk of %d bytes (%d stored) for offset %d",
+					q.size, q.storedSize, q.off)
 			}
 			end = q.end()
 		}
@@ -189,10 +199,11 @@ func (p *packed) check() error {
 
 // maxChunkSize bounds the length of a chunk. A metadata chunk can exceed metadataChunkSize by the
 // metadata of its last record.
-const maxPart = headsSize + record.HeaderSize + record.MaxOp + 4*(record.MaxData/record.BlockSize) + record.Align
+const maxChunkSize = metadataChunkSize + record.HeaderSize + record.MaxOp +
+	4*(record.MaxData/record.BlockSize) + record.Align
 
 // ReadAt reads from the uncompacted layout.
-func (p *packed) ReadAt(b []byte, off int64) (int, error) {
+func (p *compactedFile) ReadAt(b []byte, off int64) (int, error) {
 	n := int(max(0, min(int64(len(b)), p.size-off)))
 	for done := 0; done < n; {
 		got, err := p.read(b[done:n], off+int64(done))
@@ -208,47 +219,48 @@ func (p *packed) ReadAt(b []byte, off int64) (int, error) {
 }
 
 // dataAt returns the index of the first data chunk that ends after off.
-func (p *packed) dataAt(off int64) int {
+func (p *compactedFile) dataAt(off int64) int {
 	return sort.Search(len(p.data), func(i int) bool { return p.data[i].end() > off })
 }
 
 // metadataAfter returns the index of the first metadata chunk that starts after off.
-func (p *packed) headsBehind(off int64) int {
-	return sort.Search(len(p.heads), func(i int) bool { return int64(p.heads[i].off) > off })
+func (p *compactedFile) metadataAfter(off int64) int {
+	return sort.Search(len(p.metadata), func(i int) bool { return int64(p.metadata[i].off) > off })
 }
 
 // read reads from off up to the next start or end of a data chunk.
-func (p *packed) read(b []byte, off int64) (int, error) {
+func (p *compactedFile) read(b []byte, off int64) (int, error) {
 	if i := p.dataAt(off); i < len(p.data) {
 		q := p.data[i]
 		switch at := off - int64(q.off); {
 		case at < 0:
 			b = b[:min(int64(len(b)), -at)]
-		case q.inner == q.size:
+		case q.storedSize == q.size:
 			return p.readStored(q, b[:min(len(b), int(int64(q.size)-at))], at)
 		default:
-			piece, err := p.piece(i)
+			piece, err := p.loadData(i)
 			if err != nil {
 				return 0, err
 			}
 			return copy(b, piece[at:]), nil
 		}
 	}
-	return len(b), p.readHeads(b, off)
+	return len(b), p.readMetadata(b, off)
 }
 
 // readStored reads from an uncompressed data chunk without verifying it. Callers verify data
 // against the record's block checksums.
-func (p *packed) readStored(q part, b []byte, at int64) (int, error) {
-	n, err := p.File.ReadAt(b, int64(q.at)+at)
+func (p *compactedFile) readStored(q chunk, b []byte, at int64) (int, error) {
+	n, err := p.File.ReadAt(b, int64(q.fileOff)+at)
 	if err == io.EOF {
-		err = errs.New(errs.Corrupt, "%v is truncated at offset %d, inside a chunk", p.File, int64(q.at)+at+int64(n))
+		err = errs.New(errs.Corrupt, "%v is truncated at offset %d, inside a chunk",
+			p.File, int64(q.fileOff)+at+int64(n))
 	}
 	return n, err
 }
 
 // loadData returns the decompressed contents of data chunk i, and caches them.
-func (p *packed) piece(i int) ([]byte, error) {
+func (p *compactedFile) loadData(i int) ([]byte, error) {
 	p.mu.Lock()
 	piece, have := p.last, p.lastData == i
 	p.mu.Unlock()
@@ -267,41 +279,44 @@ func (p *packed) piece(i int) ([]byte, error) {
 
 // stored returns the stored bytes of a chunk. If they are corrupt, it returns them along with the
 // error.
-func (p *packed) stored(q part) ([]byte, error) {
-	b := make([]byte, q.inner)
-	if n, err := p.File.ReadAt(b, int64(q.at)); n < len(b) {
+func (p *compactedFile) stored(q chunk) ([]byte, error) {
+	b := make([]byte, q.storedSize)
+	if n, err := p.File.ReadAt(b, int64(q.fileOff)); n < len(b) {
 		if err == nil || err == io.EOF {
-			err = errs.New(errs.Corrupt, "%v is truncated at offset %d, inside a chunk", p.File, int64(q.at)+int64(n))
+			err = errs.New(errs.Corrupt, "%v is truncated at offset %d, inside a chunk",
+				p.File, int64(q.fileOff)+int64(n))
 		}
 		return b, err
 	}
 	if got := crc32.Checksum(b, castagnoli); got != q.sum {
-		return b, errs.New(errs.Corrupt, "%v at offset %d: %d bytes have checksum %08x, want %08x", p.File, q.at, q.inner, got, q.sum)
+		return b, errs.New(errs.Corrupt, "%v at offset %d: %d bytes have checksum %08x, want %08x",
+			p.File, q.fileOff, q.storedSize, got, q.sum)
 	}
 	return b, nil
 }
 
 // content returns the verified, decompressed contents of a chunk.
-func (p *packed) content(q part) ([]byte, error) {
+func (p *compactedFile) content(q chunk) ([]byte, error) {
 	b, err := p.stored(q)
 	if err != nil {
 		return nil, err
 	}
-	if q.inner == q.size {
+	if q.storedSize == q.size {
 		return b, nil
 	}
 	out, err := p.zstd.DecodeAll(b, make([]byte, 0, q.size))
 	if err != nil || len(out) != int(q.size) {
-		return nil, errs.New(errs.Corrupt, "%v at offset %d: %d bytes do not decompress to %d: %v", p.File, q.at, q.inner, q.size, err)
+		return nil, errs.New(errs.Corrupt, "%v at offset %d: %d bytes do not decompress to %d: %v",
+			p.File, q.fileOff, q.storedSize, q.size, err)
 	}
 	return out, nil
 }
 
 // readMetadata fills b with the record metadata and Pad headers at off, and zeros in between.
-func (p *packed) readHeads(b []byte, off int64) error {
+func (p *compactedFile) readMetadata(b []byte, off int64) error {
 	clear(b)
 	end := off + int64(len(b))
-	for i := max(0, p.headsBehind(off)-1); i < len(p.heads) && int64(p.heads[i].off) < end; i++ {
+	for i := max(0, p.metadataAfter(off)-1); i < len(p.metadata) && int64(p.metadata[i].off) < end; i++ {
 		runs, err := p.runsOf(i)
 		if err != nil {
 			return err
@@ -322,53 +337,53 @@ func (p *packed) readHeads(b []byte, off int64) error {
 }
 
 // runsOf returns the runs of metadata chunk i, and caches them.
-func (p *packed) runsOf(i int) ([]run, error) {
+func (p *compactedFile) runsOf(i int) ([]run, error) {
 	p.mu.Lock()
-	runs, have := p.runs, p.lastHeads == i
+	runs, have := p.runs, p.lastMetadata == i
 	p.mu.Unlock()
 	if have {
 		return runs, nil
 	}
-	b, err := p.content(p.heads[i])
+	b, err := p.content(p.metadata[i])
 	if err != nil {
 		return nil, err
 	}
 	end := p.size
-	if i+1 < len(p.heads) {
-		end = int64(p.heads[i+1].off)
+	if i+1 < len(p.metadata) {
+		end = int64(p.metadata[i+1].off)
 	}
-	if runs, err = p.spread(b, int64(p.heads[i].off), end); err != nil {
-		return nil, errs.Wrap(errs.Corrupt, err, "%v at offset %d", p.File, p.heads[i].at)
+	if runs, err = p.expand(b, int64(p.metadata[i].off), end); err != nil {
+		return nil, errs.Wrap(errs.Corrupt, err, "%v at offset %d", p.File, p.metadata[i].fileOff)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.runs, p.lastHeads = runs, i
+	p.runs, p.lastMetadata = runs, i
 	return runs, nil
 }
 
 // expand places the record metadata in b at its offsets in [at, end), and generates Pad headers for
 // the gaps.
-func (p *packed) spread(b []byte, at, end int64) ([]run, error) {
+func (p *compactedFile) expand(b []byte, at, end int64) ([]run, error) {
 	var runs []run
 	fill := func(to int64) {
 		if to > at {
-			h := record.Header{Position: uint64(p.start) + uint64(at), Durable: maxBehind}
+			h := record.Header{Position: uint64(p.start) + uint64(at), Durable: unknownLag}
 			runs = append(runs, run{at, record.PadHead(int(to-at), h)})
 		}
 	}
 	for len(b) > 0 {
-		head, err := record.ParseHead(b)
+		meta, err := record.ParseHead(b)
 		if err != nil {
 			return nil, err
 		}
-		size, err := record.PeekSize(head)
-		n, place := head.DataOffset(), int64(head.Position()-uint64(p.start))
-		if err != nil || n > len(b) || place < at || place%record.Align != 0 || place > end-int64(size) {
-			return nil, errs.New(errs.Corrupt, "misplaced metadata of %d bytes for LSN %d", n, head.Position())
+		size, err := record.PeekSize(meta)
+		n, off := meta.DataOffset(), int64(meta.Position()-uint64(p.start))
+		if err != nil || n > len(b) || off < at || off%record.Align != 0 || off > end-int64(size) {
+			return nil, errs.New(errs.Corrupt, "misplaced metadata of %d bytes for LSN %d", n, meta.Position())
 		}
-		fill(place)
-		runs = append(runs, run{place, b[:n:n]})
-		at, b = place+int64(size), b[n:]
+		fill(off)
+		runs = append(runs, run{off, b[:n:n]})
+		at, b = off+int64(size), b[n:]
 	}
 	fill(end)
 	return runs, nil
@@ -376,19 +391,19 @@ func (p *packed) spread(b []byte, at, end int64) ([]run, error) {
 
 // metadataOf wraps a compacted segment so that reads skip its data chunks. It returns a plain
 // segment unchanged.
-func headsOf(f nvm.File) nvm.File {
-	if p, ok := f.(*packed); ok {
-		return headsOnly{p}
+func metadataOf(f nvm.File) nvm.File {
+	if p, ok := f.(*compactedFile); ok {
+		return metadataFile{p}
 	}
 	return f
 }
 
-type headsOnly struct{ *packed }
+type metadataFile struct{ *compactedFile }
 
 // ReadAt reads zeros in place of data.
-func (h headsOnly) ReadAt(b []byte, off int64) (int, error) {
+func (h metadataFile) ReadAt(b []byte, off int64) (int, error) {
 	n := int(max(0, min(int64(len(b)), h.size-off)))
-	if err := h.readHeads(b[:n], off); err != nil {
+	if err := h.readMetadata(b[:n], off); err != nil {
 		return 0, err
 	}
 	if n < len(b) {

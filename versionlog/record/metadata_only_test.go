@@ -9,7 +9,7 @@ import (
 )
 
 // R4: a metadata-only record has the full record's metadata and can verify its data.
-func TestHollow(t *testing.T) {
+func TestMetadataOnly(t *testing.T) {
 	for _, n := range []int{1, 4096, 4097, 100_000} {
 		data := bytes.Repeat([]byte("0123456789abc"), n/13+1)[:n]
 		r := build("operation", data)
@@ -20,12 +20,14 @@ func TestHollow(t *testing.T) {
 		h.Deliver(9, 100)
 		h.Finish(640, 3)
 		got, err := Parse(append(bytes.Clone(h), 0xff))
-		if err != nil || got.VerifyData() != nil || got.Size() != len(h) || got.Data() != nil || string(got.Op()) != "operation" {
+		if err != nil || got.VerifyData() != nil || got.Size() != len(h) || got.Data() != nil ||
+			string(got.Op()) != "operation" {
 			t.Fatalf("%d bytes: %v", n, err)
 		}
 		r.Deliver(9, 100)
 		r.Finish(640, 3)
-		if got.Header() != r.Header() || !bytes.Equal(got[4:], r[4:r.DataOffset()]) || !got.SameData(r) || got.DataLen() != n {
+		if got.Header() != r.Header() || !bytes.Equal(got[4:], r[4:r.DataOffset()]) || !got.SameData(r) ||
+			got.DataLen() != n {
 			t.Fatalf("%d bytes: metadata differs", n)
 		}
 		if size, err := PeekSize(h); err != nil || size != len(h) {
@@ -43,8 +45,8 @@ func TestHollow(t *testing.T) {
 		}
 	}
 	for _, r := range []Record{build("operation", nil), build("operation", make([]byte, 5000)).Hollowed()} {
-		head, err := ParseHead(r)
-		if got := head.Hollowed(); err != nil || !bytes.Equal(got, r) {
+		meta, err := ParseHead(r)
+		if got := meta.Hollowed(); err != nil || !bytes.Equal(got, r) {
 			t.Errorf("WithoutData on the metadata of %x = %x, %v", r, got, err)
 		}
 	}
@@ -61,14 +63,14 @@ func TestHollow(t *testing.T) {
 }
 
 // R5: a reclaimed record differs from a metadata-only one only in its magic.
-func TestForgotten(t *testing.T) {
+func TestReclaimed(t *testing.T) {
 	r := build("operation", make([]byte, 9000))
 	h := r.Hollowed()
-	head, err := ParseHead(r)
+	meta, err := ParseHead(r)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, from := range []Record{r, h, head} {
+	for _, from := range []Record{r, h, meta} {
 		g := from.Forgotten()
 		got, err := Parse(g)
 		if err != nil || !got.Gone() || !got.Hollow() || h.Gone() || r.Gone() || got.Data() != nil {

@@ -14,7 +14,7 @@ import (
 
 // L9, L1: metadata-only records and their copies survive crashes and truncation, and the data is
 // readable only at the copy's LSN.
-func TestHollowRecords(t *testing.T) {
+func TestMetadataOnlyRecords(t *testing.T) {
 	dir := nvmtest.NewCrashableDir()
 	cfg := Config{Dir: dir, SegmentSize: MinSegmentSize}
 	l, err := Open(cfg)
@@ -34,14 +34,14 @@ func TestHollowRecords(t *testing.T) {
 	}
 	p := make([]byte, 10_000)
 	for i := 0; i < records; i += 4 {
-		head, err := l.Head(lsns[i])
+		meta, err := l.Head(lsns[i])
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := CopyOf(head, make([]byte, 20_000)); errs.KindOf(err) != errs.Corrupt {
+		if _, err := CopyOf(meta, make([]byte, 20_000)); errs.KindOf(err) != errs.Corrupt {
 			t.Fatalf("L2: CopyOf with wrong data: got %v, want errs.Corrupt", err)
 		}
-		c, err := CopyOf(head, full[i].Data())
+		c, err := CopyOf(meta, full[i].Data())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -56,11 +56,11 @@ func TestHollowRecords(t *testing.T) {
 	if v, _ := l.Last(); v != ids.MakeVersion(1, records) {
 		t.Fatalf("the last version is %v", v)
 	}
-	head, err := l.Head(lsns[2])
+	meta, err := l.Head(lsns[2])
 	if err != nil {
 		t.Fatal(err)
 	}
-	none := l.mustAppend(t, GoneCopyOf(head))[0]
+	none := l.mustAppend(t, GoneCopyOf(meta))[0]
 	l.mustSync(t)
 	cfg.Dir, cfg.VerifyAll = dir.Crash(rand.New(rand.NewPCG(1, 1))), true
 	if l, err = Open(cfg); err != nil {
@@ -72,8 +72,10 @@ func TestHollowRecords(t *testing.T) {
 			t.Fatalf("version %d is at %d, %v; want %d", i+1, at, err, lsn)
 		}
 		err = l.ReadData(lsn, 5000, p)
-		var hollow *HollowError
-		if i%2 == 0 && (!errors.As(err, &hollow) || hollow.LSN != lsn || errs.KindOf(err) != errs.Unavailable) || i%2 == 1 && err != nil {
+		var metadataOnly *HollowError
+		if i%2 == 0 &&
+			(!errors.As(err, &metadataOnly) || metadataOnly.LSN != lsn || errs.KindOf(err) != errs.Unavailable) ||
+			i%2 == 1 && err != nil {
 			t.Fatalf("L9: reading record %d: %v", i, err)
 		}
 		if i%4 == 0 {
@@ -82,10 +84,10 @@ func TestHollowRecords(t *testing.T) {
 			}
 		}
 	}
-	if head, err = l.Head(none); err != nil || !head.Gone() || head.DataLen() != 20_000 {
-		t.Fatalf("reclaimed copy: Reclaimed = %v, %v", head.Gone(), err)
+	if meta, err = l.Head(none); err != nil || !meta.Gone() || meta.DataLen() != 20_000 {
+		t.Fatalf("reclaimed copy: Reclaimed = %v, %v", meta.Gone(), err)
 	}
-	if of, err := CopiedFrom(head); err != nil || of != lsns[2] {
+	if of, err := CopiedFrom(meta); err != nil || of != lsns[2] {
 		t.Fatalf("reclaimed copy: CopiedFrom = %d, %v; want %d", of, err, lsns[2])
 	}
 	if err := l.ReadData(none, 5000, p); errs.KindOf(err) != errs.Stale {
@@ -95,15 +97,16 @@ func TestHollowRecords(t *testing.T) {
 		t.Fatalf("Find of an absent version: got %v, want errs.NotFound", err)
 	}
 	count := map[record.Kind]int{}
-	heads := map[LSN]int{}
+	metadata := map[LSN]int{}
 	if err := l.Scan(0, func(_ LSN, r record.Record) error { count[r.Kind()]++; return nil }); err != nil {
 		t.Fatal(err)
 	}
-	if err := l.Heads(0, func(lsn LSN, r record.Record) error { heads[lsn] = r.DataLen(); return nil }); err != nil {
+	if err := l.Heads(0, func(lsn LSN, r record.Record) error { metadata[lsn] = r.DataLen(); return nil }); err != nil {
 		t.Fatal(err)
 	}
-	if count[record.Op] != records || count[record.Copy] != len(copies)+1 || len(heads) != records+len(copies)+1 || heads[lsns[3]] != 20_000 {
-		t.Fatalf("Scan found %v, ScanMetadata %d records", count, len(heads))
+	if count[record.Op] != records || count[record.Copy] != len(copies)+1 || len(metadata) != records+len(copies)+1 ||
+		metadata[lsns[3]] != 20_000 {
+		t.Fatalf("Scan found %v, ScanMetadata %d records", count, len(metadata))
 	}
 	if err := l.Close(); err != nil {
 		t.Fatal(err)

@@ -29,25 +29,25 @@ func (l *Log) Gap(lsn LSN) (g Gap, err error) {
 	number := l.number(lsn)
 	l.mu.Lock()
 	i := number - l.segs[0].number
-	s, behind, end := l.segs[i], l.last, l.end
+	s, next, end := l.segs[i], l.last, l.end
 	if i+1 < uint64(len(l.segs)) {
-		behind = l.segs[i+1]
+		next = l.segs[i+1]
 	}
 	l.mu.Unlock()
-	if s.packed {
+	if s.compacted {
 		return g, errs.New(errs.NotSupported, "cannot repair corrupt metadata in a compacted segment")
 	}
-	f, err := l.reads.acquire(number)
+	f, err := l.reader.acquire(number)
 	if err != nil {
 		return g, err
 	}
-	defer l.reads.release(f)
-	w := l.headWindow(f.File, number)
+	defer l.reader.release(f)
+	w := l.metadataWindow(f.File, number)
 	stop := min(l.size, int64(end-w.start))
-	g = Gap{To: w.start + headerSize, After: s.lastVersion, Stamp: s.lastTimestamp, Last: behind.lastVersion}
-	var damage *Damage
+	g = Gap{To: w.start + headerSize, After: s.lastVersion, Stamp: s.lastTimestamp, Last: next.lastVersion}
+	var corruption *Damage
 	for g.To <= lsn { // skip earlier gaps in the segment
-		err := w.heads(int64(g.To-w.start), stop, func(_ int64, r record.Record, _ int) bool {
+		err := w.scanMetadata(int64(g.To-w.start), stop, func(_ int64, r record.Record, _ int) bool {
 			if h := r.Header(); h.Kind == record.Op {
 				g.After, g.Stamp = h.Version, h.Timestamp
 			}
@@ -56,13 +56,13 @@ func (l *Log) Gap(lsn LSN) (g Gap, err error) {
 		if err == nil {
 			return g, errs.New(errs.NotFound, "no corrupt metadata at LSN %d", lsn)
 		}
-		if !errors.As(err, &damage) {
+		if !errors.As(err, &corruption) {
 			return g, err
 		}
-		g.From = damage.LSN
-		g.To = min(l.goodBehind(f.File, g.From, stop), w.start+LSN(stop))
+		g.From = corruption.LSN
+		g.To = min(l.nextValid(f.File, g.From, stop), w.start+LSN(stop))
 	}
-	err = w.heads(int64(g.To-w.start), stop, func(_ int64, r record.Record, _ int) bool {
+	err = w.scanMetadata(int64(g.To-w.start), stop, func(_ int64, r record.Record, _ int) bool {
 		h := r.Header()
 		if h.Kind == record.Op {
 			g.Last = h.Version - 1
@@ -77,22 +77,22 @@ func (l *Log) Gap(lsn LSN) (g Gap, err error) {
 // data is passed without it, the data must still be on disk. It fails with errs.Corrupt unless the
 // records fill the gap exactly.
 func (l *Log) Mend(g Gap, ops []record.Record, copies map[LSN]record.Record) error {
-	l.packing.Lock()
-	defer l.packing.Unlock()
+	l.compactMu.Lock()
+	defer l.compactMu.Unlock()
 	number := l.number(g.From)
-	if _, packed := l.packedSize(number); packed {
+	if _, compacted := l.compactedSize(number); compacted {
 		return errs.New(errs.NotSupported, "cannot repair the gap at LSN %d: its segment was compacted", g.From)
 	}
-	f, err := l.reads.acquire(number)
+	f, err := l.reader.acquire(number)
 	if err != nil {
 		return err
 	}
 	old := make([]byte, g.To-g.From)
 	_, _ = f.ReadAt(old, l.offset(g.From)) // unreadable bytes are overwritten or fail to verify
-	l.reads.release(f)
-	b, err := l.lay(g, ops, copies, slices.Clone(old), len(ops)+len(copies) == 1)
+	l.reader.release(f)
+	b, err := l.layOutGap(g, ops, copies, slices.Clone(old), len(ops)+len(copies) == 1)
 	if err != nil {
-		b, err = l.lay(g, ops, copies, old, false)
+		b, err = l.layOutGap(g, ops, copies, old, false)
 	}
 	if err != nil {
 		return err
@@ -103,11 +103,13 @@ func (l *Log) Mend(g Gap, ops []record.Record, copies map[LSN]record.Record) err
 // layOutGap writes the records into b, which holds the gap's current contents. A metadata-only
 // record is restored as a full one if b has a valid block of its data, or if single is set and it
 // fits.
-func (l *Log) lay(g Gap, ops []record.Record, copies map[LSN]record.Record, b []byte, single bool) ([]byte, error) {
+func (l *Log) layOutGap(
+	g Gap, ops []record.Record, copies map[LSN]record.Record, b []byte, single bool,
+) ([]byte, error) {
 	// Leftover space may be padded in two cases. One is the end of a segment, but there the gap's
 	// length cannot confirm which records had data, so any doubt rules it out. The other is a gap
 	// that held only dead copies, which the caller no longer knows.
-	filler := g.To == l.start(l.number(g.From)+1) || len(ops)+len(copies) == 0 && g.Last == g.After
+	mayPad := g.To == l.start(l.number(g.From)+1) || len(ops)+len(copies) == 0 && g.Last == g.After
 	rest := b
 	for {
 		at := g.To - LSN(len(rest))
@@ -118,34 +120,37 @@ func (l *Log) lay(g Gap, ops []record.Record, copies map[LSN]record.Record, b []
 			}
 			r, ops = ops[0], ops[1:]
 		}
-		if sure := r.DataLen() == 0 || dataBehind(r, rest); r.Hollow() && (sure || single) {
+		if sure := r.DataLen() == 0 || dataFollows(r, rest); r.Hollow() && (sure || single) {
 			r = r.Filled()
 		} else if !sure && len(ops) > 0 {
-			filler = false
+			mayPad = false
 		}
 		size, err := record.PeekSize(r)
 		if err != nil || size > len(rest) {
-			return nil, errs.New(errs.Corrupt, "version %v does not fit the gap of %d bytes at LSN %d", r.Header().Version, len(b), g.From)
+			return nil, errs.New(errs.Corrupt, "version %v does not fit the gap of %d bytes at LSN %d",
+				r.Header().Version, len(b), g.From)
 		}
 		copy(rest, r)
-		record.Record(rest).Finish(uint64(at), maxBehind)
+		record.Record(rest).Finish(uint64(at), unknownLag)
 		rest = rest[size:]
 	}
-	if len(rest) > 0 && !filler {
+	if len(rest) > 0 && !mayPad {
 		return nil, errs.New(errs.Corrupt, "records leave %d bytes unfilled in the gap at LSN %d", len(rest), g.From)
 	}
 	if len(rest) > 0 {
-		copy(rest, record.PadHead(len(rest), record.Header{Position: uint64(g.To) - uint64(len(rest)), Durable: maxBehind}))
+		copy(rest, record.PadHead(len(rest), record.Header{
+			Position: uint64(g.To) - uint64(len(rest)), Durable: unknownLag,
+		}))
 	}
 	return b, nil
 }
 
 // dataFollows reports whether b has at least one valid data block of meta's record, assuming that
 // the record starts at b[0].
-func dataBehind(head record.Record, b []byte) bool {
-	b = b[min(len(b), head.DataOffset()):]
-	for off := 0; off < min(head.DataLen(), len(b)); off += record.BlockSize {
-		if end := min(off+record.BlockSize, head.DataLen()); end <= len(b) && head.VerifyPart(off, b[off:end]) {
+func dataFollows(meta record.Record, b []byte) bool {
+	b = b[min(len(b), meta.DataOffset()):]
+	for off := 0; off < min(meta.DataLen(), len(b)); off += record.BlockSize {
+		if end := min(off+record.BlockSize, meta.DataLen()); end <= len(b) && meta.VerifyPart(off, b[off:end]) {
 			return true
 		}
 	}

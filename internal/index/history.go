@@ -9,7 +9,7 @@ import (
 )
 
 // stepsBeforeSeek is how many rows an iterator steps over before a seek is assumed to be cheaper.
-const nearby = 8
+const stepsBeforeSeek = 8
 
 // merge implements Scan when the live table may have changed after the reader's timestamp. For each
 // key it yields the live row if that is old enough, and otherwise the newest history row that is.
@@ -17,19 +17,19 @@ const nearby = 8
 // The two iterators need not be of the same snapshot. A commit between their creation does not
 // affect the result: the history rows that it adds are either too new, or copies of rows that the
 // live iterator still provides.
-func (v *view) merge(live cursor, lo, from, to []byte, fn func(key, value []byte) bool) {
-	past := v.pastKeys(from, to)
-	defer past.it.close()
-	past.first()
+func (v *reader) merge(live cursor, lo, from, to []byte, fn func(key, value []byte) bool) {
+	history := v.newHistoryIter(from, to)
+	defer history.it.close()
+	history.first()
 	live.SeekGE(lo)
-	for live.Valid() || past.ok {
-		order := past.compare(live)
+	for live.Valid() || history.ok {
+		order := history.compare(live)
 		if order <= 0 && row(live.Value()).since() <= v.at {
 			if !fn(live.Key()[prefixLen:], row(live.Value()).value()) {
 				return
 			}
 		} else if order >= 0 {
-			if value, ok := past.value(); ok && !fn(past.key, value) {
+			if value, ok := history.value(); ok && !fn(history.key, value) {
 				return
 			}
 		}
@@ -37,30 +37,30 @@ func (v *view) merge(live cursor, lo, from, to []byte, fn func(key, value []byte
 			live.Next()
 		}
 		if order >= 0 {
-			past.next()
+			history.next()
 		}
 	}
 }
 
 // mergeLast implements Last when the live table may have changed after the reader's timestamp.
-func (v *view) mergeLast(live cursor, hi, from, to []byte) (key, value []byte, ok bool) {
-	past := v.pastKeys(from, to)
-	defer past.it.close()
-	past.last()
+func (v *reader) mergeLast(live cursor, hi, from, to []byte) (key, value []byte, ok bool) {
+	history := v.newHistoryIter(from, to)
+	defer history.it.close()
+	history.last()
 	live.SeekLT(hi)
-	for live.Valid() || past.ok {
-		order := past.compare(live)
-		if !past.ok || !live.Valid() {
+	for live.Valid() || history.ok {
+		order := history.compare(live)
+		if !history.ok || !live.Valid() {
 			order = -order // the only valid iterator also comes first in reverse
 		}
 		if order >= 0 && row(live.Value()).since() <= v.at {
 			return bytes.Clone(live.Key()[prefixLen:]), bytes.Clone(row(live.Value()).value()), true
 		}
 		if order <= 0 {
-			if value, ok := past.seekValue(); ok {
-				return past.key, bytes.Clone(value), true
+			if value, ok := history.seekValue(); ok {
+				return history.key, bytes.Clone(value), true
 			}
-			past.prev()
+			history.prev()
 		}
 		if order >= 0 {
 			live.Prev()
@@ -71,7 +71,7 @@ func (v *view) mergeLast(live cursor, hi, from, to []byte) (key, value []byte, o
 
 // historyIter iterates over the distinct keys of the history table and looks up their values as of
 // a timestamp.
-type pastKeys struct {
+type historyIter struct {
 	it     cursor
 	at     hlc.Timestamp
 	sub    ids.Subgroup
@@ -82,56 +82,57 @@ type pastKeys struct {
 	seek   []byte // scratch
 }
 
-func (v *view) pastKeys(from, to []byte) *pastKeys {
+func (v *reader) newHistoryIter(from, to []byte) *historyIter {
 	lo, hi := historyRange(v.sub.id, from, to)
-	return &pastKeys{it: v.x.iter(lo, hi), at: v.at, sub: v.sub.id, lo: lo, hi: hi}
+	return &historyIter{it: v.x.iter(lo, hi), at: v.at, sub: v.sub.id, lo: lo, hi: hi}
 }
 
-// HistoryKeys calls fn for the keys in [from, to) that were changed or deleted, in ascending order, until fn returns false. key is
-// valid only during the call.
+// HistoryKeys calls fn for the keys in [from, to) that were changed or deleted, in ascending order,
+// until fn returns false. key is valid only during the call.
 func (x *Index) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte) bool) {
-	v := view{x: x, sub: x.subgroup(sub)}
-	past := v.pastKeys(from, to)
-	defer past.it.close()
-	for past.first(); past.ok && fn(past.key); {
-		past.next()
+	v := reader{x: x, sub: x.subgroup(sub)}
+	history := v.newHistoryIter(from, to)
+	defer history.it.close()
+	for history.first(); history.ok && fn(history.key); {
+		history.next()
 	}
 }
 
-func (p *pastKeys) first() { p.land(p.it.SeekGE(p.lo)) }
-func (p *pastKeys) last()  { p.land(p.it.SeekLT(p.hi)) }
+func (p *historyIter) first() { p.loadKey(p.it.SeekGE(p.lo)) }
+func (p *historyIter) last()  { p.loadKey(p.it.SeekLT(p.hi)) }
 
 // prev moves to the previous key.
-func (p *pastKeys) prev() { p.land(p.it.SeekLT(p.group)) }
+func (p *historyIter) prev() { p.loadKey(p.it.SeekLT(p.group)) }
 
 // next moves to the next key.
-func (p *pastKeys) next() {
-	for range nearby {
+func (p *historyIter) next() {
+	for range stepsBeforeSeek {
 		if !p.it.Valid() || !p.inGroup() {
-			p.land(p.it.Valid())
+			p.loadKey(p.it.Valid())
 			return
 		}
 		p.it.Next()
 	}
 	p.seek = append(p.seek[:0], p.group...)
 	p.seek[len(p.seek)-1]++
-	p.land(p.it.SeekGE(p.seek))
+	p.loadKey(p.it.SeekGE(p.seek))
 }
 
 // loadKey sets the current key from the underlying iterator, if ok.
-func (p *pastKeys) land(ok bool) {
-	if p.ok = ok; ok {
+func (p *historyIter) loadKey(ok bool) {
+	p.ok = ok
+	if ok {
 		r := p.it.Key()
 		p.group = append(p.group[:0], r[:len(r)-8]...)
 		p.key = appendUnescaped(p.key[:0], p.group[prefixLen:len(p.group)-2])
 	}
 }
 
-func (p *pastKeys) inGroup() bool { return bytes.HasPrefix(p.it.Key(), p.group) }
+func (p *historyIter) inGroup() bool { return bytes.HasPrefix(p.it.Key(), p.group) }
 
 // seekValue returns the value of the current key as of p.at. It is valid until the iterator moves.
-func (p *pastKeys) seekValue() (value []byte, ok bool) {
-	p.it.SeekGE(p.newest())
+func (p *historyIter) seekValue() (value []byte, ok bool) {
+	p.it.SeekGE(p.seekKey())
 	if !p.it.Valid() || !p.inGroup() {
 		return nil, false
 	}
@@ -139,17 +140,17 @@ func (p *pastKeys) seekValue() (value []byte, ok bool) {
 }
 
 // seekKey returns the history key for the current key and p.at.
-func (p *pastKeys) newest() []byte {
+func (p *historyIter) seekKey() []byte {
 	p.seek = binary.BigEndian.AppendUint64(append(p.seek[:0], p.group...), descending(p.at))
 	return p.seek
 }
 
 // value is a faster seekValue for an iterator at the key's first row. It leaves the iterator on a
 // row of the key or just after the last one.
-func (p *pastKeys) value() (value []byte, ok bool) {
-	want := p.newest()
+func (p *historyIter) value() (value []byte, ok bool) {
+	want := p.seekKey()
 	for i := 0; p.it.Valid() && bytes.Compare(p.it.Key(), want) < 0; i++ {
-		if i == nearby {
+		if i == stepsBeforeSeek {
 			return p.seekValue()
 		}
 		p.it.Next()
@@ -161,7 +162,7 @@ func (p *pastKeys) value() (value []byte, ok bool) {
 }
 
 // compare compares live's key with the current history key. An exhausted iterator sorts last.
-func (p *pastKeys) compare(live cursor) int {
+func (p *historyIter) compare(live cursor) int {
 	switch {
 	case !p.ok:
 		return -1

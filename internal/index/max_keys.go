@@ -8,11 +8,11 @@ import (
 // maxKeys holds an upper bound of the live keys for each first key byte, which identifies a table
 // of a state machine. New objects get ascending numbers, so most lookups of absent keys exceed the
 // bound and avoid the store.
-type high [256]atomic.Pointer[[]byte]
+type maxKeys [256]atomic.Pointer[[]byte]
 
 // beyond reports whether key exceeds the bound and is therefore absent. A commit that creates it
 // may be in progress.
-func (h *high) beyond(key []byte) bool {
+func (h *maxKeys) beyond(key []byte) bool {
 	if len(key) == 0 {
 		return false
 	}
@@ -22,14 +22,14 @@ func (h *high) beyond(key []byte) bool {
 
 // raise extends the bound to a key that is about to become live. Only the writing goroutine calls
 // it.
-func (h *high) raise(key []byte) {
+func (h *maxKeys) raise(key []byte) {
 	if h.beyond(key) {
 		h[key[0]].Store(&key)
 	}
 }
 
 // loadMaxKeys initializes the subgroup's bounds from the store.
-func (st *subgroup) load(x *Index) {
+func (st *subgroup) loadMaxKeys(x *Index) {
 	lo, hi := liveRange(st.id, nil, nil)
 	it := x.iter(lo, hi)
 	defer it.close()
@@ -38,7 +38,7 @@ func (st *subgroup) load(x *Index) {
 		if len(key) == 0 {
 			return
 		}
-		st.high.raise(key)
+		st.maxKeys.raise(key)
 		hi = appendLive(nil, st.id, key[:1])
 	}
 }
