@@ -9,6 +9,6 @@
 //
 // Invariants
 //
-//	Y1  A tree modifies in place only the nodes that it created since its last Share or Snapshot.
-//	Y2  No node is empty.
+//	BT1  A tree modifies in place only the nodes that it created since its last Share or Snapshot.
+//	BT2  No node is empty.
 package btree
