@@ -7,22 +7,22 @@ import (
 	"dfs/internal/errs"
 )
 
-// Access control lists are kept as the kernel hands them over, in two extended attributes. Checking
-// them is the kernel's part; here they are inherited and kept in step with the permission bits.
+// POSIX ACLs (acl(5)) are stored in the kernel's format, in two extended attributes. The kernel
+// enforces them; this package implements inheritance and keeps them consistent with the mode.
 const (
 	aclAccess  = "system.posix_acl_access"
 	aclDefault = "system.posix_acl_default"
 )
 
-// The format of the attribute's value: a version, then entries of {tag, permissions, id}, ordered by
-// tag, all little-endian.
+// An encoded ACL is a version followed by {tag, permissions, id} entries sorted by tag. All fields
+// are little-endian.
 const (
 	aclVersion    = 2
 	aclHeaderSize = 4
 	aclEntrySize  = 8
 )
 
-// The tags of entries.
+// ACL entry tags.
 const (
 	tagUserObj  = 0x01
 	tagUser     = 0x02
@@ -34,12 +34,12 @@ const (
 
 type aclEntry struct {
 	tag, perm uint16
-	id        uint32 // of a tagUser or tagGroup
+	id        uint32 // UID for tagUser, GID for tagGroup
 }
 
 type acl []aclEntry
 
-// parseACL reads an attribute's value. ok is false for what the kernel would not accept.
+// parseACL decodes an ACL. ok is false if the kernel would reject it.
 func parseACL(b []byte) (a acl, ok bool) {
 	le := binary.LittleEndian
 	if len(b) < aclHeaderSize || le.Uint32(b) != aclVersion || (len(b)-aclHeaderSize)%aclEntrySize != 0 {
@@ -51,8 +51,9 @@ func parseACL(b []byte) (a acl, ok bool) {
 	return a, a.valid()
 }
 
-// valid says whether the list has its three obligatory entries, in order, a mask if it has named
-// ones, and nothing else. The empty list is valid: it stands for none.
+// valid reports whether the ACL is sorted and consists of the three required entries, any named
+// entries, and at most one mask, which named entries require. An empty ACL is valid and means that
+// the inode has none.
 func (a acl) valid() bool {
 	count := map[uint16]int{}
 	last := uint16(0)
@@ -82,14 +83,14 @@ func (a acl) encode() []byte {
 	return b
 }
 
-// classes returns the entries that the three classes of the permission bits stand for; the group's
-// is the mask where there is one.
+// classes returns the entries that correspond to the user, group and other bits of the mode. The
+// group bits correspond to the mask, if there is one.
 func (a acl) classes() (user, group, other *aclEntry) {
 	for i := range a {
 		switch a[i].tag {
 		case tagUserObj:
 			user = &a[i]
-		case tagGroupObj, tagMask: // the mask comes later
+		case tagGroupObj, tagMask: // the mask sorts later, so it wins
 			group = &a[i]
 		case tagOther:
 			other = &a[i]
@@ -98,20 +99,20 @@ func (a acl) classes() (user, group, other *aclEntry) {
 	return user, group, other
 }
 
-// bits returns the permission bits that say the same, and whether they say all of it.
+// bits returns the ACL's permission bits, and whether they express the ACL completely.
 func (a acl) bits() (perm uint32, minimal bool) {
 	user, group, other := a.classes()
 	return uint32(user.perm)<<6 | uint32(group.perm)<<3 | uint32(other.perm), len(a) == 3
 }
 
-// chmod makes the list agree with permission bits.
+// chmod updates the ACL to match the permission bits of mode.
 func (a acl) chmod(mode uint32) {
 	user, group, other := a.classes()
 	user.perm, group.perm, other.perm = uint16(mode>>6&7), uint16(mode>>3&7), uint16(mode&7)
 }
 
-// create returns the access list of an inode made with mode in a directory that has a as its default
-// list, and takes off mode what the list does not allow.
+// create derives a new inode's access ACL from the default ACL a. It clears the bits of mode that a
+// does not grant.
 func (a acl) create(mode *uint32) (access acl, minimal bool) {
 	access = append(acl(nil), a...)
 	perm, minimal := access.bits()
@@ -120,7 +121,7 @@ func (a acl) create(mode *uint32) (access acl, minimal bool) {
 	return access, minimal
 }
 
-// acl reads a list that an inode has.
+// acl loads the inode's access or default ACL.
 func (c *change) acl(n *loaded, name string) (acl, bool) {
 	if n.XattrBytes == 0 {
 		return nil, false
@@ -136,7 +137,7 @@ func (c *change) acl(n *loaded, name string) (acl, bool) {
 	return a, true
 }
 
-// chmodACL makes the access list, if there is one, follow new permission bits.
+// chmodACL updates the inode's access ACL, if any, to match its mode.
 func (c *change) chmodACL(n *loaded) {
 	if a, ok := c.acl(n, aclAccess); ok {
 		a.chmod(n.Mode)
@@ -144,7 +145,7 @@ func (c *change) chmodACL(n *loaded) {
 	}
 }
 
-// setACL carries out a SetXattr of one of the two lists.
+// setACL applies a SetXattr of the access or default ACL.
 func (o SetXattr) setACL(c *change, n *loaded, exists bool) errs.Kind {
 	a, ok := parseACL(o.Value)
 	switch {
@@ -153,7 +154,7 @@ func (o SetXattr) setACL(c *change, n *loaded, exists bool) errs.Kind {
 	case n.Type() == Symlink:
 		return errs.NotSupported
 	case o.Name == aclDefault && !n.IsDir():
-		return errs.AccessDenied // what Linux says
+		return errs.AccessDenied // as on Linux
 	case len(a) == 0:
 		c.dropXattr(n, o.Name)
 		return errs.OK

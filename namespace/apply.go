@@ -10,9 +10,9 @@ import (
 	"dfs/internal/index"
 )
 
-// Apply carries out one encoded operation at its timestamp and returns its result, which the Decode
-// functions read. It is a function of the state, the operation and the timestamp only (T1). With any
-// kind but errs.OK the state is as before (T5) and there is no result.
+// Apply executes an encoded operation at timestamp now and returns the encoded result, which the
+// Decode functions parse. It is deterministic (T1). On any kind other than errs.OK, the state is
+// unchanged (T5) and the result is nil.
 func Apply(w index.Writer, now hlc.Timestamp, op []byte) (errs.Kind, []byte) {
 	c := newChange(w, int64(now))
 	kind, result := c.run(op)
@@ -23,7 +23,7 @@ func Apply(w index.Writer, now hlc.Timestamp, op []byte) (errs.Kind, []byte) {
 	return errs.OK, result
 }
 
-// run collects the writes of an encoded operation.
+// run executes an encoded operation and buffers its writes.
 func (c *change) run(op []byte) (errs.Kind, []byte) {
 	o, err := Decode(op)
 	if err != nil {
@@ -36,7 +36,7 @@ func (c *change) run(op []byte) (errs.Kind, []byte) {
 	return kind, result
 }
 
-// checkName says whether an entry may have the name.
+// checkName validates the name of a directory entry.
 func checkName(name string) errs.Kind {
 	switch {
 	case name == "" || name == "." || name == ".." || strings.ContainsAny(name, "/\x00"):
@@ -61,7 +61,7 @@ func (o Init) apply(c *change) (errs.Kind, []byte) {
 	return c.inodeResult(root)
 }
 
-// check says whether a Create makes sense apart from the state.
+// check performs the validation that does not depend on the state.
 func (o Create) check() errs.Kind {
 	t := Type(o.Mode & ModeType >> typeShift)
 	switch {
@@ -70,7 +70,7 @@ func (o Create) check() errs.Kind {
 	case t != Symlink && o.Target != "":
 		return errs.Invalid
 	case t == Symlink && o.Target == "":
-		return errs.NotFound // what POSIX says of an empty path
+		return errs.NotFound // POSIX requires ENOENT for an empty path
 	case len(o.Target) > MaxTarget:
 		return errs.NameTooLong
 	case strings.IndexByte(o.Target, 0) >= 0:
@@ -109,7 +109,7 @@ func (o Create) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, CreateResult{Ino: n.ino, Inode: n.Inode}.encode()
 }
 
-// existing is what a Create comes to when the name is taken.
+// existing returns the outcome of a Create whose name already exists.
 func (o Create) existing(c *change, ino ids.Ino, t Type) (errs.Kind, []byte) {
 	switch wanted := Type(o.Mode >> typeShift); {
 	case o.Exclusive || wanted != Regular:
@@ -137,8 +137,9 @@ func (o Tmpfile) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, CreateResult{Ino: n.ino, Inode: n.Inode}.encode()
 }
 
-// inherit adds an inode to be made in dir, with what it takes from dir: the group and setgid bit of
-// a setgid directory (the BSD rule), and the default ACL, which stands in for the umask.
+// inherit allocates an inode that is being created in dir. The inode inherits dir's quota, the
+// group and setgid bit of a setgid directory (the BSD rule), and the default ACL, which overrides
+// the umask.
 func (c *change) inherit(dir *loaded, inode Inode, umask uint32) *loaded {
 	inode.Quota = c.account(dir.Quota).number()
 	if dir.Mode&ModeSetgid != 0 {
@@ -174,7 +175,7 @@ func (c *change) link(dir *loaded, name string, n *loaded) {
 	c.touchDir(dir)
 }
 
-// unlink takes away an entry; what it named has a link less, and is an orphan if it has none left.
+// unlink removes dir's entry for n, and reports whether n became an orphan.
 func (c *change) unlink(dir *loaded, name string, n *loaded) (orphan bool) {
 	c.delete(DirentKey(dir.ino, name))
 	dir.Entries--
@@ -182,7 +183,8 @@ func (c *change) unlink(dir *loaded, name string, n *loaded) (orphan bool) {
 	return c.loseLink(dir, n)
 }
 
-// loseLink counts one entry in dir less for n.
+// dropLink updates link counts and quotas after n has lost an entry in dir, and reports whether n
+// became an orphan.
 func (c *change) loseLink(dir, n *loaded) (orphan bool) {
 	c.touch(n)
 	if n.IsDir() {
@@ -217,7 +219,7 @@ func (o Link) apply(c *change) (errs.Kind, []byte) {
 	case n.IsDir(), n.fixed():
 		return errs.NotPermitted, nil
 	case n.Nlink == 0 && !n.Linkable:
-		return errs.NotFound, nil // its last name is gone, as if it had been looked up too late
+		return errs.NotFound, nil // lost a race with the last unlink
 	case n.Nlink >= MaxLinks:
 		return errs.TooManyLinks, nil
 	}
@@ -241,7 +243,8 @@ func (o Link) apply(c *change) (errs.Kind, []byte) {
 	return c.inodeResult(n)
 }
 
-// target loads what a name to be removed means, if it may be.
+// loadForRemoval loads a directory and the inode of one of its entries, and checks that the entry
+// may be removed.
 func (c *change) target(parent ids.Ino, name string) (dir, n *loaded, kind errs.Kind) {
 	if kind := checkName(name); kind != errs.OK {
 		return nil, nil, kind

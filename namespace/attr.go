@@ -4,7 +4,7 @@ import (
 	"dfs/internal/errs"
 )
 
-// capabilities is the attribute that gives a program capabilities; it goes where setuid goes.
+// capabilityXattr holds file capabilities (capabilities(7)). It is cleared along with setuid.
 const capabilities = "security.capability"
 
 func (o SetAttr) apply(c *change) (errs.Kind, []byte) {
@@ -40,17 +40,17 @@ func (o SetAttr) apply(c *change) (errs.Kind, []byte) {
 	return c.inodeResult(n)
 }
 
-// check says whether the fields that count make sense for the inode.
+// check validates the fields selected by Valid against the inode.
 func (o SetAttr) check(n *loaded) errs.Kind {
 	both := func(a, b AttrMask) bool { return o.Valid&a != 0 && o.Valid&b != 0 }
-	const touch = AttrAtimeNow | AttrMtimeNow | AttrKillPriv | AttrKillSetgid // what appending does
+	const touch = AttrAtimeNow | AttrMtimeNow | AttrKillPriv | AttrKillSetgid // side effects of an append
 	switch {
 	case o.Valid != 0 && n.Flags&Immutable != 0, o.Valid&^touch != 0 && n.fixed():
 		return errs.NotPermitted
 	case o.Valid&^attrAll != 0, both(AttrAtime, AttrAtimeNow), both(AttrMtime, AttrMtimeNow):
 		return errs.Invalid
 	case n.Type() == Regular && o.Valid&attrTimes != 0:
-		return errs.Invalid // kept by objects
+		return errs.Invalid // package objects owns these times
 	case n.Type() == Symlink && o.Valid&AttrMode != 0:
 		return errs.NotSupported
 	}
@@ -72,8 +72,9 @@ func (o SetAttr) setTimes(c *change, n *loaded) {
 	set(&n.Ctime, AttrCtime, 0, o.Ctime)
 }
 
-// killPriv takes away setuid if how has AttrKillPriv, and setgid where it means a group and not mandatory locking, or
-// if how has AttrKillSetgid. What the bits mean on a directory is no privilege.
+// killPriv clears setuid if mask has AttrKillPriv. It then also clears setgid if mask has
+// AttrKillSetgid or the file is group-executable; otherwise that bit denotes mandatory locking.
+// Directories are exempt, because the bits grant no privilege there.
 func (n *Inode) killPriv(how AttrMask) {
 	if how&AttrKillPriv == 0 || n.IsDir() {
 		return

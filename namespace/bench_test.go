@@ -9,7 +9,7 @@ import (
 	"dfs/internal/index"
 )
 
-// batch is how many operations the benchmarks commit at once, as an engine under load does.
+// batch is the number of operations per commit, modelling an engine under load.
 const batch = 64
 
 // run applies op(i) for i up to n, in transactions of batch operations.
@@ -36,7 +36,7 @@ func create(i int) Op {
 	return Create{Parent: 1, Name: fmt.Sprintf("file-%08d", i), Mode: 0o100644, UID: 1000, GID: 1000}
 }
 
-// stores are the places where the benchmarks keep the index.
+// forEachStore runs fn on an in-memory index and on Pebble.
 func stores(b *testing.B, fn func(b *testing.B, h *harness)) {
 	b.Run("mem", func(b *testing.B) { fn(b, start(b)) })
 	b.Run("pebble", func(b *testing.B) {

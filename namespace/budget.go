@@ -18,7 +18,7 @@ const Unlimited = math.MaxInt64
 type Budget struct {
 	Bytes  uint64        // budget of the cluster; 0 derives it from the disk space
 	Trims  uint64        // number of Trim operations applied
-	Cutoff hlc.Timestamp // no Trim has affected this moment or a later one
+	Cutoff hlc.Timestamp // no Trim has affected this timestamp or a later one
 }
 
 // A Producer is the account that history is charged to: a quota directory or, outside of quota
@@ -35,7 +35,7 @@ type ProducerState struct {
 	Refused   bool          // see Refuse
 }
 
-// SetBudget sets Budget.Bytes, at most Unlimited. Result: none. Kinds: Invalid.
+// SetBudget sets Budget.Bytes, at most Unlimited. Result: none. Errors: Invalid.
 type SetBudget struct{ Bytes uint64 }
 
 // Refuse starts or stops refusing a producer's new files, extended attributes and data with
@@ -45,10 +45,10 @@ type Refuse struct {
 	Refused  bool
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o SetBudget) Encode() []byte { return binary.AppendUvarint([]byte{byte(codeSetBudget)}, o.Bytes) }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Refuse) Encode() []byte {
 	return codec.AppendBool(o.Producer.append([]byte{byte(codeRefuse)}), o.Refused)
 }
@@ -94,7 +94,7 @@ func GetBudget(r index.Reader) Budget {
 	d := decoder{codec.NewDecoder(v)}
 	b := Budget{Bytes: d.Uvarint(), Trims: d.Uvarint(), Cutoff: d.timestamp()}
 	if !d.Done() {
-		panicf("T6: budget record %x cannot be read", v)
+		panicf("T6: malformed budget record %x", v)
 	}
 	return b
 }
@@ -160,7 +160,7 @@ func mustProducerState(v []byte) ProducerState {
 	d := decoder{codec.NewDecoder(v)}
 	s := ProducerState{Thinned: d.Uvarint(), ThinnedAt: d.timestamp(), Refused: d.Bool()}
 	if !d.Done() {
-		panicf("T6: producer record %x cannot be read", v)
+		panicf("T6: malformed producer record %x", v)
 	}
 	return s
 }

@@ -10,8 +10,8 @@ import (
 	"dfs/internal/index"
 )
 
-// change is what one operation will do: it reads the state and collects writes, which reach the
-// index only when the operation has succeeded (T5).
+// A change is the transaction of one operation. It buffers writes, which reach the index only if
+// the operation succeeds (T5).
 type change struct {
 	r   index.Reader
 	now int64
@@ -21,31 +21,31 @@ type change struct {
 	writes   []write
 	count    *counters
 
-	// Room for what nearly every operation needs, so that it takes one allocation.
+	// Inline backing arrays, so that a typical change takes a single allocation.
 	inodeRoom [4]*loaded
 	writeRoom [4]write
 }
 
-// loaded is an inode that the operation has read or made. Each is loaded once, so that two names of
-// one directory in an operation mean the same one.
+// A loadedInode is an inode that the operation has read or created. Each inode is loaded once, so
+// all references to it within the operation share one copy.
 type loaded struct {
 	Inode
 	ino    ids.Ino
 	dirty  bool
-	stored footprint // before the operation; zero for a new inode
+	stored footprint // footprint before the operation; zero for a new inode
 }
 
-// write is a record to put or to delete.
+// A write is a buffered put or delete.
 type write struct {
 	key, value []byte
 	remove     bool
-	fresh      bool // there is none yet
+	fresh      bool // the key is known not to exist
 }
 
-// counters is the one record that is not about an inode.
+// counters is the record of namespace-wide inode counters.
 type counters struct {
 	next   ids.Ino // the next inode number
-	inodes uint64  // how many inodes there are
+	inodes uint64  // number of existing inodes
 }
 
 func newChange(r index.Reader, now int64) *change {
@@ -56,7 +56,8 @@ func newChange(r index.Reader, now int64) *change {
 
 func panicf(format string, args ...any) { panic("namespace: " + fmt.Sprintf(format, args...)) }
 
-// inode loads an inode to read, or to change with touch. It returns nil if there is none.
+// inode loads an inode, or returns nil if it does not exist. A caller that modifies it must call
+// touch.
 func (c *change) inode(ino ids.Ino) *loaded {
 	for _, n := range c.inodes {
 		if n.ino == ino {
@@ -73,7 +74,7 @@ func (c *change) inode(ino ids.Ino) *loaded {
 	return n
 }
 
-// mustInode is inode for one that an entry names (T2).
+// mustInode loads an inode that a directory entry refers to, and that therefore exists (T2).
 func (c *change) mustInode(ino ids.Ino) *loaded {
 	n := c.inode(ino)
 	if n == nil {
@@ -82,19 +83,19 @@ func (c *change) mustInode(ino ids.Ino) *loaded {
 	return n
 }
 
-// touch makes the inode part of what the operation writes, with the operation's time as its ctime.
+// touch marks the inode dirty and sets its ctime to the operation's timestamp.
 func (c *change) touch(n *loaded) *loaded {
 	n.Ctime, n.dirty = c.now, true
 	return n
 }
 
-// touchDir is touch for a directory whose entries change.
+// touchDir is like touch, but also sets the mtime of a directory whose entries changed.
 func (c *change) touchDir(n *loaded) {
 	n.Mtime = c.now
 	c.touch(n)
 }
 
-// dir loads a directory that may be given new entries.
+// dir loads a directory and checks that entries may be added to it.
 func (c *change) dir(ino ids.Ino) (*loaded, errs.Kind) {
 	n := c.inode(ino)
 	switch {
@@ -110,7 +111,7 @@ func (c *change) dir(ino ids.Ino) (*loaded, errs.Kind) {
 	return n, errs.OK
 }
 
-// entry returns what a name means in a directory.
+// entry looks up a name in a directory.
 func (c *change) entry(parent ids.Ino, name string) (ids.Ino, Type, bool) {
 	v, ok := c.r.Get(DirentKey(parent, name))
 	if !ok {
@@ -120,7 +121,7 @@ func (c *change) entry(parent ids.Ino, name string) (ids.Ino, Type, bool) {
 	return ino, t, true
 }
 
-// add allocates a number for a new inode.
+// add assigns a number and initial times to a new inode, and charges it to its quota.
 func (c *change) add(inode Inode) *loaded {
 	count := c.counters()
 	n := &loaded{Inode: inode, ino: count.next, dirty: true}
@@ -137,12 +138,12 @@ func (c *change) add(inode Inode) *loaded {
 func (c *change) put(key, value []byte) { c.writes = append(c.writes, write{key: key, value: value}) }
 func (c *change) delete(key []byte)     { c.writes = append(c.writes, write{key: key, remove: true}) }
 
-// orphan notes that an inode has no name, which it had before, or is being made.
+// orphan adds the orphan record of an inode that lost its last link or was created without one.
 func (c *change) orphan(ino ids.Ino) {
 	c.writes = append(c.writes, write{key: orphanKey(ino), value: Orphan{}.encode(), fresh: true})
 }
 
-// counters loads the counters to change them.
+// counters loads the counters for modification.
 func (c *change) counters() *counters {
 	if c.count == nil {
 		count := loadCounters(c.r)
@@ -151,7 +152,7 @@ func (c *change) counters() *counters {
 	return c.count
 }
 
-// commit writes what was collected.
+// commit writes the buffered changes to w.
 func (c *change) commit(w index.Writer) {
 	for _, n := range c.inodes {
 		if n.dirty {
@@ -190,7 +191,7 @@ func (n *counters) encode() []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(nil, uint64(n.next)), n.inodes)
 }
 
-// loadCounters reads the counters; before Init there is no inode.
+// loadCounters reads the counters, or returns their initial values before Init.
 func loadCounters(r index.Reader) counters {
 	v, ok := r.Get(counterKey())
 	if !ok {
@@ -199,7 +200,7 @@ func loadCounters(r index.Reader) counters {
 	d := decoder{codec.NewDecoder(v)}
 	n := counters{next: d.ino(), inodes: d.Uvarint()}
 	if !d.Done() {
-		panicf("T6: counters %x cannot be read", v)
+		panicf("T6: malformed counters %x", v)
 	}
 	return n
 }

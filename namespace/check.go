@@ -10,8 +10,8 @@ import (
 	"dfs/internal/index"
 )
 
-// Check reads every record and calls report for each breach of T2, T3, T6, T7, T8, T9 and T11. Its memory grows with
-// the number of inodes.
+// Check scans all records and calls report for each violation of T2, T3, T6, T7, T8, T9, T11 and
+// T13. It uses memory proportional to the number of inodes.
 func Check(r index.Reader, report func(problem string)) {
 	c := checker{
 		r: r, inodes: map[ids.Ino]Inode{}, report: func(format string, args ...any) { report(fmt.Sprintf(format, args...)) },
@@ -45,11 +45,11 @@ type checker struct {
 	r       index.Reader
 	report  func(format string, args ...any)
 	inodes  map[ids.Ino]Inode
-	links   map[ids.Ino]uint32 // entries that name an inode
-	subdirs map[ids.Ino]uint32 // entries of a directory that name directories
-	entries map[ids.Ino]uint64 // entries of a directory
-	xattrs  map[ids.Ino]uint32 // bytes of attribute names
-	orphans map[ids.Ino]bool   // those not gone
+	links   map[ids.Ino]uint32 // number of entries that refer to each inode
+	subdirs map[ids.Ino]uint32 // number of subdirectories of each directory
+	entries map[ids.Ino]uint64 // number of entries in each directory
+	xattrs  map[ids.Ino]uint32 // total bytes of xattr names of each inode
+	orphans map[ids.Ino]bool   // orphans that are not Gone
 }
 
 func (c *checker) read() {
@@ -95,12 +95,12 @@ func (c *checker) dirent(dir ids.Ino, name string, v []byte) {
 	case n.Type() != t:
 		c.report("T2: entry %q of directory %d has type %d, inode %d has %d", name, dir, t, ino, n.Type())
 	case !parent.IsDir() || parent.Nlink == 0:
-		c.report("T2: entry %q lies in inode %d, which is not a directory of the tree", name, dir)
+		c.report("T2: entry %q is in inode %d, which is not a linked directory", name, dir)
 	}
 	if t == Directory {
 		c.subdirs[dir]++
 		if n.Parent != dir {
-			c.report("T3: directory %d lies in %d but has %d as its parent", ino, dir, n.Parent)
+			c.report("T3: directory %d is in %d but has %d as its parent", ino, dir, n.Parent)
 		}
 	}
 }
@@ -129,9 +129,9 @@ func (c *checker) inode(ino ids.Ino, n Inode) {
 	}
 }
 
-// tree checks that every directory that is not an orphan leads up to the root, and the counters.
+// checkTree verifies that every linked directory descends from the root, and verifies the counters.
 func (c *checker) tree() {
-	above := map[ids.Ino]bool{ids.RootIno: true} // known to lead up to the root
+	above := map[ids.Ino]bool{ids.RootIno: true} // directories known to descend from the root
 	last := ids.Ino(0)
 	for _, ino := range sorted(c.inodes) {
 		n := c.inodes[ino]
@@ -144,7 +144,7 @@ func (c *checker) tree() {
 			path = append(path, at)
 		}
 		if len(path) > len(c.inodes) {
-			c.report("T3: directory %d does not lead up to the root", ino)
+			c.report("T3: directory %d does not descend from the root", ino)
 			continue
 		}
 		for _, at := range path {
@@ -157,7 +157,7 @@ func (c *checker) tree() {
 	}
 }
 
-// locks checks the locks of all files.
+// checkLocks verifies the lock records and the wait records that index them.
 func (c *checker) locks() {
 	waits := map[string]bool{}
 	from, to := tableRange(tableLock)
@@ -169,7 +169,7 @@ func (c *checker) locks() {
 			return true
 		}
 		if len(f.held)+len(f.waiting) == 0 {
-			c.report("T6: an empty record of the locks of inode %d", ino)
+			c.report("T6: inode %d has an empty lock record", ino)
 		}
 		for i := range f.held {
 			if h := f.find(&f.held[i]); h != nil {
@@ -179,7 +179,7 @@ func (c *checker) locks() {
 		for i := range f.waiting {
 			w := &f.waiting[i]
 			if f.find(&w.Lock) == nil {
-				c.report("T7: inode %d: nothing stands in the way of %+v", ino, *w)
+				c.report("T7: inode %d: waiter %+v conflicts with no held lock", ino, *w)
 			}
 			if w.detect {
 				waits[string(waitKey(w.Owner, ino))] = true
@@ -190,17 +190,17 @@ func (c *checker) locks() {
 	from, to = tableRange(tableWait)
 	c.r.Scan(from, to, func(k, _ []byte) bool {
 		if !waits[string(k)] {
-			c.report("T6: owner %x is said to wait for inode %d", k[1:17], waitIno(k))
+			c.report("T6: stale wait record for owner %x and inode %d", k[1:17], waitIno(k))
 		}
 		delete(waits, string(k))
 		return true
 	})
 	for _, k := range slices.Sorted(maps.Keys(waits)) {
-		c.report("T6: nothing says that owner %x waits for inode %d", k[1:17], waitIno([]byte(k)))
+		c.report("T6: missing wait record for owner %x and inode %d", k[1:17], waitIno([]byte(k)))
 	}
 }
 
-// claims checks who has which token.
+// checkClaims verifies the join claims.
 func (c *checker) claims() {
 	expected, addresses := map[ids.NodeID]bool{}, map[string]bool{}
 	from, to := tableRange(tableClaim)
@@ -210,11 +210,11 @@ func (c *checker) claims() {
 		case err != nil || len(k) != len(claimKey(TokenID{})):
 			c.report("T6: claim %x: %v", k[1:], err)
 		case r.Node == 0 || r.Node > MaxNode:
-			c.report("T6: claim %x is of node %d", k[1:], r.Node)
+			c.report("T6: claim %x has invalid node ID %d", k[1:], r.Node)
 		case r.State < Closed && expected[r.Node]:
-			c.report("T8: node %d is expected twice", r.Node)
+			c.report("T8: node %d has two open claims", r.Node)
 		case r.State < Closed && addresses[r.Address]:
-			c.report("T8: two nodes are expected at %s", r.Address)
+			c.report("T8: address %s has two open claims", r.Address)
 		}
 		if r.State < Closed {
 			expected[r.Node], addresses[r.Address] = true, true
@@ -223,7 +223,7 @@ func (c *checker) claims() {
 	})
 }
 
-// kept checks which moments are kept.
+// checkRetention verifies that the retention record decodes and covers every snapshot.
 func (c *checker) kept() {
 	if v, ok := c.r.Get(keptKey()); ok {
 		if _, _, err := decodeKept(v); err != nil {
@@ -234,7 +234,7 @@ func (c *checker) kept() {
 	_, kept := Retained(c.r)
 	Snapshots(c.r, "", func(name string, at hlc.Timestamp) bool {
 		if !kept.Has(at) {
-			c.report("T9: the moment %d of snapshot %q is not kept", at, name)
+			c.report("T9: timestamp %d of snapshot %q is not retained", at, name)
 		}
 		return true
 	})

@@ -64,26 +64,26 @@ func TestOpsRoundTrip(t *testing.T) {
 		}
 		for n := range len(b) {
 			if got, err := Decode(b[:n]); errs.KindOf(err) != errs.Invalid {
-				t.Errorf("%T cut to %d of %d bytes: %+v, %v", op, n, len(b), got, err)
+				t.Errorf("%T truncated to %d of %d bytes: %+v, %v", op, n, len(b), got, err)
 			}
 		}
 		if _, err := Decode(append(b[:len(b):len(b)], 0)); errs.KindOf(err) != errs.Invalid {
-			t.Errorf("%T with a byte too many: %v", op, err)
+			t.Errorf("%T with a trailing byte: %v", op, err)
 		}
 	}
 	for c := codeInit; c <= codeInherited; c++ {
 		if !seen[c] {
-			t.Errorf("code %d has no operation here", c)
+			t.Errorf("opcode %d has no test case", c)
 		}
 	}
 }
 
-// A length makes no more room than there are bytes.
+// A length prefix that exceeds the input must not cause large allocations.
 func TestLengthsDoNotAllocate(t *testing.T) {
 	huge := []byte{0xff, 0xff, 0xff, 0xff, 0x0f}
 	for _, b := range [][]byte{
 		append([]byte{byte(codeDropped)}, huge...),
-		append([]byte{byte(codeDropped)}, 0x80, 0x20), // 4096 inodes, none there
+		append([]byte{byte(codeDropped)}, 0x80, 0x20), // a count of 4096 with no elements
 		append([]byte{byte(codeRelease), 1}, huge...),
 		append([]byte{byte(codeUnlink), 1}, huge...),
 	} {
@@ -93,7 +93,7 @@ func TestLengthsDoNotAllocate(t *testing.T) {
 	}
 }
 
-// T6: what is written decodes to the same, and what cannot have been written does not decode.
+// T6: inodes survive a round trip, and malformed records are rejected.
 func TestInodeRoundTrip(t *testing.T) {
 	for _, n := range []Inode{
 		{Mode: 0o100644, UID: math.MaxUint32, GID: 1, Nlink: 2, XattrBytes: 9, Linkable: true, Quota: math.MaxUint64},
@@ -157,7 +157,7 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// FuzzRecords feeds the decoders of records and results.
+// FuzzRecords fuzzes the record and result decoders.
 func FuzzRecords(f *testing.F) {
 	f.Add((&Inode{Mode: 0o40755, Nlink: 2, Parent: 1}).Encode())
 	f.Add(encodeDirent(5, Regular))
@@ -173,7 +173,7 @@ func FuzzRecords(f *testing.F) {
 		if a, ok := parseACL(b); ok && len(a) > 0 {
 			a.chmod(0o751)
 			if perm, _ := a.bits(); perm != 0o751 {
-				t.Fatalf("list %v has bits %o", a, perm)
+				t.Fatalf("ACL %v has bits %o, want 751", a, perm)
 			}
 		}
 		if p, k, err := decodeKept(b); err == nil {
@@ -193,25 +193,25 @@ func FuzzRecords(f *testing.F) {
 	})
 }
 
-// FuzzApply applies any bytes to a state that has a bit of everything: nothing panics, the invariants
-// hold, and what fails changes nothing (T5).
+// FuzzApply applies arbitrary bytes to a populated namespace. Apply must not panic, break an
+// invariant, or change the state when it fails (T5).
 func FuzzApply(f *testing.F) {
 	for _, op := range ops {
 		f.Add(op.Encode())
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		h := start(t)
-		h.create(Create{Parent: 1, Name: "a", Mode: 0o100644})                        // 2
-		h.create(Create{Parent: 1, Name: "b", Mode: 0o42755})                         // 3
-		h.create(Create{Parent: 3, Name: "c", Mode: 0o40755})                         // 4
-		h.create(Create{Parent: 3, Name: "d", Mode: 0o100644})                        // 5
-		h.create(Create{Parent: 4, Name: "l", Mode: 0o120777, Target: "x"})           // 6
-		h.must(Link{Ino: 2, Parent: 4, Name: "a"})                                    //
-		h.must(SetXattr{Ino: 2, Name: "user.a", Value: []byte("1")})                  //
-		h.must(SetXattr{Ino: 3, Name: aclDefault, Value: xattrValue("acl:u7,g5,o0")}) //
-		h.must(Unlink{Parent: 3, Name: "d"})                                          // 5 is an orphan
-		h.must(SetQuota{Dir: 3, Limits: Limits{Files: 3}})                            // 7
-		h.must(Snapshot{Name: "s"})                                                   //
+		h.create(Create{Parent: 1, Name: "a", Mode: 0o100644})              // inode 2
+		h.create(Create{Parent: 1, Name: "b", Mode: 0o42755})               // inode 3
+		h.create(Create{Parent: 3, Name: "c", Mode: 0o40755})               // inode 4
+		h.create(Create{Parent: 3, Name: "d", Mode: 0o100644})              // inode 5
+		h.create(Create{Parent: 4, Name: "l", Mode: 0o120777, Target: "x"}) // inode 6
+		h.must(Link{Ino: 2, Parent: 4, Name: "a"})
+		h.must(SetXattr{Ino: 2, Name: "user.a", Value: []byte("1")})
+		h.must(SetXattr{Ino: 3, Name: aclDefault, Value: xattrValue("acl:u7,g5,o0")})
+		h.must(Unlink{Parent: 3, Name: "d"})               // orphans inode 5
+		h.must(SetQuota{Dir: 3, Limits: Limits{Files: 3}}) // quota 7
+		h.must(Snapshot{Name: "s"})
 		before := dump(h.r())
 		kind, _ := h.apply(b)
 		h.check()

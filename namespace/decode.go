@@ -6,21 +6,21 @@ import (
 	"dfs/internal/ids"
 )
 
-// decoder takes the fields of operations, results and records.
+// decoder parses the fields of operations, results and records.
 type decoder struct{ codec.Decoder }
 
-// Decode reads an encoded operation. It fails with errs.Invalid. Names longer than the limits decode:
-// refusing them, with a better kind, is Apply's part.
+// Decode parses an encoded operation. It fails with errs.Invalid. It accepts overlong names, so
+// that Apply can reject them with a more specific error.
 func Decode(b []byte) (Op, error) {
 	d := decoder{codec.NewDecoder(b)}
 	op := d.op()
 	if op == nil || !d.Done() {
-		return nil, errs.New(errs.Invalid, "namespace operation of %d bytes cannot be read", len(b))
+		return nil, errs.New(errs.Invalid, "malformed namespace operation of %d bytes", len(b))
 	}
 	return op, nil
 }
 
-// op takes a whole operation. Fields of composite literals are evaluated in the order written.
+// op decodes an operation. It relies on the calls in a composite literal running left to right.
 func (d *decoder) op() Op {
 	switch c := code(d.Byte()); c {
 	case codeInit:
@@ -57,7 +57,7 @@ func (d *decoder) op() Op {
 		return Dropped{Inos: d.inos()}
 	case codeSetFlags:
 		return SetFlags{Ino: d.ino(), Flags: FileFlags(d.Byte())}
-	case codeClaim, codeClaimFree, codeRaiseClaim:
+	case codeClaimDisplace, codeClaim, codeRaiseClaim:
 		return d.claimOp(c)
 	case codeSetBudget:
 		return SetBudget{Bytes: d.Uvarint()}

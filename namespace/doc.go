@@ -1,110 +1,115 @@
-// Package namespace is the replicated state machine of directories and inodes: names, owners and
-// modes, link counts, extended attributes and access control lists, and orphans, which are inodes
-// that nobody can name any more but someone may have open. It has no state of its own: everything
-// lies in versioned records of the index, Apply changes the newest of them, and the queries read them
-// as of any moment, now or in the past, in one way.
+// Package namespace is the replicated state machine for filesystem metadata: directory entries,
+// inodes, extended attributes (xattrs), ACLs, file locks, quotas and orphans. All state lives in
+// versioned records of the index. Apply writes new versions, and the query functions read through
+// an index.Reader, so current and historical reads share one code path.
 //
-// Records, by key. The first byte is the table, inode numbers are 8 bytes big-endian, so that the
-// entries of a directory lie together in the order of their names:
+// # Encoding
 //
-//	'b'               the history budget of the cluster, the number of Trims, their latest cutoff
-//	'h' inode         a horizon: the last inode that it covers, Before, Stable
-//	'u' quota uid     a producer (key in varints): bytes thinned, when last, whether it is refused
-//	'd' parent name   what the name means: inode number, type byte
-//	'i' inode         the inode: format (1), flags (1: linkable, 2: a quota follows, others as in FileFlags), mode, uid, gid, nlink, length of the
-//	                  list of attribute names; btime; atime, mtime, ctime less btime; then of a
-//	                  directory its parent and number of entries, of a device its number, of a
-//	                  symbolic link the length of its target and the target
-//	'o' inode         an orphan: whether it is gone (0 or 1), number of nodes that released it, the nodes
-//	'k'               which moments of the past are kept: the policy (time for which all are kept, number of tiers,
-//	                  period and time of each), the moment since which all are, number of cuts before it, the cuts, each
-//	                  less the one before
-//	'n'               the highest number that was given to a node of the cluster
-//	'p' name          a snapshot: its timestamp, then optionally mode, uid and gid
-//	'q' quota         whether Inherit is due (0 or 1), the directory, the most bytes and files that may be there, files;
-//	                  if metered, the history budget, bytes of metadata, bytes logged and when
-//	's'               the next inode number, which may be that of a quota, and the number of inodes
-//	't' token(16)     who has a token with which nodes come into the cluster: state, key (32), number, address, when
-//	                  it was used, when it expires
-//	'x' inode name    the value of an extended attribute
-//	'y' inode         the locks of a file: how many are held; of each its flags (1: exclusive, 2: of flock, 4: search
-//	                  for deadlocks), node, incarnation and number of the owner, start, length less one, process; then
-//	                  how many are waited for, each the same and its ticket
+// The first byte of a key selects the table. Inode numbers in keys are 8 bytes, big-endian, so a
+// directory's entries are adjacent and sorted by name.
+//
+//	'b'              cluster history budget, number of Trims, latest Trim cutoff
+//	'd' parent name  directory entry: inode number, type
+//	'h' inode        horizon: last inode covered, Before, Stable
+//	'i' inode        inode: format (1); flags (1 linkable, 2 has quota, 4 moved, FileFlags);
+//	                 quota, if any; mode, uid, gid, nlink, total length of xattr names; btime;
+//	                 atime, mtime and ctime relative to btime; then parent and entry count
+//	                 (directory), rdev (device) or target (symlink); parent, if moved
+//	'k'              retention: Policy.All, list of tiers (period, duration), From,
+//	                 list of delta-encoded retention points
+//	'n'              highest node ID allocated
+//	'o' inode        orphan: Gone (0 or 1), list of nodes that released it
+//	'p' name         snapshot: timestamp, then optionally mode, uid and gid
+//	'q' quota        quota: Pending (0 or 1), directory, byte limit, file limit, files used;
+//	                 if metered, history budget, metadata bytes, bytes logged and when
+//	's'              next inode number (also used for quota IDs), number of inodes
+//	't' token(16)    join claim: state, key hash(32), node ID, address, time of use, expiry
+//	'u' quota uid    producer (key in varints): bytes thinned, time of last Trim, Refused
+//	'x' inode name   xattr value
+//	'y' inode        locks: list of held locks, each with flags (1 exclusive, 2 flock,
+//	                 4 deadlock detection), owner (node, incarnation, ID), start, length-1
+//	                 and PID; then list of waiters, each with the same fields and a ticket
 //	'z' node(4) incarnation(4) owner(8) inode
-//	                  nothing: the owner waits for a lock of that file, and is part of the search for deadlocks
+//	                 wait record for deadlock detection; the value is empty
 //
-// Numbers are unsigned varints but for flags, formats and types, which are single bytes, and times,
-// which are signed varints. An operation is a byte that says which, then its fields in the order in
-// which its struct has them; strings and lists have their length before them.
+// Flags, formats and types are single bytes, times are signed varints, and other numbers are
+// unsigned varints. Strings and lists are length-prefixed. An operation is an opcode byte followed
+// by its struct fields in declaration order.
 //
-// # What Apply checks and what it leaves
+// # Validation
 //
-// It checks everything that depends on the state. Permissions, the sticky bit and the group
-// membership that a setgid bit demands were checked by the kernel of the caller; what changed in
-// between does not matter, as on any filesystem that several use. The size, atime and mtime of a
-// regular file belong to package objects.
+// Apply checks every condition that depends on the state, except access control. The caller's
+// kernel has already checked permissions, the sticky bit and the group membership needed for
+// setgid. As on other shared filesystems, a concurrent permission change does not affect the
+// operation. The size, atime and mtime of a regular file belong to package objects.
 //
 // # Locks
 //
-// Locks of fcntl, flock and open files are held by the table, so every node sees the same ones, and they are freed
-// with the node that holds them. Who waits stands in the table too: the operation that frees a lock gives it to those
-// who wait for it, first come, first served, and the search for deadlocks finds circles over all nodes. Locks are
-// of the present only: their records have no past (index.Writer.PutPassing).
+// The lock table replicates fcntl(2), flock(2) and open file description (OFD) locks, so all nodes
+// see the same locks and can release those of a failed node. Waiters are in the table too. The
+// operation that releases a lock grants it to waiters in FIFO order, and deadlock detection finds
+// cycles that span nodes. Lock records are unversioned: they have no history.
 //
-// # Who comes into the cluster
+// # Join tokens
 //
-// Nothing of that is about files; it is here because it must be in the one order: a token is good at any node, once in the
-// whole cluster, and no number is given to two nodes. A Claim says who has a token, RaiseClaim how far the node is.
+// Join tokens are unrelated to files, but need the same total order: any node accepts a token, each
+// token works once in the whole cluster, and no node ID is allocated twice. Claim records a token's
+// owner, and AdvanceClaim records the progress of the join.
 //
 // # Quotas
 //
-// A directory may have a quota: a limit for what is below it. Each inode names the one that it counts for, which it has from
-// the directory that it was made in, so that nobody needs to look up the tree. Therefore a name leads to where the inode would count
-// for another quota only by a copy: Rename and Link say CrossDevice, as XFS does for its projects. When a directory that is not
-// empty gets a quota, somebody hands that down with Inherit, one directory after the other from the top.
+// A quota limits a directory tree. Each inode stores the quota it is charged to, inherited from its
+// directory at creation, so accounting never walks up the tree. A file can therefore move between
+// quotas only by being copied: Rename and Link fail with CrossDevice, as with XFS project quotas.
+// When a non-empty directory gets a quota, the leader propagates it top-down with Inherit, one
+// directory at a time.
 //
-// # What is kept of the past
+// # Retention
 //
-// The rules are package retention's, the state is here, so that every node shows the same past. SetPolicy, Snapshot and
-// RemoveSnapshot say what is wanted; Thin, which somebody proposes from time to time, lets the rest go. Nothing is deleted
-// by that: each node does so by itself, later.
+// Package retention computes which timestamps are retained. The result is stored here, so that all
+// nodes expose the same history. SetPolicy, Snapshot and RemoveSnapshot define what to retain, and
+// Thin, which the leader proposes periodically, expires the rest. Thin deletes nothing; each node's
+// garbage collector does that later.
 //
-// Trim discards more of single inodes, by giving them a Horizon. Package budget chooses them.
+// Trim discards further history of individual inodes by giving them a Horizon. Package budget
+// chooses the inodes.
 //
-// # The end of an inode
+// # Orphans
 //
-// An inode that loses its last link gets an orphan record. Each node says with Release
-// that it does not have it open; from then on it must refuse to open it. The Release that completes
-// the members given in it deletes the inode. Of a regular file a record stays that says that it is
-// gone, until Dropped says that its contents are dropped too. Whoever finds records by Orphans, after
-// any crash, may repeat each step: all are idempotent.
+// An inode that loses its last link becomes an orphan, because it may still be open. Each node
+// submits Release once it does not have the inode open, and must refuse to open it afterwards. The
+// inode is deleted when all members listed in a Release have released it. For a regular file, an
+// orphan record marked Gone remains until Dropped confirms that the contents are deleted too. Every
+// step is idempotent, so after a crash any node can list the Orphans and resume.
 //
-// Invariants
+// # Invariants
 //
-//	T1  Apply is a function of state, operation and timestamp only; so replicas have equal Digests.
-//	T2  the link count of an inode is the number of entries that name it; that of a directory in the
-//	    tree is 2 and the number of its subdirectories. Every entry names an inode, and the count of
-//	    entries in a directory is right. An inode has an orphan record that is not gone if and only
-//	    if its link count is 0.
-//	T3  no directory is its own ancestor: every directory that is not an orphan is named by one entry,
-//	    in the directory that it has as its parent, and leads up to the root.
-//	T4  what a Reader at a moment says never changes, whatever is applied at later timestamps; but for locks.
-//	T5  a failed operation changes nothing.
-//	T6  every record decodes, and the counters are right: inode numbers are never used twice.
-//	T7  no two owners hold locks that conflict; nobody waits for a lock that nothing stands in the way of; what a
-//	    node held is free after its ReleaseNode.
+//	T1   Apply depends only on the state, the operation and the timestamp, so replicas have equal
+//	     Digests.
+//	T2   An inode's link count is the number of entries that refer to it; a linked directory's is 2
+//	     plus its number of subdirectories. Every entry refers to an existing inode, and entry
+//	     counts are exact. An inode has an orphan record that is not Gone if and only if its link
+//	     count is 0.
+//	T3   No directory is its own ancestor. Every linked directory below the root has exactly one
+//	     entry, in its Parent, and descends from the root.
+//	T4   Later operations never change the result of a read at a timestamp. Locks are exempt.
+//	T5   A failed operation changes nothing.
+//	T6   Every record decodes, the counters are exact, and inode numbers are never reused.
+//	T7   No two owners hold conflicting locks, every waiter conflicts with a held lock, and
+//	     ReleaseNode releases all of a node's locks.
+//	T8   A token belongs permanently to one key, and a new node gets an ID that was never used. Each
+//	     node ID and each address has at most one open claim.
+//	T9   Every snapshot's timestamp is retained. An expired timestamp is never retained again.
+//	T10  No caller can change the links or attributes of an immutable or append-only inode, or
+//	     remove entries from such a directory.
+//	T11  A quota's file count is the number of linked inodes charged to it, which include its own
+//	     directory. Any other inode is charged to its directory's quota, unless it predates that
+//	     quota or has a link elsewhere.
+//	T12  Horizons only advance and never affect a snapshot. A read that VisibilityAt allows returns
+//	     the same result as before any Trim, except for the times and counts of a Traversable
+//	     directory.
+//	T13  A quota's Metadata is at most that of the inodes charged to it, and equal if it was always
+//	     metered. Only SetQuota and Inherit can take it over the limit.
 //
-//	T8  a token is one key's for ever, and nobody else's; a new node gets a number that none had before. A number and an
-//	    address are expected of one node at most.
-//	T9  the moment of a snapshot is kept. What Thin let go does not come back.
-//	T10  what is immutable or append-only keeps its names and attributes, and a directory its entries, whoever asks.
-//
-//	T11  the files that count for a quota are those in the tree that name it; it is of a directory that does. What does not
-//	     count for the same quota as its directory was there before that had it, or has another name elsewhere.
-//	T12  horizons only advance and never affect a snapshot. What VisibilityAt allows reads as it did
-//	     before any Trim, except for the times and counts of a Traversable directory.
-//	T13  a quota's Metadata is at most that of the inodes that name it, and equal if it was always
-//	     metered. Only SetQuota and Inherit take it beyond the limit.
-//
-// Check verifies T2, T3, T6, T7, T8, T9 and T11 over a whole state.
+// Check verifies T2, T3, T6, T7, T8, T9, T11 and T13 over an entire state.
 package namespace

@@ -6,15 +6,15 @@ import (
 	"dfs/internal/ids"
 )
 
-// FileFlags are what chattr(1) sets, with the numbers of ioctl_iflags(2).
+// FileFlags are the inode flags that chattr(1) sets. The values match ioctl_iflags(2).
 type FileFlags uint8
 
-// The flags that are kept. Who writes to a file sees to what they say of its contents.
+// The supported flags. The writing node enforces their restrictions on file contents.
 const (
-	Immutable  FileFlags = 0x10 // neither its contents change nor its attributes, names and entries
-	AppendOnly FileFlags = 0x20 // a file is only appended to, a directory only gets new entries
-	NoDump     FileFlags = 0x40 // means something to backups only
-	NoAtime    FileFlags = 0x80 // reading leaves the atime alone
+	Immutable  FileFlags = 0x10 // contents, attributes, links and entries cannot change
+	AppendOnly FileFlags = 0x20 // only appends (file) or new entries (directory) are allowed
+	NoDump     FileFlags = 0x40 // a hint for backup tools
+	NoAtime    FileFlags = 0x80 // reads do not update the atime
 	KnownFlags           = Immutable | AppendOnly | NoDump | NoAtime
 )
 
@@ -24,12 +24,12 @@ type SetFlags struct {
 	Flags FileFlags
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o SetFlags) Encode() []byte {
 	return append(codec.AppendUvarints([]byte{byte(codeSetFlags)}, uint64(o.Ino)), byte(o.Flags))
 }
 
-// ChangesFlags says of an encoded operation whether it may change the flags of a file.
+// ChangesFlags reports whether an encoded operation may change a file's flags.
 func ChangesFlags(op []byte) bool { return len(op) > 0 && code(op[0]) == codeSetFlags }
 
 func (o SetFlags) apply(c *change) (errs.Kind, []byte) {
@@ -45,5 +45,5 @@ func (o SetFlags) apply(c *change) (errs.Kind, []byte) {
 	return c.inodeResult(n)
 }
 
-// fixed says that an inode keeps its names and attributes (T10).
+// protected reports whether the inode's flags forbid changing its links and attributes (T10).
 func (n *Inode) fixed() bool { return n.Flags&(Immutable|AppendOnly) != 0 }

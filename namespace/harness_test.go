@@ -16,7 +16,7 @@ import (
 	"dfs/internal/retention"
 )
 
-// harness is a namespace over an index in memory, with a clock that goes in steps of 10.
+// harness is a namespace on an in-memory index. Its clock advances by 10 per operation.
 type harness struct {
 	t   testing.TB
 	x   *index.Index
@@ -27,14 +27,14 @@ func newHarness(t testing.TB) *harness {
 	return &harness{t: t, x: index.New(index.NewMem(), index.Config{})}
 }
 
-// start is a harness in which Init is done.
+// newWithRoot returns a harness that has applied Init.
 func start(t testing.TB) *harness {
 	h := newHarness(t)
 	h.must(Init{})
 	return h
 }
 
-// apply carries out encoded bytes in a transaction of their own, as the engine does.
+// apply executes an encoded operation in its own transaction.
 func (h *harness) apply(op []byte) (errs.Kind, []byte) {
 	h.now += 10
 	tx := h.x.Begin()
@@ -56,7 +56,7 @@ func (h *harness) must(op Op) []byte {
 	return body
 }
 
-// create makes an object and returns its number.
+// create applies op and returns the inode number.
 func (h *harness) create(op Create) ids.Ino {
 	h.t.Helper()
 	res, err := DecodeCreateResult(h.must(op))
@@ -69,7 +69,7 @@ func (h *harness) create(op Create) ids.Ino {
 func (h *harness) at(t hlc.Timestamp) index.Reader { return h.x.At(ids.Namespace, t) }
 func (h *harness) r() index.Reader                 { return h.at(h.now) }
 
-// check verifies T2, T3 and T6.
+// check fails the test if Check finds a violated invariant.
 func (h *harness) check() {
 	h.t.Helper()
 	Check(h.r(), func(problem string) { h.t.Error(problem) })
@@ -78,7 +78,7 @@ func (h *harness) check() {
 	}
 }
 
-// dump prints the whole state as the queries tell it.
+// dump formats the entire state using the query functions.
 func dump(r index.Reader) string {
 	var b strings.Builder
 	var seen = map[ids.Ino]bool{}
@@ -131,10 +131,10 @@ func dump(r index.Reader) string {
 	return b.String() + describeKept(policy, kept, snapshots)
 }
 
-// describeKept prints what is kept of the past, unless that is everything.
+// describeRetention formats the snapshots and any non-default retention state.
 func describeKept(p retention.Policy, k retention.Kept, snapshots map[string]hlc.Timestamp) (s string) {
 	if !reflect.DeepEqual(p, retention.Default()) || k.From > 0 {
-		s = fmt.Sprintf("kept %v from %d and %d\n", p, int64(k.From), k.Cuts)
+		s = fmt.Sprintf("retained %v from %d and %d\n", p, int64(k.From), k.Cuts)
 	}
 	for _, name := range slices.Sorted(maps.Keys(snapshots)) {
 		s += fmt.Sprintf("snapshot %s %d\n", name, int64(snapshots[name]))
@@ -142,7 +142,7 @@ func describeKept(p retention.Policy, k retention.Kept, snapshots map[string]hlc
 	return s
 }
 
-// short prints a long string by its length and its hash.
+// abbreviate replaces a long string with its prefix, length and checksum.
 func short(s string) string {
 	if len(s) < 100 {
 		return s
@@ -150,7 +150,7 @@ func short(s string) string {
 	return fmt.Sprintf("%s... (%d bytes, crc %08x)", s[:8], len(s), crc32.ChecksumIEEE([]byte(s)))
 }
 
-// describe prints an inode on one line, leaving out what is 0 and times equal to the btime.
+// describe formats an inode on one line, omitting zero fields and times equal to the btime.
 func describe(n *Inode) string {
 	s := fmt.Sprintf("%06o nlink=%d owner=%d:%d b=%d", n.Mode, n.Nlink, n.UID, n.GID, n.Btime)
 	for _, f := range []struct {

@@ -14,10 +14,10 @@ import (
 // A Horizon limits the history of one inode: its attributes, extended attributes, contents and
 // directory entries. The zero value limits nothing.
 type Horizon struct {
-	// Before is the oldest moment at which the inode can be read, snapshots aside.
+	// Before is the oldest timestamp at which the inode can be read, snapshots aside.
 	Before hlc.Timestamp
 	// Stable is at most Before. A directory had the same parent, owner, permissions and extended
-	// attributes from Stable to Before, so paths still lead through it at those moments.
+	// attributes from Stable to Before, so paths still lead through it at those timestamps.
 	Stable hlc.Timestamp
 }
 
@@ -30,12 +30,12 @@ type InodeHorizon struct {
 	Horizon
 }
 
-// MaxTrim is the most inodes that one Trim names.
+// MaxTrim is the maximum number of inodes in a Trim.
 const MaxTrim = 1024
 
-// Trim advances the horizons of inodes. It skips a horizon that would move back, Erased for an inode
-// that exists, and a horizon whose moment the retention policy has discarded in the meantime.
-// Result: none. Kinds: Invalid.
+// Trim advances the horizons of inodes. It skips a horizon that would move back, Erased for an
+// inode that exists, and a horizon whose timestamp the retention policy has discarded in the
+// meantime. Result: none. Errors: Invalid.
 type Trim struct {
 	Producer Producer
 	Bytes    uint64         // estimate of the history discarded, for ProducerState.Thinned
@@ -43,7 +43,7 @@ type Trim struct {
 	Inodes   []InodeHorizon // in strictly ascending order
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Trim) Encode() []byte {
 	b := o.Producer.append([]byte{byte(codeTrim)})
 	b = codec.AppendUvarints(b, o.Bytes, uint64(o.Cutoff), uint64(len(o.Inodes)))
@@ -158,7 +158,7 @@ func mustSpan(k, v []byte) span {
 	d := decoder{codec.NewDecoder(v)}
 	last := d.inodeHorizon()
 	if !d.Done() {
-		panicf("T6: horizon record %x cannot be read", v)
+		panicf("T6: malformed horizon record %x", v)
 	}
 	return span{keyIno(k), last.Ino, last.Horizon}
 }
@@ -177,7 +177,7 @@ func Trimmed(r index.Reader, fn func(ids.Ino)) {
 // HorizonOf returns the horizon of an inode.
 func HorizonOf(r index.Reader, ino ids.Ino) Horizon { return spanOf(r, ino).Horizon }
 
-// SnapshotTimes returns the moments of all snapshots in ascending order.
+// SnapshotTimes returns the timestamps of all snapshots in ascending order.
 func SnapshotTimes(r index.Reader) (times []hlc.Timestamp) {
 	Snapshots(r, "", func(_ string, at hlc.Timestamp) bool {
 		times = append(times, at)
@@ -187,12 +187,13 @@ func SnapshotTimes(r index.Reader) (times []hlc.Timestamp) {
 	return times
 }
 
-// KeptOf narrows the moments that the cluster keeps to those at which an inode is Intact.
+// RetainedFor narrows the cluster's retained timestamps to those at which an inode is Intact.
 func KeptOf(r index.Reader, kept retention.Kept, ino ids.Ino) retention.Kept {
 	return keptFrom(r, kept, HorizonOf(r, ino).Before)
 }
 
-// KeptOfEntry is KeptOf for an inode that is reached through an entry of dir which ended at until.
+// RetainedForEntry is like RetainedFor, for an inode reached through an entry of dir that was
+// removed at until.
 func KeptOfEntry(r index.Reader, kept retention.Kept, dir, ino ids.Ino, until hlc.Timestamp) retention.Kept {
 	h := HorizonOf(r, dir)
 	reachable := h.Before
@@ -202,7 +203,7 @@ func KeptOfEntry(r index.Reader, kept retention.Kept, dir, ino ids.Ino, until hl
 	return keptFrom(r, kept, max(reachable, HorizonOf(r, ino).Before))
 }
 
-// keptFrom drops the moments before a horizon, except for snapshots.
+// retainedFrom drops the timestamps before a horizon, except for snapshots.
 func keptFrom(r index.Reader, kept retention.Kept, before hlc.Timestamp) retention.Kept {
 	if before == 0 {
 		return kept
@@ -212,24 +213,24 @@ func keptFrom(r index.Reader, kept retention.Kept, before hlc.Timestamp) retenti
 	return retention.Kept{From: max(kept.From, before), Cuts: append(cuts, kept.Cuts[first:]...)}
 }
 
-// Visibility is what a horizon leaves of an inode at some moment.
+// Visibility describes how much of an inode its horizon leaves readable at a timestamp.
 type Visibility int
 
 // The degrees of visibility.
 const (
-	Intact      Visibility = iota // everything
+	Intact      Visibility = iota // fully readable
 	Traversable                   // a directory's permissions, and the entries that lasted until its horizon
-	Invisible                     // nothing
+	Invisible                     // not readable
 )
 
-// VisibilityAt returns what is left of an inode at a moment, according to the newest state r. A read
-// of the past is valid only if VisibilityAt allows it afterwards (T12).
+// VisibilityAt returns an inode's visibility at a timestamp, according to the newest state r. A
+// historical read is valid only if VisibilityAt still allows it afterwards (T12).
 func VisibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) Visibility {
 	v, _ := visibilityAt(r, ino, at)
 	return v
 }
 
-// visibilityAt also returns the moment at which to read the inode's records.
+// visibilityAt also returns the timestamp at which to read the inode's records.
 func visibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) (Visibility, hlc.Timestamp) {
 	if at >= GetBudget(r).Cutoff {
 		return Intact, at
@@ -244,10 +245,10 @@ func visibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) (Visibility, hl
 	return Invisible, at
 }
 
-// Past returns a reader of the namespace at a moment whose Get respects horizons, whether or not this
-// node has swept yet. It finds no record of an Invisible inode. Of a Traversable directory it finds
-// the inode as of the horizon, and the other records that did not change until then. Callers of Scan
-// and Last must check that the inode is Intact.
+// HistoricalReader returns a reader of the namespace at a timestamp. Its Get respects horizons,
+// whether or not this node has collected the garbage yet. It finds no record of an Invisible inode.
+// For a Traversable directory it finds the inode as of the horizon, and the other records that were
+// unchanged until then. Callers of Scan and Last must check that the inode is Intact.
 func Past(x *index.Index, at hlc.Timestamp) index.Reader {
 	return &past{Reader: x.At(ids.Namespace, at), newest: x.At(ids.Namespace, hlc.Latest), x: x, at: at}
 }
@@ -259,7 +260,7 @@ type past struct {
 	at     hlc.Timestamp
 }
 
-// Moment returns the moment that the reader shows; see index.MomentOf.
+// Timestamp returns the timestamp that the reader shows; see index.TimestampOf.
 func (p *past) Moment() hlc.Timestamp { return p.at }
 
 // Get implements index.Reader.
@@ -275,7 +276,8 @@ func (p *past) Get(key []byte) ([]byte, bool) {
 			break
 		}
 		readAt = at
-		if value, ok = p.x.At(ids.Namespace, at).Get(key); ok && key[0] == tableDirent {
+		value, ok = p.x.At(ids.Namespace, at).Get(key)
+		if ok && key[0] == tableDirent {
 			if since, _ := p.x.Since(ids.Namespace, key, at); since > p.at {
 				value, ok = nil, false
 			}
@@ -290,8 +292,8 @@ func IsInodeKey(key []byte) bool { return key[0] == tableInode }
 // IsDirentKey reports whether a key was made by DirentKey.
 func IsDirentKey(key []byte) bool { return key[0] == tableDirent }
 
-// NextHorizon returns the horizon that discards an inode's history before a kept moment, which must
-// be later than its current horizon.
+// NextHorizon returns the horizon that discards an inode's history before a retained timestamp,
+// which must be later than its current horizon.
 func NextHorizon(x *index.Index, ino ids.Ino, before hlc.Timestamp) Horizon {
 	h := Horizon{Before: before, Stable: before}
 	r := x.At(ids.Namespace, before)
@@ -309,8 +311,9 @@ func NextHorizon(x *index.Index, ino ids.Ino, before hlc.Timestamp) Horizon {
 			n.XattrBytes != dir.XattrBytes {
 			return false
 		}
-		if h.Stable = since; since <= old.Before {
-			h.Stable = old.Stable // older versions may have been swept
+		h.Stable = since
+		if since <= old.Before {
+			h.Stable = old.Stable // older versions may have been garbage-collected
 		}
 		return since > old.Before
 	})

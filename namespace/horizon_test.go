@@ -17,7 +17,8 @@ func TestOutdatedTrim(t *testing.T) {
 	}
 	want := Horizon{20, 20}
 	for _, to := range []Horizon{want, {15, 15}, Erased} {
-		if h.must(trim(to, h.now)); HorizonOf(h.r(), file) != want {
+		h.must(trim(to, h.now))
+		if HorizonOf(h.r(), file) != want {
 			t.Errorf("after a Trim to %v the horizon is %v", to, HorizonOf(h.r(), file))
 		}
 	}

@@ -8,10 +8,10 @@ import (
 	"dfs/internal/ids"
 )
 
-// Type is what an inode is: the type bits of st_mode shifted down, which are also the d_type of readdir.
+// Type is a file type: the S_IFMT bits of st_mode shifted right, equal to d_type in readdir(3).
 type Type uint8
 
-// The types of inode.
+// File types.
 const (
 	Fifo      Type = 1
 	CharDev   Type = 2
@@ -22,10 +22,10 @@ const (
 	Socket    Type = 12
 )
 
-// Bits of a mode, as in st_mode. They are numbers of the record format, so they are spelled out here.
+// Mode bits, as in inode(7). They are defined here because they are part of the record format.
 const (
 	ModeType   = 0o170000 // the type; Type(mode >> 12)
-	ModePerm   = 0o007777 // what chmod may change
+	ModePerm   = 0o007777 // the bits that chmod can change
 	ModeSetuid = 0o004000
 	ModeSetgid = 0o002000
 	ModeSticky = 0o001000
@@ -34,7 +34,7 @@ const (
 	typeShift     = 12
 )
 
-// valid says whether t is one of the types above.
+// valid reports whether t is one of the types above.
 func (t Type) valid() bool {
 	switch t {
 	case Fifo, CharDev, Directory, BlockDev, Regular, Symlink, Socket:
@@ -46,40 +46,43 @@ func (t Type) valid() bool {
 // Mode returns the type bits of st_mode.
 func (t Type) Mode() uint32 { return uint32(t) << typeShift }
 
-// Inode is what the namespace knows of one file, directory or other object. Times are nanoseconds
-// since the unix epoch. The size, Atime and Mtime of a regular file are kept by objects: what is here
-// are those it was made with, which hold until objects has others; its Ctime is the later one.
+// Inode holds the metadata of a file of any type. Times are nanoseconds since the Unix epoch.
+//
+// Package objects owns the size, atime and mtime of a regular file. The times stored here apply
+// until objects sets its own, and the effective ctime is the later of the two.
 type Inode struct {
 	Mode                       uint32
 	UID, GID                   uint32
 	Nlink                      uint32 // directories: 2 + subdirectories; 0 for an orphan
-	Rdev                       uint32 // CharDev and BlockDev
+	Rdev                       uint32 // device number of a CharDev or BlockDev
 	Atime, Mtime, Ctime, Btime int64
-	XattrBytes                 uint32 // length of the list of extended attribute names, each with its NUL
+	XattrBytes                 uint32 // total length of the xattr names, each with a trailing NUL
 	Flags                      FileFlags
-	Quota                      ids.Quota // that it counts for, see GetQuota
-	Linkable                   bool      // made by Tmpfile and not linked yet: Link may bring it into the tree
-	Parent                     ids.Ino   // Directory: the directory that holds it; the root's is itself. Others: 0, or see RenameTrack
-	Entries                    uint64    // Directory: the number of entries
-	Target                     string    // Symlink
+	Quota                      ids.Quota // quota that the inode is charged to; see GetQuota
+	Linkable                   bool      // created by Tmpfile and still eligible for its first Link
+	// Parent is a directory's parent; the root is its own. For other types it is 0 unless set by
+	// RenameTrack.
+	Parent  ids.Ino
+	Entries uint64 // number of entries in a Directory
+	Target  string // target of a Symlink
 }
 
-// Type returns what the inode is.
+// Type returns the file type.
 func (n *Inode) Type() Type { return Type(n.Mode & ModeType >> typeShift) }
 
-// IsDir says whether the inode is a directory.
+// IsDir reports whether the inode is a directory.
 func (n *Inode) IsDir() bool { return n.Type() == Directory }
 
 const inodeFormat = 1
 
-// Beside the FileFlags.
+// Record flags, which share a byte with the FileFlags.
 const (
 	flagLinkable = 1
 	flagQuota    = 2 // a quota follows
 	flagMoved    = 4 // not a directory, and the record ends with Parent
 )
 
-// Encode returns the inode's record; the table in the package comment has its layout.
+// Encode returns the inode's record. See the package comment for the layout.
 func (n *Inode) Encode() []byte {
 	b := make([]byte, 0, 48+len(n.Target))
 	b = append(b, inodeFormat)
@@ -118,12 +121,12 @@ func (n *Inode) Encode() []byte {
 	return b
 }
 
-// DecodeInode reads an inode's record. It fails with errs.Corrupt.
+// DecodeInode parses an inode's record. It fails with errs.Corrupt.
 func DecodeInode(b []byte) (Inode, error) {
 	d := decoder{codec.NewDecoder(b)}
 	n := d.inode()
 	if !d.Done() {
-		return Inode{}, errs.New(errs.Corrupt, "inode record %x cannot be read", b)
+		return Inode{}, errs.New(errs.Corrupt, "malformed inode record %x", b)
 	}
 	return n, nil
 }
@@ -166,13 +169,13 @@ func encodeDirent(ino ids.Ino, t Type) []byte {
 	return append(binary.AppendUvarint(make([]byte, 0, 10), uint64(ino)), byte(t))
 }
 
-// DecodeDirent reads the value of a directory entry: the inode that it names. It fails with
+// DecodeDirent returns the inode number and type in a directory entry's value. It fails with
 // errs.Corrupt.
 func DecodeDirent(b []byte) (ids.Ino, Type, error) {
 	d := decoder{codec.NewDecoder(b)}
 	ino, t := d.ino(), Type(d.Byte())
 	if !d.Done() || !t.valid() {
-		return 0, 0, errs.New(errs.Corrupt, "directory entry %x cannot be read", b)
+		return 0, 0, errs.New(errs.Corrupt, "malformed directory entry %x", b)
 	}
 	return ino, t, nil
 }

@@ -6,7 +6,7 @@ import (
 	"dfs/internal/ids"
 )
 
-// The first byte of a key says which table it belongs to.
+// The first byte of a key selects its table.
 const (
 	tableBudget   = 'b'
 	tableHorizon  = 'h'
@@ -25,7 +25,7 @@ const (
 	tableWait     = 'z'
 )
 
-// passing says whether a key is of interest only as it is now: nothing of its past is kept.
+// unversioned reports whether a key is stored without history.
 func passing(key []byte) bool { return key[0] == tableLock || key[0] == tableWait }
 
 func inoKey(table byte, ino ids.Ino, extra int) []byte {
@@ -45,13 +45,13 @@ func tableRange(table byte) (from, to []byte) { return []byte{table}, []byte{tab
 
 func keyIno(key []byte) ids.Ino { return ids.Ino(binary.BigEndian.Uint64(key[1:])) }
 
-// keyName returns what follows the inode number in the key of a directory entry or an attribute.
+// keyName returns the name in the key of a directory entry or xattr.
 func keyName(key []byte) string { return string(key[9:]) }
 
-// InodeKey returns the key of an inode's record; DecodeInode reads its value.
+// InodeKey returns the key of an inode's record; DecodeInode parses its value.
 func InodeKey(ino ids.Ino) []byte { return inoKey(tableInode, ino, 0) }
 
-// DirentKey returns the key of a directory entry; DecodeDirent reads its value.
+// DirentKey returns the key of a directory entry; DecodeDirent parses its value.
 func DirentKey(parent ids.Ino, name string) []byte {
 	return append(inoKey(tableDirent, parent, len(name)), name...)
 }

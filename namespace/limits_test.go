@@ -11,7 +11,7 @@ import (
 	"dfs/internal/ids"
 )
 
-// edit changes an inode's record behind the back of the state machine, to reach limits quickly.
+// edit modifies an inode record directly, bypassing Apply, to reach limits quickly.
 func (h *harness) edit(ino ids.Ino, fn func(n *Inode)) {
 	h.t.Helper()
 	n, err := Stat(h.r(), ino)
@@ -63,7 +63,7 @@ func TestLinkLimits(t *testing.T) {
 	h.expect(errs.OK, Create{Parent: full, Name: "g", Mode: 0o100644})
 }
 
-// The names of all attributes of an inode fit in what listxattr may return.
+// An inode's xattr names must fit in one listxattr(2) result.
 func TestXattrNamesLimit(t *testing.T) {
 	h := start(t)
 	n := 0
@@ -79,7 +79,7 @@ func TestXattrNamesLimit(t *testing.T) {
 	}
 }
 
-// ReleaseAll goes on where it stopped.
+// ReleaseAll resumes from the Next of the previous batch.
 func TestReleaseAllInBatches(t *testing.T) {
 	h := start(t)
 	const total = MaxBatch + 10
@@ -103,11 +103,11 @@ func TestReleaseAllInBatches(t *testing.T) {
 		gone, after = gone+len(res.Gone), res.Next
 	}
 	if gone != total || Count(h.r()) != 1 {
-		t.Fatalf("%d gone of %d, %d left", gone, total, Count(h.r()))
+		t.Fatalf("deleted %d of %d orphans, %d inodes remain", gone, total, Count(h.r()))
 	}
 }
 
-// T4: every moment of an inode and of an entry is in the history of its key.
+// T4: the history of a key has every version of the inode or entry.
 func TestHistoryOfKeys(t *testing.T) {
 	h := start(t)
 	file := h.create(Create{Parent: 1, Name: "f", Mode: 0o100644})
@@ -136,21 +136,21 @@ func TestHistoryOfKeys(t *testing.T) {
 	}
 }
 
-// Check finds what it says that it finds (T2, T3, T6).
+// Check detects violations of T2, T3 and T6.
 func TestCheckFindsDamage(t *testing.T) {
 	for name, damage := range map[string]func(h *harness){
 		"T2: inode 2 has link count 9":       func(h *harness) { h.edit(2, func(n *Inode) { n.Nlink = 9 }) },
 		"T2: directory 3 has 7 entries":      func(h *harness) { h.edit(3, func(n *Inode) { n.Entries = 7 }) },
 		"T2: entry \"x\" of directory 1 nam": func(h *harness) { h.put(DirentKey(1, "x"), encodeDirent(77, Regular)) },
 		"T2: entry \"x\" of directory 1 has": func(h *harness) { h.put(DirentKey(1, "x"), encodeDirent(2, Fifo)) },
-		"T2: entry \"x\" lies in inode 2":    func(h *harness) { h.put(DirentKey(2, "x"), encodeDirent(2, Regular)) },
+		"T2: entry \"x\" is in inode 2":      func(h *harness) { h.put(DirentKey(2, "x"), encodeDirent(2, Regular)) },
 		"T2: orphan 77 has no inode":         func(h *harness) { h.put(orphanKey(77), Orphan{}.encode()) },
 		"T2: inode 2 is gone but exists":     func(h *harness) { h.put(orphanKey(2), Orphan{Gone: true}.encode()) },
 		"and orphan record: true":            func(h *harness) { h.put(orphanKey(2), Orphan{}.encode()) },
 		"T3: the root has a name":            func(h *harness) { h.put(DirentKey(3, "x"), encodeDirent(1, Directory)) },
 		"T3: directory 3 has 2 names":        func(h *harness) { h.put(DirentKey(1, "x"), encodeDirent(3, Directory)) },
-		"T3: directory 4 lies in 3 but":      func(h *harness) { h.edit(4, func(n *Inode) { n.Parent = 1 }) },
-		"T3: directory 3 does not lead up":   func(h *harness) { h.edit(3, func(n *Inode) { n.Parent = 4 }) },
+		"T3: directory 4 is in 3 but":        func(h *harness) { h.edit(4, func(n *Inode) { n.Parent = 1 }) },
+		"T3: directory 3 does not descend":   func(h *harness) { h.edit(3, func(n *Inode) { n.Parent = 4 }) },
 		"T6: inode 2 has 9 bytes":            func(h *harness) { h.edit(2, func(n *Inode) { n.XattrBytes = 9 }) },
 		"T6: attributes of inode 77":         func(h *harness) { h.put(XattrKey(77, "user.a"), nil) },
 		"T6: inode 2: ":                      func(h *harness) { h.put(InodeKey(2), []byte("x")) },
@@ -159,9 +159,9 @@ func TestCheckFindsDamage(t *testing.T) {
 		"T6: counters say":                   func(h *harness) { h.put(counterKey(), (&counters{next: 2, inodes: 9}).encode()) },
 	} {
 		h := start(t)
-		h.create(Create{Parent: 1, Name: "f", Mode: 0o100644}) // 2
-		h.create(Create{Parent: 1, Name: "d", Mode: 0o40755})  // 3
-		h.create(Create{Parent: 3, Name: "e", Mode: 0o40755})  // 4
+		h.create(Create{Parent: 1, Name: "f", Mode: 0o100644}) // inode 2
+		h.create(Create{Parent: 1, Name: "d", Mode: 0o40755})  // inode 3
+		h.create(Create{Parent: 3, Name: "e", Mode: 0o40755})  // inode 4
 		h.check()
 		damage(h)
 		var found []string

@@ -11,14 +11,14 @@ import (
 	"dfs/internal/index"
 )
 
-// MaxLockEnd is the end of a lock that reaches as far as a file may.
+// MaxLockEnd is the End of a lock that extends to the largest file offset.
 const MaxLockEnd = 1<<63 - 1
 
-// MaxLocks is how many locks and waiters one file may have.
+// MaxLocks is the number of locks and waiters on a file at which SetLock fails with NoLocks.
 const MaxLocks = 4096
 
-// LockOwner is who holds a lock: what the kernel of a node, in one of the node's lives, calls by a number. It is a
-// process for fcntl(2), an open file for flock(2) and for OFD locks.
+// LockOwner identifies a lock holder across the cluster. ID is the kernel's lock owner within one
+// incarnation of a node: a process for fcntl(2) locks, an open file for flock(2) and OFD locks.
 type LockOwner struct {
 	Node        ids.NodeID
 	Incarnation uint32
@@ -29,38 +29,38 @@ func (a LockOwner) compare(b LockOwner) int {
 	return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.Incarnation, b.Incarnation), cmp.Compare(a.ID, b.ID))
 }
 
-// Lock is a lock held or wanted on a range of a file.
+// Lock is a held or requested lock on a byte range of a file.
 type Lock struct {
 	Owner      LockOwner
-	Whole      bool   // of flock(2): the two families do not see each other, and the range is always everything
-	Exclusive  bool   // nobody else may have any; otherwise others may share it
-	Start, End uint64 // the first and the last byte
-	PID        uint32 // the process that asked, for those who ask who has it
+	Whole      bool   // a flock(2) lock: covers the whole file and ignores fcntl locks
+	Exclusive  bool   // a write lock rather than a shared lock
+	Start, End uint64 // byte range, inclusive
+	PID        uint32 // requesting process, as reported by F_GETLK
 }
 
-// conflicts says whether a and b cannot both be held.
+// conflicts reports whether a and b cannot both be held.
 func (a *Lock) conflicts(b *Lock) bool {
 	return a.Whole == b.Whole && a.Owner != b.Owner && (a.Exclusive || b.Exclusive) && a.overlaps(b.Start, b.End)
 }
 
 func (a *Lock) overlaps(start, end uint64) bool { return a.Start <= end && start <= a.End }
 
-// waiter is someone who waits for a lock.
+// A waiter is a blocked lock request.
 type waiter struct {
 	Lock
 	ticket uint64
-	detect bool // it is part of the search for deadlocks
+	detect bool // the request takes part in deadlock detection
 }
 
-// fileLocks are the locks of one file: its record.
+// fileLocks is the lock record of one file.
 type fileLocks struct {
-	held    []Lock   // by Start, then owner
-	waiting []waiter // in the order in which they came
+	held    []Lock   // sorted by Start, then owner
+	waiting []waiter // in arrival order
 }
 
 func lockKey(ino ids.Ino) []byte { return inoKey(tableLock, ino, 0) }
 
-// waitKey says that an owner waits for a lock of a file.
+// waitKey returns the key that records that an owner is waiting for a lock on a file.
 func waitKey(o LockOwner, ino ids.Ino) []byte {
 	return binary.BigEndian.AppendUint64(waitPrefix(o), uint64(ino))
 }
@@ -72,10 +72,10 @@ func waitPrefix(o LockOwner) []byte {
 	return binary.BigEndian.AppendUint64(k, o.ID)
 }
 
-// waitIno returns the file in a key of waitKey.
+// waitIno returns the inode number in a waitKey.
 func waitIno(key []byte) ids.Ino { return ids.Ino(binary.BigEndian.Uint64(key[17:])) }
 
-// find returns the held lock that stands in the way of l with the least start, or nil.
+// firstConflict returns the held lock with the lowest Start that conflicts with l, or nil.
 func (f *fileLocks) find(l *Lock) *Lock {
 	for i := range f.held {
 		if f.held[i].conflicts(l) {
@@ -85,7 +85,7 @@ func (f *fileLocks) find(l *Lock) *Lock {
 	return nil
 }
 
-// clear takes a range away from an owner's locks of a family, and says whether there was anything.
+// clear removes a range from an owner's flock or fcntl locks, and reports whether any changed.
 func (f *fileLocks) clear(o LockOwner, whole bool, start, end uint64) (changed bool) {
 	var rest []Lock
 	f.held = slices.DeleteFunc(f.held, func(h Lock) bool {
@@ -109,8 +109,8 @@ func (f *fileLocks) clear(o LockOwner, whole bool, start, end uint64) (changed b
 	return changed
 }
 
-// set makes l held; nothing conflicts with it. What the owner had there before is replaced, and l is joined with
-// what it has of the same sort beside.
+// set adds l, which must not conflict with a held lock. It replaces the owner's locks in the range
+// and merges l with the owner's adjacent locks of the same mode.
 func (f *fileLocks) set(l Lock) {
 	f.clear(l.Owner, l.Whole, l.Start, l.End)
 	f.held = slices.DeleteFunc(f.held, func(h Lock) bool {
@@ -157,7 +157,7 @@ func (a *Lock) append(b []byte, detect bool) []byte {
 	return codec.AppendUvarints(b, a.Start, a.End-a.Start, uint64(a.PID))
 }
 
-// lock takes a lock; what cannot be one fails.
+// lock decodes and validates a lock.
 func (d *decoder) lock() (l Lock, detect bool) {
 	flags := d.Byte()
 	l = Lock{Exclusive: flags&lockExclusive != 0, Whole: flags&lockWhole != 0, Owner: d.owner(), Start: d.Uvarint()}
@@ -184,11 +184,12 @@ func (f *fileLocks) encode() []byte {
 	return b
 }
 
-// maxHeld bounds the locks in a record: giving up the middle of a range makes two of one.
+// maxHeld bounds the locks in a record. It exceeds MaxLocks because unlocking the middle of a range
+// splits a lock in two.
 const maxHeld = 4 * MaxLocks
 
-// most returns how many locks may be held without anybody asking for more: who gets what he waits for may have it in the middle of
-// a lock of the other sort, which is in three parts then.
+// worstCaseHeld returns how many locks can be held once all waiters are granted. Each grant may add
+// two, by landing in the middle of the owner's lock of the other mode.
 func (f *fileLocks) most() int { return len(f.held) + 2*len(f.waiting) }
 
 func decodeLocks(b []byte) (f fileLocks, err error) {
@@ -203,7 +204,7 @@ func decodeLocks(b []byte) (f fileLocks, err error) {
 		return w
 	})
 	if !d.Done() {
-		return fileLocks{}, errs.New(errs.Corrupt, "lock record of %d bytes cannot be read", len(b))
+		return fileLocks{}, errs.New(errs.Corrupt, "malformed lock record of %d bytes", len(b))
 	}
 	return f, nil
 }
@@ -224,14 +225,14 @@ func loadLocks(r index.Reader, ino ids.Ino) fileLocks {
 // Locks returns the locks that are held on a file, ordered by their first byte.
 func Locks(r index.Reader, ino ids.Ino) []Lock { return loadLocks(r, ino).held }
 
-// Waits says whether somebody is known to wait for a lock with a ticket. When the locks of the file have changed
-// since the Reader's moment it may say no although he does.
+// IsWaiting reports whether an owner's request with the given ticket is queued. It may return a
+// false negative if the file's locks have changed since r's timestamp.
 func Waits(r index.Reader, ino ids.Ino, o LockOwner, ticket uint64) bool {
 	f := loadLocks(r, ino)
 	return f.waits(o, ticket) >= 0
 }
 
-// waits returns the place of a waiter, or -1.
+// waiterIndex returns the position of a request in f.waiting, or -1.
 func (f *fileLocks) waits(o LockOwner, ticket uint64) int {
 	return slices.IndexFunc(f.waiting, func(w waiter) bool { return w.Owner == o && w.ticket == ticket })
 }

@@ -14,9 +14,9 @@ import (
 	"dfs/tests/testenv"
 )
 
-// lockModel has the locks of one file, byte by byte: what each owner has of each of a few bytes.
+// lockModel is a reference model that tracks each owner's lock mode for each byte of a small file.
 type lockModel struct {
-	held    map[LockOwner]*[2][modelBytes]byte // of fcntl, of flock; 0, shared, exclusive
+	held    map[LockOwner]*[2][modelBytes]byte // [fcntl, flock][offset]: 0 none, 1 shared, 2 exclusive
 	waiting []modelWaiter
 }
 
@@ -24,7 +24,7 @@ type modelWaiter struct {
 	SetLock
 }
 
-// modelBytes is the length of the file; everything from its last byte on is one.
+// modelBytes is the file's length. The last byte also represents all higher offsets.
 const modelBytes = 12
 
 func (m *lockModel) of(o LockOwner, whole bool) *[modelBytes]byte {
@@ -38,7 +38,7 @@ func modelRange(start, end uint64) (from, to uint64) {
 	return min(start, modelBytes-1), min(end, modelBytes-1) + 1
 }
 
-// free says whether nobody else has what a lock would conflict with.
+// free reports whether no other owner holds a lock that conflicts with l.
 func (m *lockModel) free(l Lock) bool {
 	from, to := modelRange(l.Start, l.End)
 	for o := range m.held {
@@ -61,7 +61,7 @@ func (m *lockModel) fill(o LockOwner, whole bool, start, end uint64, sort byte) 
 	}
 }
 
-// grant serves those who wait until nobody can be served.
+// grant grants queued requests until all remaining ones conflict.
 func (m *lockModel) grant() {
 	for again := true; again; {
 		again = false
@@ -80,7 +80,7 @@ func (m *lockModel) waits(o LockOwner, ticket uint64) int {
 	return slices.IndexFunc(m.waiting, func(w modelWaiter) bool { return w.Lock.Owner == o && w.Ticket == ticket })
 }
 
-// apply returns whether a lock was granted, or is waited for.
+// apply executes op and reports whether the lock was granted or queued.
 func (m *lockModel) apply(op Op) (granted, waiting bool) {
 	defer m.grant()
 	switch op := op.(type) {
@@ -128,7 +128,7 @@ func (m *lockModel) set(op SetLock) (granted, waiting bool) {
 	return false, op.Wait
 }
 
-// same compares what owners have.
+// compare returns an error if f's held locks or waiters differ from the model's.
 func (m *lockModel) same(f fileLocks) error {
 	got := lockModel{held: map[LockOwner]*[2][modelBytes]byte{}}
 	for _, h := range f.held {
@@ -144,7 +144,7 @@ func (m *lockModel) same(f fileLocks) error {
 		}
 	}
 	if len(f.waiting) != len(m.waiting) {
-		return fmt.Errorf("%d wait, want %d", len(f.waiting), len(m.waiting))
+		return fmt.Errorf("%d waiters, want %d", len(f.waiting), len(m.waiting))
 	}
 	for i, w := range f.waiting {
 		if w.Lock != m.waiting[i].Lock || w.ticket != m.waiting[i].Ticket {
@@ -176,8 +176,8 @@ func randomLockOp(rng *rand.Rand) Op {
 	return SetLock{Ino: 5, Lock: l, Wait: rng.IntN(2) == 0, Ticket: rng.Uint64N(4)}
 }
 
-// T7: random operations on the locks of a file answer what a model says that knows each byte. T1: a replica that
-// commits many at once comes to the same.
+// T7: random lock operations agree with the model. T1: a replica that commits them in one batch
+// reaches the same state.
 func TestRandomLocks(t *testing.T) {
 	seeds := 30
 	if testing.Short() {
@@ -224,15 +224,15 @@ func (h *harness) lock(op SetLock) (LockResult, errs.Kind) {
 	return res, kind
 }
 
-// wait has process id of node 1 wait for an exclusive lock of a file.
+// wait submits a blocking request for an exclusive lock. Owners are spread over three nodes by id.
 func (h *harness) wait(id uint64, ino ids.Ino, detect bool) (LockResult, errs.Kind) {
 	h.t.Helper()
 	l := Lock{Owner: LockOwner{Node: 1 + ids.NodeID(id%3), Incarnation: 1, ID: id}, Exclusive: true, End: MaxLockEnd}
 	return h.lock(SetLock{Ino: ino, Lock: l, Wait: true, Ticket: uint64(ino), Detect: detect})
 }
 
-// T7: a circle of processes on several nodes that would wait for each other is found, however long; one that an open
-// file is part of is not looked for.
+// T7: short and long wait cycles across nodes are detected, unless an owner in the cycle is an open
+// file.
 func TestDeadlock(t *testing.T) {
 	for _, n := range []uint64{2, 3, 50} {
 		h := start(t)
@@ -247,18 +247,18 @@ func TestDeadlock(t *testing.T) {
 			}
 		}
 		if res, kind := h.wait(n-1, 100, true); kind != errs.Deadlock {
-			t.Fatalf("a circle of %d: %+v, %v", n, res, kind)
+			t.Fatalf("cycle of %d: got %+v, %v; want Deadlock", n, res, kind)
 		}
 		if res, kind := h.wait(n-1, 100, false); !res.Waiting {
-			t.Fatalf("an open file: %+v, %v", res, kind)
+			t.Fatalf("request without detection: got %+v, %v; want Waiting", res, kind)
 		}
 		if res, _ := h.wait(n, 100, true); !res.Waiting {
-			t.Fatalf("one who is in no circle: %+v", res)
+			t.Fatalf("owner outside the cycle: got %+v, want Waiting", res)
 		}
 	}
 }
 
-// T7: locks cost the same however often they change, and have no past.
+// T7: repeated locking and unlocking accumulates no history.
 func TestLocksHaveNoPast(t *testing.T) {
 	h := start(t)
 	o := LockOwner{Node: 1, Incarnation: 1, ID: 1}
@@ -271,11 +271,11 @@ func TestLocksHaveNoPast(t *testing.T) {
 	for range 100 {
 		h.must(SetLock{Ino: 9, Lock: Lock{Owner: o, End: MaxLockEnd}})
 		if rows() != 1 {
-			t.Fatalf("%d records", rows())
+			t.Fatalf("%d records while locked, want 1", rows())
 		}
 		h.must(Unlock{Ino: 9, Owner: o, End: MaxLockEnd})
 		if rows() != 0 {
-			t.Fatalf("%d records are left", rows())
+			t.Fatalf("%d records after unlock, want 0", rows())
 		}
 	}
 }
@@ -302,7 +302,7 @@ func TestTooManyLocks(t *testing.T) {
 	}
 }
 
-// T6: giving up the middle of a lock makes two of it, but never so many that nobody can read them any more.
+// T6: splitting locks never produces a record that is too large to decode.
 func TestTooManyPiecesOfLocks(t *testing.T) {
 	h := start(t)
 	o, other := LockOwner{Node: 1, Incarnation: 1, ID: 1}, LockOwner{Node: 2, Incarnation: 1, ID: 1}
@@ -325,7 +325,7 @@ func TestTooManyPiecesOfLocks(t *testing.T) {
 			t.Fatalf("unlock %d: %v, want %v", i, kind, want)
 		}
 	}
-	if kind := unlock(0); kind != errs.OK { // that makes none
+	if kind := unlock(0); kind != errs.OK { // splits no lock
 		t.Fatal(kind)
 	}
 	if _, kind := h.lock(SetLock{Ino: 9, Lock: Lock{Owner: other, End: MaxLockEnd}, Wait: true}); kind != errs.NoLocks {
@@ -338,7 +338,7 @@ func TestTooManyPiecesOfLocks(t *testing.T) {
 	h.check()
 }
 
-// T6: records of locks decode to what was written, and other bytes do no harm.
+// T6: lock records survive a round trip, and arbitrary input does not crash the decoder.
 func FuzzLocks(f *testing.F) {
 	l := Lock{Owner: LockOwner{1, 2, 3}, Start: 4, End: 50, PID: 6, Exclusive: true}
 	some := fileLocks{held: []Lock{l, {Owner: l.Owner, Whole: true, End: MaxLockEnd}}, waiting: []waiter{{l, 9, true}}}

@@ -14,18 +14,19 @@ import (
 const (
 	nameCost    = 256     // metadata bytes per link of an inode, or for an inode without links
 	xattrCost   = 32      // metadata bytes per extended attribute, besides its name and value
-	minMetadata = 1 << 20 // least Limits.MetadataLimit
+	minMetadata = 1 << 20 // lower bound of Limits.MetadataLimit
 
 	historyFactor = 4        // default history budget, as a multiple of Limits.Bytes
-	minHistory    = 32 << 20 // least default history budget
+	minHistory    = 32 << 20 // lower bound of the default history budget
 
-	// The log retains operations for about logPeriod even if their history is thinned. What an
-	// operation has beyond freeOpBytes is therefore limited to one history budget per logPeriod.
+	// The log retains operations for about logPeriod even if their history is thinned. The bytes by
+	// which operations exceed freeOpBytes are therefore limited to one history budget per
+	// logPeriod.
 	freeOpBytes = 128
 	logPeriod   = 7 * 24 * time.Hour
 )
 
-// MetadataLimit returns the most bytes of names, symlink targets and extended attributes allowed.
+// MetadataLimit returns the limit, in bytes, on names, symlink targets and extended attributes.
 func (l Limits) MetadataLimit() uint64 {
 	if l.Bytes == 0 {
 		return Unlimited
@@ -60,7 +61,7 @@ func (q *Quota) Logged(now hlc.Timestamp) uint64 {
 	return q.logged - min(q.logged, leaked)
 }
 
-// footprint is the metadata of an inode, without its extended attributes, and the quota it counts for.
+// footprint is an inode's metadata size, excluding xattrs, and the quota it is charged to.
 type footprint struct {
 	quota ids.Quota
 	bytes int64
@@ -112,12 +113,13 @@ func (a *account) grow(bytes int64) {
 // meter charges a successful operation to the quotas of the inodes that it changes. It returns
 // errs.OverQuota if the operation must not take effect (T13).
 func (c *change) meter(op []byte) errs.Kind {
-	var last *loaded // the inode that a growing operation is about is loaded after its directory
+	var last *loaded // the target inode, which is loaded after its directory
 	for _, n := range c.inodes {
 		if !n.dirty {
 			continue
 		}
-		if last = n; n.Quota == 0 && n.stored.quota == 0 {
+		last = n
+		if n.Quota == 0 && n.stored.quota == 0 {
 			continue
 		}
 		var moved int64

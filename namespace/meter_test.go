@@ -19,7 +19,8 @@ func limitedRoot(t *testing.T, op SetQuota) (h *harness, id ids.Quota, file ids.
 	return h, root.Quota, h.create(Create{Parent: ids.RootIno, Name: "f", Mode: 0o100644})
 }
 
-// untilRefused returns how many operations succeed before one fails with errs.OverQuota, at most limit.
+// untilRefused returns how many operations succeed before one fails with errs.OverQuota, at most
+// limit.
 func (h *harness) untilRefused(limit int, op func(name string) Op) int {
 	for i := range limit {
 		if kind, _ := h.do(op(fmt.Sprint("user.", i))); kind == errs.OverQuota {
@@ -31,7 +32,7 @@ func (h *harness) untilRefused(limit int, op func(name string) Op) int {
 	return limit
 }
 
-// T13: a quota of bytes bounds every kind of metadata, and deleting returns the room.
+// T13: a byte quota bounds every kind of metadata, and deleting frees the space.
 func TestMetadataIsLimited(t *testing.T) {
 	const root, file = ids.RootIno, 3
 	for name, c := range map[string]struct {

@@ -8,18 +8,19 @@ import (
 	"dfs/internal/ids"
 )
 
-// Limits of what an operation may carry.
+// Size limits of operations.
 const (
 	MaxName      = 255      // bytes in a name
 	MaxTarget    = 4095     // bytes in the target of a symbolic link
-	MaxLinks     = 65000    // names of one inode that is not a directory
+	MaxLinks     = 65000    // hard links to a non-directory
 	MaxXattrName = 255      // bytes in the name of an extended attribute
-	MaxXattr     = 64 << 10 // bytes in the value of one, and in the list of the names of all of them
+	MaxXattr     = 64 << 10 // bytes in an xattr value, and in an inode's list of xattr names
 	MaxBatch     = 4096     // inodes in one Release, ReleaseAll, Dropped or Touch
 	MaxMembers   = 4096     // nodes in the member list of a Release
 )
 
-// code is the first byte of an encoded operation. The numbers are in logs: only append.
+// code is the opcode, the first byte of an encoded operation. The values are stored in logs and
+// must never change.
 type code byte
 
 const (
@@ -42,7 +43,7 @@ const (
 	codeTestLock    code = 17
 	codeCancelLock  code = 18
 	codeReleaseNode code = 19
-	codeClaim       code = 20
+	codeClaimDisplace code = 20
 	codeRaiseClaim  code = 21
 
 	codeSetPolicy      code = 22
@@ -56,7 +57,7 @@ const (
 	codeInherit   code = 28
 	codeInherited code = 29
 
-	codeClaimFree code = 30 // codeClaim displaces who has the address
+	codeClaim code = 30 // Claim without Displace
 
 	codeRenameSnapshot code = 31
 
@@ -67,47 +68,47 @@ const (
 	codeRefuse          code = 36
 )
 
-// Op is one operation on the namespace. Encode gives the bytes that Apply and Decode take.
+// Op is a namespace operation. Encode returns the input for Apply and Decode. Each operation's
+// comment names its result type and any notable error kinds from package errs.
 type Op interface {
 	Encode() []byte
 	apply(c *change) (errs.Kind, []byte)
 }
 
-// Init makes the root directory of a new filesystem, with mode 0755. Where there is one it does
-// nothing. Result: InodeResult of the root.
+// Init creates the root directory with mode 0755, unless it exists. Result: the root's InodeResult.
 type Init struct{ UID, GID uint32 }
 
-// Create makes an object of any type and names it. Result: CreateResult.
+// Create creates an inode of any type and links it into Parent. Result: CreateResult.
 type Create struct {
 	Parent ids.Ino
 	Name   string
-	// Mode has the type and the permissions as the caller asked for them. Umask is taken off them
-	// unless the parent has a default ACL; it is 0 where the kernel took it off already.
+	// Mode holds the requested type and permissions. Umask is applied unless the parent has a
+	// default ACL; it is 0 if the kernel has already applied it.
 	Mode, Umask uint32
-	UID, GID    uint32 // of the caller; a setgid parent gives its own group instead
-	Rdev        uint32 // CharDev and BlockDev
-	Target      string // Symlink
-	// Exclusive makes an existing name an error. Without it an existing regular file is what a
-	// Create of a regular file returns, unchanged.
+	UID, GID    uint32 // the caller's IDs; a setgid parent overrides GID
+	Rdev        uint32 // device number of a CharDev or BlockDev
+	Target      string // target of a Symlink
+	// Exclusive makes an existing name an error, like O_EXCL. Otherwise, creating a regular file
+	// that already exists returns that file unchanged.
 	Exclusive bool
 }
 
-// Tmpfile makes a regular file without a name: an orphan from the start. Result: CreateResult.
+// Tmpfile creates an unlinked regular file, which starts as an orphan. Result: CreateResult.
 type Tmpfile struct {
-	Parent      ids.Ino // whose group and default ACL are inherited
+	Parent      ids.Ino // directory to inherit the group and default ACL from
 	Mode, Umask uint32  // permissions, as in Create
 	UID, GID    uint32
 	Linkable    bool // Link may give it a name later (O_TMPFILE without O_EXCL)
 }
 
-// Link gives an inode that is not a directory one more name. Result: InodeResult.
+// Link adds a hard link to a non-directory. Result: InodeResult.
 type Link struct {
 	Ino    ids.Ino
 	Parent ids.Ino
 	Name   string
 }
 
-// Unlink removes a name of what is not a directory. Result: UnlinkResult.
+// Unlink removes a link to a non-directory. Result: UnlinkResult.
 type Unlink struct {
 	Parent ids.Ino
 	Name   string
@@ -119,13 +120,13 @@ type Rmdir struct {
 	Name   string
 }
 
-// RenameFlags are those of renameat2, with its numbers.
+// RenameFlags are the flags of renameat2(2), with the same values.
 type RenameFlags uint32
 
 // The flags of a Rename.
 const (
-	RenameNoReplace RenameFlags = 1 // the new name must be free
-	RenameExchange  RenameFlags = 2 // both names must exist; they change places
+	RenameNoReplace RenameFlags = 1 // the new name must not exist
+	RenameExchange  RenameFlags = 2 // swap two existing names
 	RenameWhiteout  RenameFlags = 4 // leave a whiteout (a character device 0:0) at the old name
 
 	// RenameTrack records the new directory of a moved file in Inode.Parent. It is not a flag of
@@ -133,7 +134,7 @@ const (
 	RenameTrack RenameFlags = 64
 )
 
-// Rename moves a name, replacing what the new name meant. Result: RenameResult.
+// Rename moves a directory entry, replacing any entry at the new name. Result: RenameResult.
 type Rename struct {
 	OldParent ids.Ino
 	OldName   string
@@ -143,37 +144,39 @@ type Rename struct {
 	UID, GID  uint32 // owner of the whiteout
 }
 
-// AttrMask says which fields of a SetAttr count.
+// AttrMask selects the fields that a SetAttr changes.
 type AttrMask uint32
 
 // The fields of a SetAttr.
 const (
-	AttrMode       AttrMask = 1 << iota // permission bits; the type bits of Mode are ignored
-	AttrUID                             // owner
-	AttrGID                             // group
-	AttrAtime                           // as given; not for regular files
-	AttrAtimeNow                        // the operation's timestamp; not for regular files
-	AttrMtime                           // as given; not for regular files
-	AttrMtimeNow                        // the operation's timestamp; not for regular files
-	AttrCtime                           // as given, instead of the operation's timestamp
-	AttrKillPriv                        // clear setuid, setgid and capabilities as a write by a stranger does
-	AttrKillSetgid                      // with it: who wrote is not in the group, so clear setgid even if that may not execute
-	attrAll        AttrMask = 1<<iota - 1
+	AttrMode     AttrMask = 1 << iota // permission bits; the type bits of Mode are ignored
+	AttrUID                           // owner
+	AttrGID                           // group
+	AttrAtime                         // set to Atime; not for regular files
+	AttrAtimeNow                      // the operation's timestamp; not for regular files
+	AttrMtime                         // set to Mtime; not for regular files
+	AttrMtimeNow                      // the operation's timestamp; not for regular files
+	AttrCtime                         // set to Ctime instead of the operation's timestamp
+	AttrKillPriv                      // clear setuid, setgid and capabilities, as an unprivileged write does
+	// AttrKillSetgid makes AttrKillPriv clear setgid even if the file is not group-executable. It
+	// is set when the writer is not in the file's group.
+	AttrKillSetgid
+	attrAll AttrMask = 1<<iota - 1
 
 	attrTimes = AttrAtime | AttrAtimeNow | AttrMtime | AttrMtimeNow
 )
 
-// SetAttr changes attributes. A change of owner or group of what is not a directory clears setuid,
-// setgid (where the group may execute) and capabilities, unless Mode is given too. With an empty
-// mask it changes nothing. Result: InodeResult.
+// SetAttr changes the attributes selected by Valid; an empty mask changes nothing. Changing the
+// owner or group of a non-directory clears its capabilities. Unless Mode is also set, it clears
+// setuid too, and setgid if the file is group-executable. Result: InodeResult.
 type SetAttr struct {
 	Ino                 ids.Ino
 	Valid               AttrMask
 	Mode, UID, GID      uint32
-	Atime, Mtime, Ctime int64 // nanoseconds since the unix epoch
+	Atime, Mtime, Ctime int64 // nanoseconds since the Unix epoch
 }
 
-// XattrFlags are those of setxattr, with its numbers, and one of FUSE.
+// XattrFlags are the flags of setxattr(2), with the same values, plus one FUSE flag.
 type XattrFlags uint32
 
 // The flags of a SetXattr.
@@ -185,8 +188,8 @@ const (
 	xattrAll        XattrFlags = 7
 )
 
-// SetXattr sets an extended attribute. An access ACL also sets the permission bits, and is not kept
-// when they say all of it. Result: InodeResult.
+// SetXattr sets an extended attribute. An access ACL also sets the permission bits, and is not
+// stored if they express it completely. Result: InodeResult.
 type SetXattr struct {
 	Ino   ids.Ino
 	Name  string
@@ -200,47 +203,50 @@ type RemoveXattr struct {
 	Name string
 }
 
-// Touch notes when inodes were read: their atimes move, where nobody has set them since, and nothing else does. The
-// atime of a regular file is the inode's until objects has another. What does not exist any more is passed over.
-// Result: none.
+// Touch records reads by updating atimes and nothing else. It skips inodes that were deleted or
+// whose atime was set after the read. For a regular file, this atime applies only until package
+// objects stores its own. Result: none.
 type Touch struct{ Inodes []Access }
 
-// Access is the reading of an inode.
+// Access describes a read of an inode.
 type Access struct {
 	Ino     ids.Ino
-	Was, At int64 // its atime before, and when it was read
+	Was, At int64 // atime before the read, and time of the read, in Unix nanoseconds
 }
 
-// Stands says whether an access still counts for an inode that has these times now. Who sets an atime changes the ctime
-// too; that nobody did is known where the atime is what it was, or nothing was changed after the access.
+// Applies reports whether the access should update an inode with the given current times. It must
+// not override an atime that was set after the read. Setting the atime also updates the ctime, so
+// the update is safe if the atime is unchanged or both times precede the read.
 func (a Access) Stands(atime, ctime int64) bool {
 	return atime == a.Was || atime < a.At && ctime < a.At
 }
 
-// Release says that Node neither has the listed orphans open nor will open them again. Those that all
-// Members have released are gone with this operation. What is not an orphan is passed over.
+// Release declares that Node does not have the listed orphans open and will not open them again. It
+// deletes the orphans that all Members have released, and skips inodes that are not orphans.
 // Result: ReleaseResult.
 type Release struct {
 	Node    ids.NodeID
-	Members []ids.NodeID // who must release; Node need not be one of them
+	Members []ids.NodeID // nodes that must release an orphan; need not include Node
 	Inos    []ids.Ino
 }
 
-// ReleaseAll is a Release by Node, which started anew, of the orphans above After, in order, at most
-// MaxBatch of them. Result: ReleaseResult, whose Next is the After of the next one. Only logs have it: by the time it was applied the
-// node could have opened one of them.
+// ReleaseAll releases, for a restarted Node, the first MaxBatch orphans numbered above After.
+// Result: ReleaseResult, whose Next is the After of the following batch.
+//
+// It is supported only to replay old logs, because the node could open one of the orphans before
+// the operation was applied.
 type ReleaseAll struct {
 	Node    ids.NodeID
 	Members []ids.NodeID
 	After   ids.Ino
 }
 
-// Dropped says that the contents of the listed files, which were gone, are dropped: nothing is left
-// of them. Result: none.
+// Dropped removes the orphan records of Gone files after their contents have been deleted. Result:
+// none.
 type Dropped struct{ Inos []ids.Ino }
 
-// Optional reports whether an encoded operation that makes nothing new can be refused on a full disk
-// without keeping anyone from deleting files, releasing locks or administering the cluster.
+// Optional reports whether an encoded operation that creates nothing can be rejected on a full disk
+// without blocking file deletion, lock release or cluster administration.
 func Optional(op []byte) bool {
 	if len(op) == 0 {
 		return false
@@ -252,8 +258,8 @@ func Optional(op []byte) bool {
 	return false
 }
 
-// Grows reports whether an encoded operation makes something new. Where there is no room such operations are refused,
-// while others go on: who deletes, renames or corrects something must be able to.
+// Grows reports whether an encoded operation creates an inode, link or xattr. These operations are
+// rejected first when space runs out, so that users can still delete, rename and repair files.
 func Grows(op []byte) bool {
 	if len(op) == 0 {
 		return false
@@ -265,12 +271,12 @@ func Grows(op []byte) bool {
 	return false
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Init) Encode() []byte {
 	return codec.AppendUvarints([]byte{byte(codeInit)}, uint64(o.UID), uint64(o.GID))
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Create) Encode() []byte {
 	b := append(make([]byte, 0, 48+len(o.Name)+len(o.Target)), byte(codeCreate))
 	b = codec.AppendBytes(binary.AppendUvarint(b, uint64(o.Parent)), o.Name)
@@ -278,36 +284,36 @@ func (o Create) Encode() []byte {
 	return codec.AppendBool(codec.AppendBytes(b, o.Target), o.Exclusive)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Tmpfile) Encode() []byte {
 	b := codec.AppendUvarints([]byte{byte(codeTmpfile)}, uint64(o.Parent),
 		uint64(o.Mode), uint64(o.Umask), uint64(o.UID), uint64(o.GID))
 	return codec.AppendBool(b, o.Linkable)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Link) Encode() []byte {
 	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeLink)}, uint64(o.Ino), uint64(o.Parent)), o.Name)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Unlink) Encode() []byte {
 	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeUnlink)}, uint64(o.Parent)), o.Name)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Rmdir) Encode() []byte {
 	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeRmdir)}, uint64(o.Parent)), o.Name)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Rename) Encode() []byte {
 	b := codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeRename)}, uint64(o.OldParent)), o.OldName)
 	b = codec.AppendBytes(codec.AppendUvarints(b, uint64(o.NewParent)), o.NewName)
 	return codec.AppendUvarints(b, uint64(o.Flags), uint64(o.UID), uint64(o.GID))
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o SetAttr) Encode() []byte {
 	b := codec.AppendUvarints([]byte{byte(codeSetAttr)}, uint64(o.Ino), uint64(o.Valid),
 		uint64(o.Mode), uint64(o.UID), uint64(o.GID))
@@ -317,19 +323,19 @@ func (o SetAttr) Encode() []byte {
 	return b
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o SetXattr) Encode() []byte {
 	b := append(make([]byte, 0, 32+len(o.Name)+len(o.Value)), byte(codeSetXattr))
 	b = codec.AppendBytes(codec.AppendUvarints(b, uint64(o.Ino)), o.Name)
 	return codec.AppendUvarints(codec.AppendBytes(b, o.Value), uint64(o.Flags))
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o RemoveXattr) Encode() []byte {
 	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeRemoveXattr)}, uint64(o.Ino)), o.Name)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Touch) Encode() []byte {
 	b := binary.AppendUvarint([]byte{byte(codeTouch)}, uint64(len(o.Inodes)))
 	for _, a := range o.Inodes {
@@ -339,19 +345,19 @@ func (o Touch) Encode() []byte {
 	return b
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Release) Encode() []byte {
 	b := codec.AppendUvarints([]byte{byte(codeRelease)}, uint64(o.Node))
 	return codec.AppendList(codec.AppendList(b, o.Members), o.Inos)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o ReleaseAll) Encode() []byte {
 	b := codec.AppendUvarints([]byte{byte(codeReleaseAll)}, uint64(o.Node))
 	return codec.AppendUvarints(codec.AppendList(b, o.Members), uint64(o.After))
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Dropped) Encode() []byte { return codec.AppendList([]byte{byte(codeDropped)}, o.Inos) }
 
 // IsRename reports whether an encoded operation is a Rename, without decoding it.

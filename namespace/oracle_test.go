@@ -12,21 +12,20 @@ import (
 	"dfs/internal/retention"
 )
 
-// oracle is the namespace done in the most stupid way: a tree in memory, where everything that the
-// records count (links, entries, attributes) is counted again whenever it is asked. It knows nothing
-// of access control lists, which the scripts test.
+// oracle is a naive reference model of the namespace: an in-memory tree that recomputes all counts
+// (links, entries, xattrs) on demand. It omits ACLs, which the scripts test.
 type oracle struct {
-	objs map[ids.Ino]*obj // all that exist
+	objs map[ids.Ino]*obj // all existing inodes
 	gone map[ids.Ino]bool // files deleted but not dropped
 	next ids.Ino
 
-	quotas    map[ids.Quota]*Quota // Used is counted
+	quotas    map[ids.Quota]*Quota // Used is computed on demand
 	policy    retention.Policy
 	kept      retention.Kept
 	snapshots map[string]hlc.Timestamp
 }
 
-// obj is an inode; kids is nil unless it is a directory. A dead directory was removed.
+// modelInode is an inode of the oracle. children and removed apply only to directories.
 type obj struct {
 	ino                    ids.Ino
 	mode, uid, gid, rdev   uint32
@@ -85,7 +84,7 @@ func (w *oracle) make(mode, uid, gid uint32, now int64) *obj {
 	return o
 }
 
-// child makes an object with what it inherits from dir.
+// child creates an inode with the attributes that it inherits from dir.
 func (w *oracle) child(dir *obj, mode, umask, uid, gid uint32, now int64) *obj {
 	if Type(mode>>12) == Symlink {
 		mode, umask = mode|0o777, 0
@@ -101,7 +100,7 @@ func (w *oracle) child(dir *obj, mode, umask, uid, gid uint32, now int64) *obj {
 	return o
 }
 
-// into is a directory as far as new entries are concerned.
+// writableDir returns a directory if entries may be added to it.
 func (w *oracle) into(ino ids.Ino) (*obj, errs.Kind) {
 	switch d := w.objs[ino]; {
 	case d == nil, d.dead:
@@ -115,13 +114,14 @@ func (w *oracle) into(ino ids.Ino) (*obj, errs.Kind) {
 	}
 }
 
-// fixed says that an object keeps its names and attributes.
+// protected reports whether the inode is immutable or append-only.
 func (o *obj) fixed() bool { return o.flags&(Immutable|AppendOnly) != 0 }
 
 func (w *oracle) loseName(o *obj, now int64) {
 	o.c = now
 	if o.is(Directory) {
-		if o.dead = true; w.limited(o) {
+		o.dead = true
+		if w.limited(o) {
 			delete(w.quotas, o.quota)
 		}
 	}
@@ -130,7 +130,7 @@ func (w *oracle) loseName(o *obj, now int64) {
 	}
 }
 
-// counts returns the quota that an object counts for.
+// quotaOf returns the quota that an inode is charged to, or 0.
 func (w *oracle) counts(o *obj) ids.Quota {
 	if w.quotas[o.quota] == nil {
 		return 0
@@ -138,7 +138,7 @@ func (w *oracle) counts(o *obj) ids.Quota {
 	return o.quota
 }
 
-// limited says whether a directory has a quota itself.
+// isQuotaRoot reports whether a directory has its own quota.
 func (w *oracle) limited(o *obj) bool { return w.counts(o) != 0 && w.quotas[o.quota].Dir == o.ino }
 
 func (w *oracle) used(id ids.Quota) (n uint64) {
@@ -155,7 +155,8 @@ func (w *oracle) full(dir *obj) bool {
 	return q != nil && q.Files > 0 && w.used(dir.quota) >= q.Files
 }
 
-// fits says whether an object may come from a directory, or from nowhere, into another.
+// withinQuotaTree reports whether quotas allow moving o between two directories. from is nil for a
+// new link.
 func (w *oracle) fits(o, from, to *obj) bool {
 	into := w.counts(to)
 	return w.limited(o) || into == w.counts(o) || from != nil && into == w.counts(from) || into != 0 && w.quotas[into].Pending || from == to
@@ -174,7 +175,8 @@ func (w *oracle) quotaOp(op Op) errs.Kind {
 			return errs.NotFound
 		case op.Limits == Limits{}:
 			delete(w.quotas, d.quota)
-			if d.quota = 0; d.ino != ids.RootIno {
+			d.quota = 0
+			if d.ino != ids.RootIno {
 				d.quota = w.counts(w.objs[d.parent])
 			}
 			if above := w.quotas[d.quota]; above != nil && len(d.kids) > 0 {
@@ -220,7 +222,7 @@ func (w *oracle) below(d, top *obj) bool {
 
 func badName(s string) bool { return s == "" || s == "." || s == ".." || strings.Contains(s, "/") }
 
-// apply carries out an operation that needs no limits checked.
+// apply executes an operation, without checking size limits.
 func (w *oracle) apply(op Op, now int64) errs.Kind {
 	switch op := op.(type) {
 	case Init:
@@ -511,7 +513,8 @@ func (w *oracle) setAttr(op SetAttr, now int64) errs.Kind {
 	}
 	if !o.is(Directory) {
 		if kill {
-			if o.mode &^= 0o4000; o.mode&0o10 != 0 || has(AttrKillPriv) && has(AttrKillSetgid) {
+			o.mode &^= 0o4000
+			if o.mode&0o10 != 0 || has(AttrKillPriv) && has(AttrKillSetgid) {
 				o.mode &^= 0o2000
 			}
 		}
@@ -566,7 +569,7 @@ func (w *oracle) release(node ids.NodeID, members []ids.NodeID, inos []ids.Ino) 
 	return errs.OK
 }
 
-// inode puts together what Stat should say.
+// inode returns the expected result of Stat.
 func (w *oracle) inode(o *obj) Inode {
 	n := Inode{Mode: o.mode, UID: o.uid, GID: o.gid, Nlink: w.nlink(o), Rdev: o.rdev, Atime: o.a, Mtime: o.m, Ctime: o.c,
 		Btime: o.b, Linkable: o.linkable, Entries: uint64(len(o.kids)), Target: o.target, Flags: o.flags, Quota: o.quota}
@@ -579,7 +582,7 @@ func (w *oracle) inode(o *obj) Inode {
 	return n
 }
 
-// dump prints what dump prints.
+// dump formats the model in the same way that the dump function formats the real state.
 func (w *oracle) dump() string {
 	var b strings.Builder
 	seen := map[*obj]bool{}
@@ -625,7 +628,7 @@ func (w *oracle) dump() string {
 	return b.String() + describeKept(w.policy, w.kept, w.snapshots)
 }
 
-// metadata adds up what counts for a quota's Meter (T13).
+// metadata computes a quota's expected Meter.Metadata (T13).
 func (w *oracle) metadata(id ids.Quota) (bytes uint64) {
 	names := map[*obj]int{}
 	for _, dir := range w.objs {

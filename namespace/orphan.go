@@ -16,12 +16,12 @@ func decodeOrphan(b []byte) (Orphan, error) {
 	d := decoder{codec.NewDecoder(b)}
 	o := Orphan{Gone: d.Bool(), Released: d.nodes()}
 	if !d.Done() {
-		return Orphan{}, errs.New(errs.Corrupt, "orphan record %x cannot be read", b)
+		return Orphan{}, errs.New(errs.Corrupt, "malformed orphan record %x", b)
 	}
 	return o, nil
 }
 
-// released returns o with one more node, and whether that changed it.
+// withRelease returns o with node added to Released, and whether node was new.
 func (o Orphan) released(node ids.NodeID) (Orphan, bool) {
 	at, found := slices.BinarySearch(o.Released, node)
 	if found {
@@ -31,7 +31,7 @@ func (o Orphan) released(node ids.NodeID) (Orphan, bool) {
 	return o, true
 }
 
-// releasedBy says whether all members have released it.
+// releasedBy reports whether all members have released the orphan.
 func (o Orphan) releasedBy(members []ids.NodeID) bool {
 	for _, m := range members {
 		if _, found := slices.BinarySearch(o.Released, m); !found {
@@ -79,7 +79,7 @@ func (o ReleaseAll) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, res.encode()
 }
 
-// release notes that node released an orphan and deletes the inode if it was the last of the members.
+// release records that node released an orphan, and deletes the inode once all members have.
 func (c *change) release(ino ids.Ino, o Orphan, node ids.NodeID, members []ids.NodeID, res *ReleaseResult) {
 	if o.Gone {
 		return
@@ -98,8 +98,8 @@ func (c *change) release(ino ids.Ino, o Orphan, node ids.NodeID, members []ids.N
 	}
 }
 
-// reap deletes the records of an orphan. Of a regular file a note is left until its contents are
-// dropped as well, so that no crash of the node that does it can lose them for good.
+// reap deletes an orphan's records. A regular file keeps an orphan record marked Gone until its
+// contents are dropped, so that a crash between the two steps cannot leak them.
 func (c *change) reap(ino ids.Ino, inode *Inode) {
 	c.delete(InodeKey(ino))
 	c.counters().inodes--

@@ -10,7 +10,7 @@ import (
 // Right is one permission bit of a class in a mode.
 type Right uint16
 
-// The rights that reading takes. MayExecute on a directory is search permission.
+// The rights needed for reading. MayExecute on a directory is search permission.
 const (
 	MayExecute Right = 1
 	MayRead    Right = 4

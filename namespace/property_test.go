@@ -21,15 +21,16 @@ import (
 
 var opsFlag = flag.Int("ops", 150, "length of a random program")
 
-// program draws operations that make sense often enough: few names, and inodes that exist.
+// generator produces random operations. It uses few names and mostly allocated inode numbers, so
+// that many operations succeed.
 type program struct {
 	rng  *rand.Rand
-	next func() ids.Ino // the next inode number, as a bound of those worth naming
+	next func() ids.Ino // returns the next inode number, the upper bound for random picks
 }
 
 func (p *program) ino() ids.Ino { return 1 + ids.Ino(p.rng.Uint64N(uint64(p.next()))) }
 
-// dir often is the root, so that trees grow from there.
+// dir picks a directory, favouring the root so that a tree can grow.
 func (p *program) dir() ids.Ino {
 	if p.rng.IntN(3) == 0 {
 		return ids.RootIno
@@ -48,7 +49,7 @@ func (p *program) members() []ids.NodeID {
 	return [][]ids.NodeID{{1, 2, 3}, {1, 2}, {2, 3}, {3}, {1, 2, 3}, nil}[p.rng.IntN(6)]
 }
 
-// moment is when some operation may have been; they are 10 apart.
+// timestamp picks the timestamp of an operation. Operations are 10 apart.
 func (p *program) moment() int64 { return 10 * p.rng.Int64N(int64(*opsFlag)) }
 
 func (p *program) inos() (list []ids.Ino) {
@@ -112,7 +113,8 @@ func (p *program) op() Op {
 	}
 }
 
-// retain draws operations on what is kept, with times that a program lives to see.
+// retentionOp picks a retention or snapshot operation, with periods short enough to elapse in the
+// test.
 func (p *program) retain(coin bool) Op {
 	switch p.rng.IntN(6) {
 	case 0:
@@ -128,10 +130,10 @@ func (p *program) retain(coin bool) Op {
 	return Thin{hlc.Timestamp(p.rng.IntN(3000))}
 }
 
-// TestRandomPrograms compares random programs with the oracle: every kind (T10), the state, which is also
-// checked for T2, T3, T6 and T11 after every operation, and every past state again at the end (T4). A
-// failed operation changes nothing (T5). A second replica that commits many operations at once
-// comes to the same results and digests (T1).
+// TestRandomPrograms runs random operations against the oracle. After each one it compares the
+// error kind (T10) and the state, checks T2, T3, T6 and T11, and checks that a failure changed
+// nothing (T5). At the end it rereads historical states (T4). A second replica that commits in
+// batches must produce the same results and digests (T1).
 func TestRandomPrograms(t *testing.T) {
 	seeds := 14
 	if testing.Short() {
@@ -169,7 +171,8 @@ func runProgram(t *testing.T, seed uint64) {
 		if got := dump(h.r()); got != past[h.now] {
 			t.Fatalf("%sstate:\n%s\nwant:\n%s", &text, got, past[h.now])
 		}
-		if h.check(); p.rng.IntN(7) == 0 {
+		h.check()
+		if p.rng.IntN(7) == 0 {
 			replica.commit(t)
 			if b := Digest(replica.x.At(ids.Namespace, h.now)); b != digest {
 				t.Fatalf("T1: %sdigests %x and %x", &text, digest, b)

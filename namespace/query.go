@@ -19,8 +19,8 @@ func Stat(r index.Reader, ino ids.Ino) (Inode, error) {
 	return mustInode(ino, v), nil
 }
 
-// Lookup returns what a name means in a directory; "." and ".." work too. It fails with
-// errs.NotFound, errs.NotDirectory, errs.NameTooLong or errs.Invalid.
+// Lookup resolves a name, including "." and "..", in a directory. It fails with errs.NotFound,
+// errs.NotDirectory, errs.NameTooLong or errs.Invalid.
 func Lookup(r index.Reader, parent ids.Ino, name string) (ids.Ino, Type, error) {
 	if v, ok := r.Get(DirentKey(parent, name)); ok {
 		ino, t := mustDirent(parent, name, v)
@@ -43,8 +43,8 @@ func Lookup(r index.Reader, parent ids.Ino, name string) (ids.Ino, Type, error) 
 	return 0, 0, errs.NotFound
 }
 
-// Parent returns the directory that holds a directory; the root's is itself, that of a removed
-// directory is the last one it had. It fails with errs.NotFound or errs.NotDirectory.
+// Parent returns a directory's parent. The root is its own parent, and a removed directory keeps
+// its last one. It fails with errs.NotFound or errs.NotDirectory.
 func Parent(r index.Reader, dir ids.Ino) (ids.Ino, error) {
 	n, err := Stat(r, dir)
 	switch {
@@ -57,7 +57,7 @@ func Parent(r index.Reader, dir ids.Ino) (ids.Ino, error) {
 }
 
 // List calls fn for the entries of a directory whose names are greater than after, in byte order,
-// until fn returns false. "." and ".." are not among them. A directory that does not exist is empty.
+// until fn returns false. It omits "." and "..", and treats a missing directory as empty.
 func List(r index.Reader, dir ids.Ino, after string, fn func(name string, ino ids.Ino, t Type) bool) {
 	from, to := inoRange(tableDirent, dir)
 	if after != "" {
@@ -70,7 +70,7 @@ func List(r index.Reader, dir ids.Ino, after string, fn func(name string, ino id
 	})
 }
 
-// GetXattr returns the value of an extended attribute, which must not be changed. It fails with
+// GetXattr returns the value of an extended attribute. The caller must not modify it. It fails with
 // errs.NotFound or errs.NoAttribute.
 func GetXattr(r index.Reader, ino ids.Ino, name string) ([]byte, error) {
 	if v, ok := r.Get(XattrKey(ino, name)); ok {
@@ -82,7 +82,8 @@ func GetXattr(r index.Reader, ino ids.Ino, name string) ([]byte, error) {
 	return nil, errs.NoAttribute
 }
 
-// Privileged says whether an inode has any privilege that SetAttr with how, AttrKillPriv and perhaps AttrKillSetgid, takes away.
+// Privileged reports whether a SetAttr with the given mask would clear setuid, setgid or
+// capabilities from the inode. mask is AttrKillPriv, optionally with AttrKillSetgid.
 func Privileged(r index.Reader, ino ids.Ino, n Inode, how AttrMask) bool {
 	mode := n.Mode
 	n.killPriv(how)
@@ -96,7 +97,8 @@ func Privileged(r index.Reader, ino ids.Ino, n Inode, how AttrMask) bool {
 	return ok
 }
 
-// ListXattr returns the names of the extended attributes in byte order. It fails with errs.NotFound.
+// ListXattr returns the names of the extended attributes in byte order. It fails with
+// errs.NotFound.
 func ListXattr(r index.Reader, ino ids.Ino) ([]string, error) {
 	n, err := Stat(r, ino)
 	if err != nil || n.XattrBytes == 0 {
@@ -111,15 +113,16 @@ func ListXattr(r index.Reader, ino ids.Ino) ([]string, error) {
 	return names, nil
 }
 
-// Orphan is an inode without a link, or what is left to do about one.
+// Orphan tracks the deletion of an inode that has no links.
 type Orphan struct {
-	Released []ids.NodeID // ascending
-	// Gone: all released it, its inode is deleted, but its contents may not be: objects.Drop and then
-	// Dropped are due. Only regular files pass through this state.
+	Released []ids.NodeID // nodes that have released the inode, in ascending order
+	// Gone means that all members released the inode and it is deleted, but its contents may
+	// remain: objects.Drop and then Dropped must follow. Only regular files enter this state.
 	Gone bool
 }
 
-// Orphans calls fn for the orphans above after, ascending, until fn returns false.
+// Orphans calls fn for the orphans numbered above after, in ascending order, until fn returns
+// false.
 func Orphans(r index.Reader, after ids.Ino, fn func(ino ids.Ino, o Orphan) bool) {
 	from, to := orphanKey(after+1), []byte{tableOrphan + 1}
 	r.Scan(from, to, func(k, v []byte) bool {
@@ -131,11 +134,12 @@ func Orphans(r index.Reader, after ids.Ino, fn func(ino ids.Ino, o Orphan) bool)
 // Count returns the number of inodes, orphans included.
 func Count(r index.Reader) uint64 { return loadCounters(r).inodes }
 
-// Digest is a hash over all records but the locks, by which replicas compare. It does not depend on
-// how they are stored or on what the past was.
+// Digest hashes all records except locks, for comparing replicas. It is independent of the storage
+// layout and of older versions.
 func Digest(r index.Reader) uint64 { return digest(r, []byte{0}, []byte{tableLock}) }
 
-// LockDigest is a hash over the locks. Only those that are newest compare.
+// LockDigest hashes the lock records. They are unversioned, so only digests of the newest state are
+// comparable.
 func LockDigest(r index.Reader) uint64 { return digest(r, []byte{tableLock}, []byte{tableWait + 1}) }
 
 func digest(r index.Reader, from, to []byte) uint64 {
@@ -152,7 +156,7 @@ func digest(r index.Reader, from, to []byte) uint64 {
 	return binary.BigEndian.Uint64(h.Sum(nil))
 }
 
-// The must functions read records that Apply wrote (T6).
+// The must functions decode records that Apply wrote, and panic if one is malformed (T6).
 
 func mustInode(ino ids.Ino, v []byte) Inode {
 	n, err := DecodeInode(v)

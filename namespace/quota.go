@@ -10,55 +10,58 @@ import (
 	"dfs/internal/index"
 )
 
-// Limits are what a quota allows; 0 is no limit.
+// Limits are the limits of a quota. Zero Bytes or Files means unlimited.
 type Limits struct {
-	Bytes uint64 // in files. Package objects counts them, and who writes sees to it
-	Files uint64 // of all types, the directory itself included
+	Bytes uint64 // file data; counted by package objects and enforced by the writing node
+	Files uint64 // inodes of all types, including the quota's directory
 
 	History uint64 // bytes of history; 0 is the default, see HistoryBudget
 }
 
-// Quota limits what is in a directory and everywhere below it, but for what is below a directory that has a quota of its own.
+// Quota limits a directory tree, excluding subtrees that have their own quota.
 type Quota struct {
 	Limits
 	Dir     ids.Ino
-	Used    uint64 // files that count for it
-	Pending bool   // Inherit is due below Dir
+	Used    uint64 // number of linked inodes charged to the quota
+	Pending bool   // Inherit has yet to propagate the quota below Dir
 	Metered bool   // false for a quota of an older data format until MeterQuota
 	Meter
 }
 
-// SetQuota limits what is below a directory, or says that it is not limited any more. What is there already may be more than
-// the limits. Result: none. Kinds: NotFound where there is no limit to be taken away, NotDirectory.
+// SetQuota sets a directory's quota, or removes it if Limits is zero. Existing usage may exceed the
+// new limits. Result: none. Errors: NotDirectory, NotFound if the directory or the quota to remove
+// does not exist.
 type SetQuota struct {
 	Dir ids.Ino
 	Limits
-	unmetered bool // the encoding of older data formats, which only logs have
+	unmetered bool // use the encoding of older data formats; occurs only in old logs
 }
 
 // MeterQuota starts the Meter of a quota of an older data format. Existing metadata is not counted.
-// Result: none. Kinds: NotFound.
+// Result: none. Errors: NotFound.
 type MeterQuota struct{ Quota ids.Quota }
 
-// Inherit has what is in a directory count for the same quota as the directory, from a name on. New files do so anyway.
-// Result: DecodeNext.
+// Inherit charges a batch of Dir's entries, starting after the name After, to Dir's quota. Only
+// files that predate the quota need it. Result: see DecodeNext.
 type Inherit struct {
 	Dir   ids.Ino
 	After string
 }
 
-// Inherited says that all that is below the directory of a quota counts for it. Result: none.
+// Inherited clears Quota.Pending once the quota has been propagated to its whole tree. Result:
+// none.
 type Inherited struct{ Quota ids.Quota }
 
-// inheritAtOnce is how many files one Inherit changes, at most.
+// inheritBatch is the maximum number of inodes that one Inherit changes.
 const inheritAtOnce = 512
 
-// ChangesQuotas says of an encoded operation whether it may change what files count for, or how much is allowed.
+// ChangesQuotas reports whether an encoded operation may change a quota's limits or the quota that
+// a file is charged to.
 func ChangesQuotas(op []byte) bool {
 	return len(op) > 0 && slices.Contains([]code{codeSetQuota, codeSetMeteredQuota, codeInherit, codeRefuse}, code(op[0]))
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o SetQuota) Encode() []byte {
 	if o.unmetered {
 		return codec.AppendUvarints([]byte{byte(codeSetQuota)}, uint64(o.Dir), o.Bytes, o.Files)
@@ -66,17 +69,17 @@ func (o SetQuota) Encode() []byte {
 	return codec.AppendUvarints([]byte{byte(codeSetMeteredQuota)}, uint64(o.Dir), o.Bytes, o.Files, o.History)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o MeterQuota) Encode() []byte {
 	return codec.AppendUvarints([]byte{byte(codeMeterQuota)}, uint64(o.Quota))
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Inherit) Encode() []byte {
 	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeInherit)}, uint64(o.Dir)), o.After)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Inherited) Encode() []byte {
 	return codec.AppendUvarints([]byte{byte(codeInherited)}, uint64(o.Quota))
 }
@@ -95,14 +98,16 @@ func (d *decoder) quotaOp(c code) Op {
 	return Inherited{Quota: ids.Quota(d.Uvarint())}
 }
 
-// DecodeNext reads the result of Inherit: the After of the next one, or nothing if that was all. It fails with errs.Corrupt.
+// DecodeNext parses the result of Inherit: the After of the next batch, or "" if the directory is
+// finished. It fails with errs.Corrupt.
 func DecodeNext(b []byte) (string, error) {
 	d := decoder{codec.NewDecoder(b)}
 	after := d.String(MaxName)
 	return after, d.resultErr("inherit", b)
 }
 
-// GetQuota returns a quota. An inode may still name one that was taken away: it counts for none.
+// GetQuota returns a quota and whether it exists. An inode that still refers to a removed quota is
+// not charged to any.
 func GetQuota(r index.Reader, id ids.Quota) (Quota, bool) {
 	if id == 0 {
 		return Quota{}, false
@@ -134,11 +139,12 @@ func (q *Quota) encode() []byte {
 func decodeQuota(b []byte) (Quota, error) {
 	d := decoder{codec.NewDecoder(b)}
 	q := Quota{Pending: d.Bool(), Dir: d.ino(), Limits: Limits{Bytes: d.Uvarint(), Files: d.Uvarint()}, Used: d.Uvarint()}
-	if q.Metered = d.Len() > 0; q.Metered {
+	q.Metered = d.Len() > 0
+	if q.Metered {
 		q.History, q.Metadata, q.logged, q.loggedAt = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.timestamp()
 	}
 	if !d.Done() {
-		return Quota{}, errs.New(errs.Corrupt, "quota record %x cannot be read", b)
+		return Quota{}, errs.New(errs.Corrupt, "malformed quota record %x", b)
 	}
 	return q, nil
 }
@@ -151,16 +157,16 @@ func mustQuota(id ids.Quota, v []byte) Quota {
 	return q
 }
 
-// account is a quota that the operation has loaded or made. Each is loaded once.
+// An account is a quota that the operation has loaded or created. Each quota is loaded once.
 type account struct {
 	Quota
 	id      ids.Quota
-	growth  int64 // of the metadata, by this operation
+	growth  int64 // metadata bytes added by this operation
 	changed bool
-	gone    bool // it was taken away, by this operation if changed
+	gone    bool // the quota does not exist; if changed is set, this operation removed it
 }
 
-// account returns the quota that something counts for, nil if that is none.
+// account loads a quota, or returns nil if it does not exist.
 func (c *change) account(id ids.Quota) *account {
 	if id == 0 {
 		return nil
@@ -183,7 +189,7 @@ func (a *account) live() *account {
 	return a
 }
 
-// count adds files to a quota, if there is one.
+// addFiles adjusts the file count. It does nothing on a nil account.
 func (a *account) count(files int) {
 	if a != nil {
 		a.Used += uint64(files)
@@ -193,7 +199,7 @@ func (a *account) count(files int) {
 
 func (a *account) remove() { a.gone, a.changed = true, true }
 
-// number returns what an inode that counts for a has as its quota.
+// quotaID returns the value for Inode.Quota, which is 0 for a nil account.
 func (a *account) number() ids.Quota {
 	if a == nil {
 		return 0
@@ -201,7 +207,7 @@ func (a *account) number() ids.Quota {
 	return a.id
 }
 
-// own returns the quota that an inode has itself, or nil.
+// ownQuota returns the quota rooted at n, or nil.
 func (c *change) own(n *loaded) *account {
 	if a := c.account(n.Quota); a != nil && a.Dir == n.ino {
 		return a
@@ -209,14 +215,14 @@ func (c *change) own(n *loaded) *account {
 	return nil
 }
 
-// full says that nothing may be added below dir.
+// atFileLimit reports whether dir's quota allows no more inodes.
 func (c *change) full(dir *loaded) bool {
 	a := c.account(dir.Quota)
 	return a != nil && a.Files > 0 && a.Used >= a.Files
 }
 
-// fits says whether n may get a name in the directory to, where it would not count for another quota (T11); from is where it
-// has one, if it loses that.
+// withinQuotaTree reports whether n can be linked into the directory to without crossing a quota
+// boundary (T11). from is the source directory of a rename, or nil for a new link.
 func (c *change) fits(n, from, to *loaded) bool {
 	if n.Quota == to.Quota || from == to {
 		return true
@@ -225,7 +231,7 @@ func (c *change) fits(n, from, to *loaded) bool {
 	return c.account(n.Quota) == a || c.own(n) != nil || from != nil && c.account(from.Quota) == a || a != nil && a.Pending
 }
 
-// recount has an inode that is in the tree count for another quota.
+// recharge moves a linked inode to another quota.
 func (c *change) recount(n *loaded, to *account) {
 	c.account(n.Quota).count(-1)
 	to.count(1)
@@ -284,7 +290,8 @@ func (o Inherit) apply(c *change) (errs.Kind, []byte) {
 		if n := c.mustInode(ino); c.own(n) == nil {
 			c.recount(n, to)
 		}
-		if left--; left == 0 {
+		left--
+		if left == 0 {
 			next = name
 		}
 		return left > 0
@@ -314,7 +321,7 @@ func quotaKey(id ids.Quota) []byte {
 	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 9), tableQuota), uint64(id))
 }
 
-// quotas checks the quotas, given how many files in the tree count for each.
+// checkQuotas verifies each quota against the inodes charged to it.
 func (c *checker) quotas() {
 	files := map[ids.Quota]uint64{}
 	metadata := map[ids.Quota]int64{}
@@ -328,13 +335,13 @@ func (c *checker) quotas() {
 	}
 	Quotas(c.r, func(id ids.Quota, q Quota) bool {
 		if dir, ok := c.inodes[q.Dir]; !ok || !dir.IsDir() || dir.Quota != id || dir.Nlink == 0 {
-			c.report("T11: quota %d is of inode %d, which does not have it", id, q.Dir)
+			c.report("T11: quota %d is rooted at inode %d, which does not have it", id, q.Dir)
 		}
 		if int64(q.Metadata) > metadata[id] {
 			c.report("T13: quota %d has %d bytes of metadata, counted %d", id, q.Metadata, metadata[id])
 		}
 		if q.Used != files[id] {
-			c.report("T11: %d files count for quota %d, counted %d", q.Used, id, files[id])
+			c.report("T11: %d files are charged to quota %d, counted %d", q.Used, id, files[id])
 		}
 		return true
 	})

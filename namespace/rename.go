@@ -7,13 +7,13 @@ import (
 	"dfs/internal/ids"
 )
 
-// move is a Rename with what its names mean.
+// A move is a Rename with its names resolved to inodes.
 type move struct {
 	Rename
 	c              *change
 	oldDir, newDir *loaded
-	from           *loaded // what the old name means
-	to             *loaded // what the new name means, nil for nothing
+	from           *loaded // inode at the old name
+	to             *loaded // inode at the new name, or nil
 }
 
 func (o Rename) apply(c *change) (errs.Kind, []byte) {
@@ -22,7 +22,8 @@ func (o Rename) apply(c *change) (errs.Kind, []byte) {
 		return kind, nil
 	}
 	if m.from == m.to {
-		// Two names of one inode: POSIX wants nothing to happen, not even to the times.
+		// Both names are links to one inode. POSIX requires a no-op that leaves even the times
+		// alone.
 		return errs.OK, RenameResult{Ino: m.from.ino}.encode()
 	}
 	if !c.fits(m.from, m.oldDir, m.newDir) || o.Flags&RenameExchange != 0 && !c.fits(m.to, m.newDir, m.oldDir) {
@@ -34,8 +35,8 @@ func (o Rename) apply(c *change) (errs.Kind, []byte) {
 	return m.replace()
 }
 
-// resolve loads what the operation is about and checks all that both kinds of move have in common.
-// The order of the checks is Linux's, so that the same mistakes give the same errors.
+// resolve loads the inodes and runs the checks common to replace and exchange. It checks in the
+// same order as Linux, so that invalid calls fail with the same errors.
 func (m *move) resolve() errs.Kind {
 	const known = RenameNoReplace | RenameExchange | RenameWhiteout | RenameTrack
 	exchange := m.Flags&RenameExchange != 0
@@ -43,12 +44,13 @@ func (m *move) resolve() errs.Kind {
 		return errs.Invalid
 	}
 	var kind errs.Kind
-	if m.oldDir, m.from, kind = m.c.target(m.OldParent, m.OldName); kind != errs.OK {
+	m.oldDir, m.from, kind = m.c.target(m.OldParent, m.OldName)
+	if kind != errs.OK {
 		return kind
 	}
 	m.newDir, m.to, kind = m.c.target(m.NewParent, m.NewName)
 	if kind == errs.NotFound && !exchange {
-		m.newDir, kind = m.c.dir(m.NewParent) // the name may be free, the directory may not
+		m.newDir, kind = m.c.dir(m.NewParent) // the name may be missing, but not the directory
 	}
 	switch {
 	case kind != errs.OK:
@@ -61,7 +63,7 @@ func (m *move) resolve() errs.Kind {
 	return errs.OK
 }
 
-// within says whether dir is n or lies below it (T3).
+// within reports whether dir is n or a descendant of n (T3).
 func (c *change) within(dir, n *loaded) bool {
 	if !n.IsDir() {
 		return false
@@ -79,7 +81,7 @@ func (c *change) within(dir, n *loaded) bool {
 		at = above.Parent
 		up, err := Stat(c.r, at)
 		if err != nil {
-			panicf("T3: directory %d does not exist, but is the parent of one", at)
+			panicf("T3: parent directory %d does not exist", at)
 		}
 		above = up
 	}
@@ -97,7 +99,7 @@ func (m *move) reparent(n, from, to *loaded) {
 	}
 }
 
-// full says whether a directory cannot hold one more directory.
+// atLinkLimit reports whether another subdirectory would overflow dir's link count.
 func full(dir *loaded) bool { return dir.Nlink == math.MaxUint32 }
 
 func (m *move) exchange() (errs.Kind, []byte) {
@@ -122,7 +124,7 @@ func (m *move) replace() (errs.Kind, []byte) {
 	c, from, to := m.c, m.from, m.to
 	switch {
 	case m.Flags&RenameWhiteout != 0 && c.full(m.oldDir):
-		return errs.OverQuota, nil // though the move may free a place, as on other filesystems: the whiteout is made first
+		return errs.OverQuota, nil // As on other filesystems, the whiteout is charged before the rename frees an inode.
 	case to == nil:
 		if from.IsDir() && m.oldDir != m.newDir && full(m.newDir) {
 			return errs.TooManyLinks, nil

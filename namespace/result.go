@@ -8,45 +8,46 @@ import (
 	"dfs/internal/ids"
 )
 
-// InodeResult is what Init, Link, SetAttr, SetXattr and RemoveXattr return: the inode as they left it.
+// InodeResult is the result of Init, Link, SetAttr, SetFlags, SetXattr and RemoveXattr: the updated
+// inode.
 type InodeResult struct {
 	Ino   ids.Ino
 	Inode Inode
 }
 
-// CreateResult is what Create and Tmpfile return.
+// CreateResult is the result of Create and Tmpfile.
 type CreateResult struct {
 	Ino     ids.Ino
 	Inode   Inode
-	Existed bool // the regular file was there already
+	Existed bool // the regular file already existed
 }
 
-// UnlinkResult is what Unlink and Rmdir return.
+// UnlinkResult is the result of Unlink and Rmdir.
 type UnlinkResult struct {
-	Ino    ids.Ino // what the name meant
+	Ino    ids.Ino // the unlinked inode
 	Type   Type
-	Orphan bool // that was its last link
+	Orphan bool // the inode lost its last link
 }
 
-// RenameResult is what Rename returns.
+// RenameResult is the result of Rename.
 type RenameResult struct {
-	Ino      ids.Ino // what was moved
-	Replaced ids.Ino // what the new name meant before, 0 for nothing
+	Ino      ids.Ino // the moved inode
+	Replaced ids.Ino // the inode previously at the new name, or 0
 	Orphan   bool    // Replaced lost its last link
-	Type     Type    // of Replaced
+	Type     Type    // file type of Replaced
 }
 
-// Gone is an inode that exists no more. The contents of a Regular one are the caller's to drop; then
-// Dropped is due.
+// Gone identifies a deleted inode. For a Regular file, the caller must drop the contents and then
+// submit Dropped.
 type Gone struct {
 	Ino  ids.Ino
 	Type Type
 }
 
-// ReleaseResult is what Release and ReleaseAll return.
+// ReleaseResult is the result of Release and ReleaseAll.
 type ReleaseResult struct {
 	Gone []Gone
-	Next ids.Ino // ReleaseAll: where to go on, 0 if that was all
+	Next ids.Ino // After for the next ReleaseAll, or 0 if finished
 }
 
 func (r InodeResult) encode() []byte {
@@ -74,15 +75,14 @@ func (r ReleaseResult) encode() []byte {
 	return b
 }
 
-// DecodeInodeResult reads the result of Init, Link, SetAttr, SetXattr and RemoveXattr. It fails with
-// errs.Corrupt, as do the other decoders of results.
+// DecodeInodeResult parses an InodeResult. Like all result decoders, it fails with errs.Corrupt.
 func DecodeInodeResult(b []byte) (InodeResult, error) {
 	d := decoder{codec.NewDecoder(b)}
 	r := InodeResult{Ino: d.ino(), Inode: d.inode()}
 	return r, d.resultErr("inode", b)
 }
 
-// DecodeCreateResult reads the result of Create and Tmpfile.
+// DecodeCreateResult parses the result of Create and Tmpfile.
 func DecodeCreateResult(b []byte) (CreateResult, error) {
 	d := decoder{codec.NewDecoder(b)}
 	existed := d.Bool()
@@ -90,21 +90,21 @@ func DecodeCreateResult(b []byte) (CreateResult, error) {
 	return r, d.resultErr("create", b)
 }
 
-// DecodeUnlinkResult reads the result of Unlink and Rmdir.
+// DecodeUnlinkResult parses the result of Unlink and Rmdir.
 func DecodeUnlinkResult(b []byte) (UnlinkResult, error) {
 	d := decoder{codec.NewDecoder(b)}
 	r := UnlinkResult{Ino: d.ino(), Type: Type(d.Byte()), Orphan: d.Bool()}
 	return r, d.resultErr("unlink", b)
 }
 
-// DecodeRenameResult reads the result of Rename.
+// DecodeRenameResult parses the result of Rename.
 func DecodeRenameResult(b []byte) (RenameResult, error) {
 	d := decoder{codec.NewDecoder(b)}
 	r := RenameResult{Ino: d.ino(), Replaced: d.ino(), Type: Type(d.Byte()), Orphan: d.Bool()}
 	return r, d.resultErr("rename", b)
 }
 
-// DecodeReleaseResult reads the result of Release and ReleaseAll.
+// DecodeReleaseResult parses the result of Release and ReleaseAll.
 func DecodeReleaseResult(b []byte) (ReleaseResult, error) {
 	d := decoder{codec.NewDecoder(b)}
 	r := ReleaseResult{Next: d.ino(), Gone: codec.List(d.Count(MaxBatch), func() Gone {
@@ -117,5 +117,5 @@ func (d *decoder) resultErr(what string, b []byte) error {
 	if d.Done() {
 		return nil
 	}
-	return errs.New(errs.Corrupt, "%s result of %d bytes cannot be read", what, len(b))
+	return errs.New(errs.Corrupt, "malformed %s result of %d bytes", what, len(b))
 }

@@ -12,9 +12,9 @@ import (
 	"dfs/internal/ids"
 )
 
-// The scripts in testdata tell what each operation does, with every error. A line is an operation or
-// a query, a path or #INO, and options; the answer stands below. After each line T2, T3 and T6 are
-// checked, and after a failure that nothing changed (T5).
+// TestScripts runs the golden scripts in testdata, which cover each operation and its errors. An
+// input line is an operation or query, a path or #INO, and options. After each operation the test
+// checks T2, T3 and T6, and that a failure changed nothing (T5).
 func TestScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata/scripts", func(t *testing.T, path string) {
 		h := newHarness(t)
@@ -22,7 +22,8 @@ func TestScripts(t *testing.T) {
 			h.t = t
 			var out strings.Builder
 			for _, line := range strings.Split(d.Input, "\n") {
-				if line = strings.TrimSpace(line); line != "" {
+				line = strings.TrimSpace(line)
+				if line != "" {
 					fmt.Fprintf(&out, "%s: %s\n", line, h.line(strings.Fields(line)))
 				}
 			}
@@ -31,7 +32,7 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// line carries out one line of a script and returns the answer.
+// runLine executes one script line and returns its output.
 func (h *harness) line(words []string) string {
 	verb, args := words[0], parseArgs(words[1:])
 	if out, ok := h.query(verb, args); ok {
@@ -53,7 +54,7 @@ func (h *harness) line(words []string) string {
 	return fmt.Sprintf("%d %s", h.now, result(op, body))
 }
 
-// args are the words of a line after the verb: those with = are options, those with + flags.
+// args holds a line's arguments: positional words, KEY=VALUE options and +FLAG flags.
 type args struct {
 	words   []string
 	options map[string]string
@@ -97,7 +98,7 @@ func (a args) members() (list []ids.NodeID) {
 	return list
 }
 
-// text spells WORD*N out as N times WORD, and <empty> as nothing.
+// expand turns WORD*N into N repetitions of WORD, <empty> into "", and \0 into a NUL byte.
 func text(w string) string {
 	if w == "<empty>" {
 		return ""
@@ -109,7 +110,7 @@ func text(w string) string {
 	return strings.ReplaceAll(w, `\0`, "\x00")
 }
 
-// ino finds the inode of a path or of #INO.
+// ino resolves a path or #INO. It returns 0 if the path does not exist.
 func (h *harness) ino(path string) ids.Ino {
 	if num, ok := strings.CutPrefix(path, "#"); ok {
 		v, _ := strconv.Atoi(num)
@@ -129,13 +130,13 @@ func (h *harness) ino(path string) ids.Ino {
 	return at
 }
 
-// place splits a path into the directory and the name.
+// splitPath returns a path's parent directory and final name.
 func (h *harness) place(path string) (ids.Ino, string) {
 	i := strings.LastIndexByte(path, '/')
 	return h.ino(path[:i]), text(path[i+1:])
 }
 
-// op makes the operation of a line.
+// op builds the operation for a script line.
 func (h *harness) op(verb string, a args) Op {
 	arg := func(i int) string { return a.words[i] }
 	uid, gid := a.num("uid", 10), a.num("gid", 10)
@@ -223,7 +224,7 @@ func (h *harness) setAttr(a args) SetAttr {
 	return op
 }
 
-// xattrValue reads a value; acl:u6,u:5:4,g4,m6,o0 is a list in the kernel's format.
+// xattrValue parses a script's xattr value. The form acl:u6,u:5:4,g4,m6,o0 yields an encoded ACL.
 func xattrValue(w string) []byte {
 	list, ok := strings.CutPrefix(w, "acl:")
 	if !ok {
@@ -246,7 +247,7 @@ func xattrValue(w string) []byte {
 	return a.encode()
 }
 
-// result prints what an operation returned, and so tests the decoders.
+// result decodes and formats an operation's result, which also exercises the decoders.
 func result(op Op, body []byte) string {
 	var res any
 	var err error
@@ -279,7 +280,7 @@ func orError(s string, err error) string {
 	return s
 }
 
-// query answers the lines that ask.
+// query executes a verb that is not an operation, and reports whether it knew the verb.
 func (h *harness) query(verb string, a args) (string, bool) {
 	r := h.r()
 	switch verb {
@@ -291,7 +292,7 @@ func (h *harness) query(verb string, a args) (string, bool) {
 			return true
 		})
 		return strings.Join(all, "\n  "), true
-	case "many": // DIR N: N files
+	case "many": // DIR N: create N files
 		n, _ := strconv.Atoi(a.words[1])
 		for i := range n {
 			h.must(Create{Parent: h.ino(a.words[0]), Name: fmt.Sprintf("%04d", i), Mode: 0o100644})
@@ -333,7 +334,7 @@ func (h *harness) query(verb string, a args) (string, bool) {
 	return "", false
 }
 
-// String prints a list in the form that xattrValue reads.
+// String formats an ACL in the syntax of xattrValue.
 func (a acl) String() string {
 	names := map[uint16]string{tagUserObj: "u", tagUser: "u", tagGroupObj: "g", tagGroup: "g", tagMask: "m", tagOther: "o"}
 	var out []string

@@ -9,39 +9,39 @@ import (
 	"dfs/internal/index"
 )
 
-// MaxSnapshots is how many snapshots may exist at a time.
+// MaxSnapshots is the maximum number of snapshots.
 const MaxSnapshots = 1024
 
 // Snapshot retains the timestamp of the operation, under a name, until RemoveSnapshot.
-// Result: none. Kinds: Exists, Invalid, NameTooLong, TooManyLinks.
+// Result: none. Errors: Exists, Invalid, NameTooLong, TooManyLinks.
 type Snapshot struct {
 	Name string
 	Attr SnapshotAttr
 }
 
-// RenameSnapshot gives a snapshot an unused name. Result: none. Kinds: Exists, Invalid,
+// RenameSnapshot gives a snapshot an unused name. Result: none. Errors: Exists, Invalid,
 // NameTooLong, NotFound.
 type RenameSnapshot struct{ OldName, NewName string }
 
 // RemoveSnapshot deletes a snapshot. The next Thin may expire its timestamp. Result: none.
-// Kinds: NotFound.
+// Errors: NotFound.
 type RemoveSnapshot struct{ Name string }
 
 // SnapshotAttr is the st_mode, including the type bits, and the owner of a snapshot's directory.
 // It is zero for snapshots taken before data format 11.
 type SnapshotAttr struct{ Mode, UID, GID uint32 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Snapshot) Encode() []byte {
 	return o.Attr.append(codec.AppendBytes([]byte{byte(codeSnapshot)}, o.Name))
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o RenameSnapshot) Encode() []byte {
 	return codec.AppendBytes(codec.AppendBytes([]byte{byte(codeRenameSnapshot)}, o.OldName), o.NewName)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o RemoveSnapshot) Encode() []byte {
 	return codec.AppendBytes([]byte{byte(codeRemoveSnapshot)}, o.Name)
 }
@@ -118,7 +118,7 @@ func (c *change) checkNewSnapshotName(name string) errs.Kind {
 	if kind := checkName(name); kind != errs.OK {
 		return kind
 	}
-	if strings.Contains(name, "@") { // FILE@t=NAME must have one meaning
+	if strings.Contains(name, "@") { // FILE@t=NAME must be unambiguous
 		return errs.Invalid
 	}
 	if _, taken := c.r.Get(snapshotKey(name)); taken {
@@ -148,7 +148,7 @@ func mustSnapshot(k, v []byte) (hlc.Timestamp, SnapshotAttr) {
 	d := decoder{codec.NewDecoder(v)}
 	at, attr := hlc.Timestamp(d.Uvarint()), d.snapshotAttr()
 	if !d.Done() {
-		panicf("T6: the record of snapshot %q is %x", k[1:], v)
+		panicf("T6: snapshot %q has malformed record %x", k[1:], v)
 	}
 	return at, attr
 }

@@ -30,14 +30,14 @@ func (o SetXattr) apply(c *change) (errs.Kind, []byte) {
 	case !exists && o.Flags&XattrReplace != 0:
 		return errs.NoAttribute, nil
 	case !exists && int(n.XattrBytes)+len(o.Name)+1 > MaxXattr:
-		return errs.NoSpace, nil // no listxattr could return more
+		return errs.NoSpace, nil // the names would exceed the limit of listxattr(2)
 	}
 	if o.Name == aclAccess || o.Name == aclDefault {
 		if kind := o.setACL(c, n, exists); kind != errs.OK {
 			return kind, nil
 		}
 	} else {
-		// The value lies in the operation's buffer, which is not ours to keep.
+		// Copy the value, because it aliases the caller's operation buffer.
 		c.setXattr(n, o.Name, bytes.Clone(o.Value), exists)
 	}
 	c.touch(n)
@@ -69,7 +69,7 @@ func (c *change) hasXattr(n *loaded, name string) bool {
 	return ok
 }
 
-// setXattr stores a value; the caller marks the inode as changed.
+// setXattr stores an xattr. The caller must mark the inode dirty.
 func (c *change) setXattr(n *loaded, name string, value []byte, exists bool) {
 	if !exists {
 		n.XattrBytes += uint32(len(name) + 1)
@@ -77,7 +77,7 @@ func (c *change) setXattr(n *loaded, name string, value []byte, exists bool) {
 	c.put(XattrKey(n.ino, name), value)
 }
 
-// dropXattr removes an attribute if it is there; the caller marks the inode as changed.
+// dropXattr removes an xattr if it exists. The caller must mark the inode dirty.
 func (c *change) dropXattr(n *loaded, name string) {
 	if c.hasXattr(n, name) {
 		n.XattrBytes -= uint32(len(name) + 1)

@@ -58,7 +58,8 @@ func TestChurnIsBounded(t *testing.T) {
 				w.overwrite(quiet, 1000, 3)
 				var rows []int
 				for i := range 750 {
-					if churn(w, dir, f, i); i%150 == 149 {
+					churn(w, dir, f, i)
+					if i%150 == 149 {
 						w.enforce(limit, w.now)
 						w.sweep(math.MaxInt)
 						rows = append(rows, w.rows.Len())
@@ -106,7 +107,7 @@ func TestSplitExtentsCountOnce(t *testing.T) {
 	}
 }
 
-// BU3
+// BU3: a producer is refused only while its snapshots exceed a hard budget.
 func TestSnapshotsRefuseTheirProducer(t *testing.T) {
 	w := newWorld(t)
 	heavy, quiet := w.create(ids.RootIno, "a", namespace.Regular, 1), w.create(ids.RootIno, "b", namespace.Regular, 2)
@@ -142,17 +143,20 @@ func TestFragments(t *testing.T) {
 			w.data(objects.Write{Ino: f, Off: off, Quota: inode.Quota}, size)
 		}
 		w.enforce(unlimited, w.now)
-		if w.enforce(unlimited, w.now); namespace.Refused(w.names(), &inode) != want {
+		w.enforce(unlimited, w.now)
+		if namespace.Refused(w.names(), &inode) != want {
 			t.Errorf("writes of %d bytes: refused is %t", size, !want)
 		}
 		w.data(objects.Truncate{Ino: f}, 0)
-		if w.enforce(unlimited, w.now); namespace.Refused(w.names(), &inode) {
+		w.enforce(unlimited, w.now)
+		if namespace.Refused(w.names(), &inode) {
 			t.Error("still refused after the file was emptied")
 		}
 	}
 }
 
-// BU2, BU4, T12: after any mix of thinning, expiry and partial sweeps, a read is right or refused.
+// BU2, BU4, T12: after any mix of thinning, expiry and partial garbage collection, a read is either
+// correct or refused.
 func TestThinnedIsNeverWrong(t *testing.T) {
 	seen := map[namespace.Visibility]int{}
 	for seed := range testenv.Seeds(t, 0, 20) {
@@ -174,7 +178,8 @@ func TestThinnedIsNeverWrong(t *testing.T) {
 				for i, at := range moments {
 					for ino := ids.RootIno; ino < 30; ino++ {
 						v := w.compare(ino, kept.First(at))
-						if seen[v]++; i < protected && v != namespace.Intact {
+						seen[v]++
+						if i < protected && v != namespace.Intact {
 							t.Fatalf("inode %d was thinned at %d", ino, int64(at))
 						}
 					}
@@ -217,7 +222,8 @@ func (w *world) randomOp(rng *rand.Rand) {
 		namespace.RemoveSnapshot{Name: someNames[rng.IntN(2)]},
 		namespace.Thin{Now: hlc.Latest},
 	}
-	if w.do(ops[rng.IntN(len(ops))]); rng.IntN(20) == 0 {
+	w.do(ops[rng.IntN(len(ops))])
+	if rng.IntN(20) == 0 {
 		w.reap()
 	}
 }
@@ -261,7 +267,8 @@ func TestThrottle(t *testing.T) {
 		grown := int64(0)
 		for range 50 {
 			engaged := throttle.Observe(grown, free, tick)
-			if grown = perTick; engaged {
+			grown = perTick
+			if engaged {
 				grown = 0
 			}
 			sum += grown

@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// MetadataWeight is how many bytes of disk a byte of metadata takes: it is in the log and in the
-	// index, and nodes reserve up to twice the size of the index for compacting it.
+	// MetadataWeight is how many bytes of disk a byte of metadata takes: it is in the log and in
+	// the index, and nodes reserve up to twice the size of the index for compacting it.
 	MetadataWeight = 4
 	// rowOverhead is what a version costs in bytes besides its key and value: timestamps, a
 	// tombstone, and the versions of counters that came with it.
@@ -49,25 +49,25 @@ type Census struct {
 	inodes map[ids.Ino]*inode
 }
 
-// inode is the history of one inode.
+// inodeHistory is the measured history of one inode.
 type inode struct {
 	Usage
 	ino      ids.Ino
 	quota    ids.Quota
 	uid      uint32
 	owned    bool // quota and uid are known
-	linked   bool // it has a name now
+	linked   bool // the inode currently has a link
 	producer namespace.Producer
-	parent   ids.Ino       // a directory that it was removed from
-	changed  hlc.Timestamp // the end of its newest superseded version
-	steps    []step        // up to the cutoff
+	parent   ids.Ino       // a directory that the inode was removed from
+	changed  hlc.Timestamp // when a version of the inode was last superseded
+	steps    []step        // history that can be discarded, up to the cutoff
 
-	dir       bool          // it was removed as a directory
-	recurring bool          // it had a frequently reused name
-	unlinked  hlc.Timestamp // when it last lost a name
+	dir       bool          // the removed entry was a directory
+	recurring bool          // the inode had a frequently reused name
+	unlinked  hlc.Timestamp // when the inode last lost a link
 }
 
-// A step says that a horizon at until or later discards so many bytes.
+// A step is an amount of history that a horizon at until or later discards.
 type step struct {
 	until hlc.Timestamp
 	bytes int64
@@ -121,7 +121,7 @@ func (c *Census) inode(ino ids.Ino) *inode {
 
 func (c *Census) scanNamespace(ctx context.Context) {
 	var entry string     // key of the directory entry being scanned
-	var holders []*inode // the inodes that it named
+	var holders []*inode // the inodes that entry has referred to
 	c.scan(ctx, ids.Namespace, namespace.Owner, func(n *inode, v index.Version) {
 		c.count(n, v)
 		if namespace.IsDirentKey(v.Key) {
@@ -160,7 +160,7 @@ func (c *Census) scanShard(ctx context.Context, sub ids.Subgroup) {
 		if !retained || !objects.IsExtentKey(v.Key) {
 			return
 		}
-		e, _ := objects.DecodeExtent(v.Key, v.Value) // a damaged extent counts as empty
+		e, _ := objects.DecodeExtent(v.Key, v.Value) // a corrupt extent counts as empty
 		r := records[e.LSN]
 		r.all.add(e.Off, e.Len)
 		if inSnapshot {
@@ -213,7 +213,7 @@ func (c *Census) scan(ctx context.Context, sub ids.Subgroup, owner func([]byte) 
 	flush()
 }
 
-// count charges the index row of a version, unless it only awaits the sweep.
+// count charges the index row of a version, unless it only awaits garbage collection.
 func (c *Census) count(n *inode, v index.Version) (retained, inSnapshot bool) {
 	n.changed = max(n.changed, v.Until)
 	bytes := int64(MetadataWeight*(len(v.Key)+len(v.Value)) + rowOverhead)
@@ -233,7 +233,8 @@ func (c *Census) addThinnable(n *inode, s step) {
 		return
 	}
 	n.Thinnable += s.bytes
-	if s.until = c.filter.kept.First(s.until); s.until <= c.cutoff { // a horizon must be a kept moment
+	s.until = c.filter.kept.First(s.until)
+	if s.until <= c.cutoff { // a horizon must be a retained timestamp
 		n.steps = append(n.steps, s)
 	}
 }
@@ -255,7 +256,7 @@ func coarsen(steps []step, size int64) (merged []step) {
 	return merged
 }
 
-// coverage estimates the size of a union of ranges within one log record, from above.
+// coverage computes an upper bound on the size of a union of ranges within one log record.
 type coverage struct{ from, to, sum, excluded int64 }
 
 func (c *coverage) add(off, length int64) {

@@ -15,11 +15,11 @@ type Filter struct {
 	snapshots retention.Kept
 	cutoff    hlc.Timestamp
 
-	ino     ids.Ino // of the previous call: the rows of an inode are adjacent
+	ino     ids.Ino // inode whose horizon is cached; the rows of an inode are adjacent
 	horizon namespace.Horizon
 }
 
-// NewFilter returns the filter for a state of the namespace. names must read at a fixed moment.
+// NewFilter returns the filter for a state of the namespace. names must read at a fixed timestamp.
 func NewFilter(names index.Reader) *Filter {
 	_, kept := namespace.Retained(names)
 	return &Filter{
@@ -30,7 +30,7 @@ func NewFilter(names index.Reader) *Filter {
 
 // Keeps reports whether a row of an inode that was current during [since, until) is needed (BU2).
 // wanted is the answer if there were no budgets. ino is 0 for bookkeeping such as counters, which
-// changes with every operation and which no reader of the past uses.
+// changes with every operation and which historical reads do not use.
 func (f *Filter) Keeps(ino ids.Ino, since, until hlc.Timestamp, wanted bool) bool {
 	if f.cutoff == 0 || f.snapshots.Any(since, until) {
 		return wanted

@@ -21,9 +21,9 @@ type world struct {
 	*testing.T
 	x     *index.Index
 	rows  *index.Mem
-	model *index.Index // has the same operations, but is never swept
+	model *index.Index // receives the same operations, but is never garbage-collected
 	now   hlc.Timestamp
-	sizes map[uint64]int64 // of log records
+	sizes map[uint64]int64 // data length of each log record, by LSN
 }
 
 func newWorld(t *testing.T) *world {
@@ -114,7 +114,7 @@ func (w *world) enforce(limit Limit, cutoff hlc.Timestamp) {
 	}
 }
 
-// sweep deletes the unneeded ones among the first rows of each subgroup.
+// sweep garbage-collects up to the given number of rows in each subgroup.
 func (w *world) sweep(rows int) {
 	f := NewFilter(w.names())
 	for sub, owner := range []func([]byte) ids.Ino{namespace.Owner, objects.Owner} {

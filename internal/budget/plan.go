@@ -9,7 +9,7 @@ import (
 	"dfs/namespace"
 )
 
-// ScarceBytes is the free space below which any cluster is short of it: two segments of the log.
+// ScarceBytes is the low-space threshold for a cluster of any size: two log segments.
 const ScarceBytes = 128 << 20
 
 // Limit is the history budget of the cluster.
@@ -31,11 +31,11 @@ func ClusterLimit(configured uint64, history, capacity, free int64) Limit {
 	return Limit{Bytes: max((history+free)/2, capacity/20), Hard: free < max(capacity/10, ScarceBytes)}
 }
 
-// A Plan is what brings history within its budgets.
+// A Plan lists the operations that bring history within its budgets.
 type Plan struct {
 	Ops []namespace.Op // Refuse and Trim
-	// Headroom is by how many bytes history can grow before a budget may be exceeded. It is negative
-	// if one is exceeded now; another census is then due.
+	// Headroom is by how many bytes history can grow before a budget may be exceeded. It is
+	// negative if one is exceeded now; another census is then due.
 	Headroom int64
 }
 
@@ -80,7 +80,8 @@ func (c *Census) Plan(limit Limit) Plan {
 	return plan
 }
 
-// AllProducers returns the producers that have history or were ever thinned or refused, heaviest first.
+// AllProducers returns the producers that have history or were ever thinned or refused, heaviest
+// first.
 func (c *Census) AllProducers() []namespace.Producer {
 	all := slices.Collect(maps.Keys(c.Producers))
 	namespace.Producers(c.names, func(p namespace.Producer, _ namespace.ProducerState) { all = append(all, p) })
@@ -91,7 +92,7 @@ func (c *Census) AllProducers() []namespace.Producer {
 	return slices.Compact(all)
 }
 
-// A cut is a new horizon and the bytes that it discards.
+// An inodeTrim is a new horizon and the bytes that it discards.
 type cut struct {
 	namespace.InodeHorizon
 	bytes int64

@@ -10,15 +10,15 @@ import (
 	"dfs/namespace"
 )
 
-// A source is the unit that gets a fair share of an owner's budget: an existing inode, or a class of
-// the inodes that were deleted below it. The classes keep a stream of temporary files from pushing
-// out unrelated ones, and files from pushing out the directories that lead to them.
+// A source is the unit that gets a fair share of an owner's budget: an existing inode, or a class
+// of the inodes that were deleted below it. The classes keep a stream of temporary files from
+// pushing out unrelated ones, and files from pushing out the directories that lead to them.
 type source struct {
 	ino       ids.Ino // 0 for deleted inodes whose directory is unknown
 	deleted   bool
 	dirs      bool // deleted directories
 	recurring bool // deleted files that had a frequently reused name
-	magnitude int  // of the size of a deleted file's history, in powers of four
+	magnitude int  // size class of a deleted file's history, in powers of four
 }
 
 // recurringName is the number of superseded entries from which a name counts as frequently reused.
@@ -42,8 +42,8 @@ func (c *Census) source(n *inode) source {
 	return s
 }
 
-// cutOldest returns the cuts that discard excess bytes of a source's history, as far as the cutoff
-// allows. It empties one inode after the other, least recently changed first. A cut by time alone
+// trimOldest returns the trims that discard excess bytes of a source's history, as far as the cutoff
+// allows. It empties one inode after the other, least recently changed first. Trimming by time alone
 // would take the attributes of every file that rm -r has deleted before it frees any data.
 func (c *Census) cutOldest(inodes []*inode, excess int64) (cuts []cut) {
 	slices.SortFunc(inodes, func(a, b *inode) int {

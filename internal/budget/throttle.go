@@ -2,10 +2,11 @@ package budget
 
 import "time"
 
-// Space returns some seconds after data was replaced: the leader must thin, and every node compact.
+// Space is reclaimed only seconds after data was overwritten, because the leader must thin the
+// history and every node must compact its log.
 const (
 	fillTime = 8 * time.Second // new history takes at least this long to fill the free space
-	burst    = 2 * time.Second // how far it may run ahead of that rate
+	burst    = 2 * time.Second // how far writers may run ahead of the allowed rate
 	minFree  = 32 << 20        // less free space does not lower the rate further
 
 	throttledRate = 1 << 20 // bytes per second of one writer while the throttle is engaged
@@ -16,16 +17,16 @@ const (
 // tens of gigabytes free it never engages. The zero value is ready to use.
 type Throttle struct{ ahead time.Duration }
 
-// Observe records that history grew by so many bytes in the elapsed time, and reports whether
-// writers must be delayed.
+// Observe records that history grew by grown bytes in the elapsed time, leaving free bytes of disk
+// space. It reports whether writers must be delayed.
 func (t *Throttle) Observe(grown, free int64, elapsed time.Duration) (engaged bool) {
 	cost := time.Duration(min(1, float64(grown)/float64(max(free, minFree))) * float64(fillTime))
 	t.ahead = min(max(t.ahead+cost-elapsed, 0), 3*burst)
 	return t.ahead > burst
 }
 
-// Delay returns the longest that an operation of so many bytes waits for an engaged throttle. It is
-// proportional to the size, so that light writers hardly notice.
+// Delay returns the longest that an operation of the given size waits for an engaged throttle. It
+// is proportional to the size, so that light writers hardly notice.
 func Delay(bytes int) time.Duration {
 	if bytes < exemptBytes {
 		return 0

@@ -8,10 +8,10 @@ import (
 	"dfs/internal/index"
 )
 
-// Apply carries out one encoded operation at its timestamp and returns its result. data says where the
-// data of the operation's record lies; only Write and Append look at it. The state depends on the
-// operations and timestamps only, but for the places in the log (O1). With any kind but errs.OK the
-// state is as before (O5) and there is no result.
+// Apply executes an encoded operation at timestamp now and returns the encoded result. data locates
+// the operation's payload in the log; only Write, WriteMany and Append use it. Apart from log
+// positions, Apply is deterministic (O1). On any kind other than errs.OK, the state is unchanged
+// (O5) and the result is nil.
 func Apply(w index.Writer, now hlc.Timestamp, op []byte, data DataRef) (errs.Kind, []byte) {
 	o, err := Decode(op)
 	if err != nil {
@@ -165,8 +165,8 @@ func (o Drop) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, nil
 }
 
-// deleteFew deletes all extents of a file, inlineDelete at most, and returns how many there were. Most files have one, at the beginning,
-// for which nobody has to search.
+// deleteInline deletes all extents of a file that has at most maxInlineDelete, and returns their
+// number. Most files have a single extent at offset 0, which needs no scan.
 func (c *change) deleteFew(ino ids.Ino, a *Attr) int {
 	switch {
 	case a.Extents == 0:
@@ -180,7 +180,7 @@ func (c *change) deleteFew(ino ids.Ino, a *Attr) int {
 	return c.deleteExtents(ino, a.Epoch, inlineDelete)
 }
 
-// deleteExtents deletes at most limit extents of an epoch and returns how many there were to delete.
+// deleteExtents deletes up to limit extents of an epoch and returns the number deleted.
 func (c *change) deleteExtents(ino ids.Ino, epoch Epoch, limit int) int {
 	var keys [][]byte
 	scanExtents(c.w, ino, epoch, 0, MaxSize, func(e Extent) bool {
@@ -193,7 +193,7 @@ func (c *change) deleteExtents(ino ids.Ino, epoch Epoch, limit int) int {
 	return len(keys)
 }
 
-// checkRange says whether an operation may work on [off, off+length).
+// checkRange validates the range [off, off+length).
 func checkRange(off, length int64) errs.Kind {
 	switch {
 	case length == 0:
@@ -272,10 +272,10 @@ func (o Purge) apply(c *change) (errs.Kind, []byte) {
 	for left > 0 && counts.garbage > 0 {
 		ino, epoch, ok := firstGarbage(c.w)
 		if !ok {
-			panicf("O6: %d garbage records are counted, but there is none", counts.garbage)
+			panicf("O6: garbage counter is %d, but there are no garbage records", counts.garbage)
 		}
 		n := c.deleteExtents(ino, epoch, left)
-		if n < left { // that was all of it
+		if n < left { // the epoch has no extents left
 			c.w.Delete(garbageKey(ino, epoch))
 			counts.garbage--
 			c.w.Put(counterKey(), counts.encode())

@@ -9,34 +9,34 @@ import (
 	"dfs/internal/ids"
 )
 
-// MaxSize is the largest size of a file.
+// MaxSize is the maximum file size in bytes.
 const MaxSize = math.MaxInt64
 
-// MaxExtent is the longest extent; longer writes become several.
+// MaxExtent is the maximum extent length in bytes. Longer writes are split.
 const MaxExtent = 1 << 20
 
-// Epoch numbers the bodies of extents that a file had: when a large file is emptied it begins a new
-// one, and the old one is deleted little by little.
+// Epoch is the generation number of a file's extents. Truncating a file with many extents to zero
+// starts a new epoch, and Purge deletes the old one incrementally.
 type Epoch uint32
 
-// Attr is what is known of a file besides its extents. Times are nanoseconds since the unix epoch;
-// each counts only if it was ever set.
+// Attr holds a file's attributes. Times are nanoseconds since the Unix epoch; Set tells which of
+// Atime, Mtime and Ctime are valid.
 type Attr struct {
 	Size                int64
-	Bytes               int64  // in extents: Size without the holes
-	Extents             uint64 // how many
-	Epoch               Epoch  // of the extents
+	Bytes               int64  // total length of the extents: Size minus holes
+	Extents             uint64 // number of extents
+	Epoch               Epoch  // generation of the live extents
 	Set                 TimeMask
-	Quota               ids.Quota // that Bytes count for
-	First               bool      // what made these attributes was the first of a run of changes, see Begin
+	Quota               ids.Quota // quota that Bytes is charged to
+	First               bool      // this version starts a write session; see Begin
 	Atime, Mtime, Ctime int64
-	Written             int64 // when the contents changed last; Mtime unless that was set since
+	Written             int64 // last change of the contents; equals Mtime unless that was set later
 }
 
-// TimeMask says which times of an Attr were set. The others are those of the inode.
+// TimeMask records which times of an Attr have been set. The others come from the inode.
 type TimeMask uint8
 
-// The times.
+// The bits of a TimeMask.
 const (
 	AtimeSet TimeMask = 1 << iota
 	MtimeSet
@@ -44,8 +44,8 @@ const (
 	allSet TimeMask = 1<<iota - 1
 )
 
-// Times puts the file's times together with those of its inode: what was never set here is the
-// inode's, and the ctime is the later one.
+// Times merges the file's times with the given times of its inode, and returns the effective atime,
+// mtime and ctime. Unset times come from the inode, and the later ctime wins.
 func (a *Attr) Times(atime, mtime, ctime int64) (int64, int64, int64) {
 	if a.Set&AtimeSet != 0 {
 		atime = a.Atime
@@ -61,12 +61,12 @@ func (a *Attr) Times(atime, mtime, ctime int64) (int64, int64, int64) {
 
 const (
 	attrFormat = 1
-	firstBit   = 0x80 // beside the times that were set
-	quotaBit   = 0x40 // a quota follows at the end
-	writtenBit = 0x20 // and Written after it
+	firstBit   = 0x80 // Attr.First; these bits share a byte with the TimeMask
+	quotaBit   = 0x40 // the record includes Quota
+	writtenBit = 0x20 // the record ends with Written
 )
 
-// Encode returns the attributes' record; the table in the package comment has its layout.
+// Encode returns the attribute record. See the package comment for the layout.
 func (a *Attr) Encode() []byte {
 	set := byte(a.Set)
 	if a.First {
@@ -94,7 +94,7 @@ func (a *Attr) Encode() []byte {
 	return b
 }
 
-// DecodeAttr reads a file's attributes. It fails with errs.Corrupt.
+// DecodeAttr parses a file's attributes. It fails with errs.Corrupt.
 func DecodeAttr(b []byte) (Attr, error) {
 	d := decoder{Decoder: codec.NewDecoder(b)}
 	format, set := d.Byte(), d.Byte()
@@ -109,19 +109,19 @@ func DecodeAttr(b []byte) (Attr, error) {
 		d.Require(a.Written != a.Mtime)
 	}
 	if !d.Done() || format != attrFormat || a.Set&^allSet != 0 {
-		return Attr{}, errs.New(errs.Corrupt, "attributes %x cannot be read", b)
+		return Attr{}, errs.New(errs.Corrupt, "malformed attributes %x", b)
 	}
 	return a, nil
 }
 
-// Extent is a run of a file's bytes that lies in the log in one piece.
+// An Extent maps a byte range of a file to contiguous data in one log record.
 type Extent struct {
 	Ino     ids.Ino
 	Epoch   Epoch
 	FileOff int64
 	Len     int64
-	LSN     uint64 // of the record that has the bytes
-	Off     int64  // where they begin in the data of the record
+	LSN     uint64 // log record that holds the data
+	Off     int64  // offset within the record's data
 }
 
 func (e *Extent) end() int64 { return e.FileOff + e.Len }
@@ -137,20 +137,20 @@ func (e *Extent) Encode() []byte {
 	return binary.AppendUvarint(b, uint64(e.Off))
 }
 
-// DecodeExtent reads an extent from its key and value. It fails with errs.Corrupt.
+// DecodeExtent parses an extent from its key and value. It fails with errs.Corrupt.
 func DecodeExtent(key, value []byte) (Extent, error) {
 	if len(key) != extentKeySize || key[0] != tableExtent {
-		return Extent{}, errs.New(errs.Corrupt, "extent key %x cannot be read", key)
+		return Extent{}, errs.New(errs.Corrupt, "malformed extent key %x", key)
 	}
 	be := binary.BigEndian
 	e := Extent{Ino: ids.Ino(be.Uint64(key[1:])), Epoch: Epoch(be.Uint32(key[9:])), FileOff: int64(be.Uint64(key[13:]))}
 	if !e.locate(value) || e.FileOff < 0 || e.Len == 0 || e.Len > MaxExtent || e.FileOff > MaxSize-e.Len {
-		return Extent{}, errs.New(errs.Corrupt, "extent %x of %x cannot be read", value, key)
+		return Extent{}, errs.New(errs.Corrupt, "malformed extent %x of %x", value, key)
 	}
 	return e, nil
 }
 
-// locate reads from an extent's value which bytes it refers to.
+// decodeValue sets Len, LSN and Off from an extent's value, and reports whether it was well-formed.
 func (e *Extent) locate(value []byte) bool {
 	d := decoder{Decoder: codec.NewDecoder(value)}
 	e.Len, e.LSN, e.Off = d.size(), d.Uvarint(), d.size()

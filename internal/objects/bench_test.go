@@ -9,7 +9,7 @@ import (
 	"dfs/internal/index"
 )
 
-// batch is how many operations the benchmarks commit at once, as an engine under load does.
+// batch is the number of operations per commit, modelling an engine under load.
 const batch = 64
 
 // bench is an index with operations applied to it in batches.
@@ -40,7 +40,7 @@ func (h *bench) apply(n, length int, op func(i int) Op) {
 	}
 }
 
-// stores are the places where the benchmarks keep the index.
+// forEachStore runs fn on an in-memory index and on Pebble.
 func stores(b *testing.B, fn func(b *testing.B, h *bench)) {
 	b.Run("mem", func(b *testing.B) { fn(b, &bench{b: b, x: index.New(index.NewMem(), index.Config{})}) })
 	b.Run("pebble", func(b *testing.B) {
@@ -56,7 +56,7 @@ func stores(b *testing.B, fn func(b *testing.B, h *bench)) {
 
 const blocks = 1 << 14
 
-// overwrite writes 4 KiB blocks in an order that is not sequential.
+// overwrite writes 4 KiB blocks in a scattered order.
 func overwrite(i int) Op { return Write{Ino: 5, Off: int64(i*7919%blocks) * 4096} }
 
 func BenchmarkOverwrite4K(b *testing.B) {
@@ -68,7 +68,8 @@ func BenchmarkOverwrite4K(b *testing.B) {
 	})
 }
 
-// Blocks of a file that was written in a row, each for the first time, committed one by one: a program that syncs each.
+// BenchmarkFirstOverwrite4K overwrites each block of a sequentially written file once. It commits
+// every write separately, as for an application that syncs after each.
 func BenchmarkFirstOverwrite4K(b *testing.B) {
 	stores(b, func(b *testing.B, h *bench) {
 		b.ReportAllocs()

@@ -8,8 +8,8 @@ import (
 	"dfs/internal/ids"
 )
 
-// However many files a Drop is about, it deletes a bounded number of extents and leaves the rest to
-// Purge; the files and their usage are gone at once (O3).
+// A Drop of many files deletes a bounded number of extents and leaves the rest to Purge. The files
+// and their usage disappear immediately (O3).
 func TestDropIsBounded(t *testing.T) {
 	h := newHarness(t)
 	var inos []ids.Ino
@@ -33,7 +33,7 @@ func TestDropIsBounded(t *testing.T) {
 	h.check()
 }
 
-// A file that comes back after it was dropped does not see what is still to be purged (O6).
+// A file that is written after its Drop does not expose extents that await Purge (O6).
 func TestWriteAfterDropBeginsAfresh(t *testing.T) {
 	h := newHarness(t)
 	for i := range int64(inlineDelete + 1) {
@@ -52,8 +52,7 @@ func TestWriteAfterDropBeginsAfresh(t *testing.T) {
 	}
 }
 
-// O4: the key of the attributes has a row in the history for every change of the file, by which the
-// moments of a file are listed.
+// O4: every change to a file adds a version of its attribute key. Version listings rely on this.
 func TestHistoryOfAttributes(t *testing.T) {
 	h := newHarness(t)
 	h.must(Write{Ino: 5, Off: 0}, []byte("one"))
@@ -81,19 +80,19 @@ func TestHistoryOfAttributes(t *testing.T) {
 	}
 }
 
-// Whatever holes are made in a file, or how much is cut off, one operation takes a bounded number of extents, says how far it got,
-// and the next ones do the rest.
+// Truncate, PunchHole and Clone delete a bounded number of extents and report their progress, so
+// that repeating them finishes the job.
 func TestCarvingIsBounded(t *testing.T) {
 	const extents = 2*MaxCarve + 5
 	size := int64(2 * extents)
 	for name, c := range map[string]struct {
-		step func(h *harness, done int64) int64 // returns how far it is from the side it began at
-		want string                             // the first bytes
+		step func(h *harness, done int64) int64 // returns the total bytes processed
+		want string                             // expected prefix of the file
 	}{
 		"truncate": {func(h *harness, _ int64) int64 {
 			at, err := DecodeOffset(h.must(Truncate{5, 3}, nil))
 			if a, _ := Stat(h.r(), 5); err != nil || a.Size != at {
-				t.Fatalf("the size is %d, said to be %d, %v", a.Size, at, err)
+				t.Fatalf("size is %d, but Truncate returned %d, %v", a.Size, at, err)
 			}
 			return size - at
 		}, "x\x00x"},
@@ -124,7 +123,7 @@ func TestCarvingIsBounded(t *testing.T) {
 				h.check()
 				a, _ := Stat(h.r(), 5)
 				if a.Extents+MaxCarve < left {
-					t.Fatalf("one operation took %d extents", left-a.Extents)
+					t.Fatalf("one operation deleted %d extents", left-a.Extents)
 				}
 				left = a.Extents
 			}

@@ -11,17 +11,17 @@ import (
 	"dfs/internal/index"
 )
 
-// change is one operation at work. Operations check everything first and write then (O5), so nothing
-// is collected on the way.
+// A change is the context of one operation. Writes are not buffered, so operations must finish
+// validating before they write (O5).
 type change struct {
 	w      index.Writer
 	now    int64
 	data   DataRef
-	begins bool // see Begin
+	begins bool // the operation was marked by Begin
 }
 
-// DataRef says where an operation's data lies in the log: Len bytes at Off in the data of the record
-// at LSN.
+// DataRef locates an operation's payload: Len bytes at offset Off in the data of the log record at
+// LSN.
 type DataRef struct {
 	LSN uint64
 	Off int
@@ -34,14 +34,14 @@ func newChange(w index.Writer, now hlc.Timestamp, data DataRef) *change {
 
 func panicf(format string, args ...any) { panic("objects: " + fmt.Sprintf(format, args...)) }
 
-// file is a file that an operation changes: its attributes, kept in step with its extents, written
-// back by save.
+// A file is a file being modified. Its methods keep Attr consistent with the extents, and save
+// writes Attr back.
 type file struct {
 	Attr
 	c     *change
 	ino   ids.Ino
-	was   int64     // Bytes when it was loaded
-	quota ids.Quota // that it counts for from now on if it had no bytes
+	was   int64     // Bytes before the operation
+	quota ids.Quota // quota to adopt if the file had no data
 }
 
 func (c *change) file(ino ids.Ino) *file {
@@ -52,26 +52,26 @@ func (c *change) file(ino ids.Ino) *file {
 	return &file{Attr: a, c: c, ino: ino, was: a.Bytes, quota: a.Quota}
 }
 
-// modified is for when the contents have changed.
+// markWritten records a change of the contents by setting Written, mtime and ctime.
 func (f *file) modified() {
 	f.Written = f.c.now
 	f.touched()
 }
 
-// touched sets mtime and ctime.
+// updateMtime sets mtime and ctime to the operation's timestamp.
 func (f *file) touched() {
 	f.Mtime = f.c.now
 	f.Set |= MtimeSet
 	f.changed()
 }
 
-// changed sets ctime.
+// updateCtime sets ctime to the operation's timestamp.
 func (f *file) changed() {
 	f.Ctime = f.c.now
 	f.Set |= CtimeSet
 }
 
-// save writes the attributes back.
+// save stores the attributes and updates the usage counters.
 func (f *file) save() {
 	f.First = f.c.begins
 	if f.was == 0 {
@@ -81,7 +81,7 @@ func (f *file) save() {
 	f.c.addUsage(f.Bytes-f.was, f.Quota)
 }
 
-// addUsage counts bytes that came to life or died.
+// addUsage adds delta bytes to the usage of the shard and of quota q.
 func (c *change) addUsage(delta int64, q ids.Quota) {
 	if delta != 0 {
 		n := loadCounters(c.w)
@@ -91,7 +91,7 @@ func (c *change) addUsage(delta int64, q ids.Quota) {
 	}
 }
 
-// charge counts bytes for a quota.
+// charge adds delta bytes to a quota's usage.
 func (c *change) charge(q ids.Quota, delta int64) {
 	if q == 0 {
 		return
@@ -103,7 +103,8 @@ func (c *change) charge(q ids.Quota, delta int64) {
 	}
 }
 
-// discard makes the extents of a file at its epoch garbage. The caller counts their bytes out.
+// discard marks an epoch's extents as garbage for Purge. The caller must subtract their bytes from
+// the usage.
 func (c *change) discard(ino ids.Ino, epoch Epoch) {
 	c.w.Put(garbageKey(ino, epoch), nil)
 	n := loadCounters(c.w)
@@ -111,10 +112,10 @@ func (c *change) discard(ino ids.Ino, epoch Epoch) {
 	c.w.Put(counterKey(), n.encode())
 }
 
-// counters is the one record that is not about a file.
+// counters is the record of shard-wide totals.
 type counters struct {
-	bytes   int64  // in the extents of all files
-	garbage uint64 // bodies that are garbage
+	bytes   int64  // total length of all live extents
+	garbage uint64 // number of epochs that await Purge
 }
 
 func (n *counters) encode() []byte {
@@ -129,25 +130,25 @@ func loadCounters(r index.Reader) counters {
 	d := decoder{Decoder: codec.NewDecoder(v)}
 	n := counters{bytes: d.size(), garbage: d.Uvarint()}
 	if !d.Done() {
-		panicf("O6: counters %x cannot be read", v)
+		panicf("O6: malformed counters %x", v)
 	}
 	return n
 }
 
-// put adds an extent, of which nothing else may hold any byte.
+// put adds an extent, which must not overlap an existing one.
 func (f *file) put(e Extent) {
 	f.c.w.Add(e.Key(), e.Encode())
 	f.Bytes += e.Len
 	f.Extents++
 }
 
-// replace makes an extent another one that begins where it did.
+// replace overwrites old with an extent at the same file offset.
 func (f *file) replace(old, e Extent) {
 	f.c.w.Put(e.Key(), e.Encode())
 	f.Bytes += e.Len - old.Len
 }
 
-// cut shortens an extent in place.
+// shorten reduces an extent's length in place.
 func (f *file) cut(e Extent, length int64) {
 	old := e
 	e.Len = length
@@ -161,15 +162,15 @@ func (f *file) remove(e Extent) {
 	f.Extents--
 }
 
-// from returns what is left of an extent from a file offset on.
+// from returns the part of the extent that starts at file offset off.
 func (e Extent) from(off int64) Extent {
 	skip := off - e.FileOff
 	e.FileOff, e.Off, e.Len = off, e.Off+skip, e.Len-skip
 	return e
 }
 
-// carve takes every byte in [from, to) away from the extents that hold it: those inside go, those
-// that reach in are cut, one that reaches over becomes two. It returns to, or where it stopped because most extents had gone.
+// unmap removes [from, to) from the file's extents by deleting, trimming or splitting them. It
+// deletes at most limit extents and returns the offset reached, which is to if it finished.
 func (f *file) carve(from, to int64, most int) int64 {
 	if from >= f.Size || from >= to || f.Extents == 0 {
 		return to // no extent reaches beyond the size (O2)
@@ -201,7 +202,8 @@ func (f *file) carve(from, to int64, most int) int64 {
 	return to
 }
 
-// tail returns the least offset, but at least from, that no more than MaxCarve extents begin at or after.
+// truncateStep returns the smallest size, not less than from, that the file can be truncated to by
+// deleting at most MaxUnmap extents.
 func (f *file) tail(from int64) int64 {
 	at := f.Size
 	for range MaxCarve {
@@ -214,7 +216,7 @@ func (f *file) tail(from int64) int64 {
 	return at
 }
 
-// write makes [off, off+length) the given bytes of the log. The caller has checked the range.
+// write maps [off, off+length) to the given log data. The caller must have validated the range.
 func (f *file) write(off, length int64, lsn uint64, dataOff int64) {
 	e := Extent{Ino: f.ino, Epoch: f.Epoch, FileOff: off, Len: length, LSN: lsn, Off: dataOff}
 	if old, ok := f.covering(off, e.end()); ok {
@@ -234,8 +236,8 @@ func (f *file) write(off, length int64, lsn uint64, dataOff int64) {
 	f.put(e)
 }
 
-// covering returns the extent that begins at from and holds all up to to. It is there when blocks are overwritten in place, and
-// then one lookup by key is all that such a write takes.
+// covering returns the extent that starts at from and covers [from, to), if any. This is the fast
+// path for block overwrites, which then need a single point lookup.
 func (f *file) covering(from, to int64) (Extent, bool) {
 	if from >= f.Size {
 		return Extent{}, false

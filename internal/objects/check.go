@@ -11,7 +11,7 @@ import (
 	"dfs/internal/index"
 )
 
-// Check reads every record and calls report for each breach of O2, O3 and O6.
+// Check scans all records and calls report for each violation of O2, O3 and O6.
 func Check(r index.Reader, report func(problem string)) {
 	c := checker{r: r, sums: map[body]*sum{}, dead: map[body]bool{}, charged: map[ids.Quota]int64{}}
 	c.report = func(format string, args ...any) { report(fmt.Sprintf(format, args...)) }
@@ -19,7 +19,7 @@ func Check(r index.Reader, report func(problem string)) {
 	c.garbage()
 	c.attrs()
 	for _, b := range slices.SortedFunc(maps.Keys(c.sums), body.compare) {
-		c.report("O6: extents of file %d, epoch %d, which are neither its nor garbage", b.ino, b.epoch)
+		c.report("O6: extents of file %d, epoch %d are neither live nor garbage", b.ino, b.epoch)
 	}
 	c.quotas()
 	if n := loadCounters(r); n.bytes != c.bytes || n.garbage != c.bodies {
@@ -27,7 +27,7 @@ func Check(r index.Reader, report func(problem string)) {
 	}
 }
 
-// body is the extents of one epoch of a file.
+// fileEpoch identifies one generation of a file's extents.
 type body struct {
 	ino   ids.Ino
 	epoch Epoch
@@ -45,10 +45,10 @@ type sum struct {
 type checker struct {
 	r       index.Reader
 	report  func(format string, args ...any)
-	sums    map[body]*sum // of bodies not accounted for yet
+	sums    map[body]*sum // epochs not yet matched to a file or garbage record
 	bytes   int64
-	bodies  uint64              // that are garbage
-	dead    map[body]bool       // the same
+	bodies  uint64              // number of garbage records
+	dead    map[body]bool       // epochs that have a garbage record
 	charged map[ids.Quota]int64 // bytes by quota
 }
 
@@ -122,11 +122,11 @@ func (c *checker) quotas() {
 	c.scan(tableQuota, func(k, _ []byte) {
 		q := ids.Quota(binary.BigEndian.Uint64(k[1:]))
 		if n := Charged(c.r, q); n != c.charged[q] || n == 0 {
-			c.report("O3: %d bytes count for quota %d, counted %d", n, q, c.charged[q])
+			c.report("O3: %d bytes charged to quota %d, counted %d", n, q, c.charged[q])
 		}
 		delete(c.charged, q)
 	})
 	for _, q := range slices.Sorted(maps.Keys(c.charged)) {
-		c.report("O3: nothing counts for quota %d, counted %d bytes", q, c.charged[q])
+		c.report("O3: no usage record for quota %d, counted %d bytes", q, c.charged[q])
 	}
 }

@@ -40,21 +40,21 @@ func TestOpsRoundTrip(t *testing.T) {
 		}
 		for n := range len(b) {
 			if got, err := Decode(b[:n]); errs.KindOf(err) != errs.Invalid {
-				t.Errorf("%T cut to %d of %d bytes: %+v, %v", op, n, len(b), got, err)
+				t.Errorf("%T truncated to %d of %d bytes: %+v, %v", op, n, len(b), got, err)
 			}
 		}
 		if _, err := Decode(append(b[:len(b):len(b)], 0)); errs.KindOf(err) != errs.Invalid {
-			t.Errorf("%T with a byte too many: %v", op, err)
+			t.Errorf("%T with a trailing byte: %v", op, err)
 		}
 	}
 	for c := codeWrite; c <= codeWriteMany; c++ {
 		if !seen[c] {
-			t.Errorf("code %d has no operation here", c)
+			t.Errorf("opcode %d has no test case", c)
 		}
 	}
 }
 
-// Numbers that are no offsets, and lengths that make no sense, are refused.
+// Decode rejects out-of-range offsets, lengths and counts.
 func TestDecodeRefuses(t *testing.T) {
 	for _, op := range []Op{
 		Write{Ino: 1, Off: -1}, Truncate{Ino: 1, Size: -1}, PunchHole{Ino: 1, Off: math.MinInt64, Len: 1},
@@ -66,11 +66,11 @@ func TestDecodeRefuses(t *testing.T) {
 	}
 	huge := []byte{byte(codeDrop), 0xff, 0xff, 0xff, 0xff, 0x0f}
 	if allocs := testing.AllocsPerRun(10, func() { Decode(huge) }); allocs > 5 {
-		t.Errorf("a length that was read made %v allocations", allocs)
+		t.Errorf("an oversized length prefix caused %v allocations", allocs)
 	}
 }
 
-// O6: what is written decodes to the same, and what cannot have been written does not decode.
+// O6: records survive a round trip, and malformed ones are rejected.
 func TestRecordsRoundTrip(t *testing.T) {
 	for _, a := range []Attr{
 		{},
@@ -105,7 +105,7 @@ func TestRecordsRoundTrip(t *testing.T) {
 	}
 }
 
-// What changes only times leaves when the contents changed.
+// Only operations that change the contents update Attr.Written.
 func TestWritten(t *testing.T) {
 	h := newHarness(t)
 	now := Time{Kind: TimeNow}
@@ -132,7 +132,7 @@ func TestWritten(t *testing.T) {
 	}
 }
 
-// The first operation of a run shows in what it made, until something else changes that.
+// An operation marked by Begin sets Attr.First, and the next unmarked change clears it.
 func TestBegin(t *testing.T) {
 	h := newHarness(t)
 	for i, step := range []struct {
@@ -182,7 +182,7 @@ func TestTimesMerge(t *testing.T) {
 	}
 }
 
-// Check finds what it says that it finds (O2, O3, O6).
+// Check detects violations of O2, O3 and O6.
 func TestCheckFindsDamage(t *testing.T) {
 	put := func(h *harness, key, value []byte) {
 		h.now += 10
@@ -200,12 +200,12 @@ func TestCheckFindsDamage(t *testing.T) {
 		"O2: file 2 has size 5, but an exten": extent(Extent{Ino: 2, FileOff: 9, Len: 1}),
 		"O3: file 2 has 5 bytes in 1 extents": extent(Extent{Ino: 2, FileOff: 9, Len: 1}),
 		"O3: counters say":                    func(h *harness) { put(h, counterKey(), (&counters{bytes: 9}).encode()) },
-		"O3: 9 bytes count for quota 7":       func(h *harness) { put(h, quotaKey(7), []byte{9}) },
-		"O3: nothing counts for quota 8":      func(h *harness) { put(h, AttrKey(2), (&Attr{Size: 5, Bytes: 5, Extents: 1, Quota: 8}).Encode()) },
+		"O3: 9 bytes charged to quota 7":      func(h *harness) { put(h, quotaKey(7), []byte{9}) },
+		"O3: no usage record for quota 8":     func(h *harness) { put(h, AttrKey(2), (&Attr{Size: 5, Bytes: 5, Extents: 1, Quota: 8}).Encode()) },
 		"O6: extents of file 9":               extent(Extent{Ino: 9, FileOff: 9, Len: 1}),
 		"O6: the extents of file 2 at epoch ": func(h *harness) { put(h, garbageKey(2, 0), nil) },
 		"O6: file 2: ":                        func(h *harness) { put(h, AttrKey(2), nil) },
-		"O6: extent":                          func(h *harness) { put(h, ExtentKey(2, 0, 0), nil) },
+		"O6: malformed extent":                func(h *harness) { put(h, ExtentKey(2, 0, 0), nil) },
 	} {
 		h := newHarness(t)
 		h.must(Write{Ino: 2}, []byte("hello"))
@@ -235,7 +235,7 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// FuzzRecords feeds the decoders of records and results.
+// FuzzRecords fuzzes the record and result decoders.
 func FuzzRecords(f *testing.F) {
 	a := Attr{Size: 5, Bytes: 5, Extents: 1, Set: MtimeSet, Mtime: 6}
 	e := Extent{Ino: 2, FileOff: 3, Len: 4, LSN: 5, Off: 6}
@@ -257,8 +257,8 @@ func FuzzRecords(f *testing.F) {
 	})
 }
 
-// FuzzApply applies any bytes, with any data, to a state that has a bit of everything: nothing panics,
-// the invariants hold, and what fails changes nothing (O5).
+// FuzzApply applies an arbitrary operation and payload to a populated shard. Apply must not panic,
+// break an invariant, or change the state when it fails (O5).
 func FuzzApply(f *testing.F) {
 	for _, op := range ops {
 		f.Add(op.Encode(), []byte("data"))

@@ -8,26 +8,26 @@ import (
 	"dfs/internal/ids"
 )
 
-// decoder takes the fields of operations, results and records.
+// decoder parses the fields of operations, results and records.
 type decoder struct {
 	codec.Decoder
-	counted bool // a quota is still to come
+	counted bool // a flag announced a quota field that has not been read yet
 }
 
-// Done is that of all fields, also of the quota.
+// Done reports whether all input was decoded successfully, including any announced quota.
 func (d *decoder) Done() bool { return !d.counted && d.Decoder.Done() }
 
-// Decode reads an encoded operation. It fails with errs.Invalid.
+// Decode parses an encoded operation. It fails with errs.Invalid.
 func Decode(b []byte) (Op, error) {
 	d := decoder{Decoder: codec.NewDecoder(b)}
 	op := d.op()
 	if op == nil || !d.Done() {
-		return nil, errs.New(errs.Invalid, "objects operation of %d bytes cannot be read", len(b))
+		return nil, errs.New(errs.Invalid, "malformed objects operation of %d bytes", len(b))
 	}
 	return op, nil
 }
 
-// op takes a whole operation. Fields of composite literals are evaluated in the order written.
+// op decodes an operation. It relies on the calls in a composite literal running left to right.
 func (d *decoder) op() Op {
 	c := code(d.Byte()) &^ begins
 	d.counted = c&counted != 0
@@ -66,7 +66,7 @@ func (d *decoder) op() Op {
 
 func (d *decoder) ino() ids.Ino { return ids.Ino(d.Uvarint()) }
 
-// size takes an offset or a length.
+// size decodes an offset or a length.
 func (d *decoder) size() int64 {
 	v := d.Uvarint()
 	if v > MaxSize {
@@ -76,7 +76,7 @@ func (d *decoder) size() int64 {
 	return int64(v)
 }
 
-// quota takes a quota, which is there if a bit before said so.
+// quota decodes the optional quota field, or returns 0 if it is absent.
 func (d *decoder) quota() ids.Quota {
 	if !d.counted {
 		return 0
@@ -105,29 +105,31 @@ func (d *decoder) access() Access {
 	return a
 }
 
-// DecodeOffset reads the result of Append: where the data went. It fails with errs.Corrupt.
+// DecodeOffset parses the result of Append (the offset written at) or Truncate (the new size). It
+// fails with errs.Corrupt.
 func DecodeOffset(b []byte) (int64, error) { return decodeSize(b) }
 
-// DecodeLength reads the result of Clone: how many bytes were copied. It fails with errs.Corrupt.
+// DecodeLength parses the result of Clone, PunchHole, ZeroRange or Allocate: the number of bytes
+// processed. It fails with errs.Corrupt.
 func DecodeLength(b []byte) (int64, error) { return decodeSize(b) }
 
 func decodeSize(b []byte) (int64, error) {
 	d := decoder{Decoder: codec.NewDecoder(b)}
 	n := d.size()
 	if !d.Done() {
-		return 0, errs.New(errs.Corrupt, "result %x cannot be read", b)
+		return 0, errs.New(errs.Corrupt, "malformed result %x", b)
 	}
 	return n, nil
 }
 
 func encodeSize(n int64) []byte { return binary.AppendUvarint(nil, uint64(n)) }
 
-// DecodeMore reads the result of Purge: whether there is more garbage. It fails with errs.Corrupt.
+// DecodeMore parses the result of Purge: whether there is more garbage. It fails with errs.Corrupt.
 func DecodeMore(b []byte) (bool, error) {
 	d := decoder{Decoder: codec.NewDecoder(b)}
 	more := d.Bool()
 	if !d.Done() {
-		return false, errs.New(errs.Corrupt, "result %x cannot be read", b)
+		return false, errs.New(errs.Corrupt, "malformed result %x", b)
 	}
 	return more, nil
 }

@@ -1,48 +1,49 @@
-// Package objects is the replicated state machine of file contents: which bytes of which file lie where
-// in the log, the sizes and times of files, appends, truncation, holes, and copies that share bytes. It
-// has no state of its own: everything lies in versioned records of the index, Apply changes the newest
-// of them, and the queries read them as of any moment, now or in the past, in one way. The bytes
-// themselves stay in the log record that brought them; an extent is a reference to a run of them.
+// Package objects is the replicated state machine for file contents: extent maps, sizes and times,
+// with writes, appends, truncation, holes and reflink copies. All state lives in versioned records
+// of the index. Apply writes new versions, and the query functions read through an index.Reader, so
+// current and historical reads share one code path. File data stays in the log record that carried
+// it, and extents point there.
 //
-// Records, by key. The first byte is the table; inode numbers, epochs and offsets are big-endian, of
-// 8, 4 and 8 bytes, so that the extents of a file lie together in the order of their offsets:
+// Ranges without an extent read as zeros, and a file without an attribute record is empty. Callers
+// merge a file's times with its inode's using Attr.Times. This package does not know which inodes
+// exist, so callers must not write to a file after its Drop: the data would leak.
 //
-//	'a' inode               attributes: format (1), which times were set and First (1), size, bytes in extents,
-//	                        number of extents, epoch; ctime; mtime and atime less ctime; the quota that it counts for, if any;
-//	                        when the contents changed last less ctime, unless that is mtime
-//	'e' inode epoch offset  an extent: length, LSN of the log record, offset in the data of the record
-//	'g' inode epoch         nothing; the extents of that epoch are garbage
-//	'q' quota               bytes in the extents of the files that count for it
-//	's'                     bytes in the extents of all files, number of 'g' records
+// # Encoding
 //
-// Numbers are unsigned varints but for format and times set, which are single bytes, and times, which
-// are signed varints. An operation is a byte that says which, and whether it begins a run (Begin), then its fields in the order in
-// which its struct has them, numbers as varints, with a length before a list. Write, Append and
-// Clone end with a quota if another bit of the first byte says so.
+// The first byte of a key selects the table. Inode numbers, epochs and offsets in keys are
+// big-endian and 8, 4 and 8 bytes long, so a file's extents are adjacent and sorted by offset.
 //
-// What is in no extent reads as zeros. A file without attributes is empty; the caller puts its times
-// together with those of its inode, with Attr.Times. Nothing here knows whether an inode exists: a
-// write to a file after its Drop makes a file that nobody will drop, so the caller sends none.
+//	'a' inode               attributes: format (1), flags, size, bytes in extents, number of
+//	                        extents, epoch; ctime; mtime and atime relative to ctime; quota,
+//	                        if any; Written relative to ctime, unless it equals mtime
+//	'e' inode epoch offset  extent: length, LSN, offset within the log record's data
+//	'g' inode epoch         marks the epoch's extents as garbage; the value is empty
+//	'q' quota               bytes charged to the quota
+//	's'                     bytes in all live extents, number of 'g' records
+//
+// The format and flags are single bytes, times are signed varints, and other numbers are unsigned
+// varints. An operation is an opcode byte followed by its struct fields in declaration order, with
+// length-prefixed lists. One bit of the opcode byte is set by Begin. Another indicates that a
+// Write, WriteMany, Append or Clone ends with a quota.
 //
 // # Bounded work
 //
-// An operation takes time in proportion to the extents that it touches. Emptying or dropping a file of
-// many extents would hold up all others, so the extents are left as garbage under their epoch, and the
-// file, if it lives on, begins the next epoch. While Garbage says so, someone sends Purge, each of which
-// deletes a bounded number.
+// An operation takes time proportional to the number of extents it touches, so emptying or dropping
+// a file with many extents would stall all other operations. Instead, the file's epoch is marked as
+// garbage, and a file that still exists starts the next epoch. While HasGarbage is true, the caller
+// submits Purge operations, each of which deletes a bounded number of extents.
 //
-// Invariants
+// # Invariants
 //
-//	O1  the state is a function of the operations and their timestamps only, but for LSNs and offsets
-//	    in records; so replicas have equal Digests.
-//	O2  extents of a file do not overlap, none is empty or longer than MaxExtent, none reaches beyond
-//	    the size.
-//	O3  the bytes and the number of extents in the attributes, and the bytes in the counters, those of
-//	    quotas too, are the sums over the extents that are not garbage.
-//	O4  what a Reader at a moment says never changes, whatever is applied at later timestamps.
-//	O5  a failed operation changes nothing.
-//	O6  every record decodes, every extent is of a file at its epoch or garbage and not both, and the
-//	    number of garbage records is right.
+//	O1  Apart from LSNs and offsets within log records, the state depends only on the operations and
+//	    their timestamps, so replicas have equal Digests.
+//	O2  A file's extents do not overlap. None is empty, is longer than MaxExtent or extends past the
+//	    end of the file.
+//	O3  The byte and extent counts of files, quotas and the shard equal the sums over live extents.
+//	O4  Later operations never change the result of a read at a timestamp.
+//	O5  A failed operation changes nothing.
+//	O6  Every record decodes. Every extent belongs either to its file's current epoch or to a
+//	    garbage epoch, never both. The count of garbage records is exact.
 //
-// Check verifies O2, O3 and O6 over a whole state.
+// Check verifies O2, O3 and O6 over an entire state.
 package objects

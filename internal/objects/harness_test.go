@@ -13,22 +13,22 @@ import (
 
 const shard ids.Subgroup = 1
 
-// harness is a data shard over an index in memory, with a log that only keeps data, and a clock that
-// goes in steps of 10.
+// harness is a data shard on an in-memory index, with a fake log that stores only payloads. Its
+// clock advances by 10 per operation.
 type harness struct {
 	t    testing.TB
 	x    *index.Index
 	now  hlc.Timestamp
 	log  map[uint64][]byte // data by LSN
-	next uint64            // LSN
-	step uint64            // between LSNs, so that replicas differ
+	next uint64            // next LSN
+	step uint64            // LSN increment, which differs between replicas
 }
 
 func newHarness(t testing.TB) *harness {
 	return &harness{t: t, x: index.New(index.NewMem(), index.Config{}), log: map[uint64][]byte{}, next: 64, step: 64}
 }
 
-// inLog puts data into the log behind some other bytes of the same record.
+// appendToLog stores data at a nonzero offset of a new log record.
 func (h *harness) inLog(data []byte) DataRef {
 	const before = 5
 	lsn := h.next
@@ -70,12 +70,12 @@ func (h *harness) check() {
 	}
 }
 
-// read returns bytes of a file as the mount would put them together.
+// read assembles a range of a file from its pieces, as the mount does.
 func (h *harness) read(r index.Reader, ino ids.Ino, off, length int64) []byte {
 	var out []byte
 	n := Map(r, ino, off, length, func(p Piece) bool {
 		if p.FileOff != off+int64(len(out)) {
-			h.t.Fatalf("O2: piece %+v comes at %d", p, off+int64(len(out)))
+			h.t.Fatalf("O2: got piece %+v, want offset %d", p, off+int64(len(out)))
 		}
 		if p.Hole {
 			out = append(out, make([]byte, p.Len)...)
@@ -85,7 +85,7 @@ func (h *harness) read(r index.Reader, ino ids.Ino, off, length int64) []byte {
 		return true
 	})
 	if n != int64(len(out)) {
-		h.t.Fatalf("Map says %d bytes, told of %d", n, len(out))
+		h.t.Fatalf("Map returned %d, but its pieces total %d bytes", n, len(out))
 	}
 	return out
 }

@@ -6,7 +6,7 @@ import (
 	"dfs/internal/ids"
 )
 
-// The first byte of a key says which table it belongs to.
+// The first byte of a key selects its table.
 const (
 	tableAttr    = 'a'
 	tableExtent  = 'e'
@@ -17,13 +17,14 @@ const (
 
 const extentKeySize = 1 + 8 + 4 + 8
 
-// AttrKey returns the key of a file's attributes; DecodeAttr reads its value. It changes with every
-// change of the file.
+// AttrKey returns the key of a file's attributes; DecodeAttr parses its value. Every change to the
+// file writes a new version of this key.
 func AttrKey(ino ids.Ino) []byte {
 	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 9), tableAttr), uint64(ino))
 }
 
-// ExtentKey returns the key of the extent that begins at an offset; DecodeExtent reads key and value.
+// ExtentKey returns the key of the extent that begins at an offset; DecodeExtent parses key and
+// value.
 func ExtentKey(ino ids.Ino, epoch Epoch, off int64) []byte {
 	k := append(make([]byte, 0, extentKeySize), tableExtent)
 	k = binary.BigEndian.AppendUint64(k, uint64(ino))

@@ -8,18 +8,19 @@ import (
 	"dfs/internal/ids"
 )
 
-// Bounds on the work of one operation, so that none holds up the others for long.
+// Limits on the work of one operation, so that none stalls the others for long.
 const (
 	MaxBatch  = 4096 // inodes in one Drop, Touch, Closed or Charge, parts of a WriteMany
-	MaxPieces = 4096 // extents that one Clone makes; it copies less if there are more
-	MaxPurge  = 1024 // extents that one Purge or Drop deletes
-	MaxCarve  = 1024 // extents that one Truncate, PunchHole, ZeroRange or Clone deletes; it gets less far if there are more
-	// inlineDelete is how many extents of a file Truncate to nothing and Drop delete at once; of more
-	// they make garbage for Purge.
+	MaxPieces = 4096 // extents created by one Clone
+	MaxPurge  = 1024 // extents deleted by one Purge or Drop
+	MaxCarve  = 1024 // extents deleted by one Truncate, PunchHole, ZeroRange or Clone
+	// maxInlineDelete is the largest number of a file's extents that Drop or a Truncate to zero
+	// deletes immediately. Files with more are left to Purge.
 	inlineDelete = 64
 )
 
-// code is the first byte of an encoded operation. The numbers are in logs: only append.
+// code is the opcode, the first byte of an encoded operation. The values are stored in logs and
+// must never change.
 type code byte
 
 const (
@@ -39,11 +40,11 @@ const (
 	codeWriteMany code = 14
 
 	begins  code = 0x80 // set by Begin
-	counted code = 0x40 // a quota is the last field
+	counted code = 0x40 // the operation ends with a quota
 )
 
-// Begin marks an encoded operation as the first of a run of changes that somebody makes: the history of the file has a
-// version for each (Attr.First). It returns op.
+// Begin marks an encoded operation, in place, as the first of a write session: a series of changes
+// by one writer that the file's history lists as one version (see Attr.First). It returns op.
 func Begin(op []byte) []byte {
 	op[0] |= byte(begins)
 	return op
@@ -65,7 +66,7 @@ func Optional(encoded []byte) bool {
 	return false
 }
 
-// Writes returns the file whose contents an operation changes, or 0.
+// WrittenInode returns the file whose contents an operation changes, or 0.
 func Writes(op Op) ids.Ino {
 	switch op := op.(type) {
 	case Write:
@@ -88,7 +89,7 @@ func Writes(op Op) ids.Ino {
 	return 0
 }
 
-// count adds the quota that an operation names, if any.
+// appendQuota adds the optional quota field to an encoded operation, unless q is 0.
 func count(op []byte, q ids.Quota) []byte {
 	if q == 0 {
 		return op
@@ -97,20 +98,22 @@ func count(op []byte, q ids.Quota) []byte {
 	return binary.AppendUvarint(op, uint64(q))
 }
 
-// Op is one operation on file contents. Encode gives the bytes that Apply and Decode take.
+// Op is an operation on file contents. Encode returns the input for Apply and Decode. Offsets and
+// lengths are in bytes.
 type Op interface {
 	Encode() []byte
 	apply(c *change) (errs.Kind, []byte)
 }
 
-// Write puts the record's data into a file. Without data it changes nothing. Result: none.
+// Write writes the log record's data at offset Off. An empty write changes nothing. Result: none.
 type Write struct {
 	Ino   ids.Ino
 	Off   int64
-	Quota ids.Quota // that the bytes count for if the file has none yet
+	Quota ids.Quota // quota to charge if the file has no data yet
 }
 
-// WriteMany is several Writes to a file, one after the other. The record's data is theirs in a row, and no more. Result: none.
+// WriteMany applies several writes to one file, in order. The log record's data must be exactly the
+// concatenation of the parts. Result: none.
 type WriteMany struct {
 	Ino   ids.Ino
 	Parts []Part
@@ -120,89 +123,91 @@ type WriteMany struct {
 // Part is a range of a file.
 type Part struct{ Off, Len int64 }
 
-// Append puts the record's data at the end of a file. Result: DecodeOffset, where that was.
+// Append writes the log record's data at the end of a file. Result: the offset written at; see
+// DecodeOffset.
 type Append struct {
 	Ino   ids.Ino
 	Quota ids.Quota // as in Write
 }
 
-// Truncate sets the size of a file, but takes no more than MaxCarve extents from its end. Result: DecodeOffset, the size now;
-// if that is not the one asked for, more calls are needed.
+// Truncate sets a file's size, deleting at most MaxUnmap extents from its end. Result: the new
+// size; see DecodeOffset. The caller must repeat the operation until the result equals Size.
 type Truncate struct {
 	Ino  ids.Ino
 	Size int64
 }
 
-// TimeKind says what becomes of a time.
+// TimeKind selects how SetTimes updates a time, as in utimensat(2).
 type TimeKind uint8
 
-// What SetTimes may do to a time.
+// The kinds of update.
 const (
-	TimeOmit TimeKind = 0 // nothing
-	TimeNow  TimeKind = 1 // it becomes the operation's timestamp
-	TimeAt   TimeKind = 2 // it becomes the one given
+	TimeOmit TimeKind = 0 // leave unchanged
+	TimeNow  TimeKind = 1 // set to the operation's timestamp
+	TimeAt   TimeKind = 2 // set to Time.At
 )
 
-// Time is what SetTimes does to one time.
+// Time is an update of the atime or mtime.
 type Time struct {
 	Kind TimeKind
-	At   int64 // nanoseconds since the unix epoch, for TimeAt
+	At   int64 // nanoseconds since the Unix epoch, for TimeAt
 }
 
-// SetTimes sets times of a file, and its ctime unless KeepCtime says otherwise. Result: none.
+// SetTimes updates a file's atime and mtime, and its ctime unless KeepCtime is set. Result: none.
 type SetTimes struct {
 	Ino          ids.Ino
 	Atime, Mtime Time
 	KeepCtime    bool
 }
 
-// Touch notes when files were read: their atimes move, where nobody has set them since, and nothing else does. An atime
-// that was never set is the inode's, and not touched here. Result: none.
+// Touch records reads by updating atimes and nothing else. It skips files whose atime was set after
+// the read, and files whose atime was never set and so still comes from the inode. Result: none.
 type Touch struct{ Files []Access }
 
-// Access is the reading of a file.
+// Access describes a read of a file.
 type Access struct {
 	Ino     ids.Ino
-	Was, At int64 // its atime before, and when it was read
+	Was, At int64 // atime before the read, and time of the read, in Unix nanoseconds
 }
 
-// stands says whether an access still counts for a file that has these times now: either its atime is what it was, or
-// nothing was changed after the access, so nobody has set it.
+// applies reports whether the access should update a file with the given current times. If the
+// atime is unchanged or both times precede the read, the atime cannot have been set after the read.
 func (a Access) stands(atime, ctime int64) bool {
 	return atime == a.Was || atime < a.At && ctime < a.At
 }
 
-// Closed says that runs of changes to files are over. It changes nothing, and is for those who read the log; so the files may be
-// of any shard. Result: none.
+// Closed marks the end of write sessions for readers of the log. It changes no state, so the files
+// may belong to any shard. Result: none.
 type Closed struct{ Inos []ids.Ino }
 
-// Drop deletes files that the namespace does not know any more. Result: none.
+// Drop deletes the contents of files whose inodes have been deleted. Result: none.
 type Drop struct{ Inos []ids.Ino }
 
-// PunchHole makes a range read as zeros and frees what it held; the size stays. It ends after MaxCarve extents. Result:
-// DecodeLength, how much of the range is done.
+// PunchHole deallocates a range, which then reads as zeros. It does not change the size, and stops
+// after MaxUnmap extents. Result: the number of bytes processed; see DecodeLength.
 type PunchHole struct {
 	Ino      ids.Ino
 	Off, Len int64
 }
 
-// ZeroRange makes a range read as zeros; the file grows to hold it unless KeepSize. End and result are as with PunchHole.
+// ZeroRange is like PunchHole, but extends the file to cover the range unless KeepSize is set.
 type ZeroRange struct {
 	Ino      ids.Ino
 	Off, Len int64
 	KeepSize bool
 }
 
-// Allocate makes a file large enough to hold a range, unless KeepSize; it takes no room. Result: DecodeLength, all of it.
+// Allocate extends a file to cover a range unless KeepSize is set. It reserves no space. Result:
+// Len; see DecodeLength.
 type Allocate struct {
 	Ino      ids.Ino
 	Off, Len int64
 	KeepSize bool
 }
 
-// Clone makes a range of Dst the same as one of Src, sharing the bytes in the log. It ends at the end
-// of Src, after MaxPieces extents, and where MaxCarve extents of Dst had to go. Ranges of one file must not overlap. Result:
-// DecodeLength, how many bytes were copied.
+// Clone copies a range from Src to Dst by sharing the data in the log (a reflink). It stops at the
+// end of Src, after copying MaxPieces extents, or after deleting MaxUnmap extents of Dst. Ranges
+// within one file must not overlap. Result: the number of bytes copied; see DecodeLength.
 type Clone struct {
 	Src    ids.Ino
 	SrcOff int64
@@ -212,23 +217,23 @@ type Clone struct {
 	Quota  ids.Quota // as in Write, for Dst
 }
 
-// Charge has the bytes of files count for another quota. Files without bytes are passed over: the next write says what they
-// count for. Result: none.
+// Charge moves the usage of files to another quota. It skips files without data, whose next write
+// determines their quota. Result: none.
 type Charge struct {
 	Quota ids.Quota // 0 for none
 	Inos  []ids.Ino
 }
 
-// Purge deletes extents that Truncate and Drop left as garbage, at most MaxPurge. Result:
-// DecodeMore, whether there is more.
+// Purge deletes up to MaxPurge extents that Truncate and Drop left as garbage. Result: whether
+// garbage remains; see DecodeMore.
 type Purge struct{}
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Write) Encode() []byte {
 	return count(codec.AppendUvarints([]byte{byte(codeWrite)}, uint64(o.Ino), uint64(o.Off)), o.Quota)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o WriteMany) Encode() []byte {
 	b := codec.AppendUvarints(make([]byte, 0, 16+8*len(o.Parts)), uint64(codeWriteMany), uint64(o.Ino), uint64(len(o.Parts)))
 	for _, p := range o.Parts {
@@ -237,17 +242,17 @@ func (o WriteMany) Encode() []byte {
 	return count(b, o.Quota)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Append) Encode() []byte {
 	return count(codec.AppendUvarints([]byte{byte(codeAppend)}, uint64(o.Ino)), o.Quota)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Truncate) Encode() []byte {
 	return codec.AppendUvarints([]byte{byte(codeTruncate)}, uint64(o.Ino), uint64(o.Size))
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o SetTimes) Encode() []byte {
 	b := codec.AppendUvarints([]byte{byte(codeSetTimes)}, uint64(o.Ino))
 	for _, t := range [...]Time{o.Atime, o.Mtime} {
@@ -256,7 +261,7 @@ func (o SetTimes) Encode() []byte {
 	return codec.AppendBool(b, o.KeepCtime)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Touch) Encode() []byte {
 	b := codec.AppendUvarints([]byte{byte(codeTouch)}, uint64(len(o.Files)))
 	for _, a := range o.Files {
@@ -270,39 +275,39 @@ func encodeInos(c code, inos []ids.Ino) []byte {
 	return codec.AppendList([]byte{byte(c)}, inos)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Drop) Encode() []byte { return encodeInos(codeDrop, o.Inos) }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Closed) Encode() []byte { return encodeInos(codeClosed, o.Inos) }
 
 func encodeRange(c code, ino ids.Ino, off, length int64) []byte {
 	return codec.AppendUvarints([]byte{byte(c)}, uint64(ino), uint64(off), uint64(length))
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o PunchHole) Encode() []byte { return encodeRange(codePunchHole, o.Ino, o.Off, o.Len) }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o ZeroRange) Encode() []byte {
 	return codec.AppendBool(encodeRange(codeZeroRange, o.Ino, o.Off, o.Len), o.KeepSize)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Allocate) Encode() []byte {
 	return codec.AppendBool(encodeRange(codeAllocate, o.Ino, o.Off, o.Len), o.KeepSize)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Clone) Encode() []byte {
 	return count(codec.AppendUvarints([]byte{byte(codeClone)}, uint64(o.Src), uint64(o.SrcOff),
 		uint64(o.Dst), uint64(o.DstOff), uint64(o.Len)), o.Quota)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Purge) Encode() []byte { return []byte{byte(codePurge)} }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Charge) Encode() []byte {
 	return codec.AppendList(codec.AppendUvarints([]byte{byte(codeCharge)}, uint64(o.Quota)), o.Inos)
 }

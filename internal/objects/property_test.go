@@ -19,10 +19,11 @@ import (
 
 var opsFlag = flag.Int("ops", 80, "length of a random program")
 
-// files is how many inodes a random program uses, from 1.
+// files is the number of inodes that a random program uses, numbered from 1.
 const files = 3
 
-// oracle is what files are to a user: bytes, and for each byte whether it was written.
+// oracle is a reference model that stores each file's bytes and whether each byte is data or a
+// hole.
 type oracle map[ids.Ino]*content
 
 type content struct {
@@ -39,7 +40,7 @@ func (w oracle) file(ino ids.Ino) *content {
 	return w[ino]
 }
 
-// resize grows by holes and shrinks.
+// resize truncates the file or extends it with a hole.
 func (f *content) resize(size int64) {
 	f.data = append(f.data, make([]byte, max(0, size-int64(len(f.data))))...)[:size]
 	f.there = append(f.there, make([]bool, max(0, size-int64(len(f.there))))...)[:size]
@@ -56,14 +57,14 @@ func (f *content) put(off int64, data []byte, now int64) {
 	f.modified(now)
 }
 
-// zero makes holes where the range is in the file.
+// zero punches a hole in the part of the range that is within the file.
 func (f *content) zero(off, length int64) {
 	for i := off; i < min(off+length, int64(len(f.data))); i++ {
 		f.data[i], f.there[i] = 0, false
 	}
 }
 
-// apply carries out an operation that needs no limits checked.
+// apply executes an operation, without checking size limits.
 func (w oracle) apply(op Op, data []byte, now int64) (kind errs.Kind, body []byte) {
 	switch op := op.(type) {
 	case Write:
@@ -143,7 +144,8 @@ func (f *content) setTimes(op SetTimes, now int64) {
 	}{{op.Atime, &f.a, AtimeSet}, {op.Mtime, &f.m, MtimeSet}} {
 		if s.t.Kind != TimeOmit {
 			f.set |= s.bit
-			if *s.field = now; s.t.Kind == TimeAt {
+			*s.field = now
+			if s.t.Kind == TimeAt {
 				*s.field = s.t.At
 			}
 		}
@@ -169,7 +171,7 @@ func (w oracle) clone(op Clone, now int64) (errs.Kind, []byte) {
 	return errs.OK, encodeSize(end - op.SrcOff)
 }
 
-// dump prints files byte by byte, a hole as a dot.
+// dump formats all files, with a dot for each byte of a hole.
 func (w oracle) dump() string {
 	var b strings.Builder
 	for ino := ids.Ino(1); ino <= files; ino++ {
@@ -192,7 +194,7 @@ func (w oracle) dump() string {
 	return b.String()
 }
 
-// dump prints the same from the queries.
+// dump formats the real state in the same way as oracle.dump.
 func (h *harness) dump(r index.Reader) string {
 	var b strings.Builder
 	for ino := ids.Ino(1); ino <= files; ino++ {
@@ -214,7 +216,7 @@ func (h *harness) dump(r index.Reader) string {
 	return b.String()
 }
 
-// program draws operations on a few small files.
+// generator produces random operations on a few small files.
 type program struct{ rng *rand.Rand }
 
 func (p program) ino() ids.Ino     { return 1 + ids.Ino(p.rng.IntN(files)) }
@@ -233,7 +235,7 @@ func (p program) op() (Op, []byte) {
 	switch p.rng.IntN(20) {
 	case 0, 1, 2, 3:
 		return Write{Ino: ino, Off: off, Quota: quota}, p.data(60)
-	case 4: // the same blocks again and again
+	case 4: // aligned blocks, to exercise exact overwrites
 		return Write{Ino: ino, Off: off / 16 * 16}, bytes.Repeat([]byte{'='}, 16)
 	case 5, 6:
 		return Append{Ino: ino, Quota: quota}, p.data(30)
@@ -267,7 +269,7 @@ func (p program) op() (Op, []byte) {
 	}
 }
 
-// many draws a few writes in one, which may overlap.
+// writeMany returns a WriteMany whose parts may overlap.
 func (p program) many(ino ids.Ino, quota ids.Quota) (Op, []byte) {
 	op, data := WriteMany{Ino: ino, Quota: quota}, []byte(nil)
 	for range 1 + p.rng.IntN(4) {
@@ -278,10 +280,10 @@ func (p program) many(ino ids.Ino, quota ids.Quota) (Op, []byte) {
 	return op, data
 }
 
-// TestRandomPrograms compares random programs with the oracle: every kind and result, the bytes, sizes
-// and times, which are also checked for O2, O3 and O6 after every operation, and every past state
-// again at the end (O4). A failed operation changes nothing (O5). A second replica with other places
-// in its log that commits many operations at once comes to the same results and digests (O1).
+// TestRandomPrograms runs random operations against the oracle. After each one it compares the
+// result, contents, sizes and times, checks O2, O3 and O6, and checks that a failure changed
+// nothing (O5). At the end it rereads historical states (O4). A second replica that has different
+// LSNs and commits in batches must produce the same results and digests (O1).
 func TestRandomPrograms(t *testing.T) {
 	seeds := 8
 	if testing.Short() {
@@ -292,16 +294,16 @@ func TestRandomPrograms(t *testing.T) {
 	}
 }
 
-// run is one random program.
+// run is the state of one random program.
 type run struct {
 	*harness
 	w       oracle
 	p       program
-	text    strings.Builder // what was done
+	text    strings.Builder // operations so far, for failure messages
 	past    map[hlc.Timestamp]string
-	digest  uint64 // of the state, to see that a failed operation changed nothing
+	digest  uint64 // digest after the previous operation
 	replica *harness
-	tx      *index.Tx // of the replica
+	tx      *index.Tx // the replica's open transaction
 }
 
 func newRun(t *testing.T, seed uint64) *run {
@@ -345,7 +347,7 @@ func (r *run) run() {
 	}
 }
 
-// one carries out an operation everywhere and compares.
+// applyAndCompare executes an operation on both replicas and the oracle, and compares them.
 func (r *run) one(op Op, data []byte) {
 	fmt.Fprintf(&r.text, "%d %T%+v %q\n", r.now+10, op, op, data)
 	kind, body := r.do(op, data)
@@ -354,7 +356,8 @@ func (r *run) one(op Op, data []byte) {
 		r.t.Fatalf("%s%v %x, want %v %x", &r.text, kind, body, want, wantBody)
 	}
 	before := r.digest
-	if r.digest = Digest(r.r()); kind != errs.OK && r.digest != before {
+	r.digest = Digest(r.r())
+	if kind != errs.OK && r.digest != before {
 		r.t.Fatalf("O5: %sfailed and changed the state", &r.text)
 	}
 	if r.tx == nil {
@@ -372,7 +375,7 @@ func (r *run) one(op Op, data []byte) {
 	r.seeks()
 }
 
-// seeks compares SeekData and SeekHole with the oracle at one place.
+// checkSeeks compares SeekData and SeekHole with the oracle at a random offset.
 func (r *run) seeks() {
 	ino, off := r.p.ino(), r.p.upTo(800)
 	var there []bool

@@ -9,8 +9,8 @@ import (
 	"dfs/internal/index"
 )
 
-// Stat returns a file's attributes. ok is false for a file that was never changed since it was made:
-// it is empty, and its times are those of its inode.
+// Stat returns a file's attributes. ok is false if the file has not been modified since its
+// creation; it is then empty and has its inode's times.
 func Stat(r index.Reader, ino ids.Ino) (a Attr, ok bool) {
 	v, ok := r.Get(AttrKey(ino))
 	if !ok {
@@ -23,17 +23,17 @@ func Stat(r index.Reader, ino ids.Ino) (a Attr, ok bool) {
 	return a, true
 }
 
-// Piece is a part of a file: a hole, which reads as zeros, or bytes in the log.
+// A Piece is a range of a file that is either a hole or contiguous data in the log.
 type Piece struct {
 	FileOff int64
 	Len     int64
 	Hole    bool
-	LSN     uint64 // of the record that has the bytes
-	Off     int64  // where they begin in the data of the record
+	LSN     uint64 // log record that holds the data
+	Off     int64  // offset within the record's data
 }
 
-// Map calls fn for the pieces of [off, off+length), in order and without gaps, until fn returns false,
-// and returns how many bytes they had. It ends at the end of the file.
+// Map calls fn for consecutive pieces of [off, off+length) until fn returns false or the file ends.
+// It returns the total length of the pieces passed to fn.
 func Map(r index.Reader, ino ids.Ino, off, length int64, fn func(Piece) bool) int64 {
 	a, _ := Stat(r, ino)
 	if off < 0 || length <= 0 || off >= a.Size {
@@ -49,9 +49,9 @@ func Map(r index.Reader, ino ids.Ino, off, length int64, fn func(Piece) bool) in
 	return m.at - off
 }
 
-// mapping is the state of a Map.
+// mapping is the state of a call to Map.
 type mapping struct {
-	at, to  int64 // what is left to be told
+	at, to  int64 // the range not yet emitted
 	fn      func(Piece) bool
 	stopped bool
 }
@@ -61,7 +61,7 @@ func (m *mapping) emit(p Piece) {
 	m.stopped = !m.fn(p)
 }
 
-// extent tells of an extent, and of the hole before it if there is one.
+// emitExtent emits an extent and any hole before it, and reports whether to continue.
 func (m *mapping) extent(e Extent) bool {
 	if e.FileOff > m.at {
 		m.emit(Piece{FileOff: m.at, Len: e.FileOff - m.at, Hole: true})
@@ -74,8 +74,8 @@ func (m *mapping) extent(e Extent) bool {
 	return !m.stopped
 }
 
-// extents tells of all extents. A read that begins where an extent does and needs no other is answered
-// by one lookup by key, which the index has in memory.
+// emitExtents emits all extents in the range. A read that starts at an extent boundary and stays
+// within that extent needs only a point lookup, which the index caches.
 func (m *mapping) extents(r index.Reader, ino ids.Ino, epoch Epoch) {
 	e, ok := extentAt(r, ino, epoch, m.at)
 	if !ok {
@@ -88,7 +88,8 @@ func (m *mapping) extents(r index.Reader, ino ids.Ino, epoch Epoch) {
 	scanExtents(r, ino, epoch, m.at, m.to, m.extent)
 }
 
-// SeekData returns the first offset from off on that holds data; ok is false if there is none.
+// SeekData returns the first offset at or after off that holds data, like SEEK_DATA in lseek(2). ok
+// is false if there is none.
 func SeekData(r index.Reader, ino ids.Ino, off int64) (at int64, ok bool) {
 	Map(r, ino, off, MaxSize-off, func(p Piece) bool {
 		if !p.Hole {
@@ -99,12 +100,13 @@ func SeekData(r index.Reader, ino ids.Ino, off int64) (at int64, ok bool) {
 	return at, ok
 }
 
-// SeekHole returns the first offset from off on that holds none, which is at the latest the end of the
-// file; ok is false if off is there already or beyond.
+// SeekHole returns the first offset at or after off that is in a hole, like SEEK_HOLE in lseek(2).
+// The end of the file counts as a hole. ok is false if off is at or past the end.
 func SeekHole(r index.Reader, ino ids.Ino, off int64) (at int64, ok bool) {
 	Map(r, ino, off, MaxSize-off, func(p Piece) bool {
 		ok = true
-		if at = p.FileOff; !p.Hole {
+		at = p.FileOff
+		if !p.Hole {
 			at += p.Len
 		}
 		return !p.Hole
@@ -112,10 +114,10 @@ func SeekHole(r index.Reader, ino ids.Ino, off int64) (at int64, ok bool) {
 	return at, ok
 }
 
-// Usage returns the bytes in extents of all files. Shared ones count once for each file.
+// Usage returns the total bytes in live extents. Shared data counts once per file.
 func Usage(r index.Reader) int64 { return loadCounters(r).bytes }
 
-// Charged returns the bytes in extents of the files that count for a quota.
+// Charged returns the bytes that this shard charges to a quota.
 func Charged(r index.Reader, q ids.Quota) int64 {
 	v, ok := r.Get(quotaKey(q))
 	if !ok {
@@ -124,15 +126,15 @@ func Charged(r index.Reader, q ids.Quota) int64 {
 	d := decoder{Decoder: codec.NewDecoder(v)}
 	n := d.size()
 	if !d.Done() {
-		panicf("O6: bytes %x of quota %d cannot be read", v, q)
+		panicf("O6: malformed usage record %x of quota %d", v, q)
 	}
 	return n
 }
 
-// Garbage says whether there is something for Purge to do.
+// HasGarbage reports whether any extents await Purge.
 func Garbage(r index.Reader) bool { return loadCounters(r).garbage > 0 }
 
-// firstGarbage returns the first body that is garbage.
+// firstGarbage returns the first epoch that awaits Purge.
 func firstGarbage(r index.Reader) (ino ids.Ino, epoch Epoch, ok bool) {
 	from, to := tableRange(tableGarbage)
 	r.Scan(from, to, func(k, _ []byte) bool {
@@ -143,8 +145,8 @@ func firstGarbage(r index.Reader) (ino ids.Ino, epoch Epoch, ok bool) {
 	return ino, epoch, ok
 }
 
-// freshEpoch returns an epoch of a file without attributes, none of whose extents are left from a file
-// that was dropped.
+// freshEpoch returns the initial epoch for a file without attributes. It skips epochs that still
+// have extents from an earlier Drop of the same inode.
 func freshEpoch(r index.Reader, ino ids.Ino) Epoch {
 	if !Garbage(r) {
 		return 0
@@ -157,8 +159,8 @@ func freshEpoch(r index.Reader, ino ids.Ino) Epoch {
 	return epoch + 1
 }
 
-// Digest is a hash over all records but for the places in the log, which differ between replicas. It
-// does not depend on how the records are stored or on what the past was.
+// Digest hashes all records, for comparing replicas. It ignores log positions, which differ between
+// replicas, and is independent of the storage layout and of older versions.
 func Digest(r index.Reader) uint64 {
 	h := sha256.New()
 	var buf []byte

@@ -12,9 +12,10 @@ import (
 	"dfs/internal/ids"
 )
 
-// The scripts in testdata tell what each operation does, with every error. A line is an operation with
-// the inode number and then the numbers of its fields, in order; data is written as text, TEXT*N. After
-// each line O2, O3 and O6 are checked, and after a failure that nothing changed (O5).
+// TestScripts runs the golden scripts in testdata, which cover each operation and its errors. An
+// input line is a verb, an inode number and the remaining fields in order. Data is TEXT, or TEXT*N
+// for N repetitions. After each operation the test checks O2, O3 and O6, and that a failure changed
+// nothing (O5).
 func TestScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata/scripts", func(t *testing.T, path string) {
 		h := newHarness(t)
@@ -22,7 +23,8 @@ func TestScripts(t *testing.T) {
 			h.t = t
 			var out strings.Builder
 			for _, line := range strings.Split(d.Input, "\n") {
-				if line = strings.TrimSpace(line); line != "" {
+				line = strings.TrimSpace(line)
+				if line != "" {
 					fmt.Fprintf(&out, "%s: %s\n", line, h.line(strings.Fields(line)))
 				}
 			}
@@ -55,7 +57,7 @@ func (f args) has(word string) bool {
 	return false
 }
 
-// time reads omit, now or a number.
+// time parses "omit", "now" or a number.
 func (f args) time(i int) Time {
 	switch f[i] {
 	case "omit":
@@ -74,7 +76,7 @@ func text(w string) string {
 	return w
 }
 
-// line carries out one line of a script and returns the answer.
+// runLine executes one script line and returns its output.
 func (h *harness) line(words []string) string {
 	if out, ok := h.query(words[0], words[1:]); ok {
 		return out
@@ -110,7 +112,7 @@ func orErr(err error) string {
 	return ""
 }
 
-// op makes the operation of a line, with its data.
+// op builds the operation and payload for a script line.
 func (h *harness) op(verb string, f args) (Op, string) {
 	keep := f.has("keepsize")
 	switch verb {
@@ -160,7 +162,7 @@ func (h *harness) op(verb string, f args) (Op, string) {
 	return nil, ""
 }
 
-// query answers the lines that ask.
+// query executes a verb that is not an operation, and reports whether it knew the verb.
 func (h *harness) query(verb string, f args) (string, bool) {
 	r := h.r()
 	switch verb {
@@ -170,7 +172,7 @@ func (h *harness) query(verb string, f args) (string, bool) {
 			return "no record", true
 		}
 		return describe(a), true
-	case "map": // with the bytes, and a dot for each byte of a hole
+	case "map": // INO [OFFSET LENGTH]: list the pieces and their data
 		off, length := int64(0), int64(MaxSize)
 		if len(f) > 1 {
 			off, length = f.num(1), f.num(2)

@@ -1,24 +1,26 @@
-// Package retention says which moments of the past are kept. It is pure arithmetic on timestamps: the state that it
-// works on is a record of package namespace, so that every node answers alike, and who deletes what no kept moment
-// sees does that on its own, whenever it likes.
+// Package retention computes which timestamps remain available for historical reads. It is pure
+// arithmetic. Package namespace replicates the result, so that all nodes agree on it, and each node
+// independently garbage-collects data that is invisible at every retained timestamp.
 //
-// Every moment since Kept.From is kept, and before it single ones, the cuts:
+// All timestamps from Retained.From onwards are retained. Before that, only individual retention
+// points are:
 //
 //	          From                 now
 //	|  |  |  | ##########################
-//	Cuts
+//	Points
 //
-// As time passes From moves forward by Policy.Next, and leaves behind a cut at each full hour, day or whatever the
-// policy says, and at each snapshot. A reader who asks for a moment that is gone gets the last one kept before it.
+// As time passes, Policy.Next advances From and leaves a point at each snapshot and each period
+// boundary of the policy, such as every hour or day. A read at an expired timestamp resolves to the
+// latest retained one before it.
 //
-// Invariants
+// # Invariants
 //
-//	R1  what was let go does not come back: each moment that Next keeps was kept before.
-//	R2  a snapshot is kept while it is listed.
-//	R3  within the reach of a tier there is a cut in each of its periods, unless R1 forbids it.
-//	R4  Next is idempotent, and does not depend on how often it was called on the way.
-//	R5  Resolve(t) is the last kept moment at or before t, First(t) the first at or after it, and Any(since, until) says
-//	    whether one lies in [since, until).
+//	R1  Expiry is permanent: Next retains only timestamps that were retained before.
+//	R2  A snapshot's timestamp is retained as long as the snapshot exists.
+//	R3  A tier has a point in every period within its duration, unless R1 forbids it.
+//	R4  Next is idempotent, and its result does not depend on how often it ran earlier.
+//	R5  Resolve(t) is the last retained timestamp at or before t, First(t) is the first at or after
+//	    t, and Any(since, until) reports whether there is one in [since, until).
 //
 // R3 and R4 hold for policies whose periods divide each other, as hours and days do.
 package retention

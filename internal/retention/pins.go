@@ -8,12 +8,12 @@ import (
 	"dfs/internal/ids"
 )
 
-// A Pin protects a discarded moment, or part of it, from deletion on one node while programs there
-// still read it.
+// A Pin protects some or all inodes at an expired timestamp from garbage collection on one node,
+// while applications there still read them.
 type Pin struct {
 	At   hlc.Timestamp
-	All  bool      // the whole moment is pinned
-	Inos []ids.Ino // otherwise the pinned inodes, ascending
+	All  bool      // every inode is pinned
+	Inos []ids.Ino // the pinned inodes in ascending order, unless All is set
 }
 
 // Covers reports whether the pin protects the records of an inode. Records that belong to no inode

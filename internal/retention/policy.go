@@ -9,36 +9,37 @@ import (
 	"dfs/internal/hlc"
 )
 
-// Forever is the All of a policy that lets nothing go.
+// Forever is the value of Policy.All that disables expiry.
 const Forever time.Duration = math.MaxInt64
 
 // Limits of a policy.
 const (
 	MaxTiers = 8
-	MaxCuts  = 4096 // that its tiers keep in all
+	MaxCuts  = 4096 // retention points across all tiers
 )
 
-// Policy says how much of the past is worth keeping.
+// Policy specifies how much history to retain.
 type Policy struct {
-	All  time.Duration // every moment of so long back
-	Thin []Tier        // and further back one from time to time
+	All  time.Duration // every timestamp up to this age is retained
+	Thin []Tier        // periodic retention points for older history
 }
 
-// Tier keeps one moment in each period, for so long. Periods are counted from the epoch of Unix: days begin at
-// midnight UTC.
+// A Tier retains one timestamp per period Every, up to the age For. Periods are aligned to the Unix
+// epoch, so days begin at midnight UTC.
 type Tier struct{ Every, For time.Duration }
 
 const day = 24 * time.Hour
 
-// Calendar is the policy that keeps every moment for some time, one an hour for longer, and one a day for longer still.
+// Calendar returns a policy that retains every timestamp, one per hour and one per day, each up to
+// the given age.
 func Calendar(all, hourly, daily time.Duration) Policy {
 	return Policy{All: all, Thin: []Tier{{Every: time.Hour, For: hourly}, {Every: day, For: daily}}}
 }
 
-// Default is the policy of a cluster that was given no other.
+// Default returns the policy that applies until one is set.
 func Default() Policy { return Calendar(day, 7*day, 30*day) }
 
-// Times are the arguments of Calendar.
+// Durations returns the policy's ages in the form that Calendar takes.
 func (p Policy) Times() (all, hourly, daily time.Duration) {
 	for _, t := range p.Thin {
 		switch t.Every {
@@ -51,27 +52,28 @@ func (p Policy) Times() (all, hourly, daily time.Duration) {
 	return p.All, hourly, daily
 }
 
-// Validate says what is wrong with a policy.
+// Validate returns an errs.Invalid error if the policy is malformed or exceeds the limits.
 func (p Policy) Validate() error {
 	if p.All <= 0 {
-		return errs.New(errs.Invalid, "the time for which everything is kept must be more than 0, not %v", p.All)
+		return errs.New(errs.Invalid, "the retention period for full history must be positive, not %v", p.All)
 	}
 	if len(p.Thin) > MaxTiers {
-		return errs.New(errs.Invalid, "%d tiers are more than %d", len(p.Thin), MaxTiers)
+		return errs.New(errs.Invalid, "%d retention tiers exceed the limit of %d", len(p.Thin), MaxTiers)
 	}
 	cuts := time.Duration(0)
 	for _, t := range p.Thin {
 		if t.Every <= 0 || t.For < 0 {
-			return errs.New(errs.Invalid, "one moment every %v for %v makes no sense", t.Every, t.For)
+			return errs.New(errs.Invalid, "invalid retention tier: every %v for %v", t.Every, t.For)
 		}
-		if cuts += t.For / t.Every; cuts > MaxCuts {
-			return errs.New(errs.Invalid, "that would keep more than %d single moments", MaxCuts)
+		cuts += t.For / t.Every
+		if cuts > MaxCuts {
+			return errs.New(errs.Invalid, "the policy would retain more than %d points in time", MaxCuts)
 		}
 	}
 	return nil
 }
 
-// Next returns what is kept from now on, where k was kept until now and snapshots are exempt (R1 to R4).
+// Next returns the subset of k that is still retained at now. Snapshots never expire (R1 to R4).
 func (p Policy) Next(k Kept, snapshots []hlc.Timestamp, now hlc.Timestamp) Kept {
 	next := Kept{From: max(k.From, back(now, p.All))}
 	for _, cut := range k.Cuts {
@@ -94,21 +96,22 @@ func (p Policy) Next(k Kept, snapshots []hlc.Timestamp, now hlc.Timestamp) Kept 
 	return next
 }
 
-// Worth says whether going on from k to next is worth an operation, and what every node does after it: a hundredth of the
-// time for which everything is kept has passed, or a cut goes.
+// ShouldAdvance reports whether moving from k to next justifies an operation and the garbage
+// collection that follows on every node. It does if a point expires, or if From advances by 1% of
+// All and at least a second.
 func (p Policy) Worth(k, next Kept) bool {
 	step := max(p.All/100, time.Second)
 	return next.From-k.From >= hlc.Timestamp(step) || slices.ContainsFunc(k.Cuts, func(cut hlc.Timestamp) bool { return !next.Has(cut) })
 }
 
-// wants says whether the policy goes on keeping this cut.
+// retains reports whether the policy still retains a point at now.
 func (p Policy) wants(cut, now hlc.Timestamp) bool {
 	return cut >= back(now, p.All) || slices.ContainsFunc(p.Thin, func(t Tier) bool {
 		return cut%hlc.Timestamp(t.Every) == 0 && cut >= back(now, t.For)
 	})
 }
 
-// back returns the moment so long before now, or the beginning of time.
+// ago returns now minus span, but at least 0.
 func back(now hlc.Timestamp, span time.Duration) hlc.Timestamp {
 	return max(0, now-hlc.Timestamp(span))
 }

@@ -6,13 +6,14 @@ import (
 	"dfs/internal/hlc"
 )
 
-// Kept says which moments are kept: every one since From, and the Cuts before it. The zero value keeps everything.
+// Retained is a set of timestamps: all from From onwards, plus the earlier Points. The zero value
+// retains everything.
 type Kept struct {
 	From hlc.Timestamp
 	Cuts []hlc.Timestamp // ascending, all before From
 }
 
-// Resolve returns the last kept moment at or before t, if there is one (R5).
+// Resolve returns the last retained timestamp at or before t, if there is one (R5).
 func (k Kept) Resolve(t hlc.Timestamp) (cut hlc.Timestamp, ok bool) {
 	if t >= k.From {
 		return t, true
@@ -27,13 +28,13 @@ func (k Kept) Resolve(t hlc.Timestamp) (cut hlc.Timestamp, ok bool) {
 	return k.Cuts[i-1], true
 }
 
-// Has says whether the moment t itself is kept.
+// Has reports whether t is retained.
 func (k Kept) Has(t hlc.Timestamp) bool {
 	cut, ok := k.Resolve(t)
 	return ok && cut == t
 }
 
-// First returns the first kept moment at or after t (R5).
+// First returns the first retained timestamp at or after t (R5).
 func (k Kept) First(t hlc.Timestamp) hlc.Timestamp {
 	if t >= k.From {
 		return t
@@ -44,5 +45,5 @@ func (k Kept) First(t hlc.Timestamp) hlc.Timestamp {
 	return k.From
 }
 
-// Any says whether a kept moment sees what was valid from since until just before until (R5).
+// Any reports whether [since, until) contains a retained timestamp (R5).
 func (k Kept) Any(since, until hlc.Timestamp) bool { return k.First(since) < until }

@@ -13,7 +13,7 @@ import (
 	"dfs/tests/testenv"
 )
 
-// small is a policy whose every moment can be looked at.
+// small returns a policy short enough to check every timestamp.
 func small() Policy { return Policy{All: 20, Thin: []Tier{{Every: 5, For: 60}, {Every: 20, For: 200}}} }
 
 func moments(k Kept, until hlc.Timestamp) []hlc.Timestamp {
@@ -26,7 +26,7 @@ func moments(k Kept, until hlc.Timestamp) []hlc.Timestamp {
 	return all
 }
 
-// R1, R2 and R3, while time passes in steps of any length, snapshots come and go, and the policy changes.
+// R1, R2 and R3 hold under random time steps, snapshot changes and policy changes.
 func TestNext(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 60) {
 		rng := rand.New(rand.NewPCG(seed, 1))
@@ -51,7 +51,7 @@ func TestNext(t *testing.T) {
 			after := moments(next, now+1)
 			for _, m := range after {
 				if !slices.Contains(before, m) {
-					t.Fatalf("R1: seed %d: %v came back at %v: %+v, then %+v", seed, m, now, k, next)
+					t.Fatalf("R1: seed %d: expired timestamp %v is retained at %v: %+v, then %+v", seed, m, now, k, next)
 				}
 			}
 			for _, m := range before {
@@ -60,17 +60,18 @@ func TestNext(t *testing.T) {
 					wanted = wanted || m%hlc.Timestamp(tier.Every) == 0 && m >= now-hlc.Timestamp(tier.For)
 				}
 				if kept := slices.Contains(after, m); kept != (wanted || m >= next.From) {
-					t.Fatalf("R2, R3: seed %d: at %v %v is kept: %v; %+v, snapshots %v, policy %+v", seed, now, m, kept, next, snapshots, p)
+					t.Fatalf("R2, R3: seed %d: at %v, Has(%v) = %v; %+v, snapshots %v, policy %+v", seed, now, m, kept, next, snapshots, p)
 				}
 			}
-			if k = next; !slices.IsSorted(k.Cuts) || len(k.Cuts) > 0 && k.Cuts[len(k.Cuts)-1] >= k.From {
-				t.Fatalf("seed %d: cuts not ascending before From: %+v", seed, k)
+			k = next
+			if !slices.IsSorted(k.Cuts) || len(k.Cuts) > 0 && k.Cuts[len(k.Cuts)-1] >= k.From {
+				t.Fatalf("seed %d: points are not sorted and before From: %+v", seed, k)
 			}
 		}
 	}
 }
 
-// R4: it does not matter when, or how often, somebody looked.
+// R4: the result does not depend on when or how often Next ran.
 func TestNextOnTheWay(t *testing.T) {
 	p := small()
 	snapshots := []hlc.Timestamp{7, 133, 512}
@@ -86,7 +87,7 @@ func TestNextOnTheWay(t *testing.T) {
 	}
 }
 
-// R5, compared with looking at every moment.
+// R5: the queries agree with an exhaustive search.
 func TestResolveAndAny(t *testing.T) {
 	for _, k := range []Kept{{}, {From: 9}, {From: 20, Cuts: []hlc.Timestamp{3, 4, 11}}, {From: 12, Cuts: []hlc.Timestamp{0}}} {
 		kept := moments(k, 30)
@@ -104,12 +105,12 @@ func TestResolveAndAny(t *testing.T) {
 			for until := range hlc.Timestamp(30) {
 				want := slices.ContainsFunc(kept, func(m hlc.Timestamp) bool { return m >= since && m < until })
 				if got := k.Any(since, until); got != want {
-					t.Errorf("R5: %+v has one in [%v, %v): %v", k, since, until, got)
+					t.Errorf("R5: %+v: Any(%v, %v) = %v", k, since, until, got)
 				}
 			}
 		}
 		if !k.Any(5, hlc.Latest) {
-			t.Errorf("R5: %+v does not see what is valid now", k)
+			t.Errorf("R5: %+v does not retain a current version", k)
 		}
 	}
 }
@@ -118,7 +119,7 @@ func TestForeverKeepsEverything(t *testing.T) {
 	p := Policy{All: Forever, Thin: Default().Thin}
 	now := hlc.FromTime(time.Date(2026, 11, 22, 10, 42, 0, 0, time.UTC))
 	if k := p.Next(Kept{}, nil, now); k.From != 0 || len(k.Cuts) != 0 {
-		t.Errorf("kept %+v", k)
+		t.Errorf("retained %+v, want everything", k)
 	}
 }
 

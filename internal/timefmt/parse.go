@@ -114,7 +114,8 @@ func (f fields) instant(now time.Time) (time.Time, error) {
 		if h < 1 || h > 12 {
 			return time.Time{}, errSyntax
 		}
-		if h %= 12; strings.EqualFold(f["meridiem"], "pm") {
+		h %= 12
+		if strings.EqualFold(f["meridiem"], "pm") {
 			h += 12
 		}
 	}

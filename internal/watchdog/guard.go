@@ -15,11 +15,11 @@ import (
 	"dfs/internal/mountpoint"
 )
 
-// guardVariable passes the process ID of the helper to the new program.
+// guardVariable passes the process ID of the helper to the new binary.
 const guardVariable = "DFS_EXEC_GUARD"
 
-// GuardExec calls exec, which replaces this program and passes on its environment. If SIGTERM or
-// SIGINT kills the process before the new program calls [ReleaseGuard], a helper detaches the
+// GuardExec calls exec, which replaces this binary and passes on its environment. If SIGTERM or
+// SIGINT kills the process before the new binary calls [ReleaseGuard], a helper detaches the
 // mount of source at path (WD3). After any other death the mount stays, as it does after a crash.
 //
 // The caller's handler for the two signals must cancel ctx. If one has arrived already, GuardExec
@@ -44,7 +44,7 @@ func GuardExec(ctx context.Context, path, source string, exec func() error) erro
 	}
 	defer os.Unsetenv(guardVariable)
 
-	// A signal caught after the check below would be lost with this program's memory.
+	// A signal caught after the check below would be lost with the process image.
 	defer makeFatal(unix.SIGINT)()
 	defer makeFatal(unix.SIGTERM)()
 	signal.Stop(caught) // waits for signals that are being delivered
@@ -68,7 +68,7 @@ func makeFatal(sig unix.Signal) (restore func()) {
 	return func() { swap(old) }
 }
 
-// ReleaseGuard stops the helper that the previous program started in [GuardExec], if there is one.
+// ReleaseGuard stops the helper that the previous binary started in [GuardExec], if there is one.
 // The caller must already handle SIGTERM and SIGINT.
 func ReleaseGuard() {
 	pid, err := strconv.Atoi(os.Getenv(guardVariable))

@@ -49,7 +49,7 @@ func dying(pid int) bool {
 		key, value, _ := strings.Cut(line, ":")
 		field[key] = strings.TrimSpace(value)
 	}
-	if strings.HasPrefix(field["State"], "Z") { // of the main thread
+	if strings.HasPrefix(field["State"], "Z") { // the main thread is a zombie
 		return field["Threads"] != "1"
 	}
 	pending, _ := strconv.ParseUint(field["SigPnd"], 16, 64)

@@ -3,7 +3,7 @@ package mutants
 // sweeping holds the bugs that would delete too much, or leave what nobody finds.
 var sweeping = []mutant{
 	one("a sweep forgets the single moments that are kept", simulation, "internal/fsmachine/machine.go",
-		"retained.Any(since, until)", "retention.Kept{From: retained.From}.Any(since, until)"),
+		"retained.Any(since, until)", "max(since, retained.From) < until"),
 	one("garbage collection marks only current extents", simulation, "internal/index/sweep.go",
 		"if going {", "if going && lo == nil {"),
 	one("the liveness of a copy is looked up by its own LSN", "./versionlog TestCompact", "versionlog/compact.go",

@@ -9,20 +9,23 @@ import (
 	"dfs/internal/ids"
 )
 
-// SetLock takes a lock, in place of what the owner has in the range. If somebody else's lock stands in the way it is
-// not taken; with Wait, the owner then waits for it in the table, and gets it when the way is free. Whether that has
-// happened is found out by the same operation again. A Whole lock that the owner has of the other sort is given up
-// first, as flock(2) does. Result: LockResult. Kinds: Deadlock, NoLocks.
+// SetLock acquires a lock, replacing the owner's locks in the range. If another owner holds a
+// conflicting lock, the request is denied or, with Wait, queued until the conflict ends.
+// Resubmitting the operation tells whether it has been granted. As in flock(2), converting a Flock
+// lock to the other mode releases it first.
+//
+// Result: LockResult. Errors: Deadlock, NoLocks.
 type SetLock struct {
-	Ino    ids.Ino // whether there is such a file does not matter
+	Ino    ids.Ino // the inode need not exist
 	Lock   Lock
 	Wait   bool
-	Ticket uint64 // tells what one owner waits for apart
-	// Detect makes the wait part of the search for deadlocks: it is of a process, not of an open file.
+	Ticket uint64 // distinguishes concurrent requests of one owner
+	// Detect enables deadlock detection. It is set if the owner is a process, not an open file.
 	Detect bool
 }
 
-// Unlock gives up what an owner has of a family in a range. Result: none. Kinds: NoLocks, if what is left would be too many pieces.
+// Unlock releases an owner's flock or fcntl locks in a range. Result: none. Errors: NoLocks if
+// splitting a lock would leave too many.
 type Unlock struct {
 	Ino        ids.Ino
 	Owner      LockOwner
@@ -30,31 +33,32 @@ type Unlock struct {
 	Start, End uint64
 }
 
-// TestLock asks what stands in the way of a lock. Result: LockResult.
+// TestLock finds a conflicting lock, like F_GETLK. Result: LockResult.
 type TestLock struct {
 	Ino  ids.Ino
 	Lock Lock
 }
 
-// CancelLock ends the wait for a lock. Result: LockResult, Granted if there was no wait any more.
+// CancelLock removes a queued request. Result: LockResult, with Granted set if the request was no
+// longer queued.
 type CancelLock struct {
 	Ino    ids.Ino
 	Owner  LockOwner
 	Ticket uint64
 }
 
-// ReleaseNode gives up all locks of a node's lives up to an incarnation, and ends their waits: that node has left, or
-// has started anew. Result: none.
+// ReleaseNode removes the locks and queued requests of a node that has left or restarted, for all
+// incarnations up to and including Incarnation. Result: none.
 type ReleaseNode struct {
 	Node        ids.NodeID
 	Incarnation uint32
 }
 
-// LockResult is what SetLock, TestLock and CancelLock return.
+// LockResult is the result of SetLock, TestLock and CancelLock.
 type LockResult struct {
 	Granted bool
-	Waiting bool // SetLock: the owner waits in the table
-	Holder  Lock // what stands in the way, unless Granted
+	Waiting bool // the SetLock request is queued
+	Holder  Lock // the conflicting lock, unless Granted
 }
 
 func (r LockResult) encode() []byte {
@@ -62,7 +66,7 @@ func (r LockResult) encode() []byte {
 	return r.Holder.append(b, false)
 }
 
-// DecodeLockResult reads the result of SetLock, TestLock and CancelLock.
+// DecodeLockResult parses the result of SetLock, TestLock and CancelLock.
 func DecodeLockResult(b []byte) (LockResult, error) {
 	d := decoder{codec.NewDecoder(b)}
 	r := LockResult{Granted: d.Bool(), Waiting: d.Bool()}
@@ -70,13 +74,13 @@ func DecodeLockResult(b []byte) (LockResult, error) {
 	return r, d.resultErr("lock", b)
 }
 
-// ChangesLocks says of an encoded operation whether it may end somebody's wait for a lock.
+// ChangesLocks reports whether an encoded operation may end a wait for a lock.
 func ChangesLocks(op []byte) bool {
 	return len(op) > 0 && code(op[0]) >= codeSetLock && code(op[0]) <= codeReleaseNode
 }
 
-// TakesLocks says whose locks an encoded operation gives up, if that is not the node that submits it: those of another node's lives
-// up to an incarnation.
+// RevokesLocks reports whether an encoded operation submitted by one node releases locks of
+// another. If so, it returns that node and the highest incarnation affected.
 func TakesLocks(op []byte, by ids.NodeID) (from ids.NodeID, incarnation uint32, ok bool) {
 	if len(op) == 0 || code(op[0]) != codeUnlock && code(op[0]) != codeReleaseNode {
 		return 0, 0, false
@@ -90,40 +94,40 @@ func TakesLocks(op []byte, by ids.NodeID) (from ids.NodeID, incarnation uint32, 
 	return from, incarnation, from != by && from != 0
 }
 
-// Nothing returns an encoded operation that changes nothing, and is no error.
+// NoOp returns an encoded operation that succeeds and changes nothing.
 func Nothing() []byte { return ReleaseNode{}.Encode() }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o SetLock) Encode() []byte {
 	b := binary.AppendUvarint(append(make([]byte, 0, 64), byte(codeSetLock)), uint64(o.Ino))
 	b = codec.AppendBool(o.Lock.append(b, o.Detect), o.Wait)
 	return binary.AppendUvarint(b, o.Ticket)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Unlock) Encode() []byte {
 	b := binary.AppendUvarint(append(make([]byte, 0, 64), byte(codeUnlock)), uint64(o.Ino))
 	l := Lock{Owner: o.Owner, Whole: o.Whole, Start: o.Start, End: o.End}
 	return l.append(b, false)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o TestLock) Encode() []byte {
 	return o.Lock.append(binary.AppendUvarint([]byte{byte(codeTestLock)}, uint64(o.Ino)), false)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o CancelLock) Encode() []byte {
 	return codec.AppendUvarints([]byte{byte(codeCancelLock)}, uint64(o.Ino),
 		uint64(o.Owner.Node), uint64(o.Owner.Incarnation), o.Owner.ID, o.Ticket)
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o ReleaseNode) Encode() []byte {
 	return codec.AppendUvarints([]byte{byte(codeReleaseNode)}, uint64(o.Node), uint64(o.Incarnation))
 }
 
-// lockOp takes an operation on locks.
+// lockOp decodes a lock operation.
 func (d *decoder) lockOp(c code) Op {
 	switch c {
 	case codeSetLock:
@@ -163,7 +167,7 @@ func (o SetLock) apply(c *change) (errs.Kind, []byte) {
 		return errs.NoLocks, nil
 	case holder == nil:
 		f.set(o.Lock)
-		c.grant(o.Ino, &f) // less may be locked than before
+		c.grant(o.Ino, &f) // a downgrade may unblock waiters
 		changed = true
 	case o.Detect && c.deadlock(&f, &o.Lock):
 		return errs.Deadlock, nil
@@ -188,7 +192,8 @@ func (o SetLock) answer(holder *Lock, waiting bool) (errs.Kind, []byte) {
 	return errs.OK, res.encode()
 }
 
-// convert gives up the lock that an owner has of the other sort.
+// releaseForConversion drops the flock lock that l's owner holds in the other mode, and reports
+// whether there was one.
 func (f *fileLocks) convert(l *Lock) bool {
 	for i := range f.held {
 		if h := &f.held[i]; h.Whole && h.Owner == l.Owner && h.Exclusive != l.Exclusive {
@@ -199,7 +204,7 @@ func (f *fileLocks) convert(l *Lock) bool {
 	return false
 }
 
-// grant gives those who wait what they can have now, in the order in which they came.
+// grant grants, in FIFO order, every queued request that no longer conflicts.
 func (c *change) grant(ino ids.Ino, f *fileLocks) {
 	for i := 0; i < len(f.waiting); i++ {
 		w := f.waiting[i]
@@ -208,7 +213,7 @@ func (c *change) grant(ino ids.Ino, f *fileLocks) {
 		}
 		c.endWait(ino, f, i)
 		f.set(w.Lock)
-		i = -1 // it may have given up more than it got
+		i = -1 // start over: a downgrade may unblock earlier waiters
 	}
 }
 
@@ -231,10 +236,11 @@ func (c *change) saveLocks(ino ids.Ino, f *fileLocks) {
 	c.put(lockKey(ino), f.encode())
 }
 
-// maxSearch bounds the search for a deadlock: a circle of more processes is not found.
+// maxDeadlockSearch bounds the owners that deadlock detection visits. Longer cycles go undetected.
 const maxSearch = 4096
 
-// deadlock says whether an owner who waits for l, with the locks of its file as in f, would wait for itself.
+// wouldDeadlock reports whether waiting for l would close a cycle in the wait-for graph. f holds
+// the locks of l's file.
 func (c *change) deadlock(f *fileLocks, l *Lock) bool {
 	seen := map[LockOwner]bool{}
 	var next []LockOwner

@@ -19,7 +19,7 @@ func (h *harness) claim(o Claim) ClaimRecord {
 	return r.ClaimRecord
 }
 
-// T8: the first key has a token for ever; it may ask again, with another address until it has come.
+// T8: the first key owns a token permanently. It may retry, and change its address until it joins.
 func TestTokenIsClaimedOnce(t *testing.T) {
 	h := newHarness(t)
 	first := Claim{Token: TokenID{1}, Key: KeyHash{1}, Address: "a:1", Expires: 1000, Highest: 3}
@@ -30,33 +30,33 @@ func TestTokenIsClaimedOnce(t *testing.T) {
 	other := first
 	other.Key, other.Address, other.Highest = KeyHash{2}, "b:1", 9
 	if r := h.claim(other); r != got {
-		t.Errorf("T8: another key gets %+v", r)
+		t.Errorf("T8: claim with another key returned %+v", r)
 	}
 	first.Address, first.Highest = "a:2", 9
 	if r := h.claim(first); r.Node != 4 || r.Address != "a:2" {
-		t.Errorf("asked again: %+v", r)
+		t.Errorf("retry returned %+v", r)
 	}
 	h.must(RaiseClaim{Token: first.Token, State: Closed})
-	h.must(RaiseClaim{Token: first.Token, State: Expected}) // it does not go back
+	h.must(RaiseClaim{Token: first.Token, State: Expected}) // ignored: the state never decreases
 	first.Address = "a:3"
 	if r := h.claim(first); r.State != Closed || r.Address != "a:2" {
-		t.Errorf("after it came: %+v", r)
+		t.Errorf("retry after joining returned %+v", r)
 	}
 	late := Claim{Token: TokenID{2}, Key: KeyHash{1}, Expires: int64(h.now) + 10}
 	if kind, _ := h.do(late); kind != errs.AccessDenied {
-		t.Errorf("expired: %v", kind)
+		t.Errorf("expired token: got %v, want AccessDenied", kind)
 	}
 	if r := h.claim(other); r.Key != (KeyHash{1}) {
-		t.Errorf("the used token is %+v", r)
+		t.Errorf("redeemed token changed owner: %+v", r)
 	}
 	if kind, _ := h.do(Claim{Token: TokenID{3}, Expires: 1 << 60, Highest: MaxNode}); kind != errs.Invalid {
-		t.Errorf("T8: numbers begin anew: %v", kind)
+		t.Errorf("T8: node ID above MaxNode: got %v, want Invalid", kind)
 	}
 	h.check()
 }
 
-// T8: of those that are expected one has a number, the one that asked last, and an address, the one that asked first. In logs of before
-// it was the last one too.
+// T8: among open claims, the last one wins a node ID and the first one wins an address. With
+// Displace, as in old logs, the last one wins the address too.
 func TestClaimsSupersede(t *testing.T) {
 	h := newHarness(t)
 	states := func() (all []string) {
@@ -76,7 +76,7 @@ func TestClaimsSupersede(t *testing.T) {
 	moved := claimOf(2, "a", 0)
 	for _, late := range []Claim{second, moved} {
 		if kind, _ := h.do(late); kind != errs.Exists {
-			t.Errorf("T8: node 3 is expected at the address that token %d wants: %v", late.Token[0], kind)
+			t.Errorf("T8: token %d claims the address of node 3: got %v, want Exists", late.Token[0], kind)
 		}
 	}
 	second.Displace = true
@@ -91,14 +91,14 @@ func TestClaimsSupersede(t *testing.T) {
 	h.now += 1<<40 + 40*24*3600e9
 	claim6 := Claim{Token: TokenID{6}, Key: KeyHash{6}, Address: "f", Expires: int64(h.now) + 1000}
 	if r := h.claim(claim6); r.Node != 6 {
-		t.Errorf("T8: the next is node %d", r.Node)
+		t.Errorf("T8: next node ID is %d, want 6", r.Node)
 	}
 	if got, want := states(), []string{"2 2 4", "3 2 5", "5 1 2", "6 2 6"}; !slices.Equal(got, want) {
-		t.Errorf("what is long over: got %q, want %q", got, want)
+		t.Errorf("after closed claims expired: got %q, want %q", got, want)
 	}
 }
 
-// T8: whatever comes in which order, a token has one key, and no two have one number but by replacing.
+// T8: in any order of operations, each token has one key and each allocated node ID has one token.
 func TestClaimsAtRandom(t *testing.T) {
 	rng := rand.New(rand.NewPCG(7, 7))
 	h := newHarness(t)
@@ -121,10 +121,10 @@ func TestClaimsAtRandom(t *testing.T) {
 			t.Fatalf("%v, %v", kind, err)
 		}
 		if k, used := holder[o.Token]; used && k != r.Key || !used && r.Key != o.Key {
-			t.Fatalf("T8: token %x was %x's, is %x's", o.Token, k, r.Key)
+			t.Fatalf("T8: token %x changed owner from %x to %x", o.Token, k, r.Key)
 		}
 		if by, given := number[r.Node]; given && by != o.Token {
-			t.Fatalf("T8: node %d came with two tokens", r.Node)
+			t.Fatalf("T8: node ID %d was allocated to two tokens", r.Node)
 		}
 		holder[o.Token], number[r.Node] = r.Key, o.Token
 		h.check()

@@ -12,22 +12,25 @@ import (
 	"dfs/internal/retention"
 )
 
-// SetPolicy changes how much of the past is kept; the next Thin follows it. Result: none. Kinds: Invalid.
+// SetPolicy sets the retention policy, which takes effect at the next Thin. Result: none. Errors:
+// Invalid.
 type SetPolicy struct{ Policy retention.Policy }
 
-// Thin lets go of the moments that the policy does not keep any more. Result: none.
+// Thin expires the timestamps that the policy no longer retains. Result: none.
 //
-// Now is the time by the clock of who proposes it. Where timestamps have run ahead of the time, because some clock was once
-// wrong by years, that is what the past is measured by: it would be gone otherwise.
+// Now is the proposer's wall clock. Age is measured from the earlier of Now and the operation's
+// timestamp. Otherwise a faulty clock that once pushed timestamps years ahead would expire all
+// history.
 type Thin struct{ Now hlc.Timestamp }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o SetPolicy) Encode() []byte { return appendPolicy([]byte{byte(codeSetPolicy)}, o.Policy) }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Thin) Encode() []byte { return binary.AppendVarint([]byte{byte(codeThin)}, int64(o.Now)) }
 
-// Retained returns the policy and which moments are kept. Before the first Thin that is all of them.
+// Retained returns the retention policy and the retained timestamps. All timestamps are retained
+// until the first Thin.
 func Retained(r index.Reader) (retention.Policy, retention.Kept) {
 	v, ok := r.Get(keptKey())
 	if !ok {
@@ -55,16 +58,16 @@ func (o Thin) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, nil
 }
 
-// Thinned returns the policy, what is kept, and what would be after a Thin at a moment.
+// PreviewThin returns the policy and the retained timestamps before and after a Thin at now.
 func Thinned(r index.Reader, now hlc.Timestamp) (policy retention.Policy, kept, next retention.Kept) {
 	policy, kept = Retained(r)
 	if root, err := Stat(r, ids.RootIno); err == nil {
-		kept.From = max(kept.From, hlc.Timestamp(root.Btime)) // there was nothing before
+		kept.From = max(kept.From, hlc.Timestamp(root.Btime)) // history starts with the root
 	}
 	return policy, kept, policy.Next(kept, SnapshotTimes(r), now)
 }
 
-// retainOp takes an operation on what is kept.
+// retentionOp decodes a retention or snapshot operation.
 func (d *decoder) retainOp(c code) Op {
 	switch c {
 	case codeSetPolicy:
@@ -97,7 +100,7 @@ func (d *decoder) policy() (p retention.Policy) {
 	return p
 }
 
-// encodeKept returns the record of policy and kept moments: each cut less the one before.
+// encodeRetention returns the retention record. Retention points are delta-encoded.
 func encodeKept(p retention.Policy, k retention.Kept) []byte {
 	b := codec.AppendUvarints(appendPolicy(nil, p), uint64(k.From), uint64(len(k.Cuts)))
 	last := hlc.Timestamp(0)
@@ -118,7 +121,7 @@ func decodeKept(v []byte) (p retention.Policy, k retention.Kept, err error) {
 		return last
 	})
 	if !d.Done() {
-		err = errs.New(errs.Corrupt, "the record of what is kept, of %d bytes, cannot be read", len(v))
+		err = errs.New(errs.Corrupt, "malformed retention record of %d bytes", len(v))
 	}
 	return p, k, err
 }

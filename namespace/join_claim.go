@@ -10,102 +10,106 @@ import (
 	"dfs/internal/index"
 )
 
-// TokenID tells tokens apart with which nodes come into the cluster.
+// TokenID identifies a join token.
 type TokenID [16]byte
 
 // KeyHash is the hash of a node's public key.
 type KeyHash [32]byte
 
-// ClaimState is how far a node is that came with a token. It only grows.
+// ClaimState is the progress of a joining node. It never decreases. A claim is open until its state
+// is Closed.
 type ClaimState byte
 
 // The states of a claim.
 const (
-	Claimed  ClaimState = 1 // it has its number; the node that it replaces is to go first
-	Expected ClaimState = 2 // it is to come into the configuration once it runs
-	Closed   ClaimState = 3 // it came, or is not to come any more
+	Claimed  ClaimState = 1 // the node has an ID, but the node it replaces must be removed first
+	Expected ClaimState = 2 // the node will be added to the configuration once it is running
+	Closed   ClaimState = 3 // the node has joined, or the claim was abandoned
 )
 
-// Claim uses a token: whoever is first has it, for ever. A new node gets a number that none had before. Asked again by
-// the same key it changes nothing but the address of one that has not come yet. Who has the number already, and has not come, is not
-// expected any more. Result: ClaimResult. Kinds: AccessDenied, if the token has expired; Exists, if another node is expected at the
-// address; Invalid.
+// Claim redeems a join token. The first key to claim a token owns it permanently, and a new node
+// gets an ID that was never used. A retry with the same key only updates the address, and only
+// while the claim is open. Any other open claim for the same node ID is closed.
+//
+// Result: ClaimResult. Errors: AccessDenied if the token has expired, Exists if another open claim
+// has the address, Invalid.
 type Claim struct {
 	Token   TokenID
 	Key     KeyHash
-	Address string     // where the node will listen
-	Expires int64      // of the token, nanoseconds since the unix epoch
-	Replace ids.NodeID // the number that it takes over, 0 for a new one
-	Highest ids.NodeID // a number that a node has
-	// Displace takes the address from who is expected there, instead of Exists. Only logs have it: the one that was first had its
-	// certificate by then, and the two fought for the address.
+	Address string     // the node's listen address
+	Expires int64      // token expiry, in nanoseconds since the Unix epoch
+	Replace ids.NodeID // ID of the node to replace, or 0 to allocate an ID
+	Highest ids.NodeID // highest ID known to be in use; an allocated ID is greater
+	// Displace closes an open claim with the same address instead of failing with Exists. It is
+	// supported only to replay old logs: the displaced node already had its certificate, so both
+	// nodes competed for the address.
 	Displace bool
 }
 
-// RaiseClaim brings a claim to a state, if it is not beyond it. Result: none.
+// AdvanceClaim moves a claim to State, unless the claim is already further along. Result: none.
 type RaiseClaim struct {
 	Token TokenID
 	State ClaimState
 }
 
-// ClaimRecord says who has a token.
+// ClaimRecord describes the node that redeemed a token.
 type ClaimRecord struct {
 	State   ClaimState
 	Key     KeyHash
 	Node    ids.NodeID
 	Address string
-	At      int64 // when it was used, nanoseconds since the unix epoch
+	At      int64 // time of redemption, in nanoseconds since the Unix epoch
 	Expires int64
 }
 
-// ClaimResult is what Claim returns: who has the token now.
+// ClaimResult is the result of Claim: the token's owner, which may be a different key.
 type ClaimResult struct{ ClaimRecord }
 
 // Limits of a claim.
 const (
 	MaxAddress = 1 << 10
-	// MaxNode bounds the numbers of nodes, far from where counting further would begin anew.
+	// MaxNode is the highest node ID. It is far below the point of wraparound.
 	MaxNode ids.NodeID = 1 << 30
-	// remembered is how long after it has expired a used token is still known to be that.
+	// claimRetention is how long a closed claim is stored after its token expires.
 	remembered = int64(30 * 24 * time.Hour)
 )
 
-// ChangesClaims says of an encoded operation whether other nodes may be expected after it.
+// ChangesClaims reports whether an encoded operation may change the join claims.
 func ChangesClaims(op []byte) bool {
 	if len(op) == 0 {
 		return false
 	}
 	c := code(op[0])
-	return c == codeClaim || c == codeClaimFree || c == codeRaiseClaim
+	return c == codeClaimDisplace || c == codeClaim || c == codeRaiseClaim
 }
 
-// Claims calls fn for every used token that is remembered, until fn returns false.
+// Claims calls fn for each stored claim until fn returns false.
 func Claims(r index.Reader, fn func(TokenID, ClaimRecord) bool) {
 	from, to := tableRange(tableClaim)
 	r.Scan(from, to, func(k, v []byte) bool { return fn(TokenID(k[1:]), mustClaim(k, v)) })
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o Claim) Encode() []byte {
-	c := codeClaimFree
+	c := codeClaim
 	if o.Displace {
-		c = codeClaim
+		c = codeClaimDisplace
 	}
 	b := append(append([]byte{byte(c)}, o.Token[:]...), o.Key[:]...)
 	b = binary.AppendVarint(codec.AppendBytes(b, o.Address), o.Expires)
 	return codec.AppendUvarints(b, uint64(o.Replace), uint64(o.Highest))
 }
 
-// Encode returns the operation's bytes.
+// Encode implements Op.
 func (o RaiseClaim) Encode() []byte {
 	return append(append([]byte{byte(codeRaiseClaim)}, o.Token[:]...), byte(o.State))
 }
 
-// claimOp takes an operation on claims.
+// claimOp decodes a claim operation.
 func (d *decoder) claimOp(c code) Op {
 	switch c {
-	case codeClaim, codeClaimFree:
-		o := Claim{Displace: c == codeClaim}
+	case codeClaimDisplace, codeClaim:
+		o := Claim{Displace: c == codeClaimDisplace}
 		copy(o.Token[:], d.Take(len(o.Token)))
 		copy(o.Key[:], d.Take(len(o.Key)))
 		o.Address, o.Expires = d.String(MaxAddress), d.Varint()
@@ -140,7 +144,7 @@ func (d *decoder) claim() (r ClaimRecord) {
 	return r
 }
 
-// DecodeClaimResult reads the result of Claim.
+// DecodeClaimResult parses the result of Claim.
 func DecodeClaimResult(b []byte) (ClaimResult, error) {
 	d := decoder{codec.NewDecoder(b)}
 	r := ClaimResult{d.claim()}
@@ -177,7 +181,7 @@ func (o Claim) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, r.encode()
 }
 
-// first notes who has the token from now on.
+// redeem records the first claim of a token.
 func (o Claim) first(c *change, key []byte) (errs.Kind, []byte) {
 	if c.now >= o.Expires {
 		return errs.AccessDenied, nil
@@ -199,7 +203,8 @@ func (o Claim) first(c *change, key []byte) (errs.Kind, []byte) {
 	return errs.OK, r.encode()
 }
 
-// supersede closes the claims of those that r takes the place of, and forgets what is long over. It reports whether the address is free.
+// supersede closes the claims that r replaces and deletes closed claims past claimRetention. It
+// reports whether r's address is available.
 func (o Claim) supersede(c *change, r *ClaimRecord) (free bool) {
 	free = true
 	Claims(c.r, func(t TokenID, other ClaimRecord) bool {
@@ -229,7 +234,7 @@ func (o RaiseClaim) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, nil
 }
 
-// lastNode returns the highest number that was given to a node.
+// lastNode returns the highest node ID allocated so far.
 func lastNode(r index.Reader) ids.NodeID {
 	v, ok := r.Get(nodeKey())
 	if !ok {
@@ -238,7 +243,7 @@ func lastNode(r index.Reader) ids.NodeID {
 	d := decoder{codec.NewDecoder(v)}
 	n := d.node()
 	if !d.Done() {
-		panicf("T6: the highest number of a node is %x", v)
+		panicf("T6: malformed node ID counter %x", v)
 	}
 	return n
 }

@@ -18,7 +18,7 @@ func snapshots(h *harness) map[string]hlc.Timestamp {
 	return all
 }
 
-// T9: a snapshot is kept, whatever the policy says, until it is removed and then let go.
+// T9: a snapshot is retained regardless of the policy, and expires once it is removed.
 func TestSnapshotOutlivesPolicy(t *testing.T) {
 	h := start(t)
 	h.must(SetPolicy{retention.Policy{All: 50}})
@@ -29,22 +29,22 @@ func TestSnapshotOutlivesPolicy(t *testing.T) {
 		h.check()
 	}
 	if _, kept := Retained(h.r()); !kept.Has(at) || kept.Has(at+10) || kept.From != h.now-50 {
-		t.Fatalf("T9: %d is to be kept: %+v", at, kept)
+		t.Fatalf("T9: want snapshot %d and the last 50 ns retained, got %+v", at, kept)
 	}
 	if found, err := FindSnapshot(h.r(), "before"); found != at || err != nil {
-		t.Errorf("found at %d, %v", found, err)
+		t.Errorf("FindSnapshot = %d, %v", found, err)
 	}
 	h.must(RemoveSnapshot{"before"})
 	h.must(Thin{Now: hlc.Latest})
 	if _, kept := Retained(h.r()); kept.Has(at) || len(kept.Cuts) > 0 {
-		t.Errorf("removed, but kept: %+v", kept)
+		t.Errorf("removed snapshot is still retained: %+v", kept)
 	}
 	if _, err := FindSnapshot(h.r(), "before"); errs.KindOf(err) != errs.NotFound {
-		t.Errorf("found after it was removed: %v", err)
+		t.Errorf("FindSnapshot after removal: got %v, want NotFound", err)
 	}
 }
 
-// There is nothing to keep from before the root was made.
+// No retention point precedes the creation of the root.
 func TestThinBeginsWithTheRoot(t *testing.T) {
 	h := newHarness(t)
 	h.now = 990
@@ -52,7 +52,7 @@ func TestThinBeginsWithTheRoot(t *testing.T) {
 	h.must(SetPolicy{retention.Policy{All: 5, Thin: []retention.Tier{{Every: 10, For: 5000}}}})
 	h.must(Thin{Now: hlc.Latest})
 	if _, kept := Retained(h.r()); len(kept.Cuts) != 2 || kept.Cuts[0] != 1000 {
-		t.Errorf("kept %+v", kept)
+		t.Errorf("retained %+v, want two points starting at 1000", kept)
 	}
 }
 
@@ -68,13 +68,13 @@ func TestSnapshotNames(t *testing.T) {
 		}
 	}
 	if kind, _ := h.do(RemoveSnapshot{"b"}); kind != errs.NotFound {
-		t.Errorf("removing what is not there: %v", kind)
+		t.Errorf("removing a missing snapshot: got %v, want NotFound", kind)
 	}
 	for i := 1; i < MaxSnapshots; i++ {
 		h.must(Snapshot{Name: fmt.Sprint("n", i)})
 	}
 	if kind, _ := h.do(Snapshot{Name: "one too many"}); kind != errs.TooManyLinks {
-		t.Errorf("beyond the limit: %v", kind)
+		t.Errorf("exceeding MaxSnapshots: got %v, want TooManyLinks", kind)
 	}
 	if n := len(snapshots(h)); n != MaxSnapshots {
 		t.Errorf("%d snapshots", n)
