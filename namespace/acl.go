@@ -122,7 +122,7 @@ func (a acl) create(mode *uint32) (access acl, minimal bool) {
 }
 
 // acl loads the inode's access or default ACL.
-func (c *change) acl(n *loaded, name string) (acl, bool) {
+func (c *change) acl(n *loadedInode, name string) (acl, bool) {
 	if n.XattrBytes == 0 {
 		return nil, false
 	}
@@ -138,7 +138,7 @@ func (c *change) acl(n *loaded, name string) (acl, bool) {
 }
 
 // chmodACL updates the inode's access ACL, if any, to match its mode.
-func (c *change) chmodACL(n *loaded) {
+func (c *change) chmodACL(n *loadedInode) {
 	if a, ok := c.acl(n, aclAccess); ok {
 		a.chmod(n.Mode)
 		c.setXattr(n, aclAccess, a.encode(), true)
@@ -146,7 +146,7 @@ func (c *change) chmodACL(n *loaded) {
 }
 
 // setACL applies a SetXattr of the access or default ACL.
-func (o SetXattr) setACL(c *change, n *loaded, exists bool) errs.Kind {
+func (o SetXattr) setACL(c *change, n *loadedInode, exists bool) errs.Kind {
 	a, ok := parseACL(o.Value)
 	switch {
 	case !ok:

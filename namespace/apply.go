@@ -47,7 +47,7 @@ func checkName(name string) errs.Kind {
 	return errs.OK
 }
 
-func (c *change) inodeResult(n *loaded) (errs.Kind, []byte) {
+func (c *change) inodeResult(n *loadedInode) (errs.Kind, []byte) {
 	return errs.OK, InodeResult{Ino: n.ino, Inode: n.Inode}.encode()
 }
 
@@ -90,7 +90,7 @@ func (o Create) apply(c *change) (errs.Kind, []byte) {
 	if ino, t, taken := c.entry(o.Parent, o.Name); taken {
 		return o.existing(c, ino, t)
 	}
-	if c.full(dir) {
+	if c.atFileLimit(dir) {
 		return errs.OverQuota, nil
 	}
 	inode := Inode{Mode: o.Mode, UID: o.UID, GID: o.GID, Nlink: 1, Target: o.Target}
@@ -140,8 +140,8 @@ func (o Tmpfile) apply(c *change) (errs.Kind, []byte) {
 // inherit allocates an inode that is being created in dir. The inode inherits dir's quota, the
 // group and setgid bit of a setgid directory (the BSD rule), and the default ACL, which overrides
 // the umask.
-func (c *change) inherit(dir *loaded, inode Inode, umask uint32) *loaded {
-	inode.Quota = c.account(dir.Quota).number()
+func (c *change) inherit(dir *loadedInode, inode Inode, umask uint32) *loadedInode {
+	inode.Quota = c.account(dir.Quota).quotaID()
 	if dir.Mode&ModeSetgid != 0 {
 		inode.GID = dir.GID
 		if inode.IsDir() {
@@ -152,40 +152,40 @@ func (c *change) inherit(dir *loaded, inode Inode, umask uint32) *loaded {
 		inode.Mode |= 0o777
 		return c.add(inode)
 	}
-	deflt, ok := c.acl(dir, aclDefault)
+	defaultACL, ok := c.acl(dir, aclDefault)
 	if !ok {
 		inode.Mode &^= umask & ModePerm
 		return c.add(inode)
 	}
-	access, minimal := deflt.create(&inode.Mode)
+	access, minimal := defaultACL.create(&inode.Mode)
 	n := c.add(inode)
 	if !minimal {
 		c.setXattr(n, aclAccess, access.encode(), false)
 	}
 	if n.IsDir() {
-		c.setXattr(n, aclDefault, deflt.encode(), false)
+		c.setXattr(n, aclDefault, defaultACL.encode(), false)
 	}
 	return n
 }
 
 // link adds an entry for n.
-func (c *change) link(dir *loaded, name string, n *loaded) {
+func (c *change) link(dir *loadedInode, name string, n *loadedInode) {
 	c.put(DirentKey(dir.ino, name), encodeDirent(n.ino, n.Type()))
 	dir.Entries++
 	c.touchDir(dir)
 }
 
 // unlink removes dir's entry for n, and reports whether n became an orphan.
-func (c *change) unlink(dir *loaded, name string, n *loaded) (orphan bool) {
+func (c *change) unlink(dir *loadedInode, name string, n *loadedInode) (orphan bool) {
 	c.delete(DirentKey(dir.ino, name))
 	dir.Entries--
 	c.touchDir(dir)
-	return c.loseLink(dir, n)
+	return c.dropLink(dir, n)
 }
 
 // dropLink updates link counts and quotas after n has lost an entry in dir, and reports whether n
 // became an orphan.
-func (c *change) loseLink(dir, n *loaded) (orphan bool) {
+func (c *change) dropLink(dir, n *loadedInode) (orphan bool) {
 	c.touch(n)
 	if n.IsDir() {
 		n.Nlink = 0
@@ -197,10 +197,10 @@ func (c *change) loseLink(dir, n *loaded) (orphan bool) {
 		return false
 	}
 	c.orphan(n.ino)
-	if own := c.own(n); own != nil {
+	if own := c.ownQuota(n); own != nil {
 		own.remove()
 	}
-	c.account(n.Quota).count(-1)
+	c.account(n.Quota).addFiles(-1)
 	return true
 }
 
@@ -216,7 +216,7 @@ func (o Link) apply(c *change) (errs.Kind, []byte) {
 	switch {
 	case n == nil:
 		return errs.NotFound, nil
-	case n.IsDir(), n.fixed():
+	case n.IsDir(), n.protected():
 		return errs.NotPermitted, nil
 	case n.Nlink == 0 && !n.Linkable:
 		return errs.NotFound, nil // lost a race with the last unlink
@@ -226,15 +226,15 @@ func (o Link) apply(c *change) (errs.Kind, []byte) {
 	if _, _, taken := c.entry(o.Parent, o.Name); taken {
 		return errs.Exists, nil
 	}
-	if !c.fits(n, nil, dir) {
+	if !c.withinQuotaTree(n, nil, dir) {
 		return errs.CrossDevice, nil
 	}
 	if n.Nlink == 0 {
-		if c.full(dir) {
+		if c.atFileLimit(dir) {
 			return errs.OverQuota, nil
 		}
 		c.delete(orphanKey(n.ino))
-		c.account(n.Quota).count(1)
+		c.account(n.Quota).addFiles(1)
 	}
 	n.Nlink++
 	n.Linkable = false
@@ -245,7 +245,7 @@ func (o Link) apply(c *change) (errs.Kind, []byte) {
 
 // loadForRemoval loads a directory and the inode of one of its entries, and checks that the entry
 // may be removed.
-func (c *change) target(parent ids.Ino, name string) (dir, n *loaded, kind errs.Kind) {
+func (c *change) loadForRemoval(parent ids.Ino, name string) (dir, n *loadedInode, kind errs.Kind) {
 	if kind := checkName(name); kind != errs.OK {
 		return nil, nil, kind
 	}
@@ -258,14 +258,14 @@ func (c *change) target(parent ids.Ino, name string) (dir, n *loaded, kind errs.
 		return nil, nil, errs.NotFound
 	}
 	n = c.mustInode(ino)
-	if dir.Flags&AppendOnly != 0 || n.fixed() {
+	if dir.Flags&AppendOnly != 0 || n.protected() {
 		return nil, nil, errs.NotPermitted
 	}
 	return dir, n, errs.OK
 }
 
 func (o Unlink) apply(c *change) (errs.Kind, []byte) {
-	dir, n, kind := c.target(o.Parent, o.Name)
+	dir, n, kind := c.loadForRemoval(o.Parent, o.Name)
 	switch {
 	case kind != errs.OK:
 		return kind, nil
@@ -277,7 +277,7 @@ func (o Unlink) apply(c *change) (errs.Kind, []byte) {
 }
 
 func (o Rmdir) apply(c *change) (errs.Kind, []byte) {
-	dir, n, kind := c.target(o.Parent, o.Name)
+	dir, n, kind := c.loadForRemoval(o.Parent, o.Name)
 	switch {
 	case kind != errs.OK:
 		return kind, nil

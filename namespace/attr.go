@@ -5,7 +5,7 @@ import (
 )
 
 // capabilityXattr holds file capabilities (capabilities(7)). It is cleared along with setuid.
-const capabilities = "security.capability"
+const capabilityXattr = "security.capability"
 
 func (o SetAttr) apply(c *change) (errs.Kind, []byte) {
 	n := c.inode(o.Ino)
@@ -34,18 +34,18 @@ func (o SetAttr) apply(c *change) (errs.Kind, []byte) {
 	}
 	n.killPriv(o.Valid)
 	if (chown || o.Valid&AttrKillPriv != 0) && !n.IsDir() {
-		c.dropXattr(n, capabilities)
+		c.dropXattr(n, capabilityXattr)
 	}
 	o.setTimes(c, n)
 	return c.inodeResult(n)
 }
 
 // check validates the fields selected by Valid against the inode.
-func (o SetAttr) check(n *loaded) errs.Kind {
+func (o SetAttr) check(n *loadedInode) errs.Kind {
 	both := func(a, b AttrMask) bool { return o.Valid&a != 0 && o.Valid&b != 0 }
 	const touch = AttrAtimeNow | AttrMtimeNow | AttrKillPriv | AttrKillSetgid // side effects of an append
 	switch {
-	case o.Valid != 0 && n.Flags&Immutable != 0, o.Valid&^touch != 0 && n.fixed():
+	case o.Valid != 0 && n.Flags&Immutable != 0, o.Valid&^touch != 0 && n.protected():
 		return errs.NotPermitted
 	case o.Valid&^attrAll != 0, both(AttrAtime, AttrAtimeNow), both(AttrMtime, AttrMtimeNow):
 		return errs.Invalid
@@ -57,7 +57,7 @@ func (o SetAttr) check(n *loaded) errs.Kind {
 	return errs.OK
 }
 
-func (o SetAttr) setTimes(c *change, n *loaded) {
+func (o SetAttr) setTimes(c *change, n *loadedInode) {
 	c.touch(n)
 	set := func(field *int64, explicit, now AttrMask, value int64) {
 		if o.Valid&explicit != 0 {
@@ -75,12 +75,12 @@ func (o SetAttr) setTimes(c *change, n *loaded) {
 // killPriv clears setuid if mask has AttrKillPriv. It then also clears setgid if mask has
 // AttrKillSetgid or the file is group-executable; otherwise that bit denotes mandatory locking.
 // Directories are exempt, because the bits grant no privilege there.
-func (n *Inode) killPriv(how AttrMask) {
-	if how&AttrKillPriv == 0 || n.IsDir() {
+func (n *Inode) killPriv(mask AttrMask) {
+	if mask&AttrKillPriv == 0 || n.IsDir() {
 		return
 	}
 	n.Mode &^= ModeSetuid
-	if n.Mode&modeGroupExec != 0 || how&AttrKillSetgid != 0 {
+	if n.Mode&modeGroupExec != 0 || mask&AttrKillSetgid != 0 {
 		n.Mode &^= ModeSetgid
 	}
 }

@@ -37,8 +37,8 @@ func create(i int) Op {
 }
 
 // forEachStore runs fn on an in-memory index and on Pebble.
-func stores(b *testing.B, fn func(b *testing.B, h *harness)) {
-	b.Run("mem", func(b *testing.B) { fn(b, start(b)) })
+func forEachStore(b *testing.B, fn func(b *testing.B, h *harness)) {
+	b.Run("mem", func(b *testing.B) { fn(b, newWithRoot(b)) })
 	b.Run("pebble", func(b *testing.B) {
 		kv, err := index.OpenPebble(b.TempDir(), index.PebbleConfig{})
 		if err != nil {
@@ -52,14 +52,14 @@ func stores(b *testing.B, fn func(b *testing.B, h *harness)) {
 }
 
 func BenchmarkCreate(b *testing.B) {
-	stores(b, func(b *testing.B, h *harness) {
+	forEachStore(b, func(b *testing.B, h *harness) {
 		b.ReportAllocs()
 		h.run(b, b.N, create)
 	})
 }
 
 func BenchmarkCreateUnlink(b *testing.B) {
-	stores(b, func(b *testing.B, h *harness) {
+	forEachStore(b, func(b *testing.B, h *harness) {
 		b.ReportAllocs()
 		h.run(b, b.N, func(i int) Op {
 			switch i % 3 {
@@ -75,7 +75,7 @@ func BenchmarkCreateUnlink(b *testing.B) {
 }
 
 func BenchmarkLookupStat(b *testing.B) {
-	stores(b, func(b *testing.B, h *harness) {
+	forEachStore(b, func(b *testing.B, h *harness) {
 		const files = 10000
 		h.run(b, files, create)
 		names := make([]string, files)
@@ -97,7 +97,7 @@ func BenchmarkLookupStat(b *testing.B) {
 }
 
 func BenchmarkList(b *testing.B) {
-	stores(b, func(b *testing.B, h *harness) {
+	forEachStore(b, func(b *testing.B, h *harness) {
 		const files = 1000
 		h.run(b, files, create)
 		b.ReportAllocs()

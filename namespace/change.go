@@ -16,19 +16,19 @@ type change struct {
 	r   index.Reader
 	now int64
 
-	inodes   []*loaded
+	inodes   []*loadedInode
 	accounts []*account
 	writes   []write
 	count    *counters
 
 	// Inline backing arrays, so that a typical change takes a single allocation.
-	inodeRoom [4]*loaded
-	writeRoom [4]write
+	inodeBuf [4]*loadedInode
+	writeBuf [4]write
 }
 
 // A loadedInode is an inode that the operation has read or created. Each inode is loaded once, so
 // all references to it within the operation share one copy.
-type loaded struct {
+type loadedInode struct {
 	Inode
 	ino    ids.Ino
 	dirty  bool
@@ -39,7 +39,7 @@ type loaded struct {
 type write struct {
 	key, value []byte
 	remove     bool
-	fresh      bool // the key is known not to exist
+	isNew      bool // the key is known not to exist
 }
 
 // counters is the record of namespace-wide inode counters.
@@ -50,7 +50,7 @@ type counters struct {
 
 func newChange(r index.Reader, now int64) *change {
 	c := &change{r: r, now: now}
-	c.inodes, c.writes = c.inodeRoom[:0], c.writeRoom[:0]
+	c.inodes, c.writes = c.inodeBuf[:0], c.writeBuf[:0]
 	return c
 }
 
@@ -58,7 +58,7 @@ func panicf(format string, args ...any) { panic("namespace: " + fmt.Sprintf(form
 
 // inode loads an inode, or returns nil if it does not exist. A caller that modifies it must call
 // touch.
-func (c *change) inode(ino ids.Ino) *loaded {
+func (c *change) inode(ino ids.Ino) *loadedInode {
 	for _, n := range c.inodes {
 		if n.ino == ino {
 			return n
@@ -68,14 +68,14 @@ func (c *change) inode(ino ids.Ino) *loaded {
 	if !ok {
 		return nil
 	}
-	n := &loaded{Inode: mustInode(ino, v), ino: ino}
+	n := &loadedInode{Inode: mustInode(ino, v), ino: ino}
 	n.stored = n.footprint()
 	c.inodes = append(c.inodes, n)
 	return n
 }
 
 // mustInode loads an inode that a directory entry refers to, and that therefore exists (T2).
-func (c *change) mustInode(ino ids.Ino) *loaded {
+func (c *change) mustInode(ino ids.Ino) *loadedInode {
 	n := c.inode(ino)
 	if n == nil {
 		panicf("T2: an entry names inode %d, which does not exist", ino)
@@ -84,19 +84,19 @@ func (c *change) mustInode(ino ids.Ino) *loaded {
 }
 
 // touch marks the inode dirty and sets its ctime to the operation's timestamp.
-func (c *change) touch(n *loaded) *loaded {
+func (c *change) touch(n *loadedInode) *loadedInode {
 	n.Ctime, n.dirty = c.now, true
 	return n
 }
 
 // touchDir is like touch, but also sets the mtime of a directory whose entries changed.
-func (c *change) touchDir(n *loaded) {
+func (c *change) touchDir(n *loadedInode) {
 	n.Mtime = c.now
 	c.touch(n)
 }
 
 // dir loads a directory and checks that entries may be added to it.
-func (c *change) dir(ino ids.Ino) (*loaded, errs.Kind) {
+func (c *change) dir(ino ids.Ino) (*loadedInode, errs.Kind) {
 	n := c.inode(ino)
 	switch {
 	case n == nil:
@@ -122,15 +122,15 @@ func (c *change) entry(parent ids.Ino, name string) (ids.Ino, Type, bool) {
 }
 
 // add assigns a number and initial times to a new inode, and charges it to its quota.
-func (c *change) add(inode Inode) *loaded {
+func (c *change) add(inode Inode) *loadedInode {
 	count := c.counters()
-	n := &loaded{Inode: inode, ino: count.next, dirty: true}
+	n := &loadedInode{Inode: inode, ino: count.next, dirty: true}
 	n.Atime, n.Mtime, n.Ctime, n.Btime = c.now, c.now, c.now, c.now
 	count.next++
 	count.inodes++
 	c.inodes = append(c.inodes, n)
 	if n.Nlink > 0 {
-		c.account(n.Quota).count(1)
+		c.account(n.Quota).addFiles(1)
 	}
 	return n
 }
@@ -140,7 +140,7 @@ func (c *change) delete(key []byte)     { c.writes = append(c.writes, write{key:
 
 // orphan adds the orphan record of an inode that lost its last link or was created without one.
 func (c *change) orphan(ino ids.Ino) {
-	c.writes = append(c.writes, write{key: orphanKey(ino), value: Orphan{}.encode(), fresh: true})
+	c.writes = append(c.writes, write{key: orphanKey(ino), value: Orphan{}.encode(), isNew: true})
 }
 
 // counters loads the counters for modification.
@@ -162,7 +162,7 @@ func (c *change) commit(w index.Writer) {
 	for _, a := range c.accounts {
 		switch {
 		case !a.changed:
-		case a.gone:
+		case a.removed:
 			w.Delete(quotaKey(a.id))
 		default:
 			w.Put(quotaKey(a.id), a.encode())
@@ -170,13 +170,13 @@ func (c *change) commit(w index.Writer) {
 	}
 	for _, wr := range c.writes {
 		switch {
-		case wr.remove && passing(wr.key):
+		case wr.remove && unversioned(wr.key):
 			w.DeletePassing(wr.key)
 		case wr.remove:
 			w.Delete(wr.key)
-		case wr.fresh:
+		case wr.isNew:
 			w.Add(wr.key, wr.value)
-		case passing(wr.key):
+		case unversioned(wr.key):
 			w.PutPassing(wr.key, wr.value)
 		default:
 			w.Put(wr.key, wr.value)

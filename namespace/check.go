@@ -14,13 +14,14 @@ import (
 // T13. It uses memory proportional to the number of inodes.
 func Check(r index.Reader, report func(problem string)) {
 	c := checker{
-		r: r, inodes: map[ids.Ino]Inode{}, report: func(format string, args ...any) { report(fmt.Sprintf(format, args...)) },
-		links: map[ids.Ino]uint32{}, subdirs: map[ids.Ino]uint32{}, entries: map[ids.Ino]uint64{},
+		r: r, inodes: map[ids.Ino]Inode{},
+		report: func(format string, args ...any) { report(fmt.Sprintf(format, args...)) },
+		links:  map[ids.Ino]uint32{}, subdirs: map[ids.Ino]uint32{}, entries: map[ids.Ino]uint64{},
 		xattrs: map[ids.Ino]uint32{}, orphans: map[ids.Ino]bool{},
 	}
-	c.read()
+	c.load()
 	for _, ino := range sorted(c.inodes) {
-		c.inode(ino, c.inodes[ino])
+		c.checkInode(ino, c.inodes[ino])
 	}
 	for _, ino := range sorted(c.orphans) {
 		if _, ok := c.inodes[ino]; !ok {
@@ -32,11 +33,11 @@ func Check(r index.Reader, report func(problem string)) {
 			c.report("T6: attributes of inode %d, which does not exist", ino)
 		}
 	}
-	c.tree()
-	c.locks()
-	c.claims()
-	c.kept()
-	c.quotas()
+	c.checkTree()
+	c.checkLocks()
+	c.checkClaims()
+	c.checkRetention()
+	c.checkQuotas()
 }
 
 func sorted[V any](m map[ids.Ino]V) []ids.Ino { return slices.Sorted(maps.Keys(m)) }
@@ -52,7 +53,7 @@ type checker struct {
 	orphans map[ids.Ino]bool   // orphans that are not Gone
 }
 
-func (c *checker) read() {
+func (c *checker) load() {
 	scan := func(table byte, fn func(k, v []byte)) {
 		from, to := tableRange(table)
 		c.r.Scan(from, to, func(k, v []byte) bool { fn(k, v); return true })
@@ -65,13 +66,13 @@ func (c *checker) read() {
 		}
 		c.inodes[keyIno(k)] = n
 	})
-	scan(tableDirent, func(k, v []byte) { c.dirent(keyIno(k), keyName(k), v) })
+	scan(tableDirent, func(k, v []byte) { c.checkDirent(keyIno(k), keyName(k), v) })
 	scan(tableXattr, func(k, v []byte) { c.xattrs[keyIno(k)] += uint32(len(keyName(k)) + 1) })
 	scan(tableOrphan, func(k, v []byte) {
 		o, err := decodeOrphan(v)
 		if err != nil {
 			c.report("T6: orphan %d: %v", keyIno(k), err)
-		} else if _, lives := c.inodes[keyIno(k)]; o.Gone && lives {
+		} else if _, exists := c.inodes[keyIno(k)]; o.Gone && exists {
 			c.report("T2: inode %d is gone but exists", keyIno(k))
 		} else if !o.Gone {
 			c.orphans[keyIno(k)] = true
@@ -79,7 +80,7 @@ func (c *checker) read() {
 	})
 }
 
-func (c *checker) dirent(dir ids.Ino, name string, v []byte) {
+func (c *checker) checkDirent(dir ids.Ino, name string, v []byte) {
 	ino, t, err := DecodeDirent(v)
 	if err != nil {
 		c.report("T6: entry %q of directory %d: %v", name, dir, err)
@@ -105,7 +106,7 @@ func (c *checker) dirent(dir ids.Ino, name string, v []byte) {
 	}
 }
 
-func (c *checker) inode(ino ids.Ino, n Inode) {
+func (c *checker) checkInode(ino ids.Ino, n Inode) {
 	want := c.links[ino]
 	switch {
 	case ino == ids.RootIno && want > 0:
@@ -130,8 +131,8 @@ func (c *checker) inode(ino ids.Ino, n Inode) {
 }
 
 // checkTree verifies that every linked directory descends from the root, and verifies the counters.
-func (c *checker) tree() {
-	above := map[ids.Ino]bool{ids.RootIno: true} // directories known to descend from the root
+func (c *checker) checkTree() {
+	rooted := map[ids.Ino]bool{ids.RootIno: true} // directories known to descend from the root
 	last := ids.Ino(0)
 	for _, ino := range sorted(c.inodes) {
 		n := c.inodes[ino]
@@ -140,7 +141,7 @@ func (c *checker) tree() {
 			continue
 		}
 		var path []ids.Ino
-		for at := ino; !above[at] && len(path) <= len(c.inodes); at = c.inodes[at].Parent {
+		for at := ino; !rooted[at] && len(path) <= len(c.inodes); at = c.inodes[at].Parent {
 			path = append(path, at)
 		}
 		if len(path) > len(c.inodes) {
@@ -148,17 +149,18 @@ func (c *checker) tree() {
 			continue
 		}
 		for _, at := range path {
-			above[at] = true
+			rooted[at] = true
 		}
 	}
 	count := loadCounters(c.r)
 	if count.inodes != uint64(len(c.inodes)) || count.next <= last {
-		c.report("T6: counters say %d inodes, next is %d; counted %d, last is %d", count.inodes, count.next, len(c.inodes), last)
+		c.report("T6: counters say %d inodes, next is %d; counted %d, last is %d",
+			count.inodes, count.next, len(c.inodes), last)
 	}
 }
 
 // checkLocks verifies the lock records and the wait records that index them.
-func (c *checker) locks() {
+func (c *checker) checkLocks() {
 	waits := map[string]bool{}
 	from, to := tableRange(tableLock)
 	c.r.Scan(from, to, func(k, v []byte) bool {
@@ -172,13 +174,13 @@ func (c *checker) locks() {
 			c.report("T6: inode %d has an empty lock record", ino)
 		}
 		for i := range f.held {
-			if h := f.find(&f.held[i]); h != nil {
+			if h := f.firstConflict(&f.held[i]); h != nil {
 				c.report("T7: inode %d: %+v and %+v are both held", ino, *h, f.held[i])
 			}
 		}
 		for i := range f.waiting {
 			w := &f.waiting[i]
-			if f.find(&w.Lock) == nil {
+			if f.firstConflict(&w.Lock) == nil {
 				c.report("T7: inode %d: waiter %+v conflicts with no held lock", ino, *w)
 			}
 			if w.detect {
@@ -201,7 +203,7 @@ func (c *checker) locks() {
 }
 
 // checkClaims verifies the join claims.
-func (c *checker) claims() {
+func (c *checker) checkClaims() {
 	expected, addresses := map[ids.NodeID]bool{}, map[string]bool{}
 	from, to := tableRange(tableClaim)
 	c.r.Scan(from, to, func(k, v []byte) bool {
@@ -224,16 +226,16 @@ func (c *checker) claims() {
 }
 
 // checkRetention verifies that the retention record decodes and covers every snapshot.
-func (c *checker) kept() {
-	if v, ok := c.r.Get(keptKey()); ok {
-		if _, _, err := decodeKept(v); err != nil {
+func (c *checker) checkRetention() {
+	if v, ok := c.r.Get(retentionKey()); ok {
+		if _, _, err := decodeRetention(v); err != nil {
 			c.report("T6: %v", err)
 			return
 		}
 	}
-	_, kept := Retained(c.r)
+	_, retained := Retained(c.r)
 	Snapshots(c.r, "", func(name string, at hlc.Timestamp) bool {
-		if !kept.Has(at) {
+		if !retained.Has(at) {
 			c.report("T9: timestamp %d of snapshot %q is not retained", at, name)
 		}
 		return true

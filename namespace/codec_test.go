@@ -29,15 +29,22 @@ var ops = []Op{
 	Release{Node: 1, Members: []ids.NodeID{1, 2}, Inos: []ids.Ino{3, 4, 5}},
 	ReleaseAll{Node: 1, Members: []ids.NodeID{1, 2}, After: 9},
 	Dropped{Inos: []ids.Ino{3, 4}},
-	SetLock{Ino: 5, Lock: Lock{Owner: LockOwner{1, 2, math.MaxUint64}, Exclusive: true, Start: 3, End: MaxLockEnd, PID: 6}, Wait: true, Ticket: 8, Detect: true},
+	SetLock{
+		Ino: 5, Wait: true, Ticket: 8, Detect: true,
+		Lock: Lock{Owner: LockOwner{1, 2, math.MaxUint64}, Exclusive: true, Start: 3, End: MaxLockEnd, PID: 6},
+	},
 	Unlock{Ino: 5, Owner: LockOwner{1, math.MaxUint32, 3}, Whole: true, End: MaxLockEnd},
 	TestLock{Ino: 5, Lock: Lock{Owner: LockOwner{1, 2, 3}, Start: 4, End: 5, PID: 6}},
 	CancelLock{Ino: 5, Owner: LockOwner{1, 2, 3}, Ticket: 9},
 	ReleaseNode{Node: 1, Incarnation: 2},
-	Claim{Token: TokenID{1, 15: 2}, Key: KeyHash{3, 31: 4}, Address: "10.0.0.4:7940", Expires: -5, Replace: 6, Highest: math.MaxUint32},
+	Claim{
+		Token: TokenID{1, 15: 2}, Key: KeyHash{3, 31: 4}, Address: "10.0.0.4:7940", Expires: -5, Replace: 6,
+		Highest: math.MaxUint32,
+	},
 	Claim{Address: "10.0.0.4:7940", Displace: true},
 	RaiseClaim{Token: TokenID{1, 15: 2}, State: Closed},
-	SetPolicy{retention.Policy{All: retention.Forever, Thin: []retention.Tier{{Every: 1, For: 2}, {Every: 1 << 40, For: 1 << 50}}}},
+	SetPolicy{retention.Policy{All: retention.Forever,
+		Thin: []retention.Tier{{Every: 1, For: 2}, {Every: 1 << 40, For: 1 << 50}}}},
 	Thin{Now: 1 << 60},
 	Snapshot{Name: "before"},
 	RemoveSnapshot{Name: "before"},
@@ -121,7 +128,7 @@ func TestInodeRoundTrip(t *testing.T) {
 	}
 }
 
-func TestResultsRefuseDamage(t *testing.T) {
+func TestMalformedResultsAreRejected(t *testing.T) {
 	for name, decode := range map[string]func([]byte) error{
 		"inode":   func(b []byte) error { _, err := DecodeInodeResult(b); return err },
 		"create":  func(b []byte) error { _, err := DecodeCreateResult(b); return err },
@@ -133,7 +140,10 @@ func TestResultsRefuseDamage(t *testing.T) {
 		"quota":   func(b []byte) error { _, err := decodeQuota(b); return err },
 		"inherit": func(b []byte) error { _, err := DecodeNext(b); return err },
 	} {
-		for _, b := range []string{"", "\x01", "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff", "\x00\xff\xff\xff\x0f", "\x01\x09\x03\x04\x05\x06"} {
+		for _, b := range []string{
+			"", "\x01", "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff", "\x00\xff\xff\xff\x0f",
+			"\x01\x09\x03\x04\x05\x06",
+		} {
 			if err := decode([]byte(b)); errs.KindOf(err) != errs.Corrupt {
 				t.Errorf("%s result %q: %v", name, b, err)
 			}
@@ -163,7 +173,7 @@ func FuzzRecords(f *testing.F) {
 	f.Add(encodeDirent(5, Regular))
 	f.Add(acl{{tagUserObj, 7, 0}, {tagGroupObj, 5, 0}, {tagOther, 0, 0}}.encode())
 	f.Add(ReleaseResult{Gone: []Gone{{1, Regular}}}.encode())
-	f.Add(encodeKept(retention.Default(), retention.Kept{From: 9, Cuts: []hlc.Timestamp{3, 7}}))
+	f.Add(encodeRetention(retention.Default(), retention.Kept{From: 9, Cuts: []hlc.Timestamp{3, 7}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if n, err := DecodeInode(b); err == nil {
 			if again, err := DecodeInode(n.Encode()); err != nil || again != n {
@@ -176,8 +186,9 @@ func FuzzRecords(f *testing.F) {
 				t.Fatalf("ACL %v has bits %o, want 751", a, perm)
 			}
 		}
-		if p, k, err := decodeKept(b); err == nil {
-			if p2, k2, err := decodeKept(encodeKept(p, k)); err != nil || !reflect.DeepEqual(p, p2) || !reflect.DeepEqual(k, k2) {
+		if p, k, err := decodeRetention(b); err == nil {
+			p2, k2, err := decodeRetention(encodeRetention(p, k))
+			if err != nil || !reflect.DeepEqual(p, p2) || !reflect.DeepEqual(k, k2) {
 				t.Fatalf("%+v %+v became %+v %+v, %v", p, k, p2, k2, err)
 			}
 		}
@@ -200,7 +211,7 @@ func FuzzApply(f *testing.F) {
 		f.Add(op.Encode())
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		h := start(t)
+		h := newWithRoot(t)
 		h.create(Create{Parent: 1, Name: "a", Mode: 0o100644})              // inode 2
 		h.create(Create{Parent: 1, Name: "b", Mode: 0o42755})               // inode 3
 		h.create(Create{Parent: 3, Name: "c", Mode: 0o40755})               // inode 4

@@ -57,7 +57,7 @@ func (d *decoder) op() Op {
 		return Dropped{Inos: d.inos()}
 	case codeSetFlags:
 		return SetFlags{Ino: d.ino(), Flags: FileFlags(d.Byte())}
-	case codeClaimDisplace, codeClaim, codeRaiseClaim:
+	case codeClaimDisplace, codeClaim, codeAdvanceClaim:
 		return d.claimOp(c)
 	case codeSetBudget:
 		return SetBudget{Bytes: d.Uvarint()}
@@ -68,7 +68,7 @@ func (d *decoder) op() Op {
 	case codeSetQuota, codeSetMeteredQuota, codeMeterQuota, codeInherit, codeInherited:
 		return d.quotaOp(c)
 	case codeSetPolicy, codeThin, codeSnapshot, codeRenameSnapshot, codeRemoveSnapshot:
-		return d.retainOp(c)
+		return d.retentionOp(c)
 	default:
 		return d.lockOp(c)
 	}

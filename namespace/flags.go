@@ -46,4 +46,4 @@ func (o SetFlags) apply(c *change) (errs.Kind, []byte) {
 }
 
 // protected reports whether the inode's flags forbid changing its links and attributes (T10).
-func (n *Inode) fixed() bool { return n.Flags&(Immutable|AppendOnly) != 0 }
+func (n *Inode) protected() bool { return n.Flags&(Immutable|AppendOnly) != 0 }

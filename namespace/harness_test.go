@@ -28,7 +28,7 @@ func newHarness(t testing.TB) *harness {
 }
 
 // newWithRoot returns a harness that has applied Init.
-func start(t testing.TB) *harness {
+func newWithRoot(t testing.TB) *harness {
 	h := newHarness(t)
 	h.must(Init{})
 	return h
@@ -97,11 +97,11 @@ func dump(r index.Reader) string {
 		names, _ := ListXattr(r, ino)
 		for _, name := range names {
 			v, err := GetXattr(r, ino, name)
-			fmt.Fprintf(&b, "  %s = %s %v\n", short(name), short(fmt.Sprintf("%q", v)), err)
+			fmt.Fprintf(&b, "  %s = %s %v\n", abbreviate(name), abbreviate(fmt.Sprintf("%q", v)), err)
 		}
 		var below []ids.Ino
 		List(r, ino, "", func(name string, child ids.Ino, t Type) bool {
-			fmt.Fprintf(&b, "  %s -> %d %d\n", short(name), child, t)
+			fmt.Fprintf(&b, "  %s -> %d %d\n", abbreviate(name), child, t)
 			below = append(below, child)
 			return true
 		})
@@ -122,17 +122,17 @@ func dump(r index.Reader) string {
 		fmt.Fprintf(&b, "quota %d %+v\n", id, q)
 		return true
 	})
-	policy, kept := Retained(r)
+	policy, retained := Retained(r)
 	snapshots := map[string]hlc.Timestamp{}
 	Snapshots(r, "", func(name string, at hlc.Timestamp) bool {
 		snapshots[name] = at
 		return true
 	})
-	return b.String() + describeKept(policy, kept, snapshots)
+	return b.String() + describeRetention(policy, retained, snapshots)
 }
 
 // describeRetention formats the snapshots and any non-default retention state.
-func describeKept(p retention.Policy, k retention.Kept, snapshots map[string]hlc.Timestamp) (s string) {
+func describeRetention(p retention.Policy, k retention.Kept, snapshots map[string]hlc.Timestamp) (s string) {
 	if !reflect.DeepEqual(p, retention.Default()) || k.From > 0 {
 		s = fmt.Sprintf("retained %v from %d and %d\n", p, int64(k.From), k.Cuts)
 	}
@@ -143,7 +143,7 @@ func describeKept(p retention.Policy, k retention.Kept, snapshots map[string]hlc
 }
 
 // abbreviate replaces a long string with its prefix, length and checksum.
-func short(s string) string {
+func abbreviate(s string) string {
 	if len(s) < 100 {
 		return s
 	}
@@ -175,7 +175,7 @@ func describe(n *Inode) string {
 		s += fmt.Sprintf(" quota=%d", n.Quota)
 	}
 	if n.Target != "" {
-		s += " target=" + short(n.Target)
+		s += " target=" + abbreviate(n.Target)
 	}
 	return s
 }

@@ -81,11 +81,11 @@ func (o Trim) apply(c *change) (errs.Kind, []byte) {
 	if !o.valid(c) {
 		return errs.Invalid, nil
 	}
-	_, kept := Retained(c.r)
+	_, retained := Retained(c.r)
 	var run span
 	for _, h := range o.Inodes {
 		switch {
-		case h.Before <= HorizonOf(c.r, h.Ino).Before || !kept.Has(h.Before):
+		case h.Before <= HorizonOf(c.r, h.Ino).Before || !retained.Has(h.Before):
 		case h.Horizon != Erased:
 			c.putSpan(span{h.Ino, h.Ino, h.Horizon})
 		case Deleted(c.r, h.Ino):
@@ -188,29 +188,29 @@ func SnapshotTimes(r index.Reader) (times []hlc.Timestamp) {
 }
 
 // RetainedFor narrows the cluster's retained timestamps to those at which an inode is Intact.
-func KeptOf(r index.Reader, kept retention.Kept, ino ids.Ino) retention.Kept {
-	return keptFrom(r, kept, HorizonOf(r, ino).Before)
+func KeptOf(r index.Reader, retained retention.Kept, ino ids.Ino) retention.Kept {
+	return retainedFrom(r, retained, HorizonOf(r, ino).Before)
 }
 
 // RetainedForEntry is like RetainedFor, for an inode reached through an entry of dir that was
 // removed at until.
-func KeptOfEntry(r index.Reader, kept retention.Kept, dir, ino ids.Ino, until hlc.Timestamp) retention.Kept {
+func KeptOfEntry(r index.Reader, retained retention.Kept, dir, ino ids.Ino, until hlc.Timestamp) retention.Kept {
 	h := HorizonOf(r, dir)
 	reachable := h.Before
 	if until > h.Before {
 		reachable = h.Stable
 	}
-	return keptFrom(r, kept, max(reachable, HorizonOf(r, ino).Before))
+	return retainedFrom(r, retained, max(reachable, HorizonOf(r, ino).Before))
 }
 
 // retainedFrom drops the timestamps before a horizon, except for snapshots.
-func keptFrom(r index.Reader, kept retention.Kept, before hlc.Timestamp) retention.Kept {
+func retainedFrom(r index.Reader, retained retention.Kept, before hlc.Timestamp) retention.Kept {
 	if before == 0 {
-		return kept
+		return retained
 	}
-	cuts := slices.DeleteFunc(SnapshotTimes(r), func(t hlc.Timestamp) bool { return t >= before || !kept.Has(t) })
-	first, _ := slices.BinarySearch(kept.Cuts, before)
-	return retention.Kept{From: max(kept.From, before), Cuts: append(cuts, kept.Cuts[first:]...)}
+	points := slices.DeleteFunc(SnapshotTimes(r), func(t hlc.Timestamp) bool { return t >= before || !retained.Has(t) })
+	first, _ := slices.BinarySearch(retained.Cuts, before)
+	return retention.Kept{From: max(retained.From, before), Cuts: append(points, retained.Cuts[first:]...)}
 }
 
 // Visibility describes how much of an inode its horizon leaves readable at a timestamp.
@@ -239,7 +239,7 @@ func visibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) (Visibility, hl
 	if at >= h.Before || slices.Contains(SnapshotTimes(r), at) {
 		return Intact, at
 	}
-	if _, kept := Retained(r); at >= h.Stable && kept.Has(at) {
+	if _, retained := Retained(r); at >= h.Stable && retained.Has(at) {
 		return Traversable, h.Before
 	}
 	return Invisible, at
@@ -250,10 +250,10 @@ func visibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) (Visibility, hl
 // For a Traversable directory it finds the inode as of the horizon, and the other records that were
 // unchanged until then. Callers of Scan and Last must check that the inode is Intact.
 func Past(x *index.Index, at hlc.Timestamp) index.Reader {
-	return &past{Reader: x.At(ids.Namespace, at), newest: x.At(ids.Namespace, hlc.Latest), x: x, at: at}
+	return &historicalReader{Reader: x.At(ids.Namespace, at), newest: x.At(ids.Namespace, hlc.Latest), x: x, at: at}
 }
 
-type past struct {
+type historicalReader struct {
 	index.Reader
 	newest index.Reader
 	x      *index.Index
@@ -261,10 +261,10 @@ type past struct {
 }
 
 // Timestamp returns the timestamp that the reader shows; see index.TimestampOf.
-func (p *past) Moment() hlc.Timestamp { return p.at }
+func (p *historicalReader) Moment() hlc.Timestamp { return p.at }
 
 // Get implements index.Reader.
-func (p *past) Get(key []byte) ([]byte, bool) {
+func (p *historicalReader) Get(key []byte) ([]byte, bool) {
 	value, ok := p.Reader.Get(key)
 	ino := Owner(key)
 	for readAt := p.at; ino != 0; {

@@ -10,7 +10,7 @@ import (
 
 // T12: a leader's plan may be out of date by the time it is applied.
 func TestOutdatedTrim(t *testing.T) {
-	h := start(t)
+	h := newWithRoot(t)
 	file := h.create(Create{Parent: ids.RootIno, Name: "f", Mode: 0o100644})
 	trim := func(to Horizon, cutoff hlc.Timestamp) Trim {
 		return Trim{Cutoff: cutoff, Inodes: []InodeHorizon{{file, to}}}

@@ -71,7 +71,7 @@ const (
 	// MaxNode is the highest node ID. It is far below the point of wraparound.
 	MaxNode ids.NodeID = 1 << 30
 	// claimRetention is how long a closed claim is stored after its token expires.
-	remembered = int64(30 * 24 * time.Hour)
+	claimRetention = int64(30 * 24 * time.Hour)
 )
 
 // ChangesClaims reports whether an encoded operation may change the join claims.
@@ -80,7 +80,7 @@ func ChangesClaims(op []byte) bool {
 		return false
 	}
 	c := code(op[0])
-	return c == codeClaimDisplace || c == codeClaim || c == codeRaiseClaim
+	return c == codeClaimDisplace || c == codeClaim || c == codeAdvanceClaim
 }
 
 // Claims calls fn for each stored claim until fn returns false.
@@ -102,7 +102,7 @@ func (o Claim) Encode() []byte {
 
 // Encode implements Op.
 func (o RaiseClaim) Encode() []byte {
-	return append(append([]byte{byte(codeRaiseClaim)}, o.Token[:]...), byte(o.State))
+	return append(append([]byte{byte(codeAdvanceClaim)}, o.Token[:]...), byte(o.State))
 }
 
 // claimOp decodes a claim operation.
@@ -115,7 +115,7 @@ func (d *decoder) claimOp(c code) Op {
 		o.Address, o.Expires = d.String(MaxAddress), d.Varint()
 		o.Replace, o.Highest = d.node(), d.node()
 		return o
-	case codeRaiseClaim:
+	case codeAdvanceClaim:
 		o := RaiseClaim{}
 		copy(o.Token[:], d.Take(len(o.Token)))
 		o.State = d.claimState()
@@ -168,7 +168,7 @@ func (o Claim) apply(c *change) (errs.Kind, []byte) {
 	key := claimKey(o.Token)
 	v, used := c.r.Get(key)
 	if !used {
-		return o.first(c, key)
+		return o.redeem(c, key)
 	}
 	r := mustClaim(key, v)
 	if r.Key == o.Key && r.State < Closed && r.Address != o.Address {
@@ -182,7 +182,7 @@ func (o Claim) apply(c *change) (errs.Kind, []byte) {
 }
 
 // redeem records the first claim of a token.
-func (o Claim) first(c *change, key []byte) (errs.Kind, []byte) {
+func (o Claim) redeem(c *change, key []byte) (errs.Kind, []byte) {
 	if c.now >= o.Expires {
 		return errs.AccessDenied, nil
 	}
@@ -215,7 +215,7 @@ func (o Claim) supersede(c *change, r *ClaimRecord) (free bool) {
 		case other.State < Closed && (other.Node == r.Node || other.Address == r.Address):
 			other.State = Closed
 			c.put(claimKey(t), other.encode())
-		case other.State == Closed && c.now-other.Expires > remembered:
+		case other.State == Closed && c.now-other.Expires > claimRetention:
 			c.delete(claimKey(t))
 		}
 		return free

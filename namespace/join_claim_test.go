@@ -24,7 +24,8 @@ func TestTokenIsClaimedOnce(t *testing.T) {
 	h := newHarness(t)
 	first := Claim{Token: TokenID{1}, Key: KeyHash{1}, Address: "a:1", Expires: 1000, Highest: 3}
 	got := h.claim(first)
-	if want := (ClaimRecord{State: Expected, Key: first.Key, Node: 4, Address: "a:1", At: int64(h.now), Expires: 1000}); got != want {
+	want := ClaimRecord{State: Expected, Key: first.Key, Node: 4, Address: "a:1", At: int64(h.now), Expires: 1000}
+	if got != want {
 		t.Fatalf("got %+v, want %+v", got, want)
 	}
 	other := first
@@ -67,7 +68,10 @@ func TestClaimsSupersede(t *testing.T) {
 		return all
 	}
 	claimOf := func(token byte, address string, replace ids.NodeID) Claim {
-		return Claim{Token: TokenID{token}, Key: KeyHash{token}, Address: address, Expires: 1 << 40, Replace: replace, Highest: 2}
+		return Claim{
+			Token: TokenID{token}, Key: KeyHash{token}, Address: address, Expires: 1 << 40, Replace: replace,
+			Highest: 2,
+		}
 	}
 	claim := func(token byte, address string, replace ids.NodeID) { h.claim(claimOf(token, address, replace)) }
 	claim(1, "a", 0)
@@ -99,7 +103,7 @@ func TestClaimsSupersede(t *testing.T) {
 }
 
 // T8: in any order of operations, each token has one key and each allocated node ID has one token.
-func TestClaimsAtRandom(t *testing.T) {
+func TestRandomClaims(t *testing.T) {
 	rng := rand.New(rand.NewPCG(7, 7))
 	h := newHarness(t)
 	holder, number := map[TokenID]KeyHash{}, map[ids.NodeID]TokenID{}

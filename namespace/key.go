@@ -8,25 +8,25 @@ import (
 
 // The first byte of a key selects its table.
 const (
-	tableBudget   = 'b'
-	tableHorizon  = 'h'
-	tableProducer = 'u'
-	tableDirent   = 'd'
-	tableInode    = 'i'
-	tableKept     = 'k'
-	tableNode     = 'n'
-	tableOrphan   = 'o'
-	tableSnapshot = 'p'
-	tableCounter  = 's'
-	tableClaim    = 't'
-	tableQuota    = 'q'
-	tableXattr    = 'x'
-	tableLock     = 'y'
-	tableWait     = 'z'
+	tableBudget    = 'b'
+	tableHorizon   = 'h'
+	tableProducer  = 'u'
+	tableDirent    = 'd'
+	tableInode     = 'i'
+	tableRetention = 'k'
+	tableNode      = 'n'
+	tableOrphan    = 'o'
+	tableSnapshot  = 'p'
+	tableCounter   = 's'
+	tableClaim     = 't'
+	tableQuota     = 'q'
+	tableXattr     = 'x'
+	tableLock      = 'y'
+	tableWait      = 'z'
 )
 
 // unversioned reports whether a key is stored without history.
-func passing(key []byte) bool { return key[0] == tableLock || key[0] == tableWait }
+func unversioned(key []byte) bool { return key[0] == tableLock || key[0] == tableWait }
 
 func inoKey(table byte, ino ids.Ino, extra int) []byte {
 	k := make([]byte, 9, 9+extra)

@@ -43,7 +43,7 @@ func (h *harness) expect(want errs.Kind, op Op) {
 }
 
 func TestLinkLimits(t *testing.T) {
-	h := start(t)
+	h := newWithRoot(t)
 	file := h.create(Create{Parent: 1, Name: "f", Mode: 0o100644})
 	h.edit(file, func(n *Inode) { n.Nlink = MaxLinks - 1 })
 	h.expect(errs.OK, Link{file, 1, "last"})
@@ -56,8 +56,10 @@ func TestLinkLimits(t *testing.T) {
 	h.edit(full, func(n *Inode) { n.Nlink = math.MaxUint32 })
 	h.expect(errs.TooManyLinks, Create{Parent: full, Name: "x", Mode: 0o40755})
 	h.expect(errs.TooManyLinks, Rename{OldParent: 1, OldName: "d", NewParent: full, NewName: "x"})
-	h.expect(errs.TooManyLinks, Rename{OldParent: 1, OldName: "d", NewParent: full, NewName: "f", Flags: RenameExchange})
-	h.expect(errs.TooManyLinks, Rename{OldParent: full, OldName: "f", NewParent: 1, NewName: "d", Flags: RenameExchange})
+	h.expect(errs.TooManyLinks,
+		Rename{OldParent: 1, OldName: "d", NewParent: full, NewName: "f", Flags: RenameExchange})
+	h.expect(errs.TooManyLinks,
+		Rename{OldParent: full, OldName: "f", NewParent: 1, NewName: "d", Flags: RenameExchange})
 	h.expect(errs.OK, Rename{OldParent: full, OldName: "d", NewParent: full, NewName: "x"})
 	h.expect(errs.OK, Rename{OldParent: 1, OldName: "d", NewParent: full, NewName: "x"})
 	h.expect(errs.OK, Create{Parent: full, Name: "g", Mode: 0o100644})
@@ -65,7 +67,7 @@ func TestLinkLimits(t *testing.T) {
 
 // An inode's xattr names must fit in one listxattr(2) result.
 func TestXattrNamesLimit(t *testing.T) {
-	h := start(t)
+	h := newWithRoot(t)
 	n := 0
 	for ; n < MaxXattr/(MaxXattrName+1); n++ {
 		h.must(SetXattr{Ino: 1, Name: fmt.Sprintf("user.%0*d", MaxXattrName-5, n), Value: nil})
@@ -81,12 +83,13 @@ func TestXattrNamesLimit(t *testing.T) {
 
 // ReleaseAll resumes from the Next of the previous batch.
 func TestReleaseAllInBatches(t *testing.T) {
-	h := start(t)
+	h := newWithRoot(t)
 	const total = MaxBatch + 10
 	tx := h.x.Begin()
 	for range total {
 		h.now += 10
-		if kind, _ := Apply(tx.Writer(ids.Namespace, h.now), h.now, Tmpfile{Parent: 1, Mode: 0o600}.Encode()); kind != errs.OK {
+		kind, _ := Apply(tx.Writer(ids.Namespace, h.now), h.now, Tmpfile{Parent: 1, Mode: 0o600}.Encode())
+		if kind != errs.OK {
 			t.Fatal(kind)
 		}
 	}
@@ -109,7 +112,7 @@ func TestReleaseAllInBatches(t *testing.T) {
 
 // T4: the history of a key has every version of the inode or entry.
 func TestHistoryOfKeys(t *testing.T) {
-	h := start(t)
+	h := newWithRoot(t)
 	file := h.create(Create{Parent: 1, Name: "f", Mode: 0o100644})
 	made := h.now
 	h.must(SetAttr{Ino: file, Valid: AttrMode, Mode: 0o600})
@@ -128,8 +131,10 @@ func TestHistoryOfKeys(t *testing.T) {
 	})
 	got := strings.Join(append(inode, entry...), "\n")
 	want := strings.Join([]string{
-		"20: 100600 nlink 0 deleted false <nil>", "10: 100600 nlink 1 deleted false <nil>", "0: 100644 nlink 1 deleted false <nil>",
-		fmt.Sprintf("30: %d type 4 deleted false", second), "20: 0 type 0 deleted true", fmt.Sprintf("0: %d type 8 deleted false", file),
+		"20: 100600 nlink 0 deleted false <nil>", "10: 100600 nlink 1 deleted false <nil>",
+		"0: 100644 nlink 1 deleted false <nil>",
+		fmt.Sprintf("30: %d type 4 deleted false", second), "20: 0 type 0 deleted true",
+		fmt.Sprintf("0: %d type 8 deleted false", file),
 	}, "\n")
 	if got != want {
 		t.Errorf("T4: history is\n%s\nwant\n%s", got, want)
@@ -137,8 +142,8 @@ func TestHistoryOfKeys(t *testing.T) {
 }
 
 // Check detects violations of T2, T3 and T6.
-func TestCheckFindsDamage(t *testing.T) {
-	for name, damage := range map[string]func(h *harness){
+func TestCheckDetectsCorruption(t *testing.T) {
+	for name, corrupt := range map[string]func(h *harness){
 		"T2: inode 2 has link count 9":       func(h *harness) { h.edit(2, func(n *Inode) { n.Nlink = 9 }) },
 		"T2: directory 3 has 7 entries":      func(h *harness) { h.edit(3, func(n *Inode) { n.Entries = 7 }) },
 		"T2: entry \"x\" of directory 1 nam": func(h *harness) { h.put(DirentKey(1, "x"), encodeDirent(77, Regular)) },
@@ -156,14 +161,16 @@ func TestCheckFindsDamage(t *testing.T) {
 		"T6: inode 2: ":                      func(h *harness) { h.put(InodeKey(2), []byte("x")) },
 		"T6: entry \"x\" of directory 1: ":   func(h *harness) { h.put(DirentKey(1, "x"), []byte("x")) },
 		"T6: orphan 2: ":                     func(h *harness) { h.put(orphanKey(2), []byte("xx")) },
-		"T6: counters say":                   func(h *harness) { h.put(counterKey(), (&counters{next: 2, inodes: 9}).encode()) },
+		"T6: counters say": func(h *harness) {
+			h.put(counterKey(), (&counters{next: 2, inodes: 9}).encode())
+		},
 	} {
-		h := start(t)
+		h := newWithRoot(t)
 		h.create(Create{Parent: 1, Name: "f", Mode: 0o100644}) // inode 2
 		h.create(Create{Parent: 1, Name: "d", Mode: 0o40755})  // inode 3
 		h.create(Create{Parent: 3, Name: "e", Mode: 0o40755})  // inode 4
 		h.check()
-		damage(h)
+		corrupt(h)
 		var found []string
 		Check(h.r(), func(problem string) { found = append(found, problem) })
 		if !strings.Contains(strings.Join(found, "\n"), name) {

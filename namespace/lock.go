@@ -76,7 +76,7 @@ func waitPrefix(o LockOwner) []byte {
 func waitIno(key []byte) ids.Ino { return ids.Ino(binary.BigEndian.Uint64(key[17:])) }
 
 // firstConflict returns the held lock with the lowest Start that conflicts with l, or nil.
-func (f *fileLocks) find(l *Lock) *Lock {
+func (f *fileLocks) firstConflict(l *Lock) *Lock {
 	for i := range f.held {
 		if f.held[i].conflicts(l) {
 			return &f.held[i]
@@ -86,10 +86,10 @@ func (f *fileLocks) find(l *Lock) *Lock {
 }
 
 // clear removes a range from an owner's flock or fcntl locks, and reports whether any changed.
-func (f *fileLocks) clear(o LockOwner, whole bool, start, end uint64) (changed bool) {
+func (f *fileLocks) clear(o LockOwner, flock bool, start, end uint64) (changed bool) {
 	var rest []Lock
 	f.held = slices.DeleteFunc(f.held, func(h Lock) bool {
-		if h.Owner != o || h.Whole != whole || !h.overlaps(start, end) {
+		if h.Owner != o || h.Whole != flock || !h.overlaps(start, end) {
 			return false
 		}
 		changed = true
@@ -146,13 +146,13 @@ func b2i(b bool) int {
 
 const (
 	lockExclusive = 1 << iota
-	lockWhole
+	lockFlock
 	lockDetect
 	lockFlags = 1<<iota - 1
 )
 
 func (a *Lock) append(b []byte, detect bool) []byte {
-	flags := byte(b2i(a.Exclusive)*lockExclusive | b2i(a.Whole)*lockWhole | b2i(detect)*lockDetect)
+	flags := byte(b2i(a.Exclusive)*lockExclusive | b2i(a.Whole)*lockFlock | b2i(detect)*lockDetect)
 	b = codec.AppendUvarints(append(b, flags), uint64(a.Owner.Node), uint64(a.Owner.Incarnation), a.Owner.ID)
 	return codec.AppendUvarints(b, a.Start, a.End-a.Start, uint64(a.PID))
 }
@@ -160,7 +160,7 @@ func (a *Lock) append(b []byte, detect bool) []byte {
 // lock decodes and validates a lock.
 func (d *decoder) lock() (l Lock, detect bool) {
 	flags := d.Byte()
-	l = Lock{Exclusive: flags&lockExclusive != 0, Whole: flags&lockWhole != 0, Owner: d.owner(), Start: d.Uvarint()}
+	l = Lock{Exclusive: flags&lockExclusive != 0, Whole: flags&lockFlock != 0, Owner: d.owner(), Start: d.Uvarint()}
 	length := d.Uvarint()
 	l.End, l.PID = l.Start+length, d.Uint32()
 	d.Require(flags&^lockFlags == 0 && l.Start <= MaxLockEnd && length <= MaxLockEnd-l.Start)
@@ -190,7 +190,7 @@ const maxHeld = 4 * MaxLocks
 
 // worstCaseHeld returns how many locks can be held once all waiters are granted. Each grant may add
 // two, by landing in the middle of the owner's lock of the other mode.
-func (f *fileLocks) most() int { return len(f.held) + 2*len(f.waiting) }
+func (f *fileLocks) worstCaseHeld() int { return len(f.held) + 2*len(f.waiting) }
 
 func decodeLocks(b []byte) (f fileLocks, err error) {
 	d := decoder{codec.NewDecoder(b)}
@@ -229,10 +229,10 @@ func Locks(r index.Reader, ino ids.Ino) []Lock { return loadLocks(r, ino).held }
 // false negative if the file's locks have changed since r's timestamp.
 func Waits(r index.Reader, ino ids.Ino, o LockOwner, ticket uint64) bool {
 	f := loadLocks(r, ino)
-	return f.waits(o, ticket) >= 0
+	return f.waiterIndex(o, ticket) >= 0
 }
 
 // waiterIndex returns the position of a request in f.waiting, or -1.
-func (f *fileLocks) waits(o LockOwner, ticket uint64) int {
+func (f *fileLocks) waiterIndex(o LockOwner, ticket uint64) int {
 	return slices.IndexFunc(f.waiting, func(w waiter) bool { return w.Owner == o && w.ticket == ticket })
 }

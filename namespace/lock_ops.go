@@ -153,14 +153,14 @@ func (d *decoder) lockOp(c code) Op {
 
 func (o SetLock) apply(c *change) (errs.Kind, []byte) {
 	f := loadLocks(c.r, o.Ino)
-	if o.Wait && f.waits(o.Lock.Owner, o.Ticket) >= 0 {
-		return o.answer(f.find(&o.Lock), true)
+	if o.Wait && f.waiterIndex(o.Lock.Owner, o.Ticket) >= 0 {
+		return o.result(f.firstConflict(&o.Lock), true)
 	}
-	changed := o.Lock.Whole && f.convert(&o.Lock)
+	changed := o.Lock.Whole && f.releaseForConversion(&o.Lock)
 	if changed {
 		c.grant(o.Ino, &f)
 	}
-	holder := f.find(&o.Lock)
+	holder := f.firstConflict(&o.Lock)
 	switch {
 	case holder != nil && !o.Wait:
 	case len(f.held)+len(f.waiting) >= MaxLocks:
@@ -169,7 +169,7 @@ func (o SetLock) apply(c *change) (errs.Kind, []byte) {
 		f.set(o.Lock)
 		c.grant(o.Ino, &f) // a downgrade may unblock waiters
 		changed = true
-	case o.Detect && c.deadlock(&f, &o.Lock):
+	case o.Detect && c.wouldDeadlock(&f, &o.Lock):
 		return errs.Deadlock, nil
 	default:
 		f.waiting = append(f.waiting, waiter{Lock: o.Lock, ticket: o.Ticket, detect: o.Detect})
@@ -181,10 +181,10 @@ func (o SetLock) apply(c *change) (errs.Kind, []byte) {
 	if changed {
 		c.saveLocks(o.Ino, &f)
 	}
-	return o.answer(holder, holder != nil && o.Wait)
+	return o.result(holder, holder != nil && o.Wait)
 }
 
-func (o SetLock) answer(holder *Lock, waiting bool) (errs.Kind, []byte) {
+func (o SetLock) result(holder *Lock, waiting bool) (errs.Kind, []byte) {
 	res := LockResult{Granted: holder == nil && !waiting, Waiting: waiting}
 	if holder != nil {
 		res.Holder = *holder
@@ -194,7 +194,7 @@ func (o SetLock) answer(holder *Lock, waiting bool) (errs.Kind, []byte) {
 
 // releaseForConversion drops the flock lock that l's owner holds in the other mode, and reports
 // whether there was one.
-func (f *fileLocks) convert(l *Lock) bool {
+func (f *fileLocks) releaseForConversion(l *Lock) bool {
 	for i := range f.held {
 		if h := &f.held[i]; h.Whole && h.Owner == l.Owner && h.Exclusive != l.Exclusive {
 			f.held = slices.Delete(f.held, i, i+1)
@@ -208,7 +208,7 @@ func (f *fileLocks) convert(l *Lock) bool {
 func (c *change) grant(ino ids.Ino, f *fileLocks) {
 	for i := 0; i < len(f.waiting); i++ {
 		w := f.waiting[i]
-		if f.find(&w.Lock) != nil {
+		if f.firstConflict(&w.Lock) != nil {
 			continue
 		}
 		c.endWait(ino, f, i)
@@ -237,14 +237,14 @@ func (c *change) saveLocks(ino ids.Ino, f *fileLocks) {
 }
 
 // maxDeadlockSearch bounds the owners that deadlock detection visits. Longer cycles go undetected.
-const maxSearch = 4096
+const maxDeadlockSearch = 4096
 
 // wouldDeadlock reports whether waiting for l would close a cycle in the wait-for graph. f holds
 // the locks of l's file.
-func (c *change) deadlock(f *fileLocks, l *Lock) bool {
+func (c *change) wouldDeadlock(f *fileLocks, l *Lock) bool {
 	seen := map[LockOwner]bool{}
 	var next []LockOwner
-	inTheWay := func(f *fileLocks, l *Lock) {
+	addBlockers := func(f *fileLocks, l *Lock) {
 		for i := range f.held {
 			if h := &f.held[i]; h.conflicts(l) && !seen[h.Owner] {
 				seen[h.Owner] = true
@@ -252,17 +252,18 @@ func (c *change) deadlock(f *fileLocks, l *Lock) bool {
 			}
 		}
 	}
-	inTheWay(f, l)
-	for i := 0; i < len(next) && i < maxSearch; i++ {
+	addBlockers(f, l)
+	for i := 0; i < len(next) && i < maxDeadlockSearch; i++ {
 		if next[i] == l.Owner {
 			return true
 		}
 		from := waitPrefix(next[i])
-		c.r.Scan(from, append(slices.Clone(from), 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff), func(k, _ []byte) bool {
+		to := append(slices.Clone(from), 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff)
+		c.r.Scan(from, to, func(k, _ []byte) bool {
 			locks := loadLocks(c.r, waitIno(k))
 			for j := range locks.waiting {
 				if w := &locks.waiting[j]; w.detect && w.Owner == next[i] {
-					inTheWay(&locks, &w.Lock)
+					addBlockers(&locks, &w.Lock)
 				}
 			}
 			return true
@@ -273,9 +274,9 @@ func (c *change) deadlock(f *fileLocks, l *Lock) bool {
 
 func (o Unlock) apply(c *change) (errs.Kind, []byte) {
 	f := loadLocks(c.r, o.Ino)
-	had := len(f.held)
+	before := len(f.held)
 	if f.clear(o.Owner, o.Whole, o.Start, o.End) {
-		if len(f.held) > had && f.most() > maxHeld {
+		if len(f.held) > before && f.worstCaseHeld() > maxHeld {
 			return errs.NoLocks, nil
 		}
 		c.grant(o.Ino, &f)
@@ -286,12 +287,12 @@ func (o Unlock) apply(c *change) (errs.Kind, []byte) {
 
 func (o TestLock) apply(c *change) (errs.Kind, []byte) {
 	f := loadLocks(c.r, o.Ino)
-	return SetLock{}.answer(f.find(&o.Lock), false)
+	return SetLock{}.result(f.firstConflict(&o.Lock), false)
 }
 
 func (o CancelLock) apply(c *change) (errs.Kind, []byte) {
 	f := loadLocks(c.r, o.Ino)
-	i := f.waits(o.Owner, o.Ticket)
+	i := f.waiterIndex(o.Owner, o.Ticket)
 	if i >= 0 {
 		c.endWait(o.Ino, &f, i)
 		c.saveLocks(o.Ino, &f)

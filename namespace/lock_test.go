@@ -27,11 +27,11 @@ type modelWaiter struct {
 // modelBytes is the file's length. The last byte also represents all higher offsets.
 const modelBytes = 12
 
-func (m *lockModel) of(o LockOwner, whole bool) *[modelBytes]byte {
+func (m *lockModel) modes(o LockOwner, flock bool) *[modelBytes]byte {
 	if m.held[o] == nil {
 		m.held[o] = &[2][modelBytes]byte{}
 	}
-	return &m.held[o][b2i(whole)]
+	return &m.held[o][b2i(flock)]
 }
 
 func modelRange(start, end uint64) (from, to uint64) {
@@ -45,8 +45,8 @@ func (m *lockModel) free(l Lock) bool {
 		if o == l.Owner {
 			continue
 		}
-		for _, sort := range m.of(o, l.Whole)[from:to] {
-			if sort == 2 || sort == 1 && l.Exclusive {
+		for _, mode := range m.modes(o, l.Whole)[from:to] {
+			if mode == 2 || mode == 1 && l.Exclusive {
 				return false
 			}
 		}
@@ -54,10 +54,10 @@ func (m *lockModel) free(l Lock) bool {
 	return true
 }
 
-func (m *lockModel) fill(o LockOwner, whole bool, start, end uint64, sort byte) {
+func (m *lockModel) fill(o LockOwner, flock bool, start, end uint64, mode byte) {
 	from, to := modelRange(start, end)
 	for i := from; i < to; i++ {
-		m.of(o, whole)[i] = sort
+		m.modes(o, flock)[i] = mode
 	}
 }
 
@@ -76,7 +76,7 @@ func (m *lockModel) grant() {
 	}
 }
 
-func (m *lockModel) waits(o LockOwner, ticket uint64) int {
+func (m *lockModel) waiterIndex(o LockOwner, ticket uint64) int {
 	return slices.IndexFunc(m.waiting, func(w modelWaiter) bool { return w.Lock.Owner == o && w.Ticket == ticket })
 }
 
@@ -91,7 +91,7 @@ func (m *lockModel) apply(op Op) (granted, waiting bool) {
 	case TestLock:
 		return m.free(op.Lock), false
 	case CancelLock:
-		i := m.waits(op.Owner, op.Ticket)
+		i := m.waiterIndex(op.Owner, op.Ticket)
 		if i >= 0 {
 			m.waiting = slices.Delete(m.waiting, i, i+1)
 		}
@@ -110,16 +110,16 @@ func (m *lockModel) apply(op Op) (granted, waiting bool) {
 
 func (m *lockModel) set(op SetLock) (granted, waiting bool) {
 	l := op.Lock
-	sort := byte(1 + b2i(l.Exclusive))
-	if op.Wait && m.waits(l.Owner, op.Ticket) >= 0 {
+	mode := byte(1 + b2i(l.Exclusive))
+	if op.Wait && m.waiterIndex(l.Owner, op.Ticket) >= 0 {
 		return false, true
 	}
-	if had := m.of(l.Owner, true)[0]; l.Whole && had != 0 && had != sort {
+	if had := m.modes(l.Owner, true)[0]; l.Whole && had != 0 && had != mode {
 		m.fill(l.Owner, true, 0, MaxLockEnd, 0)
 		m.grant()
 	}
 	if m.free(l) {
-		m.fill(l.Owner, l.Whole, l.Start, l.End, sort)
+		m.fill(l.Owner, l.Whole, l.Start, l.End, mode)
 		return true, false
 	}
 	if op.Wait {
@@ -129,15 +129,15 @@ func (m *lockModel) set(op SetLock) (granted, waiting bool) {
 }
 
 // compare returns an error if f's held locks or waiters differ from the model's.
-func (m *lockModel) same(f fileLocks) error {
+func (m *lockModel) compare(f fileLocks) error {
 	got := lockModel{held: map[LockOwner]*[2][modelBytes]byte{}}
 	for _, h := range f.held {
 		got.fill(h.Owner, h.Whole, h.Start, h.End, byte(1+b2i(h.Exclusive)))
 	}
 	for _, all := range []map[LockOwner]*[2][modelBytes]byte{m.held, got.held} {
 		for o := range all {
-			for _, whole := range []bool{false, true} {
-				if *got.of(o, whole) != *m.of(o, whole) {
+			for _, flock := range []bool{false, true} {
+				if *got.modes(o, flock) != *m.modes(o, flock) {
 					return fmt.Errorf("owner %v has %v, want %v", o, got.held[o], m.held[o])
 				}
 			}
@@ -195,10 +195,12 @@ func TestRandomLocks(t *testing.T) {
 			kind, body := h.do(op)
 			replica.apply(t, h.now, op, kind, body)
 			granted, waiting := m.apply(op)
-			if res, err := DecodeLockResult(body); body != nil && (err != nil || res.Granted != granted || res.Waiting != waiting) {
-				t.Fatalf("T7: seed %d, step %d: %T%+v: %+v, want granted %v, waiting %v", seed, i, op, op, res, granted, waiting)
+			res, err := DecodeLockResult(body)
+			if body != nil && (err != nil || res.Granted != granted || res.Waiting != waiting) {
+				t.Fatalf("T7: seed %d, step %d: %T%+v: %+v, want granted %v, waiting %v",
+					seed, i, op, op, res, granted, waiting)
 			}
-			if err := m.same(loadLocks(h.r(), 5)); err != nil {
+			if err := m.compare(loadLocks(h.r(), 5)); err != nil {
 				t.Fatalf("T7: seed %d, step %d: %T%+v: %v", seed, i, op, op, err)
 			}
 			h.check()
@@ -235,7 +237,7 @@ func (h *harness) wait(id uint64, ino ids.Ino, detect bool) (LockResult, errs.Ki
 // file.
 func TestDeadlock(t *testing.T) {
 	for _, n := range []uint64{2, 3, 50} {
-		h := start(t)
+		h := newWithRoot(t)
 		for id := range n {
 			if res, kind := h.wait(id, ids.Ino(100+id), true); !res.Granted {
 				t.Fatal(res, kind)
@@ -259,8 +261,8 @@ func TestDeadlock(t *testing.T) {
 }
 
 // T7: repeated locking and unlocking accumulates no history.
-func TestLocksHaveNoPast(t *testing.T) {
-	h := start(t)
+func TestLocksAreUnversioned(t *testing.T) {
+	h := newWithRoot(t)
 	o := LockOwner{Node: 1, Incarnation: 1, ID: 1}
 	rows := func() (n int) {
 		for _, k := range [][]byte{lockKey(9), waitKey(o, 9)} {
@@ -282,7 +284,7 @@ func TestLocksHaveNoPast(t *testing.T) {
 
 // The number of locks of a file is bounded.
 func TestTooManyLocks(t *testing.T) {
-	h := start(t)
+	h := newWithRoot(t)
 	o := LockOwner{Node: 1, Incarnation: 1, ID: 1}
 	f := fileLocks{}
 	for i := range uint64(MaxLocks) {
@@ -303,8 +305,8 @@ func TestTooManyLocks(t *testing.T) {
 }
 
 // T6: splitting locks never produces a record that is too large to decode.
-func TestTooManyPiecesOfLocks(t *testing.T) {
-	h := start(t)
+func TestLockSplittingIsBounded(t *testing.T) {
+	h := newWithRoot(t)
 	o, other := LockOwner{Node: 1, Incarnation: 1, ID: 1}, LockOwner{Node: 2, Incarnation: 1, ID: 1}
 	f := fileLocks{}
 	for i := range uint64(maxHeld - 3) {
@@ -356,7 +358,7 @@ func FuzzLocks(f *testing.F) {
 }
 
 func BenchmarkLock(b *testing.B) {
-	h := start(b)
+	h := newWithRoot(b)
 	o := LockOwner{Node: 1, Incarnation: 1, ID: 1}
 	ops := [][]byte{
 		SetLock{Ino: 9, Lock: Lock{Owner: o, Exclusive: true, Start: 5, End: 9}}.Encode(),

@@ -113,7 +113,7 @@ func (a *account) grow(bytes int64) {
 // meter charges a successful operation to the quotas of the inodes that it changes. It returns
 // errs.OverQuota if the operation must not take effect (T13).
 func (c *change) meter(op []byte) errs.Kind {
-	var last *loaded // the target inode, which is loaded after its directory
+	var last *loadedInode // the target inode, which is loaded after its directory
 	for _, n := range c.inodes {
 		if !n.dirty {
 			continue
@@ -134,7 +134,7 @@ func (c *change) meter(op []byte) errs.Kind {
 	}
 	limited := Grows(op) || code(op[0]) == codeRename
 	for _, a := range c.accounts {
-		if a.gone || !a.Metered {
+		if a.removed || !a.Metered {
 			continue
 		}
 		if a.growth != 0 {

@@ -12,7 +12,7 @@ import (
 
 // limitedRoot returns a namespace with one file, whose root has a quota.
 func limitedRoot(t *testing.T, op SetQuota) (h *harness, id ids.Quota, file ids.Ino) {
-	h = start(t)
+	h = newWithRoot(t)
 	op.Dir = ids.RootIno
 	h.must(op)
 	root, _ := Stat(h.r(), ids.RootIno)
@@ -42,7 +42,9 @@ func TestMetadataIsLimited(t *testing.T) {
 		"files":    {4094, func(name string) Op { return Create{Parent: root, Name: name, Mode: 0o100644} }},
 		"links":    {4094, func(name string) Op { return Link{Ino: file, Parent: root, Name: name} }},
 		"unlinked": {4094, func(string) Op { return Tmpfile{Parent: root} }},
-		"xattrs":   {15, func(name string) Op { return SetXattr{Ino: file, Name: name, Value: make([]byte, MaxXattr)} }},
+		"xattrs": {15, func(name string) Op {
+			return SetXattr{Ino: file, Name: name, Value: make([]byte, MaxXattr)}
+		}},
 		"symlinks": {255, func(name string) Op {
 			return Create{Parent: root, Name: name, Mode: 0o120777, Target: strings.Repeat("x", 4096-nameCost)}
 		}},
@@ -65,7 +67,7 @@ func TestMetadataIsLimited(t *testing.T) {
 	}
 }
 
-func TestLargeOperationsAreRationed(t *testing.T) {
+func TestLargeOperationsAreRateLimited(t *testing.T) {
 	h, _, file := limitedRoot(t, SetQuota{Limits: Limits{History: 1 << 20}})
 	rewrite := func(string) Op { return SetXattr{Ino: file, Name: "user.a", Value: make([]byte, MaxXattr)} }
 	if got := h.untilRefused(100, rewrite); got != 16 {

@@ -24,27 +24,27 @@ const (
 type code byte
 
 const (
-	codeInit        code = 1
-	codeCreate      code = 2
-	codeTmpfile     code = 3
-	codeLink        code = 4
-	codeUnlink      code = 5
-	codeRmdir       code = 6
-	codeRename      code = 7
-	codeSetAttr     code = 8
-	codeSetXattr    code = 9
-	codeRemoveXattr code = 10
-	codeTouch       code = 11
-	codeRelease     code = 12
-	codeReleaseAll  code = 13
-	codeDropped     code = 14
-	codeSetLock     code = 15
-	codeUnlock      code = 16
-	codeTestLock    code = 17
-	codeCancelLock  code = 18
-	codeReleaseNode code = 19
+	codeInit          code = 1
+	codeCreate        code = 2
+	codeTmpfile       code = 3
+	codeLink          code = 4
+	codeUnlink        code = 5
+	codeRmdir         code = 6
+	codeRename        code = 7
+	codeSetAttr       code = 8
+	codeSetXattr      code = 9
+	codeRemoveXattr   code = 10
+	codeTouch         code = 11
+	codeRelease       code = 12
+	codeReleaseAll    code = 13
+	codeDropped       code = 14
+	codeSetLock       code = 15
+	codeUnlock        code = 16
+	codeTestLock      code = 17
+	codeCancelLock    code = 18
+	codeReleaseNode   code = 19
 	codeClaimDisplace code = 20
-	codeRaiseClaim  code = 21
+	codeAdvanceClaim  code = 21
 
 	codeSetPolicy      code = 22
 	codeThin           code = 23

@@ -15,42 +15,43 @@ import (
 // oracle is a naive reference model of the namespace: an in-memory tree that recomputes all counts
 // (links, entries, xattrs) on demand. It omits ACLs, which the scripts test.
 type oracle struct {
-	objs map[ids.Ino]*obj // all existing inodes
-	gone map[ids.Ino]bool // files deleted but not dropped
-	next ids.Ino
+	inodes map[ids.Ino]*modelInode // all existing inodes
+	gone   map[ids.Ino]bool        // files deleted but not dropped
+	next   ids.Ino
 
 	quotas    map[ids.Quota]*Quota // Used is computed on demand
 	policy    retention.Policy
-	kept      retention.Kept
+	retained  retention.Kept
 	snapshots map[string]hlc.Timestamp
 }
 
 // modelInode is an inode of the oracle. children and removed apply only to directories.
-type obj struct {
-	ino                    ids.Ino
-	mode, uid, gid, rdev   uint32
-	a, m, c, b             int64
-	target                 string
-	parent                 ids.Ino
-	kids                   map[string]*obj
-	xattrs                 map[string]string
-	dead, linkable, orphan bool
-	flags                  FileFlags
-	quota                  ids.Quota
-	released               map[ids.NodeID]bool
+type modelInode struct {
+	ino                       ids.Ino
+	mode, uid, gid, rdev      uint32
+	a, m, c, b                int64
+	target                    string
+	parent                    ids.Ino
+	children                  map[string]*modelInode
+	xattrs                    map[string]string
+	removed, linkable, orphan bool
+	flags                     FileFlags
+	quota                     ids.Quota
+	released                  map[ids.NodeID]bool
 }
 
 func newOracle() *oracle {
-	return &oracle{objs: map[ids.Ino]*obj{}, gone: map[ids.Ino]bool{}, next: ids.RootIno, quotas: map[ids.Quota]*Quota{},
+	return &oracle{inodes: map[ids.Ino]*modelInode{}, gone: map[ids.Ino]bool{}, next: ids.RootIno,
+		quotas: map[ids.Quota]*Quota{},
 		policy: retention.Default(), snapshots: map[string]hlc.Timestamp{}}
 }
 
-func (o *obj) is(t Type) bool { return Type(o.mode>>12) == t }
+func (o *modelInode) is(t Type) bool { return Type(o.mode>>12) == t }
 
-func (w *oracle) names(o *obj) (n uint32) {
-	for _, d := range w.objs {
-		for _, kid := range d.kids {
-			if kid == o {
+func (w *oracle) names(o *modelInode) (n uint32) {
+	for _, d := range w.inodes {
+		for _, child := range d.children {
+			if child == o {
 				n++
 			}
 		}
@@ -58,39 +59,41 @@ func (w *oracle) names(o *obj) (n uint32) {
 	return n
 }
 
-func (w *oracle) nlink(o *obj) uint32 {
+func (w *oracle) nlink(o *modelInode) uint32 {
 	switch {
 	case !o.is(Directory):
 		return w.names(o)
-	case o.dead:
+	case o.removed:
 		return 0
 	}
 	n := uint32(2)
-	for _, kid := range o.kids {
-		if kid.is(Directory) {
+	for _, child := range o.children {
+		if child.is(Directory) {
 			n++
 		}
 	}
 	return n
 }
 
-func (w *oracle) make(mode, uid, gid uint32, now int64) *obj {
-	o := &obj{ino: w.next, mode: mode, uid: uid, gid: gid, a: now, m: now, c: now, b: now, xattrs: map[string]string{}}
-	if o.is(Directory) {
-		o.kids = map[string]*obj{}
+func (w *oracle) make(mode, uid, gid uint32, now int64) *modelInode {
+	o := &modelInode{
+		ino: w.next, mode: mode, uid: uid, gid: gid, a: now, m: now, c: now, b: now, xattrs: map[string]string{},
 	}
-	w.objs[o.ino] = o
+	if o.is(Directory) {
+		o.children = map[string]*modelInode{}
+	}
+	w.inodes[o.ino] = o
 	w.next++
 	return o
 }
 
 // child creates an inode with the attributes that it inherits from dir.
-func (w *oracle) child(dir *obj, mode, umask, uid, gid uint32, now int64) *obj {
+func (w *oracle) child(dir *modelInode, mode, umask, uid, gid uint32, now int64) *modelInode {
 	if Type(mode>>12) == Symlink {
 		mode, umask = mode|0o777, 0
 	}
 	o := w.make(mode&^umask, uid, gid, now)
-	o.quota = w.counts(dir)
+	o.quota = w.quotaOf(dir)
 	if dir.mode&ModeSetgid != 0 {
 		o.gid = dir.gid
 		if o.is(Directory) {
@@ -101,11 +104,11 @@ func (w *oracle) child(dir *obj, mode, umask, uid, gid uint32, now int64) *obj {
 }
 
 // writableDir returns a directory if entries may be added to it.
-func (w *oracle) into(ino ids.Ino) (*obj, errs.Kind) {
-	switch d := w.objs[ino]; {
-	case d == nil, d.dead:
+func (w *oracle) writableDir(ino ids.Ino) (*modelInode, errs.Kind) {
+	switch d := w.inodes[ino]; {
+	case d == nil, d.removed:
 		return nil, errs.NotFound
-	case d.kids == nil:
+	case d.children == nil:
 		return nil, errs.NotDirectory
 	case d.flags&Immutable != 0:
 		return nil, errs.NotPermitted
@@ -115,13 +118,13 @@ func (w *oracle) into(ino ids.Ino) (*obj, errs.Kind) {
 }
 
 // protected reports whether the inode is immutable or append-only.
-func (o *obj) fixed() bool { return o.flags&(Immutable|AppendOnly) != 0 }
+func (o *modelInode) protected() bool { return o.flags&(Immutable|AppendOnly) != 0 }
 
-func (w *oracle) loseName(o *obj, now int64) {
+func (w *oracle) dropLink(o *modelInode, now int64) {
 	o.c = now
 	if o.is(Directory) {
-		o.dead = true
-		if w.limited(o) {
+		o.removed = true
+		if w.isQuotaRoot(o) {
 			delete(w.quotas, o.quota)
 		}
 	}
@@ -131,7 +134,7 @@ func (w *oracle) loseName(o *obj, now int64) {
 }
 
 // quotaOf returns the quota that an inode is charged to, or 0.
-func (w *oracle) counts(o *obj) ids.Quota {
+func (w *oracle) quotaOf(o *modelInode) ids.Quota {
 	if w.quotas[o.quota] == nil {
 		return 0
 	}
@@ -139,10 +142,12 @@ func (w *oracle) counts(o *obj) ids.Quota {
 }
 
 // isQuotaRoot reports whether a directory has its own quota.
-func (w *oracle) limited(o *obj) bool { return w.counts(o) != 0 && w.quotas[o.quota].Dir == o.ino }
+func (w *oracle) isQuotaRoot(o *modelInode) bool {
+	return w.quotaOf(o) != 0 && w.quotas[o.quota].Dir == o.ino
+}
 
 func (w *oracle) used(id ids.Quota) (n uint64) {
-	for _, o := range w.objs {
+	for _, o := range w.inodes {
 		if o.quota == id && w.nlink(o) > 0 {
 			n++
 		}
@@ -150,56 +155,57 @@ func (w *oracle) used(id ids.Quota) (n uint64) {
 	return n
 }
 
-func (w *oracle) full(dir *obj) bool {
+func (w *oracle) atFileLimit(dir *modelInode) bool {
 	q := w.quotas[dir.quota]
 	return q != nil && q.Files > 0 && w.used(dir.quota) >= q.Files
 }
 
 // withinQuotaTree reports whether quotas allow moving o between two directories. from is nil for a
 // new link.
-func (w *oracle) fits(o, from, to *obj) bool {
-	into := w.counts(to)
-	return w.limited(o) || into == w.counts(o) || from != nil && into == w.counts(from) || into != 0 && w.quotas[into].Pending || from == to
+func (w *oracle) withinQuotaTree(o, from, to *modelInode) bool {
+	into := w.quotaOf(to)
+	return w.isQuotaRoot(o) || into == w.quotaOf(o) || from != nil && into == w.quotaOf(from) ||
+		into != 0 && w.quotas[into].Pending || from == to
 }
 
 func (w *oracle) quotaOp(op Op) errs.Kind {
 	switch op := op.(type) {
 	case SetQuota:
-		d := w.objs[op.Dir]
+		d := w.inodes[op.Dir]
 		switch {
-		case d == nil || d.dead:
+		case d == nil || d.removed:
 			return errs.NotFound
-		case d.kids == nil:
+		case d.children == nil:
 			return errs.NotDirectory
-		case op.Limits == Limits{} && !w.limited(d):
+		case op.Limits == Limits{} && !w.isQuotaRoot(d):
 			return errs.NotFound
 		case op.Limits == Limits{}:
 			delete(w.quotas, d.quota)
 			d.quota = 0
 			if d.ino != ids.RootIno {
-				d.quota = w.counts(w.objs[d.parent])
+				d.quota = w.quotaOf(w.inodes[d.parent])
 			}
-			if above := w.quotas[d.quota]; above != nil && len(d.kids) > 0 {
+			if above := w.quotas[d.quota]; above != nil && len(d.children) > 0 {
 				above.Pending = true
 			}
-		case w.limited(d):
+		case w.isQuotaRoot(d):
 			w.quotas[d.quota].Limits = op.Limits
 		default:
 			d.quota = ids.Quota(w.next)
-			w.quotas[d.quota] = &Quota{Dir: d.ino, Limits: op.Limits, Pending: len(d.kids) > 0}
+			w.quotas[d.quota] = &Quota{Dir: d.ino, Limits: op.Limits, Pending: len(d.children) > 0}
 			w.next++
 		}
 	case Inherit:
-		d := w.objs[op.Dir]
+		d := w.inodes[op.Dir]
 		switch {
 		case d == nil:
 			return errs.NotFound
-		case d.kids == nil:
+		case d.children == nil:
 			return errs.NotDirectory
 		}
-		for name, kid := range d.kids {
-			if name > op.After && !w.limited(kid) {
-				kid.quota = w.counts(d)
+		for name, child := range d.children {
+			if name > op.After && !w.isQuotaRoot(child) {
+				child.quota = w.quotaOf(d)
 			}
 		}
 	case Inherited:
@@ -211,8 +217,8 @@ func (w *oracle) quotaOp(op Op) errs.Kind {
 	return errs.OK
 }
 
-func (w *oracle) below(d, top *obj) bool {
-	for ; d != top; d = w.objs[d.parent] {
+func (w *oracle) below(d, top *modelInode) bool {
+	for ; d != top; d = w.inodes[d.parent] {
 		if d.ino == ids.RootIno {
 			return false
 		}
@@ -226,13 +232,13 @@ func badName(s string) bool { return s == "" || s == "." || s == ".." || strings
 func (w *oracle) apply(op Op, now int64) errs.Kind {
 	switch op := op.(type) {
 	case Init:
-		if w.objs[ids.RootIno] == nil {
+		if w.inodes[ids.RootIno] == nil {
 			w.make(0o40755, op.UID, op.GID, now).parent = ids.RootIno
 		}
 	case Create:
 		return w.create(op, now)
 	case Tmpfile:
-		dir, kind := w.into(op.Parent)
+		dir, kind := w.writableDir(op.Parent)
 		if kind == errs.OK {
 			o := w.child(dir, op.Mode|0o100000, op.Umask, op.UID, op.GID, now)
 			o.linkable, o.orphan, o.released = op.Linkable, true, map[ids.NodeID]bool{}
@@ -251,7 +257,7 @@ func (w *oracle) apply(op Op, now int64) errs.Kind {
 	case SetXattr, RemoveXattr:
 		return w.xattr(op, now)
 	case SetFlags:
-		o := w.objs[op.Ino]
+		o := w.inodes[op.Ino]
 		if o == nil {
 			return errs.NotFound
 		} else if !o.is(Regular) && !o.is(Directory) {
@@ -260,14 +266,14 @@ func (w *oracle) apply(op Op, now int64) errs.Kind {
 		o.flags, o.c = op.Flags, now
 	case Touch:
 		for _, a := range op.Inodes {
-			if o := w.objs[a.Ino]; o != nil && (o.a == a.Was || max(o.a, o.c) < a.At) {
+			if o := w.inodes[a.Ino]; o != nil && (o.a == a.Was || max(o.a, o.c) < a.At) {
 				o.a = a.At
 			}
 		}
 	case Release:
 		return w.release(op.Node, op.Members, op.Inos)
 	case ReleaseAll:
-		all := slices.DeleteFunc(slices.Collect(maps.Keys(w.objs)), func(ino ids.Ino) bool { return ino <= op.After })
+		all := slices.DeleteFunc(slices.Collect(maps.Keys(w.inodes)), func(ino ids.Ino) bool { return ino <= op.After })
 		return w.release(op.Node, op.Members, all)
 	case Dropped:
 		for _, ino := range op.Inos {
@@ -276,12 +282,12 @@ func (w *oracle) apply(op Op, now int64) errs.Kind {
 	case SetQuota, Inherit, Inherited:
 		return w.quotaOp(op)
 	case SetPolicy, Thin, Snapshot, RenameSnapshot, RemoveSnapshot:
-		return w.retain(op, hlc.Timestamp(now))
+		return w.retentionOp(op, hlc.Timestamp(now))
 	}
 	return errs.OK
 }
 
-func (w *oracle) retain(op Op, now hlc.Timestamp) errs.Kind {
+func (w *oracle) retentionOp(op Op, now hlc.Timestamp) errs.Kind {
 	switch op := op.(type) {
 	case SetPolicy:
 		if op.Policy.All <= 0 {
@@ -289,10 +295,10 @@ func (w *oracle) retain(op Op, now hlc.Timestamp) errs.Kind {
 		}
 		w.policy = op.Policy
 	case Thin:
-		if root := w.objs[ids.RootIno]; root != nil {
-			w.kept.From = max(w.kept.From, hlc.Timestamp(root.b))
+		if root := w.inodes[ids.RootIno]; root != nil {
+			w.retained.From = max(w.retained.From, hlc.Timestamp(root.b))
 		}
-		w.kept = w.policy.Next(w.kept, slices.Collect(maps.Values(w.snapshots)), min(now, op.Now))
+		w.retained = w.policy.Next(w.retained, slices.Collect(maps.Values(w.snapshots)), min(now, op.Now))
 	case Snapshot:
 		if badName(op.Name) {
 			return errs.Invalid
@@ -305,7 +311,7 @@ func (w *oracle) retain(op Op, now hlc.Timestamp) errs.Kind {
 		if !ok {
 			return errs.NotFound
 		}
-		if kind := w.retain(Snapshot{Name: op.NewName}, at); kind != errs.OK {
+		if kind := w.retentionOp(Snapshot{Name: op.NewName}, at); kind != errs.OK {
 			return kind
 		}
 		delete(w.snapshots, op.OldName)
@@ -322,11 +328,11 @@ func (w *oracle) create(op Create, now int64) errs.Kind {
 	if badName(op.Name) {
 		return errs.Invalid
 	}
-	dir, kind := w.into(op.Parent)
+	dir, kind := w.writableDir(op.Parent)
 	if kind != errs.OK {
 		return kind
 	}
-	if old := dir.kids[op.Name]; old != nil {
+	if old := dir.children[op.Name]; old != nil {
 		switch {
 		case op.Exclusive || Type(op.Mode>>12) != Regular:
 			return errs.Exists
@@ -337,7 +343,7 @@ func (w *oracle) create(op Create, now int64) errs.Kind {
 		}
 		return errs.Exists
 	}
-	if w.full(dir) {
+	if w.atFileLimit(dir) {
 		return errs.OverQuota
 	}
 	o := w.child(dir, op.Mode, op.Umask, op.UID, op.GID, now)
@@ -345,7 +351,7 @@ func (w *oracle) create(op Create, now int64) errs.Kind {
 	if o.is(CharDev) || o.is(BlockDev) {
 		o.rdev = op.Rdev
 	}
-	dir.kids[op.Name] = o
+	dir.children[op.Name] = o
 	dir.m, dir.c = now, now
 	return errs.OK
 }
@@ -354,25 +360,25 @@ func (w *oracle) link(op Link, now int64) errs.Kind {
 	if badName(op.Name) {
 		return errs.Invalid
 	}
-	dir, kind := w.into(op.Parent)
+	dir, kind := w.writableDir(op.Parent)
 	if kind != errs.OK {
 		return kind
 	}
-	switch o := w.objs[op.Ino]; {
+	switch o := w.inodes[op.Ino]; {
 	case o == nil:
 		return errs.NotFound
-	case o.is(Directory), o.fixed():
+	case o.is(Directory), o.protected():
 		return errs.NotPermitted
 	case o.orphan && !o.linkable:
 		return errs.NotFound
-	case dir.kids[op.Name] != nil:
+	case dir.children[op.Name] != nil:
 		return errs.Exists
-	case !w.fits(o, nil, dir):
+	case !w.withinQuotaTree(o, nil, dir):
 		return errs.CrossDevice
-	case o.orphan && w.full(dir):
+	case o.orphan && w.atFileLimit(dir):
 		return errs.OverQuota
 	default:
-		dir.kids[op.Name] = o
+		dir.children[op.Name] = o
 		o.orphan, o.linkable = false, false
 		o.c, dir.m, dir.c = now, now, now
 	}
@@ -383,25 +389,25 @@ func (w *oracle) remove(parent ids.Ino, name string, rmdir bool, now int64) errs
 	if badName(name) {
 		return errs.Invalid
 	}
-	dir, kind := w.into(parent)
+	dir, kind := w.writableDir(parent)
 	if kind != errs.OK {
 		return kind
 	}
-	switch o := dir.kids[name]; {
+	switch o := dir.children[name]; {
 	case o == nil:
 		return errs.NotFound
-	case dir.flags&AppendOnly != 0, o.fixed():
+	case dir.flags&AppendOnly != 0, o.protected():
 		return errs.NotPermitted
 	case rmdir && !o.is(Directory):
 		return errs.NotDirectory
 	case !rmdir && o.is(Directory):
 		return errs.IsDirectory
-	case len(o.kids) > 0:
+	case len(o.children) > 0:
 		return errs.NotEmpty
 	default:
-		delete(dir.kids, name)
+		delete(dir.children, name)
 		dir.m, dir.c = now, now
-		w.loseName(o, now)
+		w.dropLink(o, now)
 	}
 	return errs.OK
 }
@@ -411,27 +417,27 @@ func (w *oracle) rename(op Rename, now int64) errs.Kind {
 	if exchange && op.Flags != RenameExchange || badName(op.OldName) {
 		return errs.Invalid
 	}
-	from, kind := w.into(op.OldParent)
+	from, kind := w.writableDir(op.OldParent)
 	if kind != errs.OK {
 		return kind
 	}
-	o := from.kids[op.OldName]
+	o := from.children[op.OldName]
 	if o == nil {
 		return errs.NotFound
 	}
-	if from.flags&AppendOnly != 0 || o.fixed() {
+	if from.flags&AppendOnly != 0 || o.protected() {
 		return errs.NotPermitted
 	}
 	if badName(op.NewName) {
 		return errs.Invalid
 	}
-	to, kind := w.into(op.NewParent)
+	to, kind := w.writableDir(op.NewParent)
 	if kind != errs.OK {
 		return kind
 	}
-	old := to.kids[op.NewName]
+	old := to.children[op.NewName]
 	switch {
-	case old != nil && (to.flags&AppendOnly != 0 || old.fixed()):
+	case old != nil && (to.flags&AppendOnly != 0 || old.protected()):
 		return errs.NotPermitted
 	case exchange && old == nil:
 		return errs.NotFound
@@ -441,50 +447,51 @@ func (w *oracle) rename(op Rename, now int64) errs.Kind {
 		return errs.Invalid
 	case old == o:
 		return errs.OK
-	case !w.fits(o, from, to), exchange && !w.fits(old, to, from):
+	case !w.withinQuotaTree(o, from, to), exchange && !w.withinQuotaTree(old, to, from):
 		return errs.CrossDevice
 	case exchange:
-	case op.Flags&RenameWhiteout != 0 && w.full(from):
+	case op.Flags&RenameWhiteout != 0 && w.atFileLimit(from):
 		return errs.OverQuota
 	case old == nil:
 	case o.is(Directory) && !old.is(Directory):
 		return errs.NotDirectory
 	case !o.is(Directory) && old.is(Directory):
 		return errs.IsDirectory
-	case len(old.kids) > 0:
+	case len(old.children) > 0:
 		return errs.NotEmpty
 	}
-	delete(from.kids, op.OldName)
-	to.kids[op.NewName] = o
+	delete(from.children, op.OldName)
+	to.children[op.NewName] = o
 	if o.is(Directory) {
 		o.parent = to.ino
 	}
 	o.c, from.m, from.c, to.m, to.c = now, now, now, now, now
 	switch {
 	case exchange:
-		from.kids[op.OldName] = old
+		from.children[op.OldName] = old
 		old.c = now
 		if old.is(Directory) {
 			old.parent = from.ino
 		}
 	case old != nil:
-		w.loseName(old, now)
+		w.dropLink(old, now)
 	}
 	if op.Flags&RenameWhiteout != 0 {
 		whiteout := w.make(0o20000, op.UID, op.GID, now)
-		whiteout.quota = w.counts(from)
-		from.kids[op.OldName] = whiteout
+		whiteout.quota = w.quotaOf(from)
+		from.children[op.OldName] = whiteout
 	}
 	return errs.OK
 }
 
 func (w *oracle) setAttr(op SetAttr, now int64) errs.Kind {
-	o := w.objs[op.Ino]
+	o := w.inodes[op.Ino]
 	has := func(m AttrMask) bool { return op.Valid&m != 0 }
 	switch {
 	case o == nil:
 		return errs.NotFound
-	case o.flags&Immutable != 0 && op.Valid != 0, o.fixed() && has(^(AttrAtimeNow | AttrMtimeNow | AttrKillPriv | AttrKillSetgid)):
+	case o.flags&Immutable != 0 && op.Valid != 0,
+		o.protected() && has(^(AttrAtimeNow | AttrMtimeNow | AttrKillPriv | AttrKillSetgid)):
 		return errs.NotPermitted
 	case has(AttrAtime) && has(AttrAtimeNow), has(AttrMtime) && has(AttrMtimeNow):
 		return errs.Invalid
@@ -528,13 +535,13 @@ func (w *oracle) setAttr(op SetAttr, now int64) errs.Kind {
 func (w *oracle) xattr(op Op, now int64) errs.Kind {
 	set, isSet := op.(SetXattr)
 	remove, _ := op.(RemoveXattr)
-	o := w.objs[set.Ino+remove.Ino]
+	o := w.inodes[set.Ino+remove.Ino]
 	if o == nil {
 		return errs.NotFound
 	}
 	_, exists := o.xattrs[set.Name+remove.Name]
 	switch {
-	case o.fixed():
+	case o.protected():
 		return errs.NotPermitted
 	case isSet && exists && set.Flags&XattrCreate != 0:
 		return errs.Exists
@@ -554,13 +561,13 @@ func (w *oracle) release(node ids.NodeID, members []ids.NodeID, inos []ids.Ino) 
 		return errs.Invalid
 	}
 	for _, ino := range inos {
-		o := w.objs[ino]
+		o := w.inodes[ino]
 		if o == nil || !o.orphan {
 			continue
 		}
 		o.released[node] = true
 		if !slices.ContainsFunc(members, func(m ids.NodeID) bool { return !o.released[m] }) {
-			delete(w.objs, ino)
+			delete(w.inodes, ino)
 			if o.is(Regular) {
 				w.gone[ino] = true
 			}
@@ -570,9 +577,10 @@ func (w *oracle) release(node ids.NodeID, members []ids.NodeID, inos []ids.Ino) 
 }
 
 // inode returns the expected result of Stat.
-func (w *oracle) inode(o *obj) Inode {
-	n := Inode{Mode: o.mode, UID: o.uid, GID: o.gid, Nlink: w.nlink(o), Rdev: o.rdev, Atime: o.a, Mtime: o.m, Ctime: o.c,
-		Btime: o.b, Linkable: o.linkable, Entries: uint64(len(o.kids)), Target: o.target, Flags: o.flags, Quota: o.quota}
+func (w *oracle) inode(o *modelInode) Inode {
+	n := Inode{Mode: o.mode, UID: o.uid, GID: o.gid, Nlink: w.nlink(o), Rdev: o.rdev, Atime: o.a, Mtime: o.m,
+		Ctime: o.c, Btime: o.b, Linkable: o.linkable, Entries: uint64(len(o.children)), Target: o.target,
+		Flags: o.flags, Quota: o.quota}
 	if o.is(Directory) {
 		n.Parent = o.parent
 	}
@@ -585,9 +593,9 @@ func (w *oracle) inode(o *obj) Inode {
 // dump formats the model in the same way that the dump function formats the real state.
 func (w *oracle) dump() string {
 	var b strings.Builder
-	seen := map[*obj]bool{}
-	var visit func(o *obj)
-	visit = func(o *obj) {
+	seen := map[*modelInode]bool{}
+	var visit func(o *modelInode)
+	visit = func(o *modelInode) {
 		if seen[o] {
 			return
 		}
@@ -597,21 +605,21 @@ func (w *oracle) dump() string {
 		for _, name := range slices.Sorted(maps.Keys(o.xattrs)) {
 			fmt.Fprintf(&b, "  %s = %q <nil>\n", name, o.xattrs[name])
 		}
-		names := slices.Sorted(maps.Keys(o.kids))
+		names := slices.Sorted(maps.Keys(o.children))
 		for _, name := range names {
-			fmt.Fprintf(&b, "  %s -> %d %d\n", name, o.kids[name].ino, o.kids[name].mode>>12)
+			fmt.Fprintf(&b, "  %s -> %d %d\n", name, o.children[name].ino, o.children[name].mode>>12)
 		}
 		for _, name := range names {
-			visit(o.kids[name])
+			visit(o.children[name])
 		}
 	}
-	if root := w.objs[ids.RootIno]; root != nil {
+	if root := w.inodes[ids.RootIno]; root != nil {
 		visit(root)
 	} else {
 		fmt.Fprintf(&b, "1: %v\n", errs.NotFound)
 	}
 	for ino := ids.Ino(1); ino < w.next; ino++ {
-		switch o := w.objs[ino]; {
+		switch o := w.inodes[ino]; {
 		case w.gone[ino]:
 			fmt.Fprintf(&b, "orphan %d: gone true released []\n", ino)
 		case o != nil && o.orphan:
@@ -619,24 +627,24 @@ func (w *oracle) dump() string {
 			visit(o)
 		}
 	}
-	fmt.Fprintf(&b, "count %d\n", len(w.objs))
+	fmt.Fprintf(&b, "count %d\n", len(w.inodes))
 	for _, id := range slices.Sorted(maps.Keys(w.quotas)) {
 		q := *w.quotas[id]
 		q.Used, q.Metered, q.Metadata = w.used(id), true, w.metadata(id)
 		fmt.Fprintf(&b, "quota %d %+v\n", id, q)
 	}
-	return b.String() + describeKept(w.policy, w.kept, w.snapshots)
+	return b.String() + describeRetention(w.policy, w.retained, w.snapshots)
 }
 
 // metadata computes a quota's expected Meter.Metadata (T13).
 func (w *oracle) metadata(id ids.Quota) (bytes uint64) {
-	names := map[*obj]int{}
-	for _, dir := range w.objs {
-		for _, o := range dir.kids {
+	names := map[*modelInode]int{}
+	for _, dir := range w.inodes {
+		for _, o := range dir.children {
 			names[o]++
 		}
 	}
-	for _, o := range w.objs {
+	for _, o := range w.inodes {
 		if o.quota != id {
 			continue
 		}

@@ -22,7 +22,7 @@ func decodeOrphan(b []byte) (Orphan, error) {
 }
 
 // withRelease returns o with node added to Released, and whether node was new.
-func (o Orphan) released(node ids.NodeID) (Orphan, bool) {
+func (o Orphan) withRelease(node ids.NodeID) (Orphan, bool) {
 	at, found := slices.BinarySearch(o.Released, node)
 	if found {
 		return o, false
@@ -84,7 +84,7 @@ func (c *change) release(ino ids.Ino, o Orphan, node ids.NodeID, members []ids.N
 	if o.Gone {
 		return
 	}
-	o, changed := o.released(node)
+	o, changed := o.withRelease(node)
 	switch {
 	case o.releasedBy(members):
 		inode, err := Stat(c.r, ino)

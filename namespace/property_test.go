@@ -23,51 +23,52 @@ var opsFlag = flag.Int("ops", 150, "length of a random program")
 
 // generator produces random operations. It uses few names and mostly allocated inode numbers, so
 // that many operations succeed.
-type program struct {
+type generator struct {
 	rng  *rand.Rand
 	next func() ids.Ino // returns the next inode number, the upper bound for random picks
 }
 
-func (p *program) ino() ids.Ino { return 1 + ids.Ino(p.rng.Uint64N(uint64(p.next()))) }
+func (p *generator) ino() ids.Ino { return 1 + ids.Ino(p.rng.Uint64N(uint64(p.next()))) }
 
 // dir picks a directory, favouring the root so that a tree can grow.
-func (p *program) dir() ids.Ino {
+func (p *generator) dir() ids.Ino {
 	if p.rng.IntN(3) == 0 {
 		return ids.RootIno
 	}
 	return p.ino()
 }
 
-func (p *program) name() string {
+func (p *generator) name() string {
 	names := []string{"a", "b", "c", "aa", "b", "c", "a", ".", "x/y", "a", "b", "c"}
 	return names[p.rng.IntN(len(names))]
 }
 
-func (p *program) pick(values ...uint32) uint32 { return values[p.rng.IntN(len(values))] }
+func (p *generator) pick(values ...uint32) uint32 { return values[p.rng.IntN(len(values))] }
 
-func (p *program) members() []ids.NodeID {
+func (p *generator) members() []ids.NodeID {
 	return [][]ids.NodeID{{1, 2, 3}, {1, 2}, {2, 3}, {3}, {1, 2, 3}, nil}[p.rng.IntN(6)]
 }
 
 // timestamp picks the timestamp of an operation. Operations are 10 apart.
-func (p *program) moment() int64 { return 10 * p.rng.Int64N(int64(*opsFlag)) }
+func (p *generator) timestamp() int64 { return 10 * p.rng.Int64N(int64(*opsFlag)) }
 
-func (p *program) inos() (list []ids.Ino) {
+func (p *generator) inos() (list []ids.Ino) {
 	for range p.rng.IntN(6) {
 		list = append(list, p.ino())
 	}
 	return list
 }
 
-func (p *program) op() Op {
+func (p *generator) op() Op {
 	node := ids.NodeID(1 + p.rng.IntN(3))
-	xattrs := []string{"user.a", "user.b", capabilities}
+	xattrs := []string{"user.a", "user.b", capabilityXattr}
 	xattr := xattrs[p.rng.IntN(len(xattrs))]
 	coin := p.rng.IntN(2) == 0
 	switch p.rng.IntN(27) {
 	case 0, 1, 2, 3, 4:
-		return Create{Parent: p.dir(), Name: p.name(), Exclusive: coin, UID: p.pick(0, 5), GID: p.pick(0, 6), Umask: p.pick(0, 0o22),
-			Mode: p.pick(0o40000, 0o40000, 0o100000, 0o20000, 0o10000) | p.pick(0o755, 0o2775, 0o4711, 0o666), Rdev: 9}
+		return Create{Parent: p.dir(), Name: p.name(), Exclusive: coin, UID: p.pick(0, 5), GID: p.pick(0, 6),
+			Umask: p.pick(0, 0o22),
+			Mode:  p.pick(0o40000, 0o40000, 0o100000, 0o20000, 0o10000) | p.pick(0o755, 0o2775, 0o4711, 0o666), Rdev: 9}
 	case 5:
 		return Create{Parent: p.dir(), Name: p.name(), Mode: 0o120777, Target: "t", Umask: 0o22}
 	case 6:
@@ -82,16 +83,20 @@ func (p *program) op() Op {
 		return Rename{OldParent: p.dir(), OldName: p.name(), NewParent: p.dir(), NewName: p.name(),
 			Flags: RenameFlags(p.pick(0, 0, 0, 1, 2, 2, 3, 4, 5, 6)), UID: 1}
 	case 15:
-		return SetAttr{Ino: p.ino(), Valid: AttrMask(p.rng.Uint32N(1 << 9)), Mode: p.pick(0o777, 0o6755, 0o40600, 0o2666),
-			UID: p.pick(0, 5), GID: p.pick(0, 6), Atime: p.rng.Int64(), Mtime: -p.rng.Int64(), Ctime: 5}
+		return SetAttr{Ino: p.ino(), Valid: AttrMask(p.rng.Uint32N(1 << 9)),
+			Mode: p.pick(0o777, 0o6755, 0o40600, 0o2666),
+			UID:  p.pick(0, 5), GID: p.pick(0, 6), Atime: p.rng.Int64(), Mtime: -p.rng.Int64(), Ctime: 5}
 	case 16:
-		return SetXattr{Ino: p.ino(), Name: xattr, Value: []byte{byte(p.pick(0, 1, 255))}, Flags: XattrFlags(p.pick(0, 0, 0, 1, 2, 3))}
+		return SetXattr{
+			Ino: p.ino(), Name: xattr, Value: []byte{byte(p.pick(0, 1, 255))},
+			Flags: XattrFlags(p.pick(0, 0, 0, 1, 2, 3)),
+		}
 	case 17:
 		if p.rng.IntN(3) == 0 {
 			return SetFlags{p.ino(), FileFlags(p.pick(0, 0, 0, 0x10, 0x20, 0xc0))}
 		}
 		if coin {
-			return Touch{[]Access{{p.ino(), p.moment(), p.moment()}, {p.ino(), p.moment(), -p.rng.Int64()}}}
+			return Touch{[]Access{{p.ino(), p.timestamp(), p.timestamp()}, {p.ino(), p.timestamp(), -p.rng.Int64()}}}
 		}
 		return RemoveXattr{Ino: p.ino(), Name: xattr}
 	case 18:
@@ -100,9 +105,11 @@ func (p *program) op() Op {
 		}
 		return ReleaseAll{Node: node, Members: p.members(), After: p.ino() - 1}
 	case 19, 20, 21, 22:
-		return p.retain(coin)
+		return p.retentionOp(coin)
 	case 23, 24:
-		return SetQuota{Dir: p.ino(), Limits: Limits{Bytes: uint64(p.pick(0, 0, 9)), Files: uint64(p.pick(0, 0, 2, 5, 50))}}
+		return SetQuota{
+			Dir: p.ino(), Limits: Limits{Bytes: uint64(p.pick(0, 0, 9)), Files: uint64(p.pick(0, 0, 2, 5, 50))},
+		}
 	case 25:
 		if p.rng.IntN(4) == 0 {
 			return Inherited{ids.Quota(p.ino())}
@@ -115,10 +122,11 @@ func (p *program) op() Op {
 
 // retentionOp picks a retention or snapshot operation, with periods short enough to elapse in the
 // test.
-func (p *program) retain(coin bool) Op {
+func (p *generator) retentionOp(coin bool) Op {
 	switch p.rng.IntN(6) {
 	case 0:
-		return SetPolicy{retention.Policy{All: time.Duration(p.pick(0, 30, 100)), Thin: []retention.Tier{{Every: 20, For: 200}, {Every: 100, For: 900}}}}
+		return SetPolicy{retention.Policy{All: time.Duration(p.pick(0, 30, 100)),
+			Thin: []retention.Tier{{Every: 20, For: 200}, {Every: 100, For: 900}}}}
 	case 1, 2:
 		if coin {
 			return RemoveSnapshot{p.name()}
@@ -147,50 +155,50 @@ func TestRandomPrograms(t *testing.T) {
 func runProgram(t *testing.T, seed uint64) {
 	h, w := newHarness(t), newOracle()
 	replica := &replica{x: index.New(index.NewMem(), index.Config{})}
-	p := &program{rng: rand.New(rand.NewPCG(seed, 1)), next: func() ids.Ino { return w.next }}
-	var text strings.Builder
-	past := map[hlc.Timestamp]string{0: w.dump()}
+	p := &generator{rng: rand.New(rand.NewPCG(seed, 1)), next: func() ids.Ino { return w.next }}
+	var trace strings.Builder
+	history := map[hlc.Timestamp]string{0: w.dump()}
 	before := Digest(h.r())
 	for i := range *opsFlag {
 		op := p.op()
 		if i == 0 {
 			op = Init{UID: 3}
 		}
-		fmt.Fprintf(&text, "%d %T%+v\n", h.now+10, op, op)
+		fmt.Fprintf(&trace, "%d %T%+v\n", h.now+10, op, op)
 		kind, body := h.do(op)
 		if want := w.apply(op, int64(h.now)); kind != want {
-			t.Fatalf("%s%v, want %v", &text, kind, want)
+			t.Fatalf("%s%v, want %v", &trace, kind, want)
 		}
 		digest := Digest(h.r())
 		if kind != errs.OK && (digest != before || body != nil) {
-			t.Fatalf("T5: %sfailed and changed the state", &text)
+			t.Fatalf("T5: %sfailed and changed the state", &trace)
 		}
 		before = digest
 		replica.apply(t, h.now, op, kind, body)
-		past[h.now] = w.dump()
-		if got := dump(h.r()); got != past[h.now] {
-			t.Fatalf("%sstate:\n%s\nwant:\n%s", &text, got, past[h.now])
+		history[h.now] = w.dump()
+		if got := dump(h.r()); got != history[h.now] {
+			t.Fatalf("%sstate:\n%s\nwant:\n%s", &trace, got, history[h.now])
 		}
 		h.check()
 		if p.rng.IntN(7) == 0 {
 			replica.commit(t)
 			if b := Digest(replica.x.At(ids.Namespace, h.now)); b != digest {
-				t.Fatalf("T1: %sdigests %x and %x", &text, digest, b)
+				t.Fatalf("T1: %sdigests %x and %x", &trace, digest, b)
 			}
 		}
 	}
 	replica.commit(t)
-	for _, at := range slices.Sorted(maps.Keys(past)) {
-		want := past[at]
+	for _, at := range slices.Sorted(maps.Keys(history)) {
+		want := history[at]
 		if p.rng.IntN(2) == 0 {
 			continue
 		}
-		moment := at + hlc.Timestamp(p.rng.IntN(10)) // operations are 10 apart
-		if got := dump(h.at(moment)); got != want {
-			t.Fatalf("T4: %sas of %d:\n%s\nwant:\n%s", &text, moment, got, want)
+		readAt := at + hlc.Timestamp(p.rng.IntN(10)) // operations are 10 apart
+		if got := dump(h.at(readAt)); got != want {
+			t.Fatalf("T4: %sas of %d:\n%s\nwant:\n%s", &trace, readAt, got, want)
 		}
 		if a, b := Digest(h.at(at)), Digest(replica.x.At(ids.Namespace, at)); a != b {
-			t.Fatalf("T1: %sdigests as of %d: %x and %x", &text, at, a, b)
+			t.Fatalf("T1: %sdigests as of %d: %x and %x", &trace, at, a, b)
 		}
 	}
 }

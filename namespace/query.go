@@ -84,16 +84,16 @@ func GetXattr(r index.Reader, ino ids.Ino, name string) ([]byte, error) {
 
 // Privileged reports whether a SetAttr with the given mask would clear setuid, setgid or
 // capabilities from the inode. mask is AttrKillPriv, optionally with AttrKillSetgid.
-func Privileged(r index.Reader, ino ids.Ino, n Inode, how AttrMask) bool {
+func Privileged(r index.Reader, ino ids.Ino, n Inode, mask AttrMask) bool {
 	mode := n.Mode
-	n.killPriv(how)
+	n.killPriv(mask)
 	if n.Mode != mode {
 		return true
 	}
 	if n.XattrBytes == 0 || n.IsDir() {
 		return false
 	}
-	_, ok := r.Get(XattrKey(ino, capabilities))
+	_, ok := r.Get(XattrKey(ino, capabilityXattr))
 	return ok
 }
 

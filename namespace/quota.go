@@ -53,12 +53,13 @@ type Inherit struct {
 type Inherited struct{ Quota ids.Quota }
 
 // inheritBatch is the maximum number of inodes that one Inherit changes.
-const inheritAtOnce = 512
+const inheritBatch = 512
 
 // ChangesQuotas reports whether an encoded operation may change a quota's limits or the quota that
 // a file is charged to.
 func ChangesQuotas(op []byte) bool {
-	return len(op) > 0 && slices.Contains([]code{codeSetQuota, codeSetMeteredQuota, codeInherit, codeRefuse}, code(op[0]))
+	return len(op) > 0 &&
+		slices.Contains([]code{codeSetQuota, codeSetMeteredQuota, codeInherit, codeRefuse}, code(op[0]))
 }
 
 // Encode implements Op.
@@ -138,7 +139,9 @@ func (q *Quota) encode() []byte {
 
 func decodeQuota(b []byte) (Quota, error) {
 	d := decoder{codec.NewDecoder(b)}
-	q := Quota{Pending: d.Bool(), Dir: d.ino(), Limits: Limits{Bytes: d.Uvarint(), Files: d.Uvarint()}, Used: d.Uvarint()}
+	q := Quota{
+		Pending: d.Bool(), Dir: d.ino(), Limits: Limits{Bytes: d.Uvarint(), Files: d.Uvarint()}, Used: d.Uvarint(),
+	}
 	q.Metered = d.Len() > 0
 	if q.Metered {
 		q.History, q.Metadata, q.logged, q.loggedAt = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.timestamp()
@@ -163,7 +166,7 @@ type account struct {
 	id      ids.Quota
 	growth  int64 // metadata bytes added by this operation
 	changed bool
-	gone    bool // the quota does not exist; if changed is set, this operation removed it
+	removed bool // the quota does not exist; if changed is set, this operation removed it
 }
 
 // account loads a quota, or returns nil if it does not exist.
@@ -177,30 +180,30 @@ func (c *change) account(id ids.Quota) *account {
 		}
 	}
 	q, ok := GetQuota(c.r, id)
-	a := &account{Quota: q, id: id, gone: !ok}
+	a := &account{Quota: q, id: id, removed: !ok}
 	c.accounts = append(c.accounts, a)
 	return a.live()
 }
 
 func (a *account) live() *account {
-	if a.gone {
+	if a.removed {
 		return nil
 	}
 	return a
 }
 
 // addFiles adjusts the file count. It does nothing on a nil account.
-func (a *account) count(files int) {
+func (a *account) addFiles(files int) {
 	if a != nil {
 		a.Used += uint64(files)
 		a.changed = true
 	}
 }
 
-func (a *account) remove() { a.gone, a.changed = true, true }
+func (a *account) remove() { a.removed, a.changed = true, true }
 
 // quotaID returns the value for Inode.Quota, which is 0 for a nil account.
-func (a *account) number() ids.Quota {
+func (a *account) quotaID() ids.Quota {
 	if a == nil {
 		return 0
 	}
@@ -208,7 +211,7 @@ func (a *account) number() ids.Quota {
 }
 
 // ownQuota returns the quota rooted at n, or nil.
-func (c *change) own(n *loaded) *account {
+func (c *change) ownQuota(n *loadedInode) *account {
 	if a := c.account(n.Quota); a != nil && a.Dir == n.ino {
 		return a
 	}
@@ -216,26 +219,27 @@ func (c *change) own(n *loaded) *account {
 }
 
 // atFileLimit reports whether dir's quota allows no more inodes.
-func (c *change) full(dir *loaded) bool {
+func (c *change) atFileLimit(dir *loadedInode) bool {
 	a := c.account(dir.Quota)
 	return a != nil && a.Files > 0 && a.Used >= a.Files
 }
 
 // withinQuotaTree reports whether n can be linked into the directory to without crossing a quota
 // boundary (T11). from is the source directory of a rename, or nil for a new link.
-func (c *change) fits(n, from, to *loaded) bool {
+func (c *change) withinQuotaTree(n, from, to *loadedInode) bool {
 	if n.Quota == to.Quota || from == to {
 		return true
 	}
 	a := c.account(to.Quota)
-	return c.account(n.Quota) == a || c.own(n) != nil || from != nil && c.account(from.Quota) == a || a != nil && a.Pending
+	return c.account(n.Quota) == a || c.ownQuota(n) != nil || from != nil && c.account(from.Quota) == a ||
+		a != nil && a.Pending
 }
 
 // recharge moves a linked inode to another quota.
-func (c *change) recount(n *loaded, to *account) {
-	c.account(n.Quota).count(-1)
-	to.count(1)
-	n.Quota, n.dirty = to.number(), true
+func (c *change) recharge(n *loadedInode, to *account) {
+	c.account(n.Quota).addFiles(-1)
+	to.addFiles(1)
+	n.Quota, n.dirty = to.quotaID(), true
 }
 
 func (o SetQuota) apply(c *change) (errs.Kind, []byte) {
@@ -246,29 +250,31 @@ func (o SetQuota) apply(c *change) (errs.Kind, []byte) {
 	case !dir.IsDir():
 		return errs.NotDirectory, nil
 	}
-	own := c.own(dir)
+	own := c.ownQuota(dir)
 	switch {
 	case o.Limits != Limits{} && own != nil:
 		own.Limits, own.changed = o.Limits, true
 		own.Metered = own.Metered || !o.unmetered
 	case o.Limits != Limits{}:
-		number := c.counters()
-		own = &account{Quota: Quota{Limits: o.Limits, Dir: dir.ino, Pending: dir.Entries > 0}, id: ids.Quota(number.next)}
+		count := c.counters()
+		own = &account{
+			Quota: Quota{Limits: o.Limits, Dir: dir.ino, Pending: dir.Entries > 0}, id: ids.Quota(count.next),
+		}
 		own.Metered = !o.unmetered
-		number.next++
+		count.next++
 		c.accounts = append(c.accounts, own)
-		c.recount(dir, own)
+		c.recharge(dir, own)
 	case own == nil:
 		return errs.NotFound, nil
 	default:
-		var above *account
+		var parent *account
 		if dir.ino != ids.RootIno {
-			above = c.account(c.mustInode(dir.Parent).Quota)
+			parent = c.account(c.mustInode(dir.Parent).Quota)
 		}
-		c.recount(dir, above)
+		c.recharge(dir, parent)
 		own.remove()
-		if above != nil && dir.Entries > 0 {
-			above.Pending = true
+		if parent != nil && dir.Entries > 0 {
+			parent.Pending = true
 		}
 	}
 	return errs.OK, nil
@@ -282,13 +288,13 @@ func (o Inherit) apply(c *change) (errs.Kind, []byte) {
 	case !dir.IsDir():
 		return errs.NotDirectory, nil
 	}
-	to, left, next := c.account(dir.Quota), inheritAtOnce, ""
+	to, left, next := c.account(dir.Quota), inheritBatch, ""
 	List(c.r, o.Dir, o.After, func(name string, ino ids.Ino, _ Type) bool {
-		if n, err := Stat(c.r, ino); err != nil || n.Quota == to.number() {
+		if n, err := Stat(c.r, ino); err != nil || n.Quota == to.quotaID() {
 			return true
 		}
-		if n := c.mustInode(ino); c.own(n) == nil {
-			c.recount(n, to)
+		if n := c.mustInode(ino); c.ownQuota(n) == nil {
+			c.recharge(n, to)
 		}
 		left--
 		if left == 0 {
@@ -322,7 +328,7 @@ func quotaKey(id ids.Quota) []byte {
 }
 
 // checkQuotas verifies each quota against the inodes charged to it.
-func (c *checker) quotas() {
+func (c *checker) checkQuotas() {
 	files := map[ids.Quota]uint64{}
 	metadata := map[ids.Quota]int64{}
 	for ino, n := range c.inodes {

@@ -11,9 +11,9 @@ import (
 type move struct {
 	Rename
 	c              *change
-	oldDir, newDir *loaded
-	from           *loaded // inode at the old name
-	to             *loaded // inode at the new name, or nil
+	oldDir, newDir *loadedInode
+	from           *loadedInode // inode at the old name
+	to             *loadedInode // inode at the new name, or nil
 }
 
 func (o Rename) apply(c *change) (errs.Kind, []byte) {
@@ -26,7 +26,8 @@ func (o Rename) apply(c *change) (errs.Kind, []byte) {
 		// alone.
 		return errs.OK, RenameResult{Ino: m.from.ino}.encode()
 	}
-	if !c.fits(m.from, m.oldDir, m.newDir) || o.Flags&RenameExchange != 0 && !c.fits(m.to, m.newDir, m.oldDir) {
+	if !c.withinQuotaTree(m.from, m.oldDir, m.newDir) ||
+		o.Flags&RenameExchange != 0 && !c.withinQuotaTree(m.to, m.newDir, m.oldDir) {
 		return errs.CrossDevice, nil
 	}
 	if o.Flags&RenameExchange != 0 {
@@ -44,11 +45,11 @@ func (m *move) resolve() errs.Kind {
 		return errs.Invalid
 	}
 	var kind errs.Kind
-	m.oldDir, m.from, kind = m.c.target(m.OldParent, m.OldName)
+	m.oldDir, m.from, kind = m.c.loadForRemoval(m.OldParent, m.OldName)
 	if kind != errs.OK {
 		return kind
 	}
-	m.newDir, m.to, kind = m.c.target(m.NewParent, m.NewName)
+	m.newDir, m.to, kind = m.c.loadForRemoval(m.NewParent, m.NewName)
 	if kind == errs.NotFound && !exchange {
 		m.newDir, kind = m.c.dir(m.NewParent) // the name may be missing, but not the directory
 	}
@@ -64,11 +65,11 @@ func (m *move) resolve() errs.Kind {
 }
 
 // within reports whether dir is n or a descendant of n (T3).
-func (c *change) within(dir, n *loaded) bool {
+func (c *change) within(dir, n *loadedInode) bool {
 	if !n.IsDir() {
 		return false
 	}
-	above, limit := dir.Inode, Count(c.r)
+	ancestor, limit := dir.Inode, Count(c.r)
 	for at, depth := dir.ino, uint64(0); ; depth++ {
 		switch {
 		case at == n.ino:
@@ -78,17 +79,17 @@ func (c *change) within(dir, n *loaded) bool {
 		case depth > limit:
 			panicf("T3: directory %d is its own ancestor", at)
 		}
-		at = above.Parent
+		at = ancestor.Parent
 		up, err := Stat(c.r, at)
 		if err != nil {
 			panicf("T3: parent directory %d does not exist", at)
 		}
-		above = up
+		ancestor = up
 	}
 }
 
 // reparent records that n moves between two directories.
-func (m *move) reparent(n, from, to *loaded) {
+func (m *move) reparent(n, from, to *loadedInode) {
 	switch {
 	case n.IsDir():
 		from.Nlink--
@@ -100,12 +101,13 @@ func (m *move) reparent(n, from, to *loaded) {
 }
 
 // atLinkLimit reports whether another subdirectory would overflow dir's link count.
-func full(dir *loaded) bool { return dir.Nlink == math.MaxUint32 }
+func atLinkLimit(dir *loadedInode) bool { return dir.Nlink == math.MaxUint32 }
 
 func (m *move) exchange() (errs.Kind, []byte) {
 	c, from, to := m.c, m.from, m.to
 	if m.oldDir != m.newDir {
-		if from.IsDir() && !to.IsDir() && full(m.newDir) || to.IsDir() && !from.IsDir() && full(m.oldDir) {
+		if from.IsDir() && !to.IsDir() && atLinkLimit(m.newDir) ||
+			to.IsDir() && !from.IsDir() && atLinkLimit(m.oldDir) {
 			return errs.TooManyLinks, nil
 		}
 		m.reparent(from, m.oldDir, m.newDir)
@@ -123,10 +125,10 @@ func (m *move) exchange() (errs.Kind, []byte) {
 func (m *move) replace() (errs.Kind, []byte) {
 	c, from, to := m.c, m.from, m.to
 	switch {
-	case m.Flags&RenameWhiteout != 0 && c.full(m.oldDir):
+	case m.Flags&RenameWhiteout != 0 && c.atFileLimit(m.oldDir):
 		return errs.OverQuota, nil // As on other filesystems, the whiteout is charged before the rename frees an inode.
 	case to == nil:
-		if from.IsDir() && m.oldDir != m.newDir && full(m.newDir) {
+		if from.IsDir() && m.oldDir != m.newDir && atLinkLimit(m.newDir) {
 			return errs.TooManyLinks, nil
 		}
 	case from.IsDir() && !to.IsDir():
@@ -139,7 +141,7 @@ func (m *move) replace() (errs.Kind, []byte) {
 	res := RenameResult{Ino: from.ino}
 	if to != nil {
 		m.newDir.Entries--
-		res.Replaced, res.Type, res.Orphan = to.ino, to.Type(), c.loseLink(m.newDir, to)
+		res.Replaced, res.Type, res.Orphan = to.ino, to.Type(), c.dropLink(m.newDir, to)
 	}
 	c.delete(DirentKey(m.oldDir.ino, m.OldName))
 	m.oldDir.Entries--
@@ -148,7 +150,9 @@ func (m *move) replace() (errs.Kind, []byte) {
 	c.touch(from)
 	c.link(m.newDir, m.NewName, from)
 	if m.Flags&RenameWhiteout != 0 {
-		whiteout := Inode{Mode: CharDev.Mode(), UID: m.UID, GID: m.GID, Nlink: 1, Quota: c.account(m.oldDir.Quota).number()}
+		whiteout := Inode{
+			Mode: CharDev.Mode(), UID: m.UID, GID: m.GID, Nlink: 1, Quota: c.account(m.oldDir.Quota).quotaID(),
+		}
 		c.link(m.oldDir, m.OldName, c.add(whiteout))
 	}
 	return errs.OK, res.encode()

@@ -64,7 +64,8 @@ func (r UnlinkResult) encode() []byte {
 }
 
 func (r RenameResult) encode() []byte {
-	return codec.AppendBool(append(codec.AppendUvarints(nil, uint64(r.Ino), uint64(r.Replaced)), byte(r.Type)), r.Orphan)
+	b := codec.AppendUvarints(nil, uint64(r.Ino), uint64(r.Replaced))
+	return codec.AppendBool(append(b, byte(r.Type)), r.Orphan)
 }
 
 func (r ReleaseResult) encode() []byte {

@@ -32,11 +32,11 @@ func (o Thin) Encode() []byte { return binary.AppendVarint([]byte{byte(codeThin)
 // Retained returns the retention policy and the retained timestamps. All timestamps are retained
 // until the first Thin.
 func Retained(r index.Reader) (retention.Policy, retention.Kept) {
-	v, ok := r.Get(keptKey())
+	v, ok := r.Get(retentionKey())
 	if !ok {
 		return retention.Default(), retention.Kept{}
 	}
-	p, k, err := decodeKept(v)
+	p, k, err := decodeRetention(v)
 	if err != nil {
 		panicf("T6: %v", err)
 	}
@@ -47,28 +47,28 @@ func (o SetPolicy) apply(c *change) (errs.Kind, []byte) {
 	if o.Policy.Validate() != nil {
 		return errs.Invalid, nil
 	}
-	_, kept := Retained(c.r)
-	c.put(keptKey(), encodeKept(o.Policy, kept))
+	_, retained := Retained(c.r)
+	c.put(retentionKey(), encodeRetention(o.Policy, retained))
 	return errs.OK, nil
 }
 
 func (o Thin) apply(c *change) (errs.Kind, []byte) {
 	policy, _, next := Thinned(c.r, min(o.Now, hlc.Timestamp(c.now)))
-	c.put(keptKey(), encodeKept(policy, next))
+	c.put(retentionKey(), encodeRetention(policy, next))
 	return errs.OK, nil
 }
 
 // PreviewThin returns the policy and the retained timestamps before and after a Thin at now.
-func Thinned(r index.Reader, now hlc.Timestamp) (policy retention.Policy, kept, next retention.Kept) {
-	policy, kept = Retained(r)
+func Thinned(r index.Reader, now hlc.Timestamp) (policy retention.Policy, retained, next retention.Kept) {
+	policy, retained = Retained(r)
 	if root, err := Stat(r, ids.RootIno); err == nil {
-		kept.From = max(kept.From, hlc.Timestamp(root.Btime)) // history starts with the root
+		retained.From = max(retained.From, hlc.Timestamp(root.Btime)) // history starts with the root
 	}
-	return policy, kept, policy.Next(kept, SnapshotTimes(r), now)
+	return policy, retained, policy.Next(retained, SnapshotTimes(r), now)
 }
 
 // retentionOp decodes a retention or snapshot operation.
-func (d *decoder) retainOp(c code) Op {
+func (d *decoder) retentionOp(c code) Op {
 	switch c {
 	case codeSetPolicy:
 		return SetPolicy{d.policy()}
@@ -101,17 +101,17 @@ func (d *decoder) policy() (p retention.Policy) {
 }
 
 // encodeRetention returns the retention record. Retention points are delta-encoded.
-func encodeKept(p retention.Policy, k retention.Kept) []byte {
+func encodeRetention(p retention.Policy, k retention.Kept) []byte {
 	b := codec.AppendUvarints(appendPolicy(nil, p), uint64(k.From), uint64(len(k.Cuts)))
 	last := hlc.Timestamp(0)
-	for _, cut := range k.Cuts {
-		b = binary.AppendUvarint(b, uint64(cut-last))
-		last = cut
+	for _, point := range k.Cuts {
+		b = binary.AppendUvarint(b, uint64(point-last))
+		last = point
 	}
 	return b
 }
 
-func decodeKept(v []byte) (p retention.Policy, k retention.Kept, err error) {
+func decodeRetention(v []byte) (p retention.Policy, k retention.Kept, err error) {
 	d := decoder{codec.NewDecoder(v)}
 	p = d.policy()
 	k.From = hlc.Timestamp(d.Uvarint())
@@ -126,4 +126,4 @@ func decodeKept(v []byte) (p retention.Policy, k retention.Kept, err error) {
 	return p, k, err
 }
 
-func keptKey() []byte { return []byte{tableKept} }
+func retentionKey() []byte { return []byte{tableRetention} }

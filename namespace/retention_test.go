@@ -20,7 +20,7 @@ func snapshots(h *harness) map[string]hlc.Timestamp {
 
 // T9: a snapshot is retained regardless of the policy, and expires once it is removed.
 func TestSnapshotOutlivesPolicy(t *testing.T) {
-	h := start(t)
+	h := newWithRoot(t)
 	h.must(SetPolicy{retention.Policy{All: 50}})
 	h.must(Snapshot{Name: "before"})
 	at := h.now
@@ -28,16 +28,16 @@ func TestSnapshotOutlivesPolicy(t *testing.T) {
 		h.must(Thin{Now: hlc.Latest})
 		h.check()
 	}
-	if _, kept := Retained(h.r()); !kept.Has(at) || kept.Has(at+10) || kept.From != h.now-50 {
-		t.Fatalf("T9: want snapshot %d and the last 50 ns retained, got %+v", at, kept)
+	if _, retained := Retained(h.r()); !retained.Has(at) || retained.Has(at+10) || retained.From != h.now-50 {
+		t.Fatalf("T9: want snapshot %d and the last 50 ns retained, got %+v", at, retained)
 	}
 	if found, err := FindSnapshot(h.r(), "before"); found != at || err != nil {
 		t.Errorf("FindSnapshot = %d, %v", found, err)
 	}
 	h.must(RemoveSnapshot{"before"})
 	h.must(Thin{Now: hlc.Latest})
-	if _, kept := Retained(h.r()); kept.Has(at) || len(kept.Cuts) > 0 {
-		t.Errorf("removed snapshot is still retained: %+v", kept)
+	if _, retained := Retained(h.r()); retained.Has(at) || len(retained.Cuts) > 0 {
+		t.Errorf("removed snapshot is still retained: %+v", retained)
 	}
 	if _, err := FindSnapshot(h.r(), "before"); errs.KindOf(err) != errs.NotFound {
 		t.Errorf("FindSnapshot after removal: got %v, want NotFound", err)
@@ -45,19 +45,19 @@ func TestSnapshotOutlivesPolicy(t *testing.T) {
 }
 
 // No retention point precedes the creation of the root.
-func TestThinBeginsWithTheRoot(t *testing.T) {
+func TestRetentionStartsAtRootCreation(t *testing.T) {
 	h := newHarness(t)
 	h.now = 990
 	h.must(Init{})
 	h.must(SetPolicy{retention.Policy{All: 5, Thin: []retention.Tier{{Every: 10, For: 5000}}}})
 	h.must(Thin{Now: hlc.Latest})
-	if _, kept := Retained(h.r()); len(kept.Cuts) != 2 || kept.Cuts[0] != 1000 {
-		t.Errorf("retained %+v, want two points starting at 1000", kept)
+	if _, retained := Retained(h.r()); len(retained.Cuts) != 2 || retained.Cuts[0] != 1000 {
+		t.Errorf("retained %+v, want two points starting at 1000", retained)
 	}
 }
 
 func TestSnapshotNames(t *testing.T) {
-	h := start(t)
+	h := newWithRoot(t)
 	h.must(Snapshot{Name: "a"})
 	for name, want := range map[string]errs.Kind{
 		"a": errs.Exists, "": errs.Invalid, "..": errs.Invalid, "a/b": errs.Invalid, "a@t=b": errs.Invalid,

@@ -24,7 +24,7 @@ func TestScripts(t *testing.T) {
 			for _, line := range strings.Split(d.Input, "\n") {
 				line = strings.TrimSpace(line)
 				if line != "" {
-					fmt.Fprintf(&out, "%s: %s\n", line, h.line(strings.Fields(line)))
+					fmt.Fprintf(&out, "%s: %s\n", line, h.runLine(strings.Fields(line)))
 				}
 			}
 			return out.String()
@@ -33,7 +33,7 @@ func TestScripts(t *testing.T) {
 }
 
 // runLine executes one script line and returns its output.
-func (h *harness) line(words []string) string {
+func (h *harness) runLine(words []string) string {
 	verb, args := words[0], parseArgs(words[1:])
 	if out, ok := h.query(verb, args); ok {
 		return out
@@ -99,7 +99,7 @@ func (a args) members() (list []ids.NodeID) {
 }
 
 // expand turns WORD*N into N repetitions of WORD, <empty> into "", and \0 into a NUL byte.
-func text(w string) string {
+func expand(w string) string {
 	if w == "<empty>" {
 		return ""
 	}
@@ -131,9 +131,9 @@ func (h *harness) ino(path string) ids.Ino {
 }
 
 // splitPath returns a path's parent directory and final name.
-func (h *harness) place(path string) (ids.Ino, string) {
+func (h *harness) splitPath(path string) (ids.Ino, string) {
 	i := strings.LastIndexByte(path, '/')
-	return h.ino(path[:i]), text(path[i+1:])
+	return h.ino(path[:i]), expand(path[i+1:])
 }
 
 // op builds the operation for a script line.
@@ -144,31 +144,35 @@ func (h *harness) op(verb string, a args) Op {
 	case "init":
 		return Init{UID: uid, GID: gid}
 	case "create":
-		dir, name := h.place(arg(0))
+		dir, name := h.splitPath(arg(0))
 		return Create{Parent: dir, Name: name, Mode: a.num("mode", 8), Umask: a.num("umask", 8), UID: uid, GID: gid,
-			Rdev: a.num("rdev", 10), Target: text(a.options["target"]), Exclusive: a.has("excl")}
+			Rdev: a.num("rdev", 10), Target: expand(a.options["target"]), Exclusive: a.has("excl")}
 	case "tmpfile":
 		return Tmpfile{Parent: h.ino(arg(0)), Mode: a.num("mode", 8), Umask: a.num("umask", 8), UID: uid, GID: gid,
 			Linkable: a.has("linkable")}
 	case "link":
-		dir, name := h.place(arg(1))
+		dir, name := h.splitPath(arg(1))
 		return Link{Ino: h.ino(arg(0)), Parent: dir, Name: name}
 	case "unlink":
-		dir, name := h.place(arg(0))
+		dir, name := h.splitPath(arg(0))
 		return Unlink{dir, name}
 	case "rmdir":
-		dir, name := h.place(arg(0))
+		dir, name := h.splitPath(arg(0))
 		return Rmdir{dir, name}
 	case "rename":
-		dir, name := h.place(arg(0))
-		dir2, name2 := h.place(arg(1))
-		return Rename{OldParent: dir, OldName: name, NewParent: dir2, NewName: name2, Flags: renameFlags(a), UID: uid, GID: gid}
+		dir, name := h.splitPath(arg(0))
+		dir2, name2 := h.splitPath(arg(1))
+		return Rename{
+			OldParent: dir, OldName: name, NewParent: dir2, NewName: name2, Flags: renameFlags(a), UID: uid, GID: gid,
+		}
 	case "setattr":
 		return h.setAttr(a)
 	case "setxattr":
-		return SetXattr{Ino: h.ino(arg(0)), Name: text(arg(1)), Value: xattrValue(arg(2)), Flags: XattrFlags(a.num("flags", 10))}
+		return SetXattr{
+			Ino: h.ino(arg(0)), Name: expand(arg(1)), Value: xattrValue(arg(2)), Flags: XattrFlags(a.num("flags", 10)),
+		}
 	case "removexattr":
-		return RemoveXattr{h.ino(arg(0)), text(arg(1))}
+		return RemoveXattr{h.ino(arg(0)), expand(arg(1))}
 	case "chattr":
 		return SetFlags{Ino: h.ino(arg(0)), Flags: FileFlags(a.num("flags", 16))}
 	case "touch":
@@ -184,7 +188,9 @@ func (h *harness) op(verb string, a args) Op {
 	case "dropped":
 		return Dropped{h.inos(a)}
 	case "quota":
-		return SetQuota{Dir: h.ino(arg(0)), Limits: Limits{Bytes: uint64(a.num("bytes", 10)), Files: uint64(a.num("files", 10))}}
+		return SetQuota{
+			Dir: h.ino(arg(0)), Limits: Limits{Bytes: uint64(a.num("bytes", 10)), Files: uint64(a.num("files", 10))},
+		}
 	case "inherit":
 		return Inherit{Dir: h.ino(arg(0)), After: a.options["after"]}
 	case "inherited":
@@ -202,7 +208,9 @@ func (h *harness) inos(a args) (list []ids.Ino) {
 }
 
 func renameFlags(a args) (flags RenameFlags) {
-	for name, f := range map[string]RenameFlags{"noreplace": RenameNoReplace, "exchange": RenameExchange, "whiteout": RenameWhiteout, "unknown": 8} {
+	for name, f := range map[string]RenameFlags{
+		"noreplace": RenameNoReplace, "exchange": RenameExchange, "whiteout": RenameWhiteout, "unknown": 8,
+	} {
 		if a.has(name) {
 			flags |= f
 		}
@@ -215,7 +223,8 @@ func (h *harness) setAttr(a args) SetAttr {
 		Atime: a.time("atime"), Mtime: a.time("mtime"), Ctime: a.time("ctime")}
 	for name, bit := range map[string]AttrMask{
 		"mode": AttrMode, "uid": AttrUID, "gid": AttrGID, "atime": AttrAtime, "mtime": AttrMtime, "ctime": AttrCtime,
-		"atimenow": AttrAtimeNow, "mtimenow": AttrMtimeNow, "killpriv": AttrKillPriv, "killsetgid": AttrKillSetgid, "unknown": 1 << 20,
+		"atimenow": AttrAtimeNow, "mtimenow": AttrMtimeNow, "killpriv": AttrKillPriv,
+		"killsetgid": AttrKillSetgid, "unknown": 1 << 20,
 	} {
 		if a.has(name) {
 			op.Valid |= bit
@@ -228,7 +237,7 @@ func (h *harness) setAttr(a args) SetAttr {
 func xattrValue(w string) []byte {
 	list, ok := strings.CutPrefix(w, "acl:")
 	if !ok {
-		return []byte(text(w))
+		return []byte(expand(w))
 	}
 	tags := map[byte]uint16{'u': tagUserObj, 'g': tagGroupObj, 'm': tagMask, 'o': tagOther}
 	named := map[byte]uint16{'u': tagUser, 'g': tagGroup}
@@ -304,7 +313,7 @@ func (h *harness) query(verb string, a args) (string, bool) {
 		n, err := Stat(r, h.ino(a.words[0]))
 		return orError(describe(&n), err), true
 	case "lookup":
-		ino, typ, err := Lookup(r, h.ino(a.words[0]), text(a.words[1]))
+		ino, typ, err := Lookup(r, h.ino(a.words[0]), expand(a.words[1]))
 		return orError(fmt.Sprintf("inode %d type %d", ino, typ), err), true
 	case "parent":
 		ino, err := Parent(r, h.ino(a.words[0]))
@@ -321,7 +330,7 @@ func (h *harness) query(verb string, a args) (string, bool) {
 		})
 		return fmt.Sprintf("%q", names), true
 	case "getxattr":
-		v, err := GetXattr(r, h.ino(a.words[0]), text(a.words[1]))
+		v, err := GetXattr(r, h.ino(a.words[0]), expand(a.words[1]))
 		return orError(fmt.Sprintf("%q", v), err), true
 	case "getacl":
 		v, err := GetXattr(r, h.ino(a.words[0]), "system.posix_acl_"+a.words[1])
@@ -329,14 +338,15 @@ func (h *harness) query(verb string, a args) (string, bool) {
 		return orError(list.String(), err), true
 	case "listxattr":
 		names, err := ListXattr(r, h.ino(a.words[0]))
-		return orError(short(fmt.Sprintf("%q", names)), err), true
+		return orError(abbreviate(fmt.Sprintf("%q", names)), err), true
 	}
 	return "", false
 }
 
 // String formats an ACL in the syntax of xattrValue.
 func (a acl) String() string {
-	names := map[uint16]string{tagUserObj: "u", tagUser: "u", tagGroupObj: "g", tagGroup: "g", tagMask: "m", tagOther: "o"}
+	names := map[uint16]string{tagUserObj: "u", tagUser: "u", tagGroupObj: "g", tagGroup: "g", tagMask: "m",
+		tagOther: "o"}
 	var out []string
 	for _, e := range a {
 		if e.tag == tagUser || e.tag == tagGroup {

@@ -20,7 +20,7 @@ func (o SetXattr) apply(c *change) (errs.Kind, []byte) {
 	if n == nil {
 		return errs.NotFound, nil
 	}
-	if n.fixed() {
+	if n.protected() {
 		return errs.NotPermitted, nil
 	}
 	exists := c.hasXattr(n, o.Name)
@@ -49,7 +49,7 @@ func (o RemoveXattr) apply(c *change) (errs.Kind, []byte) {
 	switch {
 	case n == nil:
 		return errs.NotFound, nil
-	case n.fixed():
+	case n.protected():
 		return errs.NotPermitted, nil
 	case len(o.Name) > MaxXattrName:
 		return errs.Range, nil
@@ -61,7 +61,7 @@ func (o RemoveXattr) apply(c *change) (errs.Kind, []byte) {
 	return c.inodeResult(n)
 }
 
-func (c *change) hasXattr(n *loaded, name string) bool {
+func (c *change) hasXattr(n *loadedInode, name string) bool {
 	if n.XattrBytes == 0 {
 		return false
 	}
@@ -70,7 +70,7 @@ func (c *change) hasXattr(n *loaded, name string) bool {
 }
 
 // setXattr stores an xattr. The caller must mark the inode dirty.
-func (c *change) setXattr(n *loaded, name string, value []byte, exists bool) {
+func (c *change) setXattr(n *loadedInode, name string, value []byte, exists bool) {
 	if !exists {
 		n.XattrBytes += uint32(len(name) + 1)
 	}
@@ -78,7 +78,7 @@ func (c *change) setXattr(n *loaded, name string, value []byte, exists bool) {
 }
 
 // dropXattr removes an xattr if it exists. The caller must mark the inode dirty.
-func (c *change) dropXattr(n *loaded, name string) {
+func (c *change) dropXattr(n *loadedInode, name string) {
 	if c.hasXattr(n, name) {
 		n.XattrBytes -= uint32(len(name) + 1)
 		c.delete(XattrKey(n.ino, name))

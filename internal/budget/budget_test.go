@@ -162,22 +162,23 @@ func TestThinnedIsNeverWrong(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w, rng := newWorld(t), rand.New(rand.NewPCG(seed, 0))
-			w.must(namespace.SetPolicy{Policy: retention.Policy{All: 150, Thin: []retention.Tier{{Every: 20, For: 400}}}})
+			policy := retention.Policy{All: 150, Thin: []retention.Tier{{Every: 20, For: 400}}}
+			w.must(namespace.SetPolicy{Policy: policy})
 			for range 10 {
 				for range 50 {
 					w.randomOp(rng)
 				}
 				w.enforce(Limit{Bytes: 3000 + rng.Int64N(45000)}, w.now-10)
 				w.sweep(rng.IntN(400))
-				_, kept := namespace.Retained(w.names())
-				moments := append(namespace.SnapshotTimes(w.names()), namespace.GetBudget(w.names()).Cutoff)
-				protected := len(moments)
+				_, retained := namespace.Retained(w.names())
+				timestamps := append(namespace.SnapshotTimes(w.names()), namespace.GetBudget(w.names()).Cutoff)
+				protected := len(timestamps)
 				for range 20 {
-					moments = append(moments, hlc.Timestamp(rng.Int64N(int64(w.now))))
+					timestamps = append(timestamps, hlc.Timestamp(rng.Int64N(int64(w.now))))
 				}
-				for i, at := range moments {
+				for i, at := range timestamps {
 					for ino := ids.RootIno; ino < 30; ino++ {
-						v := w.compare(ino, kept.First(at))
+						v := w.compare(ino, retained.First(at))
 						seen[v]++
 						if i < protected && v != namespace.Intact {
 							t.Fatalf("inode %d was thinned at %d", ino, int64(at))

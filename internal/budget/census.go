@@ -46,11 +46,11 @@ type Census struct {
 	names  index.Reader // the newest state
 	filter *Filter
 	cutoff hlc.Timestamp
-	inodes map[ids.Ino]*inode
+	inodes map[ids.Ino]*inodeHistory
 }
 
 // inodeHistory is the measured history of one inode.
-type inode struct {
+type inodeHistory struct {
 	Usage
 	ino      ids.Ino
 	quota    ids.Quota
@@ -87,7 +87,7 @@ type Store interface {
 // applied. It fails if ctx ends or the index fails.
 func TakeCensus(ctx context.Context, x *index.Index, store Store, cutoff hlc.Timestamp) (*Census, error) {
 	c := &Census{
-		Producers: map[namespace.Producer]Usage{}, inodes: map[ids.Ino]*inode{},
+		Producers: map[namespace.Producer]Usage{}, inodes: map[ids.Ino]*inodeHistory{},
 		x: x, names: x.At(ids.Namespace, hlc.Latest), cutoff: cutoff,
 		filter: NewFilter(x.At(ids.Namespace, x.Newest(ids.Namespace))),
 	}
@@ -110,19 +110,19 @@ func TakeCensus(ctx context.Context, x *index.Index, store Store, cutoff hlc.Tim
 	return c, cmp.Or(ctx.Err(), x.Err())
 }
 
-func (c *Census) inode(ino ids.Ino) *inode {
+func (c *Census) inode(ino ids.Ino) *inodeHistory {
 	n := c.inodes[ino]
 	if n == nil {
-		n = &inode{ino: ino}
+		n = &inodeHistory{ino: ino}
 		c.inodes[ino] = n
 	}
 	return n
 }
 
 func (c *Census) scanNamespace(ctx context.Context) {
-	var entry string     // key of the directory entry being scanned
-	var holders []*inode // the inodes that entry has referred to
-	c.scan(ctx, ids.Namespace, namespace.Owner, func(n *inode, v index.Version) {
+	var entry string            // key of the directory entry being scanned
+	var holders []*inodeHistory // the inodes that entry has referred to
+	c.scan(ctx, ids.Namespace, namespace.Owner, func(n *inodeHistory, v index.Version) {
 		c.count(n, v)
 		if namespace.IsDirentKey(v.Key) {
 			ino, t, err := namespace.DecodeDirent(v.Value)
@@ -144,7 +144,7 @@ func (c *Census) scanNamespace(ctx context.Context) {
 			last, err := namespace.DecodeInode(v.Value)
 			n.quota, n.uid, n.owned = last.Quota, last.UID, err == nil
 		}
-	}, func(*inode) {})
+	}, func(*inodeHistory) {})
 }
 
 // scanShard counts file data by log record. Overwriting part of an extent supersedes all of it, so
@@ -155,7 +155,7 @@ func (c *Census) scanShard(ctx context.Context, sub ids.Subgroup) {
 		until          hlc.Timestamp
 	}
 	records := map[uint64]record{}
-	c.scan(ctx, sub, objects.Owner, func(n *inode, v index.Version) {
+	c.scan(ctx, sub, objects.Owner, func(n *inodeHistory, v index.Version) {
 		retained, inSnapshot := c.count(n, v)
 		if !retained || !objects.IsExtentKey(v.Key) {
 			return
@@ -169,7 +169,7 @@ func (c *Census) scanShard(ctx context.Context, sub ids.Subgroup) {
 			r.until = max(r.until, v.Until)
 		}
 		records[e.LSN] = r
-	}, func(n *inode) {
+	}, func(n *inodeHistory) {
 		if len(records) == 0 {
 			return
 		}
@@ -192,8 +192,8 @@ func (c *Census) scanShard(ctx context.Context, sub ids.Subgroup) {
 // scan calls visit for each superseded version in a subgroup that belongs to an inode, and finish
 // after each run of versions of the same inode.
 func (c *Census) scan(ctx context.Context, sub ids.Subgroup, owner func([]byte) ids.Ino,
-	visit func(*inode, index.Version), finish func(*inode)) {
-	var n *inode
+	visit func(*inodeHistory, index.Version), finish func(*inodeHistory)) {
+	var n *inodeHistory
 	flush := func() {
 		if n != nil {
 			finish(n)
@@ -214,26 +214,26 @@ func (c *Census) scan(ctx context.Context, sub ids.Subgroup, owner func([]byte) 
 }
 
 // count charges the index row of a version, unless it only awaits garbage collection.
-func (c *Census) count(n *inode, v index.Version) (retained, inSnapshot bool) {
+func (c *Census) count(n *inodeHistory, v index.Version) (retained, inSnapshot bool) {
 	n.changed = max(n.changed, v.Until)
 	bytes := int64(MetadataWeight*(len(v.Key)+len(v.Value)) + rowOverhead)
 	switch {
 	case c.filter.snapshots.Any(v.Since, v.Until):
 		n.Snapshots += bytes
 		return true, true
-	case c.filter.Keeps(n.ino, v.Since, v.Until, c.filter.kept.Any(v.Since, v.Until)):
+	case c.filter.Keeps(n.ino, v.Since, v.Until, c.filter.retained.Any(v.Since, v.Until)):
 		c.addThinnable(n, step{v.Until, bytes})
 		return true, false
 	}
 	return false, false
 }
 
-func (c *Census) addThinnable(n *inode, s step) {
+func (c *Census) addThinnable(n *inodeHistory, s step) {
 	if s.bytes <= 0 {
 		return
 	}
 	n.Thinnable += s.bytes
-	s.until = c.filter.kept.First(s.until)
+	s.until = c.filter.retained.First(s.until)
 	if s.until <= c.cutoff { // a horizon must be a retained timestamp
 		n.steps = append(n.steps, s)
 	}

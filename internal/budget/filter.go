@@ -11,7 +11,7 @@ import (
 // A Filter applies horizons to rows of history. It is not safe for concurrent use.
 type Filter struct {
 	names     index.Reader
-	kept      retention.Kept
+	retained  retention.Kept
 	snapshots retention.Kept
 	cutoff    hlc.Timestamp
 
@@ -21,9 +21,9 @@ type Filter struct {
 
 // NewFilter returns the filter for a state of the namespace. names must read at a fixed timestamp.
 func NewFilter(names index.Reader) *Filter {
-	_, kept := namespace.Retained(names)
+	_, retained := namespace.Retained(names)
 	return &Filter{
-		names: names, kept: kept, cutoff: namespace.GetBudget(names).Cutoff,
+		names: names, retained: retained, cutoff: namespace.GetBudget(names).Cutoff,
 		snapshots: retention.Kept{From: hlc.Latest, Cuts: namespace.SnapshotTimes(names)},
 	}
 }
@@ -42,6 +42,6 @@ func (f *Filter) Keeps(ino ids.Ino, since, until hlc.Timestamp, wanted bool) boo
 		f.ino, f.horizon = ino, namespace.HorizonOf(f.names, ino)
 	}
 	h := f.horizon
-	traversed := since <= h.Before && f.kept.Any(h.Stable, h.Before)
+	traversed := since <= h.Before && f.retained.Any(h.Stable, h.Before)
 	return until > h.Before && (wanted || traversed)
 }

@@ -119,7 +119,7 @@ func (w *world) sweep(rows int) {
 	f := NewFilter(w.names())
 	for sub, owner := range []func([]byte) ids.Ino{namespace.Owner, objects.Owner} {
 		found, _ := w.x.Sweep(ids.Subgroup(sub), func(key []byte, since, until hlc.Timestamp) bool {
-			return f.Keeps(owner(key), since, until, f.kept.Any(since, until))
+			return f.Keeps(owner(key), since, until, f.retained.Any(since, until))
 		}).Next(rows)
 		tx := w.x.Begin()
 		tx.Forget(found)

@@ -59,7 +59,8 @@ func (c *Census) Plan(limit Limit) Plan {
 		snapshotShare = fairShare(held, limit.Bytes)
 	}
 
-	groups := groupBy(slices.Collect(maps.Values(c.inodes)), func(n *inode) namespace.Producer { return n.producer })
+	groups := groupBy(slices.Collect(maps.Values(c.inodes)),
+		func(n *inodeHistory) namespace.Producer { return n.producer })
 	for _, p := range c.AllProducers() {
 		u := c.Producers[p]
 		if u.Fragments > budget(p) {
@@ -93,24 +94,24 @@ func (c *Census) AllProducers() []namespace.Producer {
 }
 
 // An inodeTrim is a new horizon and the bytes that it discards.
-type cut struct {
+type inodeTrim struct {
 	namespace.InodeHorizon
 	bytes int64
 }
 
 // thin returns the operations that reduce the thinnable history of a producer to target bytes.
-func (c *Census) thin(p namespace.Producer, inodes []*inode, target int64) (ops []namespace.Op) {
-	var cuts []cut
-	divide(inodes, target, func(n *inode) uint32 { return n.uid }, func(owner []*inode, target int64) {
-		divide(owner, target, c.source, func(source []*inode, target int64) {
-			cuts = append(cuts, c.cutOldest(source, thinnable(source)-target)...)
+func (c *Census) thin(p namespace.Producer, inodes []*inodeHistory, target int64) (ops []namespace.Op) {
+	var trims []inodeTrim
+	divide(inodes, target, func(n *inodeHistory) uint32 { return n.uid }, func(owner []*inodeHistory, target int64) {
+		divide(owner, target, c.source, func(source []*inodeHistory, target int64) {
+			trims = append(trims, c.trimOldest(source, thinnable(source)-target)...)
 		})
 	})
-	slices.SortFunc(cuts, func(a, b cut) int { return cmp.Compare(a.Ino, b.Ino) })
-	for batch := range slices.Chunk(cuts, namespace.MaxTrim) {
+	slices.SortFunc(trims, func(a, b inodeTrim) int { return cmp.Compare(a.Ino, b.Ino) })
+	for batch := range slices.Chunk(trims, namespace.MaxTrim) {
 		op := namespace.Trim{Producer: p, Cutoff: c.cutoff}
-		for _, cut := range batch {
-			op.Inodes, op.Bytes = append(op.Inodes, cut.InodeHorizon), op.Bytes+uint64(cut.bytes)
+		for _, trim := range batch {
+			op.Inodes, op.Bytes = append(op.Inodes, trim.InodeHorizon), op.Bytes+uint64(trim.bytes)
 		}
 		ops = append(ops, op)
 	}
@@ -125,7 +126,8 @@ func (c *Census) deletedByCutoff(ino ids.Ino) bool {
 
 // divide shares total bytes among the groups of inodes with equal keys, and calls reduce for each
 // group that has more thinnable history than its share (BU1).
-func divide[K comparable](inodes []*inode, total int64, key func(*inode) K, reduce func([]*inode, int64)) {
+func divide[K comparable](inodes []*inodeHistory, total int64, key func(*inodeHistory) K,
+	reduce func([]*inodeHistory, int64)) {
 	groups := groupBy(inodes, key)
 	var demands []int64
 	for _, g := range groups {
@@ -152,8 +154,8 @@ func fairShare(demands []int64, total int64) int64 {
 	return namespace.Unlimited
 }
 
-func groupBy[K comparable](inodes []*inode, key func(*inode) K) map[K][]*inode {
-	groups := map[K][]*inode{}
+func groupBy[K comparable](inodes []*inodeHistory, key func(*inodeHistory) K) map[K][]*inodeHistory {
+	groups := map[K][]*inodeHistory{}
 	for _, n := range inodes {
 		k := key(n)
 		groups[k] = append(groups[k], n)
@@ -161,7 +163,7 @@ func groupBy[K comparable](inodes []*inode, key func(*inode) K) map[K][]*inode {
 	return groups
 }
 
-func thinnable(inodes []*inode) (bytes int64) {
+func thinnable(inodes []*inodeHistory) (bytes int64) {
 	for _, n := range inodes {
 		bytes += n.Thinnable
 	}

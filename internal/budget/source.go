@@ -24,7 +24,7 @@ type source struct {
 // recurringName is the number of superseded entries from which a name counts as frequently reused.
 const recurringName = 4
 
-func (c *Census) source(n *inode) source {
+func (c *Census) source(n *inodeHistory) source {
 	if n.linked {
 		return source{ino: n.ino}
 	}
@@ -42,11 +42,12 @@ func (c *Census) source(n *inode) source {
 	return s
 }
 
-// trimOldest returns the trims that discard excess bytes of a source's history, as far as the cutoff
-// allows. It empties one inode after the other, least recently changed first. Trimming by time alone
-// would take the attributes of every file that rm -r has deleted before it frees any data.
-func (c *Census) cutOldest(inodes []*inode, excess int64) (cuts []cut) {
-	slices.SortFunc(inodes, func(a, b *inode) int {
+// trimOldest returns the trims that discard excess bytes of a source's history, as far as the
+// cutoff allows. It empties one inode after the other, least recently changed first. Trimming by
+// time alone would take the attributes of every file that rm -r has deleted before it frees any
+// data.
+func (c *Census) trimOldest(inodes []*inodeHistory, excess int64) (trims []inodeTrim) {
+	slices.SortFunc(inodes, func(a, b *inodeHistory) int {
 		return cmp.Or(cmp.Compare(a.changed, b.changed), cmp.Compare(a.ino, b.ino))
 	})
 	for _, n := range inodes {
@@ -66,7 +67,7 @@ func (c *Census) cutOldest(inodes []*inode, excess int64) (cuts []cut) {
 		if n.changed > upTo || !c.deletedByCutoff(n.ino) {
 			h = namespace.NextHorizon(c.x, n.ino, upTo)
 		}
-		cuts, excess = append(cuts, cut{namespace.InodeHorizon{Ino: n.ino, Horizon: h}, bytes}), excess-bytes
+		trims, excess = append(trims, inodeTrim{namespace.InodeHorizon{Ino: n.ino, Horizon: h}, bytes}), excess-bytes
 	}
-	return cuts
+	return trims
 }

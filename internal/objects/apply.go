@@ -33,7 +33,7 @@ func (o Write) apply(c *change) (errs.Kind, []byte) {
 	f := c.file(o.Ino)
 	f.quota = o.Quota
 	f.write(o.Off, length, c.data.LSN, int64(c.data.Off))
-	f.modified()
+	f.markWritten()
 	f.save()
 	return errs.OK, nil
 }
@@ -59,7 +59,7 @@ func (o WriteMany) apply(c *change) (errs.Kind, []byte) {
 		f.write(p.Off, p.Len, c.data.LSN, at)
 		at += p.Len
 	}
-	f.modified()
+	f.markWritten()
 	f.save()
 	return errs.OK, nil
 }
@@ -73,7 +73,7 @@ func (o Append) apply(c *change) (errs.Kind, []byte) {
 		return errs.TooLarge, nil
 	case length > 0:
 		f.write(at, length, c.data.LSN, int64(c.data.Off))
-		f.modified()
+		f.markWritten()
 		f.save()
 	}
 	return errs.OK, encodeSize(at)
@@ -81,20 +81,20 @@ func (o Append) apply(c *change) (errs.Kind, []byte) {
 
 func (o Truncate) apply(c *change) (errs.Kind, []byte) {
 	f := c.file(o.Ino)
-	if o.Size == 0 && f.Extents > inlineDelete {
+	if o.Size == 0 && f.Extents > maxInlineDelete {
 		c.discard(f.ino, f.Epoch)
 		f.Epoch++
 		f.Extents, f.Bytes = 0, 0
 	}
 	size := o.Size
 	if f.Extents > MaxCarve {
-		size = f.tail(o.Size)
+		size = f.truncateStep(o.Size)
 	}
-	f.carve(size, f.Size, MaxCarve)
+	f.unmap(size, f.Size, MaxCarve)
 	if f.Size == size {
-		f.touched()
+		f.updateMtime()
 	} else {
-		f.modified()
+		f.markWritten()
 	}
 	f.Size = size
 	f.save()
@@ -117,7 +117,7 @@ func (o SetTimes) apply(c *change) (errs.Kind, []byte) {
 	set(&f.Atime, AtimeSet, o.Atime)
 	set(&f.Mtime, MtimeSet, o.Mtime)
 	if !o.KeepCtime {
-		f.changed()
+		f.updateCtime()
 	}
 	f.save()
 	return errs.OK, nil
@@ -125,7 +125,7 @@ func (o SetTimes) apply(c *change) (errs.Kind, []byte) {
 
 func (o Touch) apply(c *change) (errs.Kind, []byte) {
 	for _, t := range o.Files {
-		if a, ok := Stat(c.w, t.Ino); ok && a.Set&AtimeSet != 0 && t.stands(a.Atime, a.Ctime) {
+		if a, ok := Stat(c.w, t.Ino); ok && a.Set&AtimeSet != 0 && t.applies(a.Atime, a.Ctime) {
 			a.Atime, a.First = t.At, false
 			c.w.Put(AttrKey(t.Ino), a.Encode())
 		}
@@ -154,10 +154,10 @@ func (o Drop) apply(c *change) (errs.Kind, []byte) {
 		if !ok {
 			continue
 		}
-		if a.Extents > inlineDelete || left < inlineDelete {
+		if a.Extents > maxInlineDelete || left < maxInlineDelete {
 			c.discard(ino, a.Epoch)
 		} else {
-			left -= c.deleteFew(ino, &a)
+			left -= c.deleteInline(ino, &a)
 		}
 		c.w.Delete(AttrKey(ino))
 		c.addUsage(-a.Bytes, a.Quota)
@@ -167,7 +167,7 @@ func (o Drop) apply(c *change) (errs.Kind, []byte) {
 
 // deleteInline deletes all extents of a file that has at most maxInlineDelete, and returns their
 // number. Most files have a single extent at offset 0, which needs no scan.
-func (c *change) deleteFew(ino ids.Ino, a *Attr) int {
+func (c *change) deleteInline(ino ids.Ino, a *Attr) int {
 	switch {
 	case a.Extents == 0:
 		return 0
@@ -177,7 +177,7 @@ func (c *change) deleteFew(ino ids.Ino, a *Attr) int {
 			return 1
 		}
 	}
-	return c.deleteExtents(ino, a.Epoch, inlineDelete)
+	return c.deleteExtents(ino, a.Epoch, maxInlineDelete)
 }
 
 // deleteExtents deletes up to limit extents of an epoch and returns the number deleted.
@@ -213,11 +213,11 @@ func (o ZeroRange) apply(c *change) (errs.Kind, []byte) {
 		return kind, nil
 	}
 	f := c.file(o.Ino)
-	end := f.carve(o.Off, o.Off+o.Len, MaxCarve)
+	end := f.unmap(o.Off, o.Off+o.Len, MaxCarve)
 	if !o.KeepSize {
 		f.Size = max(f.Size, end)
 	}
-	f.modified()
+	f.markWritten()
 	f.save()
 	return errs.OK, encodeSize(end - o.Off)
 }
@@ -229,9 +229,9 @@ func (o Allocate) apply(c *change) (errs.Kind, []byte) {
 	f := c.file(o.Ino)
 	if end := o.Off + o.Len; !o.KeepSize && end > f.Size {
 		f.Size = end
-		f.modified()
+		f.markWritten()
 	} else {
-		f.changed()
+		f.updateCtime()
 	}
 	f.save()
 	return errs.OK, encodeSize(o.Len)
@@ -254,14 +254,17 @@ func (o Clone) apply(c *change) (errs.Kind, []byte) {
 	}
 	f := c.file(o.Dst)
 	f.quota = o.Quota
-	copied = f.carve(o.DstOff, o.DstOff+copied, MaxCarve) - o.DstOff
+	copied = f.unmap(o.DstOff, o.DstOff+copied, MaxCarve) - o.DstOff
 	for _, p := range pieces {
 		if left := o.SrcOff + copied - p.FileOff; !p.Hole && left > 0 {
-			f.put(Extent{Ino: f.ino, Epoch: f.Epoch, FileOff: o.DstOff + p.FileOff - o.SrcOff, Len: min(p.Len, left), LSN: p.LSN, Off: p.Off})
+			f.put(Extent{
+				Ino: f.ino, Epoch: f.Epoch, FileOff: o.DstOff + p.FileOff - o.SrcOff, Len: min(p.Len, left),
+				LSN: p.LSN, Off: p.Off,
+			})
 		}
 	}
 	f.Size = max(f.Size, o.DstOff+copied)
-	f.modified()
+	f.markWritten()
 	f.save()
 	return errs.OK, encodeSize(copied)
 }

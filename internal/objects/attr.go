@@ -98,10 +98,13 @@ func (a *Attr) Encode() []byte {
 func DecodeAttr(b []byte) (Attr, error) {
 	d := decoder{Decoder: codec.NewDecoder(b)}
 	format, set := d.Byte(), d.Byte()
-	a := Attr{Set: TimeMask(set &^ (firstBit | quotaBit | writtenBit)), First: set&firstBit != 0, Size: d.size(), Bytes: d.size(), Extents: d.Uvarint(), Epoch: Epoch(d.Uint32())}
+	a := Attr{
+		Set: TimeMask(set &^ (firstBit | quotaBit | writtenBit)), First: set&firstBit != 0, Size: d.size(),
+		Bytes: d.size(), Extents: d.Uvarint(), Epoch: Epoch(d.Uint32()),
+	}
 	a.Ctime = d.Varint()
 	a.Mtime, a.Atime = a.Ctime+d.Varint(), a.Ctime+d.Varint()
-	d.counted = set&quotaBit != 0
+	d.quotaPending = set&quotaBit != 0
 	a.Quota = d.quota()
 	a.Written = a.Mtime
 	if set&writtenBit != 0 {
@@ -144,14 +147,14 @@ func DecodeExtent(key, value []byte) (Extent, error) {
 	}
 	be := binary.BigEndian
 	e := Extent{Ino: ids.Ino(be.Uint64(key[1:])), Epoch: Epoch(be.Uint32(key[9:])), FileOff: int64(be.Uint64(key[13:]))}
-	if !e.locate(value) || e.FileOff < 0 || e.Len == 0 || e.Len > MaxExtent || e.FileOff > MaxSize-e.Len {
+	if !e.decodeValue(value) || e.FileOff < 0 || e.Len == 0 || e.Len > MaxExtent || e.FileOff > MaxSize-e.Len {
 		return Extent{}, errs.New(errs.Corrupt, "malformed extent %x of %x", value, key)
 	}
 	return e, nil
 }
 
 // decodeValue sets Len, LSN and Off from an extent's value, and reports whether it was well-formed.
-func (e *Extent) locate(value []byte) bool {
+func (e *Extent) decodeValue(value []byte) bool {
 	d := decoder{Decoder: codec.NewDecoder(value)}
 	e.Len, e.LSN, e.Off = d.size(), d.Uvarint(), d.size()
 	return d.Done()

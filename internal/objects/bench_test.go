@@ -41,7 +41,7 @@ func (h *bench) apply(n, length int, op func(i int) Op) {
 }
 
 // forEachStore runs fn on an in-memory index and on Pebble.
-func stores(b *testing.B, fn func(b *testing.B, h *bench)) {
+func forEachStore(b *testing.B, fn func(b *testing.B, h *bench)) {
 	b.Run("mem", func(b *testing.B) { fn(b, &bench{b: b, x: index.New(index.NewMem(), index.Config{})}) })
 	b.Run("pebble", func(b *testing.B) {
 		kv, err := index.OpenPebble(b.TempDir(), index.PebbleConfig{})
@@ -60,7 +60,7 @@ const blocks = 1 << 14
 func overwrite(i int) Op { return Write{Ino: 5, Off: int64(i*7919%blocks) * 4096} }
 
 func BenchmarkOverwrite4K(b *testing.B) {
-	stores(b, func(b *testing.B, h *bench) {
+	forEachStore(b, func(b *testing.B, h *bench) {
 		h.apply(blocks, 4096, overwrite)
 		b.ResetTimer()
 		b.ReportAllocs()
@@ -71,13 +71,15 @@ func BenchmarkOverwrite4K(b *testing.B) {
 // BenchmarkFirstOverwrite4K overwrites each block of a sequentially written file once. It commits
 // every write separately, as for an application that syncs after each.
 func BenchmarkFirstOverwrite4K(b *testing.B) {
-	stores(b, func(b *testing.B, h *bench) {
+	forEachStore(b, func(b *testing.B, h *bench) {
 		b.ReportAllocs()
 		for i := range b.N {
 			ino := ids.Ino(5 + i/blocks)
 			if i%blocks == 0 {
 				b.StopTimer()
-				h.apply(blocks*4096/(128<<10), 128<<10, func(i int) Op { return Write{Ino: ino, Off: int64(i) * 128 << 10} })
+				h.apply(blocks*4096/(128<<10), 128<<10, func(i int) Op {
+					return Write{Ino: ino, Off: int64(i) * 128 << 10}
+				})
 				b.StartTimer()
 			}
 			h.apply(1, 4096, func(int) Op { return Write{Ino: ino, Off: int64(i*7919%blocks) * 4096} })
@@ -86,28 +88,28 @@ func BenchmarkFirstOverwrite4K(b *testing.B) {
 }
 
 func BenchmarkWriteSequential128K(b *testing.B) {
-	stores(b, func(b *testing.B, h *bench) {
+	forEachStore(b, func(b *testing.B, h *bench) {
 		b.ReportAllocs()
 		h.apply(b.N, 128<<10, func(i int) Op { return Write{Ino: 5, Off: int64(i) * 128 << 10} })
 	})
 }
 
 func BenchmarkAppend(b *testing.B) {
-	stores(b, func(b *testing.B, h *bench) {
+	forEachStore(b, func(b *testing.B, h *bench) {
 		b.ReportAllocs()
 		h.apply(b.N, 100, func(int) Op { return Append{Ino: 5} })
 	})
 }
 
 func BenchmarkNewFile(b *testing.B) {
-	stores(b, func(b *testing.B, h *bench) {
+	forEachStore(b, func(b *testing.B, h *bench) {
 		b.ReportAllocs()
 		h.apply(b.N, 4096, func(i int) Op { return Write{Ino: ids.Ino(i + 2)} })
 	})
 }
 
 func benchmarkMap(b *testing.B, length int64) {
-	stores(b, func(b *testing.B, h *bench) {
+	forEachStore(b, func(b *testing.B, h *bench) {
 		h.apply(blocks, 4096, overwrite)
 		r := h.x.At(shard, h.now)
 		b.ReportAllocs()

@@ -13,9 +13,9 @@ import (
 func TestDropIsBounded(t *testing.T) {
 	h := newHarness(t)
 	var inos []ids.Ino
-	for ino := ids.Ino(1); ino <= MaxPurge/inlineDelete+3; ino++ {
+	for ino := ids.Ino(1); ino <= MaxPurge/maxInlineDelete+3; ino++ {
 		inos = append(inos, ino)
-		for i := range int64(inlineDelete) {
+		for i := range int64(maxInlineDelete) {
 			h.must(Write{Ino: ino, Off: 2 * i}, []byte("x"))
 		}
 	}
@@ -24,7 +24,7 @@ func TestDropIsBounded(t *testing.T) {
 	left := 0
 	from, to := tableRange(tableExtent)
 	h.r().Scan(from, to, func(_, _ []byte) bool { left++; return true })
-	if left != 3*inlineDelete || !Garbage(h.r()) || Usage(h.r()) != 0 {
+	if left != 3*maxInlineDelete || !Garbage(h.r()) || Usage(h.r()) != 0 {
 		t.Errorf("%d extents left, garbage %v, usage %d", left, Garbage(h.r()), Usage(h.r()))
 	}
 	if more, err := DecodeMore(h.must(Purge{}, nil)); more || err != nil {
@@ -34,9 +34,9 @@ func TestDropIsBounded(t *testing.T) {
 }
 
 // A file that is written after its Drop does not expose extents that await Purge (O6).
-func TestWriteAfterDropBeginsAfresh(t *testing.T) {
+func TestWriteAfterDropStartsNewEpoch(t *testing.T) {
 	h := newHarness(t)
-	for i := range int64(inlineDelete + 1) {
+	for i := range int64(maxInlineDelete + 1) {
 		h.must(Write{Ino: 5, Off: 2 * i}, []byte("x"))
 	}
 	h.must(Drop{[]ids.Ino{5}}, nil)
@@ -75,14 +75,15 @@ func TestHistoryOfAttributes(t *testing.T) {
 		}
 		return true
 	})
-	if want := []int64{-1, 0, 6, 3}; len(sizes) != len(want) || sizes[0] != -1 || sizes[1] != 0 || sizes[2] != 6 || sizes[3] != 3 {
+	want := []int64{-1, 0, 6, 3}
+	if len(sizes) != len(want) || sizes[0] != -1 || sizes[1] != 0 || sizes[2] != 6 || sizes[3] != 3 {
 		t.Errorf("sizes %v, want %v", sizes, want)
 	}
 }
 
 // Truncate, PunchHole and Clone delete a bounded number of extents and report their progress, so
 // that repeating them finishes the job.
-func TestCarvingIsBounded(t *testing.T) {
+func TestUnmapIsBounded(t *testing.T) {
 	const extents = 2*MaxCarve + 5
 	size := int64(2 * extents)
 	for name, c := range map[string]struct {
@@ -104,7 +105,8 @@ func TestCarvingIsBounded(t *testing.T) {
 			return done + n
 		}, "x\x00x\x00\x00"},
 		"clone": {func(h *harness, done int64) int64 {
-			n, err := DecodeLength(h.must(Clone{Src: 6, SrcOff: done, Dst: 5, DstOff: done + 3, Len: size - 3 - done}, nil))
+			op := Clone{Src: 6, SrcOff: done, Dst: 5, DstOff: done + 3, Len: size - 3 - done}
+			n, err := DecodeLength(h.must(op, nil))
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -38,10 +38,10 @@ func panicf(format string, args ...any) { panic("objects: " + fmt.Sprintf(format
 // writes Attr back.
 type file struct {
 	Attr
-	c     *change
-	ino   ids.Ino
-	was   int64     // Bytes before the operation
-	quota ids.Quota // quota to adopt if the file had no data
+	c        *change
+	ino      ids.Ino
+	oldBytes int64     // Bytes before the operation
+	quota    ids.Quota // quota to adopt if the file had no data
 }
 
 func (c *change) file(ino ids.Ino) *file {
@@ -49,24 +49,24 @@ func (c *change) file(ino ids.Ino) *file {
 	if !ok {
 		a.Epoch = freshEpoch(c.w, ino)
 	}
-	return &file{Attr: a, c: c, ino: ino, was: a.Bytes, quota: a.Quota}
+	return &file{Attr: a, c: c, ino: ino, oldBytes: a.Bytes, quota: a.Quota}
 }
 
 // markWritten records a change of the contents by setting Written, mtime and ctime.
-func (f *file) modified() {
+func (f *file) markWritten() {
 	f.Written = f.c.now
-	f.touched()
+	f.updateMtime()
 }
 
 // updateMtime sets mtime and ctime to the operation's timestamp.
-func (f *file) touched() {
+func (f *file) updateMtime() {
 	f.Mtime = f.c.now
 	f.Set |= MtimeSet
-	f.changed()
+	f.updateCtime()
 }
 
 // updateCtime sets ctime to the operation's timestamp.
-func (f *file) changed() {
+func (f *file) updateCtime() {
 	f.Ctime = f.c.now
 	f.Set |= CtimeSet
 }
@@ -74,11 +74,11 @@ func (f *file) changed() {
 // save stores the attributes and updates the usage counters.
 func (f *file) save() {
 	f.First = f.c.begins
-	if f.was == 0 {
+	if f.oldBytes == 0 {
 		f.Quota = f.quota
 	}
 	f.c.w.Put(AttrKey(f.ino), f.Encode())
-	f.c.addUsage(f.Bytes-f.was, f.Quota)
+	f.c.addUsage(f.Bytes-f.oldBytes, f.Quota)
 }
 
 // addUsage adds delta bytes to the usage of the shard and of quota q.
@@ -149,7 +149,7 @@ func (f *file) replace(old, e Extent) {
 }
 
 // shorten reduces an extent's length in place.
-func (f *file) cut(e Extent, length int64) {
+func (f *file) shorten(e Extent, length int64) {
 	old := e
 	e.Len = length
 	f.replace(old, e)
@@ -171,12 +171,12 @@ func (e Extent) from(off int64) Extent {
 
 // unmap removes [from, to) from the file's extents by deleting, trimming or splitting them. It
 // deletes at most limit extents and returns the offset reached, which is to if it finished.
-func (f *file) carve(from, to int64, most int) int64 {
+func (f *file) unmap(from, to int64, limit int) int64 {
 	if from >= f.Size || from >= to || f.Extents == 0 {
 		return to // no extent reaches beyond the size (O2)
 	}
 	if e, ok := lastBefore(f.c.w, f.ino, f.Epoch, from); ok && e.end() > from {
-		f.cut(e, from-e.FileOff)
+		f.shorten(e, from-e.FileOff)
 		if e.end() > to {
 			f.put(e.from(to))
 		}
@@ -186,7 +186,7 @@ func (f *file) carve(from, to int64, most int) int64 {
 	}
 	var inside []Extent
 	scanExtents(f.c.w, f.ino, f.Epoch, from, to, func(e Extent) bool {
-		if len(inside) == most {
+		if len(inside) == limit {
 			to = e.FileOff
 			return false
 		}
@@ -204,7 +204,7 @@ func (f *file) carve(from, to int64, most int) int64 {
 
 // truncateStep returns the smallest size, not less than from, that the file can be truncated to by
 // deleting at most MaxUnmap extents.
-func (f *file) tail(from int64) int64 {
+func (f *file) truncateStep(from int64) int64 {
 	at := f.Size
 	for range MaxCarve {
 		e, ok := lastBefore(f.c.w, f.ino, f.Epoch, at)
@@ -226,7 +226,7 @@ func (f *file) write(off, length int64, lsn uint64, dataOff int64) {
 		f.replace(old, e)
 		return
 	}
-	f.carve(off, e.end(), math.MaxInt)
+	f.unmap(off, e.end(), math.MaxInt)
 	f.Size = max(f.Size, e.end())
 	for ; e.Len > MaxExtent; e = e.from(e.FileOff + MaxExtent) {
 		first := e

@@ -33,7 +33,7 @@ func TestOpsRoundTrip(t *testing.T) {
 	seen := map[code]bool{}
 	for _, op := range ops {
 		b := op.Encode()
-		seen[code(b[0])&^counted] = true
+		seen[code(b[0])&^flagQuota] = true
 		got, err := Decode(b)
 		if err != nil || !reflect.DeepEqual(got, op) {
 			t.Errorf("%T: got %+v, %v; want %+v", op, got, err, op)
@@ -55,7 +55,7 @@ func TestOpsRoundTrip(t *testing.T) {
 }
 
 // Decode rejects out-of-range offsets, lengths and counts.
-func TestDecodeRefuses(t *testing.T) {
+func TestDecodeRejectsOutOfRange(t *testing.T) {
 	for _, op := range []Op{
 		Write{Ino: 1, Off: -1}, Truncate{Ino: 1, Size: -1}, PunchHole{Ino: 1, Off: math.MinInt64, Len: 1},
 		SetTimes{Ino: 1, Atime: Time{Kind: 3}}, Clone{Len: -5}, Drop{Inos: make([]ids.Ino, MaxBatch+1)},
@@ -113,9 +113,12 @@ func TestWritten(t *testing.T) {
 		op     Op
 		writes bool
 	}{
-		{Write{Ino: 2}, true}, {SetTimes{Ino: 2, Mtime: now}, false}, {SetTimes{Ino: 2, Mtime: Time{Kind: TimeAt, At: 5}}, false},
-		{Truncate{Ino: 2, Size: 4}, false}, {Touch{Files: []Access{{Ino: 2, At: 6}}}, false}, {Truncate{Ino: 2, Size: 3}, true},
-		{SetTimes{Ino: 2, Atime: now, Mtime: now}, false}, {Allocate{Ino: 2, Len: 2}, false}, {Allocate{Ino: 2, Len: 9}, true},
+		{Write{Ino: 2}, true}, {SetTimes{Ino: 2, Mtime: now}, false},
+		{SetTimes{Ino: 2, Mtime: Time{Kind: TimeAt, At: 5}}, false},
+		{Truncate{Ino: 2, Size: 4}, false}, {Touch{Files: []Access{{Ino: 2, At: 6}}}, false},
+		{Truncate{Ino: 2, Size: 3}, true},
+		{SetTimes{Ino: 2, Atime: now, Mtime: now}, false}, {Allocate{Ino: 2, Len: 2}, false},
+		{Allocate{Ino: 2, Len: 9}, true},
 		{PunchHole{Ino: 2, Len: 1}, true}, {Append{Ino: 2}, true},
 	} {
 		before, _ := Stat(h.r(), 2)
@@ -139,9 +142,11 @@ func TestBegin(t *testing.T) {
 		op    []byte
 		first bool
 	}{
-		{Begin(Write{Ino: 2}.Encode()), true}, {Append{Ino: 2}.Encode(), false}, {Begin(Truncate{Ino: 2, Size: 1}.Encode()), true},
+		{Begin(Write{Ino: 2}.Encode()), true}, {Append{Ino: 2}.Encode(), false},
+		{Begin(Truncate{Ino: 2, Size: 1}.Encode()), true},
 		{Begin(SetTimes{Ino: 2, Atime: Time{Kind: TimeAt, At: 5}}.Encode()), true},
-		{Touch{Files: []Access{{Ino: 2, Was: 5, At: 6}}}.Encode(), false}, {Begin(PunchHole{Ino: 2, Len: 1}.Encode()), true},
+		{Touch{Files: []Access{{Ino: 2, Was: 5, At: 6}}}.Encode(), false},
+		{Begin(PunchHole{Ino: 2, Len: 1}.Encode()), true},
 		{Closed{Inos: []ids.Ino{2}}.Encode(), true},
 	} {
 		if kind, _ := h.apply(step.op, []byte("data")); kind != errs.OK {
@@ -153,7 +158,7 @@ func TestBegin(t *testing.T) {
 	}
 }
 
-func TestResultsRefuseDamage(t *testing.T) {
+func TestMalformedResultsAreRejected(t *testing.T) {
 	for _, b := range []string{"", "\xff", "\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01", "\x05\x05"} {
 		if n, err := DecodeOffset([]byte(b)); errs.KindOf(err) != errs.Corrupt {
 			t.Errorf("offset %q: %d, %v", b, n, err)
@@ -183,7 +188,7 @@ func TestTimesMerge(t *testing.T) {
 }
 
 // Check detects violations of O2, O3 and O6.
-func TestCheckFindsDamage(t *testing.T) {
+func TestCheckDetectsCorruption(t *testing.T) {
 	put := func(h *harness, key, value []byte) {
 		h.now += 10
 		tx := h.x.Begin()
@@ -195,13 +200,17 @@ func TestCheckFindsDamage(t *testing.T) {
 	extent := func(e Extent) func(h *harness) {
 		return func(h *harness) { put(h, e.Key(), e.Encode()) }
 	}
-	for name, damage := range map[string]func(h *harness){
+	for name, corrupt := range map[string]func(h *harness){
 		"O2: extents of file 2 overlap at 3":  extent(Extent{Ino: 2, FileOff: 3, Len: 1}),
 		"O2: file 2 has size 5, but an exten": extent(Extent{Ino: 2, FileOff: 9, Len: 1}),
 		"O3: file 2 has 5 bytes in 1 extents": extent(Extent{Ino: 2, FileOff: 9, Len: 1}),
-		"O3: counters say":                    func(h *harness) { put(h, counterKey(), (&counters{bytes: 9}).encode()) },
-		"O3: 9 bytes charged to quota 7":      func(h *harness) { put(h, quotaKey(7), []byte{9}) },
-		"O3: no usage record for quota 8":     func(h *harness) { put(h, AttrKey(2), (&Attr{Size: 5, Bytes: 5, Extents: 1, Quota: 8}).Encode()) },
+		"O3: counters say": func(h *harness) {
+			put(h, counterKey(), (&counters{bytes: 9}).encode())
+		},
+		"O3: 9 bytes charged to quota 7": func(h *harness) { put(h, quotaKey(7), []byte{9}) },
+		"O3: no usage record for quota 8": func(h *harness) {
+			put(h, AttrKey(2), (&Attr{Size: 5, Bytes: 5, Extents: 1, Quota: 8}).Encode())
+		},
 		"O6: extents of file 9":               extent(Extent{Ino: 9, FileOff: 9, Len: 1}),
 		"O6: the extents of file 2 at epoch ": func(h *harness) { put(h, garbageKey(2, 0), nil) },
 		"O6: file 2: ":                        func(h *harness) { put(h, AttrKey(2), nil) },
@@ -210,7 +219,7 @@ func TestCheckFindsDamage(t *testing.T) {
 		h := newHarness(t)
 		h.must(Write{Ino: 2}, []byte("hello"))
 		h.check()
-		damage(h)
+		corrupt(h)
 		var found []string
 		Check(h.r(), func(problem string) { found = append(found, problem) })
 		if !strings.Contains(strings.Join(found, "\n"), name) {

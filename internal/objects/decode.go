@@ -11,11 +11,11 @@ import (
 // decoder parses the fields of operations, results and records.
 type decoder struct {
 	codec.Decoder
-	counted bool // a flag announced a quota field that has not been read yet
+	quotaPending bool // a flag announced a quota field that has not been read yet
 }
 
 // Done reports whether all input was decoded successfully, including any announced quota.
-func (d *decoder) Done() bool { return !d.counted && d.Decoder.Done() }
+func (d *decoder) Done() bool { return !d.quotaPending && d.Decoder.Done() }
 
 // Decode parses an encoded operation. It fails with errs.Invalid.
 func Decode(b []byte) (Op, error) {
@@ -29,9 +29,9 @@ func Decode(b []byte) (Op, error) {
 
 // op decodes an operation. It relies on the calls in a composite literal running left to right.
 func (d *decoder) op() Op {
-	c := code(d.Byte()) &^ begins
-	d.counted = c&counted != 0
-	switch c &^ counted {
+	c := code(d.Byte()) &^ flagBegin
+	d.quotaPending = c&flagQuota != 0
+	switch c &^ flagQuota {
 	case codeWrite:
 		return Write{Ino: d.ino(), Off: d.size(), Quota: d.quota()}
 	case codeWriteMany:
@@ -78,10 +78,10 @@ func (d *decoder) size() int64 {
 
 // quota decodes the optional quota field, or returns 0 if it is absent.
 func (d *decoder) quota() ids.Quota {
-	if !d.counted {
+	if !d.quotaPending {
 		return 0
 	}
-	d.counted = false
+	d.quotaPending = false
 	q := ids.Quota(d.Uvarint())
 	d.Require(q != 0)
 	return q

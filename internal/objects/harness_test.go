@@ -29,7 +29,7 @@ func newHarness(t testing.TB) *harness {
 }
 
 // appendToLog stores data at a nonzero offset of a new log record.
-func (h *harness) inLog(data []byte) DataRef {
+func (h *harness) appendToLog(data []byte) DataRef {
 	const before = 5
 	lsn := h.next
 	h.log[lsn] = append(bytes.Repeat([]byte{'#'}, before), data...)
@@ -40,7 +40,7 @@ func (h *harness) inLog(data []byte) DataRef {
 func (h *harness) apply(op, data []byte) (errs.Kind, []byte) {
 	h.now += 10
 	tx := h.x.Begin()
-	kind, body := Apply(tx.Writer(shard, h.now), h.now, op, h.inLog(data))
+	kind, body := Apply(tx.Writer(shard, h.now), h.now, op, h.appendToLog(data))
 	if err := tx.Commit(); err != nil {
 		h.t.Fatal(err)
 	}

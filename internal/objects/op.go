@@ -16,7 +16,7 @@ const (
 	MaxCarve  = 1024 // extents deleted by one Truncate, PunchHole, ZeroRange or Clone
 	// maxInlineDelete is the largest number of a file's extents that Drop or a Truncate to zero
 	// deletes immediately. Files with more are left to Purge.
-	inlineDelete = 64
+	maxInlineDelete = 64
 )
 
 // code is the opcode, the first byte of an encoded operation. The values are stored in logs and
@@ -39,19 +39,19 @@ const (
 	codeCharge    code = 13
 	codeWriteMany code = 14
 
-	begins  code = 0x80 // set by Begin
-	counted code = 0x40 // the operation ends with a quota
+	flagBegin code = 0x80 // set by Begin
+	flagQuota code = 0x40 // the operation ends with a quota
 )
 
 // Begin marks an encoded operation, in place, as the first of a write session: a series of changes
 // by one writer that the file's history lists as one version (see Attr.First). It returns op.
 func Begin(op []byte) []byte {
-	op[0] |= byte(begins)
+	op[0] |= byte(flagBegin)
 	return op
 }
 
 // Begins reports whether an encoded operation was marked by Begin.
-func Begins(op []byte) bool { return len(op) > 0 && code(op[0])&begins != 0 }
+func Begins(op []byte) bool { return len(op) > 0 && code(op[0])&flagBegin != 0 }
 
 // Optional reports whether an encoded operation without data can be refused on a full disk without
 // keeping anyone from freeing space.
@@ -90,11 +90,11 @@ func Writes(op Op) ids.Ino {
 }
 
 // appendQuota adds the optional quota field to an encoded operation, unless q is 0.
-func count(op []byte, q ids.Quota) []byte {
+func appendQuota(op []byte, q ids.Quota) []byte {
 	if q == 0 {
 		return op
 	}
-	op[0] |= byte(counted)
+	op[0] |= byte(flagQuota)
 	return binary.AppendUvarint(op, uint64(q))
 }
 
@@ -172,7 +172,7 @@ type Access struct {
 
 // applies reports whether the access should update a file with the given current times. If the
 // atime is unchanged or both times precede the read, the atime cannot have been set after the read.
-func (a Access) stands(atime, ctime int64) bool {
+func (a Access) applies(atime, ctime int64) bool {
 	return atime == a.Was || atime < a.At && ctime < a.At
 }
 
@@ -230,21 +230,22 @@ type Purge struct{}
 
 // Encode implements Op.
 func (o Write) Encode() []byte {
-	return count(codec.AppendUvarints([]byte{byte(codeWrite)}, uint64(o.Ino), uint64(o.Off)), o.Quota)
+	return appendQuota(codec.AppendUvarints([]byte{byte(codeWrite)}, uint64(o.Ino), uint64(o.Off)), o.Quota)
 }
 
 // Encode implements Op.
 func (o WriteMany) Encode() []byte {
-	b := codec.AppendUvarints(make([]byte, 0, 16+8*len(o.Parts)), uint64(codeWriteMany), uint64(o.Ino), uint64(len(o.Parts)))
+	b := codec.AppendUvarints(make([]byte, 0, 16+8*len(o.Parts)), uint64(codeWriteMany), uint64(o.Ino),
+		uint64(len(o.Parts)))
 	for _, p := range o.Parts {
 		b = codec.AppendUvarints(b, uint64(p.Off), uint64(p.Len))
 	}
-	return count(b, o.Quota)
+	return appendQuota(b, o.Quota)
 }
 
 // Encode implements Op.
 func (o Append) Encode() []byte {
-	return count(codec.AppendUvarints([]byte{byte(codeAppend)}, uint64(o.Ino)), o.Quota)
+	return appendQuota(codec.AppendUvarints([]byte{byte(codeAppend)}, uint64(o.Ino)), o.Quota)
 }
 
 // Encode implements Op.
@@ -300,7 +301,7 @@ func (o Allocate) Encode() []byte {
 
 // Encode implements Op.
 func (o Clone) Encode() []byte {
-	return count(codec.AppendUvarints([]byte{byte(codeClone)}, uint64(o.Src), uint64(o.SrcOff),
+	return appendQuota(codec.AppendUvarints([]byte{byte(codeClone)}, uint64(o.Src), uint64(o.SrcOff),
 		uint64(o.Dst), uint64(o.DstOff), uint64(o.Len)), o.Quota)
 }
 

@@ -28,7 +28,7 @@ type oracle map[ids.Ino]*content
 
 type content struct {
 	data    []byte
-	there   []bool
+	isData  []bool
 	set     TimeMask
 	a, m, c int64
 }
@@ -43,7 +43,7 @@ func (w oracle) file(ino ids.Ino) *content {
 // resize truncates the file or extends it with a hole.
 func (f *content) resize(size int64) {
 	f.data = append(f.data, make([]byte, max(0, size-int64(len(f.data))))...)[:size]
-	f.there = append(f.there, make([]bool, max(0, size-int64(len(f.there))))...)[:size]
+	f.isData = append(f.isData, make([]bool, max(0, size-int64(len(f.isData))))...)[:size]
 }
 
 func (f *content) modified(now int64) { f.m, f.c, f.set = now, now, f.set|MtimeSet|CtimeSet }
@@ -52,7 +52,7 @@ func (f *content) put(off int64, data []byte, now int64) {
 	f.resize(max(int64(len(f.data)), off+int64(len(data))))
 	copy(f.data[off:], data)
 	for i := range data {
-		f.there[off+int64(i)] = true
+		f.isData[off+int64(i)] = true
 	}
 	f.modified(now)
 }
@@ -60,7 +60,7 @@ func (f *content) put(off int64, data []byte, now int64) {
 // zero punches a hole in the part of the range that is within the file.
 func (f *content) zero(off, length int64) {
 	for i := off; i < min(off+length, int64(len(f.data))); i++ {
-		f.data[i], f.there[i] = 0, false
+		f.data[i], f.isData[i] = 0, false
 	}
 }
 
@@ -164,10 +164,10 @@ func (w oracle) clone(op Clone, now int64) (errs.Kind, []byte) {
 		return errs.OK, encodeSize(0)
 	}
 	end := min(op.SrcOff+op.Len, int64(len(src.data)))
-	data, there := slices.Clone(src.data[op.SrcOff:end]), slices.Clone(src.there[op.SrcOff:end])
+	data, isData := slices.Clone(src.data[op.SrcOff:end]), slices.Clone(src.isData[op.SrcOff:end])
 	dst := w.file(op.Dst)
 	dst.put(op.DstOff, data, now)
-	copy(dst.there[op.DstOff:], there)
+	copy(dst.isData[op.DstOff:], isData)
 	return errs.OK, encodeSize(end - op.SrcOff)
 }
 
@@ -182,8 +182,8 @@ func (w oracle) dump() string {
 		}
 		a := Attr{Size: int64(len(f.data)), Set: f.set, Atime: f.a, Mtime: f.m, Ctime: f.c}
 		text := bytes.Clone(f.data)
-		for i, there := range f.there {
-			if there {
+		for i, isData := range f.isData {
+			if isData {
 				a.Bytes++
 			} else {
 				text[i] = '.'
@@ -217,18 +217,18 @@ func (h *harness) dump(r index.Reader) string {
 }
 
 // generator produces random operations on a few small files.
-type program struct{ rng *rand.Rand }
+type generator struct{ rng *rand.Rand }
 
-func (p program) ino() ids.Ino     { return 1 + ids.Ino(p.rng.IntN(files)) }
-func (p program) upTo(n int) int64 { return int64(p.rng.IntN(n + 1)) }
-func (p program) coin() bool       { return p.rng.IntN(2) == 0 }
-func (p program) data(n int) []byte {
+func (p generator) ino() ids.Ino     { return 1 + ids.Ino(p.rng.IntN(files)) }
+func (p generator) upTo(n int) int64 { return int64(p.rng.IntN(n + 1)) }
+func (p generator) coin() bool       { return p.rng.IntN(2) == 0 }
+func (p generator) data(n int) []byte {
 	return bytes.Repeat([]byte{byte('a' + p.rng.IntN(26))}, p.rng.IntN(n))
 }
 
-func (p program) time() Time { return Time{TimeKind(p.rng.IntN(3)), p.rng.Int64() - p.rng.Int64()} }
+func (p generator) time() Time { return Time{TimeKind(p.rng.IntN(3)), p.rng.Int64() - p.rng.Int64()} }
 
-func (p program) op() (Op, []byte) {
+func (p generator) op() (Op, []byte) {
 	const size = 700
 	ino, off, length, keep := p.ino(), p.upTo(size), p.upTo(100), p.coin()
 	quota := ids.Quota(p.upTo(2))
@@ -261,7 +261,7 @@ func (p program) op() (Op, []byte) {
 	case 15: // operations are 10 apart
 		return Touch{[]Access{{ino, 10 * p.upTo(*opsFlag), off}, {p.ino(), 10 * p.upTo(*opsFlag), -off}}}, nil
 	case 18, 19:
-		return p.many(ino, quota)
+		return p.writeMany(ino, quota)
 	case 16:
 		return Charge{quota, []ids.Ino{ino, p.ino()}}, nil
 	default:
@@ -270,12 +270,12 @@ func (p program) op() (Op, []byte) {
 }
 
 // writeMany returns a WriteMany whose parts may overlap.
-func (p program) many(ino ids.Ino, quota ids.Quota) (Op, []byte) {
+func (p generator) writeMany(ino ids.Ino, quota ids.Quota) (Op, []byte) {
 	op, data := WriteMany{Ino: ino, Quota: quota}, []byte(nil)
 	for range 1 + p.rng.IntN(4) {
-		some := append(p.data(20), 'm')
-		op.Parts = append(op.Parts, Part{Off: p.upTo(700), Len: int64(len(some))})
-		data = append(data, some...)
+		part := append(p.data(20), 'm')
+		op.Parts = append(op.Parts, Part{Off: p.upTo(700), Len: int64(len(part))})
+		data = append(data, part...)
 	}
 	return op, data
 }
@@ -298,18 +298,18 @@ func TestRandomPrograms(t *testing.T) {
 type run struct {
 	*harness
 	w       oracle
-	p       program
-	text    strings.Builder // operations so far, for failure messages
-	past    map[hlc.Timestamp]string
+	p       generator
+	trace   strings.Builder // operations so far, for failure messages
+	history map[hlc.Timestamp]string
 	digest  uint64 // digest after the previous operation
 	replica *harness
 	tx      *index.Tx // the replica's open transaction
 }
 
 func newRun(t *testing.T, seed uint64) *run {
-	r := &run{harness: newHarness(t), w: oracle{}, p: program{rand.New(rand.NewPCG(seed, 2))}, replica: newHarness(t)}
+	r := &run{harness: newHarness(t), w: oracle{}, p: generator{rand.New(rand.NewPCG(seed, 2))}, replica: newHarness(t)}
 	r.replica.next, r.replica.step = 1<<40, 128
-	r.past = map[hlc.Timestamp]string{0: r.w.dump()}
+	r.history = map[hlc.Timestamp]string{0: r.w.dump()}
 	r.digest = Digest(r.r())
 	return r
 }
@@ -317,87 +317,87 @@ func newRun(t *testing.T, seed uint64) *run {
 func (r *run) run() {
 	for range *opsFlag {
 		op, data := r.p.op()
-		r.one(op, data)
+		r.applyAndCompare(op, data)
 		if r.p.rng.IntN(40) == 0 { // enough extents for a new epoch
-			for i := range int64(inlineDelete) {
-				r.one(Write{Ino: 1, Off: 10 * i}, []byte("burst"))
+			for i := range int64(maxInlineDelete) {
+				r.applyAndCompare(Write{Ino: 1, Off: 10 * i}, []byte("burst"))
 			}
 		}
 		if r.p.rng.IntN(7) == 0 {
 			r.commit()
 			if b := Digest(r.replica.x.At(shard, r.now)); b != r.digest {
-				r.t.Fatalf("O1: %sdigests %x and %x", &r.text, r.digest, b)
+				r.t.Fatalf("O1: %sdigests %x and %x", &r.trace, r.digest, b)
 			}
 		}
 	}
 	r.commit()
 	r.replica.now = r.now
-	for _, at := range slices.Sorted(maps.Keys(r.past)) {
-		want := r.past[at]
+	for _, at := range slices.Sorted(maps.Keys(r.history)) {
+		want := r.history[at]
 		if r.p.rng.IntN(3) > 0 {
 			continue
 		}
-		moment := at + hlc.Timestamp(r.p.rng.IntN(10)) // operations are 10 apart
-		if got := r.dump(r.at(moment)); got != want {
-			r.t.Fatalf("O4: %sas of %d:\n%s\nwant:\n%s", &r.text, moment, got, want)
+		readAt := at + hlc.Timestamp(r.p.rng.IntN(10)) // operations are 10 apart
+		if got := r.dump(r.at(readAt)); got != want {
+			r.t.Fatalf("O4: %sas of %d:\n%s\nwant:\n%s", &r.trace, readAt, got, want)
 		}
-		if got := r.replica.dump(r.replica.at(moment)); got != want {
-			r.t.Fatalf("O4: %sreplica as of %d:\n%s\nwant:\n%s", &r.text, moment, got, want)
+		if got := r.replica.dump(r.replica.at(readAt)); got != want {
+			r.t.Fatalf("O4: %sreplica as of %d:\n%s\nwant:\n%s", &r.trace, readAt, got, want)
 		}
 	}
 }
 
 // applyAndCompare executes an operation on both replicas and the oracle, and compares them.
-func (r *run) one(op Op, data []byte) {
-	fmt.Fprintf(&r.text, "%d %T%+v %q\n", r.now+10, op, op, data)
+func (r *run) applyAndCompare(op Op, data []byte) {
+	fmt.Fprintf(&r.trace, "%d %T%+v %q\n", r.now+10, op, op, data)
 	kind, body := r.do(op, data)
 	want, wantBody := r.w.apply(op, data, int64(r.now))
 	if _, purge := op.(Purge); !purge && (kind != want || !bytes.Equal(body, wantBody)) {
-		r.t.Fatalf("%s%v %x, want %v %x", &r.text, kind, body, want, wantBody)
+		r.t.Fatalf("%s%v %x, want %v %x", &r.trace, kind, body, want, wantBody)
 	}
 	before := r.digest
 	r.digest = Digest(r.r())
 	if kind != errs.OK && r.digest != before {
-		r.t.Fatalf("O5: %sfailed and changed the state", &r.text)
+		r.t.Fatalf("O5: %sfailed and changed the state", &r.trace)
 	}
 	if r.tx == nil {
 		r.tx = r.replica.x.Begin()
 	}
-	k, b := Apply(r.tx.Writer(shard, r.now), r.now, op.Encode(), r.replica.inLog(data))
+	k, b := Apply(r.tx.Writer(shard, r.now), r.now, op.Encode(), r.replica.appendToLog(data))
 	if k != kind || !bytes.Equal(b, body) {
-		r.t.Fatalf("O1: %s%v %x at one replica, %v %x at another", &r.text, kind, body, k, b)
+		r.t.Fatalf("O1: %s%v %x at one replica, %v %x at another", &r.trace, kind, body, k, b)
 	}
-	r.past[r.now] = r.w.dump()
-	if got := r.dump(r.r()); got != r.past[r.now] {
-		r.t.Fatalf("%sstate:\n%s\nwant:\n%s", &r.text, got, r.past[r.now])
+	r.history[r.now] = r.w.dump()
+	if got := r.dump(r.r()); got != r.history[r.now] {
+		r.t.Fatalf("%sstate:\n%s\nwant:\n%s", &r.trace, got, r.history[r.now])
 	}
 	r.check()
-	r.seeks()
+	r.checkSeeks()
 }
 
 // checkSeeks compares SeekData and SeekHole with the oracle at a random offset.
-func (r *run) seeks() {
+func (r *run) checkSeeks() {
 	ino, off := r.p.ino(), r.p.upTo(800)
-	var there []bool
+	var isData []bool
 	if f := r.w[ino]; f != nil {
-		there = f.there
+		isData = f.isData
 	}
-	first := func(what bool) (int64, bool) {
-		if off >= int64(len(there)) {
+	first := func(data bool) (int64, bool) {
+		if off >= int64(len(isData)) {
 			return 0, false
 		}
-		if i := slices.Index(there[off:], what); i >= 0 {
+		if i := slices.Index(isData[off:], data); i >= 0 {
 			return off + int64(i), true
 		}
-		return int64(len(there)), !what // the end of the file counts as a hole
+		return int64(len(isData)), !data // the end of the file counts as a hole
 	}
 	wantData, hasData := first(true)
 	wantHole, hasHole := first(false)
 	if at, ok := SeekData(r.r(), ino, off); ok != hasData || ok && at != wantData {
-		r.t.Fatalf("%sSeekData of %d from %d: %d %v, want %d %v", &r.text, ino, off, at, ok, wantData, hasData)
+		r.t.Fatalf("%sSeekData of %d from %d: %d %v, want %d %v", &r.trace, ino, off, at, ok, wantData, hasData)
 	}
 	if at, ok := SeekHole(r.r(), ino, off); ok != hasHole || at != wantHole {
-		r.t.Fatalf("%sSeekHole of %d from %d: %d %v, want %d %v", &r.text, ino, off, at, ok, wantHole, hasHole)
+		r.t.Fatalf("%sSeekHole of %d from %d: %d %v, want %d %v", &r.trace, ino, off, at, ok, wantHole, hasHole)
 	}
 }
 

@@ -41,7 +41,7 @@ func Map(r index.Reader, ino ids.Ino, off, length int64, fn func(Piece) bool) in
 	}
 	m := mapping{at: off, to: off + min(length, a.Size-off), fn: fn}
 	if a.Extents > 0 {
-		m.extents(r, ino, a.Epoch)
+		m.emitExtents(r, ino, a.Epoch)
 	}
 	if !m.stopped && m.at < m.to {
 		m.emit(Piece{FileOff: m.at, Len: m.to - m.at, Hole: true})
@@ -62,7 +62,7 @@ func (m *mapping) emit(p Piece) {
 }
 
 // emitExtent emits an extent and any hole before it, and reports whether to continue.
-func (m *mapping) extent(e Extent) bool {
+func (m *mapping) emitExtent(e Extent) bool {
 	if e.FileOff > m.at {
 		m.emit(Piece{FileOff: m.at, Len: e.FileOff - m.at, Hole: true})
 	}
@@ -76,16 +76,16 @@ func (m *mapping) extent(e Extent) bool {
 
 // emitExtents emits all extents in the range. A read that starts at an extent boundary and stays
 // within that extent needs only a point lookup, which the index caches.
-func (m *mapping) extents(r index.Reader, ino ids.Ino, epoch Epoch) {
+func (m *mapping) emitExtents(r index.Reader, ino ids.Ino, epoch Epoch) {
 	e, ok := extentAt(r, ino, epoch, m.at)
 	if !ok {
 		e, ok = lastBefore(r, ino, epoch, m.at)
 		ok = ok && e.end() > m.at
 	}
-	if ok && !m.extent(e) || m.at >= m.to {
+	if ok && !m.emitExtent(e) || m.at >= m.to {
 		return
 	}
-	scanExtents(r, ino, epoch, m.at, m.to, m.extent)
+	scanExtents(r, ino, epoch, m.at, m.to, m.emitExtent)
 }
 
 // SeekData returns the first offset at or after off that holds data, like SEEK_DATA in lseek(2). ok

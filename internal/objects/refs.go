@@ -14,7 +14,7 @@ func References(x *index.Index, sub ids.Subgroup, fn func(DataRef) error) (err e
 	from, to := tableRange(tableExtent)
 	x.Values(sub, from, to, func(value []byte) bool {
 		var e Extent
-		if !e.locate(value) {
+		if !e.decodeValue(value) {
 			err = errs.New(errs.Corrupt, "malformed extent %x in subgroup %d", value, sub)
 		} else {
 			err = fn(DataRef{LSN: e.LSN, Off: int(e.Off), Len: int(e.Len)})

@@ -25,7 +25,7 @@ func TestScripts(t *testing.T) {
 			for _, line := range strings.Split(d.Input, "\n") {
 				line = strings.TrimSpace(line)
 				if line != "" {
-					fmt.Fprintf(&out, "%s: %s\n", line, h.line(strings.Fields(line)))
+					fmt.Fprintf(&out, "%s: %s\n", line, h.runLine(strings.Fields(line)))
 				}
 			}
 			return out.String()
@@ -68,7 +68,7 @@ func (f args) time(i int) Time {
 	return Time{TimeAt, f.num(i)}
 }
 
-func text(w string) string {
+func expand(w string) string {
 	if word, n, ok := strings.Cut(w, "*"); ok {
 		count, _ := strconv.Atoi(n)
 		return strings.Repeat(word, count)
@@ -77,7 +77,7 @@ func text(w string) string {
 }
 
 // runLine executes one script line and returns its output.
-func (h *harness) line(words []string) string {
+func (h *harness) runLine(words []string) string {
 	if out, ok := h.query(words[0], words[1:]); ok {
 		return out
 	}
@@ -117,18 +117,18 @@ func (h *harness) op(verb string, f args) (Op, string) {
 	keep := f.has("keepsize")
 	switch verb {
 	case "write":
-		return Write{Ino: f.ino(0), Off: f.num(1)}, text(strings.Join(f[2:], " "))
+		return Write{Ino: f.ino(0), Off: f.num(1)}, expand(strings.Join(f[2:], " "))
 	case "append":
-		return Append{Ino: f.ino(0)}, text(strings.Join(f[1:], " "))
+		return Append{Ino: f.ino(0)}, expand(strings.Join(f[1:], " "))
 	case "writefor": // QUOTA INO OFFSET TEXT
-		return Write{Ino: f.ino(1), Off: f.num(2), Quota: ids.Quota(f.num(0))}, text(strings.Join(f[3:], " "))
+		return Write{Ino: f.ino(1), Off: f.num(2), Quota: ids.Quota(f.num(0))}, expand(strings.Join(f[3:], " "))
 	case "writemany": // INO OFFSET:LENGTH,... TEXT
 		op := WriteMany{Ino: f.ino(0)}
 		for _, w := range strings.Split(f[1], ",") {
 			off, length, _ := strings.Cut(w, ":")
 			op.Parts = append(op.Parts, Part{args{off}.num(0), args{length}.num(0)})
 		}
-		return op, text(strings.Join(f[2:], " "))
+		return op, expand(strings.Join(f[2:], " "))
 	case "charge": // QUOTA INO...
 		var inos []ids.Ino
 		for i := range f[1:] {

@@ -60,13 +60,13 @@ func (p Policy) Validate() error {
 	if len(p.Thin) > MaxTiers {
 		return errs.New(errs.Invalid, "%d retention tiers exceed the limit of %d", len(p.Thin), MaxTiers)
 	}
-	cuts := time.Duration(0)
+	points := time.Duration(0)
 	for _, t := range p.Thin {
 		if t.Every <= 0 || t.For < 0 {
 			return errs.New(errs.Invalid, "invalid retention tier: every %v for %v", t.Every, t.For)
 		}
-		cuts += t.For / t.Every
-		if cuts > MaxCuts {
+		points += t.For / t.Every
+		if points > MaxCuts {
 			return errs.New(errs.Invalid, "the policy would retain more than %d points in time", MaxCuts)
 		}
 	}
@@ -75,20 +75,21 @@ func (p Policy) Validate() error {
 
 // Next returns the subset of k that is still retained at now. Snapshots never expire (R1 to R4).
 func (p Policy) Next(k Kept, snapshots []hlc.Timestamp, now hlc.Timestamp) Kept {
-	next := Kept{From: max(k.From, back(now, p.All))}
-	for _, cut := range k.Cuts {
-		if p.wants(cut, now) {
-			next.Cuts = append(next.Cuts, cut)
+	next := Kept{From: max(k.From, ago(now, p.All))}
+	for _, point := range k.Cuts {
+		if p.retains(point, now) {
+			next.Cuts = append(next.Cuts, point)
 		}
 	}
 	for _, t := range p.Thin {
-		for cut := roundUp(max(k.From, back(now, t.For)), t.Every); cut < next.From; cut += hlc.Timestamp(t.Every) {
-			next.Cuts = append(next.Cuts, cut)
+		first := roundUp(max(k.From, ago(now, t.For)), t.Every)
+		for point := first; point < next.From; point += hlc.Timestamp(t.Every) {
+			next.Cuts = append(next.Cuts, point)
 		}
 	}
-	for _, cut := range snapshots {
-		if cut < next.From && k.Has(cut) {
-			next.Cuts = append(next.Cuts, cut)
+	for _, point := range snapshots {
+		if point < next.From && k.Has(point) {
+			next.Cuts = append(next.Cuts, point)
 		}
 	}
 	slices.Sort(next.Cuts)
@@ -101,18 +102,20 @@ func (p Policy) Next(k Kept, snapshots []hlc.Timestamp, now hlc.Timestamp) Kept 
 // All and at least a second.
 func (p Policy) Worth(k, next Kept) bool {
 	step := max(p.All/100, time.Second)
-	return next.From-k.From >= hlc.Timestamp(step) || slices.ContainsFunc(k.Cuts, func(cut hlc.Timestamp) bool { return !next.Has(cut) })
+	return next.From-k.From >= hlc.Timestamp(step) || slices.ContainsFunc(k.Cuts, func(point hlc.Timestamp) bool {
+		return !next.Has(point)
+	})
 }
 
 // retains reports whether the policy still retains a point at now.
-func (p Policy) wants(cut, now hlc.Timestamp) bool {
-	return cut >= back(now, p.All) || slices.ContainsFunc(p.Thin, func(t Tier) bool {
-		return cut%hlc.Timestamp(t.Every) == 0 && cut >= back(now, t.For)
+func (p Policy) retains(point, now hlc.Timestamp) bool {
+	return point >= ago(now, p.All) || slices.ContainsFunc(p.Thin, func(t Tier) bool {
+		return point%hlc.Timestamp(t.Every) == 0 && point >= ago(now, t.For)
 	})
 }
 
 // ago returns now minus span, but at least 0.
-func back(now hlc.Timestamp, span time.Duration) hlc.Timestamp {
+func ago(now hlc.Timestamp, span time.Duration) hlc.Timestamp {
 	return max(0, now-hlc.Timestamp(span))
 }
 

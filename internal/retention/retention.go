@@ -14,7 +14,7 @@ type Kept struct {
 }
 
 // Resolve returns the last retained timestamp at or before t, if there is one (R5).
-func (k Kept) Resolve(t hlc.Timestamp) (cut hlc.Timestamp, ok bool) {
+func (k Kept) Resolve(t hlc.Timestamp) (point hlc.Timestamp, ok bool) {
 	if t >= k.From {
 		return t, true
 	}
@@ -30,8 +30,8 @@ func (k Kept) Resolve(t hlc.Timestamp) (cut hlc.Timestamp, ok bool) {
 
 // Has reports whether t is retained.
 func (k Kept) Has(t hlc.Timestamp) bool {
-	cut, ok := k.Resolve(t)
-	return ok && cut == t
+	point, ok := k.Resolve(t)
+	return ok && point == t
 }
 
 // First returns the first retained timestamp at or after t (R5).

@@ -16,7 +16,7 @@ import (
 // small returns a policy short enough to check every timestamp.
 func small() Policy { return Policy{All: 20, Thin: []Tier{{Every: 5, For: 60}, {Every: 20, For: 200}}} }
 
-func moments(k Kept, until hlc.Timestamp) []hlc.Timestamp {
+func timestamps(k Kept, until hlc.Timestamp) []hlc.Timestamp {
 	var all []hlc.Timestamp
 	for t := range until {
 		if k.Has(t) {
@@ -46,12 +46,13 @@ func TestNext(t *testing.T) {
 			case 3:
 				p.Thin[rng.IntN(2)].For = time.Duration(rng.IntN(200))
 			}
-			before := moments(k, now+1)
+			before := timestamps(k, now+1)
 			next := p.Next(k, snapshots, now)
-			after := moments(next, now+1)
+			after := timestamps(next, now+1)
 			for _, m := range after {
 				if !slices.Contains(before, m) {
-					t.Fatalf("R1: seed %d: expired timestamp %v is retained at %v: %+v, then %+v", seed, m, now, k, next)
+					t.Fatalf("R1: seed %d: expired timestamp %v is retained at %v: %+v, then %+v",
+						seed, m, now, k, next)
 				}
 			}
 			for _, m := range before {
@@ -59,8 +60,9 @@ func TestNext(t *testing.T) {
 				for _, tier := range p.Thin {
 					wanted = wanted || m%hlc.Timestamp(tier.Every) == 0 && m >= now-hlc.Timestamp(tier.For)
 				}
-				if kept := slices.Contains(after, m); kept != (wanted || m >= next.From) {
-					t.Fatalf("R2, R3: seed %d: at %v, Has(%v) = %v; %+v, snapshots %v, policy %+v", seed, now, m, kept, next, snapshots, p)
+				if retained := slices.Contains(after, m); retained != (wanted || m >= next.From) {
+					t.Fatalf("R2, R3: seed %d: at %v, Has(%v) = %v; %+v, snapshots %v, policy %+v",
+						seed, now, m, retained, next, snapshots, p)
 				}
 			}
 			k = next
@@ -72,7 +74,7 @@ func TestNext(t *testing.T) {
 }
 
 // R4: the result does not depend on when or how often Next ran.
-func TestNextOnTheWay(t *testing.T) {
+func TestNextIsPathIndependent(t *testing.T) {
 	p := small()
 	snapshots := []hlc.Timestamp{7, 133, 512}
 	var often Kept
@@ -89,21 +91,23 @@ func TestNextOnTheWay(t *testing.T) {
 
 // R5: the queries agree with an exhaustive search.
 func TestResolveAndAny(t *testing.T) {
-	for _, k := range []Kept{{}, {From: 9}, {From: 20, Cuts: []hlc.Timestamp{3, 4, 11}}, {From: 12, Cuts: []hlc.Timestamp{0}}} {
-		kept := moments(k, 30)
+	for _, k := range []Kept{
+		{}, {From: 9}, {From: 20, Cuts: []hlc.Timestamp{3, 4, 11}}, {From: 12, Cuts: []hlc.Timestamp{0}},
+	} {
+		retained := timestamps(k, 30)
 		for since := range hlc.Timestamp(30) {
-			cut, ok := k.Resolve(since)
+			point, ok := k.Resolve(since)
 			last := -1
-			for i, m := range kept {
+			for i, m := range retained {
 				if m <= since {
 					last = i
 				}
 			}
-			if ok != (last >= 0) || ok && cut != kept[last] {
-				t.Errorf("R5: %+v at %v: %v, %v", k, since, cut, ok)
+			if ok != (last >= 0) || ok && point != retained[last] {
+				t.Errorf("R5: %+v at %v: %v, %v", k, since, point, ok)
 			}
 			for until := range hlc.Timestamp(30) {
-				want := slices.ContainsFunc(kept, func(m hlc.Timestamp) bool { return m >= since && m < until })
+				want := slices.ContainsFunc(retained, func(m hlc.Timestamp) bool { return m >= since && m < until })
 				if got := k.Any(since, until); got != want {
 					t.Errorf("R5: %+v: Any(%v, %v) = %v", k, since, until, got)
 				}
@@ -115,7 +119,7 @@ func TestResolveAndAny(t *testing.T) {
 	}
 }
 
-func TestForeverKeepsEverything(t *testing.T) {
+func TestForeverRetainsEverything(t *testing.T) {
 	p := Policy{All: Forever, Thin: Default().Thin}
 	now := hlc.FromTime(time.Date(2026, 11, 22, 10, 42, 0, 0, time.UTC))
 	if k := p.Next(Kept{}, nil, now); k.From != 0 || len(k.Cuts) != 0 {
@@ -129,7 +133,8 @@ func TestValidate(t *testing.T) {
 			t.Errorf("%+v: %v", p, err)
 		}
 	}
-	for _, p := range []Policy{{}, {All: -1}, {All: 1, Thin: []Tier{{}}}, {All: 1, Thin: []Tier{{Every: 1, For: -1}}}, {All: 1, Thin: []Tier{{Every: 1, For: MaxCuts + 1}}},
+	for _, p := range []Policy{{}, {All: -1}, {All: 1, Thin: []Tier{{}}},
+		{All: 1, Thin: []Tier{{Every: 1, For: -1}}}, {All: 1, Thin: []Tier{{Every: 1, For: MaxCuts + 1}}},
 		{All: 1, Thin: []Tier{{Every: 1, For: MaxCuts}, {Every: 1, For: 1}}}} {
 		if err := p.Validate(); errs.KindOf(err) != errs.Invalid {
 			t.Errorf("%+v: %v", p, err)
