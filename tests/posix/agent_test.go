@@ -16,13 +16,13 @@ import (
 	"dfs/tests/posix/model"
 )
 
-// user is who an agent is.
+// user holds the credentials that an agent runs with.
 type user struct {
 	UID, GID int
 	Groups   []int
 }
 
-// The users of the tests. They need not be known to the machine.
+// Test users. They need no entry in /etc/passwd.
 var (
 	root  = user{}
 	alice = user{UID: 61001, GID: 62001}
@@ -30,7 +30,8 @@ var (
 	carol = user{UID: 61003, GID: 62003, Groups: []int{62001}} // in alice's group
 )
 
-// request is one system call for an agent.
+// request describes one system call. Op is a key of calls, and determines the meaning of the other
+// fields.
 type request struct {
 	ID          int
 	Op          string
@@ -41,7 +42,7 @@ type request struct {
 	Step        model.Step
 }
 
-// reply is what came of it.
+// reply is the result of the request with the same ID.
 type reply struct {
 	ID    int
 	Errno syscall.Errno
@@ -52,19 +53,19 @@ type reply struct {
 	Lock  unix.Flock_t
 }
 
-// setup is the first thing that an agent is told.
+// setup is the first message sent to an agent.
 type setup struct {
 	User user
 	Dir  string
 }
 
-// agent is a process that makes system calls for the tests.
+// agent is a child process that makes system calls on behalf of a test.
 type agent struct {
 	t    testing.TB
 	cmd  *exec.Cmd
 	out  io.WriteCloser
 	enc  *gob.Encoder
-	done chan struct{} // closed when it has ended
+	done chan struct{} // closed when the process has exited
 
 	mu      sync.Mutex
 	next    int
@@ -73,8 +74,8 @@ type agent struct {
 
 const agentVariable = "DFS_TEST_AGENT"
 
-// startAgent starts a process as a user in a directory.
-func startAgent(t testing.TB, who user, dir string) *agent {
+// startAgent starts an agent with the given credentials and working directory.
+func startAgent(t testing.TB, u user, dir string) *agent {
 	t.Helper()
 	cmd := exec.Command(os.Args[0], "-test.run=^$")
 	cmd.Env = append(os.Environ(), agentVariable+"=1", "GOMAXPROCS=1")
@@ -91,18 +92,20 @@ func startAgent(t testing.TB, who user, dir string) *agent {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	a := &agent{t: t, cmd: cmd, out: out, enc: gob.NewEncoder(out), done: make(chan struct{}), waiting: map[int]chan reply{}}
+	a := &agent{
+		t: t, cmd: cmd, out: out, enc: gob.NewEncoder(out), done: make(chan struct{}), waiting: map[int]chan reply{},
+	}
 	go a.receive(gob.NewDecoder(in))
-	if err := a.enc.Encode(setup{who, dir}); err != nil {
+	if err := a.enc.Encode(setup{u, dir}); err != nil {
 		t.Fatal(err)
 	}
 	if r := a.do(request{Op: "nop"}); r.Errno != 0 {
-		t.Fatalf("an agent did not start in %s: %v", dir, r.Errno)
+		t.Fatalf("start agent in %s: %v", dir, r.Errno)
 	}
 	return a
 }
 
-// receive hands out replies until the agent has ended.
+// receive dispatches replies until the agent exits, then fails pending calls with EOWNERDEAD.
 func (a *agent) receive(dec *gob.Decoder) {
 	for {
 		var r reply
@@ -125,7 +128,7 @@ func (a *agent) receive(dec *gob.Decoder) {
 	close(a.done)
 }
 
-// begin has the agent make a call and returns where its reply will come.
+// begin sends a request without waiting and returns a channel for the reply.
 func (a *agent) begin(r request) <-chan reply {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -146,26 +149,26 @@ func (a *agent) begin(r request) <-chan reply {
 
 func (a *agent) do(r request) reply { return <-a.begin(r) }
 
-// stop ends the agent, and with it everything that it has open.
+// stop makes the agent exit, which closes its files.
 func (a *agent) stop() {
 	a.out.Close()
 	<-a.done
 }
 
-// kill ends it in the middle of whatever it does.
+// kill sends SIGKILL to the agent and waits for it to exit.
 func (a *agent) kill() {
 	_ = a.cmd.Process.Kill()
 	<-a.done
 }
 
-// serveAgent is the agent's process.
+// serveAgent is the main function of the agent process. It returns the exit status.
 func serveAgent() int {
 	dec, enc := gob.NewDecoder(os.Stdin), gob.NewEncoder(os.Stdout)
 	var s setup
 	if err := dec.Decode(&s); err != nil {
 		return 1
 	}
-	if err := become(s.User); err != nil {
+	if err := switchUser(s.User); err != nil {
 		fmt.Fprintln(os.Stderr, "agent:", err)
 		return 1
 	}
@@ -185,7 +188,7 @@ func serveAgent() int {
 			defer mu.Unlock()
 			_ = enc.Encode(out)
 		}
-		if r.Op == "lock" || r.Op == "flock" { // may wait, while others go on
+		if r.Op == "lock" || r.Op == "flock" { // may block
 			go serve()
 			continue
 		}
@@ -193,16 +196,17 @@ func serveAgent() int {
 	}
 }
 
-// become gives up being root.
-func become(u user) error {
+// switchUser clears the umask and switches from root to u.
+func switchUser(u user) error {
 	unix.Umask(0)
 	if u.UID == 0 {
 		return nil
 	}
-	return errors.Join(syscall.Setgroups(u.Groups), syscall.Setresgid(u.GID, u.GID, u.GID), syscall.Setresuid(u.UID, u.UID, u.UID))
+	return errors.Join(syscall.Setgroups(u.Groups), syscall.Setresgid(u.GID, u.GID, u.GID),
+		syscall.Setresuid(u.UID, u.UID, u.UID))
 }
 
-// perform makes one call.
+// perform executes one request.
 func perform(r *request) reply {
 	out := reply{ID: r.ID}
 	call := calls[r.Op]

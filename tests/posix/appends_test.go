@@ -10,13 +10,13 @@ import (
 	"testing"
 )
 
-// appendedLine returns one of the lines that a writer appends: of any length up to some pages, and to be told from all others.
+// appendedLine returns the i-th line of a writer. Lines are unique and up to three pages long.
 func appendedLine(writer, i int) []byte {
 	length := rand.New(rand.NewPCG(uint64(writer), uint64(i))).IntN(9000)
 	return append(bytes.Repeat([]byte{'a' + byte(writer)}, length), fmt.Sprintf(" %d %d\n", writer, i)...)
 }
 
-// appendLines appends lines through a handle that can read as well, as fopen(3) with "a+" gives it.
+// appendLines appends lines through a read-write descriptor, like fopen(3) with mode "a+".
 func appendLines(path string, writer, lines int) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR|os.O_APPEND, 0o644)
 	if err != nil {
@@ -30,13 +30,15 @@ func appendLines(path string, writer, lines int) error {
 	return f.Close()
 }
 
-// What programs append at three mounts at once stays in one piece, and in the order in which each has written it.
+// Concurrent appends on three mounts are atomic, and each writer's lines stay in order.
 func TestAppendedLines(t *testing.T) {
 	const lines = 150
-	w := newWorld(t, false)
+	w := newWorkspace(t, false)
 	var replies []<-chan reply
 	for n := range mounts {
-		replies = append(replies, w.at(n, root).agent.begin(request{Op: "appendlines", Path: "log", A: int64(n), B: lines}))
+		replies = append(replies, w.at(n, root).agent.begin(request{
+			Op: "appendlines", Path: "log", A: int64(n), B: lines,
+		}))
 	}
 	for _, r := range replies {
 		if got := <-r; got.Errno != 0 || len(got.Data) > 0 {
@@ -54,11 +56,12 @@ func TestAppendedLines(t *testing.T) {
 			writer++
 		}
 		if writer == mounts {
-			t.Fatalf("after %v lines there is one of %d bytes that nobody has written: %.20q…%q", next, len(line), line, line[max(0, len(line)-20):])
+			t.Fatalf("after %v lines: unexpected line of %d bytes: %.20q…%q", next, len(line), line,
+				line[max(0, len(line)-20):])
 		}
 		next[writer]++
 	}
 	if next != [mounts]int{lines, lines, lines} {
-		t.Errorf("there are %v lines, want %d of each", next, lines)
+		t.Errorf("lines per writer = %v, want %d each", next, lines)
 	}
 }

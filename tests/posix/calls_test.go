@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// calls are the system calls that an agent can make, by name.
+// calls maps request.Op to its implementation in the agent.
 var calls = map[string]func(r *request, out *reply) error{
 	"step": func(r *request, out *reply) error {
 		got := steps.run(r.Step)
@@ -30,8 +30,8 @@ var calls = map[string]func(r *request, out *reply) error{
 		}
 		return nil
 	},
-	"crowd": func(r *request, out *reply) error {
-		if err := crowd(r.Path, r.Path2, int(r.A)); err != nil {
+	"readers": func(r *request, out *reply) error {
+		if err := checkWithReaders(r.Path, r.Path2, int(r.A)); err != nil {
 			out.Data = []byte(err.Error())
 		}
 		return nil
@@ -90,7 +90,8 @@ var calls = map[string]func(r *request, out *reply) error{
 	"ftruncate": func(r *request, _ *reply) error { return unix.Ftruncate(r.FD, r.A) },
 	"fallocate": func(r *request, _ *reply) error { return unix.Fallocate(r.FD, uint32(r.C), r.A, r.B) },
 	"fsync":     func(r *request, _ *reply) error { return unix.Fsync(r.FD) },
-	"copy_file_range": func(r *request, out *reply) error { // from FD at B to A at C, as much as the data is long
+	// Copies len(Data) bytes from offset B of FD to offset C of descriptor A.
+	"copy_file_range": func(r *request, out *reply) error {
 		from, to := r.B, r.C
 		n, err := unix.CopyFileRange(r.FD, &from, int(r.A), &to, len(r.Data), 0)
 		out.N = int64(n)
@@ -108,7 +109,8 @@ var calls = map[string]func(r *request, out *reply) error{
 		return unix.Linkat(r.FD, "", unix.AT_FDCWD, r.Path, unix.AT_EMPTY_PATH)
 	},
 	"linkproc": func(r *request, _ *reply) error {
-		return unix.Linkat(unix.AT_FDCWD, fmt.Sprint("/proc/self/fd/", r.FD), unix.AT_FDCWD, r.Path, unix.AT_SYMLINK_FOLLOW)
+		return unix.Linkat(unix.AT_FDCWD, fmt.Sprint("/proc/self/fd/", r.FD), unix.AT_FDCWD, r.Path,
+			unix.AT_SYMLINK_FOLLOW)
 	},
 	"rename": func(r *request, _ *reply) error {
 		return unix.Renameat2(unix.AT_FDCWD, r.Path, unix.AT_FDCWD, r.Path2, uint(r.A))
@@ -119,7 +121,8 @@ var calls = map[string]func(r *request, out *reply) error{
 	"chown":    func(r *request, _ *reply) error { return unix.Chown(r.Path, int(r.A), int(r.B)) },
 	"lchown":   func(r *request, _ *reply) error { return unix.Lchown(r.Path, int(r.A), int(r.B)) },
 	"fchown":   func(r *request, _ *reply) error { return unix.Fchown(r.FD, int(r.A), int(r.B)) },
-	"utimes": func(r *request, _ *reply) error { // A atime, B mtime, in nanoseconds or the constants; C flags
+	// A is the atime and B the mtime (nanoseconds, UTIME_NOW or UTIME_OMIT). C holds the flags.
+	"utimes": func(r *request, _ *reply) error {
 		ts := []unix.Timespec{timespec(r.A), timespec(r.B)}
 		return unix.UtimesNanoAt(unix.AT_FDCWD, r.Path, ts, int(r.C))
 	},
@@ -163,18 +166,18 @@ var calls = map[string]func(r *request, out *reply) error{
 	},
 	"lock":  lockRange,
 	"flock": func(r *request, _ *reply) error { return unix.Flock(r.FD, int(r.A)) },
-	"mmapread": func(r *request, out *reply) error { // A bytes at page B
-		return mapped(r, unix.PROT_READ, func(m []byte) { out.Data = bytes.Clone(m[r.C:]) })
+	"mmapread": func(r *request, out *reply) error { // reads the mapping from offset C
+		return withMapping(r, unix.PROT_READ, func(m []byte) { out.Data = bytes.Clone(m[r.C:]) })
 	},
-	"mmapwrite": func(r *request, _ *reply) error { // the data, at C of a mapping of A bytes at B
-		return mapped(r, unix.PROT_READ|unix.PROT_WRITE, func(m []byte) { copy(m[r.C:], r.Data) })
+	"mmapwrite": func(r *request, _ *reply) error { // stores Data at mapping offset C
+		return withMapping(r, unix.PROT_READ|unix.PROT_WRITE, func(m []byte) { copy(m[r.C:], r.Data) })
 	},
 	"fsize": func(r *request, _ *reply) error { // RLIMIT_FSIZE
 		return unix.Setrlimit(unix.RLIMIT_FSIZE, &unix.Rlimit{Cur: uint64(r.A), Max: unix.RLIM_INFINITY})
 	},
 }
 
-// ioctl opens a file or directory for a call of ioctl(2).
+// ioctl opens path and passes the descriptor to call.
 func ioctl(path string, call func(fd int) error) error {
 	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -215,19 +218,19 @@ func list(r *request, out *reply) error {
 	return err
 }
 
-// lockRange is fcntl(2) with the command A, for a lock of type B on the bytes of the struct in Data.
+// lockRange calls fcntl(2) with command A and the struct flock in Data.
 func lockRange(r *request, out *reply) error {
 	out.Lock = *(*unix.Flock_t)(unsafe.Pointer(&r.Data[0]))
 	for {
 		err := unix.FcntlFlock(uintptr(r.FD), int(r.A), &out.Lock)
-		if err != syscall.EINTR { // a signal of the runtime
+		if err != syscall.EINTR { // the Go runtime's signals can interrupt the wait
 			return err
 		}
 	}
 }
 
-// mapped maps A bytes at B of a file for a moment.
-func mapped(r *request, prot int, fn func(m []byte)) error {
+// withMapping maps A bytes at offset B of FD for the duration of fn.
+func withMapping(r *request, prot int, fn func(m []byte)) error {
 	m, err := unix.Mmap(r.FD, r.B, int(r.A), prot, unix.MAP_SHARED)
 	if err != nil {
 		return err

@@ -15,27 +15,27 @@ import (
 	"time"
 )
 
-// database is the server of one, as on a machine of its own: it sees no process and no shared memory of others, and all its processes end with
-// the first.
+// database is a database server in its own PID and IPC namespaces. As on a separate machine, it
+// sees no other server's processes or shared memory, and all its processes die with the main one.
 type database struct {
-	*world
-	local   string           // for its socket and log, on the machine's own filesystem
-	client  func() *exec.Cmd // does what its standard input says, and prints bare rows
+	*workspace
+	local   string           // local directory for the socket and the log
+	client  func() *exec.Cmd // runs SQL from standard input and prints unformatted rows
 	process *exec.Cmd
 }
 
 func newDatabase(t *testing.T) *database {
 	t.Helper()
-	d := &database{world: newWorld(t, true)}
+	d := &database{workspace: newWorkspace(t, true)}
 	var err error
-	if d.local, err = os.MkdirTemp("", "db"); err != nil { // short: the name of a socket is
+	if d.local, err = os.MkdirTemp("", "db"); err != nil { // socket paths must be short
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { d.kill(); os.RemoveAll(d.local) })
 	return d
 }
 
-// run starts the server and waits until it answers.
+// run starts the server and waits until it accepts clients.
 func (d *database) run(server *exec.Cmd) {
 	d.Helper()
 	log, err := os.Create(filepath.Join(d.local, "log"))
@@ -52,18 +52,18 @@ func (d *database) run(server *exec.Cmd) {
 		d.Fatal(err)
 	}
 	d.process = server
-	within(d, time.Minute, func() bool { return d.client().Run() == nil }, func() string {
+	waitFor(d, time.Minute, func() bool { return d.client().Run() == nil }, func() string {
 		text, _ := os.ReadFile(log.Name())
-		return "the server does not start:\n" + string(text)
+		return "server did not start:\n" + string(text)
 	})
 }
 
-// kill ends the server as a crash would.
-func (d *database) kill() { d.end(syscall.SIGKILL) }
+// kill simulates a server crash.
+func (d *database) kill() { d.terminate(syscall.SIGKILL) }
 
-func (d *database) end(how os.Signal) {
+func (d *database) terminate(sig os.Signal) {
 	if d.process != nil {
-		_ = d.process.Process.Signal(how)
+		_ = d.process.Process.Signal(sig)
 		_ = d.process.Wait()
 		d.process = nil
 	}
@@ -80,7 +80,8 @@ func (d *database) sql(script string) string {
 	return string(out)
 }
 
-// A transaction has a number, which it leaves in the ledger. It moves money from one half of the accounts to the other.
+// Each transaction records its number in the ledger and transfers money from the lower half of the
+// accounts to the upper half.
 const (
 	accounts    = 20_000
 	transaction = "BEGIN; INSERT INTO ledger VALUES (%[1]d); " +
@@ -88,8 +89,9 @@ const (
 		"UPDATE accounts SET balance = balance + 1 WHERE n = 10000 + %[1]d * 6007 %% 10000; COMMIT; SELECT %[1]d;\n"
 )
 
-// fill makes the ledger and the accounts. Each server has its own way to count.
-func (d *database) fill(numbers string) {
+// createTables creates the ledger and the accounts. numbers is a table expression, in the server's
+// SQL dialect, whose column seq holds the account numbers.
+func (d *database) createTables(numbers string) {
 	d.Helper()
 	d.sql(`CREATE TABLE ledger (n bigint PRIMARY KEY);
 		CREATE TABLE accounts (n int PRIMARY KEY, balance bigint, filler varchar(400));
@@ -97,7 +99,8 @@ func (d *database) fill(numbers string) {
 		INSERT INTO accounts SELECT seq, 100, repeat('a', 300) FROM ` + numbers)
 }
 
-// check looks for transactions that were acknowledged, and for money that half a transaction made or lost.
+// check verifies durability (every acknowledged transaction is in the ledger) and atomicity (the
+// total balance is unchanged).
 func (d *database) check(acknowledged []int) {
 	d.Helper()
 	has := map[string]bool{}
@@ -106,38 +109,40 @@ func (d *database) check(acknowledged []int) {
 	}
 	for _, n := range acknowledged {
 		if !has[fmt.Sprint(n)] {
-			d.Errorf("transaction %d was acknowledged and is not there", n)
+			d.Errorf("acknowledged transaction %d is missing", n)
 		}
 	}
 	if got, want := d.sql("SELECT sum(balance) FROM accounts"), fmt.Sprintln(accounts*100); got != want {
-		d.Errorf("the accounts have %s, want %s", got, want)
+		d.Errorf("total balance = %s, want %s", got, want)
 	}
 }
 
-// commits are the transactions that clients do, one after the other until the server is gone.
-type commits struct {
+// workload is a set of clients that commit transactions until the server dies.
+type workload struct {
 	clients      sync.WaitGroup
 	mu           sync.Mutex
 	acknowledged []int // guarded by mu
 }
 
-// commit starts clients, and returns when the server has acknowledged many transactions.
-func (d *database) commit() *commits {
+// startWorkload starts three clients and waits until 300 transactions are acknowledged.
+func (d *database) startWorkload() *workload {
 	d.Helper()
-	c := &commits{}
+	c := &workload{}
 	for s := range 3 {
 		c.clients.Go(func() {
-			if err := c.each(d.client(), 1+s*1_000_000); err != nil {
+			if err := c.runClient(d.client(), 1+s*1_000_000); err != nil {
 				d.Error(err)
 			}
 		})
 	}
-	within(d, time.Minute, func() bool { return len(c.soFar()) >= 300 }, func() string { return "transactions are not committed" })
+	waitFor(d, time.Minute, func() bool { return len(c.soFar()) >= 300 }, func() string {
+		return "timed out waiting for commits"
+	})
 	return c
 }
 
-// each has a client do a transaction for each number from first on.
-func (c *commits) each(client *exec.Cmd, first int) error {
+// runClient feeds a client transactions numbered from first, and records the acknowledged ones.
+func (c *workload) runClient(client *exec.Cmd, first int) error {
 	var script strings.Builder
 	for n := first; n < first+100_000; n++ {
 		fmt.Fprintf(&script, transaction, n)
@@ -159,30 +164,30 @@ func (c *commits) each(client *exec.Cmd, first int) error {
 		c.acknowledged = append(c.acknowledged, n)
 		c.mu.Unlock()
 	}
-	_ = client.Wait() // the server went away
+	_ = client.Wait() // fails because the server was killed
 	return nil
 }
 
-func (c *commits) soFar() []int {
+func (c *workload) soFar() []int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Clone(c.acknowledged)
 }
 
-// all waits until the clients have noticed that the server is gone.
-func (c *commits) all() []int {
+// wait waits for the clients to exit and returns all acknowledged transactions.
+func (c *workload) wait() []int {
 	c.clients.Wait()
 	return c.soFar()
 }
 
-// within waits until something is so.
-func within(t testing.TB, limit time.Duration, so func() bool, why func() string) {
+// waitFor polls cond until it holds. On timeout it fails the test with message().
+func waitFor(t testing.TB, limit time.Duration, cond func() bool, message func() string) {
 	t.Helper()
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
-	for end := time.Now().Add(limit); !so(); <-tick.C {
+	for end := time.Now().Add(limit); !cond(); <-tick.C {
 		if time.Now().After(end) {
-			t.Fatal(why())
+			t.Fatal(message())
 		}
 	}
 }

@@ -1,24 +1,26 @@
-// Package posix tests the filesystem as programs see it: real nodes, three mounts, and processes that call the system
-// as root and as users. What is expected is written down from the manual pages of Linux and from POSIX.1-2024.
+// Package posix tests the filesystem as applications see it: with real nodes, three mounts, and
+// processes that make system calls as root and as ordinary users. Expected results follow the Linux
+// man pages and POSIX.1-2024.
 //
-// # How
+// # Structure
 //
-// An agent is a process of this test binary that works in a directory of one mount, as one user, and makes the
-// system calls that it is told to (agent_test.go). A test says what each call must do. Most run twice: with
-// all calls at one mount, and with each call at the next of three, so that whatever one node was told is asked of
-// another right away. Calls on descriptors go to the agent that opened them.
+// An agent is a child process of the test binary that makes system calls on request, as one user
+// and on one mount (agent_test.go). Most tests run twice: first on a single mount, then rotating
+// through all three, so that each change is immediately observed through another node. Calls on a
+// file descriptor always go to the agent that opened it.
 //
-// Besides the tables there are a fuzzer, which compares random operations at three mounts with a model in memory, a
-// test of coherence in a loop, and suites of others, which `make posix` runs if a user has them.
+// The package also has a fuzzer that checks random programs against an in-memory model, cache
+// coherence stress tests, and drivers for third-party suites, which `make posix` runs if they are
+// installed.
 //
-// # What is left out
+// # Known deviations
 //
-// exclusions.txt lists what does not work as the manual pages say, each with the reason. The list may only get
-// shorter: a test counts it.
+// exclusions.txt lists each deviation from the man pages with its reason. A test keeps the list
+// from growing.
 //
 // Invariants (of the tests)
 //
-//	PX1  a test leaves no process and no mount behind, however it ends.
-//	PX2  a program of the fuzzer is a function of its seed, and a failing one is made short before it is shown.
-//	PX3  what is excluded has a reason, and the list does not grow.
+//	PX1  A test leaves no process or mount behind, however it exits.
+//	PX2  A fuzzer program is determined by its seed, and is minimized before a failure is reported.
+//	PX3  Every exclusion has a reason, and the list does not grow.
 package posix

@@ -12,8 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// byHandle opens a file by its handle at a mount and returns what it holds; of a directory, what is listed.
-func byHandle(node int, h unix.FileHandle) (string, error) {
+// readByHandle opens h on a node's mount and returns the file's contents or the directory's
+// listing.
+func readByHandle(node int, h unix.FileHandle) (string, error) {
 	mount, err := unix.Open(cluster.mount(node), unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return "", err
@@ -33,10 +34,11 @@ func byHandle(node int, h unix.FileHandle) (string, error) {
 	return text.String(), err
 }
 
-// A handle of name_to_handle_at leads to its file or directory at every mount, though the kernel has never heard of it there,
-// also after the node was restarted; when the file is gone it is stale everywhere. So the filesystem can be exported over NFS.
+// NFS export requires that a handle from name_to_handle_at(2) resolves on every mount, even if the
+// kernel has never looked up the inode or the node has restarted. Once the file is deleted, the
+// handle is stale everywhere.
 func TestFileHandles(t *testing.T) {
-	w := newWorld(t, true)
+	w := newWorkspace(t, true)
 	w.shell(0, "mkdir -p deep/er; echo text > deep/er/f")
 	wants := map[string]string{"deep/er/f": "text\n", "deep/er": "[f]", "deep": "[er]"}
 	handles := map[string]unix.FileHandle{}
@@ -51,23 +53,25 @@ func TestFileHandles(t *testing.T) {
 		t.Helper()
 		for n := range mounts {
 			for name, want := range wants {
-				if got, err := byHandle(n, handles[name]); err != nil || got != want {
-					t.Errorf("%s, at mount %d, the handle of %s leads to %q, %v; want %q", when, n+1, name, got, err, want)
+				if got, err := readByHandle(n, handles[name]); err != nil || got != want {
+					t.Errorf("%s, mount %d: read %s by handle = %q, %v; want %q", when, n+1, name, got, err, want)
 				}
 			}
 		}
 	}
-	everyNode("at first")
+	everyNode("initially")
 	if err := cluster.dfs("dev", "restart", filepath.Join(cluster.dir, "c"), "3"); err != nil {
 		t.Fatal(err)
 	}
 	everyNode("after a restart of node 3")
 	w.shell(1, "mv deep moved; rm moved/er/f; mkdir moved/again; touch moved/again/g; mv moved/again moved/er")
 	wants["deep/er"], wants["deep"] = "[again]", "[er]"
-	for n := range mounts { // the kernel of another node may have it in hand for a moment
-		stale := func() bool { _, err := byHandle(n, handles["deep/er/f"]); return errors.Is(err, unix.ESTALE) }
-		within(t, 10*time.Second, stale, func() string { return fmt.Sprintf("at mount %d, the handle of a file that is gone is not stale", n+1) })
+	for n := range mounts { // another node's kernel may briefly keep the inode cached
+		stale := func() bool { _, err := readByHandle(n, handles["deep/er/f"]); return errors.Is(err, unix.ESTALE) }
+		waitFor(t, 10*time.Second, stale, func() string {
+			return fmt.Sprintf("mount %d: handle of a deleted file is not stale", n+1)
+		})
 	}
 	delete(wants, "deep/er/f")
-	everyNode("after moves")
+	everyNode("after renames")
 }

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// write writes, and makes the other mounts see it: they would see it soon by themselves, but close(2), fsync(2) and
-// whatever asks the same mount for the file's attributes wait for it.
+// write writes data and waits until other mounts can see it. Writes are asynchronous, but close(2),
+// fsync(2) and stat(2) on the same mount wait for them.
 func (f *file) write(off int64, data string) {
 	f.w.Helper()
 	f.call(0, request{Op: "pwrite", A: off, Data: []byte(data)})
@@ -29,7 +29,7 @@ func (f *file) wantSize(want int64) {
 	}
 }
 
-// want compares what a file holds from an offset on.
+// want checks that the file contains data at off.
 func (f *file) want(off int64, data string) {
 	f.w.Helper()
 	if got := f.call(0, request{Op: "pread", A: int64(len(data)), B: off}).Data; string(got) != data {
@@ -37,25 +37,25 @@ func (f *file) want(off int64, data string) {
 		for at < min(len(got), len(data)) && got[at] == data[at] {
 			at++
 		}
-		f.w.Fatalf("at %d: %d bytes, want %d; they differ from %d on", off, len(got), len(data), off+int64(at))
+		f.w.Fatalf("read at %d: %d bytes, want %d; first difference at %d", off, len(got), len(data), off+int64(at))
 	}
 }
 
 func (f *file) seek(want syscall.Errno, off, at int64, whence int64) {
 	f.w.Helper()
 	if got := f.call(want, request{Op: "seek", A: off, B: whence}); want == 0 && got.N != at {
-		f.w.Fatalf("from %d: %d, want %d", off, got.N, at)
+		f.w.Fatalf("seek from %d = %d, want %d", off, got.N, at)
 	}
 }
 
-// pair opens a file at two mounts, or twice at one.
-func pair(w *world, path string) (*file, *file) {
+// openPair creates a file and opens it in two processes, on different mounts if w.spread is set.
+func openPair(w *workspace, path string) (*file, *file) {
 	a := w.at(0, alice).open(path, unix.O_CREAT|unix.O_RDWR, 0o644)
 	node := 0
 	if w.spread {
 		node = 1
 	}
-	return a, w.another(node, alice).open(path, unix.O_RDWR, 0)
+	return a, w.spawn(node, alice).open(path, unix.O_RDWR, 0)
 }
 
 const (
@@ -64,10 +64,10 @@ const (
 	zero  = unix.FALLOC_FL_ZERO_RANGE
 )
 
-// fallocate(2) and lseek(2): room, holes and zeros, and where they are.
+// fallocate(2) extends files, punches holes and zeroes ranges, and lseek(2) finds the holes.
 func TestFallocate(t *testing.T) {
-	everywhere(t, func(w *world) {
-		f, g := pair(w, "f")
+	runBothModes(t, func(w *workspace) {
+		f, g := openPair(w, "f")
 		alloc := func(want syscall.Errno, off, length, mode int64) {
 			w.Helper()
 			f.call(want, req("fallocate", "", off, length, mode))
@@ -92,13 +92,13 @@ func TestFallocate(t *testing.T) {
 		g.wantSize(66000)
 		g.seek(0, 0, 8192, unix.SEEK_HOLE)
 		g.seek(0, 8192, 16384, unix.SEEK_DATA)
-		g.seek(0, 20050, 20050, unix.SEEK_DATA) // data and holes are of whole blocks
+		g.seek(0, 20050, 20050, unix.SEEK_DATA) // holes are reported in whole blocks
 		g.seek(0, 30000, 61440, unix.SEEK_HOLE)
 		g.seek(unix.ENXIO, 62000, 0, unix.SEEK_DATA)
 		g.seek(unix.ENXIO, 66000, 0, unix.SEEK_HOLE)
 		blocks := g.call(0, request{Op: "fstat"}).Stat.Blocks
 		if blocks*512 > 53000 {
-			t.Errorf("%d blocks: the holes take room", blocks)
+			t.Errorf("st_blocks = %d, which includes the holes", blocks)
 		}
 		alloc(unix.EINVAL, 0, 0, 0)
 		alloc(unix.EINVAL, -1, 10, 0)
@@ -109,46 +109,48 @@ func TestFallocate(t *testing.T) {
 	})
 }
 
-// A file in more pieces than one operation takes away: all of a range goes all the same.
-func TestManyPieces(t *testing.T) {
-	everywhere(t, func(w *world) {
-		f, g := pair(w, "f")
-		const pieces = 2100
+// Punching and truncating work on ranges with more extents than a single operation can remove.
+func TestManyExtents(t *testing.T) {
+	runBothModes(t, func(w *workspace) {
+		f, g := openPair(w, "f")
+		const extents = 2100
 		pattern := func() {
-			for i := range int64(pieces) {
+			for i := range int64(extents) {
 				f.call(0, request{Op: "pwrite", A: 8192 * i, Data: []byte("data")})
 			}
-			f.size() // as write does
-			g.wantSize(8192*(pieces-1) + 4)
+			f.size() // wait for the writes
+			g.wantSize(8192*(extents-1) + 4)
 		}
 		pattern()
-		f.call(0, req("fallocate", "", 8192, 8192*pieces, punch|keep))
-		g.wantSize(8192*(pieces-1) + 4)
+		f.call(0, req("fallocate", "", 8192, 8192*extents, punch|keep))
+		g.wantSize(8192*(extents-1) + 4)
 		g.want(0, "data")
 		g.seek(unix.ENXIO, 8192, 0, unix.SEEK_DATA)
 		pattern()
 		f.call(0, req("ftruncate", "", 8194))
 		g.wantSize(8194)
 		g.want(8190, "\x00\x00da")
-		f.call(0, req("ftruncate", "", 8192*pieces))
+		f.call(0, req("ftruncate", "", 8192*extents))
 		g.seek(unix.ENXIO, 12288, 0, unix.SEEK_DATA)
 	})
 }
 
-// copy_file_range(2): what is copied is the same, holes are copied as holes, and what is written to the one does not
-// show in the other.
+// copy_file_range(2) copies a sparse file exactly, and later writes to either file do not affect
+// the other.
 func TestCopyFileRange(t *testing.T) {
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		text := strings.Repeat("0123456789abcdef", 8192)
 		a := w.at(0, alice)
-		for i := range 6 { // over several shards
+		for i := range 6 { // cover several shards
 			f := a.open(fmt.Sprint("f", i), unix.O_CREAT|unix.O_RDWR, 0o644)
 			g := a.open(fmt.Sprint("g", i), unix.O_CREAT|unix.O_RDWR, 0o644)
 			f.write(0, text)
 			f.write(1<<20, "end")
 			copied := int64(0)
 			for copied < 1<<20+3 {
-				n := f.call(0, request{Op: "copy_file_range", A: int64(g.fd), B: copied, C: copied + 7, Data: make([]byte, 1<<20+3-copied)}).N
+				n := f.call(0, request{
+					Op: "copy_file_range", A: int64(g.fd), B: copied, C: copied + 7, Data: make([]byte, 1<<20+3-copied),
+				}).N
 				if n == 0 {
 					break
 				}
@@ -166,9 +168,9 @@ func TestCopyFileRange(t *testing.T) {
 	})
 }
 
-// O_TMPFILE: a file without a name, which may be given one, unless O_EXCL says that it never may.
+// O_TMPFILE creates an unnamed file that can be linked later, unless O_EXCL is set.
 func TestTmpfile(t *testing.T) {
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		a := w.at(0, alice)
 		f := a.open(".", unix.O_TMPFILE|unix.O_RDWR, 0o640)
 		f.write(0, "hidden")
@@ -176,7 +178,7 @@ func TestTmpfile(t *testing.T) {
 			t.Errorf("%d links, size %d, mode %o", st.Nlink, st.Size, st.Mode)
 		}
 		if names := w.as(alice).call(0, req("list", ".")).Names; len(names) != 0 {
-			t.Errorf("the directory holds %q", names)
+			t.Errorf("directory contains %q, want it empty", names)
 		}
 		f.call(0, request{Op: "linkproc", Path: "named"})
 		w.as(alice).open("named", unix.O_RDONLY, 0).want(0, "hidden")
@@ -192,10 +194,10 @@ func TestTmpfile(t *testing.T) {
 	})
 }
 
-// A file that is removed lives on while somebody has it open, also when it was removed at another mount.
+// An unlinked file stays usable while it is open, even if it was unlinked on another mount.
 func TestRemovedButOpen(t *testing.T) {
-	everywhere(t, func(w *world) {
-		f, g := pair(w, "f")
+	runBothModes(t, func(w *workspace) {
+		f, g := openPair(w, "f")
 		f.write(0, "still here")
 		w.as(alice).call(0, req("unlink", "f"))
 		w.as(alice).call(unix.ENOENT, req("stat", "f"))
@@ -227,15 +229,15 @@ func TestRemovedButOpen(t *testing.T) {
 	})
 }
 
-// O_APPEND: what several mounts append at once never overlaps, none is lost, and each line stays in one piece, though many cross
-// from one page to the next.
+// Concurrent O_APPEND writes on several mounts are never lost, overlapped or split, even when they
+// cross a page boundary.
 func TestAppend(t *testing.T) {
-	w := newWorld(t, true)
+	w := newWorkspace(t, true)
 	w.at(0, alice).create("log", 0o666)
 	const each = 200
 	var all sync.WaitGroup
 	for n := range mounts {
-		f := w.another(n, alice).open("log", unix.O_WRONLY|unix.O_APPEND, 0)
+		f := w.spawn(n, alice).open("log", unix.O_WRONLY|unix.O_APPEND, 0)
 		all.Go(func() {
 			for i := range each {
 				f.agent.do(request{Op: "write", FD: f.fd, Data: fmt.Appendf(nil, "%d %05d %0500d\n", n, i, 0)})
@@ -259,10 +261,10 @@ func TestAppend(t *testing.T) {
 	}
 }
 
-// mmap(2), MAP_SHARED: what is stored is what read(2) gets, here and at other mounts, and the other way round.
+// MAP_SHARED mappings are coherent with read(2) and write(2), on the same mount and across mounts.
 func TestMappings(t *testing.T) {
-	everywhere(t, func(w *world) {
-		f, g := pair(w, "f")
+	runBothModes(t, func(w *workspace) {
+		f, g := openPair(w, "f")
 		f.call(0, req("ftruncate", "", 3*4096))
 		f.write(4096, "written")
 		for i := range 20 {
@@ -272,12 +274,15 @@ func TestMappings(t *testing.T) {
 			g.want(4196, text)
 			text = fmt.Sprint("written ", i)
 			g.write(4196, text)
-			if got := g.call(0, request{Op: "mmapread", A: 8192, B: 4096, C: 100}).Data; !bytes.HasPrefix(got, []byte(text)) {
+			got := g.call(0, request{Op: "mmapread", A: 8192, B: 4096, C: 100}).Data
+			if !bytes.HasPrefix(got, []byte(text)) {
 				t.Fatalf("a mapping shows %q, want %q", got[:20], text)
 			}
-			if got := f.call(0, request{Op: "mmapread", A: 8192, B: 4096, C: 100}).Data; w.spread && !bytes.HasPrefix(got, []byte(text)) {
-				eventually(w, "the mapping follows", func() bool {
-					return bytes.HasPrefix(f.call(0, request{Op: "mmapread", A: 8192, B: 4096, C: 100}).Data, []byte(text))
+			got = f.call(0, request{Op: "mmapread", A: 8192, B: 4096, C: 100}).Data
+			if w.spread && !bytes.HasPrefix(got, []byte(text)) {
+				eventually(w, "the mapping shows the remote write", func() bool {
+					return bytes.HasPrefix(f.call(0, request{Op: "mmapread", A: 8192, B: 4096, C: 100}).Data,
+						[]byte(text))
 				})
 			}
 		}
@@ -285,15 +290,15 @@ func TestMappings(t *testing.T) {
 		time.Sleep(2 * time.Millisecond) // so that timestamps differ
 		f.call(0, request{Op: "mmapwrite", A: 4096, Data: []byte("x")})
 		if after := w.as(alice).stat("f"); after.Mtime == before.Mtime || after.Ctime == before.Ctime {
-			t.Error("a store through a mapping does not change the times")
+			t.Error("store through a mapping did not update mtime and ctime")
 		}
 	})
 }
 
-// O_DIRECT beside the page cache, and beside other mounts.
+// O_DIRECT I/O is coherent with buffered I/O, on the same mount and across mounts.
 func TestDirect(t *testing.T) {
-	everywhere(t, func(w *world) {
-		f, g := pair(w, "f")
+	runBothModes(t, func(w *workspace) {
+		f, g := openPair(w, "f")
 		d := w.at(0, alice).open("f", unix.O_RDWR|unix.O_DIRECT, 0)
 		for i := range 10 {
 			text := strings.Repeat(fmt.Sprintf("%08d", i), 1024)
@@ -306,44 +311,45 @@ func TestDirect(t *testing.T) {
 	})
 }
 
-// Sizes: the largest, EFBIG beyond it and beyond the limit of the process, holes in front.
+// Huge sparse files work, invalid offsets return EINVAL, and exceeding RLIMIT_FSIZE returns EFBIG.
 func TestSizes(t *testing.T) {
-	everywhere(t, func(w *world) {
-		f, g := pair(w, "f")
+	runBothModes(t, func(w *workspace) {
+		f, g := openPair(w, "f")
 		f.write(1<<40, "far")
 		g.wantSize(1<<40 + 3)
 		g.want(1<<40-2, "\x00\x00far")
 		f.call(0, req("ftruncate", "", 1<<62))
 		g.wantSize(1 << 62)
-		f.call(unix.EINVAL, request{Op: "pwrite", A: 1<<63 - 3, Data: []byte("beyond")}) // beyond what an offset can be
+		f.call(unix.EINVAL, request{Op: "pwrite", A: 1<<63 - 3, Data: []byte("beyond")}) // overflows off_t
 		f.call(unix.EINVAL, req("ftruncate", "", -1))
 		f.call(0, req("ftruncate", "", 0))
 		f.want(0, "")
-		small := w.another(0, alice)
+		small := w.spawn(0, alice)
 		h := small.open("f", unix.O_RDWR, 0)
 		small.call(0, req("fsize", "", 100))
 		h.write(0, strings.Repeat("x", 50))
 		if got := h.call(0, request{Op: "pwrite", A: 50, Data: make([]byte, 100)}); got.N != 50 {
-			t.Errorf("%d bytes were written up to the limit", got.N)
+			t.Errorf("write across the limit wrote %d bytes, want 50", got.N)
 		}
 		h.call(unix.EFBIG, request{Op: "pwrite", A: 100, Data: []byte("x")})
 		h.call(unix.EFBIG, req("ftruncate", "", 101))
 	})
 }
 
-// link(2) counts. EMLINK at 65000 names is tested where that is fast, in package namespace.
+// link(2) and unlink(2) maintain the link count. Package namespace tests EMLINK at 65000 links,
+// which would be slow here.
 func TestLinkCount(t *testing.T) {
-	w := newWorld(t, true)
+	w := newWorkspace(t, true)
 	r := w.as(root)
 	r.create("f", 0o644)
-	most := 300
-	for i := range most - 1 {
+	links := 300
+	for i := range links - 1 {
 		r.call(0, request{Op: "link", Path: "f", Path2: fmt.Sprint("l", i)})
 	}
-	if st := r.stat("l7"); st.Nlink != uint32(most) {
-		t.Fatalf("%d links, want %d", st.Nlink, most)
+	if st := r.stat("l7"); st.Nlink != uint32(links) {
+		t.Fatalf("%d links, want %d", st.Nlink, links)
 	}
-	for i := range most - 1 {
+	for i := range links - 1 {
 		r.call(0, req("unlink", fmt.Sprint("l", i)))
 	}
 	if st := r.stat("f"); st.Nlink != 1 {

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The numbers of FS_IOC_GETFLAGS and FS_IOC_SETFLAGS, and of what they tell.
+// FS_IOC_GETFLAGS, FS_IOC_SETFLAGS and inode flags; see ioctl_iflags(2).
 const (
 	iocGetFlags = 0x80086601
 	iocSetFlags = 0x40086602
@@ -16,7 +16,7 @@ const (
 	noAtime     = 0x80
 )
 
-// chattr opens a path and sets its flags, which must then be what is asked for.
+// chattr sets the inode flags of path, expecting the result want. On success it reads them back.
 func (c *actor) chattr(want syscall.Errno, path string, flags int64) {
 	c.w.Helper()
 	c.call(want, req("setflags", path, flags))
@@ -27,9 +27,9 @@ func (c *actor) chattr(want syscall.Errno, path string, flags int64) {
 	}
 }
 
-// chattr(1): nobody changes what is immutable, and what is append-only is only appended to; that goes for root, too.
+// The immutable and append-only flags of chattr(1) are enforced, even for root.
 func TestFileFlags(t *testing.T) {
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		r := w.as(root)
 		r.call(0, req("mkdir", "d", 0o777))
 		for _, name := range []string{"d/f", "d/g", "d/other"} {
@@ -37,7 +37,7 @@ func TestFileFlags(t *testing.T) {
 		}
 		before := r.open("d/f", unix.O_RDWR, 0)
 		before.write(0, "text")
-		before.call(0, req("fsync", "")) // others see it
+		before.call(0, req("fsync", "")) // make the write visible on other mounts
 		w.as(alice).chattr(unix.EPERM, "d/f", immutable)
 		r.chattr(unix.EOPNOTSUPP, "d/f", 0x4)
 		refused := func(calls ...request) {
@@ -49,17 +49,20 @@ func TestFileFlags(t *testing.T) {
 
 		r.chattr(0, "d/f", immutable)
 		refused(
-			req("open", "d/f", unix.O_WRONLY), req("open", "d/f", unix.O_RDWR|unix.O_APPEND), req("truncate", "d/f", 1), req("unlink", "d/f"),
+			req("open", "d/f", unix.O_WRONLY), req("open", "d/f", unix.O_RDWR|unix.O_APPEND), req("truncate", "d/f", 1),
+			req("unlink", "d/f"),
 			request{Op: "rename", Path: "d/f", Path2: "d/h"}, request{Op: "rename", Path: "d/g", Path2: "d/f"},
 			request{Op: "link", Path: "d/f", Path2: "d/l"}, req("chmod", "d/f", 0o600), req("chown", "d/f", 1, 1),
-			req("utimes", "d/f", 1, 1), req("utimes", "d/f", unix.UTIME_NOW, unix.UTIME_NOW), request{Op: "setxattr", Path: "d/f", Path2: "user.a"})
+			req("utimes", "d/f", 1, 1), req("utimes", "d/f", unix.UTIME_NOW, unix.UTIME_NOW),
+			request{Op: "setxattr", Path: "d/f", Path2: "user.a"})
 		before.call(unix.EPERM, request{Op: "pwrite", Data: []byte("more")})
 		before.call(unix.EPERM, req("fallocate", "", 0, 100, 0))
 		before.want(0, "text")
 
 		r.chattr(0, "d/f", appendOnly)
 		refused(
-			req("open", "d/f", unix.O_WRONLY), req("open", "d/f", unix.O_WRONLY|unix.O_APPEND|unix.O_TRUNC), req("truncate", "d/f", 1),
+			req("open", "d/f", unix.O_WRONLY), req("open", "d/f", unix.O_WRONLY|unix.O_APPEND|unix.O_TRUNC),
+			req("truncate", "d/f", 1),
 			req("unlink", "d/f"), req("chmod", "d/f", 0o600), req("utimes", "d/f", 1, 1))
 		h := r.open("d/f", unix.O_WRONLY|unix.O_APPEND, 0)
 		h.call(0, request{Op: "write", Data: []byte(" and more")})
@@ -68,12 +71,13 @@ func TestFileFlags(t *testing.T) {
 		before.want(0, "text and more")
 
 		r.chattr(0, "d", appendOnly)
-		refused(req("unlink", "d/g"), request{Op: "rename", Path: "d/g", Path2: "d/h"}, request{Op: "rename", Path: "d/g", Path2: "d/other"})
+		refused(req("unlink", "d/g"), request{Op: "rename", Path: "d/g", Path2: "d/h"},
+			request{Op: "rename", Path: "d/g", Path2: "d/other"})
 		r.create("d/new", 0o600)
 		r.chattr(0, "d", immutable)
 		refused(req("unlink", "d/new"), req("mkdir", "d/dir", 0o700), req("chmod", "d", 0o700), req("rmdir", "d"),
 			request{Op: "symlink", Path: "d/s", Path2: "x"}, req("open", "d/newer", unix.O_CREAT|unix.O_WRONLY, 0o600))
-		r.open("d/new", unix.O_WRONLY, 0).close() // the directory is, not what is in it
+		r.open("d/new", unix.O_WRONLY, 0).close() // the flag does not cover the directory's files
 
 		r.chattr(0, "d", 0)
 		r.chattr(0, "d/f", noAtime)
@@ -87,17 +91,20 @@ func TestFileFlags(t *testing.T) {
 	})
 }
 
-// RENAME_WHITEOUT leaves a character device 0:0 behind, as overlays need it; anybody may do that.
+// RENAME_WHITEOUT, used by overlayfs, leaves a 0:0 character device behind and needs no privilege.
 func TestWhiteout(t *testing.T) {
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		a := w.as(alice)
 		a.create("f", 0o644)
 		a.create("g", 0o644)
 		a.call(0, request{Op: "rename", Path: "f", Path2: "g", A: unix.RENAME_WHITEOUT})
-		if st := a.stat("f"); st.Mode != unix.S_IFCHR || st.Rdev_major != 0 || st.Rdev_minor != 0 || st.Uid != uint32(alice.UID) {
-			t.Errorf("what is left is %+v", st)
+		if st := a.stat("f"); st.Mode != unix.S_IFCHR || st.Rdev_major != 0 || st.Rdev_minor != 0 ||
+			st.Uid != uint32(alice.UID) {
+			t.Errorf("old name is not a whiteout owned by alice: %+v", st)
 		}
-		a.call(unix.EEXIST, request{Op: "rename", Path: "g", Path2: "f", A: unix.RENAME_WHITEOUT | unix.RENAME_NOREPLACE})
+		a.call(unix.EEXIST, request{
+			Op: "rename", Path: "g", Path2: "f", A: unix.RENAME_WHITEOUT | unix.RENAME_NOREPLACE,
+		})
 		a.call(0, request{Op: "rename", Path: "g", Path2: "f"})
 		a.call(unix.ENOENT, req("stat", "g"))
 	})

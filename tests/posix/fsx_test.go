@@ -16,24 +16,26 @@ import (
 	"dfs/tests/testenv"
 )
 
-var fsxFlag = flag.Int("fsx", 2_000, "operations on one file, in each way")
+var fsxFlag = flag.Int("fsx", 2_000, "number of operations per subtest of TestFsx")
 
-// Random operations on one file: what it holds is compared with an array all the time. With and without mappings at
-// one mount, and without them with each operation at another mount.
-func TestOneFile(t *testing.T) {
+// TestFsx applies random operations to one file and checks it against an in-memory copy, in the
+// style of fsx. It runs on one mount with and without mmap, and across mounts without mmap.
+func TestFsx(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		spread bool
 		mapped int64
 	}{{"plain", false, 0}, {"mapped", false, 1}, {"spread", true, 0}} {
 		t.Run(c.name, func(t *testing.T) {
-			w := newWorld(t, c.spread)
+			w := newWorkspace(t, c.spread)
 			paths := []string{filepath.Join(cluster.mount(0), w.dir, "f")}
 			for n := 1; c.spread && n < mounts; n++ {
 				paths = append(paths, filepath.Join(cluster.mount(n), w.dir, "f"))
 			}
 			for seed := range testenv.Seeds(t, 1, 1) {
-				got := w.at(0, root).call(0, request{Op: "fsx", Path: strings.Join(paths, "\n"), A: int64(*fsxFlag), B: int64(seed), C: c.mapped})
+				got := w.at(0, root).call(0, request{
+					Op: "fsx", Path: strings.Join(paths, "\n"), A: int64(*fsxFlag), B: int64(seed), C: c.mapped,
+				})
 				if len(got.Data) > 0 {
 					t.Fatalf("%s", got.Data)
 				}
@@ -42,7 +44,7 @@ func TestOneFile(t *testing.T) {
 	}
 }
 
-// fsx is a file, open at one or more mounts, and what it should hold.
+// fsx is a file that is open on one or more mounts, with its expected contents.
 type fsx struct {
 	rng    *rand.Rand
 	files  []*os.File
@@ -51,8 +53,8 @@ type fsx struct {
 }
 
 const (
-	fsxSize = 300_000 // bytes, at most
-	fsxMost = 70_000  // in one operation
+	fsxSize  = 300_000 // maximum file size in bytes
+	fsxMaxIO = 70_000  // maximum bytes per operation
 )
 
 func runFsx(paths []string, ops int, seed uint64, mapped bool) error {
@@ -73,7 +75,7 @@ func runFsx(paths []string, ops int, seed uint64, mapped bool) error {
 	for _, path := range paths {
 		got, err := os.ReadFile(path)
 		if err == nil && !bytes.Equal(got, x.want) {
-			err = fmt.Errorf("in the end: %d other bytes, want %d", len(got), len(x.want))
+			err = fmt.Errorf("final contents differ: %d bytes, want %d", len(got), len(x.want))
 		}
 		if err != nil {
 			return err
@@ -82,27 +84,28 @@ func runFsx(paths []string, ops int, seed uint64, mapped bool) error {
 	return nil
 }
 
-// part draws a range of what is there.
-func (x *fsx) part() (off, length int) {
+// randomRange returns a random range within the file.
+func (x *fsx) randomRange() (off, length int) {
 	if len(x.want) == 0 {
 		return 0, 0
 	}
 	off = x.rng.IntN(len(x.want))
-	return off, min(x.rng.IntN(fsxMost), len(x.want)-off)
+	return off, min(x.rng.IntN(fsxMaxIO), len(x.want)-off)
 }
 
-// grow makes the array at least so long.
+// grow zero-extends the expected contents to at least size bytes.
 func (x *fsx) grow(size int) {
 	if more := size - len(x.want); more > 0 {
 		x.want = append(x.want, make([]byte, more)...)
 	}
 }
 
-// step makes one operation at one mount; the others see it when somebody there has asked for the size.
+// step runs a random operation on a random mount and returns its description. The final stat also
+// makes the operation visible on the other mounts.
 func (x *fsx) step() (string, error) {
 	n := x.rng.IntN(len(x.files))
 	f := x.files[n]
-	off, length := x.part()
+	off, length := x.randomRange()
 	ops := []string{"read", "read", "write", "write", "truncate", "punch", "zero", "copy", "reopen", "append"}
 	if x.mapped {
 		ops = append(ops, "load", "load", "store", "store")
@@ -114,7 +117,8 @@ func (x *fsx) step() (string, error) {
 	}
 	err := x.do(op, n, f, off, length)
 	st, statErr := x.files[n].Stat()
-	if err = errors.Join(err, statErr); err == nil && int(st.Size()) != len(x.want) {
+	err = errors.Join(err, statErr)
+	if err == nil && int(st.Size()) != len(x.want) {
 		err = fmt.Errorf("size %d, want %d", st.Size(), len(x.want))
 	}
 	return what, err
@@ -128,8 +132,8 @@ func (x *fsx) do(op string, n int, f *os.File, off, length int) error {
 		_, err := f.ReadAt(got, int64(off))
 		return errors.Join(err, x.compare(off, got))
 	case "write":
-		off = x.rng.IntN(fsxSize - fsxMost)
-		data := x.bytes(1 + x.rng.IntN(fsxMost))
+		off = x.rng.IntN(fsxSize - fsxMaxIO)
+		data := x.bytes(1 + x.rng.IntN(fsxMaxIO))
 		x.grow(off + len(data))
 		copy(x.want[off:], data)
 		_, err := f.WriteAt(data, int64(off))
@@ -166,7 +170,7 @@ func (x *fsx) do(op string, n int, f *os.File, off, length int) error {
 		x.files[n], openErr = os.OpenFile(f.Name(), os.O_RDWR, 0)
 		return errors.Join(err, openErr)
 	}
-	return x.through(op, fd, off, length)
+	return x.accessMapped(op, fd, off, length)
 }
 
 func (x *fsx) bytes(n int) []byte {
@@ -180,22 +184,22 @@ func (x *fsx) bytes(n int) []byte {
 func (x *fsx) compare(off int, got []byte) error {
 	for i, b := range got {
 		if b != x.want[off+i] {
-			return fmt.Errorf("at %d there is %#x, want %#x", off+i, b, x.want[off+i])
+			return fmt.Errorf("byte at %d = %#x, want %#x", off+i, b, x.want[off+i])
 		}
 	}
 	return nil
 }
 
-// copy copies within the file, where the ranges do not overlap.
+// copy copies a range to a random offset in the same file, unless the two would overlap.
 func (x *fsx) copy(fd, off, length int) error {
-	to := x.rng.IntN(fsxSize - fsxMost)
+	to := x.rng.IntN(fsxSize - fsxMaxIO)
 	if off < to+length && to < off+length {
 		return nil
 	}
 	data := bytes.Clone(x.want[off : off+length])
 	x.grow(to + length)
 	copy(x.want[to:], data)
-	// The kernel takes the size of the source that it was told last; it does not ask.
+	// Refresh the cached source size, which copy_file_range uses without revalidating it.
 	if err := unix.Fstat(fd, new(unix.Stat_t)); err != nil {
 		return err
 	}
@@ -213,8 +217,8 @@ func (x *fsx) copy(fd, off, length int) error {
 	return nil
 }
 
-// through reads or writes through a mapping.
-func (x *fsx) through(op string, fd, off, length int) error {
+// accessMapped loads or stores through a mapping.
+func (x *fsx) accessMapped(op string, fd, off, length int) error {
 	start := off &^ 4095
 	m, err := unix.Mmap(fd, int64(start), off-start+length, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"syscall"
 	"testing"
 
 	"dfs/tests/posix/model"
@@ -13,9 +14,9 @@ import (
 )
 
 var (
-	stepsFlag   = flag.Int("steps", 20_000, "calls that random programs make at three mounts")
+	stepsFlag   = flag.Int("steps", 20_000, "total number of steps in random programs")
 	firstFlag   = flag.Uint64("first", 0, "the seed of the first random program")
-	crashFlag   = flag.Bool("crash", false, "kill the nodes beyond the third meanwhile, one at a time, and start them again")
+	crashFlag   = flag.Bool("crash", false, "kill and restart nodes 4 and up while random programs run")
 	programFlag = flag.String("program", "", "run only the program in this file")
 )
 
@@ -23,29 +24,31 @@ const programLength = 250
 
 func itoa(n int) string { return strconv.Itoa(n) }
 
-// runner runs programs, each in a directory of its own.
+// runner runs model programs on the cluster, each in a new directory.
 type runner struct {
 	t      *testing.T
-	w      *world
+	w      *workspace
 	agents [mounts]*agent
 	count  int
-	slots  [model.Slots]int // the node at which a file was opened
+	slots  [model.Slots]int // node on which each slot's file is open
 }
 
 func newRunner(t *testing.T) *runner {
-	r := &runner{t: t, w: newWorld(t, true)}
+	r := &runner{t: t, w: newWorkspace(t, true)}
 	for n := range mounts {
 		r.agents[n] = r.w.at(n, root).agent
 	}
 	return r
 }
 
-// fresh makes a new directory and has all agents work in it.
-func (r *runner) fresh() {
+// enterNewDir creates a directory and makes it the working directory of all agents.
+func (r *runner) enterNewDir() {
 	r.t.Helper()
 	r.count++
 	name := filepath.Join(r.w.dir, fmt.Sprint("p", r.count))
-	if got := r.agents[0].do(request{Op: "mkdir", Path: filepath.Join(cluster.mount(0), name), A: 0o755}); got.Errno != 0 {
+	if got := r.agents[0].do(request{
+		Op: "mkdir", Path: filepath.Join(cluster.mount(0), name), A: 0o755,
+	}); got.Errno != 0 {
 		r.t.Fatal(got.Errno)
 	}
 	for n, a := range r.agents {
@@ -68,14 +71,15 @@ func (r *runner) step(s model.Step) model.Answer {
 	return model.Answer{Errno: got.Errno, Text: string(got.Data)}
 }
 
-// memory is a step with its answer.
-type memory struct {
+// expectation is a step with its expected result.
+type expectation struct {
 	step   model.Step
 	answer model.Answer
 }
 
-// snapshot makes a snapshot at a mount, and returns what there is to see in it at the next one.
-func (r *runner) snapshot(node int, want *model.Tree) (then []memory, remove func()) {
+// snapshot takes a snapshot on node. It returns the steps that verify the snapshot on the next
+// node, and a function that deletes it.
+func (r *runner) snapshot(node int, want *model.Tree) (contents []expectation, remove func()) {
 	r.t.Helper()
 	name := fmt.Sprint(filepath.Base(r.w.dir), "-", r.count)
 	path := filepath.Join(cluster.mount(node), "@snapshots", name)
@@ -85,24 +89,25 @@ func (r *runner) snapshot(node int, want *model.Tree) (then []memory, remove fun
 	for _, s := range want.All((node + 1) % mounts) {
 		answer := want.Do(s)
 		s.Path = filepath.Join("@t="+name, s.Path)
-		then = append(then, memory{s, answer})
+		contents = append(contents, expectation{s, answer})
 	}
-	return then, func() { r.agents[node].do(request{Op: "rmdir", Path: path}) }
+	return contents, func() { r.agents[node].do(request{Op: "rmdir", Path: path}) }
 }
 
-// run compares the answers to a program with the model, and in the end everything at every mount, and as it was half-way.
+// run executes p and checks each result against the model. It then verifies the whole tree on every
+// mount, and a snapshot taken halfway through.
 func (r *runner) run(p model.Program) error {
-	r.fresh()
+	r.enterNewDir()
 	want := model.New()
-	var past []memory
+	var inSnapshot []expectation
 	for i, s := range p {
 		if i == len(p)/2 {
-			then, remove := r.snapshot(i%mounts, want)
+			contents, remove := r.snapshot(i%mounts, want)
 			defer remove()
-			past = then
+			inSnapshot = contents
 		}
 		right := want.Do(s)
-		if s.Op == "open" && right.Errno == 16 { // the slot is taken, at whatever node
+		if s.Op == "open" && right.Errno == syscall.EBUSY { // the slot is in use on some node
 			continue
 		}
 		if got := r.step(s); got != right {
@@ -112,19 +117,19 @@ func (r *runner) run(p model.Program) error {
 	for n := range mounts {
 		for _, s := range want.All(n) {
 			if got, right := r.step(s), want.Do(s); got != right {
-				return fmt.Errorf("in the end, at mount %d: %s%v, want %v", n+1, model.Program{s}, got, right)
+				return fmt.Errorf("final state on mount %d: %s%v, want %v", n+1, model.Program{s}, got, right)
 			}
 		}
 	}
-	for _, e := range past {
+	for _, e := range inSnapshot {
 		if got := r.step(e.step); got != e.answer {
-			return fmt.Errorf("half-way it was: %s%v, want %v", model.Program{e.step}, got, e.answer)
+			return fmt.Errorf("snapshot: %s%v, want %v", model.Program{e.step}, got, e.answer)
 		}
 	}
 	return nil
 }
 
-// check runs a program; if it fails, a shorter one that fails is shown (PX2).
+// check runs p and, on failure, reports a minimized program (PX2).
 func (r *runner) check(p model.Program, what string) {
 	r.t.Helper()
 	err := r.run(p)
@@ -136,10 +141,10 @@ func (r *runner) check(p model.Program, what string) {
 	if shortErr := r.run(short); shortErr != nil {
 		err = shortErr
 	}
-	r.t.Fatalf("PX2: %s: %v\nThe shortest program found, to be kept in a file and run with -program FILE:\n%s", what, err, short)
+	r.t.Fatalf("PX2: %s: %v\nMinimized program (save it and replay with -program FILE):\n%s", what, err, short)
 }
 
-// Random programs at three mounts answer what the model does.
+// Random programs spread over three mounts produce the same results as the model.
 func TestRandomPrograms(t *testing.T) {
 	if *programFlag != "" {
 		text, err := os.ReadFile(*programFlag)
@@ -155,16 +160,16 @@ func TestRandomPrograms(t *testing.T) {
 	}
 	r := newRunner(t)
 	if *crashFlag {
-		defer crashes(t)()
+		defer startCrashLoop(t)()
 	}
 	for seed := range testenv.Seeds(t, *firstFlag, *stepsFlag/programLength) {
 		r.check(model.Random(seed, programLength), fmt.Sprintf("seed %d", seed))
 	}
 }
 
-// crashes kills and restarts in turns the nodes that programs do not use, until the function that it returns is called. So the
-// data that they keep is elsewhere or lags behind, and views change under the calls.
-func crashes(t *testing.T) (end func()) {
+// startCrashLoop kills and restarts, one at a time, the nodes whose mounts are unused, until stop
+// is called. This makes replicas unavailable or stale, and changes views during system calls.
+func startCrashLoop(t *testing.T) (stop func()) {
 	ended, done := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(done)
@@ -188,8 +193,8 @@ func crashes(t *testing.T) (end func()) {
 	return func() { close(ended); <-done }
 }
 
-// Programs that failed once.
-func TestKeptPrograms(t *testing.T) {
+// TestRegressionPrograms replays programs that once exposed bugs.
+func TestRegressionPrograms(t *testing.T) {
 	files, err := filepath.Glob("testdata/programs/*.txt")
 	if err != nil {
 		t.Fatal(err)

@@ -14,27 +14,31 @@ import (
 
 var ltp = flag.String("ltp", "", "directory where LTP is installed")
 
-// fsCalls are the system calls of filesystems, as the cases of LTP are named after them.
-var fsCalls = regexp.MustCompile(`^(access|chdir|chmod|chown|chroot|copy_file_range|creat|dup|execve|fallocate|fchdir|fchmod|fchmodat|` +
-	`fchown|fchownat|fcntl|fdatasync|fgetxattr|flistxattr|flock|fremovexattr|fsetxattr|fstat|fstatfs|fstatat|fsync|ftruncate|getcwd|getdents|` +
-	`getxattr|lchown|lgetxattr|link|linkat|listxattr|llistxattr|llseek|lremovexattr|lseek|lstat|mkdir|mkdirat|mknod|mknodat|mmap|` +
-	`msync|name_to_handle_at|open|openat|open_by_handle_at|posix_fadvise|pread|preadv|pwrite|pwritev|read|readdir|readahead|readlink|readlinkat|readv|removexattr|rename|` +
-	`renameat|rmdir|sendfile|setxattr|stat|statfs|statvfs|statx|symlink|symlinkat|sync_file_range|truncate|umask|unlink|unlinkat|` +
-	`utime|utimes|utimensat|write|writev)[0-9]+[A-Z]?(_64)?$`)
+// fsCalls matches the LTP cases that test filesystem system calls.
+var fsCalls = regexp.MustCompile(`^(access|chdir|chmod|chown|chroot|copy_file_range|creat|dup|execve|` +
+	`fallocate|fchdir|fchmod|fchmodat|fchown|fchownat|fcntl|fdatasync|fgetxattr|flistxattr|flock|` +
+	`fremovexattr|fsetxattr|fstat|fstatfs|fstatat|fsync|ftruncate|getcwd|getdents|getxattr|lchown|` +
+	`lgetxattr|link|linkat|listxattr|llistxattr|llseek|lremovexattr|lseek|lstat|mkdir|mkdirat|mknod|` +
+	`mknodat|mmap|msync|name_to_handle_at|open|openat|open_by_handle_at|posix_fadvise|pread|preadv|` +
+	`pwrite|pwritev|read|readdir|readahead|readlink|readlinkat|readv|removexattr|rename|renameat|rmdir|` +
+	`sendfile|setxattr|stat|statfs|statvfs|statx|symlink|symlinkat|sync_file_range|truncate|umask|` +
+	`unlink|unlinkat|utime|utimes|utimensat|write|writev)[0-9]+[A-Z]?(_64)?$`)
 
-// fsPrograms are the cases of runtest/fs that work hard at one directory, without those that do so for minutes.
-var fsPrograms = regexp.MustCompile(`^(fs_inod|linker|openfile|inode|stream|ftest|lftest|fs_di|fs_racer|gf0[2-5]|gf19|gf2[78]|rwtest05|acl_[a-z_]+)[0-9]*$`)
+// fsPrograms matches the stress tests in runtest/fs, except those that run for minutes.
+var fsPrograms = regexp.MustCompile(`^(fs_inod|linker|openfile|inode|stream|ftest|lftest|fs_di|fs_racer|` +
+	`gf0[2-5]|gf19|gf2[78]|rwtest05|acl_[a-z_]+)[0-9]*$`)
 
-// ltpExcluded are the cases that fail for a reason that exclusions.txt gives.
+// ltpExcluded maps known failures to their entries in exclusions.txt.
 var ltpExcluded = map[string]string{}
 
-// LTP's cases of system calls of filesystems, and of programs that use many of these. Those that make filesystems of their own make one in memory: it is not what
-// is tested. What fails is run again on the machine's own disk: if it fails there too, it says nothing about the mount.
+// TestLTP runs the filesystem cases of the Linux Test Project. Cases that create their own
+// filesystem do not exercise dfs and use tmpfs. A failing case is rerun on the local disk, and
+// counts as skipped if it fails there too.
 func TestLTP(t *testing.T) {
 	if *ltp == "" {
-		t.Skip("make posix LTP=dir runs it")
+		t.Skip("run with make posix LTP=dir")
 	}
-	w := newWorld(t, false)
+	w := newWorkspace(t, false)
 	dir := filepath.Join(cluster.mount(0), w.dir)
 	var cases []string
 	for file, wanted := range map[string]*regexp.Regexp{"syscalls": fsCalls, "fs": fsPrograms} {
@@ -49,17 +53,20 @@ func TestLTP(t *testing.T) {
 			}
 		}
 	}
-	env := []string{"LTPROOT=" + *ltp, "PATH=" + filepath.Join(*ltp, "testcases", "bin") + ":" + os.Getenv("PATH"), "LTP_SINGLE_FS_TYPE=tmpfs", "LTP_TIMEOUT_MUL=5"}
+	env := []string{
+		"LTPROOT=" + *ltp, "PATH=" + filepath.Join(*ltp, "testcases", "bin") + ":" + os.Getenv("PATH"),
+		"LTP_SINGLE_FS_TYPE=tmpfs", "LTP_TIMEOUT_MUL=5",
+	}
 	run := func(dir, program string) (string, int, error) {
 		return command(dir, 10*time.Minute, append([]string{"TMPDIR=" + dir}, env...), "sh", "-c", program)
 	}
 	failed := func(_ string, code int, _ error) bool { return code != 0 && code != 32 }
-	disk := filepath.Join(cluster.dir, "disk") // where other users get to, unlike t.TempDir
+	disk := filepath.Join(cluster.dir, "disk") // accessible to other users, unlike t.TempDir
 	if err := os.Mkdir(disk, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	const atOnce = 1 // some take the first loop device that is free, and fail if another was faster
-	showTable(t, "LTP", inParallel(atOnce, cases, func(line string) outcome {
+	const parallelism = 1 // some cases race for the first free loop device
+	reportSuite(t, "LTP", inParallel(parallelism, cases, func(line string) outcome {
 		name, program, _ := strings.Cut(line, " ")
 		o := outcome{part: strings.TrimRight(strings.TrimSuffix(name, "_64"), "0123456789ABCDEF")}
 		switch out, code, err := run(dir, program); {
@@ -69,17 +76,17 @@ func TestLTP(t *testing.T) {
 			o.skipped++
 		case failed(run(disk, program)):
 			o.skipped++
-			fmt.Printf("%s fails on the disk as well: %s\n", name, verdict(out))
+			fmt.Printf("%s fails on the disk as well: %s\n", name, failureLine(out))
 		default:
 			o.failed++
-			o.failures = append(o.failures, fmt.Sprintf("%s: %v: %s", name, err, verdict(out)))
+			o.failures = append(o.failures, fmt.Sprintf("%s: %v: %s", name, err, failureLine(out)))
 		}
 		return o
 	}))
 }
 
-// verdict returns the line of a case's output that says best what failed.
-func verdict(out string) string {
+// failureLine returns the line of a case's output that best explains its failure.
+func failureLine(out string) string {
 	lines := bytes.Split(bytes.TrimSpace([]byte(out)), []byte("\n"))
 	for _, word := range []string{"TFAIL", "TBROK"} {
 		for _, line := range lines {

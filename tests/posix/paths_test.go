@@ -8,22 +8,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// req is a call on a path, with its numbers.
+// req builds a request from a path and up to three integer arguments (A, B and C).
 func req(op, path string, n ...int64) request {
 	n = append(n, 0, 0, 0)
 	return request{Op: op, Path: path, A: n[0], B: n[1], C: n[2]}
 }
 
-// pathCall is a call with the path in question.
+// pathCall is a system call parameterized by the path under test.
 type pathCall struct {
-	name string
-	make func(path string) request
-	// makes: the last component is made. changes: what it names, or its directory, is changed. The others only ask.
-	makes, changes bool
-	dir            bool // it takes an existing directory as well as a file
+	name  string
+	build func(path string) request
+	// creates is set if the call creates the last component. modifies is set if it changes the
+	// inode or its directory.
+	creates, modifies bool
+	dir               bool // the call accepts an existing directory
 }
 
-// withOther is a call with a second path, which is fine.
+// withOther builds requests with two string arguments. The path under test replaces the empty one.
 func withOther(op, first, second string) func(path string) request {
 	return func(path string) request {
 		r := request{Op: op, Path: path, Path2: second}
@@ -34,47 +35,48 @@ func withOther(op, first, second string) func(path string) request {
 	}
 }
 
-func numbers(op string, n ...int64) func(path string) request {
+func withArgs(op string, n ...int64) func(path string) request {
 	return func(path string) request { return req(op, path, n...) }
 }
 
-// pathCalls are all calls that take a path. "there" is a file that exists, "free" a name that does not.
+// pathCalls lists the calls that take a path. The file "there" exists, and "free" does not.
 var pathCalls = []pathCall{
-	{name: "open", make: numbers("open", unix.O_RDONLY)},
-	{name: "creat", make: numbers("open", unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY, 0o644), makes: true, changes: true},
-	{name: "mkdir", make: numbers("mkdir", 0o755), makes: true, changes: true},
-	{name: "mkfifo", make: numbers("mknod", unix.S_IFIFO|0o644), makes: true, changes: true},
-	{name: "mknod", make: numbers("mknod", unix.S_IFREG|0o644), makes: true, changes: true},
-	{name: "symlink", make: withOther("symlink", "", "target"), makes: true, changes: true},
-	{name: "link to", make: withOther("link", "there", ""), makes: true, changes: true},
-	{name: "link from", make: withOther("link", "", "free")},
-	{name: "rename to", make: withOther("rename", "there", ""), makes: true, changes: true},
-	{name: "rename from", make: withOther("rename", "", "free"), changes: true},
-	{name: "unlink", make: numbers("unlink"), changes: true},
-	{name: "rmdir", make: numbers("rmdir"), changes: true, dir: true},
-	{name: "chmod", make: numbers("chmod", 0o600), changes: true, dir: true},
-	{name: "chown", make: numbers("chown", 0, 0), changes: true, dir: true},
-	{name: "lchown", make: numbers("lchown", 0, 0), changes: true, dir: true},
-	{name: "truncate", make: numbers("truncate", 5), changes: true},
-	{name: "utimensat", make: numbers("utimes", 1e9, 2e9), changes: true, dir: true},
-	{name: "statx", make: numbers("stat"), dir: true},
-	{name: "access", make: numbers("access", unix.F_OK), dir: true},
-	{name: "readlink", make: numbers("readlink")},
-	{name: "getdents", make: numbers("list"), dir: true},
-	{name: "setxattr", make: withOther("setxattr", "", "user.a"), changes: true, dir: true},
-	{name: "getxattr", make: withOther("getxattr", "", "user.a"), dir: true},
-	{name: "listxattr", make: numbers("listxattr"), dir: true},
-	{name: "removexattr", make: withOther("removexattr", "", "user.a"), changes: true, dir: true},
+	{name: "open", build: withArgs("open", unix.O_RDONLY)},
+	{name: "creat", build: withArgs("open", unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY, 0o644), creates: true,
+		modifies: true},
+	{name: "mkdir", build: withArgs("mkdir", 0o755), creates: true, modifies: true},
+	{name: "mkfifo", build: withArgs("mknod", unix.S_IFIFO|0o644), creates: true, modifies: true},
+	{name: "mknod", build: withArgs("mknod", unix.S_IFREG|0o644), creates: true, modifies: true},
+	{name: "symlink", build: withOther("symlink", "", "target"), creates: true, modifies: true},
+	{name: "link to", build: withOther("link", "there", ""), creates: true, modifies: true},
+	{name: "link from", build: withOther("link", "", "free")},
+	{name: "rename to", build: withOther("rename", "there", ""), creates: true, modifies: true},
+	{name: "rename from", build: withOther("rename", "", "free"), modifies: true},
+	{name: "unlink", build: withArgs("unlink"), modifies: true},
+	{name: "rmdir", build: withArgs("rmdir"), modifies: true, dir: true},
+	{name: "chmod", build: withArgs("chmod", 0o600), modifies: true, dir: true},
+	{name: "chown", build: withArgs("chown", 0, 0), modifies: true, dir: true},
+	{name: "lchown", build: withArgs("lchown", 0, 0), modifies: true, dir: true},
+	{name: "truncate", build: withArgs("truncate", 5), modifies: true},
+	{name: "utimensat", build: withArgs("utimes", 1e9, 2e9), modifies: true, dir: true},
+	{name: "statx", build: withArgs("stat"), dir: true},
+	{name: "access", build: withArgs("access", unix.F_OK), dir: true},
+	{name: "readlink", build: withArgs("readlink")},
+	{name: "getdents", build: withArgs("list"), dir: true},
+	{name: "setxattr", build: withOther("setxattr", "", "user.a"), modifies: true, dir: true},
+	{name: "getxattr", build: withOther("getxattr", "", "user.a"), dir: true},
+	{name: "listxattr", build: withArgs("listxattr"), dir: true},
+	{name: "removexattr", build: withOther("removexattr", "", "user.a"), modifies: true, dir: true},
 }
 
-// What every call says of a path that leads nowhere.
+// Every call returns the right error for a path that cannot be resolved.
 func TestPaths(t *testing.T) {
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		r, b := w.as(root), w.as(bob)
 		r.call(0, req("mkdir", "closed", 0o700))
 		r.call(0, req("mkdir", "readable", 0o755))
 		for _, f := range []string{"file", "there", "closed/file", "readable/file"} {
-			r.open(f, unix.O_CREAT|unix.O_WRONLY, 0o666).close() // or it could not be linked to
+			r.open(f, unix.O_CREAT|unix.O_WRONLY, 0o666).close() // writable, so that bob may link it
 		}
 		r.call(0, request{Op: "symlink", Path: "loop", Path2: "loop2"})
 		r.call(0, request{Op: "symlink", Path: "loop2", Path2: "loop"})
@@ -96,33 +98,33 @@ func TestPaths(t *testing.T) {
 				{strings.Repeat("./", 2048) + "x", unix.ENAMETOOLONG},
 				{long + "/x", unix.ENOENT},
 			} {
-				r.call(bad.want, c.make(bad.path))
+				r.call(bad.want, c.build(bad.path))
 			}
-			if !c.makes {
-				r.call(unix.ENOENT, c.make("nothing"))
-				r.call(unix.ENOENT, c.make(long))
-				r.call(unix.ENOENT, c.make(strings.Repeat("./", 2047)+"x"))
+			if !c.creates {
+				r.call(unix.ENOENT, c.build("nothing"))
+				r.call(unix.ENOENT, c.build(long))
+				r.call(unix.ENOENT, c.build(strings.Repeat("./", 2047)+"x"))
 			}
-			b.call(unix.EACCES, c.make("closed/file"))
-			if c.makes {
-				b.call(unix.EACCES, c.make("readable/new"))
+			b.call(unix.EACCES, c.build("closed/file"))
+			if c.creates {
+				b.call(unix.EACCES, c.build("readable/new"))
 			}
 		}
 	})
 }
 
-// Names of 255 bytes and paths of 4095 are fine for all that makes something.
+// Every creating call accepts a 255-byte name in a 4095-byte path.
 func TestLongNames(t *testing.T) {
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		r := w.as(root)
 		r.open("there", unix.O_CREAT|unix.O_WRONLY, 0o644).close()
 		for i, c := range pathCalls {
-			if !c.makes {
+			if !c.creates {
 				continue
 			}
 			name := strings.Repeat(string(rune('a'+i)), 255)
 			path := strings.Repeat("./", (4095-255)/2) + name
-			got := r.do(c.make(path))
+			got := r.do(c.build(path))
 			if got.Errno != 0 {
 				t.Fatalf("%s of 255 bytes in a path of %d: %v", c.name, len(path), got.Errno)
 			}
@@ -133,34 +135,34 @@ func TestLongNames(t *testing.T) {
 		}
 		r.call(0, request{Op: "symlink", Path: "s", Path2: strings.Repeat("t", 4095)})
 		if got := r.call(0, req("readlink", "s")); len(got.Data) != 4095 {
-			t.Fatalf("a target of %d bytes", len(got.Data))
+			t.Fatalf("symlink target has %d bytes, want 4095", len(got.Data))
 		}
 		r.call(unix.ENAMETOOLONG, request{Op: "symlink", Path: "s2", Path2: strings.Repeat("t", 4096)})
 		r.call(unix.ENOENT, request{Op: "symlink", Path: "s2", Path2: ""})
 	})
 }
 
-// The past cannot be changed (EROFS), and its names cannot be taken.
-func TestPastIsReadOnly(t *testing.T) {
-	w := newWorld(t, true)
+// Historical paths are read-only (EROFS), and time-travel names are reserved.
+func TestHistoryIsReadOnly(t *testing.T) {
+	w := newWorkspace(t, true)
 	r := w.as(root)
 	r.open("there", unix.O_CREAT|unix.O_WRONLY, 0o644).close()
-	eventually(w, "the moment is past", func() bool { return r.do(req("stat", "@t=-0s/there")).Errno == 0 })
+	eventually(w, "the file appears in history", func() bool { return r.do(req("stat", "@t=-0s/there")).Errno == 0 })
 	for _, c := range pathCalls {
 		switch {
-		case c.makes && c.name != "rename to" && c.name != "link to":
-			r.call(unix.EROFS, c.make("@t=-0s/new"))
-		case c.changes && !c.makes && c.name != "rename from" && c.name != "rmdir" && c.name != "removexattr":
-			r.call(unix.EROFS, c.make("@t=-0s/there"))
+		case c.creates && c.name != "rename to" && c.name != "link to":
+			r.call(unix.EROFS, c.build("@t=-0s/new"))
+		case c.modifies && !c.creates && c.name != "rename from" && c.name != "rmdir" && c.name != "removexattr":
+			r.call(unix.EROFS, c.build("@t=-0s/there"))
 		}
 	}
 	r.call(unix.EXDEV, request{Op: "link", Path: "@t=-0s/there", Path2: "new"})
 	r.call(unix.EINVAL, req("mkdir", "@t=2020", 0o755))
 }
 
-// What the kinds of object say to calls that are not for them.
-func TestKinds(t *testing.T) {
-	everywhere(t, func(w *world) {
+// Calls return the right error when applied to the wrong file type.
+func TestWrongFileType(t *testing.T) {
+	runBothModes(t, func(w *workspace) {
 		r := w.as(root)
 		r.call(0, req("mkdir", "d", 0o755))
 		r.open("d/f", unix.O_CREAT|unix.O_WRONLY, 0o644).close()
@@ -170,7 +172,10 @@ func TestKinds(t *testing.T) {
 		r.call(0, req("mknod", "c", unix.S_IFCHR|0o644, int64(unix.Mkdev(250, 70000))))
 		r.call(0, req("mknod", "b", unix.S_IFBLK|0o644, int64(unix.Mkdev(7, 3))))
 		r.call(0, req("mknod", "k", unix.S_IFSOCK|0o644))
-		for name, typ := range map[string]uint16{"d": unix.S_IFDIR, "d/f": unix.S_IFREG, "s": unix.S_IFLNK, "p": unix.S_IFIFO, "c": unix.S_IFCHR, "b": unix.S_IFBLK, "k": unix.S_IFSOCK} {
+		for name, typ := range map[string]uint16{
+			"d": unix.S_IFDIR, "d/f": unix.S_IFREG, "s": unix.S_IFLNK, "p": unix.S_IFIFO, "c": unix.S_IFCHR,
+			"b": unix.S_IFBLK, "k": unix.S_IFSOCK,
+		} {
 			if st := r.stat(name); st.Mode&unix.S_IFMT != typ {
 				t.Errorf("%s has mode %o", name, st.Mode)
 			}
@@ -219,9 +224,9 @@ func TestKinds(t *testing.T) {
 	})
 }
 
-// rename(2), with the flags of renameat2(2).
+// TestRename covers rename(2) and the flags of renameat2(2).
 func TestRename(t *testing.T) {
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		r := w.as(root)
 		ren := func(want syscall.Errno, from, to string, flags int64) {
 			t.Helper()
@@ -265,13 +270,13 @@ func TestRename(t *testing.T) {
 		if r.stat("f/x").Ino == 0 {
 			t.Error("a file and a directory were not exchanged")
 		}
-		// Two names of one file: nothing happens, to either.
+		// Renaming one hard link over another link to the same file has no effect.
 		r.call(0, request{Op: "link", Path: "g", Path2: "h"})
 		ren(0, "g", "h", 0)
 		if r.stat("g").Ino != r.stat("h").Ino || r.stat("g").Nlink != 2 {
-			t.Error("two names of one file became one")
+			t.Error("rename between hard links removed one")
 		}
-		// A file that is replaced stays with those who have it open.
+		// A replaced file stays usable through open descriptors.
 		open := r.open("g", unix.O_RDWR, 0)
 		open.call(0, request{Op: "pwrite", Data: []byte("old")})
 		r.open("n", unix.O_CREAT|unix.O_WRONLY, 0o644).close()

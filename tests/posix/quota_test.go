@@ -7,10 +7,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A directory with a quota holds so many bytes and files and no more, at whatever mount they are made: EDQUOT. What it has can
-// be changed, moved within it, and removed, and that makes room at once.
+// A directory quota limits bytes and inodes across all mounts (EDQUOT). At the limit, files can
+// still be overwritten, renamed within the directory and deleted. Deleting frees quota immediately.
 func TestQuota(t *testing.T) {
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		r, a := w.as(root), w.as(alice)
 		top := filepath.Join(cluster.mount(0), w.dir, "d")
 		quota := func(args ...string) {
@@ -32,17 +32,17 @@ func TestQuota(t *testing.T) {
 		write(0, "d/sub/old", 0, 100*kib)
 		write(0, "outside", 0, 100*kib)
 
-		quota("set", top, "--size", "400KiB", "--files", "8") // d, sub and old are there
+		quota("set", top, "--size", "400KiB", "--files", "8") // d, sub and old already count
 		write(0, "d/a", 0, 200*kib)
 		write(unix.EDQUOT, "d/b", 0, 101*kib)
 		write(0, "d/b", 0, 100*kib)
-		write(0, "d/a", 50*kib, 150*kib) // what is there takes no room
+		write(0, "d/a", 50*kib, 150*kib) // overwrites use no quota
 		write(unix.EDQUOT, "d/a", 200*kib, 1)
-		a.call(0, req("truncate", "d/a", 1<<30)) // neither do holes
+		a.call(0, req("truncate", "d/a", 1<<30)) // holes use no quota
 		write(unix.EDQUOT, "d/a", 1<<20, 1)
 		f := a.open("d/a", unix.O_RDWR, 0)
 		f.call(unix.EDQUOT, req("fallocate", "", 1<<20, 10, 0))
-		f.call(unix.EDQUOT, request{Op: "write", Data: make([]byte, 300*kib)}) // 200 of them are there
+		f.call(unix.EDQUOT, request{Op: "write", Data: make([]byte, 300*kib)}) // 100 KiB are new
 		f.close()
 		a.call(0, req("unlink", "d/b"))
 		write(0, "d/c", 0, 100*kib)
@@ -71,7 +71,7 @@ func TestQuota(t *testing.T) {
 		if size := st.Blocks * uint64(st.Bsize); size != 400*kib || st.Bavail != 0 || st.Files != 8 || st.Ffree != 0 {
 			w.Errorf("statfs: %+v", st)
 		}
-		quota("set", top, "--size", "0") // of files there are still too many
+		quota("set", top, "--size", "0") // the inode limit remains
 		write(0, "d/c", 0, 1000*kib)
 		a.call(unix.EDQUOT, req("mkdir", "d/9", 0o700))
 		quota("remove", top)

@@ -16,14 +16,17 @@ import (
 	"dfs/tests/testenv"
 )
 
-// Windows shows snapshots as "Previous Versions" of each file, if Samba is told where they are.
+// Samba's shadow_copy2 module exposes snapshots to Windows clients as "Previous Versions".
 func TestSambaPreviousVersions(t *testing.T) {
 	testenv.NeedPrograms(t, "smbd", "smbclient")
-	w := newWorld(t, true)
+	w := newWorkspace(t, true)
 	share, snapshots := filepath.Join(cluster.mount(0), w.dir), filepath.Join(cluster.mount(1), "@snapshots")
 	state := t.TempDir()
-	conf := "[global]\nmap to guest = Bad User\nguest account = root\ndisable spoolss = yes\nlog file = " + state + "/log\n"
-	for _, dir := range []string{"private dir", "lock directory", "state directory", "cache directory", "pid directory", "ncalrpc dir"} {
+	conf := "[global]\nmap to guest = Bad User\nguest account = root\ndisable spoolss = yes\nlog file = " + state +
+		"/log\n"
+	for _, dir := range []string{
+		"private dir", "lock directory", "state directory", "cache directory", "pid directory", "ncalrpc dir",
+	} {
 		conf += dir + " = " + state + "\n"
 	}
 	conf += "[files]\npath = " + share + `
@@ -63,8 +66,9 @@ shadow:format = auto-%Y.%m.%d-%H.%M.%S
 	defer os.Remove(name)
 	w.shell(2, "echo 'new and longer' >plan")
 
-	if got := samba("allinfo plan"); !regexp.MustCompile(`(?s)stream: .*, 15 bytes.*@GMT-` + regexp.QuoteMeta(at) + `\n.*size: 4\n`).MatchString(got) {
-		t.Errorf("Samba tells of the file:\n%s", got)
+	if got := samba("allinfo plan"); !regexp.MustCompile(`(?s)stream: .*, 15 bytes.*@GMT-` + regexp.QuoteMeta(at) +
+		`\n.*size: 4\n`).MatchString(got) {
+		t.Errorf("allinfo lacks the current or the previous version:\n%s", got)
 	}
 	samba(fmt.Sprintf("get @GMT-%s/plan got", at))
 	if got, err := os.ReadFile(filepath.Join(state, "got")); err != nil || strings.TrimSpace(string(got)) != "old" {
@@ -72,7 +76,7 @@ shadow:format = auto-%Y.%m.%d-%H.%M.%S
 	}
 }
 
-// serveSamba has a server of its own for one client, as inetd would.
+// serveSamba accepts one connection and runs smbd on it, like inetd.
 func serveSamba(l net.Listener, state string) error {
 	conn, err := l.Accept()
 	if err != nil {
@@ -86,10 +90,10 @@ func serveSamba(l net.Listener, state string) error {
 	defer f.Close()
 	server := exec.Command("smbd", "--configfile="+filepath.Join(state, "smb.conf"))
 	server.Stdin, server.Stdout = f, f
-	server.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // at its end it ends its process group
+	server.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // smbd signals its process group on exit
 	if err := server.Start(); err != nil {
 		return err
 	}
-	_ = server.Wait() // by that signal
+	_ = server.Wait() // smbd dies from its own signal
 	return nil
 }

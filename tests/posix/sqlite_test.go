@@ -12,13 +12,14 @@ import (
 	"time"
 )
 
-var sqlite = flag.String("sqlite", "", "directory where SQLite was built, with its mptester and testfixture; its source lies there too")
+var sqlite = flag.String("sqlite", "", "SQLite source directory, with mptester and testfixture built")
 
-// sqliteScripts are what mptester can run: clients that write to one database, some of which end in the middle of it. Left out is
-// config02, whose clients write so many small pages that on a small machine others wait for longer than they are ready to.
+// sqliteScripts are mptester scripts in which several clients write to one database, and some
+// crash. config02 is omitted: it writes so many small pages that clients time out on a slow
+// machine.
 var sqliteScripts = []string{"crash01", "multiwrite01", "config01"}
 
-// sqliteMapped is what config02 is about: clients that read the beginning of the database in a mapping.
+// sqliteMapped replaces config02. Its clients read the start of the database through mmap.
 const sqliteMapped = `PRAGMA page_size=4096;
 --task 1
   PRAGMA mmap_size=28672;
@@ -41,13 +42,13 @@ const sqliteMapped = `PRAGMA page_size=4096;
 --wait all
 `
 
-// sqliteLocking are the tests of SQLite that have to do with the locks of a database, and those that other processes take part
-// in.
-var sqliteLocking = regexp.MustCompile(`^(lock[0-9]*|busy2?|exclusive2?|shared([0-9AB]|lock)?|pager1|savepoint|schema3|exists|external_reader|unixexcl|` +
+// sqliteLocking matches the SQLite tests that involve locking or multiple processes.
+var sqliteLocking = regexp.MustCompile(`^(lock[0-9]*|busy2?|exclusive2?|shared([0-9AB]|lock)?|pager1|savepoint|` +
+	`schema3|exists|external_reader|unixexcl|` +
 	`jrnlmode[0-9]?|nolock|tkt-5d863f876e|tkt-fc62af4523)\.test$`)
 
-// sqliteExcluded are the parts of these tests that fail for a reason of their own: the WAL mode takes a mapped file for memory that all
-// clients share, which the README says is not so between machines; and root may open any file, which two tests do not expect.
+// sqliteExcluded matches the expected failures. WAL mode uses a mapped file as shared memory, which
+// does not work across machines, and two cases assume that they do not run as root.
 var sqliteExcluded = regexp.MustCompile(`^(busy2-2|exists-wal-|pager1\.4\.(7\.2|8\.1)$)`)
 
 var (
@@ -56,10 +57,10 @@ var (
 	testfixtureFailed  = regexp.MustCompile(`(?m)^!Failures on these tests: (.*)$`)
 )
 
-// SQLite's own tests of locking. The processes that they start work at other mounts than the one that started them.
+// TestSQLiteLocking runs SQLite's locking tests with their child processes spread over the mounts.
 func TestSQLiteLocking(t *testing.T) {
 	if *sqlite == "" {
-		t.Skip("make posix SQLITE=dir runs it")
+		t.Skip("run with make posix SQLITE=dir")
 	}
 	built, err := filepath.Abs(*sqlite)
 	if err != nil {
@@ -70,13 +71,16 @@ func TestSQLiteLocking(t *testing.T) {
 		t.Fatalf("no tests in %s: %v", built, err)
 	}
 	run := func(part, program string, summary *regexp.Regexp, args ...string) outcome {
-		w := newWorld(t, false)
+		w := newWorkspace(t, false)
 		script := filepath.Join(cluster.dir, program)
-		atNextMount(t, script, filepath.Join(built, program))
-		// A program starts others by the name that it was started with.
-		as := []string{"-c", `name=$0; program=$1; shift; exec -a "$name" "$program" "$@"`, script, filepath.Join(built, program)}
+		writeMountWrapper(t, script, filepath.Join(built, program))
+		// The test programs spawn children through argv[0], so point it at the wrapper.
+		as := []string{
+			"-c", `name=$0; program=$1; shift; exec -a "$name" "$program" "$@"`, script, filepath.Join(built, program),
+		}
 		began := time.Now()
-		out, _, err := command(filepath.Join(cluster.mount(0), w.dir), 20*time.Minute, nil, "bash", append(as, args...)...)
+		out, _, err := command(filepath.Join(cluster.mount(0), w.dir), 20*time.Minute, nil, "bash",
+			append(as, args...)...)
 		o := outcome{part: part, took: time.Since(began)}
 		m := summary.FindStringSubmatch(out)
 		if m == nil {
@@ -106,7 +110,8 @@ func TestSQLiteLocking(t *testing.T) {
 		all = append(all, run(name, "mptester", mptesterSummary, "db", filepath.Join(built, "mptest", name+".test")))
 	}
 	mapped := filepath.Join(t.TempDir(), "mapped.test")
-	if err := os.WriteFile(mapped, fmt.Appendf(nil, sqliteMapped, filepath.Join(built, "mptest", "multiwrite01.test")), 0o644); err != nil {
+	if err := os.WriteFile(mapped, fmt.Appendf(nil, sqliteMapped, filepath.Join(built, "mptest", "multiwrite01.test")),
+		0o644); err != nil {
 		t.Fatal(err)
 	}
 	all = append(all, run("mapped", "mptester", mptesterSummary, "db", mapped))
@@ -115,5 +120,5 @@ func TestSQLiteLocking(t *testing.T) {
 			all = append(all, run(name, "testfixture", testfixtureSummary, file))
 		}
 	}
-	showTable(t, "SQLite", all)
+	reportSuite(t, "SQLite", all)
 }

@@ -12,14 +12,14 @@ import (
 	"dfs/tests/posix/model"
 )
 
-// stepper makes the steps of a program in an agent, and has what they leave open.
+// stepper executes model steps as system calls inside an agent, and holds their open files.
 type stepper struct {
 	open [model.Slots]*os.File
 }
 
 var steps stepper
 
-// run makes one step.
+// run executes one step.
 func (p *stepper) run(s model.Step) model.Answer {
 	text, err := p.do(s)
 	if err != nil {
@@ -69,7 +69,7 @@ func (p *stepper) do(s model.Step) (string, error) {
 	case "setxattr", "getxattr", "removexattr", "listxattr":
 		return attribute(s)
 	case "stat", "list", "readlink", "read", "holes":
-		return ask(s)
+		return query(s)
 	case "relatime":
 		return relatime(s)
 	}
@@ -80,7 +80,7 @@ func (p *stepper) do(s model.Step) (string, error) {
 	return "", errors.Join(change(f, s), f.Close())
 }
 
-// change is what steps do to contents.
+// change executes a step that modifies file contents.
 func change(f *os.File, s model.Step) error {
 	fd := int(f.Fd())
 	switch s.Op {
@@ -128,7 +128,7 @@ func (p *stepper) slot(s model.Step) (string, error) {
 		return statOf(func(st *unix.Stat_t) error { return unix.Fstat(int(f.Fd()), st) })
 	}
 	err := change(f, s)
-	// Other mounts see a write when the file is closed, or when somebody here asks for the attributes.
+	// The file stays open, so stat it to make the write visible on other mounts.
 	_, statErr := f.Stat()
 	return "", errors.Join(err, statErr)
 }
@@ -138,18 +138,20 @@ func statOf(stat func(st *unix.Stat_t) error) (string, error) {
 	if err := stat(&st); err != nil {
 		return "", err
 	}
-	kinds := map[uint32]string{unix.S_IFREG: "file", unix.S_IFDIR: "dir", unix.S_IFLNK: "symlink", unix.S_IFCHR: "device"}
+	kinds := map[uint32]string{
+		unix.S_IFREG: "file", unix.S_IFDIR: "dir", unix.S_IFLNK: "symlink", unix.S_IFCHR: "device",
+	}
 	return model.Stat(kinds[st.Mode&unix.S_IFMT], int64(st.Mode&0o7777), int(st.Nlink), st.Size), nil
 }
 
-// relatime reads something and says whether its atime shows that.
+// relatime reads a file, directory or symlink and reports whether its atime reflects the read.
 func relatime(s model.Step) (string, error) {
 	var st unix.Stat_t
 	if err := unix.Lstat(s.Path, &st); err != nil {
 		return "", err
 	}
 	s.Op = map[uint32]string{unix.S_IFREG: "read", unix.S_IFDIR: "list", unix.S_IFLNK: "readlink"}[st.Mode&unix.S_IFMT]
-	_, err := ask(s)
+	_, err := query(s)
 	if err := errors.Join(err, unix.Lstat(s.Path, &st)); err != nil {
 		return "", err
 	}
@@ -171,7 +173,7 @@ func readAll(f *os.File) (string, error) {
 	}
 }
 
-// readData reads what is not in holes.
+// readData checksums a file, using SEEK_DATA and SEEK_HOLE to avoid reading holes.
 func readData(f *os.File) (string, error) {
 	size, err := unix.Seek(int(f.Fd()), 0, unix.SEEK_END)
 	if err != nil {
@@ -246,7 +248,7 @@ func attribute(s model.Step) (string, error) {
 	return strings.Join(names, " "), err
 }
 
-func ask(s model.Step) (string, error) {
+func query(s model.Step) (string, error) {
 	switch s.Op {
 	case "stat":
 		return statOf(func(st *unix.Stat_t) error { return unix.Lstat(s.Path, st) })

@@ -9,10 +9,10 @@ import (
 
 func nanos(t unix.StatxTimestamp) int64 { return t.Sec*1e9 + int64(t.Nsec) }
 
-// Which times each call moves: of the file f, of its directory d, and of e, where something is moved to. m and c are
-// the modification and the change; everything else stays.
+// TestTimes checks which timestamps each call updates on the file f, its directory d, and the
+// destination directory e. In the table, "m" stands for mtime and "c" for ctime.
 func TestTimes(t *testing.T) {
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		a := w.as(alice)
 		for _, c := range []struct {
 			name    string
@@ -24,7 +24,11 @@ func TestTimes(t *testing.T) {
 			{"truncate", "mc", "", "", func() { a.call(0, req("truncate", "d/f", 2)) }},
 			{"truncate longer", "mc", "", "", func() { a.call(0, req("truncate", "d/f", 9)) }},
 			{"O_TRUNC", "mc", "", "", func() { a.open("d/f", unix.O_WRONLY|unix.O_TRUNC, 0).close() }},
-			{"fallocate", "mc", "", "", func() { h := a.open("d/f", unix.O_WRONLY, 0); h.call(0, req("fallocate", "", 0, 100, 0)); h.close() }},
+			{"fallocate", "mc", "", "", func() {
+				h := a.open("d/f", unix.O_WRONLY, 0)
+				h.call(0, req("fallocate", "", 0, 100, 0))
+				h.close()
+			}},
 			{"chmod", "c", "", "", func() { a.call(0, req("chmod", "d/f", 0o600)) }},
 			{"chown", "c", "", "", func() { a.call(0, req("chown", "d/f", int64(alice.UID), int64(alice.GID))) }},
 			{"setxattr", "c", "", "", func() { a.call(0, request{Op: "setxattr", Path: "d/f", Path2: "user.a"}) }},
@@ -76,19 +80,20 @@ func TestTimes(t *testing.T) {
 					moved += "c"
 				}
 				if want := [3]string{c.f, c.d, c.e}[i]; moved != want {
-					t.Errorf("%s moves %q of %s, want %q", c.name, moved, p, want)
+					t.Errorf("%s updated %q of %s, want %q", c.name, moved, p, want)
 				}
 				if after.Btime != before[i].Btime || after.Mask&unix.STATX_BTIME == 0 {
-					t.Errorf("%s: the birth of %s is %v, was %v", c.name, p, after.Btime, before[i].Btime)
+					t.Errorf("%s: btime of %s is %v, was %v", c.name, p, after.Btime, before[i].Btime)
 				}
 			}
 		}
 	})
 }
 
-// utimensat(2): nanoseconds, times before 1970 and after 2038, now and omitted; and all times of what is new are now.
+// utimensat(2) supports nanoseconds, times before 1970 and after 2038, UTIME_NOW and UTIME_OMIT.
+// All timestamps of a new file equal its creation time.
 func TestUtimens(t *testing.T) {
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		a := w.as(alice)
 		start := time.Now()
 		a.create("f", 0o644)
@@ -112,17 +117,18 @@ func TestUtimens(t *testing.T) {
 				t.Errorf("%s: one omitted: times %d and %d", path, nanos(st.Atime), nanos(st.Mtime))
 			}
 			a.call(0, req("utimes", path, unix.UTIME_NOW, unix.UTIME_OMIT, unix.AT_SYMLINK_NOFOLLOW))
-			if st := a.stat(path); nanos(st.Atime) < start.UnixNano()-1e9 || nanos(st.Atime) > 1<<62 || nanos(st.Mtime) != 77 {
+			if st := a.stat(path); nanos(st.Atime) < start.UnixNano()-1e9 || nanos(st.Atime) > 1<<62 ||
+				nanos(st.Mtime) != 77 {
 				t.Errorf("%s: now and omitted: times %d and %d", path, nanos(st.Atime), nanos(st.Mtime))
 			}
 		}
 	})
 }
 
-// That something was read shows where it was read at once, and elsewhere soon, by the rule of relatime: only once after each
-// change. The calls that read, and the times that they leave, are the same at one mount and at three.
+// Under relatime, only the first read after a change updates the atime. The update is visible
+// immediately on the reader's mount and eventually on the others.
 func TestRelatime(t *testing.T) {
-	w := newWorld(t, false)
+	w := newWorkspace(t, false)
 	reader, writer := w.at(0, alice), w.at(1, alice)
 	reader.create("f", 0o644)
 	reader.call(0, req("mkdir", "d", 0o755))
@@ -133,7 +139,7 @@ func TestRelatime(t *testing.T) {
 		"s": func() { reader.call(0, req("readlink", "s")) },
 	} {
 		for range 2 {
-			writer.call(0, req("utimes", path, unix.UTIME_OMIT, 5, unix.AT_SYMLINK_NOFOLLOW)) // changes it
+			writer.call(0, req("utimes", path, unix.UTIME_OMIT, 5, unix.AT_SYMLINK_NOFOLLOW)) // updates ctime
 			before := reader.stat(path)
 			read()
 			after := reader.stat(path)
@@ -141,7 +147,9 @@ func TestRelatime(t *testing.T) {
 				t.Errorf("%s: reading moved the times from %+v to %+v", path, before, after)
 			}
 			read()
-			eventually(w, "others know that it was read", func() bool { return writer.stat(path).Atime == after.Atime })
+			eventually(w, "the atime reaches the other mount", func() bool {
+				return writer.stat(path).Atime == after.Atime
+			})
 			read()
 			if again := reader.stat(path); again.Atime != after.Atime {
 				t.Errorf("%s: reading it again moved its atime from %v to %v", path, after.Atime, again.Atime)

@@ -13,13 +13,13 @@ import (
 )
 
 var (
-	xfstests      = flag.String("xfstests", "", "directory of xfstests, built")
-	xfstestsGroup = flag.String("xfstests-group", "quick", "which of them to run")
-	xfstestsCases = flag.String("xfstests-cases", "", "only these, whatever group they are in: \"generic/001 generic/002\"")
-	xfstestsLimit = flag.Duration("xfstests-limit", 10*time.Minute, "how long each may take")
+	xfstests      = flag.String("xfstests", "", "directory where xfstests was built")
+	xfstestsGroup = flag.String("xfstests-group", "quick", "xfstests group to run")
+	xfstestsCases = flag.String("xfstests-cases", "", "cases to run instead of a group: \"generic/001 generic/002\"")
+	xfstestsLimit = flag.Duration("xfstests-limit", 10*time.Minute, "timeout per xfstests case")
 )
 
-// xfstestsExcluded are the tests that fail for a reason that exclusions.txt gives.
+// xfstestsExcluded maps known failures to their entries in exclusions.txt.
 var xfstestsExcluded = map[string]string{
 	"generic/003": "atime",
 	"generic/424": "statx",
@@ -27,8 +27,8 @@ var xfstestsExcluded = map[string]string{
 	"generic/568": "fallocate",
 }
 
-// PX3: a test of others is left out for a reason that is in the list.
-func TestOutsideExclusionsHaveReasons(t *testing.T) {
+// PX3: every excluded third-party test refers to an entry in exclusions.txt.
+func TestSuiteExclusionsHaveReasons(t *testing.T) {
 	text, err := os.ReadFile("exclusions.txt")
 	if err != nil {
 		t.Fatal(err)
@@ -36,14 +36,15 @@ func TestOutsideExclusionsHaveReasons(t *testing.T) {
 	for _, table := range []map[string]string{xfstestsExcluded, ltpExcluded} {
 		for name, reason := range table {
 			if !strings.Contains(string(text), "\n"+reason+": ") {
-				t.Errorf("PX3: %s is left out because of %q, which is not in exclusions.txt", name, reason)
+				t.Errorf("PX3: %s is excluded because of %q, which is not in exclusions.txt", name, reason)
 			}
 		}
 	}
 }
 
-// mountScript takes the place of mount(8): it starts the node whose mount is asked for, with noatime as a setting of the node.
-// The options that are the kernel's are set afterwards. At any other place the mount of the node is bound, as that of a disk would be.
+// mountScript replaces mount(8). It starts the node that owns the mount point, passing noatime
+// through the node's configuration, and applies kernel options with a remount. Any other target
+// gets a bind mount, which mimics mounting a block device twice.
 const mountScript = `#!/bin/bash
 dir=${!#} options=
 [[ " $* " == *" -t fuse.dfs "* ]] || exec %[1]s "$@"
@@ -64,24 +65,25 @@ options=$(tr , '\n' <<<"$options" | grep -xE 'r[ow]|(no)?(suid|dev|exec|(dir|rel
 [ -z "$options" ] || exec %[1]s -o "remount,bind,$options" "$dir"
 `
 
-// unmountScript takes the place of umount(8): it finds the mount of a node by its data directory.
+// unmountScript replaces umount(8). It translates a node's data directory to its mount point.
 const unmountScript = `#!/bin/bash
 args=()
 for a; do [[ $a =~ ^(.*)/node([0-9])/data$ ]] && a=${BASH_REMATCH[1]}/mnt${BASH_REMATCH[2]}; args+=("$a"); done
 exec %s "${args[@]}"
 `
 
-// dfScript takes the place of df(1): the type of the filesystem is told without its subtype.
+// dfScript replaces df(1). It strips the subtype from the filesystem type.
 const dfScript = `#!/bin/bash
 set -o pipefail
 %s "$@" | sed 's/fuse\.dfs/fuse    /'
 `
 
-// limits has tests set soft limits, and no higher ones than the machine has: root of a container may not raise hard ones.
+// limits overrides ulimit to set only soft limits, capped at the hard limits, which root cannot
+// raise in a container.
 const limits = `ulimit() { builtin ulimit -S "$@" 2>/dev/null || builtin ulimit -S "$1" hard; }
 `
 
-// xfstestsPrograms makes a directory of programs that know how to mount dfs.
+// xfstestsPrograms writes the replacement scripts to a directory and returns its path.
 func xfstestsPrograms(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -101,14 +103,14 @@ func xfstestsPrograms(t *testing.T) string {
 	return dir
 }
 
-// The quick group of xfstests, or another, as for any filesystem of FUSE: the test filesystem is the first mount of the cluster, the
-// scratch filesystem that of a second cluster. Mounting starts the node, unmounting ends it. Some tests want users that
-// its README names, and are not run without.
+// TestXfstests runs a group of xfstests in FUSE mode. The test filesystem is the shared cluster's
+// first mount, and the scratch filesystem belongs to a second cluster. Mounting starts a node and
+// unmounting stops it. Some cases are skipped unless the users named in the xfstests README exist.
 func TestXfstests(t *testing.T) {
 	if *xfstests == "" {
-		t.Skip("make posix XFSTESTS=dir runs it")
+		t.Skip("run with make posix XFSTESTS=dir")
 	}
-	newWorld(t, false)
+	newWorkspace(t, false)
 	scratch := filepath.Join(cluster.dir, "scratch")
 	if err := cluster.startNodes("scratch"); err != nil {
 		t.Fatal(err)
@@ -138,16 +140,18 @@ func TestXfstests(t *testing.T) {
 	for name := range xfstestsExcluded {
 		names += name + "\n"
 	}
-	options := filepath.Join(results, "options")         // none: whatever the machine has for other filesystems does not count
-	functions := filepath.Join(cluster.dir, "functions") // where other users can read it
+	options := filepath.Join(results, "options")         // empty, to ignore the host's settings
+	functions := filepath.Join(cluster.dir, "functions") // readable by other users
 	for file, text := range map[string]string{excluded: names, options: "", functions: limits} {
 		if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
-	env := []string{"PATH=" + xfstestsPrograms(t) + ":" + os.Getenv("PATH"), "FSTYP=fuse", "FUSE_SUBTYP=.dfs", "RESULT_BASE=" + results, "HOST_OPTIONS=" + options, "BASH_ENV=" + functions,
+	env := []string{"PATH=" + xfstestsPrograms(t) + ":" + os.Getenv("PATH"), "FSTYP=fuse", "FUSE_SUBTYP=.dfs",
+		"RESULT_BASE=" + results, "HOST_OPTIONS=" + options, "BASH_ENV=" + functions,
 		"TEST_DEV=" + filepath.Join(test, "node1", "data"), "TEST_DIR=" + filepath.Join(test, "mnt1"),
-		"SCRATCH_DEV=" + filepath.Join(scratch, "node1", "data"), "SCRATCH_MNT=" + filepath.Join(scratch, "mnt1"), "DIFF_LENGTH=40"}
+		"SCRATCH_DEV=" + filepath.Join(scratch, "node1", "data"), "SCRATCH_MNT=" + filepath.Join(scratch, "mnt1"),
+		"DIFF_LENGTH=40"}
 	args := append([]string{"-n", "-E", excluded}, strings.Fields(*xfstestsCases)...)
 	if *xfstestsCases == "" {
 		args = append(args, "-g", *xfstestsGroup,
@@ -166,27 +170,28 @@ func TestXfstests(t *testing.T) {
 		}
 		all = append(all, o)
 	}
-	showTable(t, "xfstests", all)
+	reportSuite(t, "xfstests", all)
 }
 
-// xfstestsCase is a line of its list of cases, and whether it is left out.
+// xfstestsCase matches a line of "check -n": a case name, and a marker if it is excluded.
 var xfstestsCase = regexp.MustCompile(`(?m)^(\w+/\d+)[ \t]*(\[expunged\])?[ \t]*$`)
 
-// runXfstest runs one case, by itself: one that hangs is ended, and the others run nevertheless.
+// runXfstest runs one case with its own timeout, so that a hang does not block the rest.
 func runXfstest(t *testing.T, env []string, name string) outcome {
 	o, began := outcome{part: name}, time.Now()
 	out, _, err := command(*xfstests, *xfstestsLimit, env, "./check", name)
 	o.took = time.Since(began)
-	said := "passed"
+	status := "passed"
 	switch _, reason, notRun := strings.Cut(out, "[not run] "); {
 	case notRun:
 		reason, _, _ = strings.Cut(reason, "\n")
-		said, o.skipped = "not run: "+reason, 1
+		status, o.skipped = "not run: "+reason, 1
 	case err != nil:
-		said, o.failed, o.failures = "FAILED", 1, []string{fmt.Sprintf("%s: %v\n%s", name, err, out)} // with the differences
+		// out includes the diff.
+		status, o.failed, o.failures = "FAILED", 1, []string{fmt.Sprintf("%s: %v\n%s", name, err, out)}
 	default:
 		o.passed = 1
 	}
-	fmt.Printf("%s %s, %.0f s\n", name, said, o.took.Seconds()) // now: all of them take an hour
+	fmt.Printf("%s %s, %.0f s\n", name, status, o.took.Seconds()) // progress; a full run takes an hour
 	return o
 }

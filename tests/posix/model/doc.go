@@ -1,16 +1,16 @@
-// Package model is a filesystem in memory, done in the most stupid way, and random programs for it: what a real one
-// must answer to the same calls is what it answers. The tests of package posix run the programs at three mounts, those
-// of package fusefs without a kernel.
+// Package model provides a deliberately naive in-memory filesystem and a generator of random
+// programs. A real filesystem must return the same results as the model. Package posix runs the
+// programs on three mounts, and package fusefs runs them without a kernel.
 //
-// A Step is one call of root on a short path of few names, or on one of a few open files, at one of three nodes. The
-// answer is an error number and, for calls that ask, a text. What a program is made of follows from its seed alone.
-// Minimize makes a program that fails shorter, and Program.String and Parse are inverse, so that it can be kept.
+// A Step is one call, made as root on one of three nodes, on a short path or an open file. Its
+// Answer is an errno or, for queries, a text. Minimize shrinks a failing program, and
+// Program.String and Parse save and restore it as a regression test.
 //
-// Targets of symbolic links lead nowhere, so the model need not follow them.
+// Symbolic links always dangle, so the model never has to follow one.
 //
 // Invariants
 //
-//	PM1  a program is a function of its seed and length.
+//	PM1  A program is determined by its seed and length.
 //	PM2  Parse is the inverse of Program.String.
-//	PM3  what Minimize returns fails, and no longer does when any one step is left out.
+//	PM3  The result of Minimize fails, and passes if any one step is removed.
 package model

@@ -6,12 +6,12 @@ import (
 	"testing"
 )
 
-// PM1, PM2: programs follow from their seeds, and can be written down.
+// PM1, PM2: programs are deterministic and survive a round trip through text.
 func TestPrograms(t *testing.T) {
 	for seed := range uint64(20) {
 		p := Random(seed, 50)
 		if !reflect.DeepEqual(p, Random(seed, 50)) {
-			t.Fatal("PM1: two programs of one seed")
+			t.Fatal("PM1: the same seed produced different programs")
 		}
 		q, err := Parse("# a comment\n\n" + p.String())
 		if err != nil || !reflect.DeepEqual(p, q) {
@@ -20,12 +20,12 @@ func TestPrograms(t *testing.T) {
 	}
 	for _, bad := range []string{"1 stat a", "9 stat a b 0 0 0 0", "1 stat a b 7 0 0 0", "x"} {
 		if _, err := Parse(bad); err == nil {
-			t.Errorf("PM2: %q is a program", bad)
+			t.Errorf("PM2: Parse(%q) succeeded, want an error", bad)
 		}
 	}
 }
 
-// PM3: of a long program only the steps are left that it fails for.
+// PM3: Minimize keeps only the steps that cause the failure.
 func TestMinimize(t *testing.T) {
 	p := Random(1, 200)
 	p[20].Op, p[150].Op = "first", "then"
@@ -40,11 +40,11 @@ func TestMinimize(t *testing.T) {
 		return false
 	})
 	if len(got) != 2 || got[0].Op != "first" || got[1].Op != "then" {
-		t.Fatalf("PM3: left are\n%s", got)
+		t.Fatalf("PM3: minimized to\n%s", got)
 	}
 }
 
-// The model says what rename(2) and its like say.
+// The model follows the man pages of rename(2) and related calls.
 func TestTree(t *testing.T) {
 	m := New()
 	for _, c := range []struct {

@@ -6,36 +6,38 @@ import (
 	"strings"
 )
 
-// The sizes that programs keep to.
+// Limits of generated programs.
 const (
 	Nodes   = 3
 	Slots   = 3         // files that may be open at once
-	MaxFile = 200 << 10 // bytes, about
+	MaxFile = 200 << 10 // approximate maximum file size in bytes
 )
 
-// Step is one call. Which fields count depends on Op.
+// Step is one call. Op determines which other fields are used.
 type Step struct {
 	Node        int
 	Op          string
 	Path, Path2 string
 	Slot        int
 	Off, Len    int64
-	Arg         int64 // permissions, flags of rename, what to fill with
+	Arg         int64 // mode, rename flags or data pattern, depending on Op
 }
 
-// Program is a list of calls, made one after the other.
+// Program is a sequence of steps.
 type Program []Step
 
-// pathOps are the calls with paths, by how often they are drawn.
+// pathOps lists the operations on paths. Repeating an entry raises its probability.
 var pathOps = []string{
 	"create", "create", "create", "create", "mkdir", "mkdir", "mkdir", "rmdir", "unlink", "unlink", "link", "symlink",
-	"rename", "rename", "rename", "rename", "write", "write", "write", "append", "truncate", "punch", "zero", "allocate", "copy",
-	"read", "read", "stat", "stat", "list", "list", "chmod", "setxattr", "setxattr", "getxattr", "removexattr", "listxattr", "readlink", "holes", "relatime",
+	"rename", "rename", "rename", "rename", "write", "write", "write", "append", "truncate", "punch", "zero",
+	"allocate", "copy",
+	"read", "read", "stat", "stat", "list", "list", "chmod", "setxattr", "setxattr", "getxattr", "removexattr",
+	"listxattr", "readlink", "holes", "relatime",
 }
 
 var slotOps = []string{"open", "open", "close", "swrite", "swrite", "sread", "sstat", "struncate"}
 
-// Random draws a program.
+// Random generates a program with the given number of steps (PM1).
 func Random(seed uint64, steps int) Program {
 	rng := rand.New(rand.NewPCG(seed, 8))
 	p := make(Program, steps)
@@ -61,7 +63,7 @@ func randomStep(rng *rand.Rand) Step {
 	} else {
 		s.Op = pathOps[rng.IntN(len(pathOps))]
 	}
-	// Offsets and lengths are near the borders of pages and of each other.
+	// Favor page boundaries and overlapping ranges.
 	s.Off = int64([]int{0, 0, 1, 100, 4095, 4096, 8192, 10000, 65536, 131072}[rng.IntN(10)])
 	s.Len = int64([]int{1, 5, 100, 4096, 4097, 9000, 65536}[rng.IntN(7)])
 	switch s.Op {
@@ -77,7 +79,7 @@ func randomStep(rng *rand.Rand) Step {
 	return s
 }
 
-// String is the program as text, one step a line.
+// String formats the program with one step per line.
 func (p Program) String() string {
 	var b strings.Builder
 	for _, s := range p {
@@ -86,7 +88,8 @@ func (p Program) String() string {
 	return b.String()
 }
 
-// Parse reads what String wrote.
+// Parse parses the output of Program.String, ignoring blank lines and lines that start with #. It
+// returns an error if a step is malformed or out of range.
 func Parse(text string) (Program, error) {
 	var p Program
 	for line := range strings.Lines(text) {
@@ -98,15 +101,15 @@ func Parse(text string) (Program, error) {
 			return nil, fmt.Errorf("step %q: %w", line, err)
 		}
 		if s.Slot < 0 || s.Slot >= Slots || s.Node < 0 || s.Node >= Nodes || s.Off < 0 || s.Len < 0 {
-			return nil, fmt.Errorf("step %q makes no sense", line)
+			return nil, fmt.Errorf("step %q: value out of range", line)
 		}
 		p = append(p, s)
 	}
 	return p, nil
 }
 
-// Minimize leaves out steps of a program that fails as long as it still fails (PM3). It tries runs of steps
-// first, then single ones.
+// Minimize removes steps from a failing program as long as it still fails (PM3). It tries long runs
+// of steps first, and single steps last.
 func Minimize(p Program, fails func(Program) bool) Program {
 	for size := len(p) / 2; size > 0; {
 		shorter := false
@@ -127,7 +130,7 @@ func Minimize(p Program, fails func(Program) bool) Program {
 	return p
 }
 
-// fill is what a step writes.
+// fill generates s.Len bytes from the pattern s.Arg.
 func fill(s Step) []byte {
 	b := make([]byte, s.Len)
 	for i := range b {
@@ -136,5 +139,5 @@ func fill(s Step) []byte {
 	return b
 }
 
-// Data is what a step writes.
+// Data returns the s.Len bytes that the step writes.
 func (s Step) Data() []byte { return fill(s) }

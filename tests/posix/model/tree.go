@@ -9,13 +9,13 @@ import (
 	"syscall"
 )
 
-// Answer is what a call returns: an error number and, if it asks something, the text of what it was told.
+// Answer is the result of a step: an errno or, for a successful query, its result as text.
 type Answer struct {
 	Errno syscall.Errno
 	Text  string
 }
 
-// kind is what an object is.
+// kind is a file type.
 type kind int
 
 const (
@@ -26,16 +26,16 @@ const (
 )
 
 type object struct {
-	kind   kind
-	mode   int64
-	links  int
-	data   []byte
-	kids   map[string]*object
-	xattrs map[string]string
-	parent *object // of a directory
+	kind     kind
+	mode     int64
+	links    int
+	data     []byte
+	children map[string]*object
+	xattrs   map[string]string
+	parent   *object // set for directories only
 }
 
-// Tree is the filesystem.
+// Tree is the model filesystem.
 type Tree struct {
 	root  *object
 	slots [Slots]*object
@@ -43,15 +43,15 @@ type Tree struct {
 
 // New returns an empty filesystem.
 func New() *Tree {
-	return &Tree{root: &object{kind: dir, links: 2, kids: map[string]*object{}}}
+	return &Tree{root: &object{kind: dir, links: 2, children: map[string]*object{}}}
 }
 
-// parent finds the directory of a path's last component.
+// parent resolves all but the last component of path.
 func (t *Tree) parent(path string) (d *object, name string, errno syscall.Errno) {
 	d = t.root
 	parts := strings.Split(path, "/")
 	for _, part := range parts[:len(parts)-1] {
-		next := d.kids[part]
+		next := d.children[part]
 		switch {
 		case next == nil, next.kind == symlink:
 			return nil, "", syscall.ENOENT
@@ -68,14 +68,14 @@ func (t *Tree) find(path string) (*object, syscall.Errno) {
 	if errno != 0 {
 		return nil, errno
 	}
-	if o := d.kids[name]; o != nil {
+	if o := d.children[name]; o != nil {
 		return o, 0
 	}
 	return nil, syscall.ENOENT
 }
 
-// opened is open(2) with O_NOFOLLOW.
-func (t *Tree) opened(path string, writing bool) (*object, syscall.Errno) {
+// open models open(2) with O_NOFOLLOW.
+func (t *Tree) open(path string, writing bool) (*object, syscall.Errno) {
 	o, errno := t.find(path)
 	switch {
 	case errno != 0:
@@ -90,7 +90,7 @@ func (t *Tree) opened(path string, writing bool) (*object, syscall.Errno) {
 	return o, 0
 }
 
-// Do makes a call.
+// Do applies s and returns the result that a real filesystem must produce.
 func (t *Tree) Do(s Step) Answer {
 	text, errno := t.do(s)
 	if errno != 0 {
@@ -110,7 +110,7 @@ func (t *Tree) do(s Step) (string, syscall.Errno) {
 	case "rename":
 		return "", t.rename(s)
 	case "write", "append", "truncate", "punch", "zero", "allocate":
-		o, errno := t.opened(s.Path, true)
+		o, errno := t.open(s.Path, true)
 		if errno == 0 {
 			o.change(s)
 		}
@@ -122,7 +122,7 @@ func (t *Tree) do(s Step) (string, syscall.Errno) {
 	case "chmod", "setxattr", "removexattr", "getxattr", "listxattr":
 		return t.attribute(s)
 	}
-	return t.ask(s)
+	return t.query(s)
 }
 
 func (t *Tree) make(s Step) syscall.Errno {
@@ -130,19 +130,19 @@ func (t *Tree) make(s Step) syscall.Errno {
 	if errno != 0 {
 		return errno
 	}
-	if d.kids[name] != nil {
+	if d.children[name] != nil {
 		return syscall.EEXIST
 	}
 	o := &object{mode: s.Arg, links: 1}
 	switch s.Op {
 	case "mkdir":
-		o.kind, o.links, o.kids, o.parent = dir, 2, map[string]*object{}, d
-		o.mode &= 0o1777 // the kernel takes the rest off
+		o.kind, o.links, o.children, o.parent = dir, 2, map[string]*object{}, d
+		o.mode &= 0o1777 // mkdir(2) ignores setuid and setgid
 		d.links++
 	case "symlink":
 		o.kind, o.mode, o.data = symlink, 0o777, []byte("nowhere")
 	}
-	d.kids[name] = o
+	d.children[name] = o
 	return 0
 }
 
@@ -151,7 +151,7 @@ func (t *Tree) remove(s Step) syscall.Errno {
 	if errno != 0 {
 		return errno
 	}
-	o := d.kids[name]
+	o := d.children[name]
 	switch {
 	case o == nil:
 		return syscall.ENOENT
@@ -159,18 +159,19 @@ func (t *Tree) remove(s Step) syscall.Errno {
 		return syscall.EISDIR
 	case s.Op == "rmdir" && o.kind != dir:
 		return syscall.ENOTDIR
-	case s.Op == "rmdir" && len(o.kids) > 0:
+	case s.Op == "rmdir" && len(o.children) > 0:
 		return syscall.ENOTEMPTY
 	}
 	d.drop(name)
 	return 0
 }
 
-// drop takes a name away.
+// drop removes a directory entry and updates link counts.
 func (d *object) drop(name string) {
-	o := d.kids[name]
-	delete(d.kids, name)
-	if o.links--; o.kind == dir {
+	o := d.children[name]
+	delete(d.children, name)
+	o.links--
+	if o.kind == dir {
 		o.links = 0
 		d.links--
 	}
@@ -185,12 +186,12 @@ func (t *Tree) link(s Step) syscall.Errno {
 	switch {
 	case errno != 0:
 		return errno
-	case d.kids[name] != nil:
+	case d.children[name] != nil:
 		return syscall.EEXIST
 	case o.kind == dir:
 		return syscall.EPERM
 	}
-	d.kids[name] = o
+	d.children[name] = o
 	o.links++
 	return 0
 }
@@ -214,7 +215,7 @@ func (t *Tree) rename(s Step) syscall.Errno {
 		return errno
 	}
 	const noReplace, exchange, leaveWhiteout = 1, 2, 4
-	o, o2 := d.kids[name], d2.kids[name2]
+	o, o2 := d.children[name], d2.children[name2]
 	switch {
 	case o == nil:
 		return syscall.ENOENT
@@ -233,7 +234,7 @@ func (t *Tree) rename(s Step) syscall.Errno {
 		return 0
 	}
 	if s.Arg == exchange {
-		d.kids[name], d2.kids[name2] = o2, o
+		d.children[name], d2.children[name2] = o2, o
 		o.move(d, d2)
 		o2.move(d2, d)
 		return 0
@@ -244,16 +245,16 @@ func (t *Tree) rename(s Step) syscall.Errno {
 			return syscall.ENOTDIR
 		case o.kind != dir && o2.kind == dir:
 			return syscall.EISDIR
-		case len(o2.kids) > 0:
+		case len(o2.children) > 0:
 			return syscall.ENOTEMPTY
 		}
 		d2.drop(name2)
 	}
-	delete(d.kids, name)
+	delete(d.children, name)
 	if s.Arg == leaveWhiteout {
-		d.kids[name] = &object{kind: whiteout, links: 1}
+		d.children[name] = &object{kind: whiteout, links: 1}
 	}
-	d2.kids[name2] = o
+	d2.children[name2] = o
 	o.move(d, d2)
 	return 0
 }
@@ -266,7 +267,7 @@ func (o *object) move(from, to *object) {
 	}
 }
 
-// resize makes a file at least, or exactly, so long.
+// resize extends the file to size. It shrinks a longer file only if exactly is set.
 func (o *object) resize(size int64, exactly bool) {
 	if grow := size - int64(len(o.data)); grow > 0 {
 		o.data = append(o.data, make([]byte, grow)...)
@@ -275,7 +276,7 @@ func (o *object) resize(size int64, exactly bool) {
 	}
 }
 
-// change is what calls do to contents.
+// change applies a step that modifies file contents.
 func (o *object) change(s Step) {
 	off, end := s.Off, s.Off+s.Len
 	switch s.Op {
@@ -300,20 +301,20 @@ func (o *object) change(s Step) {
 	}
 }
 
-// copy is copy_file_range(2) between two files, to twice the offset.
+// copy models copy_file_range(2) from offset s.Off of s.Path to offset 2*s.Off of s.Path2.
 func (t *Tree) copy(s Step) (string, syscall.Errno) {
-	from, errno := t.opened(s.Path, false)
+	from, errno := t.open(s.Path, false)
 	if errno != 0 {
 		return "", errno
 	}
-	to, errno := t.opened(s.Path2, true)
+	to, errno := t.open(s.Path2, true)
 	switch {
 	case errno != 0:
 		return "", errno
 	case from.kind == dir:
 		return "", syscall.EISDIR
 	case from == to:
-		return "", syscall.ETXTBSY // the runners do not try
+		return "", syscall.ETXTBSY // by convention; runners skip copies within a file
 	}
 	size := int64(len(from.data))
 	n := max(0, min(s.Len, size-s.Off))
@@ -329,7 +330,7 @@ func (t *Tree) slot(s Step) (string, syscall.Errno) {
 		if t.slots[s.Slot] != nil {
 			return "", syscall.EBUSY
 		}
-		o, errno := t.opened(s.Path, true)
+		o, errno := t.open(s.Path, true)
 		if errno == 0 {
 			t.slots[s.Slot] = o
 		}
@@ -361,7 +362,7 @@ func (t *Tree) attribute(s Step) (string, syscall.Errno) {
 	value, has := o.xattrs[name]
 	switch {
 	case s.Op == "chmod" && o.kind == symlink:
-		return "", syscall.ENOENT // it is followed
+		return "", syscall.ENOENT // chmod follows the dangling link
 	case s.Op == "chmod":
 		o.mode = s.Arg
 	case s.Op == "listxattr":
@@ -385,11 +386,11 @@ func (t *Tree) attribute(s Step) (string, syscall.Errno) {
 	return "", 0
 }
 
-// XattrName is the attribute that a step is about.
+// XattrName returns the name of the extended attribute that s operates on.
 func XattrName(s Step) string { return fmt.Sprint("user.", s.Off) }
 
-// ask answers calls that change nothing.
-func (t *Tree) ask(s Step) (string, syscall.Errno) {
+// query executes a read-only step.
+func (t *Tree) query(s Step) (string, syscall.Errno) {
 	o, errno := t.find(s.Path)
 	if errno != 0 {
 		return "", errno
@@ -397,7 +398,7 @@ func (t *Tree) ask(s Step) (string, syscall.Errno) {
 	switch s.Op {
 	case "stat":
 		return o.stat(), 0
-	case "relatime": // it is read, and then its atime is asked for
+	case "relatime": // a read, followed by a check of the atime
 		if o.kind == whiteout {
 			return "", syscall.EACCES
 		}
@@ -411,9 +412,9 @@ func (t *Tree) ask(s Step) (string, syscall.Errno) {
 		if o.kind != dir {
 			return "", map[bool]syscall.Errno{true: syscall.ENOENT, false: syscall.ENOTDIR}[o.kind == symlink]
 		}
-		return strings.Join(slices.Sorted(maps.Keys(o.kids)), " "), 0
+		return strings.Join(slices.Sorted(maps.Keys(o.children)), " "), 0
 	}
-	if o, errno = t.opened(s.Path, false); errno != 0 { // read, holes
+	if o, errno = t.open(s.Path, false); errno != 0 { // read, holes
 		return "", errno
 	}
 	if o.kind == dir {
@@ -426,7 +427,7 @@ func (o *object) stat() string {
 	return Stat([]string{"file", "dir", "symlink", "device"}[o.kind], o.mode, o.links, int64(len(o.data)))
 }
 
-// Stat is the answer to stat, sstat: of a directory the size does not matter.
+// Stat formats the result of a stat or sstat step. Directory sizes are ignored.
 func Stat(kind string, mode int64, links int, size int64) string {
 	if kind == "dir" {
 		size = 0
@@ -434,33 +435,35 @@ func Stat(kind string, mode int64, links int, size int64) string {
 	return fmt.Sprintf("%s %o links %d size %d", kind, mode, links, size)
 }
 
-// Relatime is the answer to relatime, from the times that something has after it was read.
+// Relatime formats the result of a relatime step from the inode's timestamps after the read.
 func Relatime(atime, mtime, ctime int64) string {
 	return fmt.Sprint("read after it was changed: ", atime > mtime && atime > ctime)
 }
 
-// Sum is the answer to what reads a whole file.
+// Sum formats the result of reading a whole file: its length and CRC-32.
 func Sum(data []byte) string {
 	return fmt.Sprintf("%d bytes, crc %08x", len(data), crc32.ChecksumIEEE(data))
 }
 
-// Paths returns all paths of the tree, for a comparison of everything.
+// Paths returns all paths in the tree, in sorted depth-first order.
 func (t *Tree) Paths() (all []string) {
 	var visit func(o *object, at string)
 	visit = func(o *object, at string) {
-		for _, name := range slices.Sorted(maps.Keys(o.kids)) {
+		for _, name := range slices.Sorted(maps.Keys(o.children)) {
 			all = append(all, at+name)
-			visit(o.kids[name], at+name+"/")
+			visit(o.children[name], at+name+"/")
 		}
 	}
 	visit(t.root, "")
 	return all
 }
 
-// All returns the steps that ask for everything that there is, at one node.
+// All returns a program that reads all contents and metadata of the tree on node.
 func (t *Tree) All(node int) (p Program) {
 	for _, path := range t.Paths() {
-		p = append(p, Step{Node: node, Op: "stat", Path: path, Path2: "-"}, Step{Node: node, Op: "listxattr", Path: path, Path2: "-"})
+		p = append(p, Step{Node: node, Op: "stat", Path: path, Path2: "-"}, Step{
+			Node: node, Op: "listxattr", Path: path, Path2: "-",
+		})
 		switch o, _ := t.find(path); o.kind {
 		case dir:
 			p = append(p, Step{Node: node, Op: "list", Path: path, Path2: "-"})

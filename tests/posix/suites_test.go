@@ -18,12 +18,12 @@ import (
 	"time"
 )
 
-// Suites of others that are on the machine: built, but nowhere near this source.
+// Third-party suites are built outside this repository and located through flags.
 var (
-	pjdfstest = flag.String("pjdfstest", "", "directory of pjdfstest, with its program built in it")
+	pjdfstest = flag.String("pjdfstest", "", "directory where pjdfstest was built")
 )
 
-// outcome is what came of one part of a suite.
+// outcome holds the results of one part of a suite.
 type outcome struct {
 	part                    string
 	passed, failed, skipped int
@@ -31,15 +31,18 @@ type outcome struct {
 	failures                []string
 }
 
-// showTable prints a table, and fails the test for what failed.
-func showTable(t *testing.T, suite string, all []outcome) {
+// reportSuite prints a table of results and reports each failure as a test error.
+func reportSuite(t *testing.T, suite string, all []outcome) {
 	t.Helper()
 	var b strings.Builder
 	tab := tabwriter.NewWriter(&b, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintf(tab, "%s\tpassed\tfailed\tskipped\tseconds\t\n", suite)
 	total := outcome{part: "all"}
 	for _, o := range all {
-		total.passed, total.failed, total.skipped, total.took = total.passed+o.passed, total.failed+o.failed, total.skipped+o.skipped, total.took+o.took
+		total.passed += o.passed
+		total.failed += o.failed
+		total.skipped += o.skipped
+		total.took += o.took
 		total.failures = append(total.failures, o.failures...)
 	}
 	for _, o := range append(all, total) {
@@ -52,8 +55,8 @@ func showTable(t *testing.T, suite string, all []outcome) {
 	}
 }
 
-// command runs a program in a directory of a mount, with a limit, after which it and what it started are asked to end, and
-// then ended (PX1).
+// command runs a program in dir and returns its output and exit status. On timeout its process
+// group gets SIGTERM, then SIGKILL (PX1).
 func command(dir string, limit time.Duration, env []string, name string, args ...string) (string, int, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
@@ -68,18 +71,18 @@ func command(dir string, limit time.Duration, env []string, name string, args ..
 	cmd.WaitDelay = 10 * time.Second
 	out, err := cmd.CombinedOutput()
 	if ctx.Err() != nil {
-		err = fmt.Errorf("not done after %v", limit)
+		err = fmt.Errorf("timed out after %v", limit)
 	}
 	return string(out), cmd.ProcessState.ExitCode(), err
 }
 
-// inParallel calls fn for all items, so many at a time, and adds up what it returns by part.
-func inParallel(atOnce int, items []string, fn func(item string) outcome) []outcome {
+// inParallel calls fn for each item with limited parallelism, and sums the outcomes by part.
+func inParallel(parallelism int, items []string, fn func(item string) outcome) []outcome {
 	parts := map[string]*outcome{}
 	var order []string
 	var mu sync.Mutex
 	var all sync.WaitGroup
-	slots := make(chan struct{}, atOnce)
+	slots := make(chan struct{}, parallelism)
 	for _, item := range items {
 		slots <- struct{}{}
 		all.Go(func() {
@@ -108,18 +111,18 @@ func inParallel(atOnce int, items []string, fn func(item string) outcome) []outc
 	return sums
 }
 
-// expected marks in a test's output what is known to fail.
-const expected = "# TO" + "DO"
+// expectedFailure is the TAP directive that marks a known failure.
+const expectedFailure = "# TO" + "DO"
 
 var tapLine = regexp.MustCompile(`(?m)^(not )?ok \d+(.*)$`)
 
-// pjdfstest, at one mount, and then with each of its calls at another of the three: its program is replaced by one
-// that goes to the same directory at the next mount first.
+// TestPjdfstest runs pjdfstest on one mount, and then through a wrapper that spreads its calls over
+// all three.
 func TestPjdfstest(t *testing.T) {
 	if *pjdfstest == "" {
-		t.Skip("make posix PJDFSTEST=dir runs it")
+		t.Skip("run with make posix PJDFSTEST=dir")
 	}
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		suite, err := filepath.Abs(*pjdfstest)
 		if err != nil {
 			t.Fatal(err)
@@ -137,7 +140,7 @@ func TestPjdfstest(t *testing.T) {
 		if err != nil || len(files) == 0 {
 			t.Fatalf("no tests in %s: %v", suite, err)
 		}
-		showTable(t, "pjdfstest", inParallel(2, files, func(file string) outcome {
+		reportSuite(t, "pjdfstest", inParallel(2, files, func(file string) outcome {
 			o := outcome{part: filepath.Base(filepath.Dir(file))}
 			name := o.part + "/" + filepath.Base(file)
 			out, _, err := command(filepath.Join(cluster.mount(0), w.dir), 10*time.Minute, nil, "sh", file)
@@ -145,7 +148,7 @@ func TestPjdfstest(t *testing.T) {
 				o.failed, o.failures = o.failed+1, append(o.failures, fmt.Sprintf("%s: %v", name, err))
 			}
 			for _, m := range tapLine.FindAllStringSubmatch(out, -1) {
-				if m[1] == "" || strings.Contains(m[2], expected) {
+				if m[1] == "" || strings.Contains(m[2], expectedFailure) {
 					o.passed++
 					continue
 				}
@@ -156,7 +159,7 @@ func TestPjdfstest(t *testing.T) {
 	})
 }
 
-// spreadOut makes a copy of the suite whose program goes from mount to mount.
+// spreadOut copies the suite, replaces its binary with the wrapper, and returns the copy's path.
 func spreadOut(t *testing.T, suite string) string {
 	t.Helper()
 	dir := filepath.Join(cluster.dir, "pjdfstest")
@@ -166,12 +169,13 @@ func spreadOut(t *testing.T, suite string) string {
 	if err := os.CopyFS(filepath.Join(dir, "tests"), os.DirFS(filepath.Join(suite, "tests"))); err != nil {
 		t.Fatal(err)
 	}
-	atNextMount(t, filepath.Join(dir, "pjdfstest"), filepath.Join(suite, "pjdfstest"))
+	writeMountWrapper(t, filepath.Join(dir, "pjdfstest"), filepath.Join(suite, "pjdfstest"))
 	return dir
 }
 
-// atNextMount makes a script that runs a program in the same directory at another mount.
-func atNextMount(t *testing.T, script, program string) {
+// writeMountWrapper writes a script that runs program in the current directory as seen through one
+// of the mounts, chosen by PID.
+func writeMountWrapper(t *testing.T, script, program string) {
 	t.Helper()
 	text := fmt.Sprintf(`#!/bin/sh
 here=$(pwd)

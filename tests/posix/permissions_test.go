@@ -23,25 +23,25 @@ func (c *actor) create(path string, mode uint32) {
 	c.open(path, unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY, mode).close()
 }
 
-// Every combination of permission bits lets in whom it says: the owner by the first three, the group by the next,
-// also as a supplementary one, others by the last; and root.
+// Permission bits apply to the owner, the group (including supplementary members) and others. Root
+// bypasses them.
 func TestPermissionBits(t *testing.T) {
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		r := w.as(root)
 		r.create("f", 0)
 		r.call(0, req("chown", "f", int64(alice.UID), int64(alice.GID)))
 		for mode := uint32(0); mode < 0o1000; mode += 7 {
 			r.call(0, req("chmod", "f", int64(mode)))
-			for _, who := range []struct {
+			for _, caller := range []struct {
 				u     user
 				shift int
 			}{{alice, 6}, {carol, 3}, {bob, 0}} {
 				for _, access := range []uint32{4, 2, 6} {
 					want := syscall.Errno(0)
-					if mode>>who.shift&access != access {
+					if mode>>caller.shift&access != access {
 						want = unix.EACCES
 					}
-					w.as(who.u).call(want, req("access", "f", int64(access)))
+					w.as(caller.u).call(want, req("access", "f", int64(access)))
 				}
 			}
 			r.call(0, req("access", "f", 6))
@@ -49,9 +49,9 @@ func TestPermissionBits(t *testing.T) {
 	})
 }
 
-// open(2) with each mode against each permission.
+// TestOpenPermissions tries each access mode of open(2) against each set of permission bits.
 func TestOpenPermissions(t *testing.T) {
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		w.as(alice).create("f", 0o600)
 		flags := map[int64]int64{unix.O_RDONLY: 4, unix.O_WRONLY: 2, unix.O_RDWR: 6, unix.O_RDONLY | unix.O_TRUNC: 6}
 		for perm := int64(0); perm < 8; perm++ {
@@ -65,23 +65,23 @@ func TestOpenPermissions(t *testing.T) {
 				p := b.process()
 				got := p.do(req("open", "f", flag))
 				if got.Errno != want {
-					t.Fatalf("open with %o of mode %o: %v, want %v", flag, perm, name(got.Errno), name(want))
+					t.Fatalf("open with %o of mode %o: %v, want %v", flag, perm, errnoName(got.Errno), errnoName(want))
 				}
 				if want == 0 {
 					p.do(request{Op: "close", FD: int(got.N)})
 				}
 			}
 		}
-		// A file that is made may be opened for anything, whatever its mode.
+		// The open that creates a file succeeds regardless of the file's mode.
 		w.as(bob).open("new", unix.O_CREAT|unix.O_RDWR, 0).close()
 		w.as(bob).call(unix.EACCES, req("open", "new", unix.O_RDONLY))
 	})
 }
 
-// Who may change what: only the owner and root chmod, only root chowns, but an owner may give a file to a group that
-// he is in; entries need write permission on the directory.
+// Only the owner and root may chmod. Only root may chown, except that owners may assign one of
+// their own groups. Changing an entry requires write permission on the directory.
 func TestOwnership(t *testing.T) {
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		r, a, b, c := w.as(root), w.as(alice), w.as(bob), w.as(carol)
 		a.create("f", 0o644)
 		b.call(unix.EPERM, req("chmod", "f", 0o666))
@@ -109,15 +109,16 @@ func TestOwnership(t *testing.T) {
 		r.call(0, req("chmod", "d", 0o777))
 		b.call(0, request{Op: "rename", Path: "d/x", Path2: "d/z"})
 		b.call(0, req("unlink", "d/z"))
-		r.call(0, req("chmod", "d", 0o666)) // no search
+		r.call(0, req("chmod", "d", 0o666)) // no search permission
 		b.call(unix.EACCES, req("stat", "d/x"))
 		b.call(unix.EACCES, req("chdir", "d"))
 	})
 }
 
-// In a sticky directory only the owner of an entry, of the directory, and root take it away.
+// In a sticky directory, only the entry's owner, the directory's owner and root may remove or
+// rename an entry.
 func TestSticky(t *testing.T) {
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		r, a, b, c := w.as(root), w.as(alice), w.as(bob), w.as(carol)
 		a.call(0, req("mkdir", "d", 0o1777))
 		r.wantMode("d", 0o1777)
@@ -138,9 +139,10 @@ func TestSticky(t *testing.T) {
 	})
 }
 
-// The umask takes bits off, and a setgid directory gives its group, and itself to directories.
+// New inodes honor the umask. A setgid directory passes on its group, and subdirectories also
+// inherit the setgid bit.
 func TestInheritance(t *testing.T) {
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		a := w.as(alice)
 		for n := range mounts {
 			w.at(n, alice).call(0, req("umask", "", 0o027))
@@ -169,10 +171,10 @@ func TestInheritance(t *testing.T) {
 	})
 }
 
-// set-user-id and set-group-id are lost when a stranger writes, truncates or root gives the file away, and kept when
-// nothing is written or root writes.
+// The setuid and setgid bits are cleared by chown and by unprivileged writes and truncates. They
+// survive a write by root, and an open that writes nothing.
 func TestSetIDBits(t *testing.T) {
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		r, a, b := w.as(root), w.as(alice), w.as(bob)
 		a.create("f", 0o666)
 		reset := func() {
@@ -194,7 +196,11 @@ func TestSetIDBits(t *testing.T) {
 			"truncate":  func() { b.call(0, req("truncate", "f", 1)) },
 			"ftruncate": func() { f := b.open("f", unix.O_WRONLY, 0); f.call(0, req("ftruncate", "", 2)); f.close() },
 			"O_TRUNC":   func() { b.open("f", unix.O_WRONLY|unix.O_TRUNC, 0).close() },
-			"fallocate": func() { f := b.open("f", unix.O_WRONLY, 0); f.call(0, req("fallocate", "", 0, 100, 0)); f.close() },
+			"fallocate": func() {
+				f := b.open("f", unix.O_WRONLY, 0)
+				f.call(0, req("fallocate", "", 0, 100, 0))
+				f.close()
+			},
 			"copy_file_range": func() {
 				f := b.open("f", unix.O_RDWR, 0)
 				f.call(0, request{Op: "pwrite", Data: []byte("xy")})
@@ -216,14 +222,15 @@ func TestSetIDBits(t *testing.T) {
 		f.call(0, request{Op: "pwrite", Data: []byte("x")})
 		f.close()
 		r.wantMode("f", 0o6777)
-		for who, want := range map[*actor]uint32{a: 0o2666, b: 0o666} { // without execution only who is not in the group takes setgid away
+		// Without group execute permission, only a writer outside the group clears setgid.
+		for caller, want := range map[*actor]uint32{a: 0o2666, b: 0o666} {
 			for _, change := range []func(file *file){
 				func(f *file) { f.call(0, request{Op: "pwrite", Data: []byte("x")}) },
 				func(f *file) { f.call(0, req("ftruncate", "", 2)) },
 				func(f *file) { f.call(0, req("fallocate", "", 0, 100, 0)) },
 			} {
 				r.call(0, req("chmod", "f", 0o2666))
-				f := who.open("f", unix.O_WRONLY, 0)
+				f := caller.open("f", unix.O_WRONLY, 0)
 				change(f)
 				f.close()
 				r.wantMode("f", want)
@@ -233,19 +240,22 @@ func TestSetIDBits(t *testing.T) {
 		r.call(0, req("chown", "f", int64(alice.UID), int64(alice.GID)))
 		r.wantMode("f", 0o2644)
 		a.call(0, req("chmod", "f", 0o4755))
-		r.call(0, request{Op: "setxattr", Path: "f", Path2: "security.capability", Data: []byte("\x01\x00\x00\x02\x00\x04\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00")})
+		r.call(0, request{
+			Op: "setxattr", Path: "f", Path2: "security.capability",
+			Data: []byte("\x01\x00\x00\x02\x00\x04\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00"),
+		})
 		f = a.open("f", unix.O_WRONLY, 0)
 		f.call(0, request{Op: "pwrite", Data: []byte("x")})
 		f.close()
 		r.call(unix.ENODATA, request{Op: "getxattr", Path: "f", Path2: "security.capability"})
-		// Who is not in the group of a file cannot make it setgid.
+		// A user outside the file's group cannot set the setgid bit.
 		r.call(0, req("chown", "f", int64(alice.UID), int64(bob.GID)))
 		a.call(0, req("chmod", "f", 0o2755))
 		r.wantMode("f", 0o755)
 	})
 }
 
-// aclEntry is one line of an access control list.
+// aclEntry is one entry of a POSIX ACL.
 type aclEntry struct {
 	tag, perm uint16
 	id        uint32
@@ -254,7 +264,7 @@ type aclEntry struct {
 const (
 	aclUserObj, aclUser, aclGroupObj, aclGroup, aclMask, aclOther = 1, 2, 4, 8, 16, 32
 
-	nobody = 1<<32 - 1
+	noID = 1<<32 - 1
 )
 
 func aclBytes(entries ...aclEntry) []byte {
@@ -272,13 +282,14 @@ const (
 	aclDefault = "system.posix_acl_default"
 )
 
-// acl(5): lists let in whom they name, as far as the mask allows, and follow chmod.
+// An ACL grants access to named users and groups up to its mask, which chmod updates; see acl(5).
 func TestAccessControlLists(t *testing.T) {
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		a, b, c := w.as(alice), w.as(bob), w.as(carol)
 		a.create("f", 0o640)
-		list := aclBytes(aclEntry{aclUserObj, 6, nobody}, aclEntry{aclUser, 6, uint32(bob.UID)}, aclEntry{aclGroupObj, 4, nobody},
-			aclEntry{aclGroup, 4, uint32(bob.GID)}, aclEntry{aclMask, 6, nobody}, aclEntry{aclOther, 0, nobody})
+		list := aclBytes(aclEntry{aclUserObj, 6, noID}, aclEntry{aclUser, 6, uint32(bob.UID)},
+			aclEntry{aclGroupObj, 4, noID},
+			aclEntry{aclGroup, 4, uint32(bob.GID)}, aclEntry{aclMask, 6, noID}, aclEntry{aclOther, 0, noID})
 		b.call(unix.EPERM, request{Op: "setxattr", Path: "f", Path2: aclAccess, Data: list})
 		a.call(0, request{Op: "setxattr", Path: "f", Path2: aclAccess, Data: list})
 		a.wantMode("f", 0o660) // the group's bits are the mask
@@ -288,8 +299,9 @@ func TestAccessControlLists(t *testing.T) {
 		a.call(0, req("chmod", "f", 0o640))
 		b.call(0, req("access", "f", 4))
 		b.call(unix.EACCES, req("access", "f", 2))
-		if got := a.call(0, request{Op: "getxattr", Path: "f", Path2: aclAccess}); string(got.Data) == string(list) || len(got.Data) != len(list) {
-			t.Errorf("the list does not follow chmod: %x", got.Data)
+		if got := a.call(0, request{Op: "getxattr", Path: "f", Path2: aclAccess}); string(got.Data) == string(list) ||
+			len(got.Data) != len(list) {
+			t.Errorf("chmod did not update the ACL: %x", got.Data)
 		}
 		a.call(unix.EINVAL, request{Op: "setxattr", Path: "f", Path2: aclAccess, Data: list[:len(list)-8]})
 		a.call(unix.EACCES, request{Op: "setxattr", Path: "f", Path2: aclDefault, Data: list})
@@ -299,16 +311,17 @@ func TestAccessControlLists(t *testing.T) {
 	})
 }
 
-// acl(5): what is made in a directory with a default list inherits it in place of the umask.
-func TestDefaultLists(t *testing.T) {
-	everywhere(t, func(w *world) {
+// New inodes inherit the directory's default ACL, which overrides the umask; see acl(5).
+func TestDefaultACLs(t *testing.T) {
+	runBothModes(t, func(w *workspace) {
 		a := w.as(alice)
 		for n := range mounts {
 			w.at(n, alice).call(0, req("umask", "", 0o077))
 		}
 		a.call(0, req("mkdir", "d", 0o755))
-		list := aclBytes(aclEntry{aclUserObj, 7, nobody}, aclEntry{aclUser, 7, uint32(bob.UID)}, aclEntry{aclGroupObj, 5, nobody},
-			aclEntry{aclMask, 7, nobody}, aclEntry{aclOther, 5, nobody})
+		list := aclBytes(aclEntry{aclUserObj, 7, noID}, aclEntry{aclUser, 7, uint32(bob.UID)},
+			aclEntry{aclGroupObj, 5, noID},
+			aclEntry{aclMask, 7, noID}, aclEntry{aclOther, 5, noID})
 		a.call(0, request{Op: "setxattr", Path: "d", Path2: aclDefault, Data: list})
 		a.create("d/f", 0o666)
 		a.call(0, req("mkdir", "d/sub", 0o777))
@@ -321,16 +334,18 @@ func TestDefaultLists(t *testing.T) {
 		a.call(0, req("chmod", "d", 0o755))
 		b.call(0, req("access", "d/f", 6))
 		b.call(unix.EACCES, req("access", "d/sub/f", 4))
-		if got := a.call(0, request{Op: "getxattr", Path: "d/sub", Path2: aclDefault}); string(got.Data) != string(list) {
-			t.Errorf("a directory below has the default list %x", got.Data)
+		if got := a.call(0, request{
+			Op: "getxattr", Path: "d/sub", Path2: aclDefault,
+		}); string(got.Data) != string(list) {
+			t.Errorf("subdirectory has the wrong default ACL: %x", got.Data)
 		}
 		a.call(unix.ENODATA, request{Op: "getxattr", Path: "d/f", Path2: aclDefault})
 	})
 }
 
-// xattr(7): flags, lists, sizes, and who may.
+// TestExtendedAttributes covers the flags, listing, size limits and permissions of xattr(7).
 func TestExtendedAttributes(t *testing.T) {
-	everywhere(t, func(w *world) {
+	runBothModes(t, func(w *workspace) {
 		a, b := w.as(alice), w.as(bob)
 		a.create("f", 0o644)
 		set := func(c *actor, want syscall.Errno, name string, size int, flags int64) {
@@ -361,7 +376,7 @@ func TestExtendedAttributes(t *testing.T) {
 		if got := w.as(root).call(0, req("listxattr", "f")).Names; len(got) != 3 {
 			t.Errorf("attributes %q", got)
 		}
-		if got := a.call(0, req("listxattr", "f")).Names; len(got) != 2 { // not trusted.a, which he cannot read
+		if got := a.call(0, req("listxattr", "f")).Names; len(got) != 2 { // trusted.a is hidden
 			t.Errorf("attributes %q are listed for a user", got)
 		}
 	})

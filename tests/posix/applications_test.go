@@ -13,7 +13,7 @@ import (
 	"dfs/tests/testenv"
 )
 
-func (w *world) shell(node int, script string) string {
+func (w *workspace) shell(node int, script string) string {
 	w.Helper()
 	out, _, err := command(filepath.Join(cluster.mount(node), w.dir), 2*time.Minute, nil, "sh", "-ec", script)
 	if err != nil {
@@ -22,10 +22,10 @@ func (w *world) shell(node int, script string) string {
 	return out
 }
 
-// SQLite at three mounts shares one database: its locks of byte ranges keep the transactions apart.
+// SQLite processes on three mounts share a database, serialized by byte-range locks.
 func TestSQLite(t *testing.T) {
 	testenv.NeedPrograms(t, "sqlite3")
-	w := newWorld(t, true)
+	w := newWorkspace(t, true)
 	const each = 40
 	w.shell(0, `sqlite3 db 'CREATE TABLE sum(n); INSERT INTO sum VALUES(0); CREATE TABLE rows(node, i);'`)
 	var all sync.WaitGroup
@@ -33,7 +33,8 @@ func TestSQLite(t *testing.T) {
 		all.Go(func() {
 			script := ".timeout 60000\n"
 			for i := range each {
-				script += fmt.Sprintf("BEGIN IMMEDIATE; UPDATE sum SET n = n + 1; INSERT INTO rows VALUES(%d, %d); COMMIT;\n", n, i)
+				script += fmt.Sprintf("BEGIN IMMEDIATE; UPDATE sum SET n = n + 1; INSERT INTO rows VALUES(%d, %d); "+
+					"COMMIT;\n", n, i)
 			}
 			cmd := exec.Command("sqlite3", "-bail", "db")
 			cmd.Dir, cmd.Stdin = filepath.Join(cluster.mount(n), w.dir), strings.NewReader(script)
@@ -44,15 +45,16 @@ func TestSQLite(t *testing.T) {
 	}
 	all.Wait()
 	for n := range mounts {
-		got := w.shell(n, `sqlite3 db 'PRAGMA integrity_check; SELECT n FROM sum; SELECT count(*) FROM rows; SELECT count(DISTINCT node*1000+i) FROM rows;'`)
+		got := w.shell(n, `sqlite3 db 'PRAGMA integrity_check; SELECT n FROM sum; SELECT count(*) FROM rows; `+
+			`SELECT count(DISTINCT node*1000+i) FROM rows;'`)
 		if want := fmt.Sprintf("ok\n%d\n%[1]d\n%[1]d\n", mounts*each); got != want {
 			t.Errorf("mount %d: %q, want %q", n+1, got, want)
 		}
 	}
 }
 
-// odd makes a tree with everything that an archive can hold.
-func (w *world) odd() {
+// createMixedTree creates src, with the file types and metadata that an archiver must preserve.
+func (w *workspace) createMixedTree() {
 	w.Helper()
 	w.shell(0, `
 		mkdir -p src/deep/er src/empty && cd src
@@ -67,14 +69,16 @@ func (w *world) odd() {
 	r := w.at(0, root)
 	r.call(0, request{Op: "setxattr", Path: "src/deep/f2", Path2: "user.color", Data: []byte("blue")})
 	r.call(0, request{Op: "setxattr", Path: "src/deep/f2", Path2: "trusted.deep", Data: []byte{0, 1, 2}})
-	list := aclBytes(aclEntry{aclUserObj, 7, nobody}, aclEntry{aclUser, 7, uint32(bob.UID)}, aclEntry{aclGroupObj, 5, nobody},
-		aclEntry{aclMask, 7, nobody}, aclEntry{aclOther, 5, nobody})
+	list := aclBytes(aclEntry{aclUserObj, 7, noID}, aclEntry{aclUser, 7, uint32(bob.UID)},
+		aclEntry{aclGroupObj, 5, noID},
+		aclEntry{aclMask, 7, noID}, aclEntry{aclOther, 5, noID})
 	r.call(0, request{Op: "setxattr", Path: "src/deep", Path2: aclDefault, Data: list})
 	r.call(0, request{Op: "setxattr", Path: "src/deep/f1", Path2: aclAccess, Data: list})
 }
 
-// same says whether two trees are, with links, lists, attributes and times.
-func (w *world) same(a, b string) {
+// wantSameTrees checks on every mount that two trees match, including hard links, ACLs, extended
+// attributes and times.
+func (w *workspace) wantSameTrees(a, b string) {
 	w.Helper()
 	for n := range mounts {
 		if diff := w.shell(n, fmt.Sprintf("rsync -aHAXnci --delete %s/ %s/", a, b)); diff != "" {
@@ -83,39 +87,42 @@ func (w *world) same(a, b string) {
 	}
 }
 
-// rsync -aHAX copies a tree as it is, from mount to mount.
+// rsync -aHAX makes an exact copy of a tree that was written on another mount.
 func TestRsync(t *testing.T) {
 	testenv.NeedPrograms(t, "rsync")
-	w := newWorld(t, true)
-	w.odd()
+	w := newWorkspace(t, true)
+	w.createMixedTree()
 	w.shell(1, "rsync -aHAXS src/ copy/")
-	w.same("src", "copy")
+	w.wantSameTrees("src", "copy")
 	if st := w.as(root).stat("copy/hard"); st.Nlink != 3 {
 		t.Errorf("%d hard links", st.Nlink)
 	}
 }
 
-// tar keeps a tree with its attributes; so does cp -a.
+// tar and cp -a preserve a tree and its metadata.
 func TestTar(t *testing.T) {
 	testenv.NeedPrograms(t, "rsync", "tar")
-	w := newWorld(t, true)
-	w.odd()
+	w := newWorkspace(t, true)
+	w.createMixedTree()
 	w.shell(1, "tar --xattrs --xattrs-include='*' --acls -S -C src -cf a.tar .")
 	w.shell(2, "mkdir out && tar --xattrs --xattrs-include='*' --acls -C out -xpf a.tar && cp -a src again")
-	w.same("src", "out")
-	w.same("src", "again")
+	w.wantSameTrees("src", "out")
+	w.wantSameTrees("src", "again")
 	if st := w.as(root).stat("again/sparse"); st.Blocks > 1000 {
 		t.Errorf("the copy of a sparse file takes %d blocks", st.Blocks)
 	}
 }
 
-// What compilers and editors do: build in the mount, replace files by renaming.
+// go build works on a mount, with sources that another mount renamed into place.
 func TestBuild(t *testing.T) {
 	testenv.NeedPrograms(t, "go")
-	w := newWorld(t, true)
+	w := newWorkspace(t, true)
 	dir := filepath.Join(cluster.mount(0), w.dir)
 	w.shell(0, "mkdir tmp")
-	env := []string{"TMPDIR=" + filepath.Join(dir, "tmp"), "GOCACHE=" + filepath.Join(dir, "cache"), "CGO_ENABLED=0", "GOFLAGS=-buildvcs=false"}
+	env := []string{
+		"TMPDIR=" + filepath.Join(dir, "tmp"), "GOCACHE=" + filepath.Join(dir, "cache"), "CGO_ENABLED=0",
+		"GOFLAGS=-buildvcs=false",
+	}
 	for name, text := range map[string]string{
 		"go.mod":  "module hello\n\ngo 1.24\n",
 		"main.go": "package main\n\nimport \"os\"\n\nfunc main() { os.Stdout.WriteString(\"hello\\n\") }\n",
@@ -126,16 +133,16 @@ func TestBuild(t *testing.T) {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	if out := w.shell(2, "./hello"); out != "hello\n" {
-		t.Errorf("the program says %q", out)
+		t.Errorf("program printed %q", out)
 	}
 	if _, err := os.Stat(filepath.Join(dir, "cache")); err != nil {
 		t.Error(err)
 	}
 }
 
-// sources makes a C project: a program of many modules, of which each includes the header of the one before, and a Makefile that
-// knows which.
-func (w *world) sources(modules int) {
+// createCProject writes a C program in which each module includes the previous module's header, and
+// a Makefile that tracks these dependencies.
+func (w *workspace) createCProject(modules int) {
 	w.Helper()
 	objects, files := "objects =", map[string]string{}
 	for m := range modules {
@@ -166,20 +173,21 @@ clean:
 	}
 }
 
-// make in a C project goes by the times of files: what was built at one mount is up to date at another, and what is changed at
-// one is built again at the other, no more and no less.
+// Modification times are consistent enough for make: a build on one mount is up to date on the
+// others, and a remote edit rebuilds exactly the affected modules.
 func TestMake(t *testing.T) {
 	testenv.NeedPrograms(t, "make", "cc")
-	w := newWorld(t, true)
+	w := newWorkspace(t, true)
 	const modules = 12
-	w.sources(modules)
+	w.createCProject(modules)
 	compiled := func(node int) int { return strings.Count(w.shell(node, "make -j2"), " -c ") }
 	if n := compiled(0); n != modules {
-		t.Errorf("%d of %d modules were compiled at first", n, modules)
+		t.Errorf("initial build compiled %d of %d modules", n, modules)
 	}
 	for n := range mounts {
-		if out := w.shell(n, "make; ./program"); !strings.Contains(out, "up to date") || !strings.HasSuffix(out, fmt.Sprintf("\n%d\n", modules)) {
-			t.Errorf("mount %d: what is built is not up to date: %s", n+1, out)
+		if out := w.shell(n, "make; ./program"); !strings.Contains(out, "up to date") ||
+			!strings.HasSuffix(out, fmt.Sprintf("\n%d\n", modules)) {
+			t.Errorf("mount %d: build is not up to date: %s", n+1, out)
 		}
 	}
 	for round := range 6 {
@@ -193,7 +201,7 @@ func TestMake(t *testing.T) {
 	want := modules - 6 + 600 + 15
 	for n := range mounts {
 		if out := w.shell(n, "make -q && ./program"); out != fmt.Sprintln(want) {
-			t.Errorf("mount %d: the program says %q, want %d", n+1, out, want)
+			t.Errorf("mount %d: program printed %q, want %d", n+1, out, want)
 		}
 	}
 	w.shell(2, "make clean")
@@ -202,15 +210,18 @@ func TestMake(t *testing.T) {
 	}
 }
 
-// Clones of a repository, each at another mount, push to it at once: git's locks and renames let one through at a time, and the
-// others fetch, rebase and try again.
+// Clones on different mounts push to one repository concurrently. Git's lock files serialize the
+// pushes, and the losers rebase and retry.
 func TestGitPushes(t *testing.T) {
 	testenv.NeedPrograms(t, "git")
-	w := newWorld(t, true)
+	w := newWorkspace(t, true)
 	const each = 4
-	git := `export GIT_CONFIG_COUNT=3 GIT_CONFIG_KEY_0=user.name GIT_CONFIG_VALUE_0=x GIT_CONFIG_KEY_1=user.email GIT_CONFIG_VALUE_1=x@x GIT_CONFIG_KEY_2=init.defaultBranch GIT_CONFIG_VALUE_2=main
+	git := `export GIT_CONFIG_COUNT=3 GIT_CONFIG_KEY_0=user.name GIT_CONFIG_VALUE_0=x
+export GIT_CONFIG_KEY_1=user.email GIT_CONFIG_VALUE_1=x@x
+export GIT_CONFIG_KEY_2=init.defaultBranch GIT_CONFIG_VALUE_2=main
 `
-	w.shell(0, git+"git init -q --bare all.git; git clone -q all.git first 2>/dev/null; cd first; git commit -q --allow-empty -m first; git push -q origin HEAD")
+	w.shell(0, git+"git init -q --bare all.git; git clone -q all.git first 2>/dev/null; cd first; "+
+		"git commit -q --allow-empty -m first; git push -q origin HEAD")
 	var all sync.WaitGroup
 	for n := range mounts {
 		all.Go(func() {
@@ -228,18 +239,22 @@ until git push -q origin HEAD 2>/dev/null; do git fetch -q; git rebase -q origin
 	}
 	all.Wait()
 	for n := range mounts {
-		out := w.shell(n, git+fmt.Sprintf("git -C all.git fsck --strict 2>&1; git -C all.git rev-list --count main; git clone -q all.git last%d; ls last%[1]d | wc -l", n))
-		if want := fmt.Sprintf("%d\n%d\n", 1+mounts*each, mounts*each); !strings.HasSuffix(out, want) || strings.Contains(out, "error") || strings.Contains(out, "missing") {
+		out := w.shell(n, git+fmt.Sprintf("git -C all.git fsck --strict 2>&1; git -C all.git rev-list --count main; "+
+			"git clone -q all.git last%d; ls last%[1]d | wc -l", n))
+		if want := fmt.Sprintf("%d\n%d\n", 1+mounts*each, mounts*each); !strings.HasSuffix(out, want) ||
+			strings.Contains(out, "error") || strings.Contains(out, "missing") {
 			t.Errorf("mount %d: %s, want %s", n+1, out, want)
 		}
 	}
 }
 
-// find and du see the same tree at every mount; cp --reflink=auto copies within it.
+// find and du see the same tree on every mount, and cp --reflink=auto works.
 func TestFindAndDu(t *testing.T) {
-	w := newWorld(t, true)
-	w.shell(0, "mkdir -p src/d/empty; for i in 1 2 3; do head -c 40000 /dev/zero | tr '\\0' $i > src/d/f$i; done; ln src/d/f1 src/hard; truncate -s 50M src/sparse")
-	w.shell(1, "cp -a --reflink=auto src/d/f2 src/copy; chmod 600 src/copy; touch -d '1 hour ago' src/d/f3; ln -s d src/link")
+	w := newWorkspace(t, true)
+	w.shell(0, "mkdir -p src/d/empty; for i in 1 2 3; do head -c 40000 /dev/zero | tr '\\0' $i > src/d/f$i; done; "+
+		"ln src/d/f1 src/hard; truncate -s 50M src/sparse")
+	w.shell(1, "cp -a --reflink=auto src/d/f2 src/copy; chmod 600 src/copy; touch -d '1 hour ago' src/d/f3; "+
+		"ln -s d src/link")
 	for n := range mounts {
 		for script, want := range map[string]string{
 			"find src -samefile src/hard | sort":      "src/d/f1\nsrc/hard\n",
@@ -255,20 +270,22 @@ func TestFindAndDu(t *testing.T) {
 			}
 		}
 		var used, apparent int
-		if _, err := fmt.Sscan(w.shell(n, "du -s --block-size=1 src; du -s --apparent-size --block-size=1 src"), &used, new(string), &apparent); err != nil {
+		if _, err := fmt.Sscan(w.shell(n, "du -s --block-size=1 src; du -s --apparent-size --block-size=1 src"), &used,
+			new(string), &apparent); err != nil {
 			t.Fatal(err)
 		}
-		// Four files of 40,000 bytes, one of which has two names, the hole, and what directories are said to have.
+		// Expect four files of 40,000 bytes plus directories. The hard link and the hole use no
+		// space.
 		if used < 4*40000 || used > 4*40000+8*8192 || apparent < 50<<20 {
-			t.Errorf("mount %d: du says that %d bytes are used, and %d apparent", n+1, used, apparent)
+			t.Errorf("mount %d: du reports %d bytes used, %d apparent", n+1, used, apparent)
 		}
 	}
 }
 
-// vim keeps a swap file while it edits, by which a vim at another mount knows that somebody does, and writes by renaming.
+// vim can save by renaming, and its swap file is visible on other mounts during an edit.
 func TestVim(t *testing.T) {
 	testenv.NeedPrograms(t, "vim")
-	w := newWorld(t, true)
+	w := newWorkspace(t, true)
 	w.shell(0, "echo one > text; ls -i text > before")
 	vim := "vim -es -u NONE -N "
 	w.shell(1, vim+`-c 'set backup backupskip= backupcopy=no' -c 's/one/two/' -c 'wq' text`)
@@ -277,9 +294,10 @@ func TestVim(t *testing.T) {
 			t.Errorf("mount %d: after an edit: %q", n+1, got)
 		}
 	}
-	script := fmt.Sprintf("-c 'set directory=.' -c 'edit text' -c 's/two/three/' -c 'preserve' -c '!ls -A %s/%s | grep swp > %[1]s/%[2]s/seen' -c 'wq'", cluster.mount(2), w.dir)
+	script := fmt.Sprintf("-c 'set directory=.' -c 'edit text' -c 's/two/three/' -c 'preserve' "+
+		"-c '!ls -A %s/%s | grep swp > %[1]s/%[2]s/seen' -c 'wq'", cluster.mount(2), w.dir)
 	w.shell(0, vim+script)
 	if got := w.shell(1, "cat seen text; ls -A | grep swp || true"); got != ".text.swp\nthree\n" {
-		t.Errorf("while it is edited another mount shows, and in the end there is: %q", got)
+		t.Errorf("swap files seen remotely, final text and leftover swap files: %q", got)
 	}
 }

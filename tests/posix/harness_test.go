@@ -36,37 +36,37 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// theCluster is the one that all tests share; the first that needs it starts it.
-type theCluster struct {
+// testCluster is the cluster that all tests share. It starts on first use.
+type testCluster struct {
 	once   sync.Once
 	err    error
 	binary string
-	dir    string // holds the nodes and the mounts, and may be entered by all
-	count  int    // of directories that were made in it
+	dir    string // world-accessible parent of the nodes and mounts
+	count  int    // number of test directories created
 	guard  *exec.Cmd
-	alive  io.Closer // the guard waits for its end
+	alive  io.Closer // the guard's stdin; closing it triggers cleanup
 }
 
-var cluster theCluster
+var cluster testCluster
 
 const mounts = 3
 
-// A cluster may also have nodes at which nothing is done, and that keep what the first three do not.
+// Nodes beyond the third get no system calls, but store data that the others must read remotely.
 var (
-	nodesFlag    = flag.Int("nodes", mounts, "nodes of the cluster; the tests use three of them")
-	replicasFlag = flag.Int("replicas", 3, "how many of them keep the data of a file")
+	nodesFlag    = flag.Int("nodes", mounts, "cluster size; the tests use the first three mounts")
+	replicasFlag = flag.Int("replicas", 3, "number of replicas of file data")
 )
 
-// mount returns the mount of a node, from 0.
-func (c *theCluster) mount(node int) string {
+// mount returns the mount point of a node. Nodes are numbered from 0.
+func (c *testCluster) mount(node int) string {
 	return filepath.Join(c.dir, "c", fmt.Sprint("mnt", node+1))
 }
 
-// start starts three nodes; tests are skipped where nothing can be mounted.
-func (c *theCluster) start(t testing.TB) {
+// start starts the cluster if it is not running yet. It requires root.
+func (c *testCluster) start(t testing.TB) {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		testenv.Unavailable(t, "needs root: to mount, and to be other users")
+		testenv.Unavailable(t, "needs root to mount and to switch users")
 	}
 	c.once.Do(func() { c.err = c.begin() })
 	if c.err != nil {
@@ -74,7 +74,7 @@ func (c *theCluster) start(t testing.TB) {
 	}
 }
 
-func (c *theCluster) begin() error {
+func (c *testCluster) begin() error {
 	dir, err := os.MkdirTemp("", "dfs-posix")
 	if err != nil {
 		return err
@@ -92,16 +92,17 @@ func (c *theCluster) begin() error {
 	return c.startNodes("c")
 }
 
-// startNodes makes a cluster in a directory of that name.
-func (c *theCluster) startNodes(name string) error {
-	return c.dfs("dev", "start", filepath.Join(c.dir, name), "--nodes", fmt.Sprint(*nodesFlag), "--replicas", fmt.Sprint(*replicasFlag))
+// startNodes starts a cluster in the subdirectory name.
+func (c *testCluster) startNodes(name string) error {
+	return c.dfs("dev", "start", filepath.Join(c.dir, name), "--nodes", fmt.Sprint(*nodesFlag), "--replicas",
+		fmt.Sprint(*replicasFlag))
 }
 
-// guardVariable makes a process of this binary the guard of a cluster.
+// guardVariable is the environment variable that makes the test binary run guard on a directory.
 const guardVariable = "DFS_TEST_GUARD"
 
-// startGuard starts a process that stops the nodes when this one ends, however it ends (PX1).
-func (c *theCluster) startGuard() error {
+// startGuard starts a process that stops the nodes when the test process exits or crashes (PX1).
+func (c *testCluster) startGuard() error {
 	c.guard = exec.Command(os.Args[0])
 	c.guard.Env = append(os.Environ(), guardVariable+"="+c.dir, "DFS_BINARY="+c.binary)
 	c.guard.Stderr = os.Stderr
@@ -113,11 +114,11 @@ func (c *theCluster) startGuard() error {
 	return c.guard.Start()
 }
 
-// guard waits until its parent has ended, and cleans up.
+// guard waits for its standard input to close, then stops the clusters in dir and removes it.
 func guard(dir string) int {
 	_, _ = io.Copy(io.Discard, os.Stdin)
-	c := theCluster{binary: os.Getenv("DFS_BINARY"), dir: dir}
-	// A test may have made another cluster beside the one that all share.
+	c := testCluster{binary: os.Getenv("DFS_BINARY"), dir: dir}
+	// A test may have started a second cluster.
 	all, err := filepath.Glob(filepath.Join(dir, "*", "node1"))
 	for _, node := range all {
 		err = errors.Join(err, c.dfs("dev", "stop", filepath.Dir(node)))
@@ -132,7 +133,7 @@ func guard(dir string) int {
 	return 0
 }
 
-func (c *theCluster) dfs(args ...string) error {
+func (c *testCluster) dfs(args ...string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	if out, err := exec.CommandContext(ctx, c.binary, args...).CombinedOutput(); err != nil {
@@ -141,30 +142,30 @@ func (c *theCluster) dfs(args ...string) error {
 	return nil
 }
 
-// stop ends the nodes and removes everything (PX1).
-func (c *theCluster) stop() error {
-	if c.guard == nil { // there is a directory at most
+// stop stops the nodes and removes their files (PX1).
+func (c *testCluster) stop() error {
+	if c.guard == nil { // no node was started
 		return os.RemoveAll(c.dir)
 	}
 	c.alive.Close()
 	return c.guard.Wait()
 }
 
-// world is a fresh directory in the filesystem, and the agents that work in it.
-type world struct {
+// workspace is a test's directory in the filesystem, with the agents that run in it.
+type workspace struct {
 	testing.TB
-	dir    string // its name at each mount
-	spread bool   // each call is made at the next mount
-	turn   int
-	agents map[string]*agent
+	dir       string // path relative to the mount point
+	spread    bool   // rotate calls through the mounts
+	nextMount int
+	agents    map[string]*agent
 }
 
-// newWorld makes a directory that everybody may change.
-func newWorld(t testing.TB, spread bool) *world {
+// newWorkspace creates a world-writable test directory.
+func newWorkspace(t testing.TB, spread bool) *workspace {
 	t.Helper()
 	cluster.start(t)
 	cluster.count++
-	w := &world{TB: t, dir: fmt.Sprint("w", cluster.count), spread: spread, agents: map[string]*agent{}}
+	w := &workspace{TB: t, dir: fmt.Sprint("w", cluster.count), spread: spread, agents: map[string]*agent{}}
 	if err := os.Mkdir(filepath.Join(cluster.mount(0), w.dir), 0o777); err != nil {
 		t.Fatal(err)
 	}
@@ -176,30 +177,31 @@ func newWorld(t testing.TB, spread bool) *world {
 			a.stop()
 		}
 		if t.Failed() {
-			w.logs()
+			w.dumpLogs()
 		}
 	})
 	return w
 }
 
-// logs shows how the logs of the nodes end.
-func (w *world) logs() {
+// dumpLogs prints the tail of each node's log if it contains an error.
+func (w *workspace) dumpLogs() {
 	for n := range mounts {
 		b, _ := os.ReadFile(filepath.Join(cluster.dir, "c", fmt.Sprint("node", n+1), "log"))
-		if b = b[max(0, len(b)-1500):]; strings.Contains(string(b), "level=ERROR") {
+		b = b[max(0, len(b)-1500):]
+		if strings.Contains(string(b), "level=ERROR") {
 			w.Logf("log of node %d ends with:\n%s", n+1, b)
 		}
 	}
 }
 
-// everywhere runs a test at one mount, and then with its calls spread over three.
-func everywhere(t *testing.T, test func(w *world)) {
-	t.Run("one", func(t *testing.T) { test(newWorld(t, false)) })
-	t.Run("spread", func(t *testing.T) { test(newWorld(t, true)) })
+// runBothModes runs a test on one mount, and then with its calls spread over three.
+func runBothModes(t *testing.T, test func(w *workspace)) {
+	t.Run("one", func(t *testing.T) { test(newWorkspace(t, false)) })
+	t.Run("spread", func(t *testing.T) { test(newWorkspace(t, true)) })
 }
 
-// at returns the agent of a user at a mount.
-func (w *world) at(node int, u user) *actor {
+// at returns an actor bound to the shared agent of u on a node's mount.
+func (w *workspace) at(node int, u user) *actor {
 	w.Helper()
 	key := fmt.Sprint(node, u)
 	if w.agents[key] == nil {
@@ -208,57 +210,57 @@ func (w *world) at(node int, u user) *actor {
 	return &actor{w: w, u: u, agent: w.agents[key]}
 }
 
-// another returns one more process of a user at a mount.
-func (w *world) another(node int, u user) *actor {
+// spawn is like at, but always starts a new agent.
+func (w *workspace) spawn(node int, u user) *actor {
 	w.Helper()
 	a := startAgent(w, u, filepath.Join(cluster.mount(node), w.dir))
 	w.agents[fmt.Sprint("another", len(w.agents))] = a
 	return &actor{w: w, u: u, agent: a}
 }
 
-// as returns a user at no mount in particular.
-func (w *world) as(u user) *actor { return &actor{w: w, u: u} }
+// as returns an actor for u that is not bound to a mount.
+func (w *workspace) as(u user) *actor { return &actor{w: w, u: u} }
 
-// actor is a user who makes calls, in one process or, if agent is nil, wherever it is the turn.
+// actor makes system calls as one user. If agent is nil, the workspace picks a mount for each call.
 type actor struct {
-	w     *world
+	w     *workspace
 	u     user
 	agent *agent
 }
 
-// process returns who makes the next call.
+// process returns the agent for the next call.
 func (c *actor) process() *agent {
 	if c.agent != nil {
 		return c.agent
 	}
 	node := 0
 	if c.w.spread {
-		node = c.w.turn % mounts
-		c.w.turn++
+		node = c.w.nextMount % mounts
+		c.w.nextMount++
 	}
 	return c.w.at(node, c.u).agent
 }
 
 func (c *actor) do(r request) reply { return c.process().do(r) }
 
-// file is a descriptor, with the process that has it.
+// file is a file descriptor in an agent.
 type file struct {
 	*agent
-	w  *world
+	w  *workspace
 	fd int
 }
 
-// call makes a call whose outcome is given: 0 or an error.
+// call executes r and fails the test unless the errno is want (0 for success).
 func (c *actor) call(want syscall.Errno, r request) reply {
 	c.w.Helper()
 	got := c.do(r)
 	if got.Errno != want {
-		c.w.Fatalf("%s: got %v, want %v", show(r), name(got.Errno), name(want))
+		c.w.Fatalf("%s: got %v, want %v", show(r), errnoName(got.Errno), errnoName(want))
 	}
 	return got
 }
 
-func name(e syscall.Errno) string {
+func errnoName(e syscall.Errno) string {
 	if e == 0 {
 		return "success"
 	}
@@ -275,32 +277,32 @@ func show(r request) string {
 	return fmt.Sprintf("%s(%q %q fd=%d %#o %d %d, %d bytes)", r.Op, r.Path, r.Path2, r.FD, r.A, r.B, r.C, len(r.Data))
 }
 
-// open opens a file, which must work.
+// open opens a file or fails the test.
 func (c *actor) open(path string, flags int, mode uint32) *file {
 	c.w.Helper()
 	p := c.process()
 	r := request{Op: "open", Path: path, A: int64(flags), B: int64(mode)}
 	got := p.do(r)
 	if got.Errno != 0 {
-		c.w.Fatalf("%s: %v", show(r), name(got.Errno))
+		c.w.Fatalf("%s: %v", show(r), errnoName(got.Errno))
 	}
 	return &file{agent: p, w: c.w, fd: int(got.N)}
 }
 
-// call makes a call on the descriptor.
+// call is like actor.call, for a request on the descriptor.
 func (f *file) call(want syscall.Errno, r request) reply {
 	f.w.Helper()
 	r.FD = f.fd
 	got := f.agent.do(r)
 	if got.Errno != want {
-		f.w.Fatalf("%s: got %v, want %v", show(r), name(got.Errno), name(want))
+		f.w.Fatalf("%s: got %v, want %v", show(r), errnoName(got.Errno), errnoName(want))
 	}
 	return got
 }
 
 func (f *file) close() { f.w.Helper(); f.call(0, request{Op: "close"}) }
 
-// stat returns the attributes of a name, as seen from wherever it is the turn.
+// stat returns the attributes of path without following a final symlink.
 func (c *actor) stat(path string) unix.Statx_t {
 	c.w.Helper()
 	return c.call(0, request{Op: "stat", Path: path}).Stat

@@ -12,21 +12,23 @@ import (
 	"testing"
 )
 
-var crowdFlag = flag.Int("crowd", 300, "changes of a file that several read at another mount")
+var crowdFlag = flag.Int("crowd", 300, "number of changes that TestCoherenceWithReaders verifies")
 
-// Who reads after a change was acknowledged sees it, though others at the same mount ask for the file's attributes all the
-// time: the kernel ignores some of the answers.
-func TestCoherenceInACrowd(t *testing.T) {
-	w := newWorld(t, true)
+// A read sees every acknowledged change even while other threads on its mount keep requesting the
+// file's attributes, which makes the kernel discard some GETATTR replies.
+func TestCoherenceWithReaders(t *testing.T) {
+	w := newWorkspace(t, true)
 	at := func(node int) string { return filepath.Join(cluster.mount(node), w.dir, "f") }
-	if got := w.at(1, root).call(0, request{Op: "crowd", Path: at(0), Path2: at(1), A: int64(*crowdFlag)}); len(got.Data) > 0 {
+	got := w.at(1, root).call(0, request{Op: "readers", Path: at(0), Path2: at(1), A: int64(*crowdFlag)})
+	if len(got.Data) > 0 {
 		t.Fatal(string(got.Data))
 	}
 }
 
-// crowd changes a file by one path, and reads it by another while others read it too. Most changes keep its size; some make
-// it longer, and some empty it first.
-func crowd(from, to string, changes int) error {
+// checkWithReaders repeatedly changes a file through the path from and verifies it through the path
+// to, with readers running in the background. Most changes preserve the size, some extend the file,
+// and some truncate it first.
+func checkWithReaders(from, to string, changes int) error {
 	if err := os.WriteFile(from, make([]byte, 100), 0o644); err != nil {
 		return err
 	}
@@ -60,13 +62,14 @@ func crowd(from, to string, changes int) error {
 			return err
 		}
 		if n, _ := f.ReadAt(got, 0); n < len(text) || string(got[:len(text)]) != string(text) {
-			return fmt.Errorf("change %d: %d bytes that begin with change %d, want %d", i, n, binary.NativeEndian.Uint64(got), len(text))
+			return fmt.Errorf("change %d: read %d bytes from change %d, want %d bytes", i, n,
+				binary.NativeEndian.Uint64(got), len(text))
 		}
 	}
 	return nil
 }
 
-// rewrite changes a file's contents in place.
+// rewrite overwrites a file in place, truncating it first if empty is set.
 func rewrite(path string, text []byte, empty bool) error {
 	flags := os.O_WRONLY
 	if empty {
