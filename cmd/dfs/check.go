@@ -47,7 +47,7 @@ func (e *env) check(data string, logOnly bool) (err error) {
 			err = closing
 		}
 	}()
-	id, cluster := i.Whose()
+	id, cluster := i.Identity()
 	e.print("data of node %d of cluster %s\n", id, cluster)
 	var records, bytes int64
 	var last node.Entry
@@ -71,7 +71,7 @@ func (e *env) check(data string, logOnly bool) (err error) {
 		return nil
 	}
 	problems := 0
-	if err := i.State(func(problem string) {
+	if err := i.CheckState(func(problem string) {
 		problems++
 		e.print("index: %s\n", problem)
 	}); err != nil {

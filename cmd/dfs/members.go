@@ -171,8 +171,8 @@ network partition. Add new machines with dfs token create and dfs join.`,
 			if err != nil {
 				return err
 			}
-			e.say("node %d has all changes up to %v; the cluster is now %s", r.Node, r.Upto, ids.Names(r.Left))
-			if r.ByHand {
+			e.say("node %d has all changes up to %v; the cluster is now %s", r.Node, r.Upto, ids.Names(r.Remaining))
+			if r.Static {
 				e.say("remove the lost nodes from peers in its configuration")
 			}
 			e.say("start it with: dfs node --data %s", hint.Quote(data))

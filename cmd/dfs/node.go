@@ -157,7 +157,7 @@ func (f *nodeFlags) apply(set *pflag.FlagSet, c *node.Config) error {
 // serve runs a node until ctx is cancelled, which is a normal exit.
 func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error {
 	if e.printFingerprint {
-		fingerprint, err := node.Succession(c)
+		fingerprint, err := node.UpgradeFingerprint(c)
 		e.print("%s", fingerprint)
 		return err
 	}
@@ -168,7 +168,7 @@ func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error 
 	}
 	ready := false
 	options := node.Options{
-		Program: binaryVersion(), Reload: e.reload(ctx, c), Estate: state, Watchdog: true,
+		Program: binaryVersion(), Reload: e.reload(ctx, c), UpgradeState: state, Watchdog: true,
 		Logger: func(level slog.Level) *slog.Logger {
 			return slog.New(slog.NewTextHandler(e.stderr, &slog.HandlerOptions{Level: level}))
 		},

@@ -124,9 +124,9 @@ func (e *env) reload(ctx context.Context, c node.Config) *node.Reload {
 				why, _, _ := strings.Cut(strings.TrimPrefix(stderr.String(), devcluster.ErrorPrefix), "\n")
 				return errs.New(errs.NotSupported, "%s cannot take over: %v: %s", path, err, why)
 			}
-			return node.CheckSuccession(c, string(fingerprint))
+			return node.CheckUpgradeFingerprint(c, string(fingerprint))
 		},
-		Exec: func(state *node.Estate) error {
+		Exec: func(state *node.UpgradeState) error {
 			path, err := executable()
 			if err != nil {
 				return err
@@ -156,7 +156,7 @@ func unsetPWDAfterReload() {
 }
 
 // inheritedState returns the upgrade state from the previous binary, or nil on a normal start.
-func inheritedState() (*node.Estate, error) {
+func inheritedState() (*node.UpgradeState, error) {
 	text, ok := os.LookupEnv(upgradeStateVariable)
 	if !ok {
 		return nil, nil

@@ -53,7 +53,7 @@ func TestStopBeforeExec(t *testing.T) {
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	stop()
-	if err := (&env{stderr: t.Output()}).reload(ctx, node.Config{}).Exec(&node.Estate{}); !errors.Is(err, context.Canceled) {
+	if err := (&env{stderr: t.Output()}).reload(ctx, node.Config{}).Exec(&node.UpgradeState{}); !errors.Is(err, context.Canceled) {
 		t.Error(err)
 	}
 }

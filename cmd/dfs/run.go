@@ -71,7 +71,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	root.SetOut(out)
 	root.SetErr(stderr)
 	cmd, err := root.ExecuteContextC(ctx)
-	if cmd.Name() != "node" && errors.As(err, new(node.Mistakes)) {
+	if cmd.Name() != "node" && errors.As(err, new(node.ValidationErrors)) {
 		err = hint.Add(err, "%s --help", cmd.CommandPath()) // the default hint refers to dfs node
 	}
 	if lost := out.close(); lost != nil {
@@ -112,7 +112,7 @@ type refused struct{ error }
 func (r refused) Unwrap() error { return r.error }
 
 func exitCode(err error) int {
-	var mistakes node.Mistakes
+	var mistakes node.ValidationErrors
 	switch {
 	case err == nil:
 		return exitOK
@@ -122,7 +122,7 @@ func exitCode(err error) int {
 		return exitNotRunning
 	case errors.Is(err, errs.Corrupt):
 		return exitCorrupt
-	case errors.As(err, new(node.NotMember)):
+	case errors.As(err, new(node.NotMemberError)):
 		return exitNotMember
 	case errors.As(err, new(refused)):
 		return exitRefused

@@ -157,7 +157,7 @@ func (c *Cluster) checkEmpty() error {
 // plan validates o and builds the node configurations in memory.
 func (c *Cluster) plan(o Options) error {
 	if o.Nodes < 1 || o.Nodes > MaxNodes {
-		return node.Mistakes{fmt.Sprintf("nodes: %d is not between 1 and %d", o.Nodes, MaxNodes)}
+		return node.ValidationErrors{fmt.Sprintf("nodes: %d is not between 1 and %d", o.Nodes, MaxNodes)}
 	}
 	name := make([]byte, 4)
 	rand.Read(name)

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// machine has clocks that a test sets; monotonic stands still while it sleeps.
+// machine simulates the three clocks. The monotonic one stops during a suspend.
 type machine struct {
 	wall, monotonic, boot time.Duration
-	asked                 int // for boot
+	asked                 int // reads of the boot clock
 }
 
 func (m *machine) run(d time.Duration) {
@@ -23,16 +23,16 @@ func (m *machine) clock() *bootClock {
 	}
 }
 
-func TestBootClockGoesOnWhileTheMachineSleeps(t *testing.T) {
+func TestBootClockAdvancesDuringSuspend(t *testing.T) {
 	m := &machine{wall: 1e18, monotonic: 5 * time.Second, boot: time.Hour}
 	c := m.clock()
 	check := func(what string, asked int) {
 		t.Helper()
 		if got := c.now(); got != m.boot {
-			t.Errorf("%s: %v since the start, want %v", what, got, m.boot)
+			t.Errorf("%s: got %v, want %v", what, got, m.boot)
 		}
 		if m.asked != asked {
-			t.Errorf("%s: the kernel was asked %d times, want %d", what, m.asked, asked)
+			t.Errorf("%s: %d reads of CLOCK_BOOTTIME, want %d", what, m.asked, asked)
 		}
 	}
 	check("at first", 1)
@@ -50,18 +50,18 @@ func TestBootClockDoesNotFollowTheWallClock(t *testing.T) {
 	before := c.now()
 	for _, step := range []time.Duration{-time.Hour, time.Hour, time.Microsecond} {
 		m.wall += step
-		m.boot += 50 * time.Microsecond // what passes between two readings
+		m.boot += 50 * time.Microsecond // measurement jitter
 		if got := c.now(); got != before {
-			t.Errorf("the wall clock was set by %v, and %v since the start became %v", step, before, got)
+			t.Errorf("a wall clock step of %v moved the boot clock from %v to %v", step, before, got)
 		}
 	}
 }
 
-func TestBootClockIsTheKernels(t *testing.T) {
+func TestBootClockMatchesKernel(t *testing.T) {
 	before := readBootTime()
 	got := sinceBoot()
-	if after := readBootTime(); got < before-agree || got > after+agree {
-		t.Errorf("%v since the start, the kernel says %v to %v", got, before, after)
+	if after := readBootTime(); got < before-clockTolerance || got > after+clockTolerance {
+		t.Errorf("got %v, want between %v and %v", got, before, after)
 	}
 }
 

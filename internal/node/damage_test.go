@@ -2,14 +2,21 @@ package node
 
 import (
 	"bytes"
+	"context"
+	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"reflect"
 	"strings"
 	"testing"
+	"time"
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
+	"dfs/internal/identity"
+	"dfs/internal/index"
+	"dfs/tests/testenv"
 )
 
 // eachTruncation calls check with the file cut at every length before the end of the last
@@ -36,7 +43,7 @@ func eachTruncation(t *testing.T, path, upTo string, check func(content []byte))
 func TestDamagedIdentityAndKeys(t *testing.T) {
 	c := newMovingCluster(t, 1)
 	check := func(suggestion string) {
-		for name, upTo := range map[string]string{identityName: "'", filepath.Join(keysName, nodeCrtName): "-----BEGIN"} {
+		for name, upTo := range map[string]string{"identity": "'", filepath.Join("keys", "node.crt"): "-----BEGIN"} {
 			eachTruncation(t, filepath.Join(c.config[1].Data, name), upTo, func(content []byte) {
 				err := Run(t.Context(), *c.config[1], Options{Ready: func(Config) { t.Fatalf("serves with %q", content) }})
 				if errs.KindOf(err) != errs.Corrupt || !strings.Contains(err.Error(), filepath.Base(name)) ||
@@ -58,17 +65,213 @@ func TestDamagedIdentityAndKeys(t *testing.T) {
 
 // The suggestion for a damaged configuration contains one that works.
 func TestDamagedConfig(t *testing.T) {
-	made, err := Join(t.Context(), newDoorman(t, "photos").token(t, 0), joiner(t))
-	if err != nil {
-		t.Fatal(err)
-	}
-	data := made.Config.Data
-	eachTruncation(t, filepath.Join(data, ConfigName), made.Config.Listen+"'", func(content []byte) {
+	cluster := newMovingCluster(t, 1)
+	joined := *cluster.config[cluster.join()]
+	want := Config{Cluster: joined.Cluster, ID: joined.ID, Listen: joined.Listen, Data: joined.Data}
+	data := joined.Data
+	eachTruncation(t, filepath.Join(data, ConfigName), joined.Listen+"'", func(content []byte) {
 		_, err := LoadConfig("", data, func(c *Config) error { c.Data = data; return nil })
 		_, settings, _ := strings.Cut(hint.Of(err), "\n")
 		suggested, _ := ParseConfig([]byte(settings))
-		if err == nil || !strings.Contains(err.Error(), ConfigName) || !reflect.DeepEqual(suggested, forFile(made.Config)) {
+		if err == nil || !strings.Contains(err.Error(), ConfigName) || !reflect.DeepEqual(suggested, want) {
 			t.Fatalf("%q: got %v, suggestion %q", content, err, hint.Of(err))
 		}
 	})
+}
+
+// The error for a damaged or missing key names the file and has a hint.
+func TestDamagedKeys(t *testing.T) {
+	c := Config{Data: filepath.Join(t.TempDir(), "data"), Listen: testenv.FreeAddress(t)}
+	made, err := Init(c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"authority.crt", "authority.key", "node.crt", "node.key"} {
+		path := filepath.Join(c.Data, "keys", name)
+		whole, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, broken := range []string{"", "x", string(whole[:len(whole)/2]), string(whole) + string(whole)} {
+			if err := os.WriteFile(path, []byte(broken), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := loadCredentials(c.Data, time.Now); errs.KindOf(err) != errs.Corrupt || !strings.Contains(err.Error(), name) || hint.Of(err) == "" {
+				t.Errorf("%s with %.10q: %v, hint %q", name, broken, err, hint.Of(err))
+			}
+		}
+		if name != "authority.key" {
+			ctx, cancel := context.WithCancel(t.Context())
+			err := errors.Join(os.Remove(path), Run(ctx, made.Config, Options{Ready: func(Config) { cancel() }}))
+			if errs.KindOf(err) != errs.Corrupt || !strings.Contains(err.Error(), name+" is missing") || hint.Of(err) == "" {
+				t.Errorf("ND5: without %s: %v, hint %q", name, err, hint.Of(err))
+			}
+			cancel()
+		}
+		if err := os.WriteFile(path, whole, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// A node that has lost its list of members fails instead of forming a new cluster.
+func TestLostViewState(t *testing.T) {
+	made, err := Init(Config{Cluster: "photos", Data: filepath.Join(t.TempDir(), "data"), Listen: testenv.FreeAddress(t)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	r, err := newRoster(made.Config.Data, 1, made.Nodes, nil)
+	if err == nil {
+		err = r.accept(identity.Name{Cluster: "photos", Node: 2, AdmittedAt: 5})
+	}
+	if err := errors.Join(err, os.Truncate(filepath.Join(made.Config.Data, "view"), 256<<10)); err != nil {
+		t.Fatal(err)
+	}
+	err = Run(t.Context(), made.Config, Options{Ready: func(Config) { t.Error("the node started serving") }})
+	if errs.KindOf(err) != errs.Corrupt || !strings.Contains(hint.Of(err), "dfs node replace 1") {
+		t.Errorf("%v, hint %q", err, hint.Of(err))
+	}
+}
+
+// A serving node detects a corrupt index and rebuilds it, even without writes. Open files become
+// invalid.
+func TestIndexRebuildWhileServing(t *testing.T) {
+	if os.Geteuid() != 0 {
+		testenv.Unavailable(t, "aborting a busy mount requires root")
+	}
+	c := mountConfig(t)
+	names := make([]string, 3000) // more than one block of the index
+	for i := range names {
+		names[i] = filepath.Join(c.Mount, fmt.Sprintf("file%04d", i))
+	}
+	l := startNode(t, c)
+	for _, name := range names {
+		if err := os.WriteFile(name, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	l.shutdown()
+	l = startNode(t, c)
+	f, err := os.Open(names[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	tables, err := filepath.Glob(filepath.Join(c.Data, "index", "*.sst"))
+	if err != nil || len(tables) == 0 {
+		t.Fatalf("no tables in the index, %v", err)
+	}
+	for _, table := range tables {
+		damage(t, table)
+	}
+	for deadline := time.Now().Add(30 * time.Second); ; {
+		bad := 0
+		for _, name := range names {
+			if _, err := os.Stat(name); err != nil {
+				bad++
+			}
+		}
+		if _, err := f.Stat(); err != nil && bad == 0 {
+			break
+		}
+		select {
+		case err := <-l.ended:
+			t.Fatalf("the node ended: %v", err)
+		default:
+		}
+		if time.Now().After(deadline) {
+			t.Fatalf("%d files cannot be read", bad)
+		}
+	}
+	l.shutdown()
+}
+
+// damage overwrites the first half of a file.
+func damage(t *testing.T, path string) {
+	t.Helper()
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	st, err := f.Stat()
+	if err == nil {
+		_, err = f.WriteAt(bytes.Repeat([]byte{0x55}, int(st.Size()/2)), 0)
+	}
+	if err := errors.Join(err, f.Close()); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// A standalone node recovers from any damage to its index or view state.
+func TestDamagedFiles(t *testing.T) {
+	flip := func(path string) error {
+		text, err := os.ReadFile(path)
+		for i := range min(64, len(text)) {
+			text[i] ^= 0x55
+		}
+		return errors.Join(err, os.WriteFile(path, text, 0o600))
+	}
+	cut := func(path string) error { return os.Truncate(path, 512) }
+	empty := func(path string) error { return os.Truncate(path, 0) }
+	c := mountConfig(t)
+	file := filepath.Join(c.Mount, "file")
+	l := startNode(t, c)
+	if err := os.WriteFile(file, []byte("precious"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	l.shutdown()
+	kv, err := index.OpenPebble(filepath.Join(c.Data, "index"), index.PebbleConfig{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	commit, err := writeCheckpoint(c.Data, kv)
+	if err == nil {
+		err = errors.Join(kv.Close(), commit(7))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, damage := range []struct {
+		pattern string
+		do      func(path string) error
+	}{
+		{"index/MANIFEST-*", flip}, {"index/MANIFEST-*", os.Remove}, {"index/*.sst", os.Remove},
+		{"index/*.sst", flip}, {"index/*.sst", cut}, {"view", empty}, {"view", os.Remove},
+	} {
+		files, err := filepath.Glob(filepath.Join(c.Data, damage.pattern))
+		if err != nil || len(files) == 0 {
+			t.Fatalf("no %s, %v", damage.pattern, err)
+		}
+		for _, f := range files {
+			if err := damage.do(f); err != nil {
+				t.Fatal(err)
+			}
+		}
+		l = startNode(t, c)
+		if text, err := os.ReadFile(file); string(text) != "precious" {
+			t.Errorf("with a damaged %s: read %q, %v", damage.pattern, text, err)
+		}
+		if all, err := filepath.Glob(filepath.Join(c.Data, "checkpoints", "[0-9]*")); i < 3 && len(all) != 1 {
+			t.Errorf("the checkpoint was dropped unnecessarily: %v", err)
+		}
+		l.shutdown()
+	}
+}
+
+// A standalone node that has lost its log fails instead of waiting for peers.
+func TestLostLogAlone(t *testing.T) {
+	c := Config{Data: filepath.Join(t.TempDir(), "data")}.WithDefaults()
+	ctx, cancel := context.WithCancel(t.Context())
+	if err := Run(ctx, c, Options{Ready: func(Config) { cancel() }}); err != nil {
+		t.Fatal(err)
+	}
+	for _, lost := range []string{"segments", "index"} {
+		if err := os.RemoveAll(filepath.Join(c.Data, lost)); err != nil {
+			t.Fatal(err)
+		}
+		err := Run(t.Context(), c, Options{Ready: func(Config) { t.Error("the node started serving") }})
+		if errs.KindOf(err) != errs.Corrupt || !strings.Contains(err.Error(), "has lost its log") || hint.Of(err) == "" {
+			t.Errorf("%v, hint %q", err, hint.Of(err))
+		}
+	}
 }

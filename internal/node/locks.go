@@ -2,60 +2,60 @@ package node
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"net"
+	"log/slog"
 	"sync"
 	"time"
 
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/namespace"
+	"dfs/shards"
 	"dfs/views"
-
-	"golang.org/x/sys/unix"
 )
 
-// lockPatience is how long the locks of a node that has fallen silent are kept for it, whoever wants them. It may only be
-// held up or cut off: then its programs go on afterwards as if they had their locks. Most machines that come back do so within this time;
-// for the others see lockTaken.
-const lockPatience = 30 * time.Second
+// lockGracePeriod is how long an unresponsive node keeps its file locks, even if they are
+// contended. It may only be stalled or partitioned, and its applications would then resume
+// believing that they hold the locks. Most nodes that return do so within this time; for the rest,
+// see lockRevokedError.
+const lockGracePeriod = 30 * time.Second
 
-// openPatience is how long files without a name are kept for a node that has fallen silent, whose programs may have them open. What
-// they take must come back one day though a machine does not.
-const openPatience = 10 * time.Minute
+// orphanGracePeriod is how long unlinked files are kept for an unresponsive node that may have them
+// open. The limit ensures that their space is reclaimed even if the node never returns.
+const orphanGracePeriod = 10 * time.Minute
 
-// lockers are the nodes that may have locks, or files open: the members of views so far, and who was missing.
-type lockers struct {
-	mu      sync.Mutex
-	all     map[ids.NodeID]*locker // guarded by mu
-	endView context.CancelFunc     // of those who wait for the end of a process; used while the engine steps only
+// lockHolders tracks the nodes that may hold locks or open files: all past and current members, and
+// configured nodes that have been absent throughout.
+type lockHolders struct {
+	mu  sync.Mutex
+	all map[ids.NodeID]*lockHolder // guarded by mu
 }
 
-type locker struct {
-	views.Member           // without an incarnation if it was missing from the first view on
-	missing      time.Time // since when there are views without it; zero while it is a member
+type lockHolder struct {
+	views.Member           // Incarnation is 0 if it was never seen in a view
+	missingSince time.Time // when it dropped out of the view; zero for a member
 }
 
-func newLockers(members []views.Member) *lockers {
-	l := &lockers{all: map[ids.NodeID]*locker{}, endView: func() {}}
+func newLockHolders(members []views.Member) *lockHolders {
+	l := &lockHolders{all: map[ids.NodeID]*lockHolder{}}
 	for _, m := range members {
-		l.all[m.Node] = &locker{Member: m}
+		l.all[m.Node] = &lockHolder{Member: m}
 	}
 	return l
 }
 
-// silent reports whether a node has been missing for so long.
-func (l *lockers) silent(node ids.NodeID, long time.Duration) bool {
+// missingFor reports whether a node has been out of the view for longer than d.
+func (l *lockHolders) missingFor(node ids.NodeID, d time.Duration) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	m := l.all[node]
-	return m != nil && !m.missing.IsZero() && time.Since(m.missing) > long
+	return m != nil && !m.missingSince.IsZero() && time.Since(m.missingSince) > d
 }
 
-// follow takes note of a view. It returns the lives that are over, and those that may be: their nodes are missing. What a member had in former lives
-// it frees itself, unless its programs have lived on.
-func (l *lockers) follow(v views.View) (over, missing []views.Member) {
+// update records a new view. It returns the former members that were removed from the cluster, and
+// those that are only missing from the view. A node that returns with a new incarnation is in
+// neither list: it releases its old locks itself, unless its mount survived in a live upgrade.
+func (l *lockHolders) update(v views.View) (removed, missing []views.Member) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, m := range l.all {
@@ -63,103 +63,95 @@ func (l *lockers) follow(v views.View) (over, missing []views.Member) {
 		case m.Incarnation == 0 || v.Rank(m.Node) >= 0:
 			continue
 		case !v.Configured(m.Node):
-			over = append(over, m.Member)
+			removed = append(removed, m.Member)
 		default:
 			missing = append(missing, m.Member)
 		}
-		if m.missing.IsZero() {
-			m.missing = time.Now()
+		if m.missingSince.IsZero() {
+			m.missingSince = time.Now()
 		}
 	}
 	for _, m := range v.Members {
-		l.all[m.Node] = &locker{Member: m}
+		l.all[m.Node] = &lockHolder{Member: m}
 	}
 	for _, p := range v.Nodes {
 		if l.all[p.Node] == nil {
-			l.all[p.Node] = &locker{Member: views.Member{Node: p.Node}, missing: time.Now()}
+			l.all[p.Node] = &lockHolder{Member: views.Member{Node: p.Node}, missingSince: time.Now()}
 		}
 	}
-	return over, missing
+	return removed, missing
 }
 
-// releaseLocks has the locks of lives that are over given up: the first member sees to it. Those of a silent node are left to
-// whoever wants them, when it has been silent for long enough.
-func (n *instance) releaseLocks(v views.View) {
-	n.lockers.endView()
+// lockReaper releases the file locks of dead nodes, and fences this node if it loses a lock.
+type lockReaper struct {
+	self       views.Member
+	engine     *shards.Node
+	log        *slog.Logger
+	background *sync.WaitGroup
+	holders    *lockHolders
+
+	// awaitExit reports whether a node's process has exited; see membership.Manager.AwaitProcessExit.
+	awaitExit func(ctx context.Context, node ids.NodeID, timeout time.Duration) bool
+	// mountIncarnation returns the incarnation that owns the locks of this node's mount.
+	mountIncarnation func() uint32
+	// cancel stops the work started for the previous view, whose missing nodes may be back. It is used
+	// only on the event loop, or after that has stopped.
+	cancel context.CancelFunc
+}
+
+// onView records a new view. On the leader, it releases the locks of removed nodes and of nodes
+// whose process has exited. The locks of a node that is merely unresponsive are revoked on demand,
+// after lockGracePeriod.
+func (r *lockReaper) onView(v views.View) {
+	r.cancel()
 	ctx, cancel := context.WithCancel(context.Background())
-	n.lockers.endView = cancel
-	over, missing := n.lockers.follow(v)
-	if v.Members[0].Node != n.cfg.ID {
+	r.cancel = cancel
+	removed, missing := r.holders.update(v)
+	if v.Members[0].Node != r.self.Node {
 		return
 	}
-	for _, m := range over {
-		n.background.Go(func() { n.releaseLocksOf(ctx, m) })
+	for _, m := range removed {
+		r.background.Go(func() { r.releaseLocksOf(ctx, m) })
 	}
 	for _, m := range missing {
-		n.background.Go(func() {
-			if n.processEnded(ctx, m.Node) {
-				n.releaseLocksOf(ctx, m)
+		r.background.Go(func() {
+			if r.awaitExit(ctx, m.Node, lockGracePeriod) {
+				r.releaseLocksOf(ctx, m)
 			}
 		})
 	}
 }
 
-// processEnded waits until the process of a missing node is known to have ended: it has closed the connection, and its machine says that nobody
-// listens there. The first alone means little: who hears nothing of this node for a while closes the connection too, and lives. It reports false when ctx
-// ends, for the node may be back in the next view, and after lockPatience, for then nobody needs to know.
-func (n *instance) processEnded(ctx context.Context, node ids.NodeID) bool {
-	select {
-	case <-n.links.endedBy(node):
-	case <-ctx.Done():
-		return false
-	}
-	ctx, cancel := context.WithTimeout(ctx, lockPatience)
-	defer cancel()
-	address := n.roster.others()[node]
-	for pause := 10 * time.Millisecond; ; pause = min(2*pause, time.Second) {
-		nc, err := new(net.Dialer).DialContext(ctx, "tcp", address)
-		if errors.Is(err, unix.ECONNREFUSED) {
-			return true
-		}
-		if err == nil {
-			_ = nc.Close()
-		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-			return false
-		}
-	}
-}
-
-func (n *instance) releaseLocksOf(ctx context.Context, m views.Member) {
+func (r *lockReaper) releaseLocksOf(ctx context.Context, m views.Member) {
 	op := namespace.ReleaseNode{Node: m.Node, Incarnation: m.Incarnation}
-	if _, err := n.engine.Submit(ctx, ids.Namespace, op.Encode()); err != nil && ctx.Err() == nil {
-		n.log.Warn("the locks of a node that is gone were not released", "gone", m.Node, "reason", err)
+	if _, err := r.engine.Submit(ctx, ids.Namespace, op.Encode()); err != nil && ctx.Err() == nil {
+		r.log.Warn("failed to release the locks of a dead node", "gone", m.Node, "reason", err)
 	}
 }
 
-// lockTaken ends a life of the node: it was silent for so long that another one took a lock from it. Its programs do not know that, and
-// would write to what somebody else has now. So whatever they have open is dead, as after a crash, and what they wrote last is not sent again.
-type lockTaken struct{ by ids.NodeID }
+// lockRevokedError ends an incarnation after another node has revoked one of its locks. Its
+// applications are unaware of that and would keep writing, so they are fenced as by a crash: open
+// files become invalid, and pending writes are not resent.
+type lockRevokedError struct{ by ids.NodeID }
 
-func (e *lockTaken) Error() string {
-	return fmt.Sprintf("this node did not answer for long, and node %d took a lock from it: its programs must open their files anew", e.by)
+func (e *lockRevokedError) Error() string {
+	return fmt.Sprintf("node %d revoked a lock while this node was unresponsive: applications must reopen their files", e.by)
 }
 
-// freeLocks gives up what programs had locked in former lives of the node: their files are dead.
-func (n *instance) freeLocks(ctx context.Context) error {
-	op := namespace.ReleaseNode{Node: n.cfg.ID, Incarnation: n.data.Incarnation}
-	_, err := n.engine.Submit(ctx, ids.Namespace, op.Encode())
+// releaseOwnLocks releases the locks left by this node's earlier incarnations.
+func (r *lockReaper) releaseOwnLocks(ctx context.Context) error {
+	op := namespace.ReleaseNode{Node: r.self.Node, Incarnation: r.self.Incarnation}
+	_, err := r.engine.Submit(ctx, ids.Namespace, op.Encode())
 	return err
 }
 
-// heedLocks notices that a lock was taken from a program here. The engine calls it while it steps, and before it sends anything again (G14).
-func (n *instance) heedLocks(sub ids.Subgroup, origin ids.NodeID, _ hlc.Timestamp, op []byte) {
+// fenceIfRevoked stops the engine if op revokes a lock held through this node's mount. It runs on
+// the event loop, before the engine resends any pending operation (G14).
+func (r *lockReaper) fenceIfRevoked(sub ids.Subgroup, origin ids.NodeID, _ hlc.Timestamp, op []byte) {
 	if sub != ids.Namespace {
 		return
 	}
-	if from, incarnation, ok := namespace.TakesLocks(op, origin); ok && from == n.cfg.ID && incarnation >= n.mountedIn {
-		n.engine.Abandon(&lockTaken{by: origin})
+	if from, incarnation, ok := namespace.TakesLocks(op, origin); ok && from == r.self.Node && incarnation >= r.mountIncarnation() {
+		r.engine.Abandon(&lockRevokedError{by: origin})
 	}
 }

@@ -9,46 +9,38 @@ import (
 	"sync"
 	"time"
 
-	"dfs/fusefs"
-	"dfs/internal/control"
-	"dfs/internal/ids"
-
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"dfs/fusefs"
+	"dfs/internal/control"
+	"dfs/internal/ids"
 )
 
-// metricsPatience bounds one request for metrics, from its first byte to the last of the answer.
-const metricsPatience = 10 * time.Second
+// metricsTimeout is the read and write timeout of a scrape.
+const metricsTimeout = 10 * time.Second
 
-// serveMetrics answers on the address of Config.Metrics until the node closes.
-func (n *instance) serveMetrics(l net.Listener) {
+// serveMetrics serves the Prometheus endpoint on l until stop is called.
+func serveMetrics(l net.Listener, c *collector) (stop func() error) {
 	registry := prometheus.NewRegistry()
-	registry.MustRegister(&gauges{ask: n.status, requests: n.requests},
+	registry.MustRegister(c,
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
-	server := &http.Server{Handler: mux, ReadTimeout: metricsPatience, WriteTimeout: metricsPatience}
+	server := &http.Server{Handler: mux, ReadTimeout: metricsTimeout, WriteTimeout: metricsTimeout}
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = server.Serve(l) }) // ends with Close
-	n.onClose("metrics", func() error {
+	return func() error {
 		err := server.Close()
 		serving.Wait()
 		return err
-	})
-}
-
-// requests returns what was asked of the mount, if there is one.
-func (n *instance) requests() []fusefs.RequestCount {
-	if s := n.mounted.Load(); s != nil {
-		return s.Requests()
 	}
-	return nil
 }
 
-// gauges makes metrics of what a node says when it is asked for its status.
-type gauges struct {
-	ask      func(context.Context) (*control.Status, error)
+// collector derives Prometheus metrics from the node's status.
+type collector struct {
+	status   func(context.Context) (*control.Status, error)
 	requests func() []fusefs.RequestCount
 }
 
@@ -57,42 +49,42 @@ func metric(name, help string, labels ...string) *prometheus.Desc {
 }
 
 var (
-	metricInfo      = metric("node_info", "1, with the number of the node, its cluster and the version of the program.", "node", "cluster", "version")
-	metricServing   = metric("serving", "1 while calls are answered, 0 while they wait, for example for a majority.")
-	metricView      = metric("view", "Number of the view: it grows whenever a node comes or goes.")
+	metricInfo      = metric("node_info", "Always 1; the labels give the node ID, the cluster and the dfs version.", "node", "cluster", "version")
+	metricServing   = metric("serving", "1 while the node serves requests, 0 while they block, for example without a quorum.")
+	metricView      = metric("view", "ID of the current view. It increases with every membership change.")
 	metricMembers   = metric("members", "Members of the view.")
 	metricNodes     = metric("nodes", "Nodes that belong to the cluster.")
 	metricConnected = metric("peer_connected", "1 if there is a connection to the node.", "peer")
-	metricPending   = metric("operations_pending", "Operations of this node that are under way.")
-	metricRing      = metric("ring_used_ratio", "Part of this node's ring that waits for other members. Writers wait at 1.")
-	metricEnd       = metric("log_written_bytes_total", "Bytes that were ever appended to the log.")
-	metricUnsynced  = metric("log_unsynced_bytes", "Bytes at the end of the log that are not known to be on disk.")
-	metricDisk      = metric("log_disk_bytes", "Disk space that the log takes.")
+	metricPending   = metric("operations_pending", "Operations submitted by this node that are in flight.")
+	metricRing      = metric("ring_used_ratio", "Fraction of this node's send ring that is in use. Writers block at 1.")
+	metricEnd       = metric("log_written_bytes_total", "Total bytes appended to the log.")
+	metricUnsynced  = metric("log_unsynced_bytes", "Bytes at the end of the log that are not synced yet.")
+	metricDisk      = metric("log_disk_bytes", "Disk space used by the log.")
 	metricFree      = metric("disk_free_bytes", "Disk space that is left for new data. At 0 writes fail with ENOSPC.")
-	metricReadable  = metric("readable_timestamp_seconds", "Moment up to which the past can be read without waiting. It lags behind while no majority is there.")
-	metricMoving    = metric("shards_moving", "Data shards that some member is still getting.")
-	metricKept      = metric("history_timestamp_seconds", "Every moment since then can be read; 0: all of them.")
-	metricSnapshots = metric("snapshots", "Snapshots that are kept.")
-	metricCert      = metric("certificate_expiry_timestamp_seconds", "When the certificate of the node runs out. It renews itself long before.")
-	metricRequests  = metric("request_duration_seconds", "How long requests of the kernel took, by kind.", "request")
+	metricReadable  = metric("readable_timestamp_seconds", "Latest time that can be read without waiting. It stalls without a quorum.")
+	metricMoving    = metric("shards_moving", "Data shards that are being backfilled.")
+	metricRetained  = metric("history_timestamp_seconds", "Start of the fully retained history; 0 if all history is retained.")
+	metricSnapshots = metric("snapshots", "Number of snapshots.")
+	metricCert      = metric("certificate_expiry_timestamp_seconds", "Expiry of the node's certificate, which is renewed automatically.")
+	metricRequests  = metric("request_duration_seconds", "Latency of FUSE requests, by type.", "request")
 	allNodeMetrics  = []*prometheus.Desc{
 		metricInfo, metricServing, metricView, metricMembers, metricNodes, metricConnected, metricPending, metricRing, metricEnd,
-		metricUnsynced, metricDisk, metricFree, metricReadable, metricMoving, metricKept, metricSnapshots, metricCert, metricRequests,
+		metricUnsynced, metricDisk, metricFree, metricReadable, metricMoving, metricRetained, metricSnapshots, metricCert, metricRequests,
 	}
 )
 
 // Describe implements prometheus.Collector.
-func (g *gauges) Describe(out chan<- *prometheus.Desc) {
+func (c *collector) Describe(out chan<- *prometheus.Desc) {
 	for _, d := range allNodeMetrics {
 		out <- d
 	}
 }
 
 // Collect implements prometheus.Collector.
-func (g *gauges) Collect(out chan<- prometheus.Metric) {
-	ctx, cancel := context.WithTimeout(context.Background(), statusPatience)
+func (c *collector) Collect(out chan<- prometheus.Metric) {
+	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
-	st, err := g.ask(ctx)
+	st, err := c.status(ctx)
 	if err != nil {
 		out <- prometheus.NewInvalidMetric(metricServing, err)
 		return
@@ -100,15 +92,15 @@ func (g *gauges) Collect(out chan<- prometheus.Metric) {
 	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
 		out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
-	gauge(metricInfo, 1, name(st.Node), st.Cluster, st.Program)
-	gauge(metricServing, truth(st.Phase == control.Serving))
+	gauge(metricInfo, 1, nodeLabel(st.Node), st.Cluster, st.Program)
+	gauge(metricServing, boolValue(st.Phase == control.Serving))
 	gauge(metricView, float64(st.View))
 	gauge(metricMembers, float64(len(st.Members)))
-	belong := slices.DeleteFunc(slices.Clone(st.Nodes), func(p control.Node) bool { return p.Expected })
-	gauge(metricNodes, float64(len(belong)))
+	configured := slices.DeleteFunc(slices.Clone(st.Nodes), func(p control.Node) bool { return p.Expected })
+	gauge(metricNodes, float64(len(configured)))
 	for _, p := range st.Nodes {
 		if p.Node != st.Node {
-			gauge(metricConnected, truth(p.Connected), name(p.Node))
+			gauge(metricConnected, boolValue(p.Connected), nodeLabel(p.Node))
 		}
 	}
 	out <- prometheus.MustNewConstMetric(metricEnd, prometheus.CounterValue, float64(st.Log.End))
@@ -119,11 +111,11 @@ func (g *gauges) Collect(out chan<- prometheus.Metric) {
 		gauge(metricCert, float64(st.Certificate.Unix()))
 	}
 	if st.Retention != nil {
-		gauge(metricKept, time.Duration(st.Retention.From).Seconds())
+		gauge(metricRetained, time.Duration(st.Retention.From).Seconds())
 		gauge(metricSnapshots, float64(len(st.Retention.Snapshots)))
 	}
-	g.collectOrder(st, gauge)
-	for _, r := range g.requests() {
+	c.collectReplication(st, gauge)
+	for _, r := range c.requests() {
 		upto := map[float64]uint64{}
 		for i, n := range r.Upto {
 			upto[fusefs.Durations[i].Seconds()] = n
@@ -132,8 +124,8 @@ func (g *gauges) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// collectOrder is for what only a node in a view has.
-func (g *gauges) collectOrder(st *control.Status, gauge func(*prometheus.Desc, float64, ...string)) {
+// collectReplication emits the metrics that exist only while the node is in a view.
+func (c *collector) collectReplication(st *control.Status, gauge func(*prometheus.Desc, float64, ...string)) {
 	if len(st.Groups) == 0 || len(st.Subgroups) == 0 {
 		return
 	}
@@ -155,9 +147,9 @@ func (g *gauges) collectOrder(st *control.Status, gauge func(*prometheus.Desc, f
 	gauge(metricMoving, float64(moving))
 }
 
-func name(id ids.NodeID) string { return strconv.Itoa(int(id)) }
+func nodeLabel(id ids.NodeID) string { return strconv.Itoa(int(id)) }
 
-func truth(b bool) float64 {
+func boolValue(b bool) float64 {
 	if b {
 		return 1
 	}

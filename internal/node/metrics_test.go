@@ -9,18 +9,18 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"github.com/prometheus/client_golang/prometheus/testutil"
+
 	"dfs/fusefs"
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
-
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
-	"github.com/prometheus/client_golang/prometheus/testutil"
 )
 
-// What a node in a view says of itself, as Prometheus gets it.
+// The collector translates the status of a serving node to the expected metrics.
 func TestMetrics(t *testing.T) {
 	until := time.Unix(2_000_000_000, 0)
 	st := &control.Status{
@@ -36,8 +36,8 @@ func TestMetrics(t *testing.T) {
 	}
 	request := fusefs.RequestCount{Name: "lookup", Count: 3, Total: 10 * time.Second}
 	request.Upto[len(request.Upto)-1] = 2
-	g := &gauges{
-		ask:      func(context.Context) (*control.Status, error) { return st, nil },
+	g := &collector{
+		status:   func(context.Context) (*control.Status, error) { return st, nil },
 		requests: func() []fusefs.RequestCount { return []fusefs.RequestCount{request} },
 	}
 	if problems, err := testutil.CollectAndLint(g); err != nil || len(problems) > 0 {
@@ -66,34 +66,34 @@ func TestMetrics(t *testing.T) {
 		dfs_shards_moving 1
 		dfs_snapshots 1
 		dfs_view 7`
-	got := text(t, g)
+	got := scrape(t, g)
 	for line := range strings.Lines(want) {
 		if line = strings.TrimSpace(line); line != "" && !strings.Contains(got, "\n"+line+"\n") {
 			t.Errorf("missing: %s", line)
 		}
 	}
-	// The rules that come with dfs ask for nothing that there is not.
+	// The packaged alert rules use only metrics that exist.
 	alerts, err := os.ReadFile("../../scripts/packaging/alerts.yml")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range regexp.MustCompile(`dfs_[a-z_]+`).FindAllString(string(alerts), -1) {
 		if !strings.Contains(got, "\n"+name+" ") {
-			t.Errorf("alerts.yml: there is no %s", name)
+			t.Errorf("alerts.yml uses unknown metric %s", name)
 		}
 	}
 	if t.Failed() {
 		t.Log(got)
 	}
 
-	g.ask = func(context.Context) (*control.Status, error) { return nil, errs.New(errs.Unavailable, "stopping") }
+	g.status = func(context.Context) (*control.Status, error) { return nil, errs.New(errs.Unavailable, "stopping") }
 	if _, err := testutil.CollectAndLint(g); err == nil {
-		t.Error("a node that does not say how it is has metrics")
+		t.Error("the scrape succeeded although the status failed")
 	}
 }
 
-// text is what Prometheus reads.
-func text(t *testing.T, c prometheus.Collector) string {
+// scrape returns the collector's metrics in the text exposition format.
+func scrape(t *testing.T, c prometheus.Collector) string {
 	t.Helper()
 	registry := prometheus.NewPedanticRegistry()
 	registry.MustRegister(c)

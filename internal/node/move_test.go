@@ -64,10 +64,10 @@ func (c *movingCluster) start(nodes ...ids.NodeID) {
 	log := slog.New(slog.NewTextHandler(c.t.Output(), nil))
 	for _, id := range nodes {
 		ctx, cancel := context.WithCancel(c.t.Context())
-		config := *c.config[id]
+		cfg := *c.config[id]
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			if err := Run(ctx, config, Options{Logger: func(slog.Level) *slog.Logger { return log }}); err != nil {
+			if err := Run(ctx, cfg, Options{Logger: func(slog.Level) *slog.Logger { return log }}); err != nil {
 				c.t.Errorf("node %d: %v", id, err)
 			}
 		})
@@ -111,7 +111,7 @@ func (c *movingCluster) awaitSettled() {
 	}
 }
 
-// move is dfs node move on the node at.
+// move runs "dfs node move" on node at, which may be stopped.
 func (c *movingCluster) move(at, id ids.NodeID, address string) (control.Response, error) {
 	if c.stops[at] == nil {
 		return control.Response{Pending: true}, Move(c.config[at].Data, id, address)
@@ -120,7 +120,7 @@ func (c *movingCluster) move(at, id ids.NodeID, address string) (control.Respons
 	return control.Ask(c.t.Context(), c.config[at].Data, req)
 }
 
-// tell gives the node at the actual addresses of nodes.
+// tell informs node at of the current addresses of nodes.
 func (c *movingCluster) tell(at ids.NodeID, nodes ...ids.NodeID) {
 	c.t.Helper()
 	for _, id := range nodes {
@@ -155,7 +155,7 @@ func TestMoveAll(t *testing.T) {
 
 	c.stop(all...)
 	for _, id := range all { // the addresses are in the views now
-		if err := os.Remove(filepath.Join(c.config[id].Data, rosterName)); err != nil {
+		if err := os.Remove(filepath.Join(c.config[id].Data, "roster")); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -207,7 +207,7 @@ func TestMoveMistakes(t *testing.T) {
 	c.awaitSettled()
 }
 
-// A node that has joined but is no member yet can be moved, on a member or on itself.
+// A learner can be moved, by a command on a member or on the learner itself.
 func TestMoveExpectedNode(t *testing.T) {
 	c := newMovingCluster(t, 1)
 	for _, at := range []ids.NodeID{1, 3} {

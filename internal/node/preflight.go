@@ -2,7 +2,6 @@ package node
 
 import (
 	"errors"
-	"io/fs"
 	"net"
 	"slices"
 
@@ -11,29 +10,28 @@ import (
 	"dfs/internal/hint"
 	"dfs/internal/mountpoint"
 	"dfs/internal/watchdog"
-
-	"golang.org/x/sys/unix"
 )
 
-// fuseDevice is where the kernel offers FUSE.
+// fuseDevice is the path of the kernel's FUSE device.
 const fuseDevice = "/dev/fuse"
 
-// preflight checks what can be checked before anything is changed (ND2): the configuration, FUSE, the mount
-// point and the addresses. What it returns listens on them: nodes is nil for a node alone, metrics if nobody may ask for them.
-// What the node has from its last life needs no check.
-func preflight(c Config, from *Estate) (nodes, metrics net.Listener, err error) {
+// preflight checks the configuration, FUSE, the mount point and the addresses before anything is
+// modified (ND2). It returns the listeners for peers and for metrics, each nil if not configured. A
+// mount or port inherited in a live upgrade is not checked again.
+func preflight(c Config, from *UpgradeState) (nodes, metrics net.Listener, err error) {
 	if err := c.Validate(); err != nil {
-		return nil, nil, adviseConfig(err)
+		return nil, nil, withConfigHint(err)
 	}
 	if pid, _ := control.Holder(c.Data); pid != 0 { // CheckFree reports errors
 		watchdog.Rescue(pid, c.Mount, c.Data)
 	}
-	// Who starts a node twice must not be told to take away its mount.
+	// Check the lock first. If the node is already running, the mount point check would advise
+	// unmounting it.
 	if err := control.CheckFree(c.Data); err != nil {
-		return nil, nil, adviseDisk(err, c.Data)
+		return nil, nil, withDiskHint(err, c.Data)
 	}
-	if !exists(c.Data, identityName) && exists(c.Data, keysName, nodeKeyName) {
-		return nil, nil, missingIdentity(c.Data)
+	if err := checkInitialized(c.Data); err != nil {
+		return nil, nil, err
 	}
 	if c.Mount != "" && !from.hasMount() {
 		if err := mountpoint.CheckFUSE(fuseDevice); err != nil {
@@ -48,7 +46,7 @@ func preflight(c Config, from *Estate) (nodes, metrics net.Listener, err error) 
 			return nil, nil, err
 		}
 		if nodes, err = from.listen(c.Listen); err != nil {
-			return nil, nil, adviseListen(err, c.Listen)
+			return nil, nil, withListenHint(err, c.Listen)
 		}
 	}
 	if c.Metrics != "" {
@@ -56,46 +54,28 @@ func preflight(c Config, from *Estate) (nodes, metrics net.Listener, err error) 
 			if nodes != nil {
 				nodes.Close()
 			}
-			return nil, nil, adviseListen(err, c.Metrics)
+			return nil, nil, withListenHint(err, c.Metrics)
 		}
 	}
 	return nodes, metrics, nil
 }
 
-// adviseListen explains why an address cannot be listened on.
-func adviseListen(err error, address string) error {
-	_, port, _ := net.SplitHostPort(address)
-	var dns *net.DNSError
-	switch {
-	case errors.Is(err, unix.EADDRINUSE):
-		err := errs.New(errs.Busy, "listen: port %s is in use on %s", port, address)
-		return hint.Add(err, "see who has it: ss -ltnp 'sport = :%s'   (or choose another port)", port)
-	case errors.Is(err, unix.EADDRNOTAVAIL):
-		err := errs.New(errs.Invalid, "listen: %s is not an address of this machine", address)
-		return hint.Add(err, "see its addresses: ip -brief address")
-	case errors.Is(err, fs.ErrPermission):
-		return hint.Add(errs.Wrap(errs.AccessDenied, err, "listen on %s", address), "choose a port above 1023")
-	case errors.As(err, &dns):
-		return hint.Add(errs.Wrap(errs.NotFound, err, "listen on %s", address), "give the address as numbers, or check /etc/hosts")
-	}
-	return errs.Wrap(errs.IO, err, "listen on %s", address)
-}
-
-// checkSecure refuses to send over a network what everybody there could read and change (ND5).
+// checkSecure rejects unencrypted links to other machines, unless c.Insecure is set (ND5).
 func checkSecure(c Config) error {
 	id, err := readIdentity(c.Data)
-	if c.Insecure || id.Authority != "" || err != nil && !errors.Is(err, errs.NotFound) { // what is wrong OpenDataDir says
+	// OpenDataDir reports a damaged identity
+	if c.Insecure || id.Authority != "" || err != nil && !errors.Is(err, errs.NotFound) {
 		return nil
 	}
 	addresses := []string{c.Listen}
-	for _, address := range c.addresses() {
+	for _, address := range c.PeerAddresses() {
 		addresses = append(addresses, address)
 	}
 	slices.Sort(addresses)
 	for _, address := range addresses {
 		if !isLoopback(address) {
-			err := errs.New(errs.NotPermitted, "%s is not on this machine, and nodes without certificates would talk in the clear", address)
-			return hint.Add(err, "make a cluster with certificates: dfs init --help   (or --insecure, if nobody else is on that network)")
+			err := errs.New(errs.NotPermitted, "%s is not on this machine, and links without certificates would be unencrypted", address)
+			return hint.Add(err, "create a cluster with certificates: dfs init --help   (or --insecure, if the network is trusted)")
 		}
 	}
 	return nil

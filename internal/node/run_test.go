@@ -18,29 +18,27 @@ import (
 
 	"dfs/internal/control"
 	"dfs/internal/errs"
-	"dfs/internal/hint"
-	"dfs/internal/index"
 	"dfs/internal/mountpoint"
 	"dfs/tests/testenv"
 )
 
-// life is a node that runs in this process.
-type life struct {
+// testNode is a node that runs in this process.
+type testNode struct {
 	t     *testing.T
 	stop  context.CancelFunc
 	ended chan error
 }
 
-// live runs a node and waits until it serves.
-func live(t *testing.T, c Config) *life {
+// startNode runs a node and waits until it serves.
+func startNode(t *testing.T, c Config) *testNode {
 	t.Helper()
-	return liveWith(t, c, nil)
+	return startNodeWithReload(t, c, nil)
 }
 
-func liveWith(t *testing.T, c Config, reload *Reload) *life {
+func startNodeWithReload(t *testing.T, c Config, reload *Reload) *testNode {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	l := &life{t: t, stop: cancel, ended: make(chan error, 1)}
+	l := &testNode{t: t, stop: cancel, ended: make(chan error, 1)}
 	ready := make(chan struct{}, 100)
 	go func() {
 		l.ended <- Run(ctx, c, Options{
@@ -57,13 +55,13 @@ func liveWith(t *testing.T, c Config, reload *Reload) *life {
 	case err := <-l.ended:
 		t.Fatalf("the node did not start: %v", err)
 	case <-time.After(20 * time.Second):
-		t.Fatal("the node does not serve")
+		t.Fatal("timed out waiting for the node to serve")
 	}
 	return l
 }
 
-// end stops the node in order.
-func (l *life) end() {
+// shutdown stops the node gracefully.
+func (l *testNode) shutdown() {
 	l.t.Helper()
 	l.stop()
 	select {
@@ -72,8 +70,21 @@ func (l *life) end() {
 			l.t.Fatal(err)
 		}
 	case <-time.After(20 * time.Second):
-		l.t.Fatal("the node does not stop")
+		l.t.Fatal("timed out waiting for the node to stop")
 	}
+}
+
+// staticConfig returns the configuration of node 2 in a static cluster whose other nodes are down.
+func staticConfig(t *testing.T) Config {
+	t.Helper()
+	c := Config{
+		Cluster: "test", ID: 2, Listen: "127.0.0.1:1", Data: filepath.Join(t.TempDir(), "data"),
+		Peers: map[string]string{"1": "127.0.0.1:2", "3": "127.0.0.1:3"},
+	}.WithDefaults()
+	if err := c.Validate(); err != nil {
+		t.Fatal(err)
+	}
+	return c
 }
 
 func mountConfig(t *testing.T) Config {
@@ -89,13 +100,13 @@ func mountConfig(t *testing.T) Config {
 	return Config{Data: filepath.Join(dir, "data"), Mount: mount}
 }
 
-// ND4: after an orderly stop mount and lock are gone, and what was answered is there in the next life.
-func TestLives(t *testing.T) {
+// ND4: a graceful shutdown releases the mount and the lock, and acknowledged writes survive it.
+func TestRestart(t *testing.T) {
 	c := mountConfig(t)
 	file := filepath.Join(c.Mount, "file")
 	want := ""
 	for range 3 {
-		l := live(t, c)
+		l := startNode(t, c)
 		if got, err := os.ReadFile(file); want != "" && (err != nil || string(got) != want) {
 			t.Fatalf("ND4: read %q, %v; want %q", got, err, want)
 		}
@@ -103,7 +114,7 @@ func TestLives(t *testing.T) {
 		if err := os.WriteFile(file, []byte(want), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		l.end()
+		l.shutdown()
 		if _, still := mountpoint.At(c.Mount); still {
 			t.Error("ND4: still mounted")
 		}
@@ -113,98 +124,25 @@ func TestLives(t *testing.T) {
 	}
 }
 
-// An index that is damaged is made again from the log, whatever is left of it; so is what a node alone had promised to itself.
-func TestDamagedFiles(t *testing.T) {
-	flip := func(path string) error {
-		text, err := os.ReadFile(path)
-		for i := range min(64, len(text)) {
-			text[i] ^= 0x55
-		}
-		return errors.Join(err, os.WriteFile(path, text, 0o600))
-	}
-	cut := func(path string) error { return os.Truncate(path, 512) }
-	empty := func(path string) error { return os.Truncate(path, 0) }
-	c := mountConfig(t)
-	file := filepath.Join(c.Mount, "file")
-	l := live(t, c)
-	if err := os.WriteFile(file, []byte("precious"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	l.end()
-	kv, err := index.OpenPebble(filepath.Join(c.Data, indexName), index.PebbleConfig{})
-	if err == nil {
-		err = os.Mkdir(checkpointsOf(c.Data), 0o700)
-	}
-	if err == nil {
-		err = errors.Join(kv.Checkpoint(filepath.Join(checkpointsOf(c.Data), nextCheckpoint)), kv.Close(), keepCheckpoint(c.Data, 7))
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	for i, damage := range []struct {
-		pattern string
-		do      func(path string) error
-	}{
-		{indexName + "/MANIFEST-*", flip}, {indexName + "/MANIFEST-*", os.Remove}, {indexName + "/*.sst", os.Remove},
-		{indexName + "/*.sst", flip}, {indexName + "/*.sst", cut}, {viewName, empty}, {viewName, os.Remove},
-	} {
-		files, err := filepath.Glob(filepath.Join(c.Data, damage.pattern))
-		if err != nil || len(files) == 0 {
-			t.Fatalf("no %s, %v", damage.pattern, err)
-		}
-		for _, f := range files {
-			if err := damage.do(f); err != nil {
-				t.Fatal(err)
-			}
-		}
-		l = live(t, c)
-		if text, err := os.ReadFile(file); string(text) != "precious" {
-			t.Errorf("with a damaged %s: read %q, %v", damage.pattern, text, err)
-		}
-		if all, err := checkpoints(c.Data); i < 3 && len(all) != 1 {
-			t.Errorf("the copy of the index is gone, which may have what the log has not any more: %v", err)
-		}
-		l.end()
-	}
-}
-
-// A node alone that has lost its log says so, and does not wait for others to give it back.
-func TestLostLogAlone(t *testing.T) {
-	c := Config{Data: filepath.Join(t.TempDir(), "data")}.withDefaults()
-	ctx, cancel := context.WithCancel(t.Context())
-	if err := Run(ctx, c, Options{Ready: func(Config) { cancel() }}); err != nil {
-		t.Fatal(err)
-	}
-	for _, lost := range []string{segmentsName, indexName} {
-		if err := os.RemoveAll(filepath.Join(c.Data, lost)); err != nil {
-			t.Fatal(err)
-		}
-		err := Run(t.Context(), c, Options{Ready: func(Config) { t.Error("it serves") }})
-		if errs.KindOf(err) != errs.Corrupt || !strings.Contains(err.Error(), "has lost its log") || hint.Of(err) == "" {
-			t.Errorf("%v, hint %q", err, hint.Of(err))
-		}
-	}
-}
-
-// ND4: somebody who uses the mount does not keep the node from stopping.
+// ND4: an open file does not block shutdown.
 func TestStopWhileInUse(t *testing.T) {
 	c := mountConfig(t)
-	l := live(t, c)
+	l := startNode(t, c)
 	f, err := os.Create(filepath.Join(c.Mount, "open"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	l.end()
+	l.shutdown()
 	if _, still := mountpoint.At(c.Mount); still {
 		t.Error("ND4: still mounted")
 	}
 	f.Close()
 }
 
-// ND4: nor does who is still in a mount that was detached by hand.
+// ND4: an open file on a lazily unmounted filesystem does not block shutdown.
 func TestStopAfterDetach(t *testing.T) {
 	c := mountConfig(t)
-	l := live(t, c)
+	l := startNode(t, c)
 	f, err := os.Create(filepath.Join(c.Mount, "open"))
 	if err != nil {
 		t.Fatal(err)
@@ -213,12 +151,12 @@ func TestStopAfterDetach(t *testing.T) {
 	if err := mountpoint.Detach(c.Mount); err != nil {
 		t.Fatal(err)
 	}
-	l.end()
+	l.shutdown()
 }
 
 func TestUnmountFromOutsideStops(t *testing.T) {
 	c := mountConfig(t)
-	l := live(t, c)
+	l := startNode(t, c)
 	if err := mountpoint.Unmount(c.Mount); err != nil {
 		t.Fatal(err)
 	}
@@ -234,7 +172,7 @@ func TestUnmountFromOutsideStops(t *testing.T) {
 
 func TestStatusAndStop(t *testing.T) {
 	c := Config{Data: filepath.Join(t.TempDir(), "data"), Shards: 2}
-	l := live(t, c)
+	l := startNode(t, c)
 	st, err := control.GetStatus(t.Context(), c.Data)
 	if err != nil {
 		t.Fatal(err)
@@ -243,7 +181,7 @@ func TestStatusAndStop(t *testing.T) {
 		st.Memory.Resident == 0 || st.Incarnation == 0 || len(st.Members) != 1 || !st.Members[0].Connected {
 		t.Errorf("status %+v", st)
 	}
-	if _, err := OpenDataDir(c.withDefaults()); errs.KindOf(err) != errs.Busy {
+	if _, err := OpenDataDir(c.WithDefaults()); errs.KindOf(err) != errs.Busy {
 		t.Errorf("ND2: %v", err)
 	}
 	if _, err := control.Ask(t.Context(), c.Data, control.Request{Command: control.CommandStop}); err != nil {
@@ -254,28 +192,28 @@ func TestStatusAndStop(t *testing.T) {
 	}
 }
 
-// A node that waits for others says for whom, and can be stopped.
+// A waiting node names the missing peers, and can be stopped.
 func TestWaitingForPeers(t *testing.T) {
-	c := testConfig(t)
+	c := staticConfig(t)
 	c.Listen = testenv.FreeAddress(t)
-	waits(t, c, Options{})("not connected to the nodes 1, 3")
+	startWaitingNode(t, c, Options{})("not connected to the nodes 1, 3")
 }
 
 // Nodes whose clocks differ too much refuse each other, and both say why.
-func TestClocksApart(t *testing.T) {
+func TestClockSkewIsRejected(t *testing.T) {
 	one, two := testenv.FreeAddress(t), testenv.FreeAddress(t)
 	c1 := Config{ID: 1, Listen: one, Peers: map[string]string{"2": two}, Data: filepath.Join(t.TempDir(), "data")}
 	c2 := Config{ID: 2, Listen: two, Peers: map[string]string{"1": one}, Data: filepath.Join(t.TempDir(), "data")}
-	first := waits(t, c1, Options{})
-	second := waits(t, c2, Options{Clock: func() time.Time { return time.Now().Add(2 * time.Second) }})
-	either := []string{"the clock of node 2 is 2s ahead, allowed are 500ms", "the clock of node 1 is 2s behind, allowed are 500ms"}
+	first := startWaitingNode(t, c1, Options{})
+	second := startWaitingNode(t, c2, Options{Clock: func() time.Time { return time.Now().Add(2 * time.Second) }})
+	either := []string{"the clock of node 2 is 2s ahead, the limit is 500ms", "the clock of node 1 is 2s behind, the limit is 500ms"}
 	first(either...)
 	second(either...)
 }
 
-// waits runs a node that cannot serve. What it returns waits until the reason it gives has one of the texts, then
-// stops the node.
-func waits(t *testing.T, c Config, o Options) func(texts ...string) {
+// startWaitingNode runs a node that cannot serve. The returned function waits until the node's
+// status contains one of texts, then stops it.
+func startWaitingNode(t *testing.T, c Config, o Options) func(texts ...string) {
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- Run(ctx, c, o) }()
@@ -308,23 +246,23 @@ func waits(t *testing.T, c Config, o Options) func(texts ...string) {
 	}
 }
 
-// rounded replaces times a little below two seconds: the greeting takes a moment.
+// rounded rounds durations near two seconds, to hide the latency of the handshake.
 func rounded(reason string) string {
 	return regexp.MustCompile(`(1\.9\d*|2\.0\d*)s`).ReplaceAllString(reason, "2s")
 }
 
-// What the mount remembers because the kernel does is not counted as if a collection could free it.
-func TestMemoryForKnownFiles(t *testing.T) {
+// The memory limit grows with the number of inodes that the kernel pins.
+func TestMemoryLimitGrowsWithInodes(t *testing.T) {
 	c := mountConfig(t)
 	t.Setenv("GOMEMLIMIT", "")
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(-1))
-	l := live(t, c)
-	for i := range knownStep {
+	l := startNode(t, c)
+	for i := range inodesPerStep {
 		if err := unix.Mknod(filepath.Join(c.Mount, strconv.Itoa(i)), unix.S_IFREG|0o600, 0); err != nil {
 			t.Fatal(err)
 		}
 	}
-	want := int64(DefaultMemory) + knownStep*knownBytes
+	want := int64(DefaultMemory) + inodesPerStep*bytesPerInode
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for began := time.Now(); debug.SetMemoryLimit(-1) != want; <-tick.C {
@@ -332,5 +270,5 @@ func TestMemoryForKnownFiles(t *testing.T) {
 			t.Fatalf("the limit is %d, want %d", debug.SetMemoryLimit(-1), want)
 		}
 	}
-	l.end()
+	l.shutdown()
 }

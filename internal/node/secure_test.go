@@ -18,26 +18,26 @@ import (
 	"dfs/tests/testenv"
 )
 
-// book collects what a node logs.
-type book struct {
+// logBuffer captures a node's log.
+type logBuffer struct {
 	mu   sync.Mutex
 	text strings.Builder
 }
 
-func (b *book) Write(p []byte) (int, error) {
+func (b *logBuffer) Write(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.text.Write(p)
 }
 
-func (b *book) has(text string) bool {
+func (b *logBuffer) has(text string) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return strings.Contains(b.text.String(), text)
 }
 
-// await waits until the text is there.
-func (b *book) await(t *testing.T, text string) {
+// await waits until text has been logged.
+func (b *logBuffer) await(t *testing.T, text string) {
 	t.Helper()
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
@@ -50,14 +50,14 @@ func (b *book) await(t *testing.T, text string) {
 	}
 }
 
-// ND5: whoever has no good certificate gets no link, is told so, and a line in the log says why and what to do.
-func TestStrangersAreRefused(t *testing.T) {
+// ND5: a peer without a valid certificate gets no link, and the node logs the reason.
+func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 	c := Config{Cluster: "photos", Data: filepath.Join(t.TempDir(), "data"), Listen: testenv.FreeAddress(t)}
 	made, err := Init(c)
 	if err != nil {
 		t.Fatal(err)
 	}
-	log := &book{}
+	log := &logBuffer{}
 	ctx, stop := context.WithCancel(t.Context())
 	ended, ready := make(chan error, 1), make(chan struct{})
 	go func() {
@@ -106,18 +106,18 @@ func TestStrangersAreRefused(t *testing.T) {
 		{issue(ours.Authority, 9, time.Now()), 9, "node 1 does not know node 9: it never joined or was removed"},
 		{nil, 9, "does not look like a TLS handshake"},
 	} {
-		stranger(t, s.creds, s.id, c.Listen)
+		dialAs(t, s.creds, s.id, c.Listen)
 		log.await(t, s.want)
 	}
 	if log.has("link is up") {
-		t.Errorf("ND5: a stranger has a link:\n%s", log.text.String())
+		t.Errorf("ND5: an unauthenticated peer got a link:\n%s", log.text.String())
 	}
 }
 
-// stranger tries to get a link to node 1 at the address, as node id.
-func stranger(t *testing.T, creds *identity.Credentials, id ids.NodeID, address string) {
+// dialAs attempts a link to node 1 at address, claiming to be node id.
+func dialAs(t *testing.T, creds *identity.Credentials, id ids.NodeID, address string) {
 	t.Helper()
-	if creds == nil { // in the clear
+	if creds == nil { // without TLS
 		nc, err := net.Dial("tcp", address)
 		if err != nil {
 			t.Fatal(err)
@@ -132,7 +132,7 @@ func stranger(t *testing.T, creds *identity.Credentials, id ids.NodeID, address 
 		t.Fatal(err)
 	}
 	defer nc.Close()
-	// It accepts everybody, and shows what it has.
+	// Present the certificate without verifying the server's.
 	secured := tls.Client(nc, &tls.Config{
 		InsecureSkipVerify: true, NextProtos: []string{"dfs-link/1"},
 		Certificates: []tls.Certificate{{Certificate: [][]byte{creds.Certificate().Raw}, PrivateKey: creds.Key}},

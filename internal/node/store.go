@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"dfs/fusefs"
+	"dfs/internal/budget"
+	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
@@ -15,20 +17,20 @@ import (
 	"dfs/shards"
 )
 
-// store is the engine as the mount sees it.
+// store adapts the engine to fusefs.Store.
 type store struct {
 	*shards.Node
-	index   *index.Index
-	history historyGauge
-	life    uint32 // the node's incarnation
-	silent  func(node ids.NodeID, long time.Duration) bool
-	patient time.Duration // for so long files without a name are kept for silent nodes
-	applied atomic.Pointer[func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)]
-	acked   atomic.Pointer[func(sub ids.Subgroup, op []byte)]
-	used    atomic.Pointer[func(urgent bool) retention.Pins]
+	index       *index.Index
+	history     HistoryGauge
+	incarnation uint32 // the incarnation that created the mount
+	missingFor  func(node ids.NodeID, long time.Duration) bool
+	orphanGrace time.Duration // see orphanGracePeriod
+	applied     atomic.Pointer[func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)]
+	acked       atomic.Pointer[func(sub ids.Subgroup, op []byte)]
+	pins        atomic.Pointer[func(urgent bool) retention.Pins]
 }
 
-// call is an operation under way as the mount sees it.
+// call adapts an operation in flight to fusefs.Call.
 type call struct{ *shards.Call }
 
 // Wait returns the result of the operation.
@@ -37,9 +39,9 @@ func (c call) Wait(ctx context.Context) (fusefs.Result, error) {
 	return fusefs.Result(r), err
 }
 
-// newStore must be called before the engine starts.
-func newStore(engine *shards.Node, x *index.Index, room *space, incarnation uint32) *store {
-	s := &store{Node: engine, index: x, life: incarnation}
+// newStore wraps the engine. It registers callbacks, so the engine must not have started.
+func newStore(engine *shards.Node, x *index.Index, room *diskMonitor, incarnation uint32) *store {
+	s := &store{Node: engine, index: x, incarnation: incarnation}
 	engine.OnApply(func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
 		if fn := s.applied.Load(); fn != nil {
 			(*fn)(sub, origin, at, op)
@@ -51,7 +53,7 @@ func newStore(engine *shards.Node, x *index.Index, room *space, incarnation uint
 		}
 	})
 	engine.OnSweep(func() retention.Pins {
-		if fn := s.used.Load(); fn != nil {
+		if fn := s.pins.Load(); fn != nil {
 			return (*fn)(room.nearlyFull())
 		}
 		return nil
@@ -59,28 +61,29 @@ func newStore(engine *shards.Node, x *index.Index, room *space, incarnation uint
 	return s
 }
 
-// Before returns what this node has from before t.
+// Before returns a reader of the local state just before t.
 func (s *store) Before(sub ids.Subgroup, t hlc.Timestamp) index.Reader { return s.index.At(sub, t-1) }
 
-// OnApply tells the mount, which comes after the engine has started, what is applied.
+// OnApply sets the mount's callback for applied operations. Unlike the engine's method, it may be
+// called while the engine runs.
 func (s *store) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)) {
 	s.applied.Store(&fn)
 }
 
-// OnAcknowledge tells the mount what is about to be acknowledged.
+// OnAcknowledge sets the mount's callback for operations that are about to be acknowledged.
 func (s *store) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) { s.acked.Store(&fn) }
 
-// OnSweep asks the mount for its pins.
-func (s *store) OnSweep(fn func(urgent bool) retention.Pins) { s.used.Store(&fn) }
+// OnSweep sets the callback through which garbage collection gets the mount's pins.
+func (s *store) OnSweep(fn func(urgent bool) retention.Pins) { s.pins.Store(&fn) }
 
-// Submit passes an operation to the engine.
+// Submit submits an operation, subject to admission control and the history throttle.
 func (s *store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Call, error) {
 	if sub == ids.Namespace && namespace.Bulky(op) {
 		if err := s.admitBulky(ctx, op); err != nil {
 			return nil, err
 		}
 	}
-	s.history.wait(op, data)
+	s.history.Wait(op, data)
 	c, err := s.Node.Submit(ctx, sub, op, data...)
 	if err != nil {
 		return nil, err
@@ -88,9 +91,9 @@ func (s *store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ..
 	return call{c}, nil
 }
 
-// SubmitOwed passes an operation to the engine with data that was promised.
+// SubmitAdmitted is like Submit for data that has already passed the disk space check.
 func (s *store) SubmitOwed(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Call, error) {
-	s.history.wait(op, data)
+	s.history.Wait(op, data)
 	c, err := s.Node.SubmitOwed(ctx, sub, op, data...)
 	if err != nil {
 		return nil, err
@@ -98,16 +101,17 @@ func (s *store) SubmitOwed(ctx context.Context, sub ids.Subgroup, op []byte, dat
 	return call{c}, nil
 }
 
-// TrySubmit passes an operation to the engine if that need not wait.
+// TrySubmit is like Submit, but returns false instead of blocking.
 func (s *store) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Call, bool) {
-	if delay, _ := s.history.delay(op, data); delay > 0 || sub == ids.Namespace && namespace.Bulky(op) {
+	if delay, _ := s.history.Delay(op, data); delay > 0 || sub == ids.Namespace && namespace.Bulky(op) {
 		return nil, false
 	}
 	c, room, err := s.Node.TrySubmit(sub, op, data...)
 	return call{c}, room == nil && err == nil
 }
 
-// SyncThen has fn called when everything submitted before is persistent everywhere.
+// SyncThen calls fn once all earlier operations are durable on all members. It returns false if the
+// sync could not be started.
 func (s *store) SyncThen(fn func(error)) bool {
 	p, err := s.AskSync()
 	if err != nil {
@@ -117,20 +121,21 @@ func (s *store) SyncThen(fn func(error)) bool {
 	return true
 }
 
-// Incarnation tells the lives of this node apart.
-func (s *store) Incarnation() uint32 { return s.life }
+// Incarnation returns the incarnation that owns the mount's locks.
+func (s *store) Incarnation() uint32 { return s.incarnation }
 
-// Silent says that a node has been missing for long.
-func (s *store) Silent(node ids.NodeID) bool { return s.silent(node, lockPatience) }
+// Silent reports whether a node has been missing for long enough to revoke its locks.
+func (s *store) Silent(node ids.NodeID) bool { return s.missingFor(node, lockGracePeriod) }
 
-// Members returns the configured nodes but for those that have been missing for too long or are stranded.
+// Members returns the configured nodes, except those that are stranded or have been missing for
+// longer than the orphan grace period.
 func (s *store) Members() []ids.NodeID {
 	return slices.DeleteFunc(s.Node.Members(), func(node ids.NodeID) bool {
-		return s.silent(node, s.patient) || s.Stranded(node)
+		return s.missingFor(node, s.orphanGrace) || s.Stranded(node)
 	})
 }
 
-// Space is what statfs(2) shows: the capacity of the cluster, and how many files there are.
+// Space returns the cluster's capacity and file count, for statfs(2).
 func (s *store) Space() fusefs.Space {
 	c := s.Capacity()
 	free := uint64(c.Free)
@@ -142,4 +147,20 @@ func (s *store) Space() fusefs.Space {
 		TotalBytes: uint64(c.Total), FreeBytes: free, FileFreeBytes: uint64(c.FileFree),
 		Files: files + freeFiles, FreeFiles: freeFiles,
 	}
+}
+
+// admitBulky keeps a namespace.Bulky operation out of the log if it would fail. It also refuses very
+// large ones before the disks are full, because their space is slow to come back.
+func (s *store) admitBulky(ctx context.Context, op []byte) error {
+	if len(op) > 2*namespace.MaxTarget && s.Capacity().FileFree < budget.ScarceBytes {
+		return errs.New(errs.NoSpace, "too little space is left for large extended attributes")
+	}
+	r, err := s.Now(ctx, ids.Namespace)
+	if err != nil {
+		return err
+	}
+	if kind := namespace.Try(r, s.Physical(), op); kind != errs.OK {
+		return kind
+	}
+	return nil
 }

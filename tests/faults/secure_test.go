@@ -61,7 +61,7 @@ func (c *secure) config(t testing.TB) node.Config {
 func noSettings(*node.Config) {}
 
 // add puts the configuration of a node where package devcluster reads it.
-func (c *secure) add(t testing.TB, made *node.New) *devcluster.Node {
+func (c *secure) add(t testing.TB, made *node.Created) *devcluster.Node {
 	n := &devcluster.Node{N: c.number, Dir: filepath.Dir(made.Config.Data), Config: made.Config}
 	config, err := node.ReadConfig(filepath.Join(made.Config.Data, node.ConfigName))
 	if err != nil {

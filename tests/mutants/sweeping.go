@@ -39,7 +39,7 @@ var sweeping = []mutant{
 	one("who lacks what was left out is told that nothing was", copies, "shards/fetch.go",
 		"whole > 0 && q.after <= whole {", "whole > 0 && q.after > whole {"),
 	one("who has a copy counts as if it remembered", "./internal/node TestCopyTakesItsPlace", "internal/node/copy.go",
-		"err := here.loseLog()", "err := dropCheckpoints(data, 0)"),
+		"err := here.markLogLost()", "err := dropCheckpoints(data, 0)"),
 	one("the others free what a node had locked that has got another program", "./internal/node TestWhoseLocksAreFree", "internal/node/locks.go",
 		"m.Incarnation == 0 || v.Rank(m.Node) >= 0", "m.Incarnation == 0"),
 	one("a copy of the index outlives a cut", "./internal/node TestRestoreIndex", "internal/node/checkpoint.go",

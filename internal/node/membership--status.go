@@ -1,0 +1,83 @@
+package node
+
+import (
+	"slices"
+	"strings"
+
+	"dfs/internal/control"
+	"dfs/internal/fabric/verbs"
+	"dfs/internal/ids"
+	"dfs/shards"
+)
+
+// addIdentity fills in the configured nodes and the link security.
+func (m *Manager) addIdentity(st *control.Status) {
+	moves := m.roster.moves()
+	for _, p := range withAddresses(m.roster.all(), moves) {
+		st.Nodes = append(st.Nodes, control.Node{
+			Node: p.Node, Address: p.Addr, MovePending: moves[p.Node] != "",
+			Connected: p.Node == m.cfg.ID || m.links.connected(p.Node),
+		})
+	}
+	if m.cfg.Listen != "" {
+		st.Links = control.LinksPlain
+	}
+	if m.creds != nil {
+		until := m.creds.Certificate().NotAfter
+		st.Certificate = &until
+		if !m.data.identity.Insecure {
+			st.Links = control.LinksTLS
+		}
+	}
+}
+
+// addView fills in the members of the view and the learners. Call AddIdentity first.
+func (m *Manager) addView(st *control.Status, engine *shards.Status) {
+	addresses := m.roster.others()
+	addresses[m.cfg.ID] = m.cfg.Advertised()
+	st.View = engine.View.ID
+	for _, member := range engine.View.Members {
+		st.Members = append(st.Members, control.Member{
+			Node: member.Node, Address: addresses[member.Node], Connected: member.Node == m.cfg.ID || m.links.connected(member.Node),
+		})
+	}
+	for i := range st.Nodes {
+		st.Nodes[i].InView = engine.View.Rank(st.Nodes[i].Node) >= 0
+		st.Nodes[i].Full = slices.Contains(engine.Full, st.Nodes[i].Node)
+	}
+	if m.admission != nil {
+		for _, p := range m.admission.learners() {
+			st.Nodes = append(st.Nodes, control.Node{Node: p.Node, Address: p.Addr, Connected: m.links.connected(p.Node), Expected: true})
+		}
+	}
+}
+
+// waitReason explains to the operator why the node is not serving.
+func (m *Manager) waitReason() string {
+	if trouble := m.links.problems(); trouble != "" {
+		if moved := m.unannouncedMove(); moved != "" && !strings.Contains(trouble, moved) {
+			trouble += "; " + moved
+		}
+		return trouble
+	}
+	return "agreeing on a view with the other nodes"
+}
+
+// linkReporter is a fabric that can describe its links.
+type linkReporter interface{ Links() []verbs.Link }
+
+// addLinks fills in the transport of each link.
+func (m *Manager) addLinks(st *control.Status) {
+	l, ok := m.fab.(linkReporter)
+	if !ok {
+		return
+	}
+	links := map[ids.NodeID]verbs.Link{}
+	for _, link := range l.Links() {
+		links[link.Peer] = link
+	}
+	for i := range st.Nodes {
+		link := links[st.Nodes[i].Node]
+		st.Nodes[i].Transport, st.Nodes[i].Why = link.Transport, link.Reason
+	}
+}

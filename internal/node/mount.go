@@ -1,0 +1,173 @@
+package node
+
+import (
+	"errors"
+	"log/slog"
+	"net"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"dfs/fusefs"
+	"dfs/internal/errs"
+	"dfs/internal/fabric/tcp"
+	"dfs/internal/hint"
+)
+
+// mounter owns the FUSE mount of one incarnation. Only requests may be called concurrently.
+type mounter struct {
+	cfg      Config
+	data     *DataDir
+	log      *slog.Logger
+	watchdog bool   // see Options.Watchdog
+	store    *store // set once the engine is open
+
+	previous  *UpgradeState                 // from the previous incarnation, or nil
+	inherited *fusefs.Server                // taken over from previous and not yet resumed
+	mounted   atomic.Pointer[fusefs.Server] // the latest mount
+
+	// inUse is set if a detached mount still has open files. It serves their reads until the process
+	// exits, so the log and the index must stay open.
+	inUse bool
+}
+
+// mount mounts the filesystem. It returns nil if no mount point is configured.
+func (m *mounter) mount() (*fusefs.Server, error) {
+	if m.cfg.Mount == "" {
+		return nil, nil
+	}
+	server, err := fusefs.Mount(m.mountConfig())
+	m.mounted.Store(server)
+	return server, err
+}
+
+func (m *mounter) mountConfig() fusefs.Config {
+	return fusefs.Config{
+		Watchdog: m.watchdog, Standalone: m.cfg.Listen == "",
+		MountPoint: m.cfg.Mount, Store: m.store, Source: m.data.Path, Strict: m.cfg.Consistency == Strict,
+		Cache: m.cacheTimeout(), AllowOther: *m.cfg.AllowOther, Suid: m.cfg.Suid, Dev: m.cfg.Dev, NoAtime: m.cfg.Atime == NoAtime, Logger: m.log,
+		History: m.cfg.HistoryAccess(),
+	}
+}
+
+// cover puts a dead mount on the mount point, so that applications cannot write to the underlying
+// directory while the node waits for its peers. A standalone node starts too quickly to need it.
+func (m *mounter) cover() error {
+	if m.cfg.Mount == "" || m.cfg.Listen == "" || m.previous.hasMount() {
+		return nil
+	}
+	return fusefs.Cover(fusefs.Config{MountPoint: m.cfg.Mount, Source: m.data.Path, AllowOther: *m.cfg.AllowOther})
+}
+
+// cacheTimeout returns how long the kernel may cache dentries and attributes. A standalone node
+// uses the maximum, since there are no remote changes.
+func (m *mounter) cacheTimeout() time.Duration {
+	if m.cfg.Listen == "" {
+		return time.Duration(MaxCache)
+	}
+	return time.Duration(m.cfg.Cache)
+}
+
+// unmount removes the mount. A busy mount is detached, and serves its open files until they are
+// closed or the process exits. After a failure it is aborted instead: it cannot be served, and the
+// next incarnation must reopen the log and the index.
+func (m *mounter) unmount(server *fusefs.Server, failed bool) {
+	if server == nil {
+		return
+	}
+	var err error
+	if failed && os.Geteuid() == 0 {
+		m.log.Warn("aborting the mount; applications must reopen their files", "mount", m.cfg.Mount)
+		err = server.Abort()
+	} else if err = server.Unmount(false); errors.Is(err, errs.Busy) {
+		m.log.Warn("the mount is in use; detaching it", "mount", m.cfg.Mount, "reason", err)
+		m.inUse = true
+		err = server.Unmount(true)
+	}
+	if err != nil {
+		m.log.Error("unmount failed", "mount", m.cfg.Mount, "err", err)
+	}
+}
+
+// unmountIfIdle unmounts, or fails with errs.Busy if the mount is in use. Use from other mount
+// namespaces, such as containers, does not count.
+func (m *mounter) unmountIfIdle(server *fusefs.Server) error {
+	err := server.Unmount(false)
+	if !errors.Is(err, errs.Busy) {
+		return err
+	}
+	if server.Mounted() {
+		return hint.Add(err, "list the processes that use it: fuser -vm %s", hint.Quote(m.cfg.Mount))
+	}
+	m.log.Warn("leaving though the mount is in use", "mount", m.cfg.Mount, "reason", err)
+	m.inUse = true
+	return nil
+}
+
+// requests returns the FUSE request statistics, or nil without a mount.
+func (m *mounter) requests() []fusefs.RequestCount {
+	if s := m.mounted.Load(); s != nil {
+		return s.Requests()
+	}
+	return nil
+}
+
+// takeOver adopts the inherited mount, if any. It must be called before the engine starts. If
+// adoption fails, that mount is aborted and the node later creates a new one.
+func (m *mounter) takeOver() error {
+	if !m.previous.hasMount() {
+		return nil
+	}
+	h := *m.previous.mount
+	m.previous.mount = nil
+	var err error
+	if m.inherited, err = fusefs.TakeOver(m.mountConfig(), h); err == nil {
+		return nil
+	}
+	m.log.Error("aborting the mount; applications must reopen their files", "mount", m.cfg.Mount, "err", err)
+	m.store.incarnation = m.data.Incarnation
+	return m.cover()
+}
+
+// resumeInherited starts serving the inherited mount and returns it, or nil if there is none. As
+// usual, requests block until there is a view.
+func (m *mounter) resumeInherited() *fusefs.Server {
+	server := m.inherited
+	if server != nil {
+		m.inherited = nil
+		m.mounted.Store(server)
+		server.Continue()
+	}
+	return server
+}
+
+// abortInherited aborts an inherited mount that was never resumed.
+func (m *mounter) abortInherited() {
+	if m.inherited != nil {
+		m.log.Warn("aborting the mount; applications must reopen their files", "mount", m.cfg.Mount)
+		m.inherited.GiveUp()
+		m.inherited = nil
+	}
+}
+
+// exportState returns the state for the next incarnation. The engine must have stopped.
+func (m *mounter) exportState(listener net.Listener) (*UpgradeState, error) {
+	m.log.Info("starting live upgrade", "mount", m.cfg.Mount)
+	e := &UpgradeState{incarnation: m.store.incarnation}
+	if server := m.mounted.Load(); server != nil {
+		h, err := server.HandOver()
+		if err != nil {
+			return nil, err
+		}
+		e.mount = &h
+	}
+	if listener == nil {
+		return e, nil
+	}
+	var err error
+	if e.port, err = tcp.DupListener(listener); err != nil {
+		e.close()
+		return nil, errs.Wrap(errs.IO, err, "duplicate the listening socket")
+	}
+	return e, nil
+}

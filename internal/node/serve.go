@@ -1,0 +1,207 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"os"
+	"time"
+
+	"dfs/fusefs"
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/namespace"
+)
+
+const (
+	slowStartThreshold = 3 * time.Second        // after this, log what the start is waiting for
+	finalSyncTimeout   = 500 * time.Millisecond // how long shutdown waits for peers to sync
+	healthCheckPeriod  = time.Second            // for index errors and the memory limit
+)
+
+// serve runs the engine and the mount until ctx ends, the filesystem is unmounted, or either fails.
+func (n *instance) serve(ctx context.Context) error {
+	n.log.Info("starting", "data", n.data.Path, "incarnation", n.data.Incarnation)
+	engineCtx, stopEngine := context.WithCancel(context.Background())
+	ended := make(chan error, 1)
+	n.engine.Start(n.fab)
+	n.fab.Start()
+	go func() {
+		ended <- n.engine.Run(engineCtx)
+		close(ended) // later receives must not block
+	}()
+	n.background.Go(func() { n.storage.watchDisk(engineCtx) })
+	n.tasks.start(engineCtx, &n.background)
+	n.members.Start(engineCtx)
+	defer func() {
+		stopEngine()
+		<-ended
+	}()
+	n.api.gate.open()
+	server := n.mounter.resumeInherited()
+	if err := n.awaitFirstView(ctx, ended); err != nil {
+		stopped := ctx.Err() != nil && errors.Is(err, errs.Interrupted) // shut down while waiting
+		n.mounter.unmount(server, !stopped)
+		switch {
+		case stopped:
+			return nil
+		case server != nil:
+			err = errors.Join(err, n.mounter.cover())
+		}
+		return err
+	}
+	if server == nil {
+		var err error
+		if server, err = n.mounter.mount(); err != nil {
+			return err
+		}
+	}
+	n.api.gate.setPhase(control.Serving)
+	n.log.Info("serving", "mount", n.cfg.Mount)
+	if moved := n.members.unannouncedMove(); moved != "" {
+		n.log.Warn("address mismatch", "reason", moved)
+	}
+	n.opts.Ready(n.cfg)
+	left, err := n.supervise(ctx, &server, ended)
+	if errors.Is(err, errUpgrading) {
+		n.api.gate.setPhase(control.Stopping)
+		return err
+	}
+	if err != nil {
+		n.api.gate.setPhase(control.Failed)
+		n.mounter.unmount(server, true)
+		err = errors.Join(err, n.mounter.cover())
+		return withDiskHint(errs.Wrap(errs.KindOf(err), err, "this node cannot continue"), n.data.Path)
+	}
+	n.api.gate.setPhase(control.Stopping)
+	n.log.Info("stopping")
+	n.mounter.unmount(server, false)
+	if !left {
+		n.finalSync()
+	}
+	return nil
+}
+
+// supervise is the main loop of a serving node. It returns on shutdown, unmount, departure from the
+// cluster, live upgrade (errUpgrading), or a failure of the engine or the index.
+func (n *instance) supervise(ctx context.Context, server **fusefs.Server, ended <-chan error) (left bool, err error) {
+	ticker := time.NewTicker(healthCheckPeriod)
+	defer ticker.Stop()
+	for {
+		var unmounted <-chan struct{}
+		if *server != nil {
+			unmounted = (*server).Done()
+		}
+		select {
+		case <-ctx.Done():
+			return false, nil
+		case <-unmounted:
+			n.log.Warn("the filesystem was unmounted; stopping")
+			return false, nil
+		case err := <-ended:
+			return false, err
+		case err := <-n.members.Removed():
+			return false, err
+		case <-ticker.C:
+			if err := n.storage.index.Err(); err != nil {
+				return false, err // reads already fail, but the engine would notice only at its next commit
+			}
+			adjustMemoryLimit(n.cfg.Memory, *server)
+		case r := <-n.api.reloads:
+			err := n.upgrader.pause(r.ctx, *server)
+			r.done <- err
+			if err == nil {
+				return false, errUpgrading
+			}
+			n.log.Warn("live upgrade rejected", "reason", err)
+		case f := <-n.api.leaves:
+			left, err := n.leave(f.ctx, server)
+			f.done <- err
+			if left {
+				return true, err
+			}
+			n.log.Warn("could not leave the cluster", "reason", err)
+		}
+	}
+}
+
+// awaitFirstView waits until the node is in a view and the root directory exists. It fails with
+// errs.Interrupted if ctx ends first.
+func (n *instance) awaitFirstView(ctx context.Context, ended <-chan error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	failure := make(chan error, 1)
+	go func() {
+		select {
+		case err := <-ended:
+			failure <- err
+			cancel(err)
+		case err := <-n.members.Removed():
+			failure <- err
+			cancel(err)
+		case <-ctx.Done():
+			close(failure)
+		}
+	}()
+	explain := time.AfterFunc(slowStartThreshold, func() { n.log.Warn("waiting", "reason", n.members.waitReason()) })
+	defer explain.Stop()
+	err := n.initialize(ctx)
+	cancel(nil)
+	if fatal, ok := <-failure; ok {
+		return withDiskHint(errs.Wrap(errs.KindOf(fatal), fatal, "this node cannot start"), n.data.Path)
+	}
+	return err
+}
+
+// initialize creates the root directory if necessary, and releases the locks of earlier mounts.
+// Operations are delivered only in an open view, so it also waits for one.
+func (n *instance) initialize(ctx context.Context) error {
+	root := namespace.Init{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())}
+	call, err := n.engine.Submit(ctx, ids.Namespace, root.Encode())
+	if err != nil {
+		return err
+	}
+	result, err := call.Wait(ctx)
+	if err == nil && result.Kind != errs.OK {
+		err = errs.New(result.Kind, "create the root directory: %v", result.Kind)
+	}
+	if err == nil && n.mounter.store.incarnation == n.data.Incarnation {
+		err = n.locks.releaseOwnLocks(ctx)
+	}
+	return err
+}
+
+// leave unmounts, waits until the peers have persisted this node's operations, and asks them to
+// remove it. The engine keeps running and takes part in the view change, so the peers need not wait
+// for its read lease to expire. Unless left is true, a failure leaves the node serving and mounted.
+func (n *instance) leave(ctx context.Context, server **fusefs.Server) (left bool, err error) {
+	if err := n.members.checkCanLeave(ctx); err != nil {
+		return false, err
+	}
+	if *server != nil {
+		if err := n.mounter.unmountIfIdle(*server); err != nil {
+			return false, err
+		}
+		*server = nil
+	}
+	if err = n.engine.Sync(ctx); err == nil {
+		err = n.members.requestRemoval(ctx)
+	}
+	if err != nil {
+		again, mounting := n.mounter.mount()
+		*server = again
+		return false, errors.Join(err, mounting)
+	}
+	n.log.Info("this node has left the cluster")
+	return true, n.data.markLeft(n.opts.Clock())
+}
+
+// finalSync briefly waits for the peers to persist this node's operations. The local log has them
+// in any case.
+func (n *instance) finalSync() {
+	ctx, cancel := context.WithTimeout(context.Background(), finalSyncTimeout)
+	defer cancel()
+	if err := n.engine.Sync(ctx); err != nil {
+		n.log.Info("stopped before all nodes had persisted everything", "err", err)
+	}
+}

@@ -1,0 +1,114 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/nvm"
+	"dfs/versionlog"
+)
+
+// spacePeriod is how often the disk is measured. In between, the log counts what it appends.
+const spacePeriod = 250 * time.Millisecond
+
+// storage is the open log and index of one incarnation.
+type storage struct {
+	data *DataDir
+	log  *slog.Logger
+
+	vlog   *versionlog.Log
+	kv     *index.Pebble // the store below index
+	index  *index.Index
+	space  *diskMonitor
+	medium string // describes the device that holds the log
+
+	logLost         bool // the log was lost, and the node has not been in a view since
+	indexUnreadable bool // opening the index failed because it is corrupt
+}
+
+// open opens the log and the index, and registers their cleanup. If inUse reports true at that
+// time, they are flushed but stay open.
+func (s *storage) open(alone bool, cleanup *cleanupStack, inUse func() bool) error {
+	lost, err := s.data.detectLostLog() // before opening creates an empty log
+	if err != nil {
+		return err
+	}
+	s.logLost = lost
+	if lost {
+		s.log.Warn("the log was lost or replaced; fetching the missing data from peers")
+	}
+	dir, how, err := nvm.OpenBest(s.data.Segments())
+	if err != nil {
+		return err
+	}
+	s.medium = how
+	s.vlog, err = versionlog.Open(versionlog.Config{
+		Dir: dir, Alone: alone, KeepFree: indexReserve,
+		Free: func() (int64, error) { _, free, err := statDisk(s.data.Segments()); return free, err },
+	})
+	if err != nil {
+		return err
+	}
+	cleanup.push("log", func() error {
+		_, err := s.vlog.Sync()
+		if inUse() {
+			return err
+		}
+		return errors.Join(err, s.vlog.Close())
+	})
+	if err := restoreIndex(s.data.Path); err != nil {
+		return err
+	}
+	s.kv, err = index.OpenPebble(s.data.Index(), index.PebbleConfig{
+		BeforeFlush: func() error { _, err := s.vlog.Sync(); return err },
+	})
+	if err != nil {
+		s.indexUnreadable = isIndexCorrupt(err)
+		return err
+	}
+	s.index = index.New(s.kv, index.Config{})
+	cleanup.push("index", func() error {
+		err := s.index.Flush()
+		if inUse() {
+			return err
+		}
+		return errors.Join(err, s.index.Close())
+	})
+	s.space, err = newDiskMonitor(s.data.Segments(), s.vlog, s.kv)
+	return err
+}
+
+// indexDamaged reports whether the index failed verification.
+func (s *storage) indexDamaged() bool {
+	return s.indexUnreadable || s.index != nil && errs.KindOf(s.index.Err()) == errs.Corrupt
+}
+
+// checkpoint implements shards.Config.Checkpoint.
+func (s *storage) checkpoint() (commit func(upTo ids.Version) error, err error) {
+	return writeCheckpoint(s.data.Path, s.kv)
+}
+
+// watchDisk measures the disk until ctx ends.
+func (s *storage) watchDisk(ctx context.Context) {
+	Every(ctx, spacePeriod, func() { _ = s.space.measure() }) // the log reports a failing disk
+}
+
+// onView clears the lost-log marker, since a member of a view has caught up. It does so in the
+// background: deleting a log that was set aside can take long, and would stall the event loop.
+func (s *storage) onView(background *sync.WaitGroup) {
+	if !s.logLost {
+		return
+	}
+	s.logLost = false
+	background.Go(func() {
+		if err := s.data.clearLostMarker(); err != nil {
+			s.log.Error("failed to clear the lost-log marker; the next start will treat the log as lost", "err", err)
+		}
+	})
+}

@@ -1,0 +1,135 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"dfs/fusefs"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/index"
+	"dfs/shards"
+)
+
+// A live upgrade (dfs node reload) replaces the binary while applications keep using the mount
+// (ND8). Instead of unmounting, the incarnation ends by exporting an UpgradeState. The next one
+// starts from it in the same process: after execve(2), or in the old binary if that fails.
+//
+// In between, the node is out of the view, as after any stop. Its port stays open, so its peers see
+// that the process is alive and preserve its locks (awaitProcessExit); unlinked files have a longer
+// grace period anyway. If the node returns too late, its locks may have been revoked like those of
+// a partitioned node (lockRevokedError).
+
+// Reload holds the callbacks that a live upgrade needs from the main program.
+type Reload struct {
+	// Check fails if the binary now installed at this one's path cannot take over.
+	Check func(ctx context.Context) error
+	// Exec executes the new binary. It returns only on failure.
+	Exec func(e *UpgradeState) error
+}
+
+// upgradeError ends an incarnation and carries its exported state to Run.
+type upgradeError struct{ state *UpgradeState }
+
+func (*upgradeError) Error() string { return "live upgrade requested" }
+
+// errUpgrading is returned by serve once the mount is paused for a live upgrade.
+var errUpgrading = errors.New("mount paused for a live upgrade")
+
+const (
+	preflushTimeout = 20 * time.Second // for the sync before the pause
+	pauseTimeout    = 5 * time.Second  // for requests in flight to finish and become durable
+)
+
+// UpgradeFingerprint returns one line for each UpgradeState format that this binary accepts under
+// configuration c. A line also lists the settings that must not change in a live upgrade, because a
+// failed start would break a mount that is in use.
+func UpgradeFingerprint(c Config) (string, error) {
+	c = c.WithDefaults()
+	if err := c.Validate(); err != nil {
+		return "", withConfigHint(err)
+	}
+	id, err := readIdentity(c.Data)
+	if err == nil {
+		err = id.check(c)
+	}
+	if err != nil && !errors.Is(err, errs.NotFound) {
+		return "", err
+	}
+	if c.Listen != "" {
+		if err := checkSecure(c); err != nil {
+			return "", err
+		}
+	}
+	mounted := fmt.Sprintf("mount=%q allow_other=%v suid=%v dev=%v atime=%q cache=%v", c.Mount, *c.AllowOther, c.Suid, c.Dev, c.Atime, c.Cache > 0)
+	return fmt.Sprintf("estate=%d format=%d cluster=%q id=%d data=%q listen=%q metrics=%q fabric=%q rdma_device=%q %s\n",
+		fusefs.HandoverFormat, Format, c.Cluster, c.ID, c.Data, c.Listen, c.Metrics, c.Fabric, c.Device, mounted), nil
+}
+
+// CheckUpgradeFingerprint fails with errs.NotSupported unless theirs, the UpgradeFingerprint of a
+// new binary, includes that of this binary under configuration c.
+func CheckUpgradeFingerprint(c Config, theirs string) error {
+	ours, err := UpgradeFingerprint(c)
+	if err != nil || slices.Contains(slices.Collect(strings.Lines(theirs)), ours) {
+		return err
+	}
+	var differs []string
+	has := strings.Fields(theirs)
+	for _, word := range strings.Fields(ours) {
+		if name, _, ok := strings.Cut(word, "="); ok && !slices.Contains(has, word) {
+			differs = append(differs, name)
+		}
+	}
+	return errs.New(errs.NotSupported, "the new binary or its configuration cannot take over: it differs in %s", strings.Join(differs, ", "))
+}
+
+// upgrader brings a serving node to the point where it can export its state.
+type upgrader struct {
+	reload     *Reload // nil if live upgrade is not supported
+	engine     *shards.Node
+	index      *index.Index
+	dir        string       // the data directory
+	checkPeers func() error // fails if a peer does not support live upgrade
+}
+
+// pause checks that an upgrade is possible and pauses the mount, so that applications block until
+// the next incarnation. After an error the mount keeps serving.
+func (u *upgrader) pause(ctx context.Context, server *fusefs.Server) error {
+	if u.reload == nil {
+		return errs.New(errs.NotSupported, "this node does not support live upgrade")
+	}
+	err := u.checkPeers()
+	if err == nil {
+		err = u.reload.Check(ctx)
+	}
+	if err == nil {
+		err = u.preflush(ctx)
+	}
+	if err == nil && server != nil {
+		ctx, cancel := context.WithTimeout(ctx, pauseTimeout)
+		defer cancel()
+		err = server.Pause(ctx)
+	}
+	if err != nil && hint.Of(err) == "" {
+		err = hint.Add(err, "the node keeps running. To upgrade anyway, which invalidates open files: systemctl restart dfs")
+	}
+	return err
+}
+
+// preflush syncs the log and flushes the index, to shorten the pause. It checks for disk space
+// first, because a failed flush would stop the node.
+func (u *upgrader) preflush(ctx context.Context) error {
+	if err := needFree(u.dir, indexHeadroom); err != nil {
+		return hint.Add(err, "the node keeps running. Free some space first; see: df -h")
+	}
+	ctx, cancel := context.WithTimeout(ctx, preflushTimeout)
+	defer cancel()
+	if err := u.engine.Sync(ctx); err != nil {
+		return errs.Wrap(errs.Unavailable, err, "a live upgrade needs a quorum")
+	}
+	return u.index.Flush()
+}
