@@ -7,7 +7,7 @@ import (
 
 	"dfs/internal/control"
 	"dfs/internal/hint"
-	"dfs/internal/node"
+	"dfs/internal/node/config"
 )
 
 // budgetFlag is a history budget in bytes: a size, "unlimited", or "default", which is 0.
@@ -15,7 +15,7 @@ type budgetFlag uint64
 
 // Set implements pflag.Value.
 func (b *budgetFlag) Set(text string) error {
-	var size node.Size
+	var size config.Size
 	switch text {
 	case "default":
 	case "unlimited":

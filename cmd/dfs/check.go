@@ -3,7 +3,7 @@ package main
 import (
 	"dfs/internal/errs"
 	"dfs/internal/hint"
-	"dfs/internal/node"
+	"dfs/internal/node/datadir"
 
 	"github.com/spf13/cobra"
 )
@@ -35,7 +35,7 @@ tail is reported with file and offset and left in place; the exit code is then 5
 }
 
 func (e *env) check(data string, logOnly bool) (err error) {
-	i, err := node.Inspect(data, true)
+	i, err := datadir.Inspect(data, true)
 	if errs.KindOf(err) == errs.Corrupt && hint.Of(err) == "" {
 		return hint.Add(err, "start the node: it repairs the log from other replicas, or says what to do")
 	}
@@ -50,8 +50,8 @@ func (e *env) check(data string, logOnly bool) (err error) {
 	id, cluster := i.Identity()
 	e.print("data of node %d of cluster %s\n", id, cluster)
 	var records, bytes int64
-	var last node.Entry
-	err = i.Entries(0, func(entry node.Entry) error {
+	var last datadir.Entry
+	err = i.Entries(0, func(entry datadir.Entry) error {
 		records++
 		bytes += int64(entry.Data)
 		if entry.Version != "" {

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"io"
 
-	"dfs/internal/node"
+	"dfs/internal/node/datadir"
 	"dfs/versionlog"
 
 	"github.com/spf13/cobra"
@@ -45,7 +45,7 @@ subgroup, data size and operation. With --json, print one object per line.`,
 			if data == "" {
 				return usageError("for example: "+firstExample(cmd), "dfs dump log needs --data DIR")
 			}
-			i, err := node.Inspect(data, false)
+			i, err := datadir.Inspect(data, false)
 			if err != nil {
 				return err
 			}
@@ -54,7 +54,7 @@ subgroup, data size and operation. With --json, print one object per line.`,
 			if asJSON {
 				show = showJSON
 			}
-			err = i.Entries(versionlog.LSN(from), func(entry node.Entry) error {
+			err = i.Entries(versionlog.LSN(from), func(entry datadir.Entry) error {
 				if cmd.Context().Err() != nil {
 					return cmd.Context().Err()
 				}
@@ -78,9 +78,9 @@ subgroup, data size and operation. With --json, print one object per line.`,
 	return cmd
 }
 
-func showJSON(w io.Writer, entry node.Entry) error { return json.NewEncoder(w).Encode(entry) }
+func showJSON(w io.Writer, entry datadir.Entry) error { return json.NewEncoder(w).Encode(entry) }
 
-func showText(w io.Writer, entry node.Entry) error {
+func showText(w io.Writer, entry datadir.Entry) error {
 	if entry.Version == "" {
 		_, err := fmt.Fprintf(w, "%d %s\n", entry.LSN, entry.Kind)
 		return err

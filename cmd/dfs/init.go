@@ -3,6 +3,7 @@ package main
 import (
 	"dfs/internal/hint"
 	"dfs/internal/node"
+	"dfs/internal/node/membership"
 
 	"github.com/spf13/cobra"
 )
@@ -28,7 +29,7 @@ func newInit(e *env) *cobra.Command {
 			if err := needFlags(cmd, "data", "listen"); err != nil {
 				return err
 			}
-			made, err := node.Init(c)
+			made, err := membership.Init(c)
 			if err != nil {
 				return refused{err}
 			}

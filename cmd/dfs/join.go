@@ -6,6 +6,7 @@ import (
 
 	"dfs/internal/hint"
 	"dfs/internal/node"
+	"dfs/internal/node/membership"
 
 	"github.com/spf13/cobra"
 )
@@ -39,7 +40,7 @@ func newJoin(e *env) *cobra.Command {
 			if start {
 				becomeFlusher()
 			}
-			made, err := node.Join(cmd.Context(), args[0], c)
+			made, err := membership.Join(cmd.Context(), args[0], c)
 			if err != nil {
 				return refused{err}
 			}

@@ -7,7 +7,8 @@ import (
 	"dfs/internal/control"
 	"dfs/internal/hint"
 	"dfs/internal/ids"
-	"dfs/internal/node"
+	"dfs/internal/node/datadir"
+	"dfs/internal/node/membership"
 
 	"github.com/spf13/cobra"
 )
@@ -121,7 +122,7 @@ dials the new address, passes it on to the others, and commits it once there is 
 				if data == "" {
 					return hint.Add(err, "name the data directory of a stopped node with --data")
 				}
-				resp.Pending, err = true, node.Move(data, id, req.Address)
+				resp.Pending, err = true, membership.Move(data, id, req.Address)
 			}
 			if err != nil {
 				return err
@@ -167,7 +168,7 @@ network partition. Add new machines with dfs token create and dfs join.`,
 				}
 				lost = append(lost, id)
 			}
-			r, err := node.Recover(data, lost)
+			r, err := datadir.Recover(data, lost)
 			if err != nil {
 				return err
 			}

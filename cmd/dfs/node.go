@@ -13,6 +13,7 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/ids"
 	"dfs/internal/node"
+	"dfs/internal/node/datadir"
 	"dfs/internal/watchdog"
 
 	"github.com/spf13/cobra"
@@ -71,12 +72,12 @@ func newNode(e *env) *cobra.Command {
 				return usageError("for example: "+firstExample(cmd), "dfs node needs --data DIRECTORY or --config FILE")
 			}
 			data := flags.config.Data
-			_, err := os.Stat(filepath.Join(data, node.ConfigName))
-			if file == "" && errors.Is(err, fs.ErrNotExist) && !cmd.Flags().Changed("id") && !node.IsDataDir(data) {
+			_, err := os.Stat(filepath.Join(data, datadir.ConfigName))
+			if file == "" && errors.Is(err, fs.ErrNotExist) && !cmd.Flags().Changed("id") && !datadir.IsDataDir(data) {
 				return usageError("create one with dfs init or dfs join, or pass --id to configure one by hand",
 					"there is no node in data directory %s", data)
 			}
-			c, err := node.LoadConfig(file, data, func(c *node.Config) error { return flags.apply(cmd.Flags(), c) })
+			c, err := datadir.LoadConfig(file, data, func(c *node.Config) error { return flags.apply(cmd.Flags(), c) })
 			if err != nil {
 				return usage{err}
 			}

@@ -11,7 +11,7 @@ import (
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/hint"
-	"dfs/internal/node"
+	"dfs/internal/node/config"
 
 	"github.com/spf13/cobra"
 )
@@ -229,17 +229,17 @@ func quotasText(all []control.Quota) string {
 }
 
 // bytesFlag is a flag such as 10GiB.
-type bytesFlag node.Size
+type bytesFlag config.Size
 
 // Set implements pflag.Value.
-func (b *bytesFlag) Set(text string) error { return (*node.Size)(b).UnmarshalText([]byte(text)) }
+func (b *bytesFlag) Set(text string) error { return (*config.Size)(b).UnmarshalText([]byte(text)) }
 
 // String implements pflag.Value. Zero is empty, so the help shows no default.
 func (b *bytesFlag) String() string {
 	if *b == 0 {
 		return ""
 	}
-	return node.Size(*b).String()
+	return config.Size(*b).String()
 }
 
 // Type implements pflag.Value.

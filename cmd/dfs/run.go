@@ -15,7 +15,8 @@ import (
 	"dfs/internal/devcluster"
 	"dfs/internal/errs"
 	"dfs/internal/hint"
-	"dfs/internal/node"
+	"dfs/internal/node/config"
+	"dfs/internal/node/datadir"
 
 	"github.com/spf13/cobra"
 )
@@ -71,7 +72,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	root.SetOut(out)
 	root.SetErr(stderr)
 	cmd, err := root.ExecuteContextC(ctx)
-	if cmd.Name() != "node" && errors.As(err, new(node.ValidationErrors)) {
+	if cmd.Name() != "node" && errors.As(err, new(config.ValidationErrors)) {
 		err = hint.Add(err, "%s --help", cmd.CommandPath()) // the default hint refers to dfs node
 	}
 	if lost := out.close(); lost != nil {
@@ -112,17 +113,17 @@ type refused struct{ error }
 func (r refused) Unwrap() error { return r.error }
 
 func exitCode(err error) int {
-	var mistakes node.ValidationErrors
+	var invalid config.ValidationErrors
 	switch {
 	case err == nil:
 		return exitOK
-	case errors.As(err, new(usage)), errors.As(err, &mistakes):
+	case errors.As(err, new(usage)), errors.As(err, &invalid):
 		return exitUsage
 	case errors.Is(err, control.ErrNotRunning):
 		return exitNotRunning
 	case errors.Is(err, errs.Corrupt):
 		return exitCorrupt
-	case errors.As(err, new(node.NotMemberError)):
+	case errors.As(err, new(datadir.NotMemberError)):
 		return exitNotMember
 	case errors.As(err, new(refused)):
 		return exitRefused

@@ -8,7 +8,8 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/hint"
 	"dfs/internal/ids"
-	"dfs/internal/node"
+	"dfs/internal/node/config"
+	"dfs/internal/node/membership"
 
 	"github.com/spf13/cobra"
 )
@@ -45,7 +46,7 @@ Treat it as a password.`,
 
 func tokenFlags(cmd *cobra.Command, data *string, expires *time.Duration) {
 	cmd.Flags().StringVar(data, "data", "", "data directory of the node (default: the one mounted here)")
-	cmd.Flags().DurationVar(expires, "expires", node.DefaultLifetime, "how long the token can be used")
+	cmd.Flags().DurationVar(expires, "expires", membership.DefaultLifetime, "how long the token can be used")
 }
 
 // printToken requests a token and prints it. replace is the ID that the new node takes over, or 0.
@@ -63,7 +64,7 @@ func (e *env) printToken(ctx context.Context, data string, expires time.Duration
 
 // parseNode parses a node ID.
 func parseNode(cmd *cobra.Command, text string) (ids.NodeID, error) {
-	id, err := node.ParseID(text)
+	id, err := config.ParseID(text)
 	if err != nil {
 		return 0, usage{hint.Add(errs.Wrap(errs.Invalid, err, "%s", cmd.CommandPath()), "dfs status shows the numbers")}
 	}

@@ -6,7 +6,7 @@ import (
 	"runtime/debug"
 
 	"dfs/internal/control"
-	"dfs/internal/node"
+	"dfs/internal/node/datadir"
 
 	"github.com/spf13/cobra"
 )
@@ -32,7 +32,7 @@ func binaryVersion() string {
 // versionLine is what dfs version and dfs --version print.
 func versionLine() string {
 	return fmt.Sprintf("dfs %s, data format %d, control protocol %d, %s %s/%s\n",
-		binaryVersion(), node.Format, control.Protocol, runtime.Version(), runtime.GOOS, runtime.GOARCH)
+		binaryVersion(), datadir.Format, control.Protocol, runtime.Version(), runtime.GOOS, runtime.GOARCH)
 }
 
 func newVersion(e *env) *cobra.Command {

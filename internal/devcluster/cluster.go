@@ -18,6 +18,8 @@ import (
 	"dfs/internal/hint"
 	"dfs/internal/ids"
 	"dfs/internal/node"
+	"dfs/internal/node/config"
+	"dfs/internal/node/datadir"
 
 	"golang.org/x/sys/unix"
 )
@@ -101,7 +103,7 @@ func (c *Cluster) read(n int) (*Node, error) {
 		return nil, addDirHint(err)
 	}
 	var err error
-	m.Config, err = node.ReadConfig(m.ConfigPath())
+	m.Config, err = datadir.ReadConfig(m.ConfigPath())
 	return m, err
 }
 
@@ -157,14 +159,14 @@ func (c *Cluster) checkEmpty() error {
 // plan validates o and builds the node configurations in memory.
 func (c *Cluster) plan(o Options) error {
 	if o.Nodes < 1 || o.Nodes > MaxNodes {
-		return node.ValidationErrors{fmt.Sprintf("nodes: %d is not between 1 and %d", o.Nodes, MaxNodes)}
+		return config.ValidationErrors{fmt.Sprintf("nodes: %d is not between 1 and %d", o.Nodes, MaxNodes)}
 	}
 	name := make([]byte, 4)
 	rand.Read(name)
 	for n := 1; n <= o.Nodes; n++ {
 		c.Nodes = append(c.Nodes, c.node(n, node.Config{
 			Cluster: "dev-" + hex.EncodeToString(name), Shards: o.Shards, Replicas: o.Replicas,
-			Consistency: o.Consistency, Cache: node.Duration(o.Cache),
+			Consistency: o.Consistency, Cache: config.Duration(o.Cache),
 		}))
 	}
 	return c.Nodes[0].Config.Validate()

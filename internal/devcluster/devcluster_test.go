@@ -16,7 +16,7 @@ import (
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/hint"
-	"dfs/internal/node"
+	"dfs/internal/node/datadir"
 
 	"golang.org/x/sys/unix"
 )
@@ -45,14 +45,14 @@ func fakeNode(configPath string) error {
 	}
 	terminated := make(chan os.Signal, 1)
 	signal.Notify(terminated, unix.SIGTERM)
-	config, err := node.ReadConfig(configPath)
+	config, err := datadir.ReadConfig(configPath)
 	if err != nil {
 		return err
 	}
 	if hasMarker("fail") {
 		return hint.Add(errs.New(errs.Busy, "port in use"), "ss -ltn")
 	}
-	data, err := node.OpenDataDir(config)
+	data, err := datadir.Open(config)
 	if err != nil {
 		return err
 	}

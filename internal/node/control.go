@@ -7,6 +7,9 @@ import (
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/hint"
+	"dfs/internal/node/changefeed"
+	"dfs/internal/node/datadir"
+	"dfs/internal/node/membership"
 	"dfs/shards"
 	"dfs/versionlog"
 )
@@ -18,8 +21,8 @@ type controlAPI struct {
 	program string // see Options.Program
 	clock   func() time.Time
 	started time.Time
-	data    *DataDir
-	members *Manager
+	data    *datadir.Dir
+	members *membership.Manager
 	gate    *requestGate
 
 	stop    context.CancelFunc    // starts a graceful shutdown
@@ -29,7 +32,7 @@ type controlAPI struct {
 	// These are set during recovery. Only requests that have passed the gate may use them.
 	storage *storage
 	engine  *shards.Node
-	feed    *Feed
+	feed    *changefeed.Feed
 	tasks   *tasks
 }
 
@@ -41,17 +44,18 @@ func (c *controlAPI) handle(ctx context.Context, req control.Request) (control.R
 	ctx, release, ok := c.gate.enter(ctx)
 	defer release()
 	if !ok && req.Command != control.CommandStatus && req.Command != control.CommandStop {
-		return control.Response{}, hint.Add(errs.New(errs.Unavailable, "the node is starting or stopping"), "try again when it serves: dfs status")
+		return control.Response{}, hint.Add(errs.New(errs.Unavailable, "the node is starting or stopping"),
+			"try again when it serves: dfs status")
 	}
 	switch req.Command {
 	case control.CommandToken:
-		return c.members.createToken(req)
+		return c.members.CreateToken(req)
 	case control.CommandRemove:
-		return control.Response{}, c.members.removePeer(ctx, req)
+		return control.Response{}, c.members.RemovePeer(ctx, req)
 	case control.CommandMove:
-		return c.members.moveNode(ctx, req)
+		return c.members.MoveNode(ctx, req)
 	case control.CommandLeave:
-		moving, err := c.members.prepareLeave(ctx, req.Force)
+		moving, err := c.members.PrepareLeave(ctx, req.Force)
 		if err == nil && !moving {
 			err = c.leave(ctx)
 		}
@@ -95,7 +99,8 @@ const scrubBatchBytes = 64 << 20
 func (c *controlAPI) scrub(req control.Request) (control.Response, error) {
 	s, err := c.engine.Scrub(versionlog.LSN(req.From), scrubBatchBytes)
 	return control.Response{Scrub: &control.Scrub{
-		Next: uint64(s.Next), Done: s.Done, Records: s.Records, Bytes: s.Bytes, Repaired: s.Repaired, Damaged: s.Damaged, Lost: s.Lost,
+		Next: uint64(s.Next), Done: s.Done, Records: s.Records, Bytes: s.Bytes, Repaired: s.Repaired,
+		Damaged: s.Damaged, Lost: s.Lost,
 	}}, err
 }
 
@@ -112,7 +117,7 @@ func (c *controlAPI) leave(ctx context.Context) error {
 	select {
 	case c.leaves <- f:
 	case <-ctx.Done():
-		return errs.New(errs.Unavailable, "the node is not serving yet: %s", c.members.waitReason())
+		return errs.New(errs.Unavailable, "the node is not serving yet: %s", c.members.WaitReason())
 	}
 	select {
 	case err := <-f.done:
@@ -129,7 +134,7 @@ func (c *controlAPI) reload(ctx context.Context) error {
 	select {
 	case c.reloads <- r:
 	case <-ctx.Done():
-		return errs.New(errs.Unavailable, "the node is not serving yet: %s", c.members.waitReason())
+		return errs.New(errs.Unavailable, "the node is not serving yet: %s", c.members.WaitReason())
 	}
 	return <-r.done
 }

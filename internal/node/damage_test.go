@@ -16,6 +16,9 @@ import (
 	"dfs/internal/hint"
 	"dfs/internal/identity"
 	"dfs/internal/index"
+	"dfs/internal/node/config"
+	"dfs/internal/node/datadir"
+	"dfs/internal/node/membership"
 	"dfs/tests/testenv"
 )
 
@@ -45,7 +48,9 @@ func TestDamagedIdentityAndKeys(t *testing.T) {
 	check := func(suggestion string) {
 		for name, upTo := range map[string]string{"identity": "'", filepath.Join("keys", "node.crt"): "-----BEGIN"} {
 			eachTruncation(t, filepath.Join(c.config[1].Data, name), upTo, func(content []byte) {
-				err := Run(t.Context(), *c.config[1], Options{Ready: func(Config) { t.Fatalf("serves with %q", content) }})
+				err := Run(t.Context(), *c.config[1], Options{Ready: func(Config) {
+					t.Fatalf("serves with %q", content)
+				}})
 				if errs.KindOf(err) != errs.Corrupt || !strings.Contains(err.Error(), filepath.Base(name)) ||
 					!strings.Contains(hint.Of(err), suggestion) {
 					t.Fatalf("%s is %q: got %v, suggestion %q", name, content, err, hint.Of(err))
@@ -69,11 +74,11 @@ func TestDamagedConfig(t *testing.T) {
 	joined := *cluster.config[cluster.join()]
 	want := Config{Cluster: joined.Cluster, ID: joined.ID, Listen: joined.Listen, Data: joined.Data}
 	data := joined.Data
-	eachTruncation(t, filepath.Join(data, ConfigName), joined.Listen+"'", func(content []byte) {
-		_, err := LoadConfig("", data, func(c *Config) error { c.Data = data; return nil })
+	eachTruncation(t, filepath.Join(data, datadir.ConfigName), joined.Listen+"'", func(content []byte) {
+		_, err := datadir.LoadConfig("", data, func(c *Config) error { c.Data = data; return nil })
 		_, settings, _ := strings.Cut(hint.Of(err), "\n")
-		suggested, _ := ParseConfig([]byte(settings))
-		if err == nil || !strings.Contains(err.Error(), ConfigName) || !reflect.DeepEqual(suggested, want) {
+		suggested, _ := config.Parse([]byte(settings))
+		if err == nil || !strings.Contains(err.Error(), datadir.ConfigName) || !reflect.DeepEqual(suggested, want) {
 			t.Fatalf("%q: got %v, suggestion %q", content, err, hint.Of(err))
 		}
 	})
@@ -82,7 +87,7 @@ func TestDamagedConfig(t *testing.T) {
 // The error for a damaged or missing key names the file and has a hint.
 func TestDamagedKeys(t *testing.T) {
 	c := Config{Data: filepath.Join(t.TempDir(), "data"), Listen: testenv.FreeAddress(t)}
-	made, err := Init(c)
+	made, err := membership.Init(c)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -96,14 +101,16 @@ func TestDamagedKeys(t *testing.T) {
 			if err := os.WriteFile(path, []byte(broken), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := loadCredentials(c.Data, time.Now); errs.KindOf(err) != errs.Corrupt || !strings.Contains(err.Error(), name) || hint.Of(err) == "" {
+			if _, err := datadir.LoadCredentials(c.Data, time.Now); errs.KindOf(err) != errs.Corrupt ||
+				!strings.Contains(err.Error(), name) || hint.Of(err) == "" {
 				t.Errorf("%s with %.10q: %v, hint %q", name, broken, err, hint.Of(err))
 			}
 		}
 		if name != "authority.key" {
 			ctx, cancel := context.WithCancel(t.Context())
 			err := errors.Join(os.Remove(path), Run(ctx, made.Config, Options{Ready: func(Config) { cancel() }}))
-			if errs.KindOf(err) != errs.Corrupt || !strings.Contains(err.Error(), name+" is missing") || hint.Of(err) == "" {
+			if errs.KindOf(err) != errs.Corrupt || !strings.Contains(err.Error(), name+" is missing") ||
+				hint.Of(err) == "" {
 				t.Errorf("ND5: without %s: %v, hint %q", name, err, hint.Of(err))
 			}
 			cancel()
@@ -116,13 +123,15 @@ func TestDamagedKeys(t *testing.T) {
 
 // A node that has lost its list of members fails instead of forming a new cluster.
 func TestLostViewState(t *testing.T) {
-	made, err := Init(Config{Cluster: "photos", Data: filepath.Join(t.TempDir(), "data"), Listen: testenv.FreeAddress(t)})
+	made, err := membership.Init(Config{
+		Cluster: "photos", Data: filepath.Join(t.TempDir(), "data"), Listen: testenv.FreeAddress(t),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := newRoster(made.Config.Data, 1, made.Nodes, nil)
+	r, err := datadir.LoadRoster(made.Config.Data, 1, made.Nodes, nil)
 	if err == nil {
-		err = r.accept(identity.Name{Cluster: "photos", Node: 2, AdmittedAt: 5})
+		err = r.Accept(identity.Name{Cluster: "photos", Node: 2, AdmittedAt: 5})
 	}
 	if err := errors.Join(err, os.Truncate(filepath.Join(made.Config.Data, "view"), 256<<10)); err != nil {
 		t.Fatal(err)
@@ -224,7 +233,7 @@ func TestDamagedFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	commit, err := writeCheckpoint(c.Data, kv)
+	commit, err := datadir.WriteCheckpoint(c.Data, kv)
 	if err == nil {
 		err = errors.Join(kv.Close(), commit(7))
 	}
@@ -270,7 +279,8 @@ func TestLostLogAlone(t *testing.T) {
 			t.Fatal(err)
 		}
 		err := Run(t.Context(), c, Options{Ready: func(Config) { t.Error("the node started serving") }})
-		if errs.KindOf(err) != errs.Corrupt || !strings.Contains(err.Error(), "has lost its log") || hint.Of(err) == "" {
+		if errs.KindOf(err) != errs.Corrupt || !strings.Contains(err.Error(), "has lost its log") ||
+			hint.Of(err) == "" {
 			t.Errorf("%v, hint %q", err, hint.Of(err))
 		}
 	}

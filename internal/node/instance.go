@@ -10,6 +10,10 @@ import (
 	"dfs/internal/control"
 	"dfs/internal/fsmachine"
 	"dfs/internal/hlc"
+	"dfs/internal/node/changefeed"
+	"dfs/internal/node/datadir"
+	"dfs/internal/node/maintenance"
+	"dfs/internal/node/membership"
 	"dfs/internal/sched"
 	"dfs/shards"
 	"dfs/views"
@@ -22,12 +26,12 @@ type instance struct {
 	opts Options
 	log  *slog.Logger
 
-	data     *DataDir
-	roster   *roster
+	data     *datadir.Dir
+	roster   *datadir.Roster
 	storage  *storage
 	engine   *shards.Node
-	fab      network
-	members  *Manager
+	fab      membership.Network
+	members  *membership.Manager
 	locks    *lockReaper
 	mounter  *mounter
 	upgrader *upgrader
@@ -44,10 +48,10 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 	started := n.opts.Clock()
 	defer func() {
 		if err != nil {
-			if closing := n.cleanup.run(); closing != nil {
-				n.log.Warn("cleanup failed", "err", closing) // usually has the same cause as err
+			if closeErr := n.cleanup.run(); closeErr != nil {
+				n.log.Warn("cleanup failed", "err", closeErr) // usually has the same cause as err
 			}
-			err = withDiskHint(err, n.cfg.Data)
+			err = datadir.WithDiskHint(err, n.cfg.Data)
 		}
 	}()
 	if listener != nil {
@@ -64,7 +68,7 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 			return nil
 		})
 	}
-	if n.data, err = OpenDataDir(n.cfg); err != nil {
+	if n.data, err = datadir.Open(n.cfg); err != nil {
 		return err
 	}
 	n.cleanup.push("data directory", n.data.Close)
@@ -105,39 +109,39 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 
 // openMembership loads the roster and the credentials, and recovers from a lost view state.
 func (n *instance) openMembership() (err error) {
-	n.roster, err = newRoster(n.data.Path, n.cfg.ID, n.data.identity.nodes(), n.cfg.PeerAddresses())
+	n.roster, err = datadir.LoadRoster(n.data.Path, n.cfg.ID, n.data.Identity.Nodes(), n.cfg.PeerAddresses())
 	if err != nil {
 		return err
 	}
-	n.members, err = newManager(n.cfg, n.data, n.roster, n.opts.Clock, n.log, &n.background)
+	n.members, err = membership.New(n.cfg, n.data, n.roster, n.opts.Clock, n.log, &n.background)
 	if err != nil {
 		return err
 	}
-	return n.data.resetLostViewState(n.roster, n.log)
+	return n.data.ResetLostViewState(n.roster, n.log)
 }
 
 // openEngine recovers the engine from the log and the index. It returns the last installed view.
 func (n *instance) openEngine() (views.View, error) {
-	state, durable, err := n.data.openView()
+	state, durable, err := n.data.OpenView()
 	if err != nil {
 		return views.View{}, err
 	}
-	n.cleanup.push("view state", state.close)
-	floor, latest, err := n.data.openFloor()
+	n.cleanup.push("view state", state.Close)
+	floor, latest, err := n.data.OpenFloor()
 	if err != nil {
 		return views.View{}, err
 	}
-	n.cleanup.push("floor", floor.close)
+	n.cleanup.push("floor", floor.Close)
 	if len(durable.View.Nodes) > 0 {
-		n.roster.adopt(durable.View.Nodes)
+		n.roster.Adopt(durable.View.Nodes)
 	}
 	if n.storage.logLost && n.alone() {
-		return views.View{}, errLogLost(n.cfg.ID) // there is no peer to fetch it from
+		return views.View{}, datadir.LogLostError(n.cfg.ID) // there is no peer to fetch it from
 	}
 	n.engine, err = shards.New(shards.Config{
 		Machine:  fsmachine.Machine{},
 		Self:     views.Member{Node: n.cfg.ID, Incarnation: n.data.Incarnation},
-		Nodes:    n.roster.configured(),
+		Nodes:    n.roster.Configured(),
 		Shards:   n.data.Shards,
 		Replicas: n.data.Replicas,
 		Relay:    shards.Relay(n.cfg.Relay),
@@ -152,13 +156,13 @@ func (n *instance) openEngine() (views.View, error) {
 		LogLost:     n.storage.logLost,
 		NoOpenFiles: !n.opts.UpgradeState.hasMount(),
 
-		NewCopy:    n.data.beginTransfer,
+		NewCopy:    n.data.BeginTransfer,
 		Checkpoint: n.storage.checkpoint,
-		SaveState:  state.save,
-		SaveFloor:  floor.save,
-		Disk:       n.storage.space.disk,
+		SaveState:  state.Save,
+		SaveFloor:  floor.Save,
+		Disk:       n.storage.space.Disk,
 		OnView:     n.onView,
-		OnNodes:    n.members.onConfigChanged,
+		OnNodes:    n.members.OnConfigChanged,
 
 		Physical:  func() hlc.Timestamp { return hlc.FromTime(n.opts.Clock()) },
 		Monotonic: sinceBoot,
@@ -173,13 +177,17 @@ func (n *instance) attachComponents(lastView views.View) {
 	n.members.Attach(n.engine, n.storage.index)
 
 	n.locks = &lockReaper{
-		self:   views.Member{Node: n.cfg.ID, Incarnation: n.data.Incarnation},
-		engine: n.engine, log: n.log, background: &n.background,
-		holders: newLockHolders(lastView.Members), awaitExit: n.members.awaitProcessExit, cancel: func() {},
+		self:       views.Member{Node: n.cfg.ID, Incarnation: n.data.Incarnation},
+		engine:     n.engine,
+		log:        n.log,
+		background: &n.background,
+		holders:    newLockHolders(lastView.Members),
+		awaitExit:  n.members.AwaitProcessExit,
+		cancel:     func() {},
 	}
 	n.engine.OnApply(n.locks.fenceIfRevoked)
 
-	feed := newFeed(n.engine, n.storage.vlog, n.storage.index, n.members.wrapTimeout)
+	feed := changefeed.New(n.engine, n.storage.vlog, n.storage.index, n.members.WrapTimeout)
 
 	mountIncarnation := n.data.Incarnation
 	if previous := n.opts.UpgradeState; previous.hasMount() {
@@ -190,9 +198,9 @@ func (n *instance) attachComponents(lastView views.View) {
 	store.orphanGrace = min(orphanGracePeriod, time.Duration(n.cfg.CatchUp))
 	n.mounter.store, n.locks.mountIncarnation = store, store.Incarnation
 
-	env := &Env{
+	env := &maintenance.Env{
 		Engine: n.engine, Index: n.storage.index, Logger: n.log, MountPoint: n.cfg.Mount, Clock: n.opts.Clock,
-		IsLeader: n.members.IsLeader, SubmitDurable: n.members.submitDurable,
+		IsLeader: n.members.IsLeader, SubmitDurable: n.members.SubmitDurable,
 	}
 	n.tasks = newTasks(env, n.storage, &store.history, &n.background)
 
@@ -208,7 +216,7 @@ func (n *instance) connect(listener net.Listener) (err error) {
 	if err := n.mounter.takeOver(); err != nil {
 		return err
 	}
-	if n.fab, err = n.members.connect(listener, n.engine.Events()); err != nil {
+	if n.fab, err = n.members.Connect(listener, n.engine.Events()); err != nil {
 		return err
 	}
 	n.cleanup.push("network", n.fab.Close)
@@ -229,4 +237,4 @@ func (n *instance) onView(v views.View) {
 }
 
 // alone reports whether this node knows no peers.
-func (n *instance) alone() bool { return n.roster == nil || len(n.roster.others()) == 0 }
+func (n *instance) alone() bool { return n.roster == nil || len(n.roster.Others()) == 0 }

@@ -90,12 +90,13 @@ type lockReaper struct {
 	background *sync.WaitGroup
 	holders    *lockHolders
 
-	// awaitExit reports whether a node's process has exited; see membership.Manager.AwaitProcessExit.
+	// awaitExit reports whether a node's process has exited; see
+	// membership.Manager.AwaitProcessExit.
 	awaitExit func(ctx context.Context, node ids.NodeID, timeout time.Duration) bool
 	// mountIncarnation returns the incarnation that owns the locks of this node's mount.
 	mountIncarnation func() uint32
-	// cancel stops the work started for the previous view, whose missing nodes may be back. It is used
-	// only on the event loop, or after that has stopped.
+	// cancel stops the work started for the previous view, whose missing nodes may be back. It is
+	// used only on the event loop, or after that has stopped.
 	cancel context.CancelFunc
 }
 
@@ -135,7 +136,8 @@ func (r *lockReaper) releaseLocksOf(ctx context.Context, m views.Member) {
 type lockRevokedError struct{ by ids.NodeID }
 
 func (e *lockRevokedError) Error() string {
-	return fmt.Sprintf("node %d revoked a lock while this node was unresponsive: applications must reopen their files", e.by)
+	return fmt.Sprintf("node %d revoked a lock while this node was unresponsive: applications must reopen their files",
+		e.by)
 }
 
 // releaseOwnLocks releases the locks left by this node's earlier incarnations.
@@ -151,7 +153,8 @@ func (r *lockReaper) fenceIfRevoked(sub ids.Subgroup, origin ids.NodeID, _ hlc.T
 	if sub != ids.Namespace {
 		return
 	}
-	if from, incarnation, ok := namespace.TakesLocks(op, origin); ok && from == r.self.Node && incarnation >= r.mountIncarnation() {
+	from, incarnation, ok := namespace.TakesLocks(op, origin)
+	if ok && from == r.self.Node && incarnation >= r.mountIncarnation() {
 		r.engine.Abandon(&lockRevokedError{by: origin})
 	}
 }

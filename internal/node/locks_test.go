@@ -17,15 +17,22 @@ func TestLockHoldersUpdate(t *testing.T) {
 	nodes := []views.Peer{{Node: 1}, {Node: 2}, {Node: 3}}
 	l := newLockHolders([]views.Member{member(1, 1), member(2, 1), member(3, 1)})
 	for _, step := range []struct {
-		view          views.View
-		over, missing []views.Member
+		view             views.View
+		removed, missing []views.Member
 	}{
-		{views.View{Members: []views.Member{member(1, 1), member(2, 1)}, Nodes: nodes}, nil, []views.Member{member(3, 1)}},
+		{
+			views.View{Members: []views.Member{member(1, 1), member(2, 1)}, Nodes: nodes}, nil,
+			[]views.Member{member(3, 1)},
+		},
 		{views.View{Members: []views.Member{member(1, 1), member(2, 1), member(3, 2)}, Nodes: nodes}, nil, nil},
-		{views.View{Members: []views.Member{member(1, 1), member(2, 1)}, Nodes: nodes[:2]}, []views.Member{member(3, 2)}, nil},
+		{
+			views.View{Members: []views.Member{member(1, 1), member(2, 1)}, Nodes: nodes[:2]},
+			[]views.Member{member(3, 2)}, nil,
+		},
 	} {
-		if over, missing := l.update(step.view); !slices.Equal(over, step.over) || !slices.Equal(missing, step.missing) {
-			t.Errorf("ND8: after view %v: removed %v, missing %v", step.view.Members, over, missing)
+		if removed, missing := l.update(step.view); !slices.Equal(removed, step.removed) ||
+			!slices.Equal(missing, step.missing) {
+			t.Errorf("ND8: after view %v: removed %v, missing %v", step.view.Members, removed, missing)
 		}
 	}
 }

@@ -9,10 +9,11 @@ import (
 
 	"dfs/fusefs"
 	"dfs/internal/control"
+	"dfs/internal/node/config"
 )
 
 // limitMemory sets the Go runtime's soft memory limit, unless GOMEMLIMIT is set.
-func limitMemory(limit Size, getenv func(string) string) {
+func limitMemory(limit config.Size, getenv func(string) string) {
 	if getenv("GOMEMLIMIT") == "" {
 		debug.SetMemoryLimit(int64(limit))
 	}
@@ -26,10 +27,11 @@ const (
 // adjustMemoryLimit raises the memory limit by the size of the mount's inode and handle tables. The
 // kernel pins their entries, so with millions of files the Go collector would otherwise use half of
 // the CPUs without freeing anything.
-func adjustMemoryLimit(base Size, server *fusefs.Server) {
+func adjustMemoryLimit(base config.Size, server *fusefs.Server) {
 	if server != nil {
 		st := server.Stats()
-		limitMemory(base+Size((st.Nodes+st.Past+st.Handles)/inodesPerStep*inodesPerStep*bytesPerInode), os.Getenv)
+		pinned := (st.Nodes + st.Past + st.Handles) / inodesPerStep * inodesPerStep
+		limitMemory(base+config.Size(pinned*bytesPerInode), os.Getenv)
 	}
 }
 

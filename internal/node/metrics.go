@@ -49,8 +49,10 @@ func metric(name, help string, labels ...string) *prometheus.Desc {
 }
 
 var (
-	metricInfo      = metric("node_info", "Always 1; the labels give the node ID, the cluster and the dfs version.", "node", "cluster", "version")
-	metricServing   = metric("serving", "1 while the node serves requests, 0 while they block, for example without a quorum.")
+	metricInfo = metric("node_info", "Always 1; the labels give the node ID, the cluster and the dfs version.",
+		"node", "cluster", "version")
+	metricServing = metric("serving",
+		"1 while the node serves requests, 0 while they block, for example without a quorum.")
 	metricView      = metric("view", "ID of the current view. It increases with every membership change.")
 	metricMembers   = metric("members", "Members of the view.")
 	metricNodes     = metric("nodes", "Nodes that belong to the cluster.")
@@ -61,15 +63,19 @@ var (
 	metricUnsynced  = metric("log_unsynced_bytes", "Bytes at the end of the log that are not synced yet.")
 	metricDisk      = metric("log_disk_bytes", "Disk space used by the log.")
 	metricFree      = metric("disk_free_bytes", "Disk space that is left for new data. At 0 writes fail with ENOSPC.")
-	metricReadable  = metric("readable_timestamp_seconds", "Latest time that can be read without waiting. It stalls without a quorum.")
-	metricMoving    = metric("shards_moving", "Data shards that are being backfilled.")
-	metricRetained  = metric("history_timestamp_seconds", "Start of the fully retained history; 0 if all history is retained.")
+	metricReadable  = metric("readable_timestamp_seconds",
+		"Latest time that can be read without waiting. It stalls without a quorum.")
+	metricMoving   = metric("shards_moving", "Data shards that are being backfilled.")
+	metricRetained = metric("history_timestamp_seconds",
+		"Start of the fully retained history; 0 if all history is retained.")
 	metricSnapshots = metric("snapshots", "Number of snapshots.")
-	metricCert      = metric("certificate_expiry_timestamp_seconds", "Expiry of the node's certificate, which is renewed automatically.")
-	metricRequests  = metric("request_duration_seconds", "Latency of FUSE requests, by type.", "request")
-	allNodeMetrics  = []*prometheus.Desc{
-		metricInfo, metricServing, metricView, metricMembers, metricNodes, metricConnected, metricPending, metricRing, metricEnd,
-		metricUnsynced, metricDisk, metricFree, metricReadable, metricMoving, metricRetained, metricSnapshots, metricCert, metricRequests,
+	metricCert      = metric("certificate_expiry_timestamp_seconds",
+		"Expiry of the node's certificate, which is renewed automatically.")
+	metricRequests = metric("request_duration_seconds", "Latency of FUSE requests, by type.", "request")
+	allNodeMetrics = []*prometheus.Desc{
+		metricInfo, metricServing, metricView, metricMembers, metricNodes, metricConnected, metricPending, metricRing,
+		metricEnd, metricUnsynced, metricDisk, metricFree, metricReadable, metricMoving, metricRetained,
+		metricSnapshots, metricCert, metricRequests,
 	}
 )
 

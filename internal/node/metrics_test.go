@@ -26,11 +26,14 @@ func TestMetrics(t *testing.T) {
 	st := &control.Status{
 		Node: 2, Cluster: "photos", Program: "v1", Phase: control.Serving, View: 7, Certificate: &until,
 		Members: make([]control.Member, 2),
-		Nodes:   []control.Node{{Node: 1, Connected: true}, {Node: 2, Connected: true}, {Node: 3}, {Node: 4, Expected: true}},
-		Log:     control.Log{Bytes: 1 << 20, End: 5000, Durable: 4000, Free: 1 << 30},
-		Groups:  []control.Group{{Pending: 3, Rings: []control.Ring{{Used: 1, Size: 4}}}},
+		Nodes: []control.Node{
+			{Node: 1, Connected: true}, {Node: 2, Connected: true}, {Node: 3}, {Node: 4, Expected: true},
+		},
+		Log:    control.Log{Bytes: 1 << 20, End: 5000, Durable: 4000, Free: 1 << 30},
+		Groups: []control.Group{{Pending: 3, Rings: []control.Ring{{Used: 1, Size: 4}}}},
 		Subgroups: []control.Subgroup{
-			{Frontier: hlc.Timestamp(11 * time.Second)}, {Frontier: hlc.Timestamp(10 * time.Second), Gaining: []ids.NodeID{2}},
+			{Frontier: hlc.Timestamp(11 * time.Second)},
+			{Frontier: hlc.Timestamp(10 * time.Second), Gaining: []ids.NodeID{2}},
 		},
 		Retention: &control.Retention{From: hlc.Timestamp(5 * time.Second), Snapshots: make([]control.Snapshot, 1)},
 	}

@@ -12,12 +12,14 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/fabric/tcp"
 	"dfs/internal/hint"
+	"dfs/internal/node/config"
+	"dfs/internal/node/datadir"
 )
 
 // mounter owns the FUSE mount of one incarnation. Only requests may be called concurrently.
 type mounter struct {
 	cfg      Config
-	data     *DataDir
+	data     *datadir.Dir
 	log      *slog.Logger
 	watchdog bool   // see Options.Watchdog
 	store    *store // set once the engine is open
@@ -26,8 +28,8 @@ type mounter struct {
 	inherited *fusefs.Server                // taken over from previous and not yet resumed
 	mounted   atomic.Pointer[fusefs.Server] // the latest mount
 
-	// inUse is set if a detached mount still has open files. It serves their reads until the process
-	// exits, so the log and the index must stay open.
+	// inUse is set if a detached mount still has open files. It serves their reads until the
+	// process exits, so the log and the index must stay open.
 	inUse bool
 }
 
@@ -43,10 +45,19 @@ func (m *mounter) mount() (*fusefs.Server, error) {
 
 func (m *mounter) mountConfig() fusefs.Config {
 	return fusefs.Config{
-		Watchdog: m.watchdog, Standalone: m.cfg.Listen == "",
-		MountPoint: m.cfg.Mount, Store: m.store, Source: m.data.Path, Strict: m.cfg.Consistency == Strict,
-		Cache: m.cacheTimeout(), AllowOther: *m.cfg.AllowOther, Suid: m.cfg.Suid, Dev: m.cfg.Dev, NoAtime: m.cfg.Atime == NoAtime, Logger: m.log,
-		History: m.cfg.HistoryAccess(),
+		Watchdog:   m.watchdog,
+		Standalone: m.cfg.Listen == "",
+		MountPoint: m.cfg.Mount,
+		Store:      m.store,
+		Source:     m.data.Path,
+		Strict:     m.cfg.Consistency == config.Strict,
+		Cache:      m.cacheTimeout(),
+		AllowOther: *m.cfg.AllowOther,
+		Suid:       m.cfg.Suid,
+		Dev:        m.cfg.Dev,
+		NoAtime:    m.cfg.Atime == config.NoAtime,
+		Logger:     m.log,
+		History:    m.cfg.HistoryAccess(),
 	}
 }
 
@@ -63,7 +74,7 @@ func (m *mounter) cover() error {
 // uses the maximum, since there are no remote changes.
 func (m *mounter) cacheTimeout() time.Duration {
 	if m.cfg.Listen == "" {
-		return time.Duration(MaxCache)
+		return time.Duration(config.MaxCache)
 	}
 	return time.Duration(m.cfg.Cache)
 }

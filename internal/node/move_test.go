@@ -15,6 +15,7 @@ import (
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/ids"
+	"dfs/internal/node/membership"
 )
 
 var lastHost atomic.Int32
@@ -34,7 +35,7 @@ type movingCluster struct {
 
 func newMovingCluster(t *testing.T, size int) *movingCluster {
 	t.Parallel()
-	made, err := Init(Config{Data: t.TempDir(), Listen: uniqueAddress(), Shards: 2})
+	made, err := membership.Init(Config{Data: t.TempDir(), Listen: uniqueAddress(), Shards: 2})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -47,11 +48,12 @@ func newMovingCluster(t *testing.T, size int) *movingCluster {
 }
 
 func (c *movingCluster) join() ids.NodeID {
-	resp, err := control.Ask(c.t.Context(), c.config[1].Data, control.Request{Command: control.CommandToken, Lifetime: 600})
+	resp, err := control.Ask(c.t.Context(), c.config[1].Data,
+		control.Request{Command: control.CommandToken, Lifetime: 600})
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	made, err := Join(c.t.Context(), resp.Token, Config{Data: c.t.TempDir(), Listen: uniqueAddress()})
+	made, err := membership.Join(c.t.Context(), resp.Token, Config{Data: c.t.TempDir(), Listen: uniqueAddress()})
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -114,7 +116,7 @@ func (c *movingCluster) awaitSettled() {
 // move runs "dfs node move" on node at, which may be stopped.
 func (c *movingCluster) move(at, id ids.NodeID, address string) (control.Response, error) {
 	if c.stops[at] == nil {
-		return control.Response{Pending: true}, Move(c.config[at].Data, id, address)
+		return control.Response{Pending: true}, membership.Move(c.config[at].Data, id, address)
 	}
 	req := control.Request{Command: control.CommandMove, Node: id, Address: address}
 	return control.Ask(c.t.Context(), c.config[at].Data, req)

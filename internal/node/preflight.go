@@ -9,6 +9,8 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/hint"
 	"dfs/internal/mountpoint"
+	"dfs/internal/node/config"
+	"dfs/internal/node/datadir"
 	"dfs/internal/watchdog"
 )
 
@@ -20,7 +22,7 @@ const fuseDevice = "/dev/fuse"
 // mount or port inherited in a live upgrade is not checked again.
 func preflight(c Config, from *UpgradeState) (nodes, metrics net.Listener, err error) {
 	if err := c.Validate(); err != nil {
-		return nil, nil, withConfigHint(err)
+		return nil, nil, config.WithHint(err)
 	}
 	if pid, _ := control.Holder(c.Data); pid != 0 { // CheckFree reports errors
 		watchdog.Rescue(pid, c.Mount, c.Data)
@@ -28,9 +30,9 @@ func preflight(c Config, from *UpgradeState) (nodes, metrics net.Listener, err e
 	// Check the lock first. If the node is already running, the mount point check would advise
 	// unmounting it.
 	if err := control.CheckFree(c.Data); err != nil {
-		return nil, nil, withDiskHint(err, c.Data)
+		return nil, nil, datadir.WithDiskHint(err, c.Data)
 	}
-	if err := checkInitialized(c.Data); err != nil {
+	if err := datadir.CheckInitialized(c.Data); err != nil {
 		return nil, nil, err
 	}
 	if c.Mount != "" && !from.hasMount() {
@@ -46,7 +48,7 @@ func preflight(c Config, from *UpgradeState) (nodes, metrics net.Listener, err e
 			return nil, nil, err
 		}
 		if nodes, err = from.listen(c.Listen); err != nil {
-			return nil, nil, withListenHint(err, c.Listen)
+			return nil, nil, config.WithListenHint(err, c.Listen)
 		}
 	}
 	if c.Metrics != "" {
@@ -54,7 +56,7 @@ func preflight(c Config, from *UpgradeState) (nodes, metrics net.Listener, err e
 			if nodes != nil {
 				nodes.Close()
 			}
-			return nil, nil, withListenHint(err, c.Metrics)
+			return nil, nil, config.WithListenHint(err, c.Metrics)
 		}
 	}
 	return nodes, metrics, nil
@@ -62,8 +64,8 @@ func preflight(c Config, from *UpgradeState) (nodes, metrics net.Listener, err e
 
 // checkSecure rejects unencrypted links to other machines, unless c.Insecure is set (ND5).
 func checkSecure(c Config) error {
-	id, err := readIdentity(c.Data)
-	// OpenDataDir reports a damaged identity
+	id, err := datadir.ReadIdentity(c.Data)
+	// datadir.Open reports a damaged identity
 	if c.Insecure || id.Authority != "" || err != nil && !errors.Is(err, errs.NotFound) {
 		return nil
 	}
@@ -73,9 +75,11 @@ func checkSecure(c Config) error {
 	}
 	slices.Sort(addresses)
 	for _, address := range addresses {
-		if !isLoopback(address) {
-			err := errs.New(errs.NotPermitted, "%s is not on this machine, and links without certificates would be unencrypted", address)
-			return hint.Add(err, "create a cluster with certificates: dfs init --help   (or --insecure, if the network is trusted)")
+		if !config.IsLoopback(address) {
+			err := errs.New(errs.NotPermitted,
+				"%s is not on this machine, and links without certificates would be unencrypted", address)
+			return hint.Add(err,
+				"create a cluster with certificates: dfs init --help   (or --insecure, if the network is trusted)")
 		}
 	}
 	return nil

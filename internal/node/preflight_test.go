@@ -25,13 +25,33 @@ func TestPreflight(t *testing.T) {
 		text   string
 		hint   string
 	}{
-		"port in use":     {func(c *Config) { c.Listen = taken.Addr().String() }, errs.Busy, "port " + port + " is in use", "ss -ltnp"},
-		"not our address": {func(c *Config) { c.Listen, c.Insecure = "192.0.2.1:7940", true }, errs.Invalid, "is not an address of this machine", "ip -brief address"},
-		"unknown host":    {func(c *Config) { c.Listen, c.Insecure = "no-such-host.invalid:7940", true }, errs.NotFound, "listen on", "/etc/hosts"},
-		"unencrypted":     {func(c *Config) { c.Peers["3"] = "192.0.2.1:7940" }, errs.NotPermitted, "192.0.2.1:7940 is not on this machine", "dfs init"},
-		"mistakes":        {func(c *Config) { c.Shards = -1 }, errs.Invalid, "shards: -1", "dfs node --help"},
-		"no mount point":  {func(c *Config) { c.Mount = "/nowhere/at/all" }, errs.NotFound, "does not exist", "mkdir -p /nowhere/at/all"},
-		"mount on a file": {func(c *Config) { c.Mount = "/etc/passwd" }, errs.NotDirectory, "not a directory", "empty directory"},
+		"port in use": {
+			func(c *Config) { c.Listen = taken.Addr().String() }, errs.Busy, "port " + port + " is in use", "ss -ltnp",
+		},
+		"not our address": {
+			func(c *Config) {
+				c.Listen, c.Insecure = "192.0.2.1:7940", true
+			}, errs.Invalid, "is not an address of this machine", "ip -brief address",
+		},
+		"unknown host": {
+			func(c *Config) {
+				c.Listen, c.Insecure = "no-such-host.invalid:7940", true
+			}, errs.NotFound, "listen on", "/etc/hosts",
+		},
+		"unencrypted": {
+			func(c *Config) {
+				c.Peers["3"] = "192.0.2.1:7940"
+			}, errs.NotPermitted, "192.0.2.1:7940 is not on this machine", "dfs init",
+		},
+		"mistakes": {func(c *Config) { c.Shards = -1 }, errs.Invalid, "shards: -1", "dfs node --help"},
+		"no mount point": {
+			func(c *Config) {
+				c.Mount = "/nowhere/at/all"
+			}, errs.NotFound, "does not exist", "mkdir -p /nowhere/at/all",
+		},
+		"mount on a file": {
+			func(c *Config) { c.Mount = "/etc/passwd" }, errs.NotDirectory, "not a directory", "empty directory",
+		},
 	}
 	for name, c := range cases {
 		if strings.Contains(name, "mount") {
@@ -47,7 +67,8 @@ func TestPreflight(t *testing.T) {
 				l.Close()
 			}
 		}
-		if errs.KindOf(err) != c.kind || !strings.Contains(err.Error(), c.text) || !strings.Contains(hint.Of(err), c.hint) {
+		if errs.KindOf(err) != c.kind || !strings.Contains(err.Error(), c.text) ||
+			!strings.Contains(hint.Of(err), c.hint) {
 			t.Errorf("%s: got %v (%v), hint %q", name, err, errs.KindOf(err), hint.Of(err))
 		}
 		if _, err := os.Stat(filepath.Dir(cfg.Data) + "/data"); err == nil {

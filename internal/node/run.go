@@ -13,9 +13,14 @@ import (
 	"dfs/internal/hint"
 	"dfs/internal/ids"
 	"dfs/internal/mountpoint"
+	"dfs/internal/node/config"
+	"dfs/internal/node/datadir"
 	"dfs/internal/watchdog"
 	"dfs/shards"
 )
+
+// Config is the configuration of a node.
+type Config = config.Config
 
 // Options holds the parameters of Run that are not part of the configuration file.
 type Options struct {
@@ -28,7 +33,8 @@ type Options struct {
 	Reload *Reload
 	// UpgradeState is the state inherited from the previous binary, or nil.
 	UpgradeState *UpgradeState
-	// Watchdog enables the helper processes of package watchdog. The program must call watchdog.Main.
+	// Watchdog enables the helper processes of package watchdog. The program must call
+	// watchdog.Main.
 	Watchdog bool
 }
 
@@ -40,7 +46,7 @@ type Options struct {
 func Run(ctx context.Context, c Config, o Options) (err error) {
 	c = c.WithDefaults()
 	defer func() {
-		if err == nil || errors.As(err, new(NotMemberError)) {
+		if err == nil || errors.As(err, new(datadir.NotMemberError)) {
 			err = errors.Join(err, mountpoint.DetachStale(c.Mount, c.Data))
 		}
 	}()
@@ -66,16 +72,16 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 		case ctx.Err() != nil:
 			return err
 		case errors.As(err, &cut):
-			if err := truncateLog(c.Data, cut.After); err != nil {
+			if err := datadir.TruncateLog(c.Data, cut.After); err != nil {
 				return errs.Wrap(errs.KindOf(err), err, "truncate the log after version %v", cut.After)
 			}
 		case errors.As(err, new(*lockRevokedError)): // restart with a new mount
 		case errors.As(err, &copied):
-			if err := installTransfer(c.Data); err != nil {
+			if err := datadir.InstallTransfer(c.Data); err != nil {
 				return err
 			}
 		case errors.As(err, &lost):
-			if err := setLogAside(c.Data); err != nil {
+			if err := datadir.SetLogAside(c.Data); err != nil {
 				return err
 			}
 		case errors.As(err, &damaged) && rebuilds < 2:
@@ -84,7 +90,7 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 			if rebuilds > 1 {
 				keep = 0
 			}
-			if err := removeIndex(c.Data, keep); err != nil {
+			if err := datadir.RemoveIndex(c.Data, keep); err != nil {
 				return err
 			}
 		default:
@@ -149,13 +155,13 @@ func runIncarnation(ctx context.Context, c Config, o Options) error {
 			exported, err = n.mounter.exportState(listener)
 		}
 		n.mounter.abortInherited()
-		closing := n.cleanup.run()
+		closeErr := n.cleanup.run()
 		if err == nil {
-			err = closing
-		} else if closing != nil {
-			n.log.Warn("cleanup failed", "err", closing) // usually has the same cause as err
+			err = closeErr
+		} else if closeErr != nil {
+			n.log.Warn("cleanup failed", "err", closeErr) // usually has the same cause as err
 		}
-		err = withDiskHint(err, n.data.Path)
+		err = datadir.WithDiskHint(err, n.data.Path)
 		switch {
 		case err != nil, ctx.Err() != nil: // a failure or shutdown cancels the upgrade
 			exported.close()
@@ -163,7 +169,7 @@ func runIncarnation(ctx context.Context, c Config, o Options) error {
 			return &upgradeError{exported}
 		}
 	}
-	if errors.Is(err, shards.ErrNotWhole) && len(n.roster.others()) > 0 {
+	if errors.Is(err, shards.ErrNotWhole) && len(n.roster.Others()) > 0 {
 		n.log.Error("the index is lost; requesting a state transfer", "err", err)
 		return &indexLostError{err}
 	}

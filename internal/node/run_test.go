@@ -19,6 +19,8 @@ import (
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/mountpoint"
+	"dfs/internal/node/config"
+	"dfs/internal/node/datadir"
 	"dfs/tests/testenv"
 )
 
@@ -177,11 +179,12 @@ func TestStatusAndStop(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if st.Phase != control.Serving || st.View != 1 || len(st.Subgroups) != 3 || st.Subgroups[2].Name != "data 2" || st.Log.Segments == 0 ||
+	if st.Phase != control.Serving || st.View != 1 || len(st.Subgroups) != 3 || st.Subgroups[2].Name != "data 2" ||
+		st.Log.Segments == 0 ||
 		st.Memory.Resident == 0 || st.Incarnation == 0 || len(st.Members) != 1 || !st.Members[0].Connected {
 		t.Errorf("status %+v", st)
 	}
-	if _, err := OpenDataDir(c.WithDefaults()); errs.KindOf(err) != errs.Busy {
+	if _, err := datadir.Open(c.WithDefaults()); errs.KindOf(err) != errs.Busy {
 		t.Errorf("ND2: %v", err)
 	}
 	if _, err := control.Ask(t.Context(), c.Data, control.Request{Command: control.CommandStop}); err != nil {
@@ -206,7 +209,9 @@ func TestClockSkewIsRejected(t *testing.T) {
 	c2 := Config{ID: 2, Listen: two, Peers: map[string]string{"1": one}, Data: filepath.Join(t.TempDir(), "data")}
 	first := startWaitingNode(t, c1, Options{})
 	second := startWaitingNode(t, c2, Options{Clock: func() time.Time { return time.Now().Add(2 * time.Second) }})
-	either := []string{"the clock of node 2 is 2s ahead, the limit is 500ms", "the clock of node 1 is 2s behind, the limit is 500ms"}
+	either := []string{
+		"the clock of node 2 is 2s ahead, the limit is 500ms", "the clock of node 1 is 2s behind, the limit is 500ms",
+	}
 	first(either...)
 	second(either...)
 }
@@ -262,7 +267,7 @@ func TestMemoryLimitGrowsWithInodes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	want := int64(DefaultMemory) + inodesPerStep*bytesPerInode
+	want := int64(config.DefaultMemory) + inodesPerStep*bytesPerInode
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for began := time.Now(); debug.SetMemoryLimit(-1) != want; <-tick.C {

@@ -15,6 +15,8 @@ import (
 
 	"dfs/internal/identity"
 	"dfs/internal/ids"
+	"dfs/internal/node/datadir"
+	"dfs/internal/node/membership"
 	"dfs/tests/testenv"
 )
 
@@ -53,7 +55,7 @@ func (b *logBuffer) await(t *testing.T, text string) {
 // ND5: a peer without a valid certificate gets no link, and the node logs the reason.
 func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 	c := Config{Cluster: "photos", Data: filepath.Join(t.TempDir(), "data"), Listen: testenv.FreeAddress(t)}
-	made, err := Init(c)
+	made, err := membership.Init(c)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,7 +75,7 @@ func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 		}
 	}()
 	<-ready
-	ours, err := loadCredentials(c.Data, time.Now)
+	ours, err := datadir.LoadCredentials(c.Data, time.Now)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -86,7 +88,8 @@ func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		cert, err := a.Issue(identity.Name{Cluster: "photos", Node: n, AdmittedAt: at.Unix()}, key.Public().(ed25519.PublicKey), at)
+		cert, err := a.Issue(identity.Name{Cluster: "photos", Node: n, AdmittedAt: at.Unix()},
+			key.Public().(ed25519.PublicKey), at)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -101,7 +104,10 @@ func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 		id    ids.NodeID
 		want  string
 	}{
-		{issue(theirs, 2, time.Now()), 2, `the certificate of node 2 of cluster \"photos\" was not signed by this cluster`},
+		{
+			issue(theirs, 2, time.Now()), 2,
+			`the certificate of node 2 of cluster \"photos\" was not signed by this cluster`,
+		},
 		{issue(ours.Authority, 2, time.Now().Add(48*time.Hour)), 2, "set the clocks (chronyc tracking)"},
 		{issue(ours.Authority, 9, time.Now()), 9, "node 1 does not know node 9: it never joined or was removed"},
 		{nil, 9, "does not look like a TLS handshake"},

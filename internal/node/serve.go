@@ -10,6 +10,7 @@ import (
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/ids"
+	"dfs/internal/node/datadir"
 	"dfs/namespace"
 )
 
@@ -58,7 +59,7 @@ func (n *instance) serve(ctx context.Context) error {
 	}
 	n.api.gate.setPhase(control.Serving)
 	n.log.Info("serving", "mount", n.cfg.Mount)
-	if moved := n.members.unannouncedMove(); moved != "" {
+	if moved := n.members.UnannouncedMove(); moved != "" {
 		n.log.Warn("address mismatch", "reason", moved)
 	}
 	n.opts.Ready(n.cfg)
@@ -71,7 +72,7 @@ func (n *instance) serve(ctx context.Context) error {
 		n.api.gate.setPhase(control.Failed)
 		n.mounter.unmount(server, true)
 		err = errors.Join(err, n.mounter.cover())
-		return withDiskHint(errs.Wrap(errs.KindOf(err), err, "this node cannot continue"), n.data.Path)
+		return datadir.WithDiskHint(errs.Wrap(errs.KindOf(err), err, "this node cannot continue"), n.data.Path)
 	}
 	n.api.gate.setPhase(control.Stopping)
 	n.log.Info("stopping")
@@ -143,12 +144,12 @@ func (n *instance) awaitFirstView(ctx context.Context, ended <-chan error) error
 			close(failure)
 		}
 	}()
-	explain := time.AfterFunc(slowStartThreshold, func() { n.log.Warn("waiting", "reason", n.members.waitReason()) })
+	explain := time.AfterFunc(slowStartThreshold, func() { n.log.Warn("waiting", "reason", n.members.WaitReason()) })
 	defer explain.Stop()
 	err := n.initialize(ctx)
 	cancel(nil)
 	if fatal, ok := <-failure; ok {
-		return withDiskHint(errs.Wrap(errs.KindOf(fatal), fatal, "this node cannot start"), n.data.Path)
+		return datadir.WithDiskHint(errs.Wrap(errs.KindOf(fatal), fatal, "this node cannot start"), n.data.Path)
 	}
 	return err
 }
@@ -175,7 +176,7 @@ func (n *instance) initialize(ctx context.Context) error {
 // remove it. The engine keeps running and takes part in the view change, so the peers need not wait
 // for its read lease to expire. Unless left is true, a failure leaves the node serving and mounted.
 func (n *instance) leave(ctx context.Context, server **fusefs.Server) (left bool, err error) {
-	if err := n.members.checkCanLeave(ctx); err != nil {
+	if err := n.members.CheckCanLeave(ctx); err != nil {
 		return false, err
 	}
 	if *server != nil {
@@ -185,15 +186,15 @@ func (n *instance) leave(ctx context.Context, server **fusefs.Server) (left bool
 		*server = nil
 	}
 	if err = n.engine.Sync(ctx); err == nil {
-		err = n.members.requestRemoval(ctx)
+		err = n.members.RequestRemoval(ctx)
 	}
 	if err != nil {
-		again, mounting := n.mounter.mount()
+		again, mountErr := n.mounter.mount()
 		*server = again
-		return false, errors.Join(err, mounting)
+		return false, errors.Join(err, mountErr)
 	}
 	n.log.Info("this node has left the cluster")
-	return true, n.data.markLeft(n.opts.Clock())
+	return true, n.data.MarkLeft(n.opts.Clock())
 }
 
 // finalSync briefly waits for the peers to persist this node's operations. The local log has them

@@ -9,6 +9,8 @@ import (
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/ids"
+	"dfs/internal/node/config"
+	"dfs/internal/node/datadir"
 	"dfs/shards"
 )
 
@@ -25,20 +27,21 @@ func (c *controlAPI) status(ctx context.Context) (*control.Status, error) {
 		Node: c.cfg.ID, Cluster: c.cfg.Cluster, Phase: phase, PID: os.Getpid(), Program: c.program,
 		Incarnation: c.data.Incarnation, Started: c.started, Now: c.clock(), Mount: c.cfg.Mount, Data: c.data.Path,
 		Listen: c.cfg.Listen, Consistency: c.cfg.Consistency, Memory: memoryUsage(),
-		Members: []control.Member{}, Nodes: []control.Node{}, Subgroups: []control.Subgroup{}, Groups: []control.Group{},
+		Members: []control.Member{}, Nodes: []control.Node{}, Subgroups: []control.Subgroup{},
+		Groups: []control.Group{},
 	}
-	c.members.addIdentity(st)
+	c.members.AddIdentity(st)
 	if !ready {
 		return st, nil
 	}
 	if phase == control.Waiting {
-		st.Reason = c.members.waitReason()
+		st.Reason = c.members.WaitReason()
 	}
-	c.members.addLinks(st)
+	c.members.AddLinks(st)
 	st.Log.Bytes, st.Log.Segments = c.storage.vlog.Size()
 	st.Log.Storage, st.Log.Sweep = c.storage.medium, c.tasks.gc.Last()
 	st.Log.End, st.Log.Durable = uint64(c.storage.vlog.End()), uint64(c.storage.vlog.Durable())
-	st.Log.Free = max(0, c.storage.space.disk().Room)
+	st.Log.Free = max(0, c.storage.space.Disk().Room)
 	st.Retention = c.tasks.retention.Status()
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -53,19 +56,21 @@ func (c *controlAPI) status(ctx context.Context) (*control.Status, error) {
 // addEngine fills in the view, the replication progress and the reason for any stall.
 func (c *controlAPI) addEngine(st *control.Status, engine *shards.Status) {
 	if !engine.Open && st.Phase == control.Serving {
-		st.Phase, st.Reason = control.Waiting, c.members.waitReason() // mounted, but calls wait
+		st.Phase, st.Reason = control.Waiting, c.members.WaitReason() // mounted, but calls wait
 	}
 	if st.Phase == control.Waiting && len(engine.Blank) > 0 {
-		st.Reason = fmt.Sprintf("no cluster state on %s: are the disks there mounted? If they are lost for good: dfs node recover", ids.Names(engine.Blank))
+		st.Reason = fmt.Sprintf("no cluster state on %s: are the disks there mounted? "+
+			"If they are lost for good: dfs node recover", ids.Names(engine.Blank))
 	}
-	c.members.addView(st, engine)
+	c.members.AddView(st, engine)
 	for _, g := range engine.Groups {
 		st.Groups = append(st.Groups, control.Group{
-			Group: g.Group, Pending: g.Pending, Rings: []control.Ring{{Sender: c.cfg.ID, Used: int64(g.RingUsed), Size: int64(g.RingBytes)}},
+			Group: g.Group, Pending: g.Pending,
+			Rings: []control.Ring{{Sender: c.cfg.ID, Used: int64(g.RingUsed), Size: int64(g.RingBytes)}},
 		})
 		for _, s := range g.Subgroups {
 			st.Subgroups = append(st.Subgroups, control.Subgroup{
-				Subgroup: s, Name: subgroupName(s), Group: g.Group,
+				Subgroup: s, Name: datadir.SubgroupName(s), Group: g.Group,
 				Replicas: engine.Subs[s].Keepers, Gaining: engine.Subs[s].Gaining,
 				Delivered: g.Version.String(), Persisted: g.Durable.String(), Frontier: g.Frontier,
 			})
@@ -77,10 +82,11 @@ func (c *controlAPI) addEngine(st *control.Status, engine *shards.Status) {
 		}
 	}
 	if engine.Copied > 0 {
-		st.Reason = fmt.Sprintf("receiving a state transfer from node %d: %v so far", engine.Fetches, Size(engine.Copied>>20<<20))
+		st.Reason = fmt.Sprintf("receiving a state transfer from node %d: %v so far",
+			engine.Fetches, config.Size(engine.Copied>>20<<20))
 	}
 	if st.Reason == "" {
-		st.Reason = c.members.drainProgress(engine)
+		st.Reason = c.members.DrainProgress(engine)
 	}
 	if len(engine.Awaited) > 0 && (st.Reason == "" || st.Phase == control.Waiting) {
 		st.Reason = fmt.Sprintf("reads wait for data that is only at %s: start one", ids.Names(engine.Awaited))

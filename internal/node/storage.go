@@ -10,6 +10,8 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/node/datadir"
+	"dfs/internal/node/maintenance"
 	"dfs/nvm"
 	"dfs/versionlog"
 )
@@ -19,13 +21,13 @@ const spacePeriod = 250 * time.Millisecond
 
 // storage is the open log and index of one incarnation.
 type storage struct {
-	data *DataDir
+	data *datadir.Dir
 	log  *slog.Logger
 
 	vlog   *versionlog.Log
 	kv     *index.Pebble // the store below index
 	index  *index.Index
-	space  *diskMonitor
+	space  *datadir.DiskMonitor
 	medium string // describes the device that holds the log
 
 	logLost         bool // the log was lost, and the node has not been in a view since
@@ -35,7 +37,7 @@ type storage struct {
 // open opens the log and the index, and registers their cleanup. If inUse reports true at that
 // time, they are flushed but stay open.
 func (s *storage) open(alone bool, cleanup *cleanupStack, inUse func() bool) error {
-	lost, err := s.data.detectLostLog() // before opening creates an empty log
+	lost, err := s.data.DetectLostLog() // before opening creates an empty log
 	if err != nil {
 		return err
 	}
@@ -49,8 +51,8 @@ func (s *storage) open(alone bool, cleanup *cleanupStack, inUse func() bool) err
 	}
 	s.medium = how
 	s.vlog, err = versionlog.Open(versionlog.Config{
-		Dir: dir, Alone: alone, KeepFree: indexReserve,
-		Free: func() (int64, error) { _, free, err := statDisk(s.data.Segments()); return free, err },
+		Dir: dir, Alone: alone, KeepFree: datadir.IndexReserve,
+		Free: func() (int64, error) { _, free, err := datadir.StatDisk(s.data.Segments()); return free, err },
 	})
 	if err != nil {
 		return err
@@ -62,14 +64,14 @@ func (s *storage) open(alone bool, cleanup *cleanupStack, inUse func() bool) err
 		}
 		return errors.Join(err, s.vlog.Close())
 	})
-	if err := restoreIndex(s.data.Path); err != nil {
+	if err := datadir.RestoreIndex(s.data.Path); err != nil {
 		return err
 	}
 	s.kv, err = index.OpenPebble(s.data.Index(), index.PebbleConfig{
 		BeforeFlush: func() error { _, err := s.vlog.Sync(); return err },
 	})
 	if err != nil {
-		s.indexUnreadable = isIndexCorrupt(err)
+		s.indexUnreadable = datadir.IsIndexCorrupt(err)
 		return err
 	}
 	s.index = index.New(s.kv, index.Config{})
@@ -80,7 +82,7 @@ func (s *storage) open(alone bool, cleanup *cleanupStack, inUse func() bool) err
 		}
 		return errors.Join(err, s.index.Close())
 	})
-	s.space, err = newDiskMonitor(s.data.Segments(), s.vlog, s.kv)
+	s.space, err = datadir.NewDiskMonitor(s.data.Segments(), s.vlog, s.kv)
 	return err
 }
 
@@ -91,12 +93,12 @@ func (s *storage) indexDamaged() bool {
 
 // checkpoint implements shards.Config.Checkpoint.
 func (s *storage) checkpoint() (commit func(upTo ids.Version) error, err error) {
-	return writeCheckpoint(s.data.Path, s.kv)
+	return datadir.WriteCheckpoint(s.data.Path, s.kv)
 }
 
 // watchDisk measures the disk until ctx ends.
 func (s *storage) watchDisk(ctx context.Context) {
-	Every(ctx, spacePeriod, func() { _ = s.space.measure() }) // the log reports a failing disk
+	maintenance.Every(ctx, spacePeriod, func() { _ = s.space.Measure() }) // the log reports a failing disk
 }
 
 // onView clears the lost-log marker, since a member of a view has caught up. It does so in the
@@ -107,7 +109,7 @@ func (s *storage) onView(background *sync.WaitGroup) {
 	}
 	s.logLost = false
 	background.Go(func() {
-		if err := s.data.clearLostMarker(); err != nil {
+		if err := s.data.ClearLostMarker(); err != nil {
 			s.log.Error("failed to clear the lost-log marker; the next start will treat the log as lost", "err", err)
 		}
 	})

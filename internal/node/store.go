@@ -12,6 +12,8 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/node/datadir"
+	"dfs/internal/node/maintenance"
 	"dfs/internal/retention"
 	"dfs/namespace"
 	"dfs/shards"
@@ -21,9 +23,9 @@ import (
 type store struct {
 	*shards.Node
 	index       *index.Index
-	history     HistoryGauge
+	history     maintenance.HistoryGauge
 	incarnation uint32 // the incarnation that created the mount
-	missingFor  func(node ids.NodeID, long time.Duration) bool
+	missingFor  func(node ids.NodeID, d time.Duration) bool
 	orphanGrace time.Duration // see orphanGracePeriod
 	applied     atomic.Pointer[func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)]
 	acked       atomic.Pointer[func(sub ids.Subgroup, op []byte)]
@@ -40,7 +42,7 @@ func (c call) Wait(ctx context.Context) (fusefs.Result, error) {
 }
 
 // newStore wraps the engine. It registers callbacks, so the engine must not have started.
-func newStore(engine *shards.Node, x *index.Index, room *diskMonitor, incarnation uint32) *store {
+func newStore(engine *shards.Node, x *index.Index, disk *datadir.DiskMonitor, incarnation uint32) *store {
 	s := &store{Node: engine, index: x, incarnation: incarnation}
 	engine.OnApply(func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
 		if fn := s.applied.Load(); fn != nil {
@@ -54,7 +56,7 @@ func newStore(engine *shards.Node, x *index.Index, room *diskMonitor, incarnatio
 	})
 	engine.OnSweep(func() retention.Pins {
 		if fn := s.pins.Load(); fn != nil {
-			return (*fn)(room.nearlyFull())
+			return (*fn)(disk.NearlyFull())
 		}
 		return nil
 	})
@@ -73,7 +75,7 @@ func (s *store) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Time
 // OnAcknowledge sets the mount's callback for operations that are about to be acknowledged.
 func (s *store) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) { s.acked.Store(&fn) }
 
-// OnSweep sets the callback through which garbage collection gets the mount's pins.
+// SetPinSource sets the callback through which garbage collection gets the mount's pins.
 func (s *store) OnSweep(fn func(urgent bool) retention.Pins) { s.pins.Store(&fn) }
 
 // Submit submits an operation, subject to admission control and the history throttle.
@@ -106,8 +108,8 @@ func (s *store) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.C
 	if delay, _ := s.history.Delay(op, data); delay > 0 || sub == ids.Namespace && namespace.Bulky(op) {
 		return nil, false
 	}
-	c, room, err := s.Node.TrySubmit(sub, op, data...)
-	return call{c}, room == nil && err == nil
+	c, blocked, err := s.Node.TrySubmit(sub, op, data...)
+	return call{c}, blocked == nil && err == nil
 }
 
 // SyncThen calls fn once all earlier operations are durable on all members. It returns false if the
@@ -149,8 +151,8 @@ func (s *store) Space() fusefs.Space {
 	}
 }
 
-// admitBulky keeps a namespace.Bulky operation out of the log if it would fail. It also refuses very
-// large ones before the disks are full, because their space is slow to come back.
+// admitBulky keeps a namespace.Bulky operation out of the log if it would fail. It also refuses
+// very large ones before the disks are full, because their space is slow to come back.
 func (s *store) admitBulky(ctx context.Context, op []byte) error {
 	if len(op) > 2*namespace.MaxTarget && s.Capacity().FileFree < budget.ScarceBytes {
 		return errs.New(errs.NoSpace, "too little space is left for large extended attributes")

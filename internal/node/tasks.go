@@ -3,25 +3,27 @@ package node
 import (
 	"context"
 	"sync"
+
+	"dfs/internal/node/maintenance"
 )
 
 // tasks holds the node's background maintenance tasks.
 type tasks struct {
-	retention *Retention
-	budgets   *Budgets
-	quotas    *Quotas
-	gc        *GC
+	retention *maintenance.Retention
+	budgets   *maintenance.Budgets
+	quotas    *maintenance.Quotas
+	gc        *maintenance.GC
 }
 
 // newTasks creates the tasks. The engine must not have started.
-func newTasks(env *Env, s *storage, gauge *HistoryGauge, background *sync.WaitGroup) *tasks {
+func newTasks(env *maintenance.Env, s *storage, gauge *maintenance.HistoryGauge, background *sync.WaitGroup) *tasks {
 	t := &tasks{
-		retention: &Retention{Env: env, SinceBoot: sinceBoot},
-		budgets: &Budgets{
-			Env: env, Gauge: gauge, LastLogged: s.vlog.Last, Background: background, DelayStart: s.data.preBudget,
+		retention: &maintenance.Retention{Env: env, SinceBoot: sinceBoot},
+		budgets: &maintenance.Budgets{
+			Env: env, Gauge: gauge, LastLogged: s.vlog.Last, Background: background, DelayStart: s.data.PreBudget,
 		},
-		quotas: &Quotas{Env: env},
-		gc:     &GC{Env: env, KV: s.kv, Dir: s.data.Path, Disk: s.space.disk},
+		quotas: &maintenance.Quotas{Env: env},
+		gc:     &maintenance.GC{Env: env, KV: s.kv, Dir: s.data.Path, Disk: s.space.Disk},
 	}
 	env.Engine.OnApply(t.budgets.ApplyHook())
 	return t

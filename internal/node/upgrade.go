@@ -12,6 +12,8 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/hint"
 	"dfs/internal/index"
+	"dfs/internal/node/config"
+	"dfs/internal/node/datadir"
 	"dfs/shards"
 )
 
@@ -20,7 +22,7 @@ import (
 // starts from it in the same process: after execve(2), or in the old binary if that fails.
 //
 // In between, the node is out of the view, as after any stop. Its port stays open, so its peers see
-// that the process is alive and preserve its locks (awaitProcessExit); unlinked files have a longer
+// that the process is alive and preserve its locks (AwaitProcessExit); unlinked files have a longer
 // grace period anyway. If the node returns too late, its locks may have been revoked like those of
 // a partitioned node (lockRevokedError).
 
@@ -51,11 +53,11 @@ const (
 func UpgradeFingerprint(c Config) (string, error) {
 	c = c.WithDefaults()
 	if err := c.Validate(); err != nil {
-		return "", withConfigHint(err)
+		return "", config.WithHint(err)
 	}
-	id, err := readIdentity(c.Data)
+	id, err := datadir.ReadIdentity(c.Data)
 	if err == nil {
-		err = id.check(c)
+		err = id.Check(c)
 	}
 	if err != nil && !errors.Is(err, errs.NotFound) {
 		return "", err
@@ -65,9 +67,12 @@ func UpgradeFingerprint(c Config) (string, error) {
 			return "", err
 		}
 	}
-	mounted := fmt.Sprintf("mount=%q allow_other=%v suid=%v dev=%v atime=%q cache=%v", c.Mount, *c.AllowOther, c.Suid, c.Dev, c.Atime, c.Cache > 0)
-	return fmt.Sprintf("estate=%d format=%d cluster=%q id=%d data=%q listen=%q metrics=%q fabric=%q rdma_device=%q %s\n",
-		fusefs.HandoverFormat, Format, c.Cluster, c.ID, c.Data, c.Listen, c.Metrics, c.Fabric, c.Device, mounted), nil
+	mounted := fmt.Sprintf("mount=%q allow_other=%v suid=%v dev=%v atime=%q cache=%v",
+		c.Mount, *c.AllowOther, c.Suid, c.Dev, c.Atime, c.Cache > 0)
+	return fmt.Sprintf("estate=%d format=%d cluster=%q id=%d data=%q "+
+		"listen=%q metrics=%q fabric=%q rdma_device=%q %s\n",
+		fusefs.HandoverFormat, datadir.Format, c.Cluster, c.ID, c.Data,
+		c.Listen, c.Metrics, c.Fabric, c.Device, mounted), nil
 }
 
 // CheckUpgradeFingerprint fails with errs.NotSupported unless theirs, the UpgradeFingerprint of a
@@ -84,7 +89,8 @@ func CheckUpgradeFingerprint(c Config, theirs string) error {
 			differs = append(differs, name)
 		}
 	}
-	return errs.New(errs.NotSupported, "the new binary or its configuration cannot take over: it differs in %s", strings.Join(differs, ", "))
+	return errs.New(errs.NotSupported, "the new binary or its configuration cannot take over: it differs in %s",
+		strings.Join(differs, ", "))
 }
 
 // upgrader brings a serving node to the point where it can export its state.
@@ -115,7 +121,8 @@ func (u *upgrader) pause(ctx context.Context, server *fusefs.Server) error {
 		err = server.Pause(ctx)
 	}
 	if err != nil && hint.Of(err) == "" {
-		err = hint.Add(err, "the node keeps running. To upgrade anyway, which invalidates open files: systemctl restart dfs")
+		err = hint.Add(err,
+			"the node keeps running. To upgrade anyway, which invalidates open files: systemctl restart dfs")
 	}
 	return err
 }
@@ -123,7 +130,7 @@ func (u *upgrader) pause(ctx context.Context, server *fusefs.Server) error {
 // preflush syncs the log and flushes the index, to shorten the pause. It checks for disk space
 // first, because a failed flush would stop the node.
 func (u *upgrader) preflush(ctx context.Context) error {
-	if err := needFree(u.dir, indexHeadroom); err != nil {
+	if err := datadir.NeedFree(u.dir, datadir.IndexHeadroom); err != nil {
 		return hint.Add(err, "the node keeps running. Free some space first; see: df -h")
 	}
 	ctx, cancel := context.WithTimeout(ctx, preflushTimeout)

@@ -20,6 +20,7 @@ import (
 	"dfs/internal/fabric/tcp"
 	"dfs/internal/hint"
 	"dfs/internal/mountpoint"
+	"dfs/internal/node/datadir"
 	"dfs/tests/testenv"
 )
 
@@ -90,8 +91,11 @@ func TestStopDuringReload(t *testing.T) {
 // ND8: a rejected upgrade has a reason and a hint, and the node keeps serving.
 func TestReloadIsRefused(t *testing.T) {
 	c := mountConfig(t)
-	l := startNodeWithReload(t, c, &Reload{Check: func(context.Context) error { return errs.New(errs.NotSupported, "it is too old") }})
-	if err := reload(t, c); errs.KindOf(err) != errs.NotSupported || !strings.Contains(hint.Of(err), "systemctl restart dfs") {
+	l := startNodeWithReload(t, c, &Reload{Check: func(context.Context) error {
+		return errs.New(errs.NotSupported, "it is too old")
+	}})
+	if err := reload(t, c); errs.KindOf(err) != errs.NotSupported ||
+		!strings.Contains(hint.Of(err), "systemctl restart dfs") {
 		t.Errorf("%v, hint %q", err, hint.Of(err))
 	}
 	if err := os.WriteFile(filepath.Join(c.Mount, "f"), nil, 0o600); err != nil {
@@ -124,7 +128,7 @@ func TestReloadWithFullDisk(t *testing.T) {
 	if err := unix.Statfs(disk, &st); err != nil {
 		t.Fatal(err)
 	}
-	resize(unix.MS_REMOUNT, (st.Blocks-st.Bfree)*uint64(st.Bsize)+indexHeadroom/2) // the node may be writing
+	resize(unix.MS_REMOUNT, (st.Blocks-st.Bfree)*uint64(st.Bsize)+datadir.IndexHeadroom/2) // the node may be writing
 	if err := reload(t, c); errs.KindOf(err) != errs.NoSpace {
 		t.Errorf("ND8: %v", err)
 	}
@@ -134,7 +138,7 @@ func TestReloadWithFullDisk(t *testing.T) {
 
 func TestCheckUpgradeFingerprint(t *testing.T) {
 	c := Config{ID: 1, Data: "/data", Mount: "/mnt", Cluster: "c"}
-	says := func(change func(*Config)) string {
+	fingerprint := func(change func(*Config)) string {
 		t.Helper()
 		c := c
 		change(&c)
@@ -144,12 +148,18 @@ func TestCheckUpgradeFingerprint(t *testing.T) {
 		}
 		return text
 	}
-	for _, fits := range []string{says(func(*Config) {}), says(func(c *Config) { c.LogLevel = "debug" }), "estate=99\n" + says(func(*Config) {})} {
+	for _, fits := range []string{
+		fingerprint(func(*Config) {}), fingerprint(func(c *Config) {
+			c.LogLevel = "debug"
+		}), "estate=99\n" + fingerprint(func(*Config) {}),
+	} {
 		if err := CheckUpgradeFingerprint(c, fits); err != nil {
 			t.Errorf("%s: %v", fits, err)
 		}
 	}
-	if err := CheckUpgradeFingerprint(c, says(func(c *Config) { c.Mount = "/elsewhere" })); errs.KindOf(err) != errs.NotSupported || !strings.Contains(err.Error(), "differs in mount") {
+	if err := CheckUpgradeFingerprint(c, fingerprint(func(c *Config) {
+		c.Mount = "/elsewhere"
+	})); errs.KindOf(err) != errs.NotSupported || !strings.Contains(err.Error(), "differs in mount") {
 		t.Error(err)
 	}
 }

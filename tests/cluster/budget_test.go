@@ -46,7 +46,7 @@ func TestHistoryBudget(t *testing.T) {
 		waitFor(t, "thinning", func() bool { p := c.heaviest(n); return p.Thinned > 0 && p.Bytes <= 4<<20 })
 		waitFor(t, "compaction", func() bool {
 			log, _ := os.ReadFile(filepath.Join(c.dir, fmt.Sprint("node", n), "log"))
-			return strings.Contains(string(log), "thinned history") && strings.Contains(string(log), "gave back the space")
+			return strings.Contains(string(log), "thinned history") && strings.Contains(string(log), "gave back disk space")
 		})
 		if _, err := os.ReadFile(c.path(n, then, "heavy")); !errors.Is(err, syscall.ESTALE) {
 			t.Errorf("node %d, thinned version: %v", n, err)

@@ -401,7 +401,7 @@ func TestReloadRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, more := range []struct{ setting, why string }{{"cache = 'long'\n", "is not a time"}, {"suid = true\n", "differs in suid"}, {"shards = 7\n", "shards"}} {
+	for _, more := range []struct{ setting, why string }{{"cache = 'long'\n", "is not a duration"}, {"suid = true\n", "differs in suid"}, {"shards = 7\n", "shards"}} {
 		if err := os.WriteFile(config, append([]byte(more.setting), text...), 0o600); err != nil {
 			t.Fatal(err)
 		}

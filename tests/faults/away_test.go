@@ -12,13 +12,14 @@ import (
 
 	"dfs/internal/control"
 	"dfs/internal/node"
+	"dfs/internal/node/config"
 	"dfs/tests/testenv"
 )
 
 // A node was away for longer than the others remember what happened, and another one has never been there. Both get a copy of
 // everything, though they, or whom they get it from, die on the way; and what the copy has is as good as what it was made of (F1).
 func TestAwayForLong(t *testing.T) {
-	c, rng := newSecure(t, func(c *node.Config) { c.CatchUp = node.Duration(time.Second) }), testenv.Rand(t)
+	c, rng := newSecure(t, func(c *node.Config) { c.CatchUp = config.Duration(time.Second) }), testenv.Rand(t)
 	keep := control.Policy{All: time.Second}
 	if _, err := control.Ask(t.Context(), c.Nodes[0].Config.Data, control.Request{Command: control.CommandRetain, Policy: keep}); err != nil {
 		t.Fatal(err)

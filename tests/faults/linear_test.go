@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"dfs/internal/devcluster"
-	"dfs/internal/node"
+	"dfs/internal/node/config"
 	"dfs/tests/testenv"
 
 	"github.com/anishathalye/porcupine"
@@ -232,7 +232,7 @@ func (h *history) disturb(which int, rng *rand.Rand) string {
 }
 
 func TestLinearizable(t *testing.T) {
-	c, rng := start(t, devcluster.Options{Consistency: node.Strict}), testenv.Rand(t)
+	c, rng := start(t, devcluster.Options{Consistency: config.Strict}), testenv.Rand(t)
 	setup := spawn(t, "calls")
 	for i := range *historyCount {
 		h := &history{c: c, dir: fmt.Sprint("h", i)}

@@ -11,6 +11,7 @@ import (
 
 	"dfs/internal/devcluster"
 	"dfs/internal/node"
+	"dfs/internal/node/config"
 	"dfs/tests/testenv"
 )
 
@@ -44,7 +45,7 @@ func TestRelayIsKilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, n := range dev.Nodes {
-		n.Config.Relay = node.RelayOn
+		n.Config.Relay = config.RelayOn
 		text, err := n.Config.Encode()
 		if err == nil {
 			err = os.WriteFile(n.ConfigPath(), text, 0o600)
@@ -85,7 +86,7 @@ func BenchmarkRelay(b *testing.B) {
 	for _, links := range []struct {
 		nodes, mbits int // 0: no limit
 	}{{3, 200}, {5, 200}, {3, 0}} {
-		for _, relay := range []string{node.RelayOff, node.RelayOn, node.RelayAuto} {
+		for _, relay := range []string{config.RelayOff, config.RelayOn, config.RelayAuto} {
 			b.Run(fmt.Sprintf("nodes=%d/Mbits=%d/relay=%s", links.nodes, links.mbits, relay), func(b *testing.B) {
 				w := newNetwork(b, links.nodes)
 				c := startIn(b, w, func(c *node.Config) { c.Relay = relay })

@@ -13,6 +13,8 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/ids"
 	"dfs/internal/node"
+	"dfs/internal/node/datadir"
+	"dfs/internal/node/membership"
 	"dfs/tests/testenv"
 )
 
@@ -28,7 +30,7 @@ type secure struct {
 func newSecure(t testing.TB, settings func(*node.Config)) *secure {
 	t.Helper()
 	c := &secure{dir: filepath.Join(t.TempDir(), "cluster"), settings: settings}
-	made, err := node.Init(c.config(t))
+	made, err := membership.Init(c.config(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -61,9 +63,9 @@ func (c *secure) config(t testing.TB) node.Config {
 func noSettings(*node.Config) {}
 
 // add puts the configuration of a node where package devcluster reads it.
-func (c *secure) add(t testing.TB, made *node.Created) *devcluster.Node {
+func (c *secure) add(t testing.TB, made *membership.Created) *devcluster.Node {
 	n := &devcluster.Node{N: c.number, Dir: filepath.Dir(made.Config.Data), Config: made.Config}
-	config, err := node.ReadConfig(filepath.Join(made.Config.Data, node.ConfigName))
+	config, err := datadir.ReadConfig(filepath.Join(made.Config.Data, datadir.ConfigName))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,7 +103,7 @@ func (c *secure) join(replace ids.NodeID) *devcluster.Node {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	made, err := node.Join(ctx, got.Token, c.config(c.t))
+	made, err := membership.Join(ctx, got.Token, c.config(c.t))
 	if err != nil {
 		c.t.Fatal(err)
 	}

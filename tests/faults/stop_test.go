@@ -11,6 +11,7 @@ import (
 	"dfs/internal/control"
 	"dfs/internal/devcluster"
 	"dfs/internal/node"
+	"dfs/internal/node/config"
 	"dfs/tests/testenv"
 
 	"golang.org/x/sys/unix"
@@ -34,7 +35,7 @@ const suspicion = 2 * time.Second
 func TestStoppedNode(t *testing.T) {
 	t.Parallel()
 	// The files stay open, so only in strict mode others see a write when it has returned.
-	c, rng := start(t, devcluster.Options{Consistency: node.Strict}), testenv.Rand(t)
+	c, rng := start(t, devcluster.Options{Consistency: config.Strict}), testenv.Rand(t)
 	stops := []time.Duration{100 * time.Millisecond, 500 * time.Millisecond, 1400 * time.Millisecond, 1600 * time.Millisecond,
 		1900 * time.Millisecond, 2100 * time.Millisecond, 2500 * time.Millisecond, 6 * time.Second}
 	if *longStop {

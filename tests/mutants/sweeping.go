@@ -38,10 +38,10 @@ var sweeping = []mutant{
 		"if _, err = n.cfg.Log.Sync(); err == nil {", "if err == nil {"),
 	one("who lacks what was left out is told that nothing was", copies, "shards/fetch.go",
 		"whole > 0 && q.after <= whole {", "whole > 0 && q.after > whole {"),
-	one("who has a copy counts as if it remembered", "./internal/node TestCopyTakesItsPlace", "internal/node/copy.go",
+	one("a state transfer does not mark the log as lost", "./internal/node/datadir TestInstallTransfer", "internal/node/datadir/transfer.go",
 		"err := here.markLogLost()", "err := dropCheckpoints(data, 0)"),
-	one("the others free what a node had locked that has got another program", "./internal/node TestWhoseLocksAreFree", "internal/node/locks.go",
+	one("peers release the locks of a node after its live upgrade", "./internal/node TestLockHoldersUpdate", "internal/node/locks.go",
 		"m.Incarnation == 0 || v.Rank(m.Node) >= 0", "m.Incarnation == 0"),
-	one("a copy of the index outlives a cut", "./internal/node TestRestoreIndex", "internal/node/checkpoint.go",
+	one("an index checkpoint survives log truncation", "./internal/node/datadir TestRestoreIndex", "internal/node/datadir/checkpoint.go",
 		"err == nil && v > after", "err == nil && v > after+100"),
 }

@@ -1,0 +1,199 @@
+package changefeed
+
+import (
+	"slices"
+
+	"dfs/internal/control"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
+	"dfs/namespace"
+	"dfs/versionlog/record"
+)
+
+// changesOf returns the visible changes made by the encoded operation b.
+func (f *Feed) changesOf(h *record.Header, b []byte) []control.Change {
+	c := control.Change{Version: h.Version, At: h.Timestamp, Node: h.Origin}
+	if h.Subgroup != ids.Namespace {
+		op, err := objects.Decode(b)
+		if err != nil {
+			return nil
+		}
+		return contentChanges(c, op, objects.Begins(b))
+	}
+	op, err := namespace.Decode(b)
+	if err != nil {
+		return nil
+	}
+	d := namespaceDiff{
+		before: f.index.At(ids.Namespace, h.Timestamp-1), after: f.index.At(ids.Namespace, h.Timestamp), base: c,
+	}
+	return f.unlessThinned(c, op, d.changes(op))
+}
+
+func (f *Feed) thinned(ino ids.Ino, at hlc.Timestamp) bool {
+	return namespace.VisibilityAt(f.engine.Applied(ids.Namespace), ino, at) != namespace.Intact
+}
+
+// unlessThinned returns the changes found for an operation if the records that they were derived
+// from are intact. Otherwise it returns what can be told from the operation alone.
+func (f *Feed) unlessThinned(base control.Change, op namespace.Op, found []control.Change) []control.Change {
+	what, inos := subjects(op)
+	if !slices.ContainsFunc(inos, func(ino ids.Ino) bool { return f.thinned(ino, base.At-1) }) {
+		return found
+	}
+	var out []control.Change
+	for _, ino := range inos {
+		base.What, base.Ino = what, ino
+		out = append(out, base)
+	}
+	return out
+}
+
+// subjects returns the inodes whose records show the effect of an operation, and what to report
+// without those records.
+func subjects(op namespace.Op) (what string, inos []ids.Ino) {
+	switch op := op.(type) {
+	case namespace.Create:
+		return control.Thinned, []ids.Ino{op.Parent}
+	case namespace.Link:
+		return control.Thinned, []ids.Ino{op.Parent}
+	case namespace.Unlink:
+		return control.Thinned, []ids.Ino{op.Parent}
+	case namespace.Rmdir:
+		return control.Thinned, []ids.Ino{op.Parent}
+	case namespace.Rename:
+		return control.Thinned, []ids.Ino{op.OldParent, op.NewParent}
+	case namespace.SetAttr:
+		return control.Attributes, []ids.Ino{op.Ino}
+	case namespace.SetXattr:
+		return control.Attributes, []ids.Ino{op.Ino}
+	case namespace.RemoveXattr:
+		return control.Attributes, []ids.Ino{op.Ino}
+	case namespace.SetFlags:
+		return control.Attributes, []ids.Ino{op.Ino}
+	}
+	return "", nil
+}
+
+// contentChanges returns the changes made by an operation on file contents. A run of writes is
+// reported twice: at the first write and at close.
+func contentChanges(base control.Change, op objects.Op, begins bool) []control.Change {
+	one := func(what string, ino ids.Ino) control.Change {
+		c := base
+		c.What, c.Ino = what, ino
+		return c
+	}
+	switch op := op.(type) {
+	case objects.Closed:
+		var all []control.Change
+		seen := map[ids.Ino]bool{} // op.Inos has one entry per close
+		for _, ino := range op.Inos {
+			if !seen[ino] {
+				seen[ino] = true
+				all = append(all, one(control.Written, ino))
+			}
+		}
+		return all
+	case objects.SetTimes:
+		if op == (objects.SetTimes{Ino: op.Ino, KeepCtime: true}) { // how older releases logged a close
+			return []control.Change{one(control.Written, op.Ino)}
+		}
+		return []control.Change{one(control.Attributes, op.Ino)}
+	case objects.Truncate:
+		return []control.Change{one(control.Truncated, op.Ino)}
+	}
+	if ino := objects.Writes(op); begins && ino != 0 {
+		return []control.Change{one(control.Modified, ino)}
+	}
+	return nil
+}
+
+// namespaceDiff compares the namespace before and after one operation.
+type namespaceDiff struct {
+	before, after index.Reader
+	base          control.Change
+}
+
+// changes returns the effect of op, or nil if it had none.
+func (d *namespaceDiff) changes(op namespace.Op) []control.Change {
+	switch op := op.(type) {
+	case namespace.Create:
+		return d.appeared(control.Created, op.Parent, op.Name)
+	case namespace.Link:
+		return d.appeared(control.Linked, op.Parent, op.Name)
+	case namespace.Unlink:
+		return d.disappeared(op.Parent, op.Name)
+	case namespace.Rmdir:
+		return d.disappeared(op.Parent, op.Name)
+	case namespace.Rename:
+		out := d.moved(op.OldParent, op.OldName, op.NewParent, op.NewName)
+		if op.Flags&namespace.RenameExchange != 0 && out != nil {
+			out[0].Replaced = 0
+			out = append(out, d.moved(op.NewParent, op.NewName, op.OldParent, op.OldName)...)
+			out[len(out)-1].Replaced = 0
+		}
+		return out
+	case namespace.SetAttr:
+		return d.altered(op.Ino)
+	case namespace.SetXattr:
+		return d.altered(op.Ino)
+	case namespace.RemoveXattr:
+		return d.altered(op.Ino)
+	case namespace.SetFlags:
+		return d.altered(op.Ino)
+	}
+	return nil
+}
+
+func lookup(r index.Reader, parent ids.Ino, name string) (ino ids.Ino, dir bool) {
+	ino, t, err := namespace.Lookup(r, parent, name)
+	if err != nil {
+		return 0, false
+	}
+	return ino, t == namespace.Directory
+}
+
+func (d *namespaceDiff) appeared(what string, parent ids.Ino, name string) []control.Change {
+	c := d.base
+	was, _ := lookup(d.before, parent, name)
+	c.Ino, c.Dir = lookup(d.after, parent, name)
+	if c.Ino == 0 || c.Ino == was {
+		return nil
+	}
+	c.What, c.To = what, &control.Place{Parent: parent, Name: []byte(name)}
+	return []control.Change{c}
+}
+
+func (d *namespaceDiff) disappeared(parent ids.Ino, name string) []control.Change {
+	c := d.base
+	is, _ := lookup(d.after, parent, name)
+	c.Ino, c.Dir = lookup(d.before, parent, name)
+	if c.Ino == 0 || is != 0 {
+		return nil
+	}
+	c.What, c.From = control.Removed, &control.Place{Parent: parent, Name: []byte(name)}
+	return []control.Change{c}
+}
+
+func (d *namespaceDiff) moved(parent ids.Ino, name string, to ids.Ino, as string) []control.Change {
+	out := d.appeared(control.Renamed, to, as)
+	if was, _ := lookup(d.before, parent, name); out == nil || out[0].Ino != was {
+		return nil
+	}
+	out[0].From = &control.Place{Parent: parent, Name: []byte(name)}
+	out[0].Replaced, _ = lookup(d.before, to, as)
+	return out
+}
+
+func (d *namespaceDiff) altered(ino ids.Ino) []control.Change {
+	was, missing := namespace.Stat(d.before, ino)
+	is, gone := namespace.Stat(d.after, ino)
+	if missing != nil || gone != nil || was == is {
+		return nil
+	}
+	c := d.base
+	c.What, c.Ino, c.Dir = control.Attributes, ino, is.IsDir()
+	return []control.Change{c}
+}

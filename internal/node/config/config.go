@@ -1,0 +1,350 @@
+package config
+
+import (
+	"cmp"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"dfs/fusefs"
+	"dfs/internal/errs"
+	"dfs/internal/fabric/verbs"
+	"dfs/internal/hint"
+	"dfs/internal/ids"
+	"dfs/internal/mountpoint"
+)
+
+// Limits and defaults of the configuration.
+const (
+	MaxNodes      = 64   // nodes per cluster, each with a row in the SST
+	MaxShards     = 1024 // data shards
+	MaxReplicas   = 16   // data replicas per shard
+	DefaultShards = 128
+
+	DefaultSkew    = 500 * time.Millisecond
+	DefaultCatchUp = 7 * 24 * time.Hour
+	DefaultMemory  = Size(384 << 20)
+	minMemory      = Size(128 << 20)
+
+	minCache = Duration(time.Millisecond)
+	MaxCache = Duration(time.Hour)
+)
+
+// The values of Config.Consistency.
+const (
+	Causal = "causal" // write(2) returns once the operation is submitted; order is preserved
+	Strict = "strict" // write(2) returns once every member has the operation
+)
+
+// The values of Config.Atime, as in mount(8).
+const (
+	Relatime = "relatime" // a read updates atime once after each change, and once a day
+	NoAtime  = "noatime"  // reads never update atime
+)
+
+// historyModes maps the values of Config.History to those of the mount.
+var historyModes = map[string]fusefs.HistoryAccess{
+	"on": fusefs.HistoryOn, "root": fusefs.HistoryRoot, "off": fusefs.HistoryOff,
+}
+
+// The values of Config.Relay.
+const (
+	RelayAuto = "auto" // relay when that is measured to be faster
+	RelayOn   = "on"
+	RelayOff  = "off"
+)
+
+// The values of Config.Fabric.
+const (
+	FabricAuto  = string(verbs.Auto)
+	FabricVerbs = string(verbs.Required)
+	FabricTCP   = string(verbs.Off)
+)
+
+// Config is the configuration of one node, as stored in a TOML file. A zero field selects the
+// default. Data is required; so are ID and Listen in a cluster, and Peers in a static one.
+type Config struct {
+	// Cluster is the name of the cluster, the same on all nodes.
+	Cluster string `toml:"cluster"`
+	// ID identifies this node in the cluster. IDs start at 1.
+	ID ids.NodeID `toml:"id"`
+	// Listen is the HOST:PORT for peer connections; empty for a standalone node.
+	Listen string `toml:"listen,omitempty"`
+	// Advertise is the HOST:PORT that peers dial. It defaults to Listen.
+	Advertise string `toml:"advertise,omitempty"`
+	// Peers maps node IDs to HOST:PORT in a static cluster.
+	Peers map[string]string `toml:"peers,omitempty"`
+	// Data is the data directory, which holds the log and the index.
+	Data string `toml:"data"`
+	// Mount is the mount point; empty for a replica without a mount.
+	Mount string `toml:"mount,omitempty"`
+	// Shards is the number of data shards. It is fixed when the data directory is created.
+	Shards int `toml:"shards,omitempty"`
+	// Replicas is the number of nodes that store each shard. It is fixed like Shards. In a smaller
+	// cluster, every node stores every shard.
+	Replicas int `toml:"replicas,omitempty"`
+	// Consistency is Causal (the default) or Strict.
+	Consistency string `toml:"consistency,omitempty"`
+	// Cache is how long the kernel caches dentries and attributes. With 0 it caches them only under
+	// a lease, so they are never stale.
+	Cache Duration `toml:"cache,omitempty"`
+	// Atime is Relatime (the default) or NoAtime.
+	Atime string `toml:"atime,omitempty"`
+	// History controls access to history through the mount: "on", "root" or "off".
+	History string `toml:"history,omitempty"`
+	// AllowOther opens the mount to other users. It defaults to true for root.
+	AllowOther *bool `toml:"allow_other,omitempty"`
+	// Soft is how long calls wait for a quorum before failing with EIO; 0 waits forever.
+	Soft Duration `toml:"soft,omitempty"`
+	// Suid honours set-user-ID bits on the mount. It requires root.
+	Suid bool `toml:"suid,omitempty"`
+	// Dev honours device nodes on the mount. It requires root.
+	Dev bool `toml:"dev,omitempty"`
+	// CatchUp is how long the log keeps operations for replay. A node that was down for longer
+	// needs a full state transfer.
+	CatchUp Duration `toml:"catch_up,omitempty"`
+	// MaxSkew is the largest accepted clock difference between two nodes.
+	MaxSkew Duration `toml:"max_clock_skew,omitempty"`
+	// Memory is the soft memory limit of the process.
+	Memory Size `toml:"memory,omitempty"`
+	// LogLevel is "debug", "info" (the default), "warn" or "error".
+	LogLevel string `toml:"log_level,omitempty"`
+	// Metrics is the HOST:PORT of the plain HTTP Prometheus endpoint; empty disables it.
+	Metrics string `toml:"metrics,omitempty"`
+	// Insecure allows unencrypted links to other machines.
+	Insecure bool `toml:"insecure,omitempty"`
+	// Fabric is FabricAuto (the default), FabricVerbs or FabricTCP.
+	Fabric string `toml:"fabric,omitempty"`
+	// Device names the RDMA adapter; empty selects one automatically.
+	Device string `toml:"rdma_device,omitempty"`
+	// Relay controls whether peers forward parts of large writes to each other: RelayAuto (the
+	// default), RelayOn or RelayOff.
+	Relay string `toml:"relay,omitempty"`
+}
+
+// WithDefaults returns c with defaults filled in and paths made absolute.
+func (c Config) WithDefaults() Config {
+	c.Cluster = cmp.Or(c.Cluster, "dfs")
+	if c.ID == 0 && len(c.Peers) == 0 {
+		c.ID = 1
+	}
+	c.Listen, c.Advertise = withPortOf(c.Listen, c.Advertise), withPortOf(c.Advertise, c.Listen)
+	c.Consistency = cmp.Or(c.Consistency, Causal)
+	c.Atime = cmp.Or(c.Atime, Relatime)
+	c.History = cmp.Or(c.History, "on")
+	c.Fabric = cmp.Or(c.Fabric, FabricAuto)
+	c.Relay = cmp.Or(c.Relay, RelayAuto)
+	c.CatchUp = cmp.Or(c.CatchUp, Duration(DefaultCatchUp))
+	c.MaxSkew = cmp.Or(c.MaxSkew, Duration(DefaultSkew))
+	c.Memory = cmp.Or(c.Memory, DefaultMemory)
+	c.LogLevel = cmp.Or(c.LogLevel, "info")
+	if c.AllowOther == nil {
+		root := os.Geteuid() == 0
+		c.AllowOther = &root
+	}
+	for _, path := range []*string{&c.Data, &c.Mount} {
+		if *path != "" {
+			if abs, err := filepath.Abs(*path); err == nil {
+				*path = abs
+			}
+		}
+	}
+	return c
+}
+
+// Members returns the ids of all nodes of the cluster, ascending. The configuration must be valid.
+func (c Config) Members() []ids.NodeID {
+	members := []ids.NodeID{c.ID}
+	for name := range maps.Keys(c.Peers) {
+		if id, err := ParseID(name); err == nil && id != c.ID {
+			members = append(members, id)
+		}
+	}
+	slices.Sort(members)
+	return members
+}
+
+// PeerAddresses returns the addresses in Peers, except this node's own.
+func (c Config) PeerAddresses() map[ids.NodeID]string {
+	all := map[ids.NodeID]string{}
+	for name, address := range c.Peers {
+		if id, err := ParseID(name); err == nil && id != c.ID {
+			all[id] = address
+		}
+	}
+	return all
+}
+
+// Level returns the log level. The configuration must be valid.
+func (c Config) Level() slog.Level {
+	var l slog.Level
+	l.UnmarshalText([]byte(c.LogLevel))
+	return l
+}
+
+// HistoryAccess returns History as a mount option. The configuration must be valid.
+func (c Config) HistoryAccess() fusefs.HistoryAccess { return historyModes[c.History] }
+
+// ValidationErrors lists all problems of a configuration, each prefixed with its key or line.
+type ValidationErrors []string
+
+// Error lists the problems, one per line.
+func (m ValidationErrors) Error() string {
+	if len(m) == 1 {
+		return "configuration: " + m[0]
+	}
+	return fmt.Sprintf("configuration has %d errors:\n  %s", len(m), strings.Join(m, "\n  "))
+}
+
+// Unwrap returns errs.Invalid.
+func (m ValidationErrors) Unwrap() error { return errs.Invalid }
+
+// Validate applies the defaults and returns all problems as ValidationErrors. It accesses neither
+// disk nor network (ND1).
+func (c Config) Validate() error {
+	c = c.WithDefaults()
+	var found ValidationErrors
+	report := func(format string, args ...any) { found = append(found, fmt.Sprintf(format, args...)) }
+	if !validName(c.Cluster) {
+		report("cluster: %q is not a name of 1 to 64 letters, digits, dots and dashes", c.Cluster)
+	}
+	if c.Data == "" {
+		report("data: a data directory is needed")
+	}
+	if c.Data != "" && c.Mount != "" {
+		if err := mountpoint.CheckDisjoint(c.Mount, c.Data); err != nil {
+			report("mount: %v", err)
+		}
+	}
+	if c.Shards < 0 || c.Shards > MaxShards {
+		report("shards: %d is not between 1 and %d", c.Shards, MaxShards)
+	}
+	if c.Replicas < 0 || c.Replicas > MaxReplicas {
+		report("replicas: %d is not between 1 and %d", c.Replicas, MaxReplicas)
+	}
+	if c.Consistency != Causal && c.Consistency != Strict {
+		report("consistency: %q is neither %q nor %q", c.Consistency, Causal, Strict)
+	}
+	if c.Cache != 0 && c.Cache < minCache || c.Cache > MaxCache {
+		report("cache: %v is not 0 or between %v and %v",
+			time.Duration(c.Cache), time.Duration(minCache), time.Duration(MaxCache))
+	}
+	if c.Atime != Relatime && c.Atime != NoAtime {
+		report("atime: %q is neither %q nor %q", c.Atime, Relatime, NoAtime)
+	}
+	if _, ok := historyModes[c.History]; !ok {
+		report(`history: %q is none of "on", "root", "off"`, c.History)
+	}
+	if c.Fabric != FabricAuto && c.Fabric != FabricVerbs && c.Fabric != FabricTCP {
+		report("fabric: %q is none of %q, %q, %q", c.Fabric, FabricAuto, FabricVerbs, FabricTCP)
+	}
+	if c.Relay != RelayAuto && c.Relay != RelayOn && c.Relay != RelayOff {
+		report("relay: %q is none of %q, %q, %q", c.Relay, RelayAuto, RelayOn, RelayOff)
+	}
+	if c.Soft < 0 || c.Soft > 0 && c.Soft < Duration(time.Second) {
+		report("soft: %v is not 0 (wait for ever) or at least 1s", time.Duration(c.Soft))
+	}
+	if c.CatchUp < Duration(time.Second) {
+		report("catch_up: %v is less than 1s", time.Duration(c.CatchUp))
+	}
+	if c.MaxSkew < Duration(time.Millisecond) || c.MaxSkew > Duration(time.Minute) {
+		report("max_clock_skew: %v is not between 1ms and 1m", time.Duration(c.MaxSkew))
+	}
+	if c.Memory < minMemory {
+		report("memory: %v is less than %v", c.Memory, minMemory)
+	}
+	if (c.Suid || c.Dev) && os.Geteuid() != 0 {
+		report("suid, dev: only root may honour set-user-id bits and device nodes")
+	}
+	var l slog.Level
+	if l.UnmarshalText([]byte(c.LogLevel)) != nil {
+		report("log_level: %q is none of debug, info, warn, error", c.LogLevel)
+	}
+	if c.Metrics != "" {
+		if err := checkAddress(c.Metrics, true); err != nil {
+			report("metrics: %v", err)
+		}
+	}
+	found = append(found, c.validatePeers()...)
+	if len(found) > 0 {
+		return found
+	}
+	return nil
+}
+
+// validatePeers checks the node IDs and addresses.
+func (c Config) validatePeers() (found ValidationErrors) {
+	report := func(format string, args ...any) { found = append(found, fmt.Sprintf(format, args...)) }
+	if c.ID == 0 {
+		report("id: a node of a cluster needs an ID of 1 or more")
+	}
+	others := 0
+	taken := map[string]string{}
+	if c.Listen != "" {
+		taken[c.Listen] = "listen"
+	}
+	for _, name := range slices.Sorted(maps.Keys(c.Peers)) {
+		id, err := ParseID(name)
+		if err != nil {
+			report("peers: %q is not a node ID (1 or more)", name)
+			continue
+		}
+		address := c.Peers[name]
+		if id == c.ID {
+			continue // allow the same list on all nodes
+		}
+		others++
+		if err := checkAddress(address, false); err != nil {
+			report("peers: node %d: %v", id, err)
+		}
+		if owner := taken[address]; owner != "" {
+			report("peers: node %d has the same address as %s, %s", id, owner, address)
+		}
+		taken[address] = "node " + name
+	}
+	if others+1 > MaxNodes {
+		report("peers: %d nodes exceed the limit of %d", others+1, MaxNodes)
+	}
+	if others > 0 && c.Listen == "" {
+		report("listen: a node with peers needs an address to listen on")
+	}
+	if c.Listen != "" {
+		if err := checkAddress(c.Listen, true); err != nil {
+			report("listen: %v", err)
+		}
+	}
+	if c.Advertise != "" {
+		if c.Listen == "" {
+			report("advertise: the node also needs an address to listen on")
+		} else if err := CheckDialable(c.Advertise); err != nil {
+			report("advertise: %v", err)
+		}
+	}
+	return found
+}
+
+// ParseID parses a node ID: a positive decimal number without leading zeros.
+func ParseID(name string) (ids.NodeID, error) {
+	n, err := strconv.ParseUint(name, 10, 32)
+	if err != nil || n == 0 || strconv.FormatUint(n, 10) != name {
+		return 0, errs.New(errs.Invalid, "%q is not a node ID", name)
+	}
+	return ids.NodeID(n), nil
+}
+
+// validName reports whether s is a valid cluster name. Such names never need quoting.
+func validName(s string) bool {
+	const allowed = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_"
+	return s != "" && len(s) <= 64 && strings.Trim(s, allowed) == ""
+}
+
+// WithHint points the operator to the configuration reference.
+func WithHint(err error) error {
+	return hint.Add(err, "dfs node --help   (shows a complete configuration)")
+}

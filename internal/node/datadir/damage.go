@@ -1,0 +1,95 @@
+package datadir
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/identity"
+)
+
+// A truncated TOML file is often still valid TOML. The checks in this file attribute such damage to
+// the right file, before it surfaces as a mismatch between identity and configuration.
+
+// verify fails if the identity is incomplete or contradicts the certificate in the directory.
+func (id Identity) verify(dir string) error {
+	if id.Cluster == "" || !slices.Contains(id.Members, id.Node) || id.Shards < 1 ||
+		id.Format > oldestFormat && id.Created.IsZero() {
+		return damagedIdentity(dir, "is damaged")
+	}
+	if !exists(dir, keysName, nodeCrtName) {
+		return nil
+	}
+	if id.Authority == "" || slices.ContainsFunc(id.Nodes(), func(p identity.Peer) bool { return p.Addr == "" }) {
+		return damagedIdentity(dir, "is damaged")
+	}
+	c, err := LoadCredentials(dir, time.Now)
+	if err != nil {
+		return nil // reported when the node needs its keys
+	}
+	if c.Name.Node != id.Node || c.Name.Cluster != id.Cluster || c.Authority.Fingerprint().String() != id.Authority {
+		return damagedIdentity(dir, "does not match the certificate in "+keysName)
+	}
+	return nil
+}
+
+// missingIdentity returns the error for a directory without an identity: errs.Corrupt if a node has
+// run there, and otherwise errs.NotFound.
+func missingIdentity(dir string) error {
+	if exists(dir, segmentsName) && exists(dir, incarnationName) {
+		return damagedIdentity(dir, "is missing")
+	}
+	err := errs.New(errs.NotFound, "%s is not a data directory of dfs", dir)
+	if exists(dir, keysName, nodeKeyName) {
+		return hint.Add(err, "dfs init or dfs join did not finish there: run that command again")
+	}
+	return hint.Add(err, "name one with --data: it has a file called %s", identityName)
+}
+
+func damagedIdentity(dir, problem string) error {
+	err := errs.New(errs.Corrupt, "%s %s", filepath.Join(dir, identityName), problem)
+	return withRestoreHint(err, dir, "that file")
+}
+
+// withRestoreHint says how to recover from the loss of the identity or the keys. It never suggests
+// restoring the whole directory, which would roll back the node's votes.
+func withRestoreHint(err error, dir, what string) error {
+	restore := fmt.Sprintf("restore %s from a backup of this node, and nothing else", what)
+	r, unknown := StoredRoster(dir, Identity{})
+	switch {
+	case unknown == nil && len(r.All()) == 1:
+		return hint.Add(err, "%s; keep the data directory: it holds the only copy of the files", restore)
+	case exists(dir, keysName) || exists(dir, rosterName):
+		id := "ID"
+		if c, err := ReadConfig(filepath.Join(dir, ConfigName)); err == nil && c.ID != 0 {
+			id = fmt.Sprint(c.ID)
+		}
+		return hint.Add(err, "on another node: dfs node replace %s, then join with a new directory   (or %s)",
+			id, restore)
+	}
+	return hint.Add(err, "%s; or, if the other nodes serve, start this one with an empty data directory", restore)
+}
+
+// exists reports whether there is a file at the path.
+func exists(path ...string) bool {
+	_, err := os.Lstat(filepath.Join(path...))
+	return err == nil
+}
+
+// CheckInitialized fails if dir has a node key but no identity, as after an interrupted init or
+// join.
+func CheckInitialized(dir string) error {
+	if !exists(dir, identityName) && exists(dir, keysName, nodeKeyName) {
+		return missingIdentity(dir)
+	}
+	return nil
+}
+
+// damaged is the error for a small file that fails its checksum.
+func damaged(path string) error {
+	return errs.New(errs.Corrupt, "%s is damaged", path)
+}

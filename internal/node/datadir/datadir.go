@@ -1,0 +1,272 @@
+package datadir
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/node/config"
+	"dfs/shards"
+)
+
+// Format is the version of the data directory (identity, view state, log, index) and of the wire
+// protocol. It increases with every change that an older binary would misread. Data directories
+// from oldestFormat on are upgraded when opened.
+const (
+	Format       = 11
+	oldestFormat = 2
+	budgetFormat = 11 // the first with history budgets
+)
+
+// Names in the data directory.
+const (
+	identityName    = "identity"
+	incarnationName = "incarnation"
+	leftName        = "left"     // holds the time at which the node left its cluster
+	segmentsName    = "segments" // the log
+	indexName       = "index"
+)
+
+// IsDataDir reports whether dir is a data directory, possibly a damaged one.
+func IsDataDir(dir string) bool {
+	_, err := ReadIdentity(dir)
+	return !errors.Is(err, errs.NotFound)
+}
+
+// Dir is a data directory that this process has locked and checked against its configuration
+// (ND2).
+type Dir struct {
+	Path        string
+	Created     time.Time
+	Identity    Identity
+	Shards      int
+	Replicas    int
+	Incarnation uint32 // identifies this start of the node (ND3)
+	PreBudget   bool   // just upgraded from a format without history budgets
+	lock        *control.Lock
+}
+
+// Segments returns the directory of the log.
+func (d *Dir) Segments() string { return filepath.Join(d.Path, segmentsName) }
+
+// Index returns the directory of the index.
+func (d *Dir) Index() string { return filepath.Join(d.Path, indexName) }
+
+// Close releases the lock.
+func (d *Dir) Close() error { return d.lock.Release() }
+
+// Open opens or creates c.Data and starts a new incarnation. c must be valid. It fails with
+// errs.Busy if the directory is locked, and with errs.Invalid if it belongs to another node.
+func Open(c config.Config) (*Dir, error) {
+	if err := os.MkdirAll(c.Data, 0o700); err != nil {
+		return nil, WithDiskHint(errs.Wrap(errs.IO, err, "create the data directory"), c.Data)
+	}
+	lock, err := control.TakeLock(c.Data)
+	if err != nil {
+		return nil, WithDiskHint(err, c.Data)
+	}
+	d := &Dir{Path: c.Data, lock: lock}
+	if err := d.open(c); err != nil {
+		lock.Release()
+		return nil, WithDiskHint(err, c.Data)
+	}
+	return d, nil
+}
+
+func (d *Dir) open(c config.Config) error {
+	id, err := ReadIdentity(d.Path)
+	if errors.Is(err, errs.NotFound) {
+		if id, err = d.create(c); err != nil {
+			return err
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if err := id.Check(c); err != nil {
+		return err
+	}
+	d.PreBudget = id.Format < budgetFormat
+	if err := id.upgradeFormat(d.Path); err != nil {
+		return err
+	}
+	if when, err := os.ReadFile(filepath.Join(d.Path, leftName)); err == nil {
+		return NewNotMemberError("data directory %s belongs to node %d, which left cluster %q at %s",
+			d.Path, id.Node, id.Cluster, strings.TrimSpace(string(when)))
+	}
+	if err := resumeInstall(d.Path); err != nil {
+		return err
+	}
+	// An incomplete state transfer restarts from the beginning, and may have filled the disk.
+	if err := os.RemoveAll(filepath.Join(d.Path, receivingName)); err != nil {
+		return errs.Wrap(errs.IO, err, "remove an incomplete state transfer")
+	}
+	d.Created, d.Shards, d.Replicas, d.Identity = id.Created, id.Shards, id.Replicas, id
+	if err := os.MkdirAll(d.Segments(), 0o700); err != nil {
+		return errs.Wrap(errs.IO, err, "create %s", d.Segments())
+	}
+	d.Incarnation, err = nextIncarnation(d.Path, time.Now())
+	return err
+}
+
+// create initializes an empty directory. Leftovers of an interrupted create are ignored.
+func (d *Dir) create(c config.Config) (Identity, error) {
+	if err := checkEmpty(d.Path); err != nil {
+		return Identity{}, err
+	}
+	id := Identity{
+		Format:   Format,
+		Cluster:  c.Cluster,
+		Node:     c.ID,
+		Members:  c.Members(),
+		Shards:   cmp.Or(c.Shards, config.DefaultShards),
+		Replicas: cmp.Or(c.Replicas, shards.DefaultReplicas),
+		Created:  time.Now().UTC(),
+	}
+	return id, Commit(d.Path, id)
+}
+
+// LockEmpty creates and locks the directory for a new node. It fails unless the directory is empty,
+// apart from leftovers of an interrupted init or join.
+func LockEmpty(dir string) (*control.Lock, error) {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, WithDiskHint(errs.Wrap(errs.IO, err, "create the data directory"), dir)
+	}
+	lock, err := control.TakeLock(dir)
+	if err != nil {
+		return nil, WithDiskHint(err, dir)
+	}
+	if id, err := ReadIdentity(dir); err == nil {
+		lock.Release()
+		err := errs.New(errs.Exists, "%s is the data directory of node %d of cluster %q already",
+			dir, id.Node, id.Cluster)
+		if _, left := os.Stat(filepath.Join(dir, leftName)); left == nil {
+			return nil, hint.Add(err, "that node has left the cluster: remove its directory, or choose another")
+		}
+		return nil, hint.Add(err, "start that node: dfs node --data %s   (or choose another directory)",
+			hint.Quote(dir))
+	} else if !errors.Is(err, errs.NotFound) {
+		lock.Release()
+		return nil, WithDiskHint(err, dir)
+	}
+	if err := checkEmpty(dir, keysName, ConfigName, rosterName); err != nil {
+		lock.Release()
+		return nil, WithDiskHint(err, dir)
+	}
+	return lock, nil
+}
+
+// Commit writes the initial view state and then the identity, which makes dir a data
+// directory (ND7).
+func Commit(dir string, id Identity) error {
+	if err := createViewFile(dir); err != nil {
+		return err
+	}
+	return writeIdentity(dir, id)
+}
+
+// lostFound is the directory that mkfs creates in the root of an ext4 filesystem.
+const lostFound = "lost+found"
+
+// checkEmpty fails unless dir has enough free space and contains only the allowed names and
+// leftovers of dfs or mkfs.
+func checkEmpty(dir string, allowed ...string) error {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return errs.Wrap(errs.IO, err, "read the data directory")
+	}
+	for _, e := range entries {
+		name := e.Name()
+		if name != control.LockName && name != lostFound && name != viewName && !strings.HasSuffix(name, ".tmp") &&
+			!slices.Contains(allowed, name) {
+			err := errs.New(errs.NotEmpty, "%s is not empty and not a data directory of dfs (it has %s)", dir, name)
+			return hint.Add(err, "choose a new or empty directory with --data")
+		}
+	}
+	return checkDiskSpace(dir, reserve)
+}
+
+// nextIncarnation chooses and persists the incarnation of this start. It must be called before the
+// node sends any message (ND3). The result is at least the Unix time in seconds, so a node that
+// lost its data directory does not reuse an incarnation.
+func nextIncarnation(dir string, now time.Time) (uint32, error) {
+	path := filepath.Join(dir, incarnationName)
+	var last uint64
+	text, err := os.ReadFile(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+	case err != nil:
+		return 0, errs.Wrap(errs.IO, err, "read the incarnation")
+	default:
+		last, err = strconv.ParseUint(strings.TrimSpace(string(text)), 10, 32)
+		if err != nil || last == math.MaxUint32 {
+			err := errs.New(errs.Corrupt, "%s is damaged", path)
+			return 0, hint.Add(err, "if the clock of this machine is right, remove that file")
+		}
+	}
+	next := uint32(max(last+1, uint64(min(max(now.Unix(), 0), math.MaxUint32/2))))
+	return next, replaceFile(path, []byte(strconv.FormatUint(uint64(next), 10)+"\n"))
+}
+
+// replaceFile atomically and durably replaces the content of a file.
+func replaceFile(path string, text []byte) error {
+	tmp := path + ".tmp"
+	f, err := os.OpenFile(tmp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return errs.Wrap(errs.IO, err, "write %s", path)
+	}
+	_, err = f.Write(text)
+	if err == nil {
+		err = f.Sync()
+	}
+	if closeErr := f.Close(); err == nil {
+		err = closeErr
+	}
+	if err == nil {
+		err = os.Rename(tmp, path)
+	}
+	if err == nil {
+		err = syncDir(filepath.Dir(path))
+	}
+	if err != nil {
+		return errs.Wrap(errs.IO, err, "write %s", path)
+	}
+	return nil
+}
+
+func syncDir(path string) error {
+	dir, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	return dir.Sync()
+}
+
+// MarkLeft records that the node has left its cluster, which prevents further starts.
+func (d *Dir) MarkLeft(now time.Time) error {
+	return replaceFile(filepath.Join(d.Path, leftName), []byte(now.UTC().Format(time.RFC3339)+"\n"))
+}
+
+// NotMemberError reports that the node has left its cluster or was removed. Restarting it will not
+// help.
+type NotMemberError struct{ error }
+
+// Unwrap returns the cause, of kind errs.NotPermitted.
+func (n NotMemberError) Unwrap() error { return n.error }
+
+// NewNotMemberError returns a NotMemberError with a hint on how to rejoin.
+func NewNotMemberError(format string, args ...any) error {
+	return NotMemberError{hint.Add(errs.New(errs.NotPermitted, format, args...),
+		"to come back, join as a new node with a new directory: dfs join TOKEN")}
+}

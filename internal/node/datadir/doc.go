@@ -1,0 +1,26 @@
+// Package datadir manages the data directory of a node: locking, format upgrades, the small state
+// files, and offline inspection and recovery. The directory contains:
+//
+//	identity      the cluster and node that it belongs to, and its format
+//	incarnation   the number of the latest start
+//	view          the persistent view state: installed view and Paxos promises
+//	floor         the highest timestamp at which a read was served
+//	segments/     the log
+//	index/        the index, which can be rebuilt from a checkpoint and the log
+//	checkpoints/  the latest checkpoint of the index
+//	lost          present while the node recovers from the loss of its log
+//
+// A state transfer adds temporary directories (transfer.go). In a dynamic cluster there are also:
+//
+//	keys/         certificates and keys of the node and the CA
+//	roster        each node's admission time, the last configuration, and pending moves
+//	left          the time at which the node left the cluster; prevents further starts
+//	node.toml     the configuration that dfs init or dfs join wrote
+//
+// # Invariants
+//
+//	ND2  A data directory is used by one process at a time, and only for the node, cluster and
+//	     member set that it was created for.
+//	ND3  Each start has a higher incarnation than all earlier ones, durable before the first
+//	     message. This holds even after the loss of the data directory, unless the clock went back.
+package datadir

@@ -1,0 +1,135 @@
+package datadir
+
+import (
+	"bytes"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/pelletier/go-toml/v2"
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/identity"
+	"dfs/internal/ids"
+	"dfs/internal/node/config"
+)
+
+// Identity is the content of the identity file, which ties a data directory to one node of one
+// cluster. It is written when the directory is created.
+type Identity struct {
+	Format   int          `toml:"format"`
+	Cluster  string       `toml:"cluster"`
+	Node     ids.NodeID   `toml:"node"`
+	Members  []ids.NodeID `toml:"members"`
+	Shards   int          `toml:"shards"`
+	Replicas int          `toml:"replicas"`
+	Created  time.Time    `toml:"created"`
+
+	// The remaining fields are set only in a dynamic cluster, where Members is the configuration at
+	// the time the directory was created.
+	Authority string            `toml:"authority,omitempty"` // fingerprint of the CA
+	Addresses map[string]string `toml:"addresses,omitempty"` // addresses of Members
+	Insecure  bool              `toml:"insecure,omitempty"`  // links are not encrypted
+}
+
+// Nodes returns the cluster configuration at the time the directory was created.
+func (id Identity) Nodes() []identity.Peer {
+	var nodes []identity.Peer
+	for _, n := range id.Members {
+		nodes = append(nodes, identity.Peer{Node: n, Addr: id.Addresses[strconv.Itoa(int(n))]})
+	}
+	return nodes
+}
+
+// upgradeFormat upgrades the directory to Format, after which older binaries refuse to open it.
+func (id *Identity) upgradeFormat(dir string) error {
+	if id.Format == Format {
+		return nil
+	}
+	if err := id.padViewFile(dir); err != nil {
+		return err
+	}
+	id.Format = Format
+	return writeIdentity(dir, *id)
+}
+
+// writeIdentity atomically writes the identity file.
+func writeIdentity(dir string, id Identity) error {
+	text, err := toml.Marshal(id)
+	if err != nil {
+		return errs.Wrap(errs.Invalid, err, "encode identity")
+	}
+	text = append([]byte("# Identity of this data directory. Do not edit.\n"), text...)
+	return replaceFile(filepath.Join(dir, identityName), text)
+}
+
+// ReadIdentity reads and verifies the identity file. It fails with errs.NotFound if dir is not a
+// data directory.
+func ReadIdentity(dir string) (Identity, error) {
+	path := filepath.Join(dir, identityName)
+	text, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
+		return Identity{}, missingIdentity(dir)
+	}
+	if err != nil {
+		return Identity{}, errs.Wrap(errs.IO, err, "read the identity of the data directory")
+	}
+	var id Identity
+	err = toml.NewDecoder(bytes.NewReader(text)).Decode(&id)
+	if err != nil || id.Format < 1 || id.Format <= Format && id.Node == 0 {
+		return Identity{}, damagedIdentity(dir, "is damaged")
+	}
+	if id.Format < oldestFormat || id.Format > Format {
+		err := errs.New(errs.NotSupported, "data directory %s has format %d, but this version of dfs uses format %d",
+			dir, id.Format, Format)
+		return Identity{}, hint.Add(err, "use the dfs binary that wrote it; see: dfs version")
+	}
+	if err := id.verify(dir); err != nil {
+		return Identity{}, err
+	}
+	return id, nil
+}
+
+// Check fails if the configuration contradicts the identity (ND2).
+func (id Identity) Check(c config.Config) error {
+	switch {
+	case id.Cluster != c.Cluster:
+		err := errs.New(errs.Invalid, "data directory %s belongs to cluster %q, the configuration says %q",
+			c.Data, id.Cluster, c.Cluster)
+		return hint.Add(err, "choose another data directory, or the configuration of that cluster")
+	case id.Node != c.ID:
+		err := errs.New(errs.Invalid,
+			"data directory %s belongs to node %d of cluster %q, the configuration says node %d",
+			c.Data, id.Node, id.Cluster, c.ID)
+		return hint.Add(err, "choose another data directory, or the configuration of that node")
+	case id.Insecure && !c.Insecure:
+		err := errs.New(errs.Invalid, "cluster %q was created with unencrypted links", id.Cluster)
+		return hint.Add(err, "insecure = true   (or --insecure), if the network is trusted")
+	case id.Authority != "" && c.Insecure && !id.Insecure:
+		err := errs.New(errs.Invalid, "the links of cluster %q are encrypted: a single node cannot opt out", id.Cluster)
+		return hint.Add(err, "remove insecure; to create a cluster without encryption: dfs init --insecure")
+	case id.Authority != "" && len(c.Peers) > 0:
+		err := errs.New(errs.Invalid, "cluster %q does not use the peers setting: nodes are added with dfs join",
+			id.Cluster)
+		return hint.Add(err, "remove peers; to list the nodes: dfs status")
+	case id.Authority == "" && !slices.Equal(id.Members, c.Members()):
+		err := errs.New(errs.Invalid, "data directory %s belongs to a cluster of %s, the configuration names %s",
+			c.Data, ids.Names(id.Members), ids.Names(c.Members()))
+		return hint.Add(err, "list exactly these nodes in peers")
+	case c.Shards != 0 && id.Shards != c.Shards:
+		err := errs.New(errs.Invalid, "data directory %s was made with %d shards, the configuration says %d",
+			c.Data, id.Shards, c.Shards)
+		return hint.Add(err, "shards = %d", id.Shards)
+	case c.Replicas != 0 && id.Replicas != c.Replicas:
+		err := errs.New(errs.Invalid, "data directory %s was made with %d replicas, the configuration says %d",
+			c.Data, id.Replicas, c.Replicas)
+		return hint.Add(err, "replicas = %d", id.Replicas)
+	}
+	return nil
+}

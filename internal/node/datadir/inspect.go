@@ -1,0 +1,221 @@
+package datadir
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"reflect"
+	"strconv"
+	"strings"
+
+	"dfs/internal/control"
+	"dfs/internal/fsmachine"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
+	"dfs/namespace"
+	"dfs/nvm"
+	"dfs/shards"
+	"dfs/versionlog"
+	"dfs/versionlog/record"
+	"dfs/views"
+)
+
+// Inspection gives offline access to the data directory of a stopped node, and holds its lock.
+// Opening it truncates a torn log tail, as the next start would.
+type Inspection struct {
+	id   Identity
+	data string
+	lock *control.Lock
+	vlog *versionlog.Log
+}
+
+// Entry is one record of the log.
+type Entry struct {
+	LSN         versionlog.LSN `json:"lsn"`
+	Kind        string         `json:"kind"`
+	Version     string         `json:"version,omitempty"`
+	Time        hlc.Timestamp  `json:"time,omitempty"`
+	Origin      ids.NodeID     `json:"origin,omitempty"`
+	Incarnation uint32         `json:"incarnation,omitempty"`
+	Counter     uint64         `json:"counter,omitempty"`
+	Subgroup    string         `json:"subgroup,omitempty"`
+	Operation   string         `json:"operation,omitempty"`
+	Data        int            `json:"data,omitempty"` // bytes
+}
+
+// Inspect opens a data directory for inspection. If verify is set, it checks every checksum in the
+// log, and reports corruption as errs.Corrupt with file and offset.
+func Inspect(data string, verify bool) (*Inspection, error) {
+	i := &Inspection{data: data}
+	var err error
+	if i.id, err = ReadIdentity(data); err != nil {
+		return nil, WithDiskHint(err, data)
+	}
+	if i.lock, err = control.TakeLock(data); err != nil {
+		return nil, WithDiskHint(err, data)
+	}
+	if err := i.openLog(verify); err != nil {
+		return nil, errors.Join(err, i.lock.Release())
+	}
+	return i, nil
+}
+
+func (i *Inspection) openLog(verify bool) error {
+	d := &Dir{Path: i.data}
+	if err := errors.Join(resumeInstall(d.Path), i.id.padViewFile(d.Path)); err != nil {
+		return err
+	}
+	// Opening a missing log would create an empty one, and hide the loss from the next start.
+	if gone, err := d.logMissing(); err != nil || gone {
+		return cmp.Or(err, LogLostError(i.id.Node))
+	}
+	dir, err := nvm.OpenOS(d.Segments())
+	if err != nil {
+		return err
+	}
+	i.vlog, err = versionlog.Open(versionlog.Config{Dir: dir, VerifyAll: verify})
+	return err
+}
+
+// Close closes the log and releases the lock.
+func (i *Inspection) Close() error { return errors.Join(i.vlog.Close(), i.lock.Release()) }
+
+// Identity returns the node and the cluster that the directory belongs to.
+func (i *Inspection) Identity() (node ids.NodeID, cluster string) { return i.id.Node, i.id.Cluster }
+
+// Size returns the log's size on disk and its number of segments.
+func (i *Inspection) Size() (bytes int64, segments int) { return i.vlog.Size() }
+
+// Entries calls fn for each log record, starting at from. It stops at the first error.
+func (i *Inspection) Entries(from versionlog.LSN, fn func(Entry) error) error {
+	return i.vlog.Scan(from, func(lsn versionlog.LSN, r record.Record) error {
+		h := r.Header()
+		e := Entry{LSN: lsn, Kind: kindName(h.Kind), Data: r.DataLen()}
+		if h.Kind == record.Op {
+			e.Version, e.Time = h.Version.String(), h.Timestamp
+			e.Origin, e.Incarnation, e.Counter = h.Origin, h.Incarnation, h.Counter
+			e.Subgroup, e.Operation = SubgroupName(h.Subgroup), operationText(h.Subgroup, r.Op())
+		}
+		return fn(e)
+	})
+}
+
+func kindName(k record.Kind) string {
+	switch k {
+	case record.Op:
+		return "op"
+	case record.View:
+		return "view"
+	case record.Mark:
+		return "mark"
+	case record.Copy:
+		return "copy"
+	}
+	return fmt.Sprintf("kind %d", k)
+}
+
+// CheckState replays the log into the index, as a start would, and calls report for each
+// inconsistency in the state machines.
+func (i *Inspection) CheckState(report func(problem string)) error {
+	if err := RestoreIndex(i.data); err != nil { // an empty index would hide the loss
+		return err
+	}
+	kv, err := index.OpenPebble((&Dir{Path: i.data}).Index(), index.PebbleConfig{
+		BeforeFlush: func() error { _, err := i.vlog.Sync(); return err },
+	})
+	if err != nil {
+		return err
+	}
+	x := index.New(kv, index.Config{})
+	err = i.replay(x)
+	if err == nil {
+		namespace.Check(x.At(ids.Namespace, hlc.Latest), report)
+		for s := range i.id.Shards {
+			objects.Check(x.At(ids.Subgroup(s+1), hlc.Latest), report)
+		}
+		err = errors.Join(x.Err(), x.Flush())
+	}
+	return errors.Join(err, x.Close())
+}
+
+// replay runs the engine's recovery without starting the engine.
+func (i *Inspection) replay(x *index.Index) error {
+	d := &Dir{Path: i.data}
+	durable, _, err := d.loadView()
+	if err != nil {
+		return err
+	}
+	engine, err := shards.New(shards.Config{
+		Machine:  fsmachine.Machine{},
+		Self:     views.Member{Node: i.id.Node},
+		Nodes:    peersOf(i.id.Members),
+		Shards:   i.id.Shards,
+		Replicas: i.id.Replicas,
+		Log:      i.vlog,
+		Index:    x,
+		Durable:  durable,
+		Physical: func() hlc.Timestamp { return 0 },
+	})
+	if err != nil {
+		return err
+	}
+	engine.Close()
+	return nil
+}
+
+// peersOf converts node IDs to peers without addresses.
+func peersOf(nodes []ids.NodeID) []views.Peer {
+	var out []views.Peer
+	for _, n := range nodes {
+		out = append(out, views.Peer{Node: n})
+	}
+	return out
+}
+
+// operationText formats an operation on one line: its name and its nonzero fields.
+func operationText(sub ids.Subgroup, b []byte) string {
+	var op any
+	var err error
+	if sub == ids.Namespace {
+		op, err = namespace.Decode(b)
+	} else {
+		op, err = objects.Decode(b)
+	}
+	if err != nil {
+		return fmt.Sprintf("cannot decode: %v", err)
+	}
+	v := reflect.Indirect(reflect.ValueOf(op))
+	var out strings.Builder
+	out.WriteString(strings.ToLower(v.Type().Name()))
+	for i := range v.NumField() {
+		if field := v.Type().Field(i); field.IsExported() && !v.Field(i).IsZero() {
+			fmt.Fprintf(&out, " %s=%s", strings.ToLower(field.Name), fieldText(v.Field(i)))
+		}
+	}
+	return out.String()
+}
+
+// fieldText formats one field, escaping control characters.
+func fieldText(v reflect.Value) string {
+	const long = 64
+	switch {
+	case v.Kind() == reflect.String:
+		return strconv.Quote(v.String())
+	case v.Kind() == reflect.Slice && v.Type().Elem().Kind() == reflect.Uint8:
+		if v.Len() > long {
+			return fmt.Sprintf("(%d bytes)", v.Len())
+		}
+		return strconv.Quote(string(v.Bytes()))
+	}
+	return strings.ReplaceAll(fmt.Sprintf("%+v", v.Interface()), "\n", " ")
+}
+
+// SubgroupName returns the display name of a subgroup.
+func SubgroupName(s ids.Subgroup) string {
+	if s == ids.Namespace {
+		return "namespace"
+	}
+	return "data " + strconv.Itoa(int(s))
+}

@@ -1,0 +1,35 @@
+package datadir
+
+import (
+	"testing"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/views"
+)
+
+// Recovery needs a surviving replica of every shard. During rebalancing, only the stable placement
+// counts.
+func TestCheckRecoverable(t *testing.T) {
+	for _, c := range []struct {
+		nodes, settled, lost []ids.NodeID
+		ok                   bool
+	}{
+		{[]ids.NodeID{1, 2, 3}, nil, []ids.NodeID{2, 3}, false},
+		{[]ids.NodeID{1, 2}, nil, []ids.NodeID{2}, true},
+		{[]ids.NodeID{1, 2}, []ids.NodeID{1, 2, 3}, []ids.NodeID{2}, false},         // some shards were only on 2 and 3
+		{[]ids.NodeID{1, 2, 3, 4}, []ids.NodeID{1, 2}, []ids.NodeID{3, 4}, true},    // the lost nodes had no data yet
+		{[]ids.NodeID{1, 2, 3, 4}, []ids.NodeID{2, 3}, []ids.NodeID{2, 3}, false},   // backfill was incomplete
+		{[]ids.NodeID{1, 2, 3, 4}, []ids.NodeID{1, 2, 3}, []ids.NodeID{3, 4}, true}, // only one old replica is lost
+	} {
+		v := views.View{ID: 5, StablePlacement: c.settled}
+		for _, n := range c.nodes {
+			v.Nodes = append(v.Nodes, views.Peer{Node: n})
+		}
+		id := Identity{Node: 1, Shards: 128, Replicas: 2}
+		if err := id.checkRecoverable(v, c.lost); (err == nil) != c.ok ||
+			err != nil && errs.KindOf(err) != errs.Invalid {
+			t.Errorf("nodes %v, stable placement %v, lost %v: %v", c.nodes, c.settled, c.lost, err)
+		}
+	}
+}

@@ -1,0 +1,258 @@
+package datadir
+
+import (
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/identity"
+	"dfs/internal/ids"
+	"dfs/views"
+)
+
+// rosterName is the name of the roster file in the data directory.
+const rosterName = "roster"
+
+// Roster is this node's record of the configured nodes and their addresses. It also remembers
+// admission times, to reject the certificates of replaced nodes.
+type Roster struct {
+	self      ids.NodeID
+	overrides map[ids.NodeID]string // addresses from Config.Peers, which take precedence
+	path      string
+
+	saving sync.Mutex // serializes writes of the file; acquired before mu
+
+	mu     sync.Mutex
+	nodes  []identity.Peer // the configured nodes, this one included, ascending; guarded by mu
+	stored rosterFile      // guarded by mu
+}
+
+// rosterFile is the persistent part of the roster.
+type rosterFile struct {
+	// Issues holds the latest admission time seen in each node's certificates, in Unix seconds.
+	Issues map[ids.NodeID]int64 `json:"issues,omitempty"`
+	// Nodes is a backup of the configuration, used if the view state is lost.
+	Nodes []identity.Peer `json:"nodes,omitempty"`
+	// Moves holds the new addresses that the cluster has not committed yet (ND9).
+	Moves map[ids.NodeID]string `json:"moves,omitempty"`
+}
+
+// LoadRoster loads the roster file. nodes is the configuration to use if the file has none.
+func LoadRoster(data string, self ids.NodeID, nodes []identity.Peer, fixed map[ids.NodeID]string) (*Roster, error) {
+	r := &Roster{self: self, overrides: fixed, path: filepath.Join(data, rosterName)}
+	text, err := os.ReadFile(r.path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, errs.Wrap(errs.IO, err, "read the roster")
+	}
+	if err == nil {
+		if err := json.Unmarshal(text, &r.stored); err != nil {
+			return nil, hint.Add(damaged(r.path), "remove that file and start the node: it rebuilds it")
+		}
+	}
+	if r.stored.Issues == nil {
+		r.stored.Issues = map[ids.NodeID]int64{}
+	}
+	if r.stored.Moves == nil {
+		r.stored.Moves = map[ids.NodeID]string{}
+	}
+	if len(r.stored.Nodes) > 0 {
+		nodes = r.stored.Nodes
+	}
+	r.Set(nodes)
+	return r, nil
+}
+
+// StoredRoster returns the roster of a stopped node, with the latest configuration on its disk.
+func StoredRoster(data string, id Identity) (*Roster, error) {
+	r, err := LoadRoster(data, id.Node, id.Nodes(), nil)
+	if err != nil {
+		return nil, err
+	}
+	if state, _, err := (&Dir{Path: data}).loadView(); err == nil && len(state.View.Nodes) > 0 {
+		r.Adopt(state.View.Nodes)
+	}
+	return r, nil
+}
+
+// Adopt replaces the configuration with that of a view.
+func (r *Roster) Adopt(nodes []views.Peer) {
+	peers := make([]identity.Peer, len(nodes))
+	for i, p := range nodes {
+		peers[i] = identity.Peer(p)
+	}
+	r.Set(peers)
+}
+
+// Set replaces the configuration.
+func (r *Roster) Set(nodes []identity.Peer) {
+	nodes = WithAddresses(nodes, r.overrides)
+	slices.SortFunc(nodes, func(a, b identity.Peer) int { return int(int64(a.Node) - int64(b.Node)) })
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.nodes = nodes
+}
+
+// All returns the configured nodes.
+func (r *Roster) All() []identity.Peer {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.nodes)
+}
+
+// Configured is like all, but returns the type that package views uses.
+func (r *Roster) Configured() []views.Peer {
+	var all []views.Peer
+	for _, p := range r.All() {
+		all = append(all, views.Peer(p))
+	}
+	return all
+}
+
+// Others returns the addresses at which to dial the other nodes.
+func (r *Roster) Others() map[ids.NodeID]string {
+	others := map[ids.NodeID]string{}
+	for _, p := range r.WithMoves(r.All()) {
+		if p.Node != r.self {
+			others[p.Node] = p.Addr
+		}
+	}
+	return others
+}
+
+// hadOthers reports whether this node has ever seen another node's certificate.
+func (r *Roster) hadOthers() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for node := range r.stored.Issues {
+		if node != r.self {
+			return true
+		}
+	}
+	return false
+}
+
+// Address returns the address at which to dial a node, or "" if it is not configured.
+func (r *Roster) Address(node ids.NodeID) string { return AddressOf(r.WithMoves(r.All()), node) }
+
+// Moves returns the pending moves.
+func (r *Roster) Moves() map[ids.NodeID]string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return maps.Clone(r.stored.Moves)
+}
+
+// WithMoves returns nodes with the addresses to dial, which include pending moves.
+func (r *Roster) WithMoves(nodes []identity.Peer) []identity.Peer {
+	return WithAddresses(nodes, r.Moves())
+}
+
+// AddMove durably stores a pending move, replacing an earlier one of the same node.
+func (r *Roster) AddMove(to identity.Peer) error {
+	r.mu.Lock()
+	r.stored.Moves[to.Node] = to.Addr
+	r.mu.Unlock()
+	return r.save()
+}
+
+// DropMove removes a pending move, unless a later one has replaced it.
+func (r *Roster) DropMove(to identity.Peer) error {
+	r.mu.Lock()
+	if r.stored.Moves[to.Node] == to.Addr {
+		delete(r.stored.Moves, to.Node)
+	}
+	r.mu.Unlock()
+	return r.save()
+}
+
+// Accept records the admission time of a verified certificate. It fails with errs.AccessDenied if
+// the node has been replaced since.
+func (r *Roster) Accept(name identity.Name) error {
+	r.mu.Lock()
+	last := r.stored.Issues[name.Node]
+	if name.AdmittedAt > last {
+		r.stored.Issues[name.Node] = name.AdmittedAt
+	}
+	r.mu.Unlock()
+	switch {
+	case name.AdmittedAt < last:
+		return errs.New(errs.AccessDenied, "node %d was replaced at %s: this is the old node; shut it down permanently",
+			name.Node, time.Unix(last, 0).UTC().Format(time.RFC3339))
+	case name.AdmittedAt > last:
+		return r.save()
+	}
+	return nil
+}
+
+// SaveNodes persists the configuration if it has changed.
+func (r *Roster) SaveNodes() error {
+	r.mu.Lock()
+	same := slices.Equal(r.stored.Nodes, r.nodes)
+	r.stored.Nodes = r.nodes
+	r.mu.Unlock()
+	if same {
+		return nil
+	}
+	return r.save()
+}
+
+// save writes the roster file.
+func (r *Roster) save() error {
+	r.saving.Lock()
+	defer r.saving.Unlock()
+	r.mu.Lock()
+	text, err := json.Marshal(r.stored)
+	r.mu.Unlock()
+	if err != nil {
+		return errs.Wrap(errs.Invalid, err, "encode the roster")
+	}
+	return replaceFile(r.path, append(text, '\n'))
+}
+
+// Knows reports whether node is configured or, like a learner, is known only by its certificate.
+func (r *Roster) Knows(node ids.NodeID) bool {
+	if r.Address(node) != "" {
+		return true
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.stored.Issues[node] != 0
+}
+
+// RestoreOwner gives the roster file to the owner of the identity file, so that the node can still
+// read it after a change made under sudo.
+func (r *Roster) RestoreOwner() error {
+	var owner unix.Stat_t
+	if os.Geteuid() != 0 || unix.Stat(filepath.Join(filepath.Dir(r.path), identityName), &owner) != nil {
+		return nil
+	}
+	return os.Lchown(r.path, int(owner.Uid), int(owner.Gid))
+}
+
+// AddressOf returns the address of a node, or "" if it is not among nodes.
+func AddressOf(nodes []identity.Peer, node ids.NodeID) string {
+	if i := slices.IndexFunc(nodes, func(p identity.Peer) bool { return p.Node == node }); i >= 0 {
+		return nodes[i].Addr
+	}
+	return ""
+}
+
+// WithAddresses returns a copy of nodes with the given addresses substituted.
+func WithAddresses(nodes []identity.Peer, addresses map[ids.NodeID]string) []identity.Peer {
+	nodes = slices.Clone(nodes)
+	for i, p := range nodes {
+		if address := addresses[p.Node]; address != "" {
+			nodes[i].Addr = address
+		}
+	}
+	return nodes
+}

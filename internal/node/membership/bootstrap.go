@@ -1,0 +1,220 @@
+package membership
+
+import (
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"errors"
+	"net"
+	"strconv"
+	"time"
+
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/identity"
+	"dfs/internal/mountpoint"
+	"dfs/internal/node/config"
+	"dfs/internal/node/datadir"
+	"dfs/shards"
+)
+
+// joinTimeout limits a join attempt at one address.
+const joinTimeout = reconfigureTimeout + 10*time.Second
+
+// joinDialTimeout limits the time to connect to one address.
+const joinDialTimeout = 5 * time.Second
+
+// Created describes a data directory that Init or Join has created.
+type Created struct {
+	Config    config.Config
+	Authority identity.Fingerprint
+	Nodes     []identity.Peer
+}
+
+// Init creates a cluster: a certificate authority, and the data directory of node 1. It fails with
+// errs.Exists if c.Data is already a data directory.
+func Init(c config.Config) (*Created, error) {
+	c.ID = 1
+	c, lock, err := prepare(c)
+	if err != nil {
+		return nil, err
+	}
+	defer lock.Release()
+	key, err := datadir.LoadNodeKey(c.Data)
+	if err != nil {
+		return nil, datadir.WithDiskHint(err, c.Data)
+	}
+	now := time.Now()
+	authority, err := identity.NewAuthority(c.Cluster, now)
+	if err != nil {
+		return nil, err
+	}
+	cert, err := authority.Issue(identity.Name{Cluster: c.Cluster, Node: c.ID, AdmittedAt: now.Unix()},
+		key.Public().(ed25519.PublicKey), now)
+	if err != nil {
+		return nil, err
+	}
+	n := &Created{
+		Config: c, Authority: authority.Fingerprint(), Nodes: []identity.Peer{{Node: c.ID, Addr: c.Advertised()}},
+	}
+	if err := datadir.SaveAuthority(c.Data, authority); err != nil {
+		return nil, datadir.WithDiskHint(err, c.Data)
+	}
+	if err := datadir.SaveCertificate(c.Data, cert.Raw); err != nil {
+		return nil, datadir.WithDiskHint(err, c.Data)
+	}
+	err = n.finish(cmp.Or(c.Shards, config.DefaultShards), cmp.Or(c.Replicas, shards.DefaultReplicas))
+	return n, datadir.WithDiskHint(err, c.Data)
+}
+
+// Join presents the token in text to its cluster and creates the data directory of the new node. An
+// interrupted Join can be repeated with the same token and directory. It fails with
+// errs.AccessDenied if the token is forged, expired or used.
+func Join(ctx context.Context, text string, c config.Config) (*Created, error) {
+	token, err := identity.ParseToken(text)
+	if err != nil {
+		return nil, hint.Add(err, "copy the whole line that dfs token create printed")
+	}
+	c.Cluster, c.ID = token.Cluster, 1 // placeholder; the cluster assigns the ID
+	c, lock, err := prepare(c)
+	if err != nil {
+		return nil, err
+	}
+	defer lock.Release()
+	key, err := datadir.LoadNodeKey(c.Data)
+	if err != nil {
+		return nil, datadir.WithDiskHint(err, c.Data)
+	}
+	resp, err := requestJoin(ctx, token, key, c)
+	if err != nil {
+		return nil, err
+	}
+	if err := resp.Err(); err != nil {
+		return nil, errs.Wrap(errs.KindOf(err), err, "cluster %q rejected this node", token.Cluster)
+	}
+	authority, err := resp.Check(token.Authority, key)
+	if err != nil {
+		return nil, err
+	}
+	c.ID, c.Insecure = resp.Node, resp.Insecure
+	err = errors.Join(datadir.SaveAuthority(c.Data, authority), datadir.SaveCertificate(c.Data, resp.Certificate))
+	if err != nil {
+		return nil, datadir.WithDiskHint(err, c.Data)
+	}
+	n := &Created{Config: c, Authority: token.Authority, Nodes: resp.Nodes}
+	return n, datadir.WithDiskHint(n.finish(resp.Shards, resp.Replicas), c.Data)
+}
+
+// prepare validates c, then creates and locks the data directory. The directory must be empty,
+// except for leftovers of an interrupted Init or Join.
+func prepare(c config.Config) (config.Config, *control.Lock, error) {
+	c = c.WithDefaults()
+	if err := c.Validate(); err != nil {
+		return c, nil, config.WithHint(err)
+	}
+	if err := config.CheckDialable(c.Advertised()); err != nil {
+		return c, nil, hint.Add(errs.Wrap(errs.Invalid, err, "listen"),
+			"add the address at which other nodes reach this one: --advertise 10.0.0.1:7940")
+	}
+	if c.Mount != "" {
+		if err := mountpoint.Check(c.Mount, c.Data); err != nil {
+			return c, nil, err
+		}
+	}
+	l, err := net.Listen("tcp", c.Listen) // fail now rather than at the first start
+	if err != nil {
+		return c, nil, config.WithListenHint(err, c.Listen)
+	}
+	defer l.Close()
+	lock, err := datadir.LockEmpty(c.Data)
+	return c, lock, err
+}
+
+// finish writes the configuration file and, last, the identity (ND7).
+func (n *Created) finish(dataShards, replicas int) error {
+	c := n.Config
+	if err := datadir.WriteConfig(c); err != nil {
+		return err
+	}
+	id := datadir.Identity{
+		Format:    datadir.Format,
+		Cluster:   c.Cluster,
+		Node:      c.ID,
+		Shards:    dataShards,
+		Replicas:  replicas,
+		Created:   time.Now().UTC(),
+		Authority: n.Authority.String(),
+		Addresses: map[string]string{},
+		Insecure:  c.Insecure,
+	}
+	for _, p := range n.Nodes {
+		id.Members = append(id.Members, p.Node)
+		id.Addresses[strconv.Itoa(int(p.Node))] = p.Addr
+	}
+	return datadir.Commit(c.Data, id)
+}
+
+// requestJoin tries the token's addresses in order until a node admits this one or rejects it
+// permanently.
+func requestJoin(
+	ctx context.Context, token identity.Token, key ed25519.PrivateKey, c config.Config,
+) (identity.Response, error) {
+	req, err := identity.NewJoinRequest(token, key, c.Advertised())
+	if err != nil {
+		return identity.Response{}, err
+	}
+	if now := time.Now(); now.After(token.Expires) {
+		return identity.Response{}, withTokenHint(identity.ErrExpired(token.Expires))
+	}
+	req.Nonce = []byte(rand.Text())
+	var all []error
+	for _, address := range token.Addresses {
+		stop, err := answerProbe(c.Listen, req.Nonce)
+		if err != nil {
+			return identity.Response{}, err
+		}
+		resp, err := requestJoinAt(ctx, token, address, req)
+		stop()
+		failed := err == nil && resp.Failure != nil
+		if err == nil && (!failed || resp.Failure.Kind != errs.Unavailable && resp.Failure.Kind != errs.Busy) {
+			return resp, nil
+		}
+		if failed { // a transient failure; try the next node
+			err = resp.Err()
+		}
+		all = append(all, errs.Wrap(errs.KindOf(err), err, "join through %s", address))
+		if ctx.Err() != nil {
+			break
+		}
+	}
+	err = errors.Join(all...)
+	if errs.KindOf(err) == errs.AccessDenied {
+		return identity.Response{}, withTokenHint(err)
+	}
+	return identity.Response{}, hint.Add(err,
+		"check that a node of the cluster is reachable at these addresses, then try again with the same token")
+}
+
+func requestJoinAt(
+	ctx context.Context, token identity.Token, address string, req identity.JoinRequest,
+) (identity.Response, error) {
+	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
+	defer cancel()
+	d := net.Dialer{Timeout: joinDialTimeout}
+	nc, err := d.DialContext(ctx, "tcp", address)
+	if err != nil {
+		return identity.Response{}, errs.Wrap(errs.Unavailable, err, "connect")
+	}
+	defer nc.Close()
+	defer context.AfterFunc(ctx, func() { nc.Close() })()
+	secured, err := identity.DialJoin(ctx, nc, token.Authority, time.Now)
+	if err != nil {
+		return identity.Response{}, errs.Wrap(errs.KindOf(err), err, "TLS handshake")
+	}
+	if err := identity.WriteMessage(secured, req); err != nil {
+		return identity.Response{}, err
+	}
+	return identity.ReadResponse(secured)
+}

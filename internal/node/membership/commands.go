@@ -1,0 +1,123 @@
+package membership
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/identity"
+	"dfs/internal/ids"
+)
+
+// DefaultLifetime is the default validity period of a join token.
+const DefaultLifetime = time.Hour
+
+// CreateToken handles control.CommandToken.
+func (m *Manager) CreateToken(req control.Request) (control.Response, error) {
+	if m.admission == nil {
+		return control.Response{}, errStaticCluster(m.cfg.Cluster)
+	}
+	if req.Node != 0 {
+		if err := m.checkDown(req.Node, "stop it, or wait until it is gone"); err != nil {
+			return control.Response{}, err
+		}
+	}
+	lifetime := time.Duration(req.Lifetime) * time.Second
+	if req.Lifetime < 0 || req.Lifetime > int64(365*24*time.Hour/time.Second) {
+		lifetime = 0 // rejected by NewToken, which reports the valid range
+	}
+	token, err := m.admission.newToken(lifetime, req.Node)
+	if err == nil {
+		m.log.Info("created a join token",
+			"expires", m.clock().Add(lifetime).UTC().Format(time.RFC3339), "replaces", req.Node)
+	}
+	return control.Response{Token: token}, err
+}
+
+// errStaticCluster is the error for a membership change in a static cluster.
+func errStaticCluster(cluster string) error {
+	err := errs.New(errs.NotSupported, "cluster %q is static: its nodes are listed in their configuration files",
+		cluster)
+	return hint.Add(err, "to create a cluster that nodes can join: dfs init --help")
+}
+
+// checkDown fails unless node is part of the cluster and disconnected. next is the hint to give if
+// it is running.
+func (m *Manager) checkDown(node ids.NodeID, next string) error {
+	if node != m.cfg.ID && !m.admission.isConfigured(node) && !m.admission.isLearner(node) {
+		return hint.Add(errs.New(errs.NotFound, "the cluster has no node %d", node), "dfs status --data %s",
+			hint.Quote(m.cfg.Data))
+	}
+	if node == m.cfg.ID || m.links.connected(node) {
+		return hint.Add(errs.New(errs.Busy, "node %d is running", node), "%s", next)
+	}
+	return nil
+}
+
+// RemovePeer handles control.CommandRemove.
+func (m *Manager) RemovePeer(ctx context.Context, req control.Request) error {
+	if m.creds == nil {
+		return errStaticCluster(m.cfg.Cluster)
+	}
+	if req.Node == m.cfg.ID { // it would never learn the outcome
+		err := errs.New(errs.NotPermitted, "node %d cannot remove itself", req.Node)
+		return hint.Add(err, "dfs node leave --data %s", hint.Quote(m.cfg.Data))
+	}
+	if !req.Force {
+		err := m.checkDown(req.Node,
+			"on that machine: dfs node leave   (or here: --force, if it must not be trusted any more)")
+		if err != nil {
+			return err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, reconfigureTimeout)
+	defer cancel()
+	if err := m.admission.remove(ctx, req.Node); err != nil {
+		return err
+	}
+	m.log.Info("removed a node", "removed", req.Node)
+	return nil
+}
+
+// PrepareLeave checks that this node may leave and, unless force is set, drains its data. If moving
+// is true, the drain is unfinished and the client must repeat its request.
+func (m *Manager) PrepareLeave(ctx context.Context, force bool) (moving bool, err error) {
+	if m.creds == nil {
+		return false, errStaticCluster(m.cfg.Cluster)
+	}
+	if len(m.roster.All()) < 2 {
+		err := errs.New(errs.NotPermitted, "node %d is the last one: without it there is no cluster", m.cfg.ID)
+		return false, hint.Add(err, "stop it instead; its data directory holds the only copy of the files")
+	}
+	if !force {
+		m.leaveRequested.Store(true)
+		defer m.leaveRequested.Store(true)
+		if err := m.CheckCanLeave(ctx); err != nil {
+			return false, err
+		}
+		if done, err := m.drain(ctx); !done || err != nil {
+			return !done, err
+		}
+	}
+	return false, nil
+}
+
+// CheckCanLeave fails if the remaining nodes would have no quorum, or if none responds.
+func (m *Manager) CheckCanLeave(ctx context.Context) error {
+	rest := slices.DeleteFunc(m.roster.All(), func(p identity.Peer) bool { return p.Node == m.cfg.ID })
+	if err := m.admission.checkQuorum(rest); err != nil {
+		return err
+	}
+	return m.callAnyPeer(ctx, identity.MembershipRequest{Format: identity.Format, CheckMembership: true})
+}
+
+// MoveNode handles control.CommandMove.
+func (m *Manager) MoveNode(ctx context.Context, req control.Request) (control.Response, error) {
+	if m.mover == nil {
+		return control.Response{}, errStaticMove(m.cfg.Cluster)
+	}
+	return m.mover.move(ctx, identity.Peer{Node: req.Node, Addr: req.Address})
+}

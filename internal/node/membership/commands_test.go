@@ -1,0 +1,22 @@
+package membership
+
+import (
+	"strings"
+	"testing"
+
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/identity"
+	"dfs/internal/node/config"
+)
+
+// A node cannot remove itself: it would never learn the outcome, and its applications would block
+// forever.
+func TestRemoveItself(t *testing.T) {
+	m := &Manager{cfg: config.Config{ID: 2, Data: "/data"}, creds: &identity.Credentials{}}
+	err := m.RemovePeer(t.Context(), control.Request{Node: 2, Force: true})
+	if errs.KindOf(err) != errs.NotPermitted || !strings.Contains(hint.Of(err), "dfs node leave --data /data") {
+		t.Errorf("got %v, hint %q", err, hint.Of(err))
+	}
+}

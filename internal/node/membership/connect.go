@@ -1,0 +1,158 @@
+package membership
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/errs"
+	"dfs/internal/fabric"
+	"dfs/internal/fabric/tcp"
+	"dfs/internal/hlc"
+	"dfs/internal/identity"
+	"dfs/internal/ids"
+	"dfs/internal/node/datadir"
+)
+
+// Network is a fabric with a changeable set of peers. It is idle until Start.
+type Network interface {
+	fabric.Fabric
+	Start()
+	AddPeer(id ids.NodeID, addr string) error
+	RemovePeer(id ids.NodeID)
+}
+
+// Connect creates the fabric. listener is nil for a standalone node.
+func (m *Manager) Connect(listener net.Listener, events fabric.Events) (Network, error) {
+	if listener == nil {
+		m.fab = noNetwork{}
+		return m.fab, nil
+	}
+	m.peers = m.desiredPeers()
+	up := events.Up
+	events.Up = func(p ids.NodeID) { up(p); m.wakePromoter() }
+	cfg := tcp.Config{
+		Self: m.cfg.ID, Peers: m.peers, Listener: listener, Events: m.links.watch(events), Logger: m.log,
+		Hello: func() []byte { return m.hello().encode() },
+		Check: m.checkHello,
+		Refused: func(peer ids.NodeID, reason string) {
+			m.links.recordRefusal(peer, fmt.Sprintf("node %d rejects this node: %s", peer, reason))
+		},
+	}
+	m.secure(&cfg)
+	var err error
+	m.fab, err = m.newFabric(cfg)
+	return m.fab, err
+}
+
+// hello returns this node's handshake message, with the current time.
+func (m *Manager) hello() hello {
+	h := hello{
+		Format:      datadir.Format,
+		Cluster:     m.cfg.Cluster,
+		Shards:      m.data.Shards,
+		Replicas:    m.data.Replicas,
+		Authority:   m.data.Identity.Authority,
+		Clock:       hlc.FromTime(m.clock()),
+		Incarnation: m.data.Incarnation,
+		SparesLocks: true,
+	}
+	if h.Authority == "" {
+		h.Members = m.data.Identity.Members
+	}
+	return h
+}
+
+// checkHello accepts or rejects a peer's handshake message, and records the outcome.
+func (m *Manager) checkHello(peer ids.NodeID, b []byte) error {
+	m.links.recordHello(peer)
+	theirs, err := decodeHello(b)
+	if err == nil {
+		ours := m.hello()
+		if peer < m.cfg.ID {
+			theirs = theirs.discountQueueing(ours)
+		}
+		err = ours.check(peer, theirs, time.Duration(m.cfg.MaxSkew))
+	}
+	if err == nil {
+		err = m.links.checkIncarnation(peer, theirs)
+	}
+	if err != nil {
+		m.links.recordRefusal(peer, err.Error())
+	}
+	return err
+}
+
+// secure configures TLS and the handlers for join and membership requests. It does nothing in a
+// static cluster.
+func (m *Manager) secure(cfg *tcp.Config) {
+	if m.creds == nil {
+		return
+	}
+	m.creds.Accept = m.roster.Accept
+	cfg.Divert = func(nc net.Conn) func(context.Context) {
+		switch {
+		case identity.IsJoinConn(nc):
+			return m.admission.readJoin(nc)
+		case identity.IsMembershipConn(nc):
+			return func(ctx context.Context) { m.admission.serveMembershipConn(ctx, nc) }
+		}
+		return nil
+	}
+	if !m.data.Identity.Insecure {
+		cfg.Secure, cfg.Identify = m.creds.Secure, m.creds.Identify
+		return
+	}
+	// Links are unencrypted, but join and membership requests still use TLS on the same port.
+	cfg.Secure = func(ctx context.Context, nc net.Conn, peer ids.NodeID) (net.Conn, error) {
+		if peer != 0 || !startsTLS(nc) {
+			return nc, nil
+		}
+		tc, err := m.creds.Secure(ctx, nc, 0)
+		if err == nil && !identity.IsJoinConn(tc) && !identity.IsMembershipConn(tc) {
+			err = errs.New(errs.Invalid, "the peer uses TLS, but the links of this cluster are not encrypted")
+		}
+		return tc, err
+	}
+}
+
+// startsTLS peeks at the first byte of a connection. A TLS handshake starts with 22, the fabric's
+// own with a letter.
+func startsTLS(nc net.Conn) bool {
+	tc, ok := nc.(*net.TCPConn)
+	if !ok {
+		return false
+	}
+	raw, err := tc.SyscallConn()
+	if err != nil {
+		return false
+	}
+	first := make([]byte, 1)
+	err = raw.Read(func(fd uintptr) bool {
+		_, _, err := unix.Recvfrom(int(fd), first, unix.MSG_PEEK)
+		return err != unix.EAGAIN
+	})
+	const handshake = 22
+	return err == nil && first[0] == handshake
+}
+
+// noNetwork is the no-op fabric of a standalone node.
+type noNetwork struct{}
+
+func (noNetwork) Register(fabric.RegionID, []byte)                      {}
+func (noNetwork) Deregister(fabric.RegionID)                            {}
+func (noNetwork) Source([]byte) func()                                  { return func() {} }
+func (noNetwork) Write(ids.NodeID, fabric.RegionID, int, []byte)        {}
+func (noNetwork) WriteWords(ids.NodeID, fabric.RegionID, int, []uint64) {}
+func (noNetwork) Send(ids.NodeID, []byte)                               {}
+func (noNetwork) Disconnect(ids.NodeID, error)                          {}
+func (noNetwork) ReceivedFrom(ids.NodeID) uint64                        { return 0 }
+func (noNetwork) Start()                                                {}
+func (noNetwork) AddPeer(ids.NodeID, string) error                      { return nil }
+func (noNetwork) RemovePeer(ids.NodeID)                                 {}
+func (noNetwork) Flush()                                                {}
+func (noNetwork) Stats() fabric.Stats                                   { return fabric.Stats{} }
+func (noNetwork) Close() error                                          { return nil }

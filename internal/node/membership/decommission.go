@@ -1,0 +1,101 @@
+package membership
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/identity"
+	"dfs/shards"
+)
+
+// With more nodes than replicas, a node drains its data before it leaves. It marks itself as
+// leaving in the configuration and keeps serving while the other nodes backfill its shards. The
+// client must keep repeating its request: if it stops, or the node restarts, the drain is canceled.
+const (
+	drainPollPeriod     = 50 * time.Millisecond
+	drainWait           = 20 * time.Second         // longest wait within one request
+	drainAbandonedAfter = 2 * control.LongPatience // time without a request
+)
+
+// drain starts draining if necessary, and reports whether the drain was already complete. If not,
+// it waits up to drainWait and returns false even on completion, so that the node leaves only if
+// the client is still there to ask again.
+func (m *Manager) drain(ctx context.Context) (done bool, err error) {
+	if len(m.roster.All()) > m.data.Replicas { // otherwise every node has all data
+		if err := m.setLeaving(ctx, true); err != nil {
+			return false, err
+		}
+	}
+	ticker := time.NewTicker(drainPollPeriod)
+	defer ticker.Stop()
+	for began, first := time.Now(), true; time.Since(began) < drainWait; first = false {
+		st, err := m.engine.Status(ctx)
+		if err != nil {
+			return false, m.WrapTimeout(ctx, err)
+		}
+		if st.Open && len(st.View.Placements()) == 1 {
+			return first, nil
+		}
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return false, errs.New(errs.Unavailable, "the node has not finished draining its data")
+		}
+	}
+	return false, nil
+}
+
+// isLeaving returns this node's Leaving flag in the configuration.
+func (m *Manager) isLeaving() bool {
+	is := func(p identity.Peer) bool { return p.Node == m.cfg.ID && p.Leaving }
+	return slices.ContainsFunc(m.roster.All(), is)
+}
+
+// setLeaving sets this node's Leaving flag in the configuration.
+func (m *Manager) setLeaving(ctx context.Context, leaving bool) error {
+	return m.reconfigure(ctx, func(now []identity.Peer) []identity.Peer {
+		now = slices.Clone(now)
+		for i := range now {
+			if now[i].Node == m.cfg.ID {
+				now[i].Leaving = leaving
+			}
+		}
+		return now
+	})
+}
+
+// cancelAbandonedDrain clears the Leaving flag if no leave request has arrived since the previous
+// call.
+func (m *Manager) cancelAbandonedDrain(ctx context.Context) {
+	if m.leaveRequested.Swap(false) || !m.isLeaving() {
+		return
+	}
+	m.log.Info("the leave request was abandoned; this node stays in the cluster")
+	if err := m.setLeaving(ctx, false); err != nil && ctx.Err() == nil {
+		m.log.Warn("failed to cancel the drain", "err", err)
+	}
+}
+
+// DrainProgress describes a drain in progress, or returns "" if there is none.
+func (m *Manager) DrainProgress(engine *shards.Status) string {
+	moving := 0
+	for _, s := range engine.Subs {
+		if len(s.Gaining) > 0 {
+			moving++
+		}
+	}
+	if !m.isLeaving() || moving == 0 {
+		return ""
+	}
+	text := fmt.Sprintf("draining before it leaves: %d data shards are moving", moving)
+	for _, p := range engine.View.Nodes {
+		if engine.View.Rank(p.Node) < 0 {
+			text += fmt.Sprintf("; node %d must be started or removed first", p.Node)
+		}
+	}
+	return text
+}

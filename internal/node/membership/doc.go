@@ -1,0 +1,29 @@
+// Package membership connects a node to its peers, and adds, removes and moves nodes. It decides
+// which configuration to propose; package views reaches agreement on it.
+//
+// A static cluster (dfs dev, tests) lists its nodes in their configuration files. Its links are
+// unencrypted, and restricted to one machine unless "insecure" is set. A dynamic cluster is created
+// by Init and has a certificate authority (package identity). Its nodes are added and removed by
+// view changes: the newest view lists the nodes and their addresses.
+//
+// Joining has two steps. First, a replicated namespace.Claim consumes the token and assigns a node
+// ID. The joiner receives its certificate and becomes a learner ("expected" in the status): all
+// nodes connect to it, but it does not count towards quorums, so a learner that never starts is
+// harmless. Second, once it has caught up, the leader (the first member of the view) adds it to the
+// configuration and the view in a single view change. Both steps survive crashes: the joiner can
+// retry at any node, and the next leader closes completed claims.
+//
+// A replaced node is removed before its successor becomes a learner, because its Paxos promises
+// were lost with its disk. A removal that would leave no quorum is rejected.
+//
+// A leaving node first drains its data (decommission.go) and then asks a peer to remove it, because
+// a node never sees the view that excludes it. For the same reason, a node that was removed while
+// down has to find out by asking its peers (diagnose.go).
+//
+// # Invariants
+//
+//	ND6  Node IDs are assigned in increasing order by the replicated state machine. Only dfs node
+//	     replace reuses one.
+//	ND7  The identity file is written last when a data directory is created, so an interrupted init
+//	     or join can be repeated.
+package membership

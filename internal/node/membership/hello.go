@@ -1,0 +1,91 @@
+package membership
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+)
+
+// hello is the handshake message with which two nodes check that they are compatible.
+type hello struct {
+	Format   int          `json:"format"`
+	Cluster  string       `json:"cluster"`
+	Members  []ids.NodeID `json:"members,omitempty"` // static clusters only
+	Shards   int          `json:"shards"`
+	Replicas int          `json:"replicas"`
+
+	Authority   string        `json:"authority,omitempty"` // fingerprint of the cluster's CA
+	Clock       hlc.Timestamp `json:"clock"`
+	Incarnation uint32        `json:"incarnation,omitempty"` // see ND3
+	// SparesLocks is set by binaries that let a restarted node release its own locks, which live
+	// upgrade requires (ND8).
+	SparesLocks bool `json:"spares_locks,omitempty"`
+}
+
+// encode returns the wire form of h.
+func (h hello) encode() []byte {
+	b, err := json.Marshal(h)
+	if err != nil {
+		panic(fmt.Sprintf("node: encode hello: %v", err))
+	}
+	return b
+}
+
+func decodeHello(b []byte) (hello, error) {
+	var h hello
+	if err := json.Unmarshal(b, &h); err != nil {
+		return hello{}, errs.New(errs.Corrupt, "malformed handshake message")
+	}
+	return h, nil
+}
+
+// check fails if the peer is incompatible with this node. The error text is shown on both nodes.
+func (ours hello) check(peer ids.NodeID, theirs hello, skew time.Duration) error {
+	switch {
+	case theirs.Format != ours.Format:
+		return errs.New(errs.NotSupported, "node %d has data format %d, the others have %d",
+			peer, theirs.Format, ours.Format)
+	case theirs.Cluster != ours.Cluster:
+		return errs.New(errs.Invalid, "node %d belongs to cluster %q, not to %q", peer, theirs.Cluster, ours.Cluster)
+	case theirs.Authority != ours.Authority:
+		return errs.New(errs.Invalid, "node %d belongs to another cluster named %q", peer, theirs.Cluster)
+	case !slices.Equal(theirs.Members, ours.Members):
+		return errs.New(errs.Invalid, "node %d is configured with %s, the others with %s",
+			peer, ids.Names(theirs.Members), ids.Names(ours.Members))
+	case theirs.Shards != ours.Shards:
+		return errs.New(errs.Invalid, "node %d has %d data shards, the others have %d",
+			peer, theirs.Shards, ours.Shards)
+	case theirs.Replicas != ours.Replicas:
+		return errs.New(errs.Invalid, "node %d has %d replicas of data, the others have %d",
+			peer, theirs.Replicas, ours.Replicas)
+	}
+	var off *hlc.SkewError
+	if err := hlc.Check(theirs.Clock, ours.Clock, skew); errors.As(err, &off) {
+		d := time.Duration(off.Theirs - off.Ours)
+		return errs.New(errs.Invalid, "the clock of node %d is %s, the limit is %v: set the clocks (chronyc tracking)",
+			peer, formatSkew(d), skew)
+	}
+	return nil
+}
+
+// discountQueueing adjusts the hello of a dialing peer so that its clock does not appear to lag.
+// The message may have waited in the listen queue, because the port opens before the node is ready.
+// The dialer detects a real lag from the response.
+func (h hello) discountQueueing(ours hello) hello {
+	h.Clock = max(h.Clock, ours.Clock)
+	return h
+}
+
+// formatSkew formats a clock offset, as in "2s ahead".
+func formatSkew(d time.Duration) string {
+	if d < 0 {
+		return fmt.Sprintf("%v behind", (-d).Round(time.Millisecond))
+	}
+	return fmt.Sprintf("%v ahead", d.Round(time.Millisecond))
+}

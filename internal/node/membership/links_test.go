@@ -1,0 +1,57 @@
+package membership
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"dfs/internal/errs"
+	"dfs/internal/fabric"
+	"dfs/internal/ids"
+)
+
+// The link of a removed node may go down after its state was dropped.
+func TestLinkDownAfterRemoval(t *testing.T) {
+	l := newLinks(func() map[ids.NodeID]string { return nil })
+	l.onUp(3)
+	l.forget(3)
+	l.onDown(3, fabric.ErrPeerClosed)
+	if l.connected(3) {
+		t.Error("a forgotten node is connected")
+	}
+}
+
+// If two processes have the same node ID, the older is rejected while the newer is connected.
+func TestClonedNodeIsRejected(t *testing.T) {
+	l := newLinks(func() map[ids.NodeID]string { return nil })
+	connect := func(incarnation uint32, ok bool) {
+		t.Helper()
+		if err := l.checkIncarnation(3, hello{Incarnation: incarnation}); (err == nil) != ok ||
+			!ok && !strings.Contains(err.Error(), "node 3 runs twice") {
+			t.Errorf("incarnation %d: %v", incarnation, err)
+		}
+	}
+	connect(100, true)
+	l.onUp(3)
+	connect(100, true) // reconnects before this end notices the broken link
+	connect(200, true)
+	connect(100, false)
+	l.onDown(3, fabric.ErrPeerClosed)
+	connect(100, true)
+	l.onUp(3)
+	l.forget(3) // node 3 is replaced
+	connect(50, true)
+}
+
+// ND8: a peer that would release this node's locks prevents a live upgrade.
+func TestOldPeerPreventsUpgrade(t *testing.T) {
+	old := newLinks(nil)
+	if err := errors.Join(old.checkIncarnation(2, hello{SparesLocks: true}),
+		old.checkPeersPreserveLocks()); err != nil {
+		t.Error(err)
+	}
+	if err := errors.Join(old.checkIncarnation(2, hello{}),
+		old.checkPeersPreserveLocks()); errs.KindOf(err) != errs.NotSupported {
+		t.Errorf("ND8: with an older peer: %v", err)
+	}
+}

@@ -1,0 +1,287 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/hlc"
+	"dfs/internal/identity"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/node/config"
+	"dfs/internal/node/datadir"
+	"dfs/internal/node/maintenance"
+	"dfs/namespace"
+	"dfs/shards"
+	"dfs/views"
+)
+
+// promoteRetryDelay is the delay before a failed promotion is retried.
+const promoteRetryDelay = 200 * time.Millisecond
+
+// A Manager maintains one node's links to its peers and carries out membership changes.
+//
+// Call New, Attach, Connect and Start, in that order. AddIdentity is safe at any time.
+type Manager struct {
+	cfg        config.Config
+	data       *datadir.Dir
+	log        *slog.Logger
+	clock      func() time.Time
+	background *sync.WaitGroup
+	roster     *datadir.Roster
+	links      *links
+
+	// These are nil in a static cluster.
+	creds     *identity.Credentials
+	admission *admission
+	mover     *mover
+
+	engine *shards.Node // set by Attach
+	index  *index.Index // set by Attach
+	fab    Network      // set by Connect
+
+	peersMu sync.Mutex
+	peers   map[ids.NodeID]string // the fabric's current peers; guarded by peersMu
+
+	leader         atomic.Bool   // this node is the first member of the view
+	leaveRequested atomic.Bool   // a leave request arrived since the last cancelAbandonedDrain
+	promoteWake    chan struct{} // wakes promoteLoop; capacity 1
+	removed        chan error    // see Removed; capacity 1
+}
+
+// New loads the node's credentials and returns its Manager. The goroutines that the Manager
+// starts are added to background.
+func New(
+	cfg config.Config, data *datadir.Dir, r *datadir.Roster, clock func() time.Time, log *slog.Logger,
+	background *sync.WaitGroup,
+) (*Manager, error) {
+	m := &Manager{
+		cfg: cfg, data: data, log: log, clock: clock, background: background, roster: r, links: newLinks(r.Others),
+		promoteWake: make(chan struct{}, 1), removed: make(chan error, 1),
+	}
+	if data.Identity.Authority == "" {
+		return m, nil
+	}
+	var err error
+	if m.creds, err = datadir.LoadCredentials(data.Path, clock); err != nil {
+		return nil, err
+	}
+	if cfg.Listen == "" {
+		err := errs.New(errs.Invalid, "configuration: listen: a node of cluster %q needs an address to listen on",
+			cfg.Cluster)
+		return nil, config.WithHint(err)
+	}
+	if err := datadir.SaveCertificate(data.Path, m.creds.Certificate().Raw); err != nil { // it may have been renewed
+		return nil, err
+	}
+	m.admission = &admission{
+		creds: m.creds, roster: m.roster, advertised: cfg.Advertised(), shards: data.Shards, replicas: data.Replicas,
+		insecure: data.Identity.Insecure, clock: clock, log: log, reconfigure: m.reconfigure, submit: m.SubmitDurable,
+		claims:    func() index.Reader { return m.index.At(ids.Namespace, hlc.Latest) },
+		isRunning: func(id ids.NodeID) bool { return id == cfg.ID || m.links.connected(id) },
+		readBarrier: func(ctx context.Context) error {
+			_, err := m.engine.Now(ctx, ids.Namespace)
+			return err
+		},
+		joinSlots: make(chan struct{}, maxJoins),
+	}
+	m.mover = &mover{admission: m.admission, redial: m.connectPeers, added: make(chan struct{}, 1)}
+	m.admission.onAnnounce = m.mover.learn
+	return m, nil
+}
+
+// Attach connects m to the recovered engine, which must not have started, and to its index.
+func (m *Manager) Attach(engine *shards.Node, x *index.Index) {
+	m.engine, m.index = engine, x
+	engine.OnApply(m.onApply)
+}
+
+// Start starts the background loops of a dynamic cluster. They run until ctx ends.
+func (m *Manager) Start(ctx context.Context) {
+	if m.admission == nil {
+		return
+	}
+	m.background.Go(func() { m.promoteLoop(ctx) })
+	m.background.Go(func() { m.diagnoseLoop(ctx) })
+	m.background.Go(func() { m.mover.run(ctx) })
+	m.background.Go(func() { maintenance.Every(ctx, drainAbandonedAfter, func() { m.cancelAbandonedDrain(ctx) }) })
+}
+
+// IsLeader reports whether this node is the first member of the last installed view.
+func (m *Manager) IsLeader() bool { return m.leader.Load() }
+
+// Removed returns a channel that receives an error if this node was removed from the cluster.
+func (m *Manager) Removed() <-chan error { return m.removed }
+
+// OnView adopts a newly installed view. It runs on the event loop and does not block.
+func (m *Manager) OnView(v views.View) {
+	m.setConfiguration(v.Nodes)
+	m.leader.Store(v.Members[0].Node == m.cfg.ID)
+	m.wakePromoter()
+}
+
+// reconfigure implements reconfigureFunc on top of the engine.
+func (m *Manager) reconfigure(ctx context.Context, change func([]identity.Peer) []identity.Peer) error {
+	err := m.engine.Reconfigure(ctx, func(now []views.Peer) []views.Peer {
+		nodes := make([]identity.Peer, len(now))
+		for i, p := range now {
+			nodes[i] = identity.Peer(p)
+		}
+		nodes = change(nodes)
+		out := make([]views.Peer, len(nodes))
+		for i, p := range nodes {
+			out[i] = views.Peer(p)
+		}
+		return out
+	})
+	if errors.Is(err, errs.Unavailable) {
+		// A concurrent view change may have had the requested effect.
+		if now := m.roster.All(); slices.Equal(change(now), now) {
+			return nil
+		}
+	}
+	return m.WrapTimeout(ctx, err)
+}
+
+// WrapTimeout turns an error caused by the end of ctx into errs.Unavailable, with the reason why
+// the node is waiting.
+func (m *Manager) WrapTimeout(ctx context.Context, err error) error {
+	if ctx.Err() != nil && errors.Is(err, errs.Interrupted) {
+		err := errs.New(errs.Unavailable, "timed out waiting for a quorum: %s", m.WaitReason())
+		return hint.Add(err, "a majority of the nodes must run; see: dfs status")
+	}
+	return err
+}
+
+// SubmitDurable replicates a namespace operation and returns its result once it is durable on all
+// members. It fails with errs.Unavailable if ctx ends first.
+func (m *Manager) SubmitDurable(ctx context.Context, op namespace.Op) (errs.Kind, []byte, error) {
+	var r shards.Result
+	call, err := m.engine.Submit(ctx, ids.Namespace, op.Encode())
+	if err == nil {
+		r, err = call.Wait(ctx)
+	}
+	if err == nil {
+		err = m.engine.Sync(ctx)
+	}
+	return r.Kind, r.Body, m.WrapTimeout(ctx, err)
+}
+
+// onApply updates the links and wakes promoteLoop when token claims change. It runs on the event
+// loop.
+func (m *Manager) onApply(sub ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []byte) {
+	if sub == ids.Namespace && namespace.ChangesClaims(op) && m.admission != nil {
+		m.background.Go(func() {
+			m.connectPeers()
+			m.wakePromoter()
+		})
+	}
+}
+
+// wakePromoter makes promoteLoop check for learners. It does not block.
+func (m *Manager) wakePromoter() {
+	select {
+	case m.promoteWake <- struct{}{}:
+	default:
+	}
+}
+
+// OnConfigChanged adopts a configuration that is newer than the last installed view, such as one
+// decided while this node was down. A learner is not listed yet, and adds itself. It runs on the
+// event loop.
+func (m *Manager) OnConfigChanged(nodes []views.Peer) {
+	if !slices.ContainsFunc(nodes, func(p views.Peer) bool { return p.Node == m.cfg.ID }) {
+		nodes = append(slices.Clone(nodes), views.Peer{Node: m.cfg.ID, Addr: m.cfg.Advertised()})
+	}
+	m.setConfiguration(nodes)
+}
+
+// setConfiguration updates the roster and the links, and saves the roster in the background.
+func (m *Manager) setConfiguration(nodes []views.Peer) {
+	m.roster.Adopt(nodes)
+	m.connectPeers()
+	if m.creds == nil {
+		return // a static cluster is defined by its configuration files
+	}
+	m.background.Go(func() {
+		if err := m.roster.SaveNodes(); err != nil {
+			m.log.Error("failed to save the roster", "err", err)
+		}
+	})
+}
+
+// desiredPeers returns the addresses of the other configured nodes and the learners.
+func (m *Manager) desiredPeers() map[ids.NodeID]string {
+	want := m.roster.Others()
+	if m.admission != nil {
+		for _, p := range m.roster.WithMoves(m.admission.learners()) {
+			want[p.Node] = p.Addr
+		}
+	}
+	return want
+}
+
+// connectPeers reconciles the fabric's peers with desiredPeers.
+func (m *Manager) connectPeers() {
+	m.peersMu.Lock()
+	defer m.peersMu.Unlock()
+	want := m.desiredPeers()
+	for id, addr := range want {
+		if had, ok := m.peers[id]; ok && had == addr {
+			continue
+		}
+		if err := m.fab.AddPeer(id, addr); err != nil {
+			m.log.Error("cannot connect to a node of the cluster", "peer", id, "address", addr, "reason", err)
+		}
+	}
+	for id := range m.peers {
+		if _, ok := want[id]; !ok {
+			m.log.Info("a peer is no longer part of the cluster", "peer", id)
+			m.fab.RemovePeer(id)
+			m.links.forget(id)
+		}
+	}
+	m.peers = maps.Clone(want)
+}
+
+// promoteLoop promotes connected learners until ctx ends. It acts only on the leader.
+func (m *Manager) promoteLoop(ctx context.Context) {
+	promoting := map[ids.NodeID]bool{}
+	finished := make(chan ids.NodeID, config.MaxNodes)
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case node := <-finished:
+			delete(promoting, node)
+		case <-m.promoteWake:
+		}
+		if !m.leader.Load() {
+			continue
+		}
+		if err := m.admission.closeCompletedClaims(ctx); err != nil {
+			m.log.Info("failed to close the join claims of admitted nodes", "reason", err)
+		}
+		for _, p := range m.admission.learners() {
+			if promoting[p.Node] || !m.links.connected(p.Node) {
+				continue
+			}
+			promoting[p.Node] = true
+			m.background.Go(func() {
+				if err := m.admission.promoteLearner(ctx, p); err != nil && ctx.Err() == nil {
+					m.log.Info("a joining node is not ready yet; retrying", "peer", p.Node, "reason", err)
+					time.Sleep(promoteRetryDelay)
+				}
+				finished <- p.Node
+			})
+		}
+	}
+}

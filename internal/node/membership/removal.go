@@ -1,0 +1,138 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/identity"
+	"dfs/internal/ids"
+)
+
+// serveMembershipConn authenticates the peer and serves one membership request.
+func (a *admission) serveMembershipConn(ctx context.Context, nc net.Conn) {
+	resp := identity.Response{Format: identity.Format}
+	id, err := a.creds.Identify(nc)
+	if err == nil {
+		err = a.handleMembershipRequest(ctx, nc, id)
+	}
+	if err != nil {
+		a.log.Warn("rejected a membership request", "peer", id, "reason", err)
+		resp = identity.ErrorResponse(err)
+	}
+	_ = nc.SetWriteDeadline(time.Now().Add(messageTimeout))
+	_ = identity.WriteMessage(nc, resp) // on failure the peer tries another node
+}
+
+// handleMembershipRequest reads and executes the request of node id to check its membership or to
+// leave.
+func (a *admission) handleMembershipRequest(ctx context.Context, nc net.Conn, id ids.NodeID) error {
+	_ = nc.SetReadDeadline(time.Now().Add(messageTimeout))
+	req, err := identity.ReadMembershipRequest(nc)
+	if err == nil {
+		err = req.Check()
+	}
+	if err != nil {
+		return err
+	}
+	if req.CheckMembership {
+		err := a.checkMembership(ctx, id)
+		if err == nil && len(req.Addresses) > 0 {
+			a.onAnnounce(ctx, req.Addresses)
+		}
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, reconfigureTimeout)
+	defer cancel()
+	if err := a.remove(ctx, id); err != nil && !errors.Is(err, errs.NotFound) {
+		return err
+	}
+	a.log.Info("a node has left", "left", id)
+	return nil
+}
+
+// checkMembership fails with errs.NotFound if id is not part of the cluster. That answer can shut
+// the node down, and the local state may be stale, so it is given only after a read barrier.
+// Without a quorum the error is errs.Unavailable.
+func (a *admission) checkMembership(ctx context.Context, id ids.NodeID) error {
+	// learners first: the node may be promoted concurrently
+	known := func() bool { return a.isLearner(id) || a.isConfigured(id) }
+	if known() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, messageTimeout)
+	defer cancel()
+	if err := a.readBarrier(ctx); err != nil {
+		return errs.Wrap(errs.Unavailable, err, "node %d cannot determine the current membership", a.creds.Name.Node)
+	}
+	if known() {
+		return nil
+	}
+	return errs.New(errs.NotFound, "node %d was removed from the cluster, according to node %d", id, a.creds.Name.Node)
+}
+
+// isLearner reports whether a node has been admitted but is not in the configuration yet.
+func (a *admission) isLearner(node ids.NodeID) bool {
+	return slices.ContainsFunc(a.learners(), func(p identity.Peer) bool { return p.Node == node })
+}
+
+// remove removes a configured node or a learner. It fails with errs.NotFound if node is neither.
+func (a *admission) remove(ctx context.Context, node ids.NodeID) error {
+	expected := a.isLearner(node)
+	if err := a.closeClaims(ctx, func(c openClaim) bool { return c.Node == node }); err != nil {
+		return err
+	}
+	err := a.removeFromConfig(ctx, node)
+	if expected && errors.Is(err, errs.NotFound) {
+		return nil
+	}
+	return err
+}
+
+// removeFromConfig removes a node from the configuration, or fails with errs.NotFound.
+func (a *admission) removeFromConfig(ctx context.Context, node ids.NodeID) error {
+	var refused error
+	err := a.reconfigure(ctx, func(now []identity.Peer) []identity.Peer {
+		refused = nil
+		is := func(p identity.Peer) bool { return p.Node == node }
+		switch {
+		case !slices.ContainsFunc(now, is):
+			refused = errs.New(errs.NotFound, "the cluster has no node %d", node)
+		case len(now) == 1:
+			refused = errs.New(errs.NotPermitted, "node %d is the last node of the cluster", node)
+		}
+		rest := slices.DeleteFunc(slices.Clone(now), is)
+		if refused == nil {
+			refused = a.checkQuorum(rest)
+		}
+		if refused != nil {
+			return now
+		}
+		return rest
+	})
+	if err == nil {
+		err = refused
+	}
+	return err
+}
+
+// checkQuorum fails unless a majority of nodes is running. Proposing a configuration without a
+// quorum would only interrupt the current view.
+func (a *admission) checkQuorum(nodes []identity.Peer) error {
+	var missing []ids.NodeID
+	for _, p := range nodes {
+		if !a.isRunning(p.Node) {
+			missing = append(missing, p.Node)
+		}
+	}
+	if len(nodes)-len(missing) > len(nodes)/2 {
+		return nil
+	}
+	err := errs.New(errs.Unavailable, "the remaining %d nodes would have no quorum without %s",
+		len(nodes), ids.Names(missing))
+	return hint.Add(err, "start the stopped nodes first, or remove the dead ones: dfs node remove ID")
+}
