@@ -89,7 +89,7 @@ func (m *Manager) PrepareLeave(ctx context.Context, force bool) (moving bool, er
 		return false, errStaticCluster(m.cfg.Cluster)
 	}
 	if len(m.roster.All()) < 2 {
-		err := errs.New(errs.NotPermitted, "node %d is the last one: without it there is no cluster", m.cfg.ID)
+		err := errs.New(errs.NotPermitted, "node %d is the last node of the cluster", m.cfg.ID)
 		return false, hint.Add(err, "stop it instead; its data directory holds the only copy of the files")
 	}
 	if !force {
