@@ -52,7 +52,7 @@ func TestHistoryBudget(t *testing.T) {
 			t.Errorf("node %d, thinned version: %v", n, err)
 		}
 		if c.read(n, then, "quiet") != "old" || c.read(n, "@t=s", "heavy") != version(0) || c.read(n, "heavy") != version(79) {
-			t.Errorf("node %d lost the neighbour's history, the snapshot or the present", n)
+			t.Errorf("node %d lost the neighbour's history, the snapshot or the current version", n)
 		}
 	}
 }

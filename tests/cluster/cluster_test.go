@@ -30,7 +30,7 @@ func TestMain(m *testing.M) {
 type cluster struct {
 	t       testing.TB
 	dir     string
-	program string // that it was started with
+	program string // path of the dfs binary
 }
 
 func start(t testing.TB, args ...string) *cluster {
@@ -56,7 +56,7 @@ func startProgram(t testing.TB, program string, args ...string) *cluster {
 	return c
 }
 
-// dfs runs the binary, which must succeed.
+// dfs runs the binary and returns its stdout. It fails the test on error.
 func (c *cluster) dfs(args ...string) string {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
@@ -71,7 +71,7 @@ func (c *cluster) dfs(args ...string) string {
 	return string(out)
 }
 
-// path is a path below the mount of node n, from 1.
+// path returns a path under the mount of node n. Nodes are numbered from 1.
 func (c *cluster) path(n int, elem ...string) string {
 	return filepath.Join(append([]string{c.dir, fmt.Sprint("mnt", n)}, elem...)...)
 }
@@ -92,7 +92,7 @@ func (c *cluster) write(n int, name, text string) {
 	}
 }
 
-// run runs a program in a directory, which must succeed.
+// run runs a command in dir and returns its combined output. It fails the test on error.
 func run(t testing.TB, dir, name string, args ...string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 4*time.Minute)
@@ -108,7 +108,7 @@ func run(t testing.TB, dir, name string, args ...string) string {
 	return string(out)
 }
 
-// runDFS runs the binary and returns all that it said.
+// runDFS runs the binary and returns its combined output.
 func runDFS(args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()

@@ -17,20 +17,22 @@ import (
 	"dfs/tests/testenv"
 )
 
-// ledger is what one writer was told: which numbers it wrote, and which of them an fsync covers. The writer
-// is a process of its own on one node: it holds files open while nodes are killed, and a process that
-// starts others must not, since starting one closes files and so waits for the cluster.
+// ledger tracks a writer process and the last sequence numbers that it wrote and synced.
+//
+// Writers are separate processes because they hold files open while nodes are killed. The test
+// process cannot: starting a child closes the inherited descriptors, which blocks while the cluster
+// is unavailable.
 type ledger struct {
 	node          int
 	folder        string
 	cmd           *exec.Cmd
-	in            io.Closer // of its input
+	in            io.Closer // the writer's stdin
 	wrote, synced atomic.Int64
 	ended         chan struct{}
-	said          bytes.Buffer // what went wrong
+	stderr        bytes.Buffer
 }
 
-// writers by the name that DFS_TEST_WRITER has in their process.
+// writers maps the values of DFS_TEST_WRITER to the main functions of the writer processes.
 var writers = map[string]func(dir string) error{"pair": writePair, "append": writeAppend, "hold": hold, "intrude": intrude}
 
 // startWriter starts a writer in a new directory on a node.
@@ -42,12 +44,12 @@ func startWriter(c *cluster, kind string, node int, folder string) *ledger {
 	return startIn(c, kind, node, folder)
 }
 
-// startIn starts a writer in a directory that is there.
+// startIn starts a writer in an existing directory.
 func startIn(c *cluster, kind string, node int, folder string) *ledger {
 	c.t.Helper()
 	l := &ledger{node: node, folder: folder, ended: make(chan struct{})}
 	l.cmd = exec.Command(os.Args[0])
-	l.cmd.Stderr = &l.said
+	l.cmd.Stderr = &l.stderr
 	l.cmd.Env = append(os.Environ(), "DFS_TEST_WRITER="+kind, "DFS_TEST_DIR="+c.path(node, folder))
 	out, err := l.cmd.StdoutPipe()
 	if err != nil {
@@ -71,19 +73,19 @@ func startIn(c *cluster, kind string, node int, folder string) *ledger {
 			}
 		}
 	}()
-	c.t.Cleanup(l.end)
+	c.t.Cleanup(l.kill)
 	return l
 }
 
-// end ends the writer, if it still runs, and waits until all that it said is known.
-func (l *ledger) end() {
+// kill kills the writer, if it is still running, and drains its output.
+func (l *ledger) kill() {
 	_ = l.cmd.Process.Kill()
 	<-l.ended
 	_ = l.cmd.Wait()
 }
 
-// over says whether the writer has ended.
-func (l *ledger) over() bool {
+// exited reports whether the writer has exited.
+func (l *ledger) exited() bool {
 	select {
 	case <-l.ended:
 		return true
@@ -92,18 +94,19 @@ func (l *ledger) over() bool {
 	}
 }
 
-// finish has a writer end that does so with its input, and returns what went wrong there.
+// finish closes the writer's stdin, waits for it to exit and returns its error.
 func (l *ledger) finish() error {
 	_ = l.in.Close()
 	<-l.ended
 	if err := l.cmd.Wait(); err != nil {
-		return fmt.Errorf("%w: %s", err, l.said.String())
+		return fmt.Errorf("%w: %s", err, l.stderr.String())
 	}
 	return nil
 }
 
-// writePair writes numbers until something fails: number k goes to file k%2 as a line of its own. Every few it
-// calls fsync on both. Two files in turn tell a causal prefix from other subsets.
+// writePair appends number k as a line to file k%2, and periodically syncs both files, until a call
+// fails. Alternating between two files distinguishes a causal prefix from other subsets of the
+// writes.
 func writePair(dir string) error {
 	var files [2]*os.File
 	for i := range files {
@@ -133,7 +136,7 @@ var pairNames = [2]string{"a", "b"}
 
 const appends = 400
 
-// writeAppend appends numbers, with an fsync now and then.
+// writeAppend appends numbers to one file and syncs it periodically.
 func writeAppend(dir string) error {
 	f, err := os.OpenFile(filepath.Join(dir, "log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	if err != nil {
@@ -158,8 +161,8 @@ func writeAppend(dir string) error {
 	return nil
 }
 
-// check reads the two files on a node: they must hold a prefix of what was written, without a gap or a
-// duplicate, and everything that was synced.
+// check verifies writePair's files on a node. They must hold a prefix of the writes, without gaps
+// or duplicates, that includes every synced write.
 func (l *ledger) check(c *cluster, node int) {
 	c.t.Helper()
 	last := [2]int64{}
@@ -169,20 +172,20 @@ func (l *ledger) check(c *cluster, node int) {
 			continue
 		}
 		if err != nil {
-			c.t.Fatalf("node %d: %v, synced were %d", node, err, l.synced.Load())
+			c.t.Fatalf("node %d: %v, but %d writes were synced", node, err, l.synced.Load())
 		}
 		next := int64(2 - i)
 		for line := range strings.Lines(string(b)) {
 			var k int64
 			if _, err := fmt.Sscanf(line, "%09d\n", &k); err != nil || k != next {
-				c.t.Fatalf("node %d: %s/%s has %q where %d belongs", node, l.folder, name, line, next)
+				c.t.Fatalf("node %d: %s/%s has %q, want %d", node, l.folder, name, line, next)
 			}
 			last[i], next = k, next+2
 		}
 	}
 	low, high := min(last[0], last[1]), max(last[0], last[1])
 	if high > 0 && high-low != 1 && !(high == 1) {
-		c.t.Fatalf("node %d: the files of %s end with %d and %d: not a prefix of what was written", node, l.folder, last[0], last[1])
+		c.t.Fatalf("node %d: files in %s end with %d and %d: not a prefix of the writes", node, l.folder, last[0], last[1])
 	}
 	if high < l.synced.Load() {
 		c.t.Fatalf("node %d: %s ends with %d, but %d was synced", node, l.folder, high, l.synced.Load())
@@ -192,8 +195,8 @@ func (l *ledger) check(c *cluster, node int) {
 	}
 }
 
-// Kill -9 of everything, or of one node, at any moment under load: what was synced is there on every
-// node, the rest is a causal prefix, and the past is as it was.
+// After one or all nodes are killed under load, every node has all synced writes and a causal
+// prefix of the rest, and historical reads are unchanged.
 func TestKillUnderLoad(t *testing.T) {
 	rng := testenv.Rand(t)
 	c := start(t)
@@ -217,14 +220,14 @@ func TestKillUnderLoad(t *testing.T) {
 		for node := 1; node <= 3; node++ {
 			current = append(current, startWriter(c, "pair", node, fmt.Sprintf("round%d-node%d", round, node)))
 		}
-		enough := int64(50 + rng.IntN(400))
-		waitFor(t, "writers to get going", func() bool {
-			return current[0].synced.Load()+current[1].synced.Load()+current[2].synced.Load() > enough
+		target := int64(50 + rng.IntN(400))
+		waitFor(t, "the writers to make progress", func() bool {
+			return current[0].synced.Load()+current[1].synced.Load()+current[2].synced.Load() > target
 		})
 		c.dfs("dev", "kill", c.dir, victim)
 		c.dfs("dev", "restart", c.dir, victim)
 		for _, l := range current {
-			l.end()
+			l.kill()
 		}
 		ledgers = append(ledgers, current...)
 		for _, l := range ledgers {
@@ -234,11 +237,11 @@ func TestKillUnderLoad(t *testing.T) {
 		}
 		for node := 1; node <= 3; node++ {
 			if got := c.read(node, past, "fixed"); got != "before everything" {
-				t.Fatalf("round %d: node %d reads %q in the past", round, node, got)
+				t.Fatalf("round %d: node %d: historical read returned %q", round, node, got)
 			}
 			entries, err := os.ReadDir(c.path(node, past))
 			if err != nil || len(entries) != 1 {
-				t.Fatalf("round %d: node %d: the past changed: %v, %v", round, node, entries, err)
+				t.Fatalf("round %d: node %d: historical listing changed: %v, %v", round, node, entries, err)
 			}
 		}
 	}
@@ -260,8 +263,7 @@ func waitFor(t *testing.T, what string, cond func() bool) {
 	}
 }
 
-// While one member is away, the others wait with their writes and go on when it is back; nothing is
-// applied twice.
+// Writes block and then resume across a peer's crash and restart, and none is applied twice.
 func TestWritersWaitForMember(t *testing.T) {
 	c := start(t)
 	l := startWriter(c, "append", 1, "w")
@@ -271,7 +273,7 @@ func TestWritersWaitForMember(t *testing.T) {
 		c.dfs("dev", "kill", c.dir, victim)
 		c.dfs("dev", "restart", c.dir, victim)
 	}
-	waitFor(t, "the writer's end", func() bool { return l.synced.Load() == appends })
+	waitFor(t, "the writer to finish", func() bool { return l.synced.Load() == appends })
 	var want strings.Builder
 	for k := range appends {
 		fmt.Fprintf(&want, "%05d\n", k)
@@ -283,8 +285,8 @@ func TestWritersWaitForMember(t *testing.T) {
 	}
 }
 
-// What rots while a node is stopped: damaged data is got from the others when it is read; damage to what says what was done
-// ends the start, with file and place. Neither is ever served.
+// The log is corrupted while its node is down. Corrupt data is repaired from a peer on read.
+// Corrupt record metadata fails startup with an error that locates it. Neither is ever served.
 func TestDamagedLog(t *testing.T) {
 	c := start(t)
 	text := strings.Repeat("x", 5000)
@@ -300,7 +302,7 @@ func TestDamagedLog(t *testing.T) {
 	}
 	data := filepath.Join(c.dir, "node2", "data")
 	c.dfs("dev", "kill", c.dir, "all")
-	damage(t, data, text[:100])
+	corruptLog(t, data, text[:100])
 	c.dfs("dev", "restart", c.dir, "all")
 	for k := range 50 {
 		if c.read(2, fmt.Sprint("f", k)) != text {
@@ -308,17 +310,17 @@ func TestDamagedLog(t *testing.T) {
 		}
 	}
 	c.dfs("dev", "kill", c.dir, "all")
-	segment := damage(t, data, "f33")
+	segment := corruptLog(t, data, "f33")
 	if out, err := runDFS("dev", "restart", c.dir, "all"); err == nil {
-		t.Error("a node starts that does not know what was done")
+		t.Error("node started despite corrupt record metadata")
 	} else if !strings.Contains(out, segment) || !strings.Contains(out, "dfs: hint:") {
-		t.Errorf("the damage is not named: %s", out)
+		t.Errorf("error lacks the segment name or a hint: %s", out)
 	}
 }
 
-// damage changes the first place in the first segment of a stopped node's log that holds text, and takes away the index, so that
-// the start needs the log. It returns the segment's name.
-func damage(t *testing.T, data, text string) string {
+// corruptLog flips a bit in the first occurrence of text in a stopped node's first log segment, and
+// deletes the index to force a replay. It returns the segment's name.
+func corruptLog(t *testing.T, data, text string) string {
 	t.Helper()
 	const name = "segment-0000000000"
 	log, err := os.OpenFile(filepath.Join(data, "segments", name), os.O_RDWR, 0)

@@ -1,8 +1,8 @@
-// Package cluster tests clusters of real processes with real mounts on this machine, started by the dfs
-// binary as a user starts them. The binary is named by DFS_BINARY, or built.
+// Package cluster holds end-to-end tests of local clusters with real processes and mounts, driven
+// through the dfs command line. The tests use the binary in DFS_BINARY, or build one.
 //
 // Invariants (of the tests)
 //
-//	C1  a test leaves no process and no mount behind, however it ends.
-//	C2  nothing waits for a time to pass: a test waits for what it expects, with a deadline.
+//	C1  A test leaves no process or mount behind, however it ends.
+//	C2  A test never sleeps for a fixed time. It waits for a condition, with a deadline.
 package cluster

@@ -106,7 +106,7 @@ func TestMappedRecordsInOnePage(t *testing.T) {
 	}
 }
 
-// U24: a snapshot, an unlock after a reload and a stop all include what is still mapped.
+// U24: a snapshot, an unlock after a reload and a shutdown all write back dirty mapped pages.
 func TestMappedWritesArePublished(t *testing.T) {
 	c := start(t)
 	page, lock := c.mapOn(t, 1, "f"), c.openOn(t, 1, "lock")

@@ -10,7 +10,7 @@ import (
 	"dfs/tests/testenv"
 )
 
-// The Debian package has a program that runs, the service that starts it, and its manual.
+// The Debian package contains a working binary, a systemd unit that starts it, and man pages.
 func TestPackage(t *testing.T) {
 	testenv.NeedPrograms(t, "dpkg-deb")
 	run := func(name string, args ...string) string {
@@ -28,16 +28,16 @@ func TestPackage(t *testing.T) {
 	root := filepath.Join(dir, "root")
 	run("dpkg-deb", "--extract", packed, root)
 	if got, want := run(filepath.Join(root, "usr/bin/dfs"), "version"), run(binary, "version"); got != want {
-		t.Errorf("the program says %q, want %q", got, want)
+		t.Errorf("packaged version is %q, want %q", got, want)
 	}
 	unit, err := os.ReadFile(filepath.Join(root, "lib/systemd/system/dfs.service"))
 	if err != nil || !strings.Contains(string(unit), "\nExecStart=/usr/bin/dfs node ") {
-		t.Errorf("the service does not start the program: %v\n%s", err, unit)
+		t.Errorf("the unit does not start dfs: %v\n%s", err, unit)
 	}
 	if _, err := os.Stat(filepath.Join(root, "usr/share/man/man1/dfs-node.1.gz")); err != nil {
 		t.Error(err)
 	}
 	if got := run("dpkg-deb", "--field", packed, "Package"); got != "dfs\n" {
-		t.Errorf("the package is %q", got)
+		t.Errorf("package name is %q, want dfs", got)
 	}
 }

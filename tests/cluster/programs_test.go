@@ -70,8 +70,8 @@ func (c *cluster) memory() (all []int64) {
 
 const memoryLimit = 400 << 20
 
-// A source tree of about 10,000 files is the same on all mounts, and the nodes stay small; overwriting one
-// file again and again does not make them grow.
+// A source tree of about 10,000 files is identical on all mounts. Node memory stays bounded, also
+// when one file is overwritten repeatedly.
 func TestSourceTree(t *testing.T) {
 	src := filepath.Join(strings.TrimSpace(run(t, ".", "go", "env", "GOROOT")), "src")
 	want, files := hashTree(t, src)
@@ -85,12 +85,12 @@ func TestSourceTree(t *testing.T) {
 	}
 	for n := 2; n <= 3; n++ {
 		if got, count := hashTree(t, c.path(n, "src")); got != want {
-			t.Errorf("node %d has another tree: %d files, want %d", n, count, files)
+			t.Errorf("tree differs on node %d: %d files, want %d", n, count, files)
 		}
 	}
 	for n, m := range c.memory() {
 		if m > memoryLimit {
-			t.Errorf("node %d takes %d MiB after the untar", n+1, m>>20)
+			t.Errorf("node %d uses %d MiB after the untar", n+1, m>>20)
 		}
 	}
 	page := make([]byte, 64<<10)
@@ -113,12 +113,12 @@ func TestSourceTree(t *testing.T) {
 	overwrite(3000)
 	for n, m := range overwrite(6000) {
 		if m > memoryLimit {
-			t.Errorf("node %d takes %d MiB after overwriting one file", n+1, m>>20)
+			t.Errorf("node %d uses %d MiB after overwriting one file", n+1, m>>20)
 		}
 	}
 }
 
-// git and the Go toolchain work in a mount as anywhere.
+// git and the Go toolchain work across mounts.
 func TestGitAndGo(t *testing.T) {
 	c := start(t)
 	origin := filepath.Join(t.TempDir(), "origin")
@@ -141,17 +141,17 @@ func TestGitAndGo(t *testing.T) {
 
 	run(t, c.path(1), "git", "clone", "-q", origin, "hello")
 	if out := run(t, c.path(2, "hello"), "git", "-c", "safe.directory=*", "status", "--porcelain"); out != "" {
-		t.Errorf("git status on node 2 says %q", out)
+		t.Errorf("git status on node 2 printed %q", out)
 	}
 	c.write(3, "hello/new.txt", "x")
 	run(t, c.path(3, "hello"), "git", "-c", "safe.directory=*", "add", "new.txt")
 	run(t, c.path(3, "hello"), "git", "-c", "safe.directory=*", "commit", "-qm", "two")
 	if out := run(t, c.path(1, "hello"), "git", "log", "--format=%s"); out != "two\none\n" {
-		t.Errorf("git log on node 1 says %q", out)
+		t.Errorf("git log on node 1 printed %q", out)
 	}
 	run(t, c.path(1, "hello"), "git", "fsck", "--strict")
 	run(t, c.path(2, "hello"), "go", "build", "-o", "hello.bin", ".")
 	if out := run(t, c.path(3, "hello"), "./hello.bin"); out != "built in the mount\n" {
-		t.Errorf("the program built on node 2 says %q on node 3", out)
+		t.Errorf("the program built on node 2 printed %q on node 3", out)
 	}
 }

@@ -16,9 +16,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const listed = 1000 // names in the directory that hold reads
+const listed = 1000 // number of entries in the directory that hold lists
 
-// hold has much open, and checks again and again that it still has all of that, until its input ends.
+// hold is a writer process that holds open files, an unlinked file, locks, a mapping, a directory
+// stream and a working directory. It keeps using and checking them until stdin is closed.
 func hold(dir string) error {
 	if err := os.Chdir(dir); err != nil {
 		return err
@@ -39,9 +40,10 @@ func hold(dir string) error {
 		return err
 	}
 	failed := make(chan error, 2)
-	go func() { // another node has it
+	go func() { // blocks while intrude holds the lock
 		err := unix.FcntlFlock(files[3].Fd(), unix.F_SETLKW, &unix.Flock_t{Type: unix.F_WRLCK})
-		if failed <- err; err == nil {
+		failed <- err
+		if err == nil {
 			fmt.Println("synced", 1)
 		}
 	}()
@@ -50,17 +52,17 @@ func hold(dir string) error {
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		ended.Store(true)
 	}()
-	names := &reader{}
+	names := &dirReader{}
 	for k := int64(1); !ended.Load(); k++ {
 		fmt.Println("wrote", k)
-		if err := errors.Join(names.next(), grow(files[0], k), grow(files[1], k)); err != nil {
+		if err := errors.Join(names.next(), appendLine(files[0], k), appendLine(files[1], k)); err != nil {
 			return fmt.Errorf("round %d: %w", k, err)
 		}
 		if here, err := os.Getwd(); err != nil || here != dir {
 			return fmt.Errorf("round %d: the working directory is %q: %w", k, here, err)
 		}
 		if again, err := strconv.ParseInt(strings.TrimRight(string(page[:20]), "\x00"), 10, 64); k > 1 && (err != nil || again != k-1) {
-			return fmt.Errorf("round %d: %q is mapped: %w", k, page[:20], err)
+			return fmt.Errorf("round %d: mapping contains %q: %w", k, page[:20], err)
 		}
 		copy(page, fmt.Sprintf("%d\x00", k))
 	}
@@ -79,30 +81,31 @@ func mapped(name string) ([]byte, error) {
 	return unix.Mmap(int(f.Fd()), 0, 4096, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 }
 
-// grow writes line k to a file that has those before it, and reads it again.
-func grow(f *os.File, k int64) error {
+// appendLine writes line k to a file that has k-1 lines, checks the offset and reads the line back.
+func appendLine(f *os.File, k int64) error {
 	line := fmt.Sprintf("%09d\n", k)
 	if _, err := f.WriteString(line); err != nil {
 		return err
 	}
 	at, err := f.Seek(0, io.SeekCurrent)
 	if err != nil || at != k*int64(len(line)) {
-		return fmt.Errorf("%s is written at %d: %w", f.Name(), at, err)
+		return fmt.Errorf("%s: unexpected offset %d: %w", f.Name(), at, err)
 	}
 	got := make([]byte, len(line))
 	if _, err := f.ReadAt(got, at-int64(len(line))); err != nil || string(got) != line {
-		return fmt.Errorf("%s has %q for %q: %w", f.Name(), got, line, err)
+		return fmt.Errorf("%s: read %q, want %q: %w", f.Name(), got, line, err)
 	}
 	return nil
 }
 
-// reader reads the directory "many" a few names at a time. They all must be there, each once.
-type reader struct {
+// dirReader lists the directory "many" in small batches, and checks that each entry appears exactly
+// once.
+type dirReader struct {
 	dir  *os.File
 	seen map[string]bool
 }
 
-func (r *reader) next() (err error) {
+func (r *dirReader) next() (err error) {
 	if r.dir == nil {
 		r.seen = map[string]bool{}
 		if r.dir, err = os.Open("many"); err != nil {
@@ -129,7 +132,9 @@ func (r *reader) next() (err error) {
 	return err
 }
 
-// intrude has a lock that hold waits for, and tries to get one that it has, until its input ends. Meanwhile it makes files where hold lists them.
+// intrude is a writer process that competes with hold from another node until stdin is closed. It
+// owns the lock that hold waits for, tries to take the lock that hold owns, and creates files in
+// the directory that hold lists.
 func intrude(dir string) error {
 	turn, err := os.OpenFile(filepath.Join(dir, "turn"), os.O_RDWR|os.O_CREATE, 0o644)
 	if err == nil {
@@ -151,11 +156,11 @@ func intrude(dir string) error {
 			return err
 		}
 		if theirs == nil {
-			theirs, _ = os.OpenFile(filepath.Join(dir, "mine"), os.O_RDWR, 0) // it may not be there yet
+			theirs, _ = os.OpenFile(filepath.Join(dir, "mine"), os.O_RDWR, 0) // may not exist yet
 			continue
 		}
 		if err := unix.Flock(int(theirs.Fd()), unix.LOCK_EX|unix.LOCK_NB); k > 100 && err != unix.EWOULDBLOCK {
-			return fmt.Errorf("a lock that another node has: %w", err)
+			return fmt.Errorf("flock of a file locked on another node: %w, want EWOULDBLOCK", err)
 		}
 		_ = unix.Flock(int(theirs.Fd()), unix.LOCK_UN)
 	}
@@ -164,8 +169,8 @@ func intrude(dir string) error {
 
 func (c *cluster) data(n int) string { return filepath.Join(c.dir, fmt.Sprint("node", n), "data") }
 
-// Programs on a node that is reloaded again and again keep what they have: open files, with and without a name, their working directory,
-// locks, also those that they wait for, mappings and open directories. What is written is neither lost nor doubled.
+// Repeated reloads preserve applications' open files (linked or not), working directories, held and
+// pending locks, mappings and directory streams. No write is lost or duplicated.
 func TestReload(t *testing.T) {
 	c := start(t)
 	if err := os.MkdirAll(c.path(3, "shared", "many"), 0o755); err != nil {
@@ -188,34 +193,35 @@ func TestReload(t *testing.T) {
 	}
 	for range times {
 		for _, l := range all {
-			enough := l.wrote.Load() + 25
-			waitFor(t, "what programs do", func() bool { return l.wrote.Load() > enough || l.over() })
+			target := l.wrote.Load() + 25
+			waitFor(t, "the writers to make progress", func() bool { return l.wrote.Load() > target || l.exited() })
 		}
 		c.dfs("node", "reload", "--data", c.data(2))
 	}
 	if held.synced.Load() > 0 {
-		t.Error("a program has a lock that another node has")
+		t.Error("lock granted while another node holds it")
 	}
 	if err := other.finish(); err != nil {
 		t.Errorf("on another node: %v", err)
 	}
-	waitFor(t, "the lock that was waited for", func() bool { return held.synced.Load() > 0 || held.over() })
+	waitFor(t, "the pending lock", func() bool { return held.synced.Load() > 0 || held.exited() })
 	if err := held.finish(); err != nil {
 		t.Errorf("on the node that was reloaded: %v", err)
 	}
 	for _, l := range writers {
-		if l.over() {
-			l.end()
-			t.Errorf("the writer on node %d has failed: %s", l.node, &l.said)
+		if l.exited() {
+			l.kill()
+			t.Errorf("the writer on node %d has failed: %s", l.node, &l.stderr)
 		}
-		l.end()
+		l.kill()
 		for node := 1; node <= 3; node++ {
 			l.check(c, node)
 		}
 	}
 }
 
-// installed is a program that a test may replace.
+// installed copies the dfs binary to a temporary path. It returns the path, the binary's contents
+// and a function that atomically replaces the copy.
 func installed(t *testing.T) (path string, good []byte, install func(text []byte)) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "dfs")
@@ -233,8 +239,9 @@ func installed(t *testing.T) (path string, good []byte, install func(text []byte
 	return path, good, install
 }
 
-// A node that is replaced by a program that dies is like one that has crashed: others get the locks that its programs had, and it can be started again.
-func TestReloadToWhatDies(t *testing.T) {
+// A reload into a binary that exits is equivalent to a crash: the node's locks are released, and it
+// can be restarted.
+func TestReloadIntoCrashingBinary(t *testing.T) {
 	own, good, install := installed(t)
 	c := startProgram(t, own)
 	if err := os.MkdirAll(c.path(3, "shared", "many"), 0o755); err != nil {
@@ -246,13 +253,13 @@ func TestReloadToWhatDies(t *testing.T) {
 	dies := startIn(c, "intrude", 1, "shared")
 	waitFor(t, "the lock", func() bool { return dies.synced.Load() > 0 })
 	waits := startIn(c, "hold", 2, "shared")
-	waitFor(t, "who waits for it", func() bool { return waits.wrote.Load() > 0 })
+	waitFor(t, "the lock waiter to start", func() bool { return waits.wrote.Load() > 0 })
 	install([]byte("#!/bin/sh\ncase \"$*\" in *--succession) exec '" + binary + "' \"$@\";; esac\nexit 1\n"))
 	if out, err := runDFS("node", "reload", "--data", c.data(1)); err == nil || !strings.Contains(out, "the new binary exited") {
 		t.Errorf("%v\n%s", err, out)
 	}
 	install(good)
-	waitFor(t, "the lock of a node that is gone", func() bool { return waits.synced.Load() > 0 || waits.over() })
+	waitFor(t, "the dead node's lock to be released", func() bool { return waits.synced.Load() > 0 || waits.exited() })
 	if err := waits.finish(); err != nil {
 		t.Error(err)
 	}
@@ -260,7 +267,8 @@ func TestReloadToWhatDies(t *testing.T) {
 	c.write(1, "again", "there")
 }
 
-// What others change while a node is being replaced its programs see afterwards, whatever the kernel there had in its memory.
+// Remote changes made during a reload are visible afterwards, regardless of what the kernel had
+// cached.
 func TestReloadSeesChanges(t *testing.T) {
 	for _, cache := range []string{"0s", "10m"} {
 		t.Run("cache "+cache, func(t *testing.T) {
@@ -275,7 +283,7 @@ func TestReloadSeesChanges(t *testing.T) {
 			}
 			defer unix.Munmap(page)
 
-			// The new program begins when there is a file; until then it is a shell.
+			// A wrapper script delays the new binary until the file begin exists.
 			begin, waits := filepath.Join(t.TempDir(), "begin"), filepath.Join(t.TempDir(), "waits")
 			install(fmt.Appendf(nil, "#!/bin/sh\ncase \"$*\" in *--succession) exec '%s' \"$@\";; esac\n: >'%s'\nuntil [ -e '%s' ]; do sleep 0.01; done\nexec '%s' \"$@\"\n",
 				binary, waits, begin, binary))
@@ -287,7 +295,7 @@ func TestReloadSeesChanges(t *testing.T) {
 				}
 				done <- err
 			}()
-			waitFor(t, "the new program", func() bool { _, err := os.Stat(waits); return err == nil })
+			waitFor(t, "the new binary", func() bool { _, err := os.Stat(waits); return err == nil })
 			c.write(1, "file", "new and longer")
 			c.write(3, "page", "x")
 			if err := os.Rename(c.path(1, "was"), c.path(1, "is")); err != nil {
@@ -298,10 +306,10 @@ func TestReloadSeesChanges(t *testing.T) {
 			}
 			install(good)
 			if got := c.read(2, "file"); got != "new and longer" {
-				t.Errorf("a file that another node has changed has %q", got)
+				t.Errorf("stale read after the reload: %q", got)
 			}
-			waitFor(t, "what is mapped", func() bool { return page[0] == 'x' })
-			waitFor(t, "the names", func() bool {
+			waitFor(t, "the mapping to be updated", func() bool { return page[0] == 'x' })
+			waitFor(t, "the rename to be visible", func() bool {
 				_, was := os.Stat(c.path(2, "was"))
 				_, is := os.Stat(c.path(2, "is"))
 				return errors.Is(was, os.ErrNotExist) && is == nil
@@ -310,7 +318,7 @@ func TestReloadSeesChanges(t *testing.T) {
 	}
 }
 
-// A node may have been started from the directory on which it is mounted.
+// Reload works if the node's working directory is its own mount point.
 func TestReloadFromMountPoint(t *testing.T) {
 	c := start(t)
 	c.dfs("dev", "kill", c.dir, "3")
@@ -318,7 +326,7 @@ func TestReloadFromMountPoint(t *testing.T) {
 		t.Fatal(err)
 	}
 	node := exec.Command(binary, "node", "--config", "../node3/node.toml", "--mount", ".")
-	node.Dir = c.path(3) // with $PWD
+	node.Dir = c.path(3) // also sets $PWD
 	if err := node.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -331,7 +339,7 @@ func TestReloadFromMountPoint(t *testing.T) {
 	}
 }
 
-// Nodes that are all replaced at the same time come back, and programs on each go on.
+// All nodes can be reloaded at once without disturbing their writers.
 func TestReloadAll(t *testing.T) {
 	c := start(t)
 	var writers []*ledger
@@ -340,13 +348,14 @@ func TestReloadAll(t *testing.T) {
 	}
 	for range 3 {
 		for _, l := range writers {
-			enough := l.wrote.Load() + 25
-			waitFor(t, "what programs do", func() bool { return l.wrote.Load() > enough || l.over() })
+			target := l.wrote.Load() + 25
+			waitFor(t, "the writers to make progress", func() bool { return l.wrote.Load() > target || l.exited() })
 		}
 		var done sync.WaitGroup
 		for node := 1; node <= 3; node++ {
 			done.Go(func() {
-				if out, err := runDFS("node", "reload", "--data", c.data(node)); err != nil { // the others may be away just then
+				// The reload may be refused while the peers are down.
+				if out, err := runDFS("node", "reload", "--data", c.data(node)); err != nil {
 					t.Logf("node %d: %s", node, out)
 				}
 			})
@@ -354,20 +363,20 @@ func TestReloadAll(t *testing.T) {
 		done.Wait()
 	}
 	for _, l := range writers {
-		enough := l.wrote.Load() + 25
-		waitFor(t, "what programs do in the end", func() bool { return l.wrote.Load() > enough || l.over() })
-		if l.over() {
-			l.end()
-			t.Errorf("the writer on node %d has failed: %s", l.node, &l.said)
+		target := l.wrote.Load() + 25
+		waitFor(t, "the writers to resume", func() bool { return l.wrote.Load() > target || l.exited() })
+		if l.exited() {
+			l.kill()
+			t.Errorf("the writer on node %d has failed: %s", l.node, &l.stderr)
 		}
-		l.end()
+		l.kill()
 		for node := 1; node <= 3; node++ {
 			l.check(c, node)
 		}
 	}
 }
 
-// A node that is to be replaced by what cannot take over goes on as it was, and says why.
+// If the new binary or configuration is incompatible, the node explains why and keeps running.
 func TestReloadRefused(t *testing.T) {
 	own, good, install := installed(t)
 	c := startProgram(t, own)
@@ -388,10 +397,10 @@ func TestReloadRefused(t *testing.T) {
 		t.Helper()
 		out, err := runDFS("node", "reload", "--data", c.data(1))
 		if err == nil || !strings.Contains(out, why) || !strings.Contains(out, "dfs: hint:") {
-			t.Errorf("want a refusal that says %q: %v\n%s", why, err, out)
+			t.Errorf("want a refusal containing %q: %v\n%s", why, err, out)
 		}
-		enough := held.wrote.Load() + 100
-		waitFor(t, "the writer", func() bool { return held.wrote.Load() > enough || held.over() })
+		target := held.wrote.Load() + 100
+		waitFor(t, "the writer", func() bool { return held.wrote.Load() > target || held.exited() })
 	}
 	install([]byte("#!/bin/sh\necho too old >&2; exit 2\n"))
 	refused("too old")
@@ -417,9 +426,9 @@ func TestReloadRefused(t *testing.T) {
 	if path := running(); path != own {
 		t.Errorf("%s runs after a reload", path)
 	}
-	if held.over() {
+	if held.exited() {
 		t.Error("a writer has failed")
 	}
-	held.end()
+	held.kill()
 	held.check(c, 3)
 }

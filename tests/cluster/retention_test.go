@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// A snapshot made at one node is there on all, and outlives what is let go around it, whoever leads.
+// A snapshot is visible on all nodes and outlives the history around it, also after a change of
+// leader.
 func TestRetention(t *testing.T) {
 	c := start(t)
 	c.write(1, "plan.md", "first")
@@ -24,26 +25,26 @@ func TestRetention(t *testing.T) {
 			t.Errorf("node %d has %q in the snapshot and %q after it", n, old, past)
 		}
 	}
-	letGo := func(by int, past string) {
+	expire := func(by int, past string) {
 		t.Helper()
 		c.dfs("retention", "set", "--all", "1s", "--hourly", "0s", "--daily", "0s", "--data", filepath.Join(c.dir, fmt.Sprint("node", by), "data"))
 		for n := by; n <= 3; n++ {
-			waitFor(t, "end of "+past, func() bool { return c.read(n, past, "plan.md") == "first" })
+			waitFor(t, "expiry of "+past, func() bool { return c.read(n, past, "plan.md") == "first" })
 			if now := c.read(n, "plan.md"); now == "first" {
-				t.Errorf("node %d: the present went too", n)
+				t.Errorf("node %d: the current version expired too", n)
 			}
 		}
 	}
-	letGo(1, then)
+	expire(1, then)
 	c.dfs("dev", "kill", c.dir, "1")
 	c.write(2, "plan.md", "fourth")
 	then = "@t=" + stamp(time.Now())
 	c.write(2, "plan.md", "fifth")
-	letGo(2, then)
+	expire(2, then)
 	if err := os.Remove(c.path(3, "@snapshots", "before")); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(c.path(2, "@t=before")); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("a snapshot that was removed: %v", err)
+		t.Errorf("stat of a removed snapshot: %v, want ENOENT", err)
 	}
 }

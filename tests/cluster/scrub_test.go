@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// What rots in the log of a running node is repaired from the others, when it is read and by dfs scrub.
+// Corruption in a running node's log is repaired from its peers, both on read and by dfs scrub.
 func TestRepair(t *testing.T) {
 	c := start(t)
 	text := strings.Repeat("the quick brown fox jumps over the lazy dog; ", 3000)
@@ -19,7 +19,7 @@ func TestRepair(t *testing.T) {
 		t.Fatal("node 2 does not have the file")
 	}
 	data := filepath.Join(c.dir, "node2", "data")
-	rot := func() {
+	corrupt := func() {
 		segments, err := filepath.Glob(filepath.Join(data, "segments", "segment-*"))
 		if err != nil || len(segments) == 0 {
 			t.Fatalf("no segments: %v", err)
@@ -46,14 +46,14 @@ func TestRepair(t *testing.T) {
 		}
 	}
 	scrub(" 0 repaired")
-	rot()
+	corrupt()
 	scrub(" 1 repaired")
 	scrub(" 0 repaired")
-	rot()
-	// The kernel has pages of the live file, none of the past one.
+	corrupt()
+	// Use a historical read, because the current file is in the page cache.
 	now := time.Now()
 	if got := c.read(2, fmt.Sprintf("fox@t=%d.%09d", now.Unix(), now.Nanosecond())); got != text {
-		t.Error("damaged data was served")
+		t.Error("corrupt data was served")
 	}
 	scrub(" 0 repaired")
 }

@@ -13,8 +13,8 @@ import (
 	"dfs/tests/testenv"
 )
 
-// A cluster with one small disk reports that disk's room on the other nodes, and recovers from being
-// full after a few scattered deletions, also if the small node was down when they happened.
+// If one node has a small disk, the other nodes report its free space. Once full, the cluster
+// recovers after a few scattered deletions, even if the small node was down when they happened.
 func TestFullDisk(t *testing.T) {
 	const fileSize = 1 << 20
 	must := func(err error) {
@@ -58,17 +58,18 @@ func TestFullDisk(t *testing.T) {
 		must(err)
 	}
 	if files < promised*9/10 || files > promised*11/10 {
-		t.Fatalf("df promised room for %d files, %d fit", promised, files)
+		t.Fatalf("df reported space for %d files, but %d fit", promised, files)
 	}
 
-	// Some of this is in the active segment, and half of it in records that stay alive.
+	// Some of the freed data is in the active segment, and half of it is in records that stay live.
 	for i := 5; i < 90; i += 20 {
 		must(os.Remove(path(i)))
 		must(os.Truncate(path(i+1), 100))
 	}
 	waitFor(t, "the space of 10 files", func() bool { return free() >= 7 })
 
-	// The node misses more than it has room for, and only then the deletions that make room.
+	// The node misses more writes than fit on its disk, followed by the deletions that free the
+	// space.
 	c.dfs("dev", "kill", c.dir, "3")
 	waitFor(t, "a view without the small disk", func() bool { return free() > 200 })
 	for i := 200; i < 250; i++ {

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// What the README shows: a write here, the read there, the past on every node.
+// TestTour follows the README's tour: write on one node, read on another, and read history on all.
 func TestTour(t *testing.T) {
 	c := start(t)
 	c.write(1, "plan.md", "first\n")
@@ -37,10 +37,10 @@ func TestTour(t *testing.T) {
 			}
 		}
 		if _, err := os.Stat(c.path(n, "@t="+then, "later")); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("node %d: the past has a directory made later: %v", n, err)
+			t.Errorf("node %d: historical stat of a directory created later: %v", n, err)
 		}
 		if err := os.WriteFile(c.path(n, "@t="+then, "plan.md"), nil, 0o644); !errors.Is(err, syscall.EROFS) {
-			t.Errorf("node %d: writing to the past: %v", n, err)
+			t.Errorf("node %d: write to a historical path: %v, want EROFS", n, err)
 		}
 		versions, err := os.ReadDir(c.path(n, "@history", "plan.md"))
 		if err != nil || len(versions) != 2 {
@@ -57,7 +57,7 @@ func TestTour(t *testing.T) {
 	}
 	entries, err := os.ReadDir(c.path(1))
 	if err != nil || len(entries) != 2 {
-		t.Errorf("names of the past show in a listing: %v, %v", entries, err)
+		t.Errorf("listing should hide time-travel names: %v, %v", entries, err)
 	}
 	if out := c.dfs("status", "--json", "--data", filepath.Join(c.dir, "node2", "data")); !strings.Contains(out, `"serving"`) {
 		t.Errorf("status: %s", out)
@@ -66,8 +66,8 @@ func TestTour(t *testing.T) {
 
 func stamp(at time.Time) string { return fmt.Sprintf("%d.%09d", at.Unix(), at.Nanosecond()) }
 
-// A reader that follows another node's writes sees them all, in their order over two files (causal order),
-// and what was closed is there for whoever opens next.
+// A reader sees another node's writes to two files in causal order, and a closed file is visible to
+// the next open on any node (close-to-open consistency).
 func TestReaderFollowsWriter(t *testing.T) {
 	c := start(t)
 	c.write(1, "first", "")
@@ -108,7 +108,7 @@ func TestReaderFollowsWriter(t *testing.T) {
 		}
 		second := number(2, "second")
 		first := number(3, "first")
-		// What node 2 showed of the second file was written after that much of the first.
+		// Each number is written to the first file before the second.
 		if first < second {
 			t.Fatalf("the second file has %d and the first only %d", second, first)
 		}
@@ -129,7 +129,7 @@ func TestReaderFollowsWriter(t *testing.T) {
 	}
 }
 
-// In strict mode every write waits, so it is seen by all when it returns.
+// In strict mode, a write is visible on all nodes once it returns.
 func TestStrict(t *testing.T) {
 	c := start(t, "--consistency", "strict")
 	f, err := os.Create(c.path(1, "f"))

@@ -57,7 +57,7 @@ func (c *cluster) watch(args ...string) (events <-chan event, stop func()) {
 	}
 }
 
-// until collects events up to one about a path.
+// until collects events up to and including the first one for path.
 func (c *cluster) until(events <-chan event, path string) (all []event) {
 	c.t.Helper()
 	timeout := time.After(2 * time.Minute)
@@ -65,19 +65,20 @@ func (c *cluster) until(events <-chan event, path string) (all []event) {
 		select {
 		case e, ok := <-events:
 			if !ok {
-				c.t.Fatal("dfs watch has ended")
+				c.t.Fatal("dfs watch exited")
 			}
-			if all = append(all, e); e.Path == path {
+			all = append(all, e)
+			if e.Path == path {
 				return all
 			}
 		case <-timeout:
-			c.t.Fatalf("nothing is told of %s", path)
+			c.t.Fatalf("no event for %s", path)
 		}
 	}
 }
 
-// Who follows what dfs watch tells knows all names, whatever happens at which node, and also when the node that tells it dies in
-// the middle. What was told once is told again to who asks for it later.
+// Applying the events of dfs watch reconstructs the tree, whichever nodes make the changes and even
+// if the watched node crashes. A later replay returns the same events.
 func TestWatch(t *testing.T) {
 	c := start(t)
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -89,7 +90,7 @@ func TestWatch(t *testing.T) {
 		}
 		return p
 	}
-	// Any of these may fail, which is then not to be told.
+	// Any of these calls may fail, and must then produce no event.
 	change := func(n int) {
 		switch at := c.path(n, path(4)); rng.IntN(8) {
 		case 0, 1, 2:
@@ -115,7 +116,7 @@ func TestWatch(t *testing.T) {
 		change(1 + rng.IntN(3))
 	}
 	top := c.path(2, "top")
-	known := walk(t, top) // nothing happens until the watch has begun
+	known := walk(t, top) // the tree does not change until the watch has started
 	events, stop := c.watch(top)
 	waitFor(t, "the watch", func() bool {
 		must(os.WriteFile(c.path(1, "top", "begun"), nil, 0o644))
@@ -136,7 +137,7 @@ func TestWatch(t *testing.T) {
 		}
 		change([]int{1, 3}[rng.IntN(2)])
 	}
-	must(os.WriteFile(c.path(3, "end"), nil, 0o644)) // outside
+	must(os.WriteFile(c.path(3, "end"), nil, 0o644)) // outside the watched tree
 	must(os.WriteFile(c.path(1, "top", "end"), nil, 0o644))
 	first := c.until(events, filepath.Join(top, "end"))
 	stop()
@@ -159,9 +160,9 @@ func TestWatch(t *testing.T) {
 		}
 	}
 	if want := walk(t, top); !maps.Equal(known, want) {
-		t.Errorf("by what was told there are %v, and there are %v", slices.Sorted(maps.Keys(known)), slices.Sorted(maps.Keys(want)))
+		t.Errorf("events yield the paths %v, want %v", slices.Sorted(maps.Keys(known)), slices.Sorted(maps.Keys(want)))
 	}
-	// Again, at another node.
+	// Replay the events on another node.
 	third := c.path(3, "top")
 	after := first[0].Version
 	events, _ = c.watch("--once", "--after", after, third)
@@ -171,22 +172,22 @@ func TestWatch(t *testing.T) {
 	}
 	rest := slices.DeleteFunc(first, func(e event) bool { return e.Version == after })
 	if len(again) < len(rest) {
-		t.Fatalf("%d changes are told at first, %d later", len(rest), len(again))
+		t.Fatalf("%d live events, but only %d replayed", len(rest), len(again))
 	}
 	for _, e := range again[len(rest):] {
-		if e.What != "write" { // that a file was closed is told a moment later
-			t.Errorf("not told at first: %+v", e)
+		if e.What != "write" { // the event for a close is slightly delayed
+			t.Errorf("event appears only in the replay: %+v", e)
 		}
 	}
 	for i, e := range again[:len(rest)] {
 		e.Path, e.To = strings.Replace(e.Path, third, top, 1), strings.Replace(e.To, third, top, 1)
 		if e != rest[i] {
-			t.Errorf("told as %+v, then as %+v", rest[i], e)
+			t.Errorf("live event %+v was replayed as %+v", rest[i], e)
 		}
 	}
 }
 
-// walk returns what is below a directory.
+// walk returns the set of relative paths under top.
 func walk(t *testing.T, top string) map[string]bool {
 	t.Helper()
 	all := map[string]bool{}

@@ -16,16 +16,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// agentEnv names the kind of agent that a process of this binary is.
+// agentEnv is the environment variable that makes the test binary run as the named agent.
 const agentEnv = "DFS_TEST_AGENT"
 
-// agents by kind; the arguments are the kind's own.
+// agents maps each kind of agent to its main function.
 var agents = map[string]func(args []string) error{
 	"calls": serveCalls, "append": appendRecords, "create": createFiles,
 	"causal": writeCausally, "observe": observeCausally,
 }
 
-// process is an agent that runs.
+// process is a running agent.
 type process struct {
 	cmd   *exec.Cmd
 	in    io.WriteCloser
@@ -34,7 +34,7 @@ type process struct {
 	once  sync.Once
 }
 
-// spawn starts an agent. It is ended with the test.
+// spawn starts an agent that is killed when the test ends.
 func spawn(t testing.TB, kind string, args ...string) *process {
 	t.Helper()
 	p := &process{cmd: exec.Command(os.Args[0], args...)}
@@ -52,11 +52,11 @@ func spawn(t testing.TB, kind string, args ...string) *process {
 	if err := p.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(p.end)
+	t.Cleanup(p.kill)
 	return p
 }
 
-// follow has fn called with each line that the agent says.
+// follow calls fn in the background for each line that the agent prints.
 func (p *process) follow(fn func(line string)) {
 	p.lines.Go(func() {
 		for p.out.Scan() {
@@ -65,15 +65,15 @@ func (p *process) follow(fn func(line string)) {
 	})
 }
 
-// finish asks an agent that repeats something to end after the turn it is at, and waits until all is known that it said.
+// finish asks a looping agent to exit after its current iteration, and drains its output.
 func (p *process) finish() {
 	p.in.Close()
 	p.lines.Wait()
-	p.end()
+	p.kill()
 }
 
-// end kills the agent and waits until all is known that it said.
-func (p *process) end() {
+// kill kills the agent and drains its output.
+func (p *process) kill() {
 	p.once.Do(func() {
 		p.cmd.Process.Kill()
 		p.lines.Wait()
@@ -81,8 +81,8 @@ func (p *process) end() {
 	})
 }
 
-// asked is closed when the test wants a repeating agent to end.
-func asked() <-chan struct{} {
+// stopRequested returns a channel that is closed when the test closes the agent's stdin.
+func stopRequested() <-chan struct{} {
 	done := make(chan struct{})
 	go func() {
 		io.Copy(io.Discard, os.Stdin)
@@ -91,7 +91,7 @@ func asked() <-chan struct{} {
 	return done
 }
 
-// call is what an agent is to do.
+// call is a filesystem operation for an agent to execute.
 type call struct {
 	Op   string
 	Path string
@@ -99,39 +99,39 @@ type call struct {
 	Data string `json:",omitempty"`
 }
 
-// answer is what came of it.
-type answer struct {
+// reply is the result of a call. Begin and End are monotonic times in nanoseconds.
+type reply struct {
 	Errno      syscall.Errno
 	Data       string `json:",omitempty"`
 	Ino        uint64 `json:",omitempty"`
 	Begin, End int64
-	Gone       bool `json:"-"` // the agent did not answer
+	Unknown    bool `json:"-"` // the call may or may not have taken effect
 }
 
-func (a answer) ok() bool { return !a.Gone && a.Errno == 0 }
+func (a reply) ok() bool { return !a.Unknown && a.Errno == 0 }
 
-// do has a commanding agent carry out one call, which may take as long as it takes.
-func (p *process) do(c call) answer {
+// do executes c in a "calls" agent and waits for the reply, without a timeout.
+func (p *process) do(c call) reply {
 	begin := monotonic()
 	if err := json.NewEncoder(p.in).Encode(c); err != nil {
-		return answer{Gone: true, Begin: begin}
+		return reply{Unknown: true, Begin: begin}
 	}
-	var a answer
+	var a reply
 	if !p.out.Scan() || json.Unmarshal(p.out.Bytes(), &a) != nil {
-		return answer{Gone: true, Begin: begin}
+		return reply{Unknown: true, Begin: begin}
 	}
 	return a
 }
 
-// later carries out a call and delivers its answer when it has come.
-func (p *process) later(c call) <-chan answer {
-	ch := make(chan answer, 1)
+// doAsync is like do, but delivers the reply on a channel.
+func (p *process) doAsync(c call) <-chan reply {
+	ch := make(chan reply, 1)
 	go func() { ch <- p.do(c) }()
 	return ch
 }
 
-// await waits for an answer that must come.
-func await(t testing.TB, what string, ch <-chan answer) answer {
+// await waits for a reply, and fails the test if the call fails or times out.
+func await(t testing.TB, what string, ch <-chan reply) reply {
 	t.Helper()
 	select {
 	case a := <-ch:
@@ -139,19 +139,19 @@ func await(t testing.TB, what string, ch <-chan answer) answer {
 			t.Fatalf("%s: %+v", what, a)
 		}
 		return a
-	case <-time.After(patience):
-		t.Fatalf("%s: no answer for %v", what, patience)
-		return answer{}
+	case <-time.After(waitTimeout):
+		t.Fatalf("%s: no reply after %v", what, waitTimeout)
+		return reply{}
 	}
 }
 
-// must carries out a call that has to succeed.
-func (p *process) must(t testing.TB, c call) answer {
+// must executes c, and fails the test if it fails or times out.
+func (p *process) must(t testing.TB, c call) reply {
 	t.Helper()
-	return await(t, c.Op+" "+c.Path, p.later(c))
+	return await(t, c.Op+" "+c.Path, p.doAsync(c))
 }
 
-// serveCalls is the agent that does what it is told.
+// serveCalls is the "calls" agent. It reads JSON calls from stdin and writes replies to stdout.
 func serveCalls([]string) error {
 	in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
 	held := map[string]*os.File{}
@@ -160,11 +160,11 @@ func serveCalls([]string) error {
 		if err := in.Decode(&c); err != nil {
 			return nil
 		}
-		a := answer{Begin: monotonic()}
+		a := reply{Begin: monotonic()}
 		err := c.run(&a, held)
 		a.End = monotonic()
 		if err != nil && !errors.As(err, &a.Errno) {
-			a.Errno = syscall.EPROTO // none of a filesystem
+			a.Errno = syscall.EPROTO // not a filesystem error
 		}
 		if err := out.Encode(a); err != nil {
 			return err
@@ -172,13 +172,13 @@ func serveCalls([]string) error {
 	}
 }
 
-func (c *call) run(a *answer, held map[string]*os.File) error {
+func (c *call) run(a *reply, held map[string]*os.File) error {
 	switch c.Op {
 	case "mkdir":
 		return os.Mkdir(c.Path, 0o755)
 	case "rename":
 		return os.Rename(c.Path, c.To)
-	case "move": // fails when there is a file of the new name
+	case "move": // fails if the target exists
 		return unix.Renameat2(unix.AT_FDCWD, c.Path, unix.AT_FDCWD, c.To, unix.RENAME_NOREPLACE)
 	case "unlink":
 		return syscall.Unlink(c.Path)
@@ -222,8 +222,9 @@ func (c *call) run(a *answer, held map[string]*os.File) error {
 	return errors.New("no such call")
 }
 
-// access reads or writes a small file as a whole.
-func (c *call) access(a *answer, held map[string]*os.File) error {
+// access reads or overwrites a small file. The "held" operations use the descriptor opened by
+// "hold".
+func (c *call) access(a *reply, held map[string]*os.File) error {
 	f := held[c.Path]
 	if !strings.HasPrefix(c.Op, "held") {
 		flags := os.O_RDONLY

@@ -13,22 +13,22 @@ import (
 	"dfs/tests/testenv"
 )
 
-// Each node has a writer with some files. Its k-th write goes to file k mod causalFiles and holds k, and for each other
-// writer the greatest number that it had seen or heard of.
+// Each node runs one writer that owns causalFiles files. Its k-th write stores its vector clock in
+// file k mod causalFiles.
 const (
 	causalFiles  = 4
 	causalFormat = "%08d %08d %08d\n"
 )
 
-// seen is, for each writer from 0, the greatest number known.
-type seen [size]int64
+// vectorClock holds the highest known write number of each writer.
+type vectorClock [size]int64
 
 func causalPath(dir string, writer, file int) string {
 	return filepath.Join(dir, fmt.Sprintf("w%df%d", writer, file))
 }
 
-// look reads one file; one that holds nothing yet is all zeros.
-func look(dir string, writer, file int) (s seen, err error) {
+// readClock reads the vector clock in one file. An empty file yields the zero clock.
+func readClock(dir string, writer, file int) (s vectorClock, err error) {
 	b, err := os.ReadFile(causalPath(dir, writer, file))
 	if err != nil || len(b) == 0 {
 		return s, err
@@ -37,9 +37,9 @@ func look(dir string, writer, file int) (s seen, err error) {
 	return s, err
 }
 
-func (s *seen) learn(of seen) {
+func (s *vectorClock) merge(other vectorClock) {
 	for w := range s {
-		s[w] = max(s[w], of[w])
+		s[w] = max(s[w], other[w])
 	}
 }
 
@@ -49,7 +49,8 @@ func agentRand(arg string) (*rand.Rand, error) {
 	return rand.New(rand.NewPCG(seed, 0)), err
 }
 
-// writeCausally is the agent that looks at what another wrote, then writes, without waiting for anything.
+// writeCausally is the "causal" agent. It repeatedly merges another writer's clock into its own and
+// writes the result, without syncing.
 func writeCausally(args []string) error {
 	self, err := strconv.Atoi(args[1])
 	if err != nil {
@@ -65,15 +66,15 @@ func writeCausally(args []string) error {
 			return err
 		}
 	}
-	var known seen
-	end := asked()
+	var known vectorClock
+	end := stopRequested()
 	for {
 		if w := rng.IntN(size); w != self && known[self] > 0 {
-			got, err := look(args[0], w, rng.IntN(causalFiles))
+			got, err := readClock(args[0], w, rng.IntN(causalFiles))
 			if err != nil {
 				return err
 			}
-			known.learn(got)
+			known.merge(got)
 		}
 		known[self]++
 		if _, err := fmt.Fprintf(writerAt{files[known[self]%causalFiles]}, causalFormat, known[0], known[1], known[2]); err != nil {
@@ -88,35 +89,36 @@ func writeCausally(args []string) error {
 	}
 }
 
-// writerAt writes at the beginning of a file in one call.
+// writerAt turns each Write into one pwrite at offset 0.
 type writerAt struct{ *os.File }
 
 func (w writerAt) Write(b []byte) (int, error) { return w.WriteAt(b, 0) }
 
-// observeCausally is the agent that looks at one file and then asks all files for what must be there before (F5).
+// observeCausally is the "observe" agent. It repeatedly reads one clock and checks that every write
+// that the clock covers is visible (F5).
 func observeCausally(args []string) error {
 	rng, err := agentRand(args[2])
 	if err != nil {
 		return err
 	}
-	end := asked()
-	var known seen
+	end := stopRequested()
+	var known vectorClock
 	for k := 1; ; k++ {
-		got, err := look(args[0], rng.IntN(size), rng.IntN(causalFiles))
+		got, err := readClock(args[0], rng.IntN(size), rng.IntN(causalFiles))
 		if err != nil {
 			return err
 		}
-		known.learn(got)
+		known.merge(got)
 		for w := range size {
 			for f := range causalFiles {
-				there, err := look(args[0], w, f)
+				stored, err := readClock(args[0], w, f)
 				if err != nil {
 					return err
 				}
-				// The last of known[w]'s predecessors, or itself, that went to this file.
+				// The latest write up to known[w] that went to this file.
 				need := known[w] - (known[w]-int64(f)+causalFiles)%causalFiles
-				if there[w] < need {
-					fmt.Println("bad", fmt.Sprintf("knows %v, file %d of writer %d has %d", known, f, w, there[w]))
+				if stored[w] < need {
+					fmt.Println("bad", fmt.Sprintf("clock is %v, but file %d of writer %d is at %d", known, f, w, stored[w]))
 				}
 			}
 		}
@@ -129,7 +131,7 @@ func observeCausally(args []string) error {
 	}
 }
 
-// By default a write returns early; the order of causes is kept all the same, also over the death of a node.
+// F5: the default, asynchronous writes preserve causal order, even across a node crash.
 func TestCausalOrder(t *testing.T) {
 	t.Parallel()
 	c, rng := start(t, devOptions), testenv.Rand(t)
@@ -140,7 +142,7 @@ func TestCausalOrder(t *testing.T) {
 		}
 	}
 	var all []*process
-	var turns [2 * size]atomic.Int64 // of writers, then of observers
+	var iterations [2 * size]atomic.Int64 // writers first, then observers
 	for i := range 2 * size {
 		n := 1 + i%size
 		p := spawn(t, []string{"causal", "observe"}[i/size], c.path(n), strconv.Itoa(i%size), fmt.Sprint(rng.Uint64()))
@@ -148,17 +150,17 @@ func TestCausalOrder(t *testing.T) {
 			if len(line) > 3 && line[:3] == "bad" {
 				t.Errorf("F5: node %d: %s", n, line)
 			}
-			turns[i].Add(1)
+			iterations[i].Add(1)
 		})
 		all = append(all, p)
 	}
-	goOn := func(who []int) {
-		for _, i := range who {
-			at := turns[i].Load()
-			waitFor(t, fmt.Sprintf("agent %d", i), func() bool { return turns[i].Load() > at+40 })
+	awaitAgents := func(indexes []int) {
+		for _, i := range indexes {
+			at := iterations[i].Load()
+			waitFor(t, fmt.Sprintf("agent %d", i), func() bool { return iterations[i].Load() > at+40 })
 		}
 	}
-	goOn([]int{0, 1, 2, 3, 4, 5})
+	awaitAgents([]int{0, 1, 2, 3, 4, 5})
 	victim := rng.IntN(size)
 	c.kill(victim + 1)
 	var left []int
@@ -167,21 +169,21 @@ func TestCausalOrder(t *testing.T) {
 			left = append(left, i)
 		}
 	}
-	goOn(left)
+	awaitAgents(left)
 	c.restart(victim + 1)
 	again := spawn(t, "observe", c.path(victim+1), strconv.Itoa(victim), fmt.Sprint(rng.Uint64()))
 	again.follow(func(line string) {
 		if len(line) > 3 && line[:3] == "bad" {
 			t.Errorf("F5: node %d: %s", victim+1, line)
 		}
-		turns[victim+size].Add(1)
+		iterations[victim+size].Add(1)
 	})
-	goOn(append(left, victim+size))
+	awaitAgents(append(left, victim+size))
 	began := time.Now()
 	for _, i := range left {
 		all[i].finish()
 	}
 	again.finish()
 	t.Logf("ended in %v; writes %d %d %d, observations %d %d %d", time.Since(began).Round(time.Millisecond),
-		turns[0].Load(), turns[1].Load(), turns[2].Load(), turns[3].Load(), turns[4].Load(), turns[5].Load())
+		iterations[0].Load(), iterations[1].Load(), iterations[2].Load(), iterations[3].Load(), iterations[4].Load(), iterations[5].Load())
 }

@@ -18,12 +18,12 @@ import (
 )
 
 var (
-	cycleCount   = flag.Int("cycles", 12, "how many cycles of kill and restart")
-	historyCount = flag.Int("histories", 5, "how many histories are checked for linearizability")
-	changeCount  = flag.Int("changes", 1, "how many cycles of nodes that come, leave and are replaced")
-	troubleCount = flag.Int("troubles", 6, "how many times a node is stopped, cut off or killed under load")
-	trialCount   = flag.Int("trials", 5, "how often each time of recovery is measured")
-	longStop     = flag.Bool("longstop", false, "stop a node for 30 s too")
+	cycleCount   = flag.Int("cycles", 12, "number of kill and restart cycles")
+	historyCount = flag.Int("histories", 5, "number of histories to check for linearizability")
+	changeCount  = flag.Int("changes", 1, "number of join, leave and replace cycles")
+	faultCount   = flag.Int("troubles", 6, "number of random faults to inject under load")
+	trialCount   = flag.Int("trials", 5, "number of samples of each recovery time")
+	longStop     = flag.Bool("longstop", false, "also pause a node for 30 s")
 )
 
 var binary string
@@ -40,17 +40,17 @@ func TestMain(m *testing.M) {
 	os.Exit(program.Run(func(path string) int { binary = path; return m.Run() }))
 }
 
-// patience is how long anything may take that must happen at last, on a busy machine.
-const patience = time.Minute
+// waitTimeout bounds every wait. It allows for a heavily loaded machine.
+const waitTimeout = time.Minute
 
-// size is the number of nodes of each cluster.
+// size is the number of nodes in a test cluster.
 const size = 3
 
 // cluster is a running cluster of three nodes.
 type cluster struct {
 	t testing.TB
 	*devcluster.Cluster
-	program string // starts a node
+	program string // executable that starts a node
 }
 
 func start(t testing.TB, o devcluster.Options) *cluster {
@@ -61,13 +61,14 @@ func start(t testing.TB, o devcluster.Options) *cluster {
 		t.Fatal(err)
 	}
 	c := &cluster{t, dev, binary}
-	c.endWithTest()
+	c.registerCleanup()
 	c.restart(1, 2, 3)
 	return c
 }
 
-// endWithTest keeps F6 for the processes and mounts of the cluster.
-func (c *cluster) endWithTest() {
+// registerCleanup makes the test check the node logs for errors and stop the cluster when it ends
+// (F6).
+func (c *cluster) registerCleanup() {
 	c.t.Cleanup(func() {
 		for _, n := range c.Nodes {
 			b, _ := os.ReadFile(n.LogPath())
@@ -76,7 +77,7 @@ func (c *cluster) endWithTest() {
 			}
 			for line := range strings.Lines(string(b)) {
 				if strings.Contains(line, "ERROR") || strings.Contains(line, "level=ERROR") || strings.Contains(line, "panic:") {
-					c.t.Errorf("node %d says: %s", n.N, line)
+					c.t.Errorf("node %d logged: %s", n.N, line)
 				}
 			}
 		}
@@ -94,7 +95,7 @@ func (c *cluster) selected(which []int) (nodes []*devcluster.Node) {
 	return nodes
 }
 
-// kill ends nodes with SIGKILL.
+// kill sends SIGKILL to the given nodes.
 func (c *cluster) kill(which ...int) {
 	c.t.Helper()
 	if err := c.Kill(c.selected(which)); err != nil {
@@ -105,7 +106,7 @@ func (c *cluster) kill(which ...int) {
 // restart starts nodes and waits until they serve.
 func (c *cluster) restart(which ...int) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	if _, err := c.Start(ctx, c.program, c.selected(which)); err != nil {
 		c.t.Fatal(err)
@@ -127,12 +128,12 @@ func (c *cluster) signal(n int, s unix.Signal) {
 	}
 }
 
-// path is a path below the mount of node n.
+// path returns a path under the mount of node n.
 func (c *cluster) path(n int, elem ...string) string {
 	return filepath.Join(append([]string{c.Nodes[n-1].Config.Mount}, elem...)...)
 }
 
-// awaitMembers waits until node n is in a view of so many nodes.
+// awaitMembers waits until node n serves in a view with the given number of members.
 func (c *cluster) awaitMembers(n, members int) {
 	c.t.Helper()
 	waitFor(c.t, fmt.Sprintf("node %d to be in a view of %d", n, members), func() bool {
@@ -145,18 +146,18 @@ func (c *cluster) awaitMembers(n, members int) {
 
 func waitFor(t testing.TB, what string, cond func() bool) {
 	t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(waitTimeout)
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	for !cond() {
 		if time.Now().After(deadline) {
-			t.Fatalf("waited %v for %s", patience, what)
+			t.Fatalf("waited %v for %s", waitTimeout, what)
 		}
 		<-tick.C
 	}
 }
 
-// monotonic is the clock that all processes of the machine share.
+// monotonic returns CLOCK_MONOTONIC in nanoseconds, which is comparable across processes.
 func monotonic() int64 {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &ts); err != nil {

@@ -16,19 +16,19 @@ import (
 	"dfs/tests/testenv"
 )
 
-// network is a bridge with a network namespace for each node of a cluster, all of it made by the test.
+// network is a private bridge with one network namespace per node.
 type network struct {
 	t     testing.TB
-	name  string // begins the names of all that is made
+	name  string // prefix of all interface and namespace names
 	nodes int
 }
 
-func (w *network) space(n int) string { return fmt.Sprint(w.name, "n", n) }
+func (w *network) netns(n int) string { return fmt.Sprint(w.name, "n", n) }
 func (w *network) port(n int) string  { return fmt.Sprint(w.name, "p", n) }
 func address(n int) string            { return fmt.Sprint("10.177.0.", n) }
 
-// nowhere is the link address of nobody.
-const nowhere = "02:00:00:00:00:ff"
+// blackholeMAC is a MAC address that no interface has.
+const blackholeMAC = "02:00:00:00:00:ff"
 
 func (w *network) try(args ...string) error {
 	var stderr bytes.Buffer
@@ -47,80 +47,81 @@ func (w *network) must(line string) {
 	}
 }
 
-// newNetwork skips the test where namespaces cannot be made. Everything is taken away with the test (F6).
+// newNetwork creates a network that is removed when the test ends (F6). It skips the test if
+// network namespaces are unavailable.
 func newNetwork(t testing.TB, nodes int) *network {
 	if os.Geteuid() != 0 {
-		testenv.Unavailable(t, "making network namespaces takes root")
+		testenv.Unavailable(t, "creating network namespaces requires root")
 	}
 	for _, tool := range []string{"ip", "nsenter"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			testenv.Unavailable(t, "no %s here: apt-get install iproute2 util-linux", tool)
+			testenv.Unavailable(t, "%s not found: apt-get install iproute2 util-linux", tool)
 		}
 	}
 	w := &network{t, fmt.Sprintf("d%06x", rand.Uint32N(1<<24)), nodes}
-	if err := w.try("netns", "add", w.space(1)); err != nil {
-		testenv.Unavailable(t, "network namespaces cannot be made here: %v", err)
+	if err := w.try("netns", "add", w.netns(1)); err != nil {
+		testenv.Unavailable(t, "cannot create network namespaces: %v", err)
 	}
 	t.Cleanup(func() {
 		for n := 1; n <= nodes; n++ {
-			w.try("link", "del", w.port(n)) // with its other end
-			if err := w.try("netns", "del", w.space(n)); err != nil {
+			w.try("link", "del", w.port(n)) // also deletes the veth peer
+			if err := w.try("netns", "del", w.netns(n)); err != nil {
 				t.Errorf("F6: %v", err)
 			}
 		}
 		w.try("link", "del", w.name)
 	})
 	for n := 2; n <= nodes; n++ {
-		w.must("netns add " + w.space(n))
+		w.must("netns add " + w.netns(n))
 	}
 	if err := w.try("link", "add", w.name, "type", "bridge"); err != nil {
-		testenv.Unavailable(t, "a bridge cannot be made here: %v", err)
+		testenv.Unavailable(t, "cannot create a bridge: %v", err)
 	}
 	for n := 1; n <= nodes; n++ {
-		w.must(fmt.Sprintf("link add %s type veth peer name eth0 netns %s", w.port(n), w.space(n)))
+		w.must(fmt.Sprintf("link add %s type veth peer name eth0 netns %s", w.port(n), w.netns(n)))
 		w.must(fmt.Sprintf("link set %s master %s up", w.port(n), w.name))
-		w.must(fmt.Sprintf("-n %s addr add %s/24 dev eth0", w.space(n), address(n)))
-		w.must(fmt.Sprintf("-n %s link set lo up", w.space(n)))
-		w.must(fmt.Sprintf("-n %s link set eth0 up", w.space(n)))
+		w.must(fmt.Sprintf("-n %s addr add %s/24 dev eth0", w.netns(n), address(n)))
+		w.must(fmt.Sprintf("-n %s link set lo up", w.netns(n)))
+		w.must(fmt.Sprintf("-n %s link set eth0 up", w.netns(n)))
 	}
 	w.must(fmt.Sprintf("link set %s up", w.name))
 	return w
 }
 
-// lose has all that one node sends to another lost, without anyone being told.
-func (w *network) lose(from, to int) {
+// drop silently discards all packets from one node to another.
+func (w *network) drop(from, to int) {
 	w.t.Helper()
-	w.must(fmt.Sprintf("-n %s neigh replace %s lladdr %s dev eth0 nud permanent", w.space(from), address(to), nowhere))
+	w.must(fmt.Sprintf("-n %s neigh replace %s lladdr %s dev eth0 nud permanent", w.netns(from), address(to), blackholeMAC))
 }
 
-// cut loses everything between node a and the others, both ways.
-func (w *network) cut(a int, others ...int) {
+// isolate drops all packets between node a and the others, in both directions.
+func (w *network) isolate(a int, others ...int) {
 	w.t.Helper()
 	for _, b := range others {
-		w.lose(a, b)
-		w.lose(b, a)
+		w.drop(a, b)
+		w.drop(b, a)
 	}
 }
 
-// heal ends all losses.
+// heal restores full connectivity.
 func (w *network) heal() {
 	for a := 1; a <= w.nodes; a++ {
 		for b := 1; b <= w.nodes; b++ {
 			if a != b {
-				w.try("-n", w.space(a), "neigh", "del", address(b), "dev", "eth0")
+				w.try("-n", w.netns(a), "neigh", "del", address(b), "dev", "eth0")
 			}
 		}
 	}
 }
 
-// limit gives every node a link of so many megabits a second each way.
+// limit caps every node's link at mbits Mbit/s in each direction.
 func (w *network) limit(mbits int) {
 	w.t.Helper()
 	testenv.NeedPrograms(w.t, "tc")
-	// Of each link both ends send through a token bucket, which lets through what a queue of 50 ms smooths.
+	// Both ends of each link send through a token bucket with a 50 ms queue.
 	shape := fmt.Sprintf("root tbf rate %dmbit burst 64kb latency 50ms", mbits)
 	for n := 1; n <= w.nodes; n++ {
-		for _, line := range []string{"-n " + w.space(n) + " qdisc add dev eth0 " + shape, "qdisc add dev " + w.port(n) + " " + shape} {
+		for _, line := range []string{"-n " + w.netns(n) + " qdisc add dev eth0 " + shape, "qdisc add dev " + w.port(n) + " " + shape} {
 			if out, err := exec.Command("tc", strings.Fields(line)...).CombinedOutput(); err != nil {
 				w.t.Fatalf("tc %s: %v: %s", line, err, out)
 			}
@@ -128,7 +129,8 @@ func (w *network) limit(mbits int) {
 	}
 }
 
-// startIn makes a cluster whose nodes are each in a namespace of the network, with settings that all have.
+// startIn starts a cluster with one node in each namespace of w. It applies settings to every
+// node's configuration.
 func startIn(t testing.TB, w *network, settings func(*node.Config)) *cluster {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "cluster")
@@ -158,17 +160,18 @@ func startIn(t testing.TB, w *network, settings func(*node.Config)) *cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The program is told its namespace by the name of its node's configuration.
+	// The wrapper script derives the namespace from the path of the node's configuration file.
 	script := filepath.Join(t.TempDir(), "dfs")
 	text := fmt.Sprintf("#!/bin/sh\nn=${3%%/node.toml}\nexec nsenter --net=/run/netns/%sn${n##*node} %s \"$@\"\n", w.name, binary)
 	if err := os.WriteFile(script, []byte(text), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	c := &cluster{t, dev, script}
-	c.endWithTest()
-	// Ports are free in the namespaces; that they cannot be bound here must not have them assigned anew.
+	c.registerCleanup()
+	// Bypass devcluster's Start: it would reassign the ports, because the addresses cannot be bound
+	// outside the namespaces.
 	for n := 1; n <= w.nodes; n++ {
-		c.begin(n)
+		c.launch(n)
 	}
 	for n := 1; n <= w.nodes; n++ {
 		c.awaitMembers(n, w.nodes)
@@ -176,8 +179,8 @@ func startIn(t testing.TB, w *network, settings func(*node.Config)) *cluster {
 	return c
 }
 
-// begin starts a node of a network without waiting for it.
-func (c *cluster) begin(n int) {
+// launch starts node n without waiting for it to serve.
+func (c *cluster) launch(n int) {
 	c.t.Helper()
 	m := c.Nodes[n-1]
 	log, err := os.Create(m.LogPath())

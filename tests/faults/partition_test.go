@@ -8,57 +8,58 @@ import (
 	"dfs/internal/node"
 )
 
-// Losses of the network: a majority goes on, who is cut off answers nothing stale, all agree afterwards.
+// During a partition the quorum makes progress and the isolated node serves nothing stale. After it
+// heals, all nodes agree.
 func TestPartitions(t *testing.T) {
 	w := newNetwork(t, size)
 	c := startIn(t, w, func(*node.Config) {})
 	for _, p := range []struct {
-		name    string
-		cut     func()
-		far     int // who may not be able to go on, 0 if that depends
-		through int // who must
+		name     string
+		cut      func()
+		minority int // node that must block, or 0 if either of two may be excluded
+		majority int // node that must make progress
 	}{
-		{"node 3 alone", func() { w.cut(3, 1, 2) }, 3, 1},
-		{"node 1 alone", func() { w.cut(1, 2, 3) }, 1, 2},
-		{"node 3 hears nobody", func() { w.lose(1, 3); w.lose(2, 3) }, 3, 1},
-		{"nobody hears node 1", func() { w.lose(1, 2); w.lose(1, 3) }, 1, 2},
-		{"node 1 does not reach node 3", func() { w.lose(1, 3) }, 0, 2},
-		{"nodes 1 and 3 apart, both with node 2", func() { w.cut(1, 3) }, 0, 2},
+		{"node 3 alone", func() { w.isolate(3, 1, 2) }, 3, 1},
+		{"node 1 alone", func() { w.isolate(1, 2, 3) }, 1, 2},
+		{"node 3 cannot receive", func() { w.drop(1, 3); w.drop(2, 3) }, 3, 1},
+		{"node 1 cannot send", func() { w.drop(1, 2); w.drop(1, 3) }, 1, 2},
+		{"node 1 does not reach node 3", func() { w.drop(1, 3) }, 0, 2},
+		{"nodes 1 and 3 reach only node 2", func() { w.isolate(1, 3) }, 0, 2},
 	} {
-		c.partition(w, p.name, p.cut, p.far, p.through)
+		c.partition(w, p.name, p.cut, p.minority, p.majority)
 	}
 }
 
-func (c *cluster) partition(w *network, name string, cut func(), far, through int) {
+func (c *cluster) partition(w *network, name string, cut func(), minority, majority int) {
 	t := c.t
 	t.Helper()
 	file := strings.ReplaceAll(name, " ", "-")
 	near, away := spawn(t, "calls"), spawn(t, "calls")
-	cutOff := max(far, 1)
-	near.must(t, call{Op: "create", Path: c.path(through, file)})
-	near.must(t, call{Op: "put", Path: c.path(through, file), Data: "old"})
+	cutOff := max(minority, 1)
+	near.must(t, call{Op: "create", Path: c.path(majority, file)})
+	near.must(t, call{Op: "put", Path: c.path(majority, file), Data: "old"})
 	away.must(t, call{Op: "get", Path: c.path(cutOff, file)})
 
 	began := monotonic()
 	cut()
 	var stall time.Duration
-	for time.Duration(monotonic()-began) < 2*suspicion {
-		put := near.must(t, call{Op: "put", Path: c.path(through, file), Data: "new"})
+	for time.Duration(monotonic()-began) < 2*failureTimeout {
+		put := near.must(t, call{Op: "put", Path: c.path(majority, file), Data: "new"})
 		stall = max(stall, time.Duration(put.End-put.Begin))
 	}
-	t.Logf("%s: node %d was held up for %v", name, through, stall)
-	get := away.later(call{Op: "get", Path: c.path(cutOff, file)})
+	t.Logf("%s: node %d stalled for %v", name, majority, stall)
+	get := away.doAsync(call{Op: "get", Path: c.path(cutOff, file)})
 	other := spawn(t, "calls")
-	made := other.later(call{Op: "create", Path: c.path(cutOff, file+"-made")})
-	for range 20 { // the majority is in use
-		near.must(t, call{Op: "put", Path: c.path(through, file), Data: "new"})
+	made := other.doAsync(call{Op: "create", Path: c.path(cutOff, file+"-made")})
+	for range 20 { // keep the quorum busy
+		near.must(t, call{Op: "put", Path: c.path(majority, file), Data: "new"})
 	}
-	if far != 0 {
+	if minority != 0 {
 		select {
 		case a := <-get:
-			t.Errorf("F2: %s: node %d answers %+v while it is cut off", name, far, a)
+			t.Errorf("F2: %s: isolated node %d served a read: %+v", name, minority, a)
 		case a := <-made:
-			t.Errorf("F2: %s: node %d makes a file while it is cut off: %+v", name, far, a)
+			t.Errorf("F2: %s: isolated node %d created a file: %+v", name, minority, a)
 		default:
 		}
 	}

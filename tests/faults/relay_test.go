@@ -15,7 +15,7 @@ import (
 	"dfs/tests/testenv"
 )
 
-// copyFile copies a file as a process of its own, for the test process touches no mount, and syncs it.
+// copyFile copies and syncs a file. It uses dd because the test process must not access mounts.
 func copyFile(from, to string) error {
 	if out, err := exec.Command("dd", "if="+from, "of="+to, "bs=1M", "conv=fsync").CombinedOutput(); err != nil {
 		return fmt.Errorf("dd of=%s: %w: %s", to, err, bytes.TrimSpace(out))
@@ -23,8 +23,8 @@ func copyFile(from, to string) error {
 	return nil
 }
 
-// noise makes a file of size bytes that are all different.
-func noise(t testing.TB, size int) (path string, content []byte) {
+// randomFile creates a file of size random bytes.
+func randomFile(t testing.TB, size int) (path string, content []byte) {
 	t.Helper()
 	rng := testenv.Rand(t)
 	for len(content) < size {
@@ -37,8 +37,8 @@ func noise(t testing.TB, size int) (path string, content []byte) {
 	return path, content
 }
 
-// F1 where large writes are relayed: a node that passes them on is killed in the middle, again and again. What was synced is
-// there, whole, at the others and at itself when it is back.
+// F1: a node is killed while it relays a large write. The synced file is intact on the survivors,
+// and on the relay after its restart.
 func TestRelayIsKilled(t *testing.T) {
 	dev, err := devcluster.Create(filepath.Join(t.TempDir(), "cluster"), devcluster.Options{Nodes: size, Shards: 4})
 	if err != nil {
@@ -55,9 +55,9 @@ func TestRelayIsKilled(t *testing.T) {
 		}
 	}
 	c := &cluster{t, dev, binary}
-	c.endWithTest()
+	c.registerCleanup()
 	c.restart(1, 2, 3)
-	from, content := noise(t, 12<<20+12345)
+	from, content := randomFile(t, 12<<20+12345)
 	for cycle := range 2 {
 		name, relay := fmt.Sprint("file", cycle), 2+cycle%2
 		done := make(chan error, 1)
@@ -69,20 +69,20 @@ func TestRelayIsKilled(t *testing.T) {
 		}
 		c.restart(relay)
 		for n := 1; n <= size; n++ {
-			if c.text(n, name) != string(content) {
-				t.Errorf("F1: node %d has another %s than was written", n, name)
+			if c.readFile(n, name) != string(content) {
+				t.Errorf("F1: node %d: %s has the wrong contents", n, name)
 			}
 		}
 	}
 }
 
-// How fast a large file goes to those who keep it, on links of 200 Mbit/s and on links that are as fast as this machine: with
-// the sender writing it to each of them, with them passing it on to each other, and with the node's own choice. Takes root.
+// BenchmarkRelay measures the replication throughput of a large file with relaying off, on and
+// automatic, on 200 Mbit/s and on unlimited links. It requires root.
 //
 //	go test ./tests/faults -run XXX -bench Relay -benchtime 3x
 func BenchmarkRelay(b *testing.B) {
 	const mib = 64
-	from, _ := noise(b, mib<<20)
+	from, _ := randomFile(b, mib<<20)
 	for _, links := range []struct {
 		nodes, mbits int // 0: no limit
 	}{{3, 200}, {5, 200}, {3, 0}} {

@@ -18,11 +18,11 @@ import (
 	"dfs/tests/testenv"
 )
 
-// secure is a cluster as dfs init and dfs join make it, whose nodes come and go.
+// secure is an authenticated cluster with dynamic membership, as created by dfs init and dfs join.
 type secure struct {
 	*cluster
 	dir    string
-	number int // of the last node made
+	number int // number of the most recently created node
 
 	settings func(*node.Config) // changes the configuration of each node
 }
@@ -40,7 +40,7 @@ func newSecure(t testing.TB, settings func(*node.Config)) *secure {
 		t.Fatal(err)
 	}
 	c.cluster = &cluster{t, dev, binary}
-	c.endWithTest()
+	c.registerCleanup()
 	c.restart(1)
 	for len(c.Nodes) < size {
 		c.grow()
@@ -48,7 +48,7 @@ func newSecure(t testing.TB, settings func(*node.Config)) *secure {
 	return c
 }
 
-// config is that of the next node.
+// config returns the configuration for the next node.
 func (c *secure) config(t testing.TB) node.Config {
 	c.number++
 	mount := filepath.Join(c.dir, "mnt"+strconv.Itoa(c.number))
@@ -62,7 +62,7 @@ func (c *secure) config(t testing.TB) node.Config {
 
 func noSettings(*node.Config) {}
 
-// add puts the configuration of a node where package devcluster reads it.
+// add writes a node's configuration to the path where devcluster expects it.
 func (c *secure) add(t testing.TB, made *membership.Created) *devcluster.Node {
 	n := &devcluster.Node{N: c.number, Dir: filepath.Dir(made.Config.Data), Config: made.Config}
 	config, err := datadir.ReadConfig(filepath.Join(made.Config.Data, datadir.ConfigName))
@@ -80,7 +80,7 @@ func (c *secure) add(t testing.TB, made *membership.Created) *devcluster.Node {
 	return n
 }
 
-// grow has one more node join and serve.
+// grow adds a node and waits until it serves.
 func (c *secure) grow() {
 	c.t.Helper()
 	c.Nodes = append(c.Nodes, c.join(0))
@@ -88,15 +88,15 @@ func (c *secure) grow() {
 	c.awaitMembers(len(c.Nodes), len(c.Nodes))
 }
 
-// join makes a node with a token of the first one: a new one, or another in the place of one that is gone for good. It does
-// not start it.
+// join creates a node with a token from node 1, but does not start it. If replace is not 0, the new
+// node replaces that permanently failed node.
 func (c *secure) join(replace ids.NodeID) *devcluster.Node {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	var got control.Response
 	var err error
-	waitFor(c.t, fmt.Sprintf("the end of node %d to be known", replace), func() bool {
+	waitFor(c.t, fmt.Sprintf("the failure of node %d to be detected", replace), func() bool {
 		got, err = control.Ask(ctx, c.Nodes[0].Config.Data, control.Request{Command: control.CommandToken, Lifetime: 600, Node: replace})
 		return replace == 0 || errs.KindOf(err) != errs.Busy
 	})
@@ -110,8 +110,8 @@ func (c *secure) join(replace ids.NodeID) *devcluster.Node {
 	return c.add(c.t, made)
 }
 
-// trim has the last nodes leave until so many are left.
-func (c *secure) trim(left int) {
+// shrinkTo decommissions the newest nodes until the given number remain.
+func (c *secure) shrinkTo(left int) {
 	c.t.Helper()
 	for len(c.Nodes) > left {
 		c.leave()
@@ -119,17 +119,17 @@ func (c *secure) trim(left int) {
 	}
 }
 
-// leave has the last node leave.
+// leave decommissions the newest node.
 func (c *secure) leave() {
 	c.t.Helper()
-	c.left(c.leaving())
+	c.awaitLeave(c.startLeave())
 }
 
-// leaving has the last node hand over what it keeps and leave; left is to be called with what it returns.
-func (c *secure) leaving() <-chan error {
+// startLeave starts decommissioning the newest node. Pass the result to awaitLeave.
+func (c *secure) startLeave() <-chan error {
 	data, ended := c.Nodes[len(c.Nodes)-1].Config.Data, make(chan error, 1)
 	go func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 		defer cancel()
 		resp, err := control.Response{Moving: true}, error(nil)
 		for resp.Moving && err == nil {
@@ -140,8 +140,8 @@ func (c *secure) leaving() <-chan error {
 	return ended
 }
 
-// left waits until the last node has left.
-func (c *secure) left(ended <-chan error) {
+// awaitLeave waits until the newest node has left.
+func (c *secure) awaitLeave(ended <-chan error) {
 	c.t.Helper()
 	if err := <-ended; err != nil {
 		c.t.Fatal(err)

@@ -1,31 +1,35 @@
-// Package mutants tests the tests: it puts known bugs into the source, one at a time, and checks that a test
-// fails. Without it a green simulation would say little.
+// Package mutants implements mutation testing: it injects known bugs, one at a time, and checks
+// that a test fails for each. This shows that the simulator and the other tests can detect real
+// bugs.
 //
-// A mutant is a replacement of some text by another within a function, or within two. Each function that has mutants
-// is compiled with a copy of itself for each of them, and begins by asking which one is alive (weave.go); a variable of
-// the environment says so. So all mutants are in one binary for each package of tests, which is compiled once, with
-// -overlay: the tree stays as it is. The table in table.go says which tests must catch a mutant: most often the
-// simulation, else those of a package.
+// A mutant is one or more text replacements inside function bodies. Each affected function is
+// compiled with one mutated copy per mutant, and dispatches to the copy selected by DFS_MUTANT
+// (weave.go). Each test package is therefore compiled only once, with -overlay, and the source tree
+// is never modified. The table (table.go) names the tests that must catch each mutant, usually the
+// simulator.
 //
 //	make mutants
 //	go test ./tests/mutants -run 'TestMutantsAreCaught/trim' -v -args -all
 //
-// To write one: take a line that a promise rests on, and an edit of it that somebody could make by mistake;
-// one("name in words", simulation, "path/file.go", "old text", "new text"). The old text must occur once in
-// the file: take in as much of the line, or of the next one with its \n and tabs, as makes it so. The new text
-// must compile: a variable that is used no more becomes "_ = name". Several edits that are one bug together,
-// as when two defences cover the same hole, go into one mutant. Run it; if it survives 400 seeds, ask which
-// history would show it, and teach tests/sim/faults.go or the program to make that history more often. A bug
-// that needs bytes which no healthy cluster makes belongs to a test of its package: "./versionlog TestTorn".
+// To add a mutant, pick a line that a guarantee depends on and a plausible mistake in it:
 //
-// When the code has changed so that an old text is gone (TestTableFitsTheCode says so, in any `go test`), write
-// the mutant anew for the new code; when it survives because it is no bug any more, say why in the commit that
+//	one("what the bug does", simulation, "path/file.go", "old text", "new text")
+//
+// The old text must occur exactly once in the file; extend it, across lines if necessary, until it
+// does. The new text must compile, so write "_ = name" for a variable that becomes unused. If two
+// safeguards cover the same case, disable both in one mutant. If the mutant survives 400 seeds,
+// work out which history would expose it, and make the faults or the workload of tests/sim produce
+// that history more often. If it needs input that no healthy cluster produces, assign it to a unit
+// test, as in "./versionlog TestTorn".
+//
+// TestTableFitsTheCode runs in every `go test` and fails when an old text no longer matches.
+// Rewrite the mutant for the new code. If it is no longer a bug, explain why in the commit that
 // removes it.
 //
 // Invariants
 //
-//	MU1  every old text is found exactly once in its file, and the mutant compiles.
-//	MU2  every mutant is caught: a test says what is wrong. A timeout, a build that fails or a process that is
-//	     killed is none.
-//	MU3  without a mutant the same tests pass.
+//	MU1  Every old text occurs exactly once in its file, and the mutant compiles.
+//	MU2  Every mutant causes a test failure. Timeouts, build failures and killed processes do not
+//	     count.
+//	MU3  The same tests pass with no mutant active.
 package mutants

@@ -20,10 +20,10 @@ import (
 
 var (
 	allFlag   = flag.Bool("all", false, "run the tests against every mutant, which takes minutes")
-	seedsFlag = flag.String("seeds", "400", "how many seeds the simulation has to catch one")
+	seedsFlag = flag.String("seeds", "400", "number of simulator seeds to try per mutant")
 )
 
-// root is the top of the tree.
+// root returns the repository root.
 func root(t *testing.T) string {
 	t.Helper()
 	dir, err := filepath.Abs("../..")
@@ -33,7 +33,8 @@ func root(t *testing.T) string {
 	return dir
 }
 
-// weave returns the texts of all files that have mutants, by path below root, with the mutants that are numbered from 1.
+// weave returns the instrumented source of every file that has mutants, keyed by relative path.
+// Mutants are numbered from 1.
 func weave(t *testing.T, mutants []mutant) map[string]string {
 	t.Helper()
 	sources, out := map[string]*source{}, map[string]string{}
@@ -63,8 +64,8 @@ func weave(t *testing.T, mutants []mutant) map[string]string {
 	return out
 }
 
-// build compiles the tests of each package that catches mutants, with all mutants in them, and returns the directory of
-// the binaries.
+// build compiles an instrumented test binary for each package that the table names, and returns the
+// directory of the binaries.
 func build(t *testing.T) string {
 	t.Helper()
 	dir, replace := t.TempDir(), map[string]string{}
@@ -95,13 +96,13 @@ func build(t *testing.T) string {
 		cmd := exec.Command("go", "test", "-c", "-vet=off", "-ldflags=-s -w", "-overlay", overlay, "-o", name, pkg)
 		cmd.Dir = root(t)
 		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("MU1: %s does not compile with the mutants in it (mutantN is the N-th of the table): %v\n%s", pkg, err, out)
+			t.Fatalf("MU1: instrumented %s does not compile (mutantN is table entry N): %v\n%s", pkg, err, out)
 		}
 	}
 	return dir
 }
 
-// tests returns the package and the pattern of the tests by.
+// tests converts a mutant's by field to a package and a -run pattern.
 func tests(by string) (pkg, pattern string) {
 	if by == simulation || by == copies {
 		return "./tests/sim", "TestSim$"
@@ -110,13 +111,14 @@ func tests(by string) (pkg, pattern string) {
 	return pkg, pattern
 }
 
-// binary is where the compiled tests of a package are.
+// binary returns the path of a package's test binary.
 func binary(dir, pkg string) string {
 	return filepath.Join(dir, strings.ReplaceAll(path.Clean(pkg), "/", "_")+".test")
 }
 
-// run runs the tests by with a mutant alive, or none, and returns what they said. One processor each: there are as many
-// at once as there are processors, and the simulation meets its seeds in their order.
+// run runs the tests named by by with the given mutant active (0 for none), and returns their
+// output and duration. It sets GOMAXPROCS=1 because mutants already run in parallel, and so that
+// the simulator tries its seeds in order.
 func run(t *testing.T, dir, by string, number int, seeds string) (string, time.Duration, error) {
 	pkg, pattern := tests(by)
 	args := []string{"-test.run", pattern, "-test.timeout=15m", "-test.failfast"}
@@ -124,7 +126,7 @@ func run(t *testing.T, dir, by string, number int, seeds string) (string, time.D
 	case simulation:
 		args = append(args, "-seeds="+seeds, "-stop")
 	case copies:
-		args = append(args, "-seeds="+seeds+"0", "-with=copies", "-stop") // one in seven of them
+		args = append(args, "-seeds="+seeds+"0", "-with=copies", "-stop") // one seed in seven qualifies
 	}
 	cmd := exec.Command(binary(dir, pkg), args...)
 	cmd.Dir = filepath.Join(root(t), pkg)
@@ -134,7 +136,7 @@ func run(t *testing.T, dir, by string, number int, seeds string) (string, time.D
 	return string(out), time.Since(began).Round(time.Second / 10), err
 }
 
-// MU1: the table fits the code.
+// MU1: every mutant has a unique name and applies to the current source.
 func TestTableFitsTheCode(t *testing.T) {
 	names := map[string]bool{}
 	for _, m := range table {
@@ -146,7 +148,7 @@ func TestTableFitsTheCode(t *testing.T) {
 	weave(t, table)
 }
 
-// MU1: a mutant is a copy of its function, whatever that looks like.
+// MU1: weaving handles generic receivers and unnamed, blank and variadic parameters.
 func TestWeave(t *testing.T) {
 	const text = "package p\n\nfunc (*T[K]) f(a, _ int, more ...string) (n int) {\n\treturn a\n}\n\nfunc g(T) {\n\tpanic(1)\n}\n"
 	s, err := parse("p.go", text)
@@ -159,7 +161,7 @@ func TestWeave(t *testing.T) {
 		}
 	}
 	if s.add(4, edit{"p.go", "package p", "package q"}) == nil || s.add(5, edit{"p.go", "func", ""}) == nil {
-		t.Error("MU1: an edit outside of a function, or of a text that is there twice, is taken")
+		t.Error("MU1: accepted an edit that is ambiguous or outside a function")
 	}
 	const want = `package p; import alive_ "dfs/tests/mutants/alive"
 
@@ -191,13 +193,14 @@ var (
 	testThatFailed = regexp.MustCompile(`(?m)^\s*--- FAIL: (\S+)`)
 )
 
-// verdict says what caught a mutant, or why nothing did.
+// verdict parses test output. It returns the seed, test or panic that caught the mutant, or else
+// the reason why it does not count as caught.
 func verdict(text string, err error) (by, problem string) {
 	switch {
 	case strings.Contains(text, "panic: test timed out"):
 		return "", "MU2: no test failed in time"
 	case err == nil:
-		return "", "MU2: it survives"
+		return "", "MU2: mutant survived"
 	}
 	if f := seedThatFailed.FindStringSubmatch(text); f != nil {
 		return "seed " + f[1] + ": " + f[2], ""
@@ -212,7 +215,7 @@ func verdict(text string, err error) (by, problem string) {
 	return "", "MU2: the tests did not run:\n" + text
 }
 
-// A verdict is what a test said: never a build that failed, a time that was up or a process that was killed.
+// MU2: only a test failure or panic counts, not a usage error, a timeout or a killed process.
 func TestVerdict(t *testing.T) {
 	failed := exec.ErrNotFound
 	for text, caught := range map[string]bool{
@@ -220,25 +223,26 @@ func TestVerdict(t *testing.T) {
 		"panic: test timed out after 5m0s\n--- FAIL: TestA":    false,
 		"signal: killed\nFAIL\tdfs/tests/sim\t9s":              false,
 		"--- FAIL: TestA (0.1s)\n    --- FAIL: TestA/7 (0.0s)": true,
-		"panic: V1: what must not be\n\ngoroutine 1":           true,
+		"panic: V1: invariant violated\n\ngoroutine 1":         true,
 		"seed 7, after 1s of virtual time:\nW1: no":            true,
 	} {
 		if by, problem := verdict(text, failed); (by != "") != caught || (problem == "") != caught {
-			t.Errorf("of %q the verdict is %q, %q", text, by, problem)
+			t.Errorf("verdict(%q) = %q, %q", text, by, problem)
 		}
 	}
 	if by, problem := verdict("ok", nil); by != "" || problem == "" {
-		t.Errorf("tests that pass catch something: %q", by)
+		t.Errorf("passing run counted as caught by %q", by)
 	}
 }
 
-// line is a row of the table that a run prints.
+// line is one row of the final report.
 type line struct {
 	name, by, caught string
 	took             time.Duration
 }
 
-// MU2: each mutant is caught by those who must. MU3: without a bug the tests pass; else everything would count as caught.
+// MU2: each mutant is caught by its designated tests. MU3: those tests pass without a mutant;
+// otherwise every mutant would count as caught.
 func TestMutantsAreCaught(t *testing.T) {
 	if !*allFlag {
 		t.Skip("this takes minutes: make mutants")
@@ -259,10 +263,10 @@ func TestMutantsAreCaught(t *testing.T) {
 	for i, m := range table {
 		if !done[m.by] {
 			done[m.by] = true
-			t.Run("none by "+m.by, func(t *testing.T) {
+			t.Run("baseline "+m.by, func(t *testing.T) {
 				t.Parallel()
 				if out, _, err := run(t, dir, m.by, 0, "50"); err != nil {
-					t.Errorf("MU3: fails as it is: %v\n%s", err, out)
+					t.Errorf("MU3: tests fail without a mutant: %v\n%s", err, out)
 				}
 			})
 		}

@@ -2,31 +2,31 @@ package mutants
 
 import "slices"
 
-// mutant is a bug.
+// mutant is a deliberately injected bug.
 type mutant struct {
 	name  string
-	by    string // who catches it: simulation, copies, or a package and a pattern of its tests
+	by    string // tests that must catch it: simulation, copies, or "PACKAGE PATTERN"
 	edits []edit
 }
 
 // edit replaces a text that occurs once in a file.
 type edit struct{ file, old, new string }
 
-// simulation stands for the seeds of tests/sim, copies for those in which nodes get a copy of the state.
+// Values of mutant.by that select tests/sim: all seeds, or only those with state transfers.
 const (
 	simulation = "simulation"
 	copies     = "copies"
 )
 
-// one makes a mutant of a single edit.
+// one returns a mutant with a single edit.
 func one(name, by, file, old, new string) mutant {
 	return mutant{name, by, []edit{{file, old, new}}}
 }
 
-// table holds all mutants; those of the change of views have a file of their own.
+// table holds all mutants.
 var table = slices.Concat(engine, membership, sweeping, budgets)
 
-// engine holds what is not of views.
+// engine holds the mutants that belong to none of the more specific lists.
 var engine = []mutant{
 	// Order and stability.
 	one("deliver unstable messages", simulation, "multicast/deliver.go",

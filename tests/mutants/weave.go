@@ -10,10 +10,12 @@ import (
 	"strings"
 )
 
-// switchPath is the package, existing only while tests are compiled, that says which mutant is alive.
+// switchPath is the import path of the package that selects the active mutant. It exists only in
+// the build overlay.
 const switchPath = "dfs/tests/mutants/alive"
 
-// switchSource is its text. The number of a mutant is its place in the table, from 1; with 0 nothing is wrong.
+// switchSource is the source of the package at switchPath. A mutant's number is its position in the
+// table, starting at 1; 0 selects the original code.
 const switchSource = `package alive
 
 import (
@@ -21,17 +23,17 @@ import (
 	"strconv"
 )
 
-// Mutant is the number of the mutant that is alive.
+// Mutant is the number of the active mutant.
 var Mutant, _ = strconv.Atoi(os.Getenv("DFS_MUTANT"))
 `
 
-// patch is a change of a file's text: what is put in place of the bytes from one offset to another.
+// patch replaces a byte range of a file.
 type patch struct {
 	from, to int
 	text     string
 }
 
-// apply returns text with the patches, which do not overlap.
+// apply applies the patches to text. They must not overlap.
 func apply(text string, patches []patch) string {
 	slices.SortStableFunc(patches, func(a, b patch) int { return a.from - b.from })
 	var b strings.Builder
@@ -45,7 +47,7 @@ func apply(text string, patches []patch) string {
 	return b.String()
 }
 
-// source is one file of the program and the mutants in it.
+// source is a parsed source file and its mutants.
 type source struct {
 	text    string
 	fset    *token.FileSet
@@ -62,10 +64,10 @@ func parse(path, text string) (*source, error) {
 
 func (s *source) offset(p token.Pos) int { return s.fset.Position(p).Offset }
 
-// add notes an edit of mutant number n. It must lie within the body of one function.
+// add records an edit of mutant n. The edit must lie within one function body.
 func (s *source) add(n int, e edit) error {
 	if count := strings.Count(s.text, e.old); count != 1 {
-		return fmt.Errorf("MU1: %s has this %d times, it must be there once: %q", e.file, count, e.old)
+		return fmt.Errorf("MU1: %s contains the old text %d times, want once: %q", e.file, count, e.old)
 	}
 	p := patch{text: e.new}
 	p.from = strings.Index(s.text, e.old)
@@ -81,11 +83,11 @@ func (s *source) add(n int, e edit) error {
 		s.mutants[f][n] = append(s.mutants[f][n], p)
 		return nil
 	}
-	return fmt.Errorf("MU1: in %s this is not within the body of one function: %q", e.file, e.old)
+	return fmt.Errorf("MU1: %s: the old text is not inside one function body: %q", e.file, e.old)
 }
 
-// weave returns the text of the file in which each function that has mutants begins by asking which one is alive, and
-// goes on in a copy of itself that has the bug.
+// weave returns the instrumented file, in which each function that has mutants starts by
+// dispatching to the copy for the active mutant.
 func (s *source) weave() (string, error) {
 	var patches []patch
 	var copies strings.Builder
@@ -127,7 +129,7 @@ func (s *source) weave() (string, error) {
 	return text, err
 }
 
-// part is the text of a function with patches, which are in offsets of the file.
+// part returns the source of f with the patches applied. Their offsets are relative to the file.
 func (s *source) part(f *ast.FuncDecl, patches []patch) string {
 	from, to := s.offset(f.Type.Pos()), s.offset(f.End())
 	for i := range patches {
@@ -137,8 +139,8 @@ func (s *source) part(f *ast.FuncDecl, patches []patch) string {
 	return apply(s.text[from:to], patches)
 }
 
-// signature returns the patches that give every parameter a name, and the call of the function by these names, with a
-// zero byte in the place of its own.
+// signature returns patches that name every parameter of f, and a call expression that forwards
+// those parameters. A NUL byte in the call stands for the function's name.
 func (s *source) signature(f *ast.FuncDecl) (patches []patch, call string) {
 	unnamed := 0
 	name := func() string { unnamed++; return "arg" + strconv.Itoa(unnamed) + "_" }

@@ -11,7 +11,7 @@ import (
 
 func itoa(n int) string { return strconv.Itoa(n) }
 
-// row is one package of the floor plan.
+// row is one package in the floor plan, the table of layers in ARCHITECTURE.md.
 type row struct {
 	floor, line int
 	pkg         string
@@ -52,7 +52,7 @@ func table(t *testing.T, header ...string) [][]string {
 
 var quoted = regexp.MustCompile("`([^`]+)`")
 
-// names returns what stands in backquotes.
+// names returns the backquoted strings in cell.
 func names(cell string) []string {
 	var all []string
 	for _, m := range quoted.FindAllStringSubmatch(cell, -1) {
@@ -61,7 +61,7 @@ func names(cell string) []string {
 	return all
 }
 
-// floorPlan reads the floor plan.
+// floorPlan parses the floor plan and returns its rows by package.
 func floorPlan(t *testing.T) map[string]*row {
 	t.Helper()
 	plan := map[string]*row{}
@@ -83,8 +83,8 @@ func floorPlan(t *testing.T) map[string]*row {
 	return plan
 }
 
-// P1: the plan itself goes downward: to a lower floor or, on the same floor, to a row above.
-func TestFloorPlanGoesDown(t *testing.T) {
+// P1: every allowed import points to a lower floor, or to an earlier row of the same floor.
+func TestFloorPlanIsLayered(t *testing.T) {
 	plan := floorPlan(t)
 	for _, r := range plan {
 		for name := range r.imports {
@@ -93,19 +93,19 @@ func TestFloorPlanGoesDown(t *testing.T) {
 			case to == nil:
 				t.Errorf("P1: %s may import %s, which has no row", r.pkg, name)
 			case to.floor > r.floor, to.floor == r.floor && to.line >= r.line:
-				t.Errorf("P1: %s (floor %d) may import %s (floor %d): that is not downward", r.pkg, r.floor, name, to.floor)
+				t.Errorf("P1: %s (floor %d) may import %s (floor %d), which violates the layering", r.pkg, r.floor, name, to.floor)
 			}
 		}
 	}
 }
 
-// P1: the tree follows the plan, and the plan says no more than the tree does.
+// P1: the floor plan matches the import graph exactly.
 func TestImportsFollowFloorPlan(t *testing.T) {
 	plan := floorPlan(t)
 	seen := map[string]bool{}
 	for _, p := range packages(t) {
 		if strings.HasPrefix(p.short(), "tests/") {
-			continue // tests look at everything
+			continue // tests may import any package
 		}
 		r := plan[p.short()]
 		seen[p.short()] = true
@@ -126,18 +126,18 @@ func TestImportsFollowFloorPlan(t *testing.T) {
 		}
 		for name := range r.imports {
 			if !used[name] {
-				t.Errorf("P1: the floor plan lets %s import %s, but it does not: take it out", r.pkg, name)
+				t.Errorf("P1: the floor plan lets %s import %s, but the import is unused: remove it", r.pkg, name)
 			}
 		}
 	}
 	for name := range plan {
 		if !seen[name] {
-			t.Errorf("P1: the floor plan has a row for %s, which is not there", name)
+			t.Errorf("P1: the floor plan has a row for %s, which does not exist", name)
 		}
 	}
 }
 
-// P1: nobody imports tests, and main is not imported.
+// P1: production code imports nothing under tests/.
 func TestNothingImportsTests(t *testing.T) {
 	for _, p := range packages(t) {
 		for _, imp := range p.Imports {
@@ -148,8 +148,8 @@ func TestNothingImportsTests(t *testing.T) {
 	}
 }
 
-// P2: third-party modules are used where their row says, and each row is in use.
-func TestDependenciesAreDefended(t *testing.T) {
+// P2: the dependency table matches the third-party imports exactly, and justifies each module.
+func TestDependenciesAreJustified(t *testing.T) {
 	type dep struct{ where, seen map[string]bool }
 	deps := map[string]*dep{}
 	for _, cells := range table(t, "module", "used by", "why") {
@@ -161,7 +161,7 @@ func TestDependenciesAreDefended(t *testing.T) {
 			deps[name] = d
 		}
 		if len(cells[2]) < 20 {
-			t.Errorf("P2: %s needs a defence", cells[0])
+			t.Errorf("P2: %s needs a justification", cells[0])
 		}
 	}
 	check := func(p *pkg, imports []string) {
@@ -199,7 +199,7 @@ func TestDependenciesAreDefended(t *testing.T) {
 	}
 }
 
-// The files that ARCHITECTURE.md sends its reader to are there.
+// Every Go file that ARCHITECTURE.md mentions exists.
 func TestArchitectureNamesRealFiles(t *testing.T) {
 	text, err := os.ReadFile(filepath.Join(root(t), "ARCHITECTURE.md"))
 	if err != nil {

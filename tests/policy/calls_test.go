@@ -18,11 +18,11 @@ func eachSource(t *testing.T, fn func(s *source)) {
 	}
 }
 
-// P5: errors have kinds; their text is for people.
-func TestNobodyDecidesOnErrorText(t *testing.T) {
+// P5: code branches on an error's kind, never on its text.
+func TestNoBranchingOnErrorText(t *testing.T) {
 	eachSource(t, func(s *source) {
 		if s.test {
-			return // a test may check what a user reads
+			return // tests may check user-facing messages
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {
 			switch n := n.(type) {
@@ -59,8 +59,8 @@ func isErrorText(e ast.Expr) bool {
 	return ok && sel.Sel.Name == "Error"
 }
 
-// P5: a library returns its errors; the command line decides what becomes of the process.
-func TestOnlyTheCommandLineEndsTheProcess(t *testing.T) {
+// P5: libraries return errors. Only commands exit the process or print to stdout.
+func TestOnlyCommandsExit(t *testing.T) {
 	eachSource(t, func(s *source) {
 		if strings.HasPrefix(s.path, "cmd/") {
 			return
@@ -69,7 +69,7 @@ func TestOnlyTheCommandLineEndsTheProcess(t *testing.T) {
 			t.Errorf("P5: %s uses package log (%s): log through the slog.Logger you were given", s.at(sel), sel.Sel.Name)
 		})
 		if s.test {
-			return // TestMain ends its process
+			return // TestMain calls os.Exit
 		}
 		s.uses("os", func(sel *ast.SelectorExpr) {
 			if sel.Sel.Name == "Exit" {
@@ -86,16 +86,16 @@ func TestOnlyTheCommandLineEndsTheProcess(t *testing.T) {
 	})
 }
 
-// tricks says which packages may touch memory behind the compiler's back, or call the kernel directly.
-var tricks = map[string][]string{
+// restrictedImports maps each low-level package to the packages that may import it.
+var restrictedImports = map[string][]string{
 	"unsafe":  {"internal/fabric", "internal/fabric/tcp", "internal/fabric/verbs", "nvm", "sst", "fusefs", "internal/sched", "internal/watchdog"},
 	"syscall": {"internal/fabric/tcp", "internal/fabric/verbs", "nvm", "fusefs", "internal/node", "internal/devcluster", "internal/control", "cmd/dfs", "internal/sched", "internal/watchdog"},
 }
 
-// P5: unsafe and system calls have their places.
-func TestMemoryTricksHaveTheirPlaces(t *testing.T) {
+// P5: only the listed packages import unsafe and syscall.
+func TestRestrictedImports(t *testing.T) {
 	eachSource(t, func(s *source) {
-		for path, places := range tricks {
+		for path, places := range restrictedImports {
 			if !s.test && !strings.HasPrefix(s.path, "tests/") && s.imported(path) != "" && !slices.Contains(places, s.pkg.short()) {
 				t.Errorf("P5: %s imports %s", s.path, path)
 			}

@@ -10,17 +10,17 @@ import (
 	"testing"
 )
 
-// invariant matches a numbered line under the heading.
+// invariant matches the first line of a numbered invariant.
 var invariant = regexp.MustCompile(`(?m)^\s*([A-Z]{1,2}[0-9]{1,2})  `)
 
-// heading is the line above them.
+// heading matches the heading of the list of invariants.
 var heading = regexp.MustCompile(`(?m)^// (# )?Invariants`)
 
-// P4: every package says what it is and what always holds in it.
+// P4: every package documents its purpose and invariants.
 func TestEveryPackageHasADoc(t *testing.T) {
 	for _, p := range packages(t) {
 		if p.Name == "main" {
-			continue // the command line explains itself with --help
+			continue // commands are documented by --help
 		}
 		if strings.HasSuffix(p.Name, "test") && !strings.HasPrefix(p.short(), "tests/") {
 			continue // a conformance suite tests the invariants of another package
@@ -50,8 +50,7 @@ func invariants(doc string) []string {
 	return numbers
 }
 
-// P4: a number that no test cites is a promise that nobody checks. Tests of the package, of packages below it,
-// and those in tests/ count.
+// P4: every invariant is cited by a test in its package, in a subpackage or under tests/.
 func TestEveryInvariantIsCitedByATest(t *testing.T) {
 	all := packages(t)
 	cited := func(p *pkg, number string) bool {
@@ -82,7 +81,7 @@ func TestEveryInvariantIsCitedByATest(t *testing.T) {
 	for _, p := range all {
 		text, err := os.ReadFile(filepath.Join(p.Dir, "doc.go"))
 		if err != nil || strings.HasPrefix(p.short(), "tests/") {
-			continue // a test keeps its own rules
+			continue // test packages are exempt
 		}
 		for _, number := range invariants(string(text)) {
 			if !cited(p, number) {
@@ -92,7 +91,7 @@ func TestEveryInvariantIsCitedByATest(t *testing.T) {
 	}
 }
 
-// goldenCites reports whether a golden script below dir has the word.
+// goldenCites reports whether a golden script under dir matches word.
 func goldenCites(dir string, word *regexp.Regexp) bool {
 	found := false
 	filepath.WalkDir(dir, func(name string, d os.DirEntry, err error) error {
@@ -105,20 +104,20 @@ func goldenCites(dir string, word *regexp.Regexp) bool {
 	return found
 }
 
-// A name says what it is: these say nothing.
+// vague lists package names that do not describe their contents.
 var vague = []string{"util", "utils", "common", "helper", "helpers", "misc", "types", "base", "shared", "lib"}
 
-func TestPackagesHaveNames(t *testing.T) {
+func TestPackageNamesAreSpecific(t *testing.T) {
 	for _, p := range packages(t) {
 		for part := range strings.SplitSeq(p.short(), "/") {
 			if slices.Contains(vague, part) {
-				t.Errorf("package %s: the name %q says nothing about what is in it", p.short(), part)
+				t.Errorf("package %s: the name %q is too vague", p.short(), part)
 			}
 		}
 	}
 }
 
-// The tour of the README is what scripts/demo prints, so it has the same commands.
+// The tour in the README has the same commands as scripts/demo.
 func TestReadmeShowsTheDemo(t *testing.T) {
 	commands := func(name string, line *regexp.Regexp) (found []string) {
 		text, err := os.ReadFile(filepath.Join(root(t), name))

@@ -19,7 +19,7 @@ import (
 // module is the prefix of our own import paths.
 const module = "dfs/"
 
-// pkg is what `go list` tells about one package.
+// pkg is the output of `go list` for one package.
 type pkg struct {
 	ImportPath   string
 	Name         string
@@ -33,10 +33,10 @@ type pkg struct {
 	XTestImports []string
 }
 
-// short is the path inside of the module.
+// short returns the import path relative to the module.
 func (p *pkg) short() string { return strings.TrimPrefix(p.ImportPath, module) }
 
-// root is the top of the tree: two directories above this package.
+// root returns the repository root.
 func root(t *testing.T) string {
 	t.Helper()
 	dir, err := filepath.Abs("../..")
@@ -90,13 +90,13 @@ func goList(dir string) ([]*pkg, error) {
 // source is one parsed file.
 type source struct {
 	pkg  *pkg
-	path string // from the root of the tree
+	path string // relative to the repository root
 	test bool
 	fset *token.FileSet
 	file *ast.File
 }
 
-// at prints where a node of the file stands.
+// at returns the position of n as file:line.
 func (s *source) at(n ast.Node) string {
 	pos := s.fset.Position(n.Pos())
 	return s.path + ":" + itoa(pos.Line)
@@ -123,7 +123,7 @@ func sources(t *testing.T, p *pkg) []*source {
 	return all
 }
 
-// imported returns the name under which the file uses the package of the path, or "".
+// imported returns the file's local name for the import path, or "" if it is not imported.
 func (s *source) imported(path string) string {
 	for _, imp := range s.file.Imports {
 		if strings.Trim(imp.Path.Value, `"`) != path {
@@ -137,7 +137,7 @@ func (s *source) imported(path string) string {
 	return ""
 }
 
-// uses calls fn for each selector NAME.what on the imported package of the path.
+// uses calls fn for each reference to a member of the package with the given import path.
 func (s *source) uses(path string, fn func(sel *ast.SelectorExpr)) {
 	name := s.imported(path)
 	if name == "" {

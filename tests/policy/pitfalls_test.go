@@ -9,12 +9,12 @@ import (
 )
 
 var (
-	pitfall = regexp.MustCompile(`(?m)^\| ([0-9]+) \|.*$`)
-	aTest   = regexp.MustCompile("`([a-z/]+) ((?:Test|Fuzz)[A-Za-z]*)`")
-	aMutant = regexp.MustCompile(`"([^"]+)"`)
+	pitfall   = regexp.MustCompile(`(?m)^\| ([0-9]+) \|.*$`)
+	testRef   = regexp.MustCompile("`([a-z/]+) ((?:Test|Fuzz)[A-Za-z]*)`")
+	mutantRef = regexp.MustCompile(`"([^"]+)"`)
 )
 
-// P7: every known mistake names the tests that would show it, and they exist.
+// P7: every pitfall names tests that would detect it, and those tests and mutants exist.
 func TestPitfallsHaveTests(t *testing.T) {
 	read := func(path string) string {
 		text, err := os.ReadFile(path)
@@ -39,7 +39,7 @@ func TestPitfallsHaveTests(t *testing.T) {
 		t.Errorf("P7: docs/pitfalls.md has %d rows, want 35", len(rows))
 	}
 	for i, m := range rows {
-		row, tests := m[0], aTest.FindAllStringSubmatch(m[0], -1)
+		row, tests := m[0], testRef.FindAllStringSubmatch(m[0], -1)
 		if m[1] != itoa(i+1) {
 			t.Errorf("P7: row %d is numbered %s", i+1, m[1])
 		}
@@ -48,12 +48,12 @@ func TestPitfallsHaveTests(t *testing.T) {
 		}
 		for _, c := range tests {
 			if !strings.Contains(all(c[1]+"/*_test.go"), "func "+c[2]+"(") {
-				t.Errorf("P7: row %s names %s of %s, which is not there", m[1], c[2], c[1])
+				t.Errorf("P7: row %s names %s in %s, which does not exist", m[1], c[2], c[1])
 			}
 		}
-		for _, c := range aMutant.FindAllStringSubmatch(row, -1) {
+		for _, c := range mutantRef.FindAllStringSubmatch(row, -1) {
 			if !strings.Contains(mutants, `"`+c[1]+`"`) {
-				t.Errorf("P7: row %s names the mutant %q, which is not there", m[1], c[1])
+				t.Errorf("P7: row %s names the mutant %q, which does not exist", m[1], c[1])
 			}
 		}
 	}

@@ -8,25 +8,25 @@ import (
 	"testing"
 )
 
-// pure lists the cores. Nothing leaves this list.
+// pure lists the deterministic core packages. Do not remove entries.
 var pure = []string{"internal/ids", "internal/errs", "internal/hlc", "internal/codec", "versionlog/record", "internal/retention", "sst", "multicast", "views", "namespace", "internal/objects"}
 
-// impure are imports that a core has no use for.
+// impure maps each import that is forbidden in a core to the reason.
 var impure = map[string]string{
-	"context": "a core does not wait", "crypto/rand": "random numbers are handed in", "io/fs": "no I/O", "io/ioutil": "no I/O",
-	"log": "effects, not talk", "log/slog": "effects, not talk", "math/rand": "random numbers are handed in",
-	"math/rand/v2": "random numbers are handed in", "net": "no I/O", "os": "no I/O", "os/exec": "no I/O", "os/signal": "no I/O",
-	"path/filepath": "no I/O", "runtime": "a core does not know its host", "sync": "one goroutine owns a core",
-	"sync/atomic": "one goroutine owns a core", "syscall": "no I/O", "unsafe": "memory tricks live in fabric and nvm",
+	"context": "a core does not block", "crypto/rand": "randomness is an argument", "io/fs": "no I/O", "io/ioutil": "no I/O",
+	"log": "a core returns effects", "log/slog": "a core returns effects", "math/rand": "randomness is an argument",
+	"math/rand/v2": "randomness is an argument", "net": "no I/O", "os": "no I/O", "os/exec": "no I/O", "os/signal": "no I/O",
+	"path/filepath": "no I/O", "runtime": "a core is host-independent", "sync": "one goroutine owns a core",
+	"sync/atomic": "one goroutine owns a core", "syscall": "no I/O", "unsafe": "unsafe belongs in fabric and nvm",
 	"golang.org/x/sys/unix": "no I/O",
 }
 
-// excused are the exceptions, by file.
-var excused = map[string]string{
-	"sst/mem.go": "sync/atomic", // the words of a row are written by the fabric; this file is where they are read
+// exemptions maps a file to the forbidden import that it may use.
+var exemptions = map[string]string{
+	"sst/mem.go": "sync/atomic", // reads rows that the fabric writes concurrently
 }
 
-// clock are the parts of package time that read a clock or wait for it; the others are only types.
+// clock lists the members of package time that depend on the host's clock or time zone.
 var clock = []string{"Now", "Since", "Until", "Sleep", "After", "AfterFunc", "Tick", "NewTimer", "NewTicker", "Local", "LoadLocation"}
 
 // P3: cores do no I/O, read no clock, and have neither goroutines nor locks nor channels.
@@ -43,7 +43,7 @@ func TestCoresArePure(t *testing.T) {
 			}
 			for _, imp := range s.file.Imports {
 				path := strings.Trim(imp.Path.Value, `"`)
-				if why := impure[path]; why != "" && excused[s.path] != path || strings.HasPrefix(path, "net/") {
+				if why := impure[path]; why != "" && exemptions[s.path] != path || strings.HasPrefix(path, "net/") {
 					t.Errorf("P3: %s imports %s: %s", s.at(imp), path, why)
 				}
 			}
@@ -61,11 +61,11 @@ func TestCoresArePure(t *testing.T) {
 		}
 	}
 	if found != len(pure) {
-		t.Errorf("P3: %d of the %d pure packages are there", found, len(pure))
+		t.Errorf("P3: found only %d of the %d pure packages", found, len(pure))
 	}
 }
 
-// concurrent names what in the node belongs to concurrent programs, or returns "".
+// concurrent describes n if it is a concurrency construct, and returns "" otherwise.
 func concurrent(n ast.Node) string {
 	switch n := n.(type) {
 	case *ast.GoStmt:
@@ -84,9 +84,9 @@ func concurrent(n ast.Node) string {
 	return ""
 }
 
-// P3: iteration over a map has no order, and a replicated state machine must have one. A range over a map is
-// recognised where the map's type is written in the same function or file; it is allowed where the line or
-// the line before says why order does not matter ("any order").
+// P3: a replicated state machine must not depend on map iteration order. The check recognizes only
+// maps declared in the same file. To allow a loop, explain it in a comment that contains "any
+// order", on the same or the preceding line.
 func TestStateMachinesDoNotRangeOverMaps(t *testing.T) {
 	for _, p := range packages(t) {
 		if !slices.Contains(pure, p.short()) {

@@ -9,20 +9,20 @@ import (
 	"testing"
 )
 
-// forbidden words, in two halves so that this file does not contain them.
+// forbidden lists banned strings. Each is split in two so that this file passes the check.
 var forbidden = []struct{ word, why string }{
-	{"/wo" + "rk/", "a path of the machine it was written on"},
-	{"/ro" + "ot/", "a path of the machine it was written on"},
-	{"proxy.go" + "lang.org", "a registry: the Go command knows where to look"},
-	{"sum.go" + "lang.org", "a registry: the Go command knows where to look"},
-	{"deb.deb" + "ian.org", "a registry: apt knows where to look"},
-	{"registry.np" + "mjs.org", "a registry"},
-	{"TO" + "DO", "finish it, or take it out"},
-	{"FIX" + "ME", "finish it, or take it out"},
+	{"/wo" + "rk/", "path on a developer's machine"},
+	{"/ro" + "ot/", "path on a developer's machine"},
+	{"proxy.go" + "lang.org", "registry host; leave it to the go command"},
+	{"sum.go" + "lang.org", "registry host; leave it to the go command"},
+	{"deb.deb" + "ian.org", "registry host; leave it to apt"},
+	{"registry.np" + "mjs.org", "registry host"},
+	{"TO" + "DO", "finish the work or remove the note"},
+	{"FIX" + "ME", "finish the work or remove the note"},
 }
 
-// P6: the tree reads the same wherever it is.
-func TestTreeNamesNoMachine(t *testing.T) {
+// P6: no file contains local paths, registry hosts or markers of unfinished work.
+func TestNoForbiddenStrings(t *testing.T) {
 	for _, name := range tracked(t) {
 		if strings.HasSuffix(name, "go.sum") {
 			continue
@@ -41,7 +41,7 @@ func TestTreeNamesNoMachine(t *testing.T) {
 	}
 }
 
-// tracked lists the files that belong to the tree.
+// tracked lists the files under version control.
 func tracked(t *testing.T) []string {
 	t.Helper()
 	cmd := exec.Command("git", "ls-files", "-z")
@@ -50,7 +50,7 @@ func tracked(t *testing.T) []string {
 	if err == nil {
 		return strings.Split(strings.Trim(string(out), "\x00"), "\x00")
 	}
-	// An unpacked archive has no git: take everything but build output.
+	// Not a git checkout: list everything except build output.
 	var all []string
 	filepath.WalkDir(root(t), func(path string, d os.DirEntry, err error) error {
 		if err == nil && d.IsDir() && (d.Name() == "bin" || d.Name() == ".git") {

@@ -1,6 +1,7 @@
-// Package program finds the dfs program that tests with real processes run.
+// Package program provides the dfs binary for end-to-end tests.
 //
 // Invariants
 //
-//	TP1  the program is built from the tree under test, unless the environment variable DFS_BINARY names one.
+//	TP1  The binary is built from the tree under test, unless the environment variable DFS_BINARY
+//	     names one.
 package program

@@ -7,7 +7,8 @@ import (
 	"path/filepath"
 )
 
-// Path returns the program that DFS_BINARY names, or builds one in dir (TP1).
+// Path returns $DFS_BINARY if it is set. Otherwise it builds dfs in dir and returns the binary's
+// path (TP1). A build error includes the compiler's output.
 func Path(dir string) (string, error) {
 	if path := os.Getenv("DFS_BINARY"); path != "" {
 		return path, nil
@@ -19,7 +20,8 @@ func Path(dir string) (string, error) {
 	return path, nil
 }
 
-// Run calls run with the program's path, and returns what it does: the exit status of a test binary.
+// Run is a helper for TestMain. It calls run with the path of the dfs binary and returns run's exit
+// status, or 1 if the build fails. If it built the binary, it removes it afterwards.
 func Run(run func(path string) int) int {
 	dir, err := os.MkdirTemp("", "dfs")
 	if err != nil {

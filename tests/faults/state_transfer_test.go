@@ -16,9 +16,10 @@ import (
 	"dfs/tests/testenv"
 )
 
-// A node was away for longer than the others remember what happened, and another one has never been there. Both get a copy of
-// everything, though they, or whom they get it from, die on the way; and what the copy has is as good as what it was made of (F1).
-func TestAwayForLong(t *testing.T) {
+// F1: a node that was down past the log's compaction horizon, and a new node, both catch up by
+// state transfer. The transfer survives crashes of its receiver and sender, and yields an identical
+// tree.
+func TestStateTransfer(t *testing.T) {
 	c, rng := newSecure(t, func(c *node.Config) { c.CatchUp = config.Duration(time.Second) }), testenv.Rand(t)
 	keep := control.Policy{All: time.Second}
 	if _, err := control.Ask(t.Context(), c.Nodes[0].Config.Data, control.Request{Command: control.CommandRetain, Policy: keep}); err != nil {
@@ -33,7 +34,7 @@ func TestAwayForLong(t *testing.T) {
 		done
 		ln -s small $0/link; chmod 4711 $0/small/7; rm $0/small/1*`, c.path(1))
 	for n := 1; n <= 2; n++ {
-		c.awaitForgotten(n)
+		c.awaitCompaction(n)
 	}
 
 	for _, victim := range []int{3, 3, 1, 2} {
@@ -51,28 +52,28 @@ func TestAwayForLong(t *testing.T) {
 		}
 		<-returned
 	}
-	c.copied(3)
+	c.checkTransferred(3)
 	want := c.tree(1)
-	c.same(3, want)
+	c.checkTree(3, want)
 
 	c.grow()
-	c.copied(4)
-	c.same(4, want)
+	c.checkTransferred(4)
+	c.checkTree(4, want)
 	c.kill(1, 2, 3, 4)
 	c.restart(1, 2, 3, 4)
 	for n := 1; n <= 4; n++ {
-		c.same(n, want)
+		c.checkTree(n, want)
 	}
 	c.kill(1)
 	c.awaitMembers(2, 3)
-	c.same(3, want)
-	c.same(4, want)
+	c.checkTree(3, want)
+	c.checkTree(4, want)
 }
 
-// awaitForgotten waits until the log of a node has no more than a trace of what happened first.
-func (c *cluster) awaitForgotten(n int) {
+// awaitCompaction waits until node n has compacted its first log segment to almost nothing.
+func (c *cluster) awaitCompaction(n int) {
 	c.t.Helper()
-	waitFor(c.t, fmt.Sprintf("node %d to give back the first segment of its log", n), func() bool {
+	waitFor(c.t, fmt.Sprintf("node %d to compact its first log segment", n), func() bool {
 		all, err := filepath.Glob(filepath.Join(c.Nodes[n-1].Config.Data, "segments", "segment-*"))
 		if err != nil || len(all) == 0 {
 			return false
@@ -82,18 +83,19 @@ func (c *cluster) awaitForgotten(n int) {
 	})
 }
 
-// copied checks that a node got a copy of everything.
-func (c *cluster) copied(n int) {
+// checkTransferred checks that node n logged a state transfer.
+func (c *cluster) checkTransferred(n int) {
 	c.t.Helper()
 	if b, err := os.ReadFile(c.Nodes[n-1].LogPath()); err != nil || !strings.Contains(string(b), "copy of the whole state") {
-		c.t.Errorf("node %d did not get a copy of the state: %v", n, err)
+		c.t.Errorf("node %d logged no state transfer: %v", n, err)
 	}
 }
 
-// shell runs a script, for the test process touches no mount, and returns what it prints.
+// shell runs a script and returns its output. Unlike the test process, the script may access
+// mounts.
 func (c *cluster) shell(script string, args ...string) string {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, "sh", append([]string{"-ec", script}, args...)...).CombinedOutput()
 	if err != nil {
@@ -102,15 +104,15 @@ func (c *cluster) shell(script string, args ...string) string {
 	return string(out)
 }
 
-// tree describes all that node n shows, with the contents.
+// tree lists every file on node n with its attributes and content hash.
 func (c *cluster) tree(n int) string {
 	c.t.Helper()
 	return c.shell(`cd $0; find . -printf '%p %y %m %n %s %T@ %l\n' | sort; find . -type f -print0 | sort -z | xargs -0 sha256sum`, c.path(n))
 }
 
-func (c *cluster) same(n int, want string) {
+func (c *cluster) checkTree(n int, want string) {
 	c.t.Helper()
 	if got := c.tree(n); got != want {
-		c.t.Errorf("F1: node %d shows\n%s\nnot\n%s", n, got, want)
+		c.t.Errorf("F1: node %d has tree\n%s\nwant\n%s", n, got, want)
 	}
 }

@@ -65,7 +65,7 @@ func TestNodeKeepsWatchdog(t *testing.T) {
 	waitFor(t, "the watchdog to exit", func() bool { return exited(second[0]) })
 }
 
-// WD3: a stop signal unmounts even before the new program can handle it. A crash does not.
+// WD3: a stop signal unmounts even before the new binary can handle it. A crash does not.
 func TestSignalDuringReload(t *testing.T) {
 	own, _, install := installed(t)
 	c := startProgram(t, own)
@@ -82,7 +82,7 @@ func TestSignalDuringReload(t *testing.T) {
 		if err := reload.Start(); err != nil {
 			t.Fatal(err)
 		}
-		waitFor(t, "the new program", func() bool { _, err := os.Stat(started); return err == nil })
+		waitFor(t, "the new binary", func() bool { _, err := os.Stat(started); return err == nil })
 		processes := append(helpers(node), node)
 		if err := errors.Join(reload.Process.Kill(), unix.Kill(node, tc.signal)); err != nil {
 			t.Fatal(err)

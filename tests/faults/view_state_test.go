@@ -7,33 +7,34 @@ import (
 	"testing"
 )
 
-// What nodes had promised to each other is lost with a file, on one or on all of them: they agree again, and F1 holds.
-func TestForgottenPromises(t *testing.T) {
+// F1: the cluster recovers when one or all nodes lose their persistent view state, which includes
+// their Paxos promises.
+func TestLostViewState(t *testing.T) {
 	c := start(t, devOptions)
 	user := spawn(t, "calls")
-	for _, forgetful := range [][]int{{3}, {1}, {1, 2, 3}} {
-		name := fmt.Sprint("forgotten-by", forgetful)
-		at := forgetful[0]%size + 1
+	for _, damaged := range [][]int{{3}, {1}, {1, 2, 3}} {
+		name := fmt.Sprint("forgotten-by", damaged)
+		at := damaged[0]%size + 1
 		user.must(t, call{Op: "create", Path: c.path(at, name)})
 		user.must(t, call{Op: "put", Path: c.path(at, name), Data: "old"})
-		c.kill(forgetful...)
-		for _, n := range forgetful {
+		c.kill(damaged...)
+		for _, n := range damaged {
 			if err := os.Truncate(filepath.Join(c.Nodes[n-1].Config.Data, "view"), 512); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if len(forgetful) == 1 {
+		if len(damaged) == 1 {
 			user.must(t, call{Op: "put", Path: c.path(at, name), Data: "new"})
 		}
-		c.restart(forgetful...)
+		c.restart(damaged...)
 		want := user.must(t, call{Op: "get", Path: c.path(at, name)}).Data
-		if len(forgetful) == 1 && want != "new" {
+		if len(damaged) == 1 && want != "new" {
 			t.Errorf("F1: after %s node %d has %q", name, at, want)
 		}
 		for n := 1; n <= size; n++ {
 			c.awaitMembers(n, size)
 			if a := user.must(t, call{Op: "get", Path: c.path(n, name)}); a.Data != want || a.Data == "" {
-				t.Errorf("F1: after %s node %d has %q, not %q", name, n, a.Data, want)
+				t.Errorf("F1: after %s node %d has %q, want %q", name, n, a.Data, want)
 			}
 		}
 	}

@@ -13,12 +13,12 @@ import (
 	"dfs/tests/testenv"
 )
 
-// Nodes come, leave and are replaced while others, or they themselves, are killed, and all the while programs write at two
-// mounts: nothing is lost (F1), and whoever is a majority goes on (F2).
-func TestComeAndGo(t *testing.T) {
+// Nodes join, leave and are replaced while they or their peers are killed and two mounts take
+// writes. No write is lost (F1), and the quorum makes progress (F2).
+func TestMembershipChangesUnderCrashes(t *testing.T) {
 	c, rng := newSecure(t, noSettings), testenv.Rand(t)
 	soon := func() time.Duration { return time.Duration(rng.IntN(600)) * time.Millisecond }
-	// killed has a node die a moment after something began, and brings it back when that is done.
+	// killed kills node n shortly after during starts, and restarts it after during returns.
 	killed := func(n int, during func()) {
 		t.Helper()
 		c.killDuring(n, soon(), during)
@@ -26,48 +26,49 @@ func TestComeAndGo(t *testing.T) {
 	}
 	for cycle := range *changeCount {
 		log := fmt.Sprintf("log%04d", cycle)
-		ledgers := []*ledger{c.keep(1, log), c.keep(2, log)}
-		progress(t, "to begin", ledgers)
+		ledgers := []*ledger{c.startAppender(1, log), c.startAppender(2, log)}
+		awaitProgress(t, "to start", ledgers)
 		began := time.Now()
 		step := func(what string) {
 			t.Helper()
-			progress(t, "to go on", ledgers)
+			awaitProgress(t, "to resume", ledgers)
 			t.Logf("cycle %d: %s after %v", cycle, what, time.Since(began).Round(time.Millisecond))
 		}
 
 		c.Nodes = append(c.Nodes, c.join(0))
 		victim := 3 + rng.IntN(2)
-		killed(victim, func() { c.begin(4) })
+		killed(victim, func() { c.launch(4) })
 		c.restart(4)
 		c.awaitMembers(1, 4)
-		step(fmt.Sprintf("node 4 came while node %d died", victim))
+		step(fmt.Sprintf("node 4 joined while node %d crashed", victim))
 
-		left := c.leaving()
+		left := c.startLeave()
 		killed(3, func() {})
-		c.left(left)
+		c.awaitLeave(left)
 		c.awaitMembers(1, 3)
-		step("it left while node 3 died")
+		step("node 4 left while node 3 crashed")
 
 		c.kill(3)
 		lost := c.Nodes[2:3]
-		if _, err := c.Stop(lost); err != nil { // the mount is left
+		if _, err := c.Stop(lost); err != nil { // removes the stale mount
 			t.Fatal(err)
 		}
 		if err := os.RemoveAll(lost[0].Config.Data); err != nil {
 			t.Fatal(err)
 		}
 		c.Nodes[2] = c.join(ids.NodeID(3))
-		killed(3, func() { c.begin(3) })
+		killed(3, func() { c.launch(3) })
 		c.awaitMembers(1, 3)
-		step("another node 3 came, and died on the way")
+		step("the replacement for node 3 crashed while joining")
 
 		for _, l := range ledgers {
 			l.finish()
 		}
 		first := ""
 		for n := 1; n <= size; n++ {
-			text := c.text(n, log)
-			if check(t, n, text, ledgers); n == 1 {
+			text := c.readFile(n, log)
+			checkLedgers(t, n, text, ledgers)
+			if n == 1 {
 				first = text
 			}
 			if text != first {
@@ -80,7 +81,8 @@ func TestComeAndGo(t *testing.T) {
 	}
 }
 
-// killDuring has a node die so long after something began, or after it was started by that.
+// killDuring calls during, and concurrently kills node n after a delay. The delay starts once the
+// node is running, so during may be what starts it.
 func (c *cluster) killDuring(n int, after time.Duration, during func()) {
 	victim, done := c.selected([]int{n}), make(chan struct{})
 	go func() {
@@ -90,7 +92,7 @@ func (c *cluster) killDuring(n int, after time.Duration, during func()) {
 		}
 		time.Sleep(after)
 		err := c.Kill(victim)
-		for ; errors.Is(err, errs.Busy); err = c.Kill(victim) { // it is just starting anew, and nobody knows its process
+		for ; errors.Is(err, errs.Busy); err = c.Kill(victim) { // restarting; pid not known yet
 			time.Sleep(5 * time.Millisecond)
 		}
 		if err != nil {
@@ -101,8 +103,9 @@ func (c *cluster) killDuring(n int, after time.Duration, during func()) {
 	<-done
 }
 
-// A node that was away while others came, and one was replaced at another address, finds them when it is back.
-func TestReturnToOthers(t *testing.T) {
+// A node rejoins even though, while it was down, one node joined and another was replaced at a new
+// address.
+func TestRejoinAfterMembershipChange(t *testing.T) {
 	c := newSecure(t, noSettings)
 	c.grow()
 	c.kill(2)

@@ -14,36 +14,36 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// line is the link of one node through this process, which can be made as bad as any: frames are late or lost, each way by itself. The
-// kernel may not have what tc needs for that.
-type line struct {
-	loss  [2]atomic.Int32 // of a thousand frames, from the node and to it
-	delay atomic.Int64    // of each frame, either way, in nanoseconds
+// lossyLink forwards one node's Ethernet frames through the test process, and drops or delays them
+// in each direction. It stands in for tc-netem(8), which the kernel may lack.
+type lossyLink struct {
+	loss  [2]atomic.Int32 // frames dropped per thousand: outbound, inbound
+	delay atomic.Int64    // one-way delay in nanoseconds
 }
 
-// badLine puts a line between a node and the bridge. It is a perfect one at first.
-func (w *network) badLine(n int) *line {
+// insertLossyLink inserts a link between node n and the bridge, initially without loss or delay.
+func (w *network) insertLossyLink(n int) *lossyLink {
 	w.t.Helper()
-	l, space := &line{}, w.space(n)
+	l, space := &lossyLink{}, w.netns(n)
 	near, far := w.tap(w.name+"a"), w.tap(w.name+"b")
-	w.must("link del " + w.port(n)) // with its other end
+	w.must("link del " + w.port(n)) // also deletes the veth peer
 	w.must(fmt.Sprintf("link set %sa netns %s name eth0", w.name, space))
 	w.must(fmt.Sprintf("-n %s addr add %s/24 dev eth0", space, address(n)))
 	w.must(fmt.Sprintf("-n %s link set eth0 up", space))
 	w.must(fmt.Sprintf("link set %sb name %s", w.name, w.port(n)))
 	w.must(fmt.Sprintf("link set %s master %s up", w.port(n), w.name))
 	seed := testenv.Rand(w.t).Uint64()
-	go l.carry(near, far, &l.loss[0], rand.New(rand.NewPCG(seed, 0)))
-	go l.carry(far, near, &l.loss[1], rand.New(rand.NewPCG(seed, 1)))
+	go l.forward(near, far, &l.loss[0], rand.New(rand.NewPCG(seed, 0)))
+	go l.forward(far, near, &l.loss[1], rand.New(rand.NewPCG(seed, 1)))
 	return l
 }
 
-// tap makes a network card whose cable is a file. It goes with the file.
+// tap creates a TAP interface, which exists until the returned file is closed.
 func (w *network) tap(name string) *os.File {
 	w.t.Helper()
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
-		testenv.Unavailable(w.t, "no network card can be made here: %v", err)
+		testenv.Unavailable(w.t, "cannot create TAP interfaces: %v", err)
 	}
 	req, err := unix.NewIfreq(name)
 	if err == nil {
@@ -53,13 +53,13 @@ func (w *network) tap(name string) *os.File {
 	f := os.NewFile(uintptr(fd), name)
 	w.t.Cleanup(func() { f.Close() })
 	if err != nil {
-		w.t.Fatalf("a network card %s: %v", name, err)
+		w.t.Fatalf("create TAP interface %s: %v", name, err)
 	}
 	return f
 }
 
-// carry takes frames from one end to the other until one of them is gone.
-func (l *line) carry(from, to *os.File, loss *atomic.Int32, rng *rand.Rand) {
+// forward copies frames in one direction until from is closed.
+func (l *lossyLink) forward(from, to *os.File, loss *atomic.Int32, rng *rand.Rand) {
 	type frame struct {
 		due  time.Time
 		data []byte
@@ -69,7 +69,7 @@ func (l *line) carry(from, to *os.File, loss *atomic.Int32, rng *rand.Rand) {
 	go func() {
 		for f := range late {
 			time.Sleep(time.Until(f.due))
-			to.Write(f.data) // fails while that end is down, as a cable does
+			to.Write(f.data) // the frame is lost if the interface is down
 		}
 	}()
 	for {
@@ -81,37 +81,38 @@ func (l *line) carry(from, to *os.File, loss *atomic.Int32, rng *rand.Rand) {
 		if rng.Int32N(1000) >= loss.Load() {
 			select {
 			case late <- frame{time.Now().Add(time.Duration(l.delay.Load())), b[:n]}:
-			default: // a queue is full somewhere
+			default: // queue overflow: drop the frame
 			}
 		}
 	}
 }
 
-// set makes the line lose so many of a thousand frames, and deliver the others so late.
-func (l *line) set(loss int32, late time.Duration) {
+// set sets the loss rate, per thousand frames, and the delay of both directions.
+func (l *lossyLink) set(loss int32, late time.Duration) {
 	l.loss[0].Store(loss)
 	l.loss[1].Store(loss)
 	l.delay.Store(int64(late))
 }
 
-// The link of one node is bad, and not so bad that it is left out: all go on, the node too, and nothing is lost or there twice (F1).
-func TestBadLine(t *testing.T) {
+// F1: one node's link is degraded, but not enough to exclude it from the view. All nodes make
+// progress, and no write is lost or duplicated.
+func TestLossyLink(t *testing.T) {
 	w := newNetwork(t, size)
-	l := w.badLine(3)
+	l := w.insertLossyLink(3)
 	c := startIn(t, w, func(*node.Config) {})
 	const log = "log"
 	var ledgers []*ledger
 	for n := 1; n <= size; n++ {
-		ledgers = append(ledgers, c.keep(n, log))
+		ledgers = append(ledgers, c.startAppender(n, log))
 	}
-	progress(t, "to begin", ledgers)
+	awaitProgress(t, "to start", ledgers)
 	for _, bad := range []struct {
 		how  string
 		make func()
 	}{
 		{"loses one frame in twenty", func() { l.set(50, 0); time.Sleep(2 * time.Second) }},
-		{"is late by a tenth of a second each way", func() { l.set(0, 100*time.Millisecond) }},
-		{"comes and goes", func() {
+		{"adds 100 ms each way", func() { l.set(0, 100*time.Millisecond) }},
+		{"flaps", func() {
 			for range 4 {
 				l.set(1000, 0)
 				time.Sleep(500 * time.Millisecond)
@@ -122,17 +123,18 @@ func TestBadLine(t *testing.T) {
 	} {
 		began := time.Now()
 		bad.make()
-		progress(t, "to go on while the line "+bad.how, ledgers)
-		t.Logf("the line %s: all have gone on after %v", bad.how, time.Since(began).Round(time.Millisecond))
+		awaitProgress(t, "to progress while the link "+bad.how, ledgers)
+		t.Logf("link %s: all writers progressed after %v", bad.how, time.Since(began).Round(time.Millisecond))
 	}
 	l.set(0, 0)
 	for _, l := range ledgers {
 		l.finish()
 	}
-	first := c.text(1, log)
+	first := c.readFile(1, log)
 	for n := 1; n <= size; n++ {
-		text := c.text(n, log)
-		if check(t, n, text, ledgers); text != first {
+		text := c.readFile(n, log)
+		checkLedgers(t, n, text, ledgers)
+		if text != first {
 			t.Errorf("F1: nodes 1 and %d differ", n)
 		}
 	}
