@@ -8,8 +8,8 @@ import (
 	"dfs/namespace"
 )
 
-// A clock that is set back by much ends no view, also of a cluster in which nobody does anything: the promises of the others go on, and are not too
-// far ahead of what they promised before.
+// A large backward clock jump causes no view change, even in an idle cluster. The node still
+// accepts its peers' frontiers, because each is close to the previous one.
 func TestClockIsSetBack(t *testing.T) {
 	defer func() {
 		if f, ok := recover().(failure); ok {
@@ -28,46 +28,47 @@ func TestClockIsSetBack(t *testing.T) {
 		t.Errorf("view %d with members %v became view %d", view.ID, view.Members, now.ID)
 	}
 	for _, m := range w.machines {
-		w.lastWords(m)
+		w.probe(m)
 	}
 }
 
-// W3: a node that is left out reads no longer than the others wait for it, though its clock is slow and theirs are fast.
+// W3: an excluded node's read lease expires before its peers stop waiting for it, even if its clock
+// is slow and theirs are fast.
 func TestLeaseOfSlowClock(t *testing.T) {
 	defer func() {
 		if f, ok := recover().(failure); ok {
 			t.Fatal(f.text)
 		}
 	}()
-	const phases = 20 // of a heartbeat, in which the links break
+	const phases = 20 // points within a heartbeat interval at which to break the links
 	for phase := range time.Duration(phases) {
 		w := quietWorld(1)
-		others, left := w.machines[:2], w.machines[2]
+		others, excluded := w.machines[:2], w.machines[2]
 		for _, m := range others {
-			m.fast = slew
+			m.drift = slew
 		}
-		left.fast = -slew
+		excluded.drift = -slew
 		for _, m := range w.machines {
 			m.start()
 		}
 		w.quiet = true
-		newClient(left, 99).now()
+		newClient(excluded, 99).readLatest()
 		w.finish("view")
 		w.runUntil(w.now()+phase*heartbeat/phases, nil)
-		newClient(left, 99).now()
+		newClient(excluded, 99).readLatest()
 		w.runUntil(w.now()+heartbeat/phases, nil)
 		for _, m := range others {
-			w.net.Clog(m.id, left.id) // it does not hear that the links break
-			w.net.Break(m.id, left.id)
+			w.net.Clog(m.id, excluded.id) // hide the break from the excluded node
+			w.net.Break(m.id, excluded.id)
 		}
 		done := false
 		op := namespace.Create{Parent: ids.RootIno, Name: "file", Mode: 0o100644}.Encode()
 		newClient(others[0], 99).send(ids.Namespace, op, nil, func() { done = true }, nil)
-		if !w.runUntil(w.now()+patience, func() bool { return done }) {
-			t.Fatal("the others do not go on")
+		if !w.runUntil(w.now()+livenessTimeout, func() bool { return done }) {
+			t.Fatal("the remaining nodes made no progress")
 		}
 		for range 100 {
-			newClient(left, 99).now()
+			newClient(excluded, 99).readLatest()
 			w.runUntil(w.now()+time.Millisecond, nil)
 		}
 	}

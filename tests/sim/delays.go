@@ -7,32 +7,33 @@ import (
 	"dfs/internal/fabric/sim"
 )
 
-// delays say how long things take in this run.
+// delays holds the timing parameters of a run.
 type delays struct {
-	link     time.Duration // on the network, at most, but for a few packets
-	wakeup   time.Duration // from an event until the process runs
-	again    time.Duration // from one step to the next one
-	disk     time.Duration // about half of a sync
-	thinking time.Duration // of clients, about
-	skew     time.Duration // of clocks, at most
-	reading  time.Duration // and other work beside the steps takes so much longer
-	steady   bool          // nothing takes much longer than usual
+	link         time.Duration // maximum network latency, apart from outliers
+	wakeup       time.Duration // mean time from an event until the process runs
+	betweenSteps time.Duration // time between consecutive steps
+	disk         time.Duration // half of the mean sync latency
+	thinking     time.Duration // mean client think time
+	skew         time.Duration // maximum clock offset
+	background   time.Duration // extra latency of background work, such as log reads
+	steady       bool          // wakeups and syncs take exactly their mean time
 }
 
-// slew is how much faster or slower a clock may go for a while that is brought to the right time without being set: chrony's limit.
+// slew is the maximum rate error of a clock that is being corrected gradually. It is chrony's
+// default limit.
 const slew = 1. / 12
 
-// draw chooses the style of a run.
+// draw picks random timing parameters.
 func (d *delays) draw(rng *rand.Rand) {
 	d.link = pick(rng, 5*time.Microsecond, 50*time.Microsecond, 50*time.Microsecond, 500*time.Microsecond, 5*time.Millisecond)
 	d.wakeup = pick(rng, time.Microsecond, 20*time.Microsecond, 500*time.Microsecond)
-	d.again = time.Microsecond
+	d.betweenSteps = time.Microsecond
 	d.disk = pick(rng, 10*time.Microsecond, 500*time.Microsecond, 5*time.Millisecond, 60*time.Millisecond)
 	d.thinking = pick(rng, 2*time.Millisecond, 10*time.Millisecond, 40*time.Millisecond, 40*time.Millisecond)
 	d.skew = pick(rng, 0, 5*time.Millisecond, clockBound)
 }
 
-// network draws the style of the network.
+// network picks random network parameters.
 func (d *delays) network(rng *rand.Rand) sim.Config {
 	seed := rng.Uint64()
 	return sim.Config{
@@ -42,10 +43,12 @@ func (d *delays) network(rng *rand.Rand) sim.Config {
 	}
 }
 
-// calm is how things are when everything was healed.
-func (d *delays) calm() { d.wakeup, d.disk, d.steady = 10*time.Microsecond, 200*time.Microsecond, true }
+// stabilize switches to the short, constant delays of a healed cluster.
+func (d *delays) stabilize() {
+	d.wakeup, d.disk, d.steady = 10*time.Microsecond, 200*time.Microsecond, true
+}
 
-// about draws around a mean, now and then far beyond it.
+// about returns a random duration around mean, with occasional large outliers.
 func about(rng *rand.Rand, mean time.Duration) time.Duration {
 	if mean == 0 {
 		return 0
@@ -70,7 +73,7 @@ func (d *delays) about(rng *rand.Rand, mean time.Duration) time.Duration {
 
 func (d *delays) think(rng *rand.Rand) time.Duration { return about(rng, d.thinking) }
 
-// offset draws how wrong a clock is.
+// offset returns a random clock offset.
 func (d *delays) offset(rng *rand.Rand) time.Duration {
 	if d.skew == 0 {
 		return 0

@@ -1,63 +1,67 @@
-// Package sim runs whole clusters of dfs from one seed on one goroutine: the real cores, engine, state
-// machines, log and index of 1 to 7 nodes, on a network and on disks that are simulated, in virtual
-// time. The seed decides everything: who submits what, when every message arrives, what breaks. The
-// same seed gives the same run, event for event, so a failure is replayed by its seed.
+// Package sim is a deterministic simulator for dfs clusters. It runs the real cores, engine, state
+// machines, log and index of 1 to 7 nodes on one goroutine, with a simulated network, simulated
+// disks and virtual time. A seed determines the workload, all message timing and all faults, so a
+// failure can be replayed event for event.
 //
-//	clients      random programs on every node: operations, reads of the present and of the past, syncs
-//	faults       slow, clogged, broken and flapping links, nodes that are isolated in one direction or both, one or
-//	             several, for a little less and for longer than it takes to be suspected, paused nodes, killed
-//	             processes, power failures of one node or of all, slow, hanging and failing disks, full disks, wrong clocks
-//	changes      machines that are not configured come in, one by one or several at once, running already or not;
-//	             nodes leave, alive or dead; one loses its disk and another takes its number; and data moves meanwhile,
-//	             under all other faults. A disk is lost only while all data is where it should be
-//	rot          bits flip in data on disks, where another node has it, and in heads
-//	points       a change of views is a row of points (points.go): each message of it, what is persisted, the trim,
-//	             the rings, the first row. At each a node, most often the one that is there, dies in the middle of its
-//	             step, is paused or isolated; a table tells how often
-//	referees     watch what goes over the wire and to the disks and what clients are told, and know
-//	             nothing of the engine's state: see below
+// A run consists of:
 //
-// A run is a time of faults, then everything is healed, and the cluster must come to rest: every node
-// serves, every call ends, all replicas are equal, and what was said of the past is said again.
+//   - Clients: random operations, current and historical reads, and syncs on every node.
+//   - Faults: slow, stalled, broken and flapping links; one-way and two-way partitions, shorter and
+//     longer than the failure detection timeout; paused and killed processes; power failures of one
+//     or all nodes; slow, hung, failing and full disks; clock skew.
+//   - Membership changes: nodes join, leave and are replaced, and data is rebalanced, under all
+//     other faults. A disk is lost only while all data is fully replicated.
+//   - Bit rot: bits flip in the data or metadata of records that have another replica.
+//   - Fault points (points.go): at each message, durable write and other stage of a view change,
+//     the node or its peer may crash in mid-step, pause or be isolated. The test prints their
+//     coverage.
+//   - Checkers: they observe the network, the disks and the clients' results, but not the engine's
+//     internal state, and enforce the invariants below.
+//
+// After a period of faults, everything is healed and the cluster must converge: every node serves,
+// every call completes, the replicas are equal, and historical reads repeat their earlier results.
 //
 //	go test ./tests/sim -run TestSim -args -seeds=500
+//	go test ./tests/sim -run TestSim -args -seeds=5000 -with=nodes,rot
 //	DFS_SEED=7 go test ./tests/sim -run TestSim -args -trace
-//	go test ./tests/sim -run TestSim -args -seeds=5000 -rare     (of these those with changes or rot)
 //
-// Seeds that found bugs are kept in testdata/seeds, with what they found, and run first.
+// Seeds that found bugs are regression tests; testdata/seeds describes each bug.
 //
-// What is not simulated: goroutines and locks of the engine (its own tests and the race detector see
-// to these), the kernel and FUSE, Pebble (index.Mem stands in, with what Pebble may lose in a crash), and bytes that change on
-// the wire by themselves.
+// The simulator does not cover the engine's goroutines and locks (unit tests and the race detector
+// do), the kernel and FUSE, corruption on the wire, or Pebble. index.Mem replaces Pebble and models
+// what it can lose in a crash.
 //
-// Invariants, by the referee that keeps each
+// Invariants
 //
-//	W1   agreement: all replicas append the same operations in the same order, at the same versions and
-//	     timestamps, which increase strictly.
-//	W2   the operations of one life of a node are delivered in the order of submission, each once,
-//	     and none is left out before a later one.
-//	W3   one primary view: of a number there is one view, a majority of the nodes are its members, and once a view has
-//	     delivered an operation or answered a read of the present, no node answers one in an earlier view (leases).
-//	     In a running view an operation is delivered only when every member has acknowledged it.
-//	W4   what was delivered in an open view is lost only if no majority of the nodes remembers the view: a node
-//	     remembers it that was a member in its present life and has received what every accepted proposal for the end of
-//	     it asks for; or if of some shard no keeper that remembers it took part in the last ballot about its end. A log is cut only of what may be lost so. What a finished Sync covers, and what was there when a
-//	     view opened that delivered something, stays whatever happens.
-//	W5   words of rows never decrease, and Persisted never says more than the replica's disk has.
-//	W6   replicas have the state that the order leads to, and calls the results: compared with a model.
-//	W7   a read of the present sees every operation whose call was over before, and whatever an earlier
-//	     read saw, on whatever node, also after a partition or a pause.
-//	W8   a read at T answers what the order says of T, as long as T is kept: no operation is stamped at or before a T
-//	     that was answered.
-//	W9   once everything is healed the cluster serves within seconds, every call of a living node ends,
-//	     and an idle cluster answers without waiting for a timer.
-//	W10  the same seed gives the same run.
-//	W11  once everything is healed each node has the data of all operations of the shards that it keeps, and every node reads
-//	     all data as it was submitted. A damaged byte is never served, and is repaired while another node has it.
-//	     No read fails because nodes are away.
-//	W12  nobody who keeps what a node showed, for as long as the node vouches for it and until it tells him to let go, has
-//	     what is older than what was seen anywhere.
-//	W13  of a view that is over no registered memory is left, and of connections there is one for each pair of nodes.
-//	W14  an idle cluster is nearly silent: a node steps for its own heartbeat and for the arrival of that of each other.
-//	W15  a node that returns is taken in soon, however much the others write meanwhile.
+//	W1   Agreement: all replicas append the same operations in the same order, with the same
+//	     strictly increasing versions and timestamps.
+//	W2   The operations of one incarnation are delivered in submission order, without duplicates or
+//	     gaps.
+//	W3   One primary view: each view ID denotes one view, whose members are a quorum. Once a view
+//	     has delivered an operation or served a current read, no node serves a current read in an
+//	     earlier view (read leases). An active view delivers an operation only after every member
+//	     has acknowledged it.
+//	W4   Durability: an operation delivered in an open view is lost only if the view's witnesses are
+//	     not a quorum, or if, for some shard, no witness that is a data replica took part in the
+//	     last ballot on the view's end. A witness was a member in its current incarnation and has
+//	     received everything that any accepted trim of the view requires. Log truncation removes
+//	     only such operations. Operations that a completed Sync covers, or that precede a view that
+//	     delivered anything, are never lost.
+//	W5   SST words never decrease, and Persisted never exceeds what is on the replica's disk.
+//	W6   Replica states and call results match a model that applies the total order.
+//	W7   A current read sees every operation that completed, or was seen by a read on any node,
+//	     before it started. This also holds after a partition or a pause.
+//	W8   A read at timestamp T returns the state of the total order at T, as long as T is retained.
+//	     Once T has been read, no operation gets a timestamp at or before T.
+//	W9   Liveness: after healing, the cluster serves within seconds and every call on a running node
+//	     completes. An idle cluster responds without waiting for a timer.
+//	W10  The same seed gives the same run.
+//	W11  After healing, each node has all data of the shards that it replicates, and every node
+//	     reads all data as submitted. Corrupt data is never served, and is repaired if another node
+//	     has it. No read fails because nodes are down.
+//	W12  A cached read result whose lease has neither expired nor been invalidated is never older
+//	     than a state observed on any node.
+//	W13  A finished view leaves no registered memory, and each pair of nodes has one connection.
+//	W14  An idle cluster is nearly silent: a node steps only to send and receive heartbeats.
+//	W15  A returning node rejoins promptly, whatever the write load.
 package sim

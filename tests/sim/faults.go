@@ -8,49 +8,51 @@ import (
 	"dfs/nvm/nvmtest"
 )
 
-// faults is what goes wrong in a run: some kinds of trouble, each at its own pace.
+// faults injects the faults of a run, each kind at its own rate.
 type faults struct {
 	w    *world
-	rng  *rand.Rand // of changes of the configured nodes
+	rng  *rand.Rand // used only for membership changes
 	on   bool
-	kind []trouble
-	// provoked is how often, of 8 times, a change of views makes for more trouble: that is when it hurts.
+	kind []action
+	// provoked is the probability, in eighths, that a view change triggers another fault. The
+	// protocol is most vulnerable then.
 	provoked int
 	points   points
-	missed   *machine // it is away
-	undo     []func() // ends what goes on for a while; each may be called twice
+	offline  *machine // machine in a long outage, if any
+	undo     []func() // idempotent functions that end the temporary faults
 }
 
-// during begins something that ends by itself after a while, or when everything is healed.
+// during schedules undo to end a temporary fault after d, or when the cluster is healed.
 func (f *faults) during(d time.Duration, undo func()) {
 	f.undo = append(f.undo, undo)
 	f.w.after(d, undo)
 }
 
-// trouble is one kind of fault.
-type trouble struct {
+// action is a named fault or probe.
+type action struct {
 	what  string
-	every time.Duration // about
+	every time.Duration // mean interval
 	fn    func()
 }
 
-// newFaults draws which kinds a run has: seldom all of them, so that each is seen alone too.
+// newFaults enables a random subset of the fault kinds, so that each is also tested with few
+// others.
 func newFaults(w *world) *faults {
 	f := &faults{w: w, rng: rand.New(rand.NewPCG(w.seed, 0xc0f)), provoked: pick(w.rng, 0, 1, 3, 6)}
 	f.points.share = pick(w.rng, 0, 0, 100, 25, 8)
-	all := []trouble{
+	all := []action{
 		{"clog", 2 * time.Second, f.clog},
 		{"break", 2 * time.Second, f.breakLink},
-		{"cut", 2 * time.Second, f.cut},
+		{"cut", 2 * time.Second, f.partitionLink},
 		{"pause", 2 * time.Second, f.pause},
-		{"isolate", 3 * time.Second, func() { f.isolate(f.anyone()) }},
+		{"isolate", 3 * time.Second, func() { f.isolate(f.randomMachine()) }},
 		{"swizzle", 4 * time.Second, f.swizzle},
 		{"flap", 3 * time.Second, f.flap},
-		{"kill", 2 * time.Second, func() { f.crash(f.anyone(), false) }},
-		{"power", 4 * time.Second, func() { f.crash(f.anyone(), true) }},
+		{"kill", 2 * time.Second, func() { f.crash(f.randomMachine(), false) }},
+		{"power", 4 * time.Second, func() { f.crash(f.randomMachine(), true) }},
 		{"kill all", 8 * time.Second, func() { f.crashAll(false) }},
 		{"power all", 6 * time.Second, func() { f.crashAll(true) }},
-		{"flush", 700 * time.Millisecond, func() { f.anyone().flushIndex() }},
+		{"flush", 700 * time.Millisecond, func() { f.randomMachine().flushIndex() }},
 		{"bad sync", 6 * time.Second, func() { f.badDisk(nvmtest.Persist) }},
 		{"bad write", 6 * time.Second, func() { f.badDisk(nvmtest.Write) }},
 		{"bad files", 6 * time.Second, f.badFiles},
@@ -68,25 +70,25 @@ func newFaults(w *world) *faults {
 		}
 	}
 	if w.spares > 0 {
-		f.kind = append(f.kind, trouble{"join", time.Second, f.join}, trouble{"storm", 4 * time.Second, f.storm},
-			trouble{"leave", 700 * time.Millisecond, f.leave}, trouble{"replace", 500 * time.Millisecond, f.replace})
+		f.kind = append(f.kind, action{"join", time.Second, f.join}, action{"storm", 4 * time.Second, f.storm},
+			action{"leave", 700 * time.Millisecond, f.leave}, action{"replace", 500 * time.Millisecond, f.replace})
 	}
-	if w.program.thins {
-		f.kind = append(f.kind, trouble{"sweep", 300 * time.Millisecond, func() { f.anyone().sweep() }})
+	if w.workload.thins {
+		f.kind = append(f.kind, action{"sweep", 300 * time.Millisecond, func() { f.randomMachine().startGC() }})
 	}
 	if w.catchUp > 0 {
-		f.kind = append(f.kind, trouble{"away", time.Second, f.away})
+		f.kind = append(f.kind, action{"away", time.Second, f.longOutage})
 	}
 	if w.rots {
-		f.kind = append(f.kind, trouble{"bit rot", 100 * time.Millisecond, f.bitRot})
+		f.kind = append(f.kind, action{"bit rot", 100 * time.Millisecond, f.bitRot})
 	}
-	if rand.New(rand.NewPCG(w.seed, 0x4a7d)).IntN(8) == 0 { // drawn apart, so that the other seeds stay what they were
-		f.kind = append(f.kind, trouble{"hang", 3 * time.Second, f.hang})
+	if rand.New(rand.NewPCG(w.seed, 0x4a7d)).IntN(8) == 0 { // separate stream, to preserve existing seeds
+		f.kind = append(f.kind, action{"hang", 3 * time.Second, f.hang})
 	}
 	return f
 }
 
-// begin starts the faults and returns when they end.
+// begin starts fault injection and returns the time at which it should end.
 func (f *faults) begin() time.Duration {
 	f.on = true
 	for _, t := range f.kind {
@@ -95,7 +97,7 @@ func (f *faults) begin() time.Duration {
 	return time.Second + time.Duration(f.w.rng.Int64N(int64(9*time.Second)))
 }
 
-func (f *faults) next(t trouble) {
+func (f *faults) next(t action) {
 	f.w.after(about(f.w.rng, t.every), func() {
 		if f.on {
 			f.w.note(0, t.what, 0, 0)
@@ -105,13 +107,13 @@ func (f *faults) next(t trouble) {
 	})
 }
 
-// provoke makes trouble in the middle of a change of views.
+// provoke may inject a fault into the view change in progress.
 func (f *faults) provoke() {
 	if !f.on || f.w.rng.IntN(8) >= f.provoked {
 		return
 	}
-	fn := pick(f.w.rng, f.breakLink, f.cut, f.clog, f.pause, f.full, f.slowDisk, f.flap, func() { f.isolate(f.anyone()) },
-		func() { f.crash(f.anyone(), false) }, func() { f.crash(f.anyone(), true) }, func() { f.crashAll(f.w.rng.IntN(2) == 0) })
+	fn := pick(f.w.rng, f.breakLink, f.partitionLink, f.clog, f.pause, f.full, f.slowDisk, f.flap, func() { f.isolate(f.randomMachine()) },
+		func() { f.crash(f.randomMachine(), false) }, func() { f.crash(f.randomMachine(), true) }, func() { f.crashAll(f.w.rng.IntN(2) == 0) })
 	f.w.after(about(f.w.rng, pick[time.Duration](f.w.rng, 1, 5, 20)*(f.w.delays.link+f.w.delays.wakeup)), func() {
 		if f.on {
 			f.w.note(0, "provoked", 0, 0)
@@ -123,40 +125,40 @@ func (f *faults) provoke() {
 // end stops the faults and heals everything.
 func (f *faults) end() {
 	f.on = false
-	f.w.delays.calm()
+	f.w.delays.stabilize()
 	f.w.net.DisableEarly()
 	for _, undo := range f.undo {
 		undo()
 	}
 	for _, m := range f.w.present() {
-		m.paused = 0
-		m.hangs = 0
+		m.pausedUntil = 0
+		m.hungUntil = 0
 		m.offset = min(max(m.offset, -clockBound), clockBound)
 		m.heal()
 		if m.up() {
 			m.stepBy(f.w.now())
 		} else {
-			m.floor = max(m.floor, m.lostFloor) // as if it had been without power for as long as a machine is (boot)
+			m.floor = max(m.floor, m.lostFloor) // as if the full bootTime had passed
 			m.start()
 		}
 	}
 	if f.w.rng.IntN(4) == 0 {
-		// The last trouble is one that no other covers up.
+		// Inject one last fault, whose effects no later fault can mask.
 		f.badDisk(pick(f.w.rng, nvmtest.Persist, nvmtest.Write))
 	}
 }
 
-func (f *faults) anyone() *machine { return pick(f.w.rng, f.w.present()...) }
+func (f *faults) randomMachine() *machine { return pick(f.w.rng, f.w.present()...) }
 
-// downtime is how long a process is down. A machine without power takes longer to come back, longer
-// than clocks are wrong.
+// downtime returns a random time until a crashed process restarts. A power failure adds bootTime,
+// which covers the maximum clock skew.
 func (f *faults) downtime() time.Duration {
 	return about(f.w.rng, pick(f.w.rng, 5*time.Millisecond, 300*time.Millisecond))
 }
 
-const boot = 2 * clockBound
+const bootTime = 2 * clockBound
 
-// clockBound is how far a clock may be off, as the nodes check with each other.
+// clockBound is the maximum clock offset, which real nodes check against each other.
 const clockBound = 500 * time.Millisecond
 
 func (f *faults) crash(m *machine, power bool) {
@@ -171,32 +173,33 @@ func (f *faults) crash(m *machine, power bool) {
 func (f *faults) restart(m *machine, power bool) {
 	wait := f.downtime()
 	if !f.on {
-		wait = min(wait, time.Second) // all is to be well, and who waits for what only m has does not wait for ever
+		wait = min(wait, time.Second) // after healing, do not block readers of data that only m has
 	}
 	if power {
-		wait += boot
+		wait += bootTime
 	}
-	life, power0 := m.life, m.outages
+	incarnation, outages := m.incarnation, m.outages
 	f.w.after(wait, func() {
-		if m.life == life && m.outages == power0 {
+		if m.incarnation == incarnation && m.outages == outages {
 			m.heal()
 			if f.on && f.w.rng.IntN(6) == 0 {
-				f.worsen(m, pick(f.w.rng, nvmtest.Open, nvmtest.List, nvmtest.Read, nvmtest.Create, nvmtest.Remove, nvmtest.Sync, nvmtest.Write, nvmtest.Persist))
+				f.failDiskOp(m, pick(f.w.rng, nvmtest.Open, nvmtest.List, nvmtest.Read, nvmtest.Create, nvmtest.Remove, nvmtest.Sync, nvmtest.Write, nvmtest.Persist))
 			}
 			m.start()
 		}
 	})
 }
 
-// away has a machine come back when the others have done much, and left out of their logs what they could: it may need a copy.
-func (f *faults) away() {
-	m := f.anyone()
-	if view := f.w.changes.newest; f.missed != nil || !m.up() || m.dying || len(view.Members) < 3 {
+// longOutage keeps a machine down until its peers have advanced and compacted their logs, so that
+// it may need a state transfer.
+func (f *faults) longOutage() {
+	m := f.randomMachine()
+	if view := f.w.changes.newest; f.offline != nil || !m.up() || m.dying || len(view.Members) < 3 {
 		return
 	}
-	f.missed = m
+	f.offline = m
 	m.crash(false)
-	life, outages, began, had := m.life, m.outages, f.w.now(), len(f.w.order.entries)
+	incarnation, outages, began, had := m.incarnation, m.outages, f.w.now(), len(f.w.order.entries)
 	var look func()
 	look = func() {
 		if f.on && len(f.w.order.entries) < had+60 && f.w.now() < began+5*time.Second {
@@ -205,12 +208,12 @@ func (f *faults) away() {
 		}
 		f.w.after(f.w.catchUp, func() {
 			for _, o := range f.w.present() {
-				o.sweep()
+				o.startGC()
 			}
 		})
 		f.w.after(f.w.catchUp+200*time.Millisecond, func() {
-			f.missed = nil
-			if m.life == life && m.outages == outages {
+			f.offline = nil
+			if m.incarnation == incarnation && m.outages == outages {
 				m.start()
 			}
 		})
@@ -230,26 +233,27 @@ func (f *faults) crashAll(power bool) {
 	}
 }
 
-// afterFailure restarts a process that gave up.
+// afterFailure restarts a process that stopped with an error.
 func (f *faults) afterFailure(m *machine) { f.crash(m, f.on && f.w.rng.IntN(3) == 0) }
 
-// pause stops a machine for a while. The network may go on to write into its memory, as RDMA does, or not.
+// pause pauses a random machine. Half of the time, remote writes still reach its memory, as with
+// RDMA.
 func (f *faults) pause() {
-	f.stop(f.anyone(), about(f.w.rng, pick(f.w.rng, 10*time.Millisecond, 300*time.Millisecond, 2*time.Second)))
+	f.stop(f.randomMachine(), about(f.w.rng, pick(f.w.rng, 10*time.Millisecond, 300*time.Millisecond, 2*time.Second)))
 }
 
-// stop pauses a machine.
+// stop pauses m for d.
 func (f *faults) stop(m *machine, d time.Duration) {
 	if f.w.rng.IntN(2) == 0 {
 		f.w.net.Pause(m.id)
 		f.during(d, func() { f.w.net.Resume(m.id) })
 	}
-	m.paused = max(m.paused, f.w.now()+d)
+	m.pausedUntil = max(m.pausedUntil, f.w.now()+d)
 }
 
-// clog holds up one direction of a link for a while.
+// clog temporarily stalls one direction of a link.
 func (f *faults) clog() {
-	a, b := f.anyone(), f.anyone()
+	a, b := f.randomMachine(), f.randomMachine()
 	if !f.w.net.Connected(a.id, b.id) {
 		return
 	}
@@ -257,9 +261,9 @@ func (f *faults) clog() {
 	f.during(about(f.w.rng, pick(f.w.rng, 20*time.Millisecond, 500*time.Millisecond)), func() { f.w.net.Unclog(a.id, b.id) })
 }
 
-// cut holds up a link; it breaks if that takes too long.
-func (f *faults) cut() {
-	a, b := f.anyone(), f.anyone()
+// partitionLink stalls a link, which breaks if the stall outlasts its timeout.
+func (f *faults) partitionLink() {
+	a, b := f.randomMachine(), f.randomMachine()
 	if !f.w.net.Connected(a.id, b.id) {
 		return
 	}
@@ -268,36 +272,36 @@ func (f *faults) cut() {
 	f.during(about(f.w.rng, 200*time.Millisecond), func() { f.w.net.Heal(a.id, b.id) })
 }
 
-// breakLink breaks a connection, with what is in flight.
+// breakLink breaks a connection and drops the data in flight.
 func (f *faults) breakLink() {
-	a, b := f.anyone(), f.anyone()
+	a, b := f.randomMachine(), f.randomMachine()
 	if f.w.net.Connected(a.id, b.id) {
 		f.w.count.breaks++
 		f.w.net.Break(a.id, b.id)
 	}
 }
 
-// badDisk makes the next operation of a kind fail.
-func (f *faults) badDisk(verb nvmtest.Verb) { f.worsen(f.anyone(), verb) }
+// badDisk fails one of the next disk operations of the given kind on a random machine.
+func (f *faults) badDisk(verb nvmtest.Verb) { f.failDiskOp(f.randomMachine(), verb) }
 
-func (f *faults) worsen(m *machine, verb nvmtest.Verb) {
-	m.sick, m.unsure = true, true
+func (f *faults) failDiskOp(m *machine, verb nvmtest.Verb) {
+	m.diskFaulty, m.writeFailed = true, true
 	m.disk.FailNth(f.w.rng.IntN(3), errs.IO, f.w.rng.IntN(2) == 0, func(op nvmtest.Op) bool { return op.Verb == verb })
 }
 
-// badFiles makes writes of small files fail until the process ends.
+// badFiles makes saving the view state and the timestamp floor fail until the process exits.
 func (f *faults) badFiles() {
-	m := f.anyone()
-	m.sick, m.badFiles = true, true
+	m := f.randomMachine()
+	m.diskFaulty, m.badFiles = true, true
 }
 
-// full leaves no room on a disk for a while: for another file, or for anything.
+// full temporarily fills a disk. File creation fails, and in half of the cases so do writes.
 func (f *faults) full() {
-	m := f.anyone()
-	if m.sick {
+	m := f.randomMachine()
+	if m.diskFaulty {
 		return
 	}
-	m.sick = true
+	m.diskFaulty = true
 	m.disk.SetCapacity(0)
 	if f.w.rng.IntN(2) == 0 {
 		m.disk.SetHook(func(op nvmtest.Op) (int, error) {
@@ -307,24 +311,24 @@ func (f *faults) full() {
 			return 0, nil
 		})
 	}
-	life := m.life
+	incarnation := m.incarnation
 	f.w.after(about(f.w.rng, time.Second), func() {
-		if m.life == life {
+		if m.incarnation == incarnation {
 			m.heal()
 		}
 	})
 }
 
-// clock sets a clock anew.
-func (f *faults) clock() { f.anyone().offset = f.w.delays.offset(f.w.rng) }
+// clock gives a random machine a new clock offset.
+func (f *faults) clock() { f.randomMachine().offset = f.w.delays.offset(f.w.rng) }
 
-// hang has a disk make nothing durable for a while, and not say so: for less than the others wait for it, or for more.
+// hang blocks a disk's syncs without an error, for less or more time than the cluster tolerates.
 func (f *faults) hang() {
-	m := f.anyone()
-	m.hangs = f.w.now() + about(f.w.rng, pick(f.w.rng, time.Second, 10*suspectAfter, 20*suspectAfter))
+	m := f.randomMachine()
+	m.hungUntil = f.w.now() + about(f.w.rng, pick(f.w.rng, time.Second, 10*suspectAfter, 20*suspectAfter))
 }
 
-// slowDisk changes how long syncs take everywhere.
+// slowDisk changes the sync latency of all disks.
 func (f *faults) slowDisk() {
 	f.w.delays.disk = pick(f.w.rng, 10*time.Microsecond, 2*time.Millisecond, 200*time.Millisecond)
 }

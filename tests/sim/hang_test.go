@@ -8,15 +8,16 @@ import (
 	"dfs/namespace"
 )
 
-// W9: a disk that hangs says nothing, and its node lives. The others wait for it for a while, and then go on without it until it is back.
+// W9: a hung disk returns no error, and its node keeps sending heartbeats. After a timeout, the
+// cluster continues without the node until the disk recovers.
 func TestDiskHangs(t *testing.T) {
-	const seeds = 20 // in some of which all are linked before two of them begin a view
+	const seeds = 20 // in some seeds, all nodes connect before two of them form a view
 	for _, c := range []struct {
 		when  string
 		begin func(w *world, bad *machine)
 	}{
 		{"in a view", func(*world, *machine) {}},
-		{"between views", func(w *world, bad *machine) { // it has lost what it did not make durable, and gets that again
+		{"between views", func(w *world, bad *machine) { // bad must refetch its unsynced records
 			for _, m := range w.machines {
 				m.crash(m == bad)
 			}
@@ -27,13 +28,13 @@ func TestDiskHangs(t *testing.T) {
 	} {
 		t.Run(c.when, func(t *testing.T) {
 			for seed := range uint64(seeds) {
-				hang(t, 1+100*seed, c.begin)
+				runHungDisk(t, 1+100*seed, c.begin)
 			}
 		})
 	}
 }
 
-func hang(t *testing.T, seed uint64, begin func(w *world, bad *machine)) {
+func runHungDisk(t *testing.T, seed uint64, begin func(w *world, bad *machine)) {
 	defer func() {
 		if f, ok := recover().(failure); ok {
 			t.Fatal(f.text)
@@ -48,8 +49,8 @@ func hang(t *testing.T, seed uint64, begin func(w *world, bad *machine)) {
 	do := func(what string, fn func(c *client)) {
 		t.Helper()
 		fn(newClient(good, 99))
-		if !w.runUntil(w.now()+patience, func() bool { return len(good.waiting) == 0 }) {
-			t.Fatalf("seed %d: %s waits for the disk of node %d, which hangs", w.seed, what, bad.id)
+		if !w.runUntil(w.now()+livenessTimeout, func() bool { return len(good.waiting) == 0 }) {
+			t.Fatalf("seed %d: %s is blocked by the hung disk of node %d", w.seed, what, bad.id)
 		}
 	}
 	create := func(c *client) {
@@ -57,11 +58,11 @@ func hang(t *testing.T, seed uint64, begin func(w *world, bad *machine)) {
 	}
 	do("the first operation", create)
 	w.finish("view")
-	bad.hangs = w.now() + time.Hour
+	bad.hungUntil = w.now() + time.Hour
 	do("an operation", create)
 	begin(w, bad)
 	do("the next operation", create)
 	do("a sync", (*client).sync)
-	bad.hangs = 0
-	w.finish("return of the node whose disk hung")
+	bad.hungUntil = 0
+	w.finish("the node with the hung disk to rejoin")
 }

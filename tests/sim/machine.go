@@ -22,68 +22,69 @@ import (
 	"dfs/views"
 )
 
-// machine is one node: what is on its disks, its clock, and the process that runs on it now and then.
+// machine is a simulated host: its disk, its clocks and the node process, if one is running.
 type machine struct {
 	w  *world
 	id ids.NodeID
 
-	nodes  []views.Peer // the configured nodes as it was told when it came
-	absent bool         // it is not there: it has not come yet, or has gone
-	gone   bool         // it was taken out, or is about to be; its number is not given to another
+	nodes   []views.Peer // initial configuration
+	absent  bool         // not provisioned yet, or destroyed
+	removed bool         // removed or being removed for good; its ID is not reused
 
-	// On disk. The incarnation and the state of views are written through; the floor survives only the process.
-	disk     *nvmtest.CrashableDir
-	life     uint32
-	state    views.PersistentState
-	floor    hlc.Timestamp
-	kv       *index.Mem
-	base     *index.Mem  // a copy of the index of some time ago
-	baseUpTo ids.Version // it has nothing after that
-	lost     bool        // its log is not the one that it had when it was in a view last
-	coming   struct {    // what it gets of the state of another one
+	// Persistent state. The incarnation and the view state are written synchronously. The timestamp
+	// floor survives a process crash, but not a power failure.
+	disk           *nvmtest.CrashableDir
+	incarnation    uint32
+	state          views.PersistentState
+	floor          hlc.Timestamp
+	kv             *index.Mem
+	checkpoint     *index.Mem  // last index checkpoint
+	checkpointUpTo ids.Version // upper bound of the versions in the checkpoint
+	logLost        bool        // the log was replaced since the node was last in a view
+	incoming       struct {    // target of a state transfer
 		disk *nvmtest.CrashableDir
 		kv   *index.Mem
 	}
-	offset time.Duration // of its clock
-	fast   float64       // how much faster than time its other clock is
-	rot    []flip        // bits that are not as they were written
+	offset time.Duration // wall clock offset
+	drift  float64       // relative rate error of the monotonic clock
+	rot    []flip        // injected bit flips
 
-	// The process; node is nil while there is none.
-	node      *shards.Node
-	log       *versionlog.Log
-	index     *index.Index
-	fab       fabric.Fabric
-	regions   map[fabric.RegionID]bool // that peers may write to
-	clients   []*client
-	waiting   []*waiting
-	sweeping  *shards.Sweep
-	using     []hlc.Timestamp // moments that its sweeps leave alone, see use
-	counter   uint64          // of the last operation submitted in this life
-	stepAt    time.Duration   // when it steps next
-	paused    time.Duration   // it does nothing before
-	hangs     time.Duration   // its disk makes nothing durable before
-	fullUntil time.Duration   // see space
-	sick      bool            // its disk failed, so it may fail
-	badFiles  bool            // small files cannot be written
-	unsure    bool            // a write to its disk failed: what is read may come from memory, and be worse on the disk
-	outages   int             // power failures so far
-	lostFloor hlc.Timestamp   // what power failures took of floor
-	busy      int             // steps since busyFrom
-	busyFrom  time.Duration
+	// Process state and injected faults. node is nil while the process is down.
+	node        *shards.Node
+	log         *versionlog.Log
+	index       *index.Index
+	fab         fabric.Fabric
+	regions     map[fabric.RegionID]bool // regions registered for remote writes
+	clients     []*client
+	waiting     []*waiter
+	gc          *shards.Sweep
+	pinned      []hlc.Timestamp // timestamps protected from GC; see pin
+	counter     uint64          // last operation submitted in this incarnation
+	stepAt      time.Duration   // time of the next step
+	pausedUntil time.Duration   // the process does not run before this time
+	hungUntil   time.Duration   // no sync completes before this time
+	fullUntil   time.Duration   // see space
+	diskFaulty  bool            // a disk fault was injected, so errors are expected
+	badFiles    bool            // saving the view state or floor fails
+	writeFailed bool            // after a failed write, the disk may lack cached data
+	outages     int             // power failures so far
+	lostFloor   hlc.Timestamp   // highest floor lost in a power failure
+	busy        int             // steps since busyFrom
+	busyFrom    time.Duration
 
-	dying, dyingPower bool // it ends with this step, and nobody sees anything of it any more
+	dying, dyingPower bool // crashing in this step (by power failure); output is discarded
 
-	// What the referees know of it.
-	pos      int        // entries of the order that its log has
-	diverged bool       // its log has others behind them, which are lost
-	synced   int        // of them are covered by a sync
-	kept     kept       // of what it showed
-	told     int        // of them were told to its owner, or came before
-	claimed  int        // of them were said to be persisted
-	ringView ids.ViewID // the view whose rings it has
-	wedged   bool       // it said that it does nothing more in that view
-	stalled  bool       // the last append failed
-	futile   int        // appends to a log that had failed
+	// Checker state. Counts are prefixes of the total order.
+	pos         int        // operations in the log
+	diverged    bool       // past pos, the log has operations that the cluster lost
+	synced      int        // operations covered by a sync
+	cache       readCache  // last current read
+	notified    int        // operations reported to OnApply or recovered at startup
+	claimed     int        // operations reported as persisted
+	ringView    ids.ViewID // view whose rings are registered
+	wedged      bool       // the node has wedged ringView
+	stalled     bool       // the last append failed
+	lateAppends int        // appends attempted after the log failed
 }
 
 const (
@@ -91,32 +92,34 @@ const (
 	dataShards = 2
 	heartbeat  = 100 * time.Millisecond
 	syncAfter  = 50 * time.Millisecond
-	// suspectAfter is longer than a held up link takes to break.
+	// suspectAfter is the failure detection timeout. It exceeds the time that a partitioned link
+	// takes to break.
 	suspectAfter = 500 * time.Millisecond
 )
 
 func (m *machine) physical() hlc.Timestamp { return epoch + hlc.Timestamp(m.w.now()+m.offset) }
 
-// monotonic is the clock that nobody sets. It need not be as fast as that of others: who is told the right time gets there by and by.
+// monotonic returns the machine's monotonic clock. It never jumps, but slewing makes its rate
+// differ between machines.
 func (m *machine) monotonic() time.Duration {
-	return m.w.now() + time.Duration(float64(m.w.now())*m.fast)
+	return m.w.now() + time.Duration(float64(m.w.now())*m.drift)
 }
 
 func (m *machine) up() bool { return m.node != nil }
 
-// start begins the next life. It may fail on a sick disk; then it is tried again later.
+// start starts the next incarnation. If a disk fault prevents that, it schedules a retry.
 func (m *machine) start() {
 	if m.up() || m.absent {
 		return
 	}
-	m.life++
+	m.incarnation++
 	m.fullUntil = m.w.now() + time.Second
 	log, err := versionlog.Open(versionlog.Config{Dir: m.disk, SegmentSize: m.w.segmentSize})
 	if err == nil {
 		m.log = log
 		n, bad := m.scan(m.withoutRot(log))
 		if bad != nil || n < m.pos {
-			m.w.fail("W4: the log of node %d has %d operations, it had %d: %v", m.id, n, m.pos, bad)
+			m.w.fail("W4: the log of node %d has %d operations, want at least %d: %v", m.id, n, m.pos, bad)
 		}
 		m.pos = n
 		m.index = index.New(m.kv, index.Config{CacheBytes: 1 << 20})
@@ -130,11 +133,11 @@ func (m *machine) start() {
 			return
 		}
 	}
-	m.w.note(m.id, "start failed", uint64(m.life), 0)
-	if !m.sick {
+	m.w.note(m.id, "start failed", uint64(m.incarnation), 0)
+	if !m.diskFaulty {
 		m.w.fail("node %d cannot start: %v", m.id, err)
 	}
-	m.end()
+	m.halt()
 	m.w.faults.restart(m, false)
 }
 
@@ -142,33 +145,33 @@ func (m *machine) config() shards.Config {
 	return shards.Config{
 		Machine: fsmachine.Machine{},
 
-		Self: views.Member{Node: m.id, Incarnation: m.life}, Nodes: m.nodes, Shards: dataShards,
+		Self: views.Member{Node: m.id, Incarnation: m.incarnation}, Nodes: m.nodes, Shards: dataShards,
 		Log: &watchedLog{m.log, m}, Index: m.index, Durable: m.state, Floor: m.floor,
 		SaveState: func(d views.PersistentState) error { m.w.accepted(d); return m.save(func() { m.state = d }) },
 		SaveFloor: func(t hlc.Timestamp) error { return m.save(func() { m.floor = t }) },
-		OnView:    m.enter, LogLost: m.lost, CatchUp: m.w.catchUp,
+		OnView:    m.onView, LogLost: m.logLost, CatchUp: m.w.catchUp,
 		Checkpoint: func() (func(ids.Version) error, error) {
 			err := m.index.Flush()
 			kv := m.kv.Crash()
-			return func(upTo ids.Version) error { m.base, m.baseUpTo = kv, upTo; return nil }, err
+			return func(upTo ids.Version) error { m.checkpoint, m.checkpointUpTo = kv, upTo; return nil }, err
 		},
 		NewCopy: func() (shards.Copy, error) {
-			m.coming.disk, m.coming.kv = nvmtest.NewCrashableDir(), index.NewMem()
-			for _, o := range m.w.present() { // also where it comes from
-				o.sweep()
+			m.incoming.disk, m.incoming.kv = nvmtest.NewCrashableDir(), index.NewMem()
+			for _, o := range m.w.present() { // race GC on the sender with the transfer
+				o.startGC()
 			}
-			return shards.Copy{Log: versionlog.NewImport(m.coming.disk), Index: m.coming.kv}, nil
+			return shards.Copy{Log: versionlog.NewImport(m.incoming.disk), Index: m.incoming.kv}, nil
 		},
 		Disk: m.space, Physical: m.physical, Sync: m.startSync, Monotonic: m.monotonic,
 		Work: m.work, Replicas: m.w.replicas, Relay: m.w.relay, RelayFrom: m.w.relayFrom, SuspectAfter: suspectAfter, Grace: heartbeat,
-		Logger: slog.New(&logHandler{m: m, life: m.life}), RingBytes: m.w.ringBytes, Heartbeat: heartbeat, SyncAfter: syncAfter,
+		Logger: slog.New(&logHandler{m: m, incarnation: m.incarnation}), RingBytes: m.w.ringBytes, Heartbeat: heartbeat, SyncAfter: syncAfter,
 	}
 }
 
-// enter notes that the machine has installed a view; of a number there is one (W3).
-func (m *machine) enter(v views.View) {
+// onView records an installed view, and checks that it is unique and has a quorum (W3).
+func (m *machine) onView(v views.View) {
 	w := m.w
-	m.lost, m.fullUntil = false, 0
+	m.logLost, m.fullUntil = false, 0
 	if old, ok := w.views[v.ID]; ok && !reflect.DeepEqual(old, v) {
 		w.fail("W3: view %d of node %d is %+v, elsewhere it is %+v", v.ID, m.id, v, old)
 	}
@@ -179,7 +182,7 @@ func (m *machine) enter(v views.View) {
 	w.changes.follow(v)
 }
 
-// save writes a small file. If that fails it may be written all the same.
+// save simulates writing a small file. A write that fails may still take effect.
 func (m *machine) save(write func()) error {
 	if m.dying {
 		return errDying
@@ -197,28 +200,28 @@ func (m *machine) save(write func()) error {
 
 func (m *machine) begin(node *shards.Node) {
 	m.node, m.synced = node, m.pos // recovery has synced the log
-	m.w.note(m.id, "starts", uint64(m.life), uint64(m.pos))
+	m.w.note(m.id, "starts", uint64(m.incarnation), uint64(m.pos))
 	m.regions = map[fabric.RegionID]bool{}
 	m.fab = m.w.net.Endpoint(m.id, m.events(node.Events()))
-	m.told = m.pos
-	node.OnApply(m.tell)
-	m.kept = kept{}
-	node.OnAcknowledge(m.kept.told)
-	m.using = nil
+	m.notified = m.pos
+	node.OnApply(m.onApply)
+	m.cache = readCache{}
+	node.OnAcknowledge(m.cache.invalidate)
+	m.pinned = nil
 	node.OnSweep(m.pins)
 	node.Start(&watchedFabric{m.fab, m})
-	if m.ended() { // a node alone writes down its view at once
+	if m.exited() { // a single node saves its view, and so may fail, during Start
 		return
 	}
 	m.wake()
 	for i := range m.w.clientsPerNode {
 		c := newClient(m, i)
 		m.clients = append(m.clients, c)
-		c.later()
+		c.scheduleNext()
 	}
 }
 
-// events are the node's, and then it may have to step.
+// events wraps the node's fabric callbacks so that each schedules a step if one is needed.
 func (m *machine) events(e fabric.Events) fabric.Events {
 	return fabric.Events{
 		Up:      func(p ids.NodeID) { e.Up(p); m.wake() },
@@ -228,26 +231,26 @@ func (m *machine) events(e fabric.Events) fabric.Events {
 	}
 }
 
-// end stops the process where it is.
-func (m *machine) end() {
+// halt stops the process abruptly and discards its volatile state.
+func (m *machine) halt() {
 	if m.fab != nil {
 		m.fab.Close()
 	}
 	m.node, m.log, m.index, m.fab, m.clients, m.waiting = nil, nil, nil, nil, nil, nil
-	m.counter, m.stepAt, m.paused, m.ringView, m.wedged, m.stalled, m.futile = 0, 0, 0, 0, false, false, 0
-	m.dying, m.sweeping = false, nil
+	m.counter, m.stepAt, m.pausedUntil, m.ringView, m.wedged, m.stalled, m.lateAppends = 0, 0, 0, 0, false, false, 0
+	m.dying, m.gc = false, nil
 	m.kv = m.kv.Crash()
 }
 
-// crash ends the process; with power, what was not persisted may be lost.
+// crash kills the process. If power is set, unsynced writes may be lost too.
 func (m *machine) crash(power bool) {
 	m.w.count.crashes++
-	m.end()
+	m.halt()
 	if power {
 		m.w.count.powerFailures++
 		m.outages++
 		m.floor, m.lostFloor = 0, max(m.floor, m.lostFloor)
-		m.disk = m.unrotten(m.disk.Crash(m.w.rng)) // both at once are more than a log is made for
+		m.disk = m.undoRot(m.disk.Crash(m.w.rng)) // the log does not tolerate bit rot plus torn writes
 		m.rot = nil
 		m.pos = m.recovered()
 		m.synced = m.pos
@@ -265,7 +268,7 @@ func b2u(b bool) uint64 {
 
 // reopen opens the log on a copy of a disk.
 func (m *machine) reopen(disk *nvmtest.CrashableDir) *versionlog.Log {
-	disk = m.unrotten(disk.Crash(nil))
+	disk = m.undoRot(disk.Crash(nil))
 	disk.SetCapacity(1 << 40)
 	log, err := versionlog.Open(versionlog.Config{Dir: disk, SegmentSize: m.w.segmentSize})
 	if err != nil {
@@ -283,18 +286,19 @@ func (m *machine) recovered() int {
 	return n
 }
 
-// scan counts the operations in a log and compares them with the order. There may be more than in the order: of
-// an Append that failed any part may have been written.
+// scan checks a log against the total order and returns its number of operations. The log may
+// extend the order, because a failed Append may have been partly written.
 func (m *machine) scan(log *versionlog.Log) (n int, err error) {
 	order := m.w.order
 	m.diverged = false
-	_, whole := log.Whole()
-	n = order.ofVersion(whole)
+	_, horizon := log.Whole()
+	n = order.ofVersion(horizon)
 	err = log.Scan(0, func(_ versionlog.LSN, r record.Record) error {
-		if r.Header().Version <= whole {
-			return nil // some are there
+		if r.Header().Version <= horizon {
+			return nil // compaction left only some of these records
 		}
-		if m.diverged = m.diverged || r.Kind() == record.Op && order.lost(n, r); r.Kind() == record.Op && !m.diverged {
+		m.diverged = m.diverged || r.Kind() == record.Op && order.lost(n, r)
+		if r.Kind() == record.Op && !m.diverged {
 			order.found(m, n, r)
 			n++
 		}
@@ -303,42 +307,42 @@ func (m *machine) scan(log *versionlog.Log) (n int, err error) {
 	return n, err
 }
 
-// heal makes the disk well. A log that has failed stays so until the process ends.
+// heal clears the injected disk faults. A failed log stays failed until the process exits.
 func (m *machine) heal() {
-	m.sick = m.log != nil && m.log.Err() != nil
+	m.diskFaulty = m.log != nil && m.log.Err() != nil
 	m.badFiles = false
 	m.disk.SetHook(nil)
 	m.disk.SetCapacity(1 << 40)
 }
 
-// wake makes the machine step soon if something happened.
+// wake schedules a step if the node has pending work.
 func (m *machine) wake() {
 	if m.node != nil && m.node.Woken() {
 		m.stepBy(m.w.now() + m.w.delays.schedule(m.w.rng))
 	}
 }
 
-// stepBy makes the machine step at a time or before.
+// stepBy schedules a step no later than at, or than the end of a pause.
 func (m *machine) stepBy(at time.Duration) {
-	at = max(at, m.paused)
+	at = max(at, m.pausedUntil)
 	if m.stepAt > m.w.now() && m.stepAt <= at {
 		return
 	}
 	m.stepAt = at
-	life := m.life
+	incarnation := m.incarnation
 	m.w.at(at, func() {
 		switch {
-		case m.life != life || m.node == nil || m.stepAt != at:
-		case m.w.now() < m.paused:
+		case m.incarnation != incarnation || m.node == nil || m.stepAt != at:
+		case m.w.now() < m.pausedUntil:
 			m.stepAt = 0
-			m.stepBy(m.paused)
+			m.stepBy(m.pausedUntil)
 		default:
 			m.step()
 		}
 	})
 }
 
-// busy is how many steps in how long a machine may take, when each takes a microsecond.
+// A node that takes more than busySteps steps, of a microsecond each, within busyTime is spinning.
 const (
 	busySteps = 30_000
 	busyTime  = 50 * time.Millisecond
@@ -346,26 +350,27 @@ const (
 
 func (m *machine) step() {
 	m.w.count.steps++
-	if m.busy++; m.w.now() > m.busyFrom+busyTime {
+	m.busy++
+	if m.w.now() > m.busyFrom+busyTime {
 		m.busy, m.busyFrom = 0, m.w.now()
 	} else if m.busy > busySteps {
 		m.w.fail("W9: node %d spins: %d steps in %v", m.id, m.busy, m.w.now()-m.busyFrom)
 	}
 	m.stepAt = 0
 	again := m.node.Step()
-	if m.ended() {
+	if m.exited() {
 		return
 	}
 	m.poll()
 	m.stepBy(m.w.now() + m.node.Due())
 	if again {
-		m.stepBy(m.w.now() + m.w.delays.again)
+		m.stepBy(m.w.now() + m.w.delays.betweenSteps)
 	}
 	m.wake()
 }
 
-// ended reports whether the process has come to its end, in one way or the other.
-func (m *machine) ended() bool {
+// exited handles an injected crash or a fatal engine error, and reports whether there was one.
+func (m *machine) exited() bool {
 	if m.dying {
 		m.w.faults.crash(m, m.dyingPower)
 		return true
@@ -377,41 +382,42 @@ func (m *machine) ended() bool {
 	return false
 }
 
-// failed ends a process whose replica has stopped, as its owner does.
+// failed handles a fatal engine error the way package node does.
 func (m *machine) failed(err error) {
 	var cut *shards.CutError
 	if errors.As(err, &cut) {
-		m.cut(cut.After)
+		m.truncateLog(cut.After)
 		return
 	}
 	var copied *shards.CopiedError
 	if errors.As(err, &copied) {
-		m.w.count.copies++
-		m.replace(m.coming.disk.Crash(m.w.rng), m.coming.kv.Crash())
+		m.w.count.transfers++
+		m.replace(m.incoming.disk.Crash(m.w.rng), m.incoming.kv.Crash())
 		return
 	}
 	m.w.note(m.id, "failed", uint64(errs.KindOf(err)), 0)
-	if !m.sick {
+	if !m.diskFaulty {
 		m.w.fail("node %d stopped: %v", m.id, err)
 	}
 	m.w.faults.afterFailure(m)
 }
 
-// cut takes off the end of the log what all others have lost, and starts again without the index.
-func (m *machine) cut(after ids.Version) {
+// truncateLog drops the log suffix that the cluster has lost, and restarts the node from its index
+// checkpoint, or with an empty index if the checkpoint is too new.
+func (m *machine) truncateLog(after ids.Version) {
 	m.w.note(m.id, "cut", uint64(after), uint64(m.pos))
-	m.w.count.cuts++
-	// What it has beyond its place was lost before; up to there it may lose something only now.
-	if place := m.w.order.ofVersion(after); !m.diverged || place < m.pos {
-		m.w.order.cut(m, place)
+	m.w.count.truncations++
+	// A diverged suffix was checked when it was lost. Only operations before m.pos are new losses.
+	if pos := m.w.order.ofVersion(after); !m.diverged || pos < m.pos {
+		m.w.order.checkTruncate(m, pos)
 	}
-	m.end()
-	m.disk, m.rot = m.unrotten(m.disk), nil
-	if err := versionlog.Cut(versionlog.Config{Dir: m.disk, SegmentSize: m.w.segmentSize}, after); err != nil && !m.sick {
-		m.w.fail("node %d cannot cut its log: %v", m.id, err)
+	m.halt()
+	m.disk, m.rot = m.undoRot(m.disk), nil
+	if err := versionlog.Cut(versionlog.Config{Dir: m.disk, SegmentSize: m.w.segmentSize}, after); err != nil && !m.diskFaulty {
+		m.w.fail("node %d cannot truncate its log: %v", m.id, err)
 	}
-	m.kv, m.diverged = m.base.Crash(), false
-	if m.baseUpTo > after {
+	m.kv, m.diverged = m.checkpoint.Crash(), false
+	if m.checkpointUpTo > after {
 		m.kv = index.NewMem()
 	}
 	m.pos = m.recovered()
@@ -421,10 +427,10 @@ func (m *machine) cut(after ids.Version) {
 	m.w.faults.restart(m, false)
 }
 
-// replace ends the process and starts it again with another log and index, as one that has lost its own.
+// replace restarts the process with a different log and index, as a node that has lost its log.
 func (m *machine) replace(disk *nvmtest.CrashableDir, kv *index.Mem) {
-	m.end()
-	m.disk, m.rot, m.kv, m.base, m.lost, m.diverged = disk, nil, kv, index.NewMem(), m.state.View.ID > 0, false
+	m.halt()
+	m.disk, m.rot, m.kv, m.checkpoint, m.logLost, m.diverged = disk, nil, kv, index.NewMem(), m.state.View.ID > 0, false
 	m.pos = m.recovered()
 	m.w.note(m.id, "has another log", uint64(m.pos), 0)
 	m.synced = m.pos
@@ -433,27 +439,27 @@ func (m *machine) replace(disk *nvmtest.CrashableDir, kv *index.Mem) {
 	m.w.faults.restart(m, false)
 }
 
-// work does what the engine wants done beside its steps, a while later.
+// work runs the engine's background work after a delay.
 func (m *machine) work(fn func()) {
-	life := m.life
-	m.w.after(m.w.delays.schedule(m.w.rng)+m.w.delays.reading, func() {
-		if m.life == life && m.node != nil && !m.dying {
+	incarnation := m.incarnation
+	m.w.after(m.w.delays.schedule(m.w.rng)+m.w.delays.background, func() {
+		if m.incarnation == incarnation && m.node != nil && !m.dying {
 			fn()
-			m.poll() // somebody may have waited for just that
+			m.poll() // fn may have unblocked a waiter
 			m.wake()
 		}
 	})
 }
 
-// startSync syncs the log a while later, and says so another while later.
+// startSync syncs the log after a delay, and reports the result after another.
 func (m *machine) startSync() {
-	life := m.life
-	alive := func() bool { return m.life == life && m.node != nil }
-	m.w.after(max(m.w.delays.sync(m.w.rng), min(m.hangs-m.w.now(), heartbeat)), func() {
+	incarnation := m.incarnation
+	alive := func() bool { return m.incarnation == incarnation && m.node != nil }
+	m.w.after(max(m.w.delays.sync(m.w.rng), min(m.hungUntil-m.w.now(), heartbeat)), func() {
 		if !alive() {
 			return
 		}
-		if m.w.now() < m.hangs {
+		if m.w.now() < m.hungUntil {
 			m.startSync()
 			return
 		}
@@ -468,28 +474,28 @@ func (m *machine) startSync() {
 	})
 }
 
-// tell checks what the node says that it has applied: every operation that succeeded, in order, when it can be
-// read (G5).
-func (m *machine) tell(sub ids.Subgroup, origin ids.NodeID, _ hlc.Timestamp, op []byte) {
+// onApply checks that the node reports every successful operation, in order, and only once it is
+// readable (G5).
+func (m *machine) onApply(sub ids.Subgroup, origin ids.NodeID, _ hlc.Timestamp, op []byte) {
 	if m.diverged || m.dying {
 		return
 	}
 	o := m.w.order
 	o.run(m.pos)
-	for m.told < m.pos && o.entries[m.told].kind != errs.OK {
-		m.told++
+	for m.notified < m.pos && o.entries[m.notified].kind != errs.OK {
+		m.notified++
 	}
-	if m.told == m.pos {
-		m.w.fail("W6: node %d says that it applied an operation of node %d that it does not have", m.id, origin)
+	if m.notified == m.pos {
+		m.w.fail("W6: node %d reported applying an operation of node %d that is not in its log", m.id, origin)
 	}
-	e := &o.entries[m.told]
+	e := &o.entries[m.notified]
 	if e.sub != sub || e.id.node != origin || !bytes.Equal(e.op, op) || m.index.Newest(sub) < e.time {
-		m.w.fail("W6: node %d says that it applied an operation of node %d, it is at %v", m.id, origin, e.id)
+		m.w.fail("W6: node %d reported applying an operation of node %d, want %v", m.id, origin, e.id)
 	}
-	m.told++
+	m.notified++
 }
 
-// flushIndex does what the index's store does whenever it likes: it makes the log durable, then itself (X7).
+// flushIndex simulates a background flush of the index store, which syncs the log first (X7).
 func (m *machine) flushIndex() {
 	if m.node == nil || m.dying {
 		return
@@ -504,10 +510,11 @@ func (m *machine) flushIndex() {
 	}
 }
 
-// logHandler keeps what the engine says in the trace. What it calls an error is one.
+// logHandler copies the engine's log to the trace. A message at error level fails the run, unless
+// an injected fault explains it.
 type logHandler struct {
-	m    *machine
-	life uint32
+	m           *machine
+	incarnation uint32
 	slog.Handler
 }
 
@@ -520,8 +527,8 @@ func (h *logHandler) Handle(_ context.Context, r slog.Record) error {
 		return true
 	})
 	h.m.w.note(h.m.id, text, 0, 0)
-	if r.Level >= slog.LevelError && !h.m.sick && !h.m.dying && !(h.m.w.faults.on && len(h.m.rot) > 0) {
-		h.m.w.fail("node %d says: %s", h.m.id, text)
+	if r.Level >= slog.LevelError && !h.m.diskFaulty && !h.m.dying && !(h.m.w.faults.on && len(h.m.rot) > 0) {
+		h.m.w.fail("node %d logged an error: %s", h.m.id, text)
 	}
 	return nil
 }

@@ -8,8 +8,8 @@ import (
 	"dfs/namespace"
 )
 
-// W9: some nodes never hear each other again, as behind a firewall. As long as a majority is linked all to all, it goes on, and nothing comes
-// and goes for the sake of the others.
+// W9: some links fail permanently, as behind a firewall. If a fully connected quorum remains, it
+// makes progress in a stable view.
 func TestPartlyConnected(t *testing.T) {
 	defer func() {
 		if f, ok := recover().(failure); ok {
@@ -18,17 +18,17 @@ func TestPartlyConnected(t *testing.T) {
 	}()
 	for seed, runs := uint64(1), 0; runs < 40; seed++ {
 		w := newWorld(seed)
-		if len(w.machines) < 4 || w.spares > 0 || w.rots || w.program.thins || w.replicas < 3 && w.replicas > 0 {
+		if len(w.machines) < 4 || w.spares > 0 || w.rots || w.workload.thins || w.replicas < 3 && w.replicas > 0 {
 			continue
 		}
 		w.faults.kind, w.faults.provoked, w.faults.points.share = nil, 0, 0
 		w.clientsPerNode, w.quiet = 0, true
-		w.delays.calm()
+		w.delays.stabilize()
 		for _, m := range w.machines {
 			m.start()
 		}
 		w.finish("view")
-		linked, most := w.cutSome()
+		linked, most := w.clogRandomLinks()
 		if 2*most <= len(w.machines) {
 			continue
 		}
@@ -41,14 +41,14 @@ func TestPartlyConnected(t *testing.T) {
 		newClient(w.machines[view.Members[0].Node-1], 99).send(ids.Namespace, op, nil, func() { done = true }, nil)
 		w.runUntil(w.now()+suspectAfter, func() bool { return done })
 		if !done || len(view.Members) != most || view.ID != before.ID {
-			t.Errorf("seed %d, links %b: %d nodes can go on; view %d became %d with %v, which works: %v", seed, linked, most, before.ID, view.ID, view.Members, done)
+			t.Errorf("seed %d, links %b: want a stable view of %d; view %d became %d with %v, progress: %v", seed, linked, most, before.ID, view.ID, view.Members, done)
 		}
 	}
 }
 
-// cutSome holds up some links for good, in one direction or both. It returns who is linked with whom, a bit for each machine, and how many are linked
-// all to all at most.
-func (w *world) cutSome() (linked []uint, most int) {
+// clogRandomLinks permanently stalls random links in one or both directions. It returns each
+// machine's neighbours as a bitmask, and the size of the largest clique.
+func (w *world) clogRandomLinks() (linked []uint, most int) {
 	n := len(w.machines)
 	linked = make([]uint, n)
 	for a := range linked {
@@ -66,11 +66,11 @@ func (w *world) cutSome() (linked []uint, most int) {
 		}
 	}
 	for set := range uint(1) << n {
-		whole := true
+		clique := true
 		for a := range linked {
-			whole = whole && (set>>a&1 == 0 || set&^linked[a] == 0)
+			clique = clique && (set>>a&1 == 0 || set&^linked[a] == 0)
 		}
-		if whole {
+		if clique {
 			most = max(most, bits.OnesCount(set))
 		}
 	}

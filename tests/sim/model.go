@@ -11,20 +11,21 @@ import (
 	"dfs/internal/index"
 )
 
-// model is the state that the order leads to, kept as simply as can be: every key with all the values it ever
-// had. Package index has to say the same.
+// model is a naive reference implementation of the index. It stores every value that each key ever
+// had.
 type model struct {
 	subs map[ids.Subgroup]*table
 }
 
 type table struct {
-	keys []string // all that ever were, sorted
-	past map[string][]value
-	// passing are the keys of which only the newest value can be seen. The others are kept for cut.
-	passing map[string]bool
+	keys     []string // every key ever written, sorted
+	versions map[string][]value
+	// unversioned marks the keys of which only the newest value is visible. Older values are stored
+	// only for rollback.
+	unversioned map[string]bool
 }
 
-// value is what a key became at a moment.
+// value is one version of a key.
 type value struct {
 	at      hlc.Timestamp
 	bytes   []byte
@@ -36,50 +37,52 @@ func newModel() *model { return &model{subs: map[ids.Subgroup]*table{}} }
 func (m *model) table(sub ids.Subgroup) *table {
 	t := m.subs[sub]
 	if t == nil {
-		t = &table{past: map[string][]value{}, passing: map[string]bool{}}
+		t = &table{versions: map[string][]value{}, unversioned: map[string]bool{}}
 		m.subs[sub] = t
 	}
 	return t
 }
 
-// at returns the state as of a moment.
-func (m *model) at(sub ids.Subgroup, at hlc.Timestamp) index.Reader { return moment{m.table(sub), at} }
-
-// writer changes the newest state, at a moment that is not before any other.
-func (m *model) writer(sub ids.Subgroup, at hlc.Timestamp) index.Writer {
-	return writer{moment{m.table(sub), at}}
+// at returns the state as of a timestamp.
+func (m *model) at(sub ids.Subgroup, at hlc.Timestamp) index.Reader {
+	return snapshot{m.table(sub), at}
 }
 
-// cut forgets everything from a moment on.
-func (m *model) cut(from hlc.Timestamp) {
+// writer returns a writer at a timestamp, which must not precede any earlier write.
+func (m *model) writer(sub ids.Subgroup, at hlc.Timestamp) index.Writer {
+	return writer{snapshot{m.table(sub), at}}
+}
+
+// rollback discards all versions at or after from.
+func (m *model) rollback(from hlc.Timestamp) {
 	for _, t := range m.subs {
-		for key, past := range t.past {
+		for key, past := range t.versions {
 			n := len(past)
 			for n > 0 && past[n-1].at >= from {
 				n--
 			}
-			t.past[key] = past[:n]
+			t.versions[key] = past[:n]
 		}
 	}
 }
 
-// moment is a table as of a moment.
-type moment struct {
+// snapshot is a table as of a timestamp.
+type snapshot struct {
 	t  *table
 	at hlc.Timestamp
 }
 
-func (m moment) Get(key []byte) ([]byte, bool) {
-	past := m.t.past[string(key)]
+func (m snapshot) Get(key []byte) ([]byte, bool) {
+	past := m.t.versions[string(key)]
 	n := sort.Search(len(past), func(i int) bool { return past[i].at > m.at })
-	if n == 0 || past[n-1].deleted || n < len(past) && m.t.passing[string(key)] {
+	if n == 0 || past[n-1].deleted || n < len(past) && m.t.unversioned[string(key)] {
 		return nil, false
 	}
 	return past[n-1].bytes, true
 }
 
-func (m moment) Scan(from, to []byte, fn func(key, value []byte) bool) {
-	// Keys may come and go meanwhile, so each step looks again.
+func (m snapshot) Scan(from, to []byte, fn func(key, value []byte) bool) {
+	// fn may insert keys, so the position is rechecked after each call.
 	for at, _ := slices.BinarySearch(m.t.keys, string(from)); at < len(m.t.keys); at++ {
 		key := m.t.keys[at]
 		if to != nil && key >= string(to) {
@@ -94,7 +97,7 @@ func (m moment) Scan(from, to []byte, fn func(key, value []byte) bool) {
 	}
 }
 
-func (m moment) Last(from, to []byte) (key, val []byte, ok bool) {
+func (m snapshot) Last(from, to []byte) (key, val []byte, ok bool) {
 	at := len(m.t.keys)
 	if to != nil {
 		at, _ = slices.BinarySearch(m.t.keys, string(to))
@@ -107,13 +110,13 @@ func (m moment) Last(from, to []byte) (key, val []byte, ok bool) {
 	return nil, nil, false
 }
 
-type writer struct{ moment }
+type writer struct{ snapshot }
 
 func (w writer) Put(key, val []byte) { w.set(key, value{at: w.at, bytes: bytes.Clone(val)}) }
 
 func (w writer) Add(key, val []byte) {
 	if _, ok := w.Get(key); ok {
-		panic(fmt.Sprintf("W6: %q is added, but exists", key))
+		panic(fmt.Sprintf("W6: Add of existing key %q", key))
 	}
 	w.Put(key, val)
 }
@@ -125,7 +128,7 @@ func (w writer) Delete(key []byte) {
 }
 
 func (w writer) PutPassing(key, val []byte) {
-	w.t.passing[string(key)] = true
+	w.t.unversioned[string(key)] = true
 	w.Put(key, val)
 }
 
@@ -133,7 +136,7 @@ func (w writer) DeletePassing(key []byte) { w.Delete(key) }
 
 func (w writer) set(key []byte, v value) {
 	k := string(key)
-	past, known := w.t.past[k]
+	past, known := w.t.versions[k]
 	if !known {
 		at, _ := slices.BinarySearch(w.t.keys, k)
 		w.t.keys = slices.Insert(w.t.keys, at, k)
@@ -141,5 +144,5 @@ func (w writer) set(key []byte, v value) {
 	if n := len(past); n > 0 && past[n-1].at == v.at {
 		past = past[:n-1]
 	}
-	w.t.past[k] = append(past, v)
+	w.t.versions[k] = append(past, v)
 }

@@ -14,18 +14,18 @@ import (
 	"dfs/views"
 )
 
-// opID names an operation by who submitted it.
+// opID identifies an operation by its submitter.
 type opID struct {
-	node    ids.NodeID
-	life    uint32
-	counter uint64
+	node        ids.NodeID
+	incarnation uint32
+	counter     uint64
 }
 
 func (o opID) String() string {
-	return fmt.Sprintf("operation %d of node %d.%d", o.counter, o.node, o.life)
+	return fmt.Sprintf("operation %d of node %d.%d", o.counter, o.node, o.incarnation)
 }
 
-// entry is an operation at its place in the order, as the first replica had it that appended it.
+// entry is an operation in the total order, as first appended by any replica.
 type entry struct {
 	id      opID
 	version ids.Version
@@ -33,18 +33,18 @@ type entry struct {
 	sub     ids.Subgroup
 	op      []byte
 	data    []byte
-	kind    errs.Kind // what the model answered
+	kind    errs.Kind // kind and body are the model's result
 	body    []byte
 }
 
-// is reports whether a record is the entry.
-func (e *entry) is(r record.Record) bool {
+// matches reports whether r is the record of e.
+func (e *entry) matches(r record.Record) bool {
 	h := r.Header()
 	return e.version == h.Version && e.time == h.Timestamp && e.id == opID{h.Origin, h.Incarnation, h.Counter} && e.sub == h.Subgroup &&
 		bytes.Equal(e.op, r.Op()) && hasData(r, e.data)
 }
 
-// hasData reports whether a record is one of these data, here or elsewhere.
+// hasData reports whether r matches data. For a metadata-only record it compares checksums.
 func hasData(r record.Record, data []byte) bool {
 	if r.Hollow() {
 		return r.DataLen() == len(data) && r.VerifyPart(0, data)
@@ -52,8 +52,8 @@ func hasData(r record.Record, data []byte) bool {
 	return sameBlocks(r, data)
 }
 
-// sameBlocks reports whether a record holds data, but for erased blocks. Reads find out whether a block
-// was erased that is still needed.
+// sameBlocks reports whether r holds data, ignoring erased blocks. The read checks detect blocks
+// that were wrongly erased.
 func sameBlocks(r record.Record, data []byte) bool {
 	erased := r.Tombstone()
 	blocks := func(b []byte) [][]byte { return slices.Collect(slices.Chunk(b, record.BlockSize)) }
@@ -62,70 +62,72 @@ func sameBlocks(r record.Record, data []byte) bool {
 	})
 }
 
-// order is the referee of W1, W2, W4 and W6: the one sequence that all logs are prefixes of.
+// order checks W1, W2, W4 and W6. It holds the total order, of which every log must be a prefix. A
+// position is an index into entries or, equivalently, the length of a prefix.
 type order struct {
-	w       *world
-	entries []entry
-	place   map[opID]int
-	data    map[opID][]byte // as it was submitted
-	last    map[ids.NodeID]opID
-	model   *model
-	modeled int        // entries that the model has applied
-	safe    int        // entries before this were said to be persisted everywhere: no failure may take them
-	shown   int        // entries before this were delivered in an open view; what ends one is not seen before the next
-	over    ids.ViewID // views before this one were given up, with what only others had of them
-	cuts    []int      // where power failures have cut the order, one after the other
+	w           *world
+	entries     []entry
+	position    map[opID]int
+	data        map[opID][]byte // data as submitted
+	last        map[ids.NodeID]opID
+	model       *model
+	modeled     int        // prefix that the model has applied
+	durable     int        // prefix reported durable everywhere, which must never be lost
+	visible     int        // prefix delivered in open views; a trim is visible only in the next view
+	minView     ids.ViewID // views before this one can no longer extend the order
+	truncations []int      // length of the order after each loss of a suffix
 }
 
 func newOrder(w *world) *order {
-	return &order{w: w, place: map[opID]int{}, data: map[opID][]byte{}, last: map[ids.NodeID]opID{}, model: newModel()}
+	return &order{w: w, position: map[opID]int{}, data: map[opID][]byte{}, last: map[ids.NodeID]opID{}, model: newModel()}
 }
 
-// appended notes that machine m has r in its log, at the next place.
+// appended records that m appended r to its log.
 func (o *order) appended(m *machine, r record.Record) {
 	if v := r.Header().Version.View(); o.lost(m.pos, r) {
 		if !m.wedged {
-			o.mayLose(m, v)
+			o.checkLossAllowed(m, v)
 		}
-		m.diverged = true // nobody who goes on has this
+		m.diverged = true // the cluster has continued without r
 	}
 	if m.diverged {
 		return
 	}
 	o.found(m, m.pos, r)
 	if v := r.Header().Version.View(); v == m.ringView && m.pos > 0 && o.entries[m.pos-1].version.View() < v {
-		o.safe = max(o.safe, m.pos) // all members had synced this before the view opened
+		o.durable = max(o.durable, m.pos) // all members had synced this before the view opened
 	}
 	m.pos++
 	if !m.wedged {
-		o.shown = max(o.shown, m.pos)
+		o.visible = max(o.visible, m.pos)
 		if v := r.Header().Version.View(); v == m.ringView {
 			o.w.serving = max(o.w.serving, v)
 		}
 	}
 }
 
-// mayLose checks that what was delivered in an open view may be lost: that a majority of the nodes does not remember where
-// it ended, as it takes one to go on without it; or that those who do, and are there, are not keepers of all shards.
-func (o *order) mayLose(m *machine, v ids.ViewID) {
+// checkLossAllowed checks that W4 permits losing operations delivered in view v: either its
+// witnesses are not a quorum, or the available ones do not replicate every shard.
+func (o *order) checkLossAllowed(m *machine, v ids.ViewID) {
 	view := o.w.views[v]
-	if know := o.w.memories(v); 2*len(know) >= len(view.Nodes) && !o.w.dataAway(m, v, know) {
-		o.w.fail("W4: what view %d delivered is lost, as node %d shows, though nodes %v of %d remember it", v, m.id, know, len(view.Nodes))
+	if witnesses := o.w.witnesses(v); 2*len(witnesses) >= len(view.Nodes) && !o.w.dataUnavailable(m, v, witnesses) {
+		o.w.fail("W4: operations of view %d are lost (seen on node %d) although nodes %v of %d are witnesses", v, m.id, witnesses, len(view.Nodes))
 	}
 }
 
-// found notes that machine m has r in its log at a place.
-func (o *order) found(m *machine, place int, r record.Record) {
+// found checks record r, at position pos of m's log, against the order, or extends the order with
+// it.
+func (o *order) found(m *machine, pos int, r record.Record) {
 	h := r.Header()
 	id := opID{h.Origin, h.Incarnation, h.Counter}
-	if place < len(o.entries) && o.superseded(m, place, h.Version) {
-		o.over = max(o.over, h.Version.View())
-		o.lose(m, place)
+	if pos < len(o.entries) && o.superseded(m, pos, h.Version) {
+		o.minView = max(o.minView, h.Version.View())
+		o.lose(m, pos)
 	}
-	if place < len(o.entries) {
-		if e := &o.entries[place]; !e.is(r) {
-			o.w.fail("W1: at place %d node %d has %v at %v, %v; elsewhere it is %v at %v, %v",
-				place, m.id, id, h.Version, int64(h.Timestamp), e.id, e.version, int64(e.time))
+	if pos < len(o.entries) {
+		if e := &o.entries[pos]; !e.matches(r) {
+			o.w.fail("W1: at position %d node %d has %v at %v, %v; another node has %v at %v, %v",
+				pos, m.id, id, h.Version, int64(h.Timestamp), e.id, e.version, int64(e.time))
 		}
 		return
 	}
@@ -134,30 +136,30 @@ func (o *order) found(m *machine, place int, r record.Record) {
 			o.w.fail("W1: node %d appends %v at %v, %d after %v at %v, %d", m.id, id, h.Version, h.Timestamp, prev.id, prev.version, prev.time)
 		}
 	}
-	if last, ok := o.last[id.node]; id.life < last.life || id.life == last.life && id.counter != last.counter+1 ||
-		id.life > last.life && id.counter != 1 {
+	if last, ok := o.last[id.node]; id.incarnation < last.incarnation || id.incarnation == last.incarnation && id.counter != last.counter+1 ||
+		id.incarnation > last.incarnation && id.counter != 1 {
 		o.w.fail("W2: node %d appends %v after %v (%v)", m.id, id, last, ok)
 	}
 	if t := o.w.reads.answered; h.Timestamp <= t {
-		o.w.fail("W8: node %d appends %v, version %v, at %d, but %d was answered about; over %d, ring %d", m.id, id, h.Version, h.Timestamp, t, o.over, m.ringView)
+		o.w.fail("W8: node %d appends %v, version %v, at %d, but %d was already read; min view %d, ring view %d", m.id, id, h.Version, h.Timestamp, t, o.minView, m.ringView)
 	}
 	if !hasData(r, o.data[id]) {
 		o.w.fail("W1: node %d appends %v with data that was not submitted", m.id, id)
 	}
 	o.last[id.node] = id
-	o.place[id] = len(o.entries)
+	o.position[id] = len(o.entries)
 	o.entries = append(o.entries, entry{
 		id: id, version: h.Version, time: h.Timestamp, sub: h.Subgroup,
 		op: bytes.Clone(r.Op()), data: o.data[id],
 	})
 }
 
-// timeAt returns the timestamp of the last entry before a place.
-func (o *order) timeAt(place int) hlc.Timestamp {
-	if place == 0 {
+// timeAt returns the timestamp of the last entry before pos.
+func (o *order) timeAt(pos int) hlc.Timestamp {
+	if pos == 0 {
 		return 0
 	}
-	return o.entries[place-1].time
+	return o.entries[pos-1].time
 }
 
 // upTo returns how many entries are at or before t.
@@ -169,7 +171,7 @@ func (o *order) upTo(t hlc.Timestamp) int {
 	return n
 }
 
-// ofVersion returns how many entries there are up to a version.
+// ofVersion returns how many entries are at or before version v.
 func (o *order) ofVersion(v ids.Version) int {
 	n := len(o.entries)
 	for n > 0 && o.entries[n-1].version > v {
@@ -178,9 +180,9 @@ func (o *order) ofVersion(v ids.Version) int {
 	return n
 }
 
-// run brings the model to a place.
-func (o *order) run(place int) {
-	for ; o.modeled < place; o.modeled++ {
+// run applies the entries before pos to the model.
+func (o *order) run(pos int) {
+	for ; o.modeled < pos; o.modeled++ {
 		e := &o.entries[o.modeled]
 		w := o.model.writer(e.sub, e.time)
 		if e.sub == ids.Namespace {
@@ -191,16 +193,16 @@ func (o *order) run(place int) {
 	}
 }
 
-// crashed finds out what nobody has any more after m crashed, and takes it off the end of the order (W4).
+// crashed drops the suffix of the order that no machine holds after m's crash (W4).
 func (o *order) crashed(m *machine) {
 	if m.pos < m.claimed {
-		o.w.fail("W4: the disk of node %d has %d operations after a crash, %d were said to be persisted", m.id, m.pos, m.claimed)
+		o.w.fail("W4: node %d has %d operations after a crash, but reported %d as persisted", m.id, m.pos, m.claimed)
 	}
 	held := 0
 	for _, m := range o.w.machines {
 		has := m.pos
-		// What anyone delivered in a view lies in the rings of all who are in it (W3). Of views before it a member has no
-		// more than its log: that was complete when it entered (V1).
+		// An operation delivered in a view is in the rings of all its members (W3). For earlier
+		// views a member has only its log, which was complete when it entered the view (V1).
 		for m.node != nil && has < len(o.entries) && o.entries[has].version.View() == m.ringView {
 			has++
 		}
@@ -209,43 +211,47 @@ func (o *order) crashed(m *machine) {
 	o.lose(m, held)
 }
 
-// superseded reports whether a member of a later view has another entry at a place: those who are in it did not have what was
-// there. It appends it, or died while it did so, and it is found when the log is read.
-func (o *order) superseded(m *machine, place int, v ids.Version) bool {
-	return (m.node == nil || v.View() == m.ringView) && o.entries[place].version.View() < v.View()
+// superseded reports whether version v replaces the entry at pos, because a later view started
+// without that entry. Either m is appending v now, or it crashed while doing so and its log is
+// being scanned.
+func (o *order) superseded(m *machine, pos int, v ids.Version) bool {
+	return (m.node == nil || v.View() == m.ringView) && o.entries[pos].version.View() < v.View()
 }
 
-// cut checks that m may be told to forget what it has from a place on. Others may have it still, and come back with it.
-func (o *order) cut(m *machine, place int) {
-	if place < o.safe {
-		o.w.fail("W4: node %d is to cut its log at %d, %d operations were persisted everywhere", m.id, place, o.safe)
+// checkTruncate checks that m may truncate its log at pos. The order is unchanged, since other
+// nodes may still return with the suffix.
+func (o *order) checkTruncate(m *machine, pos int) {
+	if pos < o.durable {
+		o.w.fail("W4: node %d truncates its log at %d, but %d operations were persisted everywhere", m.id, pos, o.durable)
 	}
-	for i := place; i < min(m.pos, o.shown); i++ {
-		o.mayLose(m, o.entries[i].version.View())
+	for i := pos; i < min(m.pos, o.visible); i++ {
+		o.checkLossAllowed(m, o.entries[i].version.View())
 	}
 }
 
-// goesOn takes off what a machine lacks that shows the state of a later view. One that only heard of that view, as its member died
-// meanwhile, still gets what it lacks.
-func (o *order) goesOn(m *machine) {
+// served is called when m serves a read. It drops the entries of earlier views that m lacks, since
+// m's view started without them. That does not apply if the view's member was a previous
+// incarnation of m, because m will still fetch them.
+func (o *order) served(m *machine) {
 	view := o.w.views[m.ringView]
 	if m.pos < len(o.entries) && o.entries[m.pos].version.View() < m.ringView && !m.diverged &&
-		slices.Contains(view.Members, views.Member{Node: m.id, Incarnation: m.life}) {
-		o.over = max(o.over, m.ringView)
+		slices.Contains(view.Members, views.Member{Node: m.id, Incarnation: m.incarnation}) {
+		o.minView = max(o.minView, m.ringView)
 		o.lose(m, m.pos)
 	}
 }
 
-// lost reports whether a record that a log has at a place is not of the order any more: a later view went on without it.
-func (o *order) lost(place int, r record.Record) bool {
+// lost reports whether record r, at position pos of a log, was dropped from the order because a
+// later view started without it.
+func (o *order) lost(pos int, r record.Record) bool {
 	v := r.Header().Version
-	if place < len(o.entries) {
-		return !o.entries[place].is(r) && o.entries[place].version.View() > v.View()
+	if pos < len(o.entries) {
+		return !o.entries[pos].matches(r) && o.entries[pos].version.View() > v.View()
 	}
-	return v.View() < o.over || place > 0 && o.entries[len(o.entries)-1].version.View() > v.View()
+	return v.View() < o.minView || pos > 0 && o.entries[len(o.entries)-1].version.View() > v.View()
 }
 
-// lose takes off what nobody has any more, or nobody who goes on.
+// lose truncates the order to its first held entries, and checks that W4 permits the loss.
 func (o *order) lose(m *machine, held int) {
 	if held == len(o.entries) {
 		return
@@ -256,21 +262,21 @@ func (o *order) lose(m *machine, held int) {
 			m.pos, m.diverged = held, true
 		}
 	}
-	if held < o.safe {
-		o.w.fail("W4: %d operations are left anywhere, %d were persisted everywhere", held, o.safe)
+	if held < o.durable {
+		o.w.fail("W4: only %d operations survive, but %d were persisted everywhere", held, o.durable)
 	}
 	first := o.entries[held]
-	for i, e := range o.entries[held:max(held, o.shown)] {
+	for i, e := range o.entries[held:max(held, o.visible)] {
 		if i == 0 || e.version.View() != o.entries[held+i-1].version.View() {
-			o.mayLose(m, e.version.View())
+			o.checkLossAllowed(m, e.version.View())
 		}
 	}
-	o.shown = min(o.shown, held)
+	o.visible = min(o.visible, held)
 	o.w.note(m.id, "lost", uint64(held), uint64(len(o.entries)))
-	o.cuts = append(o.cuts, held)
+	o.truncations = append(o.truncations, held)
 	clear(o.last)
 	for _, e := range o.entries[held:] {
-		delete(o.place, e.id)
+		delete(o.position, e.id)
 	}
 	o.entries = o.entries[:held]
 	for _, e := range o.entries {
@@ -278,32 +284,32 @@ func (o *order) lose(m *machine, held int) {
 	}
 	if o.modeled > held {
 		o.modeled = held
-		o.model.cut(first.time)
+		o.model.rollback(first.time)
 	}
 	o.w.reads.forget(held, first.time)
 }
 
-// left returns a place less what was cut off since there were so many cuts.
-func (o *order) left(place, cuts int) int {
-	for _, cut := range o.cuts[cuts:] {
-		place = min(place, cut)
+// surviving returns how much of the prefix pos has survived all truncations after the first cuts.
+func (o *order) surviving(pos, cuts int) int {
+	for _, cut := range o.truncations[cuts:] {
+		pos = min(pos, cut)
 	}
-	return place
+	return pos
 }
 
-// result checks what a call answered (W6).
+// result checks a call's result against the model (W6).
 func (o *order) result(m *machine, id opID, kind errs.Kind, body []byte, t hlc.Timestamp, v ids.Version) {
 	if m.diverged || m.dying {
 		return
 	}
-	place, ok := o.place[id]
-	if !ok || place >= m.pos {
-		o.w.fail("W6: the call of %v is over, but node %d has not delivered it", id, m.id)
+	pos, ok := o.position[id]
+	if !ok || pos >= m.pos {
+		o.w.fail("W6: %v completed, but node %d has not delivered it", id, m.id)
 		return
 	}
-	o.run(place + 1)
-	if e := &o.entries[place]; e.kind != kind || e.time != t || e.version != v || !bytes.Equal(e.body, body) {
-		o.w.fail("W6: %v answered %v, %x at %v, %d; the model says %v, %x at %v, %d", id, kind, body, v, t, e.kind, e.body, e.version, e.time)
+	o.run(pos + 1)
+	if e := &o.entries[pos]; e.kind != kind || e.time != t || e.version != v || !bytes.Equal(e.body, body) {
+		o.w.fail("W6: %v returned %v, %x at %v, %d; want %v, %x at %v, %d", id, kind, body, v, t, e.kind, e.body, e.version, e.time)
 	}
-	o.w.reads.over(place + 1)
+	o.w.reads.observe(pos + 1)
 }

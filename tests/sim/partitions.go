@@ -2,14 +2,14 @@ package sim
 
 import "time"
 
-// suspicion draws how long trouble lasts that others may take for a death: a little less than it takes to be
-// suspected, a little more, or much more.
-func (f *faults) suspicion() time.Duration {
+// outageDuration returns a random duration just below, just above or far above the failure
+// detection timeout.
+func (f *faults) outageDuration() time.Duration {
 	margin := time.Duration(f.w.rng.Int64N(int64(2 * heartbeat)))
 	return pick(f.w.rng, suspectAfter-margin, suspectAfter+margin, suspectAfter+heartbeat+margin, 3*suspectAfter+margin)
 }
 
-// clogFor holds up what from sends to to, for a while.
+// clogFor stalls one direction of a link for d.
 func (f *faults) clogFor(from, to *machine, d time.Duration) {
 	if from == to || !f.w.net.Connected(from.id, to.id) {
 		return
@@ -18,9 +18,9 @@ func (f *faults) clogFor(from, to *machine, d time.Duration) {
 	f.during(d, func() { f.w.net.Unclog(from.id, to.id) })
 }
 
-// isolate holds up what a machine sends, what it gets, or both.
+// isolate stalls a machine's outbound traffic, inbound traffic or both.
 func (f *faults) isolate(m *machine) {
-	d, ways := f.suspicion(), 1+f.w.rng.IntN(3)
+	d, ways := f.outageDuration(), 1+f.w.rng.IntN(3)
 	for _, peer := range f.w.present() {
 		if ways&1 != 0 {
 			f.clogFor(m, peer, d)
@@ -31,7 +31,7 @@ func (f *faults) isolate(m *machine) {
 	}
 }
 
-// swizzle isolates some machines one after the other and lets them go in another order.
+// swizzle isolates several machines in turn and reconnects them in a different order.
 func (f *faults) swizzle() {
 	for _, m := range f.w.present() {
 		if f.w.rng.IntN(2) == 0 {
@@ -46,7 +46,7 @@ func (f *faults) swizzle() {
 
 // flap breaks a link several times in a row.
 func (f *faults) flap() {
-	a, b := f.anyone(), f.anyone()
+	a, b := f.randomMachine(), f.randomMachine()
 	for i := range 2 + f.w.rng.IntN(6) {
 		f.w.after(time.Duration(i)*pick(f.w.rng, time.Millisecond, 20*time.Millisecond, heartbeat), func() {
 			if f.on && f.w.net.Connected(a.id, b.id) {
@@ -57,5 +57,5 @@ func (f *faults) flap() {
 	}
 }
 
-// clockStep sets a clock as far as clocks may be off, or back to the right time.
-func (f *faults) clockStep() { f.anyone().offset = pick(f.w.rng, -clockBound, 0, clockBound) }
+// clockStep sets a clock's offset to zero or to either extreme.
+func (f *faults) clockStep() { f.randomMachine().offset = pick(f.w.rng, -clockBound, 0, clockBound) }

@@ -10,10 +10,10 @@ import (
 	"dfs/views"
 )
 
-// point is a place in the change of views where trouble may be made.
+// point is a stage of a view change at which a fault can be injected.
 type point int
 
-// The points: a message of views is sent, by its kind, or something is written.
+// The points up to pointInstalled follow the sending of a view message, and equal its kind.
 const (
 	pointState point = iota + 1
 	pointPrepare
@@ -24,9 +24,9 @@ const (
 	pointReady
 	pointCommit
 	pointInstalled
-	pointPersisted // a promise, a proposal or a view
-	pointTrimmed   // the end of a view is in the log
-	pointSynced    // and durable
+	pointPersisted // a promise, proposal or view was saved
+	pointTrimmed   // records up to the trim were appended
+	pointSynced    // records up to the trim were synced
 	pointActivated // the rings of the next view are registered
 	pointOpening   // the first row of an open view is pushed
 	pointCount
@@ -37,12 +37,12 @@ var pointNames = [pointCount]string{
 	"persisted", "trim delivered", "trim synced", "activated", "opened",
 }
 
-// points counts how often runs came to each point, and what was done there.
+// points counts how often each point was reached, and the faults injected there.
 type points struct {
-	share  int // one in so many times trouble is made, 0 for never
+	share  int // inject a fault once in share times; 0 disables injection
 	passed [pointCount]int
-	killed [pointCount]int // the node itself
-	other  [pointCount]int // another one, or a pause or a partition
+	killed [pointCount]int // crashes of the node at the point
+	other  [pointCount]int // peer crashes, pauses and partitions
 }
 
 func (p *points) add(o *points) {
@@ -53,18 +53,19 @@ func (p *points) add(o *points) {
 	}
 }
 
-// String is the table that the tests print.
+// String formats the counts as a table.
 func (p *points) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%-16s %9s %14s %14s\n", "point", "passed", "killed there", "other trouble")
+	fmt.Fprintf(&b, "%-16s %9s %14s %14s\n", "point", "passed", "killed there", "other faults")
 	for i := pointState; i < pointCount; i++ {
 		fmt.Fprintf(&b, "%-16s %9d %14d %14d\n", pointNames[i], p.passed[i], p.killed[i], p.other[i])
 	}
 	return b.String()
 }
 
-// reach notes that m is at a point, and with whom it deals there, if with anyone; now and then that makes trouble. A
-// machine that is dying does nothing more that could be seen: its step goes on, but neither wire nor disk learn of it.
+// reach records that m has reached a point, and may inject a fault. peer is the message's
+// recipient, or 0. To crash m in mid-step it marks m as dying: the step runs to its end, but its
+// network and disk output is discarded.
 func (f *faults) reach(m *machine, at point, peer ids.NodeID) {
 	if m.dying || m.node == nil {
 		return
@@ -73,7 +74,7 @@ func (f *faults) reach(m *machine, at point, peer ids.NodeID) {
 	p.passed[at]++
 	share := p.share
 	if at == pointState {
-		share *= 8 // these are many
+		share *= 8 // State messages are frequent
 	}
 	if !f.on || share == 0 || f.w.rng.IntN(share) > 0 {
 		return
@@ -87,33 +88,34 @@ func (f *faults) reach(m *machine, at point, peer ids.NodeID) {
 	if what < 4 && victim == m {
 		p.killed[at]++
 		m.dying, m.dyingPower = true, what == 0
-		life := m.life
-		f.w.after(0, func() { // when it was not in a step
-			if m.life == life && m.dying {
+		incarnation := m.incarnation
+		f.w.after(0, func() { // in case m is not inside a step
+			if m.incarnation == incarnation && m.dying {
 				f.crash(m, m.dyingPower)
 			}
 		})
 		return
 	}
 	p.other[at]++
-	life := victim.life
+	incarnation := victim.incarnation
 	f.w.after(0, func() {
 		switch {
-		case !f.on || victim.life != life:
+		case !f.on || victim.incarnation != incarnation:
 		case what < 4:
 			f.crash(victim, what == 0)
 		case what == 4:
-			f.stop(victim, f.suspicion())
+			f.stop(victim, f.outageDuration())
 		default:
 			f.isolate(victim)
 		}
 	})
 }
 
-// errDying is what a machine gets to hear that is dying; nobody else learns of it.
+// errDying is the result of all disk writes on a dying machine.
 var errDying = errs.New(errs.IO, "injected: the process ends here")
 
-// viewMessage returns the point that a control message stands for: it is for views, and says its kind first.
+// viewMessage returns the point for a control message, if it is a view message. Those start with
+// the byte 1, followed by their kind.
 func viewMessage(msg []byte) (point, bool) {
 	if len(msg) < 2 || msg[0] != 1 {
 		return 0, false
@@ -122,7 +124,7 @@ func viewMessage(msg []byte) (point, bool) {
 	return point(kind), kind >= uint64(pointState) && kind <= uint64(pointInstalled)
 }
 
-// ballotOf returns the ballot that a Prepare asks to promise: round and node follow the kind.
+// ballotOf decodes the ballot of a Prepare message, in which round and node follow the kind.
 func ballotOf(msg []byte) views.Ballot {
 	_, k := binary.Uvarint(msg[1:])
 	round, n := binary.Uvarint(msg[1+k:])

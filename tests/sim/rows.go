@@ -10,14 +10,14 @@ import (
 	"dfs/views"
 )
 
-// rows is the referee of W3 and W5: it sees every row that is pushed.
+// rows checks W3 and W5 by observing every SST row that is pushed.
 type rows struct {
 	w   *world
 	all map[ids.ViewID]*viewRows
 	rng *rand.Rand
 }
 
-// viewRows is what the members of a view have said last.
+// viewRows holds the last row pushed by each member of a view.
 type viewRows struct {
 	view   views.View
 	layout sst.Layout
@@ -28,7 +28,7 @@ func newRows(w *world) *rows {
 	return &rows{w: w, all: map[ids.ViewID]*viewRows{}, rng: rand.New(rand.NewPCG(w.seed, 0xa11))}
 }
 
-// tableView tells the view of a region that holds a table.
+// tableView returns a region's view, and whether the region holds that view's SST.
 func tableView(id fabric.RegionID) (ids.ViewID, bool) {
 	return ids.ViewID(id >> 32), id&(1<<31) != 0
 }
@@ -71,22 +71,22 @@ func (r *rows) pushed(m *machine, v ids.ViewID, off int, words []uint64) {
 		r.w.faults.provoke()
 	}
 	if seq := row[l.Persisted(0)]; seq > was {
-		place := r.w.order.ofVersion(ids.MakeVersion(v, seq))
-		if place > m.synced {
-			r.w.fail("W5: node %d says that %d operations are persisted, it has synced %d", m.id, place, m.synced)
+		pos := r.w.order.ofVersion(ids.MakeVersion(v, seq))
+		if pos > m.synced {
+			r.w.fail("W5: node %d reports %d operations as persisted, but has synced %d", m.id, pos, m.synced)
 		}
-		m.claimed = max(m.claimed, place)
+		m.claimed = max(m.claimed, pos)
 		if r.rng.IntN(40) == 0 {
-			r.w.reads.persisted("W5", m, place)
+			r.w.reads.persisted("W5", m, pos)
 		}
 	}
 }
 
-// delivers checks that every member has acknowledged a record that m takes out of a ring.
+// delivers checks that every member has acknowledged a record that m delivers from a ring.
 func (r *rows) delivers(m *machine, rec record.Record) {
 	v := rec.Header().Version.View()
 	if m.wedged || v != m.ringView {
-		return // at the end of a view the trim decides, and what was fetched is in no ring
+		return // the record is covered by a trim, or was fetched
 	}
 	vr := r.view(v)
 	n := uint64(len(vr.rows))

@@ -18,26 +18,27 @@ import (
 )
 
 var (
-	seedsFlag = flag.Int("seeds", 500, "how many seeds to run")
-	firstFlag = flag.Uint64("first", 1, "the first of the seeds")
+	seedsFlag = flag.Int("seeds", 500, "number of seeds to run")
+	firstFlag = flag.Uint64("first", 1, "first seed")
 	stopFlag  = flag.Bool("stop", false, "stop at the first seed that fails")
-	withFlag  = flag.String("with", "", "only those of the seeds in which any of this may happen: nodes (come and go), rot (of bits), trims (of history), copies (of the state)")
-	traceFlag = flag.Bool("trace", false, "show everything that happens, with DFS_SEED")
+	withFlag  = flag.String("with", "", "run only seeds with any of these comma-separated features: nodes (membership changes), rot (bit rot), trims (per-inode thinning), copies (state transfer)")
+	traceFlag = flag.Bool("trace", false, "with DFS_SEED, print every event")
 )
 
-// What a run holds is small and lives briefly: a quarter of the time went into collecting it.
+// TestMain raises the GC target. Runs have a small, short-lived heap, and spend a quarter of their
+// time in the collector by default.
 func TestMain(m *testing.M) {
 	debug.SetGCPercent(800)
 	os.Exit(m.Run())
 }
 
-// report is what is said of a seed that failed.
+// report formats a failed run. tests/mutants parses its first two lines.
 func report(w *world, failed string) string {
 	return fmt.Sprintf("seed %d, after %v of virtual time, with %d nodes:\n%s\n\nthe last events:\n%s\nreplay: DFS_SEED=%d go test ./tests/sim -run TestSim -args -trace\n",
 		w.seed, w.now(), len(w.machines), failed, w.trace.last(), w.seed)
 }
 
-// TestSim runs the seeds, on all processors, one goroutine each.
+// TestSim runs the seeds in parallel, with one worker per processor.
 func TestSim(t *testing.T) {
 	if seed, ok := testenv.Replay(t); ok {
 		w := newWorld(seed)
@@ -54,9 +55,9 @@ func TestSim(t *testing.T) {
 	if testing.Short() {
 		seeds = min(seeds, 20)
 	}
-	enough := 3
+	maxFailures := 3
 	if *stopFlag {
-		enough = 1
+		maxFailures = 1
 	}
 	began := time.Now()
 	var mu sync.Mutex
@@ -70,7 +71,7 @@ func TestSim(t *testing.T) {
 				mu.Lock()
 				seed := next
 				next++
-				stop := seed >= *firstFlag+uint64(seeds) || failures >= enough
+				stop := seed >= *firstFlag+uint64(seeds) || failures >= maxFailures
 				mu.Unlock()
 				if stop {
 					return
@@ -94,18 +95,19 @@ func TestSim(t *testing.T) {
 	}
 	workers.Wait()
 	t.Log(summary(ran, time.Since(began), total))
-	t.Logf("the change of views, and the trouble made in it:\n%s", &points)
+	t.Logf("faults injected during view changes:\n%s", &points)
 }
 
-// has reports whether any of the rare things named may happen, separated by commas; without a name anything will do.
+// has reports whether the run enables any of the comma-separated features. The empty string matches
+// every run.
 func (w *world) has(names string) bool {
-	rare := map[string]bool{"": true, "nodes": w.spares > 0, "rot": w.rots, "trims": w.program.trims, "copies": w.catchUp > 0}
+	rare := map[string]bool{"": true, "nodes": w.spares > 0, "rot": w.rots, "trims": w.workload.trims, "copies": w.catchUp > 0}
 	return slices.ContainsFunc(strings.Split(names, ","), func(name string) bool { return rare[name] })
 }
 
 func summary(seeds int, took time.Duration, c counters) string {
-	return fmt.Sprintf("%d seeds in %v: %.1f simulated hours, %d operations, %d calls over, %d reads, %d reads of the past (%d of moments that were let go), %d syncs, %d crashes (%d of them power failures), %d broken links, %d views (%d times a survivor could not reach the end), %d logs cut, %d copies of the state, %d steps; data of %d operations looked for where it is kept, %d reads without an answer; %d changes of the configured nodes (%d of them of a node that had lost its disk), %d bits flipped, %d of them repaired; %d sweeps, which deleted %d rows and freed %d MiB",
-		seeds, took.Round(time.Second), c.simulated.Hours(), c.ops, c.calls, c.reads, c.past, c.stale, c.syncs, c.crashes, c.powerFailures, c.breaks, c.views, c.shortened, c.cuts, c.copies, c.steps, c.homes, c.unread, c.changed, c.replaced, c.rotten, c.repaired, c.sweeps, c.rows, c.freed>>20)
+	return fmt.Sprintf("%d seeds in %v: %.1f simulated hours, %d operations, %d completed calls, %d reads, %d historical reads (%d no longer retained), %d syncs, %d crashes (%d power failures), %d broken links, %d views (%d survivors short of the trim), %d log truncations, %d state transfers, %d steps; %d placement checks, %d failed reads; %d reconfigurations (%d disk replacements), %d bits flipped, %d repaired; %d GC runs deleted %d rows and freed %d MiB",
+		seeds, took.Round(time.Second), c.simulated.Hours(), c.ops, c.calls, c.reads, c.historical, c.stale, c.syncs, c.crashes, c.powerFailures, c.breaks, c.views, c.shortened, c.truncations, c.transfers, c.steps, c.placements, c.failedReads, c.changed, c.replaced, c.flipped, c.repaired, c.gcRuns, c.rows, c.freed>>20)
 }
 
 // W10: the same seed gives the same run.
@@ -144,7 +146,7 @@ func TestFoundSeeds(t *testing.T) {
 		}
 		w := newWorld(seed)
 		if failed := w.run(); failed != "" {
-			t.Errorf("found before: %s\n%s", strings.TrimSpace(string(text)), report(w, failed))
+			t.Errorf("regression seed for: %s\n%s", strings.TrimSpace(string(text)), report(w, failed))
 		}
 	}
 }

@@ -8,26 +8,26 @@ import (
 	"dfs/internal/ids"
 )
 
-// happening is one line of the trace.
-type happening struct {
+// event is one line of the trace.
+type event struct {
 	at   time.Duration
-	node ids.NodeID // 0: the world
+	node ids.NodeID // 0 for events of the simulator itself
 	what string
 	a, b uint64
 }
 
-func (h happening) String() string {
+func (h event) String() string {
 	return fmt.Sprintf("%12.6fs  node %d  %s %d %d", h.at.Seconds(), h.node, h.what, h.a, h.b)
 }
 
 const traceTail = 60
 
-// trace is a hash over everything that happens, and the end of it (W10).
+// trace holds a hash of all events (W10), and the most recent events.
 type trace struct {
 	hash  uint64
 	count uint64
-	tail  [traceTail]happening
-	show  func(string) // every line, if it is set
+	tail  [traceTail]event
+	show  func(string) // if set, called with every line
 }
 
 const (
@@ -35,7 +35,7 @@ const (
 	fnvPrime  = 1099511628211
 )
 
-func (t *trace) add(h happening) {
+func (t *trace) add(h event) {
 	if t.count == 0 {
 		t.hash = fnvOffset
 	}

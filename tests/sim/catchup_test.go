@@ -8,25 +8,26 @@ import (
 	"dfs/internal/ids"
 )
 
-// quietWorld is a world of three machines to which nothing happens but what the test does: that of a seed, or of the next one that has such.
+// quietWorld returns a world of three machines without random faults or clients. It uses the first
+// suitable seed at or after the given one.
 func quietWorld(seed uint64) *world {
 	for ; ; seed++ {
 		w := newWorld(seed)
-		if len(w.machines) == 3 && w.replicas == 0 && w.spares == 0 && !w.rots && !w.program.thins {
+		if len(w.machines) == 3 && w.replicas == 0 && w.spares == 0 && !w.rots && !w.workload.thins {
 			w.faults.kind, w.faults.provoked, w.faults.points.share = nil, 0, 0
 			w.clientsPerNode = 0
-			w.delays.calm()
+			w.delays.stabilize()
 			return w
 		}
 	}
 }
 
-// W15: a node that returns is taken in, though the others write faster than it fetches, without an end.
+// W15: a returning node rejoins even if its peers keep trying to write faster than it can fetch.
 func TestReturnsWhileOthersWrite(t *testing.T) {
 	w := quietWorld(1)
 	w.ringBytes, w.segmentSize = 64<<10, 1<<20
-	w.program.sizes = []int{w.ringBytes / 8}
-	w.delays.link, w.delays.reading = 500*time.Microsecond, 200*time.Millisecond
+	w.workload.sizes = []int{w.ringBytes / 8}
+	w.delays.link, w.delays.background = 500*time.Microsecond, 200*time.Millisecond
 	defer func() {
 		if f, ok := recover().(failure); ok {
 			t.Fatal(f.text)
@@ -39,12 +40,12 @@ func TestReturnsWhileOthersWrite(t *testing.T) {
 		return func() bool { return len(w.changes.newest.Members) == members }
 	}
 	if !w.runUntil(w.now()+10*time.Second, in(3)) {
-		t.Fatal("there is no view")
+		t.Fatal("no initial view")
 	}
 	back := w.machines[2]
 	back.crash(false)
 	if !w.runUntil(w.now()+10*time.Second, in(2)) {
-		t.Fatal("the others do not go on")
+		t.Fatal("the remaining nodes formed no view")
 	}
 	for _, m := range w.machines[:2] {
 		newClient(m, 0).burst(math.MaxInt)
@@ -56,7 +57,7 @@ func TestReturnsWhileOthersWrite(t *testing.T) {
 	back.start()
 	began = w.now()
 	if !w.runUntil(w.now()+8*time.Second, in(3)) {
-		t.Fatalf("node %d does not get in while others write %.1f MB/s; it lacked %d MB, and now %d operations", ids.NodeID(3), written/1e6, missed>>20, len(w.order.entries)-back.pos)
+		t.Fatalf("node %d did not rejoin under %.1f MB/s of writes; it missed %d MB and is %d operations behind", ids.NodeID(3), written/1e6, missed>>20, len(w.order.entries)-back.pos)
 	}
-	t.Logf("others write %.1f MB/s; %d MB are caught up with in %v", written/1e6, missed>>20, w.now()-began)
+	t.Logf("peers write %.1f MB/s; caught up on %d MB in %v", written/1e6, missed>>20, w.now()-began)
 }

@@ -8,8 +8,8 @@ import (
 	"dfs/namespace"
 )
 
-// G14: while a node is away others take a lock from it, again and again, and it comes back in the midst of that. In the order no lock is taken
-// from a member of the view, also not by what was submitted before the view began.
+// G14: peers keep revoking a node's lock while it leaves and rejoins the view. No revocation is
+// delivered in a view that includes the node, even one submitted before that view.
 func TestNoLockIsTakenFromAMember(t *testing.T) {
 	defer func() {
 		if f, ok := recover().(failure); ok {
@@ -23,12 +23,12 @@ func TestNoLockIsTakenFromAMember(t *testing.T) {
 	in := func(members int) {
 		t.Helper()
 		if !w.runUntil(w.now()+10*time.Second, func() bool { return len(w.changes.newest.Members) == members }) {
-			t.Fatalf("there is no view of %d", members)
+			t.Fatalf("no view with %d members", members)
 		}
 	}
 	in(3)
 	holder := w.machines[2]
-	owner := namespace.LockOwner{Node: holder.id, Incarnation: holder.life}
+	owner := namespace.LockOwner{Node: holder.id, Incarnation: holder.incarnation}
 	var take func(c *client)
 	take = func(c *client) {
 		op := namespace.Unlock{Ino: 7, Owner: owner, End: namespace.MaxLockEnd}
@@ -51,12 +51,12 @@ func TestNoLockIsTakenFromAMember(t *testing.T) {
 		case !ok:
 			spared++
 		case view.Rank(from) >= 0:
-			t.Fatalf("G14: node %d takes a lock from node %d at %v, in a view with it", e.id.node, from, e.version)
+			t.Fatalf("G14: node %d revoked a lock of member %d at %v", e.id.node, from, e.version)
 		default:
 			taken++
 		}
 	}
 	if taken == 0 || spared == 0 {
-		t.Errorf("%d locks were taken, and %d were not", taken, spared)
+		t.Errorf("%d revocations delivered and %d suppressed, want some of each", taken, spared)
 	}
 }

@@ -9,9 +9,9 @@ import (
 	"dfs/versionlog/record"
 )
 
-// W11: a damaged head hides an operation, and what is behind it from whoever looks for that. It is written again, as another node has it, when
-// somebody comes across it: who reads, or a node that lacks what happened.
-func TestDamagedHead(t *testing.T) {
+// W11: corrupt record metadata hides its operation and the following ones from a scan. It is
+// repaired from a peer when a read or another node's catch-up encounters it.
+func TestCorruptMetadata(t *testing.T) {
 	defer func() {
 		if f, ok := recover().(failure); ok {
 			t.Fatal(f.text)
@@ -41,7 +41,7 @@ func TestDamagedHead(t *testing.T) {
 		}
 	}
 	damage := func(lsn versionlog.LSN) {
-		f := flip{lsn: lsn, size: 8, file: "segment-0000000000", off: int64(lsn) + 8, bits: 1, head: true}
+		f := flip{lsn: lsn, size: 8, file: "segment-0000000000", off: int64(lsn) + 8, bits: 1, inMetadata: true}
 		f.good = bad.disk.FlipBits(f.file, f.off, f.bits) ^ f.bits
 		bad.rot = append(bad.rot, f)
 	}
@@ -49,13 +49,13 @@ func TestDamagedHead(t *testing.T) {
 	away.crash(false)
 	write()
 	damage(lsns[len(lsns)-2])
-	other.crash(false) // so there is only one that can tell the third one what it lacks, and it has to ask itself
+	other.crash(false) // the only catch-up source now needs a repair itself
 	away.start()
 	w.runUntil(w.now()+time.Second, nil)
 	other.start()
-	w.finish("view of all, though a head is damaged")
-	if bad.headless() {
-		t.Error("a head is damaged still that another node needed")
+	w.finish("a full view despite corrupt metadata")
+	if bad.hasCorruptMetadata() {
+		t.Error("metadata that a peer needed is still corrupt")
 	}
 	damage(lsns[1])
 	w.scrub()

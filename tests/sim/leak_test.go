@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// W13: a thousand changes of views leave nothing behind: no region, no ring, no connection.
+// W13: a thousand view changes leak no region, ring or connection.
 func TestThousandViews(t *testing.T) {
 	w := newWorld(3)
 	w.faults.kind, w.faults.provoked, w.faults.points.share = nil, 0, 0
@@ -23,9 +23,9 @@ func TestThousandViews(t *testing.T) {
 		}
 	}()
 	for i := 0; w.changes.newest.ID < 2 || int(w.changes.newest.ID) <= changes; i++ {
-		w.finish("end of the change")
+		w.finish("the view change")
 		for _, m := range w.present() {
-			w.tidy(m)
+			w.checkNoLeaks(m)
 		}
 		all := w.present()
 		a, b := all[i%len(all)], all[(i+1)%len(all)]
@@ -38,7 +38,7 @@ func TestThousandViews(t *testing.T) {
 			w.net.Break(a.id, b.id)
 		}
 		if !w.runUntil(w.now()+20*time.Second, func() bool { return w.changes.newest.ID > before }) {
-			t.Fatalf("view %d goes on without an end", before)
+			t.Fatalf("view %d did not end", before)
 		}
 	}
 	t.Logf("%d nodes, %d views in %v of virtual time", len(w.present()), w.changes.newest.ID, w.now())

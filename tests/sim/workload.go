@@ -12,32 +12,32 @@ import (
 	"dfs/shards"
 )
 
-// program draws operations that make sense often enough: few names, and inodes that are known to exist or
-// soon will. What it knows is what calls have answered.
-type program struct {
-	inos    ids.Ino // all seen are at most this
+// workload generates random operations. So that enough of them succeed, it uses few names, and
+// inodes that earlier calls returned or that will be allocated next.
+type workload struct {
+	inos    ids.Ino // highest inode number seen
 	dirs    []ids.Ino
 	files   []ids.Ino
-	sizes   []int // of data, at most; in bytes
-	thins   bool  // moments of the past are let go
-	forgets bool  // as soon as possible
+	sizes   []int // choices for the maximum write size in bytes
+	thins   bool  // retention discards history
+	forgets bool  // history is discarded as early as possible
 	trims   bool  // single inodes are thinned too
 }
 
-func newProgram(ringBytes int) *program {
-	p := &program{inos: ids.RootIno, dirs: []ids.Ino{ids.RootIno}}
+func newWorkload(ringBytes int) *workload {
+	p := &workload{inos: ids.RootIno, dirs: []ids.Ino{ids.RootIno}}
 	for _, size := range []int{200, 200, 5000, 12000} {
 		p.sizes = append(p.sizes, min(size, ringBytes/4-1024))
 	}
 	if ringBytes >= 2<<20 {
-		// So that a node may miss more than goes into one message.
+		// Make catch-up span several messages.
 		p.sizes = append(p.sizes, 100<<10)
 	}
 	return p
 }
 
-// created takes note of what a Create has answered.
-func (p *program) created(ino ids.Ino, t namespace.Type) {
+// created records the result of a Create.
+func (p *workload) created(ino ids.Ino, t namespace.Type) {
 	p.inos = max(p.inos, ino)
 	switch t {
 	case namespace.Directory:
@@ -49,40 +49,40 @@ func (p *program) created(ino ids.Ino, t namespace.Type) {
 
 func pick[T any](rng *rand.Rand, from ...T) T { return from[rng.IntN(len(from))] }
 
-func (p *program) dir(rng *rand.Rand) ids.Ino {
+func (p *workload) dir(rng *rand.Rand) ids.Ino {
 	if rng.IntN(2) == 0 {
 		return ids.RootIno
 	}
 	return pick(rng, p.dirs...)
 }
 
-func (p *program) file(rng *rand.Rand) ids.Ino {
+func (p *workload) file(rng *rand.Rand) ids.Ino {
 	if len(p.files) == 0 || rng.IntN(20) == 0 {
 		return p.any(rng)
 	}
-	// A few files get most of it, so that they have a history.
+	// Concentrate on a few files, so that they accumulate history.
 	return p.files[rng.IntN(min(len(p.files), 6))]
 }
 
-func (p *program) any(rng *rand.Rand) ids.Ino { return 1 + ids.Ino(rng.Uint64N(uint64(p.inos)+1)) }
+func (p *workload) any(rng *rand.Rand) ids.Ino { return 1 + ids.Ino(rng.Uint64N(uint64(p.inos)+1)) }
 
-func (p *program) name(rng *rand.Rand) string {
+func (p *workload) name(rng *rand.Rand) string {
 	return pick(rng, "a", "b", "c", "d", "e", "f", "g", "h", "notes", "data")
 }
 
-// operation draws one operation; own are inodes that nobody else uses, which may be dropped.
-func (p *program) operation(rng *rand.Rand, own ids.Ino) (sub ids.Subgroup, op, data []byte) {
+// operation returns a random operation. own is the caller's private inode, which may be dropped.
+func (p *workload) operation(rng *rand.Rand, own ids.Ino) (sub ids.Subgroup, op, data []byte) {
 	if p.thins && rng.IntN(10) == 0 {
-		return ids.Namespace, p.retain(rng).Encode(), nil
+		return ids.Namespace, p.retentionOp(rng).Encode(), nil
 	}
 	if rng.IntN(2) == 0 {
-		return ids.Namespace, p.names(rng).Encode(), nil
+		return ids.Namespace, p.namespaceOp(rng).Encode(), nil
 	}
 	if rng.IntN(12) == 0 {
-		return p.dropped(rng, own)
+		return p.privateOp(rng, own)
 	}
 	ino := p.file(rng)
-	o := p.contents(rng, ino)
+	o := p.dataOp(rng, ino)
 	switch o.(type) {
 	case objects.Write, objects.Append:
 		data = p.data(rng)
@@ -90,7 +90,7 @@ func (p *program) operation(rng *rand.Rand, own ids.Ino) (sub ids.Subgroup, op, 
 	return shards.ShardOf(ino, dataShards), o.Encode(), data
 }
 
-func (p *program) data(rng *rand.Rand) []byte {
+func (p *workload) data(rng *rand.Rand) []byte {
 	b := make([]byte, 1+rng.IntN(pick(rng, p.sizes...)))
 	x := rng.Uint64()
 	for i := range b {
@@ -99,8 +99,8 @@ func (p *program) data(rng *rand.Rand) []byte {
 	return b
 }
 
-// dropped writes or drops a file that is the caller's own.
-func (p *program) dropped(rng *rand.Rand, own ids.Ino) (sub ids.Subgroup, op, data []byte) {
+// privateOp returns an append to or a drop of the caller's private file, or a purge.
+func (p *workload) privateOp(rng *rand.Rand, own ids.Ino) (sub ids.Subgroup, op, data []byte) {
 	sub = shards.ShardOf(own, dataShards)
 	switch rng.IntN(4) {
 	case 0:
@@ -111,7 +111,7 @@ func (p *program) dropped(rng *rand.Rand, own ids.Ino) (sub ids.Subgroup, op, da
 	return sub, objects.Append{Ino: own}.Encode(), p.data(rng)
 }
 
-func (p *program) names(rng *rand.Rand) namespace.Op {
+func (p *workload) namespaceOp(rng *rand.Rand) namespace.Op {
 	parent, name := p.dir(rng), p.name(rng)
 	switch rng.IntN(16) {
 	case 0, 1, 2, 3:
@@ -140,8 +140,9 @@ func (p *program) names(rng *rand.Rand) namespace.Op {
 	return namespace.SetAttr{Ino: p.any(rng), Valid: namespace.AttrMode | namespace.AttrUID, Mode: rng.Uint32N(0o10000), UID: rng.Uint32N(9)}
 }
 
-// retain draws an operation on what is kept of the past, with times that a run lives to see.
-func (p *program) retain(rng *rand.Rand) namespace.Op {
+// retentionOp returns a random retention or snapshot operation, with periods short enough to expire
+// during a run.
+func (p *workload) retentionOp(rng *rand.Rand) namespace.Op {
 	if p.forgets {
 		return pick[namespace.Op](rng, namespace.SetPolicy{Policy: retention.Policy{All: 20 * time.Millisecond}}, namespace.Thin{Now: hlc.Latest})
 	}
@@ -161,7 +162,7 @@ func (p *program) retain(rng *rand.Rand) namespace.Op {
 	return namespace.Thin{Now: hlc.Latest}
 }
 
-func (p *program) contents(rng *rand.Rand, ino ids.Ino) objects.Op {
+func (p *workload) dataOp(rng *rand.Rand, ino ids.Ino) objects.Op {
 	off, length := rng.Int64N(20000), 1+rng.Int64N(9000)
 	switch rng.IntN(16) {
 	case 0, 1, 2, 3, 4, 5:

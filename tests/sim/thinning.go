@@ -13,7 +13,7 @@ import (
 
 // operation draws the client's next operation.
 func (c *client) operation() (sub ids.Subgroup, op, data []byte) {
-	p := c.m.w.program
+	p := c.m.w.workload
 	switch {
 	case p.trims && namespace.Count(c.m.node.Applied(ids.Namespace)) == 0:
 		return ids.Namespace, namespace.Init{}.Encode(), nil
@@ -26,32 +26,32 @@ func (c *client) operation() (sub ids.Subgroup, op, data []byte) {
 // trim draws an operation that thins the history of one inode.
 func (m *machine) trim(rng *rand.Rand) namespace.Trim {
 	at := m.w.order.entries[rng.IntN(m.pos)].time
-	ino := pick(rng, m.w.program.file(rng), m.w.program.dir(rng))
+	ino := pick(rng, m.w.workload.file(rng), m.w.workload.dir(rng))
 	horizon := namespace.InodeHorizon{Ino: ino, Horizon: namespace.Horizon{Before: at, Stable: at}}
 	return namespace.Trim{Cutoff: at, Inodes: []namespace.InodeHorizon{horizon}}
 }
 
-// intact reports whether no Trim that this machine has applied affects an inode at a moment.
+// intact reports whether ino at the given timestamp is unaffected by the Trims that m has applied.
 func (m *machine) intact(ino ids.Ino, at hlc.Timestamp) bool {
 	return namespace.VisibilityAt(m.node.Applied(ids.Namespace), ino, at) == namespace.Intact
 }
 
-// untrimmed is intact for all records.
+// untrimmed is like intact, but for the whole state.
 func (m *machine) untrimmed(at hlc.Timestamp) bool {
 	names := m.node.Applied(ids.Namespace)
 	return at >= namespace.GetBudget(names).Cutoff || slices.Contains(namespace.SnapshotTimes(names), at)
 }
 
-// keptOf returns the moments at which this machine must have a key.
-func (m *machine) keptOf(sub ids.Subgroup, key []byte) retention.Kept {
-	owner, names, kept := objects.Owner, m.node.Applied(ids.Namespace), m.node.Kept()
+// retainedFor returns the timestamps at which m must be able to read key.
+func (m *machine) retainedFor(sub ids.Subgroup, key []byte) retention.Kept {
+	owner, names, retained := objects.Owner, m.node.Applied(ids.Namespace), m.node.Kept()
 	if sub == ids.Namespace {
 		owner = namespace.Owner
 	}
 	if cutoff := namespace.GetBudget(names).Cutoff; cutoff > 0 && owner(key) == 0 {
-		return retention.Kept{From: max(kept.From, cutoff)}
+		return retention.Kept{From: max(retained.From, cutoff)}
 	}
-	return namespace.KeptOf(names, kept, owner(key))
+	return namespace.KeptOf(names, retained, owner(key))
 }
 
 // compareHorizons checks that each thinned inode still has the oldest version that can be read.

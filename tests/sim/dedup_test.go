@@ -15,8 +15,9 @@ import (
 	"dfs/views"
 )
 
-// W2: an operation that was delivered twice is applied once. In a run this does not happen: members agree on
-// the end of every view. It would happen to a node that resends what the others have delivered without it.
+// W2: an operation that is delivered twice is applied once. Random runs never hit this case,
+// because members agree on the end of each view. It would arise if a node resent an operation that
+// its peers had delivered in its absence.
 func TestRepeatedOperationIsAppliedOnce(t *testing.T) {
 	const ino = 7
 	sub := shards.ShardOf(ino, dataShards)
@@ -26,8 +27,8 @@ func TestRepeatedOperationIsAppliedOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	version := uint64(0)
-	deliver := func(life uint32, counter uint64) {
-		h := record.Header{Origin: 1, Incarnation: life, Counter: counter, Subgroup: sub, Kind: record.Op}
+	deliver := func(incarnation uint32, counter uint64) {
+		h := record.Header{Origin: 1, Incarnation: incarnation, Counter: counter, Subgroup: sub, Kind: record.Op}
 		r := record.Build(make([]byte, record.Size(len(op), len(data))), h, op, data)
 		version++
 		r.Deliver(ids.MakeVersion(1, version), epoch+hlc.Timestamp(version))
@@ -38,11 +39,11 @@ func TestRepeatedOperationIsAppliedOnce(t *testing.T) {
 	deliver(1, 1)
 	deliver(1, 1)
 	deliver(1, 2)
-	deliver(2, 1) // another life begins to count anew; what comes late from the first one is old
+	deliver(2, 1) // a new incarnation restarts the counter and supersedes the old one
 	deliver(1, 3)
 	deliver(2, 1)
 	kv := index.NewMem()
-	for range 2 { // recovered from nothing, then from what was applied
+	for range 2 { // recover with an empty index, then with the resulting one
 		x := index.New(kv, index.Config{})
 		_, err = shards.New(shards.Config{
 			Machine: fsmachine.Machine{},

@@ -8,7 +8,7 @@ import (
 	"dfs/versionlog/record"
 )
 
-// watchedLog shows the referees what a machine appends and syncs.
+// watchedLog reports a machine's appends and syncs to the checkers.
 type watchedLog struct {
 	*versionlog.Log
 	m *machine
@@ -18,7 +18,7 @@ func (l *watchedLog) Append(recs []record.Record) ([]versionlog.LSN, error) {
 	if l.m.dying {
 		return nil, errDying
 	}
-	if !l.m.stalled { // else the places in the rings are overwritten
+	if !l.m.stalled { // on a retry, the records' ring positions are already overwritten
 		for _, r := range ops(recs) {
 			l.m.w.rows.delivers(l.m, r)
 		}
@@ -30,8 +30,9 @@ func (l *watchedLog) Append(recs []record.Record) ([]versionlog.LSN, error) {
 	if err != nil {
 		l.m.w.note(l.m.id, "append failed: "+err.Error(), uint64(len(recs)), 0)
 		if l.Err() != nil {
-			if l.m.futile++; l.m.futile > 1 {
-				l.m.w.fail("W4: node %d goes on with a log that has failed: %v", l.m.id, err)
+			l.m.lateAppends++
+			if l.m.lateAppends > 1 {
+				l.m.w.fail("W4: node %d keeps appending to a failed log: %v", l.m.id, err)
 			}
 		}
 		return lsns, err
@@ -48,7 +49,7 @@ func (l *watchedLog) Append(recs []record.Record) ([]versionlog.LSN, error) {
 	return lsns, nil
 }
 
-// ReadData reads what is on the disk: heads may be remembered that have rotten there.
+// ReadData first verifies the record's metadata on disk, since a cached copy could hide bit rot.
 func (l *watchedLog) ReadData(lsn versionlog.LSN, off int, p []byte) error {
 	if len(l.m.rot) > 0 {
 		if _, err := l.Head(lsn); errs.KindOf(err) == errs.Corrupt {
@@ -58,7 +59,7 @@ func (l *watchedLog) ReadData(lsn versionlog.LSN, off int, p []byte) error {
 	return l.Log.ReadData(lsn, off, p)
 }
 
-// ops returns the operations: copies of data that came later are none.
+// ops returns the operation records in recs, omitting backfilled data.
 func ops(recs []record.Record) (out []record.Record) {
 	for _, r := range recs {
 		if r.Kind() == record.Op {
@@ -84,7 +85,7 @@ func (l *watchedLog) Sync() (versionlog.LSN, error) {
 	return lsn, err
 }
 
-// watchedFabric shows the referees the rows that a machine pushes, and the views that it enters.
+// watchedFabric reports a machine's SST pushes and view activations to the checkers.
 type watchedFabric struct {
 	fabric.Fabric
 	m *machine
@@ -123,7 +124,7 @@ func (f *watchedFabric) Write(peer ids.NodeID, id fabric.RegionID, off int, b []
 	}
 }
 
-// Send shows the faults where a change of views is: a machine may end after any of its messages.
+// Send sends msg. Each view message is a fault point, so the machine may crash right after it.
 func (f *watchedFabric) Send(peer ids.NodeID, msg []byte) {
 	if f.m.dying {
 		return
@@ -132,7 +133,7 @@ func (f *watchedFabric) Send(peer ids.NodeID, msg []byte) {
 	if at, ok := viewMessage(msg); ok {
 		if at == pointPrepare {
 			b := ballotOf(msg)
-			f.m.w.asked[b] = append(f.m.w.asked[b], b.Node, peer)
+			f.m.w.participants[b] = append(f.m.w.participants[b], b.Node, peer)
 		}
 		f.m.w.faults.reach(f.m, at, peer)
 	}

@@ -13,80 +13,81 @@ import (
 	"dfs/versionlog/record"
 )
 
-// patience is how long a healed cluster may take until everything has come to an end (W9).
-const patience = 15 * time.Second
+// livenessTimeout is how long a healed cluster may take to complete all outstanding work (W9).
+const livenessTimeout = 15 * time.Second
 
-// comeToRest checks what must hold once everything is healed.
-func (w *world) comeToRest() {
+// checkConvergence runs the final checks on the healed cluster.
+func (w *world) checkConvergence() {
 	w.runUntil(w.now()+300*time.Millisecond, nil)
 	w.quiet = true
-	w.finish("end of all calls")
+	w.finish("all calls to complete")
 	for _, m := range w.machines {
 		if w.changes.newest.Configured(m.id) {
 			continue
 		}
-		m.gone = true // it did not come in, or is still to come and ask for it
+		m.removed = true // never joined; also cancels a scheduled join
 		if !m.absent {
-			w.changes.goAway(m)
+			w.changes.destroy(m)
 		}
 	}
 	for _, m := range w.present() {
 		m.heal()
 	}
 	w.runUntil(w.now()+2*heartbeat, nil)
-	w.finish("end of the last failures") // a sync may have failed in the moment before its disk was healed
-	w.runUntil(w.now()+2*heartbeat, nil) // the view is open everywhere
+	w.finish("recovery from the last faults") // a sync may have failed just before healing
+	w.runUntil(w.now()+2*heartbeat, nil)      // the view is open everywhere
 	for _, m := range w.present() {
-		w.lastWords(m)
+		w.probe(m)
 	}
-	w.finish("end of the last calls")
+	w.finish("the probes to complete")
 	if w.rng.IntN(3) == 0 {
-		w.backInTime()
+		w.restartWithEarlierClocks()
 	}
-	if w.program.thins {
-		w.sweepAll()
+	if w.workload.thins {
+		w.gcAll()
 	}
 	w.scrub()
-	w.settled()
-	w.idle()
+	w.checkBackgroundSync()
+	w.checkIdle()
 	for _, m := range w.present() {
-		w.tidy(m)
+		w.checkNoLeaks(m)
 		w.compareAll(m)
 		w.compareHorizons(m)
-		w.keeps(m)
+		w.checkPlacement(m)
 	}
-	w.askAgain()
+	w.repeatReads()
 }
 
-// lastWords asks something of everything from a node of an idle cluster, which has to answer without
+// probe sends one request of each kind to a node of an idle cluster. The node must respond without
 // waiting for a timer.
-func (w *world) lastWords(m *machine) {
+func (w *world) probe(m *machine) {
 	c := newClient(m, 99)
 	create := namespace.Create{Parent: ids.RootIno, Name: "last", Mode: 0o100644}.Encode()
-	for _, ask := range []trouble{
+	for _, ask := range []action{
 		{what: "operation", fn: func() { c.submit(ids.Namespace, create, nil, true) }},
-		{what: "read", fn: c.now},
-		{what: "read of the past", fn: func() { c.past(ids.Namespace, m.physical()) }},
+		{what: "read", fn: c.readLatest},
+		{what: "historical read", fn: func() { c.readAt(ids.Namespace, m.physical()) }},
 		{what: "sync", fn: c.sync},
 		{what: "sync of an operation", fn: func() { c.submit(ids.Namespace, create, nil, true); c.sync() }},
 	} {
 		w.runUntil(w.now()+time.Duration(w.rng.Int64N(int64(heartbeat))), nil)
-		began, limit := w.now(), patience
+		began, limit := w.now(), livenessTimeout
 		if w.delays.link <= 50*time.Microsecond {
 			limit = heartbeat / 10
 		}
 		ask.fn()
 		if !w.runUntil(w.now()+limit, func() bool { return len(m.waiting) == 0 }) {
-			w.fail("W9: node %d of an idle cluster takes more than %v for a %s", m.id, w.now()-began, ask.what)
+			w.fail("W9: idle node %d took more than %v for: %s", m.id, w.now()-began, ask.what)
 		}
 	}
 }
 
-// backInTime ends all processes and starts them with clocks that are late: what was asked about must stay (W8).
-func (w *world) backInTime() {
-	asked := pick(w.rng, w.present()...) // the others learn of it from the next view
-	newClient(asked, 98).past(ids.Namespace, asked.physical())
-	w.finish("end of the question")
+// restartWithEarlierClocks restarts all nodes with their clocks set back. The state at timestamps
+// that were already read must not change (W8).
+func (w *world) restartWithEarlierClocks() {
+	asked := pick(w.rng, w.present()...) // its peers learn the timestamp from the next view
+	newClient(asked, 98).readAt(ids.Namespace, asked.physical())
+	w.finish("the historical read")
 	for _, m := range w.present() {
 		m.crash(false)
 		m.offset = -clockBound
@@ -94,27 +95,28 @@ func (w *world) backInTime() {
 	for _, m := range w.present() {
 		m.start()
 	}
-	w.finish("start with late clocks")
+	w.finish("a restart with the clocks set back")
 	for _, m := range w.present() {
 		newClient(m, 98).submit(ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "late", Mode: 0o100644}.Encode(), nil, true)
 	}
-	w.finish("end of calls with late clocks")
+	w.finish("calls with the clocks set back")
 }
 
-// settled checks that everything is persisted everywhere after a while, though nobody asks for it.
-func (w *world) settled() {
+// checkBackgroundSync checks that all operations become durable everywhere without an explicit
+// Sync.
+func (w *world) checkBackgroundSync() {
 	w.runUntil(w.now()+syncAfter+2*heartbeat, nil)
 	for _, m := range w.present() {
 		if m.synced != len(w.order.entries) {
-			w.fail("W4: node %d has synced %d of %d operations after a while", m.id, m.synced, len(w.order.entries))
+			w.fail("W4: idle node %d has synced only %d of %d operations", m.id, m.synced, len(w.order.entries))
 		}
 		w.reads.persisted("W4", m, m.pos)
 	}
 }
 
-// idle checks that nodes that have nothing to do hardly wake up (W14). A push may arrive in two pieces, with a step for each, and
-// the long row of a large view now and then in three.
-func (w *world) idle() {
+// checkIdle checks that idle nodes rarely wake up (W14). The bound allows for a push that arrives
+// in two pieces, each causing a step, or occasionally in three in a large view.
+func (w *world) checkIdle() {
 	const beats = 20
 	before, nodes := w.count.steps, len(w.present())
 	w.runUntil(w.now()+beats*heartbeat, nil)
@@ -123,12 +125,13 @@ func (w *world) idle() {
 	}
 }
 
-// tidy checks that a node has let go of the memory of views before: what is left is the table and a ring of each other member.
-func (w *world) tidy(m *machine) {
+// checkNoLeaks checks that a node has released the memory of earlier views (W13). Only the SST and
+// one ring per peer may remain.
+func (w *world) checkNoLeaks(m *machine) {
 	view := w.views[m.ringView]
 	for id := range m.regions {
 		if ids.ViewID(id>>32) != view.ID {
-			w.fail("W13: node %d is in view %d, and peers may write into region %#x", m.id, view.ID, id)
+			w.fail("W13: node %d is in view %d, but region %#x is still registered", m.id, view.ID, id)
 		}
 	}
 	if len(m.regions) != len(view.Members) {
@@ -141,7 +144,7 @@ func (w *world) tidy(m *machine) {
 	}
 }
 
-// compareAll compares the whole newest state of a node with the model, and with itself.
+// compareAll checks a node's entire current state against the model, and for internal consistency.
 func (w *world) compareAll(m *machine) {
 	at := w.order.timeAt(len(w.order.entries))
 	w.order.run(len(w.order.entries))
@@ -159,16 +162,17 @@ func (w *world) compareAll(m *machine) {
 	}
 }
 
-// keeps checks that a node has the data of every operation that it is to keep, or knows that nobody needs it any more.
-func (w *world) keeps(m *machine) {
+// checkPlacement checks that a node has all data that is assigned to it and has not been reclaimed
+// (W11).
+func (w *world) checkPlacement(m *machine) {
 	has, heads := map[ids.Version]bool{}, map[ids.Version]versionlog.LSN{}
 	err := m.withoutRot(m.log).Scan(0, func(lsn versionlog.LSN, r record.Record) error {
 		if r.Kind() == record.Op {
 			heads[r.Header().Version] = lsn
 		}
-		place := w.order.ofVersion(r.Header().Version) - 1
-		// What is gone and should not be, reads find out.
-		if place >= 0 && place < len(w.order.entries) && (r.Gone() || !r.Hollow() && sameBlocks(r, w.order.entries[place].data)) {
+		pos := w.order.ofVersion(r.Header().Version) - 1
+		// The read checks detect data that was wrongly reclaimed.
+		if pos >= 0 && pos < len(w.order.entries) && (r.Gone() || !r.Hollow() && sameBlocks(r, w.order.entries[pos].data)) {
 			has[r.Header().Version] = true
 		}
 		return nil
@@ -177,42 +181,44 @@ func (w *world) keeps(m *machine) {
 		w.fail("W4: the log of node %d cannot be read: %v", m.id, err)
 	}
 	view := w.views[m.ringView]
-	_, whole := m.log.Whole()
+	_, horizon := m.log.Whole()
 	for _, nodes := range view.Placements() {
 		for _, e := range w.order.entries {
-			if _, there := heads[e.version]; !there && e.version <= whole {
-				continue // nobody needs it; what is left out and should not be, reads find out
+			if _, ok := heads[e.version]; !ok && e.version <= horizon {
+				continue // compacted away; the read checks detect wrongly dropped records
 			}
-			if len(e.data) > 0 && slices.Contains(w.keepersOf(nodes, e.sub), m.id) {
-				w.count.homes++
-				if !has[e.version] && !w.knownGone(m, heads[e.version]) {
-					w.fail("W11: node %d keeps shard %d of nodes %v, but not the data of %v, version %v", m.id, e.sub, nodes, e.id, e.version)
+			if len(e.data) > 0 && slices.Contains(w.replicasOf(nodes, e.sub), m.id) {
+				w.count.placements++
+				if !has[e.version] && !w.knownReclaimed(m, heads[e.version]) {
+					w.fail("W11: node %d replicates shard %d among nodes %v, but lacks the data of %v, version %v", m.id, e.sub, nodes, e.id, e.version)
 				}
 			}
 		}
 	}
 }
 
-// knownGone reports whether a node says by itself that the data of a record is gone everywhere.
-func (w *world) knownGone(m *machine, lsn versionlog.LSN) bool {
+// knownReclaimed reports whether a node knows, without asking a peer, that a record's data was
+// reclaimed.
+func (w *world) knownReclaimed(m *machine, lsn versionlog.LSN) bool {
 	d := m.node.AskData(uint64(lsn), 0, make([]byte, 1))
 	return d.Ready() && errs.KindOf(d.Wait(context.Background())) == errs.Stale
 }
 
-// askAgain asks every node what was answered about the past.
-func (w *world) askAgain() {
+// repeatReads repeats the saved historical reads on every node.
+func (w *world) repeatReads() {
 	for _, m := range w.present() {
 		c := newClient(m, 100)
-		for _, a := range append([]answer(nil), w.reads.past...) {
-			c.past(a.sub, a.at)
+		for _, a := range append([]answer(nil), w.reads.answers...) {
+			c.readAt(a.sub, a.at)
 		}
 	}
-	w.finish("answer about the past")
+	w.finish("the repeated historical reads")
 }
 
-// finish runs until nobody waits for anything and all replicas have everything.
+// finish runs until the cluster is quiescent. On timeout it fails the run, naming what it waited
+// for.
 func (w *world) finish(what string) {
-	if !w.runUntil(w.now()+patience, w.resting) {
+	if !w.runUntil(w.now()+livenessTimeout, w.quiescent) {
 		for _, m := range w.present() {
 			for _, q := range m.waiting {
 				w.note(m.id, "waits for "+q.what, uint64(q.since), 0)
@@ -223,12 +229,13 @@ func (w *world) finish(what string) {
 			}
 			w.note(m.id, "has", uint64(m.pos), uint64(len(w.order.entries)))
 		}
-		w.fail("W9: %v after everything was healed there is no %s", patience, what)
+		w.fail("W9: healed cluster timed out after %v waiting for %s", livenessTimeout, what)
 	}
 }
 
-// resting reports whether all configured machines are in one view, with nothing under way.
-func (w *world) resting() bool {
+// quiescent reports whether all configured machines are in one view, up to date and without pending
+// requests.
+func (w *world) quiescent() bool {
 	v := w.changes.newest
 	for _, p := range v.Nodes {
 		m := w.machines[p.Node-1]

@@ -1,0 +1,86 @@
+package sim
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"dfs/internal/retention"
+	"dfs/shards"
+)
+
+// startGC starts a garbage collection that is interleaved with the node's steps. The read checks
+// detect whether it deletes too much.
+func (m *machine) startGC() {
+	if m.node == nil || m.dying || m.gc != nil {
+		return
+	}
+	m.gc = m.node.NewSweep(func(int) error { return nil })
+	if m.gc != nil {
+		m.continueGC(m.gc)
+	}
+}
+
+func (m *machine) continueGC(s *shards.Sweep) {
+	m.w.after(m.w.delays.schedule(m.w.rng), func() {
+		if m.gc != s || m.dying {
+			return
+		}
+		more := true
+		if s.Ready() {
+			var err error
+			if more, err = s.Next(context.Background()); err != nil && !m.diskFaulty {
+				m.w.fail("GC on node %d failed: %v", m.id, err)
+			}
+			m.wake()
+		}
+		if more {
+			m.continueGC(s)
+			return
+		}
+		m.gc = nil
+		m.w.count.gcRuns++
+		m.w.count.rows += int(s.Rows)
+		m.w.count.freed += int(s.Freed)
+		m.w.note(m.id, "swept", uint64(s.Rows), uint64(s.Freed))
+	})
+}
+
+// gcAll runs a garbage collection to completion on every node.
+func (w *world) gcAll() {
+	for _, m := range w.present() {
+		m.startGC()
+	}
+	if !w.runUntil(w.now()+time.Minute, func() bool {
+		for _, m := range w.present() {
+			if m.gc != nil {
+				return false
+			}
+		}
+		return true
+	}) {
+		w.fail("W9: GC did not finish")
+	}
+}
+
+// pins returns the timestamps that the machine's clients are reading.
+func (m *machine) pins() (pins retention.Pins) {
+	for _, at := range slices.Sorted(slices.Values(m.pinned)) {
+		pins = append(pins, retention.Pin{At: at, All: true})
+	}
+	return pins
+}
+
+// space returns the disk usage reported to the node. In runs that discard history, every other
+// incarnation is low on space, so that GC seals and compacts segments eagerly and writers are
+// throttled. Such an incarnation also starts, and has to catch up, with a full disk.
+func (m *machine) space() shards.Disk {
+	disk := shards.Disk{Total: 1 << 30, Room: 1 << 29}
+	if m.w.workload.thins && (uint32(m.id)+m.incarnation)%2 == 0 {
+		disk.Room = 16 << 10
+		if m.w.now() < m.fullUntil {
+			disk.Room = -40 << 20
+		}
+	}
+	return disk
+}
