@@ -16,7 +16,7 @@ import (
 
 func (c *cluster) retention(node int, args ...string) string {
 	c.t.Helper()
-	return c.dfs(append([]string{"retention", "--data", filepath.Join(c.dir, fmt.Sprint("node", node), "data")}, args...)...)
+	return c.dfs(append([]string{"retention", "--data", c.data(node)}, args...)...)
 }
 
 // heaviest returns the producer with the most history.
@@ -46,12 +46,14 @@ func TestHistoryBudget(t *testing.T) {
 		waitFor(t, "thinning", func() bool { p := c.heaviest(n); return p.Thinned > 0 && p.Bytes <= 4<<20 })
 		waitFor(t, "compaction", func() bool {
 			log, _ := os.ReadFile(filepath.Join(c.dir, fmt.Sprint("node", n), "log"))
-			return strings.Contains(string(log), "thinned history") && strings.Contains(string(log), "gave back disk space")
+			return strings.Contains(string(log), "thinned history") &&
+				strings.Contains(string(log), "gave back disk space")
 		})
 		if _, err := os.ReadFile(c.path(n, then, "heavy")); !errors.Is(err, syscall.ESTALE) {
 			t.Errorf("node %d, thinned version: %v", n, err)
 		}
-		if c.read(n, then, "quiet") != "old" || c.read(n, "@t=s", "heavy") != version(0) || c.read(n, "heavy") != version(79) {
+		if c.read(n, then, "quiet") != "old" || c.read(n, "@t=s", "heavy") != version(0) ||
+			c.read(n, "heavy") != version(79) {
 			t.Errorf("node %d lost the neighbour's history, the snapshot or the current version", n)
 		}
 	}

@@ -33,7 +33,9 @@ type ledger struct {
 }
 
 // writers maps the values of DFS_TEST_WRITER to the main functions of the writer processes.
-var writers = map[string]func(dir string) error{"pair": writePair, "append": writeAppend, "hold": hold, "intrude": intrude}
+var writers = map[string]func(dir string) error{
+	"pair": writePair, "append": writeAppend, "hold": hold, "intrude": intrude,
+}
 
 // startWriter starts a writer in a new directory on a node.
 func startWriter(c *cluster, kind string, node int, folder string) *ledger {
@@ -185,7 +187,8 @@ func (l *ledger) check(c *cluster, node int) {
 	}
 	low, high := min(last[0], last[1]), max(last[0], last[1])
 	if high > 0 && high-low != 1 && !(high == 1) {
-		c.t.Fatalf("node %d: files in %s end with %d and %d: not a prefix of the writes", node, l.folder, last[0], last[1])
+		c.t.Fatalf("node %d: files in %s end with %d and %d: not a prefix of the writes",
+			node, l.folder, last[0], last[1])
 	}
 	if high < l.synced.Load() {
 		c.t.Fatalf("node %d: %s ends with %d, but %d was synced", node, l.folder, high, l.synced.Load())

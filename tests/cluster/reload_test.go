@@ -61,7 +61,8 @@ func hold(dir string) error {
 		if here, err := os.Getwd(); err != nil || here != dir {
 			return fmt.Errorf("round %d: the working directory is %q: %w", k, here, err)
 		}
-		if again, err := strconv.ParseInt(strings.TrimRight(string(page[:20]), "\x00"), 10, 64); k > 1 && (err != nil || again != k-1) {
+		again, err := strconv.ParseInt(strings.TrimRight(string(page[:20]), "\x00"), 10, 64)
+		if k > 1 && (err != nil || again != k-1) {
 			return fmt.Errorf("round %d: mapping contains %q: %w", k, page[:20], err)
 		}
 		copy(page, fmt.Sprintf("%d\x00", k))
@@ -255,7 +256,8 @@ func TestReloadIntoCrashingBinary(t *testing.T) {
 	waits := startIn(c, "hold", 2, "shared")
 	waitFor(t, "the lock waiter to start", func() bool { return waits.wrote.Load() > 0 })
 	install([]byte("#!/bin/sh\ncase \"$*\" in *--succession) exec '" + binary + "' \"$@\";; esac\nexit 1\n"))
-	if out, err := runDFS("node", "reload", "--data", c.data(1)); err == nil || !strings.Contains(out, "the new binary exited") {
+	if out, err := runDFS("node", "reload", "--data", c.data(1)); err == nil ||
+		!strings.Contains(out, "the new binary exited") {
 		t.Errorf("%v\n%s", err, out)
 	}
 	install(good)
@@ -285,7 +287,8 @@ func TestReloadSeesChanges(t *testing.T) {
 
 			// A wrapper script delays the new binary until the file begin exists.
 			begin, waits := filepath.Join(t.TempDir(), "begin"), filepath.Join(t.TempDir(), "waits")
-			install(fmt.Appendf(nil, "#!/bin/sh\ncase \"$*\" in *--succession) exec '%s' \"$@\";; esac\n: >'%s'\nuntil [ -e '%s' ]; do sleep 0.01; done\nexec '%s' \"$@\"\n",
+			install(fmt.Appendf(nil, "#!/bin/sh\ncase \"$*\" in *--succession) exec '%s' \"$@\";; esac\n"+
+				": >'%s'\nuntil [ -e '%s' ]; do sleep 0.01; done\nexec '%s' \"$@\"\n",
 				binary, waits, begin, binary))
 			done := make(chan error)
 			go func() {
@@ -332,7 +335,10 @@ func TestReloadFromMountPoint(t *testing.T) {
 	}
 	t.Cleanup(func() { _, _ = node.Process.Kill(), node.Wait() })
 	c.write(1, "file", "there")
-	waitFor(t, "the mount", func() bool { b, err := os.ReadFile(c.path(3, "file")); return err == nil && string(b) == "there" })
+	waitFor(t, "the mount", func() bool {
+		b, err := os.ReadFile(c.path(3, "file"))
+		return err == nil && string(b) == "there"
+	})
 	c.dfs("node", "reload", "--data", c.data(3))
 	if got := c.read(3, "file"); got != "there" {
 		t.Errorf("the file has %q", got)
@@ -410,7 +416,8 @@ func TestReloadRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, more := range []struct{ setting, why string }{{"cache = 'long'\n", "is not a duration"}, {"suid = true\n", "differs in suid"}, {"shards = 7\n", "shards"}} {
+	for _, more := range []struct{ setting, why string }{{"cache = 'long'\n", "is not a duration"},
+		{"suid = true\n", "differs in suid"}, {"shards = 7\n", "shards"}} {
 		if err := os.WriteFile(config, append([]byte(more.setting), text...), 0o600); err != nil {
 			t.Fatal(err)
 		}

@@ -2,9 +2,7 @@ package cluster
 
 import (
 	"errors"
-	"fmt"
 	"os"
-	"path/filepath"
 	"testing"
 	"time"
 )
@@ -21,13 +19,14 @@ func TestRetention(t *testing.T) {
 	then := "@t=" + stamp(time.Now())
 	c.write(1, "plan.md", "third")
 	for n := 1; n <= 3; n++ {
-		if old, past := c.read(n, "@snapshots/before/plan.md"), c.read(n, then, "plan.md"); old != "first" || past != "second, longer" {
+		old, past := c.read(n, "@snapshots/before/plan.md"), c.read(n, then, "plan.md")
+		if old != "first" || past != "second, longer" {
 			t.Errorf("node %d has %q in the snapshot and %q after it", n, old, past)
 		}
 	}
 	expire := func(by int, past string) {
 		t.Helper()
-		c.dfs("retention", "set", "--all", "1s", "--hourly", "0s", "--daily", "0s", "--data", filepath.Join(c.dir, fmt.Sprint("node", by), "data"))
+		c.dfs("retention", "set", "--all", "1s", "--hourly", "0s", "--daily", "0s", "--data", c.data(by))
 		for n := by; n <= 3; n++ {
 			waitFor(t, "expiry of "+past, func() bool { return c.read(n, past, "plan.md") == "first" })
 			if now := c.read(n, "plan.md"); now == "first" {

@@ -29,7 +29,8 @@ func TestFullDisk(t *testing.T) {
 	c := start(t)
 	c.dfs("dev", "stop", c.dir)
 	data := filepath.Join(c.dir, "node3", "data")
-	run(t, c.dir, "sh", "-c", `mv "$0" old && mkdir "$0" && mount -t tmpfs -o size=356m test "$0" && cp -a old/. "$0"`, data)
+	run(t, c.dir, "sh", "-c",
+		`mv "$0" old && mkdir "$0" && mount -t tmpfs -o size=356m test "$0" && cp -a old/. "$0"`, data)
 	t.Cleanup(func() {
 		c.dfs("dev", "stop", c.dir)
 		must(unix.Unmount(data, unix.MNT_DETACH))

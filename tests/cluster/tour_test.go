@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -59,7 +58,7 @@ func TestTour(t *testing.T) {
 	if err != nil || len(entries) != 2 {
 		t.Errorf("listing should hide time-travel names: %v, %v", entries, err)
 	}
-	if out := c.dfs("status", "--json", "--data", filepath.Join(c.dir, "node2", "data")); !strings.Contains(out, `"serving"`) {
+	if out := c.dfs("status", "--json", "--data", c.data(2)); !strings.Contains(out, `"serving"`) {
 		t.Errorf("status: %s", out)
 	}
 }

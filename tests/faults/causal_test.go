@@ -77,7 +77,8 @@ func writeCausally(args []string) error {
 			known.merge(got)
 		}
 		known[self]++
-		if _, err := fmt.Fprintf(writerAt{files[known[self]%causalFiles]}, causalFormat, known[0], known[1], known[2]); err != nil {
+		_, err := fmt.Fprintf(writerAt{files[known[self]%causalFiles]}, causalFormat, known[0], known[1], known[2])
+		if err != nil {
 			return err
 		}
 		fmt.Println(known[self])
@@ -118,7 +119,8 @@ func observeCausally(args []string) error {
 				// The latest write up to known[w] that went to this file.
 				need := known[w] - (known[w]-int64(f)+causalFiles)%causalFiles
 				if stored[w] < need {
-					fmt.Println("bad", fmt.Sprintf("clock is %v, but file %d of writer %d is at %d", known, f, w, stored[w]))
+					fmt.Println("bad", fmt.Sprintf("clock is %v, but file %d of writer %d is at %d",
+						known, f, w, stored[w]))
 				}
 			}
 		}
@@ -185,5 +187,6 @@ func TestCausalOrder(t *testing.T) {
 	}
 	again.finish()
 	t.Logf("ended in %v; writes %d %d %d, observations %d %d %d", time.Since(began).Round(time.Millisecond),
-		iterations[0].Load(), iterations[1].Load(), iterations[2].Load(), iterations[3].Load(), iterations[4].Load(), iterations[5].Load())
+		iterations[0].Load(), iterations[1].Load(), iterations[2].Load(), iterations[3].Load(), iterations[4].Load(),
+		iterations[5].Load())
 }

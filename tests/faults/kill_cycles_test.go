@@ -186,7 +186,8 @@ type recovery struct {
 }
 
 func (r *recovery) String() string {
-	return fmt.Sprintf("kill until survivors sync %d more records: %v; restart until serving: %v", 3*syncEvery, r.failover, r.restart)
+	return fmt.Sprintf("kill until survivors sync %d more records: %v; restart until serving: %v",
+		3*syncEvery, r.failover, r.restart)
 }
 
 // awaitProgress waits until every writer has synced several more records.
@@ -197,7 +198,9 @@ func awaitProgress(t testing.TB, what string, all []*ledger) {
 		from = append(from, l.synced.Load())
 	}
 	for i, l := range all {
-		waitFor(t, fmt.Sprintf("the writer at node %d %s", l.node, what), func() bool { return l.synced.Load() > from[i]+3*syncEvery })
+		waitFor(t, fmt.Sprintf("the writer at node %d %s", l.node, what), func() bool {
+			return l.synced.Load() > from[i]+3*syncEvery
+		})
 	}
 }
 

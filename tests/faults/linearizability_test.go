@@ -272,7 +272,8 @@ func (h *history) verify(i int, fault string) {
 	}
 	began := time.Now()
 	result, info := porcupine.CheckOperationsVerbose(model, h.ops, 30*time.Second)
-	t.Logf("history %d: %d calls, %d of unknown outcome, %s: %s, checked in %v", i, len(h.ops), open, fault, result, time.Since(began).Round(time.Millisecond))
+	t.Logf("history %d: %d calls, %d of unknown outcome, %s: %s, checked in %v",
+		i, len(h.ops), open, fault, result, time.Since(began).Round(time.Millisecond))
 	if result == porcupine.Ok {
 		return
 	}
@@ -303,17 +304,23 @@ func TestModel(t *testing.T) {
 		want bool
 		ops  []porcupine.Operation
 	}{
-		"read after write": {true, []porcupine.Operation{op(0, 1, 2, put("x"), reply{}), op(1, 3, 4, does("get", ""), reply{Data: "x"})}},
-		"stale read":       {false, []porcupine.Operation{op(0, 1, 2, put("x"), reply{}), op(1, 3, 4, does("get", ""), reply{})}},
+		"read after write": {
+			true, []porcupine.Operation{op(0, 1, 2, put("x"), reply{}), op(1, 3, 4, does("get", ""), reply{Data: "x"})},
+		},
+		"stale read": {
+			false, []porcupine.Operation{op(0, 1, 2, put("x"), reply{}), op(1, 3, 4, does("get", ""), reply{})},
+		},
 		"write with unknown outcome is seen, then disappears": {false, []porcupine.Operation{
 			op(0, 1, math.MaxInt64, put("x"), reply{Unknown: true}),
 			op(1, 3, 4, does("get", ""), reply{Data: "x"}), op(1, 5, 6, does("get", ""), reply{})}},
 		"created twice": {false, []porcupine.Operation{
 			op(0, 1, 4, does("create", "a"), reply{Ino: 5}), op(1, 2, 3, does("create", "a"), reply{Ino: 6})}},
 		"visible after unlink": {false, []porcupine.Operation{
-			op(0, 1, 2, does("create", "a"), reply{Ino: 5}), op(0, 3, 4, does("unlink", "a"), reply{}), op(1, 5, 6, does("stat", "a"), reply{Ino: 5})}},
+			op(0, 1, 2, does("create", "a"), reply{Ino: 5}), op(0, 3, 4, does("unlink", "a"), reply{}),
+			op(1, 5, 6, does("stat", "a"), reply{Ino: 5})}},
 		"create with unknown outcome": {true, []porcupine.Operation{
-			op(0, 1, math.MaxInt64, does("create", "a"), reply{Unknown: true}), op(1, 3, 4, does("stat", "a"), reply{Ino: 5})}},
+			op(0, 1, math.MaxInt64, does("create", "a"), reply{Unknown: true}),
+			op(1, 3, 4, does("stat", "a"), reply{Ino: 5})}},
 		"two inodes under one name": {false, []porcupine.Operation{
 			op(0, 1, math.MaxInt64, does("create", "a"), reply{Unknown: true}),
 			op(1, 3, 4, does("stat", "a"), reply{Ino: 5}), op(1, 5, 6, does("stat", "a"), reply{Ino: 6})}},

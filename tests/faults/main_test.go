@@ -76,7 +76,8 @@ func (c *cluster) registerCleanup() {
 				c.t.Logf("log of node %d ends with:\n%s", n.N, b[max(0, len(b)-4000):])
 			}
 			for line := range strings.Lines(string(b)) {
-				if strings.Contains(line, "ERROR") || strings.Contains(line, "level=ERROR") || strings.Contains(line, "panic:") {
+				if strings.Contains(line, "ERROR") || strings.Contains(line, "level=ERROR") ||
+					strings.Contains(line, "panic:") {
 					c.t.Errorf("node %d logged: %s", n.N, line)
 				}
 			}

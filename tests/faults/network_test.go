@@ -91,7 +91,8 @@ func newNetwork(t testing.TB, nodes int) *network {
 // drop silently discards all packets from one node to another.
 func (w *network) drop(from, to int) {
 	w.t.Helper()
-	w.must(fmt.Sprintf("-n %s neigh replace %s lladdr %s dev eth0 nud permanent", w.netns(from), address(to), blackholeMAC))
+	w.must(fmt.Sprintf("-n %s neigh replace %s lladdr %s dev eth0 nud permanent",
+		w.netns(from), address(to), blackholeMAC))
 }
 
 // isolate drops all packets between node a and the others, in both directions.
@@ -121,7 +122,8 @@ func (w *network) limit(mbits int) {
 	// Both ends of each link send through a token bucket with a 50 ms queue.
 	shape := fmt.Sprintf("root tbf rate %dmbit burst 64kb latency 50ms", mbits)
 	for n := 1; n <= w.nodes; n++ {
-		for _, line := range []string{"-n " + w.netns(n) + " qdisc add dev eth0 " + shape, "qdisc add dev " + w.port(n) + " " + shape} {
+		for _, line := range []string{"-n " + w.netns(n) + " qdisc add dev eth0 " + shape,
+			"qdisc add dev " + w.port(n) + " " + shape} {
 			if out, err := exec.Command("tc", strings.Fields(line)...).CombinedOutput(); err != nil {
 				w.t.Fatalf("tc %s: %v: %s", line, err, out)
 			}
@@ -162,7 +164,8 @@ func startIn(t testing.TB, w *network, settings func(*node.Config)) *cluster {
 	}
 	// The wrapper script derives the namespace from the path of the node's configuration file.
 	script := filepath.Join(t.TempDir(), "dfs")
-	text := fmt.Sprintf("#!/bin/sh\nn=${3%%/node.toml}\nexec nsenter --net=/run/netns/%sn${n##*node} %s \"$@\"\n", w.name, binary)
+	text := fmt.Sprintf("#!/bin/sh\nn=${3%%/node.toml}\nexec nsenter --net=/run/netns/%sn${n##*node} %s \"$@\"\n",
+		w.name, binary)
 	if err := os.WriteFile(script, []byte(text), 0o700); err != nil {
 		t.Fatal(err)
 	}

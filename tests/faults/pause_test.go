@@ -38,8 +38,10 @@ func TestPausedNode(t *testing.T) {
 	// The files stay open, so only strict mode guarantees that other nodes see a write once it
 	// returns.
 	c, rng := start(t, devcluster.Options{Consistency: config.Strict}), testenv.Rand(t)
-	stops := []time.Duration{100 * time.Millisecond, 500 * time.Millisecond, 1400 * time.Millisecond, 1600 * time.Millisecond,
-		1900 * time.Millisecond, 2100 * time.Millisecond, 2500 * time.Millisecond, 6 * time.Second}
+	stops := []time.Duration{
+		100 * time.Millisecond, 500 * time.Millisecond, 1400 * time.Millisecond, 1600 * time.Millisecond,
+		1900 * time.Millisecond, 2100 * time.Millisecond, 2500 * time.Millisecond, 6 * time.Second,
+	}
 	if *longStop {
 		stops = append(stops, 30*time.Second)
 	}
@@ -141,14 +143,17 @@ func TestDisconnectedNodeKeepsLocks(t *testing.T) {
 	stillHeld := func(when string) {
 		t.Helper()
 		if got := taker.do(call{Op: "heldlock", Path: c.path(other, "f")}).Errno; got != unix.EWOULDBLOCK {
-			t.Errorf("F7: taking the lock of live node %d on node %d %s: %v, want EWOULDBLOCK", victim, other, when, got)
+			t.Errorf("F7: taking the lock of live node %d on node %d %s: %v, want EWOULDBLOCK",
+				victim, other, when, got)
 		}
 	}
 	c.signal(1, unix.SIGSTOP)
 	c.signal(other, unix.SIGSTOP)
 	waitFor(t, "the connections to be closed", func() bool {
 		s, err := control.GetStatus(t.Context(), c.Nodes[victim-1].Config.Data)
-		return err == nil && !slices.ContainsFunc(s.Nodes, func(n control.Node) bool { return n.Connected && n.Node != victim })
+		return err == nil && !slices.ContainsFunc(s.Nodes, func(n control.Node) bool {
+			return n.Connected && n.Node != victim
+		})
 	})
 	c.signal(victim, unix.SIGSTOP) // otherwise it reconnects before the others exclude it
 	c.signal(1, unix.SIGCONT)

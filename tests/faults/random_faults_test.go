@@ -96,7 +96,8 @@ func TestRandomFaultsUnderLoad(t *testing.T) {
 			}
 		}
 		awaitProgress(t, "to resume after fault: "+fault.name, survivors)
-		t.Logf("%s: node %d, for %v; writers resumed %v later", fault.name, a, ended.Sub(began).Round(time.Millisecond), time.Since(ended).Round(time.Millisecond))
+		t.Logf("%s: node %d, for %v; writers resumed %v later",
+			fault.name, a, ended.Sub(began).Round(time.Millisecond), time.Since(ended).Round(time.Millisecond))
 	}
 	for _, l := range ledgers {
 		if l.survived {

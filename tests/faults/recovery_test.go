@@ -63,7 +63,9 @@ func (c *cluster) startCreator(node int, dir string) *creator {
 func (s *creator) since(begin int64) []span {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	i, _ := slices.BinarySearchFunc(s.all, begin, func(t span, at int64) int { return int(min(1, max(-1, t.begin-at))) })
+	i, _ := slices.BinarySearchFunc(s.all, begin, func(t span, at int64) int {
+		return int(min(1, max(-1, t.begin-at)))
+	})
 	return slices.Clone(s.all[i:])
 }
 

@@ -56,7 +56,8 @@ func (c *secure) config(t testing.TB) node.Config {
 		t.Fatal(err)
 	}
 	return node.Config{
-		Cluster: "faults", Listen: testenv.FreeAddress(t), Data: filepath.Join(c.dir, "node"+strconv.Itoa(c.number), "data"), Mount: mount,
+		Cluster: "faults", Listen: testenv.FreeAddress(t),
+		Data: filepath.Join(c.dir, "node"+strconv.Itoa(c.number), "data"), Mount: mount,
 	}
 }
 
@@ -97,7 +98,8 @@ func (c *secure) join(replace ids.NodeID) *devcluster.Node {
 	var got control.Response
 	var err error
 	waitFor(c.t, fmt.Sprintf("the failure of node %d to be detected", replace), func() bool {
-		got, err = control.Ask(ctx, c.Nodes[0].Config.Data, control.Request{Command: control.CommandToken, Lifetime: 600, Node: replace})
+		got, err = control.Ask(ctx, c.Nodes[0].Config.Data,
+			control.Request{Command: control.CommandToken, Lifetime: 600, Node: replace})
 		return replace == 0 || errs.KindOf(err) != errs.Busy
 	})
 	if err != nil {

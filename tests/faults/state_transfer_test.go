@@ -22,7 +22,8 @@ import (
 func TestStateTransfer(t *testing.T) {
 	c, rng := newSecure(t, func(c *node.Config) { c.CatchUp = config.Duration(time.Second) }), testenv.Rand(t)
 	keep := control.Policy{All: time.Second}
-	if _, err := control.Ask(t.Context(), c.Nodes[0].Config.Data, control.Request{Command: control.CommandRetain, Policy: keep}); err != nil {
+	if _, err := control.Ask(t.Context(), c.Nodes[0].Config.Data,
+		control.Request{Command: control.CommandRetain, Policy: keep}); err != nil {
 		t.Fatal(err)
 	}
 	c.kill(3)
@@ -86,7 +87,8 @@ func (c *cluster) awaitCompaction(n int) {
 // checkTransferred checks that node n logged a state transfer.
 func (c *cluster) checkTransferred(n int) {
 	c.t.Helper()
-	if b, err := os.ReadFile(c.Nodes[n-1].LogPath()); err != nil || !strings.Contains(string(b), "copy of the whole state") {
+	if b, err := os.ReadFile(c.Nodes[n-1].LogPath()); err != nil ||
+		!strings.Contains(string(b), "copy of the whole state") {
 		c.t.Errorf("node %d logged no state transfer: %v", n, err)
 	}
 }
@@ -107,7 +109,8 @@ func (c *cluster) shell(script string, args ...string) string {
 // tree lists every file on node n with its attributes and content hash.
 func (c *cluster) tree(n int) string {
 	c.t.Helper()
-	return c.shell(`cd $0; find . -printf '%p %y %m %n %s %T@ %l\n' | sort; find . -type f -print0 | sort -z | xargs -0 sha256sum`, c.path(n))
+	return c.shell(`cd $0; find . -printf '%p %y %m %n %s %T@ %l\n' | sort; `+
+		`find . -type f -print0 | sort -z | xargs -0 sha256sum`, c.path(n))
 }
 
 func (c *cluster) checkTree(n int, want string) {

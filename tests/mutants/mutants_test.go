@@ -70,8 +70,9 @@ func build(t *testing.T) string {
 	t.Helper()
 	dir, replace := t.TempDir(), map[string]string{}
 	put := func(path, text string) {
-		replace[filepath.Join(root(t), filepath.FromSlash(path))] = filepath.Join(dir, strings.ReplaceAll(path, "/", "_"))
-		if err := os.WriteFile(filepath.Join(dir, strings.ReplaceAll(path, "/", "_")), []byte(text), 0o600); err != nil {
+		file := filepath.Join(dir, strings.ReplaceAll(path, "/", "_"))
+		replace[filepath.Join(root(t), filepath.FromSlash(path))] = file
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -150,12 +151,14 @@ func TestTableFitsTheCode(t *testing.T) {
 
 // MU1: weaving handles generic receivers and unnamed, blank and variadic parameters.
 func TestWeave(t *testing.T) {
-	const text = "package p\n\nfunc (*T[K]) f(a, _ int, more ...string) (n int) {\n\treturn a\n}\n\nfunc g(T) {\n\tpanic(1)\n}\n"
+	const text = "package p\n\nfunc (*T[K]) f(a, _ int, more ...string) (n int) {\n\treturn a\n}\n\n" +
+		"func g(T) {\n\tpanic(1)\n}\n"
 	s, err := parse("p.go", text)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for n, e := range []edit{{"p.go", "return a", "return -a"}, {"p.go", "panic(1)", ""}, {"p.go", "turn a", "turn 7"}} {
+	for n, e := range []edit{{"p.go", "return a", "return -a"}, {"p.go", "panic(1)", ""},
+		{"p.go", "turn a", "turn 7"}} {
 		if err := s.add(n+1, e); err != nil {
 			t.Fatal(err)
 		}
@@ -166,8 +169,10 @@ func TestWeave(t *testing.T) {
 	const want = `package p; import alive_ "dfs/tests/mutants/alive"
 
 func (arg1_ *T[K]) f(a, arg2_ int, more ...string) (n int) {` +
-		` switch alive_.Mutant { case 1: return arg1_.f_mutant1(a, arg2_, more...); case 3: return arg1_.f_mutant3(a, arg2_, more...); };` +
-		" \n\treturn a\n}\n\nfunc g(arg1_ T) { switch alive_.Mutant { case 2: g_mutant2(arg1_); return; }; \n\tpanic(1)\n}\n" + `
+		` switch alive_.Mutant { case 1: return arg1_.f_mutant1(a, arg2_, more...);` +
+		` case 3: return arg1_.f_mutant3(a, arg2_, more...); };` +
+		" \n\treturn a\n}\n\nfunc g(arg1_ T) { switch alive_.Mutant { case 2: g_mutant2(arg1_); return; }; \n" +
+		"\tpanic(1)\n}\n" + `
 //line mutant1.go:1
 func (arg1_ *T[K]) f_mutant1(a, arg2_ int, more ...string) (n int) {
 	return -a
@@ -257,7 +262,8 @@ func TestMutantsAreCaught(t *testing.T) {
 		for _, l := range lines {
 			fmt.Printf("%-66s %-18s %6.1fs  %s\n", l.name, l.by, l.took.Seconds(), l.caught)
 		}
-		fmt.Printf("%d of %d mutants caught in %v, %v of it to compile\n", len(lines), len(table), time.Since(began).Round(time.Second), compiled)
+		fmt.Printf("%d of %d mutants caught in %v, %v of it to compile\n",
+			len(lines), len(table), time.Since(began).Round(time.Second), compiled)
 	})
 	done := map[string]bool{}
 	for i, m := range table {

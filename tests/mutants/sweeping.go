@@ -1,6 +1,6 @@
 package mutants
 
-// sweeping holds the bugs that would delete too much, or leave what nobody finds.
+// sweeping holds the garbage collection bugs that would delete live data or leak dead data.
 var sweeping = []mutant{
 	one("a sweep forgets the single moments that are kept", simulation, "internal/fsmachine/machine.go",
 		"retained.Any(since, until)", "max(since, retained.From) < until"),
@@ -31,7 +31,7 @@ var sweeping = []mutant{
 	one("the log takes the space reserved for compaction", "./versionlog TestCompactOnFullDisk", "versionlog/space.go",
 		"< l.rewriteBytes()+l.cfg.KeepFree {", "< 0 {"),
 
-	// Records that are left out, and copies of the state.
+	// Log compaction and state transfer.
 	one("records are left out that no copy of the index has", "./shards TestRecordsAreLeftOutOfCoveredSegments", "shards/sweep.go",
 		"sparse: s.old(number) && s.covered(number)", "sparse: s.old(number)"),
 	one("the log is copied without its end", copies, "shards/transfer.go",

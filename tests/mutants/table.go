@@ -107,7 +107,7 @@ var engine = []mutant{
 	one("a lease is over by a clock that may be fast", "./tests/sim TestLeaseOfSlowClock", "shards/peers.go",
 		"return n.cfg.LeaseFor * 6 / 5", "return n.cfg.LeaseFor"),
 
-	// What is kept of the past.
+	// Retention.
 	one("an expired timestamp is retained again", "./internal/retention TestNext$", "internal/retention/policy.go",
 		"roundUp(max(k.From, ago(now, t.For)), t.Every)", "roundUp(ago(now, t.For), t.Every)"),
 	one("a longer policy revives expired timestamps", "./internal/retention TestNext$", "internal/retention/policy.go",
@@ -257,7 +257,7 @@ var engine = []mutant{
 	one("a log goes on behind another operation of the same version", "./shards TestFetchFromOtherPast", "shards/fetch.go",
 		"h.Version == q.after && h.Timestamp != q.stamp", "false"),
 
-	// What the kernel keeps.
+	// Kernel caches.
 	one("a write elsewhere leaves a file's attributes with the kernel", "./fusefs TestFileGrantIsTakenBack", "fusefs/grants.go",
 		"sub != ids.Namespace && g.files == 0", "sub != ids.Namespace"),
 	one("what is known by name keeps its grant", "./fusefs TestFileGrantIsTakenBack", "fusefs/grants.go",

@@ -1,11 +1,11 @@
 package mutants
 
-// agreement stands for the random walks and the search of the views alone.
+// agreement selects the randomized tests and the state search of package views.
 const agreement = "./views ."
 
-// membership holds the bugs of the change of views.
+// membership holds the bugs in view changes.
 var membership = []mutant{
-	// What a node promises.
+	// Paxos promises.
 	one("a promise is not persisted", "./views TestPromise", "views/follow.go",
 		"c.durable.Promised = b\n\tc.persist()", "c.durable.Promised = b"),
 	one("an accepted proposal is not persisted", agreement, "views/follow.go",
@@ -25,7 +25,7 @@ var membership = []mutant{
 	one("a member that started a new attempt stays in the view", agreement, "views/core.go",
 		"return s.member != c.durable.View.Members[rank] || !s.active && s.attempt > c.joinAttempts[rank]", "return false"),
 
-	// Where a view ends.
+	// Trims.
 	one("trim by the maximum", "./views TestTrim", "views/lead.go",
 		"t.Upto[g][r] = min(t.Upto[g][r], received[g][r])", "t.Upto[g][r] = max(t.Upto[g][r], received[g][r])"),
 	one("a leader recomputes an adopted trim", agreement, "views/lead.go",
@@ -183,7 +183,7 @@ var membership = []mutant{
 	one("old leases are assumed to have expired", "./views TestMustAwaitLeases", "views/lead.go",
 		"expired || r.log.OldLeasesExpired", "true"),
 
-	// The life of others.
+	// Failure detection.
 	one("silence is counted while this node was held up", "./shards TestSilence", "shards/peers.go",
 		"passed = min(passed, n.cfg.Heartbeat)", ""),
 	one("who sends much is silent", "./shards TestSilence", "shards/peers.go",

@@ -93,7 +93,8 @@ func TestFloorPlanIsLayered(t *testing.T) {
 			case to == nil:
 				t.Errorf("P1: %s may import %s, which has no row", r.pkg, name)
 			case to.floor > r.floor, to.floor == r.floor && to.line >= r.line:
-				t.Errorf("P1: %s (floor %d) may import %s (floor %d), which violates the layering", r.pkg, r.floor, name, to.floor)
+				t.Errorf("P1: %s (floor %d) may import %s (floor %d), which violates the layering",
+					r.pkg, r.floor, name, to.floor)
 			}
 		}
 	}
@@ -181,7 +182,8 @@ func TestDependenciesAreJustified(t *testing.T) {
 				}
 			}
 			if !found {
-				t.Errorf("P2: %s imports %s, which has no row in the dependency table of ARCHITECTURE.md", p.short(), imp)
+				t.Errorf("P2: %s imports %s, which has no row in the dependency table of ARCHITECTURE.md",
+					p.short(), imp)
 			}
 		}
 	}

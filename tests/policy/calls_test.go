@@ -66,7 +66,8 @@ func TestOnlyCommandsExit(t *testing.T) {
 			return
 		}
 		s.uses("log", func(sel *ast.SelectorExpr) {
-			t.Errorf("P5: %s uses package log (%s): log through the slog.Logger you were given", s.at(sel), sel.Sel.Name)
+			t.Errorf("P5: %s uses package log (%s): log through the slog.Logger you were given",
+				s.at(sel), sel.Sel.Name)
 		})
 		if s.test {
 			return // TestMain calls os.Exit
@@ -88,15 +89,22 @@ func TestOnlyCommandsExit(t *testing.T) {
 
 // restrictedImports maps each low-level package to the packages that may import it.
 var restrictedImports = map[string][]string{
-	"unsafe":  {"internal/fabric", "internal/fabric/tcp", "internal/fabric/verbs", "nvm", "sst", "fusefs", "internal/sched", "internal/watchdog"},
-	"syscall": {"internal/fabric/tcp", "internal/fabric/verbs", "nvm", "fusefs", "internal/node", "internal/devcluster", "internal/control", "cmd/dfs", "internal/sched", "internal/watchdog"},
+	"unsafe": {
+		"internal/fabric", "internal/fabric/tcp", "internal/fabric/verbs", "nvm", "sst", "fusefs", "internal/sched",
+		"internal/watchdog",
+	},
+	"syscall": {
+		"internal/fabric/tcp", "internal/fabric/verbs", "nvm", "fusefs", "internal/node", "internal/devcluster",
+		"internal/control", "cmd/dfs", "internal/sched", "internal/watchdog",
+	},
 }
 
 // P5: only the listed packages import unsafe and syscall.
 func TestRestrictedImports(t *testing.T) {
 	eachSource(t, func(s *source) {
 		for path, places := range restrictedImports {
-			if !s.test && !strings.HasPrefix(s.path, "tests/") && s.imported(path) != "" && !slices.Contains(places, s.pkg.short()) {
+			if !s.test && !strings.HasPrefix(s.path, "tests/") && s.imported(path) != "" &&
+				!slices.Contains(places, s.pkg.short()) {
 				t.Errorf("P5: %s imports %s", s.path, path)
 			}
 		}

@@ -56,12 +56,14 @@ func TestEveryInvariantIsCitedByATest(t *testing.T) {
 	cited := func(p *pkg, number string) bool {
 		word := regexp.MustCompile(`\b` + number + `\b`)
 		for _, q := range all {
-			near := q == p || strings.HasPrefix(q.ImportPath, p.ImportPath+"/") || strings.HasPrefix(q.short(), "tests/")
+			near := q == p || strings.HasPrefix(q.ImportPath, p.ImportPath+"/") ||
+				strings.HasPrefix(q.short(), "tests/")
 			if !near {
 				continue
 			}
 			files := slices.Concat(q.TestGoFiles, q.XTestGoFiles)
-			if path.Base(q.short()) != "policy" && (strings.HasSuffix(q.short(), "test") || strings.HasPrefix(q.short(), "tests/")) {
+			if path.Base(q.short()) != "policy" &&
+				(strings.HasSuffix(q.short(), "test") || strings.HasPrefix(q.short(), "tests/")) {
 				files = append(files, q.GoFiles...) // conformance suites and harnesses are tests too
 			}
 			for _, name := range files {
@@ -132,6 +134,7 @@ func TestReadmeShowsTheDemo(t *testing.T) {
 	shown := commands("README.md", regexp.MustCompile(`(?m)^    \$ (.*)$`))
 	run := commands("scripts/demo", regexp.MustCompile(`(?m)^try '(.*)'( \d+)?$`))
 	if !slices.Equal(shown, run) {
-		t.Errorf("the tour of README.md has the commands\n%s\nscripts/demo has\n%s", strings.Join(shown, "\n"), strings.Join(run, "\n"))
+		t.Errorf("the tour of README.md has the commands\n%s\nscripts/demo has\n%s",
+			strings.Join(shown, "\n"), strings.Join(run, "\n"))
 	}
 }

@@ -9,15 +9,31 @@ import (
 )
 
 // pure lists the deterministic core packages. Do not remove entries.
-var pure = []string{"internal/ids", "internal/errs", "internal/hlc", "internal/codec", "versionlog/record", "internal/retention", "sst", "multicast", "views", "namespace", "internal/objects"}
+var pure = []string{
+	"internal/ids", "internal/errs", "internal/hlc", "internal/codec", "versionlog/record", "internal/retention",
+	"sst", "multicast", "views", "namespace", "internal/objects",
+}
 
 // impure maps each import that is forbidden in a core to the reason.
 var impure = map[string]string{
-	"context": "a core does not block", "crypto/rand": "randomness is an argument", "io/fs": "no I/O", "io/ioutil": "no I/O",
-	"log": "a core returns effects", "log/slog": "a core returns effects", "math/rand": "randomness is an argument",
-	"math/rand/v2": "randomness is an argument", "net": "no I/O", "os": "no I/O", "os/exec": "no I/O", "os/signal": "no I/O",
-	"path/filepath": "no I/O", "runtime": "a core is host-independent", "sync": "one goroutine owns a core",
-	"sync/atomic": "one goroutine owns a core", "syscall": "no I/O", "unsafe": "unsafe belongs in fabric and nvm",
+	"context":               "a core does not block",
+	"crypto/rand":           "randomness is an argument",
+	"io/fs":                 "no I/O",
+	"io/ioutil":             "no I/O",
+	"log":                   "a core returns effects",
+	"log/slog":              "a core returns effects",
+	"math/rand":             "randomness is an argument",
+	"math/rand/v2":          "randomness is an argument",
+	"net":                   "no I/O",
+	"os":                    "no I/O",
+	"os/exec":               "no I/O",
+	"os/signal":             "no I/O",
+	"path/filepath":         "no I/O",
+	"runtime":               "a core is host-independent",
+	"sync":                  "one goroutine owns a core",
+	"sync/atomic":           "one goroutine owns a core",
+	"syscall":               "no I/O",
+	"unsafe":                "unsafe belongs in fabric and nvm",
 	"golang.org/x/sys/unix": "no I/O",
 }
 
@@ -27,7 +43,9 @@ var exemptions = map[string]string{
 }
 
 // clock lists the members of package time that depend on the host's clock or time zone.
-var clock = []string{"Now", "Since", "Until", "Sleep", "After", "AfterFunc", "Tick", "NewTimer", "NewTicker", "Local", "LoadLocation"}
+var clock = []string{
+	"Now", "Since", "Until", "Sleep", "After", "AfterFunc", "Tick", "NewTimer", "NewTicker", "Local", "LoadLocation",
+}
 
 // P3: cores do no I/O, read no clock, and have neither goroutines nor locks nor channels.
 func TestCoresArePure(t *testing.T) {
@@ -107,7 +125,8 @@ func TestStateMachinesDoNotRangeOverMaps(t *testing.T) {
 			ast.Inspect(s.file, func(n ast.Node) bool {
 				loop, ok := n.(*ast.RangeStmt)
 				if ok && maps[lastName(loop.X)] && !harmless[s.fset.Position(loop.Pos()).Line] {
-					t.Errorf("P3: %s ranges over a map: sort the keys, or say why it may happen in any order", s.at(loop))
+					t.Errorf("P3: %s ranges over a map: sort the keys, or say why it may happen in any order",
+						s.at(loop))
 				}
 				return true
 			})

@@ -92,10 +92,14 @@ func (f *faults) bitRot() {
 		if r.Kind() == record.Op {
 			last = lsn
 		}
-		if lsn+versionlog.LSN(record.Size(int(h.OpLen), int(h.DataLen))) > durable || r.Hollow() || r.DataLen() == 0 || !w.hasOtherReplica(m, view, h.Version, h.Subgroup) {
+		if lsn+versionlog.LSN(record.Size(int(h.OpLen), int(h.DataLen))) > durable || r.Hollow() ||
+			r.DataLen() == 0 || !w.hasOtherReplica(m, view, h.Version, h.Subgroup) {
 			return nil
 		}
-		f := flip{version: h.Version, lsn: lsn, size: r.DataLen(), off: int64(lsn)%w.segmentSize + int64(r.DataOffset()), inMetadata: w.rng.IntN(4) == 0}
+		f := flip{
+			version: h.Version, lsn: lsn, size: r.DataLen(), off: int64(lsn)%w.segmentSize + int64(r.DataOffset()),
+			inMetadata: w.rng.IntN(4) == 0,
+		}
 		if f.inMetadata {
 			f.off = int64(lsn)%w.segmentSize + pick[int64](w.rng, 0, 8, 24, 48, 58, record.HeaderSize)
 		}
@@ -147,7 +151,8 @@ func (w *world) hasOtherReplica(m *machine, view views.View, v ids.Version, sub 
 	pos := w.order.ofVersion(v)
 	return slices.ContainsFunc(w.replicasOf(view.Placements()[0], sub), func(n ids.NodeID) bool {
 		o := w.machines[n-1]
-		return o != m && view.Rank(n) >= 0 && o.synced >= pos && o.hasData(v) && !slices.ContainsFunc(o.rot, func(f flip) bool { return f.version == v })
+		return o != m && view.Rank(n) >= 0 && o.synced >= pos && o.hasData(v) &&
+			!slices.ContainsFunc(o.rot, func(f flip) bool { return f.version == v })
 	}) && slices.Contains(w.replicasOf(view.Placements()[0], sub), m.id)
 }
 
@@ -162,7 +167,8 @@ func (w *world) scrub() {
 				err := d.Wait(context.Background())
 				f.reclaimed = errs.KindOf(err) == errs.Stale
 				if err != nil && !f.reclaimed {
-					w.fail("W11: node %d cannot read corrupt version %v although a peer has it: %v", m.id, f.version, err)
+					w.fail("W11: node %d cannot read corrupt version %v although a peer has it: %v",
+						m.id, f.version, err)
 				}
 			})
 		}
@@ -170,7 +176,8 @@ func (w *world) scrub() {
 	w.finish("repairs to complete")
 	for _, m := range w.present() {
 		m.pruneRepaired()
-		if slices.ContainsFunc(m.rot, func(f flip) bool { return !f.reclaimed && (f.unrepaired(m) || !m.writeFailed) }) {
+		remains := func(f flip) bool { return !f.reclaimed && (f.unrepaired(m) || !m.writeFailed) }
+		if slices.ContainsFunc(m.rot, remains) {
 			w.fail("W11: bit flips on node %d were not repaired: %v", m.id, m.rot)
 		}
 	}

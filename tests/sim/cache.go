@@ -38,7 +38,8 @@ func (r *reads) checkCaches(pos int) {
 		}
 		for i := m.cache.pos; i < pos; i++ {
 			if r.w.order.entries[i].sub == m.cache.sub {
-				r.w.fail("W12: node %d caches subgroup %d as of before operation %d for another %v, but %d were observed",
+				r.w.fail("W12: node %d caches subgroup %d as of before operation %d for another %v, "+
+					"but %d were observed",
 					m.id, m.cache.sub, i, m.cache.until-r.w.now(), pos)
 			}
 		}

@@ -57,7 +57,8 @@ func TestReturnsWhileOthersWrite(t *testing.T) {
 	back.start()
 	began = w.now()
 	if !w.runUntil(w.now()+8*time.Second, in(3)) {
-		t.Fatalf("node %d did not rejoin under %.1f MB/s of writes; it missed %d MB and is %d operations behind", ids.NodeID(3), written/1e6, missed>>20, len(w.order.entries)-back.pos)
+		t.Fatalf("node %d did not rejoin under %.1f MB/s of writes; it missed %d MB and is %d operations behind",
+			ids.NodeID(3), written/1e6, missed>>20, len(w.order.entries)-back.pos)
 	}
 	t.Logf("peers write %.1f MB/s; caught up on %d MB in %v", written/1e6, missed>>20, w.now()-began)
 }

@@ -220,7 +220,10 @@ func (c *client) readHistorical() {
 	case m.pos > 0 && c.rng.IntN(3) > 0:
 		e := &m.w.order.entries[c.rng.IntN(m.pos)]
 		_, horizon := m.log.Whole()
-		if at, err := m.node.TimeOf(e.version); (err != nil || at != e.time) && !(m.diskFaulty && errs.KindOf(err) == errs.IO) && !(e.version <= horizon && errs.KindOf(err) == errs.Stale) && !(m.hasCorruptMetadata() && errs.KindOf(err) == errs.Corrupt) {
+		if at, err := m.node.TimeOf(e.version); (err != nil || at != e.time) &&
+			!(m.diskFaulty && errs.KindOf(err) == errs.IO) &&
+			!(e.version <= horizon && errs.KindOf(err) == errs.Stale) &&
+			!(m.hasCorruptMetadata() && errs.KindOf(err) == errs.Corrupt) {
 			m.w.fail("W8: node %d: TimeOf(%v) = %d, %v; want %d", m.id, e.version, int64(at), err, int64(e.time))
 		}
 		t = e.time + hlc.Timestamp(c.rng.IntN(3)-1)

@@ -97,7 +97,8 @@ func (w *world) restartWithEarlierClocks() {
 	}
 	w.finish("a restart with the clocks set back")
 	for _, m := range w.present() {
-		newClient(m, 98).submit(ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "late", Mode: 0o100644}.Encode(), nil, true)
+		newClient(m, 98).submit(ids.Namespace,
+			namespace.Create{Parent: ids.RootIno, Name: "late", Mode: 0o100644}.Encode(), nil, true)
 	}
 	w.finish("calls with the clocks set back")
 }
@@ -172,7 +173,8 @@ func (w *world) checkPlacement(m *machine) {
 		}
 		pos := w.order.ofVersion(r.Header().Version) - 1
 		// The read checks detect data that was wrongly reclaimed.
-		if pos >= 0 && pos < len(w.order.entries) && (r.Gone() || !r.Hollow() && sameBlocks(r, w.order.entries[pos].data)) {
+		if pos >= 0 && pos < len(w.order.entries) &&
+			(r.Gone() || !r.Hollow() && sameBlocks(r, w.order.entries[pos].data)) {
 			has[r.Header().Version] = true
 		}
 		return nil
@@ -190,7 +192,8 @@ func (w *world) checkPlacement(m *machine) {
 			if len(e.data) > 0 && slices.Contains(w.replicasOf(nodes, e.sub), m.id) {
 				w.count.placements++
 				if !has[e.version] && !w.knownReclaimed(m, heads[e.version]) {
-					w.fail("W11: node %d replicates shard %d among nodes %v, but lacks the data of %v, version %v", m.id, e.sub, nodes, e.id, e.version)
+					w.fail("W11: node %d replicates shard %d among nodes %v, but lacks the data of %v, version %v",
+						m.id, e.sub, nodes, e.id, e.version)
 				}
 			}
 		}

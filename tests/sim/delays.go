@@ -25,7 +25,8 @@ const slew = 1. / 12
 
 // draw picks random timing parameters.
 func (d *delays) draw(rng *rand.Rand) {
-	d.link = pick(rng, 5*time.Microsecond, 50*time.Microsecond, 50*time.Microsecond, 500*time.Microsecond, 5*time.Millisecond)
+	d.link = pick(rng, 5*time.Microsecond, 50*time.Microsecond, 50*time.Microsecond, 500*time.Microsecond,
+		5*time.Millisecond)
 	d.wakeup = pick(rng, time.Microsecond, 20*time.Microsecond, 500*time.Microsecond)
 	d.betweenSteps = time.Microsecond
 	d.disk = pick(rng, 10*time.Microsecond, 500*time.Microsecond, 5*time.Millisecond, 60*time.Millisecond)
@@ -37,7 +38,8 @@ func (d *delays) draw(rng *rand.Rand) {
 func (d *delays) network(rng *rand.Rand) sim.Config {
 	seed := rng.Uint64()
 	return sim.Config{
-		Seed: seed, Early: []float64{0, 0, 0.05, 0.5}[seed%4], MinDelay: int64(d.link / time.Duration(pick(rng, 1, 2, 20))), MaxDelay: int64(d.link),
+		Seed: seed, Early: []float64{0, 0, 0.05, 0.5}[seed%4],
+		MinDelay: int64(d.link / time.Duration(pick(rng, 1, 2, 20))), MaxDelay: int64(d.link),
 		MinRetry: int64(time.Millisecond), MaxRetry: int64(pick(rng, 2*time.Millisecond, 200*time.Millisecond)),
 		Tear: pick(rng, 0, 0, 0.05, 0.5),
 	}

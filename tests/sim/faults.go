@@ -112,8 +112,11 @@ func (f *faults) provoke() {
 	if !f.on || f.w.rng.IntN(8) >= f.provoked {
 		return
 	}
-	fn := pick(f.w.rng, f.breakLink, f.partitionLink, f.clog, f.pause, f.full, f.slowDisk, f.flap, func() { f.isolate(f.randomMachine()) },
-		func() { f.crash(f.randomMachine(), false) }, func() { f.crash(f.randomMachine(), true) }, func() { f.crashAll(f.w.rng.IntN(2) == 0) })
+	fn := pick(f.w.rng, f.breakLink, f.partitionLink, f.clog, f.pause, f.full, f.slowDisk, f.flap,
+		func() { f.isolate(f.randomMachine()) },
+		func() { f.crash(f.randomMachine(), false) },
+		func() { f.crash(f.randomMachine(), true) },
+		func() { f.crashAll(f.w.rng.IntN(2) == 0) })
 	f.w.after(about(f.w.rng, pick[time.Duration](f.w.rng, 1, 5, 20)*(f.w.delays.link+f.w.delays.wakeup)), func() {
 		if f.on {
 			f.w.note(0, "provoked", 0, 0)
@@ -183,7 +186,8 @@ func (f *faults) restart(m *machine, power bool) {
 		if m.incarnation == incarnation && m.outages == outages {
 			m.heal()
 			if f.on && f.w.rng.IntN(6) == 0 {
-				f.failDiskOp(m, pick(f.w.rng, nvmtest.Open, nvmtest.List, nvmtest.Read, nvmtest.Create, nvmtest.Remove, nvmtest.Sync, nvmtest.Write, nvmtest.Persist))
+				f.failDiskOp(m, pick(f.w.rng, nvmtest.Open, nvmtest.List, nvmtest.Read, nvmtest.Create,
+					nvmtest.Remove, nvmtest.Sync, nvmtest.Write, nvmtest.Persist))
 			}
 			m.start()
 		}
@@ -258,7 +262,9 @@ func (f *faults) clog() {
 		return
 	}
 	f.w.net.Clog(a.id, b.id)
-	f.during(about(f.w.rng, pick(f.w.rng, 20*time.Millisecond, 500*time.Millisecond)), func() { f.w.net.Unclog(a.id, b.id) })
+	f.during(about(f.w.rng, pick(f.w.rng, 20*time.Millisecond, 500*time.Millisecond)), func() {
+		f.w.net.Unclog(a.id, b.id)
+	})
 }
 
 // partitionLink stalls a link, which breaks if the stall outlasts its timeout.

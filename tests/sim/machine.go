@@ -163,8 +163,10 @@ func (m *machine) config() shards.Config {
 			return shards.Copy{Log: versionlog.NewImport(m.incoming.disk), Index: m.incoming.kv}, nil
 		},
 		Disk: m.space, Physical: m.physical, Sync: m.startSync, Monotonic: m.monotonic,
-		Work: m.work, Replicas: m.w.replicas, Relay: m.w.relay, RelayFrom: m.w.relayFrom, SuspectAfter: suspectAfter, Grace: heartbeat,
-		Logger: slog.New(&logHandler{m: m, incarnation: m.incarnation}), RingBytes: m.w.ringBytes, Heartbeat: heartbeat, SyncAfter: syncAfter,
+		Work: m.work, Replicas: m.w.replicas, Relay: m.w.relay, RelayFrom: m.w.relayFrom,
+		SuspectAfter: suspectAfter, Grace: heartbeat,
+		Logger: slog.New(&logHandler{m: m, incarnation: m.incarnation}), RingBytes: m.w.ringBytes,
+		Heartbeat: heartbeat, SyncAfter: syncAfter,
 	}
 }
 
@@ -413,7 +415,8 @@ func (m *machine) truncateLog(after ids.Version) {
 	}
 	m.halt()
 	m.disk, m.rot = m.undoRot(m.disk), nil
-	if err := versionlog.Cut(versionlog.Config{Dir: m.disk, SegmentSize: m.w.segmentSize}, after); err != nil && !m.diskFaulty {
+	err := versionlog.Cut(versionlog.Config{Dir: m.disk, SegmentSize: m.w.segmentSize}, after)
+	if err != nil && !m.diskFaulty {
 		m.w.fail("node %d cannot truncate its log: %v", m.id, err)
 	}
 	m.kv, m.diverged = m.checkpoint.Crash(), false

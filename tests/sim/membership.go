@@ -106,7 +106,8 @@ func (c *changes) destroy(m *machine) {
 		c.replaced = nil
 	}
 	m.halt()
-	m.disk, m.kv, m.checkpoint, m.state, m.floor, m.rot = nvmtest.NewCrashableDir(), index.NewMem(), index.NewMem(), views.PersistentState{}, 0, nil
+	m.disk, m.kv, m.checkpoint = nvmtest.NewCrashableDir(), index.NewMem(), index.NewMem()
+	m.state, m.floor, m.rot = views.PersistentState{}, 0, nil
 	m.pos, m.synced, m.claimed, m.diverged, m.diskFaulty, m.badFiles, m.logLost = 0, 0, 0, false, false, false, false
 	c.w.order.crashed(m)
 }

@@ -41,7 +41,8 @@ func TestPartlyConnected(t *testing.T) {
 		newClient(w.machines[view.Members[0].Node-1], 99).send(ids.Namespace, op, nil, func() { done = true }, nil)
 		w.runUntil(w.now()+suspectAfter, func() bool { return done })
 		if !done || len(view.Members) != most || view.ID != before.ID {
-			t.Errorf("seed %d, links %b: want a stable view of %d; view %d became %d with %v, progress: %v", seed, linked, most, before.ID, view.ID, view.Members, done)
+			t.Errorf("seed %d, links %b: want a stable view of %d; view %d became %d with %v, progress: %v",
+				seed, linked, most, before.ID, view.ID, view.Members, done)
 		}
 	}
 }

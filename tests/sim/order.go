@@ -40,8 +40,8 @@ type entry struct {
 // matches reports whether r is the record of e.
 func (e *entry) matches(r record.Record) bool {
 	h := r.Header()
-	return e.version == h.Version && e.time == h.Timestamp && e.id == opID{h.Origin, h.Incarnation, h.Counter} && e.sub == h.Subgroup &&
-		bytes.Equal(e.op, r.Op()) && hasData(r, e.data)
+	return e.version == h.Version && e.time == h.Timestamp && e.id == opID{h.Origin, h.Incarnation, h.Counter} &&
+		e.sub == h.Subgroup && bytes.Equal(e.op, r.Op()) && hasData(r, e.data)
 }
 
 // hasData reports whether r matches data. For a metadata-only record it compares checksums.
@@ -79,7 +79,9 @@ type order struct {
 }
 
 func newOrder(w *world) *order {
-	return &order{w: w, position: map[opID]int{}, data: map[opID][]byte{}, last: map[ids.NodeID]opID{}, model: newModel()}
+	return &order{
+		w: w, position: map[opID]int{}, data: map[opID][]byte{}, last: map[ids.NodeID]opID{}, model: newModel(),
+	}
 }
 
 // appended records that m appended r to its log.
@@ -111,7 +113,8 @@ func (o *order) appended(m *machine, r record.Record) {
 func (o *order) checkLossAllowed(m *machine, v ids.ViewID) {
 	view := o.w.views[v]
 	if witnesses := o.w.witnesses(v); 2*len(witnesses) >= len(view.Nodes) && !o.w.dataUnavailable(m, v, witnesses) {
-		o.w.fail("W4: operations of view %d are lost (seen on node %d) although nodes %v of %d are witnesses", v, m.id, witnesses, len(view.Nodes))
+		o.w.fail("W4: operations of view %d are lost (seen on node %d) although nodes %v of %d are witnesses",
+			v, m.id, witnesses, len(view.Nodes))
 	}
 }
 
@@ -133,15 +136,18 @@ func (o *order) found(m *machine, pos int, r record.Record) {
 	}
 	if n := len(o.entries); n > 0 {
 		if prev := &o.entries[n-1]; h.Version <= prev.version || h.Timestamp <= prev.time {
-			o.w.fail("W1: node %d appends %v at %v, %d after %v at %v, %d", m.id, id, h.Version, h.Timestamp, prev.id, prev.version, prev.time)
+			o.w.fail("W1: node %d appends %v at %v, %d after %v at %v, %d",
+				m.id, id, h.Version, h.Timestamp, prev.id, prev.version, prev.time)
 		}
 	}
-	if last, ok := o.last[id.node]; id.incarnation < last.incarnation || id.incarnation == last.incarnation && id.counter != last.counter+1 ||
+	if last, ok := o.last[id.node]; id.incarnation < last.incarnation ||
+		id.incarnation == last.incarnation && id.counter != last.counter+1 ||
 		id.incarnation > last.incarnation && id.counter != 1 {
 		o.w.fail("W2: node %d appends %v after %v (%v)", m.id, id, last, ok)
 	}
 	if t := o.w.reads.answered; h.Timestamp <= t {
-		o.w.fail("W8: node %d appends %v, version %v, at %d, but %d was already read; min view %d, ring view %d", m.id, id, h.Version, h.Timestamp, t, o.minView, m.ringView)
+		o.w.fail("W8: node %d appends %v, version %v, at %d, but %d was already read; min view %d, ring view %d",
+			m.id, id, h.Version, h.Timestamp, t, o.minView, m.ringView)
 	}
 	if !hasData(r, o.data[id]) {
 		o.w.fail("W1: node %d appends %v with data that was not submitted", m.id, id)
@@ -188,7 +194,8 @@ func (o *order) run(pos int) {
 		if e.sub == ids.Namespace {
 			e.kind, e.body = namespace.Apply(w, e.time, e.op)
 		} else {
-			e.kind, e.body = objects.Apply(w, e.time, e.op, objects.DataRef{LSN: uint64(o.modeled + 1), Len: len(e.data)})
+			e.kind, e.body = objects.Apply(w, e.time, e.op,
+				objects.DataRef{LSN: uint64(o.modeled + 1), Len: len(e.data)})
 		}
 	}
 }
@@ -222,7 +229,8 @@ func (o *order) superseded(m *machine, pos int, v ids.Version) bool {
 // nodes may still return with the suffix.
 func (o *order) checkTruncate(m *machine, pos int) {
 	if pos < o.durable {
-		o.w.fail("W4: node %d truncates its log at %d, but %d operations were persisted everywhere", m.id, pos, o.durable)
+		o.w.fail("W4: node %d truncates its log at %d, but %d operations were persisted everywhere",
+			m.id, pos, o.durable)
 	}
 	for i := pos; i < min(m.pos, o.visible); i++ {
 		o.checkLossAllowed(m, o.entries[i].version.View())
@@ -309,7 +317,8 @@ func (o *order) result(m *machine, id opID, kind errs.Kind, body []byte, t hlc.T
 	}
 	o.run(pos + 1)
 	if e := &o.entries[pos]; e.kind != kind || e.time != t || e.version != v || !bytes.Equal(e.body, body) {
-		o.w.fail("W6: %v returned %v, %x at %v, %d; want %v, %x at %v, %d", id, kind, body, v, t, e.kind, e.body, e.version, e.time)
+		o.w.fail("W6: %v returned %v, %x at %v, %d; want %v, %x at %v, %d",
+			id, kind, body, v, t, e.kind, e.body, e.version, e.time)
 	}
 	o.w.reads.observe(pos + 1)
 }

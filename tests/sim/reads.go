@@ -58,14 +58,18 @@ func (r *reads) forget(pos int, from hlc.Timestamp) {
 // checkLatest checks a current read. When the read started, floor operations had been observed and
 // serving was the newest active view. A delayed node may complete the read in that view even if the
 // cluster has since moved on.
-func (r *reads) checkLatest(m *machine, sub ids.Subgroup, reader index.Reader, floor int, serving ids.ViewID, rng *rand.Rand) {
+func (r *reads) checkLatest(
+	m *machine, sub ids.Subgroup, reader index.Reader, floor int, serving ids.ViewID, rng *rand.Rand,
+) {
 	for i := m.pos; i < floor; i++ {
 		if e := &r.w.order.entries[i]; e.sub == sub {
-			r.w.fail("W7: node %d served subgroup %d with %d operations, but operation %d completed before the read", m.id, sub, m.pos, i)
+			r.w.fail("W7: node %d served subgroup %d with %d operations, but operation %d completed before the read",
+				m.id, sub, m.pos, i)
 		}
 	}
 	if m.ringView < serving {
-		r.w.fail("W3: node %d served a current read in view %d, but view %d was active before the read", m.id, m.ringView, serving)
+		r.w.fail("W3: node %d served a current read in view %d, but view %d was active before the read",
+			m.id, m.ringView, serving)
 	}
 	r.w.serving = max(r.w.serving, m.ringView)
 	if m.diverged {
@@ -96,7 +100,8 @@ func (r *reads) checkAt(m *machine, sub ids.Subgroup, reader index.Reader, t hlc
 	hash := digest(sub, reader)
 	for _, a := range r.answers {
 		if a.sub == sub && a.at == t && a.hash != hash {
-			r.w.fail("W8: node %d returned digest %x for subgroup %d at %d, an earlier read returned %x", m.id, hash, sub, int64(t), a.hash)
+			r.w.fail("W8: node %d returned digest %x for subgroup %d at %d, an earlier read returned %x",
+				m.id, hash, sub, int64(t), a.hash)
 		}
 	}
 	if known {
@@ -127,11 +132,13 @@ func (r *reads) checkRejected(m *machine, t hlc.Timestamp, err error) {
 	switch errs.KindOf(err) {
 	case errs.Future:
 		if t <= m.physical() {
-			r.w.fail("W8: node %d rejected %d as in the future, but its clock is at %d", m.id, int64(t), int64(m.physical()))
+			r.w.fail("W8: node %d rejected %d as in the future, but its clock is at %d",
+				m.id, int64(t), int64(m.physical()))
 		}
 	case errs.BeforeBeginning:
 		if len(entries) > 0 && t >= entries[0].time {
-			r.w.fail("W8: node %d rejected %d as before the first operation, which is at %d", m.id, int64(t), int64(entries[0].time))
+			r.w.fail("W8: node %d rejected %d as before the first operation, which is at %d",
+				m.id, int64(t), int64(entries[0].time))
 		}
 	default:
 		r.w.fail("W8: node %d cannot read at %d: %v", m.id, int64(t), err)
@@ -148,12 +155,15 @@ func digest(sub ids.Subgroup, r index.Reader) uint64 {
 
 // compare checks a reader against the model at a timestamp. It compares one random directory or
 // file, and sometimes the whole subgroup.
-func (r *reads) compare(invariant string, m *machine, sub ids.Subgroup, got index.Reader, at hlc.Timestamp, rng *rand.Rand) {
+func (r *reads) compare(
+	invariant string, m *machine, sub ids.Subgroup, got index.Reader, at hlc.Timestamp, rng *rand.Rand,
+) {
 	r.w.order.run(r.w.order.upTo(at))
 	want := r.w.order.model.at(sub, at)
 	if rng.IntN(6) == 0 && m.untrimmed(at) {
 		if a, b := digest(sub, got), digest(sub, want); a != b {
-			r.w.fail("%s: node %d has digest %x of subgroup %d at %d, the model %x", invariant, m.id, a, sub, int64(at), b)
+			r.w.fail("%s: node %d has digest %x of subgroup %d at %d, the model %x",
+				invariant, m.id, a, sub, int64(at), b)
 		}
 	}
 	if sub == ids.Namespace {
@@ -164,7 +174,8 @@ func (r *reads) compare(invariant string, m *machine, sub ids.Subgroup, got inde
 			return intact
 		})
 		if a, b := listing(got, dir), listing(want, dir); intact && a != b {
-			r.w.fail("%s: node %d lists directory %d at %d as %x, the model as %x", invariant, m.id, dir, int64(at), a, b)
+			r.w.fail("%s: node %d lists directory %d at %d as %x, the model as %x",
+				invariant, m.id, dir, int64(at), a, b)
 		}
 		return
 	}
@@ -204,7 +215,8 @@ func (r *reads) compare(invariant string, m *machine, sub ids.Subgroup, got inde
 			}
 		}
 		if a := bytes.Join(a, nil); !bytes.Equal(a, b) {
-			r.w.fail("%s: node %d reads file %d at %d as %d bytes, the model as %d other bytes", invariant, m.id, ino, int64(at), len(a), len(b))
+			r.w.fail("%s: node %d reads file %d at %d as %d bytes, the model as %d other bytes",
+				invariant, m.id, ino, int64(at), len(a), len(b))
 		}
 	})
 }

@@ -93,7 +93,8 @@ func (r *rows) delivers(m *machine, rec record.Record) {
 	slot, sender := rec.Position()/n, ids.Rank(rec.Position()%n)
 	for rank, peer := range vr.view.Members {
 		if got := vr.rows[rank][vr.layout.Received(0, sender)]; peer.Node != m.id && got <= slot {
-			r.w.fail("W3: node %d delivers slot %d of member %d; node %d has received %d", m.id, slot, sender, peer.Node, got)
+			r.w.fail("W3: node %d delivers slot %d of member %d; node %d has received %d",
+				m.id, slot, sender, peer.Node, got)
 		}
 	}
 }

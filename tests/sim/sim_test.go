@@ -21,7 +21,9 @@ var (
 	seedsFlag = flag.Int("seeds", 500, "number of seeds to run")
 	firstFlag = flag.Uint64("first", 1, "first seed")
 	stopFlag  = flag.Bool("stop", false, "stop at the first seed that fails")
-	withFlag  = flag.String("with", "", "run only seeds with any of these comma-separated features: nodes (membership changes), rot (bit rot), trims (per-inode thinning), copies (state transfer)")
+	withFlag  = flag.String("with", "",
+		"run only seeds with any of these comma-separated features: nodes (membership changes), rot (bit rot), "+
+			"trims (per-inode thinning), copies (state transfer)")
 	traceFlag = flag.Bool("trace", false, "with DFS_SEED, print every event")
 )
 
@@ -34,7 +36,8 @@ func TestMain(m *testing.M) {
 
 // report formats a failed run. tests/mutants parses its first two lines.
 func report(w *world, failed string) string {
-	return fmt.Sprintf("seed %d, after %v of virtual time, with %d nodes:\n%s\n\nthe last events:\n%s\nreplay: DFS_SEED=%d go test ./tests/sim -run TestSim -args -trace\n",
+	return fmt.Sprintf("seed %d, after %v of virtual time, with %d nodes:\n%s\n\nthe last events:\n%s\n"+
+		"replay: DFS_SEED=%d go test ./tests/sim -run TestSim -args -trace\n",
 		w.seed, w.now(), len(w.machines), failed, w.trace.last(), w.seed)
 }
 
@@ -101,13 +104,21 @@ func TestSim(t *testing.T) {
 // has reports whether the run enables any of the comma-separated features. The empty string matches
 // every run.
 func (w *world) has(names string) bool {
-	rare := map[string]bool{"": true, "nodes": w.spares > 0, "rot": w.rots, "trims": w.workload.trims, "copies": w.catchUp > 0}
+	rare := map[string]bool{
+		"": true, "nodes": w.spares > 0, "rot": w.rots, "trims": w.workload.trims, "copies": w.catchUp > 0,
+	}
 	return slices.ContainsFunc(strings.Split(names, ","), func(name string) bool { return rare[name] })
 }
 
 func summary(seeds int, took time.Duration, c counters) string {
-	return fmt.Sprintf("%d seeds in %v: %.1f simulated hours, %d operations, %d completed calls, %d reads, %d historical reads (%d no longer retained), %d syncs, %d crashes (%d power failures), %d broken links, %d views (%d survivors short of the trim), %d log truncations, %d state transfers, %d steps; %d placement checks, %d failed reads; %d reconfigurations (%d disk replacements), %d bits flipped, %d repaired; %d GC runs deleted %d rows and freed %d MiB",
-		seeds, took.Round(time.Second), c.simulated.Hours(), c.ops, c.calls, c.reads, c.historical, c.stale, c.syncs, c.crashes, c.powerFailures, c.breaks, c.views, c.shortened, c.truncations, c.transfers, c.steps, c.placements, c.failedReads, c.changed, c.replaced, c.flipped, c.repaired, c.gcRuns, c.rows, c.freed>>20)
+	return fmt.Sprintf("%d seeds in %v: %.1f simulated hours, %d operations, %d completed calls, %d reads, "+
+		"%d historical reads (%d no longer retained), %d syncs, %d crashes (%d power failures), "+
+		"%d broken links, %d views (%d survivors short of the trim), %d log truncations, %d state transfers, "+
+		"%d steps; %d placement checks, %d failed reads; %d reconfigurations (%d disk replacements), "+
+		"%d bits flipped, %d repaired; %d GC runs deleted %d rows and freed %d MiB",
+		seeds, took.Round(time.Second), c.simulated.Hours(), c.ops, c.calls, c.reads, c.historical, c.stale, c.syncs,
+		c.crashes, c.powerFailures, c.breaks, c.views, c.shortened, c.truncations, c.transfers, c.steps,
+		c.placements, c.failedReads, c.changed, c.replaced, c.flipped, c.repaired, c.gcRuns, c.rows, c.freed>>20)
 }
 
 // W10: the same seed gives the same run.

@@ -115,7 +115,10 @@ func (p *workload) namespaceOp(rng *rand.Rand) namespace.Op {
 	parent, name := p.dir(rng), p.name(rng)
 	switch rng.IntN(16) {
 	case 0, 1, 2, 3:
-		return namespace.Create{Parent: parent, Name: name, Mode: pick[uint32](rng, 0o100644, 0o100600, 0o100755), UID: 7, Exclusive: rng.IntN(2) == 0}
+		return namespace.Create{
+			Parent: parent, Name: name, Mode: pick[uint32](rng, 0o100644, 0o100600, 0o100755), UID: 7,
+			Exclusive: rng.IntN(2) == 0,
+		}
 	case 4, 5:
 		return namespace.Create{Parent: parent, Name: name, Mode: 0o40755, GID: 3, Exclusive: true}
 	case 6:
@@ -137,20 +140,25 @@ func (p *workload) namespaceOp(rng *rand.Rand) namespace.Op {
 		}
 		return namespace.RemoveXattr{Ino: p.any(rng), Name: pick(rng, "user.a", "user.b")}
 	}
-	return namespace.SetAttr{Ino: p.any(rng), Valid: namespace.AttrMode | namespace.AttrUID, Mode: rng.Uint32N(0o10000), UID: rng.Uint32N(9)}
+	return namespace.SetAttr{
+		Ino: p.any(rng), Valid: namespace.AttrMode | namespace.AttrUID, Mode: rng.Uint32N(0o10000), UID: rng.Uint32N(9),
+	}
 }
 
 // retentionOp returns a random retention or snapshot operation, with periods short enough to expire
 // during a run.
 func (p *workload) retentionOp(rng *rand.Rand) namespace.Op {
 	if p.forgets {
-		return pick[namespace.Op](rng, namespace.SetPolicy{Policy: retention.Policy{All: 20 * time.Millisecond}}, namespace.Thin{Now: hlc.Latest})
+		return pick[namespace.Op](rng, namespace.SetPolicy{Policy: retention.Policy{All: 20 * time.Millisecond}},
+			namespace.Thin{Now: hlc.Latest})
 	}
 	switch rng.IntN(8) {
 	case 0:
 		return namespace.SetPolicy{Policy: retention.Policy{
-			All:  pick(rng, 20*time.Millisecond, 300*time.Millisecond, 2*time.Second, retention.Forever),
-			Thin: []retention.Tier{{Every: 50 * time.Millisecond, For: time.Second}, {Every: time.Second, For: 10 * time.Second}},
+			All: pick(rng, 20*time.Millisecond, 300*time.Millisecond, 2*time.Second, retention.Forever),
+			Thin: []retention.Tier{
+				{Every: 50 * time.Millisecond, For: time.Second}, {Every: time.Second, For: 10 * time.Second},
+			},
 		}}
 	case 1, 2:
 		return namespace.Snapshot{Name: p.name(rng)}
@@ -176,7 +184,9 @@ func (p *workload) dataOp(rng *rand.Rand, ino ids.Ino) objects.Op {
 	case 12:
 		return objects.ZeroRange{Ino: ino, Off: off, Len: length, KeepSize: rng.IntN(2) == 0}
 	case 13:
-		return objects.SetTimes{Ino: ino, Mtime: objects.Time{Kind: objects.TimeNow}, Atime: objects.Time{Kind: objects.TimeAt, At: off}}
+		return objects.SetTimes{
+			Ino: ino, Mtime: objects.Time{Kind: objects.TimeNow}, Atime: objects.Time{Kind: objects.TimeAt, At: off},
+		}
 	case 14:
 		return objects.Allocate{Ino: ino, Off: off, Len: length}
 	}

@@ -54,8 +54,14 @@ type world struct {
 
 // counters holds the statistics of a run.
 type counters struct {
-	transfers, changed, replaced, flipped, repaired, failedReads, placements, steps, ops, calls, reads, historical, syncs, crashes, powerFailures, views, breaks, truncations, shortened, stale, gcRuns, rows, freed int
-	simulated                                                                                                                                                                                                        time.Duration
+	steps, ops, calls, syncs                 int
+	reads, historical, stale, failedReads    int
+	crashes, powerFailures, breaks           int
+	views, shortened, truncations, transfers int
+	changed, replaced, placements            int
+	flipped, repaired                        int
+	gcRuns, rows, freed                      int
+	simulated                                time.Duration
 }
 
 func (c *counters) add(o counters) {
@@ -197,8 +203,11 @@ type failure struct{ text string }
 func (w *world) fail(format string, args ...any) { panic(failure{fmt.Sprintf(format, args...)}) }
 
 func newWorld(seed uint64) *world {
-	w := &world{seed: seed, views: map[ids.ViewID]views.View{}, trims: map[ids.ViewID][]*views.Trim{},
-		ballots: map[ids.ViewID]views.Ballot{}, participants: map[views.Ballot][]ids.NodeID{}, rng: rand.New(rand.NewPCG(seed, 0xdf5))}
+	w := &world{
+		seed: seed, views: map[ids.ViewID]views.View{}, trims: map[ids.ViewID][]*views.Trim{},
+		ballots: map[ids.ViewID]views.Ballot{}, participants: map[views.Ballot][]ids.NodeID{},
+		rng: rand.New(rand.NewPCG(seed, 0xdf5)),
+	}
 	size := pick(w.rng, 1, 3, 3, 3, 3, 3, 3, 5)
 	// These choices use separate random streams, so that they do not change existing seeds.
 	if own := rand.New(rand.NewPCG(seed, 0x1a7)); own.IntN(3) == 0 {
@@ -214,7 +223,8 @@ func newWorld(seed uint64) *world {
 	w.changes = &changes{w: w}
 	w.ringBytes = pick(w.rng, 16<<10, 16<<10, 64<<10, 64<<10, 256<<10, 256<<10, 256<<10, 2<<20)
 	own := rand.New(rand.NewPCG(seed, 0x2e1a)) // separate stream, as above
-	w.relay, w.relayFrom = pick(own, multicast.RelayOff, multicast.RelayOn, multicast.RelayAuto), pick(own, 1, 100, 5000)
+	w.relay = pick(own, multicast.RelayOff, multicast.RelayOn, multicast.RelayAuto)
+	w.relayFrom = pick(own, 1, 100, 5000)
 	w.segmentSize = max(versionlog.MinSegmentSize, int64(w.ringBytes/8))
 	w.clientsPerNode = 1 + w.rng.IntN(3)
 	w.delays.draw(w.rng)
@@ -234,7 +244,8 @@ func newWorld(seed uint64) *world {
 	}
 	for i := range size + w.spares {
 		w.machines = append(w.machines, &machine{
-			w: w, id: ids.NodeID(i + 1), disk: nvmtest.NewCrashableDir(), kv: index.NewMem(), checkpoint: index.NewMem(), offset: w.delays.offset(w.rng), nodes: w.nodes, absent: i >= size,
+			w: w, id: ids.NodeID(i + 1), disk: nvmtest.NewCrashableDir(), kv: index.NewMem(),
+			checkpoint: index.NewMem(), offset: w.delays.offset(w.rng), nodes: w.nodes, absent: i >= size,
 		})
 	}
 	if own := rand.New(rand.NewPCG(seed, 0x63e6)); own.IntN(4) == 0 {
