@@ -17,8 +17,8 @@ import (
 // it again, as it still was: with zeros behind the old end. Later the kernel learns the new length, and what the program stores in
 // the page is written back together with these zeros, over what was appended. So beside mappings an append is answered only when
 // the kernel has no such page any more (U18, forgetter.append).
-type edge struct {
-	pieces    pieces
+type eofState struct {
+	queue     appendQueue
 	appending atomic.Int64 // one more than where the kernel takes the file to end, during forgetter.append; otherwise 0
 
 	mu      sync.Mutex // held while an append that needs no waiting is submitted: nobody begins to map the file then
@@ -28,7 +28,7 @@ type edge struct {
 // filling is called before the kernel is given pages that it reads through a handle. If that is for reading and writing, the file may be
 // mapped for writing from now on. Who has a mapping and has touched only pages that others had read has asked for the length before, and
 // the kernel has forgotten what it had until then.
-func (e *edge) filling(h *handle) {
+func (e *eofState) onPageRead(h *handle) {
 	if h.flags&syscall.O_ACCMODE != syscall.O_RDWR {
 		return
 	}
@@ -41,7 +41,7 @@ func (e *edge) filling(h *handle) {
 }
 
 // closed is told that a handle is not there any more, nor mappings that were made through it.
-func (e *edge) closed(h *handle) {
+func (e *eofState) onRelease(h *handle) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if h.maps {
@@ -51,14 +51,14 @@ func (e *edge) closed(h *handle) {
 }
 
 // mapped says whether somebody may have the file mapped for writing.
-func (e *edge) mapped() bool {
+func (e *eofState) mapped() bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.mappers > 0
 }
 
 // unlessMapped submits an append if nobody may have the file mapped for writing, and says whether that is done.
-func (e *edge) unlessMapped(submit func() bool) bool {
+func (e *eofState) submitUnlessMapped(submit func() bool) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.mappers == 0 && submit()
@@ -66,7 +66,7 @@ func (e *edge) unlessMapped(submit func() bool) bool {
 
 // changed returns how many bytes a program can have changed of those that the kernel writes back to a place in the file. Nobody was told
 // yet of what is being appended, so the kernel has nothing but zeros there.
-func (e *edge) changed(off int64, length int) int {
+func (e *eofState) clampWriteback(off int64, length int) int {
 	if end := e.appending.Load(); end > 0 {
 		return int(min(max(end-1-off, 0), int64(length)))
 	}
@@ -79,106 +79,106 @@ func (e *edge) changed(off int64, length int) int {
 // been read anew. Then it is told to forget the pages, of which it writes back those that were changed; for what comes with that from
 // behind the old end, see edge.changed. What it reads from now on is whole. Who asks for the length meanwhile, and might store
 // something there, waits (told).
-func (g *forgetter) append(ctx context.Context, w fileWrite, submit func() error) error {
-	n, e := w.h.n, &w.h.n.use().edge
-	if err := n.asked.telling.lock(ctx); err != nil {
+func (inv *pageInvalidator) append(ctx context.Context, w fileWrite, submit func() error) error {
+	n, e := w.h.n, &w.h.n.mutableFile().eof
+	if err := n.kernel.invalidateMu.lock(ctx); err != nil {
 		return err
 	}
-	defer n.asked.telling.unlock()
-	g.appends.Add(1)
+	defer n.kernel.invalidateMu.unlock()
+	inv.appends.Add(1)
 	e.appending.Store(w.off + 1)
 	defer func() {
 		e.appending.Store(0)
-		g.appends.Add(-1)
+		inv.appends.Add(-1)
 	}()
 	if err := submit(); err != nil || !e.mapped() {
 		return err
 	}
-	if err := g.lengthen(n.ino, w.off+int64(len(w.data))); err != nil && g.f.ctx.Err() == nil {
-		g.f.limited.warn("the kernel could not be told the length of a file", "inode", n.ino, "error", err)
+	if err := inv.extendSize(n.ino, w.off+int64(len(w.data))); err != nil && inv.f.ctx.Err() == nil {
+		inv.f.throttled.warn("the kernel could not be told the length of a file", "inode", n.ino, "error", err)
 	}
-	g.forget(n, w.off)
+	inv.dropPages(n, w.off)
 	return nil
 }
 
 // pieces are the appends to a file that were read from the kernel and are not submitted yet. What a program does not wait for (io_submit(2),
 // io_uring) comes in pieces of up to maxIO, all at once, and each may be answered by another goroutine. The kernel sends nothing else to be
 // appended to the file until it has all answers.
-type pieces struct {
-	mu   sync.Mutex
-	at   []int64       // where they begin for the kernel
-	left chan struct{} // closed when one is taken away; nil if nobody waits for that
+type appendQueue struct {
+	mu      sync.Mutex
+	offsets []int64       // where they begin for the kernel
+	removed chan struct{} // closed when one is taken away; nil if nobody waits for that
 }
 
 // came is told of each WRITE, in the order in which a reader gets them.
-func (f *filesystem) came(request []byte) {
+func (f *filesystem) onWriteReceived(request []byte) {
 	in, _, ok := parse[fuse.WriteIn](request, 0)
-	if !ok || !appends(&in) || len(request) < inHeaderSize+writeInSize+int(in.Size) {
+	if !ok || !isAppend(&in) || len(request) < inHeaderSize+writeInSize+int(in.Size) {
 		return
 	}
 	h := f.handles.get(in.Fh)
-	if h == nil || h.dir != nil || !writing(h.flags) {
+	if h == nil || h.dir != nil || !isWritable(h.flags) {
 		return // it is refused
 	}
-	p := &h.n.use().edge.pieces
+	p := &h.n.mutableFile().eof.queue
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.at = append(p.at, int64(in.Offset))
+	p.offsets = append(p.offsets, int64(in.Offset))
 }
 
 // appends says whether a write goes to the end of the file. Pages are written back to where they are, even if it was opened for appending.
-func appends(in *fuse.WriteIn) bool {
+func isAppend(in *fuse.WriteIn) bool {
 	return in.Flags&syscall.O_APPEND != 0 && in.WriteFlags&fuse.WRITE_CACHE == 0
 }
 
 // leave takes a piece away, if it is still there.
-func (p *pieces) leave(at int64) {
+func (p *appendQueue) remove(at int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if i := slices.Index(p.at, at); i >= 0 {
-		p.at = slices.Delete(p.at, i, i+1)
+	if i := slices.Index(p.offsets, at); i >= 0 {
+		p.offsets = slices.Delete(p.offsets, i, i+1)
 	}
-	if p.left != nil {
-		close(p.left)
-		p.left = nil
+	if p.removed != nil {
+		close(p.removed)
+		p.removed = nil
 	}
 }
 
 // only says that there is no piece but one.
-func (p *pieces) only() bool {
+func (p *appendQueue) atMostOne() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.at) <= 1
+	return len(p.offsets) <= 1
 }
 
 // before returns what is closed when it is worth asking again, or nil if no piece is before one.
-func (p *pieces) before(at int64) <-chan struct{} {
+func (p *appendQueue) waitChan(at int64) <-chan struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.at) == 0 || slices.Min(p.at) >= at {
+	if len(p.offsets) == 0 || slices.Min(p.offsets) >= at {
 		return nil
 	}
-	if p.left == nil {
-		p.left = make(chan struct{})
+	if p.removed == nil {
+		p.removed = make(chan struct{})
 	}
-	return p.left
+	return p.removed
 }
 
 // append submits an append after the pieces before it. It fails with errLater if the mount pauses: one of them may be kept for later.
 func (f *filesystem) append(ctx context.Context, w fileWrite, submit func() error) error {
-	p := &w.h.n.use().edge.pieces
-	f.catchUp()
-	pause := f.locks.left()
-	for left := p.before(w.off); left != nil; left = p.before(w.off) {
+	p := &w.h.n.mutableFile().eof.queue
+	f.readBarrier()
+	pause := f.locks.pauseChan()
+	for removed := p.waitChan(w.off); removed != nil; removed = p.waitChan(w.off) {
 		select {
-		case <-left:
+		case <-removed:
 		case <-pause:
-			return errLater
+			return errPostponed
 		}
 	}
-	defer p.leave(w.off)
+	defer p.remove(w.off)
 	if w.h.direct {
-		return f.forget.append(ctx, w, submit)
+		return f.pages.append(ctx, w, submit)
 	}
 	return submit()
 }

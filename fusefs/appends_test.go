@@ -51,15 +51,15 @@ func TestAppendBesideStalePage(t *testing.T) {
 	mapped, appender := open(syscall.O_RDWR), open(syscall.O_WRONLY|syscall.O_APPEND)
 	var order []string
 	asked := make(chan uint64, 1)
-	w.f.forget.lengthen = func(_ ids.Ino, size int64) error { order = append(order, fmt.Sprint("length ", size)); return nil }
-	w.f.forget.tell = func(_ ids.Ino, from int64) error {
+	w.f.pages.extendSize = func(_ ids.Ino, size int64) error { order = append(order, fmt.Sprint("length ", size)); return nil }
+	w.f.pages.notifyInvalidate = func(_ ids.Ino, from int64) error {
 		order = append(order, fmt.Sprint("forget from ", from))
 		write(mapped, fuse.WriteIn{WriteFlags: fuse.WRITE_CACHE}, "OLD \x00\x00\x00")
-		w.f.forget.apart = func(uint64) bool { return false }
+		w.f.pages.isDetached = func(uint64) bool { return false }
 		if got := size(); got != 4 {
 			t.Errorf("who cannot wait is told of %d bytes, want 4", got)
 		}
-		w.f.forget.apart = func(uint64) bool { return true }
+		w.f.pages.isDetached = func(uint64) bool { return true }
 		go func() { asked <- size() }()
 		return nil
 	}

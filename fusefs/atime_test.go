@@ -73,12 +73,12 @@ func testRelatime(t *testing.T, m *mounted) {
 			t.Errorf("%s: somebody waited until the others knew that it was read", c.name)
 		}
 		c.read()
-		m.f.accesses.send(context.Background())
+		m.f.atimes.flush(context.Background())
 		if again, there := m.atimes(t, c.name); again != here || there != here {
 			t.Errorf("%s: atime %d, %d at the others, was %d after the first read", c.name, again, there, here)
 		}
 		c.read()
-		if m.f.accesses.open.Load() != 0 {
+		if m.f.atimes.count.Load() != 0 {
 			t.Errorf("%s: reading what did not change was noted", c.name)
 		}
 	}
@@ -97,7 +97,7 @@ func TestSetAtimeStays(t *testing.T) {
 		must(t, unix.Lsetxattr(path, "trusted.x", nil, 0))
 		read(t, path)
 		must(t, os.Chtimes(path, time.Unix(0, at), time.Unix(0, 1)))
-		m.f.accesses.send(context.Background())
+		m.f.atimes.flush(context.Background())
 		if here, there := m.atimes(t, "f"); here != at || there != at {
 			t.Fatalf("U14: atime %d, %d at the others, was set to %d", here, there, at)
 		}
@@ -107,7 +107,7 @@ func TestSetAtimeStays(t *testing.T) {
 	if here, _ := m.atimes(t, "f"); here != 99 {
 		t.Errorf("U14: atime %d, another node has set it to 99", here)
 	}
-	m.f.accesses.send(context.Background())
+	m.f.atimes.flush(context.Background())
 	if _, there := m.atimes(t, "f"); there != 99 {
 		t.Errorf("U14: atime %d, another node has set it to 99", there)
 	}
@@ -125,7 +125,7 @@ func TestNoAtime(t *testing.T) {
 	_, err = f.Read(make([]byte, 10))
 	must(t, err)
 	must(t, f.Close())
-	if m.f.accesses.open.Load() != 0 {
+	if m.f.atimes.count.Load() != 0 {
 		t.Error("reading the past, or with O_NOATIME, was noted")
 	}
 	read(t, filepath.Join(m.dir, "f"))

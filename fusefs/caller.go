@@ -27,12 +27,12 @@ type caller struct {
 	f       *filesystem
 	signal  <-chan struct{} // closed by the first signal, whatever it is; the kernel tells of no other
 	thread  uint32
-	unique  uint64                   // the kernel's number of the request
-	patient atomic.Pointer[patience] // after the first signal
+	unique  uint64                      // the kernel's number of the request
+	killCtx atomic.Pointer[killContext] // after the first signal
 }
 
 // patience is a context that ends when the caller is being killed.
-type patience struct {
+type killContext struct {
 	context.Context
 	stop context.CancelFunc
 }
@@ -43,7 +43,7 @@ func (f *filesystem) caller(signal <-chan struct{}, h *fuse.InHeader) *caller {
 
 // end releases what the context needed.
 func (c *caller) end() {
-	if p := c.patient.Load(); p != nil {
+	if p := c.killCtx.Load(); p != nil {
 		p.stop()
 	}
 }
@@ -69,32 +69,32 @@ func (c *caller) Value(any) any { return nil }
 
 // patiently calls do, and once more if only a signal that does not kill the caller has interrupted it. To wait for
 // the first signal costs nothing; after it the caller's thread has to be watched.
-func patiently(ctx context.Context, do func(context.Context) error) error {
+func waitKillable(ctx context.Context, do func(context.Context) error) error {
 	c, ok := ctx.(*caller)
 	if !ok {
 		return do(ctx)
 	}
-	p := c.patient.Load()
+	p := c.killCtx.Load()
 	if p == nil {
 		if err := do(ctx); err == nil || kindOf(err) != errs.Interrupted {
 			return err
 		}
-		p = &patience{}
+		p = &killContext{}
 		p.Context, p.stop = context.WithCancel(c.f.ctx)
-		c.patient.Store(p)
-		go watch(p, p.stop, c.thread)
+		c.killCtx.Store(p)
+		go watchForKill(p, p.stop, c.thread)
 	}
 	return do(p)
 }
 
 // killPoll is how often a caller that got a signal is asked whether it is being killed.
-const killPoll = 50 * time.Millisecond
+const killPollInterval = 50 * time.Millisecond
 
 // watch calls stop once the thread is being killed.
-func watch(ctx context.Context, stop context.CancelFunc, thread uint32) {
-	tick := time.NewTicker(killPoll)
+func watchForKill(ctx context.Context, stop context.CancelFunc, thread uint32) {
+	tick := time.NewTicker(killPollInterval)
 	defer tick.Stop()
-	for !killed(thread) {
+	for !isBeingKilled(thread) {
 		select {
 		case <-ctx.Done():
 			return
@@ -106,7 +106,7 @@ func watch(ctx context.Context, stop context.CancelFunc, thread uint32) {
 
 // killed says whether a thread is about to die. A deadly signal makes SIGKILL pending for each thread of the
 // process, whichever signal it was. Thread 0 is one that this process cannot see.
-func killed(thread uint32) bool {
+func isBeingKilled(thread uint32) bool {
 	if thread == 0 {
 		return false
 	}
@@ -114,12 +114,12 @@ func killed(thread uint32) bool {
 	if err != nil {
 		return os.IsNotExist(err)
 	}
-	return sigkillPending(status) || diesOfSignal(thread)
+	return sigkillPending(status) || exitingOnSignal(thread)
 }
 
 // diesOfSignal says whether a thread is being ended by a signal and has its files closed already: then SIGKILL is not pending
 // any more. What wait(2) will say of it stands last in its stat.
-func diesOfSignal(thread uint32) bool {
+func exitingOnSignal(thread uint32) bool {
 	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", thread))
 	code, err := strconv.Atoi(string(bytes.TrimSpace(stat[bytes.LastIndexByte(stat, ' ')+1:])))
 	return err == nil && syscall.WaitStatus(code).Signaled()
@@ -141,50 +141,50 @@ func sigkillPending(status []byte) bool {
 }
 
 // process returns the process that a thread belongs to, or 0.
-func process(thread uint32) uint32 {
-	n, _ := strconv.ParseUint(statusLine(thread, "Tgid:"), 10, 32)
+func processOf(thread uint32) uint32 {
+	n, _ := strconv.ParseUint(procStatusField(thread, "Tgid:"), 10, 32)
 	return uint32(n)
 }
 
 // actsAs returns the user and the group as which a caller uses files. Kernels that know idmapped mounts say it only with requests that make
 // something; with others /proc does.
-func actsAs(caller *fuse.Caller) fuse.Owner {
-	const untold = math.MaxUint32
-	if caller.Uid != untold {
+func fsOwner(caller *fuse.Caller) fuse.Owner {
+	const unknownID = math.MaxUint32
+	if caller.Uid != unknownID {
 		return caller.Owner
 	}
-	own := func(word string) uint32 {
-		all := strings.Fields(statusLine(caller.Pid, word)) // real, effective, saved, for files
+	fsID := func(key string) uint32 {
+		all := strings.Fields(procStatusField(caller.Pid, key)) // real, effective, saved, for files
 		if len(all) == 4 {
 			if id, err := strconv.ParseUint(all[3], 10, 32); err == nil {
 				return uint32(id)
 			}
 		}
-		return untold
+		return unknownID
 	}
-	return fuse.Owner{Uid: own("Uid:"), Gid: own("Gid:")}
+	return fuse.Owner{Uid: fsID("Uid:"), Gid: fsID("Gid:")}
 }
 
 // mayKeepSetgid says whether a setgid bit that gives no privilege stays when the caller changes a file of that group.
 func mayKeepSetgid(caller *fuse.Caller, gid uint32) bool {
-	is := actsAs(caller)
-	return is.Uid == 0 || is.Gid == gid || slices.Contains(strings.Fields(statusLine(caller.Pid, "Groups:")), strconv.FormatUint(uint64(gid), 10))
+	owner := fsOwner(caller)
+	return owner.Uid == 0 || owner.Gid == gid || slices.Contains(strings.Fields(procStatusField(caller.Pid, "Groups:")), strconv.FormatUint(uint64(gid), 10))
 }
 
 // administrates says whether a thread has CAP_SYS_ADMIN, which it takes to use trusted attributes; so does one that this process cannot see.
-func administrates(thread uint32) bool {
-	has, err := strconv.ParseUint(statusLine(thread, "CapEff:"), 16, 64)
-	return err != nil || has&(1<<unix.CAP_SYS_ADMIN) != 0
+func hasCapSysAdmin(thread uint32) bool {
+	caps, err := strconv.ParseUint(procStatusField(thread, "CapEff:"), 16, 64)
+	return err != nil || caps&(1<<unix.CAP_SYS_ADMIN) != 0
 }
 
 // statusLine returns what /proc says of a thread behind a word, "" if nothing.
-func statusLine(thread uint32, word string) string {
+func procStatusField(thread uint32, key string) string {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", thread))
 	if err != nil || thread == 0 {
 		return ""
 	}
 	for line := range strings.Lines(string(status)) {
-		if value, ok := strings.CutPrefix(line, word); ok {
+		if value, ok := strings.CutPrefix(line, key); ok {
 			return strings.TrimSpace(value)
 		}
 	}

@@ -46,7 +46,7 @@ type Config struct {
 	Device string
 
 	// rootPatience is for how long the present is waited for to show the root; see filesystem.through.
-	rootPatience time.Duration
+	rootTimeout time.Duration
 	// serve replaces the loop; benchmarks compare it with another.
 	serve func(*Server) error
 }
@@ -54,8 +54,8 @@ type Config struct {
 const (
 	defaultMaxPending = 256
 	// rootPatience is longer than a change of views takes when a node has died.
-	rootPatience  = 5 * time.Second
-	maxMaxPending = 1 << 16
+	defaultRootTimeout = 5 * time.Second
+	maxMaxPending      = 1 << 16
 )
 
 func (c Config) withDefaults() Config {
@@ -71,8 +71,8 @@ func (c Config) withDefaults() Config {
 	if c.MaxPending == 0 {
 		c.MaxPending = defaultMaxPending
 	}
-	if c.rootPatience == 0 {
-		c.rootPatience = rootPatience
+	if c.rootTimeout == 0 {
+		c.rootTimeout = defaultRootTimeout
 	}
 	if c.Device == "" {
 		c.Device = "/dev/fuse"
@@ -83,18 +83,18 @@ func (c Config) withDefaults() Config {
 // Validate reports all mistakes at once.
 func (c Config) Validate() error {
 	var all []error
-	mistake := func(format string, args ...any) { all = append(all, errs.New(errs.Invalid, format, args...)) }
+	invalid := func(format string, args ...any) { all = append(all, errs.New(errs.Invalid, format, args...)) }
 	if c.Store == nil {
-		mistake("Store is not set")
+		invalid("Store is not set")
 	}
 	if !filepath.IsAbs(c.MountPoint) {
-		mistake("MountPoint %q is not an absolute path", c.MountPoint)
+		invalid("MountPoint %q is not an absolute path", c.MountPoint)
 	}
 	if c.Cache < 0 {
-		mistake("Cache is %v", c.Cache)
+		invalid("Cache is %v", c.Cache)
 	}
 	if c.MaxPending < 0 || c.MaxPending > maxMaxPending {
-		mistake("MaxPending is %d, not 1 to %d", c.MaxPending, maxMaxPending)
+		invalid("MaxPending is %d, not 1 to %d", c.MaxPending, maxMaxPending)
 	}
 	return errors.Join(all...)
 }

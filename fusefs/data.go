@@ -18,12 +18,12 @@ import (
 )
 
 // filled is a fuse.ReadResult whose bytes are in the reply already: Read put them there.
-type filled int
+type inPlaceResult int
 
-func (n filled) Bytes(buf []byte) ([]byte, fuse.Status) { return buf[:n], fuse.OK }
-func (n filled) Size() int                              { return int(n) }
-func (n filled) Done()                                  {}
-func (n filled) Readv(dst [][]byte) (int, fuse.Status)  { return int(n), fuse.OK }
+func (n inPlaceResult) Bytes(buf []byte) ([]byte, fuse.Status) { return buf[:n], fuse.OK }
+func (n inPlaceResult) Size() int                              { return int(n) }
+func (n inPlaceResult) Done()                                  {}
+func (n inPlaceResult) Readv(dst [][]byte) (int, fuse.Status)  { return int(n), fuse.OK }
 
 // Read is read(2) of what the kernel does not have in its cache.
 func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
@@ -34,24 +34,24 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
 	if !h.accessed.Load() && h.n.live() {
-		f.accesses.readUnasked(ctx, h)
+		f.atimes.recordDirectRead(ctx, h)
 	}
 	cached := in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.n.live() // only direct reads name their caller
 	if cached {
-		h.n.use().edge.filling(h)
+		h.n.mutableFile().eof.onPageRead(h)
 	}
-	f.moments.reading(h.n)
+	f.pins.reading(h.n)
 	n, err := f.read(ctx, h, int64(in.Offset), buf)
-	if err = f.kept(h.n, err); err != nil {
-		return nil, f.fail("read", err)
+	if err = f.checkRetained(h.n, err); err != nil {
+		return nil, f.toStatus("read", err)
 	}
 	if cached {
 		f.twins.set(h.n.ino, int64(in.Offset), buf[:n])
 	}
 	if n < len(buf) {
-		h.n.asked.shorter(int64(in.Offset) + int64(n)) // the kernel concludes that the file ends there
+		h.n.kernel.lowerSize(int64(in.Offset) + int64(n)) // the kernel concludes that the file ends there
 	}
-	return filled(n), fuse.OK
+	return inPlaceResult(n), fuse.OK
 }
 
 // read reads a file as of the node's moment. What was live when it was looked up may be overwritten, let go and deleted before
@@ -67,8 +67,8 @@ func (f *filesystem) read(ctx context.Context, h *handle, off int64, buf []byte)
 }
 
 func (f *filesystem) readOnce(ctx context.Context, h *handle, off int64, buf []byte) (int, error) {
-	var room [16]objects.Piece
-	pieces, length, err := f.lookUp(ctx, h, off, len(buf), room[:0])
+	var scratch [16]objects.Piece
+	pieces, length, err := f.mapRange(ctx, h, off, len(buf), scratch[:0])
 	if err != nil {
 		return 0, err
 	}
@@ -83,7 +83,7 @@ func (f *filesystem) readPieces(ctx context.Context, n *node, pieces []objects.P
 			clear(part)
 			continue
 		}
-		err := patiently(ctx, func(ctx context.Context) error { return f.store.ReadData(ctx, p.LSN, int(p.Off), part) })
+		err := waitKillable(ctx, func(ctx context.Context) error { return f.store.ReadData(ctx, p.LSN, int(p.Off), part) })
 		if err != nil {
 			return errs.Wrap(kindOf(err), err, "read inode %d at %d", n.ino, p.FileOff)
 		}
@@ -92,10 +92,10 @@ func (f *filesystem) readPieces(ctx context.Context, n *node, pieces []objects.P
 }
 
 // lookUp returns where the bytes of a file are, and how many.
-func (f *filesystem) lookUp(ctx context.Context, h *handle, off int64, size int, room []objects.Piece) (pieces []objects.Piece, length int64, err error) {
+func (f *filesystem) mapRange(ctx context.Context, h *handle, off int64, size int, scratch []objects.Piece) (pieces []objects.Piece, length int64, err error) {
 	n := h.n
-	look := func(r index.Reader) {
-		pieces = room
+	locate := func(r index.Reader) {
+		pieces = scratch
 		length = objects.Map(r, n.ino, off, int64(size), func(p objects.Piece) bool {
 			pieces = append(pieces, p)
 			return true
@@ -105,14 +105,14 @@ func (f *filesystem) lookUp(ctx context.Context, h *handle, off int64, size int,
 	if err != nil {
 		return nil, 0, err
 	}
-	look(r)
+	locate(r)
 	if n.live() && !h.direct { // what goes past the kernel's pages ends where the answer does
-		if was := f.forget.uncut(n); was != nil {
-			r = was
-			look(r)
+		if old := f.pages.preTruncateState(n); old != nil {
+			r = old
+			locate(r)
 		}
 	}
-	return pieces, length, f.thinned(n.ino, index.MomentOf(r), namespace.Intact)
+	return pieces, length, f.checkThinned(n.ino, index.MomentOf(r), namespace.Intact)
 }
 
 // fileAttr returns the data shard's part of a regular file's attributes.
@@ -126,14 +126,14 @@ func (f *filesystem) fileAttr(ctx context.Context, n *node) (objects.Attr, error
 }
 
 // attrSeen remembers a file's attributes from one open to the next.
-type attrSeen struct {
+type lastOpenAttr struct {
 	mu    sync.Mutex
 	valid bool
 	attr  objects.Attr
 }
 
 // swap says whether a is what was seen the last time but for when the file was read, and remembers it.
-func (s *attrSeen) swap(a objects.Attr) bool {
+func (s *lastOpenAttr) update(a objects.Attr) bool {
 	a.Atime, a.First = 0, false
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -145,7 +145,7 @@ func (s *attrSeen) swap(a objects.Attr) bool {
 // Write is write(2), or the writing back of a mapped page.
 func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
 	h := f.handles.get(in.Fh)
-	if h == nil || h.dir != nil || !writing(h.flags) {
+	if h == nil || h.dir != nil || !isWritable(h.flags) {
 		return 0, fuse.EBADF
 	}
 	if len(data) < int(in.Size) {
@@ -155,35 +155,35 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
 	var err error
-	if appends(in) {
+	if isAppend(in) {
 		defer func() {
-			if !errors.Is(err, errLater) {
-				h.n.use().edge.pieces.leave(int64(in.Offset)) // whatever became of it
+			if !errors.Is(err, errPostponed) {
+				h.n.mutableFile().eof.queue.remove(int64(in.Offset)) // whatever became of it
 			}
 		}()
 	}
-	if err = f.write(ctx, h, in, data); errors.Is(err, errLater) {
-		return 0, later
+	if err = f.write(ctx, h, in, data); errors.Is(err, errPostponed) {
+		return 0, statusPostponed
 	} else if err != nil {
 		f.twins.drop(h.n.ino, int64(in.Offset))
-		return 0, f.fail("write", err)
+		return 0, f.toStatus("write", err)
 	}
 	return uint32(len(data)), fuse.OK
 }
 
 func (f *filesystem) write(ctx context.Context, h *handle, in *fuse.WriteIn, data []byte) error {
 	n := h.n
-	cached, atEnd := in.WriteFlags&fuse.WRITE_CACHE != 0, appends(in)
+	cached, atEnd := in.WriteFlags&fuse.WRITE_CACHE != 0, isAppend(in)
 	if !cached { // a page would be lost for the error of another write
 		if k := h.takeError(); k != errs.OK {
 			return errs.New(k, "an earlier write failed")
 		}
 	} else {
 		if h.appendOnly {
-			f.forget.note(n.ino)
+			f.pages.markStale(n.ino)
 			return errs.New(errs.NotPermitted, "the file can only be appended to")
 		}
-		if data = data[:n.file().edge.changed(int64(in.Offset), len(data))]; len(data) == 0 {
+		if data = data[:n.file().eof.clampWriteback(int64(in.Offset), len(data))]; len(data) == 0 {
 			return nil
 		}
 	}
@@ -194,12 +194,12 @@ func (f *filesystem) write(ctx context.Context, h *handle, in *fuse.WriteIn, dat
 	if in.WriteFlags&fuse.WRITE_KILL_SUIDGID != 0 {
 		f.killPrivileges(ctx, n, &in.Caller)
 	}
-	if err := n.use().writes.room(ctx, f.cfg.MaxPending); err != nil {
+	if err := n.mutableFile().writes.awaitCapacity(ctx, f.cfg.MaxPending); err != nil {
 		return err
 	}
-	over := int64(len(data)) // how many bytes may replace others
+	overwritten := int64(len(data)) // how many bytes may replace others
 	if atEnd {
-		over = 0
+		overwritten = 0
 	} else if !cached {
 		if err := f.mayOverwrite(ctx, h); err != nil {
 			return err
@@ -208,13 +208,13 @@ func (f *filesystem) write(ctx context.Context, h *handle, in *fuse.WriteIn, dat
 	w := fileWrite{h, ids.Quota(n.quota.Load()), int64(in.Offset), atEnd, data}
 	synced := in.Flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0
 	submit := func() error {
-		return f.afford(ctx, n, int64(len(data)), w.off, over, func() error {
+		return f.checkQuota(ctx, n, int64(len(data)), w.off, overwritten, func() error {
 			return f.submitWrite(ctx, w, !f.cfg.Strict && !synced)
 		})
 	}
 	var err error
 	if !cached {
-		f.twins.wrote(w, in.Flags)
+		f.twins.applyWrite(w, in.Flags)
 	}
 	switch {
 	case atEnd:
@@ -227,22 +227,22 @@ func (f *filesystem) write(ctx context.Context, h *handle, in *fuse.WriteIn, dat
 	if err != nil || !f.cfg.Strict && !synced {
 		return err
 	}
-	if err := n.file().writes.settle(ctx); err != nil {
+	if err := n.file().writes.drain(ctx); err != nil {
 		return err
 	}
 	if k := h.takeError(); k != errs.OK {
 		return errs.New(k, "write")
 	}
 	if synced {
-		return f.persist(ctx)
+		return f.sync(ctx)
 	}
 	return nil
 }
 
 // submitWrite submits a write, or has it gathered if it may be.
-func (f *filesystem) submitWrite(ctx context.Context, w fileWrite, gather bool) error {
-	if gather {
-		if taken, err := f.gather.add(ctx, w); taken || err != nil {
+func (f *filesystem) submitWrite(ctx context.Context, w fileWrite, coalesce bool) error {
+	if coalesce {
+		if taken, err := f.coalescer.add(ctx, w); taken || err != nil {
 			return err
 		}
 	}
@@ -252,36 +252,36 @@ func (f *filesystem) submitWrite(ctx context.Context, w fileWrite, gather bool) 
 		w.h.withdraw(op)
 		return err
 	}
-	f.pending(w, call)
+	f.trackWrite(w, call)
 	return nil
 }
 
 // writeNow is Write for a small write that needs no waiting: the reader answers it. It says whether that is done.
-func (f *filesystem) writeNow(request []byte) bool {
+func (f *filesystem) tryWrite(request []byte) bool {
 	const fixed = inHeaderSize + writeInSize
-	if f.cfg.Strict || len(request) < fixed || len(request) > fixed+gatherSmall {
+	if f.cfg.Strict || len(request) < fixed || len(request) > fixed+maxCoalescedWrite {
 		return false
 	}
 	// The layout of fuse_write_in.
 	ne, in := binary.NativeEndian, request[inHeaderSize:]
 	fh, off, size, how, flags := ne.Uint64(in), ne.Uint64(in[8:]), ne.Uint32(in[16:]), ne.Uint32(in[20:]), ne.Uint32(in[32:])
 	h := f.handles.get(fh)
-	if h == nil || h.dir != nil || !writing(h.flags) || len(request) != fixed+int(size) || size == 0 || flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0 {
+	if h == nil || h.dir != nil || !isWritable(h.flags) || len(request) != fixed+int(size) || size == 0 || flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0 {
 		return false
 	}
 	n := h.n
-	if how&fuse.WRITE_KILL_SUIDGID != 0 && !f.unprivileged(n) || h.ruleChanges.Load() != f.ruleChanges.Load() || h.troubled() ||
+	if how&fuse.WRITE_KILL_SUIDGID != 0 && !f.unprivileged(n) || h.ruleChanges.Load() != f.ruleChanges.Load() || h.hasError() ||
 		int(n.file().writes.count.Load()) >= f.cfg.MaxPending {
 		return false
 	}
 	atEnd := flags&syscall.O_APPEND != 0 && how&fuse.WRITE_CACHE == 0
-	if !atEnd && (h.flags&syscall.O_APPEND != 0 || n.file().edge.appending.Load() > 0) {
+	if !atEnd && (h.flags&syscall.O_APPEND != 0 || n.file().eof.appending.Load() > 0) {
 		return false // see mayOverwrite and edge
 	}
 	quota := ids.Quota(n.quota.Load())
 	w := fileWrite{h, quota, int64(off), atEnd, request[fixed:]}
 	if how&fuse.WRITE_CACHE == 0 {
-		f.twins.wrote(w, flags)
+		f.twins.applyWrite(w, flags)
 	} else if f.mayBeShared(n) {
 		return false
 	}
@@ -290,23 +290,23 @@ func (f *filesystem) writeNow(request []byte) bool {
 			return false
 		}
 		defer f.quotas.submitted(quota, int64(size))
-		return f.gather.addNow(w) || f.submitNow(w)
+		return f.coalescer.tryAdd(w) || f.trySubmitWrite(w)
 	}
 	if !atEnd {
 		return submit()
 	}
-	f.catchUp()
-	e := &n.use().edge
-	done := e.pieces.only() && (h.direct && e.unlessMapped(submit) || !h.direct && submit())
+	f.readBarrier()
+	e := &n.mutableFile().eof
+	done := e.queue.atMostOne() && (h.direct && e.submitUnlessMapped(submit) || !h.direct && submit())
 	if done {
-		e.pieces.leave(w.off)
+		e.queue.remove(w.off)
 	}
 	return done
 }
 
 // submitNow submits a write if that needs no waiting, and says whether it did.
-func (f *filesystem) submitNow(w fileWrite) bool {
-	if !f.gather.flushNow() {
+func (f *filesystem) trySubmitWrite(w fileWrite) bool {
+	if !f.coalescer.tryFlush() {
 		return false
 	}
 	op := w.op()
@@ -315,7 +315,7 @@ func (f *filesystem) submitNow(w fileWrite) bool {
 		w.h.withdraw(op)
 		return false
 	}
-	f.pending(w, call)
+	f.trackWrite(w, call)
 	return true
 }
 
@@ -334,12 +334,12 @@ func (w *fileWrite) op() []byte {
 	if w.atEnd {
 		op = objects.Append{Ino: w.h.n.ino, Quota: w.quota}.Encode()
 	}
-	return w.h.inRun(op)
+	return w.h.addToRun(op)
 }
 
 // pending notes a write that is submitted.
-func (f *filesystem) pending(w fileWrite, call Call) {
-	w.h.n.use().writes.add(pendingWrite{call: call, h: w.h, done: f.appendDone(w.h.n.ino, uint64(w.off), w.atEnd)})
+func (f *filesystem) trackWrite(w fileWrite, call Call) {
+	w.h.n.mutableFile().writes.add(pendingWrite{call: call, h: w.h, done: f.appendDone(w.h.n.ino, uint64(w.off), w.atEnd)})
 }
 
 // appendDone returns what is to be done when an append is delivered. The kernel keeps the bytes in its page cache where it thought
@@ -350,7 +350,7 @@ func (f *filesystem) appendDone(ino ids.Ino, assumed uint64, atEnd bool) func(Re
 	}
 	return func(res Result) {
 		if at, err := objects.DecodeOffset(res.Body); err != nil || uint64(at) != assumed {
-			f.forget.note(ino)
+			f.pages.markStale(ino)
 		}
 	}
 }
@@ -360,8 +360,8 @@ func (f *filesystem) killPrivileges(ctx context.Context, n *node, caller *fuse.C
 	if f.unprivileged(n) {
 		return // and so does not wait for the writes before it to be delivered
 	}
-	names := f.grants.ask().names
-	r, err := f.now(ctx, ids.Namespace)
+	names := f.attrLeases.epoch().namespaceOps
+	r, err := f.latest(ctx, ids.Namespace)
 	if err != nil {
 		return // the write that follows fails the same way
 	}
@@ -369,23 +369,23 @@ func (f *filesystem) killPrivileges(ctx context.Context, n *node, caller *fuse.C
 	if err != nil {
 		return
 	}
-	how := kills(r, n.ino, &inode, caller)
+	how := privilegesToKill(r, n.ino, &inode, caller)
 	if how == 0 {
 		if inode.Mode&namespace.ModeSetgid == 0 {
-			n.use().plain.Store(names + 1) // or each write would wait for the one before it
+			n.mutableFile().unprivilegedAt.Store(names + 1) // or each write would wait for the one before it
 		}
 		return
 	}
 	if _, err := f.do(ctx, ids.Namespace, namespace.SetAttr{Ino: n.ino, Valid: how}.Encode()); err != nil {
-		f.limited.warn("set-user-id was not cleared", "inode", n.ino, "error", err)
+		f.throttled.warn("set-user-id was not cleared", "inode", n.ino, "error", err)
 	}
-	f.refresh(n)
+	f.expireAttrs(n)
 }
 
 // unprivileged says that a file has nothing to lose that killPrivileges takes away, if that is known without waiting.
 func (f *filesystem) unprivileged(n *node) bool {
-	names := f.grants.ask().names
-	if n.file().plain.Load() == names+1 {
+	names := f.attrLeases.epoch().namespaceOps
+	if n.file().unprivilegedAt.Load() == names+1 {
 		return true
 	}
 	if !f.store.NowReady(ids.Namespace) {
@@ -396,13 +396,13 @@ func (f *filesystem) unprivileged(n *node) bool {
 	if err != nil || namespace.Privileged(r, n.ino, inode, namespace.AttrKillPriv|namespace.AttrKillSetgid) {
 		return false
 	}
-	n.use().plain.Store(names + 1)
+	n.mutableFile().unprivilegedAt.Store(names + 1)
 	return true
 }
 
 // kills returns how a stranger's change takes privileges off an inode, 0 if it has none to lose. Root and who is in the group leave
 // a setgid bit that gives no privilege, as setattr_should_drop_sgid in Linux's fs/attr.c does.
-func kills(r index.Reader, ino ids.Ino, inode *namespace.Inode, caller *fuse.Caller) namespace.AttrMask {
+func privilegesToKill(r index.Reader, ino ids.Ino, inode *namespace.Inode, caller *fuse.Caller) namespace.AttrMask {
 	how := namespace.AttrKillPriv
 	if inode.Mode&namespace.ModeSetgid != 0 && !mayKeepSetgid(caller, inode.GID) {
 		how |= namespace.AttrKillSetgid
@@ -416,7 +416,7 @@ func kills(r index.Reader, ino ids.Ino, inode *namespace.Inode, caller *fuse.Cal
 // killUnlessRoot is killPrivileges for the requests with which the kernel does not say whether the caller may keep
 // them (CAP_FSETID): root may.
 func (f *filesystem) killUnlessRoot(ctx context.Context, n *node, caller *fuse.Caller) {
-	if !f.unprivileged(n) && actsAs(caller).Uid != 0 {
+	if !f.unprivileged(n) && fsOwner(caller).Uid != 0 {
 		f.killPrivileges(ctx, n, caller)
 	}
 }
@@ -424,11 +424,11 @@ func (f *filesystem) killUnlessRoot(ctx context.Context, n *node, caller *fuse.C
 // Fallocate makes room, holes and zeros.
 func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
 	h := f.handles.get(in.Fh)
-	if h == nil || h.dir != nil || !writing(h.flags) {
+	if h == nil || h.dir != nil || !isWritable(h.flags) {
 		return fuse.EBADF
 	}
 	if in.Offset > objects.MaxSize || in.Length > objects.MaxSize {
-		return f.fail("fallocate", errs.TooLarge)
+		return f.toStatus("fallocate", errs.TooLarge)
 	}
 	ino, off, length := h.n.ino, int64(in.Offset), int64(in.Length)
 	keep := in.Mode&unix.FALLOC_FL_KEEP_SIZE != 0
@@ -437,17 +437,17 @@ func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fus
 	defer ctx.end()
 	deletes := in.Mode&unix.FALLOC_FL_PUNCH_HOLE != 0
 	if err := f.mayChange(ctx, h); err != nil && !(deletes && kindOf(err) == errs.OverQuota) {
-		return f.fail("fallocate", err)
+		return f.toStatus("fallocate", err)
 	}
 	if in.Mode&^unix.FALLOC_FL_KEEP_SIZE != 0 {
 		if err := f.mayOverwrite(ctx, h); err != nil {
-			return f.fail("fallocate", err)
+			return f.toStatus("fallocate", err)
 		}
 	}
 	switch in.Mode &^ unix.FALLOC_FL_KEEP_SIZE {
 	case 0:
-		if err := f.roomFor(ctx, h.n, off, length); err != nil {
-			return f.fail("fallocate", err)
+		if err := f.checkSpace(ctx, h.n, off, length); err != nil {
+			return f.toStatus("fallocate", err)
 		}
 		op = func() objects.Op { return objects.Allocate{Ino: ino, Off: off, Len: length, KeepSize: keep} }
 	case unix.FALLOC_FL_PUNCH_HOLE:
@@ -455,24 +455,24 @@ func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fus
 	case unix.FALLOC_FL_ZERO_RANGE:
 		op = func() objects.Op { return objects.ZeroRange{Ino: ino, Off: off, Len: length, KeepSize: keep} }
 	default:
-		return f.fail("fallocate", errs.NotSupported)
+		return f.toStatus("fallocate", errs.NotSupported)
 	}
 	f.killUnlessRoot(ctx, h.n, &in.Caller)
 	for { // of a file in many pieces some are taken at a time
-		res, err := f.do(ctx, f.store.DataShard(ino), h.part(op().Encode()))
+		res, err := f.do(ctx, f.store.DataShard(ino), h.tagForRun(op().Encode()))
 		if err != nil {
-			return f.fail("fallocate", err)
+			return f.toStatus("fallocate", err)
 		}
-		h.reach(runWrote)
+		h.advanceRun(runWrote)
 		done, err := objects.DecodeLength(res.Body)
 		if off, length = off+done, length-done; err != nil || length <= 0 {
-			return f.fail("fallocate", err)
+			return f.toStatus("fallocate", err)
 		}
 	}
 }
 
 // roomFor refuses room for more bytes than fit: nothing is set aside, but what cannot be must not be promised.
-func (f *filesystem) roomFor(ctx context.Context, n *node, off, length int64) error {
+func (f *filesystem) checkSpace(ctx context.Context, n *node, off, length int64) error {
 	a, err := f.fileAttr(ctx, n)
 	if err != nil {
 		return err
@@ -480,46 +480,46 @@ func (f *filesystem) roomFor(ctx context.Context, n *node, off, length int64) er
 	if length > a.Bytes && uint64(length-a.Bytes) > f.store.Space().FileFreeBytes {
 		return errs.NoSpace
 	}
-	return f.afford(ctx, n, length, off, length, func() error { return nil })
+	return f.checkQuota(ctx, n, length, off, length, func() error { return nil })
 }
 
 // CopyFileRange is copy_file_range(2). Within one shard the copy shares the bytes; across shards EXDEV makes the
 // kernel copy them through its cache.
 func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (uint32, fuse.Status) {
 	src, dst := f.handles.get(in.FhIn), f.handles.get(in.FhOut)
-	if src == nil || dst == nil || src.dir != nil || dst.dir != nil || !writing(dst.flags) || in.Flags != 0 {
+	if src == nil || dst == nil || src.dir != nil || dst.dir != nil || !isWritable(dst.flags) || in.Flags != 0 {
 		return 0, fuse.EBADF
 	}
 	sub := f.store.DataShard(dst.n.ino)
 	if !src.n.live() || f.store.DataShard(src.n.ino) != sub {
-		return 0, f.fail("copy_file_range", errs.CrossDevice)
+		return 0, f.toStatus("copy_file_range", errs.CrossDevice)
 	}
 	if in.OffIn > objects.MaxSize || in.OffOut > objects.MaxSize {
-		return 0, f.fail("copy_file_range", errs.TooLarge)
+		return 0, f.toStatus("copy_file_range", errs.TooLarge)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
 	if err := f.mayChange(ctx, dst); err != nil {
-		return 0, f.fail("copy_file_range", err)
+		return 0, f.toStatus("copy_file_range", err)
 	}
 	if err := f.mayOverwrite(ctx, dst); err != nil {
-		return 0, f.fail("copy_file_range", err)
+		return 0, f.toStatus("copy_file_range", err)
 	}
-	const most = 1<<32 - 4096 // the reply has 32 bits
-	op := objects.Clone{Src: src.n.ino, SrcOff: int64(in.OffIn), Dst: dst.n.ino, DstOff: int64(in.OffOut), Len: int64(min(in.Len, most)),
+	const maxLen = 1<<32 - 4096 // the reply has 32 bits
+	op := objects.Clone{Src: src.n.ino, SrcOff: int64(in.OffIn), Dst: dst.n.ino, DstOff: int64(in.OffOut), Len: int64(min(in.Len, maxLen)),
 		Quota: ids.Quota(dst.n.quota.Load())}
 	var res Result
-	err := f.affordCopy(ctx, src.n, dst.n, &op, func() (err error) {
+	err := f.checkCopyQuota(ctx, src.n, dst.n, &op, func() (err error) {
 		f.killUnlessRoot(ctx, dst.n, &in.Caller)
-		res, err = f.do(ctx, sub, dst.part(op.Encode()))
+		res, err = f.do(ctx, sub, dst.tagForRun(op.Encode()))
 		return err
 	})
 	if err != nil {
-		return 0, f.fail("copy_file_range", err)
+		return 0, f.toStatus("copy_file_range", err)
 	}
 	copied, err := objects.DecodeLength(res.Body)
 	if copied > 0 {
-		dst.reach(runWrote)
+		dst.advanceRun(runWrote)
 	}
-	return uint32(copied), f.fail("copy_file_range", err)
+	return uint32(copied), f.toStatus("copy_file_range", err)
 }

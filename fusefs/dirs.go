@@ -57,25 +57,25 @@ const (
 func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	n, err := f.node(in.NodeId)
 	if err != nil {
-		return f.fail("opendir", err)
+		return f.toStatus("opendir", err)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	if err := f.viewer(ctx).authorize(n.nodeKey, namespace.MayRead); err != nil {
-		return f.fail("opendir", err)
+	if err := f.authorizer(ctx).authorize(n.nodeKey, namespace.MayRead); err != nil {
+		return f.toStatus("opendir", err)
 	}
 	f.nodes.open(n)
 	dots, err := f.dots(ctx, n)
 	if err != nil {
 		f.nodes.close(n)
-		return f.fail("opendir", f.kept(n, gone(n, err)))
+		return f.toStatus("opendir", f.checkRetained(n, staleIfMissing(n, err)))
 	}
-	if err := f.moments.opened(n, true); err != nil {
+	if err := f.pins.opened(n, true); err != nil {
 		f.nodes.close(n)
-		return f.fail("opendir", err)
+		return f.toStatus("opendir", err)
 	}
 	out.Fh = f.handles.add(&handle{n: n, flags: in.Flags, dir: f.newStream(n, in.Flags, dots)})
-	if n.sort == sortPast || n.live() && f.cfg.Cache > 0 { // the kernel lists anew what has another mtime
+	if n.kind == kindHistorical || n.live() && f.cfg.Cache > 0 { // the kernel lists anew what has another mtime
 		out.OpenFlags = fuse.FOPEN_CACHE_DIR | fuse.FOPEN_KEEP_CACHE
 	}
 	return fuse.OK
@@ -83,12 +83,12 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 
 func (f *filesystem) newStream(n *node, flags uint32, dots [2]uint64) *dirStream {
 	return &dirStream{n: n, recent: &f.recentDirs, dots: dots, open: func(ctx *caller, at hlc.Timestamp) (list lister, _ hlc.Timestamp, err error) {
-		switch n.sort {
-		case sortHistory:
-			list, err = f.listHistory(f.viewer(ctx), n)
-		case sortTrail:
-			list, err = f.listTrail(f.viewer(ctx), n)
-		case sortSnapshots:
+		switch n.kind {
+		case kindHistoryDir:
+			list, err = f.listHistory(f.authorizer(ctx), n)
+		case kindVersionDir:
+			list, err = f.listVersionDir(f.authorizer(ctx), n)
+		case kindSnapshotsDir:
 			list, err = f.listSnapshots(ctx, n)
 		default:
 			return f.lister(ctx, n, flags, at)
@@ -103,9 +103,9 @@ func (f *filesystem) lister(ctx context.Context, n *node, flags uint32, at hlc.T
 	began, r := f.store.Physical(), index.Reader(nil)
 	if n.live() && at != 0 && at != hlc.Latest && f.store.Kept().From <= at && f.intact(n.ino, at) {
 		began = at
-		r, err = f.pastOf(ctx, ids.Namespace, at)
+		r, err = f.asOf(ctx, ids.Namespace, at)
 	} else {
-		r, err = f.names(ctx, n)
+		r, err = f.namespace(ctx, n)
 	}
 	if err != nil {
 		return nil, 0, err
@@ -114,7 +114,7 @@ func (f *filesystem) lister(ctx context.Context, n *node, flags uint32, at hlc.T
 	if err != nil {
 		return nil, 0, err
 	}
-	f.accesses.readInode(n, flags, &inode)
+	f.atimes.recordInodeRead(n, flags, &inode)
 	return func(after string, fn func(e dirEntry) bool) {
 		r := r // others may list at the same time
 		if n.live() && (f.store.Kept().From > began || !f.intact(n.ino, index.MomentOf(r))) {
@@ -123,7 +123,7 @@ func (f *filesystem) lister(ctx context.Context, n *node, flags uint32, at hlc.T
 		}
 		namespace.List(r, n.ino, after, func(name string, ino ids.Ino, t namespace.Type) bool {
 			key := nodeKey{ino: ino}
-			if n.sort == sortPast {
+			if n.kind == kindHistorical {
 				key = n.child(name, ino)
 			}
 			return fn(dirEntry{name: name, key: key, mode: t.Mode()})
@@ -141,7 +141,7 @@ func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
 	if n.live() && n.ino == ids.RootIno {
 		return [2]uint64{self, self}, nil
 	}
-	r, err := f.names(ctx, n)
+	r, err := f.namespace(ctx, n)
 	if err != nil {
 		return [2]uint64{}, err
 	}
@@ -156,11 +156,11 @@ func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
 
 // inoOf returns the st_ino of a node.
 func (f *filesystem) inoOf(key nodeKey) uint64 {
-	switch key.sort {
-	case sortLive:
+	switch key.kind {
+	case kindLive:
 		return uint64(key.ino)
-	case sortPast:
-		return f.pastInoOf(key)
+	case kindHistorical:
+		return f.historicalInoOf(key)
 	}
 	return virtualIno(key)
 }
@@ -186,8 +186,8 @@ func (d *dirStream) resume(ctx *caller) error {
 }
 
 // goOn takes the place of who has read the directory last, and reports whether that is known.
-func (d *dirStream) goOn() bool {
-	before := d.recent.of(d.n)
+func (d *dirStream) continueRecent() bool {
+	before := d.recent.get(d.n)
 	if before == nil || d.n.virtual() { // listings of @history depend on the caller
 		return false
 	}
@@ -215,7 +215,7 @@ const (
 	fewEntries    = 8 // fit into any answer of an NFS server
 )
 
-func (r *recentDirs) of(n *node) *dirStream {
+func (r *recentDirs) get(n *node) *dirStream {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.all[n]
@@ -279,7 +279,7 @@ func (d *dirStream) read(ctx *caller, off uint64, add func(e dirEntry, after uin
 	defer d.mu.Unlock()
 	var err error
 	switch {
-	case off == 0 || d.list == nil && d.at == 0 && !d.goOn():
+	case off == 0 || d.list == nil && d.at == 0 && !d.continueRecent():
 		err = d.rewind(ctx)
 	case d.list == nil:
 		err = d.resume(ctx)
@@ -318,7 +318,7 @@ func (f *filesystem) dirHandle(fh uint64) *handle {
 }
 
 // line returns what getdents(2) shows of an entry.
-func (f *filesystem) line(h *handle, e dirEntry, after uint64) fuse.DirEntry {
+func (f *filesystem) fuseDirEntry(h *handle, e dirEntry, after uint64) fuse.DirEntry {
 	line := fuse.DirEntry{Name: e.name, Mode: e.mode, Off: after}
 	switch {
 	case after == 1:
@@ -340,9 +340,9 @@ func (f *filesystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
 	err := h.dir.read(ctx, in.Offset, func(e dirEntry, after uint64) bool {
-		return out.AddDirEntry(f.line(h, e, after))
+		return out.AddDirEntry(f.fuseDirEntry(h, e, after))
 	})
-	return f.fail("readdir", f.keptEntries(h.n, err))
+	return f.toStatus("readdir", f.checkEntriesRetained(h.n, err))
 }
 
 // ReadDirPlus is readdir(3) that looks the entries up at once. Where the kernel keeps no live entries that would be for nothing;
@@ -355,7 +355,7 @@ func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *f
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
 	err := h.dir.read(ctx, in.Offset, func(e dirEntry, after uint64) bool {
-		entry := out.AddDirLookupEntry(f.line(h, e, after))
+		entry := out.AddDirLookupEntry(f.fuseDirEntry(h, e, after))
 		if entry == nil {
 			return false
 		}
@@ -364,16 +364,16 @@ func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *f
 		}
 		return true
 	})
-	return f.fail("readdir", f.keptEntries(h.n, err))
+	return f.toStatus("readdir", f.checkEntriesRetained(h.n, err))
 }
 
 // ReleaseDir is closedir(3).
 func (f *filesystem) ReleaseDir(in *fuse.ReleaseIn) {
 	if h := f.handles.remove(in.Fh); h != nil {
 		h.dir.close()
-		f.moments.closed(h.n)
+		f.pins.closed(h.n)
 		f.nodes.close(h.n)
-		f.reaper.letGo(h.n.ino)
+		f.reaper.onUnused(h.n.ino)
 	}
 }
 
@@ -382,7 +382,7 @@ func (f *filesystem) ReleaseDir(in *fuse.ReleaseIn) {
 func (f *filesystem) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
 	const block = 4096
 	space := f.store.Space()
-	f.limit(h.NodeId, &space)
+	f.capSpace(h.NodeId, &space)
 	*out = fuse.StatfsOut{
 		Bsize: block, Frsize: block, NameLen: namespace.MaxName,
 		Blocks: space.TotalBytes / block, Bfree: space.FreeBytes / block, Bavail: space.FreeBytes / block,
@@ -392,8 +392,8 @@ func (f *filesystem) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.
 }
 
 // at returns the namespace as of a moment that is kept, or says why there is none.
-func (f *filesystem) at(ctx context.Context, t hlc.Timestamp) (index.Reader, error) {
-	r, err := f.pastOf(ctx, ids.Namespace, t)
+func (f *filesystem) namespaceAt(ctx context.Context, t hlc.Timestamp) (index.Reader, error) {
+	r, err := f.asOf(ctx, ids.Namespace, t)
 	if err != nil {
 		return nil, errs.Wrap(kindOf(err), err, "as of %v", t)
 	}

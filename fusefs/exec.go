@@ -42,7 +42,7 @@ func (f *filesystem) beginExec(ctx context.Context, h *handle, fh uint64) {
 func (f *filesystem) endExec(h *handle, fh uint64) {
 	if f.locksExec(h) {
 		op := namespace.Unlock{Ino: h.n.ino | execLockBit, Owner: f.lockOwner(fh), Whole: true, End: namespace.MaxLockEnd}
-		f.afterwards(h.n, func() error {
+		f.retryInBackground(h.n, func() error {
 			_, err := f.submit(f.ctx, ids.Namespace, op.Encode())
 			return err
 		})
@@ -60,7 +60,7 @@ func (f *filesystem) checkNotRunning(ctx context.Context, r index.Reader, n *nod
 		pause := max(waited, closeGrace)
 		time.Sleep(pause)
 		waited += pause
-		if r, err = f.now(ctx, ids.Namespace); err != nil {
+		if r, err = f.latest(ctx, ids.Namespace); err != nil {
 			return err
 		}
 	}

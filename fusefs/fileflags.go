@@ -33,7 +33,7 @@ func (f *filesystem) Ioctl(cancel <-chan struct{}, in *fuse.IoctlIn, arg []byte,
 	case in.Cmd == iocGetFlags && len(reply) >= 4, in.Cmd == iocGetXFlags && len(reply) >= fsxattrSize:
 		n, err := f.node(in.NodeId)
 		if err != nil {
-			return f.fail("ioctl", err)
+			return f.toStatus("ioctl", err)
 		}
 		var a fuse.Attr
 		inode, err := f.attr(ctx, n, &a)
@@ -43,18 +43,18 @@ func (f *filesystem) Ioctl(cancel <-chan struct{}, in *fuse.IoctlIn, arg []byte,
 		}
 		clear(reply)
 		binary.NativeEndian.PutUint32(reply, flags)
-		return f.fail("ioctl", err)
+		return f.toStatus("ioctl", err)
 	case in.Cmd == iocSetFlags && len(arg) >= 4:
-		return f.fail("ioctl", f.setFlags(cancel, in, binary.NativeEndian.Uint32(arg)))
+		return f.toStatus("ioctl", f.setFlags(cancel, in, binary.NativeEndian.Uint32(arg)))
 	case in.Cmd == iocSetXFlags && len(arg) >= fsxattrSize:
 		flags, known := fromXFlags(binary.NativeEndian.Uint32(arg))
 		for _, b := range arg[4:fsxattrSize] { // sizes of extents, projects
 			known = known && b == 0
 		}
 		if !known {
-			return f.fail("ioctl", errs.NotSupported)
+			return f.toStatus("ioctl", errs.NotSupported)
 		}
-		return f.fail("ioctl", f.setFlags(cancel, in, uint32(flags)))
+		return f.toStatus("ioctl", f.setFlags(cancel, in, uint32(flags)))
 	}
 	return fuse.Status(syscall.ENOTTY)
 }
@@ -94,7 +94,7 @@ func fromXFlags(x uint32) (flags namespace.FileFlags, known bool) {
 func mayOpen(inode *namespace.Inode, how uint32) error {
 	truncates := how&syscall.O_TRUNC != 0
 	switch {
-	case !writing(how) && !truncates:
+	case !isWritable(how) && !truncates:
 	case inode.Flags&namespace.Immutable != 0:
 		return errs.New(errs.NotPermitted, "the file is immutable")
 	case inode.Flags&namespace.AppendOnly != 0 && (truncates || how&syscall.O_APPEND == 0):
@@ -123,13 +123,13 @@ func (f *filesystem) mayOverwrite(ctx context.Context, h *handle) error {
 	if h.flags&syscall.O_APPEND == 0 {
 		return nil // it was opened before it got the flag
 	}
-	r, err := f.now(ctx, ids.Namespace)
+	r, err := f.latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}
 	inode, err := namespace.Stat(r, h.n.ino)
 	if err != nil {
-		return gone(h.n, err)
+		return staleIfMissing(h.n, err)
 	}
 	if inode.Flags&namespace.AppendOnly != 0 {
 		return errs.New(errs.NotPermitted, "the file can only be appended to")
@@ -144,13 +144,13 @@ func (f *filesystem) mayChange(ctx context.Context, h *handle) error {
 	if h.ruleChanges.Load() == changes {
 		return nil
 	}
-	r, err := f.now(ctx, ids.Namespace)
+	r, err := f.latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}
 	inode, err := namespace.Stat(r, h.n.ino)
 	if err != nil {
-		return gone(h.n, err)
+		return staleIfMissing(h.n, err)
 	}
 	h.n.quota.Store(uint64(inode.Quota))
 	if inode.Flags&namespace.Immutable != 0 {

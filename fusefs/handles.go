@@ -23,21 +23,21 @@ type handle struct {
 	accessed    atomic.Bool   // files: the kernel asks for the attributes before it reads, or was found not to
 	ruleChanges atomic.Uint64 // up to which it was not made immutable, and its quota is known
 
-	mu     sync.Mutex
-	failed errs.Kind // the first write that went wrong since somebody was told (U7)
-	run    runState  // of writes since the last close
-	begun  int64     // used.closed when the run began
-	locked []uint64  // owners of locks that were asked for through the handle
+	mu         sync.Mutex
+	failed     errs.Kind // the first write that went wrong since somebody was told (U7)
+	run        runState  // of writes since the last close
+	runEpoch   int64     // used.closed when the run began
+	lockOwners []uint64  // owners of locks that were asked for through the handle
 
-	synced uint64 // of writes.failures, those that need not be told here; guarded by writes.mu
+	errorsSeen uint64 // of writes.failures, those that need not be told here; guarded by writes.mu
 }
 
 // runState is how far a run of writes through a handle is.
 type runState int
 
 const (
-	runNone  runState = iota // nothing was changed
-	runEmpty                 // the file was only emptied: a shell does that, closes a copy of its descriptor, then writes
+	runNone      runState = iota // nothing was changed
+	runTruncated                 // the file was only emptied: a shell does that, closes a copy of its descriptor, then writes
 	runWrote
 )
 
@@ -51,7 +51,7 @@ func (h *handle) fail(k errs.Kind) {
 }
 
 // troubled says that there is an error to be told.
-func (h *handle) troubled() bool {
+func (h *handle) hasError() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.failed != errs.OK
@@ -67,11 +67,11 @@ func (h *handle) takeError() errs.Kind {
 }
 
 // inRun returns an operation as a part of the run of writes, which has begun with it at the latest. It must not fail once it is submitted.
-func (h *handle) inRun(op []byte) []byte {
+func (h *handle) addToRun(op []byte) []byte {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	op = h.partLocked(op)
-	h.reachLocked(runWrote)
+	op = h.tagForRunLocked(op)
+	h.advanceRunLocked(runWrote)
 	return op
 }
 
@@ -80,22 +80,22 @@ func (h *handle) withdraw(op []byte) {
 	if objects.Begins(op) {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		h.overLocked()
+		h.resetRunLocked()
 	}
 }
 
 // part is inRun for an operation that may fail, and would take the beginning of the run along. So the run has begun only when reach is
 // called; what comes meanwhile says that it begins, too: a version too many is better than one too few.
-func (h *handle) part(op []byte) []byte {
+func (h *handle) tagForRun(op []byte) []byte {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.partLocked(op)
+	return h.tagForRunLocked(op)
 }
 
 // partLocked has a new run begin also where another one of the file has ended since: what that left is a version (U8).
-func (h *handle) partLocked(op []byte) []byte {
-	if h.run != runNone && h.begun != h.n.file().closed.Load() {
-		h.overLocked()
+func (h *handle) tagForRunLocked(op []byte) []byte {
+	if h.run != runNone && h.runEpoch != h.n.file().endedRuns.Load() {
+		h.resetRunLocked()
 	}
 	if h.run == runNone {
 		return objects.Begin(op)
@@ -103,24 +103,24 @@ func (h *handle) partLocked(op []byte) []byte {
 	return op
 }
 
-func (h *handle) overLocked() {
+func (h *handle) resetRunLocked() {
 	if h.run != runNone {
-		h.n.use().runs.Add(-1)
+		h.n.mutableFile().openRuns.Add(-1)
 		h.run = runNone
 	}
 }
 
 // reach notes how far the run of writes got with an operation that has changed the file.
-func (h *handle) reach(to runState) {
+func (h *handle) advanceRun(to runState) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.reachLocked(to)
+	h.advanceRunLocked(to)
 }
 
-func (h *handle) reachLocked(to runState) {
-	if u := h.n.use(); h.run == runNone {
-		u.runs.Add(1)
-		h.begun = u.closed.Load()
+func (h *handle) advanceRunLocked(to runState) {
+	if u := h.n.mutableFile(); h.run == runNone {
+		u.openRuns.Add(1)
+		h.runEpoch = u.endedRuns.Load()
 	}
 	h.run = max(h.run, to)
 }
@@ -133,10 +133,10 @@ func (h *handle) progress() runState {
 }
 
 // goesOn says whether the next write is a part of the run, and does not begin it.
-func (h *handle) goesOn() bool {
+func (h *handle) continuesRun() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.run == runWrote && h.begun == h.n.file().closed.Load()
+	return h.run == runWrote && h.runEpoch == h.n.file().endedRuns.Load()
 }
 
 // endRun ends the run of writes if it got at least this far, and says whether it did.
@@ -147,27 +147,27 @@ func (h *handle) endRun(least runState) bool {
 		return false
 	}
 	if h.run == runWrote { // else it ends when the handle does, which may be after somebody else has begun
-		h.n.use().closed.Add(1)
+		h.n.mutableFile().endedRuns.Add(1)
 	}
-	h.overLocked()
+	h.resetRunLocked()
 	return true
 }
 
 // addLocker notes who asks for a lock through the handle.
-func (h *handle) addLocker(owner uint64) {
+func (h *handle) addLockOwner(owner uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if !slices.Contains(h.locked, owner) {
-		h.locked = append(h.locked, owner)
+	if !slices.Contains(h.lockOwners, owner) {
+		h.lockOwners = append(h.lockOwners, owner)
 	}
 }
 
 // takeLockers returns who asked for locks through the handle, once.
-func (h *handle) takeLockers() []uint64 {
+func (h *handle) takeLockOwners() []uint64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	all := h.locked
-	h.locked = nil
+	all := h.lockOwners
+	h.lockOwners = nil
 	return all
 }
 

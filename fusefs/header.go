@@ -32,7 +32,7 @@ func parseHeader(b []byte) (header, bool) {
 }
 
 // behind says that the kernel may send such a request later than its thread made it, which does not wait for the answer.
-func (h header) behind() bool {
+func (h header) isBackground() bool {
 	return h.opcode == opRead || h.opcode == opWrite || h.opcode == opRelease || h.opcode == opReleasedir
 }
 

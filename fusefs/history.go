@@ -21,50 +21,50 @@ import (
 // virtualIno is the st_ino of the directories that exist only as names.
 func virtualIno(key nodeKey) uint64 {
 	h := fnv.New64a()
-	h.Write([]byte{byte(key.sort)})
+	h.Write([]byte{byte(key.kind)})
 	h.Write([]byte(key.name))
-	return mix(mix(uint64(key.ino))^h.Sum64()) | pastBit
+	return mix(mix(uint64(key.ino))^h.Sum64()) | historicalBit
 }
 
 // virtualAttr fills the attributes of @history and what is below: who may read the directory may read it. Who may write to the root
 // may write to @snapshots.
 func (f *filesystem) virtualAttr(ctx context.Context, n *node, out *fuse.Attr) error {
-	r, err := f.through(ctx, &node{nodeKey: nodeKey{ino: n.ino}})
+	r, err := f.forTraversal(ctx, &node{nodeKey: nodeKey{ino: n.ino}})
 	if err != nil {
 		return err
 	}
 	dir, err := namespace.Stat(r, n.ino)
 	if err != nil {
-		return gone(n, err)
+		return staleIfMissing(n, err)
 	}
-	if n.sort != sortSnapshots {
+	if n.kind != kindSnapshotsDir {
 		dir.Mode &^= 0o222
 	}
 	*out = fuse.Attr{
 		Ino: virtualIno(n.nodeKey), Mode: dir.Mode, Nlink: 2, Owner: fuse.Owner{Uid: dir.UID, Gid: dir.GID},
 		Size: directorySize, Blocks: directorySize / 512, Blksize: blockSize,
 	}
-	if n.sort == sortAnchor {
+	if n.kind == kindAnchor {
 		out.Mode, out.Nlink, out.Size = namespace.Symlink.Mode()|0o777, 1, uint64(len(n.name))
 	}
-	out.Atime, out.Atimensec = split(dir.Atime)
-	out.Mtime, out.Mtimensec = split(dir.Mtime)
-	out.Ctime, out.Ctimensec = split(dir.Ctime)
+	out.Atime, out.Atimensec = splitTime(dir.Atime)
+	out.Mtime, out.Mtimensec = splitTime(dir.Mtime)
+	out.Ctime, out.Ctimensec = splitTime(dir.Ctime)
 	return nil
 }
 
 // historyDirs returns the directories whose entries DIR/@history shows; see lineage.
-func (f *filesystem) historyDirs(v *viewer, kept retention.Kept, dir ids.Ino) ([]tenure, error) {
+func (f *filesystem) historyDirs(v *authorizer, retained retention.Kept, dir ids.Ino) ([]nameBinding, error) {
 	path, err := v.livePath(dir)
 	if err != nil {
 		return nil, err
 	}
-	return f.lineage(kept, path), nil
+	return f.lineage(retained, path), nil
 }
 
 // findVisible fails with errs.NotFound unless o allows one of the tenures at some timestamp.
-func findVisible(o *openings, tenures []tenure) error {
-	for _, t := range tenures {
+func findVisible(o *accessFinder, bindings []nameBinding) error {
+	for _, t := range bindings {
 		if _, err := o.first(t, t.since, t.until); kindOf(err) != errs.AccessDenied {
 			return err
 		}
@@ -73,41 +73,41 @@ func findVisible(o *openings, tenures []tenure) error {
 }
 
 // lookupTrail looks up @history/NAME.
-func (f *filesystem) lookupTrail(v *viewer, dir *node, name string, out *fuse.EntryOut) error {
-	kept := f.store.Kept()
-	dirs, err := f.historyDirs(v, kept, dir.ino)
+func (f *filesystem) lookupVersionDir(v *authorizer, dir *node, name string, out *fuse.EntryOut) error {
+	retained := f.store.Kept()
+	dirs, err := f.historyDirs(v, retained, dir.ino)
 	if err != nil {
 		return err
 	}
-	if err := findVisible(v.openings(v.search), f.tenuresIn(kept, dirs, name)); err != nil {
+	if err := findVisible(v.accessFinder(v.search), f.bindingsIn(retained, dirs, name)); err != nil {
 		return err
 	}
-	return f.pastEntry(v, nodeKey{sort: sortTrail, ino: dir.ino, name: name}, out)
+	return f.historicalEntry(v, nodeKey{kind: kindVersionDir, ino: dir.ino, name: name}, out)
 }
 
 // lookupVersion looks up @history/NAME/TIME: NAME as it was at that time, whether or not that is a
 // listed version.
-func (f *filesystem) lookupVersion(v *viewer, trail *node, name string, out *fuse.EntryOut) error {
-	asked, err := parseVersionName(name)
+func (f *filesystem) lookupVersion(v *authorizer, versionDir *node, name string, out *fuse.EntryOut) error {
+	requested, err := parseVersionName(name)
 	if err != nil {
 		return err
 	}
-	kept := f.store.Kept()
-	if _, err := f.at(v.ctx, kept.First(asked)); err != nil {
-		f.limited.warn("a name of the past leads nowhere", "name", name, "directory", trail.ino, "reason", err)
+	retained := f.store.Kept()
+	if _, err := f.namespaceAt(v.ctx, retained.First(requested)); err != nil {
+		f.throttled.warn("a name of the past leads nowhere", "name", name, "directory", versionDir.ino, "reason", err)
 		return err
 	}
-	dirs, err := f.historyDirs(v, kept, trail.ino)
+	dirs, err := f.historyDirs(v, retained, versionDir.ino)
 	if err != nil {
 		return err
 	}
-	for _, t := range f.tenuresIn(kept, dirs, trail.name) {
-		if t.since > asked || asked >= t.until {
+	for _, t := range f.bindingsIn(retained, dirs, versionDir.name) {
+		if t.since > requested || requested >= t.until {
 			continue
 		}
-		at, err := v.openings(v.search).first(t, asked, t.until)
+		at, err := v.accessFinder(v.search).first(t, requested, t.until)
 		if err == nil {
-			err = f.checkUnchanged(v.ctx, t, asked, at)
+			err = f.checkUnchanged(v.ctx, t, requested, at)
 		}
 		if kindOf(err) == errs.AccessDenied {
 			break
@@ -115,19 +115,19 @@ func (f *filesystem) lookupVersion(v *viewer, trail *node, name string, out *fus
 		if err != nil {
 			return err
 		}
-		return f.pastEntry(v, versionKey(trail, version{asked, t}, at), out)
+		return f.historicalEntry(v, versionKey(versionDir, version{requested, t}, at), out)
 	}
 	return errs.NotFound
 }
 
 // checkUnchanged fails with errs.NotFound unless t has the same contents at two timestamps. A
 // version whose own timestamp has expired, or is closed to the caller, is read at a later one.
-func (f *filesystem) checkUnchanged(ctx context.Context, t tenure, from, to hlc.Timestamp) error {
+func (f *filesystem) checkUnchanged(ctx context.Context, t nameBinding, from, to hlc.Timestamp) error {
 	changed := false
 	switch {
 	case from == to:
 	case t.typ == namespace.Regular:
-		r, err := f.pastOf(ctx, f.store.DataShard(t.ino), to)
+		r, err := f.asOf(ctx, f.store.DataShard(t.ino), to)
 		if err != nil {
 			return err
 		}
@@ -148,13 +148,13 @@ func (f *filesystem) checkUnchanged(ctx context.Context, t tenure, from, to hlc.
 }
 
 // versionKey returns the key of a version that is read at a timestamp.
-func versionKey(trail *node, ver version, at hlc.Timestamp) nodeKey {
-	route := historyName + "/" + trail.name + "/" + formatVersion(ver.at)
-	return pastTree{door: trail.ino, route: route, top: ver.ino}.key(at, ver.dir, trail.name)
+func versionKey(versionDir *node, ver version, at hlc.Timestamp) nodeKey {
+	route := historyName + "/" + versionDir.name + "/" + formatVersion(ver.at)
+	return historicalTree{liveDir: versionDir.ino, route: route, top: ver.ino}.key(at, ver.dir, versionDir.name)
 }
 
 // namesEver yields, in order, the names greater than after that the directories have or had.
-func (f *filesystem) namesEver(dirs []tenure, after string) iter.Seq[string] {
+func (f *filesystem) allNames(dirs []nameBinding, after string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for {
 			var names []string // a page from each source
@@ -186,18 +186,18 @@ func (f *filesystem) namesEver(dirs []tenure, after string) iter.Seq[string] {
 }
 
 // listHistory lists @history: the names that the caller could list at some retained timestamp.
-func (f *filesystem) listHistory(v *viewer, n *node) (lister, error) {
-	kept := f.store.Kept()
-	dirs, err := f.historyDirs(v, kept, n.ino)
+func (f *filesystem) listHistory(v *authorizer, n *node) (lister, error) {
+	retained := f.store.Kept()
+	dirs, err := f.historyDirs(v, retained, n.ino)
 	if err != nil {
 		return nil, err
 	}
-	o := v.openings(v.list)
+	o := v.accessFinder(v.list)
 	var entries []dirEntry
-	for name := range f.namesEver(dirs, "") {
-		switch err := findVisible(o, f.tenuresIn(kept, dirs, name)); kindOf(err) {
+	for name := range f.allNames(dirs, "") {
+		switch err := findVisible(o, f.bindingsIn(retained, dirs, name)); kindOf(err) {
 		case errs.OK:
-			entries = append(entries, dirEntry{name, nodeKey{sort: sortTrail, ino: n.ino, name: name}, namespace.Directory.Mode()})
+			entries = append(entries, dirEntry{name, nodeKey{kind: kindVersionDir, ino: n.ino, name: name}, namespace.Directory.Mode()})
 		case errs.NotFound, errs.Stale:
 		default:
 			return nil, err
@@ -207,23 +207,23 @@ func (f *filesystem) listHistory(v *viewer, n *node) (lister, error) {
 }
 
 // listTrail lists the versions of a name that the caller could reach.
-func (f *filesystem) listTrail(v *viewer, n *node) (lister, error) {
-	kept := f.store.Kept()
-	dirs, err := f.historyDirs(v, kept, n.ino)
+func (f *filesystem) listVersionDir(v *authorizer, n *node) (lister, error) {
+	retained := f.store.Kept()
+	dirs, err := f.historyDirs(v, retained, n.ino)
 	if err != nil {
 		return nil, err
 	}
-	versions, err := f.versions(v.ctx, kept, f.tenuresIn(kept, dirs, n.name))
+	versions, err := f.versions(v.ctx, retained, f.bindingsIn(retained, dirs, n.name))
 	if err != nil {
 		return nil, err
 	}
-	o := v.openings(v.search)
+	o := v.accessFinder(v.search)
 	var entries []dirEntry
 	until := hlc.Latest
 	for _, ver := range slices.Backward(versions) { // newest first, so only one timestamp is waited for
-		at, err := o.first(ver.tenure, ver.at, min(until, ver.until))
-		if err == nil && at != kept.First(ver.at) {
-			err = f.checkUnchanged(v.ctx, ver.tenure, ver.at, at)
+		at, err := o.first(ver.nameBinding, ver.at, min(until, ver.until))
+		if err == nil && at != retained.First(ver.at) {
+			err = f.checkUnchanged(v.ctx, ver.nameBinding, ver.at, at)
 		}
 		switch kindOf(err) {
 		case errs.OK:
@@ -251,11 +251,11 @@ func listSorted(entries []dirEntry) lister {
 // version is a state of a name that @history lists.
 type version struct {
 	at hlc.Timestamp
-	tenure
+	nameBinding
 }
 
 // tenure is an interval [since, until) in which a name in dir meant one inode.
-type tenure struct {
+type nameBinding struct {
 	dir, ino     ids.Ino
 	typ          namespace.Type
 	since, until hlc.Timestamp
@@ -263,22 +263,22 @@ type tenure struct {
 
 // versions returns the versions of a name, oldest first. Only retained timestamps count, so every
 // node lists the same versions however far its garbage collection has come.
-func (f *filesystem) versions(ctx context.Context, kept retention.Kept, tenures []tenure) ([]version, error) {
+func (f *filesystem) versions(ctx context.Context, retained retention.Kept, bindings []nameBinding) ([]version, error) {
 	var all []version
-	for _, t := range tenures {
+	for _, t := range bindings {
 		var found []hlc.Timestamp // newest first
 		switch t.typ {
 		case namespace.Regular:
-			if _, err := f.now(ctx, f.store.DataShard(t.ino)); err != nil {
+			if _, err := f.latest(ctx, f.store.DataShard(t.ino)); err != nil {
 				return nil, err
 			}
-			found = f.fileVersions(t.readable(f.store, kept), t)
+			found = f.fileVersions(t.readable(f.store, retained), t)
 		case namespace.Directory:
-			changes, err := f.changesBelow(ctx, kept, t)
+			changes, err := f.changesBelow(ctx, retained, t)
 			if err != nil {
 				return nil, err
 			}
-			found = changes.versions(t.readable(f.store, kept), t.until)
+			found = changes.versions(t.readable(f.store, retained), t.until)
 		}
 		if len(found) == 0 {
 			found = []hlc.Timestamp{t.since}
@@ -292,14 +292,14 @@ func (f *filesystem) versions(ctx context.Context, kept retention.Kept, tenures 
 }
 
 // tenures returns what a name meant at kept moments, newest first. Each ends just after the last of them.
-func (f *filesystem) tenures(kept retention.Kept, dir ids.Ino, name string) []tenure {
-	var all []tenure
+func (f *filesystem) bindings(retained retention.Kept, dir ids.Ino, name string) []nameBinding {
+	var all []nameBinding
 	until := hlc.Latest
 	f.store.History(ids.Namespace, namespace.DirentKey(dir, name), func(since hlc.Timestamp, value []byte, deleted bool) bool {
-		if !deleted && kept.Any(since, until) {
+		if !deleted && retained.Any(since, until) {
 			ino, typ, err := namespace.DecodeDirent(value)
-			t := tenure{dir: dir, ino: ino, typ: typ, since: since, until: until}
-			if t, ok := t.within(t.readable(f.store, kept), since, until); ok && err == nil {
+			t := nameBinding{dir: dir, ino: ino, typ: typ, since: since, until: until}
+			if t, ok := t.within(t.readable(f.store, retained), since, until); ok && err == nil {
 				all = append(all, t)
 			}
 		}
@@ -312,8 +312,8 @@ func (f *filesystem) tenures(kept retention.Kept, dir ids.Ino, name string) []te
 // fileVersions returns the moments at which runs of writes to a file ended, newest first (U8). The history of its
 // attributes has a record for each write, truncation or setting of times, which says whether a run began with it. From
 // before every moment is kept there is what single ones see, which is a version each.
-func (f *filesystem) fileVersions(kept retention.Kept, t tenure) []hlc.Timestamp {
-	var run runs
+func (f *filesystem) fileVersions(retained retention.Kept, t nameBinding) []hlc.Timestamp {
+	var run runFinder
 	until := t.until
 	f.store.History(f.store.DataShard(t.ino), objects.AttrKey(t.ino), func(since hlc.Timestamp, value []byte, deleted bool) bool {
 		begins, ends := max(since, t.since), until
@@ -321,29 +321,29 @@ func (f *filesystem) fileVersions(kept retention.Kept, t tenure) []hlc.Timestamp
 		switch {
 		case since >= t.until || deleted && since >= t.since:
 			return true
-		case begins <= kept.From && !deleted:
-			if kept.Any(begins, ends) {
-				run.single(begins, value)
+		case begins <= retained.From && !deleted:
+			if retained.Any(begins, ends) {
+				run.addVersion(begins, value)
 			}
 			return since > t.since
 		case since >= t.since:
-			run.older(since, value)
+			run.add(since, value)
 			return true
 		case !deleted: // what the file was before it got this name is the first version
-			run.older(since, value)
+			run.add(since, value)
 			run.newer.value = nil
-			run.end()
+			run.endRun()
 			run.found = append(run.found, t.since)
 		}
 		return false
 	})
-	run.take()
-	run.end()
+	run.consume()
+	run.endRun()
 	return run.found
 }
 
 // runs finds the runs of writes among the records of a file, which it is given newest first.
-type runs struct {
+type runFinder struct {
 	found   []hlc.Timestamp
 	at      hlc.Timestamp // the newest record of the run in hand
 	written bool          // one of its records changed the contents
@@ -355,20 +355,20 @@ type runs struct {
 }
 
 // older gives the next record.
-func (r *runs) older(since hlc.Timestamp, value []byte) {
+func (r *runFinder) add(since hlc.Timestamp, value []byte) {
 	switch {
 	case r.newer.value != nil && bytes.Equal(r.newer.value, value):
-		r.end() // so did programs of before mark the end of a run
-	case !onlyRead(value, r.newer.value):
-		r.take()
+		r.endRun() // so did programs of before mark the end of a run
+	case !onlyAtimeChanged(value, r.newer.value):
+		r.consume()
 	}
 	r.newer.since, r.newer.value = since, append(r.newer.value[:0], value...)
 }
 
 // single gives a record that is a version, unless the one after it has the same contents, which then is no other.
-func (r *runs) single(since hlc.Timestamp, value []byte) {
-	r.older(since, value)
-	r.end()
+func (r *runFinder) addVersion(since hlc.Timestamp, value []byte) {
+	r.add(since, value)
+	r.endRun()
 	if n := len(r.found); r.last != nil && sameContents(value, r.last) {
 		r.found = r.found[:n-1]
 	}
@@ -377,7 +377,7 @@ func (r *runs) single(since hlc.Timestamp, value []byte) {
 }
 
 // onlyRead says whether a record differs from the one before in nothing but when the file was read, and what it counts for.
-func onlyRead(before, after []byte) bool {
+func onlyAtimeChanged(before, after []byte) bool {
 	b, err := objects.DecodeAttr(before)
 	a, err2 := objects.DecodeAttr(after)
 	b.Atime, b.First, b.Quota = a.Atime, a.First, a.Quota
@@ -392,7 +392,7 @@ func sameContents(before, after []byte) bool {
 }
 
 // take makes the record before part of the run in hand.
-func (r *runs) take() {
+func (r *runFinder) consume() {
 	if r.newer.value == nil {
 		return
 	}
@@ -402,13 +402,13 @@ func (r *runs) take() {
 		r.written = true
 	}
 	if a.First {
-		r.end()
+		r.endRun()
 	}
 	r.newer.value = nil
 }
 
 // end ends the run in hand: what comes is older.
-func (r *runs) end() {
+func (r *runFinder) endRun() {
 	if r.written {
 		r.found = append(r.found, r.at)
 	}

@@ -29,16 +29,16 @@ const (
 )
 
 // viewer authorizes the use of history by the caller of one request.
-type viewer struct {
+type authorizer struct {
 	f       *filesystem
 	ctx     *caller
 	creds   *credentials // nil until needed
 	current bool         // the namespace has been waited for
 }
 
-func (f *filesystem) viewer(ctx *caller) *viewer { return &viewer{f: f, ctx: ctx} }
+func (f *filesystem) authorizer(ctx *caller) *authorizer { return &authorizer{f: f, ctx: ctx} }
 
-func (v *viewer) credentials() *credentials {
+func (v *authorizer) credentials() *credentials {
 	if v.creds == nil {
 		c := readCredentials(v.ctx.thread)
 		v.creds = &c
@@ -47,7 +47,7 @@ func (v *viewer) credentials() *credentials {
 }
 
 // admit applies Config.History.
-func (v *viewer) admit() error {
+func (v *authorizer) admit() error {
 	if mode := v.f.cfg.History; mode == HistoryOff || mode == HistoryRoot && !v.credentials().is(0) {
 		return errs.AccessDenied
 	}
@@ -55,9 +55,9 @@ func (v *viewer) admit() error {
 }
 
 // now returns the current namespace or, without a quorum, the newest one that this node has.
-func (v *viewer) now() (index.Reader, error) {
-	if f := v.f; !v.current && (!f.cutOff() || f.store.NowReady(ids.Namespace)) {
-		if _, err := f.through(v.ctx, f.nodes.find(uint64(ids.RootIno))); err != nil {
+func (v *authorizer) latest() (index.Reader, error) {
+	if f := v.f; !v.current && (!f.quorumLost() || f.store.NowReady(ids.Namespace)) {
+		if _, err := f.forTraversal(v.ctx, f.nodes.find(uint64(ids.RootIno))); err != nil {
 			return nil, err
 		}
 	}
@@ -66,8 +66,8 @@ func (v *viewer) now() (index.Reader, error) {
 }
 
 // livePath returns the directories from the root to a live directory.
-func (v *viewer) livePath(dir ids.Ino) ([]pathStep, error) {
-	r, err := v.now()
+func (v *authorizer) livePath(dir ids.Ino) ([]pathStep, error) {
+	r, err := v.latest()
 	if err != nil {
 		return nil, err
 	}
@@ -76,14 +76,14 @@ func (v *viewer) livePath(dir ids.Ino) ([]pathStep, error) {
 
 // check fails with errs.AccessDenied unless the caller may search a directory and, if u is not
 // zero, use one of its entries. A key.dir of 0 is the parent of the root.
-func (v *viewer) check(key searchKey, u inodeUse) error {
+func (v *authorizer) check(key searchKey, u inodeUse) error {
 	if err := v.admit(); err != nil {
 		return err
 	}
-	if _, err := v.now(); err != nil {
+	if _, err := v.latest(); err != nil {
 		return err
 	}
-	then, err := v.f.pastOf(v.ctx, ids.Namespace, key.at)
+	then, err := v.f.asOf(v.ctx, ids.Namespace, key.at)
 	var s searchRules
 	if err == nil && key.dir != 0 {
 		s, err = v.f.rules.search(then, key, 0)
@@ -97,19 +97,19 @@ func (v *viewer) check(key searchKey, u inodeUse) error {
 	return err
 }
 
-func (v *viewer) fails(r rule) bool {
+func (v *authorizer) fails(r rule) bool {
 	c := v.credentials()
 	return !c.may(r.perm, r.want) && !(r.deleted && c.is(r.perm.UID))
 }
 
 // search checks the right to look up names in a directory that the kernel has not checked.
-func (v *viewer) search(dir ids.Ino, at hlc.Timestamp) error {
+func (v *authorizer) search(dir ids.Ino, at hlc.Timestamp) error {
 	return v.check(searchKey{dir: dir, at: at}, inodeUse{})
 }
 
 // list checks the right to read the names in a directory that the kernel has not checked.
-func (v *viewer) list(dir ids.Ino, at hlc.Timestamp) error {
-	then, err := v.f.pastOf(v.ctx, ids.Namespace, at)
+func (v *authorizer) list(dir ids.Ino, at hlc.Timestamp) error {
+	then, err := v.f.asOf(v.ctx, ids.Namespace, at)
 	if err != nil {
 		return err
 	}
@@ -125,11 +125,11 @@ func parentOf(r index.Reader, dir ids.Ino) (parent ids.Ino) {
 }
 
 // authorize checks that the caller may reach a node and has a right on it; want may be 0.
-func (v *viewer) authorize(key nodeKey, want namespace.Right) error {
-	if key.sort == sortLive {
+func (v *authorizer) authorize(key nodeKey, want namespace.Right) error {
+	if key.kind == kindLive {
 		return nil
 	}
-	if key.sort != sortPast {
+	if key.kind != kindHistorical {
 		return v.admit()
 	}
 	t := key.tree.Value()
@@ -143,10 +143,10 @@ func (v *viewer) authorize(key nodeKey, want namespace.Right) error {
 
 // answerAccess completes access(2) for a node that is not live. The kernel decides from the mode,
 // and the mode keeps its write bits so that restored copies have them.
-func (v *viewer) answerAccess(key nodeKey, dir bool) error {
+func (v *authorizer) answerAccess(key nodeKey, dir bool) error {
 	in := readIntent(v.ctx.thread)
 	switch mode := in.accessMode(); {
-	case key.sort == sortSnapshots:
+	case key.kind == kindSnapshotsDir:
 	case mode&unix.W_OK != 0 && !(dir && in.climbs()): // ".." may lead back to the present
 		return errs.ReadOnly
 	case mode&unix.R_OK != 0 && !dir:
@@ -156,21 +156,21 @@ func (v *viewer) answerAccess(key nodeKey, dir bool) error {
 }
 
 // openings finds the timestamps at which a caller could use a directory.
-type openings struct {
+type accessFinder struct {
 	store   Store
 	check   func(dir ids.Ino, at hlc.Timestamp) error // viewer.search or viewer.list
 	changes map[ids.Ino][]hlc.Timestamp               // caches permissionChanges
 }
 
-func (v *viewer) openings(check func(ids.Ino, hlc.Timestamp) error) *openings {
-	return &openings{v.f.store, check, map[ids.Ino][]hlc.Timestamp{}}
+func (v *authorizer) accessFinder(check func(ids.Ino, hlc.Timestamp) error) *accessFinder {
+	return &accessFinder{v.f.store, check, map[ids.Ino][]hlc.Timestamp{}}
 }
 
 // first returns the first retained timestamp in [since, until) at which the check passes. It is
 // later than since when, for example, cp -a filled a private directory and then opened it.
-func (o *openings) first(t tenure, since, until hlc.Timestamp) (hlc.Timestamp, error) {
-	dir, kept := t.dir, t.readable(o.store, o.store.Kept())
-	for at := kept.First(since); at < until; {
+func (o *accessFinder) first(t nameBinding, since, until hlc.Timestamp) (hlc.Timestamp, error) {
+	dir, retained := t.dir, t.readable(o.store, o.store.Kept())
+	for at := retained.First(since); at < until; {
 		// Stale means that an ancestor was thinned, which a later timestamp may not be.
 		if err := o.check(dir, at); kindOf(err) != errs.AccessDenied && kindOf(err) != errs.Stale {
 			return at, err
@@ -179,7 +179,7 @@ func (o *openings) first(t tenure, since, until hlc.Timestamp) (hlc.Timestamp, e
 			o.changes[dir] = append(permissionChanges(o.store, dir), hlc.Latest)
 		}
 		next, _ := slices.BinarySearch(o.changes[dir], at+1)
-		at = kept.First(o.changes[dir][next])
+		at = retained.First(o.changes[dir][next])
 	}
 	return 0, errs.AccessDenied
 }

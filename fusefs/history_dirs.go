@@ -14,7 +14,7 @@ import (
 )
 
 // dirPause separates the versions of a directory: changes in quicker succession count as one.
-const dirPause = hlc.Timestamp(time.Second)
+const dirVersionGap = hlc.Timestamp(time.Second)
 
 // treeChanges holds the timestamps of the retained changes below a directory, each with the number
 // of names that it added. The number is negative for a removal and 0 for a write or a rename.
@@ -22,16 +22,16 @@ type treeChanges map[hlc.Timestamp]int
 
 // changesBelow returns the changes to a directory and to everything below it during t. It takes
 // time proportional to the history of the subtree, and ends early if the caller is killed.
-func (f *filesystem) changesBelow(ctx context.Context, kept retention.Kept, t tenure) (changes treeChanges, err error) {
-	err = patiently(ctx, func(ctx context.Context) error {
+func (f *filesystem) changesBelow(ctx context.Context, retained retention.Kept, t nameBinding) (changes treeChanges, err error) {
+	err = waitKillable(ctx, func(ctx context.Context) error {
 		changes = treeChanges{t.since: 0}
-		return f.collectChanges(ctx, kept, t, changes)
+		return f.collectChanges(ctx, retained, t, changes)
 	})
 	return changes, err
 }
 
-func (f *filesystem) collectChanges(ctx context.Context, kept retention.Kept, t tenure, changes treeChanges) error {
-	readable := t.readable(f.store, kept)
+func (f *filesystem) collectChanges(ctx context.Context, retained retention.Kept, t nameBinding, changes treeChanges) error {
+	readable := t.readable(f.store, retained)
 	// rows adds the rows of a key that a retained timestamp sees, except for updates of the atime.
 	rows := func(sub ids.Subgroup, key []byte, ctime func(value []byte) int64) {
 		until := t.until
@@ -59,14 +59,14 @@ func (f *filesystem) collectChanges(ctx context.Context, kept retention.Kept, t 
 	if t.typ != namespace.Directory {
 		return ctx.Err()
 	}
-	dirs := []tenure{t}
-	for name := range f.namesEver(dirs, "") {
-		for _, child := range f.tenuresIn(kept, dirs, name) {
+	dirs := []nameBinding{t}
+	for name := range f.allNames(dirs, "") {
+		for _, child := range f.bindingsIn(retained, dirs, name) {
 			changes[child.since]++
-			if child.until < t.until && child.until > kept.From {
+			if child.until < t.until && child.until > retained.From {
 				changes[child.until]--
 			}
-			if err := f.collectChanges(ctx, kept, child, changes); err != nil {
+			if err := f.collectChanges(ctx, retained, child, changes); err != nil {
 				return err
 			}
 		}
@@ -78,7 +78,7 @@ func (f *filesystem) collectChanges(ctx context.Context, kept retention.Kept, t 
 // state that lasted for dirPause, or the last state before a burst of removals. Where retention has
 // thinned history, it is each state that a retained timestamp sees. until is when the directory
 // lost its name.
-func (c treeChanges) versions(kept retention.Kept, until hlc.Timestamp) (found []hlc.Timestamp) {
+func (c treeChanges) versions(retained retention.Kept, until hlc.Timestamp) (found []hlc.Timestamp) {
 	times := slices.Sorted(maps.Keys(c))
 	var lastRemoval hlc.Timestamp
 	for i, at := range times {
@@ -91,7 +91,7 @@ func (c treeChanges) versions(kept retention.Kept, until hlc.Timestamp) (found [
 		}
 		// The last state counts too, unless it is what rm -r left over.
 		final := next == until && c[at] >= 0
-		if kept.Any(at, next) && (at <= kept.From || next-at >= dirPause || removes && next-lastRemoval >= dirPause || final) {
+		if retained.Any(at, next) && (at <= retained.From || next-at >= dirVersionGap || removes && next-lastRemoval >= dirVersionGap || final) {
 			found = append(found, at)
 		}
 	}

@@ -79,7 +79,7 @@ func (d *dirNames) path(r index.Reader, dir ids.Ino) ([]pathStep, error) {
 
 // dirThen returns what the live directory at the end of path was in the historical state r: the
 // same inode if it existed, otherwise the directory that had its name (U22).
-func dirThen(r index.Reader, path []pathStep) (ids.Ino, error) {
+func historicalDir(r index.Reader, path []pathStep) (ids.Ino, error) {
 	last := path[len(path)-1]
 	if _, err := namespace.Stat(r, last.ino); err == nil || len(path) == 1 {
 		return last.ino, err
@@ -87,7 +87,7 @@ func dirThen(r index.Reader, path []pathStep) (ids.Ino, error) {
 	if last.born <= index.MomentOf(r) {
 		return 0, errs.New(errs.Stale, "its history was thinned: see dfs retention")
 	}
-	parent, err := dirThen(r, path[:len(path)-1])
+	parent, err := historicalDir(r, path[:len(path)-1])
 	if err != nil {
 		return 0, err
 	}
@@ -98,14 +98,14 @@ func dirThen(r index.Reader, path []pathStep) (ids.Ino, error) {
 }
 
 // lineage is dirThen for all retained timestamps. It returns disjoint intervals, newest first.
-func (f *filesystem) lineage(kept retention.Kept, path []pathStep) []tenure {
+func (f *filesystem) lineage(retained retention.Kept, path []pathStep) []nameBinding {
 	last := path[len(path)-1]
-	all := []tenure{{ino: last.ino, typ: namespace.Directory, since: last.born, until: hlc.Latest}}
+	all := []nameBinding{{ino: last.ino, typ: namespace.Directory, since: last.born, until: hlc.Latest}}
 	if len(path) == 1 {
 		return all
 	}
-	for _, t := range f.tenuresIn(kept, f.lineage(kept, path[:len(path)-1]), last.name) {
-		if t, ok := t.within(kept, 0, last.born); ok && t.typ == namespace.Directory {
+	for _, t := range f.bindingsIn(retained, f.lineage(retained, path[:len(path)-1]), last.name) {
+		if t, ok := t.within(retained, 0, last.born); ok && t.typ == namespace.Directory {
 			all = append(all, t)
 		}
 	}
@@ -113,11 +113,11 @@ func (f *filesystem) lineage(kept retention.Kept, path []pathStep) []tenure {
 }
 
 // tenuresIn returns what a name meant in the directories of a lineage, newest first.
-func (f *filesystem) tenuresIn(kept retention.Kept, dirs []tenure, name string) []tenure {
-	var all []tenure
+func (f *filesystem) bindingsIn(retained retention.Kept, dirs []nameBinding, name string) []nameBinding {
+	var all []nameBinding
 	for _, dir := range dirs {
-		for _, t := range f.tenures(kept, dir.ino, name) {
-			if t, ok := t.within(kept, dir.since, dir.until); ok {
+		for _, t := range f.bindings(retained, dir.ino, name) {
+			if t, ok := t.within(retained, dir.since, dir.until); ok {
 				all = append(all, t)
 			}
 		}
@@ -126,8 +126,8 @@ func (f *filesystem) tenuresIn(kept retention.Kept, dirs []tenure, name string) 
 }
 
 // within clips t to [since, until) and reports whether a retained timestamp is left.
-func (t tenure) within(kept retention.Kept, since, until hlc.Timestamp) (tenure, bool) {
-	last, ok := kept.Resolve(min(t.until, until) - 1)
+func (t nameBinding) within(retained retention.Kept, since, until hlc.Timestamp) (nameBinding, bool) {
+	last, ok := retained.Resolve(min(t.until, until) - 1)
 	t.since, t.until = max(t.since, since), last+1
 	return t, ok && t.since < t.until
 }

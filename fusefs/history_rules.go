@@ -74,7 +74,7 @@ func (t *ruleTable) search(then index.Reader, key searchKey, depth int) (searchR
 	}
 	inode, err := namespace.Stat(then, key.dir)
 	if err != nil || depth > maxHistoryDepth {
-		return s, goneMoment(key.at)
+		return s, errNotRetained(key.at)
 	}
 	var parent searchRules
 	if key.dir != ids.RootIno {
@@ -112,29 +112,29 @@ type inodeUse struct {
 
 // use returns the rules for u, including those of its parent, and the last inode at its path.
 func (t *ruleTable) use(then index.Reader, parent searchRules, u inodeUse) (_ rules, successor ids.Ino, _ error) {
-	was, err := namespace.Stat(then, u.ino)
+	old, err := namespace.Stat(then, u.ino)
 	if err != nil {
 		return nil, 0, errs.Stale
 	}
-	rs, perm := parent.rules, namespace.PermissionOf(then, u.ino, &was)
+	rs, perm := parent.rules, namespace.PermissionOf(then, u.ino, &old)
 	if !u.checked {
 		rs = rs.with(rule{perm: perm, want: u.want})
 	}
-	require := func(is latestInode) {
-		if is.found && is.IsDir() == was.IsDir() && is.perm != perm {
-			rs = rs.with(is.rule(u.want))
+	require := func(cur latestInode) {
+		if cur.found && cur.IsDir() == old.IsDir() && cur.perm != perm {
+			rs = rs.with(cur.rule(u.want))
 		}
 	}
-	is := t.latest(u.ino)
-	require(is)
-	if is.Parent != was.Parent {
-		rs = t.withAncestors(rs, is.Parent)
+	cur := t.latest(u.ino)
+	require(cur)
+	if cur.Parent != old.Parent {
+		rs = t.withAncestors(rs, cur.Parent)
 	}
-	if was.IsDir() {
-		if !is.deleted {
+	if old.IsDir() {
+		if !cur.deleted {
 			return rs, u.ino, nil
 		}
-		u.name = t.names.find(then, was.Parent, u.ino)
+		u.name = t.names.find(then, old.Parent, u.ino)
 	}
 	// Editors and git replace inodes, so the permissions of the replacement count too.
 	successor = u.ino
@@ -150,11 +150,11 @@ func (t *ruleTable) use(then index.Reader, parent searchRules, u inodeUse) (_ ru
 // withAncestors adds the latest search permission of dir and of the directories above it.
 func (t *ruleTable) withAncestors(rs rules, dir ids.Ino) rules {
 	for range maxHistoryDepth {
-		is := t.latest(dir)
-		if !is.found || dir == ids.RootIno { // every set has the root's rules already
+		cur := t.latest(dir)
+		if !cur.found || dir == ids.RootIno { // every set has the root's rules already
 			break
 		}
-		rs, dir = rs.with(is.rule(namespace.MayExecute)), is.Parent
+		rs, dir = rs.with(cur.rule(namespace.MayExecute)), cur.Parent
 	}
 	return rs
 }
@@ -166,7 +166,7 @@ type latestInode struct {
 	found, deleted bool
 }
 
-func (is *latestInode) rule(want namespace.Right) rule { return rule{is.perm, want, is.deleted} }
+func (cur *latestInode) rule(want namespace.Right) rule { return rule{cur.perm, want, cur.deleted} }
 
 func (t *ruleTable) latest(ino ids.Ino) latestInode {
 	r := t.store.Applied(ids.Namespace)

@@ -19,7 +19,7 @@ const maxSymlinks = 40
 // top of its tree, or climbs above the top, would arrive in the present, so it is rewritten to enter
 // history again at the same timestamp. The rewritten link climbs through real ".." entries and so
 // cannot leave a bind mount or chroot.
-func (v *viewer) linkTarget(n *node, then index.Reader, target string) (string, error) {
+func (v *authorizer) linkTarget(n *node, then index.Reader, target string) (string, error) {
 	t := n.tree.Value()
 	isTop, words := n.ino == t.top, strings.Split(target, "/")
 	if strings.HasPrefix(target, "/") || !isTop && !slices.Contains(words, "..") {
@@ -39,9 +39,9 @@ func (v *viewer) linkTarget(n *node, then index.Reader, target string) (string, 
 		return "", err
 	}
 	top := slices.IndexFunc(path, func(s pathStep) bool { return s.ino == t.top })
-	toDoor := len(route) - 1 // how many ".." lead from the link to the live directory
+	toLiveDir := len(route) - 1 // how many ".." lead from the link to the live directory
 	if !isTop {
-		toDoor += len(path) - top
+		toLiveDir += len(path) - top
 	}
 	w := linkWalk{r: then, path: path, rest: words, shortest: len(path)}
 	switch err := w.run(func(dir ids.Ino) error { return v.search(dir, n.at) }); {
@@ -53,32 +53,32 @@ func (v *viewer) linkTarget(n *node, then index.Reader, target string) (string, 
 		return strings.Join(w.rest, "/"), nil
 	}
 	text, err := v.reenter(n, &w)
-	return strings.Repeat("../", toDoor) + text, err
+	return strings.Repeat("../", toLiveDir) + text, err
 }
 
 // reenter returns a path from the live directory above n's tree to the destination of w. It enters
 // history at the nearest live ancestor that contained the destination.
-func (v *viewer) reenter(n *node, w *linkWalk) (string, error) {
+func (v *authorizer) reenter(n *node, w *linkWalk) (string, error) {
 	t := n.tree.Value()
 	spec := t.snapshot
 	if at, _ := namespace.FindSnapshot(v.f.store.Applied(ids.Namespace), spec); at != n.at {
 		spec = unixSpec(n.at)
 	}
 	if !v.f.store.Kept().Has(n.at) { // spec would lead to an earlier timestamp
-		return "", goneMoment(n.at)
+		return "", errNotRetained(n.at)
 	}
-	live, err := v.livePath(t.door)
+	live, err := v.livePath(t.liveDir)
 	if err != nil {
 		return "", err
 	}
 	var words []string
 	for ; len(live) > 0; live = live[:len(live)-1] {
-		dir, _ := dirThen(w.r, live)
+		dir, _ := historicalDir(w.r, live)
 		if i := slices.IndexFunc(w.path, func(s pathStep) bool { return s.ino == dir }); i >= 0 {
 			words = append(words, timePrefix+spec)
 			for _, s := range w.path[i+1:] {
 				if s.name == "" {
-					return "", goneMoment(n.at)
+					return "", errNotRetained(n.at)
 				}
 				words = append(words, s.name)
 			}
@@ -86,7 +86,7 @@ func (v *viewer) reenter(n *node, w *linkWalk) (string, error) {
 		}
 		words = append(words, "..")
 	}
-	return "", goneMoment(n.at)
+	return "", errNotRetained(n.at)
 }
 
 // linkWalk resolves a link's text in one state of the namespace, up to its last "..".

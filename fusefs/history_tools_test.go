@@ -71,7 +71,7 @@ func TestDirectoryVersionIsComplete(t *testing.T) {
 }
 
 func TestDirectoryVersionTimes(t *testing.T) {
-	const s = dirPause
+	const s = dirVersionGap
 	type times = []hlc.Timestamp
 	for name, c := range map[string]struct {
 		changes treeChanges

@@ -14,7 +14,7 @@ func stack() string { return string(debug.Stack()) }
 
 // inline says whether the answer to a request needs no waiting: neither for the order of operations nor for
 // writes that are not delivered yet. A reader thread answers such a request itself (U6).
-func (f *filesystem) inline(h header, request []byte) bool {
+func (f *filesystem) canServeInline(h header, request []byte) bool {
 	contents := true // of the file are looked at
 	switch h.opcode {
 	case opForget, opBatchForget, opInterrupt, opInit, opPoll, opDestroy:
@@ -37,28 +37,28 @@ func (f *filesystem) inline(h header, request []byte) bool {
 			return false
 		}
 	case opRelease, opFlush:
-		if !f.untouched(request) {
+		if !f.isCleanHandle(request) {
 			return false
 		}
 	default:
 		return false
 	}
-	if contents && h.opcode != opRead && f.forget.appends.Load() > 0 {
+	if contents && h.opcode != opRead && f.pages.appends.Load() > 0 {
 		return false // who asks for attributes may have to wait
 	}
 	n := f.nodes.find(h.node)
-	if n == nil || !n.live() || contents && !n.file().writes.quiet() || !f.settled(h, request, n.ino, contents) {
+	if n == nil || !n.live() || contents && !n.file().writes.idle() || !f.stateReady(h, request, n.ino, contents) {
 		return false
 	}
 	if h.opcode == opGetattr || h.opcode == opStatx {
 		// Asked last: what NowReady vouches for is noted. The kernel may have to be told to forget pages first.
-		return !f.forget.behind(n)
+		return !f.pages.isStale(n)
 	}
 	return true
 }
 
 // settled says that the answer to a request depends on nothing that is under way.
-func (f *filesystem) settled(h header, request []byte, ino ids.Ino, contents bool) bool {
+func (f *filesystem) stateReady(h header, request []byte, ino ids.Ino, contents bool) bool {
 	if f.store.NowReady() {
 		return true
 	}
@@ -78,10 +78,10 @@ func (f *filesystem) settled(h header, request []byte, ino ids.Ino, contents boo
 
 // untouched says that nothing was written through the handle of a FLUSH or RELEASE since its last close mark, and that
 // nobody has locks of the file.
-func (f *filesystem) untouched(request []byte) bool {
+func (f *filesystem) isCleanHandle(request []byte) bool {
 	if len(request) < inHeaderSize+8 {
 		return false
 	}
 	h := f.handles.get(binary.NativeEndian.Uint64(request[inHeaderSize:]))
-	return h != nil && h.progress() == runNone && h.n.file().lockers.count.Load() == 0
+	return h != nil && h.progress() == runNone && h.n.file().lockOwners.count.Load() == 0
 }

@@ -423,7 +423,7 @@ func put(fd int) error {
 // U6: who reads requests is relieved when the majority is lost just after it was found that a request needs none, and all readers are.
 func TestReaderIsRelieved(t *testing.T) {
 	m := mount(t)
-	waits := make([]*exec.Cmd, len(m.loop.places))
+	waits := make([]*exec.Cmd, len(m.loop.slots))
 	for i := range waits {
 		path := filepath.Join(m.dir, fmt.Sprint("f", i))
 		write(t, path, "")
@@ -439,7 +439,7 @@ func TestReaderIsRelieved(t *testing.T) {
 	eventually(t, "all of them are answered apart", func() bool {
 		m.loop.mu.Lock()
 		defer m.loop.mu.Unlock()
-		return len(m.loop.apart) == len(waits)
+		return len(m.loop.detachedReqs) == len(waits)
 	})
 	must(t, exec.Command("timeout", "5", "stat", "-f", m.dir).Run())
 	for _, w := range waits {
@@ -465,8 +465,8 @@ func TestSlowDiskHoldsUpNobody(t *testing.T) {
 			reads.Add(1)
 			m.loop.mu.Lock()
 			defer m.loop.mu.Unlock()
-			if len(m.loop.apart) != apart || m.loop.reading == 0 {
-				t.Errorf("during a read %d requests are answered apart, want %d, and there are %d readers", len(m.loop.apart), apart, m.loop.reading)
+			if len(m.loop.detachedReqs) != apart || m.loop.reading == 0 {
+				t.Errorf("during a read %d requests are answered apart, want %d, and there are %d readers", len(m.loop.detachedReqs), apart, m.loop.reading)
 			}
 		}
 		m.store.disk.Store(&look)
@@ -476,7 +476,7 @@ func TestSlowDiskHoldsUpNobody(t *testing.T) {
 		}
 	}
 	read(0)
-	m.loop.slow.took(slowMost)
+	m.loop.slow.observe(maxExcess)
 	read(1)
 }
 

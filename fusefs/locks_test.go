@@ -66,11 +66,11 @@ func TestLocksOfOtherNodes(t *testing.T) {
 	wait := func(signal bool) error {
 		cancel, done := make(chan struct{}), make(chan error)
 		h := w.f.handles.get(fh)
-		want := wanted{h: h, ino: ids.Ino(node), lock: namespace.Lock{Owner: w.f.lockOwner(5), End: namespace.MaxLockEnd}}
+		want := lockRequest{h: h, ino: ids.Ino(node), lock: namespace.Lock{Owner: w.f.lockOwner(5), End: namespace.MaxLockEnd}}
 		w.f.locks.waiting.Add(1)
 		defer w.f.locks.waiting.Add(-1)
-		h.n.use().lockers.add(t.Context(), 5, h)
-		h.addLocker(5)
+		h.n.mutableFile().lockOwners.add(t.Context(), 5, h)
+		h.addLockOwner(5)
 		go func() { done <- w.f.waitLock(context.Background(), cancel, &want, true) }()
 		eventually(t, "it waits", func() bool {
 			r, _ := w.store.Now(context.Background(), ids.Namespace)
@@ -80,7 +80,7 @@ func TestLocksOfOtherNodes(t *testing.T) {
 			close(cancel)
 		} else {
 			w.store.as(fakeOther, ids.Namespace, namespace.ReleaseNode{Node: fakeOther, Incarnation: 3}.Encode())
-			w.f.locks.applied(namespace.ReleaseNode{}.Encode()) // there is no mount that the store would tell
+			w.f.locks.onApply(namespace.ReleaseNode{}.Encode()) // there is no mount that the store would tell
 		}
 		return <-done
 	}
@@ -196,7 +196,7 @@ func TestLocksEndAfterAll(t *testing.T) {
 	kill()
 	for name, end := range map[string]func(){
 		"killed": func() {
-			if err := w.f.closeLocks(killed, h, 5); err == nil {
+			if err := w.f.onFlush(killed, h, 5); err == nil {
 				t.Error("U10: who is killed waits")
 			}
 		},
@@ -209,7 +209,7 @@ func TestLocksEndAfterAll(t *testing.T) {
 		},
 		"RELEASE without a majority": func() {
 			w.store.down.Store(true)
-			w.f.releaseLocks(h)
+			w.f.onRelease(h)
 		},
 	} {
 		if status, _ := w.call(opSetlk, node, lockIn(fh, 5, syscall.F_WRLCK, 0)); status != 0 {
@@ -220,8 +220,8 @@ func TestLocksEndAfterAll(t *testing.T) {
 		eventually(t, name+": the lock is free", func() bool { return len(w.held(node)) == 0 })
 	}
 	w.store.down.Store(true)
-	h.n.use().lockers.add(t.Context(), 5, h)
-	if err := w.f.closeLocks(t.Context(), h, 5); err == nil {
+	h.n.mutableFile().lockOwners.add(t.Context(), 5, h)
+	if err := w.f.onFlush(t.Context(), h, 5); err == nil {
 		t.Error("U10: no majority, and the locks are free")
 	}
 	w.store.down.Store(false)
@@ -243,8 +243,8 @@ func TestKilledWaiterGetsNoLock(t *testing.T) {
 	w, node, fh, theirs := locked(t)
 	h := w.f.handles.get(fh)
 	killed, kill := context.WithCancel(t.Context())
-	want := wanted{h: h, ino: ids.Ino(node), lock: namespace.Lock{Owner: w.f.lockOwner(5), Exclusive: true, End: namespace.MaxLockEnd}}
-	want.noted(t.Context())
+	want := lockRequest{h: h, ino: ids.Ino(node), lock: namespace.Lock{Owner: w.f.lockOwner(5), Exclusive: true, End: namespace.MaxLockEnd}}
+	want.registerOwner(t.Context())
 	done := make(chan error)
 	go func() { done <- w.f.waitLock(killed, killed.Done(), &want, true) }()
 	waits := func() bool {
@@ -271,12 +271,12 @@ func TestLocksBeginAfterAll(t *testing.T) {
 	go f.locks.run(t.Context())
 	eventually(t, "it is refused", func() bool { return w.store.refused.Load() > 0 })
 	w.store.down.Store(false)
-	<-f.locks.begun
+	<-f.locks.ready
 }
 
 // What an agent of the tests of clusters cannot show: what the kernel says of a thread that waits in fcntl.
 func TestAsksForOpenFile(t *testing.T) {
-	if asksForOpenFile(0) || asksForOpenFile(1<<31) {
+	if waitsForOFDLock(0) || waitsForOFDLock(1<<31) {
 		t.Error("a thread that is not there asks for a lock")
 	}
 }

@@ -14,11 +14,11 @@ import (
 )
 
 // pastValid is how long the kernel may keep what it was told about the past (U4): it cannot change.
-const pastValid = 24 * time.Hour
+const historicalTTL = 24 * time.Hour
 
 // Lookup finds what a name means.
 func (f *filesystem) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
-	return f.fail("lookup", f.lookup(cancel, h, name, out))
+	return f.toStatus("lookup", f.lookup(cancel, h, name, out))
 }
 
 func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) error {
@@ -37,18 +37,18 @@ func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 	if err != nil {
 		return err
 	}
-	switch parent.sort {
-	case sortPast:
-		return f.lookupPast(f.viewer(ctx), parent, name, out)
-	case sortHistory:
-		return f.lookupTrail(f.viewer(ctx), parent, name, out)
-	case sortTrail:
-		return f.lookupVersion(f.viewer(ctx), parent, name, out)
-	case sortSnapshots:
-		return f.lookupSnapshot(f.viewer(ctx), parent, name, out)
+	switch parent.kind {
+	case kindHistorical:
+		return f.lookupHistorical(f.authorizer(ctx), parent, name, out)
+	case kindHistoryDir:
+		return f.lookupVersionDir(f.authorizer(ctx), parent, name, out)
+	case kindVersionDir:
+		return f.lookupVersion(f.authorizer(ctx), parent, name, out)
+	case kindSnapshotsDir:
+		return f.lookupSnapshot(f.authorizer(ctx), parent, name, out)
 	}
-	if reserved(name) {
-		if done, err := f.lookupDoor(ctx, parent, name, out); done {
+	if isReserved(name) {
+		if done, err := f.lookupTimeTravel(ctx, parent, name, out); done {
 			return err
 		}
 	}
@@ -56,7 +56,7 @@ func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 	if errs.KindOf(err) != errs.NotFound {
 		return err
 	}
-	if done, err := f.lookupDoor(ctx, parent, name, out); done {
+	if done, err := f.lookupTimeTravel(ctx, parent, name, out); done {
 		return err
 	}
 	if f.cfg.Cache > 0 {
@@ -67,8 +67,8 @@ func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 }
 
 // named returns the inode that a name in a live directory leads to.
-func (f *filesystem) named(ctx context.Context, parent *node, name string) (ino ids.Ino, inode namespace.Inode, err error) {
-	r, err := f.now(ctx, ids.Namespace)
+func (f *filesystem) resolveName(ctx context.Context, parent *node, name string) (ino ids.Ino, inode namespace.Inode, err error) {
+	r, err := f.latest(ctx, ids.Namespace)
 	if err != nil {
 		return 0, inode, err
 	}
@@ -81,27 +81,27 @@ func (f *filesystem) named(ctx context.Context, parent *node, name string) (ino 
 
 // liveEntry fills the reply for a name in a live directory that a thread looks up, and counts the kernel's reference.
 func (f *filesystem) liveEntry(ctx context.Context, parent *node, name string, thread uint32, out *fuse.EntryOut) error {
-	before := f.grants.ask()
-	ino, inode, err := f.named(ctx, parent, name)
+	before := f.attrLeases.epoch()
+	ino, inode, err := f.resolveName(ctx, parent, name)
 	if err != nil {
 		return err
 	}
-	where := spot{uint64(parent.id), name}
+	where := dentry{uint64(parent.id), name}
 	if inode.IsDir() {
-		f.follower.found(ino, where, thread)
+		f.follower.onLookup(ino, where, thread)
 	}
 	if err := f.entryOf(ctx, ino, &inode, where, out); err != nil {
 		return err
 	}
 	if f.cfg.Cache > 0 {
-		out.SetAttrTimeout(f.keep(f.nodes.find(out.NodeId), &inode, &out.Attr, before))
+		out.SetAttrTimeout(f.cacheTTL(f.nodes.find(out.NodeId), &inode, &out.Attr, before))
 		return nil
 	}
-	if n := f.nodes.hadBefore(out.NodeId); n != nil {
-		at := entry{parent.ino, name}
-		attrs := f.grant(n, &inode, at, before)
+	if n := f.nodes.previouslyKnown(out.NodeId); n != nil {
+		at := entryKey{parent.ino, name}
+		attrs := f.leaseAttrs(n, &inode, at, before)
 		if inode.IsDir() && attrs > 0 {
-			if valid := f.grants.lease(n, at, thread, before); valid > 0 {
+			if valid := f.attrLeases.grantDentry(n, at, thread, before); valid > 0 {
 				out.SetEntryTimeout(valid) // without attributes: when it asks for them, it has taken the answer
 				return nil
 			}
@@ -112,63 +112,63 @@ func (f *filesystem) liveEntry(ctx context.Context, parent *node, name string, t
 }
 
 // grant returns for how long the kernel may keep the attributes of what it has just looked up.
-func (f *filesystem) grant(n *node, inode *namespace.Inode, at entry, before asked) time.Duration {
+func (f *filesystem) leaseAttrs(n *node, inode *namespace.Inode, at entryKey, before ackEpoch) time.Duration {
 	switch {
 	case inode.IsDir():
-		return f.grants.give(n, at, before)
+		return f.attrLeases.grantDir(n, at, before)
 	case inode.Nlink != 1:
 		return 0
 	}
-	valid := f.grants.giveFile(n, at, before)
+	valid := f.attrLeases.grantFile(n, at, before)
 	if valid != 0 && f.nodes.isOpen(n) { // asked last: who opens it takes grants back after saying so
-		f.grants.opened(n.ino)
+		f.attrLeases.revokeOnOpen(n.ino)
 		return 0
 	}
 	return valid
 }
 
 // grantOpen returns for how long the kernel may let programs read the pages of an open file without asking.
-func (f *filesystem) grantOpen(n *node, inode *namespace.Inode, attr *fuse.Attr, before asked) time.Duration {
-	if inode.Type() != namespace.Regular || inode.Nlink == 0 || f.accesses.dueOf(inode, attr) {
+func (f *filesystem) leaseOpenFileAttrs(n *node, inode *namespace.Inode, attr *fuse.Attr, before ackEpoch) time.Duration {
+	if inode.Type() != namespace.Regular || inode.Nlink == 0 || f.atimes.fileNeedsUpdate(inode, attr) {
 		return 0
 	}
 	// Looked at after the attributes were read: a change that they show is noted until the kernel has forgotten the pages.
-	if _, noted := f.forget.noted(n.ino); noted {
+	if _, marked := f.pages.findMark(n.ino); marked {
 		return 0
 	}
-	return f.grants.giveFile(n, entry{}, before)
+	return f.attrLeases.grantFile(n, entryKey{}, before)
 }
 
 // entryOf fills the reply for a live inode whose record is at hand, and counts the kernel's reference.
-func (f *filesystem) entryOf(ctx context.Context, ino ids.Ino, inode *namespace.Inode, at spot, out *fuse.EntryOut) error {
-	return f.referred(ctx, f.nodes.refLive(ino, inode.IsDir(), at), inode, out)
+func (f *filesystem) entryOf(ctx context.Context, ino ids.Ino, inode *namespace.Inode, at dentry, out *fuse.EntryOut) error {
+	return f.fillEntry(ctx, f.nodes.refLive(ino, inode.IsDir(), at), inode, out)
 }
 
 // made fills the reply for what an operation has just made, and counts the kernel's reference. It waits for nothing.
-func (f *filesystem) made(res Result, at spot, out *fuse.EntryOut) error {
+func (f *filesystem) createdEntry(res Result, at dentry, out *fuse.EntryOut) error {
 	made, err := namespace.DecodeCreateResult(res.Body)
 	if err != nil {
 		return err
 	}
 	n := f.nodes.refLive(made.Ino, made.Inode.IsDir(), at)
-	f.show(n, &made.Inode, objects.Attr{}, &out.Attr) // what others have written meanwhile the kernel asks for before it reads
-	n.asked.shorter(0)
-	f.identify(n, &made.Inode, out)
+	f.mergeAttr(n, &made.Inode, objects.Attr{}, &out.Attr) // what others have written meanwhile the kernel asks for before it reads
+	n.kernel.lowerSize(0)
+	f.finishEntry(n, &made.Inode, out)
 	return nil
 }
 
 // referred fills the reply for a live node to which the kernel got a reference.
-func (f *filesystem) referred(ctx context.Context, n *node, inode *namespace.Inode, out *fuse.EntryOut) error {
+func (f *filesystem) fillEntry(ctx context.Context, n *node, inode *namespace.Inode, out *fuse.EntryOut) error {
 	if err := f.fillAttr(ctx, n, inode, &out.Attr, false); err != nil {
 		f.nodes.forget(uint64(n.id), 1)
 		return err
 	}
-	f.identify(n, inode, out)
+	f.finishEntry(n, inode, out)
 	return nil
 }
 
 // identify fills the rest of the reply for a live node.
-func (f *filesystem) identify(n *node, inode *namespace.Inode, out *fuse.EntryOut) {
+func (f *filesystem) finishEntry(n *node, inode *namespace.Inode, out *fuse.EntryOut) {
 	n.quota.Store(uint64(inode.Quota))
 	out.NodeId = uint64(n.id)
 	out.SetEntryTimeout(f.cfg.Cache)
@@ -177,7 +177,7 @@ func (f *filesystem) identify(n *node, inode *namespace.Inode, out *fuse.EntryOu
 // Forget takes back references of the kernel.
 func (f *filesystem) Forget(id, count uint64) {
 	if ino, gone := f.nodes.forget(id, count); gone {
-		f.reaper.letGo(ino)
+		f.reaper.onUnused(ino)
 	}
 }
 
@@ -185,30 +185,30 @@ func (f *filesystem) Forget(id, count uint64) {
 func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
 	n, err := f.node(in.NodeId)
 	if err != nil {
-		return f.fail("getattr", err)
+		return f.toStatus("getattr", err)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	before := f.grants.ask()
+	before := f.attrLeases.epoch()
 	inode, err := f.attr(ctx, n, &out.Attr)
 	if err != nil {
-		return f.fail("getattr", err)
+		return f.toStatus("getattr", err)
 	}
 	if !n.live() {
 		valid, err := f.authorizeStat(ctx, n, &out.Attr)
 		out.SetTimeout(valid)
-		return f.fail("getattr", err)
+		return f.toStatus("getattr", err)
 	}
 	switch {
 	case f.cfg.Cache > 0:
-		out.SetTimeout(f.keep(n, &inode, &out.Attr, before))
+		out.SetTimeout(f.cacheTTL(n, &inode, &out.Attr, before))
 	case out.IsDir() && out.Nlink > 0:
-		out.SetTimeout(f.grants.give(n, entry{}, before))
+		out.SetTimeout(f.attrLeases.grantDir(n, entryKey{}, before))
 	case in.Flags()&fuse.FUSE_GETATTR_FH != 0:
-		out.SetTimeout(f.grantOpen(n, &inode, &out.Attr, before))
+		out.SetTimeout(f.leaseOpenFileAttrs(n, &inode, &out.Attr, before))
 	}
 	if in.Flags()&fuse.FUSE_GETATTR_FH != 0 { // the kernel is about to read, or a program seeks to the end
-		if h := f.handles.get(in.Fh()); h != nil && f.accesses.readFile(h, &inode, &out.Attr) {
+		if h := f.handles.get(in.Fh()); h != nil && f.atimes.recordFileRead(h, &inode, &out.Attr) {
 			out.SetTimeout(0)
 		}
 	}
@@ -220,20 +220,20 @@ func (f *filesystem) attr(ctx context.Context, n *node, out *fuse.Attr) (inode n
 	if n.virtual() {
 		return inode, f.virtualAttr(ctx, n, out)
 	}
-	r, err := f.through(ctx, n)
+	r, err := f.forTraversal(ctx, n)
 	if err != nil {
 		return inode, err
 	}
 	inode, err = namespace.Stat(r, n.ino)
 	if err != nil {
-		return inode, f.kept(n, gone(n, err))
+		return inode, f.checkRetained(n, staleIfMissing(n, err))
 	}
 	f.applySnapshotAttr(n, &inode)
-	return inode, f.kept(n, f.fillAttr(ctx, n, &inode, out, true))
+	return inode, f.checkRetained(n, f.fillAttr(ctx, n, &inode, out, true))
 }
 
 // gone turns the absence of an inode that the kernel has in hand into ESTALE.
-func gone(n *node, err error) error {
+func staleIfMissing(n *node, err error) error {
 	if errs.KindOf(err) == errs.NotFound {
 		return errs.New(errs.Stale, "inode %d does not exist any more", n.ino)
 	}
@@ -256,7 +256,7 @@ func (f *filesystem) fillAttr(ctx context.Context, n *node, inode *namespace.Ino
 		return err
 	}
 	if n.live() {
-		f.forget.told(ctx, n, out, reads)
+		f.pages.beforeAttrReply(ctx, n, out, reads)
 	}
 	return nil
 }
@@ -270,19 +270,19 @@ func (f *filesystem) attrOf(ctx context.Context, n *node, inode *namespace.Inode
 			return err
 		}
 	}
-	f.show(n, inode, a, out)
+	f.mergeAttr(n, inode, a, out)
 	return nil
 }
 
 // show puts attributes together from both parts.
-func (f *filesystem) show(n *node, inode *namespace.Inode, a objects.Attr, out *fuse.Attr) {
+func (f *filesystem) mergeAttr(n *node, inode *namespace.Inode, a objects.Attr, out *fuse.Attr) {
 	at, mt, ct := inode.Atime, inode.Mtime, inode.Ctime
 	*out = fuse.Attr{
 		Ino: uint64(n.ino), Mode: inode.Mode, Nlink: inode.Nlink, Owner: fuse.Owner{Uid: inode.UID, Gid: inode.GID},
 		Rdev: inode.Rdev, Blksize: blockSize,
 	}
-	if n.sort == sortPast {
-		out.Ino = f.pastInoOf(n.nodeKey)
+	if n.kind == kindHistorical {
+		out.Ino = f.historicalInoOf(n.nodeKey)
 	}
 	switch inode.Type() {
 	case namespace.Regular:
@@ -294,15 +294,15 @@ func (f *filesystem) show(n *node, inode *namespace.Inode, a objects.Attr, out *
 		out.Size, out.Blocks = directorySize, directorySize/512
 	}
 	if n.live() {
-		at = f.accesses.shown(n.ino, at, ct)
+		at = f.atimes.localAtime(n.ino, at, ct)
 	}
-	out.Atime, out.Atimensec = split(at)
-	out.Mtime, out.Mtimensec = split(mt)
-	out.Ctime, out.Ctimensec = split(ct)
+	out.Atime, out.Atimensec = splitTime(at)
+	out.Mtime, out.Mtimensec = splitTime(mt)
+	out.Ctime, out.Ctimensec = splitTime(ct)
 }
 
 // split turns nanoseconds since the epoch, which may be negative, into seconds and nanoseconds.
-func split(t int64) (sec uint64, nsec uint32) {
+func splitTime(t int64) (sec uint64, nsec uint32) {
 	s, ns := t/1e9, t%1e9
 	if ns < 0 {
 		s, ns = s-1, ns+1e9
@@ -311,9 +311,9 @@ func split(t int64) (sec uint64, nsec uint32) {
 }
 
 // join is the inverse of split. Times that int64 cannot hold are clamped to those that it can.
-func join(sec uint64, nsec uint32) int64 {
-	const most = math.MaxInt64/int64(1e9) - 1
-	return max(-most, min(int64(sec), most))*1e9 + int64(min(nsec, 1e9-1))
+func joinTime(sec uint64, nsec uint32) int64 {
+	const maxSec = math.MaxInt64/int64(1e9) - 1
+	return max(-maxSec, min(int64(sec), maxSec))*1e9 + int64(min(nsec, 1e9-1))
 }
 
 // Access is never asked: the kernel checks permissions itself (default_permissions), and ENOSYS makes it stop
@@ -324,28 +324,28 @@ func (f *filesystem) Access(<-chan struct{}, *fuse.AccessIn) fuse.Status { retur
 func (f *filesystem) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte, fuse.Status) {
 	n, err := f.node(h.NodeId)
 	if err != nil {
-		return nil, f.fail("readlink", err)
+		return nil, f.toStatus("readlink", err)
 	}
-	if n.sort == sortAnchor {
+	if n.kind == kindAnchor {
 		return []byte(n.name), fuse.OK
 	}
 	ctx := f.caller(cancel, h)
 	defer ctx.end()
-	r, err := f.names(ctx, n)
+	r, err := f.namespace(ctx, n)
 	if err != nil {
-		return nil, f.fail("readlink", err)
+		return nil, f.toStatus("readlink", err)
 	}
 	inode, err := namespace.Stat(r, n.ino)
-	if err := f.kept(n, gone(n, err)); err != nil {
-		return nil, f.fail("readlink", err)
+	if err := f.checkRetained(n, staleIfMissing(n, err)); err != nil {
+		return nil, f.toStatus("readlink", err)
 	}
 	if inode.Type() != namespace.Symlink {
 		return nil, fuse.EINVAL
 	}
-	if n.sort == sortPast {
-		target, err := f.viewer(ctx).linkTarget(n, r, inode.Target)
-		return []byte(target), f.fail("readlink", err)
+	if n.kind == kindHistorical {
+		target, err := f.authorizer(ctx).linkTarget(n, r, inode.Target)
+		return []byte(target), f.toStatus("readlink", err)
 	}
-	f.accesses.readInode(n, 0, &inode)
+	f.atimes.recordInodeRead(n, 0, &inode)
 	return []byte(inode.Target), fuse.OK
 }

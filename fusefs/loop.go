@@ -25,92 +25,92 @@ import (
 // On few processors there is one reader. With two, of which each request wakes the one that has waited for longer, opening, reading
 // and closing a file took up to a third longer.
 type loop struct {
-	fd       int
-	protocol *fuse.ProtocolServer
-	inline   func(h header, request []byte) bool // says that a request can be answered without waiting
-	writeNow func(request []byte) bool           // serves a WRITE if that needs no waiting, and says whether it did
-	asked    func(h header)                      // told of each request before it is served
-	came     func(request []byte)                // told of each WRITE once it is read
+	fd              int
+	protocol        *fuse.ProtocolServer
+	canServeInline  func(h header, request []byte) bool // says that a request can be answered without waiting
+	tryWrite        func(request []byte) bool           // serves a WRITE if that needs no waiting, and says whether it did
+	onRequest       func(h header)                      // told of each request before it is served
+	onWriteReceived func(request []byte)                // told of each WRITE once it is read
 	// begin serves a request that is answered later, by answer. If it returns false, it has done nothing.
-	begin  func(h header, request []byte, answer answerer) bool
-	gaveUp func() // told of callers who were killed while they waited for such an answer
-	log    func(msg string, args ...any)
-	agreed func(greeting) // told of INIT and its answer, before anything else is served
+	begin    func(h header, request []byte, answer replyFunc) bool
+	onKilled func() // told of callers who were killed while they waited for such an answer
+	log      func(msg string, args ...any)
+	onInit   func(initHandshake) // told of INIT and its answer, before anything else is served
 
 	large sync.Pool // *[]byte of maxIO+headRoom
 	small sync.Pool // *[]byte of quickReply
 
-	mu       sync.Mutex
-	places   []*place // all
-	vacant   []*place
-	reading  int                 // places that are taken
-	idle     int                 // goroutines that wait for a place
-	apart    map[uint64]struct{} // requests that are being answered apart, by the kernel's number
-	ended    bool
-	err      error // why the connection ended, nil if by unmounting
-	greeted  bool
-	ready    chan struct{} // closed when INIT was answered, or the connection ended before
-	gone     chan struct{} // closed when the connection has ended
-	offer    chan *place   // to those who are idle; nil: there will be none
-	serving  sync.WaitGroup
-	threads  func() // gives back what start took
-	inlined  atomic.Uint64
-	detached atomic.Uint64
-	promised promises
-	meter    meter
-	slow     slowness
-	rest     rest
-	greeting greeting
+	mu             sync.Mutex
+	slots          []*readerSlot // all
+	vacant         []*readerSlot
+	reading        int                 // places that are taken
+	idle           int                 // goroutines that wait for a place
+	detachedReqs   map[uint64]struct{} // requests that are being answered apart, by the kernel's number
+	ended          bool
+	err            error // why the connection ended, nil if by unmounting
+	initialized    bool
+	ready          chan struct{}    // closed when INIT was answered, or the connection ended before
+	done           chan struct{}    // closed when the connection has ended
+	offer          chan *readerSlot // to those who are idle; nil: there will be none
+	serving        sync.WaitGroup
+	releaseThreads func() // gives back what start took
+	inlineCount    atomic.Uint64
+	detachedCount  atomic.Uint64
+	async          asyncReplies
+	metrics        requestMetrics
+	slow           slowDiskDetector
+	quiescing      quiesceState
+	handshake      initHandshake
 }
 
 // place is what it takes to be a reader.
-type place struct {
-	in   *[]byte
-	busy atomic.Uint64 // the kernel's number of the request that the reader answers himself, or 0
-	seen uint64        // what busy was when relieve looked last
+type readerSlot struct {
+	buf      *[]byte
+	busy     atomic.Uint64 // the kernel's number of the request that the reader answers himself, or 0
+	lastBusy uint64        // what busy was when relieve looked last
 
 	// first is where the request that is being read begins: a 0 is there until the kernel has taken it off its queue. It is nil between two
 	// requests, and always if there is no other reader.
-	first atomic.Pointer[uint32]
-	read  atomic.Uint64 // how many were
+	firstWord atomic.Pointer[uint32]
+	reads     atomic.Uint64 // how many were
 }
 
 // next waits for a request, reads it, and tells came of a WRITE.
-func (l *loop) next(p *place) (n int, errno syscall.Errno) {
-	if len(l.places) > 1 {
-		first := (*uint32)(unsafe.Pointer(&(*p.in)[0]))
+func (l *loop) readRequest(slot *readerSlot) (n int, errno syscall.Errno) {
+	if len(l.slots) > 1 {
+		first := (*uint32)(unsafe.Pointer(&(*slot.buf)[0]))
 		atomic.StoreUint32(first, 0)
-		p.first.Store(first)
+		slot.firstWord.Store(first)
 	}
-	n, errno = readNext(l.fd, *p.in)
+	n, errno = readDevice(l.fd, *slot.buf)
 	if errno == 0 {
-		if h, ok := parseHeader((*p.in)[:n]); ok && h.opcode == opWrite {
-			l.came((*p.in)[:n])
+		if h, ok := parseHeader((*slot.buf)[:n]); ok && h.opcode == opWrite {
+			l.onWriteReceived((*slot.buf)[:n])
 		}
 	}
-	p.first.Store(nil)
-	p.read.Add(1)
+	slot.firstWord.Store(nil)
+	slot.reads.Add(1)
 	return n, errno
 }
 
 // midway says whether a request is taken off the queue, and came was not told of it yet.
-func (p *place) midway() bool {
-	first := p.first.Load()
+func (slot *readerSlot) receiving() bool {
+	first := slot.firstWord.Load()
 	return first != nil && atomic.LoadUint32(first) != 0
 }
 
 const (
-	catchUpSpins = 1000                  // most requests are short
-	catchUpPause = 20 * time.Microsecond // and the longest take a tenth of a millisecond
+	barrierSpins = 1000                  // most requests are short
+	barrierSleep = 20 * time.Microsecond // and the longest take a tenth of a millisecond
 )
 
 // catchUp returns when came was told of all that other readers have taken off the queue before it was called.
-func (l *loop) catchUp() {
-	for _, p := range l.places {
-		read := p.read.Load()
-		for i := 0; p.midway() && p.read.Load() == read; i++ {
-			if i > catchUpSpins {
-				time.Sleep(catchUpPause)
+func (l *loop) readBarrier() {
+	for _, slot := range l.slots {
+		read := slot.reads.Load()
+		for i := 0; slot.receiving() && slot.reads.Load() == read; i++ {
+			if i > barrierSpins {
+				time.Sleep(barrierSleep)
 			}
 		}
 	}
@@ -120,12 +120,12 @@ func (l *loop) catchUp() {
 const maxIdle = 16
 
 // readers is how many goroutines wait for requests, each with a thread of its own.
-func readers() int { return max(1, min(4, runtime.NumCPU()/4)) }
+func numReaders() int { return max(1, min(4, runtime.NumCPU()/4)) }
 
 func newLoop(fd int, protocol *fuse.ProtocolServer) *loop {
-	l := &loop{fd: fd, protocol: protocol, apart: map[uint64]struct{}{}, promised: promises{open: map[uint64]*promise{}}, ready: make(chan struct{}), gone: make(chan struct{}), offer: make(chan *place, maxIdle)}
+	l := &loop{fd: fd, protocol: protocol, detachedReqs: map[uint64]struct{}{}, async: asyncReplies{pending: map[uint64]*asyncReply{}}, ready: make(chan struct{}), done: make(chan struct{}), offer: make(chan *readerSlot, maxIdle)}
 	l.large.New = func() any { b := make([]byte, maxIO+headRoom); return &b }
-	l.small.New = func() any { b := make([]byte, quickReply); return &b }
+	l.small.New = func() any { b := make([]byte, maxInlineReply); return &b }
 	return l
 }
 
@@ -133,113 +133,113 @@ func newLoop(fd int, protocol *fuse.ProtocolServer) *loop {
 func (l *loop) start() {
 	l.prepare()
 	l.serving.Add(1)
-	go l.serve(l.takeLocked())
-	go l.relieve()
+	go l.serve(l.acquireSlotLocked())
+	go l.monitorStalls()
 }
 
 func (l *loop) prepare() {
-	l.threads = sched.Reserve(readers())
-	for range readers() {
-		l.places = append(l.places, &place{in: l.large.Get().(*[]byte)})
+	l.releaseThreads = sched.Reserve(numReaders())
+	for range numReaders() {
+		l.slots = append(l.slots, &readerSlot{buf: l.large.Get().(*[]byte)})
 	}
-	l.vacant = slices.Clone(l.places)
+	l.vacant = slices.Clone(l.slots)
 }
 
 // takeLocked makes the caller a reader if there is a place.
-func (l *loop) takeLocked() *place {
-	if len(l.vacant) == 0 || l.ended || l.rest.stopped.Load() {
+func (l *loop) acquireSlotLocked() *readerSlot {
+	if len(l.vacant) == 0 || l.ended || l.quiescing.stopped.Load() {
 		return nil
 	}
-	p := l.vacant[len(l.vacant)-1]
+	slot := l.vacant[len(l.vacant)-1]
 	l.vacant = l.vacant[:len(l.vacant)-1]
 	l.reading++
-	return p
+	return slot
 }
 
 // leave gives a place up to answer a request apart. If nobody else reads, somebody who is idle does, or somebody new.
-func (l *loop) leave(p *place, unique uint64) {
+func (l *loop) detach(slot *readerSlot, unique uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.leaveLocked(p, unique)
+	l.detachLocked(slot, unique)
 }
 
-func (l *loop) leaveLocked(p *place, unique uint64) {
-	l.apart[unique] = struct{}{}
-	l.vacateLocked(p)
+func (l *loop) detachLocked(slot *readerSlot, unique uint64) {
+	l.detachedReqs[unique] = struct{}{}
+	l.vacateLocked(slot)
 	if l.reading == 0 {
-		switch p := l.takeLocked(); {
-		case p == nil:
+		switch slot := l.acquireSlotLocked(); {
+		case slot == nil:
 		case l.idle > 0:
 			l.idle--
-			l.offer <- p // has room for all who are idle
+			l.offer <- slot // has room for all who are idle
 		default:
 			l.serving.Add(1)
-			go l.serve(p)
+			go l.serve(slot)
 		}
 	}
 }
 
 // relievePeriod is how long a reader may take to answer a request, or twice that.
-const relievePeriod = 100 * time.Millisecond
+const stallCheckInterval = 100 * time.Millisecond
 
 // relieve has somebody else read when a reader has to wait after all, until the connection has ended: the majority may be lost, or data
 // turn out to be elsewhere, after it was found that a request needs no waiting. Until then not even a signal would get through.
-func (l *loop) relieve() {
-	tick := time.NewTicker(relievePeriod)
+func (l *loop) monitorStalls() {
+	tick := time.NewTicker(stallCheckInterval)
 	defer tick.Stop()
 	for {
 		select {
-		case <-l.gone:
+		case <-l.done:
 			return
 		case <-tick.C:
 		}
 		l.mu.Lock()
-		for _, p := range l.places {
-			unique := p.busy.Load()
-			if unique == p.seen {
-				l.relieveLocked(p, unique)
+		for _, slot := range l.slots {
+			unique := slot.busy.Load()
+			if unique == slot.lastBusy {
+				l.detachBusyLocked(slot, unique)
 			}
-			p.seen = unique
+			slot.lastBusy = unique
 		}
 		l.mu.Unlock()
 	}
 }
 
-func (l *loop) relieveLocked(p *place, unique uint64) {
-	if unique != 0 && p.busy.CompareAndSwap(unique, 0) {
-		l.leaveLocked(p, unique)
+func (l *loop) detachBusyLocked(slot *readerSlot, unique uint64) {
+	if unique != 0 && slot.busy.CompareAndSwap(unique, 0) {
+		l.detachLocked(slot, unique)
 	}
 }
 
 // relieveAll relieves every reader of the request that he answers: one of them is about to wait.
-func (l *loop) relieveAll() {
+func (l *loop) detachAll() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, p := range l.places {
-		l.relieveLocked(p, p.busy.Load())
+	for _, slot := range l.slots {
+		l.detachBusyLocked(slot, slot.busy.Load())
 	}
 }
 
-func (l *loop) vacateLocked(p *place) {
+func (l *loop) vacateLocked(slot *readerSlot) {
 	l.reading--
-	l.vacant = append(l.vacant, p)
+	l.vacant = append(l.vacant, slot)
 }
 
 // isApart says that a request is being answered apart.
-func (l *loop) isApart(unique uint64) bool {
+func (l *loop) isDetached(unique uint64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	_, apart := l.apart[unique]
-	return apart
+	_, detached := l.detachedReqs[unique]
+	return detached
 }
 
 // rejoin makes the caller, who has answered a request apart, a reader again once there is a place. It returns nil if there
 // are others enough who wait for one, and when the connection has ended.
-func (l *loop) rejoin(unique uint64) *place {
+func (l *loop) rejoin(unique uint64) *readerSlot {
 	l.mu.Lock()
-	delete(l.apart, unique)
-	p := l.takeLocked()
-	wait := p == nil && !l.ended && !l.rest.stopped.Load() && l.idle < maxIdle
+	delete(l.detachedReqs, unique)
+	slot := l.acquireSlotLocked()
+	wait := slot == nil && !l.ended && !l.quiescing.stopped.Load() && l.idle < maxIdle
 	if wait {
 		l.idle++
 	}
@@ -247,20 +247,20 @@ func (l *loop) rejoin(unique uint64) *place {
 	if wait {
 		return <-l.offer
 	}
-	return p
+	return slot
 }
 
 // serve reads and answers requests until it is not needed any more.
-func (l *loop) serve(p *place) {
+func (l *loop) serve(slot *readerSlot) {
 	defer l.serving.Done()
-	var turns sched.Rescheduler
-	for p != nil {
-		if l.rest.stopped.Load() {
-			l.vacate(p)
+	var yielder sched.Rescheduler
+	for slot != nil {
+		if l.quiescing.stopped.Load() {
+			l.vacate(slot)
 			return
 		}
-		turns.MaybeYield()
-		n, errno := l.next(p)
+		yielder.MaybeYield()
+		n, errno := l.readRequest(slot)
 		switch errno {
 		case 0:
 		case unix.EINTR, unix.ENOENT: // ENOENT: the caller was interrupted before we could read it
@@ -270,146 +270,146 @@ func (l *loop) serve(p *place) {
 		case unix.ECONNABORTED: // somebody ended the connection while the request was being read: the next read says ENODEV, as always
 			continue
 		default: // ENODEV: unmounted
-			l.end(p, errno)
+			l.end(slot, errno)
 			return
 		}
-		request := (*p.in)[:n]
+		request := (*slot.buf)[:n]
 		h, ok := parseHeader(request)
-		l.asked(h)
+		l.onRequest(h)
 		switch {
 		case !ok:
 			l.log("request with a wrong length", "bytes", n, "header", h.length)
-		case l.rest.postpones.Load() && l.postpone(h, request):
-		case h.opcode == opInterrupt && l.signalled(request):
+		case l.quiescing.postponing.Load() && l.postpone(h, request):
+		case h.opcode == opInterrupt && l.interruptAsync(request):
 		default:
-			p = l.answerAt(p, h, n, h.replySize(request) <= quickReply && l.inline(h, request))
+			slot = l.dispatch(slot, h, n, h.replySize(request) <= maxInlineReply && l.canServeInline(h, request))
 		}
 	}
 }
 
 // answerAt serves a request of n bytes and returns a place to go on from, or nil. Ready says that it needs no waiting for other nodes.
-func (l *loop) answerAt(p *place, h header, n int, ready bool) *place {
-	request, from := p.in, &l.large
+func (l *loop) dispatch(slot *readerSlot, h header, n int, ready bool) *readerSlot {
+	request, from := slot.buf, &l.large
 	if n <= smallReply { // so that another reader can take the place at once
 		request, from = l.small.Get().(*[]byte), &l.small
-		copy(*request, (*p.in)[:n])
+		copy(*request, (*slot.buf)[:n])
 	} else {
-		p.in = l.large.Get().(*[]byte)
+		slot.buf = l.large.Get().(*[]byte)
 	}
-	p.busy.Store(h.unique) // until somebody else has the place
-	if h.opcode == opWrite && l.writeNow((*request)[:n]) {
-		l.written(h, n-inHeaderSize-writeInSize)
+	slot.busy.Store(h.unique) // until somebody else has the place
+	if h.opcode == opWrite && l.tryWrite((*request)[:n]) {
+		l.replyWrite(h, n-inHeaderSize-writeInSize)
 		from.Put(request)
-		return l.stay(p, h)
+		return l.keepSlot(slot, h)
 	}
-	quick := !l.slow.lately()
-	if quick && !ready && l.promise(h, (*request)[:n]) {
-		l.detached.Add(1)
+	quick := !l.slow.isSlow()
+	if quick && !ready && l.beginAsync(h, (*request)[:n]) {
+		l.detachedCount.Add(1)
 		from.Put(request)
-		return l.stay(p, h)
+		return l.keepSlot(slot, h)
 	}
-	here := ready && quick
+	inline := ready && quick
 	to := &l.small
-	if h.replySize((*request)[:n]) > quickReply {
+	if h.replySize((*request)[:n]) > maxInlineReply {
 		to = &l.large
 	}
 	reply := to.Get().(*[]byte)
-	if here {
-		l.inlined.Add(1)
+	if inline {
+		l.inlineCount.Add(1)
 	} else {
-		l.detached.Add(1)
-		if p.busy.CompareAndSwap(h.unique, 0) {
-			l.leave(p, h.unique)
+		l.detachedCount.Add(1)
+		if slot.busy.CompareAndSwap(h.unique, 0) {
+			l.detach(slot, h.unique)
 		}
 	}
-	if took := l.answer((*request)[:n], *reply); ready {
-		l.slow.took(took)
+	if took := l.handle((*request)[:n], *reply); ready {
+		l.slow.observe(took)
 	}
 	from.Put(request)
 	to.Put(reply)
-	if here {
-		return l.stay(p, h)
+	if inline {
+		return l.keepSlot(slot, h)
 	}
 	return l.rejoin(h.unique)
 }
 
 // stay returns a place for who has served a request as a reader: his own, unless he was relieved of it.
-func (l *loop) stay(p *place, h header) *place {
-	if p.busy.CompareAndSwap(h.unique, 0) {
-		return p
+func (l *loop) keepSlot(slot *readerSlot, h header) *readerSlot {
+	if slot.busy.CompareAndSwap(h.unique, 0) {
+		return slot
 	}
 	return l.rejoin(h.unique)
 }
 
 // greet opens the other places once INIT was answered.
-func (l *loop) greet() {
+func (l *loop) finishInit() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.greeted {
+	if l.initialized {
 		return
 	}
-	l.greeted = true
-	l.fillLocked()
+	l.initialized = true
+	l.startReadersLocked()
 	close(l.ready)
 }
 
 // fillLocked opens all places.
-func (l *loop) fillLocked() {
-	for p := l.takeLocked(); p != nil; p = l.takeLocked() {
+func (l *loop) startReadersLocked() {
+	for slot := l.acquireSlotLocked(); slot != nil; slot = l.acquireSlotLocked() {
 		l.serving.Add(1)
-		go l.serve(p)
+		go l.serve(slot)
 	}
 }
 
 // end notes that the connection is gone.
-func (l *loop) end(p *place, errno syscall.Errno) {
+func (l *loop) end(slot *readerSlot, errno syscall.Errno) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.vacateLocked(p)
+	l.vacateLocked(slot)
 	if l.ended {
 		return
 	}
 	l.ended = true
-	l.dismissLocked()
-	if errno != unix.ENODEV || !l.greeted {
+	l.stopIdleLocked()
+	if errno != unix.ENODEV || !l.initialized {
 		l.err = errno
 	}
-	if !l.greeted {
+	if !l.initialized {
 		close(l.ready)
 	}
-	close(l.gone)
+	close(l.done)
 }
 
 // dismissLocked tells those who are idle that there will be no place.
-func (l *loop) dismissLocked() {
+func (l *loop) stopIdleLocked() {
 	for ; l.idle > 0; l.idle-- {
 		l.offer <- nil
 	}
 }
 
 // drainPeriod is how often requests that wait are told that nobody waits for them: one may just be about to.
-const drainPeriod = 20 * time.Millisecond
+const drainInterval = 20 * time.Millisecond
 
 // drain returns when the connection has ended and everything is answered.
 func (l *loop) drain() {
-	<-l.gone
+	<-l.done
 	served := make(chan struct{})
 	go func() {
 		defer close(served)
 		l.serving.Wait()
 	}()
-	tick := time.NewTicker(drainPeriod)
+	tick := time.NewTicker(drainInterval)
 	defer tick.Stop()
 	for {
 		l.mu.Lock()
-		for unique := range l.apart {
+		for unique := range l.detachedReqs {
 			l.interrupt(unique)
 		}
 		l.mu.Unlock()
-		l.breakPromises()
+		l.cancelAsyncReplies()
 		select {
 		case <-served:
-			l.threads()
+			l.releaseThreads()
 			return
 		case <-tick.C:
 		}
@@ -427,66 +427,66 @@ func (l *loop) interrupt(unique uint64) {
 }
 
 // answer serves one request and writes the reply.
-func (l *loop) answer(request, reply []byte) (took time.Duration) {
+func (l *loop) handle(request, reply []byte) (took time.Duration) {
 	h, _ := parseHeader(request)
 	began := time.Now()
 	n, _ := l.protocol.HandleRequest([][]byte{request}, [][]byte{reply})
-	for saysLater(reply[:n]) {
-		if l.keepForLater(request) {
+	for isPostponedReply(reply[:n]) {
+		if l.addPostponed(request) {
 			return 0
 		}
 		n, _ = l.protocol.HandleRequest([][]byte{request}, [][]byte{reply})
 	}
 	took = time.Since(began)
-	l.meter.count(h.opcode, took)
+	l.metrics.count(h.opcode, took)
 	if n > 0 { // FORGET and the like have no reply
 		l.send(h, reply[:n])
 	}
 	if h.opcode == opInit {
-		l.greeting = greeting{slices.Clone(request), slices.Clone(reply[:n])}
-		l.agreed(l.greeting)
-		l.greet()
+		l.handshake = initHandshake{slices.Clone(request), slices.Clone(reply[:n])}
+		l.onInit(l.handshake)
+		l.finishInit()
 	}
 	return took
 }
 
 // written answers a WRITE of so many bytes. That took no time to speak of.
-func (l *loop) written(h header, bytes int) {
+func (l *loop) replyWrite(h header, bytes int) {
 	var reply [outHeaderSize + 8]byte // with fuse_write_out
 	binary.NativeEndian.PutUint32(reply[0:], uint32(len(reply)))
 	binary.NativeEndian.PutUint64(reply[8:], h.unique)
 	binary.NativeEndian.PutUint32(reply[outHeaderSize:], uint32(bytes))
-	l.inlined.Add(1)
-	l.meter.count(h.opcode, 0)
+	l.inlineCount.Add(1)
+	l.metrics.count(h.opcode, 0)
 	l.send(h, reply[:])
 }
 
 func (l *loop) send(h header, reply []byte) {
 	// ENOENT: the request is not there any more, for example because its caller was killed. The connection may
 	// also be gone meanwhile; the readers see that too. EINVAL: there was no INTERRUPT that could be sent again.
-	errno := writeNow(l.fd, reply)
+	errno := writeDevice(l.fd, reply)
 	if errno != 0 && errno != unix.ENOENT && errno != unix.ENODEV && (errno != unix.EINVAL || h.opcode != opInterrupt) {
 		l.log("a reply was refused by the kernel", "opcode", h.opcode, "bytes", len(reply), "error", errno)
 	}
 }
 
 // readNext waits for a request and reads it.
-func readNext(fd int, p []byte) (int, syscall.Errno) {
-	n, _, errno := syscall.Syscall(syscall.SYS_READ, uintptr(fd), uintptr(unsafe.Pointer(&p[0])), uintptr(len(p)))
+func readDevice(fd int, slot []byte) (int, syscall.Errno) {
+	n, _, errno := syscall.Syscall(syscall.SYS_READ, uintptr(fd), uintptr(unsafe.Pointer(&slot[0])), uintptr(len(slot)))
 	return int(n), errno
 }
 
 // quickReply is up to where a reply is made by the reader, and written without telling the Go scheduler about the
 // system call: the copy is short, and giving the processor away and back costs more than it.
-const quickReply = 16 << 10
+const maxInlineReply = 16 << 10
 
-func writeNow(fd int, p []byte) (errno syscall.Errno) {
+func writeDevice(fd int, slot []byte) (errno syscall.Errno) {
 	for {
 		call := syscall.Syscall
-		if len(p) <= quickReply {
+		if len(slot) <= maxInlineReply {
 			call = syscall.RawSyscall
 		}
-		if _, _, errno = call(syscall.SYS_WRITE, uintptr(fd), uintptr(unsafe.Pointer(&p[0])), uintptr(len(p))); errno != unix.EINTR {
+		if _, _, errno = call(syscall.SYS_WRITE, uintptr(fd), uintptr(unsafe.Pointer(&slot[0])), uintptr(len(slot))); errno != unix.EINTR {
 			return errno
 		}
 	}

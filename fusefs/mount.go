@@ -191,7 +191,7 @@ func escapeOption(s string) string {
 }
 
 // pollPatience is how long Mount waits for the kernel to learn that there is no POLL.
-const pollPatience = 2 * time.Second
+const pollProbeTimeout = 2 * time.Second
 
 // refusePoll makes the kernel ask for POLL once, which go-fuse refuses, so that it never asks again. Otherwise it
 // asks when a Go program opens a file, and if that is the process that serves the mount, as in tests, the runtime
@@ -210,7 +210,7 @@ func refusePoll(mountPoint string) {
 	}()
 	select {
 	case <-done:
-	case <-time.After(pollPatience): // the root cannot be looked at yet: there is no view
+	case <-time.After(pollProbeTimeout): // the root cannot be looked at yet: there is no view
 	}
 }
 

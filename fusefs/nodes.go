@@ -17,38 +17,38 @@ import (
 type nodeID uint64
 
 const (
-	pastBit = 1 << 63
-	inoBits = 48 // of an inode number that file handles can have
+	historicalBit = 1 << 63
+	inoBits       = 48 // of an inode number that file handles can have
 )
 
 // liveIno returns the inode of the number of a live node, or 0.
 func (id nodeID) liveIno() ids.Ino {
-	if id&pastBit != 0 {
+	if id&historicalBit != 0 {
 		return 0
 	}
 	return ids.Ino(id & (1<<inoBits - 1))
 }
 
 // nodeSort tells the kinds of node apart.
-type nodeSort uint8
+type nodeKind uint8
 
 const (
-	sortLive      nodeSort = iota // an inode now
-	sortPast                      // an inode as of a moment
-	sortHistory                   // DIR/@history
-	sortTrail                     // DIR/@history/NAME
-	sortSnapshots                 // @snapshots in the root
-	sortAnchor                    // a symbolic link from a relative time to its anchorName
+	kindLive         nodeKind = iota // an inode now
+	kindHistorical                   // an inode as of a moment
+	kindHistoryDir                   // DIR/@history
+	kindVersionDir                   // DIR/@history/NAME
+	kindSnapshotsDir                 // @snapshots in the root
+	kindAnchor                       // a symbolic link from a relative time to its anchorName
 )
 
 // nodeKey says what a node is. Two lookups that come to the same key are the same node.
 type nodeKey struct {
-	sort   nodeSort
-	ino    ids.Ino                 // of a virtual node: the directory that it is in
-	at     hlc.Timestamp           // sortPast
-	tree   unique.Handle[pastTree] // sortPast
-	parent ids.Ino                 // sortPast: the directory that held it at that time; 0 for the root
-	name   string                  // sortPast: its name there, "" for DIR/@t=T; sortTrail: NAME; sortAnchor: the target
+	kind   nodeKind
+	ino    ids.Ino                       // of a virtual node: the directory that it is in
+	at     hlc.Timestamp                 // sortPast
+	tree   unique.Handle[historicalTree] // sortPast
+	parent ids.Ino                       // sortPast: the directory that held it at that time; 0 for the root
+	name   string                        // sortPast: its name there, "" for DIR/@t=T; sortTrail: NAME; sortAnchor: the target
 }
 
 // node is something that the kernel knows by number.
@@ -59,53 +59,53 @@ type node struct {
 	// Guarded by nodeTable.mu.
 	lookups uint64 // references that the kernel has taken and not given back
 	opens   int    // handles, directories included
-	spot    spot   // live directories: where the kernel has it
+	dentry  dentry // live directories: where the kernel has it
 
-	asked asking               // regular files
-	quota atomic.Uint64        // regular files: the ids.Quota that they count for
-	pace  *pace                // directories that are looked up; guarded by leases.mu
-	usage atomic.Pointer[used] // see file and use
+	kernel     kernelCacheState          // regular files
+	quota      atomic.Uint64             // regular files: the ids.Quota that they count for
+	lookupRate *lookupRate               // directories that are looked up; guarded by leases.mu
+	state      atomic.Pointer[fileState] // see file and use
 
 	visits uint32 // of the past: how often it was opened; guarded by moments.mu
 }
 
 // used is what is kept of a file that was opened since the kernel has known it. The kernel may know millions that were not.
-type used struct {
-	writes  writes
-	seen    attrSeen
-	lockers lockers
-	edge    edge
-	runs    atomic.Int32 // of writes through handles here that are not over
-	closed  atomic.Int64 // how many of them are over
-	changes changes      // by others
+type fileState struct {
+	writes     pendingWrites
+	lastOpen   lastOpenAttr
+	lockOwners lockOwners
+	eof        eofState
+	openRuns   atomic.Int32  // of writes through handles here that are not over
+	endedRuns  atomic.Int64  // how many of them are over
+	remote     remoteChanges // by others
 	// plain is one more than asked.names was when the file had no privilege to lose; 0: it was not looked at.
-	plain atomic.Uint64
+	unprivilegedAt atomic.Uint64
 }
 
 // neverUsed stands for all files that were not opened. Nothing is ever put there.
-var neverUsed used
+var emptyFileState fileState
 
 // file returns what there is to know of the use of a file, to be looked at.
-func (n *node) file() *used {
-	if u := n.usage.Load(); u != nil {
+func (n *node) file() *fileState {
+	if u := n.state.Load(); u != nil {
 		return u
 	}
-	return &neverUsed
+	return &emptyFileState
 }
 
 // use is file for who is about to note something.
-func (n *node) use() *used {
-	if n.usage.Load() == nil {
-		n.usage.CompareAndSwap(nil, new(used))
+func (n *node) mutableFile() *fileState {
+	if n.state.Load() == nil {
+		n.state.CompareAndSwap(nil, new(fileState))
 	}
-	return n.usage.Load()
+	return n.state.Load()
 }
 
 // virtual says whether the node exists only as a name.
-func (n *node) virtual() bool { return n.sort > sortPast }
+func (n *node) virtual() bool { return n.kind > kindHistorical }
 
 // live says whether the node is an inode now, so that it can be changed.
-func (n *node) live() bool { return n.sort == sortLive }
+func (n *node) live() bool { return n.kind == kindLive }
 
 // spot is an entry by which the kernel has a directory.
 //
@@ -114,7 +114,7 @@ func (n *node) live() bool { return n.sort == sortLive }
 // fails with ESTALE. So a directory that is found at another place gets another number, and to the kernel it is
 // another directory, with the same st_ino; the old one goes when nobody uses it any more. The follower
 // avoids that where it can.
-type spot struct {
+type dentry struct {
 	parent uint64 // by the kernel's number
 	name   string
 }
@@ -128,16 +128,16 @@ type nodeTable struct {
 	byKey map[nodeKey]*node   // those that are not live
 	next  nodeID
 	// released remembers which orphans this node has told the others that it will not open again.
-	released map[ids.Ino]struct{}
-	makes    map[uint64]struct{} // requests under way that make a file and open it, by number
-	lastMake uint64
-	deferred bool // an orphan was not released because of one of them
+	released   map[ids.Ino]struct{}
+	creates    map[uint64]struct{} // requests under way that make a file and open it, by number
+	lastCreate uint64
+	deferred   bool // an orphan was not released because of one of them
 }
 
 func newNodeTable() *nodeTable {
 	t := &nodeTable{
 		live: map[ids.Ino]*node{}, older: map[ids.Ino][]*node{}, other: map[nodeID]*node{}, byKey: map[nodeKey]*node{},
-		next: pastBit, released: map[ids.Ino]struct{}{}, makes: map[uint64]struct{}{},
+		next: historicalBit, released: map[ids.Ino]struct{}{}, creates: map[uint64]struct{}{},
 	}
 	root := t.add(nodeKey{ino: ids.RootIno})
 	root.lookups = 1 // the kernel never looks it up
@@ -159,7 +159,7 @@ func (t *nodeTable) byID(id uint64) *node {
 }
 
 // known returns the node of a live inode if there is one. Of a directory the kernel may have only one from before it was moved.
-func (t *nodeTable) known(ino ids.Ino) *node {
+func (t *nodeTable) findLive(ino ids.Ino) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if n := t.live[ino]; n != nil || len(t.older[ino]) == 0 {
@@ -188,7 +188,7 @@ func (t *nodeTable) has(key nodeKey) bool {
 }
 
 // refLive is ref for a live inode that is found at a place.
-func (t *nodeTable) refLive(ino ids.Ino, dir bool, at spot) *node {
+func (t *nodeTable) refLive(ino ids.Ino, dir bool, at dentry) *node {
 	if dir {
 		return t.refDir(ino, at)
 	}
@@ -196,25 +196,25 @@ func (t *nodeTable) refLive(ino ids.Ino, dir bool, at spot) *node {
 }
 
 // refDir is ref for a live directory that is found at a place.
-func (t *nodeTable) refDir(ino ids.Ino, at spot) *node {
+func (t *nodeTable) refDir(ino ids.Ino, at dentry) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	n := t.live[ino]
 	switch {
 	case ino == ids.RootIno:
-	case n != nil && n.spot == spot{}:
-		n.spot = at
-	case n == nil || n.spot != at:
+	case n != nil && n.dentry == dentry{}:
+		n.dentry = at
+	case n == nil || n.dentry != at:
 		t.retire(n)
 		n = t.add(nodeKey{ino: ino})
-		n.spot = at
+		n.dentry = at
 	}
 	n.lookups++
 	return n
 }
 
 // hadBefore returns a node to which the kernel had a reference before the one that it was just given, or nil.
-func (t *nodeTable) hadBefore(id uint64) *node {
+func (t *nodeTable) previouslyKnown(id uint64) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if n := t.byID(id); n != nil && n.lookups > 1 {
@@ -262,28 +262,28 @@ func (t *nodeTable) nodesOf(ino ids.Ino) []*node {
 }
 
 // spotOf returns where the kernel has the newest node of a live directory, or the zero spot.
-func (t *nodeTable) spotOf(ino ids.Ino) spot {
+func (t *nodeTable) dentryOf(ino ids.Ino) dentry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if n := t.live[ino]; n != nil {
-		return n.spot
+		return n.dentry
 	}
-	return spot{}
+	return dentry{}
 }
 
 // moved is told that the kernel has moved a directory.
-func (t *nodeTable) moved(ino ids.Ino, from, to spot) {
+func (t *nodeTable) moved(ino ids.Ino, from, to dentry) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, n := range t.nodesOf(ino) {
-		if n.spot == from {
-			n.spot = to
+		if n.dentry == from {
+			n.dentry = to
 		}
 	}
 }
 
 // numbers returns what the kernel calls live inodes.
-func (t *nodeTable) numbers(inos []ids.Ino) (all []uint64) {
+func (t *nodeTable) nodeIDs(inos []ids.Ino) (all []uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, ino := range inos {
@@ -295,7 +295,7 @@ func (t *nodeTable) numbers(inos []ids.Ino) (all []uint64) {
 }
 
 func (t *nodeTable) get(key nodeKey) *node {
-	if key.sort == sortLive {
+	if key.kind == kindLive {
 		return t.live[key.ino]
 	}
 	return t.byKey[key]
@@ -303,7 +303,7 @@ func (t *nodeTable) get(key nodeKey) *node {
 
 func (t *nodeTable) add(key nodeKey) *node {
 	n := &node{nodeKey: key}
-	if key.sort == sortLive {
+	if key.kind == kindLive {
 		t.live[key.ino] = n
 		n.id = nodeID(key.ino)
 		for t.other[n.id] != nil {
@@ -387,16 +387,16 @@ func (t *nodeTable) dropIfUnused(n *node) bool {
 // making notes that a file is about to be made and opened here. Until made is called nobody knows its number, though it
 // may be an orphan already: it has no name, or somebody else removes it. Made says whether an orphan may be released now
 // that could not before.
-func (t *nodeTable) making() (made func() bool) {
+func (t *nodeTable) trackCreate() (done func() bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.lastMake++
-	number := t.lastMake
-	t.makes[number] = struct{}{}
+	t.lastCreate++
+	number := t.lastCreate
+	t.creates[number] = struct{}{}
 	return func() bool {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		delete(t.makes, number)
+		delete(t.creates, number)
 		was := t.deferred
 		t.deferred = false
 		return was
@@ -404,15 +404,15 @@ func (t *nodeTable) making() (made func() bool) {
 }
 
 // newestMake returns the number of the last request that makes a file: of an orphan that is there now, no later one is.
-func (t *nodeTable) newestMake() uint64 {
+func (t *nodeTable) newestCreate() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.lastMake
+	return t.lastCreate
 }
 
 // release says whether an orphan may be released: it is not open here, and from now on cannot be opened. It was made by
 // a request up to the given number, if here. While the kernel still knows it, it is held as well unless force is set.
-func (t *nodeTable) release(ino ids.Ino, madeBy uint64, force bool) bool {
+func (t *nodeTable) release(ino ids.Ino, createdBy uint64, force bool) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, n := range t.nodesOf(ino) {
@@ -420,8 +420,8 @@ func (t *nodeTable) release(ino ids.Ino, madeBy uint64, force bool) bool {
 			return false
 		}
 	}
-	for number := range t.makes {
-		if number <= madeBy {
+	for number := range t.creates {
+		if number <= createdBy {
 			t.deferred = true
 			return false
 		}
@@ -450,8 +450,8 @@ func (t *nodeTable) counts() (live, past int) {
 
 // pastIno derives a historical st_ino. It is the same on every node and after every restart, and
 // never that of a live inode. The mixing function is that of splitmix64.
-func pastIno(ino ids.Ino, salt uint64) uint64 {
-	return mix(mix(uint64(ino))^salt) | pastBit
+func historicalIno(ino ids.Ino, salt uint64) uint64 {
+	return mix(mix(uint64(ino))^salt) | historicalBit
 }
 
 func mix(x uint64) uint64 {

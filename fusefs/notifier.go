@@ -15,61 +15,61 @@ import (
 // this node, so this node must not wait for the kernel: what it acknowledges may still be hidden by an old name, for a moment.
 // That is why the kernel keeps names only if somebody chose so.
 type notifier struct {
-	nodes  *nodeTable
-	self   ids.NodeID
-	forget func(id nodeID) bool                         // the kernel forgets the attributes of an inode; false: it does not know it
-	doubt  func(ino ids.Ino)                            // an inode that it was given is not known: it may just be about to be
-	drop   func(parent uint64, name string, moved bool) // the kernel looks a name up again; moved: what it led to is not there any more
-	wake   chan struct{}
+	nodes           *nodeTable
+	self            ids.NodeID
+	invalidateAttr  func(id nodeID) bool                         // the kernel forgets the attributes of an inode; false: it does not know it
+	onUnknown       func(ino ids.Ino)                            // an inode that it was given is not known: it may just be about to be
+	invalidateEntry func(parent uint64, name string, moved bool) // the kernel looks a name up again; moved: what it led to is not there any more
+	wake            chan struct{}
 
 	mu    sync.Mutex
 	inos  map[ids.Ino]struct{}
-	names map[entry]bool
+	names map[entryKey]bool
 }
 
 // maxNotices bounds how many names the kernel is still to be told of. It finds out about more when they have run out.
-const maxNotices = 1 << 16
+const maxPendingNames = 1 << 16
 
 func newNotifier(nodes *nodeTable, self ids.NodeID) *notifier {
 	return &notifier{
-		nodes: nodes, self: self, forget: func(nodeID) bool { return true }, doubt: func(ids.Ino) {}, drop: func(uint64, string, bool) {},
-		wake: make(chan struct{}, 1), inos: map[ids.Ino]struct{}{}, names: map[entry]bool{},
+		nodes: nodes, self: self, invalidateAttr: func(nodeID) bool { return true }, onUnknown: func(ids.Ino) {}, invalidateEntry: func(uint64, string, bool) {},
+		wake: make(chan struct{}, 1), inos: map[ids.Ino]struct{}{}, names: map[entryKey]bool{},
 	}
 }
 
 // applied is called with each operation in order of delivery, by the engine: it must not block.
-func (t *notifier) applied(sub ids.Subgroup, origin ids.NodeID, op []byte) {
+func (t *notifier) onApply(sub ids.Subgroup, origin ids.NodeID, op []byte) {
 	if origin == t.self {
 		return // the kernel that asked for it knows
 	}
 	c := changedAttrs(sub, op)
-	names := make(map[entry]bool, len(c.at)+len(c.made))
-	for _, at := range c.made {
+	names := make(map[entryKey]bool, len(c.removed)+len(c.created))
+	for _, at := range c.created {
 		names[at] = false
 	}
-	for _, at := range c.at {
+	for _, at := range c.removed {
 		names[at] = !namespace.IsRename(op) // what was renamed stays for the follower
 	}
-	news := false
+	queued := false
 	for _, ino := range c.inos {
-		if t.nodes.known(ino) != nil {
+		if t.nodes.findLive(ino) != nil {
 			t.mu.Lock()
 			t.inos[ino] = struct{}{}
 			t.mu.Unlock()
-			news = true
+			queued = true
 		}
 	}
 	for at, moved := range names {
-		if t.nodes.known(at.parent) != nil {
+		if t.nodes.findLive(at.parent) != nil {
 			t.mu.Lock()
-			if was, ok := t.names[at]; ok || len(t.names) < maxNotices {
+			if was, ok := t.names[at]; ok || len(t.names) < maxPendingNames {
 				t.names[at] = was || moved
 			}
 			t.mu.Unlock()
-			news = true
+			queued = true
 		}
 	}
-	if news {
+	if queued {
 		select {
 		case t.wake <- struct{}{}:
 		default:
@@ -78,9 +78,9 @@ func (t *notifier) applied(sub ids.Subgroup, origin ids.NodeID, op []byte) {
 }
 
 // follow waits for an operation whose caller was killed: the kernel takes it to have failed.
-func (t *notifier) follow(ctx context.Context, call Call, sub ids.Subgroup, op []byte) {
+func (t *notifier) awaitAbandoned(ctx context.Context, call Call, sub ids.Subgroup, op []byte) {
 	if _, err := call.Wait(ctx); err == nil {
-		t.applied(sub, 0, op)
+		t.onApply(sub, 0, op)
 	}
 }
 
@@ -94,18 +94,18 @@ func (t *notifier) run(ctx context.Context) {
 		}
 		t.mu.Lock()
 		inos, names := t.inos, t.names
-		t.inos, t.names = map[ids.Ino]struct{}{}, map[entry]bool{}
+		t.inos, t.names = map[ids.Ino]struct{}{}, map[entryKey]bool{}
 		t.mu.Unlock()
 		for ino := range inos {
-			for _, id := range t.nodes.numbers([]ids.Ino{ino}) {
-				if !t.forget(nodeID(id)) {
-					t.doubt(ino)
+			for _, id := range t.nodes.nodeIDs([]ids.Ino{ino}) {
+				if !t.invalidateAttr(nodeID(id)) {
+					t.onUnknown(ino)
 				}
 			}
 		}
 		for at, moved := range names {
-			for _, id := range t.nodes.numbers([]ids.Ino{at.parent}) {
-				t.drop(id, at.name, moved)
+			for _, id := range t.nodes.nodeIDs([]ids.Ino{at.parent}) {
+				t.invalidateEntry(id, at.name, moved)
 			}
 		}
 	}

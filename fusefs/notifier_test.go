@@ -97,14 +97,14 @@ func TestKeptIsTakenBack(t *testing.T) {
 // directory of a program.
 func TestMovedDirectoryIsTakenBack(t *testing.T) {
 	nodes := newNodeTable()
-	was := nodes.refDir(9, spot{1, "before"})
-	is := nodes.refDir(9, spot{1, "after"})
+	was := nodes.refDir(9, dentry{1, "before"})
+	is := nodes.refDir(9, dentry{1, "after"})
 	nodes.forget(uint64(is.id), 1)
 	n := newNotifier(nodes, fakeSelf)
 	told := make(chan uint64, 1)
-	n.drop = func(parent uint64, _ string, _ bool) { told <- parent }
+	n.invalidateEntry = func(parent uint64, _ string, _ bool) { told <- parent }
 	go n.run(t.Context())
-	n.applied(ids.Namespace, fakeOther, namespace.Create{Parent: 9, Name: "new", Mode: unix.S_IFREG | 0o644}.Encode())
+	n.onApply(ids.Namespace, fakeOther, namespace.Create{Parent: 9, Name: "new", Mode: unix.S_IFREG | 0o644}.Encode())
 	select {
 	case id := <-told:
 		if id != uint64(was.id) {
@@ -124,7 +124,7 @@ func TestKeptIsFreshWhenOpened(t *testing.T) {
 	must(t, err)
 	defer f.Close()
 	ino := ids.Ino(stat0(t, f))
-	m.store.OnApply(m.f.forget.applied) // the notifier is late
+	m.store.OnApply(m.f.pages.applied) // the notifier is late
 	for i := range 300 {
 		text := fmt.Sprintf("write %03d%s", i, strings.Repeat("+", i))
 		eventually(t, "the kernel has the attributes", func() bool {

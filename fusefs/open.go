@@ -14,23 +14,23 @@ import (
 )
 
 // writing says whether a file opened with these flags can be written through.
-func writing(flags uint32) bool { return flags&syscall.O_ACCMODE != syscall.O_RDONLY }
+func isWritable(flags uint32) bool { return flags&syscall.O_ACCMODE != syscall.O_RDONLY }
 
 // Create is open(2) with O_CREAT of a name that the kernel did not find.
 func (f *filesystem) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
-	defer f.making()()
+	defer f.trackCreate()()
 	for {
-		err := f.make(cancel, &in.InHeader, newFile(in, name), &out.EntryOut)
+		err := f.createEntry(cancel, &in.InHeader, newFile(in, name), &out.EntryOut)
 		if err == nil {
-			return f.openMade(in, out)
+			return f.openCreated(in, out)
 		}
 		if errs.KindOf(err) == errs.Exists && in.Flags&syscall.O_EXCL == 0 { // another node was faster
-			err = f.openFound(cancel, in, name, out)
+			err = f.openExisting(cancel, in, name, out)
 			if errs.KindOf(err) == errs.NotFound {
 				continue // and has removed it again
 			}
 		}
-		return f.fail("create", err)
+		return f.toStatus("create", err)
 	}
 }
 
@@ -41,14 +41,14 @@ func newFile(in *fuse.CreateIn, name string) namespace.Create {
 // openFound opens a file that was made since the kernel looked for it. Whether the caller may do that is for the kernel to check:
 // ESTALE makes it look the name up again. But it does so only once, and no program expects that error. So an owner who may read and
 // write the file is spared it.
-func (f *filesystem) openFound(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) error {
+func (f *filesystem) openExisting(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) error {
 	parent, err := f.node(in.NodeId)
 	if err != nil {
 		return err
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	ino, inode, err := f.named(ctx, parent, name)
+	ino, inode, err := f.resolveName(ctx, parent, name)
 	if err != nil {
 		return err
 	}
@@ -56,7 +56,7 @@ func (f *filesystem) openFound(cancel <-chan struct{}, in *fuse.CreateIn, name s
 		return errs.New(errs.Stale, "%q was created meanwhile", name)
 	}
 	n := f.nodes.ref(nodeKey{ino: ino})
-	if err := f.referred(ctx, n, &inode, &out.EntryOut); err != nil {
+	if err := f.fillEntry(ctx, n, &inode, &out.EntryOut); err != nil {
 		return err
 	}
 	if err := f.open(ctx, n, &fuse.OpenIn{InHeader: in.InHeader, Flags: in.Flags}, &out.OpenOut); err != nil {
@@ -71,15 +71,15 @@ func (f *filesystem) openFound(cancel <-chan struct{}, in *fuse.CreateIn, name s
 
 // Tmpfile is open(2) with O_TMPFILE: a file without a name.
 func (f *filesystem) Tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateOut) fuse.Status {
-	defer f.making()()
+	defer f.trackCreate()()
 	if err := f.tmpfile(cancel, in, &out.EntryOut); err != nil {
-		return f.fail("tmpfile", err)
+		return f.toStatus("tmpfile", err)
 	}
-	return f.openMade(in, out)
+	return f.openCreated(in, out)
 }
 
 func (f *filesystem) tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fuse.EntryOut) error {
-	parent, err := f.changeable(in.NodeId)
+	parent, err := f.mutableNode(in.NodeId)
 	if err != nil {
 		return err
 	}
@@ -91,12 +91,12 @@ func (f *filesystem) tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fus
 	if err != nil {
 		return err
 	}
-	return f.made(res, spot{}, out)
+	return f.createdEntry(res, dentry{}, out)
 }
 
 // making keeps the reaper from a file that is made and opened, until the function that it returns is called (U9).
-func (f *filesystem) making() (made func()) {
-	end := f.nodes.making()
+func (f *filesystem) trackCreate() (made func()) {
+	end := f.nodes.trackCreate()
 	return func() {
 		if end() {
 			f.reaper.poke()
@@ -105,10 +105,10 @@ func (f *filesystem) making() (made func()) {
 }
 
 // openMade gives out the handle of a file that was just made.
-func (f *filesystem) openMade(in *fuse.CreateIn, out *fuse.CreateOut) fuse.Status {
+func (f *filesystem) openCreated(in *fuse.CreateIn, out *fuse.CreateOut) fuse.Status {
 	n := f.nodes.find(out.NodeId)
 	f.nodes.open(n)
-	f.grants.opened(n.ino)
+	f.attrLeases.revokeOnOpen(n.ino)
 	out.OpenFlags = f.openFlags(in.Flags, n)
 	h := &handle{n: n, flags: in.Flags, direct: out.OpenFlags&fuse.FOPEN_DIRECT_IO != 0}
 	f.writeback.opened(h)
@@ -124,29 +124,29 @@ func (f *filesystem) openMade(in *fuse.CreateIn, out *fuse.CreateOut) fuse.Statu
 // do, and what another node appends could come between them. Kernels before 6.6 would refuse shared mappings of a handle that reads too.
 func (f *filesystem) openFlags(flags uint32, n *node) uint32 {
 	switch {
-	case flags&syscall.O_APPEND != 0 && writing(flags) && (f.mapsDirect || flags&syscall.O_ACCMODE == syscall.O_WRONLY):
+	case flags&syscall.O_APPEND != 0 && isWritable(flags) && (f.directMmap || flags&syscall.O_ACCMODE == syscall.O_WRONLY):
 		return fuse.FOPEN_DIRECT_IO
-	case writing(flags) || n.file().lockers.used.Load():
+	case isWritable(flags) || n.file().lockOwners.used.Load():
 		return 0
 	}
 	return fuse.FOPEN_NOFLUSH
 }
 
 // agreed is told of the kernel's and our capabilities.
-func (f *filesystem) agreed(g greeting) {
+func (f *filesystem) onInit(g initHandshake) {
 	var in fuse.InitIn
 	copy(bytesOf(&in), g.request)
 	f.writeback.needsFsync = in.Minor < directWritebackMinor
 	var out fuse.InitOut
 	copy(bytesOf(&out), g.reply[min(outHeaderSize, len(g.reply)):])
-	f.mapsDirect = out.Flags64()&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0
+	f.directMmap = out.Flags64()&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0
 }
 
 // Open is open(2) of a file that exists.
 func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	n, err := f.node(in.NodeId)
 	if err != nil {
-		return f.fail("open", err)
+		return f.toStatus("open", err)
 	}
 	if f.writeback.thread.sent(in.Pid) {
 		f.writeback.serveOpen(n, out)
@@ -155,26 +155,26 @@ func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Ope
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
 	if !n.live() {
-		return f.fail("open", f.openPast(ctx, n, in, out))
+		return f.toStatus("open", f.openHistorical(ctx, n, in, out))
 	}
-	return f.fail("open", f.open(ctx, n, in, out))
+	return f.toStatus("open", f.open(ctx, n, in, out))
 }
 
 // openExec is the kernel's __FMODE_EXEC: the file is opened by execve(2).
 const openExec = 0x20
 
-func (f *filesystem) openPast(ctx *caller, n *node, in *fuse.OpenIn, out *fuse.OpenOut) error {
-	if writing(in.Flags) || in.Flags&syscall.O_TRUNC != 0 {
+func (f *filesystem) openHistorical(ctx *caller, n *node, in *fuse.OpenIn, out *fuse.OpenOut) error {
+	if isWritable(in.Flags) || in.Flags&syscall.O_TRUNC != 0 {
 		return errs.New(errs.ReadOnly, "the past cannot be changed")
 	}
 	want := namespace.MayRead
 	if in.Flags&openExec != 0 {
 		want = namespace.MayExecute
 	}
-	if err := f.viewer(ctx).authorize(n.nodeKey, want); err != nil {
+	if err := f.authorizer(ctx).authorize(n.nodeKey, want); err != nil {
 		return err
 	}
-	if err := f.moments.opened(n, false); err != nil {
+	if err := f.pins.opened(n, false); err != nil {
 		return err
 	}
 	f.nodes.open(n)
@@ -185,9 +185,9 @@ func (f *filesystem) openPast(ctx *caller, n *node, in *fuse.OpenIn, out *fuse.O
 
 func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fuse.OpenOut) error {
 	f.nodes.open(n) // first, so that the reaper does not release it meanwhile
-	f.grants.opened(n.ino)
-	f.refresh(n)
-	inode, err := f.openable(ctx, n, in.Flags)
+	f.attrLeases.revokeOnOpen(n.ino)
+	f.expireAttrs(n)
+	inode, err := f.checkOpen(ctx, n, in.Flags)
 	if err != nil {
 		f.nodes.close(n)
 		return err
@@ -197,19 +197,19 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 		if in.Mode&fuse.OPEN_KILL_SUIDGID != 0 {
 			f.killPrivileges(ctx, n, &in.Caller)
 		}
-		if _, err := f.do(ctx, f.store.DataShard(n.ino), h.part(objects.Truncate{Ino: n.ino}.Encode())); err != nil {
+		if _, err := f.do(ctx, f.store.DataShard(n.ino), h.tagForRun(objects.Truncate{Ino: n.ino}.Encode())); err != nil {
 			f.nodes.close(n)
 			return err
 		}
-		h.reach(runEmpty)
-		n.asked.shorter(0)
-		f.reaper.purge(f.store.DataShard(n.ino))
+		h.advanceRun(runTruncated)
+		n.kernel.lowerSize(0)
+		f.reaper.schedulePurge(f.store.DataShard(n.ino))
 	}
 	out.OpenFlags = f.openFlags(in.Flags, n)
-	if f.unchanged(ctx, n) {
+	if f.unchangedSinceOpen(ctx, n) {
 		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
 	}
-	h.appendOnly = inode.Flags&namespace.AppendOnly != 0 && writing(in.Flags)
+	h.appendOnly = inode.Flags&namespace.AppendOnly != 0 && isWritable(in.Flags)
 	if h.appendOnly {
 		out.OpenFlags |= fuse.FOPEN_DIRECT_IO // so older kernels refuse shared mappings, through which it could be overwritten
 	}
@@ -222,19 +222,19 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 }
 
 // openable refuses what is gone, orphans that this node has said it will not open again, and what the flags of the file forbid.
-func (f *filesystem) openable(ctx context.Context, n *node, how uint32) (inode namespace.Inode, err error) {
-	r, err := f.now(ctx, ids.Namespace)
+func (f *filesystem) checkOpen(ctx context.Context, n *node, how uint32) (inode namespace.Inode, err error) {
+	r, err := f.latest(ctx, ids.Namespace)
 	if err != nil {
 		return inode, err
 	}
 	if inode, err = namespace.Stat(r, n.ino); err != nil {
-		return inode, gone(n, err)
+		return inode, staleIfMissing(n, err)
 	}
 	if inode.Nlink == 0 && f.nodes.isReleased(n.ino) {
 		return inode, errs.New(errs.Stale, "inode %d was removed", n.ino)
 	}
 	n.quota.Store(uint64(inode.Quota))
-	if err = mayOpen(&inode, how); err == nil && (writing(how) || how&syscall.O_TRUNC != 0) {
+	if err = mayOpen(&inode, how); err == nil && (isWritable(how) || how&syscall.O_TRUNC != 0) {
 		err = f.checkNotRunning(ctx, r, n)
 	}
 	return inode, err
@@ -242,13 +242,13 @@ func (f *filesystem) openable(ctx context.Context, n *node, how uint32) (inode n
 
 // unchanged says whether the file is what it was when it was last opened here, so that the kernel may keep its
 // pages. Reads ask for the attributes first anyway; this is for those who map the file.
-func (f *filesystem) unchanged(ctx context.Context, n *node) bool {
+func (f *filesystem) unchangedSinceOpen(ctx context.Context, n *node) bool {
 	r, err := f.contents(ctx, n)
 	if err != nil {
 		return false
 	}
 	a, _ := objects.Stat(r, n.ino)
-	return n.use().seen.swap(a)
+	return n.mutableFile().lastOpen.update(a)
 }
 
 // Flush is close(2): when it returns every member has received what was written through the handle.
@@ -262,23 +262,23 @@ func (f *filesystem) Flush(cancel <-chan struct{}, in *fuse.FlushIn) fuse.Status
 	var err error
 	if h.n.live() {
 		f.closeRun(h, runWrote)
-		err = f.settleHandle(ctx, h, false)
+		err = f.drainHandle(ctx, h, false)
 	}
-	return f.fail("close", errors.Join(err, f.closeLocks(ctx, h, in.LockOwner)))
+	return f.toStatus("close", errors.Join(err, f.onFlush(ctx, h, in.LockOwner)))
 }
 
 // settleHandle waits for what was written and returns what went wrong with it (U7).
-func (f *filesystem) settleHandle(ctx context.Context, h *handle, synced bool) error {
-	if err := h.n.file().writes.settle(ctx); err != nil {
+func (f *filesystem) drainHandle(ctx context.Context, h *handle, synced bool) error {
+	if err := h.n.file().writes.drain(ctx); err != nil {
 		return err
 	}
-	return h.outcome(synced)
+	return h.writeError(synced)
 }
 
 // closeRun ends a run of writes that got at least so far: @history shows one version for each (U8).
 func (f *filesystem) closeRun(h *handle, least runState) {
 	if h.endRun(least) {
-		f.closes.note(h.n.ino)
+		f.closes.add(h.n.ino)
 	}
 }
 
@@ -293,17 +293,17 @@ func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	if err := f.settleHandle(ctx, h, true); err != nil {
-		return f.fail("fsync", err)
+	if err := f.drainHandle(ctx, h, true); err != nil {
+		return f.toStatus("fsync", err)
 	}
-	return f.fail("fsync", f.persist(ctx))
+	return f.toStatus("fsync", f.sync(ctx))
 }
 
 // FsyncDir is fsync(2) of a directory.
 func (f *filesystem) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	return f.fail("fsync", f.persist(ctx))
+	return f.toStatus("fsync", f.sync(ctx))
 }
 
 // Release is the end of a handle; no caller waits for it.
@@ -313,18 +313,18 @@ func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 		return
 	}
 	if h.n.live() {
-		f.closeRun(h, runEmpty)
-		if err := h.n.file().writes.settle(f.ctx); err == nil {
+		f.closeRun(h, runTruncated)
+		if err := h.n.file().writes.drain(f.ctx); err == nil {
 			if k := h.takeError(); k != errs.OK { // pages of a mapping that were written back after close
-				f.limited.warn("a write failed after its file was closed", "inode", h.n.ino, "error", k)
+				f.throttled.warn("a write failed after its file was closed", "inode", h.n.ino, "error", k)
 			}
 		}
 	}
-	h.n.file().edge.closed(h)
+	h.n.file().eof.onRelease(h)
 	f.writeback.released(h)
-	f.releaseLocks(h)
+	f.onRelease(h)
 	f.endExec(h, in.Fh)
-	f.moments.closed(h.n)
+	f.pins.closed(h.n)
 	f.nodes.close(h.n)
-	f.reaper.letGo(h.n.ino)
+	f.reaper.onUnused(h.n.ino)
 }

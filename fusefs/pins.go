@@ -28,18 +28,18 @@ import (
 //   - the whole moment while a reader makes progress in it, unless the disk is nearly full.
 //
 // A pin only shrinks, because a sweep may have deleted whatever it once left out.
-type moments struct {
-	kept   func() retention.Kept
-	now    func() hlc.Timestamp
-	before func(ids.Subgroup, hlc.Timestamp) index.Reader // see Store.Before
+type pinTable struct {
+	retained func() retention.Kept
+	now      func() hlc.Timestamp
+	before   func(ids.Subgroup, hlc.Timestamp) index.Reader // see Store.Before
 
-	mu    sync.Mutex
-	known map[momentKey]meaning
-	uses  map[hlc.Timestamp]*momentUse
+	mu       sync.Mutex
+	resolved map[resolutionKey]resolvedTime
+	uses     map[hlc.Timestamp]*timestampUse
 }
 
 // momentUse is the state of one moment that is in use.
-type momentUse struct {
+type timestampUse struct {
 	pin      retention.Pin // what is still intact
 	open     map[ids.Ino]openInode
 	idleAt   hlc.Timestamp // when the moment counts as idle, unless a reader makes progress
@@ -51,24 +51,24 @@ type openInode struct {
 	dir     bool
 }
 
-type momentKey struct {
+type resolutionKey struct {
 	process uint32
 	dir     nodeID
 	name    string
 }
 
 // meaning is the moment that a name led to when it stood for the time asked.
-type meaning struct{ asked, at, since, until hlc.Timestamp }
+type resolvedTime struct{ requested, at, since, until hlc.Timestamp }
 
 // lasting returns the meaning with its end moved on, for who goes on there now.
-func (is meaning) lasting(now hlc.Timestamp) meaning {
-	is.until = max(is.until, now+max((is.since-is.asked)/10, hlc.Timestamp(minKept)))
-	return is
+func (res resolvedTime) extended(now hlc.Timestamp) resolvedTime {
+	res.until = max(res.until, now+max((res.since-res.requested)/10, hlc.Timestamp(minResolutionTTL)))
+	return res
 }
 
 const (
-	minKept    = 2 * time.Second
-	maxMoments = 4096
+	minResolutionTTL = 2 * time.Second
+	maxResolutions   = 4096
 
 	// A moment is idle after a tenth of its age without progress, within these bounds.
 	minPinIdle = 5 * time.Second
@@ -79,54 +79,54 @@ const (
 	maxPinnedTree = 1 << 16
 )
 
-func newMoments(
-	kept func() retention.Kept, now func() hlc.Timestamp, before func(ids.Subgroup, hlc.Timestamp) index.Reader,
-) *moments {
-	return &moments{
-		kept: kept, now: now, before: before,
-		known: map[momentKey]meaning{}, uses: map[hlc.Timestamp]*momentUse{},
+func newPinTable(
+	retained func() retention.Kept, now func() hlc.Timestamp, before func(ids.Subgroup, hlc.Timestamp) index.Reader,
+) *pinTable {
+	return &pinTable{
+		retained: retained, now: now, before: before,
+		resolved: map[resolutionKey]resolvedTime{}, uses: map[hlc.Timestamp]*timestampUse{},
 	}
 }
 
 // resolve returns the last kept moment at or before the time asked, or what the name meant when the process first asked. A name that
 // creeps stands for another time at each moment.
-func (m *moments) resolve(key momentKey, now, asked hlc.Timestamp, creeps bool) (at hlc.Timestamp, ok bool) {
+func (m *pinTable) resolve(key resolutionKey, now, requested hlc.Timestamp, relative bool) (at hlc.Timestamp, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if was := m.known[key]; now >= was.since && now <= was.until && (creeps || asked == was.asked) {
-		return was.at, true
+	if prev := m.resolved[key]; now >= prev.since && now <= prev.until && (relative || requested == prev.requested) {
+		return prev.at, true
 	}
-	if at, ok = m.kept().Resolve(asked); !ok || key.process == 0 {
+	if at, ok = m.retained().Resolve(requested); !ok || key.process == 0 {
 		return at, ok
 	}
-	if len(m.known) >= maxMoments {
-		clear(m.known) // somebody asks for thousands of names; nobody is owed one of them
+	if len(m.resolved) >= maxResolutions {
+		clear(m.resolved) // somebody asks for thousands of names; nobody is owed one of them
 	}
-	m.known[key] = meaning{asked: asked, at: at, since: now}.lasting(now)
-	if len(m.uses) < maxMoments {
+	m.resolved[key] = resolvedTime{requested: requested, at: at, since: now}.extended(now)
+	if len(m.uses) < maxResolutions {
 		m.useLocked(at).progress(now)
 	}
 	return at, true
 }
 
 // useLocked returns the state of a moment, which must be kept or already in use.
-func (m *moments) useLocked(at hlc.Timestamp) *momentUse {
+func (m *pinTable) useLocked(at hlc.Timestamp) *timestampUse {
 	u := m.uses[at]
 	if u == nil {
-		u = &momentUse{pin: retention.Pin{At: at, All: true}, open: map[ids.Ino]openInode{}}
+		u = &timestampUse{pin: retention.Pin{At: at, All: true}, open: map[ids.Ino]openInode{}}
 		m.uses[at] = u
 	}
 	return u
 }
 
-func (u *momentUse) progress(now hlc.Timestamp) {
+func (u *timestampUse) progress(now hlc.Timestamp) {
 	u.idleAt = now + min(max((now-u.pin.At)/10, hlc.Timestamp(minPinIdle)), hlc.Timestamp(maxPinIdle))
 }
 
 // has reports whether an inode is intact as of a moment. If not, whatever the caller has read of it
 // must be discarded.
-func (m *moments) has(at hlc.Timestamp, ino ids.Ino) bool {
-	if m.kept().Has(at) {
+func (m *pinTable) has(at hlc.Timestamp, ino ids.Ino) bool {
+	if m.retained().Has(at) {
 		return true
 	}
 	m.mu.Lock()
@@ -134,49 +134,49 @@ func (m *moments) has(at hlc.Timestamp, ino ids.Ino) bool {
 	return m.pinnedLocked(at, ino)
 }
 
-func (m *moments) pinnedLocked(at hlc.Timestamp, ino ids.Ino) bool {
+func (m *pinTable) pinnedLocked(at hlc.Timestamp, ino ids.Ino) bool {
 	u := m.uses[at]
 	return u != nil && u.pin.Covers(ino)
 }
 
 // opened counts a new handle. It fails with errs.Stale if n is historical and no longer intact.
-func (m *moments) opened(n *node, dir bool) error {
-	if n.sort != sortPast {
+func (m *pinTable) opened(n *node, dir bool) error {
+	if n.kind != kindHistorical {
 		return nil
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !m.kept().Has(n.at) && !m.pinnedLocked(n.at, n.ino) {
-		return goneMoment(n.at)
+	if !m.retained().Has(n.at) && !m.pinnedLocked(n.at, n.ino) {
+		return errNotRetained(n.at)
 	}
 	m.countLocked(n, dir)
-	m.goOnLocked(n)
+	m.recordProgressLocked(n)
 	return nil
 }
 
-func (m *moments) countLocked(n *node, dir bool) {
+func (m *pinTable) countLocked(n *node, dir bool) {
 	u := m.useLocked(n.at)
 	u.open[n.ino] = openInode{handles: u.open[n.ino].handles + 1, dir: dir}
 	n.visits++
 }
 
 // goOnLocked counts the first open and the first close of a node as progress.
-func (m *moments) goOnLocked(n *node) {
+func (m *pinTable) recordProgressLocked(n *node) {
 	if n.visits != 1 {
 		return
 	}
 	now := m.now()
 	m.uses[n.at].progress(now)
-	for key, is := range m.known {
-		if is.at == n.at {
-			m.known[key] = is.lasting(now)
+	for key, res := range m.resolved {
+		if res.at == n.at {
+			m.resolved[key] = res.extended(now)
 		}
 	}
 }
 
 // reading counts a read of an open file as progress: the copy of a tree may spend long on one file.
-func (m *moments) reading(n *node) {
-	if n.sort != sortPast {
+func (m *pinTable) reading(n *node) {
+	if n.kind != kindHistorical {
 		return
 	}
 	m.mu.Lock()
@@ -187,13 +187,13 @@ func (m *moments) reading(n *node) {
 }
 
 // closed takes a handle back.
-func (m *moments) closed(n *node) {
-	if n.sort != sortPast {
+func (m *pinTable) closed(n *node) {
+	if n.kind != kindHistorical {
 		return
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.goOnLocked(n)
+	m.recordProgressLocked(n)
 	u := m.uses[n.at]
 	o := u.open[n.ino]
 	if o.handles--; o.handles > 0 {
@@ -206,10 +206,10 @@ func (m *moments) closed(n *node) {
 
 // pins shrinks the pins to what is still needed and returns them. Everything else in discarded
 // moments may be deleted from now on. urgent means that the disk is nearly full.
-func (m *moments) pins(now hlc.Timestamp, urgent bool) retention.Pins {
+func (m *pinTable) collect(now hlc.Timestamp, urgent bool) retention.Pins {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	kept := m.kept()
+	retained := m.retained()
 	var pins retention.Pins
 	for at, u := range m.uses {
 		idle := now > u.idleAt
@@ -217,7 +217,7 @@ func (m *moments) pins(now hlc.Timestamp, urgent bool) retention.Pins {
 		case idle && len(u.open) == 0:
 			delete(m.uses, at)
 			continue
-		case kept.Has(at):
+		case retained.Has(at):
 			continue
 		case urgent:
 			u.pin = retention.Pin{At: at, Inos: slices.Sorted(maps.Keys(u.open))}
@@ -226,8 +226,8 @@ func (m *moments) pins(now hlc.Timestamp, urgent bool) retention.Pins {
 		}
 		pins = append(pins, u.pin)
 	}
-	maps.DeleteFunc(m.known, func(_ momentKey, is meaning) bool {
-		return m.uses[is.at] == nil && (now > is.until || !kept.Has(is.at))
+	maps.DeleteFunc(m.resolved, func(_ resolutionKey, res resolvedTime) bool {
+		return m.uses[res.at] == nil && (now > res.until || !retained.Has(res.at))
 	})
 	slices.SortFunc(pins, func(a, b retention.Pin) int { return cmp.Compare(a.At, b.At) })
 	return pins
@@ -235,7 +235,7 @@ func (m *moments) pins(now hlc.Timestamp, urgent bool) retention.Pins {
 
 // narrow shrinks the pin to the open inodes, the trees below open directories, and the directories
 // above them, which path walks pass through. r is the namespace as of the moment.
-func (u *momentUse) narrow(r index.Reader) {
+func (u *timestampUse) narrow(r index.Reader) {
 	u.narrowed = true
 	need := map[ids.Ino]bool{}
 	add := func(ino ids.Ino) (added bool) {
@@ -275,11 +275,11 @@ func (u *momentUse) narrow(r index.Reader) {
 }
 
 // carry records the table for the next program. Open inodes follow from the carried handles.
-func (m *moments) carry(c *carried) {
+func (m *pinTable) save(c *upgradeState) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for key, is := range m.known {
-		c.meanings = append(c.meanings, carriedMeaning{key, is})
+	for key, res := range m.resolved {
+		c.resolutions = append(c.resolutions, savedResolution{key, res})
 	}
 	for _, at := range slices.Sorted(maps.Keys(m.uses)) {
 		c.pins = append(c.pins, m.uses[at].pin)
@@ -287,11 +287,11 @@ func (m *moments) carry(c *carried) {
 }
 
 // adopt restores what carry recorded.
-func (m *moments) adopt(c *carried) {
+func (m *pinTable) restore(c *upgradeState) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, is := range c.meanings {
-		m.known[is.momentKey] = is.meaning
+	for _, res := range c.resolutions {
+		m.resolved[res.resolutionKey] = res.resolvedTime
 	}
 	for _, pin := range c.pins {
 		u := m.useLocked(pin.At)
@@ -301,12 +301,12 @@ func (m *moments) adopt(c *carried) {
 }
 
 // adoptHandle counts a handle of a historical node that the previous program opened.
-func (m *moments) adoptHandle(n *node, dir bool) {
+func (m *pinTable) restoreHandle(n *node, dir bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.countLocked(n, dir)
 }
 
-func goneMoment(at hlc.Timestamp) error {
+func errNotRetained(at hlc.Timestamp) error {
 	return errs.New(errs.Stale, "the moment %v is not kept any more", at)
 }

@@ -45,7 +45,7 @@ func TestPinScope(t *testing.T) {
 			if c.idle {
 				now = hlc.Latest
 			}
-			pins := m.f.moments.pins(now, c.urgent)
+			pins := m.f.pins.collect(now, c.urgent)
 			m.store.sweep() // neither idle nor urgent: the pins must not grow back
 
 			buf := make([]byte, 10)
@@ -63,13 +63,13 @@ func TestPinScope(t *testing.T) {
 				}
 			}
 
-			var state carried
-			m.f.moments.carry(&state)
-			state, err := decodeCarried(state.encode())
+			var state upgradeState
+			m.f.pins.save(&state)
+			state, err := decodeUpgradeState(state.encode())
 			must(t, err)
-			next := newMoments(m.store.Kept, m.store.Physical, m.store.Before)
-			next.adopt(&state)
-			if got := next.pins(m.store.Physical(), false); fmt.Sprint(got) != fmt.Sprint(pins) {
+			next := newPinTable(m.store.Kept, m.store.Physical, m.store.Before)
+			next.restore(&state)
+			if got := next.collect(m.store.Physical(), false); fmt.Sprint(got) != fmt.Sprint(pins) {
 				t.Errorf("pins after a reload are %v, want %v", got, pins)
 			}
 		})

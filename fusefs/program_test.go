@@ -268,10 +268,10 @@ func (m *machine) relatime(d *direct, s reference.Step) (string, syscall.Errno) 
 		return "", errno
 	}
 	if s.Arg%2 == 0 { // some are told to the others at once, some never
-		d.f.accesses.send(d.f.ctx)
+		d.f.atimes.flush(d.f.ctx)
 	}
 	e, errno = d.find(s.Path)
-	return reference.Relatime(join(e.Atime, e.Atimensec), join(e.Mtime, e.Mtimensec), join(e.Ctime, e.Ctimensec)), errno
+	return reference.Relatime(joinTime(e.Atime, e.Atimensec), joinTime(e.Mtime, e.Mtimensec), joinTime(e.Ctime, e.Ctimensec)), errno
 }
 
 func (m *machine) slot(d *direct, s reference.Step) (text string, errno syscall.Errno) {

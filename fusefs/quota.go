@@ -19,20 +19,20 @@ import (
 // limit.
 
 const (
-	quotaLook  = 100 * time.Millisecond // for how long a share of the room may be used
-	quotaShare = 8                      // part of the room that all nodes together may use meanwhile
-	quotaLeast = 64 << 10               // bytes; a smaller share is none
-	quotaRetry = 20 * time.Millisecond  // between looks for room that removed files leave
-	quotaFree  = 5 * time.Second        // for how long that is waited for
-	quotaHeld  = 10 * time.Second       // for how long it is not, after that was in vain: somebody has removed files open
+	quotaShareTTL       = 100 * time.Millisecond // for how long a share of the room may be used
+	quotaShareDivisor   = 8                      // part of the room that all nodes together may use meanwhile
+	minQuotaShare       = 64 << 10               // bytes; a smaller share is none
+	reclaimPollInterval = 20 * time.Millisecond  // between looks for room that removed files leave
+	reclaimTimeout      = 5 * time.Second        // for how long that is waited for
+	reclaimBackoff      = 10 * time.Second       // for how long it is not, after that was in vain: somebody has removed files open
 )
 
 // quotas remembers what may be written.
-type quotas struct {
-	mu     sync.Mutex
-	shares map[ids.Quota]share
-	held   map[ids.Quota]time.Time // when room was last waited for in vain
-	flows  map[ids.Quota]flow
+type quotaEnforcer struct {
+	mu       sync.Mutex
+	shares   map[ids.Quota]share
+	timedOut map[ids.Quota]time.Time // when room was last waited for in vain
+	flows    map[ids.Quota]flow
 }
 
 // flow tracks the writes that this node has admitted and that the shards may not count yet. All
@@ -45,70 +45,70 @@ type share struct {
 }
 
 // take uses a part of the share, if it is enough. The caller must then call submitted.
-func (q *quotas) take(id ids.Quota, bytes int64) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	s := q.shares[id]
+func (limits *quotaEnforcer) take(id ids.Quota, bytes int64) bool {
+	limits.mu.Lock()
+	defer limits.mu.Unlock()
+	s := limits.shares[id]
 	if s.bytes < bytes || time.Now().After(s.until) {
 		return false
 	}
 	s.bytes -= bytes
-	q.shares[id] = s
-	fl := q.flows[id]
+	limits.shares[id] = s
+	fl := limits.flows[id]
 	fl.admitted += bytes
-	q.flows[id] = fl
+	limits.flows[id] = fl
 	return true
 }
 
 // update changes the flow of a quota atomically.
-func (q *quotas) update(id ids.Quota, fn func(*flow)) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	fl := q.flows[id]
+func (limits *quotaEnforcer) update(id ids.Quota, fn func(*flow)) {
+	limits.mu.Lock()
+	defer limits.mu.Unlock()
+	fl := limits.flows[id]
 	fn(&fl)
-	q.flows[id] = fl
+	limits.flows[id] = fl
 }
 
 // submitted records that admitted bytes were submitted, or never will be.
-func (q *quotas) submitted(id ids.Quota, bytes int64) {
+func (limits *quotaEnforcer) submitted(id ids.Quota, bytes int64) {
 	if id != 0 {
-		q.update(id, func(fl *flow) { fl.submitted += bytes })
+		limits.update(id, func(fl *flow) { fl.submitted += bytes })
 	}
 }
 
-func (q *quotas) flow(id ids.Quota) flow {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return q.flows[id]
+func (limits *quotaEnforcer) flow(id ids.Quota) flow {
+	limits.mu.Lock()
+	defer limits.mu.Unlock()
+	return limits.flows[id]
 }
 
 // give replaces the share.
-func (q *quotas) give(id ids.Quota, bytes int64) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.shares[id] = share{bytes, time.Now().Add(quotaLook)}
+func (limits *quotaEnforcer) setShare(id ids.Quota, bytes int64) {
+	limits.mu.Lock()
+	defer limits.mu.Unlock()
+	limits.shares[id] = share{bytes, time.Now().Add(quotaShareTTL)}
 }
 
 // hopeless says whether room was waited for in vain lately.
-func (q *quotas) hopeless(id ids.Quota) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return time.Since(q.held[id]) < quotaHeld
+func (limits *quotaEnforcer) inBackoff(id ids.Quota) bool {
+	limits.mu.Lock()
+	defer limits.mu.Unlock()
+	return time.Since(limits.timedOut[id]) < reclaimBackoff
 }
 
-func (q *quotas) giveUp(id ids.Quota) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.held[id] = time.Now()
+func (limits *quotaEnforcer) startBackoff(id ids.Quota) {
+	limits.mu.Lock()
+	defer limits.mu.Unlock()
+	limits.timedOut[id] = time.Now()
 }
 
 // forget is for when limits change.
-func (q *quotas) forget() {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.shares, q.held = map[ids.Quota]share{}, map[ids.Quota]time.Time{}
-	if q.flows == nil {
-		q.flows = map[ids.Quota]flow{}
+func (limits *quotaEnforcer) reset() {
+	limits.mu.Lock()
+	defer limits.mu.Unlock()
+	limits.shares, limits.timedOut = map[ids.Quota]share{}, map[ids.Quota]time.Time{}
+	if limits.flows == nil {
+		limits.flows = map[ids.Quota]flow{}
 	}
 }
 
@@ -122,7 +122,7 @@ func (f *filesystem) charged(id ids.Quota) (bytes uint64) {
 
 // afford calls submit if the quota of a file has room for so many bytes in a range of it. Bytes that
 // the range already has need no room.
-func (f *filesystem) afford(ctx context.Context, n *node, bytes, off, length int64, submit func() error) (err error) {
+func (f *filesystem) checkQuota(ctx context.Context, n *node, bytes, off, length int64, submit func() error) (err error) {
 	id := ids.Quota(n.quota.Load())
 	if id != 0 && !f.quotas.take(id, bytes) {
 		if bytes, err = f.admit(ctx, n, id, bytes, off, length); err != nil {
@@ -135,19 +135,19 @@ func (f *filesystem) afford(ctx context.Context, n *node, bytes, off, length int
 
 // admit is the slow path of afford. It returns how many bytes it added to the quota's flow.
 func (f *filesystem) admit(ctx context.Context, n *node, id ids.Quota, bytes, off, length int64) (int64, error) {
-	q, ok := namespace.GetQuota(f.store.Applied(ids.Namespace), id)
-	if !ok || q.Bytes == 0 {
-		f.quotas.give(id, math.MaxInt64)
+	limits, ok := namespace.GetQuota(f.store.Applied(ids.Namespace), id)
+	if !ok || limits.Bytes == 0 {
+		f.quotas.setShare(id, math.MaxInt64)
 		return 0, nil
 	}
-	room := func() int64 { return int64(q.Bytes - min(q.Bytes, f.charged(id))) }
+	available := func() int64 { return int64(limits.Bytes - min(limits.Bytes, f.charged(id))) }
 	fl := f.quotas.flow(id)
-	if left, parts := room(), quotaShare*int64(len(f.store.Members())+1); left/parts >= max(quotaLeast, bytes) {
+	if left, parts := available(), quotaShareDivisor*int64(len(f.store.Members())+1); left/parts >= max(minQuotaShare, bytes) {
 		if fl.admitted-fl.applied > left/2 {
 			if err := f.drain(ctx, id); err != nil {
 				return 0, err
 			}
-		} else if f.quotas.give(id, left/parts); f.quotas.take(id, bytes) {
+		} else if f.quotas.setShare(id, left/parts); f.quotas.take(id, bytes) {
 			return bytes, nil
 		}
 	}
@@ -164,10 +164,10 @@ func (f *filesystem) admit(ctx context.Context, n *node, id ids.Quota, bytes, of
 	if bytes <= 0 {
 		return 0, nil
 	}
-	f.quotas.give(id, 0) // the share did not allow for this write
-	for fits := func() bool { return bytes <= room() }; ; {
+	f.quotas.setShare(id, 0) // the share did not allow for this write
+	for fits := func() bool { return bytes <= available() }; ; {
 		applied := f.quotas.flow(id).applied // read first: room then reflects at least these
-		left := room()
+		left := available()
 		f.quotas.update(id, func(fl *flow) {
 			if ok = bytes <= left-(fl.admitted-applied); ok {
 				fl.admitted += bytes
@@ -180,8 +180,8 @@ func (f *filesystem) admit(ctx context.Context, n *node, id ids.Quota, bytes, of
 			if err := f.drain(ctx, id); err != nil {
 				return 0, err
 			}
-		case f.quotas.hopeless(id) || !f.awaitRoom(ctx, id, fits):
-			return 0, errs.New(errs.OverQuota, "the quota of directory %d is used up", q.Dir)
+		case f.quotas.inBackoff(id) || !f.awaitReclaim(ctx, id, fits):
+			return 0, errs.New(errs.OverQuota, "the quota of directory %d is used up", limits.Dir)
 		}
 	}
 }
@@ -197,7 +197,7 @@ func (f *filesystem) drain(ctx context.Context, id ids.Quota) error {
 }
 
 // affordCopy is afford for the bytes that are copied from another file.
-func (f *filesystem) affordCopy(ctx context.Context, src, dst *node, op *objects.Clone, submit func() error) error {
+func (f *filesystem) checkCopyQuota(ctx context.Context, src, dst *node, op *objects.Clone, submit func() error) error {
 	if op.Quota == 0 {
 		return submit()
 	}
@@ -212,19 +212,19 @@ func (f *filesystem) affordCopy(ctx context.Context, src, dst *node, op *objects
 		}
 		return true
 	})
-	return f.afford(ctx, dst, bytes, op.DstOff, length, submit)
+	return f.checkQuota(ctx, dst, bytes, op.DstOff, length, submit)
 }
 
 // awaitRoom waits for room if files were removed that still count, and says whether there is some: a program that has removed a file
 // takes its room to be free.
-func (f *filesystem) awaitRoom(ctx context.Context, id ids.Quota, fits func() bool) (room bool) {
-	tick := time.NewTicker(quotaRetry)
+func (f *filesystem) awaitReclaim(ctx context.Context, id ids.Quota, fits func() bool) (available bool) {
+	tick := time.NewTicker(reclaimPollInterval)
 	defer tick.Stop()
 	began := time.Now()
-	err := patiently(ctx, func(ctx context.Context) error {
-		for f.leaving(id) {
-			if time.Since(began) > quotaFree {
-				f.quotas.giveUp(id)
+	err := waitKillable(ctx, func(ctx context.Context) error {
+		for f.hasReclaimable(id) {
+			if time.Since(began) > reclaimTimeout {
+				f.quotas.startBackoff(id)
 				return nil
 			}
 			select {
@@ -232,22 +232,22 @@ func (f *filesystem) awaitRoom(ctx context.Context, id ids.Quota, fits func() bo
 				return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for room")
 			case <-tick.C:
 			}
-			if room = fits(); room {
+			if available = fits(); available {
 				return nil
 			}
 		}
-		room = fits() // what has left may have made some
+		available = fits() // what has left may have made some
 		return nil
 	})
-	return err == nil && room
+	return err == nil && available
 }
 
 // leaving says whether there are removed files that count for a quota, and are not open here.
-func (f *filesystem) leaving(id ids.Quota) (found bool) {
+func (f *filesystem) hasReclaimable(id ids.Quota) (found bool) {
 	names := f.store.Applied(ids.Namespace)
 	namespace.Orphans(names, 0, func(ino ids.Ino, _ namespace.Orphan) bool {
 		a, _ := objects.Stat(f.store.Applied(f.store.DataShard(ino)), ino)
-		n := f.nodes.known(ino)
+		n := f.nodes.findLive(ino)
 		found = a.Quota == id && a.Bytes > 0 && (n == nil || !f.nodes.isOpen(n))
 		return !found
 	})
@@ -255,7 +255,7 @@ func (f *filesystem) leaving(id ids.Quota) (found bool) {
 }
 
 // limit narrows what statfs(2) shows to what the quota of an inode leaves.
-func (f *filesystem) limit(id uint64, space *Space) {
+func (f *filesystem) capSpace(id uint64, space *Space) {
 	n := f.nodes.find(id)
 	if n == nil || !n.live() {
 		return
@@ -265,16 +265,16 @@ func (f *filesystem) limit(id uint64, space *Space) {
 	if err != nil {
 		return
 	}
-	q, _ := namespace.GetQuota(names, inode.Quota)
-	if q.Bytes > 0 {
-		space.TotalBytes, space.FreeBytes = narrow(q.Bytes, f.charged(inode.Quota), space.FreeBytes)
+	limits, _ := namespace.GetQuota(names, inode.Quota)
+	if limits.Bytes > 0 {
+		space.TotalBytes, space.FreeBytes = capToLimit(limits.Bytes, f.charged(inode.Quota), space.FreeBytes)
 	}
-	if q.Files > 0 {
-		space.Files, space.FreeFiles = narrow(q.Files, q.Used, space.FreeFiles)
+	if limits.Files > 0 {
+		space.Files, space.FreeFiles = capToLimit(limits.Files, limits.Used, space.FreeFiles)
 	}
 }
 
 // narrow returns a limit as the total, and what is free below it.
-func narrow(limit, used, free uint64) (uint64, uint64) {
+func capToLimit(limit, used, free uint64) (uint64, uint64) {
 	return limit, min(free, limit-min(limit, used))
 }

@@ -30,22 +30,22 @@ type reaper struct {
 
 // sighting is when an orphan was seen first.
 type sighting struct {
-	at    time.Time
-	makes uint64 // the last request that made a file until then
+	at         time.Time
+	lastCreate uint64 // the last request that made a file until then
 }
 
 const (
-	reapDelay  = 250 * time.Millisecond // so that rm -r is a few operations for each shard, not thousands
-	reapLate   = 2 * time.Second        // so long it waits for a lull: rm -r takes a tenth less time if nothing is cleaned up meanwhile
-	reapRest   = 40                     // how much longer than a round took until the next: while much is removed there are few rounds
-	reapPause  = 5 * time.Second        // at most, between two rounds if there is something to do
-	reapPeriod = 30 * time.Second       // to find what others left
+	reapDelay         = 250 * time.Millisecond // so that rm -r is a few operations for each shard, not thousands
+	reapMaxDelay      = 2 * time.Second        // so long it waits for a lull: rm -r takes a tenth less time if nothing is cleaned up meanwhile
+	reapBackoffFactor = 40                     // how much longer than a round took until the next: while much is removed there are few rounds
+	reapMaxBackoff    = 5 * time.Second        // at most, between two rounds if there is something to do
+	reapPeriod        = 30 * time.Second       // to find what others left
 	// holdKnown is how long an orphan is held only because the kernel still knows it though it was asked to forget
 	// it, for example as the working directory of a shell.
-	holdKnown = time.Minute
-	reapBatch = 4096
+	maxKernelHold = time.Minute
+	reapBatch     = 4096
 	// dropsAtOnce is in how many shards contents are dropped at the same time.
-	dropsAtOnce = 16
+	maxParallelDrops = 16
 	// pruneBatch keeps the message to the kernel small.
 	pruneBatch = 256
 )
@@ -63,7 +63,7 @@ func (r *reaper) poke() {
 }
 
 // letGo is told when a handle of an inode is closed, and when the kernel has forgotten an inode.
-func (r *reaper) letGo(ino ids.Ino) {
+func (r *reaper) onUnused(ino ids.Ino) {
 	r.mu.Lock()
 	_, held := r.held[ino]
 	r.mu.Unlock()
@@ -73,7 +73,7 @@ func (r *reaper) letGo(ino ids.Ino) {
 }
 
 // purge has garbage in a shard deleted.
-func (r *reaper) purge(sub ids.Subgroup) {
+func (r *reaper) schedulePurge(sub ids.Subgroup) {
 	r.mu.Lock()
 	r.shards[sub] = struct{}{}
 	r.mu.Unlock()
@@ -83,7 +83,7 @@ func (r *reaper) purge(sub ids.Subgroup) {
 // run works until the mount is gone.
 func (r *reaper) run(ctx context.Context) {
 	for sub := range r.f.store.DataShards() { // whatever an earlier life has left
-		r.purge(ids.Subgroup(sub + 1))
+		r.schedulePurge(ids.Subgroup(sub + 1))
 	}
 	tick := time.NewTicker(reapPeriod)
 	defer tick.Stop()
@@ -95,21 +95,21 @@ func (r *reaper) run(ctx context.Context) {
 		case <-r.wake:
 		case <-tick.C:
 		}
-		if !r.lull(ctx, delay) {
+		if !r.awaitIdle(ctx, delay) {
 			return
 		}
 		began := time.Now()
 		if err := r.reap(ctx); err != nil && ctx.Err() == nil {
-			r.f.limited.warn("removed files could not be cleaned up; this is tried again", "error", err)
+			r.f.throttled.warn("removed files could not be cleaned up; this is tried again", "error", err)
 		}
-		r.sweep(ctx)
-		delay = min(max(reapDelay, reapRest*time.Since(began)), reapPause)
+		r.purgeGarbage(ctx)
+		delay = min(max(reapDelay, reapBackoffFactor*time.Since(began)), reapMaxBackoff)
 	}
 }
 
 // lull waits until nothing was changed for reapDelay: at least for a certain time, and not much longer than reapLate. It returns false
 // if ctx ends before.
-func (r *reaper) lull(ctx context.Context, least time.Duration) bool {
+func (r *reaper) awaitIdle(ctx context.Context, least time.Duration) bool {
 	tick := time.NewTicker(reapDelay)
 	defer tick.Stop()
 	for waited := reapDelay; ; waited += reapDelay {
@@ -124,7 +124,7 @@ func (r *reaper) lull(ctx context.Context, least time.Duration) bool {
 			busy = true
 		default:
 		}
-		if waited >= least && (!busy || waited >= reapLate) {
+		if waited >= least && (!busy || waited >= reapMaxDelay) {
 			return true
 		}
 	}
@@ -141,16 +141,16 @@ func (r *reaper) reap(ctx context.Context) error {
 	namespace.Orphans(state, 0, func(ino ids.Ino, o namespace.Orphan) bool {
 		since, known := r.firstSeen[ino]
 		if !known {
-			since = sighting{at: time.Now(), makes: r.f.nodes.newestMake()} // asked now: the state goes on while it is scanned
+			since = sighting{at: time.Now(), lastCreate: r.f.nodes.newestCreate()} // asked now: the state goes on while it is scanned
 		}
 		seen[ino] = since
-		old := time.Since(since.at) > holdKnown
+		old := time.Since(since.at) > maxKernelHold
 		switch {
 		case o.Gone && first && known:
 			left = append(left, namespace.Gone{Ino: ino, Type: namespace.Regular})
 		case o.Gone:
 		case !slices.Contains(o.Released, self):
-			if r.f.nodes.release(ino, since.makes, old) {
+			if r.f.nodes.release(ino, since.lastCreate, old) {
 				release = append(release, ino)
 			} else {
 				held = append(held, ino)
@@ -190,7 +190,7 @@ func (r *reaper) hold(inos []ids.Ino) (closed []ids.Ino) {
 	r.mu.Unlock()
 	var kept []ids.Ino
 	for _, ino := range inos {
-		if r.f.nodes.release(ino, r.firstSeen[ino].makes, false) {
+		if r.f.nodes.release(ino, r.firstSeen[ino].lastCreate, false) {
 			closed = append(closed, ino)
 		} else {
 			kept = append(kept, ino)
@@ -222,7 +222,7 @@ func (r *reaper) drop(ctx context.Context, all []namespace.Gone) error {
 		}
 	}
 	var dropped []ids.Ino
-	for subs := range slices.Chunk(slices.Collect(maps.Keys(shards)), dropsAtOnce) {
+	for subs := range slices.Chunk(slices.Collect(maps.Keys(shards)), maxParallelDrops) {
 		var calls []Call
 		for _, sub := range subs {
 			for batch := range slices.Chunk(shards[sub], reapBatch) {
@@ -248,13 +248,13 @@ func (r *reaper) drop(ctx context.Context, all []namespace.Gone) error {
 		}
 	}
 	for sub := range shards {
-		r.purge(sub)
+		r.schedulePurge(sub)
 	}
 	return nil
 }
 
 // sweep deletes what large files that were emptied or dropped have left in the index.
-func (r *reaper) sweep(ctx context.Context) {
+func (r *reaper) purgeGarbage(ctx context.Context) {
 	r.mu.Lock()
 	shards := r.shards
 	r.shards = map[ids.Subgroup]struct{}{}

@@ -198,7 +198,7 @@ func TestReaperSparesWhatIsMadeMeanwhile(t *testing.T) {
 	w := newWire(t)
 	var ino ids.Ino
 	w.f.store = scanStore{w.store, sync.OnceFunc(func() {
-		w.f.making()
+		w.f.trackCreate()
 		op := namespace.Tmpfile{Parent: ids.RootIno, Mode: 0o600}
 		made, err := namespace.DecodeCreateResult(w.store.must(ids.Namespace, op.Encode()).Body)
 		must(t, err)
@@ -216,7 +216,7 @@ func TestReaperWaitsForLull(t *testing.T) {
 		{0, reapDelay, reapDelay},
 		{0, 4 * reapDelay, 4 * reapDelay},
 		{3*reapDelay + reapDelay/2, reapDelay, 5 * reapDelay},
-		{time.Minute, reapDelay, reapLate},
+		{time.Minute, reapDelay, reapMaxDelay},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			r, began := &reaper{wake: make(chan struct{}, 1)}, time.Now()
@@ -231,7 +231,7 @@ func TestReaperWaitsForLull(t *testing.T) {
 					}
 				}
 			}()
-			if ok, took := r.lull(t.Context(), c.least), time.Since(began); !ok || took != c.want {
+			if ok, took := r.awaitIdle(t.Context(), c.least), time.Since(began); !ok || took != c.want {
 				t.Errorf("busy for %v: cleaned up after %v (%v), want %v", c.busy, took, ok, c.want)
 			}
 			close(stop)

@@ -34,7 +34,7 @@ func newWire(t testing.TB) *wire {
 	ctx, cancel := context.WithCancel(context.Background())
 	t.Cleanup(func() { cancel(); store.close() })
 	cfg := Config{MountPoint: "/none", Store: store, Logger: slog.New(slog.DiscardHandler)}.withDefaults()
-	w := &wire{t: t, store: store, f: newFilesystem(ctx, cfg), nodes: []uint64{1, 0, 2, pastBit, 1 << 40}, handles: []uint64{0, 1, 2}}
+	w := &wire{t: t, store: store, f: newFilesystem(ctx, cfg), nodes: []uint64{1, 0, 2, historicalBit, 1 << 40}, handles: []uint64{0, 1, 2}}
 	w.f.locks.run(ctx)
 	options := (&Server{cfg: cfg}).options()
 	options.PanicHandler = func(v any) fuse.Status {
@@ -66,7 +66,7 @@ func (w *wire) call(op uint32, node uint64, body []byte) (status int32, reply []
 	if !ok {
 		w.t.Fatal("the header does not fit")
 	}
-	w.f.inline(h, b)
+	w.f.canServeInline(h, b)
 	answered := make(chan fuse.Status, 1)
 	if w.f.begin(h, b, func(status fuse.Status, body ...byte) bool {
 		reply = slices.Clone(body)
@@ -182,7 +182,7 @@ func TestMovedDirectories(t *testing.T) {
 			t.Errorf("U5: %d means %v", id, n)
 		}
 	}
-	if w.f.nodes.release(ids.Ino(first), 0, false) || len(w.f.nodes.numbers([]ids.Ino{ids.Ino(first)})) != 2 {
+	if w.f.nodes.release(ids.Ino(first), 0, false) || len(w.f.nodes.nodeIDs([]ids.Ino{ids.Ino(first)})) != 2 {
 		t.Error("U9: a directory that the kernel knows by two numbers may be released")
 	}
 	forget := func(id, count uint64) { w.call(opForget, id, binary.NativeEndian.AppendUint64(nil, count)) }
@@ -278,14 +278,14 @@ func TestInlineBesideWrite(t *testing.T) {
 	defer w.store.hold(false)
 	w.put(fh)
 	lookup := func(name string) bool {
-		return w.f.inline(header{opcode: opLookup, node: 1}, request(opLookup, 1, nil, name))
+		return w.f.canServeInline(header{opcode: opLookup, node: 1}, request(opLookup, 1, nil, name))
 	}
 	for name, want := range map[string]bool{files[false]: true, files[true]: false, "written": false, "nothing": true, "f0@t=-1s": false} {
 		if got := lookup(name); got != want {
 			t.Errorf("looking up %q is answered at once: %v, want %v", name, got, want)
 		}
 	}
-	if !w.f.inline(header{opcode: opReaddir, node: 1}, request(opReaddir, 1, make([]byte, 40))) {
+	if !w.f.canServeInline(header{opcode: opReaddir, node: 1}, request(opReaddir, 1, make([]byte, 40))) {
 		t.Error("listing a directory waits for a write")
 	}
 	w.f.begin(header{opcode: opMkdir}, request(opMkdir, 1, make([]byte, 8), "d"), func(fuse.Status, ...byte) bool { return true })
@@ -298,18 +298,18 @@ func TestInlineBesideWrite(t *testing.T) {
 func TestHistoryWaitsForWrites(t *testing.T) {
 	w := newWire(t)
 	n := w.f.handles.get(w.openWire("f")).n
-	trail := w.f.nodes.ref(nodeKey{sort: sortTrail, ino: ids.RootIno, name: "f"})
+	trail := w.f.nodes.ref(nodeKey{kind: kindVersionDir, ino: ids.RootIno, name: "f"})
 	over, cancel := context.WithCancel(t.Context())
 	cancel()
 	dead := &fuse.InHeader{Caller: fuse.Caller{Pid: 1 << 30}} // waits for nothing
-	v := w.f.viewer(w.f.caller(over.Done(), dead))
-	if _, err := w.f.listTrail(v, trail); err != nil {
+	v := w.f.authorizer(w.f.caller(over.Done(), dead))
+	if _, err := w.f.listVersionDir(v, trail); err != nil {
 		t.Fatal(err)
 	}
 	w.store.hold(true)
 	defer w.store.hold(false)
 	w.store.submit(fakeSelf+1, w.store.DataShard(n.ino), objects.Write{Ino: n.ino}.Encode(), []byte("new"))
-	if _, err := w.f.listTrail(v, trail); errs.KindOf(err) != errs.Interrupted {
+	if _, err := w.f.listVersionDir(v, trail); errs.KindOf(err) != errs.Interrupted {
 		t.Errorf("U2: the versions are listed without the last one: %v", err)
 	}
 }

@@ -54,7 +54,7 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 	defer ctx.end()
 	r, err := f.contents(ctx, h.n)
 	if err != nil {
-		return f.fail("lseek", err)
+		return f.toStatus("lseek", err)
 	}
 	seek := seekData
 	switch in.Whence {
@@ -68,8 +68,8 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 		return fuse.Status(syscall.ENXIO)
 	}
 	at, ok := seek(r, h.n.ino, int64(in.Offset))
-	if err := f.kept(h.n, nil); err != nil {
-		return f.fail("lseek", err)
+	if err := f.checkRetained(h.n, nil); err != nil {
+		return f.toStatus("lseek", err)
 	}
 	if !ok {
 		return fuse.Status(syscall.ENXIO) // what was asked for is not there; no error has happened

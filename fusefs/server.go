@@ -32,17 +32,17 @@ type Server struct {
 	done   chan struct{} // closed when the connection has ended and everything is cleaned up
 	err    error
 
-	helper     sync.WaitGroup
-	endHelpers context.CancelFunc
-	turning    sync.Mutex // held while the mount begins to pause or goes on: it is not cleaned up meanwhile, and afterwards neither happens
+	workers     sync.WaitGroup
+	stopWorkers context.CancelFunc
+	pauseMu     sync.Mutex // held while the mount begins to pause or goes on: it is not cleaned up meanwhile, and afterwards neither happens
 
 	unreadable []byte // a page, see lengthen
 	unwatch    func() // stops the watchdog
 }
 
 const (
-	initPatience = 10 * time.Second // for the kernel to greet us
-	endPatience  = time.Second      // for the end of a mount that is not to be seen any more
+	initTimeout       = 10 * time.Second // for the kernel to greet us
+	disconnectTimeout = time.Second      // for the end of a mount that is not to be seen any more
 )
 
 // Mount mounts the filesystem and serves it until it is unmounted, by Unmount or by anyone else.
@@ -63,12 +63,12 @@ func Mount(cfg Config) (*Server, error) {
 	if err := s.connect(); err != nil {
 		return nil, err
 	}
-	s.heed()
+	s.registerCallbacks()
 	s.loop.start()
-	s.helper.Go(func() { s.f.locks.run(s.ctx) })
-	s.help()
+	s.workers.Go(func() { s.f.locks.run(s.ctx) })
+	s.startWorkers()
 	go s.finish()
-	if err := s.greeted(); err != nil {
+	if err := s.awaitInit(); err != nil {
 		_ = mountpoint.Detach(cfg.MountPoint)
 		return nil, err
 	}
@@ -81,10 +81,10 @@ func Mount(cfg Config) (*Server, error) {
 
 // newServer returns a Server for a connection to the kernel, of which it owns the descriptor.
 func newServer(cfg Config, fd int) *Server {
-	s := &Server{cfg: cfg, fd: fd, done: make(chan struct{}), endHelpers: func() {}, unwatch: func() {}}
+	s := &Server{cfg: cfg, fd: fd, done: make(chan struct{}), stopWorkers: func() {}, unwatch: func() {}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.f = newFilesystem(s.ctx, cfg)
-	s.f.forget, s.f.prune = newForgetter(s.f, s.invalidate), s.pruneNodes
+	s.f.pages, s.f.prune = newPageInvalidator(s.f, s.invalidatePages), s.pruneNodes
 	return s
 }
 
@@ -94,17 +94,17 @@ func (s *Server) connect() (err error) {
 	if s.unreadable, err = unix.Mmap(-1, 0, os.Getpagesize(), unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON); err != nil {
 		return errs.Wrap(errs.IO, err, "reserve a page")
 	}
-	s.loop.inline, s.loop.writeNow, s.loop.asked = s.f.inline, s.f.writeNow, s.f.grants.leases.asked
-	s.f.forget.lengthen, s.f.forget.apart = s.lengthen, s.loop.isApart
+	s.loop.canServeInline, s.loop.tryWrite, s.loop.onRequest = s.f.canServeInline, s.f.tryWrite, s.f.attrLeases.dentries.onRequest
+	s.f.pages.extendSize, s.f.pages.isDetached = s.extendSize, s.loop.isDetached
 	s.f.writeback.openRoot, s.f.follower.openRoot = s.openRoot, s.openRoot
-	s.f.grants.leases.held, s.f.willWait = s.loop.relieveAll, s.loop.relieveAll
-	s.loop.came, s.f.catchUp = s.f.came, s.loop.catchUp
-	s.loop.begin, s.loop.gaveUp = s.f.begin, func() { s.f.interrupted.Add(1) }
-	s.loop.log, s.loop.agreed = s.f.limited.warn, s.f.agreed
-	s.f.grants.tell, s.f.grants.doubt = s.invalidateAttr, s.f.forget.note
+	s.f.attrLeases.dentries.beforeSleep, s.f.willWait = s.loop.detachAll, s.loop.detachAll
+	s.loop.onWriteReceived, s.f.readBarrier = s.f.onWriteReceived, s.loop.readBarrier
+	s.loop.begin, s.loop.onKilled = s.f.begin, func() { s.f.interrupted.Add(1) }
+	s.loop.log, s.loop.onInit = s.f.throttled.warn, s.f.onInit
+	s.f.attrLeases.invalidate, s.f.attrLeases.onUnknown = s.invalidateAttr, s.f.pages.markStale
 	if s.cfg.Cache > 0 {
 		t := newNotifier(s.f.nodes, s.cfg.Store.Self())
-		t.forget, t.doubt, t.drop = s.invalidateAttr, s.f.forget.note, s.dropName
+		t.invalidateAttr, t.onUnknown, t.invalidateEntry = s.invalidateAttr, s.f.pages.markStale, s.invalidateEntry
 		s.f.notifier = t
 	}
 	if s.cfg.Watchdog {
@@ -114,27 +114,27 @@ func (s *Server) connect() (err error) {
 }
 
 // heed has the Store tell of what happens.
-func (s *Server) heed() {
+func (s *Server) registerCallbacks() {
 	store := s.cfg.Store
-	store.OnAcknowledge(s.f.grants.acknowledged) // before the kernel is told anything that these take back
-	store.OnApply(s.f.applied)
-	store.OnSweep(func(urgent bool) retention.Pins { return s.f.moments.pins(store.Physical(), urgent) })
-	s.f.noteRefusals()
+	store.OnAcknowledge(s.f.attrLeases.onAcknowledge) // before the kernel is told anything that these take back
+	store.OnApply(s.f.onApply)
+	store.OnSweep(func(urgent bool) retention.Pins { return s.f.pins.collect(store.Physical(), urgent) })
+	s.f.loadRefusals()
 }
 
 // help starts what works beside the requests, until the mount is gone or endHelpers is called.
-func (s *Server) help() {
+func (s *Server) startWorkers() {
 	ctx, cancel := context.WithCancel(s.ctx)
-	s.endHelpers = cancel
+	s.stopWorkers = cancel
 	runs := []func(ctx context.Context){
-		s.f.reaper.run, s.f.forget.run, s.f.forget.measurer.run, s.f.accesses.run, s.f.closes.run, s.f.gather.run,
+		s.f.reaper.run, s.f.pages.run, s.f.pages.revalidator.run, s.f.atimes.run, s.f.closes.run, s.f.coalescer.run,
 		s.f.writeback.run, s.f.follower.run,
 	}
 	if s.f.notifier != nil {
 		runs = append(runs, s.f.notifier.run)
 	}
 	for _, run := range runs {
-		s.helper.Go(func() { run(ctx) })
+		s.workers.Go(func() { run(ctx) })
 	}
 }
 
@@ -155,14 +155,14 @@ func (s *Server) options() *fuse.MountOptions {
 }
 
 // greeted waits until the kernel and we have agreed on the protocol.
-func (s *Server) greeted() error {
+func (s *Server) awaitInit() error {
 	select {
 	case <-s.loop.ready:
-	case <-time.After(initPatience):
+	case <-time.After(initTimeout):
 		return errs.New(errs.Unavailable, "the kernel does not talk to the mount at %s", s.cfg.MountPoint)
 	}
 	select {
-	case <-s.loop.gone:
+	case <-s.loop.done:
 		return errs.Wrap(errs.Unavailable, s.loop.err, "the mount at %s ended before it began", s.cfg.MountPoint)
 	default:
 		return nil
@@ -171,14 +171,14 @@ func (s *Server) greeted() error {
 
 // finish cleans up when the connection has ended.
 func (s *Server) finish() {
-	<-s.loop.gone
-	s.turning.Lock()
+	<-s.loop.done
+	s.pauseMu.Lock()
 	s.cancel() // requests that wait: nobody waits for their answers
-	s.turning.Unlock()
+	s.pauseMu.Unlock()
 	s.loop.drain()
-	s.f.gather.last()
-	s.helper.Wait()
-	s.f.grants.end()
+	s.f.coalescer.finalFlush()
+	s.workers.Wait()
+	s.f.attrLeases.close()
 	if s.loop.err != nil {
 		s.err = errs.Wrap(errs.IO, s.loop.err, "the mount at %s ended", s.cfg.MountPoint)
 	}
@@ -201,17 +201,17 @@ func (s *Server) Done() <-chan struct{} { return s.done }
 // disappears from the tree at once, and who uses it keeps it until they let go. A container keeps what it has mounted either way.
 func (s *Server) Unmount(lazy bool) error {
 	if lazy {
-		s.f.writeback.last()
-		defer s.f.gather.last() // the process may end while somebody still has files open
-		return mountpoint.Detach(s.place())
+		s.f.writeback.finalFlush()
+		defer s.f.coalescer.finalFlush() // the process may end while somebody still has files open
+		return mountpoint.Detach(s.currentPath())
 	}
 	if !s.Mounted() {
-		return s.detached()
+		return s.awaitDisconnect()
 	}
-	if err := mountpoint.Unmount(s.place()); err != nil {
+	if err := mountpoint.Unmount(s.currentPath()); err != nil {
 		return err
 	}
-	return s.detached()
+	return s.awaitDisconnect()
 }
 
 // Mounted reports whether the mount is to be seen. After Unmount has failed with errs.Busy it may be gone from here, see detached.
@@ -222,11 +222,11 @@ func (s *Server) Mounted() bool {
 
 // detached waits for the end of a mount that is not to be seen any more. It may still be in use, for ever: by who had files open at
 // an umount -l, or by a container, which has mounts of its own.
-func (s *Server) detached() error {
+func (s *Server) awaitDisconnect() error {
 	select {
-	case <-s.loop.gone:
+	case <-s.loop.done:
 		return s.Wait()
-	case <-time.After(endPatience):
+	case <-time.After(disconnectTimeout):
 		return errs.New(errs.Busy, "%s is unmounted, but somebody still uses it, such as a container that has it mounted too", s.cfg.MountPoint)
 	}
 }
@@ -234,16 +234,16 @@ func (s *Server) detached() error {
 // Abort takes the mount away, from who uses it too: their calls fail from now on. Only root can do that.
 func (s *Server) Abort() error {
 	if !s.Mounted() {
-		return s.detached()
+		return s.awaitDisconnect()
 	}
-	if err := mountpoint.Abort(s.place()); err != nil {
+	if err := mountpoint.Abort(s.currentPath()); err != nil {
 		return err
 	}
 	return s.Wait()
 }
 
 // place returns where the mount is now.
-func (s *Server) place() string {
+func (s *Server) currentPath() string {
 	if now, ok := s.mount.Find(); ok {
 		return now.Path
 	}
@@ -262,7 +262,7 @@ type Stats struct {
 func (s *Server) Stats() Stats {
 	st := Stats{Interrupted: s.f.interrupted.Load(), Handles: s.f.handles.count()}
 	if s.loop != nil {
-		st.Inline, st.Apart = s.loop.inlined.Load(), s.loop.detached.Load()
+		st.Inline, st.Apart = s.loop.inlineCount.Load(), s.loop.detachedCount.Load()
 	}
 	st.Nodes, st.Past = s.f.nodes.counts()
 	return st
@@ -270,9 +270,9 @@ func (s *Server) Stats() Stats {
 
 // pruneNodes makes the kernel forget inodes that nobody uses. Kernels before 6.18 do not know how.
 func (s *Server) pruneNodes(inos []ids.Ino) {
-	numbers := s.f.nodes.numbers(inos)
+	numbers := s.f.nodes.nodeIDs(inos)
 	msg := make([]byte, outHeaderSize+16, outHeaderSize+16+8*len(numbers))
-	binary.NativeEndian.PutUint32(msg[4:], notePrune)
+	binary.NativeEndian.PutUint32(msg[4:], notifyPrune)
 	binary.NativeEndian.PutUint32(msg[outHeaderSize:], uint32(len(numbers)))
 	for _, n := range numbers {
 		msg = binary.NativeEndian.AppendUint64(msg, n)
@@ -284,10 +284,10 @@ func (s *Server) pruneNodes(inos []ids.Ino) {
 // lengthen has the kernel take a file to be at least so long. The one message that says so comes with bytes for the kernel's pages, and
 // must not: a write may be on its way from there, and would carry these instead of its own. So the last byte is one that cannot be
 // read: the kernel notes the length first, and then leaves its pages alone (fuse_notify_store in Linux's fs/fuse/dev.c).
-func (s *Server) lengthen(ino ids.Ino, size int64) error {
+func (s *Server) extendSize(ino ids.Ino, size int64) error {
 	var msg [outHeaderSize + 24]byte
 	binary.NativeEndian.PutUint32(msg[0:], uint32(len(msg)+1))
-	binary.NativeEndian.PutUint32(msg[4:], noteStore)
+	binary.NativeEndian.PutUint32(msg[4:], notifyStore)
 	binary.NativeEndian.PutUint64(msg[outHeaderSize:], uint64(ino))
 	binary.NativeEndian.PutUint64(msg[outHeaderSize+8:], uint64(size-1))
 	binary.NativeEndian.PutUint32(msg[outHeaderSize+16:], 1)
@@ -300,7 +300,7 @@ func (s *Server) lengthen(ino ids.Ino, size int64) error {
 
 // invalidate makes the kernel forget a file's attributes, and its pages from an offset on. It must not be called by a reader of requests, but
 // only by who answers one apart: the kernel may wait for a page whose READ is not answered yet.
-func (s *Server) invalidate(ino ids.Ino, from int64) error {
+func (s *Server) invalidatePages(ino ids.Ino, from int64) error {
 	msg := invalidation(nodeID(ino), from)
 	_, err := unix.Write(s.fd, msg[:])
 	if err == unix.ENOENT || err == unix.ENODEV { // it has none, or is gone
@@ -313,15 +313,15 @@ func (s *Server) invalidate(ino ids.Ino, from int64) error {
 // reports whether the kernel knows the inode.
 func (s *Server) invalidateAttr(id nodeID) bool {
 	msg := invalidation(id, -1)
-	return writeNow(s.fd, msg[:]) != unix.ENOENT
+	return writeDevice(s.fd, msg[:]) != unix.ENOENT
 }
 
 // dropName makes the kernel look a name up again. If what it led to is not there any more, the kernel gives up all that it has
 // below it, mounts included. It waits for the lock of the directory, which may take as long as any call there.
-func (s *Server) dropName(parent uint64, name string, moved bool) {
+func (s *Server) invalidateEntry(parent uint64, name string, moved bool) {
 	msg := make([]byte, outHeaderSize+16, outHeaderSize+16+len(name)+1)
 	binary.NativeEndian.PutUint32(msg[0:], uint32(cap(msg)))
-	binary.NativeEndian.PutUint32(msg[4:], noteInvalEntry)
+	binary.NativeEndian.PutUint32(msg[4:], notifyInvalEntry)
 	binary.NativeEndian.PutUint64(msg[outHeaderSize:], parent)
 	binary.NativeEndian.PutUint32(msg[outHeaderSize+8:], uint32(len(name)))
 	if !moved {
@@ -333,7 +333,7 @@ func (s *Server) dropName(parent uint64, name string, moved bool) {
 // invalidation makes the kernel forget the attributes of an inode, and the pages from an offset on if that is not negative.
 func invalidation(id nodeID, offset int64) (msg [outHeaderSize + 24]byte) {
 	binary.NativeEndian.PutUint32(msg[0:], uint32(len(msg)))
-	binary.NativeEndian.PutUint32(msg[4:], noteInvalInode)
+	binary.NativeEndian.PutUint32(msg[4:], notifyInvalInode)
 	binary.NativeEndian.PutUint64(msg[outHeaderSize:], uint64(id))
 	binary.NativeEndian.PutUint64(msg[outHeaderSize+8:], uint64(offset))
 	return msg

@@ -13,23 +13,23 @@ import (
 
 // SetAttr is chmod, chown, truncate and utimensat.
 func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
-	return f.fail("setattr", f.setAttr(cancel, in, out))
+	return f.toStatus("setattr", f.setAttr(cancel, in, out))
 }
 
 func (f *filesystem) setAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) error {
-	n, err := f.changeable(in.NodeId)
+	n, err := f.mutableNode(in.NodeId)
 	if err != nil {
 		return err
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	r, err := f.now(ctx, ids.Namespace)
+	r, err := f.latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}
 	inode, err := namespace.Stat(r, n.ino)
 	if err != nil {
-		return gone(n, err)
+		return staleIfMissing(n, err)
 	}
 	regular := inode.Type() == namespace.Regular
 	if regular {
@@ -43,18 +43,18 @@ func (f *filesystem) setAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 		}
 	}
 	if in.Valid&(fuse.FATTR_ATIME|fuse.FATTR_ATIME_NOW) != 0 {
-		if err := f.accesses.setting(ctx, n.ino); err != nil {
+		if err := f.atimes.discard(ctx, n.ino); err != nil {
 			return err
 		}
 	}
-	op := nameAttrs(in, n.ino, regular)
+	op := namespaceSetAttr(in, n.ino, regular)
 	if in.Valid&fuse.FATTR_KILL_SUIDGID != 0 {
-		op.Valid |= kills(r, n.ino, &inode, &in.Caller)
+		op.Valid |= privilegesToKill(r, n.ino, &inode, &in.Caller)
 	}
 	if op.Valid != 0 {
 		res, err := f.do(ctx, ids.Namespace, op.Encode())
 		if err != nil {
-			return gone(n, err)
+			return staleIfMissing(n, err)
 		}
 		changed, err := namespace.DecodeInodeResult(res.Body)
 		if err != nil {
@@ -72,12 +72,12 @@ func (f *filesystem) setAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 	if err := f.attrOf(ctx, n, &inode, &out.Attr); err != nil || !regular {
 		return err
 	}
-	n.asked.shorter(int64(out.Size)) // the kernel believes it, whatever it was told meanwhile
+	n.kernel.lowerSize(int64(out.Size)) // the kernel believes it, whatever it was told meanwhile
 	return nil
 }
 
 // nameAttrs returns the namespace's part of a change of attributes.
-func nameAttrs(in *fuse.SetAttrIn, ino ids.Ino, regular bool) namespace.SetAttr {
+func namespaceSetAttr(in *fuse.SetAttrIn, ino ids.Ino, regular bool) namespace.SetAttr {
 	op := namespace.SetAttr{Ino: ino, Mode: in.Mode & namespace.ModePerm, UID: in.Uid, GID: in.Gid}
 	set := func(bit uint32, mask namespace.AttrMask) {
 		if in.Valid&bit != 0 {
@@ -94,13 +94,13 @@ func nameAttrs(in *fuse.SetAttrIn, ino ids.Ino, regular bool) namespace.SetAttr 
 	case in.Valid&fuse.FATTR_ATIME_NOW != 0:
 		op.Valid |= namespace.AttrAtimeNow
 	case in.Valid&fuse.FATTR_ATIME != 0:
-		op.Valid, op.Atime = op.Valid|namespace.AttrAtime, join(in.Atime, in.Atimensec)
+		op.Valid, op.Atime = op.Valid|namespace.AttrAtime, joinTime(in.Atime, in.Atimensec)
 	}
 	switch {
 	case in.Valid&fuse.FATTR_MTIME_NOW != 0:
 		op.Valid |= namespace.AttrMtimeNow
 	case in.Valid&fuse.FATTR_MTIME != 0:
-		op.Valid, op.Mtime = op.Valid|namespace.AttrMtime, join(in.Mtime, in.Mtimensec)
+		op.Valid, op.Mtime = op.Valid|namespace.AttrMtime, joinTime(in.Mtime, in.Mtimensec)
 	}
 	return op
 }
@@ -134,7 +134,7 @@ func timesOp(n *node, in *fuse.SetAttrIn) []byte {
 		return nil
 	}
 	b := op.Encode()
-	if n.file().runs.Load() == 0 {
+	if n.file().openRuns.Load() == 0 {
 		b = objects.Begin(b) // it does not belong to what was written before
 	}
 	return b
@@ -154,17 +154,17 @@ func (f *filesystem) truncate(ctx context.Context, n *node, in *fuse.SetAttrIn) 
 	}
 	sub := f.store.DataShard(n.ino)
 	for size := int64(-1); size != int64(in.Size); { // of a file in many pieces some are cut off at a time
-		res, err := f.do(ctx, sub, h.part(objects.Truncate{Ino: n.ino, Size: int64(in.Size)}.Encode()))
+		res, err := f.do(ctx, sub, h.tagForRun(objects.Truncate{Ino: n.ino, Size: int64(in.Size)}.Encode()))
 		if err != nil {
 			return err
 		}
-		h.reach(runWrote)
+		h.advanceRun(runWrote)
 		if size, err = objects.DecodeOffset(res.Body); err != nil {
 			return err
 		}
 	}
-	n.asked.shorter(int64(in.Size))
-	f.reaper.purge(sub)
+	n.kernel.lowerSize(int64(in.Size))
+	f.reaper.schedulePurge(sub)
 	return nil
 }
 
@@ -173,7 +173,7 @@ func fileTime(valid, given, now uint32, sec uint64, nsec uint32) objects.Time {
 	case valid&now != 0:
 		return objects.Time{Kind: objects.TimeNow}
 	case valid&given != 0:
-		return objects.Time{Kind: objects.TimeAt, At: join(sec, nsec)}
+		return objects.Time{Kind: objects.TimeAt, At: joinTime(sec, nsec)}
 	}
 	return objects.Time{}
 }

@@ -14,19 +14,19 @@ import (
 
 // kept returns err, or that the node's moment was let go: then what was read may be of no moment at all. So it is called
 // after reading.
-func (f *filesystem) kept(n *node, err error) error {
-	if n.sort == sortPast && !f.moments.has(n.at, n.ino) {
-		return goneMoment(n.at)
+func (f *filesystem) checkRetained(n *node, err error) error {
+	if n.kind == kindHistorical && !f.pins.has(n.at, n.ino) {
+		return errNotRetained(n.at)
 	}
-	if n.sort == sortPast {
-		return cmp.Or(f.thinned(n.ino, n.at, namespace.Traversable), err)
+	if n.kind == kindHistorical {
+		return cmp.Or(f.checkThinned(n.ino, n.at, namespace.Traversable), err)
 	}
 	return err
 }
 
 // snapshot returns the moment that has a name.
-func (f *filesystem) snapshot(ctx context.Context, name string) (hlc.Timestamp, error) {
-	r, err := f.now(ctx, ids.Namespace)
+func (f *filesystem) snapshotTime(ctx context.Context, name string) (hlc.Timestamp, error) {
+	r, err := f.latest(ctx, ids.Namespace)
 	if err != nil {
 		return 0, err
 	}
@@ -34,23 +34,23 @@ func (f *filesystem) snapshot(ctx context.Context, name string) (hlc.Timestamp, 
 }
 
 // lookupSnapshot finds @snapshots/NAME: the root as of then.
-func (f *filesystem) lookupSnapshot(v *viewer, dir *node, name string, out *fuse.EntryOut) error {
-	at, err := f.snapshot(v.ctx, name)
+func (f *filesystem) lookupSnapshot(v *authorizer, dir *node, name string, out *fuse.EntryOut) error {
+	at, err := f.snapshotTime(v.ctx, name)
 	if err != nil {
 		return err
 	}
-	err = f.pastEntry(v, snapshotKey(dir, name, at), out)
+	err = f.historicalEntry(v, snapshotKey(dir, name, at), out)
 	out.SetEntryTimeout(0) // another node may remove it, and use the name again
 	return err
 }
 
 func snapshotKey(dir *node, name string, at hlc.Timestamp) nodeKey {
-	return pastTree{door: dir.ino, route: snapshotsName + "/" + name, top: dir.ino, snapshot: name}.key(at, 0, "")
+	return historicalTree{liveDir: dir.ino, route: snapshotsName + "/" + name, top: dir.ino, snapshot: name}.key(at, 0, "")
 }
 
 // isSnapshotDir reports whether n is @snapshots/NAME itself.
 func (n *node) isSnapshotDir() bool {
-	return n.sort == sortPast && n.ino == ids.RootIno && n.tree.Value().inSnapshots()
+	return n.kind == kindHistorical && n.ino == ids.RootIno && n.tree.Value().inSnapshots()
 }
 
 // applySnapshotAttr makes @snapshots/NAME look like the directory that mkdir(2) asked for: it has
@@ -69,7 +69,7 @@ func (f *filesystem) applySnapshotAttr(n *node, root *namespace.Inode) {
 
 // listSnapshots lists the names in @snapshots.
 func (f *filesystem) listSnapshots(ctx context.Context, dir *node) (lister, error) {
-	r, err := f.now(ctx, ids.Namespace)
+	r, err := f.latest(ctx, ids.Namespace)
 	if err != nil {
 		return nil, err
 	}
@@ -82,7 +82,7 @@ func (f *filesystem) listSnapshots(ctx context.Context, dir *node) (lister, erro
 
 // checkSnapshotName refuses a name that @t= would read as a time.
 func (f *filesystem) checkSnapshotName(name string) error {
-	if p, _, _ := parsePastName(timePrefix+name, f.cfg.Zone); p.anchored || f.isSpec(name) {
+	if p, _, _ := parseTimeTravelName(timePrefix+name, f.cfg.Zone); p.anchored || f.isSpec(name) {
 		return errs.New(errs.Invalid, "%q cannot be a snapshot's name: @t=%s is a time", name, name)
 	}
 	return nil
@@ -103,7 +103,7 @@ func (f *filesystem) makeSnapshot(cancel <-chan struct{}, in *fuse.MkdirIn, dir 
 	if _, err := f.do(ctx, ids.Namespace, op.Encode()); err != nil {
 		return err
 	}
-	return f.lookupSnapshot(f.viewer(ctx), dir, name, out)
+	return f.lookupSnapshot(f.authorizer(ctx), dir, name, out)
 }
 
 // renameSnapshot is rename(2) within @snapshots. It never replaces a snapshot.

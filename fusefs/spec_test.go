@@ -108,16 +108,16 @@ func TestPastNames(t *testing.T) {
 		{name: "@GMT-2026.11.22", asks: false},
 		{name: "@GMT-2026.11.22-10.42.5", asks: false},
 	} {
-		p, asks, err := parsePastName(c.name, time.UTC)
+		p, asks, err := parseTimeTravelName(c.name, time.UTC)
 		if asks != c.asks || (err != nil) != c.bad || err == nil && (p.base != c.base || p.spec.At != c.at) {
 			t.Errorf("%q: %+v asks=%v err=%v", c.name, p, asks, err)
 		}
 	}
-	if p, _, err := parsePastName("@v=2.7", time.UTC); err != nil || p.spec.Version != ids.MakeVersion(2, 7) || p.base != "" {
+	if p, _, err := parseTimeTravelName("@v=2.7", time.UTC); err != nil || p.spec.Version != ids.MakeVersion(2, 7) || p.base != "" {
 		t.Errorf("@v=2.7: %+v, %v", p, err)
 	}
 	for name, want := range map[string]bool{"@history": true, "@snapshots": true, "@t=": true, "@v=1.1": true, "@history2": false, "x@t=1": false, "@GMT-2026.11.22-10.42.05": false} {
-		if reserved(name) != want {
+		if isReserved(name) != want {
 			t.Errorf("reserved(%q) = %v", name, !want)
 		}
 	}
@@ -176,7 +176,7 @@ func FuzzParseSpec(f *testing.F) {
 				t.Errorf("%q: %v came back as %v, %v", text, s.At, again.At, err)
 			}
 		}
-		_, _, _ = parsePastName(text, zone)
+		_, _, _ = parseTimeTravelName(text, zone)
 		_, _ = parseVersionName(text)
 	})
 }

@@ -9,26 +9,26 @@ import (
 func (f *filesystem) Statx(cancel <-chan struct{}, in *fuse.StatxIn, out *fuse.StatxOut) fuse.Status {
 	n, err := f.node(in.NodeId)
 	if err != nil {
-		return f.fail("statx", err)
+		return f.toStatus("statx", err)
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
 	var a fuse.Attr
 	inode, err := f.attr(ctx, n, &a)
 	if err != nil {
-		return f.fail("statx", err)
+		return f.toStatus("statx", err)
 	}
 	if !n.live() {
 		valid, err := f.authorizeStat(ctx, n, &a)
 		if err != nil {
-			return f.fail("statx", err)
+			return f.toStatus("statx", err)
 		}
 		out.SetTimeout(valid)
 	}
 	fillStatx(&a, &out.Statx)
 	if inode.Btime != 0 {
 		out.Mask |= unix.STATX_BTIME
-		out.Btime.Sec, out.Btime.Nsec = split(inode.Btime)
+		out.Btime.Sec, out.Btime.Nsec = splitTime(inode.Btime)
 	}
 	return fuse.OK
 }

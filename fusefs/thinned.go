@@ -13,7 +13,7 @@ import (
 // thinned fails with errs.Stale if a history budget has left less than need of an inode at a moment.
 // Callers check after reading. Pins do not protect against thinning, because a user could otherwise
 // exceed any budget by keeping old versions open.
-func (f *filesystem) thinned(ino ids.Ino, at hlc.Timestamp, need namespace.Visibility) error {
+func (f *filesystem) checkThinned(ino ids.Ino, at hlc.Timestamp, need namespace.Visibility) error {
 	if namespace.VisibilityAt(f.store.Applied(ids.Namespace), ino, at) <= need {
 		return nil
 	}
@@ -22,25 +22,25 @@ func (f *filesystem) thinned(ino ids.Ino, at hlc.Timestamp, need namespace.Visib
 
 // intact reports whether no history budget has affected an inode at a moment.
 func (f *filesystem) intact(ino ids.Ino, at hlc.Timestamp) bool {
-	return f.thinned(ino, at, namespace.Intact) == nil
+	return f.checkThinned(ino, at, namespace.Intact) == nil
 }
 
 // keptEntries is kept for answers that depend on all entries of a directory: a listing, or that a
 // name did not exist.
-func (f *filesystem) keptEntries(n *node, err error) error {
-	if n.sort == sortPast && (err == nil || kindOf(err) == errs.NotFound) {
-		err = cmp.Or(f.thinned(n.ino, n.at, namespace.Intact), err)
+func (f *filesystem) checkEntriesRetained(n *node, err error) error {
+	if n.kind == kindHistorical && (err == nil || kindOf(err) == errs.NotFound) {
+		err = cmp.Or(f.checkThinned(n.ino, n.at, namespace.Intact), err)
 	}
-	return f.kept(n, err)
+	return f.checkRetained(n, err)
 }
 
 // readable narrows the kept moments to those at which history budgets have left a tenure readable.
-func (t tenure) readable(store Store, kept retention.Kept) retention.Kept {
-	return namespace.KeptOfEntry(store.Applied(ids.Namespace), kept, t.dir, t.ino, t.until)
+func (t nameBinding) readable(store Store, retained retention.Kept) retention.Kept {
+	return namespace.KeptOfEntry(store.Applied(ids.Namespace), retained, t.dir, t.ino, t.until)
 }
 
 // noteRefusals makes mayChange check each handle if a producer was refused before the mount began.
-func (f *filesystem) noteRefusals() {
+func (f *filesystem) loadRefusals() {
 	namespace.Producers(f.store.Applied(ids.Namespace), func(_ namespace.Producer, s namespace.ProducerState) {
 		if s.Refused {
 			f.ruleChanges.Add(1)

@@ -120,7 +120,7 @@ func (t *twins) get(ino ids.Ino, off int64, buf []byte) (ok bool) {
 }
 
 // wrote applies a write(2) with these open flags to the twins, as the kernel does to its pages.
-func (t *twins) wrote(w fileWrite, flags uint32) {
+func (t *twins) applyWrite(w fileWrite, flags uint32) {
 	t.with(w.h.n.ino, func(pages map[int64]*list.Element) {
 		for off := w.off - w.off%int64(pageSize); off-w.off < int64(len(w.data)); off += int64(pageSize) {
 			switch e := pages[off]; {
@@ -146,7 +146,7 @@ func (t *twins) drop(ino ids.Ino, from int64) {
 }
 
 // applied discards the twins of pages that the kernel changes without a READ or WRITE.
-func (t *twins) applied(sub ids.Subgroup, op []byte) {
+func (t *twins) onApply(sub ids.Subgroup, op []byte) {
 	if sub == ids.Namespace || t.tracked.Load() == 0 {
 		return
 	}
@@ -179,21 +179,21 @@ func diff(off int64, base, data []byte) (parts []objects.Part) {
 
 // mayBeShared reports whether written-back pages of a file must go through submitPages.
 func (f *filesystem) mayBeShared(n *node) bool {
-	return !f.cfg.Standalone && n.file().lockers.used.Load() || f.twins.tracks(n.ino)
+	return !f.cfg.Standalone && n.file().lockOwners.used.Load() || f.twins.tracks(n.ino)
 }
 
 // submitPages submits pages that the kernel writes back: whole if no other node can be changing
 // them, and otherwise only the bytes that were changed here.
 func (f *filesystem) submitPages(ctx context.Context, w fileWrite, whole func() error) error {
 	n := w.h.n
-	r, err := f.now(ctx, ids.Namespace)
+	r, err := f.latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}
 	exclusive := false
 	for _, l := range namespace.Locks(r, n.ino) {
 		if l.Owner.Node != f.store.Self() {
-			f.writeback.shared(n)
+			f.writeback.markShared(n)
 		} else if l.Exclusive && l.Start <= uint64(w.off) && l.End >= uint64(w.off)+uint64(len(w.data)-1) {
 			exclusive = true
 		}
@@ -225,13 +225,13 @@ func (f *filesystem) submitDiff(ctx context.Context, w fileWrite) error {
 		for _, p := range parts {
 			data = append(data, w.data[p.Off-w.off:][:p.Len]...)
 		}
-		op := w.h.inRun(objects.WriteMany{Ino: n.ino, Parts: parts, Quota: w.quota}.Encode())
+		op := w.h.addToRun(objects.WriteMany{Ino: n.ino, Parts: parts, Quota: w.quota}.Encode())
 		call, err := f.submit(ctx, f.store.DataShard(n.ino), op, data)
 		if err != nil {
 			w.h.withdraw(op)
 			return err
 		}
-		f.pending(w, call)
+		f.trackWrite(w, call)
 	}
 	return nil
 }
@@ -254,10 +254,10 @@ func (f *filesystem) rebuildTwin(ctx context.Context, n *node, off int64, page [
 	}
 	locate(r)
 	sub := f.store.DataShard(n.ino)
-	if _, err := f.now(ctx, sub); err != nil { // every change that r showed is noted after this
+	if _, err := f.latest(ctx, sub); err != nil { // every change that r showed is noted after this
 		return err
 	}
-	if s, _ := f.forget.noted(n.ino); s.since != 0 && f.store.Kept().Has(s.since-1) {
+	if s, _ := f.pages.findMark(n.ino); s.since != 0 && f.store.Kept().Has(s.since-1) {
 		locate(f.store.Before(sub, s.since))
 	}
 	return f.readPieces(ctx, n, pieces, off, page)

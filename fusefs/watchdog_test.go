@@ -114,7 +114,7 @@ func TestClientBlockedServer(t *testing.T) {
 	_, err = f.WriteAt([]byte("READ waits for this write"), 1<<19)
 	must(t, err)
 	must(t, unix.Fadvise(int(f.Fd()), 0, 1, unix.FADV_WILLNEED))
-	go s.invalidate(ino, 0)
+	go s.invalidatePages(ino, 0)
 	eventually(t, "the notification blocks", func() bool {
 		threads, _ := filepath.Glob("/proc/self/task/*/syscall")
 		return slices.ContainsFunc(threads, func(path string) bool {

@@ -53,14 +53,14 @@ func isDone(done <-chan struct{}) bool {
 // U7: a write returns before it is delivered; whoever looks at the file here sees it, and waits if need be.
 func TestWritesArePipelined(t *testing.T) {
 	m := mount(t)
-	f, large := m.openFile(t, "f", os.O_RDWR), make([]byte, 2*gatherSmall)
+	f, large := m.openFile(t, "f", os.O_RDWR), make([]byte, 2*maxCoalescedWrite)
 	m.store.hold(true)
 	for i := range 10 {
 		if _, err := f.WriteAt(large, int64(i*len(large))); err != nil {
 			t.Fatalf("U7: a write waited for its delivery and failed: %v", err)
 		}
 	}
-	n := m.f.nodes.known(ids.Ino(stat0(t, f)))
+	n := m.f.nodes.findLive(ids.Ino(stat0(t, f)))
 	if got := n.file().writes.count.Load(); got != 10 {
 		t.Errorf("U7: %d writes are pending, want 10", got)
 	}
@@ -150,7 +150,7 @@ func TestPageAfterLostWrite(t *testing.T) {
 	fh := w.openWire("f")
 	w.store.failWrites(errs.NoSpace)
 	w.put(fh)
-	eventually(t, "it is known that the write failed", w.f.handles.get(fh).n.file().writes.quiet)
+	eventually(t, "it is known that the write failed", w.f.handles.get(fh).n.file().writes.idle)
 	w.store.failWrites(errs.OK)
 	if _, status := w.f.Write(nil, &fuse.WriteIn{Fh: fh, Size: 4, WriteFlags: fuse.WRITE_CACHE}, []byte("page")); !status.Ok() {
 		t.Errorf("the page: %v", status)
@@ -163,8 +163,8 @@ func TestPageAfterLostWrite(t *testing.T) {
 // settle waits until the mount has taken the results of a file's writes.
 func (m *mounted) settle(t testing.TB, f *os.File) {
 	t.Helper()
-	n := m.f.nodes.known(ids.Ino(stat0(t, f)))
-	eventually(t, "the writes are delivered", n.file().writes.quiet)
+	n := m.f.nodes.findLive(ids.Ino(stat0(t, f)))
+	eventually(t, "the writes are delivered", n.file().writes.idle)
 }
 
 func dup(t testing.TB, f *os.File) int {
@@ -177,8 +177,8 @@ func dup(t testing.TB, f *os.File) int {
 // U7: the writes of one file that are answered but not delivered are bounded.
 func TestPendingIsBounded(t *testing.T) {
 	m := mount(t, func(c *Config) { c.MaxPending = 4 })
-	f, large := m.openFile(t, "f", os.O_RDWR), make([]byte, 2*gatherSmall)
-	n := m.f.nodes.known(ids.Ino(stat0(t, f)))
+	f, large := m.openFile(t, "f", os.O_RDWR), make([]byte, 2*maxCoalescedWrite)
+	n := m.f.nodes.findLive(ids.Ino(stat0(t, f)))
 	m.store.hold(true)
 	done := goes(func() {
 		for i := range int64(8) {
@@ -370,7 +370,7 @@ func TestInterruptedContextStaysEnded(t *testing.T) {
 	defer c.end()
 	close(signal)
 	tries := 0
-	err := patiently(c, func(ctx context.Context) error {
+	err := waitKillable(c, func(ctx context.Context) error {
 		tries++
 		return errs.Wrap(errs.Interrupted, ctx.Err(), "try %d", tries)
 	})
@@ -385,7 +385,7 @@ func TestInterruptedContextStaysEnded(t *testing.T) {
 	if c.Err() == nil {
 		t.Error("the error is gone")
 	}
-	err = patiently(c, func(ctx context.Context) error { tries++; return ctx.Err() })
+	err = waitKillable(c, func(ctx context.Context) error { tries++; return ctx.Err() })
 	if tries != 3 || err != nil {
 		t.Errorf("%d tries, then %v: a signal counts once", tries, err)
 	}
@@ -403,7 +403,7 @@ func TestSigkillPending(t *testing.T) {
 			t.Errorf("%q: %v", status, !want)
 		}
 	}
-	if process(uint32(os.Getpid())) != uint32(os.Getpid()) || process(0) != 0 || killed(uint32(os.Getpid())) || killed(0) {
+	if processOf(uint32(os.Getpid())) != uint32(os.Getpid()) || processOf(0) != 0 || isBeingKilled(uint32(os.Getpid())) || isBeingKilled(0) {
 		t.Error("this process is alive")
 	}
 }
@@ -447,7 +447,7 @@ func (busyStore) NowReady(...ids.Subgroup) bool { return false }
 func TestPrivilegesAreLookedForOnce(t *testing.T) {
 	w := newWire(t)
 	w.f.store = busyStore{w.store}
-	fh, data := w.openWire("f"), make([]byte, 2*gatherSmall)
+	fh, data := w.openWire("f"), make([]byte, 2*maxCoalescedWrite)
 	write := func() {
 		if _, status := w.f.Write(nil, &fuse.WriteIn{Fh: fh, Size: uint32(len(data)), WriteFlags: fuse.WRITE_KILL_SUIDGID}, data); status != 0 {
 			t.Error(status)

@@ -38,10 +38,10 @@ type writeback struct {
 	handles map[*node]int // number of O_RDWR handles
 	holding bool          // root is open
 
-	busy    turn // guards the fields below; held while waiting for the kernel
-	running bool // descriptors may be opened
-	root    int  // -1 if closed
-	private bool // root does not keep the mount busy
+	busy    killableMutex // guards the fields below; held while waiting for the kernel
+	running bool          // descriptors may be opened
+	root    int           // -1 if closed
+	private bool          // root does not keep the mount busy
 	files   map[*node]int
 }
 
@@ -99,7 +99,7 @@ func poke(wake chan<- struct{}) {
 }
 
 // shared records that another node writes to a file too.
-func (w *writeback) shared(n *node) {
+func (w *writeback) markShared(n *node) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.handles[n] > 0 {
@@ -133,7 +133,7 @@ func (w *writeback) flush(ctx context.Context) error {
 			w.flushFile(n)
 		}
 	})
-	return patiently(ctx, func(ctx context.Context) error {
+	return waitKillable(ctx, func(ctx context.Context) error {
 		select {
 		case <-done:
 			return nil
@@ -151,7 +151,7 @@ func (w *writeback) flushFile(n *node) {
 			return
 		}
 		if fd, ok = w.open(n); !ok {
-			w.f.forget.forget(n, 0)
+			w.f.pages.dropPages(n, 0)
 			return
 		}
 		if len(w.files) < maxWritebackFiles {
@@ -169,7 +169,7 @@ func (w *writeback) flushFile(n *node) {
 }
 
 func (w *writeback) empty(n *node) bool {
-	if !n.file().writes.quiet() {
+	if !n.file().writes.idle() {
 		return false
 	}
 	a, _ := objects.Stat(w.f.store.Applied(w.f.store.DataShard(n.ino)), n.ino)
@@ -281,7 +281,7 @@ func (w *writeback) closeUnused(root bool) {
 }
 
 // last writes back what programs still have mapped when the mount is detached.
-func (w *writeback) last() {
+func (w *writeback) finalFlush() {
 	const timeout = 2 * time.Second
 	ctx, cancel := context.WithTimeout(w.f.ctx, timeout)
 	defer cancel()

@@ -69,12 +69,12 @@ func TestTwins(t *testing.T) {
 	h, size, page := &handle{n: &node{nodeKey: nodeKey{ino: ino}}}, int64(pageSize), make([]byte, pageSize)
 	tw.track(ino)
 	tw.set(ino, 0, bytes.Repeat([]byte("a"), pageSize+2))
-	tw.wrote(fileWrite{h: h, off: size - 1, data: []byte("xy")}, 0)
+	tw.applyWrite(fileWrite{h: h, off: size - 1, data: []byte("xy")}, 0)
 	if !tw.get(ino, 0, page) || !bytes.HasSuffix(page, []byte("ax")) ||
 		!tw.get(ino, size, page) || !bytes.HasPrefix(page, []byte("ya\x00")) {
 		t.Error("a write across two pages is not in their twins")
 	}
-	tw.applied(1, objects.Truncate{Ino: ino, Size: size + 1}.Encode())
+	tw.onApply(1, objects.Truncate{Ino: ino, Size: size + 1}.Encode())
 	if !tw.get(ino, 0, page) || tw.get(ino, size, page) {
 		t.Error("truncation must drop exactly the twin of the second page")
 	}

@@ -1,0 +1,68 @@
+package fusefs
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+// requestNames are what requests are called in the metrics, by opcode (linux/fuse.h). Of the others nobody waits for an
+// answer, or they come once.
+var requestNames = [...]string{
+	1: "lookup", 3: "getattr", 4: "setattr", 5: "readlink", 6: "symlink", 8: "mknod", 9: "mkdir", 10: "unlink", 11: "rmdir",
+	12: "rename", 13: "link", 14: "open", 15: "read", 16: "write", 17: "statfs", 18: "release", 20: "fsync", 21: "setxattr",
+	22: "getxattr", 23: "listxattr", 24: "removexattr", 25: "flush", 27: "opendir", 28: "readdir", 29: "releasedir",
+	30: "fsyncdir", 31: "getlk", 32: "setlk", 33: "setlkw", 34: "access", 35: "create", 39: "ioctl", 43: "fallocate",
+	44: "readdirplus", 45: "rename2", 46: "lseek", 47: "copy_file_range", 51: "tmpfile", 52: "statx",
+}
+
+// Durations are the upper bounds of the buckets in which requests are counted.
+var Durations = [...]time.Duration{
+	50 * time.Microsecond, 100 * time.Microsecond, 200 * time.Microsecond, 500 * time.Microsecond, time.Millisecond,
+	2 * time.Millisecond, 5 * time.Millisecond, 10 * time.Millisecond, 50 * time.Millisecond, 200 * time.Millisecond, time.Second,
+	5 * time.Second,
+}
+
+// RequestCount says how many requests of a kind were answered, and how long they took from when they were read.
+type RequestCount struct {
+	Name  string
+	Count uint64
+	Total time.Duration
+	Upto  [len(Durations)]uint64 // how many took as long as Durations, or less
+}
+
+// meter counts requests.
+type requestMetrics [len(requestNames)]struct {
+	total atomic.Int64 // nanoseconds
+	took  [len(Durations) + 1]atomic.Uint64
+}
+
+func (m *requestMetrics) count(opcode uint32, took time.Duration) {
+	if opcode >= uint32(len(m)) {
+		return
+	}
+	i := 0
+	for i < len(Durations) && took > Durations[i] {
+		i++
+	}
+	m[opcode].total.Add(int64(took))
+	m[opcode].took[i].Add(1)
+}
+
+// Requests returns what was asked of the mount so far, by kind.
+func (s *Server) Requests() (all []RequestCount) {
+	for opcode, name := range requestNames {
+		if name == "" {
+			continue
+		}
+		m, c := &s.loop.metrics[opcode], RequestCount{Name: name}
+		for i := range m.took {
+			if c.Count += m.took[i].Load(); i < len(Durations) {
+				c.Upto[i] = c.Count
+			}
+		}
+		if c.Total = time.Duration(m.total.Load()); c.Count > 0 {
+			all = append(all, c)
+		}
+	}
+	return all
+}

@@ -1,0 +1,335 @@
+package fusefs
+
+import (
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/namespace"
+)
+
+// changeable returns the node of a directory or inode that is about to be changed: only the present can be (U4).
+func (f *filesystem) mutableNode(id uint64) (*node, error) {
+	n, err := f.node(id)
+	if err == nil && !n.live() {
+		err = errs.New(errs.ReadOnly, "the past cannot be changed")
+	}
+	return n, err
+}
+
+// freshName refuses names that belong to the past.
+func checkNewName(name string) error {
+	if isReserved(name) {
+		return errs.New(errs.Invalid, "the name %q is reserved for looking into the past", name)
+	}
+	return nil
+}
+
+// nameError explains the failure of an operation on an existing name: one that leads into the past is there, or the
+// kernel would not have asked, but cannot be changed.
+func (f *filesystem) nameError(name string, err error) error {
+	if k := kindOf(err); k != errs.NotFound && k != errs.OK {
+		return err
+	}
+	if _, timeTravel, _ := parseTimeTravelName(name, f.cfg.Zone); name == historyName || name == snapshotsName || err != nil && timeTravel {
+		return errs.New(errs.ReadOnly, "%q is in the past", name)
+	}
+	return err
+}
+
+// make creates something that has a name, and fills the reply.
+func (f *filesystem) createEntry(cancel <-chan struct{}, h *fuse.InHeader, op namespace.Create, out *fuse.EntryOut) error {
+	if err := f.fillCreate(h, &op); err != nil {
+		return err
+	}
+	ctx := f.caller(cancel, h)
+	defer ctx.end()
+	res, err := f.do(ctx, ids.Namespace, op.Encode())
+	if err != nil {
+		return err
+	}
+	return f.createdEntry(res, dentry{h.NodeId, op.Name}, out)
+}
+
+// fillCreate completes an operation that creates something with what the header of the request says.
+func (f *filesystem) fillCreate(h *fuse.InHeader, op *namespace.Create) error {
+	parent, err := f.mutableNode(h.NodeId)
+	if err != nil {
+		return err
+	}
+	op.Parent, op.UID, op.GID, op.Exclusive = parent.ino, h.Uid, h.Gid, true
+	return checkNewName(op.Name)
+}
+
+// Mknod is mknod(2).
+func (f *filesystem) Mknod(cancel <-chan struct{}, in *fuse.MknodIn, name string, out *fuse.EntryOut) fuse.Status {
+	op := namespace.Create{Name: name, Mode: in.Mode, Umask: in.Umask, Rdev: in.Rdev}
+	return f.toStatus("mknod", f.createEntry(cancel, &in.InHeader, op, out))
+}
+
+// Mkdir is mkdir(2).
+func (f *filesystem) Mkdir(cancel <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
+	if dir := f.nodes.find(in.NodeId); dir != nil && dir.kind == kindSnapshotsDir {
+		return f.toStatus("mkdir", f.makeSnapshot(cancel, in, dir, name, out))
+	}
+	return f.toStatus("mkdir", f.createEntry(cancel, &in.InHeader, newDir(in, name), out))
+}
+
+func newDir(in *fuse.MkdirIn, name string) namespace.Create {
+	return namespace.Create{Name: name, Mode: in.Mode&namespace.ModePerm | syscall.S_IFDIR, Umask: in.Umask}
+}
+
+// Symlink is symlink(2).
+func (f *filesystem) Symlink(cancel <-chan struct{}, h *fuse.InHeader, target, name string, out *fuse.EntryOut) fuse.Status {
+	op := namespace.Create{Name: name, Mode: syscall.S_IFLNK | 0o777, Target: target}
+	return f.toStatus("symlink", f.createEntry(cancel, h, op, out))
+}
+
+// Link is link(2).
+func (f *filesystem) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) fuse.Status {
+	return f.toStatus("link", f.link(cancel, in, name, out))
+}
+
+func (f *filesystem) link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) error {
+	parent, err := f.mutableNode(in.NodeId)
+	if err != nil {
+		return err
+	}
+	n, err := f.node(in.Oldnodeid)
+	if err != nil {
+		return err
+	}
+	if !n.live() {
+		return errs.New(errs.CrossDevice, "a file of the past cannot be linked into the present; copy it")
+	}
+	if err := checkNewName(name); err != nil {
+		return err
+	}
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.end()
+	res, err := f.do(ctx, ids.Namespace, namespace.Link{Ino: n.ino, Parent: parent.ino, Name: name}.Encode())
+	if err != nil {
+		return err
+	}
+	linked, err := namespace.DecodeInodeResult(res.Body)
+	if err != nil {
+		return err
+	}
+	return f.entryOf(ctx, linked.Ino, &linked.Inode, dentry{}, out)
+}
+
+// Unlink is unlink(2).
+func (f *filesystem) Unlink(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
+	return f.toStatus("unlink", f.remove(cancel, h, name, func(parent ids.Ino) []byte {
+		return namespace.Unlink{Parent: parent, Name: name}.Encode()
+	}))
+}
+
+// Rmdir is rmdir(2).
+func (f *filesystem) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
+	if dir := f.nodes.find(h.NodeId); dir != nil && dir.kind == kindSnapshotsDir {
+		return f.toStatus("rmdir", f.removeSnapshot(cancel, h, name))
+	}
+	return f.toStatus("rmdir", f.remove(cancel, h, name, func(parent ids.Ino) []byte {
+		return namespace.Rmdir{Parent: parent, Name: name}.Encode()
+	}))
+}
+
+func (f *filesystem) remove(cancel <-chan struct{}, h *fuse.InHeader, name string, op func(parent ids.Ino) []byte) error {
+	parent, err := f.mutableNode(h.NodeId)
+	if err != nil {
+		return err
+	}
+	ctx := f.caller(cancel, h)
+	defer ctx.end()
+	f.closes.flush(ctx)
+	_, err = f.do(ctx, ids.Namespace, op(parent.ino))
+	return f.nameError(name, err)
+}
+
+// Rename is renameat2(2).
+func (f *filesystem) Rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, newName string) fuse.Status {
+	if dir := f.nodes.find(in.NodeId); dir != nil && dir.kind == kindSnapshotsDir && in.Newdir == in.NodeId {
+		return f.toStatus("rename", f.renameSnapshot(cancel, in, oldName, newName))
+	}
+	return f.toStatus("rename", f.rename(cancel, in, oldName, newName))
+}
+
+func (f *filesystem) rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, newName string) error {
+	from, err := f.mutableNode(in.NodeId)
+	if err != nil {
+		return err
+	}
+	to, err := f.mutableNode(in.Newdir)
+	if err != nil {
+		return err
+	}
+	flags := namespace.RenameFlags(in.Flags)
+	if flags&^(namespace.RenameNoReplace|namespace.RenameExchange|namespace.RenameWhiteout) != 0 {
+		return errs.New(errs.Invalid, "rename with flags %#x", in.Flags)
+	}
+	if isReserved(oldName) {
+		return errs.New(errs.ReadOnly, "%q is in the past", oldName)
+	}
+	if err := checkNewName(newName); err != nil {
+		return err
+	}
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.end()
+	f.closes.flush(ctx)
+	op := namespace.Rename{OldParent: from.ino, OldName: oldName, NewParent: to.ino, NewName: newName,
+		Flags: flags | namespace.RenameTrack, UID: in.Uid, GID: in.Gid}
+	res, err := f.do(ctx, ids.Namespace, op.Encode())
+	return f.finishRename(res, err, dentry{in.NodeId, oldName}, dentry{in.Newdir, newName}, flags)
+}
+
+// renamed takes note of what the kernel knows by another name now, or explains why it does not.
+func (f *filesystem) finishRename(res Result, err error, oldEntry, newEntry dentry, flags namespace.RenameFlags) error {
+	if err != nil {
+		return f.nameError(oldEntry.name, err)
+	}
+	moved, err := namespace.DecodeRenameResult(res.Body)
+	if err != nil {
+		return err
+	}
+	f.nodes.moved(moved.Ino, oldEntry, newEntry)
+	if flags&namespace.RenameExchange != 0 {
+		f.nodes.moved(moved.Replaced, newEntry, oldEntry)
+	}
+	return nil
+}
+
+// SetXAttr is setxattr(2).
+func (f *filesystem) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, attr string, data []byte) fuse.Status {
+	if uint32(len(data)) < in.Size {
+		return fuse.EINVAL // the request is shorter than it says
+	}
+	if !knownXattr(attr) {
+		return f.toStatus("setxattr", errs.NotSupported)
+	}
+	flags := namespace.XattrFlags(in.Flags) & (namespace.XattrCreate | namespace.XattrReplace)
+	if in.SetXAttrFlags&fuse.SETXATTR_ACL_KILL_SGID != 0 {
+		flags |= namespace.XattrKillSetgid
+	}
+	return f.toStatus("setxattr", f.changeInode(cancel, &in.InHeader, func(ino ids.Ino) []byte {
+		return namespace.SetXattr{Ino: ino, Name: attr, Value: data[:in.Size], Flags: flags}.Encode()
+	}))
+}
+
+// knownXattr says whether an attribute is of a namespace of xattr(7) that is stored here.
+func knownXattr(name string) bool {
+	for _, prefix := range [...]string{"user.", "security.", "trusted."} {
+		if strings.HasPrefix(name, prefix) && len(name) > len(prefix) {
+			return true
+		}
+	}
+	return name == aclAccess || name == aclDefault
+}
+
+// RemoveXAttr is removexattr(2).
+func (f *filesystem) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, attr string) fuse.Status {
+	if !knownXattr(attr) {
+		return f.toStatus("removexattr", errs.NotSupported)
+	}
+	err := f.changeInode(cancel, h, func(ino ids.Ino) []byte {
+		return namespace.RemoveXattr{Ino: ino, Name: attr}.Encode()
+	})
+	if (attr == aclAccess || attr == aclDefault) && errs.KindOf(err) == errs.NoAttribute {
+		return fuse.OK // as on other filesystems: there is no list afterwards
+	}
+	return f.toStatus("removexattr", err)
+}
+
+func (f *filesystem) changeInode(cancel <-chan struct{}, h *fuse.InHeader, op func(ino ids.Ino) []byte) error {
+	n, err := f.mutableNode(h.NodeId)
+	if err != nil {
+		return err
+	}
+	ctx := f.caller(cancel, h)
+	defer ctx.end()
+	_, err = f.do(ctx, ids.Namespace, op(n.ino))
+	return staleIfMissing(n, err)
+}
+
+// aclAccess is the access control list. @history has that of its directory: without it the permission bits would
+// say more than they mean.
+const (
+	aclAccess  = "system.posix_acl_access"
+	aclDefault = "system.posix_acl_default"
+)
+
+// GetXAttr is getxattr(2).
+func (f *filesystem) GetXAttr(cancel <-chan struct{}, h *fuse.InHeader, attr string, dest []byte) (uint32, fuse.Status) {
+	n, err := f.node(h.NodeId)
+	if err != nil {
+		return 0, f.toStatus("getxattr", err)
+	}
+	if !knownXattr(attr) {
+		return 0, f.toStatus("getxattr", errs.NotSupported)
+	}
+	if n.virtual() && attr != aclAccess || n.isSnapshotDir() && attr == aclAccess {
+		return 0, f.toStatus("getxattr", errs.NoAttribute)
+	}
+	ctx := f.caller(cancel, h)
+	defer ctx.end()
+	if strings.HasPrefix(attr, "user.") { // these take read permission, see xattr(7)
+		if err := f.authorizer(ctx).authorize(n.nodeKey, namespace.MayRead); err != nil {
+			return 0, f.toStatus("getxattr", err)
+		}
+	}
+	r, err := f.forTraversal(ctx, n)
+	if err != nil {
+		return 0, f.toStatus("getxattr", err)
+	}
+	value, err := namespace.GetXattr(r, n.ino, attr)
+	if err = f.checkRetained(n, staleIfMissing(n, err)); err != nil {
+		return 0, f.toStatus("getxattr", err)
+	}
+	return copyXattr(dest, string(value))
+}
+
+// ListXAttr is listxattr(2).
+func (f *filesystem) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dest []byte) (uint32, fuse.Status) {
+	n, err := f.node(h.NodeId)
+	if err != nil {
+		return 0, f.toStatus("listxattr", err)
+	}
+	if n.virtual() {
+		return 0, fuse.OK
+	}
+	ctx := f.caller(cancel, h)
+	defer ctx.end()
+	r, err := f.namespace(ctx, n)
+	if err != nil {
+		return 0, f.toStatus("listxattr", err)
+	}
+	names, err := namespace.ListXattr(r, n.ino)
+	if err = f.checkRetained(n, staleIfMissing(n, err)); err != nil {
+		return 0, f.toStatus("listxattr", err)
+	}
+	if n.isSnapshotDir() {
+		names = slices.DeleteFunc(names, func(name string) bool { return name == aclAccess })
+	}
+	isTrusted := func(name string) bool { return strings.HasPrefix(name, "trusted.") }
+	if slices.ContainsFunc(names, isTrusted) && !hasCapSysAdmin(h.Pid) {
+		names = slices.DeleteFunc(names, isTrusted) // he could not read them: programs that copy attributes would fail
+	}
+	var list strings.Builder
+	for _, name := range names {
+		list.WriteString(name)
+		list.WriteByte(0)
+	}
+	return copyXattr(dest, list.String())
+}
+
+// give copies a value out, or says how much room it needs.
+func copyXattr(dest []byte, value string) (uint32, fuse.Status) {
+	if len(value) > len(dest) {
+		return uint32(len(value)), fuse.Status(syscall.ERANGE)
+	}
+	return uint32(copy(dest, value)), fuse.OK
+}

@@ -1,0 +1,157 @@
+package fusefs
+
+import (
+	"context"
+	"runtime"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/ids"
+	"dfs/namespace"
+)
+
+// follower makes the kernel move the directories that other nodes rename, so that working
+// directories and mounts below them follow (U26).
+//
+// The kernel moves a directory when a lookup finds its node ID under another name (d_splice_alias
+// in Linux's fs/dcache.c). Within one parent that always works. Between parents it fails with
+// ESTALE if a lock is contended, so only the follower's own lookup tries it; a program that gets
+// there first is given a new node ID (see spot).
+type renameFollower struct {
+	f        *filesystem
+	openRoot func() (fd int, private bool, err error)
+	thread   ownThread
+	renamed  chan entryKey        // new names; dropped when it is full
+	moving   atomic.Pointer[move] // nil unless the kernel is attempting one for the follower
+}
+
+// move is an attempt to move a directory to another parent.
+type move struct {
+	ino      ids.Ino
+	from, to dentry
+	once     sync.Once
+	done     chan struct{}
+}
+
+const (
+	maxRenamed = 1024
+	// moveTimeout is how long a lookup waits for a move, which may need a lock that its caller holds.
+	moveTimeout = 100 * time.Millisecond
+)
+
+// applied is called by the engine with each operation, and must not block.
+func (w *renameFollower) onApply(sub ids.Subgroup, origin ids.NodeID, op []byte) {
+	if sub != ids.Namespace || origin == w.f.store.Self() || !namespace.IsRename(op) {
+		return
+	}
+	enqueue := func(from ids.Ino, to entryKey) {
+		if w.f.nodes.findLive(from) != nil {
+			select {
+			case w.renamed <- to:
+			default:
+			}
+		}
+	}
+	decoded, _ := namespace.Decode(op)
+	if o, ok := decoded.(namespace.Rename); ok {
+		enqueue(o.OldParent, entryKey{o.NewParent, o.NewName})
+		if o.Flags&namespace.RenameExchange != 0 {
+			enqueue(o.NewParent, entryKey{o.OldParent, o.OldName})
+		}
+	}
+}
+
+// run follows renames until ctx ends.
+func (w *renameFollower) run(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case to := <-w.renamed:
+			w.follow(to)
+		}
+	}
+}
+
+// follow looks up a new name through the mount, if it names a directory that the kernel knows.
+// After an error the directory stays where the kernel has it.
+func (w *renameFollower) follow(to entryKey) {
+	r := w.f.store.Applied(ids.Namespace)
+	ino, typ, err := namespace.Lookup(r, to.parent, to.name)
+	if err != nil || typ != namespace.Directory || w.f.nodes.findLive(ino) == nil {
+		return
+	}
+	path, err := w.f.dirNames.path(r, to.parent)
+	if err != nil {
+		return
+	}
+	path = append(path, pathStep{ino: ino, name: to.name})
+	dir, _, err := w.openRoot()
+	for i := 1; err == nil && i < len(path); i++ {
+		if t := w.f.notifier; t != nil { // the kernel may have cached what the name was before
+			for _, id := range w.f.nodes.nodeIDs([]ids.Ino{path[i-1].ino}) {
+				t.invalidateEntry(id, path[i].name, false)
+			}
+		}
+		parent := dir
+		dir, err = w.thread.openat(parent, path[i].name, unix.O_PATH|unix.O_DIRECTORY)
+		unix.Close(parent)
+		if m := w.moving.Load(); m != nil {
+			w.finish(m, err == nil)
+		}
+	}
+	if err == nil {
+		unix.Close(dir)
+	}
+}
+
+// found is called before a thread's lookup is answered with a directory. If the kernel has the
+// directory elsewhere and can move it, found records the move, so that it keeps its node ID.
+func (w *renameFollower) onLookup(ino ids.Ino, at dentry, thread uint32) {
+	own := w.thread.sent(thread)
+	if m := w.moving.Load(); m != nil && own {
+		w.finish(m, false) // the kernel is retrying
+	} else if m != nil && m.ino == ino {
+		w.f.willWait()
+		select {
+		case <-m.done:
+		case <-time.After(moveTimeout):
+			w.finish(m, false)
+		}
+	}
+	switch from := w.f.nodes.dentryOf(ino); {
+	case from == at || from == dentry{}:
+	case own:
+		w.moving.Store(&move{ino: ino, from: from, to: at, done: make(chan struct{})})
+		w.f.nodes.moved(ino, from, at)
+	case from.parent == at.parent && thread != 0 && !inRename(thread):
+		w.f.nodes.moved(ino, from, at)
+	}
+}
+
+// finish records the outcome of a move. Only the first call counts.
+func (w *renameFollower) finish(m *move, moved bool) {
+	m.once.Do(func() {
+		if !moved {
+			w.f.nodes.moved(m.ino, m.to, m.from)
+		}
+		w.moving.CompareAndSwap(m, nil)
+		close(m.done)
+	})
+}
+
+// inRename reports whether a thread is known to be in rename(2). If its source moved onto its
+// target, the call would succeed without a request, although another node won the race.
+func inRename(thread uint32) bool {
+	const sysRenameAMD64 = 82
+	call := systemCall(thread)
+	if len(call) == 0 {
+		return false
+	}
+	n, _ := strconv.Atoi(call[0])
+	return n == unix.SYS_RENAMEAT || n == unix.SYS_RENAMEAT2 || runtime.GOARCH == "amd64" && n == sysRenameAMD64
+}

@@ -1,0 +1,265 @@
+package fusefs
+
+import (
+	"fmt"
+	"hash/fnv"
+	"os"
+	"strings"
+	"time"
+	"unique"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/namespace"
+)
+
+// pastTree says how a historical tree was entered. Each route gets its own nodes: the kernel allows
+// one path per directory, and would otherwise move a working directory from route to route.
+type historicalTree struct {
+	liveDir  ids.Ino // the live directory
+	route    string  // the path from door to top: "@t=T", "NAME@t=T", "@history/NAME/T" or "@snapshots/NAME"
+	top      ids.Ino
+	snapshot string // the snapshot that route names, if any
+}
+
+func (t historicalTree) inSnapshots() bool { return strings.HasPrefix(t.route, snapshotsName+"/") }
+
+// key returns the key of the tree's top, which was called name in the directory parent.
+func (t historicalTree) key(at hlc.Timestamp, parent ids.Ino, name string) nodeKey {
+	return nodeKey{kind: kindHistorical, ino: t.top, at: at, tree: unique.Make(t), parent: parent, name: name}
+}
+
+// child returns the key of an entry of a historical directory.
+func (k nodeKey) child(name string, ino ids.Ino) nodeKey {
+	k.ino, k.parent, k.name = ino, k.ino, name
+	return k
+}
+
+// pastInoOf returns the st_ino of a historical node (U23). In a snapshot it derives from the name,
+// so that backup tools recognize files in tonight's "backup" from last night's. A tree that is still
+// in use when another snapshot takes its name reverts to numbers derived from its timestamp.
+func (f *filesystem) historicalInoOf(key nodeKey) uint64 {
+	if name := key.tree.Value().snapshot; name != "" {
+		if at, err := namespace.FindSnapshot(f.store.Applied(ids.Namespace), name); err != nil || at == key.at {
+			h := fnv.New64a()
+			h.Write([]byte(name))
+			return historicalIno(key.ino, h.Sum64())
+		}
+	}
+	return historicalIno(key.ino, uint64(key.at))
+}
+
+// lookupDoor looks up a name that leads from a live directory into history. done is false for other
+// names. A name that cannot be resolved does not exist, and the log says why.
+func (f *filesystem) lookupTimeTravel(ctx *caller, parent *node, name string, out *fuse.EntryOut) (done bool, err error) {
+	p, timeTravel, err := parseTimeTravelName(name, f.cfg.Zone)
+	if f.cfg.History == HistoryOff || !timeTravel && !isReserved(name) {
+		return false, nil
+	}
+	v := f.authorizer(ctx)
+	switch {
+	case !isReserved(name) && v.admit() != nil:
+		return true, errs.NotFound // an ordinary name, which the caller may create
+	case name == historyName:
+		return true, f.historicalEntry(v, nodeKey{kind: kindHistoryDir, ino: parent.ino}, out)
+	case name == snapshotsName && parent.ino == ids.RootIno:
+		return true, f.historicalEntry(v, nodeKey{kind: kindSnapshotsDir, ino: parent.ino}, out)
+	case name == snapshotsName:
+		return true, errs.NotFound
+	}
+	tree := historicalTree{liveDir: parent.ino, route: name}
+	if err != nil || f.hasSnapshot(p.text) {
+		if at, unknown := f.snapshotTime(ctx, p.text); kindOf(unknown) != errs.NotFound {
+			p.spec, p.anchored, tree.snapshot, err = Spec{At: at}, false, p.text, unknown
+		}
+	}
+	if err == nil {
+		err = f.enter(v, parent, tree, p, out)
+	}
+	switch k := kindOf(err); k {
+	case errs.OK, errs.Interrupted, errs.AccessDenied, errs.ReadOnly:
+	default:
+		f.throttled.warn("a name of the past leads nowhere", "name", name, "directory", parent.ino, "reason", err)
+		if k != errs.IO && k != errs.Corrupt && k != errs.Unavailable {
+			err = errs.NotFound
+		}
+	}
+	return true, err
+}
+
+// enter answers the lookup of a historical name whose SPEC is valid.
+func (f *filesystem) enter(v *authorizer, parent *node, tree historicalTree, p timeTravelName, out *fuse.EntryOut) error {
+	at, err := f.resolveTime(v, parent, tree, p)
+	if err != nil {
+		return err
+	}
+	key, err := f.treeTop(v, tree, p.base, at)
+	if err == nil && p.spec.Relative() && readIntent(v.ctx.thread).entersDirectory() {
+		// The name will mean a later timestamp to the next process, and the kernel would then detach
+		// this caller's working directory. Redirect the caller to a name that never changes.
+		key = nodeKey{kind: kindAnchor, ino: parent.ino, name: anchorName(tree.route, at)}
+	}
+	if err == nil {
+		err = f.historicalEntry(v, key, out)
+	}
+	out.SetEntryTimeout(0) // the same name means another timestamp later
+	return err
+}
+
+// treeTop returns the key of tree.door at a timestamp or, if base is not empty, of that entry.
+func (f *filesystem) treeTop(v *authorizer, tree historicalTree, base string, at hlc.Timestamp) (nodeKey, error) {
+	r, err := f.namespaceAt(v.ctx, at)
+	if err != nil {
+		return nodeKey{}, err
+	}
+	dir, err := v.historicalDir(r, tree.liveDir)
+	if err != nil {
+		return nodeKey{}, errs.Wrap(kindOf(err), err, "the directory did not exist at %v", at)
+	}
+	if base == "" {
+		tree.top = dir
+		return tree.key(at, parentOf(r, dir), ""), nil
+	}
+	if base == "." || base == ".." { // not entries: ".." would lead out of a bind mount
+		return nodeKey{}, errs.NotFound
+	}
+	if tree.top, _, err = namespace.Lookup(r, dir, base); err != nil {
+		if denied := v.search(dir, at); denied != nil {
+			return nodeKey{}, denied
+		}
+		return nodeKey{}, errs.Wrap(kindOf(err), err, "%q did not exist at %v", base, at)
+	}
+	return tree.key(at, dir, base), nil
+}
+
+// dirThen returns what a live directory was in the historical state r.
+func (v *authorizer) historicalDir(r index.Reader, dir ids.Ino) (ids.Ino, error) {
+	if _, err := namespace.Stat(r, dir); err == nil {
+		return dir, nil
+	}
+	path, err := v.livePath(dir)
+	if err != nil {
+		return 0, err
+	}
+	return historicalDir(r, path)
+}
+
+// moment returns the retained timestamp that a name leads the caller to.
+func (f *filesystem) resolveTime(v *authorizer, parent *node, tree historicalTree, p timeTravelName) (at hlc.Timestamp, err error) {
+	now, requested := f.store.Physical(), p.spec.At
+	switch {
+	case p.spec.Version != 0:
+		if requested, err = f.store.TimeOf(p.spec.Version); err != nil {
+			return 0, err
+		}
+	case p.anchored && !f.store.Kept().Has(requested):
+		return requested, nil // never an earlier timestamp; the lookup fails unless this one is pinned
+	case p.spec.Relative():
+		if at, ok := f.cwdTimestamp(v, tree, p.base); ok {
+			return at, nil
+		}
+		requested = now - hlc.Timestamp(p.spec.Back)
+	}
+	key := resolutionKey{process: processOf(v.ctx.thread), dir: parent.id, name: tree.route}
+	at, ok := f.pins.resolve(key, now, requested, p.spec.Relative())
+	if !ok {
+		return 0, errs.New(errs.BeforeBeginning, "nothing that old is kept: see dfs retention")
+	}
+	return at, nil
+}
+
+// workingMoment returns the timestamp of the caller's working directory if that was entered through
+// the same relative name. Shells resolve $PWD again for every cd, and it must stay the same place.
+func (f *filesystem) cwdTimestamp(v *authorizer, tree historicalTree, base string) (hlc.Timestamp, bool) {
+	cwd, _ := os.Readlink(fmt.Sprintf("/proc/%d/cwd", v.ctx.thread))
+	_, rest, ok := strings.Cut(cwd, "/"+tree.route+anchorMark)
+	if !ok {
+		return 0, false
+	}
+	seconds, _, _ := strings.Cut(rest, "/")
+	s, err := ParseSpec(seconds, f.cfg.Zone)
+	if err != nil {
+		return 0, false
+	}
+	tree.route = anchorName(tree.route, s.At)
+	key, err := f.treeTop(v, tree, base, s.At)
+	return s.At, err == nil && f.nodes.has(key) && f.pins.has(key.at, key.ino)
+}
+
+// lookupPast looks up a name in a historical directory.
+func (f *filesystem) lookupHistorical(v *authorizer, parent *node, name string, out *fuse.EntryOut) error {
+	r, err := f.namespace(v.ctx, parent)
+	if err != nil {
+		return err
+	}
+	ino, _, err := namespace.Lookup(r, parent.ino, name)
+	if err == nil {
+		return f.historicalEntry(v, parent.child(name, ino), out)
+	}
+	if denied := v.authorize(parent.child(name, 0), 0); denied != nil {
+		err = denied
+	}
+	return f.checkEntriesRetained(parent, err)
+}
+
+// pastEntry authorizes the lookup of a node that is not live, fills the reply, and counts the
+// kernel's reference.
+func (f *filesystem) historicalEntry(v *authorizer, key nodeKey, out *fuse.EntryOut) error {
+	known := f.nodes.has(key)
+	n := f.nodes.ref(key)
+	_, err := f.attr(v.ctx, n, &out.Attr)
+	dir := out.IsDir()
+	// Refusing a directory that the kernel has would detach it for every process. The caller is
+	// refused by the GETATTR that follows.
+	if err == nil && !(known && dir) {
+		err = v.authorize(key, 0)
+	}
+	if err == nil && !dir && !out.IsSymlink() {
+		err = v.answerAccess(key, false)
+	}
+	if err != nil {
+		f.nodes.forget(uint64(n.id), 1)
+		return err
+	}
+	out.NodeId, out.Generation = uint64(n.id), f.generation()
+	if n.kind != kindHistorical {
+		return nil
+	}
+	if t := key.tree.Value(); !known && t.snapshot != "" && key.ino == t.top {
+		f.renumberOpenFiles(t.snapshot, key.at)
+	}
+	if dir {
+		out.SetEntryTimeout(historicalTTL)
+	} else {
+		out.SetAttrTimeout(historicalTTL)
+	}
+	return nil
+}
+
+// renumberOpenFiles makes the kernel fetch the st_ino of files that are still open in earlier
+// snapshots with this name; see pastInoOf.
+func (f *filesystem) renumberOpenFiles(snapshot string, at hlc.Timestamp) {
+	for _, n := range f.handles.nodes() {
+		if n.kind == kindHistorical && n.at != at && n.tree.Value().snapshot == snapshot {
+			f.attrLeases.invalidate(n.id)
+		}
+	}
+}
+
+// authorizeStat authorizes GETATTR and STATX of a node that is not live, and returns how long the
+// kernel may cache the reply. Files were authorized when they were looked up.
+func (f *filesystem) authorizeStat(ctx *caller, n *node, attr *fuse.Attr) (valid time.Duration, err error) {
+	if !attr.IsDir() {
+		return historicalTTL, nil
+	}
+	v := f.authorizer(ctx)
+	// An open directory can outlive the history of its ancestors.
+	if err := v.authorize(n.nodeKey, 0); err != nil && kindOf(err) != errs.Stale {
+		return 0, err
+	}
+	return 0, v.answerAccess(n.nodeKey, true)
+}

@@ -1,0 +1,95 @@
+package fusefs
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+)
+
+// The names of the past. They are looked up in every live directory and appear in no listing.
+const (
+	historyName   = "@history"
+	snapshotsName = "@snapshots"
+	timePrefix    = "@t="
+	versionPrefix = "@v="
+	gmtPrefix     = "@GMT-"
+	gmtLayout     = "2006.01.02-15.04.05"
+)
+
+// versionLayout names the versions of a file in @history: RFC 3339 in UTC to the nanosecond, so that two
+// versions never share a name and names sort by time.
+const versionLayout = "2006-01-02T15:04:05.000000000Z"
+
+// reserved says whether no entry may ever have this name.
+func isReserved(name string) bool {
+	return name == historyName || name == snapshotsName ||
+		strings.HasPrefix(name, timePrefix) || strings.HasPrefix(name, versionPrefix)
+}
+
+// pastName says what a name asks of the past.
+type timeTravelName struct {
+	base string // the name before "@t=", or "" if the directory itself is meant
+	text string // after "@t="
+	spec Spec
+	// anchored says that the name came from anchorName, and means exactly spec.At.
+	anchored bool
+}
+
+// parsePastName takes a name that may ask for the past. asks is false for ordinary names; err says why a name
+// that does ask cannot be answered.
+func parseTimeTravelName(name string, zone *time.Location) (p timeTravelName, timeTravel bool, err error) {
+	if rest, ok := strings.CutPrefix(name, gmtPrefix); ok {
+		t, err := time.ParseInLocation(gmtLayout, rest, time.UTC)
+		if err != nil || t.Format(gmtLayout) != rest {
+			return p, false, nil // somebody's file that only begins alike
+		}
+		p.spec.At = hlc.FromTime(t)
+		return p, true, nil
+	}
+	i := max(strings.LastIndex(name, timePrefix), strings.LastIndex(name, versionPrefix))
+	if i < 0 {
+		return p, false, nil
+	}
+	p.base = name[:i]
+	p.text = name[i+len(timePrefix):]
+	if strings.HasPrefix(name[i:], versionPrefix) {
+		p.text = "v=" + p.text
+	}
+	if span, seconds, ok := strings.Cut(p.text, anchorMark); ok && strings.HasPrefix(span, "-") {
+		if s, err := ParseSpec(seconds, zone); err == nil && unixSpec(s.At) == seconds {
+			p.spec, p.anchored = s, true
+			return p, true, nil
+		}
+	}
+	p.spec, err = ParseSpec(p.text, zone)
+	return p, true, err
+}
+
+// anchorMark separates a relative name from the timestamp that it is anchored to.
+const anchorMark = "="
+
+// anchorName fixes a relative name at a timestamp, as in @t=-2m=1795342927.250000000. It has no
+// colon, which rsync, make and $PATH would treat as a separator.
+func anchorName(name string, at hlc.Timestamp) string { return name + anchorMark + unixSpec(at) }
+
+// unixSpec returns the SPEC of a timestamp in Unix seconds.
+func unixSpec(at hlc.Timestamp) string { return fmt.Sprintf("%d.%09d", at/1e9, at%1e9) }
+
+// formatVersion returns the name of a version in @history.
+func formatVersion(at hlc.Timestamp) string { return at.Time().Format(versionLayout) }
+
+// parseVersionName is the inverse of formatVersion.
+func parseVersionName(name string) (hlc.Timestamp, error) {
+	t, err := time.ParseInLocation(versionLayout, name, time.UTC)
+	if err != nil {
+		return 0, errs.Wrap(errs.NotFound, err, "%q is no version", name)
+	}
+	at := hlc.FromTime(t)
+	if formatVersion(at) != name {
+		return 0, errs.New(errs.NotFound, "%q is no version", name)
+	}
+	return at, nil
+}

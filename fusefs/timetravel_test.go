@@ -1,0 +1,588 @@
+package fusefs
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/internal/retention"
+	"dfs/namespace"
+)
+
+// moment returns a SPEC for now: whatever happens after this call is later.
+func (m *mounted) moment() string {
+	m.store.mu.Lock()
+	defer m.store.mu.Unlock()
+	at := m.store.clock.Now(m.store.Physical())
+	return fmt.Sprintf("%d.%09d", at/1e9, at%1e9)
+}
+
+// tree fills the mount with some files and returns the moment; then it changes nearly all of them.
+func (m *mounted) tree(t testing.TB) (then string) {
+	t.Helper()
+	m.sh(t, `mkdir -p src/a/b src/c
+		echo one >src/one; echo two >src/a/two; echo three >src/a/b/three
+		ln src/one src/c/hard; ln -s ../one src/a/soft; mkfifo src/pipe
+		chmod 600 src/a/two; touch -d 2001-02-03T04:05:06.789 src/c/hard`)
+	must(t, unix.Setxattr(filepath.Join(m.dir, "src/one"), "user.colour", []byte("green"), 0))
+	then = m.moment()
+	m.sh(t, `echo ONE, longer >src/one; rm src/a/two; mv src/a/b src/c/b; mkdir src/a/b; echo new >src/a/b/new
+		chmod 755 src/a; rm src/pipe src/a/soft`)
+	must(t, unix.Setxattr(filepath.Join(m.dir, "src/one"), "user.colour", []byte("red"), 0))
+	return then
+}
+
+func TestPast(t *testing.T) {
+	m := mount(t)
+	then := m.tree(t)
+	past := "src/@t=" + then
+	script := func(dir string) string {
+		return fmt.Sprintf(`cd %s; find . | LC_ALL=C sort; cat one a/two a/b/three a/soft; stat -c '%%a %%s %%h' one a/two; stat -c %%y one`, dir)
+	}
+	want := `.
+./a
+./a/b
+./a/b/three
+./a/soft
+./a/two
+./c
+./c/hard
+./one
+./pipe
+one
+two
+three
+one
+644 4 2
+600 4 1
+2001-02-03 04:05:06.789000000 `
+	for _, dir := range []string{past, "@t=" + then + "/src", "src@t=" + then, past + "/a/.."} {
+		if got := m.sh(t, script(dir)); !strings.HasPrefix(got, want) {
+			t.Errorf("%s:\n%s\nwant\n%s", dir, got, want)
+		}
+	}
+	if got := m.sh(t, "cat src/one@t="+then+" src/a/two@t="+then); got != "one\ntwo" {
+		t.Errorf("FILE@t=: %q", got)
+	}
+	value := make([]byte, 10)
+	if n, err := unix.Getxattr(filepath.Join(m.dir, past, "one"), "user.colour", value); err != nil || string(value[:n]) != "green" {
+		t.Errorf("attribute then: %q, %v", value[:n], err)
+	}
+	// Programs that walk trees and compare inode numbers.
+	m.sh(t, "mkdir out; cp -a "+past+" out/copy; diff -r "+past+" out/copy 2>&1 | grep -v 'is a fifo' || true; [ -z \"$(diff -r "+past+" out/copy 2>&1 | grep -v 'is a fifo')\" ]")
+	walk := "cd " + past + "/a/b; /bin/pwd; cd -P ../..; ls; cd -P ..; /bin/pwd; cat one"
+	if got := m.sh(t, walk); got != m.dir+"/"+past+"/a/b\na\nc\none\npipe\n"+m.dir+"/src\nONE, longer" {
+		t.Errorf("cd .. below the past:\n%s", got)
+	}
+	if got := m.sh(t, "ls -lR "+past+" >/dev/null; find "+past+" -type f | wc -l"); got != "4" {
+		t.Errorf("find -type f: %s files, want 4", got)
+	}
+	if names, err := os.ReadDir(filepath.Join(m.dir, "src")); err != nil || strings.Contains(fmt.Sprint(names), "@") {
+		t.Errorf("a listing shows names of the past: %v, %v", names, err)
+	}
+}
+
+// The past has other inode numbers than the present, the same on every node, and hard links are still recognised.
+func TestPastInodeNumbers(t *testing.T) {
+	m := mount(t)
+	then := m.tree(t)
+	p := func(name string) string { return filepath.Join(m.dir, "src/@t="+then, name) }
+	one, hard, live := stat(t, p("one")), stat(t, p("c/hard")), stat(t, filepath.Join(m.dir, "src/one"))
+	if one.Ino != hard.Ino || one.Ino == live.Ino || one.Ino>>63 != 1 {
+		t.Errorf("inode numbers: %#x and %#x then, %#x now", one.Ino, hard.Ino, live.Ino)
+	}
+	entries := m.sh(t, "ls -i src/@t="+then+"/one")
+	if !strings.HasPrefix(entries, fmt.Sprint(one.Ino)) {
+		t.Errorf("readdir says %s, stat %d", entries, one.Ino)
+	}
+	other := remount(t, m.store)
+	again := stat(t, filepath.Join(other.dir, "src/@t="+then, "one"))
+	if again.Ino != one.Ino {
+		t.Errorf("another mount says %#x, not %#x", again.Ino, one.Ino)
+	}
+	if got := historicalIno(7, 1763802000_000000001); got != 0xfefcba9a2031eb70 {
+		t.Errorf("pastIno has changed: %#x", got)
+	}
+}
+
+// U4: the past is read-only.
+func TestPastIsReadOnly(t *testing.T) {
+	m := mount(t)
+	then := m.tree(t)
+	p := func(name string) string { return filepath.Join(m.dir, "src/@t="+then, name) }
+	live := func(name string) string { return filepath.Join(m.dir, "src", name) }
+	open := func(path string, flags int) error {
+		fd, err := unix.Open(path, flags, 0o644)
+		if err == nil {
+			unix.Close(fd)
+		}
+		return err
+	}
+	for what, err := range map[string]error{
+		"create":           open(p("new"), unix.O_CREAT|unix.O_WRONLY),
+		"open to write":    open(p("one"), unix.O_WRONLY),
+		"open to append":   open(p("one"), unix.O_RDWR|unix.O_APPEND),
+		"open to truncate": open(p("one"), unix.O_RDONLY|unix.O_TRUNC),
+		"FILE@t=":          open(live("one@t="+then), unix.O_WRONLY),
+		"tmpfile":          open(p("a"), unix.O_TMPFILE|unix.O_RDWR),
+		"truncate":         unix.Truncate(p("one"), 0),
+		"chmod":            os.Chmod(p("one"), 0o600),
+		"chown":            os.Chown(p("one"), 1, 1),
+		"utimes":           os.Chtimes(p("one"), time.Now(), time.Now()),
+		"mkdir":            os.Mkdir(p("x"), 0o755),
+		"mknod":            unix.Mknod(p("x"), unix.S_IFIFO, 0),
+		"symlink":          os.Symlink("x", p("x")),
+		"unlink":           unix.Unlink(p("one")),
+		"rmdir":            unix.Rmdir(p("c")),
+		"rename":           os.Rename(p("one"), p("two")),
+		"rename out":       os.Rename(p("one"), live("x")),
+		"rename in":        os.Rename(live("one"), p("x")),
+		"rename door":      os.Rename(live("@t="+then), live("x")),
+		"remove door":      unix.Rmdir(live("@t=" + then)),
+		"remove history":   unix.Rmdir(live("@history")),
+		"remove FILE@t=":   unix.Unlink(live("one@t=" + then)),
+		"link in":          os.Link(live("one"), p("x")),
+		"setxattr":         unix.Setxattr(p("one"), "user.a", nil, 0),
+		"removexattr":      unix.Removexattr(p("one"), "user.colour"),
+		"in history":       os.Mkdir(live("@history/x"), 0o755),
+		"history of names": os.Mkdir(live("@history/one/x"), 0o755),
+	} {
+		want(t, what, err, unix.EROFS)
+	}
+	want(t, "link out", os.Link(p("one"), live("x")), unix.EXDEV)
+}
+
+// A name of the past that leads nowhere does not exist, and the log says why.
+func TestPastThatIsNot(t *testing.T) {
+	m := mount(t)
+	before := m.moment()
+	must(t, os.Mkdir(filepath.Join(m.dir, "young"), 0o755))
+	for name, reason := range map[string]string{
+		"@t=soon":                  "is no time",
+		"@t=2999-01-01":            "outside the years",
+		"@t=2200-01-01":            "has not come yet",
+		"@t=2001-01-01":            "the filesystem began at",
+		"@v=9.9":                   "no version 9.9",
+		"@t=v=9.9":                 "no version 9.9",
+		"none@t=" + m.moment():     "did not exist at",
+		"young/@t=" + before:       "the directory did not exist",
+		"@GMT-2001.01.01-00.00.00": "the filesystem began at",
+	} {
+		_, err := os.Stat(filepath.Join(m.dir, name))
+		want(t, name, err, unix.ENOENT)
+		if !strings.Contains(m.log.String(), reason) {
+			t.Errorf("%s: the log does not say %q:\n%s", name, reason, m.log)
+		}
+	}
+	_, err := os.Stat(filepath.Join(m.dir, "young/@snapshots"))
+	want(t, "@snapshots below the root", err, unix.ENOENT)
+	for range 3 * linesPerSecond {
+		_, _ = os.Stat(filepath.Join(m.dir, "@t=again"))
+	}
+	if n := strings.Count(m.log.String(), "again"); n > 2*linesPerSecond {
+		t.Errorf("%d lines in the log for one mistake made in a loop", n)
+	}
+}
+
+func TestPastByVersionAndZone(t *testing.T) {
+	zone := time.FixedZone("east", 3*3600)
+	m := mount(t, func(c *Config) { c.Zone = zone })
+	write(t, filepath.Join(m.dir, "f"), "first")
+	st := stat(t, filepath.Join(m.dir, "f"))
+	ino := ids.Ino(st.Ino)
+	res := m.store.must(m.store.DataShard(ino), objects.Write{Ino: ino}.Encode(), []byte("SECOND"))
+	m.store.must(m.store.DataShard(ino), objects.Write{Ino: ino}.Encode(), []byte("THIRD."))
+	for name, want := range map[string]string{
+		fmt.Sprintf("f@v=%v", res.Version):                                                                        "SECOND",
+		fmt.Sprintf("@v=%v/f", res.Version):                                                                       "SECOND",
+		fmt.Sprintf("@t=v=%v/f", res.Version):                                                                     "SECOND",
+		"f@t=" + res.Timestamp.Time().In(zone).Format("2006-01-02T15:04:05.000000000"):                            "SECOND",
+		"f@t=" + (res.Timestamp - 1).Time().Format("2006-01-02T15:04:05.000000000Z07:00"):                         "first",
+		"f@t=" + res.Timestamp.Time().In(time.FixedZone("", -7200)).Format("2006-01-02T15:04:05.000000000Z07:00"): "SECOND",
+		"f@t=-0s": "THIRD.",
+	} {
+		if got := read(t, filepath.Join(m.dir, name)); got != want {
+			t.Errorf("%s: %q, want %q", name, got, want)
+		}
+	}
+}
+
+// A relative time is one moment for a process that walks a tree below it, but not for ever.
+func TestRelativeTimes(t *testing.T) {
+	m := newPinTable(func() retention.Kept { return retention.Kept{} }, nil, nil)
+	resolve := func(key resolutionKey, now hlc.Timestamp) hlc.Timestamp {
+		at, _ := m.resolve(key, now, now-hlc.Timestamp(10*time.Minute), true)
+		return at
+	}
+	key := resolutionKey{process: 1, dir: 1, name: "@t=-10m"}
+	const minute = hlc.Timestamp(time.Minute)
+	first := resolve(key, 100*minute)
+	if first != 90*minute {
+		t.Errorf("resolved to %v", first)
+	}
+	if again := resolve(key, 101*minute); again != first {
+		t.Errorf("crept on to %v", again)
+	}
+	if later := resolve(key, 101*minute+1); later != 91*minute+1 {
+		t.Errorf("stuck at %v", later)
+	}
+	other := key
+	other.process = 2
+	if got := resolve(other, 101*minute); got != 91*minute {
+		t.Errorf("another process got %v", got)
+	}
+	key.process = 0
+	if got := resolve(key, 101*minute); got != 91*minute {
+		t.Errorf("a process that cannot be seen got %v", got)
+	}
+}
+
+// Copying a large tree takes longer than a relative time is one moment for those who do nothing new there.
+func TestLongWalk(t *testing.T) {
+	const minute = hlc.Timestamp(time.Minute)
+	now := 100 * minute
+	m := newPinTable(func() retention.Kept { return retention.Kept{} }, func() hlc.Timestamp { return now }, nil)
+	resolve := func() hlc.Timestamp {
+		at, _ := m.resolve(resolutionKey{process: 1, dir: 1, name: "@t=-10m"}, now, now-10*minute, true)
+		return at
+	}
+	first := resolve()
+	file := func() *node { return &node{nodeKey: nodeKey{kind: kindHistorical, at: first}} }
+	read := func(n *node, takes hlc.Timestamp) {
+		must(t, m.opened(n, false))
+		now += takes
+		m.collect(now, false)
+		m.closed(n)
+	}
+	var n *node
+	for range 5 {
+		n = file()
+		read(n, 7*minute)
+		now += minute
+		if at := resolve(); at != first {
+			t.Fatalf("U3: after %v the copy goes on with what was %v later", time.Duration(now-100*minute), time.Duration(at-first))
+		}
+	}
+	read(n, 1)
+	if at := resolve(); at != now-10*minute {
+		t.Errorf("who reads a file again is held up at %v", at)
+	}
+}
+
+// The same copy goes on with the same moment if the node got another program while a file of it was being read.
+func TestLongWalkAndReload(t *testing.T) {
+	f := mount(t).f
+	const then = 5
+	n, key := &node{nodeKey: nodeKey{kind: kindHistorical, at: then}}, resolutionKey{process: 1, dir: 1, name: "@t=-10m"}
+	f.pins.mu.Lock()
+	f.pins.resolved[key] = resolvedTime{requested: then, at: then, since: then, until: then}
+	f.pins.mu.Unlock()
+	f.restoreHandle(n, &savedHandle{})
+	f.pins.closed(n)
+	now := f.store.Physical()
+	if at, _ := f.pins.resolve(key, now, now, true); at != then {
+		t.Errorf("U3: the copy goes on with what was at %v", at)
+	}
+}
+
+// U3: an open file or directory of the past stays as it was, and so does one reached by a relative name.
+func TestOpenPastStays(t *testing.T) {
+	m := mount(t)
+	p := func(name string) string { return filepath.Join(m.dir, name) }
+	write(t, p("f"), "then")
+	f, err := os.Open(p("@t=-0s/f"))
+	must(t, err)
+	defer f.Close()
+	d, err := os.Open(p("@t=-0s"))
+	must(t, err)
+	defer d.Close()
+	write(t, p("f"), "now, and longer")
+	write(t, p("g"), "new")
+	buf := make([]byte, 100)
+	if n, _ := f.ReadAt(buf, 0); string(buf[:n]) != "then" {
+		t.Errorf("U3: an open file of the past holds %q", buf[:n])
+	}
+	if names, err := d.Readdirnames(-1); err != nil || fmt.Sprint(names) != "[f]" {
+		t.Errorf("U3: an open directory of the past lists %v, %v", names, err)
+	}
+}
+
+// versions returns the contents of the versions of a name.
+func (m *mounted) versions(t testing.TB, dir, name string) (all []string) {
+	t.Helper()
+	trail := filepath.Join(m.dir, dir, "@history", name)
+	names, err := os.ReadDir(trail)
+	must(t, err)
+	last := ""
+	for _, e := range names {
+		if e.Name() <= last {
+			t.Errorf("%s comes after %s", e.Name(), last)
+		}
+		last = e.Name()
+		info, err := e.Info()
+		must(t, err)
+		text := ""
+		if info.Mode().IsRegular() {
+			text = read(t, filepath.Join(trail, e.Name()))
+			if int64(len(text)) != info.Size() {
+				t.Errorf("%s: size %d, %d bytes", e.Name(), info.Size(), len(text))
+			}
+		}
+		all = append(all, text)
+	}
+	return all
+}
+
+func TestHistory(t *testing.T) {
+	m := mount(t)
+	dir := filepath.Join(m.dir, "d")
+	must(t, os.Mkdir(dir, 0o755))
+	p := func(name string) string { return filepath.Join(dir, name) }
+	f, err := os.Create(p("f"))
+	must(t, err)
+	for _, text := range []string{"a", "b", "c"} { // one run of three writes
+		_, err := f.WriteString(text)
+		must(t, err)
+	}
+	must(t, f.Close())
+	write(t, p("f"), "second")
+	must(t, os.Chtimes(p("f"), time.Unix(1e9, 5), time.Unix(1e9, 5))) // no version of its own
+	must(t, os.Remove(p("f")))
+	write(t, p("tmp"), "third, moved in")
+	must(t, os.Rename(p("tmp"), p("f")))
+	must(t, os.Truncate(p("f"), 5))
+	versions := func(name string) []string { return m.versions(t, "d", name) }
+	// U8: one version for each run of writes.
+	if got := fmt.Sprintf("%q", versions("f")); got != `["abc" "second" "third, moved in" "third"]` {
+		t.Errorf("U8: versions of f: %s", got)
+	}
+	if got := fmt.Sprintf("%q", versions("tmp")); got != `["third, moved in"]` {
+		t.Errorf("versions of tmp: %s", got)
+	}
+	names, err := os.ReadDir(p("@history"))
+	must(t, err)
+	if fmt.Sprint(names) != "[d f/ d tmp/]" {
+		t.Errorf("@history lists %v", names)
+	}
+	must(t, os.Mkdir(p("sub"), 0o755))
+	write(t, p("sub/x"), "x")
+	if got := m.sh(t, "ls d/@history/sub/*"); got != "" && !strings.Contains(got, "x") {
+		t.Errorf("versions of a directory: %q", got)
+	}
+	_, err = os.Stat(p("@history/never"))
+	want(t, "history of what never was", err, unix.ENOENT)
+	_, err = os.Stat(p("@history/f/x"))
+	want(t, "version that is none", err, unix.ENOENT)
+	write(t, p("empty"), "")
+	if got := fmt.Sprintf("%q", versions("empty")); got != `[""]` {
+		t.Errorf("versions of an empty file: %s", got)
+	}
+	// A long life in the history costs no listing of the present.
+	if got := m.sh(t, "ls d; find d -name '*history*'"); got != "empty\nf\nsub" {
+		t.Errorf("listing: %q", got)
+	}
+}
+
+// U8: a version is one of contents. Times are set without making one, and so are quotas; what is let go around them changes nothing.
+func TestTouchMakesNoVersion(t *testing.T) {
+	m := mount(t)
+	write(t, filepath.Join(m.dir, "f"), "text")
+	names := func() string { return m.sh(t, "ls @history/f") }
+	was := names()
+	f, err := os.OpenFile(filepath.Join(m.dir, "f"), os.O_RDWR, 0)
+	must(t, err)
+	must(t, f.Close())
+	for i, how := range []string{"touch f", "touch -m f", "touch -a f", "touch -d 2001-02-03 f", "touch -m -d 2001-02-04 f", "truncate -s 4 f"} {
+		m.sh(t, how+fmt.Sprintf("; mkdir @snapshots/s%d", i))
+		if got := names(); got != was {
+			t.Errorf("U8: after %s the versions are %q, not %q", how, got, was)
+		}
+	}
+	ino := ids.Ino(stat(t, filepath.Join(m.dir, "f")).Ino)
+	m.store.must(m.store.DataShard(ino), objects.Charge{Quota: 7, Inos: []ids.Ino{ino}}.Encode())
+	if got := names(); got != was {
+		t.Errorf("U8: after the file counts for a quota the versions are %q, not %q", got, was)
+	}
+	m.store.letGo()
+	if got := fmt.Sprintf("%q", m.versions(t, "", "f")); got != `["text"]` {
+		t.Errorf("U8: %s when only snapshots are left", got)
+	}
+}
+
+// U8: a run does not begin with what fails. Otherwise what follows would be taken for a part of the run before, whose version is lost.
+func TestFailureBeginsNoRun(t *testing.T) {
+	m := mount(t)
+	for what, change := range map[string]func(fd int) error{
+		"fallocate": func(fd int) error { return unix.Fallocate(fd, 0, 0, 100) },
+		"ftruncate": func(fd int) error { return unix.Ftruncate(fd, 1) },
+		"copy_file_range": func(fd int) error {
+			from, to := int64(0), int64(3)
+			_, err := unix.CopyFileRange(fd, &from, fd, &to, 2, 0)
+			return err
+		},
+	} {
+		write(t, filepath.Join(m.dir, what), "first")
+		f, err := os.OpenFile(filepath.Join(m.dir, what), os.O_RDWR, 0)
+		must(t, err)
+		m.store.refusing(func(sub ids.Subgroup, _ []byte) errs.Kind {
+			if sub == ids.Namespace {
+				return errs.OK
+			}
+			return errs.TooLarge
+		})
+		want(t, what, change(int(f.Fd())), unix.EFBIG)
+		m.store.refusing(nil)
+		_, err = f.WriteAt([]byte("second"), 0)
+		must(t, err)
+		must(t, f.Close())
+		if got := fmt.Sprintf("%q", m.versions(t, "", what)); got != `["first" "second"]` {
+			t.Errorf("U8: versions after a %s that failed: %s", what, got)
+		}
+	}
+}
+
+// U8: what somebody wrote and closed is a version, though somebody else has the file open and goes on writing.
+func TestVersionBetweenWrites(t *testing.T) {
+	m := mount(t)
+	f := m.openFile(t, "f", os.O_RDWR|os.O_APPEND)
+	for _, text := range []string{"1", "2"} {
+		_, err := f.WriteString(text)
+		must(t, err)
+	}
+	write(t, filepath.Join(m.dir, "f"), "saved")
+	for _, text := range []string{"3", "4"} {
+		_, err := f.WriteString(text)
+		must(t, err)
+	}
+	must(t, f.Close())
+	if got := fmt.Sprintf("%q", m.versions(t, "", "f")); got != `["12" "saved" "saved34"]` {
+		t.Errorf("U8: versions: %s", got)
+	}
+}
+
+// U8: so is what somebody wrote and closed at another node.
+func TestVersionOfOtherNodeBetweenWrites(t *testing.T) {
+	m := mount(t)
+	f := m.openFile(t, "f", os.O_RDWR|os.O_APPEND)
+	_, err := f.WriteString("1")
+	must(t, err)
+	ino := ids.Ino(stat(t, filepath.Join(m.dir, "f")).Ino)
+	shard := m.store.DataShard(ino)
+	m.store.as(fakeOther, shard, objects.Begin(objects.Append{Ino: ino}.Encode()), []byte("2"))
+	m.store.as(fakeOther, shard, objects.Closed{Inos: []ids.Ino{ino}}.Encode())
+	for _, text := range []string{"3", "4"} {
+		_, err := f.WriteString(text)
+		must(t, err)
+	}
+	must(t, f.Close())
+	if got := fmt.Sprintf("%q", m.versions(t, "", "f")); got != `["1" "12" "1234"]` {
+		t.Errorf("U8: versions: %s", got)
+	}
+}
+
+// U8: a run that begins with what may fail does so for what another thread writes before the failure is known, too.
+func TestWriteWhileFirstMayFail(t *testing.T) {
+	h := &handle{n: &node{}}
+	fails := h.tagForRun(objects.Allocate{}.Encode())
+	if written := h.addToRun(objects.Write{}.Encode()); !objects.Begins(fails) || !objects.Begins(written) {
+		t.Error("U8: a write relies on an operation before it that may fail to begin the run")
+	}
+	if next := h.tagForRun(objects.Allocate{}.Encode()); objects.Begins(next) {
+		t.Error("U8: a run that was begun begins once more")
+	}
+}
+
+func versionsInRoot(t testing.TB, f *filesystem, name string) []version {
+	t.Helper()
+	kept := f.store.Kept()
+	all, err := f.versions(t.Context(), kept, f.bindings(kept, ids.RootIno, name))
+	must(t, err)
+	return all
+}
+
+// The namespace state machine must keep the past for names to be found there.
+func TestVersionsOfRename(t *testing.T) {
+	t.Run("first operation", func(t *testing.T) { testVersionsOfRename(t, false) })
+	t.Run("mark behind the last", func(t *testing.T) { testVersionsOfRename(t, true) })
+}
+
+func testVersionsOfRename(t *testing.T, marks bool) {
+	s := newFake()
+	defer s.close()
+	create := func(name string) ids.Ino {
+		res := s.must(ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: name, Mode: unix.S_IFREG | 0o644}.Encode())
+		made, err := namespace.DecodeCreateResult(res.Body)
+		must(t, err)
+		return made.Ino
+	}
+	over := map[ids.Ino]bool{} // the run of writes
+	put := func(ino ids.Ino, text string, last bool) hlc.Timestamp {
+		op := objects.Write{Ino: ino}.Encode()
+		if !marks && (over[ino] || text == "1" || text == "5") {
+			op = objects.Begin(op)
+		}
+		over[ino] = last
+		res := s.must(s.DataShard(ino), op, []byte(text))
+		if marks && last {
+			s.must(s.DataShard(ino), objects.SetTimes{Ino: ino, KeepCtime: true}.Encode())
+		}
+		return res.Timestamp
+	}
+	a := create("a")
+	want := []hlc.Timestamp{put(a, "1", true)}
+	put(a, "2", false)
+	want = append(want, put(a, "3", true), put(a, "4", false))
+	b := create("b")
+	put(b, "5", true)
+	moved := s.must(ids.Namespace, namespace.Rename{OldParent: ids.RootIno, OldName: "b", NewParent: ids.RootIno, NewName: "a"}.Encode())
+	want = append(want, moved.Timestamp, put(b, "6", true), put(b, "7", true))
+	f := newFilesystem(t.Context(), Config{Store: s}.withDefaults())
+	got := versionsInRoot(t, f, "a")
+	if len(got) != len(want) {
+		t.Fatalf("U8: %d versions, want %d: %v", len(got), len(want), got)
+	}
+	for i, v := range got {
+		if v.at != want[i] {
+			t.Errorf("U8: version %d at %v, want %v", i, v.at, want[i])
+		}
+	}
+}
+
+// Without a majority there is no present, but the way to the past is open to everybody who had it.
+func TestPastWithoutPresent(t *testing.T) {
+	m := mount(t, func(c *Config) { c.rootTimeout = 50 * time.Millisecond })
+	write(t, filepath.Join(m.dir, "f"), "text")
+	then := "@t=" + m.moment()
+	m.store.hold(true)
+	m.store.submit(fakeOther, ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "late", Mode: unix.S_IFREG | 0o644}.Encode())
+	for _, how := range []string{"", "setpriv --reuid 65534 --clear-groups "} {
+		if got := m.sh(t, "timeout 20 "+how+"cat "+then+"/f"); got != "text" {
+			t.Errorf("%q", got)
+		}
+	}
+	// df opens what it is given.
+	if got := m.sh(t, "timeout 20 df --output=target ."); !strings.Contains(got, m.dir) {
+		t.Errorf("df: %q", got)
+	}
+}
+
+// Who asks for the past without a majority, and gives up too soon each time, has it in the end.
+func TestPastWithoutPatience(t *testing.T) {
+	m := mount(t, func(c *Config) { c.rootTimeout = 2 * time.Second })
+	write(t, filepath.Join(m.dir, "f"), "text")
+	then := "@t=" + m.moment()
+	m.store.hold(true)
+	m.store.submit(fakeOther, ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "late", Mode: unix.S_IFREG | 0o644}.Encode())
+	if got := m.sh(t, "for i in $(seq 60); do timeout 0.5 cat "+then+"/f && exit; done; true"); got != "text" {
+		t.Errorf("%q", got)
+	}
+}
