@@ -10,24 +10,25 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
-// edge is what there is to know where a file ends, while some append to it past the page cache (openFlags) and others may change it in the
-// kernel's pages, having it mapped.
+// eofState coordinates direct appends to a file (see openFlags) with writable mappings of its last
+// page.
 //
-// The kernel forgets the page in which the file ends before it sends an append. If a program touches the page right then, the kernel reads
-// it again, as it still was: with zeros behind the old end. Later the kernel learns the new length, and what the program stores in
-// the page is written back together with these zeros, over what was appended. So beside mappings an append is answered only when
-// the kernel has no such page any more (U18, forgetter.append).
+// The kernel drops the last page before it sends an append. If an application touches the page just
+// then, the kernel rereads the old contents, with zeros past the old end of file. Once the kernel
+// learns the new size, a store to that page is written back together with the zeros and overwrites
+// the appended data. So while the file may be mapped, the reply to an append waits until the kernel
+// has no such page (U18, pageInvalidator.append).
 type eofState struct {
 	queue     appendQueue
-	appending atomic.Int64 // one more than where the kernel takes the file to end, during forgetter.append; otherwise 0
+	appending atomic.Int64 // 1 + the kernel's file size during pageInvalidator.append, else 0
 
-	mu      sync.Mutex // held while an append that needs no waiting is submitted: nobody begins to map the file then
-	mappers int        // handles through which the file may be mapped for writing
+	mu      sync.Mutex // held during a non-blocking append, to keep new mappers out
+	mappers int        // number of handles that may back a writable mapping
 }
 
-// filling is called before the kernel is given pages that it reads through a handle. If that is for reading and writing, the file may be
-// mapped for writing from now on. Who has a mapping and has touched only pages that others had read has asked for the length before, and
-// the kernel has forgotten what it had until then.
+// onPageRead is called before a READ through h fills the page cache. If h is O_RDWR, the file may
+// have a writable mapping from now on. An application that has only touched pages read through
+// other handles is safe: it fetched the size first, which invalidated the older pages.
 func (e *eofState) onPageRead(h *handle) {
 	if h.flags&syscall.O_ACCMODE != syscall.O_RDWR {
 		return
@@ -40,7 +41,7 @@ func (e *eofState) onPageRead(h *handle) {
 	}
 }
 
-// closed is told that a handle is not there any more, nor mappings that were made through it.
+// onRelease records that h, and every mapping made through it, is gone.
 func (e *eofState) onRelease(h *handle) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -50,22 +51,23 @@ func (e *eofState) onRelease(h *handle) {
 	}
 }
 
-// mapped says whether somebody may have the file mapped for writing.
+// mapped reports whether the file may have a writable mapping.
 func (e *eofState) mapped() bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.mappers > 0
 }
 
-// unlessMapped submits an append if nobody may have the file mapped for writing, and says whether that is done.
+// submitUnlessMapped calls submit unless the file may have a writable mapping. It reports whether
+// the append was submitted.
 func (e *eofState) submitUnlessMapped(submit func() bool) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.mappers == 0 && submit()
 }
 
-// changed returns how many bytes a program can have changed of those that the kernel writes back to a place in the file. Nobody was told
-// yet of what is being appended, so the kernel has nothing but zeros there.
+// clampWriteback returns how many of the length bytes written back at off an application can have
+// modified. An append in progress is not visible yet, so the kernel has only zeros in its range.
 func (e *eofState) clampWriteback(off int64, length int) int {
 	if end := e.appending.Load(); end > 0 {
 		return int(min(max(end-1-off, 0), int64(length)))
@@ -73,12 +75,13 @@ func (e *eofState) clampWriteback(off int64, length int) int {
 	return length
 }
 
-// append submits an append that goes past the page cache, and returns when no page that the kernel has lacks it.
+// append submits a direct append and returns once no cached page predates it.
 //
-// The kernel is told the new length first: when it writes a page back, it clears what it takes to be behind the end, and that may have
-// been read anew. Then it is told to forget the pages, of which it writes back those that were changed; for what comes with that from
-// behind the old end, see edge.changed. What it reads from now on is whole. Who asks for the length meanwhile, and might store
-// something there, waits (told).
+// It first extends the kernel's file size, because writeback zeroes the part of a page past the end
+// of file, which may have been reread by then. It then invalidates the pages, which writes back the
+// dirty ones; eofState.clampWriteback discards their bytes past the old end. Later reads include
+// the append. A concurrent request for the size, whose caller might then store to the new range,
+// waits in beforeAttrReply.
 func (inv *pageInvalidator) append(ctx context.Context, w fileWrite, submit func() error) error {
 	n, e := w.h.n, &w.h.n.mutableFile().eof
 	if err := n.kernel.invalidateMu.lock(ctx); err != nil {
@@ -95,22 +98,24 @@ func (inv *pageInvalidator) append(ctx context.Context, w fileWrite, submit func
 		return err
 	}
 	if err := inv.extendSize(n.ino, w.off+int64(len(w.data))); err != nil && inv.f.ctx.Err() == nil {
-		inv.f.throttled.warn("the kernel could not be told the length of a file", "inode", n.ino, "error", err)
+		inv.f.throttled.warn("failed to update the kernel's file size", "inode", n.ino, "error", err)
 	}
 	inv.dropPages(n, w.off)
 	return nil
 }
 
-// pieces are the appends to a file that were read from the kernel and are not submitted yet. What a program does not wait for (io_submit(2),
-// io_uring) comes in pieces of up to maxIO, all at once, and each may be answered by another goroutine. The kernel sends nothing else to be
-// appended to the file until it has all answers.
+// appendQueue orders the appends to one file that have been received but not yet submitted. The
+// kernel splits an asynchronous append (io_submit(2), io_uring) into WRITEs of up to maxIO bytes
+// and sends them all at once, and a different goroutine may serve each. It sends no other append to
+// the file until all have replies.
 type appendQueue struct {
 	mu      sync.Mutex
-	offsets []int64       // where they begin for the kernel
-	removed chan struct{} // closed when one is taken away; nil if nobody waits for that
+	offsets []int64       // of the queued WRITEs, as given by the kernel
+	removed chan struct{} // closed on the next removal; nil if there are no waiters
 }
 
-// came is told of each WRITE, in the order in which a reader gets them.
+// onWriteReceived adds a WRITE to its file's appendQueue if it is an append. Each reader calls it
+// in the order in which it receives requests.
 func (f *filesystem) onWriteReceived(request []byte) {
 	in, _, ok := parse[fuse.WriteIn](request, 0)
 	if !ok || !isAppend(&in) || len(request) < inHeaderSize+writeInSize+int(in.Size) {
@@ -118,7 +123,7 @@ func (f *filesystem) onWriteReceived(request []byte) {
 	}
 	h := f.handles.get(in.Fh)
 	if h == nil || h.dir != nil || !isWritable(h.flags) {
-		return // it is refused
+		return // Write will reject it
 	}
 	p := &h.n.mutableFile().eof.queue
 	p.mu.Lock()
@@ -126,12 +131,13 @@ func (f *filesystem) onWriteReceived(request []byte) {
 	p.offsets = append(p.offsets, int64(in.Offset))
 }
 
-// appends says whether a write goes to the end of the file. Pages are written back to where they are, even if it was opened for appending.
+// isAppend reports whether a write goes to the end of the file. Page writeback never does, even
+// with O_APPEND.
 func isAppend(in *fuse.WriteIn) bool {
 	return in.Flags&syscall.O_APPEND != 0 && in.WriteFlags&fuse.WRITE_CACHE == 0
 }
 
-// leave takes a piece away, if it is still there.
+// remove removes the append at an offset, if it is still queued.
 func (p *appendQueue) remove(at int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -144,14 +150,15 @@ func (p *appendQueue) remove(at int64) {
 	}
 }
 
-// only says that there is no piece but one.
+// atMostOne reports whether at most one append is queued.
 func (p *appendQueue) atMostOne() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return len(p.offsets) <= 1
 }
 
-// before returns what is closed when it is worth asking again, or nil if no piece is before one.
+// waitChan returns nil if no queued append precedes offset at, and otherwise a channel that is
+// closed when the queue changes.
 func (p *appendQueue) waitChan(at int64) <-chan struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -164,7 +171,8 @@ func (p *appendQueue) waitChan(at int64) <-chan struct{} {
 	return p.removed
 }
 
-// append submits an append after the pieces before it. It fails with errLater if the mount pauses: one of them may be kept for later.
+// append calls submit after all queued appends at lower offsets. It returns errPostponed if the
+// mount is pausing, because one of those may have been postponed.
 func (f *filesystem) append(ctx context.Context, w fileWrite, submit func() error) error {
 	p := &w.h.n.mutableFile().eof.queue
 	f.readBarrier()

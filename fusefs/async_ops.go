@@ -16,11 +16,13 @@ import (
 	"dfs/namespace"
 )
 
-// answerer tells the kernel how a request went and, if it went well, what else it is to know. It reports whether the kernel hears it.
+// replyFunc sends a request's status and, if that is OK, the reply body. It returns false if the
+// request has already been answered, for example because its caller was killed.
 type replyFunc func(status fuse.Status, body ...byte) (replied bool)
 
-// begin serves a request that the loop promises to answer, which whoever steps the node then does. If the request has to wait for
-// anything else, begin returns false and has done nothing.
+// begin starts a request whose reply will be sent from a completion callback on the engine's event
+// loop. If the request would have to wait for anything but delivery, begin does nothing and returns
+// false.
 func (f *filesystem) begin(h header, request []byte, reply replyFunc) bool {
 	switch h.opcode {
 	case opSetattr:
@@ -45,7 +47,8 @@ func (f *filesystem) begin(h header, request []byte, reply replyFunc) bool {
 	return false
 }
 
-// beginChange submits an operation. When that is over it calls end, which answers and returns what that returned.
+// beginChange submits an operation without blocking, and reports whether it could. On completion it
+// calls end, which must reply and return the replyFunc's result.
 func (f *filesystem) beginChange(sub ids.Subgroup, op []byte, end func(Result, error) (replied bool)) bool {
 	if !f.coalescer.tryFlush() {
 		return false
@@ -55,18 +58,19 @@ func (f *filesystem) beginChange(sub ids.Subgroup, op []byte, end func(Result, e
 		return false
 	}
 	call.Then(func() {
-		res, err := call.Wait(context.Background()) // it is over
+		res, err := call.Wait(context.Background()) // already complete
 		if err == nil && res.Kind != errs.OK {
 			err = res.Kind
 		}
 		if !end(res, err) && err == nil && f.notifier != nil {
-			f.notifier.onApply(sub, 0, op) // the kernel takes it to have failed
+			f.notifier.onApply(sub, 0, op) // the kernel assumes that it failed
 		}
 	})
 	return true
 }
 
-// beginSetAttr is SetAttr of what takes one operation, and does not truncate.
+// beginSetAttr is the asynchronous SetAttr, for changes that need one operation and do not
+// truncate.
 func (f *filesystem) beginSetAttr(request []byte, reply replyFunc) bool {
 	in, _, ok := parse[fuse.SetAttrIn](request, 0)
 	if !ok || in.Valid&fuse.FATTR_SIZE != 0 || in.Valid&(fuse.FATTR_ATIME|fuse.FATTR_ATIME_NOW) != 0 && f.atimes.count.Load() > 0 {
@@ -91,7 +95,7 @@ func (f *filesystem) beginSetAttr(request []byte, reply replyFunc) bool {
 	if regular {
 		times = timesOp(n, &in)
 	}
-	if (times == nil) == (names.Valid == 0) { // none, or two
+	if (times == nil) == (names.Valid == 0) { // zero or two operations
 		return false
 	}
 	if times != nil {
@@ -110,14 +114,14 @@ func (f *filesystem) beginSetAttr(request []byte, reply replyFunc) bool {
 		var a objects.Attr
 		if regular {
 			a, _ = objects.Stat(f.store.Applied(f.store.DataShard(n.ino)), n.ino)
-			n.kernel.lowerSize(a.Size) // the kernel believes it, whatever it was told meanwhile
+			n.kernel.lowerSize(a.Size) // the kernel always accepts the size in this reply
 		}
 		f.mergeAttr(n, &inode, a, &out.Attr)
 		return reply(fuse.OK, bytesOf(&out)...)
 	})
 }
 
-// beginMkdir is Mkdir.
+// beginMkdir is the asynchronous Mkdir.
 func (f *filesystem) beginMkdir(request []byte, reply replyFunc) bool {
 	in, names, ok := parse[fuse.MkdirIn](request, 1)
 	if !ok {
@@ -140,7 +144,7 @@ func (f *filesystem) beginMkdir(request []byte, reply replyFunc) bool {
 	})
 }
 
-// beginCreate is Create.
+// beginCreate is the asynchronous Create.
 func (f *filesystem) beginCreate(request []byte, reply replyFunc) bool {
 	in, names, ok := parse[fuse.CreateIn](request, 1)
 	if !ok {
@@ -153,7 +157,7 @@ func (f *filesystem) beginCreate(request []byte, reply replyFunc) bool {
 	finish := func(status fuse.Status, out *fuse.CreateOut) bool {
 		replied := reply(status, bytesOf(out)...)
 		if !replied && status.Ok() {
-			f.errand(func() { // somebody else may be writing to it already, and Release waits for that
+			f.errand(func() { // Release may block on another process's writes
 				f.Release(nil, &fuse.ReleaseIn{Fh: out.Fh})
 				f.Forget(out.NodeId, 1)
 			})
@@ -163,9 +167,9 @@ func (f *filesystem) beginCreate(request []byte, reply replyFunc) bool {
 	createDone := f.trackCreate()
 	begun := f.beginChange(ids.Namespace, op.Encode(), func(res Result, err error) bool {
 		var out fuse.CreateOut
-		if errs.KindOf(err) == errs.Exists && in.Flags&syscall.O_EXCL == 0 { // another node was faster
+		if errs.KindOf(err) == errs.Exists && in.Flags&syscall.O_EXCL == 0 { // another node won the race
 			signal := make(chan struct{})
-			close(signal) // nobody tells of one any more, so the caller is watched from the beginning
+			close(signal) // no INTERRUPT can reach the retry, so watch the caller from the start
 			f.errand(func() {
 				defer createDone()
 				finish(f.Create(signal, &in, op.Name, &out), &out)
@@ -187,7 +191,7 @@ func (f *filesystem) beginCreate(request []byte, reply replyFunc) bool {
 	return begun
 }
 
-// beginRename is Rename without flags.
+// beginRename is the asynchronous Rename, without flags.
 func (f *filesystem) beginRename(request []byte, reply replyFunc) bool {
 	in, names, ok := parse[struct {
 		fuse.InHeader
@@ -207,13 +211,13 @@ func (f *filesystem) beginRename(request []byte, reply replyFunc) bool {
 	return f.beginChange(ids.Namespace, op.Encode(), func(res Result, err error) bool {
 		replied := reply(f.toStatus("rename", f.finishRename(res, err, oldEntry, newEntry, 0)))
 		if !replied && err == nil {
-			_ = f.finishRename(res, nil, newEntry, oldEntry, 0) // the kernel has it where it was
+			_ = f.finishRename(res, nil, newEntry, oldEntry, 0) // the kernel keeps the old name
 		}
 		return replied
 	})
 }
 
-// beginRemoval is Unlink and Rmdir.
+// beginRemoval is the asynchronous Unlink and Rmdir.
 func (f *filesystem) beginRemoval(what string, request []byte, reply replyFunc, op func(ids.Ino, string) []byte) bool {
 	in, names, ok := parse[fuse.InHeader](request, 1)
 	if !ok {
@@ -221,7 +225,8 @@ func (f *filesystem) beginRemoval(what string, request []byte, reply replyFunc, 
 	}
 	parent := f.nodes.find(in.NodeId)
 	if parent == nil || !parent.live() || f.closes.count.Load() > 0 ||
-		f.attrLeases.dentries.leased(entryKey{parent.ino, names[0]}) { // a lease runs out sooner while requests are read
+		// leases expire sooner if the reader keeps reading
+		f.attrLeases.dentries.leased(entryKey{parent.ino, names[0]}) {
 		return false
 	}
 	return f.beginChange(ids.Namespace, op(parent.ino, names[0]), func(_ Result, err error) bool {
@@ -229,9 +234,9 @@ func (f *filesystem) beginRemoval(what string, request []byte, reply replyFunc, 
 	})
 }
 
-// beginSettling is Fsync and Flush of a live file.
+// beginFsyncOrFlush is the asynchronous Fsync and Flush of a live file.
 func (f *filesystem) beginFsyncOrFlush(h header, body []byte, reply replyFunc) bool {
-	if len(body) < 8 { // both begin with the handle
+	if len(body) < 8 { // both requests start with the handle
 		return false
 	}
 	file := f.handles.get(binary.NativeEndian.Uint64(body))
@@ -248,11 +253,11 @@ func (f *filesystem) beginFsyncOrFlush(h header, body []byte, reply replyFunc) b
 			reply(f.toStatus("fsync", err))
 			return
 		}
-		w.afterDelivery(upTo, func() { f.replyWriteError("fsync", true, file, reply) }) // between two views that is later
+		w.afterDelivery(upTo, func() { f.replyWriteError("fsync", true, file, reply) }) // may wait during a view change
 	})
 }
 
-// beginClose is Flush of a file that nobody here has locks of.
+// beginClose is the asynchronous Flush of a file that has no local lock owners.
 func (f *filesystem) beginClose(file *handle, reply replyFunc) bool {
 	if file.n.file().lockOwners.count.Load() > 0 {
 		return false
@@ -263,7 +268,8 @@ func (f *filesystem) beginClose(file *handle, reply replyFunc) bool {
 	return true
 }
 
-// tellOutcome answers with what went wrong with earlier writes. If nobody hears that, the next one is told (U7).
+// replyWriteError replies with the error of earlier writes, if any. If the reply cannot be sent,
+// the error is saved for the next call (U7).
 func (f *filesystem) replyWriteError(what string, synced bool, file *handle, reply replyFunc) {
 	err := file.writeError(synced)
 	if !reply(f.toStatus(what, err)) && err != nil {
@@ -271,10 +277,11 @@ func (f *filesystem) replyWriteError(what string, synced bool, file *handle, rep
 	}
 }
 
-// outcome returns what went wrong with what was written through the handle and is delivered, or for fsync, with what was written to the file (U7).
+// writeError returns and clears the error of delivered writes through h. If synced is set, as for
+// fsync, it includes writes through the file's other handles (U7).
 func (h *handle) writeError(synced bool) error {
 	w := &h.n.file().writes
-	w.idle() // takes the results
+	w.idle() // collects the results
 	k := h.takeError()
 	if synced {
 		k = cmp.Or(w.takeSyncError(h), k)
@@ -285,8 +292,8 @@ func (h *handle) writeError(synced bool) error {
 	return nil
 }
 
-// parse returns a copy of the fixed part of a request, which begins with its header, and so many names that follow it. A request that is too
-// short for that is for others to refuse.
+// parse returns a copy of a request's fixed part, including the header, and the count names that
+// follow it. ok is false if the request is too short; the synchronous path then rejects it.
 func parse[T any](request []byte, count int) (in T, names []string, ok bool) {
 	fixed := bytesOf(&in)
 	if len(request) < len(fixed) {
@@ -303,5 +310,5 @@ func parse[T any](request []byte, count int) (in T, names []string, ok bool) {
 	return in, names, true
 }
 
-// bytesOf returns the memory of what the kernel and we lay out alike: numbers only.
+// bytesOf returns the memory of *v. T must be a FUSE protocol struct without pointers.
 func bytesOf[T any](v *T) []byte { return unsafe.Slice((*byte)(unsafe.Pointer(v)), unsafe.Sizeof(*v)) }

@@ -12,12 +12,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A request that waits for nothing but other nodes, and whose answer needs nothing but what they say, keeps no goroutine waiting. Its reader
-// begins it and goes on, and whoever learns that it is over answers. To wake a goroutine for that costs two switches between threads.
+// A request that waits only for other nodes, and whose reply needs only the operation's result,
+// does not block a goroutine. The reader starts it and moves on, and a completion callback sends
+// the reply. That saves two thread switches.
 
-// promises are the requests that will be answered so, by the kernel's number.
+// asyncReplies holds the requests that await an asynchronous reply, by request ID.
 type asyncReplies struct {
-	count atomic.Int64 // that are not answered yet
+	count atomic.Int64 // replies not yet sent
 
 	mu      sync.Mutex
 	pending map[uint64]*asyncReply
@@ -26,10 +27,11 @@ type asyncReplies struct {
 type asyncReply struct {
 	h         header
 	began     time.Time
-	stopWatch context.CancelFunc // ends the watching of a caller who got a signal; nil: he got none
+	stopWatch context.CancelFunc // stops watchForKill; nil until the caller gets a signal
 }
 
-// promise has a request begun, and reports whether it will be answered: if not, nothing has happened.
+// beginAsync tries to start a request with an asynchronous reply. If it returns false, the caller
+// must serve the request.
 func (l *loop) beginAsync(h header, request []byte) bool {
 	l.serving.Add(1)
 	l.async.count.Add(1)
@@ -41,17 +43,17 @@ func (l *loop) beginAsync(h header, request []byte) bool {
 	}
 	p := l.takeAsync(h.unique)
 	if p == nil {
-		return true // it was answered meanwhile: the caller was killed, or the connection has ended
+		return true // already answered: the caller was killed or the connection ended
 	}
 	l.asyncDone()
 	if p.stopWatch != nil {
-		// The INTERRUPT that was taken is for who serves the request now: this has the kernel send it again.
+		// Ask the kernel to resend the consumed INTERRUPT, for the synchronous handler.
 		l.reply(header{opcode: opInterrupt, unique: h.unique | interruptBit}, fuse.Status(unix.EAGAIN))
 	}
 	return false
 }
 
-// take ends a promise. It returns nil if somebody else has done so.
+// takeAsync claims the right to reply to a request. It returns nil if that is already taken.
 func (l *loop) takeAsync(unique uint64) *asyncReply {
 	l.async.mu.Lock()
 	defer l.async.mu.Unlock()
@@ -63,7 +65,7 @@ func (l *loop) takeAsync(unique uint64) *asyncReply {
 	return p
 }
 
-// keep answers a request that was promised, and reports whether it was not answered before.
+// completeAsync sends an asynchronous reply. It returns false if the request was already answered.
 func (l *loop) completeAsync(unique uint64, status fuse.Status, body ...byte) bool {
 	p := l.takeAsync(unique)
 	if p == nil {
@@ -75,13 +77,13 @@ func (l *loop) completeAsync(unique uint64, status fuse.Status, body ...byte) bo
 	return true
 }
 
-// kept is called once for each promise that was open.
+// asyncDone must be called once after each successful takeAsync.
 func (l *loop) asyncDone() {
 	l.async.count.Add(-1)
 	l.serving.Done()
 }
 
-// say answers with a status and, if that is OK, what follows it.
+// reply sends a status and, if that is OK, the body.
 func (l *loop) reply(h header, status fuse.Status, body ...byte) {
 	var buf [outHeaderSize + unsafe.Sizeof(fuse.CreateOut{})]byte
 	reply := buf[:outHeaderSize]
@@ -94,8 +96,8 @@ func (l *loop) reply(h header, status fuse.Status, body ...byte) {
 	l.send(h, reply)
 }
 
-// signalled takes note of an INTERRUPT, and reports whether it was for a request that is promised. That is answered early only if the
-// caller is being killed, as others are (caller).
+// interruptAsync handles an INTERRUPT if its target awaits an asynchronous reply, and reports
+// whether it did. Like any request, the target ends early only if its caller is being killed.
 func (l *loop) interruptAsync(request []byte) bool {
 	if len(request) < inHeaderSize+8 {
 		return false
@@ -119,7 +121,7 @@ func (l *loop) interruptAsync(request []byte) bool {
 	return true
 }
 
-// breakPromises answers all that were promised, when nobody waits for them any more.
+// cancelAsyncReplies fails all pending requests with EINTR, after the connection has ended.
 func (l *loop) cancelAsyncReplies() {
 	l.async.mu.Lock()
 	var all []uint64

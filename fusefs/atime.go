@@ -16,35 +16,37 @@ import (
 	"dfs/namespace"
 )
 
-// accesses notes when something is read here, by the rule of relatime: if it was changed since it was last read, or has not
-// been read for a day. Nobody waits for that. What is read within a second is told to the others together, and until then
-// it shows at this node only. A crash of the node loses it.
+// atimeTracker maintains access times by the relatime rule: a read updates the atime if the inode
+// has changed since the last read, or if the atime is a day old. Reads never wait for the update.
+// Updates are submitted in batches once a second; until then they are visible only on this node,
+// and a crash loses them.
 //
-// Somebody may set the atime meanwhile: then the access does not stand any more (U14).
+// An atime that is set explicitly in the meantime overrides the pending update (U14).
 type atimeTracker struct {
 	f     *filesystem
 	wake  chan struct{}
-	count atomic.Int32 // len(noted) + len(sent), so that the common case takes no lock
+	count atomic.Int32 // len(pending) + len(inFlight), for a lock-free fast path
 
-	// sending is held from when accesses are taken until they are submitted: who sets an atime here comes before or after all of
-	// that.
+	// flushMu is held from taking a batch until it is submitted, so that an explicit change of the
+	// atime is ordered before or after the whole batch.
 	flushMu  killableMutex
 	mu       sync.Mutex
 	pending  map[ids.Ino]namespace.Access
-	inFlight map[ids.Ino]namespace.Access // being told; changed only by who holds sending
+	inFlight map[ids.Ino]namespace.Access // being submitted; changes also require flushMu
 }
 
 const (
 	atimeFlushDelay   = time.Second
-	atimeFinalTimeout = time.Second    // with the accesses that are left when the filesystem is unmounted
-	relatimeMaxAge    = 24 * time.Hour // after which a file was not read for long, though it was not changed
+	atimeFinalTimeout = time.Second    // for the last flush, at unmount
+	relatimeMaxAge    = 24 * time.Hour // age at which an unchanged file's atime is updated
 )
 
 func newAtimeTracker(f *filesystem) *atimeTracker {
 	return &atimeTracker{f: f, wake: make(chan struct{}, 1), pending: map[ids.Ino]namespace.Access{}}
 }
 
-// shown returns the atime that an inode has here, where the others have the given times.
+// localAtime returns an inode's atime including this node's pending updates, given its replicated
+// atime and ctime.
 func (a *atimeTracker) localAtime(ino ids.Ino, atime, ctime int64) int64 {
 	if a.count.Load() == 0 {
 		return atime
@@ -59,15 +61,15 @@ func (a *atimeTracker) localAtime(ino ids.Ino, atime, ctime int64) int64 {
 	return atime
 }
 
-// readInode is called when a directory or a symbolic link is read.
+// recordInodeRead records a read of a directory or symbolic link.
 func (a *atimeTracker) recordInodeRead(n *node, flags uint32, inode *namespace.Inode) {
 	if n.live() && inode.Flags&namespace.NoAtime == 0 {
 		a.record(n.ino, flags, a.localAtime(n.ino, inode.Atime, inode.Ctime), inode.Mtime, inode.Ctime)
 	}
 }
 
-// readFile is called with what the kernel is told about a live file before it reads through a handle. It reports whether the file
-// has another atime now.
+// recordFileRead records that the kernel is about to read a live file through h, and reports
+// whether that changed the atime.
 func (a *atimeTracker) recordFileRead(h *handle, inode *namespace.Inode, attr *fuse.Attr) (moved bool) {
 	h.accessed.Store(true)
 	if h.flags&syscall.O_ACCMODE == syscall.O_WRONLY || inode.Flags&namespace.NoAtime != 0 {
@@ -76,7 +78,8 @@ func (a *atimeTracker) recordFileRead(h *handle, inode *namespace.Inode, attr *f
 	return a.record(h.n.ino, h.flags, joinTime(attr.Atime, attr.Atimensec), joinTime(attr.Mtime, attr.Mtimensec), joinTime(attr.Ctime, attr.Ctimensec))
 }
 
-// readUnasked is called when the kernel reads without having asked for the attributes: for a mapping, or with O_DIRECT.
+// recordDirectRead updates the atime for a READ that no GETATTR preceded, as with mappings and
+// O_DIRECT.
 func (a *atimeTracker) recordDirectRead(ctx context.Context, h *handle) {
 	var attr fuse.Attr
 	r, err := a.f.namespace(ctx, h.n)
@@ -88,13 +91,14 @@ func (a *atimeTracker) recordDirectRead(ctx context.Context, h *handle) {
 	}
 }
 
-// read notes an access with the flags of open(2), if it is one to be noted. The times are those that show here.
+// record queues an atime update if the relatime rule and the open(2) flags call for one. The times
+// are those visible on this node.
 func (a *atimeTracker) record(ino ids.Ino, flags uint32, atime, mtime, ctime int64) (recorded bool) {
 	now := int64(a.f.store.Physical())
 	if !a.needsUpdate(now, atime, mtime, ctime) || flags&syscall.O_NOATIME != 0 {
 		return false
 	}
-	next := namespace.Access{Ino: ino, Was: atime, At: max(now, ctime+1)} // the clock of who changed it may be ahead
+	next := namespace.Access{Ino: ino, Was: atime, At: max(now, ctime+1)} // the writer's clock may be ahead
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if s, ok := a.pending[ino]; ok && s.At == atime {
@@ -109,13 +113,13 @@ func (a *atimeTracker) record(ino ids.Ino, flags uint32, atime, mtime, ctime int
 	return true
 }
 
-// due says whether reading something moves its atime.
+// needsUpdate reports whether a read would update the atime.
 func (a *atimeTracker) needsUpdate(now, atime, mtime, ctime int64) bool {
 	recent := atime > mtime && atime > ctime && now-atime < int64(relatimeMaxAge)
 	return !recent && !a.f.cfg.NoAtime
 }
 
-// dueOf is due of a file with the attributes that show here.
+// fileNeedsUpdate is needsUpdate for a file with the given locally visible attributes.
 func (a *atimeTracker) fileNeedsUpdate(inode *namespace.Inode, attr *fuse.Attr) bool {
 	return inode.Flags&namespace.NoAtime == 0 && a.needsUpdate(int64(a.f.store.Physical()),
 		joinTime(attr.Atime, attr.Atimensec), joinTime(attr.Mtime, attr.Mtimensec), joinTime(attr.Ctime, attr.Ctimensec))
@@ -123,7 +127,7 @@ func (a *atimeTracker) fileNeedsUpdate(inode *namespace.Inode, attr *fuse.Attr) 
 
 func (a *atimeTracker) updateCountLocked() { a.count.Store(int32(len(a.pending) + len(a.inFlight))) }
 
-// setting is called before an atime is set here: earlier accesses do not count any more.
+// discard drops an inode's pending updates. It is called before the atime is set explicitly.
 func (a *atimeTracker) discard(ctx context.Context, ino ids.Ino) error {
 	if err := a.flushMu.lock(ctx); err != nil {
 		return err
@@ -137,7 +141,7 @@ func (a *atimeTracker) discard(ctx context.Context, ino ids.Ino) error {
 	return nil
 }
 
-// run tells the others, until the mount is gone.
+// run flushes updates until ctx ends, and once more after that.
 func (a *atimeTracker) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		select {
@@ -157,13 +161,13 @@ func (a *atimeTracker) run(ctx context.Context) {
 	a.flush(last)
 }
 
-// send tells the others what was noted. What they cannot be told is forgotten.
+// flush submits the pending updates and waits for their delivery. Updates that fail are dropped.
 func (a *atimeTracker) flush(ctx context.Context) {
 	for _, call := range a.submit(ctx) {
 		_, _ = call.Wait(ctx)
 	}
 	if a.flushMu.lock(ctx) != nil {
-		return // the mount is gone
+		return // unmounted
 	}
 	defer a.flushMu.unlock()
 	a.mu.Lock()
@@ -172,7 +176,7 @@ func (a *atimeTracker) flush(ctx context.Context) {
 	a.updateCountLocked()
 }
 
-// submit submits as few operations as there are subgroups that have the atimes.
+// submit submits the pending updates, batched by subgroup.
 func (a *atimeTracker) submit(ctx context.Context) (calls []Call) {
 	if a.flushMu.lock(ctx) != nil {
 		return nil
@@ -198,7 +202,8 @@ func (a *atimeTracker) submit(ctx context.Context) (calls []Call) {
 	return calls
 }
 
-// sort finds out who has the atimes. That of a file is the inode's until somebody sets it.
+// partition groups the updates in flight by the subgroup that stores the atime. A file's atime is
+// in the namespace until it is first set explicitly, and in its data shard afterwards.
 func (a *atimeTracker) partition() (inodes []namespace.Access, files map[ids.Subgroup][]objects.Access) {
 	files = map[ids.Subgroup][]objects.Access{}
 	state := map[ids.Subgroup]index.Reader{}

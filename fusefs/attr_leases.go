@@ -10,62 +10,65 @@ import (
 	"dfs/namespace"
 )
 
-// grants are the attributes that the kernel may use for a time without asking (U13): of directories, which it needs at
-// every step on the way to a file to check permissions, and which seldom change; and for a moment those of a file that it
-// has just looked up, since it asks for them right after that.
+// attrLeases tracks the attributes that the kernel may cache (U13). Directories get leases because
+// their attributes rarely change and every path walk checks them. A file gets a short lease on
+// lookup, because a GETATTR usually follows.
 //
-// What a member acknowledges may be seen at another one from then on. So before this node acknowledges an operation,
-// or publishes one of its own, it has its kernel forget the attributes that the operation may change; whoever asks after that
-// waits until it is applied. The kernel ignores an answer to what it asked before it was told to forget, as it does with
-// attributes older than those that it has. And no grant is longer than this node may answer reads at all.
+// Once a member acknowledges an operation, other nodes may expose it. So before this node
+// acknowledges or publishes an operation, it invalidates the attributes that the operation may
+// change; later requests wait until it is applied. The kernel ignores replies to requests that
+// predate an invalidation. No lease outlasts the node's read lease.
 //
-// The kernel takes pages that it has for good as long as it has the attributes, and being told to forget pages may have to wait
-// for one that is being read. So a file that is open here is granted only to who reads it, after the kernel was told to forget
-// old pages: who reads on asks again as soon as the file is changed, and is answered when the kernel was told of that.
+// The kernel trusts cached pages while it has valid attributes, and invalidating pages can block on
+// a read. So an open file gets a lease only when it is read, after its stale pages were
+// invalidated. A change revokes the lease, and the next read's GETATTR waits for page cache
+// invalidation.
 type attrLeases struct {
-	dentries     *dentryLeases        // of names
-	readLease    func() time.Duration // how long reads may be answered if nothing more is heard of the others
-	invalidate   func(id nodeID) bool // has the kernel forget attributes; false: it does not know the inode
-	onUnknown    func(ino ids.Ino)    // an inode that was granted is not known: it may just be about to be
-	namespaceOps atomic.Uint64        // counts operations on the namespace that were acknowledged
-	dataOps      atomic.Uint64        // counts those on contents
+	dentries     *dentryLeases
+	readLease    func() time.Duration // time left on the node's read lease
+	invalidate   func(id nodeID) bool // drops cached attributes; false if the kernel lacks the inode
+	onUnknown    func(ino ids.Ino)    // called if invalidate fails; the kernel may be just adding the inode
+	namespaceOps atomic.Uint64        // acknowledged namespace operations
+	dataOps      atomic.Uint64        // acknowledged data shard operations
 
-	mu         sync.Mutex // held while the kernel is told, which waits for nobody
+	mu         sync.Mutex // held during invalidate, which never blocks
 	granted    map[ids.Ino]attrLease
-	byName     map[entryKey]ids.Ino // what was granted, by its name
-	unnamed    map[ids.Ino]struct{} // what was granted and has a name that is not known
-	files      int                  // how many of those given are not directories
-	lastExpiry time.Time            // when those that have run out were last looked for
-	closed     bool                 // there is no kernel any more
+	byName     map[entryKey]ids.Ino // leased inodes whose name is known
+	unnamed    map[ids.Ino]struct{} // leased inodes whose name is unknown
+	files      int                  // number of leases on non-directories
+	lastExpiry time.Time            // time of the last scan for expired leases
+	closed     bool                 // the kernel connection is closed
 }
 
-// grant is what the kernel may use until it has run out.
+// attrLease is the lease on one inode's attributes.
 type attrLease struct {
-	id    nodeID // what the kernel calls it
+	id    nodeID
 	until time.Time
 	entry entryKey
 	file  bool
 }
 
-// entry is the one that leads to an inode, if there is only one.
+// entryKey identifies a directory entry. The zero value means that the name is unknown.
 type entryKey struct {
 	parent ids.Ino
 	name   string
 }
 
-// asked is a moment: how many operations had been acknowledged.
+// ackEpoch counts acknowledged operations. If it changed during a read, the result must not be
+// cached.
 type ackEpoch struct{ namespaceOps, dataOps uint64 }
 
 const (
-	// longestGrant bounds a grant. Half of what is left of a lease is less, as a rule; the other half is for the time
-	// between the answer and when the kernel begins to count.
+	// maxAttrLease bounds a lease. The usual limit is half of the remaining read lease; the other
+	// half covers the delay until the kernel starts counting.
 	maxAttrLease = time.Second
 	minAttrLease = 20 * time.Millisecond
-	// maxGrants bounds how many directories are granted, and so for how long it holds up the node to have the kernel forget
-	// all; maxFileGrants, how many files.
+	// maxDirLeases and maxFileLeases bound the number of leases, and thus how long revoking all of
+	// them stalls the node.
 	maxDirLeases  = 1024
 	maxFileLeases = 8192
-	// maxLoose bounds how many files are granted whose name is not known: each operation that takes a name away takes those back.
+	// maxUnnamedLeases bounds the leases on files with unknown names, which every removal of a name
+	// must revoke.
 	maxUnnamedLeases = 256
 )
 
@@ -76,16 +79,16 @@ func newAttrLeases(readLease func() time.Duration) *attrLeases {
 	}
 }
 
-// ask is called before an inode is looked at.
+// epoch returns the current epoch. Call it before reading the attributes to be leased.
 func (l *attrLeases) epoch() ackEpoch { return ackEpoch{l.namespaceOps.Load(), l.dataOps.Load()} }
 
-// give returns for how long the kernel may keep the attributes of a directory, which were read after ask returned before.
-// They must be about an inode that the kernel has had all the time: what it is told to forget of one that it does not
-// know it does not forget. Where the directory is may be unknown.
+// grantDir leases a directory's attributes, which were read after epoch before, and returns the
+// term, or 0 for no lease. The kernel must already have the inode, because it ignores invalidations
+// of unknown ones. at may be zero.
 func (l *attrLeases) grantDir(n *node, at entryKey, before ackEpoch) time.Duration {
 	valid := min(l.readLease()/2, maxAttrLease)
 	if n.ino == ids.RootIno {
-		at = entryKey{parent: ids.RootIno} // no operation means it by name
+		at = entryKey{parent: ids.RootIno} // matches no operation's name
 	}
 	if valid < minAttrLease || !l.record(n, attrLease{entry: at}, before) {
 		return 0
@@ -93,7 +96,7 @@ func (l *attrLeases) grantDir(n *node, at entryKey, before ackEpoch) time.Durati
 	return valid
 }
 
-// giveFile is give for what is not a directory. If its name is known, it has no other.
+// grantFile is grantDir for non-directories. If at is nonzero, it must be the file's only link.
 func (l *attrLeases) grantFile(n *node, at entryKey, before ackEpoch) time.Duration {
 	if l.readLease()/2 < minAttrLease || !l.record(n, attrLease{entry: at, file: true}, before) {
 		return 0
@@ -101,7 +104,8 @@ func (l *attrLeases) grantFile(n *node, at entryKey, before ackEpoch) time.Durat
 	return minAttrLease
 }
 
-// lease returns for how long the kernel may use the name of a directory that a thread has looked up after ask returned before.
+// grantDentry leases the name of a directory that a thread looked up after epoch before. It returns
+// the term, or 0 for no lease.
 func (l *attrLeases) grantDentry(n *node, at entryKey, thread uint32, before ackEpoch) time.Duration {
 	if l.readLease() == 0 {
 		return 0
@@ -109,7 +113,7 @@ func (l *attrLeases) grantDentry(n *node, at entryKey, thread uint32, before ack
 	return l.dentries.grant(n, at, thread, func() bool { return l.namespaceOps.Load() == before.namespaceOps })
 }
 
-// note remembers a grant that is about to be given, unless there must be none.
+// record registers a lease, and returns false if it must not be granted.
 func (l *attrLeases) record(n *node, lease attrLease, before ackEpoch) bool {
 	now := time.Now()
 	l.mu.Lock()
@@ -119,13 +123,13 @@ func (l *attrLeases) record(n *node, lease attrLease, before ackEpoch) bool {
 		return false
 	}
 	if lease.entry == (entryKey{}) {
-		lease.entry = old.entry // it was not moved, or there were no grant
+		lease.entry = old.entry // still valid: a rename would have revoked the old lease
 	}
 	l.dropLocked(n.ino)
-	if known && old.id != n.id { // it was moved elsewhere, and the kernel has it at both places
+	if known && old.id != n.id { // the directory moved, and the kernel has it under both IDs
 		l.invalidate(old.id)
 	}
-	lease.id, lease.until = n.id, now.Add(2*maxAttrLease) // the kernel counts from when it sees the answer
+	lease.id, lease.until = n.id, now.Add(2*maxAttrLease) // the kernel counts from when it consumes the reply
 	l.granted[n.ino] = lease
 	switch {
 	case lease.entry == entryKey{}:
@@ -172,7 +176,7 @@ func (l *attrLeases) hasCapacityLocked(now time.Time, lease attrLease) bool {
 	return fits()
 }
 
-// opened ends the grant of a file that is being opened.
+// revokeOnOpen revokes the lease of a file that is being opened.
 func (l *attrLeases) revokeOnOpen(ino ids.Ino) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -182,10 +186,11 @@ func (l *attrLeases) revokeOnOpen(ino ids.Ino) {
 	}
 }
 
-// acknowledged is called before an operation is acknowledged or published, and with none when anything may have
-// changed. It is called by the engine, which goes on when no lease is left of what the operation takes away.
+// onAcknowledge revokes the attribute leases that conflict with op, and waits for conflicting
+// dentry leases to expire. The engine calls it before it acknowledges or publishes op. A nil op
+// means that anything may have changed.
 func (l *attrLeases) onAcknowledge(sub ids.Subgroup, op []byte) {
-	if sub == ids.Namespace { // before looking at what there is: who gives looks at this last
+	if sub == ids.Namespace { // advance the epoch first, so that concurrent grants fail
 		l.namespaceOps.Add(1)
 	} else {
 		l.dataOps.Add(1)
@@ -199,8 +204,8 @@ func (l *attrLeases) onAcknowledge(sub ids.Subgroup, op []byte) {
 	}
 }
 
-// revoke takes back the attributes that an operation may change. It returns what it may change, and which inodes of these the
-// kernel does not know.
+// revoke invalidates the leased attributes that op may change. It returns the revoked inodes that
+// the kernel did not know, and the set that op affects.
 func (l *attrLeases) revoke(sub ids.Subgroup, op []byte) (unknown []ids.Ino, c changedInodes) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -235,22 +240,22 @@ func (l *attrLeases) revoke(sub ids.Subgroup, op []byte) (unknown []ids.Ino, c c
 	return unknown, c
 }
 
-// end is called before the connection to the kernel is closed.
+// close stops all invalidations. Call it before closing the kernel connection.
 func (l *attrLeases) close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.closed = true
 }
 
-// changedInodes are those whose attributes an operation may change, by number and by name.
+// changedInodes is the set of inodes and names that an operation may change.
 type changedInodes struct {
 	inos    []ids.Ino
-	removed []entryKey // of which something is taken away or exchanged
+	removed []entryKey // names removed, replaced or exchanged
 	created []entryKey
-	all     bool // for what is not known here
+	all     bool // the operation is unknown and may change anything
 }
 
-// changedAttrs returns what an operation may change, orphans excepted: they have no grants.
+// changedAttrs returns what an operation may change. It omits orphans, which have no leases.
 func changedAttrs(sub ids.Subgroup, b []byte) changedInodes {
 	if sub != ids.Namespace {
 		return changedContents(b)

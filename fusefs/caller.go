@@ -19,19 +19,20 @@ import (
 	"dfs/internal/errs"
 )
 
-// caller is the context of one request, which ends with the first signal that the caller gets. Only patiently
-// makes use of that: a call on a file that returns EINTR for a mere SIGCHLD breaks programs, so a request ends early
-// only when the caller is being killed or the mount goes away. Whoever is killed does not see the answer, so it may
-// stop waiting even where the operation happens afterwards.
+// caller is the context of one request. It is canceled by the first signal to the calling thread,
+// which only waitKillable should act on: applications break if file I/O returns EINTR for a mere
+// SIGCHLD. A request therefore ends early only if the caller is being killed or the mount goes
+// away. A killed caller never sees the reply, so it may stop waiting even if the operation still
+// takes effect.
 type caller struct {
 	f       *filesystem
-	signal  <-chan struct{} // closed by the first signal, whatever it is; the kernel tells of no other
+	signal  <-chan struct{} // closed on the first signal; the kernel reports no later ones
 	thread  uint32
-	unique  uint64                      // the kernel's number of the request
-	killCtx atomic.Pointer[killContext] // after the first signal
+	unique  uint64                      // the kernel's request ID
+	killCtx atomic.Pointer[killContext] // set after the first signal
 }
 
-// patience is a context that ends when the caller is being killed.
+// killContext is a context that is canceled when the caller is being killed.
 type killContext struct {
 	context.Context
 	stop context.CancelFunc
@@ -41,20 +42,20 @@ func (f *filesystem) caller(signal <-chan struct{}, h *fuse.InHeader) *caller {
 	return &caller{f: f, signal: signal, thread: h.Pid, unique: h.Unique}
 }
 
-// end releases what the context needed.
+// end releases the context's resources.
 func (c *caller) end() {
 	if p := c.killCtx.Load(); p != nil {
 		p.stop()
 	}
 }
 
-// Deadline, Done, Err and Value make it a context.
+// Deadline implements context.Context. A request has no deadline.
 func (c *caller) Deadline() (time.Time, bool) { return time.Time{}, false }
 
-// Done is closed by the first signal.
+// Done returns a channel that the first signal closes.
 func (c *caller) Done() <-chan struct{} { return c.signal }
 
-// Err says whether Done is closed.
+// Err returns context.Canceled after the first signal, and nil before.
 func (c *caller) Err() error {
 	select {
 	case <-c.signal:
@@ -64,11 +65,12 @@ func (c *caller) Err() error {
 	}
 }
 
-// Value returns nothing.
+// Value always returns nil.
 func (c *caller) Value(any) any { return nil }
 
-// patiently calls do, and once more if only a signal that does not kill the caller has interrupted it. To wait for
-// the first signal costs nothing; after it the caller's thread has to be watched.
+// waitKillable calls do so that only a fatal signal interrupts it. If any signal interrupts the
+// first call, it calls do again with a killContext. Waiting for the first signal is free, whereas a
+// killContext has to poll the caller's thread.
 func waitKillable(ctx context.Context, do func(context.Context) error) error {
 	c, ok := ctx.(*caller)
 	if !ok {
@@ -87,10 +89,10 @@ func waitKillable(ctx context.Context, do func(context.Context) error) error {
 	return do(p)
 }
 
-// killPoll is how often a caller that got a signal is asked whether it is being killed.
+// killPollInterval is how often a signaled caller is checked for a fatal signal.
 const killPollInterval = 50 * time.Millisecond
 
-// watch calls stop once the thread is being killed.
+// watchForKill calls stop once the thread is being killed, unless ctx ends first.
 func watchForKill(ctx context.Context, stop context.CancelFunc, thread uint32) {
 	tick := time.NewTicker(killPollInterval)
 	defer tick.Stop()
@@ -104,8 +106,8 @@ func watchForKill(ctx context.Context, stop context.CancelFunc, thread uint32) {
 	stop()
 }
 
-// killed says whether a thread is about to die. A deadly signal makes SIGKILL pending for each thread of the
-// process, whichever signal it was. Thread 0 is one that this process cannot see.
+// isBeingKilled reports whether a thread is about to die. Any fatal signal makes SIGKILL pending
+// for every thread of the process. Thread 0 stands for a thread that this process cannot see.
 func isBeingKilled(thread uint32) bool {
 	if thread == 0 {
 		return false
@@ -117,8 +119,8 @@ func isBeingKilled(thread uint32) bool {
 	return sigkillPending(status) || exitingOnSignal(thread)
 }
 
-// diesOfSignal says whether a thread is being ended by a signal and has its files closed already: then SIGKILL is not pending
-// any more. What wait(2) will say of it stands last in its stat.
+// exitingOnSignal reports whether a killed thread is already closing its files, by which time
+// SIGKILL is no longer pending. The wait(2) status is the last field of proc_pid_stat(5).
 func exitingOnSignal(thread uint32) bool {
 	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", thread))
 	code, err := strconv.Atoi(string(bytes.TrimSpace(stat[bytes.LastIndexByte(stat, ' ')+1:])))
@@ -140,21 +142,21 @@ func sigkillPending(status []byte) bool {
 	return false
 }
 
-// process returns the process that a thread belongs to, or 0.
+// processOf returns the process ID of a thread, or 0 if it is unknown.
 func processOf(thread uint32) uint32 {
 	n, _ := strconv.ParseUint(procStatusField(thread, "Tgid:"), 10, 32)
 	return uint32(n)
 }
 
-// actsAs returns the user and the group as which a caller uses files. Kernels that know idmapped mounts say it only with requests that make
-// something; with others /proc does.
+// fsOwner returns the caller's filesystem user and group IDs. Kernels that support idmapped mounts
+// send them only with requests that create an inode; otherwise they come from /proc.
 func fsOwner(caller *fuse.Caller) fuse.Owner {
 	const unknownID = math.MaxUint32
 	if caller.Uid != unknownID {
 		return caller.Owner
 	}
 	fsID := func(key string) uint32 {
-		all := strings.Fields(procStatusField(caller.Pid, key)) // real, effective, saved, for files
+		all := strings.Fields(procStatusField(caller.Pid, key)) // real, effective, saved, filesystem
 		if len(all) == 4 {
 			if id, err := strconv.ParseUint(all[3], 10, 32); err == nil {
 				return uint32(id)
@@ -165,19 +167,21 @@ func fsOwner(caller *fuse.Caller) fuse.Owner {
 	return fuse.Owner{Uid: fsID("Uid:"), Gid: fsID("Gid:")}
 }
 
-// mayKeepSetgid says whether a setgid bit that gives no privilege stays when the caller changes a file of that group.
+// mayKeepSetgid reports whether the caller may modify a file of group gid without clearing a setgid
+// bit that confers no privilege.
 func mayKeepSetgid(caller *fuse.Caller, gid uint32) bool {
 	owner := fsOwner(caller)
 	return owner.Uid == 0 || owner.Gid == gid || slices.Contains(strings.Fields(procStatusField(caller.Pid, "Groups:")), strconv.FormatUint(uint64(gid), 10))
 }
 
-// administrates says whether a thread has CAP_SYS_ADMIN, which it takes to use trusted attributes; so does one that this process cannot see.
+// hasCapSysAdmin reports whether a thread has CAP_SYS_ADMIN, which trusted.* attributes require. A
+// thread that this process cannot see is assumed to have it.
 func hasCapSysAdmin(thread uint32) bool {
 	caps, err := strconv.ParseUint(procStatusField(thread, "CapEff:"), 16, 64)
 	return err != nil || caps&(1<<unix.CAP_SYS_ADMIN) != 0
 }
 
-// statusLine returns what /proc says of a thread behind a word, "" if nothing.
+// procStatusField returns the value after key in a thread's proc_pid_status(5), or "".
 func procStatusField(thread uint32, key string) string {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", thread))
 	if err != nil || thread == 0 {

@@ -11,24 +11,25 @@ import (
 	"dfs/internal/objects"
 )
 
-// closes tells those who watch the filesystem which files were closed after something was written to them: several at a
-// time, and nobody waits for it. It comes before what this node does to their names afterwards. A crash of the node loses it.
+// closeReporter announces to other nodes and to the change feed that files were closed after being
+// written. Reports are batched and asynchronous, but precede this node's later renames and
+// removals. A crash loses pending reports.
 type closeReporter struct {
 	f     *filesystem
 	wake  chan struct{}
-	count atomic.Int32 // len(inos), so that the common case takes no lock
+	count atomic.Int32 // len(inos), for a lock-free fast path
 
-	flushMu killableMutex // held from when inos are taken until they are submitted
+	flushMu killableMutex // held from taking a batch until it is submitted
 	mu      sync.Mutex
 	inos    []ids.Ino
 }
 
 const (
 	closeFlushDelay   = 100 * time.Millisecond
-	closeFinalTimeout = time.Second // with what is left when the filesystem is unmounted
+	closeFinalTimeout = time.Second // for the last flush, at unmount
 )
 
-// note has it told soon that a file was closed.
+// add queues the report that a file was closed.
 func (c *closeReporter) add(ino ids.Ino) {
 	c.mu.Lock()
 	c.inos = append(c.inos, ino)
@@ -40,8 +41,9 @@ func (c *closeReporter) add(ino ids.Ino) {
 	}
 }
 
-// closedElsewhere is told that runs of writes at another node are over. So are those of the same files here: who writes on begins a new one, and
-// what the other node left is a version (U8). What is written here before this is known, a tenth of a second at most, belongs to that version.
+// onRemoteClose ends the local write runs of files that another node has closed, so that its result
+// becomes a version and the next local write starts a new run (U8). Local writes made before the
+// report arrives, within closeFlushDelay, belong to that version.
 func (f *filesystem) onRemoteClose(inos []ids.Ino) {
 	for _, ino := range inos {
 		if n := f.nodes.findLive(ino); n != nil && n.file().openRuns.Load() > 0 {
@@ -50,13 +52,13 @@ func (f *filesystem) onRemoteClose(inos []ids.Ino) {
 	}
 }
 
-// tell submits what was noted.
+// flush submits the pending reports.
 func (c *closeReporter) flush(ctx context.Context) {
 	if c.count.Load() == 0 {
 		return
 	}
 	if c.flushMu.lock(ctx) != nil {
-		return // a caller who is being killed
+		return // the caller is being killed
 	}
 	defer c.flushMu.unlock()
 	c.mu.Lock()
@@ -66,12 +68,12 @@ func (c *closeReporter) flush(ctx context.Context) {
 	c.mu.Unlock()
 	for batch := range slices.Chunk(inos, objects.MaxBatch) {
 		if _, err := c.f.submit(ctx, c.f.store.DataShard(batch[0]), objects.Closed{Inos: batch}.Encode()); err != nil {
-			c.f.throttled.warn("who watches is not told that files were written", "files", len(batch), "error", err)
+			c.f.throttled.warn("failed to report closed files; watchers will miss them", "files", len(batch), "error", err)
 		}
 	}
 }
 
-// run tells the others, until the mount is gone.
+// run flushes reports until ctx ends, and once more after that.
 func (c *closeReporter) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		select {

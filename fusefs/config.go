@@ -10,50 +10,55 @@ import (
 	"dfs/internal/timefmt"
 )
 
-// Config says what to mount where. MountPoint and Store must be set; the zero value of the rest works.
+// Config configures a mount. MountPoint, an absolute path, and Store are required; the other fields
+// have usable zero values.
 type Config struct {
 	MountPoint string
 	Store      Store
 
-	// Source is shown as the device of the mount; it should name where the node keeps its data.
+	// Source is shown as the mount's device. It should name the node's data directory.
 	Source string
 	// Strict makes each write wait until every member has received it.
 	Strict bool
-	// AllowOther lets other users in; the kernel checks their permissions. Only root may say so unless
-	// /etc/fuse.conf has user_allow_other.
+	// AllowOther gives other users access, subject to the kernel's permission checks. It requires
+	// root, or user_allow_other in /etc/fuse.conf.
 	AllowOther bool
-	// Suid and Dev honour set-user-id bits and device nodes. Only root may say so.
+	// Suid and Dev enable set-user-ID bits and device nodes. They require root.
 	Suid, Dev bool
-	// Cache is for how long the kernel may keep names and attributes without asking. It is told of what other nodes change, but
-	// nobody waits for that: their changes may be seen a moment late, and as late as this if the node hangs or is cut off.
-	// With 0 it keeps only what can be taken back in time, and sees every change at once.
+	// Cache is how long the kernel may cache names and attributes. Remote changes invalidate them
+	// asynchronously, so they may become visible slightly late, or up to Cache late if the node
+	// hangs or is partitioned. With 0, the kernel caches only under leases and sees every change
+	// immediately.
 	Cache time.Duration
-	// NoAtime leaves the times alone at which something is read.
+	// NoAtime disables access time updates.
 	NoAtime bool
 	// History says which users may use the names that lead into history.
 	History HistoryAccess
-	// Zone is that of times in names that have none; nil is the node's own.
+	// Zone is the time zone of time travel names that specify none. If nil, the local zone is used.
 	Zone *time.Location
-	// Logger gets what went wrong; nil is slog.Default.
+	// Logger receives warnings and errors. If nil, slog.Default is used.
 	Logger *slog.Logger
-	// MaxPending bounds the writes of one file that were answered but not delivered yet.
+	// MaxPending bounds, per file, the writes that have returned but are not yet delivered. The
+	// range is 1 to 65536; 0 means 256.
 	MaxPending int
 	// Standalone says that there is no other node, so locks need not publish mapped pages.
 	Standalone bool
-	// Watchdog has a helper process end the mount if this one dies; see package watchdog.
+	// Watchdog starts a helper process that aborts the mount if this process dies; see package
+	// watchdog.
 	Watchdog bool
-	// Device is /dev/fuse.
+	// Device is the path of the FUSE device. The default is /dev/fuse.
 	Device string
 
-	// rootPatience is for how long the present is waited for to show the root; see filesystem.through.
+	// rootTimeout is how long to wait for a quorum before serving the root from local state; see
+	// stateReader.forTraversal.
 	rootTimeout time.Duration
-	// serve replaces the loop; benchmarks compare it with another.
+	// serve replaces the request loop, for benchmarks that compare implementations.
 	serve func(*Server) error
 }
 
 const (
 	defaultMaxPending = 256
-	// rootPatience is longer than a change of views takes when a node has died.
+	// defaultRootTimeout exceeds the duration of a view change after a node failure.
 	defaultRootTimeout = 5 * time.Second
 	maxMaxPending      = 1 << 16
 )
@@ -80,7 +85,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Validate reports all mistakes at once.
+// Validate returns an errs.Invalid error for each invalid field, joined, or nil.
 func (c Config) Validate() error {
 	var all []error
 	invalid := func(format string, args ...any) { all = append(all, errs.New(errs.Invalid, format, args...)) }

@@ -17,7 +17,7 @@ import (
 	"dfs/namespace"
 )
 
-// filled is a fuse.ReadResult whose bytes are in the reply already: Read put them there.
+// inPlaceResult is a fuse.ReadResult for bytes that Read has already put in the reply buffer.
 type inPlaceResult int
 
 func (n inPlaceResult) Bytes(buf []byte) ([]byte, fuse.Status) { return buf[:n], fuse.OK }
@@ -25,7 +25,7 @@ func (n inPlaceResult) Size() int                              { return int(n) }
 func (n inPlaceResult) Done()                                  {}
 func (n inPlaceResult) Readv(dst [][]byte) (int, fuse.Status)  { return int(n), fuse.OK }
 
-// Read is read(2) of what the kernel does not have in its cache.
+// Read serves a page cache miss or a direct read.
 func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
 	h := f.handles.get(in.Fh)
 	if h == nil || h.dir != nil {
@@ -36,7 +36,7 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 	if !h.accessed.Load() && h.n.live() {
 		f.atimes.recordDirectRead(ctx, h)
 	}
-	cached := in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.n.live() // only direct reads name their caller
+	cached := in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.n.live() // only direct reads carry a lock owner
 	if cached {
 		h.n.mutableFile().eof.onPageRead(h)
 	}
@@ -49,13 +49,13 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 		f.twins.set(h.n.ino, int64(in.Offset), buf[:n])
 	}
 	if n < len(buf) {
-		h.n.kernel.lowerSize(int64(in.Offset) + int64(n)) // the kernel concludes that the file ends there
+		h.n.kernel.lowerSize(int64(in.Offset) + int64(n)) // a short read sets the kernel's file size
 	}
 	return inPlaceResult(n), fuse.OK
 }
 
-// read reads a file as of the node's moment. What was live when it was looked up may be overwritten, let go and deleted before
-// its bytes are read; then the file is looked up again.
+// read reads a file at its node's timestamp. A live file's data may be overwritten and
+// garbage-collected between the index lookup and the read, in which case read retries.
 func (f *filesystem) read(ctx context.Context, h *handle, off int64, buf []byte) (length int, err error) {
 	for range 3 {
 		length, err = f.readOnce(ctx, h, off, buf)
@@ -91,7 +91,8 @@ func (f *filesystem) readPieces(ctx context.Context, n *node, pieces []objects.P
 	return nil
 }
 
-// lookUp returns where the bytes of a file are, and how many.
+// mapRange returns the pieces that make up a range of a file, appended to scratch, and their total
+// length.
 func (f *filesystem) mapRange(ctx context.Context, h *handle, off int64, size int, scratch []objects.Piece) (pieces []objects.Piece, length int64, err error) {
 	n := h.n
 	locate := func(r index.Reader) {
@@ -106,7 +107,7 @@ func (f *filesystem) mapRange(ctx context.Context, h *handle, off int64, size in
 		return nil, 0, err
 	}
 	locate(r)
-	if n.live() && !h.direct { // what goes past the kernel's pages ends where the answer does
+	if n.live() && !h.direct { // direct reads do not depend on the kernel's file size
 		if old := f.pages.preTruncateState(n); old != nil {
 			r = old
 			locate(r)
@@ -125,14 +126,14 @@ func (f *filesystem) fileAttr(ctx context.Context, n *node) (objects.Attr, error
 	return a, nil
 }
 
-// attrSeen remembers a file's attributes from one open to the next.
+// lastOpenAttr holds a file's attributes as of its last open.
 type lastOpenAttr struct {
 	mu    sync.Mutex
 	valid bool
 	attr  objects.Attr
 }
 
-// swap says whether a is what was seen the last time but for when the file was read, and remembers it.
+// update stores a and reports whether it equals the previous value, ignoring the atime.
 func (s *lastOpenAttr) update(a objects.Attr) bool {
 	a.Atime, a.First = 0, false
 	s.mu.Lock()
@@ -142,14 +143,14 @@ func (s *lastOpenAttr) update(a objects.Attr) bool {
 	return same
 }
 
-// Write is write(2), or the writing back of a mapped page.
+// Write serves write(2) and the writeback of mapped pages.
 func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
 	h := f.handles.get(in.Fh)
 	if h == nil || h.dir != nil || !isWritable(h.flags) {
 		return 0, fuse.EBADF
 	}
 	if len(data) < int(in.Size) {
-		return 0, fuse.EINVAL // the request is shorter than it says
+		return 0, fuse.EINVAL // truncated request
 	}
 	data = data[:in.Size]
 	ctx := f.caller(cancel, &in.InHeader)
@@ -158,7 +159,7 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 	if isAppend(in) {
 		defer func() {
 			if !errors.Is(err, errPostponed) {
-				h.n.mutableFile().eof.queue.remove(int64(in.Offset)) // whatever became of it
+				h.n.mutableFile().eof.queue.remove(int64(in.Offset)) // on success and on failure
 			}
 		}()
 	}
@@ -174,14 +175,14 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 func (f *filesystem) write(ctx context.Context, h *handle, in *fuse.WriteIn, data []byte) error {
 	n := h.n
 	cached, atEnd := in.WriteFlags&fuse.WRITE_CACHE != 0, isAppend(in)
-	if !cached { // a page would be lost for the error of another write
+	if !cached { // failing a writeback for another write's error would lose the page
 		if k := h.takeError(); k != errs.OK {
 			return errs.New(k, "an earlier write failed")
 		}
 	} else {
 		if h.appendOnly {
 			f.pages.markStale(n.ino)
-			return errs.New(errs.NotPermitted, "the file can only be appended to")
+			return errs.New(errs.NotPermitted, "the file is append-only")
 		}
 		if data = data[:n.file().eof.clampWriteback(int64(in.Offset), len(data))]; len(data) == 0 {
 			return nil
@@ -197,7 +198,7 @@ func (f *filesystem) write(ctx context.Context, h *handle, in *fuse.WriteIn, dat
 	if err := n.mutableFile().writes.awaitCapacity(ctx, f.cfg.MaxPending); err != nil {
 		return err
 	}
-	overwritten := int64(len(data)) // how many bytes may replace others
+	overwritten := int64(len(data)) // upper bound
 	if atEnd {
 		overwritten = 0
 	} else if !cached {
@@ -239,7 +240,7 @@ func (f *filesystem) write(ctx context.Context, h *handle, in *fuse.WriteIn, dat
 	return nil
 }
 
-// submitWrite submits a write, or has it gathered if it may be.
+// submitWrite submits a write or, if coalesce is set, may hand it to the coalescer.
 func (f *filesystem) submitWrite(ctx context.Context, w fileWrite, coalesce bool) error {
 	if coalesce {
 		if taken, err := f.coalescer.add(ctx, w); taken || err != nil {
@@ -256,7 +257,8 @@ func (f *filesystem) submitWrite(ctx context.Context, w fileWrite, coalesce bool
 	return nil
 }
 
-// writeNow is Write for a small write that needs no waiting: the reader answers it. It says whether that is done.
+// tryWrite is the fast path of Write, run inline by the reader for a small write that need not
+// block. It reports whether it served the request.
 func (f *filesystem) tryWrite(request []byte) bool {
 	const fixed = inHeaderSize + writeInSize
 	if f.cfg.Strict || len(request) < fixed || len(request) > fixed+maxCoalescedWrite {
@@ -276,7 +278,7 @@ func (f *filesystem) tryWrite(request []byte) bool {
 	}
 	atEnd := flags&syscall.O_APPEND != 0 && how&fuse.WRITE_CACHE == 0
 	if !atEnd && (h.flags&syscall.O_APPEND != 0 || n.file().eof.appending.Load() > 0) {
-		return false // see mayOverwrite and edge
+		return false // see mayOverwrite and eofState
 	}
 	quota := ids.Quota(n.quota.Load())
 	w := fileWrite{h, quota, int64(off), atEnd, request[fixed:]}
@@ -304,7 +306,7 @@ func (f *filesystem) tryWrite(request []byte) bool {
 	return done
 }
 
-// submitNow submits a write if that needs no waiting, and says whether it did.
+// trySubmitWrite submits a write without blocking, and reports whether it could.
 func (f *filesystem) trySubmitWrite(w fileWrite) bool {
 	if !f.coalescer.tryFlush() {
 		return false
@@ -319,16 +321,16 @@ func (f *filesystem) trySubmitWrite(w fileWrite) bool {
 	return true
 }
 
-// fileWrite is a write to a file.
+// fileWrite describes one write to a file.
 type fileWrite struct {
 	h     *handle
 	quota ids.Quota
 	off   int64
-	atEnd bool // wherever that is by now; the kernel takes it to be at off
+	atEnd bool // an append; off is only the kernel's view of the end of file
 	data  []byte
 }
 
-// op returns the operation that the write is, which is part of a run from now on.
+// op encodes the write and adds it to its handle's write run.
 func (w *fileWrite) op() []byte {
 	op := objects.Write{Ino: w.h.n.ino, Off: w.off, Quota: w.quota}.Encode()
 	if w.atEnd {
@@ -337,13 +339,14 @@ func (w *fileWrite) op() []byte {
 	return w.h.addToRun(op)
 }
 
-// pending notes a write that is submitted.
+// trackWrite adds a submitted write to its file's pending writes.
 func (f *filesystem) trackWrite(w fileWrite, call Call) {
 	w.h.n.mutableFile().writes.add(pendingWrite{call: call, h: w.h, done: f.appendDone(w.h.n.ino, uint64(w.off), w.atEnd)})
 }
 
-// appendDone returns what is to be done when an append is delivered. The kernel keeps the bytes in its page cache where it thought
-// the end of the file was; if the file had grown on another node, that was wrong.
+// appendDone returns the delivery callback of an append, or nil for other writes. The kernel cached
+// the bytes at the offset that it assumed, so its pages are stale if another node had extended the
+// file.
 func (f *filesystem) appendDone(ino ids.Ino, assumed uint64, atEnd bool) func(Result) {
 	if !atEnd {
 		return nil
@@ -355,10 +358,11 @@ func (f *filesystem) appendDone(ino ids.Ino, assumed uint64, atEnd bool) func(Re
 	}
 }
 
-// killPrivileges takes set-user-id, set-group-id and capabilities off a file that a stranger changes.
+// killPrivileges clears the setuid and setgid bits and the capabilities of a file that an
+// unprivileged caller modifies.
 func (f *filesystem) killPrivileges(ctx context.Context, n *node, caller *fuse.Caller) {
 	if f.unprivileged(n) {
-		return // and so does not wait for the writes before it to be delivered
+		return // avoids waiting for the delivery of earlier writes
 	}
 	names := f.attrLeases.epoch().namespaceOps
 	r, err := f.latest(ctx, ids.Namespace)
@@ -372,17 +376,18 @@ func (f *filesystem) killPrivileges(ctx context.Context, n *node, caller *fuse.C
 	how := privilegesToKill(r, n.ino, &inode, caller)
 	if how == 0 {
 		if inode.Mode&namespace.ModeSetgid == 0 {
-			n.mutableFile().unprivilegedAt.Store(names + 1) // or each write would wait for the one before it
+			n.mutableFile().unprivilegedAt.Store(names + 1) // otherwise each write would wait for the previous one
 		}
 		return
 	}
 	if _, err := f.do(ctx, ids.Namespace, namespace.SetAttr{Ino: n.ino, Valid: how}.Encode()); err != nil {
-		f.throttled.warn("set-user-id was not cleared", "inode", n.ino, "error", err)
+		f.throttled.warn("failed to clear set-user-ID bit", "inode", n.ino, "error", err)
 	}
 	f.expireAttrs(n)
 }
 
-// unprivileged says that a file has nothing to lose that killPrivileges takes away, if that is known without waiting.
+// unprivileged reports whether a file is known, without blocking, to have nothing that
+// killPrivileges would clear.
 func (f *filesystem) unprivileged(n *node) bool {
 	names := f.attrLeases.epoch().namespaceOps
 	if n.file().unprivilegedAt.Load() == names+1 {
@@ -400,8 +405,9 @@ func (f *filesystem) unprivileged(n *node) bool {
 	return true
 }
 
-// kills returns how a stranger's change takes privileges off an inode, 0 if it has none to lose. Root and who is in the group leave
-// a setgid bit that gives no privilege, as setattr_should_drop_sgid in Linux's fs/attr.c does.
+// privilegesToKill returns the mask that clears an inode's privileges when the caller modifies it,
+// or 0 if it has none. Root and members of the group preserve a setgid bit that confers no
+// privilege, as in setattr_should_drop_sgid in Linux's fs/attr.c.
 func privilegesToKill(r index.Reader, ino ids.Ino, inode *namespace.Inode, caller *fuse.Caller) namespace.AttrMask {
 	how := namespace.AttrKillPriv
 	if inode.Mode&namespace.ModeSetgid != 0 && !mayKeepSetgid(caller, inode.GID) {
@@ -413,15 +419,15 @@ func privilegesToKill(r index.Reader, ino ids.Ino, inode *namespace.Inode, calle
 	return how
 }
 
-// killUnlessRoot is killPrivileges for the requests with which the kernel does not say whether the caller may keep
-// them (CAP_FSETID): root may.
+// killUnlessRoot is killPrivileges for requests that do not say whether the caller has CAP_FSETID.
+// It assumes that only root has.
 func (f *filesystem) killUnlessRoot(ctx context.Context, n *node, caller *fuse.Caller) {
 	if !f.unprivileged(n) && fsOwner(caller).Uid != 0 {
 		f.killPrivileges(ctx, n, caller)
 	}
 }
 
-// Fallocate makes room, holes and zeros.
+// Fallocate is fallocate(2). It supports allocating, punching holes and zeroing ranges.
 func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
 	h := f.handles.get(in.Fh)
 	if h == nil || h.dir != nil || !isWritable(h.flags) {
@@ -458,7 +464,7 @@ func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fus
 		return f.toStatus("fallocate", errs.NotSupported)
 	}
 	f.killUnlessRoot(ctx, h.n, &in.Caller)
-	for { // of a file in many pieces some are taken at a time
+	for { // a fragmented range takes several operations
 		res, err := f.do(ctx, f.store.DataShard(ino), h.tagForRun(op().Encode()))
 		if err != nil {
 			return f.toStatus("fallocate", err)
@@ -471,7 +477,8 @@ func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fus
 	}
 }
 
-// roomFor refuses room for more bytes than fit: nothing is set aside, but what cannot be must not be promised.
+// checkSpace fails if a range would exceed the free space or the quota. It reserves nothing, but
+// keeps fallocate(2) from promising the impossible.
 func (f *filesystem) checkSpace(ctx context.Context, n *node, off, length int64) error {
 	a, err := f.fileAttr(ctx, n)
 	if err != nil {

@@ -9,50 +9,53 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// leases are names of directories that the kernel may use for a moment without asking (U15). It looks up every step of a path;
-// most steps are directories, and those seldom move.
+// dentryLeases tracks the directory names that the kernel may briefly cache (U15). The kernel looks
+// up every path component; most are directories, which rarely move.
 //
-// A lease cannot be taken back: to be told to forget a name the kernel waits for the lock of the directory around it, which may
-// be held by a call that waits for this node. So it runs out, and an operation that takes the name away is not acknowledged or
-// published before that. This node pauses meanwhile, and with it everybody who writes. Therefore leases are short, are
-// given only for names that are asked for all the time, and rest for a while after they have cost something.
+// A dentry lease cannot be revoked: invalidating a name takes the parent directory's lock, which a
+// call that is waiting for this node may hold. Instead, an operation that removes the name is not
+// acknowledged or published until the lease expires. That stalls this node, and thus every writer.
+// So leases are short, are granted only for hot names, and are suspended for a while after a stall.
 //
-// The kernel counts from when the thread that asked takes the answer, which may be late on a busy machine. It has taken it when
-// it makes its next request. That follows at once, for with a lease it gets no attributes, and needs them.
+// The term starts when the calling thread consumes the reply, which may be late on a busy machine.
+// The thread's next request confirms that it has. That request follows immediately, because a reply
+// with a lease has no valid attributes.
 type dentryLeases struct {
-	tick        time.Duration       // of the kernel's clock
+	tick        time.Duration       // resolution of the kernel's clock
 	clock       func() time.Time    // time.Now
 	sleep       func(time.Duration) // time.Sleep
-	beforeSleep func()              // called before pausing: the goroutine may be one that reads requests
-	count       atomic.Int32        // how many are in untaken
+	beforeSleep func()              // hands off the reader slot that the goroutine may hold
+	count       atomic.Int32        // len(unconfirmed)
 
-	mu           sync.Mutex // not held while pausing
+	mu           sync.Mutex // not held while sleeping
 	expiry       map[entryKey]time.Time
 	unconfirmed  map[uint32]unconfirmedLease // by thread
-	backoffUntil time.Time                   // none are given before
+	backoffUntil time.Time                   // no leases are granted before this time
 }
 
-// untaken is a lease whose answer the thread that asked may not have taken.
+// unconfirmedLease is a lease whose reply the calling thread may not have consumed yet.
 type unconfirmedLease struct {
 	entry entryKey
 	sent  time.Time
 }
 
-// pace is how often a directory was looked up lately. It is guarded by leases.mu.
+// lookupRate counts a directory's recent lookups. It is guarded by dentryLeases.mu.
 type lookupRate struct {
-	since             time.Time // when the present span began
-	current, previous int       // in this span, and in the one before
+	since             time.Time // start of the current window
+	current, previous int       // lookups per window
 }
 
 const (
 	dentryLeaseTerm = 10 * time.Millisecond
-	// takenWithin is how long a thread may take to see its answer, if it asks for nothing else.
+	// maxReplyDelay is the assumed bound on how long a thread takes to consume a reply.
 	maxReplyDelay = 100 * time.Millisecond
-	// Names are leased that are looked up more than often times in one or two spans. One whose leases are used makes more than that;
-	// rm -r looks each directory up four times, and would have to wait for the lease.
+	// A name is hot if it has more than hotLookups lookups in two adjacent windows. A name whose
+	// leases are in use exceeds that. rm -r, which would have to wait for the lease, looks up each
+	// directory only four times.
 	rateWindow = 50 * time.Millisecond
 	hotLookups = 6
-	// restFactor is how much longer than a pause no leases are given after it: they cost a sixteenth of the time at most.
+	// backoffFactor is the ratio of the backoff to the stall before it, so that stalls take at most
+	// 1/16 of the time.
 	backoffFactor   = 16
 	maxDentryLeases = 1024
 )
@@ -66,11 +69,12 @@ func newDentryLeases() *dentryLeases {
 	return l
 }
 
-// span is how long the kernel may use a name that it has taken: it rounds up to ticks, and the one in which that ends counts.
+// lifetime returns how long the kernel may use a name after consuming the reply. It rounds the term
+// up to ticks and includes the last tick.
 func (l *dentryLeases) lifetime() time.Duration { return dentryLeaseTerm + 2*l.tick }
 
-// give returns for how long the kernel may use the name of a directory that a thread looks up; mostly that is 0. Current says that
-// no operation on names was acknowledged since what is answered was read.
+// grant returns the lease term for a directory name that a thread looks up, usually 0. current must
+// report whether no namespace operation was acknowledged since the name was read.
 func (l *dentryLeases) grant(n *node, at entryKey, thread uint32, current func() bool) time.Duration {
 	now := l.clock()
 	l.mu.Lock()
@@ -86,7 +90,7 @@ func (l *dentryLeases) grant(n *node, at entryKey, thread uint32, current func()
 	return dentryLeaseTerm
 }
 
-// often counts a lookup, and says whether there are many.
+// record counts a lookup and reports whether the name is hot.
 func (p *lookupRate) record(now time.Time) bool {
 	if d := now.Sub(p.since); d >= rateWindow {
 		p.previous = p.current
@@ -116,7 +120,8 @@ func (l *dentryLeases) hasCapacityLocked(now time.Time) bool {
 	return len(l.expiry)+len(l.unconfirmed) < maxDentryLeases
 }
 
-// asked is told of each request before it is served: its thread has taken the answer before.
+// onRequest confirms the lease, if any, in the previous reply to the request's thread. Call it
+// before serving each request.
 func (l *dentryLeases) onRequest(h header) {
 	if l.count.Load() == 0 || h.thread == 0 || h.isBackground() {
 		return
@@ -130,7 +135,7 @@ func (l *dentryLeases) onRequest(h header) {
 	}
 }
 
-// runOut returns when no lease of the names is left; all says that any name may be meant.
+// awaitExpiry waits until the leases on names have expired, or every lease if all is set.
 func (l *dentryLeases) awaitExpiry(names []entryKey, all bool) {
 	began := l.clock()
 	now := began
@@ -139,7 +144,7 @@ func (l *dentryLeases) awaitExpiry(names []entryKey, all bool) {
 		l.beforeSleep()
 	}
 	for ; left > 0; left = l.remaining(names, all, now) {
-		l.sleep(min(left, l.tick)) // an answer may be taken meanwhile, and then it ends sooner
+		l.sleep(min(left, l.tick)) // a confirmation may shorten the wait
 		now = l.clock()
 	}
 	if paused := now.Sub(began); paused > 0 {
@@ -149,12 +154,13 @@ func (l *dentryLeases) awaitExpiry(names []entryKey, all bool) {
 	}
 }
 
-// leased reports whether the kernel may use a name without asking.
+// leased reports whether a name has an unexpired lease.
 func (l *dentryLeases) leased(at entryKey) bool {
 	return l.remaining([]entryKey{at}, false, l.clock()) > 0
 }
 
-// left returns after how long there are no leases of the names, if none are given.
+// remaining returns the time until the existing leases on names expire, or every lease if all is
+// set.
 func (l *dentryLeases) remaining(names []entryKey, all bool, now time.Time) (left time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

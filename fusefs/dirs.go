@@ -14,34 +14,37 @@ import (
 	"dfs/namespace"
 )
 
-// dirEntry is one line of a listing.
+// dirEntry is one entry of a directory listing.
 type dirEntry struct {
 	name string
-	key  nodeKey // what it is
+	key  nodeKey // the node that the name refers to
 	mode uint32  // type bits
 }
 
 // lister calls fn for the entries after a name, in order, until fn returns false.
 type lister func(after string, fn func(e dirEntry) bool)
 
-// dirStream is an open directory. It shows the directory as it was when it was first read or rewound (U3), so entries
-// that come and go while it is read appear once or not at all, and none is missed or told twice. Of a live directory
-// the rest is shown as it is now if that moment was let go meanwhile. The kernel's
-// offset is the number of entries before; to go back to one, the names at some of the offsets are remembered.
+// dirStream is an open directory. It lists a snapshot taken at the first read or rewind (U3), so
+// concurrent changes never cause an entry to be skipped or repeated. If that timestamp stops being
+// retained, the rest of a live directory comes from the current state. An offset is the number of
+// preceding entries; to support seeking, the stream remembers the name at every markEvery-th
+// offset.
 //
-// An NFS server opens a directory anew for each part that a client asks for, and the client may have removed what it was told of before. So
-// who begins in the middle goes on where somebody has left off, and sees the same moment.
+// An NFS server reopens the directory for each client request, and the client may have removed
+// earlier entries by then. So a stream whose first read is at a nonzero offset continues the
+// directory's most recent stream, at the same timestamp.
 type dirStream struct {
-	// open returns how to list the directory, as of a moment or, with 0, as it is now, and the moment that this is.
+	// open returns a lister for the directory at a timestamp (0 for the current state), and the
+	// timestamp that it used.
 	open   func(ctx *caller, at hlc.Timestamp) (lister, hlc.Timestamp, error)
 	n      *node
 	recent *recentDirs
 
 	mu    sync.Mutex
-	list  lister        // nil until it is read
-	at    hlc.Timestamp // of list; not 0 without one if another Server of the mount has begun to read
+	list  lister        // nil until the first read
+	at    hlc.Timestamp // timestamp of list; set without list after a live upgrade
 	dots  [2]uint64     // inode numbers of "." and ".."
-	ahead []dirEntry    // read but not yet given out
+	ahead []dirEntry    // entries fetched but not yet returned
 	next  uint64        // the offset of ahead[0]
 	last  string        // the name before ahead[0]
 	marks []string      // marks[i] is the name before entry i*markEvery
@@ -75,7 +78,7 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 		return f.toStatus("opendir", err)
 	}
 	out.Fh = f.handles.add(&handle{n: n, flags: in.Flags, dir: f.newStream(n, in.Flags, dots)})
-	if n.kind == kindHistorical || n.live() && f.cfg.Cache > 0 { // the kernel lists anew what has another mtime
+	if n.kind == kindHistorical || n.live() && f.cfg.Cache > 0 { // the kernel drops the listing when the mtime changes
 		out.OpenFlags = fuse.FOPEN_CACHE_DIR | fuse.FOPEN_KEEP_CACHE
 	}
 	return fuse.OK
@@ -97,8 +100,8 @@ func (f *filesystem) newStream(n *node, flags uint32, dots [2]uint64) *dirStream
 	}}
 }
 
-// lister returns how to list a directory as it is now, or was then, and the moment that this is. A live one is listed as of a moment
-// if that is not 0 and still kept.
+// lister returns a lister for a live or historical directory, and the timestamp that it reads. A
+// live directory is listed as of at, if that is nonzero and still retained.
 func (f *filesystem) lister(ctx context.Context, n *node, flags uint32, at hlc.Timestamp) (list lister, _ hlc.Timestamp, err error) {
 	began, r := f.store.Physical(), index.Reader(nil)
 	if n.live() && at != 0 && at != hlc.Latest && f.store.Kept().From <= at && f.intact(n.ino, at) {
@@ -116,9 +119,10 @@ func (f *filesystem) lister(ctx context.Context, n *node, flags uint32, at hlc.T
 	}
 	f.atimes.recordInodeRead(n, flags, &inode)
 	return func(after string, fn func(e dirEntry) bool) {
-		r := r // others may list at the same time
+		r := r // several streams may share this lister
 		if n.live() && (f.store.Kept().From > began || !f.intact(n.ino, index.MomentOf(r))) {
-			// Of a name that has led elsewhere since, nothing may be left of what it was: it would be missed.
+			// The old row of a name that was rebound may have been garbage-collected, and the name
+			// would be skipped.
 			r = f.store.Applied(ids.Namespace)
 		}
 		namespace.List(r, n.ino, after, func(name string, ino ids.Ino, t namespace.Type) bool {
@@ -131,13 +135,15 @@ func (f *filesystem) lister(ctx context.Context, n *node, flags uint32, at hlc.T
 	}, index.MomentOf(r), nil
 }
 
-// dots returns the numbers of "." and "..", which programs show but do not use. It fails if the directory is gone.
+// dots returns the inode numbers of "." and "..", which applications only display. It fails if the
+// directory no longer exists.
 func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
 	self := f.inoOf(n.nodeKey)
 	if n.virtual() {
 		return [2]uint64{self, uint64(n.ino)}, nil
 	}
-	// The root cannot be gone, so nobody need wait to open it: df does that before it asks for what StatFs tells without a majority.
+	// The root always exists, so opening it need not wait. df opens it before it calls statfs(2),
+	// which works without a quorum.
 	if n.live() && n.ino == ids.RootIno {
 		return [2]uint64{self, self}, nil
 	}
@@ -165,7 +171,7 @@ func (f *filesystem) inoOf(key nodeKey) uint64 {
 	return virtualIno(key)
 }
 
-// rewind begins anew with the directory as it is now.
+// rewind restarts the stream on the directory's current state.
 func (d *dirStream) rewind(ctx *caller) error {
 	list, at, err := d.open(ctx, 0)
 	if err != nil {
@@ -175,7 +181,7 @@ func (d *dirStream) rewind(ctx *caller) error {
 	return nil
 }
 
-// resume goes on where another Server of the mount has stopped.
+// resume continues a stream that was opened before a live upgrade.
 func (d *dirStream) resume(ctx *caller) error {
 	list, at, err := d.open(ctx, d.at)
 	if err != nil {
@@ -185,26 +191,27 @@ func (d *dirStream) resume(ctx *caller) error {
 	return nil
 }
 
-// goOn takes the place of who has read the directory last, and reports whether that is known.
+// continueRecent copies the position of the directory's most recent stream, and reports whether
+// there is one.
 func (d *dirStream) continueRecent() bool {
 	before := d.recent.get(d.n)
 	if before == nil || d.n.virtual() { // listings of @history depend on the caller
 		return false
 	}
-	before.mu.Lock() // it has been read, so it waits for no other
+	before.mu.Lock() // no deadlock: a stream that has been read never locks another
 	defer before.mu.Unlock()
 	d.list, d.at, d.next, d.last, d.marks = before.list, before.at, before.next, before.last, slices.Clip(before.marks)
 	return true
 }
 
-// close is called when the handle is gone. Somebody else may go on.
+// close frees the buffered entries. It keeps the position for continueRecent.
 func (d *dirStream) close() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.ahead = nil
 }
 
-// recentDirs remembers by which stream directories were read last. The zero value works.
+// recentDirs maps directories to the stream that read them last. The zero value is ready to use.
 type recentDirs struct {
 	mu  sync.Mutex
 	all map[*node]*dirStream
@@ -212,7 +219,7 @@ type recentDirs struct {
 
 const (
 	maxRecentDirs = 1024
-	fewEntries    = 8 // fit into any answer of an NFS server
+	fewEntries    = 8 // this many fit in any NFS reply
 )
 
 func (r *recentDirs) get(n *node) *dirStream {
@@ -225,12 +232,12 @@ func (r *recentDirs) add(d *dirStream) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.all == nil || len(r.all) >= maxRecentDirs {
-		r.all = map[*node]*dirStream{} // somebody reads thousands; nobody is owed one of them
+		r.all = map[*node]*dirStream{} // best effort: evict everything
 	}
 	r.all[d.n] = d
 }
 
-// seek makes next the entry at an offset; offsets do not count "." and "..".
+// seek moves the stream to an offset, which excludes "." and "..".
 func (d *dirStream) seek(off uint64) {
 	switch {
 	case off == d.next:
@@ -248,7 +255,7 @@ func (d *dirStream) seek(off uint64) {
 	}
 }
 
-// skip gives out k entries.
+// skip consumes k buffered entries.
 func (d *dirStream) skip(k int) {
 	for range k {
 		d.last = d.ahead[0].name
@@ -260,7 +267,7 @@ func (d *dirStream) skip(k int) {
 	}
 }
 
-// fill reads ahead if there is nothing left; it returns false at the end.
+// fill fetches more entries if the buffer is empty. It returns false at the end of the directory.
 func (d *dirStream) fill() bool {
 	if len(d.ahead) > 0 {
 		return true
@@ -273,7 +280,8 @@ func (d *dirStream) fill() bool {
 	return len(d.ahead) > 0
 }
 
-// read calls add for the entries from an offset on until it returns false. after is the offset behind an entry.
+// read calls add for each entry from offset off until add returns false. after is the offset of the
+// following entry.
 func (d *dirStream) read(ctx *caller, off uint64, add func(e dirEntry, after uint64) bool) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -309,7 +317,7 @@ func (d *dirStream) read(ctx *caller, off uint64, add func(e dirEntry, after uin
 	return nil
 }
 
-// dirHandle returns the handle and its stream.
+// dirHandle returns the directory handle numbered fh, or nil.
 func (f *filesystem) dirHandle(fh uint64) *handle {
 	if h := f.handles.get(fh); h != nil && h.dir != nil {
 		return h
@@ -317,7 +325,7 @@ func (f *filesystem) dirHandle(fh uint64) *handle {
 	return nil
 }
 
-// line returns what getdents(2) shows of an entry.
+// fuseDirEntry converts an entry to the form of getdents(2).
 func (f *filesystem) fuseDirEntry(h *handle, e dirEntry, after uint64) fuse.DirEntry {
 	line := fuse.DirEntry{Name: e.name, Mode: e.mode, Off: after}
 	switch {
@@ -345,8 +353,8 @@ func (f *filesystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.
 	return f.toStatus("readdir", f.checkEntriesRetained(h.n, err))
 }
 
-// ReadDirPlus is readdir(3) that looks the entries up at once. Where the kernel keeps no live entries that would be for nothing;
-// an entry without a node is valid.
+// ReadDirPlus is readdir(3) combined with a lookup of each entry. It omits the lookups, as the
+// protocol allows, unless the kernel would cache the results.
 func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
 	h := f.dirHandle(in.Fh)
 	if h == nil {
@@ -360,7 +368,7 @@ func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *f
 			return false
 		}
 		if after > dotEntries && h.n.live() && f.cfg.Cache > 0 && f.liveEntry(ctx, h.n, e.name, in.Pid, entry) != nil {
-			*entry = fuse.EntryOut{} // the lookup that follows will say why
+			*entry = fuse.EntryOut{} // a later LOOKUP reports the error
 		}
 		return true
 	})
@@ -377,8 +385,8 @@ func (f *filesystem) ReleaseDir(in *fuse.ReleaseIn) {
 	}
 }
 
-// StatFs is statfs(2). It tells what this node knows and waits for nobody: disks fill by themselves, so an answer is of a moment ago
-// in any case, and who asks wants to see most of all a machine on which something is wrong.
+// StatFs is statfs(2). It uses local state and never blocks: free space is approximate anyway, and
+// operators need df most when the cluster is unhealthy.
 func (f *filesystem) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
 	const block = 4096
 	space := f.store.Space()
@@ -391,7 +399,7 @@ func (f *filesystem) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.
 	return fuse.OK
 }
 
-// at returns the namespace as of a moment that is kept, or says why there is none.
+// namespaceAt returns the namespace at a retained timestamp. Errors mention the timestamp.
 func (f *filesystem) namespaceAt(ctx context.Context, t hlc.Timestamp) (index.Reader, error) {
 	r, err := f.asOf(ctx, ids.Namespace, t)
 	if err != nil {

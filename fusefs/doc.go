@@ -1,127 +1,174 @@
-// Package fusefs is the mount: it answers the kernel's FUSE requests with operations on and queries of the
-// replicated state machines, in the present and, by names like @t=-10m, in the past.
+// Package fusefs implements the mount. It translates the kernel's FUSE requests into operations on,
+// and queries of, the replicated state machines. It serves both the current state and, through
+// names such as @t=-10m, historical states.
 //
-//	/dev/fuse <--> loop --> go-fuse's ProtocolServer --> filesystem --> Store (package shards)
-//	                        takes requests apart          |   nodes     what the kernel knows, by number
-//	                                                      |   handles   what is open
-//	                                                      |   writes    of each file: answered, not delivered yet
-//	                                                      +-- gatherer  makes one operation of small writes
-//	                                                      +-- reaper    finishes off what was removed
-//	                                                      +-- forgetter tells the kernel what others changed
+//	/dev/fuse <--> request loop --> go-fuse's ProtocolServer --> filesystem --> Store
 //
-// # The present
+// The filesystem type holds the request handlers. They use these components, none of which refers
+// back to it:
 //
-// Operations on names and attributes are answered when they are delivered, so every member has received them: most by whoever hears
-// of that (begin.go, promise.go), others by a goroutine that waits. A write
-// is submitted and answered; its result is taken when it comes, and whatever asks for the file's contents or
-// attributes here waits for the file's pending writes first. Small writes to a file become one operation while the one
-// before is under way (gather.go). The kernel is given no time to keep names of live files.
-// Attributes of directories, and for a moment those of files, it may keep until an operation that may change them is
-// acknowledged (grants.go). It asks for those of a file before it reads pages that it has (AUTO_INVAL_DATA); the first who
-// asks after another node's change is answered when the kernel was told to forget the pages (forget.go), and if the file was cut, when it
-// knows that (measure.go), so reads are as new as the Store's. Mapped pages are invalidated a moment after the change was delivered. Names of directories that are looked up
-// all the time the kernel may use for some milliseconds, for which an operation that takes one away then waits (leases.go).
+//	nodeTable, handleTable    the inodes that the kernel knows, and the open files
+//	stateReader, submitter    killable reads from and submissions to the Store
+//	writeCoalescer            merges small writes into one operation
+//	pageInvalidator           page cache invalidation after remote writes
+//	attrLeases, dentryLeases  let the kernel cache attributes and names coherently
+//	notifier                  invalidates names and attributes under Config.Cache
+//	renameFollower            moves directories that other nodes rename
+//	writeback                 flushes pages dirtied through mappings
+//	lockTable                 cluster-wide fcntl and flock locks
+//	quotaEnforcer             byte quotas
+//	atimeTracker              batched access time updates
+//	closeReporter             batched reports of files closed after writing
+//	reaper                    deletes unlinked files after their last close
+//	history                   versions, pins and access rules for time travel
 //
-// With Config.Cache the kernel keeps names, attributes and listings for long, and is told of what other nodes change right after that is
-// applied here (notifier.go).
+// # Current state
 //
-// That something was read is noted by the rule of relatime, and told to the others within a second (atime.go). That a file was closed
-// which somebody had written is told to those who watch within a tenth of that (closes.go).
+// A namespace or attribute operation returns once it is delivered, which means that every member
+// has received it. Most replies are sent from a completion callback (async_ops.go), the rest by a
+// waiting goroutine. A write returns once it is submitted. Its result is collected later, and local
+// requests for the file's contents or attributes first wait for its pending writes. Small writes
+// are coalesced while the previous write is in flight.
 //
-// Permissions are checked by the kernel (default_permissions), which also gives users other numbers in idmapped mounts. Locks of files
-// are held by the namespace, for all nodes; who waits for one waits there (locks.go). The kernel keeps locks of directories to itself:
-// those hold on one node.
+// By default the kernel does not cache the names of live files. It may cache the attributes of
+// directories, and briefly those of files, under leases that are revoked before a conflicting
+// operation is acknowledged. It may cache the names of frequently used directories for a few
+// milliseconds; an operation that removes such a name waits for the lease to expire.
 //
-// # The past
+// The kernel fetches a file's attributes before it reads cached pages (AUTO_INVAL_DATA). After a
+// remote change, the first such request waits until the pages are invalidated and, after a
+// truncation, until the kernel has the new size (size_revalidator.go). Reads are therefore as fresh
+// as the Store's. Mapped pages are invalidated shortly after the change is delivered.
 //
-// Names of the past are found by lookup in every live directory and are in no listing:
+// With Config.Cache the kernel caches names, attributes and listings for longer, and they are
+// invalidated just after a remote change is applied here.
 //
-//	@t=SPEC, @v=VIEW.SEQ, @GMT-2026.11.22-10.42.05   the directory as of then
-//	FILE@t=SPEC, FILE@v=VIEW.SEQ                       an entry of it as of then; a file really called so wins
-//	@history/                                          the names that the directory has or had
-//	@history/NAME/                                     the versions of NAME, by time, also of what had the name before
-//	@snapshots/NAME/                                   in the root: the root as of a snapshot; mkdir makes one, rmdir removes it
+// Access times follow the relatime rule and are replicated within a second. Watchers learn within
+// 100 ms that a written file was closed.
 //
-// SPEC is a time in RFC 3339, in full or shortened (2026-11-22T10:42, in the node's zone if it has none; a space may stand for the T), unix
-// seconds with a fraction, a span before now (-90s -10m -2h -3d -1w -1h30m), v=VIEW.SEQ, or the name of a snapshot.
-// Days and weeks of a span are of 24 hours. What a name led a process to first it goes on to lead it to, for up to a
-// tenth of the span (at least two seconds), so that a program that walks a tree sees one moment. What cannot be
-// answered is ENOENT, and the log says why. No entry can get a name that begins with @t= or @v=, nor @history or
-// @snapshots.
+// The kernel checks permissions (default_permissions) and translates IDs in idmapped mounts. File
+// locks and their wait queues are part of the namespace, so they are cluster-wide. The kernel does
+// not forward locks on directories, so those are local to a node.
 //
-// Not every moment is kept (package retention). A name leads to the last one that is, at or before its time. What programs
-// still use of a discarded moment is pinned on this node (moments). After
-// reading as of a moment whoever answers looks whether it still is: if not, the answer is ESTALE, and the kernel, which
-// keeps no name that leads into the past, looks it up again.
+// # Time travel
 //
-// The mount authorizes each access to history against the permissions of the time and the latest ones
-// (history_access.go, history_rules.go). Historical inode numbers are hashes with the top bit set,
-// the same on every node. docs/history.md describes the behaviour for users.
+// These names can be looked up in every live directory, but are never listed:
 //
-// A version in @history is the end of a run of writes through one handle. When one run of a file ends, so do the others on that
-// node, and on other nodes when they hear of it (closes.go): who goes on writing begins a new one. The first operation of a run
-// says so, and the history of the file's attributes keeps that (objects.Begin). A truncation by path is a run of its own. What only sets times, as
-// touch(1) does, makes no version. What had another name before begins with a version at the moment of the rename. A directory has a
-// version wherever its tree was left alone for a second. Of the time before everything is kept there is a version for each
-// state that a kept moment sees.
+//	@t=SPEC, @v=VIEW.SEQ           the directory at that time or version
+//	@GMT-2026.11.22-10.42.05       the directory at that time, in UTC
+//	FILE@t=SPEC, FILE@v=VIEW.SEQ   one entry at that time, unless a real file has this name
+//	@history/                      every name that the directory has or had
+//	@history/NAME/                 the versions of NAME, including earlier files of that name
+//	@snapshots/NAME/               root only: a snapshot; mkdir creates and rmdir deletes one
+//
+// SPEC is a full or shortened RFC 3339 time (2026-11-22T10:42; the default zone is the node's, and
+// a space may replace the T), Unix seconds with a fraction, a span before now (-90s, -10m, -2h,
+// -3d, -1w, -1h30m), v=VIEW.SEQ, or a snapshot name. In spans, a day is 24 hours. For one process a
+// name keeps resolving to the same timestamp for a tenth of the span, and at least two seconds, so
+// that a tree walk sees a consistent state. A name that cannot be resolved yields ENOENT, and the
+// reason is logged. No entry may be named @history or @snapshots, or start with @t= or @v=.
+//
+// Only some timestamps are retained (package retention). A name resolves to the last retained
+// timestamp at or before its time. Data of a discarded timestamp that applications still use is
+// pinned on this node (pins.go). After each historical read, the handler checks that the timestamp
+// is still retained or pinned. If not, it returns ESTALE, and the kernel, which does not cache time
+// travel names, repeats the lookup.
+//
+// The mount authorizes each access to history against both the historical and the latest
+// permissions (history_access.go, history_rules.go). Historical inode numbers are hashes with the
+// top bit set, identical on every node. docs/history.md describes the behavior for users.
+//
+// A version in @history is the end of a write run: the writes through one handle up to a close.
+// When one run of a file ends, so do its other runs on that node, and on other nodes once the close
+// is reported; the next write starts a new run. The first operation of a run is tagged
+// (objects.Begin), and the history of the file's attributes records the tag. A truncation by path
+// is a run by itself. Setting only the times, as touch(1) does, creates no version. A renamed
+// file's first version is at the time of the rename. A directory has a version wherever its subtree
+// stayed unchanged for a second. Before the window of full retention, each state visible at a
+// retained timestamp is a version.
 //
 // # Invariants
 //
-//	U1  every error passes through the table of errno.go once; a kind that is not there is EIO, and logged.
-//	U2  what another node changed is seen by the next call that begins after the change was acknowledged; in a mapping
-//	    it is seen as soon as a program asks for the file's attributes or gets a lock of it, or when the forgetter has got to
-//	    it, some milliseconds later. A node without a majority shows nothing of the present but the root's own attributes (through).
-//	U3  an open handle of the past, and an open directory from when it is first read or rewound, stay at their moment. Once it is
-//	    not kept any more, contents of which this node has no copy may fail with ESTALE; a live directory goes on with what it has then.
-//	U4  the past is read-only: EROFS.
-//	U5  a node is known as long as the kernel has references to it or handles are open, and no longer.
-//	U6  there is always a goroutine reading requests: one that may wait gives up its place, and one that does so
-//	    unexpectedly loses it within moments. Each request is answered once.
-//	U7  what a write, fsync or close of a handle returned without error, the error of an earlier write through it
-//	    excepted, is delivered: by close at the latest. An error is told once to who writes or closes, and once to who syncs the
-//	    file, through whichever handle. Pending writes of a file are bounded.
-//	U8  @history shows a version for each run of writes and no others.
-//	U9  an inode without a name is released only when it is not open here, and never opened again after that; its
-//	    contents go when all nodes have released it but those missing for very long (Store.Members), whoever crashes meanwhile.
-//	U10  a lock that was given to a program is freed when POSIX says so, at the latest when the handle that it was asked
-//	     for through is closed, and when the node starts anew; nobody else has what it excludes until then,
-//	     unless the node has been silent for long (Store.Silent). Then its mount is dead before it changes anything more.
-//	U11  no program finds a directory by one number under another parent than where the kernel has it.
-//	U12  a file handle of a live inode leads to it as long as it has a name, at every node and after every restart, and
-//	     never to another.
-//	U13  the kernel uses no attributes that are older than what any node shows: it is told to forget them before this node
-//	     acknowledges or publishes what changes them, and keeps none for longer than this node may answer reads. Those of an
-//	     open file it keeps only while it has no pages that are older.
-//	U14  an atime that somebody has set is not overruled by what was read before that.
-//	U15  the kernel uses no name of a directory that any node shows to be gone: the operation that takes it away is not
-//	     acknowledged or published here while the kernel may use it without asking. A thread that takes its answer later
-//	     than takenWithin is the exception.
-//	U16  with Config.Cache, the kernel is told of all that another node changes, but of how many names an open file has left. It may
-//	     show what was for that moment; U2, U13 and U15 hold for who opens a file or gets a lock of it, as to its contents.
-//	U17  what this mount submits is in the order of its answers: what was gathered of a file comes before whatever was asked for after it.
-//	    What is appended in one call stays in its order, though the kernel sends it in pieces, all at once.
-//	U18  what a program appends past the page cache stays, though another changes the same page through a mapping here.
-//	U19  when another Server takes over the mount, programs there see a pause and nothing else.
-//	U20  history shows a caller only what the caller could reach at that time and has not been denied since.
-//	U21  a relative symbolic link in history never leads the kernel to the present or to another time.
-//	U22  before a directory was created, its history is that of the directory that had its path.
-//	U23  inode numbers repeat in successive snapshots of one name, and otherwise differ between timestamps.
-//	U24  what was stored through a mapping is submitted before this mount releases any lock, and otherwise within about
-//	     writebackInterval. When a lock is granted, all mappings show what was submitted before its release.
-//	U25  writing back a page of a file that another node writes too changes only the bytes that were changed here.
-//	U26  the kernel moves a directory that another node has renamed, with the working directories and mounts below it.
-//	U27  a file that another node executes cannot be opened for writing or truncated: ETXTBSY.
+//	U1   Every error passes through the table in errno.go exactly once. An unlisted kind becomes EIO
+//	     and is logged.
+//	U2   A remote change is visible to every call that starts after the change was acknowledged. A
+//	     mapping shows it once an application fetches the file's attributes or locks the file, or
+//	     after the background invalidation a few milliseconds later. Without a quorum, a node serves
+//	     no current state except the root's attributes (forTraversal).
+//	U3   A historical handle keeps its timestamp, as does an open directory from its first read or
+//	     rewind. Once the timestamp is no longer retained, reads of data without a local copy may
+//	     fail with ESTALE, and a live directory continues with its current entries.
+//	U4   History is read-only (EROFS).
+//	U5   A node stays in the table exactly as long as it has kernel references or open handles.
+//	U6   Some goroutine is always reading requests. A reader that may block gives up its slot, and
+//	     one that blocks unexpectedly soon loses it. Each request gets exactly one reply.
+//	U7   A write that returned successfully is delivered, at the latest by close, or else a later
+//	     write, fsync or close returns its error. An error is reported once to a write or close of
+//	     the handle, and once to an fsync through any handle. A file's pending writes are bounded.
+//	U8   @history shows exactly one version for each write run.
+//	U9   An unlinked inode is released only when it is not open here, and is never opened
+//	     afterwards. Its contents are deleted, despite any crashes, once all nodes have released it,
+//	     except those absent for very long (Store.Members).
+//	U10  A granted lock is released when POSIX requires, at the latest when the handle that
+//	     requested it is closed or the node restarts. Until then no conflicting lock is granted,
+//	     unless the node has long been unreachable (Store.Silent). In that case its mount is aborted
+//	     before it makes another change.
+//	U11  No application finds a directory's node ID under a parent other than the one that the
+//	     kernel has cached for it.
+//	U12  A file handle of a live inode resolves to that inode for as long as it is linked, on every
+//	     node and across restarts, and never to another inode.
+//	U13  The kernel never uses attributes older than those visible on any node. They are invalidated
+//	     before this node acknowledges or publishes a change to them, and are never cached beyond
+//	     the node's read lease. An open file's attributes are cached only while none of its cached
+//	     pages is older.
+//	U14  An explicitly set atime is never overwritten because of an earlier read.
+//	U15  The kernel never uses a directory name that any node shows as removed: this node neither
+//	     acknowledges nor publishes the removal while the name is leased. The exception is a thread
+//	     that consumes its reply later than maxReplyDelay.
+//	U16  With Config.Cache, the kernel is notified of every remote change, except to the link count
+//	     of an open file. It may serve stale data until then. U2, U13 and U15 hold for the contents
+//	     of a file that has just been opened or locked.
+//	U17  The mount submits operations in the order of its replies: coalesced writes precede every
+//	     later request. One append stays in order even if the kernel splits it into concurrent
+//	     WRITEs.
+//	U18  A direct append survives a concurrent change to the same page through a local mapping.
+//	U19  In a live upgrade, applications observe only a pause.
+//	U20  History shows a caller only what the caller could reach at that time and has not been
+//	     denied since.
+//	U21  A relative symbolic link in history never resolves to the current state or to another
+//	     timestamp.
+//	U22  Before a directory was created, its history is that of the directory that had its path.
+//	U23  Inode numbers repeat in successive snapshots of one name, and otherwise differ between
+//	     timestamps.
+//	U24  Stores through a mapping are submitted before this mount releases any lock, and otherwise
+//	     within about writebackInterval. When a lock is granted, all mappings show what was
+//	     submitted before its release.
+//	U25  Writing back a page of a file that another node also writes changes only the bytes that
+//	     were modified here.
+//	U26  The kernel moves a directory that another node has renamed, with the working directories
+//	     and mounts below it.
+//	U27  A file that another node executes cannot be opened for writing or truncated (ETXTBSY).
 //
-// Locks: nodeTable.mu, handleTable.mu, handle.mu, writes.mu, dirStream.mu, loop.mu, pieces.mu, lockers.mu and those of lockTable,
-// promises, asking, reaper, forgetter, grants, leases, accesses, closes, moments, ruleTable, dirNames and limiter. dirStream.mu is held while the Store is
-// asked and may be held around nodeTable.mu, recentDirs.mu and accesses.mu; writes.mu may be held around handle.mu, and edge.mu around
-// whatever it takes to submit a write without waiting; no other two are held
-// together, and none while waiting for the Store or the kernel. Only asking.telling, accesses.sending, closes.sending, lockers.ending and gatherer.sending are held
-// meanwhile, and around others: no reader of requests waits for them, nor does READ, and WRITE only for the last, or for the first if it goes past
-// the page cache. They are turns: who is being killed does not wait for his. grants.mu is held while the kernel is told to forget attributes, which waits for nobody.
-// writeback.busy is a turn too, which READ and WRITE never wait for; writeback.mu may be held around twins.mu.
-// A Server that hands over holds several together: nothing else goes on then. Server.turning may be held around all.
+// # Locking
 //
-// A node has one Server at a time: mounting releases what the node had open before, taking over a mount does not (succession.go). Its owner calls
-// Unmount and Wait, or Pause, before it closes the Store. The process that serves a mount must not map or execute files of it.
+// Ordinary mutexes are neither nested nor held while waiting for the Store or the kernel, with
+// these exceptions:
+//
+//   - dirStream.mu is held across Store calls, and around nodeTable.mu, recentDirs.mu and
+//     atimeTracker.mu.
+//   - pendingWrites.mu may be held around handle.mu, and writeback.mu around twins.mu.
+//   - eofState.mu is held around the non-blocking submission of a write.
+//   - attrLeases.mu is held during attribute invalidation, which never blocks.
+//   - Server.pauseMu may be held around all others. HandOver nests several, while nothing else
+//     runs.
+//
+// A killableMutex may be held while waiting, and around other mutexes. No reader of requests and no
+// READ waits for one. A WRITE waits only for writeCoalescer.mu and, if it is direct, for
+// kernelCacheState.invalidateMu.
+//
+// # Lifecycle
+//
+// A node has one Server at a time. Mount releases whatever the node had open before; TakeOver does
+// not (upgrade.go). Call Unmount and Wait, or Pause, before closing the Store. The serving process
+// must not map or execute files on its own mount.
 package fusefs

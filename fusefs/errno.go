@@ -10,7 +10,7 @@ import (
 	"dfs/internal/errs"
 )
 
-// errnos is the one table from kinds of errors to what a system call returns (U1).
+// errnos is the only mapping from error kinds to errno values (U1).
 var errnos = map[errs.Kind]syscall.Errno{
 	errs.IO:           syscall.EIO,
 	errs.NotFound:     syscall.ENOENT,
@@ -41,12 +41,13 @@ var errnos = map[errs.Kind]syscall.Errno{
 	errs.NoLocks:      syscall.ENOLCK,
 	errs.OverQuota:    syscall.EDQUOT,
 	errs.TextBusy:     syscall.ETXTBSY,
-	// The past is asked for by name, and a name that leads nowhere does not exist. The log says why.
+	// Timestamps are requested by name, so an unavailable one is a missing file. The reason is
+	// logged.
 	errs.Future:          syscall.ENOENT,
 	errs.BeforeBeginning: syscall.ENOENT,
 }
 
-// status turns a kind into the answer to the kernel.
+// status converts an error kind to a FUSE status.
 func status(k errs.Kind) fuse.Status {
 	if k == errs.OK {
 		return fuse.OK
@@ -57,7 +58,7 @@ func status(k errs.Kind) fuse.Status {
 	return fuse.EIO
 }
 
-// kindOf is errs.KindOf, but knows that a context that ended means that the caller gave up.
+// kindOf is errs.KindOf, except that it maps context errors to errs.Interrupted.
 func kindOf(err error) errs.Kind {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return errs.Interrupted

@@ -49,7 +49,8 @@ func (f *filesystem) endExec(h *handle, fh uint64) {
 	}
 }
 
-// checkNotRunning returns errs.TextBusy if another node executes the file. r is the present namespace.
+// checkNotRunning returns errs.TextBusy if another node executes the file. r is the current
+// namespace.
 func (f *filesystem) checkNotRunning(ctx context.Context, r index.Reader, n *node) (err error) {
 	elsewhere := func(l namespace.Lock) bool { return l.Owner.Node != f.store.Self() && !f.store.Silent(l.Owner.Node) }
 	for waited := time.Duration(0); slices.ContainsFunc(namespace.Locks(r, n.ino|execLockBit), elsewhere); {

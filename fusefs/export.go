@@ -10,12 +10,13 @@ import (
 	"dfs/namespace"
 )
 
-// Who has a file handle, of name_to_handle_at(2) or as a client of NFS, comes by the number of a node. If the kernel does not
-// have it any more it asks for "." there; and to find out where a directory is it asks for ".." and reads what is listed
-// there (FUSE_EXPORT_SUPPORT). Numbers of live inodes mean the same on every node and after every restart, and no inode
-// gets the number of one that is gone. Those of the past are known as long as the mount is there and the kernel has them.
+// This file implements FUSE_EXPORT_SUPPORT, for name_to_handle_at(2) and NFS. A file handle
+// contains a node ID. If the kernel has evicted the node, it looks up "." in it; to reconnect a
+// directory, it looks up ".." and lists the parent. The IDs of live inodes are the same on every
+// node and across restarts, and are never reused. Historical IDs are valid only on this mount and
+// while the kernel references them.
 
-// lookupSelf answers for ".": what is known by a number, or is a live inode with a name.
+// lookupSelf looks up ".". The ID must belong to a known node or to a linked live inode.
 func (f *filesystem) lookupSelf(ctx *caller, id uint64, out *fuse.EntryOut) error {
 	n := f.nodes.find(id)
 	if n != nil && !n.live() {
@@ -30,21 +31,22 @@ func (f *filesystem) lookupSelf(ctx *caller, id uint64, out *fuse.EntryOut) erro
 	if err != nil {
 		return err
 	}
-	// What has no name is there only for those who have it open. Only a directory has more than one number.
+	// An unlinked inode is reachable only through existing references, and only directories have
+	// more than one ID.
 	if n == nil && (inode.Nlink == 0 || nodeID(ino) != nodeID(id) && (!inode.IsDir() || ino == ids.RootIno)) {
-		return errs.New(errs.Stale, "no file handle leads to node %d", id)
+		return errs.New(errs.Stale, "stale file handle for node %d", id)
 	}
 	return f.fillEntry(ctx, f.nodes.refID(id), &inode, out)
 }
 
-// lookupParent answers for "..": the directory that a live one is in, by any of its numbers.
+// lookupParent looks up ".." in a live directory. It may return any of the parent's node IDs.
 func (f *filesystem) lookupParent(ctx context.Context, id uint64, out *fuse.EntryOut) error {
 	n, err := f.node(id)
 	if err != nil {
 		return err
 	}
 	if !n.live() {
-		return errs.New(errs.Stale, "a file handle leads to a directory of the past that is not in use any more")
+		return errs.New(errs.Stale, "stale file handle for a historical directory")
 	}
 	r, err := f.latest(ctx, ids.Namespace)
 	if err != nil {
@@ -61,8 +63,8 @@ func (f *filesystem) lookupParent(ctx context.Context, id uint64, out *fuse.Entr
 	return f.fillEntry(ctx, f.nodes.ref(nodeKey{ino: parent}), &inode, out)
 }
 
-// generation tells apart what numbers of the past mean, which differs between nodes and from mount to mount. A file handle has
-// it too, so that an old one leads nowhere.
+// generation returns the generation number of historical node IDs, whose meaning differs between
+// nodes and mounts. File handles include it, so an old handle is stale rather than wrong.
 func (f *filesystem) generation() uint64 {
 	return uint64(uint32(mix(uint64(f.store.Self())<<32 | uint64(f.store.Incarnation()))))
 }

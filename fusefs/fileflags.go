@@ -16,7 +16,7 @@ import (
 const (
 	iocGetFlags   = 0x80086601 // FS_IOC_GETFLAGS: a uint32
 	iocSetFlags   = 0x40086602
-	iocGetXFlags  = 0x801c581f // FS_IOC_FSGETXATTR: a struct fsxattr, which begins with flags of other numbers
+	iocGetXFlags  = 0x801c581f // FS_IOC_FSGETXATTR: a struct fsxattr, which starts with FS_XFLAG bits
 	iocSetXFlags  = 0x401c5820
 	fsxattrSize   = 28
 	xflagNoAtime  = 0x40
@@ -24,8 +24,8 @@ const (
 	xflagsShifted = uint32(namespace.Immutable|namespace.AppendOnly) >> 1
 )
 
-// Ioctl is ioctl(2), of which there is only what sets and shows the flags of a file or directory. The kernel has checked who
-// may set them.
+// Ioctl is ioctl(2). It supports only getting and setting inode flags. The kernel has already
+// checked the caller's permission.
 func (f *filesystem) Ioctl(cancel <-chan struct{}, in *fuse.IoctlIn, arg []byte, _ *fuse.IoctlOut, reply []byte) fuse.Status {
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
@@ -48,7 +48,7 @@ func (f *filesystem) Ioctl(cancel <-chan struct{}, in *fuse.IoctlIn, arg []byte,
 		return f.toStatus("ioctl", f.setFlags(cancel, in, binary.NativeEndian.Uint32(arg)))
 	case in.Cmd == iocSetXFlags && len(arg) >= fsxattrSize:
 		flags, known := fromXFlags(binary.NativeEndian.Uint32(arg))
-		for _, b := range arg[4:fsxattrSize] { // sizes of extents, projects
+		for _, b := range arg[4:fsxattrSize] { // extent size hints and project ID
 			known = known && b == 0
 		}
 		if !known {
@@ -90,7 +90,7 @@ func fromXFlags(x uint32) (flags namespace.FileFlags, known bool) {
 	return flags, toXFlags(flags) == x
 }
 
-// mayOpen says whether the flags of a file let it be opened so.
+// mayOpen fails if a file's inode flags forbid opening it with the open(2) flags how.
 func mayOpen(inode *namespace.Inode, how uint32) error {
 	truncates := how&syscall.O_TRUNC != 0
 	switch {
@@ -98,12 +98,13 @@ func mayOpen(inode *namespace.Inode, how uint32) error {
 	case inode.Flags&namespace.Immutable != 0:
 		return errs.New(errs.NotPermitted, "the file is immutable")
 	case inode.Flags&namespace.AppendOnly != 0 && (truncates || how&syscall.O_APPEND == 0):
-		return errs.New(errs.NotPermitted, "the file can only be appended to")
+		return errs.New(errs.NotPermitted, "the file is append-only")
 	}
 	return nil
 }
 
-// maySet says whether the flags of a file let its size and times be set. Of what the namespace has it sees to that itself.
+// maySet fails if a file's inode flags forbid the requested change of size or times. The namespace
+// checks the other attributes itself.
 func maySet(inode *namespace.Inode, valid uint32) error {
 	const now = fuse.FATTR_ATIME_NOW | fuse.FATTR_MTIME_NOW
 	times := valid & (fuse.FATTR_ATIME | fuse.FATTR_MTIME | now)
@@ -112,16 +113,16 @@ func maySet(inode *namespace.Inode, valid uint32) error {
 	case inode.Flags&namespace.Immutable != 0 && (times != 0 || valid&fuse.FATTR_SIZE != 0):
 		return errs.New(errs.NotPermitted, "the file is immutable")
 	case inode.Flags&namespace.AppendOnly != 0 && (given || valid&fuse.FATTR_SIZE != 0):
-		return errs.New(errs.NotPermitted, "the file can only be appended to")
+		return errs.New(errs.NotPermitted, "the file is append-only")
 	}
 	return nil
 }
 
-// mayOverwrite refuses to change what an append-only file has. It is for who has the file open for appending: the kernel does not
-// know the flag, and lets him take O_APPEND back or punch holes.
+// mayOverwrite fails if the file is append-only. The kernel does not know that flag, so it lets a
+// process that opened the file for appending clear O_APPEND or punch holes.
 func (f *filesystem) mayOverwrite(ctx context.Context, h *handle) error {
 	if h.flags&syscall.O_APPEND == 0 {
-		return nil // it was opened before it got the flag
+		return nil // opened before the flag was set, if it is
 	}
 	r, err := f.latest(ctx, ids.Namespace)
 	if err != nil {
@@ -132,13 +133,14 @@ func (f *filesystem) mayOverwrite(ctx context.Context, h *handle) error {
 		return staleIfMissing(h.n, err)
 	}
 	if inode.Flags&namespace.AppendOnly != 0 {
-		return errs.New(errs.NotPermitted, "the file can only be appended to")
+		return errs.New(errs.NotPermitted, "the file is append-only")
 	}
 	return nil
 }
 
-// mayChange refuses to change a file that was made immutable after it was opened or whose producer
-// is refused, and notes which quota it counts for. It is free until flags or quotas change.
+// mayChange fails if the file became immutable after it was opened, or if its producer has exceeded
+// a history budget. It also refreshes the file's quota ID. Success is cached until flags or quotas
+// change.
 func (f *filesystem) mayChange(ctx context.Context, h *handle) error {
 	changes := f.ruleChanges.Load()
 	if h.ruleChanges.Load() == changes {

@@ -15,11 +15,11 @@ import (
 	"dfs/namespace"
 )
 
-// filesystem answers the kernel's requests. Methods with the names of requests are called by the loop, many at
-// once; they do nothing but sort out the past from the present, wait for what must be waited for, and turn
-// operations and queries of the state machines into replies.
+// filesystem implements the FUSE request handlers, which the request loop calls concurrently. The
+// handlers distinguish live from historical nodes, wait where consistency requires it, and
+// translate between requests and the state machines. Long-lived state belongs to the components.
 type filesystem struct {
-	fuse.RawFileSystem // answers ENOSYS to what is not here
+	fuse.RawFileSystem // returns ENOSYS for unimplemented requests
 
 	cfg         Config
 	store       Store
@@ -77,7 +77,8 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 	return f
 }
 
-// applied is called with each operation in order of delivery, by the engine: it must not block.
+// onApply passes an applied operation to the components. The engine calls it in delivery order, so
+// it must not block.
 func (f *filesystem) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
 	f.markAvailable()
 	if sub == ids.Namespace {
@@ -91,21 +92,21 @@ func (f *filesystem) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timesta
 	}
 }
 
-// keep returns for how long the kernel may keep attributes, as far as Config.Cache goes, that were read after grants.ask returned
-// before.
+// cacheTTL returns how long the kernel may cache attributes under Config.Cache. before is the epoch
+// from before they were read.
 func (f *filesystem) cacheTTL(n *node, inode *namespace.Inode, attr *fuse.Attr, before ackEpoch) time.Duration {
 	switch {
 	case f.quorumLost():
 		return 0
-	case f.attrLeases.epoch() != before: // the notifier may be about to tell the kernel to forget what it does not have yet
+	case f.attrLeases.epoch() != before: // an invalidation could overtake this reply
 		return 0
 	case inode.Type() == namespace.Regular && f.nodes.isOpen(n) && f.atimes.fileNeedsUpdate(inode, attr):
-		return 0 // who reads the pages that the kernel has is to be noted
+		return 0 // reads of cached pages must update the atime
 	}
 	return f.cfg.Cache
 }
 
-// refresh has the kernel ask for the attributes of a node again, before it reads pages that it has.
+// expireAttrs makes the kernel fetch a node's attributes again before it reads cached pages.
 func (f *filesystem) expireAttrs(n *node) {
 	if f.cfg.Cache > 0 {
 		f.attrLeases.invalidate(n.id)
@@ -121,11 +122,11 @@ func (f *filesystem) errand(do func()) {
 	}()
 }
 
-// String is the name of the filesystem.
+// String returns the name of the filesystem.
 func (f *filesystem) String() string { return "dfs" }
 
-// fail turns an error into the answer to the kernel. What should not happen is logged: the caller learns only
-// "input/output error" (U1).
+// toStatus converts the result of the request named what to a FUSE status. It logs unexpected
+// errors, because the application sees only EIO (U1).
 func (f *filesystem) toStatus(what string, err error) fuse.Status {
 	if err == nil {
 		return fuse.OK
@@ -140,16 +141,16 @@ func (f *filesystem) toStatus(what string, err error) fuse.Status {
 	return status(k)
 }
 
-// node returns what the kernel means by a number.
+// node returns the node with the given ID, or errs.Stale.
 func (f *filesystem) node(id uint64) (*node, error) {
 	n := f.nodes.find(id)
 	if n == nil {
-		return nil, errs.New(errs.Stale, "the kernel asks for node %d, which it was not given or gave back", id)
+		return nil, errs.New(errs.Stale, "unknown node ID %d", id)
 	}
 	return n, nil
 }
 
-// reader returns the records of a subgroup as of the node's moment.
+// forNode returns a subgroup's state at n's timestamp, or the current state if n is not historical.
 func (f *filesystem) forNode(ctx context.Context, n *node, sub ids.Subgroup) (index.Reader, error) {
 	if n.kind == kindHistorical {
 		return f.asOf(ctx, sub, n.at)
@@ -157,14 +158,15 @@ func (f *filesystem) forNode(ctx context.Context, n *node, sub ids.Subgroup) (in
 	return f.latest(ctx, sub)
 }
 
-// names returns the namespace as of the node's moment.
+// namespace is forNode for the namespace.
 func (f *filesystem) namespace(ctx context.Context, n *node) (index.Reader, error) {
 	return f.forNode(ctx, n, ids.Namespace)
 }
 
-// through is names for what the kernel must know of a node to let somebody pass. Without a majority there is no present, but all names
-// of the past are found by way of the root. So after a while that is shown as this node has it. The while is the same for all who ask: nobody
-// need be patient for all of it.
+// forTraversal is like namespace, for the attributes that the kernel needs to walk a path through
+// n. History stays readable without a quorum, but every path to it starts at the root. So after
+// rootTimeout the root is served from local state. The timeout is shared: later callers wait only
+// for what remains of it.
 func (f *filesystem) forTraversal(ctx context.Context, n *node) (index.Reader, error) {
 	if n.ino != ids.RootIno || !n.live() {
 		return f.namespace(ctx, n)
@@ -186,27 +188,27 @@ func (f *filesystem) forTraversal(ctx context.Context, n *node) (index.Reader, e
 	case err == nil:
 		f.markAvailable()
 		return r, nil
-	case ctx.Err() != nil: // a signal, which may mean nothing
+	case ctx.Err() != nil: // a signal, which may not be fatal
 		return f.namespace(ctx, n)
 	}
 	return f.store.Applied(ids.Namespace), nil
 }
 
-// cutOff reports whether the root is shown as this node has it.
+// quorumLost reports whether the root is being served from local state.
 func (f *filesystem) quorumLost() bool {
 	since := f.unavailableSince.Load()
 	return since != nil && time.Since(*since) >= f.cfg.rootTimeout
 }
 
-// present notes that nobody waits for the present in vain.
+// markAvailable records that the current state is readable.
 func (f *filesystem) markAvailable() {
 	if f.unavailableSince.Load() != nil {
 		f.unavailableSince.Store(nil)
 	}
 }
 
-// contents returns the records of a file's data shard as of the node's moment, with every write that was
-// answered here.
+// contents returns the state of a file's data shard at n's timestamp. For a live file, it includes
+// every write that has returned on this node.
 func (f *filesystem) contents(ctx context.Context, n *node) (index.Reader, error) {
 	if n.live() {
 		if err := n.file().writes.drain(ctx); err != nil {
@@ -216,8 +218,7 @@ func (f *filesystem) contents(ctx context.Context, n *node) (index.Reader, error
 	return f.forNode(ctx, n, f.store.DataShard(n.ino))
 }
 
-// now, pastOf, persist, submit and await are the Store's, but a signal that does not kill the caller does not end
-// them.
+// latest returns a subgroup's current state (a linearizable read).
 func (f *filesystem) latest(ctx context.Context, sub ids.Subgroup) (r index.Reader, err error) {
 	err = waitKillable(ctx, func(ctx context.Context) error { r, err = f.store.Now(ctx, sub); return err })
 	return r, err

@@ -12,36 +12,37 @@ import (
 // handle is one open file or directory.
 type handle struct {
 	n     *node
-	flags uint32     // of open(2)
-	dir   *dirStream // directories
+	flags uint32     // open(2) flags
+	dir   *dirStream // nil for files
 
-	direct     bool // files: what is read and written goes past the page cache
+	direct     bool // I/O bypasses the page cache
 	internal   bool // opened by writeback; its FSYNC persists nothing
 	appendOnly bool // the file was append-only when it was opened for writing
-	maps       bool // counts as one of edge.mappers; guarded by edge.mu
+	maps       bool // counted in eofState.mappers; guarded by eofState.mu
 
-	accessed    atomic.Bool   // files: the kernel asks for the attributes before it reads, or was found not to
-	ruleChanges atomic.Uint64 // up to which it was not made immutable, and its quota is known
+	accessed    atomic.Bool   // a read through this handle has been checked for an atime update
+	ruleChanges atomic.Uint64 // filesystem.ruleChanges when mayChange last passed
 
 	mu         sync.Mutex
-	failed     errs.Kind // the first write that went wrong since somebody was told (U7)
-	run        runState  // of writes since the last close
-	runEpoch   int64     // used.closed when the run began
-	lockOwners []uint64  // owners of locks that were asked for through the handle
+	failed     errs.Kind // first unreported write error (U7)
+	run        runState  // state of the current write run
+	runEpoch   int64     // fileState.endedRuns when the run started
+	lockOwners []uint64  // owners that requested locks through this handle
 
-	errorsSeen uint64 // of writes.failures, those that need not be told here; guarded by writes.mu
+	errorsSeen uint64 // writeErrors.failures already seen; guarded by pendingWrites.mu
 }
 
-// runState is how far a run of writes through a handle is.
+// runState is the state of a handle's write run: its writes since the last close, which form one
+// version.
 type runState int
 
 const (
-	runNone      runState = iota // nothing was changed
-	runTruncated                 // the file was only emptied: a shell does that, closes a copy of its descriptor, then writes
+	runNone      runState = iota // no changes
+	runTruncated                 // only O_TRUNC so far; shells then close a duplicate before writing
 	runWrote
 )
 
-// fail notes that a write through the handle went wrong after it was answered.
+// fail records that a write through h failed after it had returned.
 func (h *handle) fail(k errs.Kind) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -50,14 +51,14 @@ func (h *handle) fail(k errs.Kind) {
 	}
 }
 
-// troubled says that there is an error to be told.
+// hasError reports whether h has an unreported write error.
 func (h *handle) hasError() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.failed != errs.OK
 }
 
-// takeError returns what went wrong since it was last asked.
+// takeError returns and clears the unreported write error.
 func (h *handle) takeError() errs.Kind {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -66,7 +67,8 @@ func (h *handle) takeError() errs.Kind {
 	return k
 }
 
-// inRun returns an operation as a part of the run of writes, which has begun with it at the latest. It must not fail once it is submitted.
+// addToRun adds op to the write run, and returns it tagged if it starts the run. op must be unable
+// to fail once submitted.
 func (h *handle) addToRun(op []byte) []byte {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -75,7 +77,8 @@ func (h *handle) addToRun(op []byte) []byte {
 	return op
 }
 
-// withdraw is told of an operation from inRun that was not submitted. If the run was to begin with it, it begins with the next.
+// withdraw undoes addToRun for an operation that was not submitted. If op was to start the run, the
+// next operation does.
 func (h *handle) withdraw(op []byte) {
 	if objects.Begins(op) {
 		h.mu.Lock()
@@ -84,15 +87,17 @@ func (h *handle) withdraw(op []byte) {
 	}
 }
 
-// part is inRun for an operation that may fail, and would take the beginning of the run along. So the run has begun only when reach is
-// called; what comes meanwhile says that it begins, too: a version too many is better than one too few.
+// tagForRun is addToRun for an operation that may fail and so lose its tag. The run starts only
+// when advanceRun is called. Concurrent operations are tagged too, since an extra version is better
+// than a missing one.
 func (h *handle) tagForRun(op []byte) []byte {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.tagForRunLocked(op)
 }
 
-// partLocked has a new run begin also where another one of the file has ended since: what that left is a version (U8).
+// tagForRunLocked also starts a new run if another run of the file has ended, whose result must
+// remain a version (U8).
 func (h *handle) tagForRunLocked(op []byte) []byte {
 	if h.run != runNone && h.runEpoch != h.n.file().endedRuns.Load() {
 		h.resetRunLocked()
@@ -110,7 +115,7 @@ func (h *handle) resetRunLocked() {
 	}
 }
 
-// reach notes how far the run of writes got with an operation that has changed the file.
+// advanceRun raises the run's state after an operation has changed the file.
 func (h *handle) advanceRun(to runState) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -125,35 +130,35 @@ func (h *handle) advanceRunLocked(to runState) {
 	h.run = max(h.run, to)
 }
 
-// progress returns how far the run of writes is.
+// progress returns the state of the write run.
 func (h *handle) progress() runState {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.run
 }
 
-// goesOn says whether the next write is a part of the run, and does not begin it.
+// continuesRun reports whether the next write would continue a run rather than start one.
 func (h *handle) continuesRun() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.run == runWrote && h.runEpoch == h.n.file().endedRuns.Load()
 }
 
-// endRun ends the run of writes if it got at least this far, and says whether it did.
+// endRun ends the write run if it has reached the state least, and reports whether it did.
 func (h *handle) endRun(least runState) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.run < least || h.run == runNone {
 		return false
 	}
-	if h.run == runWrote { // else it ends when the handle does, which may be after somebody else has begun
+	if h.run == runWrote { // a truncate-only run ends at RELEASE, possibly after another run has started
 		h.n.mutableFile().endedRuns.Add(1)
 	}
 	h.resetRunLocked()
 	return true
 }
 
-// addLocker notes who asks for a lock through the handle.
+// addLockOwner records that owner requested a lock through h.
 func (h *handle) addLockOwner(owner uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -162,7 +167,7 @@ func (h *handle) addLockOwner(owner uint64) {
 	}
 }
 
-// takeLockers returns who asked for locks through the handle, once.
+// takeLockOwners returns and clears the owners that requested locks through h.
 func (h *handle) takeLockOwners() []uint64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -171,7 +176,7 @@ func (h *handle) takeLockOwners() []uint64 {
 	return all
 }
 
-// handleTable numbers the handles.
+// handleTable maps FUSE file handle numbers to handles.
 type handleTable struct {
 	mu   sync.RWMutex
 	all  map[uint64]*handle
@@ -189,7 +194,8 @@ func (t *handleTable) add(h *handle) uint64 {
 	return fh
 }
 
-// get returns the handle of a number, or nil. The kernel sends no number that it was not given; others do.
+// get returns the handle numbered fh, or nil. Only a client other than the kernel sends unknown
+// numbers.
 func (t *handleTable) get(fh uint64) *handle {
 	t.mu.RLock()
 	defer t.mu.RUnlock()

@@ -2,21 +2,20 @@ package fusefs
 
 import "encoding/binary"
 
-// The layout of what the kernel sends, as far as the loop looks into it: fuse_in_header, and where a request says
-// how large its reply may be.
+// Sizes in the FUSE wire format, and of request and reply buffers, in bytes.
 const (
 	inHeaderSize  = 40
 	outHeaderSize = 16
-	writeInSize   = 40   // fuse_write_in, which the data follows
-	headRoom      = 4096 // a reader's buffer must hold more than the data: the header and the fixed part
-	smallReply    = 8192 // READLINK, everything with a fixed size, and most requests
+	writeInSize   = 40   // fuse_write_in, which precedes the data
+	headRoom      = 4096 // buffer space beyond the data, for the header and fixed part
+	smallReply    = 8192 // fits READLINK, all fixed-size replies, and most requests
 )
 
 // header is the part of fuse_in_header that decides how a request is served.
 type header struct {
 	length, opcode uint32
 	unique, node   uint64
-	thread         uint32 // that makes the request; 0 if the mount cannot see it
+	thread         uint32 // the calling thread; 0 if it is not visible to the mount
 }
 
 func parseHeader(b []byte) (header, bool) {
@@ -31,12 +30,13 @@ func parseHeader(b []byte) (header, bool) {
 	return h, int(h.length) == len(b)
 }
 
-// behind says that the kernel may send such a request later than its thread made it, which does not wait for the answer.
+// isBackground reports whether the kernel may send this type of request asynchronously, after its
+// thread has moved on.
 func (h header) isBackground() bool {
 	return h.opcode == opRead || h.opcode == opWrite || h.opcode == opRelease || h.opcode == opReleasedir
 }
 
-// replySize returns how many bytes the reply to a request may take.
+// replySize returns an upper bound on the size of a request's reply.
 func (h header) replySize(request []byte) int {
 	at := 0
 	switch h.opcode {

@@ -18,7 +18,7 @@ import (
 	"dfs/namespace"
 )
 
-// virtualIno is the st_ino of the directories that exist only as names.
+// virtualIno returns the st_ino of a virtual node.
 func virtualIno(key nodeKey) uint64 {
 	h := fnv.New64a()
 	h.Write([]byte{byte(key.kind)})
@@ -26,8 +26,8 @@ func virtualIno(key nodeKey) uint64 {
 	return mix(mix(uint64(key.ino))^h.Sum64()) | historicalBit
 }
 
-// virtualAttr fills the attributes of @history and what is below: who may read the directory may read it. Who may write to the root
-// may write to @snapshots.
+// virtualAttr fills the attributes of a virtual node from those of its live directory. Only
+// @snapshots keeps the write permissions.
 func (f *filesystem) virtualAttr(ctx context.Context, n *node, out *fuse.Attr) error {
 	r, err := f.forTraversal(ctx, &node{nodeKey: nodeKey{ino: n.ino}})
 	if err != nil {
@@ -62,7 +62,7 @@ func (f *filesystem) historyDirs(v *authorizer, retained retention.Kept, dir ids
 	return f.lineage(retained, path), nil
 }
 
-// findVisible fails with errs.NotFound unless o allows one of the tenures at some timestamp.
+// findVisible fails with errs.NotFound unless o allows one of the bindings at some timestamp.
 func findVisible(o *accessFinder, bindings []nameBinding) error {
 	for _, t := range bindings {
 		if _, err := o.first(t, t.since, t.until); kindOf(err) != errs.AccessDenied {
@@ -72,7 +72,7 @@ func findVisible(o *accessFinder, bindings []nameBinding) error {
 	return errs.NotFound
 }
 
-// lookupTrail looks up @history/NAME.
+// lookupVersionDir looks up @history/NAME.
 func (f *filesystem) lookupVersionDir(v *authorizer, dir *node, name string, out *fuse.EntryOut) error {
 	retained := f.store.Kept()
 	dirs, err := f.historyDirs(v, retained, dir.ino)
@@ -94,7 +94,7 @@ func (f *filesystem) lookupVersion(v *authorizer, versionDir *node, name string,
 	}
 	retained := f.store.Kept()
 	if _, err := f.namespaceAt(v.ctx, retained.First(requested)); err != nil {
-		f.throttled.warn("a name of the past leads nowhere", "name", name, "directory", versionDir.ino, "reason", err)
+		f.throttled.warn("failed to resolve time travel name", "name", name, "directory", versionDir.ino, "reason", err)
 		return err
 	}
 	dirs, err := f.historyDirs(v, retained, versionDir.ino)
@@ -153,7 +153,7 @@ func versionKey(versionDir *node, ver version, at hlc.Timestamp) nodeKey {
 	return historicalTree{liveDir: versionDir.ino, route: route, top: ver.ino}.key(at, ver.dir, versionDir.name)
 }
 
-// namesEver yields, in order, the names greater than after that the directories have or had.
+// allNames yields, in order, the names greater than after that the directories have or had.
 func (f *filesystem) allNames(dirs []nameBinding, after string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for {
@@ -206,7 +206,7 @@ func (f *filesystem) listHistory(v *authorizer, n *node) (lister, error) {
 	return listSorted(entries), nil
 }
 
-// listTrail lists the versions of a name that the caller could reach.
+// listVersionDir lists the versions of a name that the caller could reach.
 func (f *filesystem) listVersionDir(v *authorizer, n *node) (lister, error) {
 	retained := f.store.Kept()
 	dirs, err := f.historyDirs(v, retained, n.ino)
@@ -254,7 +254,7 @@ type version struct {
 	nameBinding
 }
 
-// tenure is an interval [since, until) in which a name in dir meant one inode.
+// nameBinding is an interval [since, until) in which a name in dir referred to one inode.
 type nameBinding struct {
 	dir, ino     ids.Ino
 	typ          namespace.Type
@@ -291,7 +291,8 @@ func (f *filesystem) versions(ctx context.Context, retained retention.Kept, bind
 	return all, nil
 }
 
-// tenures returns what a name meant at kept moments, newest first. Each ends just after the last of them.
+// bindings returns the bindings of a name at retained timestamps, newest first. Each ends just
+// after its last retained timestamp.
 func (f *filesystem) bindings(retained retention.Kept, dir ids.Ino, name string) []nameBinding {
 	var all []nameBinding
 	until := hlc.Latest
@@ -309,9 +310,10 @@ func (f *filesystem) bindings(retained retention.Kept, dir ids.Ino, name string)
 	return all
 }
 
-// fileVersions returns the moments at which runs of writes to a file ended, newest first (U8). The history of its
-// attributes has a record for each write, truncation or setting of times, which says whether a run began with it. From
-// before every moment is kept there is what single ones see, which is a version each.
+// fileVersions returns the timestamps at which a file's write runs ended, newest first (U8). Its
+// attribute history has a record for each write, truncation or change of times, flagged if it
+// starts a run. Before the window of full retention, each record visible at a retained timestamp is
+// a version.
 func (f *filesystem) fileVersions(retained retention.Kept, t nameBinding) []hlc.Timestamp {
 	var run runFinder
 	until := t.until
@@ -329,7 +331,7 @@ func (f *filesystem) fileVersions(retained retention.Kept, t nameBinding) []hlc.
 		case since >= t.since:
 			run.add(since, value)
 			return true
-		case !deleted: // what the file was before it got this name is the first version
+		case !deleted: // the state in which the file got this name is the first version
 			run.add(since, value)
 			run.newer.value = nil
 			run.endRun()
@@ -342,30 +344,31 @@ func (f *filesystem) fileVersions(retained retention.Kept, t nameBinding) []hlc.
 	return run.found
 }
 
-// runs finds the runs of writes among the records of a file, which it is given newest first.
+// runFinder groups a file's attribute records, given newest first, into write runs.
 type runFinder struct {
 	found   []hlc.Timestamp
-	at      hlc.Timestamp // the newest record of the run in hand
-	written bool          // one of its records changed the contents
-	last    []byte        // the record that was given as a single one before
-	newer   struct {      // the record before, not taken yet: it may repeat the next one
+	at      hlc.Timestamp // time of the current run's newest record
+	written bool          // the current run changed the contents
+	last    []byte        // the record last passed to addVersion
+	newer   struct {      // the previous record, held back to compare it with the next
 		since hlc.Timestamp
 		value []byte
 	}
 }
 
-// older gives the next record.
+// add processes the next older record.
 func (r *runFinder) add(since hlc.Timestamp, value []byte) {
 	switch {
 	case r.newer.value != nil && bytes.Equal(r.newer.value, value):
-		r.endRun() // so did programs of before mark the end of a run
+		r.endRun() // older binaries marked the end of a run with a duplicate record
 	case !onlyAtimeChanged(value, r.newer.value):
 		r.consume()
 	}
 	r.newer.since, r.newer.value = since, append(r.newer.value[:0], value...)
 }
 
-// single gives a record that is a version, unless the one after it has the same contents, which then is no other.
+// addVersion processes a record that is a version by itself. It replaces the next newer version if
+// that has the same contents.
 func (r *runFinder) addVersion(since hlc.Timestamp, value []byte) {
 	r.add(since, value)
 	r.endRun()
@@ -376,7 +379,8 @@ func (r *runFinder) addVersion(since hlc.Timestamp, value []byte) {
 	r.last, r.newer.value = bytes.Clone(value), nil
 }
 
-// onlyRead says whether a record differs from the one before in nothing but when the file was read, and what it counts for.
+// onlyAtimeChanged reports whether two records differ only in the atime, the run flag and the quota
+// ID.
 func onlyAtimeChanged(before, after []byte) bool {
 	b, err := objects.DecodeAttr(before)
 	a, err2 := objects.DecodeAttr(after)
@@ -384,14 +388,14 @@ func onlyAtimeChanged(before, after []byte) bool {
 	return err == nil && err2 == nil && a == b
 }
 
-// sameContents says whether nothing was written between two records.
+// sameContents reports whether the file was not written between two records.
 func sameContents(before, after []byte) bool {
 	b, err := objects.DecodeAttr(before)
 	a, err2 := objects.DecodeAttr(after)
 	return err == nil && err2 == nil && a.Written == b.Written && a.Size == b.Size && a.Bytes == b.Bytes
 }
 
-// take makes the record before part of the run in hand.
+// consume adds the held-back record to the current run.
 func (r *runFinder) consume() {
 	if r.newer.value == nil {
 		return
@@ -407,7 +411,7 @@ func (r *runFinder) consume() {
 	r.newer.value = nil
 }
 
-// end ends the run in hand: what comes is older.
+// endRun completes the current run. Further records belong to an older one.
 func (r *runFinder) endRun() {
 	if r.written {
 		r.found = append(r.found, r.at)

@@ -25,15 +25,15 @@ type HistoryAccess uint8
 const (
 	HistoryOn   HistoryAccess = iota // every user, subject to permissions
 	HistoryRoot                      // user ID 0 only
-	HistoryOff                       // the names of history do not exist
+	HistoryOff                       // time travel names do not exist
 )
 
-// viewer authorizes the use of history by the caller of one request.
+// authorizer checks the access to history of one request's caller.
 type authorizer struct {
 	f       *filesystem
 	ctx     *caller
 	creds   *credentials // nil until needed
-	current bool         // the namespace has been waited for
+	current bool         // latest has already waited for the current namespace
 }
 
 func (f *filesystem) authorizer(ctx *caller) *authorizer { return &authorizer{f: f, ctx: ctx} }
@@ -54,7 +54,7 @@ func (v *authorizer) admit() error {
 	return nil
 }
 
-// now returns the current namespace or, without a quorum, the newest one that this node has.
+// latest returns the current namespace or, without a quorum, the newest one that this node has.
 func (v *authorizer) latest() (index.Reader, error) {
 	if f := v.f; !v.current && (!f.quorumLost() || f.store.NowReady(ids.Namespace)) {
 		if _, err := f.forTraversal(v.ctx, f.nodes.find(uint64(ids.RootIno))); err != nil {
@@ -147,7 +147,7 @@ func (v *authorizer) answerAccess(key nodeKey, dir bool) error {
 	in := readIntent(v.ctx.thread)
 	switch mode := in.accessMode(); {
 	case key.kind == kindSnapshotsDir:
-	case mode&unix.W_OK != 0 && !(dir && in.climbs()): // ".." may lead back to the present
+	case mode&unix.W_OK != 0 && !(dir && in.climbs()): // ".." may lead back to a live directory
 		return errs.ReadOnly
 	case mode&unix.R_OK != 0 && !dir:
 		return v.authorize(key, namespace.MayRead)
@@ -155,10 +155,10 @@ func (v *authorizer) answerAccess(key nodeKey, dir bool) error {
 	return nil
 }
 
-// openings finds the timestamps at which a caller could use a directory.
+// accessFinder finds the timestamps at which a caller could use a directory.
 type accessFinder struct {
 	store   Store
-	check   func(dir ids.Ino, at hlc.Timestamp) error // viewer.search or viewer.list
+	check   func(dir ids.Ino, at hlc.Timestamp) error // authorizer.search or authorizer.list
 	changes map[ids.Ino][]hlc.Timestamp               // caches permissionChanges
 }
 

@@ -13,7 +13,7 @@ import (
 	"dfs/namespace"
 )
 
-// dirPause separates the versions of a directory: changes in quicker succession count as one.
+// dirVersionGap separates the versions of a directory: changes in quicker succession count as one.
 const dirVersionGap = hlc.Timestamp(time.Second)
 
 // treeChanges holds the timestamps of the retained changes below a directory, each with the number
@@ -75,9 +75,9 @@ func (f *filesystem) collectChanges(ctx context.Context, retained retention.Kept
 }
 
 // versions returns the timestamps of a directory's versions, newest first (U8). A version is a
-// state that lasted for dirPause, or the last state before a burst of removals. Where retention has
-// thinned history, it is each state that a retained timestamp sees. until is when the directory
-// lost its name.
+// state that lasted for dirVersionGap, or the last state before a burst of removals. Where
+// retention has thinned history, it is each state visible at a retained timestamp. until is when
+// the directory lost its name.
 func (c treeChanges) versions(retained retention.Kept, until hlc.Timestamp) (found []hlc.Timestamp) {
 	times := slices.Sorted(maps.Keys(c))
 	var lastRemoval hlc.Timestamp

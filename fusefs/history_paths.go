@@ -77,8 +77,8 @@ func (d *dirNames) path(r index.Reader, dir ids.Ino) ([]pathStep, error) {
 	return path, nil
 }
 
-// dirThen returns what the live directory at the end of path was in the historical state r: the
-// same inode if it existed, otherwise the directory that had its name (U22).
+// historicalDir returns the counterpart, in the historical state r, of the live directory at the
+// end of path: the same inode if it existed, otherwise the directory that had its name (U22).
 func historicalDir(r index.Reader, path []pathStep) (ids.Ino, error) {
 	last := path[len(path)-1]
 	if _, err := namespace.Stat(r, last.ino); err == nil || len(path) == 1 {
@@ -97,7 +97,8 @@ func historicalDir(r index.Reader, path []pathStep) (ids.Ino, error) {
 	return 0, errs.NotFound
 }
 
-// lineage is dirThen for all retained timestamps. It returns disjoint intervals, newest first.
+// lineage is historicalDir for all retained timestamps. It returns disjoint intervals, newest
+// first.
 func (f *filesystem) lineage(retained retention.Kept, path []pathStep) []nameBinding {
 	last := path[len(path)-1]
 	all := []nameBinding{{ino: last.ino, typ: namespace.Directory, since: last.born, until: hlc.Latest}}
@@ -112,7 +113,7 @@ func (f *filesystem) lineage(retained retention.Kept, path []pathStep) []nameBin
 	return all
 }
 
-// tenuresIn returns what a name meant in the directories of a lineage, newest first.
+// bindingsIn returns the bindings of a name in the directories of a lineage, newest first.
 func (f *filesystem) bindingsIn(retained retention.Kept, dirs []nameBinding, name string) []nameBinding {
 	var all []nameBinding
 	for _, dir := range dirs {

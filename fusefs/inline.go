@@ -12,15 +12,15 @@ import (
 
 func stack() string { return string(debug.Stack()) }
 
-// inline says whether the answer to a request needs no waiting: neither for the order of operations nor for
-// writes that are not delivered yet. A reader thread answers such a request itself (U6).
+// canServeInline reports whether a request can be served without waiting for the delivery of
+// operations or pending writes. The reader serves such a request without giving up its slot (U6).
 func (f *filesystem) canServeInline(h header, request []byte) bool {
-	contents := true // of the file are looked at
+	contents := true // the request reads the file's data shard
 	switch h.opcode {
 	case opForget, opBatchForget, opInterrupt, opInit, opPoll, opDestroy:
 		return true
 	case opLookup:
-		// Names with @ may lead into the past, which may have to be waited for.
+		// Time travel lookups may block.
 		if len(request) <= inHeaderSize || request[inHeaderSize] == '@' {
 			return false
 		}
@@ -28,7 +28,7 @@ func (f *filesystem) canServeInline(h header, request []byte) bool {
 		contents = false
 	case opGetattr, opStatx, opRead, opLseek:
 	case opReaddirplus:
-		if f.cfg.Cache > 0 { // then it tells of files, and somebody may be writing to them
+		if f.cfg.Cache > 0 { // the reply then has attributes of files, which may have pending writes
 			return false
 		}
 		contents = false
@@ -44,20 +44,21 @@ func (f *filesystem) canServeInline(h header, request []byte) bool {
 		return false
 	}
 	if contents && h.opcode != opRead && f.pages.appends.Load() > 0 {
-		return false // who asks for attributes may have to wait
+		return false // attribute requests may have to wait for the append
 	}
 	n := f.nodes.find(h.node)
 	if n == nil || !n.live() || contents && !n.file().writes.idle() || !f.stateReady(h, request, n.ino, contents) {
 		return false
 	}
 	if h.opcode == opGetattr || h.opcode == opStatx {
-		// Asked last: what NowReady vouches for is noted. The kernel may have to be told to forget pages first.
+		// A stale file needs an invalidation first. Check that last, when every change that
+		// NowReady covers has been marked.
 		return !f.pages.isStale(n)
 	}
 	return true
 }
 
-// settled says that the answer to a request depends on nothing that is under way.
+// stateReady reports whether the subgroups that a request reads have no operations in flight.
 func (f *filesystem) stateReady(h header, request []byte, ino ids.Ino, contents bool) bool {
 	if f.store.NowReady() {
 		return true
@@ -65,7 +66,7 @@ func (f *filesystem) stateReady(h header, request []byte, ino ids.Ino, contents 
 	if !f.store.NowReady(ids.Namespace) {
 		return false
 	}
-	if h.opcode == opLookup { // what it leads to is told as well
+	if h.opcode == opLookup { // the reply includes the target's attributes
 		name := string(request[inHeaderSize : len(request)-1])
 		found, _, err := namespace.Lookup(f.store.Applied(ids.Namespace), ino, name)
 		if err != nil {
@@ -76,8 +77,8 @@ func (f *filesystem) stateReady(h header, request []byte, ino ids.Ino, contents 
 	return !contents || f.store.NowReady(f.store.DataShard(ino))
 }
 
-// untouched says that nothing was written through the handle of a FLUSH or RELEASE since its last close mark, and that
-// nobody has locks of the file.
+// isCleanHandle reports whether the handle of a FLUSH or RELEASE has no open write run and its file
+// has no local lock owners.
 func (f *filesystem) isCleanHandle(request []byte) bool {
 	if len(request) < inHeaderSize+8 {
 		return false

@@ -7,23 +7,24 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
-// asking is what a node knows of what the kernel knows about a file.
+// kernelCacheState tracks what the kernel has cached about a regular file.
 type kernelCacheState struct {
-	minSize atomic.Int64 // the least length that it may take the file to have
+	minSize atomic.Int64 // lower bound on the kernel's cached file size
 
-	// telling is held while the kernel is told to forget pages. Who holds it waits for the kernel, which may wait for reads
-	// and writes of pages to be answered: neither they nor a reader of requests may wait for it.
+	// invalidateMu is held during page cache invalidation. The kernel may block the holder until
+	// page reads and writes have replies, so neither their handlers nor a reader of requests may
+	// wait for it.
 	invalidateMu killableMutex
 }
 
-// shorter notes that the kernel may take the file to be no longer than that.
+// lowerSize records that the kernel's cached file size may be as small as size.
 func (a *kernelCacheState) lowerSize(size int64) {
 	for old := a.minSize.Load(); size < old && !a.minSize.CompareAndSwap(old, size); old = a.minSize.Load() {
 	}
 }
 
-// told is called with what the kernel will be told about a file. Who asks in order to read the pages that the kernel has
-// must not find old ones afterwards.
+// beforeAttrReply is called with the attributes that are about to be sent to the kernel. If reads
+// is set, the kernel may go on to read cached pages, so stale ones are invalidated first.
 func (g *pageInvalidator) beforeAttrReply(ctx context.Context, n *node, a *fuse.Attr, reads bool) {
 	c, ok := ctx.(*caller)
 	detached := ok && g.isDetached(c.unique)
@@ -31,20 +32,21 @@ func (g *pageInvalidator) beforeAttrReply(ctx context.Context, n *node, a *fuse.
 		if n.kernel.invalidateMu.lock(ctx) == nil {
 			n.kernel.invalidateMu.unlock()
 		}
-	} else if end > 0 { // asked before the append was submitted
+	} else if end > 0 { // the request predates the append
 		a.Size = min(a.Size, uint64(end-1))
 	}
 	n.kernel.lowerSize(int64(a.Size))
-	if ok && g.revalidator.isCaller(c) { // he is waited for
+	if ok && g.revalidator.isCaller(c) { // the holder of invalidateMu awaits this reply
 		if u := n.state.Load(); u != nil {
 			u.remote.revalidatedAt.Store(u.remote.last.Load())
 		}
 		return
 	}
 	if !reads || !g.isStale(n) {
-		return // who asks to read will come
+		return // a read will send its own GETATTR
 	}
-	// A reader of requests may not wait for the kernel. What it answers came before the change was acknowledged (inline).
+	// A reader of requests must not wait for the kernel. It need not: a request that is served
+	// inline arrived before the change was acknowledged (see canServeInline).
 	if detached {
 		g.invalidateIfStale(ctx, n)
 		g.revalidateSize(ctx, n)

@@ -7,15 +7,16 @@ import (
 	"dfs/internal/errs"
 )
 
-// turn is a mutex for what is held while the Store or the kernel is waited for. That may take as long as there is no majority: who
-// waits for his turn gives up when he is being killed.
+// killableMutex may be held across calls to the Store or the kernel, which can block until quorum
+// returns. A waiter gives up when the calling process receives a fatal signal. The zero value is
+// unlocked.
 type killableMutex struct {
 	mu     sync.Mutex
 	locked bool
-	free   chan struct{} // closed when it is free again; nil if nobody waits
+	free   chan struct{} // closed on unlock; nil if there are no waiters
 }
 
-// lock takes the turn. An error means that ctx ended before.
+// lock acquires the mutex. It fails only if ctx ends first.
 func (t *killableMutex) lock(ctx context.Context) error {
 	if t.tryLock() {
 		return nil
@@ -35,7 +36,7 @@ func (t *killableMutex) lock(ctx context.Context) error {
 	})
 }
 
-// tryLock takes the turn if it is free.
+// tryLock acquires the mutex if it is free, and reports whether it did.
 func (t *killableMutex) tryLock() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -46,7 +47,8 @@ func (t *killableMutex) tryLock() bool {
 	return true
 }
 
-// take is tryLock that returns what is closed when it is worth trying again, or nil.
+// lockOrWaitChan acquires the mutex and returns nil, or returns a channel that the next unlock
+// closes.
 func (t *killableMutex) lockOrWaitChan() (free <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

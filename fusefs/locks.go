@@ -17,29 +17,29 @@ import (
 	"dfs/namespace"
 )
 
-// lockTable is this mount's part in the locks of all nodes (U10). They are held by the namespace; here stands who
-// waits for one, and which owners must be freed when a file is closed.
+// lockTable is this mount's client for cluster-wide file locks (U10). The locks themselves are in
+// the namespace; lockTable wakes local waiters and releases locks when files are closed.
 //
-// A lock of fcntl(2) belongs to a process: the kernel names it in FLUSH, which it sends whenever the process closes a
-// descriptor of the file. Locks of flock(2) and those of open files belong to the handle, and go with RELEASE; the
-// kernel sends no unlock for them. It does not say which locks are of open files either, so RELEASE frees everything
-// of those who asked through its handle last.
+// A classic fcntl(2) lock belongs to a process. The kernel names that owner in the FLUSH that it
+// sends for every close. flock(2) and open file description (OFD) locks belong to the handle and
+// end at RELEASE, without an unlock request. FUSE does not identify OFD locks, so RELEASE frees all
+// locks of the owners whose latest request used that handle.
 type lockTable struct {
 	f       *filesystem
 	tickets atomic.Uint64
 	waiting atomic.Int32
-	ready   chan struct{} // closed when what was locked here before is going to be freed before anything else
+	ready   chan struct{} // closed once the release of earlier mounts' locks is submitted
 
 	mu     sync.Mutex
-	wake   chan struct{} // closed and replaced when locks were changed anywhere
-	paused chan struct{} // closed while nobody is to wait for a lock: who does is to come back later
+	wake   chan struct{} // closed and replaced when any lock changes
+	paused chan struct{} // closed while the mount is paused; waiters must be postponed
 }
 
-// closeGrace is how long a lock that cannot be had at once, or is asked about, is waited for all the same. When the last close(2) of
-// whoever has it returned, that may not be known yet: the kernel sends RELEASE and does not wait.
+// closeGrace is how long a non-blocking lock request or query waits before it retries after a
+// conflict. RELEASE is asynchronous, so a lock can briefly outlast its holder's last close(2).
 const closeGrace = 2 * time.Millisecond
 
-// graceOfClose lets that time pass.
+// waitCloseGrace sleeps for closeGrace, or until ctx ends.
 func waitCloseGrace(ctx context.Context) {
 	pause := time.NewTimer(closeGrace)
 	defer pause.Stop()
@@ -49,17 +49,19 @@ func waitCloseGrace(ctx context.Context) {
 	}
 }
 
-// holderPause is after how long who waits for a lock asks again: whoever has it may have fallen silent.
+// holderCheckInterval is how often a waiter repeats its request, in case the holder's node has
+// become unreachable.
 const holderCheckInterval = 5 * time.Second
 
 func newLockTable(f *filesystem) *lockTable {
 	return &lockTable{f: f, ready: make(chan struct{}), wake: make(chan struct{}), paused: make(chan struct{})}
 }
 
-// lockRetry is after how long what must be said about locks is tried again. A Store that is to fail without a majority refuses it.
+// lockRetryInterval is the interval between attempts to release locks, which fail if the Store is
+// configured to return errors without a quorum.
 const lockRetryInterval = time.Second
 
-// insist calls do until it has worked or the mount is gone.
+// retry calls do until it succeeds or ctx ends.
 func retry(ctx context.Context, do func() error) {
 	tick := time.NewTicker(lockRetryInterval)
 	defer tick.Stop()
@@ -72,8 +74,8 @@ func retry(ctx context.Context, do func() error) {
 	}
 }
 
-// run frees what was locked here before: by an earlier life of the node, or an earlier mount. Locks are given only
-// after that.
+// run releases the locks of this node's earlier incarnations and mounts. New lock requests wait
+// until that is submitted.
 func (t *lockTable) run(ctx context.Context) {
 	op := namespace.ReleaseNode{Node: t.f.store.Self(), Incarnation: t.f.store.Incarnation()}
 	retry(ctx, func() error {
@@ -85,7 +87,7 @@ func (t *lockTable) run(ctx context.Context) {
 	})
 }
 
-// applied is told of each operation of the namespace.
+// onApply wakes the waiters if a namespace operation changed locks.
 func (t *lockTable) onApply(op []byte) {
 	if t.waiting.Load() == 0 || !namespace.ChangesLocks(op) {
 		return
@@ -96,14 +98,15 @@ func (t *lockTable) onApply(op []byte) {
 	t.wake = make(chan struct{})
 }
 
-// changed returns what is closed when locks are changed from now on.
+// changed returns a channel that is closed at the next change of locks.
 func (t *lockTable) changed() <-chan struct{} {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.wake
 }
 
-// clear has everybody who waits for a lock leave the queue and be served later, or ends that.
+// setPaused starts or ends a pause, during which waiters leave the queue and their requests are
+// postponed.
 func (t *lockTable) setPaused(paused bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -114,29 +117,30 @@ func (t *lockTable) setPaused(paused bool) {
 	}
 }
 
-// left returns what is closed when who waits is to leave.
+// pauseChan returns a channel that is closed when the mount pauses.
 func (t *lockTable) pauseChan() <-chan struct{} {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.paused
 }
 
-// lockers are the owners that may have locks of a file through this mount.
+// lockOwners is the set of owners that may hold locks on a file through this mount.
 type lockOwners struct {
-	count atomic.Int32 // len(all), so that the common case takes no lock
-	used  atomic.Bool  // there was one since the kernel has known the file
+	count atomic.Int32 // len(all), for a lock-free fast path
+	used  atomic.Bool  // the file has been locked since the kernel looked it up
 
-	// ending is held from when RELEASE finds that an owner is done until the end of its locks is submitted. Who asks for a lock
-	// meanwhile may have the same name: the kernel names open files by their address, and the next one gets it.
+	// releaseMu is held from when RELEASE removes an owner until the unlock is submitted. A
+	// concurrent request may have the same owner ID, because the kernel derives it from the open
+	// file's address, which is reused.
 	releaseMu killableMutex
 
 	mu  sync.Mutex
-	all map[uint64]*handle // through which each asked for its latest lock
+	all map[uint64]*handle // the handle of each owner's latest request
 }
 
 func (l *lockOwners) add(ctx context.Context, owner uint64, h *handle) {
 	l.used.Store(true)
-	if l.releaseMu.lock(ctx) == nil { // else the caller is being killed, and needs no lock
+	if l.releaseMu.lock(ctx) == nil { // fails only for a killed caller, which needs no lock
 		defer l.releaseMu.unlock()
 	}
 	l.mu.Lock()
@@ -148,12 +152,12 @@ func (l *lockOwners) add(ctx context.Context, owner uint64, h *handle) {
 	l.count.Store(int32(len(l.all)))
 }
 
-// remove says whether the owner was there.
+// remove removes an owner and reports whether it was present.
 func (l *lockOwners) remove(owner uint64) bool {
 	return l.removeIf(owner, func(*handle) bool { return true })
 }
 
-// restore notes an owner again whose locks are not free yet, unless it has asked for others since. The handle is gone.
+// restore puts back an owner whose unlock failed, unless it has made a new request since.
 func (l *lockOwners) restore(owner uint64, released *handle) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -163,7 +167,7 @@ func (l *lockOwners) restore(owner uint64, released *handle) {
 	}
 }
 
-// has says whether the owner is there.
+// has reports whether owner is in the set.
 func (l *lockOwners) has(owner uint64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -171,8 +175,8 @@ func (l *lockOwners) has(owner uint64) bool {
 	return ok
 }
 
-// removeLast is remove for a handle that is gone. RELEASE comes some time after close(2) returned: by then the process may have opened
-// the file again and locked it anew, which is another handle's business.
+// removeLast removes an owner only if its latest request used the released handle. RELEASE arrives
+// after close(2) has returned, so the process may already have reopened and relocked the file.
 func (l *lockOwners) removeLast(owner uint64, released *handle) bool {
 	return l.removeIf(owner, func(last *handle) bool { return last == released })
 }
@@ -196,7 +200,7 @@ func (f *filesystem) lockOwner(id uint64) namespace.LockOwner {
 	return namespace.LockOwner{Node: f.store.Self(), Incarnation: f.store.Incarnation(), ID: id}
 }
 
-// wanted is a request for a lock, or for its end.
+// lockRequest is a parsed request to lock or unlock.
 type lockRequest struct {
 	h    *handle
 	ino  ids.Ino
@@ -221,7 +225,8 @@ func (f *filesystem) parseLockRequest(in *fuse.LkIn) (lockRequest, fuse.Status) 
 	return req, fuse.OK
 }
 
-// GetLk is fcntl(2) with F_GETLK: who has a lock that stands in the way. A process of another node is told as 0.
+// GetLk is fcntl(2) with F_GETLK: it returns a conflicting lock, if any. A holder on another node
+// has PID 0.
 func (f *filesystem) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fuse.Status {
 	req, bad := f.parseLockRequest(in)
 	if bad != fuse.OK {
@@ -253,7 +258,7 @@ func (f *filesystem) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOu
 	return fuse.OK
 }
 
-// SetLk is a lock that is had at once or not at all, or given up.
+// SetLk acquires a lock without waiting, or releases one.
 func (f *filesystem) SetLk(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
 	req, bad := f.parseLockRequest(in)
 	if bad != fuse.OK {
@@ -284,7 +289,7 @@ func (f *filesystem) beforeRelease(ctx context.Context) error {
 	return f.writeback.flush(ctx)
 }
 
-// unlock gives a lock up. What was written under it comes first.
+// unlock releases a lock after the writes made under it.
 func (f *filesystem) unlock(ctx context.Context, req *lockRequest) error {
 	if err := req.h.n.file().writes.drain(ctx); err != nil {
 		return err
@@ -305,7 +310,7 @@ func (f *filesystem) lockResult(ctx context.Context, op []byte) (namespace.LockR
 	return namespace.DecodeLockResult(res.Body)
 }
 
-// tryLock takes a lock if it can be had.
+// tryLock acquires a lock unless it conflicts with another.
 func (f *filesystem) tryLock(ctx context.Context, req *lockRequest) (acquired bool, err error) {
 	err = waitKillable(ctx, func(ctx context.Context) error {
 		select {
@@ -321,7 +326,7 @@ func (f *filesystem) tryLock(ctx context.Context, req *lockRequest) (acquired bo
 	if err != nil {
 		return false, err
 	}
-	req.registerOwner(ctx) // first, so that whoever closes the file meanwhile frees it
+	req.registerOwner(ctx) // first, so that a concurrent close releases the lock
 	res, err := f.requestLock(ctx, namespace.SetLock{Ino: req.ino, Lock: req.lock})
 	if res.Granted {
 		f.finishAcquire(ctx, req)
@@ -329,8 +334,9 @@ func (f *filesystem) tryLock(ctx context.Context, req *lockRequest) (acquired bo
 	return res.Granted, err
 }
 
-// askLock has an operation carried out that asks for a lock. What stands in the way of a node that has been silent for long is
-// taken from it. Its other locks are left: if nobody wants them before it is back, its programs have not lost them.
+// requestLock submits a lock request and returns its result. It revokes conflicting locks of nodes
+// that have long been unreachable. Their other locks stay, so their applications keep the
+// uncontended ones if the node returns.
 func (f *filesystem) requestLock(ctx context.Context, op namespace.SetLock) (namespace.LockResult, error) {
 	for {
 		res, err := f.lockResult(ctx, op.Encode())
@@ -338,7 +344,7 @@ func (f *filesystem) requestLock(ctx context.Context, op namespace.SetLock) (nam
 		if err != nil || res.Granted || !f.store.Silent(l.Owner.Node) {
 			return res, err
 		}
-		f.throttled.warn("a lock of a silent node is taken from it", "holder", l.Owner.Node, "inode", op.Ino)
+		f.throttled.warn("lock holder is unreachable; revoking its lock", "holder", l.Owner.Node, "inode", op.Ino)
 		free := namespace.Unlock{Ino: op.Ino, Owner: l.Owner, Whole: l.Whole, Start: l.Start, End: l.End}
 		if _, err := f.do(ctx, ids.Namespace, free.Encode()); err != nil {
 			return res, err
@@ -346,9 +352,9 @@ func (f *filesystem) requestLock(ctx context.Context, op namespace.SetLock) (nam
 	}
 }
 
-// locked is called when a lock was given. What was written under it before is to be seen.
+// finishAcquire is called after a lock is granted. It makes the writes of previous holders visible.
 func (f *filesystem) finishAcquire(ctx context.Context, req *lockRequest) {
-	req.registerOwner(ctx) // again: another thread of the process may have closed the file since it was asked for
+	req.registerOwner(ctx) // again: another thread may have closed the file meanwhile
 	f.expireAttrs(req.h.n)
 	if req.h.n.live() {
 		f.pages.revalidate(ctx, req.h.n)
@@ -362,14 +368,14 @@ func (req *lockRequest) mayRelease() bool {
 	return (!req.lock.Exclusive || req.lock.Whole) && req.h.n.file().lockOwners.has(req.lock.Owner.ID)
 }
 
-// noted has the lock freed when the file is closed.
+// registerOwner arranges for the lock to be released when the file is closed.
 func (req *lockRequest) registerOwner(ctx context.Context) {
 	req.h.n.mutableFile().lockOwners.add(ctx, req.lock.Owner.ID, req.h)
 	req.h.addLockOwner(req.lock.Owner.ID)
 }
 
-// SetLkw is a lock that is waited for. Any signal ends that, unless the lock has come: the kernel begins anew if the
-// program wants that.
+// SetLkw acquires a lock, waiting if necessary. Any signal interrupts the wait unless the lock has
+// been granted; the kernel restarts the call if the application asked for that.
 func (f *filesystem) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
 	req, bad := f.parseLockRequest(in)
 	if bad != fuse.OK {
@@ -394,10 +400,11 @@ func (f *filesystem) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
 	return f.toStatus("lock", err)
 }
 
-// errLater says that a request is to be served later.
-var errPostponed = errors.New("the mount pauses")
+// errPostponed means that a request must be replayed after the mount resumes.
+var errPostponed = errors.New("the mount is pausing")
 
-// waitLock stands in the queue for a lock until it is had or signal is closed. It fails with errLater if nobody is to wait at present.
+// waitLock queues for a lock until it is granted or signal is closed. detect enables deadlock
+// detection. It returns errPostponed if the mount pauses.
 func (f *filesystem) waitLock(ctx context.Context, signal <-chan struct{}, req *lockRequest, detect bool) error {
 	op := namespace.SetLock{Ino: req.ino, Lock: req.lock, Wait: true, Ticket: f.locks.tickets.Add(1), Detect: detect}
 	recheck := time.NewTicker(holderCheckInterval)
@@ -438,7 +445,7 @@ func (f *filesystem) waitLock(ctx context.Context, signal <-chan struct{}, req *
 	}
 }
 
-// stopWaiting leaves the queue. If the lock has come meanwhile, all is well.
+// cancelWait leaves the queue. It returns nil if the lock was granted first.
 func (f *filesystem) cancelWait(ctx context.Context, req *lockRequest, op *namespace.SetLock) error {
 	res, err := f.lockResult(ctx, namespace.CancelLock{Ino: op.Ino, Owner: op.Lock.Owner, Ticket: op.Ticket}.Encode())
 	switch {
@@ -451,8 +458,9 @@ func (f *filesystem) cancelWait(ctx context.Context, req *lockRequest, op *names
 	return nil
 }
 
-// leaveQueue is for who is told that the wait for a lock has failed, though it may go on: the caller is being killed, or there is no
-// majority. The lock would come to nobody. If the file was closed before the wait has ended, what came until then is freed as well.
+// abandonWait returns cause, and cancels in the background a request that may still be queued
+// because the caller was killed or the quorum was lost. Otherwise the lock could be granted without
+// a holder. If the file has been closed by then, it also releases any lock granted meanwhile.
 func (f *filesystem) abandonWait(req *lockRequest, op *namespace.SetLock, cause error) error {
 	n, owner := req.h.n, op.Lock.Owner
 	f.retryInBackground(n, func() error {
@@ -470,9 +478,9 @@ func (f *filesystem) abandonWait(req *lockRequest, op *namespace.SetLock, cause 
 	return cause
 }
 
-// afterwards has something done about the locks of a file that no caller waits for, until it has worked or the mount is gone.
+// retryInBackground retries an operation on a file's locks until it succeeds or the mount ends.
 func (f *filesystem) retryInBackground(n *node, do func() error) {
-	f.nodes.open(n) // or the kernel might come to know the file anew, with other lockers
+	f.nodes.open(n) // keeps the node, and thus its lockOwners, in the table
 	f.errand(func() {
 		retry(f.ctx, do)
 		f.nodes.close(n)
@@ -480,7 +488,7 @@ func (f *filesystem) retryInBackground(n *node, do func() error) {
 	})
 }
 
-// freeOwner gives up the locks that an owner has of a file. It returns when that is submitted.
+// unlockAll submits the release of all of an owner's locks on a file, without waiting for delivery.
 func (f *filesystem) unlockAll(ctx context.Context, n *node, owner uint64) (last Call, err error) {
 	if err := f.beforeRelease(ctx); err != nil {
 		return nil, err
@@ -496,8 +504,9 @@ func (f *filesystem) unlockAll(ctx context.Context, n *node, owner uint64) (last
 	return last, nil
 }
 
-// closeLocks frees the locks of a process that closes a descriptor of the file. Nobody comes back for them: if that cannot be
-// submitted, because the process is being killed or there is no majority, it is done afterwards.
+// onFlush releases the locks of a process that closes a descriptor of the file. The kernel does not
+// repeat FLUSH, so if the submission fails because the process is killed or there is no quorum, it
+// is retried in the background.
 func (f *filesystem) onFlush(ctx context.Context, h *handle, owner uint64) error {
 	l := &h.n.file().lockOwners
 	if !l.remove(owner) {
@@ -505,7 +514,7 @@ func (f *filesystem) onFlush(ctx context.Context, h *handle, owner uint64) error
 	}
 	call, err := f.unlockAll(ctx, h.n, owner)
 	if err != nil {
-		released := &handle{n: h.n} // the process may go on, and lock the file anew through the same handle
+		released := &handle{n: h.n} // not h, through which the process may lock the file again
 		l.restore(owner, released)
 		f.retryInBackground(h.n, func() error { return f.releaseOwner(h.n, owner, released) })
 		return err
@@ -514,11 +523,11 @@ func (f *filesystem) onFlush(ctx context.Context, h *handle, owner uint64) error
 	return err
 }
 
-// releaseLocks frees the locks that came through a handle that is closed for good.
+// onRelease releases the locks that were requested through a handle, after its last close.
 func (f *filesystem) onRelease(h *handle) {
 	owners := h.takeLockOwners()
 	if h.n.file().lockOwners.count.Load() == 0 {
-		return // a reader of requests may not wait here
+		return // this case may run inline and must not block
 	}
 	for _, owner := range owners {
 		if f.releaseOwner(h.n, owner, h) != nil {
@@ -527,7 +536,7 @@ func (f *filesystem) onRelease(h *handle) {
 	}
 }
 
-// endLocks frees the locks of an owner who asked for the latest through a handle that is gone.
+// releaseOwner releases an owner's locks if its latest request used the released handle.
 func (f *filesystem) releaseOwner(n *node, owner uint64, released *handle) error {
 	l := &n.mutableFile().lockOwners
 	if err := l.releaseMu.lock(f.ctx); err != nil {
@@ -539,18 +548,18 @@ func (f *filesystem) releaseOwner(n *node, owner uint64, released *handle) error
 	}
 	_, err := f.unlockAll(f.ctx, n, owner)
 	if err != nil {
-		f.throttled.warn("locks of a file that was closed are not free yet", "inode", n.ino, "error", err)
+		f.throttled.warn("failed to release the locks of a closed file; retrying", "inode", n.ino, "error", err)
 		l.restore(owner, released)
 	}
 	return err
 }
 
-// fcntlOpenFile is F_OFD_SETLKW.
+// fcntlOFDSetLkw is F_OFD_SETLKW.
 const fcntlOFDSetLkw = 38
 
-// asksForOpenFile says whether a thread that waits in fcntl(2) wants a lock of an open file. FUSE does not say, but
-// no deadlock may be seen in such locks: one thread may wait for what another frees. The thread's second argument is
-// the command. Where that cannot be read the lock is taken to be a process's.
+// waitsForOFDLock reports whether a thread blocked in fcntl(2) wants an OFD lock. Those are exempt
+// from deadlock detection, because another thread may release them. FUSE does not pass the command,
+// so it is read from the system call's second argument; if that fails, the result is false.
 func waitsForOFDLock(thread uint32) bool {
 	fields := systemCall(thread)
 	if len(fields) < 3 || fields[0] != strconv.Itoa(unix.SYS_FCNTL) {

@@ -13,10 +13,10 @@ import (
 	"dfs/namespace"
 )
 
-// pastValid is how long the kernel may keep what it was told about the past (U4): it cannot change.
+// historicalTTL is how long the kernel may cache historical metadata, which is immutable (U4).
 const historicalTTL = 24 * time.Hour
 
-// Lookup finds what a name means.
+// Lookup resolves a name in a directory.
 func (f *filesystem) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
 	return f.toStatus("lookup", f.lookup(cancel, h, name, out))
 }
@@ -60,13 +60,13 @@ func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 		return err
 	}
 	if f.cfg.Cache > 0 {
-		out.SetEntryTimeout(f.cfg.Cache) // NodeId 0: there is no such name
+		out.SetEntryTimeout(f.cfg.Cache) // NodeId 0 makes this a negative entry
 		return nil
 	}
 	return err
 }
 
-// named returns the inode that a name in a live directory leads to.
+// resolveName returns the inode with a name in a live directory.
 func (f *filesystem) resolveName(ctx context.Context, parent *node, name string) (ino ids.Ino, inode namespace.Inode, err error) {
 	r, err := f.latest(ctx, ids.Namespace)
 	if err != nil {
@@ -79,7 +79,8 @@ func (f *filesystem) resolveName(ctx context.Context, parent *node, name string)
 	return ino, inode, err
 }
 
-// liveEntry fills the reply for a name in a live directory that a thread looks up, and counts the kernel's reference.
+// liveEntry looks up a name in a live directory for a thread, fills the reply, and counts the
+// kernel's reference.
 func (f *filesystem) liveEntry(ctx context.Context, parent *node, name string, thread uint32, out *fuse.EntryOut) error {
 	before := f.attrLeases.epoch()
 	ino, inode, err := f.resolveName(ctx, parent, name)
@@ -102,7 +103,7 @@ func (f *filesystem) liveEntry(ctx context.Context, parent *node, name string, t
 		attrs := f.leaseAttrs(n, &inode, at, before)
 		if inode.IsDir() && attrs > 0 {
 			if valid := f.attrLeases.grantDentry(n, at, thread, before); valid > 0 {
-				out.SetEntryTimeout(valid) // without attributes: when it asks for them, it has taken the answer
+				out.SetEntryTimeout(valid) // no attribute lease, so that a GETATTR confirms the reply
 				return nil
 			}
 		}
@@ -111,7 +112,7 @@ func (f *filesystem) liveEntry(ctx context.Context, parent *node, name string, t
 	return nil
 }
 
-// grant returns for how long the kernel may keep the attributes of what it has just looked up.
+// leaseAttrs returns how long the kernel may cache the attributes in a lookup reply.
 func (f *filesystem) leaseAttrs(n *node, inode *namespace.Inode, at entryKey, before ackEpoch) time.Duration {
 	switch {
 	case inode.IsDir():
@@ -120,44 +121,49 @@ func (f *filesystem) leaseAttrs(n *node, inode *namespace.Inode, at entryKey, be
 		return 0
 	}
 	valid := f.attrLeases.grantFile(n, at, before)
-	if valid != 0 && f.nodes.isOpen(n) { // asked last: who opens it takes grants back after saying so
+	if valid != 0 && f.nodes.isOpen(n) { // checked last: open counts the handle, then revokes
 		f.attrLeases.revokeOnOpen(n.ino)
 		return 0
 	}
 	return valid
 }
 
-// grantOpen returns for how long the kernel may let programs read the pages of an open file without asking.
+// leaseOpenFileAttrs returns how long the kernel may cache an open file's attributes, and thus read
+// its cached pages without a request.
 func (f *filesystem) leaseOpenFileAttrs(n *node, inode *namespace.Inode, attr *fuse.Attr, before ackEpoch) time.Duration {
 	if inode.Type() != namespace.Regular || inode.Nlink == 0 || f.atimes.fileNeedsUpdate(inode, attr) {
 		return 0
 	}
-	// Looked at after the attributes were read: a change that they show is noted until the kernel has forgotten the pages.
+	// Checked after reading the attributes: any change that they reflect stays marked until the
+	// pages are invalidated.
 	if _, marked := f.pages.findMark(n.ino); marked {
 		return 0
 	}
 	return f.attrLeases.grantFile(n, entryKey{}, before)
 }
 
-// entryOf fills the reply for a live inode whose record is at hand, and counts the kernel's reference.
+// entryOf fills the reply for a live inode that has already been read, and counts the kernel's
+// reference.
 func (f *filesystem) entryOf(ctx context.Context, ino ids.Ino, inode *namespace.Inode, at dentry, out *fuse.EntryOut) error {
 	return f.fillEntry(ctx, f.nodes.refLive(ino, inode.IsDir(), at), inode, out)
 }
 
-// made fills the reply for what an operation has just made, and counts the kernel's reference. It waits for nothing.
+// createdEntry fills the reply for a newly created inode and counts the kernel's reference. It
+// never blocks.
 func (f *filesystem) createdEntry(res Result, at dentry, out *fuse.EntryOut) error {
 	made, err := namespace.DecodeCreateResult(res.Body)
 	if err != nil {
 		return err
 	}
 	n := f.nodes.refLive(made.Ino, made.Inode.IsDir(), at)
-	f.mergeAttr(n, &made.Inode, objects.Attr{}, &out.Attr) // what others have written meanwhile the kernel asks for before it reads
+	f.mergeAttr(n, &made.Inode, objects.Attr{}, &out.Attr) // the kernel refetches the attributes before it reads
 	n.kernel.lowerSize(0)
 	f.finishEntry(n, &made.Inode, out)
 	return nil
 }
 
-// referred fills the reply for a live node to which the kernel got a reference.
+// fillEntry fills the reply for a live node whose reference is already counted. On failure it drops
+// the reference.
 func (f *filesystem) fillEntry(ctx context.Context, n *node, inode *namespace.Inode, out *fuse.EntryOut) error {
 	if err := f.fillAttr(ctx, n, inode, &out.Attr, false); err != nil {
 		f.nodes.forget(uint64(n.id), 1)
@@ -167,14 +173,14 @@ func (f *filesystem) fillEntry(ctx context.Context, n *node, inode *namespace.In
 	return nil
 }
 
-// identify fills the rest of the reply for a live node.
+// finishEntry sets the node ID and entry timeout of a reply, and records the node's quota ID.
 func (f *filesystem) finishEntry(n *node, inode *namespace.Inode, out *fuse.EntryOut) {
 	n.quota.Store(uint64(inode.Quota))
 	out.NodeId = uint64(n.id)
 	out.SetEntryTimeout(f.cfg.Cache)
 }
 
-// Forget takes back references of the kernel.
+// Forget drops count of the kernel's references to a node.
 func (f *filesystem) Forget(id, count uint64) {
 	if ino, gone := f.nodes.forget(id, count); gone {
 		f.reaper.onUnused(ino)
@@ -207,7 +213,7 @@ func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fu
 	case in.Flags()&fuse.FUSE_GETATTR_FH != 0:
 		out.SetTimeout(f.leaseOpenFileAttrs(n, &inode, &out.Attr, before))
 	}
-	if in.Flags()&fuse.FUSE_GETATTR_FH != 0 { // the kernel is about to read, or a program seeks to the end
+	if in.Flags()&fuse.FUSE_GETATTR_FH != 0 { // sent before a read or a seek to the end
 		if h := f.handles.get(in.Fh()); h != nil && f.atimes.recordFileRead(h, &inode, &out.Attr) {
 			out.SetTimeout(0)
 		}
@@ -215,7 +221,8 @@ func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fu
 	return fuse.OK
 }
 
-// attr fills the attributes of any node. It returns its inode, which is empty for what never was one.
+// attr fills the attributes of any kind of node and returns its inode, which is zero for a virtual
+// node.
 func (f *filesystem) attr(ctx context.Context, n *node, out *fuse.Attr) (inode namespace.Inode, err error) {
 	if n.virtual() {
 		return inode, f.virtualAttr(ctx, n, out)
@@ -232,22 +239,23 @@ func (f *filesystem) attr(ctx context.Context, n *node, out *fuse.Attr) (inode n
 	return inode, f.checkRetained(n, f.fillAttr(ctx, n, &inode, out, true))
 }
 
-// gone turns the absence of an inode that the kernel has in hand into ESTALE.
+// staleIfMissing converts errs.NotFound to errs.Stale, for an inode that the kernel still
+// references.
 func staleIfMissing(n *node, err error) error {
 	if errs.KindOf(err) == errs.NotFound {
-		return errs.New(errs.Stale, "inode %d does not exist any more", n.ino)
+		return errs.New(errs.Stale, "inode %d no longer exists", n.ino)
 	}
 	return err
 }
 
-// blockSize is the st_blksize that programs take as a hint how much to read and write at once.
+// blockSize is st_blksize, the preferred I/O size.
 const blockSize = 128 << 10
 
-// directorySize is the st_size of directories; it means nothing.
+// directorySize is the nominal st_size of directories.
 const directorySize = 4096
 
-// fillAttr puts the attributes of an inode together from the namespace's part and, for a regular file, that of
-// its data shard. Reads says that the kernel may be asking in order to read pages that it has.
+// fillAttr fills an inode's attributes for a reply to the kernel. reads means that the kernel may
+// go on to read cached pages.
 func (f *filesystem) fillAttr(ctx context.Context, n *node, inode *namespace.Inode, out *fuse.Attr, reads bool) error {
 	if inode.Type() != namespace.Regular {
 		return f.attrOf(ctx, n, inode, out)
@@ -261,7 +269,7 @@ func (f *filesystem) fillAttr(ctx context.Context, n *node, inode *namespace.Ino
 	return nil
 }
 
-// attrOf is fillAttr without a note that the kernel is told.
+// attrOf is fillAttr without the page cache bookkeeping.
 func (f *filesystem) attrOf(ctx context.Context, n *node, inode *namespace.Inode, out *fuse.Attr) error {
 	var a objects.Attr
 	if inode.Type() == namespace.Regular {
@@ -274,7 +282,7 @@ func (f *filesystem) attrOf(ctx context.Context, n *node, inode *namespace.Inode
 	return nil
 }
 
-// show puts attributes together from both parts.
+// mergeAttr combines the attributes from the namespace with those from the data shard.
 func (f *filesystem) mergeAttr(n *node, inode *namespace.Inode, a objects.Attr, out *fuse.Attr) {
 	at, mt, ct := inode.Atime, inode.Mtime, inode.Ctime
 	*out = fuse.Attr{
@@ -301,7 +309,7 @@ func (f *filesystem) mergeAttr(n *node, inode *namespace.Inode, a objects.Attr, 
 	out.Ctime, out.Ctimensec = splitTime(ct)
 }
 
-// split turns nanoseconds since the epoch, which may be negative, into seconds and nanoseconds.
+// splitTime converts Unix nanoseconds, which may be negative, to seconds and nanoseconds.
 func splitTime(t int64) (sec uint64, nsec uint32) {
 	s, ns := t/1e9, t%1e9
 	if ns < 0 {
@@ -310,14 +318,14 @@ func splitTime(t int64) (sec uint64, nsec uint32) {
 	return uint64(s), uint32(ns)
 }
 
-// join is the inverse of split. Times that int64 cannot hold are clamped to those that it can.
+// joinTime is the inverse of splitTime. It clamps times to the range of int64.
 func joinTime(sec uint64, nsec uint32) int64 {
 	const maxSec = math.MaxInt64/int64(1e9) - 1
 	return max(-maxSec, min(int64(sec), maxSec))*1e9 + int64(min(nsec, 1e9-1))
 }
 
-// Access is never asked: the kernel checks permissions itself (default_permissions), and ENOSYS makes it stop
-// sending these.
+// Access returns ENOSYS, which stops further ACCESS requests. The kernel checks permissions itself
+// (default_permissions).
 func (f *filesystem) Access(<-chan struct{}, *fuse.AccessIn) fuse.Status { return fuse.ENOSYS }
 
 // Readlink returns the target of a symbolic link.

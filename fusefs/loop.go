@@ -16,44 +16,50 @@ import (
 	"dfs/internal/sched"
 )
 
-// loop serves one connection to the kernel (U6). Readers take requests with blocking reads. Whoever has read a
-// request answers it: it never moves from one goroutine to another. A request that may have to wait, or is large, is
-// answered apart: its goroutine gives up its place as a reader for the time, and if nobody else waits for requests
-// then, another goroutine takes the place. Who has to wait unexpectedly is relieved of it. So there is always a reader.
-// While the disk is slow, all are answered apart. What only has to be heard of other nodes is answered by whoever hears it (promise.go).
+// loop reads and dispatches the requests of one kernel connection (U6).
 //
-// On few processors there is one reader. With two, of which each request wakes the one that has waited for longer, opening, reading
-// and closing a file took up to a third longer.
+// A reader is a goroutine that holds a readerSlot and blocks in read(2). It serves the request that
+// it reads; requests never move between goroutines. There are three ways to serve one:
+//
+//   - inline, keeping the slot, if the request is small and need not wait;
+//   - asynchronously, replying from a callback, if it waits only for other nodes (async_reply.go);
+//   - detached, giving up the slot, in all other cases and while the disk is slow.
+//
+// When the last reader detaches, another goroutine takes its slot. A reader that blocks
+// unexpectedly is detached by monitorStalls, so there is always a reader.
+//
+// Machines with few CPUs have one reader. With two, each request wakes the one that has waited
+// longer, and an open-read-close cycle took up to a third longer.
 type loop struct {
 	fd              int
 	protocol        *fuse.ProtocolServer
-	canServeInline  func(h header, request []byte) bool // says that a request can be answered without waiting
-	tryWrite        func(request []byte) bool           // serves a WRITE if that needs no waiting, and says whether it did
-	onRequest       func(h header)                      // told of each request before it is served
-	onWriteReceived func(request []byte)                // told of each WRITE once it is read
-	// begin serves a request that is answered later, by answer. If it returns false, it has done nothing.
+	canServeInline  func(h header, request []byte) bool // reports whether a request need not wait
+	tryWrite        func(request []byte) bool           // serves a WRITE without blocking, or returns false
+	onRequest       func(h header)                      // called before each request is served
+	onWriteReceived func(request []byte)                // called as soon as a WRITE is read
+	// begin starts a request with an asynchronous reply. If it returns false, it has done nothing.
 	begin    func(h header, request []byte, answer replyFunc) bool
-	onKilled func() // told of callers who were killed while they waited for such an answer
+	onKilled func() // called when a caller is killed while awaiting an asynchronous reply
 	log      func(msg string, args ...any)
-	onInit   func(initHandshake) // told of INIT and its answer, before anything else is served
+	onInit   func(initHandshake) // called after INIT, before any other request
 
 	large sync.Pool // *[]byte of maxIO+headRoom
-	small sync.Pool // *[]byte of quickReply
+	small sync.Pool // *[]byte of maxInlineReply
 
 	mu             sync.Mutex
-	slots          []*readerSlot // all
+	slots          []*readerSlot
 	vacant         []*readerSlot
-	reading        int                 // places that are taken
-	idle           int                 // goroutines that wait for a place
-	detachedReqs   map[uint64]struct{} // requests that are being answered apart, by the kernel's number
+	reading        int                 // number of occupied slots
+	idle           int                 // number of goroutines waiting for a slot
+	detachedReqs   map[uint64]struct{} // IDs of the requests being served detached
 	ended          bool
-	err            error // why the connection ended, nil if by unmounting
+	err            error // why the connection ended; nil after an unmount
 	initialized    bool
-	ready          chan struct{}    // closed when INIT was answered, or the connection ended before
+	ready          chan struct{}    // closed after INIT, or if the connection ends first
 	done           chan struct{}    // closed when the connection has ended
-	offer          chan *readerSlot // to those who are idle; nil: there will be none
+	offer          chan *readerSlot // passes a slot to an idle goroutine; nil makes it exit
 	serving        sync.WaitGroup
-	releaseThreads func() // gives back what start took
+	releaseThreads func() // undoes the thread reservation of prepare
 	inlineCount    atomic.Uint64
 	detachedCount  atomic.Uint64
 	async          asyncReplies
@@ -63,19 +69,19 @@ type loop struct {
 	handshake      initHandshake
 }
 
-// place is what it takes to be a reader.
+// readerSlot is the right to read from the connection, with a buffer to read into.
 type readerSlot struct {
 	buf      *[]byte
-	busy     atomic.Uint64 // the kernel's number of the request that the reader answers himself, or 0
-	lastBusy uint64        // what busy was when relieve looked last
+	busy     atomic.Uint64 // ID of the request being served in this slot, or 0
+	lastBusy uint64        // value of busy at the last stall check
 
-	// first is where the request that is being read begins: a 0 is there until the kernel has taken it off its queue. It is nil between two
-	// requests, and always if there is no other reader.
+	// firstWord points to the start of buf during a read. The word is 0 until the kernel dequeues a
+	// request. The pointer is nil between reads, and always if there is only one slot.
 	firstWord atomic.Pointer[uint32]
-	reads     atomic.Uint64 // how many were
+	reads     atomic.Uint64 // number of completed reads
 }
 
-// next waits for a request, reads it, and tells came of a WRITE.
+// readRequest blocks until it has read a request, and passes a WRITE to onWriteReceived.
 func (l *loop) readRequest(slot *readerSlot) (n int, errno syscall.Errno) {
 	if len(l.slots) > 1 {
 		first := (*uint32)(unsafe.Pointer(&(*slot.buf)[0]))
@@ -93,7 +99,7 @@ func (l *loop) readRequest(slot *readerSlot) (n int, errno syscall.Errno) {
 	return n, errno
 }
 
-// midway says whether a request is taken off the queue, and came was not told of it yet.
+// receiving reports whether the slot has dequeued a request that onWriteReceived has not yet seen.
 func (slot *readerSlot) receiving() bool {
 	first := slot.firstWord.Load()
 	return first != nil && atomic.LoadUint32(first) != 0
@@ -101,10 +107,11 @@ func (slot *readerSlot) receiving() bool {
 
 const (
 	barrierSpins = 1000                  // most requests are short
-	barrierSleep = 20 * time.Microsecond // and the longest take a tenth of a millisecond
+	barrierSleep = 20 * time.Microsecond // the longest take 100 µs to copy
 )
 
-// catchUp returns when came was told of all that other readers have taken off the queue before it was called.
+// readBarrier waits until onWriteReceived has seen every WRITE that other readers dequeued before
+// the call.
 func (l *loop) readBarrier() {
 	for _, slot := range l.slots {
 		read := slot.reads.Load()
@@ -116,10 +123,10 @@ func (l *loop) readBarrier() {
 	}
 }
 
-// maxIdle is how many goroutines are kept for the next requests that have to wait. A new one would have to grow its stack first.
+// maxIdle bounds the pool of idle goroutines. Reusing one avoids growing a new stack.
 const maxIdle = 16
 
-// readers is how many goroutines wait for requests, each with a thread of its own.
+// numReaders returns the number of reader slots. Each occupies an OS thread.
 func numReaders() int { return max(1, min(4, runtime.NumCPU()/4)) }
 
 func newLoop(fd int, protocol *fuse.ProtocolServer) *loop {
@@ -129,7 +136,7 @@ func newLoop(fd int, protocol *fuse.ProtocolServer) *loop {
 	return l
 }
 
-// start begins to serve. The first request is INIT, and nothing may be answered before it: there is one reader until then.
+// start starts serving. There is a single reader until INIT, which must be answered first.
 func (l *loop) start() {
 	l.prepare()
 	l.serving.Add(1)
@@ -145,7 +152,7 @@ func (l *loop) prepare() {
 	l.vacant = slices.Clone(l.slots)
 }
 
-// takeLocked makes the caller a reader if there is a place.
+// acquireSlotLocked returns a vacant slot, or nil if there is none or reading has stopped.
 func (l *loop) acquireSlotLocked() *readerSlot {
 	if len(l.vacant) == 0 || l.ended || l.quiescing.stopped.Load() {
 		return nil
@@ -156,7 +163,8 @@ func (l *loop) acquireSlotLocked() *readerSlot {
 	return slot
 }
 
-// leave gives a place up to answer a request apart. If nobody else reads, somebody who is idle does, or somebody new.
+// detach gives up a slot in order to serve a request detached. If no reader remains, an idle or new
+// goroutine takes over.
 func (l *loop) detach(slot *readerSlot, unique uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -171,7 +179,7 @@ func (l *loop) detachLocked(slot *readerSlot, unique uint64) {
 		case slot == nil:
 		case l.idle > 0:
 			l.idle--
-			l.offer <- slot // has room for all who are idle
+			l.offer <- slot // never blocks: the capacity is maxIdle
 		default:
 			l.serving.Add(1)
 			go l.serve(slot)
@@ -179,11 +187,13 @@ func (l *loop) detachLocked(slot *readerSlot, unique uint64) {
 	}
 }
 
-// relievePeriod is how long a reader may take to answer a request, or twice that.
+// stallCheckInterval is the period of monitorStalls. A blocked reader is detached after one to two
+// periods.
 const stallCheckInterval = 100 * time.Millisecond
 
-// relieve has somebody else read when a reader has to wait after all, until the connection has ended: the majority may be lost, or data
-// turn out to be elsewhere, after it was found that a request needs no waiting. Until then not even a signal would get through.
+// monitorStalls detaches blocked readers until the connection ends. An inline request can block
+// after all if the quorum is lost or its data turns out to be remote. Without a reader, not even an
+// INTERRUPT would get through.
 func (l *loop) monitorStalls() {
 	tick := time.NewTicker(stallCheckInterval)
 	defer tick.Stop()
@@ -211,7 +221,8 @@ func (l *loop) detachBusyLocked(slot *readerSlot, unique uint64) {
 	}
 }
 
-// relieveAll relieves every reader of the request that he answers: one of them is about to wait.
+// detachAll detaches every busy reader. Call it before blocking on a goroutine that may be a
+// reader.
 func (l *loop) detachAll() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -225,7 +236,7 @@ func (l *loop) vacateLocked(slot *readerSlot) {
 	l.vacant = append(l.vacant, slot)
 }
 
-// isApart says that a request is being answered apart.
+// isDetached reports whether a request is being served detached.
 func (l *loop) isDetached(unique uint64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -233,8 +244,8 @@ func (l *loop) isDetached(unique uint64) bool {
 	return detached
 }
 
-// rejoin makes the caller, who has answered a request apart, a reader again once there is a place. It returns nil if there
-// are others enough who wait for one, and when the connection has ended.
+// rejoin waits for a slot after serving a detached request. It returns nil if the idle pool is full
+// or reading has stopped.
 func (l *loop) rejoin(unique uint64) *readerSlot {
 	l.mu.Lock()
 	delete(l.detachedReqs, unique)
@@ -250,7 +261,7 @@ func (l *loop) rejoin(unique uint64) *readerSlot {
 	return slot
 }
 
-// serve reads and answers requests until it is not needed any more.
+// serve reads and serves requests for as long as it can get a slot.
 func (l *loop) serve(slot *readerSlot) {
 	defer l.serving.Done()
 	var yielder sched.Rescheduler
@@ -263,11 +274,11 @@ func (l *loop) serve(slot *readerSlot) {
 		n, errno := l.readRequest(slot)
 		switch errno {
 		case 0:
-		case unix.EINTR, unix.ENOENT: // ENOENT: the caller was interrupted before we could read it
+		case unix.EINTR, unix.ENOENT: // ENOENT: the request was interrupted before it was read
 			continue
-		case unix.EAGAIN: // see stop
+		case unix.EAGAIN: // see stopReading
 			continue
-		case unix.ECONNABORTED: // somebody ended the connection while the request was being read: the next read says ENODEV, as always
+		case unix.ECONNABORTED: // aborted during the read; the next read returns ENODEV
 			continue
 		default: // ENODEV: unmounted
 			l.end(slot, errno)
@@ -278,7 +289,7 @@ func (l *loop) serve(slot *readerSlot) {
 		l.onRequest(h)
 		switch {
 		case !ok:
-			l.log("request with a wrong length", "bytes", n, "header", h.length)
+			l.log("request has an invalid length", "bytes", n, "header", h.length)
 		case l.quiescing.postponing.Load() && l.postpone(h, request):
 		case h.opcode == opInterrupt && l.interruptAsync(request):
 		default:
@@ -287,16 +298,17 @@ func (l *loop) serve(slot *readerSlot) {
 	}
 }
 
-// answerAt serves a request of n bytes and returns a place to go on from, or nil. Ready says that it needs no waiting for other nodes.
+// dispatch serves the n-byte request in a slot's buffer, and returns the slot to continue with, or
+// nil. ready means that the request need not wait for other nodes.
 func (l *loop) dispatch(slot *readerSlot, h header, n int, ready bool) *readerSlot {
 	request, from := slot.buf, &l.large
-	if n <= smallReply { // so that another reader can take the place at once
+	if n <= smallReply { // copy it, so that another reader can reuse the buffer
 		request, from = l.small.Get().(*[]byte), &l.small
 		copy(*request, (*slot.buf)[:n])
 	} else {
 		slot.buf = l.large.Get().(*[]byte)
 	}
-	slot.busy.Store(h.unique) // until somebody else has the place
+	slot.busy.Store(h.unique) // cleared if the request is detached
 	if h.opcode == opWrite && l.tryWrite((*request)[:n]) {
 		l.replyWrite(h, n-inHeaderSize-writeInSize)
 		from.Put(request)
@@ -333,7 +345,8 @@ func (l *loop) dispatch(slot *readerSlot, h header, n int, ready bool) *readerSl
 	return l.rejoin(h.unique)
 }
 
-// stay returns a place for who has served a request as a reader: his own, unless he was relieved of it.
+// keepSlot returns the caller's slot after an inline request, or rejoins if the request was
+// detached meanwhile.
 func (l *loop) keepSlot(slot *readerSlot, h header) *readerSlot {
 	if slot.busy.CompareAndSwap(h.unique, 0) {
 		return slot
@@ -341,7 +354,7 @@ func (l *loop) keepSlot(slot *readerSlot, h header) *readerSlot {
 	return l.rejoin(h.unique)
 }
 
-// greet opens the other places once INIT was answered.
+// finishInit starts the remaining readers after INIT.
 func (l *loop) finishInit() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -353,7 +366,7 @@ func (l *loop) finishInit() {
 	close(l.ready)
 }
 
-// fillLocked opens all places.
+// startReadersLocked starts a reader for each vacant slot.
 func (l *loop) startReadersLocked() {
 	for slot := l.acquireSlotLocked(); slot != nil; slot = l.acquireSlotLocked() {
 		l.serving.Add(1)
@@ -361,7 +374,7 @@ func (l *loop) startReadersLocked() {
 	}
 }
 
-// end notes that the connection is gone.
+// end records that the connection has ended.
 func (l *loop) end(slot *readerSlot, errno syscall.Errno) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -380,17 +393,19 @@ func (l *loop) end(slot *readerSlot, errno syscall.Errno) {
 	close(l.done)
 }
 
-// dismissLocked tells those who are idle that there will be no place.
+// stopIdleLocked makes the idle goroutines exit.
 func (l *loop) stopIdleLocked() {
 	for ; l.idle > 0; l.idle-- {
 		l.offer <- nil
 	}
 }
 
-// drainPeriod is how often requests that wait are told that nobody waits for them: one may just be about to.
+// drainInterval is how often drain repeats its interrupts, which a request that is just starting
+// may miss.
 const drainInterval = 20 * time.Millisecond
 
-// drain returns when the connection has ended and everything is answered.
+// drain waits for the connection to end, then interrupts the outstanding requests and waits for
+// them.
 func (l *loop) drain() {
 	<-l.done
 	served := make(chan struct{})
@@ -416,7 +431,7 @@ func (l *loop) drain() {
 	}
 }
 
-// interrupt does what the kernel does when the caller of a request got a signal.
+// interrupt injects an INTERRUPT for a request, as if its caller had received a signal.
 func (l *loop) interrupt(unique uint64) {
 	var request [inHeaderSize + 8]byte
 	var reply [smallReply]byte
@@ -426,7 +441,7 @@ func (l *loop) interrupt(unique uint64) {
 	l.protocol.HandleRequest([][]byte{request[:]}, [][]byte{reply[:]})
 }
 
-// answer serves one request and writes the reply.
+// handle serves one request through go-fuse and sends the reply.
 func (l *loop) handle(request, reply []byte) (took time.Duration) {
 	h, _ := parseHeader(request)
 	began := time.Now()
@@ -450,7 +465,7 @@ func (l *loop) handle(request, reply []byte) (took time.Duration) {
 	return took
 }
 
-// written answers a WRITE of so many bytes. That took no time to speak of.
+// replyWrite replies to a WRITE that tryWrite served. Its latency is counted as zero.
 func (l *loop) replyWrite(h header, bytes int) {
 	var reply [outHeaderSize + 8]byte // with fuse_write_out
 	binary.NativeEndian.PutUint32(reply[0:], uint32(len(reply)))
@@ -462,22 +477,23 @@ func (l *loop) replyWrite(h header, bytes int) {
 }
 
 func (l *loop) send(h header, reply []byte) {
-	// ENOENT: the request is not there any more, for example because its caller was killed. The connection may
-	// also be gone meanwhile; the readers see that too. EINVAL: there was no INTERRUPT that could be sent again.
+	// Some errors are expected. ENOENT: the request is gone, for example because its caller was
+	// killed. ENODEV: the connection has ended, which the readers detect too. EINVAL: there was no
+	// INTERRUPT to resend.
 	errno := writeDevice(l.fd, reply)
 	if errno != 0 && errno != unix.ENOENT && errno != unix.ENODEV && (errno != unix.EINVAL || h.opcode != opInterrupt) {
-		l.log("a reply was refused by the kernel", "opcode", h.opcode, "bytes", len(reply), "error", errno)
+		l.log("the kernel rejected a reply", "opcode", h.opcode, "bytes", len(reply), "error", errno)
 	}
 }
 
-// readNext waits for a request and reads it.
+// readDevice blocks until it has read one request.
 func readDevice(fd int, slot []byte) (int, syscall.Errno) {
 	n, _, errno := syscall.Syscall(syscall.SYS_READ, uintptr(fd), uintptr(unsafe.Pointer(&slot[0])), uintptr(len(slot)))
 	return int(n), errno
 }
 
-// quickReply is up to where a reply is made by the reader, and written without telling the Go scheduler about the
-// system call: the copy is short, and giving the processor away and back costs more than it.
+// maxInlineReply is the largest reply that is produced inline and written with a raw system call.
+// Copying that much costs less than a round trip through the Go scheduler.
 const maxInlineReply = 16 << 10
 
 func writeDevice(fd int, slot []byte) (errno syscall.Errno) {

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// requestNames are what requests are called in the metrics, by opcode (linux/fuse.h). Of the others nobody waits for an
-// answer, or they come once.
+// requestNames maps opcodes (linux/fuse.h) to metric labels. It omits requests that have no reply
+// or occur only once.
 var requestNames = [...]string{
 	1: "lookup", 3: "getattr", 4: "setattr", 5: "readlink", 6: "symlink", 8: "mknod", 9: "mkdir", 10: "unlink", 11: "rmdir",
 	12: "rename", 13: "link", 14: "open", 15: "read", 16: "write", 17: "statfs", 18: "release", 20: "fsync", 21: "setxattr",
@@ -15,22 +15,23 @@ var requestNames = [...]string{
 	44: "readdirplus", 45: "rename2", 46: "lseek", 47: "copy_file_range", 51: "tmpfile", 52: "statx",
 }
 
-// Durations are the upper bounds of the buckets in which requests are counted.
+// LatencyBuckets are the inclusive upper bounds of the request latency histogram.
 var Durations = [...]time.Duration{
 	50 * time.Microsecond, 100 * time.Microsecond, 200 * time.Microsecond, 500 * time.Microsecond, time.Millisecond,
 	2 * time.Millisecond, 5 * time.Millisecond, 10 * time.Millisecond, 50 * time.Millisecond, 200 * time.Millisecond, time.Second,
 	5 * time.Second,
 }
 
-// RequestCount says how many requests of a kind were answered, and how long they took from when they were read.
+// RequestCount is the latency histogram of one type of request, measured from reading the request
+// to its reply. Total is the sum of the Count latencies.
 type RequestCount struct {
 	Name  string
 	Count uint64
 	Total time.Duration
-	Upto  [len(Durations)]uint64 // how many took as long as Durations, or less
+	Upto  [len(Durations)]uint64 // cumulative count for each of LatencyBuckets
 }
 
-// meter counts requests.
+// requestMetrics holds a latency histogram for each opcode.
 type requestMetrics [len(requestNames)]struct {
 	total atomic.Int64 // nanoseconds
 	took  [len(Durations) + 1]atomic.Uint64
@@ -48,7 +49,7 @@ func (m *requestMetrics) count(opcode uint32, took time.Duration) {
 	m[opcode].took[i].Add(1)
 }
 
-// Requests returns what was asked of the mount so far, by kind.
+// Requests returns a histogram for each type of request that has been served at least once.
 func (s *Server) Requests() (all []RequestCount) {
 	for opcode, name := range requestNames {
 		if name == "" {

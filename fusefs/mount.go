@@ -18,16 +18,17 @@ import (
 	"dfs/internal/mountpoint"
 )
 
-// maxIO is the largest READ and WRITE; the kernel's default limit of 256 pages is the same.
+// maxIO is the largest READ or WRITE in bytes. It equals the kernel's default limit of 256 pages.
 const maxIO = 1 << 20
 
-// subtype is what the kernel puts behind "fuse.".
+// subtype is the part of the filesystem type after "fuse.".
 var subtype = strings.TrimPrefix(mountpoint.Type, "fuse.")
 
-// readAheadKB makes buffered sequential reads come in pieces of maxIO; the kernel's own default is 128.
+// readAheadKB makes buffered sequential reads arrive in units of maxIO. The kernel's default is
+// 128.
 const readAheadKB = 1024
 
-// openMount mounts and returns the descriptor of the connection.
+// openMount mounts the filesystem and returns the descriptor of the FUSE connection.
 func openMount(cfg *Config) (int, error) {
 	if err := mountpoint.CheckFUSE(cfg.Device); err != nil {
 		return -1, err
@@ -41,12 +42,13 @@ func openMount(cfg *Config) (int, error) {
 	return directMount(cfg)
 }
 
-// Cover has everybody who uses the mount point fail until Mount comes, or mountpoint.DetachLeft: files that were written to the directory
-// there would be hidden then. It mounts what nobody serves. The configuration needs no Store.
+// Cover puts a disconnected mount on the mount point, so that every access fails until Mount or
+// mountpoint.DetachStale replaces it. That keeps applications from writing files that the real
+// mount would hide. cfg.Store may be nil.
 func Cover(cfg Config) error {
 	cfg = cfg.withDefaults()
 	if mountpoint.HasStale(cfg.MountPoint, cfg.Source) {
-		return nil // covered by who was killed
+		return nil // a killed process has left a disconnected mount
 	}
 	fd, err := openMount(&cfg)
 	if err != nil {
@@ -55,7 +57,7 @@ func Cover(cfg Config) error {
 	return unix.Close(fd)
 }
 
-// directMount makes the system calls, which root may.
+// directMount mounts with system calls, which requires root.
 func directMount(cfg *Config) (int, error) {
 	fd, err := unix.Open(cfg.Device, unix.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -73,7 +75,8 @@ func directMount(cfg *Config) (int, error) {
 	return fd, nil
 }
 
-// newTree makes the filesystem behind the connection fd, and returns a mount of it that has no place yet.
+// newTree creates the filesystem for the connection fd and returns a detached mount of it; see
+// fsmount(2).
 func newTree(cfg *Config, fd int) (int, error) {
 	fs, err := unix.Fsopen("fuse", unix.FSOPEN_CLOEXEC)
 	if err != nil {
@@ -108,7 +111,7 @@ func newTree(cfg *Config, fd int) (int, error) {
 		attributes &^= unix.MOUNT_ATTR_NOSUID
 	}
 	if cfg.NoAtime {
-		attributes |= unix.MOUNT_ATTR_NOATIME // tells who looks at the mounts; the kernel leaves these times to us
+		attributes |= unix.MOUNT_ATTR_NOATIME // informational; the kernel leaves atimes to the server
 	}
 	return unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, attributes)
 }
@@ -124,8 +127,8 @@ func mountError(cfg *Config, err error) error {
 	return wrapped
 }
 
-// fusermount has the set-user-id helper of libfuse mount for an ordinary user; it passes the descriptor back
-// over a socket.
+// fusermount mounts as an unprivileged user through libfuse's setuid helper, which passes the
+// descriptor back over a socket.
 func fusermount(cfg *Config) (int, error) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -142,7 +145,8 @@ func fusermount(cfg *Config) (int, error) {
 	if cfg.NoAtime {
 		options = append(options, "noatime")
 	}
-	if err := mountpoint.DetachStale(cfg.MountPoint, cfg.Source); err != nil { // it refuses to mount there
+	// fusermount3 rejects a stale mount point
+	if err := mountpoint.DetachStale(cfg.MountPoint, cfg.Source); err != nil {
 		return -1, err
 	}
 	cmd := exec.Command("fusermount3", "-o", strings.Join(options, ","), "--", cfg.MountPoint)
@@ -166,7 +170,7 @@ func fusermount(cfg *Config) (int, error) {
 	return fd, nil
 }
 
-// receiveFD takes one descriptor from a socket.
+// receiveFD receives one descriptor over a Unix socket.
 func receiveFD(socket int) (int, error) {
 	var data [4]byte
 	control := make([]byte, unix.CmsgSpace(4))
@@ -185,18 +189,18 @@ func receiveFD(socket int) (int, error) {
 	return fds[0], nil
 }
 
-// escapeOption protects what separates mount options.
+// escapeOption escapes commas and backslashes in the value of a mount option.
 func escapeOption(s string) string {
 	return strings.NewReplacer(`\`, `\\`, ",", `\,`).Replace(s)
 }
 
-// pollPatience is how long Mount waits for the kernel to learn that there is no POLL.
+// pollProbeTimeout bounds refusePoll.
 const pollProbeTimeout = 2 * time.Second
 
-// refusePoll makes the kernel ask for POLL once, which go-fuse refuses, so that it never asks again. Otherwise it
-// asks when a Go program opens a file, and if that is the process that serves the mount, as in tests, the runtime
-// waits for the answer without letting go of its processor, and may wait for itself. go-fuse answers for a file
-// with this name in the root.
+// refusePoll triggers one POLL request, which go-fuse rejects, so that the kernel never sends
+// another. Otherwise the first one comes when a Go program opens a file. If that is the serving
+// process, as in tests, the runtime blocks without releasing its processor and can deadlock.
+// go-fuse itself serves the probe file.
 func refusePoll(mountPoint string) {
 	done := make(chan struct{})
 	go func() {
@@ -210,15 +214,15 @@ func refusePoll(mountPoint string) {
 	}()
 	select {
 	case <-done:
-	case <-time.After(pollProbeTimeout): // the root cannot be looked at yet: there is no view
+	case <-time.After(pollProbeTimeout): // the root is not readable until there is a view
 	}
 }
 
-// raiseReadAhead tells the kernel to read ahead of sequential readers in pieces as large as a READ may be. Who
-// may not write to /sys keeps the default: it costs speed only.
+// raiseReadAhead sets the mount's read-ahead to readAheadKB. It needs write access to /sys; failure
+// only costs throughput.
 func raiseReadAhead(mountPoint string) error {
 	var st unix.Statx_t
-	// The attributes that the kernel has will do: the question must not come back to us.
+	// Use cached attributes, so that the call sends no request to this server.
 	if err := unix.Statx(unix.AT_FDCWD, mountPoint, unix.AT_STATX_DONT_SYNC, 0, &st); err != nil {
 		return err
 	}

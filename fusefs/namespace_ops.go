@@ -12,36 +12,38 @@ import (
 	"dfs/namespace"
 )
 
-// changeable returns the node of a directory or inode that is about to be changed: only the present can be (U4).
+// mutableNode returns the node that a request is about to modify. It fails with errs.ReadOnly
+// unless the node is live (U4).
 func (f *filesystem) mutableNode(id uint64) (*node, error) {
 	n, err := f.node(id)
 	if err == nil && !n.live() {
-		err = errs.New(errs.ReadOnly, "the past cannot be changed")
+		err = errs.New(errs.ReadOnly, "history is read-only")
 	}
 	return n, err
 }
 
-// freshName refuses names that belong to the past.
+// checkNewName rejects names that are reserved for time travel.
 func checkNewName(name string) error {
 	if isReserved(name) {
-		return errs.New(errs.Invalid, "the name %q is reserved for looking into the past", name)
+		return errs.New(errs.Invalid, "the name %q is reserved for time travel", name)
 	}
 	return nil
 }
 
-// nameError explains the failure of an operation on an existing name: one that leads into the past is there, or the
-// kernel would not have asked, but cannot be changed.
+// nameError adjusts the result of an operation on an existing name. The namespace does not know
+// time travel names, but the kernel has looked them up, so they are reported as read-only rather
+// than missing.
 func (f *filesystem) nameError(name string, err error) error {
 	if k := kindOf(err); k != errs.NotFound && k != errs.OK {
 		return err
 	}
 	if _, timeTravel, _ := parseTimeTravelName(name, f.cfg.Zone); name == historyName || name == snapshotsName || err != nil && timeTravel {
-		return errs.New(errs.ReadOnly, "%q is in the past", name)
+		return errs.New(errs.ReadOnly, "%q is historical and read-only", name)
 	}
 	return err
 }
 
-// make creates something that has a name, and fills the reply.
+// createEntry creates a named inode and fills the reply.
 func (f *filesystem) createEntry(cancel <-chan struct{}, h *fuse.InHeader, op namespace.Create, out *fuse.EntryOut) error {
 	if err := f.fillCreate(h, &op); err != nil {
 		return err
@@ -55,7 +57,7 @@ func (f *filesystem) createEntry(cancel <-chan struct{}, h *fuse.InHeader, op na
 	return f.createdEntry(res, dentry{h.NodeId, op.Name}, out)
 }
 
-// fillCreate completes an operation that creates something with what the header of the request says.
+// fillCreate sets the parent and owner of op from the request header, and validates the name.
 func (f *filesystem) fillCreate(h *fuse.InHeader, op *namespace.Create) error {
 	parent, err := f.mutableNode(h.NodeId)
 	if err != nil {
@@ -104,7 +106,7 @@ func (f *filesystem) link(cancel <-chan struct{}, in *fuse.LinkIn, name string, 
 		return err
 	}
 	if !n.live() {
-		return errs.New(errs.CrossDevice, "a file of the past cannot be linked into the present; copy it")
+		return errs.New(errs.CrossDevice, "cannot link to a historical file; copy it instead")
 	}
 	if err := checkNewName(name); err != nil {
 		return err
@@ -173,7 +175,7 @@ func (f *filesystem) rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, 
 		return errs.New(errs.Invalid, "rename with flags %#x", in.Flags)
 	}
 	if isReserved(oldName) {
-		return errs.New(errs.ReadOnly, "%q is in the past", oldName)
+		return errs.New(errs.ReadOnly, "%q is historical and read-only", oldName)
 	}
 	if err := checkNewName(newName); err != nil {
 		return err
@@ -187,7 +189,7 @@ func (f *filesystem) rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, 
 	return f.finishRename(res, err, dentry{in.NodeId, oldName}, dentry{in.Newdir, newName}, flags)
 }
 
-// renamed takes note of what the kernel knows by another name now, or explains why it does not.
+// finishRename updates the node table after a successful rename, or returns the error to report.
 func (f *filesystem) finishRename(res Result, err error, oldEntry, newEntry dentry, flags namespace.RenameFlags) error {
 	if err != nil {
 		return f.nameError(oldEntry.name, err)
@@ -206,7 +208,7 @@ func (f *filesystem) finishRename(res Result, err error, oldEntry, newEntry dent
 // SetXAttr is setxattr(2).
 func (f *filesystem) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, attr string, data []byte) fuse.Status {
 	if uint32(len(data)) < in.Size {
-		return fuse.EINVAL // the request is shorter than it says
+		return fuse.EINVAL // truncated request
 	}
 	if !knownXattr(attr) {
 		return f.toStatus("setxattr", errs.NotSupported)
@@ -220,7 +222,7 @@ func (f *filesystem) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, attr 
 	}))
 }
 
-// knownXattr says whether an attribute is of a namespace of xattr(7) that is stored here.
+// knownXattr reports whether an attribute is in a supported xattr(7) namespace.
 func knownXattr(name string) bool {
 	for _, prefix := range [...]string{"user.", "security.", "trusted."} {
 		if strings.HasPrefix(name, prefix) && len(name) > len(prefix) {
@@ -239,7 +241,7 @@ func (f *filesystem) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, attr 
 		return namespace.RemoveXattr{Ino: ino, Name: attr}.Encode()
 	})
 	if (attr == aclAccess || attr == aclDefault) && errs.KindOf(err) == errs.NoAttribute {
-		return fuse.OK // as on other filesystems: there is no list afterwards
+		return fuse.OK // as on other filesystems, removing a missing ACL succeeds
 	}
 	return f.toStatus("removexattr", err)
 }
@@ -255,8 +257,8 @@ func (f *filesystem) changeInode(cancel <-chan struct{}, h *fuse.InHeader, op fu
 	return staleIfMissing(n, err)
 }
 
-// aclAccess is the access control list. @history has that of its directory: without it the permission bits would
-// say more than they mean.
+// The attributes that hold POSIX ACLs. @history shows its directory's access ACL, because the mode
+// bits alone would grant too much.
 const (
 	aclAccess  = "system.posix_acl_access"
 	aclDefault = "system.posix_acl_default"
@@ -316,7 +318,7 @@ func (f *filesystem) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dest []
 	}
 	isTrusted := func(name string) bool { return strings.HasPrefix(name, "trusted.") }
 	if slices.ContainsFunc(names, isTrusted) && !hasCapSysAdmin(h.Pid) {
-		names = slices.DeleteFunc(names, isTrusted) // he could not read them: programs that copy attributes would fail
+		names = slices.DeleteFunc(names, isTrusted) // unreadable, so tools that copy attributes would fail
 	}
 	var list strings.Builder
 	for _, name := range names {
@@ -326,7 +328,7 @@ func (f *filesystem) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dest []
 	return copyXattr(dest, list.String())
 }
 
-// give copies a value out, or says how much room it needs.
+// copyXattr copies value to dest, or returns the required size and ERANGE.
 func copyXattr(dest []byte, value string) (uint32, fuse.Status) {
 	if len(value) > len(dest) {
 		return uint32(len(value)), fuse.Status(syscall.ERANGE)

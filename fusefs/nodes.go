@@ -10,18 +10,18 @@ import (
 	"dfs/internal/ids"
 )
 
-// nodeID is the number by which the kernel speaks of an inode. That of a live inode is its ids.Ino; a directory that was
-// moved (spot) has a number in the bits above that. So a live inode is found by a number that the kernel had from an
-// earlier life of the node, or from another node: file handles are such numbers (U12). All others have the top bit
-// set and are given out by nodeTable.
+// nodeID is the kernel's identifier for a node. For a live inode it is the ids.Ino, plus a counter
+// in the higher bits for a directory that has moved (see dentry). Live IDs are thus valid across
+// restarts and cluster nodes, as file handles require (U12). All other IDs have the top bit set and
+// are allocated by nodeTable.
 type nodeID uint64
 
 const (
 	historicalBit = 1 << 63
-	inoBits       = 48 // of an inode number that file handles can have
+	inoBits       = 48 // width of the inode number in a live ID
 )
 
-// liveIno returns the inode of the number of a live node, or 0.
+// liveIno returns the inode number in a live ID, or 0 for other IDs.
 func (id nodeID) liveIno() ids.Ino {
 	if id&historicalBit != 0 {
 		return 0
@@ -29,63 +29,67 @@ func (id nodeID) liveIno() ids.Ino {
 	return ids.Ino(id & (1<<inoBits - 1))
 }
 
-// nodeSort tells the kinds of node apart.
+// nodeKind distinguishes live, historical and virtual nodes.
 type nodeKind uint8
 
 const (
-	kindLive         nodeKind = iota // an inode now
-	kindHistorical                   // an inode as of a moment
+	kindLive         nodeKind = iota // an inode in the current state
+	kindHistorical                   // an inode at a timestamp
 	kindHistoryDir                   // DIR/@history
 	kindVersionDir                   // DIR/@history/NAME
 	kindSnapshotsDir                 // @snapshots in the root
 	kindAnchor                       // a symbolic link from a relative time to its anchorName
 )
 
-// nodeKey says what a node is. Two lookups that come to the same key are the same node.
+// nodeKey is a node's identity. Lookups that produce the same key return the same node.
 type nodeKey struct {
 	kind   nodeKind
-	ino    ids.Ino                       // of a virtual node: the directory that it is in
-	at     hlc.Timestamp                 // sortPast
-	tree   unique.Handle[historicalTree] // sortPast
-	parent ids.Ino                       // sortPast: the directory that held it at that time; 0 for the root
-	name   string                        // sortPast: its name there, "" for DIR/@t=T; sortTrail: NAME; sortAnchor: the target
+	ino    ids.Ino                       // for a virtual node, its live directory
+	at     hlc.Timestamp                 // kindHistorical only
+	tree   unique.Handle[historicalTree] // kindHistorical only
+	parent ids.Ino                       // kindHistorical: its directory at that time; 0 for the root
+	// name is the name in parent for kindHistorical ("" for DIR/@t=T), NAME for kindVersionDir, and
+	// the link target for kindAnchor.
+	name string
 }
 
-// node is something that the kernel knows by number.
+// node is a FUSE node: an inode that the kernel refers to by a nodeID.
 type node struct {
 	nodeKey
 	id nodeID
 
 	// Guarded by nodeTable.mu.
-	lookups uint64 // references that the kernel has taken and not given back
-	opens   int    // handles, directories included
-	dentry  dentry // live directories: where the kernel has it
+	lookups uint64 // the kernel's reference count
+	opens   int    // open handles, including those of directories
+	dentry  dentry // live directories: position in the kernel's dentry cache
 
-	kernel     kernelCacheState          // regular files
-	quota      atomic.Uint64             // regular files: the ids.Quota that they count for
-	lookupRate *lookupRate               // directories that are looked up; guarded by leases.mu
-	state      atomic.Pointer[fileState] // see file and use
+	kernel     kernelCacheState          // regular files only
+	quota      atomic.Uint64             // regular files: the ids.Quota to charge
+	lookupRate *lookupRate               // directories only; guarded by dentryLeases.mu
+	state      atomic.Pointer[fileState] // see file and mutableFile
 
-	visits uint32 // of the past: how often it was opened; guarded by moments.mu
+	visits uint32 // historical nodes: number of opens so far; guarded by pinTable.mu
 }
 
-// used is what is kept of a file that was opened since the kernel has known it. The kernel may know millions that were not.
+// fileState is the state of a file that has been opened. It is allocated lazily, because the kernel
+// may know millions of files that never are.
 type fileState struct {
 	writes     pendingWrites
 	lastOpen   lastOpenAttr
 	lockOwners lockOwners
 	eof        eofState
-	openRuns   atomic.Int32  // of writes through handles here that are not over
-	endedRuns  atomic.Int64  // how many of them are over
-	remote     remoteChanges // by others
-	// plain is one more than asked.names was when the file had no privilege to lose; 0: it was not looked at.
+	openRuns   atomic.Int32 // local write runs in progress
+	endedRuns  atomic.Int64 // incremented when a write run ends, on any node
+	remote     remoteChanges
+	// unprivilegedAt is 1 + the namespace epoch at which the file was found to have no setuid bit,
+	// setgid bit or capabilities; 0 if never.
 	unprivilegedAt atomic.Uint64
 }
 
-// neverUsed stands for all files that were not opened. Nothing is ever put there.
+// emptyFileState is shared by all files that have not been opened. It must not be modified.
 var emptyFileState fileState
 
-// file returns what there is to know of the use of a file, to be looked at.
+// file returns the file's state, for reading only.
 func (n *node) file() *fileState {
 	if u := n.state.Load(); u != nil {
 		return u
@@ -93,7 +97,7 @@ func (n *node) file() *fileState {
 	return &emptyFileState
 }
 
-// use is file for who is about to note something.
+// mutableFile returns the file's state for modification, allocating it if necessary.
 func (n *node) mutableFile() *fileState {
 	if n.state.Load() == nil {
 		n.state.CompareAndSwap(nil, new(fileState))
@@ -101,21 +105,21 @@ func (n *node) mutableFile() *fileState {
 	return n.state.Load()
 }
 
-// virtual says whether the node exists only as a name.
+// virtual reports whether the node has no inode of its own, like @history.
 func (n *node) virtual() bool { return n.kind > kindHistorical }
 
-// live says whether the node is an inode now, so that it can be changed.
+// live reports whether the node belongs to the current state and so can be modified.
 func (n *node) live() bool { return n.kind == kindLive }
 
-// spot is an entry by which the kernel has a directory.
+// dentry is the parent and name under which the kernel has cached a directory.
 //
-// When another node moves a directory that the kernel knows, the kernel still has it at its old place. Finding it at
-// the new one, the kernel would move it there, but it cannot while it looks names up for a rename itself: that
-// fails with ESTALE. So a directory that is found at another place gets another number, and to the kernel it is
-// another directory, with the same st_ino; the old one goes when nobody uses it any more. The follower
-// avoids that where it can.
+// After a remote rename, the kernel still has the directory under its old name. On finding the same
+// node ID under the new name it tries to move the directory, but that fails with ESTALE during the
+// lookups of a local rename. So a directory found under another name gets a new node ID. The kernel
+// treats it as a separate directory with the same st_ino, and forgets the old one when it is
+// unused. renameFollower avoids this where it can.
 type dentry struct {
-	parent uint64 // by the kernel's number
+	parent uint64 // node ID
 	name   string
 }
 
@@ -123,15 +127,15 @@ type dentry struct {
 type nodeTable struct {
 	mu    sync.Mutex
 	live  map[ids.Ino]*node
-	older map[ids.Ino][]*node // of live directories: the nodes before the one in live
-	other map[nodeID]*node    // all but those in live whose number is that of the inode
-	byKey map[nodeKey]*node   // those that are not live
+	older map[ids.Ino][]*node // earlier nodes of moved live directories
+	other map[nodeID]*node    // every node that cannot be found in live by its ID
+	byKey map[nodeKey]*node   // nodes that are not live
 	next  nodeID
-	// released remembers which orphans this node has told the others that it will not open again.
+	// released holds the orphans that this cluster node has promised not to open again.
 	released   map[ids.Ino]struct{}
-	creates    map[uint64]struct{} // requests under way that make a file and open it, by number
+	creates    map[uint64]struct{} // sequence numbers of the create-and-open requests in progress
 	lastCreate uint64
-	deferred   bool // an orphan was not released because of one of them
+	deferred   bool // a request in creates delayed the release of an orphan
 }
 
 func newNodeTable() *nodeTable {
@@ -144,7 +148,7 @@ func newNodeTable() *nodeTable {
 	return t
 }
 
-// find returns a node that the kernel knows, or nil.
+// find returns the node with an ID, or nil.
 func (t *nodeTable) find(id uint64) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -158,7 +162,8 @@ func (t *nodeTable) byID(id uint64) *node {
 	return t.other[nodeID(id)]
 }
 
-// known returns the node of a live inode if there is one. Of a directory the kernel may have only one from before it was moved.
+// findLive returns a node of a live inode, or nil. For a directory, it may be a node from before a
+// move.
 func (t *nodeTable) findLive(ino ids.Ino) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -168,7 +173,7 @@ func (t *nodeTable) findLive(ino ids.Ino) *node {
 	return t.older[ino][0]
 }
 
-// ref returns the node of a key with one more reference by the kernel.
+// ref returns the node for a key, creating it if necessary, and adds a kernel reference.
 func (t *nodeTable) ref(key nodeKey) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -187,7 +192,7 @@ func (t *nodeTable) has(key nodeKey) bool {
 	return t.get(key) != nil
 }
 
-// refLive is ref for a live inode that is found at a place.
+// refLive is ref for a live inode found at a dentry.
 func (t *nodeTable) refLive(ino ids.Ino, dir bool, at dentry) *node {
 	if dir {
 		return t.refDir(ino, at)
@@ -195,7 +200,7 @@ func (t *nodeTable) refLive(ino ids.Ino, dir bool, at dentry) *node {
 	return t.ref(nodeKey{ino: ino})
 }
 
-// refDir is ref for a live directory that is found at a place.
+// refDir is ref for a live directory. It creates a new node if the dentry has changed.
 func (t *nodeTable) refDir(ino ids.Ino, at dentry) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -213,7 +218,8 @@ func (t *nodeTable) refDir(ino ids.Ino, at dentry) *node {
 	return n
 }
 
-// hadBefore returns a node to which the kernel had a reference before the one that it was just given, or nil.
+// previouslyKnown returns the node with an ID if the kernel referenced it before the current
+// lookup, and otherwise nil.
 func (t *nodeTable) previouslyKnown(id uint64) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -223,7 +229,7 @@ func (t *nodeTable) previouslyKnown(id uint64) *node {
 	return nil
 }
 
-// retire makes room for another node of a live inode.
+// retire adds n to older, so that a new node can replace it in live.
 func (t *nodeTable) retire(n *node) {
 	if n != nil {
 		t.older[n.ino] = append(t.older[n.ino], n)
@@ -231,7 +237,7 @@ func (t *nodeTable) retire(n *node) {
 	}
 }
 
-// refID returns what has a number, if it is known or a live inode, with one more reference by the kernel.
+// refID is ref by node ID. It returns nil for an unknown ID that is not live.
 func (t *nodeTable) refID(id uint64) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -261,7 +267,7 @@ func (t *nodeTable) nodesOf(ino ids.Ino) []*node {
 	return all
 }
 
-// spotOf returns where the kernel has the newest node of a live directory, or the zero spot.
+// dentryOf returns the dentry of a live directory's newest node, or the zero dentry.
 func (t *nodeTable) dentryOf(ino ids.Ino) dentry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -271,7 +277,7 @@ func (t *nodeTable) dentryOf(ino ids.Ino) dentry {
 	return dentry{}
 }
 
-// moved is told that the kernel has moved a directory.
+// moved records that the kernel has moved a directory.
 func (t *nodeTable) moved(ino ids.Ino, from, to dentry) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -282,7 +288,7 @@ func (t *nodeTable) moved(ino ids.Ino, from, to dentry) {
 	}
 }
 
-// numbers returns what the kernel calls live inodes.
+// nodeIDs returns the IDs of all nodes of the given live inodes.
 func (t *nodeTable) nodeIDs(inos []ids.Ino) (all []uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -321,7 +327,8 @@ func (t *nodeTable) add(key nodeKey) *node {
 	return n
 }
 
-// forget gives back references of the kernel. It returns the inode, and whether the node is not known any more.
+// forget drops count kernel references. It returns the inode number and whether the node left the
+// table.
 func (t *nodeTable) forget(id, count uint64) (ino ids.Ino, gone bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -333,22 +340,22 @@ func (t *nodeTable) forget(id, count uint64) (ino ids.Ino, gone bool) {
 	return n.ino, t.dropIfUnused(n)
 }
 
-// open notes a handle.
+// open counts a new handle of n.
 func (t *nodeTable) open(n *node) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	n.opens++
 }
 
-// isOpen says whether there is a handle.
+// isOpen reports whether n has an open handle.
 func (t *nodeTable) isOpen(n *node) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return n.opens > 0
 }
 
-// isReleased says whether an inode was released. An orphan that was must not be opened any more: its contents
-// may be gone at any moment.
+// isReleased reports whether an orphan has been released. If so, it must not be opened, because its
+// contents may be deleted at any time.
 func (t *nodeTable) isReleased(ino ids.Ino) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -356,7 +363,7 @@ func (t *nodeTable) isReleased(ino ids.Ino) bool {
 	return released
 }
 
-// close takes a handle back.
+// close undoes open.
 func (t *nodeTable) close(n *node) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -384,9 +391,9 @@ func (t *nodeTable) dropIfUnused(n *node) bool {
 	return true
 }
 
-// making notes that a file is about to be made and opened here. Until made is called nobody knows its number, though it
-// may be an orphan already: it has no name, or somebody else removes it. Made says whether an orphan may be released now
-// that could not before.
+// trackCreate registers a request that creates and opens a file. Until done is called, the file's
+// inode number is unknown here, yet it may already be an orphan, through O_TMPFILE or a concurrent
+// unlink. done reports whether the release of an orphan was deferred and should be retried.
 func (t *nodeTable) trackCreate() (done func() bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -403,15 +410,17 @@ func (t *nodeTable) trackCreate() (done func() bool) {
 	}
 }
 
-// newestMake returns the number of the last request that makes a file: of an orphan that is there now, no later one is.
+// newestCreate returns the sequence number of the latest trackCreate. No later request can have
+// created an existing orphan.
 func (t *nodeTable) newestCreate() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.lastCreate
 }
 
-// release says whether an orphan may be released: it is not open here, and from now on cannot be opened. It was made by
-// a request up to the given number, if here. While the kernel still knows it, it is held as well unless force is set.
+// release marks an orphan as released, so that it can no longer be opened, and reports whether it
+// could. It fails if the orphan is open, if a create numbered up to createdBy is in progress or,
+// unless force is set, if the kernel still references it.
 func (t *nodeTable) release(ino ids.Ino, createdBy uint64, force bool) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -430,7 +439,7 @@ func (t *nodeTable) release(ino ids.Ino, createdBy uint64, force bool) bool {
 	return true
 }
 
-// prune keeps of the released orphans those that keep says.
+// prune forgets the released orphans for which keep returns false.
 func (t *nodeTable) prune(keep func(ino ids.Ino) bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -441,14 +450,14 @@ func (t *nodeTable) prune(keep func(ino ids.Ino) bool) {
 	}
 }
 
-// counts is for statistics.
+// counts returns the number of live inodes and of other nodes.
 func (t *nodeTable) counts() (live, past int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return len(t.live), len(t.byKey)
 }
 
-// pastIno derives a historical st_ino. It is the same on every node and after every restart, and
+// historicalIno derives a historical st_ino. It is the same on every node and across restarts, and
 // never that of a live inode. The mixing function is that of splitmix64.
 func historicalIno(ino ids.Ino, salt uint64) uint64 {
 	return mix(mix(uint64(ino))^salt) | historicalBit

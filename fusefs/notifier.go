@@ -8,18 +8,19 @@ import (
 	"dfs/namespace"
 )
 
-// notifier lets the kernel keep names and attributes for long (Config.Cache): it tells the kernel what other nodes have changed, right
-// after that is applied here (U16).
+// notifier invalidates the kernel's cached names and attributes just after a remote change is
+// applied. It is used only with Config.Cache (U16).
 //
-// To take a name back, the kernel waits for the lock of the directory around it. A local call may hold that lock and wait for
-// this node, so this node must not wait for the kernel: what it acknowledges may still be hidden by an old name, for a moment.
-// That is why the kernel keeps names only if somebody chose so.
+// Invalidating a name takes the parent directory's lock, which a local call that is waiting for
+// this node may hold. So the node cannot wait for the invalidation, and a stale name may briefly
+// hide an acknowledged change. That is why this mode is opt-in.
 type notifier struct {
-	nodes           *nodeTable
-	self            ids.NodeID
-	invalidateAttr  func(id nodeID) bool                         // the kernel forgets the attributes of an inode; false: it does not know it
-	onUnknown       func(ino ids.Ino)                            // an inode that it was given is not known: it may just be about to be
-	invalidateEntry func(parent uint64, name string, moved bool) // the kernel looks a name up again; moved: what it led to is not there any more
+	nodes          *nodeTable
+	self           ids.NodeID
+	invalidateAttr func(id nodeID) bool // returns false if the kernel lacks the inode
+	// called if invalidateAttr fails; the kernel may be just adding the inode
+	onUnknown       func(ino ids.Ino)
+	invalidateEntry func(parent uint64, name string, moved bool) // see Server.invalidateEntry
 	wake            chan struct{}
 
 	mu    sync.Mutex
@@ -27,7 +28,8 @@ type notifier struct {
 	names map[entryKey]bool
 }
 
-// maxNotices bounds how many names the kernel is still to be told of. It finds out about more when they have run out.
+// maxPendingNames bounds the queued name invalidations. Further names stay cached until they
+// expire.
 const maxPendingNames = 1 << 16
 
 func newNotifier(nodes *nodeTable, self ids.NodeID) *notifier {
@@ -37,10 +39,11 @@ func newNotifier(nodes *nodeTable, self ids.NodeID) *notifier {
 	}
 }
 
-// applied is called with each operation in order of delivery, by the engine: it must not block.
+// onApply queues the invalidations for an operation. The engine calls it in delivery order, so it
+// must not block.
 func (t *notifier) onApply(sub ids.Subgroup, origin ids.NodeID, op []byte) {
 	if origin == t.self {
-		return // the kernel that asked for it knows
+		return // the local kernel has updated its own cache
 	}
 	c := changedAttrs(sub, op)
 	names := make(map[entryKey]bool, len(c.removed)+len(c.created))
@@ -48,7 +51,7 @@ func (t *notifier) onApply(sub ids.Subgroup, origin ids.NodeID, op []byte) {
 		names[at] = false
 	}
 	for _, at := range c.removed {
-		names[at] = !namespace.IsRename(op) // what was renamed stays for the follower
+		names[at] = !namespace.IsRename(op) // keep renamed dentries for renameFollower
 	}
 	queued := false
 	for _, ino := range c.inos {
@@ -77,14 +80,15 @@ func (t *notifier) onApply(sub ids.Subgroup, origin ids.NodeID, op []byte) {
 	}
 }
 
-// follow waits for an operation whose caller was killed: the kernel takes it to have failed.
+// awaitAbandoned waits for an operation whose caller was killed, and treats it as remote, because
+// the kernel assumes that it failed.
 func (t *notifier) awaitAbandoned(ctx context.Context, call Call, sub ids.Subgroup, op []byte) {
 	if _, err := call.Wait(ctx); err == nil {
 		t.onApply(sub, 0, op)
 	}
 }
 
-// run tells the kernel, until the mount is gone.
+// run sends the queued invalidations until ctx ends.
 func (t *notifier) run(ctx context.Context) {
 	for {
 		select {

@@ -1,6 +1,6 @@
 package fusefs
 
-// The numbers of requests, from linux/fuse.h, as far as the loop tells them apart.
+// Opcodes, notification codes and flags from linux/fuse.h.
 const (
 	opLookup         = 1
 	opForget         = 2
@@ -38,7 +38,7 @@ const (
 	notifyStore      = 4 // FUSE_NOTIFY_STORE
 	notifyPrune      = 9 // FUSE_NOTIFY_PRUNE
 
-	interruptBit = 1 // FUSE_INT_REQ_BIT, in the number of an INTERRUPT beside that of the request that is meant
+	interruptBit = 1 // FUSE_INT_REQ_BIT: an INTERRUPT's ID is its target's with this bit set
 
 	expireOnly = 1 // FUSE_EXPIRE_ONLY, a flag of FUSE_NOTIFY_INVAL_ENTRY
 )

@@ -13,7 +13,7 @@ import (
 	"dfs/namespace"
 )
 
-// writing says whether a file opened with these flags can be written through.
+// isWritable reports whether open(2) flags permit writing.
 func isWritable(flags uint32) bool { return flags&syscall.O_ACCMODE != syscall.O_RDONLY }
 
 // Create is open(2) with O_CREAT of a name that the kernel did not find.
@@ -24,10 +24,10 @@ func (f *filesystem) Create(cancel <-chan struct{}, in *fuse.CreateIn, name stri
 		if err == nil {
 			return f.openCreated(in, out)
 		}
-		if errs.KindOf(err) == errs.Exists && in.Flags&syscall.O_EXCL == 0 { // another node was faster
+		if errs.KindOf(err) == errs.Exists && in.Flags&syscall.O_EXCL == 0 { // another node won the race
 			err = f.openExisting(cancel, in, name, out)
 			if errs.KindOf(err) == errs.NotFound {
-				continue // and has removed it again
+				continue // the file has been removed again
 			}
 		}
 		return f.toStatus("create", err)
@@ -38,9 +38,10 @@ func newFile(in *fuse.CreateIn, name string) namespace.Create {
 	return namespace.Create{Name: name, Mode: in.Mode&namespace.ModePerm | syscall.S_IFREG, Umask: in.Umask}
 }
 
-// openFound opens a file that was made since the kernel looked for it. Whether the caller may do that is for the kernel to check:
-// ESTALE makes it look the name up again. But it does so only once, and no program expects that error. So an owner who may read and
-// write the file is spared it.
+// openExisting opens a file that was created after the kernel's lookup. Permissions are the
+// kernel's to check, and ESTALE makes it repeat the lookup. But it retries only once, and
+// applications do not expect that error, so an owner with read and write permission gets the file
+// directly.
 func (f *filesystem) openExisting(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) error {
 	parent, err := f.node(in.NodeId)
 	if err != nil {
@@ -53,7 +54,7 @@ func (f *filesystem) openExisting(cancel <-chan struct{}, in *fuse.CreateIn, nam
 		return err
 	}
 	if inode.Type() != namespace.Regular || inode.UID != in.Uid || inode.Mode&0o600 != 0o600 {
-		return errs.New(errs.Stale, "%q was created meanwhile", name)
+		return errs.New(errs.Stale, "%q was created concurrently", name)
 	}
 	n := f.nodes.ref(nodeKey{ino: ino})
 	if err := f.fillEntry(ctx, n, &inode, &out.EntryOut); err != nil {
@@ -94,7 +95,8 @@ func (f *filesystem) tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fus
 	return f.createdEntry(res, dentry{}, out)
 }
 
-// making keeps the reaper from a file that is made and opened, until the function that it returns is called (U9).
+// trackCreate keeps the reaper from releasing a file that is being created and opened, until the
+// returned function is called (U9).
 func (f *filesystem) trackCreate() (made func()) {
 	end := f.nodes.trackCreate()
 	return func() {
@@ -104,7 +106,7 @@ func (f *filesystem) trackCreate() (made func()) {
 	}
 }
 
-// openMade gives out the handle of a file that was just made.
+// openCreated opens a handle for a newly created file.
 func (f *filesystem) openCreated(in *fuse.CreateIn, out *fuse.CreateOut) fuse.Status {
 	n := f.nodes.find(out.NodeId)
 	f.nodes.open(n)
@@ -116,12 +118,12 @@ func (f *filesystem) openCreated(in *fuse.CreateIn, out *fuse.CreateOut) fuse.St
 	return fuse.OK
 }
 
-// openFlags returns what the kernel is told about a live file's handle. A handle that cannot be written through
-// needs no flush when it is closed, unless the file is one that programs lock: closing any of its descriptors frees the
-// locks of the process.
+// openFlags returns the FOPEN flags for a file handle. A read-only handle needs no FLUSH unless the
+// file has been locked, since closing any descriptor releases the process's locks.
 //
-// What is appended goes past the page cache: through it the kernel sends a write in pieces that end where pages
-// do, and what another node appends could come between them. Kernels before 6.6 would refuse shared mappings of a handle that reads too.
+// Appends bypass the page cache, which would split them at page boundaries and let remote appends
+// interleave. O_RDWR handles are exempt on kernels before 6.6, which reject shared mappings of
+// direct handles.
 func (f *filesystem) openFlags(flags uint32, n *node) uint32 {
 	switch {
 	case flags&syscall.O_APPEND != 0 && isWritable(flags) && (f.directMmap || flags&syscall.O_ACCMODE == syscall.O_WRONLY):
@@ -132,7 +134,7 @@ func (f *filesystem) openFlags(flags uint32, n *node) uint32 {
 	return fuse.FOPEN_NOFLUSH
 }
 
-// agreed is told of the kernel's and our capabilities.
+// onInit records the capabilities negotiated in INIT.
 func (f *filesystem) onInit(g initHandshake) {
 	var in fuse.InitIn
 	copy(bytesOf(&in), g.request)
@@ -165,7 +167,7 @@ const openExec = 0x20
 
 func (f *filesystem) openHistorical(ctx *caller, n *node, in *fuse.OpenIn, out *fuse.OpenOut) error {
 	if isWritable(in.Flags) || in.Flags&syscall.O_TRUNC != 0 {
-		return errs.New(errs.ReadOnly, "the past cannot be changed")
+		return errs.New(errs.ReadOnly, "history is read-only")
 	}
 	want := namespace.MayRead
 	if in.Flags&openExec != 0 {
@@ -211,7 +213,7 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 	}
 	h.appendOnly = inode.Flags&namespace.AppendOnly != 0 && isWritable(in.Flags)
 	if h.appendOnly {
-		out.OpenFlags |= fuse.FOPEN_DIRECT_IO // so older kernels refuse shared mappings, through which it could be overwritten
+		out.OpenFlags |= fuse.FOPEN_DIRECT_IO // older kernels then reject shared mappings, which could overwrite it
 	}
 	h.direct = out.OpenFlags&fuse.FOPEN_DIRECT_IO != 0
 	n.file().writes.opened(h)
@@ -221,7 +223,8 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 	return nil
 }
 
-// openable refuses what is gone, orphans that this node has said it will not open again, and what the flags of the file forbid.
+// checkOpen returns the inode to open. It fails for a deleted inode, a released orphan, and access
+// that the inode flags or a remote execution forbid.
 func (f *filesystem) checkOpen(ctx context.Context, n *node, how uint32) (inode namespace.Inode, err error) {
 	r, err := f.latest(ctx, ids.Namespace)
 	if err != nil {
@@ -240,8 +243,8 @@ func (f *filesystem) checkOpen(ctx context.Context, n *node, how uint32) (inode 
 	return inode, err
 }
 
-// unchanged says whether the file is what it was when it was last opened here, so that the kernel may keep its
-// pages. Reads ask for the attributes first anyway; this is for those who map the file.
+// unchangedSinceOpen reports whether the file is unchanged since it was last opened here, so that
+// the kernel may keep its pages. This matters for mappings; reads revalidate the attributes anyway.
 func (f *filesystem) unchangedSinceOpen(ctx context.Context, n *node) bool {
 	r, err := f.contents(ctx, n)
 	if err != nil {
@@ -267,7 +270,7 @@ func (f *filesystem) Flush(cancel <-chan struct{}, in *fuse.FlushIn) fuse.Status
 	return f.toStatus("close", errors.Join(err, f.onFlush(ctx, h, in.LockOwner)))
 }
 
-// settleHandle waits for what was written and returns what went wrong with it (U7).
+// drainHandle waits for the file's pending writes and returns h.writeError (U7).
 func (f *filesystem) drainHandle(ctx context.Context, h *handle, synced bool) error {
 	if err := h.n.file().writes.drain(ctx); err != nil {
 		return err
@@ -275,14 +278,15 @@ func (f *filesystem) drainHandle(ctx context.Context, h *handle, synced bool) er
 	return h.writeError(synced)
 }
 
-// closeRun ends a run of writes that got at least so far: @history shows one version for each (U8).
+// closeRun ends h's write run if it has reached the state least. Each run is one version in
+// @history (U8).
 func (f *filesystem) closeRun(h *handle, least runState) {
 	if h.endRun(least) {
 		f.closes.add(h.n.ino)
 	}
 }
 
-// Fsync is fsync(2): when it returns every replica has everything on persistent storage.
+// Fsync is fsync(2): when it returns, all earlier operations are durable on every replica.
 func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	h := f.handles.get(in.Fh)
 	if h == nil {
@@ -306,7 +310,7 @@ func (f *filesystem) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Sta
 	return f.toStatus("fsync", f.sync(ctx))
 }
 
-// Release is the end of a handle; no caller waits for it.
+// Release frees a handle after its last close. The application does not wait for it.
 func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	h := f.handles.remove(in.Fh)
 	if h == nil {

@@ -16,40 +16,41 @@ import (
 	"dfs/namespace"
 )
 
-// forgetter makes this node's kernel forget the pages of files that other nodes change (U2).
+// pageInvalidator performs page cache invalidation for files that other nodes change (U2).
 //
-// The kernel asks for a file's attributes before it reads pages that it has, but what it is told is not enough: it ignores
-// attributes that it has asked for before it got others of the same file, or before a write of its own ended, even if
-// those others are older. So a note is kept of each file that was changed, and whoever asks next gets the answer after
-// the kernel was told to forget the pages. What the kernel reads after that is new, and attributes that it has asked for
-// before it ignores. Only the length it must be told as well: it may believe in a shorter one.
+// The kernel fetches a file's attributes before it reads cached pages, but returning new ones is
+// not enough: it ignores the reply if other attributes arrived, even older ones, or a local write
+// completed after it sent the request. So each changed file is marked stale, and the next attribute
+// request waits until the pages are invalidated. From then on the kernel reads fresh data and
+// ignores replies to earlier requests. It must also be sent the file size, because its cached size
+// may be too small.
 //
-// What is left are mappings that nobody asks about. For these the kernel is told a moment after the change, or when a program
-// gets a lock of the file.
+// Accesses through mappings send no requests. For them, the pages are invalidated after
+// invalidateDelay, or when an application locks the file.
 type pageInvalidator struct {
 	f                *filesystem
-	notifyInvalidate func(ino ids.Ino, from int64) error // the kernel, that it forgets the pages from an offset on
-	extendSize       func(ino ids.Ino, size int64) error // has the kernel take the file to be at least so long
+	notifyInvalidate func(ino ids.Ino, from int64) error // drops cached pages from an offset on
+	extendSize       func(ino ids.Ino, size int64) error // raises the kernel's cached file size
 	revalidator      *sizeRevalidator
-	isDetached       func(unique uint64) bool // says that a request may wait for the kernel
+	isDetached       func(unique uint64) bool // reports whether a request may wait for the kernel
 	wake             chan struct{}
 	count            atomic.Int32 // len(stale)
-	appends          atomic.Int32 // calls of append
+	appends          atomic.Int32 // calls of append in progress
 
 	mu    sync.Mutex
-	seq   uint64 // of the last note
+	seq   uint64 // sequence number of the latest mark
 	stale map[ids.Ino]staleMark
 }
 
-// note is that a file was changed by another node.
+// staleMark records that a file's cached pages are out of date.
 type staleMark struct {
 	seq   uint64
 	due   time.Time
-	since hlc.Timestamp // of the first change that the kernel's pages lack; 0 if unknown
+	since hlc.Timestamp // time of the first change missing from the cache; 0 if unknown
 }
 
-// forgetDelay is how long a mapping may show what it was. Meanwhile whoever reads the file has most likely asked for its
-// attributes, and of many changes the kernel is told once.
+// invalidateDelay is how long a mapping may show stale data. The delay merges bursts of changes,
+// and a reader of the file usually triggers the invalidation sooner.
 const invalidateDelay = 10 * time.Millisecond
 
 func newPageInvalidator(f *filesystem, tell func(ino ids.Ino, from int64) error) *pageInvalidator {
@@ -90,10 +91,11 @@ func (p *pageInvalidator) applied(sub ids.Subgroup, origin ids.NodeID, at hlc.Ti
 	}
 }
 
-// note has the kernel forget a file's pages soon. The change shows already, and who must see it has not been answered.
+// markStale schedules the invalidation of a file's pages. Call it after the change is applied and
+// before replying to any request that must observe it.
 func (p *pageInvalidator) markStale(ino ids.Ino) { p.markStaleAt(ino, 0) }
 
-// noteAt is note for a change whose time is known.
+// markStaleAt is markStale for a change with a known timestamp.
 func (p *pageInvalidator) markStaleAt(ino ids.Ino, at hlc.Timestamp) {
 	if p.f.nodes.findLive(ino) == nil {
 		return
@@ -113,7 +115,7 @@ func (p *pageInvalidator) markStaleAt(ino ids.Ino, at hlc.Timestamp) {
 	}
 }
 
-// run tells the kernel of what nobody asks about, until the mount is gone.
+// run invalidates files whose delay has elapsed, until ctx ends.
 func (p *pageInvalidator) run(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -127,7 +129,7 @@ func (p *pageInvalidator) run(ctx context.Context) {
 		due, next := p.due(time.Now())
 		for _, ino := range due {
 			if n := p.f.nodes.findLive(ino); n != nil {
-				p.invalidateIfStale(p.f.ctx, n) // whole, also if run is to end for a pause
+				p.invalidateIfStale(p.f.ctx, n) // the mount's context: finish even if a pause stops run
 				p.revalidateSize(p.f.ctx, n)
 			} else {
 				p.clearMark(ino, math.MaxUint64)
@@ -139,7 +141,8 @@ func (p *pageInvalidator) run(ctx context.Context) {
 	}
 }
 
-// due returns the files that the kernel is to be told of now, and when to look again, if there are others.
+// due returns the files to invalidate now, and the time until the next one is due, or 0 if there is
+// none.
 func (p *pageInvalidator) due(now time.Time) (due []ids.Ino, next time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -154,7 +157,7 @@ func (p *pageInvalidator) due(now time.Time) (due []ids.Ino, next time.Duration)
 	return due, next
 }
 
-// remind makes the kernel forget a file's pages, unless somebody else has since the last change. It waits for the kernel.
+// invalidateIfStale invalidates a file's pages if it is marked stale. It waits for the kernel.
 func (p *pageInvalidator) invalidateIfStale(ctx context.Context, n *node) {
 	if n.kernel.invalidateMu.lock(ctx) != nil {
 		return
@@ -166,10 +169,11 @@ func (p *pageInvalidator) invalidateIfStale(ctx context.Context, n *node) {
 	}
 }
 
-// renew returns when mappings of a file show all that was acknowledged before it was called, and the kernel knows where the file ends.
+// revalidate returns once a file's mappings and cached size reflect every change acknowledged
+// before the call.
 func (p *pageInvalidator) revalidate(ctx context.Context, n *node) {
 	if _, err := p.f.contents(ctx, n); err != nil {
-		return // who reads is told so
+		return // the next read reports the error
 	}
 	if _, marked := p.findMark(n.ino); marked {
 		p.invalidateIfStale(ctx, n)
@@ -177,7 +181,8 @@ func (p *pageInvalidator) revalidate(ctx context.Context, n *node) {
 	p.revalidateSize(ctx, n)
 }
 
-// renewOpen returns when the mappings of all files show the changes applied here so far.
+// revalidateOpenFiles returns once the mappings of all files reflect the changes applied here so
+// far.
 func (p *pageInvalidator) revalidateOpenFiles(ctx context.Context) {
 	if p.count.Load() == 0 {
 		return
@@ -193,26 +198,27 @@ func (p *pageInvalidator) revalidateOpenFiles(ctx context.Context) {
 	}
 }
 
-// insist makes the kernel forget a file's pages now, and know of at least the length that the file has: it may ignore the
-// answer that says so. That the file is shorter it sees by what it reads. The caller has n.asked.telling.
+// invalidateNow invalidates a file's pages and raises the kernel's cached size to the actual size,
+// since the kernel may ignore the size in a reply. It detects a smaller size by a short read. The
+// caller holds n.kernel.invalidateMu.
 func (p *pageInvalidator) invalidateNow(ctx context.Context, n *node) {
 	p.dropPages(n, 0)
 	a, err := p.f.fileAttr(ctx, n)
 	if err != nil || a.Size <= n.kernel.minSize.Load() {
-		return // an error is the next reader's, too
+		return // the next read reports any error
 	}
-	if p.extendSize(n.ino, a.Size) == nil { // else the end of the file is seen by the next read
+	if p.extendSize(n.ino, a.Size) == nil { // on failure, the next read finds the end of file
 		n.kernel.minSize.Store(a.Size)
 	}
 }
 
 func (p *pageInvalidator) dropPages(n *node, from int64) {
 	if err := p.notifyInvalidate(n.ino, from); err != nil && p.f.ctx.Err() == nil {
-		p.f.throttled.warn("the kernel could not be told to forget pages", "inode", n.ino, "error", err)
+		p.f.throttled.warn("page cache invalidation failed", "inode", n.ino, "error", err)
 	}
 }
 
-// noted returns the note of a file.
+// findMark returns a file's stale mark, if it has one.
 func (p *pageInvalidator) findMark(ino ids.Ino) (staleMark, bool) {
 	if p.count.Load() == 0 {
 		return staleMark{}, false
@@ -223,13 +229,14 @@ func (p *pageInvalidator) findMark(ino ids.Ino) (staleMark, bool) {
 	return s, ok
 }
 
-// behind reports whether the kernel may not know yet of what others did to a file.
+// isStale reports whether a file's cached pages or size may lack a remote change.
 func (p *pageInvalidator) isStale(n *node) bool {
 	_, marked := p.findMark(n.ino)
 	return marked || n.file().remote.sizeMayBeStale()
 }
 
-// drop takes a note away. If there was a change after it, that is due anew: nobody was woken for it.
+// clearMark removes a file's mark unless it is newer than seq. A newer mark is rescheduled, because
+// updating a mark does not wake run.
 func (p *pageInvalidator) clearMark(ino ids.Ino, seq uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -8,18 +8,18 @@ import (
 	"dfs/internal/errs"
 )
 
-// pendingWrite is an operation on a file's contents that was answered but maybe not delivered yet.
+// pendingWrite is a write that has returned to the application but may not be delivered yet.
 type pendingWrite struct {
 	call Call
 	seq  uint64
 	h    *handle
-	done func(Result) // or nil; called when it was delivered
+	done func(Result) // called after successful delivery; may be nil
 }
 
-// writes are the pending writes of one inode, oldest first (U7). Everything else that asks for the inode's
-// contents or attributes settles them first, so this node sees its own writes at once.
+// pendingWrites is the queue of one inode's pending writes, oldest first (U7). Requests for the
+// inode's contents or attributes drain it first, so a node always reads its own writes.
 type pendingWrites struct {
-	count atomic.Int32 // len(queue), so that the common case takes no lock
+	count atomic.Int32 // len(queue), for a lock-free fast path
 
 	mu    sync.Mutex
 	queue []pendingWrite
@@ -27,14 +27,14 @@ type pendingWrites struct {
 	writeErrors
 }
 
-// losses are the writes of a file that went wrong.
+// writeErrors records a file's failed asynchronous writes.
 type writeErrors struct {
-	failures  uint64    // how many
-	lastError errs.Kind // the last of those
-	reported  uint64    // how many of those fsync has told of
+	failures  uint64    // number of failed writes
+	lastError errs.Kind // error of the latest failure
+	reported  uint64    // number of failures that fsync has reported
 }
 
-// quiet says that nothing is pending.
+// idle collects the results of delivered writes and reports whether none is pending.
 func (w *pendingWrites) idle() bool {
 	if w.count.Load() == 0 {
 		return true
@@ -45,7 +45,7 @@ func (w *pendingWrites) idle() bool {
 	return len(w.queue) == 0
 }
 
-// add notes a write that was submitted.
+// add queues a submitted write.
 func (w *pendingWrites) add(p pendingWrite) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -55,7 +55,7 @@ func (w *pendingWrites) add(p pendingWrite) {
 	w.count.Store(int32(len(w.queue)))
 }
 
-// newest returns the last write that is not delivered, or nil.
+// newest returns the newest write if it is still undelivered, and otherwise nil.
 func (w *pendingWrites) newest() Call {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -65,15 +65,15 @@ func (w *pendingWrites) newest() Call {
 	return w.queue[len(w.queue)-1].call
 }
 
-// last returns the number of the newest write.
+// lastSeq returns the sequence number of the newest write.
 func (w *pendingWrites) lastSeq() uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.seq
 }
 
-// then is settle for who does not wait: it has fn called when the writes up to a number are delivered. Those that were made at the same
-// time may be noted in another order than they are delivered in.
+// afterDelivery is the non-blocking form of drain: it calls fn once the writes numbered up to upTo
+// are delivered. It checks them all, because concurrent writes may be queued out of delivery order.
 func (w *pendingWrites) afterDelivery(upTo uint64, fn func()) {
 	w.mu.Lock()
 	for i := len(w.queue) - 1; i >= 0; i-- {
@@ -87,7 +87,7 @@ func (w *pendingWrites) afterDelivery(upTo uint64, fn func()) {
 	fn()
 }
 
-// room waits until less than limit writes are pending.
+// awaitCapacity waits until fewer than limit writes are pending.
 func (w *pendingWrites) awaitCapacity(ctx context.Context, limit int) error {
 	for {
 		w.mu.Lock()
@@ -106,8 +106,8 @@ func (w *pendingWrites) awaitCapacity(ctx context.Context, limit int) error {
 	}
 }
 
-// settle waits until the writes that are pending now are delivered. What went wrong with them is for the handles
-// they were made through; the error is only that ctx ended.
+// drain waits until the writes pending now are delivered. It fails only if ctx ends; write errors
+// are recorded in their handles.
 func (w *pendingWrites) drain(ctx context.Context) error {
 	if w.count.Load() == 0 {
 		return nil
@@ -122,7 +122,7 @@ func (w *pendingWrites) drain(ctx context.Context) error {
 			w.mu.Unlock()
 			return nil
 		}
-		last := 0 // one file's writes are delivered in order: waiting for the last is waking up once
+		last := 0 // writes are delivered in order, so waiting for the last needs one wakeup
 		for i := range w.queue {
 			if w.queue[i].seq <= upTo {
 				last = i
@@ -139,7 +139,7 @@ func (w *pendingWrites) drain(ctx context.Context) error {
 	}
 }
 
-// waitDelivered waits for a call whatever its result; the error is only that ctx ended.
+// waitDelivered waits for a call and ignores its result. It fails only if ctx ends.
 func waitDelivered(ctx context.Context, c Call) error {
 	if _, err := await(ctx, c); err != nil && !c.Ready() {
 		return errs.Wrap(errs.Interrupted, err, "waiting for earlier writes")
@@ -147,7 +147,7 @@ func waitDelivered(ctx context.Context, c Call) error {
 	return nil
 }
 
-// reapLocked takes what was delivered off the front.
+// reapLocked removes delivered writes from the front of the queue and records their errors.
 func (w *pendingWrites) reapLocked() {
 	n := 0
 	for n < len(w.queue) && w.queue[n].call.Ready() {
@@ -166,7 +166,7 @@ func (w *pendingWrites) reapLocked() {
 	w.count.Store(int32(left))
 }
 
-// finish takes a delivered write's result.
+// finish returns a delivered write's result, and runs its callback on success.
 func (p *pendingWrite) finish() errs.Kind {
 	res, err := p.call.Wait(context.Background())
 	switch {
@@ -178,21 +178,23 @@ func (p *pendingWrite) finish() errs.Kind {
 	return res.Kind
 }
 
-// opened is told of a new handle: an fsync through it tells what none has told yet.
+// opened initializes a new handle, so that its first fsync returns only errors that no fsync has
+// reported.
 func (w *pendingWrites) opened(h *handle) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	h.errorsSeen = w.reported
 }
 
-// everFailed reports whether a write to the file has failed after it was answered.
+// everFailed reports whether any write to the file has failed after it returned.
 func (w *pendingWrites) everFailed() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.failures > 0
 }
 
-// lost returns what went wrong with writes to the file, through any handle, since an fsync through this one was last told.
+// takeSyncError returns the file's latest write error, from any handle, unless an fsync through h
+// has already seen it.
 func (w *pendingWrites) takeSyncError(h *handle) errs.Kind {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -15,19 +15,19 @@ import (
 	"dfs/namespace"
 )
 
-// moments tracks the past moments that programs on this node use. It has two jobs.
+// pinTable tracks the historical timestamps that applications on this node use. It has two jobs.
 //
-// It keeps names stable. A program that walks a tree below @t=-10m resolves that name again and
-// again, and must see one moment. So for a process a name keeps its first meaning until no new file
-// was opened or closed there for a tenth of the moment's age.
+// It keeps names stable. An application that walks a tree below @t=-10m resolves that name
+// repeatedly and must see one timestamp. So a process's first resolution is cached until no new
+// file has been opened or closed there for a tenth of the timestamp's age.
 //
-// It pins what programs still need of a moment that retention has discarded:
+// It pins what applications still need of a timestamp that retention has discarded:
 //
 //   - open (or mapped) files and the entries of open directories, always;
 //   - the trees below open directories, unless the disk is nearly full;
-//   - the whole moment while a reader makes progress in it, unless the disk is nearly full.
+//   - the whole state while a reader makes progress in it, unless the disk is nearly full.
 //
-// A pin only shrinks, because a sweep may have deleted whatever it once left out.
+// A pin only shrinks, because garbage collection may have deleted whatever it once left out.
 type pinTable struct {
 	retained func() retention.Kept
 	now      func() hlc.Timestamp
@@ -38,11 +38,11 @@ type pinTable struct {
 	uses     map[hlc.Timestamp]*timestampUse
 }
 
-// momentUse is the state of one moment that is in use.
+// timestampUse is the state of one timestamp that is in use.
 type timestampUse struct {
-	pin      retention.Pin // what is still intact
+	pin      retention.Pin // the inodes that are still intact
 	open     map[ids.Ino]openInode
-	idleAt   hlc.Timestamp // when the moment counts as idle, unless a reader makes progress
+	idleAt   hlc.Timestamp // when the timestamp becomes idle, unless a reader makes progress
 	narrowed bool          // pin is no larger than the open inodes and their trees require
 }
 
@@ -57,10 +57,11 @@ type resolutionKey struct {
 	name    string
 }
 
-// meaning is the moment that a name led to when it stood for the time asked.
+// resolvedTime caches that the requested time resolved to the timestamp at. It is valid from since
+// to until.
 type resolvedTime struct{ requested, at, since, until hlc.Timestamp }
 
-// lasting returns the meaning with its end moved on, for who goes on there now.
+// extended returns the resolution with its validity renewed from now.
 func (res resolvedTime) extended(now hlc.Timestamp) resolvedTime {
 	res.until = max(res.until, now+max((res.since-res.requested)/10, hlc.Timestamp(minResolutionTTL)))
 	return res
@@ -70,11 +71,11 @@ const (
 	minResolutionTTL = 2 * time.Second
 	maxResolutions   = 4096
 
-	// A moment is idle after a tenth of its age without progress, within these bounds.
+	// A timestamp is idle after a tenth of its age without progress, within these bounds.
 	minPinIdle = 5 * time.Second
 	maxPinIdle = time.Minute
 
-	// maxPinnedTree bounds the inodes listed for the open directories of one moment. With larger
+	// maxPinnedTree bounds the inodes listed for the open directories of one timestamp. With larger
 	// trees the pin stays as it is until the disk is nearly full.
 	maxPinnedTree = 1 << 16
 )
@@ -88,8 +89,8 @@ func newPinTable(
 	}
 }
 
-// resolve returns the last kept moment at or before the time asked, or what the name meant when the process first asked. A name that
-// creeps stands for another time at each moment.
+// resolve returns the process's cached resolution of a name, or else the last retained timestamp at
+// or before requested. For a relative name, requested differs on every call.
 func (m *pinTable) resolve(key resolutionKey, now, requested hlc.Timestamp, relative bool) (at hlc.Timestamp, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -100,7 +101,7 @@ func (m *pinTable) resolve(key resolutionKey, now, requested hlc.Timestamp, rela
 		return at, ok
 	}
 	if len(m.resolved) >= maxResolutions {
-		clear(m.resolved) // somebody asks for thousands of names; nobody is owed one of them
+		clear(m.resolved) // best effort: evict everything
 	}
 	m.resolved[key] = resolvedTime{requested: requested, at: at, since: now}.extended(now)
 	if len(m.uses) < maxResolutions {
@@ -109,7 +110,7 @@ func (m *pinTable) resolve(key resolutionKey, now, requested hlc.Timestamp, rela
 	return at, true
 }
 
-// useLocked returns the state of a moment, which must be kept or already in use.
+// useLocked returns the state of a timestamp, which must be retained or already in use.
 func (m *pinTable) useLocked(at hlc.Timestamp) *timestampUse {
 	u := m.uses[at]
 	if u == nil {
@@ -123,8 +124,8 @@ func (u *timestampUse) progress(now hlc.Timestamp) {
 	u.idleAt = now + min(max((now-u.pin.At)/10, hlc.Timestamp(minPinIdle)), hlc.Timestamp(maxPinIdle))
 }
 
-// has reports whether an inode is intact as of a moment. If not, whatever the caller has read of it
-// must be discarded.
+// has reports whether an inode is retained or pinned at a timestamp. If not, the caller must
+// discard what it has read.
 func (m *pinTable) has(at hlc.Timestamp, ino ids.Ino) bool {
 	if m.retained().Has(at) {
 		return true
@@ -160,7 +161,7 @@ func (m *pinTable) countLocked(n *node, dir bool) {
 	n.visits++
 }
 
-// goOnLocked counts the first open and the first close of a node as progress.
+// recordProgressLocked counts the first open and the first close of a node as progress.
 func (m *pinTable) recordProgressLocked(n *node) {
 	if n.visits != 1 {
 		return
@@ -186,7 +187,7 @@ func (m *pinTable) reading(n *node) {
 	}
 }
 
-// closed takes a handle back.
+// closed undoes opened.
 func (m *pinTable) closed(n *node) {
 	if n.kind != kindHistorical {
 		return
@@ -204,8 +205,8 @@ func (m *pinTable) closed(n *node) {
 	u.narrowed = false
 }
 
-// pins shrinks the pins to what is still needed and returns them. Everything else in discarded
-// moments may be deleted from now on. urgent means that the disk is nearly full.
+// collect shrinks the pins to what is still needed and returns them. Everything else at discarded
+// timestamps may be deleted from now on. urgent means that the disk is nearly full.
 func (m *pinTable) collect(now hlc.Timestamp, urgent bool) retention.Pins {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -234,7 +235,7 @@ func (m *pinTable) collect(now hlc.Timestamp, urgent bool) retention.Pins {
 }
 
 // narrow shrinks the pin to the open inodes, the trees below open directories, and the directories
-// above them, which path walks pass through. r is the namespace as of the moment.
+// above them, which path walks pass through. r is the namespace at the timestamp.
 func (u *timestampUse) narrow(r index.Reader) {
 	u.narrowed = true
 	need := map[ids.Ino]bool{}
@@ -274,7 +275,7 @@ func (u *timestampUse) narrow(r index.Reader) {
 	u.pin = retention.Pin{At: u.pin.At, Inos: slices.Sorted(maps.Keys(need))}
 }
 
-// carry records the table for the next program. Open inodes follow from the carried handles.
+// save records the table for a live upgrade. Open inodes follow from the saved handles.
 func (m *pinTable) save(c *upgradeState) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -286,7 +287,7 @@ func (m *pinTable) save(c *upgradeState) {
 	}
 }
 
-// adopt restores what carry recorded.
+// restore is the inverse of save.
 func (m *pinTable) restore(c *upgradeState) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -300,7 +301,7 @@ func (m *pinTable) restore(c *upgradeState) {
 	}
 }
 
-// adoptHandle counts a handle of a historical node that the previous program opened.
+// restoreHandle counts a handle of a historical node that was opened before a live upgrade.
 func (m *pinTable) restoreHandle(n *node, dir bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -308,5 +309,5 @@ func (m *pinTable) restoreHandle(n *node, dir bool) {
 }
 
 func errNotRetained(at hlc.Timestamp) error {
-	return errs.New(errs.Stale, "the moment %v is not kept any more", at)
+	return errs.New(errs.Stale, "timestamp %v is no longer retained", at)
 }

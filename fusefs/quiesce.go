@@ -15,35 +15,37 @@ import (
 	"dfs/internal/errs"
 )
 
-// A loop rests when nothing of it is under way: no request is being served, and nobody reads any. To the programs at the mount that is a
-// pause. Requests that came too late, or that only wait, are kept as they are, for whoever serves the mount afterwards (Server.Pause).
+// A loop is quiescent when it is neither reading nor serving requests; applications see a pause.
+// Requests that arrive while it quiesces, or that are only waiting, are postponed: saved verbatim
+// and replayed by the loop that serves the mount next.
 
-// rest is what the loop knows of that.
+// quiesceState is the loop's state for quiescing.
 type quiesceState struct {
-	postponing atomic.Bool // requests are kept for later, but for those that others may wait for; reset with loop.mu held
-	stopped    atomic.Bool // nobody is to read requests; changed with loop.mu held
-	postponed  [][]byte    // the requests; guarded by loop.mu
+	postponing atomic.Bool // postpone all requests that others cannot depend on; cleared under loop.mu
+	stopped    atomic.Bool // readers must exit; changed under loop.mu
+	postponed  [][]byte    // raw requests; guarded by loop.mu
 }
 
-// greeting is how the kernel and we have agreed on the protocol: INIT, and the answer to it.
+// initHandshake is the raw INIT request and its reply.
 type initHandshake struct{ request, reply []byte }
 
-// later is the status of a request that is to be served later. The kernel never sees it, and takes no such number.
+// statusPostponed is returned by a handler to postpone its request. It is not a valid errno and
+// never reaches the kernel.
 const statusPostponed = fuse.Status(512)
 
-// saysLater recognises the reply with that status.
+// isPostponedReply reports whether a reply carries statusPostponed.
 func isPostponedReply(reply []byte) bool {
 	return len(reply) >= outHeaderSize && fuse.Status(-int32(binary.NativeEndian.Uint32(reply[4:]))) == statusPostponed
 }
 
 const (
-	quiesceAttempt      = 50 * time.Millisecond // for so long nothing is read, and then for so long pages are served again
+	quiesceAttempt      = 50 * time.Millisecond // length of each phase of quiesce
 	quiescePollInterval = time.Millisecond
 )
 
-// repose returns when the loop rests. What is under way may wait for the kernel to forget a page, and the kernel for the page to be read
-// or written, so requests for pages are still served now and then until it is over. An error means that ctx ended before; then the
-// loop is to go on (resume).
+// quiesce waits until the loop is quiescent. A request in flight may be invalidating a page, which
+// in turn waits for a READ or WRITE, so quiesce alternates between not reading and serving page
+// I/O. If it fails, as when ctx ends, the caller must call resume.
 func (l *loop) quiesce(ctx context.Context) error {
 	l.quiescing.postponing.Store(true)
 	poll := time.NewTicker(quiescePollInterval)
@@ -60,7 +62,7 @@ func (l *loop) quiesce(ctx context.Context) error {
 			select {
 			case <-poll.C:
 			case <-ctx.Done():
-				return errs.Wrap(errs.Unavailable, ctx.Err(), "waiting for %d requests that are under way", l.inFlight())
+				return errs.Wrap(errs.Unavailable, ctx.Err(), "waiting for %d requests in flight", l.inFlight())
 			}
 		}
 		if err := l.startReading(); err != nil {
@@ -75,7 +77,7 @@ func (l *loop) quiesce(ctx context.Context) error {
 	}
 }
 
-// stop has the readers end, each when it has served the request that it has.
+// stopReading makes each reader exit after its current request.
 func (l *loop) stopReading() error {
 	l.mu.Lock()
 	l.quiescing.stopped.Store(true)
@@ -84,7 +86,7 @@ func (l *loop) stopReading() error {
 	return os.NewSyscallError("fcntl", unix.SetNonblock(l.fd, true))
 }
 
-// read has requests read again.
+// startReading undoes stopReading.
 func (l *loop) startReading() error {
 	err := os.NewSyscallError("fcntl", unix.SetNonblock(l.fd, false))
 	l.mu.Lock()
@@ -94,18 +96,19 @@ func (l *loop) startReading() error {
 	return err
 }
 
-// wakeReaders has those who wait for a request look again: after a signal a system call that was interrupted begins anew, and one
-// that must not wait ends. The signal is the one with which the Go runtime interrupts its threads all the time.
+// wakeReaders interrupts the readers blocked in read(2). The restarted call fails with EAGAIN,
+// because the descriptor is now non-blocking. SIGURG is harmless: the Go runtime uses it for
+// preemption.
 func wakeReaders() {
 	threads, _ := os.ReadDir("/proc/self/task")
 	for _, t := range threads {
 		if id, err := strconv.Atoi(t.Name()); err == nil {
-			_ = unix.Tgkill(os.Getpid(), id, unix.SIGURG) // it may have ended
+			_ = unix.Tgkill(os.Getpid(), id, unix.SIGURG) // the thread may have exited
 		}
 	}
 }
 
-// rests reports whether nobody reads, and nothing is under way.
+// isQuiescent reports whether there are no readers and no requests in flight.
 func (l *loop) isQuiescent() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -124,23 +127,23 @@ func (l *loop) vacate(slot *readerSlot) {
 	l.vacateLocked(slot)
 }
 
-// postpone keeps a request for later, and says whether it did.
+// postpone saves a request for replay unless it must be served now, and reports whether it did.
 func (l *loop) postpone(h header, request []byte) bool {
 	switch h.opcode {
-	case opInit, opDestroy, opRead, opForget, opBatchForget: // nobody would send a FORGET again
+	case opInit, opDestroy, opRead, opForget, opBatchForget: // the kernel never resends FORGET
 		return false
 	case opWrite:
 		const flagsAt = inHeaderSize + 20
 		if len(request) >= flagsAt+4 && binary.NativeEndian.Uint32(request[flagsAt:])&fuse.WRITE_CACHE != 0 {
 			return false
 		}
-	case opInterrupt: // of what is kept: again asks for it
+	case opInterrupt: // drop it if its target is postponed; replay asks for it again
 		return len(request) >= inHeaderSize+8 && l.isPostponed(binary.NativeEndian.Uint64(request[inHeaderSize:]))
 	}
 	return l.addPostponed(request)
 }
 
-// keepForLater reports whether there is a later: the attempt to rest may just have been given up.
+// addPostponed saves a request for replay. It returns false if the loop has just resumed.
 func (l *loop) addPostponed(request []byte) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -160,7 +163,8 @@ func (l *loop) isPostponed(unique uint64) bool {
 	})
 }
 
-// resume ends a rest, or the attempt to have one.
+// resume replays the postponed requests and restarts the readers, after a successful or failed
+// quiesce.
 func (l *loop) resume() error {
 	l.mu.Lock()
 	l.quiescing.postponing.Store(false)
@@ -173,7 +177,7 @@ func (l *loop) resume() error {
 	return l.startReading()
 }
 
-// again serves a request that was kept.
+// replay serves a postponed request in a new goroutine.
 func (l *loop) replay(request []byte) {
 	h, _ := parseHeader(request)
 	l.mu.Lock()
@@ -188,16 +192,17 @@ func (l *loop) replay(request []byte) {
 		defer l.mu.Unlock()
 		delete(l.detachedReqs, h.unique)
 	}()
-	// Its caller may have got a signal of which nobody took note. If so, this has the kernel say it again.
+	// Ask the kernel to resend the request's INTERRUPT, in case one was dropped.
 	l.reply(header{opcode: opInterrupt, unique: h.unique | interruptBit}, fuse.Status(unix.EAGAIN))
 }
 
-// adopt begins to serve a connection on which the kernel and another loop have agreed.
+// restore takes over a connection that another loop has initialized, with its postponed requests.
+// The loop stays quiescent.
 func (l *loop) restore(g initHandshake, requests [][]byte) error {
 	var buf [smallReply]byte
 	n, _ := l.protocol.HandleRequest([][]byte{g.request}, [][]byte{buf[:]})
 	if !slices.Equal(buf[:n], g.reply) {
-		return errs.New(errs.NotSupported, "this program would have agreed with the kernel on another protocol")
+		return errs.New(errs.NotSupported, "take over mount: this binary negotiates different FUSE options")
 	}
 	l.handshake = g
 	l.onInit(g)
@@ -213,7 +218,7 @@ func (l *loop) restore(g initHandshake, requests [][]byte) error {
 	return nil
 }
 
-// part ends a loop that rests, but not the connection. It returns the requests that were kept.
+// handOver ends a quiescent loop, leaving the connection open, and returns the postponed requests.
 func (l *loop) handOver() [][]byte {
 	l.mu.Lock()
 	defer l.mu.Unlock()

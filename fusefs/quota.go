@@ -12,26 +12,26 @@ import (
 	"dfs/namespace"
 )
 
-// A quota limits files when they are made, which the namespace sees to, and bytes when they are written, which is done here: an
-// answer to write(2) must not wait for the others, and the data shards do not know of each other. So each node looks now and then how
-// much room there is, and takes a small share of it for what it writes until the next look. A write that is more than that share
-// waits for those before it, and is compared with what is really there. What others write at the same moment may go beyond the
-// limit.
+// The namespace enforces the file count of a quota. The mount enforces its byte limit, because
+// write(2) must not wait for other nodes and the data shards are independent. Each node
+// periodically computes the remaining space and takes a small share of it for its own writes. A
+// write that exceeds the share waits for earlier writes and is checked against the actual usage.
+// Concurrent writes on other nodes may overshoot the limit.
 
 const (
-	quotaShareTTL       = 100 * time.Millisecond // for how long a share of the room may be used
-	quotaShareDivisor   = 8                      // part of the room that all nodes together may use meanwhile
-	minQuotaShare       = 64 << 10               // bytes; a smaller share is none
-	reclaimPollInterval = 20 * time.Millisecond  // between looks for room that removed files leave
-	reclaimTimeout      = 5 * time.Second        // for how long that is waited for
-	reclaimBackoff      = 10 * time.Second       // for how long it is not, after that was in vain: somebody has removed files open
+	quotaShareTTL       = 100 * time.Millisecond // lifetime of a share
+	quotaShareDivisor   = 8                      // all nodes' shares total at most 1/8 of the remaining space
+	minQuotaShare       = 64 << 10               // bytes; below this, every write is checked
+	reclaimPollInterval = 20 * time.Millisecond  // how often to check whether removed files have freed space
+	reclaimTimeout      = 5 * time.Second        // how long a write waits for that space
+	reclaimBackoff      = 10 * time.Second       // no waiting for this long after a timeout: the files are still open
 )
 
-// quotas remembers what may be written.
+// quotaEnforcer admits writes against the byte limits of directory quotas.
 type quotaEnforcer struct {
 	mu       sync.Mutex
 	shares   map[ids.Quota]share
-	timedOut map[ids.Quota]time.Time // when room was last waited for in vain
+	timedOut map[ids.Quota]time.Time // when awaitReclaim last timed out
 	flows    map[ids.Quota]flow
 }
 
@@ -44,7 +44,8 @@ type share struct {
 	until time.Time
 }
 
-// take uses a part of the share, if it is enough. The caller must then call submitted.
+// take deducts bytes from the share and reports whether it sufficed. If so, the caller must call
+// submitted.
 func (limits *quotaEnforcer) take(id ids.Quota, bytes int64) bool {
 	limits.mu.Lock()
 	defer limits.mu.Unlock()
@@ -82,14 +83,14 @@ func (limits *quotaEnforcer) flow(id ids.Quota) flow {
 	return limits.flows[id]
 }
 
-// give replaces the share.
+// setShare replaces the share of a quota.
 func (limits *quotaEnforcer) setShare(id ids.Quota, bytes int64) {
 	limits.mu.Lock()
 	defer limits.mu.Unlock()
 	limits.shares[id] = share{bytes, time.Now().Add(quotaShareTTL)}
 }
 
-// hopeless says whether room was waited for in vain lately.
+// inBackoff reports whether awaitReclaim timed out recently.
 func (limits *quotaEnforcer) inBackoff(id ids.Quota) bool {
 	limits.mu.Lock()
 	defer limits.mu.Unlock()
@@ -102,7 +103,7 @@ func (limits *quotaEnforcer) startBackoff(id ids.Quota) {
 	limits.timedOut[id] = time.Now()
 }
 
-// forget is for when limits change.
+// reset discards all shares and backoffs. It is called when limits change.
 func (limits *quotaEnforcer) reset() {
 	limits.mu.Lock()
 	defer limits.mu.Unlock()
@@ -112,7 +113,7 @@ func (limits *quotaEnforcer) reset() {
 	}
 }
 
-// charged returns how many bytes count for a quota, in all shards.
+// charged returns the bytes charged to a quota across all shards.
 func (f *filesystem) charged(id ids.Quota) (bytes uint64) {
 	for sub := range f.store.DataShards() {
 		bytes += uint64(objects.Charged(f.store.Applied(ids.Subgroup(sub+1)), id))
@@ -120,8 +121,8 @@ func (f *filesystem) charged(id ids.Quota) (bytes uint64) {
 	return bytes
 }
 
-// afford calls submit if the quota of a file has room for so many bytes in a range of it. Bytes that
-// the range already has need no room.
+// checkQuota calls submit if the file's quota allows writing the given number of bytes within [off,
+// off+length), and otherwise returns errs.OverQuota. Overwritten bytes are free.
 func (f *filesystem) checkQuota(ctx context.Context, n *node, bytes, off, length int64, submit func() error) (err error) {
 	id := ids.Quota(n.quota.Load())
 	if id != 0 && !f.quotas.take(id, bytes) {
@@ -133,7 +134,7 @@ func (f *filesystem) checkQuota(ctx context.Context, n *node, bytes, off, length
 	return submit()
 }
 
-// admit is the slow path of afford. It returns how many bytes it added to the quota's flow.
+// admit is the slow path of checkQuota. It returns how many bytes it added to the quota's flow.
 func (f *filesystem) admit(ctx context.Context, n *node, id ids.Quota, bytes, off, length int64) (int64, error) {
 	limits, ok := namespace.GetQuota(f.store.Applied(ids.Namespace), id)
 	if !ok || limits.Bytes == 0 {
@@ -166,7 +167,7 @@ func (f *filesystem) admit(ctx context.Context, n *node, id ids.Quota, bytes, of
 	}
 	f.quotas.setShare(id, 0) // the share did not allow for this write
 	for fits := func() bool { return bytes <= available() }; ; {
-		applied := f.quotas.flow(id).applied // read first: room then reflects at least these
+		applied := f.quotas.flow(id).applied // read first, so that available reflects at least these
 		left := available()
 		f.quotas.update(id, func(fl *flow) {
 			if ok = bytes <= left-(fl.admitted-applied); ok {
@@ -181,7 +182,7 @@ func (f *filesystem) admit(ctx context.Context, n *node, id ids.Quota, bytes, of
 				return 0, err
 			}
 		case f.quotas.inBackoff(id) || !f.awaitReclaim(ctx, id, fits):
-			return 0, errs.New(errs.OverQuota, "the quota of directory %d is used up", limits.Dir)
+			return 0, errs.New(errs.OverQuota, "quota of directory %d exceeded", limits.Dir)
 		}
 	}
 }
@@ -196,7 +197,7 @@ func (f *filesystem) drain(ctx context.Context, id ids.Quota) error {
 	return nil
 }
 
-// affordCopy is afford for the bytes that are copied from another file.
+// checkCopyQuota is checkQuota for a range copied from another file.
 func (f *filesystem) checkCopyQuota(ctx context.Context, src, dst *node, op *objects.Clone, submit func() error) error {
 	if op.Quota == 0 {
 		return submit()
@@ -215,8 +216,8 @@ func (f *filesystem) checkCopyQuota(ctx context.Context, src, dst *node, op *obj
 	return f.checkQuota(ctx, dst, bytes, op.DstOff, length, submit)
 }
 
-// awaitRoom waits for room if files were removed that still count, and says whether there is some: a program that has removed a file
-// takes its room to be free.
+// awaitReclaim waits for removed files to free enough of a quota, and reports whether they did.
+// Applications expect the space to be free as soon as unlink(2) returns.
 func (f *filesystem) awaitReclaim(ctx context.Context, id ids.Quota, fits func() bool) (available bool) {
 	tick := time.NewTicker(reclaimPollInterval)
 	defer tick.Stop()
@@ -229,20 +230,20 @@ func (f *filesystem) awaitReclaim(ctx context.Context, id ids.Quota, fits func()
 			}
 			select {
 			case <-ctx.Done():
-				return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for room")
+				return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for quota to be freed")
 			case <-tick.C:
 			}
 			if available = fits(); available {
 				return nil
 			}
 		}
-		available = fits() // what has left may have made some
+		available = fits() // the last file may have just been reclaimed
 		return nil
 	})
 	return err == nil && available
 }
 
-// leaving says whether there are removed files that count for a quota, and are not open here.
+// hasReclaimable reports whether a quota is still charged for removed files that are not open here.
 func (f *filesystem) hasReclaimable(id ids.Quota) (found bool) {
 	names := f.store.Applied(ids.Namespace)
 	namespace.Orphans(names, 0, func(ino ids.Ino, _ namespace.Orphan) bool {
@@ -254,7 +255,7 @@ func (f *filesystem) hasReclaimable(id ids.Quota) (found bool) {
 	return found
 }
 
-// limit narrows what statfs(2) shows to what the quota of an inode leaves.
+// capSpace limits the result of statfs(2) to the quota of the node with an ID.
 func (f *filesystem) capSpace(id uint64, space *Space) {
 	n := f.nodes.find(id)
 	if n == nil || !n.live() {
@@ -274,7 +275,7 @@ func (f *filesystem) capSpace(id uint64, space *Space) {
 	}
 }
 
-// narrow returns a limit as the total, and what is free below it.
+// capToLimit returns the total and free amounts to report under a limit.
 func capToLimit(limit, used, free uint64) (uint64, uint64) {
 	return limit, min(free, limit-min(limit, used))
 }

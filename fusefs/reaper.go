@@ -13,38 +13,38 @@ import (
 	"dfs/namespace"
 )
 
-// reaper finishes off what was removed (U9). An inode without a name lives on while somebody has it open. When this
-// node has not, the reaper releases it; when all nodes have released it, it is gone, and the one whose release
-// was the last drops the contents. Whatever is left over after a crash is found again among the orphans.
+// reaper deletes orphans: inodes that are unlinked but may still be open on some node (U9). Each
+// node's reaper releases the orphans that are not open locally. Once all nodes have done so, the
+// last one drops the contents. Work interrupted by a crash is found again in the list of orphans.
 type reaper struct {
 	f    *filesystem
 	wake chan struct{}
 
 	mu     sync.Mutex
-	shards map[ids.Subgroup]struct{} // which may have garbage
-	held   map[ids.Ino]struct{}      // orphans that are open here, or that the kernel knows
+	shards map[ids.Subgroup]struct{} // shards that may have garbage to purge
+	held   map[ids.Ino]struct{}      // orphans that are open here or referenced by the kernel
 
-	// Used by run alone.
+	// Accessed only by run.
 	firstSeen map[ids.Ino]sighting
 }
 
-// sighting is when an orphan was seen first.
+// sighting records when the reaper first saw an orphan.
 type sighting struct {
 	at         time.Time
-	lastCreate uint64 // the last request that made a file until then
+	lastCreate uint64 // nodeTable.newestCreate at that time
 }
 
 const (
-	reapDelay         = 250 * time.Millisecond // so that rm -r is a few operations for each shard, not thousands
-	reapMaxDelay      = 2 * time.Second        // so long it waits for a lull: rm -r takes a tenth less time if nothing is cleaned up meanwhile
-	reapBackoffFactor = 40                     // how much longer than a round took until the next: while much is removed there are few rounds
-	reapMaxBackoff    = 5 * time.Second        // at most, between two rounds if there is something to do
-	reapPeriod        = 30 * time.Second       // to find what others left
-	// holdKnown is how long an orphan is held only because the kernel still knows it though it was asked to forget
-	// it, for example as the working directory of a shell.
+	reapDelay         = 250 * time.Millisecond // batches rm -r into a few operations per shard
+	reapMaxDelay      = 2 * time.Second        // longest wait for idleness; rm -r is 10% faster undisturbed
+	reapBackoffFactor = 40                     // ratio of the delay after a round to its duration
+	reapMaxBackoff    = 5 * time.Second        // upper bound on that delay
+	reapPeriod        = 30 * time.Second       // periodic round, for work that other nodes left
+	// maxKernelHold is how long a kernel reference alone, such as a shell's working directory,
+	// delays the release of an orphan.
 	maxKernelHold = time.Minute
 	reapBatch     = 4096
-	// dropsAtOnce is in how many shards contents are dropped at the same time.
+	// maxParallelDrops is the number of shards in which contents are dropped concurrently.
 	maxParallelDrops = 16
 	// pruneBatch keeps the message to the kernel small.
 	pruneBatch = 256
@@ -54,7 +54,7 @@ func newReaper(f *filesystem) *reaper {
 	return &reaper{f: f, wake: make(chan struct{}, 1), shards: map[ids.Subgroup]struct{}{}, firstSeen: map[ids.Ino]sighting{}}
 }
 
-// poke has the reaper look for orphans soon. It never blocks.
+// poke schedules a round. It never blocks.
 func (r *reaper) poke() {
 	select {
 	case r.wake <- struct{}{}:
@@ -62,7 +62,8 @@ func (r *reaper) poke() {
 	}
 }
 
-// letGo is told when a handle of an inode is closed, and when the kernel has forgotten an inode.
+// onUnused schedules a round if ino is a held orphan. It is called when a handle is closed or the
+// kernel forgets the inode.
 func (r *reaper) onUnused(ino ids.Ino) {
 	r.mu.Lock()
 	_, held := r.held[ino]
@@ -72,7 +73,7 @@ func (r *reaper) onUnused(ino ids.Ino) {
 	}
 }
 
-// purge has garbage in a shard deleted.
+// schedulePurge schedules the deletion of a shard's garbage.
 func (r *reaper) schedulePurge(sub ids.Subgroup) {
 	r.mu.Lock()
 	r.shards[sub] = struct{}{}
@@ -80,9 +81,9 @@ func (r *reaper) schedulePurge(sub ids.Subgroup) {
 	r.poke()
 }
 
-// run works until the mount is gone.
+// run performs rounds until ctx ends.
 func (r *reaper) run(ctx context.Context) {
-	for sub := range r.f.store.DataShards() { // whatever an earlier life has left
+	for sub := range r.f.store.DataShards() { // an earlier incarnation may have left garbage
 		r.schedulePurge(ids.Subgroup(sub + 1))
 	}
 	tick := time.NewTicker(reapPeriod)
@@ -100,15 +101,15 @@ func (r *reaper) run(ctx context.Context) {
 		}
 		began := time.Now()
 		if err := r.reap(ctx); err != nil && ctx.Err() == nil {
-			r.f.throttled.warn("removed files could not be cleaned up; this is tried again", "error", err)
+			r.f.throttled.warn("failed to delete removed files; will retry", "error", err)
 		}
 		r.purgeGarbage(ctx)
 		delay = min(max(reapDelay, reapBackoffFactor*time.Since(began)), reapMaxBackoff)
 	}
 }
 
-// lull waits until nothing was changed for reapDelay: at least for a certain time, and not much longer than reapLate. It returns false
-// if ctx ends before.
+// awaitIdle waits until the reaper has not been poked for reapDelay, or reapMaxDelay has passed,
+// but no less than least. It returns false if ctx ends first.
 func (r *reaper) awaitIdle(ctx context.Context, least time.Duration) bool {
 	tick := time.NewTicker(reapDelay)
 	defer tick.Stop()
@@ -130,18 +131,19 @@ func (r *reaper) awaitIdle(ctx context.Context, least time.Duration) bool {
 	}
 }
 
-// reap releases the orphans that are not open here and finishes off those that are gone.
+// reap releases the orphans that are not open here, and drops those that all nodes have released.
 func (r *reaper) reap(ctx context.Context) error {
-	state := r.f.store.Applied(ids.Namespace) // what is newer is found next time
+	state := r.f.store.Applied(ids.Namespace) // the next round finds newer orphans
 	self, members := r.f.store.Self(), r.f.store.Members()
-	first := len(members) > 0 && members[0] == self // does what one member must do
+	first := len(members) > 0 && members[0] == self // the first member finishes abandoned work
 	seen := map[ids.Ino]sighting{}
 	var release, held []ids.Ino
 	var left []namespace.Gone
 	namespace.Orphans(state, 0, func(ino ids.Ino, o namespace.Orphan) bool {
 		since, known := r.firstSeen[ino]
 		if !known {
-			since = sighting{at: time.Now(), lastCreate: r.f.nodes.newestCreate()} // asked now: the state goes on while it is scanned
+			// per orphan: the state advances during the scan
+			since = sighting{at: time.Now(), lastCreate: r.f.nodes.newestCreate()}
 		}
 		seen[ino] = since
 		old := time.Since(since.at) > maxKernelHold
@@ -178,8 +180,8 @@ func (r *reaper) reap(ctx context.Context) error {
 	return r.drop(ctx, left)
 }
 
-// hold notes which orphans are in use here, so that the end of it wakes the reaper, and asks the kernel to forget
-// those that it only keeps in case. It returns those that were let go before that was noted.
+// hold records the orphans that are in use here, for onUnused, and asks the kernel to evict those
+// that it merely caches. It returns the orphans that became unused before they were recorded.
 func (r *reaper) hold(inos []ids.Ino) (closed []ids.Ino) {
 	held := make(map[ids.Ino]struct{}, len(inos))
 	for _, ino := range inos {
@@ -211,8 +213,9 @@ func containsAll(released, members []ids.NodeID) bool {
 	return true
 }
 
-// drop deletes the contents of files that are gone. They are spread over the shards, so there are many small operations:
-// some are under way at a time, as one after the other would take long, and all at once would hold up everybody else's.
+// drop deletes the contents of fully released files. That takes many small operations across the
+// shards, so it runs a bounded number concurrently: one at a time is slow, and all at once would
+// delay other operations.
 func (r *reaper) drop(ctx context.Context, all []namespace.Gone) error {
 	shards := map[ids.Subgroup][]ids.Ino{}
 	for _, g := range all {
@@ -253,7 +256,7 @@ func (r *reaper) drop(ctx context.Context, all []namespace.Gone) error {
 	return nil
 }
 
-// sweep deletes what large files that were emptied or dropped have left in the index.
+// purgeGarbage deletes the index rows left by large files that were truncated or dropped.
 func (r *reaper) purgeGarbage(ctx context.Context) {
 	r.mu.Lock()
 	shards := r.shards

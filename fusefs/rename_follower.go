@@ -14,19 +14,19 @@ import (
 	"dfs/namespace"
 )
 
-// follower makes the kernel move the directories that other nodes rename, so that working
+// renameFollower makes the kernel move the directories that other nodes rename, so that working
 // directories and mounts below them follow (U26).
 //
 // The kernel moves a directory when a lookup finds its node ID under another name (d_splice_alias
 // in Linux's fs/dcache.c). Within one parent that always works. Between parents it fails with
-// ESTALE if a lock is contended, so only the follower's own lookup tries it; a program that gets
-// there first is given a new node ID (see spot).
+// ESTALE if a lock is contended, so only the follower's own lookup tries it; an application that
+// gets there first is given a new node ID (see dentry).
 type renameFollower struct {
 	f        *filesystem
 	openRoot func() (fd int, private bool, err error)
 	thread   ownThread
-	renamed  chan entryKey        // new names; dropped when it is full
-	moving   atomic.Pointer[move] // nil unless the kernel is attempting one for the follower
+	renamed  chan entryKey        // queue of new names; overflow is dropped
+	moving   atomic.Pointer[move] // the move in progress, or nil
 }
 
 // move is an attempt to move a directory to another parent.
@@ -43,7 +43,7 @@ const (
 	moveTimeout = 100 * time.Millisecond
 )
 
-// applied is called by the engine with each operation, and must not block.
+// onApply queues remote renames. The engine calls it with each operation, so it must not block.
 func (w *renameFollower) onApply(sub ids.Subgroup, origin ids.NodeID, op []byte) {
 	if sub != ids.Namespace || origin == w.f.store.Self() || !namespace.IsRename(op) {
 		return
@@ -92,7 +92,7 @@ func (w *renameFollower) follow(to entryKey) {
 	path = append(path, pathStep{ino: ino, name: to.name})
 	dir, _, err := w.openRoot()
 	for i := 1; err == nil && i < len(path); i++ {
-		if t := w.f.notifier; t != nil { // the kernel may have cached what the name was before
+		if t := w.f.notifier; t != nil { // the kernel may have cached the name's old target
 			for _, id := range w.f.nodes.nodeIDs([]ids.Ino{path[i-1].ino}) {
 				t.invalidateEntry(id, path[i].name, false)
 			}
@@ -109,8 +109,8 @@ func (w *renameFollower) follow(to entryKey) {
 	}
 }
 
-// found is called before a thread's lookup is answered with a directory. If the kernel has the
-// directory elsewhere and can move it, found records the move, so that it keeps its node ID.
+// onLookup is called before a thread's lookup returns a directory. If the kernel has the directory
+// elsewhere and can move it, onLookup records the move, so that it keeps its node ID.
 func (w *renameFollower) onLookup(ino ids.Ino, at dentry, thread uint32) {
 	own := w.thread.sent(thread)
 	if m := w.moving.Load(); m != nil && own {

@@ -11,13 +11,14 @@ import (
 	"dfs/internal/objects"
 )
 
-// seekBlock is what data and holes are made of for lseek(2). Extents may begin and end at any byte; but programs know
-// filesystems with blocks, and take a hole that begins inside of one for a mistake.
+// seekBlock is the granularity of SEEK_DATA and SEEK_HOLE. Extents are byte-granular, but
+// applications expect holes to be block-aligned.
 const seekBlock = 4096
 
 func blockOf(off int64) int64 { return off &^ (seekBlock - 1) }
 
-// seekData returns the first offset from off on that is in a block with data; ok is false if there is none.
+// seekData returns the first offset at or after off in a block with data. ok is false if there is
+// none.
 func seekData(r index.Reader, ino ids.Ino, off int64) (at int64, ok bool) {
 	if a, _ := objects.Stat(r, ino); off >= a.Size {
 		return 0, false
@@ -26,11 +27,11 @@ func seekData(r index.Reader, ino ids.Ino, off int64) (at int64, ok bool) {
 	return max(off, blockOf(at)), ok
 }
 
-// seekHole returns the first offset from off on that is in a block without data, or the end of the file; ok is false if
-// off is there already or beyond.
+// seekHole returns the first offset at or after off in a block without data, or the file size. ok
+// is false if off is at or past the end of the file.
 func seekHole(r index.Reader, ino ids.Ino, off int64) (at int64, ok bool) {
 	a, _ := objects.Stat(r, ino)
-	for at = off; off <= at && at < a.Size; { // the end of the last block may be beyond the largest offset
+	for at = off; off <= at && at < a.Size; { // off <= at detects overflow in the last block
 		data, more := objects.SeekData(r, ino, blockOf(at))
 		if !more || blockOf(data) > blockOf(at) {
 			return at, true
@@ -44,7 +45,7 @@ func seekHole(r index.Reader, ino ids.Ino, off int64) (at int64, ok bool) {
 	return a.Size, off < a.Size
 }
 
-// Lseek finds data and holes.
+// Lseek is lseek(2) with SEEK_DATA or SEEK_HOLE.
 func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekOut) fuse.Status {
 	h := f.handles.get(in.Fh)
 	if h == nil || h.dir != nil {
@@ -72,7 +73,7 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 		return f.toStatus("lseek", err)
 	}
 	if !ok {
-		return fuse.Status(syscall.ENXIO) // what was asked for is not there; no error has happened
+		return fuse.Status(syscall.ENXIO) // a normal result, not a failure
 	}
 	out.Offset = uint64(at)
 	return fuse.OK

@@ -20,32 +20,34 @@ import (
 	"dfs/internal/watchdog"
 )
 
-// Server is one mount.
+// Server serves one mount. Create it with Mount or TakeOver.
 type Server struct {
 	cfg    Config
-	mount  mountpoint.Mount // as it was at first
+	mount  mountpoint.Mount // identity and original path of the mount
 	f      *filesystem
 	loop   *loop
 	fd     int
-	ctx    context.Context // ends when nobody serves the mount here any more
+	ctx    context.Context // canceled when this Server stops serving
 	cancel context.CancelFunc
 	done   chan struct{} // closed when the connection has ended and everything is cleaned up
 	err    error
 
 	workers     sync.WaitGroup
 	stopWorkers context.CancelFunc
-	pauseMu     sync.Mutex // held while the mount begins to pause or goes on: it is not cleaned up meanwhile, and afterwards neither happens
+	pauseMu     sync.Mutex // serializes pausing and resuming with the start of cleanup
 
-	unreadable []byte // a page, see lengthen
+	unreadable []byte // a PROT_NONE page; see extendSize
 	unwatch    func() // stops the watchdog
 }
 
 const (
-	initTimeout       = 10 * time.Second // for the kernel to greet us
-	disconnectTimeout = time.Second      // for the end of a mount that is not to be seen any more
+	initTimeout       = 10 * time.Second // for the kernel's INIT request
+	disconnectTimeout = time.Second      // for the connection to end after an unmount
 )
 
-// Mount mounts the filesystem and serves it until it is unmounted, by Unmount or by anyone else.
+// Mount mounts the filesystem and serves it in the background until it is unmounted, by Unmount or
+// externally. It fails with errs.Invalid if cfg is invalid, and with errs.Unavailable if the kernel
+// does not complete INIT.
 func Mount(cfg Config) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -74,12 +76,12 @@ func Mount(cfg Config) (*Server, error) {
 	}
 	refusePoll(cfg.MountPoint)
 	if err := raiseReadAhead(cfg.MountPoint); err != nil && !errors.Is(err, os.ErrPermission) {
-		cfg.Logger.Info("read-ahead stays at the kernel's default; sequential reads are slower", "error", err)
+		cfg.Logger.Info("failed to raise read-ahead; sequential reads will be slower", "error", err)
 	}
 	return s, nil
 }
 
-// newServer returns a Server for a connection to the kernel, of which it owns the descriptor.
+// newServer returns a Server that owns the FUSE connection fd.
 func newServer(cfg Config, fd int) *Server {
 	s := &Server{cfg: cfg, fd: fd, done: make(chan struct{}), stopWorkers: func() {}, unwatch: func() {}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
@@ -88,7 +90,7 @@ func newServer(cfg Config, fd int) *Server {
 	return s
 }
 
-// connect puts filesystem and loop together.
+// connect creates the request loop and wires the filesystem's components to it and to the kernel.
 func (s *Server) connect() (err error) {
 	s.loop = newLoop(s.fd, fuse.NewProtocolServer(s.f, s.options()))
 	if s.unreadable, err = unix.Mmap(-1, 0, os.Getpagesize(), unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON); err != nil {
@@ -113,16 +115,17 @@ func (s *Server) connect() (err error) {
 	return nil
 }
 
-// heed has the Store tell of what happens.
+// registerCallbacks subscribes to the Store's events.
 func (s *Server) registerCallbacks() {
 	store := s.cfg.Store
-	store.OnAcknowledge(s.f.attrLeases.onAcknowledge) // before the kernel is told anything that these take back
+	store.OnAcknowledge(s.f.attrLeases.onAcknowledge) // must precede the first lease
 	store.OnApply(s.f.onApply)
 	store.OnSweep(func(urgent bool) retention.Pins { return s.f.pins.collect(store.Physical(), urgent) })
 	s.f.loadRefusals()
 }
 
-// help starts what works beside the requests, until the mount is gone or endHelpers is called.
+// startWorkers starts the components' goroutines. They run until the mount ends or stopWorkers is
+// called.
 func (s *Server) startWorkers() {
 	ctx, cancel := context.WithCancel(s.ctx)
 	s.stopWorkers = cancel
@@ -138,14 +141,14 @@ func (s *Server) startWorkers() {
 	}
 }
 
-// options are what go-fuse tells the kernel in INIT.
+// options returns the settings that go-fuse negotiates in INIT.
 func (s *Server) options() *fuse.MountOptions {
 	return &fuse.MountOptions{
 		MaxWrite: maxIO, MaxBackground: 128, EnableAcl: true, EnableLocks: true, IDMappedMount: true,
-		// go-fuse's own messages are about requests that make no sense; they are for debugging.
+		// go-fuse logs only malformed requests, which matter only for debugging.
 		Logger: slog.NewLogLogger(s.cfg.Logger.Handler(), slog.LevelDebug),
 		PanicHandler: func(v any) fuse.Status {
-			s.cfg.Logger.Error("a request failed on a broken invariant", "panic", fmt.Sprint(v), "stack", stack())
+			s.cfg.Logger.Error("request handler panicked; returning EIO", "panic", fmt.Sprint(v), "stack", stack())
 			return fuse.EIO
 		},
 		DisabledCapabilities: fuse.CAP_PASSTHROUGH | fuse.CAP_NO_OPEN_SUPPORT,
@@ -154,26 +157,26 @@ func (s *Server) options() *fuse.MountOptions {
 	}
 }
 
-// greeted waits until the kernel and we have agreed on the protocol.
+// awaitInit waits for the INIT handshake.
 func (s *Server) awaitInit() error {
 	select {
 	case <-s.loop.ready:
 	case <-time.After(initTimeout):
-		return errs.New(errs.Unavailable, "the kernel does not talk to the mount at %s", s.cfg.MountPoint)
+		return errs.New(errs.Unavailable, "mount %s: timed out waiting for INIT", s.cfg.MountPoint)
 	}
 	select {
 	case <-s.loop.done:
-		return errs.Wrap(errs.Unavailable, s.loop.err, "the mount at %s ended before it began", s.cfg.MountPoint)
+		return errs.Wrap(errs.Unavailable, s.loop.err, "mount %s: connection ended during INIT", s.cfg.MountPoint)
 	default:
 		return nil
 	}
 }
 
-// finish cleans up when the connection has ended.
+// finish waits for the connection to end and cleans up.
 func (s *Server) finish() {
 	<-s.loop.done
 	s.pauseMu.Lock()
-	s.cancel() // requests that wait: nobody waits for their answers
+	s.cancel() // unblocks waiting requests, whose callers are gone
 	s.pauseMu.Unlock()
 	s.loop.drain()
 	s.f.coalescer.finalFlush()
@@ -188,21 +191,23 @@ func (s *Server) finish() {
 	close(s.done)
 }
 
-// Wait returns when the filesystem is not mounted any more. Its error says if that was not by unmounting.
+// Wait blocks until the Server has stopped. It returns nil after an unmount or handover, and an
+// errs.IO error if the connection failed.
 func (s *Server) Wait() error {
 	<-s.done
 	return s.err
 }
 
-// Done is closed when Wait would return.
+// Done returns a channel that is closed when Wait would return.
 func (s *Server) Done() <-chan struct{} { return s.done }
 
-// Unmount takes the mount away. It fails with errs.Busy while somebody uses it, unless lazy is set: then it
-// disappears from the tree at once, and who uses it keeps it until they let go. A container keeps what it has mounted either way.
+// Unmount unmounts the filesystem. It fails with errs.Busy while the mount is in use, unless lazy
+// is set: then the mount is detached immediately and keeps serving its current users. A container's
+// copy of the mount survives either way.
 func (s *Server) Unmount(lazy bool) error {
 	if lazy {
 		s.f.writeback.finalFlush()
-		defer s.f.coalescer.finalFlush() // the process may end while somebody still has files open
+		defer s.f.coalescer.finalFlush() // the process may exit while files are still open
 		return mountpoint.Detach(s.currentPath())
 	}
 	if !s.Mounted() {
@@ -214,24 +219,25 @@ func (s *Server) Unmount(lazy bool) error {
 	return s.awaitDisconnect()
 }
 
-// Mounted reports whether the mount is to be seen. After Unmount has failed with errs.Busy it may be gone from here, see detached.
+// Mounted reports whether the mount is in this process's mount table. It may be false even though
+// Unmount returned errs.Busy, if a detached mount is still in use.
 func (s *Server) Mounted() bool {
 	_, there := s.mount.Find()
 	return there
 }
 
-// detached waits for the end of a mount that is not to be seen any more. It may still be in use, for ever: by who had files open at
-// an umount -l, or by a container, which has mounts of its own.
+// awaitDisconnect waits for the connection of a detached mount to end. That may never happen: files
+// can stay open after umount -l, and a container can have its own copy of the mount.
 func (s *Server) awaitDisconnect() error {
 	select {
 	case <-s.loop.done:
 		return s.Wait()
 	case <-time.After(disconnectTimeout):
-		return errs.New(errs.Busy, "%s is unmounted, but somebody still uses it, such as a container that has it mounted too", s.cfg.MountPoint)
+		return errs.New(errs.Busy, "%s is unmounted but still in use, for example by a container that also mounts it", s.cfg.MountPoint)
 	}
 }
 
-// Abort takes the mount away, from who uses it too: their calls fail from now on. Only root can do that.
+// Abort unmounts by force; calls on open files fail from then on. It requires root.
 func (s *Server) Abort() error {
 	if !s.Mounted() {
 		return s.awaitDisconnect()
@@ -242,7 +248,7 @@ func (s *Server) Abort() error {
 	return s.Wait()
 }
 
-// place returns where the mount is now.
+// currentPath returns the mount's path, which may have changed since Mount.
 func (s *Server) currentPath() string {
 	if now, ok := s.mount.Find(); ok {
 		return now.Path
@@ -250,15 +256,15 @@ func (s *Server) currentPath() string {
 	return s.cfg.MountPoint
 }
 
-// Stats counts what the mount has done.
+// Stats holds the counters and gauges of a mount.
 type Stats struct {
-	Inline, Apart uint64 // requests answered at once, and such that might have to wait
-	Interrupted   uint64 // callers that gave up
-	Nodes, Past   int    // inodes that the kernel knows
+	Inline, Apart uint64 // requests served inline; requests served detached or asynchronously
+	Interrupted   uint64 // requests that ended with EINTR
+	Nodes, Past   int    // live and historical nodes that the kernel knows
 	Handles       int
 }
 
-// Stats returns the present counts.
+// Stats returns the current statistics.
 func (s *Server) Stats() Stats {
 	st := Stats{Interrupted: s.f.interrupted.Load(), Handles: s.f.handles.count()}
 	if s.loop != nil {
@@ -268,7 +274,8 @@ func (s *Server) Stats() Stats {
 	return st
 }
 
-// pruneNodes makes the kernel forget inodes that nobody uses. Kernels before 6.18 do not know how.
+// pruneNodes asks the kernel to evict the given inodes if they are unused. It has no effect before
+// Linux 6.18.
 func (s *Server) pruneNodes(inos []ids.Ino) {
 	numbers := s.f.nodes.nodeIDs(inos)
 	msg := make([]byte, outHeaderSize+16, outHeaderSize+16+8*len(numbers))
@@ -281,9 +288,12 @@ func (s *Server) pruneNodes(inos []ids.Ino) {
 	_, _ = unix.Write(s.fd, msg)
 }
 
-// lengthen has the kernel take a file to be at least so long. The one message that says so comes with bytes for the kernel's pages, and
-// must not: a write may be on its way from there, and would carry these instead of its own. So the last byte is one that cannot be
-// read: the kernel notes the length first, and then leaves its pages alone (fuse_notify_store in Linux's fs/fuse/dev.c).
+// extendSize raises the kernel's cached size of a file to at least size.
+//
+// Only FUSE_NOTIFY_STORE can do that, but it also stores data in the page cache, which could
+// replace the bytes of a write in flight. So the one byte of data is in unreadable memory: the
+// kernel updates the size first, then faults and leaves the page alone (fuse_notify_store in
+// Linux's fs/fuse/dev.c).
 func (s *Server) extendSize(ino ids.Ino, size int64) error {
 	var msg [outHeaderSize + 24]byte
 	binary.NativeEndian.PutUint32(msg[0:], uint32(len(msg)+1))
@@ -298,26 +308,27 @@ func (s *Server) extendSize(ino ids.Ino, size int64) error {
 	return err
 }
 
-// invalidate makes the kernel forget a file's attributes, and its pages from an offset on. It must not be called by a reader of requests, but
-// only by who answers one apart: the kernel may wait for a page whose READ is not answered yet.
+// invalidatePages invalidates a file's attributes and its pages from an offset on. The caller must
+// not hold a reader slot, because the kernel may wait for an outstanding READ.
 func (s *Server) invalidatePages(ino ids.Ino, from int64) error {
 	msg := invalidation(nodeID(ino), from)
 	_, err := unix.Write(s.fd, msg[:])
-	if err == unix.ENOENT || err == unix.ENODEV { // it has none, or is gone
+	if err == unix.ENOENT || err == unix.ENODEV { // the inode is not cached, or the mount is gone
 		return nil
 	}
 	return err
 }
 
-// invalidateAttr makes the kernel forget the attributes of an inode, and its access control list. That waits for nothing. It
-// reports whether the kernel knows the inode.
+// invalidateAttr invalidates an inode's attributes and ACL without blocking. It reports whether the
+// kernel has the inode.
 func (s *Server) invalidateAttr(id nodeID) bool {
 	msg := invalidation(id, -1)
 	return writeDevice(s.fd, msg[:]) != unix.ENOENT
 }
 
-// dropName makes the kernel look a name up again. If what it led to is not there any more, the kernel gives up all that it has
-// below it, mounts included. It waits for the lock of the directory, which may take as long as any call there.
+// invalidateEntry makes the kernel look up a name again. If moved is set, the kernel also drops
+// everything below the name, including mounts. The call takes the directory's lock, so it can block
+// for as long as any operation there.
 func (s *Server) invalidateEntry(parent uint64, name string, moved bool) {
 	msg := make([]byte, outHeaderSize+16, outHeaderSize+16+len(name)+1)
 	binary.NativeEndian.PutUint32(msg[0:], uint32(cap(msg)))
@@ -327,10 +338,11 @@ func (s *Server) invalidateEntry(parent uint64, name string, moved bool) {
 	if !moved {
 		binary.NativeEndian.PutUint32(msg[outHeaderSize+12:], expireOnly)
 	}
-	_, _ = unix.Write(s.fd, append(append(msg, name...), 0)) // ENOENT: it has no such name
+	_, _ = unix.Write(s.fd, append(append(msg, name...), 0)) // ENOENT: the name is not cached
 }
 
-// invalidation makes the kernel forget the attributes of an inode, and the pages from an offset on if that is not negative.
+// invalidation encodes a FUSE_NOTIFY_INVAL_INODE message for an inode's attributes and, unless
+// offset is negative, its pages from offset on.
 func invalidation(id nodeID, offset int64) (msg [outHeaderSize + 24]byte) {
 	binary.NativeEndian.PutUint32(msg[0:], uint32(len(msg)))
 	binary.NativeEndian.PutUint32(msg[4:], notifyInvalInode)

@@ -67,16 +67,16 @@ func (f *filesystem) setAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 			return err
 		}
 	} else if in.Valid&fuse.FATTR_SIZE != 0 {
-		return errs.New(errs.Invalid, "only a file has a size to be set")
+		return errs.New(errs.Invalid, "cannot truncate a non-regular file")
 	}
 	if err := f.attrOf(ctx, n, &inode, &out.Attr); err != nil || !regular {
 		return err
 	}
-	n.kernel.lowerSize(int64(out.Size)) // the kernel believes it, whatever it was told meanwhile
+	n.kernel.lowerSize(int64(out.Size)) // the kernel always accepts the size in this reply
 	return nil
 }
 
-// nameAttrs returns the namespace's part of a change of attributes.
+// namespaceSetAttr returns the operation for the attributes that the namespace stores.
 func namespaceSetAttr(in *fuse.SetAttrIn, ino ids.Ino, regular bool) namespace.SetAttr {
 	op := namespace.SetAttr{Ino: ino, Mode: in.Mode & namespace.ModePerm, UID: in.Uid, GID: in.Gid}
 	set := func(bit uint32, mask namespace.AttrMask) {
@@ -135,12 +135,13 @@ func timesOp(n *node, in *fuse.SetAttrIn) []byte {
 	}
 	b := op.Encode()
 	if n.file().openRuns.Load() == 0 {
-		b = objects.Begin(b) // it does not belong to what was written before
+		b = objects.Begin(b) // keep it out of the previous write run
 	}
 	return b
 }
 
-// truncate sets the size of a file. That is part of the run of writes of the handle it is made through, or a run of its own.
+// truncate sets the size of a file. ftruncate(2) joins its handle's write run; truncate(2) is a run
+// by itself.
 func (f *filesystem) truncate(ctx context.Context, n *node, in *fuse.SetAttrIn) error {
 	h := &handle{n: n}
 	fh, through := in.GetFh()
@@ -153,7 +154,7 @@ func (f *filesystem) truncate(ctx context.Context, n *node, in *fuse.SetAttrIn) 
 		defer f.closeRun(h, runWrote)
 	}
 	sub := f.store.DataShard(n.ino)
-	for size := int64(-1); size != int64(in.Size); { // of a file in many pieces some are cut off at a time
+	for size := int64(-1); size != int64(in.Size); { // a fragmented file takes several operations
 		res, err := f.do(ctx, sub, h.tagForRun(objects.Truncate{Ino: n.ino, Size: int64(in.Size)}.Encode()))
 		if err != nil {
 			return err

@@ -16,33 +16,35 @@ import (
 	"dfs/internal/index"
 )
 
-// measurer has the kernel ask how long a file is.
+// sizeRevalidator forces the kernel to refetch a file's size after a remote truncation.
 //
-// From an answer the kernel does not take that a file is shorter if it was told to forget pages or attributes since it has asked. It would
-// say the old length to who seeks to the end, and give zeros to who reads there, until somebody asks again. So when another node has cut a
-// file that is open here, the first who asks after that is answered when the kernel has asked once more: a thread of this process sees
-// to that, as any program could.
+// The kernel ignores a smaller size in a reply if pages or attributes were invalidated after it
+// sent the request. Until the next GETATTR, SEEK_END would return the old size, and reads past the
+// new end would return zeros. So after another node truncates a file that is open here, the first
+// attribute request waits until a thread of this process has called statx(2) on the file.
 //
-// Such a thread may wait for an answer of this process when that is killed. If it had the connection to the kernel open, as all others do,
-// that would never end, and neither would it. So it has descriptors of its own.
+// That thread may be waiting for a reply when this process is killed. If it shared the descriptor
+// of the FUSE connection, the connection would never close and the thread would never exit. It
+// therefore has its own descriptor table.
 type sizeRevalidator struct {
 	mountPoint string
-	thread     atomic.Uint32 // 0: there is none
+	thread     atomic.Uint32 // ID of the worker thread; 0 if it is not running
 	requests   chan revalidation
 }
 
 type revalidation struct {
 	ino  ids.Ino
-	done chan struct{} // closed when the kernel knows
+	done chan struct{} // closed once the kernel has the size
 }
 
-// measurePatience is for how long who asks waits for the kernel to ask, which may take as long as there is no majority.
+// revalidateTimeout bounds the wait for a revalidation, which blocks while there is no quorum.
 const revalidateTimeout = time.Second
 
-// run works until ctx ends. After that the process does not wait for itself any more.
+// run serves revalidations until ctx ends. Once it returns, no call on the process's own mount is
+// in progress.
 func (m *sizeRevalidator) run(ctx context.Context) {
 	runtime.LockOSThread()
-	if unix.Gettid() == unix.Getpid() { // what this thread has open is what /proc shows of the process
+	if unix.Gettid() == unix.Getpid() { // avoid the main thread, whose descriptors /proc/PID/fd shows
 		defer runtime.UnlockOSThread()
 		ended := make(chan struct{})
 		go func() {
@@ -52,7 +54,7 @@ func (m *sizeRevalidator) run(ctx context.Context) {
 		<-ended
 		return
 	}
-	// The thread is locked for good: it ends with the goroutine, and the scheduler makes no other from it.
+	// The thread stays locked, so it exits with the goroutine and the runtime never clones it.
 	if unshareDescriptors() != nil {
 		return
 	}
@@ -69,12 +71,13 @@ func (m *sizeRevalidator) run(ctx context.Context) {
 	}
 }
 
-// isCaller reports whether a request is the measurer's own.
+// isCaller reports whether a request comes from the revalidator's thread.
 func (m *sizeRevalidator) isCaller(c *caller) bool {
 	return c.thread != 0 && c.thread == m.thread.Load()
 }
 
-// ownDescriptors gives the calling thread descriptors of its own, and closes all but those that the Go scheduler uses on any thread.
+// unshareDescriptors gives the calling thread a private descriptor table, and closes everything in
+// it but the standard streams and the Go runtime's poller.
 func unshareDescriptors() error {
 	if err := unix.Unshare(unix.CLONE_FILES); err != nil {
 		return err
@@ -107,7 +110,8 @@ func unshareDescriptors() error {
 	return nil
 }
 
-// ask returns when the kernel has asked for the length of a file. It reports false if nobody can see to that now.
+// revalidate waits up to revalidateTimeout for the kernel to refetch a file's size. It returns
+// false if the worker is not running.
 func (m *sizeRevalidator) revalidate(ino ids.Ino) bool {
 	if m.thread.Load() == 0 {
 		return false
@@ -128,11 +132,11 @@ func (m *sizeRevalidator) revalidate(ino ids.Ino) bool {
 }
 
 const (
-	inoHandle       = 0x81 // FILEID_INO64_GEN: the kernel's number in two words, the upper one first, and its generation
+	inoHandle       = 0x81 // FILEID_INO64_GEN: the node ID's high and low words, then the generation
 	revalidateTries = 10
 )
 
-// measure has the kernel ask until it has taken the length from an answer. Only root can have that done.
+// forceGetattr calls statx(2) until the kernel's cached size matches the reply. It requires root.
 func (m *sizeRevalidator) forceGetattr(ino ids.Ino) {
 	root, err := unix.Open(m.mountPoint, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -156,19 +160,20 @@ func (m *sizeRevalidator) forceGetattr(ino ids.Ino) {
 	}
 }
 
-// changes are when others have changed a file, in the time of operations.
+// remoteChanges tracks other nodes' changes to an open file. All fields are hlc.Timestamps.
 type remoteChanges struct {
-	last         atomic.Int64 // when they did
-	lastTruncate atomic.Int64 // when they truncated it
-	// known is the last moment of which the kernel knows how long the file was; 0: there may be none. What was a cut after that leaves it in doubt.
+	last         atomic.Int64 // latest remote change
+	lastTruncate atomic.Int64 // latest remote truncation
+	// sizeKnownAt is the latest time for which the kernel has the file's size; 0 if unknown.
 	sizeKnownAt   atomic.Int64
-	revalidatedAt atomic.Int64 // of which the measurer was told
+	revalidatedAt atomic.Int64 // value of last at the revalidator's latest GETATTR
 }
 
-// doubtful says that the kernel may take the file to be longer than it is.
+// sizeMayBeStale reports whether the kernel's cached size may be too large.
 func (c *remoteChanges) sizeMayBeStale() bool { return c.lastTruncate.Load() > c.sizeKnownAt.Load() }
 
-// changed notes that others have changed a file. Of what is not open the kernel is told when it looks the name up.
+// recordRemoteChange records that another node changed a file. It ignores files that are not open,
+// whose next lookup refreshes the size.
 func (p *pageInvalidator) recordRemoteChange(n *node, at hlc.Timestamp, truncated bool) {
 	if !p.f.nodes.isOpen(n) {
 		return
@@ -183,7 +188,8 @@ func (p *pageInvalidator) recordRemoteChange(n *node, at hlc.Timestamp, truncate
 	}
 }
 
-// shorten returns when the kernel does not take a file to be longer than it was when it was called.
+// revalidateSize returns once the kernel's cached size reflects all truncations applied before the
+// call.
 func (p *pageInvalidator) revalidateSize(ctx context.Context, n *node) {
 	c := &n.file().remote
 	if !c.sizeMayBeStale() || n.kernel.invalidateMu.lock(ctx) != nil {
@@ -192,21 +198,24 @@ func (p *pageInvalidator) revalidateSize(ctx context.Context, n *node) {
 	defer n.kernel.invalidateMu.unlock()
 	truncated := c.lastTruncate.Load()
 	if !c.sizeMayBeStale() || !p.revalidator.revalidate(n.ino) {
-		return // somebody else has seen to it, or the doubt stays: the mount is about to pause, or has just gone on
+		return // already revalidated, or the worker is stopped for a pause and the size stays stale
 	}
 	c.sizeKnownAt.Store(max(truncated, c.revalidatedAt.Load()))
 }
 
-// uncut returns the contents of a file as they were when the kernel learnt how long it is, or nil if it has not been cut since. Who begins to read
-// after a cut was acknowledged has the kernel ask for the length, and is answered when it knows (told). So what is read before was asked for before, and is
-// answered as if it had been read then: of what is there now the kernel would show as much as the file was long, and zeros behind its end.
+// preTruncateState returns the state that matches the kernel's cached file size if the file has
+// been truncated remotely since, and otherwise nil.
+//
+// A read that starts after the truncation is acknowledged waits for the new size (beforeAttrReply).
+// So a READ that arrives earlier is concurrent with the truncation and may be ordered before it.
+// Given the current contents, the kernel would instead cut or zero-pad them to the old size.
 func (p *pageInvalidator) preTruncateState(n *node) index.Reader {
 	u := n.file()
 	known := hlc.Timestamp(u.remote.sizeKnownAt.Load())
 	if known == 0 || !u.remote.sizeMayBeStale() || u.openRuns.Load() > 0 || p.revalidator.thread.Load() == 0 || !p.f.store.Kept().Has(known) ||
 		!p.f.intact(n.ino, known) {
-		return nil // who writes here too has to find that
+		return nil // in particular, a local writer must see its own writes
 	}
-	p.markStale(n.ino) // the kernel has old pages now
+	p.markStale(n.ino) // this read puts stale pages in the cache
 	return p.f.store.Before(p.f.store.DataShard(n.ino), known+1)
 }

@@ -12,8 +12,8 @@ import (
 	"dfs/namespace"
 )
 
-// kept returns err, or that the node's moment was let go: then what was read may be of no moment at all. So it is called
-// after reading.
+// checkRetained returns errs.Stale if n's timestamp is no longer readable, and otherwise err. Call
+// it after reading, because concurrent garbage collection can make the result inconsistent.
 func (f *filesystem) checkRetained(n *node, err error) error {
 	if n.kind == kindHistorical && !f.pins.has(n.at, n.ino) {
 		return errNotRetained(n.at)
@@ -24,7 +24,7 @@ func (f *filesystem) checkRetained(n *node, err error) error {
 	return err
 }
 
-// snapshot returns the moment that has a name.
+// snapshotTime returns the timestamp of a named snapshot.
 func (f *filesystem) snapshotTime(ctx context.Context, name string) (hlc.Timestamp, error) {
 	r, err := f.latest(ctx, ids.Namespace)
 	if err != nil {
@@ -33,14 +33,14 @@ func (f *filesystem) snapshotTime(ctx context.Context, name string) (hlc.Timesta
 	return namespace.FindSnapshot(r, name)
 }
 
-// lookupSnapshot finds @snapshots/NAME: the root as of then.
+// lookupSnapshot looks up @snapshots/NAME, the root at the snapshot's timestamp.
 func (f *filesystem) lookupSnapshot(v *authorizer, dir *node, name string, out *fuse.EntryOut) error {
 	at, err := f.snapshotTime(v.ctx, name)
 	if err != nil {
 		return err
 	}
 	err = f.historicalEntry(v, snapshotKey(dir, name, at), out)
-	out.SetEntryTimeout(0) // another node may remove it, and use the name again
+	out.SetEntryTimeout(0) // another node may delete the snapshot and reuse its name
 	return err
 }
 
@@ -55,7 +55,7 @@ func (n *node) isSnapshotDir() bool {
 
 // applySnapshotAttr makes @snapshots/NAME look like the directory that mkdir(2) asked for: it has
 // that owner and mode, the time of the call, and no ACL. The root's own permissions still apply to
-// the contents (viewer.authorize).
+// the contents (authorizer.authorize).
 func (f *filesystem) applySnapshotAttr(n *node, root *namespace.Inode) {
 	if !n.isSnapshotDir() {
 		return

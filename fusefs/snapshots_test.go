@@ -172,7 +172,7 @@ func TestLetGo(t *testing.T) {
 	want(t, "what is not open", err, unix.ESTALE)
 	_, err = os.Stat(p("@t=" + first))
 	want(t, "before everything that is kept", err, unix.ENOENT)
-	if !strings.Contains(m.log.String(), "nothing that old is kept") {
+	if !strings.Contains(m.log.String(), "no history that old is retained") {
 		t.Errorf("the log does not say why:\n%s", m.log)
 	}
 }

@@ -14,15 +14,16 @@ import (
 	"dfs/namespace"
 )
 
-// Spec is a parsed SPEC: what stands behind "@t=" in a name. Exactly one of the three is meant.
+// Spec is a parsed SPEC, the text after "@t=" in a name. Exactly one of At, Back and Version
+// applies.
 type Spec struct {
-	At       hlc.Timestamp // a moment, if neither of the others is set
-	Back     time.Duration // so long before now, if positive
-	Version  ids.Version   // a place in the order, if not 0
+	At       hlc.Timestamp // an absolute time, if neither of the others applies
+	Back     time.Duration // a span before now, if Relative returns true
+	Version  ids.Version   // a position in the total order, if nonzero
 	relative bool
 }
 
-// Relative says whether the moment depends on when it is asked for.
+// Relative reports whether s is a span before the current time.
 func (s Spec) Relative() bool { return s.relative }
 
 const specForms = "use a time like 2026-11-22, 2026-11-22T10:42 or 2026-11-22T10:42:07.5Z, unix seconds, " +

@@ -5,7 +5,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Statx is statx(2) of a program that wants to know when a file was made; for everything else the kernel asks GetAttr.
+// Statx is statx(2). The kernel sends it only if the caller wants the birth time, and GETATTR
+// otherwise.
 func (f *filesystem) Statx(cancel <-chan struct{}, in *fuse.StatxIn, out *fuse.StatxOut) fuse.Status {
 	n, err := f.node(in.NodeId)
 	if err != nil {
@@ -33,7 +34,7 @@ func (f *filesystem) Statx(cancel <-chan struct{}, in *fuse.StatxIn, out *fuse.S
 	return fuse.OK
 }
 
-// fillStatx tells attributes in the form of statx(2).
+// fillStatx converts attributes to the form of statx(2).
 func fillStatx(a *fuse.Attr, out *fuse.Statx) {
 	out.Mask = unix.STATX_BASIC_STATS
 	out.Ino, out.Size, out.Blocks, out.Blksize = a.Ino, a.Size, a.Blocks, a.Blksize

@@ -82,28 +82,29 @@ type Store interface {
 	Space() Space
 }
 
-// Call is an operation that was submitted.
+// Call is the future result of a submitted operation.
 type Call interface {
-	// Ready says that Wait would not wait.
+	// Ready reports whether Wait would return immediately.
 	Ready() bool
 	// Wait returns the operation's result once every member has received it. If ctx ends first the error is of
 	// kind Interrupted and the operation may still happen.
 	Wait(ctx context.Context) (Result, error)
-	// Then has fn called once Wait would not wait: at once if it is so, or else by the engine, which fn must not hold up.
+	// Then calls fn once the call is ready: immediately, or later on the engine's event loop. fn
+	// must not block.
 	Then(fn func())
 }
 
-// Result is what applying an operation answered.
+// Result is the outcome of applying an operation.
 type Result struct {
 	Kind      errs.Kind // OK, or why the operation changed nothing
-	Body      []byte    // the state machine's answer
+	Body      []byte    // the state machine's encoded result
 	Timestamp hlc.Timestamp
 	Version   ids.Version
 }
 
-// Space is what statfs(2) shows: how much there is in all, and how much of that is free.
+// Space is the total and free capacity, as statfs(2) reports it.
 type Space struct {
 	TotalBytes, FreeBytes uint64
-	FileFreeBytes         uint64 // of FreeBytes, what any single file can take
+	FileFreeBytes         uint64 // the part of FreeBytes that any single file can use
 	Files, FreeFiles      uint64
 }

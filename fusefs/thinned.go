@@ -10,9 +10,9 @@ import (
 	"dfs/namespace"
 )
 
-// thinned fails with errs.Stale if a history budget has left less than need of an inode at a moment.
-// Callers check after reading. Pins do not protect against thinning, because a user could otherwise
-// exceed any budget by keeping old versions open.
+// checkThinned fails with errs.Stale if a history budget has left less than need of an inode at a
+// timestamp. Callers check after reading. Pins do not protect against thinning, because a user
+// could otherwise exceed any budget by keeping old versions open.
 func (f *filesystem) checkThinned(ino ids.Ino, at hlc.Timestamp, need namespace.Visibility) error {
 	if namespace.VisibilityAt(f.store.Applied(ids.Namespace), ino, at) <= need {
 		return nil
@@ -20,13 +20,13 @@ func (f *filesystem) checkThinned(ino ids.Ino, at hlc.Timestamp, need namespace.
 	return errs.New(errs.Stale, "inode %d at %v was thinned to meet a history budget: see dfs retention", ino, at)
 }
 
-// intact reports whether no history budget has affected an inode at a moment.
+// intact reports whether no history budget has affected an inode at a timestamp.
 func (f *filesystem) intact(ino ids.Ino, at hlc.Timestamp) bool {
 	return f.checkThinned(ino, at, namespace.Intact) == nil
 }
 
-// keptEntries is kept for answers that depend on all entries of a directory: a listing, or that a
-// name did not exist.
+// checkEntriesRetained is checkRetained for results that depend on all entries of a directory: a
+// listing, or that a name did not exist.
 func (f *filesystem) checkEntriesRetained(n *node, err error) error {
 	if n.kind == kindHistorical && (err == nil || kindOf(err) == errs.NotFound) {
 		err = cmp.Or(f.checkThinned(n.ino, n.at, namespace.Intact), err)
@@ -34,12 +34,13 @@ func (f *filesystem) checkEntriesRetained(n *node, err error) error {
 	return f.checkRetained(n, err)
 }
 
-// readable narrows the kept moments to those at which history budgets have left a tenure readable.
+// readable narrows the retained timestamps to those at which history budgets have left a binding
+// readable.
 func (t nameBinding) readable(store Store, retained retention.Kept) retention.Kept {
 	return namespace.KeptOfEntry(store.Applied(ids.Namespace), retained, t.dir, t.ino, t.until)
 }
 
-// noteRefusals makes mayChange check each handle if a producer was refused before the mount began.
+// loadRefusals makes mayChange check each handle if a producer was refused before the mount began.
 func (f *filesystem) loadRefusals() {
 	namespace.Producers(f.store.Applied(ids.Namespace), func(_ namespace.Producer, s namespace.ProducerState) {
 		if s.Refused {

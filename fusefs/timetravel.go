@@ -17,11 +17,14 @@ import (
 	"dfs/namespace"
 )
 
-// pastTree says how a historical tree was entered. Each route gets its own nodes: the kernel allows
-// one path per directory, and would otherwise move a working directory from route to route.
+// historicalTree records how a historical tree was entered. Each route gets its own nodes: the
+// kernel allows one path per directory, and would otherwise move a working directory from route to
+// route.
 type historicalTree struct {
-	liveDir  ids.Ino // the live directory
-	route    string  // the path from door to top: "@t=T", "NAME@t=T", "@history/NAME/T" or "@snapshots/NAME"
+	liveDir ids.Ino // the live directory in which route starts
+	// route is the path from liveDir to top: "@t=T", "NAME@t=T", "@history/NAME/T" or
+	// "@snapshots/NAME".
+	route    string
 	top      ids.Ino
 	snapshot string // the snapshot that route names, if any
 }
@@ -39,9 +42,10 @@ func (k nodeKey) child(name string, ino ids.Ino) nodeKey {
 	return k
 }
 
-// pastInoOf returns the st_ino of a historical node (U23). In a snapshot it derives from the name,
-// so that backup tools recognize files in tonight's "backup" from last night's. A tree that is still
-// in use when another snapshot takes its name reverts to numbers derived from its timestamp.
+// historicalInoOf returns the st_ino of a historical node (U23). In a snapshot it derives from the
+// name, so that backup tools recognize files in tonight's "backup" from last night's. A tree that
+// is still in use when another snapshot takes its name reverts to numbers derived from its
+// timestamp.
 func (f *filesystem) historicalInoOf(key nodeKey) uint64 {
 	if name := key.tree.Value().snapshot; name != "" {
 		if at, err := namespace.FindSnapshot(f.store.Applied(ids.Namespace), name); err != nil || at == key.at {
@@ -53,8 +57,8 @@ func (f *filesystem) historicalInoOf(key nodeKey) uint64 {
 	return historicalIno(key.ino, uint64(key.at))
 }
 
-// lookupDoor looks up a name that leads from a live directory into history. done is false for other
-// names. A name that cannot be resolved does not exist, and the log says why.
+// lookupTimeTravel looks up a name that leads from a live directory into history. done is false for
+// other names. A name that cannot be resolved does not exist, and the reason is logged.
 func (f *filesystem) lookupTimeTravel(ctx *caller, parent *node, name string, out *fuse.EntryOut) (done bool, err error) {
 	p, timeTravel, err := parseTimeTravelName(name, f.cfg.Zone)
 	if f.cfg.History == HistoryOff || !timeTravel && !isReserved(name) {
@@ -83,7 +87,7 @@ func (f *filesystem) lookupTimeTravel(ctx *caller, parent *node, name string, ou
 	switch k := kindOf(err); k {
 	case errs.OK, errs.Interrupted, errs.AccessDenied, errs.ReadOnly:
 	default:
-		f.throttled.warn("a name of the past leads nowhere", "name", name, "directory", parent.ino, "reason", err)
+		f.throttled.warn("failed to resolve time travel name", "name", name, "directory", parent.ino, "reason", err)
 		if k != errs.IO && k != errs.Corrupt && k != errs.Unavailable {
 			err = errs.NotFound
 		}
@@ -91,7 +95,7 @@ func (f *filesystem) lookupTimeTravel(ctx *caller, parent *node, name string, ou
 	return true, err
 }
 
-// enter answers the lookup of a historical name whose SPEC is valid.
+// enter looks up a time travel name whose SPEC is valid.
 func (f *filesystem) enter(v *authorizer, parent *node, tree historicalTree, p timeTravelName, out *fuse.EntryOut) error {
 	at, err := f.resolveTime(v, parent, tree, p)
 	if err != nil {
@@ -110,7 +114,7 @@ func (f *filesystem) enter(v *authorizer, parent *node, tree historicalTree, p t
 	return err
 }
 
-// treeTop returns the key of tree.door at a timestamp or, if base is not empty, of that entry.
+// treeTop returns the key of tree.liveDir at a timestamp or, if base is not empty, of that entry.
 func (f *filesystem) treeTop(v *authorizer, tree historicalTree, base string, at hlc.Timestamp) (nodeKey, error) {
 	r, err := f.namespaceAt(v.ctx, at)
 	if err != nil {
@@ -136,7 +140,7 @@ func (f *filesystem) treeTop(v *authorizer, tree historicalTree, base string, at
 	return tree.key(at, dir, base), nil
 }
 
-// dirThen returns what a live directory was in the historical state r.
+// historicalDir returns the counterpart of a live directory in the historical state r.
 func (v *authorizer) historicalDir(r index.Reader, dir ids.Ino) (ids.Ino, error) {
 	if _, err := namespace.Stat(r, dir); err == nil {
 		return dir, nil
@@ -148,7 +152,7 @@ func (v *authorizer) historicalDir(r index.Reader, dir ids.Ino) (ids.Ino, error)
 	return historicalDir(r, path)
 }
 
-// moment returns the retained timestamp that a name leads the caller to.
+// resolveTime returns the retained timestamp that a name denotes for the caller.
 func (f *filesystem) resolveTime(v *authorizer, parent *node, tree historicalTree, p timeTravelName) (at hlc.Timestamp, err error) {
 	now, requested := f.store.Physical(), p.spec.At
 	switch {
@@ -167,13 +171,13 @@ func (f *filesystem) resolveTime(v *authorizer, parent *node, tree historicalTre
 	key := resolutionKey{process: processOf(v.ctx.thread), dir: parent.id, name: tree.route}
 	at, ok := f.pins.resolve(key, now, requested, p.spec.Relative())
 	if !ok {
-		return 0, errs.New(errs.BeforeBeginning, "nothing that old is kept: see dfs retention")
+		return 0, errs.New(errs.BeforeBeginning, "no history that old is retained: see dfs retention")
 	}
 	return at, nil
 }
 
-// workingMoment returns the timestamp of the caller's working directory if that was entered through
-// the same relative name. Shells resolve $PWD again for every cd, and it must stay the same place.
+// cwdTimestamp returns the timestamp of the caller's working directory if that was entered through
+// the same relative name. Shells resolve $PWD again for every cd, and it must not change.
 func (f *filesystem) cwdTimestamp(v *authorizer, tree historicalTree, base string) (hlc.Timestamp, bool) {
 	cwd, _ := os.Readlink(fmt.Sprintf("/proc/%d/cwd", v.ctx.thread))
 	_, rest, ok := strings.Cut(cwd, "/"+tree.route+anchorMark)
@@ -190,7 +194,7 @@ func (f *filesystem) cwdTimestamp(v *authorizer, tree historicalTree, base strin
 	return s.At, err == nil && f.nodes.has(key) && f.pins.has(key.at, key.ino)
 }
 
-// lookupPast looks up a name in a historical directory.
+// lookupHistorical looks up a name in a historical directory.
 func (f *filesystem) lookupHistorical(v *authorizer, parent *node, name string, out *fuse.EntryOut) error {
 	r, err := f.namespace(v.ctx, parent)
 	if err != nil {
@@ -206,7 +210,7 @@ func (f *filesystem) lookupHistorical(v *authorizer, parent *node, name string, 
 	return f.checkEntriesRetained(parent, err)
 }
 
-// pastEntry authorizes the lookup of a node that is not live, fills the reply, and counts the
+// historicalEntry authorizes the lookup of a node that is not live, fills the reply, and counts the
 // kernel's reference.
 func (f *filesystem) historicalEntry(v *authorizer, key nodeKey, out *fuse.EntryOut) error {
 	known := f.nodes.has(key)
@@ -241,7 +245,7 @@ func (f *filesystem) historicalEntry(v *authorizer, key nodeKey, out *fuse.Entry
 }
 
 // renumberOpenFiles makes the kernel fetch the st_ino of files that are still open in earlier
-// snapshots with this name; see pastInoOf.
+// snapshots with this name; see historicalInoOf.
 func (f *filesystem) renumberOpenFiles(snapshot string, at hlc.Timestamp) {
 	for _, n := range f.handles.nodes() {
 		if n.kind == kindHistorical && n.at != at && n.tree.Value().snapshot == snapshot {

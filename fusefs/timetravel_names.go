@@ -9,7 +9,7 @@ import (
 	"dfs/internal/hlc"
 )
 
-// The names of the past. They are looked up in every live directory and appear in no listing.
+// Time travel names. They can be looked up in every live directory but are never listed.
 const (
 	historyName   = "@history"
 	snapshotsName = "@snapshots"
@@ -23,28 +23,28 @@ const (
 // versions never share a name and names sort by time.
 const versionLayout = "2006-01-02T15:04:05.000000000Z"
 
-// reserved says whether no entry may ever have this name.
+// isReserved reports whether a name is forbidden for directory entries.
 func isReserved(name string) bool {
 	return name == historyName || name == snapshotsName ||
 		strings.HasPrefix(name, timePrefix) || strings.HasPrefix(name, versionPrefix)
 }
 
-// pastName says what a name asks of the past.
+// timeTravelName is a parsed name such as FILE@t=SPEC.
 type timeTravelName struct {
-	base string // the name before "@t=", or "" if the directory itself is meant
-	text string // after "@t="
+	base string // the part before "@t="; empty for the directory itself
+	text string // the part after "@t="
 	spec Spec
 	// anchored says that the name came from anchorName, and means exactly spec.At.
 	anchored bool
 }
 
-// parsePastName takes a name that may ask for the past. asks is false for ordinary names; err says why a name
-// that does ask cannot be answered.
+// parseTimeTravelName parses a name. timeTravel is false for ordinary names; err is set for a time
+// travel name with an invalid SPEC.
 func parseTimeTravelName(name string, zone *time.Location) (p timeTravelName, timeTravel bool, err error) {
 	if rest, ok := strings.CutPrefix(name, gmtPrefix); ok {
 		t, err := time.ParseInLocation(gmtLayout, rest, time.UTC)
 		if err != nil || t.Format(gmtLayout) != rest {
-			return p, false, nil // somebody's file that only begins alike
+			return p, false, nil // an ordinary name with the same prefix
 		}
 		p.spec.At = hlc.FromTime(t)
 		return p, true, nil
@@ -85,11 +85,11 @@ func formatVersion(at hlc.Timestamp) string { return at.Time().Format(versionLay
 func parseVersionName(name string) (hlc.Timestamp, error) {
 	t, err := time.ParseInLocation(versionLayout, name, time.UTC)
 	if err != nil {
-		return 0, errs.Wrap(errs.NotFound, err, "%q is no version", name)
+		return 0, errs.Wrap(errs.NotFound, err, "%q is not a version name", name)
 	}
 	at := hlc.FromTime(t)
 	if formatVersion(at) != name {
-		return 0, errs.New(errs.NotFound, "%q is no version", name)
+		return 0, errs.New(errs.NotFound, "%q is not a version name", name)
 	}
 	return at, nil
 }

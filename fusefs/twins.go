@@ -119,7 +119,8 @@ func (t *twins) get(ino ids.Ino, off int64, buf []byte) (ok bool) {
 	return ok
 }
 
-// wrote applies a write(2) with these open flags to the twins, as the kernel does to its pages.
+// applyWrite applies a write(2) with these open flags to the twins, as the kernel does to its
+// pages.
 func (t *twins) applyWrite(w fileWrite, flags uint32) {
 	t.with(w.h.n.ino, func(pages map[int64]*list.Element) {
 		for off := w.off - w.off%int64(pageSize); off-w.off < int64(len(w.data)); off += int64(pageSize) {
@@ -145,7 +146,7 @@ func (t *twins) drop(ino ids.Ino, from int64) {
 	})
 }
 
-// applied discards the twins of pages that the kernel changes without a READ or WRITE.
+// onApply discards the twins of pages that the kernel changes without a READ or WRITE.
 func (t *twins) onApply(sub ids.Subgroup, op []byte) {
 	if sub == ids.Namespace || t.tracked.Load() == 0 {
 		return
@@ -254,7 +255,7 @@ func (f *filesystem) rebuildTwin(ctx context.Context, n *node, off int64, page [
 	}
 	locate(r)
 	sub := f.store.DataShard(n.ino)
-	if _, err := f.latest(ctx, sub); err != nil { // every change that r showed is noted after this
+	if _, err := f.latest(ctx, sub); err != nil { // after this, every change in r has its stale mark
 		return err
 	}
 	if s, _ := f.pages.findMark(n.ino); s.since != 0 && f.store.Kept().Has(s.since-1) {

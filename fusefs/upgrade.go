@@ -12,30 +12,32 @@ import (
 	"dfs/internal/ids"
 )
 
-// A mount outlives the Server that serves it if another one takes over (U19): another life of the node, most often in another program.
+// In a live upgrade, the node's next incarnation, usually a new binary, takes over the mount (U19):
 //
-//	old:  Pause --> the Store ends --> HandOver
-//	new:                                  TakeOver --> the Store begins --> Continue
+//	old:  Pause --> the Store stops --> HandOver
+//	new:                                TakeOver --> the Store starts --> Continue
 //
-// To programs at the mount that is a pause. What the kernel may use without asking is taken back before it, or runs out; what the old
-// one was still to tell it, and what the Store hears of when it begins, the new one tells it.
+// Applications see only a pause. Kernel cache leases are revoked or expire before the handover. The
+// new Server sends the invalidations that the old one had pending, and those for the operations
+// that the Store applies as it starts.
 
-// Handover is what one Server of a mount leaves to the next.
+// Handover is the state that a Server passes to its successor.
 type Handover struct {
-	Connection int    // a descriptor of the connection to the kernel: the mount ends when all of them are closed
-	State      []byte // of format HandoverFormat
+	Connection int    // descriptor of the FUSE connection; closing the last one ends the mount
+	State      []byte // encoded as HandoverFormat
 }
 
-// Pause has all programs at the mount wait, and returns when everything that was answered is on persistent storage everywhere. On an error
-// they go on.
+// Pause blocks all applications on the mount, and returns once every completed request is durable
+// on all replicas. Follow it with HandOver or Resume. If it fails, for example because ctx ends,
+// the mount resumes by itself.
 func (s *Server) Pause(ctx context.Context) error {
 	select {
 	case <-s.f.locks.ready:
 	case <-ctx.Done():
-		return errs.Wrap(errs.Unavailable, ctx.Err(), "waiting until locks can be had")
+		return errs.Wrap(errs.Unavailable, ctx.Err(), "waiting for old locks to be released")
 	}
 	s.stopWorkers()
-	s.workers.Wait() // they may wait for the kernel, which may wait for answers
+	s.workers.Wait() // before quiescing: workers may wait for the kernel, and it for replies
 	s.pauseMu.Lock()
 	defer s.pauseMu.Unlock()
 	if s.ctx.Err() != nil {
@@ -59,7 +61,7 @@ func (s *Server) Pause(ctx context.Context) error {
 
 var errUnmounted = errs.New(errs.Unavailable, "the filesystem was unmounted")
 
-// Resume ends a pause after which nobody takes over.
+// Resume ends a pause without a handover.
 func (s *Server) Resume() {
 	s.pauseMu.Lock()
 	defer s.pauseMu.Unlock()
@@ -70,11 +72,12 @@ func (s *Server) resumeLocked() {
 	s.f.locks.setPaused(false)
 	s.startWorkers()
 	if err := s.loop.resume(); err != nil {
-		s.cfg.Logger.Error("the mount does not go on after a pause", "error", err)
+		s.cfg.Logger.Error("failed to resume the mount after a pause", "error", err)
 	}
 }
 
-// settle returns when nothing that was answered is under way any more, and the kernel may use nothing without asking.
+// flushForUpgrade makes all buffered work durable, waits for background tasks, and ends all kernel
+// cache leases.
 func (f *filesystem) flushForUpgrade(ctx context.Context) error {
 	f.atimes.flush(ctx)
 	f.closes.flush(ctx)
@@ -97,7 +100,7 @@ func (f *filesystem) flushForUpgrade(ctx context.Context) error {
 		return err
 	}
 	revoked := make(chan struct{})
-	go func() { // the kernel may wait for a page of a file that it is just dropping
+	go func() { // may block on a page of an inode that the kernel is evicting
 		defer close(revoked)
 		f.attrLeases.onAcknowledge(ids.Namespace, nil)
 	}()
@@ -109,10 +112,11 @@ func (f *filesystem) flushForUpgrade(ctx context.Context) error {
 	}
 }
 
-// HandOver ends a Server that pauses, but not the mount. The Store must have ended: what it told of afterwards would be lost.
+// HandOver stops a paused Server but leaves the filesystem mounted. The Store must have stopped,
+// because later events would be lost. The caller owns the returned descriptor.
 func (s *Server) HandOver() (h Handover, err error) {
 	if h.Connection, err = unix.FcntlInt(uintptr(s.fd), unix.F_DUPFD_CLOEXEC, 0); err != nil {
-		return h, errs.Wrap(errs.IO, err, "keep the connection to the kernel")
+		return h, errs.Wrap(errs.IO, err, "duplicate the FUSE connection")
 	}
 	c := s.f.save()
 	c.mount, c.handshake, c.requests = s.mount, s.loop.handshake, s.loop.handOver()
@@ -120,8 +124,10 @@ func (s *Server) HandOver() (h Handover, err error) {
 	return h, s.Wait()
 }
 
-// TakeOver returns a Server for a mount that another one has left, which it owns from now on: if it fails the mount ends. It must be called before the Store
-// begins. Programs wait until Continue is called.
+// TakeOver returns a paused Server for a mount that was handed over. Call it before the Store
+// starts, and then Continue or Abandon. It takes ownership of h.Connection, so a failure ends the
+// mount. The error is errs.NotSupported for an incompatible predecessor and errs.Corrupt for
+// malformed state.
 func TakeOver(cfg Config, h Handover) (*Server, error) {
 	cfg = cfg.withDefaults()
 	c, err := decodeUpgradeState(h.State)
@@ -147,16 +153,16 @@ func TakeOver(cfg Config, h Handover) (*Server, error) {
 	return s, nil
 }
 
-// Continue has the programs at a mount that was taken over go on. The Store must be there.
+// Continue starts serving a mount after TakeOver. The Store must be running.
 func (s *Server) Continue() {
-	close(s.f.locks.ready) // those of before are held still
+	close(s.f.locks.ready) // existing locks stay valid
 	s.loop.prepare()
 	go s.loop.monitorStalls()
 	go s.finish()
 	s.Resume()
 }
 
-// GiveUp ends a mount that was taken over, instead of Continue.
+// Abandon closes the connection after TakeOver, instead of Continue.
 func (s *Server) GiveUp() {
 	s.cancel()
 	s.f.attrLeases.close()
@@ -167,7 +173,7 @@ func (s *Server) GiveUp() {
 	}
 }
 
-// carry returns what the filesystem knows that the next one must know. Nothing may be under way.
+// save returns the state for the next Server. The mount must be quiescent.
 func (f *filesystem) save() *upgradeState {
 	c := &upgradeState{tickets: f.locks.tickets.Load()}
 	handles := f.handles.save(c)
@@ -187,7 +193,7 @@ func (f *filesystem) save() *upgradeState {
 	return c
 }
 
-// carry returns the numbers of the handles.
+// save adds the handles to c and returns their numbers.
 func (t *handleTable) save(c *upgradeState) map[*handle]uint64 {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -202,16 +208,16 @@ func (t *handleTable) save(c *upgradeState) map[*handle]uint64 {
 
 func (h *handle) save(number uint64) savedHandle {
 	if h.dir == nil && h.n.live() {
-		h.n.file().writes.idle() // takes the results
+		h.n.file().writes.idle() // collects the results
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	saved := savedHandle{number: number, node: h.n.id, flags: h.flags, direct: h.direct, appendOnly: h.appendOnly, maps: h.maps,
 		failed: h.failed, locked: h.lockOwners}
-	if h.runEpoch == h.n.file().endedRuns.Load() { // else it is over
+	if h.runEpoch == h.n.file().endedRuns.Load() { // otherwise the run has ended
 		saved.run = h.run
 	}
-	saved.synced = h.errorsSeen // nothing is under way, so nobody changes it
+	saved.synced = h.errorsSeen // quiescent, so pendingWrites.mu is not needed
 	if d := h.dir; d != nil {
 		d.mu.Lock()
 		defer d.mu.Unlock()
@@ -247,13 +253,13 @@ func (t *nodeTable) save(c *upgradeState, handles map[*handle]uint64) {
 	}
 }
 
-// adopt takes over what another filesystem has left. It is called before anything else.
+// restore is the inverse of save. It must be called before any other use of f.
 func (f *filesystem) restore(c *upgradeState) error {
 	corrupt := func(what string, number uint64) error {
-		return errs.New(errs.Corrupt, "what is known of the mount contradicts itself: %s %d", what, number)
+		return errs.New(errs.Corrupt, "restore mount state: inconsistent %s %d", what, number)
 	}
 	f.locks.tickets.Store(c.tickets)
-	f.ruleChanges.Store(1) // nobody knows how many there were
+	f.ruleChanges.Store(1) // makes every handle recheck flags and quotas
 	if id, ok := f.nodes.restore(c); !ok {
 		return corrupt("node", uint64(id))
 	}
@@ -298,7 +304,7 @@ func (f *filesystem) restoreHandle(n *node, saved *savedHandle) *handle {
 	n.opens++
 	h := &handle{n: n, flags: saved.flags, direct: saved.direct, appendOnly: saved.appendOnly, maps: saved.maps, failed: saved.failed, errorsSeen: saved.synced, lockOwners: saved.locked}
 	if saved.dir == nil && n.live() {
-		n.mutableFile().remote.lastTruncate.Store(1) // others may have cut it meanwhile
+		n.mutableFile().remote.lastTruncate.Store(1) // another node may have truncated it during the pause
 	}
 	if n.kind == kindHistorical {
 		f.pins.restoreHandle(n, saved.dir != nil)
@@ -314,13 +320,14 @@ func (f *filesystem) restoreHandle(n *node, saved *savedHandle) *handle {
 		h.dir = f.newStream(n, saved.flags, d.dots)
 		h.dir.at, h.dir.next, h.dir.last, h.dir.marks = d.at, d.next, d.last, d.marks
 		if len(d.marks) == 0 {
-			h.dir.at = 0 // it was not read
+			h.dir.at = 0 // the directory has not been read yet
 		}
 	}
 	return h
 }
 
-// adopt returns the number of a node that cannot be, if there is one.
+// restore rebuilds the table. If the state is inconsistent, it returns the offending node ID and
+// false.
 func (t *nodeTable) restore(c *upgradeState) (wrong nodeID, ok bool) {
 	t.next = max(c.nextNode, historicalBit)
 	delete(t.live, ids.RootIno)

@@ -12,15 +12,16 @@ import (
 	"dfs/internal/retention"
 )
 
-// carried is what one Server of a mount knows and the next one must: what the kernel has in hand by number, and what it was
-// promised. Everything else the next one asks the Store.
+// upgradeState is the state that a Server passes to its successor in a live upgrade: the node IDs
+// and handles that the kernel holds, and the outstanding obligations to it. The successor reads
+// everything else from the Store.
 type upgradeState struct {
 	mount     mountpoint.Mount
 	handshake initHandshake
-	requests  [][]byte // that are not answered yet
+	requests  [][]byte // postponed, without a reply so far
 
 	nextNode nodeID
-	nodes    []savedNode // of an inode with several the newest comes last
+	nodes    []savedNode // if an inode has several nodes, the newest is last
 	released []ids.Ino
 
 	nextHandle uint64
@@ -30,8 +31,8 @@ type upgradeState struct {
 
 	resolutions []savedResolution
 	pins        retention.Pins
-	stale       []ids.Ino // files of which the kernel may have old pages
-	changed     []ids.Ino // what it is still to be told of, see notifier
+	stale       []ids.Ino // files that may have stale cached pages
+	changed     []ids.Ino // the notifier's pending attribute invalidations
 	names       []savedName
 }
 
@@ -40,10 +41,10 @@ type savedNode struct {
 	id          nodeID
 	lookups     uint64
 	dentry      dentry
-	newest      bool // nodeTable.live has it
+	newest      bool // the node is in nodeTable.live
 	quota       uint64
-	size        int64 // asking.size
-	wasLocked   bool  // lockers.used
+	size        int64 // kernelCacheState.minSize
+	wasLocked   bool  // lockOwners.used
 	writeErrors writeErrors
 }
 
@@ -67,7 +68,8 @@ type savedStream struct {
 	marks []string
 }
 
-// carriedLocker is an owner who may have locks of a file, and through which handle he has asked for the last.
+// savedLockOwner is an owner that may hold locks on a file, with the handle of its latest lock
+// request.
 type savedLockOwner struct {
 	node          nodeID
 	owner, handle uint64
@@ -83,11 +85,13 @@ type savedName struct {
 	moved bool
 }
 
-// HandoverFormat is the version of what one Server leaves to the next. It goes up with any change of that, of Server.options, and of what the kernel
-// may do without asking; a Server takes over from others of the same version.
+// HandoverFormat is the version of Handover.State. Increment it on any change to that encoding, to
+// Server.options, or to what the kernel may cache. A Server takes over only from a Server with the
+// same version.
 const HandoverFormat = 2
 
-// maxCarried bounds lists and names. There is no limit to what the kernel may know or ask for, but their length is checked against that of the whole.
+// maxSavedLen bounds lists and names. The kernel sets no limit, but the decoder also checks each
+// length against the size of its input.
 const maxSavedLen = math.MaxInt32
 
 func appendAll[T any](b []byte, list []T, one func(b []byte, v T) []byte) []byte {
@@ -153,13 +157,13 @@ func appendHandle(b []byte, h savedHandle) []byte {
 	return b
 }
 
-// carriedDecoder takes apart what encode returned.
+// upgradeDecoder decodes the output of upgradeState.encode.
 type upgradeDecoder struct{ codec.Decoder }
 
 func decodeUpgradeState(b []byte) (c upgradeState, err error) {
 	d := upgradeDecoder{codec.NewDecoder(b)}
 	if version := d.Uvarint(); version != HandoverFormat {
-		return c, errs.New(errs.NotSupported, "another version of dfs has left the mount: format %d, not %d", version, HandoverFormat)
+		return c, errs.New(errs.NotSupported, "decode mount state from another version of dfs: format is %d, want %d", version, HandoverFormat)
 	}
 	for _, text := range []*string{&c.mount.Path, &c.mount.Type, &c.mount.Source, &c.mount.ID} {
 		*text = d.String(maxSavedLen)
@@ -186,7 +190,7 @@ func decodeUpgradeState(b []byte) (c upgradeState, err error) {
 		return savedName{entryKey{ids.Ino(d.Uvarint()), d.name()}, d.Bool()}
 	})
 	if !d.Done() {
-		return upgradeState{}, errs.New(errs.Corrupt, "what is known of the mount cannot be read")
+		return upgradeState{}, errs.New(errs.Corrupt, "decode mount state: malformed data")
 	}
 	return c, nil
 }

@@ -11,42 +11,44 @@ import (
 	"dfs/internal/objects"
 )
 
-// gatherer makes one operation of small writes to a file, as Nagle's algorithm does with small packets
-// (RFC 896): the first goes out at once, those after it when that is delivered. A program that writes a line or a page at a time
-// would otherwise have all nodes log and apply each.
+// writeCoalescer merges small writes to a file into one operation, like Nagle's algorithm (RFC
+// 896): the first write is submitted immediately, and later ones are batched until it is delivered.
+// Otherwise every node would log and apply each line or page that an application writes.
 //
-// What is gathered was answered, so it comes before whatever this mount submits afterwards (U17).
+// Batched writes have already returned, so they must be flushed before the mount submits anything
+// else (U17).
 type writeCoalescer struct {
 	f        *filesystem
 	wake     chan struct{}
-	hasBatch atomic.Bool // something is gathered, so that the common case takes no lock
+	hasBatch atomic.Bool // batch != nil, for a lock-free fast path
 
-	mu    killableMutex // held until what was gathered is submitted
-	batch *writeBatch   // or nil
-	data  []byte        // of open
+	mu    killableMutex // guards the fields below; held while submitting
+	batch *writeBatch   // the unsubmitted batch, or nil
+	data  []byte        // payload of batch
 }
 
-// gathered is an operation that is not submitted yet. To who waits for one of its writes it is the Call of that.
+// writeBatch is a group of coalesced writes. It implements Call, even before it is submitted.
 type writeBatch struct {
 	coalescer *writeCoalescer
 	h         *handle
 	quota     ids.Quota
 	parts     []objects.Part
-	atEnd     bool // an Append; its one part is where the kernel takes the end to be
-	prev      Call // it is submitted when that is delivered
+	atEnd     bool // an append; its only part starts at the kernel's end of file
+	prev      Call // the previous write, whose delivery triggers submission
 
-	submitted chan struct{} // closed when call or err is there
+	submitted chan struct{} // closed once call or err is set
 	call      Call
 	err       error
 }
 
 const (
-	maxCoalescedWrite = 32 << 10  // bytes; larger writes go out by themselves
-	maxBatchBytes     = 128 << 10 // bytes in one operation
-	maxBatchParts     = 256       // places in the file
+	maxCoalescedWrite = 32 << 10  // bytes; larger writes are submitted directly
+	maxBatchBytes     = 128 << 10 // payload of one batch
+	maxBatchParts     = 256       // disjoint ranges in one batch
 )
 
-// add takes a write if it is small and others of the file are under way.
+// add batches a write if it is small and an earlier write to the file is in flight. If taken is
+// false, the caller must submit the write.
 func (c *writeCoalescer) add(ctx context.Context, w fileWrite) (taken bool, err error) {
 	if len(w.data) > maxCoalescedWrite || !w.h.continuesRun() {
 		return false, nil
@@ -64,7 +66,7 @@ func (c *writeCoalescer) add(ctx context.Context, w fileWrite) (taken bool, err 
 	return c.addLocked(w), nil
 }
 
-// addNow is add for who must not wait.
+// tryAdd is the non-blocking form of add.
 func (c *writeCoalescer) tryAdd(w fileWrite) (taken bool) {
 	if len(w.data) > maxCoalescedWrite || !w.h.continuesRun() || !c.mu.tryLock() {
 		return false
@@ -73,10 +75,10 @@ func (c *writeCoalescer) tryAdd(w fileWrite) (taken bool) {
 	return c.addLocked(w) || c.trySubmitLocked() && c.addLocked(w)
 }
 
-// takeLocked adds a write to what is gathered, or begins with it if nothing is.
+// addLocked adds a write to the batch, starting one if there is none, and reports whether it could.
 func (c *writeCoalescer) addLocked(w fileWrite) bool {
 	if !c.f.store.HasRoom() {
-		return false // who writes is to be told now
+		return false // the write must fail synchronously
 	}
 	part := objects.Part{Off: w.off, Len: int64(len(w.data))}
 	if b := c.batch; b != nil {
@@ -91,7 +93,7 @@ func (c *writeCoalescer) addLocked(w fileWrite) bool {
 		return false
 	}
 	if earlier, ok := prev.(*writeBatch); ok {
-		prev = earlier.call // or each would keep all those before it
+		prev = earlier.call // avoid keeping a chain of batches alive
 	}
 	c.batch = &writeBatch{coalescer: c, h: w.h, quota: w.quota, parts: []objects.Part{part}, atEnd: w.atEnd, prev: prev, submitted: make(chan struct{})}
 	c.data = append(slices.Grow(c.data[:0], maxBatchBytes), w.data...)
@@ -104,7 +106,7 @@ func (c *writeCoalescer) addLocked(w fileWrite) bool {
 	return true
 }
 
-// join adds a part if it fits.
+// addPart adds a range to the batch, and reports whether it fit.
 func (b *writeBatch) addPart(p objects.Part) bool {
 	last := &b.parts[len(b.parts)-1]
 	switch {
@@ -129,7 +131,7 @@ func (b *writeBatch) encode() []byte {
 	return objects.WriteMany{Ino: ino, Parts: b.parts, Quota: b.quota}.Encode()
 }
 
-// flush submits what is gathered. An error means that ctx ended before.
+// flush submits the batch, if any. It fails only if ctx ends.
 func (c *writeCoalescer) flush(ctx context.Context) error {
 	if !c.hasBatch.Load() {
 		return nil
@@ -141,7 +143,7 @@ func (c *writeCoalescer) flush(ctx context.Context) error {
 	return c.submitLocked(ctx)
 }
 
-// flushNow is flush for who must not wait. It reports whether nothing is gathered any more.
+// tryFlush is the non-blocking form of flush. It returns false if a batch remains.
 func (c *writeCoalescer) tryFlush() bool {
 	if !c.hasBatch.Load() {
 		return true
@@ -153,7 +155,7 @@ func (c *writeCoalescer) tryFlush() bool {
 	return c.trySubmitLocked()
 }
 
-// trySubmitLocked submits what is gathered if that needs no waiting. It reports whether nothing is gathered any more.
+// trySubmitLocked submits the batch without blocking. It returns false if a batch remains.
 func (c *writeCoalescer) trySubmitLocked() bool {
 	b := c.batch
 	if b == nil {
@@ -183,7 +185,7 @@ func (c *writeCoalescer) submitLocked(ctx context.Context) error {
 	return nil
 }
 
-// sentLocked notes what became of what was gathered.
+// finishLocked records the outcome of submitting the batch.
 func (c *writeCoalescer) finishLocked(call Call, err error) {
 	c.batch.call, c.batch.err = call, err
 	close(c.batch.submitted)
@@ -191,19 +193,19 @@ func (c *writeCoalescer) finishLocked(call Call, err error) {
 	c.hasBatch.Store(false)
 }
 
-// gatherPatience is for how long the end of a mount waits for room for what was gathered.
+// coalescerFinalTimeout bounds finalFlush.
 const coalescerFinalTimeout = time.Second
 
-// last submits what is gathered when no more comes: it was answered, so it must not be lost with the mount.
+// finalFlush submits the batch at unmount. Its writes have returned, so they must not be dropped.
 func (c *writeCoalescer) finalFlush() {
 	ctx, cancel := context.WithTimeout(context.Background(), coalescerFinalTimeout)
 	defer cancel()
 	if err := c.flush(ctx); err != nil {
-		c.f.log.Warn("small writes are lost: they could not be submitted before the filesystem was unmounted", "error", err)
+		c.f.log.Warn("failed to submit coalesced writes before unmount; they are lost", "error", err)
 	}
 }
 
-// run submits what is gathered in time, until the mount is gone.
+// run submits each batch once its previous write is delivered, until ctx ends.
 func (c *writeCoalescer) run(ctx context.Context) {
 	for {
 		select {
@@ -223,13 +225,13 @@ func (c *writeCoalescer) run(ctx context.Context) {
 			return
 		}
 		if c.batch == b {
-			_ = c.submitLocked(ctx) // fails only if the mount is gone
+			_ = c.submitLocked(ctx) // fails only if ctx ends
 		}
 		c.mu.unlock()
 	}
 }
 
-// Then has fn called when the operation is delivered, or cannot be submitted.
+// Then calls fn once the batch is delivered or its submission has failed.
 func (b *writeBatch) Then(fn func()) {
 	select {
 	case <-b.submitted:
@@ -247,7 +249,7 @@ func (b *writeBatch) Then(fn func()) {
 	b.call.Then(fn)
 }
 
-// Ready says that the operation is delivered, or cannot be submitted.
+// Ready reports whether the batch is delivered or its submission has failed.
 func (b *writeBatch) Ready() bool {
 	select {
 	case <-b.submitted:
@@ -257,7 +259,7 @@ func (b *writeBatch) Ready() bool {
 	}
 }
 
-// Wait submits the operation, if nobody has yet, and waits for it.
+// Wait submits the batch if necessary and waits for its result.
 func (b *writeBatch) Wait(ctx context.Context) (Result, error) {
 	select {
 	case <-b.submitted:

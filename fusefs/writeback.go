@@ -30,7 +30,7 @@ type writeback struct {
 	f        *filesystem
 	openRoot func() (fd int, private bool, err error)
 	thread   ownThread
-	wake     chan struct{} // a descriptor may be unused
+	wake     chan struct{} // signals that a descriptor may be unused
 	// needsFsync is set for kernels on which a page counts as written before WRITE is answered.
 	needsFsync bool
 
@@ -98,7 +98,7 @@ func poke(wake chan<- struct{}) {
 	}
 }
 
-// shared records that another node writes to a file too.
+// markShared records that another node also writes to a file.
 func (w *writeback) markShared(n *node) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -186,7 +186,7 @@ func (w *writeback) open(n *node) (fd int, ok bool) {
 	return fd, err == nil
 }
 
-// serveLookup answers the LOOKUP that open causes.
+// lookupForWriteback serves the LOOKUP that writeback.open causes.
 func (w *writeback) serveLookup(ctx *caller, name string, out *fuse.EntryOut) error {
 	id, err := strconv.ParseUint(strings.TrimPrefix(name, nodePrefix), 10, 64)
 	if err != nil {
@@ -196,7 +196,7 @@ func (w *writeback) serveLookup(ctx *caller, name string, out *fuse.EntryOut) er
 	return w.f.lookupSelf(ctx, id, out)
 }
 
-// serveOpen answers the OPEN that open causes.
+// openForWriteback serves the OPEN that writeback.open causes.
 func (w *writeback) serveOpen(n *node, out *fuse.OpenOut) {
 	w.f.nodes.open(n)
 	out.Fh = w.f.handles.add(&handle{n: n, internal: true})
@@ -280,7 +280,7 @@ func (w *writeback) closeUnused(root bool) {
 	}
 }
 
-// last writes back what programs still have mapped when the mount is detached.
+// finalFlush writes back the remaining dirty pages before the mount is detached.
 func (w *writeback) finalFlush() {
 	const timeout = 2 * time.Second
 	ctx, cancel := context.WithTimeout(w.f.ctx, timeout)
