@@ -82,25 +82,25 @@ func (e *eofState) clampWriteback(off int64, length int) int {
 // dirty ones; eofState.clampWriteback discards their bytes past the old end. Later reads include
 // the append. A concurrent request for the size, whose caller might then store to the new range,
 // waits in beforeAttrReply.
-func (inv *pageInvalidator) append(ctx context.Context, w fileWrite, submit func() error) error {
+func (p *pageInvalidator) append(ctx context.Context, w fileWrite, submit func() error) error {
 	n, e := w.h.n, &w.h.n.mutableFile().eof
 	if err := n.kernel.invalidateMu.lock(ctx); err != nil {
 		return err
 	}
 	defer n.kernel.invalidateMu.unlock()
-	inv.appends.Add(1)
+	p.appends.Add(1)
 	e.appending.Store(w.off + 1)
 	defer func() {
 		e.appending.Store(0)
-		inv.appends.Add(-1)
+		p.appends.Add(-1)
 	}()
 	if err := submit(); err != nil || !e.mapped() {
 		return err
 	}
-	if err := inv.extendSize(n.ino, w.off+int64(len(w.data))); err != nil && inv.f.ctx.Err() == nil {
-		inv.f.throttled.warn("failed to update the kernel's file size", "inode", n.ino, "error", err)
+	if err := p.extendSize(n.ino, w.off+int64(len(w.data))); err != nil && p.ctx.Err() == nil {
+		p.log.warn("failed to update the kernel's file size", "inode", n.ino, "error", err)
 	}
-	inv.dropPages(n, w.off)
+	p.dropPages(n, w.off)
 	return nil
 }
 

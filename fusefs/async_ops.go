@@ -73,7 +73,8 @@ func (f *filesystem) beginChange(sub ids.Subgroup, op []byte, end func(Result, e
 // truncate.
 func (f *filesystem) beginSetAttr(request []byte, reply replyFunc) bool {
 	in, _, ok := parse[fuse.SetAttrIn](request, 0)
-	if !ok || in.Valid&fuse.FATTR_SIZE != 0 || in.Valid&(fuse.FATTR_ATIME|fuse.FATTR_ATIME_NOW) != 0 && f.atimes.count.Load() > 0 {
+	if !ok || in.Valid&fuse.FATTR_SIZE != 0 ||
+		in.Valid&(fuse.FATTR_ATIME|fuse.FATTR_ATIME_NOW) != 0 && f.atimes.count.Load() > 0 {
 		return false
 	}
 	n, err := f.mutableNode(in.NodeId)
@@ -157,20 +158,20 @@ func (f *filesystem) beginCreate(request []byte, reply replyFunc) bool {
 	finish := func(status fuse.Status, out *fuse.CreateOut) bool {
 		replied := reply(status, bytesOf(out)...)
 		if !replied && status.Ok() {
-			f.errand(func() { // Release may block on another process's writes
+			f.tasks.start(func() { // Release may block on another process's writes
 				f.Release(nil, &fuse.ReleaseIn{Fh: out.Fh})
 				f.Forget(out.NodeId, 1)
 			})
 		}
 		return replied
 	}
-	createDone := f.trackCreate()
+	createDone := f.reaper.trackCreate()
 	begun := f.beginChange(ids.Namespace, op.Encode(), func(res Result, err error) bool {
 		var out fuse.CreateOut
 		if errs.KindOf(err) == errs.Exists && in.Flags&syscall.O_EXCL == 0 { // another node won the race
 			signal := make(chan struct{})
 			close(signal) // no INTERRUPT can reach the retry, so watch the caller from the start
-			f.errand(func() {
+			f.tasks.start(func() {
 				defer createDone()
 				finish(f.Create(signal, &in, op.Name, &out), &out)
 			})
@@ -202,8 +203,10 @@ func (f *filesystem) beginRename(request []byte, reply replyFunc) bool {
 	}
 	oldEntry, newEntry := dentry{in.NodeId, names[0]}, dentry{in.Newdir, names[1]}
 	from, to := f.nodes.find(oldEntry.parent), f.nodes.find(newEntry.parent)
-	if from == nil || !from.live() || to == nil || !to.live() || isReserved(oldEntry.name) || isReserved(newEntry.name) || f.closes.count.Load() > 0 ||
-		f.attrLeases.dentries.leased(entryKey{from.ino, oldEntry.name}) || f.attrLeases.dentries.leased(entryKey{to.ino, newEntry.name}) {
+	if from == nil || !from.live() || to == nil || !to.live() || isReserved(oldEntry.name) ||
+		isReserved(newEntry.name) || f.closes.count.Load() > 0 ||
+		f.attrLeases.dentries.leased(entryKey{from.ino, oldEntry.name}) ||
+		f.attrLeases.dentries.leased(entryKey{to.ino, newEntry.name}) {
 		return false
 	}
 	op := namespace.Rename{OldParent: from.ino, OldName: oldEntry.name, NewParent: to.ino, NewName: newEntry.name,
@@ -262,7 +265,7 @@ func (f *filesystem) beginClose(file *handle, reply replyFunc) bool {
 	if file.n.file().lockOwners.count.Load() > 0 {
 		return false
 	}
-	f.closeRun(file, runWrote)
+	f.closes.closeRun(file, runWrote)
 	w := &file.n.file().writes
 	w.afterDelivery(w.lastSeq(), func() { f.replyWriteError("close", false, file, reply) })
 	return true

@@ -38,7 +38,8 @@ func (l *loop) beginAsync(h header, request []byte) bool {
 	l.async.mu.Lock()
 	l.async.pending[h.unique] = &asyncReply{h: h, began: time.Now()}
 	l.async.mu.Unlock()
-	if l.begin(h, request, func(status fuse.Status, body ...byte) bool { return l.completeAsync(h.unique, status, body...) }) {
+	reply := func(status fuse.Status, body ...byte) bool { return l.completeAsync(h.unique, status, body...) }
+	if l.begin(h, request, reply) {
 		return true
 	}
 	p := l.takeAsync(h.unique)

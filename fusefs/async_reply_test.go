@@ -129,7 +129,7 @@ func TestPromiseWaitsForWrites(t *testing.T) {
 	for _, opcode := range []uint32{opFlush, opFsync} {
 		w := newWire(t)
 		s := &lateStore{fake: w.store}
-		w.f.store = s
+		w.proxy.Store = s
 		fh := w.openWire("f")
 		second := func() {
 			must(t, w.store.drained(t.Context())) // the first is delivered, but not noted yet

@@ -23,7 +23,9 @@ import (
 //
 // An atime that is set explicitly in the meantime overrides the pending update (U14).
 type atimeTracker struct {
-	f     *filesystem
+	store    atimeStore
+	disabled bool // Config.NoAtime
+
 	wake  chan struct{}
 	count atomic.Int32 // len(pending) + len(inFlight), for a lock-free fast path
 
@@ -35,14 +37,24 @@ type atimeTracker struct {
 	inFlight map[ids.Ino]namespace.Access // being submitted; changes also require flushMu
 }
 
+// atimeStore is the part of Store that atimeTracker uses.
+type atimeStore interface {
+	Writer
+	Replica
+	Clock
+}
+
 const (
 	atimeFlushDelay   = time.Second
 	atimeFinalTimeout = time.Second    // for the last flush, at unmount
 	relatimeMaxAge    = 24 * time.Hour // age at which an unchanged file's atime is updated
 )
 
-func newAtimeTracker(f *filesystem) *atimeTracker {
-	return &atimeTracker{f: f, wake: make(chan struct{}, 1), pending: map[ids.Ino]namespace.Access{}}
+func newAtimeTracker(store atimeStore, disabled bool) *atimeTracker {
+	return &atimeTracker{
+		store: store, disabled: disabled,
+		wake: make(chan struct{}, 1), pending: map[ids.Ino]namespace.Access{},
+	}
 }
 
 // localAtime returns an inode's atime including this node's pending updates, given its replicated
@@ -75,26 +87,14 @@ func (a *atimeTracker) recordFileRead(h *handle, inode *namespace.Inode, attr *f
 	if h.flags&syscall.O_ACCMODE == syscall.O_WRONLY || inode.Flags&namespace.NoAtime != 0 {
 		return false
 	}
-	return a.record(h.n.ino, h.flags, joinTime(attr.Atime, attr.Atimensec), joinTime(attr.Mtime, attr.Mtimensec), joinTime(attr.Ctime, attr.Ctimensec))
-}
-
-// recordDirectRead updates the atime for a READ that no GETATTR preceded, as with mappings and
-// O_DIRECT.
-func (a *atimeTracker) recordDirectRead(ctx context.Context, h *handle) {
-	var attr fuse.Attr
-	r, err := a.f.namespace(ctx, h.n)
-	if err != nil {
-		return
-	}
-	if inode, err := namespace.Stat(r, h.n.ino); err == nil && a.f.attrOf(ctx, h.n, &inode, &attr) == nil {
-		a.recordFileRead(h, &inode, &attr)
-	}
+	return a.record(h.n.ino, h.flags, joinTime(attr.Atime, attr.Atimensec), joinTime(attr.Mtime, attr.Mtimensec),
+		joinTime(attr.Ctime, attr.Ctimensec))
 }
 
 // record queues an atime update if the relatime rule and the open(2) flags call for one. The times
 // are those visible on this node.
 func (a *atimeTracker) record(ino ids.Ino, flags uint32, atime, mtime, ctime int64) (recorded bool) {
-	now := int64(a.f.store.Physical())
+	now := int64(a.store.Physical())
 	if !a.needsUpdate(now, atime, mtime, ctime) || flags&syscall.O_NOATIME != 0 {
 		return false
 	}
@@ -106,23 +106,21 @@ func (a *atimeTracker) record(ino ids.Ino, flags uint32, atime, mtime, ctime int
 	}
 	a.pending[ino] = next
 	a.updateCountLocked()
-	select {
-	case a.wake <- struct{}{}:
-	default:
-	}
+	poke(a.wake)
 	return true
 }
 
 // needsUpdate reports whether a read would update the atime.
 func (a *atimeTracker) needsUpdate(now, atime, mtime, ctime int64) bool {
 	recent := atime > mtime && atime > ctime && now-atime < int64(relatimeMaxAge)
-	return !recent && !a.f.cfg.NoAtime
+	return !recent && !a.disabled
 }
 
 // fileNeedsUpdate is needsUpdate for a file with the given locally visible attributes.
 func (a *atimeTracker) fileNeedsUpdate(inode *namespace.Inode, attr *fuse.Attr) bool {
-	return inode.Flags&namespace.NoAtime == 0 && a.needsUpdate(int64(a.f.store.Physical()),
-		joinTime(attr.Atime, attr.Atimensec), joinTime(attr.Mtime, attr.Mtimensec), joinTime(attr.Ctime, attr.Ctimensec))
+	return inode.Flags&namespace.NoAtime == 0 && a.needsUpdate(int64(a.store.Physical()),
+		joinTime(attr.Atime, attr.Atimensec), joinTime(attr.Mtime, attr.Mtimensec),
+		joinTime(attr.Ctime, attr.Ctimensec))
 }
 
 func (a *atimeTracker) updateCountLocked() { a.count.Store(int32(len(a.pending) + len(a.inFlight))) }
@@ -143,22 +141,7 @@ func (a *atimeTracker) discard(ctx context.Context, ino ids.Ino) error {
 
 // run flushes updates until ctx ends, and once more after that.
 func (a *atimeTracker) run(ctx context.Context) {
-	for ctx.Err() == nil {
-		select {
-		case <-ctx.Done():
-		case <-a.wake:
-			timer := time.NewTimer(atimeFlushDelay)
-			select {
-			case <-ctx.Done():
-			case <-timer.C:
-				a.flush(ctx)
-			}
-			timer.Stop()
-		}
-	}
-	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), atimeFinalTimeout)
-	defer cancel()
-	a.flush(last)
+	runBatched(ctx, a.wake, atimeFlushDelay, atimeFinalTimeout, a.flush)
 }
 
 // flush submits the pending updates and waits for their delivery. Updates that fail are dropped.
@@ -187,7 +170,7 @@ func (a *atimeTracker) submit(ctx context.Context) (calls []Call) {
 	a.mu.Unlock()
 	inodes, files := a.partition()
 	submit := func(sub ids.Subgroup, op []byte) {
-		if call, err := a.f.store.Submit(ctx, sub, op); err == nil {
+		if call, err := a.store.Submit(ctx, sub, op); err == nil {
 			calls = append(calls, call)
 		}
 	}
@@ -208,9 +191,9 @@ func (a *atimeTracker) partition() (inodes []namespace.Access, files map[ids.Sub
 	files = map[ids.Subgroup][]objects.Access{}
 	state := map[ids.Subgroup]index.Reader{}
 	for ino, s := range a.inFlight {
-		sub := a.f.store.DataShard(ino)
+		sub := a.store.DataShard(ino)
 		if state[sub] == nil {
-			state[sub] = a.f.store.Applied(sub)
+			state[sub] = a.store.Applied(sub)
 		}
 		if file, _ := objects.Stat(state[sub], ino); file.Set&objects.AtimeSet != 0 {
 			files[sub] = append(files[sub], objects.Access(s))

@@ -74,7 +74,8 @@ const (
 
 func newAttrLeases(readLease func() time.Duration) *attrLeases {
 	return &attrLeases{
-		dentries: newDentryLeases(), readLease: readLease, invalidate: func(nodeID) bool { return true }, onUnknown: func(ids.Ino) {},
+		dentries: newDentryLeases(), readLease: readLease,
+		invalidate: func(nodeID) bool { return true }, onUnknown: func(ids.Ino) {},
 		granted: map[ids.Ino]attrLease{}, byName: map[entryKey]ids.Ino{}, unnamed: map[ids.Ino]struct{}{},
 	}
 }
@@ -119,7 +120,8 @@ func (l *attrLeases) record(n *node, lease attrLease, before ackEpoch) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	old, known := l.granted[n.ino]
-	if l.closed || l.namespaceOps.Load() != before.namespaceOps || lease.file && l.dataOps.Load() != before.dataOps || !known && !l.hasCapacityLocked(now, lease) {
+	if l.closed || l.namespaceOps.Load() != before.namespaceOps ||
+		lease.file && l.dataOps.Load() != before.dataOps || !known && !l.hasCapacityLocked(now, lease) {
 		return false
 	}
 	if lease.entry == (entryKey{}) {
@@ -280,7 +282,10 @@ func changedAttrs(sub ids.Subgroup, b []byte) changedInodes {
 	case namespace.Rmdir:
 		return removed(op.Parent, op.Name)
 	case namespace.Rename:
-		return changedInodes{inos: []ids.Ino{op.OldParent, op.NewParent}, removed: []entryKey{{op.OldParent, op.OldName}, {op.NewParent, op.NewName}}}
+		return changedInodes{
+			inos:    []ids.Ino{op.OldParent, op.NewParent},
+			removed: []entryKey{{op.OldParent, op.OldName}, {op.NewParent, op.NewName}},
+		}
 	case namespace.SetAttr:
 		return one(op.Ino)
 	case namespace.SetXattr:
@@ -296,8 +301,8 @@ func changedAttrs(sub ids.Subgroup, b []byte) changedInodes {
 		}
 		return c
 	case namespace.SetLock, namespace.Unlock, namespace.TestLock, namespace.CancelLock, namespace.ReleaseNode,
-		namespace.Release, namespace.ReleaseAll, namespace.Dropped, namespace.SetQuota, namespace.Inherit, namespace.Inherited,
-		namespace.MeterQuota, namespace.SetBudget, namespace.Trim, namespace.Refuse:
+		namespace.Release, namespace.ReleaseAll, namespace.Dropped, namespace.SetQuota, namespace.Inherit,
+		namespace.Inherited, namespace.MeterQuota, namespace.SetBudget, namespace.Trim, namespace.Refuse:
 		return changedInodes{}
 	}
 	return changedInodes{all: true}

@@ -20,7 +20,7 @@ import (
 // requests is how many requests the kernel has sent.
 func (m *mounted) requests() uint64 {
 	s := m.Stats()
-	return s.Inline + s.Apart
+	return s.Inline + s.Detached
 }
 
 // granted reports whether the kernel may use the attributes of an inode without asking.

@@ -25,7 +25,7 @@ import (
 // away. A killed caller never sees the reply, so it may stop waiting even if the operation still
 // takes effect.
 type caller struct {
-	f       *filesystem
+	mount   context.Context // ends with the mount
 	signal  <-chan struct{} // closed on the first signal; the kernel reports no later ones
 	thread  uint32
 	unique  uint64                      // the kernel's request ID
@@ -39,7 +39,7 @@ type killContext struct {
 }
 
 func (f *filesystem) caller(signal <-chan struct{}, h *fuse.InHeader) *caller {
-	return &caller{f: f, signal: signal, thread: h.Pid, unique: h.Unique}
+	return &caller{mount: f.ctx, signal: signal, thread: h.Pid, unique: h.Unique}
 }
 
 // end releases the context's resources.
@@ -82,7 +82,7 @@ func waitKillable(ctx context.Context, do func(context.Context) error) error {
 			return err
 		}
 		p = &killContext{}
-		p.Context, p.stop = context.WithCancel(c.f.ctx)
+		p.Context, p.stop = context.WithCancel(c.mount)
 		c.killCtx.Store(p)
 		go watchForKill(p, p.stop, c.thread)
 	}
@@ -171,7 +171,8 @@ func fsOwner(caller *fuse.Caller) fuse.Owner {
 // bit that confers no privilege.
 func mayKeepSetgid(caller *fuse.Caller, gid uint32) bool {
 	owner := fsOwner(caller)
-	return owner.Uid == 0 || owner.Gid == gid || slices.Contains(strings.Fields(procStatusField(caller.Pid, "Groups:")), strconv.FormatUint(uint64(gid), 10))
+	return owner.Uid == 0 || owner.Gid == gid ||
+		slices.Contains(strings.Fields(procStatusField(caller.Pid, "Groups:")), strconv.FormatUint(uint64(gid), 10))
 }
 
 // hasCapSysAdmin reports whether a thread has CAP_SYS_ADMIN, which trusted.* attributes require. A

@@ -15,7 +15,11 @@ import (
 // written. Reports are batched and asynchronous, but precede this node's later renames and
 // removals. A crash loses pending reports.
 type closeReporter struct {
-	f     *filesystem
+	store Replica
+	ops   *submitter
+	nodes *nodeTable
+	log   *throttledLog
+
 	wake  chan struct{}
 	count atomic.Int32 // len(inos), for a lock-free fast path
 
@@ -29,24 +33,33 @@ const (
 	closeFinalTimeout = time.Second // for the last flush, at unmount
 )
 
+func newCloseReporter(store Replica, ops *submitter, nodes *nodeTable, log *throttledLog) *closeReporter {
+	return &closeReporter{store: store, ops: ops, nodes: nodes, log: log, wake: make(chan struct{}, 1)}
+}
+
+// closeRun ends h's write run if it has reached the state least. Each run is one version in
+// @history (U8).
+func (c *closeReporter) closeRun(h *handle, least runState) {
+	if h.endRun(least) {
+		c.add(h.n.ino)
+	}
+}
+
 // add queues the report that a file was closed.
 func (c *closeReporter) add(ino ids.Ino) {
 	c.mu.Lock()
 	c.inos = append(c.inos, ino)
 	c.count.Store(int32(len(c.inos)))
 	c.mu.Unlock()
-	select {
-	case c.wake <- struct{}{}:
-	default:
-	}
+	poke(c.wake)
 }
 
 // onRemoteClose ends the local write runs of files that another node has closed, so that its result
 // becomes a version and the next local write starts a new run (U8). Local writes made before the
 // report arrives, within closeFlushDelay, belong to that version.
-func (f *filesystem) onRemoteClose(inos []ids.Ino) {
+func (c *closeReporter) onRemoteClose(inos []ids.Ino) {
 	for _, ino := range inos {
-		if n := f.nodes.findLive(ino); n != nil && n.file().openRuns.Load() > 0 {
+		if n := c.nodes.findLive(ino); n != nil && n.file().openRuns.Load() > 0 {
 			n.mutableFile().endedRuns.Add(1)
 		}
 	}
@@ -67,28 +80,13 @@ func (c *closeReporter) flush(ctx context.Context) {
 	c.count.Store(0)
 	c.mu.Unlock()
 	for batch := range slices.Chunk(inos, objects.MaxBatch) {
-		if _, err := c.f.submit(ctx, c.f.store.DataShard(batch[0]), objects.Closed{Inos: batch}.Encode()); err != nil {
-			c.f.throttled.warn("failed to report closed files; watchers will miss them", "files", len(batch), "error", err)
+		if _, err := c.ops.submit(ctx, c.store.DataShard(batch[0]), objects.Closed{Inos: batch}.Encode()); err != nil {
+			c.log.warn("failed to report closed files; watchers will miss them", "files", len(batch), "error", err)
 		}
 	}
 }
 
 // run flushes reports until ctx ends, and once more after that.
 func (c *closeReporter) run(ctx context.Context) {
-	for ctx.Err() == nil {
-		select {
-		case <-ctx.Done():
-		case <-c.wake:
-			timer := time.NewTimer(closeFlushDelay)
-			select {
-			case <-ctx.Done():
-			case <-timer.C:
-				c.flush(ctx)
-			}
-			timer.Stop()
-		}
-	}
-	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeFinalTimeout)
-	defer cancel()
-	c.flush(last)
+	runBatched(ctx, c.wake, closeFlushDelay, closeFinalTimeout, c.flush)
 }

@@ -46,7 +46,8 @@ func readCredentials(thread uint32) credentials {
 	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", thread))
 	c := parseCredentials(string(status))
 	if c.override {
-		if c.uidMap = procFile(thread, "uid_map"); c.uidMap != ownUIDMap() {
+		c.uidMap = procFile(thread, "uid_map")
+		if c.uidMap != ownUIDMap() {
 			c.nested, c.gidMap = true, procFile(thread, "gid_map")
 		}
 	}

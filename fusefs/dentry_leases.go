@@ -61,7 +61,10 @@ const (
 )
 
 func newDentryLeases() *dentryLeases {
-	l := &dentryLeases{tick: 10 * time.Millisecond, clock: time.Now, sleep: time.Sleep, beforeSleep: func() {}, expiry: map[entryKey]time.Time{}, unconfirmed: map[uint32]unconfirmedLease{}}
+	l := &dentryLeases{
+		tick: 10 * time.Millisecond, clock: time.Now, sleep: time.Sleep, beforeSleep: func() {},
+		expiry: map[entryKey]time.Time{}, unconfirmed: map[uint32]unconfirmedLease{},
+	}
 	var res unix.Timespec
 	if unix.ClockGetres(unix.CLOCK_MONOTONIC_COARSE, &res) == nil {
 		l.tick = time.Duration(res.Nano())
@@ -82,7 +85,8 @@ func (l *dentryLeases) grant(n *node, at entryKey, thread uint32, current func()
 	if n.lookupRate == nil {
 		n.lookupRate = new(lookupRate)
 	}
-	if !n.lookupRate.record(now) || thread == 0 || now.Before(l.backoffUntil) || !l.hasCapacityLocked(now) || !current() {
+	if !n.lookupRate.record(now) || thread == 0 || now.Before(l.backoffUntil) || !l.hasCapacityLocked(now) ||
+		!current() {
 		return 0
 	}
 	l.unconfirmed[thread] = unconfirmedLease{at, now}

@@ -7,7 +7,6 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
@@ -64,16 +63,16 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	if err := f.authorizer(ctx).authorize(n.nodeKey, namespace.MayRead); err != nil {
+	if err := f.history.authorizer(ctx).authorize(n.nodeKey, namespace.MayRead); err != nil {
 		return f.toStatus("opendir", err)
 	}
 	f.nodes.open(n)
 	dots, err := f.dots(ctx, n)
 	if err != nil {
 		f.nodes.close(n)
-		return f.toStatus("opendir", f.checkRetained(n, staleIfMissing(n, err)))
+		return f.toStatus("opendir", f.history.checkRetained(n, staleIfMissing(n, err)))
 	}
-	if err := f.pins.opened(n, true); err != nil {
+	if err := f.history.pins.opened(n, true); err != nil {
 		f.nodes.close(n)
 		return f.toStatus("opendir", err)
 	}
@@ -85,30 +84,33 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 }
 
 func (f *filesystem) newStream(n *node, flags uint32, dots [2]uint64) *dirStream {
-	return &dirStream{n: n, recent: &f.recentDirs, dots: dots, open: func(ctx *caller, at hlc.Timestamp) (list lister, _ hlc.Timestamp, err error) {
+	open := func(ctx *caller, at hlc.Timestamp) (list lister, _ hlc.Timestamp, err error) {
 		switch n.kind {
 		case kindHistoryDir:
-			list, err = f.listHistory(f.authorizer(ctx), n)
+			list, err = f.history.listHistory(f.history.authorizer(ctx), n)
 		case kindVersionDir:
-			list, err = f.listVersionDir(f.authorizer(ctx), n)
+			list, err = f.history.listVersionDir(f.history.authorizer(ctx), n)
 		case kindSnapshotsDir:
-			list, err = f.listSnapshots(ctx, n)
+			list, err = f.history.listSnapshots(ctx, n)
 		default:
 			return f.lister(ctx, n, flags, at)
 		}
 		return list, f.store.Physical(), err
-	}}
+	}
+	return &dirStream{n: n, recent: &f.recentDirs, dots: dots, open: open}
 }
 
 // lister returns a lister for a live or historical directory, and the timestamp that it reads. A
 // live directory is listed as of at, if that is nonzero and still retained.
-func (f *filesystem) lister(ctx context.Context, n *node, flags uint32, at hlc.Timestamp) (list lister, _ hlc.Timestamp, err error) {
+func (f *filesystem) lister(
+	ctx context.Context, n *node, flags uint32, at hlc.Timestamp,
+) (list lister, _ hlc.Timestamp, err error) {
 	began, r := f.store.Physical(), index.Reader(nil)
-	if n.live() && at != 0 && at != hlc.Latest && f.store.Kept().From <= at && f.intact(n.ino, at) {
+	if n.live() && at != 0 && at != hlc.Latest && f.store.Kept().From <= at && f.reads.intact(n.ino, at) {
 		began = at
-		r, err = f.asOf(ctx, ids.Namespace, at)
+		r, err = f.reads.asOf(ctx, ids.Namespace, at)
 	} else {
-		r, err = f.namespace(ctx, n)
+		r, err = f.reads.namespace(ctx, n)
 	}
 	if err != nil {
 		return nil, 0, err
@@ -120,7 +122,7 @@ func (f *filesystem) lister(ctx context.Context, n *node, flags uint32, at hlc.T
 	f.atimes.recordInodeRead(n, flags, &inode)
 	return func(after string, fn func(e dirEntry) bool) {
 		r := r // several streams may share this lister
-		if n.live() && (f.store.Kept().From > began || !f.intact(n.ino, index.MomentOf(r))) {
+		if n.live() && (f.store.Kept().From > began || !f.reads.intact(n.ino, index.MomentOf(r))) {
 			// The old row of a name that was rebound may have been garbage-collected, and the name
 			// would be skipped.
 			r = f.store.Applied(ids.Namespace)
@@ -138,7 +140,7 @@ func (f *filesystem) lister(ctx context.Context, n *node, flags uint32, at hlc.T
 // dots returns the inode numbers of "." and "..", which applications only display. It fails if the
 // directory no longer exists.
 func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
-	self := f.inoOf(n.nodeKey)
+	self := f.history.inoOf(n.nodeKey)
 	if n.virtual() {
 		return [2]uint64{self, uint64(n.ino)}, nil
 	}
@@ -147,7 +149,7 @@ func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
 	if n.live() && n.ino == ids.RootIno {
 		return [2]uint64{self, self}, nil
 	}
-	r, err := f.namespace(ctx, n)
+	r, err := f.reads.namespace(ctx, n)
 	if err != nil {
 		return [2]uint64{}, err
 	}
@@ -157,18 +159,7 @@ func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
 	}
 	key := n.nodeKey
 	key.ino = parent
-	return [2]uint64{self, f.inoOf(key)}, nil
-}
-
-// inoOf returns the st_ino of a node.
-func (f *filesystem) inoOf(key nodeKey) uint64 {
-	switch key.kind {
-	case kindLive:
-		return uint64(key.ino)
-	case kindHistorical:
-		return f.historicalInoOf(key)
-	}
-	return virtualIno(key)
+	return [2]uint64{self, f.history.inoOf(key)}, nil
 }
 
 // rewind restarts the stream on the directory's current state.
@@ -334,7 +325,7 @@ func (f *filesystem) fuseDirEntry(h *handle, e dirEntry, after uint64) fuse.DirE
 	case after == 2:
 		line.Ino = h.dir.dots[1]
 	default:
-		line.Ino = f.inoOf(e.key)
+		line.Ino = f.history.inoOf(e.key)
 	}
 	return line
 }
@@ -350,7 +341,7 @@ func (f *filesystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.
 	err := h.dir.read(ctx, in.Offset, func(e dirEntry, after uint64) bool {
 		return out.AddDirEntry(f.fuseDirEntry(h, e, after))
 	})
-	return f.toStatus("readdir", f.checkEntriesRetained(h.n, err))
+	return f.toStatus("readdir", f.history.checkEntriesRetained(h.n, err))
 }
 
 // ReadDirPlus is readdir(3) combined with a lookup of each entry. It omits the lookups, as the
@@ -372,14 +363,14 @@ func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *f
 		}
 		return true
 	})
-	return f.toStatus("readdir", f.checkEntriesRetained(h.n, err))
+	return f.toStatus("readdir", f.history.checkEntriesRetained(h.n, err))
 }
 
 // ReleaseDir is closedir(3).
 func (f *filesystem) ReleaseDir(in *fuse.ReleaseIn) {
 	if h := f.handles.remove(in.Fh); h != nil {
 		h.dir.close()
-		f.pins.closed(h.n)
+		f.history.pins.closed(h.n)
 		f.nodes.close(h.n)
 		f.reaper.onUnused(h.n.ino)
 	}
@@ -390,20 +381,11 @@ func (f *filesystem) ReleaseDir(in *fuse.ReleaseIn) {
 func (f *filesystem) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
 	const block = 4096
 	space := f.store.Space()
-	f.capSpace(h.NodeId, &space)
+	f.quotas.capSpace(h.NodeId, &space)
 	*out = fuse.StatfsOut{
 		Bsize: block, Frsize: block, NameLen: namespace.MaxName,
 		Blocks: space.TotalBytes / block, Bfree: space.FreeBytes / block, Bavail: space.FreeBytes / block,
 		Files: space.Files, Ffree: space.FreeFiles,
 	}
 	return fuse.OK
-}
-
-// namespaceAt returns the namespace at a retained timestamp. Errors mention the timestamp.
-func (f *filesystem) namespaceAt(ctx context.Context, t hlc.Timestamp) (index.Reader, error) {
-	r, err := f.asOf(ctx, ids.Namespace, t)
-	if err != nil {
-		return nil, errs.Wrap(kindOf(err), err, "as of %v", t)
-	}
-	return r, nil
 }

@@ -15,6 +15,7 @@
 //	notifier                  invalidates names and attributes under Config.Cache
 //	renameFollower            moves directories that other nodes rename
 //	writeback                 flushes pages dirtied through mappings
+//	pageMerger, twins         merge concurrent changes to one mapped page
 //	lockTable                 cluster-wide fcntl and flock locks
 //	quotaEnforcer             byte quotas
 //	atimeTracker              batched access time updates

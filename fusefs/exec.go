@@ -33,17 +33,19 @@ func (f *filesystem) locksExec(h *handle) bool {
 // waiting for the lock, and without it if it cannot be submitted.
 func (f *filesystem) beginExec(ctx context.Context, h *handle, fh uint64) {
 	if f.locksExec(h) {
-		lock := namespace.Lock{Owner: f.lockOwner(fh), Whole: true, End: namespace.MaxLockEnd}
-		_, _ = f.submit(ctx, ids.Namespace, namespace.SetLock{Ino: h.n.ino | execLockBit, Lock: lock}.Encode())
+		lock := namespace.Lock{Owner: f.locks.lockOwner(fh), Whole: true, End: namespace.MaxLockEnd}
+		_, _ = f.ops.submit(ctx, ids.Namespace, namespace.SetLock{Ino: h.n.ino | execLockBit, Lock: lock}.Encode())
 	}
 }
 
 // endExec releases what beginExec took.
 func (f *filesystem) endExec(h *handle, fh uint64) {
 	if f.locksExec(h) {
-		op := namespace.Unlock{Ino: h.n.ino | execLockBit, Owner: f.lockOwner(fh), Whole: true, End: namespace.MaxLockEnd}
-		f.retryInBackground(h.n, func() error {
-			_, err := f.submit(f.ctx, ids.Namespace, op.Encode())
+		op := namespace.Unlock{
+			Ino: h.n.ino | execLockBit, Owner: f.locks.lockOwner(fh), Whole: true, End: namespace.MaxLockEnd,
+		}
+		f.locks.retryInBackground(h.n, func() error {
+			_, err := f.ops.submit(f.ctx, ids.Namespace, op.Encode())
 			return err
 		})
 	}
@@ -61,7 +63,7 @@ func (f *filesystem) checkNotRunning(ctx context.Context, r index.Reader, n *nod
 		pause := max(waited, closeGrace)
 		time.Sleep(pause)
 		waited += pause
-		if r, err = f.latest(ctx, ids.Namespace); err != nil {
+		if r, err = f.reads.latest(ctx, ids.Namespace); err != nil {
 			return err
 		}
 	}

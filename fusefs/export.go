@@ -20,9 +20,9 @@ import (
 func (f *filesystem) lookupSelf(ctx *caller, id uint64, out *fuse.EntryOut) error {
 	n := f.nodes.find(id)
 	if n != nil && !n.live() {
-		return f.historicalEntry(f.authorizer(ctx), n.nodeKey, out)
+		return f.historicalEntry(f.history.authorizer(ctx), n.nodeKey, out)
 	}
-	r, err := f.latest(ctx, ids.Namespace)
+	r, err := f.reads.latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}
@@ -48,7 +48,7 @@ func (f *filesystem) lookupParent(ctx context.Context, id uint64, out *fuse.Entr
 	if !n.live() {
 		return errs.New(errs.Stale, "stale file handle for a historical directory")
 	}
-	r, err := f.latest(ctx, ids.Namespace)
+	r, err := f.reads.latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}

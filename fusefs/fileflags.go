@@ -26,7 +26,9 @@ const (
 
 // Ioctl is ioctl(2). It supports only getting and setting inode flags. The kernel has already
 // checked the caller's permission.
-func (f *filesystem) Ioctl(cancel <-chan struct{}, in *fuse.IoctlIn, arg []byte, _ *fuse.IoctlOut, reply []byte) fuse.Status {
+func (f *filesystem) Ioctl(
+	cancel <-chan struct{}, in *fuse.IoctlIn, arg []byte, _ *fuse.IoctlOut, reply []byte,
+) fuse.Status {
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
 	switch {
@@ -108,7 +110,8 @@ func mayOpen(inode *namespace.Inode, how uint32) error {
 func maySet(inode *namespace.Inode, valid uint32) error {
 	const now = fuse.FATTR_ATIME_NOW | fuse.FATTR_MTIME_NOW
 	times := valid & (fuse.FATTR_ATIME | fuse.FATTR_MTIME | now)
-	given := valid&fuse.FATTR_ATIME != 0 && valid&fuse.FATTR_ATIME_NOW == 0 || valid&fuse.FATTR_MTIME != 0 && valid&fuse.FATTR_MTIME_NOW == 0
+	given := valid&fuse.FATTR_ATIME != 0 && valid&fuse.FATTR_ATIME_NOW == 0 ||
+		valid&fuse.FATTR_MTIME != 0 && valid&fuse.FATTR_MTIME_NOW == 0
 	switch {
 	case inode.Flags&namespace.Immutable != 0 && (times != 0 || valid&fuse.FATTR_SIZE != 0):
 		return errs.New(errs.NotPermitted, "the file is immutable")
@@ -124,7 +127,7 @@ func (f *filesystem) mayOverwrite(ctx context.Context, h *handle) error {
 	if h.flags&syscall.O_APPEND == 0 {
 		return nil // opened before the flag was set, if it is
 	}
-	r, err := f.latest(ctx, ids.Namespace)
+	r, err := f.reads.latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}
@@ -146,7 +149,7 @@ func (f *filesystem) mayChange(ctx context.Context, h *handle) error {
 	if h.ruleChanges.Load() == changes {
 		return nil
 	}
-	r, err := f.latest(ctx, ids.Namespace)
+	r, err := f.reads.latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}

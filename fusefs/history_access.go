@@ -30,13 +30,13 @@ const (
 
 // authorizer checks the access to history of one request's caller.
 type authorizer struct {
-	f       *filesystem
+	history *history
 	ctx     *caller
 	creds   *credentials // nil until needed
 	current bool         // latest has already waited for the current namespace
 }
 
-func (f *filesystem) authorizer(ctx *caller) *authorizer { return &authorizer{f: f, ctx: ctx} }
+func (h *history) authorizer(ctx *caller) *authorizer { return &authorizer{history: h, ctx: ctx} }
 
 func (v *authorizer) credentials() *credentials {
 	if v.creds == nil {
@@ -48,7 +48,7 @@ func (v *authorizer) credentials() *credentials {
 
 // admit applies Config.History.
 func (v *authorizer) admit() error {
-	if mode := v.f.cfg.History; mode == HistoryOff || mode == HistoryRoot && !v.credentials().is(0) {
+	if mode := v.history.access; mode == HistoryOff || mode == HistoryRoot && !v.credentials().is(0) {
 		return errs.AccessDenied
 	}
 	return nil
@@ -56,13 +56,13 @@ func (v *authorizer) admit() error {
 
 // latest returns the current namespace or, without a quorum, the newest one that this node has.
 func (v *authorizer) latest() (index.Reader, error) {
-	if f := v.f; !v.current && (!f.quorumLost() || f.store.NowReady(ids.Namespace)) {
-		if _, err := f.forTraversal(v.ctx, f.nodes.find(uint64(ids.RootIno))); err != nil {
+	if h := v.history; !v.current && (!h.reads.quorumLost() || h.store.NowReady(ids.Namespace)) {
+		if _, err := h.reads.forTraversal(v.ctx, h.nodes.find(uint64(ids.RootIno))); err != nil {
 			return nil, err
 		}
 	}
 	v.current = true
-	return v.f.store.Applied(ids.Namespace), nil
+	return v.history.store.Applied(ids.Namespace), nil
 }
 
 // livePath returns the directories from the root to a live directory.
@@ -71,7 +71,7 @@ func (v *authorizer) livePath(dir ids.Ino) ([]pathStep, error) {
 	if err != nil {
 		return nil, err
 	}
-	return v.f.dirNames.path(r, dir)
+	return v.history.dirNames.path(r, dir)
 }
 
 // check fails with errs.AccessDenied unless the caller may search a directory and, if u is not
@@ -83,13 +83,13 @@ func (v *authorizer) check(key searchKey, u inodeUse) error {
 	if _, err := v.latest(); err != nil {
 		return err
 	}
-	then, err := v.f.asOf(v.ctx, ids.Namespace, key.at)
+	then, err := v.history.reads.asOf(v.ctx, ids.Namespace, key.at)
 	var s searchRules
 	if err == nil && key.dir != 0 {
-		s, err = v.f.rules.search(then, key, 0)
+		s, err = v.history.rules.search(then, key, 0)
 	}
 	if err == nil && u.want != 0 {
-		s.rules, _, err = v.f.rules.use(then, s, u)
+		s.rules, _, err = v.history.rules.use(then, s, u)
 	}
 	if err == nil && slices.ContainsFunc(s.rules, v.fails) {
 		return errs.AccessDenied
@@ -109,7 +109,7 @@ func (v *authorizer) search(dir ids.Ino, at hlc.Timestamp) error {
 
 // list checks the right to read the names in a directory that the kernel has not checked.
 func (v *authorizer) list(dir ids.Ino, at hlc.Timestamp) error {
-	then, err := v.f.asOf(v.ctx, ids.Namespace, at)
+	then, err := v.history.reads.asOf(v.ctx, ids.Namespace, at)
 	if err != nil {
 		return err
 	}
@@ -157,13 +157,13 @@ func (v *authorizer) answerAccess(key nodeKey, dir bool) error {
 
 // accessFinder finds the timestamps at which a caller could use a directory.
 type accessFinder struct {
-	store   Store
+	store   historyStore
 	check   func(dir ids.Ino, at hlc.Timestamp) error // authorizer.search or authorizer.list
 	changes map[ids.Ino][]hlc.Timestamp               // caches permissionChanges
 }
 
 func (v *authorizer) accessFinder(check func(ids.Ino, hlc.Timestamp) error) *accessFinder {
-	return &accessFinder{v.f.store, check, map[ids.Ino][]hlc.Timestamp{}}
+	return &accessFinder{v.history.store, check, map[ids.Ino][]hlc.Timestamp{}}
 }
 
 // first returns the first retained timestamp in [since, until) at which the check passes. It is
@@ -186,10 +186,11 @@ func (o *accessFinder) first(t nameBinding, since, until hlc.Timestamp) (hlc.Tim
 
 // permissionChanges returns, in ascending order, the timestamps at which dir or any directory that
 // was ever above it may have moved or got other permissions.
-func permissionChanges(store Store, dir ids.Ino) (all []hlc.Timestamp) {
+func permissionChanges(store historyStore, dir ids.Ino) (all []hlc.Timestamp) {
 	from := store.Kept().From
 	for dirs, i := []ids.Ino{dir}, 0; i < len(dirs); i++ {
-		store.History(ids.Namespace, namespace.InodeKey(dirs[i]), func(since hlc.Timestamp, value []byte, deleted bool) bool {
+		key := namespace.InodeKey(dirs[i])
+		store.History(ids.Namespace, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
 			if inode, err := namespace.DecodeInode(value); err == nil && !deleted {
 				if since <= from || inode.Mtime != int64(since) { // otherwise only the entries changed
 					all = append(all, since)

@@ -22,20 +22,24 @@ type treeChanges map[hlc.Timestamp]int
 
 // changesBelow returns the changes to a directory and to everything below it during t. It takes
 // time proportional to the history of the subtree, and ends early if the caller is killed.
-func (f *filesystem) changesBelow(ctx context.Context, retained retention.Kept, t nameBinding) (changes treeChanges, err error) {
+func (h *history) changesBelow(
+	ctx context.Context, retained retention.Kept, t nameBinding,
+) (changes treeChanges, err error) {
 	err = waitKillable(ctx, func(ctx context.Context) error {
 		changes = treeChanges{t.since: 0}
-		return f.collectChanges(ctx, retained, t, changes)
+		return h.collectChanges(ctx, retained, t, changes)
 	})
 	return changes, err
 }
 
-func (f *filesystem) collectChanges(ctx context.Context, retained retention.Kept, t nameBinding, changes treeChanges) error {
-	readable := t.readable(f.store, retained)
+func (h *history) collectChanges(
+	ctx context.Context, retained retention.Kept, t nameBinding, changes treeChanges,
+) error {
+	readable := t.readable(h.store, retained)
 	// rows adds the rows of a key that a retained timestamp sees, except for updates of the atime.
 	rows := func(sub ids.Subgroup, key []byte, ctime func(value []byte) int64) {
 		until := t.until
-		f.store.History(sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+		h.store.History(sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
 			if !deleted && readable.Any(since, until) {
 				changes[max(t.since, min(since, hlc.Timestamp(ctime(value))))] += 0
 			}
@@ -48,10 +52,10 @@ func (f *filesystem) collectChanges(ctx context.Context, retained retention.Kept
 		return inode.Ctime
 	})
 	if t.typ == namespace.Regular {
-		if _, err := f.store.Now(ctx, f.store.DataShard(t.ino)); err != nil {
+		if _, err := h.store.Now(ctx, h.store.DataShard(t.ino)); err != nil {
 			return err
 		}
-		rows(f.store.DataShard(t.ino), objects.AttrKey(t.ino), func(value []byte) int64 {
+		rows(h.store.DataShard(t.ino), objects.AttrKey(t.ino), func(value []byte) int64 {
 			a, _ := objects.DecodeAttr(value)
 			return a.Ctime
 		})
@@ -60,13 +64,13 @@ func (f *filesystem) collectChanges(ctx context.Context, retained retention.Kept
 		return ctx.Err()
 	}
 	dirs := []nameBinding{t}
-	for name := range f.allNames(dirs, "") {
-		for _, child := range f.bindingsIn(retained, dirs, name) {
+	for name := range h.allNames(dirs, "") {
+		for _, child := range h.bindingsIn(retained, dirs, name) {
 			changes[child.since]++
 			if child.until < t.until && child.until > retained.From {
 				changes[child.until]--
 			}
-			if err := f.collectChanges(ctx, retained, child, changes); err != nil {
+			if err := h.collectChanges(ctx, retained, child, changes); err != nil {
 				return err
 			}
 		}
@@ -91,7 +95,9 @@ func (c treeChanges) versions(retained retention.Kept, until hlc.Timestamp) (fou
 		}
 		// The last state counts too, unless it is what rm -r left over.
 		final := next == until && c[at] >= 0
-		if retained.Any(at, next) && (at <= retained.From || next-at >= dirVersionGap || removes && next-lastRemoval >= dirVersionGap || final) {
+		stable := next-at >= dirVersionGap
+		beforeRemovals := removes && next-lastRemoval >= dirVersionGap
+		if retained.Any(at, next) && (at <= retained.From || stable || beforeRemovals || final) {
 			found = append(found, at)
 		}
 	}

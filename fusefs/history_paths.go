@@ -99,13 +99,13 @@ func historicalDir(r index.Reader, path []pathStep) (ids.Ino, error) {
 
 // lineage is historicalDir for all retained timestamps. It returns disjoint intervals, newest
 // first.
-func (f *filesystem) lineage(retained retention.Kept, path []pathStep) []nameBinding {
+func (h *history) lineage(retained retention.Kept, path []pathStep) []nameBinding {
 	last := path[len(path)-1]
 	all := []nameBinding{{ino: last.ino, typ: namespace.Directory, since: last.born, until: hlc.Latest}}
 	if len(path) == 1 {
 		return all
 	}
-	for _, t := range f.bindingsIn(retained, f.lineage(retained, path[:len(path)-1]), last.name) {
+	for _, t := range h.bindingsIn(retained, h.lineage(retained, path[:len(path)-1]), last.name) {
 		if t, ok := t.within(retained, 0, last.born); ok && t.typ == namespace.Directory {
 			all = append(all, t)
 		}
@@ -114,10 +114,10 @@ func (f *filesystem) lineage(retained retention.Kept, path []pathStep) []nameBin
 }
 
 // bindingsIn returns the bindings of a name in the directories of a lineage, newest first.
-func (f *filesystem) bindingsIn(retained retention.Kept, dirs []nameBinding, name string) []nameBinding {
+func (h *history) bindingsIn(retained retention.Kept, dirs []nameBinding, name string) []nameBinding {
 	var all []nameBinding
 	for _, dir := range dirs {
-		for _, t := range f.bindings(retained, dir.ino, name) {
+		for _, t := range h.bindings(retained, dir.ino, name) {
 			if t, ok := t.within(retained, dir.since, dir.until); ok {
 				all = append(all, t)
 			}

@@ -34,7 +34,7 @@ func (rs rules) with(r rule) rules {
 // timestamp and the latest permissions, of the inode and of all its ancestors. Rules do not depend
 // on the caller, and are cached until the namespace changes.
 type ruleTable struct {
-	store Store
+	store historyStore
 	names *dirNames
 	epoch atomic.Uint64 // counts applied namespace operations
 
@@ -173,7 +173,8 @@ func (t *ruleTable) latest(ino ids.Ino) latestInode {
 	inode, err := namespace.Stat(r, ino)
 	deleted := err != nil || inode.Nlink == 0
 	if err != nil {
-		t.store.History(ids.Namespace, namespace.InodeKey(ino), func(since hlc.Timestamp, value []byte, tombstone bool) bool {
+		key := namespace.InodeKey(ino)
+		t.store.History(ids.Namespace, key, func(since hlc.Timestamp, value []byte, tombstone bool) bool {
 			if !tombstone {
 				r = t.store.Before(ids.Namespace, since+1)
 				inode, err = namespace.DecodeInode(value)
@@ -188,7 +189,8 @@ func (t *ruleTable) latest(ino ids.Ino) latestInode {
 func (t *ruleTable) lastNamed(dir ids.Ino, name string) ids.Ino {
 	ino, _, err := namespace.Lookup(t.store.Applied(ids.Namespace), dir, name)
 	if err != nil {
-		t.store.History(ids.Namespace, namespace.DirentKey(dir, name), func(_ hlc.Timestamp, value []byte, tombstone bool) bool {
+		key := namespace.DirentKey(dir, name)
+		t.store.History(ids.Namespace, key, func(_ hlc.Timestamp, value []byte, tombstone bool) bool {
 			if !tombstone {
 				ino, _, _ = namespace.DecodeDirent(value)
 			}

@@ -16,9 +16,9 @@ const maxSymlinks = 40
 // linkTarget returns the text that the kernel gets for the historical symbolic link n (U21).
 //
 // The kernel resolves the text from the place where it found the link. A relative link that is the
-// top of its tree, or climbs above the top, would arrive in the present, so it is rewritten to enter
-// history again at the same timestamp. The rewritten link climbs through real ".." entries and so
-// cannot leave a bind mount or chroot.
+// top of its tree, or climbs above the top, would arrive in the present, so it is rewritten to
+// enter history again at the same timestamp. The rewritten link climbs through real ".." entries
+// and so cannot leave a bind mount or chroot.
 func (v *authorizer) linkTarget(n *node, then index.Reader, target string) (string, error) {
 	t := n.tree.Value()
 	isTop, words := n.ino == t.top, strings.Split(target, "/")
@@ -34,7 +34,7 @@ func (v *authorizer) linkTarget(n *node, then index.Reader, target string) (stri
 	if (!isTop || len(route) > 1) && readIntent(v.ctx.thread).readsLink(name) {
 		return target, nil
 	}
-	path, err := v.f.dirNames.path(then, n.parent)
+	path, err := v.history.dirNames.path(then, n.parent)
 	if err != nil {
 		return "", err
 	}
@@ -61,10 +61,10 @@ func (v *authorizer) linkTarget(n *node, then index.Reader, target string) (stri
 func (v *authorizer) reenter(n *node, w *linkWalk) (string, error) {
 	t := n.tree.Value()
 	spec := t.snapshot
-	if at, _ := namespace.FindSnapshot(v.f.store.Applied(ids.Namespace), spec); at != n.at {
+	if at, _ := namespace.FindSnapshot(v.history.store.Applied(ids.Namespace), spec); at != n.at {
 		spec = unixSpec(n.at)
 	}
-	if !v.f.store.Kept().Has(n.at) { // spec would lead to an earlier timestamp
+	if !v.history.store.Kept().Has(n.at) { // spec would lead to an earlier timestamp
 		return "", errNotRetained(n.at)
 	}
 	live, err := v.livePath(t.liveDir)
@@ -108,7 +108,8 @@ func (w *linkWalk) run(search func(dir ids.Ino) error) error {
 		}
 		if name == ".." {
 			w.path = w.path[:len(w.path)-1]
-			if w.shortest = min(w.shortest, len(w.path)); w.shortest == 0 {
+			w.shortest = min(w.shortest, len(w.path))
+			if w.shortest == 0 {
 				return errs.New(errs.NotFound, "the link leaves the filesystem")
 			}
 			continue
@@ -126,7 +127,8 @@ func (w *linkWalk) run(search func(dir ids.Ino) error) error {
 			return errs.NotDirectory
 		default:
 			link, err := namespace.Stat(w.r, ino)
-			if links++; err != nil || links > maxSymlinks {
+			links++
+			if err != nil || links > maxSymlinks {
 				return errs.NotFound
 			}
 			w.absolute = strings.HasPrefix(link.Target, "/")

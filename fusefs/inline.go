@@ -2,15 +2,12 @@ package fusefs
 
 import (
 	"encoding/binary"
-	"runtime/debug"
 	"strings"
 	"syscall"
 
 	"dfs/internal/ids"
 	"dfs/namespace"
 )
-
-func stack() string { return string(debug.Stack()) }
 
 // canServeInline reports whether a request can be served without waiting for the delivery of
 // operations or pending writes. The reader serves such a request without giving up its slot (U6).

@@ -103,11 +103,13 @@ func (in intent) path() string {
 		local := unix.Iovec{Base: &buf[0]}
 		local.SetLen(len(buf))
 		remote := unix.RemoteIovec{Base: addr, Len: len(buf)}
-		if _, err := unix.ProcessVMReadv(int(in.thread), []unix.Iovec{local}, []unix.RemoteIovec{remote}, 0); err != nil {
+		_, err := unix.ProcessVMReadv(int(in.thread), []unix.Iovec{local}, []unix.RemoteIovec{remote}, 0)
+		if err != nil {
 			break
 		}
 		text, _, ended := bytes.Cut(buf, []byte{0})
-		if path = append(path, text...); ended {
+		path = append(path, text...)
+		if ended {
 			return string(path)
 		}
 		addr += uintptr(len(buf))

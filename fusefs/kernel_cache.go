@@ -25,9 +25,9 @@ func (a *kernelCacheState) lowerSize(size int64) {
 
 // beforeAttrReply is called with the attributes that are about to be sent to the kernel. If reads
 // is set, the kernel may go on to read cached pages, so stale ones are invalidated first.
-func (g *pageInvalidator) beforeAttrReply(ctx context.Context, n *node, a *fuse.Attr, reads bool) {
+func (p *pageInvalidator) beforeAttrReply(ctx context.Context, n *node, a *fuse.Attr, reads bool) {
 	c, ok := ctx.(*caller)
-	detached := ok && g.isDetached(c.unique)
+	detached := ok && p.isDetached(c.unique)
 	if end := n.file().eof.appending.Load(); end > 0 && detached {
 		if n.kernel.invalidateMu.lock(ctx) == nil {
 			n.kernel.invalidateMu.unlock()
@@ -36,19 +36,19 @@ func (g *pageInvalidator) beforeAttrReply(ctx context.Context, n *node, a *fuse.
 		a.Size = min(a.Size, uint64(end-1))
 	}
 	n.kernel.lowerSize(int64(a.Size))
-	if ok && g.revalidator.isCaller(c) { // the holder of invalidateMu awaits this reply
+	if ok && p.revalidator.isCaller(c) { // the holder of invalidateMu awaits this reply
 		if u := n.state.Load(); u != nil {
 			u.remote.revalidatedAt.Store(u.remote.last.Load())
 		}
 		return
 	}
-	if !reads || !g.isStale(n) {
+	if !reads || !p.isStale(n) {
 		return // a read will send its own GETATTR
 	}
 	// A reader of requests must not wait for the kernel. It need not: a request that is served
 	// inline arrived before the change was acknowledged (see canServeInline).
 	if detached {
-		g.invalidateIfStale(ctx, n)
-		g.revalidateSize(ctx, n)
+		p.invalidateIfStale(ctx, n)
+		p.revalidateSize(ctx, n)
 	}
 }

@@ -66,12 +66,12 @@ func TestLocksOfOtherNodes(t *testing.T) {
 	wait := func(signal bool) error {
 		cancel, done := make(chan struct{}), make(chan error)
 		h := w.f.handles.get(fh)
-		want := lockRequest{h: h, ino: ids.Ino(node), lock: namespace.Lock{Owner: w.f.lockOwner(5), End: namespace.MaxLockEnd}}
+		want := lockRequest{h: h, ino: ids.Ino(node), lock: namespace.Lock{Owner: w.f.locks.lockOwner(5), End: namespace.MaxLockEnd}}
 		w.f.locks.waiting.Add(1)
 		defer w.f.locks.waiting.Add(-1)
 		h.n.mutableFile().lockOwners.add(t.Context(), 5, h)
 		h.addLockOwner(5)
-		go func() { done <- w.f.waitLock(context.Background(), cancel, &want, true) }()
+		go func() { done <- w.f.locks.waitLock(context.Background(), cancel, &want, true) }()
 		eventually(t, "it waits", func() bool {
 			r, _ := w.store.Now(context.Background(), ids.Namespace)
 			return namespace.Waits(r, ids.Ino(node), want.lock.Owner, w.f.locks.tickets.Load())
@@ -144,7 +144,7 @@ func TestLocksEnd(t *testing.T) {
 	if who := w.held(node); len(who) != 0 {
 		t.Fatalf("U10: held by %v", who)
 	}
-	old := w.f.lockOwner(8)
+	old := w.f.locks.lockOwner(8)
 	w.store.must(ids.Namespace, namespace.SetLock{Ino: ids.Ino(node), Lock: namespace.Lock{Owner: old, Exclusive: true, End: 9}}.Encode())
 	newFilesystem(context.Background(), w.f.cfg).locks.run(context.Background())
 	if who := w.held(node); len(who) != 0 {
@@ -196,7 +196,7 @@ func TestLocksEndAfterAll(t *testing.T) {
 	kill()
 	for name, end := range map[string]func(){
 		"killed": func() {
-			if err := w.f.onFlush(killed, h, 5); err == nil {
+			if err := w.f.locks.onFlush(killed, h, 5); err == nil {
 				t.Error("U10: who is killed waits")
 			}
 		},
@@ -209,7 +209,7 @@ func TestLocksEndAfterAll(t *testing.T) {
 		},
 		"RELEASE without a majority": func() {
 			w.store.down.Store(true)
-			w.f.onRelease(h)
+			w.f.locks.onRelease(h)
 		},
 	} {
 		if status, _ := w.call(opSetlk, node, lockIn(fh, 5, syscall.F_WRLCK, 0)); status != 0 {
@@ -221,7 +221,7 @@ func TestLocksEndAfterAll(t *testing.T) {
 	}
 	w.store.down.Store(true)
 	h.n.mutableFile().lockOwners.add(t.Context(), 5, h)
-	if err := w.f.onFlush(t.Context(), h, 5); err == nil {
+	if err := w.f.locks.onFlush(t.Context(), h, 5); err == nil {
 		t.Error("U10: no majority, and the locks are free")
 	}
 	w.store.down.Store(false)
@@ -243,10 +243,10 @@ func TestKilledWaiterGetsNoLock(t *testing.T) {
 	w, node, fh, theirs := locked(t)
 	h := w.f.handles.get(fh)
 	killed, kill := context.WithCancel(t.Context())
-	want := lockRequest{h: h, ino: ids.Ino(node), lock: namespace.Lock{Owner: w.f.lockOwner(5), Exclusive: true, End: namespace.MaxLockEnd}}
+	want := lockRequest{h: h, ino: ids.Ino(node), lock: namespace.Lock{Owner: w.f.locks.lockOwner(5), Exclusive: true, End: namespace.MaxLockEnd}}
 	want.registerOwner(t.Context())
 	done := make(chan error)
-	go func() { done <- w.f.waitLock(killed, killed.Done(), &want, true) }()
+	go func() { done <- w.f.locks.waitLock(killed, killed.Done(), &want, true) }()
 	waits := func() bool {
 		r, _ := w.store.Now(t.Context(), ids.Namespace)
 		return namespace.Waits(r, ids.Ino(node), want.lock.Owner, w.f.locks.tickets.Load())

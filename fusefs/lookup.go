@@ -3,6 +3,8 @@ package fusefs
 import (
 	"context"
 	"math"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -25,7 +27,7 @@ func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 	ctx := f.caller(cancel, h)
 	defer ctx.end()
 	if f.writeback.thread.sent(h.Pid) {
-		return f.writeback.serveLookup(ctx, name, out)
+		return f.lookupForWriteback(ctx, name, out)
 	}
 	switch name {
 	case ".":
@@ -39,13 +41,13 @@ func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 	}
 	switch parent.kind {
 	case kindHistorical:
-		return f.lookupHistorical(f.authorizer(ctx), parent, name, out)
+		return f.lookupHistorical(f.history.authorizer(ctx), parent, name, out)
 	case kindHistoryDir:
-		return f.lookupVersionDir(f.authorizer(ctx), parent, name, out)
+		return f.lookupVersionDir(f.history.authorizer(ctx), parent, name, out)
 	case kindVersionDir:
-		return f.lookupVersion(f.authorizer(ctx), parent, name, out)
+		return f.lookupVersion(f.history.authorizer(ctx), parent, name, out)
 	case kindSnapshotsDir:
-		return f.lookupSnapshot(f.authorizer(ctx), parent, name, out)
+		return f.lookupSnapshot(f.history.authorizer(ctx), parent, name, out)
 	}
 	if isReserved(name) {
 		if done, err := f.lookupTimeTravel(ctx, parent, name, out); done {
@@ -66,24 +68,13 @@ func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 	return err
 }
 
-// resolveName returns the inode with a name in a live directory.
-func (f *filesystem) resolveName(ctx context.Context, parent *node, name string) (ino ids.Ino, inode namespace.Inode, err error) {
-	r, err := f.latest(ctx, ids.Namespace)
-	if err != nil {
-		return 0, inode, err
-	}
-	if ino, _, err = namespace.Lookup(r, parent.ino, name); err != nil {
-		return 0, inode, err
-	}
-	inode, err = namespace.Stat(r, ino)
-	return ino, inode, err
-}
-
 // liveEntry looks up a name in a live directory for a thread, fills the reply, and counts the
 // kernel's reference.
-func (f *filesystem) liveEntry(ctx context.Context, parent *node, name string, thread uint32, out *fuse.EntryOut) error {
+func (f *filesystem) liveEntry(
+	ctx context.Context, parent *node, name string, thread uint32, out *fuse.EntryOut,
+) error {
 	before := f.attrLeases.epoch()
-	ino, inode, err := f.resolveName(ctx, parent, name)
+	ino, inode, err := f.reads.resolveName(ctx, parent, name)
 	if err != nil {
 		return err
 	}
@@ -130,7 +121,9 @@ func (f *filesystem) leaseAttrs(n *node, inode *namespace.Inode, at entryKey, be
 
 // leaseOpenFileAttrs returns how long the kernel may cache an open file's attributes, and thus read
 // its cached pages without a request.
-func (f *filesystem) leaseOpenFileAttrs(n *node, inode *namespace.Inode, attr *fuse.Attr, before ackEpoch) time.Duration {
+func (f *filesystem) leaseOpenFileAttrs(
+	n *node, inode *namespace.Inode, attr *fuse.Attr, before ackEpoch,
+) time.Duration {
 	if inode.Type() != namespace.Regular || inode.Nlink == 0 || f.atimes.fileNeedsUpdate(inode, attr) {
 		return 0
 	}
@@ -144,7 +137,9 @@ func (f *filesystem) leaseOpenFileAttrs(n *node, inode *namespace.Inode, attr *f
 
 // entryOf fills the reply for a live inode that has already been read, and counts the kernel's
 // reference.
-func (f *filesystem) entryOf(ctx context.Context, ino ids.Ino, inode *namespace.Inode, at dentry, out *fuse.EntryOut) error {
+func (f *filesystem) entryOf(
+	ctx context.Context, ino ids.Ino, inode *namespace.Inode, at dentry, out *fuse.EntryOut,
+) error {
 	return f.fillEntry(ctx, f.nodes.refLive(ino, inode.IsDir(), at), inode, out)
 }
 
@@ -201,7 +196,7 @@ func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fu
 		return f.toStatus("getattr", err)
 	}
 	if !n.live() {
-		valid, err := f.authorizeStat(ctx, n, &out.Attr)
+		valid, err := f.history.authorizeStat(ctx, n, &out.Attr)
 		out.SetTimeout(valid)
 		return f.toStatus("getattr", err)
 	}
@@ -225,18 +220,18 @@ func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fu
 // node.
 func (f *filesystem) attr(ctx context.Context, n *node, out *fuse.Attr) (inode namespace.Inode, err error) {
 	if n.virtual() {
-		return inode, f.virtualAttr(ctx, n, out)
+		return inode, f.history.virtualAttr(ctx, n, out)
 	}
-	r, err := f.forTraversal(ctx, n)
+	r, err := f.reads.forTraversal(ctx, n)
 	if err != nil {
 		return inode, err
 	}
 	inode, err = namespace.Stat(r, n.ino)
 	if err != nil {
-		return inode, f.checkRetained(n, staleIfMissing(n, err))
+		return inode, f.history.checkRetained(n, staleIfMissing(n, err))
 	}
-	f.applySnapshotAttr(n, &inode)
-	return inode, f.checkRetained(n, f.fillAttr(ctx, n, &inode, out, true))
+	f.history.applySnapshotAttr(n, &inode)
+	return inode, f.history.checkRetained(n, f.fillAttr(ctx, n, &inode, out, true))
 }
 
 // staleIfMissing converts errs.NotFound to errs.Stale, for an inode that the kernel still
@@ -274,7 +269,7 @@ func (f *filesystem) attrOf(ctx context.Context, n *node, inode *namespace.Inode
 	var a objects.Attr
 	if inode.Type() == namespace.Regular {
 		var err error
-		if a, err = f.fileAttr(ctx, n); err != nil {
+		if a, err = f.reads.fileAttr(ctx, n); err != nil {
 			return err
 		}
 	}
@@ -290,7 +285,7 @@ func (f *filesystem) mergeAttr(n *node, inode *namespace.Inode, a objects.Attr, 
 		Rdev: inode.Rdev, Blksize: blockSize,
 	}
 	if n.kind == kindHistorical {
-		out.Ino = f.historicalInoOf(n.nodeKey)
+		out.Ino = f.history.historicalInoOf(n.nodeKey)
 	}
 	switch inode.Type() {
 	case namespace.Regular:
@@ -339,21 +334,31 @@ func (f *filesystem) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte,
 	}
 	ctx := f.caller(cancel, h)
 	defer ctx.end()
-	r, err := f.namespace(ctx, n)
+	r, err := f.reads.namespace(ctx, n)
 	if err != nil {
 		return nil, f.toStatus("readlink", err)
 	}
 	inode, err := namespace.Stat(r, n.ino)
-	if err := f.checkRetained(n, staleIfMissing(n, err)); err != nil {
+	if err := f.history.checkRetained(n, staleIfMissing(n, err)); err != nil {
 		return nil, f.toStatus("readlink", err)
 	}
 	if inode.Type() != namespace.Symlink {
 		return nil, fuse.EINVAL
 	}
 	if n.kind == kindHistorical {
-		target, err := f.authorizer(ctx).linkTarget(n, r, inode.Target)
+		target, err := f.history.authorizer(ctx).linkTarget(n, r, inode.Target)
 		return []byte(target), f.toStatus("readlink", err)
 	}
 	f.atimes.recordInodeRead(n, 0, &inode)
 	return []byte(inode.Target), fuse.OK
+}
+
+// lookupForWriteback serves the LOOKUP that writeback.open causes.
+func (f *filesystem) lookupForWriteback(ctx *caller, name string, out *fuse.EntryOut) error {
+	id, err := strconv.ParseUint(strings.TrimPrefix(name, nodePrefix), 10, 64)
+	if err != nil {
+		return errs.NotFound
+	}
+	defer out.SetEntryTimeout(0) // or other processes could use the name
+	return f.lookupSelf(ctx, id, out)
 }

@@ -130,7 +130,11 @@ const maxIdle = 16
 func numReaders() int { return max(1, min(4, runtime.NumCPU()/4)) }
 
 func newLoop(fd int, protocol *fuse.ProtocolServer) *loop {
-	l := &loop{fd: fd, protocol: protocol, detachedReqs: map[uint64]struct{}{}, async: asyncReplies{pending: map[uint64]*asyncReply{}}, ready: make(chan struct{}), done: make(chan struct{}), offer: make(chan *readerSlot, maxIdle)}
+	l := &loop{
+		fd: fd, protocol: protocol, detachedReqs: map[uint64]struct{}{},
+		async: asyncReplies{pending: map[uint64]*asyncReply{}}, ready: make(chan struct{}),
+		done: make(chan struct{}), offer: make(chan *readerSlot, maxIdle),
+	}
 	l.large.New = func() any { b := make([]byte, maxIO+headRoom); return &b }
 	l.small.New = func() any { b := make([]byte, maxInlineReply); return &b }
 	return l
@@ -487,8 +491,8 @@ func (l *loop) send(h header, reply []byte) {
 }
 
 // readDevice blocks until it has read one request.
-func readDevice(fd int, slot []byte) (int, syscall.Errno) {
-	n, _, errno := syscall.Syscall(syscall.SYS_READ, uintptr(fd), uintptr(unsafe.Pointer(&slot[0])), uintptr(len(slot)))
+func readDevice(fd int, buf []byte) (int, syscall.Errno) {
+	n, _, errno := syscall.Syscall(syscall.SYS_READ, uintptr(fd), uintptr(unsafe.Pointer(&buf[0])), uintptr(len(buf)))
 	return int(n), errno
 }
 
@@ -496,13 +500,14 @@ func readDevice(fd int, slot []byte) (int, syscall.Errno) {
 // Copying that much costs less than a round trip through the Go scheduler.
 const maxInlineReply = 16 << 10
 
-func writeDevice(fd int, slot []byte) (errno syscall.Errno) {
+func writeDevice(fd int, buf []byte) (errno syscall.Errno) {
 	for {
 		call := syscall.Syscall
-		if len(slot) <= maxInlineReply {
+		if len(buf) <= maxInlineReply {
 			call = syscall.RawSyscall
 		}
-		if _, _, errno = call(syscall.SYS_WRITE, uintptr(fd), uintptr(unsafe.Pointer(&slot[0])), uintptr(len(slot))); errno != unix.EINTR {
+		_, _, errno = call(syscall.SYS_WRITE, uintptr(fd), uintptr(unsafe.Pointer(&buf[0])), uintptr(len(buf)))
+		if errno != unix.EINTR {
 			return errno
 		}
 	}

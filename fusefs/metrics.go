@@ -8,18 +8,20 @@ import (
 // requestNames maps opcodes (linux/fuse.h) to metric labels. It omits requests that have no reply
 // or occur only once.
 var requestNames = [...]string{
-	1: "lookup", 3: "getattr", 4: "setattr", 5: "readlink", 6: "symlink", 8: "mknod", 9: "mkdir", 10: "unlink", 11: "rmdir",
-	12: "rename", 13: "link", 14: "open", 15: "read", 16: "write", 17: "statfs", 18: "release", 20: "fsync", 21: "setxattr",
-	22: "getxattr", 23: "listxattr", 24: "removexattr", 25: "flush", 27: "opendir", 28: "readdir", 29: "releasedir",
-	30: "fsyncdir", 31: "getlk", 32: "setlk", 33: "setlkw", 34: "access", 35: "create", 39: "ioctl", 43: "fallocate",
-	44: "readdirplus", 45: "rename2", 46: "lseek", 47: "copy_file_range", 51: "tmpfile", 52: "statx",
+	1: "lookup", 3: "getattr", 4: "setattr", 5: "readlink", 6: "symlink", 8: "mknod",
+	9: "mkdir", 10: "unlink", 11: "rmdir", 12: "rename", 13: "link", 14: "open",
+	15: "read", 16: "write", 17: "statfs", 18: "release", 20: "fsync", 21: "setxattr",
+	22: "getxattr", 23: "listxattr", 24: "removexattr", 25: "flush", 27: "opendir", 28: "readdir",
+	29: "releasedir", 30: "fsyncdir", 31: "getlk", 32: "setlk", 33: "setlkw", 34: "access",
+	35: "create", 39: "ioctl", 43: "fallocate", 44: "readdirplus", 45: "rename2", 46: "lseek",
+	47: "copy_file_range", 51: "tmpfile", 52: "statx",
 }
 
 // LatencyBuckets are the inclusive upper bounds of the request latency histogram.
 var Durations = [...]time.Duration{
-	50 * time.Microsecond, 100 * time.Microsecond, 200 * time.Microsecond, 500 * time.Microsecond, time.Millisecond,
-	2 * time.Millisecond, 5 * time.Millisecond, 10 * time.Millisecond, 50 * time.Millisecond, 200 * time.Millisecond, time.Second,
-	5 * time.Second,
+	50 * time.Microsecond, 100 * time.Microsecond, 200 * time.Microsecond, 500 * time.Microsecond,
+	time.Millisecond, 2 * time.Millisecond, 5 * time.Millisecond, 10 * time.Millisecond,
+	50 * time.Millisecond, 200 * time.Millisecond, time.Second, 5 * time.Second,
 }
 
 // RequestCount is the latency histogram of one type of request, measured from reading the request
@@ -57,11 +59,13 @@ func (s *Server) Requests() (all []RequestCount) {
 		}
 		m, c := &s.loop.metrics[opcode], RequestCount{Name: name}
 		for i := range m.took {
-			if c.Count += m.took[i].Load(); i < len(Durations) {
+			c.Count += m.took[i].Load()
+			if i < len(Durations) {
 				c.Upto[i] = c.Count
 			}
 		}
-		if c.Total = time.Duration(m.total.Load()); c.Count > 0 {
+		c.Total = time.Duration(m.total.Load())
+		if c.Count > 0 {
 			all = append(all, c)
 		}
 	}

@@ -84,8 +84,13 @@ func newTree(cfg *Config, fd int) (int, error) {
 	}
 	defer unix.Close(fs)
 	for _, option := range [][2]string{
-		{"source", cfg.Source}, {"subtype", subtype}, {"fd", strconv.Itoa(fd)}, {"rootmode", strconv.FormatInt(unix.S_IFDIR, 8)},
-		{"user_id", strconv.Itoa(os.Geteuid())}, {"group_id", strconv.Itoa(os.Getegid())}, {"max_read", strconv.Itoa(maxIO)},
+		{"source", cfg.Source},
+		{"subtype", subtype},
+		{"fd", strconv.Itoa(fd)},
+		{"rootmode", strconv.FormatInt(unix.S_IFDIR, 8)},
+		{"user_id", strconv.Itoa(os.Geteuid())},
+		{"group_id", strconv.Itoa(os.Getegid())},
+		{"max_read", strconv.Itoa(maxIO)},
 	} {
 		if err := unix.FsconfigSetString(fs, option[0], option[1]); err != nil {
 			return -1, err

@@ -1,8 +1,6 @@
 package fusefs
 
 import (
-	"slices"
-	"strings"
 	"syscall"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -37,20 +35,23 @@ func (f *filesystem) nameError(name string, err error) error {
 	if k := kindOf(err); k != errs.NotFound && k != errs.OK {
 		return err
 	}
-	if _, timeTravel, _ := parseTimeTravelName(name, f.cfg.Zone); name == historyName || name == snapshotsName || err != nil && timeTravel {
+	_, timeTravel, _ := parseTimeTravelName(name, f.cfg.Zone)
+	if name == historyName || name == snapshotsName || err != nil && timeTravel {
 		return errs.New(errs.ReadOnly, "%q is historical and read-only", name)
 	}
 	return err
 }
 
 // createEntry creates a named inode and fills the reply.
-func (f *filesystem) createEntry(cancel <-chan struct{}, h *fuse.InHeader, op namespace.Create, out *fuse.EntryOut) error {
+func (f *filesystem) createEntry(
+	cancel <-chan struct{}, h *fuse.InHeader, op namespace.Create, out *fuse.EntryOut,
+) error {
 	if err := f.fillCreate(h, &op); err != nil {
 		return err
 	}
 	ctx := f.caller(cancel, h)
 	defer ctx.end()
-	res, err := f.do(ctx, ids.Namespace, op.Encode())
+	res, err := f.ops.do(ctx, ids.Namespace, op.Encode())
 	if err != nil {
 		return err
 	}
@@ -86,7 +87,9 @@ func newDir(in *fuse.MkdirIn, name string) namespace.Create {
 }
 
 // Symlink is symlink(2).
-func (f *filesystem) Symlink(cancel <-chan struct{}, h *fuse.InHeader, target, name string, out *fuse.EntryOut) fuse.Status {
+func (f *filesystem) Symlink(
+	cancel <-chan struct{}, h *fuse.InHeader, target, name string, out *fuse.EntryOut,
+) fuse.Status {
 	op := namespace.Create{Name: name, Mode: syscall.S_IFLNK | 0o777, Target: target}
 	return f.toStatus("symlink", f.createEntry(cancel, h, op, out))
 }
@@ -113,7 +116,7 @@ func (f *filesystem) link(cancel <-chan struct{}, in *fuse.LinkIn, name string, 
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	res, err := f.do(ctx, ids.Namespace, namespace.Link{Ino: n.ino, Parent: parent.ino, Name: name}.Encode())
+	res, err := f.ops.do(ctx, ids.Namespace, namespace.Link{Ino: n.ino, Parent: parent.ino, Name: name}.Encode())
 	if err != nil {
 		return err
 	}
@@ -141,7 +144,9 @@ func (f *filesystem) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string
 	}))
 }
 
-func (f *filesystem) remove(cancel <-chan struct{}, h *fuse.InHeader, name string, op func(parent ids.Ino) []byte) error {
+func (f *filesystem) remove(
+	cancel <-chan struct{}, h *fuse.InHeader, name string, op func(parent ids.Ino) []byte,
+) error {
 	parent, err := f.mutableNode(h.NodeId)
 	if err != nil {
 		return err
@@ -149,7 +154,7 @@ func (f *filesystem) remove(cancel <-chan struct{}, h *fuse.InHeader, name strin
 	ctx := f.caller(cancel, h)
 	defer ctx.end()
 	f.closes.flush(ctx)
-	_, err = f.do(ctx, ids.Namespace, op(parent.ino))
+	_, err = f.ops.do(ctx, ids.Namespace, op(parent.ino))
 	return f.nameError(name, err)
 }
 
@@ -185,7 +190,7 @@ func (f *filesystem) rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, 
 	f.closes.flush(ctx)
 	op := namespace.Rename{OldParent: from.ino, OldName: oldName, NewParent: to.ino, NewName: newName,
 		Flags: flags | namespace.RenameTrack, UID: in.Uid, GID: in.Gid}
-	res, err := f.do(ctx, ids.Namespace, op.Encode())
+	res, err := f.ops.do(ctx, ids.Namespace, op.Encode())
 	return f.finishRename(res, err, dentry{in.NodeId, oldName}, dentry{in.Newdir, newName}, flags)
 }
 
@@ -205,47 +210,6 @@ func (f *filesystem) finishRename(res Result, err error, oldEntry, newEntry dent
 	return nil
 }
 
-// SetXAttr is setxattr(2).
-func (f *filesystem) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, attr string, data []byte) fuse.Status {
-	if uint32(len(data)) < in.Size {
-		return fuse.EINVAL // truncated request
-	}
-	if !knownXattr(attr) {
-		return f.toStatus("setxattr", errs.NotSupported)
-	}
-	flags := namespace.XattrFlags(in.Flags) & (namespace.XattrCreate | namespace.XattrReplace)
-	if in.SetXAttrFlags&fuse.SETXATTR_ACL_KILL_SGID != 0 {
-		flags |= namespace.XattrKillSetgid
-	}
-	return f.toStatus("setxattr", f.changeInode(cancel, &in.InHeader, func(ino ids.Ino) []byte {
-		return namespace.SetXattr{Ino: ino, Name: attr, Value: data[:in.Size], Flags: flags}.Encode()
-	}))
-}
-
-// knownXattr reports whether an attribute is in a supported xattr(7) namespace.
-func knownXattr(name string) bool {
-	for _, prefix := range [...]string{"user.", "security.", "trusted."} {
-		if strings.HasPrefix(name, prefix) && len(name) > len(prefix) {
-			return true
-		}
-	}
-	return name == aclAccess || name == aclDefault
-}
-
-// RemoveXAttr is removexattr(2).
-func (f *filesystem) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, attr string) fuse.Status {
-	if !knownXattr(attr) {
-		return f.toStatus("removexattr", errs.NotSupported)
-	}
-	err := f.changeInode(cancel, h, func(ino ids.Ino) []byte {
-		return namespace.RemoveXattr{Ino: ino, Name: attr}.Encode()
-	})
-	if (attr == aclAccess || attr == aclDefault) && errs.KindOf(err) == errs.NoAttribute {
-		return fuse.OK // as on other filesystems, removing a missing ACL succeeds
-	}
-	return f.toStatus("removexattr", err)
-}
-
 func (f *filesystem) changeInode(cancel <-chan struct{}, h *fuse.InHeader, op func(ino ids.Ino) []byte) error {
 	n, err := f.mutableNode(h.NodeId)
 	if err != nil {
@@ -253,85 +217,6 @@ func (f *filesystem) changeInode(cancel <-chan struct{}, h *fuse.InHeader, op fu
 	}
 	ctx := f.caller(cancel, h)
 	defer ctx.end()
-	_, err = f.do(ctx, ids.Namespace, op(n.ino))
+	_, err = f.ops.do(ctx, ids.Namespace, op(n.ino))
 	return staleIfMissing(n, err)
-}
-
-// The attributes that hold POSIX ACLs. @history shows its directory's access ACL, because the mode
-// bits alone would grant too much.
-const (
-	aclAccess  = "system.posix_acl_access"
-	aclDefault = "system.posix_acl_default"
-)
-
-// GetXAttr is getxattr(2).
-func (f *filesystem) GetXAttr(cancel <-chan struct{}, h *fuse.InHeader, attr string, dest []byte) (uint32, fuse.Status) {
-	n, err := f.node(h.NodeId)
-	if err != nil {
-		return 0, f.toStatus("getxattr", err)
-	}
-	if !knownXattr(attr) {
-		return 0, f.toStatus("getxattr", errs.NotSupported)
-	}
-	if n.virtual() && attr != aclAccess || n.isSnapshotDir() && attr == aclAccess {
-		return 0, f.toStatus("getxattr", errs.NoAttribute)
-	}
-	ctx := f.caller(cancel, h)
-	defer ctx.end()
-	if strings.HasPrefix(attr, "user.") { // these take read permission, see xattr(7)
-		if err := f.authorizer(ctx).authorize(n.nodeKey, namespace.MayRead); err != nil {
-			return 0, f.toStatus("getxattr", err)
-		}
-	}
-	r, err := f.forTraversal(ctx, n)
-	if err != nil {
-		return 0, f.toStatus("getxattr", err)
-	}
-	value, err := namespace.GetXattr(r, n.ino, attr)
-	if err = f.checkRetained(n, staleIfMissing(n, err)); err != nil {
-		return 0, f.toStatus("getxattr", err)
-	}
-	return copyXattr(dest, string(value))
-}
-
-// ListXAttr is listxattr(2).
-func (f *filesystem) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dest []byte) (uint32, fuse.Status) {
-	n, err := f.node(h.NodeId)
-	if err != nil {
-		return 0, f.toStatus("listxattr", err)
-	}
-	if n.virtual() {
-		return 0, fuse.OK
-	}
-	ctx := f.caller(cancel, h)
-	defer ctx.end()
-	r, err := f.namespace(ctx, n)
-	if err != nil {
-		return 0, f.toStatus("listxattr", err)
-	}
-	names, err := namespace.ListXattr(r, n.ino)
-	if err = f.checkRetained(n, staleIfMissing(n, err)); err != nil {
-		return 0, f.toStatus("listxattr", err)
-	}
-	if n.isSnapshotDir() {
-		names = slices.DeleteFunc(names, func(name string) bool { return name == aclAccess })
-	}
-	isTrusted := func(name string) bool { return strings.HasPrefix(name, "trusted.") }
-	if slices.ContainsFunc(names, isTrusted) && !hasCapSysAdmin(h.Pid) {
-		names = slices.DeleteFunc(names, isTrusted) // unreadable, so tools that copy attributes would fail
-	}
-	var list strings.Builder
-	for _, name := range names {
-		list.WriteString(name)
-		list.WriteByte(0)
-	}
-	return copyXattr(dest, list.String())
-}
-
-// copyXattr copies value to dest, or returns the required size and ERANGE.
-func copyXattr(dest []byte, value string) (uint32, fuse.Status) {
-	if len(value) > len(dest) {
-		return uint32(len(value)), fuse.Status(syscall.ERANGE)
-	}
-	return uint32(copy(dest, value)), fuse.OK
 }

@@ -34,7 +34,8 @@ const maxPendingNames = 1 << 16
 
 func newNotifier(nodes *nodeTable, self ids.NodeID) *notifier {
 	return &notifier{
-		nodes: nodes, self: self, invalidateAttr: func(nodeID) bool { return true }, onUnknown: func(ids.Ino) {}, invalidateEntry: func(uint64, string, bool) {},
+		nodes: nodes, self: self, invalidateAttr: func(nodeID) bool { return true },
+		onUnknown: func(ids.Ino) {}, invalidateEntry: func(uint64, string, bool) {},
 		wake: make(chan struct{}, 1), inos: map[ids.Ino]struct{}{}, names: map[entryKey]bool{},
 	}
 }
@@ -73,10 +74,7 @@ func (t *notifier) onApply(sub ids.Subgroup, origin ids.NodeID, op []byte) {
 		}
 	}
 	if queued {
-		select {
-		case t.wake <- struct{}{}:
-		default:
-		}
+		poke(t.wake)
 	}
 }
 

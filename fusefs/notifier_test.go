@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/objects"
 	"dfs/namespace"
@@ -124,7 +125,13 @@ func TestKeptIsFreshWhenOpened(t *testing.T) {
 	must(t, err)
 	defer f.Close()
 	ino := ids.Ino(stat0(t, f))
-	m.store.OnApply(m.f.pages.applied) // the notifier is late
+	m.store.OnApply(func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
+		if sub == ids.Namespace {
+			m.f.onNamespaceOp(op)
+		} else if origin != fakeSelf {
+			m.f.onRemoteDataOp(at, op)
+		}
+	}) // the notifier is late
 	for i := range 300 {
 		text := fmt.Sprintf("write %03d%s", i, strings.Repeat("+", i))
 		eventually(t, "the kernel has the attributes", func() bool {

@@ -3,6 +3,7 @@ package fusefs
 import (
 	"context"
 	"errors"
+	"sync"
 	"syscall"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -18,7 +19,7 @@ func isWritable(flags uint32) bool { return flags&syscall.O_ACCMODE != syscall.O
 
 // Create is open(2) with O_CREAT of a name that the kernel did not find.
 func (f *filesystem) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
-	defer f.trackCreate()()
+	defer f.reaper.trackCreate()()
 	for {
 		err := f.createEntry(cancel, &in.InHeader, newFile(in, name), &out.EntryOut)
 		if err == nil {
@@ -49,7 +50,7 @@ func (f *filesystem) openExisting(cancel <-chan struct{}, in *fuse.CreateIn, nam
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	ino, inode, err := f.resolveName(ctx, parent, name)
+	ino, inode, err := f.reads.resolveName(ctx, parent, name)
 	if err != nil {
 		return err
 	}
@@ -72,7 +73,7 @@ func (f *filesystem) openExisting(cancel <-chan struct{}, in *fuse.CreateIn, nam
 
 // Tmpfile is open(2) with O_TMPFILE: a file without a name.
 func (f *filesystem) Tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateOut) fuse.Status {
-	defer f.trackCreate()()
+	defer f.reaper.trackCreate()()
 	if err := f.tmpfile(cancel, in, &out.EntryOut); err != nil {
 		return f.toStatus("tmpfile", err)
 	}
@@ -86,24 +87,13 @@ func (f *filesystem) tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fus
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	op := namespace.Tmpfile{Parent: parent.ino, Mode: in.Mode & namespace.ModePerm, Umask: in.Umask, UID: in.Uid, GID: in.Gid,
-		Linkable: in.Flags&syscall.O_EXCL == 0}
-	res, err := f.do(ctx, ids.Namespace, op.Encode())
+	op := namespace.Tmpfile{Parent: parent.ino, Mode: in.Mode & namespace.ModePerm, Umask: in.Umask, UID: in.Uid,
+		GID: in.Gid, Linkable: in.Flags&syscall.O_EXCL == 0}
+	res, err := f.ops.do(ctx, ids.Namespace, op.Encode())
 	if err != nil {
 		return err
 	}
 	return f.createdEntry(res, dentry{}, out)
-}
-
-// trackCreate keeps the reaper from releasing a file that is being created and opened, until the
-// returned function is called (U9).
-func (f *filesystem) trackCreate() (made func()) {
-	end := f.nodes.trackCreate()
-	return func() {
-		if end() {
-			f.reaper.poke()
-		}
-	}
 }
 
 // openCreated opens a handle for a newly created file.
@@ -126,7 +116,8 @@ func (f *filesystem) openCreated(in *fuse.CreateIn, out *fuse.CreateOut) fuse.St
 // direct handles.
 func (f *filesystem) openFlags(flags uint32, n *node) uint32 {
 	switch {
-	case flags&syscall.O_APPEND != 0 && isWritable(flags) && (f.directMmap || flags&syscall.O_ACCMODE == syscall.O_WRONLY):
+	case flags&syscall.O_APPEND != 0 && isWritable(flags) &&
+		(f.directMmap || flags&syscall.O_ACCMODE == syscall.O_WRONLY):
 		return fuse.FOPEN_DIRECT_IO
 	case isWritable(flags) || n.file().lockOwners.used.Load():
 		return 0
@@ -151,7 +142,7 @@ func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Ope
 		return f.toStatus("open", err)
 	}
 	if f.writeback.thread.sent(in.Pid) {
-		f.writeback.serveOpen(n, out)
+		f.openForWriteback(n, out)
 		return fuse.OK
 	}
 	ctx := f.caller(cancel, &in.InHeader)
@@ -162,21 +153,18 @@ func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Ope
 	return f.toStatus("open", f.open(ctx, n, in, out))
 }
 
-// openExec is the kernel's __FMODE_EXEC: the file is opened by execve(2).
-const openExec = 0x20
-
 func (f *filesystem) openHistorical(ctx *caller, n *node, in *fuse.OpenIn, out *fuse.OpenOut) error {
 	if isWritable(in.Flags) || in.Flags&syscall.O_TRUNC != 0 {
 		return errs.New(errs.ReadOnly, "history is read-only")
 	}
 	want := namespace.MayRead
-	if in.Flags&openExec != 0 {
+	if in.Flags&openForExec != 0 {
 		want = namespace.MayExecute
 	}
-	if err := f.authorizer(ctx).authorize(n.nodeKey, want); err != nil {
+	if err := f.history.authorizer(ctx).authorize(n.nodeKey, want); err != nil {
 		return err
 	}
-	if err := f.pins.opened(n, false); err != nil {
+	if err := f.history.pins.opened(n, false); err != nil {
 		return err
 	}
 	f.nodes.open(n)
@@ -188,7 +176,7 @@ func (f *filesystem) openHistorical(ctx *caller, n *node, in *fuse.OpenIn, out *
 func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fuse.OpenOut) error {
 	f.nodes.open(n) // first, so that the reaper does not release it meanwhile
 	f.attrLeases.revokeOnOpen(n.ino)
-	f.expireAttrs(n)
+	f.pages.expireAttrs(n)
 	inode, err := f.checkOpen(ctx, n, in.Flags)
 	if err != nil {
 		f.nodes.close(n)
@@ -199,7 +187,8 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 		if in.Mode&fuse.OPEN_KILL_SUIDGID != 0 {
 			f.killPrivileges(ctx, n, &in.Caller)
 		}
-		if _, err := f.do(ctx, f.store.DataShard(n.ino), h.tagForRun(objects.Truncate{Ino: n.ino}.Encode())); err != nil {
+		_, err := f.ops.do(ctx, f.store.DataShard(n.ino), h.tagForRun(objects.Truncate{Ino: n.ino}.Encode()))
+		if err != nil {
 			f.nodes.close(n)
 			return err
 		}
@@ -226,7 +215,7 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 // checkOpen returns the inode to open. It fails for a deleted inode, a released orphan, and access
 // that the inode flags or a remote execution forbid.
 func (f *filesystem) checkOpen(ctx context.Context, n *node, how uint32) (inode namespace.Inode, err error) {
-	r, err := f.latest(ctx, ids.Namespace)
+	r, err := f.reads.latest(ctx, ids.Namespace)
 	if err != nil {
 		return inode, err
 	}
@@ -246,7 +235,7 @@ func (f *filesystem) checkOpen(ctx context.Context, n *node, how uint32) (inode 
 // unchangedSinceOpen reports whether the file is unchanged since it was last opened here, so that
 // the kernel may keep its pages. This matters for mappings; reads revalidate the attributes anyway.
 func (f *filesystem) unchangedSinceOpen(ctx context.Context, n *node) bool {
-	r, err := f.contents(ctx, n)
+	r, err := f.reads.contents(ctx, n)
 	if err != nil {
 		return false
 	}
@@ -264,10 +253,10 @@ func (f *filesystem) Flush(cancel <-chan struct{}, in *fuse.FlushIn) fuse.Status
 	defer ctx.end()
 	var err error
 	if h.n.live() {
-		f.closeRun(h, runWrote)
+		f.closes.closeRun(h, runWrote)
 		err = f.drainHandle(ctx, h, false)
 	}
-	return f.toStatus("close", errors.Join(err, f.onFlush(ctx, h, in.LockOwner)))
+	return f.toStatus("close", errors.Join(err, f.locks.onFlush(ctx, h, in.LockOwner)))
 }
 
 // drainHandle waits for the file's pending writes and returns h.writeError (U7).
@@ -276,14 +265,6 @@ func (f *filesystem) drainHandle(ctx context.Context, h *handle, synced bool) er
 		return err
 	}
 	return h.writeError(synced)
-}
-
-// closeRun ends h's write run if it has reached the state least. Each run is one version in
-// @history (U8).
-func (f *filesystem) closeRun(h *handle, least runState) {
-	if h.endRun(least) {
-		f.closes.add(h.n.ino)
-	}
 }
 
 // Fsync is fsync(2): when it returns, all earlier operations are durable on every replica.
@@ -300,14 +281,14 @@ func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status
 	if err := f.drainHandle(ctx, h, true); err != nil {
 		return f.toStatus("fsync", err)
 	}
-	return f.toStatus("fsync", f.sync(ctx))
+	return f.toStatus("fsync", f.ops.sync(ctx))
 }
 
 // FsyncDir is fsync(2) of a directory.
 func (f *filesystem) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	return f.toStatus("fsync", f.sync(ctx))
+	return f.toStatus("fsync", f.ops.sync(ctx))
 }
 
 // Release frees a handle after its last close. The application does not wait for it.
@@ -317,18 +298,42 @@ func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 		return
 	}
 	if h.n.live() {
-		f.closeRun(h, runTruncated)
+		f.closes.closeRun(h, runTruncated)
 		if err := h.n.file().writes.drain(f.ctx); err == nil {
 			if k := h.takeError(); k != errs.OK { // pages of a mapping that were written back after close
-				f.throttled.warn("a write failed after its file was closed", "inode", h.n.ino, "error", k)
+				f.log.warn("a write failed after its file was closed", "inode", h.n.ino, "error", k)
 			}
 		}
 	}
 	h.n.file().eof.onRelease(h)
 	f.writeback.released(h)
-	f.onRelease(h)
+	f.locks.onRelease(h)
 	f.endExec(h, in.Fh)
-	f.pins.closed(h.n)
+	f.history.pins.closed(h.n)
 	f.nodes.close(h.n)
 	f.reaper.onUnused(h.n.ino)
+}
+
+// openForWriteback serves the OPEN that writeback.open causes.
+func (f *filesystem) openForWriteback(n *node, out *fuse.OpenOut) {
+	f.nodes.open(n)
+	out.Fh = f.handles.add(&handle{n: n, internal: true})
+	out.OpenFlags = fuse.FOPEN_KEEP_CACHE | fuse.FOPEN_NOFLUSH
+}
+
+// lastOpenAttr holds a file's attributes as of its last open.
+type lastOpenAttr struct {
+	mu    sync.Mutex
+	valid bool
+	attr  objects.Attr
+}
+
+// update stores a and reports whether it equals the previous value, ignoring the atime.
+func (s *lastOpenAttr) update(a objects.Attr) bool {
+	a.Atime, a.First = 0, false
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	same := s.valid && s.attr == a
+	s.valid, s.attr = true, a
+	return same
 }

@@ -13,7 +13,6 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/objects"
-	"dfs/namespace"
 )
 
 // pageInvalidator performs page cache invalidation for files that other nodes change (U2).
@@ -28,7 +27,14 @@ import (
 // Accesses through mappings send no requests. For them, the pages are invalidated after
 // invalidateDelay, or when an application locks the file.
 type pageInvalidator struct {
-	f                *filesystem
+	ctx   context.Context // ends with the mount
+	store invalidatorStore
+	reads *stateReader
+	nodes *nodeTable
+	log   *throttledLog
+
+	invalidateAttr func(id nodeID) bool // nil without Config.Cache
+
 	notifyInvalidate func(ino ids.Ino, from int64) error // drops cached pages from an offset on
 	extendSize       func(ino ids.Ino, size int64) error // raises the kernel's cached file size
 	revalidator      *sizeRevalidator
@@ -42,6 +48,12 @@ type pageInvalidator struct {
 	stale map[ids.Ino]staleMark
 }
 
+// invalidatorStore is the part of Store that pageInvalidator uses.
+type invalidatorStore interface {
+	Replica
+	Archive
+}
+
 // staleMark records that a file's cached pages are out of date.
 type staleMark struct {
 	seq   uint64
@@ -53,41 +65,21 @@ type staleMark struct {
 // and a reader of the file usually triggers the invalidation sooner.
 const invalidateDelay = 10 * time.Millisecond
 
-func newPageInvalidator(f *filesystem, tell func(ino ids.Ino, from int64) error) *pageInvalidator {
+// newPageInvalidator returns an invalidator whose kernel notifications do nothing until
+// Server.connect replaces them.
+func newPageInvalidator(
+	ctx context.Context, store invalidatorStore, reads *stateReader, nodes *nodeTable, log *throttledLog,
+	mountPoint string,
+) *pageInvalidator {
 	return &pageInvalidator{
-		f: f, notifyInvalidate: tell, extendSize: func(ids.Ino, int64) error { return nil }, revalidator: &sizeRevalidator{mountPoint: f.cfg.MountPoint, requests: make(chan revalidation)}, isDetached: func(uint64) bool { return true },
-		wake: make(chan struct{}, 1), stale: map[ids.Ino]staleMark{},
-	}
-}
+		ctx: ctx, store: store, reads: reads, nodes: nodes, log: log,
 
-// applied is called with each operation in order of delivery, by the engine: it must not block.
-func (p *pageInvalidator) applied(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
-	if sub == ids.Namespace {
-		p.f.locks.onApply(op)
-		if namespace.ChangesFlags(op) || namespace.ChangesQuotas(op) {
-			p.f.ruleChanges.Add(1)
-			p.f.quotas.reset()
-		}
-		p.f.reaper.poke() // it may have made an orphan; looking costs less than reading each operation
-		return
-	}
-	if origin == p.f.store.Self() {
-		return // the kernel that wrote it has it
-	}
-	o, err := objects.Decode(op)
-	if err != nil {
-		return
-	}
-	if ino := objects.Writes(o); ino != 0 {
-		if n := p.f.nodes.findLive(ino); n != nil {
-			_, truncated := o.(objects.Truncate)
-			p.recordRemoteChange(n, at, truncated)
-			p.f.writeback.markShared(n)
-		}
-		p.markStaleAt(ino, at)
-	}
-	if o, ok := o.(objects.Closed); ok {
-		p.f.onRemoteClose(o.Inos)
+		notifyInvalidate: func(ids.Ino, int64) error { return nil },
+		extendSize:       func(ids.Ino, int64) error { return nil },
+		isDetached:       func(uint64) bool { return true },
+		revalidator:      &sizeRevalidator{mountPoint: mountPoint, requests: make(chan revalidation)},
+		wake:             make(chan struct{}, 1),
+		stale:            map[ids.Ino]staleMark{},
 	}
 }
 
@@ -97,7 +89,7 @@ func (p *pageInvalidator) markStale(ino ids.Ino) { p.markStaleAt(ino, 0) }
 
 // markStaleAt is markStale for a change with a known timestamp.
 func (p *pageInvalidator) markStaleAt(ino ids.Ino, at hlc.Timestamp) {
-	if p.f.nodes.findLive(ino) == nil {
+	if p.nodes.findLive(ino) == nil {
 		return
 	}
 	p.mu.Lock()
@@ -128,9 +120,9 @@ func (p *pageInvalidator) run(ctx context.Context) {
 		}
 		due, next := p.due(time.Now())
 		for _, ino := range due {
-			if n := p.f.nodes.findLive(ino); n != nil {
-				p.invalidateIfStale(p.f.ctx, n) // the mount's context: finish even if a pause stops run
-				p.revalidateSize(p.f.ctx, n)
+			if n := p.nodes.findLive(ino); n != nil {
+				p.invalidateIfStale(p.ctx, n) // the mount's context: finish even if a pause stops run
+				p.revalidateSize(p.ctx, n)
 			} else {
 				p.clearMark(ino, math.MaxUint64)
 			}
@@ -172,7 +164,7 @@ func (p *pageInvalidator) invalidateIfStale(ctx context.Context, n *node) {
 // revalidate returns once a file's mappings and cached size reflect every change acknowledged
 // before the call.
 func (p *pageInvalidator) revalidate(ctx context.Context, n *node) {
-	if _, err := p.f.contents(ctx, n); err != nil {
+	if _, err := p.reads.contents(ctx, n); err != nil {
 		return // the next read reports the error
 	}
 	if _, marked := p.findMark(n.ino); marked {
@@ -191,7 +183,7 @@ func (p *pageInvalidator) revalidateOpenFiles(ctx context.Context) {
 	stale := slices.Collect(maps.Keys(p.stale))
 	p.mu.Unlock()
 	for _, ino := range stale {
-		if n := p.f.nodes.findLive(ino); n != nil && p.f.nodes.isOpen(n) {
+		if n := p.nodes.findLive(ino); n != nil && p.nodes.isOpen(n) {
 			p.invalidateIfStale(ctx, n)
 			p.revalidateSize(ctx, n)
 		}
@@ -203,7 +195,7 @@ func (p *pageInvalidator) revalidateOpenFiles(ctx context.Context) {
 // caller holds n.kernel.invalidateMu.
 func (p *pageInvalidator) invalidateNow(ctx context.Context, n *node) {
 	p.dropPages(n, 0)
-	a, err := p.f.fileAttr(ctx, n)
+	a, err := p.reads.fileAttr(ctx, n)
 	if err != nil || a.Size <= n.kernel.minSize.Load() {
 		return // the next read reports any error
 	}
@@ -213,8 +205,8 @@ func (p *pageInvalidator) invalidateNow(ctx context.Context, n *node) {
 }
 
 func (p *pageInvalidator) dropPages(n *node, from int64) {
-	if err := p.notifyInvalidate(n.ino, from); err != nil && p.f.ctx.Err() == nil {
-		p.f.throttled.warn("page cache invalidation failed", "inode", n.ino, "error", err)
+	if err := p.notifyInvalidate(n.ino, from); err != nil && p.ctx.Err() == nil {
+		p.log.warn("page cache invalidation failed", "inode", n.ino, "error", err)
 	}
 }
 
@@ -252,4 +244,31 @@ func (p *pageInvalidator) clearMark(ino ids.Ino, seq uint64) {
 	s.due, s.since = time.Now().Add(invalidateDelay), 0
 	p.stale[ino] = s
 	poke(p.wake)
+}
+
+// expireAttrs makes the kernel fetch a node's attributes again before it reads cached pages.
+func (p *pageInvalidator) expireAttrs(n *node) {
+	if p.invalidateAttr != nil {
+		p.invalidateAttr(n.id)
+	}
+}
+
+// trackWrite adds a submitted write to its file's pending writes.
+func (p *pageInvalidator) trackWrite(w fileWrite, call Call) {
+	done := p.appendDone(w.h.n.ino, uint64(w.off), w.atEnd)
+	w.h.n.mutableFile().writes.add(pendingWrite{call: call, h: w.h, done: done})
+}
+
+// appendDone returns the delivery callback of an append, or nil for other writes. The kernel cached
+// the bytes at the offset that it assumed, so its pages are stale if another node had extended the
+// file.
+func (p *pageInvalidator) appendDone(ino ids.Ino, assumed uint64, atEnd bool) func(Result) {
+	if !atEnd {
+		return nil
+	}
+	return func(res Result) {
+		if at, err := objects.DecodeOffset(res.Body); err != nil || uint64(at) != assumed {
+			p.markStale(ino)
+		}
+	}
 }

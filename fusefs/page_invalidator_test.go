@@ -45,7 +45,7 @@ func newListener(w *wire, ino ids.Ino) *listener {
 // asks is a question for attributes, and says how often the kernel was told to forget.
 func (l *listener) asks(size uint64, reads bool) (tells int) {
 	l.tells = 0
-	l.g.beforeAttrReply(&caller{f: l.g.f}, l.n, &fuse.Attr{Size: size}, reads)
+	l.g.beforeAttrReply(&caller{mount: l.g.ctx}, l.n, &fuse.Attr{Size: size}, reads)
 	return l.tells
 }
 

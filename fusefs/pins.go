@@ -197,7 +197,8 @@ func (m *pinTable) closed(n *node) {
 	m.recordProgressLocked(n)
 	u := m.uses[n.at]
 	o := u.open[n.ino]
-	if o.handles--; o.handles > 0 {
+	o.handles--
+	if o.handles > 0 {
 		u.open[n.ino] = o
 		return
 	}
@@ -240,7 +241,8 @@ func (u *timestampUse) narrow(r index.Reader) {
 	u.narrowed = true
 	need := map[ids.Ino]bool{}
 	add := func(ino ids.Ino) (added bool) {
-		if added = !need[ino] && u.pin.Covers(ino); added {
+		added = !need[ino] && u.pin.Covers(ino)
+		if added {
 			need[ino] = true
 		}
 		return added

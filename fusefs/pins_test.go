@@ -45,7 +45,7 @@ func TestPinScope(t *testing.T) {
 			if c.idle {
 				now = hlc.Latest
 			}
-			pins := m.f.pins.collect(now, c.urgent)
+			pins := m.f.history.pins.collect(now, c.urgent)
 			m.store.sweep() // neither idle nor urgent: the pins must not grow back
 
 			buf := make([]byte, 10)
@@ -64,7 +64,7 @@ func TestPinScope(t *testing.T) {
 			}
 
 			var state upgradeState
-			m.f.pins.save(&state)
+			m.f.history.pins.save(&state)
 			state, err := decodeUpgradeState(state.encode())
 			must(t, err)
 			next := newPinTable(m.store.Kept, m.store.Physical, m.store.Before)

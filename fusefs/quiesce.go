@@ -3,6 +3,7 @@ package fusefs
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"os"
 	"slices"
 	"strconv"
@@ -32,6 +33,9 @@ type initHandshake struct{ request, reply []byte }
 // statusPostponed is returned by a handler to postpone its request. It is not a valid errno and
 // never reaches the kernel.
 const statusPostponed = fuse.Status(512)
+
+// errPostponed means that a request must be replayed after the mount resumes.
+var errPostponed = errors.New("the mount is pausing")
 
 // isPostponedReply reports whether a reply carries statusPostponed.
 func isPostponedReply(reply []byte) bool {

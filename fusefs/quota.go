@@ -29,10 +29,21 @@ const (
 
 // quotaEnforcer admits writes against the byte limits of directory quotas.
 type quotaEnforcer struct {
+	store clusterStore
+	reads *stateReader
+	ops   *submitter
+	nodes *nodeTable
+
 	mu       sync.Mutex
 	shares   map[ids.Quota]share
 	timedOut map[ids.Quota]time.Time // when awaitReclaim last timed out
 	flows    map[ids.Quota]flow
+}
+
+func newQuotaEnforcer(store clusterStore, reads *stateReader, ops *submitter, nodes *nodeTable) *quotaEnforcer {
+	q := &quotaEnforcer{store: store, reads: reads, ops: ops, nodes: nodes, flows: map[ids.Quota]flow{}}
+	q.reset()
+	return q
 }
 
 // flow tracks the writes that this node has admitted and that the shards may not count yet. All
@@ -46,113 +57,116 @@ type share struct {
 
 // take deducts bytes from the share and reports whether it sufficed. If so, the caller must call
 // submitted.
-func (limits *quotaEnforcer) take(id ids.Quota, bytes int64) bool {
-	limits.mu.Lock()
-	defer limits.mu.Unlock()
-	s := limits.shares[id]
+func (q *quotaEnforcer) take(id ids.Quota, bytes int64) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	s := q.shares[id]
 	if s.bytes < bytes || time.Now().After(s.until) {
 		return false
 	}
 	s.bytes -= bytes
-	limits.shares[id] = s
-	fl := limits.flows[id]
+	q.shares[id] = s
+	fl := q.flows[id]
 	fl.admitted += bytes
-	limits.flows[id] = fl
+	q.flows[id] = fl
 	return true
 }
 
 // update changes the flow of a quota atomically.
-func (limits *quotaEnforcer) update(id ids.Quota, fn func(*flow)) {
-	limits.mu.Lock()
-	defer limits.mu.Unlock()
-	fl := limits.flows[id]
+func (q *quotaEnforcer) update(id ids.Quota, fn func(*flow)) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	fl := q.flows[id]
 	fn(&fl)
-	limits.flows[id] = fl
+	q.flows[id] = fl
 }
 
 // submitted records that admitted bytes were submitted, or never will be.
-func (limits *quotaEnforcer) submitted(id ids.Quota, bytes int64) {
+func (q *quotaEnforcer) submitted(id ids.Quota, bytes int64) {
 	if id != 0 {
-		limits.update(id, func(fl *flow) { fl.submitted += bytes })
+		q.update(id, func(fl *flow) { fl.submitted += bytes })
 	}
 }
 
-func (limits *quotaEnforcer) flow(id ids.Quota) flow {
-	limits.mu.Lock()
-	defer limits.mu.Unlock()
-	return limits.flows[id]
+func (q *quotaEnforcer) flow(id ids.Quota) flow {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.flows[id]
 }
 
 // setShare replaces the share of a quota.
-func (limits *quotaEnforcer) setShare(id ids.Quota, bytes int64) {
-	limits.mu.Lock()
-	defer limits.mu.Unlock()
-	limits.shares[id] = share{bytes, time.Now().Add(quotaShareTTL)}
+func (q *quotaEnforcer) setShare(id ids.Quota, bytes int64) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.shares[id] = share{bytes, time.Now().Add(quotaShareTTL)}
 }
 
 // inBackoff reports whether awaitReclaim timed out recently.
-func (limits *quotaEnforcer) inBackoff(id ids.Quota) bool {
-	limits.mu.Lock()
-	defer limits.mu.Unlock()
-	return time.Since(limits.timedOut[id]) < reclaimBackoff
+func (q *quotaEnforcer) inBackoff(id ids.Quota) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return time.Since(q.timedOut[id]) < reclaimBackoff
 }
 
-func (limits *quotaEnforcer) startBackoff(id ids.Quota) {
-	limits.mu.Lock()
-	defer limits.mu.Unlock()
-	limits.timedOut[id] = time.Now()
+func (q *quotaEnforcer) startBackoff(id ids.Quota) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.timedOut[id] = time.Now()
 }
 
 // reset discards all shares and backoffs. It is called when limits change.
-func (limits *quotaEnforcer) reset() {
-	limits.mu.Lock()
-	defer limits.mu.Unlock()
-	limits.shares, limits.timedOut = map[ids.Quota]share{}, map[ids.Quota]time.Time{}
-	if limits.flows == nil {
-		limits.flows = map[ids.Quota]flow{}
-	}
+func (q *quotaEnforcer) reset() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.shares, q.timedOut = map[ids.Quota]share{}, map[ids.Quota]time.Time{}
 }
 
 // charged returns the bytes charged to a quota across all shards.
-func (f *filesystem) charged(id ids.Quota) (bytes uint64) {
-	for sub := range f.store.DataShards() {
-		bytes += uint64(objects.Charged(f.store.Applied(ids.Subgroup(sub+1)), id))
+func (q *quotaEnforcer) charged(id ids.Quota) (bytes uint64) {
+	for sub := range q.store.DataShards() {
+		bytes += uint64(objects.Charged(q.store.Applied(ids.Subgroup(sub+1)), id))
 	}
 	return bytes
 }
 
 // checkQuota calls submit if the file's quota allows writing the given number of bytes within [off,
 // off+length), and otherwise returns errs.OverQuota. Overwritten bytes are free.
-func (f *filesystem) checkQuota(ctx context.Context, n *node, bytes, off, length int64, submit func() error) (err error) {
+func (q *quotaEnforcer) checkQuota(
+	ctx context.Context, n *node, bytes, off, length int64, submit func() error,
+) (err error) {
 	id := ids.Quota(n.quota.Load())
-	if id != 0 && !f.quotas.take(id, bytes) {
-		if bytes, err = f.admit(ctx, n, id, bytes, off, length); err != nil {
+	if id != 0 && !q.take(id, bytes) {
+		if bytes, err = q.admit(ctx, n, id, bytes, off, length); err != nil {
 			return err
 		}
 	}
-	defer f.quotas.submitted(id, bytes)
+	defer q.submitted(id, bytes)
 	return submit()
 }
 
 // admit is the slow path of checkQuota. It returns how many bytes it added to the quota's flow.
-func (f *filesystem) admit(ctx context.Context, n *node, id ids.Quota, bytes, off, length int64) (int64, error) {
-	limits, ok := namespace.GetQuota(f.store.Applied(ids.Namespace), id)
+func (q *quotaEnforcer) admit(ctx context.Context, n *node, id ids.Quota, bytes, off, length int64) (int64, error) {
+	limits, ok := namespace.GetQuota(q.store.Applied(ids.Namespace), id)
 	if !ok || limits.Bytes == 0 {
-		f.quotas.setShare(id, math.MaxInt64)
+		q.setShare(id, math.MaxInt64)
 		return 0, nil
 	}
-	available := func() int64 { return int64(limits.Bytes - min(limits.Bytes, f.charged(id))) }
-	fl := f.quotas.flow(id)
-	if left, parts := available(), quotaShareDivisor*int64(len(f.store.Members())+1); left/parts >= max(minQuotaShare, bytes) {
+	available := func() int64 { return int64(limits.Bytes - min(limits.Bytes, q.charged(id))) }
+	fl := q.flow(id)
+	left, parts := available(), quotaShareDivisor*int64(len(q.store.Members())+1)
+	if left/parts >= max(minQuotaShare, bytes) {
 		if fl.admitted-fl.applied > left/2 {
-			if err := f.drain(ctx, id); err != nil {
+			if err := q.drain(ctx, id); err != nil {
 				return 0, err
 			}
-		} else if f.quotas.setShare(id, left/parts); f.quotas.take(id, bytes) {
-			return bytes, nil
+		} else {
+			q.setShare(id, left/parts)
+			if q.take(id, bytes) {
+				return bytes, nil
+			}
 		}
 	}
-	r, err := f.contents(ctx, n)
+	r, err := q.reads.contents(ctx, n)
 	if err != nil {
 		return 0, err
 	}
@@ -165,12 +179,13 @@ func (f *filesystem) admit(ctx context.Context, n *node, id ids.Quota, bytes, of
 	if bytes <= 0 {
 		return 0, nil
 	}
-	f.quotas.setShare(id, 0) // the share did not allow for this write
+	q.setShare(id, 0) // the share did not allow for this write
 	for fits := func() bool { return bytes <= available() }; ; {
-		applied := f.quotas.flow(id).applied // read first, so that available reflects at least these
+		applied := q.flow(id).applied // read first, so that available reflects at least these
 		left := available()
-		f.quotas.update(id, func(fl *flow) {
-			if ok = bytes <= left-(fl.admitted-applied); ok {
+		q.update(id, func(fl *flow) {
+			ok = bytes <= left-(fl.admitted-applied)
+			if ok {
 				fl.admitted += bytes
 			}
 		})
@@ -178,31 +193,33 @@ func (f *filesystem) admit(ctx context.Context, n *node, id ids.Quota, bytes, of
 		case ok:
 			return bytes, nil
 		case bytes <= left:
-			if err := f.drain(ctx, id); err != nil {
+			if err := q.drain(ctx, id); err != nil {
 				return 0, err
 			}
-		case f.quotas.inBackoff(id) || !f.awaitReclaim(ctx, id, fits):
+		case q.inBackoff(id) || !q.awaitReclaim(ctx, id, fits):
 			return 0, errs.New(errs.OverQuota, "quota of directory %d exceeded", limits.Dir)
 		}
 	}
 }
 
 // drain waits until the shards count all writes that this node has submitted for a quota.
-func (f *filesystem) drain(ctx context.Context, id ids.Quota) error {
-	submitted := f.quotas.flow(id).submitted
-	if _, err := f.do(ctx, ids.Namespace, namespace.Nothing()); err != nil {
+func (q *quotaEnforcer) drain(ctx context.Context, id ids.Quota) error {
+	submitted := q.flow(id).submitted
+	if _, err := q.ops.do(ctx, ids.Namespace, namespace.Nothing()); err != nil {
 		return err
 	}
-	f.quotas.update(id, func(fl *flow) { fl.applied = max(fl.applied, submitted) })
+	q.update(id, func(fl *flow) { fl.applied = max(fl.applied, submitted) })
 	return nil
 }
 
 // checkCopyQuota is checkQuota for a range copied from another file.
-func (f *filesystem) checkCopyQuota(ctx context.Context, src, dst *node, op *objects.Clone, submit func() error) error {
+func (q *quotaEnforcer) checkCopyQuota(
+	ctx context.Context, src, dst *node, op *objects.Clone, submit func() error,
+) error {
 	if op.Quota == 0 {
 		return submit()
 	}
-	r, err := f.contents(ctx, src)
+	r, err := q.reads.contents(ctx, src)
 	if err != nil {
 		return err
 	}
@@ -213,19 +230,19 @@ func (f *filesystem) checkCopyQuota(ctx context.Context, src, dst *node, op *obj
 		}
 		return true
 	})
-	return f.checkQuota(ctx, dst, bytes, op.DstOff, length, submit)
+	return q.checkQuota(ctx, dst, bytes, op.DstOff, length, submit)
 }
 
 // awaitReclaim waits for removed files to free enough of a quota, and reports whether they did.
 // Applications expect the space to be free as soon as unlink(2) returns.
-func (f *filesystem) awaitReclaim(ctx context.Context, id ids.Quota, fits func() bool) (available bool) {
+func (q *quotaEnforcer) awaitReclaim(ctx context.Context, id ids.Quota, fits func() bool) (available bool) {
 	tick := time.NewTicker(reclaimPollInterval)
 	defer tick.Stop()
 	began := time.Now()
 	err := waitKillable(ctx, func(ctx context.Context) error {
-		for f.hasReclaimable(id) {
+		for q.hasReclaimable(id) {
 			if time.Since(began) > reclaimTimeout {
-				f.quotas.startBackoff(id)
+				q.startBackoff(id)
 				return nil
 			}
 			select {
@@ -233,7 +250,8 @@ func (f *filesystem) awaitReclaim(ctx context.Context, id ids.Quota, fits func()
 				return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for quota to be freed")
 			case <-tick.C:
 			}
-			if available = fits(); available {
+			available = fits()
+			if available {
 				return nil
 			}
 		}
@@ -244,31 +262,31 @@ func (f *filesystem) awaitReclaim(ctx context.Context, id ids.Quota, fits func()
 }
 
 // hasReclaimable reports whether a quota is still charged for removed files that are not open here.
-func (f *filesystem) hasReclaimable(id ids.Quota) (found bool) {
-	names := f.store.Applied(ids.Namespace)
+func (q *quotaEnforcer) hasReclaimable(id ids.Quota) (found bool) {
+	names := q.store.Applied(ids.Namespace)
 	namespace.Orphans(names, 0, func(ino ids.Ino, _ namespace.Orphan) bool {
-		a, _ := objects.Stat(f.store.Applied(f.store.DataShard(ino)), ino)
-		n := f.nodes.findLive(ino)
-		found = a.Quota == id && a.Bytes > 0 && (n == nil || !f.nodes.isOpen(n))
+		a, _ := objects.Stat(q.store.Applied(q.store.DataShard(ino)), ino)
+		n := q.nodes.findLive(ino)
+		found = a.Quota == id && a.Bytes > 0 && (n == nil || !q.nodes.isOpen(n))
 		return !found
 	})
 	return found
 }
 
 // capSpace limits the result of statfs(2) to the quota of the node with an ID.
-func (f *filesystem) capSpace(id uint64, space *Space) {
-	n := f.nodes.find(id)
+func (q *quotaEnforcer) capSpace(id uint64, space *Space) {
+	n := q.nodes.find(id)
 	if n == nil || !n.live() {
 		return
 	}
-	names := f.store.Applied(ids.Namespace)
+	names := q.store.Applied(ids.Namespace)
 	inode, err := namespace.Stat(names, n.ino)
 	if err != nil {
 		return
 	}
 	limits, _ := namespace.GetQuota(names, inode.Quota)
 	if limits.Bytes > 0 {
-		space.TotalBytes, space.FreeBytes = capToLimit(limits.Bytes, f.charged(inode.Quota), space.FreeBytes)
+		space.TotalBytes, space.FreeBytes = capToLimit(limits.Bytes, q.charged(inode.Quota), space.FreeBytes)
 	}
 	if limits.Files > 0 {
 		space.Files, space.FreeFiles = capToLimit(limits.Files, limits.Used, space.FreeFiles)

@@ -61,7 +61,7 @@ func TestSignalWhileRoomIsAwaited(t *testing.T) {
 	ctx := w.f.caller(signal, &fuse.InHeader{Caller: fuse.Caller{Pid: uint32(os.Getpid())}})
 	defer ctx.end()
 	looks := 0
-	if !w.f.awaitReclaim(ctx, id, func() bool { looks++; return looks == 2 }) {
+	if !w.f.quotas.awaitReclaim(ctx, id, func() bool { looks++; return looks == 2 }) {
 		t.Error("there is no room though there would be")
 	}
 }
@@ -77,7 +77,7 @@ func TestWritesInFlightAreCharged(t *testing.T) {
 		admitted := 0
 		var next func() error
 		next = func() error {
-			return w.f.checkQuota(ctx, n, piece, 0, 0, func() error {
+			return w.f.quotas.checkQuota(ctx, n, piece, 0, 0, func() error {
 				if admitted++; admitted > fit {
 					return nil
 				}

@@ -17,7 +17,12 @@ import (
 // node's reaper releases the orphans that are not open locally. Once all nodes have done so, the
 // last one drops the contents. Work interrupted by a crash is found again in the list of orphans.
 type reaper struct {
-	f    *filesystem
+	store clusterStore
+	ops   *submitter
+	nodes *nodeTable
+	log   *throttledLog
+	prune func(inos []ids.Ino) // asks the kernel to evict unused inodes
+
 	wake chan struct{}
 
 	mu     sync.Mutex
@@ -50,16 +55,27 @@ const (
 	pruneBatch = 256
 )
 
-func newReaper(f *filesystem) *reaper {
-	return &reaper{f: f, wake: make(chan struct{}, 1), shards: map[ids.Subgroup]struct{}{}, firstSeen: map[ids.Ino]sighting{}}
+func newReaper(store clusterStore, ops *submitter, nodes *nodeTable, log *throttledLog) *reaper {
+	return &reaper{
+		store: store, ops: ops, nodes: nodes, log: log, prune: func([]ids.Ino) {},
+		wake: make(chan struct{}, 1), shards: map[ids.Subgroup]struct{}{}, firstSeen: map[ids.Ino]sighting{},
+	}
+}
+
+// trackCreate keeps the reaper from releasing a file that is being created and opened, until the
+// returned function is called (U9).
+func (r *reaper) trackCreate() (done func()) {
+	end := r.nodes.trackCreate()
+	return func() {
+		if end() {
+			r.poke()
+		}
+	}
 }
 
 // poke schedules a round. It never blocks.
 func (r *reaper) poke() {
-	select {
-	case r.wake <- struct{}{}:
-	default:
-	}
+	poke(r.wake)
 }
 
 // onUnused schedules a round if ino is a held orphan. It is called when a handle is closed or the
@@ -83,7 +99,7 @@ func (r *reaper) schedulePurge(sub ids.Subgroup) {
 
 // run performs rounds until ctx ends.
 func (r *reaper) run(ctx context.Context) {
-	for sub := range r.f.store.DataShards() { // an earlier incarnation may have left garbage
+	for sub := range r.store.DataShards() { // an earlier incarnation may have left garbage
 		r.schedulePurge(ids.Subgroup(sub + 1))
 	}
 	tick := time.NewTicker(reapPeriod)
@@ -101,7 +117,7 @@ func (r *reaper) run(ctx context.Context) {
 		}
 		began := time.Now()
 		if err := r.reap(ctx); err != nil && ctx.Err() == nil {
-			r.f.throttled.warn("failed to delete removed files; will retry", "error", err)
+			r.log.warn("failed to delete removed files; will retry", "error", err)
 		}
 		r.purgeGarbage(ctx)
 		delay = min(max(reapDelay, reapBackoffFactor*time.Since(began)), reapMaxBackoff)
@@ -133,8 +149,8 @@ func (r *reaper) awaitIdle(ctx context.Context, least time.Duration) bool {
 
 // reap releases the orphans that are not open here, and drops those that all nodes have released.
 func (r *reaper) reap(ctx context.Context) error {
-	state := r.f.store.Applied(ids.Namespace) // the next round finds newer orphans
-	self, members := r.f.store.Self(), r.f.store.Members()
+	state := r.store.Applied(ids.Namespace) // the next round finds newer orphans
+	self, members := r.store.Self(), r.store.Members()
 	first := len(members) > 0 && members[0] == self // the first member finishes abandoned work
 	seen := map[ids.Ino]sighting{}
 	var release, held []ids.Ino
@@ -143,7 +159,7 @@ func (r *reaper) reap(ctx context.Context) error {
 		since, known := r.firstSeen[ino]
 		if !known {
 			// per orphan: the state advances during the scan
-			since = sighting{at: time.Now(), lastCreate: r.f.nodes.newestCreate()}
+			since = sighting{at: time.Now(), lastCreate: r.nodes.newestCreate()}
 		}
 		seen[ino] = since
 		old := time.Since(since.at) > maxKernelHold
@@ -152,7 +168,7 @@ func (r *reaper) reap(ctx context.Context) error {
 			left = append(left, namespace.Gone{Ino: ino, Type: namespace.Regular})
 		case o.Gone:
 		case !slices.Contains(o.Released, self):
-			if r.f.nodes.release(ino, since.lastCreate, old) {
+			if r.nodes.release(ino, since.lastCreate, old) {
 				release = append(release, ino)
 			} else {
 				held = append(held, ino)
@@ -164,10 +180,10 @@ func (r *reaper) reap(ctx context.Context) error {
 	})
 	r.firstSeen = seen
 	release = append(release, r.hold(held)...)
-	r.f.nodes.prune(func(ino ids.Ino) bool { _, ok := seen[ino]; return ok })
+	r.nodes.prune(func(ino ids.Ino) bool { _, ok := seen[ino]; return ok })
 	for batch := range slices.Chunk(release, reapBatch) {
 		op := namespace.Release{Node: self, Members: members, Inos: batch}
-		res, err := r.f.do(ctx, ids.Namespace, op.Encode())
+		res, err := r.ops.do(ctx, ids.Namespace, op.Encode())
 		if err != nil {
 			return err
 		}
@@ -190,16 +206,16 @@ func (r *reaper) hold(inos []ids.Ino) (closed []ids.Ino) {
 	r.mu.Lock()
 	r.held = held
 	r.mu.Unlock()
-	var kept []ids.Ino
+	var inUse []ids.Ino
 	for _, ino := range inos {
-		if r.f.nodes.release(ino, r.firstSeen[ino].lastCreate, false) {
+		if r.nodes.release(ino, r.firstSeen[ino].lastCreate, false) {
 			closed = append(closed, ino)
 		} else {
-			kept = append(kept, ino)
+			inUse = append(inUse, ino)
 		}
 	}
-	for batch := range slices.Chunk(kept, pruneBatch) {
-		r.f.prune(batch)
+	for batch := range slices.Chunk(inUse, pruneBatch) {
+		r.prune(batch)
 	}
 	return closed
 }
@@ -220,7 +236,7 @@ func (r *reaper) drop(ctx context.Context, all []namespace.Gone) error {
 	shards := map[ids.Subgroup][]ids.Ino{}
 	for _, g := range all {
 		if g.Type == namespace.Regular {
-			sub := r.f.store.DataShard(g.Ino)
+			sub := r.store.DataShard(g.Ino)
 			shards[sub] = append(shards[sub], g.Ino)
 		}
 	}
@@ -229,7 +245,7 @@ func (r *reaper) drop(ctx context.Context, all []namespace.Gone) error {
 		var calls []Call
 		for _, sub := range subs {
 			for batch := range slices.Chunk(shards[sub], reapBatch) {
-				call, err := r.f.submit(ctx, sub, objects.Drop{Inos: batch}.Encode())
+				call, err := r.ops.submit(ctx, sub, objects.Drop{Inos: batch}.Encode())
 				if err != nil {
 					return err
 				}
@@ -246,7 +262,7 @@ func (r *reaper) drop(ctx context.Context, all []namespace.Gone) error {
 		}
 	}
 	for batch := range slices.Chunk(dropped, reapBatch) {
-		if _, err := r.f.do(ctx, ids.Namespace, namespace.Dropped{Inos: batch}.Encode()); err != nil {
+		if _, err := r.ops.do(ctx, ids.Namespace, namespace.Dropped{Inos: batch}.Encode()); err != nil {
 			return err
 		}
 	}
@@ -263,8 +279,8 @@ func (r *reaper) purgeGarbage(ctx context.Context) {
 	r.shards = map[ids.Subgroup]struct{}{}
 	r.mu.Unlock()
 	for sub := range shards {
-		for more := objects.Garbage(r.f.store.Applied(sub)); more && ctx.Err() == nil; {
-			res, err := r.f.do(ctx, sub, objects.Purge{}.Encode())
+		for more := objects.Garbage(r.store.Applied(sub)); more && ctx.Err() == nil; {
+			res, err := r.ops.do(ctx, sub, objects.Purge{}.Encode())
 			if err != nil {
 				return
 			}

@@ -145,7 +145,9 @@ func TestReaperSparesWhatIsMade(t *testing.T) {
 	var stop atomic.Bool
 	var all sync.WaitGroup
 	all.Go(func() {
-		for r := newReaper(m.f); !stop.Load(); {
+		r := newReaper(m.f.store, m.f.ops, m.f.nodes, m.f.log)
+		r.prune = m.f.reaper.prune
+		for !stop.Load() {
 			_, _ = m.store.submit(fakeOther, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode()).Wait(t.Context())
 			if err := r.reap(t.Context()); err != nil {
 				t.Error(err)
@@ -197,8 +199,8 @@ func (r scanReader) Scan(from, to []byte, fn func(key, value []byte) bool) {
 func TestReaperSparesWhatIsMadeMeanwhile(t *testing.T) {
 	w := newWire(t)
 	var ino ids.Ino
-	w.f.store = scanStore{w.store, sync.OnceFunc(func() {
-		w.f.trackCreate()
+	w.proxy.Store = scanStore{w.store, sync.OnceFunc(func() {
+		w.f.reaper.trackCreate()
 		op := namespace.Tmpfile{Parent: ids.RootIno, Mode: 0o600}
 		made, err := namespace.DecodeCreateResult(w.store.must(ids.Namespace, op.Encode()).Body)
 		must(t, err)

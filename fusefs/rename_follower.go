@@ -22,11 +22,23 @@ import (
 // ESTALE if a lock is contended, so only the follower's own lookup tries it; an application that
 // gets there first is given a new node ID (see dentry).
 type renameFollower struct {
-	f        *filesystem
+	store    clusterStore
+	nodes    *nodeTable
+	dirNames *dirNames
+	notifier *notifier // nil without Config.Cache
+	willWait func()    // see loop.detachAll
+
 	openRoot func() (fd int, private bool, err error)
 	thread   ownThread
 	renamed  chan entryKey        // queue of new names; overflow is dropped
 	moving   atomic.Pointer[move] // the move in progress, or nil
+}
+
+func newRenameFollower(store clusterStore, nodes *nodeTable, names *dirNames, notifier *notifier) *renameFollower {
+	return &renameFollower{
+		store: store, nodes: nodes, dirNames: names, notifier: notifier,
+		willWait: func() {}, renamed: make(chan entryKey, maxRenamed),
+	}
 }
 
 // move is an attempt to move a directory to another parent.
@@ -39,17 +51,18 @@ type move struct {
 
 const (
 	maxRenamed = 1024
-	// moveTimeout is how long a lookup waits for a move, which may need a lock that its caller holds.
+	// moveTimeout is how long a lookup waits for a move, which may need a lock that its caller
+	// holds.
 	moveTimeout = 100 * time.Millisecond
 )
 
 // onApply queues remote renames. The engine calls it with each operation, so it must not block.
 func (w *renameFollower) onApply(sub ids.Subgroup, origin ids.NodeID, op []byte) {
-	if sub != ids.Namespace || origin == w.f.store.Self() || !namespace.IsRename(op) {
+	if sub != ids.Namespace || origin == w.store.Self() || !namespace.IsRename(op) {
 		return
 	}
 	enqueue := func(from ids.Ino, to entryKey) {
-		if w.f.nodes.findLive(from) != nil {
+		if w.nodes.findLive(from) != nil {
 			select {
 			case w.renamed <- to:
 			default:
@@ -80,20 +93,20 @@ func (w *renameFollower) run(ctx context.Context) {
 // follow looks up a new name through the mount, if it names a directory that the kernel knows.
 // After an error the directory stays where the kernel has it.
 func (w *renameFollower) follow(to entryKey) {
-	r := w.f.store.Applied(ids.Namespace)
+	r := w.store.Applied(ids.Namespace)
 	ino, typ, err := namespace.Lookup(r, to.parent, to.name)
-	if err != nil || typ != namespace.Directory || w.f.nodes.findLive(ino) == nil {
+	if err != nil || typ != namespace.Directory || w.nodes.findLive(ino) == nil {
 		return
 	}
-	path, err := w.f.dirNames.path(r, to.parent)
+	path, err := w.dirNames.path(r, to.parent)
 	if err != nil {
 		return
 	}
 	path = append(path, pathStep{ino: ino, name: to.name})
 	dir, _, err := w.openRoot()
 	for i := 1; err == nil && i < len(path); i++ {
-		if t := w.f.notifier; t != nil { // the kernel may have cached the name's old target
-			for _, id := range w.f.nodes.nodeIDs([]ids.Ino{path[i-1].ino}) {
+		if t := w.notifier; t != nil { // the kernel may have cached the name's old target
+			for _, id := range w.nodes.nodeIDs([]ids.Ino{path[i-1].ino}) {
 				t.invalidateEntry(id, path[i].name, false)
 			}
 		}
@@ -116,20 +129,20 @@ func (w *renameFollower) onLookup(ino ids.Ino, at dentry, thread uint32) {
 	if m := w.moving.Load(); m != nil && own {
 		w.finish(m, false) // the kernel is retrying
 	} else if m != nil && m.ino == ino {
-		w.f.willWait()
+		w.willWait()
 		select {
 		case <-m.done:
 		case <-time.After(moveTimeout):
 			w.finish(m, false)
 		}
 	}
-	switch from := w.f.nodes.dentryOf(ino); {
+	switch from := w.nodes.dentryOf(ino); {
 	case from == at || from == dentry{}:
 	case own:
 		w.moving.Store(&move{ino: ino, from: from, to: at, done: make(chan struct{})})
-		w.f.nodes.moved(ino, from, at)
+		w.nodes.moved(ino, from, at)
 	case from.parent == at.parent && thread != 0 && !inRename(thread):
-		w.f.nodes.moved(ino, from, at)
+		w.nodes.moved(ino, from, at)
 	}
 }
 
@@ -137,7 +150,7 @@ func (w *renameFollower) onLookup(ino ids.Ino, at dentry, thread uint32) {
 func (w *renameFollower) finish(m *move, moved bool) {
 	m.once.Do(func() {
 		if !moved {
-			w.f.nodes.moved(m.ino, m.to, m.from)
+			w.nodes.moved(m.ino, m.to, m.from)
 		}
 		w.moving.CompareAndSwap(m, nil)
 		close(m.done)

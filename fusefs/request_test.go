@@ -20,6 +20,7 @@ import (
 
 // wire talks the kernel's protocol to a filesystem, without a kernel.
 type wire struct {
+	proxy    *struct{ Store } // lets a test replace the Store of all components
 	t        testing.TB
 	store    *fake
 	f        *filesystem
@@ -33,8 +34,10 @@ func newWire(t testing.TB) *wire {
 	store := newFake()
 	ctx, cancel := context.WithCancel(context.Background())
 	t.Cleanup(func() { cancel(); store.close() })
-	cfg := Config{MountPoint: "/none", Store: store, Logger: slog.New(slog.DiscardHandler)}.withDefaults()
+	proxy := &struct{ Store }{store}
+	cfg := Config{MountPoint: "/none", Store: proxy, Logger: slog.New(slog.DiscardHandler)}.withDefaults()
 	w := &wire{t: t, store: store, f: newFilesystem(ctx, cfg), nodes: []uint64{1, 0, 2, historicalBit, 1 << 40}, handles: []uint64{0, 1, 2}}
+	w.proxy = proxy
 	w.f.locks.run(ctx)
 	options := (&Server{cfg: cfg}).options()
 	options.PanicHandler = func(v any) fuse.Status {
@@ -302,14 +305,14 @@ func TestHistoryWaitsForWrites(t *testing.T) {
 	over, cancel := context.WithCancel(t.Context())
 	cancel()
 	dead := &fuse.InHeader{Caller: fuse.Caller{Pid: 1 << 30}} // waits for nothing
-	v := w.f.authorizer(w.f.caller(over.Done(), dead))
-	if _, err := w.f.listVersionDir(v, trail); err != nil {
+	v := w.f.history.authorizer(w.f.caller(over.Done(), dead))
+	if _, err := w.f.history.listVersionDir(v, trail); err != nil {
 		t.Fatal(err)
 	}
 	w.store.hold(true)
 	defer w.store.hold(false)
 	w.store.submit(fakeSelf+1, w.store.DataShard(n.ino), objects.Write{Ino: n.ino}.Encode(), []byte("new"))
-	if _, err := w.f.listVersionDir(v, trail); errs.KindOf(err) != errs.Interrupted {
+	if _, err := w.f.history.listVersionDir(v, trail); errs.KindOf(err) != errs.Interrupted {
 		t.Errorf("U2: the versions are listed without the last one: %v", err)
 	}
 }

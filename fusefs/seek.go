@@ -53,7 +53,7 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	r, err := f.contents(ctx, h.n)
+	r, err := f.reads.contents(ctx, h.n)
 	if err != nil {
 		return f.toStatus("lseek", err)
 	}
@@ -69,7 +69,7 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 		return fuse.Status(syscall.ENXIO)
 	}
 	at, ok := seek(r, h.n.ino, int64(in.Offset))
-	if err := f.checkRetained(h.n, nil); err != nil {
+	if err := f.history.checkRetained(h.n, nil); err != nil {
 		return f.toStatus("lseek", err)
 	}
 	if !ok {

@@ -18,7 +18,8 @@ func (s *Server) openRoot() (fd int, private bool, err error) {
 		return -1, false, err
 	}
 	defer unix.Close(root)
-	if clone, err := unix.OpenTree(root, "", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH); err == nil {
+	clone, err := unix.OpenTree(root, "", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH)
+	if err == nil {
 		defer unix.Close(clone)
 		root, private = clone, true
 	}

@@ -2,11 +2,11 @@ package fusefs
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
 	"os"
+	"runtime/debug"
 	"sync"
 	"time"
 
@@ -14,7 +14,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/errs"
-	"dfs/internal/ids"
 	"dfs/internal/mountpoint"
 	"dfs/internal/retention"
 	"dfs/internal/watchdog"
@@ -86,29 +85,37 @@ func newServer(cfg Config, fd int) *Server {
 	s := &Server{cfg: cfg, fd: fd, done: make(chan struct{}), stopWorkers: func() {}, unwatch: func() {}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.f = newFilesystem(s.ctx, cfg)
-	s.f.pages, s.f.prune = newPageInvalidator(s.f, s.invalidatePages), s.pruneNodes
 	return s
 }
 
 // connect creates the request loop and wires the filesystem's components to it and to the kernel.
 func (s *Server) connect() (err error) {
 	s.loop = newLoop(s.fd, fuse.NewProtocolServer(s.f, s.options()))
-	if s.unreadable, err = unix.Mmap(-1, 0, os.Getpagesize(), unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON); err != nil {
+	s.unreadable, err = unix.Mmap(-1, 0, os.Getpagesize(), unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON)
+	if err != nil {
 		return errs.Wrap(errs.IO, err, "reserve a page")
 	}
-	s.loop.canServeInline, s.loop.tryWrite, s.loop.onRequest = s.f.canServeInline, s.f.tryWrite, s.f.attrLeases.dentries.onRequest
-	s.f.pages.extendSize, s.f.pages.isDetached = s.extendSize, s.loop.isDetached
-	s.f.writeback.openRoot, s.f.follower.openRoot = s.openRoot, s.openRoot
-	s.f.attrLeases.dentries.beforeSleep, s.f.willWait = s.loop.detachAll, s.loop.detachAll
-	s.loop.onWriteReceived, s.f.readBarrier = s.f.onWriteReceived, s.loop.readBarrier
-	s.loop.begin, s.loop.onKilled = s.f.begin, func() { s.f.interrupted.Add(1) }
-	s.loop.log, s.loop.onInit = s.f.throttled.warn, s.f.onInit
-	s.f.attrLeases.invalidate, s.f.attrLeases.onUnknown = s.invalidateAttr, s.f.pages.markStale
-	if s.cfg.Cache > 0 {
-		t := newNotifier(s.f.nodes, s.cfg.Store.Self())
-		t.invalidateAttr, t.onUnknown, t.invalidateEntry = s.invalidateAttr, s.f.pages.markStale, s.invalidateEntry
-		s.f.notifier = t
+	f, l := s.f, s.loop
+
+	// Requests, from the loop to the filesystem.
+	l.onInit, l.onRequest, l.onWriteReceived = f.onInit, f.attrLeases.dentries.onRequest, f.onWriteReceived
+	l.canServeInline, l.tryWrite, l.begin = f.canServeInline, f.tryWrite, f.begin
+	l.onKilled, l.log = func() { f.interrupted.Add(1) }, f.log.warn
+
+	// Scheduling, from the filesystem to the loop.
+	f.willWait, f.follower.willWait, f.attrLeases.dentries.beforeSleep = l.detachAll, l.detachAll, l.detachAll
+	f.readBarrier, f.pages.isDetached = l.readBarrier, l.isDetached
+
+	// Notifications and system calls, from the components to the kernel.
+	f.pages.notifyInvalidate, f.pages.extendSize = s.invalidatePages, s.extendSize
+	f.attrLeases.invalidate, f.attrLeases.onUnknown = s.invalidateAttr, f.pages.markStale
+	f.writeback.openRoot, f.follower.openRoot = s.openRoot, s.openRoot
+	f.reaper.prune = s.pruneNodes
+	if t := f.notifier; t != nil {
+		t.invalidateAttr, t.invalidateEntry, t.onUnknown = s.invalidateAttr, s.invalidateEntry, f.pages.markStale
+		f.pages.invalidateAttr = s.invalidateAttr
 	}
+
 	if s.cfg.Watchdog {
 		s.unwatch = watchdog.Watch(s.fd, s.mount, s.cfg.Logger)
 	}
@@ -120,7 +127,7 @@ func (s *Server) registerCallbacks() {
 	store := s.cfg.Store
 	store.OnAcknowledge(s.f.attrLeases.onAcknowledge) // must precede the first lease
 	store.OnApply(s.f.onApply)
-	store.OnSweep(func(urgent bool) retention.Pins { return s.f.pins.collect(store.Physical(), urgent) })
+	store.OnSweep(func(urgent bool) retention.Pins { return s.f.history.pins.collect(store.Physical(), urgent) })
 	s.f.loadRefusals()
 }
 
@@ -152,8 +159,9 @@ func (s *Server) options() *fuse.MountOptions {
 			return fuse.EIO
 		},
 		DisabledCapabilities: fuse.CAP_PASSTHROUGH | fuse.CAP_NO_OPEN_SUPPORT,
-		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC | fuse.CAP_HANDLE_KILLPRIV_V2 | fuse.CAP_DONT_MASK | fuse.CAP_SETXATTR_EXT |
-			fuse.CAP_READDIRPLUS_AUTO | fuse.CAP_ASYNC_DIO | fuse.CAP_DIRECT_IO_ALLOW_MMAP | fuse.CAP_EXPORT_SUPPORT,
+		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC | fuse.CAP_HANDLE_KILLPRIV_V2 | fuse.CAP_DONT_MASK |
+			fuse.CAP_SETXATTR_EXT | fuse.CAP_READDIRPLUS_AUTO | fuse.CAP_ASYNC_DIO |
+			fuse.CAP_DIRECT_IO_ALLOW_MMAP | fuse.CAP_EXPORT_SUPPORT,
 	}
 }
 
@@ -206,7 +214,7 @@ func (s *Server) Done() <-chan struct{} { return s.done }
 // copy of the mount survives either way.
 func (s *Server) Unmount(lazy bool) error {
 	if lazy {
-		s.f.writeback.finalFlush()
+		s.f.writeback.finalFlush(s.ctx)
 		defer s.f.coalescer.finalFlush() // the process may exit while files are still open
 		return mountpoint.Detach(s.currentPath())
 	}
@@ -233,7 +241,8 @@ func (s *Server) awaitDisconnect() error {
 	case <-s.loop.done:
 		return s.Wait()
 	case <-time.After(disconnectTimeout):
-		return errs.New(errs.Busy, "%s is unmounted but still in use, for example by a container that also mounts it", s.cfg.MountPoint)
+		return errs.New(errs.Busy,
+			"%s is unmounted but still in use, for example by a container that also mounts it", s.cfg.MountPoint)
 	}
 }
 
@@ -258,95 +267,20 @@ func (s *Server) currentPath() string {
 
 // Stats holds the counters and gauges of a mount.
 type Stats struct {
-	Inline, Apart uint64 // requests served inline; requests served detached or asynchronously
-	Interrupted   uint64 // requests that ended with EINTR
-	Nodes, Past   int    // live and historical nodes that the kernel knows
-	Handles       int
+	Inline, Detached uint64 // requests served inline; requests served detached or asynchronously
+	Interrupted      uint64 // requests that ended with EINTR
+	Nodes, Past      int    // live and historical nodes that the kernel knows
+	Handles          int
 }
 
 // Stats returns the current statistics.
 func (s *Server) Stats() Stats {
 	st := Stats{Interrupted: s.f.interrupted.Load(), Handles: s.f.handles.count()}
 	if s.loop != nil {
-		st.Inline, st.Apart = s.loop.inlineCount.Load(), s.loop.detachedCount.Load()
+		st.Inline, st.Detached = s.loop.inlineCount.Load(), s.loop.detachedCount.Load()
 	}
 	st.Nodes, st.Past = s.f.nodes.counts()
 	return st
 }
 
-// pruneNodes asks the kernel to evict the given inodes if they are unused. It has no effect before
-// Linux 6.18.
-func (s *Server) pruneNodes(inos []ids.Ino) {
-	numbers := s.f.nodes.nodeIDs(inos)
-	msg := make([]byte, outHeaderSize+16, outHeaderSize+16+8*len(numbers))
-	binary.NativeEndian.PutUint32(msg[4:], notifyPrune)
-	binary.NativeEndian.PutUint32(msg[outHeaderSize:], uint32(len(numbers)))
-	for _, n := range numbers {
-		msg = binary.NativeEndian.AppendUint64(msg, n)
-	}
-	binary.NativeEndian.PutUint32(msg[0:], uint32(len(msg)))
-	_, _ = unix.Write(s.fd, msg)
-}
-
-// extendSize raises the kernel's cached size of a file to at least size.
-//
-// Only FUSE_NOTIFY_STORE can do that, but it also stores data in the page cache, which could
-// replace the bytes of a write in flight. So the one byte of data is in unreadable memory: the
-// kernel updates the size first, then faults and leaves the page alone (fuse_notify_store in
-// Linux's fs/fuse/dev.c).
-func (s *Server) extendSize(ino ids.Ino, size int64) error {
-	var msg [outHeaderSize + 24]byte
-	binary.NativeEndian.PutUint32(msg[0:], uint32(len(msg)+1))
-	binary.NativeEndian.PutUint32(msg[4:], notifyStore)
-	binary.NativeEndian.PutUint64(msg[outHeaderSize:], uint64(ino))
-	binary.NativeEndian.PutUint64(msg[outHeaderSize+8:], uint64(size-1))
-	binary.NativeEndian.PutUint32(msg[outHeaderSize+16:], 1)
-	_, err := unix.Writev(s.fd, [][]byte{msg[:], s.unreadable[:1]})
-	if err == unix.EFAULT {
-		return nil
-	}
-	return err
-}
-
-// invalidatePages invalidates a file's attributes and its pages from an offset on. The caller must
-// not hold a reader slot, because the kernel may wait for an outstanding READ.
-func (s *Server) invalidatePages(ino ids.Ino, from int64) error {
-	msg := invalidation(nodeID(ino), from)
-	_, err := unix.Write(s.fd, msg[:])
-	if err == unix.ENOENT || err == unix.ENODEV { // the inode is not cached, or the mount is gone
-		return nil
-	}
-	return err
-}
-
-// invalidateAttr invalidates an inode's attributes and ACL without blocking. It reports whether the
-// kernel has the inode.
-func (s *Server) invalidateAttr(id nodeID) bool {
-	msg := invalidation(id, -1)
-	return writeDevice(s.fd, msg[:]) != unix.ENOENT
-}
-
-// invalidateEntry makes the kernel look up a name again. If moved is set, the kernel also drops
-// everything below the name, including mounts. The call takes the directory's lock, so it can block
-// for as long as any operation there.
-func (s *Server) invalidateEntry(parent uint64, name string, moved bool) {
-	msg := make([]byte, outHeaderSize+16, outHeaderSize+16+len(name)+1)
-	binary.NativeEndian.PutUint32(msg[0:], uint32(cap(msg)))
-	binary.NativeEndian.PutUint32(msg[4:], notifyInvalEntry)
-	binary.NativeEndian.PutUint64(msg[outHeaderSize:], parent)
-	binary.NativeEndian.PutUint32(msg[outHeaderSize+8:], uint32(len(name)))
-	if !moved {
-		binary.NativeEndian.PutUint32(msg[outHeaderSize+12:], expireOnly)
-	}
-	_, _ = unix.Write(s.fd, append(append(msg, name...), 0)) // ENOENT: the name is not cached
-}
-
-// invalidation encodes a FUSE_NOTIFY_INVAL_INODE message for an inode's attributes and, unless
-// offset is negative, its pages from offset on.
-func invalidation(id nodeID, offset int64) (msg [outHeaderSize + 24]byte) {
-	binary.NativeEndian.PutUint32(msg[0:], uint32(len(msg)))
-	binary.NativeEndian.PutUint32(msg[4:], notifyInvalInode)
-	binary.NativeEndian.PutUint64(msg[outHeaderSize:], uint64(id))
-	binary.NativeEndian.PutUint64(msg[outHeaderSize+8:], uint64(offset))
-	return msg
-}
+func stack() string { return string(debug.Stack()) }

@@ -23,7 +23,7 @@ func (f *filesystem) setAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	r, err := f.latest(ctx, ids.Namespace)
+	r, err := f.reads.latest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}
@@ -52,7 +52,7 @@ func (f *filesystem) setAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 		op.Valid |= privilegesToKill(r, n.ino, &inode, &in.Caller)
 	}
 	if op.Valid != 0 {
-		res, err := f.do(ctx, ids.Namespace, op.Encode())
+		res, err := f.ops.do(ctx, ids.Namespace, op.Encode())
 		if err != nil {
 			return staleIfMissing(n, err)
 		}
@@ -117,13 +117,14 @@ func (f *filesystem) setFileAttrs(ctx context.Context, n *node, in *fuse.SetAttr
 		}
 	}
 	if b := timesOp(n, in); b != nil {
-		_, err := f.do(ctx, sub, b)
+		_, err := f.ops.do(ctx, sub, b)
 		return err
 	}
 	return nil
 }
 
-// timesOp returns the operation that sets the times of a regular file, or nil if there are none to be set.
+// timesOp returns the operation that sets the times of a regular file, or nil if there are none to
+// be set.
 func timesOp(n *node, in *fuse.SetAttrIn) []byte {
 	op := objects.SetTimes{
 		Ino:   n.ino,
@@ -151,11 +152,11 @@ func (f *filesystem) truncate(ctx context.Context, n *node, in *fuse.SetAttrIn) 
 		}
 	}
 	if !through {
-		defer f.closeRun(h, runWrote)
+		defer f.closes.closeRun(h, runWrote)
 	}
 	sub := f.store.DataShard(n.ino)
 	for size := int64(-1); size != int64(in.Size); { // a fragmented file takes several operations
-		res, err := f.do(ctx, sub, h.tagForRun(objects.Truncate{Ino: n.ino, Size: int64(in.Size)}.Encode()))
+		res, err := f.ops.do(ctx, sub, h.tagForRun(objects.Truncate{Ino: n.ino, Size: int64(in.Size)}.Encode()))
 		if err != nil {
 			return err
 		}

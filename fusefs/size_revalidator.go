@@ -154,7 +154,8 @@ func (m *sizeRevalidator) forceGetattr(ino ids.Ino) {
 	for range revalidateTries {
 		var fresh, cached unix.Statx_t
 		if unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, &fresh) != nil ||
-			unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_SIZE, &cached) != nil || fresh.Size == cached.Size {
+			unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_SIZE, &cached) != nil ||
+			fresh.Size == cached.Size {
 			return
 		}
 	}
@@ -175,7 +176,7 @@ func (c *remoteChanges) sizeMayBeStale() bool { return c.lastTruncate.Load() > c
 // recordRemoteChange records that another node changed a file. It ignores files that are not open,
 // whose next lookup refreshes the size.
 func (p *pageInvalidator) recordRemoteChange(n *node, at hlc.Timestamp, truncated bool) {
-	if !p.f.nodes.isOpen(n) {
+	if !p.nodes.isOpen(n) {
 		return
 	}
 	c := &n.mutableFile().remote
@@ -212,10 +213,10 @@ func (p *pageInvalidator) revalidateSize(ctx context.Context, n *node) {
 func (p *pageInvalidator) preTruncateState(n *node) index.Reader {
 	u := n.file()
 	known := hlc.Timestamp(u.remote.sizeKnownAt.Load())
-	if known == 0 || !u.remote.sizeMayBeStale() || u.openRuns.Load() > 0 || p.revalidator.thread.Load() == 0 || !p.f.store.Kept().Has(known) ||
-		!p.f.intact(n.ino, known) {
+	if known == 0 || !u.remote.sizeMayBeStale() || u.openRuns.Load() > 0 || p.revalidator.thread.Load() == 0 ||
+		!p.store.Kept().Has(known) || !p.reads.intact(n.ino, known) {
 		return nil // in particular, a local writer must see its own writes
 	}
 	p.markStale(n.ino) // this read puts stale pages in the cache
-	return p.f.store.Before(p.f.store.DataShard(n.ino), known+1)
+	return p.store.Before(p.store.DataShard(n.ino), known+1)
 }

@@ -14,19 +14,19 @@ import (
 
 // checkRetained returns errs.Stale if n's timestamp is no longer readable, and otherwise err. Call
 // it after reading, because concurrent garbage collection can make the result inconsistent.
-func (f *filesystem) checkRetained(n *node, err error) error {
-	if n.kind == kindHistorical && !f.pins.has(n.at, n.ino) {
+func (h *history) checkRetained(n *node, err error) error {
+	if n.kind == kindHistorical && !h.pins.has(n.at, n.ino) {
 		return errNotRetained(n.at)
 	}
 	if n.kind == kindHistorical {
-		return cmp.Or(f.checkThinned(n.ino, n.at, namespace.Traversable), err)
+		return cmp.Or(h.reads.checkThinned(n.ino, n.at, namespace.Traversable), err)
 	}
 	return err
 }
 
 // snapshotTime returns the timestamp of a named snapshot.
-func (f *filesystem) snapshotTime(ctx context.Context, name string) (hlc.Timestamp, error) {
-	r, err := f.latest(ctx, ids.Namespace)
+func (h *history) snapshotTime(ctx context.Context, name string) (hlc.Timestamp, error) {
+	r, err := h.reads.latest(ctx, ids.Namespace)
 	if err != nil {
 		return 0, err
 	}
@@ -35,7 +35,7 @@ func (f *filesystem) snapshotTime(ctx context.Context, name string) (hlc.Timesta
 
 // lookupSnapshot looks up @snapshots/NAME, the root at the snapshot's timestamp.
 func (f *filesystem) lookupSnapshot(v *authorizer, dir *node, name string, out *fuse.EntryOut) error {
-	at, err := f.snapshotTime(v.ctx, name)
+	at, err := f.history.snapshotTime(v.ctx, name)
 	if err != nil {
 		return err
 	}
@@ -45,7 +45,8 @@ func (f *filesystem) lookupSnapshot(v *authorizer, dir *node, name string, out *
 }
 
 func snapshotKey(dir *node, name string, at hlc.Timestamp) nodeKey {
-	return historicalTree{liveDir: dir.ino, route: snapshotsName + "/" + name, top: dir.ino, snapshot: name}.key(at, 0, "")
+	tree := historicalTree{liveDir: dir.ino, route: snapshotsName + "/" + name, top: dir.ino, snapshot: name}
+	return tree.key(at, 0, "")
 }
 
 // isSnapshotDir reports whether n is @snapshots/NAME itself.
@@ -56,11 +57,11 @@ func (n *node) isSnapshotDir() bool {
 // applySnapshotAttr makes @snapshots/NAME look like the directory that mkdir(2) asked for: it has
 // that owner and mode, the time of the call, and no ACL. The root's own permissions still apply to
 // the contents (authorizer.authorize).
-func (f *filesystem) applySnapshotAttr(n *node, root *namespace.Inode) {
+func (h *history) applySnapshotAttr(n *node, root *namespace.Inode) {
 	if !n.isSnapshotDir() {
 		return
 	}
-	at, attr, err := namespace.StatSnapshot(f.store.Applied(ids.Namespace), n.tree.Value().snapshot)
+	at, attr, err := namespace.StatSnapshot(h.store.Applied(ids.Namespace), n.tree.Value().snapshot)
 	if err == nil && at == n.at && attr.Mode != 0 {
 		root.Mode, root.UID, root.GID = attr.Mode, attr.UID, attr.GID
 	}
@@ -68,8 +69,8 @@ func (f *filesystem) applySnapshotAttr(n *node, root *namespace.Inode) {
 }
 
 // listSnapshots lists the names in @snapshots.
-func (f *filesystem) listSnapshots(ctx context.Context, dir *node) (lister, error) {
-	r, err := f.latest(ctx, ids.Namespace)
+func (h *history) listSnapshots(ctx context.Context, dir *node) (lister, error) {
+	r, err := h.reads.latest(ctx, ids.Namespace)
 	if err != nil {
 		return nil, err
 	}
@@ -81,16 +82,18 @@ func (f *filesystem) listSnapshots(ctx context.Context, dir *node) (lister, erro
 }
 
 // checkSnapshotName refuses a name that @t= would read as a time.
-func (f *filesystem) checkSnapshotName(name string) error {
-	if p, _, _ := parseTimeTravelName(timePrefix+name, f.cfg.Zone); p.anchored || f.isSpec(name) {
+func (h *history) checkSnapshotName(name string) error {
+	if p, _, _ := parseTimeTravelName(timePrefix+name, h.zone); p.anchored || h.isSpec(name) {
 		return errs.New(errs.Invalid, "%q cannot be a snapshot's name: @t=%s is a time", name, name)
 	}
 	return nil
 }
 
 // makeSnapshot is mkdir(2) in @snapshots.
-func (f *filesystem) makeSnapshot(cancel <-chan struct{}, in *fuse.MkdirIn, dir *node, name string, out *fuse.EntryOut) error {
-	if err := f.checkSnapshotName(name); err != nil {
+func (f *filesystem) makeSnapshot(
+	cancel <-chan struct{}, in *fuse.MkdirIn, dir *node, name string, out *fuse.EntryOut,
+) error {
+	if err := f.history.checkSnapshotName(name); err != nil {
 		return err
 	}
 	ctx := f.caller(cancel, &in.InHeader)
@@ -100,10 +103,10 @@ func (f *filesystem) makeSnapshot(cancel <-chan struct{}, in *fuse.MkdirIn, dir 
 	}
 	mode := namespace.Directory.Mode() | in.Mode&^in.Umask&namespace.ModePerm
 	op := namespace.Snapshot{Name: name, Attr: namespace.SnapshotAttr{Mode: mode, UID: in.Uid, GID: in.Gid}}
-	if _, err := f.do(ctx, ids.Namespace, op.Encode()); err != nil {
+	if _, err := f.ops.do(ctx, ids.Namespace, op.Encode()); err != nil {
 		return err
 	}
-	return f.lookupSnapshot(f.authorizer(ctx), dir, name, out)
+	return f.lookupSnapshot(f.history.authorizer(ctx), dir, name, out)
 }
 
 // renameSnapshot is rename(2) within @snapshots. It never replaces a snapshot.
@@ -111,12 +114,12 @@ func (f *filesystem) renameSnapshot(cancel <-chan struct{}, in *fuse.RenameIn, o
 	if namespace.RenameFlags(in.Flags)&^namespace.RenameNoReplace != 0 {
 		return errs.New(errs.Invalid, "rename a snapshot with flags %#x", in.Flags)
 	}
-	if err := f.checkSnapshotName(newName); err != nil {
+	if err := f.history.checkSnapshotName(newName); err != nil {
 		return err
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	_, err := f.do(ctx, ids.Namespace, namespace.RenameSnapshot{OldName: oldName, NewName: newName}.Encode())
+	_, err := f.ops.do(ctx, ids.Namespace, namespace.RenameSnapshot{OldName: oldName, NewName: newName}.Encode())
 	return err
 }
 
@@ -124,6 +127,6 @@ func (f *filesystem) renameSnapshot(cancel <-chan struct{}, in *fuse.RenameIn, o
 func (f *filesystem) removeSnapshot(cancel <-chan struct{}, h *fuse.InHeader, name string) error {
 	ctx := f.caller(cancel, h)
 	defer ctx.end()
-	_, err := f.do(ctx, ids.Namespace, namespace.RemoveSnapshot{Name: name}.Encode())
+	_, err := f.ops.do(ctx, ids.Namespace, namespace.RemoveSnapshot{Name: name}.Encode())
 	return err
 }

@@ -148,7 +148,7 @@ func TestLetGo(t *testing.T) {
 	if got := m.sh(t, "cat @t="+then+"/f; ls @t="+then); got != "onef" {
 		t.Errorf("the moment before is %q", got)
 	}
-	m.f.pins.collect(hlc.Latest, false) // long after
+	m.f.history.pins.collect(hlc.Latest, false) // long after
 	m.store.sweep()
 	buf := make([]byte, 20)
 	if n, _ := f.ReadAt(buf, 4); string(buf[:n]) != " longer" {
@@ -163,7 +163,7 @@ func TestLetGo(t *testing.T) {
 	}
 	must(t, f.Close())
 	must(t, d.Close())
-	eventually(t, "the moment is not used any more", func() bool { return len(m.f.pins.collect(hlc.Latest, false)) == 0 })
+	eventually(t, "the moment is not used any more", func() bool { return len(m.f.history.pins.collect(hlc.Latest, false)) == 0 })
 	m.store.sweep()
 	if got := read(t, p("@t="+then+"/f")); got != "one" {
 		t.Errorf("the moment before is %q", got)

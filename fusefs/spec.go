@@ -63,8 +63,8 @@ func parseSpec(text string, zone *time.Location) (Spec, error) {
 
 // isSpec reports whether name is a SPEC on this node or on a node in another time zone. A new
 // snapshot must not have such a name, because it would hide that time.
-func (f *filesystem) isSpec(name string) bool {
-	return slices.ContainsFunc([]*time.Location{time.UTC, f.cfg.Zone}, func(zone *time.Location) bool {
+func (h *history) isSpec(name string) bool {
+	return slices.ContainsFunc([]*time.Location{time.UTC, h.zone}, func(zone *time.Location) bool {
 		_, err := parseSpec(name, zone)
 		return err == nil || errors.Is(err, timefmt.ErrAmbiguous)
 	})
@@ -73,7 +73,7 @@ func (f *filesystem) isSpec(name string) bool {
 // hasSnapshot reports whether this replica knows a snapshot with the name. A snapshot takes
 // precedence over a time: it may predate the format that its name matches. hasSnapshot does not
 // wait, so times still resolve without a quorum.
-func (f *filesystem) hasSnapshot(name string) bool {
-	_, err := namespace.FindSnapshot(f.store.Applied(ids.Namespace), name)
+func (h *history) hasSnapshot(name string) bool {
+	_, err := namespace.FindSnapshot(h.store.Applied(ids.Namespace), name)
 	return err == nil
 }

@@ -11,83 +11,136 @@ import (
 	"dfs/internal/retention"
 )
 
-// Store is what the mount needs of the node that it runs on: the replicated state machines, their past and
-// the bytes of files. Package shards has it; all methods may be called by many goroutines at once.
+// Store is the mount's interface to the storage engine of its node, in production package shards.
+// All methods must be safe for concurrent use. Each component of the mount depends only on the
+// parts that it needs.
 type Store interface {
-	// Submit copies the operation into the ring and returns; it blocks only for room there or for a view.
-	// Operations submitted one after the other are delivered in that order. An error means that the operation
-	// was not submitted.
-	Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error)
-	// SubmitOwed is Submit of data that a program was promised to be written when HasRoom said that there is room for new data: it does not
-	// fail because there is none any more.
-	SubmitOwed(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error)
-	HasRoom() bool
-	// TrySubmit is Submit where it need not block. If it returns false, nothing was submitted.
-	TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (Call, bool)
-	// Sync returns when everything submitted here before is on persistent storage at every replica.
-	Sync(ctx context.Context) error
-	// SyncThen has fn called when Sync would return, as Call.Then does. If it returns false, Sync would fail.
-	SyncThen(fn func(error)) bool
-	// Now returns the newest state of a subgroup, after everything of it that was acknowledged anywhere when it was called was delivered.
-	Now(ctx context.Context, sub ids.Subgroup) (index.Reader, error)
-	// NowReady says that Now would not wait for any of the subgroups; none are all.
-	NowReady(subs ...ids.Subgroup) bool
-	// Attend has what other nodes do applied here at once until done is called; otherwise that may wait for some milliseconds, or
-	// for somebody who asks for Now.
-	Attend() (done func())
-	// Applied returns the newest state that this node has, at once. Others may show a newer one.
-	Applied(sub ids.Subgroup) index.Reader
-	// Before returns the state before what was applied at t, at once.
-	Before(sub ids.Subgroup, t hlc.Timestamp) index.Reader
-	// At returns the state as of t. Its errors are of kind Future or BeforeBeginning where t is.
-	At(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error)
-	// ReadData reads from the record at lsn, starting at off of its data. It waits while nodes are away that may have it.
-	ReadData(ctx context.Context, lsn uint64, off int, p []byte) error
-	// History calls fn with every value that a key ever had, newest first.
-	History(sub ids.Subgroup, key []byte, fn func(since hlc.Timestamp, value []byte, deleted bool) bool)
-	// HistoryKeys calls fn for the keys in [from, to) that were changed or deleted, in order, until fn returns false.
-	HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte) bool)
-	// Kept returns which moments of the past are kept. What was read as of another one since it was let go may be anything.
-	Kept() retention.Kept
-	// DataShard returns the subgroup that holds a file's contents.
-	DataShard(ino ids.Ino) ids.Subgroup
-	// TimeOf returns the moment at which a version was delivered.
-	TimeOf(v ids.Version) (hlc.Timestamp, error)
-	// Physical is now.
-	Physical() hlc.Timestamp
-	// OnApply has fn called with each operation, and when that was, in the order of delivery: when the state shows what it did, and before
-	// Now answers anybody who must see it. fn must not block.
-	OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte))
-	// OnAcknowledge has fn called with each operation before this node acknowledges or publishes it, and so before any
-	// node shows what it did; and with no operation whenever it is not known what may have changed. What Now shows after fn
-	// began is with the operation. fn may hold the node up for some milliseconds.
-	OnAcknowledge(fn func(sub ids.Subgroup, op []byte))
-	// OnSweep has fn asked for this node's pins before discarded history is deleted here. urgent
-	// means that the local disk is nearly full.
-	OnSweep(fn func(urgent bool) retention.Pins)
-	// Vouched returns for how long what Now shows is the present though nothing more is heard of the other nodes, but
-	// for what OnAcknowledge tells.
-	Vouched() time.Duration
-	// Self is the node's own number, as in origin. Members are all nodes whose programs may have files open, by number: not those
-	// that have been missing in the views for very long.
-	Self() ids.NodeID
-	Members() []ids.NodeID
-	// Silent says that a node has been missing in the views for so long that others may have its locks.
-	Silent(node ids.NodeID) bool
-	// Incarnation tells the lives of the node apart: it is greater in each than in those before.
-	Incarnation() uint32
-	// DataShards is how many data shards there are: they are numbered from 1.
-	DataShards() int
-	// Space tells how much room there is.
+	Writer
+	Reader
+	Replica
+	Archive
+	Events
+	Membership
+	Clock
+
+	// Space returns the capacity of the cluster as this node knows it, without blocking.
 	Space() Space
+}
+
+// Writer submits operations to the replicated state machines.
+type Writer interface {
+	// Submit copies an operation and its data into the multicast ring. It blocks only for ring
+	// space or for a view. Operations submitted in sequence are delivered in that order. On error,
+	// nothing was submitted.
+	Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error)
+	// TrySubmit is the non-blocking form of Submit. If it returns false, nothing was submitted.
+	TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (Call, bool)
+	// HasDiskSpace reports whether there is disk space for new data.
+	HasRoom() bool
+	// SubmitAdmitted is Submit without the disk space check, for data that was accepted while
+	// HasDiskSpace was true.
+	SubmitOwed(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error)
+	// Sync waits until everything that this node has submitted is durable on every replica.
+	Sync(ctx context.Context) error
+	// SyncThen is the non-blocking form of Sync: it calls fn with the result, as Call.Then does. It
+	// returns false if Sync would fail immediately.
+	SyncThen(fn func(error)) bool
+}
+
+// Reader provides consistent reads, which may wait for other nodes.
+type Reader interface {
+	// ReadLatest is a linearizable read: the state includes every operation of the subgroup that
+	// was acknowledged on any node before the call.
+	Now(ctx context.Context, sub ids.Subgroup) (index.Reader, error)
+	// NowReady reports whether ReadLatest would return immediately for the given subgroups, or for
+	// all subgroups if none is given.
+	NowReady(subs ...ids.Subgroup) bool
+	// ReadAt returns a subgroup's state at t. It fails with errs.Future or errs.BeforeBeginning if
+	// t is out of range.
+	At(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error)
+	// ReadData fills p from the data of the log record at lsn, starting at byte off. It blocks
+	// while the replicas that may have the data are unreachable.
+	ReadData(ctx context.Context, lsn uint64, off int, p []byte) error
+	// LeaseRemaining returns the time left on the node's read lease. Until then, nothing changes on
+	// any node without an OnAcknowledge callback here.
+	Vouched() time.Duration
+}
+
+// Replica gives non-blocking access to this node's copy of the state.
+type Replica interface {
+	// Applied returns the newest local state of a subgroup, which may lag behind other nodes.
+	Applied(sub ids.Subgroup) index.Reader
+	// DataShard returns the subgroup that stores a file's contents.
+	DataShard(ino ids.Ino) ids.Subgroup
+	// DataShards returns the number of data shards. They are numbered from 1.
+	DataShards() int
+}
+
+// Archive gives access to this node's copy of the history.
+type Archive interface {
+	// Before returns, without blocking, a subgroup's state just before timestamp t.
+	Before(sub ids.Subgroup, t hlc.Timestamp) index.Reader
+	// History calls fn with each stored value of a key, newest first, until fn returns false.
+	History(sub ids.Subgroup, key []byte, fn func(since hlc.Timestamp, value []byte, deleted bool) bool)
+	// HistoryKeys calls fn with each key in [from, to) that was overwritten or deleted, in order,
+	// until fn returns false.
+	HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte) bool)
+	// Retained returns the timestamps that retention preserves. A read at a timestamp that has been
+	// discarded may return anything.
+	Kept() retention.Kept
+	// TimeOf returns the timestamp at which a version was delivered.
+	TimeOf(v ids.Version) (hlc.Timestamp, error)
+}
+
+// Events lets the mount observe the engine.
+type Events interface {
+	// OnApply registers fn to be called with each operation in delivery order, after it is applied
+	// and before any ReadLatest that must include it returns. fn must not block.
+	OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte))
+	// OnAcknowledge registers fn to be called with each operation before this node acknowledges or
+	// publishes it, and thus before it is visible on any node. A nil op means that anything may
+	// have changed. A ReadLatest that starts after fn does includes the operation. fn may block for
+	// a few milliseconds.
+	OnAcknowledge(fn func(sub ids.Subgroup, op []byte))
+	// SetPinSource registers fn to supply this node's pins before garbage collection deletes
+	// history. urgent means that the local disk is nearly full.
+	OnSweep(fn func(urgent bool) retention.Pins)
+	// DeliverEagerly disables delayed delivery until done is called. Otherwise a remote operation
+	// may be applied only after a few milliseconds or at the next ReadLatest.
+	Attend() (done func())
+}
+
+// Membership describes this node and its peers.
+type Membership interface {
+	// Self returns this node's ID.
+	Self() ids.NodeID
+	// Incarnation returns a number that increases with each start of this node.
+	Incarnation() uint32
+	// Members returns, in ascending order, the nodes that may have files open. It omits nodes that
+	// have been absent from the views for very long.
+	Members() []ids.NodeID
+	// Silent reports whether a node has been absent for so long that its locks may be revoked.
+	Silent(node ids.NodeID) bool
+}
+
+// Clock provides the time.
+type Clock interface {
+	// Physical returns the node's wall-clock time.
+	Physical() hlc.Timestamp
+}
+
+// clusterStore is the part of Store for components that consult local state and membership.
+type clusterStore interface {
+	Replica
+	Membership
 }
 
 // Call is the future result of a submitted operation.
 type Call interface {
 	// Ready reports whether Wait would return immediately.
 	Ready() bool
-	// Wait returns the operation's result once every member has received it. If ctx ends first the error is of
-	// kind Interrupted and the operation may still happen.
+	// Wait returns the operation's result once every member has received it. If ctx ends first the
+	// error is of kind Interrupted and the operation may still happen.
 	Wait(ctx context.Context) (Result, error)
 	// Then calls fn once the call is ready: immediately, or later on the engine's event loop. fn
 	// must not block.

@@ -13,30 +13,30 @@ import (
 // checkThinned fails with errs.Stale if a history budget has left less than need of an inode at a
 // timestamp. Callers check after reading. Pins do not protect against thinning, because a user
 // could otherwise exceed any budget by keeping old versions open.
-func (f *filesystem) checkThinned(ino ids.Ino, at hlc.Timestamp, need namespace.Visibility) error {
-	if namespace.VisibilityAt(f.store.Applied(ids.Namespace), ino, at) <= need {
+func (sr *stateReader) checkThinned(ino ids.Ino, at hlc.Timestamp, need namespace.Visibility) error {
+	if namespace.VisibilityAt(sr.store.Applied(ids.Namespace), ino, at) <= need {
 		return nil
 	}
 	return errs.New(errs.Stale, "inode %d at %v was thinned to meet a history budget: see dfs retention", ino, at)
 }
 
 // intact reports whether no history budget has affected an inode at a timestamp.
-func (f *filesystem) intact(ino ids.Ino, at hlc.Timestamp) bool {
-	return f.checkThinned(ino, at, namespace.Intact) == nil
+func (sr *stateReader) intact(ino ids.Ino, at hlc.Timestamp) bool {
+	return sr.checkThinned(ino, at, namespace.Intact) == nil
 }
 
 // checkEntriesRetained is checkRetained for results that depend on all entries of a directory: a
 // listing, or that a name did not exist.
-func (f *filesystem) checkEntriesRetained(n *node, err error) error {
+func (h *history) checkEntriesRetained(n *node, err error) error {
 	if n.kind == kindHistorical && (err == nil || kindOf(err) == errs.NotFound) {
-		err = cmp.Or(f.checkThinned(n.ino, n.at, namespace.Intact), err)
+		err = cmp.Or(h.reads.checkThinned(n.ino, n.at, namespace.Intact), err)
 	}
-	return f.checkRetained(n, err)
+	return h.checkRetained(n, err)
 }
 
 // readable narrows the retained timestamps to those at which history budgets have left a binding
 // readable.
-func (t nameBinding) readable(store Store, retained retention.Kept) retention.Kept {
+func (t nameBinding) readable(store Replica, retained retention.Kept) retention.Kept {
 	return namespace.KeptOfEntry(store.Applied(ids.Namespace), retained, t.dir, t.ino, t.until)
 }
 

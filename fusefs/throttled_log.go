@@ -2,39 +2,35 @@ package fusefs
 
 import (
 	"log/slog"
-	"sync"
-	"time"
+	"sync/atomic"
+
+	"golang.org/x/time/rate"
 )
 
-// limiter logs, but not more than a few lines a second: a program that asks for a bad name in a loop must not
-// fill the disk.
-type throttledLog struct {
-	log *slog.Logger
-
-	mu      sync.Mutex
-	second  int64
-	count   int
-	dropped int
-}
-
+// linesPerSecond is both the rate and the burst size of a throttledLog.
 const linesPerSecond = 10
 
-func newThrottledLog(log *slog.Logger) *throttledLog { return &throttledLog{log: log} }
+// throttledLog rate-limits warnings, so that an application that repeats a failing call cannot fill
+// the disk.
+type throttledLog struct {
+	unthrottled *slog.Logger
+	limiter     *rate.Limiter
+	dropped     atomic.Int64 // warnings suppressed since the last one that was logged
+}
 
+func newThrottledLog(log *slog.Logger) *throttledLog {
+	return &throttledLog{unthrottled: log, limiter: rate.NewLimiter(linesPerSecond, linesPerSecond)}
+}
+
+// warn logs a warning if the rate allows, with the number of warnings suppressed before it.
 func (l *throttledLog) warn(msg string, args ...any) {
-	l.mu.Lock()
-	if now := time.Now().Unix(); now != l.second {
-		l.second, l.count = now, 0
-	}
-	if l.count++; l.count > linesPerSecond {
-		l.dropped++
-		l.mu.Unlock()
+	if !l.limiter.Allow() {
+		l.dropped.Add(1)
 		return
 	}
-	if l.dropped > 0 {
-		args = append(args, "dropped", l.dropped)
-		l.dropped = 0
+	dropped := l.dropped.Swap(0)
+	if dropped > 0 {
+		args = append(args, "dropped", dropped)
 	}
-	l.mu.Unlock()
-	l.log.Warn(msg, args...)
+	l.unthrottled.Warn(msg, args...)
 }

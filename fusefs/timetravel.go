@@ -46,12 +46,12 @@ func (k nodeKey) child(name string, ino ids.Ino) nodeKey {
 // name, so that backup tools recognize files in tonight's "backup" from last night's. A tree that
 // is still in use when another snapshot takes its name reverts to numbers derived from its
 // timestamp.
-func (f *filesystem) historicalInoOf(key nodeKey) uint64 {
+func (h *history) historicalInoOf(key nodeKey) uint64 {
 	if name := key.tree.Value().snapshot; name != "" {
-		if at, err := namespace.FindSnapshot(f.store.Applied(ids.Namespace), name); err != nil || at == key.at {
-			h := fnv.New64a()
-			h.Write([]byte(name))
-			return historicalIno(key.ino, h.Sum64())
+		if at, err := namespace.FindSnapshot(h.store.Applied(ids.Namespace), name); err != nil || at == key.at {
+			hash := fnv.New64a()
+			hash.Write([]byte(name))
+			return historicalIno(key.ino, hash.Sum64())
 		}
 	}
 	return historicalIno(key.ino, uint64(key.at))
@@ -59,12 +59,14 @@ func (f *filesystem) historicalInoOf(key nodeKey) uint64 {
 
 // lookupTimeTravel looks up a name that leads from a live directory into history. done is false for
 // other names. A name that cannot be resolved does not exist, and the reason is logged.
-func (f *filesystem) lookupTimeTravel(ctx *caller, parent *node, name string, out *fuse.EntryOut) (done bool, err error) {
+func (f *filesystem) lookupTimeTravel(
+	ctx *caller, parent *node, name string, out *fuse.EntryOut,
+) (done bool, err error) {
 	p, timeTravel, err := parseTimeTravelName(name, f.cfg.Zone)
 	if f.cfg.History == HistoryOff || !timeTravel && !isReserved(name) {
 		return false, nil
 	}
-	v := f.authorizer(ctx)
+	v := f.history.authorizer(ctx)
 	switch {
 	case !isReserved(name) && v.admit() != nil:
 		return true, errs.NotFound // an ordinary name, which the caller may create
@@ -76,8 +78,8 @@ func (f *filesystem) lookupTimeTravel(ctx *caller, parent *node, name string, ou
 		return true, errs.NotFound
 	}
 	tree := historicalTree{liveDir: parent.ino, route: name}
-	if err != nil || f.hasSnapshot(p.text) {
-		if at, unknown := f.snapshotTime(ctx, p.text); kindOf(unknown) != errs.NotFound {
+	if err != nil || f.history.hasSnapshot(p.text) {
+		if at, unknown := f.history.snapshotTime(ctx, p.text); kindOf(unknown) != errs.NotFound {
 			p.spec, p.anchored, tree.snapshot, err = Spec{At: at}, false, p.text, unknown
 		}
 	}
@@ -87,7 +89,7 @@ func (f *filesystem) lookupTimeTravel(ctx *caller, parent *node, name string, ou
 	switch k := kindOf(err); k {
 	case errs.OK, errs.Interrupted, errs.AccessDenied, errs.ReadOnly:
 	default:
-		f.throttled.warn("failed to resolve time travel name", "name", name, "directory", parent.ino, "reason", err)
+		f.log.warn("failed to resolve time travel name", "name", name, "directory", parent.ino, "reason", err)
 		if k != errs.IO && k != errs.Corrupt && k != errs.Unavailable {
 			err = errs.NotFound
 		}
@@ -96,15 +98,17 @@ func (f *filesystem) lookupTimeTravel(ctx *caller, parent *node, name string, ou
 }
 
 // enter looks up a time travel name whose SPEC is valid.
-func (f *filesystem) enter(v *authorizer, parent *node, tree historicalTree, p timeTravelName, out *fuse.EntryOut) error {
-	at, err := f.resolveTime(v, parent, tree, p)
+func (f *filesystem) enter(
+	v *authorizer, parent *node, tree historicalTree, p timeTravelName, out *fuse.EntryOut,
+) error {
+	at, err := f.history.resolveTime(v, parent, tree, p)
 	if err != nil {
 		return err
 	}
-	key, err := f.treeTop(v, tree, p.base, at)
+	key, err := f.history.treeTop(v, tree, p.base, at)
 	if err == nil && p.spec.Relative() && readIntent(v.ctx.thread).entersDirectory() {
-		// The name will mean a later timestamp to the next process, and the kernel would then detach
-		// this caller's working directory. Redirect the caller to a name that never changes.
+		// The name will mean a later timestamp to the next process, and the kernel would then
+		// detach this caller's working directory. Redirect the caller to a name that never changes.
 		key = nodeKey{kind: kindAnchor, ino: parent.ino, name: anchorName(tree.route, at)}
 	}
 	if err == nil {
@@ -115,8 +119,8 @@ func (f *filesystem) enter(v *authorizer, parent *node, tree historicalTree, p t
 }
 
 // treeTop returns the key of tree.liveDir at a timestamp or, if base is not empty, of that entry.
-func (f *filesystem) treeTop(v *authorizer, tree historicalTree, base string, at hlc.Timestamp) (nodeKey, error) {
-	r, err := f.namespaceAt(v.ctx, at)
+func (h *history) treeTop(v *authorizer, tree historicalTree, base string, at hlc.Timestamp) (nodeKey, error) {
+	r, err := h.reads.namespaceAt(v.ctx, at)
 	if err != nil {
 		return nodeKey{}, err
 	}
@@ -153,23 +157,25 @@ func (v *authorizer) historicalDir(r index.Reader, dir ids.Ino) (ids.Ino, error)
 }
 
 // resolveTime returns the retained timestamp that a name denotes for the caller.
-func (f *filesystem) resolveTime(v *authorizer, parent *node, tree historicalTree, p timeTravelName) (at hlc.Timestamp, err error) {
-	now, requested := f.store.Physical(), p.spec.At
+func (h *history) resolveTime(
+	v *authorizer, parent *node, tree historicalTree, p timeTravelName,
+) (at hlc.Timestamp, err error) {
+	now, requested := h.store.Physical(), p.spec.At
 	switch {
 	case p.spec.Version != 0:
-		if requested, err = f.store.TimeOf(p.spec.Version); err != nil {
+		if requested, err = h.store.TimeOf(p.spec.Version); err != nil {
 			return 0, err
 		}
-	case p.anchored && !f.store.Kept().Has(requested):
+	case p.anchored && !h.store.Kept().Has(requested):
 		return requested, nil // never an earlier timestamp; the lookup fails unless this one is pinned
 	case p.spec.Relative():
-		if at, ok := f.cwdTimestamp(v, tree, p.base); ok {
+		if at, ok := h.cwdTimestamp(v, tree, p.base); ok {
 			return at, nil
 		}
 		requested = now - hlc.Timestamp(p.spec.Back)
 	}
 	key := resolutionKey{process: processOf(v.ctx.thread), dir: parent.id, name: tree.route}
-	at, ok := f.pins.resolve(key, now, requested, p.spec.Relative())
+	at, ok := h.pins.resolve(key, now, requested, p.spec.Relative())
 	if !ok {
 		return 0, errs.New(errs.BeforeBeginning, "no history that old is retained: see dfs retention")
 	}
@@ -178,25 +184,25 @@ func (f *filesystem) resolveTime(v *authorizer, parent *node, tree historicalTre
 
 // cwdTimestamp returns the timestamp of the caller's working directory if that was entered through
 // the same relative name. Shells resolve $PWD again for every cd, and it must not change.
-func (f *filesystem) cwdTimestamp(v *authorizer, tree historicalTree, base string) (hlc.Timestamp, bool) {
+func (h *history) cwdTimestamp(v *authorizer, tree historicalTree, base string) (hlc.Timestamp, bool) {
 	cwd, _ := os.Readlink(fmt.Sprintf("/proc/%d/cwd", v.ctx.thread))
 	_, rest, ok := strings.Cut(cwd, "/"+tree.route+anchorMark)
 	if !ok {
 		return 0, false
 	}
 	seconds, _, _ := strings.Cut(rest, "/")
-	s, err := ParseSpec(seconds, f.cfg.Zone)
+	s, err := ParseSpec(seconds, h.zone)
 	if err != nil {
 		return 0, false
 	}
 	tree.route = anchorName(tree.route, s.At)
-	key, err := f.treeTop(v, tree, base, s.At)
-	return s.At, err == nil && f.nodes.has(key) && f.pins.has(key.at, key.ino)
+	key, err := h.treeTop(v, tree, base, s.At)
+	return s.At, err == nil && h.nodes.has(key) && h.pins.has(key.at, key.ino)
 }
 
 // lookupHistorical looks up a name in a historical directory.
 func (f *filesystem) lookupHistorical(v *authorizer, parent *node, name string, out *fuse.EntryOut) error {
-	r, err := f.namespace(v.ctx, parent)
+	r, err := f.reads.namespace(v.ctx, parent)
 	if err != nil {
 		return err
 	}
@@ -207,7 +213,7 @@ func (f *filesystem) lookupHistorical(v *authorizer, parent *node, name string, 
 	if denied := v.authorize(parent.child(name, 0), 0); denied != nil {
 		err = denied
 	}
-	return f.checkEntriesRetained(parent, err)
+	return f.history.checkEntriesRetained(parent, err)
 }
 
 // historicalEntry authorizes the lookup of a node that is not live, fills the reply, and counts the
@@ -256,11 +262,11 @@ func (f *filesystem) renumberOpenFiles(snapshot string, at hlc.Timestamp) {
 
 // authorizeStat authorizes GETATTR and STATX of a node that is not live, and returns how long the
 // kernel may cache the reply. Files were authorized when they were looked up.
-func (f *filesystem) authorizeStat(ctx *caller, n *node, attr *fuse.Attr) (valid time.Duration, err error) {
+func (h *history) authorizeStat(ctx *caller, n *node, attr *fuse.Attr) (valid time.Duration, err error) {
 	if !attr.IsDir() {
 		return historicalTTL, nil
 	}
-	v := f.authorizer(ctx)
+	v := h.authorizer(ctx)
 	// An open directory can outlive the history of its ancestors.
 	if err := v.authorize(n.nodeKey, 0); err != nil && kindOf(err) != errs.Stale {
 		return 0, err

@@ -19,8 +19,8 @@ const (
 	gmtLayout     = "2006.01.02-15.04.05"
 )
 
-// versionLayout names the versions of a file in @history: RFC 3339 in UTC to the nanosecond, so that two
-// versions never share a name and names sort by time.
+// versionLayout names the versions of a file in @history: RFC 3339 in UTC to the nanosecond, so
+// that two versions never share a name and names sort by time.
 const versionLayout = "2006-01-02T15:04:05.000000000Z"
 
 // isReserved reports whether a name is forbidden for directory entries.

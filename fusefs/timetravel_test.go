@@ -283,13 +283,13 @@ func TestLongWalkAndReload(t *testing.T) {
 	f := mount(t).f
 	const then = 5
 	n, key := &node{nodeKey: nodeKey{kind: kindHistorical, at: then}}, resolutionKey{process: 1, dir: 1, name: "@t=-10m"}
-	f.pins.mu.Lock()
-	f.pins.resolved[key] = resolvedTime{requested: then, at: then, since: then, until: then}
-	f.pins.mu.Unlock()
+	f.history.pins.mu.Lock()
+	f.history.pins.resolved[key] = resolvedTime{requested: then, at: then, since: then, until: then}
+	f.history.pins.mu.Unlock()
 	f.restoreHandle(n, &savedHandle{})
-	f.pins.closed(n)
+	f.history.pins.closed(n)
 	now := f.store.Physical()
-	if at, _ := f.pins.resolve(key, now, now, true); at != then {
+	if at, _ := f.history.pins.resolve(key, now, now, true); at != then {
 		t.Errorf("U3: the copy goes on with what was at %v", at)
 	}
 }
@@ -504,7 +504,7 @@ func TestWriteWhileFirstMayFail(t *testing.T) {
 func versionsInRoot(t testing.TB, f *filesystem, name string) []version {
 	t.Helper()
 	kept := f.store.Kept()
-	all, err := f.versions(t.Context(), kept, f.bindings(kept, ids.RootIno, name))
+	all, err := f.history.versions(t.Context(), kept, f.history.bindings(kept, ids.RootIno, name))
 	must(t, err)
 	return all
 }

@@ -2,7 +2,6 @@ package fusefs
 
 import (
 	"container/list"
-	"context"
 	"os"
 	"slices"
 	"sync"
@@ -10,9 +9,7 @@ import (
 	"syscall"
 
 	"dfs/internal/ids"
-	"dfs/internal/index"
 	"dfs/internal/objects"
-	"dfs/namespace"
 )
 
 // The kernel writes back whole pages. If two nodes change different records of one mapped page,
@@ -162,104 +159,4 @@ func (t *twins) onApply(sub ids.Subgroup, op []byte) {
 	case objects.Clone:
 		t.drop(o.Dst, o.DstOff)
 	}
-}
-
-// diff returns the ranges in which data differs from base. Both start at file offset off.
-func diff(off int64, base, data []byte) (parts []objects.Part) {
-	for i := 0; i < len(data); i++ {
-		start := i
-		for i < len(data) && data[i] != base[i] {
-			i++
-		}
-		if i > start {
-			parts = append(parts, objects.Part{Off: off + int64(start), Len: int64(i - start)})
-		}
-	}
-	return parts
-}
-
-// mayBeShared reports whether written-back pages of a file must go through submitPages.
-func (f *filesystem) mayBeShared(n *node) bool {
-	return !f.cfg.Standalone && n.file().lockOwners.used.Load() || f.twins.tracks(n.ino)
-}
-
-// submitPages submits pages that the kernel writes back: whole if no other node can be changing
-// them, and otherwise only the bytes that were changed here.
-func (f *filesystem) submitPages(ctx context.Context, w fileWrite, whole func() error) error {
-	n := w.h.n
-	r, err := f.latest(ctx, ids.Namespace)
-	if err != nil {
-		return err
-	}
-	exclusive := false
-	for _, l := range namespace.Locks(r, n.ino) {
-		if l.Owner.Node != f.store.Self() {
-			f.writeback.markShared(n)
-		} else if l.Exclusive && l.Start <= uint64(w.off) && l.End >= uint64(w.off)+uint64(len(w.data)-1) {
-			exclusive = true
-		}
-	}
-	// After a write has failed, a twin may hold bytes that the file does not.
-	if exclusive || !f.twins.tracks(n.ino) || n.file().writes.everFailed() {
-		err = whole()
-	} else {
-		err = f.submitDiff(ctx, w)
-	}
-	if err == nil {
-		f.twins.set(n.ino, w.off, w.data)
-	}
-	return err
-}
-
-func (f *filesystem) submitDiff(ctx context.Context, w fileWrite) error {
-	n, off, base := w.h.n, w.off, make([]byte, len(w.data))
-	for page := range slices.Chunk(base, pageSize) {
-		if !f.twins.get(n.ino, off, page) {
-			if err := f.rebuildTwin(ctx, n, off, page); err != nil {
-				return err
-			}
-		}
-		off += int64(pageSize)
-	}
-	for parts := range slices.Chunk(diff(w.off, base, w.data), maxDiffParts) {
-		var data []byte
-		for _, p := range parts {
-			data = append(data, w.data[p.Off-w.off:][:p.Len]...)
-		}
-		op := w.h.addToRun(objects.WriteMany{Ino: n.ino, Parts: parts, Quota: w.quota}.Encode())
-		call, err := f.submit(ctx, f.store.DataShard(n.ino), op, data)
-		if err != nil {
-			w.h.withdraw(op)
-			return err
-		}
-		f.trackWrite(w, call)
-	}
-	return nil
-}
-
-// rebuildTwin fills page with the contents at off without the remote changes that the kernel has
-// yet to see. If their time is unknown it uses the present contents, which amounts to writing the
-// whole page.
-func (f *filesystem) rebuildTwin(ctx context.Context, n *node, off int64, page []byte) error {
-	var pieces []objects.Piece
-	locate := func(r index.Reader) {
-		pieces = nil
-		objects.Map(r, n.ino, off, int64(len(page)), func(p objects.Piece) bool {
-			pieces = append(pieces, p)
-			return true
-		})
-	}
-	r, err := f.contents(ctx, n)
-	if err != nil {
-		return err
-	}
-	locate(r)
-	sub := f.store.DataShard(n.ino)
-	if _, err := f.latest(ctx, sub); err != nil { // after this, every change in r has its stale mark
-		return err
-	}
-	if s, _ := f.pages.findMark(n.ino); s.since != 0 && f.store.Kept().Has(s.since-1) {
-		locate(f.store.Before(sub, s.since))
-	}
-	return f.readPieces(ctx, n, pieces, off, page)
 }

@@ -89,7 +89,7 @@ func (f *filesystem) flushForUpgrade(ctx context.Context) error {
 	}
 	poll := time.NewTicker(quiescePollInterval)
 	defer poll.Stop()
-	for f.errands.Load() > 0 {
+	for f.tasks.running.Load() > 0 {
 		select {
 		case <-poll.C:
 		case <-ctx.Done():
@@ -178,7 +178,7 @@ func (f *filesystem) save() *upgradeState {
 	c := &upgradeState{tickets: f.locks.tickets.Load()}
 	handles := f.handles.save(c)
 	f.nodes.save(c, handles)
-	f.pins.save(c)
+	f.history.pins.save(c)
 	f.pages.mu.Lock()
 	c.stale = slices.Collect(maps.Keys(f.pages.stale))
 	f.pages.mu.Unlock()
@@ -212,8 +212,8 @@ func (h *handle) save(number uint64) savedHandle {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	saved := savedHandle{number: number, node: h.n.id, flags: h.flags, direct: h.direct, appendOnly: h.appendOnly, maps: h.maps,
-		failed: h.failed, locked: h.lockOwners}
+	saved := savedHandle{number: number, node: h.n.id, flags: h.flags, direct: h.direct, appendOnly: h.appendOnly,
+		maps: h.maps, failed: h.failed, locked: h.lockOwners}
 	if h.runEpoch == h.n.file().endedRuns.Load() { // otherwise the run has ended
 		saved.run = h.run
 	}
@@ -232,8 +232,9 @@ func (t *nodeTable) save(c *upgradeState, handles map[*handle]uint64) {
 	c.nextNode, c.released = t.next, slices.Collect(maps.Keys(t.released))
 	add := func(n *node, newest bool) {
 		u := n.file()
-		c.nodes = append(c.nodes, savedNode{nodeKey: n.nodeKey, id: n.id, lookups: n.lookups, dentry: n.dentry, newest: newest,
-			quota: n.quota.Load(), size: n.kernel.minSize.Load(), wasLocked: u.lockOwners.used.Load(), writeErrors: u.writes.writeErrors})
+		c.nodes = append(c.nodes, savedNode{nodeKey: n.nodeKey, id: n.id, lookups: n.lookups, dentry: n.dentry,
+			newest: newest, quota: n.quota.Load(), size: n.kernel.minSize.Load(), wasLocked: u.lockOwners.used.Load(),
+			writeErrors: u.writes.writeErrors})
 		u.lockOwners.mu.Lock()
 		defer u.lockOwners.mu.Unlock()
 		for owner, h := range u.lockOwners.all {
@@ -267,7 +268,8 @@ func (f *filesystem) restore(c *upgradeState) error {
 	for i := range c.handles {
 		saved := &c.handles[i]
 		n := f.nodes.byID(uint64(saved.node))
-		if n == nil || saved.number >= c.nextHandle || f.handles.all[saved.number] != nil || saved.dir == nil && (n.virtual() || !n.live() && saved.run != runNone) {
+		if n == nil || saved.number >= c.nextHandle || f.handles.all[saved.number] != nil ||
+			saved.dir == nil && (n.virtual() || !n.live() && saved.run != runNone) {
 			return corrupt("handle", saved.number)
 		}
 		f.handles.all[saved.number] = f.restoreHandle(n, saved)
@@ -284,7 +286,7 @@ func (f *filesystem) restore(c *upgradeState) error {
 		lockers.all[l.owner] = h
 		lockers.count.Store(int32(len(lockers.all)))
 	}
-	f.pins.restore(c)
+	f.history.pins.restore(c)
 	for _, ino := range c.stale {
 		f.pages.markStale(ino)
 	}
@@ -302,12 +304,15 @@ func (f *filesystem) restore(c *upgradeState) error {
 
 func (f *filesystem) restoreHandle(n *node, saved *savedHandle) *handle {
 	n.opens++
-	h := &handle{n: n, flags: saved.flags, direct: saved.direct, appendOnly: saved.appendOnly, maps: saved.maps, failed: saved.failed, errorsSeen: saved.synced, lockOwners: saved.locked}
+	h := &handle{
+		n: n, flags: saved.flags, direct: saved.direct, appendOnly: saved.appendOnly, maps: saved.maps,
+		failed: saved.failed, errorsSeen: saved.synced, lockOwners: saved.locked,
+	}
 	if saved.dir == nil && n.live() {
 		n.mutableFile().remote.lastTruncate.Store(1) // another node may have truncated it during the pause
 	}
 	if n.kind == kindHistorical {
-		f.pins.restoreHandle(n, saved.dir != nil)
+		f.history.pins.restoreHandle(n, saved.dir != nil)
 	}
 	if saved.run != runNone {
 		h.advanceRunLocked(saved.run)
@@ -334,7 +339,8 @@ func (t *nodeTable) restore(c *upgradeState) (wrong nodeID, ok bool) {
 	for i := range c.nodes {
 		saved := &c.nodes[i]
 		n := &node{nodeKey: saved.nodeKey, id: saved.id, lookups: saved.lookups, dentry: saved.dentry}
-		if t.byID(uint64(saved.id)) != nil || n.live() && (saved.ino == 0 || saved.id.liveIno() != saved.ino) || !n.live() && (saved.id&historicalBit == 0 || saved.id >= t.next) ||
+		if t.byID(uint64(saved.id)) != nil || n.live() && (saved.ino == 0 || saved.id.liveIno() != saved.ino) ||
+			!n.live() && (saved.id&historicalBit == 0 || saved.id >= t.next) ||
 			saved.newest && t.get(saved.nodeKey) != nil {
 			return saved.id, false
 		}

@@ -120,7 +120,8 @@ func (c *upgradeState) encode() []byte {
 		}
 		b = codec.AppendUvarints(b, uint64(n.id), n.lookups, n.dentry.parent)
 		b = codec.AppendBytes(b, n.dentry.name)
-		b = codec.AppendUvarints(b, n.quota, uint64(n.size), n.writeErrors.failures, uint64(n.writeErrors.lastError), n.writeErrors.reported)
+		b = codec.AppendUvarints(b, n.quota, uint64(n.size), n.writeErrors.failures, uint64(n.writeErrors.lastError),
+			n.writeErrors.reported)
 		return codec.AppendBool(codec.AppendBool(b, n.newest), n.wasLocked)
 	})
 	b = codec.AppendList(b, c.released)
@@ -163,7 +164,8 @@ type upgradeDecoder struct{ codec.Decoder }
 func decodeUpgradeState(b []byte) (c upgradeState, err error) {
 	d := upgradeDecoder{codec.NewDecoder(b)}
 	if version := d.Uvarint(); version != HandoverFormat {
-		return c, errs.New(errs.NotSupported, "decode mount state from another version of dfs: format is %d, want %d", version, HandoverFormat)
+		return c, errs.New(errs.NotSupported,
+			"decode mount state from another version of dfs: format is %d, want %d", version, HandoverFormat)
 	}
 	for _, text := range []*string{&c.mount.Path, &c.mount.Type, &c.mount.Source, &c.mount.ID} {
 		*text = d.String(maxSavedLen)
@@ -180,7 +182,10 @@ func decodeUpgradeState(b []byte) (c upgradeState, err error) {
 	})
 	c.tickets = d.Uvarint()
 	c.resolutions = codec.List(d.Count(maxSavedLen), func() savedResolution {
-		return savedResolution{resolutionKey{d.Uint32(), nodeID(d.Uvarint()), d.name()}, resolvedTime{d.time(), d.time(), d.time(), d.time()}}
+		return savedResolution{
+			resolutionKey{d.Uint32(), nodeID(d.Uvarint()), d.name()},
+			resolvedTime{d.time(), d.time(), d.time(), d.time()},
+		}
 	})
 	c.pins = codec.List(d.Count(maxSavedLen), func() retention.Pin {
 		return retention.Pin{At: d.time(), All: d.Bool(), Inos: d.inos()}
@@ -205,9 +210,13 @@ func (d *upgradeDecoder) inos() []ids.Ino {
 func (d *upgradeDecoder) node() (n savedNode) {
 	kind := d.Byte()
 	d.Require(kind <= byte(kindAnchor))
-	n.nodeKey = nodeKey{kind: nodeKind(kind), ino: ids.Ino(d.Uvarint()), at: d.time(), parent: ids.Ino(d.Uvarint()), name: d.name()}
+	n.nodeKey = nodeKey{
+		kind: nodeKind(kind), ino: ids.Ino(d.Uvarint()), at: d.time(), parent: ids.Ino(d.Uvarint()), name: d.name(),
+	}
 	if n.kind == kindHistorical {
-		n.tree = unique.Make(historicalTree{liveDir: ids.Ino(d.Uvarint()), top: ids.Ino(d.Uvarint()), route: d.name(), snapshot: d.name()})
+		n.tree = unique.Make(historicalTree{
+			liveDir: ids.Ino(d.Uvarint()), top: ids.Ino(d.Uvarint()), route: d.name(), snapshot: d.name(),
+		})
 	}
 	n.id, n.lookups = nodeID(d.Uvarint()), d.Uvarint()
 	n.dentry = dentry{d.Uvarint(), d.name()}

@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"context"
+	"log/slog"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -18,13 +19,26 @@ import (
 // Batched writes have already returned, so they must be flushed before the mount submits anything
 // else (U17).
 type writeCoalescer struct {
-	f        *filesystem
+	store      coalescerStore
+	trackWrite func(fileWrite, Call) // adds a batch to its file's pending writes
+	log        *slog.Logger
+
 	wake     chan struct{}
 	hasBatch atomic.Bool // batch != nil, for a lock-free fast path
 
 	mu    killableMutex // guards the fields below; held while submitting
 	batch *writeBatch   // the unsubmitted batch, or nil
 	data  []byte        // payload of batch
+}
+
+// coalescerStore is the part of Store that writeCoalescer uses.
+type coalescerStore interface {
+	Writer
+	Replica
+}
+
+func newWriteCoalescer(store coalescerStore, trackWrite func(fileWrite, Call), log *slog.Logger) *writeCoalescer {
+	return &writeCoalescer{store: store, trackWrite: trackWrite, log: log, wake: make(chan struct{}, 1)}
 }
 
 // writeBatch is a group of coalesced writes. It implements Call, even before it is submitted.
@@ -77,12 +91,13 @@ func (c *writeCoalescer) tryAdd(w fileWrite) (taken bool) {
 
 // addLocked adds a write to the batch, starting one if there is none, and reports whether it could.
 func (c *writeCoalescer) addLocked(w fileWrite) bool {
-	if !c.f.store.HasRoom() {
+	if !c.store.HasRoom() {
 		return false // the write must fail synchronously
 	}
 	part := objects.Part{Off: w.off, Len: int64(len(w.data))}
 	if b := c.batch; b != nil {
-		if b.h != w.h || b.quota != w.quota || b.atEnd != w.atEnd || len(c.data)+len(w.data) > maxBatchBytes || !b.addPart(part) {
+		if b.h != w.h || b.quota != w.quota || b.atEnd != w.atEnd || len(c.data)+len(w.data) > maxBatchBytes ||
+			!b.addPart(part) {
 			return false
 		}
 		c.data = append(c.data, w.data...)
@@ -95,14 +110,14 @@ func (c *writeCoalescer) addLocked(w fileWrite) bool {
 	if earlier, ok := prev.(*writeBatch); ok {
 		prev = earlier.call // avoid keeping a chain of batches alive
 	}
-	c.batch = &writeBatch{coalescer: c, h: w.h, quota: w.quota, parts: []objects.Part{part}, atEnd: w.atEnd, prev: prev, submitted: make(chan struct{})}
+	c.batch = &writeBatch{
+		coalescer: c, h: w.h, quota: w.quota, parts: []objects.Part{part}, atEnd: w.atEnd, prev: prev,
+		submitted: make(chan struct{}),
+	}
 	c.data = append(slices.Grow(c.data[:0], maxBatchBytes), w.data...)
 	c.hasBatch.Store(true)
-	c.f.trackWrite(w, c.batch)
-	select {
-	case c.wake <- struct{}{}:
-	default:
-	}
+	c.trackWrite(w, c.batch)
+	poke(c.wake)
 	return true
 }
 
@@ -161,7 +176,7 @@ func (c *writeCoalescer) trySubmitLocked() bool {
 	if b == nil {
 		return true
 	}
-	call, ok := c.f.store.TrySubmit(c.f.store.DataShard(b.h.n.ino), b.encode(), c.data)
+	call, ok := c.store.TrySubmit(c.store.DataShard(b.h.n.ino), b.encode(), c.data)
 	if ok {
 		c.finishLocked(call, nil)
 	}
@@ -175,7 +190,7 @@ func (c *writeCoalescer) submitLocked(ctx context.Context) error {
 	}
 	var call Call
 	err := waitKillable(ctx, func(ctx context.Context) (err error) {
-		call, err = c.f.store.SubmitOwed(ctx, c.f.store.DataShard(b.h.n.ino), b.encode(), c.data)
+		call, err = c.store.SubmitOwed(ctx, c.store.DataShard(b.h.n.ino), b.encode(), c.data)
 		return err
 	})
 	if kindOf(err) == errs.Interrupted {
@@ -201,7 +216,7 @@ func (c *writeCoalescer) finalFlush() {
 	ctx, cancel := context.WithTimeout(context.Background(), coalescerFinalTimeout)
 	defer cancel()
 	if err := c.flush(ctx); err != nil {
-		c.f.log.Warn("failed to submit coalesced writes before unmount; they are lost", "error", err)
+		c.log.Warn("failed to submit coalesced writes before unmount; they are lost", "error", err)
 	}
 }
 

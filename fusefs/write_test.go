@@ -446,7 +446,7 @@ func (busyStore) NowReady(...ids.Subgroup) bool { return false }
 // U7: a stranger's write waits once to find out that the file has no privileges to lose, and then no more for the writes before it.
 func TestPrivilegesAreLookedForOnce(t *testing.T) {
 	w := newWire(t)
-	w.f.store = busyStore{w.store}
+	w.proxy.Store = busyStore{w.store}
 	fh, data := w.openWire("f"), make([]byte, 2*maxCoalescedWrite)
 	write := func() {
 		if _, status := w.f.Write(nil, &fuse.WriteIn{Fh: fh, Size: uint32(len(data)), WriteFlags: fuse.WRITE_KILL_SUIDGID}, data); status != 0 {

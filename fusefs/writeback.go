@@ -2,22 +2,21 @@ package fusefs
 
 import (
 	"context"
+	"log/slog"
 	"maps"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
 
-	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/errs"
 	"dfs/internal/objects"
 )
 
-// writeback makes the kernel send the pages that programs have dirtied through shared mappings:
+// writeback makes the kernel send the pages that applications have dirtied through shared mappings:
 // before a lock is released, and once per writebackInterval (U24). Left alone, the kernel keeps
 // them for half a minute.
 //
@@ -27,7 +26,12 @@ import (
 // sync_file_range(2), which sends no request if the file is clean. A file that cannot be opened is
 // invalidated instead, which also writes it back but empties its cache.
 type writeback struct {
-	f        *filesystem
+	store     Replica
+	twins     *twins
+	tasks     *backgroundTasks
+	dropPages func(n *node, from int64) // invalidates a file's cached pages
+	log       *slog.Logger
+
 	openRoot func() (fd int, private bool, err error)
 	thread   ownThread
 	wake     chan struct{} // signals that a descriptor may be unused
@@ -57,8 +61,13 @@ const (
 	directWritebackMinor = 44
 )
 
-func newWriteback(f *filesystem) *writeback {
-	return &writeback{f: f, wake: make(chan struct{}, 1), handles: map[*node]int{}, root: -1, files: map[*node]int{}}
+func newWriteback(
+	store Replica, twins *twins, tasks *backgroundTasks, dropPages func(*node, int64), log *slog.Logger,
+) *writeback {
+	return &writeback{
+		store: store, twins: twins, tasks: tasks, dropPages: dropPages, log: log,
+		wake: make(chan struct{}, 1), handles: map[*node]int{}, root: -1, files: map[*node]int{},
+	}
 }
 
 // mayMap reports whether a writable shared mapping can be made through the handle.
@@ -80,21 +89,14 @@ func (w *writeback) released(h *handle) {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.handles[h.n]--; w.handles[h.n] > 0 {
+	w.handles[h.n]--
+	if w.handles[h.n] > 0 {
 		return
 	}
 	delete(w.handles, h.n)
-	w.f.twins.untrack(h.n.ino)
+	w.twins.untrack(h.n.ino)
 	if w.holding {
 		poke(w.wake)
-	}
-}
-
-// poke wakes the goroutine that receives from a channel of capacity 1.
-func poke(wake chan<- struct{}) {
-	select {
-	case wake <- struct{}{}:
-	default:
 	}
 }
 
@@ -103,7 +105,7 @@ func (w *writeback) markShared(n *node) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.handles[n] > 0 {
-		w.f.twins.track(n.ino)
+		w.twins.track(n.ino)
 	}
 }
 
@@ -126,7 +128,7 @@ func (w *writeback) flush(ctx context.Context) error {
 		return err
 	}
 	done := make(chan struct{})
-	w.f.errand(func() { // the system calls cannot be interrupted
+	w.tasks.start(func() { // the system calls cannot be interrupted
 		defer close(done)
 		defer w.busy.unlock()
 		for _, n := range nodes {
@@ -151,7 +153,7 @@ func (w *writeback) flushFile(n *node) {
 			return
 		}
 		if fd, ok = w.open(n); !ok {
-			w.f.pages.dropPages(n, 0)
+			w.dropPages(n, 0)
 			return
 		}
 		if len(w.files) < maxWritebackFiles {
@@ -172,7 +174,7 @@ func (w *writeback) empty(n *node) bool {
 	if !n.file().writes.idle() {
 		return false
 	}
-	a, _ := objects.Stat(w.f.store.Applied(w.f.store.DataShard(n.ino)), n.ino)
+	a, _ := objects.Stat(w.store.Applied(w.store.DataShard(n.ino)), n.ino)
 	return a.Size == 0
 }
 
@@ -184,23 +186,6 @@ func (w *writeback) open(n *node) (fd int, ok bool) {
 	name := nodePrefix + strconv.FormatUint(uint64(n.id), 10)
 	fd, err := w.thread.openat(w.root, name, unix.O_RDONLY|unix.O_NONBLOCK) // do not wait for a lease
 	return fd, err == nil
-}
-
-// lookupForWriteback serves the LOOKUP that writeback.open causes.
-func (w *writeback) serveLookup(ctx *caller, name string, out *fuse.EntryOut) error {
-	id, err := strconv.ParseUint(strings.TrimPrefix(name, nodePrefix), 10, 64)
-	if err != nil {
-		return errs.NotFound
-	}
-	defer out.SetEntryTimeout(0) // or other processes could use the name
-	return w.f.lookupSelf(ctx, id, out)
-}
-
-// openForWriteback serves the OPEN that writeback.open causes.
-func (w *writeback) serveOpen(n *node, out *fuse.OpenOut) {
-	w.f.nodes.open(n)
-	out.Fh = w.f.handles.add(&handle{n: n, internal: true})
-	out.OpenFlags = fuse.FOPEN_KEEP_CACHE | fuse.FOPEN_NOFLUSH
 }
 
 // holdRoot opens w.root if necessary, and reports whether it is open. The caller holds w.busy.
@@ -281,11 +266,11 @@ func (w *writeback) closeUnused(root bool) {
 }
 
 // finalFlush writes back the remaining dirty pages before the mount is detached.
-func (w *writeback) finalFlush() {
+func (w *writeback) finalFlush(ctx context.Context) {
 	const timeout = 2 * time.Second
-	ctx, cancel := context.WithTimeout(w.f.ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if err := w.flush(ctx); err != nil {
-		w.f.log.Warn("mapped pages were not written back before the unmount", "error", err)
+		w.log.Warn("mapped pages were not written back before the unmount", "error", err)
 	}
 }

@@ -1,0 +1,51 @@
+package fusefs
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+)
+
+// backgroundTasks counts the goroutines that finish work after a request has returned. A live
+// upgrade waits for them. The zero value is ready to use.
+type backgroundTasks struct{ running atomic.Int64 }
+
+// start runs task in a new goroutine.
+func (b *backgroundTasks) start(task func()) {
+	b.running.Add(1)
+	go func() {
+		defer b.running.Add(-1)
+		task()
+	}()
+}
+
+// poke wakes the goroutine that receives from a channel of capacity 1.
+func poke(wake chan<- struct{}) {
+	select {
+	case wake <- struct{}{}:
+	default:
+	}
+}
+
+// runBatched calls flush one delay after each poke of wake, until ctx ends. It then calls flush a
+// last time, limited to finalTimeout.
+func runBatched(
+	ctx context.Context, wake <-chan struct{}, delay, finalTimeout time.Duration, flush func(context.Context),
+) {
+	for ctx.Err() == nil {
+		select {
+		case <-ctx.Done():
+		case <-wake:
+			timer := time.NewTimer(delay)
+			select {
+			case <-ctx.Done():
+			case <-timer.C:
+				flush(ctx)
+			}
+			timer.Stop()
+		}
+	}
+	final, cancel := context.WithTimeout(context.WithoutCancel(ctx), finalTimeout)
+	defer cancel()
+	flush(final)
+}

@@ -1,0 +1,186 @@
+package fusefs
+
+import (
+	"bytes"
+	"context"
+	"slices"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/internal/retention"
+	"dfs/namespace"
+)
+
+// version is a state of a name that @history lists.
+type version struct {
+	at hlc.Timestamp
+	nameBinding
+}
+
+// nameBinding is an interval [since, until) in which a name in dir referred to one inode.
+type nameBinding struct {
+	dir, ino     ids.Ino
+	typ          namespace.Type
+	since, until hlc.Timestamp
+}
+
+// versions returns the versions of a name, oldest first. Only retained timestamps count, so every
+// node lists the same versions however far its garbage collection has come.
+func (h *history) versions(ctx context.Context, retained retention.Kept, bindings []nameBinding) ([]version, error) {
+	var all []version
+	for _, t := range bindings {
+		var found []hlc.Timestamp // newest first
+		switch t.typ {
+		case namespace.Regular:
+			if _, err := h.reads.latest(ctx, h.store.DataShard(t.ino)); err != nil {
+				return nil, err
+			}
+			found = h.fileVersions(t.readable(h.store, retained), t)
+		case namespace.Directory:
+			changes, err := h.changesBelow(ctx, retained, t)
+			if err != nil {
+				return nil, err
+			}
+			found = changes.versions(t.readable(h.store, retained), t.until)
+		}
+		if len(found) == 0 {
+			found = []hlc.Timestamp{t.since}
+		}
+		for _, at := range found {
+			all = append(all, version{at, t})
+		}
+	}
+	slices.Reverse(all)
+	return all, nil
+}
+
+// bindings returns the bindings of a name at retained timestamps, newest first. Each ends just
+// after its last retained timestamp.
+func (h *history) bindings(retained retention.Kept, dir ids.Ino, name string) []nameBinding {
+	var all []nameBinding
+	until := hlc.Latest
+	key := namespace.DirentKey(dir, name)
+	h.store.History(ids.Namespace, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+		if !deleted && retained.Any(since, until) {
+			ino, typ, err := namespace.DecodeDirent(value)
+			t := nameBinding{dir: dir, ino: ino, typ: typ, since: since, until: until}
+			if t, ok := t.within(t.readable(h.store, retained), since, until); ok && err == nil {
+				all = append(all, t)
+			}
+		}
+		until = since
+		return true
+	})
+	return all
+}
+
+// fileVersions returns the timestamps at which a file's write runs ended, newest first (U8). Its
+// attribute history has a record for each write, truncation or change of times, flagged if it
+// starts a run. Before the window of full retention, each record visible at a retained timestamp is
+// a version.
+func (h *history) fileVersions(retained retention.Kept, t nameBinding) []hlc.Timestamp {
+	var run runFinder
+	until := t.until
+	key := objects.AttrKey(t.ino)
+	h.store.History(h.store.DataShard(t.ino), key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+		begins, ends := max(since, t.since), until
+		until = min(until, since)
+		switch {
+		case since >= t.until || deleted && since >= t.since:
+			return true
+		case begins <= retained.From && !deleted:
+			if retained.Any(begins, ends) {
+				run.addVersion(begins, value)
+			}
+			return since > t.since
+		case since >= t.since:
+			run.add(since, value)
+			return true
+		case !deleted: // the state in which the file got this name is the first version
+			run.add(since, value)
+			run.newer.value = nil
+			run.endRun()
+			run.found = append(run.found, t.since)
+		}
+		return false
+	})
+	run.consume()
+	run.endRun()
+	return run.found
+}
+
+// runFinder groups a file's attribute records, given newest first, into write runs.
+type runFinder struct {
+	found   []hlc.Timestamp
+	at      hlc.Timestamp // time of the current run's newest record
+	written bool          // the current run changed the contents
+	last    []byte        // the record last passed to addVersion
+	newer   struct {      // the previous record, held back to compare it with the next
+		since hlc.Timestamp
+		value []byte
+	}
+}
+
+// add processes the next older record.
+func (r *runFinder) add(since hlc.Timestamp, value []byte) {
+	switch {
+	case r.newer.value != nil && bytes.Equal(r.newer.value, value):
+		r.endRun() // older binaries marked the end of a run with a duplicate record
+	case !onlyAtimeChanged(value, r.newer.value):
+		r.consume()
+	}
+	r.newer.since, r.newer.value = since, append(r.newer.value[:0], value...)
+}
+
+// addVersion processes a record that is a version by itself. It replaces the next newer version if
+// that has the same contents.
+func (r *runFinder) addVersion(since hlc.Timestamp, value []byte) {
+	r.add(since, value)
+	r.endRun()
+	if n := len(r.found); r.last != nil && sameContents(value, r.last) {
+		r.found = r.found[:n-1]
+	}
+	r.found = append(r.found, since)
+	r.last, r.newer.value = bytes.Clone(value), nil
+}
+
+// onlyAtimeChanged reports whether two records differ only in the atime, the run flag and the quota
+// ID.
+func onlyAtimeChanged(before, after []byte) bool {
+	b, err := objects.DecodeAttr(before)
+	a, err2 := objects.DecodeAttr(after)
+	b.Atime, b.First, b.Quota = a.Atime, a.First, a.Quota
+	return err == nil && err2 == nil && a == b
+}
+
+// sameContents reports whether the file was not written between two records.
+func sameContents(before, after []byte) bool {
+	b, err := objects.DecodeAttr(before)
+	a, err2 := objects.DecodeAttr(after)
+	return err == nil && err2 == nil && a.Written == b.Written && a.Size == b.Size && a.Bytes == b.Bytes
+}
+
+// consume adds the held-back record to the current run.
+func (r *runFinder) consume() {
+	if r.newer.value == nil {
+		return
+	}
+	r.at = max(r.at, r.newer.since)
+	a, err := objects.DecodeAttr(r.newer.value)
+	if err == nil && a.Written == int64(r.newer.since) {
+		r.written = true
+	}
+	if a.First {
+		r.endRun()
+	}
+	r.newer.value = nil
+}
+
+// endRun completes the current run. Further records belong to an older one.
+func (r *runFinder) endRun() {
+	if r.written {
+		r.found = append(r.found, r.at)
+	}
+	r.at, r.written = 0, false
+}

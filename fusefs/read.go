@@ -1,0 +1,110 @@
+package fusefs
+
+import (
+	"context"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"dfs/internal/errs"
+	"dfs/internal/index"
+	"dfs/internal/objects"
+	"dfs/namespace"
+)
+
+// inPlaceResult is a fuse.ReadResult for bytes that Read has already put in the reply buffer.
+type inPlaceResult int
+
+func (n inPlaceResult) Bytes(buf []byte) ([]byte, fuse.Status) { return buf[:n], fuse.OK }
+func (n inPlaceResult) Size() int                              { return int(n) }
+func (n inPlaceResult) Done()                                  {}
+func (n inPlaceResult) Readv(dst [][]byte) (int, fuse.Status)  { return int(n), fuse.OK }
+
+// Read serves a page cache miss or a direct read.
+func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
+	h := f.handles.get(in.Fh)
+	if h == nil || h.dir != nil {
+		return nil, fuse.EBADF
+	}
+	ctx := f.caller(cancel, &in.InHeader)
+	defer ctx.end()
+	if !h.accessed.Load() && h.n.live() {
+		f.recordDirectRead(ctx, h)
+	}
+	cached := in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.n.live() // only direct reads carry a lock owner
+	if cached {
+		h.n.mutableFile().eof.onPageRead(h)
+	}
+	f.history.pins.reading(h.n)
+	n, err := f.read(ctx, h, int64(in.Offset), buf)
+	if err = f.history.checkRetained(h.n, err); err != nil {
+		return nil, f.toStatus("read", err)
+	}
+	if cached {
+		f.twins.set(h.n.ino, int64(in.Offset), buf[:n])
+	}
+	if n < len(buf) {
+		h.n.kernel.lowerSize(int64(in.Offset) + int64(n)) // a short read sets the kernel's file size
+	}
+	return inPlaceResult(n), fuse.OK
+}
+
+// read reads a file at its node's timestamp. A live file's data may be overwritten and
+// garbage-collected between the index lookup and the read, in which case read retries.
+func (f *filesystem) read(ctx context.Context, h *handle, off int64, buf []byte) (length int, err error) {
+	for range 3 {
+		length, err = f.readOnce(ctx, h, off, buf)
+		if !h.n.live() || kindOf(err) != errs.Stale {
+			break
+		}
+	}
+	return length, err
+}
+
+func (f *filesystem) readOnce(ctx context.Context, h *handle, off int64, buf []byte) (int, error) {
+	var scratch [16]objects.Piece
+	pieces, length, err := f.mapRange(ctx, h, off, len(buf), scratch[:0])
+	if err != nil {
+		return 0, err
+	}
+	return int(length), f.reads.readPieces(ctx, h.n, pieces, off, buf)
+}
+
+// mapRange returns the pieces that make up a range of a file, appended to scratch, and their total
+// length.
+func (f *filesystem) mapRange(
+	ctx context.Context, h *handle, off int64, size int, scratch []objects.Piece,
+) (pieces []objects.Piece, length int64, err error) {
+	n := h.n
+	locate := func(r index.Reader) {
+		pieces = scratch
+		length = objects.Map(r, n.ino, off, int64(size), func(p objects.Piece) bool {
+			pieces = append(pieces, p)
+			return true
+		})
+	}
+	r, err := f.reads.contents(ctx, n)
+	if err != nil {
+		return nil, 0, err
+	}
+	locate(r)
+	if n.live() && !h.direct { // direct reads do not depend on the kernel's file size
+		if old := f.pages.preTruncateState(n); old != nil {
+			r = old
+			locate(r)
+		}
+	}
+	return pieces, length, f.reads.checkThinned(n.ino, index.MomentOf(r), namespace.Intact)
+}
+
+// recordDirectRead updates the atime for a READ that no GETATTR preceded, as with mappings and
+// O_DIRECT.
+func (f *filesystem) recordDirectRead(ctx context.Context, h *handle) {
+	var attr fuse.Attr
+	r, err := f.reads.namespace(ctx, h.n)
+	if err != nil {
+		return
+	}
+	if inode, err := namespace.Stat(r, h.n.ino); err == nil && f.attrOf(ctx, h.n, &inode, &attr) == nil {
+		f.atimes.recordFileRead(h, &inode, &attr)
+	}
+}

@@ -1,0 +1,162 @@
+package fusefs
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
+	"dfs/namespace"
+)
+
+// stateReader reads the replicated state on behalf of requests. Its waits are killable: only a
+// fatal signal to the caller interrupts them.
+type stateReader struct {
+	store       readerStore
+	rootTimeout time.Duration
+	// unavailableSince is when forTraversal first had to wait for the current state. It is nil
+	// while that state is readable.
+	unavailableSince atomic.Pointer[time.Time]
+}
+
+// readerStore is the part of Store that stateReader uses.
+type readerStore interface {
+	Reader
+	Replica
+}
+
+// latest returns a subgroup's current state (a linearizable read).
+func (sr *stateReader) latest(ctx context.Context, sub ids.Subgroup) (r index.Reader, err error) {
+	err = waitKillable(ctx, func(ctx context.Context) error { r, err = sr.store.Now(ctx, sub); return err })
+	return r, err
+}
+
+// asOf returns a subgroup's state at a timestamp.
+func (sr *stateReader) asOf(ctx context.Context, sub ids.Subgroup, at hlc.Timestamp) (r index.Reader, err error) {
+	err = waitKillable(ctx, func(ctx context.Context) error { r, err = sr.store.At(ctx, sub, at); return err })
+	return r, err
+}
+
+// forNode returns a subgroup's state at n's timestamp, or the current state if n is not historical.
+func (sr *stateReader) forNode(ctx context.Context, n *node, sub ids.Subgroup) (index.Reader, error) {
+	if n.kind == kindHistorical {
+		return sr.asOf(ctx, sub, n.at)
+	}
+	return sr.latest(ctx, sub)
+}
+
+// namespace is forNode for the namespace.
+func (sr *stateReader) namespace(ctx context.Context, n *node) (index.Reader, error) {
+	return sr.forNode(ctx, n, ids.Namespace)
+}
+
+// namespaceAt returns the namespace at a retained timestamp. Errors mention the timestamp.
+func (sr *stateReader) namespaceAt(ctx context.Context, t hlc.Timestamp) (index.Reader, error) {
+	r, err := sr.asOf(ctx, ids.Namespace, t)
+	if err != nil {
+		return nil, errs.Wrap(kindOf(err), err, "as of %v", t)
+	}
+	return r, nil
+}
+
+// resolveName returns the inode with a name in a live directory.
+func (sr *stateReader) resolveName(
+	ctx context.Context, parent *node, name string,
+) (ino ids.Ino, inode namespace.Inode, err error) {
+	r, err := sr.latest(ctx, ids.Namespace)
+	if err != nil {
+		return 0, inode, err
+	}
+	if ino, _, err = namespace.Lookup(r, parent.ino, name); err != nil {
+		return 0, inode, err
+	}
+	inode, err = namespace.Stat(r, ino)
+	return ino, inode, err
+}
+
+// forTraversal is like namespace, for the attributes that the kernel needs to walk a path through
+// n. History stays readable without a quorum, but every path to it starts at the root. So after
+// rootTimeout the root is served from local state. The timeout is shared: later callers wait only
+// for what remains of it.
+func (sr *stateReader) forTraversal(ctx context.Context, n *node) (index.Reader, error) {
+	if n.ino != ids.RootIno || !n.live() {
+		return sr.namespace(ctx, n)
+	}
+	if sr.store.NowReady(ids.Namespace) {
+		sr.markAvailable()
+		return sr.namespace(ctx, n)
+	}
+	now := time.Now()
+	sr.unavailableSince.CompareAndSwap(nil, &now)
+	timeout := sr.rootTimeout
+	if since := sr.unavailableSince.Load(); since != nil {
+		timeout = max(timeout-now.Sub(*since), timeout/100)
+	}
+	limited, stop := context.WithTimeout(ctx, timeout)
+	defer stop()
+	r, err := sr.store.Now(limited, ids.Namespace)
+	switch {
+	case err == nil:
+		sr.markAvailable()
+		return r, nil
+	case ctx.Err() != nil: // a signal, which may not be fatal
+		return sr.namespace(ctx, n)
+	}
+	return sr.store.Applied(ids.Namespace), nil
+}
+
+// quorumLost reports whether the root is being served from local state.
+func (sr *stateReader) quorumLost() bool {
+	since := sr.unavailableSince.Load()
+	return since != nil && time.Since(*since) >= sr.rootTimeout
+}
+
+// markAvailable records that the current state is readable.
+func (sr *stateReader) markAvailable() {
+	if sr.unavailableSince.Load() != nil {
+		sr.unavailableSince.Store(nil)
+	}
+}
+
+// contents returns the state of a file's data shard at n's timestamp. For a live file, it includes
+// every write that has returned on this node.
+func (sr *stateReader) contents(ctx context.Context, n *node) (index.Reader, error) {
+	if n.live() {
+		if err := n.file().writes.drain(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return sr.forNode(ctx, n, sr.store.DataShard(n.ino))
+}
+
+// fileAttr returns the data shard's part of a regular file's attributes.
+func (sr *stateReader) fileAttr(ctx context.Context, n *node) (objects.Attr, error) {
+	r, err := sr.contents(ctx, n)
+	if err != nil {
+		return objects.Attr{}, err
+	}
+	a, _ := objects.Stat(r, n.ino)
+	return a, nil
+}
+
+// readPieces reads pieces of a file into buf, which starts at file offset off.
+func (sr *stateReader) readPieces(ctx context.Context, n *node, pieces []objects.Piece, off int64, buf []byte) error {
+	for _, p := range pieces {
+		part := buf[p.FileOff-off:][:p.Len]
+		if p.Hole {
+			clear(part)
+			continue
+		}
+		err := waitKillable(ctx, func(ctx context.Context) error {
+			return sr.store.ReadData(ctx, p.LSN, int(p.Off), part)
+		})
+		if err != nil {
+			return errs.Wrap(kindOf(err), err, "read inode %d at %d", n.ino, p.FileOff)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,55 @@
+package fusefs
+
+import (
+	"context"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+)
+
+// submitter submits operations on behalf of requests, after any coalesced writes (U17). Its waits
+// are killable: only a fatal signal to the caller interrupts them.
+type submitter struct {
+	ctx       context.Context // ends with the mount
+	store     Writer
+	coalescer *writeCoalescer
+	notifier  *notifier // nil without Config.Cache
+	tasks     *backgroundTasks
+}
+
+// submit submits an operation without waiting for its delivery.
+func (s *submitter) submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (call Call, err error) {
+	if err := s.coalescer.flush(ctx); err != nil {
+		return nil, err
+	}
+	err = waitKillable(ctx, func(ctx context.Context) error {
+		call, err = s.store.Submit(ctx, sub, op, data...)
+		return err
+	})
+	return call, err
+}
+
+// do submits an operation and waits for its result.
+func (s *submitter) do(ctx context.Context, sub ids.Subgroup, op []byte) (Result, error) {
+	call, err := s.submit(ctx, sub, op)
+	if err != nil {
+		return Result{}, err
+	}
+	res, err := await(ctx, call)
+	if errs.KindOf(err) == errs.Interrupted && s.notifier != nil {
+		s.tasks.start(func() { s.notifier.awaitAbandoned(s.ctx, call, sub, op) })
+	}
+	if err == nil && res.Kind != errs.OK {
+		err = res.Kind
+	}
+	return res, err
+}
+
+// sync waits until all submitted operations are durable on every replica.
+func (s *submitter) sync(ctx context.Context) error { return waitKillable(ctx, s.store.Sync) }
+
+// await is a killable call.Wait.
+func await(ctx context.Context, call Call) (res Result, err error) {
+	err = waitKillable(ctx, func(ctx context.Context) error { res, err = call.Wait(ctx); return err })
+	return res, err
+}

@@ -1,0 +1,135 @@
+package fusefs
+
+import (
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/namespace"
+)
+
+// SetXAttr is setxattr(2).
+func (f *filesystem) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, attr string, data []byte) fuse.Status {
+	if uint32(len(data)) < in.Size {
+		return fuse.EINVAL // truncated request
+	}
+	if !knownXattr(attr) {
+		return f.toStatus("setxattr", errs.NotSupported)
+	}
+	flags := namespace.XattrFlags(in.Flags) & (namespace.XattrCreate | namespace.XattrReplace)
+	if in.SetXAttrFlags&fuse.SETXATTR_ACL_KILL_SGID != 0 {
+		flags |= namespace.XattrKillSetgid
+	}
+	return f.toStatus("setxattr", f.changeInode(cancel, &in.InHeader, func(ino ids.Ino) []byte {
+		return namespace.SetXattr{Ino: ino, Name: attr, Value: data[:in.Size], Flags: flags}.Encode()
+	}))
+}
+
+// knownXattr reports whether an attribute is in a supported xattr(7) namespace.
+func knownXattr(name string) bool {
+	for _, prefix := range [...]string{"user.", "security.", "trusted."} {
+		if strings.HasPrefix(name, prefix) && len(name) > len(prefix) {
+			return true
+		}
+	}
+	return name == aclAccess || name == aclDefault
+}
+
+// RemoveXAttr is removexattr(2).
+func (f *filesystem) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, attr string) fuse.Status {
+	if !knownXattr(attr) {
+		return f.toStatus("removexattr", errs.NotSupported)
+	}
+	err := f.changeInode(cancel, h, func(ino ids.Ino) []byte {
+		return namespace.RemoveXattr{Ino: ino, Name: attr}.Encode()
+	})
+	if (attr == aclAccess || attr == aclDefault) && errs.KindOf(err) == errs.NoAttribute {
+		return fuse.OK // as on other filesystems, removing a missing ACL succeeds
+	}
+	return f.toStatus("removexattr", err)
+}
+
+// The attributes that hold POSIX ACLs. @history shows its directory's access ACL, because the mode
+// bits alone would grant too much.
+const (
+	aclAccess  = "system.posix_acl_access"
+	aclDefault = "system.posix_acl_default"
+)
+
+// GetXAttr is getxattr(2).
+func (f *filesystem) GetXAttr(
+	cancel <-chan struct{}, h *fuse.InHeader, attr string, dest []byte,
+) (uint32, fuse.Status) {
+	n, err := f.node(h.NodeId)
+	if err != nil {
+		return 0, f.toStatus("getxattr", err)
+	}
+	if !knownXattr(attr) {
+		return 0, f.toStatus("getxattr", errs.NotSupported)
+	}
+	if n.virtual() && attr != aclAccess || n.isSnapshotDir() && attr == aclAccess {
+		return 0, f.toStatus("getxattr", errs.NoAttribute)
+	}
+	ctx := f.caller(cancel, h)
+	defer ctx.end()
+	if strings.HasPrefix(attr, "user.") { // these take read permission, see xattr(7)
+		if err := f.history.authorizer(ctx).authorize(n.nodeKey, namespace.MayRead); err != nil {
+			return 0, f.toStatus("getxattr", err)
+		}
+	}
+	r, err := f.reads.forTraversal(ctx, n)
+	if err != nil {
+		return 0, f.toStatus("getxattr", err)
+	}
+	value, err := namespace.GetXattr(r, n.ino, attr)
+	if err = f.history.checkRetained(n, staleIfMissing(n, err)); err != nil {
+		return 0, f.toStatus("getxattr", err)
+	}
+	return copyXattr(dest, string(value))
+}
+
+// ListXAttr is listxattr(2).
+func (f *filesystem) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dest []byte) (uint32, fuse.Status) {
+	n, err := f.node(h.NodeId)
+	if err != nil {
+		return 0, f.toStatus("listxattr", err)
+	}
+	if n.virtual() {
+		return 0, fuse.OK
+	}
+	ctx := f.caller(cancel, h)
+	defer ctx.end()
+	r, err := f.reads.namespace(ctx, n)
+	if err != nil {
+		return 0, f.toStatus("listxattr", err)
+	}
+	names, err := namespace.ListXattr(r, n.ino)
+	if err = f.history.checkRetained(n, staleIfMissing(n, err)); err != nil {
+		return 0, f.toStatus("listxattr", err)
+	}
+	if n.isSnapshotDir() {
+		names = slices.DeleteFunc(names, func(name string) bool { return name == aclAccess })
+	}
+	isTrusted := func(name string) bool { return strings.HasPrefix(name, "trusted.") }
+	if slices.ContainsFunc(names, isTrusted) && !hasCapSysAdmin(h.Pid) {
+		names = slices.DeleteFunc(names, isTrusted) // unreadable, so tools that copy attributes would fail
+	}
+	var list strings.Builder
+	for _, name := range names {
+		list.WriteString(name)
+		list.WriteByte(0)
+	}
+	return copyXattr(dest, list.String())
+}
+
+// copyXattr copies value to dest, or returns the required size and ERANGE.
+func copyXattr(dest []byte, value string) (uint32, fuse.Status) {
+	if len(value) > len(dest) {
+		return uint32(len(value)), fuse.Status(syscall.ERANGE)
+	}
+	return uint32(copy(dest, value)), fuse.OK
+}
