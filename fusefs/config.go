@@ -32,7 +32,7 @@ type Config struct {
 	Cache time.Duration
 	// NoAtime disables access time updates.
 	NoAtime bool
-	// History says which users may use the names that lead into history.
+	// History selects which users may use the names that lead into history.
 	History HistoryAccess
 	// Zone is the time zone of time travel names that specify none. If nil, the local zone is used.
 	Zone *time.Location
@@ -41,7 +41,7 @@ type Config struct {
 	// MaxPending bounds, per file, the writes that have returned but are not yet delivered. The
 	// range is 1 to 65536; 0 means 256.
 	MaxPending int
-	// Standalone says that there is no other node, so locks need not publish mapped pages.
+	// Standalone means that there is no other node, so locks need not publish mapped pages.
 	Standalone bool
 	// Watchdog starts a helper process that aborts the mount if this process dies; see package
 	// watchdog.

@@ -22,7 +22,7 @@ type credentials struct {
 	uid        uint32   // filesystem user ID
 	groups     []uint32 // filesystem group ID and supplementary groups
 	override   bool     // has CAP_DAC_OVERRIDE or CAP_DAC_READ_SEARCH in its user namespace
-	// nested says that the user namespace is not the node's. Capabilities then apply only to
+	// nested means that the user namespace is not the node's. Capabilities then apply only to
 	// inodes whose owner and group are in uidMap and gidMap (user_namespaces(7)).
 	nested         bool
 	uidMap, gidMap string

@@ -18,7 +18,7 @@ import (
 // The names of directories stay cached, because a failed revalidation would detach the working
 // directories of other processes.
 
-// HistoryAccess says which users may use history through a mount.
+// HistoryAccess selects which users may use history through a mount.
 type HistoryAccess uint8
 
 // The values of Config.History.

@@ -16,7 +16,7 @@ const maxSymlinks = 40
 // linkTarget returns the text that the kernel gets for the historical symbolic link n (U21).
 //
 // The kernel resolves the text from the place where it found the link. A relative link that is the
-// top of its tree, or climbs above the top, would arrive in the present, so it is rewritten to
+// top of its tree, or climbs above the top, would arrive in a live directory, so it is rewritten to
 // enter history again at the same timestamp. The rewritten link climbs through real ".." entries
 // and so cannot leave a bind mount or chroot.
 func (v *authorizer) linkTarget(n *node, then index.Reader, target string) (string, error) {

@@ -89,7 +89,7 @@ func (m *pageMerger) submitDiff(ctx context.Context, w fileWrite) error {
 }
 
 // rebuildTwin fills page with the contents at off without the remote changes that the kernel has
-// yet to see. If their time is unknown it uses the present contents, which amounts to writing the
+// yet to see. If their time is unknown it uses the current contents, which amounts to writing the
 // whole page.
 func (m *pageMerger) rebuildTwin(ctx context.Context, n *node, off int64, page []byte) error {
 	var pieces []objects.Piece

@@ -34,7 +34,7 @@ type timeTravelName struct {
 	base string // the part before "@t="; empty for the directory itself
 	text string // the part after "@t="
 	spec Spec
-	// anchored says that the name came from anchorName, and means exactly spec.At.
+	// anchored means that the name came from anchorName, and means exactly spec.At.
 	anchored bool
 }
 
