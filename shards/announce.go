@@ -3,46 +3,65 @@ package shards
 import (
 	"time"
 
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/versionlog/record"
 )
 
-// OnAcknowledge has fn called with each operation before this node acknowledges it, or publishes it if it is its own, and
-// with no operation for each subgroup when what was delivered without this node, or in the last view, may be shown from
-// then on. Now, if called after fn began, shows what the operation did; no node shows it before fn returned, and no view without this node
-// opens before Vouched has passed (G10). fn is called from the goroutine that steps, which it may hold up for some milliseconds: to the others that is a
-// short pause of this node. Call it before Start.
-func (n *Node) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) { n.onAck = fn }
-
-// Vouched returns for how long what Now shows is the present though nothing more is heard of the other nodes, but for what
-// OnAcknowledge tells. It is never longer than LeaseFor: who is alone today may have others beside it tomorrow, and be left out by
-// them.
-func (n *Node) Vouched() time.Duration {
-	if n.ending.Load() {
-		return 0 // the next view would have to wait until it is over
-	}
-	return min(n.cfg.LeaseFor, max(0, time.Duration(n.lease.Load())-n.cfg.Monotonic()))
+// OnApply adds a callback for every successful operation, in delivery order. When fn runs, the
+// index shows the operation, and no read that must see it has returned. fn runs on the event loop
+// and must not block. Call OnApply before Start.
+func (n *Node) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)) {
+	n.onApply = append(n.onApply, fn)
 }
 
-// announce tells of what the push that follows acknowledges or makes known (G10).
+// OnAcknowledge sets a callback for cache invalidation (G10). fn sees each operation before this
+// node acknowledges or publishes it. It is also called with a nil op for each subgroup when
+// operations that it has not seen may become visible, as after a view change.
+//
+// A ReadLatest that starts after fn was entered shows the operation, and no node shows it before fn
+// returns. fn runs on the event loop. It may block for a few milliseconds, which the peers see as a
+// short pause. Call OnAcknowledge before Start.
+func (n *Node) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) { n.onAck = fn }
+
+// LeaseRemaining returns how long a result of ReadLatest may be cached, unless the OnAcknowledge
+// callback invalidates it: no view without this node opens before then. It is at most
+// Config.LeaseFor even on a single node, since other nodes may join and then exclude it.
+func (n *Node) Vouched() time.Duration { return n.lease.remaining() }
+
+// announce reports the operations that the next push will acknowledge or publish (G10).
 func (n *Node) announce(o *order) {
-	tell := func(r record.Record) {
-		o.quick = o.quick || r.DataLen() < bulk
+	report := func(r record.Record) {
+		o.bulk.contended = o.bulk.contended || r.DataLen() < bulkBytes
 		n.acked[r.Subgroup()].Store(o.acked.Load())
 		if n.onAck != nil {
 			n.onAck(r.Subgroup(), r.Op())
 		}
 	}
-	o.mc.Published(tell)
-	o.mc.Arrived(func(_ ids.Rank, r record.Record) { tell(r) })
+	o.mc.Published(report)
+	o.mc.Arrived(func(_ ids.Rank, r record.Record) { report(r) })
 }
 
-// announceAll tells that anything may have changed.
+// announceAll reports that any state may have changed.
 func (n *Node) announceAll() {
 	if n.onAck == nil {
 		return
 	}
-	for sub := range n.subs {
+	for sub := range n.cfg.subgroups() {
 		n.onAck(ids.Subgroup(sub), nil)
+	}
+}
+
+// endLease invalidates all caches and makes current reads wait for the next view.
+func (n *Node) endLease() {
+	n.lease.expiry.Store(0)
+	n.announceAll()
+}
+
+// setAcked makes current reads of every subgroup of o wait until pos is applied.
+func (n *Node) setAcked(o *order, pos uint64) {
+	o.acked.Store(pos)
+	for _, sub := range o.layout.Subgroups {
+		n.acked[sub].Store(pos)
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"dfs/namespace"
 )
 
-// bySize runs a benchmark with clusters of several sizes, all in this process and linked over loopback, and reports
-// beside the time how much processor time all members together spent for each operation.
+// bySize runs a benchmark on in-process loopback clusters of several sizes. It also reports the CPU
+// time per operation, summed over all members.
 func bySize(b *testing.B, op []byte, run func(b *testing.B, n *Node, op []byte)) {
 	for _, size := range []int{3, 5, 8, 16} {
 		b.Run(fmt.Sprintf("n=%d", size), func(b *testing.B) {
@@ -19,15 +19,15 @@ func bySize(b *testing.B, op []byte, run func(b *testing.B, n *Node, op []byte))
 			c.do(0, ids.Namespace, namespace.Init{}.Encode())
 			b.ReportAllocs()
 			b.ResetTimer()
-			began := spent(b)
+			began := cpuMicros(b)
 			run(b, c.members[0].node, op)
-			b.ReportMetric((spent(b)-began)/float64(b.N), "cpu-us/op")
+			b.ReportMetric((cpuMicros(b)-began)/float64(b.N), "cpu-us/op")
 		})
 	}
 }
 
-// spent returns the processor time of this process in microseconds.
-func spent(b *testing.B) float64 {
+// cpuMicros returns the CPU time of this process in microseconds.
+func cpuMicros(b *testing.B) float64 {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
 		b.Fatal(err)
@@ -35,8 +35,8 @@ func spent(b *testing.B) float64 {
 	return float64(u.Utime.Nano()+u.Stime.Nano()) / 1000
 }
 
-// BenchmarkPipelined submits operations at one node as fast as there is room in its ring; the time is that until the
-// last is applied there, for each.
+// BenchmarkPipelined submits operations on one node as fast as its ring allows, and stops the clock
+// when the last one is applied there.
 func BenchmarkPipelined(b *testing.B) {
 	op := namespace.Create{Parent: ids.RootIno, Name: "f", Mode: 0o100644}.Encode()
 	bySize(b, op, func(b *testing.B, n *Node, op []byte) {

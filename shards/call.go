@@ -8,49 +8,42 @@ import (
 	"dfs/internal/ids"
 )
 
-// Result is what applying an operation answered. It is the same at every replica.
+// Result is the outcome of applying an operation. It is the same on every replica.
 type Result struct {
-	Kind      errs.Kind // OK, or why the operation changed nothing
-	Body      []byte    // the state machine's answer
+	Kind      errs.Kind // errs.OK, or why the operation changed nothing
+	Body      []byte    // the state machine's reply
 	Timestamp hlc.Timestamp
 	Version   ids.Version
 }
 
-// Call is an operation that was submitted on this node.
+// A Call is an operation that was submitted on this node.
 type Call struct {
 	counter uint64
-	end     latch
+	latch   latch
 	result  Result
 	err     error
 }
 
-// Done is closed when the operation was delivered here, which means that every member has received
-// it, or when the node was closed.
-func (c *Call) Done() <-chan struct{} { return c.end.wait() }
+// Done returns a channel that is closed when the call fails or the operation is applied here, which
+// implies that every member has received it.
+func (c *Call) Done() <-chan struct{} { return c.latch.wait() }
 
-// Ready reports whether Done is closed.
-func (c *Call) Ready() bool { return c.end.over() }
+// Ready reports whether Wait would return without blocking.
+func (c *Call) Ready() bool { return c.latch.isDone() }
 
-// Then has fn called once Wait would not wait: by the caller if that is so already, or else by the goroutine that steps, which it must not hold up.
-func (c *Call) Then(fn func()) { c.end.leave(fn) }
+// Then calls fn when the call is done: at once if it already is, and otherwise on the event loop.
+// fn must not block.
+func (c *Call) Then(fn func()) { c.latch.onDone(fn) }
 
-// Wait waits for Done and returns the result. The error is errs.Interrupted when ctx ends first (the
-// operation may still happen), errs.Unavailable when the node was closed, errs.IO when there was no majority for
-// longer than Config.Soft (the operation may happen later). An operation that failed
-// is no error here: its Result says so.
+// Wait blocks until the call is done. It fails with errs.Interrupted if ctx ends first, with
+// errs.Unavailable if the node is closed, and with errs.IO after Config.Soft without a quorum. The
+// operation may still take effect after an error. A rejection by the state machine is not an error;
+// Result.Kind reports it.
 func (c *Call) Wait(ctx context.Context) (Result, error) {
 	select {
-	case <-c.end.wait():
+	case <-c.latch.wait():
 		return c.result, c.err
 	case <-ctx.Done():
 		return Result{}, errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for an operation")
-	}
-}
-
-// finishLocked ends the waiting for a call, unless it was given up before.
-func (n *Node) finishLocked(c *Call, r Result, err error) {
-	if !c.Ready() {
-		c.result, c.err = r, err
-		n.openLocked(&c.end)
 	}
 }

@@ -7,27 +7,30 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/versionlog/record"
+	"dfs/shards/internal/wire"
+	"dfs/shards/placement"
 	"dfs/views"
 )
 
 // Capacity.Free is what fits when files are written until the first disk is full.
 func TestCapacity(t *testing.T) {
 	const shards = 128
-	for _, rooms := range [][]int64{{9000}, {9000, 3000, 9000}, {9000, 9000, 3000, 9000, 9000}, {3000, 3000, 3000, 3000, 3000, 3000}} {
+	for _, free := range [][]int64{
+		{9000}, {9000, 3000, 9000}, {9000, 9000, 3000, 9000, 9000}, {3000, 3000, 3000, 3000, 3000, 3000},
+	} {
 		var nodes []ids.NodeID
-		reports := map[ids.NodeID]diskReport{99: {}} // full, but no member
-		for i, room := range rooms {
+		reports := diskReports{99: {}} // full, but not a member
+		for i, room := range free {
 			nodes = append(nodes, ids.NodeID(i+1))
-			reports[nodes[i]] = diskReport{Disk: Disk{Total: 10_000, Room: room}}
+			reports[nodes[i]] = wire.DiskReport{Total: 10_000, Available: room}
 		}
-		h := newHomes([][]ids.NodeID{nodes}, shards, DefaultReplicas)
-		got := sumDisks(nodes, reports, &h, shards)
+		h := placement.New([][]ids.NodeID{nodes}, shards, DefaultReplicas)
+		got := sumDisks(nodes, reports, h, shards)
 		files := int64(0)
 		for full := false; !full; files++ {
-			for _, node := range Keepers(nodes, ShardOf(ids.Ino(files), shards), DefaultReplicas) {
-				rooms[node-1]--
-				full = full || rooms[node-1] == 0
+			for _, node := range placement.ReplicasOf(nodes, ShardOf(ids.Ino(files), shards), DefaultReplicas) {
+				free[node-1]--
+				full = full || free[node-1] == 0
 			}
 		}
 		if got.Free < files*98/100 || got.Free > files*102/100 {
@@ -38,15 +41,15 @@ func TestCapacity(t *testing.T) {
 
 // When a member's reserve runs out, only operations that help to free space are accepted.
 func TestExhaustedDiskRefuses(t *testing.T) {
-	n, now := alone(t, &silentFabric{}, 1)
-	serve(t, n, now)
+	n, now := newManualNode(t, &silentFabric{}, 1)
+	stepUntilServing(t, n, now)
 	n.cfg.Disk = func() Disk { return Disk{Total: 1 << 30, Room: -optionalOverdraft - 1} }
-	n.watchDisk(true)
-	if err := n.refuse(ids.Namespace, namespace.Rename{}.Encode(), nil); err != nil {
+	n.disks.poll(true)
+	if err := n.disks.admit(ids.Namespace, namespace.Rename{}.Encode(), nil); err != nil {
 		t.Errorf("rename right after another program filled the disk: %v", err)
 	}
 	n.disks.fullSince -= optionalGrace + 1
-	n.watchDisk(true)
+	n.disks.poll(true)
 	for _, c := range []struct {
 		sub     ids.Subgroup
 		op      interface{ Encode() []byte }
@@ -73,51 +76,21 @@ func TestExhaustedDiskRefuses(t *testing.T) {
 func TestStrandedEnds(t *testing.T) {
 	for name, end := range map[string]func(n *Node){
 		"the link breaks": func(n *Node) { n.Events().Down(2, nil); n.Step() },
-		"it was in a view": func(n *Node) {
+		"it joins a view": func(n *Node) {
 			for _, other := range []ids.NodeID{2, 3} {
 				members := []views.Member{n.cfg.Self, {Node: other, Incarnation: 1}}
-				n.view = &activeView{View: views.View{Members: members}}
-				n.sumMemberDisks()
+				n.disks.setView(&activeView{View: views.View{Members: members}})
 			}
 		},
 	} {
-		n, _ := alone(t, &silentFabric{}, 3)
-		if n.onMessage(2, diskReport{stranded: true}.encode()); !n.Stranded(2) {
+		n, _ := newManualNode(t, &silentFabric{}, 3)
+		n.onMessage(2, wire.Ping{Disk: &wire.DiskReport{Stranded: true}}.Encode())
+		if !n.Stranded(2) {
 			t.Fatal("the report has no effect")
 		}
-		if end(n); n.Stranded(2) {
+		end(n)
+		if n.Stranded(2) {
 			t.Errorf("node 2 is stranded after %s", name)
 		}
 	}
-}
-
-// R6 of record: a unit from another node may hold an erased block next to live ones.
-func TestRemoteReadOfErasedBlock(t *testing.T) {
-	const block = record.BlockSize
-	n, _ := alone(t, &silentFabric{}, 3)
-	data := make([]byte, 3*block)
-	head := record.Build(make([]byte, record.Size(0, len(data))), record.Header{Kind: record.Op, Version: 7}, nil, data)
-	tombstone := head.Tombstone()
-	tombstone.Erase(data[block : 2*block])
-	unit := &unitRead{answer: newAnswer(), head: head, data: data}
-	unit.finish(nil)
-	for off, want := range map[int]errs.Kind{block - 2: errs.OK, block - 1: errs.Stale, 2*block - 1: errs.Stale, 2 * block: errs.OK} {
-		read := DataRead{n: n, off: off, p: make([]byte, 2), waits: []*unitRead{unit}}
-		if err := read.Wait(t.Context()); errs.KindOf(err) != want {
-			t.Errorf("read at %d: %v, want %v", off, err, want)
-		}
-	}
-}
-
-func FuzzDiskReport(f *testing.F) {
-	f.Add(diskReport{Disk{1 << 40, -5}, true, false, moment{7, 9}}.encode()[firstByte:])
-	f.Fuzz(func(t *testing.T, b []byte) {
-		r, err := decodeDiskReport(b)
-		if err != nil {
-			return
-		}
-		if again, err := decodeDiskReport(r.encode()[firstByte:]); err != nil || again != r {
-			t.Errorf("%+v decodes as %+v, %v", r, again, err)
-		}
-	})
 }

@@ -7,35 +7,45 @@ import (
 	"dfs/internal/hlc"
 )
 
-// Whoever is linked has compared clocks. If the wall clock of one node is set to a wrong time after that, the timestamps of all
-// would follow it, for they never go back: nothing would be seen at its time until the right clocks get there. So what a node says
-// of the time does not follow its clock when that is set forward by much. It gives up its links instead, and with the next ones clocks are
-// compared again.
+// maxClockJump is the largest forward step of the wall clock that a node follows. It is below the
+// limit at which peers reject a timestamp (multicast.Config).
+const maxClockJump = 5 * time.Second
 
-// mostSet is how far the wall clock may be set forward. It is less than what the others refuse (multicast.Config).
-const mostSet = 5 * time.Second
-
-// wall returns the wall clock, but no more than mostSet beyond where it would be if nobody had set it.
-func (n *Node) wall() hlc.Timestamp {
-	return min(n.cfg.Physical(), n.unset+hlc.Timestamp(n.cfg.Monotonic()+mostSet))
+// wallClock protects the cluster from a wall clock that jumps forward. Nodes compare clocks only
+// when they connect. Timestamps never decrease, so after a later jump all nodes would stamp
+// operations in the future until real time caught up. A node therefore caps its time and drops its
+// links, which forces a new comparison.
+type wallClock struct {
+	*env
+	offset hlc.Timestamp // wall clock minus monotonic clock, excluding jumps not yet accepted
 }
 
-// watchClock gives up all links if the wall clock was set too far.
-func (n *Node) watchClock(now time.Duration) {
-	unset := n.cfg.Physical() - hlc.Timestamp(now)
-	by := time.Duration(unset - n.unset)
-	if by <= mostSet {
-		n.unset = min(n.unset, unset)
-		return
+func newWallClock(e *env) *wallClock {
+	return &wallClock{env: e, offset: e.cfg.Physical() - hlc.Timestamp(e.cfg.Monotonic())}
+}
+
+// now returns the wall clock, capped at maxClockJump beyond its expected value.
+func (c *wallClock) now() hlc.Timestamp {
+	return min(c.cfg.Physical(), c.offset+hlc.Timestamp(c.cfg.Monotonic()+maxClockJump))
+}
+
+// disconnectOnJump drops all links if the clock has jumped too far, and then accepts the new time.
+// It reports whether it dropped any, in which case the caller must end the view.
+func (c *wallClock) disconnectOnJump(monotonic time.Duration) bool {
+	offset := c.cfg.Physical() - hlc.Timestamp(monotonic)
+	jump := time.Duration(offset - c.offset)
+	if jump <= maxClockJump {
+		c.offset = min(c.offset, offset)
+		return false
 	}
-	n.unset = unset
-	for _, p := range n.core.Connected() {
-		if p != n.cfg.Self.Node {
-			n.fab.Disconnect(p, errs.New(errs.Invalid, "the clock of this node was set forward by %v", by))
-		}
+	c.offset = offset
+	peers := c.peers()
+	if len(peers) == 0 {
+		return false
 	}
-	if len(n.core.Connected()) > 1 {
-		n.log.Warn("the clock was set forward: the links are given up, so that others compare theirs", "by", by)
-		n.carryOut(n.core.Break())
+	for _, p := range peers {
+		c.fab.Disconnect(p, errs.New(errs.Invalid, "the clock of this node was set forward by %v", jump))
 	}
+	c.logger.Warn("the clock was set forward; reconnecting to compare clocks", "by", jump)
+	return true
 }

@@ -14,7 +14,8 @@ import (
 	"dfs/views"
 )
 
-// The timestamps of all do not follow the clock of one node that is set to a wrong time. It takes part again when its clock is right.
+// Timestamps do not follow one node's clock when it jumps forward. That node rejoins once its clock
+// is corrected.
 func TestClockIsSetForward(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.do(0, ids.Namespace, namespace.Init{}.Encode())
@@ -23,11 +24,11 @@ func TestClockIsSetForward(t *testing.T) {
 	create := func(by int, name string) {
 		t.Helper()
 		r := c.do(by, ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: name, Mode: 0o100644}.Encode())
-		if off := time.Duration(r.Timestamp - hlc.FromTime(time.Now())); off > mostSet {
-			t.Fatalf("what node %d does is stamped %v ahead", by+1, off)
+		if off := time.Duration(r.Timestamp - hlc.FromTime(time.Now())); off > maxClockJump {
+			t.Fatalf("operation of node %d is stamped %v ahead", by+1, off)
 		}
 	}
-	for left := false; !left; { // the node whose clock is wrong
+	for left := false; !left; { // until node 1 is excluded
 		create(1, "by node 2")
 		s, err := c.members[1].node.Status(t.Context())
 		if err != nil {
@@ -42,9 +43,9 @@ func TestClockIsSetForward(t *testing.T) {
 	create(0, "by node 1")
 }
 
-// Who asked about the past by a clock that was wrong hears that the moment has not come, when the node is back with the right time. The others do not
-// follow it there.
-func TestPastByAWrongClock(t *testing.T) {
+// A historical read that was accepted under a wrong clock fails with errs.Future once the clock is
+// corrected, and does not drag the cluster's time forward.
+func TestHistoricalReadWithWrongClock(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.do(0, ids.Namespace, namespace.Init{}.Encode())
 	wrong, node := &c.members[0].ahead, c.members[0].node
@@ -63,16 +64,16 @@ func TestPastByAWrongClock(t *testing.T) {
 	wrong.Store(0)
 	for k := range 3 {
 		r := c.do(k, ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: fmt.Sprint(k), Mode: 0o100644}.Encode())
-		if off := time.Duration(r.Timestamp - hlc.FromTime(time.Now())); off > mostSet {
-			t.Fatalf("what node %d does is stamped %v ahead", k+1, off)
+		if off := time.Duration(r.Timestamp - hlc.FromTime(time.Now())); off > maxClockJump {
+			t.Fatalf("operation of node %d is stamped %v ahead", k+1, off)
 		}
 	}
 	if _, err := asked.Wait(t.Context()); errs.KindOf(err) != errs.Future {
-		t.Errorf("the past of a wrong clock: %v, want %v", err, errs.Future)
+		t.Errorf("read at a future timestamp: %v, want %v", err, errs.Future)
 	}
 }
 
-// tableFabric has the memory that others write their rows to.
+// tableFabric exposes the table of view 2, so that a test can write the peers' rows.
 type tableFabric struct {
 	silentFabric
 	table []uint64
@@ -86,17 +87,18 @@ func (f *tableFabric) Register(id fabric.RegionID, mem []byte) {
 
 func (f *tableFabric) WriteWords(ids.NodeID, fabric.RegionID, int, []uint64) {}
 
-// A member whose time runs away, its clocks and all, is out until they are compared again. With it no view would last.
-func TestTimeRunsAway(t *testing.T) {
+// A member whose wall and monotonic clocks both run away is disconnected. It would otherwise break
+// every view.
+func TestRunawayClock(t *testing.T) {
 	f := &tableFabric{}
-	n, _ := alone(t, f, 3)
+	n, _ := newManualNode(t, f, 3)
 	members := []views.Member{{Node: 1, Incarnation: 1}, {Node: 2, Incarnation: 1}, {Node: 3, Incarnation: 1}}
 	n.activate(views.View{ID: 2, Members: members, Nodes: n.cfg.Nodes}, false)
 	n.view.open = true
 	l := n.view.table.Layout()
 	f.table[2*l.RowWords()+int(l.Frontier(0))] = uint64(n.cfg.Physical() + hlc.Timestamp(time.Hour))
 	n.Step()
-	if !slices.Equal(f.severed, []ids.NodeID{3}) {
-		t.Errorf("the links to nodes %v are given up, want 3", f.severed)
+	if !slices.Equal(f.disconnected, []ids.NodeID{3}) {
+		t.Errorf("disconnected nodes %v, want 3", f.disconnected)
 	}
 }

@@ -1,62 +1,73 @@
-// Package shards is the engine of a node: it hosts the replicas that the node holds. It drives the pure
-// cores (views, sst, multicast, namespace, objects) with what the fabric, the log and the clock
-// bring, and carries out what they answer.
+// Package shards is the replication engine of a node. It replicates a StateMachine by feeding
+// events from the fabric, the log and the clock to the pure cores (views, sst, multicast) and
+// executing their effects.
 //
-//	Submit --> own ring --+                        +--> log --> index --> Call, Now, At, Sync
+//	Submit --> own ring --+                        +--> log --> index --> calls and reads
 //	                      |  Step: read the table, |
 //	peers' rings, rows ---+  receive, acknowledge, +--> rings and rows of the peers (fabric)
 //	links, syncs ---------+  publish, deliver      +--> views: wedge, agree, install
 //
-// One goroutine at a time calls Step: Run, or one that has nothing else to do, a reader of the fabric whose
-// connection is drained (fabric.Doorbell); the simulation calls Step itself, and then nothing in a whole
-// cluster runs in parallel. What other goroutines share with Step is guarded by one mutex, Node.mu, held
-// for moments and never while another lock is taken; positions that readers need are atomic words.
+// All members of a view apply all operations in one total order, so a node's operations take effect
+// everywhere in submission order, across subgroups, without waiting for each other. Only data is
+// sharded. The replicas of a shard log whole records. The other members log metadata-only records,
+// which include the checksums, and read the data from a replica.
 //
-// The order is everywhere, the bytes are where the layout says. All members of a view are in one order and apply every
-// operation, so that what one node does is applied everywhere in the order in which it did it, over all files and
-// directories, with no waiting. The data of a write is kept by the nodes that Keepers names; the others keep its head,
-// which has the sums of the data, and ask a keeper when someone reads it.
+// A node acknowledges a message before it applies it, and no node applies a message until all have
+// acknowledged it. A read is therefore linearizable once the local node has applied everything that
+// it has acknowledged of the subgroup (ReadLatest). A historical read needs no such wait: after the
+// time frontier has passed T, the index as of T never changes (ReadAt).
 //
-// A message is acknowledged (its receipt counted in the own row) before it is applied. Whatever was
-// applied anywhere was acknowledged by everyone, so a reader that waits until all is applied that this node
-// acknowledged of a subgroup sees everything that anyone has seen of it (Now). The past needs no such wait: once
-// the time frontier has passed T, the index as of T never changes (At).
+// # Structure
+//
+// Node holds the ordering path: submit.go, step.go, deliver.go, read.go, wait.go and view.go. The
+// rest is in components that own their state and know only the dependencies in their fields.
+// node.go connects them, and events.go routes messages and ticks to them.
+//
+//	storage      applier, syncer, diskMonitor, collector (garbage collection, log compaction)
+//	liveness     failureDetector, readLease, wallClock, selfEviction
+//	membership   reconfigurer
+//	catching up  logFetcher and logServer, stateReceiver and stateSender (state transfer)
+//	data         locator, missingData, backfiller, remoteReader, repairer, gapRepairer, dataServer
+//	throttles    bulkThrottle, catchUpThrottle
+//
+// # Concurrency
+//
+// The event loop is the sequence of calls to Step, which one goroutine makes at a time: Run, or a
+// goroutine that would otherwise wait, such as a fabric reader that has drained its connection
+// (fabric.Doorbell). The simulator calls Step itself and runs a whole cluster on one goroutine.
+// State belongs to the event loop unless it is atomic or documented otherwise. Slow log access runs
+// in the background (Config.Work) and posts its result to the loop. Mutexes are held briefly and
+// never nested. Callers must not hold a lock that an OnApply or OnAcknowledge callback takes.
 //
 // Invariants
 //
-//	G1  every replica applies the same operations in the same order at the same timestamps.
-//	G2  a read of the present answers after everything of its subgroup that was acknowledged when it came is applied, and
-//	    only while no view without this node can be open (a lease): answers and reads of what was delivered between two
-//	    views wait until the leases on the first one are over.
-//	G3  a read at T answers only when nothing at or before T can come, now or in a later life, and what it shows is
-//	    persisted by every member.
-//	G4  an operation is applied once: it carries its origin, incarnation and counter, and a view passes
-//	    on to the next what it did not deliver.
-//	G5  a message is in the log before it is in the index, and in the index before anyone is told.
-//	G6  nothing is counted as persisted before a sync of the log that began after its append ended well; a failed
-//	    sync stops the replica.
-//	G7  after a restart the index is brought to the end of the log before the node speaks.
-//	G8  which nodes keep the data of a shard is a function of the set of nodes, the shard, and how many replicas there are
-//	    to be; when a node comes or goes, only what it takes over or leaves moves.
-//	G9  a member of a view gets and logs the data of the shards that it is to keep by a layout of the view, and of the
-//	    others the heads; before it says that it has caught up, or is whole, it has, durably, all data that it is to
-//	    keep and that is not gone (R5 of record). Data that is read or brought from elsewhere is verified by the sums in the log here. Who reads
-//	    data waits for it while a node is away that may have it.
-//
-//	G10 before an operation is acknowledged, or published by its own node, OnAcknowledge tells of it; so what a node
-//	    showed before, and took back when it was told, is shown nowhere once the operation is shown anywhere.
-//
-//	G11 a node deletes for good only what no moment sees that is kept, as of a moment that all members have persisted; so
-//	    whatever becomes of this view, nobody asks for it any more (Sweep).
-//
-//	G12 a record leaves the log as a whole only when the data of no kept moment is in it, and a durable copy of the index has
-//	    what it did, which nobody can have to take back. Who lacks such a record starts again with all that another
-//	    node has, once that is durable, as one that has lost its log (transfer.go).
-//
-//	G13 no two nodes go on together whose logs have different operations of one version (past.go).
-//
-//	G14 no operation takes a lock from a node that is a member of the view in which it is delivered. So a node has seen
-//	    what was taken from it before it sends anything again.
-//
-// Callers must not hold a lock that a function given to OnApply or OnAcknowledge takes.
+//	G1  Every replica applies the same operations in the same order at the same timestamps.
+//	G2  A current read returns only after all operations of its subgroup that were acknowledged
+//	    before the call are applied, and only under a read lease, during which no view without this
+//	    node can be open. Operations delivered between two views are neither answered nor visible
+//	    until the leases on the first view have expired.
+//	G3  A read at T returns only when no operation at or before T can be delivered, in this or a
+//	    later incarnation, and every member has persisted the state that it shows.
+//	G4  An operation is applied exactly once. It carries its origin, incarnation and counter, and
+//	    undelivered operations are resent in the next view.
+//	G5  An operation is logged before it is applied, and applied before any caller is notified.
+//	G6  A record counts as persisted only after a sync that began after its append has succeeded.
+//	    A failed sync stops the replica.
+//	G7  After a restart the log is replayed into the index before the node sends anything.
+//	G8  A shard's replica set is a function of the nodes, the shard and the replication factor.
+//	    Adding or removing a node moves only the data that it gains or loses (package placement).
+//	G9  A member logs the data of the shards that a placement of the view assigns to it, and only
+//	    the metadata of the others. Before it reports that it is caught up or backfilled, all
+//	    assigned data that is not reclaimed (R5 of record) is durable on it. Data from a peer is
+//	    verified against the local checksums. A read waits while an absent node may have its data.
+//	G10 The OnAcknowledge callback sees an operation before this node acknowledges or publishes it.
+//	    Caches that the callback invalidates are thus gone before the operation is visible anywhere.
+//	G11 Garbage collection deletes only data that is invisible at every retained timestamp. It uses
+//	    retention state that all members have persisted, so no view change can expose it again.
+//	G12 Compaction drops a whole record only if it holds no retained data and its effect is in a
+//	    durable index checkpoint that cannot be rolled back. A node that needs such a record gets a
+//	    state transfer and, once that is durable, restarts as if it had lost its log.
+//	G13 Nodes whose logs hold different operations at the same version do not continue together.
+//	G14 An operation is delivered only in a view for which the state machine's Fence accepted it.
+//	    The filesystem uses this never to revoke a lock of a member.
 package shards

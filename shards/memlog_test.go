@@ -13,26 +13,41 @@ import (
 	"dfs/versionlog/record"
 )
 
-// memLog is a log in memory for tests of the engine alone.
+// memLog is an in-memory Log with fault injection. It has no segments.
 type memLog struct {
-	mu   sync.Mutex
-	fail error // of Sync
-	recs []record.Record
-	lsns []versionlog.LSN
-	end  versionlog.LSN
-	bad  map[versionlog.LSN]bool // whose data is damaged
+	mu      sync.Mutex
+	syncErr error // returned by Sync
+	recs    []record.Record
+	lsns    []versionlog.LSN
+	end     versionlog.LSN
+	corrupt map[versionlog.LSN]bool // records with corrupt data
 
-	stuck versionlog.LSN // whose data cannot be written again
-	torn  versionlog.LSN // whose head is damaged as well
+	unwritable versionlog.LSN // a record that Repair cannot rewrite
+	torn       versionlog.LSN // a record whose metadata is corrupt too
+	dropped    versionlog.LSN // a record that compaction has dropped
+
+	full  bool // writes fail with errs.NoSpace
+	dirty bool // the remains of a failed append have not been discarded
+}
+
+// fillLog makes the log of n run out of space, and returns it.
+func fillLog(n *Node) *memLog {
+	log := n.cfg.Log.(*memLog)
+	log.full = true
+	return log
 }
 
 func (l *memLog) Append(recs []record.Record) ([]versionlog.LSN, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.dirty = l.full
+	if l.full {
+		return nil, errs.New(errs.NoSpace, "disk full")
+	}
 	var out []versionlog.LSN
 	for _, r := range recs {
 		c := append(record.Record(nil), r...)
-		l.end = max(l.end, record.Align) // 0 is no record
+		l.end = max(l.end, record.Align) // LSN 0 is not a valid position
 		c.Finish(uint64(l.end), 0)
 		l.recs, l.lsns = append(l.recs, c), append(l.lsns, l.end)
 		out = append(out, l.end)
@@ -41,10 +56,14 @@ func (l *memLog) Append(recs []record.Record) ([]versionlog.LSN, error) {
 	return out, nil
 }
 
-// Settle has nothing to do: a memLog appends everything or nothing.
-func (l *memLog) Settle() error { return nil }
+func (l *memLog) Settle() error {
+	if l.dirty && l.full {
+		return errs.New(errs.NoSpace, "disk full")
+	}
+	l.dirty = false
+	return nil
+}
 
-// Reserve has nothing to do.
 func (l *memLog) Reserve() error { return nil }
 
 func (l *memLog) Hurry(versionlog.LSN) {}
@@ -54,7 +73,7 @@ func (l *memLog) Reserved() bool { return true }
 func (l *memLog) Sync() (versionlog.LSN, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.end, l.fail
+	return l.end, l.syncErr
 }
 
 func (l *memLog) End() versionlog.LSN {
@@ -65,13 +84,14 @@ func (l *memLog) End() versionlog.LSN {
 
 func (l *memLog) Scan(from versionlog.LSN, fn func(versionlog.LSN, record.Record) error) error {
 	l.mu.Lock()
-	recs, lsns, bad, torn := l.recs, l.lsns, maps.Clone(l.bad), l.torn
+	recs, lsns, corrupt, torn := l.recs, l.lsns, maps.Clone(l.corrupt), l.torn
 	l.mu.Unlock()
 	for i, r := range recs {
 		if lsns[i] >= from {
-			if bad[lsns[i]] {
+			if corrupt[lsns[i]] {
 				next := lsns[i] + versionlog.LSN(len(r))
-				return &versionlog.Damage{LSN: lsns[i], Err: errs.New(errs.Corrupt, "damaged at %d", lsns[i]), Next: next, Head: lsns[i] == torn}
+				err := errs.New(errs.Corrupt, "damaged at %d", lsns[i])
+				return &versionlog.Damage{LSN: lsns[i], Err: err, Next: next, Head: lsns[i] == torn}
 			}
 			if err := fn(lsns[i], r); err != nil {
 				return err
@@ -85,7 +105,7 @@ func (l *memLog) ReadData(lsn versionlog.LSN, off int, p []byte) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i, r := range l.recs {
-		if l.bad[lsn] {
+		if l.corrupt[lsn] {
 			return errs.New(errs.Corrupt, "damaged at %d", lsn)
 		}
 		if l.lsns[i] == lsn && r.Hollow() {
@@ -102,8 +122,11 @@ func (l *memLog) ReadData(lsn versionlog.LSN, off int, p []byte) error {
 func (l *memLog) Record(lsn versionlog.LSN) (record.Record, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.bad[lsn] {
+	if l.corrupt[lsn] {
 		return nil, errs.New(errs.Corrupt, "damaged at %d", lsn)
+	}
+	if lsn == l.dropped {
+		return nil, errs.New(errs.Stale, "record at %d was dropped", lsn)
 	}
 	return l.recs[slices.Index(l.lsns, lsn)], nil
 }
@@ -150,16 +173,16 @@ func (l *memLog) Repair(lsn versionlog.LSN, rec record.Record) error {
 	if !bytes.Equal(rec.Data(), l.recs[slices.Index(l.lsns, lsn)].Data()) {
 		return errs.New(errs.Corrupt, "not a copy")
 	}
-	if lsn == l.stuck {
-		return errs.New(errs.IO, "the disk does not take it")
+	if lsn == l.unwritable {
+		return errs.New(errs.IO, "write error")
 	}
-	delete(l.bad, lsn)
+	delete(l.corrupt, lsn)
 	return nil
 }
 
-// Gap fails as where a segment is packed.
+// Gap fails, as it does in a compacted segment.
 func (l *memLog) Gap(versionlog.LSN) (g versionlog.Gap, err error) {
-	return g, errs.New(errs.NotSupported, "not here")
+	return g, errs.New(errs.NotSupported, "memLog cannot repair gaps")
 }
 
 func (l *memLog) Mend(versionlog.Gap, []record.Record, map[versionlog.LSN]record.Record) error {

@@ -21,22 +21,63 @@ import (
 	"dfs/internal/objects"
 	"dfs/multicast"
 	"dfs/namespace"
-	"dfs/versionlog"
+	"dfs/versionlog/record"
 	"dfs/views"
 )
 
+// dataRecords returns the writes whose data the node has, and those for which it has only metadata.
+func (m *member) dataRecords() (full, metadataOnly map[ids.Version]record.Record) {
+	full, metadataOnly = map[ids.Version]record.Record{}, map[ids.Version]record.Record{}
+	m.log.mu.Lock()
+	defer m.log.mu.Unlock()
+	for _, r := range m.log.recs {
+		switch {
+		case r.DataLen() == 0:
+		case r.Hollow():
+			metadataOnly[r.Header().Version] = r
+		default:
+			full[r.Header().Version] = r
+		}
+	}
+	for v := range full {
+		delete(metadataOnly, v)
+	}
+	return full, metadataOnly
+}
+
+func (c *testCluster) readAll(i int, ino ids.Ino, size int) []byte {
+	c.t.Helper()
+	m := c.members[i]
+	r, err := m.node.Now(context.Background(), ShardOf(ino, 2))
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	var all []byte
+	objects.Map(r, ino, 0, int64(size), func(p objects.Piece) bool {
+		buf := make([]byte, p.Len)
+		if !p.Hole {
+			if err := m.node.ReadData(context.Background(), p.LSN, int(p.Off), buf); err != nil {
+				c.t.Fatalf("node %d: %v", i+1, err)
+			}
+		}
+		all = append(all, buf...)
+		return true
+	})
+	return all
+}
+
 // member is a node of a test cluster over loopback.
 type member struct {
-	node    *Node
-	fab     *tcp.Fabric
-	log     *memLog
-	durable views.PersistentState
-	inc     uint32
-	addr    string
-	door    net.Listener // of the first start: held, lest another takes the port for a connection
-	stop    context.CancelFunc
-	ended   chan error
-	ahead   atomic.Int64 // of its wall clock, in nanoseconds
+	node     *Node
+	fab      *tcp.Fabric
+	log      *memLog
+	durable  views.PersistentState
+	inc      uint32
+	addr     string
+	listener net.Listener // held until the first start, so that no other socket takes the port
+	stop     context.CancelFunc
+	ended    chan error
+	ahead    atomic.Int64 // offset of the wall clock, in nanoseconds
 }
 
 func (m *member) physical() hlc.Timestamp {
@@ -49,7 +90,7 @@ type testCluster struct {
 	soft    time.Duration
 
 	replicas int
-	onApply  func(node *Node, sub ids.Subgroup, op []byte) // or nil
+	onApply  func(node *Node, sub ids.Subgroup, op []byte) // optional
 }
 
 func newTestCluster(t testing.TB, n int) *testCluster { return newReplicatedCluster(t, n, 0) }
@@ -61,7 +102,7 @@ func newReplicatedCluster(t testing.TB, n, replicas int) *testCluster {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.members = append(c.members, &member{log: &memLog{}, addr: l.Addr().String(), door: l})
+		c.members = append(c.members, &member{log: &memLog{}, addr: l.Addr().String(), listener: l})
 	}
 	for i := range c.members {
 		c.start(i)
@@ -101,8 +142,9 @@ func (c *testCluster) start(i int) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	l := m.door
-	if m.door = nil; l == nil {
+	l := m.listener
+	m.listener = nil
+	if l == nil {
 		if l, err = net.Listen("tcp", m.addr); err != nil {
 			c.t.Fatal(err)
 		}
@@ -127,7 +169,7 @@ func (c *testCluster) start(i int) {
 	go func() { m.ended <- node.Run(ctx) }()
 }
 
-// kill ends a node without a word; what is in its log stays.
+// kill stops a node and keeps its log.
 func (c *testCluster) kill(i int) {
 	m := c.members[i]
 	if m.stop == nil {
@@ -177,12 +219,12 @@ func (c *testCluster) digests(i int) string {
 	return out
 }
 
-// G1, G2: what one node did is what every node reads at once; G3: and the past stays.
+// G1, G2: every node immediately reads what any node has written.
 func TestThreeNodes(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.do(0, ids.Namespace, namespace.Init{}.Encode())
 	for k := range 30 {
-		r := c.do(k%3, ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: fmt.Sprint("f", k), Mode: 0o100644, Exclusive: true}.Encode())
+		r := c.do(k%3, ids.Namespace, createExclusive(fmt.Sprint("f", k)))
 		made, err := namespace.DecodeCreateResult(r.Body)
 		if err != nil {
 			t.Fatal(err)
@@ -200,39 +242,20 @@ func TestThreeNodes(t *testing.T) {
 	}
 }
 
-// G6: Sync at one node covers what another was told is done, though it may not be applied here yet.
-func TestSyncCoversOthers(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.do(0, ids.Namespace, namespace.Init{}.Encode())
-	for range 100 {
-		done := c.do(0, 1, objects.Write{Ino: 2}.Encode(), []byte("data"))
-		if err := c.members[1].node.Sync(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		status, err := c.members[1].node.Status(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := status.Groups[0].Durable; got < done.Version {
-			t.Fatalf("G6: %v is persistent, and %v was done before", got, done.Version)
-		}
-	}
-}
-
-// G5: who is told of an operation can see what it did; nobody who must see it was answered before.
+// G5: an OnApply callback sees the operation's effect, and runs before any current read can.
 func TestOnApply(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.do(0, ids.Namespace, namespace.Init{}.Encode())
-	told := 0
+	callbacks := 0
 	c.onApply = func(node *Node, sub ids.Subgroup, op []byte) {
 		o, err := objects.Decode(op)
 		if w, ok := o.(objects.Write); sub != ids.Namespace && err == nil && ok {
-			told++
+			callbacks++
 			if a, _ := objects.Stat(node.cfg.Index.At(sub, hlc.Latest), w.Ino); a.Size < w.Off+100 {
-				t.Errorf("G5: told of a write up to %d when the file had %d bytes", w.Off+100, a.Size)
+				t.Errorf("G5: callback for a write up to %d saw a file of %d bytes", w.Off+100, a.Size)
 			}
 			if node.NowReady() {
-				t.Error("G5: somebody could read what a write did before this node was told of it")
+				t.Error("G5: the write was readable before the callback")
 			}
 		}
 	}
@@ -243,17 +266,19 @@ func TestOnApply(t *testing.T) {
 	}
 	const writes = 50
 	for k := range writes {
-		c.do(k%2, c.members[0].node.DataShard(9), objects.Write{Ino: 9, Off: int64(k * 100)}.Encode(), make([]byte, 100))
+		op := objects.Write{Ino: 9, Off: int64(k * 100)}.Encode()
+		c.do(k%2, c.members[0].node.DataShard(9), op, make([]byte, 100))
 	}
 	if _, err := c.members[2].node.Now(t.Context(), c.members[0].node.DataShard(9)); err != nil {
 		t.Fatal(err)
 	}
-	if c.kill(2); told != writes {
-		t.Errorf("G5: told of %d writes, want %d", told, writes)
+	c.kill(2)
+	if callbacks != writes {
+		t.Errorf("G5: %d callbacks, want %d", callbacks, writes)
 	}
 }
 
-// G4, G7: operations submitted while members come and go are applied once, in order, at every replica.
+// G4, G7: operations submitted while members restart are applied once, in order, on every replica.
 func TestRestarts(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.do(0, ids.Namespace, namespace.Init{}.Encode())
@@ -264,8 +289,7 @@ func TestRestarts(t *testing.T) {
 	wg.Go(func() { // node 1 is never killed
 		var calls []*Call
 		for k := range count {
-			call, err := c.members[0].node.Submit(ctx, ids.Namespace,
-				namespace.Create{Parent: ids.RootIno, Name: fmt.Sprint("g", k), Mode: 0o100644, Exclusive: true}.Encode())
+			call, err := c.members[0].node.Submit(ctx, ids.Namespace, createExclusive(fmt.Sprint("g", k)))
 			if err != nil {
 				t.Error(err)
 				return
@@ -289,7 +313,7 @@ func TestRestarts(t *testing.T) {
 		i := 1 + k%2
 		c.kill(i)
 		c.start(i)
-		c.do(i, ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: fmt.Sprint("k", k), Mode: 0o100644, Exclusive: true}.Encode())
+		c.do(i, ids.Namespace, createExclusive(fmt.Sprint("k", k)))
 	}
 	wg.Wait()
 	a, b, d := c.digests(0), c.digests(1), c.digests(2)
@@ -307,44 +331,16 @@ func TestRestarts(t *testing.T) {
 	}
 }
 
-// Damaged data is repaired from another replica when it is read; if no other has a good copy, that is an error.
-func TestRepair(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.do(0, ids.Namespace, namespace.Init{}.Encode())
-	write := objects.Write{Ino: 77, Off: 0}.Encode()
-	call, err := c.members[0].node.Submit(context.Background(), ShardOf(77, 2), write, []byte("precious"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := call.Wait(context.Background()); err != nil {
-		t.Fatal(err)
-	}
-	c.digests(1)
-	m := c.members[1]
-	lsn := m.log.lsns[len(m.log.lsns)-1]
-	m.log.mu.Lock()
-	m.log.bad = map[versionlog.LSN]bool{lsn: true}
-	m.log.mu.Unlock()
-	p := make([]byte, 8)
-	if err := m.node.ReadData(t.Context(), uint64(lsn), 0, p); err != nil || string(p) != "precious" {
-		t.Fatalf("%q, %v", p, err)
-	}
-	m.log.mu.Lock() // the other's copy may be there only now
-	defer m.log.mu.Unlock()
-	if len(m.log.bad) != 0 {
-		t.Error("the data was not repaired")
-	}
-}
-
-// With Soft set, calls fail when a majority is missing for long, and go on when it is back.
+// With Soft set, calls fail after a long loss of quorum, and succeed again when it returns.
 func TestSoft(t *testing.T) {
 	ctx := context.Background()
 	c := newTestCluster(t, 3)
 	c.soft = 300 * time.Millisecond
 	c.kill(0)
 	c.start(0)
-	// taken submits an operation until there is a view in which it is done: on a busy machine that may take longer.
-	taken := func(op []byte) {
+	// retry submits op until it succeeds. On a busy machine, forming a view can take longer than
+	// Soft.
+	retry := func(op []byte) {
 		for {
 			call, err := c.members[0].node.Submit(ctx, ids.Namespace, op)
 			if err == nil {
@@ -358,7 +354,7 @@ func TestSoft(t *testing.T) {
 			}
 		}
 	}
-	taken(namespace.Init{}.Encode())
+	retry(namespace.Init{}.Encode())
 	c.kill(1)
 	c.kill(2)
 	create := namespace.Create{Parent: ids.RootIno, Name: "f", Mode: 0o100644}.Encode()
@@ -370,38 +366,14 @@ func TestSoft(t *testing.T) {
 		}
 	}
 	if errs.KindOf(err) != errs.IO {
-		t.Errorf("a call without a majority: %v", err)
+		t.Errorf("call without a quorum: %v, want errs.IO", err)
 	}
-	for err = nil; err == nil; { // until the lease is over
+	for err = nil; err == nil; { // until the lease expires
 		_, err = c.members[0].node.Now(ctx, ids.Namespace)
 	}
 	if errs.KindOf(err) != errs.IO {
-		t.Errorf("a read without a majority: %v", err)
+		t.Errorf("read without a quorum: %v, want errs.IO", err)
 	}
 	c.start(1)
-	taken(create)
-}
-
-// G6: a sync that failed stops the replica; nothing is said to be persisted, then or later.
-func TestFailedSync(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.do(0, ids.Namespace, namespace.Init{}.Encode())
-	m := c.members[0]
-	if err := m.node.Sync(context.Background()); err != nil {
-		t.Fatal(err)
-	}
-	m.log.mu.Lock()
-	m.log.fail = errs.New(errs.IO, "the disk is broken")
-	m.log.mu.Unlock()
-	c.do(0, ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "f", Mode: 0o100644}.Encode())
-	if err := m.node.Sync(context.Background()); err == nil {
-		t.Error("G6: Sync returned well though the disk failed")
-	}
-	if err := <-m.ended; errs.KindOf(err) != errs.IO {
-		t.Errorf("G6: Run ended with %v", err)
-	}
-	if _, err := m.node.Submit(context.Background(), ids.Namespace, namespace.Init{}.Encode()); err == nil {
-		t.Error("G6: the replica takes operations")
-	}
-	m.ended <- nil
+	retry(create)
 }

@@ -1,147 +1,152 @@
 package shards
 
 import (
-	"iter"
 	"slices"
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/multicast"
+	"dfs/shards/internal/wire"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )
 
-// order is one group, that is one total order, as this node keeps it over all views.
+// An order is this node's state of one group, that is, of one total order, across all views.
 type order struct {
 	id     ids.Group
 	layout GroupLayout
 
-	// Owned by Step.
-	mc           *multicast.Group
-	rings        [][]byte             // by rank
-	release      []func()             // end the rings' being sources
-	last         ids.Version          // last delivered and applied
-	stamp        hlc.Timestamp        // of that
-	unsynced     queue[mark]          // appended, not yet known to be durable
-	timeOfOldest time.Duration        // of Monotonic: when the oldest of these was appended, or later
-	unsent       []record.Record      // own operations that may not have been delivered in the last view
-	undurable    queue[moment]        // applied here, not known to be durable everywhere
-	stalled      []multicast.Delivery // could not be logged, to be tried again
-	stalledAt    hlc.Timestamp        // when that was tried last
-	stalledSince time.Duration        // when it was tried first, by Monotonic
-	vector       []uint64
-	quick        bool // the last step brought an operation that is not bulk, or a reader
+	// Owned by the event loop.
+	mc             *multicast.Group
+	rings          [][]byte             // indexed by rank
+	releaseSources []func()             // results of Fabric.Source for the rings
+	last           ids.Version          // version of the last applied operation
+	lastTime       hlc.Timestamp        // timestamp of the last applied operation
+	unsynced       queue[batchEnd]      // batches not yet durable locally
+	unsyncedSince  time.Duration        // start of the sync delay, by Config.Monotonic
+	uncommitted    queue[position]      // batches not yet known to be durable on all members
+	unsent         []record.Record      // own operations to resend in the next view
+	stalled        []multicast.Delivery // deliveries that did not fit into the log
+	stalledAt      hlc.Timestamp        // last attempt to log the stalled deliveries
+	stalledSince   time.Duration        // start of the stall, by Config.Monotonic
+	vector         []uint64             // scratch space for received
+	bulk           bulkThrottle
 
-	// Guarded by Node.mu.
-	outbox  *multicast.Outbox // nil while there is no open view
-	counter uint64            // of the last operation submitted
-	calls   queue[*Call]      // submitted, not delivered; in order
-	company time.Duration     // of Monotonic: until then data leaves others room
+	// Guarded by callers.mu.
+	outbox  *multicast.Outbox // nil while no view is open
+	counter uint64            // counter of the last submitted operation
+	calls   queue[*Call]      // submitted but not delivered, in order
 
-	// Read by anyone. Positions carry their view in the high bits, as a version does.
-	acked    atomic.Uint64 // beyond every message that this node acknowledged
-	reached  atomic.Uint64 // everything before is applied
-	now      atomic.Int64  // timestamp of the newest applied message
-	frontier atomic.Int64  // no message at or before will be delivered any more
-	durable  atomic.Uint64 // version persisted by every member
-	safe     atomic.Int64  // what was applied up to this moment is persisted by every member
+	// Read by any goroutine. Like versions, slot positions carry the view in their high bits.
+	acked       atomic.Uint64 // slot position after the last acknowledged message
+	applied     atomic.Uint64 // slot position before which all messages are applied
+	now         atomic.Int64  // timestamp of the last applied operation
+	frontier    atomic.Int64  // no operation at or before this timestamp will be delivered
+	durable     atomic.Uint64 // last version persisted by all members
+	durableTime atomic.Int64  // all members have persisted the operations up to this timestamp
 }
 
-// mark remembers where in the log a message ends.
-type mark struct {
-	end versionlog.LSN
-	ver ids.Version
+// batchEnd is the end of an appended batch, as a log position and as a version.
+type batchEnd struct {
+	end     versionlog.LSN
+	version ids.Version
 }
 
-// moment is a version and its timestamp.
-type moment struct {
-	ver ids.Version
-	at  hlc.Timestamp
+// position is the version and the timestamp of an operation.
+type position = wire.Position
+
+func positionOf(h record.Header) position { return position{Version: h.Version, Time: h.Timestamp} }
+
+// orders is indexed by group.
+type orders []*order
+
+// of returns the order that contains sub, or fails with errs.Invalid.
+func (all orders) of(sub ids.Subgroup) (*order, error) {
+	for _, o := range all {
+		if o.contains(sub) {
+			return o, nil
+		}
+	}
+	return nil, errs.New(errs.Invalid, "no subgroup %d", sub)
 }
 
-// setDurable notes that every member has persisted what is applied up to v.
+func (o *order) contains(sub ids.Subgroup) bool { return slices.Contains(o.layout.Subgroups, sub) }
+
+func (o *order) appliedTime() hlc.Timestamp { return hlc.Timestamp(o.now.Load()) }
+
+func (o *order) lastPosition() position { return position{Version: o.last, Time: o.lastTime} }
+
+func (o *order) durablePosition() position {
+	return position{Version: ids.Version(o.durable.Load()), Time: hlc.Timestamp(o.durableTime.Load())}
+}
+
+// seqIn returns the sequence number of the last operation applied in v, or 0 if there is none.
+func (o *order) seqIn(v *activeView) multicast.Seq {
+	if o.last.View() != v.ID {
+		return 0
+	}
+	return multicast.Seq(o.last.Seq())
+}
+
+// received returns the slot position after the last received message.
+func (o *order) received(members int) uint64 {
+	o.vector = o.mc.ReceivedVector(o.vector[:0])
+	pos := uint64(0)
+	for r, slots := range o.vector {
+		if slots > 0 {
+			pos = max(pos, (slots-1)*uint64(members)+uint64(r)+1)
+		}
+	}
+	return pos
+}
+
+func (o *order) advanceFrontier(t hlc.Timestamp) { o.frontier.Store(max(o.frontier.Load(), int64(t))) }
+
+// publishProgress makes the multicast's progress visible to readers.
+func (o *order) publishProgress(v *activeView) {
+	o.applied.Store(uint64(ids.MakeVersion(v.ID, v.table.Get(v.table.Layout().Delivered(o.id)))))
+	o.advanceFrontier(o.mc.TimeFrontier())
+	if seq := o.mc.PersistedByAll(); seq > 0 {
+		o.setDurable(ids.MakeVersion(v.ID, uint64(seq)))
+	}
+}
+
+// markSynced records that the local log is durable below lsn, and tells the members if v is open.
+func (o *order) markSynced(lsn versionlog.LSN, v *activeView) {
+	var synced ids.Version
+	for o.unsynced.len() > 0 && o.unsynced.front().end <= lsn {
+		synced = o.unsynced.pop().version
+	}
+	if synced != 0 && v.isOpen() && synced.View() == v.ID {
+		o.mc.SetPersisted(multicast.Seq(synced.Seq()))
+	}
+}
+
+// setDurable records that all members have persisted the operations up to v.
 func (o *order) setDurable(v ids.Version) {
 	if uint64(v) <= o.durable.Load() {
 		return
 	}
 	o.durable.Store(uint64(v))
-	for o.undurable.len() > 0 && o.undurable.front().ver <= v {
-		o.safe.Store(int64(o.undurable.pop().at))
+	for o.uncommitted.len() > 0 && o.uncommitted.front().Version <= v {
+		o.durableTime.Store(int64(o.uncommitted.pop().Time))
 	}
-	if o.undurable.len() == 0 {
-		o.safe.Store(max(o.safe.Load(), o.now.Load()))
-	}
-}
-
-// unchanging reports whether what is known of t can never change any more: nothing at or before will come, and nothing at or
-// before can be lost.
-func (o *order) unchanging(t hlc.Timestamp) bool {
-	frontier, safe := o.frontier.Load(), o.safe.Load()
-	return int64(t) <= frontier && (int64(t) <= safe || safe == o.now.Load())
-}
-
-// origin is how far the operations of one node were applied (exactly once, G4).
-type origin struct {
-	incarnation uint32
-	counter     uint64
-}
-
-// newOrder returns the order as a node has it that just started: what the others have applied meanwhile it
-// learns with its first view, so until then there is something that is not applied here (G2).
-func (n *Node) newOrder(id ids.Group, l GroupLayout) *order {
-	o := &order{id: id, layout: l}
-	n.acknowledged(o, 1)
-	return o
-}
-
-// acknowledged notes that anything before a position may be acknowledged, of any subgroup of the order.
-func (n *Node) acknowledged(o *order, pos uint64) {
-	o.acked.Store(pos)
-	for _, sub := range o.layout.Subgroups {
-		n.acked[sub].Store(pos)
+	if o.uncommitted.len() == 0 {
+		o.durableTime.Store(max(o.durableTime.Load(), o.now.Load()))
 	}
 }
 
-// orders reports whether operations of sub are in this order.
-func (o *order) orders(sub ids.Subgroup) bool { return slices.Contains(o.layout.Subgroups, sub) }
-
-func (o *order) timeNow() hlc.Timestamp { return hlc.Timestamp(o.now.Load()) }
-
-// queue is a first-in first-out list that reuses its memory.
-type queue[T any] struct {
-	items []T
-	head  int
+// isFinal reports whether no operation at or before t can still be delivered or lost.
+func (o *order) isFinal(t hlc.Timestamp) bool {
+	frontier, durable := o.frontier.Load(), o.durableTime.Load()
+	return int64(t) <= frontier && (int64(t) <= durable || durable == o.now.Load())
 }
 
-func (q *queue[T]) len() int { return len(q.items) - q.head }
-
-func (q *queue[T]) push(v T) { q.items = append(q.items, v) }
-
-func (q *queue[T]) front() *T { return &q.items[q.head] }
-
-func (q *queue[T]) pop() T {
-	var zero T
-	v := q.items[q.head]
-	q.items[q.head] = zero
-	q.head++
-	if q.head == len(q.items) {
-		q.items, q.head = q.items[:0], 0
-	} else if q.head > 1024 && q.head*2 > len(q.items) {
-		kept := copy(q.items, q.items[q.head:])
-		clear(q.items[kept:])
-		q.items, q.head = q.items[:kept], 0
-	}
-	return v
-}
-
-func (q *queue[T]) all() iter.Seq[T] {
-	return func(yield func(T) bool) {
-		for _, v := range q.items[q.head:] {
-			if !yield(v) {
-				return
-			}
-		}
-	}
+// expediteDelivery asks for all acknowledged messages to be delivered without delay. It reports
+// whether another step can make progress now.
+func (o *order) expediteDelivery(v *activeView) bool {
+	return v.isOpen() && o.applied.Load() < o.acked.Load() && o.mc.WantDelivered(o.mc.Acknowledged())
 }

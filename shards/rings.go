@@ -1,17 +1,20 @@
 package shards
 
 import (
-	"net/netip"
-	"slices"
-
 	"dfs/internal/fabric"
 	"dfs/internal/ids"
 	"dfs/multicast"
-	"dfs/versionlog/record"
-	"dfs/views"
 )
 
-// newRings makes rings for a view of so many members, from those that are left of the last one first.
+// Region IDs include the view, so that a late write from another view finds no target.
+
+func tableRegion(v ids.ViewID) fabric.RegionID { return fabric.RegionID(uint64(v)<<32 | 1<<31) }
+
+func ringRegion(v ids.ViewID, g ids.Group, owner ids.Rank) fabric.RegionID {
+	return fabric.RegionID(uint64(v)<<32 | uint64(g)<<12 | uint64(owner))
+}
+
+// newRings provides a ring of size bytes for each member, reusing those left by releaseRings.
 func (o *order) newRings(members, size int) {
 	free := o.rings
 	o.rings = make([][]byte, members)
@@ -19,71 +22,58 @@ func (o *order) newRings(members, size int) {
 		if len(free) > 0 {
 			o.rings[r], free = free[0], free[1:]
 		} else {
-			o.rings[r] = fabric.AllocUninit(size) // everyone waits for a view
+			o.rings[r] = fabric.AllocUninit(size) // zeroing would prolong the view change
 		}
 	}
 }
 
-// freeRings leaves those rings of a view that is over which may be written anew: of members whose writes have ended, and of
-// which nothing is on its way from here. Bytes of the own ring may be, to a node that is left out.
-func (o *order) freeRings(v *activeView) {
+// registerRings lets the peers write to their rings, and lets the fabric send from this node's ring
+// and from the rings that it may relay.
+func (o *order) registerRings(v *activeView, fab fabric.Fabric, relay Relay) {
+	for r, ring := range o.rings {
+		if ids.Rank(r) != v.rank {
+			fab.Register(ringRegion(v.ID, o.id, ids.Rank(r)), ring)
+		}
+		if ids.Rank(r) == v.rank || relay != multicast.RelayOff && len(v.Members) > 2 {
+			o.releaseSources = append(o.releaseSources, fab.Source(ring))
+		}
+	}
+}
+
+// releaseRings undoes registerRings, and keeps for reuse the rings that the fabric can no longer be
+// reading. This node's own ring is never reused: it may still be in flight to an excluded node.
+func (o *order) releaseRings(v *activeView, fab fabric.Fabric) {
 	var free [][]byte
 	for r, ring := range o.rings {
-		if ids.Rank(r) != v.rank && !o.passing(v, ids.Rank(r)) {
+		if ids.Rank(r) != v.rank {
+			fab.Deregister(ringRegion(v.ID, o.id, ids.Rank(r)))
+		}
+		if ids.Rank(r) != v.rank && !o.relayInFlight(v, ids.Rank(r)) {
 			free = append(free, ring)
 		}
 	}
-	o.rings = free
-}
-
-// passing reports whether something that this node has passed on of a ring may not have arrived.
-func (o *order) passing(v *activeView, ring ids.Rank) bool {
-	l := v.table.Layout()
-	for r := range v.Members {
-		if r := ids.Rank(r); r != v.rank && r != ring && v.snap.Get(r, l.Received(o.id, ring)) < v.table.Get(l.Forwarded(o.id, ring)) {
-			return true
-		}
+	for _, release := range o.releaseSources {
+		release()
 	}
-	return false
+	o.rings, o.releaseSources = free, nil
 }
 
-// write sends to every other member what it is to have of the rings: what is new in the own one, but for data that the member
-// does not keep (G9), and what this node relays.
-func (n *Node) write(v *activeView, o *order) {
+// relayInFlight reports whether data that this node relayed from a ring may not have arrived.
+func (o *order) relayInFlight(v *activeView, ring ids.Rank) bool {
+	l := v.table.Layout()
+	return v.countPeers(func(r ids.Rank) bool {
+		return r != ring && v.snap.Get(r, l.Received(o.id, ring)) < v.table.Get(l.Forwarded(o.id, ring))
+	}) > 0
+}
+
+// writeRings sends each peer the new bytes of this node's ring, except data that the peer does not
+// store (G9), and the bytes that this node relays.
+func (o *order) writeRings(v *activeView, fab fabric.Fabric) {
 	for r, m := range v.Members {
 		if to := ids.Rank(r); to != v.rank {
 			o.mc.WritesFor(to, func(ring ids.Rank, w multicast.Range) {
-				n.fab.Write(m.Node, ringRegion(v.ID, o.id, ring), w.Off, o.rings[ring][w.Off:w.Off+w.Len])
+				fab.Write(m.Node, ringRegion(v.ID, o.id, ring), w.Off, o.rings[ring][w.Off:w.Off+w.Len])
 			})
 		}
 	}
-}
-
-// relay returns the way of large messages in a view. Where a node has a loopback address, all are on one machine: they share
-// its processors, and there is no link to be spared.
-func (n *Node) relay(v views.View) Relay {
-	here := func(p views.Peer) bool {
-		at, err := netip.ParseAddrPort(p.Addr)
-		return err == nil && at.Addr().IsLoopback()
-	}
-	if (n.cfg.Relay == "" || n.cfg.Relay == multicast.RelayAuto) && slices.ContainsFunc(v.Nodes, here) {
-		return multicast.RelayOff
-	}
-	return n.cfg.Relay
-}
-
-// keeps tells who gets the data of which subgroup; nil: all members get all.
-func (v *activeView) keeps() func(ids.Rank, ids.Subgroup) bool {
-	if v.homes.everywhere {
-		return nil
-	}
-	return func(r ids.Rank, sub ids.Subgroup) bool { return v.homes.keeps(v.Members[r].Node, sub) }
-}
-
-// stored returns the record as this node's log is to have it: without the data if that is kept by others.
-func (n *Node) stored(h *homes, r record.Record) record.Record {
-	if h.everywhere || r.DataLen() == 0 || h.keeps(n.cfg.Self.Node, r.Subgroup()) {
-		return r
-	}
-	return r.Hollowed()
 }

@@ -2,6 +2,7 @@ package shards
 
 import (
 	"context"
+	"slices"
 
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
@@ -9,57 +10,58 @@ import (
 	"dfs/views"
 )
 
-// Status is how a node stands at one moment.
+// Status is a snapshot of a node's state.
 type Status struct {
 	View    views.View
-	Open    bool         // operations flow
-	Leased  bool         // the present may be read
-	Full    []ids.NodeID // members whose disks have no room for new data
-	Waiting []ids.NodeID // members that are missing for a view
-	Blank   []ids.NodeID // those that keep everybody from going on, for they have lost what they knew
-	Awaited []ids.NodeID // nodes that are away and keep data that readers wait for
-	Fetches ids.NodeID   // the member whose log this node is fetching, or 0
-	Copied  int64        // bytes of the whole state that have come from there, 0 if only its log is fetched
-	Linked  []ids.NodeID // members that there is a link to, this node included
-	Absent  error        // why this node takes no part for now, nil if it does
-	Born    hlc.Timestamp
+	Open    bool          // the view accepts operations
+	Leased  bool          // the node holds a read lease
+	Full    []ids.NodeID  // members that have no disk space for new data
+	Waiting []ids.NodeID  // nodes that are needed to form a view
+	Blank   []ids.NodeID  // nodes that block progress because they have lost their state
+	Awaited []ids.NodeID  // unreachable replicas for which reads are waiting
+	Fetches ids.NodeID    // source of the current log fetch or state transfer, or 0
+	Copied  int64         // bytes received in the current state transfer, or 0
+	Linked  []ids.NodeID  // connected nodes, including this one
+	Absent  error         // why this node has evicted itself, or nil
+	Born    hlc.Timestamp // timestamp of the cluster's first operation, or 0
 	Groups  []GroupStatus
-	Subs    []SubgroupStatus // by subgroup
+	Subs    []SubgroupStatus // indexed by subgroup
 }
 
-// GroupStatus is one order as this node sees it.
+// GroupStatus describes one total order as this node sees it.
 type GroupStatus struct {
 	Group     ids.Group
 	Subgroups []ids.Subgroup
-	Version   ids.Version   // last applied here
-	Time      hlc.Timestamp // its timestamp
-	Durable   ids.Version   // persisted by every member
-	Frontier  hlc.Timestamp // no message at or before will come any more
-	Pending   int           // operations submitted here and not applied
+	Version   ids.Version   // last applied version
+	Time      hlc.Timestamp // timestamp of Version
+	Durable   ids.Version   // last version persisted by all members
+	Frontier  hlc.Timestamp // no operation at or before this timestamp will be delivered
+	Pending   int           // operations submitted here and not yet applied
 	RingBytes int           // size of this node's ring
-	RingUsed  int           // bytes of it that are waiting for some member
-	Stalled   bool          // the log has no room
+	RingUsed  int           // bytes of the ring that some member still needs
+	Stalled   bool          // delivery is blocked by a full log
 }
 
-// SubgroupStatus is one state machine.
+// SubgroupStatus describes one subgroup.
 type SubgroupStatus struct {
-	Keepers []ids.NodeID // members of the view that have its data
-	Gaining []ids.NodeID // members to which its data is moving
-	Applied uint64       // operations applied since the node started, recovery included
-	Version ids.Version  // of the last of them, 0 if there was none
+	Keepers []ids.NodeID // members that store the subgroup's data
+	Gaining []ids.NodeID // members to which the data is being moved
+	Applied uint64       // operations applied since the node started, including replay
+	Version ids.Version  // version of the last operation counted in Applied, or 0
 }
 
-// Status asks the stepping goroutine for the node's state. It fails with errs.Interrupted or
-// errs.Unavailable.
+// AppliedBytes estimates the space taken by the operations applied since this node started.
+func (n *Node) AppliedBytes() int64 { return n.applier.appliedBytes.Load() }
+
+// Status asks the event loop for the node's state. It fails with errs.Interrupted if ctx ends
+// first, and with errs.Unavailable if the node is closed.
 func (n *Node) Status(ctx context.Context) (Status, error) {
-	out := make(chan Status, 1)
-	n.mu.Lock()
-	if n.closed {
-		n.mu.Unlock()
-		return Status{}, errs.New(errs.Unavailable, "the node was stopped")
+	if isClosed(n.stopped) {
+		return Status{}, errStopped
 	}
-	n.mu.Unlock()
-	n.post(event{kind: statusAsked, status: out})
+	out := make(chan Status, 1)
+	n.inbox.add(event{run: func() { out <- n.status() }, evenIfFailed: true})
+	n.bell.Ring()
 	select {
 	case s := <-out:
 		return s, nil
@@ -68,45 +70,45 @@ func (n *Node) Status(ctx context.Context) (Status, error) {
 	}
 }
 
-// status makes the answer, in Step.
 func (n *Node) status() Status {
-	s := Status{View: n.core.View(), Waiting: n.core.Waiting(), Blank: n.core.NodesWithLostState(), Awaited: n.awaited(), Born: n.born(), Linked: n.core.Connected()}
-	s.Subs = append(s.Subs, n.subs...)
-	layouts := s.View.Placements()
-	has, gets := newHomes(layouts[len(layouts)-1:], n.cfg.Shards, n.cfg.Replicas), newHomes(layouts[:1], n.cfg.Shards, n.cfg.Replicas)
+	s := Status{
+		View: n.core.View(), Open: n.view.isOpen(), Leased: n.lease.valid(), Linked: n.connected(),
+		Waiting: n.core.Waiting(), Blank: n.core.NodesWithLostState(), Awaited: n.remote.awaited(),
+		Born: hlc.Timestamp(n.applier.born.Load()), Subs: slices.Clone(n.applier.subgroups),
+	}
+	nodeSets := s.View.Placements()
+	stable, target := n.cfg.place(nodeSets[len(nodeSets)-1]), n.cfg.place(nodeSets[0])
 	for sub := range s.Subs {
 		for _, m := range s.View.Members {
 			switch {
-			case has.keeps(m.Node, ids.Subgroup(sub)):
+			case stable.Stores(m.Node, ids.Subgroup(sub)):
 				s.Subs[sub].Keepers = append(s.Subs[sub].Keepers, m.Node)
-			case gets.keeps(m.Node, ids.Subgroup(sub)):
+			case target.Stores(m.Node, ids.Subgroup(sub)):
 				s.Subs[sub].Gaining = append(s.Subs[sub].Gaining, m.Node)
 			}
 		}
 	}
-	s.Open, s.Leased = n.view != nil && n.view.open, n.leased()
 	if s.Open {
-		low := n.view.table.Layout().DiskFull()
 		for r, m := range n.view.Members {
-			if ids.Rank(r) == n.view.rank && n.full || n.view.snap.Get(ids.Rank(r), low)%2 == 1 {
+			if ids.Rank(r) == n.view.rank && n.disks.full || n.view.diskFull(ids.Rank(r)) {
 				s.Full = append(s.Full, m.Node)
 			}
 		}
 	}
-	if n.absence.away {
-		s.Absent = n.absence.lacking
+	if n.eviction.evicted {
+		s.Absent = n.eviction.reason
 	}
-	if n.fetching != nil {
-		s.Fetches = n.fetching.sources[0]
+	if f := n.fetcher.active; f != nil {
+		s.Fetches = f.sources[0]
 	}
-	if n.copying != nil {
-		s.Fetches, s.Copied = n.copying.from, n.copying.bytes
+	if t := n.stateReceiver.active; t != nil {
+		s.Fetches, s.Copied = t.from, t.bytes
 	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
+	n.callers.mu.Lock()
+	defer n.callers.mu.Unlock()
 	for _, o := range n.orders {
 		g := GroupStatus{
-			Group: o.id, Subgroups: o.layout.Subgroups, Version: o.last, Time: o.timeNow(),
+			Group: o.id, Subgroups: o.layout.Subgroups, Version: o.last, Time: o.appliedTime(),
 			Durable: ids.Version(o.durable.Load()), Frontier: hlc.Timestamp(o.frontier.Load()), Pending: o.calls.len(),
 			RingBytes: n.cfg.RingBytes, Stalled: len(o.stalled) > 0,
 		}

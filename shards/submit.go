@@ -2,6 +2,7 @@ package shards
 
 import (
 	"context"
+	"time"
 
 	"dfs/internal/errs"
 	"dfs/internal/ids"
@@ -9,45 +10,46 @@ import (
 	"dfs/versionlog/record"
 )
 
-// MaxData is the most data that one operation may carry, in bytes. It leaves room in a control message
-// when the operation is fetched by a node that missed it.
+// MaxData is the most data that one operation may carry, in bytes. It lets the record fit into a
+// control message when a node that missed it fetches it.
 const MaxData = 2 << 20
 
-// Submit copies an operation and its data into this node's ring and returns; the operation is on its way
-// to every replica. Operations of one node are delivered in the order in which Submit returned them,
-// over all subgroups of a group. It waits only for room in the ring or for a view. An error means
-// that nothing was submitted: errs.Interrupted, errs.NoSpace, errs.TooLarge, errs.Unavailable.
+// Submit copies an operation and its data into this node's ring, from which it is multicast. A
+// node's operations are delivered in submission order across all subgroups of a group. Submit
+// blocks only for ring space, a throttle or an open view. On error nothing was submitted; the kind
+// is errs.Interrupted, errs.NoSpace, errs.TooLarge, errs.Unavailable, errs.Invalid or errs.IO.
 func (n *Node) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
 	return n.submit(ctx, sub, op, data, false)
 }
 
-// SubmitOwed is Submit of data that somebody was promised while HasRoom said so: it does not fail with errs.NoSpace, though the disk of a node
-// may have filled up since. As much may be on its way in any case.
+// SubmitAdmitted is like Submit but never fails with errs.NoSpace. It is for buffered data that the
+// caller accepted while HasDiskSpace was true, and that could equally have been in flight.
 func (n *Node) SubmitOwed(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
 	return n.submit(ctx, sub, op, data, true)
 }
 
-func (n *Node) submit(ctx context.Context, sub ids.Subgroup, op []byte, data [][]byte, owed bool) (*Call, error) {
+func (n *Node) submit(ctx context.Context, sub ids.Subgroup, op []byte, data [][]byte, admitted bool) (*Call, error) {
 	for {
-		if err := n.refuse(sub, op, data); err != nil && !owed { // a disk may fill up during the wait
+		// Check on every attempt: a disk may fill up during the wait.
+		if err := n.disks.admit(sub, op, data); err != nil && !admitted {
 			return nil, err
 		}
-		call, room, err := n.trySubmit(sub, op, data)
-		if room == nil {
+		call, retry, err := n.trySubmit(sub, op, data)
+		if retry == nil {
 			return call, err
 		}
 		select {
-		case <-room:
+		case <-retry:
 		case <-ctx.Done():
 			return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "waiting to submit an operation")
 		}
 	}
 }
 
-// TrySubmit is Submit that does not wait: if room is not nil, nothing was submitted, and trying again makes
-// sense once room is closed.
-func (n *Node) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (call *Call, room <-chan struct{}, err error) {
-	if err := n.refuse(sub, op, data); err != nil {
+// TrySubmit is the non-blocking form of Submit. If retry is not nil, nothing was submitted, and the
+// caller should try again when it is closed.
+func (n *Node) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (call *Call, retry <-chan struct{}, err error) {
+	if err := n.disks.admit(sub, op, data); err != nil {
 		return nil, nil, err
 	}
 	return n.trySubmit(sub, op, data)
@@ -60,84 +62,110 @@ func dataSize(data [][]byte) (size int) {
 	return size
 }
 
-func (n *Node) trySubmit(sub ids.Subgroup, op []byte, data [][]byte) (call *Call, room <-chan struct{}, err error) {
+func (n *Node) trySubmit(sub ids.Subgroup, op []byte, data [][]byte) (call *Call, retry <-chan struct{}, err error) {
 	size := dataSize(data)
 	if size > MaxData || len(op) > record.MaxOp {
 		return nil, nil, errs.New(errs.TooLarge, "operation of %d bytes with %d bytes of data", len(op), size)
 	}
-	o, err := n.orderOf(sub)
+	o, err := n.orders.of(sub)
 	if err != nil {
 		return nil, nil, err
 	}
-	n.mu.Lock()
+
+	c := &n.callers
+	c.mu.Lock()
 	if err := n.usableLocked(); err != nil {
-		n.mu.Unlock()
+		c.mu.Unlock()
 		return nil, nil, err
 	}
-	var slot multicast.Reservation
-	out, ok := o.outbox, false
 	if substitute := n.fenceLocked(sub, op); substitute != nil {
 		op = substitute
 	}
-	if out != nil && (size == 0 || !n.crowdsLocked(o) && !n.overfillsLocked(o)) && !n.outrunsLocked(size) {
+	var slot multicast.Reservation
+	out, ok := o.outbox, false
+	if out != nil && !n.throttledLocked(o, size) {
 		slot, ok = out.Reserve(len(op), size)
 	}
 	if !ok {
-		room := n.room
-		n.mu.Unlock()
-		return nil, room, nil
+		retry = c.ringAvailable
+		c.mu.Unlock()
+		return nil, retry, nil
 	}
 	o.counter++
-	call = &Call{counter: o.counter, end: newLatch()}
+	call = &Call{counter: o.counter, latch: newLatch()}
 	o.calls.push(call)
-	n.building++
-	n.mu.Unlock()
+	c.building++
+	c.mu.Unlock()
 
+	// Copy and checksum without the mutex, so that submitters work in parallel.
 	record.Build(slot.Buf, record.Header{
-		Origin: n.cfg.Self.Node, Incarnation: n.cfg.Self.Incarnation, Counter: call.counter, Subgroup: sub, Kind: record.Op,
+		Origin: n.cfg.Self.Node, Incarnation: n.cfg.Self.Incarnation, Counter: call.counter,
+		Subgroup: sub, Kind: record.Op,
 	}, op, data...)
 
-	n.mu.Lock()
+	c.mu.Lock()
 	out.Commit(slot)
-	if n.building--; n.building == 0 {
-		n.built.Broadcast()
+	c.building--
+	if c.building == 0 {
+		c.built.Broadcast()
 	}
-	n.mu.Unlock()
-	n.attend()
+	c.mu.Unlock()
+	n.tryStep()
 	return call, nil, nil
+}
+
+// throttledLocked reports whether an operation with size bytes of data must wait.
+func (n *Node) throttledLocked(o *order, size int) bool {
+	inFlight := o.outbox.Used()
+	if size > 0 && (o.bulk.blocksLocked(&n.cfg, inFlight) || n.disks.mayOverfill(inFlight)) {
+		return true
+	}
+	return n.callers.catchUp.blocks(&n.cfg, size)
 }
 
 // fenceLocked returns a substitute if op must not be sent in the open view (G14), or nil.
 func (n *Node) fenceLocked(sub ids.Subgroup, op []byte) []byte {
-	return n.cfg.Machine.Fence(sub, op, n.cfg.Self.Node, n.members)
+	return n.cfg.Machine.Fence(sub, op, n.cfg.Self.Node, n.callers.members)
 }
 
+// usableLocked returns the error with which new calls must fail, or nil.
 func (n *Node) usableLocked() error {
-	if n.closed {
-		return errs.New(errs.Unavailable, "the node was stopped")
+	if n.callers.closed {
+		return errStopped
 	}
 	if err := n.Err(); err != nil {
 		return errs.Wrap(errs.IO, err, "this replica has stopped")
 	}
-	if n.hopeless {
-		return errs.New(errs.IO, "no majority of the nodes for more than %v", n.cfg.Soft)
+	if n.callers.quorumLost {
+		return errs.New(errs.IO, "no quorum for more than %v", n.cfg.Soft)
 	}
 	return nil
 }
 
-func (n *Node) orderOf(sub ids.Subgroup) (*order, error) {
+// failOnQuorumLoss fails all pending calls once no view has been open for Config.Soft.
+func (n *Node) failOnQuorumLoss(now time.Duration) {
+	if n.view == nil || n.view.open {
+		n.timers.lastOpen = now
+	}
+	if n.cfg.Soft == 0 || now-n.timers.lastOpen < n.cfg.Soft {
+		return
+	}
+	c := &n.callers
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.quorumLost {
+		return
+	}
+	c.quorumLost = true
+	n.logger.Warn("quorum lost; failing calls", "for", now-n.timers.lastOpen)
+	err := n.usableLocked()
 	for _, o := range n.orders {
-		if o.orders(sub) {
-			return o, nil
-		}
+		c.failCallsLocked(o, err)
 	}
-	return nil, errs.New(errs.Invalid, "no subgroup %d", sub)
-}
-
-// openRoomLocked wakes everyone who waits to submit.
-func (n *Node) openRoomLocked() {
-	if !n.closed {
-		close(n.room)
-		n.room = make(chan struct{})
+	for _, h := range c.held {
+		c.finishCallLocked(h.call, Result{}, err)
 	}
+	c.held = nil
+	c.failWaitersLocked(err)
+	c.wakeSubmittersLocked()
 }

@@ -88,7 +88,7 @@ func (c *cluster) awaitCompaction(n int) {
 func (c *cluster) checkTransferred(n int) {
 	c.t.Helper()
 	if b, err := os.ReadFile(c.Nodes[n-1].LogPath()); err != nil ||
-		!strings.Contains(string(b), "copy of the whole state") {
+		!strings.Contains(string(b), "starting state transfer") {
 		c.t.Errorf("node %d logged no state transfer: %v", n, err)
 	}
 }

@@ -196,7 +196,7 @@ func (c *kvCluster) collectGarbage(n kvNode) {
 }
 
 // The engine replicates a machine other than the filesystem. Despite faults, every node applies
-// each write once (SM1), and can read every revision after garbage collection (SM2).
+// each write once (SM1), and can read every revision (G3) after garbage collection (SM2).
 func TestKeyValueMachine(t *testing.T) {
 	for seed := range uint64(10) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {

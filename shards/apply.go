@@ -1,0 +1,212 @@
+package shards
+
+import (
+	"encoding/binary"
+	"slices"
+	"sync/atomic"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/shards/statemachine"
+	"dfs/versionlog"
+	"dfs/versionlog/record"
+)
+
+// The engine's progress is stored under these index meta keys, atomically with the state that it
+// describes. Integers are little-endian in values and big-endian in keys.
+const (
+	metaApplied = "applied" // next LSN u64, timestamp of the first operation u64
+	metaOrigins = "origins" // node u32, for each node that has a metaOrigin key
+	metaOrigin  = "origin." // + node u32: incarnation u64, counter u64
+	metaOrder   = "order."  // + group digit: last version u64, its timestamp u64, durable time u64
+	metaMissing = "lacks"   // subgroup u16, LSN u64, version u64, for each missingRange
+	metaCopy    = "copy."   // + LSN u64 of a metadata-only record: LSN u64 of its copy
+)
+
+func orderKey(g ids.Group) string { return metaOrder + string(rune('0'+g)) }
+
+func originKey(node ids.NodeID) string {
+	return metaOrigin + string(binary.BigEndian.AppendUint32(nil, uint32(node)))
+}
+
+// setMeta stores words under a meta key.
+func setMeta(tx *index.Tx, key string, words ...uint64) {
+	b := make([]byte, 0, 8*len(words))
+	for _, w := range words {
+		b = binary.LittleEndian.AppendUint64(b, w)
+	}
+	tx.SetMeta(key, b)
+}
+
+// getMeta returns the words under a meta key, or nil unless there are exactly count of them.
+func getMeta(x *index.Index, key string, count int) (words []uint64) {
+	if b, _ := x.Meta(key); len(b) == 8*count {
+		for word := range slices.Chunk(b, 8) {
+			words = append(words, binary.LittleEndian.Uint64(word))
+		}
+	}
+	return words
+}
+
+// IndexedUpTo returns the version of the last operation applied to x, or 0.
+func IndexedUpTo(x *index.Index) ids.Version {
+	b, ok := x.Meta(orderKey(0))
+	if !ok || len(b) < 8 {
+		return 0
+	}
+	return ids.Version(binary.LittleEndian.Uint64(b))
+}
+
+// applier appends records to the log and runs the state machine on them, exactly once each.
+type applier struct {
+	cfg     *Config
+	log     appendLog
+	orders  orders
+	missing *missingData
+
+	clock        hlc.Clock             // has observed every applied timestamp
+	next         versionlog.LSN        // first record that is not applied
+	origins      map[ids.NodeID]origin // deduplication table (G4)
+	savedOrigins int                   // number of nodes listed under metaOrigins
+	subgroups    []SubgroupStatus
+	lastWritten  []ids.Version // per subgroup: no later operation carries data
+
+	born         atomic.Int64 // timestamp of the cluster's first operation, or 0
+	appliedBytes atomic.Int64 // see Node.AppliedBytes
+	reserving    atomic.Bool  // the log's next segment is being allocated
+}
+
+// origin identifies the last applied operation of one node.
+type origin struct {
+	incarnation uint32
+	counter     uint64
+}
+
+func newApplier(cfg *Config, log appendLog, all orders, missing *missingData) *applier {
+	return &applier{
+		cfg: cfg, log: log, orders: all, missing: missing,
+		origins: map[ids.NodeID]origin{}, subgroups: make([]SubgroupStatus, cfg.subgroups()),
+	}
+}
+
+// append appends to the log and allocates its next segment in the background. On a busy disk that
+// takes 100 ms, for which all members would otherwise wait.
+func (a *applier) append(recs []record.Record) ([]versionlog.LSN, error) {
+	lsns, err := a.log.Append(recs)
+	if !a.log.Reserved() && a.reserving.CompareAndSwap(false, true) {
+		a.cfg.Work(func() {
+			_ = a.log.Reserve() // a later Append reports the same error
+			a.reserving.Store(false)
+		})
+	}
+	return lsns, err
+}
+
+// apply runs the state machine on a batch of logged records that ends at next, in one index
+// transaction. It needs only their metadata.
+func (a *applier) apply(o *order, lsns []versionlog.LSN, recs []record.Record, next versionlog.LSN) ([]Result, error) {
+	tx := a.cfg.Index.Begin()
+	results := make([]Result, len(recs))
+	var h record.Header
+	changedOrigins, missingChanged := map[ids.NodeID]bool{}, false
+	for i, r := range recs {
+		h = r.Header()
+		results[i] = Result{Timestamp: h.Timestamp, Version: h.Version}
+		if a.born.Load() == 0 {
+			a.born.Store(int64(h.Timestamp))
+		}
+		if r.DataLen() > 0 {
+			a.lastWritten[h.Subgroup] = h.Version
+		}
+		if r.Hollow() && !r.Gone() {
+			missingChanged = a.missing.add(h, lsns[i]) || missingChanged
+		}
+		if !a.markIfNew(h) {
+			continue
+		}
+		changedOrigins[h.Origin] = true
+		a.appliedBytes.Add(a.cfg.Machine.Cost(r.Op()) + int64(h.DataLen))
+		a.subgroups[h.Subgroup].Applied++
+		a.subgroups[h.Subgroup].Version = h.Version
+		w, data := tx.Writer(h.Subgroup, h.Timestamp), statemachine.DataRef{LSN: uint64(lsns[i]), Len: int(h.DataLen)}
+		results[i].Kind, results[i].Body = a.cfg.Machine.Apply(w, h.Subgroup, h.Timestamp, r.Op(), data)
+	}
+	a.setNext(tx, next)
+	setMeta(tx, orderKey(o.id), uint64(h.Version), uint64(h.Timestamp), uint64(o.durableTime.Load()))
+	a.saveOrigins(tx, changedOrigins)
+	if missingChanged {
+		a.missing.save(tx)
+	}
+	if err := commit(tx); err != nil {
+		return nil, err
+	}
+	a.advance(o, positionOf(h))
+	return results, nil
+}
+
+// advance records the last applied operation of o.
+func (a *applier) advance(o *order, last position) {
+	o.last, o.lastTime = last.Version, last.Time
+	a.clock.Observe(last.Time)
+	o.now.Store(int64(last.Time))
+	o.advanceFrontier(last.Time)
+}
+
+// applyCopies indexes copies that are in the log, which is then applied up to next.
+func (a *applier) applyCopies(copies []copyLocation, next versionlog.LSN) error {
+	if len(copies) == 0 {
+		return nil
+	}
+	tx := a.cfg.Index.Begin()
+	for _, c := range copies {
+		setMeta(tx, copyKey(c.of), uint64(c.at))
+	}
+	a.setNext(tx, next)
+	a.missing.save(tx)
+	return commit(tx)
+}
+
+// markIfNew adds an operation to the deduplication table, or returns false for a duplicate (G4).
+func (a *applier) markIfNew(h record.Header) bool {
+	seen := a.origins[h.Origin]
+	if h.Incarnation < seen.incarnation || h.Incarnation == seen.incarnation && h.Counter <= seen.counter {
+		return false
+	}
+	a.origins[h.Origin] = origin{incarnation: h.Incarnation, counter: h.Counter}
+	return true
+}
+
+func (a *applier) setNext(tx *index.Tx, next versionlog.LSN) {
+	a.next = next
+	setMeta(tx, metaApplied, uint64(next), uint64(a.born.Load()))
+}
+
+func (a *applier) saveOrigins(tx *index.Tx, changed map[ids.NodeID]bool) {
+	if len(a.origins) != a.savedOrigins {
+		a.savedOrigins = len(a.origins)
+		var b []byte
+		for node := range a.origins {
+			b = binary.LittleEndian.AppendUint32(b, uint32(node))
+		}
+		tx.SetMeta(metaOrigins, b)
+	}
+	for node := range changed {
+		setMeta(tx, originKey(node), uint64(a.origins[node].incarnation), a.origins[node].counter)
+	}
+}
+
+// commit commits tx. It reports a full disk as errs.IO so that callers do not retry: the records
+// are already in the log, and the index accepts no more writes until a restart.
+func commit(tx *index.Tx) error {
+	err := tx.Commit()
+	if err == nil {
+		return nil
+	}
+	kind := errs.KindOf(err)
+	if kind == errs.NoSpace {
+		kind = errs.IO
+	}
+	return errs.Wrap(kind, err, "committing to the index")
+}

@@ -1,0 +1,265 @@
+package shards
+
+import (
+	"testing"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/namespace"
+	"dfs/shards/internal/wire"
+	"dfs/shards/placement"
+	"dfs/versionlog"
+	"dfs/versionlog/record"
+)
+
+// newBackfillingNode returns a node that lacks one record's data, which nodes 2 and 3 send on
+// request. asked counts their responses.
+func newBackfillingNode(t *testing.T, delay time.Duration) (n *Node, f *slowFabric, asked *int) {
+	t.Helper()
+	f, asked = &slowFabric{delay: delay}, new(int)
+	n, f.now = newManualNode(t, f, 3)
+	data := make([]byte, 5000)
+	h := record.Header{
+		Origin: 2, Incarnation: 1, Counter: 1, Kind: record.Op, Subgroup: 1,
+		Version: ids.MakeVersion(1, 1), Timestamp: 5,
+	}
+	op := objects.Write{Ino: 7}.Encode()
+	full := buildRecord(h, op, data)
+	f.answer = func(from ids.NodeID, request wire.Message) {
+		*asked++
+		if err := receive(n, from, wire.BackfillResp{ID: request.(wire.BackfillReq).ID, Records: full}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := n.ingest(n.orders[0], []record.Record{full.Hollowed()}); err != nil {
+		t.Fatal(err)
+	}
+	connect(n, 2)
+	connect(n, 3)
+	n.Step()
+	return n, f, asked
+}
+
+// A backfill completes over links that are slower than its timeout.
+func TestBackfillOnSlowLinks(t *testing.T) {
+	n, f, asked := newBackfillingNode(t, 15*time.Second)
+	done := false
+	n.backfiller.start(placement.New([][]ids.NodeID{{1, 2, 3}}, 1, 3), false, func() { done = true })
+	f.advance(n, 3*time.Minute)
+	if !done {
+		t.Errorf("backfill is incomplete after %d responses", *asked)
+	}
+}
+
+// Backfill backs off while the log is full, and resumes when there is space.
+func TestBackfillWithFullLog(t *testing.T) {
+	n, f, asked := newBackfillingNode(t, time.Millisecond)
+	log := fillLog(n)
+	done := false
+	n.backfiller.start(placement.New([][]ids.NodeID{{1, 2, 3}}, 1, 3), false, func() { done = true })
+	f.advance(n, 5*time.Minute)
+	if *asked > 10 || done {
+		t.Errorf("five minutes with a full log: fetched %d times, done = %v", *asked, done)
+	}
+	log.full = false
+	f.advance(n, 2*maxSourceTimeout)
+	if !done {
+		t.Error("backfill did not resume")
+	}
+}
+
+// A node without space for an unthrottled backfill evicts itself, so that no peer waits for it.
+func TestUnthrottledBackfillWithFullLog(t *testing.T) {
+	n, f, _ := newBackfillingNode(t, time.Millisecond)
+	fillLog(n)
+	n.backfiller.start(placement.New([][]ids.NodeID{{1, 2, 3}}, 1, 3), true, func() {})
+	f.advance(n, time.Second)
+	if !n.eviction.evicted || n.backfiller.active != nil {
+		t.Errorf("evicted = %v, want eviction to cancel the backfill", n.eviction.evicted)
+	}
+}
+
+// Data that no node has blocks neither a view change nor catching up. It is requested again when a
+// peer connects or a scrub starts.
+func TestMissingEverywhere(t *testing.T) {
+	for _, c := range []struct {
+		what    string
+		catchUp bool
+		away    bool // node 3 is disconnected
+	}{
+		{"view change, node 3 absent", false, true},
+		{"catch-up, all connected", true, false},
+		{"catch-up, node 3 absent", true, true},
+	} {
+		n, f, _ := newBackfillingNode(t, time.Millisecond)
+		has := f.answer
+		f.answer = func(from ids.NodeID, request wire.Message) {
+			if err := receive(n, from, wire.BackfillResp{ID: request.(wire.BackfillReq).ID}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if c.away {
+			n.Events().Down(3, errs.Unavailable)
+			n.Step()
+		}
+		n.locator.target = placement.New([][]ids.NodeID{{1, 2, 3}}, 1, 3)
+		fetching := &fetch{sources: []ids.NodeID{2}, catchUp: c.catchUp, group: len(n.orders)}
+		n.fetcher.active = fetching
+		n.fetcher.proceed(fetching)
+		f.advance(n, backfillGiveUpAfter)
+		if fetching.complete {
+			t.Errorf("%s: gave up early", c.what)
+		}
+		f.advance(n, 2*time.Second)
+		if !fetching.complete || n.eviction.evicted || n.missing.anyIn(n.locator.target) {
+			t.Errorf("%s: did not skip the lost data", c.what)
+		}
+		f.answer = has
+		if c.away {
+			connect(n, 3)
+		} else if _, err := n.Scrub(0, 1); err != nil {
+			t.Fatal(err)
+		}
+		n.Step()
+		if !n.missing.anyIn(n.locator.target) {
+			t.Errorf("%s: did not retry the skipped data", c.what)
+		}
+		done := false
+		n.backfiller.start(n.locator.target, true, func() { done = true })
+		f.advance(n, time.Second)
+		if !done || n.missing.skipped[1].nonEmpty {
+			t.Errorf("%s: did not obtain the data once it was available", c.what)
+		}
+	}
+}
+
+// A backfill response is rejected unless it holds the requested data.
+func FuzzCopies(f *testing.F) {
+	full := writeRecord(make([]byte, 5000))
+	meta := full.Hollowed()
+	f.Add([]byte(full))
+	f.Add([]byte(meta))
+	f.Add([]byte(full.Forgotten()))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		out, err := parseCopies(map[ids.Version]record.Record{7: meta}, b)
+		if err != nil && errs.KindOf(err) != errs.Corrupt {
+			t.Fatalf("unexpected error kind: %v", err)
+		}
+		for _, c := range out {
+			if !c.SameData(meta) || c.VerifyData() != nil {
+				t.Fatal("accepted wrong data")
+			}
+		}
+	})
+}
+
+// R5: data that the source has reclaimed yields a copy that says so, which ends the search.
+func TestReclaimedDataIsNotMissing(t *testing.T) {
+	full := writeRecord(make([]byte, 5000))
+	out, err := parseCopies(map[ids.Version]record.Record{7: full.Hollowed()}, full.Forgotten())
+	if err != nil || len(out) != 1 || !out[0].Gone() || out[0].Kind() != record.Copy {
+		t.Errorf("got %d copies, %v; want one marked as reclaimed", len(out), err)
+	}
+}
+
+// Invalid data requests and responses are rejected with errs.Corrupt.
+func FuzzDataMessages(f *testing.F) {
+	n, _ := newManualNode(f, &silentFabric{}, 2)
+	n.cfg.Work = func(func()) {}
+	f.Add(wire.BackfillReq{Versions: []ids.Version{1}}.Encode())
+	f.Add(wire.ReadReq{}.Encode())
+	f.Fuzz(func(t *testing.T, b []byte) {
+		m, err := wire.Decode(b)
+		switch m.(type) {
+		case wire.BackfillReq, wire.BackfillResp, wire.ReadReq, wire.ReadResp, wire.RepairReq, wire.RepairResp:
+			err = n.dispatch(2, m)
+		}
+		if err != nil && errs.KindOf(err) != errs.Corrupt {
+			t.Fatalf("unexpected error kind: %v", err)
+		}
+	})
+}
+
+// Lost data blocks only the node that should store it.
+func TestContinuesWithoutLostData(t *testing.T) {
+	c := newReplicatedCluster(t, 3, 2)
+	c.do(0, ids.Namespace, namespace.Init{}.Encode())
+	replicas := placement.ReplicasOf([]ids.NodeID{1, 2, 3}, 1, 2)
+	lacks, damaged := int(replicas[0])-1, int(replicas[1])-1
+	ino := ids.Ino(70)
+	for ShardOf(ino, 2) != 1 {
+		ino++
+	}
+	c.do(0, 1, objects.Write{Ino: ino}.Encode(), []byte("precious"))
+	for i := range c.members {
+		c.digests(i) // waits until the node has applied the writes
+	}
+	for i := range c.members {
+		c.kill(i)
+	}
+	for i, r := range c.members[lacks].log.recs {
+		if r.DataLen() > 0 {
+			c.members[lacks].log.recs[i] = r.Hollowed()
+		}
+	}
+	for i, r := range c.members[damaged].log.recs {
+		if r.DataLen() > 0 {
+			c.members[damaged].log.corrupt = map[versionlog.LSN]bool{c.members[damaged].log.lsns[i]: true}
+		}
+	}
+	for i := range c.members {
+		c.start(i)
+	}
+	c.do(damaged, ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "after the loss", Mode: 0o100644}.Encode())
+}
+
+// R5: if compaction has dropped a copy but not its original, the data is reported as reclaimed. A
+// new replica would otherwise search for it forever.
+func TestDroppedCopyIsReclaimed(t *testing.T) {
+	f := &silentFabric{}
+	n, now := newManualNode(t, f, 1)
+	stepUntilServing(t, n, now)
+	log := n.cfg.Log.(*memLog)
+	data := make([]byte, 5000)
+	full := writeRecord(data)
+	lsns, err := log.Append([]record.Record{full.Hollowed()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	meta, err := log.Head(lsns[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, err := versionlog.CopyOf(meta, data)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ask := func() record.Record {
+		t.Helper()
+		f.sent = nil
+		if err := receive(n, 2, wire.BackfillReq{Versions: []ids.Version{7}}); err != nil {
+			t.Fatal(err)
+		}
+		n.Step()
+		if !sentOne[wire.BackfillResp](f) {
+			t.Fatalf("sent %+v, want one BackfillResp", f.sent)
+		}
+		out, err := parseCopies(map[ids.Version]record.Record{7: meta}, f.sent[0].(wire.BackfillResp).Records)
+		if err != nil || len(out) != 1 {
+			t.Fatalf("got %d records, %v", len(out), err)
+		}
+		return out[0]
+	}
+	if err := n.backfiller.appendCopies([]record.Record{c}); err != nil {
+		t.Fatal(err)
+	}
+	if ask().Gone() {
+		t.Error("data in a copy was reported as reclaimed")
+	}
+	log.dropped, _ = n.missing.copies.find(lsns[0])
+	if !ask().Gone() {
+		t.Error("R5: dropped copy was not reported as reclaimed")
+	}
+}

@@ -1,0 +1,145 @@
+package shards
+
+import (
+	"runtime"
+	"sync"
+	"sync/atomic"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+)
+
+// callers is the state that the event loop shares with goroutines that submit or wait. Methods in
+// this package whose names end in Locked require its mutex.
+type callers struct {
+	woken atomic.Bool  // a blocked goroutine was woken since the last yieldToWoken
+	eager atomic.Int32 // number of active DeliverEagerly calls
+
+	// mu guards the fields below and the submission state of each order.
+	mu         sync.Mutex
+	closed     bool
+	quorumLost bool          // no view has been open for Config.Soft
+	members    []ids.NodeID  // members of the last open view
+	floor      hlc.Timestamp // highest timestamp of a historical read
+
+	building      int           // ring reservations that submitters are still filling
+	built         sync.Cond     // signaled when building drops to 0
+	ringAvailable chan struct{} // closed and replaced when blocked submitters should retry
+	catchUp       catchUpThrottle
+
+	waiters   []*waiter
+	held      []heldResult
+	callbacks []func() // completion callbacks, to be run without mu
+}
+
+// heldResult is the result of an operation that was delivered between two views. It is withheld
+// until the next view is open on all members, because an excluded node may serve reads without the
+// operation until then, under a lease from any of them (G2).
+type heldResult struct {
+	call   *Call
+	result Result
+}
+
+func (c *callers) init() {
+	c.built.L = &c.mu
+	c.ringAvailable = make(chan struct{})
+}
+
+func (c *callers) wakeSubmittersLocked() {
+	if !c.closed {
+		close(c.ringAvailable)
+		c.ringAvailable = make(chan struct{})
+	}
+}
+
+// finishCallLocked completes a call, unless it has already failed.
+func (c *callers) finishCallLocked(call *Call, r Result, err error) {
+	if !call.Ready() {
+		call.result, call.err = r, err
+		c.completeLocked(&call.latch)
+	}
+}
+
+func (c *callers) finishWaiterLocked(w *waiter, err error) {
+	w.err = err
+	c.completeLocked(&w.latch)
+}
+
+func (c *callers) failCallsLocked(o *order, err error) {
+	for call := range o.calls.all() {
+		c.finishCallLocked(call, Result{}, err)
+	}
+}
+
+func (c *callers) failWaitersLocked(err error) {
+	for _, w := range c.waiters {
+		c.finishWaiterLocked(w, err)
+	}
+	c.waiters = nil
+}
+
+func (c *callers) releaseHeldLocked() {
+	for _, h := range c.held {
+		c.finishCallLocked(h.call, h.result, nil)
+	}
+}
+
+// releaseHeld completes the held calls if v is open on all members. Only the event loop changes
+// held, so it may look without the mutex.
+func (c *callers) releaseHeld(v *activeView) {
+	if len(c.held) == 0 || !v.openEverywhere() {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.releaseHeldLocked()
+	c.held = nil
+}
+
+// cancel removes a waiter whose caller has given up.
+func (c *callers) cancel(w *waiter) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.waiters = remove(c.waiters, w)
+}
+
+// deferReads makes pending current reads wait for a lease in the next view. The state that they
+// would see now must stay hidden until that view opens.
+func (c *callers) deferReads() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, w := range c.waiters {
+		if w.kind == waitApplied {
+			w.kind = waitLease
+		}
+	}
+}
+
+// completeLocked completes l and queues its callbacks for runCallbacks.
+func (c *callers) completeLocked(l *latch) {
+	close(l.done)
+	for cb := l.callbacks.Swap(completed); cb != nil; cb = cb.next {
+		c.callbacks = append(c.callbacks, cb.fn)
+	}
+	if l.hasWaiter.Load() {
+		c.woken.Store(true)
+	}
+}
+
+func (c *callers) runCallbacks() {
+	c.mu.Lock()
+	due := c.callbacks
+	c.callbacks = nil
+	c.mu.Unlock()
+	for _, fn := range due {
+		fn()
+	}
+}
+
+// yieldToWoken lets woken goroutines run. They are queued on this thread, which may be about to
+// block in the kernel, and the scheduler would take a while to move them.
+func (c *callers) yieldToWoken() {
+	if c.woken.Load() && c.woken.Swap(false) {
+		runtime.Gosched()
+	}
+}

@@ -1,0 +1,136 @@
+package shards
+
+import (
+	"cmp"
+	"log/slog"
+	"time"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/multicast"
+	"dfs/shards/placement"
+	"dfs/shards/statemachine"
+	"dfs/views"
+)
+
+// StateMachine is the application that a Node replicates.
+type StateMachine = statemachine.Machine
+
+// Relay selects whether the receivers of a large message forward its data to each other.
+type Relay = multicast.Relay
+
+// DefaultReplicas is the default number of nodes that store a shard's data.
+const DefaultReplicas = 3
+
+// Config configures a Node. The caller opens and closes the log and the index.
+type Config struct {
+	Self  views.Member
+	Nodes []views.Peer // the configured nodes; a persisted view takes precedence
+
+	// These must be the same on all nodes for the lifetime of the cluster.
+	Machine  StateMachine
+	Shards   int // number of data shards, at least 1
+	Replicas int // nodes that store each shard's data; default DefaultReplicas
+
+	Log     Log
+	Index   *index.Index
+	Durable views.PersistentState // the last value passed to SaveState
+	Floor   hlc.Timestamp         // the last value passed to SaveFloor
+	// LogLost means that the log that went with ViewState is lost. The caller must set it on every
+	// start until the node has installed a view again.
+	LogLost bool
+	// NoOpenFiles promises that no application has a file open on this node before it enters a
+	// view.
+	NoOpenFiles bool
+
+	// SaveState must persist the view state before it returns.
+	SaveState func(views.PersistentState) error
+	// SaveFloor, if set, stores the highest timestamp read so far. It must survive a process crash.
+	SaveFloor func(hlc.Timestamp) error
+	// OnView, if set, is called on the event loop when a view is installed. It must not block.
+	OnView func(views.View)
+	// OnNodes is like OnView, but reports the configured nodes of a view that excludes this node.
+	OnNodes func([]views.Peer)
+
+	Physical  func() hlc.Timestamp // the wall clock
+	Monotonic func() time.Duration // the monotonic clock; default the Go runtime's
+	Work      func(fn func())      // runs fn in the background; default a goroutine pool
+	GiveWay   func()               // yields the CPU to other processes; optional
+	Sync      func()               // schedules Log.Sync, then Node.Synced; by default Run does
+	Disk      func() Disk          // must be fast and safe for concurrent use; default unlimited
+	Logger    *slog.Logger
+
+	Relay     Relay // by default the faster mode is chosen by measurement
+	RelayFrom int   // bytes of data that make a message large; default 128 KiB
+	RingBytes int   // size of each member's ring, a power of two; default 16 MiB
+
+	Heartbeat    time.Duration // longest interval between pushes of the row; default 250 ms
+	SyncAfter    time.Duration // delay of a sync that no caller waits for; default 50 ms
+	SuspectAfter time.Duration // failure detection timeout; default 2 s
+	// LeaseFor is the duration of the read lease, counted from a heartbeat that the peers have
+	// echoed. The default is a quarter of SuspectAfter, and at least two heartbeats.
+	LeaseFor time.Duration
+	Soft     time.Duration // calls fail after this long without an open view; 0 means that they wait
+	Grace    time.Duration // how long a start waits for nodes beyond a quorum; default 1 s
+	MaxSkew  time.Duration // largest difference between two nodes' clocks; default 500 ms
+
+	// CatchUp is how long the log keeps all operations for absent nodes; default one week. A node
+	// that returns later needs a state transfer.
+	CatchUp time.Duration
+	// NewTransferTarget creates empty storage for a state transfer. It runs in the background.
+	NewCopy func() (Copy, error)
+	// Checkpoint makes a durable copy of the index, which can no longer be rebuilt from the log
+	// alone once compaction drops records. install makes that copy, which has no operation after
+	// upTo, replace the previous one. install is nil if no copy can be made now. Both run in the
+	// background.
+	Checkpoint func() (install func(upTo ids.Version) error, err error)
+}
+
+func (c Config) withDefaults() Config {
+	c.Replicas = cmp.Or(c.Replicas, DefaultReplicas)
+	c.RingBytes = cmp.Or(c.RingBytes, 16<<20)
+	c.Heartbeat = cmp.Or(c.Heartbeat, 250*time.Millisecond)
+	c.SyncAfter = cmp.Or(c.SyncAfter, 50*time.Millisecond)
+	c.SuspectAfter = cmp.Or(c.SuspectAfter, 2*time.Second)
+	c.LeaseFor = cmp.Or(c.LeaseFor, max(c.SuspectAfter/4, 2*c.Heartbeat))
+	c.Grace = cmp.Or(c.Grace, time.Second)
+	c.MaxSkew = cmp.Or(c.MaxSkew, 500*time.Millisecond)
+	c.CatchUp = cmp.Or(c.CatchUp, 7*24*time.Hour)
+	if c.Monotonic == nil {
+		start := time.Now()
+		c.Monotonic = func() time.Duration { return time.Since(start) }
+	}
+	if c.OnView == nil {
+		c.OnView = func(views.View) {}
+	}
+	if c.OnNodes == nil {
+		c.OnNodes = func([]views.Peer) {}
+	}
+	if c.SaveFloor == nil {
+		c.SaveFloor = func(hlc.Timestamp) error { return nil }
+	}
+	if c.GiveWay == nil {
+		c.GiveWay = func() {}
+	}
+	if c.Disk == nil {
+		c.Disk = func() Disk { return unlimited }
+	}
+	if c.Logger == nil {
+		c.Logger = slog.New(slog.DiscardHandler)
+	}
+	return c
+}
+
+// subgroups returns the number of subgroups: the root and the data shards.
+func (c *Config) subgroups() int { return c.Shards + 1 }
+
+// place returns the union of the placements on nodeSets.
+func (c *Config) place(nodeSets ...[]ids.NodeID) placement.Table {
+	return placement.New(nodeSets, c.Shards, c.Replicas)
+}
+
+// softExpired reports whether a wait has exceeded both the Soft timeout and a minimum.
+func (c *Config) softExpired(waited, minimum time.Duration) bool {
+	return c.Soft > 0 && waited > max(c.Soft, minimum)
+}

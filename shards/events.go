@@ -1,0 +1,197 @@
+package shards
+
+import (
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/fabric"
+	"dfs/internal/ids"
+	"dfs/shards/internal/wire"
+	"dfs/versionlog"
+)
+
+// Events returns the callbacks for this node's fabric.
+func (n *Node) Events() fabric.Events {
+	return fabric.Events{
+		Up:      func(p ids.NodeID) { n.post(func() { n.onLinkUp(p) }) },
+		Down:    func(p ids.NodeID, err error) { n.post(func() { n.onLinkDown(p, err) }) },
+		Message: func(p ids.NodeID, msg []byte) { n.post(func() { n.onMessage(p, msg) }) },
+		Wake:    n.bell.Ring,
+		Drained: n.tryStep,
+	}
+}
+
+func (n *Node) runEvents() {
+	events := n.inbox.take()
+	for _, e := range events {
+		if n.Err() == nil || e.evenIfFailed {
+			e.run()
+		}
+	}
+	clear(events)
+}
+
+func (n *Node) onLinkUp(p ids.NodeID) {
+	n.logger.Info("link is up", "peer", p)
+	n.detector.onLinkUp(p)
+	n.send(p, n.disks.ping())
+}
+
+// onPeerUp is called for the first message over a link.
+func (n *Node) onPeerUp(p ids.NodeID) {
+	n.fetcher.onPeerUp(p)
+	n.applyEffects(n.core.PeerUp(p))
+	n.backfiller.onPeerUp(n.view)
+	n.remote.onPeerUp()
+}
+
+func (n *Node) onLinkDown(p ids.NodeID, err error) {
+	n.logger.Warn("link broke", "peer", p, "err", err)
+	n.logServer.onPeerDown(p)
+	n.stateSender.end(p)
+	n.detector.onLinkDown(p)
+	n.applyEffects(n.core.PeerDown(p))
+	n.remote.onPeerDown(p)
+	n.backfiller.onPeerDown(p)
+	n.fetcher.onPeerDown(p)
+	n.stateReceiver.onPeerDown(p)
+	n.disks.onPeerDown(p)
+	if !n.view.isOpenWith(p) {
+		n.callers.mu.Lock()
+		n.callers.catchUp.release()
+		n.callers.mu.Unlock()
+	}
+}
+
+func (n *Node) onMessage(from ids.NodeID, b []byte) {
+	if first := n.detector.onMessage(from); first {
+		n.onPeerUp(from)
+	}
+	m, err := wire.Decode(b)
+	if err == nil {
+		err = n.dispatch(from, m)
+	}
+	if err != nil {
+		n.logger.Error("control message refused", "peer", from, "err", err)
+	}
+}
+
+// dispatch routes a control message to its component. An error means that the message is invalid.
+func (n *Node) dispatch(from ids.NodeID, m wire.Message) error {
+	switch m := m.(type) {
+	case wire.Views:
+		effects, err := n.core.Message(from, m.Body)
+		n.applyEffects(effects)
+		n.reconfig.advance() // a joining node may have caught up
+		return err
+	case wire.Ping:
+		if m.Disk != nil {
+			n.disks.record(from, *m.Disk)
+		}
+	case wire.Shutdown: // the peer's last message, so there is no need to wait for the link to close
+		n.lease.onShutdown(from, n.view)
+		n.applyEffects(n.core.PeerDown(from))
+	case wire.FetchReq:
+		return n.logServer.onRequest(from, m)
+	case wire.FetchResp:
+		if m.Ballot == wire.ForGapRepair {
+			return n.gaps.onResponse(from, m)
+		}
+		return n.fetcher.onResponse(from, m)
+	case wire.RepairReq:
+		n.dataServer.onRepair(from, m)
+	case wire.RepairResp:
+		return n.repairer.onResponse(from, m)
+	case wire.BackfillReq:
+		return n.dataServer.onBackfill(from, m)
+	case wire.BackfillResp:
+		return n.backfiller.onResponse(from, m)
+	case wire.ReadReq:
+		return n.dataServer.onRead(from, m)
+	case wire.ReadResp:
+		return n.remote.onResponse(from, m)
+	case wire.StateReq:
+		n.stateSender.onRequest(from, m)
+	case wire.StateResp:
+		n.stateReceiver.onResponse(from, m)
+	}
+	return nil
+}
+
+// Synced reports the result of a sync that Config.Sync requested: the log is durable below lsn,
+// unless err is set.
+func (n *Node) Synced(lsn versionlog.LSN, err error) {
+	n.post(func() { n.onBackgroundSync(lsn, err) })
+}
+
+func (n *Node) onBackgroundSync(lsn versionlog.LSN, err error) {
+	n.onSynced(lsn, err)
+	switch f := n.fetcher.finishIfDurable(); {
+	case f == nil:
+	case f.catchUp:
+		n.applyEffects(n.core.CaughtUp())
+	default:
+		n.applyEffects(n.core.Finished(f.ballot))
+		n.logServer.servePending()
+	}
+}
+
+// onSynced records the result of any sync. A failure stops the replica (G6): the kernel may have
+// dropped the dirty pages, so a successful retry would prove nothing.
+func (n *Node) onSynced(lsn versionlog.LSN, err error) {
+	n.syncer.onSynced(lsn)
+	if err != nil {
+		n.fail(errs.Wrap(errs.KindOf(err), err, "syncing the log"))
+		return
+	}
+	for _, o := range n.orders {
+		o.markSynced(lsn, n.view)
+		if o.unsynced.len() > 0 {
+			n.syncer.startDelay(o)
+		}
+	}
+	n.backfiller.onSynced()
+}
+
+// tickInterval is one heartbeat in the steady state, and half of that while retries may be due.
+func (n *Node) tickInterval() time.Duration {
+	if n.view.isOpen() && n.fetcher.active == nil && n.backfiller.active == nil {
+		return n.cfg.Heartbeat
+	}
+	return n.cfg.Heartbeat / 2
+}
+
+// tick runs the periodic work of all components, at most twice per heartbeat.
+func (n *Node) tick() {
+	now := n.cfg.Monotonic()
+	elapsed := now - n.timers.lastTick
+	if elapsed < n.cfg.Heartbeat/2 {
+		return
+	}
+	n.timers.lastTick = now
+	resetTimer(n.timers.tick, n.tickInterval())
+	// Time during which this node was paused must not count against its peers.
+	elapsed = min(elapsed, n.cfg.Heartbeat)
+
+	if n.wall.disconnectOnJump(now) {
+		n.applyEffects(n.core.Break())
+	}
+	n.disks.poll(true)
+	n.ping()
+	n.tickEviction(elapsed)
+	n.detector.tick(elapsed)
+	n.lease.expireGrants(now)
+	n.applyEffects(n.core.Tick(now))
+	n.failOnQuorumLoss(now)
+	n.logServer.servePending()
+	n.remote.tick(elapsed)
+	n.repairer.tick(elapsed)
+	n.gaps.tick()
+	n.remote.warnIfBlocked(now)
+	n.backfiller.tick()
+	n.fetcher.tick()
+	n.stateReceiver.tick()
+	n.rollOverView()
+	n.finishRebalance()
+	n.reconfig.advance()
+}

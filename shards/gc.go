@@ -1,0 +1,245 @@
+package shards
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/retention"
+	"dfs/shards/placement"
+	"dfs/shards/statemachine"
+)
+
+const (
+	// gcBatchRows is the number of index rows handled at a time. Deleting them must not delay a
+	// step.
+	gcBatchRows = 256
+	// rowsPerMiB is the number of rows or references that cost about as much as a MiB of log I/O.
+	rowsPerMiB = 16 << 10
+)
+
+// collector holds the garbage collection state that outlives a run.
+type collector struct {
+	*env
+	log       compactLog
+	order     *order
+	copies    copyIndex
+	repairer  *repairer
+	transfers *atomic.Int32         // number of outgoing state transfers
+	pins      func() retention.Pins // may be nil
+
+	adopted atomic.Pointer[position] // see adoptDurable
+
+	// Owned by the goroutine that runs the GC.
+	compacted  map[uint64]*compactedSegment
+	checkpoint checkpoint
+	expiry     earlyExpiry
+}
+
+// adoptDurable takes over the durable position of a fetch source, so that a node that is too full
+// to catch up can collect garbage. The position is valid here because the local log is a prefix of
+// the source's (G11).
+func (c *collector) adoptDurable(source position) {
+	c.adopted.Store(&position{Version: min(source.Version, c.order.last), Time: min(source.Time, c.order.lastTime)})
+}
+
+// durableEverywhere returns the last local operation that all members of a view have persisted.
+func (c *collector) durableEverywhere() position {
+	own := c.order.durablePosition()
+	if adopted := c.adopted.Load(); adopted != nil && adopted.Version > own.Version {
+		return *adopted
+	}
+	return own
+}
+
+// A GC is one run of garbage collection. It frees the space of history that is no longer retained,
+// on this node only. The caller drives it off the event loop, through four phases:
+//
+//  1. Find the index rows that no retained timestamp can see. The event loop deletes them in
+//     batches.
+//  2. Mark the log data to which the remaining rows refer.
+//  3. Compact the segments that have much unmarked data (log compaction). Record metadata stays for
+//     Config.CatchUp, for nodes that catch up. After that, unmarked records are dropped entirely.
+//  4. If the disk is still low, also compact segments with less dead data.
+//
+// Only segments that were complete before marking began are compacted. Any later reference is to
+// data that was already referenced then, or that lies after those segments. Both the retention
+// state and the segments must have been persisted by all members, so that a view that starts
+// without this node's latest operations needs nothing that was deleted (G11).
+//
+// If a crash loses some of the index deletions, the next run repeats them.
+type Sweep struct {
+	Kept  retention.Kept // the timestamps that this run preserves
+	Pins  retention.Pins // the pins that this run honors
+	Trims uint64         // the number of history trims that this run takes into account
+
+	Rows       int64 // index rows deleted
+	RowBytes   int64 // uncompressed size of the deleted rows
+	Freed      int64 // bytes of log files freed
+	Unfinished bool  // another run can free more, even if retention does not change
+
+	*collector
+	pace    func(bytes int) error
+	visible statemachine.RowFilter
+	cutoff  hlc.Timestamp // cutoff of the latest history trim
+
+	loopDone   chan struct{} // closed when the event loop has done the last request; nil if none is pending
+	next       ids.Subgroup  // the next subgroup in phase 1 or 2
+	rowScan    *index.Sweep  // the scan in progress in phase 1
+	marking    bool          // phase 1 is complete
+	live       liveData
+	segments   []uint64 // the segments left in phase 3
+	deadCopies [][]byte // copyIndex rows that the last compaction made obsolete
+	greedy     greedyPhase
+}
+
+// NewGC begins a garbage collection run. Only one may be in use at a time. pace is called before
+// I/O of the given size, or equivalent work; it may block, and its error ends the run. NewGC
+// returns nil shortly after a start, until the node knows what all members have persisted.
+func (n *Node) NewSweep(pace func(bytes int) error) *Sweep {
+	c, machine := n.collector, n.cfg.Machine
+	durable := c.durableEverywhere()
+	if durable.Version == 0 {
+		return nil
+	}
+	root := n.cfg.Index.At(ids.Namespace, min(durable.Time, c.order.appliedTime()))
+	g := &Sweep{collector: c, pace: pace, Kept: machine.Retained(root), Pins: n.Pins()}
+	g.Trims, g.cutoff = machine.Trims(root)
+	g.visible = machine.Visible(root, g.Pins)
+	return g
+}
+
+// SetPinSource registers the source of this node's pins. Each GC calls fn after it has read the
+// retention state, so a reader that pins later has checked its timestamp against a state at least
+// as new. Call SetPinSource before Start.
+func (n *Node) OnSweep(fn func() retention.Pins) { n.collector.pins = fn }
+
+// Pins returns the history that a GC started now would preserve beyond the retained timestamps.
+func (n *Node) Pins() retention.Pins {
+	if n.collector.pins == nil {
+		return nil
+	}
+	return n.collector.pins()
+}
+
+// Trims returns the number of history trims that this node has applied (statemachine.History).
+func (n *Node) Trims() uint64 {
+	count, _ := n.cfg.Machine.Trims(n.Applied(ids.Namespace))
+	return count
+}
+
+// Ready reports whether Next would proceed without waiting for the event loop.
+func (g *Sweep) Ready() bool { return g.loopDone == nil || isClosed(g.loopDone) }
+
+// Next does one increment of work and reports whether there is more. It fails with errs.Interrupted
+// if ctx ends while it waits for the event loop.
+func (g *Sweep) Next(ctx context.Context) (more bool, err error) {
+	if g.loopDone != nil {
+		select {
+		case <-g.loopDone:
+			g.loopDone = nil
+		case <-ctx.Done():
+			return false, errs.New(errs.Interrupted, "garbage collection was canceled")
+		}
+	}
+	switch sub := g.next; {
+	case g.rowScan != nil:
+		err = g.scanRows()
+	case !g.marking && int(sub) <= g.cfg.Shards:
+		g.rowScan = g.cfg.Index.Sweep(sub, func(key []byte, since, until hlc.Timestamp) bool {
+			return g.visible(sub, key, since, until)
+		})
+		g.next++
+	case !g.marking:
+		g.marking, g.next = true, 1
+		err = g.beginMarking()
+	case int(sub) <= g.cfg.Shards:
+		err = g.mark(sub)
+		g.next++
+	case len(g.deadCopies) > 0:
+		count := min(len(g.deadCopies), gcBatchRows)
+		g.deleteRows(g.deadCopies[:count])
+		g.deadCopies = g.deadCopies[count:]
+	case len(g.segments) > 0:
+		err = g.compact(g.segments[0], false)
+		g.segments = g.segments[1:]
+	default:
+		return g.nextGreedy()
+	}
+	return err == nil, err
+}
+
+// onLoop runs fn on the event loop, the only writer of the index and of the log's end. The
+// following call of Next waits for it. An error stops the replica.
+func (g *Sweep) onLoop(fn func() error) {
+	done := make(chan struct{})
+	g.loopDone = done
+	g.post(func() {
+		if err := fn(); err != nil {
+			g.fail(err)
+			return
+		}
+		close(done)
+	})
+}
+
+// scanRows finds and deletes the next batch of invisible rows.
+func (g *Sweep) scanRows() error {
+	if err := g.pace(gcBatchRows * (1 << 20 / rowsPerMiB)); err != nil {
+		return err
+	}
+	rows, more := g.rowScan.Next(gcBatchRows)
+	if !more {
+		g.RowBytes += g.rowScan.Bytes
+		g.rowScan = nil
+	}
+	if len(rows) > 0 {
+		g.deleteRows(rows)
+	}
+	return g.cfg.Index.Err()
+}
+
+func (g *Sweep) deleteRows(rows [][]byte) {
+	g.Rows += int64(len(rows))
+	g.onLoop(func() error {
+		tx := g.cfg.Index.Begin()
+		tx.Forget(rows)
+		return commit(tx)
+	})
+}
+
+// beginMarking fixes the set of segments that this run may compact.
+func (g *Sweep) beginMarking() error {
+	// Fetched operations, or a seal by the previous run, may not be durable yet.
+	if g.adopted.Load() != nil || g.cfg.Disk().Low() {
+		if _, err := g.log.Sync(); err != nil {
+			return err
+		}
+	}
+	g.segments = g.log.Packable(g.durableEverywhere().Version)
+	g.greedy = greedyPhase{unweighed: g.segments, eligible: uint64(len(g.segments))}
+	g.live = newLiveData(g.log.End())
+	g.expireEarly()
+	return g.prepareCheckpoint()
+}
+
+// mark marks the data to which a subgroup refers.
+func (g *Sweep) mark(sub ids.Subgroup) error {
+	replicas := placement.ReplicasOf(g.configuredIDs(), sub, g.cfg.Replicas)
+	g.live.byBlock[sub] = slices.Contains(replicas, g.cfg.Self.Node)
+	count := 0
+	err := g.cfg.Machine.References(g.cfg.Index, sub, func(ref statemachine.DataRef) error {
+		g.live.add(sub, ref)
+		count++
+		if count%rowsPerMiB == 0 {
+			return g.pace(1 << 20)
+		}
+		return nil
+	})
+	return errors.Join(err, g.cfg.Index.Err())
+}

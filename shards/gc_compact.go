@@ -1,0 +1,116 @@
+package shards
+
+import (
+	"slices"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/versionlog"
+)
+
+// compactionInput summarizes what the result of compacting a segment depends on. Marks only ever
+// disappear, so equal counts imply equal marks.
+type compactionInput struct {
+	marks  int
+	sparse bool // dead records are dropped entirely
+}
+
+// compactedSegment describes a segment that need not be read again until its input changes.
+type compactedSegment struct {
+	input  compactionInput
+	weight *versionlog.Weight // nil until it is needed
+}
+
+func (g *Sweep) compactOptions(sparse bool) versionlog.Packing {
+	return versionlog.Packing{Wanted: g.live.hasRecord, WantedBlock: g.live.hasBlock, Pace: g.pace, Sparse: sparse}
+}
+
+// compact frees the unmarked data of a segment if that is worthwhile or forced. If the segment has
+// a corrupt record, it starts a repair and leaves the segment to the next run.
+func (g *Sweep) compact(segment uint64, force bool) error {
+	from, to := g.log.Positions(segment)
+	if err := g.installCheckpoint(); err != nil {
+		return err
+	}
+	input := compactionInput{
+		marks:  g.live.count(from, to),
+		sparse: g.expired(segment) && g.checkpointed(segment) && g.transfers.Load() == 0,
+	}
+	if last, ok := g.compacted[segment]; ok && last.input == input && !force {
+		return nil
+	}
+	delete(g.compacted, segment)
+	options := g.compactOptions(input.sparse)
+	options.Force = force
+	freed, final, err := g.log.Pack(segment, options)
+	g.Freed += freed
+	if final {
+		g.compacted[segment] = &compactedSegment{input: input}
+		if force {
+			g.compacted[segment].weight = &versionlog.Weight{} // nothing is left to gain
+		}
+	}
+	if freed > 0 {
+		isLive := func(row []byte) bool { return g.live.records.has(originalOf(row)) }
+		g.deadCopies = slices.DeleteFunc(g.copies.rows(from, to), isLive)
+	}
+	if c := corruption(err); c != nil {
+		g.logger.Warn("compaction found a corrupt record; repairing it from another node", "err", err)
+		g.repairer.repairAsync(c.LSN)
+		return nil
+	}
+	switch errs.KindOf(err) {
+	case errs.NoSpace: // compacting other segments may free enough
+		g.Unfinished = true
+		return nil
+	case errs.Corrupt, errs.IO: // beyond repair
+		g.logger.Error("cannot compact a log segment; skipping it", "err", err)
+		return nil
+	}
+	return err
+}
+
+// expired reports whether a segment's dead records are needed neither by a node that catches up nor
+// by the change feed, which covers the time in which every timestamp is retained. On a single node
+// they never expire, because its log is the only source from which to rebuild its index.
+func (g *Sweep) expired(segment uint64) bool {
+	ended := g.log.Ended(segment)
+	old := ended < g.Kept.From && ended+hlc.Timestamp(g.cfg.CatchUp) < g.cfg.Physical()
+	return g.clusterSize() > 1 && (old || ended < g.expiry.before)
+}
+
+// earlyExpiry is a last resort against metadata churn, which can fill a disk with record metadata
+// before Config.CatchUp has passed. A node that has missed the dropped records needs a state
+// transfer.
+type earlyExpiry struct {
+	before        hlc.Timestamp    // segments that ended earlier count as expired
+	metadataBytes map[uint64]int64 // cached per segment
+}
+
+// expireEarly expires the segments that ended before the latest history trim, if their metadata
+// exceeds both half of the free space and a sixteenth of the disk.
+func (g *Sweep) expireEarly() {
+	e := &g.expiry
+	if g.cutoff <= e.before || g.clusterSize() == 1 {
+		return
+	}
+	if e.metadataBytes == nil {
+		e.metadataBytes = map[uint64]int64{}
+	}
+	var total int64
+	for _, segment := range g.segments {
+		if g.expired(segment) || g.log.Ended(segment) >= g.cutoff {
+			continue
+		}
+		if e.metadataBytes[segment] == 0 {
+			e.metadataBytes[segment] = g.log.HeadBytes(segment)
+		}
+		total += e.metadataBytes[segment]
+	}
+	if disk := g.cfg.Disk(); total > max(disk.Room/2, disk.Total/16) {
+		g.logger.Warn("record metadata is filling the disk; truncating the log before catch_up has passed",
+			"bytes", total, "before", g.cutoff)
+		*e = earlyExpiry{before: g.cutoff}
+		g.Unfinished = true // the checkpoint may become usable only later
+	}
+}

@@ -1,0 +1,100 @@
+package shards
+
+import (
+	"cmp"
+	"slices"
+
+	"dfs/internal/errs"
+	"dfs/versionlog"
+	"dfs/versionlog/record"
+)
+
+// greedyPhase is the last phase of a GC, for a disk that is low. It compacts the segments whose
+// share of dead data exceeds half the disk's share of free space, deadest first (greedy cleaning:
+// Rosenblum and Ousterhout, The Design and Implementation of a Log-Structured File System, 1992).
+// The remaining dead data is thus less than half of the free space and shrinks with it, while a
+// disk with space to spare is not rewritten for little gain.
+type greedyPhase struct {
+	eligible  uint64 // the run may compact the segments below this number
+	unweighed []uint64
+	victims   []victim
+	chosen    bool // victims is final and sorted
+	done      bool
+}
+
+type victim struct {
+	segment uint64
+	dead    float64 // fraction of the segment's size
+}
+
+// maxVictims bounds the work of one run, so that it does not delay the next, which may find new
+// deletions that are cheaper to reclaim.
+const maxVictims = 64
+
+// nextGreedy implements Next in the last phase.
+func (g *Sweep) nextGreedy() (more bool, err error) {
+	p, disk := &g.greedy, g.cfg.Disk()
+	switch {
+	case p.done || !disk.Low():
+		return false, nil
+	case len(p.unweighed) > 0:
+		segment := p.unweighed[0]
+		p.unweighed = p.unweighed[1:]
+		if w := g.weigh(segment); worthCompacting(w, disk) {
+			p.victims = append(p.victims, victim{segment, float64(w.Dead) / float64(w.Size)})
+		}
+		err = g.pace(1 << 20)
+	case !p.chosen:
+		p.chosen = true
+		slices.SortStableFunc(p.victims, func(a, b victim) int { return cmp.Compare(b.dead, a.dead) })
+		if len(p.victims) > maxVictims {
+			p.victims, g.Unfinished = p.victims[:maxVictims], true
+		}
+	case len(p.victims) > 0:
+		err = g.compact(p.victims[0].segment, true)
+		p.victims = p.victims[1:]
+	default:
+		p.done = true
+		g.sealActive(disk)
+	}
+	return err == nil, err
+}
+
+func worthCompacting(w versionlog.Weight, disk Disk) bool {
+	return w.Dead >= record.BlockSize && float64(w.Dead)/float64(w.Size) > float64(disk.Room)/float64(disk.Total)/2
+}
+
+// weigh measures a segment's dead data. It returns zeros on a read error, which compact reports.
+func (g *Sweep) weigh(segment uint64) versionlog.Weight {
+	known := g.compacted[segment]
+	if known != nil && known.weight != nil {
+		return *known.weight
+	}
+	w, err := g.log.Weigh(segment, g.compactOptions(known != nil && known.input.sparse))
+	if err != nil {
+		return versionlog.Weight{}
+	}
+	if known != nil {
+		known.weight = &w
+	}
+	return w
+}
+
+// sealActive seals the active segment if its dead data would add noticeably to the free space. The
+// next run compacts it.
+func (g *Sweep) sealActive(disk Disk) {
+	active := g.log.Active()
+	if active > g.greedy.eligible { // earlier segments were not yet durable everywhere
+		g.Unfinished = true
+		return
+	}
+	if w := g.weigh(active); w.Dead > max(disk.Room/8, w.Size/256) {
+		g.Unfinished = true
+		g.onLoop(func() error {
+			if err := g.log.Seal(active); err != nil && errs.KindOf(err) != errs.NoSpace {
+				return errs.Wrap(errs.KindOf(err), err, "sealing a segment of the log")
+			}
+			return nil
+		})
+	}
+}

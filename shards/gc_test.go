@@ -1,0 +1,198 @@
+package shards
+
+import (
+	"context"
+	"slices"
+	"testing"
+
+	"dfs/internal/errs"
+	"dfs/internal/fsmachine"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/namespace"
+	"dfs/versionlog"
+	"dfs/versionlog/record"
+	"dfs/views"
+)
+
+// compactionLog records compactions, and fails that of segment i with fails[i].
+type compactionLog struct {
+	memLog
+	fails     []error
+	attempted []uint64
+}
+
+func (l *compactionLog) Pack(number uint64, _ versionlog.Packing) (int64, bool, error) {
+	l.attempted = append(l.attempted, number)
+	if err := l.fails[number]; err != nil {
+		return 0, false, err
+	}
+	return 1, false, nil
+}
+
+func (l *compactionLog) Positions(number uint64) (from, to versionlog.LSN) {
+	return versionlog.LSN(number << 10), versionlog.LSN((number + 1) << 10)
+}
+
+// newCompactingGC returns a GC that is about to compact segments, and its node, which is not
+// running.
+func newCompactingGC(t *testing.T, log Log, segments ...uint64) (*Sweep, *Node) {
+	n, err := New(Config{
+		Machine: fsmachine.Machine{},
+		Self:    views.Member{Node: 1, Incarnation: 1}, Nodes: []views.Peer{{Node: 1}}, Shards: 1, Log: log,
+		Index: index.New(index.NewMem(), index.Config{}), Physical: func() hlc.Timestamp { return 1 },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &Sweep{
+		collector: n.collector, pace: func(int) error { return nil },
+		marking: true, next: ids.Subgroup(n.cfg.Shards) + 1, segments: segments,
+	}, n
+}
+
+// A GC skips segments that are corrupt or lack space, but ends when it is interrupted.
+func TestGCSkipsFailedSegments(t *testing.T) {
+	stop := errs.New(errs.Interrupted, "this node is stopping")
+	log := &compactionLog{fails: []error{
+		errs.New(errs.Corrupt, "checksum mismatch"), errs.New(errs.IO, "a sector cannot be read"),
+		errs.New(errs.NoSpace, "disk full"), nil, stop, nil,
+	}}
+	gc, _ := newCompactingGC(t, log, 0, 1, 2, 3, 4, 5)
+	var err error
+	for more := true; more && err == nil; {
+		more, err = gc.Next(context.Background())
+	}
+	if want := []uint64{0, 1, 2, 3, 4}; !slices.Equal(log.attempted, want) || errs.KindOf(err) != errs.Interrupted {
+		t.Errorf("tried segments %v, want %v; err = %v", log.attempted, want, err)
+	}
+}
+
+// A GC that finds a corrupt record starts a repair and continues with the other segments.
+func TestGCStartsRepair(t *testing.T) {
+	log := &compactionLog{}
+	lsns, err := log.Append([]record.Record{writeRecord([]byte("data"))})
+	if err != nil {
+		t.Fatal(err)
+	}
+	log.fails = []error{&versionlog.Damage{LSN: lsns[0], Err: errs.New(errs.Corrupt, "a sector cannot be read")}, nil}
+	gc, n := newCompactingGC(t, log, 0, 1)
+	n.configured.Store(&[]views.Peer{{Node: 1}, {Node: 2}})
+	for more := true; more && err == nil; {
+		more, err = gc.Next(context.Background())
+	}
+	n.runEvents()
+	if err != nil || len(log.attempted) != 2 || len(n.repairer.pending) != 1 || n.repairer.pending[7] == nil {
+		t.Errorf("tried segments %v, err = %v, repairs = %+v", log.attempted, err, n.repairer.pending)
+	}
+}
+
+// G12: a failed checkpoint installation may have destroyed the previous one, so neither counts.
+func TestFailedCheckpointCoversNothing(t *testing.T) {
+	gc, _ := newCompactingGC(t, &compactionLog{fails: []error{nil}}, 0)
+	calls := 0
+	gc.checkpoint = checkpoint{upTo: 7, atLeast: 9, install: func(ids.Version) error {
+		calls++
+		return errs.New(errs.IO, "rename failed")
+	}}
+	for range 2 {
+		_, err := gc.Next(context.Background())
+		if calls != 1 || gc.checkpoint.upTo != 0 || gc.checkpoint.install != nil {
+			t.Fatalf("err = %v: checkpoint covers %v after %d installations", err, gc.checkpoint.upTo, calls)
+		}
+	}
+}
+
+// When the data of metadata-only records is reclaimed, their copies are removed from the index.
+func TestGCDeletesCopyRows(t *testing.T) {
+	gc, n := newCompactingGC(t, &compactionLog{fails: []error{nil, errs.New(errs.NoSpace, "disk full")}}, 0, 1)
+	gc.live = newLiveData(4096)
+	gc.live.records.add(128)
+	var all []copyLocation
+	for of := versionlog.LSN(64); of < 2048; of += 64 {
+		all = append(all, copyLocation{of: of, at: of + 4096})
+	}
+	if err := n.applier.applyCopies(all, 0); err != nil {
+		t.Fatal(err)
+	}
+	for more := true; more; {
+		var err error
+		if more, err = gc.Next(context.Background()); err != nil {
+			t.Fatal(err)
+		}
+		n.runEvents()
+	}
+	for _, c := range all {
+		if at, ok := n.missing.copies.find(c.of); ok != (c.of == 128 || c.of >= 1024) || ok && at != c.at {
+			t.Errorf("copy of the record at %d: found = %v, at %d", c.of, ok, at)
+		}
+	}
+}
+
+// coveredLog has only old segments. A checkpoint covers the first.
+type coveredLog struct {
+	compactionLog
+	sparse []bool
+}
+
+func (l *coveredLog) Ended(uint64) hlc.Timestamp { return 1 }
+
+func (l *coveredLog) Packable(upTo ids.Version) []uint64 { return []uint64{0}[:min(upTo, 1)] }
+
+func (l *coveredLog) Pack(number uint64, how versionlog.Packing) (int64, bool, error) {
+	l.sparse = append(l.sparse, how.Sparse)
+	return l.compactionLog.Pack(number, how)
+}
+
+// G12: compaction drops records only from segments that a checkpoint covers.
+func TestDropsOnlyCheckpointedRecords(t *testing.T) {
+	log := &coveredLog{compactionLog: compactionLog{fails: []error{nil, nil}}}
+	gc, _ := newCompactingGC(t, log, 0, 1)
+	gc.configured.Store(&[]views.Peer{{Node: 1}, {Node: 2}})
+	gc.cfg.Physical = func() hlc.Timestamp { return hlc.Latest }
+	gc.Kept.From = hlc.Latest
+	gc.checkpoint.upTo = 7
+	for more := true; more; {
+		var err error
+		if more, err = gc.Next(context.Background()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if want := []bool{true, false}; !slices.Equal(log.sparse, want) {
+		t.Errorf("G12: sparse = %v, want %v", log.sparse, want)
+	}
+}
+
+// churnLog is a log whose segment i ended at time i and has 100 bytes of metadata.
+type churnLog struct{ compactionLog }
+
+func (*churnLog) Ended(number uint64) hlc.Timestamp { return hlc.Timestamp(number) }
+func (*churnLog) HeadBytes(uint64) int64            { return 100 }
+
+// Records expire before Config.CatchUp only if history was trimmed and their metadata fills the
+// disk.
+func TestEarlyTruncation(t *testing.T) {
+	for _, c := range []struct {
+		cutoff hlc.Timestamp
+		disk   Disk
+		want   bool
+	}{
+		{2, Disk{Total: 1000, Room: 300}, true},
+		{2, Disk{Total: 1000, Room: 500}, false},
+		{2, Disk{Total: 9000}, false},
+		{0, Disk{Total: 1000}, false},
+	} {
+		tx := index.New(index.NewMem(), index.Config{}).Begin()
+		names := tx.Writer(ids.Namespace, 9)
+		namespace.Apply(names, 9, namespace.Trim{Cutoff: c.cutoff}.Encode())
+		gc, _ := newCompactingGC(t, &churnLog{}, 0, 1, 2)
+		gc.configured.Store(&[]views.Peer{{Node: 1}, {Node: 2}})
+		_, gc.cutoff = gc.cfg.Machine.Trims(names)
+		gc.cfg.Disk = func() Disk { return c.disk }
+		gc.expireEarly()
+		if gc.expired(1) != c.want || gc.expired(2) {
+			t.Errorf("%+v: truncates segment 1: %t, segment 2: %t", c, gc.expired(1), gc.expired(2))
+		}
+	}
+}

@@ -1,0 +1,186 @@
+package wire
+
+import (
+	"encoding/binary"
+
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+)
+
+// The first byte of each message.
+const (
+	msgViews        = 1
+	msgFetchReq     = 2
+	msgFetchResp    = 3
+	msgPing         = 4
+	msgShutdown     = 5
+	msgRepairReq    = 6
+	msgRepairResp   = 7
+	msgBackfillReq  = 8
+	msgBackfillResp = 9
+	msgReadReq      = 10
+	msgReadResp     = 11
+	msgStateReq     = 12
+	msgStateResp    = 13
+)
+
+// Encode implements Message.
+func (m Views) Encode() []byte { return encoder{msgViews}.rest(m.Body) }
+
+// Encode implements Message.
+func (m Ping) Encode() []byte {
+	b, r := []byte{msgPing}, m.Disk
+	if r == nil {
+		return b
+	}
+	b = codec.AppendUvarints(b, uint64(r.Total), uint64(r.Durable.Version), uint64(r.Durable.Time))
+	b = binary.AppendVarint(b, r.Available)
+	return codec.AppendBool(codec.AppendBool(b, r.Exhausted), r.Stranded)
+}
+
+// Encode implements Message.
+func (Shutdown) Encode() []byte { return encoder{msgShutdown} }
+
+// Encode implements Message.
+func (m FetchReq) Encode() []byte {
+	e := encoder{msgFetchReq}.u64(m.Ballot).u16(m.Group)
+	return e.version(m.After.Version).u64(uint64(m.After.Time)).rest(m.Data)
+}
+
+// Encode implements Message.
+func (m FetchResp) Encode() []byte {
+	e := encoder{msgFetchResp}.u64(m.Ballot).u16(m.Group).version(m.After).u8(byte(m.Status))
+	if m.Status.Truncates() {
+		return e.version(m.Common)
+	}
+	return e.rest(m.Records)
+}
+
+// Encode implements Message.
+func (m RepairReq) Encode() []byte { return encoder{msgRepairReq}.version(m.Version) }
+
+// Encode implements Message.
+func (m RepairResp) Encode() []byte { return encoder{msgRepairResp}.version(m.Version).rest(m.Record) }
+
+// Encode implements Message.
+func (m BackfillReq) Encode() []byte {
+	e := encoder{msgBackfillReq}.u64(m.ID)
+	for _, v := range m.Versions {
+		e = e.version(v)
+	}
+	return e
+}
+
+// Encode implements Message.
+func (m BackfillResp) Encode() []byte { return encoder{msgBackfillResp}.u64(m.ID).rest(m.Records) }
+
+// Encode implements Message.
+func (m ReadReq) Encode() []byte {
+	return encoder{msgReadReq}.u64(m.ID).version(m.Version).u32(m.Off).u32(m.Len)
+}
+
+// Encode implements Message.
+func (m ReadResp) Encode() []byte {
+	return encoder{msgReadResp}.u64(m.ID).u8(byte(m.Status)).rest(m.Data)
+}
+
+// Encode implements Message.
+func (m StateReq) Encode() []byte { return encoder{msgStateReq}.u64(m.ID).u64(m.Seq) }
+
+// Encode implements Message.
+func (m StateResp) Encode() []byte { return encoder{msgStateResp}.u64(m.ID).u64(m.Seq).rest(m.Piece) }
+
+// Decode parses a message, or fails with errs.Corrupt. Byte slices in the result alias b. The
+// caller must verify records, and check the limits that depend on its configuration.
+func Decode(b []byte) (Message, error) {
+	d := decoder{codec.NewDecoder(b)}
+	kind := d.Byte()
+	m := d.message(kind)
+	if m == nil || !d.Done() {
+		return nil, errs.New(errs.Corrupt, "malformed control message of type %d, %d bytes", kind, len(b))
+	}
+	return m, nil
+}
+
+// message reads the body of a message. It returns nil for an unknown type.
+func (d *decoder) message(kind byte) Message {
+	switch kind {
+	case msgViews:
+		return Views{d.rest()}
+	case msgPing:
+		return Ping{d.diskReport()}
+	case msgShutdown:
+		return Shutdown{}
+	case msgFetchReq:
+		return FetchReq{d.u64(), d.u16(), Position{d.version(), hlc.Timestamp(d.u64())}, d.rest()}
+	case msgFetchResp:
+		m := FetchResp{Ballot: d.u64(), Group: d.u16(), After: d.version(), Status: FetchStatus(d.Byte())}
+		if m.Status.Truncates() {
+			m.Common = d.version()
+		} else {
+			m.Records = d.rest()
+		}
+		return m
+	case msgRepairReq:
+		return RepairReq{d.version()}
+	case msgRepairResp:
+		return RepairResp{d.version(), d.rest()}
+	case msgBackfillReq:
+		m := BackfillReq{d.u64(), codec.List(d.Len()/8, d.version)}
+		d.Require(len(m.Versions) > 0)
+		return m
+	case msgBackfillResp:
+		return BackfillResp{d.u64(), d.rest()}
+	case msgReadReq:
+		return ReadReq{d.u64(), d.version(), d.u32(), d.u32()}
+	case msgReadResp:
+		return ReadResp{d.u64(), ReadStatus(d.Byte()), d.rest()}
+	case msgStateReq:
+		return StateReq{d.u64(), d.u64()}
+	case msgStateResp:
+		m := StateResp{d.u64(), d.u64(), d.rest()}
+		d.Require(len(m.Piece) > 0)
+		return m
+	}
+	return nil
+}
+
+func (d *decoder) diskReport() *DiskReport {
+	if d.Len() == 0 {
+		return nil
+	}
+	r := &DiskReport{
+		Total:     int64(d.Uvarint()),
+		Durable:   Position{ids.Version(d.Uvarint()), hlc.Timestamp(d.Uvarint())},
+		Available: d.Varint(), Exhausted: d.Bool(), Stranded: d.Bool(),
+	}
+	d.Require(r.Total >= 0)
+	return r
+}
+
+// encoder appends fixed-width fields.
+type encoder []byte
+
+func (e encoder) u8(v byte) encoder             { return append(e, v) }
+func (e encoder) u16(v uint16) encoder          { return binary.LittleEndian.AppendUint16(e, v) }
+func (e encoder) u32(v uint32) encoder          { return binary.LittleEndian.AppendUint32(e, v) }
+func (e encoder) u64(v uint64) encoder          { return binary.LittleEndian.AppendUint64(e, v) }
+func (e encoder) version(v ids.Version) encoder { return e.u64(uint64(v)) }
+func (e encoder) rest(b []byte) []byte          { return append(e, b...) }
+
+// decoder reads what encoder writes. After a failure all reads return zero.
+type decoder struct{ codec.Decoder }
+
+func (d *decoder) u16() uint16          { return uint16(d.fixed(2)) }
+func (d *decoder) u32() uint32          { return uint32(d.fixed(4)) }
+func (d *decoder) u64() uint64          { return d.fixed(8) }
+func (d *decoder) version() ids.Version { return ids.Version(d.u64()) }
+func (d *decoder) rest() []byte         { return d.Take(d.Len()) }
+
+func (d *decoder) fixed(size int) uint64 {
+	var word [8]byte
+	copy(word[:], d.Take(size))
+	return binary.LittleEndian.Uint64(word[:])
+}

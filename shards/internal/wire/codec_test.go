@@ -1,0 +1,94 @@
+package wire
+
+import (
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/versionlog"
+)
+
+var payload = []byte{0xaa}
+
+// golden fixes the format: nodes of different releases exchange these bytes during an upgrade.
+var golden = []struct {
+	message Message
+	hex     string
+}{
+	{Views{payload}, "01 aa"},
+	{FetchReq{1, 2, Position{3, 4}, payload}, "02 0100000000000000 0200 0300000000000000 0400000000000000 aa"},
+	{FetchResp{1, 2, 3, FetchDone, 0, payload}, "03 0100000000000000 0200 0300000000000000 01 aa"},
+	{FetchResp{1, 2, 3, FetchTruncate, 5, nil}, "03 0100000000000000 0200 0300000000000000 02 0500000000000000"},
+	{Ping{}, "04"},
+	{Ping{&DiskReport{128, Position{2, 3}, -5, true, false}}, "04 8001 02 03 09 01 00"},
+	{Shutdown{}, "05"},
+	{RepairReq{1}, "06 0100000000000000"},
+	{RepairResp{1, payload}, "07 0100000000000000 aa"},
+	{BackfillReq{1, []ids.Version{2, 3}}, "08 0100000000000000 0200000000000000 0300000000000000"},
+	{BackfillResp{1, payload}, "09 0100000000000000 aa"},
+	{ReadReq{1, 2, 3, 4}, "0a 0100000000000000 0200000000000000 03000000 04000000"},
+	{ReadResp{1, ReadFound, payload}, "0b 0100000000000000 01 aa"},
+	{StateReq{1, 2}, "0c 0100000000000000 0200000000000000"},
+	{StateResp{1, 2, payload}, "0d 0100000000000000 0200000000000000 aa"},
+}
+
+var goldenPieces = map[string]Piece{
+	"00 01aa 00": {Kind: PieceRows, Rows: []index.Change{{Key: payload, Value: []byte{}}}},
+	"01 0100000000000000 0200000000000000 0300000000000000 aa": {
+		Kind: PieceSegment, Segment: versionlog.Piece{Number: 1, Size: 2, Off: 3, Data: payload},
+	},
+	"02 0100000000000000": {Kind: PieceEnd, End: 1},
+	"03":                  {Kind: PieceFailed},
+}
+
+func TestFormat(t *testing.T) {
+	for _, c := range golden {
+		checkFormat(t, c.message, c.hex, Message.Encode, Decode)
+	}
+	for hex, p := range goldenPieces {
+		checkFormat(t, p, hex, EncodePiece, DecodePiece)
+	}
+}
+
+func checkFormat[T any](t *testing.T, v T, hex string, encode func(T) []byte, decode func([]byte) (T, error)) {
+	t.Helper()
+	if b := encode(v); fmt.Sprintf("%x", b) != strings.ReplaceAll(hex, " ", "") {
+		t.Errorf("%#v encodes as %x, want %s", v, b, hex)
+	}
+	checkRoundTrip(t, v, encode, decode)
+}
+
+func checkRoundTrip[T any](t *testing.T, v T, encode func(T) []byte, decode func([]byte) (T, error)) {
+	t.Helper()
+	if got, err := decode(encode(v)); err != nil || !reflect.DeepEqual(got, v) {
+		t.Errorf("WI2: %#v decodes as %#v, %v", v, got, err)
+	}
+}
+
+// FuzzDecode checks WI1 and WI2 for messages and pieces.
+func FuzzDecode(f *testing.F) {
+	for _, c := range golden {
+		b := c.message.Encode()
+		f.Add(b)
+		f.Add(b[:len(b)/2])
+	}
+	for _, p := range goldenPieces {
+		f.Add(EncodePiece(p))
+	}
+	f.Fuzz(func(t *testing.T, b []byte) {
+		checkInput(t, b, Message.Encode, Decode)
+		checkInput(t, b, EncodePiece, DecodePiece)
+	})
+}
+
+func checkInput[T any](t *testing.T, b []byte, encode func(T) []byte, decode func([]byte) (T, error)) {
+	if v, err := decode(b); err == nil {
+		checkRoundTrip(t, v, encode, decode)
+	} else if errs.KindOf(err) != errs.Corrupt {
+		t.Errorf("WI1: got %v, want errs.Corrupt", err)
+	}
+}

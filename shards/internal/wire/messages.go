@@ -1,0 +1,149 @@
+package wire
+
+import (
+	"math"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+)
+
+// A Message is one of the message types of this package.
+type Message interface {
+	// Encode returns the message in a new buffer.
+	Encode() []byte
+}
+
+// Views carries a message of the membership protocol (package views).
+type Views struct{ Body []byte }
+
+// Ping is the heartbeat between nodes that share no open view. It also spreads disk reports.
+type Ping struct {
+	Disk *DiskReport // optional
+}
+
+// DiskReport describes the sender's disk. Its integers are varints.
+type DiskReport struct {
+	Total     int64    // bytes
+	Durable   Position // last operation that the sender knows all members have persisted
+	Available int64    // bytes for new data; negative while the reserve is in use
+	Exhausted bool     // optional operations must be refused
+	Stranded  bool     // the sender is full, is in no view and has no open files
+}
+
+// Position identifies an operation in the total order.
+type Position struct {
+	Version ids.Version
+	Time    hlc.Timestamp
+}
+
+// Shutdown announces that the sender is stopping and has given up its read lease.
+type Shutdown struct{}
+
+// FetchReq asks for the log records that follow an operation.
+type FetchReq struct {
+	Ballot uint64 // number of the view change's ballot, or ForCatchUp, or ForGapRepair
+	Group  uint16
+	After  Position
+	Data   SubgroupSet // records of other subgroups are sent without their data
+}
+
+// Values of FetchReq.Ballot outside of a view change.
+const (
+	ForCatchUp   = 0              // answered by members of an open view
+	ForGapRepair = math.MaxUint64 // answered at once by any node
+)
+
+// SubgroupSet is a bitmap of subgroups.
+type SubgroupSet []byte
+
+// NewSubgroupSet returns an empty set for the subgroups below n.
+func NewSubgroupSet(n int) SubgroupSet { return make(SubgroupSet, n/8+1) }
+
+// Add adds sub, which must be within the set's range.
+func (s SubgroupSet) Add(sub ids.Subgroup) { s[sub/8] |= 1 << (sub % 8) }
+
+// Has reports whether the set contains sub, which must be within its range.
+func (s SubgroupSet) Has(sub ids.Subgroup) bool { return s[sub/8]&(1<<(sub%8)) != 0 }
+
+// FetchResp answers a FetchReq. Its first three fields repeat the request.
+type FetchResp struct {
+	Ballot  uint64
+	Group   uint16
+	After   ids.Version
+	Status  FetchStatus
+	Common  ids.Version // last version in both logs; present only if Status.Truncates
+	Records []byte      // consecutive records; present otherwise
+}
+
+// FetchStatus is the outcome of a FetchReq.
+type FetchStatus byte
+
+// The outcomes of a FetchReq.
+const (
+	FetchMore       FetchStatus = 0 // more records follow
+	FetchDone       FetchStatus = 1 // the source has no further records
+	FetchTruncate   FetchStatus = 2 // the source's log continues differently after Common
+	FetchCompacted  FetchStatus = 3 // the records were compacted away; use state transfer
+	FetchSourceEnds FetchStatus = 4 // the source's log ends at Common
+	FetchDiverged   FetchStatus = 5 // the source has a different operation at version After
+)
+
+// Truncates reports whether the requester's log has a suffix that the source's lacks.
+func (s FetchStatus) Truncates() bool { return s == FetchTruncate || s == FetchSourceEnds }
+
+// RepairReq asks for a record whose data is corrupt at the sender.
+type RepairReq struct{ Version ids.Version }
+
+// RepairResp answers a RepairReq.
+type RepairResp struct {
+	Version ids.Version
+	Record  []byte // empty if the source has no intact copy
+}
+
+// BackfillReq asks for records that the sender has without their data.
+type BackfillReq struct {
+	ID       uint64
+	Versions []ids.Version // at least one
+}
+
+// BackfillResp answers a BackfillReq with the records that the source has and that fit.
+type BackfillResp struct {
+	ID      uint64
+	Records []byte
+}
+
+// ReadReq asks for a byte range of a record's data.
+type ReadReq struct {
+	ID       uint64
+	Version  ids.Version
+	Off, Len uint32
+}
+
+// ReadResp answers a ReadReq.
+type ReadResp struct {
+	ID     uint64
+	Status ReadStatus
+	Data   []byte
+}
+
+// ReadStatus is the outcome of a ReadReq.
+type ReadStatus byte
+
+// The outcomes of a ReadReq.
+const (
+	ReadMissing   ReadStatus = 0 // the source has no intact copy
+	ReadFound     ReadStatus = 1
+	ReadReclaimed ReadStatus = 2 // the data was garbage-collected
+)
+
+// StateReq asks for piece number Seq, counted from 0, of state transfer ID.
+type StateReq struct{ ID, Seq uint64 }
+
+// AbortTransfer is the StateReq.Seq that cancels a transfer. It gets no response.
+const AbortTransfer = math.MaxUint64
+
+// StateResp answers a StateReq.
+type StateResp struct {
+	ID, Seq uint64
+	Piece   []byte // not empty; see DecodePiece
+}

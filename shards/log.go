@@ -1,0 +1,95 @@
+package shards
+
+import (
+	"errors"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/versionlog"
+	"dfs/versionlog/record"
+)
+
+// Log is the part of *versionlog.Log that a Node uses; the methods are documented there. Each
+// component holds only the embedded interface that it needs.
+type Log interface {
+	appendLog
+	readLog
+	repairLog
+	compactLog
+	exportLog
+}
+
+// syncLog makes the log durable.
+type syncLog interface {
+	End() versionlog.LSN
+	Sync() (versionlog.LSN, error)
+}
+
+// appendLog writes to the end of the log, which only the event loop may do.
+type appendLog interface {
+	syncLog
+	metadataLog
+	Append(recs []record.Record) ([]versionlog.LSN, error)
+	Settle() error
+	Hurry(from versionlog.LSN)
+	Reserve() error
+	Reserved() bool
+}
+
+// metadataLog finds records and reads their metadata.
+type metadataLog interface {
+	End() versionlog.LSN
+	Head(lsn versionlog.LSN) (record.Record, error)
+	Heads(from versionlog.LSN, fn func(versionlog.LSN, record.Record) error) error
+	Find(v ids.Version) (versionlog.LSN, error)
+	FindVersion(v ids.Version, of func(ids.Subgroup) bool) (hlc.Timestamp, bool, error)
+	Locate(v ids.Version) (versionlog.LSN, ids.Version)
+	Whole() (from versionlog.LSN, after ids.Version)
+}
+
+// readLog also reads and verifies data.
+type readLog interface {
+	metadataLog
+	Scan(from versionlog.LSN, fn func(versionlog.LSN, record.Record) error) error
+	Record(lsn versionlog.LSN) (record.Record, error)
+	ReadData(lsn versionlog.LSN, off int, p []byte) error
+}
+
+// repairLog also rewrites corrupt records.
+type repairLog interface {
+	readLog
+	Repair(lsn versionlog.LSN, rec record.Record) error
+	Gap(lsn versionlog.LSN) (versionlog.Gap, error)
+	Mend(g versionlog.Gap, ops []record.Record, copies map[versionlog.LSN]record.Record) error
+}
+
+// compactLog inspects and compacts segments.
+type compactLog interface {
+	syncLog
+	Packable(upTo ids.Version) []uint64
+	Pack(segment uint64, how versionlog.Packing) (freed int64, settled bool, err error)
+	Weigh(segment uint64, how versionlog.Packing) (versionlog.Weight, error)
+	HeadBytes(segment uint64) int64
+	Active() uint64
+	Seal(segment uint64) error
+	Positions(segment uint64) (from, to versionlog.LSN)
+	Ended(segment uint64) hlc.Timestamp
+}
+
+// exportLog reads the segment files for a state transfer.
+type exportLog interface {
+	syncLog
+	Export() (*versionlog.Export, error)
+}
+
+// errStopScan ends a scan of the log early.
+var errStopScan = errors.New("scan stopped")
+
+// corruption returns the report of a corrupt record in err's chain, or nil.
+func corruption(err error) (report *versionlog.Damage) {
+	errors.As(err, &report)
+	return report
+}
+
+// isMetadataOnly reports whether a read failed because the record was logged without its data.
+func isMetadataOnly(err error) bool { return errors.As(err, new(*versionlog.HollowError)) }

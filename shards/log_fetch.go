@@ -1,0 +1,345 @@
+package shards
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/shards/internal/wire"
+	"dfs/versionlog"
+	"dfs/versionlog/record"
+)
+
+const (
+	pieceBytes      = 1 << 20 // approximate size of a fetch or state transfer response
+	piecesPerSource = 32      // pieces before sources rotate; each new source must seek in its log
+	piecesPerSync   = 16
+
+	fetchTimeout      = 2 * time.Second   // until the next source is tried; grows if pieces are slow
+	soleSourceTimeout = 10 * fetchTimeout // long, to avoid duplicates on a slow link
+	maxSourceTimeout  = time.Minute       // limit of the adaptive timeouts
+
+	caughtUpWithin   = 20 * time.Millisecond // a round this short means that the node has caught up
+	maxCatchUpRounds = 8                     // then the node joins even if writers keep pace with it
+)
+
+// TruncateError stops a node whose log ends in operations that the cluster has lost: it alone had
+// persisted them, and was absent when the others restarted. The owner must truncate the log after
+// version After and start the node again.
+type CutError struct{ After ids.Version }
+
+// Error names the version at which to truncate.
+func (e *CutError) Error() string {
+	return fmt.Sprintf("operations after version %v were lost by all other nodes; the log must be truncated", e.After)
+}
+
+// A fetch is one attempt to bring the log up to date. Times are those of Config.Monotonic.
+type fetch struct {
+	ballot  uint64 // see wire.FetchReq
+	catchUp bool   // the view continues without this node; otherwise a view change is waiting
+	group   int    // the order being fetched; earlier ones are complete
+
+	sources []ids.NodeID  // requests go to the first
+	pieces  int           // pieces received since the sources last rotated
+	askedAt time.Duration // time of the last request
+	timeout time.Duration // adaptive; applies if it exceeds the default
+
+	rounds     int // completed catch-up rounds
+	roundStart time.Duration
+	complete   bool           // all records and data of this round have arrived
+	end        versionlog.LSN // end of the log when the round became complete
+}
+
+func (f *fetch) rotateSources() { f.sources, f.pieces = append(f.sources[1:], f.sources[0]), 0 }
+
+// fetchState is the part of logFetcher that backfill and the log server consult.
+type fetchState struct {
+	active     *fetch    // nil if there is no fetch
+	truncation *CutError // required before the proposed view is installed, or nil
+}
+
+// validUpTo returns the last version that survives the pending truncation, if any.
+func (s *fetchState) validUpTo() ids.Version {
+	if s.truncation != nil {
+		return s.truncation.After
+	}
+	return math.MaxUint64
+}
+
+func (s *fetchState) blocksViewChange() bool { return s.active != nil && !s.active.catchUp }
+
+// admitsData reports whether disk has space for fetched or backfilled data. Data that a view change
+// waits for is always admitted.
+func (s *fetchState) admitsData(disk Disk) bool {
+	if s.active == nil {
+		return !disk.Full()
+	}
+	return s.blocksViewChange() || disk.Room > -catchUpOverdraft
+}
+
+// logFetcher extends the local log with the records of peers, during a view change or to catch up
+// with a running view. It asks for the data of the local shards too, and afterwards backfills any
+// that the source did not have.
+//
+// One request is outstanding at a time, so the fetcher's speed bounds the load on the sources. They
+// take turns, and one that times out is skipped. Its late response is still accepted and the
+// timeout grows, because on a slow link all sources may be late.
+//
+// Catching up repeats until a round, including its sync, is short, because the remainder is fetched
+// while all members wait. catchUpThrottle ensures that the rounds converge.
+type logFetcher struct {
+	*env
+	*fetchState
+	log        metadataLog
+	orders     orders
+	locator    *locator
+	syncer     *syncer
+	backfiller *backfiller
+	transfer   *stateReceiver
+	eviction   *selfEviction
+	ingest     func(*order, []record.Record) error // logs and applies records
+	onDiskFull func(source ids.NodeID)             // called after catching up by a piece on a full disk
+
+	lastSource    ids.NodeID // sender of the last piece
+	loggedCatchUp bool       // the start of catching up has been logged
+}
+
+// start begins a fetch for a view with the given placements. If this node is the first source, only
+// data is missing.
+func (l *logFetcher) start(sources []ids.NodeID, ballot uint64, catchUp bool, placements [][]ids.NodeID) {
+	l.locator.target, l.backfiller.active = l.cfg.place(placements...), nil
+	f := &fetch{ballot: ballot, sources: slices.Clone(sources), catchUp: catchUp, roundStart: l.cfg.Monotonic()}
+	l.active = f
+	// Prefer the last source, which still has a cursor at the right position.
+	if i := slices.Index(f.sources, l.lastSource); i > 0 && f.sources[0] != l.cfg.Self.Node {
+		f.sources[0], f.sources[i] = f.sources[i], f.sources[0]
+	}
+	// Log only once: a node that some member cannot reach catches up again every second.
+	if !catchUp || !l.loggedCatchUp {
+		l.logger.Info("fetching missing log records", "sources", f.sources, "catching up", catchUp)
+	}
+	l.loggedCatchUp = catchUp
+	if f.sources[0] == l.cfg.Self.Node {
+		l.transfer.abort()
+		f.group = len(l.orders)
+	}
+	l.proceed(f)
+}
+
+func (l *logFetcher) onViewInstalled() {
+	l.active, l.loggedCatchUp = nil, false
+	l.transfer.abort()
+}
+
+func (l *logFetcher) needsRecords() bool { return l.active != nil && l.active.group < len(l.orders) }
+
+// proceed requests the next piece or, after the last, starts the backfill.
+func (l *logFetcher) proceed(f *fetch) {
+	if f.group < len(l.orders) {
+		l.request()
+		return
+	}
+	l.backfiller.start(l.locator.target, true, func() {
+		if l.active == f {
+			f.complete, f.end = true, l.log.End()
+			l.syncer.request()
+		}
+	})
+}
+
+func (l *logFetcher) request() {
+	f := l.active
+	f.askedAt = l.cfg.Monotonic()
+	l.send(f.sources[0], wire.FetchReq{
+		Ballot: f.ballot, Group: uint16(f.group), After: l.orders[f.group].lastPosition(),
+		Data: l.locator.localShards(l.locator.target),
+	})
+}
+
+// resume repeats the current request, if there is one.
+func (l *logFetcher) resume() {
+	if l.needsRecords() {
+		l.request()
+	}
+}
+
+// tick tries the next source after a timeout. A sole source is asked again, since it may have
+// failed to read its log or its response may have been corrupt.
+func (l *logFetcher) tick() {
+	if !l.needsRecords() || l.transfer.active != nil {
+		return
+	}
+	f := l.active
+	timeout := max(fetchTimeout, f.timeout)
+	if len(f.sources) == 1 {
+		timeout = max(soleSourceTimeout, f.timeout)
+	}
+	if l.cfg.Monotonic()-f.askedAt > timeout {
+		f.timeout = min(2*timeout, maxSourceTimeout)
+		f.rotateSources()
+		l.request()
+	}
+}
+
+// onPeerUp adds a source: any member of a running view can serve a catch-up.
+func (l *logFetcher) onPeerUp(p ids.NodeID) {
+	if f := l.active; f != nil && f.catchUp && !slices.Contains(f.sources, p) {
+		f.sources = append(f.sources, p)
+	}
+}
+
+// onPeerDown removes a source. The loss of the last one is left to the view core.
+func (l *logFetcher) onPeerDown(p ids.NodeID) {
+	f := l.active
+	if f == nil || len(f.sources) == 1 || !slices.Contains(f.sources, p) {
+		return
+	}
+	wasAsked := f.sources[0] == p
+	f.sources, f.pieces = remove(f.sources, p), 0
+	if wasAsked {
+		l.resume()
+	}
+}
+
+// expects reports whether m belongs to the active fetch and continues at the end of the log. The
+// node may have lost that end since it sent the request.
+func (l *logFetcher) expects(from ids.NodeID, m wire.FetchResp) bool {
+	f := l.active
+	if !l.needsRecords() || int(m.Group) != f.group {
+		return false
+	}
+	return slices.Contains(f.sources, from) && m.Ballot == f.ballot && m.After == l.orders[f.group].last
+}
+
+func (l *logFetcher) onResponse(from ids.NodeID, m wire.FetchResp) error {
+	if !l.expects(from, m) || l.transfer.active != nil { // a state transfer supersedes the fetch
+		return nil
+	}
+	switch m.Status {
+	case wire.FetchTruncate, wire.FetchSourceEnds:
+		return l.onTruncate(m)
+	case wire.FetchCompacted:
+		l.transfer.start(from)
+		return nil
+	case wire.FetchDiverged:
+		l.fail(&PastError{Others: []ids.NodeID{from}})
+		return nil
+	}
+	f, o := l.active, l.orders[m.Group]
+	recs, err := parseFetched(m.Records, o.lastPosition(), l.cfg.subgroups())
+	if err != nil || !l.store(o, recs) {
+		return err
+	}
+	if f.catchUp && l.cfg.Disk().Full() {
+		l.onDiskFull(from)
+	}
+	if from == f.sources[0] {
+		f.timeout = min(2*(l.cfg.Monotonic()-f.askedAt), maxSourceTimeout)
+	}
+	f.pieces++
+	l.lastSource = from
+	if m.Status == wire.FetchDone || f.pieces%piecesPerSync == 0 {
+		l.syncer.request() // keeps the final sync short
+	}
+	if f.pieces == piecesPerSource {
+		f.rotateSources()
+	}
+	if m.Status == wire.FetchDone {
+		f.group++
+	}
+	l.proceed(f)
+	return nil
+}
+
+// store logs and applies fetched records, and reports whether it succeeded. On a full disk it drops
+// their data, so that the node can still reach the deletions that follow.
+func (l *logFetcher) store(o *order, recs []record.Record) bool {
+	if len(recs) == 0 {
+		return true
+	}
+	withData := l.admitsData(l.cfg.Disk())
+	for i, r := range recs {
+		if withData {
+			recs[i] = l.locator.localForm(l.locator.target, r)
+		} else {
+			recs[i] = r.Hollowed()
+		}
+	}
+	err := l.ingest(o, recs)
+	if errs.KindOf(err) == errs.NoSpace {
+		l.eviction.request(err)
+	} else if err != nil {
+		l.fail(err)
+	}
+	return err == nil
+}
+
+// onTruncate handles a local suffix that the source lacks. If the order has continued without it,
+// the node stops for truncation at once. If the source's log merely ends there, the proposed view
+// may yet fail, and a node with the same suffix may return. This node then takes part as if its log
+// were truncated, and stops only when that view is decided.
+func (l *logFetcher) onTruncate(m wire.FetchResp) error {
+	f, o := l.active, l.orders[m.Group]
+	if durable := ids.Version(o.durable.Load()); m.Common >= o.last || m.Common < durable {
+		return errs.New(errs.Corrupt, "cannot truncate after %v: the log ends at %v and is durable everywhere up to %v",
+			m.Common, o.last, durable)
+	}
+	truncation := &CutError{After: m.Common}
+	_, err := l.log.Find(m.Common)
+	if f.catchUp || m.Status != wire.FetchSourceEnds || m.Common > 0 && err != nil {
+		l.restart(truncation)
+		return nil
+	}
+	l.truncation = truncation
+	f.group++
+	l.proceed(f)
+	return nil
+}
+
+// finishIfDurable is called after a sync. It ends and returns the active fetch if that is complete,
+// durable (G9) and needs no further round. Otherwise it returns nil.
+func (l *logFetcher) finishIfDurable() *fetch {
+	f := l.active
+	if f == nil || !f.complete {
+		return nil
+	}
+	if l.syncer.durable < f.end {
+		l.syncer.request()
+		return nil
+	}
+	if now := l.cfg.Monotonic(); f.catchUp && now-f.roundStart > caughtUpWithin && f.rounds < maxCatchUpRounds {
+		f.rounds, f.roundStart, f.group, f.complete = f.rounds+1, now, 0, false
+		l.request()
+		return nil
+	}
+	l.active = nil
+	return f
+}
+
+// parseFetched splits b into operations. It verifies their checksums and subgroups, and that
+// versions and timestamps increase strictly from after.
+func parseFetched(b []byte, after position, subgroups int) ([]record.Record, error) {
+	var recs []record.Record
+	for len(b) > 0 {
+		r, err := record.Parse(b)
+		if err != nil {
+			return nil, err
+		}
+		if err := r.VerifyData(); err != nil {
+			return nil, err
+		}
+		h := r.Header()
+		if h.Kind != record.Op || h.Version <= after.Version || h.Timestamp <= after.Time {
+			return nil, errs.New(errs.Corrupt, "fetched record %v is not an operation after %v", positionOf(h), after)
+		}
+		if int(h.Subgroup) >= subgroups {
+			return nil, errs.New(errs.Corrupt, "fetched version %v has unknown subgroup %d", h.Version, h.Subgroup)
+		}
+		after = positionOf(h)
+		recs, b = append(recs, r), b[len(r):]
+	}
+	return recs, nil
+}

@@ -1,0 +1,223 @@
+package shards
+
+import (
+	"errors"
+	"slices"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/shards/internal/wire"
+	"dfs/versionlog"
+	"dfs/versionlog/record"
+)
+
+// logServer answers the fetch requests of peers. It reads the log in the background.
+type logServer struct {
+	*env
+	log      readLog
+	orders   orders
+	gaps     *gapRepairer
+	fetching *fetchState
+	canServe func(wire.FetchReq) (now, later bool)
+	onServed func(to ids.NodeID, bytes int)
+
+	pending []fetchRequest             // requests that wait for the local log to be complete
+	cursors map[ids.NodeID]fetchCursor // where each peer's next request should continue
+}
+
+type fetchRequest struct {
+	wire.FetchReq
+	peer ids.NodeID
+}
+
+// fetchCursor is the end of a served piece. It saves the next request a seek.
+type fetchCursor struct {
+	group uint16
+	after ids.Version
+	lsn   versionlog.LSN // position of the next record
+	// served is the size of the piece. It includes reclaimed data, which is progress for the peer
+	// although it is not sent.
+	served int
+}
+
+func (s *logServer) onRequest(from ids.NodeID, m wire.FetchReq) error {
+	if int(m.Group) >= len(s.orders) || len(m.Data) != len(wire.NewSubgroupSet(s.cfg.subgroups())) {
+		return errs.New(errs.Corrupt, "invalid fetch request: group %d, bitmap of %d bytes", m.Group, len(m.Data))
+	}
+	q := fetchRequest{m, from}
+	if q.Ballot == wire.ForGapRepair {
+		s.serve(q)
+		return nil
+	}
+	s.dropPending(from) // a new request supersedes the old one
+	s.pending = append(s.pending, q)
+	s.servePending()
+	return nil
+}
+
+func (s *logServer) onPeerDown(p ids.NodeID) {
+	delete(s.cursors, p)
+	s.dropPending(p)
+}
+
+func (s *logServer) dropPending(p ids.NodeID) {
+	s.pending = slices.DeleteFunc(s.pending, func(q fetchRequest) bool { return q.peer == p })
+}
+
+// servePending answers the requests for which the log is complete, and drops those of old ballots.
+func (s *logServer) servePending() {
+	remaining := s.pending[:0]
+	for _, q := range s.pending {
+		if now, later := s.canServe(q.FetchReq); now {
+			s.serve(q)
+		} else if later {
+			remaining = append(remaining, q)
+		}
+	}
+	s.pending = remaining
+}
+
+func (s *logServer) serve(q fetchRequest) {
+	limit := s.fetching.validUpTo()
+	var cursor *fetchCursor
+	if c, ok := s.cursors[q.peer]; ok && c.group == q.Group && c.after == q.After.Version && c.after <= limit {
+		cursor = &c
+	}
+	delete(s.cursors, q.peer) // restored only if the response continues the peer's log
+	s.cfg.Work(func() {
+		resp, next, err := s.readPiece(q.FetchReq, cursor, limit)
+		if err != nil {
+			s.repairAndRetry(q, err)
+			return
+		}
+		msg := resp.Encode()
+		s.post(func() {
+			served := 0
+			if next != nil {
+				s.cursors[q.peer], served = *next, next.served
+			}
+			s.fab.Send(q.peer, msg)
+			s.onServed(q.peer, served)
+		})
+	})
+}
+
+// repairAndRetry handles a failure to read the log for q. It runs in the background.
+func (s *logServer) repairAndRetry(q fetchRequest, readErr error) {
+	done := func(err error) {
+		switch {
+		case q.Ballot == wire.ForGapRepair: // the peer retries by itself
+		case err != nil:
+			s.logger.Error("cannot serve the log", "peer", q.peer, "err", readErr, "reason", err)
+		default:
+			s.pending = append(s.pending, q)
+			s.servePending()
+		}
+	}
+	if c := corruption(readErr); c != nil && c.Head {
+		s.gaps.repair(c.LSN, done)
+	} else {
+		done(readErr)
+	}
+}
+
+var errDiverged = errors.New("different operation at the same version")
+
+// readPiece builds the response to q from the records up to version limit. It starts at cursor, or
+// seeks if that is nil. The returned cursor is nil unless the response continues the peer's log.
+func (s *logServer) readPiece(
+	q wire.FetchReq, cursor *fetchCursor, limit ids.Version,
+) (wire.FetchResp, *fetchCursor, error) {
+	after := q.After.Version
+	resp := wire.FetchResp{Ballot: q.Ballot, Group: q.Group, After: after, Status: wire.FetchDone}
+	next := fetchCursor{group: q.Group, after: after}
+	common := after // the last local version that does not exceed after
+	if cursor != nil {
+		next.lsn = cursor.lsn
+	} else {
+		next.lsn, common = s.log.Locate(min(after, limit))
+	}
+	var records []byte
+	maxBytes, mismatch := pieceBytes-len(resp.Encode()), wire.FetchSourceEnds
+	err := s.scan(next.lsn, after, func(lsn, end versionlog.LSN, r record.Record) error {
+		h := r.Header()
+		switch {
+		case h.Kind != record.Op || !s.orders[q.Group].contains(h.Subgroup):
+			return nil
+		case h.Version > limit:
+			return errStopScan
+		case h.Version == after && h.Timestamp != q.After.Time:
+			return errDiverged
+		case h.Version <= after:
+			common = h.Version
+			return nil
+		case common != after:
+			mismatch = wire.FetchTruncate
+			return errStopScan
+		case len(records) > maxBytes:
+			resp.Status, next.lsn = wire.FetchMore, lsn
+			return errStopScan
+		}
+		if r.DataLen() > 0 && !r.Hollow() && !q.Data.Has(h.Subgroup) {
+			r = r.Hollowed()
+		}
+		records = append(records, r...)
+		next.after, next.lsn, next.served = h.Version, end, next.served+len(r)
+		if r.Gone() {
+			next.served += r.DataLen()
+		}
+		return nil
+	})
+	if len(records) > 0 && corruption(err) != nil {
+		resp.Status, err = wire.FetchMore, nil // the next request deals with the corruption
+	}
+	// Read the horizon after the scan: compaction may have dropped records meanwhile.
+	switch _, horizon := s.log.Whole(); {
+	case horizon > 0 && after <= horizon:
+		resp.Status = wire.FetchCompacted
+	case errors.Is(err, errDiverged):
+		resp.Status = wire.FetchDiverged
+	case err != nil && !errors.Is(err, errStopScan):
+		return wire.FetchResp{}, nil, err
+	case common != after:
+		resp.Status, resp.Common = mismatch, common
+	default:
+		resp.Records = records
+		return resp, &next, nil
+	}
+	return resp, nil, nil
+}
+
+// scan is like Log.Scan, but also passes each record's end, and tolerates some corruption. An
+// operation with corrupt data is passed without it, for the peer to backfill elsewhere. Corrupt
+// metadata is skipped if it hides only versions before needed.
+func (s *logServer) scan(
+	from versionlog.LSN, needed ids.Version, fn func(lsn, end versionlog.LSN, r record.Record) error,
+) error {
+	for {
+		err := s.log.Scan(from, func(lsn versionlog.LSN, r record.Record) error {
+			return fn(lsn, lsn+versionlog.LSN(r.Size()), r)
+		})
+		corrupt := corruption(err)
+		if corrupt == nil {
+			return err
+		}
+		from = corrupt.Next
+		if corrupt.Head {
+			next, readErr := s.log.Head(corrupt.Next)
+			if readErr != nil || next.Kind() != record.Op || next.Header().Version > needed {
+				return err // skipping would leave a hole in the peer's log
+			}
+			continue
+		}
+		meta, readErr := s.log.Head(corrupt.LSN)
+		if readErr != nil {
+			return err
+		}
+		if meta.Kind() == record.Op {
+			if err := fn(corrupt.LSN, from, meta.Hollowed()); err != nil {
+				return err
+			}
+		}
+	}
+}

@@ -1,0 +1,158 @@
+package shards
+
+import (
+	"context"
+	"slices"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/retention"
+)
+
+// ReadLatest returns a linearizable snapshot of a subgroup (G2). It waits for a read lease, and
+// until the subgroup's operations that this node had acknowledged are applied; those include all
+// that were delivered anywhere. It fails like Pending.Wait.
+func (n *Node) Now(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
+	p, err := n.AskNow(sub)
+	if err != nil {
+		return nil, err
+	}
+	return p.Wait(ctx)
+}
+
+// ReadLatestAsync is the non-blocking form of ReadLatest.
+func (n *Node) AskNow(sub ids.Subgroup) (Pending, error) {
+	o, err := n.orders.of(sub)
+	if err != nil {
+		return Pending{}, err
+	}
+	p := Pending{n: n, order: o, sub: sub}
+	if !n.lease.valid() {
+		err = p.add(&waiter{order: o, sub: sub, kind: waitLease})
+		return p, err
+	}
+	if acked := n.acked[sub].Load(); o.applied.Load() < acked {
+		err = p.add(&waiter{order: o, sub: sub, kind: waitApplied, until: acked})
+		return p, err
+	}
+	p.now = o.appliedTime()
+	if !n.lease.servedRead.Load() {
+		n.lease.servedRead.Store(true)
+	}
+	if !n.lease.valid() { // p.now may include a trim that only the next view may show
+		err = p.add(&waiter{order: o, sub: sub, kind: waitLease})
+	}
+	return p, err
+}
+
+// CanReadLatest reports whether ReadLatest would return at once for each of subs, or for every
+// subgroup if none is given.
+func (n *Node) NowReady(subs ...ids.Subgroup) bool {
+	if !n.lease.valid() {
+		return false
+	}
+	if len(subs) == 0 {
+		return !slices.ContainsFunc(n.orders, func(o *order) bool { return o.applied.Load() < o.acked.Load() })
+	}
+	for _, sub := range subs {
+		if o, err := n.orders.of(sub); err != nil || o.applied.Load() < n.acked[sub].Load() {
+			return false
+		}
+	}
+	return true
+}
+
+// ReadAt returns the state of a subgroup at t, once no operation at or before t can be delivered or
+// lost (G3). It fails with errs.Future if t is in the future, with errs.BeforeBeginning if t
+// precedes the first operation, and otherwise like Pending.Wait.
+func (n *Node) At(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
+	p, err := n.AskAt(sub, t)
+	if err != nil {
+		return nil, err
+	}
+	return p.Wait(ctx)
+}
+
+// ReadAtAsync is the non-blocking form of ReadAt.
+func (n *Node) AskAt(sub ids.Subgroup, t hlc.Timestamp) (Pending, error) {
+	o, err := n.orders.of(sub)
+	if err != nil {
+		return Pending{}, err
+	}
+	if t > o.appliedTime() && t > n.cfg.Physical() {
+		return Pending{}, futureError(t, n.cfg.Physical())
+	}
+	if born := hlc.Timestamp(n.applier.born.Load()); born == 0 || t < born {
+		return Pending{}, errs.New(errs.BeforeBeginning, "history begins at %v", born)
+	}
+	p := Pending{n: n, order: o, sub: sub, at: t}
+	if !o.isFinal(t) {
+		err = p.add(&waiter{order: o, kind: waitFinal, until: uint64(t)})
+	}
+	return p, err
+}
+
+func futureError(t, now hlc.Timestamp) error {
+	return errs.New(errs.Future, "%v is in the future; the time is %v", t, now)
+}
+
+// raiseFloor ensures that no later incarnation stamps an operation at or before t (G3).
+func (n *Node) raiseFloor(t hlc.Timestamp) error {
+	n.callers.mu.Lock()
+	defer n.callers.mu.Unlock()
+	if t <= n.callers.floor {
+		return nil
+	}
+	if err := n.cfg.SaveFloor(t); err != nil {
+		return errs.Wrap(errs.KindOf(err), err, "saving timestamp floor %v", t)
+	}
+	n.callers.floor = t
+	return nil
+}
+
+// Applied returns the newest local state of a subgroup without waiting. It may be stale.
+func (n *Node) Applied(sub ids.Subgroup) index.Reader { return n.cfg.Index.At(sub, hlc.Latest) }
+
+// DeliverEagerly turns off delayed delivery until done is called. By default, operations of other
+// nodes may stay unapplied for some milliseconds unless a read needs them.
+func (n *Node) Attend() (done func()) {
+	n.callers.eager.Add(1)
+	n.tryStep()
+	return func() { n.callers.eager.Add(-1) }
+}
+
+// History calls fn with every stored version of a key, newest first, until fn returns false.
+func (n *Node) History(sub ids.Subgroup, key []byte, fn func(since hlc.Timestamp, value []byte, deleted bool) bool) {
+	n.cfg.Index.History(sub, key, fn)
+}
+
+// HistoryKeys calls fn for the keys in [from, to) that have older versions, until fn returns false.
+func (n *Node) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte) bool) {
+	n.cfg.Index.HistoryKeys(sub, from, to, fn)
+}
+
+// Retained returns the retained timestamps according to the local state. A historical read is valid
+// only if its timestamp is still retained afterwards, since garbage collection runs concurrently.
+func (n *Node) Kept() retention.Kept {
+	return n.cfg.Machine.Retained(n.Applied(ids.Namespace))
+}
+
+// TimeOf returns the timestamp of a version in the order of subgroup 0. It fails with errs.NotFound
+// if there is no such version, and with errs.Stale if its record was compacted away.
+func (n *Node) TimeOf(v ids.Version) (hlc.Timestamp, error) {
+	o, err := n.orders.of(ids.Namespace)
+	if err != nil {
+		return 0, err
+	}
+	t, ok, err := n.log.FindVersion(v, o.contains)
+	if err != nil || ok {
+		n.gaps.repairCause(err) // so that a retry can succeed
+		return t, err
+	}
+	if _, horizon := n.log.Whole(); v <= horizon {
+		return 0, errs.New(errs.Stale, "version %v was compacted away; only versions after %v remain", v, horizon)
+	}
+	return 0, errs.New(errs.NotFound, "no version %v", v)
+}

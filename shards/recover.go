@@ -1,0 +1,121 @@
+package shards
+
+import (
+	"encoding/binary"
+	"math"
+	"slices"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/versionlog"
+	"dfs/versionlog/record"
+)
+
+// ErrLogCompacted means that the index cannot be rebuilt, because compaction has dropped records
+// that it needs. The node obtains a state transfer if it is started without a log.
+var ErrNotWhole = errs.New(errs.Corrupt, "the index is lost, and the log does not go back far enough to rebuild it")
+
+// recover brings the index up to the end of the log (G7).
+func (a *applier) recover() error {
+	a.loadProgress()
+	if a.next > a.log.End() {
+		return errs.New(errs.Corrupt,
+			"the index is ahead of the log (%d, the log ends at %d): durable records were lost", a.next, a.log.End())
+	}
+	if _, horizon := a.log.Whole(); a.orders[0].last < horizon {
+		return ErrNotWhole
+	}
+	a.missing.load()
+	// The index does not store lastWritten, so start from an upper bound.
+	a.lastWritten = slices.Repeat([]ids.Version{a.orders[0].last}, a.cfg.subgroups())
+	if err := a.replay(); err != nil {
+		return err
+	}
+	if err := a.missing.tighten(math.MaxUint64); err != nil {
+		return err
+	}
+	// The previous incarnation may not have synced all that it wrote.
+	if _, err := a.log.Sync(); err != nil {
+		return errs.Wrap(errs.KindOf(err), err, "syncing the recovered log")
+	}
+	return nil
+}
+
+// loadProgress reads the meta keys that apply writes.
+func (a *applier) loadProgress() {
+	x := a.cfg.Index
+	if w := getMeta(x, metaApplied, 2); w != nil {
+		a.next = versionlog.LSN(w[0])
+		a.born.Store(int64(w[1]))
+	}
+	for b, _ := x.Meta(metaOrigins); len(b) >= 4; b = b[4:] {
+		a.savedOrigins++
+		node := ids.NodeID(binary.LittleEndian.Uint32(b))
+		if w := getMeta(x, originKey(node), 2); w != nil {
+			a.origins[node] = origin{incarnation: uint32(w[0]), counter: w[1]}
+		}
+	}
+	for _, o := range a.orders {
+		if w := getMeta(x, orderKey(o.id), 3); w != nil {
+			a.advance(o, position{Version: ids.Version(w[0]), Time: hlc.Timestamp(w[1])})
+			o.durableTime.Store(int64(w[2]))
+		}
+	}
+}
+
+// replay applies the records that the index lacks, in batches. It reads only metadata, so corrupt
+// data does not prevent a start.
+func (a *applier) replay() error {
+	o := a.orders[0]
+	var lsns []versionlog.LSN
+	var recs []record.Record
+	var copies []copyLocation
+	var next versionlog.LSN
+	flush := func() error {
+		appliedTo := next
+		if len(recs) > 0 {
+			appliedTo = a.next // advance only with the operations, which commit after the copies
+		}
+		err := a.applyCopies(copies, appliedTo)
+		if err == nil && len(recs) > 0 {
+			_, err = a.apply(o, lsns, recs, next)
+		}
+		lsns, recs, copies = lsns[:0], recs[:0], copies[:0]
+		return err
+	}
+	err := a.log.Heads(a.next, func(lsn versionlog.LSN, r record.Record) error {
+		size, err := record.PeekSize(r)
+		if err != nil {
+			return err
+		}
+		if r.Kind() == record.Copy {
+			of, err := versionlog.CopiedFrom(r)
+			if err == nil && len(copies) == maxApplyBatch {
+				err = flush()
+			}
+			copies, next = append(copies, copyLocation{of, lsn}), lsn+versionlog.LSN(size)
+			return err
+		}
+		if r.Kind() != record.Op {
+			return nil
+		}
+		owner, err := a.orders.of(r.Header().Subgroup)
+		if err != nil {
+			return errs.Wrap(errs.Corrupt, err, "log record at %d", lsn)
+		}
+		if owner != o || len(recs) == maxApplyBatch {
+			if err := flush(); err != nil {
+				return err
+			}
+			o = owner
+		}
+		lsns, recs = append(lsns, lsn), append(recs, slices.Clone(r))
+		next = lsn + versionlog.LSN(size)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return flush()
+}

@@ -1,0 +1,127 @@
+package shards
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/namespace"
+	"dfs/shards/internal/wire"
+	"dfs/versionlog"
+)
+
+// A read of corrupt data repairs it from another replica.
+func TestRepair(t *testing.T) {
+	c := newTestCluster(t, 3)
+	c.do(0, ids.Namespace, namespace.Init{}.Encode())
+	write := objects.Write{Ino: 77, Off: 0}.Encode()
+	call, err := c.members[0].node.Submit(context.Background(), ShardOf(77, 2), write, []byte("precious"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := call.Wait(context.Background()); err != nil {
+		t.Fatal(err)
+	}
+	c.digests(1)
+	m := c.members[1]
+	lsn := m.log.lsns[len(m.log.lsns)-1]
+	m.log.mu.Lock()
+	m.log.corrupt = map[versionlog.LSN]bool{lsn: true}
+	m.log.mu.Unlock()
+	p := make([]byte, 8)
+	if err := m.node.ReadData(t.Context(), uint64(lsn), 0, p); err != nil || string(p) != "precious" {
+		t.Fatalf("%q, %v", p, err)
+	}
+	m.log.mu.Lock() // the second peer's copy may still be arriving
+	defer m.log.mu.Unlock()
+	if len(m.log.corrupt) != 0 {
+		t.Error("the data was not repaired")
+	}
+}
+
+// A repair also asks peers that connect later, and a local pause does not count towards its
+// timeout.
+func TestRepairAsksAgain(t *testing.T) {
+	f := &silentFabric{}
+	n, now := newManualNode(t, f, 2)
+	r := &repairWaiter{future: newFuture(), version: 7}
+	n.repairer.start(r)
+	connect(n, 2)
+	*now += repairRetryInterval + n.cfg.Heartbeat
+	n.Step()
+	if !sentOne[wire.RepairReq](f) {
+		t.Errorf("sent %+v, want one RepairReq", f.sent)
+	}
+	for range 3 {
+		*now += time.Hour
+		n.Step()
+	}
+	select {
+	case <-r.done:
+		t.Errorf("repair ended after three steps: %v", r.err)
+	default:
+	}
+}
+
+// A scrub reports the records that it cannot repair, and goes on to repair later ones.
+func TestScrubContinuesAfterFailure(t *testing.T) {
+	c := newTestCluster(t, 3)
+	c.do(0, ids.Namespace, namespace.Init{}.Encode())
+	for i := range int64(4) {
+		c.do(0, ShardOf(77, 2), objects.Write{Ino: 77, Off: 8 * i}.Encode(), []byte("precious"))
+	}
+	for i := range c.members {
+		c.digests(i) // waits until the node has applied the writes
+	}
+	m := c.members[1]
+	m.log.mu.Lock()
+	m.log.corrupt = map[versionlog.LSN]bool{}
+	for i, r := range m.log.recs {
+		if r.DataLen() > 0 {
+			m.log.corrupt[m.log.lsns[i]] = true
+			switch {
+			case m.log.unwritable == 0:
+				m.log.unwritable = m.log.lsns[i]
+			case m.log.torn == 0:
+				m.log.torn = m.log.lsns[i]
+			}
+		}
+	}
+	m.log.mu.Unlock()
+	var sum Scrubbed
+	for !sum.Done {
+		s, err := m.node.Scrub(sum.Next, 1<<20)
+		if err != nil || !s.Done && s.Next <= sum.Next {
+			t.Fatalf("from %d on: %+v, %v", sum.Next, s, err)
+		}
+		sum.Next, sum.Done = s.Next, s.Done
+		sum.Repaired += s.Repaired
+		sum.Damaged = append(sum.Damaged, s.Damaged...)
+	}
+	if sum.Repaired != 2 || len(sum.Damaged) != 2 || sum.Lost != 0 ||
+		!strings.Contains(sum.Damaged[1], "to the next good record") {
+		t.Errorf("repaired %d and reported %q, want two of each", sum.Repaired, sum.Damaged)
+	}
+}
+
+// On a single node, a read of corrupt data fails at once.
+func TestCorruptionOnSingleNode(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.do(0, ids.Namespace, namespace.Init{}.Encode())
+	c.do(0, ShardOf(77, 2), objects.Write{Ino: 77}.Encode(), []byte("precious"))
+	m := c.members[0]
+	m.log.mu.Lock()
+	lsn := m.log.lsns[len(m.log.lsns)-1]
+	m.log.corrupt = map[versionlog.LSN]bool{lsn: true}
+	m.log.mu.Unlock()
+	ctx, cancel := context.WithTimeout(t.Context(), repairGiveUpAfter/2)
+	defer cancel()
+	err := m.node.ReadData(ctx, uint64(lsn), 0, make([]byte, 8))
+	if errs.KindOf(err) == errs.Interrupted || err == nil {
+		t.Error(err)
+	}
+}

@@ -1,0 +1,160 @@
+package shards
+
+import (
+	"slices"
+	"testing"
+
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/multicast"
+	"dfs/versionlog/record"
+	"dfs/views"
+)
+
+// G2, G4: a trim is not readable until the next view opens, and is not delivered again in that
+// view.
+func TestBetweenViews(t *testing.T) {
+	n, now := newManualNode(t, &silentFabric{}, 1)
+	stepUntilServing(t, n, now)
+	next := n.view.View
+	received := n.wedge()
+	n.applyEffects([]views.Effect{{Kind: views.DeliverTrim, Trim: &views.Trim{View: next.ID, Upto: received}}})
+	if !n.view.trimmed {
+		t.Fatal("trim was not delivered")
+	}
+	if n.lease.valid() {
+		t.Error("G2: the read lease is still valid after the trim")
+	}
+	next.ID++
+	n.orders[0].stalled = []multicast.Delivery{{}} // stalled on a full log, and fetched since
+	n.activate(next, false)
+	if len(n.orders[0].stalled) > 0 {
+		t.Error("G4: stalled deliveries were carried into the next view")
+	}
+}
+
+// G4, G9: a trim does not log already fetched records again, but does save data that only the rings
+// hold.
+func TestTrimSkipsFetchedRecords(t *testing.T) {
+	n, now := newManualNode(t, &silentFabric{}, 1)
+	stepUntilServing(t, n, now)
+	log := fillLog(n)
+	for range 2 {
+		call, _, err := n.TrySubmit(1, objects.Append{Ino: 7}.Encode(), []byte("precious"))
+		if err != nil || call == nil {
+			t.Fatal("submit failed:", err)
+		}
+	}
+	for range 3 {
+		n.Step()
+	}
+	o := n.orders[0]
+	if len(o.stalled) != 2 {
+		t.Fatalf("%d operations are stalled", len(o.stalled))
+	}
+	log.full = false
+	if err := n.ingest(o, []record.Record{o.stalled[0].Record.Hollowed()}); err != nil { // as if fetched
+		t.Fatal(err)
+	}
+	if !n.missing.anyIn(n.locator.current) {
+		t.Fatal("metadata-only record does not count as missing")
+	}
+	if !n.deliverTrim(&views.Trim{View: n.view.ID, Upto: n.wedge()}) {
+		t.Fatal("trim was not delivered: ", n.Err())
+	}
+	var kinds []record.Kind
+	for _, r := range log.recs {
+		kinds = append(kinds, r.Kind())
+	}
+	if !slices.Equal(kinds, []record.Kind{record.Op, record.Copy, record.Op}) || n.missing.anyIn(n.locator.current) {
+		t.Errorf("G9: record kinds = %v, data missing = %v", kinds, n.missing.anyIn(n.locator.current))
+	}
+	if at, ok := n.missing.copies.find(log.lsns[0]); !ok || at != log.lsns[1] {
+		t.Errorf("G9: copy of the first record: at %d, found = %v", at, ok)
+	}
+}
+
+// G4: a local operation that stalled on a full log is resent in the next view if no peer has it.
+func TestStalledOperationIsResent(t *testing.T) {
+	n, now := newManualNode(t, &silentFabric{}, 1)
+	stepUntilServing(t, n, now)
+	log := fillLog(n)
+	var calls []*Call
+	submit := func(name string) {
+		t.Helper()
+		call, _, err := n.TrySubmit(ids.Namespace, create(name))
+		if err != nil || call == nil {
+			t.Fatal("submit failed:", err)
+		}
+		calls = append(calls, call)
+	}
+	submit("stalled")
+	for range 3 {
+		n.Step()
+	}
+	if len(n.orders[0].stalled) != 1 {
+		t.Fatalf("%d operations are stalled", len(n.orders[0].stalled))
+	}
+	submit("waits") // never published
+	next := n.view.View
+	next.ID++
+	n.wedge()
+	n.activate(next, false)
+	log.full = false
+	n.open()
+	for range 5 {
+		n.Step()
+	}
+	for i, c := range calls {
+		if !c.Ready() || c.result.Version != ids.MakeVersion(next.ID, uint64(i+1)) {
+			t.Errorf("G4: operation %d: done = %v, version = %v", i, c.Ready(), c.result.Version)
+		}
+	}
+}
+
+// A view is replaced long before its sequence numbers run out.
+func TestViewRollover(t *testing.T) {
+	n, now := newManualNode(t, &silentFabric{}, 1)
+	stepUntilServing(t, n, now)
+	v := n.view
+	v.table.Set(v.table.Layout().Delivered(n.orders[0].id), ids.MaxSeq/2+1)
+	*now += n.cfg.Heartbeat
+	n.Step()
+	stepUntilServing(t, n, now)
+	if n.view.ID == v.ID {
+		t.Error("view was not replaced")
+	}
+}
+
+// The next view reuses rings, except those that the fabric may still be sending from.
+func TestRingReuse(t *testing.T) {
+	n, _ := newManualNode(t, &silentFabric{}, 3)
+	view := viewOf(n, 2, 3)
+	n.activate(view, false)
+	old := slices.Clone(n.orders[0].rings)
+	n.view.table.SetQuiet(n.view.table.Layout().Forwarded(0, 1), 1) // relayed but not acknowledged
+	n.orders[0].mc.Wedge()
+	view.ID, view.Members = 3, view.Members[:2]
+	n.activate(view, false)
+	rings := n.orders[0].rings
+	if !slices.ContainsFunc(rings, func(r []byte) bool { return &r[0] == &old[2][0] }) {
+		t.Error("idle ring was not reused")
+	}
+	if slices.ContainsFunc(rings, func(r []byte) bool { return &r[0] == &old[0][0] }) {
+		t.Error("reused the node's own ring")
+	}
+	if slices.ContainsFunc(rings, func(r []byte) bool { return &r[0] == &old[1][0] }) {
+		t.Error("reused a ring with relayed data in flight")
+	}
+}
+
+// Close reports held results as successes. An application would otherwise think its write was lost.
+func TestStopsBetweenViews(t *testing.T) {
+	n, _ := newManualNode(t, &rowFabric{}, 1)
+	call := &Call{latch: newLatch()}
+	n.callers.held = []heldResult{{call: call, result: Result{Version: 7}}}
+	n.Close()
+	if r, err := call.Wait(t.Context()); err != nil || r.Version != 7 {
+		t.Errorf("%+v, %v", r, err)
+	}
+}
