@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// acl encodes an access control list as the kernel does: tag, permissions and id of each entry.
+// acl encodes a POSIX ACL in the kernel's xattr format. Each entry is {tag, permissions, ID}.
 func acl(entries ...[3]uint32) []byte {
 	b := binary.LittleEndian.AppendUint32(nil, 2)
 	for _, e := range entries {
@@ -21,22 +21,23 @@ func acl(entries ...[3]uint32) []byte {
 	return b
 }
 
-// Access control lists are kept, inherited instead of the umask, and checked by the kernel, in the past too.
+// ACLs are stored, inherited in place of the umask, and enforced on live and historical paths.
 func TestAccessControlLists(t *testing.T) {
 	m := mount(t)
 	dir := filepath.Join(m.dir, "d")
 	must(t, os.Mkdir(dir, 0o750))
 	const none = 0xffffffff
-	list := acl([3]uint32{1, 7, none}, [3]uint32{2, 5, 65534}, [3]uint32{4, 0, none}, [3]uint32{16, 5, none}, [3]uint32{32, 0, none})
+	list := acl([3]uint32{1, 7, none}, [3]uint32{2, 5, 65534}, [3]uint32{4, 0, none}, [3]uint32{16, 5, none},
+		[3]uint32{32, 0, none})
 	must(t, unix.Setxattr(dir, "system.posix_acl_access", list, 0))
 	must(t, unix.Setxattr(dir, "system.posix_acl_default", list, 0))
 	old := unix.Umask(0o077)
 	write(t, filepath.Join(dir, "f"), "for you")
 	unix.Umask(old)
 	if got := stat(t, filepath.Join(dir, "f")).Mode & 0o777; got != 0o640 {
-		t.Errorf("mode %o: the default list was not inherited", got)
+		t.Errorf("mode %o: the default ACL was not inherited", got)
 	}
-	listed := m.moment()
+	listed := m.timestamp()
 	as := func(user, path string) error {
 		out, err := m.run("setpriv --reuid " + user + " --regid " + user + " --clear-groups cat " + path)
 		if err != nil {
@@ -47,18 +48,19 @@ func TestAccessControlLists(t *testing.T) {
 		}
 		return nil
 	}
-	want(t, "who is in the list", as("65534", "d/f"), 0)
-	want(t, "who is not", as("65533", "d/f"), syscall.EACCES)
-	want(t, "history with the ACL", as("65534", "d/f@t="+listed), 0)
+	wantErrno(t, "user in the ACL", as("65534", "d/f"), 0)
+	wantErrno(t, "user not in the ACL", as("65533", "d/f"), syscall.EACCES)
+	wantErrno(t, "history with the ACL", as("65534", "d/f@t="+listed), 0)
 	must(t, unix.Removexattr(filepath.Join(dir, "f"), "system.posix_acl_access"))
-	want(t, "removal of a list that is not there", unix.Removexattr(filepath.Join(dir, "f"), "system.posix_acl_access"), 0)
-	want(t, "without the list", as("65534", "d/f"), syscall.EACCES)
-	want(t, "history after the ACL was removed", as("65534", "d/f@t="+listed), syscall.EACCES)
-	// The mask makes the permission bits of the directory say more than the group has; so @history needs the list too.
+	wantErrno(t, "remove a missing ACL", unix.Removexattr(filepath.Join(dir, "f"), "system.posix_acl_access"), 0)
+	wantErrno(t, "after removing the ACL", as("65534", "d/f"), syscall.EACCES)
+	wantErrno(t, "history after the ACL was removed", as("65534", "d/f@t="+listed), syscall.EACCES)
+	// The directory's group bits show the mask, which exceeds the group's rights. Checking the mode
+	// alone is therefore not enough for @history.
 	if _, err := m.run("setpriv --reuid 65533 --regid 0 --clear-groups ls d/@history"); err == nil {
-		t.Error("the group, which may not read the directory, reads its history")
+		t.Error("a group without read permission listed @history")
 	}
 	if _, err := m.run("setpriv --reuid 65534 --regid 65534 --clear-groups ls d/@history"); err != nil {
-		t.Errorf("who may read the directory may not read its history: %v", err)
+		t.Errorf("list @history with read permission: %v", err)
 	}
 }

@@ -20,11 +20,12 @@ import (
 	"dfs/namespace"
 )
 
-// U18: what is appended past the page cache stays, though the kernel writes back a page that lacks it; so does what a program changed in that
-// page. Who asks for the length is told of it afterwards, and not before.
-func TestAppendBesideStalePage(t *testing.T) {
+// U18: an append that bypasses the page cache survives the writeback of a stale page, and so do the
+// stores to that page. GETATTR reports the new size only after the page has been invalidated.
+func TestAppendSurvivesStaleWriteback(t *testing.T) {
 	w := newWire(t)
-	made, err := namespace.DecodeCreateResult(w.store.must(ids.Namespace, namespace.Create{Parent: 1, Name: "f", Mode: 0o100644}.Encode()).Body)
+	made, err := namespace.DecodeCreateResult(w.store.must(ids.Namespace,
+		namespace.Create{Parent: 1, Name: "f", Mode: 0o100644}.Encode()).Body)
 	must(t, err)
 	w.store.must(w.store.DataShard(made.Ino), objects.Write{Ino: made.Ino}.Encode(), []byte("old "))
 	h := fuse.InHeader{NodeId: uint64(w.f.nodes.ref(nodeKey{ino: made.Ino}).id)}
@@ -51,13 +52,16 @@ func TestAppendBesideStalePage(t *testing.T) {
 	mapped, appender := open(syscall.O_RDWR), open(syscall.O_WRONLY|syscall.O_APPEND)
 	var order []string
 	asked := make(chan uint64, 1)
-	w.f.pages.extendSize = func(_ ids.Ino, size int64) error { order = append(order, fmt.Sprint("length ", size)); return nil }
+	w.f.pages.extendSize = func(_ ids.Ino, size int64) error {
+		order = append(order, fmt.Sprint("length ", size))
+		return nil
+	}
 	w.f.pages.notifyInvalidate = func(_ ids.Ino, from int64) error {
 		order = append(order, fmt.Sprint("forget from ", from))
 		write(mapped, fuse.WriteIn{WriteFlags: fuse.WRITE_CACHE}, "OLD \x00\x00\x00")
 		w.f.pages.isDetached = func(uint64) bool { return false }
 		if got := size(); got != 4 {
-			t.Errorf("who cannot wait is told of %d bytes, want 4", got)
+			t.Errorf("inline GETATTR: size = %d, want 4", got)
 		}
 		w.f.pages.isDetached = func(uint64) bool { return true }
 		go func() { asked <- size() }()
@@ -68,31 +72,32 @@ func TestAppendBesideStalePage(t *testing.T) {
 	}
 	write(appender, fuse.WriteIn{Offset: 4, Flags: syscall.O_APPEND}, "new")
 	if got := strings.Join(order, ", "); got != "length 7, forget from 4" {
-		t.Fatalf("U18: the kernel was told: %s", got)
+		t.Fatalf("U18: kernel notifications: %s", got)
 	}
 	if got := <-asked; got != 7 {
-		t.Errorf("who asked meanwhile was told of %d bytes, want 7", got)
+		t.Errorf("concurrent GETATTR: size = %d, want 7", got)
 	}
 	write(mapped, fuse.WriteIn{WriteFlags: fuse.WRITE_CACHE}, "Old New")
 	buf := make([]byte, 100)
 	n, err := w.f.read(t.Context(), w.f.handles.get(mapped), 0, buf)
 	if err != nil || string(buf[:n]) != "Old New" {
-		t.Errorf("the file has %q, %v", buf[:n], err)
+		t.Errorf("contents = %q, %v", buf[:n], err)
 	}
 	w.f.Release(nil, &fuse.ReleaseIn{InHeader: h, Fh: mapped})
 	order = nil
 	write(appender, fuse.WriteIn{Offset: 7, Flags: syscall.O_APPEND}, "er")
 	if len(order) > 0 {
-		t.Errorf("nobody has it mapped, and the kernel was told: %v", order)
+		t.Errorf("unexpected notifications for an unmapped file: %v", order)
 	}
 }
 
-// U18: a program appends lines while another changes those before through a mapping: no line is lost and none is torn.
-func TestAppendsBesideMapping(t *testing.T) {
-	mount(t).client(t, "^TestClientAppendsBesideMapping$")
+// U18: no line is lost or torn when one thread appends while another modifies earlier lines through
+// a mapping.
+func TestAppendsWithMapping(t *testing.T) {
+	mount(t).client(t, "^TestClientAppendsWithMapping$")
 }
 
-func TestClientAppendsBesideMapping(t *testing.T) {
+func TestClientAppendsWithMapping(t *testing.T) {
 	if clientDir == "" {
 		t.Skip("runs in a child process")
 	}
@@ -105,10 +110,10 @@ func TestClientAppendsBesideMapping(t *testing.T) {
 	all, err := unix.Mmap(int(f.Fd()), 0, lines*length, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	must(t, err)
 	stored := make([]byte, lines)
-	var over atomic.Bool
-	stores := goes(func() {
+	var stop atomic.Bool
+	stores := inBackground(func() {
 		runtime.LockOSThread()
-		for mark := byte(0); !over.Load(); mark++ {
+		for mark := byte(0); !stop.Load(); mark++ {
 			var st unix.Stat_t
 			if err := unix.Fstat(int(f.Fd()), &st); err != nil {
 				t.Error(err)
@@ -129,7 +134,7 @@ func TestClientAppendsBesideMapping(t *testing.T) {
 			break
 		}
 	}
-	over.Store(true)
+	stop.Store(true)
 	<-stores
 	must(t, unix.Munmap(all))
 	got := read(t, path)
@@ -144,7 +149,7 @@ func TestClientAppendsBesideMapping(t *testing.T) {
 	}
 }
 
-// U17: what a program appends in one call that it does not wait for is in the file as the program had it.
+// U17: a large AIO append, which the kernel splits into concurrent requests, is stored in order.
 func TestAppendInPieces(t *testing.T) { mount(t).client(t, "^TestClientAppendInPieces$") }
 
 func TestClientAppendInPieces(t *testing.T) {
@@ -197,6 +202,6 @@ func TestClientAppendInPieces(t *testing.T) {
 		for at < min(len(got), len(want)) && got[at] == want[at] {
 			at++
 		}
-		t.Errorf("the file has %d bytes, want %d, and others from %d on", len(got), len(want), at)
+		t.Errorf("file has %d bytes, want %d; first difference at %d", len(got), len(want), at)
 	}
 }

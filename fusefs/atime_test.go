@@ -15,8 +15,8 @@ import (
 	"dfs/namespace"
 )
 
-// atimes returns the access time of a path as it shows here, and as the others have it.
-func (m *mounted) atimes(t *testing.T, name string) (here, there int64) {
+// atimes returns the atime of name as this mount reports it, and as the replicated state has it.
+func (m *testMount) atimes(t *testing.T, name string) (local, replicated int64) {
 	t.Helper()
 	st := stat(t, filepath.Join(m.dir, name))
 	ino := ids.Ino(st.Ino)
@@ -27,18 +27,18 @@ func (m *mounted) atimes(t *testing.T, name string) (here, there int64) {
 	inode, err := namespace.Stat(names, ino)
 	must(t, err)
 	a, _ := objects.Stat(files, ino)
-	there, _, _ = a.Times(inode.Atime, 0, 0)
-	return st.Atim.Nano(), there
+	replicated, _, _ = a.Times(inode.Atime, 0, 0)
+	return st.Atim.Nano(), replicated
 }
 
-// What is read has a new atime at once, by the rule of relatime: once after each change. The others are told later, and
-// nothing else changes.
+// Under relatime, the first read after each change updates the atime and no other timestamp. The
+// update is visible locally at once and is replicated later.
 func TestRelatime(t *testing.T) {
 	testRelatime(t, mount(t))
 	testRelatime(t, mount(t, cached))
 }
 
-func testRelatime(t *testing.T, m *mounted) {
+func testRelatime(t *testing.T, m *testMount) {
 	p := func(name string) string { return filepath.Join(m.dir, name) }
 	write(t, p("f"), "text")
 	write(t, p("m"), strings.Repeat("x", 10_000))
@@ -47,7 +47,7 @@ func testRelatime(t *testing.T, m *mounted) {
 	must(t, os.Symlink("target", p("s")))
 	write(t, p("set"), "text")
 	must(t, os.Chtimes(p("set"), time.Unix(5, 0), time.Unix(6, 0)))
-	direct := func() { // the kernel does not ask for the attributes before, as for a mapping
+	direct := func() { // like a page fault, O_DIRECT sends no GETATTR before the READ
 		f, err := os.OpenFile(p("m"), os.O_RDONLY|unix.O_DIRECT, 0)
 		must(t, err)
 		defer f.Close()
@@ -58,28 +58,34 @@ func testRelatime(t *testing.T, m *mounted) {
 		name string
 		read func()
 	}{
-		{"f", func() { read(t, p("f")) }}, {"set", func() { read(t, p("set")) }}, {"empty", func() { read(t, p("empty")) }},
-		{"d", func() { _, err := os.ReadDir(p("d")); must(t, err) }}, {"s", func() { _, err := os.Readlink(p("s")); must(t, err) }}, {"m", direct},
+		{"f", func() { read(t, p("f")) }}, {"set", func() { read(t, p("set")) }}, {"empty", func() {
+			read(t, p("empty"))
+		}},
+		{"d", func() { _, err := os.ReadDir(p("d")); must(t, err) }}, {"s", func() {
+			_, err := os.Readlink(p("s"))
+			must(t, err)
+		}}, {"m", direct},
 	} {
-		must(t, unix.Lsetxattr(p(c.name), "trusted.x", nil, 0)) // changes it
+		must(t, unix.Lsetxattr(p(c.name), "trusted.x", nil, 0)) // updates ctime
 		before := stat(t, p(c.name))
 		was, _ := m.atimes(t, c.name)
 		c.read()
-		here, there := m.atimes(t, c.name)
-		if after := stat(t, p(c.name)); here <= before.Ctim.Nano() || after.Ctim != before.Ctim || after.Mtim != before.Mtim {
+		local, replicated := m.atimes(t, c.name)
+		if after := stat(t, p(c.name)); local <= before.Ctim.Nano() || after.Ctim != before.Ctim ||
+			after.Mtim != before.Mtim {
 			t.Errorf("%s: reading moved the times from %+v to %+v", c.name, before, after)
 		}
-		if there != was {
-			t.Errorf("%s: somebody waited until the others knew that it was read", c.name)
+		if replicated != was {
+			t.Errorf("%s: the atime was replicated synchronously", c.name)
 		}
 		c.read()
 		m.f.atimes.flush(context.Background())
-		if again, there := m.atimes(t, c.name); again != here || there != here {
-			t.Errorf("%s: atime %d, %d at the others, was %d after the first read", c.name, again, there, here)
+		if again, replicated := m.atimes(t, c.name); again != local || replicated != local {
+			t.Errorf("%s: local atime %d, replicated %d, want %d from the first read", c.name, again, replicated, local)
 		}
 		c.read()
 		if m.f.atimes.count.Load() != 0 {
-			t.Errorf("%s: reading what did not change was noted", c.name)
+			t.Errorf("%s: rereading an unchanged inode queued an atime update", c.name)
 		}
 	}
 	if versions := m.sh(t, "ls @history/f | wc -l"); versions != "1" {
@@ -87,38 +93,40 @@ func testRelatime(t *testing.T, m *mounted) {
 	}
 }
 
-// U14: who sets an atime after something was read is not overruled by that, wherever he is.
-func TestSetAtimeStays(t *testing.T) {
+// U14: an explicitly set atime, from any node, overrides the pending update of an earlier read.
+func TestExplicitAtimeWins(t *testing.T) {
 	m := mount(t)
 	path := filepath.Join(m.dir, "f")
 	write(t, path, "text")
 	ino := ids.Ino(stat(t, path).Ino)
-	for _, at := range []int64{77, 77, 5} { // to what it was before it was read, as tar does, and to another
+	for _, at := range []int64{77, 77, 5} { // the second 77 restores the previous atime, as tar does
 		must(t, unix.Lsetxattr(path, "trusted.x", nil, 0))
 		read(t, path)
 		must(t, os.Chtimes(path, time.Unix(0, at), time.Unix(0, 1)))
 		m.f.atimes.flush(context.Background())
-		if here, there := m.atimes(t, "f"); here != at || there != at {
-			t.Fatalf("U14: atime %d, %d at the others, was set to %d", here, there, at)
+		if local, replicated := m.atimes(t, "f"); local != at || replicated != at {
+			t.Fatalf("U14: local atime %d, replicated %d, want %d", local, replicated, at)
 		}
 	}
 	read(t, path)
-	m.store.as(fakeOther, m.store.DataShard(ino), objects.SetTimes{Ino: ino, Atime: objects.Time{Kind: objects.TimeAt, At: 99}}.Encode())
-	if here, _ := m.atimes(t, "f"); here != 99 {
-		t.Errorf("U14: atime %d, another node has set it to 99", here)
+	m.store.mustFrom(fakeOther, m.store.DataShard(ino), objects.SetTimes{
+		Ino: ino, Atime: objects.Time{Kind: objects.TimeAt, At: 99},
+	}.Encode())
+	if local, _ := m.atimes(t, "f"); local != 99 {
+		t.Errorf("U14: atime = %d, want 99 as set by another node", local)
 	}
 	m.f.atimes.flush(context.Background())
-	if _, there := m.atimes(t, "f"); there != 99 {
-		t.Errorf("U14: atime %d, another node has set it to 99", there)
+	if _, replicated := m.atimes(t, "f"); replicated != 99 {
+		t.Errorf("U14: atime = %d, want 99 as set by another node", replicated)
 	}
 }
 
-// Reading leaves the atime alone with noatime, with O_NOATIME, and in the past; and what was read last before the
-// filesystem was unmounted is told.
+// Historical reads, O_NOATIME and noatime leave the atime unchanged. Unmounting flushes pending
+// atime updates.
 func TestNoAtime(t *testing.T) {
 	m := mount(t)
 	write(t, filepath.Join(m.dir, "f"), "text")
-	then := m.moment()
+	then := m.timestamp()
 	read(t, filepath.Join(m.dir, "f@t="+then))
 	f, err := os.OpenFile(filepath.Join(m.dir, "f"), os.O_RDONLY|unix.O_NOATIME, 0)
 	must(t, err)
@@ -126,18 +134,18 @@ func TestNoAtime(t *testing.T) {
 	must(t, err)
 	must(t, f.Close())
 	if m.f.atimes.count.Load() != 0 {
-		t.Error("reading the past, or with O_NOATIME, was noted")
+		t.Error("a historical or O_NOATIME read queued an atime update")
 	}
 	read(t, filepath.Join(m.dir, "f"))
-	here, _ := m.atimes(t, "f")
+	local, _ := m.atimes(t, "f")
 	m.unmount(t)
 	m = remount(t, m.store, func(c *Config) { c.NoAtime = true })
 	must(t, unix.Lsetxattr(filepath.Join(m.dir, "f"), "trusted.x", nil, 0))
 	read(t, filepath.Join(m.dir, "f"))
-	if after, there := m.atimes(t, "f"); after != here || there != here {
-		t.Errorf("atime %d, %d at the others, was %d before the filesystem was mounted with noatime", after, there, here)
+	if after, replicated := m.atimes(t, "f"); after != local || replicated != local {
+		t.Errorf("with noatime: local atime %d, replicated %d, want %d", after, replicated, local)
 	}
 	if flags := m.sh(t, "findmnt -no OPTIONS ."); !strings.Contains(flags, "noatime") {
-		t.Errorf("the mount is shown with %s", flags)
+		t.Errorf("mount options = %s, want noatime", flags)
 	}
 }

@@ -16,17 +16,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// BenchmarkLoop compares our read loop with that of go-fuse. The callers are threads of another process.
+// BenchmarkLoop compares our read loop with that of go-fuse. The callers are threads of another
+// process.
 //
 //	go test ./fusefs -bench Loop -run '^$'
 func BenchmarkLoop(b *testing.B) {
 	for _, loop := range []string{"own", "go-fuse"} {
-		for _, call := range []string{"fstat", "stat", "deep", "open", "read4k", "read1m", "write4k", "write128k", "create"} {
+		for _, call := range []string{
+			"fstat", "stat", "deep", "open", "read4k", "read1m", "write4k", "write128k", "create",
+		} {
 			for _, callers := range []int{1, 4} {
 				b.Run(fmt.Sprintf("loop=%s/call=%s/callers=%d", loop, call, callers), func(b *testing.B) {
 					m := mount(b, func(c *Config) {
 						if loop == "go-fuse" {
-							c.serve = serveClassic
+							c.serve = serveGoFuse
 						}
 					})
 					benchmarkCall(b, m, call, callers)
@@ -36,7 +39,7 @@ func BenchmarkLoop(b *testing.B) {
 	}
 }
 
-func benchmarkCall(b *testing.B, m *mounted, call string, callers int) {
+func benchmarkCall(b *testing.B, m *testMount, call string, callers int) {
 	write(b, filepath.Join(m.dir, "f"), strings.Repeat("x", 1<<20))
 	cmd := exec.Command(os.Args[0], "-test.run", "^TestClientCalls$", "-test.v")
 	cmd.Env = append(os.Environ(), "DFS_TEST_MOUNT="+m.dir, fmt.Sprintf("DFS_TEST_CALLS=%s %d %d", call, callers, b.N))
@@ -58,13 +61,15 @@ func benchmarkCall(b *testing.B, m *mounted, call string, callers int) {
 		b.Fatal(err)
 	}
 	b.ReportMetric(nanos/float64(b.N), "ns/op")
-	if size := map[string]int{"read4k": 4 << 10, "read1m": 1 << 20, "write4k": 4 << 10, "write128k": 128 << 10}[call]; size > 0 {
+	if size := map[string]int{
+		"read4k": 4 << 10, "read1m": 1 << 20, "write4k": 4 << 10, "write128k": 128 << 10,
+	}[call]; size > 0 {
 		b.ReportMetric(float64(size)*float64(b.N)/nanos*1e3, "MB/s")
 	}
 }
 
-// serveClassic serves a mount with go-fuse's loop.
-func serveClassic(s *Server) error {
+// serveGoFuse serves a mount with go-fuse's loop.
+func serveGoFuse(s *Server) error {
 	server, err := fuse.NewServer(s.f, fmt.Sprintf("/dev/fd/%d", s.fd), s.options())
 	if err != nil {
 		return err
@@ -112,7 +117,7 @@ func TestClientCalls(t *testing.T) {
 	fmt.Printf("\ntook %d ns\n", time.Since(began).Nanoseconds())
 }
 
-// clientCall returns one of the calls to be measured.
+// clientCall sets up the named benchmark and returns a function that runs its i-th iteration.
 func clientCall(t *testing.T, name string, caller int) func(i int) error {
 	path := filepath.Join(clientDir, "f")
 	buf := make([]byte, 1<<20)
@@ -139,7 +144,7 @@ func clientCall(t *testing.T, name string, caller int) func(i int) error {
 		return func(int) error { return unix.Fstat(fd, &st) }
 	case "stat":
 		return func(int) error { return unix.Lstat(path, &st) }
-	case "deep": // what it takes to get to a file three directories down
+	case "deep": // path resolution through three directories
 		dir := filepath.Join(clientDir, "a", "b", "c")
 		path = filepath.Join(dir, "f")
 		if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -159,7 +164,8 @@ func clientCall(t *testing.T, name string, caller int) func(i int) error {
 		return write(128 << 10)
 	}
 	return func(i int) error {
-		fd, err := unix.Open(filepath.Join(clientDir, fmt.Sprint("new", i)), unix.O_CREAT|unix.O_WRONLY|unix.O_EXCL, 0o644)
+		fd, err := unix.Open(filepath.Join(clientDir, fmt.Sprint("new", i)), unix.O_CREAT|unix.O_WRONLY|unix.O_EXCL,
+			0o644)
 		if err != nil {
 			return err
 		}

@@ -42,14 +42,14 @@ func stat(t testing.TB, path string) unix.Stat_t {
 	return st
 }
 
-func want(t testing.TB, what string, err error, errno syscall.Errno) {
+func wantErrno(t testing.TB, what string, err error, errno syscall.Errno) {
 	t.Helper()
 	if errno == 0 && err != nil || errno != 0 && !errors.Is(err, errno) {
 		t.Errorf("%s: got %v, want %v", what, err, errno)
 	}
 }
 
-// U1: system calls return the error numbers that Linux programs expect.
+// U1: system calls return the errnos that Linux applications expect.
 func TestErrorNumbers(t *testing.T) {
 	dir := mount(t).dir
 	p := func(name string) string { return filepath.Join(dir, name) }
@@ -67,8 +67,8 @@ func TestErrorNumbers(t *testing.T) {
 	rename2 := func(a, b string, flags uint) error {
 		return unix.Renameat2(unix.AT_FDCWD, p(a), unix.AT_FDCWD, p(b), flags)
 	}
-	getxattr := func(name, attr string, room int) error {
-		_, err := unix.Getxattr(p(name), attr, make([]byte, room))
+	getxattr := func(name, attr string, size int) error {
+		_, err := unix.Getxattr(p(name), attr, make([]byte, size))
 		return err
 	}
 	_, readlink := os.Readlink(p("f"))
@@ -102,7 +102,7 @@ func TestErrorNumbers(t *testing.T) {
 		{"target of 4096 bytes", unix.Symlink(strings.Repeat("n", 4096), p("long")), unix.ENAMETOOLONG},
 		{"truncate directory", unix.Truncate(p("d"), 0), unix.EISDIR},
 		{"getxattr missing", getxattr("f", "user.none", 10), unix.ENODATA},
-		{"getxattr small room", getxattr("f", "user.a", 3), unix.ERANGE},
+		{"getxattr with small buffer", getxattr("f", "user.a", 3), unix.ERANGE},
 		{"setxattr existing", unix.Setxattr(p("f"), "user.a", nil, unix.XATTR_CREATE), unix.EEXIST},
 		{"setxattr missing", unix.Setxattr(p("f"), "user.b", nil, unix.XATTR_REPLACE), unix.ENODATA},
 		{"removexattr missing", unix.Removexattr(p("f"), "user.b"), unix.ENODATA},
@@ -112,15 +112,16 @@ func TestErrorNumbers(t *testing.T) {
 		{"link to reserved name", unix.Link(p("f"), p("d/@snapshots")), unix.EINVAL},
 		{"symlink of reserved name", unix.Symlink("x", p("@t=")), unix.EINVAL},
 	} {
-		want(t, c.what, c.err, c.want)
+		wantErrno(t, c.what, c.err, c.want)
 	}
 }
 
-// Names may hold any byte but zero and slash.
+// Names may contain any byte except NUL and slash.
 func TestOddNames(t *testing.T) {
 	dir := mount(t).dir
 	names := []string{
-		strings.Repeat("x", 255), strings.Repeat("\xff", 255), " ", "\n", "\x01\x7f", "-rf", "a\\b", "\xc3\x28", "日本語", "@", "@foo", "x@t=", "x@v=y", "@GMT-1",
+		strings.Repeat("x", 255), strings.Repeat("\xff", 255), " ", "\n", "\x01\x7f", "-rf", "a\\b", "\xc3\x28", "日本語",
+		"@", "@foo", "x@t=", "x@v=y", "@GMT-1",
 		"...", "~", "*", "a b\tc",
 	}
 	for i, name := range names {
@@ -148,11 +149,11 @@ func TestRename(t *testing.T) {
 	write(t, p("b/g"), "two")
 	must(t, unix.Renameat2(unix.AT_FDCWD, p("a/f"), unix.AT_FDCWD, p("b/g"), unix.RENAME_EXCHANGE))
 	if read(t, p("a/f")) != "two" || read(t, p("b/g")) != "one" {
-		t.Error("exchange of files")
+		t.Error("RENAME_EXCHANGE did not swap the files")
 	}
 	must(t, unix.Renameat2(unix.AT_FDCWD, p("a/sub"), unix.AT_FDCWD, p("b/g"), unix.RENAME_EXCHANGE))
 	if a, b := stat(t, p("a")), stat(t, p("b")); a.Nlink != 2 || b.Nlink != 3 {
-		t.Errorf("link counts %d and %d after a directory and a file changed places", a.Nlink, b.Nlink)
+		t.Errorf("link counts %d and %d after exchanging a directory and a file, want 2 and 3", a.Nlink, b.Nlink)
 	}
 	f, err := os.Open(p("a/sub")) // the file "one"
 	must(t, err)
@@ -171,7 +172,7 @@ func TestRename(t *testing.T) {
 	}
 }
 
-// A sparse file, larger than 32 bits can count, with holes made in all ways.
+// TestSparse makes holes in a file larger than 4 GiB by seeking, punching, zeroing and truncating.
 func TestSparse(t *testing.T) {
 	dir := mount(t).dir
 	const far = 5 << 30
@@ -200,7 +201,7 @@ func TestSparse(t *testing.T) {
 	check := func(what string, off int64, want []byte) {
 		t.Helper()
 		if _, err := f.ReadAt(got[:len(want)], off); err != nil || !bytes.Equal(got[:len(want)], want) {
-			t.Errorf("%s: %v, or other bytes", what, err)
+			t.Errorf("%s: wrong contents (err = %v)", what, err)
 		}
 	}
 	zeros := make([]byte, len(block))
@@ -216,13 +217,13 @@ func TestSparse(t *testing.T) {
 	if st := stat(t, f.Name()); st.Size != far+1<<20 {
 		t.Errorf("size %d after allocating", st.Size)
 	}
-	want(t, "collapse", unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_COLLAPSE_RANGE, 0, 4096), unix.EOPNOTSUPP)
+	wantErrno(t, "collapse", unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_COLLAPSE_RANGE, 0, 4096), unix.EOPNOTSUPP)
 	must(t, f.Truncate(1<<20+100))
 	must(t, f.Truncate(1<<20+8192))
 	check("after shrinking and growing", 1<<20, append(bytes.Clone(block[:100]), zeros[:3996]...))
 }
 
-// What is removed lives on while it is open, and is gone when it is closed (U9).
+// U9: an unlinked inode stays usable while it is open, and is reaped after the last close.
 func TestRemovedButOpen(t *testing.T) {
 	m := mount(t)
 	p := func(name string) string { return filepath.Join(m.dir, name) }
@@ -236,7 +237,7 @@ func TestRemovedButOpen(t *testing.T) {
 	if st.Nlink != 0 || st.Size != 10 {
 		t.Errorf("nlink %d, size %d", st.Nlink, st.Size)
 	}
-	m.reaped(t, 1)
+	m.awaitOrphans(t, 1)
 	got := make([]byte, 20)
 	if n, err := f.ReadAt(got, 0); err != io.EOF || string(got[:n]) != "still here" {
 		t.Errorf("read %q, %v", got[:n], err)
@@ -252,12 +253,13 @@ func TestRemovedButOpen(t *testing.T) {
 	must(t, err)
 	_, err = unix.Write(tmp, []byte("anonymous"))
 	must(t, err)
-	must(t, unix.Linkat(unix.AT_FDCWD, fmt.Sprintf("/proc/self/fd/%d", tmp), unix.AT_FDCWD, p("named"), unix.AT_SYMLINK_FOLLOW))
+	must(t, unix.Linkat(unix.AT_FDCWD, fmt.Sprintf("/proc/self/fd/%d", tmp), unix.AT_FDCWD, p("named"),
+		unix.AT_SYMLINK_FOLLOW))
 	must(t, unix.Close(tmp))
 	if read(t, p("named")) != "anonymous" {
-		t.Error("a linked temporary file")
+		t.Error("linked O_TMPFILE has the wrong contents")
 	}
 	must(t, f.Close())
 	must(t, d.Close())
-	m.reaped(t, 0)
+	m.awaitOrphans(t, 0)
 }

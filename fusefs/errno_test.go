@@ -10,7 +10,7 @@ import (
 	"dfs/internal/errs"
 )
 
-// U1: every kind is in the table, and what is unknown is an input/output error.
+// U1: every error kind maps to an errno, and unknown kinds map to EIO.
 func TestEveryKindHasAnErrno(t *testing.T) {
 	for _, k := range errs.Kinds() {
 		if e, ok := errnos[k]; !ok || e == 0 {
@@ -21,9 +21,9 @@ func TestEveryKindHasAnErrno(t *testing.T) {
 		t.Errorf("U1: the table has %d entries for %d kinds", len(errnos), len(errs.Kinds()))
 	}
 	if status(errs.OK) != fuse.OK || status(errs.Kind(60000)) != fuse.EIO {
-		t.Error("U1: OK is no error, and an unknown kind is EIO")
+		t.Error("U1: OK must map to success and an unknown kind to EIO")
 	}
 	if got := kindOf(fmt.Errorf("waiting: %w", context.Canceled)); got != errs.Interrupted {
-		t.Errorf("a cancelled wait is %v", got)
+		t.Errorf("kind of a cancelled wait = %v, want Interrupted", got)
 	}
 }

@@ -19,41 +19,42 @@ import (
 	"dfs/namespace"
 )
 
-// fake is a Store of one node, in memory: the real state machines on the real index, and a list for a log.
-// Operations are delivered by a goroutine of its own, so that pipelining is real; hold stops it.
-type fake struct {
-	index  *index.Index
-	shards int
-	life   uint32 // of the node, before this one
+// fakeStore is an in-memory, single-node Store. It runs the real state machines on the real index,
+// with a slice as the log. A separate goroutine delivers operations, so writes are truly pipelined;
+// hold pauses it.
+type fakeStore struct {
+	index    *index.Index
+	shards   int
+	restarts uint32 // number of earlier incarnations
 
-	mu       sync.Mutex
-	changed  *sync.Cond
-	clock    hlc.Clock
-	queue    []*fakeCall
-	held     bool
-	closed   bool
-	newest   hlc.Timestamp
-	versions map[ids.Version]hlc.Timestamp
-	refuse   func(sub ids.Subgroup, op []byte) errs.Kind // makes operations fail when they are delivered
-	known    map[string]struct{}                         // namespace keys that ever were
-	applied  func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)
-	acked    func(sub ids.Subgroup, op []byte)
-	inUse    func(urgent bool) retention.Pins
-	vouched  time.Duration
+	mu        sync.Mutex
+	changed   *sync.Cond
+	clock     hlc.Clock
+	queue     []*fakeCall
+	held      bool
+	closed    bool
+	newest    hlc.Timestamp
+	versions  map[ids.Version]hlc.Timestamp
+	refuse    func(sub ids.Subgroup, op []byte) errs.Kind // if set, can fail operations at delivery
+	known     map[string]struct{}                         // every namespace key ever written
+	applied   func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)
+	acked     func(sub ids.Subgroup, op []byte)
+	inUse     func(urgent bool) retention.Pins
+	readLease time.Duration
 
-	pending [16]atomic.Int64 // operations by subgroup
-	freed   atomic.Bool      // the first operation of the locks was submitted
-	syncs   atomic.Int64
-	data    atomic.Pointer[[][]byte]
-	born    hlc.Timestamp
-	disk    atomic.Pointer[func()] // called while data is read
-	away    atomic.Bool            // whoever has the data of files
-	readers atomic.Int64           // who has waited for them
-	silent  atomic.Bool            // the other node, for long
-	down    atomic.Bool            // there is no majority, and nobody wants to wait for one
-	full    atomic.Bool            // the disk
-	refused atomic.Int64           // operations that were not taken because of that
-	sudden  atomic.Bool            // Now waits though NowReady has said that it would not
+	pending      [16]atomic.Int64 // undelivered operations per subgroup
+	locksReset   atomic.Bool      // the mount has submitted its initial ReleaseNode
+	syncs        atomic.Int64
+	data         atomic.Pointer[[][]byte]
+	createdAt    hlc.Timestamp
+	onRead       atomic.Pointer[func()] // hook called by ReadData
+	replicasDown atomic.Bool            // makes ReadData block until it is cancelled
+	blockedReads atomic.Int64           // number of ReadData calls that have blocked
+	silent       atomic.Bool            // reports fakeOther as long unreachable
+	noQuorum     atomic.Bool            // makes submissions fail with EIO, as on a soft mount
+	diskFull     atomic.Bool            // makes submissions with data fail with ENOSPC
+	refused      atomic.Int64           // number of submissions rejected because of noQuorum
+	alwaysReady  atomic.Bool            // claims that reads will not block even when they will
 }
 
 type fakeCall struct {
@@ -96,26 +97,27 @@ func (c *fakeCall) Wait(ctx context.Context) (Result, error) {
 
 const fakeSelf, fakeOther ids.NodeID = 1, 2
 
-func newFake() *fake {
-	s := &fake{
-		vouched: time.Hour,
-		index:   index.New(index.NewMem(), index.Config{}), shards: 3, versions: map[ids.Version]hlc.Timestamp{}, known: map[string]struct{}{},
+func newFakeStore() *fakeStore {
+	s := &fakeStore{
+		readLease: time.Hour,
+		index:     index.New(index.NewMem(), index.Config{}), shards: 3, versions: map[ids.Version]hlc.Timestamp{},
+		known: map[string]struct{}{},
 	}
 	s.data.Store(&[][]byte{})
 	s.changed = sync.NewCond(&s.mu)
-	s.born = s.clock.Now(s.Physical())
+	s.createdAt = s.clock.Now(s.Physical())
 	go s.deliver()
 	s.must(ids.Namespace, namespace.Init{}.Encode())
 	return s
 }
 
-// must carries out an operation of this node.
-func (s *fake) must(sub ids.Subgroup, op []byte, data ...[]byte) Result {
-	return s.as(fakeSelf, sub, op, data...)
+// must applies an operation from this node and panics if it fails.
+func (s *fakeStore) must(sub ids.Subgroup, op []byte, data ...[]byte) Result {
+	return s.mustFrom(fakeSelf, sub, op, data...)
 }
 
-// as carries out an operation of any node.
-func (s *fake) as(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[]byte) Result {
+// mustFrom is like must, for an operation from the node origin.
+func (s *fakeStore) mustFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[]byte) Result {
 	c := s.submit(origin, sub, op, data...)
 	res, err := c.Wait(context.Background())
 	if err != nil || res.Kind != errs.OK {
@@ -124,8 +126,10 @@ func (s *fake) as(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[]byte
 	return res
 }
 
-func (s *fake) submit(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[]byte) *fakeCall {
-	c := &fakeCall{sub: sub, op: slices.Clone(op), data: slices.Concat(data...), origin: origin, done: make(chan struct{})}
+func (s *fakeStore) submit(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[]byte) *fakeCall {
+	c := &fakeCall{
+		sub: sub, op: slices.Clone(op), data: slices.Concat(data...), origin: origin, done: make(chan struct{}),
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.queue = append(s.queue, c)
@@ -135,45 +139,45 @@ func (s *fake) submit(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[]
 	}
 	if o, err := namespace.Decode(op); sub == ids.Namespace && err == nil {
 		if _, first := o.(namespace.ReleaseNode); first {
-			s.freed.Store(true)
+			s.locksReset.Store(true)
 		}
 	}
 	s.changed.Broadcast()
 	return c
 }
 
-func (s *fake) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error) {
+func (s *fakeStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error) {
 	if ctx.Err() != nil {
 		return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "submit")
 	}
-	if s.full.Load() && len(data) > 0 {
+	if s.diskFull.Load() && len(data) > 0 {
 		return nil, errs.New(errs.NoSpace, "the disk is full")
 	}
 	return s.SubmitOwed(ctx, sub, op, data...)
 }
 
-func (s *fake) HasRoom() bool { return !s.full.Load() }
+func (s *fakeStore) HasRoom() bool { return !s.diskFull.Load() }
 
-func (s *fake) SubmitOwed(_ context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error) {
-	if s.down.Load() {
+func (s *fakeStore) SubmitOwed(_ context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error) {
+	if s.noQuorum.Load() {
 		s.refused.Add(1)
-		return nil, errs.New(errs.IO, "no majority")
+		return nil, errs.New(errs.IO, "no quorum")
 	}
 	return s.submit(fakeSelf, sub, op, data...), nil
 }
 
-func (s *fake) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (Call, bool) {
+func (s *fakeStore) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (Call, bool) {
 	c, err := s.Submit(context.Background(), sub, op, data...)
 	return c, err == nil
 }
 
-func (s *fake) SyncThen(fn func(error)) bool {
+func (s *fakeStore) SyncThen(fn func(error)) bool {
 	go func() { fn(s.Sync(context.Background())) }()
 	return true
 }
 
-// holds reports whether the making or the removal of a name waits for the engine.
-func (s *fake) holds(name string) bool {
+// hasQueued reports whether a Create or Unlink of name awaits delivery.
+func (s *fakeStore) hasQueued(name string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.ContainsFunc(s.queue, func(c *fakeCall) bool {
@@ -187,8 +191,8 @@ func (s *fake) holds(name string) bool {
 	})
 }
 
-// deliver is the engine.
-func (s *fake) deliver() {
+// deliver applies queued operations in batches until the store is closed.
+func (s *fakeStore) deliver() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for {
@@ -218,7 +222,7 @@ func (s *fake) deliver() {
 	}
 }
 
-func (s *fake) apply(tx *index.Tx, c *fakeCall) {
+func (s *fakeStore) apply(tx *index.Tx, c *fakeCall) {
 	at := s.clock.Now(s.Physical())
 	c.result.Timestamp = at
 	c.result.Version = ids.MakeVersion(1, uint64(len(s.versions)+1))
@@ -244,10 +248,10 @@ func (s *fake) apply(tx *index.Tx, c *fakeCall) {
 	s.newest = at
 }
 
-// recorder remembers the keys of the namespace.
+// recorder is an index.Writer that records namespace keys for HistoryKeys.
 type recorder struct {
 	index.Writer
-	s *fake
+	s *fakeStore
 }
 
 func (r recorder) Put(key, value []byte) {
@@ -255,30 +259,31 @@ func (r recorder) Put(key, value []byte) {
 	r.Writer.Put(key, value)
 }
 
-// refusing makes operations fail from now on.
-func (s *fake) refusing(fn func(sub ids.Subgroup, op []byte) errs.Kind) {
+// failWith installs a hook that can fail operations at delivery. Passing nil removes it.
+func (s *fakeStore) failWith(fn func(sub ids.Subgroup, op []byte) errs.Kind) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.refuse = fn
 }
 
-// hold stops deliveries, and go on again.
-func (s *fake) hold(held bool) {
+// hold pauses or resumes delivery.
+func (s *fakeStore) hold(held bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.held = held
 	s.changed.Broadcast()
 }
 
-func (s *fake) close() {
+func (s *fakeStore) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.closed = true
 	s.changed.Broadcast()
 }
 
-// waiting returns how many operations of the subgroups wait for the engine; none are all.
-func (s *fake) waiting(subs ...ids.Subgroup) (count int64) {
+// undelivered returns the number of queued operations in subs, or in all subgroups if subs is
+// empty.
+func (s *fakeStore) undelivered(subs ...ids.Subgroup) (count int64) {
 	for sub := range s.pending {
 		if len(subs) == 0 || slices.Contains(subs, ids.Subgroup(sub)) {
 			count += s.pending[sub].Load()
@@ -287,9 +292,9 @@ func (s *fake) waiting(subs ...ids.Subgroup) (count int64) {
 	return count
 }
 
-// drained waits until everything submitted is delivered, or all of some subgroups.
-func (s *fake) drained(ctx context.Context, subs ...ids.Subgroup) error {
-	if s.waiting(subs...) == 0 {
+// drain waits until undelivered(subs...) is zero.
+func (s *fakeStore) drain(ctx context.Context, subs ...ids.Subgroup) error {
+	if s.undelivered(subs...) == 0 {
 		return nil
 	}
 	stop := context.AfterFunc(ctx, func() {
@@ -300,7 +305,7 @@ func (s *fake) drained(ctx context.Context, subs ...ids.Subgroup) error {
 	defer stop()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for s.waiting(subs...) > 0 {
+	for s.undelivered(subs...) > 0 {
 		if ctx.Err() != nil {
 			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting")
 		}
@@ -309,34 +314,36 @@ func (s *fake) drained(ctx context.Context, subs ...ids.Subgroup) error {
 	return nil
 }
 
-func (s *fake) Sync(ctx context.Context) error { s.syncs.Add(1); return s.drained(ctx) }
+func (s *fakeStore) Sync(ctx context.Context) error { s.syncs.Add(1); return s.drain(ctx) }
 
-func (s *fake) Now(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
-	if err := s.drained(ctx, sub); err != nil {
+func (s *fakeStore) Now(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
+	if err := s.drain(ctx, sub); err != nil {
 		return nil, err
 	}
 	return s.index.At(sub, s.index.Newest(sub)), nil
 }
 
-func (s *fake) Applied(sub ids.Subgroup) index.Reader { return s.index.At(sub, hlc.Latest) }
+func (s *fakeStore) Applied(sub ids.Subgroup) index.Reader { return s.index.At(sub, hlc.Latest) }
 
-// Attend changes nothing: everything is applied at once.
-func (s *fake) Attend() (done func()) { return func() {} }
+// The fake never delays delivery, so this is a no-op.
+func (s *fakeStore) Attend() (done func()) { return func() {} }
 
-func (s *fake) NowReady(subs ...ids.Subgroup) bool {
-	return s.waiting(subs...) == 0 || s.sudden.Load()
+func (s *fakeStore) NowReady(subs ...ids.Subgroup) bool {
+	return s.undelivered(subs...) == 0 || s.alwaysReady.Load()
 }
 
-func (s *fake) Before(sub ids.Subgroup, t hlc.Timestamp) index.Reader { return s.index.At(sub, t-1) }
+func (s *fakeStore) Before(sub ids.Subgroup, t hlc.Timestamp) index.Reader {
+	return s.index.At(sub, t-1)
+}
 
-func (s *fake) At(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
+func (s *fakeStore) At(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
 	case t > s.Physical() && t > s.newest:
 		return nil, errs.New(errs.Future, "%v has not come yet", t)
-	case t < s.born:
-		return nil, errs.New(errs.BeforeBeginning, "the filesystem began at %v", s.born)
+	case t < s.createdAt:
+		return nil, errs.New(errs.BeforeBeginning, "the filesystem began at %v", s.createdAt)
 	}
 	s.clock.Observe(t)
 	if sub == ids.Namespace {
@@ -345,24 +352,25 @@ func (s *fake) At(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index
 	return s.index.At(sub, t), nil
 }
 
-func (s *fake) ReadData(ctx context.Context, lsn uint64, off int, p []byte) error {
-	if s.away.Load() {
-		s.readers.Add(1)
+func (s *fakeStore) ReadData(ctx context.Context, lsn uint64, off int, p []byte) error {
+	if s.replicasDown.Load() {
+		s.blockedReads.Add(1)
 		<-ctx.Done()
 		return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for data")
 	}
-	if read := s.disk.Load(); read != nil {
+	if read := s.onRead.Load(); read != nil {
 		(*read)()
 	}
 	copy(p, (*s.data.Load())[lsn][off:])
 	return nil
 }
 
-func (s *fake) History(sub ids.Subgroup, key []byte, fn func(since hlc.Timestamp, value []byte, deleted bool) bool) {
+func (s *fakeStore) History(sub ids.Subgroup, key []byte,
+	fn func(since hlc.Timestamp, value []byte, deleted bool) bool) {
 	s.index.History(sub, key, fn)
 }
 
-func (s *fake) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte) bool) {
+func (s *fakeStore) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte) bool) {
 	s.mu.Lock()
 	keys := slices.Sorted(maps.Keys(s.known))
 	s.mu.Unlock()
@@ -373,16 +381,16 @@ func (s *fake) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte
 	}
 }
 
-func (s *fake) Kept() retention.Kept {
+func (s *fakeStore) Kept() retention.Kept {
 	_, kept := namespace.Retained(s.index.At(ids.Namespace, hlc.Latest))
 	return kept
 }
 
-func (s *fake) DataShard(ino ids.Ino) ids.Subgroup {
+func (s *fakeStore) DataShard(ino ids.Ino) ids.Subgroup {
 	return ids.Subgroup(1 + uint64(ino)%uint64(s.shards))
 }
 
-func (s *fake) TimeOf(v ids.Version) (hlc.Timestamp, error) {
+func (s *fakeStore) TimeOf(v ids.Version) (hlc.Timestamp, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if at, ok := s.versions[v]; ok {
@@ -391,37 +399,39 @@ func (s *fake) TimeOf(v ids.Version) (hlc.Timestamp, error) {
 	return 0, errs.New(errs.NotFound, "no version %v", v)
 }
 
-func (s *fake) Physical() hlc.Timestamp { return hlc.FromTime(time.Now()) }
+func (s *fakeStore) Physical() hlc.Timestamp { return hlc.FromTime(time.Now()) }
 
-func (s *fake) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)) {
+func (s *fakeStore) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.applied = fn
 }
 
-func (s *fake) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) {
+func (s *fakeStore) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.acked = fn
 }
 
-func (s *fake) OnSweep(fn func(urgent bool) retention.Pins) {
+func (s *fakeStore) OnSweep(fn func(urgent bool) retention.Pins) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.inUse = fn
 }
 
-func (s *fake) Vouched() time.Duration {
+func (s *fakeStore) Vouched() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.vouched
+	return s.readLease
 }
 
-func (s *fake) Silent(n ids.NodeID) bool { return n == fakeOther && s.silent.Load() }
-func (s *fake) Self() ids.NodeID         { return fakeSelf }
-func (s *fake) Incarnation() uint32      { return 1 + s.life }
-func (s *fake) Members() []ids.NodeID    { return []ids.NodeID{fakeSelf} }
-func (s *fake) DataShards() int          { return s.shards }
-func (s *fake) Space() Space {
-	return Space{TotalBytes: 1 << 40, FreeBytes: 1 << 39, FileFreeBytes: 1 << 39, Files: 1000 + 1<<30, FreeFiles: 1 << 30}
+func (s *fakeStore) Silent(n ids.NodeID) bool { return n == fakeOther && s.silent.Load() }
+func (s *fakeStore) Self() ids.NodeID         { return fakeSelf }
+func (s *fakeStore) Incarnation() uint32      { return 1 + s.restarts }
+func (s *fakeStore) Members() []ids.NodeID    { return []ids.NodeID{fakeSelf} }
+func (s *fakeStore) DataShards() int          { return s.shards }
+func (s *fakeStore) Space() Space {
+	return Space{
+		TotalBytes: 1 << 40, FreeBytes: 1 << 39, FileFreeBytes: 1 << 39, Files: 1000 + 1<<30, FreeFiles: 1 << 30,
+	}
 }

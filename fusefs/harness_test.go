@@ -9,8 +9,7 @@ import (
 	"dfs/namespace"
 )
 
-// eventually waits until a condition holds. The condition is asked again and again, since what brings it about is
-// a goroutine of the mount that tells nobody.
+// eventually polls ok for up to ten seconds. It is for background work that signals no completion.
 func eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	deadline := time.After(10 * time.Second)
@@ -19,14 +18,14 @@ func eventually(t testing.TB, what string, ok func() bool) {
 	for !ok() {
 		select {
 		case <-deadline:
-			t.Fatalf("never happened: %s", what)
+			t.Fatalf("timed out waiting until %s", what)
 		case <-tick.C:
 		}
 	}
 }
 
-// orphans returns the inodes without a name.
-func (s *fake) orphans() []ids.Ino {
+// orphans returns the unlinked inodes that have not been reaped yet.
+func (s *fakeStore) orphans() []ids.Ino {
 	var all []ids.Ino
 	r, err := s.Now(context.Background(), ids.Namespace)
 	if err != nil {
@@ -39,8 +38,8 @@ func (s *fake) orphans() []ids.Ino {
 	return all
 }
 
-// reaped waits until only so many orphans are left.
-func (m *mounted) reaped(t testing.TB, left int) {
+// awaitOrphans waits until exactly left orphans remain.
+func (m *testMount) awaitOrphans(t testing.TB, left int) {
 	t.Helper()
 	eventually(t, "the orphans are reaped", func() bool { return len(m.store.orphans()) == left })
 }

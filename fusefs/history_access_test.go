@@ -19,13 +19,13 @@ const (
 )
 
 // output returns the standard output of a script that may fail, run with a command prefix.
-func (m *mounted) output(t testing.TB, as, script string) string {
+func (m *testMount) output(t testing.TB, as, script string) string {
 	t.Helper()
 	return m.sh(t, as+"bash -c '"+script+"' 2>/dev/null || true")
 }
 
 // expect compares the output of a script.
-func (m *mounted) expect(t testing.TB, as, script, want string) {
+func (m *testMount) expect(t testing.TB, as, script, want string) {
 	t.Helper()
 	if got := m.output(t, as, script); got != want {
 		t.Errorf("%s%s: got %q, want %q", as, script, got, want)
@@ -38,8 +38,8 @@ func routesTo(dir string) string {
 		"D/a/b/@history/f/* D/a/@history/b/*/f D/@history/a/*/b/f", "D", dir)
 }
 
-// U20: history needs the permissions of then and the latest ones, by every route, even when root has
-// filled the kernel's caches.
+// U20: every route into history checks both the historical and the current permissions, even after
+// root has filled the kernel's caches.
 func TestHistoryPermissions(t *testing.T) {
 	m := mount(t)
 	for name, c := range map[string]struct{ before, after string }{
@@ -66,7 +66,7 @@ func TestHistoryPermissions(t *testing.T) {
 			m.output(t, "", readAll)
 			m.output(t, asBob, readAll)
 			m.sh(t, "cd "+name+"; "+c.after)
-			m.reaped(t, 0)
+			m.awaitOrphans(t, 0)
 			all := m.output(t, "", readAll)
 			if all == "" {
 				t.Fatal("root reads nothing")
@@ -79,8 +79,8 @@ func TestHistoryPermissions(t *testing.T) {
 	}
 }
 
-// U20: names, attributes and link targets are closed along with contents.
-func TestHistoryMetadataIsClosed(t *testing.T) {
+// U20: names, attributes and link targets are protected like contents.
+func TestHistoryMetadataIsProtected(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir -m 700 d; touch d/hidden; rm d/hidden; echo 1 >d/kept; echo 2 >d/kept; chmod 755 d")
 	m.expect(t, "", "ls d/@history", "hidden\nkept")
@@ -96,7 +96,9 @@ func TestHistoryMetadataIsClosed(t *testing.T) {
 	m.expect(t, asBob, xattr+"; test -r @t=s/d/kept && echo readable", "")
 
 	ino := ids.Ino(stat(t, filepath.Join(m.dir, "d")).Ino)
-	m.store.as(fakeOther, ids.Namespace, namespace.SetAttr{Ino: ino, Valid: namespace.AttrMode, Mode: 0o700}.Encode())
+	m.store.mustFrom(fakeOther, ids.Namespace, namespace.SetAttr{
+		Ino: ino, Valid: namespace.AttrMode, Mode: 0o700,
+	}.Encode())
 	m.expect(t, asBob, probe, "")
 	m.expect(t, "cd @t=s/d; "+asBob, "ls; stat -c %h sub", "")
 	m.expect(t, "", "ls d/..@t=s", "")
@@ -119,7 +121,7 @@ func TestHistorySetting(t *testing.T) {
 	}
 }
 
-// U4: access(2) knows that history is read-only, although modes keep their write bits.
+// U4: access(2) reports history as read-only, although modes keep their write bits.
 func TestHistoryIsNotWritable(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir -p s/a/b; echo text >s/a/b/f; chown -R 1001 .; mkdir @snapshots/s")

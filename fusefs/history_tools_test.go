@@ -19,7 +19,7 @@ func TestHistoricalSymlinks(t *testing.T) {
 		ln -s release current; ln -s ../release d/up; ln -s ../../current d/e/chain
 		ln -s . d/self; ln -s self/../release d/indirect; ln -s ../release outside; ln -s "$PWD/release" d/absolute
 		mkdir @snapshots/s`)
-	then := m.moment()
+	then := m.timestamp()
 	m.sh(t, "echo new >release/conf; mv d/e moved")
 	for _, link := range []string{
 		"current@t=s", "current@t=" + then, "@history/current/*", "d/up@t=s", "d/@t=s/up", "d@t=s/up",
@@ -53,8 +53,8 @@ func TestHistoryOfRemadeDirectory(t *testing.T) {
 		mv a/b elsewhere; mkdir a/b; echo 4 >a/b/f; echo other >elsewhere/f`)
 	m.expect(t, "", "ls a/b/@history; cat a/b/@history/*/*", "f\ng\n1\n2\n3\n4\ngone")
 	m.expect(t, "", "cat a/b/f@t=s a/b/@t=s/f a/@t=s/b/f", "1\n1\n1")
-	m.store.letGo()
-	m.store.sweep()
+	m.store.expireHistory()
+	m.store.gc()
 	m.expect(t, "", "cat a/b/@history/f/*", "1\n4")
 }
 
@@ -65,8 +65,8 @@ func TestDirectoryVersionIsComplete(t *testing.T) {
 		cp -r src lost; echo more | tee -a src/a/b/z >>lost/a/b/z; mkdir @snapshots/s; rm -r lost`)
 	const complete = "for v in @history/lost/*; do diff -r src $v >/dev/null && echo complete; done"
 	m.expect(t, "", complete, "complete")
-	m.store.letGo()
-	m.store.sweep()
+	m.store.expireHistory()
+	m.store.gc()
 	m.expect(t, "", complete, "complete")
 }
 
@@ -79,10 +79,12 @@ func TestDirectoryVersionTimes(t *testing.T) {
 		until   hlc.Timestamp
 		want    times
 	}{
-		"two bursts": {treeChanges{s: 1, s + 1: 0, 3 * s: 1, 3*s + 1: 0}, retention.Kept{}, hlc.Latest, times{3*s + 1, s + 1}},
-		"rm -r":      {treeChanges{s: 2, s + 1: 0, s + 2: -1, s + 3: -1}, retention.Kept{}, s + 4, times{s + 1}},
-		"renamed":    {treeChanges{s: 1, s + 1: -1, s + 2: 1}, retention.Kept{}, s + 3, times{s + 2, s}},
-		"thinned":    {treeChanges{1: 1, 2: 0, 4: 0, 5: 0}, retention.Kept{From: 9, Cuts: times{3}}, hlc.Latest, times{5, 2}},
+		"two bursts": {treeChanges{s: 1, s + 1: 0, 3 * s: 1, 3*s + 1: 0}, retention.Kept{}, hlc.Latest,
+			times{3*s + 1, s + 1}},
+		"rm -r":   {treeChanges{s: 2, s + 1: 0, s + 2: -1, s + 3: -1}, retention.Kept{}, s + 4, times{s + 1}},
+		"renamed": {treeChanges{s: 1, s + 1: -1, s + 2: 1}, retention.Kept{}, s + 3, times{s + 2, s}},
+		"thinned": {treeChanges{1: 1, 2: 0, 4: 0, 5: 0}, retention.Kept{From: 9, Cuts: times{3}}, hlc.Latest,
+			times{5, 2}},
 	} {
 		if got := c.changes.versions(c.kept, c.until); !slices.Equal(got, c.want) {
 			t.Errorf("U8: %s: got %d, want %d", name, got, c.want)
@@ -114,11 +116,12 @@ func TestSnapshotAttributes(t *testing.T) {
 	m.expect(t, "", "stat -c %u:%g:%a @snapshots/mine @t=mine; find @snapshots/mine -prune -mtime -1",
 		"1001:1001:750\n0:0:1777\n@snapshots/mine")
 	m.expect(t, asBob, "cd @snapshots; ls mine; rmdir mine; mv mine stolen; ls", "mine")
-	m.expect(t, asAnn, "cd @snapshots; mv mine renamed; stat -c %n:%u *; cat renamed/f ../f@t=mine", "renamed:1001\ntext")
+	m.expect(t, asAnn, "cd @snapshots; mv mine renamed; stat -c %n:%u *; cat renamed/f ../f@t=mine",
+		"renamed:1001\ntext")
 	p := func(name string) string { return filepath.Join(m.dir, "@snapshots", name) }
 	must(t, unix.Mkdir(p("other"), 0o755))
-	want(t, "rename over a snapshot", unix.Rename(p("renamed"), p("other")), unix.EEXIST)
-	want(t, "rename to a time", unix.Rename(p("renamed"), p("2026-11-22")), unix.EINVAL)
+	wantErrno(t, "rename over a snapshot", unix.Rename(p("renamed"), p("other")), unix.EEXIST)
+	wantErrno(t, "rename to a time", unix.Rename(p("renamed"), p("2026-11-22")), unix.EINVAL)
 	m.expect(t, asAnn, "cd @snapshots; rmdir *; ls", "other")
 
 	// U20: owning a snapshot grants nothing on the root.

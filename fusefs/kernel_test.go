@@ -26,8 +26,8 @@ import (
 	"dfs/tests/testenv"
 )
 
-// U3: a directory of 100,000 entries is listed completely, each entry once, while it changes; and any position
-// can be gone back to.
+// U3: listing a directory of 100,000 entries returns each exactly once despite concurrent changes,
+// and seeking to an earlier offset works.
 func TestBigDirectory(t *testing.T) {
 	m := mount(t)
 	const entries = 100_000
@@ -38,7 +38,8 @@ func TestBigDirectory(t *testing.T) {
 	m.client(t, "^TestClientBigDirectory$")
 }
 
-// U3: a directory is listed as it is when it is first read or rewound, even if it was rewound before it was read.
+// U3: a listing reflects the directory as of the first read or the last rewind, even if the rewind
+// precedes the first read.
 func TestRewind(t *testing.T) {
 	m := mount(t)
 	write(t, filepath.Join(m.dir, "a"), "")
@@ -63,17 +64,20 @@ func TestRewind(t *testing.T) {
 			}
 		}
 		if !listed["a"] || !listed[name] {
-			t.Errorf("U3: after rewinding %v is listed, %q was made before", listed, name)
+			t.Errorf("U3: listing after rewind = %v, want it to include %q", listed, name)
 		}
 	}
 }
 
-// U3: who reads a directory in parts, opens it for each and removes what he was told of, as clients of an NFS server do, misses nothing.
+// U3: no entry is skipped when a client reopens the directory for each batch and deletes the
+// entries that it has read, as happens over NFS.
 func TestDirectoryInParts(t *testing.T) {
 	m := mount(t)
 	const entries = 1000
 	for i := range entries {
-		m.store.must(ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: fmt.Sprintf("file-%06d", i), Mode: unix.S_IFREG | 0o644}.Encode())
+		m.store.must(ids.Namespace, namespace.Create{
+			Parent: ids.RootIno, Name: fmt.Sprintf("file-%06d", i), Mode: unix.S_IFREG | 0o644,
+		}.Encode())
 	}
 	removed := 0
 	for at, buf := int64(0), make([]byte, 4096); ; {
@@ -97,7 +101,7 @@ func TestDirectoryInParts(t *testing.T) {
 		}
 	}
 	if removed != entries {
-		t.Errorf("U3: %d entries were listed of %d", removed, entries)
+		t.Errorf("U3: listed %d of %d entries", removed, entries)
 	}
 }
 
@@ -109,7 +113,7 @@ func TestClientBigDirectory(t *testing.T) {
 	fd, err := unix.Open(clientDir, unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	must(t, err)
 	defer unix.Close(fd)
-	positions := map[string]int64{} // where to seek to find a name next
+	positions := map[string]int64{} // directory offset of sampled names
 	seen := map[string]bool{}
 	before := int64(0)
 	for buf := make([]byte, 32<<10); ; {
@@ -130,7 +134,7 @@ func TestClientBigDirectory(t *testing.T) {
 			before = off
 			b = b[length:]
 		}
-		if len(seen)%3 == 0 { // what goes or comes meanwhile does not shift the rest
+		if len(seen)%3 == 0 { // concurrent changes must not shift the remaining entries
 			_ = os.Remove(filepath.Join(clientDir, fmt.Sprintf("file-%06d", len(seen)/2)))
 			write(t, filepath.Join(clientDir, fmt.Sprintf("extra-%06d", len(seen))), "")
 		}
@@ -148,12 +152,12 @@ func TestClientBigDirectory(t *testing.T) {
 		if n, err := unix.Getdents(fd, buf); err != nil || n == 0 {
 			t.Errorf("nothing at %d: %v", off, err)
 		} else if _, _, got := dirent(buf); got != name {
-			t.Errorf("at %d there is %s, want %s", off, got, name)
+			t.Errorf("entry at %d = %s, want %s", off, got, name)
 		}
 	}
 }
 
-// dirent takes one struct linux_dirent64 apart.
+// dirent decodes one struct linux_dirent64.
 func dirent(b []byte) (off int64, length int, name string) {
 	for i := 7; i >= 0; i-- {
 		off = off<<8 | int64(b[8+i])
@@ -163,7 +167,7 @@ func dirent(b []byte) (off int64, length int, name string) {
 	return off, length, name[:strings.IndexByte(name, 0)]
 }
 
-// Files can be mapped, and what another node writes shows up in the mapping (U2).
+// U2: shared mappings work, and remote writes become visible in them.
 func TestMmap(t *testing.T) {
 	m := mount(t)
 	write(t, filepath.Join(m.dir, "f"), strings.Repeat("-", 10000))
@@ -183,16 +187,17 @@ func TestMmap(t *testing.T) {
 				return
 			}
 		}
-		t.Fatalf("the client did not say %q: %v", what, lines.Err())
+		t.Fatalf("client did not print %q: %v", what, lines.Err())
 	}
 	expect("mapped")
 	ino := ids.Ino(stat(t, filepath.Join(m.dir, "f")).Ino)
-	m.store.as(fakeOther, m.store.DataShard(ino), objects.Write{Ino: ino, Off: 5000}.Encode(), []byte("remote"))
+	m.store.mustFrom(fakeOther, m.store.DataShard(ino), objects.Write{Ino: ino, Off: 5000}.Encode(), []byte("remote"))
 	say("look")
 	expect("seen")
 	must(t, cmd.Wait())
 	got := read(t, filepath.Join(m.dir, "f"))
-	if !strings.HasPrefix(got, "local-") || got[5000:5006] != "remote" || got[9000:9006] != "second" || len(got) != 10000 {
+	if !strings.HasPrefix(got, "local-") || got[5000:5006] != "remote" || got[9000:9006] != "second" ||
+		len(got) != 10000 {
 		t.Errorf("the file holds %q, %q, %q", got[:6], got[5000:5006], got[9000:9006])
 	}
 }
@@ -206,14 +211,14 @@ func TestClientMmap(t *testing.T) {
 	page, err := unix.Mmap(int(f.Fd()), 0, 10000, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	must(t, err)
 	if !bytes.Equal(page, bytes.Repeat([]byte("-"), 10000)) {
-		t.Error("the mapping shows something else than the file")
+		t.Error("the mapping differs from the file")
 	}
 	copy(page, "local")
 	must(t, unix.Msync(page, unix.MS_SYNC))
 	fmt.Println("\nmapped")
 	_, err = bufio.NewReader(os.Stdin).ReadString('\n')
 	must(t, err)
-	eventually(t, "U2: the mapping shows what another node wrote", func() bool { return string(page[5000:5006]) == "remote" })
+	eventually(t, "the mapping shows the remote write (U2)", func() bool { return string(page[5000:5006]) == "remote" })
 	fmt.Println("\nseen")
 	copy(page[9000:], "second")
 	must(t, unix.Munmap(page))
@@ -224,18 +229,18 @@ func TestClientMmap(t *testing.T) {
 	}
 }
 
-// U2: a read sees what another node has written, though this kernel has the pages.
+// U2: a read sees a remote write even if the old data is in the page cache.
 func TestRemoteWritesAreSeen(t *testing.T) {
 	m := mount(t)
 	write(t, filepath.Join(m.dir, "f"), "local")
 	f, err := os.Open(filepath.Join(m.dir, "f"))
 	must(t, err)
 	defer f.Close()
-	ino := ids.Ino(stat0(t, f))
+	ino := ids.Ino(cachedIno(t, f))
 	buf := make([]byte, 100)
 	for i := range 1000 {
-		text := fmt.Sprintf("write %03d", i) // of the same size
-		m.store.as(fakeOther, m.store.DataShard(ino), objects.Write{Ino: ino}.Encode(), []byte(text))
+		text := fmt.Sprintf("write %03d", i) // the size stays constant
+		m.store.mustFrom(fakeOther, m.store.DataShard(ino), objects.Write{Ino: ino}.Encode(), []byte(text))
 		if n, _ := f.ReadAt(buf, 0); string(buf[:n]) != text {
 			t.Fatalf("U2: read %q, want %q", buf[:n], text)
 		}
@@ -243,7 +248,7 @@ func TestRemoteWritesAreSeen(t *testing.T) {
 }
 
 func TestCopyFileRange(t *testing.T) {
-	m := mount(t, func(c *Config) { c.Store.(*fake).shards = 1 })
+	m := mount(t, func(c *Config) { c.Store.(*fakeStore).shards = 1 })
 	text := strings.Repeat("0123456789", 100_000)
 	write(t, filepath.Join(m.dir, "a"), text)
 	before := len(*m.store.data.Load())
@@ -255,9 +260,9 @@ func TestCopyFileRange(t *testing.T) {
 		t.Fatalf("copied %d bytes, %v", n, err)
 	}
 	if read(t, b.Name()) != text || len(*m.store.data.Load()) != before {
-		t.Error("the copy differs, or was written anew")
+		t.Error("the copy differs from its source or does not share its data")
 	}
-	then := m.moment()
+	then := m.timestamp()
 	m.sh(t, "cp --reflink=auto a@t="+then+" c; cmp a c")
 }
 
@@ -265,31 +270,33 @@ func TestStatFS(t *testing.T) {
 	m := mount(t)
 	var st unix.Statfs_t
 	must(t, unix.Statfs(m.dir, &st))
-	if s := m.store.Space(); st.Blocks*uint64(st.Bsize) != s.TotalBytes || st.Bavail*uint64(st.Bsize) != s.FreeBytes || st.Namelen != 255 || st.Ffree != s.FreeFiles || st.Files != s.Files {
+	if s := m.store.Space(); st.Blocks*uint64(st.Bsize) != s.TotalBytes || st.Bavail*uint64(st.Bsize) != s.FreeBytes ||
+		st.Namelen != 255 || st.Ffree != s.FreeFiles || st.Files != s.Files {
 		t.Errorf("%+v, want %+v", st, s)
 	}
 	mnt, ok := mountpoint.At(m.dir)
 	if !ok || mnt.Type != mountpoint.Type || mnt.Source != "dfs" {
-		t.Errorf("the mount is shown as %+v", mnt)
+		t.Errorf("mount table entry = %+v", mnt)
 	}
 	if kb := m.sh(t, "cat /sys/class/bdi/0:$(stat -c %d . | awk '{print $1 % 256}')/read_ahead_kb"); kb != fmt.Sprint(readAheadKB) {
 		t.Errorf("read-ahead is %s KiB", kb)
 	}
 }
 
-// A container has mounts of its own. It goes on with what it has, and who unmounts does not wait for it.
-func TestUnmountBesideContainer(t *testing.T) {
+// Unmount does not wait for a copy of the mount in another mount namespace, which keeps working.
+func TestUnmountWithContainerCopy(t *testing.T) {
 	m := mount(t)
-	container := exec.Command("unshare", "--mount", "--propagation", "private", "sh", "-c", `echo; read line; echo "$line" >"$0"`, filepath.Join(m.dir, "f"))
+	container := exec.Command("unshare", "--mount", "--propagation", "private", "sh", "-c",
+		`echo; read line; echo "$line" >"$0"`, filepath.Join(m.dir, "f"))
 	in, err := container.StdinPipe()
 	must(t, err)
 	out, err := container.StdoutPipe()
 	must(t, err)
 	must(t, container.Start())
-	_, err = out.Read(make([]byte, 1)) // it has copies of all mounts now
+	_, err = out.Read(make([]byte, 1)) // the new namespace exists now
 	must(t, err)
 	if err := m.Unmount(false); errs.KindOf(err) != errs.Busy || m.Mounted() {
-		t.Errorf("unmounting what a container has: %v, still mounted: %v", err, m.Mounted())
+		t.Errorf("Unmount with a copy in a container: %v, still mounted: %v", err, m.Mounted())
 	}
 	_, err = io.WriteString(in, "hello\n")
 	must(t, err)
@@ -316,24 +323,26 @@ func TestUnmount(t *testing.T) {
 	m.unmount(t)
 	cfg.MountPoint = filepath.Join(m.dir, "none")
 	if _, err := Mount(cfg); errs.KindOf(err) != errs.NotFound || !strings.Contains(hint.Of(err), "mkdir -p") {
-		t.Errorf("mounting on nothing: %v", err)
+		t.Errorf("mounting on a missing directory: %v", err)
 	}
 	cfg.MountPoint, cfg.Device = m.dir, filepath.Join(m.dir, "fuse")
 	if _, err := Mount(cfg); errs.KindOf(err) != errs.Unavailable || hint.Of(err) == "" {
 		t.Errorf("mounting without FUSE: %v", err)
 	}
-	if _, err := Mount(Config{MaxPending: -1, MountPoint: "x"}); errs.KindOf(err) != errs.Invalid || strings.Count(err.Error(), "\n") != 2 {
-		t.Errorf("three mistakes: %v", err)
+	if _, err := Mount(Config{MaxPending: -1, MountPoint: "x"}); errs.KindOf(err) != errs.Invalid ||
+		strings.Count(err.Error(), "\n") != 2 {
+		t.Errorf("got %v, want three validation errors", err)
 	}
 }
 
-// A container may have the mount with other numbers for its users (an idmapped mount): who is 100000 there is root in the filesystem.
+// An idmapped mount translates owners: UID 100000 on that mount is root in the filesystem.
 func TestIdmappedMount(t *testing.T) {
 	m := mount(t)
 	var kernel unix.Utsname
 	must(t, unix.Uname(&kernel))
 	var major, minor int
-	if _, err := fmt.Sscanf(unix.ByteSliceToString(kernel.Release[:]), "%d.%d", &major, &minor); err != nil || major < 6 || major == 6 && minor < 12 {
+	if _, err := fmt.Sscanf(unix.ByteSliceToString(kernel.Release[:]), "%d.%d", &major, &minor); err != nil ||
+		major < 6 || major == 6 && minor < 12 {
 		testenv.Unavailable(t, "kernels before 6.12 have no idmapped mounts of FUSE")
 	}
 	const shift = 100000
@@ -348,9 +357,11 @@ func TestIdmappedMount(t *testing.T) {
 	tree, err := unix.OpenTree(unix.AT_FDCWD, m.dir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	must(t, err)
 	defer unix.Close(tree)
-	must(t, unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_IDMAP, Userns_fd: uint64(ns.Fd())}))
-	<-goes(func() {
-		runtime.LockOSThread() // and never unlocks it: the thread ends with its user
+	must(t, unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &unix.MountAttr{
+		Attr_set: unix.MOUNT_ATTR_IDMAP, Userns_fd: uint64(ns.Fd()),
+	}))
+	<-inBackground(func() {
+		runtime.LockOSThread() // never unlocked, so the thread and its fsuid are discarded
 		err := errors.Join(unix.Setfsgid(shift+2), unix.Setfsuid(shift))
 		fd, failed := unix.Openat(tree, "f", unix.O_CREAT|unix.O_WRONLY, 0o644)
 		if err = errors.Join(err, failed, unix.Close(fd)); err != nil {
@@ -367,31 +378,31 @@ func TestIdmappedMount(t *testing.T) {
 	}
 }
 
-// A mount whose callers wait for ever can be taken away, and they are told.
+// A forced unmount fails blocked system calls.
 func TestUnmountWhileWaiting(t *testing.T) {
-	pending := func(m *mounted) bool { return m.store.waiting() > 0 }
-	syncing := func(m *mounted) bool { return m.store.syncs.Load() > 0 }
-	reading := func(m *mounted) bool { return m.store.readers.Load() > 0 }
+	pending := func(m *testMount) bool { return m.store.undelivered() > 0 }
+	syncing := func(m *testMount) bool { return m.store.syncs.Load() > 0 }
+	reading := func(m *testMount) bool { return m.store.blockedReads.Load() > 0 }
 	for name, c := range map[string]struct {
 		call  func(path string, fd int) error
-		waits func(m *mounted) bool
+		waits func(m *testMount) bool
 	}{
 		"mkdir":  {func(path string, _ int) error { return unix.Mkdir(path+"d", 0o755) }, pending},
 		"unlink": {func(path string, _ int) error { return unix.Unlink(path) }, pending},
-		"fsync":  {func(_ string, fd int) error { return errors.Join(put(fd), unix.Fsync(fd)) }, syncing},
-		"read":   {func(path string, _ int) error { return readPast(path) }, reading},
-		"close":  {func(_ string, fd int) error { return errors.Join(put(fd), unix.Close(fd)) }, pending},
+		"fsync":  {func(_ string, fd int) error { return errors.Join(writeByte(fd), unix.Fsync(fd)) }, syncing},
+		"read":   {func(path string, _ int) error { return readDirect(path) }, reading},
+		"close":  {func(_ string, fd int) error { return errors.Join(writeByte(fd), unix.Close(fd)) }, pending},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := mount(t)
 			path := filepath.Join(m.dir, "f")
 			fd, err := unix.Open(path, unix.O_RDWR|unix.O_CREAT, 0o644)
-			must(t, errors.Join(err, put(fd))) // the first time the kernel looks whether the file has privileges
-			eventually(t, "it is at rest", func() bool { return m.store.NowReady() })
+			must(t, errors.Join(err, writeByte(fd))) // triggers the one-time privilege check
+			eventually(t, "the store is idle", func() bool { return m.store.NowReady() })
 			m.store.hold(true)
-			m.store.away.Store(true)
-			done := goes(func() { err = c.call(path, fd) })
-			eventually(t, "it waits", func() bool { return c.waits(m) })
+			m.store.replicasDown.Store(true)
+			done := inBackground(func() { err = c.call(path, fd) })
+			eventually(t, "the call blocks", func() bool { return c.waits(m) })
 			must(t, unix.Unmount(m.dir, unix.MNT_FORCE|unix.MNT_DETACH))
 			<-done
 			if !errors.Is(err, unix.ECONNABORTED) && !errors.Is(err, unix.ENOTCONN) && !errors.Is(err, unix.EINTR) {
@@ -405,8 +416,8 @@ func TestUnmountWhileWaiting(t *testing.T) {
 	}
 }
 
-// readPast reads a file past the pages that the kernel has.
-func readPast(path string) error {
+// readDirect reads a file with O_DIRECT, bypassing the page cache.
+func readDirect(path string) error {
 	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_DIRECT, 0)
 	if err == nil {
 		_, err = unix.Read(fd, make([]byte, 10))
@@ -415,13 +426,14 @@ func readPast(path string) error {
 	return err
 }
 
-func put(fd int) error {
+func writeByte(fd int) error {
 	_, err := unix.Write(fd, []byte("x"))
 	return err
 }
 
-// U6: who reads requests is relieved when the majority is lost just after it was found that a request needs none, and all readers are.
-func TestReaderIsRelieved(t *testing.T) {
+// U6: if quorum is lost just after requests were judged safe to serve inline, all blocked readers
+// are replaced.
+func TestStalledReadersAreReplaced(t *testing.T) {
 	m := mount(t)
 	waits := make([]*exec.Cmd, len(m.loop.slots))
 	for i := range waits {
@@ -429,14 +441,14 @@ func TestReaderIsRelieved(t *testing.T) {
 		write(t, path, "")
 		waits[i] = exec.Command("stat", path)
 	}
-	m.store.sudden.Store(true)
+	m.store.alwaysReady.Store(true)
 	m.store.hold(true)
 	defer m.store.hold(false)
 	m.store.submit(fakeOther, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "g"}.Encode())
 	for _, w := range waits {
 		must(t, w.Start())
 	}
-	eventually(t, "all of them are answered apart", func() bool {
+	eventually(t, "all blocked requests are detached", func() bool {
 		m.loop.mu.Lock()
 		defer m.loop.mu.Unlock()
 		return len(m.loop.detachedReqs) == len(waits)
@@ -445,34 +457,35 @@ func TestReaderIsRelieved(t *testing.T) {
 	for _, w := range waits {
 		must(t, w.Process.Kill())
 		if err := w.Wait(); err == nil {
-			t.Error("stat did not wait")
+			t.Error("stat did not block")
 		}
 	}
 }
 
-// U6: while a small read waits for a slow disk, others are answered.
-func TestSlowDiskHoldsUpNobody(t *testing.T) {
+// U6: a small read from a slow disk does not block other requests.
+func TestSlowDiskReadIsDetached(t *testing.T) {
 	m := mount(t)
 	path := filepath.Join(m.dir, "f")
 	write(t, path, "text")
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_DIRECT, 0) // the kernel has its pages
+	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_DIRECT, 0) // bypass the page cache
 	must(t, err)
 	defer f.Close()
-	read := func(apart int) {
+	read := func(detached int) {
 		t.Helper()
 		var reads atomic.Int32
 		look := func() {
 			reads.Add(1)
 			m.loop.mu.Lock()
 			defer m.loop.mu.Unlock()
-			if len(m.loop.detachedReqs) != apart || m.loop.reading == 0 {
-				t.Errorf("during a read %d requests are answered apart, want %d, and there are %d readers", len(m.loop.detachedReqs), apart, m.loop.reading)
+			if len(m.loop.detachedReqs) != detached || m.loop.reading == 0 {
+				t.Errorf("during a read: %d detached requests, want %d; %d readers", len(m.loop.detachedReqs), detached,
+					m.loop.reading)
 			}
 		}
-		m.store.disk.Store(&look)
+		m.store.onRead.Store(&look)
 		b := make([]byte, 100)
 		if n, err := f.ReadAt(b, 0); string(b[:n]) != "text" || reads.Load() != 1 {
-			t.Errorf("read %q, %v, by %d reads of the disk", b[:n], err, reads.Load())
+			t.Errorf("read %q, %v, with %d disk reads", b[:n], err, reads.Load())
 		}
 	}
 	read(0)
@@ -480,17 +493,19 @@ func TestSlowDiskHoldsUpNobody(t *testing.T) {
 	read(1)
 }
 
-// U6: however many requests wait, another one is read and answered.
+// U6: new requests are served however many are blocked.
 func TestManyWaiting(t *testing.T) {
 	m := mount(t)
 	m.store.hold(true)
 	const count = 12
 	var waiting []<-chan struct{}
 	for k := range count {
-		waiting = append(waiting, goes(func() { _ = os.Mkdir(filepath.Join(m.dir, fmt.Sprint("d", k)), 0o755) }))
+		waiting = append(waiting, inBackground(func() {
+			_ = os.Mkdir(filepath.Join(m.dir, fmt.Sprint("d", k)), 0o755)
+		}))
 	}
-	// mkdir takes the directory's lock in the kernel, so one of them waits here and the others there.
-	eventually(t, "they wait", func() bool { return m.store.waiting() > 0 })
+	// mkdir holds the kernel's directory lock, so only one of the calls reaches the store.
+	eventually(t, "a mkdir blocks", func() bool { return m.store.undelivered() > 0 })
 	for range 100 {
 		var s unix.Statfs_t
 		must(t, unix.Statfs(m.dir, &s))

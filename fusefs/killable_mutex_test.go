@@ -9,33 +9,33 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestTurn(t *testing.T) {
+func TestKillableMutex(t *testing.T) {
 	var all sync.WaitGroup
-	var mine killableMutex
+	var mu killableMutex
 	count := 0
 	for range 8 {
 		all.Go(func() {
 			for range 200 {
-				if err := mine.lock(t.Context()); err != nil {
+				if err := mu.lock(t.Context()); err != nil {
 					t.Error(err)
 				}
 				count++
-				mine.unlock()
+				mu.unlock()
 			}
 		})
 	}
 	all.Wait()
-	if count != 1600 || !mine.tryLock() || mine.tryLock() {
-		t.Errorf("%d of 1600, or it is not free", count)
+	if count != 1600 || !mu.tryLock() || mu.tryLock() {
+		t.Errorf("count = %d, want 1600 and an unlocked mutex", count)
 	}
 }
 
-// A caller who is being killed does not wait for others who wait for a majority.
-func TestKilledCallerWaitsForNobody(t *testing.T) {
+// A killed caller does not block on a mutex whose holder may be waiting for quorum.
+func TestKilledCallerAbandonsMutex(t *testing.T) {
 	w := newWire(t)
 	signal := make(chan struct{})
 	close(signal)
-	dead := fuse.InHeader{NodeId: 1, Caller: fuse.Caller{Pid: 1 << 30}} // no thread has this number
+	dead := fuse.InHeader{NodeId: 1, Caller: fuse.Caller{Pid: 1 << 30}} // a nonexistent thread
 	unlink := func() fuse.Status { return w.f.Unlink(signal, &dead, "f") }
 	w.f.coalescer.hasBatch.Store(true)
 	w.f.closes.count.Store(1)
@@ -43,13 +43,15 @@ func TestKilledCallerWaitsForNobody(t *testing.T) {
 		held *killableMutex
 		call func() fuse.Status
 	}{
-		"small writes": {&w.f.coalescer.mu, unlink},
-		"closed files": {&w.f.closes.flushMu, unlink},
-		"times of reads": {&w.f.atimes.flushMu, func() fuse.Status {
-			in := fuse.SetAttrIn{SetAttrInCommon: fuse.SetAttrInCommon{InHeader: dead, Valid: fuse.FATTR_ATIME | fuse.FATTR_ATIME_NOW}}
+		"write coalescer": {&w.f.coalescer.mu, unlink},
+		"close reporter":  {&w.f.closes.flushMu, unlink},
+		"atime tracker": {&w.f.atimes.flushMu, func() fuse.Status {
+			in := fuse.SetAttrIn{
+				SetAttrInCommon: fuse.SetAttrInCommon{InHeader: dead, Valid: fuse.FATTR_ATIME | fuse.FATTR_ATIME_NOW},
+			}
 			return w.f.SetAttr(signal, &in, &fuse.AttrOut{})
 		}},
-		"ends of locks": {&w.f.nodes.find(1).mutableFile().lockOwners.releaseMu, func() fuse.Status {
+		"lock release": {&w.f.nodes.find(1).mutableFile().lockOwners.releaseMu, func() fuse.Status {
 			fh := w.f.handles.add(&handle{n: w.f.nodes.find(1)})
 			return w.f.SetLk(signal, &fuse.LkIn{InHeader: dead, Fh: fh, Lk: fuse.FileLock{Typ: unix.F_RDLCK, End: 9}})
 		}},
@@ -59,7 +61,7 @@ func TestKilledCallerWaitsForNobody(t *testing.T) {
 		}
 		done := make(chan fuse.Status, 1)
 		go func() { done <- c.call() }()
-		eventually(t, "a killed caller returns that waits for "+name, func() bool { return len(done) > 0 })
+		eventually(t, "the killed caller stops waiting for the "+name, func() bool { return len(done) > 0 })
 		c.held.unlock()
 	}
 }

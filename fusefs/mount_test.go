@@ -19,11 +19,11 @@ import (
 	"dfs/tests/testenv"
 )
 
-// A process that serves a mount should not use it: a page fault or an exec there may wait for itself. So the test
-// binary runs itself once more for each test that needs a program at the mount. clientDir is set in the child.
+// clientDir is the mount point in a child process, and empty otherwise. A page fault or exec on a
+// process's own mount can deadlock, so tests that need one rerun the test binary as a client.
 var clientDir = os.Getenv("DFS_TEST_MOUNT")
 
-// logBuffer collects what was logged.
+// logBuffer is a buffer for log output that is safe for concurrent use.
 type logBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -41,28 +41,28 @@ func (l *logBuffer) String() string {
 	return l.b.String()
 }
 
-// mounted is a mount of a fake store.
-type mounted struct {
+// testMount is a real FUSE mount backed by a fakeStore.
+type testMount struct {
 	*Server
-	store *fake
+	store *fakeStore
 	dir   string
 	log   *logBuffer
 }
 
-// mount mounts a fresh fake store.
-func mount(t testing.TB, change ...func(*Config)) *mounted {
+// mount mounts a new fakeStore for the duration of the test.
+func mount(t testing.TB, change ...func(*Config)) *testMount {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		testenv.Unavailable(t, "needs root to mount")
 	}
-	store := newFake()
+	store := newFakeStore()
 	t.Cleanup(store.close)
 	return remount(t, store, change...)
 }
 
-func remount(t testing.TB, store *fake, change ...func(*Config)) *mounted {
+func remount(t testing.TB, store *fakeStore, change ...func(*Config)) *testMount {
 	t.Helper()
-	m := &mounted{store: store, dir: filepath.Join(t.TempDir(), "mnt"), log: &logBuffer{}}
+	m := &testMount{store: store, dir: filepath.Join(t.TempDir(), "mnt"), log: &logBuffer{}}
 	if err := os.Mkdir(m.dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -80,7 +80,7 @@ func remount(t testing.TB, store *fake, change ...func(*Config)) *mounted {
 	}
 	t.Cleanup(func() {
 		store.hold(false)
-		if t.Failed() { // something may be open still
+		if t.Failed() { // files may still be open
 			_ = unix.Unmount(m.dir, unix.MNT_FORCE|unix.MNT_DETACH)
 		}
 		if err := mountpoint.Detach(m.dir); err != nil {
@@ -93,13 +93,14 @@ func remount(t testing.TB, store *fake, change ...func(*Config)) *mounted {
 			t.Logf("log of the mount:\n%s", m.log)
 		}
 	})
-	// The locks begin with an operation; a test that counts operations or holds them back comes after it.
-	eventually(t, "the mount is at rest", func() bool { return store.freed.Load() && store.NowReady() })
+	// Wait for the initial ReleaseNode, which would disturb tests that count or hold operations.
+	eventually(t, "the mount is idle", func() bool { return store.locksReset.Load() && store.NowReady() })
 	return m
 }
 
-// unmount takes the mount away and waits for its end. Another program on the machine may have a copy of it for a while, in a mount namespace.
-func (m *mounted) unmount(t testing.TB) {
+// unmount unmounts and waits for the server to exit. It tolerates an unrelated process that briefly
+// holds a copy of the mount in its mount namespace.
+func (m *testMount) unmount(t testing.TB) {
 	t.Helper()
 	err := m.Unmount(false)
 	if _, there := mountpoint.At(m.dir); errs.KindOf(err) == errs.Busy && !there {
@@ -108,8 +109,8 @@ func (m *mounted) unmount(t testing.TB) {
 	must(t, err)
 }
 
-// client runs the tests of this binary that match a pattern in another process, at the mount.
-func (m *mounted) client(t *testing.T, pattern string) {
+// client runs the tests that match pattern in a child process, with clientDir set to the mount.
+func (m *testMount) client(t *testing.T, pattern string) {
 	t.Helper()
 	cmd := exec.Command(os.Args[0], "-test.run", pattern, "-test.v", "-test.timeout", "60s")
 	cmd.Env = append(os.Environ(), "DFS_TEST_MOUNT="+m.dir)
@@ -119,15 +120,16 @@ func (m *mounted) client(t *testing.T, pattern string) {
 	}
 }
 
-// run runs a shell script at the mount and returns what it printed. The shell goes there by itself: the Go runtime cannot stop a thread that
-// starts a process, and if it tries while the new one asks this process for its directory, both wait for ever.
-func (m *mounted) run(script string) (string, error) {
+// run runs a shell script in the mount and returns its output. It uses cd rather than Cmd.Dir: the
+// Go runtime cannot preempt a forking thread, so stopping the world while the child's chdir waits
+// for this process would deadlock.
+func (m *testMount) run(script string) (string, error) {
 	out, err := exec.Command("sh", "-euc", "cd "+m.dir+"\n"+script).CombinedOutput()
 	return strings.TrimRight(string(out), "\n"), err
 }
 
-// sh is run for what must not fail.
-func (m *mounted) sh(t testing.TB, script string) string {
+// sh is like run, but fails the test on error.
+func (m *testMount) sh(t testing.TB, script string) string {
 	t.Helper()
 	out, err := m.run(script)
 	if err != nil {
@@ -136,7 +138,7 @@ func (m *mounted) sh(t testing.TB, script string) string {
 	return out
 }
 
-// A mount ends wherever it is: whoever renames a directory above it moves it.
+// Unmount works after an ancestor of the mount point has been renamed.
 func TestUnmountMoved(t *testing.T) {
 	m := mount(t)
 	above := filepath.Dir(m.dir)
@@ -151,7 +153,7 @@ func TestUnmountMoved(t *testing.T) {
 			t.Error(err)
 		}
 	case <-time.After(10 * time.Second):
-		t.Error("Unmount waits")
+		t.Error("Unmount timed out")
 	}
 	if err := os.Rename(above+"-moved", above); err != nil {
 		t.Error(err)
@@ -169,7 +171,7 @@ func TestClientPosix(t *testing.T) {
 	}
 	for name, fn := range posixtest.All {
 		if name == "FcntlFlockLocksFile" {
-			continue // it wants two handles of one process to exclude each other, which POSIX locks do not
+			continue // expects two descriptors of one process to conflict, contrary to POSIX
 		}
 		t.Run(name, func(t *testing.T) {
 			dir := filepath.Join(clientDir, name)
@@ -181,16 +183,15 @@ func TestClientPosix(t *testing.T) {
 	}
 }
 
-// TestServe mounts a fake store where DFS_TEST_SERVE says and serves it until it is unmounted, for suites that are
-// run by hand:
+// TestServe serves a fakeStore at $DFS_TEST_SERVE until it is unmounted, for manual testing:
 //
 //	DFS_TEST_SERVE=/mnt go test ./fusefs -run TestServe -timeout 0
 func TestServe(t *testing.T) {
 	dir := os.Getenv("DFS_TEST_SERVE")
 	if dir == "" {
-		t.Skip("runs by hand")
+		t.Skip("DFS_TEST_SERVE is not set")
 	}
-	store := newFake()
+	store := newFakeStore()
 	defer store.close()
 	root := os.Geteuid() == 0
 	s, err := Mount(Config{MountPoint: dir, Store: store, AllowOther: root, Suid: root, Dev: root})

@@ -11,8 +11,8 @@ import (
 	"dfs/internal/hlc"
 )
 
-// U3: what is open in a discarded moment stays readable and pins no more than it needs. Everything
-// else fails with ESTALE, even though the kernel still has its name.
+// U3: files that are open at an expired timestamp stay readable and pin only what they need. Other
+// files fail with ESTALE, even if the kernel still has their dentries.
 func TestPinScope(t *testing.T) {
 	for _, c := range []struct {
 		name         string
@@ -26,7 +26,7 @@ func TestPinScope(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			m := mount(t)
 			m.sh(t, "mkdir -p dir/sub; for f in open other dir/sub/below; do printf old > $f; done")
-			past := filepath.Join(m.dir, "@t="+m.moment())
+			past := filepath.Join(m.dir, "@t="+m.timestamp())
 			m.sh(t, "for f in open other dir/sub/below; do printf newer > $f; done; mv dir/sub moved")
 			open := func(name string, flags int) *os.File {
 				f, err := os.OpenFile(filepath.Join(past, name), flags, 0)
@@ -40,13 +40,13 @@ func TestPinScope(t *testing.T) {
 				paths[name] = fmt.Sprint("/proc/self/fd/", open(name, unix.O_PATH).Fd())
 			}
 
-			m.store.letGo()
+			m.store.expireHistory()
 			now := m.store.Physical()
 			if c.idle {
 				now = hlc.Latest
 			}
 			pins := m.f.history.pins.collect(now, c.urgent)
-			m.store.sweep() // neither idle nor urgent: the pins must not grow back
+			m.store.gc() // neither idle nor urgent: the pins must not grow back
 
 			buf := make([]byte, 10)
 			if n, err := file.Read(buf); string(buf[:n]) != "old" {
@@ -57,7 +57,7 @@ func TestPinScope(t *testing.T) {
 			}
 			for name, readable := range c.readable {
 				if got, err := os.ReadFile(paths[name]); !readable {
-					want(t, name, err, unix.ESTALE)
+					wantErrno(t, name, err, unix.ESTALE)
 				} else if string(got) != "old" {
 					t.Errorf("%s holds %q, %v", name, got, err)
 				}

@@ -22,54 +22,54 @@ import (
 	"dfs/tests/testenv"
 )
 
-var stepsFlag = flag.Int("steps", 80_000, "calls that random programs make without a kernel")
+var stepsFlag = flag.Int("steps", 80_000, "total number of steps in TestProgramsWithoutKernel")
 
-// direct is a mount without a kernel: it does what the kernel would do around the requests that calls are made of.
-type direct struct {
+// simMount emulates the kernel's VFS: it turns model steps into direct calls of the FUSE handlers.
+type simMount struct {
 	f    *filesystem
-	refs []uint64 // nodes that were looked up during a step
+	refs []uint64 // node IDs to forget after the current step
 }
 
-// directSlot is a file that a program has open.
-type directSlot struct {
-	d        *direct
+// simFile is an open file of a simMount.
+type simFile struct {
+	d        *simMount
 	node, fh uint64
 }
 
-// machine is three mounts of one store.
-type machine struct {
-	store  *fake
-	mounts [reference.Nodes]*direct
-	slots  [reference.Slots]*directSlot
+// simCluster is three simulated mounts that share a store.
+type simCluster struct {
+	store  *fakeStore
+	mounts [reference.Nodes]*simMount
+	slots  [reference.Slots]*simFile
 }
 
-func newMachine(t testing.TB) *machine {
+func newSimCluster(t testing.TB) *simCluster {
 	ctx, cancel := context.WithCancel(context.Background())
-	m := &machine{store: newFake()}
+	m := &simCluster{store: newFakeStore()}
 	t.Cleanup(func() { cancel(); m.store.close() })
 	cfg := Config{MountPoint: "/none", Store: m.store, Logger: slog.New(slog.DiscardHandler)}.withDefaults()
 	for i := range m.mounts {
-		m.mounts[i] = &direct{f: newFilesystem(ctx, cfg)}
+		m.mounts[i] = &simMount{f: newFilesystem(ctx, cfg)}
 	}
 	return m
 }
 
 func hdr(id uint64) fuse.InHeader { return fuse.InHeader{NodeId: id} }
 
-func failed(s fuse.Status) syscall.Errno { return syscall.Errno(s) }
+func asErrno(s fuse.Status) syscall.Errno { return syscall.Errno(s) }
 
-func (d *direct) lookup(parent uint64, name string) (fuse.EntryOut, syscall.Errno) {
+func (d *simMount) lookup(parent uint64, name string) (fuse.EntryOut, syscall.Errno) {
 	var out fuse.EntryOut
 	h := hdr(parent)
 	st := d.f.Lookup(nil, &h, name, &out)
 	if st.Ok() {
 		d.refs = append(d.refs, out.NodeId)
 	}
-	return out, failed(st)
+	return out, asErrno(st)
 }
 
-// parent finds the directory of the last component of a path.
-func (d *direct) parent(path string) (uint64, string, syscall.Errno) {
+// parent resolves all but the last component of path.
+func (d *simMount) parent(path string) (uint64, string, syscall.Errno) {
 	at := uint64(1)
 	parts := strings.Split(path, "/")
 	for _, part := range parts[:len(parts)-1] {
@@ -87,7 +87,7 @@ func (d *direct) parent(path string) (uint64, string, syscall.Errno) {
 	return at, parts[len(parts)-1], 0
 }
 
-func (d *direct) find(path string) (fuse.EntryOut, syscall.Errno) {
+func (d *simMount) find(path string) (fuse.EntryOut, syscall.Errno) {
 	dir, name, errno := d.parent(path)
 	if errno != 0 {
 		return fuse.EntryOut{}, errno
@@ -95,8 +95,8 @@ func (d *direct) find(path string) (fuse.EntryOut, syscall.Errno) {
 	return d.lookup(dir, name)
 }
 
-// open is open(2) with O_NOFOLLOW.
-func (d *direct) open(path string, flags uint32) (*directSlot, syscall.Errno) {
+// open emulates open(2) with O_NOFOLLOW.
+func (d *simMount) open(path string, flags uint32) (*simFile, syscall.Errno) {
 	e, errno := d.find(path)
 	switch {
 	case errno != 0:
@@ -111,38 +111,38 @@ func (d *direct) open(path string, flags uint32) (*directSlot, syscall.Errno) {
 	in := fuse.OpenIn{InHeader: hdr(e.NodeId), Flags: flags}
 	var out fuse.OpenOut
 	st := d.f.Open(nil, &in, &out)
-	return &directSlot{d: d, node: e.NodeId, fh: out.Fh}, failed(st)
+	return &simFile{d: d, node: e.NodeId, fh: out.Fh}, asErrno(st)
 }
 
-func (s *directSlot) close() syscall.Errno {
+func (s *simFile) close() syscall.Errno {
 	st := s.d.f.Flush(nil, &fuse.FlushIn{InHeader: hdr(s.node), Fh: s.fh})
 	s.d.f.Release(nil, &fuse.ReleaseIn{InHeader: hdr(s.node), Fh: s.fh})
-	return failed(st)
+	return asErrno(st)
 }
 
-func (s *directSlot) attr() (fuse.Attr, syscall.Errno) {
+func (s *simFile) attr() (fuse.Attr, syscall.Errno) {
 	var out fuse.AttrOut
 	st := s.d.f.GetAttr(nil, &fuse.GetAttrIn{InHeader: hdr(s.node)}, &out)
-	return out.Attr, failed(st)
+	return out.Attr, asErrno(st)
 }
 
-func (s *directSlot) write(off uint64, data []byte, flags uint32) syscall.Errno {
+func (s *simFile) write(off uint64, data []byte, flags uint32) syscall.Errno {
 	in := fuse.WriteIn{InHeader: hdr(s.node), Fh: s.fh, Offset: off, Size: uint32(len(data)), Flags: flags}
 	_, st := s.d.f.Write(nil, &in, data)
-	return failed(st)
+	return asErrno(st)
 }
 
-func (s *directSlot) read(off uint64, size int) ([]byte, syscall.Errno) {
+func (s *simFile) read(off uint64, size int) ([]byte, syscall.Errno) {
 	buf := make([]byte, size)
 	res, st := s.d.f.Read(nil, &fuse.ReadIn{InHeader: hdr(s.node), Fh: s.fh, Offset: off, Size: uint32(size)}, buf)
 	if !st.Ok() {
-		return nil, failed(st)
+		return nil, asErrno(st)
 	}
 	data, st := res.Bytes(buf)
-	return data, failed(st)
+	return data, asErrno(st)
 }
 
-func (s *directSlot) readAll() (string, syscall.Errno) {
+func (s *simFile) readAll() (string, syscall.Errno) {
 	var all []byte
 	for {
 		data, errno := s.read(uint64(len(all)), 50_000)
@@ -153,8 +153,8 @@ func (s *directSlot) readAll() (string, syscall.Errno) {
 	}
 }
 
-// readData reads what is not in holes.
-func (s *directSlot) readData() (string, syscall.Errno) {
+// readData checksums the file, using SEEK_DATA and SEEK_HOLE to avoid reading holes.
+func (s *simFile) readData() (string, syscall.Errno) {
 	a, errno := s.attr()
 	all := make([]byte, a.Size)
 	seek := func(off uint64, whence uint32) (uint64, fuse.Status) {
@@ -164,12 +164,12 @@ func (s *directSlot) readData() (string, syscall.Errno) {
 	}
 	for at := uint64(0); errno == 0 && at < a.Size; {
 		from, st := seek(at, unix.SEEK_DATA)
-		if failed(st) == syscall.ENXIO {
+		if asErrno(st) == syscall.ENXIO {
 			break
 		}
 		end, st := seek(from, unix.SEEK_HOLE)
 		if !st.Ok() {
-			return "", failed(st)
+			return "", asErrno(st)
 		}
 		var data []byte
 		data, errno = s.read(from, int(end-from))
@@ -179,10 +179,12 @@ func (s *directSlot) readData() (string, syscall.Errno) {
 	return reference.Sum(all), errno
 }
 
-func (s *directSlot) change(step reference.Step) syscall.Errno {
+func (s *simFile) change(step reference.Step) syscall.Errno {
 	fallocate := func(mode uint32) syscall.Errno {
-		in := fuse.FallocateIn{InHeader: hdr(s.node), Fh: s.fh, Offset: uint64(step.Off), Length: uint64(step.Len), Mode: mode}
-		return failed(s.d.f.Fallocate(nil, &in))
+		in := fuse.FallocateIn{
+			InHeader: hdr(s.node), Fh: s.fh, Offset: uint64(step.Off), Length: uint64(step.Len), Mode: mode,
+		}
+		return asErrno(s.d.f.Fallocate(nil, &in))
 	}
 	switch step.Op {
 	case "append":
@@ -200,13 +202,17 @@ func (s *directSlot) change(step reference.Step) syscall.Errno {
 	case "allocate":
 		return fallocate(0)
 	}
-	in := fuse.SetAttrIn{SetAttrInCommon: fuse.SetAttrInCommon{InHeader: hdr(s.node), Valid: fuse.FATTR_SIZE | fuse.FATTR_FH, Fh: s.fh, Size: uint64(step.Len)}}
+	in := fuse.SetAttrIn{
+		SetAttrInCommon: fuse.SetAttrInCommon{
+			InHeader: hdr(s.node), Valid: fuse.FATTR_SIZE | fuse.FATTR_FH, Fh: s.fh, Size: uint64(step.Len),
+		},
+	}
 	var out fuse.AttrOut
-	return failed(s.d.f.SetAttr(nil, &in, &out))
+	return asErrno(s.d.f.SetAttr(nil, &in, &out))
 }
 
-// do makes one step, and lets go of what was looked up for it.
-func (m *machine) do(s reference.Step) reference.Answer {
+// do executes one step and forgets the nodes that it looked up.
+func (m *simCluster) do(s reference.Step) reference.Answer {
 	d := m.mounts[s.Node]
 	text, errno := m.step(d, s)
 	for _, id := range d.refs {
@@ -219,12 +225,12 @@ func (m *machine) do(s reference.Step) reference.Answer {
 	return reference.Answer{Text: text}
 }
 
-func (m *machine) step(d *direct, s reference.Step) (string, syscall.Errno) {
+func (m *simCluster) step(d *simMount, s reference.Step) (string, syscall.Errno) {
 	switch s.Op {
 	case "create", "mkdir", "symlink":
 		return "", d.create(s)
 	case "rmdir", "unlink", "link", "rename":
-		return "", d.entry(s)
+		return "", d.changeEntry(s)
 	case "open", "close", "swrite", "sread", "sstat", "struncate":
 		return m.slot(d, s)
 	case "copy":
@@ -232,7 +238,7 @@ func (m *machine) step(d *direct, s reference.Step) (string, syscall.Errno) {
 	case "chmod", "setxattr", "getxattr", "removexattr", "listxattr":
 		return d.attribute(s)
 	case "stat", "list", "readlink":
-		return d.ask(s)
+		return d.query(s)
 	case "relatime":
 		return m.relatime(d, s)
 	case "read", "holes":
@@ -257,8 +263,8 @@ func (m *machine) step(d *direct, s reference.Step) (string, syscall.Errno) {
 	return "", errno
 }
 
-// relatime reads something and says whether its atime shows that.
-func (m *machine) relatime(d *direct, s reference.Step) (string, syscall.Errno) {
+// relatime reads a file, directory or symlink and reports whether its atime reflects the read.
+func (m *simCluster) relatime(d *simMount, s reference.Step) (string, syscall.Errno) {
 	e, errno := d.find(s.Path)
 	if errno != 0 {
 		return "", errno
@@ -267,14 +273,15 @@ func (m *machine) relatime(d *direct, s reference.Step) (string, syscall.Errno) 
 	if _, errno := m.step(d, s); errno != 0 {
 		return "", errno
 	}
-	if s.Arg%2 == 0 { // some are told to the others at once, some never
+	if s.Arg%2 == 0 { // cover both flushed and pending updates
 		d.f.atimes.flush(d.f.ctx)
 	}
 	e, errno = d.find(s.Path)
-	return reference.Relatime(joinTime(e.Atime, e.Atimensec), joinTime(e.Mtime, e.Mtimensec), joinTime(e.Ctime, e.Ctimensec)), errno
+	return reference.Relatime(joinTime(e.Atime, e.Atimensec), joinTime(e.Mtime, e.Mtimensec),
+		joinTime(e.Ctime, e.Ctimensec)), errno
 }
 
-func (m *machine) slot(d *direct, s reference.Step) (text string, errno syscall.Errno) {
+func (m *simCluster) slot(d *simMount, s reference.Step) (text string, errno syscall.Errno) {
 	h := m.slots[s.Slot]
 	switch {
 	case s.Op == "open" && h != nil:
@@ -298,17 +305,19 @@ func (m *machine) slot(d *direct, s reference.Step) (text string, errno syscall.
 		return statText(&a), errno
 	}
 	if errno = h.change(s); errno == 0 {
-		_, errno = h.attr() // others see it now
+		_, errno = h.attr() // makes the write visible on other mounts
 	}
 	return "", errno
 }
 
 func statText(a *fuse.Attr) string {
-	kinds := map[uint32]string{unix.S_IFREG: "file", unix.S_IFDIR: "dir", unix.S_IFLNK: "symlink", unix.S_IFCHR: "device"}
+	kinds := map[uint32]string{
+		unix.S_IFREG: "file", unix.S_IFDIR: "dir", unix.S_IFLNK: "symlink", unix.S_IFCHR: "device",
+	}
 	return reference.Stat(kinds[a.Mode&unix.S_IFMT], int64(a.Mode&0o7777), int(a.Nlink), int64(a.Size))
 }
 
-func (d *direct) create(s reference.Step) syscall.Errno {
+func (d *simMount) create(s reference.Step) syscall.Errno {
 	dir, name, errno := d.parent(s.Path)
 	if errno != 0 {
 		return errno
@@ -325,20 +334,23 @@ func (d *direct) create(s reference.Step) syscall.Errno {
 	case "symlink":
 		st = d.f.Symlink(nil, &h, "nowhere", name, &made.EntryOut)
 	default:
-		in := fuse.CreateIn{InHeader: h, Flags: syscall.O_CREAT | syscall.O_EXCL | syscall.O_WRONLY, Mode: uint32(s.Arg) | unix.S_IFREG}
+		in := fuse.CreateIn{
+			InHeader: h, Flags: syscall.O_CREAT | syscall.O_EXCL | syscall.O_WRONLY, Mode: uint32(s.Arg) | unix.S_IFREG,
+		}
 		if st = d.f.Create(nil, &in, name, &made); st.Ok() {
-			open := directSlot{d: d, node: made.NodeId, fh: made.Fh}
+			open := simFile{d: d, node: made.NodeId, fh: made.Fh}
 			st = fuse.Status(open.close())
 		}
 	}
 	if st.Ok() {
 		d.refs = append(d.refs, made.NodeId)
 	}
-	return failed(st)
+	return asErrno(st)
 }
 
-// entry changes entries; what the kernel checks before it asks is checked here.
-func (d *direct) entry(s reference.Step) syscall.Errno {
+// changeEntry executes unlink, rmdir, link or rename, including the checks that the VFS makes
+// first.
+func (d *simMount) changeEntry(s reference.Step) syscall.Errno {
 	dir, name, errno := d.parent(s.Path)
 	if errno != 0 {
 		return errno
@@ -346,9 +358,9 @@ func (d *direct) entry(s reference.Step) syscall.Errno {
 	h := hdr(dir)
 	switch s.Op {
 	case "unlink":
-		return failed(d.f.Unlink(nil, &h, name))
+		return asErrno(d.f.Unlink(nil, &h, name))
 	case "rmdir":
-		return failed(d.f.Rmdir(nil, &h, name))
+		return asErrno(d.f.Rmdir(nil, &h, name))
 	case "link":
 		if _, errno := d.lookup(dir, name); errno != 0 {
 			return errno
@@ -372,15 +384,15 @@ func (d *direct) entry(s reference.Step) syscall.Errno {
 		if st.Ok() {
 			d.refs = append(d.refs, out.NodeId)
 		}
-		return failed(st)
+		return asErrno(st)
 	}
 	if taken == 0 && s.Arg&^unix.RENAME_WHITEOUT == 0 && strings.HasPrefix(s.Path, s.Path2+"/") {
-		return syscall.ENOTEMPTY // what is to be replaced holds what is to be moved
+		return syscall.ENOTEMPTY // the target is an ancestor of the source
 	}
-	return failed(d.f.Rename(nil, &fuse.RenameIn{InHeader: hdr(dir), Newdir: to, Flags: uint32(s.Arg)}, name, newName))
+	return asErrno(d.f.Rename(nil, &fuse.RenameIn{InHeader: hdr(dir), Newdir: to, Flags: uint32(s.Arg)}, name, newName))
 }
 
-func (d *direct) copy(s reference.Step) (string, syscall.Errno) {
+func (d *simMount) copy(s reference.Step) (string, syscall.Errno) {
 	from, errno := d.open(s.Path, syscall.O_RDONLY)
 	isDir := errno == syscall.EISDIR
 	if errno != 0 && !isDir {
@@ -400,11 +412,12 @@ func (d *direct) copy(s reference.Step) (string, syscall.Errno) {
 	case from.node == to.node:
 		return "", syscall.ETXTBSY
 	}
-	in := fuse.CopyFileRangeIn{InHeader: hdr(from.node), FhIn: from.fh, OffIn: uint64(s.Off), NodeIdOut: to.node, FhOut: to.fh,
+	in := fuse.CopyFileRangeIn{InHeader: hdr(from.node), FhIn: from.fh, OffIn: uint64(s.Off), NodeIdOut: to.node,
+		FhOut:  to.fh,
 		OffOut: uint64(2 * s.Off), Len: uint64(s.Len)}
 	n, st := d.f.CopyFileRange(nil, &in)
-	if failed(st) != syscall.EXDEV {
-		return fmt.Sprint(n), failed(st)
+	if asErrno(st) != syscall.EXDEV {
+		return fmt.Sprint(n), asErrno(st)
 	}
 	data, errno := from.read(uint64(s.Off), int(s.Len))
 	if errno == 0 && len(data) > 0 {
@@ -413,7 +426,7 @@ func (d *direct) copy(s reference.Step) (string, syscall.Errno) {
 	return fmt.Sprint(len(data)), errno
 }
 
-func (d *direct) attribute(s reference.Step) (string, syscall.Errno) {
+func (d *simMount) attribute(s reference.Step) (string, syscall.Errno) {
 	e, errno := d.find(s.Path)
 	if errno != 0 {
 		return "", errno
@@ -426,7 +439,7 @@ func (d *direct) attribute(s reference.Step) (string, syscall.Errno) {
 		n, st := d.f.ListXAttr(nil, &h, buf)
 		names := strings.Fields(strings.ReplaceAll(string(buf[:n]), "\x00", " "))
 		slices.Sort(names)
-		return strings.Join(names, " "), failed(st)
+		return strings.Join(names, " "), asErrno(st)
 	case link && s.Op == "chmod":
 		return "", syscall.ENOENT
 	case (link || device) && s.Op == "getxattr":
@@ -434,23 +447,25 @@ func (d *direct) attribute(s reference.Step) (string, syscall.Errno) {
 	case link, device && s.Op != "chmod":
 		return "", syscall.EPERM
 	case s.Op == "chmod":
-		in := fuse.SetAttrIn{SetAttrInCommon: fuse.SetAttrInCommon{InHeader: h, Valid: fuse.FATTR_MODE, Mode: uint32(s.Arg)}}
+		in := fuse.SetAttrIn{
+			SetAttrInCommon: fuse.SetAttrInCommon{InHeader: h, Valid: fuse.FATTR_MODE, Mode: uint32(s.Arg)},
+		}
 		var out fuse.AttrOut
-		return "", failed(d.f.SetAttr(nil, &in, &out))
+		return "", asErrno(d.f.SetAttr(nil, &in, &out))
 	case s.Op == "setxattr":
 		value := []byte(reference.Sum(s.Data()))
-		return "", failed(d.f.SetXAttr(nil, &fuse.SetXAttrIn{InHeader: h, Size: uint32(len(value))}, name, value))
+		return "", asErrno(d.f.SetXAttr(nil, &fuse.SetXAttrIn{InHeader: h, Size: uint32(len(value))}, name, value))
 	case s.Op == "removexattr":
-		return "", failed(d.f.RemoveXAttr(nil, &h, name))
+		return "", asErrno(d.f.RemoveXAttr(nil, &h, name))
 	}
 	n, st := d.f.GetXAttr(nil, &h, name, buf)
 	if !st.Ok() {
 		n = 0
 	}
-	return string(buf[:n]), failed(st)
+	return string(buf[:n]), asErrno(st)
 }
 
-func (d *direct) ask(s reference.Step) (string, syscall.Errno) {
+func (d *simMount) query(s reference.Step) (string, syscall.Errno) {
 	e, errno := d.find(s.Path)
 	if errno != 0 {
 		return "", errno
@@ -464,7 +479,7 @@ func (d *direct) ask(s reference.Step) (string, syscall.Errno) {
 	case s.Op == "readlink":
 		h := hdr(e.NodeId)
 		target, st := d.f.Readlink(nil, &h)
-		return string(target), failed(st)
+		return string(target), asErrno(st)
 	case typ == unix.S_IFLNK:
 		return "", syscall.ENOENT
 	case typ != unix.S_IFDIR:
@@ -473,14 +488,15 @@ func (d *direct) ask(s reference.Step) (string, syscall.Errno) {
 	return d.list(e.NodeId)
 }
 
-func (d *direct) list(id uint64) (string, syscall.Errno) {
+func (d *simMount) list(id uint64) (string, syscall.Errno) {
 	var open fuse.OpenOut
 	if st := d.f.OpenDir(nil, &fuse.OpenIn{InHeader: hdr(id)}, &open); !st.Ok() {
-		return "", failed(st)
+		return "", asErrno(st)
 	}
 	defer d.f.ReleaseDir(&fuse.ReleaseIn{InHeader: hdr(id), Fh: open.Fh})
 	buf := make([]byte, 4096)
-	st := d.f.ReadDir(nil, &fuse.ReadIn{InHeader: hdr(id), Fh: open.Fh, Size: uint32(len(buf))}, fuse.NewDirEntryList(buf, 0))
+	st := d.f.ReadDir(nil, &fuse.ReadIn{InHeader: hdr(id), Fh: open.Fh, Size: uint32(len(buf))},
+		fuse.NewDirEntryList(buf, 0))
 	var names []string
 	for b := buf; st.Ok() && binary.NativeEndian.Uint64(b) != 0; {
 		n := binary.NativeEndian.Uint32(b[16:])
@@ -489,13 +505,13 @@ func (d *direct) list(id uint64) (string, syscall.Errno) {
 		}
 		b = b[(24+n+7)&^7:]
 	}
-	return strings.Join(names, " "), failed(st)
+	return strings.Join(names, " "), asErrno(st)
 }
 
-// runDirect compares the answers to a program with the model's, and in the end everything at every mount; then no
-// node may be known that nobody has (U5), and the state machines must be sound.
-func runDirect(t testing.TB, p reference.Program) error {
-	m, want := newMachine(t), reference.New()
+// runProgram checks each step of p, and the final tree on every mount, against the model. It then
+// checks for leaked nodes and handles (U5) and verifies the state machines' invariants.
+func runProgram(t testing.TB, p reference.Program) error {
+	m, want := newSimCluster(t), reference.New()
 	check := func(i int, s reference.Step) error {
 		if got, right := m.do(s), want.Do(s); got != right {
 			return fmt.Errorf("step %d: %s%v, want %v", i, reference.Program{s}, got, right)
@@ -519,11 +535,11 @@ func runDirect(t testing.TB, p reference.Program) error {
 			}
 		}
 		if live, _ := d.f.nodes.counts(); live != 1 || d.f.handles.count() != 0 {
-			return fmt.Errorf("U5: mount %d knows %d nodes and %d handles in the end", n, live, d.f.handles.count())
+			return fmt.Errorf("U5: mount %d still has %d nodes and %d handles", n, live, d.f.handles.count())
 		}
 	}
 	var unsound error
-	report := func(problem string) { unsound = fmt.Errorf("unsound: %s", problem) }
+	report := func(problem string) { unsound = fmt.Errorf("inconsistent state: %s", problem) }
 	namespace.Check(m.store.index.At(ids.Namespace, hlc.Latest), report)
 	for sub := range m.store.shards {
 		objects.Check(m.store.index.At(ids.Subgroup(sub+1), hlc.Latest), report)
@@ -531,8 +547,8 @@ func runDirect(t testing.TB, p reference.Program) error {
 	return unsound
 }
 
-// Random programs at three mounts without a kernel answer what a model does. The seeds and the programs are those
-// of the tests of clusters.
+// Random programs on three simulated mounts produce the same results as the model. tests/posix runs
+// the same programs on a real cluster.
 func TestProgramsWithoutKernel(t *testing.T) {
 	const length = 250
 	steps := *stepsFlag
@@ -541,9 +557,9 @@ func TestProgramsWithoutKernel(t *testing.T) {
 	}
 	for seed := range testenv.Seeds(t, 0, steps/length) {
 		p := reference.Random(seed, length)
-		if err := runDirect(t, p); err != nil {
-			short := reference.Minimize(p, func(q reference.Program) bool { return runDirect(t, q) != nil })
-			t.Fatalf("seed %d: %v\nThe shortest program found:\n%s%v", seed, err, short, runDirect(t, short))
+		if err := runProgram(t, p); err != nil {
+			short := reference.Minimize(p, func(q reference.Program) bool { return runProgram(t, q) != nil })
+			t.Fatalf("seed %d: %v\nMinimized program:\n%s%v", seed, err, short, runProgram(t, short))
 		}
 	}
 }

@@ -15,10 +15,13 @@ import (
 	"dfs/namespace"
 )
 
-// limited is a wire whose root has a quota, and an open file in it with so many bytes.
-func limited(t *testing.T, limit, used int) (w *wire, node, fh uint64) {
+// newQuotaFile returns a wire with a quota of limit bytes on the root, and an open file of used
+// bytes.
+func newQuotaFile(t *testing.T, limit, used int) (w *wire, node, fh uint64) {
 	w = newWire(t)
-	w.store.must(ids.Namespace, namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: uint64(limit)}}.Encode())
+	w.store.must(ids.Namespace, namespace.SetQuota{
+		Dir: ids.RootIno, Limits: namespace.Limits{Bytes: uint64(limit)},
+	}.Encode())
 	create := binary.NativeEndian.AppendUint32(nil, unix.O_RDWR|unix.O_APPEND)
 	create = append(binary.NativeEndian.AppendUint32(create, 0o100644), make([]byte, 8)...)
 	status, reply := w.call(opCreate, 1, append(create, "f\x00"...))
@@ -27,13 +30,15 @@ func limited(t *testing.T, limit, used int) (w *wire, node, fh uint64) {
 	}
 	node, fh = binary.NativeEndian.Uint64(reply), binary.NativeEndian.Uint64(reply[128:])
 	ino := ids.Ino(node)
-	w.store.must(w.store.DataShard(ino), objects.Write{Ino: ino, Quota: ids.Quota(w.f.nodes.find(node).quota.Load())}.Encode(), make([]byte, used))
+	w.store.must(w.store.DataShard(ino), objects.Write{
+		Ino: ino, Quota: ids.Quota(w.f.nodes.find(node).quota.Load()),
+	}.Encode(), make([]byte, used))
 	return w, node, fh
 }
 
-// What is appended is new, wherever the kernel takes the end of the file to be: another node may have appended before.
+// An append is charged in full whatever its offset, because the kernel's file size may be stale.
 func TestAppendIsCharged(t *testing.T) {
-	w, node, fh := limited(t, 100, 90)
+	w, node, fh := newQuotaFile(t, 100, 90)
 	write := func(off uint64, flags uint32) int32 {
 		b := binary.NativeEndian.AppendUint64(nil, fh)
 		b = binary.NativeEndian.AppendUint64(b, off)
@@ -43,16 +48,16 @@ func TestAppendIsCharged(t *testing.T) {
 		return status
 	}
 	if status := write(0, unix.O_RDWR); status != 0 {
-		t.Errorf("overwriting takes no room: %d", status)
+		t.Errorf("overwrite: status %d, want success", status)
 	}
 	if status := write(0, unix.O_RDWR|unix.O_APPEND); status != -int32(unix.EDQUOT) {
 		t.Errorf("appending 20 bytes to 90 of 100: %d", status)
 	}
 }
 
-// A signal that does not kill the caller does not end the wait for the room of removed files.
-func TestSignalWhileRoomIsAwaited(t *testing.T) {
-	w, node, fh := limited(t, 100, 100)
+// A non-fatal signal does not interrupt the wait for deleted files to free quota.
+func TestSignalDuringQuotaWait(t *testing.T) {
+	w, node, fh := newQuotaFile(t, 100, 100)
 	w.call(opRelease, node, append(binary.NativeEndian.AppendUint64(nil, fh), make([]byte, 16)...))
 	id := ids.Quota(w.f.nodes.find(node).quota.Load())
 	w.store.must(ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
@@ -62,15 +67,16 @@ func TestSignalWhileRoomIsAwaited(t *testing.T) {
 	defer ctx.end()
 	looks := 0
 	if !w.f.quotas.awaitReclaim(ctx, id, func() bool { looks++; return looks == 2 }) {
-		t.Error("there is no room though there would be")
+		t.Error("gave up before the quota was freed")
 	}
 }
 
-// The pieces of one asynchronous write arrive together, before any of them is counted.
+// Writes in flight count against the quota. The pieces of one asynchronous write all arrive before
+// any of them is applied.
 func TestWritesInFlightAreCharged(t *testing.T) {
 	const piece = 128 << 10
-	for _, fit := range []int{2, 32} { // without and with a share
-		w, node, _ := limited(t, fit*piece, 0)
+	for _, fit := range []int{2, 32} { // too small and large enough for a local share of the quota
+		w, node, _ := newQuotaFile(t, fit*piece, 0)
 		n := w.f.nodes.find(node)
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 		w.store.hold(true)
@@ -78,7 +84,8 @@ func TestWritesInFlightAreCharged(t *testing.T) {
 		var next func() error
 		next = func() error {
 			return w.f.quotas.checkQuota(ctx, n, piece, 0, 0, func() error {
-				if admitted++; admitted > fit {
+				admitted++
+				if admitted > fit {
 					return nil
 				}
 				return next()

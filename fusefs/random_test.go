@@ -18,7 +18,7 @@ import (
 	"dfs/tests/testenv"
 )
 
-// model is a dumb filesystem: names and bytes.
+// model maps file names to their expected contents.
 type model map[string][]byte
 
 func (m model) clone() model {
@@ -29,7 +29,7 @@ func (m model) clone() model {
 	return c
 }
 
-// program is a run of random calls, made to the mount and to the model.
+// program applies random operations to both a mount and a model.
 type program struct {
 	t     *testing.T
 	rng   *rand.Rand
@@ -63,7 +63,7 @@ func (p *program) close(name string) {
 	}
 }
 
-// grow makes a file of the model at least so large.
+// grow zero-extends a file of the model to at least size bytes.
 func (p *program) grow(name string, size int) []byte {
 	if b := p.files[name]; len(b) < size {
 		p.files[name] = append(b, make([]byte, size-len(b))...)
@@ -71,7 +71,7 @@ func (p *program) grow(name string, size int) []byte {
 	return p.files[name]
 }
 
-// step makes one call.
+// step runs one random operation.
 func (p *program) step() {
 	name := string(rune('a' + p.rng.IntN(5)))
 	off, length := p.rng.IntN(maxFile), 1+p.rng.IntN(1<<p.rng.IntN(18))
@@ -93,7 +93,8 @@ func (p *program) step() {
 		must(p.t, p.file(name).Truncate(int64(off)))
 		p.files[name] = p.grow(name, off)[:off]
 	case 6: // punch a hole
-		must(p.t, unix.Fallocate(int(p.file(name).Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, int64(off), int64(length)))
+		must(p.t, unix.Fallocate(int(p.file(name).Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, int64(off),
+			int64(length)))
 		if b := p.files[name]; off < len(b) {
 			clear(b[off:min(off+length, len(b))])
 		}
@@ -141,21 +142,23 @@ func (p *program) check(name string) {
 	}
 }
 
-// A random program leaves the mount as it leaves a map of byte slices, now and at every moment that was noted on the
-// way (U3, U4).
+// U3, U4: under random operations the mount matches the model, both at the end and at timestamps
+// recorded along the way.
 func TestRandomProgram(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 3) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			m := mount(t)
-			p := &program{t: t, rng: rand.New(rand.NewPCG(seed, 0)), dir: m.dir, files: model{}, open: map[string]*os.File{}}
+			p := &program{
+				t: t, rng: rand.New(rand.NewPCG(seed, 0)), dir: m.dir, files: model{}, open: map[string]*os.File{},
+			}
 			noted := map[string]model{}
 			for i := range 1500 {
 				p.step()
 				if i%100 == 99 {
-					for name := range p.open { // what is not closed may not be delivered yet
+					for name := range p.open { // open files may have undelivered writes
 						must(t, p.open[name].Sync())
 					}
-					noted[m.moment()] = p.files.clone()
+					noted[m.timestamp()] = p.files.clone()
 				}
 			}
 			for name := range p.files {
@@ -172,7 +175,7 @@ func TestRandomProgram(t *testing.T) {
 	}
 }
 
-// TestRandomMapping is a random program of reads, writes, truncations and accesses through mappings of one file.
+// TestRandomMapping mixes random reads, writes, truncates and mmap accesses on one file.
 func TestRandomMapping(t *testing.T) {
 	m := mount(t)
 	m.client(t, "^TestClientRandomMapping$")
@@ -224,7 +227,7 @@ func TestClientRandomMapping(t *testing.T) {
 					}
 				})
 			}
-		case 4: // another handle
+		case 4: // reopen
 			must(t, f.Close())
 			f, err = os.OpenFile(f.Name(), os.O_RDWR, 0)
 			must(t, err)
@@ -238,6 +241,6 @@ func TestClientRandomMapping(t *testing.T) {
 	}
 	must(t, f.Close())
 	if got := read(t, f.Name()); got != string(model) {
-		t.Errorf("the file differs in the end: %d bytes, want %d", len(got), len(model))
+		t.Errorf("final contents differ: %d bytes, want %d", len(got), len(model))
 	}
 }

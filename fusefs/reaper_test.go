@@ -21,8 +21,8 @@ import (
 	"dfs/namespace"
 )
 
-// make creates a file, as another node does, and removes its name again.
-func (s *fake) orphan(t testing.TB, name string) ids.Ino {
+// orphan creates, writes and unlinks a file directly in the store.
+func (s *fakeStore) orphan(t testing.TB, name string) ids.Ino {
 	t.Helper()
 	res := s.must(ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: name, Mode: unix.S_IFREG | 0o644}.Encode())
 	made, err := namespace.DecodeCreateResult(res.Body)
@@ -32,75 +32,81 @@ func (s *fake) orphan(t testing.TB, name string) ids.Ino {
 	return made.Ino
 }
 
-func (s *fake) hasContents(ino ids.Ino) bool {
+func (s *fakeStore) hasContents(ino ids.Ino) bool {
 	_, ok := objects.Stat(s.index.At(s.DataShard(ino), hlc.Latest), ino)
 	return ok
 }
 
-// U9: what was removed before the mount, by whoever crashed in whatever state, is finished off.
+// U9: a new mount finishes reaping orphans, at whichever stage a crash left them.
 func TestReaperResumes(t *testing.T) {
-	store := newFake()
+	store := newFakeStore()
 	t.Cleanup(store.close)
 	var all []ids.Ino
 	for i := range 20 {
 		all = append(all, store.orphan(t, fmt.Sprint(i)))
 	}
-	store.must(ids.Namespace, namespace.Release{Node: fakeSelf, Members: []ids.NodeID{fakeSelf, fakeOther}, Inos: all[:10]}.Encode())
-	store.must(ids.Namespace, namespace.Release{Node: fakeSelf, Members: []ids.NodeID{fakeSelf}, Inos: all[5:15]}.Encode()) // gone, not dropped
+	store.must(ids.Namespace, namespace.Release{
+		Node: fakeSelf, Members: []ids.NodeID{fakeSelf, fakeOther}, Inos: all[:10],
+	}.Encode())
+	// Fully released, but the contents are not dropped yet.
+	store.must(ids.Namespace, namespace.Release{
+		Node: fakeSelf, Members: []ids.NodeID{fakeSelf}, Inos: all[5:15],
+	}.Encode())
 	m := remount(t, store)
-	m.reaped(t, 10)
-	m.f.reaper.poke() // what is gone and was left by others is dropped when it is seen the second time
-	m.reaped(t, 0)
+	m.awaitOrphans(t, 10)
+	m.f.reaper.poke() // orphans abandoned by another reaper are dropped on the second pass
+	m.awaitOrphans(t, 0)
 	for _, ino := range all {
 		if store.hasContents(ino) {
-			t.Errorf("U9: inode %d has contents still", ino)
+			t.Errorf("U9: inode %d still has contents", ino)
 		}
 	}
 }
 
-// tardy is a Store that takes orphans back from nodes only when free is closed.
-type tardy struct {
-	*fake
+// slowReleaseStore blocks Release and ReleaseAll operations until free is closed.
+type slowReleaseStore struct {
+	*fakeStore
 	free chan struct{}
 }
 
-func (s *tardy) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error) {
+func (s *slowReleaseStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error) {
 	if o, err := namespace.Decode(op); sub == ids.Namespace && err == nil {
 		switch o.(type) {
 		case namespace.Release, namespace.ReleaseAll:
 			<-s.free
 		}
 	}
-	return s.fake.Submit(ctx, sub, op, data...)
+	return s.fakeStore.Submit(ctx, sub, op, data...)
 }
 
-// U9: while the reaper is busy with what was removed before the mount, a new file may be opened and removed.
-func TestReaperSparesWhatIsNew(t *testing.T) {
-	store := &tardy{newFake(), make(chan struct{})}
+// U9: reaping the orphans of an earlier mount spares a file that is opened and unlinked meanwhile.
+func TestReaperSparesNewOrphans(t *testing.T) {
+	store := &slowReleaseStore{newFakeStore(), make(chan struct{})}
 	t.Cleanup(store.close)
 	store.orphan(t, "old")
-	m := remount(t, store.fake, func(cfg *Config) { cfg.Store = store })
+	m := remount(t, store.fakeStore, func(cfg *Config) { cfg.Store = store })
 	f := m.openFile(t, "f", os.O_RDWR)
 	_, err := f.WriteString("new")
 	must(t, err)
 	must(t, os.Remove(f.Name()))
 	close(store.free)
-	m.reaped(t, 1)
+	m.awaitOrphans(t, 1)
 	if got, err := io.ReadAll(io.NewSectionReader(f, 0, 100)); err != nil || string(got) != "new" {
 		t.Errorf("U9: an open file holds %q, %v", got, err)
 	}
 }
 
-// U9: another node's removal of what is open here waits for the handle; opening it anew is refused once released.
+// U9: a remotely unlinked file is not released while it is open here, and can be reopened until
+// then.
 func TestReaperWaitsForHandles(t *testing.T) {
 	m := mount(t)
 	path := filepath.Join(m.dir, "f")
 	write(t, path, "open")
 	f, err := os.Open(path)
 	must(t, err)
-	ino := ids.Ino(stat0(t, f))
-	m.store.as(fakeOther, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
-	eventually(t, "the reaper has seen it", func() bool {
+	ino := ids.Ino(cachedIno(t, f))
+	m.store.mustFrom(fakeOther, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
+	eventually(t, "the reaper finds the orphan", func() bool {
 		m.f.reaper.mu.Lock()
 		defer m.f.reaper.mu.Unlock()
 		_, held := m.f.reaper.held[ino]
@@ -114,20 +120,20 @@ func TestReaperWaitsForHandles(t *testing.T) {
 	must(t, err) // it is not released yet
 	must(t, again.Close())
 	if !m.f.nodes.release(999, 0, false) || !m.f.nodes.isReleased(999) {
-		t.Error("U9: an inode that nobody knows cannot be released")
+		t.Error("U9: failed to release an unreferenced inode")
 	}
 	if m.f.nodes.release(ino, 0, true) {
 		t.Error("U9: an open inode was released")
 	}
 	must(t, f.Close())
-	m.reaped(t, 0)
+	m.awaitOrphans(t, 0)
 	if m.store.hasContents(ino) {
-		t.Error("U9: contents are left")
+		t.Error("U9: contents were not dropped")
 	}
 }
 
-// Large files leave garbage in the index when they are emptied, which is swept.
-func TestGarbageIsSwept(t *testing.T) {
+// Truncating a file with many extents leaves garbage in the index, which the reaper purges.
+func TestGarbageIsPurged(t *testing.T) {
 	m := mount(t)
 	f := m.openFile(t, "f", os.O_RDWR)
 	for i := range 200 {
@@ -135,12 +141,12 @@ func TestGarbageIsSwept(t *testing.T) {
 		must(t, err)
 	}
 	must(t, f.Truncate(0))
-	sub := m.store.DataShard(ids.Ino(stat0(t, f)))
-	eventually(t, "the garbage is swept", func() bool { return !objects.Garbage(m.store.index.At(sub, hlc.Latest)) })
+	sub := m.store.DataShard(ids.Ino(cachedIno(t, f)))
+	eventually(t, "the garbage is purged", func() bool { return !objects.Garbage(m.store.index.At(sub, hlc.Latest)) })
 }
 
-// U9: a file without a name is not released between its being made and its being opened.
-func TestReaperSparesWhatIsMade(t *testing.T) {
+// U9: an orphan is not released between its creation and its first open.
+func TestReaperRacesWithCreate(t *testing.T) {
 	m := mount(t)
 	var stop atomic.Bool
 	var all sync.WaitGroup
@@ -148,7 +154,8 @@ func TestReaperSparesWhatIsMade(t *testing.T) {
 		r := newReaper(m.f.store, m.f.ops, m.f.nodes, m.f.log)
 		r.prune = m.f.reaper.prune
 		for !stop.Load() {
-			_, _ = m.store.submit(fakeOther, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode()).Wait(t.Context())
+			_, _ = m.store.submit(fakeOther, ids.Namespace,
+				namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode()).Wait(t.Context())
 			if err := r.reap(t.Context()); err != nil {
 				t.Error(err)
 			}
@@ -175,14 +182,14 @@ func TestReaperSparesWhatIsMade(t *testing.T) {
 	}
 }
 
-// scanStore has something happen right before the names are scanned.
+// scanStore calls a hook before each scan of the applied state.
 type scanStore struct {
-	*fake
+	*fakeStore
 	before func()
 }
 
 func (s scanStore) Applied(sub ids.Subgroup) index.Reader {
-	return scanReader{s.fake.Applied(sub), s.before}
+	return scanReader{s.fakeStore.Applied(sub), s.before}
 }
 
 type scanReader struct {
@@ -195,8 +202,9 @@ func (r scanReader) Scan(from, to []byte, fn func(key, value []byte) bool) {
 	r.Reader.Scan(from, to, fn)
 }
 
-// U9: the newest state goes on while it is scanned, and may show a file that was not begun with before.
-func TestReaperSparesWhatIsMadeMeanwhile(t *testing.T) {
+// U9: the applied state advances during a scan, which may therefore find an orphan whose creation
+// started after the reaper's pass did.
+func TestCreateDuringReaperScan(t *testing.T) {
 	w := newWire(t)
 	var ino ids.Ino
 	w.proxy.Store = scanStore{w.store, sync.OnceFunc(func() {
@@ -212,8 +220,8 @@ func TestReaperSparesWhatIsMadeMeanwhile(t *testing.T) {
 	}
 }
 
-// What was removed is cleaned up in a lull, or soon if there is none.
-func TestReaperWaitsForLull(t *testing.T) {
+// The reaper waits for an idle period, up to a maximum delay.
+func TestReaperWaitsForIdle(t *testing.T) {
 	for _, c := range []struct{ busy, least, want time.Duration }{
 		{0, reapDelay, reapDelay},
 		{0, 4 * reapDelay, 4 * reapDelay},

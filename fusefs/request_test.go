@@ -18,25 +18,28 @@ import (
 	"dfs/namespace"
 )
 
-// wire talks the kernel's protocol to a filesystem, without a kernel.
+// wire drives a filesystem with raw FUSE requests, without a kernel.
 type wire struct {
 	proxy    *struct{ Store } // lets a test replace the Store of all components
 	t        testing.TB
-	store    *fake
+	store    *fakeStore
 	f        *filesystem
 	protocol *fuse.ProtocolServer
 	unique   uint64
-	nodes    []uint64 // that the filesystem has given out
+	nodes    []uint64 // node IDs for the fuzzer to choose from
 	handles  []uint64
 }
 
 func newWire(t testing.TB) *wire {
-	store := newFake()
+	store := newFakeStore()
 	ctx, cancel := context.WithCancel(context.Background())
 	t.Cleanup(func() { cancel(); store.close() })
 	proxy := &struct{ Store }{store}
 	cfg := Config{MountPoint: "/none", Store: proxy, Logger: slog.New(slog.DiscardHandler)}.withDefaults()
-	w := &wire{t: t, store: store, f: newFilesystem(ctx, cfg), nodes: []uint64{1, 0, 2, historicalBit, 1 << 40}, handles: []uint64{0, 1, 2}}
+	w := &wire{
+		t: t, store: store, f: newFilesystem(ctx, cfg), nodes: []uint64{1, 0, 2, historicalBit, 1 << 40},
+		handles: []uint64{0, 1, 2},
+	}
 	w.proxy = proxy
 	w.f.locks.run(ctx)
 	options := (&Server{cfg: cfg}).options()
@@ -56,7 +59,7 @@ func newWire(t testing.TB) *wire {
 	return w
 }
 
-// call sends one request and returns the status and what follows the header of the reply.
+// call sends one request and returns the reply's status (0 or a negative errno) and body.
 func (w *wire) call(op uint32, node uint64, body []byte) (status int32, reply []byte) {
 	w.unique++
 	b := binary.NativeEndian.AppendUint32(nil, uint32(inHeaderSize+len(body)))
@@ -67,7 +70,7 @@ func (w *wire) call(op uint32, node uint64, body []byte) (status int32, reply []
 	b = append(b, body...)
 	h, ok := parseHeader(b)
 	if !ok {
-		w.t.Fatal("the header does not fit")
+		w.t.Fatal("invalid request header")
 	}
 	w.f.canServeInline(h, b)
 	answered := make(chan fuse.Status, 1)
@@ -85,8 +88,9 @@ func (w *wire) call(op uint32, node uint64, body []byte) (status int32, reply []
 		if n == 0 {
 			return 0, nil
 		}
-		if n < outHeaderSize || int(binary.NativeEndian.Uint32(out)) != n || binary.NativeEndian.Uint64(out[8:]) != w.unique {
-			w.t.Fatalf("opcode %d: a reply of %d bytes says %d", op, n, binary.NativeEndian.Uint32(out))
+		if n < outHeaderSize || int(binary.NativeEndian.Uint32(out)) != n ||
+			binary.NativeEndian.Uint64(out[8:]) != w.unique {
+			w.t.Fatalf("opcode %d: reply has %d bytes, length field %d", op, n, binary.NativeEndian.Uint32(out))
 		}
 		status, reply = int32(binary.NativeEndian.Uint32(out[4:])), out[outHeaderSize:n]
 	}
@@ -112,36 +116,36 @@ func TestWithoutKernel(t *testing.T) {
 		t.Errorf("LOOKUP: %d", status)
 	}
 	if status, _ := w.call(opLookup, 1, []byte("e\x00")); status != -int32(unix.ENOENT) {
-		t.Errorf("LOOKUP of nothing: %d", status)
+		t.Errorf("LOOKUP of a missing name: %d", status)
 	}
 	if status, _ := w.call(opGetattr, 12345, make([]byte, 16)); status != -int32(unix.ESTALE) {
-		t.Errorf("GETATTR of a node that was never given out: %d", status)
+		t.Errorf("GETATTR of an unknown node ID: %d", status)
 	}
-	for op := uint32(1); op < 64; op++ { // any request may come with nothing but zeros
+	for op := uint32(1); op < 64; op++ { // every opcode must tolerate an all-zero body
 		if op != opInit {
 			w.call(op, 1, make([]byte, 256))
 		}
 	}
 }
 
-// U5: a node is known as long as the kernel has references or handles, and no longer.
+// U5: a node stays in the table exactly as long as it has kernel references or open handles.
 func TestNodesAreForgotten(t *testing.T) {
 	w := newWire(t)
 	mkdir := append(binary.NativeEndian.AppendUint32(nil, 0o755), 0, 0, 0, 0)
 	_, reply := w.call(opMkdir, 1, append(mkdir, "d\x00"...))
 	id := binary.NativeEndian.Uint64(reply)
 	w.call(opLookup, 1, []byte("d\x00"))
-	_, door := w.call(opLookup, 1, []byte("@t=-0s\x00"))
-	past := binary.NativeEndian.Uint64(door)
+	_, entryOut := w.call(opLookup, 1, []byte("@t=-0s\x00"))
+	past := binary.NativeEndian.Uint64(entryOut)
 	forget := func(id, count uint64) { w.call(opForget, id, binary.NativeEndian.AppendUint64(nil, count)) }
 	if live, old := w.f.nodes.counts(); live != 2 || old != 1 {
-		t.Errorf("U5: %d live and %d past nodes", live, old)
+		t.Errorf("U5: %d live and %d historical nodes", live, old)
 	}
 	_, opened := w.call(opOpendir, id, make([]byte, 8))
 	forget(id, 1)
 	forget(past, 1)
 	if live, old := w.f.nodes.counts(); live != 2 || old != 0 {
-		t.Errorf("U5: %d live and %d past nodes with a reference left", live, old)
+		t.Errorf("U5: %d live and %d historical nodes with a reference left", live, old)
 	}
 	forget(id, 1)
 	if w.f.nodes.find(id) == nil {
@@ -149,7 +153,7 @@ func TestNodesAreForgotten(t *testing.T) {
 	}
 	w.call(opReleasedir, id, append(slices.Clone(opened[:8]), make([]byte, 16)...))
 	if w.f.nodes.find(id) != nil {
-		t.Error("U5: a node without references is still there")
+		t.Error("U5: an unreferenced node leaked")
 	}
 	forget(1, 1<<60)
 	if w.f.nodes.find(1) == nil {
@@ -157,8 +161,8 @@ func TestNodesAreForgotten(t *testing.T) {
 	}
 }
 
-// U11: a directory that another node moved is found there under another number, so that the kernel need not move it;
-// one that this kernel moved keeps its number. U5: both are known as long as the kernel has references.
+// U11: a remotely moved directory gets a new node ID, so the kernel need not move its dentry. A
+// local rename keeps the ID. U5: each ID stays valid while the kernel references it.
 func TestMovedDirectories(t *testing.T) {
 	w := newWire(t)
 	mkdir := append(binary.NativeEndian.AppendUint32(nil, 0o755), 0, 0, 0, 0)
@@ -172,52 +176,63 @@ func TestMovedDirectories(t *testing.T) {
 		}
 		return binary.NativeEndian.Uint64(reply)
 	}
-	w.store.as(fakeOther, ids.Namespace, namespace.Rename{OldParent: 1, OldName: "d", NewParent: 1, NewName: "e"}.Encode())
+	w.store.mustFrom(fakeOther, ids.Namespace, namespace.Rename{
+		OldParent: 1, OldName: "d", NewParent: 1, NewName: "e",
+	}.Encode())
 	second := lookup("e")
 	if second == first || lookup("e") != second {
-		t.Fatalf("U11: %d, found elsewhere as %d and then %d", first, second, lookup("e"))
+		t.Fatalf("U11: node ID %d became %d and then %d after a remote rename", first, second, lookup("e"))
 	}
-	if status, _ := w.call(12, 1, append(binary.NativeEndian.AppendUint64(nil, 1), "e\x00f\x00"...)); status != 0 || lookup("f") != second {
-		t.Fatalf("U11: moved here: %d, %d", status, lookup("f"))
+	if status, _ := w.call(12, 1, append(binary.NativeEndian.AppendUint64(nil, 1), "e\x00f\x00"...)); status != 0 ||
+		lookup("f") != second {
+		t.Fatalf("U11: local rename: status %d, node ID %d", status, lookup("f"))
 	}
 	for _, id := range []uint64{first, second} {
 		if n := w.f.nodes.find(id); n == nil || uint64(n.ino) != first {
-			t.Errorf("U5: %d means %v", id, n)
+			t.Errorf("U5: node ID %d resolves to %v", id, n)
 		}
 	}
 	if w.f.nodes.release(ids.Ino(first), 0, false) || len(w.f.nodes.nodeIDs([]ids.Ino{ids.Ino(first)})) != 2 {
-		t.Error("U9: a directory that the kernel knows by two numbers may be released")
+		t.Error("U9: a directory with two referenced node IDs was released or lost one")
 	}
 	forget := func(id, count uint64) { w.call(opForget, id, binary.NativeEndian.AppendUint64(nil, count)) }
 	forget(second, 10)
 	third := lookup("f")
 	if third == first || w.f.nodes.find(first) == nil {
-		t.Errorf("U5: the number %d is given out twice", third)
+		t.Errorf("U5: node ID %d was allocated twice", third)
 	}
 	forget(first, 10)
 	forget(third, 10)
 	if w.f.nodes.find(first) != nil || w.f.nodes.find(second) != nil || w.f.nodes.find(third) != nil {
-		t.Error("U5: a node without references is still there")
+		t.Error("U5: an unreferenced node leaked")
 	}
 }
 
-// What another node has made since the kernel looked is opened, unless the kernel has to say whether the caller may.
+// If another node created the file after the kernel's LOOKUP, CREATE opens it, or returns ESTALE
+// when the kernel has to check permissions first.
 func TestCreateFindsFile(t *testing.T) {
 	w := newWire(t)
-	res := w.store.as(fakeOther, ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "f", Mode: unix.S_IFREG | 0o600, UID: 5}.Encode())
+	res := w.store.mustFrom(fakeOther, ids.Namespace, namespace.Create{
+		Parent: ids.RootIno, Name: "f", Mode: unix.S_IFREG | 0o600, UID: 5,
+	}.Encode())
 	made, err := namespace.DecodeCreateResult(res.Body)
 	must(t, err)
-	w.store.as(fakeOther, w.store.DataShard(made.Ino), objects.Write{Ino: made.Ino}.Encode(), []byte("theirs"))
+	w.store.mustFrom(fakeOther, w.store.DataShard(made.Ino), objects.Write{Ino: made.Ino}.Encode(), []byte("theirs"))
 	for _, c := range []struct {
 		uid, flags uint32
 		want       unix.Errno
 		size       uint64
 	}{
-		{5, unix.O_RDWR, 0, 6}, {6, unix.O_RDWR, unix.ESTALE, 0}, {5, unix.O_RDWR | unix.O_EXCL, unix.EEXIST, 0}, {5, unix.O_WRONLY | unix.O_TRUNC, 0, 0},
+		{5, unix.O_RDWR, 0, 6}, {6, unix.O_RDWR, unix.ESTALE, 0}, {5, unix.O_RDWR | unix.O_EXCL, unix.EEXIST, 0},
+		{5, unix.O_WRONLY | unix.O_TRUNC, 0, 0},
 	} {
-		in := fuse.CreateIn{InHeader: fuse.InHeader{NodeId: 1, Caller: fuse.Caller{Owner: fuse.Owner{Uid: c.uid}}}, Flags: c.flags | unix.O_CREAT}
+		in := fuse.CreateIn{
+			InHeader: fuse.InHeader{NodeId: 1, Caller: fuse.Caller{Owner: fuse.Owner{Uid: c.uid}}},
+			Flags:    c.flags | unix.O_CREAT,
+		}
 		var out fuse.CreateOut
-		if st := w.f.Create(nil, &in, "f", &out); st != fuse.Status(c.want) || out.Size != c.size || st.Ok() && w.f.handles.get(out.Fh) == nil {
+		if st := w.f.Create(nil, &in, "f", &out); st != fuse.Status(c.want) || out.Size != c.size ||
+			st.Ok() && w.f.handles.get(out.Fh) == nil {
 			t.Errorf("user %d, flags %#x: %v, %d bytes", c.uid, c.flags, st, out.Size)
 		}
 	}
@@ -226,28 +241,34 @@ func TestCreateFindsFile(t *testing.T) {
 	}
 }
 
-// FuzzRequest feeds requests with any bytes to the filesystem. Each is an opcode, a choice of node and of handle, a
-// length and a body, of which the first eight bytes become the handle.
+// FuzzRequest sends arbitrary requests to the filesystem. Each is encoded as an opcode, a node
+// index, a handle index, a 16-bit length and a body. The handle overwrites the body's first eight
+// bytes.
 func FuzzRequest(f *testing.F) {
 	seed := func(requests ...[]byte) { f.Add(slices.Concat(requests...)) }
 	req := func(op, node, handle byte, body string) []byte {
 		return append([]byte{op, node, handle, byte(len(body)), byte(len(body) >> 8)}, body...)
 	}
 	zeros := func(n int) string { return string(make([]byte, n)) }
-	seed(req(opMkdir, 0, 0, "\xed\x01\x00\x00\x00\x00\x00\x00d\x00"), req(opLookup, 0, 0, "@t=-0s\x00"), req(opLookup, 0, 0, "@history\x00"),
+	seed(req(opMkdir, 0, 0, "\xed\x01\x00\x00\x00\x00\x00\x00d\x00"), req(opLookup, 0, 0, "@t=-0s\x00"),
+		req(opLookup, 0, 0, "@history\x00"),
 		req(opOpendir, 5, 0, zeros(8)), req(opReaddirplus, 5, 3, zeros(16)+"\x00\x10\x00\x00"+zeros(20)))
-	seed(req(opCreate, 0, 0, "\x42\x80\x00\x00\xa4\x81\x00\x00"+zeros(8)+"f\x00"), req(opWrite, 5, 1, zeros(16)+"\x05\x00\x00\x00"+zeros(20)+"hello"),
-		req(opRead, 5, 1, zeros(16)+"\x00\x10\x00\x00"+zeros(20)), req(opLookup, 0, 0, "f@v=1.2\x00"), req(opFlush, 5, 1, zeros(24)), req(opRelease, 5, 1, zeros(24)))
-	seed(req(12, 0, 0, "\x01"+zeros(7)+"d\x00e\x00"), req(21, 5, 0, "\x01\x00\x00\x00"+zeros(12)+"user.a\x00x"), req(opGetxattr, 5, 0, "\x08"+zeros(7)+"user.a\x00"))
+	seed(req(opCreate, 0, 0, "\x42\x80\x00\x00\xa4\x81\x00\x00"+zeros(8)+"f\x00"),
+		req(opWrite, 5, 1, zeros(16)+"\x05\x00\x00\x00"+zeros(20)+"hello"),
+		req(opRead, 5, 1, zeros(16)+"\x00\x10\x00\x00"+zeros(20)), req(opLookup, 0, 0, "f@v=1.2\x00"),
+		req(opFlush, 5, 1, zeros(24)), req(opRelease, 5, 1, zeros(24)))
+	seed(req(12, 0, 0, "\x01"+zeros(7)+"d\x00e\x00"), req(21, 5, 0, "\x01\x00\x00\x00"+zeros(12)+"user.a\x00x"),
+		req(opGetxattr, 5, 0, "\x08"+zeros(7)+"user.a\x00"))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		w := newWire(t)
 		for calls := 0; len(data) >= 5 && calls < 64; calls++ {
-			op, node, handle := uint32(data[0]), w.nodes[int(data[1])%len(w.nodes)], w.handles[int(data[2])%len(w.handles)]
+			op, node, handle := uint32(data[0]), w.nodes[int(data[1])%len(w.nodes)],
+				w.handles[int(data[2])%len(w.handles)]
 			n := min(int(data[3])|int(data[4])<<8, len(data)-5)
 			body := slices.Clone(data[5 : 5+n])
 			data = data[5+n:]
 			if op == opInit || op == opDestroy || op == opSetlkw {
-				continue // the kernel sends these at the beginning and the end; a lock may be waited for for ever
+				continue // INIT and DESTROY occur once per mount, and SETLKW may block forever
 			}
 			if handle > 0 && len(body) >= 8 {
 				binary.NativeEndian.PutUint64(body, handle)
@@ -255,7 +276,7 @@ func FuzzRequest(f *testing.F) {
 			w.call(op, node, body)
 		}
 		report := func(problem string) { t.Error(problem) }
-		if err := w.store.drained(context.Background()); err != nil {
+		if err := w.store.drain(context.Background()); err != nil {
 			t.Error(err)
 		}
 		namespace.Check(w.store.index.At(ids.Namespace, hlc.Latest), report)
@@ -265,54 +286,58 @@ func FuzzRequest(f *testing.F) {
 	})
 }
 
-// What a write under way does not touch is told at once, and what it does is waited for.
-func TestInlineBesideWrite(t *testing.T) {
+// A request is served inline unless it depends on a shard with an operation in flight.
+func TestInlineDuringWrite(t *testing.T) {
 	w := newWire(t)
-	fh := w.openWire("written")
-	files := map[bool]string{} // by whether they are in the shard that is written to
+	fh := w.openNew("written")
+	files := map[bool]string{} // keyed by whether the file is in the written shard
 	for i := range 16 {
 		name := fmt.Sprint("f", i)
-		w.openWire(name)
+		w.openNew(name)
 		_, reply := w.call(opLookup, 1, []byte(name+"\x00"))
 		ino := ids.Ino(binary.NativeEndian.Uint64(reply))
 		files[w.store.DataShard(ino) == w.store.DataShard(w.f.handles.get(fh).n.ino)] = name
 	}
 	w.store.hold(true)
 	defer w.store.hold(false)
-	w.put(fh)
+	w.writePages(fh)
 	lookup := func(name string) bool {
 		return w.f.canServeInline(header{opcode: opLookup, node: 1}, request(opLookup, 1, nil, name))
 	}
-	for name, want := range map[string]bool{files[false]: true, files[true]: false, "written": false, "nothing": true, "f0@t=-1s": false} {
+	for name, want := range map[string]bool{
+		files[false]: true, files[true]: false, "written": false, "nothing": true, "f0@t=-1s": false,
+	} {
 		if got := lookup(name); got != want {
-			t.Errorf("looking up %q is answered at once: %v, want %v", name, got, want)
+			t.Errorf("LOOKUP %q: inline = %v, want %v", name, got, want)
 		}
 	}
 	if !w.f.canServeInline(header{opcode: opReaddir, node: 1}, request(opReaddir, 1, make([]byte, 40))) {
 		t.Error("listing a directory waits for a write")
 	}
-	w.f.begin(header{opcode: opMkdir}, request(opMkdir, 1, make([]byte, 8), "d"), func(fuse.Status, ...byte) bool { return true })
+	w.f.begin(header{opcode: opMkdir}, request(opMkdir, 1, make([]byte, 8), "d"), func(fuse.Status, ...byte) bool {
+		return true
+	})
 	if lookup("nothing") {
-		t.Error("U2: a name is looked up before what was made is there")
+		t.Error("U2: LOOKUP served inline while a MKDIR is in flight")
 	}
 }
 
-// U2: versions are not listed before what was written elsewhere is here.
+// U2: listing versions waits for remote writes in flight.
 func TestHistoryWaitsForWrites(t *testing.T) {
 	w := newWire(t)
-	n := w.f.handles.get(w.openWire("f")).n
-	trail := w.f.nodes.ref(nodeKey{kind: kindVersionDir, ino: ids.RootIno, name: "f"})
-	over, cancel := context.WithCancel(t.Context())
+	n := w.f.handles.get(w.openNew("f")).n
+	versionDir := w.f.nodes.ref(nodeKey{kind: kindVersionDir, ino: ids.RootIno, name: "f"})
+	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
-	dead := &fuse.InHeader{Caller: fuse.Caller{Pid: 1 << 30}} // waits for nothing
-	v := w.f.history.authorizer(w.f.caller(over.Done(), dead))
-	if _, err := w.f.history.listVersionDir(v, trail); err != nil {
+	dead := &fuse.InHeader{Caller: fuse.Caller{Pid: 1 << 30}} // a dead caller fails instead of blocking
+	v := w.f.history.authorizer(w.f.caller(cancelled.Done(), dead))
+	if _, err := w.f.history.listVersionDir(v, versionDir); err != nil {
 		t.Fatal(err)
 	}
 	w.store.hold(true)
 	defer w.store.hold(false)
 	w.store.submit(fakeSelf+1, w.store.DataShard(n.ino), objects.Write{Ino: n.ino}.Encode(), []byte("new"))
-	if _, err := w.f.history.listVersionDir(v, trail); errs.KindOf(err) != errs.Interrupted {
-		t.Errorf("U2: the versions are listed without the last one: %v", err)
+	if _, err := w.f.history.listVersionDir(v, versionDir); errs.KindOf(err) != errs.Interrupted {
+		t.Errorf("U2: listing did not wait for the remote write: %v", err)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"dfs/internal/objects"
 )
 
-// Data and holes are of whole blocks, whatever was written; fallocate promises no more than there is.
+// SEEK_DATA and SEEK_HOLE work in whole blocks, and fallocate fails beyond the free space.
 func TestSeekByBlocks(t *testing.T) {
 	m := mount(t)
 	f, err := os.Create(filepath.Join(m.dir, "f"))
@@ -28,9 +28,11 @@ func TestSeekByBlocks(t *testing.T) {
 		off    int64
 		want   int64 // -1: ENXIO
 	}{
-		{unix.SEEK_DATA, 0, 0}, {unix.SEEK_DATA, 200, 200}, {unix.SEEK_DATA, 8192, 16384}, {unix.SEEK_DATA, 16500, 16500},
+		{unix.SEEK_DATA, 0, 0}, {unix.SEEK_DATA, 200, 200}, {unix.SEEK_DATA, 8192, 16384},
+		{unix.SEEK_DATA, 16500, 16500},
 		{unix.SEEK_DATA, 20480, 40960}, {unix.SEEK_DATA, 45056, -1}, {unix.SEEK_DATA, 50000, -1},
-		{unix.SEEK_HOLE, 0, 8192}, {unix.SEEK_HOLE, 200, 8192}, {unix.SEEK_HOLE, 9000, 9000}, {unix.SEEK_HOLE, 16384, 20480},
+		{unix.SEEK_HOLE, 0, 8192}, {unix.SEEK_HOLE, 200, 8192}, {unix.SEEK_HOLE, 9000, 9000},
+		{unix.SEEK_HOLE, 16384, 20480},
 		{unix.SEEK_HOLE, 40960, 45056}, {unix.SEEK_HOLE, 49999, 49999}, {unix.SEEK_HOLE, 50000, -1},
 	} {
 		got, err := unix.Seek(int(f.Fd()), c.off, c.whence)
@@ -39,18 +41,18 @@ func TestSeekByBlocks(t *testing.T) {
 		}
 	}
 	if err := unix.Fallocate(int(f.Fd()), 0, 0, int64(m.store.Space().FreeBytes)+1<<20); err != unix.ENOSPC {
-		t.Errorf("fallocate of more than there is: %v", err)
+		t.Errorf("fallocate beyond the free space: %v, want ENOSPC", err)
 	}
 	must(t, unix.Fallocate(int(f.Fd()), 0, 0, 60000))
 }
 
-// A file may end at the largest offset there is, which is inside of a block.
+// SEEK_HOLE works at the maximum file size, which is not block-aligned.
 func TestSeekAtTheLargestOffset(t *testing.T) {
 	m := mount(t)
 	f := m.openFile(t, "f", os.O_RDWR)
 	_, err := f.WriteAt([]byte("x"), objects.MaxSize-1)
 	must(t, err)
 	if got, err := unix.Seek(int(f.Fd()), objects.MaxSize-1, unix.SEEK_HOLE); err != nil || got != objects.MaxSize {
-		t.Errorf("the hole behind the last byte is at %d, %v", got, err)
+		t.Errorf("SEEK_HOLE from the last byte = %d, %v", got, err)
 	}
 }

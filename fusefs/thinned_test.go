@@ -12,11 +12,11 @@ import (
 	"dfs/namespace"
 )
 
-// mark returns a moment after all operations so far.
-func (s *fake) mark() hlc.Timestamp { return s.must(ids.Namespace, namespace.Nothing()).Timestamp }
+// mark returns a timestamp later than all operations so far.
+func (s *fakeStore) mark() hlc.Timestamp { return s.must(ids.Namespace, namespace.Nothing()).Timestamp }
 
-// trim discards the history of a name in the root before a moment.
-func (s *fake) trim(name string, before hlc.Timestamp) {
+// trim discards the history before a timestamp, for one name in the root.
+func (s *fakeStore) trim(name string, before hlc.Timestamp) {
 	ino, _, _ := namespace.Lookup(s.Applied(ids.Namespace), ids.RootIno, name)
 	h := namespace.InodeHorizon{Ino: ino, Horizon: namespace.NextHorizon(s.index, ino, before)}
 	s.must(ids.Namespace, namespace.Trim{Cutoff: before, Inodes: []namespace.InodeHorizon{h}}.Encode())
@@ -37,7 +37,7 @@ func TestThinnedFile(t *testing.T) {
 	}
 	for name, errno := range map[string]unix.Errno{then + "/f": unix.ESTALE, "f" + then: unix.ENOENT} {
 		_, err = os.ReadFile(filepath.Join(m.dir, name))
-		want(t, name, err, errno)
+		wantErrno(t, name, err, errno)
 	}
 	if got := m.sh(t, "echo 5 >f; echo $(cat "+then+"/quiet @t=s/f @history/f/* 2>&1)"); got != "old 1 1 4 5" {
 		t.Errorf("neighbour, snapshot and remaining versions: %q", got)
@@ -52,14 +52,14 @@ func TestThinnedDirectory(t *testing.T) {
 	m.store.trim("d", m.store.mark())
 
 	_, err := os.ReadDir(then)
-	want(t, "listing", err, unix.ESTALE)
+	wantErrno(t, "listing", err, unix.ESTALE)
 	for _, name := range []string{"replaced", "removed"} {
 		_, err = os.ReadFile(filepath.Join(then, name))
-		want(t, name, err, unix.ESTALE)
+		wantErrno(t, name, err, unix.ESTALE)
 	}
 	got := m.sh(t, "echo $(cat "+then+"/quiet d/@history/*/* 2>&1; ls @history/d/*/ 2>&1)")
 	if got != "old old new 2 quiet replaced" {
-		t.Errorf("what remains: %q", got)
+		t.Errorf("remaining history: %q", got)
 	}
 }
 
@@ -71,5 +71,5 @@ func TestThinnedDirectoryHasNoStandIn(t *testing.T) {
 	m.sh(t, "mv b c; mv a b; chmod 700 b")
 	m.store.trim("b", m.store.mark())
 	_, err := os.ReadFile(filepath.Join(m.dir, "b", then, "f"))
-	want(t, "a file in the thinned directory", err, unix.ENOENT)
+	wantErrno(t, "a file in the thinned directory", err, unix.ENOENT)
 }

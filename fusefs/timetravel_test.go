@@ -18,35 +18,36 @@ import (
 	"dfs/namespace"
 )
 
-// moment returns a SPEC for now: whatever happens after this call is later.
-func (m *mounted) moment() string {
+// timestamp returns the current time in @t= syntax. Subsequent operations get later timestamps.
+func (m *testMount) timestamp() string {
 	m.store.mu.Lock()
 	defer m.store.mu.Unlock()
 	at := m.store.clock.Now(m.store.Physical())
 	return fmt.Sprintf("%d.%09d", at/1e9, at%1e9)
 }
 
-// tree fills the mount with some files and returns the moment; then it changes nearly all of them.
-func (m *mounted) tree(t testing.TB) (then string) {
+// createHistory builds a tree and then changes most of it. It returns a timestamp in between.
+func (m *testMount) createHistory(t testing.TB) (then string) {
 	t.Helper()
 	m.sh(t, `mkdir -p src/a/b src/c
 		echo one >src/one; echo two >src/a/two; echo three >src/a/b/three
 		ln src/one src/c/hard; ln -s ../one src/a/soft; mkfifo src/pipe
 		chmod 600 src/a/two; touch -d 2001-02-03T04:05:06.789 src/c/hard`)
 	must(t, unix.Setxattr(filepath.Join(m.dir, "src/one"), "user.colour", []byte("green"), 0))
-	then = m.moment()
+	then = m.timestamp()
 	m.sh(t, `echo ONE, longer >src/one; rm src/a/two; mv src/a/b src/c/b; mkdir src/a/b; echo new >src/a/b/new
 		chmod 755 src/a; rm src/pipe src/a/soft`)
 	must(t, unix.Setxattr(filepath.Join(m.dir, "src/one"), "user.colour", []byte("red"), 0))
 	return then
 }
 
-func TestPast(t *testing.T) {
+func TestTimeTravel(t *testing.T) {
 	m := mount(t)
-	then := m.tree(t)
+	then := m.createHistory(t)
 	past := "src/@t=" + then
 	script := func(dir string) string {
-		return fmt.Sprintf(`cd %s; find . | LC_ALL=C sort; cat one a/two a/b/three a/soft; stat -c '%%a %%s %%h' one a/two; stat -c %%y one`, dir)
+		return fmt.Sprintf(`cd %s; find . | LC_ALL=C sort; cat one a/two a/b/three a/soft; `+
+			`stat -c '%%a %%s %%h' one a/two; stat -c %%y one`, dir)
 	}
 	want := `.
 ./a
@@ -74,50 +75,51 @@ one
 		t.Errorf("FILE@t=: %q", got)
 	}
 	value := make([]byte, 10)
-	if n, err := unix.Getxattr(filepath.Join(m.dir, past, "one"), "user.colour", value); err != nil || string(value[:n]) != "green" {
-		t.Errorf("attribute then: %q, %v", value[:n], err)
+	if n, err := unix.Getxattr(filepath.Join(m.dir, past, "one"), "user.colour", value); err != nil ||
+		string(value[:n]) != "green" {
+		t.Errorf("historical xattr = %q, %v", value[:n], err)
 	}
-	// Programs that walk trees and compare inode numbers.
+	// These tools compare inode numbers while they walk a tree.
 	m.sh(t, "mkdir out; cp -a "+past+" out/copy; diff -r "+past+" out/copy 2>&1 | grep -v 'is a fifo' || true; [ -z \"$(diff -r "+past+" out/copy 2>&1 | grep -v 'is a fifo')\" ]")
 	walk := "cd " + past + "/a/b; /bin/pwd; cd -P ../..; ls; cd -P ..; /bin/pwd; cat one"
 	if got := m.sh(t, walk); got != m.dir+"/"+past+"/a/b\na\nc\none\npipe\n"+m.dir+"/src\nONE, longer" {
-		t.Errorf("cd .. below the past:\n%s", got)
+		t.Errorf("cd .. from a historical directory:\n%s", got)
 	}
 	if got := m.sh(t, "ls -lR "+past+" >/dev/null; find "+past+" -type f | wc -l"); got != "4" {
 		t.Errorf("find -type f: %s files, want 4", got)
 	}
 	if names, err := os.ReadDir(filepath.Join(m.dir, "src")); err != nil || strings.Contains(fmt.Sprint(names), "@") {
-		t.Errorf("a listing shows names of the past: %v, %v", names, err)
+		t.Errorf("listing includes time-travel names: %v, %v", names, err)
 	}
 }
 
-// The past has other inode numbers than the present, the same on every node, and hard links are still recognised.
-func TestPastInodeNumbers(t *testing.T) {
+// Historical inode numbers differ from live ones, agree across mounts, and preserve hard links.
+func TestHistoricalInodeNumbers(t *testing.T) {
 	m := mount(t)
-	then := m.tree(t)
+	then := m.createHistory(t)
 	p := func(name string) string { return filepath.Join(m.dir, "src/@t="+then, name) }
 	one, hard, live := stat(t, p("one")), stat(t, p("c/hard")), stat(t, filepath.Join(m.dir, "src/one"))
 	if one.Ino != hard.Ino || one.Ino == live.Ino || one.Ino>>63 != 1 {
-		t.Errorf("inode numbers: %#x and %#x then, %#x now", one.Ino, hard.Ino, live.Ino)
+		t.Errorf("inode numbers: historical %#x and %#x, live %#x", one.Ino, hard.Ino, live.Ino)
 	}
 	entries := m.sh(t, "ls -i src/@t="+then+"/one")
 	if !strings.HasPrefix(entries, fmt.Sprint(one.Ino)) {
-		t.Errorf("readdir says %s, stat %d", entries, one.Ino)
+		t.Errorf("ls -i reports %s, stat %d", entries, one.Ino)
 	}
 	other := remount(t, m.store)
 	again := stat(t, filepath.Join(other.dir, "src/@t="+then, "one"))
 	if again.Ino != one.Ino {
-		t.Errorf("another mount says %#x, not %#x", again.Ino, one.Ino)
+		t.Errorf("inode number on another mount = %#x, want %#x", again.Ino, one.Ino)
 	}
 	if got := historicalIno(7, 1763802000_000000001); got != 0xfefcba9a2031eb70 {
-		t.Errorf("pastIno has changed: %#x", got)
+		t.Errorf("the hash for historical inode numbers has changed: %#x", got)
 	}
 }
 
-// U4: the past is read-only.
-func TestPastIsReadOnly(t *testing.T) {
+// U4: history is read-only.
+func TestHistoryIsReadOnly(t *testing.T) {
 	m := mount(t)
-	then := m.tree(t)
+	then := m.createHistory(t)
 	p := func(name string) string { return filepath.Join(m.dir, "src/@t="+then, name) }
 	live := func(name string) string { return filepath.Join(m.dir, "src", name) }
 	open := func(path string, flags int) error {
@@ -146,54 +148,54 @@ func TestPastIsReadOnly(t *testing.T) {
 		"rename":           os.Rename(p("one"), p("two")),
 		"rename out":       os.Rename(p("one"), live("x")),
 		"rename in":        os.Rename(live("one"), p("x")),
-		"rename door":      os.Rename(live("@t="+then), live("x")),
-		"remove door":      unix.Rmdir(live("@t=" + then)),
+		"rename @t=":       os.Rename(live("@t="+then), live("x")),
+		"remove @t=":       unix.Rmdir(live("@t=" + then)),
 		"remove history":   unix.Rmdir(live("@history")),
 		"remove FILE@t=":   unix.Unlink(live("one@t=" + then)),
 		"link in":          os.Link(live("one"), p("x")),
 		"setxattr":         unix.Setxattr(p("one"), "user.a", nil, 0),
 		"removexattr":      unix.Removexattr(p("one"), "user.colour"),
 		"in history":       os.Mkdir(live("@history/x"), 0o755),
-		"history of names": os.Mkdir(live("@history/one/x"), 0o755),
+		"in @history/NAME": os.Mkdir(live("@history/one/x"), 0o755),
 	} {
-		want(t, what, err, unix.EROFS)
+		wantErrno(t, what, err, unix.EROFS)
 	}
-	want(t, "link out", os.Link(p("one"), live("x")), unix.EXDEV)
+	wantErrno(t, "link out", os.Link(p("one"), live("x")), unix.EXDEV)
 }
 
-// A name of the past that leads nowhere does not exist, and the log says why.
-func TestPastThatIsNot(t *testing.T) {
+// A time-travel name that cannot be resolved returns ENOENT, and the reason is logged.
+func TestUnresolvableTimeTravelNames(t *testing.T) {
 	m := mount(t)
-	before := m.moment()
+	before := m.timestamp()
 	must(t, os.Mkdir(filepath.Join(m.dir, "young"), 0o755))
 	for name, reason := range map[string]string{
-		"@t=soon":                  "is no time",
+		"@t=soon":                  "is not a valid time",
 		"@t=2999-01-01":            "outside the years",
 		"@t=2200-01-01":            "has not come yet",
 		"@t=2001-01-01":            "the filesystem began at",
 		"@v=9.9":                   "no version 9.9",
 		"@t=v=9.9":                 "no version 9.9",
-		"none@t=" + m.moment():     "did not exist at",
+		"none@t=" + m.timestamp():  "did not exist at",
 		"young/@t=" + before:       "the directory did not exist",
 		"@GMT-2001.01.01-00.00.00": "the filesystem began at",
 	} {
 		_, err := os.Stat(filepath.Join(m.dir, name))
-		want(t, name, err, unix.ENOENT)
+		wantErrno(t, name, err, unix.ENOENT)
 		if !strings.Contains(m.log.String(), reason) {
-			t.Errorf("%s: the log does not say %q:\n%s", name, reason, m.log)
+			t.Errorf("%s: log lacks %q:\n%s", name, reason, m.log)
 		}
 	}
 	_, err := os.Stat(filepath.Join(m.dir, "young/@snapshots"))
-	want(t, "@snapshots below the root", err, unix.ENOENT)
+	wantErrno(t, "@snapshots below the root", err, unix.ENOENT)
 	for range 3 * linesPerSecond {
 		_, _ = os.Stat(filepath.Join(m.dir, "@t=again"))
 	}
 	if n := strings.Count(m.log.String(), "again"); n > 2*linesPerSecond {
-		t.Errorf("%d lines in the log for one mistake made in a loop", n)
+		t.Errorf("a repeated failure was logged %d times", n)
 	}
 }
 
-func TestPastByVersionAndZone(t *testing.T) {
+func TestTimeTravelByVersionAndZone(t *testing.T) {
 	zone := time.FixedZone("east", 3*3600)
 	m := mount(t, func(c *Config) { c.Zone = zone })
 	write(t, filepath.Join(m.dir, "f"), "first")
@@ -202,12 +204,13 @@ func TestPastByVersionAndZone(t *testing.T) {
 	res := m.store.must(m.store.DataShard(ino), objects.Write{Ino: ino}.Encode(), []byte("SECOND"))
 	m.store.must(m.store.DataShard(ino), objects.Write{Ino: ino}.Encode(), []byte("THIRD."))
 	for name, want := range map[string]string{
-		fmt.Sprintf("f@v=%v", res.Version):                                                                        "SECOND",
-		fmt.Sprintf("@v=%v/f", res.Version):                                                                       "SECOND",
-		fmt.Sprintf("@t=v=%v/f", res.Version):                                                                     "SECOND",
-		"f@t=" + res.Timestamp.Time().In(zone).Format("2006-01-02T15:04:05.000000000"):                            "SECOND",
-		"f@t=" + (res.Timestamp - 1).Time().Format("2006-01-02T15:04:05.000000000Z07:00"):                         "first",
-		"f@t=" + res.Timestamp.Time().In(time.FixedZone("", -7200)).Format("2006-01-02T15:04:05.000000000Z07:00"): "SECOND",
+		fmt.Sprintf("f@v=%v", res.Version):                                                "SECOND",
+		fmt.Sprintf("@v=%v/f", res.Version):                                               "SECOND",
+		fmt.Sprintf("@t=v=%v/f", res.Version):                                             "SECOND",
+		"f@t=" + res.Timestamp.Time().In(zone).Format("2006-01-02T15:04:05.000000000"):    "SECOND",
+		"f@t=" + (res.Timestamp - 1).Time().Format("2006-01-02T15:04:05.000000000Z07:00"): "first",
+		"f@t=" + res.Timestamp.Time().In(time.FixedZone("",
+			-7200)).Format("2006-01-02T15:04:05.000000000Z07:00"): "SECOND",
 		"f@t=-0s": "THIRD.",
 	} {
 		if got := read(t, filepath.Join(m.dir, name)); got != want {
@@ -216,7 +219,7 @@ func TestPastByVersionAndZone(t *testing.T) {
 	}
 }
 
-// A relative time is one moment for a process that walks a tree below it, but not for ever.
+// A relative time resolves to the same timestamp for one process, for a limited period.
 func TestRelativeTimes(t *testing.T) {
 	m := newPinTable(func() retention.Kept { return retention.Kept{} }, nil, nil)
 	resolve := func(key resolutionKey, now hlc.Timestamp) hlc.Timestamp {
@@ -230,10 +233,10 @@ func TestRelativeTimes(t *testing.T) {
 		t.Errorf("resolved to %v", first)
 	}
 	if again := resolve(key, 101*minute); again != first {
-		t.Errorf("crept on to %v", again)
+		t.Errorf("timestamp drifted to %v", again)
 	}
 	if later := resolve(key, 101*minute+1); later != 91*minute+1 {
-		t.Errorf("stuck at %v", later)
+		t.Errorf("timestamp after expiry = %v", later)
 	}
 	other := key
 	other.process = 2
@@ -242,11 +245,12 @@ func TestRelativeTimes(t *testing.T) {
 	}
 	key.process = 0
 	if got := resolve(key, 101*minute); got != 91*minute {
-		t.Errorf("a process that cannot be seen got %v", got)
+		t.Errorf("an unknown process got %v", got)
 	}
 }
 
-// Copying a large tree takes longer than a relative time is one moment for those who do nothing new there.
+// A relative time stays fixed as long as the process keeps opening new files under it, so that a
+// long copy is consistent.
 func TestLongWalk(t *testing.T) {
 	const minute = hlc.Timestamp(time.Minute)
 	now := 100 * minute
@@ -269,20 +273,21 @@ func TestLongWalk(t *testing.T) {
 		read(n, 7*minute)
 		now += minute
 		if at := resolve(); at != first {
-			t.Fatalf("U3: after %v the copy goes on with what was %v later", time.Duration(now-100*minute), time.Duration(at-first))
+			t.Fatalf("U3: after %v the timestamp drifted by %v", time.Duration(now-100*minute), time.Duration(at-first))
 		}
 	}
 	read(n, 1)
 	if at := resolve(); at != now-10*minute {
-		t.Errorf("who reads a file again is held up at %v", at)
+		t.Errorf("rereading a file kept the timestamp at %v", at)
 	}
 }
 
-// The same copy goes on with the same moment if the node got another program while a file of it was being read.
+// A long copy keeps its timestamp across a live upgrade that happens while a file is open.
 func TestLongWalkAndReload(t *testing.T) {
 	f := mount(t).f
 	const then = 5
-	n, key := &node{nodeKey: nodeKey{kind: kindHistorical, at: then}}, resolutionKey{process: 1, dir: 1, name: "@t=-10m"}
+	n, key := &node{nodeKey: nodeKey{kind: kindHistorical, at: then}},
+		resolutionKey{process: 1, dir: 1, name: "@t=-10m"}
 	f.history.pins.mu.Lock()
 	f.history.pins.resolved[key] = resolvedTime{requested: then, at: then, since: then, until: then}
 	f.history.pins.mu.Unlock()
@@ -290,12 +295,12 @@ func TestLongWalkAndReload(t *testing.T) {
 	f.history.pins.closed(n)
 	now := f.store.Physical()
 	if at, _ := f.history.pins.resolve(key, now, now, true); at != then {
-		t.Errorf("U3: the copy goes on with what was at %v", at)
+		t.Errorf("U3: timestamp changed to %v", at)
 	}
 }
 
-// U3: an open file or directory of the past stays as it was, and so does one reached by a relative name.
-func TestOpenPastStays(t *testing.T) {
+// U3: an open historical file or directory does not change, even if opened by a relative time.
+func TestOpenHistoricalFileIsStable(t *testing.T) {
 	m := mount(t)
 	p := func(name string) string { return filepath.Join(m.dir, name) }
 	write(t, p("f"), "then")
@@ -309,18 +314,18 @@ func TestOpenPastStays(t *testing.T) {
 	write(t, p("g"), "new")
 	buf := make([]byte, 100)
 	if n, _ := f.ReadAt(buf, 0); string(buf[:n]) != "then" {
-		t.Errorf("U3: an open file of the past holds %q", buf[:n])
+		t.Errorf("U3: open historical file contains %q", buf[:n])
 	}
 	if names, err := d.Readdirnames(-1); err != nil || fmt.Sprint(names) != "[f]" {
-		t.Errorf("U3: an open directory of the past lists %v, %v", names, err)
+		t.Errorf("U3: open historical directory lists %v, %v", names, err)
 	}
 }
 
-// versions returns the contents of the versions of a name.
-func (m *mounted) versions(t testing.TB, dir, name string) (all []string) {
+// versions returns the contents of each version in dir/@history/name, oldest first.
+func (m *testMount) versions(t testing.TB, dir, name string) (all []string) {
 	t.Helper()
-	trail := filepath.Join(m.dir, dir, "@history", name)
-	names, err := os.ReadDir(trail)
+	versionDir := filepath.Join(m.dir, dir, "@history", name)
+	names, err := os.ReadDir(versionDir)
 	must(t, err)
 	last := ""
 	for _, e := range names {
@@ -332,7 +337,7 @@ func (m *mounted) versions(t testing.TB, dir, name string) (all []string) {
 		must(t, err)
 		text := ""
 		if info.Mode().IsRegular() {
-			text = read(t, filepath.Join(trail, e.Name()))
+			text = read(t, filepath.Join(versionDir, e.Name()))
 			if int64(len(text)) != info.Size() {
 				t.Errorf("%s: size %d, %d bytes", e.Name(), info.Size(), len(text))
 			}
@@ -355,7 +360,7 @@ func TestHistory(t *testing.T) {
 	}
 	must(t, f.Close())
 	write(t, p("f"), "second")
-	must(t, os.Chtimes(p("f"), time.Unix(1e9, 5), time.Unix(1e9, 5))) // no version of its own
+	must(t, os.Chtimes(p("f"), time.Unix(1e9, 5), time.Unix(1e9, 5))) // creates no version
 	must(t, os.Remove(p("f")))
 	write(t, p("tmp"), "third, moved in")
 	must(t, os.Rename(p("tmp"), p("f")))
@@ -379,20 +384,21 @@ func TestHistory(t *testing.T) {
 		t.Errorf("versions of a directory: %q", got)
 	}
 	_, err = os.Stat(p("@history/never"))
-	want(t, "history of what never was", err, unix.ENOENT)
+	wantErrno(t, "history of an unknown name", err, unix.ENOENT)
 	_, err = os.Stat(p("@history/f/x"))
-	want(t, "version that is none", err, unix.ENOENT)
+	wantErrno(t, "invalid version name", err, unix.ENOENT)
 	write(t, p("empty"), "")
 	if got := fmt.Sprintf("%q", versions("empty")); got != `[""]` {
 		t.Errorf("versions of an empty file: %s", got)
 	}
-	// A long life in the history costs no listing of the present.
+	// History does not appear in live listings.
 	if got := m.sh(t, "ls d; find d -name '*history*'"); got != "empty\nf\nsub" {
 		t.Errorf("listing: %q", got)
 	}
 }
 
-// U8: a version is one of contents. Times are set without making one, and so are quotas; what is let go around them changes nothing.
+// U8: only content changes create versions. Setting times or a quota does not, even after the
+// surrounding history has expired.
 func TestTouchMakesNoVersion(t *testing.T) {
 	m := mount(t)
 	write(t, filepath.Join(m.dir, "f"), "text")
@@ -401,24 +407,27 @@ func TestTouchMakesNoVersion(t *testing.T) {
 	f, err := os.OpenFile(filepath.Join(m.dir, "f"), os.O_RDWR, 0)
 	must(t, err)
 	must(t, f.Close())
-	for i, how := range []string{"touch f", "touch -m f", "touch -a f", "touch -d 2001-02-03 f", "touch -m -d 2001-02-04 f", "truncate -s 4 f"} {
+	for i, how := range []string{
+		"touch f", "touch -m f", "touch -a f", "touch -d 2001-02-03 f", "touch -m -d 2001-02-04 f", "truncate -s 4 f",
+	} {
 		m.sh(t, how+fmt.Sprintf("; mkdir @snapshots/s%d", i))
 		if got := names(); got != was {
-			t.Errorf("U8: after %s the versions are %q, not %q", how, got, was)
+			t.Errorf("U8: versions after %s = %q, want %q", how, got, was)
 		}
 	}
 	ino := ids.Ino(stat(t, filepath.Join(m.dir, "f")).Ino)
 	m.store.must(m.store.DataShard(ino), objects.Charge{Quota: 7, Inos: []ids.Ino{ino}}.Encode())
 	if got := names(); got != was {
-		t.Errorf("U8: after the file counts for a quota the versions are %q, not %q", got, was)
+		t.Errorf("U8: versions after assigning a quota = %q, want %q", got, was)
 	}
-	m.store.letGo()
+	m.store.expireHistory()
 	if got := fmt.Sprintf("%q", m.versions(t, "", "f")); got != `["text"]` {
-		t.Errorf("U8: %s when only snapshots are left", got)
+		t.Errorf("U8: versions with only snapshots retained = %s", got)
 	}
 }
 
-// U8: a run does not begin with what fails. Otherwise what follows would be taken for a part of the run before, whose version is lost.
+// U8: a failed operation does not start a run. Otherwise the next write would join the previous
+// run, whose version would be lost.
 func TestFailureBeginsNoRun(t *testing.T) {
 	m := mount(t)
 	for what, change := range map[string]func(fd int) error{
@@ -433,14 +442,14 @@ func TestFailureBeginsNoRun(t *testing.T) {
 		write(t, filepath.Join(m.dir, what), "first")
 		f, err := os.OpenFile(filepath.Join(m.dir, what), os.O_RDWR, 0)
 		must(t, err)
-		m.store.refusing(func(sub ids.Subgroup, _ []byte) errs.Kind {
+		m.store.failWith(func(sub ids.Subgroup, _ []byte) errs.Kind {
 			if sub == ids.Namespace {
 				return errs.OK
 			}
 			return errs.TooLarge
 		})
-		want(t, what, change(int(f.Fd())), unix.EFBIG)
-		m.store.refusing(nil)
+		wantErrno(t, what, change(int(f.Fd())), unix.EFBIG)
+		m.store.failWith(nil)
 		_, err = f.WriteAt([]byte("second"), 0)
 		must(t, err)
 		must(t, f.Close())
@@ -450,7 +459,7 @@ func TestFailureBeginsNoRun(t *testing.T) {
 	}
 }
 
-// U8: what somebody wrote and closed is a version, though somebody else has the file open and goes on writing.
+// U8: writing and closing a file creates a version even while another handle keeps writing.
 func TestVersionBetweenWrites(t *testing.T) {
 	m := mount(t)
 	f := m.openFile(t, "f", os.O_RDWR|os.O_APPEND)
@@ -469,7 +478,7 @@ func TestVersionBetweenWrites(t *testing.T) {
 	}
 }
 
-// U8: so is what somebody wrote and closed at another node.
+// U8: a remote write and close creates a version even while a local handle keeps writing.
 func TestVersionOfOtherNodeBetweenWrites(t *testing.T) {
 	m := mount(t)
 	f := m.openFile(t, "f", os.O_RDWR|os.O_APPEND)
@@ -477,8 +486,8 @@ func TestVersionOfOtherNodeBetweenWrites(t *testing.T) {
 	must(t, err)
 	ino := ids.Ino(stat(t, filepath.Join(m.dir, "f")).Ino)
 	shard := m.store.DataShard(ino)
-	m.store.as(fakeOther, shard, objects.Begin(objects.Append{Ino: ino}.Encode()), []byte("2"))
-	m.store.as(fakeOther, shard, objects.Closed{Inos: []ids.Ino{ino}}.Encode())
+	m.store.mustFrom(fakeOther, shard, objects.Begin(objects.Append{Ino: ino}.Encode()), []byte("2"))
+	m.store.mustFrom(fakeOther, shard, objects.Closed{Inos: []ids.Ino{ino}}.Encode())
 	for _, text := range []string{"3", "4"} {
 		_, err := f.WriteString(text)
 		must(t, err)
@@ -489,15 +498,16 @@ func TestVersionOfOtherNodeBetweenWrites(t *testing.T) {
 	}
 }
 
-// U8: a run that begins with what may fail does so for what another thread writes before the failure is known, too.
+// U8: while the first operation of a run may still fail, a concurrent write also carries the start
+// marker.
 func TestWriteWhileFirstMayFail(t *testing.T) {
 	h := &handle{n: &node{}}
 	fails := h.tagForRun(objects.Allocate{}.Encode())
 	if written := h.addToRun(objects.Write{}.Encode()); !objects.Begins(fails) || !objects.Begins(written) {
-		t.Error("U8: a write relies on an operation before it that may fail to begin the run")
+		t.Error("U8: both operations must carry the start marker")
 	}
 	if next := h.tagForRun(objects.Allocate{}.Encode()); objects.Begins(next) {
-		t.Error("U8: a run that was begun begins once more")
+		t.Error("U8: start marker repeated within a run")
 	}
 }
 
@@ -509,28 +519,31 @@ func versionsInRoot(t testing.TB, f *filesystem, name string) []version {
 	return all
 }
 
-// The namespace state machine must keep the past for names to be found there.
+// The versions of a name include those of the file that a rename replaced, whether runs are
+// delimited by start markers or end markers.
 func TestVersionsOfRename(t *testing.T) {
-	t.Run("first operation", func(t *testing.T) { testVersionsOfRename(t, false) })
-	t.Run("mark behind the last", func(t *testing.T) { testVersionsOfRename(t, true) })
+	t.Run("start markers", func(t *testing.T) { testVersionsOfRename(t, false) })
+	t.Run("end markers", func(t *testing.T) { testVersionsOfRename(t, true) })
 }
 
 func testVersionsOfRename(t *testing.T, marks bool) {
-	s := newFake()
+	s := newFakeStore()
 	defer s.close()
 	create := func(name string) ids.Ino {
-		res := s.must(ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: name, Mode: unix.S_IFREG | 0o644}.Encode())
+		res := s.must(ids.Namespace, namespace.Create{
+			Parent: ids.RootIno, Name: name, Mode: unix.S_IFREG | 0o644,
+		}.Encode())
 		made, err := namespace.DecodeCreateResult(res.Body)
 		must(t, err)
 		return made.Ino
 	}
-	over := map[ids.Ino]bool{} // the run of writes
+	runEnded := map[ids.Ino]bool{} // whether the inode's run of writes has ended
 	put := func(ino ids.Ino, text string, last bool) hlc.Timestamp {
 		op := objects.Write{Ino: ino}.Encode()
-		if !marks && (over[ino] || text == "1" || text == "5") {
+		if !marks && (runEnded[ino] || text == "1" || text == "5") {
 			op = objects.Begin(op)
 		}
-		over[ino] = last
+		runEnded[ino] = last
 		res := s.must(s.DataShard(ino), op, []byte(text))
 		if marks && last {
 			s.must(s.DataShard(ino), objects.SetTimes{Ino: ino, KeepCtime: true}.Encode())
@@ -543,7 +556,9 @@ func testVersionsOfRename(t *testing.T, marks bool) {
 	want = append(want, put(a, "3", true), put(a, "4", false))
 	b := create("b")
 	put(b, "5", true)
-	moved := s.must(ids.Namespace, namespace.Rename{OldParent: ids.RootIno, OldName: "b", NewParent: ids.RootIno, NewName: "a"}.Encode())
+	moved := s.must(ids.Namespace, namespace.Rename{
+		OldParent: ids.RootIno, OldName: "b", NewParent: ids.RootIno, NewName: "a",
+	}.Encode())
 	want = append(want, moved.Timestamp, put(b, "6", true), put(b, "7", true))
 	f := newFilesystem(t.Context(), Config{Store: s}.withDefaults())
 	got := versionsInRoot(t, f, "a")
@@ -557,31 +572,36 @@ func testVersionsOfRename(t *testing.T, marks bool) {
 	}
 }
 
-// Without a majority there is no present, but the way to the past is open to everybody who had it.
-func TestPastWithoutPresent(t *testing.T) {
+// History stays readable without quorum, for root and for ordinary users.
+func TestHistoryWithoutQuorum(t *testing.T) {
 	m := mount(t, func(c *Config) { c.rootTimeout = 50 * time.Millisecond })
 	write(t, filepath.Join(m.dir, "f"), "text")
-	then := "@t=" + m.moment()
+	then := "@t=" + m.timestamp()
 	m.store.hold(true)
-	m.store.submit(fakeOther, ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "late", Mode: unix.S_IFREG | 0o644}.Encode())
+	m.store.submit(fakeOther, ids.Namespace, namespace.Create{
+		Parent: ids.RootIno, Name: "late", Mode: unix.S_IFREG | 0o644,
+	}.Encode())
 	for _, how := range []string{"", "setpriv --reuid 65534 --clear-groups "} {
 		if got := m.sh(t, "timeout 20 "+how+"cat "+then+"/f"); got != "text" {
 			t.Errorf("%q", got)
 		}
 	}
-	// df opens what it is given.
+	// df opens its argument.
 	if got := m.sh(t, "timeout 20 df --output=target ."); !strings.Contains(got, m.dir) {
 		t.Errorf("df: %q", got)
 	}
 }
 
-// Who asks for the past without a majority, and gives up too soon each time, has it in the end.
-func TestPastWithoutPatience(t *testing.T) {
+// Without quorum, a historical read eventually succeeds even if each attempt is killed before the
+// root timeout.
+func TestHistoryWithoutQuorumShortAttempts(t *testing.T) {
 	m := mount(t, func(c *Config) { c.rootTimeout = 2 * time.Second })
 	write(t, filepath.Join(m.dir, "f"), "text")
-	then := "@t=" + m.moment()
+	then := "@t=" + m.timestamp()
 	m.store.hold(true)
-	m.store.submit(fakeOther, ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "late", Mode: unix.S_IFREG | 0o644}.Encode())
+	m.store.submit(fakeOther, ids.Namespace, namespace.Create{
+		Parent: ids.RootIno, Name: "late", Mode: unix.S_IFREG | 0o644,
+	}.Encode())
 	if got := m.sh(t, "for i in $(seq 60); do timeout 0.5 cat "+then+"/f && exit; done; true"); got != "text" {
 		t.Errorf("%q", got)
 	}

@@ -24,8 +24,8 @@ import (
 	"dfs/tests/testenv"
 )
 
-// succeed has another Server take over the mount.
-func (m *mounted) succeed(t testing.TB) {
+// upgrade hands the mount over to a new Server.
+func (m *testMount) upgrade(t testing.TB) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
@@ -38,18 +38,19 @@ func (m *mounted) succeed(t testing.TB) {
 	next.Continue()
 }
 
-// pauses begins to have another Server take over, and thinks better of it, before the mount pauses or after.
-func (m *mounted) pauses(t testing.TB, patience time.Duration) {
+// abortUpgrade starts an upgrade and abandons it: either Pause times out, or the mount resumes.
+func (m *testMount) abortUpgrade(t testing.TB, timeout time.Duration) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	if m.Pause(ctx) == nil {
 		m.Resume()
 	}
 }
 
-// succeedAmid does that again and again while a program works at the mount.
-func (m *mounted) succeedAmid(t *testing.T, pattern string) {
+// upgradeDuring alternates completed and aborted upgrades while the client tests that match pattern
+// run.
+func (m *testMount) upgradeDuring(t *testing.T, pattern string) {
 	t.Helper()
 	ended := make(chan struct{})
 	go func() {
@@ -61,61 +62,69 @@ func (m *mounted) succeedAmid(t *testing.T, pattern string) {
 		select {
 		case <-ended:
 			tick.Stop()
-			t.Logf("%d times", times)
+			t.Logf("%d upgrades", times)
 			return
 		case <-tick.C:
-			m.succeed(t)
-			m.pauses(t, time.Duration(times%10)*time.Millisecond)
+			m.upgrade(t)
+			m.abortUpgrade(t, time.Duration(times%10)*time.Millisecond)
 		}
 	}
 }
 
-// U19: programs at a mount do not notice that another Server takes over.
-func TestSuccession(t *testing.T) {
-	t.Run("files", func(t *testing.T) { mount(t).succeedAmid(t, "^TestClientOutlives$") })
-	t.Run("locks", func(t *testing.T) { mount(t).succeedAmid(t, "^TestClientLocksOutlive$") })
-	t.Run("posix", func(t *testing.T) { mount(t).succeedAmid(t, "^TestClientPosix$") })
+// U19: a live upgrade is transparent to applications.
+func TestLiveUpgrade(t *testing.T) {
+	t.Run("files", func(t *testing.T) { mount(t).upgradeDuring(t, "^TestClientFilesSurviveUpgrade$") })
+	t.Run("locks", func(t *testing.T) { mount(t).upgradeDuring(t, "^TestClientLocksSurviveUpgrade$") })
+	t.Run("posix", func(t *testing.T) { mount(t).upgradeDuring(t, "^TestClientPosix$") })
 	t.Run("posix with a cache", func(t *testing.T) {
-		mount(t, func(c *Config) { c.Cache = time.Minute }).succeedAmid(t, "^TestClientPosix$")
+		mount(t, func(c *Config) { c.Cache = time.Minute }).upgradeDuring(t, "^TestClientPosix$")
 	})
-	t.Run("mappings", func(t *testing.T) { mount(t).succeedAmid(t, "^TestClientAppendsBesideMapping$") })
-	t.Run("appends", func(t *testing.T) { mount(t).succeedAmid(t, "^TestClientAppendInPieces$") })
+	t.Run("mappings", func(t *testing.T) { mount(t).upgradeDuring(t, "^TestClientAppendsWithMapping$") })
+	t.Run("appends", func(t *testing.T) { mount(t).upgradeDuring(t, "^TestClientAppendInPieces$") })
 }
 
-// carriedSample has something of everything.
-func carriedSample() upgradeState {
+// sampleUpgradeState returns a state with every kind of entry.
+func sampleUpgradeState() upgradeState {
 	past := historicalTree{liveDir: 1, route: "x@t=s", top: 7, snapshot: "s"}.key(5, 2, "x")
 	return upgradeState{
-		mount: mountpoint.Mount{Path: "/m", Type: mountpoint.Type, Source: "s", ID: "9"}, handshake: initHandshake{[]byte{1}, []byte{2}},
-		requests: [][]byte{{3, 4}}, nextNode: historicalBit + 2,
+		mount:     mountpoint.Mount{Path: "/m", Type: mountpoint.Type, Source: "s", ID: "9"},
+		handshake: initHandshake{[]byte{1}, []byte{2}},
+		requests:  [][]byte{{3, 4}}, nextNode: historicalBit + 2,
 		nodes: []savedNode{
 			{nodeKey: nodeKey{ino: 1}, id: 1, lookups: 1, newest: true},
 			{nodeKey: nodeKey{ino: 8}, id: 8, lookups: 1, dentry: dentry{1, "was"}},
 			{nodeKey: nodeKey{ino: 8}, id: 8 + 1<<inoBits, lookups: 2, dentry: dentry{1, "is"}, newest: true},
-			{nodeKey: nodeKey{ino: 9}, id: 9, newest: true, size: 100, quota: 3, wasLocked: true, writeErrors: writeErrors{3, errs.NoSpace, 2}},
+			{nodeKey: nodeKey{ino: 9}, id: 9, newest: true, size: 100, quota: 3, wasLocked: true,
+				writeErrors: writeErrors{3, errs.NoSpace, 2}},
 			{nodeKey: past, id: historicalBit + 1, lookups: 1, newest: true},
 		},
 		released: []ids.Ino{12}, nextHandle: 5,
 		handles: []savedHandle{
-			{number: 1, node: 9, flags: unix.O_RDWR, maps: true, failed: errs.NoSpace, synced: 2, run: runWrote, locked: []uint64{77}},
-			{number: 2, node: 8, dir: &savedStream{dots: [2]uint64{8, 1}, at: 6, next: 1, last: "a", marks: []string{""}}},
+			{number: 1, node: 9, flags: unix.O_RDWR, maps: true, failed: errs.NoSpace, synced: 2, run: runWrote,
+				locked: []uint64{77}},
+			{number: 2, node: 8, dir: &savedStream{
+				dots: [2]uint64{8, 1}, at: 6, next: 1, last: "a", marks: []string{""},
+			}},
 			{number: 4, node: historicalBit + 1},
 		},
 		lockOwners: []savedLockOwner{{9, 77, 1}}, tickets: 11,
-		resolutions: []savedResolution{{resolutionKey{4, 1, "@t=-" + strings.Repeat("0", 4000) + "1s"}, resolvedTime{1, 2, 3, 4}}},
-		stale:       []ids.Ino{9}, changed: []ids.Ino{8}, names: []savedName{{entryKey{1, "is"}, true}},
+		resolutions: []savedResolution{
+			{resolutionKey{4, 1, "@t=-" + strings.Repeat("0", 4000) + "1s"}, resolvedTime{1, 2, 3, 4}},
+		},
+		stale: []ids.Ino{9}, changed: []ids.Ino{8}, names: []savedName{{entryKey{1, "is"}, true}},
 	}
 }
 
-// U19: what one filesystem has left the next one has, and leaves in turn. Anything else is refused, and does no harm.
-func FuzzCarried(f *testing.F) {
-	sample := carriedSample()
+// U19: upgrade state survives a round trip through encoding, restoring and saving. Invalid input is
+// rejected without a panic.
+func FuzzUpgradeState(f *testing.F) {
+	sample := sampleUpgradeState()
 	if _, err := decodeUpgradeState(sample.encode()); err != nil {
 		f.Fatalf("U19: %v", err)
 	}
 	f.Add(sample.encode())
 	f.Add([]byte{HandoverFormat})
-	store := newFake()
+	store := newFakeStore()
 	f.Cleanup(store.close)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		c, err := decodeUpgradeState(b)
@@ -129,31 +138,33 @@ func FuzzCarried(f *testing.F) {
 		if next.restore(&c) != nil {
 			return
 		}
-		left := next.save()
-		if len(left.nodes) != len(c.nodes) || len(left.handles) != len(c.handles) {
-			t.Fatalf("U19: %d nodes and %d handles were taken over, %d and %d are left", len(c.nodes), len(c.handles), len(left.nodes), len(left.handles))
+		saved := next.save()
+		if len(saved.nodes) != len(c.nodes) || len(saved.handles) != len(c.handles) {
+			t.Fatalf("U19: restored %d nodes and %d handles, saved %d and %d", len(c.nodes), len(c.handles),
+				len(saved.nodes), len(saved.handles))
 		}
 	})
 }
 
-// U7, U19: a lost write that fsync has not told of is told of by the next Server.
-func TestLossesOutlive(t *testing.T) {
-	store := newFake()
+// U7, U19: fsync reports a write error from before the upgrade.
+func TestWriteErrorsSurviveUpgrade(t *testing.T) {
+	store := newFakeStore()
 	t.Cleanup(store.close)
 	next := newFilesystem(t.Context(), Config{Store: store}.withDefaults())
-	c := carriedSample()
+	c := sampleUpgradeState()
 	if err := next.restore(&c); err != nil {
 		t.Fatal(err)
 	}
 	h := next.handles.all[1]
 	for _, want := range []errs.Kind{errs.NoSpace, errs.OK} {
 		if got := h.n.file().writes.takeSyncError(h); got != want {
-			t.Errorf("fsync tells of %v, want %v", got, want)
+			t.Errorf("fsync error = %v, want %v", got, want)
 		}
 	}
 }
 
-// A Server takes over only what it would have agreed on itself. If this fails, HandoverFormat must go up.
+// A new Server inherits the INIT negotiation, so the reply must not change. If this test fails,
+// increment HandoverFormat.
 func TestHandoverFormat(t *testing.T) {
 	w := newWire(t)
 	all := binary.NativeEndian.AppendUint32(nil, 7)
@@ -163,11 +174,11 @@ func TestHandoverFormat(t *testing.T) {
 	_, reply := w.call(opInit, 0, append(all, make([]byte, 44)...))
 	const agreed = "2: 070000001c000000000010007ff45470800060000000100000000000000100001001000001000000000000000000000000000000000000000000000000000000"
 	if got := fmt.Sprintf("%d: %x", HandoverFormat, reply); got != agreed {
-		t.Errorf("U19: the kernel is told %q, was %q", got, agreed)
+		t.Errorf("U19: INIT reply = %q, want %q", got, agreed)
 	}
 }
 
-func TestClientOutlives(t *testing.T) {
+func TestClientFilesSurviveUpgrade(t *testing.T) {
 	if clientDir == "" {
 		t.Skip("runs in a child process")
 	}
@@ -195,7 +206,7 @@ func TestClientOutlives(t *testing.T) {
 		if err != nil {
 			break
 		}
-		write(t, fmt.Sprintf("file-%04d-%d", entries-1, i), "") // not in the listing, which began before
+		write(t, fmt.Sprintf("file-%04d-%d", entries-1, i), "") // too late to appear in the listing
 	}
 	slices.Sort(listed)
 	if len(listed) != entries || len(slices.Compact(listed)) != entries {
@@ -204,7 +215,7 @@ func TestClientOutlives(t *testing.T) {
 	got := make([]byte, wrote.Len()+1)
 	n, _ := f.ReadAt(got, 0)
 	if !bytes.Equal(got[:n], wrote.Bytes()) {
-		t.Errorf("an open file without a name has %d bytes, want %d", n, wrote.Len())
+		t.Errorf("unlinked open file has %d bytes, want %d", n, wrote.Len())
 	}
 	if dir, err := unix.Getwd(); err != nil || dir != filepath.Join(clientDir, "d") {
 		t.Errorf("the working directory is %q, %v", dir, err)
@@ -212,7 +223,7 @@ func TestClientOutlives(t *testing.T) {
 	must(t, errors.Join(f.Close(), dir.Close()))
 }
 
-func TestClientLocksOutlive(t *testing.T) {
+func TestClientLocksSurviveUpgrade(t *testing.T) {
 	if clientDir == "" {
 		t.Skip("runs in a child process")
 	}
@@ -239,42 +250,42 @@ func TestClientLocksOutlive(t *testing.T) {
 		look := time.NewTimer(20 * time.Millisecond)
 		select {
 		case err := <-had:
-			t.Fatalf("U10: round %d: two have the lock: %v", round, err)
+			t.Fatalf("U10: round %d: conflicting lock request did not block: %v", round, err)
 		case <-look.C:
 		}
 		if err := unix.Flock(int(has.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != unix.EWOULDBLOCK {
-			t.Fatalf("U10: round %d: flock that another open file has: %v", round, err)
+			t.Fatalf("U10: round %d: conflicting flock: %v, want EWOULDBLOCK", round, err)
 		}
 		must(t, lock(has, unix.F_UNLCK, unix.F_OFD_SETLK))
 		must(t, <-had)
 	}
 }
 
-// U19: if what is under way does not end, programs go on with the Server that they have.
-func TestPauseInVain(t *testing.T) {
+// U19: if requests in flight do not finish, Pause fails and the old Server keeps serving.
+func TestPauseTimeout(t *testing.T) {
 	m := mount(t)
 	write(t, filepath.Join(m.dir, "f"), "text")
-	m.store.away.Store(true)
+	m.store.replicasDown.Store(true)
 	reader := exec.Command("cat", filepath.Join(m.dir, "f"))
 	must(t, reader.Start())
 	defer reader.Wait()
 	defer reader.Process.Kill()
-	eventually(t, "somebody reads", func() bool { return m.store.readers.Load() > 0 })
+	eventually(t, "the read blocks", func() bool { return m.store.blockedReads.Load() > 0 })
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	if err := m.Pause(ctx); errs.KindOf(err) != errs.Unavailable {
 		t.Errorf("U19: %v", err)
 	}
 	m.sh(t, "echo new >g; ls -l")
-	m.store.away.Store(false)
+	m.store.replicasDown.Store(false)
 }
 
-// A mount may end while somebody wants another Server to take it over.
-func TestEndsWhilePausing(t *testing.T) {
+// Aborting the mount is safe during Pause and Resume.
+func TestAbortDuringPause(t *testing.T) {
 	rng := testenv.Rand(t)
 	for range 25 {
 		m := mount(t)
-		ended := goes(func() {
+		ended := inBackground(func() {
 			time.Sleep(time.Duration(rng.IntN(3000)) * time.Microsecond)
 			if err := mountpoint.Abort(m.dir); err != nil {
 				t.Error(err)

@@ -55,7 +55,7 @@ func TestBlockedServerExits(t *testing.T) {
 			must(t, cmd.Start())
 			t.Cleanup(func() { _, _, _ = cmd.Process.Kill(), mountpoint.Abort(dir), cmd.Wait() })
 			if line, err := bufio.NewReader(out).ReadString('\n'); line != "blocked\n" {
-				t.Fatalf("the server said %q, %v", line, err)
+				t.Fatalf("server printed %q, %v", line, err)
 			}
 			must(t, kill())
 			if how == "no watchdog" {
@@ -99,7 +99,7 @@ func TestClientBlockedServer(t *testing.T) {
 	if clientDir == "" {
 		t.Skip("runs in a child process")
 	}
-	store, how := newFake(), os.Getenv("DFS_TEST_HOW")
+	store, how := newFakeStore(), os.Getenv("DFS_TEST_HOW")
 	s, err := Mount(Config{MountPoint: clientDir, Store: store, Watchdog: !strings.HasPrefix(how, "no ")})
 	must(t, err)
 	if how == "no abort file" {
@@ -109,7 +109,7 @@ func TestClientBlockedServer(t *testing.T) {
 	must(t, err)
 	defer f.Close()
 	must(t, f.Truncate(1<<20))
-	ino := ids.Ino(stat0(t, f))
+	ino := ids.Ino(cachedIno(t, f))
 	store.hold(true)
 	_, err = f.WriteAt([]byte("READ waits for this write"), 1<<19)
 	must(t, err)

@@ -14,21 +14,23 @@ import (
 	"dfs/internal/objects"
 )
 
-// written returns the writes that wait for the engine, a word each.
-func (s *fake) written() string {
+// queuedWrites formats the undelivered writes with their lengths, as in "Write(5) Append(7)".
+func (s *fakeStore) queuedWrites() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var words []string
 	for _, c := range s.queue {
 		if op, err := objects.Decode(c.op); err == nil && len(c.data) > 0 {
-			words = append(words, fmt.Sprintf("%s(%d)", strings.TrimPrefix(fmt.Sprintf("%T", op), "objects."), len(c.data)))
+			words = append(words, fmt.Sprintf("%s(%d)", strings.TrimPrefix(fmt.Sprintf("%T", op), "objects."),
+				len(c.data)))
 		}
 	}
 	return strings.Join(words, " ")
 }
 
-// U17: small writes that follow each other are one operation while the first is under way, and what is asked for afterwards comes after them.
-func TestSmallWritesAreGathered(t *testing.T) {
+// U17: small writes are coalesced while an earlier one is in flight, and later operations do not
+// overtake them.
+func TestSmallWritesAreCoalesced(t *testing.T) {
 	for _, flags := range []int{os.O_RDWR, os.O_RDWR | os.O_APPEND} {
 		m := mount(t)
 		f, other := m.openFile(t, "f", flags), m.openFile(t, "other", os.O_RDWR)
@@ -44,11 +46,11 @@ func TestSmallWritesAreGathered(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		for _, file := range []*os.File{f, other} { // the kernel asks for privileges to be taken away, once
+		for _, file := range []*os.File{f, other} { // get the one-time privilege check out of the way
 			if _, err := file.WriteString("first\n"); err != nil {
 				t.Fatal(err)
 			}
-			m.settle(t, file)
+			m.awaitWrites(t, file)
 		}
 		text = "first\n"
 		m.store.hold(true)
@@ -56,32 +58,32 @@ func TestSmallWritesAreGathered(t *testing.T) {
 		for i := range 10 {
 			write(fmt.Sprintf("line %d\n", i))
 		}
-		if got := m.store.written(); got != op+"(7)" {
-			t.Errorf("of ten writes %s are submitted", got)
+		if got := m.store.queuedWrites(); got != op+"(7)" {
+			t.Errorf("submitted after ten writes: %s, want only the first", got)
 		}
 		if _, err := other.WriteString("later"); err != nil {
 			t.Fatal(err)
 		}
 		want := op + "(7) " + op + "(63) Write(5)"
-		if got := m.store.written(); got != want {
+		if got := m.store.queuedWrites(); got != want {
 			t.Errorf("U17: submitted: %s\nwant %s", got, want)
 		}
 		write(strings.Repeat("large", maxCoalescedWrite))
 		write("small")
 		write("er")
-		if got := m.store.written(); len(got) <= len(want) || !m.f.coalescer.hasBatch.Load() {
-			t.Errorf("a large write waits, or small ones after it do not: %s", got)
+		if got := m.store.queuedWrites(); len(got) <= len(want) || !m.f.coalescer.hasBatch.Load() {
+			t.Errorf("want the large write submitted and the small ones buffered, got %s", got)
 		}
 		m.store.hold(false)
-		eventually(t, "nobody asks, and it is submitted all the same", func() bool { return !m.f.coalescer.hasBatch.Load() })
+		eventually(t, "the batch is flushed in the background", func() bool { return !m.f.coalescer.hasBatch.Load() })
 		if b, err := os.ReadFile(f.Name()); err != nil || string(b) != text {
 			t.Errorf("U7: the file has %d bytes, want %d, %v", len(b), len(text), err)
 		}
 	}
 }
 
-// Writes to many places are one operation, too.
-func TestScatteredWritesAreGathered(t *testing.T) {
+// Writes at scattered offsets are coalesced into one WriteMany.
+func TestScatteredWritesAreCoalesced(t *testing.T) {
 	m := mount(t)
 	f := m.openFile(t, "f", os.O_RDWR)
 	want := make([]byte, 5000)
@@ -93,7 +95,7 @@ func TestScatteredWritesAreGathered(t *testing.T) {
 		}
 	}
 	put(4999, "e")
-	m.settle(t, f)
+	m.awaitWrites(t, f)
 	m.store.hold(true)
 	defer m.store.hold(false)
 	put(0, "first")
@@ -101,20 +103,20 @@ func TestScatteredWritesAreGathered(t *testing.T) {
 		put(i*7919%4999, "x")
 		put(i*7919%4999+1, "y")
 	}
-	if got := m.store.written(); got != fmt.Sprintf("Write(5) WriteMany(%d)", 2*maxBatchParts) {
+	if got := m.store.queuedWrites(); got != fmt.Sprintf("Write(5) WriteMany(%d)", 2*maxBatchParts) {
 		t.Errorf("submitted: %s", got)
 	}
 	m.store.hold(false)
 	if b, err := os.ReadFile(f.Name()); err != nil || string(b) != string(want) {
-		t.Errorf("the file has other bytes: %v", err)
+		t.Errorf("wrong contents (err = %v)", err)
 	}
 }
 
-// U7: what was gathered is submitted when the mount ends, though nobody has closed the file.
-func TestGatheredOutlivesMount(t *testing.T) {
-	for name, end := range map[string]func(m *mounted){
-		"detached": func(m *mounted) { must(t, m.Unmount(true)) },
-		"aborted": func(m *mounted) {
+// U7: buffered writes are submitted at unmount even if the file is still open.
+func TestUnmountFlushesBatch(t *testing.T) {
+	for name, end := range map[string]func(m *testMount){
+		"detached": func(m *testMount) { must(t, m.Unmount(true)) },
+		"aborted": func(m *testMount) {
 			must(t, unix.Unmount(m.dir, unix.MNT_FORCE|unix.MNT_DETACH))
 			_ = m.Wait()
 		},
@@ -122,15 +124,16 @@ func TestGatheredOutlivesMount(t *testing.T) {
 		m := mount(t)
 		f := m.openFile(t, "f", os.O_RDWR)
 		_, _ = f.WriteString("first")
-		m.settle(t, f)
+		m.awaitWrites(t, f)
 		m.store.hold(true)
 		for range 3 {
 			_, err := f.WriteString("x")
 			must(t, err)
 		}
 		end(m)
-		// The third is not gathered if it comes while run looks at the second; then both go out before the end. A lost one would be missing.
-		if got := m.store.written(); got != "Write(1) Write(2)" && got != "Write(1) Write(1) Write(1)" {
+		// The third write is submitted separately if it arrives while the background flusher is
+		// inspecting the batch. Either way, all three bytes must be there.
+		if got := m.store.queuedWrites(); got != "Write(1) Write(2)" && got != "Write(1) Write(1) Write(1)" {
 			t.Errorf("U7: %s: submitted: %s", name, got)
 		}
 		m.store.hold(false)
@@ -138,8 +141,9 @@ func TestGatheredOutlivesMount(t *testing.T) {
 	}
 }
 
-// U7: what was gathered is written though the disk is full when its turn comes, and who writes then is told so at once.
-func TestGatheredBeforeDiskIsFull(t *testing.T) {
+// U7: buffered writes succeed even if the disk fills up before they are flushed. New writes fail
+// immediately.
+func TestBatchSurvivesFullDisk(t *testing.T) {
 	m := mount(t)
 	f := m.openFile(t, "f", os.O_RDWR)
 	m.store.hold(true)
@@ -148,22 +152,22 @@ func TestGatheredBeforeDiskIsFull(t *testing.T) {
 		_, err := f.WriteString("taken")
 		must(t, err)
 	}
-	m.store.full.Store(true)
+	m.store.diskFull.Store(true)
 	_, err := f.WriteString("refused")
-	want(t, "a write to a full disk", err, syscall.ENOSPC)
+	wantErrno(t, "a write to a full disk", err, syscall.ENOSPC)
 	m.store.hold(false)
-	want(t, "U7: fsync", f.Sync(), 0)
+	wantErrno(t, "U7: fsync", f.Sync(), 0)
 	if b, err := os.ReadFile(f.Name()); string(b) != "takentakentaken" {
-		t.Errorf("U7: the file has %q, %v", b, err)
+		t.Errorf("U7: contents = %q, %v", b, err)
 	}
 }
 
-// U7: who closes or syncs a file has what was gathered delivered.
-func TestGatheredIsSettled(t *testing.T) {
+// U7: close and fsync flush buffered writes.
+func TestCloseAndFsyncFlushBatch(t *testing.T) {
 	m := mount(t)
 	f := m.openFile(t, "f", os.O_RDWR)
 	_, _ = f.WriteString("first")
-	m.settle(t, f)
+	m.awaitWrites(t, f)
 	for name, ask := range map[string]func(){
 		"fsync": func() { _ = f.Sync() },
 		"close": func() { _ = unix.Close(dup(t, f)) },
@@ -176,21 +180,21 @@ func TestGatheredIsSettled(t *testing.T) {
 			}
 		}
 		if !m.f.coalescer.hasBatch.Load() {
-			t.Error("nothing is gathered")
+			t.Error("no write was buffered")
 		}
-		asked := goes(ask)
-		eventually(t, name+" submits what was gathered", func() bool { return m.store.written() == "Write(1) Write(2)" })
+		asked := inBackground(ask)
+		eventually(t, name+" flushes the batch", func() bool { return m.store.queuedWrites() == "Write(1) Write(2)" })
 		m.store.hold(false)
 		<-asked
-		m.settle(t, f)
+		m.awaitWrites(t, f)
 	}
 }
 
-// U8: a run of writes begins with the first that is submitted, not with one that could not be.
-func TestRunBeginsWithWhatIsSubmitted(t *testing.T) {
+// U8: a run of writes starts with the first write that is submitted successfully.
+func TestRunStartsAtFirstSubmittedWrite(t *testing.T) {
 	for _, size := range []int{1, 2 * maxCoalescedWrite} {
 		w := newWire(t)
-		fh, data := w.openWire("f"), make([]byte, size)
+		fh, data := w.openNew("f"), make([]byte, size)
 		write := func() fuse.Status {
 			in := binary.NativeEndian.AppendUint64(nil, fh)
 			in = binary.NativeEndian.AppendUint32(append(in, make([]byte, 8)...), uint32(size))
@@ -200,18 +204,18 @@ func TestRunBeginsWithWhatIsSubmitted(t *testing.T) {
 			_, status := w.f.Write(nil, &fuse.WriteIn{Fh: fh, Size: uint32(size)}, data)
 			return status
 		}
-		w.store.down.Store(true)
+		w.store.noQuorum.Store(true)
 		if write() == fuse.OK {
-			t.Error("a write without a majority went well")
+			t.Error("write succeeded without quorum")
 		}
-		w.store.down.Store(false)
+		w.store.noQuorum.Store(false)
 		w.store.hold(true)
 		if status := write(); status != fuse.OK {
 			t.Fatal(status)
 		}
 		w.store.mu.Lock()
 		if !objects.Begins(w.store.queue[0].op) {
-			t.Errorf("U8: the first write of %d bytes that was submitted belongs to the run before", size)
+			t.Errorf("U8: the first submitted write (%d bytes) does not start a run", size)
 		}
 		w.store.mu.Unlock()
 	}

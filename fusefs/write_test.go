@@ -22,8 +22,8 @@ import (
 	"dfs/internal/objects"
 )
 
-// openFile opens a new file at the mount.
-func (m *mounted) openFile(t testing.TB, name string, flags int) *os.File {
+// openFile opens or creates a file in the mount, and closes it when the test ends.
+func (m *testMount) openFile(t testing.TB, name string, flags int) *os.File {
 	t.Helper()
 	f, err := os.OpenFile(filepath.Join(m.dir, name), flags|os.O_CREATE, 0o644)
 	must(t, err)
@@ -31,8 +31,8 @@ func (m *mounted) openFile(t testing.TB, name string, flags int) *os.File {
 	return f
 }
 
-// goes runs fn in the background and returns a channel that is closed when it is done.
-func goes(fn func()) <-chan struct{} {
+// inBackground runs fn in a goroutine and returns a channel that is closed when fn returns.
+func inBackground(fn func()) <-chan struct{} {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -50,31 +50,31 @@ func isDone(done <-chan struct{}) bool {
 	}
 }
 
-// U7: a write returns before it is delivered; whoever looks at the file here sees it, and waits if need be.
+// U7: a write returns before it is delivered, but fstat and close on the same mount wait for it.
 func TestWritesArePipelined(t *testing.T) {
 	m := mount(t)
 	f, large := m.openFile(t, "f", os.O_RDWR), make([]byte, 2*maxCoalescedWrite)
 	m.store.hold(true)
 	for i := range 10 {
 		if _, err := f.WriteAt(large, int64(i*len(large))); err != nil {
-			t.Fatalf("U7: a write waited for its delivery and failed: %v", err)
+			t.Fatalf("U7: write with delivery paused: %v", err)
 		}
 	}
-	n := m.f.nodes.findLive(ids.Ino(stat0(t, f)))
+	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
 	if got := n.file().writes.count.Load(); got != 10 {
 		t.Errorf("U7: %d writes are pending, want 10", got)
 	}
 	var size int64
-	looked := goes(func() {
+	looked := inBackground(func() {
 		if info, err := f.Stat(); err == nil {
 			size = info.Size()
 		}
 	})
 	fd := dup(t, f)
-	closed := goes(func() { unix.Close(fd) })
-	eventually(t, "both wait", func() bool { return m.store.waiting() >= 10 })
+	closed := inBackground(func() { unix.Close(fd) })
+	eventually(t, "all writes are queued", func() bool { return m.store.undelivered() >= 10 })
 	if isDone(looked) || isDone(closed) {
-		t.Error("U7: fstat or close did not wait for writes that are not delivered")
+		t.Error("U7: fstat or close did not wait for pending writes")
 	}
 	m.store.hold(false)
 	<-looked
@@ -84,17 +84,17 @@ func TestWritesArePipelined(t *testing.T) {
 	}
 }
 
-// stat0 returns the inode number of an open file without asking the mount.
-func stat0(t testing.TB, f *os.File) uint64 {
+// cachedIno returns the inode number of an open file without sending a FUSE request.
+func cachedIno(t testing.TB, f *os.File) uint64 {
 	t.Helper()
 	var st unix.Statx_t
 	must(t, unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_INO, &st))
 	return st.Ino
 }
 
-// failWrites makes writes fail after they were answered.
-func (s *fake) failWrites(k errs.Kind) {
-	s.refusing(func(sub ids.Subgroup, op []byte) errs.Kind {
+// failWrites makes writes fail with k at delivery, after write(2) has returned.
+func (s *fakeStore) failWrites(k errs.Kind) {
+	s.failWith(func(sub ids.Subgroup, op []byte) errs.Kind {
 		if o, err := objects.Decode(op); sub != ids.Namespace && err == nil {
 			if _, ok := o.(objects.Write); ok {
 				return k
@@ -104,66 +104,69 @@ func (s *fake) failWrites(k errs.Kind) {
 	})
 }
 
-// U7: an error that comes after a write was answered is told once, by the next write, fsync or close.
+// U7: an asynchronous write error is reported once, by the next write, fsync or close.
 func TestLateErrors(t *testing.T) {
 	m := mount(t)
-	teller := map[string]func(f *os.File) error{
+	calls := map[string]func(f *os.File) error{
 		"write": func(f *os.File) error { _, err := f.WriteString("more"); return err },
 		"fsync": func(f *os.File) error { return f.Sync() },
 		"close": func(f *os.File) error { return unix.Close(dup(t, f)) },
 	}
-	for name, tell := range teller {
+	for name, call := range calls {
 		f := m.openFile(t, name, os.O_RDWR)
 		m.store.failWrites(errs.NoSpace)
 		if _, err := f.WriteString("lost"); err != nil {
 			t.Errorf("%s: the first write: %v", name, err)
 		}
-		m.settle(t, f)
+		m.awaitWrites(t, f)
 		m.store.failWrites(errs.OK)
-		want(t, "U7: "+name+" after a lost write", tell(f), syscall.ENOSPC)
-		want(t, "U7: "+name+" again", tell(f), 0)
+		wantErrno(t, "U7: "+name+" after a lost write", call(f), syscall.ENOSPC)
+		wantErrno(t, "U7: "+name+" again", call(f), 0)
 	}
 }
 
-// U7: fsync tells of a lost write also where a write has told of it, and who syncs what others write: databases have a process for that.
-func TestSyncTellsOfLostWrites(t *testing.T) {
+// U7: fsync reports a write error on every handle, even if a later write has already reported it.
+// Databases rely on this when a separate process does the syncing.
+func TestFsyncReportsWriteErrors(t *testing.T) {
 	m := mount(t)
 	writer, syncer := m.openFile(t, "f", os.O_RDWR), m.openFile(t, "f", os.O_RDWR)
 	m.store.failWrites(errs.NoSpace)
 	_, err := writer.WriteString("lost")
 	must(t, err)
-	m.settle(t, writer)
+	m.awaitWrites(t, writer)
 	m.store.failWrites(errs.OK)
 	_, err = writer.WriteString("more")
-	want(t, "the next write", err, syscall.ENOSPC)
+	wantErrno(t, "the next write", err, syscall.ENOSPC)
 	later := m.openFile(t, "f", os.O_RDONLY)
-	for name, f := range map[string]*os.File{"the writer": writer, "another": syncer, "who has opened the file since": later} {
-		want(t, "U7: fsync by "+name, f.Sync(), syscall.ENOSPC)
-		want(t, "U7: fsync by "+name+" again", f.Sync(), 0)
+	for name, f := range map[string]*os.File{"the writer": writer, "another": syncer, "a later opener": later} {
+		wantErrno(t, "U7: fsync by "+name, f.Sync(), syscall.ENOSPC)
+		wantErrno(t, "U7: fsync by "+name+" again", f.Sync(), 0)
 	}
-	want(t, "U7: fsync by who comes when it was told", m.openFile(t, "f", os.O_RDWR).Sync(), 0)
+	wantErrno(t, "U7: fsync on a handle opened after the report", m.openFile(t, "f", os.O_RDWR).Sync(), 0)
 }
 
-// A page that is written back is not lost because another write was.
+// Page writeback does not fail because of an earlier write's error.
 func TestPageAfterLostWrite(t *testing.T) {
 	w := newWire(t)
-	fh := w.openWire("f")
+	fh := w.openNew("f")
 	w.store.failWrites(errs.NoSpace)
-	w.put(fh)
-	eventually(t, "it is known that the write failed", w.f.handles.get(fh).n.file().writes.idle)
+	w.writePages(fh)
+	eventually(t, "the write fails", w.f.handles.get(fh).n.file().writes.idle)
 	w.store.failWrites(errs.OK)
-	if _, status := w.f.Write(nil, &fuse.WriteIn{Fh: fh, Size: 4, WriteFlags: fuse.WRITE_CACHE}, []byte("page")); !status.Ok() {
-		t.Errorf("the page: %v", status)
+	if _, status := w.f.Write(nil, &fuse.WriteIn{
+		Fh: fh, Size: 4, WriteFlags: fuse.WRITE_CACHE,
+	}, []byte("page")); !status.Ok() {
+		t.Errorf("page writeback: %v", status)
 	}
-	if status := <-w.begun(opFlush, fh, true); status != fuse.Status(syscall.ENOSPC) {
+	if status := <-w.beginAsync(opFlush, fh, true); status != fuse.Status(syscall.ENOSPC) {
 		t.Errorf("U7: close: %v", status)
 	}
 }
 
-// settle waits until the mount has taken the results of a file's writes.
-func (m *mounted) settle(t testing.TB, f *os.File) {
+// awaitWrites waits until f has no pending writes.
+func (m *testMount) awaitWrites(t testing.TB, f *os.File) {
 	t.Helper()
-	n := m.f.nodes.findLive(ids.Ino(stat0(t, f)))
+	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
 	eventually(t, "the writes are delivered", n.file().writes.idle)
 }
 
@@ -174,20 +177,20 @@ func dup(t testing.TB, f *os.File) int {
 	return fd
 }
 
-// U7: the writes of one file that are answered but not delivered are bounded.
+// U7: Config.MaxPending bounds the undelivered writes of a file.
 func TestPendingIsBounded(t *testing.T) {
 	m := mount(t, func(c *Config) { c.MaxPending = 4 })
 	f, large := m.openFile(t, "f", os.O_RDWR), make([]byte, 2*maxCoalescedWrite)
-	n := m.f.nodes.findLive(ids.Ino(stat0(t, f)))
+	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
 	m.store.hold(true)
-	done := goes(func() {
+	done := inBackground(func() {
 		for i := range int64(8) {
 			_, _ = f.WriteAt(large, i*int64(len(large)))
 		}
 	})
-	eventually(t, "four are pending", func() bool { return n.file().writes.count.Load() == 4 })
+	eventually(t, "four writes are pending", func() bool { return n.file().writes.count.Load() == 4 })
 	if isDone(done) {
-		t.Error("U7: eight writes were taken")
+		t.Error("U7: writes beyond MaxPending did not block")
 	}
 	m.store.hold(false)
 	<-done
@@ -200,8 +203,8 @@ func TestStrictAndSync(t *testing.T) {
 	m := mount(t, func(c *Config) { c.Strict = true })
 	f := m.openFile(t, "strict", os.O_RDWR)
 	m.store.hold(true)
-	done := goes(func() { _, _ = f.WriteString("x") })
-	eventually(t, "it is submitted", func() bool { return m.store.waiting() == 1 })
+	done := inBackground(func() { _, _ = f.WriteString("x") })
+	eventually(t, "the write is submitted", func() bool { return m.store.undelivered() == 1 })
 	if isDone(done) {
 		t.Error("a strict write did not wait")
 	}
@@ -230,17 +233,17 @@ func TestStrictAndSync(t *testing.T) {
 	}
 }
 
-// Appends never overlap: neither those of two handles, nor those of another node, of which this kernel knows
-// nothing yet.
+// Appends never overlap, whether they come from two local handles or from another node while the
+// kernel's file size is stale.
 func TestAppends(t *testing.T) {
 	m := mount(t)
 	a, b := m.openFile(t, "log", os.O_RDWR|os.O_APPEND), m.openFile(t, "log", os.O_RDWR|os.O_APPEND)
-	ino := ids.Ino(stat0(t, a))
+	ino := ids.Ino(cachedIno(t, a))
 	for i := range 50 {
 		_, err := a.WriteString("a")
 		must(t, err)
 		if i%5 == 0 {
-			m.store.as(fakeOther, m.store.DataShard(ino), objects.Append{Ino: ino}.Encode(), []byte("o"))
+			m.store.mustFrom(fakeOther, m.store.DataShard(ino), objects.Append{Ino: ino}.Encode(), []byte("o"))
 		}
 		_, err = b.WriteString("b")
 		must(t, err)
@@ -259,11 +262,11 @@ func TestAppends(t *testing.T) {
 	}
 }
 
-// What one call appends stays in one piece: other nodes append before it or after it, also where it crosses a page. A request has
-// room for the pages of maxIO, and a buffer that begins within a page, as most do, touches one more than it fills.
+// An append arrives as one WRITE even if it crosses pages, so remote appends cannot split it. The
+// limit is one page less than maxIO, because an unaligned buffer spans an extra page.
 func TestAppendIsOneRequest(t *testing.T) {
 	m := mount(t)
-	writes := func() uint64 { // and not all requests: the runtime sends signals, and the kernel tells of them
+	writes := func() uint64 { // count only WRITEs, since the runtime's signals cause INTERRUPTs
 		all := m.Requests()
 		i := slices.IndexFunc(all, func(c RequestCount) bool { return c.Name == "write" })
 		if i < 0 {
@@ -284,17 +287,17 @@ func TestAppendIsOneRequest(t *testing.T) {
 	}
 }
 
-// A stranger's write waits for the loss of a file's privileges only if there are any: not for another extended attribute, and not
-// for a setgid bit that stays.
-func TestStrangersWritesArePipelined(t *testing.T) {
+// An unprivileged write is synchronous only if it must clear privileges. Neither a user xattr nor a
+// setgid bit that is preserved prevents pipelining.
+func TestUnprivilegedWritesArePipelined(t *testing.T) {
 	m := mount(t)
 	f := m.openFile(t, "f", os.O_RDWR)
 	must(t, f.Chmod(0o666|os.ModeSetgid))
 	must(t, unix.Fsetxattr(int(f.Fd()), "user.a", []byte("b"), 0))
 	m.store.hold(true)
 	defer m.store.hold(false)
-	wrote := goes(func() {
-		runtime.LockOSThread() // and never unlocks it: the thread ends with its user
+	wrote := inBackground(func() {
+		runtime.LockOSThread() // never unlocked, so the thread and its fsuid are discarded
 		if err := unix.Setfsuid(1000); err != nil {
 			t.Error(err)
 		}
@@ -302,7 +305,7 @@ func TestStrangersWritesArePipelined(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	eventually(t, "the write returns though nothing is delivered", func() bool { return isDone(wrote) })
+	eventually(t, "the write returns with delivery paused", func() bool { return isDone(wrote) })
 }
 
 func TestKilledCaller(t *testing.T) {
@@ -310,34 +313,34 @@ func TestKilledCaller(t *testing.T) {
 	testKilledCaller(t, mount(t, cached))
 }
 
-func testKilledCaller(t *testing.T, m *mounted) {
+func testKilledCaller(t *testing.T, m *testMount) {
 	path := filepath.Join(m.dir, "f")
 	write(t, path, "")
 	for i, c := range []struct {
 		program, name string
-		there         bool // afterwards
+		there         bool // whether name exists afterwards
 	}{{"mkdir", "d", true}, {"unlink", "f", false}, {"ln -s nowhere", "l", true}} {
 		m.store.hold(true)
 		args := append(strings.Fields(c.program), filepath.Join(m.dir, c.name))
 		cmd := exec.Command(args[0], args[1:]...)
 		must(t, cmd.Start())
-		eventually(t, "it waits", func() bool { return m.store.holds(c.name) })
+		eventually(t, "the operation is queued", func() bool { return m.store.hasQueued(c.name) })
 		must(t, cmd.Process.Signal(syscall.SIGWINCH)) // ignored by default
 		must(t, cmd.Process.Signal(syscall.SIGTERM))
 		_ = cmd.Wait()
 		if ws, ok := cmd.ProcessState.Sys().(syscall.WaitStatus); !ok || ws.Signal() != syscall.SIGTERM {
 			t.Errorf("%s ended with %v", c.program, cmd.ProcessState)
 		}
-		eventually(t, "who gave up is counted", func() bool { return m.Stats().Interrupted == uint64(i)+1 })
+		eventually(t, "the interruption is counted", func() bool { return m.Stats().Interrupted == uint64(i)+1 })
 		m.store.hold(false)
-		eventually(t, "it happens nevertheless", func() bool {
+		eventually(t, "the abandoned operation takes effect", func() bool {
 			_, err := os.Lstat(filepath.Join(m.dir, c.name))
 			return errors.Is(err, os.ErrNotExist) != c.there
 		})
 	}
 }
 
-// Who is killed has his files closed, and does not wait for what he wrote.
+// A killed process exits without waiting for its pending writes, which are still delivered.
 func TestKilledCallerCloses(t *testing.T) {
 	m := mount(t)
 	defer m.store.hold(false)
@@ -352,18 +355,18 @@ func TestKilledCallerCloses(t *testing.T) {
 	m.store.hold(true)
 	_, err = fmt.Fprintln(in)
 	must(t, err)
-	eventually(t, "the write is answered", func() bool { return m.store.waiting() > 0 })
+	eventually(t, "the write is queued", func() bool { return m.store.undelivered() > 0 })
 	must(t, cmd.Process.Signal(syscall.SIGTERM))
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
-	eventually(t, "the process ends", func() bool { return len(ended) > 0 })
+	eventually(t, "the process exits", func() bool { return len(ended) > 0 })
 	m.store.hold(false)
-	eventually(t, "what it wrote is there", func() bool { return read(t, filepath.Join(m.dir, "f")) == "x\n" })
+	eventually(t, "the write is visible", func() bool { return read(t, filepath.Join(m.dir, "f")) == "x\n" })
 }
 
-// A context that has ended stays so, as the contexts that are made of it rely on, though the caller is waited for again after a
-// signal that does not kill it.
-func TestInterruptedContextStaysEnded(t *testing.T) {
+// An interrupted context stays cancelled, as derived contexts require, even though the wait resumes
+// after a non-fatal signal.
+func TestInterruptedContextStaysCancelled(t *testing.T) {
 	w := newWire(t)
 	signal := make(chan struct{})
 	c := w.f.caller(signal, &fuse.InHeader{})
@@ -380,10 +383,10 @@ func TestInterruptedContextStaysEnded(t *testing.T) {
 	select {
 	case <-c.Done():
 	default:
-		t.Error("Done is open again")
+		t.Error("Done is no longer closed")
 	}
 	if c.Err() == nil {
-		t.Error("the error is gone")
+		t.Error("Err returned nil after cancellation")
 	}
 	err = waitKillable(c, func(ctx context.Context) error { tries++; return ctx.Err() })
 	if tries != 3 || err != nil {
@@ -403,20 +406,21 @@ func TestSigkillPending(t *testing.T) {
 			t.Errorf("%q: %v", status, !want)
 		}
 	}
-	if processOf(uint32(os.Getpid())) != uint32(os.Getpid()) || processOf(0) != 0 || isBeingKilled(uint32(os.Getpid())) || isBeingKilled(0) {
-		t.Error("this process is alive")
+	if processOf(uint32(os.Getpid())) != uint32(os.Getpid()) || processOf(0) != 0 ||
+		isBeingKilled(uint32(os.Getpid())) || isBeingKilled(0) {
+		t.Error("wrong process ID or kill status for this process or PID 0")
 	}
 }
 
-// Who changes a file of another user takes its privileges away.
+// chown and unprivileged modifications clear the setuid and setgid bits. Writes by root do not.
 func TestPrivilegesAreKilled(t *testing.T) {
 	m := mount(t)
 	p := filepath.Join(m.dir, "tool")
-	nobody := func(script string) { m.sh(t, "setpriv --reuid 65534 --regid 65534 --clear-groups sh -c '"+script+"'") }
+	asUser := func(script string) { m.sh(t, "setpriv --reuid 65534 --regid 65534 --clear-groups sh -c '"+script+"'") }
 	for what, change := range map[string]func(){
-		"write":    func() { nobody("echo x >>tool") },
-		"truncate": func() { nobody("truncate -s 1 tool") },
-		"O_TRUNC":  func() { nobody(": >tool") },
+		"write":    func() { asUser("echo x >>tool") },
+		"truncate": func() { asUser("truncate -s 1 tool") },
+		"O_TRUNC":  func() { asUser(": >tool") },
 		"chown":    func() { must(t, os.Chown(p, 1, 1)) },
 	} {
 		write(t, p, "#!/bin/sh\n")
@@ -438,24 +442,27 @@ func TestPrivilegesAreKilled(t *testing.T) {
 	}
 }
 
-// busyStore always has something under way.
-type busyStore struct{ *fake }
+// busyStore always reports operations in flight.
+type busyStore struct{ *fakeStore }
 
 func (busyStore) NowReady(...ids.Subgroup) bool { return false }
 
-// U7: a stranger's write waits once to find out that the file has no privileges to lose, and then no more for the writes before it.
-func TestPrivilegesAreLookedForOnce(t *testing.T) {
+// U7: only the first unprivileged write waits to check for privileges to clear. Later ones are
+// pipelined.
+func TestPrivilegesAreCheckedOnce(t *testing.T) {
 	w := newWire(t)
 	w.proxy.Store = busyStore{w.store}
-	fh, data := w.openWire("f"), make([]byte, 2*maxCoalescedWrite)
+	fh, data := w.openNew("f"), make([]byte, 2*maxCoalescedWrite)
 	write := func() {
-		if _, status := w.f.Write(nil, &fuse.WriteIn{Fh: fh, Size: uint32(len(data)), WriteFlags: fuse.WRITE_KILL_SUIDGID}, data); status != 0 {
+		if _, status := w.f.Write(nil, &fuse.WriteIn{
+			Fh: fh, Size: uint32(len(data)), WriteFlags: fuse.WRITE_KILL_SUIDGID,
+		}, data); status != 0 {
 			t.Error(status)
 		}
 	}
 	write()
 	w.store.hold(true)
-	w.put(fh)
-	next := goes(write)
-	eventually(t, "U7: a write does not wait for the one before it", func() bool { return isDone(next) })
+	w.writePages(fh)
+	next := inBackground(write)
+	eventually(t, "the write returns with an earlier one pending (U7)", func() bool { return isDone(next) })
 }

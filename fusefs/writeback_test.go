@@ -57,12 +57,12 @@ func TestClientWriteback(t *testing.T) {
 	}
 	pages[pageSize] = 1
 	eventually(t, "a dirty page is written back", func() bool { return stored(pageSize) })
-	if _, err := os.Stat(fmt.Sprint(clientDir, "/", nodePrefix, stat0(t, f))); !os.IsNotExist(err) {
+	if _, err := os.Stat(fmt.Sprint(clientDir, "/", nodePrefix, cachedIno(t, f))); !os.IsNotExist(err) {
 		t.Errorf("another process can use the server's name for the file: %v", err)
 	}
 }
 
-// U25: twins follow what the kernel does to its pages, in bounded memory.
+// U25: twins (clean copies of cached pages) track writes and truncation, in bounded memory.
 func TestTwins(t *testing.T) {
 	const ino = ids.Ino(7)
 	var tw twins
@@ -82,7 +82,8 @@ func TestTwins(t *testing.T) {
 	if tw.get(ino, 0, page) || tw.lru.Len()*pageSize != maxTwinBytes {
 		t.Error("the oldest twin was not evicted")
 	}
-	if tw.untrack(ino); tw.lru.Len() != 0 {
+	tw.untrack(ino)
+	if tw.lru.Len() != 0 {
 		t.Error("twins outlive their file")
 	}
 }

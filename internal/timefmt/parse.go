@@ -15,7 +15,7 @@ var (
 	// ErrAmbiguous is wrapped by the error for a well-formed time that denotes several instants.
 	ErrAmbiguous = errs.New(errs.Invalid, "is ambiguous")
 
-	errSyntax = errs.New(errs.Invalid, "is no time")
+	errSyntax = errs.New(errs.Invalid, "is not a valid time")
 	errDate   = errs.New(errs.Invalid, "has no valid date")
 	errRange  = errs.New(errs.Invalid, "is outside the years %d to %d", minYear, maxYear)
 )

@@ -57,16 +57,16 @@ var parseTests = []struct{ local, text, want string }{ // want is a UTC time or 
 	{"UTC", "2026-11-22 10:00 IST", "ambiguous"},
 	{"UTC", "2026-11-22 10:00 XYZ", "unknown zone"},
 	{"UTC", "Mon Nov 22 10:42:07 2026", "is a Sunday"},
-	{"UTC", "Nov 22 13:00 PM", "is no time"},
-	{"UTC", "2026-11-22 10:00 UTC+1", "is no time"},
+	{"UTC", "Nov 22 13:00 PM", "is not a valid time"},
+	{"UTC", "2026-11-22 10:00 UTC+1", "is not a valid time"},
 	{"UTC", "9999999999", "outside the years"},
 
 	// Common names of snapshots.
-	{"UTC", "2026-11-22-01", "is no time"},
-	{"UTC", "2026-11-22-1042", "is no time"},
-	{"UTC", "2026-11-22T10-05", "is no time"},
-	{"UTC", "monday", "is no time"},
-	{"UTC", "backup 10:42", "is no time"},
+	{"UTC", "2026-11-22-01", "is not a valid time"},
+	{"UTC", "2026-11-22-1042", "is not a valid time"},
+	{"UTC", "2026-11-22T10-05", "is not a valid time"},
+	{"UTC", "monday", "is not a valid time"},
+	{"UTC", "backup 10:42", "is not a valid time"},
 }
 
 func TestParse(t *testing.T) {
