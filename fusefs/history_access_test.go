@@ -43,21 +43,23 @@ func routesTo(dir string) string {
 func TestHistoryPermissions(t *testing.T) {
 	m := mount(t)
 	for name, c := range map[string]struct{ before, after string }{
-		"ancestor-then":       {"chmod 750 a", "rm a/b/f; chmod 755 a"},
-		"parent-then":         {"chmod 750 a/b", "echo public >a/b/f; chmod 755 a/b"},
-		"moved-out":           {"chmod 750 a", "rm a/b/f; mv a old; mkdir a; mv old/b a/b"},
-		"ancestor-now":        {":", "chmod 750 a"},
-		"file-now":            {":", "chmod 640 a/b/f"},
-		"file-removed":        {":", "chmod 640 a/b/f; rm a/b/f"},
-		"file-replaced":       {":", "echo new >a/b/g; mv a/b/g a/b/f; chmod 640 a/b/f"},
-		"file-moved":          {":", "mkdir -m 750 private; mv a/b/f private"},
-		"directory-removed":   {":", "chmod 750 a; rm -r a"},
-		"directory-remade":    {":", "rm -r a; mkdir -m 750 a"},
-		"directory-moved":     {":", "mkdir -m 750 private; mv a private"},
-		"remade-file-private": {":", "rm -r a; mkdir -p a/b; touch a/b/f; chmod 640 a/b/f"},
-		"acl-then":            {"setfacl -m u:1002:- a", "rm a/b/f; setfacl -b a"},
-		"acl-now":             {":", "setfacl -m g:1002:- a/b/f"},
-		"acl-grant":           {":", "chgrp 0 a; chmod 700 a; setfacl -m u:1001:rx a"},
+		"ancestor-then":        {"chmod 750 a", "rm a/b/f; chmod 755 a"},
+		"parent-then":          {"chmod 750 a/b", "echo public >a/b/f; chmod 755 a/b"},
+		"moved-out":            {"chmod 750 a", "rm a/b/f; mv a old; mkdir a; mv old/b a/b"},
+		"ancestor-now":         {":", "chmod 750 a"},
+		"file-now":             {":", "chmod 640 a/b/f"},
+		"file-removed":         {":", "chmod 640 a/b/f; rm a/b/f"},
+		"file-replaced":        {":", "echo new >a/b/g; mv a/b/g a/b/f; chmod 640 a/b/f"},
+		"file-moved":           {":", "mkdir -m 750 private; mv a/b/f private"},
+		"replaced-and-moved":   {":", "sed -i 1d a/b/f; mkdir -m 750 private; mv a/b/f private"},
+		"replaced-and-rotated": {":", "cd a/b; sed -i 1d f; chmod 640 f; mv f f.1; touch f"},
+		"directory-removed":    {":", "chmod 750 a; rm -r a"},
+		"directory-remade":     {":", "rm -r a; mkdir -m 750 a"},
+		"directory-moved":      {":", "mkdir -m 750 private; mv a private"},
+		"remade-file-private":  {":", "rm -r a; mkdir -p a/b; touch a/b/f; chmod 640 a/b/f"},
+		"acl-then":             {"setfacl -m u:1002:- a", "rm a/b/f; setfacl -b a"},
+		"acl-now":              {":", "setfacl -m g:1002:- a/b/f"},
+		"acl-grant":            {":", "chgrp 0 a; chmod 700 a; setfacl -m u:1001:rx a"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m.sh(t, fmt.Sprintf("install -d -g 2000 -m 2755 %[1]s; cd %[1]s; mkdir -p a/b; %[2]s; echo secret >a/b/f; "+
@@ -102,6 +104,15 @@ func TestHistoryMetadataIsProtected(t *testing.T) {
 	m.expect(t, asBob, probe, "")
 	m.expect(t, "cd @t=s/d; "+asBob, "ls; stat -c %h sub", "")
 	m.expect(t, "", "ls d/..@t=s", "")
+}
+
+// In a sticky directory, another user cannot close a file's history by reusing its name.
+func TestHistoryInStickyDirectory(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "chmod 1777 .")
+	m.expect(t, asAnn, "echo mine >f; mkdir @snapshots/s; rm f", "")
+	m.expect(t, asBob, "umask 077; touch f; ls", "f")
+	m.expect(t, asAnn, "cat @t=s/f", "mine")
 }
 
 func TestHistorySetting(t *testing.T) {

@@ -54,6 +54,7 @@ type searchRules struct {
 	rules
 	dir       ids.Ino
 	successor ids.Ino // dir or, if that was deleted, the last directory at its path
+	sticky    bool
 	epoch     uint64
 }
 
@@ -86,7 +87,7 @@ func (t *ruleTable) search(then index.Reader, key searchKey, depth int) (searchR
 			return s, err
 		}
 	}
-	s = searchRules{dir: key.dir, epoch: epoch}
+	s = searchRules{dir: key.dir, sticky: inode.Mode&namespace.ModeSticky != 0, epoch: epoch}
 	s.rules, s.successor, err = t.use(then, parent, inodeUse{
 		ino: key.dir, want: namespace.MayExecute, checked: key.checkedFrom != 0,
 	})
@@ -139,9 +140,16 @@ func (t *ruleTable) use(then index.Reader, parent searchRules, u inodeUse) (_ ru
 	// Editors and git replace inodes, so the permissions of the replacement count too.
 	successor = u.ino
 	for _, dir := range slices.Compact([]ids.Ino{parent.dir, parent.successor}) {
-		if ino := t.lastNamed(dir, u.name); ino != 0 && ino != u.ino {
+		for _, ino := range slices.Backward(t.replacements(dir, u.name, u.ino)) {
+			next := t.latest(ino)
+			if parent.sticky && next.UID != old.UID && next.UID != 0 {
+				continue // another user's file, which merely reuses the name
+			}
 			successor = ino
-			require(t.latest(ino))
+			require(next)
+			if next.Parent != dir {
+				rs = t.withAncestors(rs, next.Parent)
+			}
 		}
 	}
 	return rs, successor, nil
@@ -185,17 +193,22 @@ func (t *ruleTable) latest(ino ids.Ino) latestInode {
 	return latestInode{inode, namespace.PermissionOf(r, ino, &inode), err == nil, deleted}
 }
 
-// lastNamed returns the inode that has a name, or that had it last, or 0.
-func (t *ruleTable) lastNamed(dir ids.Ino, name string) ids.Ino {
-	ino, _, err := namespace.Lookup(t.store.Applied(ids.Namespace), dir, name)
-	if err != nil {
-		key := namespace.DirentKey(dir, name)
-		t.store.History(ids.Namespace, key, func(_ hlc.Timestamp, value []byte, tombstone bool) bool {
-			if !tombstone {
-				ino, _, _ = namespace.DecodeDirent(value)
-			}
-			return tombstone
-		})
+// replacements returns, newest first, the inodes that had a name after old and were not replaced in
+// turn: the last one, and those that still exist under another name.
+func (t *ruleTable) replacements(dir ids.Ino, name string, old ids.Ino) (all []ids.Ino) {
+	now := t.store.Applied(ids.Namespace)
+	if ino, _, _ := namespace.Lookup(now, dir, name); ino == old {
+		return nil
 	}
-	return ino
+	key := namespace.DirentKey(dir, name)
+	t.store.History(ids.Namespace, key, func(_ hlc.Timestamp, value []byte, tombstone bool) bool {
+		ino, _, _ := namespace.DecodeDirent(value)
+		if !tombstone && ino != old {
+			if inode, _ := namespace.Stat(now, ino); len(all) == 0 || inode.Nlink > 0 {
+				all = append(all, ino)
+			}
+		}
+		return ino != old
+	})
+	return all
 }

@@ -73,18 +73,19 @@ func TestBlockedServerExits(t *testing.T) {
 	}
 }
 
-// newCgroup creates a cgroup below that of the test.
+// newCgroup creates a cgroup below that of the test. Containers often cannot, and no package
+// changes that, so the test may skip even in CI.
 func newCgroup(t *testing.T) *os.File {
 	mounts, err := mountpoint.List()
 	must(t, err)
 	i := slices.IndexFunc(mounts, func(m mountpoint.Mount) bool { return m.Type == "cgroup2" })
 	if i < 0 {
-		testenv.Unavailable(t, "needs cgroup v2")
+		t.Skip("needs cgroup v2")
 	}
 	_, own, _ := strings.Cut(read(t, "/proc/self/cgroup"), "0::")
 	dir, err := os.MkdirTemp(mounts[i].Path+strings.TrimSpace(own), "dfs-test")
 	if err != nil {
-		testenv.Unavailable(t, "needs a writable cgroup: %v", err)
+		t.Skipf("needs a writable cgroup: %v", err)
 	}
 	t.Cleanup(func() { eventually(t, "the cgroup is empty", func() bool { return os.Remove(dir) == nil }) })
 	group, err := os.Open(dir)

@@ -335,7 +335,9 @@ func FuzzRecover(f *testing.F) {
 		copy(file, seg)
 		marks := make([]byte, watermarkSize)
 		copy(marks, mark)
-		l, err := Open(Config{Dir: image{segmentName(0): file, watermarkName: marks}.dir(t), SegmentSize: testSize})
+		dir := image{segmentName(0): file, watermarkName: marks}.dir(t)
+		// Without VerifyAll, Open leaves corrupt durable data for another replica to repair.
+		l, err := Open(Config{Dir: dir, SegmentSize: testSize, VerifyAll: true})
 		if err != nil {
 			if !errors.Is(err, errs.Corrupt) {
 				t.Fatalf("got %v, want errs.Corrupt", err)
