@@ -65,7 +65,7 @@ func names(cell string) []string {
 func floorPlan(t *testing.T) map[string]*row {
 	t.Helper()
 	plan := map[string]*row{}
-	for i, cells := range table(t, "floor", "package", "may import", "what lives there") {
+	for i, cells := range table(t, "layer", "package", "may import", "contents") {
 		floor, err := strconv.Atoi(cells[0])
 		pkgs := names(cells[1])
 		if err != nil || len(pkgs) != 1 {
