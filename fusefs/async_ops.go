@@ -78,7 +78,7 @@ func (f *filesystem) beginSetAttr(request []byte, reply replyFunc) bool {
 		return false
 	}
 	n, err := f.mutableNode(in.NodeId)
-	if err != nil || !f.store.NowReady(ids.Namespace) {
+	if err != nil || !f.store.CanReadLatest(ids.Namespace) {
 		return false
 	}
 	r, sub := f.store.Applied(ids.Namespace), ids.Namespace

@@ -66,7 +66,7 @@ func (a *atimeTracker) localAtime(ino ids.Ino, atime, ctime int64) int64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, batch := range [...]map[ids.Ino]namespace.Access{a.inFlight, a.pending} {
-		if s, ok := batch[ino]; ok && s.Stands(atime, ctime) {
+		if s, ok := batch[ino]; ok && s.Applies(atime, ctime) {
 			atime = s.At
 		}
 	}
@@ -98,11 +98,11 @@ func (a *atimeTracker) record(ino ids.Ino, flags uint32, atime, mtime, ctime int
 	if !a.needsUpdate(now, atime, mtime, ctime) || flags&syscall.O_NOATIME != 0 {
 		return false
 	}
-	next := namespace.Access{Ino: ino, Was: atime, At: max(now, ctime+1)} // the writer's clock may be ahead
+	next := namespace.Access{Ino: ino, OldAtime: atime, At: max(now, ctime+1)} // the writer's clock may be ahead
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if s, ok := a.pending[ino]; ok && s.At == atime {
-		next.Was = s.Was
+		next.OldAtime = s.OldAtime
 	}
 	a.pending[ino] = next
 	a.updateCountLocked()

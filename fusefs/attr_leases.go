@@ -325,6 +325,6 @@ func changedContents(b []byte) changedInodes {
 	case objects.Drop, objects.Purge, objects.Closed, objects.Charge:
 		return changedInodes{}
 	}
-	ino := objects.Writes(op)
+	ino := objects.WrittenInode(op)
 	return changedInodes{inos: []ids.Ino{ino}, all: ino == 0}
 }

@@ -415,9 +415,9 @@ func TestChangedAttrs(t *testing.T) {
 	attrs := func() map[ids.Ino]string {
 		all := map[ids.Ino]string{}
 		for _, ino := range inos {
-			names, err := s.Now(ctx, ids.Namespace)
+			names, err := s.ReadLatest(ctx, ids.Namespace)
 			must(t, err)
-			contents, err := s.Now(ctx, s.DataShard(ino))
+			contents, err := s.ReadLatest(ctx, s.DataShard(ino))
 			must(t, err)
 			if inode, err := namespace.Stat(names, ino); err == nil {
 				attr, _ := objects.Stat(contents, ino)
@@ -460,7 +460,7 @@ func TestChangedAttrs(t *testing.T) {
 		{0, namespace.Dropped{Inos: []ids.Ino{over}}}, {data, objects.Drop{Inos: []ids.Ino{over}}},
 		{0, namespace.Unlink{Parent: b, Name: "empty"}}, {0, namespace.Init{}},
 	} {
-		names, err := s.Now(ctx, ids.Namespace)
+		names, err := s.ReadLatest(ctx, ids.Namespace)
 		must(t, err)
 		changed := changedAttrs(c.sub, c.op.Encode())
 		invalidated := slices.Clone(changed.inos)

@@ -106,7 +106,7 @@ func (f *filesystem) lister(
 	ctx context.Context, n *node, flags uint32, at hlc.Timestamp,
 ) (list lister, _ hlc.Timestamp, err error) {
 	began, r := f.store.Physical(), index.Reader(nil)
-	if n.live() && at != 0 && at != hlc.Latest && f.store.Kept().From <= at && f.reads.intact(n.ino, at) {
+	if n.live() && at != 0 && at != hlc.Latest && f.store.Retained().From <= at && f.reads.intact(n.ino, at) {
 		began = at
 		r, err = f.reads.asOf(ctx, ids.Namespace, at)
 	} else {
@@ -122,7 +122,7 @@ func (f *filesystem) lister(
 	f.atimes.recordInodeRead(n, flags, &inode)
 	return func(after string, fn func(e dirEntry) bool) {
 		r := r // several streams may share this lister
-		if n.live() && (f.store.Kept().From > began || !f.reads.intact(n.ino, index.MomentOf(r))) {
+		if n.live() && (f.store.Retained().From > began || !f.reads.intact(n.ino, index.TimestampOf(r))) {
 			// The old row of a name that was rebound may have been garbage-collected, and the name
 			// would be skipped.
 			r = f.store.Applied(ids.Namespace)
@@ -134,7 +134,7 @@ func (f *filesystem) lister(
 			}
 			return fn(dirEntry{name: name, key: key, mode: t.Mode()})
 		})
-	}, index.MomentOf(r), nil
+	}, index.TimestampOf(r), nil
 }
 
 // dots returns the inode numbers of "." and "..", which applications only display. It fails if the

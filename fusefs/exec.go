@@ -33,7 +33,7 @@ func (f *filesystem) locksExec(h *handle) bool {
 // waiting for the lock, and without it if it cannot be submitted.
 func (f *filesystem) beginExec(ctx context.Context, h *handle, fh uint64) {
 	if f.locksExec(h) {
-		lock := namespace.Lock{Owner: f.locks.lockOwner(fh), Whole: true, End: namespace.MaxLockEnd}
+		lock := namespace.Lock{Owner: f.locks.lockOwner(fh), Flock: true, End: namespace.MaxLockEnd}
 		_, _ = f.ops.submit(ctx, ids.Namespace, namespace.SetLock{Ino: h.n.ino | execLockBit, Lock: lock}.Encode())
 	}
 }
@@ -42,7 +42,7 @@ func (f *filesystem) beginExec(ctx context.Context, h *handle, fh uint64) {
 func (f *filesystem) endExec(h *handle, fh uint64) {
 	if f.locksExec(h) {
 		op := namespace.Unlock{
-			Ino: h.n.ino | execLockBit, Owner: f.locks.lockOwner(fh), Whole: true, End: namespace.MaxLockEnd,
+			Ino: h.n.ino | execLockBit, Owner: f.locks.lockOwner(fh), Flock: true, End: namespace.MaxLockEnd,
 		}
 		f.locks.retryInBackground(h.n, func() error {
 			_, err := f.ops.submit(f.ctx, ids.Namespace, op.Encode())

@@ -153,12 +153,12 @@ func (s *fakeStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, dat
 	if s.diskFull.Load() && len(data) > 0 {
 		return nil, errs.New(errs.NoSpace, "the disk is full")
 	}
-	return s.SubmitOwed(ctx, sub, op, data...)
+	return s.SubmitAdmitted(ctx, sub, op, data...)
 }
 
-func (s *fakeStore) HasRoom() bool { return !s.diskFull.Load() }
+func (s *fakeStore) HasDiskSpace() bool { return !s.diskFull.Load() }
 
-func (s *fakeStore) SubmitOwed(_ context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error) {
+func (s *fakeStore) SubmitAdmitted(_ context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error) {
 	if s.noQuorum.Load() {
 		s.refused.Add(1)
 		return nil, errs.New(errs.IO, "no quorum")
@@ -316,7 +316,7 @@ func (s *fakeStore) drain(ctx context.Context, subs ...ids.Subgroup) error {
 
 func (s *fakeStore) Sync(ctx context.Context) error { s.syncs.Add(1); return s.drain(ctx) }
 
-func (s *fakeStore) Now(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
+func (s *fakeStore) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
 	if err := s.drain(ctx, sub); err != nil {
 		return nil, err
 	}
@@ -326,9 +326,9 @@ func (s *fakeStore) Now(ctx context.Context, sub ids.Subgroup) (index.Reader, er
 func (s *fakeStore) Applied(sub ids.Subgroup) index.Reader { return s.index.At(sub, hlc.Latest) }
 
 // The fake never delays delivery, so this is a no-op.
-func (s *fakeStore) Attend() (done func()) { return func() {} }
+func (s *fakeStore) DeliverEagerly() (done func()) { return func() {} }
 
-func (s *fakeStore) NowReady(subs ...ids.Subgroup) bool {
+func (s *fakeStore) CanReadLatest(subs ...ids.Subgroup) bool {
 	return s.undelivered(subs...) == 0 || s.alwaysReady.Load()
 }
 
@@ -336,7 +336,7 @@ func (s *fakeStore) Before(sub ids.Subgroup, t hlc.Timestamp) index.Reader {
 	return s.index.At(sub, t-1)
 }
 
-func (s *fakeStore) At(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
+func (s *fakeStore) ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -347,7 +347,7 @@ func (s *fakeStore) At(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (
 	}
 	s.clock.Observe(t)
 	if sub == ids.Namespace {
-		return namespace.Past(s.index, t), nil
+		return namespace.HistoricalReader(s.index, t), nil
 	}
 	return s.index.At(sub, t), nil
 }
@@ -381,7 +381,7 @@ func (s *fakeStore) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key [
 	}
 }
 
-func (s *fakeStore) Kept() retention.Kept {
+func (s *fakeStore) Retained() retention.Retained {
 	_, kept := namespace.Retained(s.index.At(ids.Namespace, hlc.Latest))
 	return kept
 }
@@ -413,13 +413,13 @@ func (s *fakeStore) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) {
 	s.acked = fn
 }
 
-func (s *fakeStore) OnSweep(fn func(urgent bool) retention.Pins) {
+func (s *fakeStore) SetPinSource(fn func(urgent bool) retention.Pins) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.inUse = fn
 }
 
-func (s *fakeStore) Vouched() time.Duration {
+func (s *fakeStore) LeaseRemaining() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.readLease

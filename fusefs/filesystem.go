@@ -75,7 +75,7 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 	if cfg.Cache > 0 {
 		f.notifier = newNotifier(f.nodes, store.Self())
 	}
-	f.attrLeases = newAttrLeases(store.Vouched)
+	f.attrLeases = newAttrLeases(store.LeaseRemaining)
 	f.reads = &stateReader{store: store, rootTimeout: cfg.rootTimeout}
 	f.history = newHistory(store, f.reads, f.nodes, cfg.History, cfg.Zone)
 	f.pages = newPageInvalidator(ctx, store, f.reads, f.nodes, f.log, cfg.MountPoint)
@@ -132,7 +132,7 @@ func (f *filesystem) onRemoteDataOp(at hlc.Timestamp, encoded []byte) {
 	if err != nil {
 		return
 	}
-	if ino := objects.Writes(op); ino != 0 {
+	if ino := objects.WrittenInode(op); ino != 0 {
 		if n := f.nodes.findLive(ino); n != nil {
 			_, truncated := op.(objects.Truncate)
 			f.pages.recordRemoteChange(n, at, truncated)

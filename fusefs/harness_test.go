@@ -27,7 +27,7 @@ func eventually(t testing.TB, what string, ok func() bool) {
 // orphans returns the unlinked inodes that have not been reaped yet.
 func (s *fakeStore) orphans() []ids.Ino {
 	var all []ids.Ino
-	r, err := s.Now(context.Background(), ids.Namespace)
+	r, err := s.ReadLatest(context.Background(), ids.Namespace)
 	if err != nil {
 		panic(err)
 	}

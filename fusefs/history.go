@@ -44,7 +44,7 @@ func newHistory(
 	store historyStore, reads *stateReader, nodes *nodeTable, access HistoryAccess, zone *time.Location,
 ) *history {
 	h := &history{store: store, reads: reads, nodes: nodes, access: access, zone: zone}
-	h.pins = newPinTable(store.Kept, store.Physical, store.Before)
+	h.pins = newPinTable(store.Retained, store.Physical, store.Before)
 	h.rules = &ruleTable{store: store, names: &h.dirNames}
 	return h
 }
@@ -96,7 +96,7 @@ func (h *history) virtualAttr(ctx context.Context, n *node, out *fuse.Attr) erro
 }
 
 // historyDirs returns the directories whose entries DIR/@history shows; see lineage.
-func (h *history) historyDirs(v *authorizer, retained retention.Kept, dir ids.Ino) ([]nameBinding, error) {
+func (h *history) historyDirs(v *authorizer, retained retention.Retained, dir ids.Ino) ([]nameBinding, error) {
 	path, err := v.livePath(dir)
 	if err != nil {
 		return nil, err
@@ -116,7 +116,7 @@ func findVisible(o *accessFinder, bindings []nameBinding) error {
 
 // lookupVersionDir looks up @history/NAME.
 func (f *filesystem) lookupVersionDir(v *authorizer, dir *node, name string, out *fuse.EntryOut) error {
-	retained := f.store.Kept()
+	retained := f.store.Retained()
 	dirs, err := f.history.historyDirs(v, retained, dir.ino)
 	if err != nil {
 		return err
@@ -134,7 +134,7 @@ func (f *filesystem) lookupVersion(v *authorizer, versionDir *node, name string,
 	if err != nil {
 		return err
 	}
-	retained := f.store.Kept()
+	retained := f.store.Retained()
 	if _, err := f.reads.namespaceAt(v.ctx, retained.First(requested)); err != nil {
 		f.log.warn("failed to resolve time travel name", "name", name, "directory", versionDir.ino, "reason", err)
 		return err
@@ -177,7 +177,7 @@ func (h *history) checkUnchanged(ctx context.Context, t nameBinding, from, to hl
 		changed = a.Written > int64(from)
 	case t.typ == namespace.Directory:
 		t.since, t.until = from, to+1
-		changes, err := h.changesBelow(ctx, h.store.Kept(), t)
+		changes, err := h.changesBelow(ctx, h.store.Retained(), t)
 		if err != nil {
 			return err
 		}
@@ -230,7 +230,7 @@ func (h *history) allNames(dirs []nameBinding, after string) iter.Seq[string] {
 
 // listHistory lists @history: the names that the caller could list at some retained timestamp.
 func (h *history) listHistory(v *authorizer, n *node) (lister, error) {
-	retained := h.store.Kept()
+	retained := h.store.Retained()
 	dirs, err := h.historyDirs(v, retained, n.ino)
 	if err != nil {
 		return nil, err
@@ -252,7 +252,7 @@ func (h *history) listHistory(v *authorizer, n *node) (lister, error) {
 
 // listVersionDir lists the versions of a name that the caller could reach.
 func (h *history) listVersionDir(v *authorizer, n *node) (lister, error) {
-	retained := h.store.Kept()
+	retained := h.store.Retained()
 	dirs, err := h.historyDirs(v, retained, n.ino)
 	if err != nil {
 		return nil, err

@@ -56,7 +56,7 @@ func (v *authorizer) admit() error {
 
 // latest returns the current namespace or, without a quorum, the newest one that this node has.
 func (v *authorizer) latest() (index.Reader, error) {
-	if h := v.history; !v.current && (!h.reads.quorumLost() || h.store.NowReady(ids.Namespace)) {
+	if h := v.history; !v.current && (!h.reads.quorumLost() || h.store.CanReadLatest(ids.Namespace)) {
 		if _, err := h.reads.forTraversal(v.ctx, h.nodes.find(uint64(ids.RootIno))); err != nil {
 			return nil, err
 		}
@@ -169,7 +169,7 @@ func (v *authorizer) accessFinder(check func(ids.Ino, hlc.Timestamp) error) *acc
 // first returns the first retained timestamp in [since, until) at which the check passes. It is
 // later than since when, for example, cp -a filled a private directory and then opened it.
 func (o *accessFinder) first(t nameBinding, since, until hlc.Timestamp) (hlc.Timestamp, error) {
-	dir, retained := t.dir, t.readable(o.store, o.store.Kept())
+	dir, retained := t.dir, t.readable(o.store, o.store.Retained())
 	for at := retained.First(since); at < until; {
 		// Stale means that an ancestor was thinned, which a later timestamp may not be.
 		if err := o.check(dir, at); kindOf(err) != errs.AccessDenied && kindOf(err) != errs.Stale {
@@ -187,7 +187,7 @@ func (o *accessFinder) first(t nameBinding, since, until hlc.Timestamp) (hlc.Tim
 // permissionChanges returns, in ascending order, the timestamps at which dir or any directory that
 // was ever above it may have moved or got other permissions.
 func permissionChanges(store historyStore, dir ids.Ino) (all []hlc.Timestamp) {
-	from := store.Kept().From
+	from := store.Retained().From
 	for dirs, i := []ids.Ino{dir}, 0; i < len(dirs); i++ {
 		key := namespace.InodeKey(dirs[i])
 		store.History(ids.Namespace, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {

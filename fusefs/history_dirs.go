@@ -23,7 +23,7 @@ type treeChanges map[hlc.Timestamp]int
 // changesBelow returns the changes to a directory and to everything below it during t. It takes
 // time proportional to the history of the subtree, and ends early if the caller is killed.
 func (h *history) changesBelow(
-	ctx context.Context, retained retention.Kept, t nameBinding,
+	ctx context.Context, retained retention.Retained, t nameBinding,
 ) (changes treeChanges, err error) {
 	err = waitKillable(ctx, func(ctx context.Context) error {
 		changes = treeChanges{t.since: 0}
@@ -33,7 +33,7 @@ func (h *history) changesBelow(
 }
 
 func (h *history) collectChanges(
-	ctx context.Context, retained retention.Kept, t nameBinding, changes treeChanges,
+	ctx context.Context, retained retention.Retained, t nameBinding, changes treeChanges,
 ) error {
 	readable := t.readable(h.store, retained)
 	// rows adds the rows of a key that a retained timestamp sees, except for updates of the atime.
@@ -52,7 +52,7 @@ func (h *history) collectChanges(
 		return inode.Ctime
 	})
 	if t.typ == namespace.Regular {
-		if _, err := h.store.Now(ctx, h.store.DataShard(t.ino)); err != nil {
+		if _, err := h.store.ReadLatest(ctx, h.store.DataShard(t.ino)); err != nil {
 			return err
 		}
 		rows(h.store.DataShard(t.ino), objects.AttrKey(t.ino), func(value []byte) int64 {
@@ -82,7 +82,7 @@ func (h *history) collectChanges(
 // state that lasted for dirVersionGap, or the last state before a burst of removals. Where
 // retention has thinned history, it is each state visible at a retained timestamp. until is when
 // the directory lost its name.
-func (c treeChanges) versions(retained retention.Kept, until hlc.Timestamp) (found []hlc.Timestamp) {
+func (c treeChanges) versions(retained retention.Retained, until hlc.Timestamp) (found []hlc.Timestamp) {
 	times := slices.Sorted(maps.Keys(c))
 	var lastRemoval hlc.Timestamp
 	for i, at := range times {

@@ -84,7 +84,7 @@ func historicalDir(r index.Reader, path []pathStep) (ids.Ino, error) {
 	if _, err := namespace.Stat(r, last.ino); err == nil || len(path) == 1 {
 		return last.ino, err
 	}
-	if last.born <= index.MomentOf(r) {
+	if last.born <= index.TimestampOf(r) {
 		return 0, errs.New(errs.Stale, "its history was thinned: see dfs retention")
 	}
 	parent, err := historicalDir(r, path[:len(path)-1])
@@ -99,7 +99,7 @@ func historicalDir(r index.Reader, path []pathStep) (ids.Ino, error) {
 
 // lineage is historicalDir for all retained timestamps. It returns disjoint intervals, newest
 // first.
-func (h *history) lineage(retained retention.Kept, path []pathStep) []nameBinding {
+func (h *history) lineage(retained retention.Retained, path []pathStep) []nameBinding {
 	last := path[len(path)-1]
 	all := []nameBinding{{ino: last.ino, typ: namespace.Directory, since: last.born, until: hlc.Latest}}
 	if len(path) == 1 {
@@ -114,7 +114,7 @@ func (h *history) lineage(retained retention.Kept, path []pathStep) []nameBindin
 }
 
 // bindingsIn returns the bindings of a name in the directories of a lineage, newest first.
-func (h *history) bindingsIn(retained retention.Kept, dirs []nameBinding, name string) []nameBinding {
+func (h *history) bindingsIn(retained retention.Retained, dirs []nameBinding, name string) []nameBinding {
 	var all []nameBinding
 	for _, dir := range dirs {
 		for _, t := range h.bindings(retained, dir.ino, name) {
@@ -127,7 +127,7 @@ func (h *history) bindingsIn(retained retention.Kept, dirs []nameBinding, name s
 }
 
 // within clips t to [since, until) and reports whether a retained timestamp is left.
-func (t nameBinding) within(retained retention.Kept, since, until hlc.Timestamp) (nameBinding, bool) {
+func (t nameBinding) within(retained retention.Retained, since, until hlc.Timestamp) (nameBinding, bool) {
 	last, ok := retained.Resolve(min(t.until, until) - 1)
 	t.since, t.until = max(t.since, since), last+1
 	return t, ok && t.since < t.until

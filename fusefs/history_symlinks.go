@@ -64,7 +64,7 @@ func (v *authorizer) reenter(n *node, w *linkWalk) (string, error) {
 	if at, _ := namespace.FindSnapshot(v.history.store.Applied(ids.Namespace), spec); at != n.at {
 		spec = unixSpec(n.at)
 	}
-	if !v.history.store.Kept().Has(n.at) { // spec would lead to an earlier timestamp
+	if !v.history.store.Retained().Has(n.at) { // spec would lead to an earlier timestamp
 		return "", errNotRetained(n.at)
 	}
 	live, err := v.livePath(t.liveDir)

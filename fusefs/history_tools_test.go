@@ -75,15 +75,15 @@ func TestDirectoryVersionTimes(t *testing.T) {
 	type times = []hlc.Timestamp
 	for name, c := range map[string]struct {
 		changes treeChanges
-		kept    retention.Kept
+		kept    retention.Retained
 		until   hlc.Timestamp
 		want    times
 	}{
-		"two bursts": {treeChanges{s: 1, s + 1: 0, 3 * s: 1, 3*s + 1: 0}, retention.Kept{}, hlc.Latest,
+		"two bursts": {treeChanges{s: 1, s + 1: 0, 3 * s: 1, 3*s + 1: 0}, retention.Retained{}, hlc.Latest,
 			times{3*s + 1, s + 1}},
-		"rm -r":   {treeChanges{s: 2, s + 1: 0, s + 2: -1, s + 3: -1}, retention.Kept{}, s + 4, times{s + 1}},
-		"renamed": {treeChanges{s: 1, s + 1: -1, s + 2: 1}, retention.Kept{}, s + 3, times{s + 2, s}},
-		"thinned": {treeChanges{1: 1, 2: 0, 4: 0, 5: 0}, retention.Kept{From: 9, Cuts: times{3}}, hlc.Latest,
+		"rm -r":   {treeChanges{s: 2, s + 1: 0, s + 2: -1, s + 3: -1}, retention.Retained{}, s + 4, times{s + 1}},
+		"renamed": {treeChanges{s: 1, s + 1: -1, s + 2: 1}, retention.Retained{}, s + 3, times{s + 2, s}},
+		"thinned": {treeChanges{1: 1, 2: 0, 4: 0, 5: 0}, retention.Retained{From: 9, Points: times{3}}, hlc.Latest,
 			times{5, 2}},
 	} {
 		if got := c.changes.versions(c.kept, c.until); !slices.Equal(got, c.want) {

@@ -27,7 +27,7 @@ type nameBinding struct {
 
 // versions returns the versions of a name, oldest first. Only retained timestamps count, so every
 // node lists the same versions however far its garbage collection has come.
-func (h *history) versions(ctx context.Context, retained retention.Kept, bindings []nameBinding) ([]version, error) {
+func (h *history) versions(ctx context.Context, retained retention.Retained, bindings []nameBinding) ([]version, error) {
 	var all []version
 	for _, t := range bindings {
 		var found []hlc.Timestamp // newest first
@@ -57,7 +57,7 @@ func (h *history) versions(ctx context.Context, retained retention.Kept, binding
 
 // bindings returns the bindings of a name at retained timestamps, newest first. Each ends just
 // after its last retained timestamp.
-func (h *history) bindings(retained retention.Kept, dir ids.Ino, name string) []nameBinding {
+func (h *history) bindings(retained retention.Retained, dir ids.Ino, name string) []nameBinding {
 	var all []nameBinding
 	until := hlc.Latest
 	key := namespace.DirentKey(dir, name)
@@ -79,7 +79,7 @@ func (h *history) bindings(retained retention.Kept, dir ids.Ino, name string) []
 // attribute history has a record for each write, truncation or change of times, flagged if it
 // starts a run. Before the window of full retention, each record visible at a retained timestamp is
 // a version.
-func (h *history) fileVersions(retained retention.Kept, t nameBinding) []hlc.Timestamp {
+func (h *history) fileVersions(retained retention.Retained, t nameBinding) []hlc.Timestamp {
 	var run runFinder
 	until := t.until
 	key := objects.AttrKey(t.ino)

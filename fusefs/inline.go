@@ -57,10 +57,10 @@ func (f *filesystem) canServeInline(h header, request []byte) bool {
 
 // stateReady reports whether the subgroups that a request reads have no operations in flight.
 func (f *filesystem) stateReady(h header, request []byte, ino ids.Ino, contents bool) bool {
-	if f.store.NowReady() {
+	if f.store.CanReadLatest() {
 		return true
 	}
-	if !f.store.NowReady(ids.Namespace) {
+	if !f.store.CanReadLatest(ids.Namespace) {
 		return false
 	}
 	if h.opcode == opLookup { // the reply includes the target's attributes
@@ -71,7 +71,7 @@ func (f *filesystem) stateReady(h header, request []byte, ino ids.Ino, contents 
 		}
 		ino = found
 	}
-	return !contents || f.store.NowReady(f.store.DataShard(ino))
+	return !contents || f.store.CanReadLatest(f.store.DataShard(ino))
 }
 
 // isCleanHandle reports whether the handle of a FLUSH or RELEASE has no open write run and its file

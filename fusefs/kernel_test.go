@@ -398,7 +398,7 @@ func TestUnmountWhileWaiting(t *testing.T) {
 			path := filepath.Join(m.dir, "f")
 			fd, err := unix.Open(path, unix.O_RDWR|unix.O_CREAT, 0o644)
 			must(t, errors.Join(err, writeByte(fd))) // triggers the one-time privilege check
-			eventually(t, "the store is idle", func() bool { return m.store.NowReady() })
+			eventually(t, "the store is idle", func() bool { return m.store.CanReadLatest() })
 			m.store.hold(true)
 			m.store.replicasDown.Store(true)
 			done := inBackground(func() { err = c.call(path, fd) })

@@ -33,7 +33,7 @@ func (f *filesystem) parseLockRequest(in *fuse.LkIn) (lockRequest, fuse.Status) 
 		End: in.Lk.End, PID: in.Lk.Pid,
 	}}
 	if in.LkFlags&fuse.FUSE_LK_FLOCK != 0 {
-		req.lock.Whole, req.lock.Start, req.lock.End = true, 0, namespace.MaxLockEnd
+		req.lock.Flock, req.lock.Start, req.lock.End = true, 0, namespace.MaxLockEnd
 	}
 	if req.lock.Start > req.lock.End || req.lock.End > namespace.MaxLockEnd || in.Lk.Typ > syscall.F_UNLCK {
 		return lockRequest{}, fuse.EINVAL
@@ -44,7 +44,7 @@ func (f *filesystem) parseLockRequest(in *fuse.LkIn) (lockRequest, fuse.Status) 
 // mayRelease reports whether the request can give up a lock that its owner holds: by a downgrade,
 // or by a conversion of flock(2), which is not atomic.
 func (req *lockRequest) mayRelease() bool {
-	return (!req.lock.Exclusive || req.lock.Whole) && req.h.n.file().lockOwners.has(req.lock.Owner.ID)
+	return (!req.lock.Exclusive || req.lock.Flock) && req.h.n.file().lockOwners.has(req.lock.Owner.ID)
 }
 
 // registerOwner arranges for the lock to be released when the file is closed.
@@ -140,8 +140,8 @@ func (f *filesystem) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
 	}
 	f.locks.waiting.Add(1)
 	defer f.locks.waiting.Add(-1)
-	defer f.store.Attend()()
-	err = f.locks.waitLock(ctx, cancel, &req, !req.lock.Whole && !waitsForOFDLock(in.InHeader.Pid))
+	defer f.store.DeliverEagerly()()
+	err = f.locks.waitLock(ctx, cancel, &req, !req.lock.Flock && !waitsForOFDLock(in.InHeader.Pid))
 	if errors.Is(err, errPostponed) {
 		return statusPostponed
 	}

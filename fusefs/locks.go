@@ -153,7 +153,7 @@ func (t *lockTable) unlock(ctx context.Context, req *lockRequest) error {
 		return err
 	}
 	op := namespace.Unlock{
-		Ino: req.ino, Owner: req.lock.Owner, Whole: req.lock.Whole, Start: req.lock.Start, End: req.lock.End,
+		Ino: req.ino, Owner: req.lock.Owner, Flock: req.lock.Flock, Start: req.lock.Start, End: req.lock.End,
 	}
 	_, err := t.ops.do(ctx, ids.Namespace, op.Encode())
 	return err
@@ -202,7 +202,7 @@ func (t *lockTable) requestLock(ctx context.Context, op namespace.SetLock) (name
 			return res, err
 		}
 		t.log.warn("lock holder is unreachable; revoking its lock", "holder", l.Owner.Node, "inode", op.Ino)
-		free := namespace.Unlock{Ino: op.Ino, Owner: l.Owner, Whole: l.Whole, Start: l.Start, End: l.End}
+		free := namespace.Unlock{Ino: op.Ino, Owner: l.Owner, Flock: l.Flock, Start: l.Start, End: l.End}
 		if _, err := t.ops.do(ctx, ids.Namespace, free.Encode()); err != nil {
 			return res, err
 		}
@@ -256,7 +256,7 @@ func (t *lockTable) waitLock(ctx context.Context, signal <-chan struct{}, req *l
 			if err != nil {
 				return t.abandonWait(req, &op, err)
 			}
-			waits = namespace.Waits(r, req.ino, req.lock.Owner, op.Ticket)
+			waits = namespace.IsWaiting(r, req.ino, req.lock.Owner, op.Ticket)
 		}
 	}
 }
@@ -312,7 +312,7 @@ func (t *lockTable) unlockAll(ctx context.Context, n *node, owner uint64) (last 
 	}
 	for _, whole := range []bool{false, true} {
 		op := namespace.Unlock{
-			Ino: ids.Ino(t.inoOf(n.nodeKey)), Owner: t.lockOwner(owner), Whole: whole, End: namespace.MaxLockEnd,
+			Ino: ids.Ino(t.inoOf(n.nodeKey)), Owner: t.lockOwner(owner), Flock: whole, End: namespace.MaxLockEnd,
 		}
 		call, err := t.ops.submit(ctx, ids.Namespace, op.Encode())
 		if err != nil {

@@ -77,8 +77,8 @@ func TestLocksOfOtherNodes(t *testing.T) {
 		h.addLockOwner(5)
 		go func() { done <- w.f.locks.waitLock(context.Background(), cancel, &want, true) }()
 		eventually(t, "the request is queued", func() bool {
-			r, _ := w.store.Now(context.Background(), ids.Namespace)
-			return namespace.Waits(r, ids.Ino(node), want.lock.Owner, w.f.locks.tickets.Load())
+			r, _ := w.store.ReadLatest(context.Background(), ids.Namespace)
+			return namespace.IsWaiting(r, ids.Ino(node), want.lock.Owner, w.f.locks.tickets.Load())
 		})
 		if signal {
 			close(cancel)
@@ -114,7 +114,7 @@ func TestLocksOfOtherNodes(t *testing.T) {
 // U10: only the conflicting locks of a long-unreachable node are revoked.
 func TestLocksOfUnreachableNode(t *testing.T) {
 	w, node, fh, theirs := newLockedFile(t)
-	other := namespace.Lock{Owner: theirs, Whole: true, Exclusive: true, End: namespace.MaxLockEnd}
+	other := namespace.Lock{Owner: theirs, Flock: true, Exclusive: true, End: namespace.MaxLockEnd}
 	w.store.mustFrom(fakeOther, ids.Namespace, namespace.SetLock{Ino: ids.Ino(node), Lock: other}.Encode())
 	w.store.silent.Store(true)
 	if status, _ := w.call(opSetlk, node, lockIn(fh, 5, syscall.F_WRLCK, 0)); status != 0 {
@@ -269,8 +269,8 @@ func TestKilledWaiterGetsNoLock(t *testing.T) {
 	done := make(chan error)
 	go func() { done <- w.f.locks.waitLock(killed, killed.Done(), &want, true) }()
 	waits := func() bool {
-		r, _ := w.store.Now(t.Context(), ids.Namespace)
-		return namespace.Waits(r, ids.Ino(node), want.lock.Owner, w.f.locks.tickets.Load())
+		r, _ := w.store.ReadLatest(t.Context(), ids.Namespace)
+		return namespace.IsWaiting(r, ids.Ino(node), want.lock.Owner, w.f.locks.tickets.Load())
 	}
 	eventually(t, "the request is queued", waits)
 	kill()

@@ -18,7 +18,7 @@ var requestNames = [...]string{
 }
 
 // LatencyBuckets are the inclusive upper bounds of the request latency histogram.
-var Durations = [...]time.Duration{
+var LatencyBuckets = [...]time.Duration{
 	50 * time.Microsecond, 100 * time.Microsecond, 200 * time.Microsecond, 500 * time.Microsecond,
 	time.Millisecond, 2 * time.Millisecond, 5 * time.Millisecond, 10 * time.Millisecond,
 	50 * time.Millisecond, 200 * time.Millisecond, time.Second, 5 * time.Second,
@@ -27,16 +27,16 @@ var Durations = [...]time.Duration{
 // RequestCount is the latency histogram of one type of request, measured from reading the request
 // to its reply. Total is the sum of the Count latencies.
 type RequestCount struct {
-	Name  string
-	Count uint64
-	Total time.Duration
-	Upto  [len(Durations)]uint64 // cumulative count for each of LatencyBuckets
+	Name    string
+	Count   uint64
+	Total   time.Duration
+	Buckets [len(LatencyBuckets)]uint64 // cumulative count for each of LatencyBuckets
 }
 
 // requestMetrics holds a latency histogram for each opcode.
 type requestMetrics [len(requestNames)]struct {
 	total atomic.Int64 // nanoseconds
-	took  [len(Durations) + 1]atomic.Uint64
+	took  [len(LatencyBuckets) + 1]atomic.Uint64
 }
 
 func (m *requestMetrics) count(opcode uint32, took time.Duration) {
@@ -44,7 +44,7 @@ func (m *requestMetrics) count(opcode uint32, took time.Duration) {
 		return
 	}
 	i := 0
-	for i < len(Durations) && took > Durations[i] {
+	for i < len(LatencyBuckets) && took > LatencyBuckets[i] {
 		i++
 	}
 	m[opcode].total.Add(int64(took))
@@ -60,8 +60,8 @@ func (s *Server) Requests() (all []RequestCount) {
 		m, c := &s.loop.metrics[opcode], RequestCount{Name: name}
 		for i := range m.took {
 			c.Count += m.took[i].Load()
-			if i < len(Durations) {
-				c.Upto[i] = c.Count
+			if i < len(LatencyBuckets) {
+				c.Buckets[i] = c.Count
 			}
 		}
 		c.Total = time.Duration(m.total.Load())

@@ -94,7 +94,7 @@ func remount(t testing.TB, store *fakeStore, change ...func(*Config)) *testMount
 		}
 	})
 	// Wait for the initial ReleaseNode, which would disturb tests that count or hold operations.
-	eventually(t, "the mount is idle", func() bool { return store.locksReset.Load() && store.NowReady() })
+	eventually(t, "the mount is idle", func() bool { return store.locksReset.Load() && store.CanReadLatest() })
 	return m
 }
 

@@ -109,7 +109,7 @@ func (m *pageMerger) rebuildTwin(ctx context.Context, n *node, off int64, page [
 	if _, err := m.reads.latest(ctx, sub); err != nil { // after this, every change in r has its stale mark
 		return err
 	}
-	if s, _ := m.pages.findMark(n.ino); s.since != 0 && m.store.Kept().Has(s.since-1) {
+	if s, _ := m.pages.findMark(n.ino); s.since != 0 && m.store.Retained().Has(s.since-1) {
 		locate(m.store.Before(sub, s.since))
 	}
 	return m.reads.readPieces(ctx, n, pieces, off, page)

@@ -29,7 +29,7 @@ import (
 //
 // A pin only shrinks, because garbage collection may have deleted whatever it once left out.
 type pinTable struct {
-	retained func() retention.Kept
+	retained func() retention.Retained
 	now      func() hlc.Timestamp
 	before   func(ids.Subgroup, hlc.Timestamp) index.Reader // see Store.Before
 
@@ -81,7 +81,7 @@ const (
 )
 
 func newPinTable(
-	retained func() retention.Kept, now func() hlc.Timestamp, before func(ids.Subgroup, hlc.Timestamp) index.Reader,
+	retained func() retention.Retained, now func() hlc.Timestamp, before func(ids.Subgroup, hlc.Timestamp) index.Reader,
 ) *pinTable {
 	return &pinTable{
 		retained: retained, now: now, before: before,

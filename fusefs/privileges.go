@@ -45,7 +45,7 @@ func (f *filesystem) unprivileged(n *node) bool {
 	if n.file().unprivilegedAt.Load() == names+1 {
 		return true
 	}
-	if !f.store.NowReady(ids.Namespace) {
+	if !f.store.CanReadLatest(ids.Namespace) {
 		return false
 	}
 	r := f.store.Applied(ids.Namespace)

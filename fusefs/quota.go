@@ -205,7 +205,7 @@ func (q *quotaEnforcer) admit(ctx context.Context, n *node, id ids.Quota, bytes,
 // drain waits until the shards count all writes that this node has submitted for a quota.
 func (q *quotaEnforcer) drain(ctx context.Context, id ids.Quota) error {
 	submitted := q.flow(id).submitted
-	if _, err := q.ops.do(ctx, ids.Namespace, namespace.Nothing()); err != nil {
+	if _, err := q.ops.do(ctx, ids.Namespace, namespace.NoOp()); err != nil {
 		return err
 	}
 	q.update(id, func(fl *flow) { fl.applied = max(fl.applied, submitted) })

@@ -93,7 +93,7 @@ func (f *filesystem) mapRange(
 			locate(r)
 		}
 	}
-	return pieces, length, f.reads.checkThinned(n.ino, index.MomentOf(r), namespace.Intact)
+	return pieces, length, f.reads.checkThinned(n.ino, index.TimestampOf(r), namespace.Intact)
 }
 
 // recordDirectRead updates the atime for a READ that no GETATTR preceded, as with mappings and

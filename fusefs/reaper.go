@@ -279,7 +279,7 @@ func (r *reaper) purgeGarbage(ctx context.Context) {
 	r.shards = map[ids.Subgroup]struct{}{}
 	r.mu.Unlock()
 	for sub := range shards {
-		for more := objects.Garbage(r.store.Applied(sub)); more && ctx.Err() == nil; {
+		for more := objects.HasGarbage(r.store.Applied(sub)); more && ctx.Err() == nil; {
 			res, err := r.ops.do(ctx, sub, objects.Purge{}.Encode())
 			if err != nil {
 				return

@@ -127,7 +127,7 @@ func (s *Server) registerCallbacks() {
 	store := s.cfg.Store
 	store.OnAcknowledge(s.f.attrLeases.onAcknowledge) // must precede the first lease
 	store.OnApply(s.f.onApply)
-	store.OnSweep(func(urgent bool) retention.Pins { return s.f.history.pins.collect(store.Physical(), urgent) })
+	store.SetPinSource(func(urgent bool) retention.Pins { return s.f.history.pins.collect(store.Physical(), urgent) })
 	s.f.loadRefusals()
 }
 

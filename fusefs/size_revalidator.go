@@ -214,7 +214,7 @@ func (p *pageInvalidator) preTruncateState(n *node) index.Reader {
 	u := n.file()
 	known := hlc.Timestamp(u.remote.sizeKnownAt.Load())
 	if known == 0 || !u.remote.sizeMayBeStale() || u.openRuns.Load() > 0 || p.revalidator.thread.Load() == 0 ||
-		!p.store.Kept().Has(known) || !p.reads.intact(n.ino, known) {
+		!p.store.Retained().Has(known) || !p.reads.intact(n.ino, known) {
 		return nil // in particular, a local writer must see its own writes
 	}
 	p.markStale(n.ino) // this read puts stale pages in the cache

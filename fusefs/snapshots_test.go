@@ -28,7 +28,7 @@ func (s *fakeStore) expireHistory() {
 
 // gc deletes the index rows that are neither retained nor pinned.
 func (s *fakeStore) gc() {
-	retained, pins := s.Kept(), s.inUse(false)
+	retained, pins := s.Retained(), s.inUse(false)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	tx := s.index.Begin()
@@ -40,7 +40,7 @@ func (s *fakeStore) gc() {
 		rows, _ := s.index.Sweep(sub, func(key []byte, since, until hlc.Timestamp) bool {
 			return retained.Any(since, until) || pins.Any(owner(key), since, until)
 		}).Next(1 << 20)
-		tx.Forget(rows)
+		tx.DeleteRows(rows)
 	}
 	if err := tx.Commit(); err != nil {
 		panic(err)
@@ -212,7 +212,7 @@ type collectedStore struct{ *fakeStore }
 
 func (s collectedStore) History(sub ids.Subgroup, key []byte,
 	fn func(since hlc.Timestamp, value []byte, deleted bool) bool) {
-	retained, until := s.Kept(), hlc.Latest
+	retained, until := s.Retained(), hlc.Latest
 	s.fakeStore.History(sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
 		seen := retained.Any(since, until)
 		until = since
@@ -266,7 +266,7 @@ func TestVersionsAfterGC(t *testing.T) {
 		}
 		all := newFilesystem(t.Context(), Config{Store: s}.withDefaults())
 		less := newFilesystem(t.Context(), Config{Store: collectedStore{s}}.withDefaults())
-		retained := s.Kept()
+		retained := s.Retained()
 		for _, name := range names {
 			a, b := versionsInRoot(t, all, name), versionsInRoot(t, less, name)
 			if !slices.Equal(a, b) {

@@ -31,13 +31,13 @@ type readerStore interface {
 
 // latest returns a subgroup's current state (a linearizable read).
 func (sr *stateReader) latest(ctx context.Context, sub ids.Subgroup) (r index.Reader, err error) {
-	err = waitKillable(ctx, func(ctx context.Context) error { r, err = sr.store.Now(ctx, sub); return err })
+	err = waitKillable(ctx, func(ctx context.Context) error { r, err = sr.store.ReadLatest(ctx, sub); return err })
 	return r, err
 }
 
 // asOf returns a subgroup's state at a timestamp.
 func (sr *stateReader) asOf(ctx context.Context, sub ids.Subgroup, at hlc.Timestamp) (r index.Reader, err error) {
-	err = waitKillable(ctx, func(ctx context.Context) error { r, err = sr.store.At(ctx, sub, at); return err })
+	err = waitKillable(ctx, func(ctx context.Context) error { r, err = sr.store.ReadAt(ctx, sub, at); return err })
 	return r, err
 }
 
@@ -86,7 +86,7 @@ func (sr *stateReader) forTraversal(ctx context.Context, n *node) (index.Reader,
 	if n.ino != ids.RootIno || !n.live() {
 		return sr.namespace(ctx, n)
 	}
-	if sr.store.NowReady(ids.Namespace) {
+	if sr.store.CanReadLatest(ids.Namespace) {
 		sr.markAvailable()
 		return sr.namespace(ctx, n)
 	}
@@ -98,7 +98,7 @@ func (sr *stateReader) forTraversal(ctx context.Context, n *node) (index.Reader,
 	}
 	limited, stop := context.WithTimeout(ctx, timeout)
 	defer stop()
-	r, err := sr.store.Now(limited, ids.Namespace)
+	r, err := sr.store.ReadLatest(limited, ids.Namespace)
 	switch {
 	case err == nil:
 		sr.markAvailable()

@@ -36,10 +36,10 @@ type Writer interface {
 	// TrySubmit is the non-blocking form of Submit. If it returns false, nothing was submitted.
 	TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (Call, bool)
 	// HasDiskSpace reports whether there is disk space for new data.
-	HasRoom() bool
+	HasDiskSpace() bool
 	// SubmitAdmitted is Submit without the disk space check, for data that was accepted while
 	// HasDiskSpace was true.
-	SubmitOwed(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error)
+	SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error)
 	// Sync waits until everything that this node has submitted is durable on every replica.
 	Sync(ctx context.Context) error
 	// SyncThen is the non-blocking form of Sync: it calls fn with the result, as Call.Then does. It
@@ -51,19 +51,19 @@ type Writer interface {
 type Reader interface {
 	// ReadLatest is a linearizable read: the state includes every operation of the subgroup that
 	// was acknowledged on any node before the call.
-	Now(ctx context.Context, sub ids.Subgroup) (index.Reader, error)
+	ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error)
 	// NowReady reports whether ReadLatest would return immediately for the given subgroups, or for
 	// all subgroups if none is given.
-	NowReady(subs ...ids.Subgroup) bool
+	CanReadLatest(subs ...ids.Subgroup) bool
 	// ReadAt returns a subgroup's state at t. It fails with errs.Future or errs.BeforeBeginning if
 	// t is out of range.
-	At(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error)
+	ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error)
 	// ReadData fills p from the data of the log record at lsn, starting at byte off. It blocks
 	// while the replicas that may have the data are unreachable.
 	ReadData(ctx context.Context, lsn uint64, off int, p []byte) error
 	// LeaseRemaining returns the time left on the node's read lease. Until then, nothing changes on
 	// any node without an OnAcknowledge callback here.
-	Vouched() time.Duration
+	LeaseRemaining() time.Duration
 }
 
 // Replica gives non-blocking access to this node's copy of the state.
@@ -87,7 +87,7 @@ type Archive interface {
 	HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte) bool)
 	// Retained returns the timestamps that retention preserves. A read at a timestamp that has been
 	// discarded may return anything.
-	Kept() retention.Kept
+	Retained() retention.Retained
 	// TimeOf returns the timestamp at which a version was delivered.
 	TimeOf(v ids.Version) (hlc.Timestamp, error)
 }
@@ -104,10 +104,10 @@ type Events interface {
 	OnAcknowledge(fn func(sub ids.Subgroup, op []byte))
 	// SetPinSource registers fn to supply this node's pins before garbage collection deletes
 	// history. urgent means that the local disk is nearly full.
-	OnSweep(fn func(urgent bool) retention.Pins)
+	SetPinSource(fn func(urgent bool) retention.Pins)
 	// DeliverEagerly disables delayed delivery until done is called. Otherwise a remote operation
 	// may be applied only after a few milliseconds or at the next ReadLatest.
-	Attend() (done func())
+	DeliverEagerly() (done func())
 }
 
 // Membership describes this node and its peers.

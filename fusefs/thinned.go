@@ -36,8 +36,8 @@ func (h *history) checkEntriesRetained(n *node, err error) error {
 
 // readable narrows the retained timestamps to those at which history budgets have left a binding
 // readable.
-func (t nameBinding) readable(store Replica, retained retention.Kept) retention.Kept {
-	return namespace.KeptOfEntry(store.Applied(ids.Namespace), retained, t.dir, t.ino, t.until)
+func (t nameBinding) readable(store Replica, retained retention.Retained) retention.Retained {
+	return namespace.RetainedForEntry(store.Applied(ids.Namespace), retained, t.dir, t.ino, t.until)
 }
 
 // loadRefusals makes mayChange check each handle if a producer was refused before the mount began.

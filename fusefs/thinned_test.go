@@ -13,7 +13,7 @@ import (
 )
 
 // mark returns a timestamp later than all operations so far.
-func (s *fakeStore) mark() hlc.Timestamp { return s.must(ids.Namespace, namespace.Nothing()).Timestamp }
+func (s *fakeStore) mark() hlc.Timestamp { return s.must(ids.Namespace, namespace.NoOp()).Timestamp }
 
 // trim discards the history before a timestamp, for one name in the root.
 func (s *fakeStore) trim(name string, before hlc.Timestamp) {

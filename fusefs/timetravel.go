@@ -166,7 +166,7 @@ func (h *history) resolveTime(
 		if requested, err = h.store.TimeOf(p.spec.Version); err != nil {
 			return 0, err
 		}
-	case p.anchored && !h.store.Kept().Has(requested):
+	case p.anchored && !h.store.Retained().Has(requested):
 		return requested, nil // never an earlier timestamp; the lookup fails unless this one is pinned
 	case p.spec.Relative():
 		if at, ok := h.cwdTimestamp(v, tree, p.base); ok {

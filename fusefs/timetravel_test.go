@@ -221,7 +221,7 @@ func TestTimeTravelByVersionAndZone(t *testing.T) {
 
 // A relative time resolves to the same timestamp for one process, for a limited period.
 func TestRelativeTimes(t *testing.T) {
-	m := newPinTable(func() retention.Kept { return retention.Kept{} }, nil, nil)
+	m := newPinTable(func() retention.Retained { return retention.Retained{} }, nil, nil)
 	resolve := func(key resolutionKey, now hlc.Timestamp) hlc.Timestamp {
 		at, _ := m.resolve(key, now, now-hlc.Timestamp(10*time.Minute), true)
 		return at
@@ -254,7 +254,7 @@ func TestRelativeTimes(t *testing.T) {
 func TestLongWalk(t *testing.T) {
 	const minute = hlc.Timestamp(time.Minute)
 	now := 100 * minute
-	m := newPinTable(func() retention.Kept { return retention.Kept{} }, func() hlc.Timestamp { return now }, nil)
+	m := newPinTable(func() retention.Retained { return retention.Retained{} }, func() hlc.Timestamp { return now }, nil)
 	resolve := func() hlc.Timestamp {
 		at, _ := m.resolve(resolutionKey{process: 1, dir: 1, name: "@t=-10m"}, now, now-10*minute, true)
 		return at
@@ -513,7 +513,7 @@ func TestWriteWhileFirstMayFail(t *testing.T) {
 
 func versionsInRoot(t testing.TB, f *filesystem, name string) []version {
 	t.Helper()
-	kept := f.store.Kept()
+	kept := f.store.Retained()
 	all, err := f.history.versions(t.Context(), kept, f.history.bindings(kept, ids.RootIno, name))
 	must(t, err)
 	return all

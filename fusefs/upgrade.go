@@ -146,7 +146,7 @@ func TakeOver(cfg Config, h Handover) (*Server, error) {
 		}
 	}
 	if err != nil {
-		s.GiveUp()
+		s.Abandon()
 		return nil, err
 	}
 	s.registerCallbacks()
@@ -163,7 +163,7 @@ func (s *Server) Continue() {
 }
 
 // Abandon closes the connection after TakeOver, instead of Continue.
-func (s *Server) GiveUp() {
+func (s *Server) Abandon() {
 	s.cancel()
 	s.f.attrLeases.close()
 	s.unwatch()

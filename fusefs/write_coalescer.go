@@ -91,7 +91,7 @@ func (c *writeCoalescer) tryAdd(w fileWrite) (taken bool) {
 
 // addLocked adds a write to the batch, starting one if there is none, and reports whether it could.
 func (c *writeCoalescer) addLocked(w fileWrite) bool {
-	if !c.store.HasRoom() {
+	if !c.store.HasDiskSpace() {
 		return false // the write must fail synchronously
 	}
 	part := objects.Part{Off: w.off, Len: int64(len(w.data))}
@@ -190,7 +190,7 @@ func (c *writeCoalescer) submitLocked(ctx context.Context) error {
 	}
 	var call Call
 	err := waitKillable(ctx, func(ctx context.Context) (err error) {
-		call, err = c.store.SubmitOwed(ctx, c.store.DataShard(b.h.n.ino), b.encode(), c.data)
+		call, err = c.store.SubmitAdmitted(ctx, c.store.DataShard(b.h.n.ino), b.encode(), c.data)
 		return err
 	})
 	if kindOf(err) == errs.Interrupted {

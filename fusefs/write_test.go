@@ -445,7 +445,7 @@ func TestPrivilegesAreKilled(t *testing.T) {
 // busyStore always reports operations in flight.
 type busyStore struct{ *fakeStore }
 
-func (busyStore) NowReady(...ids.Subgroup) bool { return false }
+func (busyStore) CanReadLatest(...ids.Subgroup) bool { return false }
 
 // U7: only the first unprivileged write waits to check for privileges to clear. Later ones are
 // pipelined.

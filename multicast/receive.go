@@ -118,7 +118,7 @@ func (g *Group) parse(m *member, tail uint64) (record.Record, error) {
 	case kind == record.Pad && (off+size != ring || m.parsed+size > tail):
 		return nil, errs.New(errs.Corrupt, "ring at byte %d: pad of %d bytes does not end the ring of %d",
 			m.parsed, size, ring)
-	case kind != record.Pad && kind != record.Op || r.Hollow():
+	case kind != record.Pad && kind != record.Op || r.MetadataOnly():
 		return nil, errs.New(errs.Corrupt, "ring at byte %d: unexpected record of kind %d", m.parsed, kind)
 	case kind == record.Op && size > ring/maxShare:
 		return nil, errs.New(errs.Corrupt, "ring at byte %d: message of %d bytes is too large for a ring of %d",

@@ -87,7 +87,7 @@ func (n *Inode) killPriv(mask AttrMask) {
 
 func (o Touch) apply(c *change) (errs.Kind, []byte) {
 	for _, a := range o.Inodes {
-		if n := c.inode(a.Ino); n != nil && a.Stands(n.Atime, n.Ctime) {
+		if n := c.inode(a.Ino); n != nil && a.Applies(n.Atime, n.Ctime) {
 			n.Atime, n.dirty = a.At, true
 		}
 	}

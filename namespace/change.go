@@ -171,13 +171,13 @@ func (c *change) commit(w index.Writer) {
 	for _, wr := range c.writes {
 		switch {
 		case wr.remove && unversioned(wr.key):
-			w.DeletePassing(wr.key)
+			w.DeleteUnversioned(wr.key)
 		case wr.remove:
 			w.Delete(wr.key)
 		case wr.isNew:
 			w.Add(wr.key, wr.value)
 		case unversioned(wr.key):
-			w.PutPassing(wr.key, wr.value)
+			w.PutUnversioned(wr.key, wr.value)
 		default:
 			w.Put(wr.key, wr.value)
 		}

@@ -25,7 +25,7 @@ var ops = []Op{
 	SetXattr{Ino: 1, Name: "user.a", Value: []byte{0, 1}, Flags: XattrReplace},
 	RemoveXattr{Ino: 1, Name: "user.a"},
 	SetFlags{Ino: 1, Flags: KnownFlags},
-	Touch{Inodes: []Access{{Ino: 1, Was: math.MinInt64, At: math.MaxInt64}, {Ino: 2, Was: 5, At: 4}}},
+	Touch{Inodes: []Access{{Ino: 1, OldAtime: math.MinInt64, At: math.MaxInt64}, {Ino: 2, OldAtime: 5, At: 4}}},
 	Release{Node: 1, Members: []ids.NodeID{1, 2}, Inos: []ids.Ino{3, 4, 5}},
 	ReleaseAll{Node: 1, Members: []ids.NodeID{1, 2}, After: 9},
 	Dropped{Inos: []ids.Ino{3, 4}},
@@ -33,7 +33,7 @@ var ops = []Op{
 		Ino: 5, Wait: true, Ticket: 8, Detect: true,
 		Lock: Lock{Owner: LockOwner{1, 2, math.MaxUint64}, Exclusive: true, Start: 3, End: MaxLockEnd, PID: 6},
 	},
-	Unlock{Ino: 5, Owner: LockOwner{1, math.MaxUint32, 3}, Whole: true, End: MaxLockEnd},
+	Unlock{Ino: 5, Owner: LockOwner{1, math.MaxUint32, 3}, Flock: true, End: MaxLockEnd},
 	TestLock{Ino: 5, Lock: Lock{Owner: LockOwner{1, 2, 3}, Start: 4, End: 5, PID: 6}},
 	CancelLock{Ino: 5, Owner: LockOwner{1, 2, 3}, Ticket: 9},
 	ReleaseNode{Node: 1, Incarnation: 2},
@@ -42,7 +42,7 @@ var ops = []Op{
 		Highest: math.MaxUint32,
 	},
 	Claim{Address: "10.0.0.4:7940", Displace: true},
-	RaiseClaim{Token: TokenID{1, 15: 2}, State: Closed},
+	AdvanceClaim{Token: TokenID{1, 15: 2}, State: Closed},
 	SetPolicy{retention.Policy{All: retention.Forever,
 		Thin: []retention.Tier{{Every: 1, For: 2}, {Every: 1 << 40, For: 1 << 50}}}},
 	Thin{Now: 1 << 60},
@@ -173,7 +173,7 @@ func FuzzRecords(f *testing.F) {
 	f.Add(encodeDirent(5, Regular))
 	f.Add(acl{{tagUserObj, 7, 0}, {tagGroupObj, 5, 0}, {tagOther, 0, 0}}.encode())
 	f.Add(ReleaseResult{Gone: []Gone{{1, Regular}}}.encode())
-	f.Add(encodeRetention(retention.Default(), retention.Kept{From: 9, Cuts: []hlc.Timestamp{3, 7}}))
+	f.Add(encodeRetention(retention.Default(), retention.Retained{From: 9, Points: []hlc.Timestamp{3, 7}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if n, err := DecodeInode(b); err == nil {
 			if again, err := DecodeInode(n.Encode()); err != nil || again != n {

@@ -85,7 +85,7 @@ func (d *decoder) inos() []ids.Ino { return codec.List(d.Count(MaxBatch), d.ino)
 func (d *decoder) nodes() []ids.NodeID { return codec.List(d.Count(MaxMembers), d.node) }
 
 func (d *decoder) access() Access {
-	a := Access{Ino: d.ino(), Was: d.Varint()}
-	a.At = a.Was + d.Varint()
+	a := Access{Ino: d.ino(), OldAtime: d.Varint()}
+	a.At = a.OldAtime + d.Varint()
 	return a
 }

@@ -132,9 +132,9 @@ func dump(r index.Reader) string {
 }
 
 // describeRetention formats the snapshots and any non-default retention state.
-func describeRetention(p retention.Policy, k retention.Kept, snapshots map[string]hlc.Timestamp) (s string) {
+func describeRetention(p retention.Policy, k retention.Retained, snapshots map[string]hlc.Timestamp) (s string) {
 	if !reflect.DeepEqual(p, retention.Default()) || k.From > 0 {
-		s = fmt.Sprintf("retained %v from %d and %d\n", p, int64(k.From), k.Cuts)
+		s = fmt.Sprintf("retained %v from %d and %d\n", p, int64(k.From), k.Points)
 	}
 	for _, name := range slices.Sorted(maps.Keys(snapshots)) {
 		s += fmt.Sprintf("snapshot %s %d\n", name, int64(snapshots[name]))

@@ -188,13 +188,13 @@ func SnapshotTimes(r index.Reader) (times []hlc.Timestamp) {
 }
 
 // RetainedFor narrows the cluster's retained timestamps to those at which an inode is Intact.
-func KeptOf(r index.Reader, retained retention.Kept, ino ids.Ino) retention.Kept {
+func RetainedFor(r index.Reader, retained retention.Retained, ino ids.Ino) retention.Retained {
 	return retainedFrom(r, retained, HorizonOf(r, ino).Before)
 }
 
 // RetainedForEntry is like RetainedFor, for an inode reached through an entry of dir that was
 // removed at until.
-func KeptOfEntry(r index.Reader, retained retention.Kept, dir, ino ids.Ino, until hlc.Timestamp) retention.Kept {
+func RetainedForEntry(r index.Reader, retained retention.Retained, dir, ino ids.Ino, until hlc.Timestamp) retention.Retained {
 	h := HorizonOf(r, dir)
 	reachable := h.Before
 	if until > h.Before {
@@ -204,13 +204,13 @@ func KeptOfEntry(r index.Reader, retained retention.Kept, dir, ino ids.Ino, unti
 }
 
 // retainedFrom drops the timestamps before a horizon, except for snapshots.
-func retainedFrom(r index.Reader, retained retention.Kept, before hlc.Timestamp) retention.Kept {
+func retainedFrom(r index.Reader, retained retention.Retained, before hlc.Timestamp) retention.Retained {
 	if before == 0 {
 		return retained
 	}
 	points := slices.DeleteFunc(SnapshotTimes(r), func(t hlc.Timestamp) bool { return t >= before || !retained.Has(t) })
-	first, _ := slices.BinarySearch(retained.Cuts, before)
-	return retention.Kept{From: max(retained.From, before), Cuts: append(points, retained.Cuts[first:]...)}
+	first, _ := slices.BinarySearch(retained.Points, before)
+	return retention.Retained{From: max(retained.From, before), Points: append(points, retained.Points[first:]...)}
 }
 
 // Visibility describes how much of an inode its horizon leaves readable at a timestamp.
@@ -249,7 +249,7 @@ func visibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) (Visibility, hl
 // whether or not this node has collected the garbage yet. It finds no record of an Invisible inode.
 // For a Traversable directory it finds the inode as of the horizon, and the other records that were
 // unchanged until then. Callers of Scan and Last must check that the inode is Intact.
-func Past(x *index.Index, at hlc.Timestamp) index.Reader {
+func HistoricalReader(x *index.Index, at hlc.Timestamp) index.Reader {
 	return &historicalReader{Reader: x.At(ids.Namespace, at), newest: x.At(ids.Namespace, hlc.Latest), x: x, at: at}
 }
 
@@ -261,7 +261,7 @@ type historicalReader struct {
 }
 
 // Timestamp returns the timestamp that the reader shows; see index.TimestampOf.
-func (p *historicalReader) Moment() hlc.Timestamp { return p.at }
+func (p *historicalReader) Timestamp() hlc.Timestamp { return p.at }
 
 // Get implements index.Reader.
 func (p *historicalReader) Get(key []byte) ([]byte, bool) {

@@ -47,7 +47,7 @@ type Claim struct {
 }
 
 // AdvanceClaim moves a claim to State, unless the claim is already further along. Result: none.
-type RaiseClaim struct {
+type AdvanceClaim struct {
 	Token TokenID
 	State ClaimState
 }
@@ -101,7 +101,7 @@ func (o Claim) Encode() []byte {
 }
 
 // Encode implements Op.
-func (o RaiseClaim) Encode() []byte {
+func (o AdvanceClaim) Encode() []byte {
 	return append(append([]byte{byte(codeAdvanceClaim)}, o.Token[:]...), byte(o.State))
 }
 
@@ -116,7 +116,7 @@ func (d *decoder) claimOp(c code) Op {
 		o.Replace, o.Highest = d.node(), d.node()
 		return o
 	case codeAdvanceClaim:
-		o := RaiseClaim{}
+		o := AdvanceClaim{}
 		copy(o.Token[:], d.Take(len(o.Token)))
 		o.State = d.claimState()
 		return o
@@ -223,7 +223,7 @@ func (o Claim) supersede(c *change, r *ClaimRecord) (free bool) {
 	return free
 }
 
-func (o RaiseClaim) apply(c *change) (errs.Kind, []byte) {
+func (o AdvanceClaim) apply(c *change) (errs.Kind, []byte) {
 	key := claimKey(o.Token)
 	if v, ok := c.r.Get(key); ok {
 		if r := mustClaim(key, v); r.State < o.State {

@@ -37,8 +37,8 @@ func TestTokenIsClaimedOnce(t *testing.T) {
 	if r := h.claim(first); r.Node != 4 || r.Address != "a:2" {
 		t.Errorf("retry returned %+v", r)
 	}
-	h.must(RaiseClaim{Token: first.Token, State: Closed})
-	h.must(RaiseClaim{Token: first.Token, State: Expected}) // ignored: the state never decreases
+	h.must(AdvanceClaim{Token: first.Token, State: Closed})
+	h.must(AdvanceClaim{Token: first.Token, State: Expected}) // ignored: the state never decreases
 	first.Address = "a:3"
 	if r := h.claim(first); r.State != Closed || r.Address != "a:2" {
 		t.Errorf("retry after joining returned %+v", r)
@@ -113,7 +113,7 @@ func TestRandomClaims(t *testing.T) {
 			Expires: 20_000, Highest: ids.NodeID(rng.IntN(20)), Displace: rng.IntN(2) == 0,
 		}
 		if rng.IntN(3) == 0 {
-			h.must(RaiseClaim{Token: o.Token, State: ClaimState(1 + rng.IntN(3))})
+			h.must(AdvanceClaim{Token: o.Token, State: ClaimState(1 + rng.IntN(3))})
 			continue
 		}
 		kind, body := h.do(o)

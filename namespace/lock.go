@@ -32,7 +32,7 @@ func (a LockOwner) compare(b LockOwner) int {
 // Lock is a held or requested lock on a byte range of a file.
 type Lock struct {
 	Owner      LockOwner
-	Whole      bool   // a flock(2) lock: covers the whole file and ignores fcntl locks
+	Flock      bool   // a flock(2) lock: covers the whole file and ignores fcntl locks
 	Exclusive  bool   // a write lock rather than a shared lock
 	Start, End uint64 // byte range, inclusive
 	PID        uint32 // requesting process, as reported by F_GETLK
@@ -40,7 +40,7 @@ type Lock struct {
 
 // conflicts reports whether a and b cannot both be held.
 func (a *Lock) conflicts(b *Lock) bool {
-	return a.Whole == b.Whole && a.Owner != b.Owner && (a.Exclusive || b.Exclusive) && a.overlaps(b.Start, b.End)
+	return a.Flock == b.Flock && a.Owner != b.Owner && (a.Exclusive || b.Exclusive) && a.overlaps(b.Start, b.End)
 }
 
 func (a *Lock) overlaps(start, end uint64) bool { return a.Start <= end && start <= a.End }
@@ -89,7 +89,7 @@ func (f *fileLocks) firstConflict(l *Lock) *Lock {
 func (f *fileLocks) clear(o LockOwner, flock bool, start, end uint64) (changed bool) {
 	var rest []Lock
 	f.held = slices.DeleteFunc(f.held, func(h Lock) bool {
-		if h.Owner != o || h.Whole != flock || !h.overlaps(start, end) {
+		if h.Owner != o || h.Flock != flock || !h.overlaps(start, end) {
 			return false
 		}
 		changed = true
@@ -112,9 +112,9 @@ func (f *fileLocks) clear(o LockOwner, flock bool, start, end uint64) (changed b
 // set adds l, which must not conflict with a held lock. It replaces the owner's locks in the range
 // and merges l with the owner's adjacent locks of the same mode.
 func (f *fileLocks) set(l Lock) {
-	f.clear(l.Owner, l.Whole, l.Start, l.End)
+	f.clear(l.Owner, l.Flock, l.Start, l.End)
 	f.held = slices.DeleteFunc(f.held, func(h Lock) bool {
-		if h.Owner != l.Owner || h.Whole != l.Whole || h.Exclusive != l.Exclusive {
+		if h.Owner != l.Owner || h.Flock != l.Flock || h.Exclusive != l.Exclusive {
 			return false
 		}
 		switch {
@@ -132,7 +132,7 @@ func (f *fileLocks) set(l Lock) {
 
 func (f *fileLocks) insert(l Lock) {
 	at, _ := slices.BinarySearchFunc(f.held, l, func(a, b Lock) int {
-		return cmp.Or(cmp.Compare(a.Start, b.Start), a.Owner.compare(b.Owner), cmp.Compare(b2i(a.Whole), b2i(b.Whole)))
+		return cmp.Or(cmp.Compare(a.Start, b.Start), a.Owner.compare(b.Owner), cmp.Compare(b2i(a.Flock), b2i(b.Flock)))
 	})
 	f.held = slices.Insert(f.held, at, l)
 }
@@ -152,7 +152,7 @@ const (
 )
 
 func (a *Lock) append(b []byte, detect bool) []byte {
-	flags := byte(b2i(a.Exclusive)*lockExclusive | b2i(a.Whole)*lockFlock | b2i(detect)*lockDetect)
+	flags := byte(b2i(a.Exclusive)*lockExclusive | b2i(a.Flock)*lockFlock | b2i(detect)*lockDetect)
 	b = codec.AppendUvarints(append(b, flags), uint64(a.Owner.Node), uint64(a.Owner.Incarnation), a.Owner.ID)
 	return codec.AppendUvarints(b, a.Start, a.End-a.Start, uint64(a.PID))
 }
@@ -160,11 +160,11 @@ func (a *Lock) append(b []byte, detect bool) []byte {
 // lock decodes and validates a lock.
 func (d *decoder) lock() (l Lock, detect bool) {
 	flags := d.Byte()
-	l = Lock{Exclusive: flags&lockExclusive != 0, Whole: flags&lockFlock != 0, Owner: d.owner(), Start: d.Uvarint()}
+	l = Lock{Exclusive: flags&lockExclusive != 0, Flock: flags&lockFlock != 0, Owner: d.owner(), Start: d.Uvarint()}
 	length := d.Uvarint()
 	l.End, l.PID = l.Start+length, d.Uint32()
 	d.Require(flags&^lockFlags == 0 && l.Start <= MaxLockEnd && length <= MaxLockEnd-l.Start)
-	d.Require(!l.Whole || l.Start == 0 && l.End == MaxLockEnd)
+	d.Require(!l.Flock || l.Start == 0 && l.End == MaxLockEnd)
 	return l, flags&lockDetect != 0
 }
 
@@ -227,7 +227,7 @@ func Locks(r index.Reader, ino ids.Ino) []Lock { return loadLocks(r, ino).held }
 
 // IsWaiting reports whether an owner's request with the given ticket is queued. It may return a
 // false negative if the file's locks have changed since r's timestamp.
-func Waits(r index.Reader, ino ids.Ino, o LockOwner, ticket uint64) bool {
+func IsWaiting(r index.Reader, ino ids.Ino, o LockOwner, ticket uint64) bool {
 	f := loadLocks(r, ino)
 	return f.waiterIndex(o, ticket) >= 0
 }

@@ -29,7 +29,7 @@ type SetLock struct {
 type Unlock struct {
 	Ino        ids.Ino
 	Owner      LockOwner
-	Whole      bool
+	Flock      bool
 	Start, End uint64
 }
 
@@ -81,7 +81,7 @@ func ChangesLocks(op []byte) bool {
 
 // RevokesLocks reports whether an encoded operation submitted by one node releases locks of
 // another. If so, it returns that node and the highest incarnation affected.
-func TakesLocks(op []byte, by ids.NodeID) (from ids.NodeID, incarnation uint32, ok bool) {
+func RevokesLocks(op []byte, by ids.NodeID) (from ids.NodeID, incarnation uint32, ok bool) {
 	if len(op) == 0 || code(op[0]) != codeUnlock && code(op[0]) != codeReleaseNode {
 		return 0, 0, false
 	}
@@ -95,7 +95,7 @@ func TakesLocks(op []byte, by ids.NodeID) (from ids.NodeID, incarnation uint32, 
 }
 
 // NoOp returns an encoded operation that succeeds and changes nothing.
-func Nothing() []byte { return ReleaseNode{}.Encode() }
+func NoOp() []byte { return ReleaseNode{}.Encode() }
 
 // Encode implements Op.
 func (o SetLock) Encode() []byte {
@@ -107,7 +107,7 @@ func (o SetLock) Encode() []byte {
 // Encode implements Op.
 func (o Unlock) Encode() []byte {
 	b := binary.AppendUvarint(append(make([]byte, 0, 64), byte(codeUnlock)), uint64(o.Ino))
-	l := Lock{Owner: o.Owner, Whole: o.Whole, Start: o.Start, End: o.End}
+	l := Lock{Owner: o.Owner, Flock: o.Flock, Start: o.Start, End: o.End}
 	return l.append(b, false)
 }
 
@@ -138,7 +138,7 @@ func (d *decoder) lockOp(c code) Op {
 	case codeUnlock:
 		ino := d.ino()
 		l, _ := d.lock()
-		return Unlock{Ino: ino, Owner: l.Owner, Whole: l.Whole, Start: l.Start, End: l.End}
+		return Unlock{Ino: ino, Owner: l.Owner, Flock: l.Flock, Start: l.Start, End: l.End}
 	case codeTestLock:
 		o := TestLock{Ino: d.ino()}
 		o.Lock, _ = d.lock()
@@ -156,7 +156,7 @@ func (o SetLock) apply(c *change) (errs.Kind, []byte) {
 	if o.Wait && f.waiterIndex(o.Lock.Owner, o.Ticket) >= 0 {
 		return o.result(f.firstConflict(&o.Lock), true)
 	}
-	changed := o.Lock.Whole && f.releaseForConversion(&o.Lock)
+	changed := o.Lock.Flock && f.releaseForConversion(&o.Lock)
 	if changed {
 		c.grant(o.Ino, &f)
 	}
@@ -196,7 +196,7 @@ func (o SetLock) result(holder *Lock, waiting bool) (errs.Kind, []byte) {
 // whether there was one.
 func (f *fileLocks) releaseForConversion(l *Lock) bool {
 	for i := range f.held {
-		if h := &f.held[i]; h.Whole && h.Owner == l.Owner && h.Exclusive != l.Exclusive {
+		if h := &f.held[i]; h.Flock && h.Owner == l.Owner && h.Exclusive != l.Exclusive {
 			f.held = slices.Delete(f.held, i, i+1)
 			return true
 		}
@@ -275,7 +275,7 @@ func (c *change) wouldDeadlock(f *fileLocks, l *Lock) bool {
 func (o Unlock) apply(c *change) (errs.Kind, []byte) {
 	f := loadLocks(c.r, o.Ino)
 	before := len(f.held)
-	if f.clear(o.Owner, o.Whole, o.Start, o.End) {
+	if f.clear(o.Owner, o.Flock, o.Start, o.End) {
 		if len(f.held) > before && f.worstCaseHeld() > maxHeld {
 			return errs.NoLocks, nil
 		}

@@ -45,7 +45,7 @@ func (m *lockModel) free(l Lock) bool {
 		if o == l.Owner {
 			continue
 		}
-		for _, mode := range m.modes(o, l.Whole)[from:to] {
+		for _, mode := range m.modes(o, l.Flock)[from:to] {
 			if mode == 2 || mode == 1 && l.Exclusive {
 				return false
 			}
@@ -68,7 +68,7 @@ func (m *lockModel) grant() {
 		for i, w := range m.waiting {
 			if m.free(w.Lock) {
 				m.waiting = slices.Delete(m.waiting, i, i+1)
-				m.fill(w.Lock.Owner, w.Lock.Whole, w.Lock.Start, w.Lock.End, byte(1+b2i(w.Lock.Exclusive)))
+				m.fill(w.Lock.Owner, w.Lock.Flock, w.Lock.Start, w.Lock.End, byte(1+b2i(w.Lock.Exclusive)))
 				again = true
 				break
 			}
@@ -87,7 +87,7 @@ func (m *lockModel) apply(op Op) (granted, waiting bool) {
 	case SetLock:
 		return m.set(op)
 	case Unlock:
-		m.fill(op.Owner, op.Whole, op.Start, op.End, 0)
+		m.fill(op.Owner, op.Flock, op.Start, op.End, 0)
 	case TestLock:
 		return m.free(op.Lock), false
 	case CancelLock:
@@ -114,12 +114,12 @@ func (m *lockModel) set(op SetLock) (granted, waiting bool) {
 	if op.Wait && m.waiterIndex(l.Owner, op.Ticket) >= 0 {
 		return false, true
 	}
-	if had := m.modes(l.Owner, true)[0]; l.Whole && had != 0 && had != mode {
+	if had := m.modes(l.Owner, true)[0]; l.Flock && had != 0 && had != mode {
 		m.fill(l.Owner, true, 0, MaxLockEnd, 0)
 		m.grant()
 	}
 	if m.free(l) {
-		m.fill(l.Owner, l.Whole, l.Start, l.End, mode)
+		m.fill(l.Owner, l.Flock, l.Start, l.End, mode)
 		return true, false
 	}
 	if op.Wait {
@@ -132,7 +132,7 @@ func (m *lockModel) set(op SetLock) (granted, waiting bool) {
 func (m *lockModel) compare(f fileLocks) error {
 	got := lockModel{held: map[LockOwner]*[2][modelBytes]byte{}}
 	for _, h := range f.held {
-		got.fill(h.Owner, h.Whole, h.Start, h.End, byte(1+b2i(h.Exclusive)))
+		got.fill(h.Owner, h.Flock, h.Start, h.End, byte(1+b2i(h.Exclusive)))
 	}
 	for _, all := range []map[LockOwner]*[2][modelBytes]byte{m.held, got.held} {
 		for o := range all {
@@ -156,8 +156,8 @@ func (m *lockModel) compare(f fileLocks) error {
 
 func randomLockOp(rng *rand.Rand) Op {
 	owner := LockOwner{Node: ids.NodeID(1 + rng.IntN(2)), Incarnation: uint32(1 + rng.IntN(2)), ID: uint64(rng.IntN(2))}
-	l := Lock{Owner: owner, Whole: rng.IntN(4) == 0, Exclusive: rng.IntN(2) == 0, PID: 7, End: MaxLockEnd}
-	if !l.Whole {
+	l := Lock{Owner: owner, Flock: rng.IntN(4) == 0, Exclusive: rng.IntN(2) == 0, PID: 7, End: MaxLockEnd}
+	if !l.Flock {
 		l.Start = rng.Uint64N(modelBytes)
 		if end := l.Start + rng.Uint64N(modelBytes-l.Start); end < modelBytes-1 {
 			l.End = end
@@ -171,7 +171,7 @@ func randomLockOp(rng *rand.Rand) Op {
 	case 2:
 		return ReleaseNode{Node: owner.Node, Incarnation: owner.Incarnation}
 	case 3, 4, 5:
-		return Unlock{Ino: 5, Owner: owner, Whole: l.Whole, Start: l.Start, End: l.End}
+		return Unlock{Ino: 5, Owner: owner, Flock: l.Flock, Start: l.Start, End: l.End}
 	}
 	return SetLock{Ino: 5, Lock: l, Wait: rng.IntN(2) == 0, Ticket: rng.Uint64N(4)}
 }
@@ -291,7 +291,7 @@ func TestTooManyLocks(t *testing.T) {
 		f.insert(Lock{Owner: o, Start: 2 * i, End: 2 * i})
 	}
 	tx := h.x.Begin()
-	tx.Writer(ids.Namespace, h.now).PutPassing(lockKey(9), f.encode())
+	tx.Writer(ids.Namespace, h.now).PutUnversioned(lockKey(9), f.encode())
 	if err := tx.Commit(); err != nil {
 		t.Fatal(err)
 	}
@@ -314,7 +314,7 @@ func TestLockSplittingIsBounded(t *testing.T) {
 	}
 	f.held = append(f.held, Lock{Owner: o, Start: 1 << 20, End: 1 << 21, Exclusive: true})
 	tx := h.x.Begin()
-	tx.Writer(ids.Namespace, h.now).PutPassing(lockKey(9), f.encode())
+	tx.Writer(ids.Namespace, h.now).PutUnversioned(lockKey(9), f.encode())
 	if err := tx.Commit(); err != nil {
 		t.Fatal(err)
 	}
@@ -343,7 +343,7 @@ func TestLockSplittingIsBounded(t *testing.T) {
 // T6: lock records survive a round trip, and arbitrary input does not crash the decoder.
 func FuzzLocks(f *testing.F) {
 	l := Lock{Owner: LockOwner{1, 2, 3}, Start: 4, End: 50, PID: 6, Exclusive: true}
-	some := fileLocks{held: []Lock{l, {Owner: l.Owner, Whole: true, End: MaxLockEnd}}, waiting: []waiter{{l, 9, true}}}
+	some := fileLocks{held: []Lock{l, {Owner: l.Owner, Flock: true, End: MaxLockEnd}}, waiting: []waiter{{l, 9, true}}}
 	f.Add(some.encode())
 	f.Add([]byte{0, 0})
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -210,15 +210,15 @@ type Touch struct{ Inodes []Access }
 
 // Access describes a read of an inode.
 type Access struct {
-	Ino     ids.Ino
-	Was, At int64 // atime before the read, and time of the read, in Unix nanoseconds
+	Ino          ids.Ino
+	OldAtime, At int64 // atime before the read, and time of the read, in Unix nanoseconds
 }
 
 // Applies reports whether the access should update an inode with the given current times. It must
 // not override an atime that was set after the read. Setting the atime also updates the ctime, so
 // the update is safe if the atime is unchanged or both times precede the read.
-func (a Access) Stands(atime, ctime int64) bool {
-	return atime == a.Was || atime < a.At && ctime < a.At
+func (a Access) Applies(atime, ctime int64) bool {
+	return atime == a.OldAtime || atime < a.At && ctime < a.At
 }
 
 // Release declares that Node does not have the listed orphans open and will not open them again. It
@@ -339,8 +339,8 @@ func (o RemoveXattr) Encode() []byte {
 func (o Touch) Encode() []byte {
 	b := binary.AppendUvarint([]byte{byte(codeTouch)}, uint64(len(o.Inodes)))
 	for _, a := range o.Inodes {
-		b = binary.AppendVarint(binary.AppendUvarint(b, uint64(a.Ino)), a.Was)
-		b = binary.AppendVarint(b, a.At-a.Was)
+		b = binary.AppendVarint(binary.AppendUvarint(b, uint64(a.Ino)), a.OldAtime)
+		b = binary.AppendVarint(b, a.At-a.OldAtime)
 	}
 	return b
 }

@@ -21,7 +21,7 @@ type oracle struct {
 
 	quotas    map[ids.Quota]*Quota // Used is computed on demand
 	policy    retention.Policy
-	retained  retention.Kept
+	retained  retention.Retained
 	snapshots map[string]hlc.Timestamp
 }
 
@@ -266,7 +266,7 @@ func (w *oracle) apply(op Op, now int64) errs.Kind {
 		o.flags, o.c = op.Flags, now
 	case Touch:
 		for _, a := range op.Inodes {
-			if o := w.inodes[a.Ino]; o != nil && (o.a == a.Was || max(o.a, o.c) < a.At) {
+			if o := w.inodes[a.Ino]; o != nil && (o.a == a.OldAtime || max(o.a, o.c) < a.At) {
 				o.a = a.At
 			}
 		}

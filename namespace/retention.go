@@ -31,10 +31,10 @@ func (o Thin) Encode() []byte { return binary.AppendVarint([]byte{byte(codeThin)
 
 // Retained returns the retention policy and the retained timestamps. All timestamps are retained
 // until the first Thin.
-func Retained(r index.Reader) (retention.Policy, retention.Kept) {
+func Retained(r index.Reader) (retention.Policy, retention.Retained) {
 	v, ok := r.Get(retentionKey())
 	if !ok {
-		return retention.Default(), retention.Kept{}
+		return retention.Default(), retention.Retained{}
 	}
 	p, k, err := decodeRetention(v)
 	if err != nil {
@@ -53,13 +53,13 @@ func (o SetPolicy) apply(c *change) (errs.Kind, []byte) {
 }
 
 func (o Thin) apply(c *change) (errs.Kind, []byte) {
-	policy, _, next := Thinned(c.r, min(o.Now, hlc.Timestamp(c.now)))
+	policy, _, next := PreviewThin(c.r, min(o.Now, hlc.Timestamp(c.now)))
 	c.put(retentionKey(), encodeRetention(policy, next))
 	return errs.OK, nil
 }
 
 // PreviewThin returns the policy and the retained timestamps before and after a Thin at now.
-func Thinned(r index.Reader, now hlc.Timestamp) (policy retention.Policy, retained, next retention.Kept) {
+func PreviewThin(r index.Reader, now hlc.Timestamp) (policy retention.Policy, retained, next retention.Retained) {
 	policy, retained = Retained(r)
 	if root, err := Stat(r, ids.RootIno); err == nil {
 		retained.From = max(retained.From, hlc.Timestamp(root.Btime)) // history starts with the root
@@ -101,22 +101,22 @@ func (d *decoder) policy() (p retention.Policy) {
 }
 
 // encodeRetention returns the retention record. Retention points are delta-encoded.
-func encodeRetention(p retention.Policy, k retention.Kept) []byte {
-	b := codec.AppendUvarints(appendPolicy(nil, p), uint64(k.From), uint64(len(k.Cuts)))
+func encodeRetention(p retention.Policy, k retention.Retained) []byte {
+	b := codec.AppendUvarints(appendPolicy(nil, p), uint64(k.From), uint64(len(k.Points)))
 	last := hlc.Timestamp(0)
-	for _, point := range k.Cuts {
+	for _, point := range k.Points {
 		b = binary.AppendUvarint(b, uint64(point-last))
 		last = point
 	}
 	return b
 }
 
-func decodeRetention(v []byte) (p retention.Policy, k retention.Kept, err error) {
+func decodeRetention(v []byte) (p retention.Policy, k retention.Retained, err error) {
 	d := decoder{codec.NewDecoder(v)}
 	p = d.policy()
 	k.From = hlc.Timestamp(d.Uvarint())
 	last := hlc.Timestamp(0)
-	k.Cuts = codec.List(d.Count(d.Len()), func() hlc.Timestamp {
+	k.Points = codec.List(d.Count(d.Len()), func() hlc.Timestamp {
 		last += hlc.Timestamp(d.Uvarint())
 		return last
 	})

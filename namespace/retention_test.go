@@ -36,7 +36,7 @@ func TestSnapshotOutlivesPolicy(t *testing.T) {
 	}
 	h.must(RemoveSnapshot{"before"})
 	h.must(Thin{Now: hlc.Latest})
-	if _, retained := Retained(h.r()); retained.Has(at) || len(retained.Cuts) > 0 {
+	if _, retained := Retained(h.r()); retained.Has(at) || len(retained.Points) > 0 {
 		t.Errorf("removed snapshot is still retained: %+v", retained)
 	}
 	if _, err := FindSnapshot(h.r(), "before"); errs.KindOf(err) != errs.NotFound {
@@ -51,7 +51,7 @@ func TestRetentionStartsAtRootCreation(t *testing.T) {
 	h.must(Init{})
 	h.must(SetPolicy{retention.Policy{All: 5, Thin: []retention.Tier{{Every: 10, For: 5000}}}})
 	h.must(Thin{Now: hlc.Latest})
-	if _, retained := Retained(h.r()); len(retained.Cuts) != 2 || retained.Cuts[0] != 1000 {
+	if _, retained := Retained(h.r()); len(retained.Points) != 2 || retained.Points[0] != 1000 {
 		t.Errorf("retained %+v, want two points starting at 1000", retained)
 	}
 }

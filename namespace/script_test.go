@@ -178,7 +178,7 @@ func (h *harness) op(verb string, a args) Op {
 	case "touch":
 		var list []Access
 		for _, w := range a.words {
-			list = append(list, Access{Ino: h.ino(w), Was: a.time("was"), At: a.time("at")})
+			list = append(list, Access{Ino: h.ino(w), OldAtime: a.time("was"), At: a.time("at")})
 		}
 		return Touch{list}
 	case "release":

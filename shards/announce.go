@@ -27,7 +27,7 @@ func (n *Node) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) { n.onAck = f
 // LeaseRemaining returns how long a result of ReadLatest may be cached, unless the OnAcknowledge
 // callback invalidates it: no view without this node opens before then. It is at most
 // Config.LeaseFor even on a single node, since other nodes may join and then exclude it.
-func (n *Node) Vouched() time.Duration { return n.lease.remaining() }
+func (n *Node) LeaseRemaining() time.Duration { return n.lease.remaining() }
 
 // announce reports the operations that the next push will acknowledge or publish (G10).
 func (n *Node) announce(o *order) {

@@ -120,7 +120,7 @@ func (a *applier) apply(o *order, lsns []versionlog.LSN, recs []record.Record, n
 		if r.DataLen() > 0 {
 			a.lastWritten[h.Subgroup] = h.Version
 		}
-		if r.Hollow() && !r.Gone() {
+		if r.MetadataOnly() && !r.Reclaimed() {
 			missingChanged = a.missing.add(h, lsns[i]) || missingChanged
 		}
 		if !a.markIfNew(h) {

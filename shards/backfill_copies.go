@@ -23,11 +23,11 @@ func parseCopies(needed map[ids.Version]record.Record, b []byte) (copies []recor
 		h := r.Header()
 		meta := needed[h.Version]
 		duplicate := slices.ContainsFunc(copies, func(c record.Record) bool { return c.Header().Version == h.Version })
-		if meta == nil || duplicate || r.Hollow() && !r.Gone() || h.Kind != record.Op && h.Kind != record.Copy {
+		if meta == nil || duplicate || r.MetadataOnly() && !r.Reclaimed() || h.Kind != record.Op && h.Kind != record.Copy {
 			return copies, errs.New(errs.Corrupt, "unexpected record %v in backfill response", h.Version)
 		}
-		if r.Gone() {
-			copies = append(copies, versionlog.GoneCopyOf(meta))
+		if r.Reclaimed() {
+			copies = append(copies, versionlog.ReclaimedCopyOf(meta))
 			continue
 		}
 		c, err := versionlog.CopyOf(meta, r.Data())
@@ -44,7 +44,7 @@ func (b *backfiller) appendCopies(copies []record.Record) error {
 	if len(copies) == 0 {
 		return nil
 	}
-	hasData := slices.ContainsFunc(copies, func(r record.Record) bool { return !r.Hollow() })
+	hasData := slices.ContainsFunc(copies, func(r record.Record) bool { return !r.MetadataOnly() })
 	if hasData && !b.fetching.admitsData(b.cfg.Disk()) {
 		return errs.New(errs.NoSpace, "no disk space for the data that this node lacks")
 	}
@@ -72,14 +72,14 @@ func (b *backfiller) salvageFetched(ds []multicast.Delivery, last ids.Version) (
 	for len(ds) > 0 && ds[0].Record.Header().Version <= last {
 		r := b.locator.localForm(b.locator.current, ds[0].Record)
 		ds = ds[1:]
-		if r.DataLen() == 0 || r.Hollow() {
+		if r.DataLen() == 0 || r.MetadataOnly() {
 			continue
 		}
 		lsn, err := b.log.Find(r.Header().Version)
 		if err != nil {
 			return nil, errs.Wrap(errs.KindOf(err), err, "finding a fetched record")
 		}
-		meta, err := b.log.Head(lsn)
+		meta, err := b.log.Metadata(lsn)
 		if err != nil {
 			return nil, errs.Wrap(errs.KindOf(err), err, "reading a fetched record")
 		}

@@ -33,7 +33,7 @@ func newBackfillingNode(t *testing.T, delay time.Duration) (n *Node, f *slowFabr
 			t.Fatal(err)
 		}
 	}
-	if err := n.ingest(n.orders[0], []record.Record{full.Hollowed()}); err != nil {
+	if err := n.ingest(n.orders[0], []record.Record{full.WithoutData()}); err != nil {
 		t.Fatal(err)
 	}
 	connect(n, 2)
@@ -138,10 +138,10 @@ func TestMissingEverywhere(t *testing.T) {
 // A backfill response is rejected unless it holds the requested data.
 func FuzzCopies(f *testing.F) {
 	full := writeRecord(make([]byte, 5000))
-	meta := full.Hollowed()
+	meta := full.WithoutData()
 	f.Add([]byte(full))
 	f.Add([]byte(meta))
-	f.Add([]byte(full.Forgotten()))
+	f.Add([]byte(full.AsReclaimed()))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		out, err := parseCopies(map[ids.Version]record.Record{7: meta}, b)
 		if err != nil && errs.KindOf(err) != errs.Corrupt {
@@ -158,8 +158,8 @@ func FuzzCopies(f *testing.F) {
 // R5: data that the source has reclaimed yields a copy that says so, which ends the search.
 func TestReclaimedDataIsNotMissing(t *testing.T) {
 	full := writeRecord(make([]byte, 5000))
-	out, err := parseCopies(map[ids.Version]record.Record{7: full.Hollowed()}, full.Forgotten())
-	if err != nil || len(out) != 1 || !out[0].Gone() || out[0].Kind() != record.Copy {
+	out, err := parseCopies(map[ids.Version]record.Record{7: full.WithoutData()}, full.AsReclaimed())
+	if err != nil || len(out) != 1 || !out[0].Reclaimed() || out[0].Kind() != record.Copy {
 		t.Errorf("got %d copies, %v; want one marked as reclaimed", len(out), err)
 	}
 }
@@ -201,7 +201,7 @@ func TestContinuesWithoutLostData(t *testing.T) {
 	}
 	for i, r := range c.members[lacks].log.recs {
 		if r.DataLen() > 0 {
-			c.members[lacks].log.recs[i] = r.Hollowed()
+			c.members[lacks].log.recs[i] = r.WithoutData()
 		}
 	}
 	for i, r := range c.members[damaged].log.recs {
@@ -224,11 +224,11 @@ func TestDroppedCopyIsReclaimed(t *testing.T) {
 	log := n.cfg.Log.(*memLog)
 	data := make([]byte, 5000)
 	full := writeRecord(data)
-	lsns, err := log.Append([]record.Record{full.Hollowed()})
+	lsns, err := log.Append([]record.Record{full.WithoutData()})
 	if err != nil {
 		t.Fatal(err)
 	}
-	meta, err := log.Head(lsns[0])
+	meta, err := log.Metadata(lsns[0])
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -255,11 +255,11 @@ func TestDroppedCopyIsReclaimed(t *testing.T) {
 	if err := n.backfiller.appendCopies([]record.Record{c}); err != nil {
 		t.Fatal(err)
 	}
-	if ask().Gone() {
+	if ask().Reclaimed() {
 		t.Error("data in a copy was reported as reclaimed")
 	}
 	log.dropped, _ = n.missing.copies.find(lsns[0])
-	if !ask().Gone() {
+	if !ask().Reclaimed() {
 		t.Error("R5: dropped copy was not reported as reclaimed")
 	}
 }

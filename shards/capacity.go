@@ -10,18 +10,18 @@ import (
 
 // Disk describes the disk of one node, in bytes.
 type Disk struct {
-	Total int64
-	Room  int64 // space for new data; negative by the amount of the node's reserve that is in use
+	Total     int64
+	Available int64 // space for new data; negative by the amount of the node's reserve that is in use
 }
 
 // unlimited is the disk of a node without Config.Disk.
-var unlimited = Disk{Total: 1 << 60, Room: 1 << 60}
+var unlimited = Disk{Total: 1 << 60, Available: 1 << 60}
 
 // Full reports whether the disk has no space for new data.
-func (d Disk) Full() bool { return d.Room <= 0 }
+func (d Disk) Full() bool { return d.Available <= 0 }
 
 // Low reports whether space is short enough to reclaim it at the cost of more I/O.
-func (d Disk) Low() bool { return d.Room < d.Total/10 }
+func (d Disk) Low() bool { return d.Available < d.Total/10 }
 
 // How far, in bytes, each kind of work may draw on the reserve. New data and backfill stop at zero.
 // Deletions go on for as long as the log takes them.
@@ -49,7 +49,7 @@ type Capacity struct {
 func (n *Node) Capacity() Capacity { return n.disks.summary.Load().Capacity }
 
 // HasDiskSpace reports whether all members have space for new data.
-func (n *Node) HasRoom() bool { return n.disks.hasSpace() }
+func (n *Node) HasDiskSpace() bool { return n.disks.hasSpace() }
 
 // Stranded reports whether a node is known to have a full disk and no open files, and to be outside
 // the view. Removed files must not be kept for such a node: it may need their space to rejoin.
@@ -66,7 +66,7 @@ type diskSummary struct {
 }
 
 func sumDisks(members []ids.NodeID, reports diskReports, table placement.Table, shards int) *diskSummary {
-	sum := &diskSummary{Capacity: Capacity{Total: unlimited.Total, Free: unlimited.Room, FileFree: unlimited.Room}}
+	sum := &diskSummary{Capacity: Capacity{Total: unlimited.Total, Free: unlimited.Available, FileFree: unlimited.Available}}
 	for _, node := range members {
 		r, ok := reports[node]
 		if !ok {

@@ -43,7 +43,7 @@ func TestCapacity(t *testing.T) {
 func TestExhaustedDiskRefuses(t *testing.T) {
 	n, now := newManualNode(t, &silentFabric{}, 1)
 	stepUntilServing(t, n, now)
-	n.cfg.Disk = func() Disk { return Disk{Total: 1 << 30, Room: -optionalOverdraft - 1} }
+	n.cfg.Disk = func() Disk { return Disk{Total: 1 << 30, Available: -optionalOverdraft - 1} }
 	n.disks.poll(true)
 	if err := n.disks.admit(ids.Namespace, namespace.Rename{}.Encode(), nil); err != nil {
 		t.Errorf("rename right after another program filled the disk: %v", err)

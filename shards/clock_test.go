@@ -57,7 +57,7 @@ func TestHistoricalReadWithWrongClock(t *testing.T) {
 		}
 		out = s.Open && s.View.Rank(1) < 0
 	}
-	asked, err := node.AskAt(ids.Namespace, hlc.FromTime(time.Now().Add(time.Hour-time.Minute)))
+	asked, err := node.ReadAtAsync(ids.Namespace, hlc.FromTime(time.Now().Add(time.Hour-time.Minute)))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -33,10 +33,10 @@ type Config struct {
 	Shards   int // number of data shards, at least 1
 	Replicas int // nodes that store each shard's data; default DefaultReplicas
 
-	Log     Log
-	Index   *index.Index
-	Durable views.PersistentState // the last value passed to SaveState
-	Floor   hlc.Timestamp         // the last value passed to SaveFloor
+	Log       Log
+	Index     *index.Index
+	ViewState views.PersistentState // the last value passed to SaveState
+	Floor     hlc.Timestamp         // the last value passed to SaveFloor
 	// LogLost means that the log that went with ViewState is lost. The caller must set it on every
 	// start until the node has installed a view again.
 	LogLost bool
@@ -56,7 +56,7 @@ type Config struct {
 	Physical  func() hlc.Timestamp // the wall clock
 	Monotonic func() time.Duration // the monotonic clock; default the Go runtime's
 	Work      func(fn func())      // runs fn in the background; default a goroutine pool
-	GiveWay   func()               // yields the CPU to other processes; optional
+	Yield     func()               // yields the CPU to other processes; optional
 	Sync      func()               // schedules Log.Sync, then Node.Synced; by default Run does
 	Disk      func() Disk          // must be fast and safe for concurrent use; default unlimited
 	Logger    *slog.Logger
@@ -79,7 +79,7 @@ type Config struct {
 	// that returns later needs a state transfer.
 	CatchUp time.Duration
 	// NewTransferTarget creates empty storage for a state transfer. It runs in the background.
-	NewCopy func() (Copy, error)
+	NewTransferTarget func() (TransferTarget, error)
 	// Checkpoint makes a durable copy of the index, which can no longer be rebuilt from the log
 	// alone once compaction drops records. install makes that copy, which has no operation after
 	// upTo, replace the previous one. install is nil if no copy can be made now. Both run in the
@@ -110,8 +110,8 @@ func (c Config) withDefaults() Config {
 	if c.SaveFloor == nil {
 		c.SaveFloor = func(hlc.Timestamp) error { return nil }
 	}
-	if c.GiveWay == nil {
-		c.GiveWay = func() {}
+	if c.Yield == nil {
+		c.Yield = func() {}
 	}
 	if c.Disk == nil {
 		c.Disk = func() Disk { return unlimited }

@@ -92,7 +92,7 @@ func (s *dataServer) recordWithData(v ids.Version) record.Record {
 	s.gaps.repairCause(err)  // the peer will ask again
 	if s.reclaimed(v, err) { // compaction can drop a copy before its original
 		h := record.Header{Kind: record.Op, Version: v}
-		return record.Build(make([]byte, record.Size(0, 1)), h, nil, []byte{0}).Forgotten()
+		return record.Build(make([]byte, record.Size(0, 1)), h, nil, []byte{0}).AsReclaimed()
 	}
 	return nil
 }
@@ -103,18 +103,18 @@ func (s *dataServer) recordOrCopy(v ids.Version) (record.Record, error) {
 		return nil, err
 	}
 	r, err := s.log.Record(lsn)
-	if err != nil || !r.Hollow() || r.Gone() {
+	if err != nil || !r.MetadataOnly() || r.Reclaimed() {
 		return r, err
 	}
 	at, ok := s.copies.find(lsn)
 	if !ok {
-		return nil, &versionlog.HollowError{LSN: lsn}
+		return nil, &versionlog.MetadataOnlyError{LSN: lsn}
 	}
 	return s.log.Record(at)
 }
 
 // reclaimed reports whether reading v failed because its data or its record was garbage-collected.
 func (s *dataServer) reclaimed(v ids.Version, err error) bool {
-	_, horizon := s.log.Whole()
+	_, horizon := s.log.CompactionHorizon()
 	return errs.KindOf(err) == errs.Stale || errs.KindOf(err) == errs.NotFound && v <= horizon
 }

@@ -77,7 +77,7 @@ func (n *Node) ingest(o *order, recs []record.Record) error {
 		n.syncer.startDelay(o)
 	}
 	if n.cfg.Monotonic() < n.syncer.eagerUntil && len(lsns) > 0 {
-		n.log.Hurry(lsns[0]) // overlap writeback with applying
+		n.log.StartWriteback(lsns[0]) // overlap writeback with applying
 	}
 	results, err := n.applier.apply(o, lsns, recs, n.log.End())
 	if err != nil {

@@ -92,7 +92,7 @@ func TestFullLogDuringTrim(t *testing.T) {
 	for range 3 {
 		n.Step()
 	}
-	disk := Disk{Total: 1 << 30, Room: -rejoinOverdraft}
+	disk := Disk{Total: 1 << 30, Available: -rejoinOverdraft}
 	n.cfg.Disk = func() Disk { return disk }
 	n.applyEffects(n.core.Break()) // starts a view change on the single node
 	advance := func(d time.Duration) {
@@ -109,7 +109,7 @@ func TestFullLogDuringTrim(t *testing.T) {
 	if !n.eviction.evicted {
 		t.Error("rejoined with too little space")
 	}
-	disk.Room = 1 << 20
+	disk.Available = 1 << 20
 	advance(2 * n.cfg.SuspectAfter)
 	if n.eviction.evicted || !n.view.open || !call.Ready() {
 		t.Errorf("after space was freed: open = %v, call done = %v", n.view.open, call.Ready())
@@ -202,10 +202,10 @@ func TestFullDiskRefuses(t *testing.T) {
 		}
 	}
 	write := objects.Write{Ino: 2}.Encode()
-	if _, err := n.Submit(t.Context(), 1, write, []byte("new")); errs.KindOf(err) != errs.NoSpace || n.HasRoom() {
+	if _, err := n.Submit(t.Context(), 1, write, []byte("new")); errs.KindOf(err) != errs.NoSpace || n.HasDiskSpace() {
 		t.Errorf("new data on a full disk: %v", err)
 	}
-	if _, err := n.SubmitOwed(t.Context(), 1, write, []byte("owed")); err != nil {
+	if _, err := n.SubmitAdmitted(t.Context(), 1, write, []byte("owed")); err != nil {
 		t.Errorf("data admitted before the disk was full: %v", err)
 	}
 }
@@ -214,7 +214,7 @@ func TestFullDiskRefuses(t *testing.T) {
 func TestWritesInFlightFit(t *testing.T) {
 	n, now := newManualNode(t, &silentFabric{}, 1)
 	const room = 5 << 20
-	n.cfg.Disk = func() Disk { return Disk{Total: 1 << 30, Room: room} }
+	n.cfg.Disk = func() Disk { return Disk{Total: 1 << 30, Available: room} }
 	stepUntilServing(t, n, now)
 	n.disks.poll(true)
 	op, data := objects.Append{Ino: 7}.Encode(), make([]byte, 1<<20)

@@ -31,7 +31,7 @@ type diskMonitor struct {
 func newDiskMonitor(e *env, log syncLog, o *order) *diskMonitor {
 	m := &diskMonitor{env: e, log: log, order: o, reports: diskReports{}}
 	disk := e.cfg.Disk()
-	m.record(e.cfg.Self.Node, wire.DiskReport{Total: disk.Total, Available: disk.Room})
+	m.record(e.cfg.Self.Node, wire.DiskReport{Total: disk.Total, Available: disk.Available})
 	return m
 }
 
@@ -93,16 +93,16 @@ func (m *diskMonitor) poll(onTick bool) {
 	if m.view.isOpen() {
 		m.view.setDiskFull(m.full)
 	}
-	exhausted := disk.Room < -optionalOverdraft && m.log.End()-m.fullSince > optionalGrace
+	exhausted := disk.Available < -optionalOverdraft && m.log.End()-m.fullSince > optionalGrace
 	threshold := int64(64 << 10)
 	if !onTick {
 		threshold = max(threshold, last.Available/16)
 	}
-	change := max(disk.Room-last.Available, last.Available-disk.Room)
+	change := max(disk.Available-last.Available, last.Available-disk.Available)
 	if change < threshold && m.full == (last.Available <= 0) && exhausted == last.Exhausted {
 		return
 	}
-	m.record(m.cfg.Self.Node, wire.DiskReport{Total: disk.Total, Available: disk.Room, Exhausted: exhausted})
+	m.record(m.cfg.Self.Node, wire.DiskReport{Total: disk.Total, Available: disk.Available, Exhausted: exhausted})
 	m.broadcast(m.ping())
 }
 

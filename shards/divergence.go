@@ -12,16 +12,16 @@ import (
 // DivergenceError stops a node whose log differs from the logs of Others at the same version (G13).
 // This happens if a node is started from an old copy of its data directory: it forgets what it
 // agreed with some nodes, and then agrees on something else with others.
-type PastError struct{ Others []ids.NodeID }
+type DivergenceError struct{ Others []ids.NodeID }
 
 // Error names the other nodes and the likely cause.
-func (e *PastError) Error() string {
+func (e *DivergenceError) Error() string {
 	return fmt.Sprintf("history has diverged from %s: one of the nodes was started on an old copy of its data",
 		ids.Names(e.Others))
 }
 
 // Unwrap returns errs.Corrupt.
-func (e *PastError) Unwrap() error { return errs.Corrupt }
+func (e *DivergenceError) Unwrap() error { return errs.Corrupt }
 
 // tailFingerprint hashes the timestamps of the last operations.
 func (all orders) tailFingerprint() (hash uint64) {
@@ -44,7 +44,7 @@ func (v *activeView) checkDivergence(logger *slog.Logger) error {
 	}
 	if 2*len(others) >= len(v.Members) {
 		slices.Sort(others)
-		return &PastError{Others: others}
+		return &DivergenceError{Others: others}
 	}
 	if len(others) > 0 {
 		logger.Error("the history of other nodes has diverged; they will stop", "nodes", others)

@@ -40,7 +40,7 @@ func newEnv(cfg Config) *env {
 		e.cfg.Work = e.workers.do
 	}
 	e.configured.Store(&e.cfg.Nodes)
-	if nodes := cfg.Durable.View.Nodes; nodes != nil {
+	if nodes := cfg.ViewState.View.Nodes; nodes != nil {
 		e.configured.Store(&nodes)
 	}
 	return e

@@ -50,7 +50,7 @@ func (r *gapRepairer) repair(lsn versionlog.LSN, done func(error)) {
 
 // repairCause starts a repair if err was caused by corrupt metadata, and ignores the outcome.
 func (r *gapRepairer) repairCause(err error) {
-	if c := corruption(err); c != nil && c.Head {
+	if c := corruption(err); c != nil && c.InMetadata {
 		r.repair(c.LSN, func(error) {})
 	}
 }
@@ -71,7 +71,7 @@ func (r *gapRepairer) start(gap versionlog.Gap, done func(error)) {
 func (r *gapRepairer) askNextPeer(g *gapRepair) {
 	for _, p := range r.peers() {
 		if p > g.peer {
-			g.peer, g.ops, g.after = p, nil, position{Version: g.gap.After, Time: g.gap.Stamp}
+			g.peer, g.ops, g.after = p, nil, position{Version: g.gap.After, Time: g.gap.AfterTime}
 			r.request(g)
 			return
 		}
@@ -120,7 +120,7 @@ func (r *gapRepairer) onResponse(from ids.NodeID, m wire.FetchResp) error {
 		return nil
 	}
 	r.cfg.Work(func() {
-		err := r.log.Mend(g.gap, g.ops, r.copiesIn(g.gap))
+		err := r.log.RepairGap(g.gap, g.ops, r.copiesIn(g.gap))
 		r.post(func() { r.onRewritten(g, err) })
 	})
 	return nil
@@ -155,8 +155,8 @@ func (r *gapRepairer) copiesIn(gap versionlog.Gap) map[versionlog.LSN]record.Rec
 	for _, row := range r.copies.rows(0, gap.From) { // an original precedes its copy
 		of := originalOf(row)
 		if at, ok := r.copies.find(of); ok && at >= gap.From && at < gap.To {
-			if meta, err := r.log.Head(of); err == nil {
-				copies[at] = versionlog.GoneCopyOf(meta)
+			if meta, err := r.log.Metadata(of); err == nil {
+				copies[at] = versionlog.ReclaimedCopyOf(meta)
 			}
 		}
 	}

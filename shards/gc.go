@@ -73,10 +73,10 @@ func (c *collector) durableEverywhere() position {
 // without this node's latest operations needs nothing that was deleted (G11).
 //
 // If a crash loses some of the index deletions, the next run repeats them.
-type Sweep struct {
-	Kept  retention.Kept // the timestamps that this run preserves
-	Pins  retention.Pins // the pins that this run honors
-	Trims uint64         // the number of history trims that this run takes into account
+type GC struct {
+	Retained retention.Retained // the timestamps that this run preserves
+	Pins     retention.Pins     // the pins that this run honors
+	Trims    uint64             // the number of history trims that this run takes into account
 
 	Rows       int64 // index rows deleted
 	RowBytes   int64 // uncompressed size of the deleted rows
@@ -101,14 +101,14 @@ type Sweep struct {
 // NewGC begins a garbage collection run. Only one may be in use at a time. pace is called before
 // I/O of the given size, or equivalent work; it may block, and its error ends the run. NewGC
 // returns nil shortly after a start, until the node knows what all members have persisted.
-func (n *Node) NewSweep(pace func(bytes int) error) *Sweep {
+func (n *Node) NewGC(pace func(bytes int) error) *GC {
 	c, machine := n.collector, n.cfg.Machine
 	durable := c.durableEverywhere()
 	if durable.Version == 0 {
 		return nil
 	}
 	root := n.cfg.Index.At(ids.Namespace, min(durable.Time, c.order.appliedTime()))
-	g := &Sweep{collector: c, pace: pace, Kept: machine.Retained(root), Pins: n.Pins()}
+	g := &GC{collector: c, pace: pace, Retained: machine.Retained(root), Pins: n.Pins()}
 	g.Trims, g.cutoff = machine.Trims(root)
 	g.visible = machine.Visible(root, g.Pins)
 	return g
@@ -117,7 +117,7 @@ func (n *Node) NewSweep(pace func(bytes int) error) *Sweep {
 // SetPinSource registers the source of this node's pins. Each GC calls fn after it has read the
 // retention state, so a reader that pins later has checked its timestamp against a state at least
 // as new. Call SetPinSource before Start.
-func (n *Node) OnSweep(fn func() retention.Pins) { n.collector.pins = fn }
+func (n *Node) SetPinSource(fn func() retention.Pins) { n.collector.pins = fn }
 
 // Pins returns the history that a GC started now would preserve beyond the retained timestamps.
 func (n *Node) Pins() retention.Pins {
@@ -134,11 +134,11 @@ func (n *Node) Trims() uint64 {
 }
 
 // Ready reports whether Next would proceed without waiting for the event loop.
-func (g *Sweep) Ready() bool { return g.loopDone == nil || isClosed(g.loopDone) }
+func (g *GC) Ready() bool { return g.loopDone == nil || isClosed(g.loopDone) }
 
 // Next does one increment of work and reports whether there is more. It fails with errs.Interrupted
 // if ctx ends while it waits for the event loop.
-func (g *Sweep) Next(ctx context.Context) (more bool, err error) {
+func (g *GC) Next(ctx context.Context) (more bool, err error) {
 	if g.loopDone != nil {
 		select {
 		case <-g.loopDone:
@@ -176,7 +176,7 @@ func (g *Sweep) Next(ctx context.Context) (more bool, err error) {
 
 // onLoop runs fn on the event loop, the only writer of the index and of the log's end. The
 // following call of Next waits for it. An error stops the replica.
-func (g *Sweep) onLoop(fn func() error) {
+func (g *GC) onLoop(fn func() error) {
 	done := make(chan struct{})
 	g.loopDone = done
 	g.post(func() {
@@ -189,7 +189,7 @@ func (g *Sweep) onLoop(fn func() error) {
 }
 
 // scanRows finds and deletes the next batch of invisible rows.
-func (g *Sweep) scanRows() error {
+func (g *GC) scanRows() error {
 	if err := g.pace(gcBatchRows * (1 << 20 / rowsPerMiB)); err != nil {
 		return err
 	}
@@ -204,24 +204,24 @@ func (g *Sweep) scanRows() error {
 	return g.cfg.Index.Err()
 }
 
-func (g *Sweep) deleteRows(rows [][]byte) {
+func (g *GC) deleteRows(rows [][]byte) {
 	g.Rows += int64(len(rows))
 	g.onLoop(func() error {
 		tx := g.cfg.Index.Begin()
-		tx.Forget(rows)
+		tx.DeleteRows(rows)
 		return commit(tx)
 	})
 }
 
 // beginMarking fixes the set of segments that this run may compact.
-func (g *Sweep) beginMarking() error {
+func (g *GC) beginMarking() error {
 	// Fetched operations, or a seal by the previous run, may not be durable yet.
 	if g.adopted.Load() != nil || g.cfg.Disk().Low() {
 		if _, err := g.log.Sync(); err != nil {
 			return err
 		}
 	}
-	g.segments = g.log.Packable(g.durableEverywhere().Version)
+	g.segments = g.log.Compactable(g.durableEverywhere().Version)
 	g.greedy = greedyPhase{unweighed: g.segments, eligible: uint64(len(g.segments))}
 	g.live = newLiveData(g.log.End())
 	g.expireEarly()
@@ -229,7 +229,7 @@ func (g *Sweep) beginMarking() error {
 }
 
 // mark marks the data to which a subgroup refers.
-func (g *Sweep) mark(sub ids.Subgroup) error {
+func (g *GC) mark(sub ids.Subgroup) error {
 	replicas := placement.ReplicasOf(g.configuredIDs(), sub, g.cfg.Replicas)
 	g.live.byBlock[sub] = slices.Contains(replicas, g.cfg.Self.Node)
 	count := 0

@@ -19,7 +19,7 @@ type checkpoint struct {
 }
 
 // prepareCheckpoint copies the index if the installed checkpoint does not cover an expired segment.
-func (g *Sweep) prepareCheckpoint() (err error) {
+func (g *GC) prepareCheckpoint() (err error) {
 	c := &g.checkpoint
 	uncovered := func(segment uint64) bool { return g.expired(segment) && !g.checkpointed(segment) }
 	if g.cfg.Checkpoint == nil || c.install != nil || !slices.ContainsFunc(g.segments, uncovered) {
@@ -35,7 +35,7 @@ func (g *Sweep) prepareCheckpoint() (err error) {
 }
 
 // installCheckpoint installs the pending checkpoint if all members have persisted its contents.
-func (g *Sweep) installCheckpoint() error {
+func (g *GC) installCheckpoint() error {
 	pending := g.checkpoint
 	if pending.install == nil || g.order.durable.Load() < uint64(pending.atMost) {
 		return nil
@@ -49,6 +49,6 @@ func (g *Sweep) installCheckpoint() error {
 }
 
 // checkpointed reports whether the installed checkpoint covers all operations of a segment.
-func (g *Sweep) checkpointed(segment uint64) bool {
-	return slices.Contains(g.log.Packable(g.checkpoint.upTo), segment)
+func (g *GC) checkpointed(segment uint64) bool {
+	return slices.Contains(g.log.Compactable(g.checkpoint.upTo), segment)
 }

@@ -18,17 +18,17 @@ type compactionInput struct {
 // compactedSegment describes a segment that need not be read again until its input changes.
 type compactedSegment struct {
 	input  compactionInput
-	weight *versionlog.Weight // nil until it is needed
+	weight *versionlog.CompactionEstimate // nil until it is needed
 }
 
-func (g *Sweep) compactOptions(sparse bool) versionlog.Packing {
-	return versionlog.Packing{Wanted: g.live.hasRecord, WantedBlock: g.live.hasBlock, Pace: g.pace, Sparse: sparse}
+func (g *GC) compactOptions(sparse bool) versionlog.CompactOptions {
+	return versionlog.CompactOptions{Live: g.live.hasRecord, LiveBlock: g.live.hasBlock, Throttle: g.pace, Sparse: sparse}
 }
 
 // compact frees the unmarked data of a segment if that is worthwhile or forced. If the segment has
 // a corrupt record, it starts a repair and leaves the segment to the next run.
-func (g *Sweep) compact(segment uint64, force bool) error {
-	from, to := g.log.Positions(segment)
+func (g *GC) compact(segment uint64, force bool) error {
+	from, to := g.log.SegmentBounds(segment)
 	if err := g.installCheckpoint(); err != nil {
 		return err
 	}
@@ -42,12 +42,12 @@ func (g *Sweep) compact(segment uint64, force bool) error {
 	delete(g.compacted, segment)
 	options := g.compactOptions(input.sparse)
 	options.Force = force
-	freed, final, err := g.log.Pack(segment, options)
+	freed, final, err := g.log.Compact(segment, options)
 	g.Freed += freed
 	if final {
 		g.compacted[segment] = &compactedSegment{input: input}
 		if force {
-			g.compacted[segment].weight = &versionlog.Weight{} // nothing is left to gain
+			g.compacted[segment].weight = &versionlog.CompactionEstimate{} // nothing is left to gain
 		}
 	}
 	if freed > 0 {
@@ -73,9 +73,9 @@ func (g *Sweep) compact(segment uint64, force bool) error {
 // expired reports whether a segment's dead records are needed neither by a node that catches up nor
 // by the change feed, which covers the time in which every timestamp is retained. On a single node
 // they never expire, because its log is the only source from which to rebuild its index.
-func (g *Sweep) expired(segment uint64) bool {
-	ended := g.log.Ended(segment)
-	old := ended < g.Kept.From && ended+hlc.Timestamp(g.cfg.CatchUp) < g.cfg.Physical()
+func (g *GC) expired(segment uint64) bool {
+	ended := g.log.SegmentEndTime(segment)
+	old := ended < g.Retained.From && ended+hlc.Timestamp(g.cfg.CatchUp) < g.cfg.Physical()
 	return g.clusterSize() > 1 && (old || ended < g.expiry.before)
 }
 
@@ -89,7 +89,7 @@ type earlyExpiry struct {
 
 // expireEarly expires the segments that ended before the latest history trim, if their metadata
 // exceeds both half of the free space and a sixteenth of the disk.
-func (g *Sweep) expireEarly() {
+func (g *GC) expireEarly() {
 	e := &g.expiry
 	if g.cutoff <= e.before || g.clusterSize() == 1 {
 		return
@@ -99,15 +99,15 @@ func (g *Sweep) expireEarly() {
 	}
 	var total int64
 	for _, segment := range g.segments {
-		if g.expired(segment) || g.log.Ended(segment) >= g.cutoff {
+		if g.expired(segment) || g.log.SegmentEndTime(segment) >= g.cutoff {
 			continue
 		}
 		if e.metadataBytes[segment] == 0 {
-			e.metadataBytes[segment] = g.log.HeadBytes(segment)
+			e.metadataBytes[segment] = g.log.MetadataBytes(segment)
 		}
 		total += e.metadataBytes[segment]
 	}
-	if disk := g.cfg.Disk(); total > max(disk.Room/2, disk.Total/16) {
+	if disk := g.cfg.Disk(); total > max(disk.Available/2, disk.Total/16) {
 		g.logger.Warn("record metadata is filling the disk; truncating the log before catch_up has passed",
 			"bytes", total, "before", g.cutoff)
 		*e = earlyExpiry{before: g.cutoff}

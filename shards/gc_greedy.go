@@ -32,7 +32,7 @@ type victim struct {
 const maxVictims = 64
 
 // nextGreedy implements Next in the last phase.
-func (g *Sweep) nextGreedy() (more bool, err error) {
+func (g *GC) nextGreedy() (more bool, err error) {
 	p, disk := &g.greedy, g.cfg.Disk()
 	switch {
 	case p.done || !disk.Low():
@@ -60,19 +60,19 @@ func (g *Sweep) nextGreedy() (more bool, err error) {
 	return err == nil, err
 }
 
-func worthCompacting(w versionlog.Weight, disk Disk) bool {
-	return w.Dead >= record.BlockSize && float64(w.Dead)/float64(w.Size) > float64(disk.Room)/float64(disk.Total)/2
+func worthCompacting(w versionlog.CompactionEstimate, disk Disk) bool {
+	return w.Dead >= record.BlockSize && float64(w.Dead)/float64(w.Size) > float64(disk.Available)/float64(disk.Total)/2
 }
 
 // weigh measures a segment's dead data. It returns zeros on a read error, which compact reports.
-func (g *Sweep) weigh(segment uint64) versionlog.Weight {
+func (g *GC) weigh(segment uint64) versionlog.CompactionEstimate {
 	known := g.compacted[segment]
 	if known != nil && known.weight != nil {
 		return *known.weight
 	}
-	w, err := g.log.Weigh(segment, g.compactOptions(known != nil && known.input.sparse))
+	w, err := g.log.EstimateCompaction(segment, g.compactOptions(known != nil && known.input.sparse))
 	if err != nil {
-		return versionlog.Weight{}
+		return versionlog.CompactionEstimate{}
 	}
 	if known != nil {
 		known.weight = &w
@@ -82,13 +82,13 @@ func (g *Sweep) weigh(segment uint64) versionlog.Weight {
 
 // sealActive seals the active segment if its dead data would add noticeably to the free space. The
 // next run compacts it.
-func (g *Sweep) sealActive(disk Disk) {
+func (g *GC) sealActive(disk Disk) {
 	active := g.log.Active()
 	if active > g.greedy.eligible { // earlier segments were not yet durable everywhere
 		g.Unfinished = true
 		return
 	}
-	if w := g.weigh(active); w.Dead > max(disk.Room/8, w.Size/256) {
+	if w := g.weigh(active); w.Dead > max(disk.Available/8, w.Size/256) {
 		g.Unfinished = true
 		g.onLoop(func() error {
 			if err := g.log.Seal(active); err != nil && errs.KindOf(err) != errs.NoSpace {

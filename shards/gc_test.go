@@ -23,7 +23,7 @@ type compactionLog struct {
 	attempted []uint64
 }
 
-func (l *compactionLog) Pack(number uint64, _ versionlog.Packing) (int64, bool, error) {
+func (l *compactionLog) Compact(number uint64, _ versionlog.CompactOptions) (int64, bool, error) {
 	l.attempted = append(l.attempted, number)
 	if err := l.fails[number]; err != nil {
 		return 0, false, err
@@ -31,13 +31,13 @@ func (l *compactionLog) Pack(number uint64, _ versionlog.Packing) (int64, bool, 
 	return 1, false, nil
 }
 
-func (l *compactionLog) Positions(number uint64) (from, to versionlog.LSN) {
+func (l *compactionLog) SegmentBounds(number uint64) (from, to versionlog.LSN) {
 	return versionlog.LSN(number << 10), versionlog.LSN((number + 1) << 10)
 }
 
 // newCompactingGC returns a GC that is about to compact segments, and its node, which is not
 // running.
-func newCompactingGC(t *testing.T, log Log, segments ...uint64) (*Sweep, *Node) {
+func newCompactingGC(t *testing.T, log Log, segments ...uint64) (*GC, *Node) {
 	n, err := New(Config{
 		Machine: fsmachine.Machine{},
 		Self:    views.Member{Node: 1, Incarnation: 1}, Nodes: []views.Peer{{Node: 1}}, Shards: 1, Log: log,
@@ -46,7 +46,7 @@ func newCompactingGC(t *testing.T, log Log, segments ...uint64) (*Sweep, *Node) 
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &Sweep{
+	return &GC{
 		collector: n.collector, pace: func(int) error { return nil },
 		marking: true, next: ids.Subgroup(n.cfg.Shards) + 1, segments: segments,
 	}, n
@@ -76,7 +76,7 @@ func TestGCStartsRepair(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	log.fails = []error{&versionlog.Damage{LSN: lsns[0], Err: errs.New(errs.Corrupt, "a sector cannot be read")}, nil}
+	log.fails = []error{&versionlog.CorruptionError{LSN: lsns[0], Err: errs.New(errs.Corrupt, "a sector cannot be read")}, nil}
 	gc, n := newCompactingGC(t, log, 0, 1)
 	n.configured.Store(&[]views.Peer{{Node: 1}, {Node: 2}})
 	for more := true; more && err == nil; {
@@ -136,13 +136,13 @@ type coveredLog struct {
 	sparse []bool
 }
 
-func (l *coveredLog) Ended(uint64) hlc.Timestamp { return 1 }
+func (l *coveredLog) SegmentEndTime(uint64) hlc.Timestamp { return 1 }
 
-func (l *coveredLog) Packable(upTo ids.Version) []uint64 { return []uint64{0}[:min(upTo, 1)] }
+func (l *coveredLog) Compactable(upTo ids.Version) []uint64 { return []uint64{0}[:min(upTo, 1)] }
 
-func (l *coveredLog) Pack(number uint64, how versionlog.Packing) (int64, bool, error) {
+func (l *coveredLog) Compact(number uint64, how versionlog.CompactOptions) (int64, bool, error) {
 	l.sparse = append(l.sparse, how.Sparse)
-	return l.compactionLog.Pack(number, how)
+	return l.compactionLog.Compact(number, how)
 }
 
 // G12: compaction drops records only from segments that a checkpoint covers.
@@ -151,7 +151,7 @@ func TestDropsOnlyCheckpointedRecords(t *testing.T) {
 	gc, _ := newCompactingGC(t, log, 0, 1)
 	gc.configured.Store(&[]views.Peer{{Node: 1}, {Node: 2}})
 	gc.cfg.Physical = func() hlc.Timestamp { return hlc.Latest }
-	gc.Kept.From = hlc.Latest
+	gc.Retained.From = hlc.Latest
 	gc.checkpoint.upTo = 7
 	for more := true; more; {
 		var err error
@@ -167,8 +167,8 @@ func TestDropsOnlyCheckpointedRecords(t *testing.T) {
 // churnLog is a log whose segment i ended at time i and has 100 bytes of metadata.
 type churnLog struct{ compactionLog }
 
-func (*churnLog) Ended(number uint64) hlc.Timestamp { return hlc.Timestamp(number) }
-func (*churnLog) HeadBytes(uint64) int64            { return 100 }
+func (*churnLog) SegmentEndTime(number uint64) hlc.Timestamp { return hlc.Timestamp(number) }
+func (*churnLog) MetadataBytes(uint64) int64                 { return 100 }
 
 // Records expire before Config.CatchUp only if history was trimmed and their metadata fills the
 // disk.
@@ -178,8 +178,8 @@ func TestEarlyTruncation(t *testing.T) {
 		disk   Disk
 		want   bool
 	}{
-		{2, Disk{Total: 1000, Room: 300}, true},
-		{2, Disk{Total: 1000, Room: 500}, false},
+		{2, Disk{Total: 1000, Available: 300}, true},
+		{2, Disk{Total: 1000, Available: 500}, false},
 		{2, Disk{Total: 9000}, false},
 		{0, Disk{Total: 1000}, false},
 	} {

@@ -33,7 +33,7 @@ func ShardOf(ino ids.Ino, n int) ids.Subgroup {
 }
 
 // ReplicasOf returns the nodes that store a shard's data (G8). See placement.ReplicasOf.
-func Keepers(nodes []ids.NodeID, shard ids.Subgroup, replicas int) []ids.NodeID {
+func ReplicasOf(nodes []ids.NodeID, shard ids.Subgroup, replicas int) []ids.NodeID {
 	return placement.ReplicasOf(nodes, shard, replicas)
 }
 

@@ -43,7 +43,7 @@ func (l *locator) localForm(t placement.Table, r record.Record) record.Record {
 	if t.Everywhere() || r.DataLen() == 0 || t.Stores(l.cfg.Self.Node, r.Subgroup()) {
 		return r
 	}
-	return r.Hollowed()
+	return r.WithoutData()
 }
 
 // localShards returns the subgroups whose data t assigns to this node.

@@ -30,8 +30,8 @@ type appendLog interface {
 	syncLog
 	metadataLog
 	Append(recs []record.Record) ([]versionlog.LSN, error)
-	Settle() error
-	Hurry(from versionlog.LSN)
+	DiscardFailedAppend() error
+	StartWriteback(from versionlog.LSN)
 	Reserve() error
 	Reserved() bool
 }
@@ -39,12 +39,12 @@ type appendLog interface {
 // metadataLog finds records and reads their metadata.
 type metadataLog interface {
 	End() versionlog.LSN
-	Head(lsn versionlog.LSN) (record.Record, error)
-	Heads(from versionlog.LSN, fn func(versionlog.LSN, record.Record) error) error
+	Metadata(lsn versionlog.LSN) (record.Record, error)
+	ScanMetadata(from versionlog.LSN, fn func(versionlog.LSN, record.Record) error) error
 	Find(v ids.Version) (versionlog.LSN, error)
 	FindVersion(v ids.Version, of func(ids.Subgroup) bool) (hlc.Timestamp, bool, error)
 	Locate(v ids.Version) (versionlog.LSN, ids.Version)
-	Whole() (from versionlog.LSN, after ids.Version)
+	CompactionHorizon() (from versionlog.LSN, after ids.Version)
 }
 
 // readLog also reads and verifies data.
@@ -60,20 +60,20 @@ type repairLog interface {
 	readLog
 	Repair(lsn versionlog.LSN, rec record.Record) error
 	Gap(lsn versionlog.LSN) (versionlog.Gap, error)
-	Mend(g versionlog.Gap, ops []record.Record, copies map[versionlog.LSN]record.Record) error
+	RepairGap(g versionlog.Gap, ops []record.Record, copies map[versionlog.LSN]record.Record) error
 }
 
 // compactLog inspects and compacts segments.
 type compactLog interface {
 	syncLog
-	Packable(upTo ids.Version) []uint64
-	Pack(segment uint64, how versionlog.Packing) (freed int64, settled bool, err error)
-	Weigh(segment uint64, how versionlog.Packing) (versionlog.Weight, error)
-	HeadBytes(segment uint64) int64
+	Compactable(upTo ids.Version) []uint64
+	Compact(segment uint64, how versionlog.CompactOptions) (freed int64, settled bool, err error)
+	EstimateCompaction(segment uint64, how versionlog.CompactOptions) (versionlog.CompactionEstimate, error)
+	MetadataBytes(segment uint64) int64
 	Active() uint64
 	Seal(segment uint64) error
-	Positions(segment uint64) (from, to versionlog.LSN)
-	Ended(segment uint64) hlc.Timestamp
+	SegmentBounds(segment uint64) (from, to versionlog.LSN)
+	SegmentEndTime(segment uint64) hlc.Timestamp
 }
 
 // exportLog reads the segment files for a state transfer.
@@ -86,10 +86,10 @@ type exportLog interface {
 var errStopScan = errors.New("scan stopped")
 
 // corruption returns the report of a corrupt record in err's chain, or nil.
-func corruption(err error) (report *versionlog.Damage) {
+func corruption(err error) (report *versionlog.CorruptionError) {
 	errors.As(err, &report)
 	return report
 }
 
 // isMetadataOnly reports whether a read failed because the record was logged without its data.
-func isMetadataOnly(err error) bool { return errors.As(err, new(*versionlog.HollowError)) }
+func isMetadataOnly(err error) bool { return errors.As(err, new(*versionlog.MetadataOnlyError)) }

@@ -29,10 +29,10 @@ const (
 // TruncateError stops a node whose log ends in operations that the cluster has lost: it alone had
 // persisted them, and was absent when the others restarted. The owner must truncate the log after
 // version After and start the node again.
-type CutError struct{ After ids.Version }
+type TruncateError struct{ After ids.Version }
 
 // Error names the version at which to truncate.
-func (e *CutError) Error() string {
+func (e *TruncateError) Error() string {
 	return fmt.Sprintf("operations after version %v were lost by all other nodes; the log must be truncated", e.After)
 }
 
@@ -57,8 +57,8 @@ func (f *fetch) rotateSources() { f.sources, f.pieces = append(f.sources[1:], f.
 
 // fetchState is the part of logFetcher that backfill and the log server consult.
 type fetchState struct {
-	active     *fetch    // nil if there is no fetch
-	truncation *CutError // required before the proposed view is installed, or nil
+	active     *fetch         // nil if there is no fetch
+	truncation *TruncateError // required before the proposed view is installed, or nil
 }
 
 // validUpTo returns the last version that survives the pending truncation, if any.
@@ -77,7 +77,7 @@ func (s *fetchState) admitsData(disk Disk) bool {
 	if s.active == nil {
 		return !disk.Full()
 	}
-	return s.blocksViewChange() || disk.Room > -catchUpOverdraft
+	return s.blocksViewChange() || disk.Available > -catchUpOverdraft
 }
 
 // logFetcher extends the local log with the records of peers, during a view change or to catch up
@@ -225,7 +225,7 @@ func (l *logFetcher) onResponse(from ids.NodeID, m wire.FetchResp) error {
 		l.transfer.start(from)
 		return nil
 	case wire.FetchDiverged:
-		l.fail(&PastError{Others: []ids.NodeID{from}})
+		l.fail(&DivergenceError{Others: []ids.NodeID{from}})
 		return nil
 	}
 	f, o := l.active, l.orders[m.Group]
@@ -265,7 +265,7 @@ func (l *logFetcher) store(o *order, recs []record.Record) bool {
 		if withData {
 			recs[i] = l.locator.localForm(l.locator.target, r)
 		} else {
-			recs[i] = r.Hollowed()
+			recs[i] = r.WithoutData()
 		}
 	}
 	err := l.ingest(o, recs)
@@ -287,7 +287,7 @@ func (l *logFetcher) onTruncate(m wire.FetchResp) error {
 		return errs.New(errs.Corrupt, "cannot truncate after %v: the log ends at %v and is durable everywhere up to %v",
 			m.Common, o.last, durable)
 	}
-	truncation := &CutError{After: m.Common}
+	truncation := &TruncateError{After: m.Common}
 	_, err := l.log.Find(m.Common)
 	if f.catchUp || m.Status != wire.FetchSourceEnds || m.Common > 0 && err != nil {
 		l.restart(truncation)

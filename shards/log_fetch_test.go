@@ -64,7 +64,7 @@ func TestCorruptSource(t *testing.T) {
 			t.Fatalf("status = %d, want FetchDone", kind)
 		}
 		recs, err := parseFetched(f.sent[0].(wire.FetchResp).Records, position{}, n.cfg.subgroups())
-		if err != nil || len(recs) != 3 || recs[0].Hollow() || !recs[1].Hollow() || recs[2].Hollow() {
+		if err != nil || len(recs) != 3 || recs[0].MetadataOnly() || !recs[1].MetadataOnly() || recs[2].MetadataOnly() {
 			t.Fatalf("got %d records, %v; want 3, the second without data", len(recs), err)
 		}
 	}
@@ -222,7 +222,7 @@ func TestSourceSendsRequestedData(t *testing.T) {
 		t.Fatalf("%+v, %v", next, err)
 	}
 	got, err := parseFetched(msg.Records, position{}, n.cfg.subgroups())
-	if err != nil || len(got) != 2 || !bytes.Equal(got[0].Data(), recs[0].Data()) || !got[1].Hollow() {
+	if err != nil || len(got) != 2 || !bytes.Equal(got[0].Data(), recs[0].Data()) || !got[1].MetadataOnly() {
 		t.Errorf("got %d records, %v", len(got), err)
 	}
 	if _, err := parseFetched(msg.Records, position{}, 1); errs.KindOf(err) != errs.Corrupt {
@@ -387,7 +387,7 @@ func TestTruncatesWhenViewIsDecided(t *testing.T) {
 			n.applyEffects([]views.Effect{{Kind: views.DeliverTrim}})
 		}
 		n.applyEffects([]views.Effect{{Kind: views.Truncate}})
-		var cut *CutError
+		var cut *TruncateError
 		if errors.As(n.Err(), &cut) != starts {
 			t.Errorf("view decided = %v, err = %v", starts, n.Err())
 		}

@@ -114,7 +114,7 @@ func (s *logServer) repairAndRetry(q fetchRequest, readErr error) {
 			s.servePending()
 		}
 	}
-	if c := corruption(readErr); c != nil && c.Head {
+	if c := corruption(readErr); c != nil && c.InMetadata {
 		s.gaps.repair(c.LSN, done)
 	} else {
 		done(readErr)
@@ -158,12 +158,12 @@ func (s *logServer) readPiece(
 			resp.Status, next.lsn = wire.FetchMore, lsn
 			return errStopScan
 		}
-		if r.DataLen() > 0 && !r.Hollow() && !q.Data.Has(h.Subgroup) {
-			r = r.Hollowed()
+		if r.DataLen() > 0 && !r.MetadataOnly() && !q.Data.Has(h.Subgroup) {
+			r = r.WithoutData()
 		}
 		records = append(records, r...)
 		next.after, next.lsn, next.served = h.Version, end, next.served+len(r)
-		if r.Gone() {
+		if r.Reclaimed() {
 			next.served += r.DataLen()
 		}
 		return nil
@@ -172,7 +172,7 @@ func (s *logServer) readPiece(
 		resp.Status, err = wire.FetchMore, nil // the next request deals with the corruption
 	}
 	// Read the horizon after the scan: compaction may have dropped records meanwhile.
-	switch _, horizon := s.log.Whole(); {
+	switch _, horizon := s.log.CompactionHorizon(); {
 	case horizon > 0 && after <= horizon:
 		resp.Status = wire.FetchCompacted
 	case errors.Is(err, errDiverged):
@@ -203,19 +203,19 @@ func (s *logServer) scan(
 			return err
 		}
 		from = corrupt.Next
-		if corrupt.Head {
-			next, readErr := s.log.Head(corrupt.Next)
+		if corrupt.InMetadata {
+			next, readErr := s.log.Metadata(corrupt.Next)
 			if readErr != nil || next.Kind() != record.Op || next.Header().Version > needed {
 				return err // skipping would leave a hole in the peer's log
 			}
 			continue
 		}
-		meta, readErr := s.log.Head(corrupt.LSN)
+		meta, readErr := s.log.Metadata(corrupt.LSN)
 		if readErr != nil {
 			return err
 		}
 		if meta.Kind() == record.Op {
-			if err := fn(corrupt.LSN, from, meta.Hollowed()); err != nil {
+			if err := fn(corrupt.LSN, from, meta.WithoutData()); err != nil {
 				return err
 			}
 		}

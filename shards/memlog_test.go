@@ -56,7 +56,7 @@ func (l *memLog) Append(recs []record.Record) ([]versionlog.LSN, error) {
 	return out, nil
 }
 
-func (l *memLog) Settle() error {
+func (l *memLog) DiscardFailedAppend() error {
 	if l.dirty && l.full {
 		return errs.New(errs.NoSpace, "disk full")
 	}
@@ -66,7 +66,7 @@ func (l *memLog) Settle() error {
 
 func (l *memLog) Reserve() error { return nil }
 
-func (l *memLog) Hurry(versionlog.LSN) {}
+func (l *memLog) StartWriteback(versionlog.LSN) {}
 
 func (l *memLog) Reserved() bool { return true }
 
@@ -91,7 +91,7 @@ func (l *memLog) Scan(from versionlog.LSN, fn func(versionlog.LSN, record.Record
 			if corrupt[lsns[i]] {
 				next := lsns[i] + versionlog.LSN(len(r))
 				err := errs.New(errs.Corrupt, "damaged at %d", lsns[i])
-				return &versionlog.Damage{LSN: lsns[i], Err: err, Next: next, Head: lsns[i] == torn}
+				return &versionlog.CorruptionError{LSN: lsns[i], Err: err, Next: next, InMetadata: lsns[i] == torn}
 			}
 			if err := fn(lsns[i], r); err != nil {
 				return err
@@ -108,8 +108,8 @@ func (l *memLog) ReadData(lsn versionlog.LSN, off int, p []byte) error {
 		if l.corrupt[lsn] {
 			return errs.New(errs.Corrupt, "damaged at %d", lsn)
 		}
-		if l.lsns[i] == lsn && r.Hollow() {
-			return &versionlog.HollowError{LSN: lsn}
+		if l.lsns[i] == lsn && r.MetadataOnly() {
+			return &versionlog.MetadataOnlyError{LSN: lsn}
 		}
 		if l.lsns[i] == lsn {
 			copy(p, r.Data()[off:])
@@ -131,18 +131,18 @@ func (l *memLog) Record(lsn versionlog.LSN) (record.Record, error) {
 	return l.recs[slices.Index(l.lsns, lsn)], nil
 }
 
-func (l *memLog) Head(lsn versionlog.LSN) (record.Record, error) {
+func (l *memLog) Metadata(lsn versionlog.LSN) (record.Record, error) {
 	l.mu.Lock()
 	r, torn := l.recs[slices.Index(l.lsns, lsn)], lsn == l.torn
 	l.mu.Unlock()
 	if torn {
 		return nil, errs.New(errs.Corrupt, "damaged at %d", lsn)
 	}
-	n, err := record.HeadSize(r)
+	n, err := record.MetadataSize(r)
 	return slices.Clone(r[:n]), err
 }
 
-func (l *memLog) Heads(from versionlog.LSN, fn func(versionlog.LSN, record.Record) error) error {
+func (l *memLog) ScanMetadata(from versionlog.LSN, fn func(versionlog.LSN, record.Record) error) error {
 	l.mu.Lock()
 	recs, lsns := l.recs, l.lsns
 	l.mu.Unlock()
@@ -185,7 +185,7 @@ func (l *memLog) Gap(versionlog.LSN) (g versionlog.Gap, err error) {
 	return g, errs.New(errs.NotSupported, "memLog cannot repair gaps")
 }
 
-func (l *memLog) Mend(versionlog.Gap, []record.Record, map[versionlog.LSN]record.Record) error {
+func (l *memLog) RepairGap(versionlog.Gap, []record.Record, map[versionlog.LSN]record.Record) error {
 	panic("there is no gap")
 }
 
@@ -202,23 +202,23 @@ func (l *memLog) FindVersion(v ids.Version, _ func(ids.Subgroup) bool) (hlc.Time
 	return 0, false, nil
 }
 
-func (l *memLog) Positions(uint64) (from, to versionlog.LSN) { return 0, 0 }
+func (l *memLog) SegmentBounds(uint64) (from, to versionlog.LSN) { return 0, 0 }
 
-func (l *memLog) Packable(ids.Version) []uint64 { return nil }
+func (l *memLog) Compactable(ids.Version) []uint64 { return nil }
 
-func (l *memLog) Pack(uint64, versionlog.Packing) (int64, bool, error) { return 0, true, nil }
+func (l *memLog) Compact(uint64, versionlog.CompactOptions) (int64, bool, error) { return 0, true, nil }
 
-func (l *memLog) Ended(uint64) hlc.Timestamp { return 0 }
+func (l *memLog) SegmentEndTime(uint64) hlc.Timestamp { return 0 }
 
-func (l *memLog) Whole() (versionlog.LSN, ids.Version) { return 0, 0 }
+func (l *memLog) CompactionHorizon() (versionlog.LSN, ids.Version) { return 0, 0 }
 
 func (l *memLog) Export() (*versionlog.Export, error) { panic("a log in memory has no files") }
 
-func (l *memLog) Weigh(uint64, versionlog.Packing) (versionlog.Weight, error) {
-	return versionlog.Weight{}, nil
+func (l *memLog) EstimateCompaction(uint64, versionlog.CompactOptions) (versionlog.CompactionEstimate, error) {
+	return versionlog.CompactionEstimate{}, nil
 }
 
-func (l *memLog) HeadBytes(uint64) int64 { return 0 }
+func (l *memLog) MetadataBytes(uint64) int64 { return 0 }
 
 func (l *memLog) Active() uint64 { return 0 }
 

@@ -216,7 +216,7 @@ type missingBatch struct {
 func (m *missingData) scan(from missingRange, want []bool, limit ids.Version) (missingBatch, error) {
 	b := missingBatch{next: from.first, version: from.version}
 	end, size := m.log.End(), 0
-	err := m.log.Heads(from.first, func(lsn versionlog.LSN, meta record.Record) error {
+	err := m.log.ScanMetadata(from.first, func(lsn versionlog.LSN, meta record.Record) error {
 		if lsn >= end {
 			return errStopScan
 		}
@@ -248,7 +248,7 @@ func (m *missingData) scan(from missingRange, want []bool, limit ids.Version) (m
 
 // needsCopy reports whether a record's data is neither in the log nor reclaimed.
 func (m *missingData) needsCopy(lsn versionlog.LSN, meta record.Record) bool {
-	if !meta.Hollow() || meta.Gone() {
+	if !meta.MetadataOnly() || meta.Reclaimed() {
 		return false
 	}
 	_, ok := m.copies.find(lsn)

@@ -79,9 +79,9 @@ func New(cfg Config) (*Node, error) {
 	if err := n.applier.recover(); err != nil {
 		return nil, err
 	}
-	n.missing.backfilled = cfg.Durable.View.ID > 0 && !n.missing.anyIn(n.locator.current)
+	n.missing.backfilled = cfg.ViewState.View.ID > 0 && !n.missing.anyIn(n.locator.current)
 	n.core = views.New(views.Config{
-		Self: cfg.Self, Nodes: cfg.Nodes, State: cfg.Durable, Grace: n.cfg.Grace, MaxSkew: n.cfg.MaxSkew,
+		Self: cfg.Self, Nodes: cfg.Nodes, State: cfg.ViewState, Grace: n.cfg.Grace, MaxSkew: n.cfg.MaxSkew,
 		LogStatus: n.logStatus, ReplicasOf: n.locator.replicaSets,
 		CompleteUpTo: func(nodes []ids.NodeID) []ids.Version { return n.missing.completeUpTo(n.orders, nodes) },
 		LastWritten:  func() []ids.Version { return n.applier.lastWritten[1:] },
@@ -101,7 +101,7 @@ func (n *Node) assemble(log Log) {
 	n.eviction = &selfEviction{env: e}
 	n.syncer = &syncer{cfg: &e.cfg, log: log}
 	n.disks = newDiskMonitor(e, log, n.orders[0])
-	n.locator = &locator{env: e, current: n.cfg.place(n.cfg.Durable.View.Placements()...)}
+	n.locator = &locator{env: e, current: n.cfg.place(n.cfg.ViewState.View.Placements()...)}
 	n.missing = &missingData{cfg: &e.cfg, log: log, copies: copies, locator: n.locator}
 	n.applier = newApplier(&e.cfg, log, n.orders, n.missing)
 

@@ -33,7 +33,7 @@ func (m *member) dataRecords() (full, metadataOnly map[ids.Version]record.Record
 	for _, r := range m.log.recs {
 		switch {
 		case r.DataLen() == 0:
-		case r.Hollow():
+		case r.MetadataOnly():
 			metadataOnly[r.Header().Version] = r
 		default:
 			full[r.Header().Version] = r
@@ -48,7 +48,7 @@ func (m *member) dataRecords() (full, metadataOnly map[ids.Version]record.Record
 func (c *testCluster) readAll(i int, ino ids.Ino, size int) []byte {
 	c.t.Helper()
 	m := c.members[i]
-	r, err := m.node.Now(context.Background(), ShardOf(ino, 2))
+	r, err := m.node.ReadLatest(context.Background(), ShardOf(ino, 2))
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -133,7 +133,7 @@ func (c *testCluster) start(i int) {
 	node, err := New(Config{
 		Machine: fsmachine.Machine{},
 		Self:    views.Member{Node: ids.NodeID(i + 1), Incarnation: m.inc}, Nodes: nodes, Shards: 2,
-		Log: m.log, Index: index.New(index.NewMem(), index.Config{}), Durable: m.durable,
+		Log: m.log, Index: index.New(index.NewMem(), index.Config{}), ViewState: m.durable,
 		SaveState: func(d views.PersistentState) error { m.durable = d; return nil },
 		Physical:  m.physical,
 		Logger:    logger, RingBytes: 1 << 20, Soft: c.soft, Replicas: c.replicas,
@@ -206,7 +206,7 @@ func (c *testCluster) digests(i int) string {
 	c.t.Helper()
 	out := ""
 	for sub := range ids.Subgroup(3) {
-		r, err := c.members[i].node.Now(context.Background(), sub)
+		r, err := c.members[i].node.ReadLatest(context.Background(), sub)
 		if err != nil {
 			c.t.Fatal(err)
 		}
@@ -254,14 +254,14 @@ func TestOnApply(t *testing.T) {
 			if a, _ := objects.Stat(node.cfg.Index.At(sub, hlc.Latest), w.Ino); a.Size < w.Off+100 {
 				t.Errorf("G5: callback for a write up to %d saw a file of %d bytes", w.Off+100, a.Size)
 			}
-			if node.NowReady() {
+			if node.CanReadLatest() {
 				t.Error("G5: the write was readable before the callback")
 			}
 		}
 	}
 	c.kill(2)
 	c.start(2)
-	if _, err := c.members[2].node.Now(t.Context(), ids.Namespace); err != nil {
+	if _, err := c.members[2].node.ReadLatest(t.Context(), ids.Namespace); err != nil {
 		t.Fatal(err)
 	}
 	const writes = 50
@@ -269,7 +269,7 @@ func TestOnApply(t *testing.T) {
 		op := objects.Write{Ino: 9, Off: int64(k * 100)}.Encode()
 		c.do(k%2, c.members[0].node.DataShard(9), op, make([]byte, 100))
 	}
-	if _, err := c.members[2].node.Now(t.Context(), c.members[0].node.DataShard(9)); err != nil {
+	if _, err := c.members[2].node.ReadLatest(t.Context(), c.members[0].node.DataShard(9)); err != nil {
 		t.Fatal(err)
 	}
 	c.kill(2)
@@ -320,7 +320,7 @@ func TestRestarts(t *testing.T) {
 	if a != b || a != d {
 		t.Fatalf("G1: digests differ: %s, %s, %s", a, b, d)
 	}
-	r, err := c.members[2].node.Now(ctx, ids.Namespace)
+	r, err := c.members[2].node.ReadLatest(ctx, ids.Namespace)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -369,7 +369,7 @@ func TestSoft(t *testing.T) {
 		t.Errorf("call without a quorum: %v, want errs.IO", err)
 	}
 	for err = nil; err == nil; { // until the lease expires
-		_, err = c.members[0].node.Now(ctx, ids.Namespace)
+		_, err = c.members[0].node.ReadLatest(ctx, ids.Namespace)
 	}
 	if errs.KindOf(err) != errs.IO {
 		t.Errorf("read without a quorum: %v, want errs.IO", err)

@@ -14,8 +14,8 @@ import (
 // ReadLatest returns a linearizable snapshot of a subgroup (G2). It waits for a read lease, and
 // until the subgroup's operations that this node had acknowledged are applied; those include all
 // that were delivered anywhere. It fails like Pending.Wait.
-func (n *Node) Now(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
-	p, err := n.AskNow(sub)
+func (n *Node) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
+	p, err := n.ReadLatestAsync(sub)
 	if err != nil {
 		return nil, err
 	}
@@ -23,7 +23,7 @@ func (n *Node) Now(ctx context.Context, sub ids.Subgroup) (index.Reader, error) 
 }
 
 // ReadLatestAsync is the non-blocking form of ReadLatest.
-func (n *Node) AskNow(sub ids.Subgroup) (Pending, error) {
+func (n *Node) ReadLatestAsync(sub ids.Subgroup) (Pending, error) {
 	o, err := n.orders.of(sub)
 	if err != nil {
 		return Pending{}, err
@@ -49,7 +49,7 @@ func (n *Node) AskNow(sub ids.Subgroup) (Pending, error) {
 
 // CanReadLatest reports whether ReadLatest would return at once for each of subs, or for every
 // subgroup if none is given.
-func (n *Node) NowReady(subs ...ids.Subgroup) bool {
+func (n *Node) CanReadLatest(subs ...ids.Subgroup) bool {
 	if !n.lease.valid() {
 		return false
 	}
@@ -67,8 +67,8 @@ func (n *Node) NowReady(subs ...ids.Subgroup) bool {
 // ReadAt returns the state of a subgroup at t, once no operation at or before t can be delivered or
 // lost (G3). It fails with errs.Future if t is in the future, with errs.BeforeBeginning if t
 // precedes the first operation, and otherwise like Pending.Wait.
-func (n *Node) At(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
-	p, err := n.AskAt(sub, t)
+func (n *Node) ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
+	p, err := n.ReadAtAsync(sub, t)
 	if err != nil {
 		return nil, err
 	}
@@ -76,7 +76,7 @@ func (n *Node) At(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index
 }
 
 // ReadAtAsync is the non-blocking form of ReadAt.
-func (n *Node) AskAt(sub ids.Subgroup, t hlc.Timestamp) (Pending, error) {
+func (n *Node) ReadAtAsync(sub ids.Subgroup, t hlc.Timestamp) (Pending, error) {
 	o, err := n.orders.of(sub)
 	if err != nil {
 		return Pending{}, err
@@ -117,7 +117,7 @@ func (n *Node) Applied(sub ids.Subgroup) index.Reader { return n.cfg.Index.At(su
 
 // DeliverEagerly turns off delayed delivery until done is called. By default, operations of other
 // nodes may stay unapplied for some milliseconds unless a read needs them.
-func (n *Node) Attend() (done func()) {
+func (n *Node) DeliverEagerly() (done func()) {
 	n.callers.eager.Add(1)
 	n.tryStep()
 	return func() { n.callers.eager.Add(-1) }
@@ -135,7 +135,7 @@ func (n *Node) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte
 
 // Retained returns the retained timestamps according to the local state. A historical read is valid
 // only if its timestamp is still retained afterwards, since garbage collection runs concurrently.
-func (n *Node) Kept() retention.Kept {
+func (n *Node) Retained() retention.Retained {
 	return n.cfg.Machine.Retained(n.Applied(ids.Namespace))
 }
 
@@ -151,7 +151,7 @@ func (n *Node) TimeOf(v ids.Version) (hlc.Timestamp, error) {
 		n.gaps.repairCause(err) // so that a retry can succeed
 		return t, err
 	}
-	if _, horizon := n.log.Whole(); v <= horizon {
+	if _, horizon := n.log.CompactionHorizon(); v <= horizon {
 		return 0, errs.New(errs.Stale, "version %v was compacted away; only versions after %v remain", v, horizon)
 	}
 	return 0, errs.New(errs.NotFound, "no version %v", v)

@@ -24,13 +24,13 @@ func (n *Node) ReadData(ctx context.Context, lsn uint64, off int, p []byte) erro
 }
 
 // ReadDataAsync is like ReadData but does not wait for other nodes. p is valid after Wait.
-func (n *Node) AskData(lsn uint64, off int, p []byte) *DataRead {
+func (n *Node) ReadDataAsync(lsn uint64, off int, p []byte) *DataRead {
 	return cmp.Or(n.remote.read(versionlog.LSN(lsn), off, p), &DataRead{})
 }
 
 // DataLen returns the bytes of data in a log record, or 0 if its metadata cannot be read.
 func (n *Node) DataLen(lsn uint64) int64 {
-	meta, err := n.log.Head(versionlog.LSN(lsn))
+	meta, err := n.log.Metadata(versionlog.LSN(lsn))
 	if err != nil {
 		return 0
 	}

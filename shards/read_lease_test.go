@@ -13,12 +13,12 @@ import (
 func TestLeaseRemaining(t *testing.T) {
 	n, now := newManualNode(t, &silentFabric{}, 1)
 	stepUntilServing(t, n, now)
-	if d := n.Vouched(); d != n.cfg.LeaseFor {
+	if d := n.LeaseRemaining(); d != n.cfg.LeaseFor {
 		t.Errorf("G10: single node reports a lease of %v, want %v", d, n.cfg.LeaseFor)
 	}
 	left := n.cfg.LeaseFor / 4
 	n.lease.expiry.Store(int64(*now + left))
-	if d := n.Vouched(); d != left {
+	if d := n.LeaseRemaining(); d != left {
 		t.Errorf("G10: the lease lasts another %v, but the node reports %v", left, d)
 	}
 }

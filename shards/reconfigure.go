@@ -24,7 +24,7 @@ func (n *Node) Reconfigure(ctx context.Context, fn func([]views.Peer) []views.Pe
 }
 
 // ReconfigureAsync is the non-blocking form of Reconfigure.
-func (n *Node) AskReconfigure(fn func([]views.Peer) []views.Peer) (*Change, error) {
+func (n *Node) ReconfigureAsync(fn func([]views.Peer) []views.Peer) (*Change, error) {
 	return n.requestChange(fn, nil)
 }
 

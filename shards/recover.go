@@ -14,7 +14,7 @@ import (
 
 // ErrLogCompacted means that the index cannot be rebuilt, because compaction has dropped records
 // that it needs. The node obtains a state transfer if it is started without a log.
-var ErrNotWhole = errs.New(errs.Corrupt, "the index is lost, and the log does not go back far enough to rebuild it")
+var ErrLogCompacted = errs.New(errs.Corrupt, "the index is lost, and the log does not go back far enough to rebuild it")
 
 // recover brings the index up to the end of the log (G7).
 func (a *applier) recover() error {
@@ -23,8 +23,8 @@ func (a *applier) recover() error {
 		return errs.New(errs.Corrupt,
 			"the index is ahead of the log (%d, the log ends at %d): durable records were lost", a.next, a.log.End())
 	}
-	if _, horizon := a.log.Whole(); a.orders[0].last < horizon {
-		return ErrNotWhole
+	if _, horizon := a.log.CompactionHorizon(); a.orders[0].last < horizon {
+		return ErrLogCompacted
 	}
 	a.missing.load()
 	// The index does not store lastWritten, so start from an upper bound.
@@ -84,7 +84,7 @@ func (a *applier) replay() error {
 		lsns, recs, copies = lsns[:0], recs[:0], copies[:0]
 		return err
 	}
-	err := a.log.Heads(a.next, func(lsn versionlog.LSN, r record.Record) error {
+	err := a.log.ScanMetadata(a.next, func(lsn versionlog.LSN, r record.Record) error {
 		size, err := record.PeekSize(r)
 		if err != nil {
 			return err

@@ -62,7 +62,7 @@ func (c *chunkRead) prune() (unwanted bool) {
 
 // readChunks starts reading the chunks that cover a byte range. Any goroutine may call it.
 func (r *remoteReader) readChunks(lsn versionlog.LSN, off, size int) (chunks []*chunkRead, err error) {
-	meta, err := r.log.Head(lsn)
+	meta, err := r.log.Metadata(lsn)
 	if err != nil {
 		return nil, err
 	}

@@ -42,7 +42,7 @@ func TestReadWaitsForReplicas(t *testing.T) {
 	n, now := newManualNode(t, f, 3)
 	n.locator.current = n.cfg.place([]ids.NodeID{2, 3})
 	data := []byte("remote data")
-	meta := writeRecord(data).Hollowed()
+	meta := writeRecord(data).WithoutData()
 	w := &chunkRead{future: newFuture(), key: chunkKey{7, 0}, meta: meta, sub: 1, size: len(data)}
 	r := &repairWaiter{future: newFuture(), version: 8, sub: 1}
 	// deny runs for ten minutes, during which peers answer every request without data.
@@ -102,7 +102,7 @@ func TestReadWaitsForReplicas(t *testing.T) {
 // A response to a previous incarnation's read is ignored. A read of reclaimed data fails.
 func TestLateReadResponse(t *testing.T) {
 	data := []byte("remote data")
-	meta := writeRecord(data).Hollowed()
+	meta := writeRecord(data).WithoutData()
 	ask := func(incarnation uint32) (n *Node, w *chunkRead, id uint64) {
 		f := &silentFabric{}
 		n, _ = newIncarnation(t, incarnation, f, 2)
@@ -223,7 +223,7 @@ func TestReadWithReplicaDown(t *testing.T) {
 		t.Fatalf("%d records without data", len(metadataOnly))
 	}
 	m.log.mu.Lock()
-	lsn := m.log.lsns[slices.IndexFunc(m.log.recs, func(r record.Record) bool { return r.Hollow() })]
+	lsn := m.log.lsns[slices.IndexFunc(m.log.recs, func(r record.Record) bool { return r.MetadataOnly() })]
 	m.log.mu.Unlock()
 	ctx, cancel := context.WithCancel(t.Context())
 	failed, answered := make(chan error), make(chan error)

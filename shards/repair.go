@@ -51,7 +51,7 @@ type repairWaiter struct {
 // It reads the log and is called off the event loop.
 func (r *repairer) repairAsync(lsn versionlog.LSN) *repairWaiter {
 	w := &repairWaiter{future: newFuture(), lsn: lsn}
-	_, err := r.log.Head(lsn)
+	_, err := r.log.Metadata(lsn)
 	if kind := errs.KindOf(err); kind != errs.Corrupt && kind != errs.IO {
 		r.repairData(w)
 		return w
@@ -74,7 +74,7 @@ func (r *repairer) repairAsync(lsn versionlog.LSN) *repairWaiter {
 
 // repairData looks up the record's version and hands w to the event loop.
 func (r *repairer) repairData(w *repairWaiter) {
-	meta, err := r.log.Head(w.lsn)
+	meta, err := r.log.Metadata(w.lsn)
 	if err != nil {
 		w.finish(err)
 		return
@@ -136,7 +136,7 @@ func (r *repairer) onResponse(from ids.NodeID, m wire.RepairResp) error {
 	if err != nil {
 		return err
 	}
-	if rec.Gone() {
+	if rec.Reclaimed() {
 		r.finish(m.Version, reclaimedError(m.Version))
 		return nil
 	}

@@ -92,7 +92,7 @@ func TestScrubContinuesAfterFailure(t *testing.T) {
 		}
 	}
 	m.log.mu.Unlock()
-	var sum Scrubbed
+	var sum ScrubResult
 	for !sum.Done {
 		s, err := m.node.Scrub(sum.Next, 1<<20)
 		if err != nil || !s.Done && s.Next <= sum.Next {

@@ -11,7 +11,7 @@ import (
 )
 
 // ScrubResult describes one call of Scrub.
-type Scrubbed struct {
+type ScrubResult struct {
 	Next     versionlog.LSN // where the next call should start
 	Done     bool           // the end of the log was reached
 	Records  int64          // records verified
@@ -24,15 +24,15 @@ type Scrubbed struct {
 // Scrub verifies about budget bytes of the log, starting at from, and repairs corrupt records. A
 // scrub from 0 also retries data that backfill has skipped. Scrub returns early after a failed
 // repair, because each can take seconds.
-func (n *Node) Scrub(from versionlog.LSN, budget int64) (Scrubbed, error) {
+func (n *Node) Scrub(from versionlog.LSN, budget int64) (ScrubResult, error) {
 	if from == 0 {
 		n.post(func() { n.backfiller.retrySkipped(n.view) })
 	}
 	return n.repairer.scrub(from, budget)
 }
 
-func (r *repairer) scrub(from versionlog.LSN, budget int64) (Scrubbed, error) {
-	s := Scrubbed{Next: from}
+func (r *repairer) scrub(from versionlog.LSN, budget int64) (ScrubResult, error) {
+	s := ScrubResult{Next: from}
 	for {
 		err := r.log.Scan(s.Next, func(lsn versionlog.LSN, rec record.Record) error {
 			s.Next = lsn + versionlog.LSN(rec.Size())
@@ -58,7 +58,7 @@ func (r *repairer) scrub(from versionlog.LSN, budget int64) (Scrubbed, error) {
 			continue
 		}
 		kind := errs.KindOf(repairErr)
-		if corrupt.Head {
+		if corrupt.InMetadata {
 			size := corrupt.Next - corrupt.LSN
 			repairErr = errs.Wrap(kind, repairErr, "the %d bytes up to the next good record are unreadable", size)
 		}

@@ -15,7 +15,7 @@ import (
 const transferRetryDelay = 10 * time.Second
 
 // TransferTarget is the empty storage into which a state transfer is received.
-type Copy struct {
+type TransferTarget struct {
 	Log   *versionlog.Import
 	Index index.KV
 	// Discard, if set, frees the space of an aborted transfer after Log and Index are closed.
@@ -25,10 +25,10 @@ type Copy struct {
 // StateReceivedError stops a node whose TransferTarget is complete and durable. The owner must
 // restart the node on that state with Config.LogLost, since it may lack records that the node
 // acknowledged.
-type CopiedError struct{}
+type StateReceivedError struct{}
 
 // Error says why the node stopped.
-func (*CopiedError) Error() string {
+func (*StateReceivedError) Error() string {
 	return "state transfer complete; the received state replaces the local one"
 }
 
@@ -55,7 +55,7 @@ func (r *stateReceiver) start(from ids.NodeID) {
 	if r.active != nil || r.aborted != nil || r.cfg.Monotonic() < r.retryAt {
 		return
 	}
-	if r.cfg.NewCopy == nil {
+	if r.cfg.NewTransferTarget == nil {
 		r.fail(errs.New(errs.NotSupported, "this node needs a state transfer but is not configured to receive one"))
 		return
 	}
@@ -78,7 +78,7 @@ func (r *stateReceiver) onResponse(from ids.NodeID, m wire.StateResp) {
 	t.seq++
 	t.bytes += int64(len(m.Piece))
 	r.cfg.Work(func() {
-		err := t.store(m.Piece, r.cfg.NewCopy)
+		err := t.store(m.Piece, r.cfg.NewTransferTarget)
 		r.post(func() { r.onStored(t, err) })
 	})
 }
@@ -93,7 +93,7 @@ func (r *stateReceiver) onStored(t *incomingTransfer, err error) {
 		r.retryAt = r.cfg.Monotonic() + transferRetryDelay
 		r.abort()
 	case t.complete:
-		r.restart(&CopiedError{})
+		r.restart(&StateReceivedError{})
 	default:
 		r.request(t.seq)
 	}
@@ -151,12 +151,12 @@ type incomingTransfer struct {
 	bytes   int64  // bytes received
 	storing bool   // store is running in the background and owns the fields below
 
-	target   *Copy // created for the first piece; nil again once closed
+	target   *TransferTarget // created for the first piece; nil again once closed
 	complete bool
 }
 
 // store writes an encoded piece to the target.
-func (t *incomingTransfer) store(b []byte, newTarget func() (Copy, error)) error {
+func (t *incomingTransfer) store(b []byte, newTarget func() (TransferTarget, error)) error {
 	if t.target == nil {
 		target, err := newTarget()
 		if err != nil {

@@ -18,8 +18,8 @@ func FuzzState(f *testing.F) {
 		f.Add(kind, make([]byte, 8))
 		f.Add(kind, make([]byte, 32))
 	}
-	newTarget := func() (Copy, error) {
-		return Copy{Log: versionlog.NewImport(nvmtest.NewCrashableDir()), Index: index.NewMem()}, nil
+	newTarget := func() (TransferTarget, error) {
+		return TransferTarget{Log: versionlog.NewImport(nvmtest.NewCrashableDir()), Index: index.NewMem()}, nil
 	}
 	f.Fuzz(func(t *testing.T, kind byte, b []byte) {
 		c := &incomingTransfer{}
@@ -45,12 +45,12 @@ func (p *countedKV) Close() error { *p.open--; return p.KV.Close() }
 func TestOneTransferAtATime(t *testing.T) {
 	n, f, _ := newFetchingNode(t)
 	open := 0
-	n.cfg.NewCopy = func() (Copy, error) {
+	n.cfg.NewTransferTarget = func() (TransferTarget, error) {
 		open++
 		if open > 1 {
 			t.Error("two transfer targets are open")
 		}
-		return Copy{Log: versionlog.NewImport(nvmtest.NewCrashableDir()), Index: &countedKV{index.NewMem(), &open}}, nil
+		return TransferTarget{Log: versionlog.NewImport(nvmtest.NewCrashableDir()), Index: &countedKV{index.NewMem(), &open}}, nil
 	}
 	var jobs []func()
 	n.cfg.Work = func(fn func()) { jobs = append(jobs, fn) }
@@ -148,7 +148,7 @@ func TestAbortReleasesSource(t *testing.T) {
 	source, _ := newManualNode(t, &silentFabric{}, 3)
 	rows := &watchedRows{KV: index.NewMem()}
 	source.cfg.Index = index.New(rows, index.Config{})
-	n.cfg.NewCopy = func() (Copy, error) { return Copy{}, errs.New(errs.NoSpace, "disk full") }
+	n.cfg.NewTransferTarget = func() (TransferTarget, error) { return TransferTarget{}, errs.New(errs.NoSpace, "disk full") }
 	forward := func() {
 		t.Helper()
 		for _, msg := range to.sent {

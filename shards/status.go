@@ -12,20 +12,20 @@ import (
 
 // Status is a snapshot of a node's state.
 type Status struct {
-	View    views.View
-	Open    bool          // the view accepts operations
-	Leased  bool          // the node holds a read lease
-	Full    []ids.NodeID  // members that have no disk space for new data
-	Waiting []ids.NodeID  // nodes that are needed to form a view
-	Blank   []ids.NodeID  // nodes that block progress because they have lost their state
-	Awaited []ids.NodeID  // unreachable replicas for which reads are waiting
-	Fetches ids.NodeID    // source of the current log fetch or state transfer, or 0
-	Copied  int64         // bytes received in the current state transfer, or 0
-	Linked  []ids.NodeID  // connected nodes, including this one
-	Absent  error         // why this node has evicted itself, or nil
-	Born    hlc.Timestamp // timestamp of the cluster's first operation, or 0
-	Groups  []GroupStatus
-	Subs    []SubgroupStatus // indexed by subgroup
+	View             views.View
+	Open             bool          // the view accepts operations
+	Leased           bool          // the node holds a read lease
+	Full             []ids.NodeID  // members that have no disk space for new data
+	Waiting          []ids.NodeID  // nodes that are needed to form a view
+	LostState        []ids.NodeID  // nodes that block progress because they have lost their state
+	Awaited          []ids.NodeID  // unreachable replicas for which reads are waiting
+	FetchSource      ids.NodeID    // source of the current log fetch or state transfer, or 0
+	TransferredBytes int64         // bytes received in the current state transfer, or 0
+	Connected        []ids.NodeID  // connected nodes, including this one
+	Evicted          error         // why this node has evicted itself, or nil
+	Born             hlc.Timestamp // timestamp of the cluster's first operation, or 0
+	Groups           []GroupStatus
+	Subs             []SubgroupStatus // indexed by subgroup
 }
 
 // GroupStatus describes one total order as this node sees it.
@@ -44,10 +44,10 @@ type GroupStatus struct {
 
 // SubgroupStatus describes one subgroup.
 type SubgroupStatus struct {
-	Keepers []ids.NodeID // members that store the subgroup's data
-	Gaining []ids.NodeID // members to which the data is being moved
-	Applied uint64       // operations applied since the node started, including replay
-	Version ids.Version  // version of the last operation counted in Applied, or 0
+	Replicas []ids.NodeID // members that store the subgroup's data
+	Gaining  []ids.NodeID // members to which the data is being moved
+	Applied  uint64       // operations applied since the node started, including replay
+	Version  ids.Version  // version of the last operation counted in Applied, or 0
 }
 
 // AppliedBytes estimates the space taken by the operations applied since this node started.
@@ -72,8 +72,8 @@ func (n *Node) Status(ctx context.Context) (Status, error) {
 
 func (n *Node) status() Status {
 	s := Status{
-		View: n.core.View(), Open: n.view.isOpen(), Leased: n.lease.valid(), Linked: n.connected(),
-		Waiting: n.core.Waiting(), Blank: n.core.NodesWithLostState(), Awaited: n.remote.awaited(),
+		View: n.core.View(), Open: n.view.isOpen(), Leased: n.lease.valid(), Connected: n.connected(),
+		Waiting: n.core.Waiting(), LostState: n.core.NodesWithLostState(), Awaited: n.remote.awaited(),
 		Born: hlc.Timestamp(n.applier.born.Load()), Subs: slices.Clone(n.applier.subgroups),
 	}
 	nodeSets := s.View.Placements()
@@ -82,7 +82,7 @@ func (n *Node) status() Status {
 		for _, m := range s.View.Members {
 			switch {
 			case stable.Stores(m.Node, ids.Subgroup(sub)):
-				s.Subs[sub].Keepers = append(s.Subs[sub].Keepers, m.Node)
+				s.Subs[sub].Replicas = append(s.Subs[sub].Replicas, m.Node)
 			case target.Stores(m.Node, ids.Subgroup(sub)):
 				s.Subs[sub].Gaining = append(s.Subs[sub].Gaining, m.Node)
 			}
@@ -96,13 +96,13 @@ func (n *Node) status() Status {
 		}
 	}
 	if n.eviction.evicted {
-		s.Absent = n.eviction.reason
+		s.Evicted = n.eviction.reason
 	}
 	if f := n.fetcher.active; f != nil {
-		s.Fetches = f.sources[0]
+		s.FetchSource = f.sources[0]
 	}
 	if t := n.stateReceiver.active; t != nil {
-		s.Fetches, s.Copied = t.from, t.bytes
+		s.FetchSource, s.TransferredBytes = t.from, t.bytes
 	}
 	n.callers.mu.Lock()
 	defer n.callers.mu.Unlock()

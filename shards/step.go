@@ -99,7 +99,7 @@ func (n *Node) stepView(v *activeView) (again bool) {
 		o.writeRings(v, n.fab)
 		v.pushRow(n.fab)
 		if k := len(eff.Deliveries); k > 0 && eff.Deliveries[k-1].Sender != v.rank {
-			n.cfg.GiveWay() // no local caller waits, but the sender may, on this same machine
+			n.cfg.Yield() // no local caller waits, but the sender may, on this same machine
 		}
 		n.deliver(o, eff.Deliveries)
 		n.disks.poll(false)

@@ -24,7 +24,7 @@ func (n *Node) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...
 
 // SubmitAdmitted is like Submit but never fails with errs.NoSpace. It is for buffered data that the
 // caller accepted while HasDiskSpace was true, and that could equally have been in flight.
-func (n *Node) SubmitOwed(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
+func (n *Node) SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
 	return n.submit(ctx, sub, op, data, true)
 }
 

@@ -67,7 +67,7 @@ func TestSyncRequestIsPushed(t *testing.T) {
 	n.stepView(v)
 	v.pushRow(f)
 	f.pushes = 0
-	if _, err := n.AskSync(); err != nil {
+	if _, err := n.SyncAsync(); err != nil {
 		t.Fatal(err)
 	}
 	n.serveWaiters()

@@ -159,7 +159,7 @@ func (n *Node) deliverTrim(t *views.Trim) bool {
 // syncNow discards the remains of any failed append and syncs the log, blocking the event loop. A
 // view change relies on the reported end of the log, so a crash must not move it either way.
 func (n *Node) syncNow() bool {
-	if err := n.log.Settle(); errs.KindOf(err) == errs.NoSpace {
+	if err := n.log.DiscardFailedAppend(); errs.KindOf(err) == errs.NoSpace {
 		n.eviction.request(err)
 		return false
 	}

@@ -53,7 +53,7 @@ func TestTrimSkipsFetchedRecords(t *testing.T) {
 		t.Fatalf("%d operations are stalled", len(o.stalled))
 	}
 	log.full = false
-	if err := n.ingest(o, []record.Record{o.stalled[0].Record.Hollowed()}); err != nil { // as if fetched
+	if err := n.ingest(o, []record.Record{o.stalled[0].Record.WithoutData()}); err != nil { // as if fetched
 		t.Fatal(err)
 	}
 	if !n.missing.anyIn(n.locator.current) {

@@ -34,7 +34,7 @@ const (
 // Sync blocks until all members have persisted every operation that was submitted on this node, or
 // completed on any node, before the call. It fails like Pending.Wait.
 func (n *Node) Sync(ctx context.Context) error {
-	p, err := n.AskSync()
+	p, err := n.SyncAsync()
 	if err != nil {
 		return err
 	}
@@ -43,7 +43,7 @@ func (n *Node) Sync(ctx context.Context) error {
 }
 
 // SyncAsync is the non-blocking form of Sync.
-func (n *Node) AskSync() (Pending, error) {
+func (n *Node) SyncAsync() (Pending, error) {
 	p := Pending{n: n}
 	for _, o := range n.orders {
 		if err := p.add(&waiter{order: o, kind: waitSyncApplied}); err != nil {

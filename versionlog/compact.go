@@ -27,25 +27,25 @@ const (
 )
 
 // CompactOptions controls Compact, which requires Live and Throttle.
-type Packing struct {
+type CompactOptions struct {
 	// Live reports whether the data of the record at an LSN is still needed. For a Copy it is
 	// called with the LSN of the original.
-	Wanted func(LSN) bool
+	Live func(LSN) bool
 	// LiveBlock reports whether the block at a byte offset in the data of a live record is needed.
 	// The others are erased (see record.Tombstone). If it is nil, all are needed.
-	WantedBlock func(sub ids.Subgroup, lsn LSN, off int) bool
+	LiveBlock func(sub ids.Subgroup, lsn LSN, off int) bool
 	// Force compacts the segment however little that frees.
 	Force bool
 	// Sparse also drops the metadata of records without live data. See Log.CompactionHorizon.
 	Sparse bool
 	// Throttle is called with the size of each chunk that is copied, and may block. An error aborts
 	// the compaction.
-	Pace func(bytes int) error
+	Throttle func(bytes int) error
 }
 
 // Compactable returns the segments that may be compacted, oldest first: those that are fully
 // durable, hold no version after upTo, and are not active.
-func (l *Log) Packable(upTo ids.Version) (numbers []uint64) {
+func (l *Log) Compactable(upTo ids.Version) (numbers []uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i := 1; i < len(l.segs) && l.segs[i].maxVersion <= upTo && l.start(l.segs[i].number) < l.durable; i++ {
@@ -56,7 +56,7 @@ func (l *Log) Packable(upTo ids.Version) (numbers []uint64) {
 
 // CompactionHorizon returns the LSN from which the log has every record, and the greatest version
 // before it. It returns 0, 0 if no record was ever dropped.
-func (l *Log) Whole() (from LSN, after ids.Version) {
+func (l *Log) CompactionHorizon() (from LSN, after ids.Version) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i := len(l.segs) - 1; i > 0; i-- {
@@ -69,14 +69,16 @@ func (l *Log) Whole() (from LSN, after ids.Version) {
 
 // SegmentEndTime returns the timestamp of the last Op record up to the end of a segment, which must
 // not be the active one.
-func (l *Log) Ended(number uint64) hlc.Timestamp {
+func (l *Log) SegmentEndTime(number uint64) hlc.Timestamp {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.segs[number-l.segs[0].number+1].lastTimestamp
 }
 
 // SegmentBounds returns the LSN range [from, to) of a segment.
-func (l *Log) Positions(number uint64) (from, to LSN) { return l.start(number), l.start(number + 1) }
+func (l *Log) SegmentBounds(number uint64) (from, to LSN) {
+	return l.start(number), l.start(number + 1)
+}
 
 // Compact rewrites a segment without its dead data, if that frees enough space, and returns the
 // bytes freed. The segment must be one that Compactable returned. LSNs do not change; records that
@@ -85,18 +87,18 @@ func (l *Log) Positions(number uint64) (from, to LSN) { return l.start(number), 
 //
 // If live data is corrupt or unreadable, Compact returns a *CorruptionError, and the record must be
 // repaired first.
-func (l *Log) Pack(number uint64, opts Packing) (freed int64, final bool, err error) {
+func (l *Log) Compact(number uint64, opts CompactOptions) (freed int64, final bool, err error) {
 	l.compactMu.Lock()
 	defer l.compactMu.Unlock()
-	w, err := l.Weigh(number, opts)
+	w, err := l.EstimateCompaction(number, opts)
 	if err != nil {
 		return 0, false, err
 	}
-	worth := w.Size-w.Packed >= max(w.Size/minGainOfFile, l.size/minGainOfSegment)
+	worth := w.Size-w.Compacted >= max(w.Size/minGainOfFile, l.size/minGainOfSegment)
 	if !worth && !opts.Force && !l.justSealed(number) {
 		return 0, !w.Copies, nil
 	}
-	size, err := l.rewriteSegment(number, w.Packed, opts, nil)
+	size, err := l.rewriteSegment(number, w.Compacted, opts, nil)
 	if err != nil {
 		return 0, false, err
 	}
@@ -104,38 +106,38 @@ func (l *Log) Pack(number uint64, opts Packing) (freed int64, final bool, err er
 }
 
 // CompactionEstimate describes what compacting a segment would gain. Sizes are bytes on disk.
-type Weight struct {
-	Size   int64 // current size
-	Packed int64 // estimated size after compaction
-	Dead   int64 // gain from dead data, as opposed to padding or compression
-	Copies bool  // the segment has Copy records, whose liveness depends on LSNs outside it
+type CompactionEstimate struct {
+	Size      int64 // current size
+	Compacted int64 // estimated size after compaction
+	Dead      int64 // gain from dead data, as opposed to padding or compression
+	Copies    bool  // the segment has Copy records, whose liveness depends on LSNs outside it
 }
 
 // EstimateCompaction scans the metadata of a segment, which may be the active one, and estimates
 // the result of Compact.
-func (l *Log) Weigh(number uint64, opts Packing) (Weight, error) {
+func (l *Log) EstimateCompaction(number uint64, opts CompactOptions) (CompactionEstimate, error) {
 	f, err := l.reader.acquire(number)
 	if err != nil {
-		return Weight{}, err
+		return CompactionEstimate{}, err
 	}
 	defer l.reader.release(f)
 	p, _ := f.File.(*compactedFile)
-	w := Weight{Size: l.size}
+	w := CompactionEstimate{Size: l.size}
 	var metaBytes, keptMeta int64
 	stop := min(l.size, int64(l.End()-l.start(number)))
 	err = l.metadataWindow(f.File, number).scanMetadata(headerSize, stop, func(off int64, r record.Record, _ int) bool {
 		if r.Kind() == record.Pad {
 			return true
 		}
-		live := isLive(r, opts.Wanted)
+		live := isLive(r, opts.Live)
 		metaBytes += int64(r.DataOffset())
 		if live || !opts.Sparse || off == headerSize {
 			keptMeta += int64(r.DataOffset())
 		}
-		if !r.Hollow() {
+		if !r.MetadataOnly() {
 			w.Copies = w.Copies || r.Kind() == record.Copy
 			stored, kept := opts.estimateData(p, off, r, live)
-			w.Packed, w.Dead = w.Packed+kept, w.Dead+stored-kept
+			w.Compacted, w.Dead = w.Compacted+kept, w.Dead+stored-kept
 		}
 		return true
 	})
@@ -148,13 +150,13 @@ func (l *Log) Weigh(number uint64, opts Packing) (Weight, error) {
 		w.Size, _ = l.compactedSize(number)
 	}
 	kept := prorate(metadata, keptMeta, metaBytes)
-	w.Packed, w.Dead = w.Packed+kept, w.Dead+metadata-kept
+	w.Compacted, w.Dead = w.Compacted+kept, w.Dead+metadata-kept
 	return w, err
 }
 
 // MetadataBytes returns the disk usage of the record metadata in a compacted segment. It returns 0
 // for a segment that is not compacted, is already sparse, or cannot be read.
-func (l *Log) HeadBytes(number uint64) (bytes int64) {
+func (l *Log) MetadataBytes(number uint64) (bytes int64) {
 	l.mu.Lock()
 	s := l.segs[number-l.segs[0].number]
 	l.mu.Unlock()
@@ -176,7 +178,7 @@ func (l *Log) HeadBytes(number uint64) (bytes int64) {
 
 // estimateData returns the disk usage of the data of the record at off, and an estimate of what
 // remains after compaction. p is nil unless the segment is compacted.
-func (opts Packing) estimateData(p *compactedFile, off int64, r record.Record, live bool) (stored, kept int64) {
+func (opts CompactOptions) estimateData(p *compactedFile, off int64, r record.Record, live bool) (stored, kept int64) {
 	for at := 0; at < r.DataLen(); at += dataChunkSize {
 		size := min(dataChunkSize, r.DataLen()-at)
 		now := size
@@ -201,13 +203,13 @@ func (opts Packing) estimateData(p *compactedFile, off int64, r record.Record, l
 
 // deadBlocks returns the offsets of the dead whole blocks in [from, from+size) of a live record's
 // data. from is a multiple of the block size.
-func (opts Packing) deadBlocks(r record.Record, from, size int) (offsets []int) {
-	if opts.WantedBlock == nil {
+func (opts CompactOptions) deadBlocks(r record.Record, from, size int) (offsets []int) {
+	if opts.LiveBlock == nil {
 		return nil
 	}
 	sub := r.Header().Subgroup
 	for at := from; at+record.BlockSize <= from+size; at += record.BlockSize {
-		if !isLive(r, func(lsn LSN) bool { return opts.WantedBlock(sub, lsn, at) }) {
+		if !isLive(r, func(lsn LSN) bool { return opts.LiveBlock(sub, lsn, at) }) {
 			offsets = append(offsets, at)
 		}
 	}
@@ -239,7 +241,7 @@ type patch struct {
 
 // replace writes the compacted form of a segment, applying fix if it is not nil, and renames it
 // over the original. l.compactMu must be held.
-func (l *Log) replace(f nvm.File, number uint64, opts Packing, fix *patch) (size int64, err error) {
+func (l *Log) replace(f nvm.File, number uint64, opts CompactOptions, fix *patch) (size int64, err error) {
 	p := &compactor{dir: l.dir, src: f, opts: opts, buf: make([]byte, headerSize+compactedHeaderSize)}
 	if err := l.removeIfExists(compactTempName); err != nil {
 		return 0, err
@@ -250,7 +252,7 @@ func (l *Log) replace(f nvm.File, number uint64, opts Packing, fix *patch) (size
 	w := l.metadataWindow(f, number)
 	if scanErr := w.scanMetadata(headerSize, l.size, func(off int64, r record.Record, _ int) bool {
 		if r.Kind() != record.Pad {
-			err = p.add(off, r, isLive(r, opts.Wanted), fix)
+			err = p.add(off, r, isLive(r, opts.Live), fix)
 		}
 		return err == nil
 	}); err == nil {
@@ -297,7 +299,7 @@ func newEncoder() (*zstd.Encoder, error) {
 type compactor struct {
 	dir   nvm.Dir
 	src   nvm.File // source segment
-	opts  Packing
+	opts  CompactOptions
 	zstd  *zstd.Encoder
 	first nvm.File // first handle of the output; its Persist reports all writeback errors
 	size  int64    // bytes written to the output
@@ -319,9 +321,9 @@ func (p *compactor) add(off int64, meta record.Record, live bool, fix *patch) er
 	if p.opts.Sparse && !live && off > headerSize {
 		return nil
 	}
-	full := meta.DataLen() > 0 && !meta.Hollow()
+	full := meta.DataLen() > 0 && !meta.MetadataOnly()
 	if meta.DataLen() > 0 && !live {
-		meta, full = meta.Forgotten(), false
+		meta, full = meta.AsReclaimed(), false
 	}
 	if len(p.metadata) == 0 {
 		p.metadataOff = off
@@ -389,8 +391,8 @@ func (p *compactor) copyChunks(from *compactedFile, off int64, meta record.Recor
 	return nil
 }
 
-func (p *compactor) corruption(meta record.Record, off int64, err error) *Damage {
-	return &Damage{LSN: LSN(meta.Position()), Err: errs.Wrap(errs.Corrupt, err, "%v: data at offset %d", p.src, off)}
+func (p *compactor) corruption(meta record.Record, off int64, err error) *CorruptionError {
+	return &CorruptionError{LSN: LSN(meta.Position()), Err: errs.Wrap(errs.Corrupt, err, "%v: data at offset %d", p.src, off)}
 }
 
 func (p *compactor) flushMetadata() error {
@@ -413,7 +415,7 @@ func (p *compactor) compress(kind int, off int64, b []byte) error {
 
 // put writes the stored form of a chunk and adds it to the table.
 func (p *compactor) put(kind int, q chunk, b []byte) error {
-	if err := p.opts.Pace(int(q.size)); err != nil {
+	if err := p.opts.Throttle(int(q.size)); err != nil {
 		return err
 	}
 	q.fileOff, q.storedSize = uint32(p.size+int64(len(p.buf))), uint32(len(b))

@@ -19,13 +19,13 @@ import (
 func noThrottle(int) error { return nil }
 
 // allBut returns options under which all records except the given ones are live.
-func allBut(dead ...LSN) Packing {
-	return Packing{Wanted: func(lsn LSN) bool { return !slices.Contains(dead, lsn) }, Pace: noThrottle}
+func allBut(dead ...LSN) CompactOptions {
+	return CompactOptions{Live: func(lsn LSN) bool { return !slices.Contains(dead, lsn) }, Throttle: noThrottle}
 }
 
 // only returns options under which only the given records are live.
-func only(live ...LSN) Packing {
-	return Packing{Wanted: func(lsn LSN) bool { return slices.Contains(live, lsn) }, Pace: noThrottle}
+func only(live ...LSN) CompactOptions {
+	return CompactOptions{Live: func(lsn LSN) bool { return slices.Contains(live, lsn) }, Throttle: noThrottle}
 }
 
 // A fixture is a log plus its original records by LSN, for comparison after compaction.
@@ -54,7 +54,7 @@ func newFixture(t testing.TB, seed uint64, records int) *fixture {
 		switch {
 		case rng.IntN(5) == 0 && r.DataLen() > 0:
 			full := r
-			r = r.Hollowed()
+			r = r.WithoutData()
 			p.append(t, r)
 			if rng.IntN(2) == 0 {
 				c, err := CopyOf(r, full.Data())
@@ -98,7 +98,7 @@ func (p *fixture) check(t testing.TB, l *Log, live func(LSN) bool) {
 		t.Fatalf("L10: Scan found %d of %d records", len(seen), len(p.lsns))
 	}
 	seen = nil
-	if err := l.Heads(0, func(lsn LSN, _ record.Record) error { seen = append(seen, lsn); return nil }); err != nil ||
+	if err := l.ScanMetadata(0, func(lsn LSN, _ record.Record) error { seen = append(seen, lsn); return nil }); err != nil ||
 		!slices.Equal(seen, p.lsns) {
 		t.Fatalf("L10: ScanMetadata found %d of %d records, %v", len(seen), len(p.lsns), err)
 	}
@@ -115,7 +115,7 @@ func (p *fixture) check(t testing.TB, l *Log, live func(LSN) bool) {
 				t.Fatalf("L10: version %v is found at %d, not %d: %v", original.Header().Version, at, lsn, err)
 			}
 		}
-		if original.Hollow() || !live(p.origin(lsn)) || original.DataLen() == 0 {
+		if original.MetadataOnly() || !live(p.origin(lsn)) || original.DataLen() == 0 {
 			continue
 		}
 		b := make([]byte, (original.DataLen()+1)/2)
@@ -129,10 +129,10 @@ func (p *fixture) check(t testing.TB, l *Log, live func(LSN) bool) {
 func (p *fixture) same(r record.Record, lsn LSN, live func(LSN) bool) error {
 	original := p.original[lsn]
 	switch {
-	case r.Gone() && (original.DataLen() == 0 || live(p.origin(lsn))):
+	case r.Reclaimed() && (original.DataLen() == 0 || live(p.origin(lsn))):
 		return fmt.Errorf("L10: record at %d lost live data", lsn)
-	case r.Gone():
-		original = original.Forgotten()
+	case r.Reclaimed():
+		original = original.AsReclaimed()
 	}
 	if !bytes.Equal(r, original) {
 		return fmt.Errorf("L10: record at %d differs from the original", lsn)
@@ -140,10 +140,10 @@ func (p *fixture) same(r record.Record, lsn LSN, live func(LSN) bool) error {
 	return nil
 }
 
-func compactAll(t testing.TB, l *Log, opts Packing) (freed int64) {
+func compactAll(t testing.TB, l *Log, opts CompactOptions) (freed int64) {
 	t.Helper()
-	for _, number := range l.Packable(^ids.Version(0)) {
-		n, _, err := l.Pack(number, opts)
+	for _, number := range l.Compactable(^ids.Version(0)) {
+		n, _, err := l.Compact(number, opts)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -165,7 +165,7 @@ func TestCompact(t *testing.T) {
 		live := func(lsn LSN) bool { return kept[lsn] }
 		before, _ := p.Size()
 		for round := range 4 {
-			freed := compactAll(t, p.Log, Packing{Wanted: live, Pace: noThrottle})
+			freed := compactAll(t, p.Log, CompactOptions{Live: live, Throttle: noThrottle})
 			after, _ := p.Size()
 			if freed != before-after || round == 0 && freed == 0 {
 				t.Fatalf("seed %d: %d bytes were freed, from %d to %d", seed, freed, before, after)
@@ -194,9 +194,9 @@ func TestCompact(t *testing.T) {
 func TestScanCompactedFromRecordEnd(t *testing.T) {
 	for _, sparse := range []bool{false, true} {
 		p := newFixture(t, 1, 80)
-		compactAll(t, p.Log, Packing{Wanted: func(LSN) bool { return false }, Pace: noThrottle, Sparse: sparse})
+		compactAll(t, p.Log, CompactOptions{Live: func(LSN) bool { return false }, Throttle: noThrottle, Sparse: sparse})
 		var present []LSN
-		if err := p.Heads(0, func(lsn LSN, _ record.Record) error {
+		if err := p.ScanMetadata(0, func(lsn LSN, _ record.Record) error {
 			present = append(present, lsn)
 			return nil
 		}); err != nil {
@@ -206,7 +206,7 @@ func TestScanCompactedFromRecordEnd(t *testing.T) {
 			after := lsn + LSN(len(p.original[lsn]))
 			want := present[sort.Search(len(present), func(i int) bool { return present[i] >= after }):]
 			type scanFunc func(LSN, func(LSN, record.Record) error) error
-			for name, scan := range map[string]scanFunc{"Scan": p.Scan, "ScanMetadata": p.Heads} {
+			for name, scan := range map[string]scanFunc{"Scan": p.Scan, "ScanMetadata": p.ScanMetadata} {
 				var got []LSN
 				if err := scan(after, func(lsn LSN, _ record.Record) error {
 					got = append(got, lsn)
@@ -240,7 +240,7 @@ func TestCompactOnAllBackends(t *testing.T) {
 		n := 0
 		if err := l.Scan(0, func(lsn LSN, r record.Record) error {
 			n++
-			if !r.Gone() && !bytes.Equal(r.Data(), pattern(n, 3000)) {
+			if !r.Reclaimed() && !bytes.Equal(r.Data(), pattern(n, 3000)) {
 				return fmt.Errorf("record %d has wrong data", n)
 			}
 			return nil
@@ -258,11 +258,11 @@ func TestCompactOnAllBackends(t *testing.T) {
 func TestCompactable(t *testing.T) {
 	p := newFixture(t, 1, 150)
 	last := p.number(p.End())
-	if got := p.Packable(^ids.Version(0)); len(got) != int(last) {
+	if got := p.Compactable(^ids.Version(0)); len(got) != int(last) {
 		t.Fatalf("%d segments are compactable, want %d", len(got), last)
 	}
 	for i := 1; i <= 150; i++ {
-		for _, number := range p.Packable(version(i)) {
+		for _, number := range p.Compactable(version(i)) {
 			for lsn, r := range p.original {
 				if p.number(lsn) == number && r.Kind() == record.Op && r.Header().Version > version(i) {
 					t.Fatalf("L10: segment %d holds %v but is in Compactable(%v)",
@@ -275,12 +275,12 @@ func TestCompactable(t *testing.T) {
 	if err := p.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := Cut(Config{Dir: p.dir}, version(3)); errs.KindOf(err) != errs.Corrupt {
+	if err := TruncateAfter(Config{Dir: p.dir}, version(3)); errs.KindOf(err) != errs.Corrupt {
 		t.Fatalf("L10: truncating a compacted segment: got %v, want errs.Corrupt", err)
 	}
 	p.Log = open(t, p.dir)
 	p.check(t, p.Log, func(LSN) bool { return false })
-	if err := errors.Join(p.Close(), Cut(Config{Dir: p.dir}, version(149))); err != nil {
+	if err := errors.Join(p.Close(), TruncateAfter(Config{Dir: p.dir}, version(149))); err != nil {
 		t.Fatal(err)
 	}
 	if l := open(t, p.dir); l.last.lastVersion != version(149) {
@@ -302,8 +302,8 @@ func TestCrashDuringCompaction(t *testing.T) {
 			l := open(t, d)
 			d.CutPowerAt(d.Ops()+n, keep)
 			var err error
-			for _, number := range l.Packable(^ids.Version(0)) {
-				if _, _, err = l.Pack(number, Packing{Wanted: live, Pace: noThrottle}); err != nil {
+			for _, number := range l.Compactable(^ids.Version(0)) {
+				if _, _, err = l.Compact(number, CompactOptions{Live: live, Throttle: noThrottle}); err != nil {
 					break
 				}
 			}
@@ -314,7 +314,7 @@ func TestCrashDuringCompaction(t *testing.T) {
 				t.Fatalf("L10: operation %d: %v", n, err)
 			}
 			p.check(t, again, live)
-			compactAll(t, again, Packing{Wanted: live, Pace: noThrottle})
+			compactAll(t, again, CompactOptions{Live: live, Throttle: noThrottle})
 			p.check(t, again, live)
 		}
 	}
@@ -325,7 +325,7 @@ func TestCrashDuringCompaction(t *testing.T) {
 func TestFlippedBitsInCompacted(t *testing.T) {
 	p := newFixture(t, 4, 40)
 	live := func(lsn LSN) bool { return lsn%(2*unit) == 0 }
-	compactAll(t, p.Log, Packing{Wanted: live, Pace: noThrottle})
+	compactAll(t, p.Log, CompactOptions{Live: live, Throttle: noThrottle})
 	p.check(t, p.Log, live)
 	size, compacted := p.compactedSize(0)
 	if !compacted {
@@ -342,12 +342,12 @@ func TestFlippedBitsInCompacted(t *testing.T) {
 			}
 			continue
 		}
-		var corruption *Damage
+		var corruption *CorruptionError
 		err = l.Scan(0, func(lsn LSN, r record.Record) error { return p.same(r, lsn, live) })
 		if err == nil || errs.KindOf(err) != errs.Corrupt {
 			t.Fatalf("L2: bit flip at %d was not detected: %v", at, err)
 		}
-		if !errors.As(err, &corruption) || l.Heads(0, func(LSN, record.Record) error { return nil }) != nil {
+		if !errors.As(err, &corruption) || l.ScanMetadata(0, func(LSN, record.Record) error { return nil }) != nil {
 			continue // the flip hit metadata
 		}
 		for lsn := range p.original {
@@ -372,19 +372,19 @@ func TestCompactCorruptData(t *testing.T) {
 	p := newFixture(t, 5, 40)
 	var bad LSN
 	for _, lsn := range p.lsns {
-		if r := p.original[lsn]; p.number(lsn) == 0 && r.Kind() == record.Op && !r.Hollow() && r.DataLen() > 1000 {
+		if r := p.original[lsn]; p.number(lsn) == 0 && r.Kind() == record.Op && !r.MetadataOnly() && r.DataLen() > 1000 {
 			bad = lsn
 		}
 	}
 	p.dir.FlipBits(segmentName(0), int64(bad)+int64(p.original[bad].DataOffset()), 1)
-	var corruption *Damage
-	if _, _, err := p.Pack(0, only(bad)); !errors.As(err, &corruption) || corruption.LSN != bad {
+	var corruption *CorruptionError
+	if _, _, err := p.Compact(0, only(bad)); !errors.As(err, &corruption) || corruption.LSN != bad {
 		t.Fatalf("Compact = %v, want a CorruptionError for the record", err)
 	}
 	if err := p.Repair(bad, p.original[bad]); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := p.Pack(0, only(bad)); err != nil {
+	if _, _, err := p.Compact(0, only(bad)); err != nil {
 		t.Fatal(err)
 	}
 	p.check(t, p.Log, func(lsn LSN) bool { return p.number(lsn) > 0 || lsn == bad })
@@ -396,7 +396,7 @@ func TestCompactUnreadable(t *testing.T) {
 		p := newFixture(t, 6, 40)
 		var live []LSN
 		for _, lsn := range p.lsns {
-			if r := p.original[lsn]; p.number(lsn) == 0 && r.Kind() == record.Op && !r.Hollow() && r.DataLen() > 4096 {
+			if r := p.original[lsn]; p.number(lsn) == 0 && r.Kind() == record.Op && !r.MetadataOnly() && r.DataLen() > 4096 {
 				live = append(live, lsn)
 			}
 		}
@@ -430,8 +430,8 @@ func TestCompactUnreadable(t *testing.T) {
 			return op.Len, nil
 		})
 		for _, lsn := range live {
-			var corruption *Damage
-			if _, _, err := p.Pack(0, only(live...)); !errors.As(err, &corruption) || corruption.LSN != lsn ||
+			var corruption *CorruptionError
+			if _, _, err := p.Compact(0, only(live...)); !errors.As(err, &corruption) || corruption.LSN != lsn ||
 				errs.KindOf(err) != errs.Corrupt {
 				t.Fatalf("recompacting %v: Compact = %v, want a CorruptionError at %d", again, err, lsn)
 			}
@@ -439,7 +439,7 @@ func TestCompactUnreadable(t *testing.T) {
 				t.Fatalf("recompacting %v: %v", again, err)
 			}
 		}
-		if _, _, err := p.Pack(0, only(live...)); err != nil {
+		if _, _, err := p.Compact(0, only(live...)); err != nil {
 			t.Fatal(err)
 		}
 		p.check(t, p.Log, func(lsn LSN) bool { return p.number(lsn) > 0 && !again || slices.Contains(live, lsn) })

@@ -368,11 +368,11 @@ func (p *compactedFile) expand(b []byte, at, end int64) ([]run, error) {
 	fill := func(to int64) {
 		if to > at {
 			h := record.Header{Position: uint64(p.start) + uint64(at), Durable: unknownLag}
-			runs = append(runs, run{at, record.PadHead(int(to-at), h)})
+			runs = append(runs, run{at, record.PadHeader(int(to-at), h)})
 		}
 	}
 	for len(b) > 0 {
-		meta, err := record.ParseHead(b)
+		meta, err := record.ParseMetadata(b)
 		if err != nil {
 			return nil, err
 		}

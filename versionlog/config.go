@@ -39,7 +39,7 @@ type Config struct {
 	VerifyAll bool
 	// Unreplicated means that no other replica exists to repair corrupt record metadata (see
 	// RepairGap), so Open fails when it finds any.
-	Alone bool
+	Unreplicated bool
 }
 
 func (c *Config) withDefaults() {

@@ -10,14 +10,14 @@ import (
 
 // MetadataOnlyError is returned when reading the data of a metadata-only record (L9). Its kind is
 // errs.Unavailable.
-type HollowError struct{ LSN LSN }
+type MetadataOnlyError struct{ LSN LSN }
 
-func (e *HollowError) Error() string {
+func (e *MetadataOnlyError) Error() string {
 	return fmt.Sprintf("read record at LSN %d: data is not stored on this node", e.LSN)
 }
 
 // Unwrap returns errs.Unavailable.
-func (e *HollowError) Unwrap() error { return errs.Unavailable }
+func (e *MetadataOnlyError) Unwrap() error { return errs.Unavailable }
 
 // CopyOf builds a Copy record that supplies the data of a metadata-only record. meta must come from
 // the log that the result will be appended to. It fails with errs.Corrupt if data does not match
@@ -39,8 +39,8 @@ func CopyOf(meta record.Record, data []byte) (record.Record, error) {
 
 // ReclaimedCopyOf is like CopyOf, but the result records that the data was garbage-collected and
 // will never arrive.
-func GoneCopyOf(meta record.Record) record.Record {
-	return meta.GoneCopy(binary.LittleEndian.AppendUint64(nil, meta.Position()))
+func ReclaimedCopyOf(meta record.Record) record.Record {
+	return meta.ReclaimedCopy(binary.LittleEndian.AppendUint64(nil, meta.Position()))
 }
 
 // CopiedFrom returns the LSN of the metadata-only record whose data c supplies. It fails with

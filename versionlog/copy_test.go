@@ -28,13 +28,13 @@ func TestMetadataOnlyRecords(t *testing.T) {
 		r := opRecord(ids.MakeVersion(1, uint64(i+1)), 20_000)
 		full = append(full, bytes.Clone(r))
 		if i%2 == 0 {
-			r = r.Hollowed()
+			r = r.WithoutData()
 		}
 		lsns = append(lsns, l.mustAppend(t, r)...)
 	}
 	p := make([]byte, 10_000)
 	for i := 0; i < records; i += 4 {
-		meta, err := l.Head(lsns[i])
+		meta, err := l.Metadata(lsns[i])
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -56,11 +56,11 @@ func TestMetadataOnlyRecords(t *testing.T) {
 	if v, _ := l.Last(); v != ids.MakeVersion(1, records) {
 		t.Fatalf("the last version is %v", v)
 	}
-	meta, err := l.Head(lsns[2])
+	meta, err := l.Metadata(lsns[2])
 	if err != nil {
 		t.Fatal(err)
 	}
-	none := l.mustAppend(t, GoneCopyOf(meta))[0]
+	none := l.mustAppend(t, ReclaimedCopyOf(meta))[0]
 	l.mustSync(t)
 	cfg.Dir, cfg.VerifyAll = dir.Crash(rand.New(rand.NewPCG(1, 1))), true
 	if l, err = Open(cfg); err != nil {
@@ -72,7 +72,7 @@ func TestMetadataOnlyRecords(t *testing.T) {
 			t.Fatalf("version %d is at %d, %v; want %d", i+1, at, err, lsn)
 		}
 		err = l.ReadData(lsn, 5000, p)
-		var metadataOnly *HollowError
+		var metadataOnly *MetadataOnlyError
 		if i%2 == 0 &&
 			(!errors.As(err, &metadataOnly) || metadataOnly.LSN != lsn || errs.KindOf(err) != errs.Unavailable) ||
 			i%2 == 1 && err != nil {
@@ -84,8 +84,8 @@ func TestMetadataOnlyRecords(t *testing.T) {
 			}
 		}
 	}
-	if meta, err = l.Head(none); err != nil || !meta.Gone() || meta.DataLen() != 20_000 {
-		t.Fatalf("reclaimed copy: Reclaimed = %v, %v", meta.Gone(), err)
+	if meta, err = l.Metadata(none); err != nil || !meta.Reclaimed() || meta.DataLen() != 20_000 {
+		t.Fatalf("reclaimed copy: Reclaimed = %v, %v", meta.Reclaimed(), err)
 	}
 	if of, err := CopiedFrom(meta); err != nil || of != lsns[2] {
 		t.Fatalf("reclaimed copy: CopiedFrom = %d, %v; want %d", of, err, lsns[2])
@@ -101,7 +101,7 @@ func TestMetadataOnlyRecords(t *testing.T) {
 	if err := l.Scan(0, func(_ LSN, r record.Record) error { count[r.Kind()]++; return nil }); err != nil {
 		t.Fatal(err)
 	}
-	if err := l.Heads(0, func(lsn LSN, r record.Record) error { metadata[lsn] = r.DataLen(); return nil }); err != nil {
+	if err := l.ScanMetadata(0, func(lsn LSN, r record.Record) error { metadata[lsn] = r.DataLen(); return nil }); err != nil {
 		t.Fatal(err)
 	}
 	if count[record.Op] != records || count[record.Copy] != len(copies)+1 || len(metadata) != records+len(copies)+1 ||
@@ -111,7 +111,7 @@ func TestMetadataOnlyRecords(t *testing.T) {
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := Cut(cfg, ids.MakeVersion(1, 50)); err != nil {
+	if err := TruncateAfter(cfg, ids.MakeVersion(1, 50)); err != nil {
 		t.Fatal(err)
 	}
 	if l, err = Open(cfg); err != nil {

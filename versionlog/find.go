@@ -130,7 +130,7 @@ func (w *window) scanMetadata(off, stop int64, fn func(off int64, meta record.Re
 	for off < stop {
 		r, size, err := w.metadata(off)
 		if err != nil {
-			return &Damage{LSN: w.start + LSN(off), Err: err, Next: w.start + LSN(w.size), Head: true}
+			return &CorruptionError{LSN: w.start + LSN(off), Err: err, Next: w.start + LSN(w.size), InMetadata: true}
 		}
 		if !fn(off, r, size) {
 			return nil
@@ -142,7 +142,7 @@ func (w *window) scanMetadata(off, stop int64, fn func(off int64, meta record.Re
 
 // ScanMetadata is like Scan, but neither reads nor verifies data. The metadata passed to fn is
 // valid only during the call.
-func (l *Log) Heads(from LSN, fn func(lsn LSN, meta record.Record) error) error {
+func (l *Log) ScanMetadata(from LSN, fn func(lsn LSN, meta record.Record) error) error {
 	end := l.End()
 	from = max(from, l.Start())
 	for from < end {

@@ -14,10 +14,10 @@ import (
 // All replicas log the same operations in the same order, so another replica can supply its
 // contents (see RepairGap).
 type Gap struct {
-	From, To LSN
-	After    ids.Version   // version of the last operation before the gap
-	Stamp    hlc.Timestamp // timestamp of the last operation before the gap
-	Last     ids.Version   // the gap holds exactly the versions in (After, Last]
+	From, To  LSN
+	After     ids.Version   // version of the last operation before the gap
+	AfterTime hlc.Timestamp // timestamp of the last operation before the gap
+	Last      ids.Version   // the gap holds exactly the versions in (After, Last]
 }
 
 // Gap returns the gap around the corrupt metadata at lsn. It fails with errs.NotFound if there is
@@ -44,12 +44,12 @@ func (l *Log) Gap(lsn LSN) (g Gap, err error) {
 	defer l.reader.release(f)
 	w := l.metadataWindow(f.File, number)
 	stop := min(l.size, int64(end-w.start))
-	g = Gap{To: w.start + headerSize, After: s.lastVersion, Stamp: s.lastTimestamp, Last: next.lastVersion}
-	var corruption *Damage
+	g = Gap{To: w.start + headerSize, After: s.lastVersion, AfterTime: s.lastTimestamp, Last: next.lastVersion}
+	var corruption *CorruptionError
 	for g.To <= lsn { // skip earlier gaps in the segment
 		err := w.scanMetadata(int64(g.To-w.start), stop, func(_ int64, r record.Record, _ int) bool {
 			if h := r.Header(); h.Kind == record.Op {
-				g.After, g.Stamp = h.Version, h.Timestamp
+				g.After, g.AfterTime = h.Version, h.Timestamp
 			}
 			return true
 		})
@@ -76,7 +76,7 @@ func (l *Log) Gap(lsn LSN) (g Gap, err error) {
 // copies, the Copy records that the caller knows it held, by LSN. If a record that was stored with
 // data is passed without it, the data must still be on disk. It fails with errs.Corrupt unless the
 // records fill the gap exactly.
-func (l *Log) Mend(g Gap, ops []record.Record, copies map[LSN]record.Record) error {
+func (l *Log) RepairGap(g Gap, ops []record.Record, copies map[LSN]record.Record) error {
 	l.compactMu.Lock()
 	defer l.compactMu.Unlock()
 	number := l.number(g.From)
@@ -120,8 +120,8 @@ func (l *Log) layOutGap(
 			}
 			r, ops = ops[0], ops[1:]
 		}
-		if sure := r.DataLen() == 0 || dataFollows(r, rest); r.Hollow() && (sure || single) {
-			r = r.Filled()
+		if sure := r.DataLen() == 0 || dataFollows(r, rest); r.MetadataOnly() && (sure || single) {
+			r = r.AsFull()
 		} else if !sure && len(ops) > 0 {
 			mayPad = false
 		}
@@ -138,7 +138,7 @@ func (l *Log) layOutGap(
 		return nil, errs.New(errs.Corrupt, "records leave %d bytes unfilled in the gap at LSN %d", len(rest), g.From)
 	}
 	if len(rest) > 0 {
-		copy(rest, record.PadHead(len(rest), record.Header{
+		copy(rest, record.PadHeader(len(rest), record.Header{
 			Position: uint64(g.To) - uint64(len(rest)), Durable: unknownLag,
 		}))
 	}

@@ -32,7 +32,7 @@ func TestRepairGap(t *testing.T) {
 			r := rec(i, []int{0, 10, 100, 5000, 20000}[rng.IntN(5)])
 			all, metadataOnly = append(all, r), append(metadataOnly, r.DataLen() > 0 && rng.IntN(8) == 0)
 			if metadataOnly[i-1] {
-				r = r.Hollowed()
+				r = r.WithoutData()
 			}
 			lsns = append(lsns, l.mustAppend(t, r)...)
 		}
@@ -56,18 +56,18 @@ func TestRepairGap(t *testing.T) {
 			// At the end of a segment, a metadata-only record may gain its data if that fits.
 			if string(r.Op()) != string(want.Op()) || !r.SameData(want) ||
 				r.Header().Version != want.Header().Version ||
-				r.Hollow() && !metadataOnly[i] || !r.Hollow() && string(r.Data()) != string(want.Data()) {
+				r.MetadataOnly() && !metadataOnly[i] || !r.MetadataOnly() && string(r.Data()) != string(want.Data()) {
 				t.Fatalf("seed %d: version %v differs after the repair", seed, want.Header().Version)
 			}
 			return nil
 		}
 		for err := l.Scan(0, check); err != nil; err = l.Scan(0, check) {
-			var corruption *Damage
+			var corruption *CorruptionError
 			if !errors.As(err, &corruption) || repaired > 3 {
 				t.Fatalf("seed %d: %v", seed, err)
 			}
 			repaired++
-			if !corruption.Head { // the preceding record's data extends into the sector
+			if !corruption.InMetadata { // the preceding record's data extends into the sector
 				if err := l.Repair(corruption.LSN, all[slices.Index(lsns, corruption.LSN)]); err != nil {
 					t.Fatalf("seed %d: %v", seed, err)
 				}
@@ -81,16 +81,16 @@ func TestRepairGap(t *testing.T) {
 			for i, r := range all {
 				if v := r.Header().Version; v > g.After && v <= g.Last {
 					if metadataOnly[i] || !sectorLost && rng.IntN(2) == 0 {
-						r = r.Hollowed()
+						r = r.WithoutData()
 					}
 					with = append(with, r)
 				}
 			}
-			if err := l.Mend(g, append(with, rec(len(all)+1, 0)), nil); errs.KindOf(err) != errs.Corrupt &&
+			if err := l.RepairGap(g, append(with, rec(len(all)+1, 0)), nil); errs.KindOf(err) != errs.Corrupt &&
 				g.To != l.start(l.number(hit)+1) {
 				t.Errorf("seed %d: repair with an extra record: got %v, want errs.Corrupt", seed, err)
 			}
-			err = l.Mend(g, with, nil)
+			err = l.RepairGap(g, with, nil)
 			if errs.KindOf(err) == errs.Corrupt && len(with) > 1 && g.To == l.start(l.number(hit)+1) {
 				refused++ // the layout at the end of a segment is ambiguous
 				break

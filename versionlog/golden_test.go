@@ -38,7 +38,7 @@ func TestGolden(t *testing.T) {
 			s.d.SetHook(s.hook)
 			s.run(t, td)
 			if s.l != nil {
-				fmt.Fprintf(&s.trace, "end %d durable %d low %v\n", s.l.End(), s.l.Durable(), s.l.Low())
+				fmt.Fprintf(&s.trace, "end %d durable %d low %v\n", s.l.End(), s.l.Durable(), s.l.LowOnSpace())
 			}
 			return s.trace.String()
 		})

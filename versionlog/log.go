@@ -106,7 +106,7 @@ func (l *Log) compactedSize(number uint64) (size int64, compacted bool) {
 
 // LowOnSpace reports whether the disk is too full for another segment. Append still accepts records
 // with data until it reaches Config.ReserveBytes, but the caller should stop admitting new ones.
-func (l *Log) Low() bool {
+func (l *Log) LowOnSpace() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.noSpace && len(l.spares) == 0
@@ -161,7 +161,7 @@ func (l *Log) Append(recs []record.Record) ([]LSN, error) {
 	if len(recs) == 0 {
 		return nil, l.Err()
 	}
-	if err := l.Settle(); err != nil {
+	if err := l.DiscardFailedAppend(); err != nil {
 		return nil, err
 	}
 	p, err := l.plan(l.End(), recs)
@@ -209,7 +209,7 @@ func (l *Log) plan(end LSN, recs []record.Record) (*appendPlan, error) {
 				return nil, err
 			}
 		}
-		if r.DataLen() > 0 && !r.Hollow() && l.offset(p.end)+n > l.size-l.cfg.ReserveBytes {
+		if r.DataLen() > 0 && !r.MetadataOnly() && l.offset(p.end)+n > l.size-l.cfg.ReserveBytes {
 			if err := l.ensureSpares(len(p.opened) + 1); err != nil {
 				return nil, err
 			}
@@ -239,7 +239,7 @@ func (l *Log) rollOver(p *appendPlan, durable LSN) error {
 	}
 	if left := l.remaining(p); left > 0 {
 		w := &p.writes[len(p.writes)-1]
-		pad := record.PadHead(int(left), record.Header{Position: uint64(p.end), Durable: durableLag(p.end, durable)})
+		pad := record.PadHeader(int(left), record.Header{Position: uint64(p.end), Durable: durableLag(p.end, durable)})
 		w.parts = append(w.parts, pad)
 		p.end += LSN(left)
 	}
@@ -321,7 +321,7 @@ func (l *Log) writeFailed(end LSN, err error) error {
 // The caller must also call it before reporting the end of the log to other nodes.
 //
 // It must not run concurrently with Append. On errs.NoSpace it may be retried.
-func (l *Log) Settle() error {
+func (l *Log) DiscardFailedAppend() error {
 	l.mu.Lock()
 	end, dirtyEnd, err := l.end, l.dirtyEnd, l.err
 	l.mu.Unlock()

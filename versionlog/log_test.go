@@ -357,7 +357,7 @@ func TestStartWriteback(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		l.Hurry(lsns[0])
+		l.StartWriteback(lsns[0])
 		if _, err := l.Sync(); err != nil {
 			t.Fatal(err)
 		}

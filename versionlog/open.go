@@ -29,7 +29,7 @@ func openLog(cfg Config) (*Log, error) {
 		return nil, err
 	}
 	r := recovery{
-		dir: cfg.Dir, size: cfg.SegmentSize, verifyAll: cfg.VerifyAll, unreplicated: cfg.Alone,
+		dir: cfg.Dir, size: cfg.SegmentSize, verifyAll: cfg.VerifyAll, unreplicated: cfg.Unreplicated,
 		zstd: dec, compacted: map[uint64]int64{},
 	}
 	if err := r.run(); err != nil {

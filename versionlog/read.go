@@ -154,12 +154,12 @@ func (r *reader) close() error {
 func newRecordInfo(lsn LSN, offset int64, rec record.Record) *recordInfo {
 	h := &recordInfo{
 		lsn: lsn, dataAt: offset + int64(rec.DataOffset()), dataLen: rec.DataLen(),
-		metadataOnly: rec.Hollow(), reclaimed: rec.Gone(),
+		metadataOnly: rec.MetadataOnly(), reclaimed: rec.Reclaimed(),
 	}
 	h.erased = rec.Tombstone()
 	h.sums = make([]uint32, (h.dataLen+record.BlockSize-1)/record.BlockSize)
 	for i := range h.sums {
-		h.sums[i] = rec.Sum(i)
+		h.sums[i] = rec.Checksum(i)
 	}
 	return h
 }
@@ -293,7 +293,7 @@ func (l *Log) ReadData(lsn LSN, off int, p []byte) error {
 		return errs.New(errs.Stale, "read record at LSN %d: data was garbage-collected", lsn)
 	}
 	if h.metadataOnly {
-		return &HollowError{LSN: lsn}
+		return &MetadataOnlyError{LSN: lsn}
 	}
 	return l.reader.data(f, h, off, p)
 }

@@ -45,7 +45,7 @@ func onSmallDisk(t *testing.T, dir *nvmtest.CrashableDir) *Log {
 func TestCompactOnFullDisk(t *testing.T) {
 	dir := nvmtest.NewCrashableDir()
 	l := onSmallDisk(t, dir)
-	room, dead := l.Room(), []LSN(nil)
+	room, dead := l.Available(), []LSN(nil)
 	for i := 1; ; i++ {
 		lsns, err := l.Append([]record.Record{noise(i, 2000)})
 		if errors.Is(err, errs.NoSpace) {
@@ -56,7 +56,7 @@ func TestCompactOnFullDisk(t *testing.T) {
 		if i%20 == 0 {
 			dead = append(dead, lsns[0])
 		}
-		if got, want := l.Room(), room-int64(l.End()); got != want {
+		if got, want := l.Available(), room-int64(l.End()); got != want {
 			t.Fatalf("Available = %d after %d records, want %d", got, i, want)
 		}
 	}
@@ -95,15 +95,15 @@ func TestSeal(t *testing.T) {
 			}
 		}
 	}
-	room := l.Room()
-	if err := l.Seal(l.Active()); err != nil || l.Room() != room {
-		t.Fatalf("Available went from %d to %d: %v", room, l.Room(), err)
+	room := l.Available()
+	if err := l.Seal(l.Active()); err != nil || l.Available() != room {
+		t.Fatalf("Available went from %d to %d: %v", room, l.Available(), err)
 	}
 	recovers()
 	l.mustSync(t)
 	compactAll(t, l, allBut(lsns[0]))
-	if l.Room() < room+4500 || l.Room() > room+5500 {
-		t.Errorf("compacting 5000 dead bytes gained %d", l.Room()-room)
+	if l.Available() < room+4500 || l.Available() > room+5500 {
+		t.Errorf("compacting 5000 dead bytes gained %d", l.Available()-room)
 	}
 	recovers()
 }
@@ -118,12 +118,12 @@ func TestCompactErasesBlocks(t *testing.T) {
 	dead := map[int]bool{}
 	opts := allBut()
 	opts.Force = true
-	opts.WantedBlock = func(_ ids.Subgroup, _ LSN, off int) bool { return !dead[off/record.BlockSize] }
+	opts.LiveBlock = func(_ ids.Subgroup, _ LSN, off int) bool { return !dead[off/record.BlockSize] }
 	for _, block := range []int{3, 0, 8, 11} {
 		dead[block] = true
-		before, _ := l.Weigh(0, opts)
+		before, _ := l.EstimateCompaction(0, opts)
 		freed := compactAll(t, l, opts)
-		if after, _ := l.Weigh(0, opts); before.Dead < 3500 || freed < 3500 || after.Dead != 0 {
+		if after, _ := l.EstimateCompaction(0, opts); before.Dead < 3500 || freed < 3500 || after.Dead != 0 {
 			t.Errorf("block %d: %d bytes were dead, %d are freed, %d remain", block, before.Dead, freed, after.Dead)
 		}
 		if _, err := l.Record(lsn); err != nil {

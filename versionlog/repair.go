@@ -10,7 +10,7 @@ import (
 
 // Metadata returns a verified copy of the metadata of the record at lsn. It fails with
 // errs.Corrupt, or with errs.Stale if compaction dropped the record.
-func (l *Log) Head(lsn LSN) (record.Record, error) {
+func (l *Log) Metadata(lsn LSN) (record.Record, error) {
 	f, err := l.reader.acquire(l.number(lsn))
 	if err != nil {
 		return nil, err
@@ -44,11 +44,11 @@ func (l *Log) Record(lsn LSN) (record.Record, error) {
 func (l *Log) Repair(lsn LSN, rec record.Record) error {
 	l.compactMu.Lock()
 	defer l.compactMu.Unlock()
-	meta, err := l.Head(lsn)
+	meta, err := l.Metadata(lsn)
 	if err != nil {
 		return err
 	}
-	if meta.Hollow() || rec.Hollow() {
+	if meta.MetadataOnly() || rec.MetadataOnly() {
 		return errs.New(errs.Corrupt, "repair record at LSN %d: the record or its replacement is metadata-only", lsn)
 	}
 	if meta.Header().Version != rec.Header().Version || meta.DataLen() != rec.DataLen() {
@@ -86,7 +86,7 @@ func (l *Log) overwrite(at LSN, b []byte) error {
 // repairCompacted rewrites a compacted segment with new data for the record at lsn. l.compactMu
 // must be held.
 func (l *Log) repairCompacted(lsn LSN, data []byte) error {
-	all := Packing{Wanted: func(LSN) bool { return true }, Pace: func(int) error { return nil }}
+	all := CompactOptions{Live: func(LSN) bool { return true }, Throttle: func(int) error { return nil }}
 	size, _ := l.compactedSize(l.number(lsn))
 	_, err := l.rewriteSegment(l.number(lsn), size, all, &patch{lsn: lsn, data: data})
 	return err

@@ -36,12 +36,12 @@ func TestRepair(t *testing.T) {
 	if err := l.ReadData(lsn, 0, p); errs.KindOf(err) != errs.Corrupt {
 		t.Fatalf("L2: read of corrupt data: got %v, want errs.Corrupt", err)
 	}
-	var corruption *Damage
+	var corruption *CorruptionError
 	err = l.Scan(0, func(LSN, record.Record) error { return nil })
 	if !errors.As(err, &corruption) || corruption.LSN != lsn || errs.KindOf(err) != errs.Corrupt {
 		t.Fatalf("scan of corrupt data: %v", err)
 	}
-	if meta, err := l.Head(lsn); err != nil || meta.Header().Version != ids.MakeVersion(1, 1) {
+	if meta, err := l.Metadata(lsn); err != nil || meta.Header().Version != ids.MakeVersion(1, 1) {
 		t.Fatalf("metadata of a record with corrupt data: %v", err)
 	}
 	other := opRecord(ids.MakeVersion(1, 1), 9000)

@@ -18,19 +18,19 @@ const (
 
 // CorruptionError reports that the record at LSN is unreadable or fails verification. Err has kind
 // errs.Corrupt and names the file and offset.
-type Damage struct {
+type CorruptionError struct {
 	LSN  LSN
 	Err  error
 	Next LSN // where Scan can resume
 	// InMetadata means that the metadata is corrupt, so the record's length is unknown. Next is
 	// then the next valid record, and others may be lost in between.
-	Head bool
+	InMetadata bool
 }
 
-func (d *Damage) Error() string { return d.Err.Error() }
+func (d *CorruptionError) Error() string { return d.Err.Error() }
 
 // Unwrap returns Err.
-func (d *Damage) Unwrap() error { return d.Err }
+func (d *CorruptionError) Unwrap() error { return d.Err }
 
 // Scan calls fn for each record from LSN from to the end of the log as of the call, skipping
 // padding. from is 0 or a current or former record boundary. Each record is verified, including its
@@ -95,7 +95,7 @@ func (w *window) nextValid(f nvm.File, off, stop int64) (int64, bool) {
 			off = skipUnreadable(f, off)
 			continue
 		}
-		if record.Begins(b) {
+		if record.HasMagic(b) {
 			if _, _, err := w.metadata(off); err == nil {
 				return off, true
 			}
@@ -122,11 +122,11 @@ func skipUnreadable(f nvm.File, off int64) int64 {
 }
 
 // corruption wraps the error from reading the record at lsn.
-func (l *Log) corruption(lsn, next LSN, meta bool, err error) *Damage {
+func (l *Log) corruption(lsn, next LSN, meta bool, err error) *CorruptionError {
 	if errs.KindOf(err) != errs.Corrupt { // media decay usually shows up as a read error
 		err = errs.Wrap(errs.Corrupt, err, "%s at offset %d", segmentName(l.number(lsn)), l.offset(lsn))
 	}
-	return &Damage{LSN: lsn, Err: err, Next: next, Head: meta}
+	return &CorruptionError{LSN: lsn, Err: err, Next: next, InMetadata: meta}
 }
 
 // FindVersion returns the timestamp of the Op record with version v, and whether it exists. If the
@@ -157,7 +157,7 @@ func (l *Log) VersionAt(t hlc.Timestamp) (last ids.Version, err error) {
 	}
 	last = segs[i].maxVersion
 	passed := errors.New("passed")
-	err = l.Heads(l.start(segs[i].number)+headerSize, func(_ LSN, r record.Record) error {
+	err = l.ScanMetadata(l.start(segs[i].number)+headerSize, func(_ LSN, r record.Record) error {
 		switch h := r.Header(); {
 		case h.Kind != record.Op:
 		case h.Timestamp > t:

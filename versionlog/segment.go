@@ -185,14 +185,14 @@ func (w *window) metadata(off int64) (meta record.Record, size int, err error) {
 	if off+int64(size) > w.size {
 		return nil, 0, w.corrupt(off, errs.New(errs.Corrupt, "record of %d bytes does not fit the segment", size))
 	}
-	n, err := record.HeadSize(b)
+	n, err := record.MetadataSize(b)
 	if err != nil {
 		return nil, 0, w.corrupt(off, err)
 	}
 	if b, err = w.view(off, n); err != nil {
 		return nil, 0, err
 	}
-	if meta, err = record.ParseHead(b); err != nil {
+	if meta, err = record.ParseMetadata(b); err != nil {
 		return nil, 0, w.corrupt(off, err)
 	}
 	if at := w.start + LSN(off); meta.Position() != uint64(at) {

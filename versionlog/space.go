@@ -31,7 +31,7 @@ func (l *Log) rewriteBytes() int64 { return l.size + l.size/32 }
 // Available returns the unused bytes of the disk: the free space as of the last Measure, plus what
 // the log has allocated and not written, minus what was appended since. Unlike the free space it
 // does not jump when a segment is allocated or rewritten. It requires Config.Free.
-func (l *Log) Room() int64 {
+func (l *Log) Available() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.space.limit + l.space.padding - int64(l.end)
@@ -97,7 +97,7 @@ func (l *Log) admitSegmentLocked(number uint64) error {
 
 // rewriteSegment compacts a segment into about size bytes, using the space of the ballast, and
 // returns its new size. l.compactMu must be held.
-func (l *Log) rewriteSegment(number uint64, size int64, opts Packing, fix *patch) (int64, error) {
+func (l *Log) rewriteSegment(number uint64, size int64, opts CompactOptions, fix *patch) (int64, error) {
 	if err := l.beginRewrite(size); err != nil {
 		return 0, err
 	}
@@ -163,7 +163,7 @@ func (l *Log) Active() uint64 { return l.number(max(l.End(), 1) - 1) }
 // compacted after the next Sync. It must not run concurrently with Append, and fails as Append
 // does.
 func (l *Log) Seal(number uint64) error {
-	if err := l.Settle(); err != nil {
+	if err := l.DiscardFailedAppend(); err != nil {
 		return err
 	}
 	l.mu.Lock()

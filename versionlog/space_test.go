@@ -28,7 +28,7 @@ func TestFullDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 		l.mustSync(t)
-		if l.Low() {
+		if l.LowOnSpace() {
 			low++
 		}
 	}
@@ -55,8 +55,8 @@ func TestFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	l = open(t, d)
-	if n := checkPrefix(t, l, sizes); n != i-1 || !l.Low() {
-		t.Fatalf("%d records of %d, low %v", n, i-1, l.Low())
+	if n := checkPrefix(t, l, sizes); n != i-1 || !l.LowOnSpace() {
+		t.Fatalf("%d records of %d, low %v", n, i-1, l.LowOnSpace())
 	}
 	end := l.End()
 	if _, err := l.Append([]record.Record{rec(i, 0), rec(i+1, 3000)}); !errors.Is(err, errs.NoSpace) || l.End() != end {
@@ -156,11 +156,11 @@ func TestDiscardFailedAppend(t *testing.T) {
 		if _, err := l.Append(batch); !errors.Is(err, errs.NoSpace) {
 			t.Fatal(err)
 		}
-		if err := l.Settle(); !errors.Is(err, errs.NoSpace) || l.Err() != nil {
+		if err := l.DiscardFailedAppend(); !errors.Is(err, errs.NoSpace) || l.Err() != nil {
 			t.Fatalf("L6: %v, %v", err, l.Err())
 		}
 		d.SetHook(nil)
-		if err := l.Settle(); err != nil {
+		if err := l.DiscardFailedAppend(); err != nil {
 			t.Fatal(err)
 		}
 		for seed := range testenv.Seeds(t, 0, 20) {

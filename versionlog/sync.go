@@ -47,7 +47,7 @@ func (l *Log) Sync() (LSN, error) {
 
 // StartWriteback starts writing the records from LSN from on to disk, to shorten an imminent Sync.
 // It does nothing if the range spans segments, or is so large that the call might block.
-func (l *Log) Hurry(from LSN) {
+func (l *Log) StartWriteback(from LSN) {
 	l.mu.Lock()
 	active, end := l.active, l.end
 	l.mu.Unlock()

@@ -44,10 +44,10 @@ func TestExport(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 6) {
 		p := newFixture(t, seed, 100)
 		live := func(lsn LSN) bool { return lsn%(3*unit) != 0 }
-		opts := Packing{Wanted: live, Pace: noThrottle, Sparse: seed%2 == 0}
-		numbers := p.Packable(^ids.Version(0))
+		opts := CompactOptions{Live: live, Throttle: noThrottle, Sparse: seed%2 == 0}
+		numbers := p.Compactable(^ids.Version(0))
 		for _, number := range numbers[:len(numbers)/2] {
-			if _, _, err := p.Pack(number, opts); err != nil {
+			if _, _, err := p.Compact(number, opts); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -105,7 +105,7 @@ func TestImportRefuses(t *testing.T) {
 func TestSparse(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 6) {
 		p := newFixture(t, seed, 150)
-		if from, after := p.Whole(); from != 0 || after != 0 {
+		if from, after := p.CompactionHorizon(); from != 0 || after != 0 {
 			t.Fatalf("CompactionHorizon = %d, %v before any compaction", from, after)
 		}
 		rng := rand.New(rand.NewPCG(seed, 7))
@@ -118,7 +118,7 @@ func TestSparse(t *testing.T) {
 			live = func(LSN) bool { return false }
 		}
 		if seed%2 == 0 {
-			compactAll(t, p.Log, Packing{Wanted: live, Pace: noThrottle})
+			compactAll(t, p.Log, CompactOptions{Live: live, Throttle: noThrottle})
 		}
 		for _, lsn := range p.lsns { // cache samples of records that will be dropped
 			if r := p.original[lsn]; r.Kind() == record.Op {
@@ -127,10 +127,10 @@ func TestSparse(t *testing.T) {
 				}
 			}
 		}
-		numbers := p.Packable(^ids.Version(0))
+		numbers := p.Compactable(^ids.Version(0))
 		sparse := numbers[:len(numbers)-1]
 		for _, number := range sparse {
-			if _, _, err := p.Pack(number, Packing{Wanted: live, Pace: noThrottle, Sparse: true}); err != nil {
+			if _, _, err := p.Compact(number, CompactOptions{Live: live, Throttle: noThrottle, Sparse: true}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -148,7 +148,7 @@ func TestSparse(t *testing.T) {
 
 func (p *fixture) checkSparse(t *testing.T, l *Log, live func(LSN) bool, sparse int) {
 	t.Helper()
-	from, after := l.Whole()
+	from, after := l.CompactionHorizon()
 	last := 0
 	for i, s := range l.segs {
 		if s.sparse {
@@ -159,7 +159,7 @@ func (p *fixture) checkSparse(t *testing.T, l *Log, live func(LSN) bool, sparse 
 		t.Fatalf("L10: horizon is %d, but segments up to %d are sparse", from, last)
 	}
 	present := map[LSN]bool{}
-	if err := l.Heads(0, func(lsn LSN, _ record.Record) error { present[lsn] = true; return nil }); err != nil {
+	if err := l.ScanMetadata(0, func(lsn LSN, _ record.Record) error { present[lsn] = true; return nil }); err != nil {
 		t.Fatal(err)
 	}
 	for _, lsn := range p.lsns {

@@ -34,14 +34,14 @@ var errFound = errors.New("found")
 // (L8). It fails with errs.Corrupt if the suffix reaches into a compacted segment.
 //
 // The removed LSNs will be reused, so the caller must first delete any index that refers to them.
-func Cut(cfg Config, after ids.Version) error {
+func TruncateAfter(cfg Config, after ids.Version) error {
 	l, err := Open(cfg)
 	if err != nil {
 		return err
 	}
 	at := LSN(0)
 	from, _ := l.Locate(after + 1)
-	err = l.Heads(from, func(lsn LSN, r record.Record) error { // tolerates corrupt data
+	err = l.ScanMetadata(from, func(lsn LSN, r record.Record) error { // tolerates corrupt data
 		if h := r.Header(); h.Kind == record.Op && h.Version > after {
 			at = lsn
 			return errFound
@@ -86,7 +86,7 @@ func Cut(cfg Config, after ids.Version) error {
 func (l *Log) saveCopies(at LSN) error {
 	var copies []LSN
 	size := int64(0)
-	err := l.Heads(at, func(lsn LSN, r record.Record) error {
+	err := l.ScanMetadata(at, func(lsn LSN, r record.Record) error {
 		if original, err := CopiedFrom(r); err != nil || original >= at {
 			return nil
 		}

@@ -46,7 +46,7 @@ func testTruncateAndCrash(t *testing.T, again int) {
 		}
 		seen := 0
 		dir.FailNth(fail, errs.IO, true, func(nvmtest.Op) bool { seen++; return true })
-		truncErr, found := Cut(cfg, ids.MakeVersion(1, keep)), LSN(0)
+		truncErr, found := TruncateAfter(cfg, ids.MakeVersion(1, keep)), LSN(0)
 		whole := seen <= fail // no fault was injected; success alone could hide a retried read
 		if truncErr != nil && again >= 0 {
 			dir.FailNth(again, errs.IO, true, func(nvmtest.Op) bool { return true })
@@ -115,7 +115,7 @@ func TestTruncateKeepsCopies(t *testing.T) {
 		for i := range records {
 			r := opRecord(ids.MakeVersion(1, uint64(i+1)), 20_000)
 			if i < metadataOnly || i > keep {
-				r = r.Hollowed()
+				r = r.WithoutData()
 			}
 			l.mustAppend(t, r)
 			metadata = append(metadata, r)
@@ -135,7 +135,7 @@ func TestTruncateKeepsCopies(t *testing.T) {
 		}
 		seen := 0
 		dir.FailNth(fail, errs.IO, true, func(nvmtest.Op) bool { seen++; return true })
-		truncErr := Cut(cfg, ids.MakeVersion(1, keep))
+		truncErr := TruncateAfter(cfg, ids.MakeVersion(1, keep))
 		whole = seen <= fail
 		dir.SetHook(nil)
 		for seed := range testenv.Seeds(t, 0, 6) {
@@ -193,7 +193,7 @@ func TestTruncateWithCorruptData(t *testing.T) {
 			t.Fatal(err)
 		}
 		dir = flip(t, dir, segmentName(0), int(lsns[damaged])+1000)
-		if err := Cut(Config{Dir: dir}, ids.MakeVersion(1, 3)); err != nil {
+		if err := TruncateAfter(Config{Dir: dir}, ids.MakeVersion(1, 3)); err != nil {
 			t.Errorf("record %d corrupt: %v", damaged, err)
 			continue
 		}

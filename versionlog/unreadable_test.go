@@ -48,7 +48,7 @@ func TestScanUnreadable(t *testing.T) {
 			return nil
 		})
 	}
-	var corruption *Damage
+	var corruption *CorruptionError
 	if err := scan(0); !errors.As(err, &corruption) || corruption.LSN != lsns[2] || errs.KindOf(err) != errs.Corrupt {
 		t.Fatalf("scanned %v of %v, then got %v", seen, lsns, err)
 	}
@@ -69,9 +69,9 @@ func TestScanUnreadableMetadata(t *testing.T) {
 			bad = 0
 		}
 		badSector(p.dir, bad)
-		var corruption *Damage
+		var corruption *CorruptionError
 		err := p.Scan(0, func(LSN, record.Record) error { return nil })
-		if !errors.As(err, &corruption) || !corruption.Head || corruption.LSN > p.lsns[3] {
+		if !errors.As(err, &corruption) || !corruption.InMetadata || corruption.LSN > p.lsns[3] {
 			t.Fatalf("Scan = %v, want a metadata CorruptionError at or before %d", err, p.lsns[3])
 		}
 		var seen []LSN
@@ -120,12 +120,12 @@ func TestScanCorruptMetadata(t *testing.T) {
 		var seen []LSN
 		for from, failures := LSN(0), 0; from < l.End(); {
 			err := l.Scan(from, func(lsn LSN, _ record.Record) error { seen = append(seen, lsn); return nil })
-			var corruption *Damage
+			var corruption *CorruptionError
 			if err == nil {
 				break
 			}
 			failures++
-			if failures > 1 || !errors.As(err, &corruption) || !corruption.Head {
+			if failures > 1 || !errors.As(err, &corruption) || !corruption.InMetadata {
 				t.Fatalf("compacted %v: %d errors, the last is %v", compacted, failures, err)
 			}
 			from = corruption.Next

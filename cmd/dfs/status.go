@@ -116,7 +116,7 @@ func statusText(st *control.Status) string {
 	line("data\t%s", st.Data)
 	line("log\t%s, %s of it not yet on disk; %s reserved in %d segments, %s free", bytesText(int64(st.Log.End)),
 		bytesText(int64(st.Log.End-st.Log.Durable)), bytesText(st.Log.Bytes), st.Log.Segments, bytesText(st.Log.Free))
-	if s := st.Log.Sweep; s != nil {
+	if s := st.Log.GC; s != nil {
 		line("space\t%s reclaimed %v ago", bytesText(s.Freed), st.Now.Sub(s.Ended).Round(time.Second))
 	}
 	if st.Log.Storage != "" {

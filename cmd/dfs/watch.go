@@ -129,18 +129,18 @@ func (w *watch) run(ctx context.Context, dir string) error {
 
 // begin loads the tree as of the starting version, and returns the cluster's newest version.
 func (w *watch) begin(ctx context.Context) (now ids.Version, err error) {
-	newest, err := w.ask(ctx, control.Request{Command: control.CommandMoment})
+	newest, err := w.ask(ctx, control.Request{Command: control.CommandPosition})
 	if err != nil {
 		return 0, err
 	}
 	begin := newest
 	if w.after != 0 || w.since != "" {
-		if begin, err = w.ask(ctx, control.Request{Command: control.CommandMoment, After: w.after, Since: w.since}); err != nil {
+		if begin, err = w.ask(ctx, control.Request{Command: control.CommandPosition, After: w.after, Since: w.since}); err != nil {
 			return 0, err
 		}
 	}
-	w.after, w.at = begin.Moment.Version, begin.Moment.At
-	return newest.Moment.Version, w.loadSubtree(ctx, w.tree.root)
+	w.after, w.at = begin.Position.Version, begin.Position.At
+	return newest.Position.Version, w.loadSubtree(ctx, w.tree.root)
 }
 
 // ignoreInterrupt returns nil if the command was interrupted, and err otherwise.
@@ -163,7 +163,7 @@ func (w *watch) loadSubtree(ctx context.Context, dir ids.Ino) error {
 			}
 			w.tree.track(dir)
 			for _, e := range resp.Entries.Entries {
-				w.tree.add(e.Ino, control.Place{Parent: dir, Name: e.Name})
+				w.tree.add(e.Ino, control.Dentry{Parent: dir, Name: e.Name})
 				req.Name = e.Name
 				if e.Dir {
 					dirs = append(dirs, e.Ino)

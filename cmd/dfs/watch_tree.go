@@ -12,21 +12,21 @@ import (
 // moved out, because they may be moved back.
 type tree struct {
 	root  ids.Ino
-	path  string                      // path of the root, as printed
-	known map[ids.Ino]bool            // directories whose entries are all tracked
-	names map[ids.Ino]control.Place   // first name of each inode
-	links map[ids.Ino][]control.Place // additional hard links
+	path  string                       // path of the root, as printed
+	known map[ids.Ino]bool             // directories whose entries are all tracked
+	names map[ids.Ino]control.Dentry   // first name of each inode
+	links map[ids.Ino][]control.Dentry // additional hard links
 }
 
 func newTree(root ids.Ino, path string) *tree {
-	return &tree{root: root, path: path, known: map[ids.Ino]bool{}, names: map[ids.Ino]control.Place{}, links: map[ids.Ino][]control.Place{}}
+	return &tree{root: root, path: path, known: map[ids.Ino]bool{}, names: map[ids.Ino]control.Dentry{}, links: map[ids.Ino][]control.Dentry{}}
 }
 
 // track marks a directory's entries as tracked.
 func (t *tree) track(dir ids.Ino) { t.known[dir] = true }
 
 // add records a name of an inode.
-func (t *tree) add(ino ids.Ino, at control.Place) {
+func (t *tree) add(ino ids.Ino, at control.Dentry) {
 	if _, more := t.names[ino]; more {
 		t.links[ino] = append(t.links[ino], at)
 	} else {
@@ -34,13 +34,13 @@ func (t *tree) add(ino ids.Ino, at control.Place) {
 	}
 }
 
-func same(a, b control.Place) bool { return a.Parent == b.Parent && string(a.Name) == string(b.Name) }
+func same(a, b control.Dentry) bool { return a.Parent == b.Parent && string(a.Name) == string(b.Name) }
 
 // remove deletes a name, and the inode with its last name.
-func (t *tree) remove(ino ids.Ino, at control.Place) {
+func (t *tree) remove(ino ids.Ino, at control.Dentry) {
 	others := t.links[ino]
 	if p, ok := t.names[ino]; !ok || !same(p, at) {
-		others = slices.DeleteFunc(others, func(p control.Place) bool { return same(p, at) })
+		others = slices.DeleteFunc(others, func(p control.Dentry) bool { return same(p, at) })
 	} else if len(others) > 0 {
 		t.names[ino], others = others[0], others[1:]
 	} else {
@@ -53,7 +53,7 @@ func (t *tree) remove(ino ids.Ino, at control.Place) {
 }
 
 // entryPath returns the path of a directory entry, or "" if it is not below the root.
-func (t *tree) entryPath(at control.Place) string {
+func (t *tree) entryPath(at control.Dentry) string {
 	if at.Parent == t.root {
 		return filepath.Join(t.path, string(at.Name))
 	}

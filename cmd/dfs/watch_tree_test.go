@@ -8,8 +8,8 @@ import (
 )
 
 // at returns a directory entry.
-func at(dir ids.Ino, name string) *control.Place {
-	return &control.Place{Parent: dir, Name: []byte(name)}
+func at(dir ids.Ino, name string) *control.Dentry {
+	return &control.Dentry{Parent: dir, Name: []byte(name)}
 }
 
 // The root is 10 and has the directory 11, "sub", with the file 12, "f". 20 is a directory
@@ -20,17 +20,17 @@ func TestWatchTree(t *testing.T) {
 		want    string // event, path and new path
 		unknown ids.Ino
 	}
-	create := func(ino ids.Ino, dir bool, to *control.Place, want string) step {
+	create := func(ino ids.Ino, dir bool, to *control.Dentry, want string) step {
 		return step{c: control.Change{What: control.Created, Ino: ino, Dir: dir, To: to}, want: want}
 	}
-	rename := func(ino ids.Ino, dir bool, from, to *control.Place, replaced ids.Ino, want string) step {
+	rename := func(ino ids.Ino, dir bool, from, to *control.Dentry, replaced ids.Ino, want string) step {
 		return step{c: control.Change{What: control.Renamed, Ino: ino, Dir: dir, From: from, To: to, Replaced: replaced}, want: want}
 	}
 	written := func(ino ids.Ino, want string) step {
 		return step{c: control.Change{What: control.Written, Ino: ino}, want: want}
 	}
 	link := step{c: control.Change{What: control.Linked, Ino: 12, To: at(10, "g")}, want: "link top/g "}
-	remove := func(ino ids.Ino, from *control.Place, want string) step {
+	remove := func(ino ids.Ino, from *control.Dentry, want string) step {
 		return step{c: control.Change{What: control.Removed, Ino: ino, From: from}, want: want}
 	}
 	learn := rename(21, true, at(20, "d"), at(11, "d"), 0, "create top/sub/d ")

@@ -68,7 +68,7 @@ func startEngine(
 
 		Self: views.Member{Node: node(rank), Incarnation: 1}, Nodes: nodes, Shards: dataShards,
 		Log: e.vlog, Index: e.index, SaveState: func(views.PersistentState) error { return nil },
-		Physical: func() hlc.Timestamp { return hlc.FromTime(time.Now()) }, GiveWay: sched.Yield,
+		Physical: func() hlc.Timestamp { return hlc.FromTime(time.Now()) }, Yield: sched.Yield,
 	})
 	if err != nil {
 		return e, err
@@ -83,7 +83,7 @@ func startEngine(
 	e.node.Start(e.fab)
 	e.fab.Start()
 	go func() { e.runErr <- e.node.Run(runCtx) }()
-	_, err = e.node.Now(ctx, ids.Namespace)
+	_, err = e.node.ReadLatest(ctx, ids.Namespace)
 	return e, err
 }
 

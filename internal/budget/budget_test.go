@@ -71,7 +71,7 @@ func TestChurnIsBounded(t *testing.T) {
 				if rows[4] > rows[0]+100 {
 					t.Errorf("the index keeps growing: %v rows", rows)
 				}
-				ino, _, err := namespace.Lookup(namespace.Past(w.x, then), dir, "quiet")
+				ino, _, err := namespace.Lookup(namespace.HistoricalReader(w.x, then), dir, "quiet")
 				if ino != quiet || !w.intact(quiet, then) {
 					t.Errorf("the quiet file lost its history: inode %d, %v", ino, err)
 				}
@@ -232,7 +232,7 @@ func (w *world) randomOp(rng *rand.Rand) {
 // compare checks what is visible of an inode against the model.
 func (w *world) compare(ino ids.Ino, at hlc.Timestamp) namespace.Visibility {
 	v := namespace.VisibilityAt(w.names(), ino, at)
-	past, model := namespace.Past(w.x, at), w.model.At(ids.Namespace, at)
+	past, model := namespace.HistoricalReader(w.x, at), w.model.At(ids.Namespace, at)
 	if v == namespace.Invisible {
 		if _, err := namespace.Stat(past, ino); err == nil {
 			w.Fatalf("inode %d is invisible at %d, but can be read", ino, int64(at))

@@ -11,8 +11,8 @@ import (
 // A Filter applies horizons to rows of history. It is not safe for concurrent use.
 type Filter struct {
 	names     index.Reader
-	retained  retention.Kept
-	snapshots retention.Kept
+	retained  retention.Retained
+	snapshots retention.Retained
 	cutoff    hlc.Timestamp
 
 	ino     ids.Ino // inode whose horizon is cached; the rows of an inode are adjacent
@@ -24,7 +24,7 @@ func NewFilter(names index.Reader) *Filter {
 	_, retained := namespace.Retained(names)
 	return &Filter{
 		names: names, retained: retained, cutoff: namespace.GetBudget(names).Cutoff,
-		snapshots: retention.Kept{From: hlc.Latest, Cuts: namespace.SnapshotTimes(names)},
+		snapshots: retention.Retained{From: hlc.Latest, Points: namespace.SnapshotTimes(names)},
 	}
 }
 

@@ -122,7 +122,7 @@ func (w *world) sweep(rows int) {
 			return f.Keeps(owner(key), since, until, f.retained.Any(since, until))
 		}).Next(rows)
 		tx := w.x.Begin()
-		tx.Forget(found)
+		tx.DeleteRows(found)
 		w.commit(tx)
 	}
 }

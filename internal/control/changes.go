@@ -6,7 +6,7 @@ import (
 )
 
 // Position is a version and the timestamp of its delivery.
-type Moment struct {
+type Position struct {
 	Version ids.Version   `json:"version"`
 	At      hlc.Timestamp `json:"at"`
 }
@@ -52,13 +52,13 @@ type Change struct {
 	What     string        `json:"what"`
 	Ino      ids.Ino       `json:"ino"`
 	Dir      bool          `json:"dir,omitempty"`
-	From     *Place        `json:"from,omitempty"`     // Removed, Renamed: the name before
-	To       *Place        `json:"to,omitempty"`       // Created, Linked, Renamed: the name after
+	From     *Dentry       `json:"from,omitempty"`     // Removed, Renamed: the name before
+	To       *Dentry       `json:"to,omitempty"`       // Created, Linked, Renamed: the name after
 	Replaced ids.Ino       `json:"replaced,omitempty"` // Renamed: the inode that was overwritten
 }
 
 // Dentry is a name in a directory.
-type Place struct {
+type Dentry struct {
 	Parent ids.Ino `json:"parent"`
 	Name   []byte  `json:"name"`
 }

@@ -31,7 +31,7 @@ func Ask(ctx context.Context, data string, req Request) (Response, error) {
 		return Response{}, hint.Add(err, "name the data directory of a node with --data")
 	}
 	defer unix.Close(dir)
-	timeout := max(Patience, commands[req.Command])
+	timeout := max(Timeout, commands[req.Command])
 	caller := ctx
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

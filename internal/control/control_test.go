@@ -259,7 +259,7 @@ func TestSilentClient(t *testing.T) {
 	}
 	began := time.Now()
 	s.Close()
-	if took := time.Since(began); took > Patience/2 {
+	if took := time.Since(began); took > Timeout/2 {
 		t.Errorf("C3: Close took %v", took)
 	}
 }
@@ -298,7 +298,7 @@ func TestNoDescriptors(t *testing.T) {
 	if _, err := unix.Write(client, []byte("\n")); err != nil {
 		t.Fatal(err)
 	}
-	if n, err := unix.Poll(answer, int(Patience.Milliseconds())); n != 1 {
+	if n, err := unix.Poll(answer, int(Timeout.Milliseconds())); n != 1 {
 		t.Errorf("no answer when there are descriptors again: %d, %v", n, err)
 	}
 }

@@ -38,18 +38,18 @@ const (
 	CommandBudget  = "budget"  // sets the cluster's history budget to Request.Limits.History
 	CommandHistory = "history" // measures the space used by history; returns Response.History
 
-	CommandMoment  = "moment"  // returns the Position of Request.After or Request.Since, or the newest
-	CommandEntries = "entries" // lists directory Request.Ino at Request.At, after Request.Name
-	CommandChanges = "changes" // long-polls for the changes after Request.After
+	CommandPosition = "moment"  // returns the Position of Request.After or Request.Since, or the newest
+	CommandEntries  = "entries" // lists directory Request.Ino at Request.At, after Request.Name
+	CommandChanges  = "changes" // long-polls for the changes after Request.After
 )
 
 // commands maps each command to its timeout (C3). Commands that need a quorum get longer.
 var commands = map[string]time.Duration{
-	CommandStatus: Patience, CommandStop: Patience, CommandToken: Patience,
-	CommandRemove: LongPatience, CommandLeave: LongPatience, CommandMove: LongPatience, CommandReload: LongPatience,
-	CommandScrub: LongPatience, CommandRetain: LongPatience, CommandLimit: LongPatience, CommandQuotas: LongPatience,
-	CommandBudget: LongPatience, CommandHistory: LongPatience,
-	CommandMoment: LongPatience, CommandEntries: LongPatience, CommandChanges: LongPatience,
+	CommandStatus: Timeout, CommandStop: Timeout, CommandToken: Timeout,
+	CommandRemove: LongTimeout, CommandLeave: LongTimeout, CommandMove: LongTimeout, CommandReload: LongTimeout,
+	CommandScrub: LongTimeout, CommandRetain: LongTimeout, CommandLimit: LongTimeout, CommandQuotas: LongTimeout,
+	CommandBudget: LongTimeout, CommandHistory: LongTimeout,
+	CommandPosition: LongTimeout, CommandEntries: LongTimeout, CommandChanges: LongTimeout,
 }
 
 // Request is a command and its arguments. The Command constants say which fields apply.
@@ -85,10 +85,10 @@ type Response struct {
 	Pending   bool       `json:"pending,omitempty"`   // move: there is no quorum; the node commits it later
 	Displaced ids.NodeID `json:"displaced,omitempty"` // move: another node that still has the address
 
-	History *History `json:"history,omitempty"`
-	Moment  *Moment  `json:"moment,omitempty"`
-	Entries *Entries `json:"entries,omitempty"`
-	Changes *Changes `json:"changes,omitempty"`
+	History  *History  `json:"history,omitempty"`
+	Position *Position `json:"moment,omitempty"`
+	Entries  *Entries  `json:"entries,omitempty"`
+	Changes  *Changes  `json:"changes,omitempty"`
 }
 
 // Scrub is the result of verifying part of the log.

@@ -20,8 +20,8 @@ const SocketName = "control.sock"
 
 // Timeout bounds a local request, and LongTimeout a request that needs a quorum (C3).
 const (
-	Patience     = 5 * time.Second
-	LongPatience = time.Minute
+	Timeout     = 5 * time.Second
+	LongTimeout = time.Minute
 )
 
 // maxClients bounds concurrent requests (C3).
@@ -108,7 +108,7 @@ func (s *Server) accept() {
 // exchange answers one request.
 func (s *Server) exchange(conn *net.UnixConn) {
 	defer conn.Close()
-	if !allowed(conn) || conn.SetReadDeadline(time.Now().Add(Patience)) != nil {
+	if !allowed(conn) || conn.SetReadDeadline(time.Now().Add(Timeout)) != nil {
 		return
 	}
 	// Close interrupts only reads, so the response to a stop request is still sent.
@@ -124,7 +124,7 @@ func (s *Server) exchange(conn *net.UnixConn) {
 	if err != nil {
 		resp = failure(err)
 	}
-	conn.SetWriteDeadline(time.Now().Add(Patience))
+	conn.SetWriteDeadline(time.Now().Add(Timeout))
 	encodeLine(conn, resp)
 }
 

@@ -107,11 +107,11 @@ type Log struct {
 	Durable  uint64 `json:"durable"` // LSN up to which the log is synced
 	Storage  string `json:"storage"` // "dax", or "file" and why not dax
 	Free     int64  `json:"free"`    // bytes free in the filesystem of the data directory
-	Sweep    *Sweep `json:"sweep"`   // last run of this incarnation that freed space, or nil
+	GC       *GC    `json:"sweep"`   // last run of this incarnation that freed space, or nil
 }
 
 // GC is the result of a garbage collection run.
-type Sweep struct {
+type GC struct {
 	Ended time.Time `json:"ended"`
 	Freed int64     `json:"freed"` // log bytes reclaimed
 	Rows  int64     `json:"rows"`  // index rows deleted

@@ -58,8 +58,8 @@ func (Machine) Fence(sub ids.Subgroup, op []byte, origin ids.NodeID, members []i
 	if sub != ids.Namespace {
 		return nil
 	}
-	if holder, _, ok := namespace.TakesLocks(op, origin); ok && slices.Contains(members, holder) {
-		return namespace.Nothing()
+	if holder, _, ok := namespace.RevokesLocks(op, origin); ok && slices.Contains(members, holder) {
+		return namespace.NoOp()
 	}
 	return nil
 }
@@ -67,13 +67,13 @@ func (Machine) Fence(sub ids.Subgroup, op []byte, origin ids.NodeID, members []i
 // ReadAt returns the state at t, without the inodes whose history a budget has discarded.
 func (Machine) ReadAt(x *index.Index, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
 	if sub == ids.Namespace {
-		return namespace.Past(x, t)
+		return namespace.HistoricalReader(x, t)
 	}
 	return x.At(sub, t)
 }
 
 // Retained returns the timestamps that the retention policy and the snapshots preserve.
-func (Machine) Retained(names index.Reader) retention.Kept {
+func (Machine) Retained(names index.Reader) retention.Retained {
 	_, retained := namespace.Retained(names)
 	return retained
 }

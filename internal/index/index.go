@@ -40,8 +40,8 @@ type Writer interface {
 	// PutUnversioned and DeleteUnversioned are like Put and Delete but record no history. A Reader
 	// at a timestamp before the key's latest change does not see the key. A key must be either
 	// always or never versioned.
-	PutPassing(key, value []byte)
-	DeletePassing(key []byte)
+	PutUnversioned(key, value []byte)
+	DeleteUnversioned(key []byte)
 }
 
 // DefaultCacheBytes is the default of Config.CacheBytes.

@@ -55,11 +55,11 @@ func (m model) write(w Writer, sub ids.Subgroup, key []byte, v version) {
 	m.put(sub, string(key), v)
 	switch {
 	case v.deleted && unversioned(key):
-		w.DeletePassing(key)
+		w.DeleteUnversioned(key)
 	case v.deleted:
 		w.Delete(key)
 	case unversioned(key):
-		w.PutPassing(key, []byte(v.value))
+		w.PutUnversioned(key, []byte(v.value))
 	case !existed:
 		w.Add(key, []byte(v.value))
 	default:

@@ -17,15 +17,15 @@ type reader struct {
 }
 
 // TimestampOf returns the timestamp at which r reads, or hlc.Latest if r follows the newest state.
-func MomentOf(r Reader) hlc.Timestamp {
-	if v, ok := r.(interface{ Moment() hlc.Timestamp }); ok {
-		return v.Moment()
+func TimestampOf(r Reader) hlc.Timestamp {
+	if v, ok := r.(interface{ Timestamp() hlc.Timestamp }); ok {
+		return v.Timestamp()
 	}
 	return hlc.Latest
 }
 
 // Timestamp returns the timestamp at which v reads.
-func (v *reader) Moment() hlc.Timestamp { return v.at }
+func (v *reader) Timestamp() hlc.Timestamp { return v.at }
 
 // cached looks up the newest row of key in the cache (see cacheShard.get). It is separate from
 // newest so that the encoded key stays on the stack.

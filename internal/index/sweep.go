@@ -103,7 +103,7 @@ func (x *Index) MetaRows(from, to string) (rows [][]byte) {
 }
 
 // DeleteRows deletes rows returned by Sweep.Next or MetaRows.
-func (t *Tx) Forget(rows [][]byte) {
+func (t *Tx) DeleteRows(rows [][]byte) {
 	for _, k := range rows {
 		t.out = append(t.out, Change{Key: k, Delete: true})
 	}

@@ -35,7 +35,7 @@ func (k *retention) advance(rng *rand.Rand, now hlc.Timestamp) {
 func deleteRows(t *testing.T, x *Index, rows [][]byte) {
 	t.Helper()
 	tx := x.Begin()
-	tx.Forget(rows)
+	tx.DeleteRows(rows)
 	if err := tx.Commit(); err != nil {
 		t.Fatal(err)
 	}

@@ -58,7 +58,7 @@ func (w *writer) Add(key, value []byte) {
 }
 
 // PutUnversioned sets key to value without recording history.
-func (w *writer) PutPassing(key, value []byte) {
+func (w *writer) PutUnversioned(key, value []byte) {
 	old, p := w.newest(key)
 	w.put(key, value, old, p)
 }
@@ -86,7 +86,7 @@ func (w *writer) Delete(key []byte) {
 }
 
 // DeleteUnversioned removes key without recording history.
-func (w *writer) DeletePassing(key []byte) {
+func (w *writer) DeleteUnversioned(key []byte) {
 	if old, p := w.newest(key); old != nil {
 		w.set(appendLive(nil, w.committed.sub.id, key), nil, old, p)
 	}

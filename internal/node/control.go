@@ -75,9 +75,9 @@ func (c *controlAPI) handle(ctx context.Context, req control.Request) (control.R
 		return control.Response{}, c.tasks.quotas.Set(ctx, req)
 	case control.CommandQuotas:
 		return control.Response{Quotas: c.tasks.quotas.List(req)}, nil
-	case control.CommandMoment:
+	case control.CommandPosition:
 		m, err := c.feed.Resolve(ctx, req)
-		return control.Response{Moment: m}, err
+		return control.Response{Position: m}, err
 	case control.CommandEntries:
 		e, err := c.feed.Entries(ctx, req)
 		return control.Response{Entries: e}, err

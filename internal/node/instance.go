@@ -151,22 +151,22 @@ func (n *instance) openEngine() (views.View, error) {
 
 		Log:         n.storage.vlog,
 		Index:       n.storage.index,
-		Durable:     durable,
+		ViewState:   durable,
 		Floor:       latest,
 		LogLost:     n.storage.logLost,
 		NoOpenFiles: !n.opts.UpgradeState.hasMount(),
 
-		NewCopy:    n.data.BeginTransfer,
-		Checkpoint: n.storage.checkpoint,
-		SaveState:  state.Save,
-		SaveFloor:  floor.Save,
-		Disk:       n.storage.space.Disk,
-		OnView:     n.onView,
-		OnNodes:    n.members.OnConfigChanged,
+		NewTransferTarget: n.data.BeginTransfer,
+		Checkpoint:        n.storage.checkpoint,
+		SaveState:         state.Save,
+		SaveFloor:         floor.Save,
+		Disk:              n.storage.space.Disk,
+		OnView:            n.onView,
+		OnNodes:           n.members.OnConfigChanged,
 
 		Physical:  func() hlc.Timestamp { return hlc.FromTime(n.opts.Clock()) },
 		Monotonic: sinceBoot,
-		GiveWay:   sched.Yield,
+		Yield:     sched.Yield,
 		Logger:    n.log,
 	})
 	return durable.View, err

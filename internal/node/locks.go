@@ -153,7 +153,7 @@ func (r *lockReaper) fenceIfRevoked(sub ids.Subgroup, origin ids.NodeID, _ hlc.T
 	if sub != ids.Namespace {
 		return
 	}
-	from, incarnation, ok := namespace.TakesLocks(op, origin)
+	from, incarnation, ok := namespace.RevokesLocks(op, origin)
 	if ok && from == r.self.Node && incarnation >= r.mountIncarnation() {
 		r.engine.Abandon(&lockRevokedError{by: origin})
 	}

@@ -123,8 +123,8 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	c.collectReplication(st, gauge)
 	for _, r := range c.requests() {
 		upto := map[float64]uint64{}
-		for i, n := range r.Upto {
-			upto[fusefs.Durations[i].Seconds()] = n
+		for i, n := range r.Buckets {
+			upto[fusefs.LatencyBuckets[i].Seconds()] = n
 		}
 		out <- prometheus.MustNewConstHistogram(metricRequests, r.Count, r.Total.Seconds(), upto, r.Name)
 	}

@@ -38,7 +38,7 @@ func TestMetrics(t *testing.T) {
 		Retention: &control.Retention{From: hlc.Timestamp(5 * time.Second), Snapshots: make([]control.Snapshot, 1)},
 	}
 	request := fusefs.RequestCount{Name: "lookup", Count: 3, Total: 10 * time.Second}
-	request.Upto[len(request.Upto)-1] = 2
+	request.Buckets[len(request.Buckets)-1] = 2
 	g := &collector{
 		status:   func(context.Context) (*control.Status, error) { return st, nil },
 		requests: func() []fusefs.RequestCount { return []fusefs.RequestCount{request} },

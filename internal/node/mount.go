@@ -156,7 +156,7 @@ func (m *mounter) resumeInherited() *fusefs.Server {
 func (m *mounter) abortInherited() {
 	if m.inherited != nil {
 		m.log.Warn("aborting the mount; applications must reopen their files", "mount", m.cfg.Mount)
-		m.inherited.GiveUp()
+		m.inherited.Abandon()
 		m.inherited = nil
 	}
 }

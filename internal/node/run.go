@@ -58,9 +58,9 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 		err := runIncarnation(ctx, c, o)
 		o.UpgradeState.close()
 		o.UpgradeState = nil
-		var cut *shards.CutError
+		var cut *shards.TruncateError
 		var damaged *indexCorruptError
-		var copied *shards.CopiedError
+		var copied *shards.StateReceivedError
 		var lost *indexLostError
 		var upgrade *upgradeError
 		switch {
@@ -169,7 +169,7 @@ func runIncarnation(ctx context.Context, c Config, o Options) error {
 			return &upgradeError{exported}
 		}
 	}
-	if errors.Is(err, shards.ErrNotWhole) && len(n.roster.Others()) > 0 {
+	if errors.Is(err, shards.ErrLogCompacted) && len(n.roster.Others()) > 0 {
 		n.log.Error("the index is lost; requesting a state transfer", "err", err)
 		return &indexLostError{err}
 	}
@@ -190,7 +190,7 @@ func (n *instance) withCorruptionHint(err error) error {
 		return hint.Add(err, "dfs check --data %s   (then restore it from a backup)", hint.Quote(n.cfg.Data))
 	}
 	only := ""
-	if past := (*shards.PastError)(nil); errors.As(err, &past) {
+	if past := (*shards.DivergenceError)(nil); errors.As(err, &past) {
 		only = "; changes that only this node has are lost"
 	}
 	return hint.Add(err, "rm -r %s %s   (then restart this node to fetch everything from its peers%s)",

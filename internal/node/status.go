@@ -39,9 +39,9 @@ func (c *controlAPI) status(ctx context.Context) (*control.Status, error) {
 	}
 	c.members.AddLinks(st)
 	st.Log.Bytes, st.Log.Segments = c.storage.vlog.Size()
-	st.Log.Storage, st.Log.Sweep = c.storage.medium, c.tasks.gc.Last()
+	st.Log.Storage, st.Log.GC = c.storage.medium, c.tasks.gc.Last()
 	st.Log.End, st.Log.Durable = uint64(c.storage.vlog.End()), uint64(c.storage.vlog.Durable())
-	st.Log.Free = max(0, c.storage.space.Disk().Room)
+	st.Log.Free = max(0, c.storage.space.Disk().Available)
 	st.Retention = c.tasks.retention.Status()
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -58,9 +58,9 @@ func (c *controlAPI) addEngine(st *control.Status, engine *shards.Status) {
 	if !engine.Open && st.Phase == control.Serving {
 		st.Phase, st.Reason = control.Waiting, c.members.WaitReason() // mounted, but calls wait
 	}
-	if st.Phase == control.Waiting && len(engine.Blank) > 0 {
+	if st.Phase == control.Waiting && len(engine.LostState) > 0 {
 		st.Reason = fmt.Sprintf("no cluster state on %s: are the disks there mounted? "+
-			"If they are lost for good: dfs node recover", ids.Names(engine.Blank))
+			"If they are lost for good: dfs node recover", ids.Names(engine.LostState))
 	}
 	c.members.AddView(st, engine)
 	for _, g := range engine.Groups {
@@ -71,19 +71,19 @@ func (c *controlAPI) addEngine(st *control.Status, engine *shards.Status) {
 		for _, s := range g.Subgroups {
 			st.Subgroups = append(st.Subgroups, control.Subgroup{
 				Subgroup: s, Name: datadir.SubgroupName(s), Group: g.Group,
-				Replicas: engine.Subs[s].Keepers, Gaining: engine.Subs[s].Gaining,
+				Replicas: engine.Subs[s].Replicas, Gaining: engine.Subs[s].Gaining,
 				Delivered: g.Version.String(), Persisted: g.Durable.String(), Frontier: g.Frontier,
 			})
 		}
-		if g.Stalled || errs.KindOf(engine.Absent) == errs.NoSpace {
+		if g.Stalled || errs.KindOf(engine.Evicted) == errs.NoSpace {
 			st.Reason = "the log is out of space: free space on the disk of " + c.data.Path
-		} else if engine.Absent != nil {
-			st.Reason = "this node has temporarily left the view: " + engine.Absent.Error()
+		} else if engine.Evicted != nil {
+			st.Reason = "this node has temporarily left the view: " + engine.Evicted.Error()
 		}
 	}
-	if engine.Copied > 0 {
+	if engine.TransferredBytes > 0 {
 		st.Reason = fmt.Sprintf("receiving a state transfer from node %d: %v so far",
-			engine.Fetches, config.Size(engine.Copied>>20<<20))
+			engine.FetchSource, config.Size(engine.TransferredBytes>>20<<20))
 	}
 	if st.Reason == "" {
 		st.Reason = c.members.DrainProgress(engine)
@@ -91,7 +91,7 @@ func (c *controlAPI) addEngine(st *control.Status, engine *shards.Status) {
 	if len(engine.Awaited) > 0 && (st.Reason == "" || st.Phase == control.Waiting) {
 		st.Reason = fmt.Sprintf("reads wait for data that is only at %s: start one", ids.Names(engine.Awaited))
 	}
-	if engine.Fetches != 0 && st.Reason == "" {
-		st.Reason = fmt.Sprintf("catching up from node %d", engine.Fetches)
+	if engine.FetchSource != 0 && st.Reason == "" {
+		st.Reason = fmt.Sprintf("catching up from node %d", engine.FetchSource)
 	}
 }

@@ -51,7 +51,7 @@ func (s *storage) open(alone bool, cleanup *cleanupStack, inUse func() bool) err
 	}
 	s.medium = how
 	s.vlog, err = versionlog.Open(versionlog.Config{
-		Dir: dir, Alone: alone, KeepFree: datadir.IndexReserve,
+		Dir: dir, Unreplicated: alone, KeepFree: datadir.IndexReserve,
 		Free: func() (int64, error) { _, free, err := datadir.StatDisk(s.data.Segments()); return free, err },
 	})
 	if err != nil {

@@ -54,7 +54,7 @@ func newStore(engine *shards.Node, x *index.Index, disk *datadir.DiskMonitor, in
 			(*fn)(sub, op)
 		}
 	})
-	engine.OnSweep(func() retention.Pins {
+	engine.SetPinSource(func() retention.Pins {
 		if fn := s.pins.Load(); fn != nil {
 			return (*fn)(disk.NearlyFull())
 		}
@@ -76,7 +76,7 @@ func (s *store) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Time
 func (s *store) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) { s.acked.Store(&fn) }
 
 // SetPinSource sets the callback through which garbage collection gets the mount's pins.
-func (s *store) OnSweep(fn func(urgent bool) retention.Pins) { s.pins.Store(&fn) }
+func (s *store) SetPinSource(fn func(urgent bool) retention.Pins) { s.pins.Store(&fn) }
 
 // Submit submits an operation, subject to admission control and the history throttle.
 func (s *store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Call, error) {
@@ -94,9 +94,9 @@ func (s *store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ..
 }
 
 // SubmitAdmitted is like Submit for data that has already passed the disk space check.
-func (s *store) SubmitOwed(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Call, error) {
+func (s *store) SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Call, error) {
 	s.history.Wait(op, data)
-	c, err := s.Node.SubmitOwed(ctx, sub, op, data...)
+	c, err := s.Node.SubmitAdmitted(ctx, sub, op, data...)
 	if err != nil {
 		return nil, err
 	}
@@ -115,7 +115,7 @@ func (s *store) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.C
 // SyncThen calls fn once all earlier operations are durable on all members. It returns false if the
 // sync could not be started.
 func (s *store) SyncThen(fn func(error)) bool {
-	p, err := s.AskSync()
+	p, err := s.SyncAsync()
 	if err != nil {
 		return false
 	}
@@ -157,7 +157,7 @@ func (s *store) admitBulky(ctx context.Context, op []byte) error {
 	if len(op) > 2*namespace.MaxTarget && s.Capacity().FileFree < budget.ScarceBytes {
 		return errs.New(errs.NoSpace, "too little space is left for large extended attributes")
 	}
-	r, err := s.Now(ctx, ids.Namespace)
+	r, err := s.ReadLatest(ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}

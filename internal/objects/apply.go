@@ -87,10 +87,10 @@ func (o Truncate) apply(c *change) (errs.Kind, []byte) {
 		f.Extents, f.Bytes = 0, 0
 	}
 	size := o.Size
-	if f.Extents > MaxCarve {
+	if f.Extents > MaxUnmap {
 		size = f.truncateStep(o.Size)
 	}
-	f.unmap(size, f.Size, MaxCarve)
+	f.unmap(size, f.Size, MaxUnmap)
 	if f.Size == size {
 		f.updateMtime()
 	} else {
@@ -213,7 +213,7 @@ func (o ZeroRange) apply(c *change) (errs.Kind, []byte) {
 		return kind, nil
 	}
 	f := c.file(o.Ino)
-	end := f.unmap(o.Off, o.Off+o.Len, MaxCarve)
+	end := f.unmap(o.Off, o.Off+o.Len, MaxUnmap)
 	if !o.KeepSize {
 		f.Size = max(f.Size, end)
 	}
@@ -254,7 +254,7 @@ func (o Clone) apply(c *change) (errs.Kind, []byte) {
 	}
 	f := c.file(o.Dst)
 	f.quota = o.Quota
-	copied = f.unmap(o.DstOff, o.DstOff+copied, MaxCarve) - o.DstOff
+	copied = f.unmap(o.DstOff, o.DstOff+copied, MaxUnmap) - o.DstOff
 	for _, p := range pieces {
 		if left := o.SrcOff + copied - p.FileOff; !p.Hole && left > 0 {
 			f.put(Extent{

@@ -24,8 +24,8 @@ func TestDropIsBounded(t *testing.T) {
 	left := 0
 	from, to := tableRange(tableExtent)
 	h.r().Scan(from, to, func(_, _ []byte) bool { left++; return true })
-	if left != 3*maxInlineDelete || !Garbage(h.r()) || Usage(h.r()) != 0 {
-		t.Errorf("%d extents left, garbage %v, usage %d", left, Garbage(h.r()), Usage(h.r()))
+	if left != 3*maxInlineDelete || !HasGarbage(h.r()) || Usage(h.r()) != 0 {
+		t.Errorf("%d extents left, garbage %v, usage %d", left, HasGarbage(h.r()), Usage(h.r()))
 	}
 	if more, err := DecodeMore(h.must(Purge{}, nil)); more || err != nil {
 		t.Errorf("more %v, %v", more, err)
@@ -84,7 +84,7 @@ func TestHistoryOfAttributes(t *testing.T) {
 // Truncate, PunchHole and Clone delete a bounded number of extents and report their progress, so
 // that repeating them finishes the job.
 func TestUnmapIsBounded(t *testing.T) {
-	const extents = 2*MaxCarve + 5
+	const extents = 2*MaxUnmap + 5
 	size := int64(2 * extents)
 	for name, c := range map[string]struct {
 		step func(h *harness, done int64) int64 // returns the total bytes processed
@@ -124,7 +124,7 @@ func TestUnmapIsBounded(t *testing.T) {
 				done = c.step(h, done)
 				h.check()
 				a, _ := Stat(h.r(), 5)
-				if a.Extents+MaxCarve < left {
+				if a.Extents+MaxUnmap < left {
 					t.Fatalf("one operation deleted %d extents", left-a.Extents)
 				}
 				left = a.Extents

@@ -206,7 +206,7 @@ func (f *file) unmap(from, to int64, limit int) int64 {
 // deleting at most MaxUnmap extents.
 func (f *file) truncateStep(from int64) int64 {
 	at := f.Size
-	for range MaxCarve {
+	for range MaxUnmap {
 		e, ok := lastBefore(f.c.w, f.ino, f.Epoch, at)
 		if !ok || e.FileOff <= from {
 			return from

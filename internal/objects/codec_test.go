@@ -22,7 +22,7 @@ var ops = []Op{
 	Allocate{Ino: 2, Off: 3, Len: 4, KeepSize: true},
 	Clone{Src: 2, SrcOff: 3, Dst: 4, DstOff: 5, Len: 6, Quota: 7},
 	Purge{},
-	Touch{Files: []Access{{Ino: 2, Was: math.MinInt64, At: math.MaxInt64}, {Ino: 3, Was: 5, At: 4}}},
+	Touch{Files: []Access{{Ino: 2, OldAtime: math.MinInt64, At: math.MaxInt64}, {Ino: 3, OldAtime: 5, At: 4}}},
 	Closed{Inos: []ids.Ino{2, 3}},
 	Charge{Quota: 5, Inos: []ids.Ino{2, 3}},
 	Write{Ino: 2, Off: 3},
@@ -145,7 +145,7 @@ func TestBegin(t *testing.T) {
 		{Begin(Write{Ino: 2}.Encode()), true}, {Append{Ino: 2}.Encode(), false},
 		{Begin(Truncate{Ino: 2, Size: 1}.Encode()), true},
 		{Begin(SetTimes{Ino: 2, Atime: Time{Kind: TimeAt, At: 5}}.Encode()), true},
-		{Touch{Files: []Access{{Ino: 2, Was: 5, At: 6}}}.Encode(), false},
+		{Touch{Files: []Access{{Ino: 2, OldAtime: 5, At: 6}}}.Encode(), false},
 		{Begin(PunchHole{Ino: 2, Len: 1}.Encode()), true},
 		{Closed{Inos: []ids.Ino{2}}.Encode(), true},
 	} {

@@ -100,8 +100,8 @@ func (d *decoder) parts() []Part {
 }
 
 func (d *decoder) access() Access {
-	a := Access{Ino: d.ino(), Was: d.Varint()}
-	a.At = a.Was + d.Varint()
+	a := Access{Ino: d.ino(), OldAtime: d.Varint()}
+	a.At = a.OldAtime + d.Varint()
 	return a
 }
 

@@ -13,7 +13,7 @@ const (
 	MaxBatch  = 4096 // inodes in one Drop, Touch, Closed or Charge, parts of a WriteMany
 	MaxPieces = 4096 // extents created by one Clone
 	MaxPurge  = 1024 // extents deleted by one Purge or Drop
-	MaxCarve  = 1024 // extents deleted by one Truncate, PunchHole, ZeroRange or Clone
+	MaxUnmap  = 1024 // extents deleted by one Truncate, PunchHole, ZeroRange or Clone
 	// maxInlineDelete is the largest number of a file's extents that Drop or a Truncate to zero
 	// deletes immediately. Files with more are left to Purge.
 	maxInlineDelete = 64
@@ -67,7 +67,7 @@ func Optional(encoded []byte) bool {
 }
 
 // WrittenInode returns the file whose contents an operation changes, or 0.
-func Writes(op Op) ids.Ino {
+func WrittenInode(op Op) ids.Ino {
 	switch op := op.(type) {
 	case Write:
 		return op.Ino
@@ -166,14 +166,14 @@ type Touch struct{ Files []Access }
 
 // Access describes a read of a file.
 type Access struct {
-	Ino     ids.Ino
-	Was, At int64 // atime before the read, and time of the read, in Unix nanoseconds
+	Ino          ids.Ino
+	OldAtime, At int64 // atime before the read, and time of the read, in Unix nanoseconds
 }
 
 // applies reports whether the access should update a file with the given current times. If the
 // atime is unchanged or both times precede the read, the atime cannot have been set after the read.
 func (a Access) applies(atime, ctime int64) bool {
-	return atime == a.Was || atime < a.At && ctime < a.At
+	return atime == a.OldAtime || atime < a.At && ctime < a.At
 }
 
 // Closed marks the end of write sessions for readers of the log. It changes no state, so the files
@@ -266,8 +266,8 @@ func (o SetTimes) Encode() []byte {
 func (o Touch) Encode() []byte {
 	b := codec.AppendUvarints([]byte{byte(codeTouch)}, uint64(len(o.Files)))
 	for _, a := range o.Files {
-		b = binary.AppendVarint(binary.AppendUvarint(b, uint64(a.Ino)), a.Was)
-		b = binary.AppendVarint(b, a.At-a.Was)
+		b = binary.AppendVarint(binary.AppendUvarint(b, uint64(a.Ino)), a.OldAtime)
+		b = binary.AppendVarint(b, a.At-a.OldAtime)
 	}
 	return b
 }

@@ -93,7 +93,7 @@ func (w oracle) apply(op Op, data []byte, now int64) (kind errs.Kind, body []byt
 		w.file(op.Ino).setTimes(op, now)
 	case Touch:
 		for _, t := range op.Files {
-			if f := w[t.Ino]; f != nil && f.set&AtimeSet != 0 && (f.a == t.Was || max(f.a, f.c) < t.At) {
+			if f := w[t.Ino]; f != nil && f.set&AtimeSet != 0 && (f.a == t.OldAtime || max(f.a, f.c) < t.At) {
 				f.a = t.At
 			}
 		}

@@ -132,7 +132,7 @@ func Charged(r index.Reader, q ids.Quota) int64 {
 }
 
 // HasGarbage reports whether any extents await Purge.
-func Garbage(r index.Reader) bool { return loadCounters(r).garbage > 0 }
+func HasGarbage(r index.Reader) bool { return loadCounters(r).garbage > 0 }
 
 // firstGarbage returns the first epoch that awaits Purge.
 func firstGarbage(r index.Reader) (ino ids.Ino, epoch Epoch, ok bool) {
@@ -148,7 +148,7 @@ func firstGarbage(r index.Reader) (ino ids.Ino, epoch Epoch, ok bool) {
 // freshEpoch returns the initial epoch for a file without attributes. It skips epochs that still
 // have extents from an earlier Drop of the same inode.
 func freshEpoch(r index.Reader, ino ids.Ino) Epoch {
-	if !Garbage(r) {
+	if !HasGarbage(r) {
 		return 0
 	}
 	k, _, ok := r.Last(garbageKey(ino, 0), garbageKey(ino+1, 0))

@@ -196,7 +196,7 @@ func (h *harness) query(verb string, f args) (string, bool) {
 	case "charged":
 		return fmt.Sprint(Charged(r, ids.Quota(f.num(0)))), true
 	case "usage":
-		return fmt.Sprint(Usage(r), " garbage ", Garbage(r)), true
+		return fmt.Sprint(Usage(r), " garbage ", HasGarbage(r)), true
 	case "many": // many INO N: N writes of one byte at every second offset
 		for i := range f.num(1) {
 			h.must(Write{Ino: f.ino(0), Off: 2 * i}, []byte{'m'})

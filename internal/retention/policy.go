@@ -14,8 +14,8 @@ const Forever time.Duration = math.MaxInt64
 
 // Limits of a policy.
 const (
-	MaxTiers = 8
-	MaxCuts  = 4096 // retention points across all tiers
+	MaxTiers  = 8
+	MaxPoints = 4096 // retention points across all tiers
 )
 
 // Policy specifies how much history to retain.
@@ -40,7 +40,7 @@ func Calendar(all, hourly, daily time.Duration) Policy {
 func Default() Policy { return Calendar(day, 7*day, 30*day) }
 
 // Durations returns the policy's ages in the form that Calendar takes.
-func (p Policy) Times() (all, hourly, daily time.Duration) {
+func (p Policy) Durations() (all, hourly, daily time.Duration) {
 	for _, t := range p.Thin {
 		switch t.Every {
 		case time.Hour:
@@ -66,43 +66,43 @@ func (p Policy) Validate() error {
 			return errs.New(errs.Invalid, "invalid retention tier: every %v for %v", t.Every, t.For)
 		}
 		points += t.For / t.Every
-		if points > MaxCuts {
-			return errs.New(errs.Invalid, "the policy would retain more than %d points in time", MaxCuts)
+		if points > MaxPoints {
+			return errs.New(errs.Invalid, "the policy would retain more than %d points in time", MaxPoints)
 		}
 	}
 	return nil
 }
 
 // Next returns the subset of k that is still retained at now. Snapshots never expire (R1 to R4).
-func (p Policy) Next(k Kept, snapshots []hlc.Timestamp, now hlc.Timestamp) Kept {
-	next := Kept{From: max(k.From, ago(now, p.All))}
-	for _, point := range k.Cuts {
+func (p Policy) Next(k Retained, snapshots []hlc.Timestamp, now hlc.Timestamp) Retained {
+	next := Retained{From: max(k.From, ago(now, p.All))}
+	for _, point := range k.Points {
 		if p.retains(point, now) {
-			next.Cuts = append(next.Cuts, point)
+			next.Points = append(next.Points, point)
 		}
 	}
 	for _, t := range p.Thin {
 		first := roundUp(max(k.From, ago(now, t.For)), t.Every)
 		for point := first; point < next.From; point += hlc.Timestamp(t.Every) {
-			next.Cuts = append(next.Cuts, point)
+			next.Points = append(next.Points, point)
 		}
 	}
 	for _, point := range snapshots {
 		if point < next.From && k.Has(point) {
-			next.Cuts = append(next.Cuts, point)
+			next.Points = append(next.Points, point)
 		}
 	}
-	slices.Sort(next.Cuts)
-	next.Cuts = slices.Compact(next.Cuts)
+	slices.Sort(next.Points)
+	next.Points = slices.Compact(next.Points)
 	return next
 }
 
 // ShouldAdvance reports whether moving from k to next justifies an operation and the garbage
 // collection that follows on every node. It does if a point expires, or if From advances by 1% of
 // All and at least a second.
-func (p Policy) Worth(k, next Kept) bool {
+func (p Policy) ShouldAdvance(k, next Retained) bool {
 	step := max(p.All/100, time.Second)
-	return next.From-k.From >= hlc.Timestamp(step) || slices.ContainsFunc(k.Cuts, func(point hlc.Timestamp) bool {
+	return next.From-k.From >= hlc.Timestamp(step) || slices.ContainsFunc(k.Points, func(point hlc.Timestamp) bool {
 		return !next.Has(point)
 	})
 }

@@ -8,42 +8,42 @@ import (
 
 // Retained is a set of timestamps: all from From onwards, plus the earlier Points. The zero value
 // retains everything.
-type Kept struct {
-	From hlc.Timestamp
-	Cuts []hlc.Timestamp // ascending, all before From
+type Retained struct {
+	From   hlc.Timestamp
+	Points []hlc.Timestamp // ascending, all before From
 }
 
 // Resolve returns the last retained timestamp at or before t, if there is one (R5).
-func (k Kept) Resolve(t hlc.Timestamp) (point hlc.Timestamp, ok bool) {
+func (k Retained) Resolve(t hlc.Timestamp) (point hlc.Timestamp, ok bool) {
 	if t >= k.From {
 		return t, true
 	}
-	i, exact := slices.BinarySearch(k.Cuts, t)
+	i, exact := slices.BinarySearch(k.Points, t)
 	switch {
 	case exact:
 		return t, true
 	case i == 0:
 		return 0, false
 	}
-	return k.Cuts[i-1], true
+	return k.Points[i-1], true
 }
 
 // Has reports whether t is retained.
-func (k Kept) Has(t hlc.Timestamp) bool {
+func (k Retained) Has(t hlc.Timestamp) bool {
 	point, ok := k.Resolve(t)
 	return ok && point == t
 }
 
 // First returns the first retained timestamp at or after t (R5).
-func (k Kept) First(t hlc.Timestamp) hlc.Timestamp {
+func (k Retained) First(t hlc.Timestamp) hlc.Timestamp {
 	if t >= k.From {
 		return t
 	}
-	if i, _ := slices.BinarySearch(k.Cuts, t); i < len(k.Cuts) {
-		return k.Cuts[i]
+	if i, _ := slices.BinarySearch(k.Points, t); i < len(k.Points) {
+		return k.Points[i]
 	}
 	return k.From
 }
 
 // Any reports whether [since, until) contains a retained timestamp (R5).
-func (k Kept) Any(since, until hlc.Timestamp) bool { return k.First(since) < until }
+func (k Retained) Any(since, until hlc.Timestamp) bool { return k.First(since) < until }

@@ -16,7 +16,7 @@ import (
 // small returns a policy short enough to check every timestamp.
 func small() Policy { return Policy{All: 20, Thin: []Tier{{Every: 5, For: 60}, {Every: 20, For: 200}}} }
 
-func timestamps(k Kept, until hlc.Timestamp) []hlc.Timestamp {
+func timestamps(k Retained, until hlc.Timestamp) []hlc.Timestamp {
 	var all []hlc.Timestamp
 	for t := range until {
 		if k.Has(t) {
@@ -30,7 +30,7 @@ func timestamps(k Kept, until hlc.Timestamp) []hlc.Timestamp {
 func TestNext(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 60) {
 		rng := rand.New(rand.NewPCG(seed, 1))
-		p, k, now := small(), Kept{}, hlc.Timestamp(0)
+		p, k, now := small(), Retained{}, hlc.Timestamp(0)
 		var snapshots []hlc.Timestamp
 		for range 60 {
 			now += hlc.Timestamp(rng.IntN(30))
@@ -66,7 +66,7 @@ func TestNext(t *testing.T) {
 				}
 			}
 			k = next
-			if !slices.IsSorted(k.Cuts) || len(k.Cuts) > 0 && k.Cuts[len(k.Cuts)-1] >= k.From {
+			if !slices.IsSorted(k.Points) || len(k.Points) > 0 && k.Points[len(k.Points)-1] >= k.From {
 				t.Fatalf("seed %d: points are not sorted and before From: %+v", seed, k)
 			}
 		}
@@ -77,13 +77,13 @@ func TestNext(t *testing.T) {
 func TestNextIsPathIndependent(t *testing.T) {
 	p := small()
 	snapshots := []hlc.Timestamp{7, 133, 512}
-	var often Kept
+	var often Retained
 	for now := range hlc.Timestamp(1000) {
 		often = p.Next(often, snapshots, now)
 		if again := p.Next(often, snapshots, now); !reflect.DeepEqual(again, often) {
 			t.Fatalf("R4: at %v %+v, and again %+v", now, often, again)
 		}
-		if once := p.Next(Kept{}, snapshots, now); !reflect.DeepEqual(once, often) {
+		if once := p.Next(Retained{}, snapshots, now); !reflect.DeepEqual(once, often) {
 			t.Fatalf("R4: at %v %+v step by step, %+v at once", now, often, once)
 		}
 	}
@@ -91,8 +91,8 @@ func TestNextIsPathIndependent(t *testing.T) {
 
 // R5: the queries agree with an exhaustive search.
 func TestResolveAndAny(t *testing.T) {
-	for _, k := range []Kept{
-		{}, {From: 9}, {From: 20, Cuts: []hlc.Timestamp{3, 4, 11}}, {From: 12, Cuts: []hlc.Timestamp{0}},
+	for _, k := range []Retained{
+		{}, {From: 9}, {From: 20, Points: []hlc.Timestamp{3, 4, 11}}, {From: 12, Points: []hlc.Timestamp{0}},
 	} {
 		retained := timestamps(k, 30)
 		for since := range hlc.Timestamp(30) {
@@ -122,7 +122,7 @@ func TestResolveAndAny(t *testing.T) {
 func TestForeverRetainsEverything(t *testing.T) {
 	p := Policy{All: Forever, Thin: Default().Thin}
 	now := hlc.FromTime(time.Date(2026, 11, 22, 10, 42, 0, 0, time.UTC))
-	if k := p.Next(Kept{}, nil, now); k.From != 0 || len(k.Cuts) != 0 {
+	if k := p.Next(Retained{}, nil, now); k.From != 0 || len(k.Points) != 0 {
 		t.Errorf("retained %+v, want everything", k)
 	}
 }
@@ -134,8 +134,8 @@ func TestValidate(t *testing.T) {
 		}
 	}
 	for _, p := range []Policy{{}, {All: -1}, {All: 1, Thin: []Tier{{}}},
-		{All: 1, Thin: []Tier{{Every: 1, For: -1}}}, {All: 1, Thin: []Tier{{Every: 1, For: MaxCuts + 1}}},
-		{All: 1, Thin: []Tier{{Every: 1, For: MaxCuts}, {Every: 1, For: 1}}}} {
+		{All: 1, Thin: []Tier{{Every: 1, For: -1}}}, {All: 1, Thin: []Tier{{Every: 1, For: MaxPoints + 1}}},
+		{All: 1, Thin: []Tier{{Every: 1, For: MaxPoints}, {Every: 1, For: 1}}}} {
 		if err := p.Validate(); errs.KindOf(err) != errs.Invalid {
 			t.Errorf("%+v: %v", p, err)
 		}

@@ -49,7 +49,7 @@ type History interface {
 	// ReadAt returns a reader for the state of sub at t.
 	ReadAt(x *index.Index, sub ids.Subgroup, t hlc.Timestamp) index.Reader
 	// Retained returns the timestamps that must stay readable.
-	Retained(root index.Reader) retention.Kept
+	Retained(root index.Reader) retention.Retained
 	// Trims counts how often part of the history at retained timestamps was discarded to save
 	// space, and returns the time up to which that was last done, or 0.
 	Trims(root index.Reader) (count uint64, cutoff hlc.Timestamp)
@@ -83,7 +83,7 @@ func (Defaults) ReadAt(x *index.Index, sub ids.Subgroup, t hlc.Timestamp) index.
 }
 
 // Retained returns all timestamps.
-func (Defaults) Retained(index.Reader) retention.Kept { return retention.Kept{} }
+func (Defaults) Retained(index.Reader) retention.Retained { return retention.Retained{} }
 
 // Trims returns zeros.
 func (Defaults) Trims(index.Reader) (uint64, hlc.Timestamp) { return 0, 0 }

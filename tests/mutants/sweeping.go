@@ -9,7 +9,7 @@ var sweeping = []mutant{
 	one("the liveness of a copy is looked up by its own LSN", "./versionlog TestCompact", "versionlog/compact.go",
 		"if r.Kind() != record.Copy {", "if r.Kind() != 0 {"),
 	one("backfill rejects reclaimed records", "./shards TestReclaimedDataIsNotMissing", "shards/backfill_copies.go",
-		"duplicate || r.Hollow() && !r.Gone()", "duplicate || r.Hollow()"),
+		"duplicate || r.MetadataOnly() && !r.Reclaimed()", "duplicate || r.MetadataOnly()"),
 	one("a tombstone is collected before the value under it", "./internal/index TestSweep", "internal/index/sweep.go",
 		"s.deleted, s.older = nil, nil\n\tcase newest", "case newest"),
 	one("a shadowed tombstone is collected", "./internal/index TestSweepHidden", "internal/index/sweep.go",

@@ -148,7 +148,7 @@ var membership = []mutant{
 	one("a source stops at corrupt data", "./shards TestCorruptSource", "shards/log_server.go",
 		"if corrupt == nil {\n\t\t\treturn err", "if true {\n\t\t\treturn err"),
 	one("corrupt data prevents replay", "./shards TestCorruptSource", "shards/recover.go",
-		"a.log.Heads(a.next, ", "a.cfg.Log.Scan(a.next, "),
+		"a.log.ScanMetadata(a.next, ", "a.cfg.Log.Scan(a.next, "),
 	one("tables of old views stay registered", "./tests/sim TestThousandViews", "shards/view.go",
 		"n.fab.Deregister(tableRegion(v.ID))", ""),
 	one("request IDs repeat across incarnations", "./shards TestLateReadResponse", "shards/node.go",

@@ -87,12 +87,12 @@ func (f *faults) bitRot() {
 	durable := m.log.Durable()
 	var found []flip
 	var last versionlog.LSN // last operation; the log would not open if its metadata were corrupt
-	err := m.withoutRot(m.log).Heads(0, func(lsn versionlog.LSN, r record.Record) error {
+	err := m.withoutRot(m.log).ScanMetadata(0, func(lsn versionlog.LSN, r record.Record) error {
 		h := r.Header()
 		if r.Kind() == record.Op {
 			last = lsn
 		}
-		if lsn+versionlog.LSN(record.Size(int(h.OpLen), int(h.DataLen))) > durable || r.Hollow() ||
+		if lsn+versionlog.LSN(record.Size(int(h.OpLen), int(h.DataLen))) > durable || r.MetadataOnly() ||
 			r.DataLen() == 0 || !w.hasOtherReplica(m, view, h.Version, h.Subgroup) {
 			return nil
 		}
@@ -141,8 +141,8 @@ func (m *machine) hasData(v ids.Version) bool {
 	if err != nil {
 		return false
 	}
-	head, err := m.log.Head(lsn)
-	return err == nil && !head.Hollow()
+	head, err := m.log.Metadata(lsn)
+	return err == nil && !head.MetadataOnly()
 }
 
 // hasOtherReplica reports whether m replicates shard sub, and another member has an intact, durable
@@ -161,7 +161,7 @@ func (w *world) scrub() {
 	for _, m := range w.present() {
 		for i := range m.rot {
 			f := &m.rot[i]
-			d := m.node.AskData(uint64(f.lsn), 0, make([]byte, f.size))
+			d := m.node.ReadDataAsync(uint64(f.lsn), 0, make([]byte, f.size))
 			m.wake()
 			m.await("repair", d.Ready, func() {
 				err := d.Wait(context.Background())

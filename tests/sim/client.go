@@ -123,7 +123,7 @@ func (c *client) send(sub ids.Subgroup, op, data []byte, done, sent func()) {
 	call, room, err := m.node.TrySubmit(sub, op, parts...)
 	switch {
 	case errs.KindOf(err) == errs.NoSpace && m.space().Full():
-		m.await("space", m.node.HasRoom, func() { c.send(sub, op, data, done, sent) })
+		m.await("space", m.node.HasDiskSpace, func() { c.send(sub, op, data, done, sent) })
 		return
 	case err != nil:
 		m.w.fail("node %d rejected an operation: %v", m.id, err)
@@ -186,11 +186,11 @@ func (c *client) subgroup() ids.Subgroup { return ids.Subgroup(c.rng.IntN(dataSh
 func (c *client) readLatest() {
 	m, sub, floor, cuts := c.m, c.subgroup(), c.m.w.reads.seen, len(c.m.w.order.truncations)
 	serving, acks := m.w.serving, m.cache.invalidations
-	p, err := m.node.AskNow(sub)
+	p, err := m.node.ReadLatestAsync(sub)
 	if err != nil {
 		m.w.fail("node %d rejected a read: %v", m.id, err)
 	}
-	if m.node.NowReady(sub) && !p.Ready() {
+	if m.node.CanReadLatest(sub) && !p.Ready() {
 		m.w.fail("W7: node %d reported that a read would not block, but it did", m.id)
 	}
 	m.w.note(m.id, "read", uint64(sub), uint64(floor))
@@ -219,7 +219,7 @@ func (c *client) readHistorical() {
 		sub, t = a.sub, a.at
 	case m.pos > 0 && c.rng.IntN(3) > 0:
 		e := &m.w.order.entries[c.rng.IntN(m.pos)]
-		_, horizon := m.log.Whole()
+		_, horizon := m.log.CompactionHorizon()
 		if at, err := m.node.TimeOf(e.version); (err != nil || at != e.time) &&
 			!(m.diskFaulty && errs.KindOf(err) == errs.IO) &&
 			!(e.version <= horizon && errs.KindOf(err) == errs.Stale) &&
@@ -231,14 +231,14 @@ func (c *client) readHistorical() {
 		t = m.physical() + hlc.Timestamp(c.rng.Int64N(int64(time.Second))) - hlc.Timestamp(900*time.Millisecond)
 	}
 	if m.w.workload.thins && c.rng.IntN(4) > 0 {
-		t, _ = m.node.Kept().Resolve(t) // as a time-travel lookup does
+		t, _ = m.node.Retained().Resolve(t) // as a time-travel lookup does
 	}
 	c.readAt(sub, t)
 }
 
 func (c *client) readAt(sub ids.Subgroup, t hlc.Timestamp) {
 	m := c.m
-	p, err := m.node.AskAt(sub, t)
+	p, err := m.node.ReadAtAsync(sub, t)
 	m.w.note(m.id, "ask", uint64(sub), uint64(t))
 	m.wake()
 	if err != nil {
@@ -264,7 +264,7 @@ func (c *client) readAt(sub ids.Subgroup, t hlc.Timestamp) {
 // sync makes every operation durable that this node has submitted or applied.
 func (c *client) sync() {
 	m, counter, pos := c.m, c.m.counter, c.m.pos
-	p, err := m.node.AskSync()
+	p, err := m.node.SyncAsync()
 	if err != nil {
 		m.w.fail("node %d rejected a sync: %v", m.id, err)
 	}

@@ -174,7 +174,7 @@ func (w *world) checkPlacement(m *machine) {
 		pos := w.order.ofVersion(r.Header().Version) - 1
 		// The read checks detect data that was wrongly reclaimed.
 		if pos >= 0 && pos < len(w.order.entries) &&
-			(r.Gone() || !r.Hollow() && sameBlocks(r, w.order.entries[pos].data)) {
+			(r.Reclaimed() || !r.MetadataOnly() && sameBlocks(r, w.order.entries[pos].data)) {
 			has[r.Header().Version] = true
 		}
 		return nil
@@ -183,7 +183,7 @@ func (w *world) checkPlacement(m *machine) {
 		w.fail("W4: the log of node %d cannot be read: %v", m.id, err)
 	}
 	view := w.views[m.ringView]
-	_, horizon := m.log.Whole()
+	_, horizon := m.log.CompactionHorizon()
 	for _, nodes := range view.Placements() {
 		for _, e := range w.order.entries {
 			if _, ok := heads[e.version]; !ok && e.version <= horizon {
@@ -203,7 +203,7 @@ func (w *world) checkPlacement(m *machine) {
 // knownReclaimed reports whether a node knows, without asking a peer, that a record's data was
 // reclaimed.
 func (w *world) knownReclaimed(m *machine, lsn versionlog.LSN) bool {
-	d := m.node.AskData(uint64(lsn), 0, make([]byte, 1))
+	d := m.node.ReadDataAsync(uint64(lsn), 0, make([]byte, 1))
 	return d.Ready() && errs.KindOf(d.Wait(context.Background())) == errs.Stale
 }
 

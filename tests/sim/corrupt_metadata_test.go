@@ -31,7 +31,7 @@ func TestCorruptMetadata(t *testing.T) {
 		w.runUntil(w.now()+2*suspectAfter, nil)
 		bad.flushIndex()
 		lsns = nil
-		if err := bad.log.Heads(0, func(lsn versionlog.LSN, r record.Record) error {
+		if err := bad.log.ScanMetadata(0, func(lsn versionlog.LSN, r record.Record) error {
 			if r.DataLen() > 0 {
 				lsns = append(lsns, lsn)
 			}

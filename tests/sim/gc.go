@@ -15,13 +15,13 @@ func (m *machine) startGC() {
 	if m.node == nil || m.dying || m.gc != nil {
 		return
 	}
-	m.gc = m.node.NewSweep(func(int) error { return nil })
+	m.gc = m.node.NewGC(func(int) error { return nil })
 	if m.gc != nil {
 		m.continueGC(m.gc)
 	}
 }
 
-func (m *machine) continueGC(s *shards.Sweep) {
+func (m *machine) continueGC(s *shards.GC) {
 	m.w.after(m.w.delays.schedule(m.w.rng), func() {
 		if m.gc != s || m.dying {
 			return
@@ -75,11 +75,11 @@ func (m *machine) pins() (pins retention.Pins) {
 // incarnation is low on space, so that GC seals and compacts segments eagerly and writers are
 // throttled. Such an incarnation also starts, and has to catch up, with a full disk.
 func (m *machine) space() shards.Disk {
-	disk := shards.Disk{Total: 1 << 30, Room: 1 << 29}
+	disk := shards.Disk{Total: 1 << 30, Available: 1 << 29}
 	if m.w.workload.thins && (uint32(m.id)+m.incarnation)%2 == 0 {
-		disk.Room = 16 << 10
+		disk.Available = 16 << 10
 		if m.w.now() < m.fullUntil {
-			disk.Room = -40 << 20
+			disk.Available = -40 << 20
 		}
 	}
 	return disk

@@ -85,7 +85,7 @@ func (c *kvCluster) start(n *kvNode) {
 	n.Node, err = shards.New(shards.Config{
 		Machine: kvMachine{}, Self: n.self, Nodes: []views.Peer{{Node: 1}, {Node: 2}, {Node: 3}},
 		Shards: 1, Replicas: 2, RingBytes: 64 << 10,
-		Log: log, Index: index.New(index.NewMem(), index.Config{}), Durable: n.state,
+		Log: log, Index: index.New(index.NewMem(), index.Config{}), ViewState: n.state,
 		SaveState: func(s views.PersistentState) error { n.state = s; return nil },
 		Physical:  func() hlc.Timestamp { return hlc.Timestamp(time.Hour) + hlc.Timestamp(c.net.Now()) },
 		Monotonic: func() time.Duration { return time.Duration(c.net.Now()) },
@@ -158,7 +158,7 @@ func (c *kvCluster) putWithFault(p *kvPut) {
 		c.check(victim.fab.Close())
 		victim.Node, victim.disk = nil, victim.disk.Crash(c.rng)
 	}
-	c.await(writer.AskSync())
+	c.await(writer.SyncAsync())
 	c.runUntil(call.Ready)
 	result, err := call.Wait(c.Context())
 	c.check(err)
@@ -177,7 +177,7 @@ func (c *kvCluster) expect(n kvNode, r index.Reader, p kvPut) {
 		c.Fatalf("node %d: key %s has revision %d, want %d", n.self.Node, p.key, revision, p.revision)
 	}
 	value := make([]byte, kvValueSize)
-	read := n.AskData(lsn, 0, value)
+	read := n.ReadDataAsync(lsn, 0, value)
 	c.runUntil(read.Ready)
 	c.check(read.Wait(c.Context()))
 	if string(value) != string(p.value()) {
@@ -186,7 +186,7 @@ func (c *kvCluster) expect(n kvNode, r index.Reader, p kvPut) {
 }
 
 func (c *kvCluster) collectGarbage(n kvNode) {
-	gc := n.NewSweep(func(int) error { return nil })
+	gc := n.NewGC(func(int) error { return nil })
 	for more := true; more; {
 		c.runUntil(gc.Ready)
 		var err error
@@ -212,13 +212,13 @@ func TestKeyValueMachine(t *testing.T) {
 				c.putWithFault(&p)
 				history = append(history, p)
 				for _, n := range c.nodes {
-					c.expect(n, c.await(n.AskNow(kvShard)), p)
+					c.expect(n, c.await(n.ReadLatestAsync(kvShard)), p)
 				}
 			}
 			for _, n := range c.nodes {
 				c.collectGarbage(n)
 				for _, p := range history {
-					c.expect(n, c.await(n.AskAt(kvShard, p.at)), p)
+					c.expect(n, c.await(n.ReadAtAsync(kvShard, p.at)), p)
 				}
 			}
 		})

@@ -45,7 +45,7 @@ func TestNoLockIsTakenFromAMember(t *testing.T) {
 	}
 	taken, spared := 0, 0
 	for _, e := range w.order.entries {
-		from, _, ok := namespace.TakesLocks(e.op, e.id.node)
+		from, _, ok := namespace.RevokesLocks(e.op, e.id.node)
 		view := w.views[e.version.View()]
 		switch {
 		case !ok:

@@ -57,7 +57,7 @@ type machine struct {
 	regions     map[fabric.RegionID]bool // regions registered for remote writes
 	clients     []*client
 	waiting     []*waiter
-	gc          *shards.Sweep
+	gc          *shards.GC
 	pinned      []hlc.Timestamp // timestamps protected from GC; see pin
 	counter     uint64          // last operation submitted in this incarnation
 	stepAt      time.Duration   // time of the next step
@@ -128,7 +128,7 @@ func (m *machine) start() {
 			m.begin(node)
 			return
 		}
-		if errors.Is(err, shards.ErrNotWhole) {
+		if errors.Is(err, shards.ErrLogCompacted) {
 			m.replace(nvmtest.NewCrashableDir(), index.NewMem())
 			return
 		}
@@ -146,7 +146,7 @@ func (m *machine) config() shards.Config {
 		Machine: fsmachine.Machine{},
 
 		Self: views.Member{Node: m.id, Incarnation: m.incarnation}, Nodes: m.nodes, Shards: dataShards,
-		Log: &watchedLog{m.log, m}, Index: m.index, Durable: m.state, Floor: m.floor,
+		Log: &watchedLog{m.log, m}, Index: m.index, ViewState: m.state, Floor: m.floor,
 		SaveState: func(d views.PersistentState) error { m.w.accepted(d); return m.save(func() { m.state = d }) },
 		SaveFloor: func(t hlc.Timestamp) error { return m.save(func() { m.floor = t }) },
 		OnView:    m.onView, LogLost: m.logLost, CatchUp: m.w.catchUp,
@@ -155,12 +155,12 @@ func (m *machine) config() shards.Config {
 			kv := m.kv.Crash()
 			return func(upTo ids.Version) error { m.checkpoint, m.checkpointUpTo = kv, upTo; return nil }, err
 		},
-		NewCopy: func() (shards.Copy, error) {
+		NewTransferTarget: func() (shards.TransferTarget, error) {
 			m.incoming.disk, m.incoming.kv = nvmtest.NewCrashableDir(), index.NewMem()
 			for _, o := range m.w.present() { // race GC on the sender with the transfer
 				o.startGC()
 			}
-			return shards.Copy{Log: versionlog.NewImport(m.incoming.disk), Index: m.incoming.kv}, nil
+			return shards.TransferTarget{Log: versionlog.NewImport(m.incoming.disk), Index: m.incoming.kv}, nil
 		},
 		Disk: m.space, Physical: m.physical, Sync: m.startSync, Monotonic: m.monotonic,
 		Work: m.work, Replicas: m.w.replicas, Relay: m.w.relay, RelayFrom: m.w.relayFrom,
@@ -210,7 +210,7 @@ func (m *machine) begin(node *shards.Node) {
 	m.cache = readCache{}
 	node.OnAcknowledge(m.cache.invalidate)
 	m.pinned = nil
-	node.OnSweep(m.pins)
+	node.SetPinSource(m.pins)
 	node.Start(&watchedFabric{m.fab, m})
 	if m.exited() { // a single node saves its view, and so may fail, during Start
 		return
@@ -293,7 +293,7 @@ func (m *machine) recovered() int {
 func (m *machine) scan(log *versionlog.Log) (n int, err error) {
 	order := m.w.order
 	m.diverged = false
-	_, horizon := log.Whole()
+	_, horizon := log.CompactionHorizon()
 	n = order.ofVersion(horizon)
 	err = log.Scan(0, func(_ versionlog.LSN, r record.Record) error {
 		if r.Header().Version <= horizon {
@@ -386,12 +386,12 @@ func (m *machine) exited() bool {
 
 // failed handles a fatal engine error the way package node does.
 func (m *machine) failed(err error) {
-	var cut *shards.CutError
+	var cut *shards.TruncateError
 	if errors.As(err, &cut) {
 		m.truncateLog(cut.After)
 		return
 	}
-	var copied *shards.CopiedError
+	var copied *shards.StateReceivedError
 	if errors.As(err, &copied) {
 		m.w.count.transfers++
 		m.replace(m.incoming.disk.Crash(m.w.rng), m.incoming.kv.Crash())
@@ -415,7 +415,7 @@ func (m *machine) truncateLog(after ids.Version) {
 	}
 	m.halt()
 	m.disk, m.rot = m.undoRot(m.disk), nil
-	err := versionlog.Cut(versionlog.Config{Dir: m.disk, SegmentSize: m.w.segmentSize}, after)
+	err := versionlog.TruncateAfter(versionlog.Config{Dir: m.disk, SegmentSize: m.w.segmentSize}, after)
 	if err != nil && !m.diskFaulty {
 		m.w.fail("node %d cannot truncate its log: %v", m.id, err)
 	}

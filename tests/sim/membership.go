@@ -114,7 +114,7 @@ func (c *changes) destroy(m *machine) {
 
 // request submits a reconfiguration to the machine by.
 func (c *changes) request(by *machine, what string, fn func([]views.Peer) []views.Peer) {
-	change, err := by.node.AskReconfigure(fn)
+	change, err := by.node.ReconfigureAsync(fn)
 	if err != nil {
 		c.w.fail("node %d rejected a reconfiguration: %v", by.id, err)
 	}

@@ -127,12 +127,12 @@ func (w writer) Delete(key []byte) {
 	}
 }
 
-func (w writer) PutPassing(key, val []byte) {
+func (w writer) PutUnversioned(key, val []byte) {
 	w.t.unversioned[string(key)] = true
 	w.Put(key, val)
 }
 
-func (w writer) DeletePassing(key []byte) { w.Delete(key) }
+func (w writer) DeleteUnversioned(key []byte) { w.Delete(key) }
 
 func (w writer) set(key []byte, v value) {
 	k := string(key)

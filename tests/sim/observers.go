@@ -52,7 +52,7 @@ func (l *watchedLog) Append(recs []record.Record) ([]versionlog.LSN, error) {
 // ReadData first verifies the record's metadata on disk, since a cached copy could hide bit rot.
 func (l *watchedLog) ReadData(lsn versionlog.LSN, off int, p []byte) error {
 	if len(l.m.rot) > 0 {
-		if _, err := l.Head(lsn); errs.KindOf(err) == errs.Corrupt {
+		if _, err := l.Metadata(lsn); errs.KindOf(err) == errs.Corrupt {
 			return err
 		}
 	}

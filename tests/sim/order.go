@@ -46,7 +46,7 @@ func (e *entry) matches(r record.Record) bool {
 
 // hasData reports whether r matches data. For a metadata-only record it compares checksums.
 func hasData(r record.Record, data []byte) bool {
-	if r.Hollow() {
+	if r.MetadataOnly() {
 		return r.DataLen() == len(data) && r.VerifyPart(0, data)
 	}
 	return sameBlocks(r, data)

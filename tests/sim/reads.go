@@ -116,7 +116,7 @@ func (r *reads) checkAt(m *machine, sub ids.Subgroup, reader index.Reader, t hlc
 
 // retains reports whether t is retained, or pinned on this node.
 func (m *machine) retains(t hlc.Timestamp) bool {
-	return m.node.Kept().Has(t) || slices.Contains(m.pinned, t)
+	return m.node.Retained().Has(t) || slices.Contains(m.pinned, t)
 }
 
 // pin protects one in four timestamps from GC on this node. Only the last eight stay pinned.
@@ -185,7 +185,7 @@ func (r *reads) compare(
 	}
 	var asked []*shards.DataRead
 	a := contents(got, ino, func(p objects.Piece, buf []byte) {
-		asked = append(asked, m.node.AskData(p.LSN, int(p.Off), buf))
+		asked = append(asked, m.node.ReadDataAsync(p.LSN, int(p.Off), buf))
 	})
 	b := bytes.Join(contents(want, ino, func(p objects.Piece, buf []byte) {
 		copy(buf, r.w.order.entries[p.LSN-1].data[p.Off:])
@@ -206,7 +206,7 @@ func (r *reads) compare(
 					return
 				}
 				if errs.KindOf(err) == errs.Stale && slices.ContainsFunc(r.w.machines, func(o *machine) bool {
-					return o.up() && !(o.node.Kept().Has(at) && o.intact(ino, at))
+					return o.up() && !(o.node.Retained().Has(at) && o.intact(ino, at))
 				}) {
 					r.w.count.stale++ // another node has already discarded the timestamp
 					return
@@ -250,7 +250,7 @@ func (r *reads) history(m *machine, sub ids.Subgroup, rng *rand.Rand) {
 
 // visibleVersions returns the versions of a key that are visible at a retained timestamp, oldest
 // first. It omits deletions that do not follow a visible value.
-func visibleVersions(past []value, retained retention.Kept) (all []value) {
+func visibleVersions(past []value, retained retention.Retained) (all []value) {
 	for i, v := range past {
 		until := hlc.Latest
 		if i+1 < len(past) {

@@ -43,22 +43,22 @@ func (m *machine) untrimmed(at hlc.Timestamp) bool {
 }
 
 // retainedFor returns the timestamps at which m must be able to read key.
-func (m *machine) retainedFor(sub ids.Subgroup, key []byte) retention.Kept {
-	owner, names, retained := objects.Owner, m.node.Applied(ids.Namespace), m.node.Kept()
+func (m *machine) retainedFor(sub ids.Subgroup, key []byte) retention.Retained {
+	owner, names, retained := objects.Owner, m.node.Applied(ids.Namespace), m.node.Retained()
 	if sub == ids.Namespace {
 		owner = namespace.Owner
 	}
 	if cutoff := namespace.GetBudget(names).Cutoff; cutoff > 0 && owner(key) == 0 {
-		return retention.Kept{From: max(retained.From, cutoff)}
+		return retention.Retained{From: max(retained.From, cutoff)}
 	}
-	return namespace.KeptOf(names, retained, owner(key))
+	return namespace.RetainedFor(names, retained, owner(key))
 }
 
 // compareHorizons checks that each thinned inode still has the oldest version that can be read.
 func (w *world) compareHorizons(m *machine) {
 	names := m.node.Applied(ids.Namespace)
 	namespace.Trimmed(names, func(ino ids.Ino) {
-		at := m.node.Kept().First(namespace.HorizonOf(names, ino).Before)
+		at := m.node.Retained().First(namespace.HorizonOf(names, ino).Before)
 		compare := func(sub ids.Subgroup, key []byte) {
 			got, _ := m.index.At(sub, at).Get(key)
 			if want, _ := w.order.model.at(sub, at).Get(key); !slices.Equal(got, want) {

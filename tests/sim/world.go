@@ -149,7 +149,7 @@ func (w *world) replicasOf(nodes []ids.NodeID, sub ids.Subgroup) []ids.NodeID {
 	if replicas == 0 {
 		replicas = shards.DefaultReplicas
 	}
-	return shards.Keepers(nodes, sub, replicas)
+	return shards.ReplicasOf(nodes, sub, replicas)
 }
 
 // dataUnavailable reports whether some shard has no available data replica among nodes, the

@@ -9,7 +9,7 @@ import (
 
 // MetadataSize returns the length in bytes of a record's metadata (header, checksums and
 // operation), given its first HeaderSize bytes. It fails as PeekSize does.
-func HeadSize(b []byte) (int, error) {
+func MetadataSize(b []byte) (int, error) {
 	if _, err := PeekSize(b); err != nil {
 		return 0, err
 	}
@@ -19,8 +19,8 @@ func HeadSize(b []byte) (int, error) {
 // ParseMetadata verifies and returns the record metadata at the start of b, which need not contain
 // the data (R1). The caller must not use Data, VerifyData or Size on the result. It fails with
 // errs.Corrupt.
-func ParseHead(b []byte) (Record, error) {
-	n, err := HeadSize(b)
+func ParseMetadata(b []byte) (Record, error) {
+	n, err := MetadataSize(b)
 	if err != nil {
 		return nil, err
 	}
@@ -36,7 +36,7 @@ func ParseHead(b []byte) (Record, error) {
 
 // PadHeader returns just the header of a Pad of size bytes. size must be a multiple of Align and at
 // least HeaderSize.
-func PadHead(size int, h Header) Record {
+func PadHeader(size int, h Header) Record {
 	h.Kind, h.OpLen, h.DataLen = Pad, 0, uint32(size-HeaderSize)
 	r := Record(make([]byte, HeaderSize))
 	putHeader(r, &h)

@@ -11,22 +11,22 @@ const (
 
 // MetadataOnly reports whether the record's data was omitted, because it is stored elsewhere or was
 // reclaimed.
-func (r Record) Hollow() bool {
+func (r Record) MetadataOnly() bool {
 	m := binary.LittleEndian.Uint32(r)
 	return m == metadataOnlyMagic || m == reclaimedMagic
 }
 
 // Reclaimed reports whether the record's data was garbage-collected (R5).
-func (r Record) Gone() bool { return binary.LittleEndian.Uint32(r) == reclaimedMagic }
+func (r Record) Reclaimed() bool { return binary.LittleEndian.Uint32(r) == reclaimedMagic }
 
 // WithoutData returns a metadata-only copy of an Op record, which can still verify the data (R4). A
 // record of another kind, or one with no data to omit, is returned as it is. It reads only r's
 // metadata.
-func (r Record) Hollowed() Record {
+func (r Record) WithoutData() Record {
 	switch {
 	case r.Kind() != Op:
 		return r
-	case !r.Hollow() && r.DataLen() > 0:
+	case !r.MetadataOnly() && r.DataLen() > 0:
 		return r.metadataWithMagic(metadataOnlyMagic)
 	case len(r) < r.DataOffset(): // r came from ParseMetadata and lacks its padding
 		return r.metadataWithMagic(binary.LittleEndian.Uint32(r))
@@ -36,10 +36,10 @@ func (r Record) Hollowed() Record {
 
 // AsReclaimed returns a metadata-only copy of r that is marked as reclaimed. r.DataLen must be
 // positive. It reads only r's metadata.
-func (r Record) Forgotten() Record { return r.metadataWithMagic(reclaimedMagic) }
+func (r Record) AsReclaimed() Record { return r.metadataWithMagic(reclaimedMagic) }
 
 // ReclaimedCopy is like AsReclaimed, but the result has kind Copy and op as its operation.
-func (r Record) GoneCopy(op []byte) Record {
+func (r Record) ReclaimedCopy(op []byte) Record {
 	h := r.Header()
 	h.Kind, h.OpLen = Copy, uint32(len(op))
 	opAt := HeaderSize + checksumsLen(Copy, r.DataLen())
@@ -54,7 +54,7 @@ func (r Record) GoneCopy(op []byte) Record {
 
 // AsFull returns a copy of r's metadata with the magic of a full record, for the caller to place in
 // front of the data.
-func (r Record) Filled() Record { return r.metadataWithMagic(magic) }
+func (r Record) AsFull() Record { return r.metadataWithMagic(magic) }
 
 func (r Record) metadataWithMagic(magic uint32) Record {
 	h := make(Record, r.DataOffset())

@@ -13,9 +13,9 @@ func TestMetadataOnly(t *testing.T) {
 	for _, n := range []int{1, 4096, 4097, 100_000} {
 		data := bytes.Repeat([]byte("0123456789abc"), n/13+1)[:n]
 		r := build("operation", data)
-		h := r.Hollowed()
-		if !h.Hollow() || r.Hollow() || len(h) != r.DataOffset() || len(h)%Align != 0 {
-			t.Fatalf("%d bytes: MetadataOnly = %v, length %d", n, h.Hollow(), len(h))
+		h := r.WithoutData()
+		if !h.MetadataOnly() || r.MetadataOnly() || len(h) != r.DataOffset() || len(h)%Align != 0 {
+			t.Fatalf("%d bytes: MetadataOnly = %v, length %d", n, h.MetadataOnly(), len(h))
 		}
 		h.Deliver(9, 100)
 		h.Finish(640, 3)
@@ -40,17 +40,17 @@ func TestMetadataOnly(t *testing.T) {
 		if got.VerifyPart(0, data) || got.VerifyPart(0, nil) || got.VerifyPart(1, data[1:]) {
 			t.Fatalf("%d bytes: wrong data passed verification", n)
 		}
-		if again := h.Hollowed(); &again[0] != &h[0] {
+		if again := h.WithoutData(); &again[0] != &h[0] {
 			t.Fatal("WithoutData copied a metadata-only record")
 		}
 	}
-	for _, r := range []Record{build("operation", nil), build("operation", make([]byte, 5000)).Hollowed()} {
-		meta, err := ParseHead(r)
-		if got := meta.Hollowed(); err != nil || !bytes.Equal(got, r) {
+	for _, r := range []Record{build("operation", nil), build("operation", make([]byte, 5000)).WithoutData()} {
+		meta, err := ParseMetadata(r)
+		if got := meta.WithoutData(); err != nil || !bytes.Equal(got, r) {
 			t.Errorf("WithoutData on the metadata of %x = %x, %v", r, got, err)
 		}
 	}
-	if r := build("op", nil); r.Hollowed().Hollow() {
+	if r := build("op", nil); r.WithoutData().MetadataOnly() {
 		t.Fatal("record with empty data became metadata-only")
 	}
 	for _, magic := range []string{"dfsH", "dfsG"} {
@@ -65,18 +65,18 @@ func TestMetadataOnly(t *testing.T) {
 // R5: a reclaimed record differs from a metadata-only one only in its magic.
 func TestReclaimed(t *testing.T) {
 	r := build("operation", make([]byte, 9000))
-	h := r.Hollowed()
-	meta, err := ParseHead(r)
+	h := r.WithoutData()
+	meta, err := ParseMetadata(r)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, from := range []Record{r, h, meta} {
-		g := from.Forgotten()
+		g := from.AsReclaimed()
 		got, err := Parse(g)
-		if err != nil || !got.Gone() || !got.Hollow() || h.Gone() || r.Gone() || got.Data() != nil {
-			t.Fatalf("Reclaimed = %v, MetadataOnly = %v, %v", got.Gone(), got.Hollow(), err)
+		if err != nil || !got.Reclaimed() || !got.MetadataOnly() || h.Reclaimed() || r.Reclaimed() || got.Data() != nil {
+			t.Fatalf("Reclaimed = %v, MetadataOnly = %v, %v", got.Reclaimed(), got.MetadataOnly(), err)
 		}
-		if !bytes.Equal(got[4:], h[4:]) || got.Hollowed().Gone() != true {
+		if !bytes.Equal(got[4:], h[4:]) || got.WithoutData().Reclaimed() != true {
 			t.Fatal("metadata differs")
 		}
 	}

@@ -12,11 +12,11 @@ import (
 func TestParseMetadata(t *testing.T) {
 	data := make([]byte, 100_000)
 	r := build("operation", data)
-	n, err := HeadSize(r[:HeaderSize])
+	n, err := MetadataSize(r[:HeaderSize])
 	if err != nil || n != HeaderSize+4*25+len("operation") {
 		t.Fatalf("MetadataSize = %d, %v", n, err)
 	}
-	meta, err := ParseHead(r[:n])
+	meta, err := ParseMetadata(r[:n])
 	if err != nil || string(meta.Op()) != "operation" || meta.DataOffset() != r.DataOffset() ||
 		meta.Header() != r.Header() {
 		t.Fatalf("%v", err)
@@ -25,13 +25,13 @@ func TestParseMetadata(t *testing.T) {
 		t.Fatal("the last block does not verify")
 	}
 	for cut := range n {
-		if _, err := ParseHead(r[:cut]); !errors.Is(err, errs.Corrupt) {
+		if _, err := ParseMetadata(r[:cut]); !errors.Is(err, errs.Corrupt) {
 			t.Fatalf("truncated at %d: %v", cut, err)
 		}
 	}
 	for i := range n {
 		r[i] ^= 0x10
-		if _, err := ParseHead(r[:n]); !errors.Is(err, errs.Corrupt) {
+		if _, err := ParseMetadata(r[:n]); !errors.Is(err, errs.Corrupt) {
 			t.Fatalf("bit flip in byte %d was not detected: %v", i, err)
 		}
 		r[i] ^= 0x10
@@ -41,10 +41,10 @@ func TestParseMetadata(t *testing.T) {
 // R1: ParseMetadata accepts every record that Parse accepts.
 func FuzzParseMetadata(f *testing.F) {
 	f.Add([]byte(build("operation", make([]byte, 5000))))
-	f.Add([]byte(build("operation", make([]byte, 5000)).Hollowed()))
+	f.Add([]byte(build("operation", make([]byte, 5000)).WithoutData()))
 	f.Add([]byte(BuildPad(make([]byte, 256), Header{})))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		meta, err := ParseHead(b)
+		meta, err := ParseMetadata(b)
 		if err != nil {
 			if !errors.Is(err, errs.Corrupt) {
 				t.Fatalf("got %v, want errs.Corrupt", err)
@@ -63,7 +63,7 @@ func FuzzParseMetadata(f *testing.F) {
 
 func TestPadHeader(t *testing.T) {
 	dst := make([]byte, 1<<12)
-	got, want := PadHead(len(dst), Header{Position: 64}), BuildPad(dst, Header{Position: 64})
+	got, want := PadHeader(len(dst), Header{Position: 64}), BuildPad(dst, Header{Position: 64})
 	if !bytes.Equal(got, want[:HeaderSize]) {
 		t.Fatalf("%x, want %x", got, want[:HeaderSize])
 	}

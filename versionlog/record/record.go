@@ -147,7 +147,7 @@ func (r Record) seal() {
 }
 
 // HasMagic reports whether b, which must hold at least four bytes, starts with a record magic.
-func Begins(b []byte) bool {
+func HasMagic(b []byte) bool {
 	m := binary.LittleEndian.Uint32(b)
 	return m == magic || m == metadataOnlyMagic || m == reclaimedMagic
 }
@@ -161,7 +161,7 @@ func PeekSize(b []byte) (int, error) {
 	le := binary.LittleEndian
 	m := le.Uint32(b)
 	metadataOnly := m != magic
-	if !Begins(b) {
+	if !HasMagic(b) {
 		return 0, errs.New(errs.Corrupt, "record magic is %#x, want %#x", m, uint32(magic))
 	}
 	if b[59] != format {
@@ -259,7 +259,7 @@ func (r Record) DataOffset() int { return roundUp(r.metadataEnd()) }
 // Data returns the unverified data, which shares r's memory (R2). It returns nil for a Pad or a
 // metadata-only record.
 func (r Record) Data() []byte {
-	if r.Kind() == Pad || r.Hollow() {
+	if r.Kind() == Pad || r.MetadataOnly() {
 		return nil
 	}
 	at := r.DataOffset()
@@ -267,11 +267,11 @@ func (r Record) Data() []byte {
 }
 
 // Checksum returns the stored CRC-32C of data block i.
-func (r Record) Sum(i int) uint32 { return binary.LittleEndian.Uint32(r[HeaderSize+4*i:]) }
+func (r Record) Checksum(i int) uint32 { return binary.LittleEndian.Uint32(r[HeaderSize+4*i:]) }
 
 // VerifyBlock reports whether data matches the checksum of block i.
 func (r Record) VerifyBlock(i int, data []byte) bool {
-	return crc32.Checksum(data, castagnoli) == r.Sum(i)
+	return crc32.Checksum(data, castagnoli) == r.Checksum(i)
 }
 
 // VerifyData checks every block of the data; it fails with errs.Corrupt, naming the block.

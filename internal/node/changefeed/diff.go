@@ -104,7 +104,7 @@ func contentChanges(base control.Change, op objects.Op, begins bool) []control.C
 	case objects.Truncate:
 		return []control.Change{one(control.Truncated, op.Ino)}
 	}
-	if ino := objects.Writes(op); begins && ino != 0 {
+	if ino := objects.WrittenInode(op); begins && ino != 0 {
 		return []control.Change{one(control.Modified, ino)}
 	}
 	return nil
@@ -162,7 +162,7 @@ func (d *namespaceDiff) appeared(what string, parent ids.Ino, name string) []con
 	if c.Ino == 0 || c.Ino == was {
 		return nil
 	}
-	c.What, c.To = what, &control.Place{Parent: parent, Name: []byte(name)}
+	c.What, c.To = what, &control.Dentry{Parent: parent, Name: []byte(name)}
 	return []control.Change{c}
 }
 
@@ -173,7 +173,7 @@ func (d *namespaceDiff) disappeared(parent ids.Ino, name string) []control.Chang
 	if c.Ino == 0 || is != 0 {
 		return nil
 	}
-	c.What, c.From = control.Removed, &control.Place{Parent: parent, Name: []byte(name)}
+	c.What, c.From = control.Removed, &control.Dentry{Parent: parent, Name: []byte(name)}
 	return []control.Change{c}
 }
 
@@ -182,7 +182,7 @@ func (d *namespaceDiff) moved(parent ids.Ino, name string, to ids.Ino, as string
 	if was, _ := lookup(d.before, parent, name); out == nil || out[0].Ino != was {
 		return nil
 	}
-	out[0].From = &control.Place{Parent: parent, Name: []byte(name)}
+	out[0].From = &control.Dentry{Parent: parent, Name: []byte(name)}
 	out[0].Replaced, _ = lookup(d.before, to, as)
 	return out
 }

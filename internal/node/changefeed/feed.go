@@ -49,8 +49,8 @@ func New(
 // Resolve returns the version and timestamp that req.Since or req.After names, by default the
 // latest (control.CommandMoment). It waits until everything up to that point is durable, and fails
 // with errs.Stale if the point is not retained.
-func (f *Feed) Resolve(ctx context.Context, req control.Request) (*control.Moment, error) {
-	m := &control.Moment{Version: req.After}
+func (f *Feed) Resolve(ctx context.Context, req control.Request) (*control.Position, error) {
+	m := &control.Position{Version: req.After}
 	if req.Since != "" {
 		s, err := f.parseSpec(ctx, req.Since)
 		if err != nil {
@@ -70,7 +70,7 @@ func (f *Feed) Resolve(ctx context.Context, req control.Request) (*control.Momen
 	case req.Since == "":
 		m.Version, m.At = f.log.Last()
 	}
-	if _, err = f.engine.At(ctx, ids.Namespace, m.At); err != nil {
+	if _, err = f.engine.ReadAt(ctx, ids.Namespace, m.At); err != nil {
 		return nil, f.wrapTimeout(ctx, err)
 	}
 	if m.Version == 0 {
@@ -86,7 +86,7 @@ func (f *Feed) Resolve(ctx context.Context, req control.Request) (*control.Momen
 func (f *Feed) parseSpec(ctx context.Context, text string) (fusefs.Spec, error) {
 	s, invalid := fusefs.ParseSpec(text, timefmt.Local())
 	if invalid != nil { // a new snapshot may not have been applied here yet
-		if _, err := f.engine.Now(ctx, ids.Namespace); err != nil {
+		if _, err := f.engine.ReadLatest(ctx, ids.Namespace); err != nil {
 			return s, f.wrapTimeout(ctx, err)
 		}
 	}
@@ -97,7 +97,7 @@ func (f *Feed) parseSpec(ctx context.Context, text string) (fusefs.Spec, error) 
 }
 
 func (f *Feed) checkRetained(t hlc.Timestamp) error {
-	if f.engine.Kept().Has(t) {
+	if f.engine.Retained().Has(t) {
 		return nil
 	}
 	return hint.Add(errs.New(errs.Stale, "the history since %v is not fully retained", t.Time().Format(time.RFC3339)),
@@ -107,7 +107,7 @@ func (f *Feed) checkRetained(t hlc.Timestamp) error {
 // Entries returns a page of directory req.Ino as of req.At, starting after req.Name
 // (control.CommandEntries). It fails with errs.Stale if that state is not retained.
 func (f *Feed) Entries(ctx context.Context, req control.Request) (*control.Entries, error) {
-	r, err := f.engine.At(ctx, ids.Namespace, req.At)
+	r, err := f.engine.ReadAt(ctx, ids.Namespace, req.At)
 	if err != nil {
 		return nil, f.wrapTimeout(ctx, err)
 	}
@@ -160,7 +160,7 @@ func (f *Feed) Changes(ctx context.Context, after ids.Version) (*control.Changes
 		}
 	}
 	// Report only operations that are durable and whose order is final.
-	if _, err := f.engine.At(ctx, ids.Namespace, at); err != nil {
+	if _, err := f.engine.ReadAt(ctx, ids.Namespace, at); err != nil {
 		return nil, f.wrapTimeout(ctx, err)
 	}
 	from, err := f.log.Find(after)
@@ -168,7 +168,7 @@ func (f *Feed) Changes(ctx context.Context, after ids.Version) (*control.Changes
 		from, _ = f.log.Locate(after + 1)
 	}
 	first, scanned := hlc.Timestamp(0), 0
-	err = f.log.Heads(from, func(_ versionlog.LSN, r record.Record) error {
+	err = f.log.ScanMetadata(from, func(_ versionlog.LSN, r record.Record) error {
 		h := r.Header()
 		if h.Kind != record.Op || h.Version <= after {
 			return nil
@@ -187,7 +187,7 @@ func (f *Feed) Changes(ctx context.Context, after ids.Version) (*control.Changes
 	if err != nil && !errors.Is(err, errStopScan) {
 		return nil, err
 	}
-	if _, horizon := f.log.Whole(); after < horizon {
+	if _, horizon := f.log.CompactionHorizon(); after < horizon {
 		err := errs.New(errs.Stale, "the changes after version %v are no longer retained, only those after %v",
 			after, horizon)
 		return nil, hint.Add(err, "dfs retention")

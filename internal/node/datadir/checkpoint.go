@@ -179,5 +179,5 @@ func TruncateLog(data string, after ids.Version) error {
 	if err != nil {
 		return err
 	}
-	return versionlog.Cut(versionlog.Config{Dir: dir}, after)
+	return versionlog.TruncateAfter(versionlog.Config{Dir: dir}, after)
 }

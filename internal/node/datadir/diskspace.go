@@ -61,13 +61,13 @@ func (s *DiskMonitor) Measure() error {
 
 // Disk returns the size of the disk and the space available for new data.
 func (s *DiskMonitor) Disk() shards.Disk {
-	return shards.Disk{Total: s.total.Load(), Room: s.log.Room() - s.reserve.Load()}
+	return shards.Disk{Total: s.total.Load(), Available: s.log.Available() - s.reserve.Load()}
 }
 
 // NearlyFull reports whether reclaiming space takes precedence over readers of discarded history.
 func (s *DiskMonitor) NearlyFull() bool {
 	d := s.Disk()
-	return d.Room < d.Total/32
+	return d.Available < d.Total/32
 }
 
 // StatDisk returns the size and the free bytes of the disk of a directory. Blocks that only root

@@ -148,15 +148,15 @@ func (i *Inspection) replay(x *index.Index) error {
 		return err
 	}
 	engine, err := shards.New(shards.Config{
-		Machine:  fsmachine.Machine{},
-		Self:     views.Member{Node: i.id.Node},
-		Nodes:    peersOf(i.id.Members),
-		Shards:   i.id.Shards,
-		Replicas: i.id.Replicas,
-		Log:      i.vlog,
-		Index:    x,
-		Durable:  durable,
-		Physical: func() hlc.Timestamp { return 0 },
+		Machine:   fsmachine.Machine{},
+		Self:      views.Member{Node: i.id.Node},
+		Nodes:     peersOf(i.id.Members),
+		Shards:    i.id.Shards,
+		Replicas:  i.id.Replicas,
+		Log:       i.vlog,
+		Index:     x,
+		ViewState: durable,
+		Physical:  func() hlc.Timestamp { return 0 },
 	})
 	if err != nil {
 		return err

@@ -76,7 +76,7 @@ func (id Identity) checkRecoverable(v views.View, lost []ids.NodeID) error {
 	// left.
 	placements := v.Placements()
 	for shard := range ids.Subgroup(id.Shards) {
-		replicas := shards.Keepers(placements[len(placements)-1], shard+1, id.Replicas)
+		replicas := shards.ReplicasOf(placements[len(placements)-1], shard+1, id.Replicas)
 		if !slices.ContainsFunc(replicas, func(n ids.NodeID) bool { return slices.Contains(left, n) }) {
 			err := errs.New(errs.Invalid, "all copies of some files are lost with %s", ids.Names(replicas))
 			return hint.Add(err, "start one of these if it is not lost after all; "+

@@ -23,8 +23,8 @@ const (
 )
 
 // BeginTransfer creates an empty staging directory for a state transfer.
-func (d *Dir) BeginTransfer() (shards.Copy, error) {
-	var c shards.Copy
+func (d *Dir) BeginTransfer() (shards.TransferTarget, error) {
+	var c shards.TransferTarget
 	staging := Dir{Path: filepath.Join(d.Path, receivingName)}
 	if err := os.RemoveAll(staging.Path); err != nil {
 		return c, errs.Wrap(errs.IO, err, "create the state transfer directory")

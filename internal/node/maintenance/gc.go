@@ -23,7 +23,7 @@ const (
 
 // gcRoots determines which data a run must preserve.
 type gcRoots struct {
-	retained retention.Kept
+	retained retention.Retained
 	pins     retention.Pins
 	trims    uint64
 }
@@ -42,8 +42,8 @@ type lastRun struct {
 // skipped while a producer that is over its history budget uses up space.
 func (l lastRun) due(now time.Time, current gcRoots, disk shards.Disk) bool {
 	changed := !reflect.DeepEqual(current, l.gcRoots)
-	shrunk := l.free-disk.Room > max(l.free/4, 1<<20) || disk.Full() && l.free > 0
-	outrun := current.trims != l.trims && l.free-disk.Room > min(l.free/8, 256<<20)
+	shrunk := l.free-disk.Available > max(l.free/4, 1<<20) || disk.Full() && l.free > 0
+	outrun := current.trims != l.trims && l.free-disk.Available > min(l.free/8, 256<<20)
 	if disk.Low() && (changed || shrunk) || outrun {
 		return true
 	}
@@ -58,11 +58,11 @@ type GC struct {
 	Dir  string             // the data directory
 	Disk func() shards.Disk // returns the current disk space
 
-	last atomic.Pointer[control.Sweep]
+	last atomic.Pointer[control.GC]
 }
 
 // Last returns the result of the latest run that freed space, or nil.
-func (g *GC) Last() *control.Sweep { return g.last.Load() }
+func (g *GC) Last() *control.GC { return g.last.Load() }
 
 // Run collects garbage whenever a run is due, until ctx ends.
 func (g *GC) Run(ctx context.Context) {
@@ -70,10 +70,10 @@ func (g *GC) Run(ctx context.Context) {
 	var deadRows int64 // bytes deleted from the index since it was compacted
 	for Sleep(ctx, gcPollPeriod) == nil {
 		began, disk := time.Now(), g.Disk()
-		if !last.due(began, gcRoots{g.Engine.Kept(), g.Engine.Pins(), g.Engine.Trims()}, disk) {
+		if !last.due(began, gcRoots{g.Engine.Retained(), g.Engine.Pins(), g.Engine.Trims()}, disk) {
 			continue
 		}
-		s := g.Engine.NewSweep(g.throttle(ctx))
+		s := g.Engine.NewGC(g.throttle(ctx))
 		if s == nil {
 			continue
 		}
@@ -90,8 +90,8 @@ func (g *GC) Run(ctx context.Context) {
 			idle = 0
 		}
 		last = lastRun{
-			gcRoots: gcRoots{s.Kept, s.Pins, s.Trims}, began: began, idleUntil: time.Now().Add(idle),
-			free: max(disk.Room, g.Disk().Room), unfinished: s.Unfinished || err != nil,
+			gcRoots: gcRoots{s.Retained, s.Pins, s.Trims}, began: began, idleUntil: time.Now().Add(idle),
+			free: max(disk.Available, g.Disk().Available), unfinished: s.Unfinished || err != nil,
 		}
 	}
 }
@@ -100,7 +100,7 @@ func (g *GC) Run(ctx context.Context) {
 // index compacts only when it is written to. It returns how many of the dead bytes remain.
 func (g *GC) compactIndex(ctx context.Context, dead int64) (int64, error) {
 	disk, size := g.Disk(), g.KV.Size()
-	worth := disk.Low() && min(dead, size) > max(disk.Room/8, size/16, 1<<20)
+	worth := disk.Low() && min(dead, size) > max(disk.Available/8, size/16, 1<<20)
 	if !worth || datadir.NeedFree(g.Dir, datadir.IndexHeadroom) != nil {
 		return dead, nil
 	}
@@ -111,7 +111,7 @@ func (g *GC) compactIndex(ctx context.Context, dead int64) (int64, error) {
 }
 
 // collect performs one run and records its result.
-func (g *GC) collect(ctx context.Context, s *shards.Sweep) error {
+func (g *GC) collect(ctx context.Context, s *shards.GC) error {
 	began := g.Clock()
 	for more := true; more; {
 		var err error
@@ -123,7 +123,7 @@ func (g *GC) collect(ctx context.Context, s *shards.Sweep) error {
 		ended := g.Clock()
 		g.Logger.Info("garbage collection gave back disk space",
 			"log", config.Size(s.Freed>>20<<20), "rows", s.Rows, "took", ended.Sub(began).Round(time.Millisecond))
-		g.last.Store(&control.Sweep{Ended: ended, Freed: s.Freed, Rows: s.Rows})
+		g.last.Store(&control.GC{Ended: ended, Freed: s.Freed, Rows: s.Rows})
 	}
 	return nil
 }

@@ -40,8 +40,8 @@ func (s *clockStability) observe(wall hlc.Timestamp, boot time.Duration) time.Du
 
 // thinDue reports whether to advance the retained history from kept to next, given how long the
 // clock has been steady.
-func thinDue(policy retention.Policy, kept, next retention.Kept, steady time.Duration) bool {
-	return policy.Worth(kept, next) && (steady >= gracePeriod || next.From-kept.From <= hlc.Timestamp(bigStep))
+func thinDue(policy retention.Policy, kept, next retention.Retained, steady time.Duration) bool {
+	return policy.ShouldAdvance(kept, next) && (steady >= gracePeriod || next.From-kept.From <= hlc.Timestamp(bigStep))
 }
 
 // Retention expires history according to the retention policy.
@@ -66,7 +66,7 @@ func (r *Retention) thin(ctx context.Context, steady time.Duration) error {
 		return nil
 	}
 	now := r.now()
-	policy, kept, next := namespace.Thinned(r.Index.At(ids.Namespace, hlc.Latest), now)
+	policy, kept, next := namespace.PreviewThin(r.Index.At(ids.Namespace, hlc.Latest), now)
 	if !thinDue(policy, kept, next, steady) {
 		return nil
 	}
@@ -91,9 +91,9 @@ func (r *Retention) SetPolicy(ctx context.Context, p control.Policy) error {
 func (r *Retention) Status() *control.Retention {
 	names := r.Index.At(ids.Namespace, hlc.Latest)
 	policy, kept := namespace.Retained(names)
-	all, hourly, daily := policy.Times()
+	all, hourly, daily := policy.Durations()
 	out := &control.Retention{
-		Policy: control.Policy{All: all, Hourly: hourly, Daily: daily}, From: kept.From, Cuts: kept.Cuts,
+		Policy: control.Policy{All: all, Hourly: hourly, Daily: daily}, From: kept.From, Cuts: kept.Points,
 	}
 	namespace.Snapshots(names, "", func(name string, at hlc.Timestamp) bool {
 		out.Snapshots = append(out.Snapshots, control.Snapshot{Name: name, At: at})

@@ -12,7 +12,7 @@ import (
 func TestThinIsDue(t *testing.T) {
 	policy := retention.Default()
 	begin := hlc.FromTime(time.Date(2026, 11, 22, 10, 42, 0, 0, time.UTC))
-	kept := policy.Next(retention.Kept{From: begin}, nil, begin+hlc.Timestamp(24*time.Hour))
+	kept := policy.Next(retention.Retained{From: begin}, nil, begin+hlc.Timestamp(24*time.Hour))
 	for _, c := range []struct {
 		later, steady time.Duration
 		want          bool

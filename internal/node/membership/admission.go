@@ -159,7 +159,7 @@ func (a *admission) admit(ctx context.Context, req identity.JoinRequest) (identi
 		if err := a.removeFromConfig(ctx, claim.Node); err != nil && !errors.Is(err, errs.NotFound) {
 			return identity.Response{}, err
 		}
-		if _, _, err := a.submit(ctx, namespace.RaiseClaim{Token: token.ID, State: namespace.Expected}); err != nil {
+		if _, _, err := a.submit(ctx, namespace.AdvanceClaim{Token: token.ID, State: namespace.Expected}); err != nil {
 			return identity.Response{}, err
 		}
 	}
@@ -337,7 +337,7 @@ func (a *admission) closeCompletedClaims(ctx context.Context) error {
 func (a *admission) closeClaims(ctx context.Context, which func(openClaim) bool) error {
 	for _, c := range a.openClaims() {
 		if which(c) {
-			if _, _, err := a.submit(ctx, namespace.RaiseClaim{Token: c.token, State: namespace.Closed}); err != nil {
+			if _, _, err := a.submit(ctx, namespace.AdvanceClaim{Token: c.token, State: namespace.Closed}); err != nil {
 				return err
 			}
 		}

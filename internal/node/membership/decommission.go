@@ -17,8 +17,8 @@ import (
 // client must keep repeating its request: if it stops, or the node restarts, the drain is canceled.
 const (
 	drainPollPeriod     = 50 * time.Millisecond
-	drainWait           = 20 * time.Second         // longest wait within one request
-	drainAbandonedAfter = 2 * control.LongPatience // time without a request
+	drainWait           = 20 * time.Second        // longest wait within one request
+	drainAbandonedAfter = 2 * control.LongTimeout // time without a request
 )
 
 // drain starts draining if necessary, and reports whether the drain was already complete. If not,

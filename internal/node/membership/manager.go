@@ -88,7 +88,7 @@ func New(
 		claims:    func() index.Reader { return m.index.At(ids.Namespace, hlc.Latest) },
 		isRunning: func(id ids.NodeID) bool { return id == cfg.ID || m.links.connected(id) },
 		readBarrier: func(ctx context.Context) error {
-			_, err := m.engine.Now(ctx, ids.Namespace)
+			_, err := m.engine.ReadLatest(ctx, ids.Namespace)
 			return err
 		},
 		joinSlots: make(chan struct{}, maxJoins),
