@@ -27,7 +27,8 @@ type nameBinding struct {
 
 // versions returns the versions of a name, oldest first. Only retained timestamps count, so every
 // node lists the same versions however far its garbage collection has come.
-func (h *history) versions(ctx context.Context, retained retention.Retained, bindings []nameBinding) ([]version, error) {
+func (h *history) versions(ctx context.Context, retained retention.Retained, bindings []nameBinding) ([]version,
+	error) {
 	var all []version
 	for _, t := range bindings {
 		var found []hlc.Timestamp // newest first

@@ -142,7 +142,9 @@ func TestGarbageIsPurged(t *testing.T) {
 	}
 	must(t, f.Truncate(0))
 	sub := m.store.DataShard(ids.Ino(cachedIno(t, f)))
-	eventually(t, "the garbage is purged", func() bool { return !objects.HasGarbage(m.store.index.At(sub, hlc.Latest)) })
+	eventually(t, "the garbage is purged", func() bool {
+		return !objects.HasGarbage(m.store.index.At(sub, hlc.Latest))
+	})
 }
 
 // U9: an orphan is not released between its creation and its first open.

@@ -254,7 +254,9 @@ func TestRelativeTimes(t *testing.T) {
 func TestLongWalk(t *testing.T) {
 	const minute = hlc.Timestamp(time.Minute)
 	now := 100 * minute
-	m := newPinTable(func() retention.Retained { return retention.Retained{} }, func() hlc.Timestamp { return now }, nil)
+	m := newPinTable(func() retention.Retained {
+		return retention.Retained{}
+	}, func() hlc.Timestamp { return now }, nil)
 	resolve := func() hlc.Timestamp {
 		at, _ := m.resolve(resolutionKey{process: 1, dir: 1, name: "@t=-10m"}, now, now-10*minute, true)
 		return at

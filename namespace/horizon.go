@@ -194,7 +194,8 @@ func RetainedFor(r index.Reader, retained retention.Retained, ino ids.Ino) reten
 
 // RetainedForEntry is like RetainedFor, for an inode reached through an entry of dir that was
 // removed at until.
-func RetainedForEntry(r index.Reader, retained retention.Retained, dir, ino ids.Ino, until hlc.Timestamp) retention.Retained {
+func RetainedForEntry(r index.Reader, retained retention.Retained, dir, ino ids.Ino,
+	until hlc.Timestamp) retention.Retained {
 	h := HorizonOf(r, dir)
 	reachable := h.Before
 	if until > h.Before {

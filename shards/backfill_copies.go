@@ -23,7 +23,8 @@ func parseCopies(needed map[ids.Version]record.Record, b []byte) (copies []recor
 		h := r.Header()
 		meta := needed[h.Version]
 		duplicate := slices.ContainsFunc(copies, func(c record.Record) bool { return c.Header().Version == h.Version })
-		if meta == nil || duplicate || r.MetadataOnly() && !r.Reclaimed() || h.Kind != record.Op && h.Kind != record.Copy {
+		if meta == nil || duplicate || r.MetadataOnly() && !r.Reclaimed() ||
+			h.Kind != record.Op && h.Kind != record.Copy {
 			return copies, errs.New(errs.Corrupt, "unexpected record %v in backfill response", h.Version)
 		}
 		if r.Reclaimed() {

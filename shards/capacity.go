@@ -66,7 +66,9 @@ type diskSummary struct {
 }
 
 func sumDisks(members []ids.NodeID, reports diskReports, table placement.Table, shards int) *diskSummary {
-	sum := &diskSummary{Capacity: Capacity{Total: unlimited.Total, Free: unlimited.Available, FileFree: unlimited.Available}}
+	sum := &diskSummary{
+		Capacity: Capacity{Total: unlimited.Total, Free: unlimited.Available, FileFree: unlimited.Available},
+	}
 	for _, node := range members {
 		r, ok := reports[node]
 		if !ok {

@@ -37,7 +37,8 @@ func TestFetchDetectsDivergence(t *testing.T) {
 	}
 	requester, _, _ := newFetchingNode(t)
 	respondEmpty(t, requester, 2, wire.FetchDiverged)
-	if past := (*DivergenceError)(nil); !errors.As(requester.Err(), &past) || errs.KindOf(requester.Err()) != errs.Corrupt {
+	if past := (*DivergenceError)(nil); !errors.As(requester.Err(), &past) ||
+		errs.KindOf(requester.Err()) != errs.Corrupt {
 		t.Errorf("err = %v, want a divergence error", requester.Err())
 	}
 }

@@ -22,7 +22,9 @@ type compactedSegment struct {
 }
 
 func (g *GC) compactOptions(sparse bool) versionlog.CompactOptions {
-	return versionlog.CompactOptions{Live: g.live.hasRecord, LiveBlock: g.live.hasBlock, Throttle: g.pace, Sparse: sparse}
+	return versionlog.CompactOptions{
+		Live: g.live.hasRecord, LiveBlock: g.live.hasBlock, Throttle: g.pace, Sparse: sparse,
+	}
 }
 
 // compact frees the unmarked data of a segment if that is worthwhile or forced. If the segment has

@@ -76,7 +76,9 @@ func TestGCStartsRepair(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	log.fails = []error{&versionlog.CorruptionError{LSN: lsns[0], Err: errs.New(errs.Corrupt, "a sector cannot be read")}, nil}
+	log.fails = []error{
+		&versionlog.CorruptionError{LSN: lsns[0], Err: errs.New(errs.Corrupt, "a sector cannot be read")}, nil,
+	}
 	gc, n := newCompactingGC(t, log, 0, 1)
 	n.configured.Store(&[]views.Peer{{Node: 1}, {Node: 2}})
 	for more := true; more && err == nil; {

@@ -50,7 +50,9 @@ func TestOneTransferAtATime(t *testing.T) {
 		if open > 1 {
 			t.Error("two transfer targets are open")
 		}
-		return TransferTarget{Log: versionlog.NewImport(nvmtest.NewCrashableDir()), Index: &countedKV{index.NewMem(), &open}}, nil
+		return TransferTarget{
+			Log: versionlog.NewImport(nvmtest.NewCrashableDir()), Index: &countedKV{index.NewMem(), &open},
+		}, nil
 	}
 	var jobs []func()
 	n.cfg.Work = func(fn func()) { jobs = append(jobs, fn) }
@@ -148,7 +150,9 @@ func TestAbortReleasesSource(t *testing.T) {
 	source, _ := newManualNode(t, &silentFabric{}, 3)
 	rows := &watchedRows{KV: index.NewMem()}
 	source.cfg.Index = index.New(rows, index.Config{})
-	n.cfg.NewTransferTarget = func() (TransferTarget, error) { return TransferTarget{}, errs.New(errs.NoSpace, "disk full") }
+	n.cfg.NewTransferTarget = func() (TransferTarget, error) {
+		return TransferTarget{}, errs.New(errs.NoSpace, "disk full")
+	}
 	forward := func() {
 		t.Helper()
 		for _, msg := range to.sent {

@@ -99,7 +99,8 @@ func TestSnapshotDuringPush(t *testing.T) {
 	wg.Go(func() {
 		for v := uint64(1); !stop.Load(); v++ {
 			for i := range row {
-				if c := Column(i); c != l.Wedged() && c != l.Echo(0) && c != l.Received(0, 0) && c != l.Forwarded(0, 0) {
+				if c := Column(i); c != l.Wedged() && c != l.Echo(0) && c != l.Received(0, 0) &&
+					c != l.Forwarded(0, 0) {
 					atomic.StoreUint64(&row[i], v)
 				}
 			}

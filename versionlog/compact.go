@@ -392,7 +392,9 @@ func (p *compactor) copyChunks(from *compactedFile, off int64, meta record.Recor
 }
 
 func (p *compactor) corruption(meta record.Record, off int64, err error) *CorruptionError {
-	return &CorruptionError{LSN: LSN(meta.Position()), Err: errs.Wrap(errs.Corrupt, err, "%v: data at offset %d", p.src, off)}
+	return &CorruptionError{
+		LSN: LSN(meta.Position()), Err: errs.Wrap(errs.Corrupt, err, "%v: data at offset %d", p.src, off),
+	}
 }
 
 func (p *compactor) flushMetadata() error {

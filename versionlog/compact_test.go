@@ -98,7 +98,10 @@ func (p *fixture) check(t testing.TB, l *Log, live func(LSN) bool) {
 		t.Fatalf("L10: Scan found %d of %d records", len(seen), len(p.lsns))
 	}
 	seen = nil
-	if err := l.ScanMetadata(0, func(lsn LSN, _ record.Record) error { seen = append(seen, lsn); return nil }); err != nil ||
+	if err := l.ScanMetadata(0, func(lsn LSN, _ record.Record) error {
+		seen = append(seen, lsn)
+		return nil
+	}); err != nil ||
 		!slices.Equal(seen, p.lsns) {
 		t.Fatalf("L10: ScanMetadata found %d of %d records, %v", len(seen), len(p.lsns), err)
 	}
@@ -194,7 +197,9 @@ func TestCompact(t *testing.T) {
 func TestScanCompactedFromRecordEnd(t *testing.T) {
 	for _, sparse := range []bool{false, true} {
 		p := newFixture(t, 1, 80)
-		compactAll(t, p.Log, CompactOptions{Live: func(LSN) bool { return false }, Throttle: noThrottle, Sparse: sparse})
+		compactAll(t, p.Log, CompactOptions{Live: func(LSN) bool {
+			return false
+		}, Throttle: noThrottle, Sparse: sparse})
 		var present []LSN
 		if err := p.ScanMetadata(0, func(lsn LSN, _ record.Record) error {
 			present = append(present, lsn)
@@ -372,7 +377,8 @@ func TestCompactCorruptData(t *testing.T) {
 	p := newFixture(t, 5, 40)
 	var bad LSN
 	for _, lsn := range p.lsns {
-		if r := p.original[lsn]; p.number(lsn) == 0 && r.Kind() == record.Op && !r.MetadataOnly() && r.DataLen() > 1000 {
+		if r := p.original[lsn]; p.number(lsn) == 0 && r.Kind() == record.Op && !r.MetadataOnly() &&
+			r.DataLen() > 1000 {
 			bad = lsn
 		}
 	}
@@ -396,7 +402,8 @@ func TestCompactUnreadable(t *testing.T) {
 		p := newFixture(t, 6, 40)
 		var live []LSN
 		for _, lsn := range p.lsns {
-			if r := p.original[lsn]; p.number(lsn) == 0 && r.Kind() == record.Op && !r.MetadataOnly() && r.DataLen() > 4096 {
+			if r := p.original[lsn]; p.number(lsn) == 0 && r.Kind() == record.Op && !r.MetadataOnly() &&
+				r.DataLen() > 4096 {
 				live = append(live, lsn)
 			}
 		}

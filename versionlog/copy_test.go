@@ -101,7 +101,10 @@ func TestMetadataOnlyRecords(t *testing.T) {
 	if err := l.Scan(0, func(_ LSN, r record.Record) error { count[r.Kind()]++; return nil }); err != nil {
 		t.Fatal(err)
 	}
-	if err := l.ScanMetadata(0, func(lsn LSN, r record.Record) error { metadata[lsn] = r.DataLen(); return nil }); err != nil {
+	if err := l.ScanMetadata(0, func(lsn LSN, r record.Record) error {
+		metadata[lsn] = r.DataLen()
+		return nil
+	}); err != nil {
 		t.Fatal(err)
 	}
 	if count[record.Op] != records || count[record.Copy] != len(copies)+1 || len(metadata) != records+len(copies)+1 ||

@@ -403,7 +403,10 @@ func TestCorruptDataDoesNotEndLog(t *testing.T) {
 		m[segmentName(0)][int(at)+damaged.DataOffset()+100] ^= 1
 		l := open(t, m.dir(t))
 		n := 0
-		if err := l.ScanMetadata(0, func(LSN, record.Record) error { n++; return nil }); err != nil || n != len(sizes)-1 {
+		if err := l.ScanMetadata(0, func(LSN, record.Record) error {
+			n++
+			return nil
+		}); err != nil || n != len(sizes)-1 {
 			t.Fatalf("%d records of %d, %v", n, len(sizes)-1, err)
 		}
 		if err := l.ReadData(at, 0, make([]byte, sizes[hit])); !errors.Is(err, errs.Corrupt) {

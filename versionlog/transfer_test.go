@@ -130,7 +130,9 @@ func TestSparse(t *testing.T) {
 		numbers := p.Compactable(^ids.Version(0))
 		sparse := numbers[:len(numbers)-1]
 		for _, number := range sparse {
-			if _, _, err := p.Compact(number, CompactOptions{Live: live, Throttle: noThrottle, Sparse: true}); err != nil {
+			if _, _, err := p.Compact(number, CompactOptions{
+				Live: live, Throttle: noThrottle, Sparse: true,
+			}); err != nil {
 				t.Fatal(err)
 			}
 		}

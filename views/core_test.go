@@ -211,7 +211,9 @@ func TestLateSurvivorDeliversTrim(t *testing.T) {
 	end := &Trim{View: 7, Upto: [][]uint64{{3, 4}}}
 	mine := View{ID: 7, Members: []Member{{1, 1}, {2, 1}}, Nodes: []Peer{{Node: 1}, {Node: 2}, {Node: 3}}}
 	theirs := View{ID: 8, Members: []Member{{2, 2}, {3, 2}}, Nodes: mine.Nodes, Ended: end}
-	c := New(Config{Self: Member{1, 1}, State: PersistentState{View: mine}, LogStatus: func() LogStatus { return LogStatus{} }})
+	c := New(Config{Self: Member{1, 1}, State: PersistentState{View: mine}, LogStatus: func() LogStatus {
+		return LogStatus{}
+	}})
 	c.survivor = true
 	p := &Proposal{Ballot: Ballot{9, 2}, Base: theirs}
 	for _, s := range []Member{{1, 1}, {2, 3}, {3, 2}} {
@@ -343,8 +345,10 @@ func TestLeaderHasLatestView(t *testing.T) {
 // do. Here node 1 replaced a lost node while node 3 was down.
 func TestCliqueIncludesNewNodes(t *testing.T) {
 	c := New(Config{
-		Self:  Member{3, 1},
-		State: PersistentState{View: View{ID: 19, Members: []Member{{2, 1}, {3, 1}}, Nodes: []Peer{{Node: 2}, {Node: 3}}}},
+		Self: Member{3, 1},
+		State: PersistentState{
+			View: View{ID: 19, Members: []Member{{2, 1}, {3, 1}}, Nodes: []Peer{{Node: 2}, {Node: 3}}},
+		},
 	})
 	all := []ids.NodeID{1, 2, 3}
 	for _, n := range all {
@@ -513,7 +517,8 @@ func TestMustAwaitLeases(t *testing.T) {
 		l := leader{
 			participants: []state{{member: Member{1, 1}}, {member: Member{2, 1}}},
 			reports: map[ids.NodeID]*report{
-				1: {survivor: c.survives, view: View{ID: 4}, log: LogStatus{OldLeasesExpired: c.expired}}, 2: {view: View{ID: 4}},
+				1: {survivor: c.survives, view: View{ID: 4}, log: LogStatus{OldLeasesExpired: c.expired}},
+				2: {view: View{ID: 4}},
 			},
 			proposal: &Proposal{
 				Base: View{ID: 4, Members: c.base, Nodes: nodes}, View: View{ID: 5, Members: c.next, Nodes: nodes},
@@ -639,7 +644,9 @@ func TestChooseEnd(t *testing.T) {
 			return logEnd{end: []ids.Version{v}, nextData: []ids.Version{full}, baseData: []ids.Version{full}}
 		}
 		l.ready = map[ids.NodeID]logEnd{2: ends(ids.MakeVersion(9, 5), 0), 3: ends(c.catching, c.catching)}
-		core := &Core{cfg: Config{ReplicasOf: func([]ids.NodeID) [][]ids.NodeID { return [][]ids.NodeID{{3}} }}, lead: l}
+		core := &Core{cfg: Config{ReplicasOf: func([]ids.NodeID) [][]ids.NodeID {
+			return [][]ids.NodeID{{3}}
+		}}, lead: l}
 		end, sources := core.chooseEnd(&Proposal{Base: base, View: base})
 		if c.source == 0 && len(sources) == 0 {
 			continue

@@ -213,7 +213,8 @@ func (c *Core) sendReady() {
 	m.nextData, m.baseData = m.end, m.end
 	if c.cfg.CompleteUpTo != nil {
 		p := c.durable.Accepted
-		m.nextData, m.baseData = c.cfg.CompleteUpTo(p.View.stablePlacement()), c.cfg.CompleteUpTo(p.Base.stablePlacement())
+		m.nextData, m.baseData = c.cfg.CompleteUpTo(p.View.stablePlacement()),
+			c.cfg.CompleteUpTo(p.Base.stablePlacement())
 	}
 	if c.cfg.LastWritten != nil {
 		m.written = c.cfg.LastWritten()

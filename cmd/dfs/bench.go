@@ -18,6 +18,7 @@ func newBench(e *env) *cobra.Command {
   dfs bench fs --cluster             # through the mounts of three nodes`,
 		RunE: runGroup,
 	}
-	bench.AddCommand(newBenchMulticast(e), newBenchReplication(e), newBenchFS(e), newBenchMember(e), newBenchLoopback(e))
+	bench.AddCommand(newBenchMulticast(e), newBenchReplication(e), newBenchFS(e), newBenchMember(e),
+		newBenchLoopback(e))
 	return bench
 }

@@ -59,7 +59,8 @@ Workloads:
 				return err
 			}
 			c.Baseline = func(ctx context.Context, dir, mount string) *exec.Cmd {
-				w := exec.CommandContext(context.WithoutCancel(ctx), self, "bench", "loopback", dir, mount, "--timeout", timeout.String())
+				w := exec.CommandContext(context.WithoutCancel(ctx), self, "bench", "loopback", dir, mount, "--timeout",
+					timeout.String())
 				w.Stderr = e.stderr
 				return w
 			}
@@ -91,7 +92,8 @@ Workloads:
 }
 
 // benchCluster starts a cluster in a temporary directory. stop shuts it down and removes it.
-func (e *env) benchCluster(ctx context.Context, disk string, o devcluster.Options) (mounts []string, stop func() error, err error) {
+func (e *env) benchCluster(ctx context.Context, disk string, o devcluster.Options) (mounts []string, stop func() error,
+	err error) {
 	if err := mountpoint.CheckFUSE("/dev/fuse"); err != nil {
 		return nil, nil, refused{err}
 	}
@@ -156,9 +158,11 @@ func fsText(rows []bench.FSResult) string {
 	}
 	fmt.Fprintln(w)
 	for _, r := range rows {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s", r.Name, rateText(r.Rate, r.Unit), latencyText(r.Latency, true), bench.FormatDuration(r.CPU))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s", r.Name, rateText(r.Rate, r.Unit), latencyText(r.Latency, true),
+			bench.FormatDuration(r.CPU))
 		if f := r.Baseline; f != nil {
-			fmt.Fprintf(w, "\t%s\t%s\t%s\t%.2f", rateText(f.Rate, r.Unit), latencyText(f.Latency, false), bench.FormatDuration(f.CPU), r.Ratio)
+			fmt.Fprintf(w, "\t%s\t%s\t%s\t%.2f", rateText(f.Rate, r.Unit), latencyText(f.Latency, false),
+				bench.FormatDuration(f.CPU), r.Ratio)
 		}
 		if r.Stale > 0 {
 			fmt.Fprintf(w, "\t%.1f %% stale", 100*r.Stale)

@@ -120,7 +120,8 @@ func parseSenders(texts []string, members int) ([]int, error) {
 		default:
 			var err error
 			if n, err = strconv.Atoi(text); err != nil || n < 1 || n > members {
-				return nil, usageError("for example: --senders all,one", "invalid sender count %q: want all, one or a number up to %d", text, members)
+				return nil, usageError("for example: --senders all,one",
+					"invalid sender count %q: want all, one or a number up to %d", text, members)
 			}
 		}
 		all = append(all, n)
@@ -148,10 +149,12 @@ func multicastText(rows []bench.MulticastResult) string {
 			fmt.Fprintf(w, "%.2f\t%.2f\t", r.Ratio, float64(r.Cost)/float64(max(r.LimitCost, 1)))
 		}
 		if p := r.Closed; p != nil {
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t", bench.FormatDuration(p.P50), bench.FormatDuration(p.P99), bench.FormatDuration(p.P999), bench.FormatDuration(r.ClosedCost))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t", bench.FormatDuration(p.P50), bench.FormatDuration(p.P99),
+				bench.FormatDuration(p.P999), bench.FormatDuration(r.ClosedCost))
 		}
 		if p := r.Bare; p != nil {
-			fmt.Fprintf(w, "%.2f\t%.2f\t", float64(r.Closed.P50)/float64(max(p.P50, 1)), float64(r.ClosedCost)/float64(max(r.BareCost, 1)))
+			fmt.Fprintf(w, "%.2f\t%.2f\t", float64(r.Closed.P50)/float64(max(p.P50, 1)),
+				float64(r.ClosedCost)/float64(max(r.BareCost, 1)))
 		}
 		fmt.Fprintln(w)
 	}

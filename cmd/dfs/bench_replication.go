@@ -91,10 +91,13 @@ func replicationText(rows []bench.ReplicationResult) string {
 			synced = "yes"
 		}
 		if p := r.Bare; p != nil {
-			bare, ratio = bench.FormatDuration(p.P50), fmt.Sprintf("%.2f", float64(r.Latency.P50)/float64(max(p.P50, 1)))
+			bare, ratio = bench.FormatDuration(p.P50),
+				fmt.Sprintf("%.2f", float64(r.Latency.P50)/float64(max(p.P50, 1)))
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%.0f\t%s\t%s\t%s\t%.2f\t%s\t%s\t\n", r.Case, bench.FormatSize(r.Size), synced, r.PerSecond,
-			bench.FormatDuration(r.Latency.P50), bench.FormatDuration(r.Latency.P99), bench.FormatDuration(r.Latency.P999), r.CPU, bare, ratio)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%.0f\t%s\t%s\t%s\t%.2f\t%s\t%s\t\n", r.Case, bench.FormatSize(r.Size), synced,
+			r.PerSecond,
+			bench.FormatDuration(r.Latency.P50), bench.FormatDuration(r.Latency.P99),
+			bench.FormatDuration(r.Latency.P999), r.CPU, bare, ratio)
 	}
 	w.Flush()
 	return b.String()

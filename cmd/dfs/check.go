@@ -63,7 +63,8 @@ func (e *env) check(data string, logOnly bool) (err error) {
 		return err
 	}
 	size, segments := i.Size()
-	e.print("log: %d records with %s of data, %s in %d segments: ok\n", records, bytesText(bytes), bytesText(size), segments)
+	e.print("log: %d records with %s of data, %s in %d segments: ok\n", records, bytesText(bytes), bytesText(size),
+		segments)
 	if last.Version != "" {
 		e.print("log ends with version %s of %v\n", last.Version, last.Time)
 	}

@@ -34,7 +34,8 @@ mounted and serving. Running nodes are left alone.`,
 	cmd.Flags().IntVar(&o.Shards, "shards", 0, "number of data shards of a new cluster (default 128)")
 	cmd.Flags().IntVar(&o.Replicas, "replicas", 0, "replicas per data shard, for a new cluster (default 3)")
 	cmd.Flags().StringVar(&o.Consistency, "consistency", "", "causal or strict, for a new cluster (default causal)")
-	cmd.Flags().DurationVar(&o.Cache, "cache", 0, "kernel cache timeout for names and attributes, for a new cluster (default 0s: coherent)")
+	cmd.Flags().DurationVar(&o.Cache, "cache", 0,
+		"kernel cache timeout for names and attributes, for a new cluster (default 0s: coherent)")
 	cmd.Flags().DurationVar(&timeout, "wait", time.Minute, "how long to wait for the nodes to serve")
 	return cmd
 }
@@ -102,7 +103,8 @@ func openOrCreate(cmd *cobra.Command, dir string, o devcluster.Options) (c *devc
 }
 
 // start runs the nodes with the current binary and returns those that were not already running.
-func start(ctx context.Context, c *devcluster.Cluster, nodes []*devcluster.Node, timeout time.Duration) ([]*devcluster.Node, error) {
+func start(ctx context.Context, c *devcluster.Cluster, nodes []*devcluster.Node,
+	timeout time.Duration) ([]*devcluster.Node, error) {
 	self, err := executable()
 	if err != nil {
 		return nil, err

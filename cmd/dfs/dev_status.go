@@ -57,7 +57,8 @@ func devStatusRow(s devcluster.State) string {
 	case s.Mount == mountpoint.Stale:
 		mount += " (stale: its process is gone)"
 	}
-	return fmt.Sprintf("%d\t%s\t%s\t%s\t%s\t%s\t%s\t%s", s.Node.N, process, state, view, delivered, persisted, size, mount)
+	return fmt.Sprintf("%d\t%s\t%s\t%s\t%s\t%s\t%s\t%s", s.Node.N, process, state, view, delivered, persisted, size,
+		mount)
 }
 
 // frontiers returns the delivered and persisted versions of the namespace.

@@ -85,7 +85,8 @@ A node that lacks a quorum is left running and waits for one.`,
 			started, err := start(cmd.Context(), c, nodes, timeout)
 			for _, n := range started {
 				if s := n.State(cmd.Context()); s.Status != nil && s.Status.Phase == control.Waiting {
-					e.say("node %d is waiting for a quorum; to start the other nodes: dfs dev start %s", n.N, hint.Quote(args[0]))
+					e.say("node %d is waiting for a quorum; to start the other nodes: dfs dev start %s", n.N,
+						hint.Quote(args[0]))
 				}
 			}
 			return err

@@ -33,7 +33,8 @@ func newInit(e *env) *cobra.Command {
 			if err != nil {
 				return refused{err}
 			}
-			e.say("created cluster %q, %s, with node 1 in %s", made.Config.Cluster, made.Authority.Short(), made.Config.Data)
+			e.say("created cluster %q, %s, with node 1 in %s", made.Config.Cluster, made.Authority.Short(),
+				made.Config.Data)
 			e.say("start it with: dfs node --data %s", hint.Quote(made.Config.Data))
 			return nil
 		},

@@ -50,7 +50,8 @@ func newJoin(e *env) *cobra.Command {
 					others = append(others, fmt.Sprint(p.Node))
 				}
 			}
-			e.say("created node %d of cluster %q, %s, with peers %s, in %s", made.Config.ID, made.Config.Cluster, made.Authority.Short(), strings.Join(others, ", "), made.Config.Data)
+			e.say("created node %d of cluster %q, %s, with peers %s, in %s", made.Config.ID, made.Config.Cluster,
+				made.Authority.Short(), strings.Join(others, ", "), made.Config.Data)
 			if start {
 				return e.serve(cmd.Context(), made.Config, "")
 			}

@@ -63,7 +63,9 @@ cluster.`,
 			if err != nil {
 				return err
 			}
-			_, err = e.askNode(cmd.Context(), data, control.Request{Command: control.CommandRemove, Node: id, Force: force})
+			_, err = e.askNode(cmd.Context(), data, control.Request{
+				Command: control.CommandRemove, Node: id, Force: force,
+			})
 			if err == nil {
 				e.say("removed node %d", id)
 			}

@@ -38,7 +38,8 @@ func findDir(dir string) (mountDir, error) {
 		return mountDir{}, errs.Wrap(errs.NotFound, err, "stat the directory")
 	}
 	if !info.IsDir() {
-		return mountDir{}, hint.Add(errs.New(errs.NotDirectory, "%s is not a directory", dir), "name the directory that it is in")
+		return mountDir{}, hint.Add(errs.New(errs.NotDirectory, "%s is not a directory", dir),
+			"name the directory that it is in")
 	}
 	data, ok := nodeOf(path)
 	if !ok {
@@ -121,7 +122,8 @@ func defaultNode() (string, error) {
 		return "", err
 	}
 	if len(nodes) > 1 {
-		return "", usageError("cd to the mount of one, or add: --data "+hint.Quote(nodes[0]), "%d nodes are mounted here: which one is meant?", len(nodes))
+		return "", usageError("cd to the mount of one, or add: --data "+hint.Quote(nodes[0]),
+			"%d nodes are mounted here: which one is meant?", len(nodes))
 	}
 	return nodes[0], nil
 }

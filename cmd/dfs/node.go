@@ -84,10 +84,12 @@ func newNode(e *env) *cobra.Command {
 			return e.serve(cmd.Context(), c, "")
 		},
 	}
-	cmd.Flags().StringVar(&file, "config", "", "configuration `file` (TOML; default: node.toml in the data directory, if there is one)")
+	cmd.Flags().StringVar(&file, "config", "", "configuration `file` (TOML; "+
+		"default: node.toml in the data directory, if there is one)")
 	flags.register(cmd.Flags())
 	e.registerFingerprintFlag(cmd.Flags())
-	cmd.AddCommand(newNodeReload(e), newNodeLeave(e), newNodeRemove(e), newNodeReplace(e), newNodeMove(e), newNodeRecover(e))
+	cmd.AddCommand(newNodeReload(e), newNodeLeave(e), newNodeRemove(e), newNodeReplace(e), newNodeMove(e),
+		newNodeRecover(e))
 	return cmd
 }
 

@@ -142,7 +142,8 @@ func (e *env) reload(ctx context.Context, c node.Config) *node.Reload {
 			if err := ctx.Err(); err != nil { // exec would lose the shutdown request
 				return err
 			}
-			return errs.Wrap(errs.IO, syscall.Exec(path, os.Args, append(os.Environ(), upgradeStateVariable+"="+text)), "execute %s", path)
+			return errs.Wrap(errs.IO, syscall.Exec(path, os.Args, append(os.Environ(), upgradeStateVariable+"="+text)),
+				"execute %s", path)
 		},
 	}
 }

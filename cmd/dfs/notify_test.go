@@ -30,7 +30,9 @@ func TestNotifyReady(t *testing.T) {
 	defer stop()
 	ended := make(chan int, 1)
 	go func() {
-		ended <- run(ctx, []string{"node", "--id", "1", "--listen", address, "--data", filepath.Join(dir, "data")}, nil, io.Discard, t.Output())
+		ended <- run(ctx, []string{
+			"node", "--id", "1", "--listen", address, "--data", filepath.Join(dir, "data"),
+		}, nil, io.Discard, t.Output())
 	}()
 	if err := manager.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
 		t.Fatal(err)
@@ -53,7 +55,8 @@ func TestStopBeforeExec(t *testing.T) {
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	stop()
-	if err := (&env{stderr: t.Output()}).reload(ctx, node.Config{}).Exec(&node.UpgradeState{}); !errors.Is(err, context.Canceled) {
+	if err := (&env{stderr: t.Output()}).reload(ctx, node.Config{}).Exec(&node.UpgradeState{}); !errors.Is(err,
+		context.Canceled) {
 		t.Error(err)
 	}
 }

@@ -91,7 +91,9 @@ func relevantQuotas(dir string, all []control.Quota) []control.Quota {
 			limits = q.Path
 		}
 	}
-	return slices.DeleteFunc(all, func(q control.Quota) bool { return dir != "" && q.Path != limits && !below(q.Path, dir) })
+	return slices.DeleteFunc(all, func(q control.Quota) bool {
+		return dir != "" && q.Path != limits && !below(q.Path, dir)
+	})
 }
 
 func newQuotaSet(e *env) *cobra.Command {
@@ -132,7 +134,9 @@ unchanged. Existing files are counted, and are kept even if they exceed the limi
 			if q.Limits == (control.Limits{}) {
 				return usageError("dfs quota remove "+hint.Quote(args[0]), "that is no limit")
 			}
-			if _, err := e.askNode(cmd.Context(), at.data, control.Request{Command: control.CommandLimit, Ino: at.ino, Limits: q.Limits}); err != nil {
+			if _, err := e.askNode(cmd.Context(), at.data, control.Request{
+				Command: control.CommandLimit, Ino: at.ino, Limits: q.Limits,
+			}); err != nil {
 				return err
 			}
 			return e.awaitCount(cmd.Context(), at)
@@ -166,7 +170,8 @@ func newQuotaRemove(e *env) *cobra.Command {
 func (e *env) quotaDir(ctx context.Context, dir string) (mountDir, error) {
 	at, err := e.findDir(ctx, dir)
 	if err == nil && isHistorical(at.ino) {
-		err = hint.Add(errs.New(errs.ReadOnly, "%s is in the past, which does not change", dir), "name the directory as it is now")
+		err = hint.Add(errs.New(errs.ReadOnly, "%s is in the past, which does not change", dir),
+			"name the directory as it is now")
 	}
 	return at, err
 }
@@ -220,7 +225,8 @@ func quotasText(all []control.Quota) string {
 			path += " (still being counted)"
 		}
 		if q.Metadata > q.MetadataLimit/2 {
-			path += fmt.Sprintf(" (metadata: %s of %s)", bytesText(int64(q.Metadata)), bytesText(int64(q.MetadataLimit)))
+			path += fmt.Sprintf(" (metadata: %s of %s)", bytesText(int64(q.Metadata)),
+				bytesText(int64(q.MetadataLimit)))
 		}
 		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\n", bytesText(int64(q.Used.Bytes)), bytes, q.Used.Files, files, path)
 	}

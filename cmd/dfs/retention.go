@@ -80,7 +80,8 @@ given stay unchanged. History outside the new limits is discarded within seconds
 			given := cmd.Flags().Changed
 			times := given("all") || given("hourly") || given("daily")
 			if !times && !given("budget") {
-				return usageError("for example: "+firstExample(cmd), "dfs retention set needs --all, --hourly, --daily or --budget")
+				return usageError("for example: "+firstExample(cmd),
+					"dfs retention set needs --all, --hourly, --daily or --budget")
 			}
 			r, err := e.getRetention(cmd.Context(), data)
 			if err != nil {
@@ -97,7 +98,9 @@ given stay unchanged. History outside the new limits is discarded within seconds
 				wanted.Daily = flags.Daily
 			}
 			if times {
-				if _, err := e.askNode(cmd.Context(), data, control.Request{Command: control.CommandRetain, Policy: wanted}); err != nil {
+				if _, err := e.askNode(cmd.Context(), data, control.Request{
+					Command: control.CommandRetain, Policy: wanted,
+				}); err != nil {
 					return err
 				}
 				e.say("the cluster keeps %s", policyText(wanted))

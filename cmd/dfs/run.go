@@ -164,7 +164,8 @@ func newRoot(e *env) *cobra.Command {
 	})
 	root.SetHelpCommand(newHelp())
 	simplifyUsage(root)
-	root.AddCommand(newUp(e), newInit(e), newJoin(e), newToken(e), newNode(e), newDev(e), newStatus(e), newRetention(e), newQuota(e), newCheck(e), newScrub(e), newWatch(e), newDump(e), newBench(e), newVersion(e), newManual())
+	root.AddCommand(newUp(e), newInit(e), newJoin(e), newToken(e), newNode(e), newDev(e), newStatus(e), newRetention(e),
+		newQuota(e), newCheck(e), newScrub(e), newWatch(e), newDump(e), newBench(e), newVersion(e), newManual())
 	return root
 }
 

@@ -76,7 +76,9 @@ func TestScripts(t *testing.T) {
 			// minute.
 			"await": func(ts *testscript.TestScript, _ bool, args []string) {
 				want := regexp.MustCompile("(?m)" + args[0])
-				if !eventually(func() bool { return ts.Exec("dfs", args[1:]...) == nil && want.MatchString(ts.ReadFile("stdout")) }) {
+				if !eventually(func() bool {
+					return ts.Exec("dfs", args[1:]...) == nil && want.MatchString(ts.ReadFile("stdout"))
+				}) {
 					ts.Fatalf("dfs %q does not print %s", args[1:], want)
 				}
 			},

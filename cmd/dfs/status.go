@@ -65,7 +65,8 @@ func mountedNodes() ([]string, error) {
 		}
 	}
 	if len(found) == 0 {
-		return nil, hint.Add(errNotMounted{}, "start one with dfs node --data DIR or dfs up MOUNT; name one that has no mount with --data")
+		return nil, hint.Add(errNotMounted{}, "start one with dfs node --data DIR or dfs up MOUNT; "+
+			"name one that has no mount with --data")
 	}
 	return found, nil
 }
@@ -125,7 +126,8 @@ func statusText(st *control.Status) string {
 	if st.Retention != nil {
 		line("history\t%s, %d snapshots", retainedText(st.Retention), len(st.Retention.Snapshots))
 	}
-	line("memory\t%s resident, %s heap, soft limit %s", bytesText(st.Memory.Resident), bytesText(st.Memory.Heap), bytesText(st.Memory.Limit))
+	line("memory\t%s resident, %s heap, soft limit %s", bytesText(st.Memory.Resident), bytesText(st.Memory.Heap),
+		bytesText(st.Memory.Limit))
 	if st.Certificate != nil {
 		line("links\t%s, certificate until %s", linksText(st.Links), st.Certificate.UTC().Format("2006-01-02"))
 	} else if st.Links != "" {
@@ -214,7 +216,8 @@ func subgroupLines(subs []control.Subgroup) []string {
 	var texts []string
 	alike := map[string][]ids.Subgroup{}
 	for _, s := range subs {
-		text := fmt.Sprintf("\t%s\t%d\t%s\t%s\t%s", replicasText(s), s.Group, s.Delivered, s.Persisted, timestampText(s.Frontier))
+		text := fmt.Sprintf("\t%s\t%d\t%s\t%s\t%s", replicasText(s), s.Group, s.Delivered, s.Persisted,
+			timestampText(s.Frontier))
 		if s.Subgroup == ids.Namespace {
 			text = s.Name + text
 		}

@@ -54,7 +54,9 @@ func (e *env) printToken(ctx context.Context, data string, expires time.Duration
 	if expires < time.Second {
 		return usageError("for example: --expires 15m", "--expires %v is less than a second", expires)
 	}
-	resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandToken, Lifetime: int64(expires / time.Second), Node: replace})
+	resp, err := e.askNode(ctx, data, control.Request{
+		Command: control.CommandToken, Lifetime: int64(expires / time.Second), Node: replace,
+	})
 	if err != nil {
 		return err
 	}

@@ -44,7 +44,8 @@ U+FFFD, and "path_base64" or "to_base64" has the exact bytes.`,
 		Args: needArgs("a directory"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if once && after == "" {
-				return usageError("dfs watch --once --after 3.1042 "+hint.Quote(args[0]), "dfs watch --once needs --after")
+				return usageError("dfs watch --once --after 3.1042 "+hint.Quote(args[0]),
+					"dfs watch --once needs --after")
 			}
 			w := &watch{env: e, once: once, json: asJSON}
 			if v, err := ids.ParseVersion(after); err == nil {
@@ -94,7 +95,8 @@ func (w *watch) run(ctx context.Context, dir string) error {
 		return err
 	}
 	if isHistorical(at.ino) {
-		return hint.Add(errs.New(errs.ReadOnly, "%s is in the past, which does not change", dir), "to see what was done since then: dfs watch --after VERSION DIR")
+		return hint.Add(errs.New(errs.ReadOnly, "%s is in the past, which does not change", dir),
+			"to see what was done since then: dfs watch --after VERSION DIR")
 	}
 	w.data, w.tree = at.data, newTree(at.ino, filepath.Clean(dir))
 	now, err := await(ctx, w.env, w.data, func() (ids.Version, error) { return w.begin(ctx) })
@@ -135,7 +137,9 @@ func (w *watch) begin(ctx context.Context) (now ids.Version, err error) {
 	}
 	begin := newest
 	if w.after != 0 || w.since != "" {
-		if begin, err = w.ask(ctx, control.Request{Command: control.CommandPosition, After: w.after, Since: w.since}); err != nil {
+		if begin, err = w.ask(ctx, control.Request{
+			Command: control.CommandPosition, After: w.after, Since: w.since,
+		}); err != nil {
 			return 0, err
 		}
 	}

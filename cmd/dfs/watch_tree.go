@@ -19,7 +19,10 @@ type tree struct {
 }
 
 func newTree(root ids.Ino, path string) *tree {
-	return &tree{root: root, path: path, known: map[ids.Ino]bool{}, names: map[ids.Ino]control.Dentry{}, links: map[ids.Ino][]control.Dentry{}}
+	return &tree{
+		root: root, path: path, known: map[ids.Ino]bool{}, names: map[ids.Ino]control.Dentry{},
+		links: map[ids.Ino][]control.Dentry{},
+	}
 }
 
 // track marks a directory's entries as tracked.

@@ -24,7 +24,11 @@ func TestWatchTree(t *testing.T) {
 		return step{c: control.Change{What: control.Created, Ino: ino, Dir: dir, To: to}, want: want}
 	}
 	rename := func(ino ids.Ino, dir bool, from, to *control.Dentry, replaced ids.Ino, want string) step {
-		return step{c: control.Change{What: control.Renamed, Ino: ino, Dir: dir, From: from, To: to, Replaced: replaced}, want: want}
+		return step{
+			c: control.Change{
+				What: control.Renamed, Ino: ino, Dir: dir, From: from, To: to, Replaced: replaced,
+			}, want: want,
+		}
 	}
 	written := func(ino ids.Ino, want string) step {
 		return step{c: control.Change{What: control.Written, Ino: ino}, want: want}
@@ -36,19 +40,30 @@ func TestWatchTree(t *testing.T) {
 	learn := rename(21, true, at(20, "d"), at(11, "d"), 0, "create top/sub/d ")
 	learn.unknown = 21
 	for name, steps := range map[string][]step{
-		"below":              {create(13, true, at(11, "d"), "create top/sub/d "), create(14, false, at(13, "x"), "create top/sub/d/x "), written(14, "write top/sub/d/x ")},
-		"elsewhere":          {create(13, false, at(20, "x"), ""), written(13, ""), written(20, ""), remove(13, at(20, "x"), "")},
-		"the root":           {written(10, "write top ")},
-		"moves":              {rename(11, true, at(10, "sub"), at(10, "new"), 0, "rename top/sub top/new"), written(12, "write top/new/f ")},
-		"replaces":           {create(13, false, at(10, "x"), "create top/x "), rename(13, false, at(10, "x"), at(11, "f"), 12, "rename top/x top/sub/f"), written(12, ""), written(13, "write top/sub/f ")},
-		"exchanges":          {create(13, false, at(10, "x"), "create top/x "), rename(13, false, at(10, "x"), at(11, "f"), 0, "rename top/x top/sub/f"), rename(12, false, at(11, "f"), at(10, "x"), 0, "rename top/sub/f top/x"), written(12, "write top/x "), written(13, "write top/sub/f ")},
-		"comes":              {rename(13, false, at(20, "x"), at(11, "x"), 0, "create top/sub/x "), written(13, "write top/sub/x ")},
+		"below": {create(13, true, at(11, "d"), "create top/sub/d "),
+			create(14, false, at(13, "x"), "create top/sub/d/x "), written(14, "write top/sub/d/x ")},
+		"elsewhere": {create(13, false, at(20, "x"), ""), written(13, ""), written(20, ""),
+			remove(13, at(20, "x"), "")},
+		"the root": {written(10, "write top ")},
+		"moves": {rename(11, true, at(10, "sub"), at(10, "new"), 0, "rename top/sub top/new"),
+			written(12, "write top/new/f ")},
+		"replaces": {create(13, false, at(10, "x"), "create top/x "),
+			rename(13, false, at(10, "x"), at(11, "f"), 12, "rename top/x top/sub/f"), written(12, ""),
+			written(13, "write top/sub/f ")},
+		"exchanges": {create(13, false, at(10, "x"), "create top/x "),
+			rename(13, false, at(10, "x"), at(11, "f"), 0, "rename top/x top/sub/f"),
+			rename(12, false, at(11, "f"), at(10, "x"), 0, "rename top/sub/f top/x"), written(12, "write top/x "),
+			written(13, "write top/sub/f ")},
+		"comes": {rename(13, false, at(20, "x"), at(11, "x"), 0, "create top/sub/x "),
+			written(13, "write top/sub/x ")},
 		"directory moved in": {learn},
 		"moved out, changed, moved back": {
-			rename(11, true, at(10, "sub"), at(20, "sub"), 0, "remove top/sub "), written(12, ""), create(13, true, at(11, "d"), ""), create(14, false, at(13, "x"), ""),
+			rename(11, true, at(10, "sub"), at(20, "sub"), 0, "remove top/sub "), written(12, ""),
+			create(13, true, at(11, "d"), ""), create(14, false, at(13, "x"), ""),
 			rename(11, true, at(20, "sub"), at(10, "back"), 0, "create top/back "), written(14, "write top/back/d/x "),
 		},
-		"first link removed":  {link, remove(12, at(11, "f"), "remove top/sub/f "), written(12, "write top/g "), remove(12, at(10, "g"), "remove top/g "), written(12, "")},
+		"first link removed": {link, remove(12, at(11, "f"), "remove top/sub/f "), written(12, "write top/g "),
+			remove(12, at(10, "g"), "remove top/g "), written(12, "")},
 		"second link removed": {link, remove(12, at(10, "g"), "remove top/g "), written(12, "write top/sub/f ")},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -39,7 +39,8 @@ func Ask(ctx context.Context, data string, req Request) (Response, error) {
 	conn, err := dialer.DialContext(ctx, "unix", socketPath(dir))
 	switch {
 	case errors.Is(err, unix.ECONNREFUSED), errors.Is(err, unix.ENOENT):
-		return Response{}, hint.Add(notRunning{data}, "start it with dfs up, dfs node or dfs dev start; to see those that are mounted: dfs status")
+		return Response{}, hint.Add(notRunning{data}, "start it with dfs up, dfs node or dfs dev start; "+
+			"to see those that are mounted: dfs status")
 	case errors.Is(err, unix.EACCES), errors.Is(err, unix.EPERM):
 		return Response{}, hint.Add(errs.Wrap(errs.AccessDenied, err, "talk to the node of %s", data), hintOwner)
 	case err != nil:

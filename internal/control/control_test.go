@@ -134,7 +134,8 @@ func TestNoAnswer(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	_, err = GetStatus(ctx, dir)
-	if want := "the node of " + dir + " does not answer"; err == nil || err.Error() != want || !strings.Contains(hint.Of(err), "ps -o stat -p $(cat "+dir+"/lock)") {
+	if want := "the node of " + dir + " does not answer"; err == nil || err.Error() != want ||
+		!strings.Contains(hint.Of(err), "ps -o stat -p $(cat "+dir+"/lock)") {
 		t.Errorf("%v, hint %q", err, hint.Of(err))
 	}
 }
@@ -212,7 +213,10 @@ func TestBadRequests(t *testing.T) {
 
 // C2: an unknown protocol, command or field yields a hint to use the node's binary.
 func TestOtherVersion(t *testing.T) {
-	for _, text := range []string{`{"protocol":2,"command":"status"}`, `{"protocol":1,"command":"format"}`, `{"protocol":1,"command":"status","mood":2}`} {
+	for _, text := range []string{
+		`{"protocol":2,"command":"status"}`, `{"protocol":1,"command":"format"}`,
+		`{"protocol":1,"command":"status","mood":2}`,
+	} {
 		if _, err := DecodeRequest(strings.NewReader(text)); hint.Of(err) != hintVersion {
 			t.Errorf("C2: %s: %v, hint %q", text, err, hint.Of(err))
 		}
@@ -322,7 +326,8 @@ func TestLock(t *testing.T) {
 	if err := os.Truncate(filepath.Join(dir, LockName), 0); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := TakeLock(dir); errs.KindOf(err) != errs.Busy || err.Error() != "data directory "+dir+" is in use by a running node" {
+	if _, err := TakeLock(dir); errs.KindOf(err) != errs.Busy ||
+		err.Error() != "data directory "+dir+" is in use by a running node" {
 		t.Errorf("second lock at once: %v", err)
 	}
 	if err := lock.Release(); err != nil {
@@ -359,7 +364,8 @@ func FuzzDecodeRequest(f *testing.F) {
 
 // Unknown fields in the response of a newer node are ignored.
 func TestNewerNode(t *testing.T) {
-	if _, err := DecodeResponse(strings.NewReader(`{"status": {"mood": "good"}, "weather": "fine"}` + "\n")); err != nil {
+	if _, err := DecodeResponse(strings.NewReader(`{"status": {"mood": "good"}, "weather": "fine"}` +
+		"\n")); err != nil {
 		t.Errorf("answer of a newer node: %v", err)
 	}
 }

@@ -136,11 +136,13 @@ func DecodeRequest(r io.Reader) (Request, error) {
 		return Request{}, err
 	}
 	if req.Protocol != Protocol {
-		err := errs.New(errs.NotSupported, "the node speaks protocol %d, the request is of protocol %d", Protocol, req.Protocol)
+		err := errs.New(errs.NotSupported, "the node speaks protocol %d, the request is of protocol %d", Protocol,
+			req.Protocol)
 		return Request{}, hint.Add(err, hintVersion)
 	}
 	if commands[req.Command] == 0 {
-		return Request{}, hint.Add(errs.New(errs.NotSupported, "the node does not know the command %q", req.Command), hintVersion)
+		return Request{}, hint.Add(errs.New(errs.NotSupported, "the node does not know the command %q", req.Command),
+			hintVersion)
 	}
 	return req, nil
 }

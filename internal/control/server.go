@@ -66,7 +66,10 @@ func Serve(data string, handle Handler) (*Server, error) {
 		return nil, errs.Wrap(errs.IO, err, "restrict the control socket in %s", data)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &Server{data: data, listener: listener, handle: handle, slots: make(chan struct{}, maxClients), ctx: ctx, cancel: cancel}
+	s := &Server{
+		data: data, listener: listener, handle: handle, slots: make(chan struct{}, maxClients), ctx: ctx,
+		cancel: cancel,
+	}
 	s.running.Go(s.accept)
 	return s, nil
 }

@@ -1,7 +1,7 @@
 // Package testenv gives tests random seeds and free ports, and checks their prerequisites. It reads
 // two environment variables:
 //
-//	DFS_SEED     a decimal uint64 that replaces the seeds a test would choose; make sets it from SEED
+//	DFS_SEED     a decimal uint64 that replaces the seeds of a test; make sets it from SEED
 //	DFS_NO_SKIP  if not empty, a missing prerequisite fails the test; .ci/run sets it
 //
 // A seed replays a simulated test exactly. In a test of real processes it repeats the choice of

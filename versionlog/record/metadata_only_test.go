@@ -73,7 +73,8 @@ func TestReclaimed(t *testing.T) {
 	for _, from := range []Record{r, h, meta} {
 		g := from.AsReclaimed()
 		got, err := Parse(g)
-		if err != nil || !got.Reclaimed() || !got.MetadataOnly() || h.Reclaimed() || r.Reclaimed() || got.Data() != nil {
+		if err != nil || !got.Reclaimed() || !got.MetadataOnly() || h.Reclaimed() || r.Reclaimed() ||
+			got.Data() != nil {
 			t.Fatalf("Reclaimed = %v, MetadataOnly = %v, %v", got.Reclaimed(), got.MetadataOnly(), err)
 		}
 		if !bytes.Equal(got[4:], h[4:]) || got.WithoutData().Reclaimed() != true {
