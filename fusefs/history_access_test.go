@@ -115,6 +115,19 @@ func TestHistoryInStickyDirectory(t *testing.T) {
 	m.expect(t, asAnn, "cat @t=s/f", "mine")
 }
 
+// U20: a file that was closed and then deleted stays closed after those events have expired.
+func TestHistoryStaysClosedAfterGC(t *testing.T) {
+	m := mount(t)
+	m.sh(t, `mkdir d; for f in open mode acl d/f; do echo $f >$f; done; mkdir @snapshots/s
+		chmod 700 mode d; setfacl -m u:1002:- acl; rm -r open mode acl d`)
+	m.awaitOrphans(t, 0)
+	m.store.expireHistory()
+	for range 2 {
+		m.store.gc()
+	}
+	m.expect(t, asBob, "cd @t=s; cat open mode acl d/f", "open")
+}
+
 func TestHistorySetting(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "chmod 777 .; mkdir -p s/a/b; echo text >s/a/b/f; mkdir @snapshots/s")

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fsmachine"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/objects"
@@ -28,17 +29,13 @@ func (s *fakeStore) expireHistory() {
 
 // gc deletes the index rows that are neither retained nor pinned.
 func (s *fakeStore) gc() {
-	retained, pins := s.Retained(), s.inUse(false)
+	visible := fsmachine.Machine{}.Visible(s.index, s.Applied(ids.Namespace), s.inUse(false))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	tx := s.index.Begin()
 	for sub := range ids.Subgroup(1 + s.shards) {
-		owner := objects.Owner
-		if sub == ids.Namespace {
-			owner = namespace.Owner
-		}
 		rows, _ := s.index.Sweep(sub, func(key []byte, since, until hlc.Timestamp) bool {
-			return retained.Any(since, until) || pins.Any(owner(key), since, until)
+			return visible(sub, key, since, until)
 		}).Next(1 << 20)
 		tx.DeleteRows(rows)
 	}

@@ -3,6 +3,7 @@ package namespace
 import (
 	"slices"
 
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
 )
@@ -71,4 +72,19 @@ func (p Permission) Allows(uid uint32, groups []uint32, want Right) bool {
 		}
 	}
 	return !inGroup && other.grants(want)
+}
+
+// IsLastPermission reports whether the row of key that ended at until was part of an inode's
+// Permission when that inode was deleted. If so, it also returns the inode's creation time.
+func IsLastPermission(x *index.Index, key []byte, until hlc.Timestamp) (created hlc.Timestamp, ok bool) {
+	if key[0] != tableInode && (key[0] != tableXattr || keyName(key) != aclAccess) {
+		return 0, false
+	}
+	for _, at := range []hlc.Timestamp{hlc.Latest, until} { // the first lookup is the cheap one
+		if _, err := Stat(x.At(ids.Namespace, at), keyIno(key)); err == nil {
+			return 0, false
+		}
+	}
+	last, err := Stat(x.At(ids.Namespace, until-1), keyIno(key))
+	return hlc.Timestamp(last.Btime), err == nil
 }

@@ -110,7 +110,7 @@ func (n *Node) NewGC(pace func(bytes int) error) *GC {
 	root := n.cfg.Index.At(ids.Namespace, min(durable.Time, c.order.appliedTime()))
 	g := &GC{collector: c, pace: pace, Retained: machine.Retained(root), Pins: n.Pins()}
 	g.Trims, g.cutoff = machine.Trims(root)
-	g.visible = machine.Visible(root, g.Pins)
+	g.visible = machine.Visible(n.cfg.Index, root, g.Pins)
 	return g
 }
 

@@ -84,8 +84,9 @@ func (Machine) Trims(names index.Reader) (count uint64, cutoff hlc.Timestamp) {
 	return b.Trims, b.Cutoff
 }
 
-// Visible accepts the rows that are retained or pinned, subject to the horizon of their inode.
-func (m Machine) Visible(names index.Reader, pins retention.Pins) statemachine.RowFilter {
+// Visible accepts the rows that are retained or pinned, subject to the horizon of their inode. The
+// last permissions of a deleted inode guard all of its history, so they stay as long as any does.
+func (m Machine) Visible(x *index.Index, names index.Reader, pins retention.Pins) statemachine.RowFilter {
 	retained, horizons := m.Retained(names), budget.NewFilter(names)
 	return func(sub ids.Subgroup, key []byte, since, until hlc.Timestamp) bool {
 		owner := objects.Owner
@@ -93,6 +94,13 @@ func (m Machine) Visible(names index.Reader, pins retention.Pins) statemachine.R
 			owner = namespace.Owner
 		}
 		ino := owner(key)
-		return horizons.Keeps(ino, since, until, retained.Any(since, until) || pins.Any(ino, since, until))
+		needed := func(since hlc.Timestamp) bool {
+			return horizons.Keeps(ino, since, until, retained.Any(since, until) || pins.Any(ino, since, until))
+		}
+		if visible := needed(since); visible || sub != ids.Namespace {
+			return visible
+		}
+		created, last := namespace.IsLastPermission(x, key, until)
+		return last && needed(created)
 	}
 }

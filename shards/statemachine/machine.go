@@ -55,7 +55,7 @@ type History interface {
 	Trims(root index.Reader) (count uint64, cutoff hlc.Timestamp)
 	// Visible returns the row filter for one garbage collection run. It must accept the rows that
 	// can be read at a retained timestamp or through one of pins.
-	Visible(root index.Reader, pins retention.Pins) RowFilter
+	Visible(x *index.Index, root index.Reader, pins retention.Pins) RowFilter
 }
 
 // A RowFilter reports whether the value that key had during [since, until) is still needed. It is
@@ -89,6 +89,6 @@ func (Defaults) Retained(index.Reader) retention.Retained { return retention.Ret
 func (Defaults) Trims(index.Reader) (uint64, hlc.Timestamp) { return 0, 0 }
 
 // Visible accepts every row.
-func (Defaults) Visible(index.Reader, retention.Pins) RowFilter {
+func (Defaults) Visible(*index.Index, index.Reader, retention.Pins) RowFilter {
 	return func(ids.Subgroup, []byte, hlc.Timestamp, hlc.Timestamp) bool { return true }
 }
