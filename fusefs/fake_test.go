@@ -325,7 +325,7 @@ func (s *fakeStore) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Rea
 
 func (s *fakeStore) Applied(sub ids.Subgroup) index.Reader { return s.index.At(sub, hlc.Latest) }
 
-// The fake never delays delivery, so this is a no-op.
+// DeliverEagerly is a no-op, because the fake never delays delivery.
 func (s *fakeStore) DeliverEagerly() (done func()) { return func() {} }
 
 func (s *fakeStore) CanReadLatest(subs ...ids.Subgroup) bool {

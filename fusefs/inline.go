@@ -49,7 +49,7 @@ func (f *filesystem) canServeInline(h header, request []byte) bool {
 	}
 	if h.opcode == opGetattr || h.opcode == opStatx {
 		// A stale file needs an invalidation first. Check that last, when every change that
-		// NowReady covers has been marked.
+		// CanReadLatest covers has been marked.
 		return !f.pages.isStale(n)
 	}
 	return true

@@ -52,8 +52,8 @@ type Reader interface {
 	// ReadLatest is a linearizable read: the state includes every operation of the subgroup that
 	// was acknowledged on any node before the call.
 	ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error)
-	// NowReady reports whether ReadLatest would return immediately for the given subgroups, or for
-	// all subgroups if none is given.
+	// CanReadLatest reports whether ReadLatest would return immediately for the given subgroups, or
+	// for all subgroups if none is given.
 	CanReadLatest(subs ...ids.Subgroup) bool
 	// ReadAt returns a subgroup's state at t. It fails with errs.Future or errs.BeforeBeginning if
 	// t is out of range.

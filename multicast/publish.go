@@ -40,7 +40,7 @@ func (g *Group) free() {
 }
 
 // requiredSlots returns the number of slots that the null rule requires this member to have used
-// (M5).
+// (M5). A member with nothing to send skips its slots, so that it does not delay later messages.
 func (g *Group) requiredSlots() uint64 {
 	want := uint64(0)
 	for i := range g.members {
@@ -54,7 +54,7 @@ func (g *Group) requiredSlots() uint64 {
 	return want
 }
 
-// publish assigns slots and stamps to all collected messages, then adds the nulls that the null
+// publish assigns slots and timestamps to all collected messages, then adds the nulls that the null
 // rule requires.
 func (g *Group) publish(now hlc.Timestamp) {
 	own, n := &g.members[g.self], uint64(len(g.members))

@@ -48,6 +48,7 @@ func newOracle() *oracle {
 
 func (o *modelInode) is(t Type) bool { return Type(o.mode>>12) == t }
 
+// names counts the directory entries that refer to o.
 func (w *oracle) names(o *modelInode) (n uint32) {
 	for _, d := range w.inodes {
 		for _, child := range d.children {
@@ -146,6 +147,7 @@ func (w *oracle) isQuotaRoot(o *modelInode) bool {
 	return w.quotaOf(o) != 0 && w.quotas[o.quota].Dir == o.ino
 }
 
+// used counts the linked inodes that are charged to a quota.
 func (w *oracle) used(id ids.Quota) (n uint64) {
 	for _, o := range w.inodes {
 		if o.quota == id && w.nlink(o) > 0 {
@@ -217,6 +219,7 @@ func (w *oracle) quotaOp(op Op) errs.Kind {
 	return errs.OK
 }
 
+// below reports whether d is top or one of its descendants.
 func (w *oracle) below(d, top *modelInode) bool {
 	for ; d != top; d = w.inodes[d.parent] {
 		if d.ino == ids.RootIno {

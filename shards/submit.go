@@ -123,7 +123,8 @@ func (n *Node) throttledLocked(o *order, size int) bool {
 	return n.callers.catchUp.blocks(&n.cfg, size)
 }
 
-// fenceLocked returns a substitute if op must not be sent in the open view (G14), or nil.
+// fenceLocked returns the operation to send instead of op if the state machine forbids op in the
+// open view (G14), or nil.
 func (n *Node) fenceLocked(sub ids.Subgroup, op []byte) []byte {
 	return n.cfg.Machine.Fence(sub, op, n.cfg.Self.Node, n.callers.members)
 }

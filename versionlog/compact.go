@@ -80,10 +80,10 @@ func (l *Log) SegmentBounds(number uint64) (from, to LSN) {
 	return l.start(number), l.start(number + 1)
 }
 
-// Compact rewrites a segment without its dead data, if that frees enough space, and returns the
-// bytes freed. The segment must be one that Compactable returned. LSNs do not change; records that
-// lose their data become Reclaimed. final reports that there is nothing more to gain while the same
-// LSNs of the segment stay live.
+// Compact performs log compaction: it rewrites a segment without its dead data, if that frees
+// enough space, and returns the bytes freed. The segment must be one that Compactable returned.
+// LSNs do not change; records that lose their data become Reclaimed. final reports that there is
+// nothing more to gain while the same LSNs of the segment stay live.
 //
 // If live data is corrupt or unreadable, Compact returns a *CorruptionError, and the record must be
 // repaired first.

@@ -36,7 +36,7 @@
 // the others it reads only the header, unless Config.VerifyAll is set. Reads always verify the
 // blocks they touch.
 //
-// # Compaction
+// # Log compaction
 //
 // Compact reclaims space by replacing an old segment with a compressed copy that omits dead data
 // (see compactedFile). LSNs do not change, so references into the log stay valid. The metadata of

@@ -20,7 +20,8 @@ var (
 	errRange  = errs.New(errs.Invalid, "is outside the years %d to %d", minYear, maxYear)
 )
 
-// The supported years: from the Unix epoch in any zone to the limit of int64 nanoseconds.
+// minYear and maxYear bound the supported years: from the Unix epoch in any zone to the limit of
+// int64 nanoseconds.
 const minYear, maxYear = 1969, 2261
 
 // Building blocks of formats.

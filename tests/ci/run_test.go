@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// The first argument of each command that a full run executes.
+// allSteps lists the first argument of each command that a full run executes.
 const allSteps = "build servers lint test race faults fuzz demo mutants lab"
 
 func must(t *testing.T, err error) {

@@ -20,7 +20,7 @@
 // safeguards cover the same case, disable both in one mutant. If the mutant survives 400 seeds,
 // work out which history would expose it, and make the faults or the workload of tests/sim produce
 // that history more often. If it needs input that no healthy cluster produces, assign it to a unit
-// test, as in "./versionlog TestTorn".
+// test, as in "./versionlog TestTornAtEveryWord".
 //
 // TestTableFitsTheCode runs in every `go test` and fails when an old text no longer matches.
 // Rewrite the mutant for the new code. If it is no longer a bug, explain why in the commit that

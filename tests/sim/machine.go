@@ -29,7 +29,7 @@ type machine struct {
 
 	nodes   []views.Peer // initial configuration
 	absent  bool         // not provisioned yet, or destroyed
-	removed bool         // removed or being removed for good; its ID is not reused
+	removed bool         // removed or being removed permanently; its ID is not reused
 
 	// Persistent state. The incarnation and the view state are written synchronously. The timestamp
 	// floor survives a process crash, but not a power failure.

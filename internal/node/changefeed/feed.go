@@ -47,8 +47,8 @@ func New(
 }
 
 // Resolve returns the version and timestamp that req.Since or req.After names, by default the
-// latest (control.CommandMoment). It waits until everything up to that point is durable, and fails
-// with errs.Stale if the point is not retained.
+// latest (control.CommandPosition). It waits until everything up to that point is durable, and
+// fails with errs.Stale if the point is not retained.
 func (f *Feed) Resolve(ctx context.Context, req control.Request) (*control.Position, error) {
 	m := &control.Position{Version: req.After}
 	if req.Since != "" {
