@@ -185,7 +185,7 @@ type Group struct {
 	writes           []ringWrite // ranges of the local ring that the last step published
 	selector         relaySelector
 	tail             uint64 // total bytes published in the local ring
-	freed            uint64 // number of local messages whose ring space is released
+	releasedMessages uint64 // number of local messages whose ring space is released
 	minPeerDelivered uint64 // minimum Delivered over all peers
 	maxPeerDelivered uint64 // maximum Delivered over all peers; earlier messages are stable
 
@@ -342,7 +342,7 @@ func (g *Group) Step(s *sst.Snapshot, now hlc.Timestamp) (*Effects, error) {
 	}
 	g.sendAcks(s, all)
 	g.updateFrontiers(s, now)
-	g.effects.More = g.effects.More || g.freed != g.outbox.finished || g.canFree()
+	g.effects.More = g.effects.More || g.releasedMessages != g.outbox.releasedMessages || g.canFree()
 	return &g.effects, nil
 }
 

@@ -14,13 +14,13 @@ const maxShare = 4
 // mutex, the outbox lock: Reserve under the lock, build the record without it, and Commit under the
 // lock.
 type Outbox struct {
-	ring     []byte
-	limit    uint64 // maximum number of reservations in flight
-	tail     uint64 // total ring bytes reserved
-	freed    uint64 // total ring bytes released for reuse (M1)
-	finished uint64 // number of reservations released
-	closed   bool   // the group is wedged; Reserve fails
-	open     int    // number of uncommitted reservations
+	ring             []byte
+	limit            uint64 // maximum number of reservations in flight
+	tail             uint64 // total ring bytes reserved
+	releasedBytes    uint64 // total ring bytes released for reuse (M1)
+	releasedMessages uint64 // number of reservations released
+	closed           bool   // the group is wedged; Reserve fails
+	open             int    // number of uncommitted reservations
 
 	// spans is a circular buffer of the reservations with IDs in [collected, reserved). Its length
 	// is a power of two.
@@ -58,7 +58,7 @@ func (o *Outbox) Reserve(opLen, dataLen int) (Reservation, bool) {
 		panic(fmt.Sprintf("multicast: M9: message of %d+%d bytes is too large for a ring of %d",
 			opLen, dataLen, len(o.ring)))
 	}
-	if o.closed || o.reserved-o.finished >= o.limit {
+	if o.closed || o.reserved-o.releasedMessages >= o.limit {
 		return Reservation{}, false
 	}
 	size, ring := uint64(record.Size(opLen, dataLen)), uint64(len(o.ring))
@@ -66,7 +66,7 @@ func (o *Outbox) Reserve(opLen, dataLen int) (Reservation, bool) {
 	if off+size > ring {
 		off, pad = 0, ring-off
 	}
-	if o.tail+pad+size-o.freed > ring {
+	if o.tail+pad+size-o.releasedBytes > ring {
 		return Reservation{}, false
 	}
 	r := Reservation{Buf: o.ring[off : off+size : off+size], id: o.reserved}
@@ -111,7 +111,7 @@ func (o *Outbox) Open() int { return o.open }
 
 // Used returns the number of reserved ring bytes that some member has yet to log. The caller must
 // hold the outbox lock.
-func (o *Outbox) Used() int { return int(o.tail - o.freed) }
+func (o *Outbox) Used() int { return int(o.tail - o.releasedBytes) }
 
 // take moves spans to dst in reservation order, stopping at the first uncommitted one (M9).
 func (o *Outbox) take(dst []span) []span {

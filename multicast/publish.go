@@ -13,8 +13,8 @@ import (
 func (g *Group) Collect() (released bool) {
 	g.ready = g.outbox.take(g.ready)
 	o, own := &g.outbox, &g.members[g.self]
-	released = o.finished != g.freed
-	o.freed, o.finished = own.released, g.freed
+	released = o.releasedMessages != g.releasedMessages
+	o.releasedBytes, o.releasedMessages = own.released, g.releasedMessages
 	return released
 }
 
@@ -35,7 +35,7 @@ func (g *Group) free() {
 		}
 		own.released = e.end
 		own.q.first++
-		g.freed++
+		g.releasedMessages++
 	}
 }
 

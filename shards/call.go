@@ -36,9 +36,9 @@ func (c *Call) Ready() bool { return c.latch.isDone() }
 func (c *Call) Then(fn func()) { c.latch.onDone(fn) }
 
 // Wait blocks until the call is done. It fails with errs.Interrupted if ctx ends first, with
-// errs.Unavailable if the node is closed, and with errs.IO after Config.Soft without a quorum. The
-// operation may still take effect after an error. A rejection by the state machine is not an error;
-// Result.Kind reports it.
+// errs.Unavailable if the node is closed, and with errs.IO after Config.QuorumTimeout without a
+// quorum. The operation may still take effect after an error. A rejection by the state machine is
+// not an error; Result.Kind reports it.
 func (c *Call) Wait(ctx context.Context) (Result, error) {
 	select {
 	case <-c.latch.wait():

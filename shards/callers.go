@@ -18,7 +18,7 @@ type callers struct {
 	// mu guards the fields below and the submission state of each order.
 	mu         sync.Mutex
 	closed     bool
-	quorumLost bool          // no view has been open for Config.Soft
+	quorumLost bool          // no view has been open for Config.QuorumTimeout
 	members    []ids.NodeID  // members of the last open view
 	floor      hlc.Timestamp // highest timestamp of a historical read
 

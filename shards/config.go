@@ -33,10 +33,10 @@ type Config struct {
 	Shards   int // number of data shards, at least 1
 	Replicas int // nodes that store each shard's data; default DefaultReplicas
 
-	Log       Log
-	Index     *index.Index
-	ViewState views.PersistentState // the last value passed to SaveState
-	Floor     hlc.Timestamp         // the last value passed to SaveFloor
+	Log              Log
+	Index            *index.Index
+	ViewState        views.PersistentState // the last value passed to SaveState
+	MaxReadTimestamp hlc.Timestamp         // the last value passed to SaveFloor
 	// LogLost means that the log that went with ViewState is lost. The caller must set it on every
 	// start until the node has installed a view again.
 	LogLost bool
@@ -70,10 +70,10 @@ type Config struct {
 	SuspectAfter time.Duration // failure detection timeout; default 2 s
 	// LeaseFor is the duration of the read lease, counted from a heartbeat that the peers have
 	// echoed. The default is a quarter of SuspectAfter, and at least two heartbeats.
-	LeaseFor time.Duration
-	Soft     time.Duration // calls fail after this long without an open view; 0 means that they wait
-	Grace    time.Duration // how long a start waits for nodes beyond a quorum; default 1 s
-	MaxSkew  time.Duration // largest difference between two nodes' clocks; default 500 ms
+	LeaseFor      time.Duration
+	QuorumTimeout time.Duration // calls fail after this long without an open view; 0 means that they wait
+	Grace         time.Duration // how long a start waits for nodes beyond a quorum; default 1 s
+	MaxSkew       time.Duration // largest difference between two nodes' clocks; default 500 ms
 
 	// CatchUp is how long the log keeps all operations for absent nodes; default one week. A node
 	// that returns later needs a state transfer.
@@ -130,7 +130,7 @@ func (c *Config) place(nodeSets ...[]ids.NodeID) placement.Table {
 	return placement.New(nodeSets, c.Shards, c.Replicas)
 }
 
-// softExpired reports whether a wait has exceeded both the Soft timeout and a minimum.
+// softExpired reports whether a wait has exceeded both the QuorumTimeout timeout and a minimum.
 func (c *Config) softExpired(waited, minimum time.Duration) bool {
-	return c.Soft > 0 && waited > max(c.Soft, minimum)
+	return c.QuorumTimeout > 0 && waited > max(c.QuorumTimeout, minimum)
 }

@@ -74,8 +74,8 @@ func New(cfg Config) (*Node, error) {
 		n.orders = append(n.orders, o)
 	}
 	n.assemble(cfg.Log)
-	n.applier.clock.Observe(cfg.Floor)
-	n.callers.floor = cfg.Floor
+	n.applier.clock.Observe(cfg.MaxReadTimestamp)
+	n.callers.floor = cfg.MaxReadTimestamp
 	if err := n.applier.recover(); err != nil {
 		return nil, err
 	}

@@ -136,7 +136,7 @@ func (c *testCluster) start(i int) {
 		Log: m.log, Index: index.New(index.NewMem(), index.Config{}), ViewState: m.durable,
 		SaveState: func(d views.PersistentState) error { m.durable = d; return nil },
 		Physical:  m.physical,
-		Logger:    logger, RingBytes: 1 << 20, Soft: c.soft, Replicas: c.replicas,
+		Logger:    logger, RingBytes: 1 << 20, QuorumTimeout: c.soft, Replicas: c.replicas,
 		Relay: multicast.RelayOn, RelayFrom: 1,
 	})
 	if err != nil {
@@ -331,7 +331,8 @@ func TestRestarts(t *testing.T) {
 	}
 }
 
-// With Soft set, calls fail after a long loss of quorum, and succeed again when it returns.
+// With QuorumTimeout set, calls fail after a long loss of quorum, and succeed again when it
+// returns.
 func TestSoft(t *testing.T) {
 	ctx := context.Background()
 	c := newTestCluster(t, 3)
@@ -339,7 +340,7 @@ func TestSoft(t *testing.T) {
 	c.kill(0)
 	c.start(0)
 	// retry submits op until it succeeds. On a busy machine, forming a view can take longer than
-	// Soft.
+	// QuorumTimeout.
 	retry := func(op []byte) {
 		for {
 			call, err := c.members[0].node.Submit(ctx, ids.Namespace, op)

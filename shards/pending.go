@@ -35,7 +35,8 @@ func (p *Pending) Ready() bool {
 }
 
 // Wait returns the state to read, or nil for a Sync. It fails with errs.Interrupted if ctx ends
-// first, errs.Unavailable if the node is closed, and errs.IO after Config.Soft without a quorum.
+// first, errs.Unavailable if the node is closed, and errs.IO after Config.QuorumTimeout without a
+// quorum.
 func (p *Pending) Wait(ctx context.Context) (index.Reader, error) {
 	for _, w := range p.waiters {
 		select {

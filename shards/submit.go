@@ -138,17 +138,17 @@ func (n *Node) usableLocked() error {
 		return errs.Wrap(errs.IO, err, "this replica has stopped")
 	}
 	if n.callers.quorumLost {
-		return errs.New(errs.IO, "no quorum for more than %v", n.cfg.Soft)
+		return errs.New(errs.IO, "no quorum for more than %v", n.cfg.QuorumTimeout)
 	}
 	return nil
 }
 
-// failOnQuorumLoss fails all pending calls once no view has been open for Config.Soft.
+// failOnQuorumLoss fails all pending calls once no view has been open for Config.QuorumTimeout.
 func (n *Node) failOnQuorumLoss(now time.Duration) {
 	if n.view == nil || n.view.open {
 		n.timers.lastOpen = now
 	}
-	if n.cfg.Soft == 0 || now-n.timers.lastOpen < n.cfg.Soft {
+	if n.cfg.QuorumTimeout == 0 || now-n.timers.lastOpen < n.cfg.QuorumTimeout {
 		return
 	}
 	c := &n.callers

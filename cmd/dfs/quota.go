@@ -170,7 +170,7 @@ func newQuotaRemove(e *env) *cobra.Command {
 func (e *env) quotaDir(ctx context.Context, dir string) (mountDir, error) {
 	at, err := e.findDir(ctx, dir)
 	if err == nil && isHistorical(at.ino) {
-		err = hint.Add(errs.New(errs.ReadOnly, "%s is in the past, which does not change", dir),
+		err = hint.Add(errs.New(errs.ReadOnly, "%s is a read-only historical path", dir),
 			"name the directory as it is now")
 	}
 	return at, err

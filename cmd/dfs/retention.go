@@ -173,7 +173,7 @@ func (s *durationFlag) Type() string { return "time" }
 // policyText describes a policy in one line.
 func policyText(p control.Policy) string {
 	if p.All == retention.Forever {
-		return "every moment for ever"
+		return "every moment forever"
 	}
 	text := "every moment for " + hlc.FormatSpan(p.All)
 	if p.Hourly > p.All {

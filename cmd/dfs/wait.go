@@ -87,7 +87,7 @@ func (e *env) askNode(ctx context.Context, data string, req control.Request) (re
 			return resp, err
 		}
 	}
-	resp, err = await(ctx, e, data, func() (control.Response, error) { return control.Ask(ctx, data, req) })
+	resp, err = await(ctx, e, data, func() (control.Response, error) { return control.Call(ctx, data, req) })
 	if ctx.Err() != nil && changesCluster(req.Command) {
 		err = hint.Add(ctx.Err(), "the request was already sent, and may still take effect once there is a quorum")
 	}

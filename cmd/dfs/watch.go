@@ -95,7 +95,7 @@ func (w *watch) run(ctx context.Context, dir string) error {
 		return err
 	}
 	if isHistorical(at.ino) {
-		return hint.Add(errs.New(errs.ReadOnly, "%s is in the past, which does not change", dir),
+		return hint.Add(errs.New(errs.ReadOnly, "%s is a read-only historical path", dir),
 			"to see what was done since then: dfs watch --after VERSION DIR")
 	}
 	w.data, w.tree = at.data, newTree(at.ino, filepath.Clean(dir))
@@ -185,7 +185,7 @@ const retryInterval = time.Second
 // ask sends a request and retries while the node is unavailable.
 func (w *watch) ask(ctx context.Context, req control.Request) (control.Response, error) {
 	for told := false; ; told = true {
-		resp, err := control.Ask(ctx, w.data, req)
+		resp, err := control.Call(ctx, w.data, req)
 		if errs.KindOf(err) != errs.Unavailable || ctx.Err() != nil {
 			return resp, err
 		}

@@ -19,10 +19,10 @@ var ErrNotRunning = errs.New(errs.Unavailable, "no node is running")
 
 const hintOwner = "run as the user that started the node, or as root"
 
-// Ask sends a request to the node of a data directory and returns its response. It fails with
+// Call sends a request to the node of a data directory and returns its response. It fails with
 // ErrNotRunning if there is no node, errs.Unavailable on a timeout, or the error that the node
 // sent.
-func Ask(ctx context.Context, data string, req Request) (Response, error) {
+func Call(ctx context.Context, data string, req Request) (Response, error) {
 	dir, err := openDir(data)
 	if err != nil {
 		if errs.KindOf(err) == errs.AccessDenied {
@@ -73,7 +73,7 @@ func Ask(ctx context.Context, data string, req Request) (Response, error) {
 
 // GetStatus asks the node of the data directory for its status.
 func GetStatus(ctx context.Context, data string) (*Status, error) {
-	resp, err := Ask(ctx, data, Request{Command: CommandStatus})
+	resp, err := Call(ctx, data, Request{Command: CommandStatus})
 	if err != nil {
 		return nil, err
 	}

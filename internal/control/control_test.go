@@ -50,7 +50,7 @@ func TestExchange(t *testing.T) {
 	if err != nil || st.Node != 3 || st.Phase != Serving {
 		t.Fatalf("status %+v, %v", st, err)
 	}
-	_, err = Ask(t.Context(), dir, Request{Command: CommandStop})
+	_, err = Call(t.Context(), dir, Request{Command: CommandStop})
 	if errs.KindOf(err) != errs.Busy || hint.Of(err) != "wait" || err.Error() != "cannot stop" {
 		t.Errorf("an error came through as %v, hint %q", err, hint.Of(err))
 	}
@@ -70,7 +70,7 @@ func TestHandlerTimesOutFirst(t *testing.T) {
 	}
 	defer s.Close()
 	for command, timeout := range commands {
-		if _, err := Ask(t.Context(), dir, Request{Command: command}); err != nil {
+		if _, err := Call(t.Context(), dir, Request{Command: command}); err != nil {
 			t.Fatal(err)
 		}
 		if got := <-left; got > timeout*9/10 {
@@ -95,7 +95,7 @@ func TestAnswerWhileClosing(t *testing.T) {
 			t.Fatal(err)
 		}
 		close(serving)
-		if resp, err := Ask(t.Context(), dir, Request{Command: CommandStop}); err != nil || resp.Token != "stopping" {
+		if resp, err := Call(t.Context(), dir, Request{Command: CommandStop}); err != nil || resp.Token != "stopping" {
 			t.Fatalf("%+v, %v", resp, err)
 		}
 		if err := <-closed; err != nil {
@@ -117,7 +117,7 @@ func TestCancel(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	if _, err := Ask(ctx, dir, Request{Command: CommandStatus}); !errors.Is(err, context.Canceled) {
+	if _, err := Call(ctx, dir, Request{Command: CommandStatus}); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v", err)
 	}
 }
@@ -154,7 +154,7 @@ func TestClosedDirectory(t *testing.T) {
 		}
 		defer unix.Setfsuid(0)
 	}
-	_, err := Ask(t.Context(), filepath.Join(closed, "data"), Request{Command: CommandStatus})
+	_, err := Call(t.Context(), filepath.Join(closed, "data"), Request{Command: CommandStatus})
 	if errs.KindOf(err) != errs.AccessDenied || hint.Of(err) != hintOwner {
 		t.Errorf("got %v, hint %q", err, hint.Of(err))
 	}

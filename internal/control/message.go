@@ -123,7 +123,7 @@ func (f *Failure) err() error {
 	return err
 }
 
-const hintVersion = "use the dfs program that the node was started with"
+const hintVersion = "use the dfs binary that the node was started with"
 
 // DecodeRequest reads and checks one request (C1, C2).
 func DecodeRequest(r io.Reader) (Request, error) {

@@ -48,7 +48,7 @@ func newMovingCluster(t *testing.T, size int) *movingCluster {
 }
 
 func (c *movingCluster) join() ids.NodeID {
-	resp, err := control.Ask(c.t.Context(), c.config[1].Data,
+	resp, err := control.Call(c.t.Context(), c.config[1].Data,
 		control.Request{Command: control.CommandToken, Lifetime: 600})
 	if err != nil {
 		c.t.Fatal(err)
@@ -119,7 +119,7 @@ func (c *movingCluster) move(at, id ids.NodeID, address string) (control.Respons
 		return control.Response{Pending: true}, membership.Move(c.config[at].Data, id, address)
 	}
 	req := control.Request{Command: control.CommandMove, Node: id, Address: address}
-	return control.Ask(c.t.Context(), c.config[at].Data, req)
+	return control.Call(c.t.Context(), c.config[at].Data, req)
 }
 
 // tell informs node at of the current addresses of nodes.

@@ -187,7 +187,7 @@ func TestStatusAndStop(t *testing.T) {
 	if _, err := datadir.Open(c.WithDefaults()); errs.KindOf(err) != errs.Busy {
 		t.Errorf("ND2: %v", err)
 	}
-	if _, err := control.Ask(t.Context(), c.Data, control.Request{Command: control.CommandStop}); err != nil {
+	if _, err := control.Call(t.Context(), c.Data, control.Request{Command: control.CommandStop}); err != nil {
 		t.Error(err)
 	}
 	if err := <-l.ended; err != nil {

@@ -60,7 +60,7 @@ func (c *controlAPI) addEngine(st *control.Status, engine *shards.Status) {
 	}
 	if st.Phase == control.Waiting && len(engine.LostState) > 0 {
 		st.Reason = fmt.Sprintf("no cluster state on %s: are the disks there mounted? "+
-			"If they are lost for good: dfs node recover", ids.Names(engine.LostState))
+			"If they are lost permanently: dfs node recover", ids.Names(engine.LostState))
 	}
 	c.members.AddView(st, engine)
 	for _, g := range engine.Groups {

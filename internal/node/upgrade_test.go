@@ -26,7 +26,7 @@ import (
 
 func reload(t *testing.T, c Config) error {
 	t.Helper()
-	_, err := control.Ask(t.Context(), c.Data, control.Request{Command: control.CommandReload})
+	_, err := control.Call(t.Context(), c.Data, control.Request{Command: control.CommandReload})
 	return err
 }
 

@@ -98,7 +98,7 @@ func (c *secure) join(replace ids.NodeID) *devcluster.Node {
 	var got control.Response
 	var err error
 	waitFor(c.t, fmt.Sprintf("the failure of node %d to be detected", replace), func() bool {
-		got, err = control.Ask(ctx, c.Nodes[0].Config.Data,
+		got, err = control.Call(ctx, c.Nodes[0].Config.Data,
 			control.Request{Command: control.CommandToken, Lifetime: 600, Node: replace})
 		return replace == 0 || errs.KindOf(err) != errs.Busy
 	})
@@ -135,7 +135,7 @@ func (c *secure) startLeave() <-chan error {
 		defer cancel()
 		resp, err := control.Response{Moving: true}, error(nil)
 		for resp.Moving && err == nil {
-			resp, err = control.Ask(ctx, data, control.Request{Command: control.CommandLeave})
+			resp, err = control.Call(ctx, data, control.Request{Command: control.CommandLeave})
 		}
 		ended <- err
 	}()

@@ -94,7 +94,7 @@ var engine = []mutant{
 	one("historical reads do not wait for the frontier", simulation, "shards/read.go",
 		"if !o.isFinal(t) {", "if t < 0 {"),
 	one("a restart forgets the timestamp floor", simulation, "shards/node.go",
-		"n.applier.clock.Observe(cfg.Floor)\n\tn.callers.floor = cfg.Floor\n", ""),
+		"n.applier.clock.Observe(cfg.MaxReadTimestamp)\n\tn.callers.floor = cfg.MaxReadTimestamp\n", ""),
 	one("a view ignores its timestamp floor", simulation, "shards/view.go",
 		"after := view.Floor", "after := min(0, view.Floor)"),
 	one("the frontier is not requested", simulation, "shards/wait.go",

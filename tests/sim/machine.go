@@ -146,7 +146,7 @@ func (m *machine) config() shards.Config {
 		Machine: fsmachine.Machine{},
 
 		Self: views.Member{Node: m.id, Incarnation: m.incarnation}, Nodes: m.nodes, Shards: dataShards,
-		Log: &watchedLog{m.log, m}, Index: m.index, ViewState: m.state, Floor: m.floor,
+		Log: &watchedLog{m.log, m}, Index: m.index, ViewState: m.state, MaxReadTimestamp: m.floor,
 		SaveState: func(d views.PersistentState) error { m.w.accepted(d); return m.save(func() { m.state = d }) },
 		SaveFloor: func(t hlc.Timestamp) error { return m.save(func() { m.floor = t }) },
 		OnView:    m.onView, LogLost: m.logLost, CatchUp: m.w.catchUp,

@@ -248,7 +248,7 @@ func (c Config) Validate() error {
 		report("relay: %q is none of %q, %q, %q", c.Relay, RelayAuto, RelayOn, RelayOff)
 	}
 	if c.Soft < 0 || c.Soft > 0 && c.Soft < Duration(time.Second) {
-		report("soft: %v is not 0 (wait for ever) or at least 1s", time.Duration(c.Soft))
+		report("soft: %v is not 0 (wait forever) or at least 1s", time.Duration(c.Soft))
 	}
 	if c.CatchUp < Duration(time.Second) {
 		report("catch_up: %v is less than 1s", time.Duration(c.CatchUp))
