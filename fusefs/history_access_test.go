@@ -10,6 +10,7 @@ import (
 
 	"dfs/internal/ids"
 	"dfs/namespace"
+	"dfs/tests/testenv"
 )
 
 // Command prefixes that run a program as an unprivileged user.
@@ -41,6 +42,7 @@ func routesTo(dir string) string {
 // U20: every route into history checks both the historical and the current permissions, even after
 // root has filled the kernel's caches.
 func TestHistoryPermissions(t *testing.T) {
+	testenv.NeedPrograms(t, "setfacl")
 	m := mount(t)
 	for name, c := range map[string]struct{ before, after string }{
 		"ancestor-then":        {"chmod 750 a", "rm a/b/f; chmod 755 a"},
@@ -117,6 +119,7 @@ func TestHistoryInStickyDirectory(t *testing.T) {
 
 // U20: a file that was closed and then deleted stays closed after those events have expired.
 func TestHistoryStaysClosedAfterGC(t *testing.T) {
+	testenv.NeedPrograms(t, "setfacl")
 	m := mount(t)
 	m.sh(t, `mkdir d; for f in open mode acl d/f; do echo $f >$f; done; mkdir @snapshots/s
 		chmod 700 mode d; setfacl -m u:1002:- acl; rm -r open mode acl d`)

@@ -24,10 +24,9 @@ import (
 // row holds the value's LSN and a revision, which reveals lost or repeated operations.
 type kvMachine struct{ statemachine.Defaults }
 
-const (
-	kvShard     ids.Subgroup = 1
-	kvValueSize              = 5000
-)
+const kvShard ids.Subgroup = 1
+
+const kvValueSize = 5000
 
 func kvDecode(row []byte) (revision, lsn uint64) {
 	if row == nil {
