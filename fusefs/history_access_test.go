@@ -85,6 +85,7 @@ func TestHistoryPermissions(t *testing.T) {
 
 // U20: names, attributes and link targets are protected like contents.
 func TestHistoryMetadataIsProtected(t *testing.T) {
+	testenv.NeedPrograms(t, "getfattr")
 	m := mount(t)
 	m.sh(t, "mkdir -m 700 d; touch d/hidden; rm d/hidden; echo 1 >d/kept; echo 2 >d/kept; chmod 755 d")
 	m.expect(t, "", "ls d/@history", "hidden\nkept")
