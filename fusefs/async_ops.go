@@ -257,7 +257,7 @@ func (f *filesystem) beginFsyncOrFlush(h header, body []byte, reply replyFunc) b
 			return
 		}
 		w.afterDelivery(upTo, func() { f.replyWriteError("fsync", true, file, reply) }) // may wait during a view change
-	})
+	}, f.store.DataShard(file.n.ino))
 }
 
 // beginClose is the asynchronous Flush of a file that has no local lock owners.

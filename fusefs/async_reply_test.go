@@ -127,7 +127,7 @@ func (s *reorderingStore) Submit(ctx context.Context, sub ids.Subgroup, op []byt
 }
 
 // SyncThen completes immediately, as it can during a view change.
-func (s *reorderingStore) SyncThen(fn func(error)) bool {
+func (s *reorderingStore) SyncThen(fn func(error), _ ...ids.Subgroup) bool {
 	fn(nil)
 	return true
 }

@@ -25,11 +25,11 @@ import (
 // invalidation.
 type attrLeases struct {
 	dentries     *dentryLeases
-	readLease    func() time.Duration // time left on the node's read lease
-	invalidate   func(id nodeID) bool // drops cached attributes; false if the kernel lacks the inode
-	onUnknown    func(ino ids.Ino)    // called if invalidate fails; the kernel may be just adding the inode
-	namespaceOps atomic.Uint64        // acknowledged namespace operations
-	dataOps      atomic.Uint64        // acknowledged data shard operations
+	readLease    func(ino ids.Ino, file bool) time.Duration // see readLeaseOf
+	invalidate   func(id nodeID) bool                       // drops cached attributes; false if the kernel lacks the inode
+	onUnknown    func(ino ids.Ino)                          // called if invalidate fails; the kernel may be just adding the inode
+	namespaceOps atomic.Uint64                              // acknowledged namespace operations
+	dataOps      atomic.Uint64                              // acknowledged data shard operations
 
 	mu         sync.Mutex // held during invalidate, which never blocks
 	granted    map[ids.Ino]attrLease
@@ -72,7 +72,19 @@ const (
 	maxUnnamedLeases = 256
 )
 
-func newAttrLeases(readLease func() time.Duration) *attrLeases {
+// readLeaseOf returns a function that gives the time left on the read leases that cover an inode's
+// attributes: the namespace's and, for a file, its data shard's.
+func readLeaseOf(store readerStore) func(ino ids.Ino, file bool) time.Duration {
+	return func(ino ids.Ino, file bool) time.Duration {
+		left := store.LeaseRemaining(ids.Namespace)
+		if file && left > 0 && !store.Local() {
+			left = min(left, store.LeaseRemaining(store.DataShard(ino)))
+		}
+		return left
+	}
+}
+
+func newAttrLeases(readLease func(ino ids.Ino, file bool) time.Duration) *attrLeases {
 	return &attrLeases{
 		dentries: newDentryLeases(), readLease: readLease,
 		invalidate: func(nodeID) bool { return true }, onUnknown: func(ids.Ino) {},
@@ -87,7 +99,7 @@ func (l *attrLeases) epoch() ackEpoch { return ackEpoch{l.namespaceOps.Load(), l
 // term, or 0 for no lease. The kernel must already have the inode, because it ignores invalidations
 // of unknown ones. at may be zero.
 func (l *attrLeases) grantDir(n *node, at entryKey, before ackEpoch) time.Duration {
-	valid := min(l.readLease()/2, maxAttrLease)
+	valid := min(l.readLease(n.ino, false)/2, maxAttrLease)
 	if n.ino == ids.RootIno {
 		at = entryKey{parent: ids.RootIno} // matches no operation's name
 	}
@@ -99,7 +111,7 @@ func (l *attrLeases) grantDir(n *node, at entryKey, before ackEpoch) time.Durati
 
 // grantFile is grantDir for non-directories. If at is nonzero, it must be the file's only link.
 func (l *attrLeases) grantFile(n *node, at entryKey, before ackEpoch) time.Duration {
-	if l.readLease()/2 < minAttrLease || !l.record(n, attrLease{entry: at, file: true}, before) {
+	if l.readLease(n.ino, true)/2 < minAttrLease || !l.record(n, attrLease{entry: at, file: true}, before) {
 		return 0
 	}
 	return minAttrLease
@@ -108,7 +120,7 @@ func (l *attrLeases) grantFile(n *node, at entryKey, before ackEpoch) time.Durat
 // grantDentry leases the name of a directory that a thread looked up after epoch before. It returns
 // the term, or 0 for no lease.
 func (l *attrLeases) grantDentry(n *node, at entryKey, thread uint32, before ackEpoch) time.Duration {
-	if l.readLease() == 0 {
+	if l.readLease(n.ino, false) == 0 {
 		return 0
 	}
 	return l.dentries.grant(n, at, thread, func() bool { return l.namespaceOps.Load() == before.namespaceOps })

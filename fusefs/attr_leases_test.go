@@ -115,7 +115,7 @@ func TestRemoteChmodIsEnforced(t *testing.T) {
 // inodes that are invalidated, and those that the kernel reports as unknown.
 func newTestAttrLeases() (g *attrLeases, invalidated, unknown *[]ids.Ino) {
 	invalidated, unknown = new([]ids.Ino), new([]ids.Ino)
-	g = newAttrLeases(func() time.Duration { return time.Second })
+	g = newAttrLeases(func(ids.Ino, bool) time.Duration { return time.Second })
 	g.invalidate = func(id nodeID) bool { *invalidated = append(*invalidated, ids.Ino(id)); return id == 5 }
 	g.onUnknown = func(ino ids.Ino) { *unknown = append(*unknown, ino) }
 	return g, invalidated, unknown
@@ -135,11 +135,11 @@ func TestAttrLeaseRefused(t *testing.T) {
 	if d := g.grantDir(dirNode(5), entryKey{}, g.epoch()); d != time.Second/2 {
 		t.Errorf("leased for %v, want half of the read lease", d)
 	}
-	g.readLease = func() time.Duration { return minAttrLease }
+	g.readLease = func(ids.Ino, bool) time.Duration { return minAttrLease }
 	if d := g.grantDir(dirNode(6), entryKey{}, g.epoch()); d != 0 {
 		t.Errorf("leased for %v although the read lease is about to expire", d)
 	}
-	g.readLease = func() time.Duration { return time.Hour }
+	g.readLease = func(ids.Ino, bool) time.Duration { return time.Hour }
 	for ino := ids.Ino(10); ino < 10+2*maxDirLeases; ino++ {
 		g.grantDir(dirNode(ino), entryKey{}, g.epoch())
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/internal/timefmt"
 )
 
@@ -18,6 +19,12 @@ type Config struct {
 
 	// Source is shown as the mount's device. It should name the node's data directory.
 	Source string
+	// Root is the directory that the mount shows as its root. Neither paths nor history lead out of
+	// it. 0 means the root of the filesystem.
+	Root ids.Ino
+	// ReadOnly mounts the filesystem read-only. The mount then submits only the operations that
+	// locks and the release of unlinked files need.
+	ReadOnly bool
 	// Strict makes each write wait until every member has received it.
 	Strict bool
 	// AllowOther gives other users access, subject to the kernel's permission checks. It requires
@@ -66,6 +73,9 @@ const (
 func (c Config) withDefaults() Config {
 	if c.Source == "" {
 		c.Source = "dfs"
+	}
+	if c.Root == 0 {
+		c.Root = ids.RootIno
 	}
 	if c.Zone == nil {
 		c.Zone = timefmt.Local()

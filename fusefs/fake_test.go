@@ -47,9 +47,9 @@ type fakeStore struct {
 	syncs        atomic.Int64
 	data         atomic.Pointer[[][]byte]
 	createdAt    hlc.Timestamp
-	onRead       atomic.Pointer[func()] // hook called by ReadData
-	replicasDown atomic.Bool            // makes ReadData block until it is cancelled
-	blockedReads atomic.Int64           // number of ReadData calls that have blocked
+	onRead       atomic.Pointer[func()] // hook called by ReadFile
+	replicasDown atomic.Bool            // makes ReadFile block until it is cancelled
+	blockedReads atomic.Int64           // number of ReadFile calls that have blocked
 	silent       atomic.Bool            // reports fakeOther as long unreachable
 	noQuorum     atomic.Bool            // makes submissions fail with EIO, as on a soft mount
 	diskFull     atomic.Bool            // makes submissions with data fail with ENOSPC
@@ -156,7 +156,7 @@ func (s *fakeStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, dat
 	return s.SubmitAdmitted(ctx, sub, op, data...)
 }
 
-func (s *fakeStore) HasDiskSpace() bool { return !s.diskFull.Load() }
+func (s *fakeStore) HasDiskSpace(ids.Subgroup) bool { return !s.diskFull.Load() }
 
 func (s *fakeStore) SubmitAdmitted(_ context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error) {
 	if s.noQuorum.Load() {
@@ -171,7 +171,7 @@ func (s *fakeStore) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (Call
 	return c, err == nil
 }
 
-func (s *fakeStore) SyncThen(fn func(error)) bool {
+func (s *fakeStore) SyncThen(fn func(error), _ ...ids.Subgroup) bool {
 	go func() { fn(s.Sync(context.Background())) }()
 	return true
 }
@@ -314,7 +314,10 @@ func (s *fakeStore) drain(ctx context.Context, subs ...ids.Subgroup) error {
 	return nil
 }
 
-func (s *fakeStore) Sync(ctx context.Context) error { s.syncs.Add(1); return s.drain(ctx) }
+func (s *fakeStore) Sync(ctx context.Context, _ ...ids.Subgroup) error {
+	s.syncs.Add(1)
+	return s.drain(ctx)
+}
 
 func (s *fakeStore) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
 	if err := s.drain(ctx, sub); err != nil {
@@ -352,7 +355,16 @@ func (s *fakeStore) ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestam
 	return s.index.At(sub, t), nil
 }
 
-func (s *fakeStore) ReadData(ctx context.Context, lsn uint64, off int, p []byte) error {
+func (s *fakeStore) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (int, error) {
+	return objects.Read(r, ino, off, p, func(lsn uint64, off int, p []byte) error {
+		return s.readData(ctx, lsn, off, p)
+	})
+}
+
+func (s *fakeStore) Local() bool                     { return true }
+func (s *fakeStore) PreferredShards() []ids.Subgroup { return nil }
+
+func (s *fakeStore) readData(ctx context.Context, lsn uint64, off int, p []byte) error {
 	if s.replicasDown.Load() {
 		s.blockedReads.Add(1)
 		<-ctx.Done()
@@ -419,7 +431,7 @@ func (s *fakeStore) SetPinSource(fn func(urgent bool) retention.Pins) {
 	s.inUse = fn
 }
 
-func (s *fakeStore) LeaseRemaining() time.Duration {
+func (s *fakeStore) LeaseRemaining(ids.Subgroup) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.readLease

@@ -75,7 +75,7 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 	if cfg.Cache > 0 {
 		f.notifier = newNotifier(f.nodes, store.Self())
 	}
-	f.attrLeases = newAttrLeases(store.LeaseRemaining)
+	f.attrLeases = newAttrLeases(readLeaseOf(store))
 	f.reads = &stateReader{store: store, rootTimeout: cfg.rootTimeout}
 	f.history = newHistory(store, f.reads, f.nodes, cfg.History, cfg.Zone)
 	f.pages = newPageInvalidator(ctx, store, f.reads, f.nodes, f.log, cfg.MountPoint)

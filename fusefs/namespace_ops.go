@@ -65,7 +65,15 @@ func (f *filesystem) fillCreate(h *fuse.InHeader, op *namespace.Create) error {
 		return err
 	}
 	op.Parent, op.UID, op.GID, op.Exclusive = parent.ino, h.Uid, h.Gid, true
+	if op.Mode&syscall.S_IFMT == syscall.S_IFREG {
+		op.Shards = f.preferredShards()
+	}
 	return checkNewName(op.Name)
+}
+
+// preferredShards returns the data shards that are acceptable for a new regular file.
+func (f *filesystem) preferredShards() namespace.ShardSet {
+	return namespace.NewShardSet(f.store.DataShards(), f.store.PreferredShards())
 }
 
 // Mknod is mknod(2).

@@ -88,7 +88,7 @@ func (f *filesystem) tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fus
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
 	op := namespace.Tmpfile{Parent: parent.ino, Mode: in.Mode & namespace.ModePerm, Umask: in.Umask, UID: in.Uid,
-		GID: in.Gid, Linkable: in.Flags&syscall.O_EXCL == 0}
+		GID: in.Gid, Linkable: in.Flags&syscall.O_EXCL == 0, Shards: f.preferredShards()}
 	res, err := f.ops.do(ctx, ids.Namespace, op.Encode())
 	if err != nil {
 		return err
@@ -281,14 +281,14 @@ func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status
 	if err := f.drainHandle(ctx, h, true); err != nil {
 		return f.toStatus("fsync", err)
 	}
-	return f.toStatus("fsync", f.ops.sync(ctx))
+	return f.toStatus("fsync", f.ops.sync(ctx, f.store.DataShard(h.n.ino)))
 }
 
 // FsyncDir is fsync(2) of a directory.
 func (f *filesystem) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	return f.toStatus("fsync", f.ops.sync(ctx))
+	return f.toStatus("fsync", f.ops.sync(ctx, ids.Namespace))
 }
 
 // Release frees a handle after its last close. The application does not wait for it.

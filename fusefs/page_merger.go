@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"dfs/internal/ids"
-	"dfs/internal/index"
 	"dfs/internal/objects"
 	"dfs/namespace"
 )
@@ -92,27 +91,19 @@ func (m *pageMerger) submitDiff(ctx context.Context, w fileWrite) error {
 // yet to see. If their time is unknown it uses the current contents, which amounts to writing the
 // whole page.
 func (m *pageMerger) rebuildTwin(ctx context.Context, n *node, off int64, page []byte) error {
-	var pieces []objects.Piece
-	locate := func(r index.Reader) {
-		pieces = nil
-		objects.Map(r, n.ino, off, int64(len(page)), func(p objects.Piece) bool {
-			pieces = append(pieces, p)
-			return true
-		})
-	}
 	r, err := m.reads.contents(ctx, n)
 	if err != nil {
 		return err
 	}
-	locate(r)
 	sub := m.store.DataShard(n.ino)
 	if _, err := m.reads.latest(ctx, sub); err != nil { // after this, every change in r has its stale mark
 		return err
 	}
 	if s, _ := m.pages.findMark(n.ino); s.since != 0 && m.store.Retained().Has(s.since-1) {
-		locate(m.store.Before(sub, s.since))
+		r = m.store.Before(sub, s.since)
 	}
-	return m.reads.readPieces(ctx, n, pieces, off, page)
+	_, err = m.reads.readFile(ctx, r, n.ino, off, page)
+	return err
 }
 
 // diff returns the ranges in which data differs from base. Both start at file offset off.

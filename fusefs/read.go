@@ -1,13 +1,13 @@
 package fusefs
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/errs"
 	"dfs/internal/index"
-	"dfs/internal/objects"
 	"dfs/namespace"
 )
 
@@ -61,39 +61,19 @@ func (f *filesystem) read(ctx context.Context, h *handle, off int64, buf []byte)
 }
 
 func (f *filesystem) readOnce(ctx context.Context, h *handle, off int64, buf []byte) (int, error) {
-	var scratch [16]objects.Piece
-	pieces, length, err := f.mapRange(ctx, h, off, len(buf), scratch[:0])
+	n := h.n
+	r, err := f.reads.contents(ctx, n)
 	if err != nil {
 		return 0, err
 	}
-	return int(length), f.reads.readPieces(ctx, h.n, pieces, off, buf)
-}
-
-// mapRange returns the pieces that make up a range of a file, appended to scratch, and their total
-// length.
-func (f *filesystem) mapRange(
-	ctx context.Context, h *handle, off int64, size int, scratch []objects.Piece,
-) (pieces []objects.Piece, length int64, err error) {
-	n := h.n
-	locate := func(r index.Reader) {
-		pieces = scratch
-		length = objects.Map(r, n.ino, off, int64(size), func(p objects.Piece) bool {
-			pieces = append(pieces, p)
-			return true
-		})
-	}
-	r, err := f.reads.contents(ctx, n)
-	if err != nil {
-		return nil, 0, err
-	}
-	locate(r)
+	length, err := f.reads.readFile(ctx, r, n.ino, off, buf)
 	if n.live() && !h.direct { // direct reads do not depend on the kernel's file size
 		if old := f.pages.preTruncateState(n); old != nil {
 			r = old
-			locate(r)
+			length, err = f.reads.readFile(ctx, r, n.ino, off, buf)
 		}
 	}
-	return pieces, length, f.reads.checkThinned(n.ino, index.TimestampOf(r), namespace.Intact)
+	return length, cmp.Or(f.reads.checkThinned(n.ino, index.TimestampOf(r), namespace.Intact), err)
 }
 
 // recordDirectRead updates the atime for a READ that no GETATTR preceded, as with mappings and

@@ -143,20 +143,16 @@ func (sr *stateReader) fileAttr(ctx context.Context, n *node) (objects.Attr, err
 	return a, nil
 }
 
-// readPieces reads pieces of a file into buf, which starts at file offset off.
-func (sr *stateReader) readPieces(ctx context.Context, n *node, pieces []objects.Piece, off int64, buf []byte) error {
-	for _, p := range pieces {
-		part := buf[p.FileOff-off:][:p.Len]
-		if p.Hole {
-			clear(part)
-			continue
-		}
-		err := waitKillable(ctx, func(ctx context.Context) error {
-			return sr.store.ReadData(ctx, p.LSN, int(p.Off), part)
-		})
-		if err != nil {
-			return errs.Wrap(kindOf(err), err, "read inode %d at %d", n.ino, p.FileOff)
-		}
+// readFile fills buf with a file's contents in r, from offset off, and returns the number of bytes.
+func (sr *stateReader) readFile(
+	ctx context.Context, r index.Reader, ino ids.Ino, off int64, buf []byte,
+) (length int, err error) {
+	err = waitKillable(ctx, func(ctx context.Context) error {
+		length, err = sr.store.ReadFile(ctx, r, ino, off, buf)
+		return err
+	})
+	if err != nil {
+		return 0, errs.Wrap(kindOf(err), err, "read inode %d at %d", ino, off)
 	}
-	return nil
+	return length, nil
 }

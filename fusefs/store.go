@@ -14,6 +14,10 @@ import (
 // Store is the mount's interface to the storage engine of its node, in production package shards.
 // All methods must be safe for concurrent use. Each component of the mount depends only on the
 // parts that it needs.
+//
+// A subgroup is remote if this node has no replica of it. Any index.Reader of a remote subgroup,
+// and the methods of Archive, may block on the network. Get is cached; Scan and Last are not. Once
+// the Store is closed, such reads return empty results.
 type Store interface {
 	Writer
 	Reader
@@ -35,16 +39,20 @@ type Writer interface {
 	Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error)
 	// TrySubmit is the non-blocking form of Submit. If it returns false, nothing was submitted.
 	TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (Call, bool)
-	// HasDiskSpace reports whether there is disk space for new data.
-	HasDiskSpace() bool
+	// HasDiskSpace reports whether there is disk space for new data in a subgroup.
+	HasDiskSpace(sub ids.Subgroup) bool
 	// SubmitAdmitted is Submit without the disk space check, for data that was accepted while
 	// HasDiskSpace was true.
 	SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error)
-	// Sync waits until everything that this node has submitted is durable on every replica.
-	Sync(ctx context.Context) error
+	// PreferredShards returns, without blocking, the data shards in which new regular files should
+	// be created, or nil for any shard. The caller must not modify the result.
+	PreferredShards() []ids.Subgroup
+	// Sync waits until everything that this mount has submitted or read, and every operation on
+	// subs that has completed on any node, is durable on every replica.
+	Sync(ctx context.Context, subs ...ids.Subgroup) error
 	// SyncThen is the non-blocking form of Sync: it calls fn with the result, as Call.Then does. It
 	// returns false if Sync would fail immediately.
-	SyncThen(fn func(error)) bool
+	SyncThen(fn func(error), subs ...ids.Subgroup) bool
 }
 
 // Reader provides consistent reads, which may wait for other nodes.
@@ -53,21 +61,28 @@ type Reader interface {
 	// was acknowledged on any node before the call.
 	ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error)
 	// CanReadLatest reports whether ReadLatest would return immediately for the given subgroups, or
-	// for all subgroups if none is given.
+	// for all subgroups if none is given. It is false for remote subgroups, and without
+	// arguments if the cluster has several groups.
 	CanReadLatest(subs ...ids.Subgroup) bool
 	// ReadAt returns a subgroup's state at t. It fails with errs.Future or errs.BeforeBeginning if
 	// t is out of range.
 	ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error)
-	// ReadData fills p from the data of the log record at lsn, starting at byte off. It blocks
-	// while the replicas that may have the data are unreachable.
-	ReadData(ctx context.Context, lsn uint64, off int, p []byte) error
-	// LeaseRemaining returns the time left on the node's read lease. Until then, nothing changes on
-	// any node without an OnAcknowledge callback here.
-	LeaseRemaining() time.Duration
+	// ReadFile fills p with a file's contents from offset off, as r shows them, and returns the
+	// number of bytes, which is less than len(p) only at the end of the file. r must be a reader of
+	// the file's shard from this Store. ReadFile blocks while the replicas that may have the data
+	// are unreachable.
+	ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (n int, err error)
+	// LeaseRemaining returns the time left on the node's read lease for a subgroup. Until then, the
+	// subgroup does not change on any node without an OnAcknowledge callback here. It is 0 for
+	// remote subgroups.
+	LeaseRemaining(sub ids.Subgroup) time.Duration
 }
 
-// Replica gives non-blocking access to this node's copy of the state.
+// Replica gives access to this node's copy or cache of the state, without waiting for a quorum.
 type Replica interface {
+	// Local reports whether this node has a replica of every subgroup, all in one group. Only then
+	// do pins protect history, and are log positions comparable between readers.
+	Local() bool
 	// Applied returns the newest local state of a subgroup, which may lag behind other nodes.
 	Applied(sub ids.Subgroup) index.Reader
 	// DataShard returns the subgroup that stores a file's contents.
@@ -78,7 +93,7 @@ type Replica interface {
 
 // Archive gives access to this node's copy of the history.
 type Archive interface {
-	// Before returns, without blocking, a subgroup's state just before timestamp t.
+	// Before returns a subgroup's state just before timestamp t.
 	Before(sub ids.Subgroup, t hlc.Timestamp) index.Reader
 	// History calls fn with each stored value of a key, newest first, until fn returns false.
 	History(sub ids.Subgroup, key []byte, fn func(since hlc.Timestamp, value []byte, deleted bool) bool)
@@ -95,12 +110,18 @@ type Archive interface {
 // Events lets the mount observe the engine.
 type Events interface {
 	// OnApply registers fn to be called with each operation in delivery order, after it is applied
-	// and before any ReadLatest that must include it returns. fn must not block.
+	// and before any ReadLatest that must include it returns. fn must not block or read state, and
+	// may run concurrently for different subgroups. A nil op means that anything in the subgroup
+	// may have changed.
+	//
+	// For a remote subgroup, fn gets only this mount's operations and those that changed a key that
+	// the mount has read with Get from a ReadLatest or Applied reader. They may be late, and are
+	// rarely repeated or out of order.
 	OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte))
 	// OnAcknowledge registers fn to be called with each operation before this node acknowledges or
 	// publishes it, and thus before it is visible on any node. A nil op means that anything may
 	// have changed. A ReadLatest that starts after fn does includes the operation. fn may block for
-	// a few milliseconds.
+	// a few milliseconds, but must not read state. It is not called for remote subgroups.
 	OnAcknowledge(fn func(sub ids.Subgroup, op []byte))
 	// SetPinSource registers fn to supply this node's pins before garbage collection deletes
 	// history. urgent means that the local disk is nearly full.
@@ -143,7 +164,7 @@ type Call interface {
 	// error is of kind Interrupted and the operation may still happen.
 	Wait(ctx context.Context) (Result, error)
 	// Then calls fn once the call is ready: immediately, or later on the engine's event loop. fn
-	// must not block.
+	// must not block, but may read state: if a read could block, fn runs on its own goroutine.
 	Then(fn func())
 }
 

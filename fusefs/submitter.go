@@ -45,8 +45,11 @@ func (s *submitter) do(ctx context.Context, sub ids.Subgroup, op []byte) (Result
 	return res, err
 }
 
-// sync waits until all submitted operations are durable on every replica.
-func (s *submitter) sync(ctx context.Context) error { return waitKillable(ctx, s.store.Sync) }
+// sync waits until all submitted operations, and all completed operations on subs, are durable on
+// every replica.
+func (s *submitter) sync(ctx context.Context, subs ...ids.Subgroup) error {
+	return waitKillable(ctx, func(ctx context.Context) error { return s.store.Sync(ctx, subs...) })
+}
 
 // await is a killable call.Wait.
 func await(ctx context.Context, call Call) (res Result, err error) {

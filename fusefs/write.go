@@ -107,7 +107,7 @@ func (f *filesystem) write(ctx context.Context, h *handle, in *fuse.WriteIn, dat
 		return errs.New(k, "write")
 	}
 	if synced {
-		return f.ops.sync(ctx)
+		return f.ops.sync(ctx, f.store.DataShard(n.ino))
 	}
 	return nil
 }

@@ -91,7 +91,7 @@ func (c *writeCoalescer) tryAdd(w fileWrite) (taken bool) {
 
 // addLocked adds a write to the batch, starting one if there is none, and reports whether it could.
 func (c *writeCoalescer) addLocked(w fileWrite) bool {
-	if !c.store.HasDiskSpace() {
+	if !c.store.HasDiskSpace(c.store.DataShard(w.h.n.ino)) {
 		return false // the write must fail synchronously
 	}
 	part := objects.Part{Off: w.off, Len: int64(len(w.data))}

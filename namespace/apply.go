@@ -103,6 +103,8 @@ func (o Create) apply(c *change) (errs.Kind, []byte) {
 		dir.Nlink++
 	case CharDev, BlockDev:
 		inode.Rdev = o.Rdev
+	case Regular:
+		c.skipInodes(o.Shards)
 	}
 	n := c.inherit(dir, inode, o.Umask)
 	c.link(dir, o.Name, n)
@@ -130,6 +132,7 @@ func (o Tmpfile) apply(c *change) (errs.Kind, []byte) {
 	if kind != errs.OK {
 		return kind, nil
 	}
+	c.skipInodes(o.Shards)
 	n := c.inherit(dir, Inode{
 		Mode: o.Mode | Regular.Mode(), UID: o.UID, GID: o.GID, Linkable: o.Linkable,
 	}, o.Umask)

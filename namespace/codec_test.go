@@ -17,6 +17,8 @@ var ops = []Op{
 	Init{UID: 1, GID: math.MaxUint32},
 	Create{Parent: 1, Name: "n", Mode: 0o120777, Umask: 0o22, UID: 5, GID: 6, Rdev: 7, Target: "t", Exclusive: true},
 	Tmpfile{Parent: 1, Mode: 0o600, Umask: 0o22, UID: 5, GID: 6, Linkable: true},
+	Create{Parent: 1, Name: "n", Mode: 0o100644, Shards: NewShardSet(9, []ids.Subgroup{1, 9})},
+	Tmpfile{Parent: 1, Shards: NewShardSet(MaxShards, []ids.Subgroup{MaxShards})},
 	Link{Ino: math.MaxUint64, Parent: 3, Name: "l"},
 	Unlink{Parent: 1, Name: "u"},
 	Rmdir{Parent: 1, Name: "d"},

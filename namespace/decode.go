@@ -25,12 +25,13 @@ func (d *decoder) op() Op {
 	switch c := code(d.Byte()); c {
 	case codeInit:
 		return Init{UID: d.Uint32(), GID: d.Uint32()}
-	case codeCreate:
-		return Create{Parent: d.ino(), Name: d.name(), Mode: d.Uint32(), Umask: d.Uint32(), UID: d.Uint32(),
-			GID: d.Uint32(), Rdev: d.Uint32(), Target: d.name(), Exclusive: d.Bool()}
-	case codeTmpfile:
-		return Tmpfile{Parent: d.ino(), Mode: d.Uint32(), Umask: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(),
-			Linkable: d.Bool()}
+	case codeCreate, codePlacedCreate:
+		return Create{Shards: d.shardSet(c == codePlacedCreate), Parent: d.ino(), Name: d.name(), Mode: d.Uint32(),
+			Umask: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Rdev: d.Uint32(), Target: d.name(),
+			Exclusive: d.Bool()}
+	case codeTmpfile, codePlacedTmpfile:
+		return Tmpfile{Shards: d.shardSet(c == codePlacedTmpfile), Parent: d.ino(), Mode: d.Uint32(),
+			Umask: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Linkable: d.Bool()}
 	case codeLink:
 		return Link{Ino: d.ino(), Parent: d.ino(), Name: d.name()}
 	case codeUnlink:

@@ -157,7 +157,8 @@ func (c *change) meter(op []byte) errs.Kind {
 // Bulky reports whether an encoded operation carries a long extended attribute or symlink target.
 // The log stores failed operations too, so callers submit a bulky one only if Try accepts it.
 func Bulky(op []byte) bool {
-	return len(op) > freeOpBytes && code(op[0]) == codeSetXattr || len(op) > 2*MaxName && code(op[0]) == codeCreate
+	return len(op) > freeOpBytes && code(op[0]) == codeSetXattr ||
+		len(op) > 2*MaxName && (code(op[0]) == codeCreate || code(op[0]) == codePlacedCreate)
 }
 
 // Try returns the kind that Apply would return in state r, and changes nothing.

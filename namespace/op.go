@@ -66,6 +66,9 @@ const (
 	codeSetBudget       code = 34
 	codeTrim            code = 35
 	codeRefuse          code = 36
+
+	codePlacedCreate  code = 37 // Create with a ShardSet
+	codePlacedTmpfile code = 38 // Tmpfile with a ShardSet
 )
 
 // Op is a namespace operation. Encode returns the input for Apply and Decode. Each operation's
@@ -91,6 +94,7 @@ type Create struct {
 	// Exclusive makes an existing name an error, like O_EXCL. Otherwise, creating a regular file
 	// that already exists returns that file unchanged.
 	Exclusive bool
+	Shards    ShardSet // where the contents of a regular file should go
 }
 
 // Tmpfile creates an unlinked regular file, which starts as an orphan. Result: CreateResult.
@@ -98,7 +102,8 @@ type Tmpfile struct {
 	Parent      ids.Ino // directory to inherit the group and default ACL from
 	Mode, Umask uint32  // permissions, as in Create
 	UID, GID    uint32
-	Linkable    bool // Link may give it a name later (O_TMPFILE without O_EXCL)
+	Linkable    bool     // Link may give it a name later (O_TMPFILE without O_EXCL)
+	Shards      ShardSet // where the contents should go
 }
 
 // Link adds a hard link to a non-directory. Result: InodeResult.
@@ -265,7 +270,7 @@ func Grows(op []byte) bool {
 		return false
 	}
 	switch code(op[0]) {
-	case codeCreate, codeTmpfile, codeLink, codeSetXattr:
+	case codeCreate, codePlacedCreate, codeTmpfile, codePlacedTmpfile, codeLink, codeSetXattr:
 		return true
 	}
 	return false
@@ -278,7 +283,8 @@ func (o Init) Encode() []byte {
 
 // Encode implements Op.
 func (o Create) Encode() []byte {
-	b := append(make([]byte, 0, 48+len(o.Name)+len(o.Target)), byte(codeCreate))
+	b := make([]byte, 0, 48+len(o.Name)+len(o.Target)+len(o.Shards.bits))
+	b = o.Shards.appendOpcode(b, codeCreate, codePlacedCreate)
 	b = codec.AppendBytes(binary.AppendUvarint(b, uint64(o.Parent)), o.Name)
 	b = codec.AppendUvarints(b, uint64(o.Mode), uint64(o.Umask), uint64(o.UID), uint64(o.GID), uint64(o.Rdev))
 	return codec.AppendBool(codec.AppendBytes(b, o.Target), o.Exclusive)
@@ -286,7 +292,7 @@ func (o Create) Encode() []byte {
 
 // Encode implements Op.
 func (o Tmpfile) Encode() []byte {
-	b := codec.AppendUvarints([]byte{byte(codeTmpfile)}, uint64(o.Parent),
+	b := codec.AppendUvarints(o.Shards.appendOpcode(nil, codeTmpfile, codePlacedTmpfile), uint64(o.Parent),
 		uint64(o.Mode), uint64(o.Umask), uint64(o.UID), uint64(o.GID))
 	return codec.AppendBool(b, o.Linkable)
 }

@@ -26,11 +26,8 @@ func NewLayout(shards int) Layout {
 	return Layout{Groups: []GroupLayout{{Subgroups: subs}}}
 }
 
-// ShardOf maps an object ID to a data shard in [1, n]. Multiplicative hashing spreads consecutive
-// IDs.
-func ShardOf(ino ids.Ino, n int) ids.Subgroup {
-	return ids.Subgroup(1 + (uint64(ino)*0x9e3779b97f4a7c15>>32)%uint64(n))
-}
+// ShardOf maps an object ID to a data shard in [1, n]. See ids.ShardOf.
+func ShardOf(ino ids.Ino, n int) ids.Subgroup { return ids.ShardOf(ino, n) }
 
 // ReplicasOf returns the nodes that store a shard's data (G8). See placement.ReplicasOf.
 func ReplicasOf(nodes []ids.NodeID, shard ids.Subgroup, replicas int) []ids.NodeID {

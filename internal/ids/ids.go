@@ -46,6 +46,12 @@ type Ino uint64
 // RootIno is the inode number of the root directory. FUSE requires it to be 1.
 const RootIno Ino = 1
 
+// ShardOf maps an inode number to a data shard in [1, n]. Multiplicative hashing spreads
+// consecutive numbers.
+func ShardOf(ino Ino, n int) Subgroup {
+	return Subgroup(1 + (uint64(ino)*0x9e3779b97f4a7c15>>32)%uint64(n))
+}
+
 // Quota identifies a quota on a directory tree. Zero means none.
 type Quota uint64
 

@@ -14,6 +14,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/maintenance"
+	"dfs/internal/objects"
 	"dfs/internal/retention"
 	"dfs/namespace"
 	"dfs/shards"
@@ -112,9 +113,31 @@ func (s *store) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.C
 	return call{c}, blocked == nil && err == nil
 }
 
+// Local reports that this node has all subgroups in one group.
+func (s *store) Local() bool { return true }
+
+// PreferredShards returns nil, because every shard is acceptable.
+func (s *store) PreferredShards() []ids.Subgroup { return nil }
+
+// HasDiskSpace reports whether there is disk space for new data.
+func (s *store) HasDiskSpace(ids.Subgroup) bool { return s.Node.HasDiskSpace() }
+
+// LeaseRemaining returns the time left on the node's read lease.
+func (s *store) LeaseRemaining(ids.Subgroup) time.Duration { return s.Node.LeaseRemaining() }
+
+// ReadFile reads a file's contents as r shows them.
+func (s *store) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (int, error) {
+	return objects.Read(r, ino, off, p, func(lsn uint64, off int, p []byte) error {
+		return s.ReadData(ctx, lsn, off, p)
+	})
+}
+
+// Sync waits until all earlier operations are durable on all members.
+func (s *store) Sync(ctx context.Context, _ ...ids.Subgroup) error { return s.Node.Sync(ctx) }
+
 // SyncThen calls fn once all earlier operations are durable on all members. It returns false if the
 // sync could not be started.
-func (s *store) SyncThen(fn func(error)) bool {
+func (s *store) SyncThen(fn func(error), _ ...ids.Subgroup) bool {
 	p, err := s.SyncAsync()
 	if err != nil {
 		return false

@@ -49,6 +49,28 @@ func Map(r index.Reader, ino ids.Ino, off, length int64, fn func(Piece) bool) in
 	return m.at - off
 }
 
+// Read fills p with a file's contents from offset off and returns the number of bytes, which is
+// less than len(p) only at the end of the file. readData must fill its p from the data of the log
+// record at lsn, starting at byte off. It is not called during a scan of r, so it may block.
+func Read(
+	r index.Reader, ino ids.Ino, off int64, p []byte, readData func(lsn uint64, off int, p []byte) error,
+) (int, error) {
+	pieces := make([]Piece, 0, 16)
+	n := Map(r, ino, off, int64(len(p)), func(piece Piece) bool {
+		pieces = append(pieces, piece)
+		return true
+	})
+	for _, piece := range pieces {
+		part := p[piece.FileOff-off:][:piece.Len]
+		if piece.Hole {
+			clear(part)
+		} else if err := readData(piece.LSN, int(piece.Off), part); err != nil {
+			return 0, err
+		}
+	}
+	return int(n), nil
+}
+
 // mapping is the state of a call to Map.
 type mapping struct {
 	at, to  int64 // the range not yet emitted
