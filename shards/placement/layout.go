@@ -1,0 +1,97 @@
+package placement
+
+import (
+	"slices"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+)
+
+// LayoutKey is the registry key of the Layout.
+const LayoutKey = "layout"
+
+// root is the group of which every node is a member.
+const root ids.Group = 0
+
+// A Layout assigns subgroups to groups and groups to nodes. In the zero Layout every subgroup is in
+// the root group.
+type Layout struct {
+	Born     hlc.Timestamp `json:"born,omitempty"`     // timestamp of the cluster's first operation
+	Replicas int           `json:"replicas,omitempty"` // wanted copies of data; 0 means as created
+	Owner    []ids.Group   `json:"owner,omitempty"`    // indexed by subgroup; nil until the first group exists
+	Groups   []Group       `json:"groups,omitempty"`   // all but the root, by ascending ID
+	Moves    []Move        `json:"moves,omitempty"`    // by ascending ID
+
+	// The highest IDs used so far. IDs are never reused, so a group that is not listed and whose ID
+	// is at most LastGroup has been deleted.
+	LastGroup ids.Group `json:"last_group,omitempty"`
+	LastMove  uint64    `json:"last_move,omitempty"`
+}
+
+// A Group is a replica set other than the root group.
+type Group struct {
+	ID       ids.Group    `json:"id"`
+	Nodes    []ids.NodeID `json:"nodes"`    // wanted replicas, ascending
+	Founders []ids.NodeID `json:"founders"` // Nodes when the group was created: its first configuration
+
+	Dedicated  bool          `json:"dedicated,omitempty"`   // holds the namespace and takes no data shards
+	Retired    bool          `json:"retired,omitempty"`     // gives up its subgroups, and is then deleted
+	EmptySince hlc.Timestamp `json:"empty_since,omitempty"` // when a retired group became empty, or 0
+	RestUntil  hlc.Timestamp `json:"rest_until,omitempty"`  // end of a pause in moves that depend on free space
+}
+
+// Phase is the stage of a Move.
+type Phase string
+
+// A move goes from Copying through Committed to Done, or from Copying to Canceled. It leaves the
+// layout once the copy that is no longer needed has been dropped.
+const (
+	Copying   Phase = "copying"
+	Committed Phase = "committed" // the source may be sealed, so the move must complete
+	Done      Phase = "done"      // To is the owner; From still has to drop its copy
+	Canceled  Phase = "canceled"  // From is the owner; To still has to drop its copy
+)
+
+// A Move transfers subgroups, with their history, from one group to another.
+type Move struct {
+	ID     uint64         `json:"id"`
+	From   ids.Group      `json:"from"`
+	To     ids.Group      `json:"to"`
+	Shards []ids.Subgroup `json:"shards"`
+	Bytes  int64          `json:"bytes,omitempty"` // estimated size
+	Phase  Phase          `json:"phase"`
+}
+
+// Active reports whether the move is still transferring its subgroups.
+func (m Move) Active() bool { return m.Phase == Copying || m.Phase == Committed }
+
+// Split reports whether the cluster has ever had a group other than the root.
+func (l Layout) Split() bool { return l.Owner != nil }
+
+// OwnerOf returns the group that serves a subgroup.
+func (l Layout) OwnerOf(sub ids.Subgroup) ids.Group {
+	if int(sub) >= len(l.Owner) {
+		return root
+	}
+	return l.Owner[sub]
+}
+
+// Group returns a group by its ID. It reports false for the root group and for unknown groups.
+func (l Layout) Group(id ids.Group) (Group, bool) {
+	i := slices.IndexFunc(l.Groups, func(g Group) bool { return g.ID == id })
+	if i < 0 {
+		return Group{}, false
+	}
+	return l.Groups[i], true
+}
+
+// Owned returns the subgroups that a group of a split cluster serves, in ascending order.
+func (l Layout) Owned(id ids.Group) []ids.Subgroup {
+	var subs []ids.Subgroup
+	for sub, owner := range l.Owner {
+		if owner == id {
+			subs = append(subs, ids.Subgroup(sub))
+		}
+	}
+	return subs
+}
