@@ -20,6 +20,7 @@ const (
 	linkProtocol       = "dfs-link/1"
 	joinProtocol       = "dfs-join/1"
 	membershipProtocol = "dfs-ask/1"
+	clientProtocol     = "dfs-client/1"
 )
 
 // Credentials holds the certificates and keys with which a node authenticates itself and verifies
@@ -81,7 +82,7 @@ func (c *Credentials) tlsCertificate() *tls.Certificate {
 
 // Secure wraps nc in TLS and performs the handshake. peer is the expected node for an outgoing
 // connection, and 0 for an incoming one. An incoming connection is not necessarily a link; see
-// IsJoinConn and IsMembershipConn.
+// IsJoinConn, IsMembershipConn and IsClientConn.
 func (c *Credentials) Secure(ctx context.Context, nc net.Conn, peer ids.NodeID) (net.Conn, error) {
 	tc := tls.Client(nc, c.clientConfig(peer, linkProtocol))
 	if peer == 0 {
@@ -134,13 +135,17 @@ func (c *Credentials) serverConfig() *tls.Config {
 		return err
 	}
 	link.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		if !slices.Contains(hello.SupportedProtos, joinProtocol) {
+		guest := c.baseConfig()
+		guest.GetCertificate = link.GetCertificate
+		switch {
+		case slices.Contains(hello.SupportedProtos, joinProtocol):
+			guest.NextProtos = []string{joinProtocol}
+		case slices.Contains(hello.SupportedProtos, clientProtocol):
+			guest.NextProtos, guest.ClientAuth = []string{clientProtocol}, tls.RequireAnyClientCert
+		default:
 			return nil, nil
 		}
-		join := c.baseConfig()
-		join.GetCertificate = link.GetCertificate
-		join.NextProtos = []string{joinProtocol}
-		return join, nil
+		return guest, nil
 	}
 	return link
 }
@@ -210,25 +215,27 @@ func (c *Credentials) DialMembership(ctx context.Context, nc net.Conn, peer ids.
 func DialJoin(ctx context.Context, nc net.Conn, want Fingerprint, clock func() time.Time) (net.Conn, error) {
 	tc := tls.Client(nc, &tls.Config{
 		MinVersion: tls.VersionTLS13, Time: clock, InsecureSkipVerify: true, NextProtos: []string{joinProtocol},
-		VerifyConnection: func(s tls.ConnectionState) error { return checkPinned(s, want, clock()) },
+		VerifyConnection: func(s tls.ConnectionState) error {
+			_, err := checkPinned(s, joinProtocol, want, clock())
+			return err
+		},
 	})
 	return tc, tc.HandshakeContext(ctx)
 }
 
-// checkPinned verifies that the server presented a node certificate issued by the CA with the
-// fingerprint want.
-func checkPinned(s tls.ConnectionState, want Fingerprint, now time.Time) error {
-	if s.NegotiatedProtocol != joinProtocol {
-		return errs.New(errs.AccessDenied, "peer did not negotiate protocol %s", joinProtocol)
+// checkPinned verifies that the server speaks protocol and presented a node certificate issued by
+// the CA with the fingerprint want. It returns the server's name.
+func checkPinned(s tls.ConnectionState, protocol string, want Fingerprint, now time.Time) (Name, error) {
+	if s.NegotiatedProtocol != protocol {
+		return Name{}, errs.New(errs.AccessDenied, "peer did not negotiate protocol %s", protocol)
 	}
 	if n := len(s.PeerCertificates); n != 2 || sha256.Sum256(s.PeerCertificates[1].Raw) != want {
-		return errs.New(errs.AccessDenied, "the remote node does not belong to the cluster of the token (%s)",
+		return Name{}, errs.New(errs.AccessDenied, "the remote node does not belong to the cluster of the token (%s)",
 			want.Short())
 	}
 	a, err := ParseAuthority(s.PeerCertificates[1].Raw, nil)
 	if err != nil {
-		return err
+		return Name{}, err
 	}
-	_, err = a.Verify(s.PeerCertificates[0], now)
-	return err
+	return a.Verify(s.PeerCertificates[0], now)
 }

@@ -25,6 +25,11 @@
 //
 // Each message is JSON, prefixed with its length as a little-endian uint32.
 //
+// A client mount connects to the same port with ALPN "dfs-client/1". It verifies the node as a
+// joiner does, and presents a self-signed certificate, which only proves possession of its key. The
+// cluster's registry says which keys are clients and what they may do. The CA thus signs nothing for
+// a client, and a client has nothing to renew.
+//
 // # The CA key
 //
 // Every node has the CA key, which it receives over TLS in the join response. Any surviving node
@@ -50,4 +55,6 @@
 //	     each used token.
 //	ID5  Untrusted input (tokens, requests, responses, certificates) is either parsed or rejected.
 //	     It never causes a panic or is buffered beyond its size limit.
+//	ID6  A client's certificate is not a valid node certificate, and a client token does not admit
+//	     a node.
 package identity

@@ -236,7 +236,7 @@ func TestDialJoin(t *testing.T) {
 	// An impostor can append the real CA certificate to a forged node certificate.
 	fake := node(t, b, Name{"photos", 1, 100}, noon)
 	s := tls.ConnectionState{NegotiatedProtocol: joinProtocol, PeerCertificates: []*x509.Certificate{fake.cert, a.Cert}}
-	if err := checkPinned(s, a.Fingerprint(), noon); err == nil {
+	if _, err := checkPinned(s, joinProtocol, a.Fingerprint(), noon); err == nil {
 		t.Error("ID1: forged chain was accepted")
 	}
 }

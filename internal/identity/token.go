@@ -3,13 +3,16 @@ package identity
 import (
 	"crypto/ed25519"
 	"crypto/rand"
+	"crypto/sha256"
 	"encoding/base64"
 	"encoding/binary"
+	"encoding/hex"
 	"hash/crc32"
 	"strings"
 	"time"
 
 	"dfs/internal/errs"
+	"dfs/internal/hint"
 	"dfs/internal/ids"
 )
 
@@ -28,7 +31,11 @@ import (
 //	1+n    length and text of an address, repeated for each address
 //	64     CA signature over the preceding fields
 //	4      CRC-32C of the preceding fields
+//
+// A client token admits a client mount instead. It begins with "dfsc_" and has no signature, so it
+// cannot admit a node (ID6). It is valid only while the cluster stores its Digest.
 type Token struct {
+	Client    bool
 	Authority Fingerprint
 	ID        [16]byte // random
 	Expires   time.Time
@@ -57,16 +64,57 @@ func (a *Authority) NewToken(
 	if a.Key == nil {
 		return Token{}, errs.New(errs.NotPermitted, "this node does not have the cluster's CA key")
 	}
+	t, err := NewClientToken(a.Fingerprint(), cluster, addresses, lifetime, now)
+	if err != nil {
+		return Token{}, err
+	}
+	t.Client, t.Replace = false, replace
+	copy(t.Signature[:], ed25519.Sign(a.Key, t.appendBody([]byte(signingPrefix))))
+	return t, nil
+}
+
+// NewClientToken returns a client token with the first MaxAddresses of addresses. authority is zero
+// for a cluster without a CA. It returns errs.Invalid unless lifetime is between one second and 30
+// days.
+func NewClientToken(
+	authority Fingerprint, cluster string, addresses []string, lifetime time.Duration, now time.Time,
+) (Token, error) {
 	if lifetime < time.Second || lifetime > maxLifetime {
 		return Token{}, errs.New(errs.Invalid, "token lifetime must be between 1s and %v", maxLifetime)
 	}
 	t := Token{
-		Authority: a.Fingerprint(), Expires: time.Unix(now.Add(lifetime).Unix(), 0), Replace: replace, Cluster: cluster,
+		Client: true, Authority: authority, Expires: time.Unix(now.Add(lifetime).Unix(), 0), Cluster: cluster,
 		Addresses: addresses[:min(len(addresses), MaxAddresses)],
 	}
 	_, _ = rand.Read(t.ID[:]) // never fails
-	copy(t.Signature[:], ed25519.Sign(a.Key, t.appendBody([]byte(signingPrefix))))
 	return t, nil
+}
+
+// Digest returns a hash that identifies t, as 32 hexadecimal digits. The token cannot be derived
+// from it (ID4).
+func (t Token) Digest() string {
+	sum := sha256.Sum256(t.appendBody([]byte(t.prefix())))
+	return hex.EncodeToString(sum[:16])
+}
+
+func (t Token) prefix() string {
+	if t.Client {
+		return clientTokenPrefix
+	}
+	return tokenPrefix
+}
+
+// signature returns the part of t.Signature that the text form includes.
+func (t *Token) signature() []byte {
+	if t.Client {
+		return nil
+	}
+	return t.Signature[:]
+}
+
+// IsToken reports whether text begins like a token of either kind.
+func IsToken(text string) bool {
+	return strings.HasPrefix(text, tokenPrefix) || strings.HasPrefix(text, clientTokenPrefix)
 }
 
 // CheckToken returns errs.AccessDenied unless the CA signed t for this cluster and t has not
@@ -74,6 +122,8 @@ func (a *Authority) NewToken(
 func (a *Authority) CheckToken(t Token, cluster string, now time.Time) error {
 	key, ok := a.Cert.PublicKey.(ed25519.PublicKey)
 	switch {
+	case t.Client:
+		return ErrClientToken
 	case t.Authority != a.Fingerprint() || t.Cluster != cluster:
 		return errs.New(errs.AccessDenied, "the token is for cluster %q (%s), but this is %q (%s)",
 			t.Cluster, t.Authority.Short(), cluster, a.Fingerprint().Short())
@@ -85,6 +135,10 @@ func (a *Authority) CheckToken(t Token, cluster string, now time.Time) error {
 	return nil
 }
 
+// ErrClientToken is the errs.AccessDenied error for an attempt to join with a client token.
+var ErrClientToken = hint.Add(errs.New(errs.AccessDenied, "the token admits a client mount, not a node"),
+	"use it with dfs mount, or create a join token: dfs token create")
+
 // ErrExpired returns the errs.AccessDenied error for a token that expired at the given time.
 func ErrExpired(at time.Time) error {
 	return errs.New(errs.AccessDenied, "the token expired at %s", at.UTC().Format(time.RFC3339))
@@ -92,10 +146,10 @@ func ErrExpired(at time.Time) error {
 
 // Token encoding; sizes are in bytes.
 const (
-	tokenPrefix = "dfs2_"
-	maxToken    = 8192
-	tokenHead   = 32 + 16 + 8 + 4
-	tokenTail   = ed25519.SignatureSize + 4
+	tokenPrefix       = "dfs2_"
+	clientTokenPrefix = "dfsc_"
+	maxToken          = 8192
+	tokenHead         = 32 + 16 + 8 + 4
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -114,31 +168,32 @@ func (t Token) appendBody(b []byte) []byte {
 
 // Encode returns the text form of the token.
 func (t Token) Encode() string {
-	b := append(t.appendBody(nil), t.Signature[:]...)
+	b := append(t.appendBody(nil), t.signature()...)
 	b = binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
-	return tokenPrefix + base64.RawURLEncoding.EncodeToString(b)
+	return t.prefix() + base64.RawURLEncoding.EncodeToString(b)
 }
 
 // ParseToken parses the text form of a token, ignoring surrounding white space. It returns
 // errs.Invalid if the text is malformed or fails its checksum. It does not verify the signature.
 func ParseToken(text string) (Token, error) {
 	text = strings.TrimSpace(text)
-	body, ok := strings.CutPrefix(text, tokenPrefix)
+	t := Token{Client: strings.HasPrefix(text, clientTokenPrefix)}
+	body, ok := strings.CutPrefix(text, t.prefix())
 	if !ok || len(text) > maxToken {
-		return Token{}, errs.New(errs.Invalid, "not a join token: tokens begin with %s", tokenPrefix)
+		return Token{}, errs.New(errs.Invalid, "not a token: tokens begin with %s or %s", tokenPrefix, clientTokenPrefix)
 	}
 	damaged := errs.New(errs.Invalid, "the token is damaged: it was truncated or altered")
 	b, err := base64.RawURLEncoding.Strict().DecodeString(body)
-	if err != nil || len(b) < tokenHead+tokenTail {
+	if err != nil || len(b) < tokenHead+len(t.signature())+4 {
 		return Token{}, damaged
 	}
 	b, sum := b[:len(b)-4], binary.LittleEndian.Uint32(b[len(b)-4:])
 	if crc32.Checksum(b, castagnoli) != sum {
 		return Token{}, damaged
 	}
-	var t Token
-	b, signature := b[:len(b)-ed25519.SignatureSize], b[len(b)-ed25519.SignatureSize:]
-	copy(t.Signature[:], signature)
+	signed := len(b) - len(t.signature())
+	copy(t.signature(), b[signed:])
+	b = b[:signed]
 	copy(t.Authority[:], b)
 	copy(t.ID[:], b[32:])
 	t.Expires = time.Unix(int64(binary.LittleEndian.Uint64(b[48:])), 0)

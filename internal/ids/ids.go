@@ -9,6 +9,19 @@ import (
 // NodeID identifies a node within its cluster, across restarts. Zero means none.
 type NodeID uint32
 
+// clientBase is added to a client's number to form its ID. It is above every node ID.
+const clientBase NodeID = 1 << 31
+
+// ClientID returns the ID under which the client with the given number, counted from 1, submits
+// operations and holds locks.
+func ClientID(number uint32) NodeID { return clientBase | NodeID(number) }
+
+// IsClient reports whether n identifies a client mount rather than a node.
+func (n NodeID) IsClient() bool { return n >= clientBase }
+
+// ClientNumber is the inverse of ClientID.
+func (n NodeID) ClientNumber() uint32 { return uint32(n &^ clientBase) }
+
 // Names formats nodes for use in a sentence: "node 3", "the nodes 1, 3" or "no node".
 func Names(nodes []NodeID) string {
 	if len(nodes) == 0 {

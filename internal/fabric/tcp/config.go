@@ -89,7 +89,7 @@ func (c Config) withDefaults() Config {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
 	if c.Dial == nil {
-		c.Dial = dial
+		c.Dial = Dial
 	}
 	if c.Jitter == nil {
 		c.Jitter = rand.Float64

@@ -506,7 +506,7 @@ func TestLocalLink(t *testing.T) {
 				}
 			}
 		}()
-		client, err := dial(t.Context(), address)
+		client, err := Dial(t.Context(), address)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -112,8 +112,8 @@ func (l *dualListener) Close() (err error) {
 	return err
 }
 
-// dial connects to a node, preferring its Unix socket if it runs on this machine.
-func dial(ctx context.Context, address string) (net.Conn, error) {
+// Dial connects to a node, preferring its Unix socket if it runs on this machine.
+func Dial(ctx context.Context, address string) (net.Conn, error) {
 	var d net.Dialer
 	if name, ok := localName(address); ok {
 		if nc, err := d.DialContext(ctx, "unix", name); err == nil {

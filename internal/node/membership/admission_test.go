@@ -509,7 +509,7 @@ func TestJoinRefused(t *testing.T) {
 		"changed":  {longer.Encode(), "has an invalid signature", "dfs token create", "has an invalid signature"},
 		"foreign":  {foreign.Encode(), "does not belong to the cluster of the token", "dfs token create", ""},
 		"damaged":  {used[:len(used)-3], "the token is damaged", "copy the whole line", ""},
-		"nonsense": {"dfs", "not a join token", "copy the whole line", ""},
+		"nonsense": {"dfs", "not a token", "copy the whole line", ""},
 		"down":     {gone, "connection refused", "a node of the cluster is reachable", ""},
 	} {
 		cfg := joiner(t)

@@ -77,6 +77,9 @@ func Join(ctx context.Context, text string, c config.Config) (*Created, error) {
 	if err != nil {
 		return nil, hint.Add(err, "copy the whole line that dfs token create printed")
 	}
+	if token.Client {
+		return nil, identity.ErrClientToken
+	}
 	c.Cluster, c.ID = token.Cluster, 1 // placeholder; the cluster assigns the ID
 	c, lock, err := prepare(c)
 	if err != nil {
