@@ -1,10 +1,23 @@
-// Package placement decides which nodes store the data of which shard.
+// Package placement decides which groups exist, which nodes are their replicas, and which group
+// serves each subgroup.
 //
-// It uses rendezvous hashing (Thaler and Ravishankar, A Name-Based Mapping Scheme for Rendezvous,
-// 1996): each node has a pseudorandom weight for each shard, and the heaviest nodes store it.
+// Plan is a pure function from a Layout and the state of the cluster to the next Layout. It uses few
+// replica sets (Cidon et al., Copysets, ATC 2013), so that a node is in a handful of groups however
+// large the cluster is. A Map is the result as a mount needs it: routes and free space.
+//
+// While the root group holds data on more nodes than it has replicas, a Table assigns that data by
+// rendezvous hashing (Thaler and Ravishankar, A Name-Based Mapping Scheme for Rendezvous, 1996).
 //
 // Invariants
 //
-//	PL1  A replica set depends only on the set of nodes, the shard and the replication factor.
-//	PL2  Adding or removing a node moves only the replicas that this node gains or loses.
+//	PL1  A Table's replica set depends only on the nodes, the shard and the replication factor.
+//	PL2  Adding or removing a node moves only the replicas of a Table that this node gains or loses.
+//	PL3  A cluster with no more nodes than replicas keeps the zero Layout.
+//	PL4  With unchanged inputs, planning reaches a layout that it no longer changes. There each group
+//	     has the wanted replicas, spread over the zones, and no node is in more than four data groups.
+//	PL5  A subgroup is in at most one active move, and never moves into a group that still has to
+//	     drop a copy of it. A group that owns a subgroup is never deleted.
+//	PL6  Only a committed move changes an owner, and a committed move is never canceled.
+//	PL7  Data is assigned only to nodes that have room for it.
+//	PL8  A group whose replicas are all lost keeps them, because only they have its data.
 package placement

@@ -26,6 +26,10 @@ type Layout struct {
 	// is at most LastGroup has been deleted.
 	LastGroup ids.Group `json:"last_group,omitempty"`
 	LastMove  uint64    `json:"last_move,omitempty"`
+
+	// Basis is a hash of the nodes for which the groups were chosen. The planner looks for better
+	// groups only when it changes.
+	Basis uint64 `json:"basis,omitempty"`
 }
 
 // A Group is a replica set other than the root group.
@@ -34,10 +38,12 @@ type Group struct {
 	Nodes    []ids.NodeID `json:"nodes"`    // wanted replicas, ascending
 	Founders []ids.NodeID `json:"founders"` // Nodes when the group was created: its first configuration
 
-	Dedicated  bool          `json:"dedicated,omitempty"`   // holds the namespace and takes no data shards
-	Retired    bool          `json:"retired,omitempty"`     // gives up its subgroups, and is then deleted
+	Dedicated bool `json:"dedicated,omitempty"` // holds the namespace and takes no data shards
+	Retired   bool `json:"retired,omitempty"`   // gives up its subgroups, and is then deleted
+
 	EmptySince hlc.Timestamp `json:"empty_since,omitempty"` // when a retired group became empty, or 0
-	RestUntil  hlc.Timestamp `json:"rest_until,omitempty"`  // end of a pause in moves that depend on free space
+	Gave       hlc.Timestamp `json:"gave,omitempty"`        // when data last moved out of the group
+	Refused    hlc.Timestamp `json:"refused,omitempty"`     // when a move into the group was last canceled
 }
 
 // Phase is the stage of a Move.
@@ -64,6 +70,14 @@ type Move struct {
 
 // Active reports whether the move is still transferring its subgroups.
 func (m Move) Active() bool { return m.Phase == Copying || m.Phase == Committed }
+
+// Actor returns the group that takes the next step: it copies the subgroups or drops its copy.
+func (m Move) Actor() ids.Group {
+	if m.Phase == Canceled {
+		return m.To
+	}
+	return m.From
+}
 
 // Split reports whether the cluster has ever had a group other than the root.
 func (l Layout) Split() bool { return l.Owner != nil }
@@ -94,4 +108,52 @@ func (l Layout) Owned(id ids.Group) []ids.Subgroup {
 		}
 	}
 	return subs
+}
+
+// Clone returns a copy of l that can be modified. Lists of nodes and shards are shared; they are
+// only ever replaced.
+func (l Layout) Clone() Layout {
+	l.Owner, l.Groups, l.Moves = slices.Clone(l.Owner), slices.Clone(l.Groups), slices.Clone(l.Moves)
+	return l
+}
+
+// group returns a group for modification, or nil.
+func (l *Layout) group(id ids.Group) *Group {
+	if i := slices.IndexFunc(l.Groups, func(g Group) bool { return g.ID == id }); i >= 0 {
+		return &l.Groups[i]
+	}
+	return nil
+}
+
+// Advance takes a move to its next phase. It reports whether the move has reached or passed that
+// phase, and changes nothing if the move is unknown or cannot get there (PL6).
+func (l *Layout) Advance(id uint64, to Phase, now hlc.Timestamp) bool {
+	i := slices.IndexFunc(l.Moves, func(m Move) bool { return m.ID == id })
+	if i < 0 {
+		return false
+	}
+	m := &l.Moves[i]
+	switch {
+	case m.Phase == Copying && to == Committed:
+	case m.Phase == Copying && to == Canceled:
+		if g := l.group(m.To); g != nil {
+			g.Refused = now
+		}
+	case m.Phase == Committed && to == Done:
+		for _, sub := range m.Shards {
+			l.Owner[sub] = m.To
+		}
+		if g := l.group(m.From); g != nil && m.Bytes > 0 {
+			g.Gave = now
+		}
+	default:
+		return m.Phase == to || m.Phase == Done && to == Committed
+	}
+	m.Phase = to
+	return true
+}
+
+// Forget removes a move that is no longer active. The caller has dropped the leftover copy.
+func (l *Layout) Forget(id uint64) {
+	l.Moves = slices.DeleteFunc(l.Moves, func(m Move) bool { return m.ID == id && !m.Active() })
 }

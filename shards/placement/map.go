@@ -1,0 +1,154 @@
+package placement
+
+import (
+	"maps"
+	"math"
+	"slices"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+)
+
+// A Map tells a mount where subgroups are and how much space there is. It must not be modified.
+type Map struct {
+	Born   hlc.Timestamp              `json:"born,omitempty"`
+	Owner  []ids.Group                `json:"owner"`            // indexed by subgroup
+	Nodes  map[ids.Group][]ids.NodeID `json:"nodes"`            // replicas of each group, including the root
+	Closed []ids.Group                `json:"closed,omitempty"` // groups that should get no new files
+	Disks  map[ids.NodeID]Disk        `json:"disks"`            // of the running nodes
+}
+
+// Disk is the size of a node's disk and its space for new data, in bytes.
+type Disk struct {
+	Total int64 `json:"total"`
+	Free  int64 `json:"free"`
+}
+
+// Space is the space of the cluster, in bytes of file contents.
+type Space struct {
+	Total, Free int64
+	FileFree    int64 // what one file can grow by in the emptiest group
+}
+
+// NewMap returns the map of a layout. disks has the running nodes.
+func NewMap(l Layout, c Cluster, disks map[ids.NodeID]Disk) Map {
+	m := Map{Born: l.Born, Owner: l.Owner, Nodes: map[ids.Group][]ids.NodeID{}, Disks: disks}
+	for _, n := range c.Nodes {
+		m.Nodes[root] = append(m.Nodes[root], n.ID)
+	}
+	if !l.Split() {
+		m.Born, m.Owner = c.Born, make([]ids.Group, c.Shards+1)
+		return m
+	}
+	m.Closed = []ids.Group{root}
+	for _, g := range l.Groups {
+		if m.Nodes[g.ID] = c.Actual[g.ID]; m.Nodes[g.ID] == nil {
+			m.Nodes[g.ID] = g.Founders
+		}
+		if g.Retired || g.Dedicated {
+			m.Closed = append(m.Closed, g.ID)
+		}
+	}
+	return m
+}
+
+// running returns the replicas of a group that are running.
+func (m Map) running(id ids.Group) []ids.NodeID {
+	return slices.DeleteFunc(slices.Clone(m.Nodes[id]), func(n ids.NodeID) bool {
+		_, ok := m.Disks[n]
+		return !ok
+	})
+}
+
+// Free returns the space of the fullest running replica of a group, or 0 if none is running.
+func (m Map) Free(id ids.Group) int64 {
+	running := m.running(id)
+	if len(running) == 0 {
+		return 0
+	}
+	free := int64(math.MaxInt64)
+	for _, n := range running {
+		free = min(free, max(m.Disks[n].Free, 0))
+	}
+	return free
+}
+
+// Full returns the groups that refuse new data because the disk of a replica is full.
+func (m Map) Full() map[ids.Group]bool {
+	full := map[ids.Group]bool{}
+	for id := range m.Nodes {
+		if m.Free(id) == 0 && len(m.running(id)) > 0 {
+			full[id] = true
+		}
+	}
+	return full
+}
+
+// open returns the groups that take new files, in ascending order. If there is none, it returns all
+// that own data shards.
+func (m Map) open() []ids.Group {
+	owners := map[ids.Group]bool{}
+	for sub, id := range m.Owner {
+		if sub > 0 {
+			owners[id] = true
+		}
+	}
+	all := slices.Sorted(maps.Keys(owners))
+	open := slices.DeleteFunc(slices.Clone(all), func(id ids.Group) bool { return slices.Contains(m.Closed, id) })
+	if len(open) == 0 {
+		return all
+	}
+	return open
+}
+
+// Space returns the space that files can use if they spread over the groups.
+func (m Map) Space() (s Space) {
+	var sets [][]ids.NodeID
+	for _, id := range m.open() {
+		sets = append(sets, m.running(id))
+		s.FileFree = max(s.FileFree, m.Free(id))
+	}
+	bytes := func(space func(ids.NodeID) int64) int64 { return int64(min(sum(fill(sets, space)), math.MaxInt64/2)) }
+	s.Free = max(s.FileFree, bytes(func(n ids.NodeID) int64 { return m.Disks[n].Free }))
+	s.Total = max(s.Free, bytes(func(n ids.NodeID) int64 { return m.Disks[n].Total }))
+	return s
+}
+
+// Preferred returns the data shards of the one group in which a mount should create files, or nil if
+// any shard will do. self is the node or client, and previous the last result.
+//
+// It considers the groups that have at least a quarter of the free space of the emptiest one, and of
+// those the ones that include self, if any. It takes the namespace's group if self is a replica of
+// it, because changing groups costs a sync, and otherwise keeps the previous group.
+func (m Map) Preferred(self ids.NodeID, previous []ids.Subgroup) []ids.Subgroup {
+	groups := m.open()
+	narrow := func(keep func(ids.Group) bool) {
+		if slices.ContainsFunc(groups, keep) {
+			groups = slices.DeleteFunc(groups, func(id ids.Group) bool { return !keep(id) })
+		}
+	}
+	narrow(func(id ids.Group) bool { return len(m.running(id)) > len(m.Nodes[id])/2 && m.Free(id) > 0 })
+	var most int64
+	for _, id := range groups {
+		most = max(most, m.Free(id))
+	}
+	local := func(id ids.Group) bool { return slices.Contains(m.Nodes[id], self) }
+	narrow(func(id ids.Group) bool { return m.Free(id) >= most/4 })
+	narrow(local)
+	narrow(func(id ids.Group) bool { return local(id) && id == m.Owner[ids.Namespace] })
+	narrow(func(id ids.Group) bool { return len(previous) > 0 && id == m.Owner[previous[0]] })
+	if len(groups) == 0 {
+		return nil
+	}
+	id := groups[weight(self, 0)%uint64(len(groups))]
+	var shards []ids.Subgroup
+	for sub, owner := range m.Owner {
+		if sub > 0 && owner == id {
+			shards = append(shards, ids.Subgroup(sub))
+		}
+	}
+	if len(shards) == len(m.Owner)-1 {
+		return nil
+	}
+	return shards
+}

@@ -1,0 +1,303 @@
+package placement
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"time"
+
+	"dfs/internal/ids"
+)
+
+const (
+	// batchBytes limits the data in flight out of a group and into a group. One larger shard may move
+	// alone.
+	batchBytes = 256 << 20
+	// restFor is the time for garbage collection to free the space of data that has moved away, and
+	// the pause after a canceled move.
+	restFor = time.Minute
+
+	// Thresholds of the used fraction of a node's capacity. The gaps prevent oscillation.
+	comfortable = 0.8  // balancing fills a node up to here
+	pressed     = 0.9  // data shards move away
+	critical    = 0.97 // the namespace moves away
+)
+
+// used returns the used fraction of the node's capacity after it has stored extra more bytes.
+func (n Node) used(extra int64) float64 { return 1 - float64(n.Free-extra)/float64(n.Capacity) }
+
+func (n Node) nearlyFull() bool { return !n.Down && n.used(0) > critical }
+
+// A target is a group that takes subgroups.
+type target struct {
+	Group
+	weight float64 // bytes that it can hold
+	shards []ids.Subgroup
+}
+
+// load returns the number of shards per weight, with extra more shards.
+func (t *target) load(extra int) float64 { return float64(len(t.shards)+extra) / t.weight }
+
+// A mover plans the moves of subgroups.
+type mover struct {
+	*planner
+	out      *Layout
+	targets  []*target
+	homeless []ids.Subgroup        // data shards in the root group or in retired groups
+	busy     map[ids.Subgroup]bool // in an active or proposed move
+	firstNew int                   // index in out.Moves of the first move of this plan
+}
+
+func newMover(p *planner, out *Layout) *mover {
+	m := &mover{planner: p, out: out, busy: map[ids.Subgroup]bool{}, firstNew: len(out.Moves)}
+	owner := slices.Clone(p.Owner)
+	for _, move := range p.Moves {
+		for _, sub := range move.Shards {
+			if move.Active() {
+				owner[sub], m.busy[sub] = move.To, true
+			}
+		}
+	}
+	t, byID := p.current(), map[ids.Group]*target{}
+	for i, weight := range t.weights() {
+		g, _ := p.Group(t.sets[i].id)
+		byID[g.ID] = &target{Group: g, weight: max(weight, 1)}
+		m.targets = append(m.targets, byID[g.ID])
+	}
+	for sub := ids.Subgroup(1); int(sub) < len(owner); sub++ {
+		if t := byID[owner[sub]]; t != nil {
+			t.shards = append(t.shards, sub)
+		} else if !m.busy[sub] {
+			m.homeless = append(m.homeless, sub)
+		}
+	}
+	return m
+}
+
+func (m *mover) plan() {
+	m.placeNamespace()
+	m.placeHomeless()
+	m.relieve()
+	for m.balance() {
+	}
+}
+
+// running returns how many configured replicas of a group are running, and how many there are.
+func (m *mover) running(id ids.Group) (running, all int) {
+	for _, id := range m.c.Actual[id] {
+		if n, ok := m.nodes[id]; ok && !n.Down {
+			running++
+		}
+	}
+	return running, len(m.c.Actual[id])
+}
+
+// room returns the free space of a group's fullest running node.
+func (m *mover) room(g Group) int64 {
+	room := int64(math.MaxInt64)
+	for _, id := range g.Nodes {
+		if n, ok := m.nodes[id]; ok && !n.Down {
+			room = min(room, n.Free)
+		}
+	}
+	return room
+}
+
+// used returns the highest used fraction among the running nodes of g that are not in except, after
+// they have stored extra more bytes.
+func (m *mover) used(g Group, except []ids.NodeID, extra int64) (used float64) {
+	for _, id := range g.Nodes {
+		if n, ok := m.nodes[id]; ok && !n.Down && !slices.Contains(except, id) {
+			used = max(used, n.used(extra))
+		}
+	}
+	return used
+}
+
+// accepts reports whether a subgroup may move into a group, now or once that group has started.
+func (m *mover) accepts(to Group, sub ids.Subgroup) bool {
+	leftover := func(move Move) bool { return move.Actor() == to.ID && slices.Contains(move.Shards, sub) }
+	running, all := m.running(to.ID)
+	return !m.busy[sub] && m.c.Sizes[sub] < m.room(to) && (all == 0 || running > all/2) &&
+		!m.within(to.Refused, restFor) && !slices.ContainsFunc(m.Moves, leftover)
+}
+
+// propose moves a subgroup if both groups are ready for it. Otherwise a later plan does.
+func (m *mover) propose(sub ids.Subgroup, to Group) {
+	m.busy[sub] = true
+	from, size := m.Owner[sub], m.c.Sizes[sub]
+	if running, _ := m.running(from); from != root && running == 0 || len(m.c.Actual[to.ID]) == 0 {
+		return
+	}
+	batch := -1
+	var leaving, arriving int64
+	for i, move := range m.out.Moves {
+		if move.Active() && move.From == from {
+			leaving += move.Bytes
+		}
+		if move.Active() && move.To == to.ID {
+			arriving += move.Bytes
+		}
+		if move.Active() && move.From == from && move.To == to.ID {
+			batch = i
+		}
+	}
+	if inFlight := max(leaving, arriving); size > 0 && inFlight > 0 && inFlight+size > batchBytes {
+		return
+	}
+	if batch < 0 {
+		m.out.LastMove++
+		batch = len(m.out.Moves)
+		m.out.Moves = append(m.out.Moves, Move{ID: m.out.LastMove, From: from, To: to.ID, Phase: Copying})
+	} else if batch < m.firstNew {
+		return
+	}
+	move := &m.out.Moves[batch]
+	move.Shards, move.Bytes = append(move.Shards, sub), move.Bytes+size
+	slices.Sort(move.Shards)
+	for _, id := range to.Nodes {
+		if n, ok := m.nodes[id]; ok {
+			n.Free -= size
+			m.nodes[id] = n
+		}
+	}
+}
+
+// transfer proposes to move a data shard, and counts it as moved. from may be nil.
+func (m *mover) transfer(sub ids.Subgroup, from, to *target) {
+	m.propose(sub, to.Group)
+	to.shards = append(to.shards, sub)
+	if from != nil {
+		from.shards = slices.DeleteFunc(from.shards, func(s ids.Subgroup) bool { return s == sub })
+	}
+}
+
+// placeNamespace moves the namespace to its dedicated group if there is one, and otherwise to a data
+// group with much free space, where it stays until a disk is nearly full.
+func (m *mover) placeNamespace() {
+	if m.namespaceInRoot() {
+		return
+	}
+	owner := m.OwnerOf(ids.Namespace)
+	homes := slices.DeleteFunc(slices.Clone(m.Groups), func(g Group) bool {
+		return !g.Dedicated || g.Retired || m.stranded(g)
+	})
+	if len(homes) == 0 {
+		for _, t := range m.targets {
+			homes = append(homes, t.Group)
+		}
+	}
+	if i := slices.IndexFunc(homes, func(g Group) bool { return g.ID == owner }); i >= 0 {
+		if m.used(homes[i], nil, 0) <= critical {
+			return
+		}
+		size := m.c.Sizes[ids.Namespace]
+		homes = slices.DeleteFunc(homes, func(g Group) bool { return m.used(g, nil, size) > pressed })
+	}
+	homes = slices.DeleteFunc(homes, func(g Group) bool { return !m.accepts(g, ids.Namespace) })
+	var most int64
+	for _, g := range homes {
+		most = max(most, m.room(g))
+	}
+	if i := slices.IndexFunc(homes, func(g Group) bool { return m.room(g) >= most/4*3 }); i >= 0 {
+		m.propose(ids.Namespace, homes[i])
+	}
+}
+
+// largestFirst returns shards sorted by descending size.
+func (m *mover) largestFirst(shards []ids.Subgroup) []ids.Subgroup {
+	return slices.SortedStableFunc(slices.Values(shards), func(a, b ids.Subgroup) int {
+		return cmp.Compare(m.c.Sizes[b], m.c.Sizes[a])
+	})
+}
+
+// neediest returns the targets, first those without shards and then by ascending load.
+func (m *mover) neediest() []*target {
+	return slices.SortedStableFunc(slices.Values(m.targets), func(a, b *target) int {
+		return cmp.Or(compare(len(a.shards) > 0, len(b.shards) > 0), cmp.Compare(a.load(1), b.load(1)))
+	})
+}
+
+// placeHomeless spreads the shards of the root group and of retired groups by capacity.
+func (m *mover) placeHomeless() {
+	for _, sub := range m.largestFirst(m.homeless) {
+		targets := m.neediest()
+		if i := slices.IndexFunc(targets, func(t *target) bool { return m.accepts(t.Group, sub) }); i >= 0 {
+			m.transfer(sub, nil, targets[i])
+		}
+	}
+}
+
+// relieve moves data away from nodes that are nearly full. It waits until the effect of earlier
+// moves shows in a node's free space.
+func (m *mover) relieve() {
+	for _, n := range m.eligible {
+		groups := slices.DeleteFunc(slices.Clone(m.Groups), func(g Group) bool {
+			return !slices.Contains(g.Nodes, n.ID)
+		})
+		giving := func(g Group) bool {
+			return m.within(g.Gave, restFor) || slices.ContainsFunc(m.out.Moves, func(move Move) bool {
+				return move.From == g.ID && move.Bytes > 0
+			})
+		}
+		if n.Down || n.used(0) <= pressed || slices.ContainsFunc(groups, giving) {
+			continue
+		}
+		for _, from := range m.targets {
+			if slices.Contains(from.Nodes, n.ID) {
+				n.Free += m.relieveFrom(from, n)
+			}
+		}
+	}
+}
+
+// relieveFrom moves shards out of a group of the node n, as long as that leaves their new nodes
+// emptier than n. It returns the size of those shards.
+func (m *mover) relieveFrom(from *target, n Node) (moved int64) {
+	const margin = 0.02
+	for _, sub := range m.largestFirst(from.shards) {
+		size := m.c.Sizes[sub]
+		if size == 0 || len(from.shards) == 1 || n.used(-moved) <= comfortable {
+			break
+		}
+		var best *target
+		least := max(n.used(-moved-size)-margin, comfortable)
+		for _, to := range m.targets {
+			used := m.used(to.Group, from.Nodes, size)
+			if used < least && !slices.Contains(to.Nodes, n.ID) && m.accepts(to.Group, sub) {
+				best, least = to, used
+			}
+		}
+		if best != nil {
+			m.transfer(sub, from, best)
+			moved += size
+		}
+	}
+	return moved
+}
+
+// balance moves one shard to a group that has too few for its capacity, and reports whether it found
+// one.
+func (m *mover) balance() bool {
+	sources := slices.SortedStableFunc(slices.Values(m.targets), func(a, b *target) int {
+		return cmp.Compare(b.load(-1), a.load(-1))
+	})
+	for _, to := range m.neediest() {
+		for _, from := range sources {
+			if len(from.shards) < 2 || len(to.shards) > 0 && from.load(-1) < to.load(1) {
+				break
+			}
+			if len(to.shards) > 0 && from.load(0) < imbalance*to.load(0) {
+				continue
+			}
+			i := slices.IndexFunc(from.shards, func(sub ids.Subgroup) bool {
+				return m.accepts(to.Group, sub) && m.used(to.Group, from.Nodes, m.c.Sizes[sub]) <= comfortable
+			})
+			if i >= 0 {
+				m.transfer(from.shards[i], from, to)
+				return true
+			}
+		}
+	}
+	return false
+}

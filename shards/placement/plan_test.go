@@ -1,0 +1,405 @@
+package placement
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"reflect"
+	"slices"
+	"testing"
+	"time"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+)
+
+var seeds = flag.Int("seeds", 40, "number of random clusters in TestRandomChanges")
+
+const gib = int64(1) << 30
+
+// A world carries out the plans for a cluster.
+type world struct {
+	t *testing.T
+	Cluster
+	layout Layout
+	copied int64      // bytes written to new replicas
+	rng    *rand.Rand // if set, steps are skipped at random
+}
+
+func newWorld(t *testing.T, nodes, replicas, shards int) *world {
+	w := &world{t: t, Cluster: Cluster{
+		Now: 1, Born: 1, Shards: shards, Replicas: replicas,
+		Sizes: map[ids.Subgroup]int64{}, Actual: map[ids.Group][]ids.NodeID{},
+	}}
+	for range nodes {
+		w.join(100*gib, "")
+	}
+	return w
+}
+
+func (w *world) join(capacity int64, zone string) {
+	id := ids.NodeID(1)
+	if len(w.Nodes) > 0 {
+		id += w.Nodes[len(w.Nodes)-1].ID
+	}
+	w.Nodes = append(w.Nodes, Node{ID: id, Capacity: capacity, Zone: zone})
+}
+
+func (w *world) node(id ids.NodeID) *Node {
+	return &w.Nodes[slices.IndexFunc(w.Nodes, func(n Node) bool { return n.ID == id })]
+}
+
+// write spreads bytes evenly over shards, by default over all.
+func (w *world) write(bytes int64, shards ...ids.Subgroup) {
+	if shards == nil {
+		for s := range w.Shards {
+			shards = append(shards, ids.Subgroup(s+1))
+		}
+	}
+	for _, s := range shards {
+		w.Sizes[s] += bytes / int64(len(shards))
+	}
+}
+
+func (w *world) bytes(id ids.Group) (total int64) {
+	for _, sub := range w.layout.Owned(id) {
+		total += w.Sizes[sub]
+	}
+	return total
+}
+
+func (w *world) measure() {
+	for i := range w.Nodes {
+		w.Nodes[i].Free = w.Nodes[i].Capacity
+	}
+	for _, g := range w.layout.Groups {
+		bytes := w.bytes(g.ID)
+		for i, n := range w.Nodes {
+			if slices.Contains(w.Actual[g.ID], n.ID) {
+				w.Nodes[i].Free -= bytes
+			}
+		}
+	}
+}
+
+// step plans once, checks the plan and advances each piece of work. It reports whether anything was
+// left to do.
+func (w *world) step() bool {
+	w.Now += hlc.Timestamp(restFor)
+	w.measure()
+	before := w.layout.Clone()
+	next := Plan(w.layout, w.Cluster)
+	if !reflect.DeepEqual(before, w.layout) {
+		w.t.Fatal("Plan modified its argument")
+	}
+	w.layout = next
+	w.checkSafety(before)
+	busy := !reflect.DeepEqual(before, next) || len(next.Moves) > 0
+	skip := func() bool { return w.rng != nil && w.rng.IntN(3) == 0 }
+	for _, g := range next.Groups {
+		busy = busy || g.EmptySince != 0 || !slices.Equal(g.Nodes, w.Actual[g.ID])
+		if skip() {
+			continue
+		}
+		for _, n := range g.Nodes {
+			if !slices.Contains(w.Actual[g.ID], n) {
+				w.copied += w.bytes(g.ID)
+			}
+		}
+		w.Actual[g.ID] = g.Nodes
+	}
+	for _, m := range slices.Clone(next.Moves) {
+		switch {
+		case skip():
+		case m.Phase == Copying:
+			w.layout.Advance(m.ID, Committed, w.Now)
+			w.copied += m.Bytes * int64(len(w.Actual[m.To]))
+		case m.Phase == Committed:
+			w.layout.Advance(m.ID, Done, w.Now)
+		default:
+			w.layout.Forget(m.ID)
+		}
+	}
+	return busy
+}
+
+func (w *world) settle() {
+	w.t.Helper()
+	for steps := 0; w.step(); steps++ {
+		if steps > 3000 {
+			w.t.Fatalf("no convergence: %+v", w.layout)
+		}
+	}
+}
+
+// checkSafety checks PL5 and PL6 for a plan.
+func (w *world) checkSafety(before Layout) {
+	l := w.layout
+	moving := map[ids.Subgroup]ids.Group{}
+	for _, m := range l.Moves {
+		for _, sub := range m.Shards {
+			if m.Active() && (moving[sub] != 0 || l.Owner[sub] != m.From || m.To == m.From || l.group(m.To) == nil) {
+				w.t.Fatalf("move %+v conflicts with %+v", m, l)
+			} else if m.Active() {
+				moving[sub] = m.To
+			}
+		}
+	}
+	for _, m := range l.Moves {
+		for _, sub := range m.Shards {
+			if to := moving[sub]; !m.Active() && to != 0 && to == m.Actor() {
+				w.t.Fatalf("subgroup %d moves into group %d, which has yet to drop it", sub, to)
+			}
+		}
+	}
+	for sub, id := range l.Owner {
+		if id != before.OwnerOf(ids.Subgroup(sub)) || id != root && l.group(id) == nil {
+			w.t.Fatalf("subgroup %d is in group %d of %+v", sub, id, l)
+		}
+	}
+}
+
+// checkSettled checks PL4, and returns the number of data groups of each node.
+func (w *world) checkSettled() map[ids.NodeID]int {
+	w.t.Helper()
+	if !w.Settled(w.layout) {
+		w.t.Fatalf("not settled: %+v", w.layout)
+	}
+	staying := slices.DeleteFunc(slices.Clone(w.Nodes), func(n Node) bool { return n.Leaving })
+	zones, count := map[string]bool{}, map[ids.NodeID]int{}
+	zone := func(n Node) string {
+		if n.Zone == "" {
+			return fmt.Sprint(n.ID)
+		}
+		return n.Zone
+	}
+	for _, n := range staying {
+		if !n.Lost {
+			zones[zone(n)] = true
+		}
+	}
+	for _, g := range w.layout.Groups {
+		want, spread := w.Wanted(w.layout), map[string]bool{}
+		if g.ID == w.layout.Owner[0] {
+			want = namespaceReplicas(want)
+		}
+		for _, n := range g.Nodes {
+			spread[zone(*w.node(n))] = true
+			if !g.Dedicated {
+				count[n]++
+			}
+			if w.node(n).Leaving || count[n] > maxGroups {
+				w.t.Fatalf("node %d is in too many groups: %+v", n, w.layout.Groups)
+			}
+		}
+		if len(g.Nodes) != min(want, len(staying)) || len(zones) >= want && len(spread) < want {
+			w.t.Fatalf("group %+v should have %d replicas in distinct zones: %+v", g, want, w.Nodes)
+		}
+	}
+	return count
+}
+
+func (w *world) space() Space {
+	w.measure()
+	disks := map[ids.NodeID]Disk{}
+	for _, n := range w.Nodes {
+		disks[n.ID] = Disk{Total: n.Capacity, Free: n.Free}
+	}
+	return NewMap(w.layout, w.Cluster, disks).Space()
+}
+
+// PL3: nothing is planned for a cluster that the root group serves.
+func TestSmallClusterStaysInRoot(t *testing.T) {
+	for nodes := 1; nodes <= 3; nodes++ {
+		w := newWorld(t, nodes, 3, 128)
+		if w.step() || !reflect.DeepEqual(w.layout, Layout{}) {
+			t.Errorf("%d nodes: %+v", nodes, w.layout)
+		}
+	}
+}
+
+// PL4: a new cluster uses all its nodes and most of their space, in few groups.
+func TestNewCluster(t *testing.T) {
+	for _, c := range []struct{ nodes, groups int }{{4, 4}, {5, 3}, {6, 2}, {7, 3}, {12, 4}, {48, 16}, {128, 43}} {
+		w := newWorld(t, c.nodes, 3, 128)
+		w.settle()
+		if used := w.checkSettled(); len(used) != c.nodes || len(w.layout.Groups) != c.groups {
+			t.Errorf("%d nodes: %d are used by %+v", c.nodes, len(used), w.layout.Groups)
+		}
+		if got, all := w.space().Total, int64(c.nodes)*100*gib/3; got < all*85/100 {
+			t.Errorf("%d nodes hold %d GiB of %d", c.nodes, got/gib, all/gib)
+		}
+		if int(w.layout.LastMove) != c.groups {
+			t.Errorf("%d nodes took %d moves for %d groups", c.nodes, w.layout.LastMove, c.groups)
+		}
+	}
+}
+
+func TestSmallDiskLimitsNothing(t *testing.T) {
+	w := newWorld(t, 5, 3, 128)
+	w.node(2).Capacity = gib
+	w.settle()
+	if count := w.checkSettled(); count[2] != 0 || w.space().Total < 130*gib {
+		t.Errorf("%d GiB in %+v", w.space().Total/gib, w.layout.Groups)
+	}
+}
+
+// A join or a loss copies a small multiple of one node's data, whatever the size of the cluster.
+func TestMovementIsSmall(t *testing.T) {
+	for _, nodes := range []int{12, 13, 14, 48, 127} {
+		w := newWorld(t, nodes, 3, 128)
+		w.write(int64(nodes) * gib) // 3 GiB on each node
+		w.settle()
+		for _, change := range []func(){func() { w.join(100*gib, "") }, func() { w.node(2).Lost = true }} {
+			w.copied = 0
+			change()
+			w.settle()
+			if count := w.checkSettled(); w.copied == 0 || w.copied > 4*3*gib || count[ids.NodeID(nodes+1)] == 0 {
+				t.Errorf("%d nodes: copied %d GiB to reach %+v", nodes, w.copied/gib, w.layout.Groups)
+			}
+		}
+	}
+}
+
+func TestRestartMovesNothing(t *testing.T) {
+	for nodes := 4; nodes <= 13; nodes++ {
+		w := newWorld(t, nodes, 3, 128)
+		w.write(10 * gib)
+		w.settle()
+		w.copied = 0
+		for i := range w.Nodes {
+			w.Nodes[i].Down = true
+			w.settle()
+			w.Nodes[i].Down = false
+		}
+		if w.copied != 0 {
+			t.Errorf("%d nodes: copied %d bytes", nodes, w.copied)
+		}
+	}
+}
+
+// PL7: shards move away from a group that fills up, and the namespace from a full disk.
+func TestFullGroup(t *testing.T) {
+	w := newWorld(t, 6, 3, 128)
+	w.settle()
+	first := w.layout.Owner[0]
+	w.write(99*gib, w.layout.Owned(first)[1:]...)
+	w.settle()
+	for _, n := range w.Nodes {
+		if n.used(0) > pressed {
+			t.Errorf("node %d has %d GiB free", n.ID, n.Free/gib)
+		}
+	}
+	if w.layout.Owner[0] == first {
+		t.Error("the namespace stayed on the full disks")
+	}
+}
+
+// PL7: if no node has room for a whole group, its shards are spread over new groups.
+func TestLeaveSplitsLargeGroup(t *testing.T) {
+	w := newWorld(t, 6, 3, 128)
+	w.write(110 * gib)
+	w.settle()
+	if data, capacity := w.Without(w.layout, 6); data != 110*gib || capacity < data || capacity > 170*gib {
+		t.Errorf("%d GiB of data, %d GiB of capacity", data/gib, capacity/gib)
+	}
+	for w.node(6).Leaving = true; w.step(); {
+		if i := slices.IndexFunc(w.Nodes, func(n Node) bool { return n.Free < 0 }); i >= 0 {
+			t.Fatalf("node %d is overfull", w.Nodes[i].ID)
+		}
+	}
+	w.checkSettled()
+}
+
+// PL8: the only replica of a group is not replaced while it is lost.
+func TestLastReplicaIsKept(t *testing.T) {
+	w := newWorld(t, 3, 1, 16)
+	w.settle()
+	groups := w.OnlyOn(w.layout, 2)
+	w.node(2).Lost = true
+	w.Now += hlc.Timestamp(time.Hour)
+	w.settle()
+	if len(groups) != 1 || !slices.Equal(w.Holding(w.layout, 2), groups) || len(w.layout.Owned(groups[0])) == 0 {
+		t.Errorf("node 2 had %v; now %+v", groups, w.layout)
+	}
+}
+
+// PL6: a move is either committed or canceled.
+func TestCommittedMoveIsNotCanceled(t *testing.T) {
+	l := Layout{Owner: []ids.Group{0, 0}, Moves: []Move{{ID: 1, To: 1, Shards: []ids.Subgroup{1}, Phase: Copying}}}
+	canceled := l.Clone()
+	if l.Advance(1, Done, 1) || !l.Advance(1, Committed, 1) || l.Advance(1, Canceled, 1) || l.Owner[1] != 0 {
+		t.Errorf("committing: %+v", l)
+	}
+	if l.Forget(1); !l.Advance(1, Done, 1) || l.Owner[1] != 1 {
+		t.Errorf("finishing: %+v", l)
+	}
+	if !canceled.Advance(1, Canceled, 1) || canceled.Advance(1, Committed, 1) || canceled.Advance(1, Done, 1) {
+		t.Errorf("canceling: %+v", canceled)
+	}
+}
+
+// PL4, PL5: any sequence of changes, also during rebalancing, ends in a good layout.
+func TestRandomChanges(t *testing.T) {
+	for seed := range *seeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			rng := rand.New(rand.NewPCG(uint64(seed), 0))
+			w := newWorld(t, 0, 1+rng.IntN(5), []int{1, 4, 16, 128}[rng.IntN(4)])
+			w.rng = rng
+			zones, sizes := rng.IntN(6), 1+rng.Int64N(4)
+			join := func() {
+				zone := ""
+				if zones > 0 {
+					zone = fmt.Sprint("zone", rng.IntN(zones))
+				}
+				w.join((1+rng.Int64N(sizes))*100*gib, zone)
+			}
+			for range 6 + rng.IntN([]int{3, 10, 10, 10, 10, 10, 10, 118}[rng.IntN(8)]) {
+				join()
+			}
+			w.write(rng.Int64N(4 * gib))
+			for range 5 {
+				switch n := &w.Nodes[rng.IntN(len(w.Nodes))]; rng.IntN(5) {
+				case 0:
+					n.Leaving = true
+				case 1:
+					n.Capacity = n.Capacity/2 + 10*gib
+				case 2:
+					w.layout.Replicas = 1 + rng.IntN(5)
+				default:
+					join()
+				}
+				for range rng.IntN(12) {
+					w.step()
+				}
+			}
+			w.settle()
+			w.checkSettled()
+		})
+	}
+}
+
+func TestPreferredShards(t *testing.T) {
+	m := Map{
+		Owner:  []ids.Group{1, 1, 2, 2, 3},
+		Nodes:  map[ids.Group][]ids.NodeID{1: {1, 2}, 2: {2, 3}, 3: {3, 4}},
+		Disks:  map[ids.NodeID]Disk{1: {100, 50}, 2: {100, 100}, 3: {100, 100}, 4: {100, 100}},
+		Closed: []ids.Group{root},
+	}
+	check := func(self ids.NodeID, previous []ids.Subgroup, want ...ids.Subgroup) {
+		t.Helper()
+		if got := m.Preferred(self, previous); !slices.Equal(got, want) {
+			t.Errorf("node %d prefers %v, want %v", self, got, want)
+		}
+	}
+	check(2, []ids.Subgroup{2, 3}, 1)
+	check(3, []ids.Subgroup{2}, 2, 3)
+	check(3, []ids.Subgroup{4}, 4)
+	m.Disks[1] = Disk{100, 0}
+	check(2, []ids.Subgroup{1}, 2, 3)
+	delete(m.Disks, 4)
+	check(1, []ids.Subgroup{4}, 2, 3)
+	if full := m.Full(); len(full) != 1 || !full[1] || m.Space() != (Space{Total: 150, Free: 100, FileFree: 100}) {
+		t.Errorf("full: %v, space: %+v", full, m.Space())
+	}
+}
