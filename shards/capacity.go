@@ -48,6 +48,10 @@ type Capacity struct {
 // block, and lags by at most a heartbeat.
 func (n *Node) Capacity() Capacity { return n.disks.summary.Load().Capacity }
 
+// Disks returns the latest disk report of each member of the last view that has sent one. It does
+// not block. The caller must not modify the result.
+func (n *Node) Disks() map[ids.NodeID]Disk { return n.disks.summary.Load().disks }
+
 // HasDiskSpace reports whether all members have space for new data.
 func (n *Node) HasDiskSpace() bool { return n.disks.hasSpace() }
 
@@ -63,17 +67,20 @@ type diskSummary struct {
 	exhausted bool  // some member requires optional operations to be refused
 	window    int64 // bytes that each member may have in flight without overfilling a disk
 	stranded  []ids.NodeID
+	disks     map[ids.NodeID]Disk
 }
 
 func sumDisks(members []ids.NodeID, reports diskReports, table placement.Table, shards int) *diskSummary {
 	sum := &diskSummary{
 		Capacity: Capacity{Total: unlimited.Total, Free: unlimited.Available, FileFree: unlimited.Available},
+		disks:    make(map[ids.NodeID]Disk, len(members)),
 	}
 	for _, node := range members {
 		r, ok := reports[node]
 		if !ok {
 			continue
 		}
+		sum.disks[node] = Disk{Total: r.Total, Available: r.Available}
 		stored := 0
 		for s := range shards {
 			if table.Stores(node, ids.Subgroup(s+1)) {

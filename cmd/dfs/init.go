@@ -42,12 +42,14 @@ func newInit(e *env) *cobra.Command {
 	newNodeFlags(cmd, &c)
 	cmd.Flags().StringVar(&c.Cluster, "cluster", "", "name of the cluster (default dfs)")
 	cmd.Flags().IntVar(&c.Shards, "shards", 0, "number of data shards; cannot be changed (default 128)")
-	cmd.Flags().IntVar(&c.Replicas, "replicas", 0, "replicas per data shard; cannot be changed (default 3)")
+	cmd.Flags().IntVar(&c.Replicas, "replicas", 0, "replicas per data shard; see dfs replicas (default 3)")
 	cmd.Flags().BoolVar(&c.Insecure, "insecure", false, "do not encrypt the links between the nodes")
 	return cmd
 }
 
 const advertiseUsage = "`host:port` that the other nodes dial (default: the address of --listen)"
+
+const zoneUsage = "failure domain of the node, such as its rack (default: none)"
 
 // newNodeFlags registers the flags that init and join share.
 func newNodeFlags(cmd *cobra.Command, c *node.Config) {
@@ -55,6 +57,7 @@ func newNodeFlags(cmd *cobra.Command, c *node.Config) {
 	cmd.Flags().StringVar(&c.Listen, "listen", "", "`host:port` to listen on for the other nodes")
 	cmd.Flags().StringVar(&c.Advertise, "advertise", "", advertiseUsage)
 	cmd.Flags().StringVar(&c.Mount, "mount", "", "mount point (default: none)")
+	cmd.Flags().StringVar(&c.Zone, "zone", "", zoneUsage)
 	cmd.Flags().StringVar(&c.Consistency, "consistency", "", "causal or strict (default causal)")
 }
 

@@ -32,7 +32,9 @@ Otherwise use --config, flags, or both; flags override the file. All settings:
   data = "/var/lib/dfs"        # directory of the log and the index
   mount = "/mnt/dfs"           # omit for a replica without a mount
   shards = 128                 # data shards; fixed at creation
-  replicas = 3                 # replicas per data shard; fixed at creation
+  replicas = 3                 # replicas per data shard at creation; later see dfs replicas
+  zone = "rack-1"              # failure domain; replicas go to different zones
+  rebuild_after = "10m"        # how long a node may be down before others take over its replicas
   consistency = "causal"       # "strict": write() waits until every node has received the data
   cache = "0s"                 # kernel cache timeout; above 0, remote changes appear slightly late
   atime = "relatime"           # "noatime": reads do not update access times
@@ -110,6 +112,7 @@ func (f *nodeFlags) register(set *pflag.FlagSet) {
 	set.StringVar(&f.config.Mount, "mount", "", "mount point")
 	set.IntVar(&f.config.Shards, "shards", 0, "number of data shards, for a new data directory")
 	set.IntVar(&f.config.Replicas, "replicas", 0, "replicas per data shard, for a new data directory")
+	set.StringVar(&f.config.Zone, "zone", "", zoneUsage)
 	set.StringVar(&f.config.Consistency, "consistency", "", "causal or strict")
 	set.DurationVar((*time.Duration)(&f.config.Cache), "cache", 0, "kernel cache timeout for names and attributes")
 	set.BoolVar(&f.config.Insecure, "insecure", false, "do not encrypt links to other machines")
@@ -124,6 +127,7 @@ func (f *nodeFlags) apply(set *pflag.FlagSet, c *node.Config) error {
 		"data": {&f.config.Data, &c.Data}, "mount": {&f.config.Mount, &c.Mount},
 		"consistency": {&f.config.Consistency, &c.Consistency}, "log-level": {&f.config.LogLevel, &c.LogLevel},
 		"metrics": {&f.config.Metrics, &c.Metrics}, "advertise": {&f.config.Advertise, &c.Advertise},
+		"zone": {&f.config.Zone, &c.Zone},
 	} {
 		if set.Changed(name) {
 			*field.to = *field.from

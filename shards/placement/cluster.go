@@ -103,10 +103,15 @@ func (c Cluster) OnlyOn(l Layout, node ids.NodeID) []ids.Group {
 	return groups
 }
 
-// Without returns how much data a split cluster has and how much it could hold without a node, both
-// counting one copy.
-func (c Cluster) Without(l Layout, node ids.NodeID) (data, capacity int64) {
+// Without returns the cluster after the removal of a node.
+func (c Cluster) Without(node ids.NodeID) Cluster {
 	c.Nodes = slices.DeleteFunc(slices.Clone(c.Nodes), func(n Node) bool { return n.ID == node })
+	return c
+}
+
+// Usage returns how much data a split cluster has, and how much it can hold once it is rebalanced.
+// Both count one copy.
+func (c Cluster) Usage(l Layout) (data, capacity int64) {
 	p := newPlanner(Plan(l, c), c)
 	for sub, size := range c.Sizes {
 		if sub != ids.Namespace {

@@ -300,7 +300,7 @@ func TestLeaveSplitsLargeGroup(t *testing.T) {
 	w := newWorld(t, 6, 3, 128)
 	w.write(110 * gib)
 	w.settle()
-	if data, capacity := w.Without(w.layout, 6); data != 110*gib || capacity < data || capacity > 170*gib {
+	if data, capacity := w.Without(6).Usage(w.layout); data != 110*gib || capacity < data || capacity > 170*gib {
 		t.Errorf("%d GiB of data, %d GiB of capacity", data/gib, capacity/gib)
 	}
 	for w.node(6).Leaving = true; w.step(); {

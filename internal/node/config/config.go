@@ -29,6 +29,7 @@ const (
 
 	DefaultSkew    = 500 * time.Millisecond
 	DefaultCatchUp = 7 * 24 * time.Hour
+	DefaultRebuild = 10 * time.Minute
 	DefaultMemory  = Size(384 << 20)
 	minMemory      = Size(128 << 20)
 
@@ -86,9 +87,15 @@ type Config struct {
 	Mount string `toml:"mount,omitempty"`
 	// Shards is the number of data shards. It is fixed when the data directory is created.
 	Shards int `toml:"shards,omitempty"`
-	// Replicas is the number of nodes that store each shard. It is fixed like Shards. In a smaller
-	// cluster, every node stores every shard.
+	// Replicas is the number of nodes that store each shard when the cluster is created; the command
+	// dfs replicas overrides it later. In a smaller cluster, every node stores every shard.
 	Replicas int `toml:"replicas,omitempty"`
+	// Zone names the node's failure domain, such as a rack. Replicas are placed in different zones.
+	// A node without a zone is a failure domain of its own.
+	Zone string `toml:"zone,omitempty"`
+	// RebuildAfter is how long a node may be down before other nodes take over its replicas. The
+	// value on the leader applies.
+	RebuildAfter Duration `toml:"rebuild_after,omitempty"`
 	// Consistency is Causal (the default) or Strict.
 	Consistency string `toml:"consistency,omitempty"`
 	// Cache is how long the kernel caches dentries and attributes. With 0 it caches them only under
@@ -141,6 +148,7 @@ func (c Config) WithDefaults() Config {
 	c.Fabric = cmp.Or(c.Fabric, FabricAuto)
 	c.Relay = cmp.Or(c.Relay, RelayAuto)
 	c.CatchUp = cmp.Or(c.CatchUp, Duration(DefaultCatchUp))
+	c.RebuildAfter = cmp.Or(c.RebuildAfter, Duration(DefaultRebuild))
 	c.MaxSkew = cmp.Or(c.MaxSkew, Duration(DefaultSkew))
 	c.Memory = cmp.Or(c.Memory, DefaultMemory)
 	c.LogLevel = cmp.Or(c.LogLevel, "info")
@@ -227,6 +235,12 @@ func (c Config) Validate() error {
 	}
 	if c.Replicas < 0 || c.Replicas > MaxReplicas {
 		report("replicas: %d is not between 1 and %d", c.Replicas, MaxReplicas)
+	}
+	if c.Zone != "" && !validName(c.Zone) {
+		report("zone: %q is not a name of 1 to 64 letters, digits, dots and dashes", c.Zone)
+	}
+	if c.RebuildAfter < Duration(time.Second) {
+		report("rebuild_after: %v is less than 1s", time.Duration(c.RebuildAfter))
 	}
 	if c.Consistency != Causal && c.Consistency != Strict {
 		report("consistency: %q is neither %q nor %q", c.Consistency, Causal, Strict)
@@ -338,7 +352,7 @@ func ParseID(name string) (ids.NodeID, error) {
 	return ids.NodeID(n), nil
 }
 
-// validName reports whether s is a valid cluster name. Such names never need quoting.
+// validName reports whether s is a valid cluster or zone name. Such names never need quoting.
 func validName(s string) bool {
 	const allowed = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_"
 	return s != "" && len(s) <= 64 && strings.Trim(s, allowed) == ""

@@ -99,7 +99,7 @@ func (id Identity) withSettingsHint(err error, data string) error {
 func minimalConfig(c config.Config) config.Config {
 	short := config.Config{
 		Cluster: c.Cluster, ID: c.ID, Listen: c.Listen, Advertise: c.Advertise,
-		Data: c.Data, Mount: c.Mount, Insecure: c.Insecure,
+		Data: c.Data, Mount: c.Mount, Zone: c.Zone, Insecure: c.Insecure,
 	}
 	if c.Consistency != config.Causal {
 		short.Consistency = c.Consistency
