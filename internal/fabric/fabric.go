@@ -24,6 +24,13 @@ type Events struct {
 	Down func(peer ids.NodeID, err error)
 	// Message delivers a control message. The callee owns msg.
 	Message func(peer ids.NodeID, msg []byte)
+	// Written reports that a write by peer has landed in region, before the Wake or Drained that
+	// covers it. Unlike the other callbacks it may run under the fabric's locks, so it must neither
+	// take a lock nor call the fabric.
+	Written func(peer ids.NodeID, region RegionID)
+	// WrittenAnywhere replaces Written if the fabric cannot tell which regions were written, as
+	// with RDMA. The same restrictions apply.
+	WrittenAnywhere func()
 	// Wake reports that a peer wrote to a registered region. One call may cover many writes.
 	Wake func()
 	// Drained is called instead of Wake when no more input is pending. The calling goroutine is
@@ -42,6 +49,12 @@ func (e Events) WithDefaults() Events {
 	}
 	if e.Message == nil {
 		e.Message = func(ids.NodeID, []byte) {}
+	}
+	if e.Written == nil {
+		e.Written = func(ids.NodeID, RegionID) {}
+	}
+	if e.WrittenAnywhere == nil {
+		e.WrittenAnywhere = func() {}
 	}
 	if e.Wake == nil {
 		e.Wake = func() {}

@@ -211,6 +211,9 @@ func (ep *Endpoint) receive(peer ids.NodeID, p *packet) {
 			}
 		case f.landed || ep.store(p, f):
 			landed = true
+			if ep.events.Written != nil {
+				ep.events.Written(peer, f.region)
+			}
 		case !f.more:
 			ep.stats.Discarded++
 		}

@@ -105,6 +105,7 @@ func (c *conn) readLoop() error {
 	f := c.p.f
 	d := &decoder{regions: &f.regions, discarded: &f.discarded}
 	d.onMessage = func(msg []byte) { f.cfg.Events.Message(c.p.id, msg) }
+	d.onWritten = func(region fabric.RegionID) { f.cfg.Events.Written(c.p.id, region) }
 	buf := make([]byte, readBufferSize)
 	next := func() (n int, drained bool, err error) {
 		if n, err = c.nc.Read(buf); n > 0 {

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"sync/atomic"
 	"unsafe"
+
+	"dfs/internal/fabric"
 )
 
 // directMin is the smallest remaining payload that is read directly into its region. Smaller ones
@@ -16,6 +18,8 @@ type decoder struct {
 	regions   *registry
 	onMessage func(msg []byte) // called with no lock held
 	discarded *atomic.Uint64   // counts discarded writes (F4)
+	// onWritten, if set, is called under the registry's lock for each write that has landed.
+	onWritten func(fabric.RegionID)
 
 	headerBuf [headerSize]byte // a header split across reads
 	headerLen int
@@ -144,6 +148,9 @@ func (d *decoder) finishFrame() {
 	d.inFrame, d.wordLen = false, 0
 	if d.h.kind != frameMessage {
 		d.landed = d.landed || d.target != nil
+		if d.target != nil && d.onWritten != nil {
+			d.onWritten(d.h.region)
+		}
 		d.target = nil
 		return
 	}

@@ -152,6 +152,9 @@ func (l *link) run() {
 		for _, msg := range inbox {
 			l.f.cfg.TCP.Events.Message(l.p.id, msg)
 		}
+		if landed {
+			l.f.cfg.TCP.Events.WrittenAnywhere()
+		}
 		switch {
 		case landed && more:
 			l.f.cfg.TCP.Events.Wake()

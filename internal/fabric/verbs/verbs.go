@@ -82,7 +82,7 @@ func New(cfg Config) (*Fabric, error) {
 	inner := cfg.TCP
 	inner.Events = fabric.Events{
 		Up: f.onTCPUp, Down: f.onTCPDown, Message: f.onTCPMessage,
-		Wake: cfg.TCP.Events.Wake, Drained: cfg.TCP.Events.Drained,
+		Written: cfg.TCP.Events.Written, Wake: cfg.TCP.Events.Wake, Drained: cfg.TCP.Events.Drained,
 	}
 	var err error
 	if cfg.Mode == Off {
