@@ -9,6 +9,7 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/index"
 	"dfs/multicast"
+	"dfs/shards/arbiter"
 	"dfs/shards/placement"
 	"dfs/shards/statemachine"
 	"dfs/views"
@@ -52,6 +53,12 @@ type Config struct {
 	OnView func(views.View)
 	// OnNodes is like OnView, but reports the configured nodes of a view that excludes this node.
 	OnNodes func([]views.Peer)
+	// OnStanding, if set, makes the engine arbitrated (package arbiter): a view opens only after
+	// Confirm, and a read lease needs all members. It is called like OnView, after every change and
+	// also in between. All replicas of a group must agree on whether it is set.
+	OnStanding func(arbiter.Standing)
+	// Join means that the group exists already, so that this node must not form a first view.
+	Join bool
 
 	Physical  func() hlc.Timestamp // the wall clock
 	Monotonic func() time.Duration // the monotonic clock; default the Go runtime's

@@ -83,6 +83,7 @@ func (n *Node) dispatch(from ids.NodeID, m wire.Message) error {
 		effects, err := n.core.Message(from, m.Body)
 		n.applyEffects(effects)
 		n.reconfig.advance() // a joining node may have caught up
+		n.pursueWanted()
 		return err
 	case wire.Ping:
 		if m.Disk != nil {
@@ -193,5 +194,6 @@ func (n *Node) tick() {
 	n.stateReceiver.tick()
 	n.rollOverView()
 	n.finishRebalance()
+	n.pursueWanted()
 	n.reconfig.advance()
 }

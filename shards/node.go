@@ -44,6 +44,8 @@ type Node struct {
 	eviction *selfEviction
 	reconfig *reconfigurer
 
+	arbitration arbitration
+
 	// Catching up.
 	fetcher       *logFetcher
 	logServer     *logServer
@@ -82,7 +84,7 @@ func New(cfg Config) (*Node, error) {
 	n.missing.backfilled = cfg.ViewState.View.ID > 0 && !n.missing.anyIn(n.locator.current)
 	n.core = views.New(views.Config{
 		Self: cfg.Self, Nodes: cfg.Nodes, State: cfg.ViewState, Grace: n.cfg.Grace, MaxSkew: n.cfg.MaxSkew,
-		LogStatus: n.logStatus, ReplicasOf: n.locator.replicaSets,
+		Join: cfg.Join, LogStatus: n.logStatus, ReplicasOf: n.locator.replicaSets,
 		CompleteUpTo: func(nodes []ids.NodeID) []ids.Version { return n.missing.completeUpTo(n.orders, nodes) },
 		LastWritten:  func() []ids.Version { return n.applier.lastWritten[1:] },
 	})

@@ -54,6 +54,9 @@ func (l *readLease) expiryIn(v *activeView) time.Duration {
 		return 0
 	}
 	need := len(v.Nodes) - v.Quorum()
+	if l.cfg.arbitrated() {
+		need = len(v.Members) - 1 // any member may take over alone
+	}
 	if need == 0 {
 		return math.MaxInt64
 	}

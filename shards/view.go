@@ -52,6 +52,7 @@ func (n *Node) applyEffects(effects []views.Effect) {
 			n.cfg.OnNodes(e.View.Nodes)
 		}
 	}
+	n.reportStanding()
 }
 
 // logStatus describes the log for a view change: the last version of each order, and a floor that
@@ -258,10 +259,11 @@ func (n *Node) retire(v *activeView) {
 
 // openWhenDue opens a view that all members have installed, once no excluded node holds a lease.
 func (n *Node) openWhenDue() {
-	if n.view == nil || !n.view.opening {
+	if n.view == nil || !n.view.opening || !n.isConfirmed(n.view) {
 		return
 	}
-	if wait := n.lease.earliestOpen(n.view, n.core.Incarnation) - n.cfg.Monotonic(); wait <= 0 {
+	due := max(n.lease.earliestOpen(n.view, n.core.Incarnation), n.lease.takeoverEnd(n.view))
+	if wait := due - n.cfg.Monotonic(); wait <= 0 {
 		n.open()
 	} else {
 		resetTimer(n.timers.viewOpen, wait)

@@ -14,6 +14,8 @@ type Config struct {
 	Self  Member
 	Nodes []Peer          // initial configuration; a persisted view overrides it
 	State PersistentState // as last persisted; zero for a new node
+	// Join means that views exist already, so this node must not lead a ballot for the first one.
+	Join bool
 	// LogStatus returns the current state of the local log and clock, for reports to the leader.
 	LogStatus func() LogStatus
 	// CompleteUpTo returns, for each group, a version up to which this node durably stores all data

@@ -84,6 +84,9 @@ func (c *Core) tooFewToLead(clique []ids.NodeID) bool {
 	survivors := slices.ContainsFunc(clique, func(n ids.NodeID) bool { return c.states[n].survivor })
 	missing := slices.ContainsFunc(c.durable.View.Nodes, func(p Peer) bool { return !in(p.Node) })
 	first := !slices.ContainsFunc(clique, func(n ids.NodeID) bool { return c.states[n].installed > 0 })
+	if first && c.cfg.Join {
+		return true
+	}
 	return missing && (first || !survivors && c.now-c.startedAt < c.cfg.Grace) // V9
 }
 

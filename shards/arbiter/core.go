@@ -1,0 +1,216 @@
+package arbiter
+
+import (
+	"slices"
+	"time"
+
+	"dfs/internal/ids"
+	"dfs/views"
+)
+
+// Phase is the state of an engine's view.
+type Phase int
+
+// A view goes through these phases in order.
+const (
+	Changing    Phase = iota // the engine has no view that all members have installed
+	Unconfirmed              // the view waits for its registration
+	Confirmed                // the view is open, or opens once old leases have expired
+)
+
+// Standing is what a running engine reports about itself.
+type Standing struct {
+	View     views.View // the last installed view; its ID is 0 if there is none
+	Phase    Phase
+	Quorate  bool // a quorum of the configured nodes is connected
+	Survivor bool // the engine has been in a view since it started
+	Intact   bool // the replica has all data of View, and is able to work
+}
+
+// Input is the state of the registry and of the local replica.
+type Input struct {
+	Now time.Duration // any monotonic clock
+
+	// Known means that the next four fields come from a linearizable, durable read of the registry,
+	// which is not older than that of an earlier Step.
+	Known  bool
+	Fresh  bool // that read began after the last action other than Refresh
+	Record Record
+	Wanted []ids.NodeID // ascending
+	Gone   bool         // the group has been deleted
+
+	Epoch    uint32       // of the local replica; 0 if there is none
+	Formed   bool         // the local view state has a view
+	Damaged  bool         // the engine has stopped because the log is corrupt or has diverged
+	Lost     []ids.NodeID // nodes that the operator has declared lost for good
+	Standing *Standing    // nil unless the engine is running
+}
+
+// Kind identifies an action.
+type Kind int
+
+// The kinds of actions. After any but Wait, the caller calls Step again.
+const (
+	// Wait until the input changes, or at most Poll unless the view is confirmed.
+	Wait Kind = iota
+	// Refresh reads the registry.
+	Refresh
+	// Put replaces Input.Record with Action.Record, unless the registry no longer has the former.
+	Put
+	// Adopt creates the replica if necessary, replaces its view state with Record.Adopt, and then
+	// sets its epoch to that of Record.
+	Adopt
+	// Start starts an engine with a new incarnation, on the channel of the replica's epoch.
+	// Record.Nodes is its initial configuration, and Join its Config.Join.
+	Start
+	// Confirm passes Record.View to the engine's Confirm.
+	Confirm
+	// Stop stops the engine.
+	Stop
+	// Salvage stops the engine with its Salvage.
+	Salvage
+	// Rebuild discards the log and the index, and marks the log as lost.
+	Rebuild
+	// Delete removes the replica.
+	Delete
+)
+
+// An Action is work for the caller.
+type Action struct {
+	Kind   Kind
+	Record Record
+	Join   bool
+}
+
+// Poll is how often Step must be called while the local replica has no confirmed view.
+const Poll = 50 * time.Millisecond
+
+// How long a replica goes without a view before it takes over. Safety does not depend on these. A
+// survivor goes first, because it can deliver what is in its rings.
+const (
+	survivorPatience = 500 * time.Millisecond // without a quorum of links
+	startPatience    = 2 * time.Second        // the same for an engine that has just started
+	stuckPatience    = 10 * time.Second       // with a quorum of links
+)
+
+// Core is the state machine for one group on one node.
+type Core struct {
+	Self ids.NodeID
+
+	stalled, isolated, unconfirmed stopwatch
+}
+
+// A stopwatch measures for how long a condition has held.
+type stopwatch struct {
+	running        bool
+	since, elapsed time.Duration
+}
+
+func (s *stopwatch) observe(condition bool, now time.Duration) {
+	if !condition || !s.running {
+		s.since = now
+	}
+	s.running, s.elapsed = condition, now-s.since
+}
+
+// Step returns the next action.
+func (c *Core) Step(in Input) Action {
+	s := in.Standing
+	changing := in.Known && s != nil && s.Phase == Changing
+	c.stalled.observe(changing, in.Now)
+	c.isolated.observe(changing && !s.Quorate, in.Now)
+	c.unconfirmed.observe(s != nil && s.Phase == Unconfirmed, in.Now)
+
+	r, wanted := in.Record, slices.Contains(in.Wanted, c.Self)
+	switch {
+	case !in.Known || r.Epoch < in.Epoch && !in.Gone:
+		return c.withoutRecord(in)
+	case in.Gone || !wanted && !slices.Contains(r.Nodes, c.Self):
+		return c.retire(in)
+	case r.View == 0 && wanted && c.mustFound(in):
+		return in.ifFresh(Action{Kind: Put, Record: Record{Epoch: r.Epoch + 1, Nodes: in.Wanted}})
+	case r.Epoch > in.Epoch && s == nil:
+		return Action{Kind: Adopt, Record: r}
+	case r.Epoch > in.Epoch && r.heldBy(c.Self):
+		return Action{Kind: Salvage}
+	case r.Epoch > in.Epoch:
+		return Action{Kind: Stop}
+	case s != nil:
+		return c.supervise(in)
+	case !in.Damaged:
+		return Action{Kind: Start, Record: r, Join: r.View > 0 || !slices.Contains(r.Nodes, c.Self)} // AR4
+	case !slices.Contains(r.Members, c.Self):
+		return in.ifFresh(Action{Kind: Rebuild}) // AR5
+	}
+	return Action{}
+}
+
+// ifFresh returns a, or Refresh if the registry must be read first.
+func (in *Input) ifFresh(a Action) Action {
+	if !in.Fresh {
+		return Action{Kind: Refresh}
+	}
+	return a
+}
+
+// withoutRecord runs an existing replica while the registry is unavailable, or has lost the
+// replica's epoch in a forced recovery of the root group. It then restores the record.
+func (c *Core) withoutRecord(in Input) Action {
+	switch s := in.Standing; {
+	case s == nil && in.Formed && !in.Damaged:
+		return Action{Kind: Start, Join: true}
+	case s != nil && in.Known && s.View.ID > 0:
+		return Action{Kind: Put, Record: recordOf(in.Epoch, &s.View)}
+	}
+	return Action{}
+}
+
+// retire removes a replica that is no longer needed (AR5).
+func (c *Core) retire(in Input) Action {
+	switch {
+	case in.Standing != nil:
+		return Action{Kind: Stop}
+	case in.Epoch > 0:
+		return in.ifFresh(Action{Kind: Delete})
+	}
+	return Action{}
+}
+
+// mustFound reports whether a group that has not formed needs a new attempt. The first view needs
+// all founders, with the view state that they had when the attempt began.
+func (c *Core) mustFound(in Input) bool {
+	return !slices.Equal(in.Record.Nodes, in.Wanted) ||
+		in.Epoch == in.Record.Epoch && c.stalled.elapsed >= stuckPatience && in.Standing.View.ID > 0
+}
+
+// supervise registers the views of a running engine of the current epoch (AR1), or takes over.
+func (c *Core) supervise(in Input) Action {
+	s, r := in.Standing, in.Record
+	switch {
+	case s.Phase == Unconfirmed && s.View.ID == r.View:
+		return Action{Kind: Confirm, Record: r}
+	case s.Phase == Unconfirmed && s.View.ID > r.View:
+		if c.unconfirmed.elapsed >= 2*Poll*time.Duration(s.View.Rank(c.Self)) { // one member is enough
+			return Action{Kind: Put, Record: recordOf(r.Epoch, &s.View)}
+		}
+	case s.Phase == Changing && c.outOfPatience(s) && c.mayTakeOver(in):
+		self := []ids.NodeID{c.Self}
+		return in.ifFresh(Action{Kind: Put, Record: Record{Epoch: r.Epoch + 1, View: s.View.ID, Members: self, Nodes: self}})
+	}
+	return Action{}
+}
+
+func (c *Core) outOfPatience(s *Standing) bool {
+	return c.stalled.elapsed >= stuckPatience || c.isolated.elapsed >= startPatience ||
+		s.Survivor && c.isolated.elapsed >= survivorPatience
+}
+
+// mayTakeOver implements AR2.
+func (c *Core) mayTakeOver(in Input) bool {
+	s, r := in.Standing, in.Record
+	if r.View == 0 || !s.Intact || len(s.View.Nodes) == 1 {
+		return false
+	}
+	upToDate := slices.Contains(r.Members, c.Self) && s.View.ID >= r.View
+	return upToDate || !slices.ContainsFunc(r.Members, func(n ids.NodeID) bool { return !slices.Contains(in.Lost, n) })
+}

@@ -1,0 +1,35 @@
+// Package arbiter decides what a node does with its replica of a group: when to create, start,
+// rebuild and delete it, and how the group survives the loss of its own quorum. It is a pure state
+// machine. The caller reads the registry, observes the engine, and executes the returned actions.
+//
+// A group changes its views by its own Paxos, but a view opens only after it is in the group's
+// Record in the registry. Every member of that view therefore has every operation that the group
+// has persisted. When the group can form no view, one of these members takes it over, as in
+// Vertical Paxos (Lamport, Malkhi and Zhou, 2009):
+//
+//  1. It replaces the record, by compare-and-set, with one of the next epoch that names it alone.
+//     Views of the old epoch can no longer open, and the last one cannot proceed without it.
+//  2. It delivers all that it has received in the last view, which includes everything that any
+//     member has delivered, and restarts its engine as the only configured node.
+//  3. It waits until the read leases and timestamp promises of the old epoch have passed, and opens
+//     a view.
+//
+// Replicas of different epochs have no link. A replica that finds a later epoch in the registry
+// drops its view state, keeps its log, and catches up like a new one. The first member of a view
+// adds and removes replicas until the configuration is the wanted one (NextNodes).
+//
+// Invariants
+//
+//	AR1  A view opens only after it is registered, and only views of the record's epoch are
+//	     registered, in ascending order.
+//	AR2  Only a member of the registered view that still has its log and its view state takes over.
+//	     The exception is an operator's declaration that all of these members are lost.
+//	AR3  A read lease needs the echoes of all members, and a view of one member opens only when the
+//	     leases and timestamp promises that its earlier incarnations gave have passed.
+//	AR4  A replica founds a group only while no view has ever been registered for it.
+//	AR5  A replica's data is discarded only according to a record that was read after its engine
+//	     stopped: to rebuild it if it is not a registered member, and for good if it is neither
+//	     wanted nor configured or the group is gone.
+//	AR6  The configuration changes by one node at a time, and loses a node only when all wanted
+//	     nodes are members.
+package arbiter

@@ -1,0 +1,70 @@
+package arbiter
+
+import (
+	"slices"
+	"strconv"
+
+	"dfs/internal/ids"
+	"dfs/views"
+)
+
+// Key returns the registry key of a group's Record.
+func Key(g ids.Group) string { return "group/" + strconv.Itoa(int(g)) }
+
+// A Record is the actual state of a group. It is zero until the first replica creates it.
+type Record struct {
+	Epoch   uint32       `json:"epoch"`             // starts at 1, and increases with each takeover
+	View    ids.ViewID   `json:"view,omitempty"`    // the registered view; 0 until the group has formed
+	Members []ids.NodeID `json:"members,omitempty"` // of View, ascending; they have all operations
+	Nodes   []ids.NodeID `json:"nodes"`             // the configuration, ascending
+}
+
+// Equal reports whether two records are the same.
+func (r Record) Equal(o Record) bool {
+	return r.Epoch == o.Epoch && r.View == o.View && slices.Equal(r.Members, o.Members) && slices.Equal(r.Nodes, o.Nodes)
+}
+
+// heldBy reports whether node is the only replica of a group that has formed.
+func (r Record) heldBy(node ids.NodeID) bool {
+	return r.View > 0 && slices.Equal(r.Nodes, []ids.NodeID{node})
+}
+
+// Adopt returns the view state with which a replica of an earlier epoch enters the epoch of r. It
+// is idempotent, so the caller may persist the state first and the epoch afterwards.
+func (r Record) Adopt(self ids.NodeID, s views.PersistentState) views.PersistentState {
+	if !r.heldBy(self) || s.View.ID < r.View {
+		return views.PersistentState{}
+	}
+	return s.Without(slices.DeleteFunc(s.View.NodeIDs(), func(n ids.NodeID) bool { return n == self }))
+}
+
+func recordOf(epoch uint32, v *views.View) Record {
+	r := Record{Epoch: epoch, View: v.ID, Nodes: v.NodeIDs()}
+	for _, m := range v.Members {
+		r.Members = append(r.Members, m.Node)
+	}
+	return r
+}
+
+// NextNodes returns the configuration that follows that of v on the way to wanted, or nil if it
+// must stay as it is for now (AR6). ready reports whether a node outside v has caught up.
+func NextNodes(v *views.View, wanted []views.Peer, ready func(ids.NodeID) bool) []views.Peer {
+	complete := len(wanted) > 0
+	for _, p := range wanted {
+		if !v.Configured(p.Node) && ready(p.Node) {
+			return append(slices.Clone(v.Nodes), p)
+		}
+		complete = complete && v.Rank(p.Node) >= 0
+	}
+	surplus := func(p views.Peer) bool {
+		return !slices.ContainsFunc(wanted, func(w views.Peer) bool { return w.Node == p.Node })
+	}
+	i := slices.IndexFunc(v.Nodes, func(p views.Peer) bool { return surplus(p) && v.Rank(p.Node) < 0 })
+	if i < 0 && len(v.Placements()) == 1 { // otherwise a wanted node may still lack data
+		i = slices.IndexFunc(v.Nodes, surplus)
+	}
+	if i < 0 || !complete {
+		return nil
+	}
+	return slices.Delete(slices.Clone(v.Nodes), i, i+1)
+}
