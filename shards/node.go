@@ -213,8 +213,14 @@ func (n *Node) Close() {
 		o.calls = queue[*Call]{}
 	}
 	// The held operations did take effect. Reporting that is safe now: a reader on an excluded node
-	// can no longer compare its state with this node's.
-	c.releaseHeldLocked()
+	// can no longer compare its state with this node's. The node of an arbitrated engine lives on.
+	if n.cfg.arbitrated() {
+		for _, h := range c.held {
+			c.finishCallLocked(h.call, Result{}, errStopped)
+		}
+	} else {
+		c.releaseHeldLocked()
+	}
 	c.failWaitersLocked(errStopped)
 	close(c.ringAvailable)
 	close(n.stopped)

@@ -30,6 +30,7 @@ type PebbleConfig struct {
 	MemtableBytes   int   // size of each of Pebble's own memtables, of which there are up to four
 	BufferBytes     int   // size of a batch passed to Pebble; up to three times this is buffered
 	MaxOpenFiles    int
+	SharedCache     *BlockCache // if set, it is used instead of a cache of BlockCacheBytes
 
 	// BeforeFlush must sync the log. It is called before earlier commits become durable (X7). If it
 	// fails, the store stops writing to disk. It may run on any goroutine and must not use the
@@ -77,6 +78,25 @@ func (c PebbleConfig) Validate() error {
 		all = append(all, errs.New(errs.Invalid, "MaxOpenFiles is %d, must be at least 16", c.MaxOpenFiles))
 	}
 	return errors.Join(all...)
+}
+
+// A BlockCache holds uncompressed blocks for several stores. Their memtables count against it.
+type BlockCache struct{ cache *pebble.Cache }
+
+// NewBlockCache returns a cache of the given size, which takes memory only as it fills.
+func NewBlockCache(bytes int64) *BlockCache { return &BlockCache{pebble.NewCache(bytes)} }
+
+// Close frees the cache once its stores are closed.
+func (c *BlockCache) Close() { c.cache.Unref() }
+
+// blockCache returns a reference to the store's cache.
+func (c PebbleConfig) blockCache() *pebble.Cache {
+	if c.SharedCache != nil {
+		c.SharedCache.cache.Ref()
+		return c.SharedCache.cache
+	}
+	// Pebble charges memtables to the cache; there are rarely more than two.
+	return pebble.NewCache(c.BlockCacheBytes + 2*int64(c.MemtableBytes))
 }
 
 // pebbleKV is a KV on Pebble without its write-ahead log.
@@ -142,11 +162,10 @@ func OpenPebble(dir string, cfg PebbleConfig) (*Pebble, error) {
 
 func (c PebbleConfig) options(fs *stoppableFS) *pebble.Options {
 	o := &pebble.Options{
-		FS:                 fs,
-		DisableWAL:         true,
-		FormatMajorVersion: pebble.FormatTableFormatV6,
-		// Pebble charges memtables to the cache; there are rarely more than two.
-		Cache:                       pebble.NewCache(c.BlockCacheBytes + 2*int64(c.MemtableBytes)),
+		FS:                          fs,
+		DisableWAL:                  true,
+		FormatMajorVersion:          pebble.FormatTableFormatV6,
+		Cache:                       c.blockCache(),
 		MemTableSize:                uint64(c.MemtableBytes),
 		MemTableStopWritesThreshold: stopMemtables,
 		// with 2, an rm -r of 100,000 files rewrote each row five times and took a third longer

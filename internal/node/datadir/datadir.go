@@ -15,6 +15,7 @@ import (
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/hint"
+	"dfs/internal/ids"
 	"dfs/internal/node/config"
 	"dfs/shards"
 )
@@ -51,8 +52,9 @@ type Dir struct {
 	Identity    Identity
 	Shards      int
 	Replicas    int
-	Incarnation uint32 // identifies this start of the node (ND3)
-	PreBudget   bool   // just upgraded from a format without history budgets
+	Group       ids.Group // 0 for the data directory itself; see GroupDir
+	Incarnation uint32    // identifies this start of the node (ND3)
+	PreBudget   bool      // just upgraded from a format without history budgets
 	lock        *control.Lock
 }
 
@@ -104,6 +106,12 @@ func (d *Dir) open(c config.Config) error {
 		return NewNotMemberError("data directory %s belongs to node %d, which left cluster %q at %s",
 			d.Path, id.Node, id.Cluster, strings.TrimSpace(string(when)))
 	}
+	d.Created, d.Shards, d.Replicas, d.Identity = id.Created, id.Shards, id.Replicas, id
+	return d.start(0)
+}
+
+// start prepares the directory for an engine, whose incarnation will be higher than floor.
+func (d *Dir) start(floor uint32) (err error) {
 	if err := resumeInstall(d.Path); err != nil {
 		return err
 	}
@@ -111,11 +119,10 @@ func (d *Dir) open(c config.Config) error {
 	if err := os.RemoveAll(filepath.Join(d.Path, receivingName)); err != nil {
 		return errs.Wrap(errs.IO, err, "remove an incomplete state transfer")
 	}
-	d.Created, d.Shards, d.Replicas, d.Identity = id.Created, id.Shards, id.Replicas, id
 	if err := os.MkdirAll(d.Segments(), 0o700); err != nil {
 		return errs.Wrap(errs.IO, err, "create %s", d.Segments())
 	}
-	d.Incarnation, err = nextIncarnation(d.Path, time.Now())
+	d.Incarnation, err = nextIncarnation(d.Path, time.Unix(max(time.Now().Unix(), int64(floor)+1), 0))
 	return err
 }
 

@@ -5,21 +5,21 @@ import (
 	"io/fs"
 	"math"
 	"os"
+	"slices"
+	"sync"
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
-	"dfs/internal/index"
 	"dfs/internal/node/config"
 	"dfs/shards"
-	"dfs/versionlog"
 )
 
 const (
 	// reserve is how much of the disk new data may not use: one segment for compaction, two for the
-	// log to record deletions, and IndexReserve. It grows with a large index (see reserveFor).
+	// log to record deletions, and IndexReserve. It grows with a large index (see indexGrowth).
 	reserve = 256 << 20
 	// IndexReserve is the part of reserve that the log leaves to the index.
 	IndexReserve = 60 << 20
@@ -27,41 +27,97 @@ const (
 	IndexHeadroom = 48 << 20
 )
 
-// reserveFor returns the reserve for an index of a size. Compacting the index, or a checkpoint that
-// holds on to replaced tables, can take its size again, and deleting files makes it grow at first.
-func reserveFor(indexBytes int64) int64 {
-	return reserve + max(0, indexBytes+min(indexBytes, 1<<30)-IndexReserve)
+// The logs of groups other than the root have smaller segments, because each preallocates some.
+const (
+	smallDisk           = 16 << 30
+	smallDiskSegment    = 8 << 20
+	largeDiskSegment    = 32 << 20
+	groupReserveMinimum = IndexReserve + 44<<20 // with three segments, it covers the engine's overdrafts
+)
+
+// indexGrowth returns the part of the reserve that depends on the size of the indexes. Compacting
+// an index, or a checkpoint that holds on to replaced tables, can take its size again, and deleting
+// files makes it grow at first.
+func indexGrowth(indexBytes int64) int64 {
+	return max(0, indexBytes+min(indexBytes, 1<<30)-IndexReserve)
 }
 
-// DiskMonitor tracks the free space on the disk of the data directory.
+// Disk tracks the free space on the disk of the data directory, which all replicas of a node share.
+// The space for new data is the least that any of their logs can use.
+type Disk struct {
+	dir string
+
+	mu       sync.Mutex // held during a measurement
+	monitors []*DiskMonitor
+
+	total, growth, available atomic.Int64
+}
+
+// NewDisk returns the disk of a data directory.
+func NewDisk(dir string) *Disk { return &Disk{dir: dir} }
+
+// DiskMonitor is one replica's view of the Disk.
 type DiskMonitor struct {
-	dir   string
-	log   *versionlog.Log
-	index *index.Pebble
-
-	total, reserve atomic.Int64
+	disk    *Disk
+	storage *Storage
+	reserve int64
+	shared  atomic.Bool // there are other replicas
 }
 
-// NewDiskMonitor returns a monitor that has taken its first measurement.
-func NewDiskMonitor(dir string, log *versionlog.Log, index *index.Pebble) (*DiskMonitor, error) {
-	s := &DiskMonitor{dir: dir, log: log, index: index}
-	return s, s.Measure()
+// groupSegmentSize returns the segment size for a new log of a group other than the root.
+func (d *Disk) groupSegmentSize() int64 {
+	if d.total.Load() < smallDisk {
+		return smallDiskSegment
+	}
+	return largeDiskSegment
+}
+
+// add starts to account for a replica, and measures the disk.
+func (d *Disk) add(s *Storage, reserve int64) (*DiskMonitor, error) {
+	m := &DiskMonitor{disk: d, storage: s, reserve: reserve}
+	d.mu.Lock()
+	d.monitors = append(d.monitors, m)
+	d.mu.Unlock()
+	return m, d.Measure()
+}
+
+func (d *Disk) remove(m *DiskMonitor) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.monitors = slices.DeleteFunc(d.monitors, func(o *DiskMonitor) bool { return o == m })
 }
 
 // Measure refreshes the measurement.
-func (s *DiskMonitor) Measure() error {
-	total, _, err := StatDisk(s.dir)
+func (d *Disk) Measure() error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	total, _, err := StatDisk(d.dir)
 	if err != nil {
 		return err
 	}
-	s.total.Store(total)
-	s.reserve.Store(reserveFor(s.index.Size()))
-	return s.log.Measure()
+	indexBytes, available := int64(0), int64(math.MaxInt64)
+	for _, m := range d.monitors {
+		indexBytes += m.storage.KV.Size()
+		err = errors.Join(err, m.storage.Log.Measure())
+		available = min(available, m.storage.Log.Available()-m.reserve)
+	}
+	d.total.Store(total)
+	d.growth.Store(indexGrowth(indexBytes))
+	d.available.Store(available)
+	for _, m := range d.monitors {
+		m.shared.Store(len(d.monitors) > 1)
+	}
+	return err
 }
 
-// Disk returns the size of the disk and the space available for new data.
+// Disk returns the size of the disk and the space available for new data. What other replicas write
+// counts from the next measurement on.
 func (s *DiskMonitor) Disk() shards.Disk {
-	return shards.Disk{Total: s.total.Load(), Available: s.log.Available() - s.reserve.Load()}
+	available := s.storage.Log.Available() - s.reserve
+	if s.shared.Load() {
+		available = min(available, s.disk.available.Load())
+	}
+	return shards.Disk{Total: s.disk.total.Load(), Available: available - s.disk.growth.Load()}
 }
 
 // NearlyFull reports whether reclaiming space takes precedence over readers of discarded history.

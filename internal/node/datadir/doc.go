@@ -10,6 +10,13 @@
 //	checkpoints/  the latest checkpoint of the index
 //	lost          present while the node recovers from the loss of its log
 //
+// These belong to the root group. Each other replica has the same files, except identity, in:
+//
+//	groups/ID/          the replica of group ID
+//	groups/ID/epoch     its epoch (package arbiter)
+//	groups/ID/forced    the nodes that dfs node recover has declared lost, until a view opens
+//	group-incarnation   the highest incarnation of any deleted replica
+//
 // A state transfer adds temporary directories (transfer.go). In a dynamic cluster there are also:
 //
 //	keys/         certificates and keys of the node and the CA

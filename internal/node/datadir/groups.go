@@ -1,0 +1,212 @@
+package datadir
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/views"
+)
+
+const (
+	groupsName           = "groups"
+	epochName            = "epoch"
+	forcedName           = "forced"
+	groupIncarnationName = "group-incarnation"
+	deletedSuffix        = ".deleted"
+)
+
+func groupPath(data string, g ids.Group) string {
+	return filepath.Join(data, groupsName, strconv.Itoa(int(g)))
+}
+
+// Groups returns the groups other than the root that have a replica in a data directory, in
+// ascending order.
+func Groups(data string) ([]ids.Group, error) {
+	entries, err := os.ReadDir(filepath.Join(data, groupsName))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, errs.Wrap(errs.IO, err, "list the groups")
+	}
+	var all []ids.Group
+	for _, e := range entries {
+		if g, err := strconv.ParseUint(e.Name(), 10, 16); err == nil && g > 0 {
+			all = append(all, ids.Group(g))
+		}
+	}
+	slices.Sort(all)
+	return all, nil
+}
+
+// FinishDeletions removes what an interrupted GroupDir.Delete has left.
+func (d *Dir) FinishDeletions() (err error) {
+	entries, _ := os.ReadDir(filepath.Join(d.Path, groupsName)) // Groups reports the error
+	for _, e := range entries {
+		if strings.HasSuffix(e.Name(), deletedSuffix) {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(d.Path, groupsName, e.Name())))
+		}
+	}
+	return err
+}
+
+// GroupDir is the directory of a node's replica of a group other than the root. It need not exist.
+// Only ClearForced may be called while an engine runs on it.
+type GroupDir struct {
+	Dir
+	data string // the node's data directory, whose lock covers this one
+}
+
+// GroupDir returns the directory of a group.
+func (d *Dir) GroupDir(g ids.Group) *GroupDir {
+	return &GroupDir{data: d.Path, Dir: Dir{
+		Path: groupPath(d.Path, g), Group: g, Created: d.Created, Identity: d.Identity, Shards: d.Shards,
+	}}
+}
+
+// GroupState is the part of a GroupDir that decides whether and how its engine starts.
+type GroupState struct {
+	Epoch  uint32       // 0 if the replica does not exist
+	Formed bool         // the view state has a view
+	Lost   []ids.NodeID // the nodes that Recover has declared lost
+}
+
+// State reads the replica's state. A damaged file counts as missing, which makes the replica join
+// its group like a new one.
+func (g *GroupDir) State() (s GroupState, err error) {
+	epoch, err := readNumbers(filepath.Join(g.Path, epochName))
+	if err != nil || len(epoch) != 1 {
+		return s, err
+	}
+	view, _, err := g.loadView()
+	if errors.As(err, new(*viewLostError)) {
+		err = createViewFile(g.Path)
+	}
+	if err != nil {
+		return s, err
+	}
+	lost, err := readNumbers(filepath.Join(g.Path, forcedName))
+	s.Epoch, s.Formed = epoch[0], view.View.ID > 0
+	for _, n := range lost {
+		s.Lost = append(s.Lost, ids.NodeID(n))
+	}
+	return s, err
+}
+
+// Adopt creates the replica if necessary, replaces its view state with the result of fn, and then
+// sets its epoch. It keeps the log.
+func (g *GroupDir) Adopt(epoch uint32, fn func(views.PersistentState) views.PersistentState) error {
+	err := os.MkdirAll(g.Path, 0o700)
+	if err == nil {
+		err = errors.Join(syncDir(filepath.Dir(g.Path)), syncDir(g.data))
+	}
+	if err != nil {
+		return errs.Wrap(errs.IO, err, "create %s", g.Path)
+	}
+	if _, _, err := g.loadView(); errors.As(err, new(*viewLostError)) {
+		if err := createViewFile(g.Path); err != nil {
+			return err
+		}
+	}
+	file, state, err := g.OpenView()
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(file.Save(fn(state)), file.Close()); err != nil {
+		return err
+	}
+	return writeNumbers(filepath.Join(g.Path, epochName), epoch)
+}
+
+// Start prepares the directory for an engine and chooses its incarnation, which is higher than that
+// of any earlier replica of the group in this data directory (ND3).
+func (g *GroupDir) Start() (*Dir, error) {
+	floor, err := readNumbers(filepath.Join(g.data, groupIncarnationName))
+	if err != nil {
+		return nil, err
+	}
+	d := g.Dir
+	return &d, d.start(slices.Max(append(floor, 0)))
+}
+
+// ClearForced forgets the nodes that Recover has declared lost.
+func (g *GroupDir) ClearForced() error { return os.RemoveAll(filepath.Join(g.Path, forcedName)) }
+
+// Discard removes the log and the index, so that the next start fetches them from the peers.
+func (g *GroupDir) Discard() error {
+	if err := os.MkdirAll(g.Segments(), 0o700); err != nil {
+		return errs.Wrap(errs.IO, err, "discard the log")
+	}
+	if err := SetLogAside(g.Path); err != nil { // atomic, so that a crash leaves no partial log
+		return err
+	}
+	return os.RemoveAll(filepath.Join(g.Path, asideName))
+}
+
+// groupIncarnationMu serializes updates of the file groupIncarnationName.
+var groupIncarnationMu sync.Mutex
+
+// Delete removes the replica.
+func (g *GroupDir) Delete() error {
+	if err := g.keepIncarnation(); err != nil {
+		return err
+	}
+	deleted := g.Path + deletedSuffix
+	err := os.RemoveAll(deleted)
+	if err == nil {
+		err = os.Rename(g.Path, deleted)
+	}
+	if err == nil {
+		err = syncDir(filepath.Dir(g.Path))
+	}
+	if err == nil {
+		err = os.RemoveAll(deleted)
+	}
+	if err != nil {
+		return errs.Wrap(errs.IO, err, "delete %s", g.Path)
+	}
+	return nil
+}
+
+// keepIncarnation makes Start exceed the replica's incarnation after it is deleted.
+func (g *GroupDir) keepIncarnation() error {
+	groupIncarnationMu.Lock()
+	defer groupIncarnationMu.Unlock()
+	path := filepath.Join(g.data, groupIncarnationName)
+	floor, err := readNumbers(path)
+	own, ownErr := readNumbers(filepath.Join(g.Path, incarnationName))
+	if err := errors.Join(err, ownErr); err != nil || len(own) == 0 {
+		return err
+	}
+	return writeNumbers(path, slices.Max(append(floor, own...)))
+}
+
+// readNumbers reads a file of decimal numbers. It returns none if the file is missing or malformed.
+func readNumbers(path string) (numbers []uint32, err error) {
+	text, err := os.ReadFile(path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, errs.Wrap(errs.IO, err, "read %s", path)
+	}
+	for field := range strings.FieldsSeq(string(text)) {
+		n, err := strconv.ParseUint(field, 10, 32)
+		if err != nil {
+			return nil, nil
+		}
+		numbers = append(numbers, uint32(n))
+	}
+	return numbers, nil
+}
+
+func writeNumbers[T ~uint32](path string, numbers ...T) error {
+	var text []byte
+	for _, n := range numbers {
+		text = fmt.Appendf(text, "%d\n", uint32(n))
+	}
+	return replaceFile(path, text)
+}

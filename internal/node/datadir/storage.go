@@ -1,0 +1,96 @@
+package datadir
+
+import (
+	"errors"
+
+	"dfs/internal/errs"
+	"dfs/internal/index"
+	"dfs/nvm"
+	"dfs/versionlog"
+)
+
+// StorageConfig holds the settings of a Storage. Zero sizes select the defaults of the log and the
+// index.
+type StorageConfig struct {
+	Unreplicated       bool // see versionlog.Config
+	MetadataCacheBytes int  // see versionlog.Config
+	Store              index.PebbleConfig
+	Index              index.Config
+}
+
+// Storage is the open log and index of one replica.
+type Storage struct {
+	Log     *versionlog.Log
+	KV      *index.Pebble // the store below Index
+	Index   *index.Index
+	Space   *DiskMonitor
+	Medium  string // describes the device that holds the log
+	LogLost bool   // when it was opened, the log was lost and the replica not yet in a view again
+
+	indexUnreadable bool // opening the index failed because it is corrupt
+}
+
+// Open opens the log and the index in d. The caller must call Close even if it fails.
+func (s *Storage) Open(d *Dir, disk *Disk, c StorageConfig) (err error) {
+	if s.LogLost, err = d.DetectLostLog(); err != nil { // before opening creates an empty log
+		return err
+	}
+	log := versionlog.Config{
+		Unreplicated: c.Unreplicated, MetadataCacheBytes: c.MetadataCacheBytes, KeepFree: IndexReserve,
+		Free: func() (int64, error) { _, free, err := StatDisk(d.Segments()); return free, err },
+	}
+	keep := int64(reserve)
+	if d.Group != 0 {
+		log.SegmentSize = disk.groupSegmentSize()
+		keep = groupReserveMinimum + 3*log.SegmentSize
+	}
+	if log.Dir, s.Medium, err = nvm.OpenBest(d.Segments()); err != nil {
+		return err
+	}
+	if s.Log, err = versionlog.Open(log); err != nil {
+		return err
+	}
+	if err := RestoreIndex(d.Path); err != nil {
+		return err
+	}
+	c.Store.BeforeFlush = func() error { _, err := s.Log.Sync(); return err }
+	if s.KV, err = index.OpenPebble(d.Index(), c.Store); err != nil {
+		s.indexUnreadable = IsIndexCorrupt(err)
+		return err
+	}
+	s.Index = index.New(s.KV, c.Index)
+	s.Space, err = disk.add(s, keep)
+	return err
+}
+
+// IndexDamaged reports whether the index failed verification.
+func (s *Storage) IndexDamaged() bool {
+	return s.indexUnreadable || s.Index != nil && errs.KindOf(s.Index.Err()) == errs.Corrupt
+}
+
+// Flush makes the index and the log durable.
+func (s *Storage) Flush() (err error) {
+	if s.Index != nil {
+		err = s.Index.Flush()
+	}
+	if s.Log != nil {
+		_, syncErr := s.Log.Sync()
+		err = errors.Join(err, syncErr)
+	}
+	return err
+}
+
+// Close flushes and closes whatever Open has opened.
+func (s *Storage) Close() error {
+	if s.Space != nil {
+		s.Space.disk.remove(s.Space)
+	}
+	err := s.Flush()
+	if s.Index != nil {
+		err = errors.Join(err, s.Index.Close())
+	}
+	if s.Log != nil {
+		err = errors.Join(err, s.Log.Close())
+	}
+	return err
+}
