@@ -1,0 +1,125 @@
+package arbiter
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"dfs/internal/ids"
+	"dfs/views"
+)
+
+type nodes = []ids.NodeID
+
+func peers(all nodes) (out []views.Peer) {
+	for _, n := range all {
+		out = append(out, views.Peer{Node: n})
+	}
+	return out
+}
+
+func view(id ids.ViewID, members, configured nodes) views.View {
+	v := views.View{ID: id, Nodes: peers(configured), StablePlacement: configured}
+	for _, n := range members {
+		v.Members = append(v.Members, views.Member{Node: n})
+	}
+	return v
+}
+
+// isolated is the input of node 1 after its two peers have died.
+func isolated() Input {
+	all := nodes{1, 2, 3}
+	return Input{
+		Known: true, Fresh: true, Record: Record{Epoch: 1, View: 5, Members: all, Nodes: all}, Wanted: all,
+		Epoch: 1, Formed: true, Standing: &Standing{View: view(5, all, all), Survivor: true, Intact: true},
+	}
+}
+
+func TestDecisions(t *testing.T) {
+	takeover := Record{Epoch: 2, View: 5, Members: nodes{1}, Nodes: nodes{1}}
+	stopped := func(in *Input) { in.Standing = nil }
+	excluded := func(in *Input) { in.Record.Members = nodes{2, 3} }
+	removed := func(in *Input) { in.Wanted, in.Record.Nodes = nodes{2, 3}, nodes{2, 3} }
+	stale := func(in *Input) { in.Fresh = false }
+	damaged := func(in *Input) { in.Standing, in.Damaged = nil, true }
+	unformed := func(in *Input) { in.Record.View, in.Record.Members, in.Standing = 0, nil, nil }
+	installed := func(id ids.ViewID) func(*Input) {
+		return func(in *Input) { in.Standing.Phase, in.Standing.View = Unconfirmed, view(id, nodes{1, 2}, in.Wanted) }
+	}
+	type edits = []func(*Input)
+	for _, c := range []struct {
+		name  string
+		edits edits
+		want  Action
+	}{
+		{"AR1: a new view is registered", edits{installed(6)},
+			Action{Kind: Put, Record: Record{Epoch: 1, View: 6, Members: nodes{1, 2}, Nodes: nodes{1, 2, 3}}}},
+		{"AR1: the registered view opens", edits{installed(5)}, Action{Kind: Confirm}},
+		{"AR1: an older view does not", edits{installed(4)}, Action{}},
+		{"AR1: nor one of an older epoch", edits{installed(5), func(in *Input) { in.Record.Epoch++ }}, Action{Kind: Stop}},
+		{"AR2: a member takes over", nil, Action{Kind: Put, Record: takeover}},
+		{"AR2: and then salvages", edits{func(in *Input) { in.Record = takeover }}, Action{Kind: Salvage}},
+		{"AR2: not while it has a quorum", edits{func(in *Input) { in.Standing.Quorate = true }}, Action{}},
+		{"AR2: not if it was excluded", edits{excluded}, Action{}},
+		{"AR2: not without its log", edits{func(in *Input) { in.Standing.Intact = false }}, Action{}},
+		{"AR2: not from an old backup", edits{func(in *Input) { in.Standing.View.ID = 4 }}, Action{}},
+		{"AR2: one member is declared lost", edits{excluded, func(in *Input) { in.Lost = nodes{2} }}, Action{}},
+		{"AR2: all members are declared lost", edits{excluded, func(in *Input) { in.Lost = nodes{2, 3} }},
+			Action{Kind: Put, Record: takeover}},
+		{"AR4: a founder starts", edits{unformed}, Action{Kind: Start}},
+		{"AR4: others join", edits{stopped}, Action{Kind: Start, Join: true}},
+		{"AR4: the founders have changed", edits{unformed, func(in *Input) { in.Wanted = nodes{1, 4} }},
+			Action{Kind: Put, Record: Record{Epoch: 2, Nodes: nodes{1, 4}}}},
+		{"AR4: no registry", edits{stopped, func(in *Input) { in.Known = false }}, Action{Kind: Start, Join: true}},
+		{"AR4: no registry and no view", edits{stopped, func(in *Input) { in.Known, in.Formed = false, false }}, Action{}},
+		{"AR5: unwanted but configured", edits{stopped, func(in *Input) { in.Wanted = nodes{2, 3} }},
+			Action{Kind: Start, Join: true}},
+		{"AR5: stop first", edits{removed}, Action{Kind: Stop}},
+		{"AR5: then read", edits{removed, stopped, stale}, Action{Kind: Refresh}},
+		{"AR5: then delete", edits{removed, stopped}, Action{Kind: Delete}},
+		{"AR5: a damaged member is kept", edits{damaged}, Action{}},
+		{"AR5: until the others continue", edits{damaged, excluded}, Action{Kind: Rebuild}},
+	} {
+		in, core := isolated(), Core{Self: 1}
+		for _, edit := range c.edits {
+			edit(&in)
+		}
+		core.Step(in)
+		in.Now += time.Second
+		got := core.Step(in)
+		if got.Kind != c.want.Kind || got.Join != c.want.Join || got.Kind == Put && !got.Record.Equal(c.want.Record) {
+			t.Errorf("%s: got %+v, want %+v", c.name, got, c.want)
+		}
+	}
+}
+
+// Only the node that took over keeps its view state.
+func TestAdopt(t *testing.T) {
+	r := Record{Epoch: 2, View: 5, Members: nodes{1}, Nodes: nodes{1}}
+	state := views.PersistentState{View: view(5, nodes{1, 2}, nodes{1, 2, 3})}
+	if v := r.Adopt(1, r.Adopt(1, state)).View; v.ID != 5 || !slices.Equal(v.NodeIDs(), nodes{1}) {
+		t.Errorf("node 1 has %+v", v)
+	}
+	if v := r.Adopt(2, state).View; v.ID != 0 {
+		t.Errorf("node 2 has %+v", v)
+	}
+}
+
+// AR6: additions come first, and absent nodes are removed before members.
+func TestNextNodes(t *testing.T) {
+	for _, c := range []struct{ members, configured, wanted, ready, want nodes }{
+		{nodes{1, 2}, nodes{1, 2}, nodes{1, 2}, nodes{3}, nil},
+		{nodes{1, 2}, nodes{1, 2}, nil, nil, nil},
+		{nodes{1, 2}, nodes{1, 2}, nodes{3, 4}, nil, nil},
+		{nodes{1, 2}, nodes{1, 2}, nodes{3, 4, 5}, nodes{4, 5}, nodes{1, 2, 4}},
+		{nodes{1, 2}, nodes{1, 2, 3}, nodes{2, 3}, nil, nil},
+		{nodes{1, 3}, nodes{1, 2, 3}, nodes{3}, nil, nodes{1, 3}},
+		{nodes{1, 3}, nodes{1, 3}, nodes{3}, nil, nodes{3}},
+	} {
+		v := view(1, c.members, c.configured)
+		got := NextNodes(&v, peers(c.wanted), func(n ids.NodeID) bool { return slices.Contains(c.ready, n) })
+		if !slices.Equal(got, peers(c.want)) {
+			t.Errorf("%+v: got %v", c, got)
+		}
+	}
+}

@@ -1,0 +1,51 @@
+package shards
+
+import (
+	"testing"
+	"time"
+
+	"dfs/internal/ids"
+	"dfs/shards/arbiter"
+	"dfs/sst"
+)
+
+// AR1, AR3: a view of one member opens only when it is confirmed, and old leases have passed.
+func TestArbitratedViewWaits(t *testing.T) {
+	for _, confirmAt := range []time.Duration{0, 2 * time.Second} {
+		n, now := newManualNode(t, &silentFabric{}, 1)
+		var standing arbiter.Standing
+		n.cfg.OnStanding = func(s arbiter.Standing) { standing = s }
+		for ; !n.view.isOpen() && *now < time.Minute; n.Step() {
+			*now += 50 * time.Millisecond
+			if standing.Phase == arbiter.Unconfirmed && *now >= confirmAt {
+				n.Confirm(standing.View.ID)
+			}
+		}
+		if want := max(confirmAt, n.lease.grantDuration()); *now != want {
+			t.Errorf("the view opened at %v, want %v", *now, want)
+		}
+	}
+}
+
+// AR3: the echoes of a quorum do not make a lease.
+func TestArbitratedLeaseNeedsAllMembers(t *testing.T) {
+	n, _ := newManualNode(t, &silentFabric{}, 3)
+	n.cfg.OnStanding = func(arbiter.Standing) {}
+	n.activate(viewOf(n, 2, 3), false)
+	v, l := n.view, n.view.table.Layout()
+	mem := make([]uint64, l.Words())
+	v.table = sst.New(l, 0, mem)
+	n.sendHeartbeat(v, n.wall.now(), false)
+	row := func(r ids.Rank) []uint64 { return mem[int(r)*len(v.table.Row()):] }
+	row(1)[l.Heartbeat()], row(2)[l.Heartbeat()] = 1, 1
+	for r := ids.Rank(1); r <= 2; r++ {
+		row(r)[l.Echo(0)] = 1
+		if err := v.table.Snapshot(v.snap); err != nil {
+			t.Fatal(err)
+		}
+		n.receiveHeartbeats(v)
+		if got, want := n.lease.valid(), r == 2; got != want {
+			t.Errorf("with %d echoes, the lease is valid: %v", r, got)
+		}
+	}
+}
