@@ -94,7 +94,7 @@ func (n *Node) isConfirmed(v *activeView) bool {
 	return true
 }
 
-// takeoverEnd returns when v may open if it can be the result of a takeover, and otherwise 0 (AR3).
+// takeoverEnd returns when v may open if it can be the result of a takeover, and otherwise 0 (G2).
 // An earlier incarnation may have granted leases, and promised timestamps ahead of the local clock.
 func (l *readLease) takeoverEnd(v *activeView) time.Duration {
 	if !l.cfg.arbitrated() || len(v.Members) > 1 {

@@ -9,7 +9,7 @@ import (
 	"dfs/sst"
 )
 
-// AR1, AR3: a view of one member opens only when it is confirmed, and old leases have passed.
+// AR1, G2: a view of one member opens only when it is confirmed, and old leases have passed.
 func TestArbitratedViewWaits(t *testing.T) {
 	for _, confirmAt := range []time.Duration{0, 2 * time.Second} {
 		n, now := newManualNode(t, &silentFabric{}, 1)
@@ -27,7 +27,7 @@ func TestArbitratedViewWaits(t *testing.T) {
 	}
 }
 
-// AR3: the echoes of a quorum do not make a lease.
+// G2: the echoes of a quorum do not make a lease.
 func TestArbitratedLeaseNeedsAllMembers(t *testing.T) {
 	n, _ := newManualNode(t, &silentFabric{}, 3)
 	n.cfg.OnStanding = func(arbiter.Standing) {}

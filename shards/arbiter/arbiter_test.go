@@ -93,7 +93,7 @@ func TestDecisions(t *testing.T) {
 	}
 }
 
-// Only the node that took over keeps its view state.
+// AR3: only the node that took over keeps its view state.
 func TestAdopt(t *testing.T) {
 	r := Record{Epoch: 2, View: 5, Members: nodes{1}, Nodes: nodes{1}}
 	state := views.PersistentState{View: view(5, nodes{1, 2}, nodes{1, 2, 3})}

@@ -12,7 +12,7 @@
 //  2. It delivers all that it has received in the last view, which includes everything that any
 //     member has delivered, and restarts its engine as the only configured node.
 //  3. It waits until the read leases and timestamp promises of the old epoch have passed, and opens
-//     a view.
+//     a view. A read lease in such a group needs the echoes of all members, so none outlasts this.
 //
 // Replicas of different epochs have no link. A replica that finds a later epoch in the registry
 // drops its view state, keeps its log, and catches up like a new one. The first member of a view
@@ -24,8 +24,7 @@
 //	     registered, in ascending order.
 //	AR2  Only a member of the registered view that still has its log and its view state takes over.
 //	     The exception is an operator's declaration that all of these members are lost.
-//	AR3  A read lease needs the echoes of all members, and a view of one member opens only when the
-//	     leases and timestamp promises that its earlier incarnations gave have passed.
+//	AR3  Only the node that took over carries its view state into the new epoch.
 //	AR4  A replica founds a group only while no view has ever been registered for it.
 //	AR5  A replica's data is discarded only according to a record that was read after its engine
 //	     stopped: to rebuild it if it is not a registered member, and for good if it is neither

@@ -1,0 +1,26 @@
+package mutants
+
+const (
+	decisions  = "./shards/arbiter ."
+	arbitrated = "./shards TestArbitrated"
+)
+
+// arbitration holds the mutants of takeover, hosting and the multiplexer.
+var arbitration = []mutant{
+	one("a view opens before it is registered", arbitrated, "shards/view.go", " || !n.isConfirmed(n.view)", ""),
+	one("an arbitrated lease needs only a quorum", arbitrated, "shards/read_lease.go",
+		"need = len(v.Members) - 1", "need += 0"),
+	one("a takeover ignores old leases", arbitrated, "shards/arbitration.go",
+		"return l.started + max(l.grantDuration(), l.cfg.MaxSkew)", "return 0"),
+	one("an excluded replica takes over", decisions, "shards/arbiter/core.go",
+		"upToDate := slices.Contains(r.Members, c.Self) && ", "upToDate := "),
+	one("a replica without its log takes over", decisions, "shards/arbiter/core.go", " || !s.Intact", ""),
+	one("an empty replica founds an existing group", decisions, "shards/arbiter/core.go",
+		"Join: r.View > 0 || ", "Join: "),
+	one("a replica is deleted after a stale read", decisions, "shards/arbiter/core.go",
+		"in.ifFresh(Action{Kind: Delete})", "Action{Kind: Delete}"),
+	one("a replica is removed before its successor is a member", decisions, "shards/arbiter/record.go",
+		"if i < 0 || !complete {", "if i < 0 {"),
+	one("a region is written across sessions", "./internal/fabric/mux TestConformance",
+		"internal/fabric/mux/channel.go", "l.fence.Allows(region)", "l.fence.Open()"),
+}
