@@ -24,6 +24,9 @@ type replyFunc func(status fuse.Status, body ...byte) (replied bool)
 // loop. If the request would have to wait for anything but delivery, begin does nothing and returns
 // false.
 func (f *filesystem) begin(h header, request []byte, reply replyFunc) bool {
+	if f.cfg.ReadOnly {
+		return false
+	}
 	switch h.opcode {
 	case opSetattr:
 		return f.beginSetAttr(request, reply)
@@ -85,6 +88,10 @@ func (f *filesystem) beginSetAttr(request []byte, reply replyFunc) bool {
 	inode, err := namespace.Stat(r, n.ino)
 	regular := inode.Type() == namespace.Regular
 	if err != nil || regular && maySet(&inode, in.Valid) != nil {
+		return false
+	}
+	// The reply has the file's size, and an operation in another group says nothing about that.
+	if regular && !f.store.Local() && !(n.file().writes.idle() && f.store.CanReadLatest(f.store.DataShard(n.ino))) {
 		return false
 	}
 	names := namespaceSetAttr(&in, n.ino, regular)

@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -11,7 +12,6 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/ids"
-	"dfs/internal/index"
 	"dfs/internal/objects"
 	"dfs/namespace"
 )
@@ -32,6 +32,7 @@ type atimeTracker struct {
 	// flushMu is held from taking a batch until it is submitted, so that an explicit change of the
 	// atime is ordered before or after the whole batch.
 	flushMu  killableMutex
+	calls    []Call // of the batch in flight; guarded by flushMu
 	mu       sync.Mutex
 	pending  map[ids.Ino]namespace.Access
 	inFlight map[ids.Ino]namespace.Access // being submitted; changes also require flushMu
@@ -127,10 +128,25 @@ func (a *atimeTracker) updateCountLocked() { a.count.Store(int32(len(a.pending) 
 
 // discard drops an inode's pending updates. It is called before the atime is set explicitly.
 func (a *atimeTracker) discard(ctx context.Context, ino ids.Ino) error {
+	a.mu.Lock()
+	delete(a.pending, ino)
+	_, inFlight := a.inFlight[ino]
+	a.updateCountLocked()
+	a.mu.Unlock()
+	if !inFlight {
+		return nil
+	}
 	if err := a.flushMu.lock(ctx); err != nil {
 		return err
 	}
 	defer a.flushMu.unlock()
+	if !a.store.Local() { // the caller's operation could overtake background operations
+		for _, call := range a.calls {
+			if err := waitDelivered(ctx, call); err != nil {
+				return err
+			}
+		}
+	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	delete(a.pending, ino)
@@ -146,7 +162,7 @@ func (a *atimeTracker) run(ctx context.Context) {
 
 // flush submits the pending updates and waits for their delivery. Updates that fail are dropped.
 func (a *atimeTracker) flush(ctx context.Context) {
-	for _, call := range a.submit(ctx) {
+	for _, call := range a.submit(asBackground(ctx)) {
 		_, _ = call.Wait(ctx)
 	}
 	if a.flushMu.lock(ctx) != nil {
@@ -155,7 +171,7 @@ func (a *atimeTracker) flush(ctx context.Context) {
 	defer a.flushMu.unlock()
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.inFlight = nil
+	a.inFlight, a.calls = nil, nil
 	a.updateCountLocked()
 }
 
@@ -167,39 +183,51 @@ func (a *atimeTracker) submit(ctx context.Context) (calls []Call) {
 	defer a.flushMu.unlock()
 	a.mu.Lock()
 	a.inFlight, a.pending = a.pending, map[ids.Ino]namespace.Access{}
+	batch := slices.Collect(maps.Values(a.inFlight))
 	a.mu.Unlock()
-	inodes, files := a.partition()
+	updates, _ := fetch(ctx, a.store, func() atimeUpdates { return a.partition(batch) })
 	submit := func(sub ids.Subgroup, op []byte) {
 		if call, err := a.store.Submit(ctx, sub, op); err == nil {
 			calls = append(calls, call)
 		}
 	}
-	for batch := range slices.Chunk(inodes, namespace.MaxBatch) {
+	for batch := range slices.Chunk(updates.inodes, namespace.MaxBatch) {
 		submit(ids.Namespace, namespace.Touch{Inodes: batch}.Encode())
 	}
-	for sub, all := range files {
-		for batch := range slices.Chunk(all, objects.MaxBatch) {
+	for _, sub := range slices.Concat(byGroup(a.store, slices.Collect(maps.Keys(updates.files)))...) {
+		for batch := range slices.Chunk(updates.files[sub], objects.MaxBatch) {
 			submit(sub, objects.Touch{Files: batch}.Encode())
 		}
 	}
+	a.calls = calls
 	return calls
 }
 
-// partition groups the updates in flight by the subgroup that stores the atime. A file's atime is
-// in the namespace until it is first set explicitly, and in its data shard afterwards.
-func (a *atimeTracker) partition() (inodes []namespace.Access, files map[ids.Subgroup][]objects.Access) {
-	files = map[ids.Subgroup][]objects.Access{}
-	state := map[ids.Subgroup]index.Reader{}
-	for ino, s := range a.inFlight {
-		sub := a.store.DataShard(ino)
-		if state[sub] == nil {
-			state[sub] = a.store.Applied(sub)
-		}
-		if file, _ := objects.Stat(state[sub], ino); file.Set&objects.AtimeSet != 0 {
-			files[sub] = append(files[sub], objects.Access(s))
+// atimeUpdates holds updates by the subgroup that stores the atime. A file's atime is in the
+// namespace until it is first set explicitly, and in its data shard afterwards.
+type atimeUpdates struct {
+	inodes []namespace.Access
+	files  map[ids.Subgroup][]objects.Access
+}
+
+func (a *atimeTracker) partition(batch []namespace.Access) atimeUpdates {
+	u := atimeUpdates{files: map[ids.Subgroup][]objects.Access{}}
+	for _, s := range batch {
+		if sub := a.store.DataShard(s.Ino); a.inDataShard(s.Ino, sub) {
+			u.files[sub] = append(u.files[sub], objects.Access(s))
 		} else {
-			inodes = append(inodes, s)
+			u.inodes = append(u.inodes, s)
 		}
 	}
-	return inodes, files
+	return u
+}
+
+func (a *atimeTracker) inDataShard(ino ids.Ino, sub ids.Subgroup) bool {
+	if isRemote(a.store, sub) { // the inode is cached, but a directory's missing attributes are not
+		if inode, _ := namespace.Stat(a.store.Applied(ids.Namespace), ino); inode.Type() != namespace.Regular {
+			return false
+		}
+	}
+	file, _ := objects.Stat(a.store.Applied(sub), ino)
+	return file.Set&objects.AtimeSet != 0
 }

@@ -95,6 +95,15 @@ func newAttrLeases(readLease func(ino ids.Ino, file bool) time.Duration) *attrLe
 // epoch returns the current epoch. Call it before reading the attributes to be leased.
 func (l *attrLeases) epoch() ackEpoch { return ackEpoch{l.namespaceOps.Load(), l.dataOps.Load()} }
 
+// advance starts a new epoch for a change to a subgroup.
+func (l *attrLeases) advance(sub ids.Subgroup) {
+	if sub == ids.Namespace {
+		l.namespaceOps.Add(1)
+	} else {
+		l.dataOps.Add(1)
+	}
+}
+
 // grantDir leases a directory's attributes, which were read after epoch before, and returns the
 // term, or 0 for no lease. The kernel must already have the inode, because it ignores invalidations
 // of unknown ones. at may be zero.
@@ -204,11 +213,7 @@ func (l *attrLeases) revokeOnOpen(ino ids.Ino) {
 // dentry leases to expire. The engine calls it before it acknowledges or publishes op. A nil op
 // means that anything may have changed.
 func (l *attrLeases) onAcknowledge(sub ids.Subgroup, op []byte) {
-	if sub == ids.Namespace { // advance the epoch first, so that concurrent grants fail
-		l.namespaceOps.Add(1)
-	} else {
-		l.dataOps.Add(1)
-	}
+	l.advance(sub) // first, so that concurrent grants fail
 	unknown, c := l.revoke(sub, op)
 	for _, ino := range unknown {
 		l.onUnknown(ino)

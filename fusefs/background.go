@@ -19,6 +19,18 @@ func (b *backgroundTasks) start(task func()) {
 	}()
 }
 
+type backgroundKey struct{}
+
+// asBackground returns a context for which IsBackground is true.
+func asBackground(ctx context.Context) context.Context {
+	return context.WithValue(ctx, backgroundKey{}, true)
+}
+
+// IsBackground reports whether a call to the Store with this context is housekeeping that no
+// application waits for. Such operations must take effect in order among themselves, and after the
+// state of the namespace that the mount has read. They need no order relative to other operations.
+func IsBackground(ctx context.Context) bool { return ctx.Value(backgroundKey{}) != nil }
+
 // poke wakes the goroutine that receives from a channel of capacity 1.
 func poke(wake chan<- struct{}) {
 	select {

@@ -79,6 +79,18 @@ func (c *closeReporter) flush(ctx context.Context) {
 	c.inos = nil
 	c.count.Store(0)
 	c.mu.Unlock()
+	groups := map[ids.Group][]ids.Ino{} // a report must reach the replicas of its file
+	for _, ino := range inos {
+		group, _ := c.store.Locate(c.store.DataShard(ino))
+		groups[group] = append(groups[group], ino)
+	}
+	for _, inos := range groups {
+		c.submit(ctx, inos)
+	}
+}
+
+// submit submits the reports for files of one group.
+func (c *closeReporter) submit(ctx context.Context, inos []ids.Ino) {
 	for batch := range slices.Chunk(inos, objects.MaxBatch) {
 		if _, err := c.ops.submit(ctx, c.store.DataShard(batch[0]), objects.Closed{Inos: batch}.Encode()); err != nil {
 			c.log.warn("failed to report closed files; watchers will miss them", "files", len(batch), "error", err)

@@ -59,6 +59,8 @@ type Config struct {
 	// rootTimeout is how long to wait for a quorum before serving the root from local state; see
 	// stateReader.forTraversal.
 	rootTimeout time.Duration
+	// probeTimeout is how long the reaper waits for a group before it skips it for one round.
+	probeTimeout time.Duration
 	// serve replaces the request loop, for benchmarks that compare implementations.
 	serve func(*Server) error
 }
@@ -66,8 +68,9 @@ type Config struct {
 const (
 	defaultMaxPending = 256
 	// defaultRootTimeout exceeds the duration of a view change after a node failure.
-	defaultRootTimeout = 5 * time.Second
-	maxMaxPending      = 1 << 16
+	defaultRootTimeout  = 5 * time.Second
+	defaultProbeTimeout = 2 * time.Second
+	maxMaxPending       = 1 << 16
 )
 
 func (c Config) withDefaults() Config {
@@ -88,6 +91,9 @@ func (c Config) withDefaults() Config {
 	}
 	if c.rootTimeout == 0 {
 		c.rootTimeout = defaultRootTimeout
+	}
+	if c.probeTimeout == 0 {
+		c.probeTimeout = defaultProbeTimeout
 	}
 	if c.Device == "" {
 		c.Device = "/dev/fuse"

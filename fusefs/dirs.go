@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
@@ -70,7 +71,7 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 	dots, err := f.dots(ctx, n)
 	if err != nil {
 		f.nodes.close(n)
-		return f.toStatus("opendir", f.history.checkRetained(n, staleIfMissing(n, err)))
+		return f.toStatus("opendir", f.history.checkRetained(ctx, n, staleIfMissing(n, err)))
 	}
 	if err := f.history.pins.opened(n, true); err != nil {
 		f.nodes.close(n)
@@ -146,7 +147,7 @@ func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
 	}
 	// The root always exists, so opening it need not wait. df opens it before it calls statfs(2),
 	// which works without a quorum.
-	if n.live() && n.ino == ids.RootIno {
+	if n.id == rootID {
 		return [2]uint64{self, self}, nil
 	}
 	r, err := f.reads.namespace(ctx, n)
@@ -158,7 +159,9 @@ func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
 		return [2]uint64{}, err
 	}
 	key := n.nodeKey
-	key.ino = parent
+	if n.ino != f.cfg.Root {
+		key.ino = parent
+	}
 	return [2]uint64{self, f.history.inoOf(key)}, nil
 }
 
@@ -341,7 +344,7 @@ func (f *filesystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.
 	err := h.dir.read(ctx, in.Offset, func(e dirEntry, after uint64) bool {
 		return out.AddDirEntry(f.fuseDirEntry(h, e, after))
 	})
-	return f.toStatus("readdir", f.history.checkEntriesRetained(h.n, err))
+	return f.toStatus("readdir", f.history.checkEntriesRetained(ctx, h.n, err))
 }
 
 // ReadDirPlus is readdir(3) combined with a lookup of each entry. It omits the lookups, as the
@@ -363,7 +366,7 @@ func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *f
 		}
 		return true
 	})
-	return f.toStatus("readdir", f.history.checkEntriesRetained(h.n, err))
+	return f.toStatus("readdir", f.history.checkEntriesRetained(ctx, h.n, err))
 }
 
 // ReleaseDir is closedir(3).
@@ -376,12 +379,20 @@ func (f *filesystem) ReleaseDir(in *fuse.ReleaseIn) {
 	}
 }
 
-// StatFs is statfs(2). It uses local state and never blocks: free space is approximate anyway, and
-// operators need df most when the cluster is unhealthy.
+// statfsTimeout is how long statfs(2) waits for remote quota usage.
+const statfsTimeout = 2 * time.Second
+
+// StatFs is statfs(2). It needs no quorum: free space is approximate anyway, and operators need df
+// most when the cluster is unhealthy. It ignores a quota that it cannot read in time.
 func (f *filesystem) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
 	const block = 4096
-	space := f.store.Space()
-	f.quotas.capSpace(h.NodeId, &space)
+	ctx, stop := context.WithTimeout(f.ctx, statfsTimeout)
+	defer stop()
+	id, total := h.NodeId, f.store.Space()
+	space, err := fetch(ctx, f.store, func() Space { return f.quotas.capSpace(id, total) })
+	if err != nil {
+		space = total
+	}
 	*out = fuse.StatfsOut{
 		Bsize: block, Frsize: block, NameLen: namespace.MaxName,
 		Blocks: space.TotalBytes / block, Bfree: space.FreeBytes / block, Bavail: space.FreeBytes / block,

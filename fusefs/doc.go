@@ -51,6 +51,17 @@
 // locks and their wait queues are part of the namespace, so they are cluster-wide. The kernel does
 // not forward locks on directories, so those are local to a node.
 //
+// # Remote subgroups
+//
+// In a cluster with several groups, and on a client, some subgroups have no replica on this node.
+// The Store reads those over the network, grants no leases for them, and reports only the changes
+// to keys that the mount has read (events.go). Requests that read them are never served inline. The
+// mount reads the keys that it depends on: those of an open file, and the lock record of a waiter.
+// Background work uses one group after another and skips those that are unavailable.
+//
+// Writes do not read the namespace. So if it is remote, another node's change to a file's
+// set-user-ID bit, flags or quota affects writes through existing handles only once it is reported.
+//
 // # Time travel
 //
 // These names can be looked up in every live directory, but are never listed:
@@ -71,9 +82,9 @@
 //
 // Only some timestamps are retained (package retention). A name resolves to the last retained
 // timestamp at or before its time. Data of a discarded timestamp that applications still use is
-// pinned on this node (pins.go). After each historical read, the handler checks that the timestamp
-// is still retained or pinned. If not, it returns ESTALE, and the kernel, which does not cache time
-// travel names, repeats the lookup.
+// pinned on this node if the Store is Local (pins.go). After each historical read, the handler
+// checks that the timestamp is still retained or pinned. If not, it returns ESTALE, and the kernel,
+// which does not cache time travel names, repeats the lookup.
 //
 // The mount authorizes each access to history against both the historical and the latest
 // permissions (history_access.go, history_rules.go). Historical inode numbers are hashes with the
@@ -81,12 +92,13 @@
 //
 // A version in @history is the end of a write run: the writes through one handle up to a close.
 // When one run of a file ends, so do its other runs on that node, and on other nodes once the close
-// is reported; the next write starts a new run. The first operation of a run is tagged
-// (objects.Begin), and the history of the file's attributes records the tag. A truncation by path
-// is a run by itself. Setting only the times, as touch(1) does, creates no version. A renamed
-// file's first version is at the time of the rename. A directory has a version wherever its subtree
-// stayed unchanged for a second. Before the window of full retention, each state visible at a
-// retained timestamp is a version.
+// is reported; the next write starts a new run. A remote shard reports no closes, so there every
+// write by another node ends the runs. The first operation of a run is tagged (objects.Begin), and
+// the history of the file's attributes records the tag. A truncation by path is a run by itself.
+// Setting only the times, as touch(1) does, creates no version. A renamed file's first version is
+// at the time of the rename. A directory has a version wherever its subtree stayed unchanged for a
+// second. Before the window of full retention, each state visible at a retained timestamp is a
+// version.
 //
 // # Invariants
 //
@@ -149,6 +161,11 @@
 //	U26  The kernel moves a directory that another node has renamed, with the working directories
 //	     and mounts below it.
 //	U27  A file that another node executes cannot be opened for writing or truncated (ETXTBSY).
+//	U28  The mount has read every remote key on whose changes it depends, and reads it again after
+//	     the Store reports that anything may have changed. U2, U10, U24 and U26 thus hold for remote
+//	     subgroups, and an unavailable group delays neither unmounting nor reaping in the others.
+//	U29  No path, in the current state or in history, leads out of Config.Root.
+//	U30  With Config.ReadOnly, the mount submits only lock operations and releases of orphans.
 //
 // # Locking
 //
@@ -170,6 +187,7 @@
 // # Lifecycle
 //
 // A node has one Server at a time. Mount releases whatever the node had open before; TakeOver does
-// not (upgrade.go). Call Unmount and Wait, or Pause, before closing the Store. The serving process
-// must not map or execute files on its own mount.
+// not (upgrade.go). Call Unmount, Abort or Pause before closing the Store, and Wait afterwards: a
+// request may be blocked in a remote read until then. The serving process must not map or execute
+// files on its own mount.
 package fusefs

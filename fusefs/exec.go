@@ -7,13 +7,12 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/ids"
-	"dfs/internal/index"
 	"dfs/namespace"
 )
 
 // The kernel refuses to write to a running program (ETXTBSY), but knows only those of its own
 // machine. To tell the others, a handle opened by execve(2) holds a shared lock in the namespace,
-// under a number that no file has (U27). Writers only look the lock up in their own replica.
+// under a number that no file has (U27). Writers only look the lock up.
 
 const (
 	// openForExec is the kernel's __FMODE_EXEC in the flags of OPEN.
@@ -51,9 +50,10 @@ func (f *filesystem) endExec(h *handle, fh uint64) {
 	}
 }
 
-// checkNotRunning returns errs.TextBusy if another node executes the file. r is the current
-// namespace.
-func (f *filesystem) checkNotRunning(ctx context.Context, r index.Reader, n *node) (err error) {
+// checkNotRunning returns errs.TextBusy if another node executes the file. The caller has just read
+// the current namespace.
+func (f *filesystem) checkNotRunning(ctx context.Context, n *node) (err error) {
+	r := f.store.Applied(ids.Namespace)
 	elsewhere := func(l namespace.Lock) bool { return l.Owner.Node != f.store.Self() && !f.store.Silent(l.Owner.Node) }
 	for waited := time.Duration(0); slices.ContainsFunc(namespace.Locks(r, n.ino|execLockBit), elsewhere); {
 		if waited >= exitGrace {
@@ -63,7 +63,7 @@ func (f *filesystem) checkNotRunning(ctx context.Context, r index.Reader, n *nod
 		pause := max(waited, closeGrace)
 		time.Sleep(pause)
 		waited += pause
-		if r, err = f.reads.latest(ctx, ids.Namespace); err != nil {
+		if r, err = f.reads.newest(ctx); err != nil {
 			return err
 		}
 	}

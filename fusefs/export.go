@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/namespace"
 )
 
@@ -27,13 +28,17 @@ func (f *filesystem) lookupSelf(ctx *caller, id uint64, out *fuse.EntryOut) erro
 		return err
 	}
 	ino := nodeID(id).liveIno()
+	if n != nil {
+		ino = n.ino
+	}
 	inode, err := namespace.Stat(r, ino)
 	if err != nil {
 		return err
 	}
 	// An unlinked inode is reachable only through existing references, and only directories have
 	// more than one ID.
-	if n == nil && (inode.Nlink == 0 || nodeID(ino) != nodeID(id) && (!inode.IsDir() || ino == ids.RootIno)) {
+	if n == nil && (inode.Nlink == 0 || ino == f.cfg.Root || nodeID(ino) != nodeID(id) && !inode.IsDir() ||
+		inode.IsDir() && !f.inside(r, ino)) {
 		return errs.New(errs.Stale, "stale file handle for node %d", id)
 	}
 	return f.fillEntry(ctx, f.nodes.refID(id), &inode, out)
@@ -56,11 +61,25 @@ func (f *filesystem) lookupParent(ctx context.Context, id uint64, out *fuse.Entr
 	if err != nil {
 		return err
 	}
+	if n.id == rootID {
+		parent = n.ino
+	} else if !f.inside(r, parent) {
+		return errs.New(errs.Stale, "directory %d was moved out of the mount", n.ino)
+	}
 	inode, err := namespace.Stat(r, parent)
 	if err != nil {
 		return err
 	}
 	return f.fillEntry(ctx, f.nodes.ref(nodeKey{ino: parent}), &inode, out)
+}
+
+// inside reports whether a directory is the mount's root or lies below it (U29).
+func (f *filesystem) inside(r index.Reader, dir ids.Ino) bool {
+	if f.cfg.Root == ids.RootIno {
+		return true
+	}
+	_, err := f.history.dirNames.path(r, dir)
+	return err == nil
 }
 
 // generation returns the generation number of historical node IDs, whose meaning differs between

@@ -38,6 +38,7 @@ type fakeStore struct {
 	refuse    func(sub ids.Subgroup, op []byte) errs.Kind // if set, can fail operations at delivery
 	known     map[string]struct{}                         // every namespace key ever written
 	applied   func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)
+	delivered func(c *fakeCall) // if set, called for each operation that succeeds
 	acked     func(sub ids.Subgroup, op []byte)
 	inUse     func(urgent bool) retention.Pins
 	readLease time.Duration
@@ -58,12 +59,13 @@ type fakeStore struct {
 }
 
 type fakeCall struct {
-	sub    ids.Subgroup
-	op     []byte
-	data   []byte
-	origin ids.NodeID
-	done   chan struct{}
-	result Result
+	sub     ids.Subgroup
+	op      []byte
+	data    []byte
+	origin  ids.NodeID
+	done    chan struct{}
+	result  Result
+	changed []string // the keys that the operation wrote or deleted
 }
 
 func (c *fakeCall) Ready() bool {
@@ -215,6 +217,9 @@ func (s *fakeStore) deliver() {
 			if s.applied != nil && c.result.Kind == errs.OK {
 				s.applied(c.sub, c.origin, c.result.Timestamp, c.op)
 			}
+			if s.delivered != nil && c.result.Kind == errs.OK {
+				s.delivered(c)
+			}
 			close(c.done)
 			s.pending[c.sub].Add(-1)
 		}
@@ -239,25 +244,37 @@ func (s *fakeStore) apply(tx *index.Tx, c *fakeCall) {
 		ref.LSN = uint64(len(log) - 1)
 		s.data.Store(&log)
 	}
-	w := recorder{tx.Writer(c.sub, at), s}
+	w := recorder{tx.Writer(c.sub, at), s, c}
 	if c.sub == ids.Namespace {
 		c.result.Kind, c.result.Body = namespace.Apply(w, at, c.op)
 	} else {
-		c.result.Kind, c.result.Body = objects.Apply(w.Writer, at, c.op, ref)
+		c.result.Kind, c.result.Body = objects.Apply(w, at, c.op, ref)
 	}
 	s.newest = at
 }
 
-// recorder is an index.Writer that records namespace keys for HistoryKeys.
+// recorder is an index.Writer that records an operation's keys, and namespace keys for HistoryKeys.
 type recorder struct {
 	index.Writer
 	s *fakeStore
+	c *fakeCall
+}
+
+func (r recorder) note(key []byte) []byte {
+	r.c.changed = append(r.c.changed, string(key))
+	return key
 }
 
 func (r recorder) Put(key, value []byte) {
-	r.s.known[string(key)] = struct{}{}
-	r.Writer.Put(key, value)
+	if r.c.sub == ids.Namespace {
+		r.s.known[string(key)] = struct{}{}
+	}
+	r.Writer.Put(r.note(key), value)
 }
+
+func (r recorder) Delete(key []byte)                { r.Writer.Delete(r.note(key)) }
+func (r recorder) PutUnversioned(key, value []byte) { r.Writer.PutUnversioned(r.note(key), value) }
+func (r recorder) DeleteUnversioned(key []byte)     { r.Writer.DeleteUnversioned(r.note(key)) }
 
 // failWith installs a hook that can fail operations at delivery. Passing nil removes it.
 func (s *fakeStore) failWith(fn func(sub ids.Subgroup, op []byte) errs.Kind) {
@@ -361,8 +378,9 @@ func (s *fakeStore) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, o
 	})
 }
 
-func (s *fakeStore) Local() bool                     { return true }
-func (s *fakeStore) PreferredShards() []ids.Subgroup { return nil }
+func (s *fakeStore) Local() bool                           { return true }
+func (s *fakeStore) Locate(ids.Subgroup) (ids.Group, bool) { return 0, true }
+func (s *fakeStore) PreferredShards() []ids.Subgroup       { return nil }
 
 func (s *fakeStore) readData(ctx context.Context, lsn uint64, off int, p []byte) error {
 	if s.replicasDown.Load() {

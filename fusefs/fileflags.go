@@ -149,7 +149,7 @@ func (f *filesystem) mayChange(ctx context.Context, h *handle) error {
 	if h.ruleChanges.Load() == changes {
 		return nil
 	}
-	r, err := f.reads.latest(ctx, ids.Namespace)
+	r, err := f.reads.newest(ctx)
 	if err != nil {
 		return err
 	}
@@ -166,4 +166,12 @@ func (f *filesystem) mayChange(ctx context.Context, h *handle) error {
 	}
 	h.ruleChanges.Store(changes)
 	return nil
+}
+
+// precheckRules spares a new handle's first write the read in mayChange, which may be a round trip.
+// changes is the value of f.ruleChanges from before inode was read.
+func (f *filesystem) precheckRules(h *handle, changes uint64, inode *namespace.Inode) {
+	if inode.Flags&namespace.Immutable == 0 && !namespace.Refused(f.store.Applied(ids.Namespace), inode) {
+		h.ruleChanges.Store(changes)
+	}
 }

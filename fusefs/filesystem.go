@@ -8,9 +8,6 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/errs"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
-	"dfs/internal/objects"
 	"dfs/namespace"
 )
 
@@ -45,6 +42,7 @@ type filesystem struct {
 	writeback  *writeback
 	twins      *twins
 	merger     *pageMerger
+	newFiles   newFiles
 
 	// POSIX semantics across nodes.
 	locks  *lockTable
@@ -69,11 +67,12 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 		RawFileSystem: fuse.NewDefaultRawFileSystem(),
 
 		ctx: ctx, cfg: cfg, store: store, log: newThrottledLog(cfg.Logger), tasks: new(backgroundTasks),
-		nodes: newNodeTable(), handles: newHandleTable(), twins: new(twins),
+		nodes: newNodeTable(cfg.Root), handles: newHandleTable(), twins: new(twins),
+		newFiles:    newFiles{wake: make(chan struct{}, 1)},
 		readBarrier: func() {}, willWait: func() {},
 	}
 	if cfg.Cache > 0 {
-		f.notifier = newNotifier(f.nodes, store.Self())
+		f.notifier = newNotifier(f.nodes, store.Self(), store.DataShard)
 	}
 	f.attrLeases = newAttrLeases(readLeaseOf(store))
 	f.reads = &stateReader{store: store, rootTimeout: cfg.rootTimeout}
@@ -88,61 +87,16 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 		markShared: f.writeback.markShared, standalone: cfg.Standalone,
 	}
 	f.quotas = newQuotaEnforcer(store, f.reads, f.ops, f.nodes)
-	f.atimes = newAtimeTracker(store, cfg.NoAtime)
+	f.atimes = newAtimeTracker(store, cfg.NoAtime || cfg.ReadOnly)
 	f.closes = newCloseReporter(store, f.ops, f.nodes, f.log)
 	f.reaper = newReaper(store, f.ops, f.nodes, f.log)
+	f.reaper.readOnly, f.reaper.probeTimeout = cfg.ReadOnly, cfg.probeTimeout
 	f.locks = newLockTable(lockDeps{
 		ctx: ctx, store: store, reads: f.reads, ops: f.ops, nodes: f.nodes, pages: f.pages, tasks: f.tasks, log: f.log,
 		flushMappings: f.writeback.flush, inoOf: f.history.inoOf, onUnused: f.reaper.onUnused,
-		standalone: cfg.Standalone,
+		revalidate: f.revalidateAfterLock, standalone: cfg.Standalone,
 	})
 	return f
-}
-
-// onApply passes an applied operation to the components. The engine calls it in delivery order, so
-// it must not block.
-func (f *filesystem) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
-	f.reads.markAvailable()
-	if sub == ids.Namespace {
-		f.history.rules.epoch.Add(1)
-	}
-	f.twins.onApply(sub, op)
-	f.follower.onApply(sub, origin, op)
-	if sub == ids.Namespace {
-		f.onNamespaceOp(op)
-	} else if origin != f.store.Self() { // the kernel's cache already has local writes
-		f.onRemoteDataOp(at, op)
-	}
-	if f.notifier != nil {
-		f.notifier.onApply(sub, origin, op)
-	}
-}
-
-func (f *filesystem) onNamespaceOp(op []byte) {
-	f.locks.onApply(op)
-	if namespace.ChangesFlags(op) || namespace.ChangesQuotas(op) {
-		f.ruleChanges.Add(1)
-		f.quotas.reset()
-	}
-	f.reaper.poke() // op may have created an orphan; a scan is cheaper than decoding every op
-}
-
-func (f *filesystem) onRemoteDataOp(at hlc.Timestamp, encoded []byte) {
-	op, err := objects.Decode(encoded)
-	if err != nil {
-		return
-	}
-	if ino := objects.WrittenInode(op); ino != 0 {
-		if n := f.nodes.findLive(ino); n != nil {
-			_, truncated := op.(objects.Truncate)
-			f.pages.recordRemoteChange(n, at, truncated)
-			f.writeback.markShared(n)
-		}
-		f.pages.markStaleAt(ino, at)
-	}
-	if closed, ok := op.(objects.Closed); ok {
-		f.closes.onRemoteClose(closed.Inos)
-	}
 }
 
 // cacheTTL returns how long the kernel may cache attributes under Config.Cache. before is the epoch

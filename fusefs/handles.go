@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -224,4 +225,17 @@ func (t *handleTable) nodes() (all []*node) {
 		all = append(all, h.n)
 	}
 	return all
+}
+
+// liveFiles returns the live files that are open, each once.
+func (t *handleTable) liveFiles() []*node {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	files := map[*node]struct{}{}
+	for _, h := range t.all {
+		if h.dir == nil && h.n.live() {
+			files[h.n] = struct{}{}
+		}
+	}
+	return slices.Collect(maps.Keys(files))
 }

@@ -44,7 +44,8 @@ func newHistory(
 	store historyStore, reads *stateReader, nodes *nodeTable, access HistoryAccess, zone *time.Location,
 ) *history {
 	h := &history{store: store, reads: reads, nodes: nodes, access: access, zone: zone}
-	h.pins = newPinTable(store.Retained, store.Physical, store.Before)
+	h.dirNames.root = nodes.root
+	h.pins = newPinTable(store.Retained, store.Physical, store.Before, store.Local)
 	h.rules = &ruleTable{store: store, names: &h.dirNames}
 	return h
 }
@@ -71,7 +72,11 @@ func virtualIno(key nodeKey) uint64 {
 // virtualAttr fills the attributes of a virtual node from those of its live directory. Only
 // @snapshots keeps the write permissions.
 func (h *history) virtualAttr(ctx context.Context, n *node, out *fuse.Attr) error {
-	r, err := h.reads.forTraversal(ctx, &node{nodeKey: nodeKey{ino: n.ino}})
+	live := &node{nodeKey: nodeKey{ino: n.ino}}
+	if n.ino == h.nodes.root {
+		live.id = rootID
+	}
+	r, err := h.reads.forTraversal(ctx, live)
 	if err != nil {
 		return err
 	}
@@ -290,4 +295,17 @@ func listSorted(entries []dirEntry) lister {
 			i++
 		}
 	}
+}
+
+// historicalIno derives a historical st_ino. It is the same on every node and across restarts, and
+// never that of a live inode. The mixing function is that of splitmix64.
+func historicalIno(ino ids.Ino, salt uint64) uint64 {
+	return mix(mix(uint64(ino))^salt) | historicalBit
+}
+
+func mix(x uint64) uint64 {
+	x += 0x9e3779b97f4a7c15
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	return x ^ x>>31
 }

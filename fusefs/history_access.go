@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"context"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -56,13 +57,21 @@ func (v *authorizer) admit() error {
 
 // latest returns the current namespace or, without a quorum, the newest one that this node has.
 func (v *authorizer) latest() (index.Reader, error) {
-	if h := v.history; !v.current && (!h.reads.quorumLost() || h.store.CanReadLatest(ids.Namespace)) {
-		if _, err := h.reads.forTraversal(v.ctx, h.nodes.find(uint64(ids.RootIno))); err != nil {
+	if !v.current {
+		if err := v.history.awaitNamespace(v.ctx); err != nil {
 			return nil, err
 		}
 	}
 	v.current = true
 	return v.history.store.Applied(ids.Namespace), nil
+}
+
+// awaitNamespace waits until Applied shows the current namespace, unless there is no quorum.
+func (h *history) awaitNamespace(ctx context.Context) (err error) {
+	if !h.reads.quorumLost() || h.store.CanReadLatest(ids.Namespace) || isRemote(h.store, ids.Namespace) {
+		_, err = h.reads.forTraversal(ctx, h.nodes.find(uint64(rootID)))
+	}
+	return err
 }
 
 // livePath returns the directories from the root to a live directory.
@@ -113,12 +122,12 @@ func (v *authorizer) list(dir ids.Ino, at hlc.Timestamp) error {
 	if err != nil {
 		return err
 	}
-	return v.check(searchKey{dir: parentOf(then, dir), at: at}, inodeUse{ino: dir, want: namespace.MayRead})
+	return v.check(searchKey{dir: v.history.parentOf(then, dir), at: at}, inodeUse{ino: dir, want: namespace.MayRead})
 }
 
-// parentOf returns the parent of a directory, or 0 for the root.
-func parentOf(r index.Reader, dir ids.Ino) (parent ids.Ino) {
-	if dir != ids.RootIno {
+// parentOf returns the parent of a directory, or 0 for the mount's root.
+func (h *history) parentOf(r index.Reader, dir ids.Ino) (parent ids.Ino) {
+	if dir != h.nodes.root {
 		parent, _ = namespace.Parent(r, dir)
 	}
 	return parent
@@ -158,12 +167,13 @@ func (v *authorizer) answerAccess(key nodeKey, dir bool) error {
 // accessFinder finds the timestamps at which a caller could use a directory.
 type accessFinder struct {
 	store   historyStore
+	root    ids.Ino
 	check   func(dir ids.Ino, at hlc.Timestamp) error // authorizer.search or authorizer.list
 	changes map[ids.Ino][]hlc.Timestamp               // caches permissionChanges
 }
 
 func (v *authorizer) accessFinder(check func(ids.Ino, hlc.Timestamp) error) *accessFinder {
-	return &accessFinder{v.history.store, check, map[ids.Ino][]hlc.Timestamp{}}
+	return &accessFinder{v.history.store, v.history.nodes.root, check, map[ids.Ino][]hlc.Timestamp{}}
 }
 
 // first returns the first retained timestamp in [since, until) at which the check passes. It is
@@ -176,7 +186,7 @@ func (o *accessFinder) first(t nameBinding, since, until hlc.Timestamp) (hlc.Tim
 			return at, err
 		}
 		if o.changes[dir] == nil {
-			o.changes[dir] = append(permissionChanges(o.store, dir), hlc.Latest)
+			o.changes[dir] = append(permissionChanges(o.store, o.root, dir), hlc.Latest)
 		}
 		next, _ := slices.BinarySearch(o.changes[dir], at+1)
 		at = retained.First(o.changes[dir][next])
@@ -185,8 +195,8 @@ func (o *accessFinder) first(t nameBinding, since, until hlc.Timestamp) (hlc.Tim
 }
 
 // permissionChanges returns, in ascending order, the timestamps at which dir or any directory that
-// was ever above it may have moved or got other permissions.
-func permissionChanges(store historyStore, dir ids.Ino) (all []hlc.Timestamp) {
+// was ever above it, up to root, may have moved or got other permissions.
+func permissionChanges(store historyStore, root, dir ids.Ino) (all []hlc.Timestamp) {
 	from := store.Retained().From
 	for dirs, i := []ids.Ino{dir}, 0; i < len(dirs); i++ {
 		key := namespace.InodeKey(dirs[i])
@@ -195,7 +205,7 @@ func permissionChanges(store historyStore, dir ids.Ino) (all []hlc.Timestamp) {
 				if since <= from || inode.Mtime != int64(since) { // otherwise only the entries changed
 					all = append(all, since)
 				}
-				if !slices.Contains(dirs, inode.Parent) {
+				if dirs[i] != root && !slices.Contains(dirs, inode.Parent) {
 					dirs = append(dirs, inode.Parent)
 				}
 			}

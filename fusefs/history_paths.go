@@ -13,8 +13,10 @@ import (
 )
 
 // dirNames finds the names of directories. An inode records its parent but not its name, so the
-// name takes a scan of the parent, whose results are cached as hints. The zero value works.
+// name takes a scan of the parent, whose results are cached as hints.
 type dirNames struct {
+	root ids.Ino // Config.Root
+
 	mu    sync.Mutex
 	hints map[ids.Ino]string
 }
@@ -50,6 +52,8 @@ func (d *dirNames) find(r index.Reader, parent, dir ids.Ino) string {
 	return found[dir]
 }
 
+var errOutsideRoot = errs.New(errs.AccessDenied, "the directory is outside the root of the mount")
+
 // pathStep is one directory of a path.
 type pathStep struct {
 	ino  ids.Ino
@@ -57,10 +61,14 @@ type pathStep struct {
 	born hlc.Timestamp
 }
 
-// path returns the directories from the root to dir.
+// path returns the directories from the mount's root to dir. It fails with errs.AccessDenied if
+// dir is not below the root (U29).
 func (d *dirNames) path(r index.Reader, dir ids.Ino) ([]pathStep, error) {
 	var path []pathStep
-	for seen := map[ids.Ino]bool{}; dir != ids.RootIno; {
+	for seen := map[ids.Ino]bool{}; dir != d.root; {
+		if dir == ids.RootIno {
+			return nil, errOutsideRoot
+		}
 		inode, err := namespace.Stat(r, dir)
 		if err != nil {
 			return nil, err
@@ -72,7 +80,7 @@ func (d *dirNames) path(r index.Reader, dir ids.Ino) ([]pathStep, error) {
 		path = append(path, pathStep{dir, d.find(r, inode.Parent, dir), hlc.Timestamp(inode.Btime)})
 		dir = inode.Parent
 	}
-	path = append(path, pathStep{ino: ids.RootIno})
+	path = append(path, pathStep{ino: d.root})
 	slices.Reverse(path)
 	return path, nil
 }

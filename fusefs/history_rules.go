@@ -78,7 +78,10 @@ func (t *ruleTable) search(then index.Reader, key searchKey, depth int) (searchR
 		return s, errNotRetained(key.at)
 	}
 	var parent searchRules
-	if key.dir != ids.RootIno {
+	if key.dir != t.names.root {
+		if key.dir == ids.RootIno {
+			return s, errOutsideRoot
+		}
 		up := searchKey{inode.Parent, key.checkedFrom, key.at}
 		if key.dir == key.checkedFrom {
 			up.checkedFrom = 0
@@ -128,6 +131,9 @@ func (t *ruleTable) use(then index.Reader, parent searchRules, u inodeUse) (_ ru
 	}
 	cur := t.latest(u.ino)
 	require(cur)
+	if u.ino == t.names.root {
+		return rs, u.ino, nil
+	}
 	if cur.Parent != old.Parent {
 		rs = t.withAncestors(rs, cur.Parent)
 	}
@@ -159,7 +165,7 @@ func (t *ruleTable) use(then index.Reader, parent searchRules, u inodeUse) (_ ru
 func (t *ruleTable) withAncestors(rs rules, dir ids.Ino) rules {
 	for range maxHistoryDepth {
 		cur := t.latest(dir)
-		if !cur.found || dir == ids.RootIno { // every set has the root's rules already
+		if !cur.found || dir == t.names.root || dir == ids.RootIno { // every set has the root's rules already
 			break
 		}
 		rs, dir = rs.with(cur.rule(namespace.MayExecute)), cur.Parent

@@ -30,7 +30,7 @@ func (f *filesystem) canServeInline(h header, request []byte) bool {
 		}
 		contents = false
 	case opOpen:
-		if len(request) < inHeaderSize+4 || binary.NativeEndian.Uint32(request[inHeaderSize:])&syscall.O_TRUNC != 0 {
+		if len(request) < inHeaderSize+4 || f.openSubmits(binary.NativeEndian.Uint32(request[inHeaderSize:])) {
 			return false
 		}
 	case opRelease, opFlush:
@@ -55,9 +55,15 @@ func (f *filesystem) canServeInline(h header, request []byte) bool {
 	return true
 }
 
-// stateReady reports whether the subgroups that a request reads have no operations in flight.
+// openSubmits reports whether an OPEN with these flags submits an operation that may have to wait.
+func (f *filesystem) openSubmits(flags uint32) bool {
+	return flags&syscall.O_TRUNC != 0 || flags&openForExec != 0 && !f.store.Local()
+}
+
+// stateReady reports whether the subgroups that a request reads are local and have no operations in
+// flight.
 func (f *filesystem) stateReady(h header, request []byte, ino ids.Ino, contents bool) bool {
-	if f.store.CanReadLatest() {
+	if h.opcode == opRelease || h.opcode == opFlush || f.store.CanReadLatest() {
 		return true
 	}
 	if !f.store.CanReadLatest(ids.Namespace) {
@@ -71,7 +77,11 @@ func (f *filesystem) stateReady(h header, request []byte, ino ids.Ino, contents 
 		}
 		ino = found
 	}
-	return !contents || f.store.CanReadLatest(f.store.DataShard(ino))
+	if !contents || f.store.CanReadLatest(f.store.DataShard(ino)) {
+		return true
+	}
+	inode, err := namespace.Stat(f.store.Applied(ids.Namespace), ino)
+	return err == nil && inode.Type() != namespace.Regular
 }
 
 // isCleanHandle reports whether the handle of a FLUSH or RELEASE has no open write run and its file

@@ -48,7 +48,6 @@ func (p *pageInvalidator) beforeAttrReply(ctx context.Context, n *node, a *fuse.
 	// A reader of requests must not wait for the kernel. It need not: a request that is served
 	// inline arrived before the change was acknowledged (see canServeInline).
 	if detached {
-		p.invalidateIfStale(ctx, n)
-		p.revalidateSize(ctx, n)
+		p.refresh(ctx, n)
 	}
 }

@@ -3,6 +3,7 @@ package fusefs
 import (
 	"context"
 	"errors"
+	"slices"
 	"strconv"
 	"syscall"
 	"time"
@@ -51,6 +52,29 @@ func (req *lockRequest) mayRelease() bool {
 func (req *lockRequest) registerOwner(ctx context.Context) {
 	req.h.n.mutableFile().lockOwners.add(ctx, req.lock.Owner.ID, req.h)
 	req.h.addLockOwner(req.lock.Owner.ID)
+}
+
+// revalidateAfterLock returns once the mappings of the locked file, and of all others that the lock
+// may guard, show what was submitted before the lock was last released (U24).
+func (f *filesystem) revalidateAfterLock(ctx context.Context, locked *node) {
+	if f.store.Local() { // one order: the earlier writes were applied before the grant
+		if locked.live() {
+			f.pages.revalidate(ctx, locked)
+		}
+		f.pages.revalidateOpenFiles(ctx)
+		return
+	}
+	var subs []ids.Subgroup
+	for _, n := range f.handles.liveFiles() {
+		f.readNewContents(ctx, n)
+		subs = append(subs, f.store.DataShard(n.ino))
+	}
+	slices.Sort(subs)
+	if f.reads.catchUp(ctx, slices.Compact(subs)) != nil {
+		return // the next read reports the error
+	}
+	f.pages.revalidateOpenFiles(ctx)
+	f.pages.revalidateSize(ctx, locked)
 }
 
 // closeGrace is how long a non-blocking lock request or query waits before it retries after a

@@ -47,10 +47,11 @@ type lockDeps struct {
 	tasks *backgroundTasks
 	log   *throttledLog
 
-	flushMappings func(context.Context) error // writes back all dirty mapped pages
-	inoOf         func(nodeKey) uint64        // returns the number under which a node is locked
-	onUnused      func(ids.Ino)               // called after a background retry lets go of its file
-	standalone    bool                        // Config.Standalone
+	flushMappings func(context.Context) error  // writes back all dirty mapped pages
+	revalidate    func(context.Context, *node) // see filesystem.revalidateAfterLock
+	inoOf         func(nodeKey) uint64         // returns the number under which a node is locked
+	onUnused      func(ids.Ino)                // called after a background retry lets go of its file
+	standalone    bool                         // Config.Standalone
 }
 
 // holderCheckInterval is how often a waiter repeats its request, in case the holder's node has
@@ -96,9 +97,13 @@ func (t *lockTable) run(ctx context.Context) {
 
 // onApply wakes the waiters if a namespace operation changed locks.
 func (t *lockTable) onApply(op []byte) {
-	if t.waiting.Load() == 0 || !namespace.ChangesLocks(op) {
-		return
+	if t.waiting.Load() > 0 && namespace.ChangesLocks(op) {
+		t.wakeWaiters()
 	}
+}
+
+// wakeWaiters makes every waiter check whether it is still queued.
+func (t *lockTable) wakeWaiters() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	close(t.wake)
@@ -213,10 +218,7 @@ func (t *lockTable) requestLock(ctx context.Context, op namespace.SetLock) (name
 func (t *lockTable) finishAcquire(ctx context.Context, req *lockRequest) {
 	req.registerOwner(ctx) // again: another thread may have closed the file meanwhile
 	t.pages.expireAttrs(req.h.n)
-	if req.h.n.live() {
-		t.pages.revalidate(ctx, req.h.n)
-	}
-	t.pages.revalidateOpenFiles(ctx) // the lock may guard other files
+	t.revalidate(ctx, req.h.n)
 }
 
 // waitLock queues for a lock until it is granted or signal is closed. detect enables deadlock
@@ -227,7 +229,6 @@ func (t *lockTable) waitLock(ctx context.Context, signal <-chan struct{}, req *l
 	defer recheck.Stop()
 	paused := t.pauseChan()
 	for {
-		changed := t.changed()
 		res, err := t.requestLock(ctx, op)
 		if err != nil {
 			return t.abandonWait(req, &op, err)
@@ -237,11 +238,19 @@ func (t *lockTable) waitLock(ctx context.Context, signal <-chan struct{}, req *l
 			return nil
 		}
 		for waits := true; waits; {
+			changed := t.changed()
+			r, err := t.reads.newest(ctx)
+			if err != nil {
+				return t.abandonWait(req, &op, err)
+			}
+			// Read before waiting: a remote namespace reports changes only to records that were read.
+			if !namespace.IsWaiting(r, req.ino, req.lock.Owner, op.Ticket) {
+				break
+			}
 			select {
 			case <-changed:
 			case <-recheck.C:
 				waits = false
-				continue
 			case <-signal:
 				return t.cancelWait(ctx, req, &op)
 			case <-paused:
@@ -251,12 +260,6 @@ func (t *lockTable) waitLock(ctx context.Context, signal <-chan struct{}, req *l
 				}
 				return err
 			}
-			changed = t.changed()
-			r, err := t.reads.latest(ctx, ids.Namespace)
-			if err != nil {
-				return t.abandonWait(req, &op, err)
-			}
-			waits = namespace.IsWaiting(r, req.ino, req.lock.Owner, op.Ticket)
 		}
 	}
 }

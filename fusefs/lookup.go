@@ -228,10 +228,10 @@ func (f *filesystem) attr(ctx context.Context, n *node, out *fuse.Attr) (inode n
 	}
 	inode, err = namespace.Stat(r, n.ino)
 	if err != nil {
-		return inode, f.history.checkRetained(n, staleIfMissing(n, err))
+		return inode, f.history.checkRetained(ctx, n, staleIfMissing(n, err))
 	}
 	f.history.applySnapshotAttr(n, &inode)
-	return inode, f.history.checkRetained(n, f.fillAttr(ctx, n, &inode, out, true))
+	return inode, f.history.checkRetained(ctx, n, f.fillAttr(ctx, n, &inode, out, true))
 }
 
 // staleIfMissing converts errs.NotFound to errs.Stale, for an inode that the kernel still
@@ -255,6 +255,7 @@ func (f *filesystem) fillAttr(ctx context.Context, n *node, inode *namespace.Ino
 	if inode.Type() != namespace.Regular {
 		return f.attrOf(ctx, n, inode, out)
 	}
+	f.readNewContents(ctx, n)
 	if err := f.attrOf(ctx, n, inode, out); err != nil {
 		return err
 	}
@@ -339,7 +340,7 @@ func (f *filesystem) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte,
 		return nil, f.toStatus("readlink", err)
 	}
 	inode, err := namespace.Stat(r, n.ino)
-	if err := f.history.checkRetained(n, staleIfMissing(n, err)); err != nil {
+	if err := f.history.checkRetained(ctx, n, staleIfMissing(n, err)); err != nil {
 		return nil, f.toStatus("readlink", err)
 	}
 	if inode.Type() != namespace.Symlink {

@@ -100,6 +100,9 @@ func newTree(cfg *Config, fd int) (int, error) {
 	if cfg.AllowOther {
 		flags = append(flags, "allow_other")
 	}
+	if cfg.ReadOnly {
+		flags = append(flags, "ro")
+	}
 	for _, flag := range flags {
 		if err := unix.FsconfigSetFlag(fs, flag); err != nil {
 			return -1, err
@@ -117,6 +120,9 @@ func newTree(cfg *Config, fd int) (int, error) {
 	}
 	if cfg.NoAtime {
 		attributes |= unix.MOUNT_ATTR_NOATIME // informational; the kernel leaves atimes to the server
+	}
+	if cfg.ReadOnly {
+		attributes |= unix.MOUNT_ATTR_RDONLY
 	}
 	return unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, attributes)
 }
@@ -149,6 +155,9 @@ func fusermount(cfg *Config) (int, error) {
 	}
 	if cfg.NoAtime {
 		options = append(options, "noatime")
+	}
+	if cfg.ReadOnly {
+		options = append(options, "ro")
 	}
 	// fusermount3 rejects a stale mount point
 	if err := mountpoint.DetachStale(cfg.MountPoint, cfg.Source); err != nil {

@@ -10,9 +10,14 @@ import (
 	"dfs/namespace"
 )
 
+var errReadOnlyMount = errs.New(errs.ReadOnly, "the mount is read-only")
+
 // mutableNode returns the node that a request is about to modify. It fails with errs.ReadOnly
-// unless the node is live (U4).
+// unless the node is live (U4) and the mount is writable.
 func (f *filesystem) mutableNode(id uint64) (*node, error) {
+	if f.cfg.ReadOnly {
+		return nil, errReadOnlyMount
+	}
 	n, err := f.node(id)
 	if err == nil && !n.live() {
 		err = errs.New(errs.ReadOnly, "history is read-only")
@@ -225,6 +230,8 @@ func (f *filesystem) changeInode(cancel <-chan struct{}, h *fuse.InHeader, op fu
 	}
 	ctx := f.caller(cancel, h)
 	defer ctx.end()
-	_, err = f.ops.do(ctx, ids.Namespace, op(n.ino))
+	encoded := op(n.ino)
+	_, err = f.ops.do(ctx, ids.Namespace, encoded)
+	f.onOwnInodeChange(encoded)
 	return staleIfMissing(n, err)
 }

@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -19,6 +20,9 @@ type nodeID uint64
 const (
 	historicalBit = 1 << 63
 	inoBits       = 48 // width of the inode number in a live ID
+
+	// rootID is the ID of the mount's root, whatever its inode number (Config.Root).
+	rootID nodeID = 1
 )
 
 // liveIno returns the inode number in a live ID, or 0 for other IDs.
@@ -125,6 +129,8 @@ type dentry struct {
 
 // nodeTable holds the nodes that the kernel knows or that are open (U5).
 type nodeTable struct {
+	root ids.Ino // Config.Root
+
 	mu    sync.Mutex
 	live  map[ids.Ino]*node
 	older map[ids.Ino][]*node // earlier nodes of moved live directories
@@ -138,13 +144,17 @@ type nodeTable struct {
 	deferred   bool // a request in creates delayed the release of an orphan
 }
 
-func newNodeTable() *nodeTable {
+func newNodeTable(root ids.Ino) *nodeTable {
 	t := &nodeTable{
+		root: root,
 		live: map[ids.Ino]*node{}, older: map[ids.Ino][]*node{}, other: map[nodeID]*node{}, byKey: map[nodeKey]*node{},
 		next: historicalBit, released: map[ids.Ino]struct{}{}, creates: map[uint64]struct{}{},
 	}
-	root := t.add(nodeKey{ino: ids.RootIno})
-	root.lookups = 1 // the kernel never looks it up
+	n := &node{nodeKey: nodeKey{ino: root}, id: rootID, lookups: 1} // the kernel never looks it up
+	t.live[root] = n
+	if root != ids.RootIno {
+		t.other[rootID] = n
+	}
 	return t
 }
 
@@ -206,7 +216,7 @@ func (t *nodeTable) refDir(ino ids.Ino, at dentry) *node {
 	defer t.mu.Unlock()
 	n := t.live[ino]
 	switch {
-	case ino == ids.RootIno:
+	case ino == t.root:
 	case n != nil && n.dentry == dentry{}:
 		n.dentry = at
 	case n == nil || n.dentry != at:
@@ -263,6 +273,26 @@ func (t *nodeTable) nodesOf(ino ids.Ino) []*node {
 	all := slices.Clone(t.older[ino])
 	if n := t.live[ino]; n != nil {
 		all = append(all, n)
+	}
+	return all
+}
+
+// liveInodes returns the numbers of the live inodes that the kernel knows.
+func (t *nodeTable) liveInodes() []ids.Ino {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.Collect(maps.Keys(t.live))
+}
+
+// directories returns the names under which the kernel has cached up to limit live directories.
+func (t *nodeTable) directories(limit int) map[ids.Ino]entryKey {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	all := map[ids.Ino]entryKey{}
+	for ino, n := range t.live {
+		if parent := t.byID(n.dentry.parent); parent != nil && len(all) < limit {
+			all[ino] = entryKey{parent.ino, n.dentry.name}
+		}
 	}
 	return all
 }
@@ -333,7 +363,7 @@ func (t *nodeTable) forget(id, count uint64) (ino ids.Ino, gone bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	n := t.byID(id)
-	if n == nil || n.ino == ids.RootIno && n.live() {
+	if n == nil || n.id == rootID {
 		return 0, false
 	}
 	n.lookups -= min(count, n.lookups)
@@ -455,17 +485,4 @@ func (t *nodeTable) counts() (live, past int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return len(t.live), len(t.byKey)
-}
-
-// historicalIno derives a historical st_ino. It is the same on every node and across restarts, and
-// never that of a live inode. The mixing function is that of splitmix64.
-func historicalIno(ino ids.Ino, salt uint64) uint64 {
-	return mix(mix(uint64(ino))^salt) | historicalBit
-}
-
-func mix(x uint64) uint64 {
-	x += 0x9e3779b97f4a7c15
-	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
-	x = (x ^ x>>27) * 0x94d049bb133111eb
-	return x ^ x>>31
 }

@@ -17,26 +17,29 @@ import (
 type notifier struct {
 	nodes          *nodeTable
 	self           ids.NodeID
+	shardOf        func(ids.Ino) ids.Subgroup
 	invalidateAttr func(id nodeID) bool // returns false if the kernel lacks the inode
 	// called if invalidateAttr fails; the kernel may be just adding the inode
 	onUnknown       func(ino ids.Ino)
 	invalidateEntry func(parent uint64, name string, moved bool) // see Server.invalidateEntry
 	wake            chan struct{}
 
-	mu    sync.Mutex
-	inos  map[ids.Ino]struct{}
-	names map[entryKey]bool
+	mu     sync.Mutex
+	inos   map[ids.Ino]struct{}
+	names  map[entryKey]bool
+	missed map[ids.Subgroup]bool // subgroups in which anything may have changed
 }
 
 // maxPendingNames bounds the queued name invalidations. Further names stay cached until they
 // expire.
 const maxPendingNames = 1 << 16
 
-func newNotifier(nodes *nodeTable, self ids.NodeID) *notifier {
+func newNotifier(nodes *nodeTable, self ids.NodeID, shardOf func(ids.Ino) ids.Subgroup) *notifier {
 	return &notifier{
-		nodes: nodes, self: self, invalidateAttr: func(nodeID) bool { return true },
+		nodes: nodes, self: self, shardOf: shardOf, invalidateAttr: func(nodeID) bool { return true },
 		onUnknown: func(ids.Ino) {}, invalidateEntry: func(uint64, string, bool) {},
 		wake: make(chan struct{}, 1), inos: map[ids.Ino]struct{}{}, names: map[entryKey]bool{},
+		missed: map[ids.Subgroup]bool{},
 	}
 }
 
@@ -78,6 +81,15 @@ func (t *notifier) onApply(sub ids.Subgroup, origin ids.NodeID, op []byte) {
 	}
 }
 
+// onMissedOps queues the invalidation of all attributes that depend on a subgroup. The mount does
+// not know which names the kernel has cached, so those stay until they expire.
+func (t *notifier) onMissedOps(sub ids.Subgroup) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.missed[sub] = true
+	poke(t.wake)
+}
+
 // awaitAbandoned waits for an operation whose caller was killed, and treats it as remote, because
 // the kernel assumes that it failed.
 func (t *notifier) awaitAbandoned(ctx context.Context, call Call, sub ids.Subgroup, op []byte) {
@@ -95,9 +107,16 @@ func (t *notifier) run(ctx context.Context) {
 		case <-t.wake:
 		}
 		t.mu.Lock()
-		inos, names := t.inos, t.names
-		t.inos, t.names = map[ids.Ino]struct{}{}, map[entryKey]bool{}
+		inos, names, missed := t.inos, t.names, t.missed
+		t.inos, t.names, t.missed = map[ids.Ino]struct{}{}, map[entryKey]bool{}, map[ids.Subgroup]bool{}
 		t.mu.Unlock()
+		if len(missed) > 0 {
+			for _, ino := range t.nodes.liveInodes() {
+				if missed[ids.Namespace] || missed[t.shardOf(ino)] {
+					inos[ino] = struct{}{}
+				}
+			}
+		}
 		for ino := range inos {
 			for _, id := range t.nodes.nodeIDs([]ids.Ino{ino}) {
 				if !t.invalidateAttr(nodeID(id)) {

@@ -110,11 +110,11 @@ func TestRemoteChangesInvalidateCache(t *testing.T) {
 // U16: invalidations reach a remotely moved directory that the kernel knows only by its old node
 // ID, for example as a working directory.
 func TestMovedDirectoryIsInvalidated(t *testing.T) {
-	nodes := newNodeTable()
+	nodes := newNodeTable(ids.RootIno)
 	oldNode := nodes.refDir(9, dentry{1, "before"})
 	newNode := nodes.refDir(9, dentry{1, "after"})
 	nodes.forget(uint64(newNode.id), 1)
-	n := newNotifier(nodes, fakeSelf)
+	n := newNotifier(nodes, fakeSelf, nil)
 	invalidated := make(chan uint64, 1)
 	n.invalidateEntry = func(parent uint64, _ string, _ bool) { invalidated <- parent }
 	go n.run(t.Context())
@@ -140,9 +140,9 @@ func TestOpenAndLockRevalidateCache(t *testing.T) {
 	ino := ids.Ino(cachedIno(t, f))
 	m.store.OnApply(func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
 		if sub == ids.Namespace {
-			m.f.onNamespaceOp(op)
+			m.f.onNamespaceOp(op, false)
 		} else if origin != fakeSelf {
-			m.f.onRemoteDataOp(at, op)
+			m.f.onRemoteDataOp(at, op, false)
 		}
 	}) // simulate a lagging notifier
 	for i := range 300 {

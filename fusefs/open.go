@@ -105,6 +105,9 @@ func (f *filesystem) openCreated(in *fuse.CreateIn, out *fuse.CreateOut) fuse.St
 	h := &handle{n: n, flags: in.Flags, direct: out.OpenFlags&fuse.FOPEN_DIRECT_IO != 0}
 	f.writeback.opened(h)
 	out.Fh = f.handles.add(h)
+	if !f.store.Local() {
+		f.onCreated(h, &out.Attr)
+	}
 	return fuse.OK
 }
 
@@ -174,6 +177,10 @@ func (f *filesystem) openHistorical(ctx *caller, n *node, in *fuse.OpenIn, out *
 }
 
 func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fuse.OpenOut) error {
+	if f.cfg.ReadOnly && (isWritable(in.Flags) || in.Flags&syscall.O_TRUNC != 0) {
+		return errReadOnlyMount
+	}
+	changes := f.ruleChanges.Load()
 	f.nodes.open(n) // first, so that the reaper does not release it meanwhile
 	f.attrLeases.revokeOnOpen(n.ino)
 	f.pages.expireAttrs(n)
@@ -183,6 +190,9 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 		return err
 	}
 	h := &handle{n: n, flags: in.Flags}
+	if isWritable(in.Flags) && !f.store.Local() {
+		f.precheckRules(h, changes, &inode)
+	}
 	if in.Flags&syscall.O_TRUNC != 0 {
 		if in.Mode&fuse.OPEN_KILL_SUIDGID != 0 {
 			f.killPrivileges(ctx, n, &in.Caller)
@@ -215,7 +225,7 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 // checkOpen returns the inode to open. It fails for a deleted inode, a released orphan, and access
 // that the inode flags or a remote execution forbid.
 func (f *filesystem) checkOpen(ctx context.Context, n *node, how uint32) (inode namespace.Inode, err error) {
-	r, err := f.reads.latest(ctx, ids.Namespace)
+	r, err := f.reads.newest(ctx)
 	if err != nil {
 		return inode, err
 	}
@@ -227,7 +237,7 @@ func (f *filesystem) checkOpen(ctx context.Context, n *node, how uint32) (inode 
 	}
 	n.quota.Store(uint64(inode.Quota))
 	if err = mayOpen(&inode, how); err == nil && (isWritable(how) || how&syscall.O_TRUNC != 0) {
-		err = f.checkNotRunning(ctx, r, n)
+		err = f.checkNotRunning(ctx, n)
 	}
 	return inode, err
 }
@@ -235,6 +245,9 @@ func (f *filesystem) checkOpen(ctx context.Context, n *node, how uint32) (inode 
 // unchangedSinceOpen reports whether the file is unchanged since it was last opened here, so that
 // the kernel may keep its pages. This matters for mappings; reads revalidate the attributes anyway.
 func (f *filesystem) unchangedSinceOpen(ctx context.Context, n *node) bool {
+	if isRemote(f.store, f.store.DataShard(n.ino)) {
+		_, _ = f.reads.subscribe(ctx, n.ino) // on failure, the next call fails too
+	}
 	r, err := f.reads.contents(ctx, n)
 	if err != nil {
 		return false

@@ -59,6 +59,7 @@ type staleMark struct {
 	seq   uint64
 	due   time.Time
 	since hlc.Timestamp // time of the first change missing from the cache; 0 if unknown
+	taken bool          // run has started to invalidate the file
 }
 
 // invalidateDelay is how long a mapping may show stale data. The delay merges bursts of changes,
@@ -99,7 +100,10 @@ func (p *pageInvalidator) markStaleAt(ino ids.Ino, at hlc.Timestamp) {
 		s.due = time.Now().Add(invalidateDelay)
 	}
 	p.seq++
-	s.seq, s.since = p.seq, cmp.Or(s.since, at)
+	s.seq = p.seq
+	if at != 0 {
+		s.since = min(cmp.Or(s.since, at), at)
+	}
 	p.stale[ino] = s
 	p.mu.Unlock()
 	if !known {
@@ -111,6 +115,8 @@ func (p *pageInvalidator) markStaleAt(ino ids.Ino, at hlc.Timestamp) {
 func (p *pageInvalidator) run(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
+	var running sync.WaitGroup
+	defer running.Wait()
 	for {
 		select {
 		case <-ctx.Done():
@@ -120,11 +126,13 @@ func (p *pageInvalidator) run(ctx context.Context) {
 		}
 		due, next := p.due(time.Now())
 		for _, ino := range due {
-			if n := p.nodes.findLive(ino); n != nil {
-				p.invalidateIfStale(p.ctx, n) // the mount's context: finish even if a pause stops run
-				p.revalidateSize(p.ctx, n)
-			} else {
+			switch n := p.nodes.findLive(ino); {
+			case n == nil:
 				p.clearMark(ino, math.MaxUint64)
+			case p.store.Local():
+				p.refresh(p.ctx, n) // the mount's context: finish even if a pause stops run
+			default: // an unavailable group must not delay the files of the others
+				running.Go(func() { p.refresh(p.ctx, n) })
 			}
 		}
 		if next > 0 {
@@ -140,13 +148,22 @@ func (p *pageInvalidator) due(now time.Time) (due []ids.Ino, next time.Duration)
 	defer p.mu.Unlock()
 	for ino, s := range p.stale {
 		switch wait := s.due.Sub(now); {
+		case s.taken:
 		case wait <= 0:
+			s.taken = true
+			p.stale[ino] = s
 			due = append(due, ino)
 		case next == 0 || wait < next:
 			next = wait
 		}
 	}
 	return due, next
+}
+
+// refresh brings the kernel's pages and size of a file up to date with the changes reported so far.
+func (p *pageInvalidator) refresh(ctx context.Context, n *node) {
+	p.invalidateIfStale(ctx, n)
+	p.revalidateSize(ctx, n)
 }
 
 // invalidateIfStale invalidates a file's pages if it is marked stale. It waits for the kernel.
@@ -184,8 +201,7 @@ func (p *pageInvalidator) revalidateOpenFiles(ctx context.Context) {
 	p.mu.Unlock()
 	for _, ino := range stale {
 		if n := p.nodes.findLive(ino); n != nil && p.nodes.isOpen(n) {
-			p.invalidateIfStale(ctx, n)
-			p.revalidateSize(ctx, n)
+			p.refresh(ctx, n)
 		}
 	}
 }
@@ -194,7 +210,14 @@ func (p *pageInvalidator) revalidateOpenFiles(ctx context.Context) {
 // since the kernel may ignore the size in a reply. It detects a smaller size by a short read. The
 // caller holds n.kernel.invalidateMu.
 func (p *pageInvalidator) invalidateNow(ctx context.Context, n *node) {
+	remote := isRemote(p.store, p.store.DataShard(n.ino))
+	if remote && p.nodes.isOpen(n) {
+		_, _ = p.reads.subscribe(ctx, n.ino) // before the kernel reads new pages; see onMissedOps
+	}
 	p.dropPages(n, 0)
+	if remote && !p.nodes.isOpen(n) {
+		return // the kernel fetches the size after the next open
+	}
 	a, err := p.reads.fileAttr(ctx, n)
 	if err != nil || a.Size <= n.kernel.minSize.Load() {
 		return // the next read reports any error
@@ -224,7 +247,8 @@ func (p *pageInvalidator) findMark(ino ids.Ino) (staleMark, bool) {
 // isStale reports whether a file's cached pages or size may lack a remote change.
 func (p *pageInvalidator) isStale(n *node) bool {
 	_, marked := p.findMark(n.ino)
-	return marked || n.file().remote.sizeMayBeStale()
+	c := &n.file().remote
+	return marked || c.sizeMayBeStale() || c.unread.Load()
 }
 
 // clearMark removes a file's mark unless it is newer than seq. A newer mark is rescheduled, because
@@ -241,7 +265,7 @@ func (p *pageInvalidator) clearMark(ino ids.Ino, seq uint64) {
 		p.count.Add(-1)
 		return
 	}
-	s.due, s.since = time.Now().Add(invalidateDelay), 0
+	s.due, s.since, s.taken = time.Now().Add(invalidateDelay), 0, false
 	p.stale[ino] = s
 	poke(p.wake)
 }

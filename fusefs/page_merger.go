@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"dfs/internal/ids"
 	"dfs/internal/objects"
 	"dfs/namespace"
 )
@@ -37,7 +36,7 @@ func (m *pageMerger) mayBeShared(n *node) bool {
 // them, and otherwise only the bytes that were changed here.
 func (m *pageMerger) submitPages(ctx context.Context, w fileWrite, whole func() error) error {
 	n := w.h.n
-	r, err := m.reads.latest(ctx, ids.Namespace)
+	r, err := m.reads.newest(ctx)
 	if err != nil {
 		return err
 	}

@@ -28,10 +28,12 @@ import (
 //   - the whole state while a reader makes progress in it, unless the disk is nearly full.
 //
 // A pin only shrinks, because garbage collection may have deleted whatever it once left out.
+// Pins have no effect unless the Store is Local: other nodes do not know them.
 type pinTable struct {
 	retained func() retention.Retained
 	now      func() hlc.Timestamp
 	before   func(ids.Subgroup, hlc.Timestamp) index.Reader // see Store.Before
+	local    func() bool                                    // see Store.Local
 
 	mu       sync.Mutex
 	resolved map[resolutionKey]resolvedTime
@@ -82,29 +84,43 @@ const (
 
 func newPinTable(
 	retained func() retention.Retained, now func() hlc.Timestamp, before func(ids.Subgroup, hlc.Timestamp) index.Reader,
+	local func() bool,
 ) *pinTable {
 	return &pinTable{
-		retained: retained, now: now, before: before,
+		retained: retained, now: now, before: before, local: local,
 		resolved: map[resolutionKey]resolvedTime{}, uses: map[hlc.Timestamp]*timestampUse{},
 	}
+}
+
+// lock locks the table and returns the retained timestamps. If pins have an effect, it reads them
+// under the lock, so that collect cannot run before the caller adds its pin. Otherwise the read may
+// block.
+func (m *pinTable) lock() retention.Retained {
+	if m.local() {
+		m.mu.Lock()
+		return m.retained()
+	}
+	retained := m.retained()
+	m.mu.Lock()
+	return retained
 }
 
 // resolve returns the process's cached resolution of a name, or else the last retained timestamp at
 // or before requested. For a relative name, requested differs on every call.
 func (m *pinTable) resolve(key resolutionKey, now, requested hlc.Timestamp, relative bool) (at hlc.Timestamp, ok bool) {
-	m.mu.Lock()
+	retained := m.lock()
 	defer m.mu.Unlock()
 	if prev := m.resolved[key]; now >= prev.since && now <= prev.until && (relative || requested == prev.requested) {
 		return prev.at, true
 	}
-	if at, ok = m.retained().Resolve(requested); !ok || key.process == 0 {
+	if at, ok = retained.Resolve(requested); !ok || key.process == 0 {
 		return at, ok
 	}
 	if len(m.resolved) >= maxResolutions {
 		clear(m.resolved) // best effort: evict everything
 	}
 	m.resolved[key] = resolvedTime{requested: requested, at: at, since: now}.extended(now)
-	if len(m.uses) < maxResolutions {
+	if len(m.uses) < maxResolutions && m.local() {
 		m.useLocked(at).progress(now)
 	}
 	return at, true
@@ -137,7 +153,7 @@ func (m *pinTable) has(at hlc.Timestamp, ino ids.Ino) bool {
 
 func (m *pinTable) pinnedLocked(at hlc.Timestamp, ino ids.Ino) bool {
 	u := m.uses[at]
-	return u != nil && u.pin.Covers(ino)
+	return u != nil && u.pin.Covers(ino) && m.local()
 }
 
 // opened counts a new handle. It fails with errs.Stale if n is historical and no longer intact.
@@ -145,9 +161,9 @@ func (m *pinTable) opened(n *node, dir bool) error {
 	if n.kind != kindHistorical {
 		return nil
 	}
-	m.mu.Lock()
+	retained := m.lock()
 	defer m.mu.Unlock()
-	if !m.retained().Has(n.at) && !m.pinnedLocked(n.at, n.ino) {
+	if !retained.Has(n.at) && !m.pinnedLocked(n.at, n.ino) {
 		return errNotRetained(n.at)
 	}
 	m.countLocked(n, dir)
@@ -204,11 +220,17 @@ func (m *pinTable) closed(n *node) {
 	}
 	delete(u.open, n.ino)
 	u.narrowed = false
+	if len(u.open) == 0 && !m.local() {
+		delete(m.uses, n.at)
+	}
 }
 
 // collect shrinks the pins to what is still needed and returns them. Everything else at discarded
 // timestamps may be deleted from now on. urgent means that the disk is nearly full.
 func (m *pinTable) collect(now hlc.Timestamp, urgent bool) retention.Pins {
+	if !m.local() {
+		return nil
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	retained := m.retained()

@@ -67,7 +67,7 @@ func TestPinScope(t *testing.T) {
 			m.f.history.pins.save(&state)
 			state, err := decodeUpgradeState(state.encode())
 			must(t, err)
-			next := newPinTable(m.store.Retained, m.store.Physical, m.store.Before)
+			next := newPinTable(m.store.Retained, m.store.Physical, m.store.Before, m.store.Local)
 			next.restore(&state)
 			if got := next.collect(m.store.Physical(), false); fmt.Sprint(got) != fmt.Sprint(pins) {
 				t.Errorf("pins after a reload are %v, want %v", got, pins)

@@ -17,7 +17,7 @@ func (f *filesystem) killPrivileges(ctx context.Context, n *node, caller *fuse.C
 		return // avoids waiting for the delivery of earlier writes
 	}
 	names := f.attrLeases.epoch().namespaceOps
-	r, err := f.reads.latest(ctx, ids.Namespace)
+	r, err := f.reads.newest(ctx)
 	if err != nil {
 		return // the write that follows fails the same way
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"dfs/internal/errs"
@@ -123,10 +124,30 @@ func (q *quotaEnforcer) reset() {
 
 // charged returns the bytes charged to a quota across all shards.
 func (q *quotaEnforcer) charged(id ids.Quota) (bytes uint64) {
-	for sub := range q.store.DataShards() {
-		bytes += uint64(objects.Charged(q.store.Applied(ids.Subgroup(sub+1)), id))
+	of := func(i int) uint64 { return uint64(objects.Charged(q.store.Applied(ids.Subgroup(i+1)), id)) }
+	if q.store.Local() {
+		for i := range q.store.DataShards() {
+			bytes += of(i)
+		}
+		return bytes
 	}
-	return bytes
+	var sum atomic.Uint64
+	_ = inParallel(q.store.DataShards(), func(i int) error { sum.Add(of(i)); return nil })
+	return sum.Load()
+}
+
+// available returns how many bytes are left under a limit, or 0 if the caller is being killed.
+func (q *quotaEnforcer) available(ctx context.Context, id ids.Quota, limit uint64) int64 {
+	left, _ := fetch(ctx, q.store, func() uint64 { return limit - min(limit, q.charged(id)) })
+	return int64(left)
+}
+
+// catchUp makes charged reflect all completed operations, which other groups may report late.
+func (q *quotaEnforcer) catchUp(ctx context.Context) error {
+	if q.store.Local() {
+		return nil
+	}
+	return q.reads.catchUp(ctx, dataShards(q.store))
 }
 
 // checkQuota calls submit if the file's quota allows writing the given number of bytes within [off,
@@ -151,7 +172,7 @@ func (q *quotaEnforcer) admit(ctx context.Context, n *node, id ids.Quota, bytes,
 		q.setShare(id, math.MaxInt64)
 		return 0, nil
 	}
-	available := func() int64 { return int64(limits.Bytes - min(limits.Bytes, q.charged(id))) }
+	available := func() int64 { return q.available(ctx, id, limits.Bytes) }
 	fl := q.flow(id)
 	left, parts := available(), quotaShareDivisor*int64(len(q.store.Members())+1)
 	if left/parts >= max(minQuotaShare, bytes) {
@@ -208,6 +229,9 @@ func (q *quotaEnforcer) drain(ctx context.Context, id ids.Quota) error {
 	if _, err := q.ops.do(ctx, ids.Namespace, namespace.NoOp()); err != nil {
 		return err
 	}
+	if err := q.catchUp(ctx); err != nil {
+		return err
+	}
 	q.update(id, func(fl *flow) { fl.applied = max(fl.applied, submitted) })
 	return nil
 }
@@ -255,6 +279,9 @@ func (q *quotaEnforcer) awaitReclaim(ctx context.Context, id ids.Quota, fits fun
 				return nil
 			}
 		}
+		if err := q.catchUp(ctx); err != nil {
+			return err
+		}
 		available = fits() // the last file may have just been reclaimed
 		return nil
 	})
@@ -273,16 +300,16 @@ func (q *quotaEnforcer) hasReclaimable(id ids.Quota) (found bool) {
 	return found
 }
 
-// capSpace limits the result of statfs(2) to the quota of the node with an ID.
-func (q *quotaEnforcer) capSpace(id uint64, space *Space) {
+// capSpace returns the result of statfs(2), limited to the quota of the node with an ID.
+func (q *quotaEnforcer) capSpace(id uint64, space Space) Space {
 	n := q.nodes.find(id)
 	if n == nil || !n.live() {
-		return
+		return space
 	}
 	names := q.store.Applied(ids.Namespace)
 	inode, err := namespace.Stat(names, n.ino)
 	if err != nil {
-		return
+		return space
 	}
 	limits, _ := namespace.GetQuota(names, inode.Quota)
 	if limits.Bytes > 0 {
@@ -291,6 +318,7 @@ func (q *quotaEnforcer) capSpace(id uint64, space *Space) {
 	if limits.Files > 0 {
 		space.Files, space.FreeFiles = capToLimit(limits.Files, limits.Used, space.FreeFiles)
 	}
+	return space
 }
 
 // capToLimit returns the total and free amounts to report under a limit.

@@ -27,7 +27,7 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	if !h.accessed.Load() && h.n.live() {
+	if !h.accessed.Load() && h.n.live() && !f.atimes.disabled {
 		f.recordDirectRead(ctx, h)
 	}
 	cached := in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.n.live() // only direct reads carry a lock owner
@@ -36,7 +36,7 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 	}
 	f.history.pins.reading(h.n)
 	n, err := f.read(ctx, h, int64(in.Offset), buf)
-	if err = f.history.checkRetained(h.n, err); err != nil {
+	if err = f.history.checkRetained(ctx, h.n, err); err != nil {
 		return nil, f.toStatus("read", err)
 	}
 	if cached {

@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/internal/objects"
 	"dfs/namespace"
 )
@@ -16,12 +17,17 @@ import (
 // reaper deletes orphans: inodes that are unlinked but may still be open on some node (U9). Each
 // node's reaper releases the orphans that are not open locally. Once all nodes have done so, the
 // last one drops the contents. Work interrupted by a crash is found again in the list of orphans.
+//
+// Unless the Store is Local, dropping is left to the first member, so clients never do it. A remote
+// namespace does not report new orphans, so the reaper polls it.
 type reaper struct {
-	store clusterStore
-	ops   *submitter
-	nodes *nodeTable
-	log   *throttledLog
-	prune func(inos []ids.Ino) // asks the kernel to evict unused inodes
+	store        reaperStore
+	readOnly     bool          // Config.ReadOnly
+	probeTimeout time.Duration // Config.probeTimeout
+	ops          *submitter
+	nodes        *nodeTable
+	log          *throttledLog
+	prune        func(inos []ids.Ino) // asks the kernel to evict unused inodes
 
 	wake chan struct{}
 
@@ -31,6 +37,15 @@ type reaper struct {
 
 	// Accessed only by run.
 	firstSeen map[ids.Ino]sighting
+	postponed bool // the last round skipped an unavailable group
+}
+
+// reaperStore is the part of Store that reaper uses.
+type reaperStore interface {
+	Reader
+	Replica
+	Archive
+	Membership
 }
 
 // sighting records when the reaper first saw an orphan.
@@ -45,6 +60,7 @@ const (
 	reapBackoffFactor = 40                     // ratio of the delay after a round to its duration
 	reapMaxBackoff    = 5 * time.Second        // upper bound on that delay
 	reapPeriod        = 30 * time.Second       // periodic round, for work that other nodes left
+	reapPollInterval  = time.Second            // between rounds, for a remote namespace or postponed work
 	// maxKernelHold is how long a kernel reference alone, such as a shell's working directory,
 	// delays the release of an orphan.
 	maxKernelHold = time.Minute
@@ -55,7 +71,7 @@ const (
 	pruneBatch = 256
 )
 
-func newReaper(store clusterStore, ops *submitter, nodes *nodeTable, log *throttledLog) *reaper {
+func newReaper(store reaperStore, ops *submitter, nodes *nodeTable, log *throttledLog) *reaper {
 	return &reaper{
 		store: store, ops: ops, nodes: nodes, log: log, prune: func([]ids.Ino) {},
 		wake: make(chan struct{}, 1), shards: map[ids.Subgroup]struct{}{}, firstSeen: map[ids.Ino]sighting{},
@@ -99,28 +115,45 @@ func (r *reaper) schedulePurge(sub ids.Subgroup) {
 
 // run performs rounds until ctx ends.
 func (r *reaper) run(ctx context.Context) {
-	for sub := range r.store.DataShards() { // an earlier incarnation may have left garbage
-		r.schedulePurge(ids.Subgroup(sub + 1))
-	}
+	ctx = asBackground(ctx)
+	r.purgeLocalShards()
+	r.poke()
 	tick := time.NewTicker(reapPeriod)
 	defer tick.Stop()
 	delay := reapDelay
 	for {
+		var poll <-chan time.Time
+		if r.postponed || isRemote(r.store, ids.Namespace) {
+			poll = time.After(reapPollInterval - reapDelay)
+		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-r.wake:
+		case <-poll:
 		case <-tick.C:
+			r.purgeLocalShards()
 		}
 		if !r.awaitIdle(ctx, delay) {
 			return
 		}
+		r.postponed = false
 		began := time.Now()
 		if err := r.reap(ctx); err != nil && ctx.Err() == nil {
 			r.log.warn("failed to delete removed files; will retry", "error", err)
 		}
 		r.purgeGarbage(ctx)
 		delay = min(max(reapDelay, reapBackoffFactor*time.Since(began)), reapMaxBackoff)
+	}
+}
+
+// purgeLocalShards schedules the deletion of garbage that a crashed mount has left in the shards of
+// which this node has a replica.
+func (r *reaper) purgeLocalShards() {
+	for _, sub := range dataShards(r.store) {
+		if !isRemote(r.store, sub) {
+			r.schedulePurge(sub)
+		}
 	}
 }
 
@@ -149,17 +182,21 @@ func (r *reaper) awaitIdle(ctx context.Context, least time.Duration) bool {
 
 // reap releases the orphans that are not open here, and drops those that all nodes have released.
 func (r *reaper) reap(ctx context.Context) error {
-	state := r.store.Applied(ids.Namespace) // the next round finds newer orphans
+	orphans, err := fetch(ctx, r.store, r.listOrphans)
+	if err != nil {
+		return err
+	}
+	lastCreate := r.nodes.newestCreate() // after the scan, during which the state advances
 	self, members := r.store.Self(), r.store.Members()
 	first := len(members) > 0 && members[0] == self // the first member finishes abandoned work
 	seen := map[ids.Ino]sighting{}
 	var release, held []ids.Ino
 	var left []namespace.Gone
-	namespace.Orphans(state, 0, func(ino ids.Ino, o namespace.Orphan) bool {
+	for _, o := range orphans {
+		ino := o.ino
 		since, known := r.firstSeen[ino]
 		if !known {
-			// per orphan: the state advances during the scan
-			since = sighting{at: time.Now(), lastCreate: r.nodes.newestCreate()}
+			since = sighting{at: time.Now(), lastCreate: lastCreate}
 		}
 		seen[ino] = since
 		old := time.Since(since.at) > maxKernelHold
@@ -176,8 +213,7 @@ func (r *reaper) reap(ctx context.Context) error {
 		case first && containsAll(o.Released, members):
 			release = append(release, ino) // a member that had it open has left the view
 		}
-		return true
-	})
+	}
 	r.firstSeen = seen
 	release = append(release, r.hold(held)...)
 	r.nodes.prune(func(ino ids.Ino) bool { _, ok := seen[ino]; return ok })
@@ -193,7 +229,25 @@ func (r *reaper) reap(ctx context.Context) error {
 		}
 		left = append(left, released.Gone...)
 	}
+	if r.readOnly || !first && !r.store.Local() {
+		return nil
+	}
 	return r.drop(ctx, left)
+}
+
+// orphan is an entry in the list of orphans.
+type orphan struct {
+	ino ids.Ino
+	namespace.Orphan
+}
+
+// listOrphans returns the orphans in the applied state. The next round finds newer ones.
+func (r *reaper) listOrphans() (all []orphan) {
+	namespace.Orphans(r.store.Applied(ids.Namespace), 0, func(ino ids.Ino, o namespace.Orphan) bool {
+		all = append(all, orphan{ino, o})
+		return true
+	})
+	return all
 }
 
 // hold records the orphans that are in use here, for onUnused, and asks the kernel to evict those
@@ -229,10 +283,8 @@ func containsAll(released, members []ids.NodeID) bool {
 	return true
 }
 
-// drop deletes the contents of fully released files. That takes many small operations across the
-// shards, so it runs a bounded number concurrently: one at a time is slow, and all at once would
-// delay other operations.
-func (r *reaper) drop(ctx context.Context, all []namespace.Gone) error {
+// drop deletes the contents of fully released files, in the groups that are available.
+func (r *reaper) drop(ctx context.Context, all []namespace.Gone) (err error) {
 	shards := map[ids.Subgroup][]ids.Ino{}
 	for _, g := range all {
 		if g.Type == namespace.Regular {
@@ -241,17 +293,41 @@ func (r *reaper) drop(ctx context.Context, all []namespace.Gone) error {
 		}
 	}
 	var dropped []ids.Ino
-	for subs := range slices.Chunk(slices.Collect(maps.Keys(shards)), maxParallelDrops) {
+	for _, subs := range byGroup(r.store, slices.Collect(maps.Keys(shards))) {
+		if _, ok := r.probe(ctx, subs[0]); !ok {
+			continue
+		}
+		if failure := r.dropIn(ctx, subs, shards); failure != nil {
+			err = failure
+			continue
+		}
+		for _, sub := range subs {
+			dropped = append(dropped, shards[sub]...)
+			r.schedulePurge(sub)
+		}
+	}
+	for batch := range slices.Chunk(dropped, reapBatch) {
+		if _, err := r.ops.do(ctx, ids.Namespace, namespace.Dropped{Inos: batch}.Encode()); err != nil {
+			return err
+		}
+	}
+	return err
+}
+
+// dropIn deletes the contents of files in some shards. That takes many small operations, so it runs
+// a bounded number concurrently: one at a time is slow, and all at once would delay other
+// operations.
+func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.Subgroup][]ids.Ino) error {
+	for subs := range slices.Chunk(subs, maxParallelDrops) {
 		var calls []Call
 		for _, sub := range subs {
-			for batch := range slices.Chunk(shards[sub], reapBatch) {
+			for batch := range slices.Chunk(files[sub], reapBatch) {
 				call, err := r.ops.submit(ctx, sub, objects.Drop{Inos: batch}.Encode())
 				if err != nil {
 					return err
 				}
 				calls = append(calls, call)
 			}
-			dropped = append(dropped, shards[sub]...)
 		}
 		for _, call := range calls {
 			if res, err := await(ctx, call); err != nil {
@@ -261,15 +337,24 @@ func (r *reaper) drop(ctx context.Context, all []namespace.Gone) error {
 			}
 		}
 	}
-	for batch := range slices.Chunk(dropped, reapBatch) {
-		if _, err := r.ops.do(ctx, ids.Namespace, namespace.Dropped{Inos: batch}.Encode()); err != nil {
-			return err
-		}
-	}
-	for sub := range shards {
-		r.schedulePurge(sub)
-	}
 	return nil
+}
+
+// probe returns a shard's state if its group is available, and otherwise schedules another round.
+// An operation for an unavailable group would hold up all later background operations.
+func (r *reaper) probe(ctx context.Context, sub ids.Subgroup) (_ index.Reader, ok bool) {
+	if r.store.Local() {
+		return r.store.Applied(sub), true
+	}
+	ctx, cancel := context.WithTimeout(ctx, r.probeTimeout)
+	defer cancel()
+	state, err := r.store.ReadLatest(ctx, sub)
+	if err != nil {
+		r.postponed = true
+		return nil, false
+	}
+	// Reading the counters of a current state would subscribe to every write in a remote shard.
+	return r.store.Before(sub, index.TimestampOf(state)+1), true
 }
 
 // purgeGarbage deletes the index rows left by large files that were truncated or dropped.
@@ -278,13 +363,36 @@ func (r *reaper) purgeGarbage(ctx context.Context) {
 	shards := r.shards
 	r.shards = map[ids.Subgroup]struct{}{}
 	r.mu.Unlock()
-	for sub := range shards {
-		for more := objects.HasGarbage(r.store.Applied(sub)); more && ctx.Err() == nil; {
-			res, err := r.ops.do(ctx, sub, objects.Purge{}.Encode())
-			if err != nil {
-				return
-			}
+	if r.readOnly {
+		return
+	}
+	for _, subs := range byGroup(r.store, slices.Collect(maps.Keys(shards))) {
+		for len(subs) > 0 && r.purge(ctx, subs[0]) {
+			subs = subs[1:]
+		}
+		r.mu.Lock()
+		for _, sub := range subs {
+			r.shards[sub] = struct{}{}
+		}
+		r.mu.Unlock()
+	}
+}
+
+// purge deletes the garbage of one shard, and reports whether it could.
+func (r *reaper) purge(ctx context.Context, sub ids.Subgroup) bool {
+	if !isRemote(r.store, sub) && !objects.HasGarbage(r.store.Applied(sub)) {
+		return true
+	}
+	state, ok := r.probe(ctx, sub)
+	if !ok {
+		return false
+	}
+	more, err := fetch(ctx, r.store, func() bool { return objects.HasGarbage(state) })
+	for more && err == nil {
+		var res Result
+		if res, err = r.ops.do(ctx, sub, objects.Purge{}.Encode()); err == nil {
 			more, _ = objects.DecodeMore(res.Body)
 		}
 	}
+	return err == nil
 }

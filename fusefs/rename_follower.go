@@ -31,13 +31,14 @@ type renameFollower struct {
 	openRoot func() (fd int, private bool, err error)
 	thread   ownThread
 	renamed  chan entryKey        // queue of new names; overflow is dropped
+	missed   chan struct{}        // signals that renames may have gone unreported
 	moving   atomic.Pointer[move] // the move in progress, or nil
 }
 
 func newRenameFollower(store clusterStore, nodes *nodeTable, names *dirNames, notifier *notifier) *renameFollower {
 	return &renameFollower{
 		store: store, nodes: nodes, dirNames: names, notifier: notifier,
-		willWait: func() {}, renamed: make(chan entryKey, maxRenamed),
+		willWait: func() {}, renamed: make(chan entryKey, maxRenamed), missed: make(chan struct{}, 1),
 	}
 }
 
@@ -85,24 +86,55 @@ func (w *renameFollower) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case to := <-w.renamed:
-			w.follow(to)
+			w.follow(ctx, to)
+		case <-w.missed:
+			w.followMissed(ctx)
 		}
 	}
 }
 
-// follow looks up a new name through the mount, if it names a directory that the kernel knows.
-// After an error the directory stays where the kernel has it.
-func (w *renameFollower) follow(to entryKey) {
+// followMissed checks the names of up to maxRenamed directories that the kernel knows, and follows
+// those that have changed.
+func (w *renameFollower) followMissed(ctx context.Context) {
+	for ino, cached := range w.nodes.directories(maxRenamed) {
+		to, err := fetch(ctx, w.store, func() entryKey {
+			r := w.store.Applied(ids.Namespace)
+			if found, _, _ := namespace.Lookup(r, cached.parent, cached.name); found == ino {
+				return entryKey{}
+			}
+			parent, _ := namespace.Parent(r, ino)
+			return entryKey{parent, w.dirNames.find(r, parent, ino)}
+		})
+		if err != nil {
+			return
+		}
+		if to.name != "" {
+			w.follow(ctx, to)
+		}
+	}
+}
+
+// pathTo returns the path to a new name, or nil unless it names a directory that the kernel knows.
+func (w *renameFollower) pathTo(to entryKey) []pathStep {
 	r := w.store.Applied(ids.Namespace)
 	ino, typ, err := namespace.Lookup(r, to.parent, to.name)
 	if err != nil || typ != namespace.Directory || w.nodes.findLive(ino) == nil {
-		return
+		return nil
 	}
 	path, err := w.dirNames.path(r, to.parent)
 	if err != nil {
+		return nil
+	}
+	return append(path, pathStep{ino: ino, name: to.name})
+}
+
+// follow looks up a new name through the mount, if it names a directory that the kernel knows.
+// After an error the directory stays where the kernel has it.
+func (w *renameFollower) follow(ctx context.Context, to entryKey) {
+	path, _ := fetch(ctx, w.store, func() []pathStep { return w.pathTo(to) })
+	if path == nil {
 		return
 	}
-	path = append(path, pathStep{ino: ino, name: to.name})
 	dir, _, err := w.openRoot()
 	for i := 1; err == nil && i < len(path); i++ {
 		if t := w.notifier; t != nil { // the kernel may have cached the name's old target

@@ -69,7 +69,7 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 		return fuse.Status(syscall.ENXIO)
 	}
 	at, ok := seek(r, h.n.ino, int64(in.Offset))
-	if err := f.history.checkRetained(h.n, nil); err != nil {
+	if err := f.history.checkRetained(ctx, h.n, nil); err != nil {
 		return f.toStatus("lseek", err)
 	}
 	if !ok {

@@ -42,6 +42,7 @@ type Server struct {
 const (
 	initTimeout       = 10 * time.Second // for the kernel's INIT request
 	disconnectTimeout = time.Second      // for the connection to end after an unmount
+	cleanupTimeout    = 5 * time.Second  // for goroutines that are blocked in remote reads
 )
 
 // Mount mounts the filesystem and serves it in the background until it is unmounted, by Unmount or
@@ -138,7 +139,7 @@ func (s *Server) startWorkers() {
 	s.stopWorkers = cancel
 	runs := []func(ctx context.Context){
 		s.f.reaper.run, s.f.pages.run, s.f.pages.revalidator.run, s.f.atimes.run, s.f.closes.run, s.f.coalescer.run,
-		s.f.writeback.run, s.f.follower.run,
+		s.f.writeback.run, s.f.follower.run, s.f.readNewFiles,
 	}
 	if s.f.notifier != nil {
 		runs = append(runs, s.f.notifier.run)
@@ -239,7 +240,7 @@ func (s *Server) Mounted() bool {
 func (s *Server) awaitDisconnect() error {
 	select {
 	case <-s.loop.done:
-		return s.Wait()
+		return s.awaitCleanup()
 	case <-time.After(disconnectTimeout):
 		return errs.New(errs.Busy,
 			"%s is unmounted but still in use, for example by a container that also mounts it", s.cfg.MountPoint)
@@ -254,7 +255,20 @@ func (s *Server) Abort() error {
 	if err := mountpoint.Abort(s.currentPath()); err != nil {
 		return err
 	}
-	return s.Wait()
+	return s.awaitCleanup()
+}
+
+// awaitCleanup is Wait with a timeout, because a remote read may block until the Store is closed.
+func (s *Server) awaitCleanup() error {
+	if s.cfg.Store.Local() {
+		return s.Wait()
+	}
+	select {
+	case <-s.done:
+		return s.err
+	case <-time.After(cleanupTimeout):
+		return nil
+	}
 }
 
 // currentPath returns the mount's path, which may have changed since Mount.

@@ -38,7 +38,7 @@ func (f *filesystem) setAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 		}
 	}
 	if in.Valid&(fuse.FATTR_SIZE|fuse.FATTR_FH) == fuse.FATTR_SIZE { // truncate(2)
-		if err := f.checkNotRunning(ctx, r, n); err != nil {
+		if err := f.checkNotRunning(ctx, n); err != nil {
 			return err
 		}
 	}
@@ -52,7 +52,9 @@ func (f *filesystem) setAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 		op.Valid |= privilegesToKill(r, n.ino, &inode, &in.Caller)
 	}
 	if op.Valid != 0 {
-		res, err := f.ops.do(ctx, ids.Namespace, op.Encode())
+		encoded := op.Encode()
+		res, err := f.ops.do(ctx, ids.Namespace, encoded)
+		f.onOwnInodeChange(encoded)
 		if err != nil {
 			return staleIfMissing(n, err)
 		}

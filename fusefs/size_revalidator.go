@@ -161,17 +161,23 @@ func (m *sizeRevalidator) forceGetattr(ino ids.Ino) {
 	}
 }
 
-// remoteChanges tracks other nodes' changes to an open file. All fields are hlc.Timestamps.
+// remoteChanges tracks other nodes' changes to an open file. Times are hlc.Timestamps.
 type remoteChanges struct {
 	last         atomic.Int64 // latest remote change
 	lastTruncate atomic.Int64 // latest remote truncation
 	// sizeKnownAt is the latest time for which the kernel has the file's size; 0 if unknown.
 	sizeKnownAt   atomic.Int64
 	revalidatedAt atomic.Int64 // value of last at the revalidator's latest GETATTR
+	// missed counts the times that a truncation may have gone unreported since the kernel got the
+	// size.
+	missed atomic.Int32
+	unread atomic.Bool // the file is new, and its remote shard reports no changes to it yet
 }
 
 // sizeMayBeStale reports whether the kernel's cached size may be too large.
-func (c *remoteChanges) sizeMayBeStale() bool { return c.lastTruncate.Load() > c.sizeKnownAt.Load() }
+func (c *remoteChanges) sizeMayBeStale() bool {
+	return c.lastTruncate.Load() > c.sizeKnownAt.Load() || c.missed.Load() > 0
+}
 
 // recordRemoteChange records that another node changed a file. It ignores files that are not open,
 // whose next lookup refreshes the size.
@@ -180,6 +186,12 @@ func (p *pageInvalidator) recordRemoteChange(n *node, at hlc.Timestamp, truncate
 		return
 	}
 	c := &n.mutableFile().remote
+	if int64(at) < c.last.Load() || int64(at) == c.lastTruncate.Load() { // out of order or repeated
+		if truncated {
+			c.missed.Add(1)
+		}
+		return
+	}
 	c.last.Store(int64(at))
 	if truncated {
 		if !c.sizeMayBeStale() {
@@ -197,11 +209,12 @@ func (p *pageInvalidator) revalidateSize(ctx context.Context, n *node) {
 		return
 	}
 	defer n.kernel.invalidateMu.unlock()
-	truncated := c.lastTruncate.Load()
+	truncated, missed := c.lastTruncate.Load(), c.missed.Load()
 	if !c.sizeMayBeStale() || !p.revalidator.revalidate(n.ino) {
 		return // already revalidated, or the worker is stopped for a pause and the size stays stale
 	}
 	c.sizeKnownAt.Store(max(truncated, c.revalidatedAt.Load()))
+	c.missed.Add(-missed)
 }
 
 // preTruncateState returns the state that matches the kernel's cached file size if the file has
@@ -214,7 +227,7 @@ func (p *pageInvalidator) preTruncateState(n *node) index.Reader {
 	u := n.file()
 	known := hlc.Timestamp(u.remote.sizeKnownAt.Load())
 	if known == 0 || !u.remote.sizeMayBeStale() || u.openRuns.Load() > 0 || p.revalidator.thread.Load() == 0 ||
-		!p.store.Retained().Has(known) || !p.reads.intact(n.ino, known) {
+		u.remote.missed.Load() > 0 || !p.store.Retained().Has(known) || !p.reads.intact(n.ino, known) {
 		return nil // in particular, a local writer must see its own writes
 	}
 	p.markStale(n.ino) // this read puts stale pages in the cache

@@ -14,7 +14,12 @@ import (
 
 // checkRetained returns errs.Stale if n's timestamp is no longer readable, and otherwise err. Call
 // it after reading, because concurrent garbage collection can make the result inconsistent.
-func (h *history) checkRetained(n *node, err error) error {
+func (h *history) checkRetained(ctx context.Context, n *node, err error) error {
+	if n.kind == kindHistorical && !h.store.Local() { // the replica that was read may know a newer policy
+		if err := h.awaitNamespace(ctx); err != nil {
+			return err
+		}
+	}
 	if n.kind == kindHistorical && !h.pins.has(n.at, n.ino) {
 		return errNotRetained(n.at)
 	}
@@ -39,9 +44,32 @@ func (f *filesystem) lookupSnapshot(v *authorizer, dir *node, name string, out *
 	if err != nil {
 		return err
 	}
+	if !f.history.rootExisted(at) {
+		return errs.NotFound
+	}
 	err = f.historicalEntry(v, snapshotKey(dir, name, at), out)
 	out.SetEntryTimeout(0) // another node may delete the snapshot and reuse its name
 	return err
+}
+
+// rootExisted reports whether the mount's root existed at the timestamp of a snapshot.
+func (h *history) rootExisted(at hlc.Timestamp) bool {
+	if h.nodes.root == ids.RootIno {
+		return true
+	}
+	root, err := namespace.Stat(h.store.Applied(ids.Namespace), h.nodes.root)
+	return err == nil && root.Btime <= int64(at)
+}
+
+// mayChangeSnapshots fails unless the mount may change snapshots, which cover the whole filesystem.
+func (f *filesystem) mayChangeSnapshots() error {
+	switch {
+	case f.cfg.ReadOnly:
+		return errReadOnlyMount
+	case f.cfg.Root != ids.RootIno:
+		return errs.New(errs.NotPermitted, "a mount of a subdirectory cannot change snapshots")
+	}
+	return nil
 }
 
 func snapshotKey(dir *node, name string, at hlc.Timestamp) nodeKey {
@@ -51,7 +79,7 @@ func snapshotKey(dir *node, name string, at hlc.Timestamp) nodeKey {
 
 // isSnapshotDir reports whether n is @snapshots/NAME itself.
 func (n *node) isSnapshotDir() bool {
-	return n.kind == kindHistorical && n.ino == ids.RootIno && n.tree.Value().inSnapshots()
+	return n.kind == kindHistorical && n.parent == 0 && n.tree.Value().inSnapshots()
 }
 
 // applySnapshotAttr makes @snapshots/NAME look like the directory that mkdir(2) asked for: it has
@@ -76,7 +104,8 @@ func (h *history) listSnapshots(ctx context.Context, dir *node) (lister, error) 
 	}
 	return func(after string, fn func(e dirEntry) bool) {
 		namespace.Snapshots(r, after, func(name string, at hlc.Timestamp) bool {
-			return fn(dirEntry{name: name, key: snapshotKey(dir, name, at), mode: namespace.Directory.Mode()})
+			return !h.rootExisted(at) ||
+				fn(dirEntry{name: name, key: snapshotKey(dir, name, at), mode: namespace.Directory.Mode()})
 		})
 	}, nil
 }
@@ -93,7 +122,7 @@ func (h *history) checkSnapshotName(name string) error {
 func (f *filesystem) makeSnapshot(
 	cancel <-chan struct{}, in *fuse.MkdirIn, dir *node, name string, out *fuse.EntryOut,
 ) error {
-	if err := f.history.checkSnapshotName(name); err != nil {
+	if err := cmp.Or(f.mayChangeSnapshots(), f.history.checkSnapshotName(name)); err != nil {
 		return err
 	}
 	ctx := f.caller(cancel, &in.InHeader)
@@ -114,7 +143,7 @@ func (f *filesystem) renameSnapshot(cancel <-chan struct{}, in *fuse.RenameIn, o
 	if namespace.RenameFlags(in.Flags)&^namespace.RenameNoReplace != 0 {
 		return errs.New(errs.Invalid, "rename a snapshot with flags %#x", in.Flags)
 	}
-	if err := f.history.checkSnapshotName(newName); err != nil {
+	if err := cmp.Or(f.mayChangeSnapshots(), f.history.checkSnapshotName(newName)); err != nil {
 		return err
 	}
 	ctx := f.caller(cancel, &in.InHeader)
@@ -125,6 +154,9 @@ func (f *filesystem) renameSnapshot(cancel <-chan struct{}, in *fuse.RenameIn, o
 
 // removeSnapshot is rmdir(2) in @snapshots.
 func (f *filesystem) removeSnapshot(cancel <-chan struct{}, h *fuse.InHeader, name string) error {
+	if err := f.mayChangeSnapshots(); err != nil {
+		return err
+	}
 	ctx := f.caller(cancel, h)
 	defer ctx.end()
 	_, err := f.ops.do(ctx, ids.Namespace, namespace.RemoveSnapshot{Name: name}.Encode())

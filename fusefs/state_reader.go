@@ -32,7 +32,20 @@ type readerStore interface {
 // latest returns a subgroup's current state (a linearizable read).
 func (sr *stateReader) latest(ctx context.Context, sub ids.Subgroup) (r index.Reader, err error) {
 	err = waitKillable(ctx, func(ctx context.Context) error { r, err = sr.store.ReadLatest(ctx, sub); return err })
+	if err == nil && sub == ids.Namespace {
+		sr.markAvailable()
+	}
 	return r, err
+}
+
+// newest is like latest for the namespace, but the reader is not fixed at a timestamp. Use it for
+// lock records, which a reader does not see once they have changed, and for results that are kept
+// until OnApply reports a change.
+func (sr *stateReader) newest(ctx context.Context) (index.Reader, error) {
+	if _, err := sr.latest(ctx, ids.Namespace); err != nil {
+		return nil, err
+	}
+	return sr.store.Applied(ids.Namespace), nil
 }
 
 // asOf returns a subgroup's state at a timestamp.
@@ -83,11 +96,10 @@ func (sr *stateReader) resolveName(
 // rootTimeout the root is served from local state. The timeout is shared: later callers wait only
 // for what remains of it.
 func (sr *stateReader) forTraversal(ctx context.Context, n *node) (index.Reader, error) {
-	if n.ino != ids.RootIno || !n.live() {
+	if n.id != rootID {
 		return sr.namespace(ctx, n)
 	}
 	if sr.store.CanReadLatest(ids.Namespace) {
-		sr.markAvailable()
 		return sr.namespace(ctx, n)
 	}
 	now := time.Now()
@@ -106,7 +118,11 @@ func (sr *stateReader) forTraversal(ctx context.Context, n *node) (index.Reader,
 	case ctx.Err() != nil: // a signal, which may not be fatal
 		return sr.namespace(ctx, n)
 	}
-	return sr.store.Applied(ids.Namespace), nil
+	return fetch(ctx, sr.store, func() index.Reader {
+		r := sr.store.Applied(ids.Namespace)
+		_, _ = namespace.Stat(r, n.ino) // blocks here, killably, unless the root is cached
+		return r
+	})
 }
 
 // quorumLost reports whether the root is being served from local state.

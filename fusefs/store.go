@@ -35,7 +35,7 @@ type Store interface {
 type Writer interface {
 	// Submit copies an operation and its data into the multicast ring. It blocks only for ring
 	// space or for a view. Operations submitted in sequence are delivered in that order. On error,
-	// nothing was submitted.
+	// nothing was submitted. See also IsBackground.
 	Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error)
 	// TrySubmit is the non-blocking form of Submit. If it returns false, nothing was submitted.
 	TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (Call, bool)
@@ -83,6 +83,8 @@ type Replica interface {
 	// Local reports whether this node has a replica of every subgroup, all in one group. Only then
 	// do pins protect history, and are log positions comparable between readers.
 	Local() bool
+	// Locate returns a subgroup's group, and whether this node has a replica of it.
+	Locate(sub ids.Subgroup) (group ids.Group, local bool)
 	// Applied returns the newest local state of a subgroup, which may lag behind other nodes.
 	Applied(sub ids.Subgroup) index.Reader
 	// DataShard returns the subgroup that stores a file's contents.

@@ -19,8 +19,10 @@ type submitter struct {
 
 // submit submits an operation without waiting for its delivery.
 func (s *submitter) submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (call Call, err error) {
-	if err := s.coalescer.flush(ctx); err != nil {
-		return nil, err
+	if !IsBackground(ctx) {
+		if err := s.coalescer.flush(ctx); err != nil {
+			return nil, err
+		}
 	}
 	err = waitKillable(ctx, func(ctx context.Context) error {
 		call, err = s.store.Submit(ctx, sub, op, data...)

@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"cmp"
+	"context"
 
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
@@ -27,11 +28,12 @@ func (sr *stateReader) intact(ino ids.Ino, at hlc.Timestamp) bool {
 
 // checkEntriesRetained is checkRetained for results that depend on all entries of a directory: a
 // listing, or that a name did not exist.
-func (h *history) checkEntriesRetained(n *node, err error) error {
+func (h *history) checkEntriesRetained(ctx context.Context, n *node, err error) error {
+	err = h.checkRetained(ctx, n, err)
 	if n.kind == kindHistorical && (err == nil || kindOf(err) == errs.NotFound) {
 		err = cmp.Or(h.reads.checkThinned(n.ino, n.at, namespace.Intact), err)
 	}
-	return h.checkRetained(n, err)
+	return err
 }
 
 // readable narrows the retained timestamps to those at which history budgets have left a binding
@@ -41,7 +43,12 @@ func (t nameBinding) readable(store Replica, retained retention.Retained) retent
 }
 
 // loadRefusals makes mayChange check each handle if a producer was refused before the mount began.
+// A remote namespace reports a refusal only after such a check.
 func (f *filesystem) loadRefusals() {
+	if !f.store.Local() {
+		f.ruleChanges.Add(1)
+		return
+	}
 	namespace.Producers(f.store.Applied(ids.Namespace), func(_ namespace.Producer, s namespace.ProducerState) {
 		if s.Refused {
 			f.ruleChanges.Add(1)

@@ -72,7 +72,7 @@ func (f *filesystem) lookupTimeTravel(
 		return true, errs.NotFound // an ordinary name, which the caller may create
 	case name == historyName:
 		return true, f.historicalEntry(v, nodeKey{kind: kindHistoryDir, ino: parent.ino}, out)
-	case name == snapshotsName && parent.ino == ids.RootIno:
+	case name == snapshotsName && parent.id == rootID:
 		return true, f.historicalEntry(v, nodeKey{kind: kindSnapshotsDir, ino: parent.ino}, out)
 	case name == snapshotsName:
 		return true, errs.NotFound
@@ -130,7 +130,7 @@ func (h *history) treeTop(v *authorizer, tree historicalTree, base string, at hl
 	}
 	if base == "" {
 		tree.top = dir
-		return tree.key(at, parentOf(r, dir), ""), nil
+		return tree.key(at, h.parentOf(r, dir), ""), nil
 	}
 	if base == "." || base == ".." { // not entries: ".." would lead out of a bind mount
 		return nodeKey{}, errs.NotFound
@@ -213,7 +213,7 @@ func (f *filesystem) lookupHistorical(v *authorizer, parent *node, name string, 
 	if denied := v.authorize(parent.child(name, 0), 0); denied != nil {
 		err = denied
 	}
-	return f.history.checkEntriesRetained(parent, err)
+	return f.history.checkEntriesRetained(v.ctx, parent, err)
 }
 
 // historicalEntry authorizes the lookup of a node that is not live, fills the reply, and counts the

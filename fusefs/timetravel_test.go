@@ -221,7 +221,7 @@ func TestTimeTravelByVersionAndZone(t *testing.T) {
 
 // A relative time resolves to the same timestamp for one process, for a limited period.
 func TestRelativeTimes(t *testing.T) {
-	m := newPinTable(func() retention.Retained { return retention.Retained{} }, nil, nil)
+	m := newPinTable(func() retention.Retained { return retention.Retained{} }, nil, nil, new(fakeStore).Local)
 	resolve := func(key resolutionKey, now hlc.Timestamp) hlc.Timestamp {
 		at, _ := m.resolve(key, now, now-hlc.Timestamp(10*time.Minute), true)
 		return at
@@ -256,7 +256,7 @@ func TestLongWalk(t *testing.T) {
 	now := 100 * minute
 	m := newPinTable(func() retention.Retained {
 		return retention.Retained{}
-	}, func() hlc.Timestamp { return now }, nil)
+	}, func() hlc.Timestamp { return now }, nil, new(fakeStore).Local)
 	resolve := func() hlc.Timestamp {
 		at, _ := m.resolve(resolutionKey{process: 1, dir: 1, name: "@t=-10m"}, now, now-10*minute, true)
 		return at

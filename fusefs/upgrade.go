@@ -155,7 +155,12 @@ func TakeOver(cfg Config, h Handover) (*Server, error) {
 
 // Continue starts serving a mount after TakeOver. The Store must be running.
 func (s *Server) Continue() {
-	close(s.f.locks.ready) // existing locks stay valid
+	close(s.f.locks.ready)  // existing locks stay valid
+	if !s.f.store.Local() { // the new Store does not know which keys the mount has read
+		for sub := range s.f.store.DataShards() + 1 {
+			s.f.onMissedOps(ids.Subgroup(sub))
+		}
+	}
 	s.loop.prepare()
 	go s.loop.monitorStalls()
 	go s.finish()
@@ -335,11 +340,16 @@ func (f *filesystem) restoreHandle(n *node, saved *savedHandle) *handle {
 // false.
 func (t *nodeTable) restore(c *upgradeState) (wrong nodeID, ok bool) {
 	t.next = max(c.nextNode, historicalBit)
-	delete(t.live, ids.RootIno)
+	delete(t.live, t.root)
+	delete(t.other, rootID)
 	for i := range c.nodes {
 		saved := &c.nodes[i]
 		n := &node{nodeKey: saved.nodeKey, id: saved.id, lookups: saved.lookups, dentry: saved.dentry}
-		if t.byID(uint64(saved.id)) != nil || n.live() && (saved.ino == 0 || saved.id.liveIno() != saved.ino) ||
+		ino := saved.id.liveIno()
+		if saved.id == rootID {
+			ino = t.root
+		}
+		if t.byID(uint64(saved.id)) != nil || n.live() && (saved.ino == 0 || saved.ino != ino) ||
 			!n.live() && (saved.id&historicalBit == 0 || saved.id >= t.next) ||
 			saved.newest && t.get(saved.nodeKey) != nil {
 			return saved.id, false
@@ -368,6 +378,5 @@ func (t *nodeTable) restore(c *upgradeState) (wrong nodeID, ok bool) {
 	for _, ino := range c.released {
 		t.released[ino] = struct{}{}
 	}
-	root := nodeID(ids.RootIno)
-	return root, t.byID(uint64(root)) != nil
+	return rootID, t.byID(uint64(rootID)) != nil
 }

@@ -171,8 +171,8 @@ func (w *writeback) flushFile(n *node) {
 }
 
 func (w *writeback) empty(n *node) bool {
-	if !n.file().writes.idle() {
-		return false
+	if !n.file().writes.idle() || isRemote(w.store, w.store.DataShard(n.ino)) {
+		return false // a cached size may be out of date
 	}
 	a, _ := objects.Stat(w.store.Applied(w.store.DataShard(n.ino)), n.ino)
 	return a.Size == 0

@@ -86,7 +86,7 @@ func (f *filesystem) GetXAttr(
 		return 0, f.toStatus("getxattr", err)
 	}
 	value, err := namespace.GetXattr(r, n.ino, attr)
-	if err = f.history.checkRetained(n, staleIfMissing(n, err)); err != nil {
+	if err = f.history.checkRetained(ctx, n, staleIfMissing(n, err)); err != nil {
 		return 0, f.toStatus("getxattr", err)
 	}
 	return copyXattr(dest, string(value))
@@ -108,7 +108,7 @@ func (f *filesystem) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dest []
 		return 0, f.toStatus("listxattr", err)
 	}
 	names, err := namespace.ListXattr(r, n.ino)
-	if err = f.history.checkRetained(n, staleIfMissing(n, err)); err != nil {
+	if err = f.history.checkRetained(ctx, n, staleIfMissing(n, err)); err != nil {
 		return 0, f.toStatus("listxattr", err)
 	}
 	if n.isSnapshotDir() {

@@ -116,6 +116,9 @@ func (s *store) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.C
 // Local reports that this node has all subgroups in one group.
 func (s *store) Local() bool { return true }
 
+// Locate returns the only group, of which this node is a member.
+func (s *store) Locate(ids.Subgroup) (group ids.Group, local bool) { return 0, true }
+
 // PreferredShards returns nil, because every shard is acceptable.
 func (s *store) PreferredShards() []ids.Subgroup { return nil }
 

@@ -1,0 +1,107 @@
+package fusefs
+
+import (
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/namespace"
+)
+
+// onApply passes an applied operation to the components. It must not block or read state.
+func (f *filesystem) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
+	if op == nil {
+		f.onMissedOps(sub)
+		return
+	}
+	remote, own := isRemote(f.store, sub), origin == f.store.Self()
+	if remote && !own {
+		f.attrLeases.advance(sub) // there was no OnAcknowledge
+	}
+	f.twins.onApply(sub, op)
+	f.follower.onApply(sub, origin, op)
+	if sub == ids.Namespace {
+		f.onNamespaceOp(op, remote)
+	} else if !own { // the kernel's cache already has local writes
+		f.onRemoteDataOp(at, op, remote)
+	}
+	if f.notifier != nil {
+		f.notifier.onApply(sub, origin, op)
+	}
+}
+
+func (f *filesystem) onNamespaceOp(op []byte, remote bool) {
+	f.reads.markAvailable()
+	f.history.rules.epoch.Add(1)
+	f.locks.onApply(op)
+	if namespace.ChangesFlags(op) || namespace.ChangesQuotas(op) {
+		f.ruleChanges.Add(1)
+		f.quotas.reset()
+	}
+	if !remote { // otherwise the reaper polls
+		f.reaper.poke() // op may have created an orphan; a scan is cheaper than decoding every op
+	}
+}
+
+// onRemoteDataOp handles another node's operation on a data shard. filtered means that the shard is
+// remote.
+func (f *filesystem) onRemoteDataOp(at hlc.Timestamp, encoded []byte, filtered bool) {
+	op, err := objects.Decode(encoded)
+	if err != nil {
+		return
+	}
+	if ino := objects.WrittenInode(op); ino != 0 {
+		if n := f.nodes.findLive(ino); n != nil {
+			_, truncated := op.(objects.Truncate)
+			f.pages.recordRemoteChange(n, at, truncated)
+			f.writeback.markShared(n)
+		}
+		f.pages.markStaleAt(ino, at)
+		if filtered { // a close changes no key and is not reported, so any write may be a run's last
+			f.closes.onRemoteClose([]ids.Ino{ino})
+		}
+	}
+	if closed, ok := op.(objects.Closed); ok {
+		f.closes.onRemoteClose(closed.Inos)
+	}
+}
+
+// onMissedOps discards what the mount has derived from a subgroup, in which anything may have
+// changed (U28). The Store has also forgotten which keys the mount has read. The components read
+// them again as they recover.
+func (f *filesystem) onMissedOps(sub ids.Subgroup) {
+	f.attrLeases.advance(sub)
+	if f.notifier != nil {
+		f.notifier.onMissedOps(sub)
+	}
+	if sub == ids.Namespace {
+		f.history.rules.epoch.Add(1)
+		f.ruleChanges.Add(1)
+		f.quotas.reset()
+		f.locks.wakeWaiters()
+		poke(f.follower.missed)
+		f.reaper.poke()
+		return
+	}
+	for _, n := range f.handles.liveFiles() { // the next open revalidates the other files
+		if f.store.DataShard(n.ino) == sub {
+			f.onMissedWrites(n)
+		}
+	}
+}
+
+// onMissedWrites handles an open file that other nodes may have changed in any way.
+func (f *filesystem) onMissedWrites(n *node) {
+	n.mutableFile().remote.missed.Add(1)
+	f.writeback.markShared(n)
+	f.pages.markStale(n.ino)
+	f.closes.onRemoteClose([]ids.Ino{n.ino})
+}
+
+// onOwnInodeChange makes this mount's next write respect an operation that it has submitted for an
+// inode. A remote namespace may report the operation too late for that.
+func (f *filesystem) onOwnInodeChange(op []byte) {
+	if isRemote(f.store, ids.Namespace) {
+		f.attrLeases.advance(ids.Namespace)
+		f.onNamespaceOp(op, true)
+	}
+}

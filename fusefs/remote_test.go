@@ -1,0 +1,255 @@
+package fusefs
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/namespace"
+)
+
+func TestPosixRemote(t *testing.T) {
+	m, _ := mountRemote(t)
+	m.client(t, "^TestClientPosix$")
+}
+
+// cachedPage reports whether the kernel has the first page of a file. It sends no request.
+func cachedPage(t testing.TB, f *os.File) bool {
+	t.Helper()
+	page, err := unix.Mmap(int(f.Fd()), 0, pageSize, unix.PROT_READ, unix.MAP_SHARED)
+	must(t, err)
+	defer unix.Munmap(page)
+	var resident [1]byte
+	_, _, errno := unix.Syscall(unix.SYS_MINCORE,
+		uintptr(unsafe.Pointer(&page[0])), uintptr(pageSize), uintptr(unsafe.Pointer(&resident[0])))
+	if errno != 0 {
+		t.Fatal(errno)
+	}
+	return resident[0]&1 != 0
+}
+
+// cacheFile creates a file of one page, and returns once the kernel has that page and the mount has
+// nothing left to invalidate. It does not read through the mount.
+func (m *testMount) cacheFile(t testing.TB, name string) (f *os.File, overwrite func()) {
+	t.Helper()
+	f = m.openFile(t, name, os.O_RDWR)
+	ino := ids.Ino(cachedIno(t, f))
+	eventually(t, "the mount has read the new file", func() bool { return !m.f.pages.isStale(m.f.nodes.findLive(ino)) })
+	_, err := f.WriteAt(make([]byte, pageSize), 0)
+	must(t, err)
+	if !cachedPage(t, f) {
+		t.Fatal("a written page is not cached")
+	}
+	return f, func() {
+		m.store.mustFrom(fakeOther, m.store.DataShard(ino), objects.Write{Ino: ino}.Encode(), []byte("new"))
+	}
+}
+
+// U28: a remote write invalidates the pages of a file that this mount has only created and written.
+func TestRemoteWriteToNewFile(t *testing.T) {
+	m, s := mountRemote(t)
+	f, overwrite := m.cacheFile(t, "f")
+	overwrite()
+	s.reportAll()
+	eventually(t, "the page is invalidated", func() bool { return !cachedPage(t, f) })
+}
+
+// U28: after a failover the mount invalidates open files, and learns of later changes again.
+func TestFailoverInvalidatesPages(t *testing.T) {
+	m, s := mountRemote(t)
+	f, overwrite := m.cacheFile(t, "f")
+	n := m.f.nodes.findLive(ids.Ino(cachedIno(t, f)))
+	s.failOver(func() {
+		m.store.mustFrom(fakeOther, m.store.DataShard(n.ino), objects.Truncate{Ino: n.ino, Size: 5}.Encode())
+	})
+	eventually(t, "the page is invalidated", func() bool { return !cachedPage(t, f) && !m.f.pages.isStale(n) })
+	if size, err := f.Seek(0, unix.SEEK_END); size != 5 {
+		t.Errorf("the size is %d, %v", size, err)
+	}
+	_, err := f.WriteAt(make([]byte, pageSize), 0)
+	must(t, err)
+	overwrite()
+	s.reportAll()
+	eventually(t, "the page is invalidated again", func() bool { return !cachedPage(t, f) })
+}
+
+// U24: a new lock holder sees the writes to other files, although their shards report them late.
+func TestLockRevalidatesRemoteFiles(t *testing.T) {
+	m, _ := mountRemote(t)
+	f, overwrite := m.cacheFile(t, "data")
+	lock := m.openFile(t, "lock", os.O_RDWR) // in the next shard
+	overwrite()
+	must(t, unix.Flock(int(lock.Fd()), unix.LOCK_EX))
+	if cachedPage(t, f) {
+		t.Error("the lock was granted while a stale page was cached")
+	}
+}
+
+// U28: a waiter learns that it has the lock, also if the report is lost in a failover.
+func TestRemoteLockWaiter(t *testing.T) {
+	for _, failover := range []bool{false, true} {
+		m, s := mountRemote(t)
+		f := m.openFile(t, "f", os.O_RDWR)
+		ino, other := ids.Ino(cachedIno(t, f)), namespace.LockOwner{Node: fakeOther, Incarnation: 1}
+		held := namespace.Lock{Owner: other, Flock: true, Exclusive: true, End: namespace.MaxLockEnd}
+		m.store.mustFrom(fakeOther, ids.Namespace, namespace.SetLock{Ino: ino, Lock: held}.Encode())
+		fd := int(f.Fd())
+		granted := inBackground(func() {
+			for unix.Flock(fd, unix.LOCK_EX) == unix.EINTR {
+			}
+		})
+		eventually(t, "the waiter has read the lock record", func() bool {
+			s.cacheMu.Lock()
+			defer s.cacheMu.Unlock()
+			for k := range s.cache {
+				if k.key[0] == 'y' { // the table of locks
+					return true
+				}
+			}
+			return false
+		})
+		changed := m.f.locks.changed()
+		unlock := func() {
+			op := namespace.Unlock{Ino: ino, Owner: other, Flock: true, End: namespace.MaxLockEnd}
+			m.store.mustFrom(fakeOther, ids.Namespace, op.Encode())
+		}
+		if failover {
+			s.failOver(unlock)
+		} else {
+			unlock()
+			s.reportAll()
+		}
+		if !isDone(changed) && !isDone(granted) {
+			t.Errorf("failover %v: the waiter was not woken", failover)
+		}
+		<-granted
+	}
+}
+
+// U28: flags that another node sets on a new file reach its handle.
+func TestRemoteFlagsOfNewFile(t *testing.T) {
+	m, s := mountRemote(t)
+	f := m.openFile(t, "f", os.O_WRONLY)
+	op := namespace.SetFlags{Ino: ids.Ino(cachedIno(t, f)), Flags: namespace.Immutable}
+	m.store.mustFrom(fakeOther, ids.Namespace, op.Encode())
+	eventually(t, "writes are refused", func() bool {
+		s.reportAll()
+		_, err := f.WriteAt([]byte("x"), 0)
+		return errors.Is(err, unix.EPERM)
+	})
+}
+
+// U26, U28: the kernel moves a directory whose rename was lost in a failover.
+func TestFailoverFollowsRenames(t *testing.T) {
+	m, s := mountRemote(t)
+	m.sh(t, "mkdir -p a/d b")
+	d, err := os.Open(filepath.Join(m.dir, "a/d"))
+	must(t, err)
+	defer d.Close()
+	s.failOver(func() {
+		m.store.mustFrom(fakeOther, ids.Namespace, namespace.Rename{
+			OldParent: m.store.inoAt(t, "a"), OldName: "d", NewParent: m.store.inoAt(t, "b"), NewName: "e",
+		}.Encode())
+	})
+	eventually(t, "the directory has moved", func() bool {
+		path, _ := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", d.Fd()))
+		return strings.HasSuffix(path, "/b/e")
+	})
+}
+
+// inoAt returns the inode number at a path from the root of the filesystem.
+func (s *fakeStore) inoAt(t testing.TB, path string) ids.Ino {
+	t.Helper()
+	ino := ids.RootIno
+	for name := range strings.SplitSeq(path, "/") {
+		var err error
+		ino, _, err = namespace.Lookup(s.index.At(ids.Namespace, hlc.Latest), ino, name)
+		must(t, err)
+	}
+	return ino
+}
+
+// U9, U28: the reaper finds unreported orphans, and an unavailable group delays only its own.
+func TestRemoteReaper(t *testing.T) {
+	m, s := mountRemote(t, func(cfg *Config) { cfg.probeTimeout = 5 * time.Millisecond })
+	s.down.Store(2) // shard 1
+	var all []ids.Ino
+	for i := range s.shards {
+		all = append(all, m.store.orphan(t, fmt.Sprint(i)))
+	}
+	m.awaitOrphans(t, 1)
+	if s.submits[1].Load() != 0 {
+		t.Error("the reaper submitted to an unavailable group")
+	}
+	s.down.Store(0)
+	m.awaitOrphans(t, 0)
+	if slices.ContainsFunc(all, m.store.hasContents) {
+		t.Error("contents were not dropped")
+	}
+}
+
+// A mount that is not the first member releases orphans without touching a data shard. Its blocked
+// background reads do not delay unmounting (U28).
+func TestIdleClientUsesNoDataShard(t *testing.T) {
+	m, s := mountRemote(t, func(cfg *Config) { cfg.Store.(*remoteStore).members = []ids.NodeID{0, fakeSelf} })
+	ino := m.store.orphan(t, "f")
+	m.store.must(ids.Namespace, namespace.Release{Members: s.members, Inos: []ids.Ino{ino}}.Encode())
+	eventually(t, "the inode is deleted", func() bool {
+		_, err := namespace.Stat(m.store.Applied(ids.Namespace), ino)
+		return err != nil
+	})
+	s.down.Store(1) // the namespace
+	scans := s.accesses[0].Load()
+	eventually(t, "the reaper is blocked", func() bool { return s.accesses[0].Load() > scans })
+	m.unmount(t)
+	if !isDone(m.Done()) {
+		t.Error("the mount's goroutines are still running")
+	}
+	for sub := 1; sub <= s.shards; sub++ {
+		if s.accesses[sub].Load()+s.submits[sub].Load() != 0 {
+			t.Errorf("shard %d was used", sub)
+		}
+	}
+}
+
+// A quota counts this mount's writes to remote shards, which are reported late.
+func TestRemoteQuota(t *testing.T) {
+	m, _ := mountRemote(t)
+	m.store.must(ids.Namespace, namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: 250}}.Encode())
+	for i := range 3 {
+		err := os.WriteFile(filepath.Join(m.dir, fmt.Sprint(i)), make([]byte, 100), 0o644)
+		if errors.Is(err, unix.EDQUOT) != (i == 2) {
+			t.Errorf("file %d: %v", i, err)
+		}
+	}
+}
+
+// U3: without pins, an open historical file fails as soon as its timestamp is discarded.
+func TestRemoteHistoryIsNotPinned(t *testing.T) {
+	m, _ := mountRemote(t)
+	m.sh(t, "echo old >f")
+	at := unixSpec(hlc.FromTime(time.Now()))
+	m.sh(t, "echo new >f")
+	fd, err := unix.Open(filepath.Join(m.dir, "f@t="+at), unix.O_RDONLY|unix.O_DIRECT, 0)
+	must(t, err)
+	defer unix.Close(fd)
+	buf := make([]byte, pageSize)
+	if n, err := unix.Pread(fd, buf, 0); err != nil || string(buf[:n]) != "old\n" {
+		t.Fatalf("read %d bytes, %v", n, err)
+	}
+	m.store.expireHistory()
+	if _, err := unix.Pread(fd, buf, 0); err != unix.ESTALE {
+		t.Errorf("read at a discarded timestamp: %v", err)
+	}
+}
