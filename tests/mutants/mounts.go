@@ -1,0 +1,21 @@
+package mutants
+
+// mounts holds the bugs of a mount whose subgroups are remote, or that is confined.
+var mounts = []mutant{
+	one("a new file's keys are never read", "./fusefs TestRemoteFlagsOfNewFile", "fusefs/new_files.go",
+		"go f.checkNewInode(n)", "_ = f.checkNewInode"),
+	one("a failover leaves pages cached", "./fusefs TestFailoverInvalidatesPages", "fusefs/events.go",
+		"f.onMissedWrites(n)\n", "_ = f.onMissedWrites\n"),
+	one("a failover wakes no lock waiter", "./fusefs TestRemoteLockWaiter", "fusefs/events.go",
+		"f.locks.wakeWaiters()", ""),
+	one("a failover loses renames", "./fusefs TestFailoverFollowsRenames", "fusefs/events.go",
+		"poke(f.follower.missed)", ""),
+	one("a lock is granted before other groups report their writes", "./fusefs TestLockRevalidatesRemoteFiles",
+		"fusefs/lock_requests.go", "slices.Compact(subs)", "subs[:0]"),
+	one("a quota ignores late reports", "./fusefs TestRemoteQuota", "fusefs/quota.go",
+		"q.reads.catchUp(ctx, dataShards(q.store))", "nil"),
+	one("a remote timestamp counts as pinned", "./fusefs TestRemoteHistoryIsNotPinned", "fusefs/pins.go",
+		"u.pin.Covers(ino) && m.local()", "u.pin.Covers(ino)"),
+	one("history shows a directory from before it entered the root", "./fusefs TestSubdirectoryMount",
+		"fusefs/history_rules.go", "return s, errOutsideRoot", "return s, nil"),
+}
