@@ -36,6 +36,7 @@ type activeView struct {
 	sentAt        [heartbeatWindow]time.Duration // monotonic send times, indexed by heartbeat number
 	heard         []uint64                       // per rank: the last heartbeat seen
 	readStreak    []int                          // per rank: consecutive heartbeats that reported reads
+	lags          lagHistory
 }
 
 // isOpen reports whether operations flow. v may be nil.

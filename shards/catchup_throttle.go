@@ -72,9 +72,10 @@ func (t *catchUpThrottle) blocks(cfg *Config, size int) bool {
 	return blocked
 }
 
-// countServed adds the bytes served to a non-member to this node's row.
+// countServed adds the bytes served to a non-member to this node's row, unless the
+// non-member was demoted for being slow.
 func (n *Node) countServed(to ids.NodeID, bytes int) {
-	if v := n.view; v.isOpen() && v.Rank(to) < 0 {
+	if v := n.view; v.isOpen() && v.Rank(to) < 0 && !n.demoter.demoted(to) {
 		column := v.table.Layout().CatchUpBytes()
 		v.table.Set(column, v.table.Get(column)+uint64(bytes))
 	}

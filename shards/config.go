@@ -82,6 +82,10 @@ type Config struct {
 	Grace         time.Duration // how long a start waits for nodes beyond a quorum; default 1 s
 	MaxSkew       time.Duration // largest difference between two nodes' clocks; default 500 ms
 
+	// KeepSlow keeps members in the view that are far slower than their peers. Status still names
+	// them.
+	KeepSlow bool
+
 	// CatchUp is how long the log keeps all operations for absent nodes; default one week. A node
 	// that returns later needs a state transfer.
 	CatchUp time.Duration

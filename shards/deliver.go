@@ -68,6 +68,7 @@ func (n *Node) deliver(o *order, ds []multicast.Delivery) {
 // ingest logs and applies delivered or fetched records, and notifies the callers (G5). After
 // errs.NoSpace nothing has changed, and the call may be repeated.
 func (n *Node) ingest(o *order, recs []record.Record) error {
+	defer n.measureApply(n.cfg.Monotonic(), n.log.End())
 	lsns, err := n.applier.append(recs)
 	if err != nil {
 		return errs.Wrap(errs.KindOf(err), err, "appending to the log")

@@ -24,7 +24,7 @@
 // node.go connects them, and events.go routes messages and ticks to them.
 //
 //	storage      applier, syncer, diskMonitor, collector (garbage collection, log compaction)
-//	liveness     failureDetector, readLease, wallClock, selfEviction
+//	liveness     failureDetector, readLease, wallClock, selfEviction, demoter
 //	membership   reconfigurer
 //	catching up  logFetcher and logServer, stateReceiver and stateSender (state transfer)
 //	data         locator, missingData, backfiller, remoteReader, repairer, gapRepairer, dataServer
@@ -70,4 +70,6 @@
 //	G13 Nodes whose logs hold different operations at the same version do not continue together.
 //	G14 An operation is delivered only in a view for which the state machine's Fence accepted it.
 //	    The filesystem uses this never to revoke a lock of a member.
+//	G15 A member that stays far slower than its peers leaves the view if a quorum and a replica of
+//	    every shard remain. It throttles no writer, and returns only when it keeps up or is needed.
 package shards

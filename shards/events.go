@@ -34,6 +34,7 @@ func (n *Node) runEvents() {
 func (n *Node) onLinkUp(p ids.NodeID) {
 	n.logger.Info("link is up", "peer", p)
 	n.detector.onLinkUp(p)
+	n.demoter.onLinkUp(p)
 	n.send(p, n.disks.ping())
 }
 
@@ -50,6 +51,7 @@ func (n *Node) onLinkDown(p ids.NodeID, err error) {
 	n.logServer.onPeerDown(p)
 	n.stateSender.end(p)
 	n.detector.onLinkDown(p)
+	n.demoter.detector.OnPeerDown(p)
 	n.applyEffects(n.core.PeerDown(p))
 	n.remote.onPeerDown(p)
 	n.backfiller.onPeerDown(p)
@@ -92,6 +94,12 @@ func (n *Node) dispatch(from ids.NodeID, m wire.Message) error {
 	case wire.Shutdown: // the peer's last message, so there is no need to wait for the link to close
 		n.lease.onShutdown(from, n.view)
 		n.applyEffects(n.core.PeerDown(from))
+	case wire.SlowReport:
+		n.demoter.onReport(from, m)
+	case wire.Probe:
+		n.demoter.onProbe(from, m, n.view)
+	case wire.Demote:
+		n.onDemote(m)
 	case wire.FetchReq:
 		return n.logServer.onRequest(from, m)
 	case wire.FetchResp:
@@ -126,6 +134,9 @@ func (n *Node) Synced(lsn versionlog.LSN, err error) {
 }
 
 func (n *Node) onBackgroundSync(lsn versionlog.LSN, err error) {
+	if n.syncer.inFlight && n.syncer.bytes > 0 {
+		n.demoter.detector.OnSync(n.syncer.age(n.cfg.Monotonic()))
+	}
 	n.onSynced(lsn, err)
 	switch f := n.fetcher.finishIfDurable(); {
 	case f == nil:
@@ -171,6 +182,9 @@ func (n *Node) tick() {
 	}
 	n.timers.lastTick = now
 	resetTimer(n.timers.tick, n.tickInterval())
+	// A timer is late by at most the time that was not counted as busy already.
+	n.demoter.detector.OnBusy(max(0, elapsed-n.cfg.Heartbeat-n.timers.applying), 0)
+	n.timers.applying = 0
 	// Time during which this node was paused must not count against its peers.
 	elapsed = min(elapsed, n.cfg.Heartbeat)
 
@@ -181,6 +195,7 @@ func (n *Node) tick() {
 	n.ping()
 	n.tickEviction(elapsed)
 	n.detector.tick(elapsed)
+	n.tickDemotion(now, elapsed)
 	n.lease.expireGrants(now)
 	n.applyEffects(n.core.Tick(now))
 	n.failOnQuorumLoss(now)

@@ -49,6 +49,7 @@ type fetch struct {
 
 	rounds     int // completed catch-up rounds
 	roundStart time.Duration
+	resting    bool           // a learner on probation starts its next round on the next tick
 	complete   bool           // all records and data of this round have arrived
 	end        versionlog.LSN // end of the log when the round became complete
 }
@@ -100,6 +101,7 @@ type logFetcher struct {
 	backfiller *backfiller
 	transfer   *stateReceiver
 	eviction   *selfEviction
+	demoter    *demoter
 	ingest     func(*order, []record.Record) error // logs and applies records
 	onDiskFull func(source ids.NodeID)             // called after catching up by a piece on a full disk
 
@@ -169,6 +171,9 @@ func (l *logFetcher) resume() {
 // tick tries the next source after a timeout. A sole source is asked again, since it may have
 // failed to read its log or its response may have been corrupt.
 func (l *logFetcher) tick() {
+	if f := l.active; f != nil && f.resting {
+		l.nextRound(f)
+	}
 	if !l.needsRecords() || l.transfer.active != nil {
 		return
 	}
@@ -310,13 +315,22 @@ func (l *logFetcher) finishIfDurable() *fetch {
 		l.syncer.request()
 		return nil
 	}
+	if f.catchUp && l.demoter.onProbation() {
+		l.demoter.detector.OnCaughtUp(f.roundStart)
+		f.rounds, f.resting = 0, true
+		return nil
+	}
 	if now := l.cfg.Monotonic(); f.catchUp && now-f.roundStart > caughtUpWithin && f.rounds < maxCatchUpRounds {
-		f.rounds, f.roundStart, f.group, f.complete = f.rounds+1, now, 0, false
-		l.request()
+		l.nextRound(f)
 		return nil
 	}
 	l.active = nil
 	return f
+}
+
+func (l *logFetcher) nextRound(f *fetch) {
+	f.rounds, f.roundStart, f.group, f.complete, f.resting = f.rounds+1, l.cfg.Monotonic(), 0, false, false
+	l.request()
 }
 
 // parseFetched splits b into operations. It verifies their checksums and subgroups, and that

@@ -42,6 +42,7 @@ type Node struct {
 	lease    *readLease
 	wall     *wallClock
 	eviction *selfEviction
+	demoter  *demoter
 	reconfig *reconfigurer
 
 	arbitration arbitration
@@ -100,7 +101,7 @@ func (n *Node) assemble(log Log) {
 	baseID := uint64(n.cfg.Self.Incarnation) << 32
 
 	n.detector, n.lease, n.wall = newFailureDetector(e), newReadLease(&e.cfg), newWallClock(e)
-	n.eviction = &selfEviction{env: e}
+	n.eviction, n.demoter = &selfEviction{env: e}, newDemoter(e)
 	n.syncer = &syncer{cfg: &e.cfg, log: log}
 	n.disks = newDiskMonitor(e, log, n.orders[0])
 	n.locator = &locator{env: e, current: n.cfg.place(n.cfg.ViewState.View.Placements()...)}
@@ -129,6 +130,7 @@ func (n *Node) assemble(log Log) {
 	n.fetcher = &logFetcher{
 		env: e, fetchState: fetching, log: log, orders: n.orders, locator: n.locator, syncer: n.syncer,
 		backfiller: n.backfiller, transfer: n.stateReceiver, eviction: n.eviction, ingest: n.ingest,
+		demoter:    n.demoter,
 		onDiskFull: func(source ids.NodeID) { n.collector.adoptDurable(n.disks.reports[source].Durable) },
 	}
 	n.stateReceiver.resumeFetch = n.fetcher.resume

@@ -77,7 +77,7 @@ func TestReadWaitsForReplicas(t *testing.T) {
 	if w.isDone() || r.isDone() {
 		t.Fatalf("read or repair ended while node 3 was absent: %v, %v", w.err, r.err)
 	}
-	if away := n.status().Awaited; !slices.Equal(away, []ids.NodeID{3}) {
+	if away := n.StatusNow().Awaited; !slices.Equal(away, []ids.NodeID{3}) {
 		t.Errorf("readers wait for nodes %v, want 3", away)
 	}
 	connect(n, 3)

@@ -3,29 +3,38 @@ package shards
 import (
 	"context"
 	"slices"
+	"time"
 
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/shards/slow"
 	"dfs/views"
 )
 
 // Status is a snapshot of a node's state.
 type Status struct {
 	View             views.View
-	Open             bool          // the view accepts operations
-	Leased           bool          // the node holds a read lease
-	Full             []ids.NodeID  // members that have no disk space for new data
-	Waiting          []ids.NodeID  // nodes that are needed to form a view
-	LostState        []ids.NodeID  // nodes that block progress because they have lost their state
-	Awaited          []ids.NodeID  // unreachable replicas for which reads are waiting
-	FetchSource      ids.NodeID    // source of the current log fetch or state transfer, or 0
-	TransferredBytes int64         // bytes received in the current state transfer, or 0
-	Connected        []ids.NodeID  // connected nodes, including this one
-	Evicted          error         // why this node has evicted itself, or nil
-	Born             hlc.Timestamp // timestamp of the cluster's first operation, or 0
-	Groups           []GroupStatus
-	Subs             []SubgroupStatus // indexed by subgroup
+	Open             bool         // the view accepts operations
+	Leased           bool         // the node holds a read lease
+	Full             []ids.NodeID // members that have no disk space for new data
+	Waiting          []ids.NodeID // nodes that are needed to form a view
+	LostState        []ids.NodeID // nodes that block progress because they have lost their state
+	Awaited          []ids.NodeID // unreachable replicas for which reads are waiting
+	FetchSource      ids.NodeID   // source of the current log fetch or state transfer, or 0
+	TransferredBytes int64        // bytes received in the current state transfer, or 0
+	Connected        []ids.NodeID // connected nodes, including this one
+	Evicted          error        // why this node has evicted itself, or nil
+
+	// Slow lists the nodes that are far slower than their peers, in ascending order.
+	Slow []slow.Member
+	// Lag tells how far each member of an open view and each demoted node is behind this node,
+	// beyond the delays of a healthy member. Its resolution is Config.Heartbeat.
+	Lag map[ids.NodeID]time.Duration
+
+	Born   hlc.Timestamp // timestamp of the cluster's first operation, or 0
+	Groups []GroupStatus
+	Subs   []SubgroupStatus // indexed by subgroup
 }
 
 // GroupStatus describes one total order as this node sees it.
@@ -60,7 +69,7 @@ func (n *Node) Status(ctx context.Context) (Status, error) {
 		return Status{}, errStopped
 	}
 	out := make(chan Status, 1)
-	n.inbox.add(event{run: func() { out <- n.status() }, evenIfFailed: true})
+	n.inbox.add(event{run: func() { out <- n.StatusNow() }, evenIfFailed: true})
 	n.bell.Ring()
 	select {
 	case s := <-out:
@@ -70,7 +79,9 @@ func (n *Node) Status(ctx context.Context) (Status, error) {
 	}
 }
 
-func (n *Node) status() Status {
+// StatusNow is like Status, for an owner that calls Step itself. It must not run concurrently with
+// Step.
+func (n *Node) StatusNow() Status {
 	s := Status{
 		View: n.core.View(), Open: n.view.isOpen(), Leased: n.lease.valid(), Connected: n.connected(),
 		Waiting: n.core.Waiting(), LostState: n.core.NodesWithLostState(), Awaited: n.remote.awaited(),
@@ -95,6 +106,8 @@ func (n *Node) status() Status {
 			}
 		}
 	}
+	s.Slow = n.demoter.detector.Slow(n.cfg.Monotonic())
+	s.Lag = n.lags(s.Slow)
 	if n.eviction.evicted {
 		s.Evicted = n.eviction.reason
 	}

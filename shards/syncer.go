@@ -32,6 +32,7 @@ type syncer struct {
 	expectCallUntil time.Duration  // until then, outgoing messages ask the peers to sync
 
 	inFlight bool
+	began    time.Duration // start of the sync in flight
 	elapsed  time.Duration // age of the sync in flight, excluding pauses of this node
 	bytes    int64         // size of the sync in flight
 }
@@ -40,8 +41,17 @@ type syncer struct {
 func (s *syncer) request() {
 	if !s.inFlight {
 		s.inFlight, s.elapsed, s.bytes = true, 0, int64(s.log.End()-s.durable)
+		s.began = s.cfg.Monotonic()
 		s.cfg.Sync()
 	}
+}
+
+// age returns how long the sync in flight has taken so far, or 0 if there is none.
+func (s *syncer) age(now time.Duration) time.Duration {
+	if !s.inFlight {
+		return 0
+	}
+	return now - s.began
 }
 
 // requestIfDue starts a sync if an unsynced record is awaited or older than Config.SyncAfter.

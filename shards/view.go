@@ -206,6 +206,7 @@ func (n *Node) activate(view views.View, mustAwaitLeases bool) {
 
 	n.view = v
 	n.disks.setView(v)
+	n.demoter.onViewInstalled(v)
 	n.callers.mu.Lock()
 	n.callers.catchUp = catchUpThrottle{}
 	n.callers.mu.Unlock()

@@ -122,6 +122,7 @@ type Core struct {
 	received     [][]uint64 // slots received in the wedged view, by group and rank
 	caughtUpView ids.ViewID // view that this node has caught up with as a non-member
 	change       []Peer     // configuration requested for the successor of durable.View
+	exclude      ids.NodeID // member to leave out of the successor of durable.View, or 0
 	evicted      bool       // see SetEvicted
 	configView   ids.ViewID // latest view reported in a ConfigChanged effect
 

@@ -44,7 +44,8 @@
 // fetched during the view change. The joining node needs links to all members, but its
 // configuration may be stale; it learns the current one from its peers' State messages
 // (ConfigChanged). A running node that temporarily cannot do its work evicts itself and later
-// rejoins in the same way (SetEvicted).
+// rejoins in the same way (SetEvicted). Any member can have a slow one left out of the next view
+// (Exclude).
 //
 // # Data placement
 //

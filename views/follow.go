@@ -150,7 +150,7 @@ func (c *Core) onPrepare(from ids.NodeID, b Ballot) {
 	r := report{
 		member: c.cfg.Self, attempt: c.attempt, view: c.durable.View,
 		survivor: c.survivor, accepted: c.durable.Accepted,
-		caughtUpView: c.caughtUpView, change: c.change, log: c.cfg.LogStatus(),
+		caughtUpView: c.caughtUpView, change: c.change, exclude: c.exclude, log: c.cfg.LogStatus(),
 	}
 	if c.survivor {
 		r.received = c.received
@@ -228,7 +228,7 @@ func (c *Core) install(commit *message) {
 	c.emit(Effect{Kind: Truncate})
 	c.durable = PersistentState{View: p.View, Promised: c.durable.Promised}
 	c.survivor, c.received, c.caughtUpView, c.change, c.source = false, nil, 0, nil, 0
-	c.phase, c.opened = active, false
+	c.phase, c.opened, c.exclude = active, false, 0
 	c.joinAttempts = commit.attempts
 	c.lead.reset()
 	c.persist()

@@ -287,14 +287,17 @@ func (c *Core) nextView(p *Proposal) bool {
 }
 
 // chooseMembers sets v.Members and reports whether they include a quorum and a replica of every
-// shard. It picks the participants that installed or caught up with base, and adds the lagging ones
-// only if necessary.
+// shard. It picks the participants that installed or caught up with base, and adds the lagging and
+// the excluded ones only if necessary.
 func (c *Core) chooseMembers(v *View, base ids.ViewID) bool {
 	isMember := func(n ids.NodeID) bool { return v.Rank(n) >= 0 }
 	for _, all := range []bool{false, true} {
 		v.Members = nil
 		for _, s := range c.lead.participants {
 			r := c.lead.reports[s.member.Node]
+			if !all && c.lead.excludes(s.member.Node, base) {
+				continue
+			}
 			if v.Configured(s.member.Node) && (all || r.view.ID == base || base > 0 && r.caughtUpView == base) {
 				v.Members = append(v.Members, r.member)
 			}

@@ -86,6 +86,7 @@ func (e *encoder) report(r *report) {
 	e.proposal(r.accepted)
 	e.u64(uint64(r.caughtUpView))
 	e.peers(r.change)
+	e.u64(uint64(r.exclude))
 	e.versions(r.log.End)
 	e.u64(uint64(r.log.Floor))
 	e.u64(uint64(r.log.Now))
@@ -133,7 +134,7 @@ func decodeMessage(b []byte) (message, error) {
 func (d *decoder) report() report {
 	return report{
 		member: d.member(), attempt: d.Uvarint(), view: d.view(), survivor: d.Bool(), received: d.vectors(),
-		accepted: d.proposal(), caughtUpView: ids.ViewID(d.Uint32()), change: d.peers(),
+		accepted: d.proposal(), caughtUpView: ids.ViewID(d.Uint32()), change: d.peers(), exclude: d.node(),
 		log: LogStatus{
 			End: d.versions(), Floor: hlc.Timestamp(d.Uvarint()), Now: hlc.Timestamp(d.Uvarint()),
 			Backfilled: d.Bool(), OldLeasesExpired: d.Bool(), Lost: d.Bool(),

@@ -193,7 +193,8 @@ type report struct {
 	received     [][]uint64 // slots received in view, by group and rank
 	accepted     *Proposal
 	caughtUpView ids.ViewID
-	change       []Peer // requested configuration, or nil
+	change       []Peer     // requested configuration, or nil
+	exclude      ids.NodeID // see Core.Exclude; 0 for none
 	log          LogStatus
 }
 

@@ -51,6 +51,7 @@ Otherwise use --config, flags, or both; flags override the file. All settings:
   insecure = true              # do not encrypt links to other machines
   fabric = "auto"              # RDMA where possible; "verbs": RDMA only; "tcp": TCP only
   rdma_device = "mlx5_0"       # RDMA adapter; omit to choose automatically
+  keep_slow = false            # true only names slow nodes, and does not demote them
   relay = "auto"               # receivers relay large writes when that is faster; or "on", "off"
 
   [peers]                      # the other nodes, only without dfs init and dfs join

@@ -193,7 +193,15 @@ func nodeText(n control.Node, self ids.NodeID) string {
 	if n.MovePending {
 		text += ", move pending"
 	}
+	if n.Slow != "" {
+		text += ", slow " + n.Slow
+	}
+	if n.Lag > 0 {
+		text += fmt.Sprintf(", lag %.1fs", n.Lag)
+	}
 	switch {
+	case n.Demoted:
+		return text + ", a learner until it keeps up"
 	case n.Full:
 		return text + ", in the view, its disk is full"
 	case n.InView:

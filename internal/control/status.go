@@ -62,6 +62,9 @@ type Node struct {
 	Connected   bool       `json:"connected"`           // the node itself counts as connected
 	Expected    bool       `json:"expected,omitempty"`  // admitted, but not yet in the configuration
 	Full        bool       `json:"full,omitempty"`      // its disk is full, so all nodes refuse new data
+	Slow        string     `json:"slow,omitempty"`      // "link", "disk" or "cpu" if it is far slower than its peers
+	Demoted     bool       `json:"demoted,omitempty"`   // it is slow, and a learner until it keeps up
+	Lag         float64    `json:"lag_seconds"`         // how far it is behind, if it is in the view or demoted
 	Transport   string     `json:"transport,omitempty"` // "tcp" or "verbs ADAPTER", while connected
 	Why         string     `json:"why,omitempty"`       // why not verbs, or why not connected
 }

@@ -145,6 +145,7 @@ func (n *instance) openEngine() (views.View, error) {
 		Shards:        n.data.Shards,
 		Replicas:      n.data.Replicas,
 		Relay:         shards.Relay(n.cfg.Relay),
+		KeepSlow:      n.cfg.KeepSlow,
 		CatchUp:       time.Duration(n.cfg.CatchUp),
 		MaxSkew:       time.Duration(n.cfg.MaxSkew),
 		QuorumTimeout: time.Duration(n.cfg.Soft),

@@ -57,6 +57,9 @@ var (
 	metricMembers   = metric("members", "Members of the view.")
 	metricNodes     = metric("nodes", "Nodes that belong to the cluster.")
 	metricConnected = metric("peer_connected", "1 if there is a connection to the node.", "peer")
+	metricSlow      = metric("peer_slow", "1 while the node's link, disk or cpu is far slower than its peers'.", "peer", "cause")
+	metricDemoted   = metric("peer_demoted", "1 if a slow node is a learner, 0 if it is still in the view.", "peer")
+	metricLag       = metric("peer_lag_seconds", "How far a member or a demoted node is behind.", "peer")
 	metricPending   = metric("operations_pending", "Operations submitted by this node that are in flight.")
 	metricRing      = metric("ring_used_ratio", "Fraction of this node's send ring that is in use. Writers block at 1.")
 	metricEnd       = metric("log_written_bytes_total", "Total bytes appended to the log.")
@@ -75,7 +78,7 @@ var (
 	allNodeMetrics = []*prometheus.Desc{
 		metricInfo, metricServing, metricView, metricMembers, metricNodes, metricConnected, metricPending, metricRing,
 		metricEnd, metricUnsynced, metricDisk, metricFree, metricReadable, metricMoving, metricRetained,
-		metricSnapshots, metricCert, metricRequests,
+		metricSnapshots, metricCert, metricRequests, metricSlow, metricDemoted, metricLag,
 	}
 )
 
@@ -107,6 +110,13 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	for _, p := range st.Nodes {
 		if p.Node != st.Node {
 			gauge(metricConnected, boolValue(p.Connected), nodeLabel(p.Node))
+		}
+		if p.Slow != "" {
+			gauge(metricSlow, 1, nodeLabel(p.Node), p.Slow)
+			gauge(metricDemoted, boolValue(p.Demoted), nodeLabel(p.Node))
+		}
+		if p.InView || p.Demoted {
+			gauge(metricLag, p.Lag, nodeLabel(p.Node))
 		}
 	}
 	out <- prometheus.MustNewConstMetric(metricEnd, prometheus.CounterValue, float64(st.Log.End))

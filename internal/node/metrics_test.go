@@ -27,7 +27,8 @@ func TestMetrics(t *testing.T) {
 		Node: 2, Cluster: "photos", Program: "v1", Phase: control.Serving, View: 7, Certificate: &until,
 		Members: make([]control.Member, 2),
 		Nodes: []control.Node{
-			{Node: 1, Connected: true}, {Node: 2, Connected: true}, {Node: 3}, {Node: 4, Expected: true},
+			{Node: 1, Connected: true, Slow: "disk", Demoted: true, Lag: 1.5}, {Node: 2, Connected: true, InView: true},
+			{Node: 3}, {Node: 4, Expected: true},
 		},
 		Log:    control.Log{Bytes: 1 << 20, End: 5000, Durable: 4000, Free: 1 << 30},
 		Groups: []control.Group{{Pending: 3, Rings: []control.Ring{{Used: 1, Size: 4}}}},
@@ -59,6 +60,10 @@ func TestMetrics(t *testing.T) {
 		dfs_operations_pending 3
 		dfs_peer_connected{peer="1"} 1
 		dfs_peer_connected{peer="3"} 0
+		dfs_peer_demoted{peer="1"} 1
+		dfs_peer_lag_seconds{peer="1"} 1.5
+		dfs_peer_lag_seconds{peer="2"} 0
+		dfs_peer_slow{cause="disk",peer="1"} 1
 		dfs_readable_timestamp_seconds 10
 		dfs_request_duration_seconds_bucket{request="lookup",le="+Inf"} 3
 		dfs_request_duration_seconds_bucket{request="lookup",le="5"} 2
@@ -81,7 +86,7 @@ func TestMetrics(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, name := range regexp.MustCompile(`dfs_[a-z_]+`).FindAllString(string(alerts), -1) {
-		if !strings.Contains(got, "\n"+name+" ") {
+		if !strings.Contains(got, "\n"+name+" ") && !strings.Contains(got, "\n"+name+"{") {
 			t.Errorf("alerts.yml uses unknown metric %s", name)
 		}
 	}

@@ -81,6 +81,11 @@ func (c *controlAPI) addEngine(st *control.Status, engine *shards.Status) {
 			st.Reason = "this node has temporarily left the view: " + engine.Evicted.Error()
 		}
 	}
+	for _, m := range engine.Slow {
+		if m.Node == st.Node && m.Demoted {
+			st.Reason = fmt.Sprintf("this node's %v is far slower than its peers': it is a learner until it keeps up", m.Cause)
+		}
+	}
 	if engine.TransferredBytes > 0 {
 		st.Reason = fmt.Sprintf("receiving a state transfer from node %d: %v so far",
 			engine.FetchSource, config.Size(engine.TransferredBytes>>20<<20))

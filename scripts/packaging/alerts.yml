@@ -30,3 +30,8 @@ groups:
         for: 5m
         annotations:
           summary: "{{ $labels.instance }}: writers wait for the slowest node"
+      - alert: DfsNodeSlow
+        expr: dfs_peer_slow == 1
+        for: 1m
+        annotations:
+          summary: "the {{ $labels.cause }} of node {{ $labels.peer }} is far slower than those of its peers"

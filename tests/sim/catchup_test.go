@@ -10,10 +10,13 @@ import (
 
 // quietWorld returns a world of three machines without random faults or clients. It uses the first
 // suitable seed at or after the given one.
-func quietWorld(seed uint64) *world {
+func quietWorld(seed uint64) *world { return sizedWorld(seed, 3) }
+
+// sizedWorld is like quietWorld, for any number of machines that newWorld can choose.
+func sizedWorld(seed uint64, machines int) *world {
 	for ; ; seed++ {
 		w := newWorld(seed)
-		if len(w.machines) == 3 && w.replicas == 0 && w.spares == 0 && !w.rots && !w.workload.thins {
+		if len(w.machines) == machines && w.replicas == 0 && w.spares == 0 && !w.rots && !w.workload.thins {
 			w.faults.kind, w.faults.provoked, w.faults.points.share = nil, 0, 0
 			w.clientsPerNode = 0
 			w.delays.stabilize()

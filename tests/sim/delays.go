@@ -82,3 +82,18 @@ func (d *delays) offset(rng *rand.Rand) time.Duration {
 	}
 	return time.Duration(rng.Int64N(int64(2*d.skew))) - d.skew
 }
+
+// costs makes one machine slower than the delays of the run. The zero value adds nothing.
+type costs struct {
+	sync      time.Duration // added to each sync
+	record    time.Duration // CPU time to log and apply one record
+	busyUntil time.Duration // the machine's clock runs ahead to this time during a step
+}
+
+// spend charges the machine for logging and applying records.
+func (m *machine) spend(records int) {
+	if c := &m.costs; c.record > 0 {
+		c.busyUntil = max(c.busyUntil, m.w.now()) + time.Duration(records)*c.record
+		m.pausedUntil = max(m.pausedUntil, c.busyUntil)
+	}
+}

@@ -64,4 +64,7 @@
 //	W13  A finished view leaves no registered memory, and each pair of nodes has one connection.
 //	W14  An idle cluster is nearly silent: a node steps only to send and receive heartbeats.
 //	W15  A returning node rejoins promptly, whatever the write load.
+//	W16  A member that stays far slower than its peers is named on every node and demoted, after
+//	     which it delays no other node. It returns once it keeps up, and not before. No other
+//	     member is demoted, nor any in a uniformly slow cluster or for a transient delay.
 package sim

@@ -47,7 +47,8 @@ type machine struct {
 	}
 	offset time.Duration // wall clock offset
 	drift  float64       // relative rate error of the monotonic clock
-	rot    []flip        // injected bit flips
+	costs  costs
+	rot    []flip // injected bit flips
 
 	// Process state and injected faults. node is nil while the process is down.
 	node        *shards.Node
@@ -102,7 +103,8 @@ func (m *machine) physical() hlc.Timestamp { return epoch + hlc.Timestamp(m.w.no
 // monotonic returns the machine's monotonic clock. It never jumps, but slewing makes its rate
 // differ between machines.
 func (m *machine) monotonic() time.Duration {
-	return m.w.now() + time.Duration(float64(m.w.now())*m.drift)
+	now := max(m.w.now(), m.costs.busyUntil)
+	return now + time.Duration(float64(now)*m.drift)
 }
 
 func (m *machine) up() bool { return m.node != nil }
@@ -458,7 +460,7 @@ func (m *machine) work(fn func()) {
 func (m *machine) startSync() {
 	incarnation := m.incarnation
 	alive := func() bool { return m.incarnation == incarnation && m.node != nil }
-	m.w.after(max(m.w.delays.sync(m.w.rng), min(m.hungUntil-m.w.now(), heartbeat)), func() {
+	m.w.after(m.costs.sync+max(m.w.delays.sync(m.w.rng), min(m.hungUntil-m.w.now(), heartbeat)), func() {
 		if !alive() {
 			return
 		}

@@ -23,6 +23,7 @@ func (l *watchedLog) Append(recs []record.Record) ([]versionlog.LSN, error) {
 			l.m.w.rows.delivers(l.m, r)
 		}
 	}
+	l.m.spend(len(recs))
 	lsns, err := l.Log.Append(recs)
 	if len(ops(recs)) > 0 {
 		l.m.stalled = err != nil

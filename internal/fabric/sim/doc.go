@@ -18,6 +18,7 @@
 //	Break             break the connection; a random prefix of the data in flight arrives
 //	Pause, Resume     hold everything addressed to a node, including Up and Down
 //	Crash             stop a node as if by SIGKILL; Endpoint restarts it with empty memory
+//	SetRate           limit the bandwidth of a node, or with SetPathRate of one of its links
 //
 // The payload of a Write is read from the sender's memory as late as the contract allows, on
 // delivery or when the connection breaks, to expose senders that reuse it too soon. With

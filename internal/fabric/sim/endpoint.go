@@ -194,9 +194,6 @@ func (n *Network) tear(e *linkEnd, p *packet) {
 // receive applies the frames of p in the order sent (F1), skipping those that landed early.
 func (ep *Endpoint) receive(peer ids.NodeID, p *packet) {
 	ep.stats.Received += uint64(p.bytes)
-	if e := ep.ends[peer]; e != nil {
-		e.received += uint64(p.bytes)
-	}
 	landed := false
 	for i := range p.frames {
 		f := &p.frames[i]

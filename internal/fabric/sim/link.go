@@ -37,15 +37,17 @@ type linkEnd struct {
 	armed    bool // delivery of the first inbox item is scheduled
 	clogged  bool // incoming data is held by Clog
 	received uint64
+	path     pipe // limits the incoming direction
 }
 
 // item is an inbox entry: a packet, or an Up or Down notification.
 type item struct {
-	at   Nanos
-	conn *conn
-	up   bool    // if data is nil, selects Up rather than Down
-	data *packet // nil for a notification
-	err  error   // the error passed to Down
+	at    Nanos
+	conn  *conn
+	up    bool    // if data is nil, selects Up rather than Down
+	data  *packet // nil for a notification
+	moved int     // bytes of data that have passed the rate limits
+	err   error   // the error passed to Down
 }
 
 func newLink(x, y ids.NodeID) *link {
@@ -183,6 +185,9 @@ func (n *Network) deliver(e *linkEnd) {
 	if e.inbox.len() == 0 || e.inbox.first().at > n.now || n.held(e) {
 		return
 	}
+	if n.transmit(e) {
+		return
+	}
 	tryEarly := !e.clogged && !e.link.partitioned && n.cfg.Early > 0 && n.rng.Float64() < n.cfg.Early
 	if tryEarly && n.landEarly(e) && n.rng.IntN(2) == 0 {
 		e.inbox.first().at = n.now + n.delay() // let the node see the writes before any callback
@@ -195,6 +200,7 @@ func (n *Network) deliver(e *linkEnd) {
 	case it.data != nil && (e.clogged || e.link.partitioned):
 		e.dropInFlight(it.conn, 0) // not held, so the connection is broken: lose the whole suffix (Y4)
 	case it.data != nil:
+		e.received += uint64(it.data.bytes - it.moved)
 		ep.receive(e.peer, it.data)
 		n.recycle(it.data)
 	case it.up:

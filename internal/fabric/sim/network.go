@@ -56,8 +56,9 @@ type Network struct {
 	nodes  map[ids.NodeID]*Endpoint
 	paused map[ids.NodeID]bool
 	links  map[pair]*link
-	conns  uint64    // connections made so far
-	free   []*packet // recycled packets
+	ports  map[ids.NodeID]*port // of the nodes that have rate limits
+	conns  uint64               // connections made so far
+	free   []*packet            // recycled packets
 	hash   uint64
 }
 
@@ -69,6 +70,7 @@ func New(cfg Config) *Network {
 	return &Network{
 		cfg: cfg.withDefaults(), rng: rand.New(rand.NewPCG(cfg.Seed, 0xfab)),
 		nodes: map[ids.NodeID]*Endpoint{}, paused: map[ids.NodeID]bool{}, links: map[pair]*link{},
+		ports: map[ids.NodeID]*port{},
 	}
 }
 

@@ -133,6 +133,8 @@ type Config struct {
 	// Relay controls whether peers forward parts of large writes to each other: RelayAuto (the
 	// default), RelayOn or RelayOff.
 	Relay string `toml:"relay,omitempty"`
+	// KeepSlow keeps replicas in the view that are far slower than their peers.
+	KeepSlow bool `toml:"keep_slow,omitempty"`
 }
 
 // WithDefaults returns c with defaults filled in and paths made absolute.

@@ -3,6 +3,7 @@ package membership
 import (
 	"slices"
 	"strings"
+	"time"
 
 	"dfs/internal/control"
 	"dfs/internal/fabric/verbs"
@@ -47,11 +48,26 @@ func (m *Manager) AddView(st *control.Status, engine *shards.Status) {
 		st.Nodes[i].InView = engine.View.Rank(st.Nodes[i].Node) >= 0
 		st.Nodes[i].Full = slices.Contains(engine.Full, st.Nodes[i].Node)
 	}
+	AddSlow(st, engine)
 	if m.admission != nil {
 		for _, p := range m.admission.learners() {
 			st.Nodes = append(st.Nodes, control.Node{
 				Node: p.Node, Address: p.Addr, Connected: m.links.connected(p.Node), Expected: true,
 			})
+		}
+	}
+}
+
+// AddSlow adds the slow nodes and the lags that one engine reports to those in st.
+func AddSlow(st *control.Status, engine *shards.Status) {
+	for i := range st.Nodes {
+		n := &st.Nodes[i]
+		n.Lag = max(n.Lag, engine.Lag[n.Node].Round(time.Millisecond).Seconds())
+		for _, m := range engine.Slow {
+			if m.Node == n.Node {
+				n.Slow, n.Demoted = m.Cause.String(), n.Demoted || m.Demoted
+				n.InView = n.InView && !m.Demoted // a learner's own view is the one that it has left
+			}
 		}
 	}
 }

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"encoding/binary"
+	"time"
 
 	"dfs/internal/codec"
 	"dfs/internal/errs"
@@ -24,6 +25,9 @@ const (
 	msgReadResp     = 11
 	msgStateReq     = 12
 	msgStateResp    = 13
+	msgSlowReport   = 14
+	msgProbe        = 15
+	msgDemote       = 16
 )
 
 // Encode implements Message.
@@ -143,6 +147,12 @@ func (d *decoder) message(kind byte) Message {
 		m := StateResp{d.u64(), d.u64(), d.rest()}
 		d.Require(len(m.Piece) > 0)
 		return m
+	case msgSlowReport:
+		return d.slowReport()
+	case msgProbe:
+		return Probe{time.Duration(d.u64()), d.Bool(), d.rest()}
+	case msgDemote:
+		return d.demote()
 	}
 	return nil
 }

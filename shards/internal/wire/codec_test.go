@@ -9,6 +9,7 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/shards/slow"
 	"dfs/versionlog"
 )
 
@@ -34,6 +35,12 @@ var golden = []struct {
 	{ReadResp{1, ReadFound, payload}, "0b 0100000000000000 01 aa"},
 	{StateReq{1, 2}, "0c 0100000000000000 0200000000000000"},
 	{StateResp{1, 2, payload}, "0d 0100000000000000 0200000000000000 aa"},
+	{SlowReport{slow.Report{
+		View: 1, Alert: true, Load: slow.Load{Sync: 2, Busy: 3, Logged: 4}, Cause: slow.Disk, Lag: 5, Backlog: 6,
+		Received: 7, Rate: 10, Accused: []ids.NodeID{8}, Lagging: []ids.NodeID{9},
+	}}, "0e 01 01 020304 02 00 05 06 07 0a 0108 0109"},
+	{Probe{1, true, payload}, "0f 0100000000000000 01 aa"},
+	{Demote{1, slow.Verdict{Node: 2, Cause: slow.Link, Rate: 3}}, "10 01 02 01 03"},
 }
 
 var goldenPieces = map[string]Piece{

@@ -2,9 +2,11 @@ package wire
 
 import (
 	"math"
+	"time"
 
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/shards/slow"
 )
 
 // A Message is one of the message types of this package.
@@ -146,4 +148,20 @@ const AbortTransfer = math.MaxUint64
 type StateResp struct {
 	ID, Seq uint64
 	Piece   []byte // not empty; see DecodePiece
+}
+
+// SlowReport carries a report of the detector of slow members. Its integers are varints.
+type SlowReport struct{ slow.Report }
+
+// Probe measures a link. The receiver returns it with Reply set.
+type Probe struct {
+	SentAt  time.Duration // by the clock of the node that measures
+	Reply   bool
+	Padding []byte
+}
+
+// Demote announces that a view ends to exclude a slow member. Its integers are varints.
+type Demote struct {
+	View    ids.ViewID
+	Verdict slow.Verdict
 }

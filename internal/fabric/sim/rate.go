@@ -1,0 +1,54 @@
+package sim
+
+import "dfs/internal/ids"
+
+// chunkBytes is the unit in which links share a rate limit.
+const chunkBytes = 4 << 10
+
+// pipe is a rate limit.
+type pipe struct {
+	rate int64 // bytes per second; 0 for no limit
+	free Nanos // when the bytes accepted so far have passed
+}
+
+// port holds the rate limits of a node's network adapter.
+type port struct{ in, out pipe }
+
+// SetRate limits the bytes per second that a node receives and sends, over all of its links and
+// across restarts. 0 means no limit. Busy links get equal shares.
+func (n *Network) SetRate(id ids.NodeID, in, out int64) {
+	n.ports[id] = &port{in: pipe{rate: in}, out: pipe{rate: out}}
+}
+
+// SetPathRate limits the bytes per second that one node sends to another. 0 means no limit.
+func (n *Network) SetPathRate(from, to ids.NodeID, rate int64) {
+	n.mustLink(from, to).end(to).path = pipe{rate: rate}
+}
+
+// transmit passes the next chunk of the first packet in e's inbox through the rate limits, and
+// postpones the packet accordingly. It reports whether there was such a chunk.
+func (n *Network) transmit(e *linkEnd) bool {
+	it := e.inbox.first()
+	if it.data == nil || it.moved >= it.data.bytes || it.conn.broken {
+		return false
+	}
+	pipes := [3]*pipe{&e.path}
+	if p := n.ports[e.peer]; p != nil {
+		pipes[1] = &p.out
+	}
+	if p := n.ports[e.id]; p != nil {
+		pipes[2] = &p.in
+	}
+	chunk, limited := min(it.data.bytes-it.moved, chunkBytes), false
+	for _, p := range pipes {
+		if p != nil && p.rate > 0 {
+			p.free = max(p.free, n.now) + int64(chunk)*1e9/p.rate
+			it.at, limited = max(it.at, p.free), true
+		}
+	}
+	if limited {
+		it.moved += chunk
+		e.received += uint64(chunk)
+	}
+	return limited
+}
