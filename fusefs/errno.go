@@ -41,6 +41,9 @@ var errnos = map[errs.Kind]syscall.Errno{
 	errs.NoLocks:      syscall.ENOLCK,
 	errs.OverQuota:    syscall.EDQUOT,
 	errs.TextBusy:     syscall.ETXTBSY,
+	errs.Moved:        syscall.EIO,
+	errs.Duplicate:    syscall.EIO,
+	errs.Fenced:       syscall.EIO,
 	// Timestamps are requested by name, so an unavailable one is a missing file. The reason is
 	// logged.
 	errs.Future:          syscall.ENOENT,

@@ -74,3 +74,9 @@ func Owner(key []byte) ids.Ino {
 	}
 	return 0
 }
+
+// Unversioned reports whether a key is stored without history.
+func Unversioned(key []byte) bool { return unversioned(key) }
+
+// IsClaimKey reports whether a key belongs to the join claims rather than to the files.
+func IsClaimKey(key []byte) bool { return key[0] == tableClaim || key[0] == tableNode }

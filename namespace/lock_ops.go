@@ -7,6 +7,7 @@ import (
 	"dfs/internal/codec"
 	"dfs/internal/errs"
 	"dfs/internal/ids"
+	"dfs/internal/index"
 )
 
 // SetLock acquires a lock, replacing the owner's locks in the range. If another owner holds a
@@ -92,6 +93,22 @@ func RevokesLocks(op []byte, by ids.NodeID) (from ids.NodeID, incarnation uint32
 		from, incarnation = o.Node, o.Incarnation
 	}
 	return from, incarnation, from != by && from != 0
+}
+
+// ReleasesNode reports whether an encoded operation is a ReleaseNode.
+func ReleasesNode(op []byte) bool { return len(op) > 0 && code(op[0]) == codeReleaseNode }
+
+// HoldsLocks reports whether a node holds any lock under an incarnation up to the given one.
+func HoldsLocks(r index.Reader, node ids.NodeID, incarnation uint32) (holds bool) {
+	from, to := tableRange(tableLock)
+	r.Scan(from, to, func(_, v []byte) bool {
+		f, _ := decodeLocks(v)
+		holds = slices.ContainsFunc(f.held, func(l Lock) bool {
+			return l.Owner.Node == node && l.Owner.Incarnation <= incarnation
+		})
+		return !holds
+	})
+	return holds
 }
 
 // NoOp returns an encoded operation that succeeds and changes nothing.

@@ -154,3 +154,6 @@ func mustSnapshot(k, v []byte) (hlc.Timestamp, SnapshotAttr) {
 }
 
 func snapshotKey(name string) []byte { return append([]byte{tableSnapshot}, name...) }
+
+// IsSnapshot reports whether an encoded operation is a Snapshot.
+func IsSnapshot(op []byte) bool { return len(op) > 0 && code(op[0]) == codeSnapshot }

@@ -130,8 +130,8 @@ func (a *applier) apply(o *order, lsns []versionlog.LSN, recs []record.Record, n
 		a.appliedBytes.Add(a.cfg.Machine.Cost(r.Op()) + int64(h.DataLen))
 		a.subgroups[h.Subgroup].Applied++
 		a.subgroups[h.Subgroup].Version = h.Version
-		w, data := tx.Writer(h.Subgroup, h.Timestamp), statemachine.DataRef{LSN: uint64(lsns[i]), Len: int(h.DataLen)}
-		results[i].Kind, results[i].Body = a.cfg.Machine.Apply(w, h.Subgroup, h.Timestamp, r.Op(), data)
+		data := statemachine.DataRef{LSN: uint64(lsns[i]), Len: int(h.DataLen)}
+		results[i].Kind, results[i].Body = a.run(tx, &h, r.Op(), data)
 	}
 	a.setNext(tx, next)
 	setMeta(tx, orderKey(o.id), uint64(h.Version), uint64(h.Timestamp), uint64(o.durableTime.Load()))
@@ -146,10 +146,19 @@ func (a *applier) apply(o *order, lsns []versionlog.LSN, recs []record.Record, n
 	return results, nil
 }
 
+// run passes one operation to the state machine.
+func (a *applier) run(tx *index.Tx, h *record.Header, op []byte, data statemachine.DataRef) (errs.Kind, []byte) {
+	if d, ok := a.cfg.Machine.(statemachine.Dispatcher); ok {
+		return d.Dispatch(tx, h.Subgroup, h.Origin, h.Timestamp, op, data)
+	}
+	return a.cfg.Machine.Apply(tx.Writer(h.Subgroup, h.Timestamp), h.Subgroup, h.Timestamp, op, data)
+}
+
 // advance records the last applied operation of o.
 func (a *applier) advance(o *order, last position) {
 	o.last, o.lastTime = last.Version, last.Time
 	a.clock.Observe(last.Time)
+	o.version.Store(uint64(last.Version))
 	o.now.Store(int64(last.Time))
 	o.advanceFrontier(last.Time)
 }

@@ -2,10 +2,12 @@ package shards
 
 import (
 	"context"
+	"slices"
 
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/versionlog/record"
 )
 
 // Result is the outcome of applying an operation. It is the same on every replica.
@@ -22,6 +24,20 @@ type Call struct {
 	latch   latch
 	result  Result
 	err     error
+	record  record.Record // the operation in the ring; once the call is done, see Rejected
+}
+
+// Rejected returns the operation and the data of a finished call whose result is errs.Moved, so
+// that the caller can submit them elsewhere without keeping a copy of every operation.
+func (c *Call) Rejected() (op, data []byte) { return c.record.Op(), c.record.Data() }
+
+// detach ends the call's reference to the ring, whose space is about to be reused.
+func (c *Call) detach(r Result) {
+	if r.Kind == errs.Moved {
+		c.record = slices.Clone(c.record)
+	} else {
+		c.record = nil
+	}
 }
 
 // Done returns a channel that is closed when the call fails or the operation is applied here, which
@@ -47,3 +63,6 @@ func (c *Call) Wait(ctx context.Context) (Result, error) {
 		return Result{}, errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for an operation")
 	}
 }
+
+// Moved reports whether the result of a finished call is errs.Moved.
+func (c *Call) Moved() bool { return c.result.Kind == errs.Moved }

@@ -15,6 +15,9 @@ type callers struct {
 	woken atomic.Bool  // a blocked goroutine was woken since the last yieldToWoken
 	eager atomic.Int32 // number of active DeliverEagerly calls
 
+	observed atomic.Int64 // highest timestamp passed to Observe
+	serving  atomic.Bool  // a view is open
+
 	// mu guards the fields below and the submission state of each order.
 	mu         sync.Mutex
 	closed     bool

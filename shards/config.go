@@ -34,6 +34,10 @@ type Config struct {
 	Shards   int // number of data shards, at least 1
 	Replicas int // nodes that store each shard's data; default DefaultReplicas
 
+	// Imports means that the machine imports history from elsewhere, so ReadAt accepts timestamps
+	// before the first operation.
+	Imports bool
+
 	Log              Log
 	Index            *index.Index
 	ViewState        views.PersistentState // the last value passed to SaveState

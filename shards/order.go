@@ -43,6 +43,7 @@ type order struct {
 	// Read by any goroutine. Like versions, slot positions carry the view in their high bits.
 	acked       atomic.Uint64 // slot position after the last acknowledged message
 	applied     atomic.Uint64 // slot position before which all messages are applied
+	version     atomic.Uint64 // version of the last applied operation
 	now         atomic.Int64  // timestamp of the last applied operation
 	frontier    atomic.Int64  // no operation at or before this timestamp will be delivered
 	durable     atomic.Uint64 // last version persisted by all members

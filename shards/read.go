@@ -81,10 +81,10 @@ func (n *Node) ReadAtAsync(sub ids.Subgroup, t hlc.Timestamp) (Pending, error) {
 	if err != nil {
 		return Pending{}, err
 	}
-	if t > o.appliedTime() && t > n.cfg.Physical() {
+	if t > o.appliedTime() && t > n.cfg.Physical() && int64(t) > n.callers.observed.Load() {
 		return Pending{}, futureError(t, n.cfg.Physical())
 	}
-	if born := hlc.Timestamp(n.applier.born.Load()); born == 0 || t < born {
+	if born := hlc.Timestamp(n.applier.born.Load()); !n.cfg.Imports && (born == 0 || t < born) {
 		return Pending{}, errs.New(errs.BeforeBeginning, "history begins at %v", born)
 	}
 	p := Pending{n: n, order: o, sub: sub, at: t}

@@ -59,6 +59,24 @@ type SubgroupStatus struct {
 	Version  ids.Version  // version of the last operation counted in Applied, or 0
 }
 
+// Progress is how far a replica has come. Each field only grows.
+type Progress struct {
+	Time    hlc.Timestamp // all operations up to this timestamp are applied
+	Version ids.Version   // the last applied operation; at least the one at Time
+	Durable ids.Version   // last version persisted by all members
+}
+
+// Progress returns the replica's progress without blocking, even after it has stopped.
+func (n *Node) Progress() Progress {
+	o := n.orders[0]
+	return Progress{Time: o.appliedTime(), Version: ids.Version(o.version.Load()), Durable: ids.Version(o.durable.Load())}
+}
+
+// Serving reports, without blocking, whether this node is a member of an open view.
+func (n *Node) Serving() bool {
+	return n.callers.serving.Load() && n.Err() == nil && !isClosed(n.stopped)
+}
+
 // AppliedBytes estimates the space taken by the operations applied since this node started.
 func (n *Node) AppliedBytes() int64 { return n.applier.appliedBytes.Load() }
 

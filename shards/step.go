@@ -127,6 +127,7 @@ func (n *Node) collectSubmissions(v *activeView) {
 			o.mc.WillWantPersisted(o.seqIn(v) + multicast.Seq(calls))
 		}
 	}
+	n.applier.clock.Observe(hlc.Timestamp(n.callers.observed.Load()))
 	if freed {
 		n.callers.wakeSubmittersLocked()
 	}

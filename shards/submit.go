@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"dfs/internal/errs"
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/multicast"
 	"dfs/versionlog/record"
@@ -55,6 +56,33 @@ func (n *Node) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (call *Cal
 	return n.trySubmit(sub, op, data)
 }
 
+// TrySubmitAdmitted is the non-blocking form of SubmitAdmitted; see TrySubmit.
+func (n *Node) TrySubmitAdmitted(sub ids.Subgroup, op []byte, data ...[]byte) (*Call, <-chan struct{}, error) {
+	return n.trySubmit(sub, op, data)
+}
+
+// Admit fails with errs.NoSpace if Submit would refuse the operation for lack of disk space.
+func (n *Node) Admit(sub ids.Subgroup, op []byte, data ...[]byte) error {
+	return n.disks.admit(sub, op, data)
+}
+
+// Observe makes the timestamps of operations that are submitted here afterwards exceed t, a
+// timestamp from another group. It fails with errs.Future if t is too far ahead of the wall clock.
+func (n *Node) Observe(t hlc.Timestamp) error {
+	for {
+		seen := n.callers.observed.Load()
+		if int64(t) <= seen {
+			return nil
+		}
+		if now := n.cfg.Physical(); t-now > hlc.Timestamp(maxClockJump) {
+			return futureError(t, now)
+		}
+		if n.callers.observed.CompareAndSwap(seen, int64(t)) {
+			return nil
+		}
+	}
+}
+
 func dataSize(data [][]byte) (size int) {
 	for _, d := range data {
 		size += len(d)
@@ -92,7 +120,7 @@ func (n *Node) trySubmit(sub ids.Subgroup, op []byte, data [][]byte) (call *Call
 		return nil, retry, nil
 	}
 	o.counter++
-	call = &Call{counter: o.counter, latch: newLatch()}
+	call = &Call{counter: o.counter, latch: newLatch(), record: slot.Buf}
 	o.calls.push(call)
 	c.building++
 	c.mu.Unlock()

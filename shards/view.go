@@ -96,6 +96,7 @@ func (n *Node) wedge() [][]uint64 {
 	v, c := n.view, &n.callers
 	v.open, v.opening = false, false
 	n.lease.wedged.Store(true)
+	c.serving.Store(false)
 	c.mu.Lock()
 	for _, o := range n.orders {
 		o.outbox = nil
@@ -285,6 +286,7 @@ func (n *Node) open() {
 	v.opening, v.open = false, true
 	v.lastHeartbeat = 0 // send one at once: the peers need it before they serve reads
 	n.lease.wedged.Store(false)
+	c.serving.Store(true)
 	c.wakeSubmittersLocked()
 	n.bell.Ring()
 	n.logger.Info("view open", "view", v.ID)

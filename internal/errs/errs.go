@@ -43,7 +43,10 @@ const (
 	NoLocks         Kind = 29 // too many locks on one file
 	OverQuota       Kind = 30 // directory quota exceeded
 	TextBusy        Kind = 31 // the file is a running executable
-	numKinds        Kind = 32
+	Moved           Kind = 32 // the group does not own the subgroup, or its ownership has changed
+	Duplicate       Kind = 33 // the operation was applied before
+	Fenced          Kind = 34 // the mount has lost a lock or acknowledged operations, and must restart
+	numKinds        Kind = 35
 )
 
 var names = [numKinds]string{
@@ -52,7 +55,8 @@ var names = [numKinds]string{
 	"access denied", "no space left", "too large", "no such attribute", "buffer too small", "not supported",
 	"busy", "cross-device", "stale", "interrupted", "unavailable", "corrupt", "would create a loop",
 	"in the future", "before the beginning", "locked by another owner",
-	"would deadlock", "too many locks", "quota exceeded", "text file busy",
+	"would deadlock", "too many locks", "quota exceeded", "text file busy", "moved to another group",
+	"duplicate operation", "fenced",
 }
 
 // Kinds returns every Kind except OK, for checking that a table covers them all.

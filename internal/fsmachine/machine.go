@@ -104,3 +104,32 @@ func (m Machine) Visible(x *index.Index, names index.Reader, pins retention.Pins
 		return last && needed(created)
 	}
 }
+
+// Reference returns the data of a row that is an extent.
+func (Machine) Reference(sub ids.Subgroup, key, value []byte) (statemachine.DataRef, bool) {
+	if sub == ids.Namespace {
+		return statemachine.DataRef{}, false
+	}
+	ref, ok := objects.Reference(key, value)
+	return statemachine.DataRef(ref), ok
+}
+
+// Relocate returns the value of an extent whose data is now at ref.
+func (Machine) Relocate(_ ids.Subgroup, _, _ []byte, ref statemachine.DataRef) []byte {
+	return objects.ExtentValue(objects.DataRef(ref))
+}
+
+// Unversioned reports whether a key belongs to the lock table.
+func (Machine) Unversioned(sub ids.Subgroup, key []byte) bool {
+	return sub == ids.Namespace && namespace.Unversioned(key)
+}
+
+// ResidentKey reports whether a key belongs to the join claims, which every node needs locally.
+func (Machine) ResidentKey(sub ids.Subgroup, key []byte) bool {
+	return sub == ids.Namespace && namespace.IsClaimKey(key)
+}
+
+// ResidentOp reports whether op changes the join claims.
+func (Machine) ResidentOp(sub ids.Subgroup, op []byte) bool {
+	return sub == ids.Namespace && namespace.ChangesClaims(op)
+}

@@ -9,13 +9,19 @@ import (
 
 	"dfs/internal/control"
 	"dfs/internal/fsmachine"
+	"dfs/internal/fsstore"
 	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/internal/node/changefeed"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/maintenance"
 	"dfs/internal/node/membership"
+	"dfs/internal/registry"
+	"dfs/internal/retention"
 	"dfs/internal/sched"
 	"dfs/shards"
+	"dfs/shards/group"
+	"dfs/shards/router"
 	"dfs/views"
 )
 
@@ -29,7 +35,11 @@ type instance struct {
 	data     *datadir.Dir
 	roster   *datadir.Roster
 	storage  *storage
-	engine   *shards.Node
+	engine   *shards.Node   // of the root group
+	root     *group.Replica // the same, for the router
+	router   *router.Router
+	registry *registry.Client
+	store    *fsstore.Store
 	fab      membership.Network
 	members  *membership.Manager
 	locks    *lockReaper
@@ -138,8 +148,9 @@ func (n *instance) openEngine() (views.View, error) {
 	if n.storage.logLost && n.alone() {
 		return views.View{}, datadir.LogLostError(n.cfg.ID) // there is no peer to fetch it from
 	}
+	machine := group.NewMachine(fsmachine.Machine{}, group.Root)
 	n.engine, err = shards.New(shards.Config{
-		Machine:       fsmachine.Machine{},
+		Machine:       machine,
 		Self:          views.Member{Node: n.cfg.ID, Incarnation: n.data.Incarnation},
 		Nodes:         n.roster.Configured(),
 		Shards:        n.data.Shards,
@@ -165,16 +176,65 @@ func (n *instance) openEngine() (views.View, error) {
 		OnView:            n.onView,
 		OnNodes:           n.members.OnConfigChanged,
 
-		Physical:  func() hlc.Timestamp { return hlc.FromTime(n.opts.Clock()) },
+		Physical:  n.physical,
 		Monotonic: sinceBoot,
 		Yield:     sched.Yield,
 		Logger:    n.log,
 	})
+	if err == nil {
+		n.root = group.NewReplica(machine, n.engine, n.storage.index)
+	}
 	return durable.View, err
+}
+
+func (n *instance) physical() hlc.Timestamp { return hlc.FromTime(n.opts.Clock()) }
+
+// openRouter creates the router and the registry on top of the root group.
+func (n *instance) openRouter() {
+	n.router = router.New(router.Config{
+		Self: n.cfg.ID, Incarnation: n.data.Incarnation, Shards: n.data.Shards,
+		Send:     func(ids.NodeID, []byte) {},
+		OnFenced: func(err error) { n.engine.Abandon(&fencedError{err}) },
+		Query:    fsstore.Query, Timeout: time.Duration(n.cfg.Soft), Monotonic: sinceBoot, Logger: n.log,
+	})
+	n.router.Attach(n.root)
+	n.cleanup.push("root group", func() error {
+		if !n.mounter.inUse {
+			n.root.Close()
+		}
+		return nil
+	})
+	n.registry = registry.New(registry.NewStore(n.root))
+	n.engine.OnApply(func(_ ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []byte) {
+		if group.IsPut(op) {
+			n.registry.Notify()
+		}
+	})
+}
+
+// openStore creates the mount's access to the groups.
+func (n *instance) openStore(throttle fsstore.Throttle) {
+	incarnation := n.data.Incarnation
+	if previous := n.opts.UpgradeState; previous.hasMount() {
+		incarnation = previous.incarnation
+	}
+	n.store = fsstore.New(fsstore.Config{
+		Router: n.router, Self: n.cfg.ID, Incarnation: incarnation, Shards: n.data.Shards,
+		Physical: n.physical, Throttle: throttle,
+		Cluster: &cluster{
+			root: n.engine, router: n.router, registry: n.registry,
+			missingFor: n.locks.holders.missingFor, orphanGrace: min(orphanGracePeriod, time.Duration(n.cfg.CatchUp)),
+			refreshRoutes: func(context.Context) error { return nil },
+		},
+	})
+	n.engine.SetPinSource(func() retention.Pins { return n.store.Pins(n.storage.space.NearlyFull()) })
+	n.mounter.store, n.locks.store = n.store, n.store
+	n.store.Watch(n.locks.fenceIfRevoked)
 }
 
 // attachComponents creates the components that depend on the engine, and registers their callbacks.
 func (n *instance) attachComponents(lastView views.View) {
+	n.openRouter()
 	n.members.Attach(n.engine, n.storage.index)
 
 	n.locks = &lockReaper{
@@ -186,24 +246,16 @@ func (n *instance) attachComponents(lastView views.View) {
 		awaitExit:  n.members.AwaitProcessExit,
 		cancel:     func() {},
 	}
-	n.engine.OnApply(n.locks.fenceIfRevoked)
+	gauge := new(maintenance.HistoryGauge)
+	n.openStore(gauge)
 
 	feed := changefeed.New(n.engine, n.storage.vlog, n.storage.index, n.members.WrapTimeout)
-
-	mountIncarnation := n.data.Incarnation
-	if previous := n.opts.UpgradeState; previous.hasMount() {
-		mountIncarnation = previous.incarnation
-	}
-	store := newStore(n.engine, n.storage.index, n.storage.space, mountIncarnation)
-	store.missingFor = n.locks.holders.missingFor
-	store.orphanGrace = min(orphanGracePeriod, time.Duration(n.cfg.CatchUp))
-	n.mounter.store, n.locks.mountIncarnation = store, store.Incarnation
 
 	env := &maintenance.Env{
 		Engine: n.engine, Index: n.storage.index, Logger: n.log, MountPoint: n.cfg.Mount, Clock: n.opts.Clock,
 		IsLeader: n.members.IsLeader, SubmitDurable: n.members.SubmitDurable,
 	}
-	n.tasks = newTasks(env, n.storage, &store.history, &n.background)
+	n.tasks = newTasks(env, n.storage, gauge, &n.background)
 
 	n.upgrader = &upgrader{
 		reload: n.opts.Reload, engine: n.engine, index: n.storage.index, dir: n.data.Path,
@@ -223,6 +275,7 @@ func (n *instance) connect(listener net.Listener) (err error) {
 	n.cleanup.push("network", n.fab.Close)
 	n.cleanup.push("background tasks", func() error {
 		n.locks.cancel()
+		n.router.Close()
 		n.background.Wait()
 		return nil
 	})
@@ -234,6 +287,7 @@ func (n *instance) connect(listener net.Listener) (err error) {
 func (n *instance) onView(v views.View) {
 	n.storage.onView(&n.background)
 	n.members.OnView(v)
+	n.registry.Notify()
 	n.locks.onView(v)
 }
 

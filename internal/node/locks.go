@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"dfs/internal/fsstore"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/namespace"
@@ -17,7 +18,7 @@ import (
 // lockGracePeriod is how long an unresponsive node keeps its file locks, even if they are
 // contended. It may only be stalled or partitioned, and its applications would then resume
 // believing that they hold the locks. Most nodes that return do so within this time; for the rest,
-// see lockRevokedError.
+// see fencedError.
 const lockGracePeriod = 30 * time.Second
 
 // orphanGracePeriod is how long unlinked files are kept for an unresponsive node that may have them
@@ -85,7 +86,8 @@ func (l *lockHolders) update(v views.View) (removed, missing []views.Member) {
 // lockReaper releases the file locks of dead nodes, and fences this node if it loses a lock.
 type lockReaper struct {
 	self       views.Member
-	engine     *shards.Node
+	engine     *shards.Node // of the root group
+	store      *fsstore.Store
 	log        *slog.Logger
 	background *sync.WaitGroup
 	holders    *lockHolders
@@ -93,8 +95,6 @@ type lockReaper struct {
 	// awaitExit reports whether a node's process has exited; see
 	// membership.Manager.AwaitProcessExit.
 	awaitExit func(ctx context.Context, node ids.NodeID, timeout time.Duration) bool
-	// mountIncarnation returns the incarnation that owns the locks of this node's mount.
-	mountIncarnation func() uint32
 	// cancel stops the work started for the previous view, whose missing nodes may be back. It is
 	// used only on the event loop, or after that has stopped.
 	cancel context.CancelFunc
@@ -125,25 +125,24 @@ func (r *lockReaper) onView(v views.View) {
 
 func (r *lockReaper) releaseLocksOf(ctx context.Context, m views.Member) {
 	op := namespace.ReleaseNode{Node: m.Node, Incarnation: m.Incarnation}
-	if _, err := r.engine.Submit(ctx, ids.Namespace, op.Encode()); err != nil && ctx.Err() == nil {
+	if _, err := r.store.Submit(ctx, ids.Namespace, op.Encode()); err != nil && ctx.Err() == nil {
 		r.log.Warn("failed to release the locks of a dead node", "gone", m.Node, "reason", err)
 	}
 }
 
-// lockRevokedError ends an incarnation after another node has revoked one of its locks. Its
-// applications are unaware of that and would keep writing, so they are fenced as by a crash: open
-// files become invalid, and pending writes are not resent.
-type lockRevokedError struct{ by ids.NodeID }
+// fencedError ends an incarnation after another node has revoked one of its locks, or a group has
+// lost operations that it had seen. Its applications are unaware of that and would keep writing, so
+// they are fenced as by a crash: open files become invalid, and pending writes are not resent.
+type fencedError struct{ reason error }
 
-func (e *lockRevokedError) Error() string {
-	return fmt.Sprintf("node %d revoked a lock while this node was unresponsive: applications must reopen their files",
-		e.by)
+func (e *fencedError) Error() string {
+	return fmt.Sprintf("%v: applications must reopen their files", e.reason)
 }
 
 // releaseOwnLocks releases the locks left by this node's earlier incarnations.
 func (r *lockReaper) releaseOwnLocks(ctx context.Context) error {
 	op := namespace.ReleaseNode{Node: r.self.Node, Incarnation: r.self.Incarnation}
-	_, err := r.engine.Submit(ctx, ids.Namespace, op.Encode())
+	_, err := r.store.Submit(ctx, ids.Namespace, op.Encode())
 	return err
 }
 
@@ -154,7 +153,7 @@ func (r *lockReaper) fenceIfRevoked(sub ids.Subgroup, origin ids.NodeID, _ hlc.T
 		return
 	}
 	from, incarnation, ok := namespace.RevokesLocks(op, origin)
-	if ok && from == r.self.Node && incarnation >= r.mountIncarnation() {
-		r.engine.Abandon(&lockRevokedError{by: origin})
+	if ok && from == r.self.Node && incarnation >= r.store.Incarnation() {
+		r.engine.Abandon(&fencedError{fmt.Errorf("node %d revoked a lock while this node was unresponsive", origin)})
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"dfs/fusefs"
 	"dfs/internal/errs"
 	"dfs/internal/fabric/tcp"
+	"dfs/internal/fsstore"
 	"dfs/internal/hint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
@@ -21,8 +22,8 @@ type mounter struct {
 	cfg      Config
 	data     *datadir.Dir
 	log      *slog.Logger
-	watchdog bool   // see Options.Watchdog
-	store    *store // set once the engine is open
+	watchdog bool           // see Options.Watchdog
+	store    *fsstore.Store // set once the engine is open
 
 	previous  *UpgradeState                 // from the previous incarnation, or nil
 	inherited *fusefs.Server                // taken over from previous and not yet resumed
@@ -136,7 +137,7 @@ func (m *mounter) takeOver() error {
 		return nil
 	}
 	m.log.Error("aborting the mount; applications must reopen their files", "mount", m.cfg.Mount, "err", err)
-	m.store.incarnation = m.data.Incarnation
+	m.store.SetIncarnation(m.data.Incarnation)
 	return m.cover()
 }
 
@@ -164,7 +165,7 @@ func (m *mounter) abortInherited() {
 // exportState returns the state for the next incarnation. The engine must have stopped.
 func (m *mounter) exportState(listener net.Listener) (*UpgradeState, error) {
 	m.log.Info("starting live upgrade", "mount", m.cfg.Mount)
-	e := &UpgradeState{incarnation: m.store.incarnation}
+	e := &UpgradeState{incarnation: m.store.Incarnation()}
 	if server := m.mounted.Load(); server != nil {
 		h, err := server.HandOver()
 		if err != nil {

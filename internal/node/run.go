@@ -75,7 +75,7 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 			if err := datadir.TruncateLog(c.Data, cut.After); err != nil {
 				return errs.Wrap(errs.KindOf(err), err, "truncate the log after version %v", cut.After)
 			}
-		case errors.As(err, new(*lockRevokedError)): // restart with a new mount
+		case errors.As(err, new(*fencedError)): // restart with a new mount
 		case errors.As(err, &copied):
 			if err := datadir.InstallTransfer(c.Data); err != nil {
 				return err

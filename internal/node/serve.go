@@ -32,6 +32,8 @@ func (n *instance) serve(ctx context.Context) error {
 		close(ended) // later receives must not block
 	}()
 	n.background.Go(func() { n.storage.watchDisk(engineCtx) })
+	n.background.Go(func() { n.router.Run(engineCtx) })
+	n.background.Go(func() { n.registry.Run(engineCtx) })
 	n.tasks.start(engineCtx, &n.background)
 	n.members.Start(engineCtx)
 	defer func() {
@@ -158,7 +160,7 @@ func (n *instance) awaitFirstView(ctx context.Context, ended <-chan error) error
 // Operations are delivered only in an open view, so it also waits for one.
 func (n *instance) initialize(ctx context.Context) error {
 	root := namespace.Init{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())}
-	call, err := n.engine.Submit(ctx, ids.Namespace, root.Encode())
+	call, err := n.router.Foreground().Submit(ctx, ids.Namespace, root.Encode())
 	if err != nil {
 		return err
 	}
@@ -166,7 +168,7 @@ func (n *instance) initialize(ctx context.Context) error {
 	if err == nil && result.Kind != errs.OK {
 		err = errs.New(result.Kind, "create the root directory: %v", result.Kind)
 	}
-	if err == nil && n.mounter.store.incarnation == n.data.Incarnation {
+	if err == nil && n.store.Incarnation() == n.data.Incarnation {
 		err = n.locks.releaseOwnLocks(ctx)
 	}
 	return err
@@ -185,7 +187,7 @@ func (n *instance) leave(ctx context.Context, server **fusefs.Server) (left bool
 		}
 		*server = nil
 	}
-	if err = n.engine.Sync(ctx); err == nil {
+	if err = n.router.Sync(ctx); err == nil {
 		err = n.members.RequestRemoval(ctx)
 	}
 	if err != nil {
@@ -202,7 +204,7 @@ func (n *instance) leave(ctx context.Context, server **fusefs.Server) (left bool
 func (n *instance) finalSync() {
 	ctx, cancel := context.WithTimeout(context.Background(), finalSyncTimeout)
 	defer cancel()
-	if err := n.engine.Sync(ctx); err != nil {
+	if err := n.router.Sync(ctx); err != nil {
 		n.log.Info("stopped before all nodes had persisted everything", "err", err)
 	}
 }

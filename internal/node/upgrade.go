@@ -24,7 +24,7 @@ import (
 // In between, the node is out of the view, as after any stop. Its port stays open, so its peers see
 // that the process is alive and preserve its locks (AwaitProcessExit); unlinked files have a longer
 // grace period anyway. If the node returns too late, its locks may have been revoked like those of
-// a partitioned node (lockRevokedError).
+// a partitioned node (fencedError).
 
 // Reload holds the callbacks that a live upgrade needs from the main program.
 type Reload struct {

@@ -23,3 +23,18 @@ func References(x *index.Index, sub ids.Subgroup, fn func(DataRef) error) (err e
 	})
 	return err
 }
+
+// Reference returns the log data that a record refers to. ok is false unless it is an extent.
+func Reference(key, value []byte) (ref DataRef, ok bool) {
+	var e Extent
+	if !IsExtentKey(key) || !e.decodeValue(value) {
+		return DataRef{}, false
+	}
+	return DataRef{LSN: e.LSN, Off: int(e.Off), Len: int(e.Len)}, true
+}
+
+// ExtentValue returns the value of an extent that consists of the given data.
+func ExtentValue(ref DataRef) []byte {
+	e := Extent{Len: int64(ref.Len), LSN: ref.LSN, Off: int64(ref.Off)}
+	return e.Encode()
+}

@@ -23,6 +23,30 @@ type Machine interface {
 	History
 }
 
+// A Movable is a Machine whose subgroups can move from one group to another with their history.
+// Keys are never empty.
+type Movable interface {
+	Machine
+	// Reference returns the data that a row refers to, if any.
+	Reference(sub ids.Subgroup, key, value []byte) (DataRef, bool)
+	// Relocate returns the value of a row for which Reference succeeds, changed to refer to ref.
+	Relocate(sub ids.Subgroup, key, value []byte, ref DataRef) []byte
+	// Unversioned reports whether a key is written with index.Writer.PutUnversioned.
+	Unversioned(sub ids.Subgroup, key []byte) bool
+	// ResidentKey and ResidentOp identify the state that stays in the root group when its subgroup
+	// moves, and the operations on it.
+	ResidentKey(sub ids.Subgroup, key []byte) bool
+	ResidentOp(sub ids.Subgroup, op []byte) bool
+}
+
+// A Dispatcher is a Machine whose operations span subgroups. The engine calls Dispatch in place of
+// Apply, with the transaction and the node that submitted the operation.
+type Dispatcher interface {
+	Dispatch(
+		tx *index.Tx, sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte, data DataRef,
+	) (errs.Kind, []byte)
+}
+
 // DataRef locates a byte range of an operation's data in the local log.
 type DataRef struct {
 	LSN uint64 // position of the record

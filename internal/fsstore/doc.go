@@ -1,0 +1,11 @@
+// Package fsstore implements fusefs.Store on top of a router, for nodes and for client mounts. It
+// adds the rules of the filesystem that span groups.
+//
+// # Invariants
+//
+//	FS1  Before an operation takes the locks of another mount, that mount is fenced in every group,
+//	     so none of its writes can follow those of the next holder.
+//	FS2  A snapshot includes every operation that completed before it was requested, and none that
+//	     began after it returned, in all groups that answer within snapshotTimeout. It is a causally
+//	     consistent cut in any case.
+package fsstore

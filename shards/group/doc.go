@@ -1,0 +1,47 @@
+// Package group makes one replication engine (package shards) a group among several. It wraps the
+// application's state machine with the replicated state that package router needs.
+//
+// # Ownership
+//
+// Each subgroup is owned by one group at a time; at first the root group owns all. A move takes a
+// subgroup through these states, by operations that are safe to repeat:
+//
+//	source       Owned ------------------ Seal --> Sealed --- Drop --> Absent
+//	destination  Absent -- Begin --> Incoming (Import...) -- Activate --> Owned
+//
+// Every Seal raises the group's epoch. An operation names the epoch that its sender knows, and
+// fails with errs.Moved in any other. So once one of a sender's pipelined operations is rejected,
+// all that follow are too, and the sender can resend them in order.
+//
+// # Sessions
+//
+// An operation that may reach the group through several members travels in an Envelope. The group
+// remembers each sender's latest counter and unacknowledged results, as in the client sessions of
+// Raft (Ongaro, Consensus: Bridging Theory and Practice, 2014, section 6.3). Until the root group's
+// first Seal, its members submit their own operations bare, and the engine deduplicates them.
+//
+// # Registry
+//
+// The root group holds a small key-value store with compare-and-set (Put), for the layout of the
+// cluster.
+//
+// # Encoding
+//
+// The operations of this package begin with the byte 0xff, which the application must not use. Its
+// state is in unversioned rows of index subgroup 0xffff:
+//
+//	'e'                    epoch
+//	'f' node(4)            highest fenced mount incarnation
+//	'o' node(4) stream(1)  session: incarnation, counter, list of results
+//	'p' sub(2) LSN(8)      during a move: where the data of a record of the source is here
+//	'r' key                registry entry: revision, value
+//	's' sub(2)             state, move ID, attempt, number of the next Import
+//
+// # Invariants
+//
+//	GR1  An operation in an envelope takes effect at most once, and a repetition yields its result.
+//	GR2  An operation takes effect only if the group owns its subgroup and has the epoch it names.
+//	GR3  After Fence, no operation of that mount incarnation or an earlier one takes effect.
+//	GR4  A subgroup is activated only with all imports of one attempt, each applied once, in order.
+//	GR5  A malformed operation fails and changes nothing.
+package group

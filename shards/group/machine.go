@@ -1,0 +1,207 @@
+package group
+
+import (
+	"encoding/binary"
+	"sync/atomic"
+
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/retention"
+	"dfs/shards/statemachine"
+)
+
+// Application is the state machine that the groups replicate.
+type Application = statemachine.Movable
+
+// A Machine is the state machine of one replica of a group. It serves one engine, from shards.New
+// until that engine stops.
+type Machine struct {
+	Application
+	id      ids.Group
+	journal Journal
+
+	// These are owned by the event loop. They mirror the index, including uncommitted changes.
+	loaded bool
+	epoch  uint64
+
+	// states is nil until NewReplica. It loses Owned and Readable before the index does, and gains
+	// them after.
+	states []atomic.Uint32
+	split  atomic.Bool // the epoch is not 0
+}
+
+// NewMachine returns the machine for a replica of the group with the given ID.
+func NewMachine(app Application, id ids.Group) *Machine { return &Machine{Application: app, id: id} }
+
+// Dispatch implements statemachine.Dispatcher.
+func (m *Machine) Dispatch(
+	tx *index.Tx, sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte, data statemachine.DataRef,
+) (errs.Kind, []byte) {
+	if !m.loaded {
+		m.loaded, m.epoch = true, getNumber(tx.Writer(system, at), []byte{tableEpoch})
+	}
+	switch {
+	case isBare(op):
+		if m.id != Root || m.epoch != 0 && !m.ResidentOp(sub, op) {
+			return errs.Moved, nil
+		}
+		return m.apply(tx, sub, origin, at, op, data)
+	case isCode(op, codeEnvelope):
+		if e, ok := decodeEnvelope(op); ok {
+			return m.applyEnvelope(tx, sub, at, &e, data)
+		}
+	case isCode(op, codePut):
+		return applyPut(tx.Writer(system, at), at, op), nil
+	case isCode(op, codeFence):
+		return applyFence(tx.Writer(system, at), op), nil
+	case isCode(op, codeStep):
+		if s, ok := decodeStep(op, data.Len); ok {
+			return m.applyStep(tx, sub, at, &s, data)
+		}
+	}
+	return errs.Invalid, nil
+}
+
+// apply runs an operation of the application.
+func (m *Machine) apply(
+	tx *index.Tx, sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte, data statemachine.DataRef,
+) (errs.Kind, []byte) {
+	w := tx.Writer(sub, at)
+	if !m.journal.begin(at) {
+		return m.Apply(w, sub, at, op, data)
+	}
+	recorder := keyRecorder{Writer: w}
+	kind, body := m.Apply(&recorder, sub, at, op, data)
+	if kind == errs.OK {
+		m.journal.add(Change{At: at, Sub: sub, Origin: origin, Op: op}, recorder.keys)
+	}
+	return kind, body
+}
+
+func (m *Machine) applyEnvelope(
+	tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, e *Envelope, data statemachine.DataRef,
+) (errs.Kind, []byte) {
+	w, key := tx.Writer(system, at), sessionKey(e)
+	s := getSession(w, key)
+	if e.Incarnation < s.incarnation || uint64(e.Mount) <= getNumber(w, nodeKey(tableFence, e.Origin)) { // GR3
+		return errs.Fenced, nil
+	}
+	if e.Incarnation == s.incarnation && e.Counter <= s.counter { // GR1
+		for i := range s.results {
+			if s.results[i].counter == e.Counter {
+				return errs.Duplicate, s.results[i].append(nil)
+			}
+		}
+		return errs.Moved, m.ownership(w) // it was rejected, or its origin has the result
+	}
+	if e.Epoch != m.epoch || getShard(w, m.id, sub).state != Owned { // GR2
+		return errs.Moved, m.ownership(w)
+	}
+	out := Outcome{Kind: e.Refusal, Timestamp: at}
+	if out.Kind == errs.OK {
+		out.Kind, out.Body = m.apply(tx, sub, e.Origin, at, e.Op, data)
+	}
+	s.add(e, out)
+	w.PutUnversioned(key, s.encode())
+	return out.Kind, out.Body
+}
+
+// ownership returns the body of errs.Moved. During replay no caller receives it.
+func (m *Machine) ownership(r index.Reader) []byte {
+	o := Ownership{Epoch: m.epoch}
+	for sub := range ids.Subgroup(len(m.states)) {
+		if getShard(r, m.id, sub).state == Owned {
+			o.Owned = append(o.Owned, sub)
+		}
+	}
+	return o.encode()
+}
+
+// maxRegistryKey is the longest key in the registry, in bytes.
+const maxRegistryKey = 256
+
+func applyPut(w index.Writer, at hlc.Timestamp, op []byte) errs.Kind {
+	d := codec.NewDecoder(op[2:])
+	key, revision := append([]byte{tableRegistry}, d.Bytes(maxRegistryKey)...), d.Uvarint()
+	switch value := d.Take(d.Len()); {
+	case !d.Done():
+		return errs.Invalid
+	case revision != getNumber(w, key):
+		return errs.Stale
+	case len(value) == 0:
+		w.DeleteUnversioned(key)
+	default:
+		w.PutUnversioned(key, append(binary.AppendUvarint(nil, uint64(at)), value...))
+	}
+	return errs.OK
+}
+
+func applyFence(w index.Writer, op []byte) errs.Kind {
+	d := codec.NewDecoder(op[2:])
+	key, mount := nodeKey(tableFence, ids.NodeID(d.Uint32())), uint64(d.Uint32())
+	if !d.Done() {
+		return errs.Invalid
+	}
+	putNumbers(w, key, max(mount, getNumber(w, key)))
+	return errs.OK
+}
+
+// References adds the imported data to which later imports may refer. It reports that data first,
+// because a finished move forgets it once the rows are in place.
+func (m *Machine) References(x *index.Index, sub ids.Subgroup, fn func(statemachine.DataRef) error) (err error) {
+	scanPieces(x.At(system, hlc.Latest), sub, func(_, value []byte) bool {
+		err = fn(decodePiece(value))
+		return err == nil
+	})
+	if err != nil {
+		return err
+	}
+	return m.Application.References(x, sub, fn)
+}
+
+// Visible protects the history of a subgroup while it is being imported.
+func (m *Machine) Visible(x *index.Index, root index.Reader, pins retention.Pins) statemachine.RowFilter {
+	visible := m.Application.Visible(x, root, pins)
+	return func(sub ids.Subgroup, key []byte, since, until hlc.Timestamp) bool {
+		return ShardState(m.states[sub].Load()) == Incoming || visible(sub, key, since, until)
+	}
+}
+
+// Grows asks the application about its own operations. The others must work on a full disk, unless
+// they carry data.
+func (m *Machine) Grows(sub ids.Subgroup, op []byte) bool {
+	inner, _, ok := Unwrap(op)
+	return ok && m.Application.Grows(sub, inner) || isAction(op, Import)
+}
+
+// Optional asks the application about its own operations.
+func (m *Machine) Optional(sub ids.Subgroup, op []byte) bool {
+	inner, _, ok := Unwrap(op)
+	return ok && m.Application.Optional(sub, inner)
+}
+
+// Cost asks the application about its own operations.
+func (m *Machine) Cost(op []byte) int64 {
+	if inner, _, ok := Unwrap(op); ok {
+		return m.Application.Cost(inner)
+	}
+	return 0
+}
+
+// Fence asks the application about its own operations, and keeps the envelope of a substitute.
+func (m *Machine) Fence(sub ids.Subgroup, op []byte, origin ids.NodeID, members []ids.NodeID) []byte {
+	if isBare(op) {
+		return m.Application.Fence(sub, op, origin, members)
+	}
+	e, ok := decodeEnvelope(op)
+	if !ok {
+		return nil
+	}
+	if e.Op = m.Application.Fence(sub, e.Op, e.Origin, members); e.Op == nil {
+		return nil
+	}
+	return e.Encode()
+}

@@ -1,0 +1,160 @@
+package group
+
+import (
+	"math"
+
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/shards/statemachine"
+)
+
+// dropRows is the number of rows that one Drop deletes. It must not delay other operations much.
+const dropRows = 2048
+
+// applyStep executes one step of a move.
+func (m *Machine) applyStep(
+	tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, data statemachine.DataRef,
+) (errs.Kind, []byte) {
+	w := tx.Writer(system, at)
+	s := getShard(w, m.id, sub)
+	if step.Move < s.move {
+		return errs.Stale, nil
+	}
+	kind, body := errs.Invalid, []byte(nil)
+	switch step.Action {
+	case Begin:
+		kind = m.begin(tx, sub, at, step, &s)
+	case Import, Activate:
+		kind = m.receive(tx, sub, at, step, &s, data)
+	case Seal:
+		kind = m.seal(w, step, &s)
+	case Drop:
+		kind, body = m.drop(tx, sub, at, step, &s)
+	}
+	if kind == errs.OK {
+		putNumbers(w, subKey(tableShard, sub), uint64(s.state), s.move, s.attempt, s.seq)
+		if s.state != Owned {
+			m.publish(sub, s.state)
+		}
+	}
+	return kind, body
+}
+
+// publish makes a state visible to readers, unless the engine is still replaying its log.
+func (m *Machine) publish(sub ids.Subgroup, s ShardState) {
+	if m.states != nil {
+		m.states[sub].Store(uint32(s))
+	}
+}
+
+func (m *Machine) begin(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard) errs.Kind {
+	same := step.Move == s.move
+	switch {
+	case same && s.state == Owned:
+		return errs.Exists
+	case same && s.state == Incoming && step.Attempt == s.attempt:
+		return errs.OK
+	case s.state == Owned, same && step.Attempt < s.attempt:
+		return errs.Stale
+	case s.state != Absent:
+		return errs.NotEmpty
+	}
+	// Replicas collect garbage independently, so Drop may have left rows on some of them.
+	m.clear(tx, sub, at, math.MaxInt)
+	*s = shard{state: Incoming, move: step.Move, attempt: step.Attempt}
+	return errs.OK
+}
+
+// receive executes Import and Activate (GR4).
+func (m *Machine) receive(
+	tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard, data statemachine.DataRef,
+) errs.Kind {
+	switch {
+	case step.Move != s.move || step.Attempt != s.attempt || step.Seq > s.seq:
+		return errs.Stale
+	case step.Seq < s.seq:
+		return errs.OK // a repetition
+	case s.state != Incoming:
+		return errs.Stale
+	}
+	s.seq++
+	if step.Action == Activate {
+		s.state = Owned
+		tx.Writer(sub, at) // advances the subgroup past the imported rows
+		if m.journal.begin(at) {
+			m.journal.add(Change{At: at, Sub: sub}, nil)
+		}
+		return errs.OK
+	}
+	pieces, off := tx.Writer(system, at), 0
+	for _, p := range step.Pieces {
+		putNumbers(pieces, pieceKey(sub, p.LSN), data.LSN, uint64(off), uint64(p.Len))
+		off += p.Len
+	}
+	for _, row := range step.Rows {
+		m.importRow(tx.Backdated(sub, at, row.Since), pieces, sub, row)
+	}
+	return errs.OK
+}
+
+func (m *Machine) importRow(w index.Writer, pieces index.Reader, sub ids.Subgroup, row Row) {
+	if row.Deleted {
+		w.Delete(row.Key)
+		return
+	}
+	if ref, ok := m.Reference(sub, row.Key, row.Value); ok {
+		value, _ := pieces.Get(pieceKey(sub, ref.LSN))
+		piece := decodePiece(value)
+		ref.LSN, ref.Off = piece.LSN, piece.Off+ref.Off
+		row.Value = m.Relocate(sub, row.Key, row.Value, ref)
+	}
+	if m.Unversioned(sub, row.Key) {
+		w.PutUnversioned(row.Key, row.Value)
+	} else {
+		w.Put(row.Key, row.Value)
+	}
+}
+
+func (m *Machine) seal(w index.Writer, step *Step, s *shard) errs.Kind {
+	switch {
+	case s.state == Sealed && step.Move == s.move:
+		return errs.OK
+	case s.state != Owned || step.Move == s.move:
+		return errs.Stale
+	}
+	*s = shard{state: Sealed, move: step.Move}
+	m.epoch++
+	m.split.Store(true)
+	putNumbers(w, []byte{tableEpoch}, m.epoch)
+	return errs.OK
+}
+
+func (m *Machine) drop(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard) (errs.Kind, []byte) {
+	if s.state == Owned {
+		return errs.OK, codec.AppendBool(nil, forgetPieces(tx.Writer(system, at), sub, dropRows))
+	}
+	if s.state == Incoming && step.Move == s.move && step.Attempt <= s.attempt {
+		return errs.Stale, nil // a delayed Drop of an earlier attempt, or of the one before this Begin
+	}
+	s.state = Absent
+	m.publish(sub, Absent)
+	return errs.OK, codec.AppendBool(nil, m.clear(tx, sub, at, dropRows))
+}
+
+// clear deletes up to limit rows of each kind, and reports whether more may remain.
+func (m *Machine) clear(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, limit int) (more bool) {
+	more = forgetPieces(tx.Writer(system, at), sub, limit)
+	return tx.Clear(sub, at, limit, func(key []byte) bool { return m.ResidentKey(sub, key) }) || more
+}
+
+func forgetPieces(w index.Writer, sub ids.Subgroup, limit int) (more bool) {
+	scanPieces(w, sub, func(key, _ []byte) bool {
+		w.DeleteUnversioned(key)
+		limit--
+		return limit > 0
+	})
+	return limit == 0
+}

@@ -1,0 +1,244 @@
+package group
+
+import (
+	"encoding/binary"
+	"math"
+
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/versionlog/record"
+)
+
+// marker is the first byte of this package's operations. The second is one of the codes below,
+// which are stored in logs and must never change.
+const marker = 0xff
+
+const (
+	codeEnvelope = 1
+	codePut      = 2
+	codeFence    = 3
+	codeStep     = 4
+)
+
+func isCode(op []byte, code byte) bool { return len(op) >= 2 && op[0] == marker && op[1] == code }
+
+func isBare(op []byte) bool { return len(op) == 0 || op[0] != marker }
+
+// An Envelope carries an operation of the application, and identifies it for deduplication.
+type Envelope struct {
+	Origin      ids.NodeID
+	Stream      byte   // each stream of an origin is a session of its own
+	Incarnation uint32 // of the origin's process
+	Mount       uint32 // incarnation of the origin's mount, for Fence
+	Counter     uint64 // increases within an incarnation and stream
+	Oldest      uint64 // lowest counter whose result the origin has not received
+	Epoch       uint64
+	// Refusal, unless it is errs.OK, replaces the operation and becomes its result. Refusals are
+	// replicated because another member may accept a repetition of the same operation.
+	Refusal errs.Kind
+	Op      []byte
+}
+
+// EnvelopeOverhead bounds the bytes that an Envelope adds to its operation.
+const EnvelopeOverhead = 64
+
+// Encode returns the operation to submit.
+func (e *Envelope) Encode() []byte {
+	b := append(make([]byte, 0, EnvelopeOverhead+len(e.Op)), marker, codeEnvelope, e.Stream)
+	b = codec.AppendUvarints(b, uint64(e.Origin), uint64(e.Incarnation), uint64(e.Incarnation-e.Mount),
+		e.Counter, e.Counter-e.Oldest, e.Epoch, uint64(e.Refusal))
+	return append(b, e.Op...)
+}
+
+func decodeEnvelope(op []byte) (e Envelope, ok bool) {
+	if !isCode(op, codeEnvelope) {
+		return e, false
+	}
+	d := codec.NewDecoder(op[2:])
+	e.Stream, e.Origin, e.Incarnation = d.Byte(), ids.NodeID(d.Uint32()), d.Uint32()
+	e.Mount, e.Counter = e.Incarnation-d.Uint32(), d.Uvarint()
+	e.Oldest, e.Epoch, e.Refusal = e.Counter-d.Uvarint(), d.Uvarint(), errs.Kind(d.Uint32())
+	e.Op = d.Take(d.Len())
+	return e, d.Done()
+}
+
+// Unwrap returns the application's operation in a logged operation, and its origin if that is not
+// the node that submitted it. ok is false if there is none.
+func Unwrap(op []byte) (inner []byte, origin ids.NodeID, ok bool) {
+	if isBare(op) {
+		return op, 0, true
+	}
+	e, ok := decodeEnvelope(op)
+	return e.Op, e.Origin, ok && e.Refusal == errs.OK
+}
+
+// An Outcome is the result of an operation in an envelope. It is the body of errs.Duplicate.
+type Outcome struct {
+	Kind      errs.Kind
+	Timestamp hlc.Timestamp
+	Body      []byte
+}
+
+func (o *Outcome) append(b []byte) []byte {
+	return codec.AppendBytes(codec.AppendUvarints(b, uint64(o.Kind), uint64(o.Timestamp)), o.Body)
+}
+
+func readOutcome(d *codec.Decoder) Outcome {
+	return Outcome{Kind: errs.Kind(d.Uint32()), Timestamp: hlc.Timestamp(d.Uvarint()), Body: d.Bytes(math.MaxInt)}
+}
+
+// DecodeOutcome parses the body of errs.Duplicate. It fails with errs.Corrupt.
+func DecodeOutcome(b []byte) (Outcome, error) {
+	d := codec.NewDecoder(b)
+	o := readOutcome(&d)
+	if !d.Done() {
+		return Outcome{}, errs.New(errs.Corrupt, "malformed result of a repeated operation")
+	}
+	return o, nil
+}
+
+// Ownership is the body of errs.Moved: the group's epoch, and the subgroups that it owns. It owns
+// them for as long as the epoch lasts.
+type Ownership struct {
+	Epoch uint64
+	Owned []ids.Subgroup
+}
+
+func (o *Ownership) encode() []byte {
+	b := codec.AppendUvarints(nil, o.Epoch, uint64(len(o.Owned)))
+	for _, sub := range o.Owned {
+		b = binary.AppendUvarint(b, uint64(sub))
+	}
+	return b
+}
+
+// DecodeOwnership parses the body of errs.Moved. It fails with errs.Corrupt.
+func DecodeOwnership(b []byte) (Ownership, error) {
+	d := codec.NewDecoder(b)
+	o := Ownership{Epoch: d.Uvarint()}
+	o.Owned = codec.List(d.Count(math.MaxUint16), func() ids.Subgroup { return ids.Subgroup(d.Uint32()) })
+	if !d.Done() {
+		return Ownership{}, errs.New(errs.Corrupt, "malformed list of owned subgroups")
+	}
+	return o, nil
+}
+
+// Put sets a registry entry if it has the given revision, and otherwise fails with errs.Stale.
+// Submit it to subgroup 0 of the root group. The new revision is the operation's timestamp.
+type Put struct {
+	Key      string
+	Revision uint64 // 0 if the entry must not exist
+	Value    []byte // empty to delete the entry
+}
+
+// Encode returns the operation to submit.
+func (p Put) Encode() []byte {
+	b := binary.AppendUvarint(codec.AppendBytes([]byte{marker, codePut}, p.Key), p.Revision)
+	return append(b, p.Value...)
+}
+
+// IsPut reports whether an encoded operation is a Put.
+func IsPut(op []byte) bool { return isCode(op, codePut) }
+
+// Fence makes all later operations of a node's mounts, up to an incarnation, fail with errs.Fenced.
+type Fence struct {
+	Origin ids.NodeID
+	Mount  uint32
+}
+
+// Encode returns the operation to submit, to any subgroup.
+func (f Fence) Encode() []byte {
+	return codec.AppendUvarints([]byte{marker, codeFence}, uint64(f.Origin), uint64(f.Mount))
+}
+
+// An Action is one kind of Step. The values are stored in logs.
+type Action byte
+
+// The actions of a move. Each fails with errs.Stale if a later move or attempt has superseded it.
+const (
+	// Begin starts an attempt in the destination. It fails with errs.Exists if the move has already
+	// been activated, and with errs.NotEmpty if Drop must first clear an earlier attempt.
+	Begin Action = 1 + iota
+	// Import adds data and rows to the destination.
+	Import
+	// Seal ends the source's ownership.
+	Seal
+	// Activate starts the destination's ownership. It must be stamped later than the Seal.
+	Activate
+	// Drop deletes some of a subgroup that the group does not own, or else some of the bookkeeping
+	// of a finished move. The reply is one byte, which is 1 if the caller should repeat it.
+	Drop
+)
+
+// A Step is one operation of a move. Submit it to the subgroup that moves.
+type Step struct {
+	Action  Action
+	Move    uint64 // increases with each move of a subgroup
+	Attempt uint64 // increases with each attempt of a move
+	Seq     uint64 // Import, Activate: the number of earlier imports in this attempt
+
+	Pieces []Piece // Import: the parts of the operation's data, in order
+	Rows   []Row   // Import: versions in ascending order for each key
+}
+
+// A Piece is the data of one record in the log of the source.
+type Piece struct {
+	LSN uint64
+	Len int
+}
+
+// A Row is one version of a key. Its value may refer to pieces of this or an earlier Import.
+type Row struct {
+	Key, Value []byte
+	Since      hlc.Timestamp
+	Deleted    bool
+}
+
+// AppendRows appends the encoding of rows to b.
+func AppendRows(b []byte, rows []Row) []byte {
+	b = binary.AppendUvarint(b, uint64(len(rows)))
+	for _, r := range rows {
+		b = codec.AppendBytes(codec.AppendBytes(b, r.Key), r.Value)
+		b = codec.AppendBool(binary.AppendUvarint(b, uint64(r.Since)), r.Deleted)
+	}
+	return b
+}
+
+// ReadRows reads what AppendRows wrote. The rows alias the decoder's input.
+func ReadRows(d *codec.Decoder) []Row {
+	return codec.List(d.Count(d.Len()/4), func() Row {
+		key, value := d.Bytes(record.MaxOp), d.Bytes(record.MaxOp)
+		return Row{Key: key, Value: value, Since: hlc.Timestamp(d.Uvarint()), Deleted: d.Bool()}
+	})
+}
+
+// Encode returns the operation to submit.
+func (s *Step) Encode() []byte {
+	b := codec.AppendUvarints([]byte{marker, codeStep, byte(s.Action)}, s.Move, s.Attempt, s.Seq, uint64(len(s.Pieces)))
+	for _, p := range s.Pieces {
+		b = codec.AppendUvarints(b, p.LSN, uint64(p.Len))
+	}
+	return AppendRows(b, s.Rows)
+}
+
+// decodeStep parses a Step that came with dataLen bytes of data.
+func decodeStep(op []byte, dataLen int) (s Step, ok bool) {
+	d := codec.NewDecoder(op[2:])
+	s = Step{Action: Action(d.Byte()), Move: d.Uvarint(), Attempt: d.Uvarint(), Seq: d.Uvarint()}
+	s.Pieces = codec.List(d.Count(record.MaxOp), func() Piece {
+		p := Piece{LSN: d.Uvarint(), Len: int(d.Uint32())}
+		dataLen -= p.Len
+		return p
+	})
+	s.Rows = ReadRows(&d)
+	for _, r := range s.Rows {
+		d.Require(len(r.Key) > 0)
+	}
+	return s, d.Done() && dataLen == 0
+}
+
+func isAction(op []byte, a Action) bool {
+	return isCode(op, codeStep) && len(op) > 2 && op[2] == byte(a)
+}

@@ -1,0 +1,117 @@
+package group
+
+import (
+	"cmp"
+	"sync/atomic"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/shards"
+)
+
+// A Replica is a node's copy of one group, for one run of its engine. It is safe for concurrent
+// use.
+type Replica struct {
+	ID     ids.Group
+	Engine *shards.Node
+	Index  *index.Index
+
+	machine  *Machine
+	observer atomic.Pointer[Observer]
+
+	users   atomic.Int64 // successful calls of Acquire, plus closing once Close was called
+	drained chan struct{}
+}
+
+// closing is the bit of Replica.users that Close sets.
+const closing = 1 << 40
+
+// An Observer receives the application's operations from the event loop, without their envelopes. A
+// nil op means that anything in sub may have changed.
+type Observer struct {
+	Applied      func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) // see shards.Node.OnApply
+	Acknowledged func(sub ids.Subgroup, op []byte)                                      // see shards.Node.OnAcknowledge
+}
+
+// NewReplica combines an engine that has not started with its machine and its index. It takes over
+// the engine's OnAcknowledge callback.
+func NewReplica(m *Machine, engine *shards.Node, x *index.Index) *Replica {
+	r := &Replica{ID: m.id, Engine: engine, Index: x, machine: m, drained: make(chan struct{}, 1)}
+	m.states = make([]atomic.Uint32, engine.DataShards()+1)
+	for sub := range ids.Subgroup(len(m.states)) {
+		m.publish(sub, StateOf(x, m.id, sub))
+	}
+	m.split.Store(getNumber(x.At(system, hlc.Latest), []byte{tableEpoch}) != 0)
+	engine.OnApply(r.onApply)
+	engine.OnAcknowledge(r.onAcknowledge)
+	return r
+}
+
+// SetObserver replaces the replica's observer. o may be nil.
+func (r *Replica) SetObserver(o *Observer) { r.observer.Store(o) }
+
+func (r *Replica) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
+	inner, sender, ok := Unwrap(op)
+	activated := isAction(op, Activate)
+	if activated {
+		r.machine.publish(sub, StateOf(r.Index, r.ID, sub))
+	}
+	if o := r.observer.Load(); o != nil && (ok || activated) {
+		o.Applied(sub, cmp.Or(sender, origin), at, inner)
+	}
+}
+
+func (r *Replica) onAcknowledge(sub ids.Subgroup, op []byte) {
+	if o := r.observer.Load(); o != nil {
+		if inner, _, ok := Unwrap(op); ok || isAction(op, Seal) {
+			o.Acknowledged(sub, inner)
+		}
+	}
+}
+
+// Application returns the state machine that the group replicates.
+func (r *Replica) Application() Application { return r.machine.Application }
+
+// Journal returns the replica's recent changes.
+func (r *Replica) Journal() *Journal { return &r.machine.journal }
+
+// State returns the state of a subgroup, without blocking. What a reader got from the index is
+// valid if the state is still Readable afterwards.
+func (r *Replica) State(sub ids.Subgroup) ShardState { return ShardState(r.machine.states[sub].Load()) }
+
+// AcceptsBare reports whether this is the root group and no subgroup has ever left it.
+func (r *Replica) AcceptsBare() bool { return r.ID == Root && !r.machine.split.Load() }
+
+// Acquire keeps the log and the index open until Release. It returns false after Close.
+func (r *Replica) Acquire() bool {
+	for {
+		n := r.users.Load()
+		if n >= closing {
+			return false
+		}
+		if r.users.CompareAndSwap(n, n+1) {
+			return true
+		}
+	}
+}
+
+// Release undoes a successful Acquire.
+func (r *Replica) Release() {
+	if r.users.Add(-1) == closing {
+		r.drained <- struct{}{}
+	}
+}
+
+// Close waits until the log and the index are no longer in use. Call it after the engine has
+// stopped.
+func (r *Replica) Close() {
+	if n := r.users.Or(closing); n > 0 && n < closing {
+		<-r.drained
+	}
+}
+
+// LastMove returns the ID of the latest move of a subgroup from or to this group, or 0.
+func (r *Replica) LastMove(sub ids.Subgroup) uint64 {
+	return getShard(r.Index.At(system, hlc.Latest), r.ID, sub).move
+}

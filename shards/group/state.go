@@ -1,0 +1,156 @@
+package group
+
+import (
+	"bytes"
+	"encoding/binary"
+
+	"dfs/internal/codec"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/shards/statemachine"
+)
+
+// Root is the group of all nodes. It holds the registry.
+const Root ids.Group = 0
+
+// system is the index subgroup of this package's state.
+const system ids.Subgroup = 0xffff
+
+// The first byte of a key selects its table.
+const (
+	tableEpoch    = 'e'
+	tableFence    = 'f'
+	tableSession  = 'o'
+	tablePiece    = 'p'
+	tableRegistry = 'r'
+	tableShard    = 's'
+)
+
+// ShardState is the relation of a group to a subgroup. The values are stored.
+type ShardState uint32
+
+// The states; see the package comment.
+const (
+	Absent ShardState = iota
+	Incoming
+	Owned
+	Sealed
+)
+
+// Readable reports whether the group has all rows of the subgroup, at least up to its Seal.
+func (s ShardState) Readable() bool { return s == Owned || s == Sealed }
+
+// shard is the stored state of a subgroup.
+type shard struct {
+	state              ShardState
+	move, attempt, seq uint64 // see Step
+}
+
+func subKey(table byte, sub ids.Subgroup) []byte { return []byte{table, byte(sub >> 8), byte(sub)} }
+
+func nodeKey(table byte, node ids.NodeID) []byte {
+	return binary.BigEndian.AppendUint32(append(make([]byte, 0, 6), table), uint32(node))
+}
+
+func pieceKey(sub ids.Subgroup, lsn uint64) []byte {
+	return binary.BigEndian.AppendUint64(subKey(tablePiece, sub), lsn)
+}
+
+func scanPieces(r index.Reader, sub ids.Subgroup, fn func(key, value []byte) bool) {
+	r.Scan(subKey(tablePiece, sub), subKey(tablePiece, sub+1), fn)
+}
+
+func decodePiece(value []byte) statemachine.DataRef {
+	d := codec.NewDecoder(value)
+	return statemachine.DataRef{LSN: d.Uvarint(), Off: int(d.Uint32()), Len: int(d.Uint32())}
+}
+
+// getNumber returns the number stored under key, or 0.
+func getNumber(r index.Reader, key []byte) uint64 {
+	value, _ := r.Get(key)
+	n, _ := binary.Uvarint(value)
+	return n
+}
+
+func putNumbers(w index.Writer, key []byte, values ...uint64) {
+	w.PutUnversioned(key, codec.AppendUvarints(nil, values...))
+}
+
+func getShard(r index.Reader, g ids.Group, sub ids.Subgroup) shard {
+	value, ok := r.Get(subKey(tableShard, sub))
+	if !ok && g == Root {
+		return shard{state: Owned}
+	}
+	d := codec.NewDecoder(value)
+	return shard{state: ShardState(d.Uint32()), move: d.Uvarint(), attempt: d.Uvarint(), seq: d.Uvarint()}
+}
+
+// StateOf returns the state of a subgroup in the index of a replica of g.
+func StateOf(x *index.Index, g ids.Group, sub ids.Subgroup) ShardState {
+	return getShard(x.At(system, hlc.Latest), g, sub).state
+}
+
+// An Entry is a value in the registry.
+type Entry struct {
+	Revision uint64
+	Value    []byte
+}
+
+// Entries returns the registry as applied to x, the index of a replica of the root group. The
+// latest changes may not be durable yet.
+func Entries(x *index.Index) map[string]Entry {
+	all := map[string]Entry{}
+	x.At(system, hlc.Latest).Scan([]byte{tableRegistry}, []byte{tableRegistry + 1}, func(key, value []byte) bool {
+		revision, n := binary.Uvarint(value)
+		all[string(key[1:])] = Entry{Revision: revision, Value: bytes.Clone(value[n:])}
+		return true
+	})
+	return all
+}
+
+// MaxInFlight is the most operations of one stream whose results a group remembers.
+const MaxInFlight = 64
+
+// session is the deduplication state of one stream (GR1).
+type session struct {
+	incarnation uint32
+	counter     uint64
+	results     []numberedOutcome // ascending
+}
+
+type numberedOutcome struct {
+	counter uint64
+	Outcome
+}
+
+func sessionKey(e *Envelope) []byte { return append(nodeKey(tableSession, e.Origin), e.Stream) }
+
+func getSession(r index.Reader, key []byte) session {
+	value, _ := r.Get(key)
+	d := codec.NewDecoder(value)
+	s := session{incarnation: d.Uint32(), counter: d.Uvarint()}
+	s.results = codec.List(d.Count(MaxInFlight), func() numberedOutcome {
+		return numberedOutcome{s.counter - d.Uvarint(), readOutcome(&d)}
+	})
+	return s
+}
+
+// add records the result of e, and forgets those that its origin has received.
+func (s *session) add(e *Envelope, o Outcome) {
+	if e.Incarnation != s.incarnation {
+		s.results = nil
+	}
+	for len(s.results) > 0 && (s.results[0].counter < e.Oldest || len(s.results) >= MaxInFlight) {
+		s.results = s.results[1:]
+	}
+	s.incarnation, s.counter, s.results = e.Incarnation, e.Counter, append(s.results, numberedOutcome{e.Counter, o})
+}
+
+func (s *session) encode() []byte {
+	b := codec.AppendUvarints(make([]byte, 0, 64), uint64(s.incarnation), s.counter, uint64(len(s.results)))
+	for i := range s.results {
+		b = s.results[i].append(binary.AppendUvarint(b, s.counter-s.results[i].counter))
+	}
+	return b
+}

@@ -1,0 +1,80 @@
+package router
+
+import (
+	"bytes"
+	"sync"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/shards/group"
+)
+
+// cacheBytes bounds the memory of the cache, which is emptied when it is full.
+const cacheBytes = 12 << 20
+
+// cache holds the results of Get for remote subgroups. It is safe for concurrent use.
+type cache struct {
+	mu    sync.Mutex
+	rows  map[cacheKey]cachedRow
+	bytes int
+}
+
+type cacheKey struct {
+	hash uint64        // group.Hash
+	at   hlc.Timestamp // of a historical read; 0 for the current row
+}
+
+type cachedRow struct {
+	tag        uint64 // conn.cacheTag when the row was read
+	sub        ids.Subgroup
+	key, value []byte
+	exists     bool
+	from       hlc.Timestamp // the row is valid for reads from this timestamp on
+}
+
+func (r *cachedRow) size() int { return 160 + len(r.key) + len(r.value) }
+
+func cacheKeyOf(q *request) cacheKey {
+	k := cacheKey{hash: group.Hash(q.sub, q.key)}
+	if q.flags&flagHistorical != 0 {
+		k.at = q.at
+	}
+	return k
+}
+
+func (c *cache) get(tag uint64, q *request) (row cachedRow, ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	row, ok = c.rows[cacheKeyOf(q)]
+	return row, ok && row.tag == tag && row.from <= q.at && row.sub == q.sub && bytes.Equal(row.key, q.key)
+}
+
+func (c *cache) put(tag uint64, q *request, p *response) {
+	row := cachedRow{tag: tag, sub: q.sub, key: bytes.Clone(q.key), exists: len(p.rows) > 0, from: p.at}
+	if row.exists {
+		row.value = bytes.Clone(p.rows[0].Value) // not the whole message
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.rows == nil || c.bytes+row.size() > cacheBytes {
+		c.rows, c.bytes = map[cacheKey]cachedRow{}, 0
+	}
+	k := cacheKeyOf(q)
+	c.deleteLocked(k)
+	c.rows[k], c.bytes = row, c.bytes+row.size()
+}
+
+func (c *cache) invalidate(hashes []uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, hash := range hashes {
+		c.deleteLocked(cacheKey{hash: hash})
+	}
+}
+
+func (c *cache) deleteLocked(k cacheKey) {
+	if row, ok := c.rows[k]; ok {
+		c.bytes -= row.size()
+		delete(c.rows, k)
+	}
+}

@@ -1,0 +1,115 @@
+package router
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/shards/group"
+)
+
+// Config configures a Router. Self, Incarnation, Shards and Send are required.
+type Config struct {
+	Self        ids.NodeID
+	Incarnation uint32 // at least 1, and higher with each router of this node or client
+	Shards      int    // number of data shards
+
+	// Send sends a message of at most MaxMessage bytes to a node, in order, or drops it if there is
+	// no link. It owns msg. It must be safe for concurrent use, and must neither block nor call the
+	// router.
+	Send func(to ids.NodeID, msg []byte)
+	// Dial, if set, asks for a link to a node. It is called repeatedly, under the rules of Send.
+	Dial func(to ids.NodeID)
+	// OnFenced is called once if the router stops because it was fenced, or because a group has lost
+	// operations that it had seen. It must not block.
+	OnFenced func(error)
+	// Query answers Router.Query on a replica. It fills p and returns the bytes used. request comes
+	// from the network. It may block.
+	Query func(r index.Reader, readData ReadData, request, p []byte) (int, error)
+
+	// Timeout makes calls fail with errs.IO after their group was unavailable for this long; 0 means
+	// that they wait. Reads through an index.Reader always wait.
+	Timeout time.Duration
+	Logger  *slog.Logger
+
+	// A simulator sets these.
+	Monotonic func() time.Duration    // default the Go runtime's clock
+	Go        func(fn func())         // runs fn, which may block; default a new goroutine
+	Await     func(ready func() bool) // is called before blocking, and may return once ready does
+}
+
+// ReadData fills p from the data of a record in a replica's log; see shards.Node.ReadData.
+type ReadData = func(lsn uint64, off int, p []byte) error
+
+func (c Config) withDefaults() Config {
+	if c.Dial == nil {
+		c.Dial = func(ids.NodeID) {}
+	}
+	if c.OnFenced == nil {
+		c.OnFenced = func(error) {}
+	}
+	if c.Logger == nil {
+		c.Logger = slog.New(slog.DiscardHandler)
+	}
+	if c.Monotonic == nil {
+		start := time.Now()
+		c.Monotonic = func() time.Duration { return time.Since(start) }
+	}
+	if c.Go == nil {
+		c.Go = func(fn func()) { go fn() }
+	}
+	return c
+}
+
+// Routes says where the subgroups are. Routes may lag behind the groups, but must not go back.
+type Routes struct {
+	Owner []ids.Group                // by subgroup; nil if the root group owns all
+	Nodes map[ids.Group][]ids.NodeID // the replicas of each group that exists
+	Full  map[ids.Group]bool         // groups without space for new data
+	Born  hlc.Timestamp              // the beginning of history, or 0 if the root group owns all
+	// Fenced is the highest mount incarnation of this node or client that was fenced. It must be as
+	// recent as the other fields: a fence is applied only to the groups that exist at that time.
+	Fenced uint32
+}
+
+func (t *Routes) owner(sub ids.Subgroup) ids.Group {
+	if int(sub) >= len(t.Owner) {
+		return group.Root
+	}
+	return t.Owner[sub]
+}
+
+// A Handler serves Router.Call on a replica, which stays open until it returns. It may block, and
+// may run more than once for a call. The response is limited to shards.MaxData bytes.
+type Handler func(ctx context.Context, replica *group.Replica, request []byte) ([]byte, error)
+
+// A Guard authorizes the requests of a client. Except for Change, its methods may block, and may be
+// called concurrently. Their arguments come from the network, and are valid only during the call.
+type Guard interface {
+	// Submit checks an operation with size bytes of data. The error's kind becomes its result.
+	Submit(sub ids.Subgroup, op []byte, size int) error
+	// Read checks a read of rows. If it fails, the client finds none.
+	Read(Read) error
+	// Row checks each row that a read yields, and returns the value to show. For HistoryKeys and for
+	// a deleted version, value is nil.
+	Row(sub ids.Subgroup, at hlc.Timestamp, key, value []byte) (shown []byte, ok bool)
+	// Query checks a call of Router.Query.
+	Query(sub ids.Subgroup, at hlc.Timestamp, request []byte) error
+	// Call checks a call of Router.Call.
+	Call(method string, request []byte) error
+	// Change reports whether the client may see an operation that changed a key which it has read.
+	// If not, it learns only that the subgroup has changed.
+	Change(sub ids.Subgroup, op []byte) bool
+}
+
+// A Read describes a read of rows to a Guard.
+type Read struct {
+	Sub      ids.Subgroup
+	At       hlc.Timestamp // hlc.Latest for the newest state
+	From, To []byte        // the keys [From, To); To is nil for no bound
+	Single   bool          // only the key From
+	History  bool          // all versions, regardless of At
+}

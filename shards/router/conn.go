@@ -1,0 +1,393 @@
+package router
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/shards/group"
+)
+
+const (
+	// maxRequests limits the unanswered requests of a session, including those of the streams.
+	maxRequests = 512
+	// reopenDelay is the pause after a replica has refused a session.
+	reopenDelay = 20 * time.Millisecond
+	// openTimeout is how long a conn waits for a session before it tries another replica.
+	openTimeout = 3 * time.Second
+)
+
+// A conn is a router's link to one group. Its fields are guarded by Router.mu unless they are
+// atomic.
+type conn struct {
+	router *Router
+	group  ids.Group
+
+	local    atomic.Pointer[group.Replica] // the replica of the open session, if it is local
+	observed atomic.Pointer[group.Replica] // like local, but set before the observer is reset
+	read     atomic.Bool                   // local was read without a request; see noteReadsLocked
+	full     atomic.Bool                   // the gateway reported that the group is full
+	cacheTag atomic.Uint64                 // marks the valid entries of the cache; 0 if there are none
+
+	replica *group.Replica // the attached replica, or nil
+	pinned  bool           // the conn never leaves replica
+	retired bool           // the group no longer exists
+
+	sessionID uint64        // 0 between sessions
+	session   *session      // the session, if it is local
+	gateway   ids.NodeID    // the node of the session
+	opened    chan struct{} // closed once the session is open
+	wanted    bool          // the conn has been used, and keeps a session from then on
+	rotation  int           // selects the next gateway
+	retryAt   time.Duration // when to open a session, or to give up on the one being opened
+	downSince time.Duration // when the conn began to wait for a session
+
+	pending  []*pending // unanswered requests, in order
+	sent     int        // length of the prefix of pending that the session has
+	outbox   []*request // for the local session
+	draining bool       // a goroutine is emptying outbox
+
+	seen    ids.Version // highest version written or read
+	durable ids.Version // highest version known to be durable
+}
+
+// A pending is a request that awaits its response.
+type pending struct {
+	request
+	patient bool // exempt from Config.Timeout
+	// done is called once, without Router.mu.
+	done func(*response)
+}
+
+// pinLocked opens a permanent session at the local replica of the root group. That replica stops
+// only together with the router, and bare operations could not be repeated elsewhere.
+func (c *conn) pinLocked() {
+	c.pinned, c.wanted = true, true
+	c.startLocked(c.router.cfg.Self)
+	c.observed.Store(c.replica)
+	c.local.Store(c.replica)
+	close(c.opened)
+}
+
+func (c *conn) startLocked(gateway ids.NodeID) {
+	r := c.router
+	r.lastID++
+	c.sessionID, c.gateway, c.retryAt = r.lastID, gateway, r.cfg.Monotonic()+openTimeout
+	if gateway == r.cfg.Self {
+		c.session = &session{router: r, replica: c.replica, id: c.sessionID, origin: r.cfg.Self}
+	}
+}
+
+// advanceLocked keeps a session open at the best replica and passes requests to it. It reports
+// whether the conn is waiting for a session.
+func (c *conn) advanceLocked() (waiting bool) {
+	r := c.router
+	if c.retired || r.Err() != nil || !c.wanted {
+		return false
+	}
+	now := r.cfg.Monotonic()
+	if c.sessionID != 0 && !c.pinned {
+		timedOut := !isClosed(c.opened) && now >= c.retryAt
+		if timedOut || c.session == nil && c.servingLocally() || c.session != nil && c.session.expired(now) {
+			c.endLocked()
+		}
+	}
+	if c.sessionID == 0 && now >= c.retryAt {
+		c.openLocked()
+	}
+	if !isClosed(c.opened) {
+		if err := c.timeoutLocked(); err != nil {
+			c.failLocked(err, func(p *pending) bool { return !p.patient })
+		}
+		r.poke()
+		return true
+	}
+	for ; c.sent < min(len(c.pending), maxRequests); c.sent++ {
+		c.sendLocked(c.pending[c.sent].request)
+	}
+	return false
+}
+
+func (c *conn) servingLocally() bool { return c.replica != nil && c.replica.Engine.Serving() }
+
+// timeoutLocked fails if the conn has had no session for Config.Timeout.
+func (c *conn) timeoutLocked() error {
+	cfg := &c.router.cfg
+	if cfg.Timeout == 0 || isClosed(c.opened) || cfg.Monotonic()-c.downSince < cfg.Timeout {
+		return nil
+	}
+	return errs.New(errs.IO, "group %d has been unavailable for more than %v", c.group, cfg.Timeout)
+}
+
+// openLocked asks a replica for a session, if one is reachable.
+func (c *conn) openLocked() {
+	r := c.router
+	gateway := r.cfg.Self
+	if !c.servingLocally() {
+		if gateway = c.nextGatewayLocked(); gateway == 0 {
+			c.retryAt = r.cfg.Monotonic()
+			return
+		}
+	}
+	c.startLocked(gateway)
+	q := request{verb: verbOpen, id: c.sessionID}
+	if c.seen > c.durable {
+		q.version = c.seen
+	}
+	c.sendLocked(q)
+}
+
+// nextGatewayLocked returns the next connected replica in turn, or 0. It asks for links to those
+// that it skips.
+func (c *conn) nextGatewayLocked() ids.NodeID {
+	r := c.router
+	nodes := r.table.Load().Nodes[c.group]
+	for range nodes {
+		c.rotation++
+		switch node := nodes[c.rotation%len(nodes)]; {
+		case node == r.cfg.Self:
+		case r.up[node]:
+			return node
+		default:
+			r.cfg.Dial(node)
+		}
+	}
+	return 0
+}
+
+// endLocked abandons the session. The next one gets all unanswered requests again.
+func (c *conn) endLocked() {
+	r := c.router
+	c.noteReadsLocked()
+	if s := c.session; s != nil {
+		r.deferLocked(s.close)
+	} else {
+		c.sendLocked(request{verb: verbClose})
+	}
+	if c.local.Swap(nil) != nil {
+		subs := c.subgroups()
+		r.deferLocked(func() { // the leases derived from the local replica end here
+			for _, sub := range subs {
+				r.observer.Load().Acknowledged(sub, nil)
+			}
+		})
+	}
+	c.observed.Store(nil)
+	c.cacheTag.Store(0)
+	c.sessionID, c.session, c.sent, c.outbox = 0, nil, 0, nil
+	if now := r.cfg.Monotonic(); isClosed(c.opened) {
+		c.opened, c.downSince, c.retryAt = make(chan struct{}), now, now
+	} else {
+		c.retryAt = now + reopenDelay
+	}
+}
+
+// retireLocked ends the conn of a deleted group. The group had moved all of its subgroups away,
+// which made them durable, but the outcome of an operation in flight is lost with it.
+func (c *conn) retireLocked() {
+	if c.sessionID != 0 {
+		c.endLocked()
+	}
+	c.retired, c.durable = true, c.seen
+	close(c.opened)
+	c.failLocked(errs.New(errs.IO, "group %d was deleted before it answered", c.group),
+		func(p *pending) bool { return p.verb == verbSubmit })
+	c.failLocked(errs.Moved, func(*pending) bool { return true })
+}
+
+// failLocked fails the requests that match. There must be no open session.
+func (c *conn) failLocked(err error, match func(*pending) bool) {
+	c.pending = slices.DeleteFunc(c.pending, func(p *pending) bool {
+		if match(p) {
+			c.router.deferLocked(func() { p.done(failure(err)) })
+		}
+		return match(p)
+	})
+	c.sent = min(c.sent, len(c.pending))
+}
+
+// subgroups returns the subgroups that are routed to c.
+func (c *conn) subgroups() (subs []ids.Subgroup) {
+	for sub, owner := range c.router.table.Load().conns {
+		if owner == c {
+			subs = append(subs, ids.Subgroup(sub))
+		}
+	}
+	return subs
+}
+
+// wantLocked makes the conn open a session, and keep one.
+func (c *conn) wantLocked() {
+	if !c.wanted {
+		c.wanted, c.downSince = true, c.router.cfg.Monotonic()
+	}
+	c.advanceLocked()
+}
+
+// enqueueLocked sends a request, now or once there is a session.
+func (c *conn) enqueueLocked(p *pending) {
+	r := c.router
+	r.lastID++
+	p.id, c.pending = r.lastID, append(c.pending, p)
+	if err := r.Err(); err != nil {
+		c.failLocked(err, func(*pending) bool { return true })
+	} else if c.retired {
+		c.failLocked(errs.Moved, func(*pending) bool { return true })
+	}
+	c.wantLocked()
+}
+
+// cancelLocked forgets a request whose caller has given up, unless a session has it.
+func (c *conn) cancelLocked(p *pending) {
+	if i := slices.Index(c.pending, p); i >= c.sent {
+		c.pending = slices.Delete(c.pending, i, i+1)
+	}
+}
+
+func (c *conn) sendLocked(q request) {
+	r := c.router
+	q.group, q.session, q.clock = c.group, c.sessionID, hlc.Timestamp(r.clock.Load())
+	if r.eager.Load() > 0 {
+		q.flags |= flagEager
+	}
+	if c.session == nil {
+		r.cfg.Send(c.gateway, q.encode())
+		return
+	}
+	c.outbox = append(c.outbox, &q)
+	if !c.draining {
+		c.draining = true
+		r.deferLocked(c.drain)
+	}
+}
+
+// drain passes the requests in the outbox to the local session, in order.
+func (c *conn) drain() {
+	for {
+		c.router.mu.Lock()
+		s, batch := c.session, c.outbox
+		c.outbox, c.draining = nil, len(batch) > 0
+		c.router.mu.Unlock()
+		if len(batch) == 0 {
+			return
+		}
+		for _, q := range batch {
+			s.handle(q)
+		}
+	}
+}
+
+// noteRead records that the local replica is being read.
+func (c *conn) noteRead() {
+	if !c.read.Load() {
+		c.read.Store(true)
+	}
+}
+
+// noteReadsLocked turns reads of the local replica into a dependency of the foreground stream, and
+// updates what is known to be durable. The replica's current position bounds what was read.
+func (c *conn) noteReadsLocked() {
+	replica := c.local.Load()
+	if replica == nil {
+		return
+	}
+	read := c.read.Swap(false)
+	p := replica.Engine.Progress()
+	c.durable = max(c.durable, p.Durable)
+	if read {
+		c.router.observe(p.Time)
+		c.router.Foreground().dependLocked(c, p.Version)
+	}
+}
+
+// onResponse handles a response of any session.
+func (r *Router) onResponse(p *response) {
+	r.mu.Lock()
+	defer r.unlock()
+	i := slices.IndexFunc(r.conns, func(c *conn) bool { return c.group == p.group && c.sessionID == p.session })
+	if i < 0 || p.session == 0 || r.Err() != nil {
+		return
+	}
+	c := r.conns[i]
+	c.durable = max(c.durable, p.durable)
+	c.full.Store(p.full)
+	switch {
+	case p.ended:
+		c.endLocked()
+	case p.id == c.sessionID:
+		c.onOpenLocked(p)
+	default:
+		c.applyChangesLocked(p)
+		c.completeLocked(p)
+	}
+	c.advanceLocked()
+}
+
+// onOpenLocked handles the response to verbOpen.
+func (c *conn) onOpenLocked(p *response) {
+	r := c.router
+	if p.kind == errs.Fenced { // RT5
+		r.deferLocked(func() { r.fence(p.err()) })
+		return
+	}
+	if p.kind != errs.OK || isClosed(c.opened) {
+		c.endLocked()
+		return
+	}
+	if c.session != nil {
+		c.observed.Store(c.replica)
+	}
+	c.resetLocked()
+	c.local.Store(c.observed.Load())
+	close(c.opened)
+}
+
+// resetLocked invalidates all that was cached from the group.
+func (c *conn) resetLocked() {
+	c.router.lastID++
+	c.cacheTag.Store(c.router.lastID)
+	c.router.reportUnknown(c.subgroups())
+}
+
+// applyChangesLocked updates the cache and the observer, before any caller sees p (RT4).
+func (c *conn) applyChangesLocked(p *response) {
+	r := c.router
+	if p.reset {
+		c.resetLocked()
+	}
+	for _, change := range p.changes {
+		if len(change.Keys) == 0 && change.Op == nil {
+			r.lastID++
+			c.cacheTag.Store(r.lastID)
+		}
+		r.cache.invalidate(change.Keys)
+		r.observer.Load().Applied(change.Sub, change.Origin, change.At, change.Op)
+	}
+}
+
+func (c *conn) completeLocked(p *response) {
+	i := slices.IndexFunc(c.pending[:c.sent], func(q *pending) bool { return q.id == p.id })
+	if i < 0 {
+		return
+	}
+	q, r := c.pending[i], c.router
+	c.pending, c.sent = slices.Delete(c.pending, i, i+1), c.sent-1
+	switch q.verb {
+	case verbSubmit, verbControl, verbReadAt:
+		r.observe(p.at)
+	case verbReadLatest:
+		r.observe(p.at)
+		r.Foreground().dependLocked(c, p.version)
+	case verbGet:
+		if p.cacheable && c.session == nil {
+			r.cache.put(c.cacheTag.Load(), &q.request, p)
+		}
+	}
+	if q.verb == verbSubmit {
+		c.seen = max(c.seen, p.version)
+	}
+	r.deferLocked(func() { q.done(p) })
+}

@@ -1,0 +1,56 @@
+// Package router lets a node or a client use subgroups wherever they are replicated. It finds the
+// group that owns a subgroup, retries exactly once across failures and moves, and keeps the
+// caller's operations in causal order across groups.
+//
+//	Submit, Sync --> stream --+                   +-- local replica
+//	                          +--> conn --> session
+//	ReadLatest, ReadAt -------+   (per group)     +-- replica of a gateway, over the network
+//
+// A conn is the router's link to one group. It has a session at one replica: the local one if that
+// is serving, and otherwise any member, the gateway. When the session ends, the conn opens another
+// and repeats its unanswered requests. While all subgroups are in the root group, a node calls its
+// engine directly.
+//
+// # Order
+//
+// A stream sends its operations to one group at a time. Before it switches, it waits until what it
+// has written or read in other groups is durable there. A crash can therefore lose the tail of any
+// set of groups, and what remains is still closed under causality. Every request carries the
+// router's hybrid logical clock (Kulkarni et al., Logical Physical Clocks, 2014), so an effect has a
+// later timestamp than its cause, and reading all groups at one timestamp gives a consistent cut.
+//
+// A router that finds that a group has lost something that it wrote or read is fenced: it stops,
+// as if its process had crashed with the group.
+//
+// # Caching
+//
+// A non-member caches rows but holds no lease, so no operation ever waits for it. The gateway
+// remembers which keys the session has read. Each response carries the changes to those keys since
+// the last one, and ReadLatest is one round trip, after which the cache is current.
+//
+// # Moving subgroups
+//
+// Move copies a subgroup with its history to another group while it is in use, repeats that for the
+// keys that changed meanwhile, and seals the source only for the last round.
+//
+// # Concurrency
+//
+// The package starts goroutines only through Config.Go and blocks only after Config.Await, so a
+// simulator can run it deterministically. Router.mu and session.mu are never held across a call into
+// an engine or a callback, except those that must not block: Config.Send, Config.Dial and the
+// observer's Applied.
+//
+// # Invariants
+//
+//	RT1  An operation takes effect exactly once, and those of one stream in submission order.
+//	RT2  An operation is sent only when all that its stream has written or read in other groups is
+//	     durable, and gets a later timestamp.
+//	RT3  ReadLatest is linearizable, across failovers and moves.
+//	RT4  Before ReadLatest returns, the observer has heard of every change that it shows to a key
+//	     that was read earlier.
+//	RT5  Sync succeeds only if all that the router has written or read is durable. If some of it was
+//	     lost, the router is fenced.
+//	RT6  A move preserves the result of every read at a retained timestamp.
+//	RT7  A malformed or unauthorized request changes nothing, and a peer's requests take bounded
+//	     memory.
+package router

@@ -1,0 +1,184 @@
+package router
+
+import (
+	"bytes"
+	"context"
+	"maps"
+	"slices"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/shards/group"
+	"dfs/shards/statemachine"
+	"dfs/versionlog/record"
+)
+
+// Limits of one Import. A single record of the source may exceed importDataBytes.
+const (
+	importDataBytes = 1 << 20
+	importRowBytes  = 128 << 10
+	exportPageKeys  = 1024
+)
+
+// An export copies one subgroup to the destination of a move, in rounds. Garbage collection of the
+// source continues meanwhile: it removes only what no retained timestamp shows.
+type export struct {
+	*mover
+	sub   ids.Subgroup
+	dirty *group.DirtySet
+
+	upTo        hlc.Timestamp   // the destination has all versions up to here; 0 before the first round
+	records     map[uint64]bool // the records whose data the destination has
+	unversioned map[string]bool // keys that only the last round copies
+	seq         uint64          // imports so far
+
+	// The next Import.
+	pieces   []group.Piece
+	data     []byte
+	rows     []group.Row
+	rowBytes int
+}
+
+func (e *export) step(action group.Action) group.Step {
+	return group.Step{Action: action, Move: e.ID, Attempt: e.attempt, Seq: e.seq}
+}
+
+// copyUpTo copies the versions up to a timestamp that the destination lacks.
+func (e *export) copyUpTo(ctx context.Context, upTo hlc.Timestamp, last bool) error {
+	keys, first := e.dirty.Take(upTo), e.upTo == 0
+	if first {
+		keys = e.source.Index.Keys(e.sub, nil, exportPageKeys)
+	}
+	for len(keys) > 0 {
+		for _, key := range keys {
+			if err := e.copyKey(ctx, key, upTo); err != nil {
+				return err
+			}
+		}
+		if !first {
+			break
+		}
+		keys = e.source.Index.Keys(e.sub, append(bytes.Clone(keys[len(keys)-1]), 0), exportPageKeys)
+	}
+	e.upTo = upTo
+	if last {
+		if err := e.copyUnversioned(ctx); err != nil {
+			return err
+		}
+	}
+	return e.flush(ctx)
+}
+
+// copyKey copies the versions of a key in (e.upTo, upTo].
+func (e *export) copyKey(ctx context.Context, key []byte, upTo hlc.Timestamp) error {
+	app, x := e.source.Application(), e.source.Index
+	if app.ResidentKey(e.sub, key) {
+		return nil
+	}
+	if app.Unversioned(e.sub, key) {
+		e.unversioned[string(key)] = true
+		return nil
+	}
+	var versions []group.Row
+	x.History(e.sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+		if since > e.upTo && since <= upTo {
+			versions = append(versions, group.Row{Key: key, Value: bytes.Clone(value), Since: since, Deleted: deleted})
+		}
+		return since > e.upTo
+	})
+	if len(versions) == 0 && e.upTo != 0 {
+		// The tombstone of a key that an earlier round copied may have been collected.
+		if _, exists := x.At(e.sub, upTo).Get(key); !exists {
+			versions = []group.Row{{Key: key, Since: upTo, Deleted: true}}
+		}
+	}
+	for _, row := range slices.Backward(versions) {
+		if err := e.addRow(ctx, row); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (e *export) copyUnversioned(ctx context.Context) error {
+	for _, key := range slices.Sorted(maps.Keys(e.unversioned)) {
+		if value, ok := e.source.Index.At(e.sub, hlc.Latest).Get([]byte(key)); ok {
+			if err := e.addRow(ctx, group.Row{Key: []byte(key), Value: value, Since: e.upTo}); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// addRow adds a row to the next Import, after the data that it refers to.
+func (e *export) addRow(ctx context.Context, row group.Row) error {
+	if ref, ok := e.source.Application().Reference(e.sub, row.Key, row.Value); ok && !row.Deleted && !e.records[ref.LSN] {
+		if exists, err := e.addRecord(ctx, ref); !exists {
+			return err
+		}
+	}
+	e.rows, e.rowBytes = append(e.rows, row), e.rowBytes+16+len(row.Key)+len(row.Value)
+	if e.rowBytes >= importRowBytes {
+		return e.flush(ctx)
+	}
+	return nil
+}
+
+// addRecord adds all data of a record, so that the rows which share it do so in the destination
+// too. It returns false if it fails, or if the record is gone because only garbage refers to it.
+func (e *export) addRecord(ctx context.Context, ref statemachine.DataRef) (exists bool, err error) {
+	read := e.router.dataReader(ctx, e.source)
+	size := int(e.source.Engine.DataLen(ref.LSN))
+	if size == 0 { // reading repairs corrupt metadata
+		if err := read(ref.LSN, ref.Off, make([]byte, 1)); err != nil {
+			return false, unlessCollected(err)
+		}
+		size = int(e.source.Engine.DataLen(ref.LSN))
+	}
+	if len(e.data)+size > importDataBytes {
+		if err := e.flush(ctx); err != nil {
+			return false, err
+		}
+	}
+	buf := make([]byte, size)
+	if err = read(ref.LSN, 0, buf); errs.KindOf(err) == errs.Stale { // some blocks were collected
+		clear(buf)
+		err = nil
+		for off := 0; off < size && err == nil; off += record.BlockSize {
+			err = unlessCollected(read(ref.LSN, off, buf[off:min(off+record.BlockSize, size)]))
+		}
+	}
+	if err != nil {
+		return false, err
+	}
+	e.pieces, e.data = append(e.pieces, group.Piece{LSN: ref.LSN, Len: size}), append(e.data, buf...)
+	e.records[ref.LSN], e.rowBytes = true, e.rowBytes+16
+	return true, nil
+}
+
+// unlessCollected returns nil if err means that the data was garbage-collected.
+func unlessCollected(err error) error {
+	if errs.KindOf(err) == errs.Stale {
+		return nil
+	}
+	return err
+}
+
+// flush submits the next Import, unless it is empty.
+func (e *export) flush(ctx context.Context) error {
+	if len(e.rows)+len(e.pieces) == 0 {
+		return nil
+	}
+	step := e.step(group.Import)
+	step.Pieces, step.Rows = e.pieces, e.rows
+	if _, err := e.router.control(ctx, e.To, e.sub, step.Encode(), e.data, e.committed); err != nil {
+		return err
+	}
+	e.seq++
+	e.copied += int64(len(e.data) + e.rowBytes)
+	e.pieces, e.data, e.rows, e.rowBytes = nil, nil, nil, 0
+	e.progress(e.copied)
+	return nil
+}

@@ -1,0 +1,158 @@
+package router
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+)
+
+// gateway serves the sessions of other routers from the local replicas.
+type gateway struct {
+	router *Router
+	remote atomic.Int32 // len(sessions)
+
+	mu       sync.Mutex
+	handlers map[string]Handler
+	peers    map[ids.NodeID]*Peer // nodes only
+	sessions []*session
+}
+
+// Handle registers the handler for a method of Router.Call. Every node must do the same.
+func (r *Router) Handle(method string, fn Handler) {
+	r.gateway.mu.Lock()
+	defer r.gateway.mu.Unlock()
+	r.gateway.handlers[method] = fn
+}
+
+func (g *gateway) handler(method string) Handler {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.handlers[method]
+}
+
+// A Peer is the gateway's end of one connection from another router. Its methods must not be called
+// concurrently.
+type Peer struct {
+	gateway  *gateway
+	id       ids.NodeID
+	guard    Guard // nil for a node
+	send     func([]byte)
+	sessions map[ids.Group]*session
+}
+
+// Accept returns the Peer for a new connection from an authenticated client. guard must not be nil.
+// send is like Config.Send.
+func (r *Router) Accept(client ids.NodeID, guard Guard, send func([]byte)) *Peer {
+	return &Peer{gateway: &r.gateway, id: client, guard: guard, send: send, sessions: map[ids.Group]*session{}}
+}
+
+// peer returns the Peer of a node.
+func (g *gateway) peer(node ids.NodeID) *Peer {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.peers[node] == nil {
+		g.peers[node] = g.router.Accept(node, nil, func(msg []byte) { g.router.cfg.Send(node, msg) })
+	}
+	return g.peers[node]
+}
+
+func (g *gateway) dropPeer(node ids.NodeID) {
+	g.mu.Lock()
+	p := g.peers[node]
+	delete(g.peers, node)
+	g.mu.Unlock()
+	if p != nil {
+		p.Close()
+	}
+}
+
+// Handle serves one message, and owns msg. It blocks only as long as the Guard does. An error means
+// that the message is malformed or exceeds the limits of the protocol (RT7), and that the caller
+// should close the connection.
+func (p *Peer) Handle(msg []byte) error {
+	r := p.gateway.router
+	q, err := decodeRequest(msg, r.cfg.Shards)
+	if err != nil {
+		return err
+	}
+	s := p.sessions[q.group]
+	if q.verb == verbOpen {
+		if s != nil {
+			s.close()
+			delete(p.sessions, q.group)
+		}
+		if s = p.open(q); s == nil {
+			p.send((&response{group: q.group, session: q.session, ended: true}).encode())
+			return nil
+		}
+	}
+	switch {
+	case s == nil || s.id != q.session: // the session has ended, and the peer has been told
+	case q.verb == verbClose:
+		s.close()
+	case !s.reserve(q):
+		s.end()
+		return errs.New(errs.Busy, "too many requests are in flight")
+	default:
+		s.handle(q)
+	}
+	return nil
+}
+
+// open returns a new session, or nil if this node has no serving replica of the group.
+func (p *Peer) open(q *request) *session {
+	g := p.gateway
+	replica := g.router.replica(q.group)
+	if replica == nil || !replica.Engine.Serving() || g.router.Err() != nil {
+		return nil
+	}
+	s := &session{router: g.router, replica: replica, id: q.session, origin: p.id, peer: p}
+	s.tracker = newTracker(replica, p.id, p.guard)
+	p.sessions[q.group] = s
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.sessions = append(g.sessions, s)
+	g.remote.Add(1)
+	return s
+}
+
+// Close ends the peer's sessions.
+func (p *Peer) Close() {
+	for _, s := range p.gateway.matching(func(s *session) bool { return s.peer == p }) {
+		s.close()
+	}
+}
+
+func (g *gateway) matching(match func(*session) bool) []*session {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(g.sessions), func(s *session) bool { return !match(s) })
+}
+
+func (g *gateway) remove(s *session) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.sessions = slices.DeleteFunc(g.sessions, func(o *session) bool { return o == s })
+	g.remote.Store(int32(len(g.sessions)))
+}
+
+func (g *gateway) endSessions(match func(*session) bool) {
+	for _, s := range g.matching(match) {
+		s.end()
+	}
+}
+
+// tick ends the sessions whose replica has stopped serving, and pushes changes to the others.
+func (g *gateway) tick(now time.Duration) {
+	for _, s := range g.matching(func(*session) bool { return true }) {
+		if s.expired(now) {
+			s.end()
+		} else {
+			s.push(now)
+		}
+	}
+}

@@ -1,0 +1,206 @@
+package router
+
+import (
+	"cmp"
+	"encoding/binary"
+	"math"
+
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/shards"
+	"dfs/shards/group"
+	"dfs/versionlog/record"
+)
+
+// MaxMessage bounds the size of a message between routers, in bytes.
+const MaxMessage = shards.MaxData + record.MaxOp + 4096
+
+// A verb is the first byte of a message. All but verbResponse are requests.
+type verb byte
+
+const (
+	verbResponse    verb = iota
+	verbOpen             // start a session; fails with errs.Fenced if version was lost
+	verbClose            // end the session; there is no response
+	verbSubmit           // submit envelope and data
+	verbSync             // wait until all completed operations are durable
+	verbReadLatest       // get a timestamp for a linearizable read
+	verbReadAt           // wait until the state at a timestamp is final
+	verbGet              // key
+	verbScan             // up to limit rows in [key, end)
+	verbLast             // the last row in [key, end)
+	verbHistory          // up to limit versions of key, from at backwards
+	verbHistoryKeys      // up to limit keys in [key, end) that have history
+	verbQuery            // Config.Query with key as the request, for up to limit bytes
+	verbTimeOf           // the timestamp of version
+	verbCall             // the Handler named key, with data as the request
+	verbControl          // submit key, an operation of package group, and data; nodes only
+	numVerbs
+)
+
+// flags modify a request.
+type flags byte
+
+const (
+	flagHistorical flags = 1 << iota // read through the machine's ReadAt
+	flagTracked                      // report later changes of the key
+	flagAdmitted                     // skip the check for disk space
+	flagEager                        // push changes without delay
+)
+
+// A request goes from a conn to its session. The verb determines which fields are used.
+type request struct {
+	verb    verb
+	flags   flags
+	group   ids.Group
+	session uint64 // increases with each session of a router
+	id      uint64
+	clock   hlc.Timestamp
+
+	sub      ids.Subgroup
+	at       hlc.Timestamp
+	version  ids.Version
+	limit    int
+	key, end []byte // a nil end means no bound
+	envelope group.Envelope
+	data     []byte
+}
+
+func (q *request) size() int { return 128 + len(q.key) + len(q.end) + len(q.envelope.Op) + len(q.data) }
+
+func (q *request) encode() []byte {
+	b := append(make([]byte, 0, q.size()), byte(q.verb), byte(q.flags))
+	b = codec.AppendUvarints(b, uint64(q.group), q.session, q.id, uint64(q.clock),
+		uint64(q.sub), uint64(q.at), uint64(q.version), uint64(q.limit))
+	b = codec.AppendBytes(codec.AppendBytes(b, q.key), q.end)
+	if e := &q.envelope; q.verb == verbSubmit {
+		b = codec.AppendUvarints(append(b, e.Stream), uint64(e.Incarnation), uint64(e.Mount), e.Counter, e.Oldest, e.Epoch)
+		b = codec.AppendBytes(b, e.Op)
+	}
+	return codec.AppendBytes(b, q.data)
+}
+
+// decoder adds this protocol's field types.
+type decoder struct{ codec.Decoder }
+
+func (d *decoder) upTo(limit uint64) uint64 {
+	v := d.Uvarint()
+	d.Require(v <= limit)
+	return min(v, limit)
+}
+
+func (d *decoder) time() hlc.Timestamp { return hlc.Timestamp(d.upTo(math.MaxInt64)) }
+
+// optional reads a byte string, which is nil if it is empty.
+func (d *decoder) optional(limit int) []byte {
+	if b := d.Bytes(limit); len(b) > 0 {
+		return b
+	}
+	return nil
+}
+
+// maxOp is the longest operation of the application, in bytes.
+const maxOp = record.MaxOp - group.EnvelopeOverhead
+
+// decodeRequest parses a request for a cluster whose highest subgroup is maxSub. The result aliases
+// b. It fails with errs.Corrupt.
+func decodeRequest(b []byte, maxSub int) (*request, error) {
+	d := decoder{codec.NewDecoder(b)}
+	q := &request{
+		verb: verb(d.Byte()), flags: flags(d.Byte()), group: ids.Group(d.upTo(math.MaxUint16)),
+		session: d.Uvarint(), id: d.Uvarint(), clock: d.time(), sub: ids.Subgroup(d.upTo(uint64(maxSub))),
+		at: d.time(), version: ids.Version(d.Uvarint()), limit: int(d.upTo(shards.MaxData)),
+		key: d.optional(record.MaxOp), end: d.optional(record.MaxOp),
+	}
+	if q.verb == verbSubmit {
+		q.envelope = group.Envelope{
+			Stream: d.Byte(), Incarnation: d.Uint32(), Mount: d.Uint32(),
+			Counter: d.Uvarint(), Oldest: d.Uvarint(), Epoch: d.Uvarint(), Op: d.Bytes(maxOp),
+		}
+		d.Require(q.envelope.Stream < numStreams && len(q.envelope.Op) > 0)
+	}
+	q.data = d.optional(shards.MaxData)
+	d.Require(q.verb > verbResponse && q.verb < numVerbs)
+	d.Require(len(q.key) > 0 || q.verb != verbGet && q.verb != verbHistory)
+	d.Require(len(q.data) == 0 || q.sub != ids.Namespace || q.verb == verbCall)
+	if !d.Done() {
+		return nil, errs.New(errs.Corrupt, "malformed request of %d bytes", len(b))
+	}
+	return q, nil
+}
+
+// A response answers a request. With id 0 it only carries changes and progress, or ends the session.
+type response struct {
+	group   ids.Group
+	session uint64
+	id      uint64
+	ended   bool      // the session is over; the conn must repeat its requests in another
+	kind    errs.Kind // the result of an operation, or why the request failed
+	text    string    // explains kind
+
+	at      hlc.Timestamp // of the operation or the read
+	version ids.Version   // covers the operation or the read
+	durable ids.Version   // last version that is durable on all members
+	full    bool          // the group has no space for new data
+
+	body      []byte
+	rows      []group.Row
+	more      bool // rows is incomplete
+	cacheable bool // the row is current from at until a change reports otherwise
+
+	reset   bool // changes were lost, so anything may have changed
+	changes []group.Change
+}
+
+// failure returns the response for a request that failed with err.
+func failure(err error) *response { return &response{kind: errs.KindOf(err), text: err.Error()} }
+
+// err returns nil if the request succeeded.
+func (p *response) err() error {
+	if p.kind == errs.OK {
+		return nil
+	}
+	return errs.New(p.kind, "%s", cmp.Or(p.text, p.kind.Error()))
+}
+
+func (p *response) encode() []byte {
+	b := append(make([]byte, 0, 128+len(p.body)), byte(verbResponse))
+	b = codec.AppendUvarints(b, uint64(p.group), p.session, p.id, uint64(p.kind),
+		uint64(p.at), uint64(p.version), uint64(p.durable))
+	for _, flag := range [...]bool{p.ended, p.full, p.more, p.cacheable, p.reset} {
+		b = codec.AppendBool(b, flag)
+	}
+	b = group.AppendRows(codec.AppendBytes(codec.AppendBytes(b, p.text), p.body), p.rows)
+	b = binary.AppendUvarint(b, uint64(len(p.changes)))
+	for _, c := range p.changes {
+		b = codec.AppendUvarints(b, uint64(c.At), uint64(c.Sub), uint64(c.Origin))
+		b = codec.AppendList(codec.AppendBytes(b, c.Op), c.Keys)
+	}
+	return b
+}
+
+// decodeResponse is like decodeRequest.
+func decodeResponse(b []byte, maxSub int) (*response, error) {
+	d := decoder{codec.NewDecoder(b)}
+	d.Require(verb(d.Byte()) == verbResponse)
+	p := &response{
+		group: ids.Group(d.upTo(math.MaxUint16)), session: d.Uvarint(), id: d.Uvarint(),
+		kind: errs.Kind(d.upTo(math.MaxUint16)), at: d.time(),
+		version: ids.Version(d.Uvarint()), durable: ids.Version(d.Uvarint()),
+		ended: d.Bool(), full: d.Bool(), more: d.Bool(), cacheable: d.Bool(), reset: d.Bool(),
+		text: d.String(MaxMessage), body: d.optional(MaxMessage), rows: group.ReadRows(&d.Decoder),
+	}
+	p.changes = codec.List(d.Count(d.Len()/5), func() group.Change {
+		return group.Change{
+			At: d.time(), Sub: ids.Subgroup(d.upTo(uint64(maxSub))), Origin: ids.NodeID(d.Uint32()),
+			Op: d.optional(record.MaxOp), Keys: codec.List(d.Count(MaxMessage), d.Uvarint),
+		}
+	})
+	d.Require(!p.more || len(p.rows) > 0)
+	if !d.Done() {
+		return nil, errs.New(errs.Corrupt, "malformed response of %d bytes", len(b))
+	}
+	return p, nil
+}

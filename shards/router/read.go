@@ -1,0 +1,377 @@
+package router
+
+import (
+	"bytes"
+	"context"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/shards"
+	"dfs/shards/group"
+)
+
+// localOwner returns the conn of a subgroup, and its local replica if that is in use and owns it.
+func (r *Router) localOwner(sub ids.Subgroup) (*conn, *group.Replica) {
+	c := r.table.Load().conns[sub]
+	if local := c.local.Load(); local != nil && local.State(sub) == group.Owned {
+		return c, local
+	}
+	return c, nil
+}
+
+// ReadLatest returns a linearizable snapshot of a subgroup (RT3). It fails like shards.Node.ReadLatest.
+//
+// The readers of a Router may wait for the network. They cannot report errors, so they wait for as
+// long as their group is unavailable, until Close.
+func (r *Router) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
+	if c, local := r.localOwner(sub); local != nil {
+		p, err := local.Engine.ReadLatestAsync(sub)
+		if err == nil && (c.pinned || p.Ready()) {
+			r.await(ctx, p.Ready)
+			var state index.Reader
+			if state, err = p.Wait(ctx); err == nil && local.State(sub) == group.Owned {
+				if c.noteRead(); c.local.Load() == local {
+					at := index.TimestampOf(state)
+					return &reader{router: r, sub: sub, at: at, flags: flagTracked, replica: local, rows: state}, nil
+				}
+			}
+		}
+		if err != nil && c.pinned {
+			return nil, err
+		}
+	}
+	p, err := r.ask(ctx, request{verb: verbReadLatest, sub: sub}, false)
+	if err != nil {
+		return nil, err
+	}
+	return r.newReader(sub, p.at, flagTracked), nil
+}
+
+// CanReadLatest reports whether Applied is linearizable at this moment for each of subs or, if none
+// is given, for all subgroups. It is false for a remote subgroup.
+func (r *Router) CanReadLatest(subs ...ids.Subgroup) bool {
+	if root := r.direct(); root != nil {
+		return root.Engine.CanReadLatest(subs...) && root.AcceptsBare()
+	}
+	for _, sub := range subs {
+		c, local := r.localOwner(sub)
+		if local == nil || !local.Engine.CanReadLatest(sub) || local.State(sub) != group.Owned {
+			return false
+		}
+		c.noteRead()
+	}
+	return len(subs) > 0
+}
+
+// Locate returns the group that owns a subgroup, and whether the router uses a local replica of it.
+// It does not block.
+func (r *Router) Locate(sub ids.Subgroup) (g ids.Group, local bool) {
+	c, replica := r.localOwner(sub)
+	return c.group, replica != nil
+}
+
+// LeaseRemaining is shards.Node.LeaseRemaining for a subgroup. It is 0 for a remote one.
+func (r *Router) LeaseRemaining(sub ids.Subgroup) time.Duration {
+	if _, local := r.localOwner(sub); local != nil {
+		return local.Engine.LeaseRemaining()
+	}
+	return 0
+}
+
+// ReadAt returns the final state of a subgroup at t, and fails like shards.Node.ReadAt. The states
+// of all subgroups at one timestamp are a consistent cut (RT2).
+func (r *Router) ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
+	if born := r.table.Load().Born; t < born || t <= 0 {
+		return nil, errs.New(errs.BeforeBeginning, "history begins at %v", born)
+	}
+	if c, local := r.localOwner(sub); local != nil {
+		p, err := local.Engine.ReadAtAsync(sub, t)
+		if err == nil && (c.pinned || p.Ready()) {
+			r.await(ctx, p.Ready)
+			var state index.Reader
+			if state, err = p.Wait(ctx); err == nil && local.State(sub) == group.Owned {
+				r.observe(t)
+				return &reader{router: r, sub: sub, at: t, flags: flagHistorical, replica: local, rows: state}, nil
+			}
+		}
+		if err != nil && r.Direct() {
+			return nil, err
+		}
+	}
+	if _, err := r.ask(ctx, request{verb: verbReadAt, sub: sub, at: t}, false); err != nil {
+		return nil, err
+	}
+	return r.newReader(sub, t, flagHistorical), nil
+}
+
+// Applied returns the newest state of a subgroup that the router knows. It includes the results of
+// finished calls and of earlier reads, but may lack other changes.
+func (r *Router) Applied(sub ids.Subgroup) index.Reader {
+	return r.newReader(sub, hlc.Latest, flagTracked)
+}
+
+// At returns the rows of a subgroup at t, without the filter of the machine's ReadAt. The router
+// must already have seen that subgroup at t or later.
+func (r *Router) At(sub ids.Subgroup, t hlc.Timestamp) index.Reader {
+	return r.newReader(sub, max(t, 0), 0)
+}
+
+// DeliverEagerly makes changes reach the observer with less delay, until done is called.
+func (r *Router) DeliverEagerly() (done func()) {
+	r.eager.Add(1)
+	restore := func() {}
+	if _, local := r.localOwner(ids.Namespace); local != nil {
+		restore = local.Engine.DeliverEagerly()
+	}
+	return func() {
+		r.eager.Add(-1)
+		restore()
+	}
+}
+
+// reader reads one subgroup at one timestamp: from the local replica for as long as that has the
+// rows, and otherwise by requests.
+type reader struct {
+	router  *Router
+	sub     ids.Subgroup
+	at      hlc.Timestamp
+	flags   flags
+	replica *group.Replica // may be nil
+	rows    index.Reader   // of replica
+}
+
+func (r *Router) newReader(sub ids.Subgroup, at hlc.Timestamp, f flags) *reader {
+	v := &reader{router: r, sub: sub, at: at, flags: f, replica: r.table.Load().conns[sub].local.Load()}
+	if v.replica != nil && v.replica.State(sub).Readable() {
+		v.rows = rowsOf(v.replica, sub, at, f)
+	} else {
+		v.replica = nil
+	}
+	return v
+}
+
+func rowsOf(replica *group.Replica, sub ids.Subgroup, at hlc.Timestamp, f flags) index.Reader {
+	if f&flagHistorical != 0 {
+		return replica.Application().ReadAt(replica.Index, sub, at)
+	}
+	return replica.Index.At(sub, at)
+}
+
+// Timestamp implements the method that index.TimestampOf uses.
+func (v *reader) Timestamp() hlc.Timestamp { return v.at }
+
+// acquire reports whether the local replica can be read. If so, the caller must call release.
+func (v *reader) acquire() bool { return v.replica != nil && v.valid() && v.replica.Acquire() }
+
+// release reports whether what was read is valid.
+func (v *reader) release() bool {
+	v.replica.Release()
+	return v.valid()
+}
+
+func (v *reader) valid() bool { return v.replica.State(v.sub).Readable() }
+
+func (v *reader) request(verb verb, key, end []byte) request {
+	return request{verb: verb, flags: v.flags, sub: v.sub, at: v.at, key: key, end: end}
+}
+
+// Get implements index.Reader.
+func (v *reader) Get(key []byte) ([]byte, bool) {
+	if v.acquire() {
+		if value, ok := v.rows.Get(key); v.release() {
+			return value, ok
+		}
+	}
+	r, q := v.router, v.request(verbGet, bytes.Clone(key), nil)
+	if row, ok := r.cache.get(r.table.Load().conns[v.sub].cacheTag.Load(), &q); ok && v.flags != 0 {
+		return row.value, row.exists
+	}
+	_, value, ok := v.first(q)
+	return value, ok
+}
+
+// first returns the row in the response to q.
+func (v *reader) first(q request) (key, value []byte, ok bool) {
+	p, err := v.router.ask(context.Background(), q, true)
+	if err != nil || len(p.rows) == 0 {
+		return nil, nil, false
+	}
+	return p.rows[0].Key, p.rows[0].Value, true
+}
+
+// Last implements index.Reader.
+func (v *reader) Last(from, to []byte) (key, value []byte, ok bool) {
+	if v.acquire() {
+		if key, value, ok = v.rows.Last(from, to); v.release() {
+			return key, value, ok
+		}
+	}
+	return v.first(v.request(verbLast, from, to))
+}
+
+// Scan implements index.Reader.
+func (v *reader) Scan(from, to []byte, fn func(key, value []byte) bool) {
+	v.scan(v.request(verbScan, from, to), func(row group.Row) bool { return fn(row.Key, row.Value) })
+}
+
+// History calls fn with every stored version of a key, newest first, until fn returns false.
+func (r *Router) History(sub ids.Subgroup, key []byte, fn func(since hlc.Timestamp, value []byte, deleted bool) bool) {
+	v := r.newReader(sub, hlc.Latest, 0)
+	v.scan(v.request(verbHistory, key, nil), func(row group.Row) bool { return fn(row.Since, row.Value, row.Deleted) })
+}
+
+// HistoryKeys calls fn for the keys in [from, to) that have older versions, until fn returns false.
+func (r *Router) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte) bool) {
+	v := r.newReader(sub, hlc.Latest, 0)
+	v.scan(v.request(verbHistoryKeys, from, to), func(row group.Row) bool { return fn(row.Key) })
+}
+
+// The pages of a remote scan grow, since many callers stop early.
+const firstPageRows, maxPageRows = 128, 8192
+
+// scan calls fn for the rows that q selects, until fn returns false.
+func (v *reader) scan(q request, fn func(group.Row) bool) {
+	if v.acquire() {
+		var last group.Row
+		visited, stopped := false, false
+		eachRow(v.replica, v.rows, &q, func(row group.Row) bool {
+			if !v.valid() {
+				return false
+			}
+			last.Key, last.Since, visited = append(last.Key[:0], row.Key...), row.Since, true
+			stopped = !fn(row)
+			return !stopped
+		})
+		if v.release() || stopped {
+			return
+		}
+		if visited {
+			q.continueAfter(last)
+		}
+	}
+	for q.limit = firstPageRows; ; q.limit = min(4*q.limit, maxPageRows) {
+		p, err := v.router.ask(context.Background(), q, true)
+		if err != nil {
+			return
+		}
+		for _, row := range p.rows {
+			if !fn(row) {
+				return
+			}
+		}
+		if !p.more {
+			return
+		}
+		q.continueAfter(p.rows[len(p.rows)-1])
+	}
+}
+
+// continueAfter makes a scan skip the rows up to and including row.
+func (q *request) continueAfter(row group.Row) {
+	if q.verb == verbHistory {
+		q.at = row.Since - 1
+	} else {
+		q.key = append(bytes.Clone(row.Key), 0)
+	}
+}
+
+// eachRow calls fn for the rows of a replica that q selects, until fn returns false. rows is the
+// state that q reads. A row is valid only during the call.
+func eachRow(replica *group.Replica, rows index.Reader, q *request, fn func(group.Row) bool) {
+	switch q.verb {
+	case verbGet:
+		if value, ok := rows.Get(q.key); ok {
+			fn(group.Row{Key: q.key, Value: value})
+		}
+	case verbLast:
+		if key, value, ok := rows.Last(q.key, q.end); ok {
+			fn(group.Row{Key: key, Value: value})
+		}
+	case verbScan:
+		rows.Scan(q.key, q.end, func(key, value []byte) bool { return fn(group.Row{Key: key, Value: value}) })
+	case verbHistory:
+		replica.Index.History(q.sub, q.key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+			return since > q.at || fn(group.Row{Key: q.key, Value: value, Since: since, Deleted: deleted})
+		})
+	case verbHistoryKeys:
+		replica.Index.HistoryKeys(q.sub, q.key, q.end, func(key []byte) bool { return fn(group.Row{Key: key}) })
+	}
+}
+
+// Query runs Config.Query on a replica, over the state that state shows, and returns the bytes of p
+// that it filled. state must come from this router, and p is limited to shards.MaxData bytes.
+// Queries are the way to read data, since log positions differ between replicas.
+func (r *Router) Query(ctx context.Context, state index.Reader, request, p []byte) (int, error) {
+	v := state.(*reader)
+	if v.acquire() {
+		n, err := r.cfg.Query(v.rows, r.dataReader(ctx, v.replica), request, p)
+		// A replica that has stopped or left its view may fail where another succeeds.
+		if v.release() && (err == nil || ctx.Err() != nil || v.replica.ID == group.Root || v.replica.Engine.Serving()) {
+			return n, err
+		}
+	}
+	if len(p) > shards.MaxData {
+		return 0, errs.New(errs.TooLarge, "query for %d bytes", len(p))
+	}
+	q := v.request(verbQuery, bytes.Clone(request), nil)
+	q.limit = len(p)
+	response, err := r.ask(ctx, q, false)
+	if err != nil {
+		return 0, err
+	}
+	return copy(p, response.body), nil
+}
+
+func (r *Router) dataReader(ctx context.Context, replica *group.Replica) ReadData {
+	if r.cfg.Await == nil {
+		return func(lsn uint64, off int, p []byte) error { return replica.Engine.ReadData(ctx, lsn, off, p) }
+	}
+	return func(lsn uint64, off int, p []byte) error {
+		read := replica.Engine.ReadDataAsync(lsn, off, p)
+		r.await(ctx, read.Ready)
+		return read.Wait(ctx)
+	}
+}
+
+// TimeOf returns the timestamp of a version of the group that owns subgroup 0, and fails like
+// shards.Node.TimeOf.
+func (r *Router) TimeOf(ctx context.Context, v ids.Version) (hlc.Timestamp, error) {
+	p, err := r.ask(ctx, request{verb: verbTimeOf, version: v}, false)
+	if err != nil {
+		return 0, err
+	}
+	return p.at, nil
+}
+
+// Call runs the Handler for method on a serving replica of a group, and returns its result. It
+// fails with errs.NotSupported if there is no such handler, and with errs.Moved if the group was
+// deleted.
+func (r *Router) Call(ctx context.Context, g ids.Group, method string, req []byte) ([]byte, error) {
+	if len(req) > shards.MaxData {
+		return nil, errs.New(errs.TooLarge, "request of %d bytes for %s", len(req), method)
+	}
+	p, err := r.roundTrip(ctx, g, request{verb: verbCall, key: []byte(method), data: req})
+	if err != nil {
+		return nil, err
+	}
+	return p.body, nil
+}
+
+// Routes returns the current routes, which the caller must not modify.
+func (r *Router) Routes() Routes { return r.table.Load().Routes }
+
+// Owners returns the groups that own a subgroup, each with its subgroups in ascending order. The
+// first is the owner of subgroup 0.
+func (r *Router) Owners() (groups []ids.Group, subs map[ids.Group][]ids.Subgroup) {
+	subs = map[ids.Group][]ids.Subgroup{}
+	for sub, c := range r.table.Load().conns {
+		if subs[c.group] == nil {
+			groups = append(groups, c.group)
+		}
+		subs[c.group] = append(subs[c.group], ids.Subgroup(sub))
+	}
+	return groups, subs
+}

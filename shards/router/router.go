@@ -1,0 +1,394 @@
+package router
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/shards/group"
+)
+
+const (
+	// TickInterval is how often Tick needs to run while the router is busy.
+	TickInterval = 10 * time.Millisecond
+	// idleInterval is the interval otherwise. It also bounds the delay of pushed changes.
+	idleInterval = 250 * time.Millisecond
+)
+
+// A Router gives one node or client access to all groups, and serves as the gateway to the node's
+// replicas. It is safe for concurrent use.
+type Router struct {
+	cfg     Config
+	gateway gateway
+	ctx     context.Context // ends with Close; its cause is the error of later calls
+	cancel  context.CancelCauseFunc
+	wake    chan struct{} // makes Run tick; capacity 1
+	ticking atomic.Bool   // Run is using TickInterval
+
+	table    atomic.Pointer[table]
+	observer atomic.Pointer[group.Observer]
+	clock    atomic.Int64 // highest timestamp seen
+	mount    atomic.Uint32
+	eager    atomic.Int32 // active calls of DeliverEagerly
+	cache    cache
+
+	mu       sync.Mutex
+	conns    []*conn
+	up       map[ids.NodeID]bool
+	streams  [numStreams]Stream
+	bare     bareCalls
+	lastID   uint64 // of sessions and requests
+	sleepers []sleeper
+	deferred []func() // run by unlock
+}
+
+// table is an immutable snapshot of the routes.
+type table struct {
+	Routes
+	conns  []*conn // by subgroup
+	inRoot bool    // the root group owns all subgroups
+}
+
+// New returns a router that assumes that the root group owns everything. Call Run or Tick.
+func New(cfg Config) *Router {
+	r := &Router{cfg: cfg.withDefaults(), wake: make(chan struct{}, 1), up: map[ids.NodeID]bool{}}
+	r.ctx, r.cancel = context.WithCancelCause(context.Background())
+	r.gateway = gateway{router: r, handlers: map[string]Handler{}, peers: map[ids.NodeID]*Peer{}}
+	r.mount.Store(cfg.Incarnation)
+	r.observer.Store(&group.Observer{
+		Applied:      func(ids.Subgroup, ids.NodeID, hlc.Timestamp, []byte) {},
+		Acknowledged: func(ids.Subgroup, []byte) {},
+	})
+	for i := range r.streams {
+		r.streams[i].init(r, byte(i))
+	}
+	r.SetRoutes(Routes{})
+	return r
+}
+
+// SetObserver registers callbacks for changes. They must not block or read, and may run
+// concurrently for different groups.
+//
+// For a local replica they are those of the engine. Otherwise Acknowledged is not called, and
+// Applied reports the router's own operations and those that changed a key which was read with Get
+// from ReadLatest or Applied (RT4), rarely twice or out of order.
+func (r *Router) SetObserver(o group.Observer) { r.observer.Store(&o) }
+
+// SetMount sets the incarnation by which Fence refers to this router. It is lower than
+// Config.Incarnation, the default, if the mount has survived a restart.
+func (r *Router) SetMount(incarnation uint32) { r.mount.Store(incarnation) }
+
+// unlock releases r.mu and then runs the work that was deferred under it.
+func (r *Router) unlock() {
+	work := r.deferred
+	r.deferred = nil
+	r.mu.Unlock()
+	for _, fn := range work {
+		fn()
+	}
+}
+
+func (r *Router) deferLocked(fn func()) { r.deferred = append(r.deferred, fn) }
+
+// connLocked returns the conn of a group, creating it if necessary.
+func (r *Router) connLocked(g ids.Group) *conn {
+	for _, c := range r.conns {
+		if c.group == g {
+			return c
+		}
+	}
+	c := &conn{router: r, group: g, opened: make(chan struct{}), rotation: int(r.cfg.Self)}
+	r.conns = append(r.conns, c)
+	return c
+}
+
+// SetRoutes replaces the routes. The caller must not modify them afterwards.
+func (r *Router) SetRoutes(routes Routes) {
+	if routes.Fenced >= r.mount.Load() {
+		r.fence(errRevoked)
+		return
+	}
+	r.mu.Lock()
+	defer r.unlock()
+	t, old := &table{Routes: routes, conns: make([]*conn, r.cfg.Shards+1), inRoot: true}, r.table.Load()
+	var moved []ids.Subgroup
+	for sub := range ids.Subgroup(len(t.conns)) {
+		t.conns[sub] = r.connLocked(routes.owner(sub))
+		t.inRoot = t.inRoot && routes.owner(sub) == group.Root
+		if old != nil && old.conns[sub] != t.conns[sub] {
+			moved = append(moved, sub)
+		}
+	}
+	// The observer hears of a move before a read can show its effects (RT4), and again afterwards,
+	// for what was read in between.
+	r.reportUnknown(moved)
+	r.table.Store(t)
+	r.deferLocked(func() { r.reportUnknown(moved) })
+	r.conns = slices.DeleteFunc(r.conns, func(c *conn) bool {
+		_, exists := routes.Nodes[c.group]
+		if exists || c.group == group.Root || c.replica != nil || slices.Contains(t.conns, c) {
+			return false
+		}
+		c.retireLocked()
+		return true
+	})
+	r.advanceLocked()
+}
+
+// reportUnknown tells the observer that anything in subs may have changed.
+func (r *Router) reportUnknown(subs []ids.Subgroup) {
+	for _, sub := range subs {
+		r.observer.Load().Applied(sub, 0, 0, nil)
+	}
+}
+
+// advanceLocked lets all conns and streams react to a change.
+func (r *Router) advanceLocked() (busy bool) {
+	for _, c := range r.conns {
+		busy = c.advanceLocked() || busy
+	}
+	for i := range r.streams {
+		r.streams[i].advanceLocked()
+		busy = busy || r.streams[i].stalledLocked()
+	}
+	return busy
+}
+
+// Attach adds a local replica, whose engine should not have started yet.
+func (r *Router) Attach(replica *group.Replica) {
+	r.mu.Lock()
+	defer r.unlock()
+	c := r.connLocked(replica.ID)
+	c.replica = replica
+	replica.SetObserver(&group.Observer{
+		Applied: func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
+			if c.observed.Load() == replica {
+				r.observer.Load().Applied(sub, origin, at, op)
+			}
+			if r.gateway.remote.Load() > 0 {
+				r.poke()
+			}
+		},
+		Acknowledged: func(sub ids.Subgroup, op []byte) {
+			if r.table.Load().conns[sub] == c {
+				r.observer.Load().Acknowledged(sub, op)
+			}
+		},
+	})
+	if replica.ID == group.Root {
+		c.pinLocked()
+	}
+}
+
+// Detach removes a local replica. Requests continue at other members.
+func (r *Router) Detach(replica *group.Replica) {
+	r.mu.Lock()
+	c := r.connLocked(replica.ID)
+	if c.replica == replica {
+		c.replica = nil
+		if c.session != nil {
+			c.endLocked()
+		}
+	}
+	r.unlock()
+	r.gateway.endSessions(func(s *session) bool { return s.replica == replica })
+	r.poke()
+}
+
+// replica returns the local replica of a group, or nil.
+func (r *Router) replica(g ids.Group) *group.Replica {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, c := range r.conns {
+		if c.group == g {
+			return c.replica
+		}
+	}
+	return nil
+}
+
+// OnUp reports a new link to a node.
+func (r *Router) OnUp(node ids.NodeID) {
+	r.mu.Lock()
+	defer r.unlock()
+	r.up[node] = true
+	r.advanceLocked()
+}
+
+// OnDown reports that the link to a node broke. Calls of OnUp, OnMessage and OnDown for one node
+// must not overlap.
+func (r *Router) OnDown(node ids.NodeID) {
+	r.gateway.dropPeer(node)
+	r.mu.Lock()
+	defer r.unlock()
+	delete(r.up, node)
+	for _, c := range r.conns {
+		if c.sessionID != 0 && c.gateway == node {
+			c.endLocked()
+		}
+	}
+	r.advanceLocked()
+}
+
+// OnMessage handles a message from a node, and owns msg. It does not wait for other nodes.
+func (r *Router) OnMessage(from ids.NodeID, msg []byte) {
+	var err error
+	if len(msg) > 0 && verb(msg[0]) == verbResponse {
+		var p *response
+		if p, err = decodeResponse(msg, r.cfg.Shards); err == nil {
+			r.onResponse(p)
+		}
+	} else {
+		err = r.gateway.peer(from).Handle(msg)
+	}
+	if err != nil {
+		r.cfg.Logger.Error("router message refused", "peer", from, "err", err)
+	}
+}
+
+// poke makes Run tick within TickInterval.
+func (r *Router) poke() {
+	if !r.ticking.Load() {
+		select {
+		case r.wake <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// Run calls Tick until ctx ends or the router is closed.
+func (r *Router) Run(ctx context.Context) {
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-r.ctx.Done():
+			return
+		case <-r.wake:
+			if !r.ticking.Swap(true) {
+				timer.Reset(TickInterval)
+			}
+		case <-timer.C:
+			r.ticking.Store(false)
+			if r.Tick() {
+				r.ticking.Store(true)
+				timer.Reset(TickInterval)
+			} else {
+				timer.Reset(idleInterval)
+			}
+		}
+	}
+}
+
+// Tick handles timeouts and retries, and pushes changes to other routers. It reports whether it has
+// more to do within TickInterval. Calls must not overlap.
+func (r *Router) Tick() (busy bool) {
+	now := r.cfg.Monotonic()
+	r.gateway.tick(now)
+	r.mu.Lock()
+	defer r.unlock()
+	r.sleepers = slices.DeleteFunc(r.sleepers, func(s sleeper) bool {
+		if now >= s.until {
+			close(s.done)
+		}
+		return now >= s.until
+	})
+	return r.advanceLocked() || len(r.sleepers) > 0
+}
+
+type sleeper struct {
+	until time.Duration
+	done  chan struct{}
+}
+
+// pause waits for about TickInterval before a retry, and fails like wait.
+func (r *Router) pause(ctx context.Context) error {
+	s := sleeper{until: r.cfg.Monotonic() + TickInterval/2, done: make(chan struct{})}
+	r.mu.Lock()
+	r.sleepers = append(r.sleepers, s)
+	r.mu.Unlock()
+	r.poke()
+	return r.wait(ctx, s.done)
+}
+
+// wait blocks until done is closed. It fails with errs.Interrupted if ctx ends first, and with the
+// reason if the router stops.
+func (r *Router) wait(ctx context.Context, done <-chan struct{}) error {
+	r.await(ctx, func() bool { return isClosed(done) })
+	if isClosed(done) {
+		return nil
+	}
+	select {
+	case <-done:
+		return nil
+	case <-ctx.Done():
+		return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for a group")
+	case <-r.ctx.Done():
+		return r.Err()
+	}
+}
+
+// await must precede every blocking call; see Config.Await.
+func (r *Router) await(ctx context.Context, ready func() bool) {
+	if r.cfg.Await != nil {
+		r.cfg.Await(func() bool { return ready() || ctx.Err() != nil || r.ctx.Err() != nil })
+	}
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+// observe advances the router's clock.
+func (r *Router) observe(t hlc.Timestamp) {
+	for seen := r.clock.Load(); int64(t) > seen && !r.clock.CompareAndSwap(seen, int64(t)); {
+		seen = r.clock.Load()
+	}
+}
+
+var (
+	errClosed  = errs.New(errs.Unavailable, "the router was closed")
+	errRevoked = errs.New(errs.Fenced, "this mount was fenced while it was unresponsive")
+)
+
+// Err returns why the router has stopped, or nil.
+func (r *Router) Err() error { return context.Cause(r.ctx) }
+
+// fence stops the router because it must not make any further change.
+func (r *Router) fence(reason error) {
+	if r.Err() == nil {
+		r.stop(reason)
+		if r.Err() == reason {
+			r.cfg.OnFenced(reason)
+		}
+	}
+}
+
+// Close fails all pending and future calls with errs.Unavailable, and ends the sessions of other
+// routers. Readers of remote subgroups find no rows from then on. Close is idempotent.
+func (r *Router) Close() { r.stop(errClosed) }
+
+func (r *Router) stop(reason error) {
+	r.cancel(reason)
+	r.gateway.endSessions(func(*session) bool { return true })
+	r.mu.Lock()
+	defer r.unlock()
+	for i := range r.streams {
+		r.streams[i].failLocked(r.Err())
+	}
+	for _, c := range r.conns {
+		c.failLocked(r.Err(), func(*pending) bool { return true })
+	}
+}

@@ -1,0 +1,154 @@
+package router
+
+import (
+	"bytes"
+	"context"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/index"
+	"dfs/shards"
+	"dfs/shards/group"
+)
+
+// pageBytes is the size from which a response takes no more rows.
+const pageBytes = 512 << 10
+
+// finishBarrier answers a read for which the engine is ready, unless err is set.
+func (s *session) finishBarrier(q *request, p *shards.Pending, err error) {
+	var state index.Reader
+	if err == nil {
+		state, err = p.Wait(context.Background())
+	}
+	switch {
+	case s.replica.State(q.sub) != group.Owned: // RT3
+		s.respond(q, &response{kind: errs.Moved})
+	case err != nil:
+		s.fail(q, err)
+	default:
+		s.respond(q, &response{at: index.TimestampOf(state), version: s.replica.Engine.Progress().Version})
+	}
+}
+
+// serve answers a request that reads the index or the log.
+func (s *session) serve(q *request) {
+	if !s.replica.Acquire() {
+		s.fail(q, errClosed)
+		return
+	}
+	p, err := s.execute(q)
+	if err == nil {
+		if err = s.replica.Index.Err(); err != nil {
+			err = errs.Wrap(errs.Unavailable, err, "read the index")
+		}
+	}
+	s.replica.Release()
+	if err != nil {
+		s.fail(q, err)
+	} else {
+		s.respond(q, p)
+	}
+}
+
+func (s *session) execute(q *request) (*response, error) {
+	switch q.verb {
+	case verbOpen:
+		return s.checkVersion(q)
+	case verbCall:
+		return s.call(q)
+	}
+	if !s.replica.State(q.sub).Readable() {
+		return &response{kind: errs.Moved}, nil
+	}
+	var p *response
+	var err error
+	switch q.verb {
+	case verbTimeOf:
+		p = &response{}
+		p.at, err = s.replica.Engine.TimeOf(q.version)
+	case verbQuery:
+		p, err = s.query(q)
+	default:
+		p, err = s.rows(q)
+	}
+	if !s.replica.State(q.sub).Readable() {
+		return &response{kind: errs.Moved}, nil
+	}
+	return p, err
+}
+
+// checkVersion fails the session with errs.Fenced if the log lacks q.version.
+func (s *session) checkVersion(q *request) (*response, error) {
+	switch _, err := s.replica.Engine.TimeOf(q.version); errs.KindOf(err) {
+	case errs.OK, errs.Stale:
+		return &response{}, nil
+	case errs.NotFound:
+		return failure(errs.New(errs.Fenced,
+			"group %d lost version %v in a crash, which this mount had written or read", s.replica.ID, q.version)), nil
+	default:
+		return nil, errs.Wrap(errs.Unavailable, err, "find version %v", q.version)
+	}
+}
+
+func (s *session) call(q *request) (*response, error) {
+	method := string(q.key)
+	handler := s.router.gateway.handler(method)
+	if handler == nil {
+		return nil, errs.New(errs.NotSupported, "unknown method %.40q", method)
+	}
+	if g := s.guard(); g != nil {
+		if err := g.Call(method, q.data); err != nil {
+			return failure(err), nil
+		}
+	}
+	body, err := handler(s.context(), s.replica, q.data)
+	if len(body) > shards.MaxData {
+		return nil, errs.New(errs.TooLarge, "the response to %s has %d bytes", method, len(body))
+	}
+	return &response{body: body}, err
+}
+
+func (s *session) query(q *request) (*response, error) {
+	if g := s.guard(); g != nil {
+		if err := g.Query(q.sub, q.at, q.key); err != nil {
+			return failure(err), nil
+		}
+	}
+	r, buf := s.router, make([]byte, q.limit)
+	n, err := r.cfg.Query(rowsOf(s.replica, q.sub, q.at, q.flags), r.dataReader(s.context(), s.replica), q.key, buf)
+	return &response{body: buf[:n]}, err
+}
+
+// rows returns a page of the rows that q selects.
+func (s *session) rows(q *request) (*response, error) {
+	g := s.guard()
+	if g != nil {
+		err := g.Read(Read{
+			Sub: q.sub, At: q.at, From: q.key, To: q.end,
+			Single: q.verb == verbGet || q.verb == verbHistory, History: q.verb == verbHistory || q.verb == verbHistoryKeys,
+		})
+		if err != nil {
+			return failure(err), nil
+		}
+	}
+	p := &response{at: q.at, cacheable: q.flags&flagHistorical != 0}
+	if q.at == hlc.Latest {
+		p.at = s.replica.Engine.Progress().Time
+	}
+	size := 0
+	eachRow(s.replica, rowsOf(s.replica, q.sub, q.at, q.flags), q, func(row group.Row) bool {
+		if g != nil {
+			var ok bool
+			if row.Value, ok = g.Row(q.sub, q.at, row.Key, row.Value); !ok {
+				return true
+			}
+		}
+		p.more = len(p.rows) >= max(q.limit, 1) || size >= pageBytes
+		if !p.more {
+			row.Key, row.Value = bytes.Clone(row.Key), bytes.Clone(row.Value)
+			p.rows, size = append(p.rows, row), size+16+len(row.Key)+len(row.Value)
+		}
+		return !p.more
+	})
+	return p, nil
+}

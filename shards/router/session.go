@@ -1,0 +1,359 @@
+package router
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/shards"
+	"dfs/shards/group"
+)
+
+const (
+	// sessionGrace is how long a session outlives its replica's view. It covers a view change, since
+	// changing the gateway costs the router its caches.
+	sessionGrace = 1500 * time.Millisecond
+	// sessionBytes bounds the memory of a session's unanswered requests.
+	sessionBytes = 64 << 20
+	// admittedBytes is how much a client may submit without the check for disk space after a group
+	// has become full. It covers the writes that the client accepted before it knew.
+	admittedBytes = 2 * streamBytes
+)
+
+// A session serves the requests of one conn from one replica. It submits operations in the order of
+// their arrival, and none after it has ended, so that the next session can continue the sequence.
+type session struct {
+	router  *Router
+	replica *group.Replica
+	id      uint64
+	origin  ids.NodeID
+	peer    *Peer // nil for the local conn
+
+	mu         sync.Mutex
+	closed     bool
+	tracker    *tracker // nil for the local conn
+	backlog    []submission
+	submitting bool // a goroutine is emptying backlog
+	requests   int  // unanswered requests of peer
+	bytes      int  // their size
+	overdraft  int  // bytes admitted on the client's word since the group became full
+	lastServed time.Duration
+	stalled    bool // the replica has not been serving since lastServed
+	ctx        context.Context
+	cancel     context.CancelFunc
+}
+
+// A submission is an operation on its way into the engine.
+type submission struct {
+	request *request
+	op      []byte
+}
+
+// reserve accounts for a request of the peer, and reports whether it is within the limits.
+func (s *session) reserve(q *request) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.requests, s.bytes = s.requests+1, s.bytes+q.size()
+	s.tracker.eager = q.flags&flagEager != 0
+	return s.closed || s.requests <= maxRequests+1 && s.bytes <= sessionBytes
+}
+
+// expired reports whether the replica has not been serving for sessionGrace.
+func (s *session) expired(now time.Duration) bool {
+	serving := s.replica.Engine.Serving()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if serving || !s.stalled {
+		s.lastServed = now
+	}
+	s.stalled = !serving
+	return now-s.lastServed > sessionGrace
+}
+
+// context returns a context that ends with the session.
+func (s *session) context() context.Context {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ctx == nil {
+		s.ctx, s.cancel = context.WithCancel(s.router.ctx)
+	}
+	if s.closed {
+		s.cancel()
+	}
+	return s.ctx
+}
+
+// close ends the session without telling its conn.
+func (s *session) close() {
+	s.mu.Lock()
+	wasClosed := s.closed
+	s.closed, s.backlog = true, nil
+	if s.cancel != nil {
+		s.cancel()
+	}
+	if !wasClosed && s.tracker != nil {
+		s.tracker.close()
+	}
+	s.mu.Unlock()
+	if s.peer != nil {
+		s.router.gateway.remove(s)
+	}
+}
+
+// end ends the session, so that its conn continues elsewhere.
+func (s *session) end() {
+	s.respond(nil, &response{ended: true})
+	s.close()
+}
+
+// respond answers q, which is nil for an unsolicited response.
+func (s *session) respond(q *request, p *response) {
+	s.mu.Lock()
+	if s.closed {
+		s.mu.Unlock()
+		return
+	}
+	s.fill(q, p)
+	if s.peer == nil {
+		s.mu.Unlock()
+		s.router.onResponse(p)
+		return
+	}
+	defer s.mu.Unlock()
+	if q != nil {
+		s.requests, s.bytes = s.requests-1, s.bytes-q.size()
+	}
+	s.tracker.attach(q, p, s.router.cfg.Monotonic())
+	s.peer.send(p.encode())
+}
+
+func (s *session) fill(q *request, p *response) {
+	engine := s.replica.Engine
+	p.group, p.session, p.durable, p.full = s.replica.ID, s.id, engine.Progress().Durable, !engine.HasDiskSpace()
+	if q != nil {
+		p.id = q.id
+	}
+}
+
+// push sends the changes and the progress that the peer should not have to ask for.
+func (s *session) push(now time.Duration) {
+	s.mu.Lock()
+	due := !s.closed && s.tracker.due(now)
+	s.mu.Unlock()
+	if due {
+		s.respond(nil, &response{})
+	}
+}
+
+// fail handles an error of the engine. Unless it is the request's own fault, another replica gets a
+// chance. The local replica of the root group has no alternative.
+func (s *session) fail(q *request, err error) {
+	kind := errs.KindOf(err)
+	replicaFailed := kind == errs.Unavailable || kind == errs.Interrupted || kind == errs.IO && !s.replica.Engine.Serving()
+	if replicaFailed && (s.peer != nil || s.replica.ID != group.Root) {
+		s.end()
+	} else {
+		s.respond(q, failure(err))
+	}
+}
+
+func (s *session) guard() Guard {
+	if s.peer == nil {
+		return nil
+	}
+	return s.peer.guard
+}
+
+// handle serves a request. Calls must not overlap.
+func (s *session) handle(q *request) {
+	engine := s.replica.Engine
+	err := engine.Observe(q.clock) // RT2
+	switch {
+	case err != nil && (q.verb == verbSubmit || q.verb == verbControl):
+		s.router.cfg.Logger.Warn("the clock of a router is too far ahead", "origin", s.origin, "err", err)
+		s.end()
+	case q.verb == verbSubmit:
+		s.submit(q, s.seal(q))
+	case q.verb == verbControl:
+		s.control(q)
+	case q.verb == verbOpen:
+		s.open(q)
+	case q.verb == verbSync:
+		s.sync(q)
+	case q.verb == verbReadLatest:
+		p, err := engine.ReadLatestAsync(q.sub)
+		s.barrier(q, p, err)
+	case q.verb == verbReadAt:
+		p, err := engine.ReadAtAsync(q.sub, q.at)
+		s.barrier(q, p, err)
+	case q.verb == verbGet:
+		s.serve(q)
+	default:
+		s.router.cfg.Go(func() { s.serve(q) })
+	}
+}
+
+// seal returns the envelope of an operation, or of its refusal.
+func (s *session) seal(q *request) []byte {
+	e := q.envelope
+	e.Origin = s.origin
+	var err error
+	if g := s.guard(); g != nil {
+		err = g.Submit(q.sub, e.Op, len(q.data))
+	}
+	if err == nil {
+		err = s.admit(q, e.Op)
+	}
+	if err != nil {
+		e.Refusal, e.Op, q.data = errs.KindOf(err), nil, q.data[:0]
+	}
+	return e.Encode()
+}
+
+// admit checks that the group has space for an operation.
+func (s *session) admit(q *request, op []byte) error {
+	err := s.replica.Engine.Admit(q.sub, op, q.data)
+	switch {
+	case err == nil && len(q.data) > 0:
+		s.overdraft = 0
+	case err != nil && q.flags&flagAdmitted != 0:
+		if s.overdraft += q.size(); s.guard() == nil || s.overdraft <= admittedBytes {
+			return nil
+		}
+	}
+	return err
+}
+
+func (s *session) control(q *request) {
+	if s.guard() != nil {
+		s.respond(q, failure(errs.New(errs.AccessDenied, "only nodes may administer a group")))
+	} else if err := s.admit(q, q.key); err != nil {
+		s.respond(q, failure(err))
+	} else {
+		s.submit(q, q.key)
+	}
+}
+
+func (s *session) submit(q *request, op []byte) {
+	s.mu.Lock()
+	s.backlog = append(s.backlog, submission{q, op})
+	idle := !s.submitting
+	s.submitting = true
+	s.mu.Unlock()
+	if idle {
+		s.drain()
+	}
+}
+
+// drain passes the backlog to the engine. It continues in the background if the ring is full.
+func (s *session) drain() {
+	for {
+		next, ok := s.front()
+		if !ok {
+			return
+		}
+		q := next.request
+		call, retry, err := s.replica.Engine.TrySubmitAdmitted(q.sub, next.op, q.data)
+		if retry != nil {
+			s.router.cfg.Go(func() {
+				if s.router.wait(s.context(), retry) == nil {
+					s.drain()
+				}
+			})
+			return
+		}
+		s.pop()
+		if err != nil {
+			s.fail(q, err)
+		} else {
+			call.Then(func() { s.onApplied(q, call) })
+		}
+	}
+}
+
+// front returns the next submission. If there is none, the caller must stop draining.
+func (s *session) front() (submission, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.submitting = len(s.backlog) > 0 && !s.closed; !s.submitting {
+		return submission{}, false
+	}
+	return s.backlog[0], true
+}
+
+func (s *session) pop() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.backlog) > 0 {
+		s.backlog[0] = submission{}
+		s.backlog = s.backlog[1:]
+	}
+}
+
+func (s *session) onApplied(q *request, call *shards.Call) {
+	result, err := call.Wait(context.Background())
+	p := &response{kind: result.Kind, body: result.Body, at: result.Timestamp, version: result.Version}
+	if err == nil && result.Kind == errs.Duplicate {
+		var first group.Outcome
+		first, err = group.DecodeOutcome(result.Body)
+		p.kind, p.body, p.at = first.Kind, first.Body, first.Timestamp
+	}
+	if err != nil {
+		s.fail(q, err)
+	} else {
+		s.respond(q, p)
+	}
+}
+
+// synced calls fn once all completed operations are applied here and durable on all members.
+func (s *session) synced(q *request, fn func()) {
+	p, err := s.replica.Engine.SyncAsync()
+	if err != nil {
+		s.fail(q, err)
+		return
+	}
+	p.Then(func(err error) {
+		if err != nil {
+			s.fail(q, err)
+		} else {
+			fn()
+		}
+	})
+}
+
+// sync serves verbSync. With a limit, it also checks that the group still owns the subgroup.
+func (s *session) sync(q *request) {
+	s.synced(q, func() {
+		if q.limit > 0 && s.replica.State(q.sub) != group.Owned {
+			s.respond(q, &response{kind: errs.Moved})
+		} else {
+			s.respond(q, &response{})
+		}
+	})
+}
+
+// open brings the replica up to all that the conn has seen at others, and checks that the group
+// has not lost it (RT5). A loss during the session would stop the replica.
+func (s *session) open(q *request) {
+	s.synced(q, func() {
+		if q.version == 0 {
+			s.respond(q, &response{})
+		} else {
+			s.router.cfg.Go(func() { s.serve(q) })
+		}
+	})
+}
+
+// barrier answers verbReadLatest or verbReadAt once the engine can serve the read.
+func (s *session) barrier(q *request, p shards.Pending, err error) {
+	switch {
+	case err != nil:
+		s.finishBarrier(q, nil, err)
+	case p.Ready():
+		s.finishBarrier(q, &p, nil)
+	default:
+		p.Then(func(err error) { s.finishBarrier(q, &p, err) })
+	}
+}

@@ -1,0 +1,403 @@
+package router
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/shards"
+	"dfs/shards/group"
+)
+
+const (
+	foreground = iota
+	background
+	numStreams
+)
+
+// streamBytes bounds the data that a stream holds for operations in flight.
+const streamBytes = 8 << 20
+
+// A Stream submits operations that take effect in order (RT1), even across a crash (RT2).
+type Stream struct {
+	router *Router
+	id     byte
+
+	// These are guarded by Router.mu.
+	queue   []*Call       // unfinished calls, in order
+	bytes   int           // of their operations and data
+	freed   chan struct{} // closed and replaced when the queue shrinks
+	sent    int           // length of the prefix of queue that was sent, all of it to conn
+	conn    *conn
+	counter uint64
+	started bool          // the stream has taken over from the bare calls
+	syncing int           // dependencies that queue[sent] is waiting for
+	probing bool          // the call in flight may be rejected within its epoch
+	retryAt time.Duration // when to send rejected calls again
+	groups  []*streamGroup
+}
+
+// streamGroup is what a stream knows about a group.
+type streamGroup struct {
+	conn    *conn
+	depends ids.Version // highest version written or read
+	epoch   uint64
+	owned   []ids.Subgroup // owned by the group throughout epoch
+}
+
+func (s *Stream) init(r *Router, id byte) { *s = Stream{router: r, id: id, freed: make(chan struct{})} }
+
+// Foreground returns the stream whose operations also follow everything that the router has read.
+func (r *Router) Foreground() *Stream { return &r.streams[foreground] }
+
+// Background returns a second stream, for housekeeping that must not delay the first. Its
+// operations follow each other and the completed operations of subgroup 0.
+func (r *Router) Background() *Stream { return &r.streams[background] }
+
+func (s *Stream) groupLocked(c *conn) *streamGroup {
+	for _, g := range s.groups {
+		if g.conn == c {
+			return g
+		}
+	}
+	s.groups = slices.DeleteFunc(s.groups, func(g *streamGroup) bool { return g.conn.retired })
+	s.groups = append(s.groups, &streamGroup{conn: c})
+	return s.groups[len(s.groups)-1]
+}
+
+// dependLocked makes later operations follow a version of a group.
+func (s *Stream) dependLocked(c *conn, v ids.Version) {
+	g := s.groupLocked(c)
+	g.depends, c.seen = max(g.depends, v), max(c.seen, v)
+}
+
+// Submit copies an operation and its data, and sends them to the group that owns sub. It blocks
+// while that group is unavailable or too much is in flight. It fails like shards.Node.Submit, and
+// with errs.Fenced. A remote group may also report errs.NoSpace as the operation's result.
+func (s *Stream) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
+	return s.submit(ctx, sub, op, data, false)
+}
+
+// SubmitAdmitted is like Submit, for data that was accepted while HasDiskSpace was true.
+func (s *Stream) SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
+	return s.submit(ctx, sub, op, data, true)
+}
+
+// TrySubmit is the non-blocking form of Submit. If it returns nil, nothing was submitted.
+func (s *Stream) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) *Call {
+	call, _, _ := s.try(sub, op, data, false)
+	return call
+}
+
+func (s *Stream) submit(ctx context.Context, sub ids.Subgroup, op []byte, data [][]byte, admitted bool) (*Call, error) {
+	for {
+		call, retry, err := s.try(sub, op, data, admitted)
+		switch {
+		case call != nil || err != nil:
+			return call, err
+		case retry != nil:
+			err = s.router.wait(ctx, retry)
+		default:
+			err = s.router.pause(ctx)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+}
+
+// try submits without blocking. If it returns neither a call nor an error, the caller should try
+// again: when retry is closed or, if that is nil, after a pause.
+func (s *Stream) try(
+	sub ids.Subgroup, op []byte, data [][]byte, admitted bool,
+) (_ *Call, retry <-chan struct{}, err error) {
+	r := s.router
+	if engine := r.beginBare(); engine != nil {
+		submit := engine.TrySubmit
+		if admitted {
+			submit = engine.TrySubmitAdmitted
+		}
+		bare, retry, err := submit(sub, op, data...)
+		return r.endBare(sub, bare), retry, err
+	}
+	size := 0
+	for _, part := range data {
+		size += len(part)
+	}
+	if int(sub) > r.cfg.Shards || len(op) == 0 || size > 0 && sub == ids.Namespace {
+		return nil, nil, errs.New(errs.Invalid, "invalid operation for subgroup %d", sub)
+	}
+	if size > shards.MaxData || len(op) > maxOp {
+		return nil, nil, errs.New(errs.TooLarge, "operation of %d bytes with %d bytes of data", len(op), size)
+	}
+	c := r.table.Load().conns[sub]
+	if local := c.local.Load(); local != nil && !admitted {
+		err, admitted = local.Engine.Admit(sub, op, data...), true
+	} else if size > 0 && !admitted && !r.HasDiskSpace(sub) {
+		err = errs.New(errs.NoSpace, "a disk of group %d is nearly full: dfs status says which", c.group)
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	return s.enqueue(c, &Call{
+		router: r, done: make(chan struct{}), sub: sub, op: bytes.Clone(op), data: bytes.Join(data, nil), admitted: admitted,
+	})
+}
+
+// enqueue adds a call to the queue, and returns like try. A call for an unavailable group stays
+// out, because all later ones would have to wait for it.
+func (s *Stream) enqueue(c *conn, call *Call) (_ *Call, retry <-chan struct{}, err error) {
+	r := s.router
+	r.mu.Lock()
+	defer r.unlock()
+	if err := r.Err(); err != nil {
+		return nil, nil, err
+	}
+	if err := s.timeoutLocked(); err != nil {
+		return nil, nil, err
+	}
+	if c.wantLocked(); !isClosed(c.opened) {
+		if r.cfg.Timeout > 0 {
+			return nil, nil, c.timeoutLocked()
+		}
+		return nil, c.opened, nil
+	}
+	if s.bytes >= streamBytes || len(s.queue) >= 4*group.MaxInFlight {
+		return nil, s.freed, nil
+	}
+	s.queue, s.bytes = append(s.queue, call), s.bytes+len(call.op)+len(call.data)
+	s.advanceLocked()
+	return call, nil, nil
+}
+
+// timeoutLocked fails if the stream is waiting for a group that has exceeded Config.Timeout.
+func (s *Stream) timeoutLocked() error {
+	if len(s.queue) == 0 || s.router.cfg.Timeout == 0 {
+		return nil
+	}
+	for _, g := range s.groups {
+		waiting := g.conn == s.conn || s.syncing > 0 && g.depends > g.conn.durable
+		if err := g.conn.timeoutLocked(); waiting && err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// failLocked fails the unfinished calls. They stay in the queue, and may still take effect.
+func (s *Stream) failLocked(err error) {
+	for _, c := range slices.Concat(s.router.bare.rejected, s.queue) {
+		c.finishLocked(shards.Result{}, err)
+	}
+	s.wakeLocked()
+}
+
+func (s *Stream) wakeLocked() {
+	close(s.freed)
+	s.freed = make(chan struct{})
+}
+
+// stalledLocked reports whether only Tick can make the stream proceed.
+func (s *Stream) stalledLocked() bool { return len(s.queue) > 0 && s.sent == 0 && s.syncing == 0 }
+
+// advanceLocked finishes the answered calls and sends those that may follow.
+func (s *Stream) advanceLocked() {
+	r := s.router
+	if !s.started && !s.startLocked() {
+		return
+	}
+	if err := r.Err(); err != nil {
+		s.failLocked(err)
+		return
+	}
+	if err := s.timeoutLocked(); err != nil {
+		s.failLocked(err)
+	}
+	s.finishLocked()
+	for s.sent < min(len(s.queue), group.MaxInFlight) && s.maySendLocked(s.queue[s.sent]) {
+		s.sendLocked(s.queue[s.sent])
+	}
+	if s.stalledLocked() {
+		r.poke()
+	}
+}
+
+// startLocked takes over from the bare calls once they have all finished.
+func (s *Stream) startLocked() bool {
+	r := s.router
+	if r.direct() != nil || r.bare.inFlight.Load() > 0 {
+		return false
+	}
+	root := r.connLocked(group.Root)
+	if !root.pinned && len(s.queue) == 0 { // a client, or a node before Attach
+		return false
+	}
+	s.started = true
+	if root.pinned {
+		p := root.replica.Engine.Progress()
+		r.observe(p.Time)
+		s.dependLocked(root, p.Version)
+	}
+	if s.id == foreground {
+		rejected := r.bare.takeRejectedLocked()
+		for _, c := range rejected {
+			s.bytes += len(c.op) + len(c.data)
+		}
+		s.queue = append(rejected, s.queue...)
+	}
+	return true
+}
+
+// finishLocked removes the answered calls from the front of the queue. Once only rejected calls are
+// left in flight, it queues them again.
+func (s *Stream) finishLocked() {
+	answered := 0
+	for ; answered < s.sent && s.queue[answered].state == callAnswered; answered++ {
+		c := s.queue[answered]
+		s.bytes -= len(c.op) + len(c.data)
+		c.op, c.data = nil, nil
+		c.finishLocked(c.result, c.err)
+	}
+	if answered > 0 {
+		s.queue, s.sent = slices.Delete(s.queue, 0, answered), s.sent-answered
+		s.wakeLocked()
+	}
+	inFlight := s.queue[:s.sent]
+	if s.sent > 0 && !slices.ContainsFunc(inFlight, func(c *Call) bool { return c.state == callSent }) {
+		s.requeueLocked()
+	}
+	s.probing = s.probing && s.sent > 0
+}
+
+// requeueLocked adopts the ownership that came with a rejection, and queues the rejected calls for
+// another attempt. That waits for new routes if the group no longer owns the first one's subgroup.
+func (s *Stream) requeueLocked() {
+	g, first := s.groupLocked(s.conn), s.queue[0]
+	if o, err := group.DecodeOwnership(first.result.Body); err == nil && o.Epoch >= g.epoch {
+		g.epoch, g.owned = o.Epoch, o.Owned
+	}
+	if !slices.Contains(g.owned, first.sub) {
+		s.retryAt = s.router.cfg.Monotonic() + TickInterval/2
+	}
+	for _, c := range s.queue[:s.sent] {
+		if c.state == callRejected {
+			c.state = callQueued
+		}
+	}
+	s.sent = 0
+}
+
+// maySendLocked reports whether the next call can be sent now. If it has to wait for dependencies,
+// maySendLocked starts making them durable (RT2).
+func (s *Stream) maySendLocked(call *Call) bool {
+	c := s.router.table.Load().conns[call.sub]
+	if s.sent > 0 && (c != s.conn || s.probing || !slices.Contains(s.groupLocked(c).owned, call.sub)) {
+		return false
+	}
+	if s.syncing > 0 || s.retryAt > 0 && c == s.conn && s.router.cfg.Monotonic() < s.retryAt {
+		return false
+	}
+	s.retryAt = 0
+	if c != s.conn || !call.cleared {
+		s.conn = c
+		for _, queued := range s.queue[s.sent:] {
+			queued.cleared = true
+		}
+		s.syncDependenciesLocked()
+	}
+	return s.syncing == 0
+}
+
+// syncDependenciesLocked syncs the other groups in which the stream depends on operations that may
+// not be durable.
+func (s *Stream) syncDependenciesLocked() {
+	r := s.router
+	for _, c := range s.undurableLocked() {
+		if c == s.conn {
+			continue
+		}
+		s.syncing++
+		c.enqueueLocked(&pending{request: request{verb: verbSync}, patient: true, done: func(p *response) {
+			r.mu.Lock()
+			defer r.unlock()
+			if s.syncing--; p.kind != errs.OK && p.kind != errs.Moved {
+				s.conn, s.retryAt = nil, 0 // collect the dependencies again, on the next tick
+				r.poke()
+				return
+			}
+			s.advanceLocked()
+		}})
+	}
+}
+
+// undurableLocked returns the groups in which the stream depends on operations that may not be
+// durable.
+func (s *Stream) undurableLocked() (conns []*conn) {
+	r := s.router
+	for _, c := range r.conns {
+		c.noteReadsLocked()
+	}
+	for _, g := range s.groups {
+		if g.depends > g.conn.durable {
+			conns = append(conns, g.conn)
+		}
+	}
+	if names := r.table.Load().conns[ids.Namespace]; s.id == background && !slices.Contains(conns, names) {
+		conns = append(conns, names)
+	}
+	return conns
+}
+
+func (s *Stream) sendLocked(call *Call) {
+	s.sent++
+	if call.state == callAnswered { // it failed behind a rejected call
+		return
+	}
+	r, c, g := s.router, s.conn, s.groupLocked(s.conn)
+	s.counter++
+	s.probing = !slices.Contains(g.owned, call.sub)
+	call.state, call.counter = callSent, s.counter
+	q := request{verb: verbSubmit, sub: call.sub, data: call.data, envelope: group.Envelope{
+		Stream: s.id, Incarnation: r.cfg.Incarnation, Mount: r.mount.Load(),
+		Counter: call.counter, Oldest: min(s.queue[0].counter, call.counter), Epoch: g.epoch, Op: call.op,
+	}}
+	if call.admitted {
+		q.flags = flagAdmitted
+	}
+	c.enqueueLocked(&pending{request: q, patient: true, done: func(p *response) { s.onResult(c, call, p) }})
+}
+
+func (s *Stream) onResult(c *conn, call *Call, p *response) {
+	r := s.router
+	if p.kind == errs.Fenced {
+		r.fence(errRevoked)
+	}
+	r.mu.Lock()
+	defer r.unlock()
+	call.state, call.result = callAnswered, shards.Result{Kind: p.kind, Body: p.body, Timestamp: p.at, Version: p.version}
+	switch g := s.groupLocked(c); {
+	case p.kind == errs.Moved:
+		call.state = callRejected
+	case p.version == 0: // the operation never reached the group, or its outcome is unknown
+		call.result, call.err = shards.Result{}, p.err()
+	default:
+		s.dependLocked(c, p.version)
+		if !slices.Contains(g.owned, call.sub) {
+			g.owned = append(g.owned, call.sub)
+		}
+	}
+	s.advanceLocked()
+}
+
+// HasDiskSpace reports whether the group that owns sub has space for new data.
+func (r *Router) HasDiskSpace(sub ids.Subgroup) bool {
+	t := r.table.Load()
+	c := t.conns[sub]
+	if local := c.local.Load(); local != nil {
+		return local.Engine.HasDiskSpace()
+	}
+	return !t.Full[c.group] && !c.full.Load()
+}

@@ -1,0 +1,133 @@
+package router
+
+import (
+	"slices"
+	"time"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/shards/group"
+)
+
+const (
+	// maxTracked limits the keys that a session tracks. Beyond it, the peer starts over.
+	maxTracked = 1 << 18
+	// maxChangeBytes limits the changes that wait for one response.
+	maxChangeBytes = 512 << 10
+)
+
+// A tracker selects the changes that a remote session must report (RT4): those to keys that its
+// peer has read, and the peer's own. It filters the replica's journal only when the session responds
+// or ticks, so an operation costs nothing for each session. It is guarded by session.mu.
+type tracker struct {
+	replica *group.Replica
+	origin  ids.NodeID
+	guard   Guard // may be nil
+	close   func()
+
+	keys    map[uint64]struct{}
+	cursor  hlc.Timestamp // the journal has been examined up to here
+	changes []group.Change
+	bytes   int
+	reset   bool // changes were lost
+
+	eager    bool          // the peer is waiting for a change
+	sentAt   time.Duration // of the last response
+	reported ids.Version   // highest version in a response
+	durable  ids.Version   // as of the last response
+	full     bool          // as of the last response
+}
+
+func newTracker(replica *group.Replica, origin ids.NodeID, guard Guard) *tracker {
+	return &tracker{
+		replica: replica, origin: origin, guard: guard, close: replica.Journal().Retain(),
+		keys: map[uint64]struct{}{}, cursor: replica.Engine.Progress().Time,
+	}
+}
+
+// collect queues the relevant changes that have been applied since the last call.
+func (t *tracker) collect() {
+	applied := t.replica.Engine.Progress().Time
+	if applied <= t.cursor {
+		return
+	}
+	changes, complete := t.replica.Journal().After(t.cursor)
+	t.cursor = applied
+	if !complete {
+		t.startOver()
+		return
+	}
+	for _, c := range changes {
+		if c.At > applied {
+			break
+		}
+		if c.Op == nil || c.Origin == t.origin || slices.ContainsFunc(c.Keys, t.tracks) {
+			t.queue(c)
+		}
+	}
+}
+
+func (t *tracker) tracks(hash uint64) bool {
+	_, ok := t.keys[hash]
+	return ok
+}
+
+func (t *tracker) queue(c group.Change) {
+	if t.guard != nil && c.Op != nil && c.Origin != t.origin && !t.guard.Change(c.Sub, c.Op) {
+		c.Op, c.Origin = nil, 0
+	}
+	c.Keys = slices.DeleteFunc(slices.Clone(c.Keys), func(hash uint64) bool { return !t.tracks(hash) })
+	t.changes, t.bytes = append(t.changes, c), t.bytes+32+len(c.Op)+10*len(c.Keys)
+	if t.bytes > maxChangeBytes {
+		t.startOver()
+	}
+}
+
+// startOver makes the peer drop all that it has cached.
+func (t *tracker) startOver() {
+	t.keys, t.changes, t.bytes, t.reset = map[uint64]struct{}{}, nil, 0, true
+}
+
+// track starts reporting the changes to a key after at, and reports whether there is none so far.
+func (t *tracker) track(hash uint64, at hlc.Timestamp) (unchanged bool) {
+	changes, complete := t.replica.Journal().After(at)
+	if !complete || len(t.keys) >= maxTracked {
+		t.startOver()
+	}
+	known := t.tracks(hash)
+	t.keys[hash] = struct{}{}
+	unchanged = complete
+	for _, c := range changes {
+		if slices.Contains(c.Keys, hash) || c.Op == nil {
+			unchanged = false
+			if !known && c.At <= t.cursor { // collect has skipped it
+				t.queue(c)
+			}
+		}
+	}
+	return unchanged && t.tracks(hash)
+}
+
+// attach adds the queued changes to p, the response to q. q may be nil.
+func (t *tracker) attach(q *request, p *response, now time.Duration) {
+	t.collect()
+	if q != nil && q.verb == verbGet && q.flags&flagTracked != 0 && p.at != 0 {
+		p.cacheable = t.track(group.Hash(q.sub, q.key), p.at)
+	}
+	p.changes, p.reset = t.changes, t.reset
+	t.changes, t.bytes, t.reset = nil, 0, false
+	t.sentAt, t.reported, t.durable, t.full = now, max(t.reported, p.version), p.durable, p.full
+}
+
+// due reports whether the session should push a response. Besides changes, the peer wants to know
+// when what it has seen is durable, so that it need not ask before it turns to another group.
+func (t *tracker) due(now time.Duration) bool {
+	t.collect()
+	engine := t.replica.Engine
+	changed := t.reset || len(t.changes) > 0
+	if changed && (t.eager || t.bytes > maxChangeBytes/4) || t.full == engine.HasDiskSpace() {
+		return true
+	}
+	settled := t.reported > t.durable && engine.Progress().Durable >= t.reported
+	return (changed || settled) && now-t.sentAt >= idleInterval/2
+}
