@@ -24,6 +24,9 @@ type Relay = multicast.Relay
 // DefaultReplicas is the default number of nodes that store a shard's data.
 const DefaultReplicas = 3
 
+// DefaultRingBytes is the default size of each member's ring.
+const DefaultRingBytes = 16 << 20
+
 // Config configures a Node. The caller opens and closes the log and the index.
 type Config struct {
 	Self  views.Member
@@ -104,7 +107,7 @@ type Config struct {
 
 func (c Config) withDefaults() Config {
 	c.Replicas = cmp.Or(c.Replicas, DefaultReplicas)
-	c.RingBytes = cmp.Or(c.RingBytes, 16<<20)
+	c.RingBytes = cmp.Or(c.RingBytes, DefaultRingBytes)
 	c.Heartbeat = cmp.Or(c.Heartbeat, 250*time.Millisecond)
 	c.SyncAfter = cmp.Or(c.SyncAfter, 50*time.Millisecond)
 	c.SuspectAfter = cmp.Or(c.SuspectAfter, 2*time.Second)
@@ -143,6 +146,12 @@ func (c *Config) subgroups() int { return c.Shards + 1 }
 // place returns the union of the placements on nodeSets.
 func (c *Config) place(nodeSets ...[]ids.NodeID) placement.Table {
 	return placement.New(nodeSets, c.Shards, c.Replicas)
+}
+
+// vacant reports whether a shard has left this group, so that no node needs its data.
+func (c *Config) vacant(sub ids.Subgroup) bool {
+	m, ok := c.Machine.(statemachine.Vacater)
+	return ok && m.Vacant(c.Index, sub)
 }
 
 // softExpired reports whether a wait has exceeded both the QuorumTimeout timeout and a minimum.

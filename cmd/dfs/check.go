@@ -3,6 +3,7 @@ package main
 import (
 	"dfs/internal/errs"
 	"dfs/internal/hint"
+	"dfs/internal/ids"
 	"dfs/internal/node/datadir"
 
 	"github.com/spf13/cobra"
@@ -16,6 +17,7 @@ func newCheck(e *env) *cobra.Command {
 		Short: "Verify the data directory of a stopped node",
 		Long: `Read the whole log of a stopped node and verify its checksums and the order of versions and
 timestamps. Then bring the index up to date and check names, link counts, sizes and extents.
+This is done for each group of which the node has a replica.
 
 A torn tail left by a crash is truncated, as it would be at the next start. Corruption before the
 tail is reported with file and offset and left in place; the exit code is then 5.`,
@@ -34,8 +36,22 @@ tail is reported with file and offset and left in place; the exit code is then 5
 	return cmd
 }
 
-func (e *env) check(data string, logOnly bool) (err error) {
-	i, err := datadir.Inspect(data, true)
+func (e *env) check(data string, logOnly bool) error {
+	if err := e.checkGroup(data, 0, logOnly); err != nil {
+		return err
+	}
+	groups, err := datadir.Groups(data)
+	for _, g := range groups {
+		e.print("group %d:\n", g)
+		if err := e.checkGroup(data, g, logOnly); err != nil {
+			return err
+		}
+	}
+	return err
+}
+
+func (e *env) checkGroup(data string, g ids.Group, logOnly bool) (err error) {
+	i, err := datadir.InspectGroup(data, g, true)
 	if errs.KindOf(err) == errs.Corrupt && hint.Of(err) == "" {
 		return hint.Add(err, "start the node: it repairs the log from other replicas, or says what to do")
 	}
@@ -47,8 +63,9 @@ func (e *env) check(data string, logOnly bool) (err error) {
 			err = closing
 		}
 	}()
-	id, cluster := i.Identity()
-	e.print("data of node %d of cluster %s\n", id, cluster)
+	if id, cluster := i.Identity(); g == 0 {
+		e.print("data of node %d of cluster %s\n", id, cluster)
+	}
 	var records, bytes int64
 	var last datadir.Entry
 	err = i.Entries(0, func(entry datadir.Entry) error {
@@ -79,8 +96,8 @@ func (e *env) check(data string, logOnly bool) (err error) {
 		return err
 	}
 	if problems > 0 {
-		err := errs.New(errs.Corrupt, "found %d inconsistencies in the index of %s", problems, data)
-		return hint.Add(err, "to rebuild the index from the log, remove %s/index and start the node", hint.Quote(data))
+		err := errs.New(errs.Corrupt, "found %d inconsistencies in the index of %s", problems, i.Path())
+		return hint.Add(err, "to rebuild the index from the log, remove %s/index and start the node", hint.Quote(i.Path()))
 	}
 	e.print("index: ok\n")
 	return nil

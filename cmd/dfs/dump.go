@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 
+	"dfs/internal/ids"
 	"dfs/internal/node/datadir"
 	"dfs/versionlog"
 
@@ -33,11 +34,14 @@ func newDumpLog(e *env) *cobra.Command {
 	var asJSON bool
 	var from uint64
 	var count int
+	var group uint16
 	cmd := &cobra.Command{
 		Use:   "log --data DIR",
 		Short: "Print the log",
 		Long: `Print the log, one record per line: LSN, version, timestamp, origin (node.incarnation.counter),
-subgroup, data size and operation. With --json, print one object per line.`,
+subgroup, data size and operation. With --json, print one object per line.
+
+In a cluster with more nodes than replicas, each group has its own log. Choose one with --group.`,
 		Example: `  dfs dump log --data /var/lib/dfs
   dfs dump log --data /var/lib/dfs --json | jq -c 'select(.origin == 2)'`,
 		Args: needArgs(),
@@ -45,7 +49,7 @@ subgroup, data size and operation. With --json, print one object per line.`,
 			if data == "" {
 				return usageError("for example: "+firstExample(cmd), "dfs dump log needs --data DIR")
 			}
-			i, err := datadir.Inspect(data, false)
+			i, err := datadir.InspectGroup(data, ids.Group(group), false)
 			if err != nil {
 				return err
 			}
@@ -72,6 +76,7 @@ subgroup, data size and operation. With --json, print one object per line.`,
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print one JSON object per line")
+	cmd.Flags().Uint16Var(&group, "group", 0, "ID of the group; 0 is the root group")
 	cmd.Flags().Uint64Var(&from, "from", 0, "LSN of the first record to print")
 	cmd.Flags().IntVar(&count, "count", 1<<62, "how many records to print")
 	cmd.Flags().Lookup("count").DefValue = "all"

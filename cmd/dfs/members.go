@@ -175,6 +175,9 @@ network partition. Add new machines with dfs token create and dfs join.`,
 				return err
 			}
 			e.say("node %d has all changes up to %v; the cluster is now %s", r.Node, r.Upto, ids.Names(r.Remaining))
+			for _, g := range r.Stale {
+				e.say("group %d continues from a replica that was out of date: its latest changes are lost", g)
+			}
 			if r.Static {
 				e.say("remove the lost nodes from peers in its configuration")
 			}

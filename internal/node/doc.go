@@ -17,6 +17,7 @@
 // of them refers back to it:
 //
 //	storage             the log, the index and disk space
+//	replicas.Host       the replicas of the groups other than the root
 //	membership.Manager  links to peers; joining, leaving and moving nodes
 //	changefeed.Feed     the change feed behind dfs watch
 //	tasks               retention, budgets, quotas and garbage collection (package maintenance)

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"dfs/internal/control"
+	"dfs/internal/fabric"
+	"dfs/internal/fabric/mux"
 	"dfs/internal/fsmachine"
 	"dfs/internal/fsstore"
 	"dfs/internal/hlc"
@@ -16,6 +18,7 @@ import (
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/maintenance"
 	"dfs/internal/node/membership"
+	"dfs/internal/node/replicas"
 	"dfs/internal/registry"
 	"dfs/internal/retention"
 	"dfs/internal/sched"
@@ -41,6 +44,8 @@ type instance struct {
 	registry *registry.Client
 	store    *fsstore.Store
 	fab      membership.Network
+	mux      *mux.Mux       // shares fab among the groups and the router
+	host     *replicas.Host // of the groups other than the root
 	members  *membership.Manager
 	locks    *lockReaper
 	mounter  *mounter
@@ -193,9 +198,15 @@ func (n *instance) physical() hlc.Timestamp { return hlc.FromTime(n.opts.Clock()
 func (n *instance) openRouter() {
 	n.router = router.New(router.Config{
 		Self: n.cfg.ID, Incarnation: n.data.Incarnation, Shards: n.data.Shards,
-		Send:     func(ids.NodeID, []byte) {},
+		Send: func(to ids.NodeID, msg []byte) {
+			n.mux.Messages().Send(to, msg)
+			n.mux.Messages().Flush()
+		},
 		OnFenced: func(err error) { n.engine.Abandon(&fencedError{err}) },
 		Query:    fsstore.Query, Timeout: time.Duration(n.cfg.Soft), Monotonic: sinceBoot, Logger: n.log,
+	})
+	n.mux = mux.New(n.cfg.ID, n.data.Incarnation, n.engine.Events(), fabric.Events{
+		Up: n.router.OnUp, Down: func(p ids.NodeID, _ error) { n.router.OnDown(p) }, Message: n.router.OnMessage,
 	})
 	n.router.Attach(n.root)
 	n.cleanup.push("root group", func() error {
@@ -209,6 +220,19 @@ func (n *instance) openRouter() {
 		if group.IsPut(op) {
 			n.registry.Notify()
 		}
+	})
+}
+
+// openHost creates the host of the other groups, whose engines are configured like the root's.
+func (n *instance) openHost() {
+	n.host = replicas.New(replicas.Config{
+		Self: n.cfg.ID, Data: n.data, Disk: n.storage.disk, Mux: n.mux, Registry: n.registry, Logger: n.log,
+		Application: fsmachine.Machine{}, Address: n.roster.Address, Attach: n.router.Attach, Detach: n.router.Detach,
+		Engine: shards.Config{
+			Relay: shards.Relay(n.cfg.Relay), KeepSlow: n.cfg.KeepSlow,
+			CatchUp: time.Duration(n.cfg.CatchUp), MaxSkew: time.Duration(n.cfg.MaxSkew),
+			Physical: n.physical, Monotonic: sinceBoot, Yield: sched.Yield,
+		},
 	})
 }
 
@@ -235,6 +259,7 @@ func (n *instance) openStore(throttle fsstore.Throttle) {
 // attachComponents creates the components that depend on the engine, and registers their callbacks.
 func (n *instance) attachComponents(lastView views.View) {
 	n.openRouter()
+	n.openHost()
 	n.members.Attach(n.engine, n.storage.index)
 
 	n.locks = &lockReaper{
@@ -259,7 +284,7 @@ func (n *instance) attachComponents(lastView views.View) {
 
 	n.upgrader = &upgrader{
 		reload: n.opts.Reload, engine: n.engine, index: n.storage.index, dir: n.data.Path,
-		checkPeers: n.members.CheckPeersPreserveLocks,
+		host: n.host, checkPeers: n.members.CheckPeersPreserveLocks,
 	}
 	n.api.storage, n.api.engine, n.api.feed, n.api.tasks = n.storage, n.engine, feed, n.tasks
 }
@@ -269,9 +294,10 @@ func (n *instance) connect(listener net.Listener) (err error) {
 	if err := n.mounter.takeOver(); err != nil {
 		return err
 	}
-	if n.fab, err = n.members.Connect(listener, n.engine.Events()); err != nil {
+	if n.fab, err = n.members.Connect(listener, n.mux.Events()); err != nil {
 		return err
 	}
+	n.mux.Attach(n.fab)
 	n.cleanup.push("network", n.fab.Close)
 	n.cleanup.push("background tasks", func() error {
 		n.locks.cancel()

@@ -10,6 +10,8 @@ import (
 	"dfs/fusefs"
 	"dfs/internal/control"
 	"dfs/internal/node/config"
+	"dfs/shards"
+	"dfs/shards/group"
 )
 
 // limitMemory sets the Go runtime's soft memory limit, unless GOMEMLIMIT is set.
@@ -33,6 +35,15 @@ func adjustMemoryLimit(base config.Size, server *fusefs.Server) {
 		pinned := (st.Nodes + st.Past + st.Handles) / inodesPerStep * inodesPerStep
 		limitMemory(base+config.Size(pinned*bytesPerInode), os.Getenv)
 	}
+}
+
+// idleRings returns the size of the root group's rings once its subgroups have begun to leave it.
+// The Go runtime counts them against the memory limit, although their pages then stay untouched.
+func idleRings(root *group.Replica) config.Size {
+	if root.AcceptsBare() {
+		return 0
+	}
+	return config.Size(len(root.Engine.Members())) * shards.DefaultRingBytes
 }
 
 // memoryUsage returns the memory usage of this process.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"sync"
 	"time"
 
 	"dfs/fusefs"
@@ -25,7 +26,7 @@ func (n *instance) serve(ctx context.Context) error {
 	n.log.Info("starting", "data", n.data.Path, "incarnation", n.data.Incarnation)
 	engineCtx, stopEngine := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
-	n.engine.Start(n.fab)
+	n.engine.Start(n.mux.Root())
 	n.fab.Start()
 	go func() {
 		ended <- n.engine.Run(engineCtx)
@@ -36,9 +37,17 @@ func (n *instance) serve(ctx context.Context) error {
 	n.background.Go(func() { n.registry.Run(engineCtx) })
 	n.tasks.start(engineCtx, &n.background)
 	n.members.Start(engineCtx)
+	var hosting sync.WaitGroup
+	hosting.Go(func() {
+		if err := n.host.Run(engineCtx); err != nil {
+			n.engine.Abandon(err)
+		}
+	})
 	defer func() {
 		stopEngine()
 		<-ended
+		n.router.Close() // ends reads that keep a replica open
+		hosting.Wait()
 	}()
 	n.api.gate.open()
 	server := n.mounter.resumeInherited()
@@ -109,7 +118,7 @@ func (n *instance) supervise(ctx context.Context, server **fusefs.Server, ended 
 			if err := n.storage.index.Err(); err != nil {
 				return false, err // reads already fail, but the engine would notice only at its next commit
 			}
-			adjustMemoryLimit(n.cfg.Memory, *server)
+			adjustMemoryLimit(n.cfg.Memory+idleRings(n.root), *server)
 		case r := <-n.api.reloads:
 			err := n.upgrader.pause(r.ctx, *server)
 			r.done <- err

@@ -14,6 +14,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
+	"dfs/internal/node/replicas"
 	"dfs/shards"
 )
 
@@ -98,6 +99,7 @@ type upgrader struct {
 	reload     *Reload // nil if live upgrade is not supported
 	engine     *shards.Node
 	index      *index.Index
+	host       *replicas.Host
 	dir        string       // the data directory
 	checkPeers func() error // fails if a peer does not support live upgrade
 }
@@ -138,5 +140,5 @@ func (u *upgrader) preflush(ctx context.Context) error {
 	if err := u.engine.Sync(ctx); err != nil {
 		return errs.Wrap(errs.Unavailable, err, "a live upgrade needs a quorum")
 	}
-	return u.index.Flush()
+	return errors.Join(u.index.Flush(), u.host.Flush())
 }

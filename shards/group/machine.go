@@ -170,6 +170,11 @@ func (m *Machine) Visible(x *index.Index, root index.Reader, pins retention.Pins
 	}
 }
 
+// Vacant implements statemachine.Vacater. Only the root group stores a shard on some of its members.
+func (m *Machine) Vacant(x *index.Index, sub ids.Subgroup) bool {
+	return m.id == Root && StateOf(x, Root, sub) == Absent
+}
+
 // Grows asks the application about its own operations. The others must work on a full disk, unless
 // they carry data.
 func (m *Machine) Grows(sub ids.Subgroup, op []byte) bool {

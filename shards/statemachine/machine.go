@@ -116,3 +116,10 @@ func (Defaults) Trims(index.Reader) (uint64, hlc.Timestamp) { return 0, 0 }
 func (Defaults) Visible(*index.Index, index.Reader, retention.Pins) RowFilter {
 	return func(ids.Subgroup, []byte, hlc.Timestamp, hlc.Timestamp) bool { return true }
 }
+
+// A Vacater is a Machine whose shards can leave for another group.
+type Vacater interface {
+	// Vacant reports whether sub has left. Its data then needs neither backfill nor a replica among
+	// the members of a view.
+	Vacant(x *index.Index, sub ids.Subgroup) bool
+}

@@ -102,7 +102,7 @@ func (g *GroupDir) State() (s GroupState, err error) {
 // Adopt creates the replica if necessary, replaces its view state with the result of fn, and then
 // sets its epoch. It keeps the log.
 func (g *GroupDir) Adopt(epoch uint32, fn func(views.PersistentState) views.PersistentState) error {
-	err := os.MkdirAll(g.Path, 0o700)
+	err := os.MkdirAll(g.Segments(), 0o700)
 	if err == nil {
 		err = errors.Join(syncDir(filepath.Dir(g.Path)), syncDir(g.data))
 	}

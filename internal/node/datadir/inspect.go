@@ -4,29 +4,34 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"reflect"
 	"strconv"
 	"strings"
 
 	"dfs/internal/control"
+	"dfs/internal/errs"
 	"dfs/internal/fsmachine"
+	"dfs/internal/hint"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/node/config"
 	"dfs/internal/objects"
 	"dfs/namespace"
 	"dfs/nvm"
 	"dfs/shards"
+	"dfs/shards/group"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 	"dfs/views"
 )
 
-// Inspection gives offline access to the data directory of a stopped node, and holds its lock.
-// Opening it truncates a torn log tail, as the next start would.
+// Inspection gives offline access to one replica in the data directory of a stopped node, and holds
+// the directory's lock. Opening it truncates a torn log tail, as the next start would.
 type Inspection struct {
 	id   Identity
-	data string
+	dir  Dir // the replica's
 	lock *control.Lock
 	vlog *versionlog.Log
 }
@@ -40,18 +45,31 @@ type Entry struct {
 	Origin      ids.NodeID     `json:"origin,omitempty"`
 	Incarnation uint32         `json:"incarnation,omitempty"`
 	Counter     uint64         `json:"counter,omitempty"`
+	Client      ids.NodeID     `json:"client,omitempty"` // the node or client that Origin acted for
 	Subgroup    string         `json:"subgroup,omitempty"`
 	Operation   string         `json:"operation,omitempty"`
 	Data        int            `json:"data,omitempty"` // bytes
 }
 
-// Inspect opens a data directory for inspection. If verify is set, it checks every checksum in the
-// log, and reports corruption as errs.Corrupt with file and offset.
+// Inspect opens the root group's replica for inspection. If verify is set, it checks every checksum
+// in the log, and reports corruption as errs.Corrupt with file and offset.
 func Inspect(data string, verify bool) (*Inspection, error) {
-	i := &Inspection{data: data}
+	return InspectGroup(data, group.Root, verify)
+}
+
+// InspectGroup is like Inspect for any group. It fails with errs.NotFound if the node has no replica
+// of the group.
+func InspectGroup(data string, g ids.Group, verify bool) (*Inspection, error) {
+	i := &Inspection{dir: Dir{Path: data, Group: g}}
 	var err error
 	if i.id, err = ReadIdentity(data); err != nil {
 		return nil, WithDiskHint(err, data)
+	}
+	if g != group.Root {
+		if i.dir.Path = groupPath(data, g); !exists(i.dir.Path) {
+			err := errs.New(errs.NotFound, "node %d has no replica of group %d", i.id.Node, g)
+			return nil, hint.Add(err, "list its groups with: ls %s", hint.Quote(filepath.Join(data, groupsName)))
+		}
 	}
 	if i.lock, err = control.TakeLock(data); err != nil {
 		return nil, WithDiskHint(err, data)
@@ -63,7 +81,7 @@ func Inspect(data string, verify bool) (*Inspection, error) {
 }
 
 func (i *Inspection) openLog(verify bool) error {
-	d := &Dir{Path: i.data}
+	d := &i.dir
 	if err := errors.Join(resumeInstall(d.Path), i.id.padViewFile(d.Path)); err != nil {
 		return err
 	}
@@ -85,6 +103,9 @@ func (i *Inspection) Close() error { return errors.Join(i.vlog.Close(), i.lock.R
 // Identity returns the node and the cluster that the directory belongs to.
 func (i *Inspection) Identity() (node ids.NodeID, cluster string) { return i.id.Node, i.id.Cluster }
 
+// Path returns the directory of the replica.
+func (i *Inspection) Path() string { return i.dir.Path }
+
 // Size returns the log's size on disk and its number of segments.
 func (i *Inspection) Size() (bytes int64, segments int) { return i.vlog.Size() }
 
@@ -96,7 +117,10 @@ func (i *Inspection) Entries(from versionlog.LSN, fn func(Entry) error) error {
 		if h.Kind == record.Op {
 			e.Version, e.Time = h.Version.String(), h.Timestamp
 			e.Origin, e.Incarnation, e.Counter = h.Origin, h.Incarnation, h.Counter
-			e.Subgroup, e.Operation = SubgroupName(h.Subgroup), operationText(h.Subgroup, r.Op())
+			e.Subgroup, e.Operation = SubgroupName(h.Subgroup), controlText(r.Op())
+			if op, client, ok := group.Unwrap(r.Op()); ok {
+				e.Client, e.Operation = client, operationText(h.Subgroup, op)
+			}
 		}
 		return fn(e)
 	})
@@ -117,24 +141,35 @@ func kindName(k record.Kind) string {
 }
 
 // CheckState replays the log into the index, as a start would, and calls report for each
-// inconsistency in the state machines.
+// inconsistency in the subgroups that the replica has in full.
 func (i *Inspection) CheckState(report func(problem string)) error {
-	if err := RestoreIndex(i.data); err != nil { // an empty index would hide the loss
+	return i.withIndex(func(x *index.Index) {
+		for sub := range ids.Subgroup(i.id.Shards + 1) {
+			switch {
+			case !group.StateOf(x, i.dir.Group, sub).Readable():
+			case sub == ids.Namespace:
+				namespace.Check(x.At(sub, hlc.Latest), report)
+			default:
+				objects.Check(x.At(sub, hlc.Latest), report)
+			}
+		}
+	})
+}
+
+// withIndex brings the index up to date and passes it to fn.
+func (i *Inspection) withIndex(fn func(*index.Index)) error {
+	if err := RestoreIndex(i.dir.Path); err != nil { // an empty index would hide the loss
 		return err
 	}
-	kv, err := index.OpenPebble((&Dir{Path: i.data}).Index(), index.PebbleConfig{
+	kv, err := index.OpenPebble(i.dir.Index(), index.PebbleConfig{
 		BeforeFlush: func() error { _, err := i.vlog.Sync(); return err },
 	})
 	if err != nil {
 		return err
 	}
 	x := index.New(kv, index.Config{})
-	err = i.replay(x)
-	if err == nil {
-		namespace.Check(x.At(ids.Namespace, hlc.Latest), report)
-		for s := range i.id.Shards {
-			objects.Check(x.At(ids.Subgroup(s+1), hlc.Latest), report)
-		}
+	if err = i.replay(x); err == nil {
+		fn(x)
 		err = errors.Join(x.Err(), x.Flush())
 	}
 	return errors.Join(err, x.Close())
@@ -142,17 +177,21 @@ func (i *Inspection) CheckState(report func(problem string)) error {
 
 // replay runs the engine's recovery without starting the engine.
 func (i *Inspection) replay(x *index.Index) error {
-	d := &Dir{Path: i.data}
+	d := &i.dir
 	durable, _, err := d.loadView()
 	if err != nil {
 		return err
 	}
+	replicas := i.id.Replicas
+	if d.Group != group.Root {
+		replicas = config.MaxNodes
+	}
 	engine, err := shards.New(shards.Config{
-		Machine:   fsmachine.Machine{},
+		Machine:   group.NewMachine(fsmachine.Machine{}, d.Group),
 		Self:      views.Member{Node: i.id.Node},
 		Nodes:     peersOf(i.id.Members),
 		Shards:    i.id.Shards,
-		Replicas:  i.id.Replicas,
+		Replicas:  replicas,
 		Log:       i.vlog,
 		Index:     x,
 		ViewState: durable,
@@ -172,6 +211,14 @@ func peersOf(nodes []ids.NodeID) []views.Peer {
 		out = append(out, views.Peer{Node: n})
 	}
 	return out
+}
+
+// controlText describes an operation of package group.
+func controlText(op []byte) string {
+	if group.IsPut(op) {
+		return "registry update"
+	}
+	return "shard move or fence"
 }
 
 // operationText formats an operation on one line: its name and its nonzero fields.

@@ -2,13 +2,19 @@ package datadir
 
 import (
 	"errors"
+	"path/filepath"
 	"slices"
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/registry"
 	"dfs/shards"
+	"dfs/shards/arbiter"
+	"dfs/shards/group"
+	"dfs/shards/placement"
 	"dfs/views"
 )
 
@@ -18,11 +24,13 @@ type Recovered struct {
 	Upto      hlc.Timestamp // time of the last operation in the node's log
 	Remaining []ids.NodeID  // the new configuration
 	Static    bool          // the operator must update the peers setting
+	Stale     []ids.Group   // groups that have lost all up-to-date replicas, and with them recent changes
 }
 
 // Recover forcibly removes permanently lost nodes from the view state of a stopped node, so that a
 // minority can form a quorum. It fails with errs.Invalid if the remaining nodes already are a
-// quorum, or if all replicas of a shard are lost.
+// quorum, or if all replicas of a shard are lost. It also allows the node's replicas of other groups
+// to take over if only lost nodes were up to date (package arbiter).
 func Recover(data string, lost []ids.NodeID) (r Recovered, err error) {
 	i, err := Inspect(data, false)
 	if err != nil {
@@ -41,9 +49,20 @@ func Recover(data string, lost []ids.NodeID) (r Recovered, err error) {
 	if err := i.id.checkRecoverable(state.View, lost); err != nil {
 		return r, err
 	}
+	layout, records, err := i.readLayout(state.View)
+	if err != nil {
+		return r, err
+	}
+	stale, err := i.id.checkData(state.View, lost, layout, records)
+	if err == nil {
+		err = declareLost(data, lost)
+	}
+	if err != nil {
+		return r, err
+	}
 	state = state.Without(lost)
 	_, upto := i.vlog.Last()
-	r = Recovered{Node: i.id.Node, Upto: upto, Remaining: state.View.NodeIDs()}
+	r = Recovered{Node: i.id.Node, Upto: upto, Remaining: state.View.NodeIDs(), Stale: stale}
 	r.Static = i.id.Authority == ""
 	if r.Static { // reject the lost nodes; done first because it is idempotent
 		i.id.Members = r.Remaining
@@ -72,16 +91,61 @@ func (id Identity) checkRecoverable(v views.View, lost []ids.NodeID) error {
 		err := errs.New(errs.Invalid, "a quorum remains: %s", ids.Names(left))
 		return hint.Add(err, "start them, and then: dfs node remove ID")
 	}
+	return nil
+}
+
+// checkData fails if all replicas of some subgroup are lost. It returns the groups whose remaining
+// replicas are out of date.
+func (id Identity) checkData(
+	v views.View, lost []ids.NodeID, layout placement.Layout, records map[ids.Group]arbiter.Record,
+) (stale []ids.Group, err error) {
+	remains := func(n ids.NodeID) bool { return v.Configured(n) && !slices.Contains(lost, n) }
 	// During rebalancing only the stable placement has all data. It may include nodes that have
 	// left.
 	placements := v.Placements()
-	for shard := range ids.Subgroup(id.Shards) {
-		replicas := shards.ReplicasOf(placements[len(placements)-1], shard+1, id.Replicas)
-		if !slices.ContainsFunc(replicas, func(n ids.NodeID) bool { return slices.Contains(left, n) }) {
+	for sub := range ids.Subgroup(id.Shards + 1) {
+		g := layout.OwnerOf(sub)
+		replicas := records[g].Nodes
+		if g == group.Root {
+			replicas = shards.ReplicasOf(placements[len(placements)-1], sub, id.Replicas)
+		}
+		if !slices.ContainsFunc(replicas, remains) {
 			err := errs.New(errs.Invalid, "all copies of some files are lost with %s", ids.Names(replicas))
-			return hint.Add(err, "start one of these if it is not lost after all; "+
+			return nil, hint.Add(err, "start one of these if it is not lost after all; "+
 				"otherwise restore the files from a backup into a new cluster: dfs init --help")
 		}
+		if g != group.Root && !slices.ContainsFunc(records[g].Members, remains) && !slices.Contains(stale, g) {
+			stale = append(stale, g)
+		}
 	}
-	return nil
+	return stale, nil
+}
+
+// readLayout returns the layout and the records of its groups. It leaves the index alone if the
+// cluster has no reason to have groups.
+func (i *Inspection) readLayout(v views.View) (l placement.Layout, records map[ids.Group]arbiter.Record, err error) {
+	if len(v.Nodes) <= i.id.Replicas && !exists(i.dir.Path, groupsName) {
+		return l, nil, nil
+	}
+	snapshot := registry.Snapshot{}
+	err = i.withIndex(func(x *index.Index) {
+		for key, e := range group.Entries(x) {
+			snapshot[key] = registry.Entry(e)
+		}
+	})
+	l, _ = registry.Get[placement.Layout](snapshot, placement.LayoutKey)
+	records = map[ids.Group]arbiter.Record{}
+	for _, g := range l.Groups {
+		records[g.ID], _ = registry.Get[arbiter.Record](snapshot, arbiter.Key(g.ID))
+	}
+	return l, records, err
+}
+
+// declareLost records the lost nodes in the directories of all groups.
+func declareLost(data string, lost []ids.NodeID) error {
+	groups, err := Groups(data)
+	for _, g := range groups {
+		err = errors.Join(err, writeNumbers(filepath.Join(groupPath(data, g), forcedName), lost...))
+	}
+	return err
 }

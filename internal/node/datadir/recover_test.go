@@ -5,6 +5,8 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/ids"
+	"dfs/shards/arbiter"
+	"dfs/shards/placement"
 	"dfs/views"
 )
 
@@ -27,9 +29,25 @@ func TestCheckRecoverable(t *testing.T) {
 			v.Nodes = append(v.Nodes, views.Peer{Node: n})
 		}
 		id := Identity{Node: 1, Shards: 128, Replicas: 2}
-		if err := id.checkRecoverable(v, c.lost); (err == nil) != c.ok ||
+		if _, err := id.checkData(v, c.lost, placement.Layout{}, nil); (err == nil) != c.ok ||
 			err != nil && errs.KindOf(err) != errs.Invalid {
 			t.Errorf("nodes %v, stable placement %v, lost %v: %v", c.nodes, c.settled, c.lost, err)
 		}
+	}
+}
+
+// With groups, recovery needs a replica of each, and reports those that are out of date.
+func TestRecoverGroups(t *testing.T) {
+	id, layout := Identity{Node: 1, Shards: 1, Replicas: 2}, placement.Layout{Owner: []ids.Group{1, 2}}
+	v := views.View{ID: 5, Nodes: peersOf([]ids.NodeID{1, 2, 3, 4})}
+	records := map[ids.Group]arbiter.Record{
+		1: {Nodes: []ids.NodeID{1, 2}, Members: []ids.NodeID{1, 2}},
+		2: {Nodes: []ids.NodeID{3, 4}, Members: []ids.NodeID{3}},
+	}
+	if stale, err := id.checkData(v, []ids.NodeID{2, 3}, layout, records); err != nil || len(stale) != 1 || stale[0] != 2 {
+		t.Errorf("without nodes 2 and 3: %v, %v", stale, err)
+	}
+	if _, err := id.checkData(v, []ids.NodeID{3, 4}, layout, records); errs.KindOf(err) != errs.Invalid {
+		t.Errorf("without nodes 3 and 4: %v", err)
 	}
 }

@@ -1,0 +1,17 @@
+// Package replicas hosts a node's replicas of the groups other than the root. It creates, runs,
+// repairs and deletes them as the registry demands, without disturbing the mount.
+//
+// Each group has one goroutine, its keeper, which executes the decisions of package arbiter. A
+// Replica is one run of a group's engine, with its own incarnation, channel, log and index. Replicas
+// that exist on disk start without waiting for the registry.
+//
+// All replicas share the node's disk (datadir.Disk) and a cache of index blocks. Their rings and
+// other caches are smaller than the root group's, so that six fit into the default memory limit.
+//
+// Invariants
+//
+//	RH1  A replica is attached and visible from the start of its engine until it stops. Its log and
+//	     index are closed only after its tasks and readers have finished.
+//	RH2  The failure of a replica affects neither other groups nor the node. The keeper repairs what
+//	     it can, and otherwise restarts the replica after a growing delay.
+package replicas

@@ -1,0 +1,155 @@
+package replicas
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+
+	"dfs/internal/fabric/mux"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/node/datadir"
+	"dfs/internal/registry"
+	"dfs/shards"
+	"dfs/shards/group"
+	"dfs/shards/placement"
+)
+
+// Config configures a Host.
+type Config struct {
+	Self     ids.NodeID
+	Data     *datadir.Dir
+	Disk     *datadir.Disk
+	Mux      *mux.Mux
+	Registry *registry.Client
+	Logger   *slog.Logger
+
+	Application group.Application
+	// Engine holds the clocks and timeouts of all engines. The host sets the other fields.
+	Engine shards.Config
+	// Address returns the address of a node.
+	Address func(ids.NodeID) string
+	// Attach is called before a replica's engine starts, and Detach after it has stopped.
+	Attach, Detach func(*group.Replica)
+}
+
+// A Hook is called for each replica before its engine starts. It returns nil, or a task that runs
+// until ctx ends. The replica's log and index stay open until the task returns.
+type Hook func(*Replica) (task func(ctx context.Context))
+
+// Host runs the replicas of one node. It is safe for concurrent use.
+type Host struct {
+	cfg   Config
+	hooks []Hook
+	cache *index.BlockCache // set by Run
+
+	mu       sync.Mutex
+	keepers  map[ids.Group]bool
+	running  map[ids.Group]*Replica
+	failures map[ids.Group]error
+}
+
+// New returns a host that is idle until Run.
+func New(cfg Config) *Host {
+	return &Host{
+		cfg: cfg, keepers: map[ids.Group]bool{}, running: map[ids.Group]*Replica{}, failures: map[ids.Group]error{},
+	}
+}
+
+// OnStart adds a hook. It must be called before Run.
+func (h *Host) OnStart(hook Hook) { h.hooks = append(h.hooks, hook) }
+
+// Run hosts the replicas until ctx ends, and returns when all are closed. It fails at once if it
+// cannot list their directories.
+func (h *Host) Run(ctx context.Context) error {
+	existing, err := datadir.Groups(h.cfg.Data.Path)
+	if err != nil {
+		return err
+	}
+	h.cache = index.NewBlockCache(blockCacheBytes)
+	defer h.cache.Close()
+	if err := h.cfg.Data.FinishDeletions(); err != nil {
+		h.cfg.Logger.Warn("cannot remove a deleted replica", "err", err)
+	}
+	var keepers sync.WaitGroup
+	defer keepers.Wait()
+	for _, g := range existing {
+		h.keep(ctx, g, &keepers)
+	}
+	for {
+		snapshot, changed := h.cfg.Registry.Snapshot()
+		layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
+		for _, g := range layout.Groups {
+			if slices.Contains(g.Nodes, h.cfg.Self) {
+				h.keep(ctx, g.ID, &keepers)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-changed:
+		}
+	}
+}
+
+// keep starts the keeper of a group unless it has had one. A keeper lasts as long as its group.
+func (h *Host) keep(ctx context.Context, g ids.Group, keepers *sync.WaitGroup) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !h.keepers[g] {
+		h.keepers[g] = true
+		keepers.Go(func() { newKeeper(h, g).run(ctx) })
+	}
+}
+
+// Replicas returns the running replicas by ascending group ID. The caller must use Acquire before
+// it touches the log or the index of one.
+func (h *Host) Replicas() (all []*Replica) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, g := range slices.Sorted(maps.Keys(h.running)) {
+		all = append(all, h.running[g])
+	}
+	return all
+}
+
+// Failures returns, for each replica that has failed and not been in a view since, the reason.
+func (h *Host) Failures() map[ids.Group]error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return maps.Clone(h.failures)
+}
+
+// Flush makes the logs and indexes of the running replicas durable, which shortens a shutdown.
+func (h *Host) Flush() (err error) {
+	for _, r := range h.Replicas() {
+		if r.Acquire() {
+			err = errors.Join(err, r.Storage.Flush())
+			r.Release()
+		}
+	}
+	return err
+}
+
+// publish records the running replica of a group, or nil.
+func (h *Host) publish(g ids.Group, r *Replica) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	delete(h.running, g)
+	if r != nil {
+		h.running[g] = r
+	}
+}
+
+// setFailure records the failure of a group's replica, or nil.
+func (h *Host) setFailure(g ids.Group, err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	delete(h.failures, g)
+	if err != nil {
+		h.failures[g] = err
+	}
+}

@@ -1,0 +1,267 @@
+package replicas
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/fabric"
+	"dfs/internal/fabric/mux"
+	"dfs/internal/fabric/tcp"
+	"dfs/internal/fsmachine"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/node/config"
+	"dfs/internal/node/datadir"
+	"dfs/internal/registry"
+	"dfs/shards"
+	"dfs/shards/arbiter"
+	"dfs/shards/group"
+	"dfs/shards/placement"
+)
+
+const testGroup = 1
+
+// cluster is a set of hosts with real links and disks, and a registry that is always available.
+type cluster struct {
+	t        *testing.T
+	store    registry.Memory
+	client   *registry.Client
+	nodes    map[ids.NodeID]*node
+	writes   int
+	attached atomic.Int32
+}
+
+type node struct {
+	data *datadir.Dir
+	mux  *mux.Mux
+	addr string
+	host *Host
+	stop func() // stops the host; the links stay
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func newCluster(t *testing.T, size ids.NodeID) *cluster {
+	t.Parallel()
+	c := &cluster{t: t, nodes: map[ids.NodeID]*node{}}
+	c.client = c.store.NewClient()
+	for id := size; id > 0; id-- {
+		listener, peers := must(net.Listen("tcp", "127.0.0.1:0")), map[ids.NodeID]string{}
+		for other := range id - 1 {
+			peers[other+1] = ""
+		}
+		for other, n := range c.nodes {
+			peers[other] = n.addr
+		}
+		n := &node{
+			data: must(datadir.Open(config.Config{Cluster: "test", ID: id, Data: t.TempDir(), Shards: 1})),
+			mux:  mux.New(id, 1, fabric.Events{}, fabric.Events{}), addr: listener.Addr().String(),
+		}
+		f := must(tcp.New(tcp.Config{Self: id, Peers: peers, Listener: listener, Events: n.mux.Events()}))
+		n.mux.Attach(f)
+		f.Start()
+		c.nodes[id] = n
+		t.Cleanup(func() { n.stop(); _ = errors.Join(f.Close(), n.data.Close()) })
+	}
+	for id := range c.nodes {
+		c.start(id, c.store.NewClient())
+	}
+	return c
+}
+
+func (c *cluster) start(id ids.NodeID, client *registry.Client) {
+	n := c.nodes[id]
+	disk := datadir.NewDisk(n.data.Path)
+	n.host = New(Config{
+		Self: id, Data: n.data, Disk: disk, Mux: n.mux, Registry: client, Application: fsmachine.Machine{},
+		Logger: slog.New(slog.NewTextHandler(c.t.Output(), nil)).With("node", id),
+		Engine: shards.Config{
+			Physical: func() hlc.Timestamp { return hlc.FromTime(time.Now()) }, Heartbeat: 50 * time.Millisecond,
+			LeaseFor: 100 * time.Millisecond, MaxSkew: 10 * time.Millisecond, Grace: 100 * time.Millisecond,
+		},
+		Address: func(id ids.NodeID) string { return c.nodes[id].addr },
+		Attach:  func(*group.Replica) { c.attached.Add(1) }, Detach: func(*group.Replica) { c.attached.Add(-1) },
+	})
+	n.host.OnStart(func(r *Replica) func(context.Context) {
+		return func(ctx context.Context) {
+			<-ctx.Done()
+			if err := r.Storage.Flush(); err != nil {
+				c.t.Errorf("RH1: the storage was closed under a task: %v", err)
+			}
+		}
+	})
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { client.Run(ctx) })
+	running.Go(func() { _ = n.host.Run(ctx) })
+	n.stop = func() { cancel(); running.Wait() }
+}
+
+func (c *cluster) await(what string, done func() bool) {
+	c.t.Helper()
+	for start := time.Now(); !done(); time.Sleep(5 * time.Millisecond) {
+		if time.Since(start) > time.Minute {
+			c.t.Fatalf("timed out waiting for %s", what)
+		}
+	}
+}
+
+// want sets the wanted replicas. None deletes the group.
+func (c *cluster) want(nodes ...ids.NodeID) {
+	l := placement.Layout{LastGroup: testGroup}
+	if nodes != nil {
+		l.Groups = []placement.Group{{ID: testGroup, Nodes: nodes}}
+	}
+	must(0, registry.Update(c.t.Context(), c.client, placement.LayoutKey,
+		func(*placement.Layout) (*placement.Layout, error) { return &l, nil }))
+}
+
+func (c *cluster) record() arbiter.Record {
+	r, _ := registry.Get[arbiter.Record](must(c.client.Refresh(c.t.Context())), arbiter.Key(testGroup))
+	return r
+}
+
+// settle waits until nodes are the configuration, and each has all writes.
+func (c *cluster) settle(nodes ...ids.NodeID) {
+	c.t.Helper()
+	c.await(fmt.Sprint("a view of ", nodes), func() bool {
+		r := c.record()
+		return slices.Equal(r.Members, nodes) && slices.Equal(r.Nodes, nodes) &&
+			!slices.ContainsFunc(nodes, func(id ids.NodeID) bool {
+				return !c.with(id, func(replica *Replica) bool {
+					return replica.Standing().View.ID == r.View && len(group.Entries(replica.Index)) == c.writes
+				})
+			})
+	})
+}
+
+// with calls fn for a node's replica. It returns false if there is none.
+func (c *cluster) with(id ids.NodeID, fn func(*Replica) bool) bool {
+	for _, r := range c.nodes[id].host.Replicas() {
+		if r.Acquire() {
+			defer r.Release()
+			return fn(r)
+		}
+	}
+	return false
+}
+
+// write adds a row through a node, and waits until it is applied there.
+func (c *cluster) write(id ids.NodeID) {
+	c.t.Helper()
+	c.writes++
+	op := group.Put{Key: fmt.Sprint(c.writes), Value: []byte("x")}.Encode()
+	c.await("a write", func() bool {
+		return c.with(id, func(r *Replica) bool {
+			var result shards.Result
+			call, err := r.Engine.Submit(c.t.Context(), 0, op)
+			if err == nil {
+				result, err = call.Wait(c.t.Context())
+			}
+			return err == nil && (result.Kind == errs.OK || result.Kind == errs.Stale)
+		})
+	})
+}
+
+func (c *cluster) path(id ids.NodeID, name string) string {
+	return filepath.Join(c.nodes[id].data.GroupDir(testGroup).Path, name)
+}
+
+func (c *cluster) awaitDeletion(id ids.NodeID) {
+	c.await("the deletion", func() bool { return len(must(datadir.Groups(c.nodes[id].data.Path))) == 0 })
+}
+
+// RH1: a group moves to other nodes with its state, and leaves nothing behind.
+func TestMoveAndDelete(t *testing.T) {
+	c := newCluster(t, 3)
+	c.want(1)
+	c.write(1)
+	c.want(2, 3)
+	c.settle(2, 3)
+	c.awaitDeletion(1)
+	c.write(3)
+	c.want(1, 3)
+	c.settle(1, 3)
+	c.write(1)
+	c.want()
+	for id := range c.nodes {
+		c.awaitDeletion(id)
+	}
+	if n := c.attached.Load(); n != 0 {
+		t.Errorf("%d replicas are still attached", n)
+	}
+}
+
+// One of three replicas continues. The others return, one with its log and one with nothing.
+func TestTakeover(t *testing.T) {
+	c := newCluster(t, 3)
+	c.want(1, 2, 3)
+	c.write(1)
+	c.nodes[1].stop()
+	c.nodes[2].stop()
+	c.write(3)
+	c.settle(3)
+	c.nodes[3].stop()
+	must(0, os.RemoveAll(c.path(2, "")))
+	c.start(1, c.store.NewClient())
+	c.start(2, c.store.NewClient())
+	c.await("the new epoch", func() bool { _, err := os.Stat(c.path(2, "incarnation")); return err == nil })
+	c.start(3, c.store.NewClient())
+	c.settle(1, 2, 3)
+	c.write(2)
+}
+
+// unavailable is the registry of a root group without a quorum.
+type unavailable struct{ registry.Store }
+
+func (unavailable) Load(context.Context) (registry.Snapshot, error) { return nil, errs.Unavailable }
+
+// A replica that cannot read the registry still takes part in its group.
+func TestWithoutRegistry(t *testing.T) {
+	c := newCluster(t, 2)
+	c.want(1, 2)
+	c.write(1)
+	epoch := c.record().Epoch
+	c.nodes[1].stop()
+	c.nodes[2].stop()
+	if c.record().Epoch != epoch {
+		return // node 2 has taken over, so node 1 must read the registry
+	}
+	c.start(1, registry.New(unavailable{}))
+	c.await("the replica", func() bool { return len(c.nodes[1].host.Replicas()) == 1 })
+	c.start(2, c.store.NewClient())
+	c.await("a view", func() bool { return c.record().Epoch != epoch || c.with(1, (*Replica).IsLeader) })
+}
+
+// RH2: a replica is rebuilt after the loss of its index, and after damage to its log.
+func TestRepair(t *testing.T) {
+	c := newCluster(t, 3)
+	c.want(1, 2, 3)
+	for _, pattern := range []string{"index/MANIFEST*", "segments/*"} {
+		c.write(1)
+		c.settle(1, 2, 3)
+		c.nodes[2].stop()
+		for _, name := range must(filepath.Glob(c.path(2, pattern))) {
+			must(0, os.WriteFile(name, []byte("garbage in place of the file"), 0o600))
+		}
+		c.write(1)
+		c.start(2, c.store.NewClient())
+		c.settle(1, 2, 3)
+	}
+}

@@ -1,0 +1,281 @@
+package replicas
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"math"
+	"slices"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/node/datadir"
+	"dfs/internal/registry"
+	"dfs/shards"
+	"dfs/shards/arbiter"
+	"dfs/shards/placement"
+	"dfs/views"
+)
+
+const (
+	registryTimeout = time.Second // after which the keeper looks at its engine again
+	healthPeriod    = time.Second // between checks for an index error
+	minBackoff      = 250 * time.Millisecond
+	maxBackoff      = 30 * time.Second
+	damageTimeout   = 10 * time.Second // until a damaged replica that cannot be rebuilt is tried again
+	stableAfter     = time.Minute      // a replica that has run this long starts with a clean slate
+)
+
+// keeper manages this node's replica of one group.
+type keeper struct {
+	host    *Host
+	id      ids.Group
+	dir     *datadir.GroupDir
+	log     *slog.Logger
+	core    arbiter.Core
+	began   time.Time
+	changed chan struct{} // the replica's standing has changed
+
+	state   *datadir.GroupState // nil if it must be read again
+	replica *Replica            // nil unless the engine has started and is not closed yet
+	started time.Time           // when replica started
+	wanted  []ids.NodeID        // as last passed to the engine
+	fresh   bool                // see arbiter.Input
+
+	backoff      time.Duration
+	damagedUntil time.Time
+	rebuilds     int // of the index: first from the checkpoint, then without it
+}
+
+func newKeeper(h *Host, g ids.Group) *keeper {
+	return &keeper{
+		host: h, id: g, dir: h.cfg.Data.GroupDir(g), log: h.cfg.Logger.With("group", g),
+		core: arbiter.Core{Self: h.cfg.Self}, began: time.Now(), changed: make(chan struct{}, 1),
+	}
+}
+
+// run keeps the replica until ctx ends or the group is gone.
+func (k *keeper) run(ctx context.Context) {
+	for gone := false; !gone && ctx.Err() == nil; {
+		var err error
+		if gone, err = k.step(ctx); err != nil {
+			k.backOff(ctx, err)
+		}
+	}
+	if k.replica != nil {
+		k.replica.stop()
+		if err := k.reap(); err != nil {
+			k.log.Error("the replica did not stop cleanly", "err", err)
+		}
+	}
+}
+
+// backOff reports a failure and waits (RH2).
+func (k *keeper) backOff(ctx context.Context, err error) {
+	err = datadir.WithDiskHint(err, k.host.cfg.Data.Path)
+	k.backoff = min(max(2*k.backoff, minBackoff), maxBackoff)
+	k.log.Error("the replica has failed", "err", err, "retry in", k.backoff)
+	k.host.setFailure(k.id, err)
+	select {
+	case <-ctx.Done():
+	case <-time.After(k.backoff):
+	}
+}
+
+// step takes one action or waits for one event. It reports whether the keeper's work is over.
+func (k *keeper) step(ctx context.Context) (gone bool, err error) {
+	if k.replica != nil && k.replica.Engine.Err() != nil { // its standing is void
+		return false, k.reap()
+	}
+	if k.state == nil {
+		state, err := k.dir.State()
+		if err != nil {
+			return false, err
+		}
+		k.state = &state
+	}
+	snapshot, registryChanged := k.host.cfg.Registry.Snapshot()
+	in := k.input(snapshot)
+	if in.Gone && in.Epoch == 0 {
+		k.host.setFailure(k.id, nil)
+		return true, nil
+	}
+	k.fresh = false
+	if action := k.core.Step(in); action.Kind != arbiter.Wait {
+		return false, k.execute(ctx, in, action)
+	}
+	if err := k.tend(in); err != nil {
+		return false, err
+	}
+	return false, k.wait(ctx, in, registryChanged)
+}
+
+func (k *keeper) input(snapshot registry.Snapshot) arbiter.Input {
+	in := arbiter.Input{
+		Now: time.Since(k.began), Known: snapshot != nil, Fresh: k.fresh,
+		Epoch: k.state.Epoch, Formed: k.state.Formed, Lost: k.state.Lost, Damaged: time.Now().Before(k.damagedUntil),
+	}
+	layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
+	g, listed := layout.Group(k.id)
+	in.Wanted, in.Gone = g.Nodes, !listed && k.id <= layout.LastGroup
+	in.Record, _ = registry.Get[arbiter.Record](snapshot, arbiter.Key(k.id))
+	if k.replica != nil {
+		in.Standing = k.replica.standing.Load()
+	}
+	return in
+}
+
+// tend does the work for a running replica that needs no decision.
+func (k *keeper) tend(in arbiter.Input) error {
+	r := k.replica
+	if r == nil {
+		return nil
+	}
+	if err := r.Index.Err(); err != nil {
+		r.Engine.Abandon(err) // reads already fail, but the engine would notice only at its next commit
+	}
+	if !slices.Equal(in.Wanted, k.wanted) {
+		k.wanted = in.Wanted
+		r.Engine.Want(k.host.peers(in.Wanted))
+	}
+	if in.Standing.Phase != arbiter.Confirmed {
+		return nil
+	}
+	k.host.setFailure(k.id, nil)
+	if time.Since(k.started) > stableAfter {
+		k.backoff, k.rebuilds = 0, 0
+	}
+	if k.state.Lost != nil {
+		k.state.Lost = nil
+		return k.dir.ClearForced()
+	}
+	return nil
+}
+
+// wait blocks until the input may have changed.
+func (k *keeper) wait(ctx context.Context, in arbiter.Input, registryChanged <-chan struct{}) error {
+	var stopped <-chan struct{}
+	var timeout <-chan time.Time
+	switch {
+	case k.replica != nil && in.Standing.Phase != arbiter.Confirmed:
+		stopped, timeout = k.replica.done, time.After(arbiter.Poll)
+	case k.replica != nil:
+		stopped, timeout = k.replica.done, time.After(healthPeriod)
+	case in.Damaged:
+		timeout = time.After(time.Until(k.damagedUntil))
+	}
+	select {
+	case <-stopped:
+		return k.reap()
+	case <-ctx.Done():
+	case <-registryChanged:
+	case <-k.changed:
+	case <-timeout:
+	}
+	return nil
+}
+
+func (k *keeper) execute(ctx context.Context, in arbiter.Input, a arbiter.Action) error {
+	switch a.Kind {
+	case arbiter.Refresh, arbiter.Put:
+		return k.useRegistry(ctx, in, a)
+	case arbiter.Confirm:
+		k.replica.Engine.Confirm(a.Record.View)
+		return k.wait(ctx, in, nil)
+	case arbiter.Start:
+		return k.start(a)
+	case arbiter.Stop:
+		k.replica.stop()
+		return k.reap()
+	case arbiter.Salvage:
+		k.replica.Engine.Salvage()
+		return k.reap()
+	case arbiter.Adopt:
+		k.log.Info("entering an epoch", "epoch", a.Record.Epoch, "nodes", a.Record.Nodes)
+		k.state = nil
+		return k.dir.Adopt(a.Record.Epoch, func(s views.PersistentState) views.PersistentState {
+			return a.Record.Adopt(k.core.Self, s)
+		})
+	case arbiter.Rebuild:
+		k.log.Warn("rebuilding the replica from its peers")
+		k.damagedUntil, k.rebuilds = time.Time{}, 0
+		return k.dir.Discard()
+	case arbiter.Delete:
+		k.log.Info("deleting the replica")
+		k.state, k.damagedUntil = nil, time.Time{}
+		k.host.setFailure(k.id, nil)
+		return k.dir.Delete()
+	}
+	return nil
+}
+
+// useRegistry executes Refresh or Put. Their failure is normal while the root group has no view.
+func (k *keeper) useRegistry(ctx context.Context, in arbiter.Input, a arbiter.Action) (err error) {
+	limited, cancel := context.WithTimeout(ctx, registryTimeout)
+	defer cancel()
+	if a.Kind == arbiter.Refresh {
+		_, err = k.host.cfg.Registry.Refresh(limited)
+		k.fresh = err == nil
+	} else {
+		err = registry.Update(limited, k.host.cfg.Registry, arbiter.Key(k.id),
+			func(old *arbiter.Record) (*arbiter.Record, error) {
+				if old == nil && in.Record.Epoch == 0 || old != nil && old.Equal(in.Record) {
+					return &a.Record, nil
+				}
+				return old, nil
+			})
+	}
+	if err != nil {
+		k.log.Debug("the registry is unavailable", "err", err)
+		return k.wait(limited, in, nil)
+	}
+	return nil
+}
+
+func (k *keeper) start(a arbiter.Action) error {
+	r := &Replica{Storage: &datadir.Storage{}, Logger: k.log, changed: k.changed}
+	err := r.open(k.host, k.dir, a)
+	if err == nil {
+		err = r.start(k.host, k.state.Epoch)
+	}
+	if err != nil {
+		return k.repair(r, err)
+	}
+	k.replica, k.started, k.wanted = r, time.Now(), nil
+	return nil
+}
+
+// reap waits for the engine to stop, and closes the replica.
+func (k *keeper) reap() error {
+	r := k.replica
+	<-r.done
+	k.replica = nil
+	return k.repair(r, r.err)
+}
+
+// repair closes a replica that has ended with cause, and prepares its directory for the next start.
+// It returns nil if that may happen at once.
+func (k *keeper) repair(r *Replica, cause error) error {
+	closeErr := r.close()
+	k.state = nil
+	var cut *shards.TruncateError
+	switch {
+	case errors.As(cause, &cut):
+		return datadir.TruncateLog(k.dir.Path, cut.After)
+	case errors.As(cause, new(*shards.StateReceivedError)):
+		return datadir.InstallTransfer(k.dir.Path)
+	case r.Storage.IndexDamaged() && k.rebuilds < 2:
+		k.log.Error("the index is damaged; rebuilding it from the log", "err", cause)
+		keep := ids.Version(math.MaxUint64)
+		if k.rebuilds++; k.rebuilds > 1 {
+			keep = 0
+		}
+		return datadir.RemoveIndex(k.dir.Path, keep)
+	case cause == nil, errors.Is(cause, shards.ErrSalvaged):
+		return closeErr
+	case errors.Is(cause, errs.Corrupt), errors.Is(cause, shards.ErrLogCompacted):
+		k.damagedUntil = time.Now().Add(k.backoff + damageTimeout)
+	}
+	return cause
+}
