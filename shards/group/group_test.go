@@ -1,0 +1,159 @@
+package group
+
+import (
+	"testing"
+
+	"dfs/internal/errs"
+	"dfs/internal/fsmachine"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
+	"dfs/shards/statemachine"
+)
+
+// harness applies operations to shard 1 of a machine.
+type harness struct {
+	m  *Machine
+	x  *index.Index
+	at hlc.Timestamp
+}
+
+func newHarness(g ids.Group) *harness {
+	return &harness{m: NewMachine(fsmachine.Machine{}, g), x: index.New(index.NewMem(), index.Config{})}
+}
+
+func (h *harness) apply(t testing.TB, op []byte) errs.Kind {
+	h.at++
+	tx := h.x.Begin()
+	kind, _ := h.m.Dispatch(tx, 1, 1, h.at, op, statemachine.DataRef{})
+	if err := tx.Commit(); err != nil {
+		t.Fatal(err)
+	}
+	return kind
+}
+
+func (h *harness) size() int64 {
+	a, _ := objects.Stat(h.x.At(1, hlc.Latest), 7)
+	return a.Size
+}
+
+func resize(size int64) []byte { return objects.Truncate{Ino: 7, Size: size}.Encode() }
+
+func envelope(incarnation uint32, counter, epoch uint64, size int64) []byte {
+	e := Envelope{Origin: 5, Incarnation: incarnation, Mount: incarnation, Counter: counter, Epoch: epoch, Op: resize(size)}
+	return e.Encode()
+}
+
+func step(a Action, move, attempt, seq uint64) []byte {
+	s := Step{Action: a, Move: move, Attempt: attempt, Seq: seq}
+	return s.Encode()
+}
+
+type transition struct {
+	name string
+	op   []byte
+	kind errs.Kind
+	size int64 // of the file afterwards
+}
+
+func (h *harness) run(t *testing.T, script []transition) {
+	for _, s := range script {
+		if kind := h.apply(t, s.op); kind != s.kind || h.size() != s.size {
+			t.Fatalf("%s: %v and size %d, want %v and %d", s.name, kind, h.size(), s.kind, s.size)
+		}
+	}
+}
+
+// GR1, GR2, GR3.
+func TestSource(t *testing.T) {
+	refused := Envelope{Origin: 5, Incarnation: 1, Mount: 1, Counter: 3, Refusal: errs.NoSpace}
+	newHarness(Root).run(t, []transition{
+		{"bare", resize(1), errs.OK, 1},
+		{"first", envelope(1, 1, 0, 2), errs.OK, 2},
+		{"second", envelope(1, 2, 0, 3), errs.OK, 3},
+		{"first again", envelope(1, 1, 0, 2), errs.Duplicate, 3},
+		{"refused", refused.Encode(), errs.NoSpace, 3},
+		{"refused one through another member", envelope(1, 3, 0, 4), errs.Duplicate, 3},
+		{"other epoch", envelope(1, 4, 1, 4), errs.Moved, 3},
+		{"next incarnation", envelope(2, 1, 0, 5), errs.OK, 5},
+		{"earlier incarnation", envelope(1, 9, 0, 6), errs.Fenced, 5},
+		{"fence", Fence{Origin: 5, Mount: 2}.Encode(), errs.OK, 5},
+		{"lower fence", Fence{Origin: 5, Mount: 1}.Encode(), errs.OK, 5},
+		{"fenced", envelope(2, 2, 0, 6), errs.Fenced, 5},
+		{"after the fence", envelope(3, 1, 0, 7), errs.OK, 7},
+		{"drop while owned", step(Drop, 1, 0, 0), errs.OK, 7},
+		{"seal", step(Seal, 2, 0, 0), errs.OK, 7},
+		{"seal again", step(Seal, 2, 0, 0), errs.OK, 7},
+		{"bare after the seal", resize(8), errs.Moved, 7},
+		{"sealed", envelope(3, 2, 1, 8), errs.Moved, 7},
+		{"repeated after the seal", envelope(3, 1, 0, 7), errs.Duplicate, 7},
+		{"drop of an earlier move", step(Drop, 1, 0, 0), errs.Stale, 7},
+		{"drop", step(Drop, 2, 0, 0), errs.OK, 0},
+	})
+}
+
+// GR4.
+func TestDestination(t *testing.T) {
+	source := newHarness(Root)
+	rows := func(attempt, seq uint64, size int64) []byte {
+		source.apply(t, resize(size))
+		value, _ := source.x.At(1, hlc.Latest).Get(objects.AttrKey(7))
+		s := Step{Action: Import, Move: 2, Attempt: attempt, Seq: seq}
+		s.Rows = []Row{{Key: objects.AttrKey(7), Value: value, Since: source.at}}
+		return s.Encode()
+	}
+	newHarness(1).run(t, []transition{
+		{"bare", resize(1), errs.Moved, 0},
+		{"begin", step(Begin, 2, 1, 0), errs.OK, 0},
+		{"import", rows(1, 0, 1), errs.OK, 1},
+		{"incoming", envelope(1, 1, 0, 9), errs.Moved, 1},
+		{"second attempt", step(Begin, 2, 2, 0), errs.NotEmpty, 1},
+		{"drop the first", step(Drop, 2, 2, 0), errs.OK, 0},
+		{"first attempt, delayed", step(Begin, 2, 0, 0), errs.Stale, 0},
+		{"begin again", step(Begin, 2, 2, 0), errs.OK, 0},
+		{"import of the first attempt", rows(1, 0, 2), errs.Stale, 0},
+		{"import after a gap", rows(2, 1, 3), errs.Stale, 0},
+		{"import again", rows(2, 0, 4), errs.OK, 4},
+		{"repeated import", rows(2, 0, 5), errs.OK, 4},
+		{"drop of the first, delayed", step(Drop, 2, 2, 0), errs.Stale, 4},
+		{"activate with an import missing", step(Activate, 2, 2, 2), errs.Stale, 4},
+		{"activate", step(Activate, 2, 2, 1), errs.OK, 4},
+		{"third attempt", step(Begin, 2, 3, 0), errs.Exists, 4},
+		{"seal by the same move", step(Seal, 2, 0, 0), errs.Stale, 4},
+		{"owned", envelope(1, 2, 0, 9), errs.OK, 9},
+	})
+}
+
+func TestRegistry(t *testing.T) {
+	h := newHarness(Root)
+	h.run(t, []transition{
+		{"create", Put{Key: "k", Value: []byte("1")}.Encode(), errs.OK, 0},
+		{"create again", Put{Key: "k", Value: []byte("2")}.Encode(), errs.Stale, 0},
+		{"update", Put{Key: "k", Revision: 1, Value: []byte("3")}.Encode(), errs.OK, 0},
+		{"delete an old revision", Put{Key: "k", Revision: 1}.Encode(), errs.Stale, 0},
+	})
+	if e := Entries(h.x)["k"]; e.Revision != 3 || string(e.Value) != "3" {
+		t.Errorf("entry is %+v", e)
+	}
+	if h.apply(t, Put{Key: "k", Revision: 3}.Encode()); len(Entries(h.x)) > 0 {
+		t.Error("the entry was not deleted")
+	}
+}
+
+// GR5.
+func FuzzDispatch(f *testing.F) {
+	f.Add(envelope(1, 1, 0, 2))
+	f.Add(step(Seal, 1, 0, 0))
+	f.Add(Put{Key: "k", Value: []byte("v")}.Encode())
+	f.Add(Fence{Origin: 1, Mount: 1}.Encode())
+	f.Fuzz(func(t *testing.T, op []byte) {
+		h := newHarness(Root)
+		h.apply(t, resize(1))
+		if h.apply(t, op) != errs.OK && (h.size() != 1 || StateOf(h.x, Root, 1) != Owned || len(Entries(h.x)) > 0) {
+			t.Fatal("a failed operation changed the state")
+		}
+		_, _ = DecodeOutcome(op)
+		_, _ = DecodeOwnership(op)
+	})
+}

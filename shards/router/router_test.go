@@ -1,0 +1,321 @@
+package router_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/fsmachine"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
+	"dfs/namespace"
+	"dfs/shards"
+	"dfs/shards/group"
+	"dfs/shards/router"
+	"dfs/shards/router/routertest"
+)
+
+// Every test uses this inode, in whichever shard, and this node as a non-member.
+const (
+	file     ids.Ino    = 7
+	outsider ids.NodeID = 9
+)
+
+func newCluster(t *testing.T, skew map[ids.Group]time.Duration) *routertest.Cluster {
+	return routertest.New(t, routertest.Config{
+		App: fsmachine.Machine{}, Shards: 3, Groups: 3, Skew: skew,
+		Router: router.Config{Query: func(r index.Reader, read router.ReadData, request, p []byte) (int, error) {
+			return objects.Read(r, ids.Ino(request[0]), 0, p, read)
+		}},
+	})
+}
+
+// newSplitCluster returns a cluster in which group 1 owns shard 1 and group 2 owns shard 2.
+func newSplitCluster(t *testing.T, skew map[ids.Group]time.Duration) *routertest.Cluster {
+	c := newCluster(t, skew)
+	c.Move(1, 1)
+	c.Move(2, 2)
+	return c
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func do(t *testing.T, r *router.Router, sub ids.Subgroup, op []byte, data ...[]byte) shards.Result {
+	t.Helper()
+	res := must(must(r.Foreground().Submit(t.Context(), sub, op, data...)).Wait(t.Context()))
+	if res.Kind != errs.OK {
+		t.Fatalf("operation on subgroup %d: %v", sub, res.Kind)
+	}
+	return res
+}
+
+var appendOp = objects.Append{Ino: file}.Encode()
+
+func contentsOf(t *testing.T, r *router.Router, state index.Reader, ino ids.Ino) string {
+	p := make([]byte, 2<<20)
+	return string(p[:must(r.Query(t.Context(), state, []byte{byte(ino)}, p))])
+}
+
+func contents(t *testing.T, r *router.Router, sub ids.Subgroup) string {
+	return contentsOf(t, r, must(r.ReadLatest(t.Context(), sub)), file)
+}
+
+// RT1, GR1, RTT1: an operation whose response was lost is not applied again, and has its first result.
+func TestLostResponse(t *testing.T) {
+	c := newSplitCluster(t, nil)
+	r := c.Router(outsider)
+	do(t, r, 1, appendOp, []byte("a"))
+	c.Hold(2, outsider)
+	call := must(r.Foreground().Submit(t.Context(), 1, appendOp, []byte("b")))
+	for contents(t, c.Router(2), 1) != "ab" {
+		time.Sleep(time.Millisecond)
+	}
+	c.Reconnect(2, outsider)
+	if at := must(objects.DecodeOffset(must(call.Wait(t.Context())).Body)); at != 1 {
+		t.Errorf("the repeated append reports offset %d, want 1", at)
+	}
+	if got := contents(t, r, 1); got != "ab" {
+		t.Errorf("file has %q, want %q", got, "ab")
+	}
+}
+
+// RT1, GR2: pipelined operations keep their order while their shards move and links break. The
+// writer on the root group's node starts with bare operations.
+func TestOrderAcrossMoves(t *testing.T) {
+	for _, node := range []ids.NodeID{1, 2, outsider} {
+		c := newCluster(t, nil)
+		r := c.Router(node)
+		var calls []*router.Call
+		var want [3]bytes.Buffer
+		var stop atomic.Bool
+		var writer sync.WaitGroup
+		writer.Go(func() {
+			for i := 0; !stop.Load(); i++ {
+				sub, line := ids.Subgroup(1+i/5%2), fmt.Appendln(nil, i)
+				calls = append(calls, must(r.Foreground().Submit(t.Context(), sub, appendOp, line)))
+				want[sub].Write(line)
+				if i%20 == 19 {
+					time.Sleep(time.Millisecond) // keeps the files small
+				}
+			}
+		})
+		c.Move(1, 1)
+		c.Reconnect(2, outsider)
+		c.Move(1, 2)
+		c.Move(2, 1, 2)
+		c.Reconnect(2, 3)
+		c.Move(1, 2)
+		stop.Store(true)
+		writer.Wait()
+		var last hlc.Timestamp
+		for i, call := range calls {
+			res := must(call.Wait(t.Context()))
+			if res.Kind != errs.OK || res.Timestamp <= last {
+				t.Fatalf("node %d, operation %d: %v at %v, after one at %v", node, i, res.Kind, res.Timestamp, last)
+			}
+			last = res.Timestamp
+		}
+		for _, sub := range []ids.Subgroup{1, 2} {
+			if got := contents(t, r, sub); got != want[sub].String() {
+				t.Errorf("node %d, shard %d: file has %d bytes, want %d in order", node, sub, len(got), want[sub].Len())
+			}
+		}
+	}
+}
+
+// RT2: what a router has read in one group is durable before its next operation in another, which
+// is stamped later although that group's clock is behind.
+func TestEffectFollowsCause(t *testing.T) {
+	for _, node := range []ids.NodeID{2, 3, outsider} {
+		c := newSplitCluster(t, map[ids.Group]time.Duration{1: 2 * time.Second})
+		r := c.Router(node)
+		contents(t, r, 1)
+		do(t, c.Router(8), 1, appendOp, []byte("first"))
+		time.Sleep(30 * time.Millisecond) // after a sync, the engine syncs eagerly for a while
+		cause := do(t, c.Router(8), 1, appendOp, []byte("cause"))
+		contents(t, r, 1)
+		effect := do(t, r, 2, appendOp, []byte("effect"))
+		if durable := c.Replica(1).Engine.Progress().Durable; durable < cause.Version {
+			t.Errorf("node %d: the cause is version %v, but only %v is durable", node, cause.Version, durable)
+		}
+		if effect.Timestamp <= cause.Timestamp {
+			t.Errorf("node %d: the effect has timestamp %v, its cause %v", node, effect.Timestamp, cause.Timestamp)
+		}
+	}
+}
+
+// RT3, RT4: a cached row is replaced after a remote change, of which the observer hears first. It
+// hears nothing of rows that the router has not read.
+func TestCacheCoherence(t *testing.T) {
+	c := newSplitCluster(t, nil)
+	r := c.Router(outsider)
+	var heard atomic.Int32
+	r.SetObserver(group.Observer{Applied: func(_ ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []byte) {
+		if op != nil {
+			heard.Add(1)
+		}
+	}})
+	for size := range int64(20) {
+		a, _ := objects.Stat(must(r.ReadLatest(t.Context(), 1)), file)
+		if a.Size != size || int64(heard.Load()) != size {
+			t.Fatalf("after %d appends the size is %d and the observer has heard of %d", size, a.Size, heard.Load())
+		}
+		do(t, c.Router(2), 1, appendOp, []byte("x"))
+		do(t, c.Router(2), 1, objects.Append{Ino: file + 1}.Encode(), []byte("y"))
+	}
+	state := must(r.ReadLatest(t.Context(), 1))
+	objects.Stat(state, file)
+	c.Hold(outsider, 2)
+	if a, _ := objects.Stat(state, file); a.Size != 20 { // blocks unless it is cached
+		t.Errorf("cached size is %d, want 20", a.Size)
+	}
+}
+
+// RT5: a router whose acknowledged write is lost with its group is fenced rather than told that it is
+// durable. A router that has seen only durable state continues.
+func TestLostTailFences(t *testing.T) {
+	c := newSplitCluster(t, nil)
+	careful, exposed := c.Router(8), c.Router(outsider)
+	do(t, careful, 1, appendOp, []byte("kept"))
+	contents(t, exposed, 1)
+	if err := careful.Sync(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	for {
+		time.Sleep(30 * time.Millisecond) // after a sync, the engine syncs eagerly for a while
+		if res := do(t, exposed, 1, appendOp, []byte("!")); c.Replica(1).Engine.Progress().Durable < res.Version {
+			break
+		}
+	}
+	c.PowerCycle(1)
+	if err := exposed.Sync(t.Context()); !errors.Is(err, errs.Fenced) {
+		t.Errorf("Sync after the loss of a write: %v, want %v", err, errs.Fenced)
+	}
+	if got := contents(t, careful, 1); got[:4] != "kept" {
+		t.Errorf("file has %q after the crash", got)
+	}
+}
+
+// GR3: a fence stops a mount in all groups.
+func TestFence(t *testing.T) {
+	c := newSplitCluster(t, nil)
+	if err := c.Router(1).Fence(t.Context(), outsider, 1); err != nil {
+		t.Fatal(err)
+	}
+	r := c.Router(outsider)
+	do(t, r, 2, appendOp, []byte("incarnation 2"))
+	if err := c.Router(1).Fence(t.Context(), outsider, 2); err != nil {
+		t.Fatal(err)
+	}
+	_, err := must(r.Foreground().Submit(t.Context(), 2, appendOp, []byte("fenced"))).Wait(t.Context())
+	if got := contents(t, c.Router(1), 2); !errors.Is(err, errs.Fenced) || got != "incarnation 2" {
+		t.Errorf("append after the fence: %v, and the file has %q", err, got)
+	}
+}
+
+// RT6: a shard keeps its history and its shared data through moves, also for a reader that was
+// opened before, and the source deletes its copy.
+func TestMoveKeepsHistory(t *testing.T) {
+	c := newCluster(t, nil)
+	r := c.Router(1)
+	past := map[hlc.Timestamp]string{}
+	write := func(op []byte, data ...[]byte) {
+		at := do(t, r, 1, op, data...).Timestamp
+		past[at] = contents(t, r, 1)
+	}
+	big := bytes.Repeat([]byte("0123456789abcdef"), 1<<16)
+	write(appendOp, big)
+	for i := range 20 {
+		write(objects.Write{Ino: file, Off: int64(i * 50000)}.Encode(), []byte("overwritten"))
+	}
+	write(objects.Clone{Src: file, Dst: file + 1, Len: int64(len(big))}.Encode())
+	clone := contents(t, r, 1)
+	write(objects.Truncate{Ino: file, Size: 10}.Encode())
+	write(objects.Drop{Inos: []ids.Ino{file}}.Encode())
+	opened := must(r.ReadLatest(t.Context(), 1))
+
+	for i, to := range []ids.Group{1, 2, 1} {
+		c.Move(to, 1)
+		if grown := c.Replica(to).Engine.AppliedBytes(); i < 2 && grown > int64(len(big))+1<<16 {
+			t.Errorf("group %d received %d bytes for %d bytes of shared data", to, grown, len(big))
+		}
+		write(appendOp, []byte("later"))
+		for at, want := range past {
+			if got := contentsOf(t, r, must(r.ReadAt(t.Context(), 1, at)), file); got != want {
+				t.Fatalf("in group %d the file differs at %v: %d bytes, want %d", to, at, len(got), len(want))
+			}
+		}
+		if contentsOf(t, r, opened, file+1) != clone {
+			t.Errorf("in group %d the clone differs for a reader opened before the move", to)
+		}
+	}
+	for _, g := range []ids.Group{group.Root, 2} {
+		if keys := c.Replica(g).Index.Keys(1, nil, 1); len(keys) > 0 {
+			t.Errorf("group %d still has key %x", g, keys[0])
+		}
+	}
+}
+
+// RT6: the namespace moves with its locks, in more than one page, and leaves the join claims behind.
+func TestMoveNamespace(t *testing.T) {
+	c := newCluster(t, nil)
+	r := c.Router(1)
+	do(t, r, 0, namespace.Init{}.Encode())
+	var want []string
+	for i := range 1500 {
+		want = append(want, fmt.Sprintf("%04d", i))
+		do(t, r, 0, namespace.Create{Parent: ids.RootIno, Name: want[i], Mode: 0o100644}.Encode())
+	}
+	lock := namespace.Lock{Owner: namespace.LockOwner{Node: 1, Incarnation: 2, ID: 3}, End: 9}
+	do(t, r, 0, namespace.SetLock{Ino: 2, Lock: lock}.Encode())
+	do(t, r, 0, namespace.Claim{Address: "a:1", Expires: 1 << 62}.Encode())
+	c.Move(1, 0)
+
+	names := must(c.Router(outsider).ReadLatest(t.Context(), 0))
+	var got []string
+	namespace.List(names, ids.RootIno, "", func(name string, _ ids.Ino, _ namespace.Type) bool {
+		got = append(got, name)
+		return true
+	})
+	if !slices.Equal(got, want) || !slices.Equal(namespace.Locks(names, 2), []namespace.Lock{lock}) {
+		t.Errorf("after the move: %d names, want %d; locks %v", len(got), len(want), namespace.Locks(names, 2))
+	}
+	claims := func(r index.Reader) (n int) {
+		namespace.Claims(r, func(namespace.TokenID, namespace.ClaimRecord) bool { n++; return true })
+		return n
+	}
+	if here, there := claims(c.Replica(0).Index.At(0, hlc.Latest)), claims(names); here != 1 || there != 0 {
+		t.Errorf("the root group has %d claims and the new owner %d, want 1 and 0", here, there)
+	}
+}
+
+// GR4: a move that was abandoned halfway can be repeated, and the abandoned attempt leaves no trace.
+func TestRepeatedMove(t *testing.T) {
+	c := newCluster(t, nil)
+	r := c.Router(1)
+	do(t, r, 1, appendOp, []byte("once"))
+	m := router.Move{ID: 1, From: group.Root, To: 1, Shards: []ids.Subgroup{1}}
+	err := r.Move(t.Context(), c.Replica(0), m, func(int64) {}, func(context.Context) error { return errs.Busy })
+	if !errors.Is(err, errs.Busy) || c.Replica(1).State(1) != group.Incoming {
+		t.Fatalf("abandoned move: %v, state %v", err, c.Replica(1).State(1))
+	}
+	do(t, r, 1, objects.Drop{Inos: []ids.Ino{file}}.Encode())
+	c.Move(1, 1)
+	if got := contents(t, r, 1); got != "" {
+		t.Errorf("a deleted file has %q", got)
+	}
+}

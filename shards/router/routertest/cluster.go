@@ -1,0 +1,173 @@
+package routertest
+
+import (
+	"context"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"dfs/internal/fabric"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/nvm/nvmtest"
+	"dfs/shards"
+	"dfs/shards/group"
+	"dfs/shards/router"
+	"dfs/versionlog"
+	"dfs/views"
+)
+
+// Config describes a Cluster.
+type Config struct {
+	App    group.Application
+	Shards int
+	Groups int                         // group g is on node g+1
+	Skew   map[ids.Group]time.Duration // added to the clock of a group
+	Router router.Config               // template for all routers
+}
+
+// A Cluster is a set of routers and groups. The test's cleanup stops it.
+type Cluster struct {
+	t   testing.TB
+	cfg Config
+
+	mu       sync.Mutex
+	routers  map[ids.NodeID]*router.Router
+	links    map[[2]ids.NodeID]*link
+	replicas []*replica
+	routes   router.Routes
+	lastMove uint64
+}
+
+type replica struct {
+	*group.Replica
+	dir         *nvmtest.CrashableDir
+	state       views.PersistentState
+	incarnation uint32
+	stop        func()
+}
+
+// New starts a cluster whose root group owns everything.
+func New(t testing.TB, cfg Config) *Cluster {
+	c := &Cluster{t: t, cfg: cfg, routers: map[ids.NodeID]*router.Router{}, links: map[[2]ids.NodeID]*link{}}
+	c.routes = router.Routes{Owner: make([]ids.Group, cfg.Shards+1), Nodes: map[ids.Group][]ids.NodeID{}}
+	for g := range ids.Group(cfg.Groups) {
+		c.routes.Nodes[g] = []ids.NodeID{ids.NodeID(g + 1)}
+		c.replicas = append(c.replicas, &replica{dir: nvmtest.NewCrashableDir()})
+	}
+	for g := range ids.Group(cfg.Groups) {
+		c.Router(ids.NodeID(g + 1))
+		c.start(g)
+	}
+	t.Cleanup(func() {
+		for _, r := range c.replicas {
+			r.stop()
+		}
+	})
+	return c
+}
+
+// Router returns the router of a node, which it creates and connects if necessary.
+func (c *Cluster) Router(node ids.NodeID) *router.Router {
+	c.mu.Lock()
+	r, others := c.routers[node], slices.Collect(maps.Keys(c.routers))
+	if r != nil {
+		c.mu.Unlock()
+		return r
+	}
+	cfg := c.cfg.Router
+	cfg.Self, cfg.Incarnation, cfg.Shards = node, 2, c.cfg.Shards
+	cfg.Send = func(to ids.NodeID, msg []byte) { c.link(node, to).send(msg) }
+	r = router.New(cfg)
+	r.SetRoutes(c.routes)
+	c.routers[node] = r
+	c.mu.Unlock()
+	go r.Run(c.t.Context())
+	c.t.Cleanup(r.Close)
+	for _, other := range others {
+		r.OnUp(other)
+		c.Router(other).OnUp(node)
+	}
+	return r
+}
+
+// Replica returns the replica of a group.
+func (c *Cluster) Replica(g ids.Group) *group.Replica { return c.replicas[g].Replica }
+
+// start runs the replica of a group on its log.
+func (c *Cluster) start(g ids.Group) {
+	r, node := c.replicas[g], ids.NodeID(g+1)
+	log, err := versionlog.Open(versionlog.Config{Dir: r.dir, SegmentSize: 4 << 20, Unreplicated: true})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	r.incarnation++
+	machine, x := group.NewMachine(c.cfg.App, g), index.New(index.NewMem(), index.Config{})
+	engine, err := shards.New(shards.Config{
+		Machine: machine, Shards: c.cfg.Shards, Imports: g != group.Root, Log: log, Index: x, RingBytes: 8 << 20,
+		Self: views.Member{Node: node, Incarnation: r.incarnation}, Nodes: []views.Peer{{Node: node}},
+		ViewState: r.state, SaveState: func(s views.PersistentState) error { r.state = s; return nil },
+		SyncAfter: time.Hour, // only on request, so that tests can lose the tail
+		Physical:  func() hlc.Timestamp { return hlc.FromTime(time.Now().Add(c.cfg.Skew[g])) },
+	})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	r.Replica = group.NewReplica(machine, engine, x)
+	c.Router(node).Attach(r.Replica)
+	engine.Start(noFabric{})
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { _ = engine.Run(ctx) })
+	r.stop = func() {
+		cancel()
+		running.Wait()
+		c.Router(node).Detach(r.Replica)
+		r.Close()
+	}
+}
+
+// PowerCycle restarts a group other than the root without what it has not synced.
+func (c *Cluster) PowerCycle(g ids.Group) {
+	c.replicas[g].stop()
+	c.replicas[g].dir = c.replicas[g].dir.Crash(rand.New(nvmtest.DurableOnly{}))
+	c.start(g)
+}
+
+// Move moves subgroups, which must all have one owner, updates the routes and drops the old copy.
+func (c *Cluster) Move(to ids.Group, subs ...ids.Subgroup) {
+	c.t.Helper()
+	c.lastMove++
+	ctx, m := c.t.Context(), router.Move{ID: c.lastMove, From: c.routes.Owner[subs[0]], To: to, Shards: subs}
+	r, source := c.Router(ids.NodeID(m.From+1)), c.Replica(m.From)
+	if err := r.Move(ctx, source, m, func(int64) {}, func(context.Context) error { return nil }); err != nil {
+		c.t.Fatal(err)
+	}
+	c.mu.Lock()
+	c.routes.Owner = slices.Clone(c.routes.Owner)
+	for _, sub := range subs {
+		c.routes.Owner[sub] = to
+	}
+	routers := slices.Collect(maps.Values(c.routers))
+	c.mu.Unlock()
+	for _, r := range routers {
+		r.SetRoutes(c.routes)
+	}
+	for _, sub := range subs {
+		if err := r.Drop(ctx, source, sub, m.ID); err != nil {
+			c.t.Fatal(err)
+		}
+	}
+}
+
+// noFabric is the fabric of a group with one member.
+type noFabric struct{ fabric.Fabric }
+
+func (noFabric) Register(fabric.RegionID, []byte) {}
+func (noFabric) Deregister(fabric.RegionID)       {}
+func (noFabric) Source([]byte) func()             { return func() {} }
+func (noFabric) Flush()                           {}

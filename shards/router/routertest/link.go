@@ -1,0 +1,89 @@
+package routertest
+
+import (
+	"sync"
+
+	"dfs/internal/ids"
+)
+
+// link carries the messages from one router to another.
+type link struct {
+	deliver func([]byte)
+
+	delivering sync.Mutex // held while a message is delivered
+	mu         sync.Mutex
+	queue      [][]byte
+	held       bool
+	arrived    chan struct{} // closed when a message is held
+	draining   bool
+}
+
+func (c *Cluster) link(from, to ids.NodeID) *link {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	key := [2]ids.NodeID{from, to}
+	if c.links[key] == nil {
+		c.links[key] = &link{deliver: func(msg []byte) { c.Router(to).OnMessage(from, msg) }}
+	}
+	return c.links[key]
+}
+
+func (l *link) send(msg []byte) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.queue = append(l.queue, msg)
+	if l.held && l.arrived != nil {
+		close(l.arrived)
+		l.arrived = nil
+	}
+	if !l.draining {
+		l.draining = true
+		go func() {
+			for l.deliverNext() {
+			}
+		}()
+	}
+}
+
+func (l *link) deliverNext() bool {
+	l.delivering.Lock()
+	defer l.delivering.Unlock()
+	l.mu.Lock()
+	if l.draining = len(l.queue) > 0 && !l.held; !l.draining {
+		l.mu.Unlock()
+		return false
+	}
+	msg := l.queue[0]
+	l.queue = l.queue[1:]
+	l.mu.Unlock()
+	l.deliver(msg)
+	return true
+}
+
+// Hold keeps the messages from one node to another from arriving, until Reconnect. The result is
+// closed when the first one is held.
+func (c *Cluster) Hold(from, to ids.NodeID) <-chan struct{} {
+	l := c.link(from, to)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.held, l.arrived = true, make(chan struct{})
+	return l.arrived
+}
+
+// Reconnect breaks the link between two nodes and establishes a new one (RTT1).
+func (c *Cluster) Reconnect(a, b ids.NodeID) {
+	both := []*link{c.link(a, b), c.link(b, a)}
+	for _, l := range both {
+		l.delivering.Lock()
+		defer l.delivering.Unlock()
+	}
+	c.Router(a).OnDown(b)
+	c.Router(b).OnDown(a)
+	for _, l := range both {
+		l.mu.Lock()
+		l.queue, l.held = nil, false
+		l.mu.Unlock()
+	}
+	c.Router(a).OnUp(b)
+	c.Router(b).OnUp(a)
+}
