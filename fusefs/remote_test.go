@@ -11,6 +11,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/hlc"
@@ -137,16 +138,28 @@ func TestRemoteLockWaiter(t *testing.T) {
 	}
 }
 
-// U28: flags that another node sets on a new file reach its handle.
-func TestRemoteFlagsOfNewFile(t *testing.T) {
-	m, s := mountRemote(t)
-	f := m.openFile(t, "f", os.O_WRONLY)
-	op := namespace.SetFlags{Ino: ids.Ino(cachedIno(t, f)), Flags: namespace.Immutable}
-	m.store.mustFrom(fakeOther, ids.Namespace, op.Encode())
-	eventually(t, "writes are refused", func() bool {
-		s.reportAll()
-		_, err := f.WriteAt([]byte("x"), 0)
-		return errors.Is(err, unix.EPERM)
+// U28: flags and writes from another node reach the handle of a new file, although no request has
+// read the file.
+func TestRemoteChangesToNewFile(t *testing.T) {
+	w := newWire(t)
+	s := newRemoteStore(w.store)
+	w.proxy.Store = s
+	s.OnApply(w.f.onApply)
+	w.f.loadRefusals()
+	var out fuse.CreateOut
+	in := fuse.CreateIn{InHeader: fuse.InHeader{NodeId: uint64(rootID)}, Flags: unix.O_RDWR, Mode: 0o644}
+	if status := w.f.Create(nil, &in, "f", &out); !status.Ok() {
+		t.Fatal(status)
+	}
+	h := w.f.handles.get(out.Fh)
+	must(t, w.f.mayChange(t.Context(), h))
+	ino := h.n.ino
+	w.store.mustFrom(fakeOther, ids.Namespace, namespace.SetFlags{Ino: ino, Flags: namespace.Immutable}.Encode())
+	w.store.mustFrom(fakeOther, s.DataShard(ino), objects.Write{Ino: ino}.Encode(), []byte("new"))
+	go w.f.readNewFiles(t.Context())
+	eventually(t, "writes are refused and the pages are stale", func() bool {
+		_, stale := w.f.pages.findMark(ino)
+		return stale && w.f.mayChange(t.Context(), h) != nil
 	})
 }
 

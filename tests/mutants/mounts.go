@@ -2,7 +2,7 @@ package mutants
 
 // mounts holds the bugs of a mount whose subgroups are remote, or that is confined.
 var mounts = []mutant{
-	one("a new file's keys are never read", "./fusefs TestRemoteFlagsOfNewFile", "fusefs/new_files.go",
+	one("a new file's inode is never read", "./fusefs TestRemoteChangesToNewFile", "fusefs/new_files.go",
 		"go f.checkNewInode(n)", "_ = f.checkNewInode"),
 	one("a failover leaves pages cached", "./fusefs TestFailoverInvalidatesPages", "fusefs/events.go",
 		"f.onMissedWrites(n)\n", "_ = f.onMissedWrites\n"),
