@@ -59,8 +59,8 @@ type Config struct {
 	// rootTimeout is how long to wait for a quorum before serving the root from local state; see
 	// stateReader.forTraversal.
 	rootTimeout time.Duration
-	// probeTimeout is how long the reaper waits for a group before it skips it for one round.
-	probeTimeout time.Duration
+	// groupTimeout is how long the reaper waits for a group before it skips it for one round.
+	groupTimeout time.Duration
 	// serve replaces the request loop, for benchmarks that compare implementations.
 	serve func(*Server) error
 }
@@ -69,7 +69,7 @@ const (
 	defaultMaxPending = 256
 	// defaultRootTimeout exceeds the duration of a view change after a node failure.
 	defaultRootTimeout  = 5 * time.Second
-	defaultProbeTimeout = 2 * time.Second
+	defaultGroupTimeout = 2 * time.Second
 	maxMaxPending       = 1 << 16
 )
 
@@ -92,8 +92,8 @@ func (c Config) withDefaults() Config {
 	if c.rootTimeout == 0 {
 		c.rootTimeout = defaultRootTimeout
 	}
-	if c.probeTimeout == 0 {
-		c.probeTimeout = defaultProbeTimeout
+	if c.groupTimeout == 0 {
+		c.groupTimeout = defaultGroupTimeout
 	}
 	if c.Device == "" {
 		c.Device = "/dev/fuse"

@@ -22,7 +22,7 @@ func (f *filesystem) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timesta
 	if sub == ids.Namespace {
 		f.onNamespaceOp(op, remote)
 	} else if !own { // the kernel's cache already has local writes
-		f.onRemoteDataOp(at, op, remote)
+		f.onRemoteDataOp(sub, origin, at, op)
 	}
 	if f.notifier != nil {
 		f.notifier.onApply(sub, origin, op)
@@ -42,9 +42,8 @@ func (f *filesystem) onNamespaceOp(op []byte, remote bool) {
 	}
 }
 
-// onRemoteDataOp handles another node's operation on a data shard. filtered means that the shard is
-// remote.
-func (f *filesystem) onRemoteDataOp(at hlc.Timestamp, encoded []byte, filtered bool) {
+// onRemoteDataOp handles another node's operation on a data shard.
+func (f *filesystem) onRemoteDataOp(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, encoded []byte) {
 	op, err := objects.Decode(encoded)
 	if err != nil {
 		return
@@ -56,12 +55,17 @@ func (f *filesystem) onRemoteDataOp(at hlc.Timestamp, encoded []byte, filtered b
 			f.writeback.markShared(n)
 		}
 		f.pages.markStaleAt(ino, at)
-		if filtered { // a close changes no key and is not reported, so any write may be a run's last
+		if isRemote(f.store, sub) { // it reports no closes, so any write may be a run's last
 			f.closes.onRemoteClose([]ids.Ino{ino})
 		}
 	}
-	if closed, ok := op.(objects.Closed); ok {
-		f.closes.onRemoteClose(closed.Inos)
+	switch op := op.(type) {
+	case objects.Closed:
+		f.closes.onRemoteClose(op.Inos)
+	case objects.Truncate, objects.Drop:
+		if origin.IsClient() || !f.store.Local() { // the origin may have no replica
+			f.reaper.schedulePurge(sub)
+		}
 	}
 }
 

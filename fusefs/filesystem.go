@@ -90,7 +90,7 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 	f.atimes = newAtimeTracker(store, cfg.NoAtime || cfg.ReadOnly)
 	f.closes = newCloseReporter(store, f.ops, f.nodes, f.log)
 	f.reaper = newReaper(store, f.ops, f.nodes, f.log)
-	f.reaper.readOnly, f.reaper.probeTimeout = cfg.ReadOnly, cfg.probeTimeout
+	f.reaper.readOnly, f.reaper.groupTimeout = cfg.ReadOnly, cfg.groupTimeout
 	f.locks = newLockTable(lockDeps{
 		ctx: ctx, store: store, reads: f.reads, ops: f.ops, nodes: f.nodes, pages: f.pages, tasks: f.tasks, log: f.log,
 		flushMappings: f.writeback.flush, inoOf: f.history.inoOf, onUnused: f.reaper.onUnused,

@@ -142,7 +142,7 @@ func TestOpenAndLockRevalidateCache(t *testing.T) {
 		if sub == ids.Namespace {
 			m.f.onNamespaceOp(op, false)
 		} else if origin != fakeSelf {
-			m.f.onRemoteDataOp(at, op, false)
+			m.f.onRemoteDataOp(1, fakeOther, at, op)
 		}
 	}) // simulate a lagging notifier
 	for i := range 300 {

@@ -9,7 +9,6 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/ids"
-	"dfs/internal/index"
 	"dfs/internal/objects"
 	"dfs/namespace"
 )
@@ -19,11 +18,12 @@ import (
 // last one drops the contents. Work interrupted by a crash is found again in the list of orphans.
 //
 // Unless the Store is Local, dropping is left to the first member, so clients never do it. A remote
-// namespace does not report new orphans, so the reaper polls it.
+// namespace does not report new orphans, so the reaper polls it. The garbage of a remote shard is
+// left to its replicas.
 type reaper struct {
-	store        reaperStore
+	store        clusterStore
 	readOnly     bool          // Config.ReadOnly
-	probeTimeout time.Duration // Config.probeTimeout
+	groupTimeout time.Duration // Config.groupTimeout
 	ops          *submitter
 	nodes        *nodeTable
 	log          *throttledLog
@@ -38,14 +38,6 @@ type reaper struct {
 	// Accessed only by run.
 	firstSeen map[ids.Ino]sighting
 	postponed bool // the last round skipped an unavailable group
-}
-
-// reaperStore is the part of Store that reaper uses.
-type reaperStore interface {
-	Reader
-	Replica
-	Archive
-	Membership
 }
 
 // sighting records when the reaper first saw an orphan.
@@ -71,7 +63,7 @@ const (
 	pruneBatch = 256
 )
 
-func newReaper(store reaperStore, ops *submitter, nodes *nodeTable, log *throttledLog) *reaper {
+func newReaper(store clusterStore, ops *submitter, nodes *nodeTable, log *throttledLog) *reaper {
 	return &reaper{
 		store: store, ops: ops, nodes: nodes, log: log, prune: func([]ids.Ino) {},
 		wake: make(chan struct{}, 1), shards: map[ids.Subgroup]struct{}{}, firstSeen: map[ids.Ino]sighting{},
@@ -105,8 +97,11 @@ func (r *reaper) onUnused(ino ids.Ino) {
 	}
 }
 
-// schedulePurge schedules the deletion of a shard's garbage.
+// schedulePurge schedules the deletion of a shard's garbage, unless the shard is remote.
 func (r *reaper) schedulePurge(sub ids.Subgroup) {
+	if isRemote(r.store, sub) {
+		return
+	}
 	r.mu.Lock()
 	r.shards[sub] = struct{}{}
 	r.mu.Unlock()
@@ -151,9 +146,7 @@ func (r *reaper) run(ctx context.Context) {
 // which this node has a replica.
 func (r *reaper) purgeLocalShards() {
 	for _, sub := range dataShards(r.store) {
-		if !isRemote(r.store, sub) {
-			r.schedulePurge(sub)
-		}
+		r.schedulePurge(sub)
 	}
 }
 
@@ -294,9 +287,6 @@ func (r *reaper) drop(ctx context.Context, all []namespace.Gone) (err error) {
 	}
 	var dropped []ids.Ino
 	for _, subs := range byGroup(r.store, slices.Collect(maps.Keys(shards))) {
-		if _, ok := r.probe(ctx, subs[0]); !ok {
-			continue
-		}
 		if failure := r.dropIn(ctx, subs, shards); failure != nil {
 			err = failure
 			continue
@@ -322,7 +312,7 @@ func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 		var calls []Call
 		for _, sub := range subs {
 			for batch := range slices.Chunk(files[sub], reapBatch) {
-				call, err := r.ops.submit(ctx, sub, objects.Drop{Inos: batch}.Encode())
+				call, err := r.submit(ctx, sub, objects.Drop{Inos: batch}.Encode())
 				if err != nil {
 					return err
 				}
@@ -340,21 +330,17 @@ func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 	return nil
 }
 
-// probe returns a shard's state if its group is available, and otherwise schedules another round.
-// An operation for an unavailable group would hold up all later background operations.
-func (r *reaper) probe(ctx context.Context, sub ids.Subgroup) (_ index.Reader, ok bool) {
+// submit submits an operation to a data shard. If the shard's group is unavailable, it fails after
+// a timeout and schedules another round, so that the other groups get their turn.
+func (r *reaper) submit(ctx context.Context, sub ids.Subgroup, op []byte) (Call, error) {
 	if r.store.Local() {
-		return r.store.Applied(sub), true
+		return r.ops.submit(ctx, sub, op)
 	}
-	ctx, cancel := context.WithTimeout(ctx, r.probeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, r.groupTimeout)
 	defer cancel()
-	state, err := r.store.ReadLatest(ctx, sub)
-	if err != nil {
-		r.postponed = true
-		return nil, false
-	}
-	// Reading the counters of a current state would subscribe to every write in a remote shard.
-	return r.store.Before(sub, index.TimestampOf(state)+1), true
+	call, err := r.ops.submit(ctx, sub, op)
+	r.postponed = r.postponed || err != nil
+	return call, err
 }
 
 // purgeGarbage deletes the index rows left by large files that were truncated or dropped.
@@ -378,21 +364,21 @@ func (r *reaper) purgeGarbage(ctx context.Context) {
 	}
 }
 
-// purge deletes the garbage of one shard, and reports whether it could.
+// purge deletes the garbage of a local shard, and reports whether it could.
 func (r *reaper) purge(ctx context.Context, sub ids.Subgroup) bool {
-	if !isRemote(r.store, sub) && !objects.HasGarbage(r.store.Applied(sub)) {
+	if isRemote(r.store, sub) {
 		return true
 	}
-	state, ok := r.probe(ctx, sub)
-	if !ok {
-		return false
-	}
-	more, err := fetch(ctx, r.store, func() bool { return objects.HasGarbage(state) })
-	for more && err == nil {
-		var res Result
-		if res, err = r.ops.do(ctx, sub, objects.Purge{}.Encode()); err == nil {
-			more, _ = objects.DecodeMore(res.Body)
+	for more := objects.HasGarbage(r.store.Applied(sub)); more; {
+		call, err := r.submit(ctx, sub, objects.Purge{}.Encode())
+		if err != nil {
+			return false
 		}
+		res, err := await(ctx, call)
+		if err != nil || res.Kind != errs.OK {
+			return false
+		}
+		more, _ = objects.DecodeMore(res.Body)
 	}
-	return err == nil
+	return true
 }

@@ -147,6 +147,20 @@ func TestGarbageIsPurged(t *testing.T) {
 	})
 }
 
+// A replica purges the garbage that a client leaves.
+func TestGarbageOfClientIsPurged(t *testing.T) {
+	m := mount(t)
+	const ino = 7
+	sub, client := m.store.DataShard(ino), ids.ClientID(1)
+	for i := range 200 {
+		m.store.mustFrom(client, sub, objects.Write{Ino: ino, Off: int64(i) * 8192}.Encode(), []byte("x"))
+	}
+	m.store.orphan(t, "f")
+	m.awaitOrphans(t, 0) // the first round, which checks all shards, is over
+	m.store.mustFrom(client, sub, objects.Truncate{Ino: ino}.Encode())
+	eventually(t, "the garbage is purged", func() bool { return !objects.HasGarbage(m.store.Applied(sub)) })
+}
+
 // U9: an orphan is not released between its creation and its first open.
 func TestReaperRacesWithCreate(t *testing.T) {
 	m := mount(t)

@@ -195,16 +195,13 @@ func (s *fakeStore) inoAt(t testing.TB, path string) ids.Ino {
 
 // U9, U28: the reaper finds unreported orphans, and an unavailable group delays only its own.
 func TestRemoteReaper(t *testing.T) {
-	m, s := mountRemote(t, func(cfg *Config) { cfg.probeTimeout = 5 * time.Millisecond })
+	m, s := mountRemote(t, func(cfg *Config) { cfg.groupTimeout = 5 * time.Millisecond })
 	s.down.Store(2) // shard 1
 	var all []ids.Ino
 	for i := range s.shards {
 		all = append(all, m.store.orphan(t, fmt.Sprint(i)))
 	}
 	m.awaitOrphans(t, 1)
-	if s.submits[1].Load() != 0 {
-		t.Error("the reaper submitted to an unavailable group")
-	}
 	s.down.Store(0)
 	m.awaitOrphans(t, 0)
 	if slices.ContainsFunc(all, m.store.hasContents) {

@@ -34,8 +34,8 @@ type Store interface {
 // Writer submits operations to the replicated state machines.
 type Writer interface {
 	// Submit copies an operation and its data into the multicast ring. It blocks only for ring
-	// space or for a view. Operations submitted in sequence are delivered in that order. On error,
-	// nothing was submitted. See also IsBackground.
+	// space or while the subgroup's group is unavailable. Operations submitted in sequence are
+	// delivered in that order; see IsBackground for the exception. On error, nothing was submitted.
 	Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error)
 	// TrySubmit is the non-blocking form of Submit. If it returns false, nothing was submitted.
 	TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (Call, bool)
@@ -103,7 +103,7 @@ type Archive interface {
 	// until fn returns false.
 	HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte) bool)
 	// Retained returns the timestamps that retention preserves. A read at a timestamp that has been
-	// discarded may return anything.
+	// discarded may return anything. Like Applied, it may lag behind other nodes.
 	Retained() retention.Retained
 	// TimeOf returns the timestamp at which a version was delivered.
 	TimeOf(v ids.Version) (hlc.Timestamp, error)

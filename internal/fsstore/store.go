@@ -140,16 +140,9 @@ func (s *Store) TimeOf(v ids.Version) (hlc.Timestamp, error) {
 	return s.Router.TimeOf(context.Background(), v)
 }
 
-// Retained returns the retained timestamps. With several groups that takes a linearizable read,
-// because any replica may have collected its garbage according to the latest state.
+// Retained returns the retained timestamps in the applied state.
 func (s *Store) Retained() retention.Retained {
-	names := s.Applied(ids.Namespace)
-	if !s.Direct() {
-		if latest, err := s.ReadLatest(context.Background(), ids.Namespace); err == nil {
-			names = latest
-		}
-	}
-	_, retained := namespace.Retained(names)
+	_, retained := namespace.Retained(s.Applied(ids.Namespace))
 	return retained
 }
 
