@@ -16,7 +16,7 @@ import (
 var (
 	stepsFlag   = flag.Int("steps", 20_000, "total number of steps in random programs")
 	firstFlag   = flag.Uint64("first", 0, "the seed of the first random program")
-	crashFlag   = flag.Bool("crash", false, "kill and restart nodes 4 and up while random programs run")
+	crashFlag   = flag.Bool("crash", false, "kill and restart the nodes whose mounts are unused while random programs run")
 	programFlag = flag.String("program", "", "run only the program in this file")
 )
 
@@ -175,7 +175,7 @@ func startCrashLoop(t *testing.T) (stop func()) {
 		defer close(done)
 		dir := filepath.Join(cluster.dir, "c")
 		for count := 0; ; count++ {
-			node := fmt.Sprint(mounts + 1 + count%(*nodesFlag-mounts))
+			node := nodeID(mounts + count%(*nodesFlag-mounts))
 			for _, what := range []string{"kill", "restart"} {
 				if err := cluster.dfs("dev", what, dir, node); err != nil {
 					t.Error(err)

@@ -51,15 +51,19 @@ var cluster testCluster
 
 const mounts = 3
 
-// Nodes beyond the third get no system calls, but store data that the others must read remotely.
+// The other nodes get no system calls, but store data that the three must read remotely.
 var (
-	nodesFlag    = flag.Int("nodes", mounts, "cluster size; the tests use the first three mounts")
+	nodesFlag    = flag.Int("nodes", mounts, "cluster size; the tests use three of the mounts")
+	skipFlag     = flag.Int("skip", 0, "number of nodes before those whose mounts the tests use")
 	replicasFlag = flag.Int("replicas", 3, "number of replicas of file data")
 )
 
-// mount returns the mount point of a node. Nodes are numbered from 0.
+// nodeID returns the ID of a node. Nodes are numbered from 0, starting with those that tests use.
+func nodeID(node int) string { return fmt.Sprint((node+*skipFlag)%*nodesFlag + 1) }
+
+// mount returns the mount point of a node.
 func (c *testCluster) mount(node int) string {
-	return filepath.Join(c.dir, "c", fmt.Sprint("mnt", node+1))
+	return filepath.Join(c.dir, "c", "mnt"+nodeID(node))
 }
 
 // start starts the cluster if it is not running yet. It requires root.
@@ -186,7 +190,7 @@ func newWorkspace(t testing.TB, spread bool) *workspace {
 // dumpLogs prints the tail of each node's log if it contains an error.
 func (w *workspace) dumpLogs() {
 	for n := range mounts {
-		b, _ := os.ReadFile(filepath.Join(cluster.dir, "c", fmt.Sprint("node", n+1), "log"))
+		b, _ := os.ReadFile(filepath.Join(cluster.dir, "c", "node"+nodeID(n), "log"))
 		b = b[max(0, len(b)-1500):]
 		if strings.Contains(string(b), "level=ERROR") {
 			w.Logf("log of node %d ends with:\n%s", n+1, b)
