@@ -77,6 +77,9 @@ func (n *Node) Serving() bool {
 	return n.callers.serving.Load() && n.Err() == nil && !isClosed(n.stopped)
 }
 
+// Born returns the timestamp of the group's first operation, or 0. It does not block.
+func (n *Node) Born() hlc.Timestamp { return hlc.Timestamp(n.applier.born.Load()) }
+
 // AppliedBytes estimates the space taken by the operations applied since this node started.
 func (n *Node) AppliedBytes() int64 { return n.applier.appliedBytes.Load() }
 

@@ -21,7 +21,8 @@ func newDevStart(e *env) *cobra.Command {
 		Use:   "start DIR",
 		Short: "Create a cluster, or start its stopped nodes",
 		Long: `Create a cluster in DIR unless there is one, start its nodes, and return when all of them are
-mounted and serving. Running nodes are left alone.`,
+mounted and serving, and the groups of a new cluster have formed. Running nodes are left
+alone.`,
 		Example: `  dfs dev start /tmp/dfs
   dfs dev start /tmp/one --nodes 1
   dfs dev start /tmp/strict --consistency strict`,
@@ -55,6 +56,13 @@ func (e *env) devStart(cmd *cobra.Command, dir string, o devcluster.Options, tim
 	started, err := start(cmd.Context(), c, c.Nodes, timeout)
 	if err != nil {
 		return err
+	}
+	if made {
+		ctx, cancel := context.WithTimeout(cmd.Context(), timeout)
+		defer cancel()
+		if err := c.AwaitSettled(ctx); err != nil {
+			return err
+		}
 	}
 	if len(started) == 0 {
 		e.say("%s already running", nodesText(len(c.Nodes)))

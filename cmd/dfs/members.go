@@ -23,8 +23,10 @@ func newNodeLeave(e *env) *cobra.Command {
 until its writes are durable elsewhere, and exits. Its ID and data directory cannot be used again.
 
 The node keeps serving while data moves, which takes time if there are more nodes than replicas.
-Interrupting the command cancels the removal. With --force the node leaves at once, and its data has
-one replica fewer until backfill completes.`,
+The command refuses if the data will not fit on the other nodes. Interrupting it cancels the removal.
+
+With --force the node leaves at once. Its data has one replica fewer until the others have rebuilt
+it, and data that only this node has is lost.`,
 		Example: `  dfs node leave
   dfs node leave --data /var/lib/dfs`,
 		Args: needArgs(),
@@ -32,6 +34,9 @@ one replica fewer until backfill completes.`,
 			resp, err := control.Response{Moving: true}, error(nil)
 			for resp.Moving && err == nil {
 				resp, err = e.askNode(cmd.Context(), data, control.Request{Command: control.CommandLeave, Force: force})
+				if resp.Moving {
+					e.reportRebalancing(cmd.Context(), data)
+				}
 			}
 			if err == nil {
 				e.say("the node has left its cluster; its data directory can be deleted")
@@ -51,7 +56,8 @@ func newNodeRemove(e *env) *cobra.Command {
 		Use:   "remove ID",
 		Short: "Remove a dead node from the cluster",
 		Long: `Remove a node that is dead or no longer trusted. It stops counting towards the quorum, and the other
-nodes refuse its connections. Its ID is never reused.
+nodes refuse its connections. Its ID is never reused. The other nodes rebuild its replicas. Without
+--force, the command refuses if the data will not fit or if the node has the only copy of some.
 
 Every node holds the key of the certificate authority. If a node was compromised, create a new
 cluster.`,
@@ -73,7 +79,7 @@ cluster.`,
 		},
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory of the node (default: the one mounted here)")
-	cmd.Flags().BoolVar(&force, "force", false, "remove the node even if it is running")
+	cmd.Flags().BoolVar(&force, "force", false, "remove the node even if it is running or its data is needed")
 	return cmd
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -27,8 +28,8 @@ func newStatus(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status",
 		Short: "Show the status of a node",
-		Long: `Show a running node's view and members, the replicas of each subgroup, the delivered and persisted
-versions, ring usage and log size.
+		Long: `Show a running node's log and view, the zone, free space and lag of every node, the replicas and
+shards of each group, and the progress of rebalancing.
 
 Without --data, show every node mounted on this machine. With --json, print one object per node.`,
 		Example: `  dfs status
@@ -142,6 +143,9 @@ func statusText(st *control.Status) string {
 	} else {
 		line("view\t%d with members %s", st.View, membersText(st.Members))
 	}
+	if st.Replicas > 0 && len(st.Nodes) > 1 {
+		line("layout\t%s, %s", countText(st.Replicas, "replica"), rebalancingText(st.Rebalancing))
+	}
 	w.Flush()
 
 	writeTables(w, st, noRDMA)
@@ -152,9 +156,10 @@ func statusText(st *control.Status) string {
 func writeTables(w *tabwriter.Writer, st *control.Status, noRDMA string) {
 	line := func(format string, args ...any) { fmt.Fprintf(w, format+"\n", args...) }
 	if len(st.Nodes) > 1 {
-		line("\nNODE\tADDRESS\tSTATE\tLINK")
+		line("\nNODE\tADDRESS\tSTATE\tZONE\tFREE\tLINK")
 		for _, n := range st.Nodes {
-			line("%d\t%s\t%s\t%s", n.Node, n.Address, nodeText(n, st.Node), linkText(n, noRDMA))
+			line("%d\t%s\t%s\t%s\t%s\t%s", n.Node, n.Address, nodeText(n, st.Node), cmp.Or(n.Zone, "-"), spaceText(n),
+				linkText(n, noRDMA))
 		}
 		w.Flush()
 	}
@@ -165,13 +170,7 @@ func writeTables(w *tabwriter.Writer, st *control.Status, noRDMA string) {
 		}
 		w.Flush()
 	}
-	if len(st.Groups) > 0 {
-		line("\nGROUP\tPENDING\tRING")
-		for _, g := range st.Groups {
-			line("%d\t%d\t%s", g.Group, g.Pending, ringsText(g.Rings))
-		}
-		w.Flush()
-	}
+	writeGroups(w, st)
 }
 
 func linksText(links string) string {
@@ -189,6 +188,12 @@ func nodeText(n control.Node, self ids.NodeID) string {
 		text = "this node"
 	case n.Connected:
 		text = "connected"
+	}
+	if n.Leaving {
+		text += ", leaving"
+	}
+	if n.Lost {
+		text += ", lost"
 	}
 	if n.MovePending {
 		text += ", move pending"

@@ -96,7 +96,8 @@ func (e *env) askNode(ctx context.Context, data string, req control.Request) (re
 
 func changesCluster(command string) bool {
 	switch command {
-	case control.CommandRemove, control.CommandLeave, control.CommandMove, control.CommandRetain, control.CommandLimit:
+	case control.CommandRemove, control.CommandLeave, control.CommandMove, control.CommandRetain, control.CommandLimit,
+		control.CommandReplicas:
 		return true
 	}
 	return false

@@ -35,6 +35,8 @@ const (
 	CommandLimit  = "limit"  // sets the quota of Request.Ino to Request.Limits; zero removes it
 	CommandQuotas = "quotas" // returns Response.Quotas after Request.Quota, or for Request.Ino
 
+	CommandReplicas = "replicas" // sets the number of copies of data to Request.Replicas
+
 	CommandBudget  = "budget"  // sets the cluster's history budget to Request.Limits.History
 	CommandHistory = "history" // measures the space used by history; returns Response.History
 
@@ -48,7 +50,7 @@ var commands = map[string]time.Duration{
 	CommandStatus: Timeout, CommandStop: Timeout, CommandToken: Timeout,
 	CommandRemove: LongTimeout, CommandLeave: LongTimeout, CommandMove: LongTimeout, CommandReload: LongTimeout,
 	CommandScrub: LongTimeout, CommandRetain: LongTimeout, CommandLimit: LongTimeout, CommandQuotas: LongTimeout,
-	CommandBudget: LongTimeout, CommandHistory: LongTimeout,
+	CommandBudget: LongTimeout, CommandHistory: LongTimeout, CommandReplicas: LongTimeout,
 	CommandPosition: LongTimeout, CommandEntries: LongTimeout, CommandChanges: LongTimeout,
 }
 
@@ -59,8 +61,9 @@ type Request struct {
 
 	Lifetime int64      `json:"lifetime,omitempty"` // token: validity in seconds
 	Node     ids.NodeID `json:"node,omitempty"`     // token: ID to replace, or 0; remove, move: the target
-	Force    bool       `json:"force,omitempty"`    // remove: even if running; leave: without moving data
+	Force    bool       `json:"force,omitempty"`    // remove, leave, replicas: skip the checks and waits
 	Address  string     `json:"address,omitempty"`
+	Replicas int        `json:"replicas,omitempty"`
 	From     uint64     `json:"from,omitempty"` // scrub: LSN to start at
 	Policy   Policy     `json:"policy,omitzero"`
 	Limits   Limits     `json:"limits,omitzero"`

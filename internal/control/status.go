@@ -45,6 +45,9 @@ type Status struct {
 	Log       Log        `json:"log"`
 	Retention *Retention `json:"retention,omitempty"` // nil while the node is starting
 	Memory    Memory     `json:"memory"`
+
+	Replicas    int          `json:"replicas"`              // wanted copies of data; 0 while the node is starting
+	Rebalancing *Rebalancing `json:"rebalancing,omitempty"` // nil once the layout has settled
 }
 
 // The values of Status.Links.
@@ -67,6 +70,12 @@ type Node struct {
 	Lag         float64    `json:"lag_seconds"`         // how far it is behind, if it is in the view or demoted
 	Transport   string     `json:"transport,omitempty"` // "tcp" or "verbs ADAPTER", while connected
 	Why         string     `json:"why,omitempty"`       // why not verbs, or why not connected
+
+	Zone    string `json:"zone,omitempty"`
+	Total   int64  `json:"total_bytes"`       // size of its disk; 0 unless it is in the view
+	Free    int64  `json:"free_bytes"`        // space for new data
+	Leaving bool   `json:"leaving,omitempty"` // it leaves once its data has moved
+	Lost    bool   `json:"lost,omitempty"`    // down for so long that other nodes take its replicas
 }
 
 // Member is one node of the view.
@@ -88,11 +97,41 @@ type Subgroup struct {
 	Frontier  hlc.Timestamp `json:"frontier"`          // newest timestamp readable without waiting, in Unix ns
 }
 
-// Group is a multicast group: the total order shared by subgroups with the same members.
+// Group is a replica set with one total order. Group 0, the root, includes all nodes.
 type Group struct {
 	Group   ids.Group `json:"group"`
 	Pending int       `json:"pending"` // local operations in flight
-	Rings   []Ring    `json:"rings"`
+	Rings   []Ring    `json:"rings"`   // empty unless this node is a replica
+
+	View    ids.ViewID   `json:"view"`    // 0 until the group has formed
+	Nodes   []ids.NodeID `json:"nodes"`   // configured replicas
+	Members []ids.NodeID `json:"members"` // replicas that are running and up to date
+	Wanted  []ids.NodeID `json:"wanted"`  // replicas once rebalancing is done
+
+	Namespace   bool  `json:"namespace,omitempty"`   // it serves the namespace
+	Shards      int   `json:"shards"`                // data shards that it serves
+	Free        int64 `json:"free_bytes"`            // space for new data on its fullest running replica
+	LogBytes    int64 `json:"log_bytes"`             // disk space of this node's replica
+	Retired     bool  `json:"retired,omitempty"`     // it is being emptied and deleted
+	Unavailable bool  `json:"unavailable,omitempty"` // no replica answered this node
+}
+
+// Rebalancing is the work that remains until the layout has settled. Further moves may follow those
+// that are counted.
+type Rebalancing struct {
+	Groups    int    `json:"groups"`    // groups whose replicas are changing
+	Subgroups int    `json:"subgroups"` // subgroups that are moving or have to
+	Bytes     int64  `json:"bytes"`     // their estimated size
+	Moves     []Move `json:"moves,omitempty"`
+}
+
+// Move is a transfer of subgroups between groups that is in progress.
+type Move struct {
+	From      ids.Group      `json:"from"`
+	To        ids.Group      `json:"to"`
+	Subgroups []ids.Subgroup `json:"subgroups"`
+	Bytes     int64          `json:"bytes"` // estimated size
+	Copied    int64          `json:"copied"`
 }
 
 // Ring is the usage of one sender's ring buffer, in bytes.

@@ -72,6 +72,25 @@ func (c *Cluster) Start(ctx context.Context, binary string, nodes []*Node) (star
 	return started, nil
 }
 
+// AwaitSettled waits until no node reports rebalancing. All nodes must be running. It fails with
+// errs.Unavailable if ctx ends first.
+func (c *Cluster) AwaitSettled(ctx context.Context) error {
+	for _, n := range c.Nodes {
+		for {
+			if st := n.State(ctx).Status; st != nil && st.Replicas > 0 && st.Rebalancing == nil {
+				break
+			}
+			select {
+			case <-time.After(5 * pollInterval):
+			case <-ctx.Done():
+				err := errs.New(errs.Unavailable, "the nodes are running, but their groups have not formed")
+				return hint.Add(err, "dfs status --data %s", hint.Quote(n.Config.Data))
+			}
+		}
+	}
+	return nil
+}
+
 // abortStartups stops the launched processes. It signals them as child processes, because they may
 // not hold their data directory locks yet.
 func abortStartups(launched []*startup) {

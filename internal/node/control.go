@@ -10,6 +10,7 @@ import (
 	"dfs/internal/node/changefeed"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
+	"dfs/internal/node/rebalance"
 	"dfs/shards"
 	"dfs/versionlog"
 )
@@ -34,6 +35,8 @@ type controlAPI struct {
 	engine  *shards.Node
 	feed    *changefeed.Feed
 	tasks   *tasks
+
+	placement *rebalance.Controller
 }
 
 // handle serves one request from the control socket.
@@ -51,15 +54,17 @@ func (c *controlAPI) handle(ctx context.Context, req control.Request) (control.R
 	case control.CommandToken:
 		return c.members.CreateToken(req)
 	case control.CommandRemove:
-		return control.Response{}, c.members.RemovePeer(ctx, req)
+		return control.Response{}, c.members.RemovePeer(ctx, req, c.placement)
 	case control.CommandMove:
 		return c.members.MoveNode(ctx, req)
 	case control.CommandLeave:
-		moving, err := c.members.PrepareLeave(ctx, req.Force)
+		moving, err := c.members.PrepareLeave(ctx, req.Force, c.placement)
 		if err == nil && !moving {
 			err = c.leave(ctx)
 		}
 		return control.Response{Moving: moving}, err
+	case control.CommandReplicas:
+		return control.Response{}, c.members.WrapTimeout(ctx, c.placement.SetReplicas(ctx, req.Replicas, req.Force))
 	case control.CommandReload:
 		return control.Response{}, c.reload(ctx)
 	case control.CommandScrub:

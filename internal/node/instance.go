@@ -18,6 +18,7 @@ import (
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/maintenance"
 	"dfs/internal/node/membership"
+	"dfs/internal/node/rebalance"
 	"dfs/internal/node/replicas"
 	"dfs/internal/registry"
 	"dfs/internal/retention"
@@ -52,6 +53,8 @@ type instance struct {
 	upgrader *upgrader
 	tasks    *tasks
 	api      *controlAPI
+
+	placement *rebalance.Controller
 
 	background sync.WaitGroup // the components' goroutines, which cleanup waits for
 	cleanup    cleanupStack
@@ -248,7 +251,7 @@ func (n *instance) openStore(throttle fsstore.Throttle) {
 		Cluster: &cluster{
 			root: n.engine, router: n.router, registry: n.registry,
 			missingFor: n.locks.holders.missingFor, orphanGrace: min(orphanGracePeriod, time.Duration(n.cfg.CatchUp)),
-			refreshRoutes: func(context.Context) error { return nil },
+			placement: n.placement,
 		},
 	})
 	n.engine.SetPinSource(func() retention.Pins { return n.store.Pins(n.storage.space.NearlyFull()) })
@@ -260,6 +263,7 @@ func (n *instance) openStore(throttle fsstore.Throttle) {
 func (n *instance) attachComponents(lastView views.View) {
 	n.openRouter()
 	n.openHost()
+	n.openPlacement()
 	n.members.Attach(n.engine, n.storage.index)
 
 	n.locks = &lockReaper{
@@ -314,6 +318,7 @@ func (n *instance) onView(v views.View) {
 	n.storage.onView(&n.background)
 	n.members.OnView(v)
 	n.registry.Notify()
+	n.placement.OnView(v)
 	n.locks.onView(v)
 }
 

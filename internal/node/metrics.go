@@ -68,7 +68,7 @@ var (
 	metricFree      = metric("disk_free_bytes", "Disk space that is left for new data. At 0 writes fail with ENOSPC.")
 	metricReadable  = metric("readable_timestamp_seconds",
 		"Latest time that can be read without waiting. It stalls without a quorum.")
-	metricMoving   = metric("shards_moving", "Data shards that are being backfilled.")
+	metricMoving   = metric("shards_moving", "Subgroups that are gaining a replica.")
 	metricRetained = metric("history_timestamp_seconds",
 		"Start of the fully retained history; 0 if all history is retained.")
 	metricSnapshots = metric("snapshots", "Number of snapshots.")
@@ -84,7 +84,7 @@ var (
 
 // Describe implements prometheus.Collector.
 func (c *collector) Describe(out chan<- *prometheus.Desc) {
-	for _, d := range allNodeMetrics {
+	for _, d := range slices.Concat(allNodeMetrics, placementMetrics) {
 		out <- d
 	}
 }
@@ -131,6 +131,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 		gauge(metricSnapshots, float64(len(st.Retention.Snapshots)))
 	}
 	c.collectReplication(st, gauge)
+	collectPlacement(st, gauge)
 	for _, r := range c.requests() {
 		upto := map[float64]uint64{}
 		for i, n := range r.Buckets {

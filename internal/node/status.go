@@ -50,6 +50,7 @@ func (c *controlAPI) status(ctx context.Context) (*control.Status, error) {
 		return st, nil // the engine is stopping; return the partial status
 	}
 	c.addEngine(st, &engine)
+	c.placement.AddStatus(ctx, st)
 	return st, nil
 }
 
@@ -89,9 +90,6 @@ func (c *controlAPI) addEngine(st *control.Status, engine *shards.Status) {
 	if engine.TransferredBytes > 0 {
 		st.Reason = fmt.Sprintf("receiving a state transfer from node %d: %v so far",
 			engine.FetchSource, config.Size(engine.TransferredBytes>>20<<20))
-	}
-	if st.Reason == "" {
-		st.Reason = c.members.DrainProgress(engine)
 	}
 	if len(engine.Awaited) > 0 && (st.Reason == "" || st.Phase == control.Waiting) {
 		st.Reason = fmt.Sprintf("reads wait for data that is only at %s: start one", ids.Names(engine.Awaited))

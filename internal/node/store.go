@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/ids"
+	"dfs/internal/node/rebalance"
 	"dfs/internal/registry"
 	"dfs/shards"
 	"dfs/shards/router"
@@ -19,8 +20,7 @@ type cluster struct {
 	registry    *registry.Client
 	missingFor  func(node ids.NodeID, d time.Duration) bool
 	orphanGrace time.Duration // see orphanGracePeriod
-	// refreshRoutes brings the router's routes up to date with the registry.
-	refreshRoutes func(context.Context) error
+	placement   *rebalance.Controller
 }
 
 // Silent reports whether a node has been missing for long enough to revoke its locks.
@@ -34,11 +34,11 @@ func (c *cluster) Members() []ids.NodeID {
 	})
 }
 
-// PreferredShards returns nil, because every shard is acceptable.
-func (c *cluster) PreferredShards() []ids.Subgroup { return nil }
+// PreferredShards returns the shards for new files.
+func (c *cluster) PreferredShards() []ids.Subgroup { return c.placement.PreferredShards() }
 
 // Capacity returns the space of the cluster.
-func (c *cluster) Capacity() shards.Capacity { return c.root.Capacity() }
+func (c *cluster) Capacity() shards.Capacity { return c.placement.Capacity() }
 
 // Fence records a fence in the registry, and then applies it to the groups that exist. A mount that
 // learns of a later group learns of the fence with it (router.Routes.Fenced).
@@ -50,7 +50,7 @@ func (c *cluster) Fence(ctx context.Context, node ids.NodeID, incarnation uint32
 		return &incarnation, nil
 	})
 	if err == nil {
-		err = c.refreshRoutes(ctx)
+		err = c.placement.RefreshRoutes(ctx)
 	}
 	if err != nil {
 		return errs.Wrap(errs.KindOf(err), err, "record the fence of node %d", node)

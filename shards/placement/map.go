@@ -37,7 +37,7 @@ func NewMap(l Layout, c Cluster, disks map[ids.NodeID]Disk) Map {
 		m.Nodes[root] = append(m.Nodes[root], n.ID)
 	}
 	if !l.Split() {
-		m.Born, m.Owner = c.Born, make([]ids.Group, c.Shards+1)
+		m.Owner = make([]ids.Group, c.Shards+1)
 		return m
 	}
 	m.Closed = []ids.Group{root}

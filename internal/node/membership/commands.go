@@ -58,7 +58,7 @@ func (m *Manager) checkDown(node ids.NodeID, next string) error {
 }
 
 // RemovePeer handles control.CommandRemove.
-func (m *Manager) RemovePeer(ctx context.Context, req control.Request) error {
+func (m *Manager) RemovePeer(ctx context.Context, req control.Request, groups Groups) error {
 	if m.creds == nil {
 		return errStaticCluster(m.cfg.Cluster)
 	}
@@ -69,6 +69,9 @@ func (m *Manager) RemovePeer(ctx context.Context, req control.Request) error {
 	if !req.Force {
 		err := m.checkDown(req.Node,
 			"on that machine: dfs node leave   (or here: --force, if it must not be trusted any more)")
+		if err == nil {
+			err = groups.CheckRemoval(req.Node, false)
+		}
 		if err != nil {
 			return err
 		}
@@ -84,7 +87,7 @@ func (m *Manager) RemovePeer(ctx context.Context, req control.Request) error {
 
 // PrepareLeave checks that this node may leave and, unless force is set, drains its data. If moving
 // is true, the drain is unfinished and the client must repeat its request.
-func (m *Manager) PrepareLeave(ctx context.Context, force bool) (moving bool, err error) {
+func (m *Manager) PrepareLeave(ctx context.Context, force bool, groups Groups) (moving bool, err error) {
 	if m.creds == nil {
 		return false, errStaticCluster(m.cfg.Cluster)
 	}
@@ -98,7 +101,7 @@ func (m *Manager) PrepareLeave(ctx context.Context, force bool) (moving bool, er
 		if err := m.CheckCanLeave(ctx); err != nil {
 			return false, err
 		}
-		if done, err := m.drain(ctx); !done || err != nil {
+		if done, err := m.drain(ctx, groups); !done || err != nil {
 			return !done, err
 		}
 	}

@@ -2,30 +2,41 @@ package membership
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/identity"
-	"dfs/shards"
+	"dfs/internal/ids"
 )
 
 // With more nodes than replicas, a node drains its data before it leaves. It marks itself as
-// leaving in the configuration and keeps serving while the other nodes backfill its shards. The
+// leaving in the configuration and keeps serving while other nodes take over its replicas. The
 // client must keep repeating its request: if it stops, or the node restarts, the drain is canceled.
 const (
 	drainPollPeriod     = 50 * time.Millisecond
-	drainWait           = 20 * time.Second        // longest wait within one request
+	drainWait           = 2 * time.Second         // longest wait within one request
 	drainAbandonedAfter = 2 * control.LongTimeout // time without a request
 )
+
+// Groups tells what the removal of a node means for the groups of the cluster.
+type Groups interface {
+	// CheckRemoval fails if data would be lost or would not fit. drains says that it moves first.
+	CheckRemoval(node ids.NodeID, drains bool) error
+	// Holds reports whether the cluster has or needs groups, and if so whether this node has data
+	// that must move before it leaves.
+	Holds() (split, holds bool)
+}
 
 // drain starts draining if necessary, and reports whether the drain was already complete. If not,
 // it waits up to drainWait and returns false even on completion, so that the node leaves only if
 // the client is still there to ask again.
-func (m *Manager) drain(ctx context.Context) (done bool, err error) {
-	if len(m.roster.All()) > m.data.Replicas { // otherwise every node has all data
+func (m *Manager) drain(ctx context.Context, groups Groups) (done bool, err error) {
+	if split, _ := groups.Holds(); split && !m.isLeaving() { // otherwise every node has all data
+		if err := groups.CheckRemoval(m.cfg.ID, true); err != nil {
+			return false, err
+		}
 		if err := m.setLeaving(ctx, true); err != nil {
 			return false, err
 		}
@@ -37,7 +48,7 @@ func (m *Manager) drain(ctx context.Context) (done bool, err error) {
 		if err != nil {
 			return false, m.WrapTimeout(ctx, err)
 		}
-		if st.Open && len(st.View.Placements()) == 1 {
+		if split, holds := groups.Holds(); st.Open && !holds && (split || len(st.View.Placements()) == 1) {
 			return first, nil
 		}
 		select {
@@ -78,24 +89,4 @@ func (m *Manager) cancelAbandonedDrain(ctx context.Context) {
 	if err := m.setLeaving(ctx, false); err != nil && ctx.Err() == nil {
 		m.log.Warn("failed to cancel the drain", "err", err)
 	}
-}
-
-// DrainProgress describes a drain in progress, or returns "" if there is none.
-func (m *Manager) DrainProgress(engine *shards.Status) string {
-	moving := 0
-	for _, s := range engine.Subs {
-		if len(s.Gaining) > 0 {
-			moving++
-		}
-	}
-	if !m.isLeaving() || moving == 0 {
-		return ""
-	}
-	text := fmt.Sprintf("draining before it leaves: %d data shards are moving", moving)
-	for _, p := range engine.View.Nodes {
-		if engine.View.Rank(p.Node) < 0 {
-			text += fmt.Sprintf("; node %d must be started or removed first", p.Node)
-		}
-	}
-	return text
 }

@@ -1,0 +1,53 @@
+package node
+
+import (
+	"strconv"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"dfs/internal/control"
+)
+
+var (
+	metricReplicas     = metric("replicas", "Wanted number of copies of data.")
+	metricRebalancing  = metric("rebalancing", "1 until the layout has settled.")
+	metricToMove       = metric("rebalancing_bytes", "Estimated size of the subgroups that are moving or have to.")
+	metricPeerFree     = metric("peer_free_bytes", "Disk space that a member has left for new data.", "peer", "zone")
+	metricGroupWanted  = metric("group_replicas", "Replicas that the group should have.", "group")
+	metricGroupMembers = metric("group_members", "Replicas of the group that are running and up to date.", "group")
+	metricGroupUp      = metric("group_available", "1 if a replica of the group answers this node.", "group")
+	metricGroupShards  = metric("group_shards", "Data shards that the group serves.", "group")
+	metricGroupFree    = metric("group_free_bytes", "Space for new data on the group's fullest replica.", "group")
+
+	placementMetrics = []*prometheus.Desc{
+		metricReplicas, metricRebalancing, metricToMove, metricPeerFree, metricGroupWanted, metricGroupMembers,
+		metricGroupUp, metricGroupShards, metricGroupFree,
+	}
+)
+
+// collectPlacement emits the metrics of groups and rebalancing, once the node knows the layout.
+func collectPlacement(st *control.Status, gauge func(*prometheus.Desc, float64, ...string)) {
+	if st.Replicas == 0 {
+		return
+	}
+	var toMove int64
+	if st.Rebalancing != nil {
+		toMove = st.Rebalancing.Bytes
+	}
+	gauge(metricReplicas, float64(st.Replicas))
+	gauge(metricRebalancing, boolValue(st.Rebalancing != nil))
+	gauge(metricToMove, float64(toMove))
+	for _, n := range st.Nodes {
+		if n.Total > 0 {
+			gauge(metricPeerFree, float64(n.Free), nodeLabel(n.Node), n.Zone)
+		}
+	}
+	for _, g := range st.Groups {
+		label := strconv.Itoa(int(g.Group))
+		gauge(metricGroupWanted, float64(len(g.Wanted)), label)
+		gauge(metricGroupMembers, float64(len(g.Members)), label)
+		gauge(metricGroupUp, boolValue(!g.Unavailable), label)
+		gauge(metricGroupShards, float64(g.Shards), label)
+		gauge(metricGroupFree, float64(g.Free), label)
+	}
+}

@@ -1,0 +1,38 @@
+package node
+
+import (
+	"time"
+
+	"dfs/internal/node/rebalance"
+	"dfs/shards/group"
+	"dfs/versionlog"
+)
+
+// openPlacement creates the controller that feeds the router and moves shards.
+func (n *instance) openPlacement() {
+	n.placement = rebalance.New(rebalance.Config{
+		Settings: rebalance.Settings{
+			Self: n.cfg.ID, Zone: n.cfg.Zone, Shards: n.data.Shards, Replicas: n.data.Replicas,
+			RebuildAfter: time.Duration(n.cfg.RebuildAfter),
+		},
+		Root: n.engine, Registry: n.registry, Router: n.router, Locals: n.locals,
+		Clock: n.opts.Clock, Monotonic: sinceBoot, Logger: n.log,
+	})
+	n.api.placement = n.placement
+}
+
+// locals returns the node's running replicas.
+func (n *instance) locals() (all []rebalance.Local) {
+	add := func(r *group.Replica, log *versionlog.Log) {
+		if r.Acquire() {
+			defer r.Release()
+			bytes, _ := log.Size()
+			all = append(all, rebalance.Local{Replica: r, LogBytes: bytes, Logged: int64(log.End())})
+		}
+	}
+	add(n.root, n.storage.vlog)
+	for _, r := range n.host.Replicas() {
+		add(r.Replica, r.Storage.Log)
+	}
+	return all
+}

@@ -1,0 +1,294 @@
+package rebalance
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"reflect"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/internal/registry"
+	"dfs/shards"
+	"dfs/shards/group"
+	"dfs/shards/placement"
+	"dfs/shards/router"
+	"dfs/views"
+)
+
+const (
+	tickPeriod    = 250 * time.Millisecond // of checks that no event triggers, such as for full disks
+	spacePeriod   = time.Second            // least interval between notifications of a change in free space
+	publishPeriod = 2 * time.Second        // least interval between updates of the node's record
+)
+
+// A Local is a replica on this node.
+type Local struct {
+	*group.Replica
+	LogBytes int64 // disk space of the log
+	Logged   int64 // bytes ever appended to the log
+}
+
+// Config configures a Controller. All fields are required.
+type Config struct {
+	Settings
+	Root      *shards.Node
+	Registry  *registry.Client
+	Router    *router.Router
+	Locals    func() []Local // the running replicas, including that of the root group
+	Clock     func() time.Time
+	Monotonic func() time.Duration
+	Logger    *slog.Logger
+}
+
+// A Controller runs the placement of one node. It is safe for concurrent use.
+type Controller struct {
+	cfg       Config
+	viewed    chan struct{} // wakes the loop that feeds the router; capacity 1
+	preferred atomic.Pointer[[]ids.Subgroup]
+	mover     mover
+
+	routing sync.Mutex    // keeps older routes from replacing newer ones
+	routes  router.Routes // the last that the router got; guarded by routing
+
+	mu       sync.Mutex
+	state    State
+	decoded  <-chan struct{} // identifies the snapshot from which state.Records came
+	latest   placement.Map
+	changed  chan struct{}
+	notified time.Duration // when changed was last replaced
+	stale    bool          // latest has changed since then
+}
+
+// New returns a controller and registers its handler with the router.
+func New(cfg Config) *Controller {
+	c := &Controller{
+		cfg: cfg, viewed: make(chan struct{}, 1), state: State{Settings: cfg.Settings}, changed: make(chan struct{}),
+	}
+	c.mover = mover{c: c, jobs: map[uint64]*job{}}
+	cfg.Router.Handle(statusMethod, c.serveStatus)
+	return c
+}
+
+// OnView reports a view of the root group. It does not block.
+func (c *Controller) OnView(v views.View) {
+	c.mu.Lock()
+	c.state.Monotonic = c.cfg.Monotonic()
+	c.state.SetView(v)
+	c.mu.Unlock()
+	select {
+	case c.viewed <- struct{}{}:
+	default:
+	}
+}
+
+// current returns the present state. ok is false until the registry is loaded and there is a view.
+func (c *Controller) current() (s *State, ok bool) {
+	c.mu.Lock()
+	snapshot, changed := c.cfg.Registry.Snapshot()
+	state, decoded := c.state, c.decoded
+	c.mu.Unlock()
+	if changed != decoded { // outside the lock, which the event loop takes
+		state.Records = Decode(snapshot, state.Self)
+		c.mu.Lock()
+		c.state.Records, c.decoded = state.Records, changed
+		c.mu.Unlock()
+	}
+	state.Now, state.Monotonic, state.Disks = hlc.FromTime(c.cfg.Clock()), c.cfg.Monotonic(), c.cfg.Root.Disks()
+	state.Born = c.cfg.Root.Born()
+	return &state, snapshot != nil && state.view.ID != 0
+}
+
+// Run feeds the router, publishes the node's record, plans and moves shards until ctx ends.
+func (c *Controller) Run(ctx context.Context) {
+	var loops sync.WaitGroup
+	loops.Go(func() { c.loop(ctx, c.viewed, func(*State) { c.route() }) })
+	loops.Go(func() { c.loop(ctx, nil, func(s *State) { c.mover.reconcile(ctx, s.Tasks()) }) })
+	var published time.Duration
+	c.loop(ctx, nil, func(s *State) {
+		if _, exists := s.Nodes[s.Self]; s.Publishes() && (!exists || s.Monotonic-published >= publishPeriod) {
+			published = s.Monotonic
+			c.warn(ctx, "publish the node's record", c.publish(ctx, s))
+		}
+		c.warn(ctx, "update the layout", c.plan(ctx, s))
+	})
+	loops.Wait()
+	c.mover.running.Wait()
+}
+
+// loop calls step after each change of the registry, each signal on wake and each tick.
+func (c *Controller) loop(ctx context.Context, wake <-chan struct{}, step func(*State)) {
+	tick := time.NewTicker(tickPeriod)
+	defer tick.Stop()
+	for {
+		_, changed := c.cfg.Registry.Snapshot()
+		if s, ok := c.current(); ok {
+			step(s)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+		case <-wake:
+		case <-tick.C:
+		}
+	}
+}
+
+func (c *Controller) warn(ctx context.Context, action string, err error) {
+	if err != nil && ctx.Err() == nil {
+		c.cfg.Logger.Warn("failed to "+action+"; retrying", "err", err)
+	}
+}
+
+// RefreshRoutes gives the router routes that include every completed change of the registry.
+func (c *Controller) RefreshRoutes(ctx context.Context) error {
+	if _, err := c.cfg.Registry.Refresh(ctx); err != nil {
+		return err
+	}
+	c.route()
+	return nil
+}
+
+// route brings the map and the router up to date.
+func (c *Controller) route() {
+	c.routing.Lock()
+	defer c.routing.Unlock()
+	s, ok := c.current()
+	if !ok {
+		return
+	}
+	m := s.Map()
+	routes := RoutesOf(m)
+	routes.Fenced = s.Fenced
+	rerouted := !reflect.DeepEqual(routes, c.routes)
+	if rerouted {
+		c.routes = routes
+		c.cfg.Router.SetRoutes(routes)
+	}
+	preferred := m.Preferred(s.Self, c.PreferredShards())
+	c.preferred.Store(&preferred)
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.stale = c.stale || !maps.Equal(m.Disks, c.latest.Disks) || !slices.Equal(m.Closed, c.latest.Closed)
+	c.latest = m
+	if rerouted || c.stale && s.Monotonic-c.notified >= spacePeriod {
+		close(c.changed)
+		c.changed, c.notified, c.stale = make(chan struct{}), s.Monotonic, false
+	}
+}
+
+// RoutesOf returns the routes of a map, without Fenced.
+func RoutesOf(m placement.Map) router.Routes {
+	return router.Routes{Owner: m.Owner, Nodes: m.Nodes, Full: m.Full(), Born: m.Born}
+}
+
+// Map returns the latest map, which has no Owner before the node is in a view, and a channel that
+// is closed when the routes change, or within a second when the free space does.
+func (c *Controller) Map() (placement.Map, <-chan struct{}) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.latest, c.changed
+}
+
+// Capacity returns the space of the cluster. It does not block.
+func (c *Controller) Capacity() shards.Capacity {
+	m, _ := c.Map()
+	if len(m.Nodes) <= 1 {
+		return c.cfg.Root.Capacity()
+	}
+	return shards.Capacity(m.Space())
+}
+
+// PreferredShards returns the data shards for this node's new files, or nil if any will do. The
+// caller must not modify them.
+func (c *Controller) PreferredShards() []ids.Subgroup {
+	if p := c.preferred.Load(); p != nil {
+		return *p
+	}
+	return nil
+}
+
+// publish updates the node's record if it has changed significantly.
+func (c *Controller) publish(ctx context.Context, s *State) error {
+	now := NodeRecord{
+		Zone: s.Zone, Capacity: s.Disks[s.Self].Available, Sizes: map[ids.Subgroup]int64{}, Copied: c.mover.progress(),
+	}
+	split := s.Cluster().NeedsGroups(s.Layout)
+	for _, l := range c.cfg.Locals() {
+		now.Capacity += l.LogBytes
+		if split && s.Leads(l.ID) {
+			maps.Copy(now.Sizes, measure(l, s))
+		}
+	}
+	old, exists := s.Nodes[s.Self]
+	now, changed := old.update(now)
+	if exists && !changed {
+		return nil
+	}
+	return registry.Update(ctx, c.cfg.Registry, NodeKey(s.Self), func(*NodeRecord) (*NodeRecord, error) {
+		return &now, nil
+	})
+}
+
+// measure estimates the sizes of the subgroups that a replica owns.
+func measure(l Local, s *State) map[ids.Subgroup]int64 {
+	if !l.Acquire() {
+		return nil
+	}
+	defer l.Release()
+	current := map[ids.Subgroup]int64{}
+	for sub := range ids.Subgroup(s.Shards + 1) {
+		switch {
+		case s.Layout.OwnerOf(sub) != l.ID:
+		case sub == ids.Namespace:
+			current[sub] = 0
+		default:
+			current[sub] = objects.Usage(l.Index.At(sub, hlc.Latest))
+		}
+	}
+	return estimateSizes(current, min(l.LogBytes, l.Logged))
+}
+
+// plan stores the next layout and deletes obsolete records.
+func (c *Controller) plan(ctx context.Context, s *State) error {
+	for _, key := range s.Obsolete() {
+		if err := registry.Update(ctx, c.cfg.Registry, key, func(*any) (*any, error) { return nil, nil }); err != nil {
+			return err
+		}
+	}
+	if reflect.DeepEqual(s.Plan(), s.Layout) {
+		return nil
+	}
+	var before, after placement.Layout
+	err := c.updateLayout(ctx, func(l *placement.Layout) error {
+		s, _ := c.current() // at least as recent as l
+		s.Layout = *l
+		*l = s.Plan()
+		before, after = s.Layout, *l
+		return nil
+	})
+	for _, g := range after.Groups {
+		if old, _ := before.Group(g.ID); err == nil && (!slices.Equal(old.Nodes, g.Nodes) || old.Retired != g.Retired) {
+			c.cfg.Logger.Info("planned a group", "group", g.ID, "replicas", g.Nodes, "retired", g.Retired)
+		}
+	}
+	return err
+}
+
+// updateLayout changes the layout atomically. fn may be called several times.
+func (c *Controller) updateLayout(ctx context.Context, fn func(*placement.Layout) error) error {
+	return registry.Update(ctx, c.cfg.Registry, placement.LayoutKey,
+		func(l *placement.Layout) (*placement.Layout, error) {
+			if l == nil {
+				l = new(placement.Layout)
+			}
+			return l, fn(l)
+		})
+}

@@ -1,0 +1,17 @@
+// Package rebalance carries out the plans of package placement on a running node.
+//
+// Every node publishes its NodeRecord in the registry and keeps its router's routes current. The
+// leader of the root group plans. The first running member of a group performs that group's part of
+// each move. All state is in the registry, so any node can take over at any point.
+//
+// The decisions are methods of State, which does no I/O. A Controller runs them.
+//
+// Invariants
+//
+//	RB1  A cluster that needs no groups and has no zones writes nothing to the registry.
+//	RB2  A node counts as lost only after it has been outside the root group's view for the
+//	     configured delay.
+//	RB3  The leader plans only with the records and disk reports of all running nodes.
+//	RB4  A source group seals a subgroup only after the move is committed in the registry, and drops
+//	     it only after the registry names the new owner.
+package rebalance

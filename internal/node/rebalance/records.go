@@ -1,0 +1,100 @@
+package rebalance
+
+import (
+	"maps"
+	"strconv"
+	"strings"
+
+	"dfs/internal/ids"
+	"dfs/internal/registry"
+	"dfs/shards/arbiter"
+	"dfs/shards/placement"
+)
+
+// Prefixes of registry keys, which end in a decimal ID.
+const (
+	nodePrefix  = "node/"
+	groupPrefix = "group/"
+)
+
+// NodeKey returns the registry key of a node's NodeRecord.
+func NodeKey(node ids.NodeID) string { return nodePrefix + strconv.FormatUint(uint64(node), 10) }
+
+// A NodeRecord is what a node publishes for the planner, in bytes. Free space is not part of it: the
+// members of the root group exchange that with their heartbeats.
+type NodeRecord struct {
+	Zone     string `json:"zone,omitempty"`
+	Capacity int64  `json:"capacity"` // space that dfs uses or can use
+
+	// These cover the groups of which the node is the first running member.
+	Sizes  map[ids.Subgroup]int64 `json:"sizes,omitempty"`  // of the subgroups that are not empty
+	Copied map[uint64]int64       `json:"copied,omitempty"` // progress of each move
+}
+
+// Records is the part of the registry that concerns placement.
+type Records struct {
+	Layout placement.Layout
+	Nodes  map[ids.NodeID]NodeRecord
+	Groups map[ids.Group]arbiter.Record
+	Fenced uint32 // see router.Routes
+}
+
+// Decode extracts the records from a snapshot, for the node self.
+func Decode(s registry.Snapshot, self ids.NodeID) Records {
+	fenced, _ := registry.Get[uint32](s, registry.FenceKey(self))
+	layout, _ := registry.Get[placement.Layout](s, placement.LayoutKey)
+	return Records{
+		Layout: layout,
+		Fenced: fenced,
+		Nodes:  decodeAll[ids.NodeID, NodeRecord](s, nodePrefix),
+		Groups: decodeAll[ids.Group, arbiter.Record](s, groupPrefix),
+	}
+}
+
+func decodeAll[K ids.NodeID | ids.Group, T any](s registry.Snapshot, prefix string) map[K]T {
+	all := map[K]T{}
+	for _, key := range s.Keys(prefix) {
+		id, err := strconv.ParseUint(strings.TrimPrefix(key, prefix), 10, 32)
+		if v, ok := registry.Get[T](s, key); ok && err == nil {
+			all[K(id)] = v
+		}
+	}
+	return all
+}
+
+// differs reports whether two sizes differ by more than a quarter and by more than least.
+func differs(a, b, least int64) bool { return max(a-b, b-a) > max(max(a, b)/4, least) }
+
+// update returns the record to publish in place of r, and whether it is worth publishing. Small
+// changes are not, and the capacity keeps its value so that they do not disturb the layout.
+func (r NodeRecord) update(now NodeRecord) (NodeRecord, bool) {
+	changed := r.Zone != now.Zone || !maps.Equal(r.Copied, now.Copied)
+	if differs(r.Capacity, now.Capacity, 16<<20) {
+		changed = true
+	} else {
+		now.Capacity = r.Capacity
+	}
+	for _, sizes := range []map[ids.Subgroup]int64{r.Sizes, now.Sizes} {
+		for sub := range sizes {
+			changed = changed || differs(r.Sizes[sub], now.Sizes[sub], 256<<10)
+		}
+	}
+	return now, changed
+}
+
+// estimateSizes estimates subgroups with their history from their current data and the size of the
+// log that holds them. The log may also hold garbage, so the share of history is limited.
+func estimateSizes(current map[ids.Subgroup]int64, log int64) map[ids.Subgroup]int64 {
+	const unit = 64 << 10
+	for _, size := range current {
+		log -= size
+	}
+	sizes := map[ids.Subgroup]int64{}
+	for sub, size := range current {
+		history := min(max(log, 0)/int64(len(current)), max(size, 16<<20))
+		if size = (size + history) / unit * unit; size > 0 {
+			sizes[sub] = size
+		}
+	}
+	return sizes
+}

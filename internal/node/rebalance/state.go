@@ -1,0 +1,152 @@
+package rebalance
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/shards"
+	"dfs/shards/arbiter"
+	"dfs/shards/group"
+	"dfs/shards/placement"
+	"dfs/views"
+)
+
+const (
+	// planDelay is how long the root group's view must have lasted before the leader plans, so that
+	// one plan covers changes that come together.
+	planDelay = 500 * time.Millisecond
+	// firstStartWait is how long the leader waits for a node that has never published a record.
+	firstStartWait = 10 * time.Second
+)
+
+// Settings are the parameters of a node that concern placement.
+type Settings struct {
+	Self         ids.NodeID
+	Zone         string
+	Shards       int           // number of data shards
+	Replicas     int           // of the root group
+	RebuildAfter time.Duration // how long a node may be down before it counts as lost
+}
+
+// A State is what one node knows about the cluster. The caller sets the fields and calls SetView; a
+// copy stays valid if maps are replaced rather than modified.
+type State struct {
+	Settings
+	Records
+	Born      hlc.Timestamp              // timestamp of the cluster's first operation, or 0
+	Disks     map[ids.NodeID]shards.Disk // of the members of the view
+	Now       hlc.Timestamp
+	Monotonic time.Duration
+
+	view      views.View
+	viewSince time.Duration
+	downSince map[ids.NodeID]time.Duration
+}
+
+// SetView records a view of the root group that was installed at the time s.Monotonic.
+func (s *State) SetView(v views.View) {
+	down := map[ids.NodeID]time.Duration{}
+	for _, p := range v.Nodes {
+		if since, was := s.downSince[p.Node]; v.Rank(p.Node) < 0 && was {
+			down[p.Node] = since
+		} else if v.Rank(p.Node) < 0 {
+			down[p.Node] = s.Monotonic
+		}
+	}
+	s.view, s.viewSince, s.downSince = v, s.Monotonic, down
+}
+
+// Cluster returns the planner's input.
+func (s *State) Cluster() placement.Cluster {
+	c := placement.Cluster{
+		Now: s.Now, Born: s.Born, Shards: s.Shards, Replicas: s.Replicas,
+		Sizes: map[ids.Subgroup]int64{}, Actual: map[ids.Group][]ids.NodeID{},
+	}
+	for _, p := range s.view.Nodes {
+		since, down := s.downSince[p.Node]
+		r := s.Nodes[p.Node]
+		c.Nodes = append(c.Nodes, placement.Node{
+			ID: p.Node, Zone: r.Zone, Capacity: r.Capacity, Free: s.Disks[p.Node].Available,
+			Down: down, Lost: down && s.Monotonic-since >= s.RebuildAfter, Leaving: p.Leaving, // RB2
+		})
+		for sub, size := range r.Sizes {
+			if !down || c.Sizes[sub] == 0 {
+				c.Sizes[sub] = size
+			}
+		}
+	}
+	for id, r := range s.Groups {
+		if r.View > 0 {
+			c.Actual[id] = r.Nodes
+		}
+	}
+	return c
+}
+
+// Map returns the routes and the free space.
+func (s *State) Map() placement.Map {
+	disks := map[ids.NodeID]placement.Disk{}
+	for node, d := range s.Disks {
+		disks[node] = placement.Disk{Total: d.Total, Free: max(d.Available, 0)}
+	}
+	return placement.NewMap(s.Layout, s.Cluster(), disks)
+}
+
+// Leads reports whether this node is the first running member of a group.
+func (s *State) Leads(id ids.Group) bool {
+	for _, m := range s.view.Members {
+		if id == group.Root || slices.Contains(s.Groups[id].Members, m.Node) {
+			return m.Node == s.Self
+		}
+	}
+	return false
+}
+
+// Publishes reports whether this node needs a NodeRecord (RB1).
+func (s *State) Publishes() bool {
+	_, exists := s.Nodes[s.Self]
+	return s.view.Configured(s.Self) && (exists || s.Zone != "" || s.Cluster().NeedsGroups(s.Layout))
+}
+
+// Plan returns the next layout. It is s.Layout unless this node is the leader and knows enough
+// (RB3).
+func (s *State) Plan() placement.Layout {
+	if !s.Leads(group.Root) || s.Born == 0 || s.Monotonic-s.viewSince < planDelay {
+		return s.Layout
+	}
+	for _, p := range s.view.Nodes {
+		_, published := s.Nodes[p.Node]
+		_, reported := s.Disks[p.Node]
+		since, down := s.downSince[p.Node]
+		if !down && !(published && reported) || down && !published && s.Monotonic-since < firstStartWait {
+			return s.Layout
+		}
+	}
+	return placement.Plan(s.Layout, s.Cluster())
+}
+
+// Obsolete returns the registry keys of removed nodes and deleted groups if this node is the leader.
+func (s *State) Obsolete() (keys []string) {
+	if !s.Leads(group.Root) {
+		return nil
+	}
+	for _, node := range slices.Sorted(maps.Keys(s.Nodes)) {
+		if !s.view.Configured(node) {
+			keys = append(keys, NodeKey(node))
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(s.Groups)) {
+		if _, listed := s.Layout.Group(id); !listed && id <= s.Layout.LastGroup {
+			keys = append(keys, arbiter.Key(id))
+		}
+	}
+	return keys
+}
+
+// Tasks returns the moves whose next step is up to this node.
+func (s *State) Tasks() []placement.Move {
+	return slices.DeleteFunc(slices.Clone(s.Layout.Moves), func(m placement.Move) bool { return !s.Leads(m.Actor()) })
+}

@@ -1,0 +1,150 @@
+package rebalance
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/shards"
+	"dfs/shards/arbiter"
+	"dfs/shards/placement"
+	"dfs/views"
+)
+
+const gib = 1 << 30
+
+// newState returns the state of node 1 in a cluster whose nodes all run and have published.
+func newState(nodes, replicas int) *State {
+	s := &State{
+		Settings: Settings{Self: 1, Shards: 8, Replicas: replicas, RebuildAfter: time.Minute},
+		Records:  Records{Nodes: map[ids.NodeID]NodeRecord{}, Groups: map[ids.Group]arbiter.Record{}},
+		Born:     1, Now: 1, Disks: map[ids.NodeID]shards.Disk{},
+	}
+	for n := range ids.NodeID(nodes) {
+		s.Nodes[n+1], s.Disks[n+1] = NodeRecord{Capacity: 10 * gib}, shards.Disk{Total: 10 * gib, Available: 10 * gib}
+	}
+	s.install()
+	return s
+}
+
+// install installs a view of all nodes but those that are down, and waits until the leader may plan.
+func (s *State) install(down ...ids.NodeID) {
+	v := views.View{ID: s.view.ID + 1}
+	for n := range ids.NodeID(len(s.Disks)) {
+		if v.Nodes = append(v.Nodes, views.Peer{Node: n + 1}); !slices.Contains(down, n+1) {
+			v.Members = append(v.Members, views.Member{Node: n + 1})
+		}
+	}
+	s.SetView(v)
+	s.Monotonic += planDelay
+}
+
+// settle carries out plans until none remains.
+func (s *State) settle() {
+	for s.Layout = s.Plan(); !s.Cluster().Settled(s.Layout); s.Layout = s.Plan() {
+		for _, g := range s.Layout.Groups {
+			s.Groups[g.ID] = arbiter.Record{Epoch: 1, View: 1, Members: g.Nodes, Nodes: g.Nodes}
+		}
+		for _, m := range slices.Clone(s.Layout.Moves) {
+			s.Layout.Advance(m.ID, placement.Committed, s.Now)
+			s.Layout.Advance(m.ID, placement.Done, s.Now)
+			s.Layout.Forget(m.ID)
+		}
+	}
+}
+
+// RB1: a node of a small cluster publishes a record only to announce its zone.
+func TestSmallClusterPublishesNothing(t *testing.T) {
+	for _, c := range []struct {
+		nodes int
+		zone  string
+		want  bool
+	}{{3, "", false}, {3, "rack", true}, {4, "", true}} {
+		s := newState(c.nodes, 3)
+		if s.Nodes, s.Zone = nil, c.zone; s.Publishes() != c.want {
+			t.Errorf("%d nodes, zone %q: publishes is %v", c.nodes, c.zone, !c.want)
+		}
+	}
+}
+
+// RB2: a node keeps its replicas until it has been down for the whole delay without interruption.
+func TestRebuildAfterDelay(t *testing.T) {
+	s := newState(6, 3)
+	s.settle()
+	holds := func(after time.Duration, down ...ids.NodeID) bool {
+		s.install(down...)
+		s.Monotonic += after
+		s.settle()
+		return len(s.Cluster().Holding(s.Layout, 6)) > 0
+	}
+	if !holds(40*time.Second, 6) || !holds(0) || !holds(40*time.Second, 6) {
+		t.Error("the replicas were rebuilt too early")
+	}
+	if holds(30*time.Second, 6) {
+		t.Error("the replicas were not rebuilt")
+	}
+}
+
+// RB3: only the leader plans, and only once it has heard from every running node.
+func TestPlanWaitsForRecords(t *testing.T) {
+	for name, change := range map[string]func(*State){
+		"on another node":       func(s *State) { s.Self = 2 },
+		"without a record":      func(s *State) { delete(s.Nodes, 4) },
+		"without a disk report": func(s *State) { delete(s.Disks, 4) },
+		"before a first start":  func(s *State) { delete(s.Nodes, 4); s.install(4) },
+	} {
+		s := newState(4, 3)
+		if change(s); s.Plan().Split() {
+			t.Errorf("planned %s", name)
+		}
+	}
+}
+
+// RB4: the source performs a move, except that the destination cleans up after a canceled one.
+func TestTasks(t *testing.T) {
+	s := newState(6, 3)
+	s.settle()
+	s.Layout.Moves = []placement.Move{
+		{ID: 1, From: 1, To: 2, Phase: placement.Committed}, {ID: 2, From: 1, To: 2, Phase: placement.Canceled},
+	}
+	s.install(1)
+	for self, want := range map[ids.NodeID][]placement.Move{2: s.Layout.Moves[:1], 3: nil, 4: s.Layout.Moves[1:]} {
+		s.Self = self
+		if !slices.EqualFunc(s.Tasks(), want, func(a, b placement.Move) bool { return a.ID == b.ID }) {
+			t.Errorf("node %d has the tasks %+v", self, s.Tasks())
+		}
+	}
+}
+
+func TestCheckRemoval(t *testing.T) {
+	s := newState(2, 1)
+	s.settle()
+	if err := s.CheckRemoval(2, false); !errors.Is(err, errs.NotPermitted) {
+		t.Errorf("removing the only replica: %v", err)
+	}
+	if err := s.CheckRemoval(2, true); err != nil {
+		t.Errorf("draining an empty node: %v", err)
+	}
+	s.Nodes[1] = NodeRecord{Capacity: 10 * gib, Sizes: map[ids.Subgroup]int64{1: 6 * gib, 2: 6 * gib}}
+	if err := s.CheckRemoval(2, true); !errors.Is(err, errs.NoSpace) {
+		t.Errorf("draining 12 GiB to a disk of 10: %v", err)
+	}
+}
+
+func TestRecordChangesRarely(t *testing.T) {
+	record := func(capacity, size int64) NodeRecord {
+		return NodeRecord{Capacity: capacity * gib, Sizes: map[ids.Subgroup]int64{1: size * gib}}
+	}
+	if _, changed := record(100, 10).update(record(90, 11)); changed {
+		t.Error("a small change is published")
+	}
+	if next, changed := record(100, 10).update(record(90, 20)); !changed || next.Capacity != 100*gib {
+		t.Errorf("after a shard grew: %+v, %v", next, changed)
+	}
+	if next, changed := record(100, 10).update(record(50, 10)); !changed || next.Capacity != 50*gib {
+		t.Errorf("after the capacity fell: %+v, %v", next, changed)
+	}
+}

@@ -1,0 +1,172 @@
+package rebalance
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"sync"
+	"time"
+
+	"dfs/internal/control"
+	"dfs/internal/ids"
+	"dfs/internal/node/membership"
+	"dfs/shards"
+	"dfs/shards/group"
+	"dfs/shards/placement"
+	"dfs/shards/slow"
+)
+
+const (
+	statusMethod  = "status"               // returns a groupReport
+	statusTimeout = 500 * time.Millisecond // a group that takes longer is shown without its report
+)
+
+// A groupReport is the state of a group according to one of its replicas.
+type groupReport struct {
+	Subgroup control.Subgroup // the fields that all subgroups of the group share
+	Slow     []slow.Member
+	Lag      map[ids.NodeID]time.Duration
+}
+
+// serveStatus handles statusMethod.
+func (c *Controller) serveStatus(ctx context.Context, r *group.Replica, _ []byte) ([]byte, error) {
+	st, err := r.Engine.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	g := st.Groups[0]
+	report := groupReport{
+		Subgroup: control.Subgroup{Delivered: g.Version.String(), Persisted: g.Durable.String(), Frontier: g.Frontier},
+		Slow:     st.Slow, Lag: st.Lag,
+	}
+	return json.Marshal(report)
+}
+
+// reports asks all groups of a layout for their state.
+func (c *Controller) reports(ctx context.Context, l placement.Layout) []*groupReport {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	reports := make([]*groupReport, len(l.Groups))
+	var calls sync.WaitGroup
+	for i, g := range l.Groups {
+		calls.Go(func() {
+			var r groupReport
+			if b, err := c.cfg.Router.Call(ctx, g.ID, statusMethod, nil); err == nil && json.Unmarshal(b, &r) == nil {
+				reports[i] = &r
+			}
+		})
+	}
+	calls.Wait()
+	return reports
+}
+
+// AddStatus completes a status that describes the root group: it adds the other groups, the space
+// of the nodes and the progress of rebalancing.
+func (c *Controller) AddStatus(ctx context.Context, st *control.Status) {
+	s, ok := c.current()
+	if !ok {
+		return
+	}
+	s.addStatus(st, c.reports(ctx, s.Layout))
+	for _, l := range c.cfg.Locals() {
+		i := slices.IndexFunc(st.Groups, func(g control.Group) bool { return g.Group == l.ID })
+		if l.ID == group.Root || i < 0 {
+			continue
+		}
+		if engine, err := l.Engine.Status(ctx); err == nil {
+			g := engine.Groups[0]
+			st.Groups[i].Pending = g.Pending
+			st.Groups[i].Rings = []control.Ring{{Sender: s.Self, Used: int64(g.RingUsed), Size: int64(g.RingBytes)}}
+		}
+		st.Groups[i].LogBytes = l.LogBytes
+	}
+}
+
+// addStatus adds what follows from s and from reports, which has an entry or nil for each group.
+func (s *State) addStatus(st *control.Status, reports []*groupReport) {
+	cluster, m := s.Cluster(), s.Map()
+	st.Replicas, st.Rebalancing = cluster.Wanted(s.Layout), s.rebalancing(cluster)
+	for i := range st.Nodes {
+		n := &st.Nodes[i]
+		n.Zone, n.Total, n.Free = s.Nodes[n.Node].Zone, m.Disks[n.Node].Total, m.Disks[n.Node].Free
+		if j := slices.IndexFunc(cluster.Nodes, func(p placement.Node) bool { return p.ID == n.Node }); j >= 0 {
+			n.Lost, n.Leaving = cluster.Nodes[j].Lost && s.Layout.Split(), cluster.Nodes[j].Leaving
+		}
+	}
+	root := &st.Groups[0]
+	root.View, root.Nodes, root.Wanted, root.LogBytes = s.view.ID, m.Nodes[group.Root], m.Nodes[group.Root], st.Log.Bytes
+	for _, member := range s.view.Members {
+		root.Members = append(root.Members, member.Node)
+	}
+	for i, g := range s.Layout.Groups {
+		s.addGroup(st, g, reports[i])
+	}
+	for i := range st.Groups {
+		g := &st.Groups[i]
+		g.Free, g.Namespace = m.Free(g.Group), m.Owner[ids.Namespace] == g.Group
+		for sub, owner := range m.Owner {
+			if owner == g.Group && sub > 0 {
+				g.Shards++
+			}
+		}
+	}
+}
+
+// addGroup adds a group other than the root and fills in its subgroups. report may be nil.
+func (s *State) addGroup(st *control.Status, g placement.Group, report *groupReport) {
+	r := s.Groups[g.ID]
+	members := slices.DeleteFunc(append([]ids.NodeID{}, r.Members...), func(n ids.NodeID) bool {
+		return s.view.Rank(n) < 0
+	})
+	st.Groups = append(st.Groups, control.Group{
+		Group: g.ID, View: r.View, Nodes: append([]ids.NodeID{}, r.Nodes...), Wanted: g.Nodes, Members: members,
+		Retired: g.Retired, Unavailable: report == nil, Rings: []control.Ring{},
+	})
+	if report == nil {
+		report = &groupReport{Subgroup: control.Subgroup{Delivered: "-", Persisted: "-"}}
+	}
+	membership.AddSlow(st, &shards.Status{Slow: report.Slow, Lag: report.Lag})
+	gaining := slices.DeleteFunc(slices.Clone(g.Nodes), func(n ids.NodeID) bool { return slices.Contains(r.Nodes, n) })
+	for i, old := range st.Subgroups {
+		if s.Layout.OwnerOf(old.Subgroup) == g.ID {
+			sub := report.Subgroup
+			sub.Subgroup, sub.Name, sub.Group, sub.Replicas, sub.Gaining = old.Subgroup, old.Name, g.ID, members, gaining
+			st.Subgroups[i] = sub
+		}
+	}
+}
+
+// rebalancing describes the outstanding work, or returns nil if there is none.
+func (s *State) rebalancing(c placement.Cluster) *control.Rebalancing {
+	if c.Settled(s.Layout) {
+		return nil
+	}
+	r := &control.Rebalancing{}
+	moving := map[ids.Subgroup]bool{}
+	for _, m := range s.Layout.Moves {
+		if !m.Active() {
+			continue
+		}
+		move := control.Move{From: m.From, To: m.To, Subgroups: m.Shards, Bytes: m.Bytes}
+		for _, n := range s.Nodes {
+			move.Copied = max(move.Copied, n.Copied[m.ID])
+		}
+		for _, sub := range m.Shards {
+			moving[sub] = true
+		}
+		r.Moves = append(r.Moves, move)
+	}
+	for sub := range ids.Subgroup(s.Shards + 1) {
+		g, listed := s.Layout.Group(s.Layout.OwnerOf(sub))
+		if moving[sub] || g.Retired || !listed && sub != ids.Namespace {
+			r.Subgroups++
+			r.Bytes += c.Sizes[sub]
+		}
+	}
+	for _, g := range s.Layout.Groups {
+		if !slices.Equal(g.Nodes, c.Actual[g.ID]) {
+			r.Groups++
+		}
+	}
+	return r
+}

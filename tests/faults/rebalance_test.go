@@ -1,0 +1,82 @@
+package faults
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"dfs/internal/control"
+	"dfs/internal/ids"
+	"dfs/internal/node"
+	"dfs/internal/node/config"
+)
+
+var rebalanceNodes = flag.Int("rebalance", 4, "number of nodes to which TestRebalancing grows its cluster")
+
+// A cluster grows into groups, rebuilds the replicas of a dead node and changes its replica count,
+// while two mounts take writes. No write is lost (F1).
+func TestRebalancing(t *testing.T) {
+	c := newSecure(t, func(c *node.Config) { c.RebuildAfter = config.Duration(time.Second) })
+	ledgers := []*ledger{c.startAppender(1, "log"), c.startAppender(2, "log")}
+	awaitProgress(t, "to start", ledgers)
+	for len(c.Nodes) < *rebalanceNodes {
+		c.grow()
+	}
+	last := len(c.Nodes)
+	c.awaitLayout("the last node to hold data", 3, func(holders []ids.NodeID) bool { return len(holders) == last })
+	awaitProgress(t, "to continue", ledgers)
+
+	c.kill(3)
+	c.awaitLayout("node 3 to be replaced", 3, func(holders []ids.NodeID) bool { return !slices.Contains(holders, 3) })
+	c.ask(control.Request{Command: control.CommandRemove, Node: 3})
+	c.ask(control.Request{Command: control.CommandReplicas, Replicas: 2})
+	c.awaitLayout("two replicas", 2, func(holders []ids.NodeID) bool { return len(holders) == last-1 })
+	awaitProgress(t, "to continue", ledgers)
+
+	for _, l := range ledgers {
+		l.finish()
+	}
+	for _, n := range []int{1, 2, last} {
+		checkLedgers(t, n, c.readFile(n, "log"), ledgers)
+	}
+}
+
+// ask sends a request to node 1.
+func (c *cluster) ask(req control.Request) control.Response {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
+	defer cancel()
+	resp, err := control.Call(ctx, c.Nodes[0].Config.Data, req)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return resp
+}
+
+// awaitLayout waits until the layout has settled with a number of running replicas for each data
+// shard, and ok accepts the nodes that hold any.
+func (c *cluster) awaitLayout(what string, replicas int, ok func(holders []ids.NodeID) bool) {
+	c.t.Helper()
+	var groups strings.Builder
+	defer func() { c.t.Logf("%s:%s", what, groups.String()) }()
+	waitFor(c.t, what, func() bool {
+		time.Sleep(50 * time.Millisecond) // a status involves every group
+		st := c.ask(control.Request{Command: control.CommandStatus}).Status
+		settled := st.Rebalancing == nil
+		var holders []ids.NodeID
+		groups.Reset()
+		for _, g := range st.Groups {
+			fmt.Fprintf(&groups, "\n%+v", g)
+			if g.Shards > 0 {
+				settled = settled && len(g.Members) == replicas
+				holders = append(holders, g.Members...)
+			}
+		}
+		slices.Sort(holders)
+		return settled && ok(slices.Compact(holders))
+	})
+}

@@ -1,0 +1,19 @@
+package mutants
+
+// rebalancing holds the bugs in the layout and in its execution.
+var rebalancing = []mutant{
+	one("a committed move is canceled", "./shards/placement TestCommittedMoveIsNotCanceled",
+		"shards/placement/layout.go", "m.Phase == Copying && to == Canceled", "m.Active() && to == Canceled"),
+	one("a move finishes without a commit", "./shards/placement TestCommittedMoveIsNotCanceled",
+		"shards/placement/layout.go", "m.Phase == Committed && to == Done", "m.Active() && to == Done"),
+	one("a shard is in two moves", "./shards/placement TestRandomChanges",
+		"shards/placement/moves.go", "return !m.busy[sub] && ", "return "),
+	one("replicas share a zone", "./shards/placement TestRandomChanges",
+		"shards/placement/topology.go", "t.perZone = ranks[size-1]", "t.perZone = size"),
+	one("a replica goes to a node without room", "./shards/placement TestLeaveSplitsLargeGroup",
+		"shards/placement/topology.go", " && (s.bytes == 0 || s.bytes < h.Free)", ""),
+	one("the only replica of a group is replaced", "./shards/placement TestLastReplicaIsKept",
+		"shards/placement/plan.go", "return ok && !n.Lost", "return ok || n.Lost"),
+	one("a node is lost as soon as it is down", "./internal/node/rebalance TestRebuildAfterDelay",
+		"internal/node/rebalance/state.go", "down && s.Monotonic-since >= s.RebuildAfter", "down && since >= 0"),
+}
