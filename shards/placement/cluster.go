@@ -70,7 +70,8 @@ func (c Cluster) Settled(l Layout) bool {
 		return !c.NeedsGroups(l)
 	}
 	for _, g := range l.Groups {
-		if !slices.Equal(g.Nodes, c.Actual[g.ID]) || g.Retired && slices.Contains(l.Owner, g.ID) {
+		if !slices.Equal(g.Nodes, c.Actual[g.ID]) || g.Retired && slices.Contains(l.Owner, g.ID) ||
+			g.Dedicated && slices.Contains(l.Owner[1:], g.ID) {
 			return false
 		}
 	}

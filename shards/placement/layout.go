@@ -38,7 +38,7 @@ type Group struct {
 	Nodes    []ids.NodeID `json:"nodes"`    // wanted replicas, ascending
 	Founders []ids.NodeID `json:"founders"` // Nodes when the group was created: its first configuration
 
-	Dedicated bool `json:"dedicated,omitempty"` // holds the namespace and takes no data shards
+	Dedicated bool `json:"dedicated,omitempty"` // is for the namespace, and gives up any data shards
 	Retired   bool `json:"retired,omitempty"`   // gives up its subgroups, and is then deleted
 
 	EmptySince hlc.Timestamp `json:"empty_since,omitempty"` // when a retired group became empty, or 0
@@ -63,7 +63,7 @@ type Move struct {
 	ID     uint64         `json:"id"`
 	From   ids.Group      `json:"from"`
 	To     ids.Group      `json:"to"`
-	Shards []ids.Subgroup `json:"shards"`
+	Shards []ids.Subgroup `json:"shards"`          // ascending
 	Bytes  int64          `json:"bytes,omitempty"` // estimated size
 	Phase  Phase          `json:"phase"`
 }

@@ -34,6 +34,7 @@ func Plan(l Layout, c Cluster) Layout {
 	if !p.Split() {
 		p.Born, p.Owner = c.Born, make([]ids.Group, c.Shards+1)
 	}
+	p.protectNamespace()
 	p.planGroups()
 	p.planNamespaceGroup()
 	p.tidy()
@@ -191,6 +192,20 @@ func (p *planner) namespaceInRoot() bool {
 	moving := func(m Move) bool { return m.Active() && slices.Contains(m.Shards, ids.Namespace) }
 	return p.OwnerOf(ids.Namespace) == root && !slices.ContainsFunc(p.Moves, moving) &&
 		len(p.c.Nodes) <= namespaceReplicas(p.c.Wanted(p.Layout))
+}
+
+// protectNamespace dedicates the namespace's group if it would lose replicas as a data group.
+func (p *planner) protectNamespace() {
+	size := namespaceReplicas(p.c.Wanted(p.Layout))
+	if min(size, len(p.candidates(size))) <= p.replicas {
+		return
+	}
+	for i, g := range p.Groups {
+		arriving := func(m Move) bool { return m.Active() && m.To == g.ID && m.Shards[0] == ids.Namespace }
+		if len(g.Nodes) > p.replicas && (p.Owner[ids.Namespace] == g.ID || slices.ContainsFunc(p.Moves, arriving)) {
+			p.Groups[i].Dedicated = true
+		}
+	}
 }
 
 // planNamespaceGroup maintains a dedicated group for the namespace if the data groups do not have

@@ -152,6 +152,9 @@ func (w *world) checkSafety(before Layout) {
 			}
 		}
 	}
+	if g, ok := l.Group(l.OwnerOf(ids.Namespace)); ok && len(g.Nodes) < 3 && len(w.Nodes) > 7 {
+		w.t.Fatalf("the namespace is on %v", g.Nodes)
+	}
 	for sub, id := range l.Owner {
 		if id != before.OwnerOf(ids.Subgroup(sub)) || id != root && l.group(id) == nil {
 			w.t.Fatalf("subgroup %d is in group %d of %+v", sub, id, l)
@@ -259,6 +262,15 @@ func TestMovementIsSmall(t *testing.T) {
 			}
 		}
 	}
+}
+
+// The namespace keeps three replicas at all times while the data goes down to one.
+func TestFewerReplicas(t *testing.T) {
+	w := newWorld(t, 9, 3, 128)
+	w.settle()
+	w.layout.Replicas = 1
+	w.settle()
+	w.checkSettled()
 }
 
 func TestRestartMovesNothing(t *testing.T) {

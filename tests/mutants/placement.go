@@ -8,6 +8,8 @@ var rebalancing = []mutant{
 		"shards/placement/layout.go", "m.Phase == Committed && to == Done", "m.Active() && to == Done"),
 	one("a shard is in two moves", "./shards/placement TestRandomChanges",
 		"shards/placement/moves.go", "return !m.busy[sub] && ", "return "),
+	one("the namespace loses replicas with the data", "./shards/placement TestFewerReplicas",
+		"shards/placement/plan.go", "\tp.protectNamespace()\n", ""),
 	one("replicas share a zone", "./shards/placement TestRandomChanges",
 		"shards/placement/topology.go", "t.perZone = ranks[size-1]", "t.perZone = size"),
 	one("a replica goes to a node without room", "./shards/placement TestLeaveSplitsLargeGroup",

@@ -158,7 +158,7 @@ func (s *State) rebalancing(c placement.Cluster) *control.Rebalancing {
 	}
 	for sub := range ids.Subgroup(s.Shards + 1) {
 		g, listed := s.Layout.Group(s.Layout.OwnerOf(sub))
-		if moving[sub] || g.Retired || !listed && sub != ids.Namespace {
+		if moving[sub] || g.Retired || (!listed || g.Dedicated) && sub != ids.Namespace {
 			r.Subgroups++
 			r.Bytes += c.Sizes[sub]
 		}
