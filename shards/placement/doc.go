@@ -19,5 +19,6 @@
 //	     drop a copy of it. A group that owns a subgroup is never deleted.
 //	PL6  Only a committed move changes an owner, and a committed move is never canceled.
 //	PL7  Data is assigned only to nodes that have room for it.
-//	PL8  A group whose replicas are all lost keeps them, because only they have its data.
+//	PL8  A group whose replicas are all lost keeps them, because only they have its data. Its
+//	     shards start empty elsewhere only once all of them have been removed from the cluster.
 package placement

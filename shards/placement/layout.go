@@ -66,6 +66,10 @@ type Move struct {
 	Shards []ids.Subgroup `json:"shards"`          // ascending
 	Bytes  int64          `json:"bytes,omitempty"` // estimated size
 	Phase  Phase          `json:"phase"`
+
+	// Lost says that all replicas of From have been removed from the cluster. To starts the shards
+	// empty.
+	Lost bool `json:"lost,omitempty"`
 }
 
 // Active reports whether the move is still transferring its subgroups.
@@ -73,7 +77,7 @@ func (m Move) Active() bool { return m.Phase == Copying || m.Phase == Committed 
 
 // Actor returns the group that takes the next step: it copies the subgroups or drops its copy.
 func (m Move) Actor() ids.Group {
-	if m.Phase == Canceled {
+	if m.Phase == Canceled || m.Lost && m.Active() {
 		return m.To
 	}
 	return m.From

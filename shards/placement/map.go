@@ -73,6 +73,15 @@ func (m Map) Free(id ids.Group) int64 {
 	return free
 }
 
+// meanFree returns the average space of the running replicas of a group.
+func (m Map) meanFree(id ids.Group) (mean int64) {
+	running := m.running(id)
+	for _, n := range running {
+		mean += m.Disks[n].Free / int64(len(running))
+	}
+	return mean
+}
+
 // Full returns the groups that refuse new data because the disk of a replica is full.
 func (m Map) Full() map[ids.Group]bool {
 	full := map[ids.Group]bool{}
@@ -118,8 +127,9 @@ func (m Map) Space() (s Space) {
 // any shard will do. self is the node or client, and previous the last result.
 //
 // It considers the groups that have at least a quarter of the free space of the emptiest one, and of
-// those the ones that include self, if any. It takes the namespace's group if self is a replica of
-// it, because changing groups costs a sync, and otherwise keeps the previous group.
+// those the ones that include self, if any. To fill disks evenly, it then skips groups whose nodes
+// have clearly less space on average. It takes the namespace's group if self is a replica of it,
+// because changing groups costs a sync, and otherwise keeps the previous group.
 func (m Map) Preferred(self ids.NodeID, previous []ids.Subgroup) []ids.Subgroup {
 	groups := m.open()
 	narrow := func(keep func(ids.Group) bool) {
@@ -128,13 +138,17 @@ func (m Map) Preferred(self ids.NodeID, previous []ids.Subgroup) []ids.Subgroup 
 		}
 	}
 	narrow(func(id ids.Group) bool { return len(m.running(id)) > len(m.Nodes[id])/2 && m.Free(id) > 0 })
-	var most int64
-	for _, id := range groups {
-		most = max(most, m.Free(id))
+	roomy := func(space func(ids.Group) int64, share float64) {
+		var most int64
+		for _, id := range groups {
+			most = max(most, space(id))
+		}
+		narrow(func(id ids.Group) bool { return float64(space(id)) >= share*float64(most) })
 	}
 	local := func(id ids.Group) bool { return slices.Contains(m.Nodes[id], self) }
-	narrow(func(id ids.Group) bool { return m.Free(id) >= most/4 })
+	roomy(m.Free, 0.25)
 	narrow(local)
+	roomy(m.meanFree, 0.85)
 	narrow(func(id ids.Group) bool { return local(id) && id == m.Owner[ids.Namespace] })
 	narrow(func(id ids.Group) bool { return len(previous) > 0 && id == m.Owner[previous[0]] })
 	if len(groups) == 0 {

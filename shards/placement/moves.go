@@ -80,6 +80,15 @@ func (m *mover) plan() {
 	m.relieve()
 	for m.balance() {
 	}
+	for i, move := range m.out.Moves {
+		m.out.Moves[i].Lost = m.givenUp(move.From, move.Shards[0])
+	}
+}
+
+// givenUp reports whether sub is a data shard and no replica of a group is in the cluster any more.
+func (m *mover) givenUp(id ids.Group, sub ids.Subgroup) bool {
+	g, listed := m.Group(id)
+	return listed && sub != ids.Namespace && m.removed(g)
 }
 
 // running returns how many configured replicas of a group are running, and how many there are.
@@ -116,7 +125,9 @@ func (m *mover) used(g Group, except []ids.NodeID, extra int64) (used float64) {
 
 // accepts reports whether a subgroup may move into a group, now or once that group has started.
 func (m *mover) accepts(to Group, sub ids.Subgroup) bool {
-	leftover := func(move Move) bool { return move.Actor() == to.ID && slices.Contains(move.Shards, sub) }
+	leftover := func(move Move) bool {
+		return !move.Active() && move.Actor() == to.ID && slices.Contains(move.Shards, sub)
+	}
 	running, all := m.running(to.ID)
 	return !m.busy[sub] && m.c.Sizes[sub] < m.room(to) && (all == 0 || running > all/2) &&
 		!m.within(to.Refused, restFor) && !slices.ContainsFunc(m.Moves, leftover)
@@ -126,7 +137,8 @@ func (m *mover) accepts(to Group, sub ids.Subgroup) bool {
 func (m *mover) propose(sub ids.Subgroup, to Group) {
 	m.busy[sub] = true
 	from, size := m.Owner[sub], m.c.Sizes[sub]
-	if running, _ := m.running(from); from != root && running == 0 || len(m.c.Actual[to.ID]) == 0 {
+	running, _ := m.running(from)
+	if from != root && running == 0 && !m.givenUp(from, sub) || len(m.c.Actual[to.ID]) == 0 {
 		return
 	}
 	batch := -1

@@ -202,13 +202,15 @@ func (w *world) checkSettled() map[ids.NodeID]int {
 	return count
 }
 
-func (w *world) space() Space {
+func (w *world) space() Space { return w.routes().Space() }
+
+func (w *world) routes() Map {
 	w.measure()
 	disks := map[ids.NodeID]Disk{}
 	for _, n := range w.Nodes {
 		disks[n.ID] = Disk{Total: n.Capacity, Free: n.Free}
 	}
-	return NewMap(w.layout, w.Cluster, disks).Space()
+	return NewMap(w.layout, w.Cluster, disks)
 }
 
 // PL3: nothing is planned for a cluster that the root group serves.
@@ -334,6 +336,15 @@ func TestLastReplicaIsKept(t *testing.T) {
 	if len(groups) != 1 || !slices.Equal(w.Holding(w.layout, 2), groups) || len(w.layout.Owned(groups[0])) == 0 {
 		t.Errorf("node 2 had %v; now %+v", groups, w.layout)
 	}
+
+	// Once the operator has given it up, its shards begin anew in other groups.
+	w.Cluster = w.Without(2)
+	for w.step() {
+		if slices.ContainsFunc(w.layout.Moves, func(m Move) bool { return m.Lost != (m.From == groups[0]) }) {
+			t.Fatalf("moves: %+v", w.layout.Moves)
+		}
+	}
+	w.checkSettled()
 }
 
 // PL6: a move is either committed or canceled.
@@ -391,11 +402,29 @@ func TestRandomChanges(t *testing.T) {
 	}
 }
 
+// One writer can use about the space that was promised, even if no shard moves meanwhile.
+func TestOneWriterFillsTheCluster(t *testing.T) {
+	for nodes := 4; nodes <= 9; nodes++ {
+		w := newWorld(t, nodes, 3, 16)
+		w.settle()
+		promised, written := w.space().Free, int64(0)
+		var shards []ids.Subgroup
+		for m := w.routes(); m.Space().Free > 0; m = w.routes() {
+			shards = m.Preferred(1, shards)
+			w.write(gib, shards[0])
+			written += gib
+		}
+		if written < promised*85/100 {
+			t.Errorf("%d nodes: %d GiB fitted, %d were promised", nodes, written/gib, promised/gib)
+		}
+	}
+}
+
 func TestPreferredShards(t *testing.T) {
 	m := Map{
 		Owner:  []ids.Group{1, 1, 2, 2, 3},
 		Nodes:  map[ids.Group][]ids.NodeID{1: {1, 2}, 2: {2, 3}, 3: {3, 4}},
-		Disks:  map[ids.NodeID]Disk{1: {100, 50}, 2: {100, 100}, 3: {100, 100}, 4: {100, 100}},
+		Disks:  map[ids.NodeID]Disk{1: {100, 90}, 2: {100, 100}, 3: {100, 100}, 4: {100, 100}},
 		Closed: []ids.Group{root},
 	}
 	check := func(self ids.NodeID, previous []ids.Subgroup, want ...ids.Subgroup) {

@@ -34,6 +34,9 @@ type Local struct {
 	Logged   int64 // bytes ever appended to the log
 }
 
+// used returns the size of the log without the space that it has allocated ahead.
+func (l Local) used() int64 { return min(l.LogBytes, l.Logged) }
+
 // Config configures a Controller. All fields are required.
 type Config struct {
 	Settings
@@ -222,7 +225,7 @@ func (c *Controller) publish(ctx context.Context, s *State) error {
 	}
 	split := s.Cluster().NeedsGroups(s.Layout)
 	for _, l := range c.cfg.Locals() {
-		now.Capacity += l.LogBytes
+		now.Capacity += l.used()
 		if split && s.Leads(l.ID) {
 			maps.Copy(now.Sizes, measure(l, s))
 		}
@@ -253,7 +256,7 @@ func measure(l Local, s *State) map[ids.Subgroup]int64 {
 			current[sub] = objects.Usage(l.Index.At(sub, hlc.Latest))
 		}
 	}
-	return estimateSizes(current, min(l.LogBytes, l.Logged))
+	return estimateSizes(current, l.used())
 }
 
 // plan stores the next layout and deletes obsolete records.

@@ -63,9 +63,12 @@ func (m *mover) start(ctx context.Context, task placement.Move) {
 	m.running.Go(func() {
 		defer cancel()
 		var err error
-		if j.copying {
+		switch {
+		case j.copying && task.Lost:
+			err = m.recreate(ctx, task)
+		case j.copying:
 			err = m.copy(ctx, locals[i].Replica, task, j)
-		} else {
+		default:
 			err = m.drop(ctx, locals[i].Replica, task)
 		}
 		if err != nil && ctx.Err() == nil {
@@ -96,6 +99,20 @@ func (m *mover) copy(ctx context.Context, source *group.Replica, task placement.
 	}
 	m.c.cfg.Logger.Info("moved subgroups", "move", task.ID, "from", task.From, "to", task.To,
 		"subgroups", len(task.Shards), "bytes", j.copied.Load())
+	return m.advance(ctx, task, placement.Done)
+}
+
+// recreate starts the shards of a group that no longer exists, empty, in the destination.
+func (m *mover) recreate(ctx context.Context, task placement.Move) error {
+	err := m.advance(ctx, task, placement.Committed)
+	if err == nil {
+		err = m.c.cfg.Router.Recreate(ctx, router.Move{ID: task.ID, From: task.From, To: task.To, Shards: task.Shards})
+	}
+	if err != nil {
+		return err
+	}
+	m.c.cfg.Logger.Warn("all replicas of a group were removed; the files in its shards are now empty",
+		"group", task.From, "shards", task.Shards)
 	return m.advance(ctx, task, placement.Done)
 }
 
