@@ -264,19 +264,21 @@ func (c *conn) sendLocked(q request) {
 	}
 }
 
-// drain passes the requests in the outbox to the local session, in order.
+// drain passes the requests in the outbox to the local session, in order. Its caller may be any
+// goroutine, so it leaves the requests that arrive meanwhile to another.
 func (c *conn) drain() {
-	for {
-		c.router.mu.Lock()
-		s, batch := c.session, c.outbox
-		c.outbox, c.draining = nil, len(batch) > 0
-		c.router.mu.Unlock()
-		if len(batch) == 0 {
-			return
-		}
-		for _, q := range batch {
-			s.handle(q)
-		}
+	r := c.router
+	r.mu.Lock()
+	s, batch := c.session, c.outbox
+	c.outbox = nil
+	r.mu.Unlock()
+	for _, q := range batch {
+		s.handle(q)
+	}
+	r.mu.Lock()
+	defer r.unlock()
+	if c.draining = len(c.outbox) > 0; c.draining {
+		r.deferLocked(func() { r.cfg.Go(c.drain) })
 	}
 }
 
