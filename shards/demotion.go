@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"dfs/internal/errs"
+	"dfs/internal/fabric"
 	"dfs/internal/ids"
 	"dfs/shards/internal/wire"
 	"dfs/shards/slow"
@@ -186,6 +187,6 @@ func (n *Node) onDemote(m wire.Demote) {
 	n.applyEffects(n.core.Exclude(node))
 	if m.Verdict.Cause == slow.Link && slices.Contains(n.peers(), node) {
 		// The view change must not wait for messages that are queued behind a ring of data.
-		n.fab.Disconnect(node, errs.New(errs.Unavailable, "the link to node %d is slow", node))
+		n.fab.Disconnect(node, errs.Wrap(errs.Unavailable, fabric.ErrCongested, "node %d is slow", node))
 	}
 }

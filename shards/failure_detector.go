@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"dfs/internal/errs"
+	"dfs/internal/fabric"
 	"dfs/internal/ids"
 )
 
@@ -12,7 +13,7 @@ import (
 type failureDetector struct {
 	*env
 	silence  map[ids.NodeID]time.Duration // time since the peer's last traffic
-	received map[ids.NodeID]uint64        // Fabric.ReceivedFrom at the last tick
+	received map[ids.NodeID]uint64        // fabric.Liveness at the last tick
 	// awaitingFirstMessage holds connected peers that do not count as up yet. A process whose event
 	// loop is stuck, say on a hung disk, still accepts connections, and would otherwise stall the
 	// cluster after each reconnection.
@@ -47,7 +48,7 @@ func (d *failureDetector) reset(p ids.NodeID) { d.silence[p] = 0 }
 func (d *failureDetector) tick(elapsed time.Duration) {
 	for _, p := range d.peers() {
 		// Any traffic counts: on a slow network a heartbeat can queue behind a full ring.
-		if received := d.fab.ReceivedFrom(p); received != d.received[p] {
+		if received := fabric.Liveness(d.fab, p); received != d.received[p] {
 			d.received[p] = received
 			d.reset(p)
 			continue

@@ -10,6 +10,10 @@ import (
 // or its process exited. It is never reported for a peer that is merely hung or partitioned.
 var ErrPeerClosed = errors.New("closed by the peer")
 
+// ErrCongested may be wrapped by the cause passed to Disconnect, to ask that data which is queued
+// for the peer be dropped even if the connection is shared.
+var ErrCongested = errors.New("the link is congested")
+
 // RegionID identifies a registered memory region. Both ends derive it from the region's purpose and
 // view, so a write from an old view finds no region (F4).
 type RegionID uint64
@@ -107,6 +111,23 @@ type Fabric interface {
 	// Data already flushed is still sent unless the peer is slow to accept it. Close must not be
 	// called from a callback.
 	Close() error
+}
+
+// Shared is a Fabric whose connections also carry the traffic of other owners, which ReceivedFrom
+// includes.
+type Shared interface {
+	Fabric
+	// Liveness returns a count that grows while this owner's counterpart on peer is sending, or may
+	// be delayed by other traffic. The caller must poll it at about the rate of its heartbeats.
+	Liveness(peer ids.NodeID) uint64
+}
+
+// Liveness returns a count that grows while the owner's counterpart on peer may be alive.
+func Liveness(f Fabric, peer ids.NodeID) uint64 {
+	if s, ok := f.(Shared); ok {
+		return s.Liveness(peer)
+	}
+	return f.ReceivedFrom(peer)
 }
 
 // Stats holds a fabric's cumulative traffic counters.

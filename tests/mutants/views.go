@@ -195,7 +195,7 @@ var membership = []mutant{
 	one("a local pause counts against the peers", "./shards TestFailureDetection", "shards/events.go",
 		"elapsed = min(elapsed, n.cfg.Heartbeat)", ""),
 	one("the failure detector ignores ring traffic", "./shards TestFailureDetection", "shards/failure_detector.go",
-		"received := d.fab.ReceivedFrom(p);", "received := d.received[p];"),
+		"received := fabric.Liveness(d.fab, p);", "received := d.received[p];"),
 	one("a silent peer stays connected", "./shards TestFailureDetection", "shards/failure_detector.go",
 		"d.fab.Disconnect(p, ", "func(error) {}("),
 }

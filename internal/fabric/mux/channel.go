@@ -1,6 +1,7 @@
 package mux
 
 import (
+	"errors"
 	"maps"
 	"slices"
 	"sync"
@@ -29,7 +30,7 @@ type Channel struct {
 	lastSource int
 }
 
-var _ fabric.Fabric = (*Channel)(nil)
+var _ fabric.Shared = (*Channel)(nil)
 
 func newChannel(m *Mux, key Key, token uint64, events fabric.Events) *Channel {
 	return &Channel{
@@ -178,7 +179,7 @@ func (c *Channel) Disconnect(peer ids.NodeID, cause error) {
 	c.m.mu.Lock()
 	physical := c.permanent()
 	if l := c.links[peer]; !physical && l != nil && l.state >= established {
-		physical, l.asked = l.asked, true
+		physical, l.asked = l.asked || errors.Is(cause, fabric.ErrCongested), true
 		c.m.closeLocked(l, cause)
 		c.m.fab.Flush()
 	}
@@ -188,13 +189,15 @@ func (c *Channel) Disconnect(peer ids.NodeID, cause error) {
 	}
 }
 
-// ReceivedFrom implements fabric.Fabric. The count is approximate, and the caller must poll it
-// regularly (MX3).
-func (c *Channel) ReceivedFrom(peer ids.NodeID) uint64 {
+// ReceivedFrom implements fabric.Fabric. It counts the traffic of all channels.
+func (c *Channel) ReceivedFrom(peer ids.NodeID) uint64 { return c.m.fab.ReceivedFrom(peer) }
+
+// Liveness implements fabric.Shared (MX3).
+func (c *Channel) Liveness(peer ids.NodeID) uint64 {
 	c.m.mu.Lock()
 	defer c.m.mu.Unlock()
 	if p := c.m.peer(peer); p != nil {
-		return c.m.receivedLocked(c.linkLocked(p))
+		return c.m.livenessLocked(c.linkLocked(p))
 	}
 	return 0
 }

@@ -30,10 +30,10 @@
 //
 //	MX1  Each channel satisfies F1 to F5 of package fabric, with one exception: Down after
 //	     Disconnect needs a reply from the peer's multiplexer. A second Disconnect drops the
-//	     physical link, as does Disconnect on Root or Messages.
+//	     physical link, as do fabric.ErrCongested and Disconnect on Root or Messages.
 //	MX2  Channels are isolated: writes, messages, wakeups, Disconnect and Close of one channel do
 //	     not reach another, or a later opening of the same one.
-//	MX3  Traffic of other channels advances a channel's ReceivedFrom only while it delays a probe,
+//	MX3  Traffic of other channels advances a channel's Liveness only while it delays a probe,
 //	     and so may be delaying the channel's own traffic.
 //	MX4  A malformed message drops the physical link and has no other effect.
 package mux

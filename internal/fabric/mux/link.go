@@ -22,7 +22,7 @@ var (
 )
 
 // link is the state of one channel for one peer. It is guarded by Mux.mu. The permanent channels
-// use it only for ReceivedFrom.
+// use it only for Liveness.
 type link struct {
 	channel *Channel
 	peer    *peer
@@ -34,7 +34,7 @@ type link struct {
 	cause   error        // why the session is closing
 	asked   bool         // the owner has called Disconnect in this session
 
-	received uint64 // the result of ReceivedFrom
+	liveness uint64 // the result of Liveness
 	physical uint64 // the fabric's ReceivedFrom at the last call
 	silent   int    // consecutive calls that found no traffic of this channel
 	awaited  uint64 // a probe is unanswered while peer.echoes is below this
@@ -127,13 +127,13 @@ func (m *Mux) acceptLocked(p *peer, dial message) (notify func(), err error) {
 	return l.establishLocked(dial.token), nil
 }
 
-// probeAfter is the number of calls of ReceivedFrom without traffic that cause a probe. One such
+// probeAfter is the number of calls of Liveness without traffic that cause a probe. One such
 // call is normal, because callers poll at the rate of their peers' heartbeats.
 const probeAfter = 2
 
-// receivedLocked implements ReceivedFrom (MX3). A probe's echo travels behind everything that the
+// livenessLocked implements Liveness (MX3). A probe's echo travels behind everything that the
 // peer has sent on the channel, so once it is here, the channel's silence is real.
-func (m *Mux) receivedLocked(l *link) uint64 {
+func (m *Mux) livenessLocked(l *link) uint64 {
 	p, bit := l.peer, l.channel.bit()
 	physical := m.fab.ReceivedFrom(p.id)
 	progress := physical - l.physical
@@ -142,9 +142,9 @@ func (m *Mux) receivedLocked(l *link) uint64 {
 	switch {
 	case p.heard.And(^bit)&bit != 0:
 		l.silent, l.awaited = 0, 0
-		l.received += max(progress, 1)
+		l.liveness += max(progress, 1)
 	case p.echoes < l.awaited:
-		l.received += progress
+		l.liveness += progress
 	case l.silent >= probeAfter && progress > 0 && p.up:
 		l.awaited = p.echoes + 1
 		if !p.probing {
@@ -153,5 +153,5 @@ func (m *Mux) receivedLocked(l *link) uint64 {
 			m.fab.Flush()
 		}
 	}
-	return l.received
+	return l.liveness
 }

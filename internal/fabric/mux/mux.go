@@ -42,7 +42,7 @@ type Mux struct {
 // peer is the state of a physical link.
 type peer struct {
 	id    ids.NodeID
-	heard atomic.Uint64 // slots that have received traffic since their last ReceivedFrom
+	heard atomic.Uint64 // slots that have received traffic since their last Liveness
 
 	up       bool
 	sessions map[uint64]*link

@@ -192,20 +192,20 @@ func TestDisconnectUnresponsivePeer(t *testing.T) {
 }
 
 // MX3: a busy channel hides a silent one only while it delays the echo of a probe.
-func TestReceivedFrom(t *testing.T) {
+func TestLiveness(t *testing.T) {
 	p := newPair(t, 1)
 	silent, busy := p.open(1, Key{Group: 1}), &p.roots[2]
 	p.open(2, Key{Group: 1})
 	p.settle()
 	advances := func() bool {
-		before := silent.ReceivedFrom(2)
+		before := silent.Liveness(2)
 		for range 5 {
 			busy.Send(1, []byte("noise"))
 			busy.Flush()
 			p.settle()
-			silent.ReceivedFrom(2)
+			silent.Liveness(2)
 		}
-		return silent.ReceivedFrom(2) != before
+		return silent.Liveness(2) != before
 	}
 	if advances() {
 		t.Error("the count advances although probes are answered")
