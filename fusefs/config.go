@@ -32,6 +32,8 @@ type Config struct {
 	AllowOther bool
 	// Suid and Dev enable set-user-ID bits and device nodes. They require root.
 	Suid, Dev bool
+	// NoExec forbids executing files.
+	NoExec bool
 	// Cache is how long the kernel may cache names and attributes. Remote changes invalidate them
 	// asynchronously, so they may become visible slightly late, or up to Cache late if the node
 	// hangs or is partitioned. With 0, the kernel caches only under leases and sees every change

@@ -118,6 +118,9 @@ func newTree(cfg *Config, fd int) (int, error) {
 	if cfg.Suid {
 		attributes &^= unix.MOUNT_ATTR_NOSUID
 	}
+	if cfg.NoExec {
+		attributes |= unix.MOUNT_ATTR_NOEXEC
+	}
 	if cfg.NoAtime {
 		attributes |= unix.MOUNT_ATTR_NOATIME // informational; the kernel leaves atimes to the server
 	}
@@ -152,6 +155,9 @@ func fusermount(cfg *Config) (int, error) {
 		"fsname=" + escapeOption(cfg.Source), "subtype=" + subtype}
 	if cfg.AllowOther {
 		options = append(options, "allow_other")
+	}
+	if cfg.NoExec {
+		options = append(options, "noexec")
 	}
 	if cfg.NoAtime {
 		options = append(options, "noatime")

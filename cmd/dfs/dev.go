@@ -8,7 +8,8 @@ const devHelp = `Run a whole cluster on this machine, to try dfs or to develop i
 
 DIR/mnt1, DIR/mnt2 … are the mounts. DIR/node1, DIR/node2 … hold each node's configuration
 (node.toml), data directory (data) and log output (log). The nodes are background processes that
-listen on loopback ports.`
+listen on loopback ports. With --clients, DIR/client1, DIR/client2 … are client mounts, whose files
+are in DIR/clients.`
 
 func newDev(e *env) *cobra.Command {
 	dev := &cobra.Command{

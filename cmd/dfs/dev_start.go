@@ -16,22 +16,29 @@ import (
 
 func newDevStart(e *env) *cobra.Command {
 	var o devcluster.Options
+	var clients int
 	var timeout time.Duration
 	cmd := &cobra.Command{
 		Use:   "start DIR",
 		Short: "Create a cluster, or start its stopped nodes",
 		Long: `Create a cluster in DIR unless there is one, start its nodes, and return when all of them are
 mounted and serving, and the groups of a new cluster have formed. Running nodes are left
-alone.`,
+alone. --clients adds client mounts, also to an existing cluster.`,
 		Example: `  dfs dev start /tmp/dfs
   dfs dev start /tmp/one --nodes 1
+  dfs dev start /tmp/dfs --clients 2
   dfs dev start /tmp/strict --consistency strict`,
 		Args: needArgs("a directory"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return e.devStart(cmd, args[0], o, timeout)
+			if clients < 0 || clients > devcluster.MaxClients {
+				return usageError("for example: --clients 2", "--clients %d is not between 0 and %d", clients,
+					devcluster.MaxClients)
+			}
+			return e.devStart(cmd, args[0], o, clients, timeout)
 		},
 	}
 	cmd.Flags().IntVar(&o.Nodes, "nodes", 3, "number of nodes of a new cluster")
+	cmd.Flags().IntVar(&clients, "clients", 0, "have at least this many client mounts, DIR/client1 and so on")
 	cmd.Flags().IntVar(&o.Shards, "shards", 0, "number of data shards of a new cluster (default 128)")
 	cmd.Flags().IntVar(&o.Replicas, "replicas", 0, "replicas per data shard, for a new cluster (default 3)")
 	cmd.Flags().StringVar(&o.Consistency, "consistency", "", "causal or strict, for a new cluster (default causal)")
@@ -41,7 +48,7 @@ alone.`,
 	return cmd
 }
 
-func (e *env) devStart(cmd *cobra.Command, dir string, o devcluster.Options, timeout time.Duration) error {
+func (e *env) devStart(cmd *cobra.Command, dir string, o devcluster.Options, clients int, timeout time.Duration) error {
 	if err := mountpoint.CheckFUSE("/dev/fuse"); err != nil {
 		return refused{err}
 	}
@@ -53,7 +60,10 @@ func (e *env) devStart(cmd *cobra.Command, dir string, o devcluster.Options, tim
 	if made {
 		e.say("created a cluster of %s in %s", nodesText(len(c.Nodes)), c.Dir)
 	}
-	started, err := start(cmd.Context(), c, c.Nodes, timeout)
+	if err := c.AddClients(clients); err != nil {
+		return err
+	}
+	started, err := start(cmd.Context(), c, c.All(), timeout)
 	if err != nil {
 		return err
 	}
@@ -67,7 +77,7 @@ func (e *env) devStart(cmd *cobra.Command, dir string, o devcluster.Options, tim
 	if len(started) == 0 {
 		e.say("%s already running", nodesText(len(c.Nodes)))
 	}
-	for _, n := range c.Nodes {
+	for _, n := range c.All() {
 		e.print("%s\n", n.Config.Mount)
 	}
 	return nil

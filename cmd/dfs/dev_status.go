@@ -27,7 +27,7 @@ func newDevStatus(e *env) *cobra.Command {
 			defer c.Close()
 			w := tabwriter.NewWriter(e.stdout, 0, 0, 2, ' ', 0)
 			fmt.Fprintln(w, "NODE\tPROCESS\tSTATE\tVIEW\tDELIVERED\tPERSISTED\tLOG\tMOUNT")
-			for _, n := range c.Nodes {
+			for _, n := range c.All() {
 				fmt.Fprintln(w, devStatusRow(n.State(cmd.Context())))
 			}
 			return w.Flush()
@@ -41,7 +41,13 @@ func devStatusRow(s devcluster.State) string {
 	if s.PID != 0 {
 		process, state = strconv.Itoa(s.PID), "no answer"
 	}
-	if st := s.Status; st != nil {
+	name := strconv.Itoa(s.Node.N)
+	if s.Node.Client {
+		name = "client" + name
+	}
+	if st := s.Status; st != nil && s.Node.Client {
+		state = string(st.Phase)
+	} else if st != nil {
 		state, size = string(st.Phase), bytesText(int64(st.Log.End))
 		if st.View != 0 {
 			view = strconv.Itoa(int(st.View))
@@ -57,7 +63,7 @@ func devStatusRow(s devcluster.State) string {
 	case s.Mount == mountpoint.Stale:
 		mount += " (stale: its process is gone)"
 	}
-	return fmt.Sprintf("%d\t%s\t%s\t%s\t%s\t%s\t%s\t%s", s.Node.N, process, state, view, delivered, persisted, size,
+	return fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s", name, process, state, view, delivered, persisted, size,
 		mount)
 }
 

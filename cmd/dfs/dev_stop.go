@@ -14,8 +14,8 @@ func newDevStop(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:   "stop DIR",
 		Short: "Stop a cluster and unmount it",
-		Long: `Shut down all nodes of the cluster in DIR, wait for them to exit, and remove their mounts, including
-stale ones. The data is kept for the next dfs dev start.`,
+		Long: `Shut down all clients and nodes of the cluster in DIR, wait for them to exit, and remove their mounts,
+including stale ones. The data is kept for the next dfs dev start.`,
 		Example: "  dfs dev stop /tmp/dfs",
 		Args:    needArgs("a directory"),
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -24,7 +24,7 @@ stale ones. The data is kept for the next dfs dev start.`,
 				return err
 			}
 			defer c.Close()
-			return e.stop(c, c.Nodes)
+			return e.stop(c, c.All())
 		},
 	}
 }
@@ -32,17 +32,17 @@ stale ones. The data is kept for the next dfs dev start.`,
 func (e *env) stop(c *devcluster.Cluster, nodes []*devcluster.Node) error {
 	forced, err := c.Stop(nodes)
 	for _, n := range forced {
-		e.say("node %d did not shut down cleanly and was killed; see %s", n.N, n.LogPath())
+		e.say("%v did not shut down cleanly and was killed; see %s", n, n.LogPath())
 	}
 	return err
 }
 
 func newDevKill(e *env) *cobra.Command {
 	return &cobra.Command{
-		Use:   "kill DIR N|all",
+		Use:   "kill DIR N|clientN|all",
 		Short: "Kill a node to simulate a crash",
-		Long: `Send SIGKILL to node N or to all nodes. Changes that the node has not logged are lost, and its mount
-fails with "transport endpoint is not connected" until dfs dev restart or dfs dev stop.`,
+		Long: `Send SIGKILL to node N, to a client or to all of them. Changes that a node has not logged are lost, and
+its mount fails with "transport endpoint is not connected" until dfs dev restart or dfs dev stop.`,
 		Example: "  dfs dev kill /tmp/dfs 2\n  dfs dev kill /tmp/dfs all",
 		Args:    needArgs("a directory", "the number of a node, or all"),
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -63,9 +63,9 @@ fails with "transport endpoint is not connected" until dfs dev restart or dfs de
 func newDevRestart(e *env) *cobra.Command {
 	var timeout time.Duration
 	cmd := &cobra.Command{
-		Use:   "restart DIR N|all",
+		Use:   "restart DIR N|clientN|all",
 		Short: "Restart a node",
-		Long: `Stop node N or all nodes, remove stale mounts, start the nodes, and return when they are serving.
+		Long: `Stop node N, a client or all of them, remove stale mounts, start them, and return when they are serving.
 A node that lacks a quorum is left running and waits for one.`,
 		Example: "  dfs dev restart /tmp/dfs 2\n  dfs dev restart /tmp/dfs all",
 		Args:    needArgs("a directory", "the number of a node, or all"),

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"syscall"
 
 	"dfs/internal/watchdog"
@@ -25,5 +26,8 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	// The first signal starts a clean shutdown. A second one kills the process.
 	context.AfterFunc(ctx, stop)
+	if filepath.Base(os.Args[0]) == mountHelperName {
+		os.Exit(mountHelperCode(run(ctx, append([]string{"mount"}, os.Args[1:]...), os.Stdin, os.Stdout, os.Stderr)))
+	}
 	os.Exit(run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 
+	"dfs/internal/client"
 	"dfs/internal/control"
 	"dfs/internal/devcluster"
 	"dfs/internal/errs"
@@ -40,7 +41,7 @@ const exitCodeHelp = `Exit codes:
   3    a precondition failed (mount point, port, disk, clock, /dev/fuse); nothing was started
   4    the node is not running
   5    stored data is corrupt
-  6    the node has left or was removed from its cluster; do not restart it
+  6    the node has left or was removed from its cluster, or the client was revoked; do not restart it
   130  interrupted
 `
 
@@ -123,7 +124,7 @@ func exitCode(err error) int {
 		return exitNotRunning
 	case errors.Is(err, errs.Corrupt):
 		return exitCorrupt
-	case errors.As(err, new(datadir.NotMemberError)):
+	case errors.As(err, new(datadir.NotMemberError)), errors.As(err, new(client.RevokedError)):
 		return exitNotMember
 	case errors.As(err, new(refused)):
 		return exitRefused
@@ -167,6 +168,7 @@ func newRoot(e *env) *cobra.Command {
 	root.AddCommand(newUp(e), newInit(e), newJoin(e), newToken(e), newNode(e), newDev(e), newStatus(e), newRetention(e),
 		newReplicas(e),
 		newQuota(e), newCheck(e), newScrub(e), newWatch(e), newDump(e), newBench(e), newVersion(e), newManual())
+	root.AddCommand(newMount(e), newClient(e))
 	return root
 }
 

@@ -97,7 +97,15 @@ func (e *env) status(ctx context.Context, nodes []string, asJSON bool) error {
 			if i > 0 {
 				e.print("\n")
 			}
+			if st.Client != nil {
+				e.print("%s", clientStatusText(st))
+				continue
+			}
 			e.print("%s", statusText(st))
+			if len(st.Clients) > 0 {
+				e.print("\n")
+				all = append(all, writeClients(e.stdout, st.Clients))
+			}
 		}
 	}
 	return errors.Join(all...)

@@ -1,13 +1,19 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"text/tabwriter"
 	"time"
 
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/hint"
 	"dfs/internal/ids"
+	"dfs/internal/mountpoint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/membership"
 
@@ -17,48 +23,168 @@ import (
 func newToken(e *env) *cobra.Command {
 	token := &cobra.Command{
 		Use:     "token",
-		Short:   "Manage join tokens",
-		Example: "  dfs token create --expires 15m",
+		Short:   "Manage the tokens that admit nodes and clients",
+		Example: "  dfs token create --expires 15m\n  dfs token create --client\n  dfs token list",
 		RunE:    runGroup,
 	}
-	token.AddCommand(newTokenCreate(e))
+	token.AddCommand(newTokenCreate(e), newTokenList(e), newTokenRevoke(e))
 	return token
 }
 
 func newTokenCreate(e *env) *cobra.Command {
-	var data string
+	var data, dir string
 	var expires time.Duration
+	var forClient, readOnly bool
 	cmd := &cobra.Command{
 		Use:   "create",
-		Short: "Print a token that admits one node",
-		Long: `Print a token for dfs join. It admits one node, through any running member, until it expires.
-Treat it as a password.`,
+		Short: "Print a token that admits one node or client",
+		Long: `Print a token for dfs join, or with --client for dfs mount. It admits one node or client, through any
+running member, until it expires. Treat it as a password.
+
+The nodes enforce --read-only and --path for as long as the client exists. DIR is a directory in a
+mount on this machine, or else a path from the root of the filesystem. The client sees it as its
+root, even if it is renamed later.`,
 		Example: `  dfs token create
-  dfs token create --expires 15m --data /var/lib/dfs`,
+  dfs token create --expires 15m --data /var/lib/dfs
+  dfs token create --client --read-only --path /mnt/dfs/datasets`,
 		Args: needArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.printToken(cmd.Context(), data, expires, 0)
+		RunE: func(cmd *cobra.Command, _ []string) (err error) {
+			if !forClient && (readOnly || cmd.Flags().Changed("path")) {
+				return usageError("add --client", "--read-only and --path apply only to client tokens")
+			}
+			if !forClient {
+				return e.printToken(cmd.Context(), data, expires, 0)
+			}
+			req := control.Request{Command: control.CommandClientToken, ReadOnly: readOnly}
+			if cmd.Flags().Changed("path") {
+				if req.Path, data, err = e.filesystemPath(cmd.Context(), dir, data); err != nil {
+					return err
+				}
+			}
+			return e.requestToken(cmd.Context(), data, expires, req)
 		},
 	}
 	tokenFlags(cmd, &data, &expires)
+	cmd.Flags().BoolVar(&forClient, "client", false, "admit a client mount instead of a node")
+	cmd.Flags().BoolVar(&readOnly, "read-only", false, "the client may not change anything")
+	cmd.Flags().StringVar(&dir, "path", "", "confine the client to the directory `DIR`")
+	return cmd
+}
+
+// filesystemPath returns the path of dir from the root of the filesystem. If dir is in a mount and
+// data is empty, it also returns the data directory of that mount.
+func (e *env) filesystemPath(ctx context.Context, dir, data string) (inside, node string, err error) {
+	if dir == "" {
+		return "", "", usageError("leave it out to grant the whole filesystem", "--path is empty")
+	}
+	if guessNode(dir) == "" {
+		return dir, data, nil
+	}
+	found, err := e.findDir(ctx, dir)
+	if err != nil {
+		return "", "", err
+	}
+	for top := found.path; ; top = filepath.Dir(top) {
+		if _, mounted := mountpoint.At(top); !mounted {
+			continue
+		}
+		if root, err := findDir(top); err != nil || root.ino != ids.RootIno {
+			return "", "", usageError("name it below the mount point of a node", "%s is in a bind mount", dir)
+		}
+		return "/" + strings.TrimPrefix(found.path, top), cmp.Or(data, found.data), nil
+	}
+}
+
+func newTokenList(e *env) *cobra.Command {
+	var data string
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use:     "list",
+		Short:   "List the tokens of the cluster",
+		Long:    "List the join and client tokens, until a day after they expire. An ID cannot be used as a token.",
+		Example: "  dfs token list\n  dfs token list --json",
+		Args:    needArgs(),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			resp, err := e.askNode(cmd.Context(), data, control.Request{Command: control.CommandTokens})
+			if err != nil {
+				return err
+			}
+			if asJSON {
+				return printList(e.stdout, resp.Tokens)
+			}
+			w := tabwriter.NewWriter(e.stdout, 0, 0, 2, ' ', 0)
+			fmt.Fprintln(w, "ID\tSTATE\tEXPIRES\tADMITS")
+			for _, t := range resp.Tokens {
+				fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", t.ID, t.State, t.Expires.Local().Format(time.RFC3339), admitsText(t))
+			}
+			return w.Flush()
+		},
+	}
+	cmd.Flags().StringVar(&data, "data", "", nodeDataUsage)
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	return cmd
+}
+
+func admitsText(t control.Token) string {
+	switch {
+	case t.UsedBy != 0:
+		return fmt.Sprintf("client %d, %s", t.UsedBy, accessText(t.ReadOnly, t.Path))
+	case t.Client:
+		return "a client, " + accessText(t.ReadOnly, t.Path)
+	case t.Replace != 0:
+		return fmt.Sprintf("a replacement for node %d", t.Replace)
+	}
+	return "a node"
+}
+
+func newTokenRevoke(e *env) *cobra.Command {
+	var data string
+	cmd := &cobra.Command{
+		Use:   "revoke ID|TOKEN",
+		Short: "Make a token unusable",
+		Long: `Make a token unusable, given the token itself or its ID from dfs token list. A node or client that it
+has already admitted is not affected; see dfs node remove and dfs client revoke.`,
+		Example: "  dfs token revoke 3fa94c07d1e2",
+		Args:    needArgs("a token or its ID"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			resp, err := e.askNode(cmd.Context(), data, control.Request{Command: control.CommandRevokeToken, Token: args[0]})
+			for _, t := range resp.Tokens {
+				e.say("revoked token %s", t.ID)
+				if t.UsedBy != 0 {
+					e.say("it has already admitted a client; to end its access: dfs client revoke %d", t.UsedBy)
+				} else if t.State == control.TokenUsed && !t.Client {
+					e.say("a node has already presented it; check the list of nodes: dfs status")
+				}
+			}
+			return err
+		},
+	}
+	cmd.Flags().StringVar(&data, "data", "", nodeDataUsage)
 	return cmd
 }
 
 func tokenFlags(cmd *cobra.Command, data *string, expires *time.Duration) {
-	cmd.Flags().StringVar(data, "data", "", "data directory of the node (default: the one mounted here)")
+	cmd.Flags().StringVar(data, "data", "", nodeDataUsage)
 	cmd.Flags().DurationVar(expires, "expires", membership.DefaultLifetime, "how long the token can be used")
 }
 
 // printToken requests a token and prints it. replace is the ID that the new node takes over, or 0.
 func (e *env) printToken(ctx context.Context, data string, expires time.Duration, replace ids.NodeID) error {
+	return e.requestToken(ctx, data, expires, control.Request{Command: control.CommandToken, Node: replace})
+}
+
+// requestToken sends a request for a token of either kind, and prints the token.
+func (e *env) requestToken(ctx context.Context, data string, expires time.Duration, req control.Request) error {
 	if expires < time.Second {
 		return usageError("for example: --expires 15m", "--expires %v is less than a second", expires)
 	}
-	resp, err := e.askNode(ctx, data, control.Request{
-		Command: control.CommandToken, Lifetime: int64(expires / time.Second), Node: replace,
-	})
+	req.Lifetime = int64(expires / time.Second)
+	resp, err := e.askNode(ctx, data, req)
 	if err != nil {
 		return err
+	}
+	if resp.Pending {
+		e.say("there is no quorum, so dfs token list will not show this token until it is used")
 	}
 	e.print("%s\n", resp.Token)
 	return nil

@@ -97,7 +97,7 @@ func (e *env) askNode(ctx context.Context, data string, req control.Request) (re
 func changesCluster(command string) bool {
 	switch command {
 	case control.CommandRemove, control.CommandLeave, control.CommandMove, control.CommandRetain, control.CommandLimit,
-		control.CommandReplicas:
+		control.CommandReplicas, control.CommandRevokeToken, control.CommandRevokeClient:
 		return true
 	}
 	return false

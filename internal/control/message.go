@@ -37,6 +37,12 @@ const (
 
 	CommandReplicas = "replicas" // sets the number of copies of data to Request.Replicas
 
+	CommandClientToken  = "client-token"  // returns Response.Token for Request.Lifetime, ReadOnly and Path
+	CommandTokens       = "tokens"        // returns Response.Tokens
+	CommandRevokeToken  = "revoke-token"  // revokes Request.Token; returns it in Response.Tokens
+	CommandClients      = "clients"       // returns Response.Clients
+	CommandRevokeClient = "revoke-client" // revokes the client with the ID Request.Node
+
 	CommandBudget  = "budget"  // sets the cluster's history budget to Request.Limits.History
 	CommandHistory = "history" // measures the space used by history; returns Response.History
 
@@ -51,6 +57,8 @@ var commands = map[string]time.Duration{
 	CommandRemove: LongTimeout, CommandLeave: LongTimeout, CommandMove: LongTimeout, CommandReload: LongTimeout,
 	CommandScrub: LongTimeout, CommandRetain: LongTimeout, CommandLimit: LongTimeout, CommandQuotas: LongTimeout,
 	CommandBudget: LongTimeout, CommandHistory: LongTimeout, CommandReplicas: LongTimeout,
+	CommandClientToken: LongTimeout, CommandTokens: LongTimeout, CommandRevokeToken: LongTimeout,
+	CommandClients: LongTimeout, CommandRevokeClient: LongTimeout,
 	CommandPosition: LongTimeout, CommandEntries: LongTimeout, CommandChanges: LongTimeout,
 }
 
@@ -68,6 +76,10 @@ type Request struct {
 	Policy   Policy     `json:"policy,omitzero"`
 	Limits   Limits     `json:"limits,omitzero"`
 	Quota    ids.Quota  `json:"quota,omitempty"`
+
+	Token    string `json:"token,omitempty"` // a token, or a prefix of its ID
+	ReadOnly bool   `json:"read_only,omitempty"`
+	Path     string `json:"path,omitempty"` // a directory, relative to the root of the filesystem
 
 	After ids.Version   `json:"after,omitempty"`
 	Since string        `json:"since,omitempty"` // a time in any format of @t=
@@ -87,6 +99,9 @@ type Response struct {
 
 	Pending   bool       `json:"pending,omitempty"`   // move: there is no quorum; the node commits it later
 	Displaced ids.NodeID `json:"displaced,omitempty"` // move: another node that still has the address
+
+	Tokens  []Token  `json:"tokens,omitempty"`
+	Clients []Client `json:"clients,omitempty"`
 
 	History  *History  `json:"history,omitempty"`
 	Position *Position `json:"moment,omitempty"`

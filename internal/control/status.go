@@ -48,6 +48,9 @@ type Status struct {
 
 	Replicas    int          `json:"replicas"`              // wanted copies of data; 0 while the node is starting
 	Rebalancing *Rebalancing `json:"rebalancing,omitempty"` // nil once the layout has settled
+
+	Clients []Client `json:"clients,omitempty"` // the cluster's clients that are mounted or expired
+	Client  *Client  `json:"client,omitempty"`  // set if this process is a client mount; Node is then 0
 }
 
 // The values of Status.Links.

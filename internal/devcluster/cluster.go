@@ -27,11 +27,20 @@ import (
 // MaxNodes is the maximum size of a development cluster.
 const MaxNodes = 16
 
-// Node is one node of the cluster. N is its ID, starting at 1.
+// Node is one node or client mount of the cluster. Each kind is numbered from 1.
 type Node struct {
 	N      int
-	Dir    string // DIR/nodeN
-	Config node.Config
+	Client bool
+	Dir    string      // DIR/nodeN or DIR/clients/N
+	Config node.Config // only Data and Mount for a client
+}
+
+// String returns "node N" or "client N".
+func (n *Node) String() string {
+	if n.Client {
+		return fmt.Sprintf("client %d", n.N)
+	}
+	return fmt.Sprintf("node %d", n.N)
 }
 
 // ConfigPath returns the path of the node's configuration file.
@@ -45,9 +54,10 @@ func (n *Node) LogPath() string { return filepath.Join(n.Dir, "log") }
 
 // Cluster is an open cluster directory. It holds an exclusive lock until Close (DC4).
 type Cluster struct {
-	Dir   string
-	Nodes []*Node
-	lock  *os.File
+	Dir     string
+	Nodes   []*Node
+	Clients []*Node
+	lock    *os.File
 }
 
 // Options configures the cluster that Create sets up. Nodes must be between 1 and MaxNodes. The
@@ -86,6 +96,7 @@ func Open(dir string) (*Cluster, error) {
 		err := errs.New(errs.NotFound, "there is no cluster in %s", dir)
 		return nil, hint.Add(err, "dfs dev start %s", hint.Quote(dir))
 	}
+	c.findClients()
 	return c, c.takeLock()
 }
 
@@ -264,11 +275,16 @@ func (c *Cluster) takeLock() error {
 // Close releases the lock. The nodes keep running.
 func (c *Cluster) Close() error { return c.lock.Close() }
 
-// Select returns the nodes named by which: a node number or "all". It returns errs.Invalid for
-// anything else.
+// Select returns the nodes named by which: a node number, "clientN", or "all" for all nodes and
+// clients. It returns errs.Invalid for anything else.
 func (c *Cluster) Select(which string) ([]*Node, error) {
 	if which == "all" {
-		return c.Nodes, nil
+		return c.All(), nil
+	}
+	for _, n := range c.Clients {
+		if which == filepath.Base(n.Config.Mount) {
+			return []*Node{n}, nil
+		}
 	}
 	n, err := strconv.Atoi(which)
 	if err != nil || n < 1 || n > len(c.Nodes) {

@@ -5,6 +5,8 @@
 //	DIR/node1/data/       data directory
 //	DIR/node1/log         standard output and error of the node
 //	DIR/mnt1/             mount point
+//	DIR/clients/1/        data directory and log of a client
+//	DIR/client1/          its mount point
 //
 // Each node is a regular dfs process that listens on a loopback port. It has its own process group
 // and outlives the command that started it. The package finds running nodes through the locks on

@@ -2,6 +2,7 @@ package devcluster
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -39,8 +40,23 @@ type startup struct {
 // A node that is waiting for peers counts as started in two cases: immediately if too few nodes are
 // running for a quorum, and at the deadline of ctx if any peer is down, since it may need that
 // peer.
+//
+// Clients among nodes are launched last, because they need a quorum.
 func (c *Cluster) Start(ctx context.Context, binary string, nodes []*Node) (started []*Node, err error) {
-	running, err := c.running(ctx)
+	nodes, clients := splitClients(nodes)
+	if started, err = c.startNodes(ctx, binary, nodes); err != nil {
+		return nil, err
+	}
+	mounted, err := c.startClients(ctx, binary, clients)
+	if err != nil {
+		_, _ = stopAll(started)
+		return nil, err
+	}
+	return append(started, mounted...), nil
+}
+
+func (c *Cluster) startNodes(ctx context.Context, binary string, nodes []*Node) (started []*Node, err error) {
+	running, err := runningOf(ctx, c.Nodes)
 	if err != nil {
 		return nil, err
 	}
@@ -54,7 +70,7 @@ func (c *Cluster) Start(ctx context.Context, binary string, nodes []*Node) (star
 		if running[n.N] {
 			continue
 		}
-		s, err := n.launch(binary)
+		s, err := n.launch(binary, "node", "--config", n.ConfigPath())
 		if err != nil {
 			abortStartups(launched)
 			return nil, err
@@ -110,11 +126,11 @@ func abortStartups(launched []*startup) {
 	all.Wait()
 }
 
-// running returns the set of running nodes. A node that does not respond may just have been killed,
+// runningOf returns the set of running nodes. A node that does not respond may just have been killed,
 // so it gets exitGrace to exit.
-func (c *Cluster) running(ctx context.Context) (map[int]bool, error) {
+func runningOf(ctx context.Context, nodes []*Node) (map[int]bool, error) {
 	found := map[int]bool{}
-	for _, n := range c.Nodes {
+	for _, n := range nodes {
 		p, err := n.findProcess()
 		if err != nil {
 			return nil, err
@@ -204,20 +220,21 @@ func (s *startup) timeoutError(state State) error {
 			why += ": " + state.Status.Reason
 		}
 	}
-	err := errs.New(errs.Unavailable, "node %d is not serving: %s", s.node.N, why)
+	err := errs.New(errs.Unavailable, "%v is not serving: %s", s.node, why)
 	return hint.Add(err, "less %s", hint.Quote(s.node.LogPath()))
 }
 
 // exitError returns the error that the process logged before it exited.
 func (s *startup) exitError() error {
-	text, suggestion := lastError(s.node.LogPath(), s.logFrom)
-	if text == "" {
-		text = "the process exited without an error message"
-	}
-	if suggestion == "" {
-		suggestion = "less " + hint.Quote(s.node.LogPath())
-	}
-	return hint.Add(errs.New(errs.Unavailable, "node %d did not start: %s", s.node.N, text), "%s", suggestion)
+	text, suggestion := LastError(s.node.LogPath(), s.logFrom)
+	return hint.Add(errs.New(errs.Unavailable, "%v did not start: %s", s.node, text), "%s", suggestion)
+}
+
+// LastError returns the error and the hint that a dfs process wrote to the log file at path, after
+// offset from. It substitutes general ones if there are none.
+func LastError(path string, from int64) (text, suggestion string) {
+	text, suggestion = lastError(path, from)
+	return cmp.Or(text, "the process exited without an error message"), cmp.Or(suggestion, "less "+hint.Quote(path))
 }
 
 // ErrorPrefix and HintPrefix begin the lines in which the dfs command prints an error and its hint.
@@ -250,8 +267,13 @@ func lastError(path string, from int64) (text, suggestion string) {
 }
 
 // Stop shuts the nodes down gracefully and detaches their mounts (DC3). forced lists the nodes that
-// it had to kill because they did not exit in time.
-func (c *Cluster) Stop(nodes []*Node) (forced []*Node, err error) { return stopAll(nodes) }
+// it had to kill because they did not exit in time. Clients stop first, while there is a quorum.
+func (c *Cluster) Stop(nodes []*Node) (forced []*Node, err error) {
+	nodes, clients := splitClients(nodes)
+	forcedClients, clientErr := stopAll(clients)
+	forced, err = stopAll(nodes)
+	return append(forcedClients, forced...), errors.Join(clientErr, err)
+}
 
 // Kill simulates a crash of the nodes with SIGKILL. It leaves their stale mounts in place.
 func (c *Cluster) Kill(nodes []*Node) error {

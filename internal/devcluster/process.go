@@ -101,7 +101,7 @@ func (n *Node) stop(graceful bool) (clean bool, err error) {
 				_ = unix.Unmount(n.Config.Mount, unix.MNT_FORCE|unix.UMOUNT_NOFOLLOW)
 			}
 			if !p.wait(killTimeout) {
-				return false, errs.New(errs.Busy, "process %d of node %d did not exit after SIGKILL", p.pid, n.N)
+				return false, errs.New(errs.Busy, "process %d of %v did not exit after SIGKILL", p.pid, n)
 			}
 		}
 	}
@@ -112,26 +112,26 @@ func (n *Node) stop(graceful bool) (clean bool, err error) {
 }
 
 // launch starts the node's process, with its output appended to the log file.
-func (n *Node) launch(binary string) (*startup, error) {
+func (n *Node) launch(binary string, args ...string) (*startup, error) {
 	// The node replaces its own stale mount, so leave that in place.
 	if !mountpoint.HasStale(n.Config.Mount, n.Config.Data) {
 		if err := mountpoint.Detach(n.Config.Mount); err != nil {
 			return nil, err
 		}
 		if err := os.MkdirAll(n.Config.Mount, 0o755); err != nil {
-			return nil, errs.Wrap(errs.IO, err, "create the mount point of node %d", n.N)
+			return nil, errs.Wrap(errs.IO, err, "create the mount point of %v", n)
 		}
 	}
 	log, err := os.OpenFile(n.LogPath(), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
-		return nil, errs.Wrap(errs.IO, err, "open the log of node %d", n.N)
+		return nil, errs.Wrap(errs.IO, err, "open the log of %v", n)
 	}
 	defer log.Close()
 	from, err := log.Seek(0, io.SeekEnd)
 	if err != nil {
-		return nil, errs.Wrap(errs.IO, err, "seek in the log of node %d", n.N)
+		return nil, errs.Wrap(errs.IO, err, "seek in the log of %v", n)
 	}
-	cmd := exec.Command(binary, "node", "--config", n.ConfigPath())
+	cmd := exec.Command(binary, args...)
 	cmd.Dir = n.Dir
 	cmd.Stdout, cmd.Stderr = log, log
 	// A separate process group shields the node from ^C. Avoid a separate session: the kernel would
@@ -139,7 +139,7 @@ func (n *Node) launch(binary string) (*startup, error) {
 	// critical path.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := cmd.Start(); err != nil {
-		return nil, errs.Wrap(errs.IO, err, "start node %d", n.N)
+		return nil, errs.Wrap(errs.IO, err, "start %v", n)
 	}
 	exited := make(chan struct{})
 	go func() {

@@ -34,6 +34,7 @@ type controlAPI struct {
 	storage *storage
 	engine  *shards.Node
 	feed    *changefeed.Feed
+	clients *clientBackend
 	tasks   *tasks
 
 	placement *rebalance.Controller
@@ -51,8 +52,9 @@ func (c *controlAPI) handle(ctx context.Context, req control.Request) (control.R
 			"try again when it serves: dfs status")
 	}
 	switch req.Command {
-	case control.CommandToken:
-		return c.members.CreateToken(req)
+	case control.CommandToken, control.CommandClientToken, control.CommandTokens, control.CommandRevokeToken,
+		control.CommandClients, control.CommandRevokeClient:
+		return c.clients.handle(ctx, req)
 	case control.CommandRemove:
 		return control.Response{}, c.members.RemovePeer(ctx, req, c.placement)
 	case control.CommandMove:

@@ -48,6 +48,7 @@ type instance struct {
 	mux      *mux.Mux       // shares fab among the groups and the router
 	host     *replicas.Host // of the groups other than the root
 	members  *membership.Manager
+	clients  *clientBackend
 	locks    *lockReaper
 	mounter  *mounter
 	upgrader *upgrader
@@ -245,14 +246,16 @@ func (n *instance) openStore(throttle fsstore.Throttle) {
 	if previous := n.opts.UpgradeState; previous.hasMount() {
 		incarnation = previous.incarnation
 	}
+	c := &cluster{
+		root: n.engine, router: n.router, registry: n.registry,
+		missingFor: n.locks.holders.missingFor, orphanGrace: min(orphanGracePeriod, time.Duration(n.cfg.CatchUp)),
+		placement: n.placement,
+	}
+	n.openClients(c)
 	n.store = fsstore.New(fsstore.Config{
 		Router: n.router, Self: n.cfg.ID, Incarnation: incarnation, Shards: n.data.Shards,
 		Physical: n.physical, Throttle: throttle,
-		Cluster: &cluster{
-			root: n.engine, router: n.router, registry: n.registry,
-			missingFor: n.locks.holders.missingFor, orphanGrace: min(orphanGracePeriod, time.Duration(n.cfg.CatchUp)),
-			placement: n.placement,
-		},
+		Cluster: c,
 	})
 	n.engine.SetPinSource(func() retention.Pins { return n.store.Pins(n.storage.space.NearlyFull()) })
 	n.mounter.store, n.locks.store = n.store, n.store
@@ -320,6 +323,7 @@ func (n *instance) onView(v views.View) {
 	n.registry.Notify()
 	n.placement.OnView(v)
 	n.locks.onView(v)
+	n.clients.onView(v)
 }
 
 // alone reports whether this node knows no peers.

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -51,6 +52,19 @@ func (l *lockHolders) missingFor(node ids.NodeID, d time.Duration) bool {
 	defer l.mu.Unlock()
 	m := l.all[node]
 	return m != nil && !m.missingSince.IsZero() && time.Since(m.missingSince) > d
+}
+
+// silent returns the nodes whose locks may be revoked, and a bound on the incarnation of each.
+func (l *lockHolders) silent() map[ids.NodeID]uint32 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	all := map[ids.NodeID]uint32{}
+	for node, m := range l.all {
+		if !m.missingSince.IsZero() && time.Since(m.missingSince) > lockGracePeriod {
+			all[node] = cmp.Or(m.Incarnation, uint32(m.missingSince.Unix())) // incarnations follow the clock
+		}
+	}
+	return all
 }
 
 // update records a new view. It returns the former members that were removed from the cluster, and

@@ -36,6 +36,7 @@ func (n *instance) serve(ctx context.Context) error {
 	n.background.Go(func() { n.router.Run(engineCtx) })
 	n.background.Go(func() { n.registry.Run(engineCtx) })
 	n.background.Go(func() { n.placement.Run(engineCtx) })
+	n.background.Go(func() { n.clients.server.Run(engineCtx) })
 	n.tasks.start(engineCtx, &n.background)
 	n.members.Start(engineCtx)
 	var hosting sync.WaitGroup

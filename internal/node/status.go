@@ -38,6 +38,7 @@ func (c *controlAPI) status(ctx context.Context) (*control.Status, error) {
 		st.Reason = c.members.WaitReason()
 	}
 	c.members.AddLinks(st)
+	st.Clients = c.clients.server.Status()
 	st.Log.Bytes, st.Log.Segments = c.storage.vlog.Size()
 	st.Log.Storage, st.Log.GC = c.storage.medium, c.tasks.gc.Last()
 	st.Log.End, st.Log.Durable = uint64(c.storage.vlog.End()), uint64(c.storage.vlog.Durable())

@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/ids"
+	"dfs/internal/node/clients"
 	"dfs/internal/node/rebalance"
 	"dfs/internal/registry"
 	"dfs/shards"
@@ -18,17 +19,23 @@ type cluster struct {
 	root        *shards.Node
 	router      *router.Router
 	registry    *registry.Client
+	clients     *clients.Server
 	missingFor  func(node ids.NodeID, d time.Duration) bool
 	orphanGrace time.Duration // see orphanGracePeriod
 	placement   *rebalance.Controller
 }
 
-// Silent reports whether a node has been missing for long enough to revoke its locks.
-func (c *cluster) Silent(node ids.NodeID) bool { return c.missingFor(node, lockGracePeriod) }
+// Silent reports whether a node or a client has been missing for long enough to revoke its locks.
+func (c *cluster) Silent(node ids.NodeID) bool {
+	return c.missingFor(node, lockGracePeriod) || c.clients.Silent(node)
+}
 
-// Members returns the configured nodes, except those that are stranded or have been missing for
+// Members returns the nodes and the mounted clients, in ascending order.
+func (c *cluster) Members() []ids.NodeID { return append(c.nodes(), c.clients.Members()...) }
+
+// nodes returns the configured nodes, except those that are stranded or have been missing for
 // longer than the orphan grace period.
-func (c *cluster) Members() []ids.NodeID {
+func (c *cluster) nodes() []ids.NodeID {
 	return slices.DeleteFunc(c.root.Members(), func(node ids.NodeID) bool {
 		return c.missingFor(node, c.orphanGrace) || c.root.Stranded(node)
 	})

@@ -37,6 +37,9 @@ func TestPackage(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(root, "usr/share/man/man1/dfs-node.1.gz")); err != nil {
 		t.Error(err)
 	}
+	if target, err := os.Readlink(filepath.Join(root, "sbin/mount.dfs")); target != "/usr/bin/dfs" {
+		t.Errorf("the helper of mount(8) leads to %q, %v", target, err)
+	}
 	if got := run("dpkg-deb", "--field", packed, "Package"); got != "dfs\n" {
 		t.Errorf("package name is %q, want dfs", got)
 	}

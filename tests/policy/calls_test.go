@@ -95,7 +95,8 @@ var restrictedImports = map[string][]string{
 	},
 	"syscall": {
 		"internal/fabric/tcp", "internal/fabric/verbs", "nvm", "fusefs", "internal/node", "internal/devcluster",
-		"internal/control", "cmd/dfs", "internal/sched", "internal/watchdog",
+		"internal/control", "cmd/dfs", "internal/sched", "internal/watchdog", "internal/clientlink",
+		"internal/node/membership",
 	},
 }
 

@@ -132,3 +132,6 @@ func decodeFile[T any](path string, text []byte, decode func([]byte) (T, error))
 	}
 	return v, err
 }
+
+// ReplaceFile atomically and durably replaces a file that only its owner may read.
+func ReplaceFile(path string, text []byte) error { return replaceFile(path, text) }

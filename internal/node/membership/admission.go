@@ -2,6 +2,7 @@ package membership
 
 import (
 	"context"
+	"crypto/ed25519"
 	"crypto/sha256"
 	"errors"
 	"log/slog"
@@ -53,6 +54,8 @@ type admission struct {
 	isRunning   func(ids.NodeID) bool                  // true for this node and connected peers
 	onAnnounce  func(context.Context, []identity.Peer) // receives the addresses that a member dials
 	joinSlots   chan struct{}                          // semaphore of size maxJoins
+	// useToken, if set, fails for a revoked token.
+	useToken func(context.Context, identity.Token, ed25519.PublicKey) error
 }
 
 // newToken returns an encoded join token. replace is the ID of the node to replace, or 0 to add a
@@ -145,6 +148,9 @@ func (a *admission) admit(ctx context.Context, req identity.JoinRequest) (identi
 	}
 	if err == nil && req.Nonce != nil {
 		err = probeJoiner(ctx, req.Address, req.Nonce)
+	}
+	if err == nil && a.useToken != nil {
+		err = a.useToken(ctx, token, key)
 	}
 	if err != nil {
 		return identity.Response{}, err

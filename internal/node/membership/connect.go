@@ -4,10 +4,12 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/clientlink"
 	"dfs/internal/errs"
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/tcp"
@@ -86,10 +88,16 @@ func (m *Manager) checkHello(peer ids.NodeID, b []byte) error {
 	return err
 }
 
-// secure configures TLS and the handlers for join and membership requests. It does nothing in a
-// static cluster.
+// secure configures TLS and the handlers for clients and for join and membership requests. A static
+// cluster has no TLS, and serves only clients.
 func (m *Manager) secure(cfg *tcp.Config) {
 	if m.creds == nil {
+		cfg.Divert = func(nc net.Conn) func(context.Context) {
+			if m.clients == nil || !startsWith(nc, byte(clientlink.KindHello)) {
+				return nil
+			}
+			return m.clients.Greet(nc)
+		}
 		return
 	}
 	m.creds.Accept = m.roster.Accept
@@ -97,6 +105,8 @@ func (m *Manager) secure(cfg *tcp.Config) {
 		switch {
 		case identity.IsJoinConn(nc):
 			return m.admission.readJoin(nc)
+		case identity.IsClientConn(nc) && m.clients != nil:
+			return m.clients.Greet(nc)
 		case identity.IsMembershipConn(nc):
 			return func(ctx context.Context) { m.admission.serveMembershipConn(ctx, nc) }
 		}
@@ -106,27 +116,29 @@ func (m *Manager) secure(cfg *tcp.Config) {
 		cfg.Secure, cfg.Identify = m.creds.Secure, m.creds.Identify
 		return
 	}
-	// Links are unencrypted, but join and membership requests still use TLS on the same port.
+	// Links are unencrypted, but clients and join and membership requests still use TLS on the same port.
 	cfg.Secure = func(ctx context.Context, nc net.Conn, peer ids.NodeID) (net.Conn, error) {
-		if peer != 0 || !startsTLS(nc) {
+		if peer != 0 || !startsWith(nc, tlsHandshake) {
 			return nc, nil
 		}
 		tc, err := m.creds.Secure(ctx, nc, 0)
-		if err == nil && !identity.IsJoinConn(tc) && !identity.IsMembershipConn(tc) {
+		if err == nil && !identity.IsJoinConn(tc) && !identity.IsMembershipConn(tc) && !identity.IsClientConn(tc) {
 			err = errs.New(errs.Invalid, "the peer uses TLS, but the links of this cluster are not encrypted")
 		}
 		return tc, err
 	}
 }
 
-// startsTLS peeks at the first byte of a connection. A TLS handshake starts with 22, the fabric's
-// own with a letter.
-func startsTLS(nc net.Conn) bool {
-	tc, ok := nc.(*net.TCPConn)
+// tlsHandshake is the first byte of a TLS connection. The other protocols start with a letter.
+const tlsHandshake = 22
+
+// startsWith peeks at the first byte of a connection.
+func startsWith(nc net.Conn, want byte) bool {
+	socket, ok := nc.(syscall.Conn)
 	if !ok {
 		return false
 	}
-	raw, err := tc.SyscallConn()
+	raw, err := socket.SyscallConn()
 	if err != nil {
 		return false
 	}
@@ -135,8 +147,7 @@ func startsTLS(nc net.Conn) bool {
 		_, _, err := unix.Recvfrom(int(fd), first, unix.MSG_PEEK)
 		return err != unix.EAGAIN
 	})
-	const handshake = 22
-	return err == nil && first[0] == handshake
+	return err == nil && first[0] == want
 }
 
 // noNetwork is the no-op fabric of a standalone node.

@@ -44,6 +44,8 @@ type Manager struct {
 	admission *admission
 	mover     *mover
 
+	clients ClientServer // set by ServeClients, or nil
+
 	engine *shards.Node // set by Attach
 	index  *index.Index // set by Attach
 	fab    Network      // set by Connect

@@ -1,0 +1,173 @@
+package client
+
+import (
+	"context"
+	"crypto/ed25519"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/identity"
+	"dfs/internal/ids"
+	"dfs/internal/mountpoint"
+	"dfs/internal/node/datadir"
+)
+
+// The files of a client's data directory, apart from the lock and the control socket.
+const (
+	stateName = "client.json"
+	keyName   = "client.key"
+	// LogName is the file that receives the output of a mount that runs in the background.
+	LogName = "log"
+)
+
+// unmountGrace is how long an unmounted client may still hold the lock of its data directory.
+const unmountGrace = 2*finalTimeout + time.Second
+
+// state is the content of client.json.
+type state struct {
+	Cluster     string               `json:"cluster"`
+	Authority   identity.Fingerprint `json:"authority"` // zero for a static cluster
+	Token       string               `json:"token"`     // digest of the token that admitted the client
+	Client      ids.NodeID           `json:"client"`
+	Incarnation uint32               `json:"incarnation"` // of the last mount
+	Addresses   []string             `json:"addresses"`   // of the nodes, as last known
+}
+
+// A dataDir is a client's locked data directory (CM1).
+type dataDir struct {
+	path  string
+	lock  *control.Lock
+	key   ed25519.PrivateKey
+	state state // zero before the enrolment
+}
+
+// DefaultData returns the default data directory of the client that mounts at an absolute path. As
+// in the names of systemd's mount units, /mnt/my-data becomes mnt-my\x2ddata.
+func DefaultData(mount string) (string, error) {
+	name := strings.NewReplacer("-", `\x2d`, `\`, `\x5c`, "/", "-").Replace(strings.TrimPrefix(mount, "/"))
+	if os.Geteuid() == 0 {
+		return filepath.Join("/var/lib/dfs-client", name), nil
+	}
+	base := os.Getenv("XDG_STATE_HOME")
+	if base == "" {
+		home, err := os.UserHomeDir()
+		if err != nil {
+			return "", hint.Add(errs.Wrap(errs.NotFound, err, "find a data directory"), "name one with --data")
+		}
+		base = filepath.Join(home, ".local", "state")
+	}
+	return filepath.Join(base, "dfs-client", name), nil
+}
+
+// IsEnrolled reports whether data is the data directory of a client.
+func IsEnrolled(data string) bool {
+	_, err := os.Stat(filepath.Join(data, stateName))
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// openData locks and reads a data directory. With create, it creates the directory and the key if
+// they are missing.
+func openData(ctx context.Context, path string, create bool) (*dataDir, error) {
+	switch {
+	case datadir.IsDataDir(path):
+		err := errs.New(errs.Invalid, "%s is the data directory of a node", path)
+		return nil, hint.Add(err, "run that node with dfs node, or choose another directory for the client")
+	case create:
+		if err := os.MkdirAll(path, 0o700); err != nil {
+			return nil, hint.Add(errs.Wrap(errs.IO, err, "create the data directory"), "choose another with --data")
+		}
+	case !IsEnrolled(path):
+		return nil, hint.Add(errs.New(errs.NotFound, "there are no client credentials in %s", path),
+			"mount with a token first: dfs token create --client on a node, then dfs mount TOKEN MOUNTPOINT here")
+	}
+	lock, err := lockData(ctx, path)
+	if err != nil {
+		return nil, err
+	}
+	d := &dataDir{path: path, lock: lock}
+	if err := d.load(); err != nil {
+		return nil, errors.Join(err, lock.Release())
+	}
+	return d, nil
+}
+
+// lockData locks a data directory. It waits for a process that is no longer mounted to exit.
+func lockData(ctx context.Context, path string) (*control.Lock, error) {
+	for deadline := time.Now().Add(unmountGrace); ; {
+		lock, err := control.TakeLock(path)
+		if !errors.Is(err, errs.Busy) {
+			return lock, err
+		}
+		mounts, _ := mountpoint.List()
+		i := slices.IndexFunc(mounts, func(m mountpoint.Mount) bool {
+			return m.Source == path && mountpoint.StateOf(m.Path) == mountpoint.Live
+		})
+		if i >= 0 {
+			err := errs.New(errs.Busy, "the client in %s is already mounted at %s", path, mounts[i].Path)
+			return nil, hint.Add(err, "use mount --bind, or give each mount its own token: dfs token create --client")
+		}
+		if time.Now().After(deadline) || !sleep(ctx, minBackoff) {
+			err := errs.New(errs.Busy, "another process is using the client in %s", path)
+			return nil, hint.Add(err, "dfs status --data %s", hint.Quote(path))
+		}
+	}
+}
+
+func (d *dataDir) load() error {
+	text, err := os.ReadFile(filepath.Join(d.path, keyName))
+	switch enrolled := IsEnrolled(d.path); {
+	case errors.Is(err, fs.ErrNotExist) && !enrolled:
+		return d.createKey()
+	case err == nil:
+		if d.key, err = identity.DecodeKey(text); err != nil || !enrolled {
+			break
+		}
+		if text, err = os.ReadFile(filepath.Join(d.path, stateName)); err == nil {
+			err = json.Unmarshal(text, &d.state)
+		}
+	}
+	if err != nil {
+		err = errs.Wrap(errs.KindOf(err), err, "read the client credentials in %s", d.path)
+	}
+	return hint.Add(err, "remove that directory and mount with a new token")
+}
+
+func (d *dataDir) createKey() (err error) {
+	if d.key, err = identity.NewKey(); err != nil {
+		return err
+	}
+	text, err := identity.EncodeKey(d.key)
+	if err != nil {
+		return err
+	}
+	return datadir.ReplaceFile(filepath.Join(d.path, keyName), text)
+}
+
+// save durably writes d.state.
+func (d *dataDir) save() error {
+	text, err := json.Marshal(d.state)
+	if err != nil {
+		return errs.Wrap(errs.Invalid, err, "encode %s", stateName)
+	}
+	return datadir.ReplaceFile(filepath.Join(d.path, stateName), append(text, '\n'))
+}
+
+// instance returns a text that distinguishes this directory from its copies.
+func (d *dataDir) instance() string {
+	var st unix.Stat_t
+	_ = unix.Stat(d.path, &st) // without it, a mount after a crash only has to wait for a lease
+	host, _ := os.Hostname()
+	return fmt.Sprintf("%s:%d:%d", host, st.Dev, st.Ino)
+}

@@ -1,0 +1,158 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"dfs/internal/clientlink"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+)
+
+// maxHomeBackoff bounds the pause between attempts to find a home, which count against the lease.
+const maxHomeBackoff = 250 * time.Millisecond
+
+// keepHome attaches the client to another node whenever it loses its home.
+func (s *session) keepHome() {
+	for {
+		select {
+		case <-s.ctx.Done():
+			return
+		case <-s.homeless:
+		}
+		for backoff := minBackoff; !s.tryAttach(); backoff = min(2*backoff, maxHomeBackoff) {
+			if !sleep(s.ctx, backoff) {
+				return
+			}
+		}
+	}
+}
+
+// tryAttach asks one of the connected nodes to become the home. If that fails, it dials two more.
+func (s *session) tryAttach() bool {
+	s.mu.Lock()
+	s.home = 0
+	if connected := slices.Collect(maps.Keys(s.links)); len(connected) > 0 {
+		s.home = connected[rand.IntN(len(connected))]
+	}
+	select {
+	case <-s.homeless: // concerns the previous candidate
+	default:
+	}
+	home := s.home
+	s.mu.Unlock()
+	if home != 0 {
+		err := s.request(s.ctx, home, clientlink.Request{Action: clientlink.Attach})
+		s.mu.Lock()
+		s.problem = err
+		s.mu.Unlock()
+		if err == nil {
+			s.log.Info("attached to another home", "home", home)
+			return true
+		}
+		s.endIfRefused(err)
+	}
+	s.Dial(s.first.Node) // no other may be known yet
+	nodes := s.cluster.Load().Nodes
+	for _, i := range rand.Perm(len(nodes))[:min(len(nodes), 2)] {
+		s.Dial(nodes[i].Node)
+	}
+	return false
+}
+
+// loseHome starts the search for a new home if node is the present one.
+func (s *session) loseHome(node ids.NodeID, reason error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if node == s.home {
+		s.home, s.problem = 0, reason
+		signal(s.homeless)
+	}
+}
+
+// noteProblem records a failure as the reason why there is no home, if there is none.
+func (s *session) noteProblem(err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.problem != nil {
+		s.problem = err
+	}
+}
+
+// currentHome returns the home node, or why there is none.
+func (s *session) currentHome() (ids.NodeID, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.problem != nil {
+		return 0, s.problem
+	}
+	return s.home, nil
+}
+
+// learn applies an update, unless its sender is no longer the home.
+func (s *session) learn(from ids.NodeID, kind clientlink.Kind, body []byte) error {
+	s.learning.Lock()
+	defer s.learning.Unlock()
+	s.mu.Lock()
+	current := from == s.home
+	s.mu.Unlock()
+	if !current {
+		return nil
+	}
+	if kind == clientlink.KindPlacement {
+		return s.place(body)
+	}
+	c, err := clientlink.Decode[clientlink.Cluster](body)
+	if err == nil {
+		s.cluster.Store(&c)
+		signal(s.clusterChanged)
+	}
+	return err
+}
+
+// ask sends a request to the home, and retries until a node answers it. It fails with
+// errs.Interrupted if ctx ends first.
+func (s *session) ask(ctx context.Context, req clientlink.Request) error {
+	for backoff := minBackoff; s.ctx.Err() == nil; backoff = min(2*backoff, maxHomeBackoff) {
+		home, err := s.currentHome()
+		if err == nil {
+			if err = s.request(ctx, home, req); !errors.Is(err, errs.Unavailable) {
+				return err
+			}
+		}
+		if !sleep(ctx, backoff) {
+			return errs.New(errs.Interrupted, "waiting for a node: %v", err)
+		}
+	}
+	return context.Cause(s.ctx)
+}
+
+// Members returns the nodes and clients that may have files open, in ascending order.
+func (s *session) Members() []ids.NodeID { return slices.Clone(s.cluster.Load().Members) }
+
+// Silent reports whether the locks of a node or of another client may be revoked.
+func (s *session) Silent(holder ids.NodeID) bool {
+	c := s.cluster.Load()
+	if !holder.IsClient() {
+		return slices.Contains(c.Silent, holder)
+	}
+	return holder <= c.LastClient && !slices.Contains(c.Members, holder)
+}
+
+// Fence asks the home to fence a lock holder. It fails with errs.NotPermitted unless the holder is
+// silent.
+func (s *session) Fence(ctx context.Context, holder ids.NodeID, incarnation uint32) error {
+	return s.ask(ctx, clientlink.Request{Action: clientlink.Fence, Holder: holder, Incarnation: incarnation})
+}
+
+// signal puts a token into a channel of capacity 1, unless there is one.
+func signal(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

@@ -1,0 +1,96 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/clientlink"
+	"dfs/internal/errs"
+	"dfs/internal/fsstore"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/shards"
+	"dfs/shards/placement"
+	"dfs/shards/router"
+)
+
+// A remote is the store of one incarnation, and implements fsstore.Cluster for it.
+type remote struct {
+	*session
+	router *router.Router
+	store  *fsstore.Store
+
+	layout    atomic.Pointer[layout]
+	routed    chan struct{} // closed once layout is set
+	setRouted func()
+}
+
+// layout is what the client derives from a placement.Map.
+type layout struct {
+	space     placement.Space
+	preferred []ids.Subgroup
+}
+
+// newRemote creates the router and the store, and starts s. The caller must call close.
+func newRemote(s *session, soft time.Duration) *remote {
+	w := &s.first.Welcome
+	r := &remote{session: s, routed: make(chan struct{})}
+	r.setRouted = sync.OnceFunc(func() { close(r.routed) })
+	r.layout.Store(&layout{})
+	r.router = router.New(router.Config{
+		Self: w.Client, Incarnation: w.Incarnation, Shards: w.Shards, Send: s.Send, Dial: s.Dial, OnFenced: s.end,
+		Query: fsstore.Query, Timeout: soft, Logger: s.log,
+	})
+	r.store = fsstore.New(fsstore.Config{
+		Router: r.router, Cluster: r, Self: w.Client, Incarnation: w.Incarnation, Shards: w.Shards,
+		Physical: func() hlc.Timestamp { return hlc.FromTime(time.Now()) },
+	})
+	s.running.Go(func() { r.router.Run(s.ctx) })
+	s.start(r.router, r.setPlacement)
+	return r
+}
+
+// close fails the calls in flight and closes the connections. It is idempotent.
+func (r *remote) close() {
+	r.router.Close()
+	r.session.close()
+}
+
+// setPlacement applies an encoded placement.Map.
+func (r *remote) setPlacement(body []byte) error {
+	m, err := clientlink.Decode[placement.Map](body)
+	if err != nil {
+		return err
+	}
+	if len(m.Owner) != r.first.Shards+1 {
+		return errs.New(errs.Invalid, "received the routes of %d subgroups", len(m.Owner))
+	}
+	r.router.SetRoutes(router.Routes{Owner: m.Owner, Nodes: m.Nodes, Full: m.Full(), Born: m.Born})
+	r.layout.Store(&layout{m.Space(), m.Preferred(r.first.Client, r.PreferredShards())})
+	r.setRouted()
+	return nil
+}
+
+// awaitRoutes waits until the home has described the cluster.
+func (r *remote) awaitRoutes(ctx context.Context) error {
+	select {
+	case <-r.routed:
+		return nil
+	case <-r.ctx.Done():
+		return context.Cause(r.ctx)
+	case <-ctx.Done():
+		if errors.Is(ctx.Err(), context.Canceled) {
+			return ctx.Err()
+		}
+		return errs.New(errs.Unavailable, "timed out waiting for the layout of the cluster")
+	}
+}
+
+// PreferredShards returns the data shards for new files, or nil if any will do.
+func (r *remote) PreferredShards() []ids.Subgroup { return r.layout.Load().preferred }
+
+// Capacity returns the space of the cluster.
+func (r *remote) Capacity() shards.Capacity { return shards.Capacity(r.layout.Load().space) }

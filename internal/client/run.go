@@ -1,0 +1,240 @@
+package client
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"log/slog"
+	"os"
+	"runtime/debug"
+	"slices"
+	"sync"
+	"time"
+
+	"dfs/fusefs"
+	"dfs/internal/clientlink"
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/mountpoint"
+	"dfs/internal/node/config"
+)
+
+// finalTimeout limits each of the two steps after an unmount: syncing and detaching.
+const finalTimeout = 3 * time.Second
+
+// Options holds the parameters of Run that are not mount options.
+type Options struct {
+	Program string       // version string, shown in the status
+	Logger  *slog.Logger // required
+	Ready   func()       // required; called once, when the filesystem is first mounted
+	// Watchdog enables the helper processes of package watchdog. The program must call
+	// watchdog.Main.
+	Watchdog bool
+}
+
+// RevokedError says that the cluster does not accept the client's credentials, and never will.
+type RevokedError struct{ error }
+
+func (e RevokedError) Unwrap() error { return e.error }
+
+// A process runs the consecutive incarnations of a client.
+type process struct {
+	cfg     Config
+	opts    Options
+	log     *slog.Logger
+	started time.Time
+	stop    context.CancelFunc
+	data    *dataDir // its state changes only on the goroutine of Run, under mu
+
+	mu      sync.Mutex
+	phase   control.Phase
+	waiting error    // why there is no session
+	session *session // nil between incarnations
+	grant   clientlink.Grant
+}
+
+// Run mounts the filesystem with the credentials in c.Data, and serves it until ctx ends or it is
+// unmounted. It then returns nil. It fails with RevokedError if the client was revoked, errs.Busy if
+// another mount uses the credentials, and errs.Unavailable if no node accepts the first mount within
+// c.Timeout. c must be valid and have its defaults. Run sets the memory limit of the whole process.
+func Run(ctx context.Context, c Config, o Options) (err error) {
+	data, err := openData(ctx, c.Data, false)
+	if err != nil {
+		return err
+	}
+	defer data.lock.Release()
+	if os.Getenv("GOMEMLIMIT") == "" {
+		debug.SetMemoryLimit(int64(c.Memory))
+	}
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	p := &process{
+		cfg: c, opts: o, log: o.Logger.With("client", data.state.Client.ClientNumber()), started: time.Now(),
+		stop: stop, data: data, phase: control.Starting,
+	}
+	p.opts.Ready = sync.OnceFunc(o.Ready)
+	api, err := control.Serve(c.Data, p.handle)
+	if err != nil {
+		return err
+	}
+	defer api.Close()
+	for timeout := c.Timeout; ; timeout = 0 {
+		mounted, err := p.runIncarnation(ctx, timeout)
+		switch {
+		case errors.Is(err, context.Canceled):
+			err = nil
+		case errors.Is(err, errs.AccessDenied) && errors.As(err, new(refusal)):
+			err = RevokedError{err}
+		case errors.Is(err, errs.Fenced) && ctx.Err() == nil:
+			p.log.Warn("this client was fenced; mounting again", "reason", err)
+			continue
+		case err != nil && mounted:
+			return err // the dead mount keeps applications from writing to the directory below
+		}
+		return errors.Join(err, mountpoint.DetachStale(c.Mount, c.Data))
+	}
+}
+
+// runIncarnation mounts and serves the filesystem once. It fails with errs.Fenced if the client was
+// fenced. timeout limits the wait for the cluster, unless it is 0.
+func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) (mounted bool, err error) {
+	starting, cancel := withTimeout(ctx, timeout)
+	defer cancel()
+	d, g, err := p.startIncarnation(starting)
+	if err != nil {
+		return false, err
+	}
+	s := newSession(d, g, p.log)
+	r := newRemote(s, time.Duration(p.cfg.Soft))
+	p.setSession(s, g.Grant)
+	defer func() {
+		p.setSession(nil, g.Grant)
+		r.close()
+	}()
+	var server *fusefs.Server
+	if err = g.skew; err == nil {
+		err = r.awaitRoutes(starting)
+	}
+	if err == nil {
+		server, err = fusefs.Mount(p.mountConfig(r.store, g.Grant))
+	}
+	if err != nil {
+		p.detach(s)
+		return false, err
+	}
+	p.setPhase(control.Serving)
+	p.log.Info("serving", "mount", p.cfg.Mount, "incarnation", g.Incarnation, "home", g.Node)
+	p.opts.Ready()
+	if err := p.supervise(ctx, s, server); err != nil {
+		r.close() // fails the calls in flight
+		p.abort(server)
+		return true, errors.Join(err, fusefs.Cover(p.mountConfig(nil, g.Grant)))
+	}
+	p.setPhase(control.Stopping)
+	p.unmount(server, r.store)
+	p.detach(s)
+	return true, nil
+}
+
+// startIncarnation asks the cluster for a new incarnation, and records it.
+func (p *process) startIncarnation(ctx context.Context) (dialer, *greeting, error) {
+	d := newDialer(p.data.state, p.data.key, p.cfg.Mount, time.Now)
+	d.hello.Directory, d.hello.Nonce = p.data.instance(), rand.Text()
+	g, err := d.dialAny(ctx, p.cfg.Addresses, p.data.state.Addresses, clientlink.Mount, func(why error) {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.phase, p.waiting = control.Waiting, why
+	})
+	if err != nil {
+		return d, nil, err
+	}
+	if err := p.save(func(s *state) { s.Incarnation = g.Incarnation }); err != nil {
+		p.log.Warn("failed to record the mount; after a crash, the next one waits for a lease", "err", err)
+	}
+	return d, g, nil
+}
+
+func (p *process) save(change func(*state)) error {
+	p.mu.Lock()
+	change(&p.data.state)
+	p.mu.Unlock()
+	return p.data.save()
+}
+
+func (p *process) mountConfig(store fusefs.Store, grant clientlink.Grant) fusefs.Config {
+	c := p.cfg
+	return fusefs.Config{
+		MountPoint: c.Mount, Source: c.Data, Store: store, Logger: p.log, Watchdog: p.opts.Watchdog,
+		ReadOnly: c.ReadOnly || grant.ReadOnly, Root: grant.Root,
+		Strict: c.Consistency == config.Strict, Cache: time.Duration(c.Cache), History: c.HistoryAccess(),
+		AllowOther: *c.AllowOther, Suid: c.Suid, Dev: c.Dev, NoExec: c.NoExec, NoAtime: c.Atime == config.NoAtime,
+	}
+}
+
+// supervise returns nil when ctx ends or the filesystem is unmounted, or why the mount cannot go
+// on. Meanwhile it saves the addresses of the nodes for the next mount.
+func (p *process) supervise(ctx context.Context, s *session, server *fusefs.Server) error {
+	for {
+		var addresses []string
+		for _, n := range s.cluster.Load().Nodes {
+			addresses = append(addresses, n.Addr)
+		}
+		if first := s.first.address; len(addresses) > 0 && !slices.Contains(addresses, first) {
+			addresses = append(addresses, first) // the others may not be reachable from here
+		}
+		if len(addresses) > 0 && !slices.Equal(addresses, p.data.state.Addresses) {
+			if err := p.save(func(s *state) { s.Addresses = addresses }); err != nil {
+				p.log.Warn("failed to save the addresses of the nodes", "err", err)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-server.Done():
+			return server.Wait()
+		case <-s.ctx.Done():
+			return context.Cause(s.ctx)
+		case <-s.clusterChanged:
+		}
+	}
+}
+
+// unmount removes the mount, even if it is in use, and briefly waits until its writes are durable.
+func (p *process) unmount(server *fusefs.Server, store fusefs.Store) {
+	err := server.Unmount(false)
+	if errors.Is(err, errs.Busy) {
+		p.log.Warn("the mount is in use; detaching it", "mount", p.cfg.Mount, "reason", err)
+		err = server.Unmount(true)
+	}
+	if err != nil {
+		p.log.Error("unmount failed", "mount", p.cfg.Mount, "err", err)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), finalTimeout)
+	defer cancel()
+	if err := store.Sync(ctx); err != nil {
+		p.log.Warn("stopped before all writes were durable", "err", err)
+	}
+}
+
+// abort removes a mount whose store is closed. Calls on its open files fail.
+func (p *process) abort(server *fusefs.Server) {
+	p.log.Warn("aborting the mount; applications must reopen their files", "mount", p.cfg.Mount)
+	var err error
+	if os.Geteuid() == 0 {
+		err = server.Abort()
+	} else {
+		err = server.Unmount(true)
+	}
+	if err != nil {
+		p.log.Error("unmount failed", "mount", p.cfg.Mount, "err", err)
+	}
+}
+
+// detach tells the cluster that the mount has ended, which releases its locks.
+func (p *process) detach(s *session) {
+	ctx, cancel := context.WithTimeout(context.Background(), finalTimeout)
+	defer cancel()
+	if err := s.ask(ctx, clientlink.Request{Action: clientlink.Detach}); err != nil && !errors.Is(err, errs.Fenced) {
+		p.log.Warn("failed to detach; the cluster will notice after a lease", "err", err)
+	}
+}

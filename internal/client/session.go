@@ -1,0 +1,277 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/clientlink"
+	"dfs/internal/errs"
+	"dfs/internal/identity"
+	"dfs/internal/ids"
+)
+
+// maxSilence is how long a node may be silent before the client uses another.
+const maxSilence = 2 * time.Second
+
+// An observer receives the events of the connections. The calls for one node are sequential.
+type observer interface {
+	OnUp(node ids.NodeID)
+	OnDown(node ids.NodeID)
+	OnMessage(node ids.NodeID, msg []byte)
+}
+
+// A session is the connections of one incarnation. It is safe for concurrent use.
+type session struct {
+	dialer   dialer
+	first    *greeting // started the incarnation; its address is known to work from this machine
+	log      *slog.Logger
+	observer observer
+	place    func(body []byte) error // applies a clientlink.KindPlacement frame
+	learning sync.Mutex              // keeps the update of a former home from overtaking that of the present one
+	ctx      context.Context         // its cause is why the session ended
+	end      context.CancelCauseFunc
+	running  sync.WaitGroup
+
+	cluster        atomic.Pointer[clientlink.Cluster] // never nil
+	clusterChanged chan struct{}                      // capacity 1
+	homeless       chan struct{}                      // the home was lost; capacity 1
+	lastRequest    atomic.Uint64
+
+	mu      sync.Mutex
+	links   map[ids.NodeID]*link // the established connections
+	wanted  map[ids.NodeID]bool  // nodes that have a goroutine; true if it must dial again
+	home    ids.NodeID           // the home, or the node that is asked to become it
+	problem error                // the latest failure to reach a node, while there is no home
+}
+
+// A link is a connection to a node.
+type link struct {
+	*clientlink.Conn
+	pending map[uint64]chan error // requests by ID; guarded by session.mu
+}
+
+// newSession returns a session for the incarnation that g started. The caller must call start and
+// close.
+func newSession(d dialer, g *greeting, log *slog.Logger) *session {
+	d.hello.Incarnation = g.Incarnation
+	s := &session{
+		dialer: d, log: log, clusterChanged: make(chan struct{}, 1), homeless: make(chan struct{}, 1),
+		links: map[ids.NodeID]*link{}, wanted: map[ids.NodeID]bool{g.Node: false},
+		first: g, home: g.Node,
+	}
+	s.ctx, s.end = context.WithCancelCause(context.Background())
+	s.cluster.Store(&clientlink.Cluster{})
+	return s
+}
+
+// start serves the first connection, and starts the background work.
+func (s *session) start(o observer, place func(body []byte) error) {
+	s.observer, s.place = o, place
+	s.running.Go(func() { s.maintain(s.first.Node, s.first) })
+	s.running.Go(s.watchLinks)
+	s.running.Go(s.keepHome)
+}
+
+// close closes all connections and waits for the session's goroutines.
+func (s *session) close() {
+	s.mu.Lock()
+	s.end(errs.New(errs.Unavailable, "the mount has ended"))
+	s.mu.Unlock()
+	s.running.Wait()
+}
+
+// Dial starts connecting to a node in the background, unless there is a connection.
+func (s *session) Dial(node ids.NodeID) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if _, running := s.wanted[node]; !running && s.ctx.Err() == nil {
+		s.running.Go(func() { s.maintain(node, nil) })
+	}
+	s.wanted[node] = s.links[node] == nil
+}
+
+// Send sends a router message without blocking. It drops the message if there is no connection.
+func (s *session) Send(node ids.NodeID, msg []byte) {
+	s.mu.Lock()
+	l := s.links[node]
+	s.mu.Unlock()
+	if l != nil {
+		l.Send(clientlink.KindRouter, msg)
+	}
+}
+
+// maintain serves g, if it is not nil, and connects to node for as long as Dial has asked for it.
+func (s *session) maintain(node ids.NodeID, g *greeting) {
+	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
+		if g == nil {
+			g = s.connect(node)
+		}
+		if g != nil {
+			start := time.Now()
+			s.serve(g)
+			if g = nil; time.Since(start) > maxBackoff {
+				backoff = minBackoff
+			}
+		}
+		if !sleep(s.ctx, backoff) || !s.stillWanted(node) {
+			return
+		}
+	}
+}
+
+// stillWanted reports whether maintain must continue, and otherwise records that it ends.
+func (s *session) stillWanted(node ids.NodeID) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.wanted[node] && len(s.addressesOf(node)) > 0 {
+		return true
+	}
+	delete(s.wanted, node)
+	return false
+}
+
+// addressesOf returns the addresses at which to try a node, or nil if it is not in the cluster.
+func (s *session) addressesOf(node ids.NodeID) (all []string) {
+	nodes := s.cluster.Load().Nodes
+	if i := slices.IndexFunc(nodes, func(p identity.Peer) bool { return p.Node == node }); i >= 0 {
+		all = append(all, nodes[i].Addr)
+	}
+	if node == s.first.Node && (all != nil || len(nodes) == 0) {
+		all = slices.Compact(append([]string{s.first.address}, all...))
+	}
+	return all
+}
+
+// connect tries once to connect to a node. A refusal of the mount ends the session (CM3).
+func (s *session) connect(node ids.NodeID) *greeting {
+	for _, address := range s.addressesOf(node) {
+		g, err := s.dialer.dial(s.ctx, address, clientlink.Link)
+		switch {
+		case err != nil:
+			s.endIfRefused(err)
+		case g.Node != node:
+			err = errs.New(errs.Unavailable, "node %d answers at the address of node %d", g.Node, node)
+		case g.skew == nil:
+			return g
+		default:
+			err = g.skew
+		}
+		if g != nil {
+			g.nc.Close()
+		}
+		s.noteProblem(err)
+	}
+	return nil
+}
+
+// endIfRefused ends the session if a node says that the client or its incarnation is not valid.
+func (s *session) endIfRefused(err error) {
+	if kind := errs.KindOf(err); kind == errs.AccessDenied || kind == errs.Fenced {
+		s.end(refusal{err})
+	}
+}
+
+// serve handles the frames of a connection until it ends.
+func (s *session) serve(g *greeting) {
+	l := &link{Conn: clientlink.NewConn(g.nc), pending: map[uint64]chan error{}}
+	defer context.AfterFunc(s.ctx, func() { l.Close(context.Cause(s.ctx)) })()
+	s.mu.Lock()
+	s.links[g.Node], s.wanted[g.Node] = l, false
+	s.mu.Unlock()
+	s.observer.OnUp(g.Node)
+	var err error
+	for err == nil {
+		var kind clientlink.Kind
+		var body []byte
+		if kind, body, err = l.Receive(); err == nil {
+			err = s.handle(g.Node, l, kind, body)
+		}
+	}
+	err = errs.Wrap(errs.Unavailable, l.Close(err), "lost the connection to node %d", g.Node)
+	if s.ctx.Err() == nil {
+		s.log.Info("lost a connection", "reason", err)
+	}
+	s.mu.Lock()
+	delete(s.links, g.Node)
+	for _, done := range l.pending {
+		done <- err
+	}
+	s.mu.Unlock()
+	s.loseHome(g.Node, err)
+	s.observer.OnDown(g.Node)
+}
+
+func (s *session) handle(node ids.NodeID, l *link, kind clientlink.Kind, body []byte) error {
+	switch kind {
+	case clientlink.KindRouter:
+		s.observer.OnMessage(node, body)
+	case clientlink.KindReply:
+		reply, err := clientlink.Decode[clientlink.Reply](body)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if done := l.pending[reply.ID]; done != nil && err == nil {
+			done <- clientlink.ErrorOf(reply.Failure)
+			delete(l.pending, reply.ID)
+		}
+		return err
+	case clientlink.KindDisown:
+		s.loseHome(node, errs.New(errs.Unavailable, "node %d has no quorum or has given up on this client", node))
+	case clientlink.KindCluster, clientlink.KindPlacement:
+		return s.learn(node, kind, body)
+	default:
+		return errs.New(errs.Invalid, "unexpected frame of kind %q", kind)
+	}
+	return nil
+}
+
+// watchLinks sends heartbeats and closes the connections of silent nodes.
+func (s *session) watchLinks() {
+	ticker := time.NewTicker(clientlink.Interval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-s.ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		s.mu.Lock()
+		for _, l := range s.links {
+			if l.Tick() >= maxSilence {
+				l.Close(errors.New("the node is silent"))
+			}
+		}
+		s.mu.Unlock()
+	}
+}
+
+// request sends req to a node and returns its answer. It fails with errs.Unavailable if there is
+// none.
+func (s *session) request(ctx context.Context, node ids.NodeID, req clientlink.Request) error {
+	req.ID = s.lastRequest.Add(1)
+	done := make(chan error, 1)
+	s.mu.Lock()
+	l := s.links[node]
+	if l != nil {
+		l.pending[req.ID] = done
+		l.Send(clientlink.KindRequest, clientlink.Encode(req))
+	}
+	s.mu.Unlock()
+	if l == nil {
+		return errs.New(errs.Unavailable, "not connected to node %d", node)
+	}
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+	case <-time.After(replyTimeout):
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(l.pending, req.ID)
+	return errs.New(errs.Unavailable, "node %d does not answer", node)
+}

@@ -1,0 +1,73 @@
+package client
+
+import (
+	"context"
+	"os"
+	"time"
+
+	"dfs/internal/clientlink"
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/identity"
+)
+
+// handle serves the control socket, where a client offers only its status and a shutdown.
+func (p *process) handle(_ context.Context, req control.Request) (control.Response, error) {
+	switch req.Command {
+	case control.CommandStop:
+		p.stop()
+	case control.CommandStatus:
+	default:
+		err := errs.New(errs.NotSupported, "%s is a client mount, and this command needs a node", p.cfg.Mount)
+		return control.Response{}, hint.Add(err, "run it on a node of the cluster")
+	}
+	return control.Response{Status: p.status()}, nil
+}
+
+func (p *process) setPhase(phase control.Phase) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.phase = phase
+}
+
+func (p *process) setSession(s *session, grant clientlink.Grant) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.session, p.grant, p.phase, p.waiting = s, grant, control.Starting, nil
+}
+
+func (p *process) status() *control.Status {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	state := &p.data.state
+	st := &control.Status{
+		Cluster: state.Cluster, Phase: p.phase, PID: os.Getpid(), Program: p.opts.Program,
+		Incarnation: state.Incarnation, Started: p.started, Now: time.Now(), Mount: p.cfg.Mount, Data: p.cfg.Data,
+		Links: control.LinksTLS, Consistency: p.cfg.Consistency,
+		Members: []control.Member{}, Nodes: []control.Node{}, Subgroups: []control.Subgroup{}, Groups: []control.Group{},
+		Client: &control.Client{
+			Number: state.Client.ClientNumber(), State: control.ClientUnmounted,
+			ReadOnly: p.cfg.ReadOnly || p.grant.ReadOnly, Path: p.grant.Path,
+		},
+	}
+	if state.Authority == (identity.Fingerprint{}) {
+		st.Links = control.LinksPlain
+	}
+	why := p.waiting
+	if s := p.session; s != nil {
+		st.Client.State, st.Client.Name = control.ClientMounted, s.dialer.hello.Name
+		if st.Client.Home, why = s.currentHome(); why != nil && st.Phase == control.Serving {
+			st.Phase = control.Waiting
+		}
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		for _, n := range s.cluster.Load().Nodes {
+			st.Nodes = append(st.Nodes, control.Node{Node: n.Node, Address: n.Addr, Connected: s.links[n.Node] != nil})
+		}
+	}
+	if why != nil {
+		st.Reason = why.Error()
+	}
+	return st
+}

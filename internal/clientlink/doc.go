@@ -1,0 +1,25 @@
+// Package clientlink implements the connection between a client mount and a node.
+//
+// A client dials a node's only port. If the cluster has a certificate authority, the connection uses
+// TLS (see package identity). Otherwise it is plain, and the node tells it from a link between nodes
+// by its first byte. Both sides then exchange frames:
+//
+//	bytes  field
+//	1      Kind
+//	4      length of the body, little-endian
+//	n      body
+//
+// The client sends a Hello and the node answers with a Welcome. After that, most frames carry the
+// messages of package router, which this package does not interpret. The other bodies are JSON.
+//
+// Each side sends a heartbeat in every Interval in which it has sent nothing else. Silence is
+// counted in intervals that the observer has lived through, so a process that was paused does not
+// blame its peers.
+//
+// # Invariants
+//
+//	CL1  Send never blocks. If the peer does not read, the connection is closed once the queue
+//	     exceeds its limit.
+//	CL2  Frames arrive complete and in order, or the connection ends.
+//	CL3  Malformed input causes an error, never a panic or an allocation beyond the size limit.
+package clientlink

@@ -1,0 +1,160 @@
+package node
+
+import (
+	"context"
+	"path"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/clientlink"
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/hlc"
+	"dfs/internal/identity"
+	"dfs/internal/ids"
+	"dfs/internal/node/clients"
+	"dfs/internal/node/membership"
+	"dfs/namespace"
+	"dfs/views"
+)
+
+// clientBackend implements clients.Backend, and the commands for tokens and clients.
+type clientBackend struct {
+	*cluster
+	server  *clients.Server
+	members *membership.Manager
+	holders *lockHolders
+	inView  atomic.Pointer[[]ids.NodeID] // nil before the first view
+}
+
+// openClients creates the server for client mounts, and makes them part of c.
+func (n *instance) openClients(c *cluster) {
+	n.clients = &clientBackend{cluster: c, members: n.members, holders: n.locks.holders}
+	c.clients = clients.New(clients.Config{
+		Self: n.cfg.ID, Cluster: n.cfg.Cluster, Authority: n.members.Authority(), Shards: n.data.Shards,
+		MaxSkew: time.Duration(n.cfg.MaxSkew), Registry: n.registry, Backend: n.clients, Clock: n.opts.Clock, Logger: n.log,
+	})
+	n.members.ServeClients(c.clients)
+	n.clients.server, n.api.clients = c.clients, n.clients
+}
+
+func (b *clientBackend) onView(v views.View) {
+	nodes := make([]ids.NodeID, len(v.Members))
+	for i, m := range v.Members {
+		nodes[i] = m.Node
+	}
+	b.inView.Store(&nodes)
+}
+
+// View implements clients.Backend.
+func (b *clientBackend) View() clients.View {
+	v := clients.View{Nodes: b.members.Nodes(), Members: b.nodes(), Silent: b.holders.silent()}
+	if nodes := b.inView.Load(); nodes != nil {
+		v.Serving, v.InView = b.root.Serving(), *nodes
+	}
+	return v
+}
+
+// Placement implements clients.Backend.
+func (b *clientBackend) Placement() ([]byte, <-chan struct{}) {
+	m, changed := b.placement.Map()
+	if m.Owner == nil {
+		return nil, changed
+	}
+	return clientlink.Encode(m), changed
+}
+
+// RefreshRoutes implements clients.Backend.
+func (b *clientBackend) RefreshRoutes(ctx context.Context) error {
+	return b.placement.RefreshRoutes(ctx)
+}
+
+// Accept implements clients.Backend.
+func (b *clientBackend) Accept(
+	client ids.NodeID, incarnation uint32, grant clientlink.Grant, send func([]byte),
+) clients.Gateway {
+	return b.router.Accept(client, b.guard(client, incarnation, grant), send)
+}
+
+// ReleaseLocks implements clients.Backend. It bypasses the mount's store, which would fence the
+// client.
+func (b *clientBackend) ReleaseLocks(ctx context.Context, client ids.NodeID, incarnation uint32) error {
+	op := namespace.ReleaseNode{Node: client, Incarnation: incarnation}
+	call, err := b.router.Background().Submit(ctx, ids.Namespace, op.Encode())
+	if err == nil {
+		_, err = call.Wait(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	return b.router.Sync(ctx, ids.Namespace)
+}
+
+// handle serves the commands for tokens and clients.
+func (b *clientBackend) handle(ctx context.Context, req control.Request) (resp control.Response, err error) {
+	switch req.Command {
+	case control.CommandToken:
+		if resp, err = b.members.CreateToken(req); err == nil {
+			resp.Pending = !b.recordJoinToken(ctx, resp.Token)
+		}
+	case control.CommandClientToken:
+		resp.Token, err = b.createClientToken(ctx, req)
+	case control.CommandTokens:
+		resp.Tokens, err = b.server.Tokens(ctx)
+	case control.CommandRevokeToken:
+		resp.Tokens = make([]control.Token, 1)
+		resp.Tokens[0], err = b.server.RevokeToken(ctx, req.Token)
+	case control.CommandClients:
+		resp.Clients, err = b.server.Clients(ctx)
+	case control.CommandRevokeClient:
+		err = b.server.Revoke(ctx, req.Node)
+	}
+	return resp, b.members.WrapTimeout(ctx, err)
+}
+
+// recordJoinToken reports whether it has added a join token to the list. The token is valid in any
+// case, so that it can be created without a quorum.
+func (b *clientBackend) recordJoinToken(ctx context.Context, text string) bool {
+	t, err := identity.ParseToken(text)
+	return err == nil && b.root.Serving() && b.server.RecordToken(ctx, t, clientlink.Grant{}) == nil
+}
+
+func (b *clientBackend) createClientToken(ctx context.Context, req control.Request) (string, error) {
+	const year = 365 * 24 * 3600 // above the maximum, and far from an overflow
+	t, err := b.members.NewClientToken(time.Duration(min(max(req.Lifetime, 0), year)) * time.Second)
+	if err != nil {
+		return "", err
+	}
+	grant, err := b.resolveGrant(ctx, req.Path)
+	if err != nil {
+		return "", err
+	}
+	grant.ReadOnly = req.ReadOnly
+	return t.Encode(), b.server.RecordToken(ctx, t, grant)
+}
+
+// resolveGrant returns the grant for a directory. It follows no symbolic links.
+func (b *clientBackend) resolveGrant(ctx context.Context, dir string) (clientlink.Grant, error) {
+	dir = path.Clean("/" + dir)
+	if dir == "/" {
+		return clientlink.Grant{}, nil
+	}
+	if _, err := b.router.ReadLatest(ctx, ids.Namespace); err != nil {
+		return clientlink.Grant{}, err
+	}
+	names, ino := b.router.At(ids.Namespace, hlc.Latest), ids.RootIno
+	for name := range strings.SplitSeq(dir[1:], "/") {
+		next, kind, err := namespace.Lookup(names, ino, name)
+		if err == nil && kind != namespace.Directory {
+			err = errs.NotDirectory
+		}
+		if err != nil {
+			return clientlink.Grant{}, hint.Add(errs.Wrap(errs.KindOf(err), err, "%s in the filesystem", dir),
+				"name a directory in a mount on this machine, or give its path from the root of the filesystem")
+		}
+		ino = next
+	}
+	return clientlink.Grant{Root: ino, Path: dir}, nil
+}

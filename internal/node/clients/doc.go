@@ -1,0 +1,30 @@
+// Package clients is a node's side of client mounts: it issues and redeems tokens, authenticates
+// connections, passes their requests to the router, and tracks which clients are alive.
+//
+// The registry has a record for each token and each client. A client's record holds the hash of its
+// key, its grant, its latest incarnation and its state:
+//
+//	unmounted --mount--> mounted --a lease of silence--> expired
+//	    ^                 |   ^                            |
+//	    +-----detach------+   +------attach or mount-------+
+//
+// A mounted client has a home node, which watches its heartbeats and sends it what it needs to know
+// about the cluster. The record is written only when the state or the home changes. If the home
+// leaves the view, the client attaches to another node, and the leader expires a client that does
+// not.
+//
+// Only mounted clients count as members, for which unlinked files are kept. The others are silent:
+// their locks may be revoked after they have been fenced.
+//
+// # Invariants
+//
+//	CN1  A client token admits one key, at any node, and only until it expires or is revoked. A join
+//	     token admits no client.
+//	CN2  A connection is served only with the grant in the registry, for the key and the latest
+//	     incarnation of a client that is neither revoked nor fenced.
+//	CN3  At most one mount uses a client's credentials. A new one ends the connections of the
+//	     previous one.
+//	CN4  A client expires after a lease of silence, not counting time without a quorum.
+//	CN5  A client can have only a silent lock holder fenced, and only an incarnation that has
+//	     existed.
+package clients

@@ -1,0 +1,118 @@
+package clients
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/clientlink"
+	"dfs/internal/control"
+	"dfs/internal/identity"
+	"dfs/internal/ids"
+	"dfs/internal/registry"
+)
+
+// Backend is the rest of the node. Its methods must be safe for concurrent use.
+type Backend interface {
+	// Accept returns the gateway for one connection of a mount. send does not block.
+	Accept(client ids.NodeID, incarnation uint32, grant clientlink.Grant, send func(msg []byte)) Gateway
+	// Fence returns once no later operation of a mount can take effect.
+	Fence(ctx context.Context, holder ids.NodeID, incarnation uint32) error
+	// ReleaseLocks durably releases the locks of a client's mounts up to incarnation.
+	ReleaseLocks(ctx context.Context, client ids.NodeID, incarnation uint32) error
+	// View returns what this node knows about the nodes, without blocking.
+	View() View
+	// RefreshRoutes brings Placement up to date with the registry.
+	RefreshRoutes(ctx context.Context) error
+	// Placement returns the body of a clientlink.KindPlacement frame, or nil if it is not known yet,
+	// and a channel that is closed when the routes change. It does not block.
+	Placement() (body []byte, changed <-chan struct{})
+}
+
+// A Gateway serves the router messages of one connection.
+type Gateway interface {
+	Handle(msg []byte) error // an error closes the connection
+	Close()
+}
+
+// View describes the nodes of the cluster.
+type View struct {
+	Serving bool                  // this node is part of a quorum
+	InView  []ids.NodeID          // the members of the view; the first is the leader
+	Nodes   []identity.Peer       // all configured nodes
+	Members []ids.NodeID          // the nodes that may have files open, ascending
+	Silent  map[ids.NodeID]uint32 // the last incarnation of each node whose locks may be revoked
+}
+
+// Config configures a Server. All fields are required.
+type Config struct {
+	Self      ids.NodeID
+	Cluster   string
+	Authority identity.Fingerprint // zero in a static cluster
+	Shards    int
+	MaxSkew   time.Duration
+	Registry  *registry.Client
+	Backend   Backend
+	Clock     func() time.Time
+	Logger    *slog.Logger
+}
+
+// A Server serves the clients that connect to one node. It is safe for concurrent use.
+type Server struct {
+	cfg       Config
+	cached    atomic.Pointer[roll]
+	greetings chan struct{} // semaphore of size maxGreetings
+	wake      chan struct{} // makes Run update the connections; capacity 1
+	serving   sync.WaitGroup
+
+	mu       sync.Mutex
+	conns    map[ids.NodeID]*conn         // at most one for each client; nil after Run
+	silence  map[ids.NodeID]time.Duration // of the clients that this node must expire
+	busy     map[ids.NodeID]bool          // clients whose expiry or revocation is being written
+	unserved time.Duration                // for how long this node has had no quorum
+}
+
+// New returns a Server. The caller must call Run.
+func New(cfg Config) *Server {
+	return &Server{
+		cfg: cfg, greetings: make(chan struct{}, maxGreetings), wake: make(chan struct{}, 1),
+		conns: map[ids.NodeID]*conn{}, busy: map[ids.NodeID]bool{},
+	}
+}
+
+// roll returns the client records of the registry's latest snapshot.
+func (s *Server) roll() *roll {
+	snapshot, changed := s.cfg.Registry.Snapshot()
+	l := s.cached.Load()
+	if l == nil || l.changed != changed {
+		l = newRoll(snapshot, changed)
+		s.cached.Store(l)
+	}
+	return l
+}
+
+// Members returns the IDs of the mounted clients in ascending order. The caller must not modify
+// the result.
+func (s *Server) Members() []ids.NodeID { return s.roll().members }
+
+// Silent reports whether id is a client whose locks may be revoked.
+func (s *Server) Silent(id ids.NodeID) bool {
+	r := s.roll().records[id]
+	return r != nil && !r.live()
+}
+
+// Clients lists all clients. It waits for a quorum.
+func (s *Server) Clients(ctx context.Context) ([]control.Client, error) {
+	_, err := s.cfg.Registry.Refresh(ctx)
+	return s.roll().describe(), err
+}
+
+// Status lists the clients that are mounted or expired, as far as this node knows.
+func (s *Server) Status() []control.Client {
+	return slices.DeleteFunc(s.roll().describe(), func(c control.Client) bool {
+		return c.State != control.ClientMounted && c.State != control.ClientExpired
+	})
+}

@@ -1,0 +1,152 @@
+package clients
+
+import (
+	"bytes"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"dfs/internal/clientlink"
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+)
+
+// maxUnserved is how long a node without a quorum remains a home. It exceeds the duration of a view
+// change, and leaves its clients most of a lease to attach elsewhere.
+const maxUnserved = 3 * time.Second
+
+var errStopping = errs.New(errs.Unavailable, "the node is stopping")
+
+// Run sends heartbeats and updates, and expires silent clients, until ctx ends. It then closes all
+// connections and waits for them.
+func (s *Server) Run(ctx context.Context) {
+	ticker := time.NewTicker(clientlink.Interval)
+	defer ticker.Stop()
+	defer s.stop()
+	for {
+		registryChanged, routesChanged := s.inform()
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+			s.tick(ctx)
+		case <-s.wake:
+		case <-registryChanged:
+		case <-routesChanged:
+		}
+	}
+}
+
+func (s *Server) stop() {
+	s.mu.Lock()
+	for _, c := range s.conns {
+		c.Close(errStopping)
+	}
+	s.conns = nil
+	s.mu.Unlock()
+	s.serving.Wait()
+}
+
+// inform closes the connections that are no longer authorized (CN2), and sends changes to the
+// clients whose home this node is. It returns channels that are closed when it is due again.
+func (s *Server) inform() (registryChanged, routesChanged <-chan struct{}) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var placement []byte
+	if len(s.conns) > 0 { // before the roll: a fenced client must not learn of a group that lacks its fence
+		placement, routesChanged = s.cfg.Backend.Placement()
+	}
+	l := s.roll()
+	var cluster []byte
+	for id, c := range s.conns {
+		switch r := l.records[id]; {
+		case r == nil || r.Revoked || r.Incarnation != c.incarnation || l.fenced[id] >= c.incarnation:
+			c.Close(errs.New(errs.AccessDenied, "the mount was revoked, replaced or fenced"))
+		case !c.home:
+		case r.Home != s.cfg.Self || s.unserved >= maxUnserved:
+			c.home = false
+			c.Send(clientlink.KindDisown, nil)
+		default:
+			if cluster == nil {
+				cluster = s.encodeCluster(l)
+			}
+			c.sendChanged(clientlink.KindCluster, &c.cluster, cluster)
+			c.sendChanged(clientlink.KindPlacement, &c.placement, placement)
+		}
+	}
+	return l.changed, routesChanged
+}
+
+func (s *Server) encodeCluster(l *roll) []byte {
+	v := s.cfg.Backend.View()
+	return clientlink.Encode(clientlink.Cluster{
+		Nodes: v.Nodes, Members: slices.Concat(v.Members, l.members), Silent: slices.Sorted(maps.Keys(v.Silent)),
+		LastClient: l.last,
+	})
+}
+
+// sendChanged sends body unless it equals *last, the previous frame of its kind.
+func (c *conn) sendChanged(kind clientlink.Kind, last *[]byte, body []byte) {
+	if body != nil && !bytes.Equal(*last, body) {
+		*last = body
+		c.Send(kind, body)
+	}
+}
+
+// tick accounts for one clientlink.Interval (CN4).
+func (s *Server) tick(ctx context.Context) {
+	v := s.cfg.Backend.View()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	heard := make(map[ids.NodeID]time.Duration, len(s.conns))
+	for id, c := range s.conns {
+		if heard[id] = c.Tick(); heard[id] >= clientlink.Lease {
+			c.Close(errs.New(errs.Unavailable, "the client is silent"))
+		}
+	}
+	if !v.Serving {
+		if s.unserved += clientlink.Interval; s.unserved >= maxUnserved {
+			s.silence = nil // clients cannot attach without a quorum, so they get a new lease
+		}
+		return
+	}
+	s.unserved = 0
+	leader := v.InView[0] == s.cfg.Self
+	before := s.silence
+	s.silence = map[ids.NodeID]time.Duration{}
+	for id, r := range s.roll().records {
+		switch {
+		case r.Revoked && r.State != control.ClientUnmounted && leader:
+			s.write(ctx, id, func(ctx context.Context) error { return s.Revoke(ctx, id) })
+		case r.live() && (r.Home == s.cfg.Self || leader && !slices.Contains(v.InView, r.Home)):
+			silence, connected := heard[id]
+			if !connected {
+				silence = before[id] + clientlink.Interval
+			}
+			if s.silence[id] = silence; silence >= clientlink.Lease {
+				s.write(ctx, id, func(ctx context.Context) error { return s.expire(ctx, r) })
+			}
+		}
+	}
+}
+
+// write runs fn in the background, unless an earlier one for the same client is running. The next
+// tick retries after a failure. The caller holds s.mu.
+func (s *Server) write(ctx context.Context, id ids.NodeID, fn func(context.Context) error) {
+	if s.busy[id] {
+		return
+	}
+	s.busy[id] = true
+	s.serving.Go(func() {
+		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+		defer cancel()
+		if err := fn(ctx); err != nil {
+			s.cfg.Logger.Debug("failed to update a client's record", "client", id.ClientNumber(), "reason", err)
+		}
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.busy, id)
+	})
+}

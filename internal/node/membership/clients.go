@@ -1,0 +1,72 @@
+package membership
+
+import (
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"net"
+	"slices"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/identity"
+	"dfs/internal/ids"
+	"dfs/internal/node/config"
+)
+
+// A ClientServer serves client mounts and keeps the list of tokens; see package clients.
+type ClientServer interface {
+	// Greet reads the handshake of a client connection and returns the function that serves it.
+	Greet(nc net.Conn) (serve func(context.Context))
+	// UseJoinToken fails if a join token was revoked.
+	UseJoinToken(ctx context.Context, t identity.Token, key ed25519.PublicKey) error
+}
+
+// ServeClients passes client connections and join tokens to s. Call it before Connect.
+func (m *Manager) ServeClients(s ClientServer) {
+	m.clients = s
+	if m.admission != nil {
+		m.admission.useToken = func(ctx context.Context, t identity.Token, key ed25519.PublicKey) error {
+			return m.WrapTimeout(ctx, s.UseJoinToken(ctx, t, key))
+		}
+	}
+}
+
+// Authority returns the fingerprint of the cluster's CA, or zero in a static cluster.
+func (m *Manager) Authority() identity.Fingerprint {
+	if m.creds == nil {
+		return identity.Fingerprint{}
+	}
+	return m.creds.Authority.Fingerprint()
+}
+
+// Nodes returns the configured nodes and the addresses at which they are dialed, in order of ID.
+func (m *Manager) Nodes() []identity.Peer {
+	nodes := []identity.Peer{{Node: m.cfg.ID, Addr: m.cfg.Advertised()}}
+	for id, address := range m.roster.Others() {
+		nodes = append(nodes, identity.Peer{Node: id, Addr: address})
+	}
+	slices.SortFunc(nodes, func(a, b identity.Peer) int { return cmp.Compare(a.Node, b.Node) })
+	return nodes
+}
+
+// NewClientToken returns a token for a client mount. It is not valid until it has been recorded.
+func (m *Manager) NewClientToken(lifetime time.Duration) (identity.Token, error) {
+	if m.cfg.Listen == "" {
+		err := errs.New(errs.NotSupported, "this node is standalone and accepts no connections")
+		return identity.Token{}, hint.Add(err, "to create a cluster that clients can mount: dfs init --help")
+	}
+	isRunning := func(id ids.NodeID) bool { return id == m.cfg.ID || m.links.connected(id) }
+	var running, rest []string
+	for _, p := range m.Nodes() {
+		switch {
+		case len(p.Addr) > config.MaxAddressLen:
+		case isRunning(p.Node):
+			running = append(running, p.Addr)
+		default:
+			rest = append(rest, p.Addr)
+		}
+	}
+	return identity.NewClientToken(m.Authority(), m.cfg.Cluster, append(running, rest...), lifetime, m.clock())
+}

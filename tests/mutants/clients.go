@@ -1,0 +1,25 @@
+package mutants
+
+const clientTests = "./internal/node/clients Test"
+
+// clientMounts holds the bugs that would admit the wrong client, or misjudge whether one is alive.
+var clientMounts = []mutant{
+	one("a client token admits a second key", clientTests, "internal/node/clients/tokens.go",
+		`case r.Key != "" && r.Key != key:`, `case r.Key != "" && r.Key != key && false:`),
+	one("a join token admits a client", clientTests, "internal/node/clients/tokens.go",
+		"case r == nil || !r.Client:", "case r == nil:"),
+	one("the key in a Hello is believed in a cluster with a CA", clientTests, "internal/node/clients/conn.go",
+		"h.Key = identity.ClientKey(nc)", "_ = identity.ClientKey(nc)"),
+	one("a revoked client keeps its connection", clientTests, "internal/node/clients/watch.go",
+		"case r == nil || r.Revoked ||", "case r == nil ||"),
+	one("a copy of a client's credentials takes over its mount", clientTests, "internal/node/clients/mounts.go",
+		"r.Directory == h.Directory && ", ""),
+	one("a fenced client may connect", clientTests, "internal/node/clients/mounts.go",
+		" || l.fenced[r.ID] >= incarnation {", " {"),
+	one("a client's lease runs without a quorum", clientTests, "internal/node/clients/watch.go",
+		"s.silence = nil //", "_ = s.silence //"),
+	one("a client outlives its home forever", clientTests, "internal/node/clients/watch.go",
+		"|| leader && !slices.Contains(v.InView, r.Home)", "|| leader && !slices.Contains(v.InView, s.cfg.Self)"),
+	one("a client may fence a live lock holder", clientTests, "internal/node/clients/mounts.go",
+		"if !silent || incarnation > latest {", "if !silent && latest == 0 || incarnation > latest {"),
+}
