@@ -3,6 +3,7 @@ package multicast
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"dfs/internal/errs"
@@ -64,7 +65,8 @@ type Config struct {
 	// nil means all members of the view.
 	Members []ids.Rank
 	// Rings holds one ring per entry of Members: this node's own ring and its mirrors of the
-	// others. All have the same size, a power of two from 4 KiB to 4 GiB. They need not be zeroed.
+	// others. A member's ring has the same size everywhere, a power of two from MinRing to 4 GiB.
+	// Rings need not be zeroed.
 	Rings [][]byte
 	Clock *hlc.Clock    // the node's clock, which the group reads and advances
 	After hlc.Timestamp // all timestamps of the view are later; equal on all members
@@ -81,7 +83,7 @@ type Config struct {
 	// MaxInFlight limits this node's messages that are reserved but not yet logged by all members.
 	// It must be equal on all members. The default is 65536.
 	MaxInFlight   int
-	MaxQuiet      int           // released bytes of peers' rings that force a push; default 1/8 ring
+	MaxQuiet      int           // released bytes of peers' rings that force a push; default 1/8 of the least
 	MaxBatch      int           // messages delivered per step; default 512
 	MaxBatchBytes int           // record bytes delivered per step; default 8 MiB
 	MaxAhead      hlc.Timestamp // nanoseconds that a peer's clock may be ahead; default 10 s
@@ -95,9 +97,11 @@ const (
 	defaultBatchBytes = 8 << 20
 	defaultAhead      = hlc.Timestamp(10e9)
 	defaultRelayFrom  = 128 << 10
-	minRing           = 1 << 12
 	maxRing           = 1 << 32
 )
+
+// MinRing is the size of the smallest ring in bytes.
+const MinRing = 1 << 12
 
 func (c Config) withDefaults() Config {
 	if c.Members == nil && c.Table != nil {
@@ -115,7 +119,7 @@ func (c Config) withDefaults() Config {
 		c.MaxInFlight = defaultInFlight
 	}
 	if c.MaxQuiet == 0 && len(c.Rings) > 0 {
-		c.MaxQuiet = len(c.Rings[0]) / 8
+		c.MaxQuiet = len(slices.MinFunc(c.Rings, func(a, b []byte) int { return len(a) - len(b) })) / 8
 	}
 	if c.MaxBatch == 0 {
 		c.MaxBatch = defaultBatch
@@ -270,9 +274,9 @@ func (c Config) validate() error {
 		addProblem("there are %d Rings for %d Members", len(c.Rings), len(c.Members))
 	}
 	for i, ring := range c.Rings {
-		if n := len(ring); n != len(c.Rings[0]) || n < minRing || n > maxRing || n&(n-1) != 0 {
-			addProblem("Rings[%d] has %d bytes; sizes must be equal powers of two from %d to %d",
-				i, n, minRing, maxRing)
+		if n := len(ring); n < MinRing || n > maxRing || n&(n-1) != 0 {
+			addProblem("Rings[%d] has %d bytes; sizes must be powers of two from %d to %d",
+				i, n, MinRing, maxRing)
 		}
 	}
 	if c.MaxInFlight < 0 || c.MaxQuiet < 0 || c.MaxBatch < 0 || c.MaxBatchBytes < 0 ||

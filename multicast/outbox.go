@@ -6,9 +6,9 @@ import (
 	"dfs/versionlog/record"
 )
 
-// maxShare limits a message to 1/maxShare of the ring. Padding at most doubles its size, so a
+// MaxShare limits a message to 1/MaxShare of the ring. Padding at most doubles its size, so a
 // message always fits in an empty ring.
-const maxShare = 4
+const MaxShare = 4
 
 // Outbox allocates space in the local ring to concurrent senders. The caller guards it with a
 // mutex, the outbox lock: Reserve under the lock, build the record without it, and Commit under the
@@ -47,7 +47,7 @@ type Reservation struct {
 // record may take at most a quarter of the ring.
 func (o *Outbox) Fits(opLen, dataLen int) bool {
 	return opLen >= 0 && opLen <= record.MaxOp && dataLen >= 0 && dataLen <= record.MaxData &&
-		record.Size(opLen, dataLen) <= len(o.ring)/maxShare
+		record.Size(opLen, dataLen) <= len(o.ring)/MaxShare
 }
 
 // Reserve allocates ring space for a message. It returns false if the ring is full, too many
@@ -108,6 +108,9 @@ func (o *Outbox) Commit(r Reservation) {
 
 // Open returns the number of uncommitted reservations. The caller must hold the outbox lock.
 func (o *Outbox) Open() int { return o.open }
+
+// Size returns the size of the ring in bytes.
+func (o *Outbox) Size() int { return len(o.ring) }
 
 // Used returns the number of reserved ring bytes that some member has yet to log. The caller must
 // hold the outbox lock.

@@ -120,7 +120,7 @@ func (g *Group) parse(m *member, tail uint64) (record.Record, error) {
 			m.parsed, size, ring)
 	case kind != record.Pad && kind != record.Op || r.MetadataOnly():
 		return nil, errs.New(errs.Corrupt, "ring at byte %d: unexpected record of kind %d", m.parsed, kind)
-	case kind == record.Op && size > ring/maxShare:
+	case kind == record.Op && size > ring/MaxShare:
 		return nil, errs.New(errs.Corrupt, "ring at byte %d: message of %d bytes is too large for a ring of %d",
 			m.parsed, size, ring)
 	}

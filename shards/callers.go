@@ -29,6 +29,7 @@ type callers struct {
 	built         sync.Cond     // signaled when building drops to 0
 	ringAvailable chan struct{} // closed and replaced when blocked submitters should retry
 	catchUp       catchUpThrottle
+	ring          ringDemand
 
 	waiters   []*waiter
 	held      []heldResult

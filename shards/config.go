@@ -77,7 +77,7 @@ type Config struct {
 
 	Relay     Relay // by default the faster mode is chosen by measurement
 	RelayFrom int   // bytes of data that make a message large; default 128 KiB
-	RingBytes int   // size of each member's ring, a power of two; default 16 MiB
+	RingBytes int   // a power of two: the size of a ring with up to 5 members; default 16 MiB
 
 	Heartbeat    time.Duration // longest interval between pushes of the row; default 250 ms
 	SyncAfter    time.Duration // delay of a sync that no caller waits for; default 50 ms

@@ -72,4 +72,6 @@
 //	    The filesystem uses this never to revoke a lock of a member.
 //	G15 A member that stays far slower than its peers leaves the view if a quorum and a replica of
 //	    every shard remain. It throttles no writer, and returns only when it keeps up or is needed.
+//	G16 The rings of a view take at most five times Config.RingBytes, except those that members have
+//	    asked to be larger. Every operation that fits a full ring can be sent in a view of any size.
 package shards

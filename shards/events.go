@@ -208,6 +208,7 @@ func (n *Node) tick() {
 	n.fetcher.tick()
 	n.stateReceiver.tick()
 	n.rollOverView()
+	n.resizeRing()
 	n.finishRebalance()
 	n.pursueWanted()
 	n.reconfig.advance()

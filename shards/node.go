@@ -2,6 +2,7 @@ package shards
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -141,7 +142,7 @@ func (n *Node) Start(f fabric.Fabric) {
 	n.fab = f
 	for _, o := range n.orders {
 		// Allocating the rings triggers Go's garbage collector, which would delay the first view.
-		o.newRings(len(n.cfg.Nodes), n.cfg.RingBytes)
+		o.newRings(slices.Repeat([]int{n.cfg.baseRing(len(n.cfg.Nodes))}, len(n.cfg.Nodes)))
 	}
 	n.applyEffects(n.core.Start(n.cfg.Monotonic()))
 	n.fab.Flush()

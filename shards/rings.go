@@ -1,6 +1,8 @@
 package shards
 
 import (
+	"slices"
+
 	"dfs/internal/fabric"
 	"dfs/internal/ids"
 	"dfs/multicast"
@@ -14,13 +16,14 @@ func ringRegion(v ids.ViewID, g ids.Group, owner ids.Rank) fabric.RegionID {
 	return fabric.RegionID(uint64(v)<<32 | uint64(g)<<12 | uint64(owner))
 }
 
-// newRings provides a ring of size bytes for each member, reusing those left by releaseRings.
-func (o *order) newRings(members, size int) {
+// newRings provides rings of the given sizes in bytes, reusing those left by releaseRings.
+func (o *order) newRings(sizes []int) {
 	free := o.rings
-	o.rings = make([][]byte, members)
-	for r := range o.rings {
-		if len(free) > 0 {
-			o.rings[r], free = free[0], free[1:]
+	o.rings = make([][]byte, len(sizes))
+	for r, size := range sizes {
+		if i := slices.IndexFunc(free, func(ring []byte) bool { return len(ring) == size }); i >= 0 {
+			o.rings[r] = free[i]
+			free = slices.Delete(free, i, i+1)
 		} else {
 			o.rings[r] = fabric.AllocUninit(size) // zeroing would prolong the view change
 		}

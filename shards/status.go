@@ -147,7 +147,7 @@ func (n *Node) StatusNow() Status {
 			RingBytes: n.cfg.RingBytes, Stalled: len(o.stalled) > 0,
 		}
 		if o.outbox != nil {
-			g.RingUsed = o.outbox.Used()
+			g.RingBytes, g.RingUsed = o.outbox.Size(), o.outbox.Used()
 		}
 		s.Groups = append(s.Groups, g)
 	}

@@ -92,7 +92,7 @@ func dataSize(data [][]byte) (size int) {
 
 func (n *Node) trySubmit(sub ids.Subgroup, op []byte, data [][]byte) (call *Call, retry <-chan struct{}, err error) {
 	size := dataSize(data)
-	if size > MaxData || len(op) > record.MaxOp {
+	if size > MaxData || len(op) > record.MaxOp || !n.cfg.fitsRing(len(op), size) {
 		return nil, nil, errs.New(errs.TooLarge, "operation of %d bytes with %d bytes of data", len(op), size)
 	}
 	o, err := n.orders.of(sub)
@@ -111,7 +111,8 @@ func (n *Node) trySubmit(sub ids.Subgroup, op []byte, data [][]byte) (call *Call
 	}
 	var slot multicast.Reservation
 	out, ok := o.outbox, false
-	if out != nil && !n.throttledLocked(o, size) {
+	c.ring.note(&n.cfg, record.Size(len(op), size))
+	if out != nil && out.Fits(len(op), size) && !n.throttledLocked(o, size) {
 		slot, ok = out.Reserve(len(op), size)
 	}
 	if !ok {

@@ -75,6 +75,7 @@ func (n *Node) logStatus() views.LogStatus {
 	n.callers.mu.Lock()
 	defer n.callers.mu.Unlock()
 	s.Floor = max(s.Floor, n.callers.floor)
+	s.MinRing = n.ringNeededLocked()
 	return s
 }
 
@@ -220,11 +221,11 @@ func (n *Node) activate(view views.View, mustAwaitLeases bool) {
 // startMulticast creates the multicast group of o in v. Its timestamps will exceed after.
 func (n *Node) startMulticast(v *activeView, o *order, after hlc.Timestamp) error {
 	relay := v.relayMode(n.cfg.Relay)
-	o.newRings(len(v.Members), n.cfg.RingBytes)
+	o.newRings(n.cfg.ringSizes(&v.View))
 	mc, err := multicast.New(multicast.Config{
 		Table: v.table, Group: o.id, View: v.ID, Rings: o.rings, Clock: &n.applier.clock, After: after,
 		Subgroups: n.cfg.subgroups(), IsReplica: v.isReplica(), Relay: relay, RelayFrom: n.cfg.RelayFrom,
-		MaxQuiet: n.cfg.RingBytes / quietRingDivisor,
+		MaxQuiet: n.cfg.baseRing(len(v.Members)) / quietRingDivisor,
 	})
 	if err != nil {
 		return err
@@ -278,6 +279,7 @@ func (n *Node) open() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.members, c.quorumLost = v.memberIDs(), false
+	c.ring.base = n.cfg.baseRing(len(v.Members))
 	for _, o := range n.orders {
 		o.setDurable(o.last) // every member synced its log before it installed the view
 		o.outbox = o.mc.Outbox()

@@ -66,8 +66,16 @@ func (e *encoder) trim(t *Trim) {
 	}
 }
 
+// minRingsBit is set in the encoded ID of a View that has MinRings.
+const minRingsBit = 1 << 32
+
 func (e *encoder) view(v *View) {
-	e.u64(uint64(v.ID))
+	if v.MinRings == nil {
+		e.u64(uint64(v.ID))
+	} else {
+		e.u64(uint64(v.ID) | minRingsBit)
+		e.b = codec.AppendList(e.b, v.MinRings)
+	}
 	e.u64(uint64(v.Floor))
 	e.u64(uint64(len(v.Members)))
 	for _, m := range v.Members {
@@ -140,9 +148,14 @@ func (d *decoder) trim() *Trim {
 
 // view decodes a view, whose members must be sorted by node ID.
 func (d *decoder) view() View {
-	v := View{ID: ids.ViewID(d.Uint32()), Floor: hlc.Timestamp(d.Uvarint())}
-	d.Require(v.ID < ids.MaxView)
-	v.Members = codec.List(d.Count(maxMembers), d.member)
+	id := d.Uvarint()
+	v := View{ID: ids.ViewID(id % minRingsBit)}
+	d.Require(id < 2*minRingsBit && v.ID < ids.MaxView)
+	if id >= minRingsBit {
+		v.MinRings = codec.List(d.Count(maxMembers), d.Uvarint)
+	}
+	v.Floor, v.Members = hlc.Timestamp(d.Uvarint()), codec.List(d.Count(maxMembers), d.member)
+	d.Require(v.MinRings == nil || len(v.MinRings) == len(v.Members))
 	for i := 1; i < len(v.Members); i++ {
 		d.Require(v.Members[i-1].Node < v.Members[i].Node)
 	}

@@ -377,8 +377,13 @@ func (c *Core) broadcastState() {
 }
 
 func (c *Core) broadcast(m message) {
+	encoded := m.encode()
 	for _, n := range c.Connected() {
-		c.send(n, m)
+		if n == c.cfg.Self.Node {
+			c.send(n, m)
+		} else {
+			c.emit(Effect{Kind: Send, To: n, Message: encoded})
+		}
 	}
 }
 

@@ -15,7 +15,7 @@ func TestPersistentStateRoundTrip(t *testing.T) {
 		ID: 7, Floor: 99, Members: []Member{{1, 2}, {3, 4}}, Nodes: []Peer{{1, "a:1", true}, {3, "b:2", false}},
 		Ended: &Trim{View: 5, Upto: [][]uint64{{8}}},
 	}
-	next := View{ID: 8, Floor: 99, Members: []Member{{1, 2}}, Nodes: []Peer{{1, "a:1", false}}}
+	next := View{ID: 8, Floor: 99, Members: []Member{{1, 2}}, Nodes: []Peer{{1, "a:1", false}}, MinRings: []uint64{6}}
 	want := PersistentState{View: base, Promised: Ballot{5, 3}, Accepted: &Proposal{
 		Ballot: Ballot{4, 1}, View: next, Base: base, Trim: &Trim{View: 7, Upto: [][]uint64{{1, 2}}},
 	}}

@@ -29,24 +29,7 @@ func (c *Core) clique() []ids.NodeID {
 			nodes = append(nodes, n)
 		}
 	}
-	var best []ids.NodeID
-	for i := range nodes {
-		var set []ids.NodeID
-		for _, n := range append(nodes[i:len(nodes):len(nodes)], nodes[:i]...) {
-			s := c.states[n]
-			if !slices.ContainsFunc(set, func(o ids.NodeID) bool {
-				p := c.states[o]
-				return !s.linked(o) || !p.linked(n)
-			}) {
-				set = append(set, n)
-			}
-		}
-		if len(set) > len(best) {
-			best = set
-		}
-	}
-	slices.Sort(best)
-	return best
+	return largestClique(nodes, c.states)
 }
 
 // leaderOf returns the lowest node in clique that has installed the latest view, or 0. Only such

@@ -40,7 +40,8 @@ func (l *leader) isParticipant(node ids.NodeID) bool {
 
 // tryLead starts a ballot if this node is the leader and has no ballot that may still succeed.
 func (c *Core) tryLead() {
-	if c.awaitingPeers() {
+	// Finding a clique is costly, and none is enough if all connected nodes together are not.
+	if c.awaitingPeers() || c.tooFewToLead(c.Connected()) {
 		return
 	}
 	clique := c.clique()
@@ -73,11 +74,12 @@ func (c *Core) tryLead() {
 	}
 }
 
-// tooFewToLead reports whether a ballot among clique must wait for more nodes. It always needs a
-// quorum. After a restart of the whole cluster, absent nodes get Config.Grace to come up. The first
-// view needs all nodes, because an absent one may hold an earlier view and its data.
+// tooFewToLead reports whether a ballot among clique, which is sorted, must wait for more nodes. It
+// always needs a quorum. After a restart of the whole cluster, absent nodes get Config.Grace to
+// come up. The first view needs all nodes, because an absent one may hold an earlier view and its
+// data.
 func (c *Core) tooFewToLead(clique []ids.NodeID) bool {
-	in := func(n ids.NodeID) bool { return slices.Contains(clique, n) }
+	in := func(n ids.NodeID) bool { _, found := slices.BinarySearch(clique, n); return found }
 	if !c.durable.View.isQuorum(in) {
 		return true
 	}
@@ -280,6 +282,7 @@ func (c *Core) nextView(p *Proposal) bool {
 		v.Nodes = p.Base.Nodes // drop the configuration change: it leaves too few members
 		ok = c.chooseMembers(v, p.Base.ID)
 	}
+	v.MinRings = l.minRings(v.Members)
 	if c.rebalanced(v, &p.Base) {
 		v.StablePlacement = v.targetPlacement()
 	}

@@ -93,6 +93,7 @@ func (e *encoder) report(r *report) {
 	e.flag(r.log.Backfilled)
 	e.flag(r.log.OldLeasesExpired)
 	e.flag(r.log.Lost)
+	e.u64(r.log.MinRing)
 }
 
 func decodeMessage(b []byte) (message, error) {
@@ -137,7 +138,7 @@ func (d *decoder) report() report {
 		accepted: d.proposal(), caughtUpView: ids.ViewID(d.Uint32()), change: d.peers(), exclude: d.node(),
 		log: LogStatus{
 			End: d.versions(), Floor: hlc.Timestamp(d.Uvarint()), Now: hlc.Timestamp(d.Uvarint()),
-			Backfilled: d.Bool(), OldLeasesExpired: d.Bool(), Lost: d.Bool(),
+			Backfilled: d.Bool(), OldLeasesExpired: d.Bool(), Lost: d.Bool(), MinRing: d.Uvarint(),
 		},
 	}
 }

@@ -40,6 +40,8 @@ type View struct {
 	// Ended is the trim of the most recent earlier view that had a survivor, or nil. A survivor of
 	// that view that missed the view change delivers up to this trim when it returns.
 	Ended *Trim
+	// MinRings holds each member's LogStatus.MinRing, by rank. It is nil if all are 0.
+	MinRings []uint64
 }
 
 // Rank returns the rank of node, or -1 if it is not a member.
@@ -154,6 +156,7 @@ func (d PersistentState) Without(lost []ids.NodeID) PersistentState {
 	v.StablePlacement = v.stablePlacement()
 	v.Nodes = slices.DeleteFunc(slices.Clone(v.Nodes), func(p Peer) bool { return gone(p.Node) })
 	v.Members = slices.DeleteFunc(slices.Clone(v.Members), func(m Member) bool { return gone(m.Node) })
+	v.MinRings = nil
 	return PersistentState{View: v, Promised: d.Promised}
 }
 
@@ -165,6 +168,7 @@ type LogStatus struct {
 	Backfilled       bool          // all data assigned by the target placement is durable
 	OldLeasesExpired bool          // no node can still be active in a view before the installed one
 	Lost             bool          // the log of the installed view was lost
+	MinRing          uint64        // bytes that the node needs for its ring in the next view
 }
 
 // state describes a node to its peers. The node broadcasts it on every change.
@@ -202,4 +206,16 @@ type report struct {
 // has lost its disk and with it its promises.
 func (r *report) stateless(base ids.ViewID) bool {
 	return base > 0 && r.view.ID == 0 && r.accepted == nil
+}
+
+// minRings returns View.MinRings for the given participants.
+func (l *leader) minRings(members []Member) []uint64 {
+	sizes := make([]uint64, len(members))
+	for r, m := range members {
+		sizes[r] = l.reports[m.Node].log.MinRing
+	}
+	if !slices.ContainsFunc(sizes, func(size uint64) bool { return size > 0 }) {
+		return nil
+	}
+	return sizes
 }

@@ -43,3 +43,13 @@ var slowMembers = []mutant{
 		"highSync && exceeds(own, peers, need, factor, syncCost)", "highSync"),
 	one("a disk with more to write is slow", slowDetector, "shards/slow/load.go", "factor*scale*", "factor*min(1, scale)*"),
 }
+
+// ringSizes holds the bugs that would make rings too small or keep them too large.
+var ringSizes = []mutant{
+	one("resend into a ring of the base size", "./tests/sim TestResendIntoLargerView", "shards/ring_size.go",
+		"return uint64(needed)", "return uint64(0 * needed)"),
+	one("a large record waits forever for a large ring", "./tests/sim TestRingsResize", "shards/ring_size.go",
+		"if needed > own || ", "if "),
+	one("large rings never shrink", "./tests/sim TestRingsResize", "shards/ring_size.go",
+		"own > base && total >", "false && own > base && total >"),
+}

@@ -22,7 +22,7 @@ import (
 
 // Limits and defaults of the configuration.
 const (
-	MaxNodes      = 64   // nodes per cluster, each with a row in the SST
+	MaxNodes      = 128  // nodes per cluster, each with a row in the SST
 	MaxShards     = 1024 // data shards
 	MaxReplicas   = 16   // data replicas per shard
 	DefaultShards = 128
