@@ -111,6 +111,10 @@ func (r *Replica) Close() {
 	}
 }
 
+// TryClose is the non-blocking form of Close, for an owner that polls. It reports whether the log and
+// the index are no longer in use.
+func (r *Replica) TryClose() bool { return r.users.Or(closing)&^closing == 0 }
+
 // LastMove returns the ID of the latest move of a subgroup from or to this group, or 0.
 func (r *Replica) LastMove(sub ids.Subgroup) uint64 {
 	return getShard(r.Index.At(system, hlc.Latest), r.ID, sub).move

@@ -110,10 +110,10 @@ func (c *Call) finishLocked(result shards.Result, err error) {
 }
 
 // bareCalls tracks the operations that went directly to the root engine. Once a subgroup leaves the
-// root group, the engine rejects them, and the foreground stream sends them again before any other.
+// root group, the engine rejects them, and their streams send them again before any other.
 type bareCalls struct {
 	inFlight atomic.Int64
-	rejected []*Call // guarded by Router.mu
+	rejected [numStreams][]*Call // guarded by Router.mu
 }
 
 // direct returns the local replica of the root group if it has never given up a subgroup.
@@ -144,7 +144,7 @@ func (r *Router) beginBare() *shards.Node {
 }
 
 // endBare wraps the call that the root engine returned, which may be nil.
-func (r *Router) endBare(sub ids.Subgroup, bare *shards.Call) *Call {
+func (r *Router) endBare(stream byte, sub ids.Subgroup, bare *shards.Call) *Call {
 	if bare == nil {
 		r.settleBare()
 		return nil
@@ -155,7 +155,7 @@ func (r *Router) endBare(sub ids.Subgroup, bare *shards.Call) *Call {
 			c.op, c.data = bare.Rejected()
 			r.mu.Lock()
 			c.result, _ = bare.Wait(context.Background())
-			r.bare.rejected = append(r.bare.rejected, c)
+			r.bare.rejected[stream] = append(r.bare.rejected[stream], c)
 			r.mu.Unlock()
 		}
 		r.settleBare()
@@ -171,10 +171,10 @@ func (r *Router) settleBare() {
 	}
 }
 
-// takeRejectedLocked returns the rejected bare calls in the order of their submission.
-func (b *bareCalls) takeRejectedLocked() []*Call {
-	calls := b.rejected
-	b.rejected = nil
+// takeRejectedLocked returns a stream's rejected bare calls in the order of their submission.
+func (b *bareCalls) takeRejectedLocked(stream byte) []*Call {
+	calls := b.rejected[stream]
+	b.rejected[stream] = nil
 	slices.SortFunc(calls, func(a, b *Call) int { return cmp.Compare(a.result.Version, b.result.Version) })
 	return calls
 }

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"time"
@@ -35,6 +36,10 @@ type Config struct {
 	Timeout time.Duration
 	Logger  *slog.Logger
 
+	// ImportBytes is how much data a move sends at a time; default 1 MiB. A larger record of the
+	// source goes alone, and rows add an eighth.
+	ImportBytes int
+
 	// A simulator sets these.
 	Monotonic func() time.Duration    // default the Go runtime's clock
 	Go        func(fn func())         // runs fn, which may block; default a new goroutine
@@ -45,6 +50,7 @@ type Config struct {
 type ReadData = func(lsn uint64, off int, p []byte) error
 
 func (c Config) withDefaults() Config {
+	c.ImportBytes = cmp.Or(c.ImportBytes, 1<<20)
 	if c.Dial == nil {
 		c.Dial = func(ids.NodeID) {}
 	}

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -185,17 +186,19 @@ func (c *conn) endLocked() {
 	}
 }
 
-// retireLocked ends the conn of a deleted group. The group had moved all of its subgroups away,
-// which made them durable, but the outcome of an operation in flight is lost with it.
+// retireLocked ends the conn of a deleted group. No replica can tell any more whether an operation in
+// flight took effect, or whether the group lost what was not known to be durable (RT5).
 func (c *conn) retireLocked() {
 	if c.sessionID != 0 {
 		c.endLocked()
 	}
-	c.retired, c.durable = true, c.seen
+	if c.seen > c.durable || slices.ContainsFunc(c.pending, func(p *pending) bool { return p.verb == verbSubmit }) {
+		c.router.fenceLocked(errs.New(errs.Fenced,
+			"group %d was deleted before it confirmed what this mount had written or read", c.group))
+	}
+	c.retired = true
 	close(c.opened)
-	c.failLocked(errs.New(errs.IO, "group %d was deleted before it answered", c.group),
-		func(p *pending) bool { return p.verb == verbSubmit })
-	c.failLocked(errs.Moved, func(*pending) bool { return true })
+	c.failLocked(cmp.Or(c.router.Err(), error(errs.Moved)), func(*pending) bool { return true })
 }
 
 // failLocked fails the requests that match. There must be no open session.
@@ -314,7 +317,9 @@ func (r *Router) onResponse(p *response) {
 		return
 	}
 	c := r.conns[i]
-	c.durable = max(c.durable, p.durable)
+	if isClosed(c.opened) { // until then, the group may have lost a lower version (RT5)
+		c.durable = max(c.durable, p.durable)
+	}
 	c.full.Store(p.full)
 	switch {
 	case p.ended:
@@ -332,13 +337,14 @@ func (r *Router) onResponse(p *response) {
 func (c *conn) onOpenLocked(p *response) {
 	r := c.router
 	if p.kind == errs.Fenced { // RT5
-		r.deferLocked(func() { r.fence(p.err()) })
+		r.fenceLocked(p.err())
 		return
 	}
 	if p.kind != errs.OK || isClosed(c.opened) {
 		c.endLocked()
 		return
 	}
+	c.durable = max(c.durable, p.durable)
 	if c.session != nil {
 		c.observed.Store(c.replica)
 	}

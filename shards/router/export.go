@@ -14,12 +14,8 @@ import (
 	"dfs/versionlog/record"
 )
 
-// Limits of one Import. A single record of the source may exceed importDataBytes.
-const (
-	importDataBytes = 1 << 20
-	importRowBytes  = 128 << 10
-	exportPageKeys  = 1024
-)
+// exportPageKeys is the number of keys that the first round lists at a time.
+const exportPageKeys = 1024
 
 // An export copies one subgroup to the destination of a move, in rounds. Garbage collection of the
 // source continues meanwhile: it removes only what no retained timestamp shows.
@@ -120,7 +116,7 @@ func (e *export) addRow(ctx context.Context, row group.Row) error {
 		}
 	}
 	e.rows, e.rowBytes = append(e.rows, row), e.rowBytes+16+len(row.Key)+len(row.Value)
-	if e.rowBytes >= importRowBytes {
+	if e.rowBytes >= e.router.cfg.ImportBytes/8 {
 		return e.flush(ctx)
 	}
 	return nil
@@ -137,7 +133,7 @@ func (e *export) addRecord(ctx context.Context, ref statemachine.DataRef) (exist
 		}
 		size = int(e.source.Engine.DataLen(ref.LSN))
 	}
-	if len(e.data)+size > importDataBytes {
+	if len(e.data)+size > e.router.cfg.ImportBytes {
 		if err := e.flush(ctx); err != nil {
 			return false, err
 		}

@@ -20,9 +20,10 @@ type Move struct {
 }
 
 const (
-	// A move seals the source once a round has copied less than finalRoundBytes, or after maxRounds.
-	finalRoundBytes = 4 << 20
-	maxRounds       = 8
+	// A move seals the source once a round has copied less than finalRoundImports times
+	// Config.ImportBytes, or after maxRounds.
+	finalRoundImports = 4
+	maxRounds         = 8
 )
 
 // Move copies subgroups with their history from source, a local replica of m.From, and passes their
@@ -35,11 +36,12 @@ const (
 func (r *Router) Move(
 	ctx context.Context, source *group.Replica, m Move, progress func(bytes int64), commit func(context.Context) error,
 ) error {
-	if !source.Acquire() {
-		return errClosed
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	mv := &mover{router: r, source: source, Move: m, progress: progress, cancel: cancel}
+	if !mv.open() {
+		return errs.New(errs.Unavailable, "the replica of group %d has stopped", source.ID)
 	}
-	defer source.Release()
-	mv := &mover{router: r, source: source, Move: m, progress: progress}
 	defer mv.close()
 	if err := mv.begin(ctx); err != nil {
 		return err
@@ -49,7 +51,7 @@ func (r *Router) Move(
 		if err := mv.copyRound(ctx, false); err != nil {
 			return err
 		}
-		if mv.copied-before < finalRoundBytes {
+		if mv.copied-before < finalRoundImports*int64(r.cfg.ImportBytes) {
 			break
 		}
 	}
@@ -65,6 +67,7 @@ type mover struct {
 	router   *Router
 	source   *group.Replica
 	progress func(bytes int64)
+	cancel   context.CancelFunc
 
 	attempt   uint64
 	exports   []*export // the subgroups that the destination does not own yet
@@ -72,10 +75,28 @@ type mover struct {
 	committed bool // the destination must take the rest even if it is full
 }
 
+// open acquires the source, and lets Detach cancel the move. The move may be waiting for the source's
+// group, which may in turn be waiting for this replica to restart.
+func (m *mover) open() bool {
+	r := m.router
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.connLocked(m.source.ID).replica != m.source || !m.source.Acquire() {
+		return false
+	}
+	r.movers = append(r.movers, m)
+	return true
+}
+
 func (m *mover) close() {
 	for _, e := range m.exports {
 		e.dirty.Close()
 	}
+	m.source.Release()
+	r := m.router
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.movers = slices.DeleteFunc(r.movers, func(o *mover) bool { return o == m })
 }
 
 // begin prepares the destination.

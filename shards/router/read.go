@@ -101,10 +101,27 @@ func (r *Router) ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) 
 			return nil, err
 		}
 	}
-	if _, err := r.ask(ctx, request{verb: verbReadAt, sub: sub, at: t}, false); err != nil {
+	if err := r.awaitFinal(ctx, sub, t); err != nil {
 		return nil, err
 	}
 	return r.newReader(sub, t, flagHistorical), nil
+}
+
+// maxSkew is how far the clock of a replica may be behind that of the caller.
+const maxSkew = hlc.Timestamp(500 * time.Millisecond)
+
+// awaitFinal waits until the state of a subgroup at t is final. The caller's present may be the
+// future of a replica, so it also waits for that replica's clock.
+func (r *Router) awaitFinal(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) error {
+	for {
+		p, err := r.ask(ctx, request{verb: verbReadAt, sub: sub, at: t}, false)
+		if errs.KindOf(err) != errs.Future || t-p.at > maxSkew {
+			return err
+		}
+		if err := r.pause(ctx); err != nil {
+			return err
+		}
+	}
 }
 
 // Applied returns the newest state of a subgroup that the router knows. It includes the results of

@@ -44,6 +44,7 @@ type Router struct {
 	bare     bareCalls
 	lastID   uint64 // of sessions and requests
 	sleepers []sleeper
+	movers   []*mover
 	deferred []func() // run by unlock
 }
 
@@ -129,15 +130,21 @@ func (r *Router) SetRoutes(routes Routes) {
 	r.reportUnknown(moved)
 	r.table.Store(t)
 	r.deferLocked(func() { r.reportUnknown(moved) })
+	r.retireLocked()
+	r.advanceLocked()
+}
+
+// retireLocked removes the conns of the groups that do not exist.
+func (r *Router) retireLocked() {
+	t := r.table.Load()
 	r.conns = slices.DeleteFunc(r.conns, func(c *conn) bool {
-		_, exists := routes.Nodes[c.group]
+		_, exists := t.Nodes[c.group]
 		if exists || c.group == group.Root || c.replica != nil || slices.Contains(t.conns, c) {
 			return false
 		}
 		c.retireLocked()
 		return true
 	})
-	r.advanceLocked()
 }
 
 // reportUnknown tells the observer that anything in subs may have changed.
@@ -185,7 +192,7 @@ func (r *Router) Attach(replica *group.Replica) {
 	}
 }
 
-// Detach removes a local replica. Requests continue at other members.
+// Detach removes a local replica. Requests continue at other members, and moves from it fail.
 func (r *Router) Detach(replica *group.Replica) {
 	r.mu.Lock()
 	c := r.connLocked(replica.ID)
@@ -193,6 +200,11 @@ func (r *Router) Detach(replica *group.Replica) {
 		c.replica = nil
 		if c.session != nil {
 			c.endLocked()
+		}
+	}
+	for _, m := range r.movers {
+		if m.source == replica {
+			m.cancel()
 		}
 	}
 	r.unlock()
@@ -261,6 +273,17 @@ func (r *Router) poke() {
 	}
 }
 
+// Woken reports whether Tick must run within TickInterval because of an event since the last call.
+// It is for owners that call Tick themselves instead of Run.
+func (r *Router) Woken() bool {
+	select {
+	case <-r.wake:
+		return true
+	default:
+		return false
+	}
+}
+
 // Run calls Tick until ctx ends or the router is closed.
 func (r *Router) Run(ctx context.Context) {
 	timer := time.NewTimer(0)
@@ -300,6 +323,7 @@ func (r *Router) Tick() (busy bool) {
 		}
 		return now >= s.until
 	})
+	r.retireLocked() // a replica may have been detached, or a caller may have named a deleted group
 	return r.advanceLocked() || len(r.sleepers) > 0
 }
 
@@ -321,7 +345,7 @@ func (r *Router) pause(ctx context.Context) error {
 // wait blocks until done is closed. It fails with errs.Interrupted if ctx ends first, and with the
 // reason if the router stops.
 func (r *Router) wait(ctx context.Context, done <-chan struct{}) error {
-	r.await(ctx, func() bool { return isClosed(done) })
+	r.await(ctx, func() bool { return isClosed(done) || r.ctx.Err() != nil })
 	if isClosed(done) {
 		return nil
 	}
@@ -338,7 +362,7 @@ func (r *Router) wait(ctx context.Context, done <-chan struct{}) error {
 // await must precede every blocking call; see Config.Await.
 func (r *Router) await(ctx context.Context, ready func() bool) {
 	if r.cfg.Await != nil {
-		r.cfg.Await(func() bool { return ready() || ctx.Err() != nil || r.ctx.Err() != nil })
+		r.cfg.Await(func() bool { return ready() || ctx.Err() != nil })
 	}
 }
 
@@ -368,12 +392,21 @@ func (r *Router) Err() error { return context.Cause(r.ctx) }
 
 // fence stops the router because it must not make any further change.
 func (r *Router) fence(reason error) {
-	if r.Err() == nil {
-		r.stop(reason)
-		if r.Err() == reason {
+	r.mu.Lock()
+	defer r.unlock()
+	r.fenceLocked(reason)
+}
+
+func (r *Router) fenceLocked(reason error) {
+	if r.Err() != nil {
+		return
+	}
+	r.cancel(reason)
+	r.deferLocked(func() {
+		if r.stop(reason); r.Err() == reason {
 			r.cfg.OnFenced(reason)
 		}
-	}
+	})
 }
 
 // Close fails all pending and future calls with errs.Unavailable, and ends the sessions of other

@@ -23,6 +23,8 @@ func (s *session) finishBarrier(q *request, p *shards.Pending, err error) {
 	switch {
 	case s.replica.State(q.sub) != group.Owned: // RT3
 		s.respond(q, &response{kind: errs.Moved})
+	case errs.KindOf(err) == errs.Future:
+		s.respond(q, &response{kind: errs.Future, text: err.Error(), at: s.replica.Engine.Physical()})
 	case err != nil:
 		s.fail(q, err)
 	default:

@@ -121,7 +121,7 @@ func (s *Stream) try(
 			submit = engine.TrySubmitAdmitted
 		}
 		bare, retry, err := submit(sub, op, data...)
-		return r.endBare(sub, bare), retry, err
+		return r.endBare(s.id, sub, bare), retry, err
 	}
 	size := 0
 	for _, part := range data {
@@ -189,7 +189,7 @@ func (s *Stream) timeoutLocked() error {
 
 // failLocked fails the unfinished calls. They stay in the queue, and may still take effect.
 func (s *Stream) failLocked(err error) {
-	for _, c := range slices.Concat(s.router.bare.rejected, s.queue) {
+	for _, c := range slices.Concat(s.router.bare.rejected[s.id], s.queue) {
 		c.finishLocked(shards.Result{}, err)
 	}
 	s.wakeLocked()
@@ -241,13 +241,11 @@ func (s *Stream) startLocked() bool {
 		r.observe(p.Time)
 		s.dependLocked(root, p.Version)
 	}
-	if s.id == foreground {
-		rejected := r.bare.takeRejectedLocked()
-		for _, c := range rejected {
-			s.bytes += len(c.op) + len(c.data)
-		}
-		s.queue = append(rejected, s.queue...)
+	rejected := r.bare.takeRejectedLocked(s.id)
+	for _, c := range rejected {
+		s.bytes += len(c.op) + len(c.data)
 	}
+	s.queue = append(rejected, s.queue...)
 	return true
 }
 

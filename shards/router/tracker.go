@@ -94,13 +94,12 @@ func (t *tracker) track(hash uint64, at hlc.Timestamp) (unchanged bool) {
 	if !complete || len(t.keys) >= maxTracked {
 		t.startOver()
 	}
-	known := t.tracks(hash)
 	t.keys[hash] = struct{}{}
 	unchanged = complete
 	for _, c := range changes {
 		if slices.Contains(c.Keys, hash) || c.Op == nil {
 			unchanged = false
-			if !known && c.At <= t.cursor { // collect has skipped it
+			if c.At <= t.cursor { // collect may have skipped it
 				t.queue(c)
 			}
 		}
