@@ -1,0 +1,181 @@
+package groups
+
+import (
+	"fmt"
+	"hash/maphash"
+	"math/rand/v2"
+	"runtime/debug"
+	"strings"
+	"time"
+
+	"dfs/internal/fabric/sim"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/shards"
+	"dfs/shards/group"
+	"dfs/shards/placement"
+)
+
+// epoch is virtual time 0: 2026-11-22T10:00:00Z.
+const epoch = hlc.Timestamp(1_795_341_600_000_000_000)
+
+// parameters describe the machines of a cluster and their software.
+type parameters struct {
+	app         group.Application
+	engine      shards.Config // the timeouts and sizes of every engine
+	rootRing    int           // overrides engine.RingBytes in the root group
+	segmentSize int64
+	importBytes int
+	lowDisk     bool // the disks report little space, which makes GC eager
+
+	// Mean delays. They are constant if steady is set.
+	wakeup time.Duration // from an event until the process runs
+	sync   time.Duration // of a disk sync
+	link   time.Duration // of a message between a client and a node
+	access time.Duration // of an access to the registry
+	routes time.Duration // until a process hears of a change in the registry
+	steady bool
+}
+
+// A cluster is a set of simulated machines with their network. It runs on one goroutine at a time.
+type cluster struct {
+	parameters
+	rng      *rand.Rand
+	net      *sim.Network
+	machines []*machine // the nodes by ascending ID, and then the clients
+	nodes    []ids.NodeID
+	registry *snapshot
+	current  *task // the running task, or nil
+	trace    trace
+
+	// These do nothing by default.
+	onStart   func(*process) // starts the applications of a process
+	onFenced  func(*process, error)
+	onAdvance func(placement.Move, placement.Phase)
+
+	takeovers, truncations int
+}
+
+func newCluster(p parameters, rng *rand.Rand, network sim.Config, nodes, clients int) *cluster {
+	c := &cluster{parameters: p, rng: rng, net: sim.New(network), registry: &snapshot{}}
+	c.onStart, c.onFenced = func(*process) {}, func(*process, error) {}
+	c.onAdvance = func(placement.Move, placement.Phase) {}
+	for i := range nodes {
+		c.nodes = append(c.nodes, ids.NodeID(i+1))
+		c.machines = append(c.machines, &machine{c: c, id: ids.NodeID(i + 1), stores: map[ids.Group]*store{}})
+	}
+	for i := range clients {
+		c.machines = append(c.machines, &machine{c: c, id: ids.ClientID(uint32(i + 1))})
+	}
+	return c
+}
+
+func (c *cluster) node(id ids.NodeID) *machine { return c.machines[id-1] }
+
+func (c *cluster) now() time.Duration { return time.Duration(c.net.Now()) }
+
+func (c *cluster) after(d time.Duration, fn func()) { c.net.At(int64(c.now()+d), fn) }
+
+// delay returns a random duration around mean, with occasional large outliers.
+func (c *cluster) delay(mean time.Duration) time.Duration {
+	if c.steady || mean == 0 {
+		return mean
+	}
+	d := time.Duration(c.rng.Int64N(int64(2*mean))) + 1
+	if c.rng.IntN(200) == 0 {
+		d *= 20
+	}
+	return d
+}
+
+// runFor processes events for d, or until stop, which may be nil, returns true. It reports whether
+// stop did.
+func (c *cluster) runFor(d time.Duration, stop func() bool) bool {
+	done := false
+	c.after(d, func() { done = true })
+	for !done && c.net.Step() {
+		if stop != nil && stop() {
+			return true
+		}
+	}
+	return false
+}
+
+// A failure is the panic value that aborts a run.
+type failure string
+
+func fail(format string, args ...any) { panic(failure(fmt.Sprintf(format, args...))) }
+
+// asFailure converts a recovered value, on the goroutine that has panicked.
+func asFailure(p any) failure {
+	if f, ok := p.(failure); ok {
+		return f
+	}
+	return failure(fmt.Sprintf("panic: %v\n%s", p, debug.Stack()))
+}
+
+// try runs fn and then ends all tasks. It returns the failure, or "" on success.
+func (c *cluster) try(fn func()) (failed failure) {
+	defer func() {
+		if p := recover(); p != nil {
+			failed = asFailure(p) // the tasks stay blocked, since one may have panicked under a lock
+		}
+	}()
+	fn()
+	for _, m := range c.machines {
+		if m.process != nil {
+			m.process.endTasks()
+		}
+	}
+	return ""
+}
+
+// trace holds a hash of the notable events of a run, and the most recent ones.
+type trace struct {
+	hash  uint64
+	count int
+	tail  [80]event
+	show  func(string) // if set, called with every line
+}
+
+type event struct {
+	at     time.Duration
+	node   ids.NodeID
+	format string
+	args   []any
+}
+
+func (e event) String() string {
+	return fmt.Sprintf("%10.6fs  %-8s %s", e.at.Seconds(), name(e.node), fmt.Sprintf(e.format, e.args...))
+}
+
+func name(id ids.NodeID) string {
+	if id.IsClient() {
+		return fmt.Sprint("client ", id.ClientNumber())
+	}
+	return fmt.Sprint("node ", uint32(id))
+}
+
+var traceSeed = maphash.MakeSeed()
+
+func (c *cluster) note(node ids.NodeID, format string, args ...any) {
+	t, e := &c.trace, event{c.now(), node, format, args}
+	t.hash = maphash.Comparable(traceSeed, [...]uint64{
+		t.hash, uint64(e.at), uint64(node), maphash.String(traceSeed, format),
+	})
+	t.tail[t.count%len(t.tail)] = e
+	t.count++
+	if t.show != nil {
+		t.show(e.String())
+	}
+}
+
+func (t *trace) last() string {
+	var b strings.Builder
+	for i := max(t.count-len(t.tail), 0); i < t.count; i++ {
+		fmt.Fprintln(&b, t.tail[i%len(t.tail)])
+	}
+	return b.String()
+}
+
+func pick[T any](rng *rand.Rand, from ...T) T { return from[rng.IntN(len(from))] }

@@ -1,0 +1,45 @@
+// Package groups is a deterministic simulator for clusters of several groups. It runs the real
+// engines, logs, indexes, state machines, multiplexers, arbiters and routers of all nodes and clients
+// on one goroutine at a time, with a simulated network, simulated disks and virtual time. Code that
+// blocks runs in coroutines. The parent package tests one engine in more depth.
+//
+// # Scenarios
+//
+// A seed determines a run of 3 to 5 nodes and 1 or 2 clients:
+//
+//   - Mounts: pipelined operations on the namespace and on files in both streams, current and
+//     historical reads of rows, directories and file contents, and syncs.
+//   - Layout: groups of 1 to 3 replicas are created and deleted and change their replicas. Subgroups
+//     move out of the root group, onward and back, and some moves are canceled.
+//   - Faults: clock skew, pauses, partitions, broken links, late routes, garbage collection, fences,
+//     killed processes, and power failures of one node, of one group and of all nodes. They are aimed
+//     at operations in flight and at the hand-over of a move.
+//
+// The state machine is extended by one row that names the last operation of each subgroup, so that
+// every result and every state says which history it belongs to (history.go). After the faults, the
+// cluster must settle, and the checkers compare all that the mounts have seen with the final state.
+//
+//	go test ./tests/sim/groups -run TestSim -args -seeds=2000
+//	DFS_SEED=7 go test ./tests/sim/groups -run TestSim -args -trace
+//
+// The registry is a model: a linearizable store that a node can use while it is in a view of the
+// root group. The loops of packages replicas and rebalance are rewritten as coroutines. Retention,
+// full and failing disks, timeouts of calls, and races between goroutines are not covered.
+//
+// Invariants
+//
+//	GS1  An operation takes effect at most once, and its caller gets the result of that execution.
+//	GS2  An operation survives only with the earlier ones of its stream and, in the foreground
+//	     stream, with all that its mount had read. It has a later timestamp than all of these.
+//	GS3  A current read shows a state of the subgroup's order. That includes every operation which
+//	     had completed or had been read anywhere before the read began, and its causes in all groups.
+//	GS4  A read at a timestamp shows the final state at that timestamp. With GS2, the reads of all
+//	     subgroups at one timestamp are a causal cut that never changes.
+//	GS5  After any moves, each replica has every version of every row.
+//	GS6  An operation is lost only in a crash, and not after a Sync that covers it has succeeded.
+//	GS7  No call fails, and after the faults all calls, moves and replica changes finish.
+//	GS8  No operation of a mount takes effect after Fence. A router stops only if it was fenced, or
+//	     after a crash or the deletion of a group.
+//	GS9  Before a current read shows a change to a key that was read earlier, the observer hears of it.
+//	GS10 The same seed gives the same run.
+package groups

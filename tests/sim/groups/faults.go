@@ -1,0 +1,256 @@
+package groups
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"dfs/internal/ids"
+	"dfs/shards/group"
+	"dfs/shards/placement"
+)
+
+// chooseFaults picks a subset of the kinds of faults, so that runs differ in character (Groce et al.,
+// Swarm Testing, ISSTA 2012).
+func (s *scenario) chooseFaults() {
+	s.faults, s.disturbsMoves = []func(){s.maintain}, s.rng.IntN(3) == 0
+	for _, fault := range []func(){
+		s.pauseOne, s.breakLink, s.isolate, s.killOne, s.cutPower, s.cutGroupPower, s.cutGroupPower, s.fence,
+		s.delayRoutes,
+	} {
+		if s.rng.IntN(5) < 2 {
+			s.faults = append(s.faults, fault)
+		}
+	}
+}
+
+// injectFault injects a fault while operations are in flight, or have just finished.
+func (s *scenario) injectFault() {
+	s.burst()
+	s.after(s.delay(pick[time.Duration](s.rng, 1, 2, 4)*s.roundTrip()), func() {
+		if s.phase == working {
+			pick(s.rng, s.faults...)()
+		}
+	})
+}
+
+// outage returns the duration of a fault. Some are longer than the failure detection timeout, and a
+// few are long enough for a takeover and for the end of sessions.
+func (s *scenario) outage() time.Duration {
+	const ms = time.Millisecond
+	return time.Duration(1 + s.rng.Int64N(int64(pick(s.rng, 10*ms, 10*ms, 100*ms, 100*ms, 1000*ms, 3500*ms))))
+}
+
+// maintain makes a replica flush its index or collect garbage.
+func (s *scenario) maintain() {
+	if p := s.node(pick(s.rng, s.nodes...)).process; p != nil {
+		r := pick(s.rng, p.replicas...)
+		r.after(0, pick(s.rng, r.flush, func() { p.spawn(r.sweep) }))
+	}
+}
+
+func (s *scenario) pauseOne() {
+	if p, d := pick(s.rng, s.machines...).process, s.outage(); p != nil {
+		s.note(p.id, "is paused for %v", d)
+		p.pause(d)
+	}
+}
+
+func (s *scenario) breakLink() {
+	a, b := pick(s.rng, s.machines...), pick(s.rng, s.nodes...)
+	s.note(a.id, "loses its link to node %d", b)
+	if a.id.IsClient() && a.process != nil {
+		a.process.breakLinks()
+	} else if !a.id.IsClient() && a.id != b {
+		s.net.Break(a.id, b)
+	}
+}
+
+// isolate cuts a client off, or a node from some or all of the other nodes.
+func (s *scenario) isolate() {
+	m, d, all := pick(s.rng, s.machines...), s.outage(), s.rng.IntN(2) == 0
+	s.note(m.id, "is isolated for %v", d)
+	if m.id.IsClient() {
+		if m.cutOffUntil = max(m.cutOffUntil, s.now()+d); m.process != nil {
+			m.process.breakLinks()
+		}
+		return
+	}
+	for _, other := range s.nodes {
+		if other != m.id && (all || s.rng.IntN(2) == 0) {
+			s.net.Partition(m.id, other, int64(pick(s.rng, 0, 400*time.Millisecond)))
+			s.after(d, func() { s.net.Heal(m.id, other) })
+		}
+	}
+}
+
+// crash kills the process of a machine, and starts another after a while.
+func (s *scenario) crash(m *machine, power bool, d time.Duration) {
+	if power { // the promises of the lost timestamp floor have passed on every clock
+		d += 2 * s.skew
+	}
+	s.note(m.id, "crashes for %v (power failure: %v)", d, power)
+	s.crashes = append(s.crashes, s.tick())
+	m.kill(power)
+	m.offUntil = max(m.offUntil, s.now()+d)
+	m.start()
+}
+
+func (s *scenario) killOne() { s.crash(pick(s.rng, s.machines...), s.rng.IntN(2) == 0, s.outage()) }
+
+// disturbMove is called when a move is about to seal its source, and when it is done. It causes
+// activity, and may crash replicas of one of the groups.
+func (s *scenario) disturbMove(m placement.Move, phase placement.Phase) {
+	if s.burst(); phase == placement.Done {
+		s.moves++
+	}
+	if !s.disturbsMoves || s.rng.IntN(3) > 0 {
+		return
+	}
+	nodes, power := s.replicasOf(pick(s.rng, m.From, m.To)), s.rng.IntN(3) > 0
+	s.after(s.delay(pick(s.rng, s.roundTrip(), 3*s.roundTrip()+s.sync)), func() {
+		for i := 0; i < len(nodes) && s.phase == working; i++ {
+			if i == 0 || power {
+				s.crash(s.node(nodes[i]), power, s.delay(20*time.Millisecond))
+			}
+		}
+	})
+}
+
+// delayRoutes keeps a process from learning about moves for a while.
+func (s *scenario) delayRoutes() {
+	if p := pick(s.rng, s.machines...).process; p != nil {
+		p.staleUntil = s.now() + s.delay(s.duration/2)
+	}
+}
+
+func (s *scenario) cutPower() {
+	for _, id := range s.nodes {
+		s.crash(s.node(id), true, s.delay(20*time.Millisecond))
+	}
+}
+
+// cutGroupPower makes one group lose its unsynced operations, while other routers live on.
+func (s *scenario) cutGroupPower() {
+	sub := ids.Subgroup(s.rng.IntN(dataShards + 1))
+	if e := s.effects[len(s.effects)-1]; e.op != nil {
+		sub = e.op.sub
+	}
+	for _, id := range s.replicasOf(s.registry.layout.OwnerOf(sub)) {
+		s.crash(s.node(id), true, s.delay(20*time.Millisecond))
+	}
+}
+
+func (s *scenario) replicasOf(g ids.Group) []ids.NodeID {
+	if g == group.Root {
+		return s.nodes
+	}
+	return s.registry.replicas(g)
+}
+
+// fence makes a node fence a mount, as it does before it revokes that mount's locks. Between nodes
+// that is done only once a subgroup has left the root group.
+func (s *scenario) fence() {
+	p, victim := s.node(pick(s.rng, s.nodes...)).process, s.running[pick(s.rng, s.machines...).id]
+	if p == nil || victim == nil || victim.id == p.id || !victim.id.IsClient() && p.router.Direct() {
+		return
+	}
+	id, incarnation := victim.id, victim.incarnation
+	s.note(p.id, "fences %s", name(id))
+	if victim.dead {
+		return
+	}
+	victim.pause(s.outage())
+	p.spawn(func() {
+		p.update(forever, func(r *snapshot) bool { r.fences[id] = max(r.fences[id], incarnation); return true })
+		if p.router.Fence(context.Background(), id, incarnation) == nil && victim.fencedAt == 0 {
+			s.note(p.id, "has fenced %s", name(id))
+			victim.fencedAt = s.tick()
+		}
+	})
+}
+
+// administer makes a random change of the layout. It keeps the rules of package placement, but is
+// far more restless than the planner.
+func (s *scenario) administer() {
+	s.edit(func(r *snapshot) bool {
+		for len(r.layout.Groups) < 2 {
+			s.addGroup(r)
+		}
+		change := pick(s.rng, s.addMove, s.addMove, s.addMove, s.addMove, s.addMove, s.addMove, s.addMove,
+			s.cancelMove, s.changeReplicas, s.addGroup)
+		return s.rng.IntN(3) == 0 && s.deleteGroup(r) || change(r) || s.registry.layout.LastGroup != r.layout.LastGroup
+	})
+}
+
+func (s *scenario) randomNodes() []ids.NodeID {
+	nodes := slices.Clone(s.nodes)
+	s.rng.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
+	return slices.Sorted(slices.Values(nodes[:pick(s.rng, 1, 2, 2, 3, 3)]))
+}
+
+func (s *scenario) addGroup(r *snapshot) bool {
+	l := &r.layout
+	if len(l.Groups) == 3 || len(l.Groups) == 2 && s.rng.IntN(2) == 0 {
+		return false
+	}
+	if l.LastGroup++; l.Owner == nil {
+		l.Owner = make([]ids.Group, dataShards+1)
+	}
+	l.Groups = append(l.Groups, placement.Group{ID: l.LastGroup, Nodes: s.randomNodes()})
+	s.note(0, "group %d is created on %v", l.LastGroup, l.Groups[len(l.Groups)-1].Nodes)
+	return true
+}
+
+func (s *scenario) changeReplicas(r *snapshot) bool {
+	g := &r.layout.Groups[s.rng.IntN(len(r.layout.Groups))]
+	g.Nodes = s.randomNodes()
+	s.note(0, "group %d is wanted on %v", g.ID, g.Nodes)
+	return true
+}
+
+func (s *scenario) deleteGroup(r *snapshot) bool {
+	l := &r.layout
+	i := slices.IndexFunc(l.Groups, func(g placement.Group) bool {
+		return g.Gave != 0 && !slices.Contains(l.Owner, g.ID) &&
+			!slices.ContainsFunc(l.Moves, func(m placement.Move) bool { return m.From == g.ID || m.To == g.ID })
+	})
+	if i < 0 {
+		return false
+	}
+	s.note(0, "group %d is deleted", l.Groups[i].ID)
+	l.Groups = slices.Delete(l.Groups, i, i+1)
+	s.deletions++
+	return true
+}
+
+func (s *scenario) addMove(r *snapshot) bool {
+	l := &r.layout
+	m := placement.Move{ID: l.LastMove + 1, From: pick(s.rng, l.Owner...), Bytes: 1, Phase: placement.Copying}
+	for m.To = m.From; m.To == m.From; {
+		m.To = pick(s.rng, l.Groups...).ID
+	}
+	for _, sub := range l.Owned(m.From) {
+		blocked := slices.ContainsFunc(l.Moves, func(o placement.Move) bool {
+			return slices.Contains(o.Shards, sub) && (o.Active() || o.Actor() == m.To)
+		})
+		if !blocked && (len(m.Shards) == 0 || s.rng.IntN(2) == 0) {
+			m.Shards = append(m.Shards, sub)
+		}
+	}
+	if len(m.Shards) == 0 || r.records[m.To].View == 0 {
+		return false
+	}
+	s.note(0, "plans move %+v", m)
+	l.LastMove, l.Moves = m.ID, append(l.Moves, m)
+	return true
+}
+
+func (s *scenario) cancelMove(r *snapshot) bool {
+	if len(r.layout.Moves) == 0 {
+		return false
+	}
+	id := pick(s.rng, r.layout.Moves...).ID
+	s.note(0, "cancels move %d if it can", id)
+	return r.layout.Advance(id, placement.Canceled, epoch)
+}

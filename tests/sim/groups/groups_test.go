@@ -1,0 +1,113 @@
+package groups
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"runtime"
+	"runtime/debug"
+	"sync"
+	"testing"
+	"time"
+
+	"dfs/tests/testenv"
+)
+
+var (
+	seedsFlag = flag.Int("seeds", 100, "number of seeds to run")
+	firstFlag = flag.Uint64("first", 1, "first seed")
+	stopFlag  = flag.Int("failures", 1, "stop after this many seeds have failed")
+	traceFlag = flag.Bool("trace", false, "with DFS_SEED, print every event")
+)
+
+// TestMain raises the GC target, since runs have a small and short-lived heap.
+func TestMain(m *testing.M) {
+	debug.SetGCPercent(800)
+	os.Exit(m.Run())
+}
+
+// report formats a failed run. tests/mutants parses its first two lines.
+func report(s *scenario, failed failure) string {
+	return fmt.Sprintf("seed %d, after %v of virtual time, with %d nodes:\n%s\n\nthe last events:\n%s\n"+
+		"replay: DFS_SEED=%d go test ./tests/sim/groups -run TestSim -args -trace\n",
+		s.seed, s.now(), len(s.nodes), failed, s.trace.last(), s.seed)
+}
+
+// totals sums up what has happened in runs.
+type totals struct {
+	seeds, failed, operations, rejected, lost, reads, syncs int
+	moves, crashes, takeovers, truncations, fencings        int
+	simulated                                               time.Duration
+}
+
+func (t *totals) add(s *scenario) {
+	t.seeds, t.operations, t.simulated = t.seeds+1, t.operations+len(s.operations), t.simulated+s.now()
+	t.moves, t.crashes, t.takeovers = t.moves+s.moves, t.crashes+len(s.crashes), t.takeovers+s.takeovers
+	t.truncations, t.fencings = t.truncations+s.truncations, t.fencings+s.fencings
+	for _, o := range s.operations {
+		if o.result != nil && !o.result.survived {
+			t.lost++
+		} else if o.result != nil && o.result.kind != 0 {
+			t.rejected++
+		}
+	}
+	for _, m := range s.mounts {
+		t.reads, t.syncs = t.reads+len(m.reads), t.syncs+len(m.syncs)
+	}
+}
+
+func (t totals) String() string {
+	return fmt.Sprintf("%d seeds, %.1f simulated hours: %d operations (%d rejected, %d lost after their result), "+
+		"%d reads, %d syncs, %d moves, %d crashes, %d takeovers, %d log truncations, %d fenced routers",
+		t.seeds, t.simulated.Hours(), t.operations, t.rejected, t.lost, t.reads, t.syncs,
+		t.moves, t.crashes, t.takeovers, t.truncations, t.fencings)
+}
+
+// GS1 GS2 GS3 GS4 GS5 GS6 GS7 GS8 GS9: TestSim runs the seeds, with one worker per processor.
+func TestSim(t *testing.T) {
+	next, end := *firstFlag, *firstFlag+uint64(*seedsFlag)
+	if seed, ok := testenv.Replay(t); ok {
+		next, end = seed, seed+1
+	}
+	var mu sync.Mutex
+	var total totals
+	var workers sync.WaitGroup
+	for range runtime.GOMAXPROCS(0) {
+		workers.Go(func() {
+			mu.Lock()
+			defer mu.Unlock()
+			for next < end && total.failed < *stopFlag {
+				s := newScenario(next)
+				if next++; *traceFlag {
+					s.trace.show = func(line string) { fmt.Fprintln(t.Output(), line) }
+				}
+				mu.Unlock()
+				failed := s.run()
+				mu.Lock()
+				if total.add(s); failed != "" {
+					total.failed++
+					t.Error(report(s, failed))
+				}
+			}
+		})
+	}
+	workers.Wait()
+	t.Log(total)
+}
+
+// GS10: the same seed gives the same run.
+func TestSameSeedSameRun(t *testing.T) {
+	for seed := uint64(1); seed <= 10; seed++ {
+		var hashes [2]uint64
+		for i := range hashes {
+			s := newScenario(seed)
+			if failed := s.run(); failed != "" {
+				t.Fatal(report(s, failed))
+			}
+			hashes[i] = s.trace.hash ^ s.net.Hash()
+		}
+		if hashes[0] != hashes[1] {
+			t.Errorf("GS10: seed %d gave %x, then %x", seed, hashes[0], hashes[1])
+		}
+	}
+}

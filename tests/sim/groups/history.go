@@ -1,0 +1,147 @@
+package groups
+
+import (
+	"encoding/binary"
+
+	"dfs/internal/errs"
+	"dfs/internal/fsmachine"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/shards/statemachine"
+)
+
+// A moment orders the events of a run in real time. 0 means never.
+type moment int
+
+// history is all that the applications and the state machines have seen in a run. The checkers
+// examine it at the end, when it is known which effects have survived.
+type history struct {
+	clock      moment
+	operations []*operation // by ID
+	effects    []*effect    // by ID; the first ones stand for the empty subgroups
+	mounts     []*mount
+	crashes    []moment
+}
+
+func newHistory(subgroups int) *history {
+	h := &history{}
+	for id := range subgroups {
+		h.effects = append(h.effects, &effect{id: id})
+	}
+	return h
+}
+
+func (h *history) tick() moment {
+	h.clock++
+	return h.clock
+}
+
+// An operation is what an application has submitted.
+type operation struct {
+	id         int
+	mount      *mount
+	background bool
+	sub        ids.Subgroup
+	op, data   []byte
+
+	submitted, finished moment
+	effects             []*effect // more than one only if a crash has lost some
+	result              *effect   // as reported to the application, or nil
+}
+
+// An effect is one execution of an operation. Those of a subgroup form a tree, which branches only
+// where a group has lost operations. A failed operation is a leaf.
+type effect struct {
+	id       int
+	prev     *effect // the last successful one before it
+	depth    int     // successful operations up to and including this one
+	op       *operation
+	at       hlc.Timestamp
+	kind     errs.Kind
+	executed moment // first on any replica
+
+	survived bool   // it is in the final state, or failed in a state that is
+	visible  moment // when an application first saw it or one of its consequences
+}
+
+// headKey is the row in which the recorder keeps the ID of a subgroup's last successful effect.
+var headKey = []byte{0xfe}
+
+// tagLen is the size of the ID that follows each operation, and that precedes each result.
+const tagLen = 4
+
+func tag(id int) []byte { return binary.LittleEndian.AppendUint32(nil, uint32(id)) }
+
+func (h *history) operation(op []byte) *operation {
+	return h.operations[binary.LittleEndian.Uint32(op[len(op)-tagLen:])]
+}
+
+func (h *history) effect(b []byte) *effect { return h.effects[binary.LittleEndian.Uint32(b)] }
+
+// head returns the last successful effect that a state of sub shows.
+func (h *history) head(r index.Reader, sub ids.Subgroup) *effect {
+	if value, ok := r.Get(headKey); ok {
+		return h.effect(value)
+	}
+	return h.effects[sub]
+}
+
+// recorder is the filesystem's state machine, extended so that states and results name their
+// effects.
+type recorder struct {
+	fsmachine.Machine
+	h *history
+}
+
+// Apply implements statemachine.Machine.
+func (r recorder) Apply(
+	w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
+) (errs.Kind, []byte) {
+	prev, o := r.h.head(w, sub), r.h.operation(op)
+	kind, body := r.Machine.Apply(w, sub, at, o.op, data)
+	e := r.h.execute(prev, o, at, kind)
+	if kind == errs.OK {
+		w.Put(headKey, tag(e.id))
+	}
+	return kind, append(tag(e.id), body...)
+}
+
+// execute returns the effect of an execution, which is the same on all replicas.
+func (h *history) execute(prev *effect, o *operation, at hlc.Timestamp, kind errs.Kind) *effect {
+	for _, e := range o.effects {
+		if e.prev == prev && e.at == at && e.kind == kind {
+			return e
+		}
+	}
+	e := &effect{id: len(h.effects), prev: prev, depth: prev.depth, op: o, at: at, kind: kind, executed: h.tick()}
+	if kind == errs.OK {
+		e.depth++
+	}
+	h.effects, o.effects = append(h.effects, e), append(o.effects, e)
+	return e
+}
+
+// A read is a state that ReadLatest or ReadAt has returned.
+type read struct {
+	sub          ids.Subgroup
+	at           hlc.Timestamp
+	historical   bool
+	began, ended moment
+	head         *effect // nil if the application did not look
+	headSeen     moment
+	samples      []sample
+}
+
+// A sample is what a probe has found in a read.
+type sample struct {
+	probe
+	found uint32 // a checksum
+	taken moment
+}
+
+// A syncCall is a call of Sync that has succeeded.
+type syncCall struct {
+	subs         []ids.Subgroup
+	began, ended moment
+}

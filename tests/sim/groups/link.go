@@ -1,0 +1,94 @@
+package groups
+
+import (
+	"slices"
+	"time"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/shards/router"
+)
+
+// A link is the connection of a client to a node. Each direction keeps its order.
+type link struct {
+	client, node *process
+	peer         *router.Peer
+	arrival      map[*process]time.Duration // of the last event for each end
+	broken       bool
+}
+
+// deliver makes one end call fn, after the earlier events of that end.
+func (l *link) deliver(to *process, fn func()) {
+	c := to.c
+	l.arrival[to] = max(l.arrival[to], c.now()+c.delay(c.link))
+	to.after(l.arrival[to]-c.now(), fn)
+}
+
+// transmit is like deliver, but a broken link loses the message.
+func (l *link) transmit(to *process, fn func()) {
+	l.deliver(to, func() {
+		if !l.broken {
+			fn()
+		}
+	})
+}
+
+// dial connects a client to a node that is running.
+func (p *process) dial(to ids.NodeID) {
+	if !p.id.IsClient() || p.dialing[to] {
+		return
+	}
+	p.dialing[to] = true
+	p.after(p.c.delay(4*p.c.link+time.Millisecond), func() {
+		node := p.c.node(to).process
+		if node == nil || p.c.now() < p.cutOffUntil {
+			p.after(50*time.Millisecond, func() { delete(p.dialing, to) })
+			return
+		}
+		l := &link{client: p, node: node, arrival: map[*process]time.Duration{}}
+		l.peer = node.router.Accept(p.id, allowAll{}, func(msg []byte) {
+			l.transmit(p, func() { p.router.OnMessage(to, msg) })
+		})
+		p.links, node.links = append(p.links, l), append(node.links, l)
+		p.router.OnUp(to)
+	})
+}
+
+func (p *process) sendToNode(to ids.NodeID, msg []byte) {
+	for _, l := range p.links {
+		if l.node.id == to {
+			l.transmit(l.node, func() {
+				if err := l.peer.Handle(msg); err != nil {
+					fail("%s refused a message of %s: %v", name(to), name(p.id), err)
+				}
+			})
+		}
+	}
+}
+
+func (p *process) breakLinks() {
+	for _, l := range slices.Clone(p.links) {
+		l.broken = true
+		for _, end := range []*process{l.client, l.node} {
+			end.links = slices.DeleteFunc(end.links, func(o *link) bool { return o == l })
+		}
+		l.deliver(l.node, l.peer.Close)
+		l.deliver(l.client, func() {
+			delete(l.client.dialing, l.node.id)
+			l.client.router.OnDown(l.node.id)
+		})
+	}
+}
+
+// allowAll is the router.Guard of a client without restrictions.
+type allowAll struct{}
+
+func (allowAll) Submit(ids.Subgroup, []byte, int) error          { return nil }
+func (allowAll) Read(router.Read) error                          { return nil }
+func (allowAll) Query(ids.Subgroup, hlc.Timestamp, []byte) error { return nil }
+func (allowAll) Call(string, []byte) error                       { return nil }
+func (allowAll) Change(ids.Subgroup, []byte) bool                { return true }
+
+func (allowAll) Row(_ ids.Subgroup, _ hlc.Timestamp, _, value []byte) ([]byte, bool) {
+	return value, true
+}

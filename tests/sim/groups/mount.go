@@ -1,0 +1,262 @@
+package groups
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/namespace"
+	"dfs/shards/group"
+	"dfs/shards/router"
+)
+
+// A mount is the application of one process. Its tasks use the router at random, and record what
+// they see.
+type mount struct {
+	*process
+	s *scenario
+
+	operations []*operation // in the order of submission
+	reads      []*read      // in the order of their ends
+	syncs      []syncCall
+	reported   map[*operation]moment    // the first report of each operation to the observer
+	resets     [dataShards + 1][]moment // reports that anything may have changed
+	depth      [dataShards + 1]int      // of the latest effect seen
+	fencedAt   moment                   // when a call of Fence for this mount returned
+
+	workers          int // tasks that have not stopped yet
+	synced, verified bool
+}
+
+// A worker is one task of a mount.
+type worker struct {
+	*mount
+	rng   *rand.Rand
+	sub   ids.Subgroup // the subgroup in use
+	buf   []byte
+	old   *read // an earlier read, and its reader
+	state index.Reader
+}
+
+func (s *scenario) startMount(p *process) {
+	m := &mount{process: p, s: s, reported: map[*operation]moment{}, workers: 1 + s.rng.IntN(2)}
+	s.mounts, s.running[p.id] = append(s.mounts, m), m
+	p.router.SetObserver(group.Observer{Applied: m.onApplied, Acknowledged: func(ids.Subgroup, []byte) {}})
+	for range m.workers {
+		w := &worker{mount: m, rng: rand.New(rand.NewPCG(s.rng.Uint64(), 0)), buf: make([]byte, fileBytes)}
+		p.spawn(w.run)
+	}
+}
+
+func (m *mount) onApplied(sub ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []byte) {
+	if op == nil {
+		m.resets[sub] = append(m.resets[sub], m.s.tick())
+	} else if o := m.s.operation(op); m.reported[o] == 0 {
+		m.reported[o] = m.s.tick()
+	}
+}
+
+func (w *worker) run() {
+	if w.await(w.reachesRegistry); !w.s.initialized {
+		w.s.initialized = true
+		w.finish(w.submit(ids.Namespace, namespace.Init{}.Encode(), nil, false))
+	}
+	for w.think(); w.s.phase == working; w.think() {
+		w.act()
+	}
+	if w.workers--; w.workers > 0 {
+		return
+	}
+	w.sync()
+	w.synced = true
+	w.await(func() bool { return w.s.phase == verifying })
+	w.verify()
+	w.verified = true
+}
+
+// think pauses for a random time. A burst ends the pause of some workers.
+func (w *worker) think() {
+	s, next := w.s, w.s.bursts+pick(w.rng, 1, 1, 2, 3)
+	w.awaitFor(s.delay(s.think), func() bool { return s.bursts >= next || s.phase != working })
+	if s.bursts >= next {
+		w.sleep(s.delay(s.roundTrip()))
+	}
+}
+
+// check ends the task if the router has stopped, since its results mean nothing then. Any other
+// error fails the run.
+func (w *worker) check(err error, what string) {
+	if w.router.Err() != nil {
+		w.await(func() bool { return false })
+	}
+	if err != nil {
+		fail("GS7: %s on %s failed: %v", what, name(w.id), err)
+	}
+}
+
+func (w *worker) nextSubgroup() ids.Subgroup {
+	if w.rng.IntN(2) == 0 {
+		w.sub = ids.Subgroup(w.rng.IntN(dataShards + 1))
+	}
+	return w.sub
+}
+
+func (w *worker) act() {
+	switch n := w.rng.IntN(20); {
+	case n < 7:
+		w.write()
+	case n < 14:
+		w.readLatest(w.nextSubgroup(), w.rng.IntN(2) == 0)
+	case n < 16:
+		w.readAt(w.nextSubgroup(), w.physical()-hlc.Timestamp(pick(w.rng, 0, 0, w.c.delay(200*time.Millisecond))))
+	case n == 16:
+		w.sync(pick(w.rng, nil, []ids.Subgroup{w.nextSubgroup()})...)
+	case n == 17 && w.old != nil:
+		w.sample(w.old, w.state)
+	default:
+		w.readApplied(w.nextSubgroup())
+	}
+}
+
+// A pendingCall is an operation in flight.
+type pendingCall struct {
+	*operation
+	call *router.Call
+}
+
+// write submits some operations without waiting, and then waits for all of them.
+func (w *worker) write() {
+	var calls []pendingCall
+	background := w.rng.IntN(8) == 0
+	for range pick(w.rng, 1, 1, 1, 2, 2, 4) {
+		sub := w.nextSubgroup()
+		op, data := randomOperation(w.rng, sub)
+		calls = append(calls, w.submit(sub, op, data, background))
+		if w.rng.IntN(4) == 0 {
+			w.sleep(w.c.delay(w.c.link))
+		}
+	}
+	if w.rng.IntN(8) == 0 {
+		w.sync()
+	}
+	for _, c := range calls {
+		w.finish(c)
+	}
+}
+
+func (w *worker) submit(sub ids.Subgroup, op, data []byte, background bool) pendingCall {
+	h, stream := w.s.history, w.router.Foreground()
+	o := &operation{id: len(h.operations), mount: w.mount, background: background, sub: sub, op: op, data: data}
+	if h.operations = append(h.operations, o); background {
+		stream = w.router.Background()
+	}
+	call, err := stream.Submit(context.Background(), sub, slices.Concat(op, tag(o.id)), data)
+	w.check(err, "Submit")
+	w.c.note(w.id, "submits operation %d to subgroup %d (background: %v)", o.id, sub, background)
+	o.submitted, w.operations = h.tick(), append(w.operations, o)
+	return pendingCall{o, call}
+}
+
+func (w *worker) finish(c pendingCall) {
+	result, err := c.call.Wait(context.Background())
+	w.check(err, "an operation")
+	if len(result.Body) < tagLen {
+		fail("GS1: operation %d has the result %v, which is not from the state machine", c.id, result.Kind)
+	}
+	e := w.s.effect(result.Body)
+	if e.op != c.operation || e.at != result.Timestamp || e.kind != result.Kind {
+		fail("GS1: operation %d has the result %v at %d, of operation %d", c.id, result.Kind, result.Timestamp, e.op.id)
+	}
+	w.c.note(w.id, "finishes operation %d at depth %d in version %v: %v", c.id, e.depth, result.Version, e.kind)
+	c.result, c.finished, w.depth[c.sub] = e, w.s.tick(), max(w.depth[c.sub], e.depth)
+}
+
+func (w *worker) sync(subs ...ids.Subgroup) {
+	began := w.s.tick()
+	w.c.note(w.id, "begins to sync %v", subs)
+	w.check(w.router.Sync(context.Background(), subs...), "Sync")
+	w.c.note(w.id, "has synced %v", subs)
+	w.syncs = append(w.syncs, syncCall{subs, began, w.s.tick()})
+}
+
+func (w *worker) readLatest(sub ids.Subgroup, withHead bool) {
+	r := &read{sub: sub, began: w.s.tick()}
+	state, err := w.router.ReadLatest(context.Background(), sub)
+	w.check(err, "ReadLatest")
+	r.at = index.TimestampOf(state)
+	w.examine(r, state, withHead)
+}
+
+func (w *worker) readAt(sub ids.Subgroup, at hlc.Timestamp) {
+	r := &read{sub: sub, at: at, historical: true, began: w.s.tick()}
+	state, err := w.router.ReadAt(context.Background(), sub, at)
+	if errs.KindOf(err) == errs.BeforeBeginning {
+		return
+	}
+	w.check(err, "ReadAt")
+	w.examine(r, state, true)
+}
+
+// examine records a read that has just ended, and looks at its state.
+func (w *worker) examine(r *read, state index.Reader, withHead bool) {
+	r.ended, w.reads = w.s.tick(), append(w.reads, r)
+	w.c.note(w.id, "reads subgroup %d at %v (historical: %v)", r.sub, time.Duration(r.at-epoch), r.historical)
+	if withHead {
+		head := w.s.head(state, r.sub)
+		w.check(nil, "Get")
+		r.head, r.headSeen = head, w.s.tick()
+		if !r.historical {
+			w.depth[r.sub] = max(w.depth[r.sub], head.depth)
+		}
+	}
+	for range 1 + w.rng.IntN(2) {
+		w.sample(r, state)
+	}
+	if w.rng.IntN(4) == 0 {
+		w.old, w.state = r, state
+	}
+}
+
+func (w *worker) sample(r *read, state index.Reader) { w.take(randomProbe(w.rng, r.sub), r, state) }
+
+func (w *worker) take(p probe, r *read, state index.Reader) {
+	found := p.apply(state, w.buf, func(request, buf []byte) (int, error) {
+		n, err := w.router.Query(context.Background(), state, request, buf)
+		if err != nil {
+			w.c.note(w.id, "fails to read file %d: %v", p.file, err)
+		}
+		return n, err
+	})
+	w.check(nil, "a read")
+	r.samples = append(r.samples, sample{p, found, w.s.tick()})
+}
+
+// readApplied checks that Applied includes the finished calls and the earlier reads.
+func (w *worker) readApplied(sub ids.Subgroup) {
+	want := w.depth[sub]
+	got := w.s.head(w.router.Applied(sub), sub).depth
+	if w.check(nil, "Get"); got < want {
+		fail("GS3: Applied on %s shows %d operations of subgroup %d, after it has seen %d", name(w.id), got, sub, want)
+	}
+}
+
+// verify reads the final state of each subgroup, and a file as of some earlier time.
+func (w *worker) verify() {
+	for sub := range ids.Subgroup(dataShards + 1) {
+		w.readLatest(sub, true)
+		if e := pick(w.rng, w.s.effects...); sub != ids.Namespace && e.at > 0 {
+			r := &read{sub: sub, at: min(e.at, w.physical()), historical: true, began: w.s.tick()}
+			state, err := w.router.ReadAt(context.Background(), sub, r.at)
+			if errs.KindOf(err) != errs.BeforeBeginning {
+				w.check(err, "ReadAt")
+				w.examine(r, state, true)
+				w.take(probe{file: fileIn(w.rng, sub)}, r, state)
+			}
+		}
+	}
+}

@@ -1,0 +1,289 @@
+package groups
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"time"
+
+	"dfs/internal/fabric"
+	"dfs/internal/fabric/mux"
+	"dfs/internal/fsstore"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/shards/group"
+	"dfs/shards/router"
+	"dfs/views"
+)
+
+// A machine is the host of a node or of a client.
+type machine struct {
+	c           *cluster
+	id          ids.NodeID
+	stores      map[ids.Group]*store // nil on a client
+	offset      time.Duration        // of the wall clock
+	incarnation uint32
+	engines     uint32   // starts of engines other than the root
+	process     *process // nil while it is down
+
+	costs
+	cpu, disk resource
+
+	offUntil    time.Duration // the process does not start before this time
+	cutOffUntil time.Duration // a client has no links before this time
+}
+
+func (m *machine) physical() hlc.Timestamp { return epoch + hlc.Timestamp(m.c.now()+m.offset) }
+
+// A process is one incarnation of a node or a client. It does what package node does, in tasks.
+type process struct {
+	*machine
+	router   *router.Router
+	known    *snapshot // the latest state of the registry that the process has read, or nil
+	links    []*link   // between clients and nodes
+	dialing  map[ids.NodeID]bool
+	fenced   error
+	dead     bool
+	endpoint fabric.Fabric // nil on a client, like the next four
+	mux      *mux.Mux
+	root     *replica
+	replicas []*replica // the running ones, including root
+	view     views.View // of the root group
+
+	tasks       []*task
+	inbox       []func()
+	runAt       time.Duration // time of the next run
+	runs        int           // since runsFrom
+	runsFrom    time.Duration
+	running     bool
+	tickAt      time.Duration
+	pausedUntil time.Duration
+	staleUntil  time.Duration // the process hears of no change in the registry before this time
+}
+
+// idleTick is the interval at which router.Router.Run ticks an idle router.
+const idleTick = 250 * time.Millisecond
+
+// start starts the next incarnation, unless one is running.
+func (m *machine) start() {
+	c := m.c
+	if m.process != nil {
+		return
+	}
+	if c.now() < m.offUntil {
+		c.after(m.offUntil-c.now(), m.start)
+		return
+	}
+	m.incarnation++
+	c.note(m.id, "starts incarnation %d", m.incarnation)
+	p := &process{machine: m, dialing: map[ids.NodeID]bool{}}
+	m.process = p
+	p.router = router.New(router.Config{
+		Self: m.id, Incarnation: m.incarnation, Shards: c.engine.Shards, Send: p.send, Dial: p.dial,
+		OnFenced: func(err error) { p.fenced = err; p.wake() }, Query: fsstore.Query, Logger: p.logger(group.Root),
+		ImportBytes: c.importBytes, Monotonic: c.now, Go: p.spawn, Await: p.await,
+	})
+	if m.id.IsClient() {
+		p.adopt(c.registry) // it comes with the handshake
+	} else {
+		p.startNode()
+	}
+	p.spawn(p.followRegistry)
+	c.onStart(p)
+}
+
+func (p *process) startNode() {
+	p.root = p.openRoot()
+	r := p.router
+	p.mux = mux.New(p.id, p.incarnation, p.root.Engine.Events(), fabric.Events{
+		Up: r.OnUp, Down: func(peer ids.NodeID, _ error) { r.OnDown(peer) }, Message: r.OnMessage,
+	})
+	e := p.mux.Events().WithDefaults()
+	p.endpoint = p.meter(p.c.net.Endpoint(p.id, fabric.Events{
+		Up:      func(peer ids.NodeID) { e.Up(peer); p.wake() },
+		Down:    func(peer ids.NodeID, err error) { e.Down(peer, err); p.wake() },
+		Message: func(peer ids.NodeID, msg []byte) { p.received(); e.Message(peer, msg); p.wake() },
+		Wake:    func() { p.received(); e.Wake(); p.wake() },
+		Written: e.Written, WrittenAnywhere: e.WrittenAnywhere,
+	}))
+	p.mux.Attach(p.endpoint)
+	p.root.start(p.mux.Root())
+	p.spawn(p.hostGroups)
+	p.spawn(p.superviseMoves)
+}
+
+func (p *process) send(to ids.NodeID, msg []byte) {
+	switch {
+	case p.dead:
+	case p.id.IsClient():
+		p.sendToNode(to, msg)
+	default:
+		p.mux.Messages().Send(to, msg)
+		p.mux.Messages().Flush()
+	}
+}
+
+// kill stops the process abruptly. If power is set, unsynced writes may be lost too.
+func (m *machine) kill(power bool) {
+	if p := m.process; p != nil {
+		m.process = nil
+		if p.endpoint != nil {
+			m.c.net.Resume(m.id)
+			p.endpoint.Close()
+		}
+		p.endTasks()
+		p.breakLinks()
+	}
+	for _, g := range slices.Sorted(maps.Keys(m.stores)) {
+		m.stores[g].crash(m.c.rng, power)
+	}
+}
+
+// pause stops the process for d.
+func (p *process) pause(d time.Duration) {
+	p.pausedUntil = max(p.pausedUntil, p.c.now()+d)
+	if !p.id.IsClient() {
+		p.c.net.Pause(p.id)
+		p.c.after(d, func() {
+			if !p.dead && p.c.now() >= p.pausedUntil {
+				p.c.net.Resume(p.id)
+			}
+		})
+	}
+}
+
+// after makes the process call fn after d.
+func (p *process) after(d time.Duration, fn func()) {
+	p.c.after(d, func() {
+		p.inbox = append(p.inbox, fn)
+		p.wake()
+	})
+}
+
+// wake makes the process run soon.
+func (p *process) wake() {
+	if !p.running {
+		p.runBy(p.c.now() + p.c.delay(p.c.wakeup))
+	}
+}
+
+// runBy makes the process run at a time, or as soon afterwards as it can.
+func (p *process) runBy(at time.Duration) {
+	at = max(at, p.pausedUntil, p.cpu.freeAt)
+	if p.dead || p.runAt != 0 && p.runAt <= at {
+		return
+	}
+	p.runAt = at
+	p.c.net.At(int64(at), func() {
+		if !p.dead && p.runAt == at {
+			p.runAt = 0
+			p.run()
+		}
+	})
+}
+
+// A process that runs more than spinRuns times within spinTime is spinning.
+const spinRuns, spinTime = 20_000, 50 * time.Millisecond
+
+// run does the work that is due.
+func (p *process) run() {
+	c, now := p.c, p.c.now()
+	if now < max(p.pausedUntil, p.cpu.freeAt) {
+		p.runBy(now)
+		return
+	}
+	if p.runs++; now > p.runsFrom+spinTime {
+		p.runs, p.runsFrom = 0, now
+	} else if p.runs > spinRuns {
+		fail("GS7: %s spins", name(p.id))
+	}
+	p.running = true
+	for i := 0; i < len(p.inbox); i++ {
+		p.inbox[i]()
+	}
+	p.inbox = p.inbox[:0]
+	for _, r := range p.replicas {
+		r.step()
+	}
+	if now >= p.tickAt {
+		p.tickAt = now + idleTick
+		if p.router.Tick() {
+			p.tickAt = now + router.TickInterval
+		}
+	}
+	if !p.exited() {
+		p.runTasks()
+		p.running = false
+		p.runBy(max(p.nextRun(), now+max(c.delay(c.wakeup)/4, time.Microsecond)))
+	}
+}
+
+// nextRun returns when the process has more to do.
+func (p *process) nextRun() time.Duration {
+	if p.router.Woken() {
+		p.tickAt = min(p.tickAt, p.c.now()+router.TickInterval)
+	}
+	next := p.tickAt
+	for _, r := range p.replicas {
+		next = min(next, r.due())
+	}
+	if p.fenced != nil {
+		return 0
+	}
+	return next
+}
+
+// exited restarts the process if its router was fenced or its root engine has stopped.
+func (p *process) exited() bool {
+	var err error
+	if p.root != nil {
+		err = p.root.Engine.Err()
+	}
+	if err == nil && p.fenced == nil {
+		return false
+	}
+	p.c.note(p.id, "exits: %v, %v", err, p.fenced)
+	if p.fenced != nil {
+		p.c.onFenced(p, p.fenced)
+	}
+	p.kill(false)
+	if err != nil {
+		p.root.repair(err)
+	}
+	p.c.after(p.c.delay(10*time.Millisecond), p.start)
+	return true
+}
+
+func (p *process) logger(g ids.Group) *slog.Logger { return slog.New(&logHandler{p: p, group: g}) }
+
+// logHandler copies a log to the trace. A message at error level fails the run.
+type logHandler struct {
+	p     *process
+	group ids.Group
+	slog.Handler
+}
+
+func (h *logHandler) Enabled(context.Context, slog.Level) bool { return true }
+
+func (h *logHandler) Handle(_ context.Context, r slog.Record) error {
+	line := logLine{r.Clone()}
+	h.p.c.note(h.p.id, "group %d: %v", h.group, line)
+	if r.Level >= slog.LevelError {
+		fail("%s logged an error in group %d: %v", name(h.p.id), h.group, line)
+	}
+	return nil
+}
+
+// logLine formats a record only if the trace is printed.
+type logLine struct{ slog.Record }
+
+func (l logLine) String() string {
+	text := l.Message
+	l.Attrs(func(a slog.Attr) bool {
+		text += fmt.Sprintf(" %s=%v", a.Key, a.Value)
+		return true
+	})
+	return text
+}

@@ -1,0 +1,142 @@
+package groups
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"dfs/internal/fabric/sim"
+	"dfs/internal/ids"
+	"dfs/shards"
+	"dfs/versionlog"
+)
+
+// The phases of a run.
+const (
+	working   = iota // with faults and changes of the layout
+	settling         // all is healed, and the calls and the moves finish
+	verifying        // the mounts read the final state
+)
+
+// settleTime bounds each of the later phases.
+const settleTime = time.Minute
+
+// A scenario is one run with random parameters, workload and faults.
+type scenario struct {
+	*cluster
+	*history
+	seed     uint64
+	duration time.Duration // of the first phase
+	think    time.Duration // mean pause of a worker
+	skew     time.Duration // largest offset of a clock
+	faults   []func()      // the kinds of faults in this run
+	phase    int
+
+	disturbsMoves bool
+
+	running     map[ids.NodeID]*mount
+	initialized bool // a mount has begun to create the root directory
+	bursts      int  // calls of burst
+	moves       int  // that are done
+	deletions   int  // of groups
+	fencings    int  // routers that have stopped
+}
+
+func newScenario(seed uint64) *scenario {
+	const us, ms = time.Microsecond, time.Millisecond
+	rng := rand.New(rand.NewPCG(seed, 0x6209))
+	s := &scenario{
+		history: newHistory(dataShards + 1), seed: seed, running: map[ids.NodeID]*mount{},
+		duration: pick(rng, 600*ms, 1000*ms, 2000*ms), skew: pick(rng, 0, 5*ms, 100*ms),
+	}
+	s.think = s.duration / pick[time.Duration](rng, 4, 8, 16)
+	p := parameters{
+		app: recorder{h: s.history}, rootRing: 64 << 10, segmentSize: versionlog.MinSegmentSize,
+		importBytes: pick(rng, 512, 2048, 8192), lowDisk: rng.IntN(4) == 0,
+		engine: shards.Config{
+			Shards: dataShards, Replicas: pick(rng, 3, 7), RingBytes: 64 << 10, SyncAfter: pick(rng, 50*ms, 400*ms),
+			Heartbeat: 150 * ms, SuspectAfter: 600 * ms, Grace: 100 * ms, MaxSkew: 250 * ms,
+		},
+		wakeup: pick(rng, us, 20*us, 500*us), sync: pick(rng, 20*us, ms, ms, 10*ms),
+		link: pick(rng, 5*us, 50*us, 500*us, 3*ms), access: pick(rng, 100*us, 5*ms),
+		routes: pick(rng, ms, ms, 20*ms, 200*ms),
+	}
+	network := sim.Config{
+		Seed: rng.Uint64(), MinDelay: int64(p.link / 2), MaxDelay: int64(p.link), Early: pick(rng, 0, 0, 0.1),
+		MinRetry: int64(ms), MaxRetry: int64(pick(rng, 2*ms, 50*ms)), Tear: pick(rng, 0, 0, 0, 0.05),
+	}
+	s.cluster = newCluster(p, rng, network, pick(rng, 3, 4, 4, 5), pick(rng, 1, 1, 2))
+	s.onStart, s.onFenced, s.onAdvance = s.startMount, s.checkFenced, s.disturbMove
+	for _, m := range s.machines {
+		m.offset = time.Duration(rng.Int64N(int64(2*s.skew)+1)) - s.skew
+	}
+	s.chooseFaults()
+	return s
+}
+
+// run executes the scenario and returns the failure, or "" on success.
+func (s *scenario) run() failure {
+	return s.try(func() {
+		for _, m := range s.machines {
+			m.start()
+		}
+		s.after(s.delay(s.duration/20), s.administer)
+		s.repeat(s.duration/12, s.administer)
+		s.repeat(s.duration/pick[time.Duration](s.rng, 2, 4, 8), s.injectFault)
+		s.runFor(s.duration, nil)
+		s.note(0, "the faults end")
+		s.settle(settling, func(m *mount) bool { return m.synced })
+		s.settle(verifying, func(m *mount) bool { return m.verified })
+		s.check()
+	})
+}
+
+// roundTrip returns roughly how long an operation takes.
+func (s *scenario) roundTrip() time.Duration { return 3 * (s.link + s.wakeup) }
+
+// burst makes many workers act at about the same time.
+func (s *scenario) burst() {
+	s.bursts++
+	s.wakeAll()
+}
+
+// repeat calls fn at random intervals during the first phase.
+func (s *scenario) repeat(mean time.Duration, fn func()) {
+	s.after(s.delay(mean), func() {
+		if s.phase == working {
+			fn()
+			s.repeat(mean, fn)
+		}
+	})
+}
+
+// settle runs a phase until all mounts are done and the layout is in effect.
+func (s *scenario) settle(phase int, done func(*mount) bool) {
+	s.phase = phase
+	s.wakeAll()
+	for end := s.now() + settleTime; s.unsettled(done) != nil; s.runFor(20*time.Millisecond, nil) {
+		if s.now() > end {
+			fail("GS7: %v after the faults have ended, %v", settleTime, s.unsettled(done))
+		}
+	}
+}
+
+// unsettled describes what is not finished yet, if anything.
+func (s *scenario) unsettled(done func(*mount) bool) error {
+	registry := s.registry
+	for _, g := range registry.layout.Groups {
+		if r := registry.records[g.ID]; !slices.Equal(r.Nodes, g.Nodes) || !slices.Equal(r.Members, g.Nodes) {
+			return fmt.Errorf("group %d is %+v instead of on %v", g.ID, r, g.Nodes)
+		}
+	}
+	if moves := registry.layout.Moves; len(moves) > 0 {
+		return fmt.Errorf("the moves %+v are not over", moves)
+	}
+	for _, m := range s.machines {
+		if m.process == nil || !done(s.running[m.id]) {
+			return fmt.Errorf("%s is still waiting", name(m.id))
+		}
+	}
+	return nil
+}

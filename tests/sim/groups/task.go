@@ -1,0 +1,86 @@
+package groups
+
+import (
+	"iter"
+	"slices"
+	"time"
+)
+
+// A task is a coroutine that stands in for a goroutine of a process.
+type task struct {
+	resume func() (struct{}, bool)
+	stop   func()
+	yield  func(struct{}) bool
+	ready  func() bool // nil before the task has begun
+	done   bool
+}
+
+// killed is the panic value that unwinds the tasks of a dead process.
+type killed struct{}
+
+// spawn runs fn as a new task.
+func (p *process) spawn(fn func()) {
+	if p.dead {
+		return
+	}
+	t := &task{}
+	t.resume, t.stop = iter.Pull(func(yield func(struct{}) bool) {
+		defer func() {
+			t.done = true
+			if v := recover(); v != nil && v != (killed{}) {
+				panic(asFailure(v))
+			}
+		}()
+		t.yield = yield
+		fn()
+	})
+	p.tasks = append(p.tasks, t)
+	p.wake()
+}
+
+// await suspends the running task until ready returns true.
+func (p *process) await(ready func() bool) {
+	if ready() {
+		return
+	}
+	t := p.c.current
+	if t == nil {
+		fail("%s blocks an event loop", name(p.id))
+	}
+	if t.ready = ready; !t.yield(struct{}{}) {
+		panic(killed{})
+	}
+}
+
+// awaitFor is like await, but for at most d.
+func (p *process) awaitFor(d time.Duration, ready func() bool) {
+	over := false
+	p.after(d, func() { over = true })
+	p.await(func() bool { return over || ready() })
+}
+
+func (p *process) sleep(d time.Duration) { p.awaitFor(d, func() bool { return false }) }
+
+// runTasks resumes the tasks that can proceed, until there is none.
+func (p *process) runTasks() {
+	for again := true; again; {
+		again = false
+		for i := 0; i < len(p.tasks); i++ { // a task may add others
+			if t := p.tasks[i]; !t.done && (t.ready == nil || t.ready()) {
+				p.c.current, again = t, true
+				t.resume()
+				p.c.current = nil
+			}
+		}
+	}
+	p.tasks = slices.DeleteFunc(p.tasks, func(t *task) bool { return t.done })
+}
+
+func (p *process) endTasks() {
+	p.dead = true
+	for _, t := range p.tasks {
+		p.c.current = t
+		t.stop()
+	}
+	p.c.current, p.tasks = nil, nil
+}
