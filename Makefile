@@ -86,8 +86,8 @@ cluster: build ## mounted clusters, with killed, paused and partitioned nodes
 
 faults: build ## kill nodes under load CYCLES=50 times, check HISTORIES=50 of calls for linearizability
 	@scripts/prepare fuse
-	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run 'KillCycles|Linearizable|CausalOrder|Rebalancing' \
-		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rebalance=7
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run 'KillCycles|Linearizable|CausalOrder|Rebalancing|Takeover' \
+		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rebalance=7 -takeovers=10
 
 # External test suites, if their directories are given.
 SUITES := $(if $(PJDFSTEST),-pjdfstest=$(abspath $(PJDFSTEST))) $(if $(LTP),-ltp=$(abspath $(LTP))) $(if $(XFSTESTS),-xfstests=$(abspath $(XFSTESTS))) \

@@ -180,7 +180,11 @@ network partition. Add new machines with dfs token create and dfs join.`,
 			if err != nil {
 				return err
 			}
-			e.say("node %d has all changes up to %v; the cluster is now %s", r.Node, r.Upto, ids.Names(r.Remaining))
+			what := "all changes"
+			if r.Split {
+				what = "the cluster's membership and layout"
+			}
+			e.say("node %d has %s up to %v; the cluster is now %s", r.Node, what, r.Upto, ids.Names(r.Remaining))
 			for _, g := range r.Stale {
 				e.say("group %d continues from a replica that was out of date: its latest changes are lost", g)
 			}

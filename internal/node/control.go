@@ -11,6 +11,7 @@ import (
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
 	"dfs/internal/node/rebalance"
+	"dfs/internal/node/replicas"
 	"dfs/shards"
 	"dfs/versionlog"
 )
@@ -33,6 +34,7 @@ type controlAPI struct {
 	// These are set during recovery. Only requests that have passed the gate may use them.
 	storage *storage
 	engine  *shards.Node
+	host    *replicas.Host
 	feed    *changefeed.Feed
 	clients *clientBackend
 	tasks   *tasks

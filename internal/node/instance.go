@@ -238,6 +238,7 @@ func (n *instance) openHost() {
 			Physical: n.physical, Monotonic: sinceBoot, Yield: sched.Yield,
 		},
 	})
+	n.api.host = n.host
 }
 
 // openStore creates the mount's access to the groups.

@@ -37,13 +37,16 @@ func adjustMemoryLimit(base config.Size, server *fusefs.Server) {
 	}
 }
 
+// fullRings is the most that the rings of a view take together, in rings of the default size.
+const fullRings = 5
+
 // idleRings returns the size of the root group's rings once its subgroups have begun to leave it.
 // The Go runtime counts them against the memory limit, although their pages then stay untouched.
 func idleRings(root *group.Replica) config.Size {
 	if root.AcceptsBare() {
 		return 0
 	}
-	return config.Size(len(root.Engine.Members())) * shards.DefaultRingBytes
+	return config.Size(min(len(root.Engine.Members()), fullRings)) * shards.DefaultRingBytes
 }
 
 // memoryUsage returns the memory usage of this process.

@@ -3,7 +3,9 @@ package node
 import (
 	"context"
 	"fmt"
+	"maps"
 	"os"
+	"slices"
 	"time"
 
 	"dfs/internal/control"
@@ -52,7 +54,16 @@ func (c *controlAPI) status(ctx context.Context) (*control.Status, error) {
 	}
 	c.addEngine(st, &engine)
 	c.placement.AddStatus(ctx, st)
+	c.addFailures(st)
 	return st, nil
+}
+
+// addFailures reports the first replica that has failed, unless the node has a graver problem.
+func (c *controlAPI) addFailures(st *control.Status) {
+	if failures := c.host.Failures(); len(failures) > 0 && st.Reason == "" {
+		g := slices.Min(slices.Collect(maps.Keys(failures)))
+		st.Reason = fmt.Sprintf("this node's replica of group %d has failed: %v", g, failures[g])
+	}
 }
 
 // addEngine fills in the view, the replication progress and the reason for any stall.

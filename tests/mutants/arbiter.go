@@ -21,6 +21,8 @@ var arbitration = []mutant{
 		"in.ifFresh(Action{Kind: Delete})", "Action{Kind: Delete}"),
 	one("a replica is removed before its successor is a member", decisions, "shards/arbiter/record.go",
 		"if i < 0 || !complete {", "if i < 0 {"),
+	one("a silent channel is hidden by the others", "./internal/fabric/mux TestLiveness", "internal/fabric/mux/link.go",
+		"case p.echoes < l.awaited:", "case l.awaited > 0:"),
 	one("a region is written across sessions", "./internal/fabric/mux TestConformance",
 		"internal/fabric/mux/channel.go", "l.fence.Allows(region)", "l.fence.Open()"),
 }

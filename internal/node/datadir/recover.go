@@ -21,7 +21,8 @@ import (
 // Recovered is the result of Recover.
 type Recovered struct {
 	Node      ids.NodeID
-	Upto      hlc.Timestamp // time of the last operation in the node's log
+	Upto      hlc.Timestamp // time of the last operation in the node's log of the root group
+	Split     bool          // there are other groups, whose replicas may be ahead of Upto or behind it
 	Remaining []ids.NodeID  // the new configuration
 	Static    bool          // the operator must update the peers setting
 	Stale     []ids.Group   // groups that have lost all up-to-date replicas, and with them recent changes
@@ -62,7 +63,7 @@ func Recover(data string, lost []ids.NodeID) (r Recovered, err error) {
 	}
 	state = state.Without(lost)
 	_, upto := i.vlog.Last()
-	r = Recovered{Node: i.id.Node, Upto: upto, Remaining: state.View.NodeIDs(), Stale: stale}
+	r = Recovered{Node: i.id.Node, Upto: upto, Remaining: state.View.NodeIDs(), Stale: stale, Split: layout.Split()}
 	r.Static = i.id.Authority == ""
 	if r.Static { // reject the lost nodes; done first because it is idempotent
 		i.id.Members = r.Remaining
