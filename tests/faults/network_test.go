@@ -118,15 +118,21 @@ func (w *network) heal() {
 // limit caps every node's link at mbits Mbit/s in each direction.
 func (w *network) limit(mbits int) {
 	w.t.Helper()
-	testenv.NeedPrograms(w.t, "tc")
-	// Both ends of each link send through a token bucket with a 50 ms queue.
-	shape := fmt.Sprintf("root tbf rate %dmbit burst 64kb latency 50ms", mbits)
 	for n := 1; n <= w.nodes; n++ {
-		for _, line := range []string{"-n " + w.netns(n) + " qdisc add dev eth0 " + shape,
-			"qdisc add dev " + w.port(n) + " " + shape} {
-			if out, err := exec.Command("tc", strings.Fields(line)...).CombinedOutput(); err != nil {
-				w.t.Fatalf("tc %s: %v: %s", line, err, out)
-			}
+		w.limitNode(n, mbits)
+	}
+}
+
+// limitNode is like limit, for node n alone.
+func (w *network) limitNode(n, mbits int) {
+	w.t.Helper()
+	testenv.NeedPrograms(w.t, "tc")
+	// Both ends of the link send through a token bucket with a 50 ms queue.
+	shape := fmt.Sprintf("root tbf rate %dmbit burst 64kb latency 50ms", mbits)
+	for _, line := range []string{"-n " + w.netns(n) + " qdisc add dev eth0 " + shape,
+		"qdisc add dev " + w.port(n) + " " + shape} {
+		if out, err := exec.Command("tc", strings.Fields(line)...).CombinedOutput(); err != nil {
+			w.t.Fatalf("tc %s: %v: %s", line, err, out)
 		}
 	}
 }
