@@ -24,7 +24,7 @@ type Relay = multicast.Relay
 // DefaultReplicas is the default number of nodes that store a shard's data.
 const DefaultReplicas = 3
 
-// DefaultRingBytes is the default size of each member's ring.
+// DefaultRingBytes is the default of Config.RingBytes.
 const DefaultRingBytes = 16 << 20
 
 // Config configures a Node. The caller opens and closes the log and the index.

@@ -30,6 +30,12 @@ func (c *Config) baseRing(members int) int {
 	return size
 }
 
+// DefaultRingMemory returns the bytes that the rings of a view take on each member, if
+// Config.RingBytes is the default and no member has asked for a larger ring. It is at most 80 MiB.
+func DefaultRingMemory(members int) int {
+	return members * (&Config{RingBytes: DefaultRingBytes}).baseRing(members)
+}
+
 // ringSizes returns the size of each member's ring, by rank.
 func (c *Config) ringSizes(v *views.View) []int {
 	sizes := make([]int, len(v.Members))

@@ -37,16 +37,13 @@ func adjustMemoryLimit(base config.Size, server *fusefs.Server) {
 	}
 }
 
-// fullRings is the most that the rings of a view take together, in rings of the default size.
-const fullRings = 5
-
 // idleRings returns the size of the root group's rings once its subgroups have begun to leave it.
 // The Go runtime counts them against the memory limit, although their pages then stay untouched.
 func idleRings(root *group.Replica) config.Size {
 	if root.AcceptsBare() {
 		return 0
 	}
-	return config.Size(min(len(root.Engine.Members()), fullRings)) * shards.DefaultRingBytes
+	return config.Size(shards.DefaultRingMemory(len(root.Engine.Members())))
 }
 
 // memoryUsage returns the memory usage of this process.

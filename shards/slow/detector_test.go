@@ -153,7 +153,7 @@ func TestNaming(t *testing.T) {
 	}
 }
 
-// SL1: a difference names no member if it is moderate, harmless, or explained by the load.
+// SL1: a difference names no member if it is moderate, brief, harmless or explained by the load.
 func TestDifferentButNotSlow(t *testing.T) {
 	for name, change := range map[string]func(c *cluster){
 		"link":      func(c *cluster) { c.nodes[0].rate, c.nodes[0].lag = fast/4, time.Second },
@@ -161,7 +161,19 @@ func TestDifferentButNotSlow(t *testing.T) {
 		"more data": func(c *cluster) { c.nodes[0].sync, c.nodes[0].logged = tick, 100<<20 },
 		"link that does not lag": func(c *cluster) {
 			c.nodes[0].rate = crawl
-			c.nodes[1].OnProbe(timeout)
+			c.run(timeout)
+			c.nodes[1].OnProbe(c.now)
+		},
+		"one slow probe": func(c *cluster) {
+			c.run(timeout)
+			c.nodes[0].rate, c.nodes[0].lag = crawl, time.Second
+			c.run(2 * tick)
+			c.nodes[0].rate = fast
+		},
+		"three slow windows": func(c *cluster) {
+			c.nodes[0].sync = tick
+			c.run(3 * timeout / 2)
+			c.nodes[0].sync = time.Millisecond
 		},
 		"one fast peer of four": func(c *cluster) {
 			for _, n := range c.nodes[1:] {

@@ -37,7 +37,7 @@ var slowMembers = []mutant{
 		"blamed && lags", "blamed || lags && false"),
 	one("one accuser demotes a member", slowScenarios, "shards/slow/verdict.go",
 		"len(by) >= majority(in)", "len(by) >= 1"),
-	one("a single slow sync demotes a member", slowScenarios, "shards/slow/load.go",
+	one("one slow window demotes a member", slowDetector, "shards/slow/load.go",
 		"case d.slowDisk >= slowWindows:", "case d.slowDisk >= 1:"),
 	one("a disk is slow regardless of its peers'", slowScenarios, "shards/slow/load.go",
 		"highSync && exceeds(own, peers, need, factor, syncCost)", "highSync"),

@@ -19,8 +19,8 @@ import (
 var slowSeedsFlag = flag.Int("slow-seeds", 1, "number of seeds for each scenario with a slow member")
 
 const (
-	slowRing  = 256 << 10
-	slowRate  = 40 << 10 // bytes per second, at which a ring takes over ten failure timeouts
+	slowRing  = 1 << 20
+	slowRate  = 160 << 10 // bytes per second, at which a ring takes over ten failure timeouts
 	probation = 5 * suspectAfter
 )
 
@@ -86,7 +86,8 @@ func (r *slowRun) write(m *machine, size int, every time.Duration) {
 	next()
 }
 
-func (r *slowRun) stream(m *machine) { r.write(m, 16<<10, 20*time.Millisecond) }
+// stream writes records that are large enough to fill the ring without being throttled.
+func (r *slowRun) stream(m *machine) { r.write(m, 128<<10, 100*time.Millisecond) }
 
 // expectPrompt checks that an operation of m is durable everywhere without delay.
 func (r *slowRun) expectPrompt(m *machine) {
@@ -183,7 +184,7 @@ func TestSlowLink(t *testing.T) {
 func TestSlowPath(t *testing.T) {
 	runSlow(t, "one way", 3, 3, func(r *slowRun) {
 		r.net.SetPathRate(3, 2, slowRate)
-		r.stream(r.machines[2])
+		r.write(r.machines[2], 64<<10, 50*time.Millisecond)
 		r.runUntil(r.now()+3*suspectAfter, func() bool { return len(r.changes.newest.Members) < 3 })
 		if v := r.changes.newest; len(v.Members) != 2 || v.Rank(2) >= 0 {
 			r.fail("W16: the members are %v", v.Members)
