@@ -2,7 +2,7 @@ package mutants
 
 // The tests that catch the bugs of slowMembers.
 const (
-	slowScenarios = "./tests/sim TestSlow|TestUniformlySlow|TestTransientDelays"
+	slowScenarios = "./tests/sim Slow|Transient"
 	slowDetector  = "./shards/slow ."
 )
 

@@ -1,6 +1,10 @@
 package sim
 
-import "dfs/internal/ids"
+import (
+	"slices"
+
+	"dfs/internal/ids"
+)
 
 // chunkBytes is the unit in which links share a rate limit.
 const chunkBytes = 4 << 10
@@ -25,8 +29,8 @@ func (n *Network) SetPathRate(from, to ids.NodeID, rate int64) {
 	n.mustLink(from, to).end(to).path = pipe{rate: rate}
 }
 
-// transmit passes the next chunk of the first packet in e's inbox through the rate limits, and
-// postpones the packet accordingly. It reports whether there was such a chunk.
+// transmit passes the next chunk of e's inbox through the rate limits, and postpones the first
+// packet accordingly. It reports whether there was such a chunk.
 func (n *Network) transmit(e *linkEnd) bool {
 	it := e.inbox.first()
 	if it.data == nil || it.moved >= it.data.bytes || it.conn.broken {
@@ -39,16 +43,30 @@ func (n *Network) transmit(e *linkEnd) bool {
 	if p := n.ports[e.id]; p != nil {
 		pipes[2] = &p.in
 	}
-	chunk, limited := min(it.data.bytes-it.moved, chunkBytes), false
+	if !slices.ContainsFunc(pipes[:], (*pipe).limited) {
+		return false
+	}
+	chunk := e.takeChunk()
 	for _, p := range pipes {
-		if p != nil && p.rate > 0 {
+		if p.limited() {
 			p.free = max(p.free, n.now) + int64(chunk)*1e9/p.rate
-			it.at, limited = max(it.at, p.free), true
+			it.at = max(it.at, p.free)
 		}
 	}
-	if limited {
-		it.moved += chunk
-		e.received += uint64(chunk)
+	e.received += uint64(chunk)
+	return true
+}
+
+func (p *pipe) limited() bool { return p != nil && p.rate > 0 }
+
+// takeChunk marks the next bytes in e's inbox as moved, and returns their number. As in a TCP
+// stream, a chunk spans small packets, which would otherwise get less than their share.
+func (e *linkEnd) takeChunk() (chunk int) {
+	items := e.inbox.all()
+	for i := 0; i < len(items) && items[i].data != nil && chunk < chunkBytes; i++ {
+		part := min(items[i].data.bytes-items[i].moved, chunkBytes-chunk)
+		items[i].moved += part
+		chunk += part
 	}
-	return limited
+	return chunk
 }
