@@ -201,7 +201,7 @@ func (n *instance) physical() hlc.Timestamp { return hlc.FromTime(n.opts.Clock()
 // openRouter creates the router and the registry on top of the root group.
 func (n *instance) openRouter() {
 	n.router = router.New(router.Config{
-		Self: n.cfg.ID, Incarnation: n.data.Incarnation, Shards: n.data.Shards,
+		Self: n.cfg.ID, Incarnation: n.data.Incarnation, Shards: n.data.Shards, Lease: router.DefaultLease,
 		Send: func(to ids.NodeID, msg []byte) {
 			n.mux.Messages().Send(to, msg)
 			n.mux.Messages().Flush()

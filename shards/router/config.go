@@ -34,7 +34,10 @@ type Config struct {
 	// Timeout makes calls fail with errs.IO after their group was unavailable for this long; 0 means
 	// that they wait. Reads through an index.Reader always wait.
 	Timeout time.Duration
-	Logger  *slog.Logger
+	// Lease is the term of the leases that the local replicas grant, at most a second; 0 for none.
+	// Their event loops sleep for up to this long.
+	Lease  time.Duration
+	Logger *slog.Logger
 
 	// ImportBytes is how much data a move sends at a time; default 1 MiB. A larger record of the
 	// source goes alone, and rows add an eighth.

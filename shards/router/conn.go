@@ -34,6 +34,7 @@ type conn struct {
 	cacheTag atomic.Uint64                 // marks the valid entries of the cache; 0 if there are none
 
 	replica *group.Replica // the attached replica, or nil
+	grants  *grants        // of replica
 	pinned  bool           // the conn never leaves replica
 	retired bool           // the group no longer exists
 
@@ -51,6 +52,7 @@ type conn struct {
 	outbox   []*request // for the local session
 	draining bool       // a goroutine is emptying outbox
 
+	lease   lease
 	seen    ids.Version // highest version written or read
 	durable ids.Version // highest version known to be durable
 }
@@ -58,6 +60,7 @@ type conn struct {
 // A pending is a request that awaits its response.
 type pending struct {
 	request
+	sentAt  time.Duration
 	patient bool // exempt from Config.Timeout
 	// done is called once, without Router.mu.
 	done func(*response)
@@ -107,6 +110,7 @@ func (c *conn) advanceLocked() (waiting bool) {
 		return true
 	}
 	for ; c.sent < min(len(c.pending), maxRequests); c.sent++ {
+		c.pending[c.sent].sentAt = now
 		c.sendLocked(c.pending[c.sent].request)
 	}
 	return false
@@ -178,7 +182,7 @@ func (c *conn) endLocked() {
 	}
 	c.observed.Store(nil)
 	c.cacheTag.Store(0)
-	c.sessionID, c.session, c.sent, c.outbox = 0, nil, 0, nil
+	c.sessionID, c.session, c.sent, c.outbox, c.lease = 0, nil, 0, nil, lease{}
 	if now := r.cfg.Monotonic(); isClosed(c.opened) {
 		c.opened, c.downSince, c.retryAt = make(chan struct{}), now, now
 	} else {
@@ -253,6 +257,7 @@ func (c *conn) cancelLocked(p *pending) {
 func (c *conn) sendLocked(q request) {
 	r := c.router
 	q.group, q.session, q.clock = c.group, c.sessionID, hlc.Timestamp(r.clock.Load())
+	q.envelope.Incarnation = r.cfg.Incarnation
 	if r.eager.Load() > 0 {
 		q.flags |= flagEager
 	}
@@ -393,6 +398,9 @@ func (c *conn) completeLocked(p *response) {
 		if p.cacheable && c.session == nil {
 			r.cache.put(c.cacheTag.Load(), &q.request, p)
 		}
+	}
+	if q.verb == verbSubmit || q.verb == verbReadLatest {
+		c.updateLeaseLocked(q, p)
 	}
 	if q.verb == verbSubmit {
 		c.seen = max(c.seen, p.version)

@@ -24,9 +24,10 @@
 //
 // # Caching
 //
-// A non-member caches rows but holds no lease, so no operation ever waits for it. The gateway
-// remembers which keys the session has read. Each response carries the changes to those keys since
-// the last one, and ReadLatest is one round trip, after which the cache is current.
+// A non-member caches rows. The gateway remembers which keys the session has read, and each response
+// carries the changes to those keys since the last one. ReadLatest is one round trip, after which the
+// cache is current. For subgroup 0 it also yields a lease of a few milliseconds, during which
+// ReadLatest is local. No operation waits for a non-member any longer than that.
 //
 // # Moving subgroups
 //
@@ -53,4 +54,5 @@
 //	RT6  A move preserves the result of every read at a retained timestamp.
 //	RT7  A malformed or unauthorized request changes nothing, and a peer's requests take bounded
 //	     memory.
+//	RT8  While a router has a lease, no operation of another on that subgroup is visible anywhere.
 package router

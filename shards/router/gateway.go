@@ -106,11 +106,11 @@ func (p *Peer) Handle(msg []byte) error {
 // open returns a new session, or nil if this node has no serving replica of the group.
 func (p *Peer) open(q *request) *session {
 	g := p.gateway
-	replica := g.router.replica(q.group)
+	replica, grants := g.router.replica(q.group)
 	if replica == nil || !replica.Engine.Serving() || g.router.Err() != nil {
 		return nil
 	}
-	s := &session{router: g.router, replica: replica, id: q.session, origin: p.id, peer: p}
+	s := &session{router: g.router, replica: replica, id: q.session, origin: p.id, peer: p, grants: grants}
 	s.tracker = newTracker(replica, p.id, p.guard)
 	p.sessions[q.group] = s
 	g.mu.Lock()

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"math"
+	"time"
 
 	"dfs/internal/codec"
 	"dfs/internal/errs"
@@ -63,9 +64,11 @@ type request struct {
 	at       hlc.Timestamp
 	version  ids.Version
 	limit    int
-	key, end []byte // a nil end means no bound
-	envelope group.Envelope
+	key, end []byte         // a nil end means no bound
+	envelope group.Envelope // Incarnation is always set
 	data     []byte
+
+	leased bool // set by the session; not sent
 }
 
 func (q *request) size() int { return 128 + len(q.key) + len(q.end) + len(q.envelope.Op) + len(q.data) }
@@ -73,10 +76,10 @@ func (q *request) size() int { return 128 + len(q.key) + len(q.end) + len(q.enve
 func (q *request) encode() []byte {
 	b := append(make([]byte, 0, q.size()), byte(q.verb), byte(q.flags))
 	b = codec.AppendUvarints(b, uint64(q.group), q.session, q.id, uint64(q.clock),
-		uint64(q.sub), uint64(q.at), uint64(q.version), uint64(q.limit))
+		uint64(q.sub), uint64(q.at), uint64(q.version), uint64(q.limit), uint64(q.envelope.Incarnation))
 	b = codec.AppendBytes(codec.AppendBytes(b, q.key), q.end)
 	if e := &q.envelope; q.verb == verbSubmit {
-		b = codec.AppendUvarints(append(b, e.Stream), uint64(e.Incarnation), uint64(e.Mount), e.Counter, e.Oldest, e.Epoch)
+		b = codec.AppendUvarints(append(b, e.Stream), uint64(e.Mount), e.Counter, e.Oldest, e.Epoch)
 		b = codec.AppendBytes(b, e.Op)
 	}
 	return codec.AppendBytes(b, q.data)
@@ -112,11 +115,12 @@ func decodeRequest(b []byte, maxSub int) (*request, error) {
 		verb: verb(d.Byte()), flags: flags(d.Byte()), group: ids.Group(d.upTo(math.MaxUint16)),
 		session: d.Uvarint(), id: d.Uvarint(), clock: d.time(), sub: ids.Subgroup(d.upTo(uint64(maxSub))),
 		at: d.time(), version: ids.Version(d.Uvarint()), limit: int(d.upTo(shards.MaxData)),
-		key: d.optional(record.MaxOp), end: d.optional(record.MaxOp),
+		envelope: group.Envelope{Incarnation: d.Uint32()},
+		key:      d.optional(record.MaxOp), end: d.optional(record.MaxOp),
 	}
 	if q.verb == verbSubmit {
 		q.envelope = group.Envelope{
-			Stream: d.Byte(), Incarnation: d.Uint32(), Mount: d.Uint32(),
+			Stream: d.Byte(), Incarnation: q.envelope.Incarnation, Mount: d.Uint32(),
 			Counter: d.Uvarint(), Oldest: d.Uvarint(), Epoch: d.Uvarint(), Op: d.Bytes(maxOp),
 		}
 		d.Require(q.envelope.Stream < numStreams && len(q.envelope.Op) > 0)
@@ -142,6 +146,7 @@ type response struct {
 
 	at      hlc.Timestamp // of the operation or the read
 	version ids.Version   // covers the operation or the read
+	lease   time.Duration // term of a lease on the result of verbReadLatest, from the request on
 	durable ids.Version   // last version that is durable on all members
 	full    bool          // the group has no space for new data
 
@@ -168,7 +173,7 @@ func (p *response) err() error {
 func (p *response) encode() []byte {
 	b := append(make([]byte, 0, 128+len(p.body)), byte(verbResponse))
 	b = codec.AppendUvarints(b, uint64(p.group), p.session, p.id, uint64(p.kind),
-		uint64(p.at), uint64(p.version), uint64(p.durable))
+		uint64(p.at), uint64(p.version), uint64(p.lease), uint64(p.durable))
 	for _, flag := range [...]bool{p.ended, p.full, p.more, p.cacheable, p.reset} {
 		b = codec.AppendBool(b, flag)
 	}
@@ -188,8 +193,9 @@ func decodeResponse(b []byte, maxSub int) (*response, error) {
 	p := &response{
 		group: ids.Group(d.upTo(math.MaxUint16)), session: d.Uvarint(), id: d.Uvarint(),
 		kind: errs.Kind(d.upTo(math.MaxUint16)), at: d.time(),
-		version: ids.Version(d.Uvarint()), durable: ids.Version(d.Uvarint()),
-		ended: d.Bool(), full: d.Bool(), more: d.Bool(), cacheable: d.Bool(), reset: d.Bool(),
+		version: ids.Version(d.Uvarint()), lease: time.Duration(d.upTo(uint64(time.Second))),
+		durable: ids.Version(d.Uvarint()),
+		ended:   d.Bool(), full: d.Bool(), more: d.Bool(), cacheable: d.Bool(), reset: d.Bool(),
 		text: d.String(MaxMessage), body: d.optional(MaxMessage), rows: group.ReadRows(&d.Decoder),
 	}
 	p.changes = codec.List(d.Count(d.Len()/5), func() group.Change {

@@ -43,6 +43,9 @@ func (r *Router) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader
 			return nil, err
 		}
 	}
+	if at, ok := r.leased(sub); ok {
+		return r.newReader(sub, at, flagTracked), nil
+	}
 	p, err := r.ask(ctx, request{verb: verbReadLatest, sub: sub}, false)
 	if err != nil {
 		return nil, err

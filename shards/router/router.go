@@ -172,7 +172,9 @@ func (r *Router) Attach(replica *group.Replica) {
 	defer r.unlock()
 	c := r.connLocked(replica.ID)
 	c.replica = replica
+	c.grants = &grants{cfg: &r.cfg}
 	replica.SetObserver(&group.Observer{
+		Hold: c.grants.await,
 		Applied: func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
 			if c.observed.Load() == replica {
 				r.observer.Load().Applied(sub, origin, at, op)
@@ -198,6 +200,8 @@ func (r *Router) Detach(replica *group.Replica) {
 	c := r.connLocked(replica.ID)
 	if c.replica == replica {
 		c.replica = nil
+		grants := c.grants // the next replica knows nothing of them
+		r.deferLocked(func() { grants.await(ids.Namespace, group.Sender{}) })
 		if c.session != nil {
 			c.endLocked()
 		}
@@ -212,16 +216,16 @@ func (r *Router) Detach(replica *group.Replica) {
 	r.poke()
 }
 
-// replica returns the local replica of a group, or nil.
-func (r *Router) replica(g ids.Group) *group.Replica {
+// replica returns the local replica of a group and the leases that it has granted, or nil.
+func (r *Router) replica(g ids.Group) (*group.Replica, *grants) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, c := range r.conns {
 		if c.group == g {
-			return c.replica
+			return c.replica, c.grants
 		}
 	}
-	return nil
+	return nil, nil
 }
 
 // OnUp reports a new link to a node.

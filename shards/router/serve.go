@@ -28,7 +28,11 @@ func (s *session) finishBarrier(q *request, p *shards.Pending, err error) {
 	case err != nil:
 		s.fail(q, err)
 	default:
-		s.respond(q, &response{at: index.TimestampOf(state), version: s.replica.Engine.Progress().Version})
+		answer := &response{at: index.TimestampOf(state), version: s.replica.Engine.Progress().Version}
+		if q.leased {
+			answer.lease = s.router.cfg.Lease
+		}
+		s.respond(q, answer)
 	}
 }
 

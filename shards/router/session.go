@@ -29,7 +29,8 @@ type session struct {
 	replica *group.Replica
 	id      uint64
 	origin  ids.NodeID
-	peer    *Peer // nil for the local conn
+	peer    *Peer   // nil for the local conn
+	grants  *grants // nil for the local conn
 
 	mu         sync.Mutex
 	closed     bool
@@ -183,6 +184,8 @@ func (s *session) handle(q *request) {
 	case q.verb == verbSync:
 		s.sync(q)
 	case q.verb == verbReadLatest:
+		holder := group.Sender{Origin: s.origin, Incarnation: q.envelope.Incarnation}
+		q.leased = q.sub == ids.Namespace && s.grants != nil && s.grants.grant(s.replica, holder)
 		p, err := engine.ReadLatestAsync(q.sub)
 		s.barrier(q, p, err)
 	case q.verb == verbReadAt:

@@ -359,7 +359,7 @@ func (s *Stream) sendLocked(call *Call) {
 	s.probing = !slices.Contains(g.owned, call.sub)
 	call.state, call.counter = callSent, s.counter
 	q := request{verb: verbSubmit, sub: call.sub, data: call.data, envelope: group.Envelope{
-		Stream: s.id, Incarnation: r.cfg.Incarnation, Mount: r.mount.Load(),
+		Stream: s.id, Mount: r.mount.Load(),
 		Counter: call.counter, Oldest: min(s.queue[0].counter, call.counter), Epoch: g.epoch, Op: call.op,
 	}}
 	if call.admitted {

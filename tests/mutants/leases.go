@@ -1,0 +1,17 @@
+package mutants
+
+const leaseTest, storeTests = "./shards/router TestLease", "./internal/fsstore Test"
+
+// nonMembers holds the bugs in the leases, fences and snapshots of mounts that span groups.
+var nonMembers = []mutant{
+	one("an operation does not wait for the leases of non-members", leaseTest, "shards/router/lease.go",
+		"time.Sleep(wait)", "_ = wait"),
+	one("a lease hides its holder's own operations", leaseTest, "shards/router/conn.go",
+		"q.verb == verbSubmit || q.verb == verbReadLatest {", "q.verb == verbReadLatest {"),
+	one("a lock is taken without a fence", storeTests, "internal/fsstore/submit.go",
+		"return s.Cluster.Fence(ctx, holder, incarnation)", "return nil"),
+	one("a snapshot ignores groups whose clocks are ahead", storeTests, "internal/fsstore/submit.go",
+		"_, _ = s.ReadLatest(ctx, sub)", "_ = sub"),
+	one("a snapshot ignores groups whose clocks are behind", storeTests, "internal/fsstore/submit.go",
+		"s.settleSnapshot(ctx, c)", "_ = c"),
+}
