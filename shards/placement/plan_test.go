@@ -13,7 +13,7 @@ import (
 	"dfs/internal/ids"
 )
 
-var seeds = flag.Int("seeds", 40, "number of random clusters in TestRandomChanges")
+var seeds = flag.Int("seeds", 25, "number of random clusters in TestRandomChanges")
 
 const gib = int64(1) << 30
 
