@@ -32,10 +32,10 @@ it, and data that only this node has is lost.`,
 		Args: needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			resp, err := control.Response{Moving: true}, error(nil)
-			for resp.Moving && err == nil {
+			for progress := ""; resp.Moving && err == nil; {
 				resp, err = e.askNode(cmd.Context(), data, control.Request{Command: control.CommandLeave, Force: force})
 				if resp.Moving {
-					e.reportRebalancing(cmd.Context(), data)
+					progress = e.reportRebalancing(cmd.Context(), data, progress)
 				}
 			}
 			if err == nil {

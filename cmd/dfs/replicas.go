@@ -58,10 +58,15 @@ func (e *env) printReplicas(ctx context.Context, data string) error {
 	return nil
 }
 
-// reportRebalancing prints the progress of rebalancing, if the node reports any.
-func (e *env) reportRebalancing(ctx context.Context, data string) {
+// reportRebalancing prints the progress of rebalancing unless it equals last, and returns it.
+func (e *env) reportRebalancing(ctx context.Context, data, last string) string {
 	resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandStatus})
-	if err == nil && resp.Status.Rebalancing != nil {
-		e.say("%s", rebalancingText(resp.Status.Rebalancing))
+	if err != nil || resp.Status.Rebalancing == nil {
+		return last
 	}
+	text := rebalancingText(resp.Status.Rebalancing)
+	if text != last {
+		e.say("%s", text)
+	}
+	return text
 }

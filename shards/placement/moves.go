@@ -26,6 +26,9 @@ const (
 // used returns the used fraction of the node's capacity after it has stored extra more bytes.
 func (n Node) used(extra int64) float64 { return 1 - float64(n.Free-extra)/float64(n.Capacity) }
 
+// room returns how much data may move to the node. The rest is left for applications.
+func (n Node) room() int64 { return n.Free - n.Capacity/20 }
+
 func (n Node) nearlyFull() bool { return !n.Down && n.used(0) > critical }
 
 // A target is a group that takes subgroups.
@@ -78,7 +81,7 @@ func (m *mover) plan() {
 	m.placeNamespace()
 	m.placeHomeless()
 	m.relieve()
-	for m.balance() {
+	for !slices.ContainsFunc(m.homeless, m.reachable) && m.balance() { // those shards get the space first
 	}
 	for i, move := range m.out.Moves {
 		m.out.Moves[i].Lost = m.givenUp(move.From, move.Shards[0])
@@ -101,12 +104,18 @@ func (m *mover) running(id ids.Group) (running, all int) {
 	return running, len(m.c.Actual[id])
 }
 
-// room returns the free space of a group's fullest running node.
+// reachable reports whether a subgroup can leave its group now.
+func (m *mover) reachable(sub ids.Subgroup) bool {
+	running, _ := m.running(m.Owner[sub])
+	return m.Owner[sub] == root || running > 0 || m.givenUp(m.Owner[sub], sub)
+}
+
+// room returns the room of a group's fullest running node.
 func (m *mover) room(g Group) int64 {
 	room := int64(math.MaxInt64)
 	for _, id := range g.Nodes {
 		if n, ok := m.nodes[id]; ok && !n.Down {
-			room = min(room, n.Free)
+			room = min(room, n.room())
 		}
 	}
 	return room
@@ -129,7 +138,7 @@ func (m *mover) accepts(to Group, sub ids.Subgroup) bool {
 		return !move.Active() && move.Actor() == to.ID && slices.Contains(move.Shards, sub)
 	}
 	running, all := m.running(to.ID)
-	return !m.busy[sub] && m.c.Sizes[sub] < m.room(to) && (all == 0 || running > all/2) &&
+	return !m.busy[sub] && m.c.Sizes[sub] <= max(m.room(to), 0) && (all == 0 || running > all/2) &&
 		!m.within(to.Refused, restFor) && !slices.ContainsFunc(m.Moves, leftover)
 }
 
@@ -137,8 +146,7 @@ func (m *mover) accepts(to Group, sub ids.Subgroup) bool {
 func (m *mover) propose(sub ids.Subgroup, to Group) {
 	m.busy[sub] = true
 	from, size := m.Owner[sub], m.c.Sizes[sub]
-	running, _ := m.running(from)
-	if from != root && running == 0 && !m.givenUp(from, sub) || len(m.c.Actual[to.ID]) == 0 {
+	if !m.reachable(sub) || len(m.c.Actual[to.ID]) == 0 {
 		return
 	}
 	batch := -1
@@ -207,11 +215,11 @@ func (m *mover) placeNamespace() {
 		homes = slices.DeleteFunc(homes, func(g Group) bool { return m.used(g, nil, size) > pressed })
 	}
 	homes = slices.DeleteFunc(homes, func(g Group) bool { return !m.accepts(g, ids.Namespace) })
-	var most int64
+	most := int64(math.MinInt64)
 	for _, g := range homes {
 		most = max(most, m.room(g))
 	}
-	if i := slices.IndexFunc(homes, func(g Group) bool { return m.room(g) >= most/4*3 }); i >= 0 {
+	if i := slices.IndexFunc(homes, func(g Group) bool { return m.room(g) >= min(most, most/4*3) }); i >= 0 {
 		m.propose(ids.Namespace, homes[i])
 	}
 }

@@ -105,7 +105,7 @@ func (t *topology) sharing(s *replicaSet, h, except *host) (count int) {
 
 // fits reports whether h can become a replica of s, in place of a node if that is not nil (PL7).
 func (t *topology) fits(s *replicaSet, h, replaced *host) bool {
-	return !slices.Contains(s.nodes, h.ID) && (s.bytes == 0 || s.bytes < h.Free) &&
+	return !slices.Contains(s.nodes, h.ID) && (s.bytes == 0 || s.bytes < h.room()) &&
 		t.sharing(s, h, replaced) < t.perZone
 }
 

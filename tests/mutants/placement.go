@@ -13,7 +13,7 @@ var rebalancing = []mutant{
 	one("replicas share a zone", "./shards/placement TestRandomChanges",
 		"shards/placement/topology.go", "t.perZone = ranks[size-1]", "t.perZone = size"),
 	one("a replica goes to a node without room", "./shards/placement TestLeaveSplitsLargeGroup",
-		"shards/placement/topology.go", " && (s.bytes == 0 || s.bytes < h.Free)", ""),
+		"shards/placement/topology.go", " && (s.bytes == 0 || s.bytes < h.room())", ""),
 	one("the only replica of a group is replaced", "./shards/placement TestLastReplicaIsKept",
 		"shards/placement/plan.go", "return ok && !n.Lost", "return ok || n.Lost"),
 	one("a node is lost as soon as it is down", "./internal/node/rebalance TestRebuildAfterDelay",

@@ -256,6 +256,9 @@ func measure(l Local, s *State) map[ids.Subgroup]int64 {
 			current[sub] = objects.Usage(l.Index.At(sub, hlc.Latest))
 		}
 	}
+	if s.hasGarbage(l.ID) {
+		return estimateSizes(current, 0)
+	}
 	return estimateSizes(current, l.used())
 }
 

@@ -146,6 +146,14 @@ func (s *State) Obsolete() (keys []string) {
 	return keys
 }
 
+// hasGarbage reports whether a group's log may still hold subgroups that have moved away.
+func (s *State) hasGarbage(id ids.Group) bool {
+	if g, listed := s.Layout.Group(id); listed {
+		return g.Gave != 0 && time.Duration(s.Now-g.Gave) < 10*time.Minute
+	}
+	return slices.ContainsFunc(s.Layout.Owner, func(owner ids.Group) bool { return owner != group.Root })
+}
+
 // Tasks returns the moves whose next step is up to this node.
 func (s *State) Tasks() []placement.Move {
 	return slices.DeleteFunc(slices.Clone(s.Layout.Moves), func(m placement.Move) bool { return !s.Leads(m.Actor()) })
