@@ -18,7 +18,7 @@ const (
 	// openForExec is the kernel's __FMODE_EXEC in the flags of OPEN.
 	openForExec = 0x20
 	// execLockBit turns an inode number into the number under which its executions are locked.
-	execLockBit = 1 << 62
+	execLockBit = namespace.ExecLock
 	// exitGrace is how long a writer waits for such a lock to go. The kernel sends RELEASE in the
 	// background, so the lock outlasts the program.
 	exitGrace = 500 * time.Millisecond

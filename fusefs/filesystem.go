@@ -93,7 +93,7 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 	f.reaper.readOnly, f.reaper.groupTimeout = cfg.ReadOnly, cfg.groupTimeout
 	f.locks = newLockTable(lockDeps{
 		ctx: ctx, store: store, reads: f.reads, ops: f.ops, nodes: f.nodes, pages: f.pages, tasks: f.tasks, log: f.log,
-		flushMappings: f.writeback.flush, inoOf: f.history.inoOf, onUnused: f.reaper.onUnused,
+		flushMappings: f.writeback.flush, inoOf: f.history.lockNumber, onUnused: f.reaper.onUnused,
 		revalidate: f.revalidateAfterLock, standalone: cfg.Standalone,
 	})
 	return f

@@ -61,6 +61,15 @@ func (h *history) inoOf(key nodeKey) uint64 {
 	return virtualIno(key)
 }
 
+// lockNumber returns the number under which a node is locked. A gateway cannot tell to which file a
+// hash belongs, so mounts of a subdirectory keep to their own range.
+func (h *history) lockNumber(key nodeKey) uint64 {
+	if key.kind == kindLive || h.nodes.root == ids.RootIno {
+		return h.inoOf(key)
+	}
+	return uint64(namespace.ConfinedLock(h.nodes.root, ids.Ino(h.inoOf(key))))
+}
+
 // virtualIno returns the st_ino of a virtual node.
 func virtualIno(key nodeKey) uint64 {
 	h := fnv.New64a()

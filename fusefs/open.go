@@ -88,7 +88,7 @@ func (f *filesystem) tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fus
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
 	op := namespace.Tmpfile{Parent: parent.ino, Mode: in.Mode & namespace.ModePerm, Umask: in.Umask, UID: in.Uid,
-		GID: in.Gid, Linkable: in.Flags&syscall.O_EXCL == 0, Shards: f.preferredShards()}
+		GID: in.Gid, Linkable: in.Flags&syscall.O_EXCL == 0, Shards: f.preferredShards(), Track: true}
 	res, err := f.ops.do(ctx, ids.Namespace, op.Encode())
 	if err != nil {
 		return err

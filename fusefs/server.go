@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/internal/mountpoint"
 	"dfs/internal/retention"
 	"dfs/internal/watchdog"
@@ -206,6 +207,10 @@ func (s *Server) Wait() error {
 	<-s.done
 	return s.err
 }
+
+// Inodes returns the inodes that are open or that the kernel knows, in their present or a historical
+// state. It may repeat some.
+func (s *Server) Inodes() []ids.Ino { return s.f.nodes.inodes() }
 
 // Done returns a channel that is closed when Wait would return.
 func (s *Server) Done() <-chan struct{} { return s.done }

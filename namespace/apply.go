@@ -136,7 +136,8 @@ func (o Tmpfile) apply(c *change) (errs.Kind, []byte) {
 	n := c.inherit(dir, Inode{
 		Mode: o.Mode | Regular.Mode(), UID: o.UID, GID: o.GID, Linkable: o.Linkable,
 	}, o.Umask)
-	c.orphan(n.ino)
+	c.track = o.Track
+	c.orphan(n.ino, dir.ino)
 	return errs.OK, CreateResult{Ino: n.ino, Inode: n.Inode}.encode()
 }
 
@@ -199,7 +200,7 @@ func (c *change) dropLink(dir, n *loadedInode) (orphan bool) {
 	if n.Nlink > 0 {
 		return false
 	}
-	c.orphan(n.ino)
+	c.orphan(n.ino, dir.ino)
 	if own := c.ownQuota(n); own != nil {
 		own.remove()
 	}
@@ -275,6 +276,7 @@ func (o Unlink) apply(c *change) (errs.Kind, []byte) {
 	case n.IsDir():
 		return errs.IsDirectory, nil
 	}
+	c.track = o.Track
 	orphan := c.unlink(dir, o.Name, n)
 	return errs.OK, UnlinkResult{Ino: n.ino, Type: n.Type(), Orphan: orphan}.encode()
 }

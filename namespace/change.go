@@ -13,8 +13,9 @@ import (
 // A change is the transaction of one operation. It buffers writes, which reach the index only if
 // the operation succeeds (T5).
 type change struct {
-	r   index.Reader
-	now int64
+	r     index.Reader
+	now   int64
+	track bool // record Orphan.Dir
 
 	inodes   []*loadedInode
 	accounts []*account
@@ -138,9 +139,14 @@ func (c *change) add(inode Inode) *loadedInode {
 func (c *change) put(key, value []byte) { c.writes = append(c.writes, write{key: key, value: value}) }
 func (c *change) delete(key []byte)     { c.writes = append(c.writes, write{key: key, remove: true}) }
 
-// orphan adds the orphan record of an inode that lost its last link or was created without one.
-func (c *change) orphan(ino ids.Ino) {
-	c.writes = append(c.writes, write{key: orphanKey(ino), value: Orphan{}.encode(), isNew: true})
+// orphan adds the orphan record of an inode that lost its last link in dir, or was created there
+// without one.
+func (c *change) orphan(ino, dir ids.Ino) {
+	var o Orphan
+	if c.track {
+		o.Dir = dir
+	}
+	c.writes = append(c.writes, write{key: orphanKey(ino), value: o.encode(), isNew: true})
 }
 
 // counters loads the counters for modification.

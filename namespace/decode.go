@@ -31,11 +31,11 @@ func (d *decoder) op() Op {
 			Exclusive: d.Bool()}
 	case codeTmpfile, codePlacedTmpfile:
 		return Tmpfile{Shards: d.shardSet(c == codePlacedTmpfile), Parent: d.ino(), Mode: d.Uint32(),
-			Umask: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Linkable: d.Bool()}
+			Umask: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Linkable: d.Bool(), Track: d.track()}
 	case codeLink:
 		return Link{Ino: d.ino(), Parent: d.ino(), Name: d.name()}
 	case codeUnlink:
-		return Unlink{Parent: d.ino(), Name: d.name()}
+		return Unlink{Parent: d.ino(), Name: d.name(), Track: d.track()}
 	case codeRmdir:
 		return Rmdir{Parent: d.ino(), Name: d.name()}
 	case codeRename:
@@ -73,6 +73,12 @@ func (d *decoder) op() Op {
 	default:
 		return d.lockOp(c)
 	}
+}
+
+func (d *decoder) track() bool {
+	present := d.Len() > 0
+	d.Require(!present || d.Byte() == trackMark)
+	return present
 }
 
 func (d *decoder) name() string { return d.String(d.Len()) }

@@ -18,7 +18,7 @@
 //	'k'              retention: Policy.All, list of tiers (period, duration), From,
 //	                 list of delta-encoded retention points
 //	'n'              highest node ID allocated
-//	'o' inode        orphan: Gone (0 or 1), list of nodes that released it
+//	'o' inode        orphan: Gone (0 or 1), list of nodes that released it, optionally Dir
 //	'p' name         snapshot: timestamp, then optionally mode, uid and gid
 //	'q' quota        quota: Pending (0 or 1), directory, byte limit, file limit, files used;
 //	                 if metered, history budget, metadata bytes, bytes logged and when

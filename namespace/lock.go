@@ -17,6 +17,18 @@ const MaxLockEnd = 1<<63 - 1
 // MaxLocks is the number of locks and waiters on a file at which SetLock fails with NoLocks.
 const MaxLocks = 4096
 
+// Mounts also lock numbers that no inode has.
+const (
+	// ExecLock is added to an inode number to lock the executions of that file.
+	ExecLock ids.Ino = 1 << 62
+	// HistoricalLock is set in the numbers of historical files, which are hashes.
+	HistoricalLock ids.Ino = 1 << 63
+)
+
+// ConfinedLock maps the number of a historical file into a range that only the mounts of the
+// directory root use. It is idempotent.
+func ConfinedLock(root, number ids.Ino) ids.Ino { return HistoricalLock | root<<32 | number&(1<<32-1) }
+
 // LockOwner identifies a lock holder across the cluster. ID is the kernel's lock owner within one
 // incarnation of a node: a process for fcntl(2) locks, an open file for flock(2) and OFD locks.
 type LockOwner struct {
@@ -224,6 +236,18 @@ func loadLocks(r index.Reader, ino ids.Ino) fileLocks {
 
 // Locks returns the locks that are held on a file, ordered by their first byte.
 func Locks(r index.Reader, ino ids.Ino) []Lock { return loadLocks(r, ino).held }
+
+// LockedFiles returns the number of files on which a node holds or awaits a lock.
+func LockedFiles(r index.Reader, node ids.NodeID) (count int) {
+	from, to := tableRange(tableLock)
+	r.Scan(from, to, func(_, v []byte) bool {
+		f, _ := decodeLocks(v)
+		count += b2i(slices.ContainsFunc(f.held, func(l Lock) bool { return l.Owner.Node == node }) ||
+			slices.ContainsFunc(f.waiting, func(w waiter) bool { return w.Owner.Node == node }))
+		return true
+	})
+	return count
+}
 
 // IsWaiting reports whether an owner's request with the given ticket is queued. It may return a
 // false negative if the file's locks have changed since r's timestamp.

@@ -104,6 +104,7 @@ type Tmpfile struct {
 	UID, GID    uint32
 	Linkable    bool     // Link may give it a name later (O_TMPFILE without O_EXCL)
 	Shards      ShardSet // where the contents should go
+	Track       bool     // as in Unlink
 }
 
 // Link adds a hard link to a non-directory. Result: InodeResult.
@@ -117,6 +118,9 @@ type Link struct {
 type Unlink struct {
 	Parent ids.Ino
 	Name   string
+	// Track records Parent in Orphan.Dir. Mounts always set it, and operations logged before data
+	// format 12 lack it.
+	Track bool
 }
 
 // Rmdir removes an empty directory. Result: UnlinkResult.
@@ -137,6 +141,10 @@ const (
 	// RenameTrack records the new directory of a moved file in Inode.Parent. It is not a flag of
 	// renameat2: mounts always set it, and operations logged before data format 11 lack it.
 	RenameTrack RenameFlags = 64
+	// RenameTrackOrphan is Unlink.Track for the replaced inode.
+	RenameTrackOrphan RenameFlags = 128
+	// RenameTrackAll is the set of flags that mounts add to those of the caller.
+	RenameTrackAll = RenameTrack | RenameTrackOrphan
 )
 
 // Rename moves a directory entry, replacing any entry at the new name. Result: RenameResult.
@@ -294,8 +302,18 @@ func (o Create) Encode() []byte {
 func (o Tmpfile) Encode() []byte {
 	b := codec.AppendUvarints(o.Shards.appendOpcode(nil, codeTmpfile, codePlacedTmpfile), uint64(o.Parent),
 		uint64(o.Mode), uint64(o.Umask), uint64(o.UID), uint64(o.GID))
-	return codec.AppendBool(b, o.Linkable)
+	return appendTrack(codec.AppendBool(b, o.Linkable), o.Track)
 }
+
+// appendTrack encodes Track as the optional last field of an operation.
+func appendTrack(op []byte, track bool) []byte {
+	if track {
+		return append(op, trackMark)
+	}
+	return op
+}
+
+const trackMark = 't'
 
 // Encode implements Op.
 func (o Link) Encode() []byte {
@@ -304,7 +322,8 @@ func (o Link) Encode() []byte {
 
 // Encode implements Op.
 func (o Unlink) Encode() []byte {
-	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeUnlink)}, uint64(o.Parent)), o.Name)
+	b := codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeUnlink)}, uint64(o.Parent)), o.Name)
+	return appendTrack(b, o.Track)
 }
 
 // Encode implements Op.

@@ -9,12 +9,20 @@ import (
 )
 
 func (o Orphan) encode() []byte {
-	return codec.AppendList(codec.AppendBool(make([]byte, 0, 2+2*len(o.Released)), o.Gone), o.Released)
+	b := codec.AppendList(codec.AppendBool(make([]byte, 0, 8+2*len(o.Released)), o.Gone), o.Released)
+	if o.Dir != 0 {
+		b = codec.AppendUvarints(b, uint64(o.Dir))
+	}
+	return b
 }
 
 func decodeOrphan(b []byte) (Orphan, error) {
 	d := decoder{codec.NewDecoder(b)}
-	o := Orphan{Gone: d.Bool(), Released: d.nodes()}
+	o := Orphan{Gone: d.Bool(), Released: codec.List(d.Count(d.Len()), d.node)} // clients come and go
+	if d.Len() > 0 {
+		o.Dir = d.ino()
+		d.Require(o.Dir != 0)
+	}
 	if !d.Done() {
 		return Orphan{}, errs.New(errs.Corrupt, "malformed orphan record %x", b)
 	}
@@ -91,7 +99,7 @@ func (c *change) release(ino ids.Ino, o Orphan, node ids.NodeID, members []ids.N
 		if err != nil {
 			panicf("T2: orphan %d has no inode", ino)
 		}
-		c.reap(ino, &inode)
+		c.reap(ino, &inode, o.Dir)
 		res.Gone = append(res.Gone, Gone{ino, inode.Type()})
 	case changed:
 		c.put(orphanKey(ino), o.encode())
@@ -100,7 +108,7 @@ func (c *change) release(ino ids.Ino, o Orphan, node ids.NodeID, members []ids.N
 
 // reap deletes an orphan's records. A regular file keeps an orphan record marked Gone until its
 // contents are dropped, so that a crash between the two steps cannot leak them.
-func (c *change) reap(ino ids.Ino, inode *Inode) {
+func (c *change) reap(ino ids.Ino, inode *Inode, dir ids.Ino) {
 	c.delete(InodeKey(ino))
 	c.counters().inodes--
 	quota := c.account(inode.Quota)
@@ -114,7 +122,7 @@ func (c *change) reap(ino ids.Ino, inode *Inode) {
 		})
 	}
 	if inode.Type() == Regular {
-		c.put(orphanKey(ino), Orphan{Gone: true}.encode())
+		c.put(orphanKey(ino), Orphan{Gone: true, Dir: dir}.encode())
 	} else {
 		c.delete(orphanKey(ino))
 	}

@@ -119,6 +119,17 @@ type Orphan struct {
 	// Gone means that all members released the inode and it is deleted, but its contents may
 	// remain: objects.Drop and then Dropped must follow. Only regular files enter this state.
 	Gone bool
+	// Dir is the directory of the last link or of the Tmpfile, or 0 if that was not tracked.
+	Dir ids.Ino
+}
+
+// GetOrphan returns the orphan record of an inode, if it has one.
+func GetOrphan(r index.Reader, ino ids.Ino) (Orphan, bool) {
+	v, ok := r.Get(orphanKey(ino))
+	if !ok {
+		return Orphan{}, false
+	}
+	return mustOrphan(ino, v), true
 }
 
 // Orphans calls fn for the orphans numbered above after, in ascending order, until fn returns

@@ -155,7 +155,7 @@ func (h *harness) op(verb string, a args) Op {
 		return Link{Ino: h.ino(arg(0)), Parent: dir, Name: name}
 	case "unlink":
 		dir, name := h.splitPath(arg(0))
-		return Unlink{dir, name}
+		return Unlink{Parent: dir, Name: name}
 	case "rmdir":
 		dir, name := h.splitPath(arg(0))
 		return Rmdir{dir, name}

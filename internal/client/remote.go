@@ -10,6 +10,7 @@ import (
 	"dfs/internal/clientlink"
 	"dfs/internal/errs"
 	"dfs/internal/fsstore"
+	"dfs/internal/guard"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/shards"
@@ -22,6 +23,7 @@ type remote struct {
 	*session
 	router *router.Router
 	store  *fsstore.Store
+	prover guard.Prover // used if the client is confined
 
 	layout    atomic.Pointer[layout]
 	routed    chan struct{} // closed once layout is set
@@ -40,10 +42,14 @@ func newRemote(s *session, soft time.Duration) *remote {
 	r := &remote{session: s, routed: make(chan struct{})}
 	r.setRouted = sync.OnceFunc(func() { close(r.routed) })
 	r.layout.Store(&layout{})
-	r.router = router.New(router.Config{
+	cfg := router.Config{
 		Self: w.Client, Incarnation: w.Incarnation, Shards: w.Shards, Send: s.Send, Dial: s.Dial, OnFenced: s.end,
 		Query: fsstore.Query, Timeout: soft, Logger: s.log,
-	})
+	}
+	if w.Grant.Root != 0 {
+		cfg.Prover = &r.prover
+	}
+	r.router = router.New(cfg)
 	r.store = fsstore.New(fsstore.Config{
 		Router: r.router, Cluster: r, Self: w.Client, Incarnation: w.Incarnation, Shards: w.Shards,
 		Physical: func() hlc.Timestamp { return hlc.FromTime(time.Now()) },

@@ -17,6 +17,7 @@ import (
 	"dfs/internal/node/clients"
 	"dfs/internal/node/membership"
 	"dfs/namespace"
+	"dfs/shards/router"
 	"dfs/views"
 )
 
@@ -26,12 +27,13 @@ type clientBackend struct {
 	server  *clients.Server
 	members *membership.Manager
 	holders *lockHolders
+	guard   func(client ids.NodeID, incarnation uint32, grant clientlink.Grant) router.Guard
 	inView  atomic.Pointer[[]ids.NodeID] // nil before the first view
 }
 
 // openClients creates the server for client mounts, and makes them part of c.
 func (n *instance) openClients(c *cluster) {
-	n.clients = &clientBackend{cluster: c, members: n.members, holders: n.locks.holders}
+	n.clients = &clientBackend{cluster: c, members: n.members, holders: n.locks.holders, guard: n.newGuard}
 	c.clients = clients.New(clients.Config{
 		Self: n.cfg.ID, Cluster: n.cfg.Cluster, Authority: n.members.Authority(), Shards: n.data.Shards,
 		MaxSkew: time.Duration(n.cfg.MaxSkew), Registry: n.registry, Backend: n.clients, Clock: n.opts.Clock, Logger: n.log,

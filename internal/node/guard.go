@@ -1,30 +1,19 @@
 package node
 
 import (
+	"time"
+
 	"dfs/internal/clientlink"
-	"dfs/internal/errs"
-	"dfs/internal/hlc"
+	"dfs/internal/guard"
 	"dfs/internal/ids"
 	"dfs/shards/router"
 )
 
-// guard returns the authorization of a client's requests.
-func (b *clientBackend) guard(_ ids.NodeID, _ uint32, grant clientlink.Grant) router.Guard {
-	if grant != (clientlink.Grant{}) {
-		return fixedGuard{errs.AccessDenied}
-	}
-	return fixedGuard{}
-}
-
-// fixedGuard gives the same answer to every request.
-type fixedGuard struct{ err error }
-
-func (g fixedGuard) Submit(ids.Subgroup, []byte, int) error          { return g.err }
-func (g fixedGuard) Read(router.Read) error                          { return g.err }
-func (g fixedGuard) Query(ids.Subgroup, hlc.Timestamp, []byte) error { return g.err }
-func (g fixedGuard) Call(string, []byte) error                       { return errs.AccessDenied }
-func (g fixedGuard) Change(ids.Subgroup, []byte) bool                { return g.err == nil }
-
-func (g fixedGuard) Row(_ ids.Subgroup, _ hlc.Timestamp, _, value []byte) ([]byte, bool) {
-	return value, g.err == nil
+// newGuard returns the authorization of one connection of a client.
+func (n *instance) newGuard(client ids.NodeID, incarnation uint32, grant clientlink.Grant) router.Guard {
+	return guard.New(guard.Config{
+		Client: client, Incarnation: incarnation, ReadOnly: grant.ReadOnly, Root: grant.Root,
+		State: n.router, Shards: n.data.Shards, Members: n.clients.Members, Fence: n.clients.server.FenceSilent,
+		Now: n.opts.Clock, MaxSkew: time.Duration(n.cfg.MaxSkew),
+	})
 }

@@ -85,6 +85,9 @@ func (m *mapping) emit(p Piece) {
 
 // emitExtent emits an extent and any hole before it, and reports whether to continue.
 func (m *mapping) emitExtent(e Extent) bool {
+	if e.end() <= m.at { // the rows of a discarded timestamp may overlap
+		return true
+	}
 	if e.FileOff > m.at {
 		m.emit(Piece{FileOff: m.at, Len: e.FileOff - m.at, Hole: true})
 	}

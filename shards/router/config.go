@@ -30,6 +30,8 @@ type Config struct {
 	// Query answers Router.Query on a replica. It fills p and returns the bytes used. request comes
 	// from the network. It may block.
 	Query func(r index.Reader, readData ReadData, request, p []byte) (int, error)
+	// Prover is set on a client whose Guard needs proofs.
+	Prover Prover
 
 	// Timeout makes calls fail with errs.IO after their group was unavailable for this long; 0 means
 	// that they wait. Reads through an index.Reader always wait.
@@ -94,31 +96,3 @@ func (t *Routes) owner(sub ids.Subgroup) ids.Group {
 // A Handler serves Router.Call on a replica, which stays open until it returns. It may block, and
 // may run more than once for a call. The response is limited to shards.MaxData bytes.
 type Handler func(ctx context.Context, replica *group.Replica, request []byte) ([]byte, error)
-
-// A Guard authorizes the requests of a client. Except for Change, its methods may block, and may be
-// called concurrently. Their arguments come from the network, and are valid only during the call.
-type Guard interface {
-	// Submit checks an operation with size bytes of data. The error's kind becomes its result.
-	Submit(sub ids.Subgroup, op []byte, size int) error
-	// Read checks a read of rows. If it fails, the client finds none.
-	Read(Read) error
-	// Row checks each row that a read yields, and returns the value to show. For HistoryKeys and for
-	// a deleted version, value is nil.
-	Row(sub ids.Subgroup, at hlc.Timestamp, key, value []byte) (shown []byte, ok bool)
-	// Query checks a call of Router.Query.
-	Query(sub ids.Subgroup, at hlc.Timestamp, request []byte) error
-	// Call checks a call of Router.Call.
-	Call(method string, request []byte) error
-	// Change reports whether the client may see an operation that changed a key which it has read.
-	// If not, it learns only that the subgroup has changed.
-	Change(sub ids.Subgroup, op []byte) bool
-}
-
-// A Read describes a read of rows to a Guard.
-type Read struct {
-	Sub      ids.Subgroup
-	At       hlc.Timestamp // hlc.Latest for the newest state
-	From, To []byte        // the keys [From, To); To is nil for no bound
-	Single   bool          // only the key From
-	History  bool          // all versions, regardless of At
-}

@@ -42,12 +42,16 @@ type Peer struct {
 	guard    Guard // nil for a node
 	send     func([]byte)
 	sessions map[ids.Group]*session
+	slots    chan struct{} // semaphore of size clientSlots
 }
 
 // Accept returns the Peer for a new connection from an authenticated client. guard must not be nil.
 // send is like Config.Send.
 func (r *Router) Accept(client ids.NodeID, guard Guard, send func([]byte)) *Peer {
-	return &Peer{gateway: &r.gateway, id: client, guard: guard, send: send, sessions: map[ids.Group]*session{}}
+	return &Peer{
+		gateway: &r.gateway, id: client, guard: guard, send: send, sessions: map[ids.Group]*session{},
+		slots: make(chan struct{}, clientSlots),
+	}
 }
 
 // peer returns the Peer of a node.
@@ -70,14 +74,19 @@ func (g *gateway) dropPeer(node ids.NodeID) {
 	}
 }
 
-// Handle serves one message, and owns msg. It blocks only as long as the Guard does. An error means
-// that the message is malformed or exceeds the limits of the protocol (RT7), and that the caller
-// should close the connection.
+// Handle serves one message, and owns msg. It does not wait for other nodes. An error means that
+// the message is malformed or exceeds the limits of the protocol (RT7), and that the caller should
+// close the connection.
 func (p *Peer) Handle(msg []byte) error {
 	r := p.gateway.router
 	q, err := decodeRequest(msg, r.cfg.Shards)
 	if err != nil {
 		return err
+	}
+	if p.guard != nil {
+		if e, own := &q.envelope, p.guard.Incarnation(); e.Incarnation != own || q.verb == verbSubmit && e.Mount != own {
+			return errs.New(errs.AccessDenied, "request in the name of another incarnation") // it would evade a fence
+		}
 	}
 	s := p.sessions[q.group]
 	if q.verb == verbOpen {
@@ -97,6 +106,8 @@ func (p *Peer) Handle(msg []byte) error {
 	case !s.reserve(q):
 		s.end()
 		return errs.New(errs.Busy, "too many requests are in flight")
+	case p.guard != nil:
+		s.enqueue(q)
 	default:
 		s.handle(q)
 	}

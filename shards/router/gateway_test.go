@@ -6,8 +6,6 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/fsmachine"
-	"dfs/internal/hlc"
-	"dfs/internal/ids"
 	"dfs/internal/objects"
 	"dfs/shards/group"
 	"dfs/shards/router"
@@ -15,12 +13,7 @@ import (
 )
 
 // denyAll is a Guard that authorizes nothing.
-type denyAll struct{ router.Guard }
-
-func (denyAll) Submit(ids.Subgroup, []byte, int) error          { return errs.AccessDenied }
-func (denyAll) Read(router.Read) error                          { return errs.AccessDenied }
-func (denyAll) Query(ids.Subgroup, hlc.Timestamp, []byte) error { return errs.AccessDenied }
-func (denyAll) Call(string, []byte) error                       { return errs.AccessDenied }
+var denyAll = funcGuard(func(router.Request) (router.Permit, error) { return router.Permit{}, errs.AccessDenied })
 
 // RT7: whatever a client without rights sends within a session, the group and its files are
 // unharmed.
@@ -33,12 +26,12 @@ func FuzzGateway(f *testing.F) {
 		r := c.Router(1)
 		do(t, r, 1, appendOp, []byte("data"))
 		before := objects.Digest(r.Applied(1))
-		peer := r.Accept(outsider, denyAll{}, func([]byte) {})
+		peer := r.Accept(outsider, denyAll, func([]byte) {})
 		defer peer.Close()
 		if err := peer.Handle(router.Seeds()[0]); err != nil {
 			t.Fatal(err)
 		}
-		if err := peer.Handle(msg); err != nil && !errors.Is(err, errs.Corrupt) {
+		if err := peer.Handle(msg); err != nil && !errors.Is(err, errs.Corrupt) && !errors.Is(err, errs.AccessDenied) {
 			t.Fatal(err)
 		}
 		do(t, r, 2, appendOp, []byte("after"))

@@ -16,7 +16,7 @@ import (
 )
 
 // MaxMessage bounds the size of a message between routers, in bytes.
-const MaxMessage = shards.MaxData + record.MaxOp + 4096
+const MaxMessage = shards.MaxData + record.MaxOp + MaxProof + 4096
 
 // A verb is the first byte of a message. All but verbResponse are requests.
 type verb byte
@@ -67,11 +67,16 @@ type request struct {
 	key, end []byte         // a nil end means no bound
 	envelope group.Envelope // Incarnation is always set
 	data     []byte
+	proof    []byte // for the Guard
 
-	leased bool // set by the session; not sent
+	// These are set by the session, and not sent.
+	leased bool
+	verdict
 }
 
-func (q *request) size() int { return 128 + len(q.key) + len(q.end) + len(q.envelope.Op) + len(q.data) }
+func (q *request) size() int {
+	return 128 + len(q.key) + len(q.end) + len(q.envelope.Op) + len(q.data) + len(q.proof)
+}
 
 func (q *request) encode() []byte {
 	b := append(make([]byte, 0, q.size()), byte(q.verb), byte(q.flags))
@@ -82,7 +87,7 @@ func (q *request) encode() []byte {
 		b = codec.AppendUvarints(append(b, e.Stream), uint64(e.Mount), e.Counter, e.Oldest, e.Epoch)
 		b = codec.AppendBytes(b, e.Op)
 	}
-	return codec.AppendBytes(b, q.data)
+	return codec.AppendBytes(codec.AppendBytes(b, q.proof), q.data)
 }
 
 // decoder adds this protocol's field types.
@@ -125,7 +130,7 @@ func decodeRequest(b []byte, maxSub int) (*request, error) {
 		}
 		d.Require(q.envelope.Stream < numStreams && len(q.envelope.Op) > 0)
 	}
-	q.data = d.optional(shards.MaxData)
+	q.proof, q.data = d.optional(MaxProof), d.optional(shards.MaxData)
 	d.Require(q.verb > verbResponse && q.verb < numVerbs)
 	d.Require(len(q.key) > 0 || q.verb != verbGet && q.verb != verbHistory)
 	d.Require(len(q.data) == 0 || q.sub != ids.Namespace || q.verb == verbCall)

@@ -38,22 +38,29 @@ func (s *session) finishBarrier(q *request, p *shards.Pending, err error) {
 
 // serve answers a request that reads the index or the log.
 func (s *session) serve(q *request) {
-	if !s.replica.Acquire() {
-		s.fail(q, errClosed)
-		return
+	p, err := s.read(q)
+	if err == nil && q.filter != nil {
+		p, err = s.filterPages(*q, p)
 	}
+	if err != nil {
+		s.fail(q, err)
+	} else {
+		s.respond(q, p)
+	}
+}
+
+func (s *session) read(q *request) (*response, error) {
+	if !s.replica.Acquire() {
+		return nil, errClosed
+	}
+	defer s.replica.Release()
 	p, err := s.execute(q)
 	if err == nil {
 		if err = s.replica.Index.Err(); err != nil {
 			err = errs.Wrap(errs.Unavailable, err, "read the index")
 		}
 	}
-	s.replica.Release()
-	if err != nil {
-		s.fail(q, err)
-	} else {
-		s.respond(q, p)
-	}
+	return p, err
 }
 
 func (s *session) execute(q *request) (*response, error) {
@@ -102,11 +109,6 @@ func (s *session) call(q *request) (*response, error) {
 	if handler == nil {
 		return nil, errs.New(errs.NotSupported, "unknown method %.40q", method)
 	}
-	if g := s.guard(); g != nil {
-		if err := g.Call(method, q.data); err != nil {
-			return failure(err), nil
-		}
-	}
 	body, err := handler(s.context(), s.replica, q.data)
 	if len(body) > shards.MaxData {
 		return nil, errs.New(errs.TooLarge, "the response to %s has %d bytes", method, len(body))
@@ -115,11 +117,6 @@ func (s *session) call(q *request) (*response, error) {
 }
 
 func (s *session) query(q *request) (*response, error) {
-	if g := s.guard(); g != nil {
-		if err := g.Query(q.sub, q.at, q.key); err != nil {
-			return failure(err), nil
-		}
-	}
 	r, buf := s.router, make([]byte, q.limit)
 	n, err := r.cfg.Query(rowsOf(s.replica, q.sub, q.at, q.flags), r.dataReader(s.context(), s.replica), q.key, buf)
 	return &response{body: buf[:n]}, err
@@ -127,28 +124,12 @@ func (s *session) query(q *request) (*response, error) {
 
 // rows returns a page of the rows that q selects.
 func (s *session) rows(q *request) (*response, error) {
-	g := s.guard()
-	if g != nil {
-		err := g.Read(Read{
-			Sub: q.sub, At: q.at, From: q.key, To: q.end,
-			Single: q.verb == verbGet || q.verb == verbHistory, History: q.verb == verbHistory || q.verb == verbHistoryKeys,
-		})
-		if err != nil {
-			return failure(err), nil
-		}
-	}
 	p := &response{at: q.at, cacheable: q.flags&flagHistorical != 0}
 	if q.at == hlc.Latest {
 		p.at = s.replica.Engine.Progress().Time
 	}
 	size := 0
 	eachRow(s.replica, rowsOf(s.replica, q.sub, q.at, q.flags), q, func(row group.Row) bool {
-		if g != nil {
-			var ok bool
-			if row.Value, ok = g.Row(q.sub, q.at, row.Key, row.Value); !ok {
-				return true
-			}
-		}
 		p.more = len(p.rows) >= max(q.limit, 1) || size >= pageBytes
 		if !p.more {
 			row.Key, row.Value = bytes.Clone(row.Key), bytes.Clone(row.Value)

@@ -36,10 +36,12 @@ type session struct {
 	closed     bool
 	tracker    *tracker // nil for the local conn
 	backlog    []submission
-	submitting bool // a goroutine is emptying backlog
-	requests   int  // unanswered requests of peer
-	bytes      int  // their size
-	overdraft  int  // bytes admitted on the client's word since the group became full
+	submitting bool       // a goroutine is emptying backlog
+	unchecked  []*request // of a client, in order
+	checking   bool       // a goroutine is emptying unchecked
+	requests   int        // unanswered requests of peer
+	bytes      int        // their size
+	overdraft  int        // bytes admitted on the client's word since the group became full
 	lastServed time.Duration
 	stalled    bool // the replica has not been serving since lastServed
 	ctx        context.Context
@@ -90,7 +92,7 @@ func (s *session) context() context.Context {
 func (s *session) close() {
 	s.mu.Lock()
 	wasClosed := s.closed
-	s.closed, s.backlog = true, nil
+	s.closed, s.backlog, s.unchecked = true, nil, nil
 	if s.cancel != nil {
 		s.cancel()
 	}
@@ -191,7 +193,7 @@ func (s *session) handle(q *request) {
 	case q.verb == verbReadAt:
 		p, err := engine.ReadAtAsync(q.sub, q.at)
 		s.barrier(q, p, err)
-	case q.verb == verbGet:
+	case q.verb == verbGet || s.guard() != nil: // a client's other reads have their own goroutine
 		s.serve(q)
 	default:
 		s.router.cfg.Go(func() { s.serve(q) })
@@ -202,10 +204,7 @@ func (s *session) handle(q *request) {
 func (s *session) seal(q *request) []byte {
 	e := q.envelope
 	e.Origin = s.origin
-	var err error
-	if g := s.guard(); g != nil {
-		err = g.Submit(q.sub, e.Op, len(q.data))
-	}
+	err := q.refusal
 	if err == nil {
 		err = s.admit(q, e.Op)
 	}
@@ -230,9 +229,7 @@ func (s *session) admit(q *request, op []byte) error {
 }
 
 func (s *session) control(q *request) {
-	if s.guard() != nil {
-		s.respond(q, failure(errs.New(errs.AccessDenied, "only nodes may administer a group")))
-	} else if err := s.admit(q, q.key); err != nil {
+	if err := s.admit(q, q.key); err != nil {
 		s.respond(q, failure(err))
 	} else {
 		s.submit(q, q.key)

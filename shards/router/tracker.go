@@ -73,14 +73,28 @@ func (t *tracker) tracks(hash uint64) bool {
 }
 
 func (t *tracker) queue(c group.Change) {
-	if t.guard != nil && c.Op != nil && c.Origin != t.origin && !t.guard.Change(c.Sub, c.Op) {
-		c.Op, c.Origin = nil, 0
+	if t.guard != nil && c.Op != nil && c.Origin != t.origin {
+		if c.Op = t.redact(c); c.Op == nil {
+			c.Origin = 0
+		}
 	}
 	c.Keys = slices.DeleteFunc(slices.Clone(c.Keys), func(hash uint64) bool { return !t.tracks(hash) })
 	t.changes, t.bytes = append(t.changes, c), t.bytes+32+len(c.Op)+10*len(c.Keys)
 	if t.bytes > maxChangeBytes {
 		t.startOver()
 	}
+}
+
+// redact returns what a client may see of the operation of another origin.
+func (t *tracker) redact(c group.Change) []byte {
+	if !t.replica.Acquire() {
+		return nil
+	}
+	defer t.replica.Release()
+	return t.guard.Redact(Change{
+		Sub: c.Sub, Op: c.Op, Rows: t.replica.Index.At(c.Sub, hlc.Latest),
+		Tracked: func(key []byte) bool { return t.tracks(group.Hash(c.Sub, key)) },
+	})
 }
 
 // startOver makes the peer drop all that it has cached.

@@ -24,7 +24,10 @@ func one(name, by, file, old, new string) mutant {
 }
 
 // table holds all mutants.
-var table = slices.Concat(arbitration, engine, membership, sweeping, slowMembers, ringSizes, budgets, clientMounts, nonMembers, mounts)
+var table = slices.Concat(
+	arbitration, authorization, engine, membership, sweeping, slowMembers, ringSizes, budgets, clientMounts, nonMembers,
+	mounts,
+)
 
 // engine holds the mutants that belong to none of the more specific lists.
 var engine = []mutant{

@@ -287,7 +287,7 @@ func TestFenceOnRequest(t *testing.T) {
 	c.view.Silent = map[ids.NodeID]uint32{3: 50}
 	fence := func(want errs.Kind, holder ids.NodeID, incarnation uint32) {
 		t.Helper()
-		if err := s.fence(t.Context(), holder, incarnation); errs.KindOf(err) != want {
+		if err := s.FenceSilent(t.Context(), holder, incarnation); errs.KindOf(err) != want {
 			t.Errorf("fencing %d.%d: %v, want %v", holder, incarnation, err, want)
 		}
 	}

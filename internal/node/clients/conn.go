@@ -208,7 +208,7 @@ func (s *Server) answer(ctx context.Context, c *conn, req clientlink.Request) {
 	case clientlink.Detach:
 		err = s.detach(ctx, c.hello.Client, c.incarnation)
 	case clientlink.Fence:
-		err = s.fence(ctx, req.Holder, req.Incarnation)
+		err = s.FenceSilent(ctx, req.Holder, req.Incarnation)
 	default:
 		err = errs.New(errs.NotSupported, "unknown request %q", req.Action)
 	}

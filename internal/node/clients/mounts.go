@@ -169,9 +169,9 @@ func (s *Server) Revoke(ctx context.Context, id ids.NodeID) error {
 	})
 }
 
-// fence fences a lock holder on behalf of a client (CN5). An earlier mount of any client counts as
-// silent.
-func (s *Server) fence(ctx context.Context, holder ids.NodeID, incarnation uint32) error {
+// FenceSilent fences a lock holder on behalf of a client (CN5). It fails with errs.NotPermitted
+// unless the holder is silent, which an earlier mount of any client is.
+func (s *Server) FenceSilent(ctx context.Context, holder ids.NodeID, incarnation uint32) error {
 	if _, err := s.cfg.Registry.Refresh(ctx); err != nil {
 		return err
 	}

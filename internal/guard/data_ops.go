@@ -1,0 +1,195 @@
+package guard
+
+import (
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
+	"dfs/namespace"
+	"dfs/shards/router"
+)
+
+var (
+	errWrongShard = errs.New(errs.Invalid, "the file belongs to another shard")
+	errStrayData  = errs.New(errs.Invalid, "the operation takes no data")
+)
+
+// dataOp checks an operation on a data shard, and returns its replacement or nil (GD2).
+func (c *check) dataOp(q router.Request) ([]byte, error) {
+	op, err := objects.Decode(q.Op)
+	switch {
+	case err != nil:
+		return nil, err
+	case c.cfg.ReadOnly: // GD3
+		return nil, errReadOnly
+	case q.Size > 0 && !takesData(op):
+		return nil, errStrayData
+	}
+	switch op := op.(type) {
+	case objects.Purge:
+		return nil, nil
+	case objects.Touch: // it skips the files of other shards
+		op.Files, err = keepReachable(c, op.Files, func(a objects.Access) ids.Ino { return a.Ino })
+		return op.Encode(), err
+	case objects.Closed:
+		op.Inos, err = keepReachable(c, op.Inos, func(ino ids.Ino) ids.Ino { return ino })
+		return op.Encode(), err
+	case objects.SetTimes:
+		_, err = c.file(q.Sub, op.Ino)
+		return nil, err
+	case objects.Clone:
+		if _, err := c.file(q.Sub, op.Src); err != nil && c.confined {
+			return nil, err
+		}
+	}
+	return c.write(q, op)
+}
+
+func takesData(op objects.Op) bool {
+	switch op.(type) {
+	case objects.Write, objects.WriteMany, objects.Append:
+		return true
+	}
+	return false
+}
+
+// file returns the inode of a regular file that the client can reach and that belongs to sub.
+func (c *check) file(sub ids.Subgroup, ino ids.Ino) (namespace.Inode, error) {
+	if sub != ids.ShardOf(ino, c.cfg.Shards) {
+		return namespace.Inode{}, errWrongShard
+	}
+	inode, err := namespace.Stat(c.now.names, ino)
+	if err != nil || inode.Type() != namespace.Regular {
+		return inode, errUnreachable
+	}
+	return inode, c.require(ino)
+}
+
+// write checks an operation that changes the contents of a file, and corrects its quota.
+func (c *check) write(q router.Request, op objects.Op) ([]byte, error) {
+	ino := objects.WrittenInode(op)
+	if ino == 0 {
+		return nil, errForbidden
+	}
+	inode, err := c.file(q.Sub, ino)
+	if err != nil {
+		return nil, err
+	}
+	charged, ok := withQuota(op, inode.Quota)
+	if !ok {
+		return nil, nil
+	}
+	if err := c.checkQuota(q, op, &inode); err != nil {
+		return nil, err
+	}
+	encoded := charged.Encode()
+	if objects.Begins(q.Op) {
+		objects.Begin(encoded)
+	}
+	if string(encoded) != string(q.Op) && !c.fresh { // the client may know better
+		return nil, errs.Stale
+	}
+	return encoded, nil
+}
+
+// withQuota returns op charged to a quota. ok is false if op adds no data to a file.
+func withQuota(op objects.Op, id ids.Quota) (_ objects.Op, ok bool) {
+	switch op := op.(type) {
+	case objects.Write:
+		op.Quota = id
+		return op, true
+	case objects.WriteMany:
+		op.Quota = id
+		return op, true
+	case objects.Append:
+		op.Quota = id
+		return op, true
+	case objects.Clone:
+		op.Quota = id
+		return op, true
+	}
+	return nil, false
+}
+
+// Mounts enforce the byte limit of a quota before write(2) returns, and may overshoot it a little.
+// The guard only stops a client that ignores the limit, so it allows more than they would.
+const (
+	quotaSlack        = 16 << 20 // bytes beyond the limit
+	quotaSlackDivisor = 4        // in addition, this fraction of the limit
+	maxCredit         = 4 << 20  // bytes between two sums of a quota's usage
+)
+
+// checkQuota fails with errs.OverQuota if op would take a file's quota far beyond its limit, or if a
+// history budget refuses the file's writes.
+func (c *check) checkQuota(q router.Request, op objects.Op, inode *namespace.Inode) error {
+	if namespace.Refused(c.now.names, inode) {
+		return errs.OverQuota
+	}
+	quota, _ := namespace.GetQuota(c.now.names, inode.Quota)
+	if quota.Bytes == 0 || quota.Bytes > namespace.Unlimited/2 {
+		return nil
+	}
+	size := int64(q.Size)
+	if clone, ok := op.(objects.Clone); ok {
+		size = min(clone.Len, objects.MaxPieces*objects.MaxExtent)
+	}
+	if c.credit.update(inode.Quota, func(left int64) int64 { return max(left-size, -1) }) >= 0 {
+		return nil
+	}
+	left, rows := int64(quota.Bytes+quota.Bytes/quotaSlackDivisor+quotaSlack), index.Reader(nil)
+	for sub := ids.Subgroup(1); int(sub) <= c.cfg.Shards; sub++ {
+		r, err := c.shard(sub)
+		if err != nil {
+			return err
+		}
+		if left -= objects.Charged(r, inode.Quota); sub == q.Sub {
+			rows = r
+		}
+	}
+	if size > left {
+		if size = c.growth(rows, op, size); size > max(left, 0) {
+			return errs.OverQuota
+		}
+	}
+	c.credit.put(inode.Quota, min(left-size, maxCredit))
+	return nil
+}
+
+func (c *check) shard(sub ids.Subgroup) (index.Reader, error) {
+	if !c.fresh {
+		return c.cfg.State.Applied(sub), nil
+	}
+	r, err := c.cfg.State.ReadLatest(c.ctx, sub)
+	if err != nil {
+		return nil, unavailable(err)
+	}
+	return r, nil
+}
+
+// growth estimates how much of the size bytes that op writes are new. Overwritten bytes are free.
+func (c *check) growth(r index.Reader, op objects.Op, size int64) int64 {
+	stored := func(ino ids.Ino, off, length int64) (bytes, end int64) {
+		end = objects.Map(r, ino, off, length, func(p objects.Piece) bool {
+			if !p.Hole {
+				bytes += p.Len
+			}
+			return c.step()
+		})
+		return bytes, end
+	}
+	var parts []objects.Part
+	switch op := op.(type) {
+	case objects.Write:
+		parts = []objects.Part{{Off: op.Off, Len: size}}
+	case objects.WriteMany:
+		parts = op.Parts
+	case objects.Clone:
+		parts = []objects.Part{{Off: op.DstOff}}
+		size, parts[0].Len = stored(op.Src, op.SrcOff, op.Len)
+	}
+	for _, p := range parts {
+		old, _ := stored(objects.WrittenInode(op), p.Off, p.Len)
+		size -= old
+	}
+	return max(size, 0)
+}

@@ -1,0 +1,42 @@
+// Package guard authorizes the requests of client mounts at a gateway. It assumes that the client
+// sends arbitrary bytes. Everything that is not listed here is refused.
+//
+// Within its grant, a client is trusted like the kernel of a node: it checks file permissions and
+// chooses the user ID of its operations.
+//
+// # Confinement
+//
+// A confined client may use the inodes that are reachable from its root directory:
+//
+//   - A directory records its parent, so the guard walks up to the root.
+//   - An orphan records the directory in which it lost its last link.
+//   - Other inodes do not know their links. The client's Prover remembers under which names it found
+//     them, and sends those with each request. The guard looks the names up in the namespace. After
+//     a rename by another mount, it searches the old directory and the one that the inode records.
+//
+// A proof is only a hint, and there is no secret, so it works at any gateway and cannot be forged.
+//
+// An inode that is reachable now can be read with all of its own history. Any other can be read up
+// to a retained timestamp at which it was reachable.
+//
+// # Freshness
+//
+// The guard first decides from the newest namespace that its node has seen, which needs no message.
+// Before it refuses, it repeats the decision with a linearizable read. So a client never loses an
+// access because its gateway lags, but may keep one for that long.
+//
+// # Invariants
+//
+//	GD1  A client submits only the operations of a mount, in its own name. It releases the lock of
+//	     another holder only after that holder was fenced, and cannot release an orphan for another.
+//	GD2  A client changes the contents only of existing regular files, in their own shard, and is
+//	     charged to their quota. The gateway refuses growth far beyond a quota's limit.
+//	GD3  A read-only client changes only its locks and its releases of orphans.
+//	GD4  A confined client neither changes nor locks an inode that it cannot reach.
+//	GD5  A confined client reads no attribute, name or content of an inode that it cannot reach, and
+//	     no client reads join claims. Change notifications reveal no more than reads.
+//	GD6  Any gateway admits the requests of an honest mount, also for files that were renamed or
+//	     unlinked within its root while they were open.
+//	GD7  No request makes a replica panic or violate an invariant of its state machines, and the
+//	     work to check one is bounded.
+package guard

@@ -1,0 +1,225 @@
+package guard
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/namespace"
+	"dfs/shards/router"
+)
+
+// outcomes are the results for a client with full access, a read-only one, and one confined to /home.
+type outcomes [3]errs.Kind
+
+const (
+	ok       = errs.OK
+	denied   = errs.AccessDenied
+	readOnly = errs.ReadOnly
+	stale    = errs.Stale
+	invalid  = errs.Invalid
+)
+
+var (
+	always    = outcomes{ok, ok, ok}
+	never     = outcomes{denied, denied, denied}
+	inside    = outcomes{ok, readOnly, ok}
+	outside   = outcomes{ok, readOnly, stale}
+	nodesOnly = outcomes{denied, readOnly, denied}
+)
+
+func (w *world) grant(i int) *Guard { return w.guard(i%2 == 1, []string{"/", "/home"}[i/2%2]) }
+
+type opCase struct {
+	name string
+	q    router.Request
+	want outcomes
+}
+
+func (w *world) namespaceCases() (all []opCase) {
+	add := func(name string, op encoder, want outcomes) {
+		all = append(all, opCase{name, router.Request{Op: op.Encode()}, want})
+	}
+	for dir, want := range map[string]outcomes{"/home": inside, "/secret": outside} {
+		parent, file := w.inos[dir], w.inos[dir+"/f"]
+		add("create in "+dir, namespace.Create{Parent: parent, Name: "n", Mode: namespace.Regular.Mode()}, want)
+		add("tmpfile in "+dir, namespace.Tmpfile{Parent: parent, Linkable: true}, want)
+		add("link from "+dir, namespace.Link{Ino: file, Parent: w.inos["/home"], Name: "n"}, want)
+		add("link into "+dir, namespace.Link{Ino: w.inos["/home/f"], Parent: parent, Name: "n"}, want)
+		add("unlink in "+dir, namespace.Unlink{Parent: parent, Name: "f"}, want)
+		add("rename from "+dir, w.renameOp(dir+"/f", "/home/n"), want)
+		add("rename into "+dir, w.renameOp("/home/f", dir+"/n"), want)
+		add("chmod in "+dir, namespace.SetAttr{Ino: file, Valid: namespace.AttrMode}, want)
+		add("chattr in "+dir, namespace.SetFlags{Ino: file, Flags: namespace.NoDump}, want)
+		add("setxattr in "+dir, namespace.SetXattr{Ino: file, Name: "user.b", Value: make([]byte, 500)}, want)
+		add("removexattr of "+dir, namespace.RemoveXattr{Ino: parent, Name: "user.a"}, want)
+		add("touch of "+dir, namespace.Touch{Inodes: []namespace.Access{{Ino: parent, At: 1 << 60}}}, inside)
+		want[1] = ok
+		add("lock in "+dir, lockOf(file, client), want)
+		add("execution in "+dir, lockOf(file|namespace.ExecLock, client), want)
+		add("lock test in "+dir, namespace.TestLock{Ino: file}, want)
+		add("revocation in "+dir, unlockOf(lockOf(file, silentNode)), want)
+	}
+	add("rmdir of the root", namespace.Rmdir{Parent: ids.RootIno, Name: "home"}, outcomes{errs.NotEmpty, readOnly, stale})
+	add("rename of the root", w.renameOp("/home", "/n"), outside)
+	add("long name", namespace.Unlink{Parent: w.inos["/home"], Name: strings.Repeat("n", 5000)},
+		outcomes{errs.NameTooLong, readOnly, errs.NameTooLong})
+	for _, op := range []encoder{
+		namespace.Snapshot{Name: "n"}, namespace.RemoveSnapshot{Name: "first"},
+		namespace.RenameSnapshot{OldName: "first", NewName: "n"},
+	} {
+		add("snapshots", op, outcomes{ok, readOnly, denied})
+	}
+	for _, op := range []encoder{
+		namespace.Init{}, namespace.Claim{}, namespace.AdvanceClaim{State: 2}, namespace.Thin{}, namespace.Trim{},
+		namespace.SetBudget{}, namespace.Refuse{}, namespace.SetQuota{Dir: w.inos["/home/sub"]}, namespace.SetPolicy{},
+		namespace.MeterQuota{Quota: 1}, namespace.Inherit{Dir: w.inos["/home"]}, namespace.Inherited{Quota: 1},
+		namespace.Dropped{}, namespace.ReleaseAll{Node: client, Members: []ids.NodeID{client}},
+	} {
+		add("administration", op, nodesOnly)
+	}
+
+	exclusive, future := w.lock("/home/shared", client), w.lock("/home/f", client)
+	exclusive.Lock.Exclusive, future.Lock.Owner.Incarnation = true, incarnation+1
+	add("write lock", exclusive, inside)
+	add("lock of a later mount", future, never)
+	add("lock for another", w.lock("/home/f", liveNode), never)
+	add("lock on a future inode", lockOf(1000, client), outcomes{stale, stale, stale})
+	add("lock in history", lockOf(namespace.HistoricalLock|7<<40, client), outcomes{ok, ok, denied})
+	add("lock in the own history", lockOf(namespace.ConfinedLock(w.inos["/home"], 7), client), always)
+	add("own unlock anywhere", unlockOf(w.lock("/secret/f", client)), always)
+	add("revocation of a live lock", unlockOf(w.lock("/home/sub/f", liveNode)),
+		outcomes{errs.NotPermitted, errs.NotPermitted, errs.NotPermitted})
+	add("cancel for another", namespace.CancelLock{Owner: namespace.LockOwner{Node: liveNode}}, never)
+	add("release of own locks", namespace.ReleaseNode{Node: client, Incarnation: incarnation}, always)
+	add("release of a node's locks", namespace.ReleaseNode{Node: silentNode, Incarnation: incarnation}, never)
+	add("no-op", namespace.ReleaseNode{}, always)
+	orphans := []ids.Ino{w.inos["/home/orphan"], w.inos["/secret/orphan"]}
+	add("release", namespace.Release{Node: client, Members: []ids.NodeID{client}, Inos: orphans}, always)
+	add("release for another", namespace.Release{Node: liveNode, Members: []ids.NodeID{liveNode}, Inos: orphans}, never)
+	return all
+}
+
+func (w *world) dataCases() (all []opCase) {
+	add := func(name string, sub ids.Subgroup, op encoder, size int, want outcomes) {
+		all = append(all, opCase{name, router.Request{Sub: sub, Op: op.Encode(), Size: size}, want})
+	}
+	for p, want := range map[string]outcomes{
+		"/home/f": inside, "/home/sub/f": inside, "/home/orphan": inside, "/home/shared": inside,
+		"/secret/f": outside, "/secret/orphan": outside, "/home/sub": {stale, readOnly, stale},
+	} {
+		ino := w.inos[p]
+		sub := shardOf(ino)
+		add("write "+p, sub, objects.Write{Ino: ino}, 5, want)
+		add("writes "+p, sub, objects.WriteMany{Ino: ino, Parts: []objects.Part{{Off: 20, Len: 5}}}, 5, want)
+		add("append "+p, sub, objects.Append{Ino: ino}, 5, want)
+		add("truncate "+p, sub, objects.Truncate{Ino: ino}, 0, want)
+		add("punch "+p, sub, objects.PunchHole{Ino: ino, Len: 1}, 0, want)
+		add("zero "+p, sub, objects.ZeroRange{Ino: ino, Len: 1}, 0, want)
+		add("allocate "+p, sub, objects.Allocate{Ino: ino, Len: 99}, 0, want)
+		add("times "+p, sub, objects.SetTimes{Ino: ino}, 0, want)
+		add("clone "+p, sub, objects.Clone{Src: ino, Dst: ino, DstOff: 50, Len: 5}, 0, want)
+		add("touch "+p, sub, objects.Touch{Files: []objects.Access{{Ino: ino, At: 1 << 60}}}, 0, inside)
+		add("closed "+p, sub, objects.Closed{Inos: []ids.Ino{ino}}, 0, inside)
+		add("wrong shard "+p, 3-sub, objects.Write{Ino: ino}, 5, outcomes{invalid, readOnly, invalid})
+		add("drop "+p, sub, objects.Drop{Inos: []ids.Ino{ino}}, 0, nodesOnly)
+		add("charge "+p, sub, objects.Charge{Inos: []ids.Ino{ino}}, 0, nodesOnly)
+	}
+	src := w.inos["/secret/f"]
+	for _, p := range []string{"/home/f", "/home/sub/f", "/home/orphan"} {
+		if dst := w.inos[p]; shardOf(dst) == shardOf(src) {
+			add("clone from the outside", shardOf(src), objects.Clone{Src: src, Dst: dst, Len: 5}, 0, outside)
+		}
+	}
+	add("write to a future inode", shardOf(1000), objects.Write{Ino: 1000}, 5, outcomes{stale, readOnly, stale})
+	add("purge", 1, objects.Purge{}, 0, inside)
+	add("stray data", 1, objects.Purge{}, 5, outcomes{invalid, readOnly, invalid})
+	return all
+}
+
+// GD1, GD2, GD3, GD4: the outcome of each operation under each grant.
+func TestOperations(t *testing.T) {
+	w := newWorld(t)
+	for _, tc := range slices.Concat(w.namespaceCases(), w.dataCases()) {
+		for i, want := range tc.want {
+			w := newWorld(t)
+			g := w.grant(i)
+			defer w.watch(g)()
+			if got := w.submit(g, tc.q); got != want {
+				t.Errorf("%s (%x) under grant %d: %v, want %v", tc.name, tc.q.Op[:min(len(tc.q.Op), 20)], i, got, want)
+			}
+		}
+	}
+}
+
+// GD1: the guard fences the holder of a lock that it revokes, and nothing else.
+func TestRevocationFences(t *testing.T) {
+	w := newWorld(t)
+	g, op := w.grant(0), unlockOf(w.lock("/home/f", silentNode))
+	later := op
+	later.Owner.Incarnation++
+	if kind := w.submit(g, router.Request{Op: later.Encode()}); kind != ok || len(w.fenced) > 0 {
+		t.Errorf("revoking a lock that does not exist: %v, fenced %v", kind, w.fenced)
+	}
+	if kind := w.submit(g, router.Request{Op: op.Encode()}); kind != ok || len(w.fenced) != 1 {
+		t.Errorf("revoking a lock: %v, fenced %v", kind, w.fenced)
+	}
+}
+
+// GD2: a write is charged to its file's quota, whichever it names, and stops soon after the limit.
+func TestQuota(t *testing.T) {
+	w := newWorld(t)
+	g, ino := w.grant(2), w.create("/home/sub/new", namespace.Regular)
+	write := func(op []byte) errs.Kind {
+		return w.submit(g, router.Request{Sub: shardOf(ino), Op: op, Size: 1 << 20})
+	}
+	written := 0
+	for ; write(objects.Begin(objects.Append{Ino: ino}.Encode())) == ok && written < 100; written++ {
+	}
+	a, _ := objects.Stat(w.Applied(shardOf(ino)), ino)
+	if written != 1+quotaSlack>>20 || a.Quota != w.stat(ino).Quota || !a.First {
+		t.Errorf("wrote %d MiB under a limit of 1; the file has %+v", written, a)
+	}
+	if kind := write(objects.Write{Ino: ino}.Encode()); kind != ok {
+		t.Errorf("overwriting: %v", kind)
+	}
+	clone := objects.Clone{Src: ino, Dst: ino, DstOff: 1 << 40, Len: 1 << 30}
+	if kind := w.submit(g, router.Request{Sub: shardOf(ino), Op: clone.Encode()}); kind != errs.OverQuota {
+		t.Errorf("cloning: %v", kind)
+	}
+	w.do(0, namespace.Refuse{Producer: namespace.Producer{Quota: a.Quota}, Refused: true}, 0)
+	if kind := write(objects.Write{Ino: ino}.Encode()); kind != errs.OverQuota {
+		t.Errorf("overwriting beyond the history budget: %v", kind)
+	}
+}
+
+// GD7: a client cannot fill the lock table, even by reconnecting.
+func TestLockLimit(t *testing.T) {
+	w := newWorld(t)
+	tx := w.x.Begin()
+	w.now++
+	for i := range ids.Ino(maxLockedFiles) {
+		namespace.Apply(tx.Writer(0, w.now), w.now, lockOf(namespace.HistoricalLock|i, client).Encode())
+	}
+	if err := tx.Commit(); err != nil {
+		t.Fatal(err)
+	}
+	if kind := w.submit(w.grant(1), router.Request{Op: w.lock("/home/f", client).Encode()}); kind != errs.NoLocks {
+		t.Errorf("one more lock: %v", kind)
+	}
+}
+
+// GD7: a client cannot move the clock of a group.
+func TestClock(t *testing.T) {
+	w := newWorld(t)
+	for ahead, want := range map[time.Duration]errs.Kind{0: ok, time.Millisecond: ok, time.Hour: errs.Unavailable} {
+		if _, err := w.check(w.grant(1), router.Request{Clock: w.now + hlc.Timestamp(ahead)}); errs.KindOf(err) != want {
+			t.Errorf("a clock that is %v ahead: %v", ahead, err)
+		}
+	}
+}

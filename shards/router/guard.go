@@ -1,0 +1,208 @@
+package router
+
+import (
+	"context"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/shards/group"
+)
+
+// A Guard authorizes the requests of one client connection. It must be safe for concurrent use.
+// Whatever it says, a client can use neither Router.Call nor the operations that administer a group.
+type Guard interface {
+	// Incarnation returns the only incarnation under which the client may submit operations.
+	Incarnation() uint32
+	// Check authorizes a request, and may block until ctx ends. The kind of its error becomes the
+	// result of an operation, and a refused read finds no rows. If the error is errs.Unavailable, the
+	// client repeats the request in another session.
+	Check(ctx context.Context, q Request) (Permit, error)
+	// Redact returns the operation that the client hears of in place of c.Op, or nil if it learns
+	// only that the subgroup has changed. It must not block.
+	Redact(c Change) []byte
+}
+
+// An Access is the kind of a Request.
+type Access byte
+
+// The kinds of request, with the fields that they use.
+const (
+	AccessBarrier     Access = iota // opens a session, syncs or finds a timestamp; shows no rows
+	AccessSubmit                    // Op with Size bytes of data
+	AccessGet                       // Key at At
+	AccessScan                      // some of the rows in [Key, End) at At
+	AccessHistory                   // the versions of Key
+	AccessHistoryKeys               // the keys in [Key, End) that have older versions
+	AccessQuery                     // Config.Query at At, with Key as the request
+)
+
+// A Request describes a request of a client. Sub exists; all else comes unchecked from the network.
+// The slices must not be modified.
+type Request struct {
+	Access   Access
+	Sub      ids.Subgroup
+	Clock    hlc.Timestamp // the group stamps its next operations later than this
+	At       hlc.Timestamp // hlc.Latest for the newest state
+	Key, End []byte        // a nil End means no bound
+	Op       []byte
+	Size     int
+	Proof    []byte // from the client's Prover
+}
+
+// A Permit qualifies an authorized request.
+type Permit struct {
+	// Op, unless it is nil, is submitted in place of the client's operation.
+	Op []byte
+	// Filter, unless it is nil, selects the rows of AccessHistory or AccessHistoryKeys that the client
+	// sees. It may block, and fails like Guard.Check.
+	Filter func(group.Row) (bool, error)
+}
+
+// A Change is an operation of another origin that changed a key which the client has read. It is
+// valid only during the call of Guard.Redact.
+type Change struct {
+	Sub     ids.Subgroup
+	Op      []byte
+	Rows    index.Reader          // the newest state of Sub; it does not block
+	Tracked func(key []byte) bool // reports whether the client has read a key of Sub
+}
+
+// MaxProof is the longest proof, in bytes.
+const MaxProof = 64 << 10
+
+// A Prover collects, on a client, the evidence that a Guard needs, so that any gateway can authorize
+// any request without state of its own. It must be safe for concurrent use, and must neither block
+// nor call the router. The arguments are valid only during the call.
+type Prover interface {
+	// SawRow reports a row or a version of one, before the reader returns it.
+	SawRow(sub ids.Subgroup, key, value []byte)
+	// SawResult reports a successful operation, before its Call is done.
+	SawResult(sub ids.Subgroup, op, result []byte)
+	// Prove returns the Proof for a request, at most MaxProof bytes.
+	Prove(q Request) []byte
+}
+
+var accessOf = [numVerbs]Access{
+	verbSubmit: AccessSubmit, verbGet: AccessGet, verbScan: AccessScan, verbLast: AccessScan,
+	verbHistory: AccessHistory, verbHistoryKeys: AccessHistoryKeys, verbQuery: AccessQuery,
+}
+
+func (q *request) public() Request {
+	return Request{
+		Access: accessOf[q.verb], Sub: q.sub, Clock: q.clock, At: q.at, Key: q.key, End: q.end,
+		Op: q.envelope.Op, Size: len(q.data), Proof: q.proof,
+	}
+}
+
+// A verdict is what the Guard has said about a request.
+type verdict struct {
+	refusal error // of an operation
+	filter  func(group.Row) (bool, error)
+}
+
+// clientSlots limits the requests of one client connection that are being checked or read. It spans
+// sessions, or a client could evade the limits of one by opening another (RT7).
+const clientSlots = 32
+
+// enqueue queues a client's request for the Guard, which may have to wait for another group.
+func (s *session) enqueue(q *request) {
+	s.mu.Lock()
+	idle := !s.checking && !s.closed
+	if !s.closed {
+		s.unchecked, s.checking = append(s.unchecked, q), true
+	}
+	s.mu.Unlock()
+	if idle {
+		s.router.cfg.Go(s.checkAll)
+	}
+}
+
+// checkAll checks and handles the queued requests in order.
+func (s *session) checkAll() {
+	ctx, slots := s.context(), s.peer.slots
+	for q := s.nextUnchecked(); q != nil; q = s.nextUnchecked() {
+		s.router.await(ctx, func() bool { return len(slots) < cap(slots) })
+		select {
+		case slots <- struct{}{}:
+		case <-ctx.Done():
+			return
+		}
+		serve := func() { s.handle(q); <-slots }
+		switch {
+		case !s.check(ctx, q):
+			<-slots
+		case q.verb > verbGet: // these may take long, and need no order
+			s.router.cfg.Go(serve)
+		default:
+			serve()
+		}
+	}
+}
+
+// nextUnchecked removes the first queued request. If there is none, the caller must stop checking.
+func (s *session) nextUnchecked() *request {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.checking = len(s.unchecked) > 0; !s.checking {
+		return nil
+	}
+	q := s.unchecked[0]
+	s.unchecked[0], s.unchecked = nil, s.unchecked[1:]
+	return q
+}
+
+var errNodesOnly = errs.New(errs.AccessDenied, "only nodes may administer a group")
+
+// check reports whether the session should handle q. If not, q needs no further response.
+func (s *session) check(ctx context.Context, q *request) bool {
+	if q.verb == verbCall || q.verb == verbControl {
+		s.respond(q, failure(errNodesOnly))
+		return false
+	}
+	permit, err := s.peer.guard.Check(ctx, q.public())
+	switch {
+	case ctx.Err() != nil:
+		return false
+	case errs.KindOf(err) == errs.Unavailable:
+		s.end()
+		return false
+	case err != nil && q.verb != verbSubmit:
+		s.respond(q, failure(err))
+		return false
+	case permit.Op != nil:
+		s.replaceOp(q, permit.Op)
+	}
+	q.verdict = verdict{refusal: err, filter: permit.Filter}
+	return true
+}
+
+// replaceOp changes the operation of q, and the memory that is reserved for it.
+func (s *session) replaceOp(q *request, op []byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.bytes, q.envelope.Op = s.bytes+len(op)-len(q.envelope.Op), op
+}
+
+// filterPages applies q.filter to p, the first page of q. It reads on while no row is left.
+func (s *session) filterPages(q request, p *response) (_ *response, err error) {
+	for err == nil && len(p.rows) > 0 {
+		q.continueAfter(p.rows[len(p.rows)-1])
+		shown := p.rows[:0]
+		for _, row := range p.rows {
+			ok, err := q.filter(row)
+			if err != nil {
+				return nil, err
+			}
+			if ok {
+				shown = append(shown, row)
+			}
+		}
+		if p.rows = shown; len(shown) > 0 || !p.more {
+			break
+		}
+		p, err = s.read(&q)
+	}
+	return p, err
+}

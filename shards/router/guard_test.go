@@ -1,0 +1,117 @@
+package router_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/shards/group"
+	"dfs/shards/router"
+	"dfs/shards/router/routertest"
+)
+
+// funcGuard is a Guard for incarnation 1 that hides all changes.
+type funcGuard func(router.Request) (router.Permit, error)
+
+func (funcGuard) Incarnation() uint32         { return 1 }
+func (funcGuard) Redact(router.Change) []byte { return nil }
+
+func (g funcGuard) Check(_ context.Context, q router.Request) (router.Permit, error) {
+	if q.Access == router.AccessBarrier {
+		return router.Permit{}, nil
+	}
+	return g(q)
+}
+
+// connectClient returns the router of a client of node 1, and the errors of its gateway.
+func connectClient(t *testing.T, c *routertest.Cluster, g router.Guard) (*router.Router, <-chan error) {
+	requests, responses, failed := make(chan []byte, 4096), make(chan []byte, 4096), make(chan error, 1)
+	id := ids.ClientID(1)
+	r := router.New(router.Config{Self: id, Incarnation: 1, Shards: 3, Send: func(_ ids.NodeID, msg []byte) { requests <- msg }})
+	r.SetRoutes(router.Routes{Nodes: map[ids.Group][]ids.NodeID{group.Root: {1}}})
+	r.OnUp(1)
+	peer := c.Router(1).Accept(id, g, func(msg []byte) { responses <- msg })
+	var running sync.WaitGroup
+	running.Go(func() { r.Run(t.Context()) })
+	running.Go(func() {
+		defer peer.Close()
+		for {
+			select {
+			case msg := <-responses:
+				r.OnMessage(1, msg)
+			case msg := <-requests:
+				if err := peer.Handle(msg); err != nil {
+					failed <- err
+					return
+				}
+			case <-t.Context().Done():
+				return
+			}
+		}
+	})
+	t.Cleanup(func() { r.Close(); running.Wait() })
+	return r, failed
+}
+
+// RT7: the gateway submits what the guard says, and has the client retry if the guard cannot decide.
+func TestGuardedOperations(t *testing.T) {
+	c := newCluster(t, nil)
+	var checks atomic.Int32
+	r, failed := connectClient(t, c, funcGuard(func(q router.Request) (router.Permit, error) {
+		switch {
+		case checks.Add(1) == 1:
+			return router.Permit{}, errs.Unavailable
+		case q.Sub == 2:
+			return router.Permit{}, errs.ReadOnly
+		}
+		return router.Permit{Op: objects.Append{Ino: file + 1}.Encode()}, nil
+	}))
+	do(t, r, 1, appendOp, []byte("data"))
+	if res := must(must(r.Foreground().Submit(t.Context(), 2, appendOp)).Wait(t.Context())); res.Kind != errs.ReadOnly {
+		t.Errorf("a refused operation: %v", res.Kind)
+	}
+	node := c.Router(1)
+	if got := contentsOf(t, node, node.Applied(1), file+1); got != "data" {
+		t.Errorf("the replacement wrote %q", got)
+	}
+	node.Handle("method", func(context.Context, *group.Replica, []byte) ([]byte, error) { return nil, nil })
+	if _, err := r.Call(t.Context(), group.Root, "method", nil); !errors.Is(err, errs.AccessDenied) {
+		t.Errorf("a call: %v", err)
+	}
+	r.SetMount(2)
+	must(r.Foreground().Submit(t.Context(), 1, appendOp))
+	if err := <-failed; !errors.Is(err, errs.AccessDenied) {
+		t.Errorf("an operation of another incarnation: %v", err)
+	}
+}
+
+// RT7: a filter applies to all pages of a read, also if it empties some.
+func TestGuardedHistory(t *testing.T) {
+	c := newCluster(t, nil)
+	var calls []*router.Call
+	for range 300 {
+		calls = append(calls, must(c.Router(1).Foreground().Submit(t.Context(), 1, appendOp, []byte("x"))))
+	}
+	must(calls[len(calls)-1].Wait(t.Context()))
+	r, _ := connectClient(t, c, funcGuard(func(router.Request) (router.Permit, error) {
+		return router.Permit{Filter: func(row group.Row) (bool, error) {
+			return must(objects.DecodeAttr(row.Value)).Size%150 == 1, nil
+		}}, nil
+	}))
+	must(r.ReadLatest(t.Context(), 1))
+	var sizes []int64
+	r.History(1, objects.AttrKey(file), func(_ hlc.Timestamp, value []byte, _ bool) bool {
+		sizes = append(sizes, must(objects.DecodeAttr(value)).Size)
+		return true
+	})
+	if fmt.Sprint(sizes) != "[151 1]" {
+		t.Errorf("saw the sizes %v", sizes)
+	}
+}

@@ -1,0 +1,23 @@
+package mutants
+
+// authorization holds the bugs that would let a client exceed its grant, or fail within it.
+var authorization = []mutant{
+	one("a client chooses the members of a release", "./internal/guard TestOperations",
+		"internal/guard/namespace_ops.go", "slices.Concat(members, op.Members)", "op.Members"),
+	one("a hard link may come from outside the root", "./internal/guard TestOperations",
+		"internal/guard/namespace_ops.go", "[]ids.Ino{op.Parent, op.Ino}", "[]ids.Ino{op.Parent}"),
+	one("a clone may come from outside the root", "./internal/guard TestOperations",
+		"internal/guard/data_ops.go", "err != nil && c.confined", "err != nil && false"),
+	one("a client chooses its quota", "./internal/guard TestQuota",
+		"internal/guard/data_ops.go", "encoded := charged.Encode()", "encoded, _ := op.Encode(), charged"),
+	one("a proof is believed without its entry", "./internal/guard TestOpenFiles",
+		"internal/guard/reach.go", "return err == nil && found == ino", "return err == nil || found == ino"),
+	one("an unlinked file forgets its directory", "./internal/guard TestOpenFiles",
+		"namespace/change.go", "o.Dir = dir", "_ = dir"),
+	one("a discarded timestamp proves reachability", "./internal/guard TestHistory",
+		"internal/guard/reach.go", "!retained.Has(t)", "!retained.Has(t) && false"),
+	one("a lagging gateway refuses for good", "./internal/guard TestLaggingGateway",
+		"internal/guard/guard.go", "kind == errs.Stale || kind == errs.OverQuota", "kind == errs.OverQuota"),
+	one("a client chooses the incarnation that a fence checks", "./shards/router TestGuardedOperations",
+		"shards/router/gateway.go", "q.verb == verbSubmit && e.Mount != own", "false"),
+}
