@@ -177,6 +177,27 @@ func Trimmed(r index.Reader, fn func(ids.Ino)) {
 // HorizonOf returns the horizon of an inode.
 func HorizonOf(r index.Reader, ino ids.Ino) Horizon { return spanOf(r, ino).Horizon }
 
+// HorizonRows calls fn for the horizon records with keys above after, until fn returns false.
+func HorizonRows(r index.Reader, after []byte, fn func(key, value []byte) bool) {
+	from, to := tableRange(tableHorizon)
+	if len(after) > 0 {
+		from = append(slices.Clip(after), 0)
+	}
+	r.Scan(from, to, fn)
+}
+
+// RetentionRows calls fn for the records that, with HorizonRows, determine which history is kept.
+// One of them changes whenever a horizon does.
+func RetentionRows(r index.Reader, fn func(key, value []byte)) {
+	for _, table := range []byte{tableBudget, tableRetention, tableSnapshot} {
+		from, to := tableRange(table)
+		r.Scan(from, to, func(key, value []byte) bool {
+			fn(key, value)
+			return true
+		})
+	}
+}
+
 // SnapshotTimes returns the timestamps of all snapshots in ascending order.
 func SnapshotTimes(r index.Reader) (times []hlc.Timestamp) {
 	Snapshots(r, "", func(_ string, at hlc.Timestamp) bool {

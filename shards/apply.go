@@ -127,7 +127,9 @@ func (a *applier) apply(o *order, lsns []versionlog.LSN, recs []record.Record, n
 			continue
 		}
 		changedOrigins[h.Origin] = true
-		a.appliedBytes.Add(a.cfg.Machine.Cost(r.Op()) + int64(h.DataLen))
+		if cost := a.cfg.Machine.Cost(r.Op()); cost > 0 {
+			a.appliedBytes.Add(cost + int64(h.DataLen))
+		}
 		a.subgroups[h.Subgroup].Applied++
 		a.subgroups[h.Subgroup].Version = h.Version
 		data := statemachine.DataRef{LSN: uint64(lsns[i]), Len: int(h.DataLen)}

@@ -65,7 +65,7 @@ func (c *collector) durableEverywhere() position {
 //  2. Mark the log data to which the remaining rows refer.
 //  3. Compact the segments that have much unmarked data (log compaction). Record metadata stays for
 //     Config.CatchUp, for nodes that catch up. After that, unmarked records are dropped entirely.
-//  4. If the disk is still low, also compact segments with less dead data.
+//  4. If the disk is still low or the run is thorough, also compact segments with less dead data.
 //
 // Only segments that were complete before marking began are compacted. Any later reference is to
 // data that was already referenced then, or that lies after those segments. Both the retention
@@ -77,6 +77,11 @@ type GC struct {
 	Retained retention.Retained // the timestamps that this run preserves
 	Pins     retention.Pins     // the pins that this run honors
 	Trims    uint64             // the number of history trims that this run takes into account
+	Durable  hlc.Timestamp      // the local state up to here was persisted by all members
+
+	// Thorough makes the run compact segments with little dead data even if the disk is not low.
+	// The caller may set it before the first call of Next.
+	Thorough bool
 
 	Rows       int64 // index rows deleted
 	RowBytes   int64 // uncompressed size of the deleted rows
@@ -91,6 +96,7 @@ type GC struct {
 	loopDone   chan struct{} // closed when the event loop has done the last request; nil if none is pending
 	next       ids.Subgroup  // the next subgroup in phase 1 or 2
 	rowScan    *index.Sweep  // the scan in progress in phase 1
+	hasPrivate bool          // phase 1 includes statemachine.Private
 	marking    bool          // phase 1 is complete
 	live       liveData
 	segments   []uint64 // the segments left in phase 3
@@ -101,15 +107,23 @@ type GC struct {
 // NewGC begins a garbage collection run. Only one may be in use at a time. pace is called before
 // I/O of the given size, or equivalent work; it may block, and its error ends the run. NewGC
 // returns nil shortly after a start, until the node knows what all members have persisted.
-func (n *Node) NewGC(pace func(bytes int) error) *GC {
+func (n *Node) NewGC(pace func(bytes int) error) *GC { return n.NewGCFrom(nil, pace) }
+
+// NewGCFrom is like NewGC, for a group that does not hold subgroup 0. root says what to retain: it
+// is a state of subgroup 0 that is durable in the group that holds it. nil selects the local one.
+func (n *Node) NewGCFrom(root index.Reader, pace func(bytes int) error) *GC {
 	c, machine := n.collector, n.cfg.Machine
 	durable := c.durableEverywhere()
 	if durable.Version == 0 {
 		return nil
 	}
-	root := n.cfg.Index.At(ids.Namespace, min(durable.Time, c.order.appliedTime()))
-	g := &GC{collector: c, pace: pace, Retained: machine.Retained(root), Pins: n.Pins()}
+	at := min(durable.Time, c.order.appliedTime())
+	if root == nil {
+		root = n.cfg.Index.At(ids.Namespace, at)
+	}
+	g := &GC{collector: c, pace: pace, Retained: machine.Retained(root), Pins: n.Pins(), Durable: at}
 	g.Trims, g.cutoff = machine.Trims(root)
+	_, g.hasPrivate = machine.(statemachine.Dispatcher)
 	g.visible = machine.Visible(n.cfg.Index, root, g.Pins)
 	return g
 }
@@ -125,12 +139,6 @@ func (n *Node) Pins() retention.Pins {
 		return nil
 	}
 	return n.collector.pins()
-}
-
-// Trims returns the number of history trims that this node has applied (statemachine.History).
-func (n *Node) Trims() uint64 {
-	count, _ := n.cfg.Machine.Trims(n.Applied(ids.Namespace))
-	return count
 }
 
 // Ready reports whether Next would proceed without waiting for the event loop.
@@ -151,10 +159,11 @@ func (g *GC) Next(ctx context.Context) (more bool, err error) {
 	case g.rowScan != nil:
 		err = g.scanRows()
 	case !g.marking && int(sub) <= g.cfg.Shards:
-		g.rowScan = g.cfg.Index.Sweep(sub, func(key []byte, since, until hlc.Timestamp) bool {
-			return g.visible(sub, key, since, until)
-		})
+		g.sweep(sub)
 		g.next++
+	case !g.marking && sub != statemachine.Private && g.hasPrivate:
+		g.sweep(statemachine.Private)
+		g.next = statemachine.Private
 	case !g.marking:
 		g.marking, g.next = true, 1
 		err = g.beginMarking()
@@ -188,6 +197,13 @@ func (g *GC) onLoop(fn func() error) {
 	})
 }
 
+// sweep starts the scan of a subgroup's history.
+func (g *GC) sweep(sub ids.Subgroup) {
+	g.rowScan = g.cfg.Index.Sweep(sub, func(key []byte, since, until hlc.Timestamp) bool {
+		return g.visible(sub, key, since, until)
+	})
+}
+
 // scanRows finds and deletes the next batch of invisible rows.
 func (g *GC) scanRows() error {
 	if err := g.pace(gcBatchRows * (1 << 20 / rowsPerMiB)); err != nil {
@@ -216,7 +232,7 @@ func (g *GC) deleteRows(rows [][]byte) {
 // beginMarking fixes the set of segments that this run may compact.
 func (g *GC) beginMarking() error {
 	// Fetched operations, or a seal by the previous run, may not be durable yet.
-	if g.adopted.Load() != nil || g.cfg.Disk().Low() {
+	if g.adopted.Load() != nil || g.Thorough || g.cfg.Disk().Low() {
 		if _, err := g.log.Sync(); err != nil {
 			return err
 		}

@@ -35,12 +35,12 @@ const maxVictims = 64
 func (g *GC) nextGreedy() (more bool, err error) {
 	p, disk := &g.greedy, g.cfg.Disk()
 	switch {
-	case p.done || !disk.Low():
+	case p.done || !disk.Low() && !g.Thorough:
 		return false, nil
 	case len(p.unweighed) > 0:
 		segment := p.unweighed[0]
 		p.unweighed = p.unweighed[1:]
-		if w := g.weigh(segment); worthCompacting(w, disk) {
+		if w := g.weigh(segment); g.worthCompacting(w, disk) {
 			p.victims = append(p.victims, victim{segment, float64(w.Dead) / float64(w.Size)})
 		}
 		err = g.pace(1 << 20)
@@ -60,8 +60,16 @@ func (g *GC) nextGreedy() (more bool, err error) {
 	return err == nil, err
 }
 
-func worthCompacting(w versionlog.CompactionEstimate, disk Disk) bool {
-	return w.Dead >= record.BlockSize && float64(w.Dead)/float64(w.Size) > float64(disk.Available)/float64(disk.Total)/2
+// A thorough run frees any dead data that exceeds thoroughBytes and 1/thoroughShare of a segment.
+const thoroughBytes, thoroughShare = 256 << 10, 32
+
+func (g *GC) worthCompacting(w versionlog.CompactionEstimate, disk Disk) bool {
+	dead, free := float64(w.Dead)/float64(w.Size), float64(disk.Available)/float64(disk.Total)
+	return disk.Low() && w.Dead >= record.BlockSize && dead > free/2 || g.thoroughFor(w)
+}
+
+func (g *GC) thoroughFor(w versionlog.CompactionEstimate) bool {
+	return g.Thorough && w.Dead > max(thoroughBytes, w.Size/thoroughShare)
 }
 
 // weigh measures a segment's dead data. It returns zeros on a read error, which compact reports.
@@ -88,7 +96,7 @@ func (g *GC) sealActive(disk Disk) {
 		g.Unfinished = true
 		return
 	}
-	if w := g.weigh(active); w.Dead > max(disk.Available/8, w.Size/256) {
+	if w := g.weigh(active); disk.Low() && w.Dead > max(disk.Available/8, w.Size/256) || g.thoroughFor(w) {
 		g.Unfinished = true
 		g.onLoop(func() error {
 			if err := g.log.Seal(active); err != nil && errs.KindOf(err) != errs.NoSpace {

@@ -2,6 +2,7 @@ package versionlog
 
 import (
 	"errors"
+	"slices"
 	"sort"
 
 	"dfs/internal/errs"
@@ -171,6 +172,19 @@ func (l *Log) VersionAt(t hlc.Timestamp) (last ids.Version, err error) {
 		err = nil
 	}
 	return last, err
+}
+
+// LocateTime returns the first record LSN of the first segment that may hold an operation later
+// than t. complete is false if compaction may have dropped such a record.
+func (l *Log) LocateTime(t hlc.Timestamp) (from LSN, complete bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.segs) == 0 {
+		return l.end, true
+	}
+	i := max(0, sort.Search(len(l.segs), func(i int) bool { return l.segs[i].lastTimestamp > t })-1)
+	complete = !slices.ContainsFunc(l.segs[i:], func(s segment) bool { return s.sparse })
+	return l.start(l.segs[i].number) + headerSize, complete
 }
 
 // Locate returns the first record LSN of the first segment that may hold v, and the greatest

@@ -127,7 +127,8 @@ given stay unchanged. History outside the new limits is discarded within seconds
 func (e *env) getRetention(ctx context.Context, data string) (*control.Retention, error) {
 	resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandStatus})
 	if err == nil && (resp.Status == nil || resp.Status.Retention == nil) {
-		err = hint.Add(errs.New(errs.Unavailable, "the node is starting"), "try again when it serves: dfs status")
+		err = hint.Add(errs.New(errs.Unavailable, "the node is starting, or cannot reach the namespace"),
+			"try again when it serves: dfs status")
 	}
 	if err != nil {
 		return nil, err

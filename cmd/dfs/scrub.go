@@ -15,8 +15,9 @@ func newScrub(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "scrub",
 		Short: "Verify and repair the data of a running node",
-		Long: `Read the whole log of a running node, verify all checksums, and repair corrupt data from other
-replicas. Data that cannot be repaired is reported with file and offset; the exit code is then 5.
+		Long: `Read the logs of all groups on a running node, verify all checksums, and repair corrupt data from
+other replicas. Data that cannot be repaired is reported with file and offset; the exit code is
+then 5.
 
 The scrub is not throttled, and can be interrupted at any time.`,
 		Example: `  dfs scrub
@@ -31,15 +32,16 @@ The scrub is not throttled, and can be interrupted at any time.`,
 func (e *env) scrub(ctx context.Context, data string) error {
 	var sum control.Scrub
 	for !sum.Done {
-		resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandScrub, From: sum.Next})
+		req := control.Request{Command: control.CommandScrub, Group: sum.Group, From: sum.Next}
+		resp, err := e.askNode(ctx, data, req)
 		if err != nil {
 			return err
 		}
 		s := resp.Scrub
-		if s == nil || !s.Done && s.Next <= sum.Next {
+		if s == nil || !s.Done && s.Group <= sum.Group && s.Next <= sum.Next {
 			return errs.New(errs.Invalid, "invalid response from the node")
 		}
-		sum.Next, sum.Done = s.Next, s.Done
+		sum.Group, sum.Next, sum.Done = s.Group, s.Next, s.Done
 		sum.Records, sum.Bytes, sum.Repaired = sum.Records+s.Records, sum.Bytes+s.Bytes, sum.Repaired+s.Repaired
 		sum.Damaged, sum.Lost = append(sum.Damaged, s.Damaged...), sum.Lost+s.Lost
 	}

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -33,6 +34,10 @@ printed once it is durable on all replicas.
 To resume without gaps or repeats, pass the last printed version to --after. That works while every
 moment since then is retained (dfs retention). --after also takes any time that @t= does. With
 --once, the command exits when it has caught up.
+
+A cluster with more nodes than replicas has several groups, which number their versions separately.
+Its changes are ordered by time, and the version column has that time in seconds since 1970, which
+--after and @t= accept. The command waits while any group is unavailable.
 
 Paths with unprintable bytes are quoted as in Go. In JSON, invalid UTF-8 in "path" or "to" becomes
 U+FFFD, and "path_base64" or "to_base64" has the exact bytes.`,
@@ -67,10 +72,10 @@ type watch struct {
 	env   *env
 	once  bool
 	json  bool
-	data  string // data directory of the node
-	after ids.Version
-	since string // start time, used if after is 0
-	at    hlc.Timestamp
+	data  string        // data directory of the node
+	after ids.Version   // start version, or 0
+	since string        // start time, used if after is 0
+	at    hlc.Timestamp // all changes up to here are printed
 	tree  *tree
 }
 
@@ -78,7 +83,8 @@ type watch struct {
 type watchEvent struct {
 	When    string     `json:"time"`
 	Version string     `json:"version"`
-	Node    ids.NodeID `json:"node"`
+	Node    ids.NodeID `json:"node,omitempty"`
+	Client  uint32     `json:"client,omitempty"` // in place of Node, for a client mount
 	What    string     `json:"what"`
 	Path    string     `json:"path"`
 	To      string     `json:"to,omitempty"` // rename: the new path
@@ -87,6 +93,18 @@ type watchEvent struct {
 	// The exact bytes of Path and To, if they are not valid UTF-8.
 	PathBytes []byte `json:"path_base64,omitempty"`
 	ToBytes   []byte `json:"to_base64,omitempty"`
+}
+
+// newWatchEvent returns the event for a change, without its paths.
+func newWatchEvent(c *control.Change) watchEvent {
+	h := watchEvent{When: c.At.String(), Version: c.Version.String(), Node: c.Node, What: c.What, Dir: c.Dir}
+	if t := c.At.Time(); c.Version == 0 {
+		h.Version = fmt.Sprintf("%d.%09d", t.Unix(), t.Nanosecond())
+	}
+	if c.Node.IsClient() {
+		h.Node, h.Client = 0, uint32(c.Node.ClientNumber())
+	}
+	return h
 }
 
 func (w *watch) run(ctx context.Context, dir string) error {
@@ -99,12 +117,12 @@ func (w *watch) run(ctx context.Context, dir string) error {
 			"to see what was done since then: dfs watch --after VERSION DIR")
 	}
 	w.data, w.tree = at.data, newTree(at.ino, filepath.Clean(dir))
-	now, err := await(ctx, w.env, w.data, func() (ids.Version, error) { return w.begin(ctx) })
+	now, err := await(ctx, w.env, w.data, func() (hlc.Timestamp, error) { return w.begin(ctx) })
 	if err != nil {
 		return err
 	}
-	for !w.once || w.after < now {
-		resp, err := w.ask(ctx, control.Request{Command: control.CommandChanges, After: w.after})
+	for !w.once || w.at < now {
+		resp, err := w.ask(ctx, control.Request{Command: control.CommandChanges, At: w.at})
 		if err != nil {
 			return ignoreInterrupt(ctx, err)
 		}
@@ -115,8 +133,7 @@ func (w *watch) run(ctx context.Context, dir string) error {
 			}
 			h, unknown := w.tree.change(&c)
 			if unknown != 0 { // a directory was moved into the tree
-				w.at = c.At
-				if err := w.loadSubtree(ctx, unknown); err != nil {
+				if err := w.loadSubtree(ctx, unknown, c.At); err != nil {
 					return ignoreInterrupt(ctx, err)
 				}
 			}
@@ -124,13 +141,13 @@ func (w *watch) run(ctx context.Context, dir string) error {
 				w.print(&h)
 			}
 		}
-		w.after = resp.Changes.Next
+		w.at = resp.Changes.Through
 	}
 	return nil
 }
 
-// begin loads the tree as of the starting version, and returns the cluster's newest version.
-func (w *watch) begin(ctx context.Context) (now ids.Version, err error) {
+// begin loads the tree as of the starting point, and returns the time of the newest operation.
+func (w *watch) begin(ctx context.Context) (now hlc.Timestamp, err error) {
 	newest, err := w.ask(ctx, control.Request{Command: control.CommandPosition})
 	if err != nil {
 		return 0, err
@@ -143,8 +160,8 @@ func (w *watch) begin(ctx context.Context) (now ids.Version, err error) {
 			return 0, err
 		}
 	}
-	w.after, w.at = begin.Position.Version, begin.Position.At
-	return newest.Position.Version, w.loadSubtree(ctx, w.tree.root)
+	w.at = begin.Position.At
+	return newest.Position.At, w.loadSubtree(ctx, w.tree.root, w.at)
 }
 
 // ignoreInterrupt returns nil if the command was interrupted, and err otherwise.
@@ -155,11 +172,11 @@ func ignoreInterrupt(ctx context.Context, err error) error {
 	return err
 }
 
-// loadSubtree adds everything below dir, as of w.at, to the tree.
-func (w *watch) loadSubtree(ctx context.Context, dir ids.Ino) error {
+// loadSubtree adds everything below dir, as of a timestamp, to the tree.
+func (w *watch) loadSubtree(ctx context.Context, dir ids.Ino, at hlc.Timestamp) error {
 	for dirs := []ids.Ino{dir}; len(dirs) > 0; {
 		dir, dirs = dirs[len(dirs)-1], dirs[:len(dirs)-1]
-		req := control.Request{Command: control.CommandEntries, Ino: dir, At: w.at}
+		req := control.Request{Command: control.CommandEntries, Ino: dir, At: at}
 		for more := true; more; {
 			resp, err := w.ask(ctx, req)
 			if err != nil {
@@ -211,7 +228,11 @@ func (w *watch) print(h *watchEvent) {
 	if h.To != "" {
 		path += " -> " + quotePath(h.To)
 	}
-	w.env.print("%s  %-8s  node %d  %-8s  %s\n", h.When, h.Version, h.Node, h.What, path)
+	origin := fmt.Sprintf("node %d", h.Node)
+	if h.Client != 0 {
+		origin = fmt.Sprintf("client %d", h.Client)
+	}
+	w.env.print("%s  %-8s  %s  %-8s  %s\n", h.When, h.Version, origin, h.What, path)
 }
 
 // bytesIfNotUTF8 returns the bytes of a path that a JSON string cannot represent, or nil.

@@ -85,7 +85,7 @@ func (t *tree) inodePath(ino ids.Ino) string {
 // change applies c and returns the event to print, whose Path is empty if there is none. unknown is
 // a directory that entered the tree and whose entries must be loaded, or 0.
 func (t *tree) change(c *control.Change) (h watchEvent, unknown ids.Ino) {
-	h = watchEvent{When: c.At.String(), Version: c.Version.String(), Node: c.Node, What: c.What, Dir: c.Dir}
+	h = newWatchEvent(c)
 	from := func() { // removes the old name
 		if c.From != nil && t.known[c.From.Parent] {
 			h.Path = t.entryPath(*c.From)

@@ -1,6 +1,7 @@
 package budget
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"slices"
@@ -42,8 +43,14 @@ type Census struct {
 	Usage
 	Producers map[namespace.Producer]Usage
 
+	scanner
+	names   index.Reader    // the newest state
+	counted []*inodeHistory // the inodes that have history
+}
+
+// scanner measures the history in one index.
+type scanner struct {
 	x      *index.Index
-	names  index.Reader // the newest state
 	filter *Filter
 	cutoff hlc.Timestamp
 	inodes map[ids.Ino]*inodeHistory
@@ -53,6 +60,7 @@ type Census struct {
 type inodeHistory struct {
 	Usage
 	ino      ids.Ino
+	inShard  int64 // the part of Total that is in the data shard
 	quota    ids.Quota
 	uid      uint32
 	owned    bool // quota and uid are known
@@ -73,44 +81,68 @@ type step struct {
 	bytes int64
 }
 
-// Store describes where a node keeps file data.
+// Store describes where a replica keeps file data.
 type Store interface {
-	// DataShards returns the number of data shards, which are numbered from 1.
-	DataShards() int
 	DataShard(ids.Ino) ids.Subgroup
 	// DataLen returns the bytes of data in a log record, or 0 if it cannot be read.
 	DataLen(lsn uint64) int64
 }
 
-// TakeCensus measures the history in an index. Versions that were current after cutoff are counted,
-// but not offered for thinning. It reads every row of history, and may run while operations are
-// applied. It fails if ctx ends or the index fails.
-func TakeCensus(ctx context.Context, x *index.Index, store Store, cutoff hlc.Timestamp) (*Census, error) {
-	c := &Census{
-		Producers: map[namespace.Producer]Usage{}, inodes: map[ids.Ino]*inodeHistory{},
-		x: x, names: x.At(ids.Namespace, hlc.Latest), cutoff: cutoff,
-		filter: NewFilter(x.At(ids.Namespace, x.Newest(ids.Namespace))),
+// NewCensus begins to measure history. x is the index of the group that holds the namespace.
+// Versions that were current after cutoff are counted, but not offered for thinning. The caller
+// must Add the parts of all data shards and then call Finish. A census reads every row of history,
+// and may run while operations are applied.
+func NewCensus(x *index.Index, cutoff hlc.Timestamp) *Census {
+	return &Census{
+		Producers: map[namespace.Producer]Usage{}, names: x.At(ids.Namespace, hlc.Latest),
+		scanner: newScanner(x, x.At(ids.Namespace, x.Newest(ids.Namespace)), cutoff),
 	}
-	// The namespace comes last, so that it has the names of the deleted files found in the shards.
-	for sub := range store.DataShards() {
-		c.scanShard(ctx, ids.Subgroup(sub+1))
-	}
+}
+
+func newScanner(x *index.Index, names index.Reader, cutoff hlc.Timestamp) scanner {
+	return scanner{x: x, filter: NewFilter(names), cutoff: cutoff, inodes: map[ids.Ino]*inodeHistory{}}
+}
+
+// Finish measures the namespace and charges all history to its producers. The namespace comes last,
+// so that it has the names of the deleted files found in the shards. Finish fails if ctx ends or the
+// index fails.
+func (c *Census) Finish(ctx context.Context) error {
 	c.scanNamespace(ctx)
-	c.countFragments(store)
 	for _, n := range c.inodes {
 		if now, err := namespace.Stat(c.names, n.ino); err == nil {
 			n.quota, n.uid, n.linked = now.Quota, now.UID, now.Nlink > 0
 		}
 		if n.Total() > 0 {
 			n.producer = namespace.ProducerOf(c.names, n.quota, n.uid)
-			c.Producers[n.producer] = c.Producers[n.producer].plus(n.Usage)
-			c.Usage = c.plus(n.Usage)
+			c.charge(n)
 		}
 	}
-	return c, cmp.Or(ctx.Err(), x.Err())
+	return cmp.Or(ctx.Err(), c.x.Err())
 }
 
-func (c *Census) inode(ino ids.Ino) *inodeHistory {
+func (c *Census) charge(n *inodeHistory) {
+	c.Producers[n.producer] = c.Producers[n.producer].plus(n.Usage)
+	c.Usage, c.counted = c.plus(n.Usage), append(c.counted, n)
+}
+
+// ByGroup divides a finished census among the groups. Each inode counts in full for the group that
+// stores most of its history. owners is indexed by subgroup.
+func (c *Census) ByGroup(owners []ids.Group) map[ids.Group]*Census {
+	parts := map[ids.Group]*Census{}
+	for _, n := range c.counted {
+		g := owners[ids.Namespace]
+		if 2*n.inShard >= n.Total() {
+			g = owners[ids.ShardOf(n.ino, len(owners)-1)]
+		}
+		if parts[g] == nil {
+			parts[g] = &Census{Producers: map[namespace.Producer]Usage{}, scanner: c.scanner, names: c.names}
+		}
+		parts[g].charge(n)
+	}
+	return parts
+}
+
+func (c *scanner) inode(ino ids.Ino) *inodeHistory {
 	n := c.inodes[ino]
 	if n == nil {
 		n = &inodeHistory{ino: ino}
@@ -122,7 +154,7 @@ func (c *Census) inode(ino ids.Ino) *inodeHistory {
 func (c *Census) scanNamespace(ctx context.Context) {
 	var entry string            // key of the directory entry being scanned
 	var holders []*inodeHistory // the inodes that entry has referred to
-	c.scan(ctx, ids.Namespace, namespace.Owner, func(n *inodeHistory, v index.Version) {
+	c.scan(ctx, ids.Namespace, nil, namespace.Owner, func(n *inodeHistory, v index.Version) {
 		c.count(n, v)
 		if namespace.IsDirentKey(v.Key) {
 			ino, t, err := namespace.DecodeDirent(v.Value)
@@ -144,18 +176,19 @@ func (c *Census) scanNamespace(ctx context.Context) {
 			last, err := namespace.DecodeInode(v.Value)
 			n.quota, n.uid, n.owned = last.Quota, last.UID, err == nil
 		}
-	}, func(*inodeHistory) {})
+	}, func(*inodeHistory) bool { return true })
 }
 
 // scanShard counts file data by log record. Overwriting part of an extent supersedes all of it, so
-// adding up the lengths of old extents would count the same bytes many times.
-func (c *Census) scanShard(ctx context.Context, sub ids.Subgroup) {
+// adding up the lengths of old extents would count the same bytes many times. It starts at key
+// from, and returns the key at which to continue once it has spent room, or nil at the end.
+func (c *scanner) scanShard(ctx context.Context, sub ids.Subgroup, from []byte, room *int) (next []byte) {
 	type record struct {
 		all, snapshots coverage
 		until          hlc.Timestamp
 	}
 	records := map[uint64]record{}
-	c.scan(ctx, sub, objects.Owner, func(n *inodeHistory, v index.Version) {
+	return c.scan(ctx, sub, from, objects.Owner, func(n *inodeHistory, v index.Version) {
 		retained, inSnapshot := c.count(n, v)
 		if !retained || !objects.IsExtentKey(v.Key) {
 			return
@@ -169,9 +202,10 @@ func (c *Census) scanShard(ctx context.Context, sub ids.Subgroup) {
 			r.until = max(r.until, v.Until)
 		}
 		records[e.LSN] = r
-	}, func(n *inodeHistory) {
+	}, func(n *inodeHistory) bool {
+		*room -= 1 + min(len(n.steps)+len(records), 2*resolution)
 		if len(records) == 0 {
-			return
+			return *room > 0
 		}
 		objects.Map(c.x.At(sub, c.x.Newest(sub)), n.ino, 0, objects.MaxSize, func(p objects.Piece) bool {
 			if r, ok := records[p.LSN]; ok && !p.Hole {
@@ -186,24 +220,31 @@ func (c *Census) scanShard(ctx context.Context, sub ids.Subgroup) {
 			c.addThinnable(n, step{r.until, r.all.bytes() - r.snapshots.bytes()})
 		}
 		records = map[uint64]record{}
+		return *room > 0
 	})
 }
 
-// scan calls visit for each superseded version in a subgroup that belongs to an inode, and finish
-// after each run of versions of the same inode.
-func (c *Census) scan(ctx context.Context, sub ids.Subgroup, owner func([]byte) ids.Ino,
-	visit func(*inodeHistory, index.Version), finish func(*inodeHistory)) {
+// scan calls visit for each superseded version in a subgroup that belongs to an inode, starting at
+// key from, and finish after each run of versions of the same inode. If finish returns false, scan
+// returns the first key of the next run.
+func (c *scanner) scan(ctx context.Context, sub ids.Subgroup, from []byte, owner func([]byte) ids.Ino,
+	visit func(*inodeHistory, index.Version), finish func(*inodeHistory) bool) (next []byte) {
 	var n *inodeHistory
-	flush := func() {
-		if n != nil {
-			finish(n)
-			n.steps = coarsen(n.steps, n.Thinnable/resolution)
+	flush := func() (more bool) {
+		if n == nil {
+			return true
 		}
+		more = finish(n)
+		n.steps, n = coarsen(n.steps, n.Thinnable/resolution), nil
+		return more
 	}
-	c.x.Superseded(sub, nil, nil, func(v index.Version) bool {
+	c.x.Superseded(sub, from, nil, func(v index.Version) bool {
 		if ino := owner(v.Key); ino != 0 {
 			if n == nil || n.ino != ino {
-				flush()
+				if !flush() {
+					next = bytes.Clone(v.Key)
+					return false
+				}
 				n = c.inode(ino)
 			}
 			visit(n, v)
@@ -211,10 +252,11 @@ func (c *Census) scan(ctx context.Context, sub ids.Subgroup, owner func([]byte) 
 		return ctx.Err() == nil
 	})
 	flush()
+	return next
 }
 
 // count charges the index row of a version, unless it only awaits garbage collection.
-func (c *Census) count(n *inodeHistory, v index.Version) (retained, inSnapshot bool) {
+func (c *scanner) count(n *inodeHistory, v index.Version) (retained, inSnapshot bool) {
 	n.changed = max(n.changed, v.Until)
 	bytes := int64(MetadataWeight*(len(v.Key)+len(v.Value)) + rowOverhead)
 	switch {
@@ -228,7 +270,7 @@ func (c *Census) count(n *inodeHistory, v index.Version) (retained, inSnapshot b
 	return false, false
 }
 
-func (c *Census) addThinnable(n *inodeHistory, s step) {
+func (c *scanner) addThinnable(n *inodeHistory, s step) {
 	if s.bytes <= 0 {
 		return
 	}

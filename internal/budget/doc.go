@@ -1,10 +1,11 @@
 // Package budget keeps history within its space budgets. It does no I/O of its own.
 //
-// The leader measures history with TakeCensus, and Census.Plan turns the result into namespace.Trim
-// and namespace.Refuse operations. A census is an estimate that only the leader acts on. The
-// operations name inodes and timestamps, so every replica applies them alike. Each node's garbage
-// collector then asks a Filter which index rows are still needed. A Throttle slows writers that
-// replace data faster than these steps can return the space.
+// The leader of the namespace's group takes a Census, to which the owners of the data shards
+// contribute (Survey). Census.Plan turns the result into namespace.Trim and namespace.Refuse
+// operations. A census is an estimate that only the leader acts on. The operations name inodes and
+// timestamps, so every replica applies them alike. Each replica's garbage collector then asks a
+// Filter which index rows are still needed. A Throttle slows writers that replace data faster than
+// these steps can return the space.
 //
 // A budget is divided by max-min fairness (Bertsekas and Gallager, Data Networks, section 6.5.2):
 // among producers, then among the file owners of a producer, then among the sources of an owner. A

@@ -16,13 +16,16 @@ const sampledRecords = 16
 // countFragments measures the fragments in the thinned files of quota directories. Compaction frees
 // whole blocks, so writes that each leave one byte of a block in use would store thousands of times
 // their quota.
-func (c *Census) countFragments(store Store) {
-	namespace.Trimmed(c.names, func(ino ids.Ino) {
+func (c *scanner) countFragments(store Store, subs []ids.Subgroup) map[ids.Quota]int64 {
+	fragments := map[ids.Quota]int64{}
+	namespace.Trimmed(c.filter.names, func(ino ids.Ino) {
 		sub := store.DataShard(ino)
+		if !slices.Contains(subs, sub) {
+			return
+		}
 		r := c.x.At(sub, c.x.Newest(sub))
 		a, _ := objects.Stat(r, ino)
-		p := namespace.ProducerOf(c.names, a.Quota, 0)
-		if p.Quota == 0 || int64(a.Extents)*record.BlockSize < 2*a.Bytes {
+		if a.Quota == 0 || int64(a.Extents)*record.BlockSize < 2*a.Bytes {
 			return
 		}
 		pieces := map[uint64][]objects.Piece{}
@@ -34,10 +37,10 @@ func (c *Census) countFragments(store Store) {
 		})
 		records := slices.Sorted(maps.Keys(pieces))
 		for group := range slices.Chunk(records, len(records)/sampledRecords+1) {
-			bytes := unusedBytes(pieces[group[0]], store.DataLen(group[0])) * int64(len(group))
-			c.Producers[p] = c.Producers[p].plus(Usage{Fragments: bytes})
+			fragments[a.Quota] += unusedBytes(pieces[group[0]], store.DataLen(group[0])) * int64(len(group))
 		}
 	})
+	return fragments
 }
 
 // unusedBytes returns how much of the blocks that pieces touch they do not use, in a record with

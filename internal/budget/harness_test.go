@@ -70,7 +70,6 @@ func (w *world) data(op objects.Op, size int) {
 	w.sizes[uint64(w.now)] = int64(size)
 }
 
-func (w *world) DataShards() int                { return 1 }
 func (w *world) DataShard(ids.Ino) ids.Subgroup { return shard }
 func (w *world) DataLen(lsn uint64) int64       { return w.sizes[lsn] }
 
@@ -101,8 +100,16 @@ func (w *world) reap() {
 }
 
 func (w *world) census(cutoff hlc.Timestamp) *Census {
-	c, err := TakeCensus(w.Context(), w.x, w, cutoff)
-	if err != nil {
+	c := NewCensus(w.x, cutoff)
+	for s := (&Survey{Shards: []ids.Subgroup{shard}, Cutoff: cutoff, Limit: 8}); s != nil; {
+		part, err := s.Measure(w.Context(), w.x, w.names(), w)
+		if err != nil {
+			w.Fatal(err)
+		}
+		c.Add(part)
+		s = part.Next
+	}
+	if err := c.Finish(w.Context()); err != nil {
 		w.Fatal(err)
 	}
 	return c

@@ -59,8 +59,7 @@ func (c *Census) Plan(limit Limit) Plan {
 		snapshotShare = fairShare(held, limit.Bytes)
 	}
 
-	groups := groupBy(slices.Collect(maps.Values(c.inodes)),
-		func(n *inodeHistory) namespace.Producer { return n.producer })
+	groups := groupBy(c.counted, func(n *inodeHistory) namespace.Producer { return n.producer })
 	for _, p := range c.AllProducers() {
 		u := c.Producers[p]
 		if u.Fragments > budget(p) {

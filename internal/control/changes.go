@@ -5,10 +5,9 @@ import (
 	"dfs/internal/ids"
 )
 
-// Position is a version and the timestamp of its delivery.
+// Position is a point in the change feed.
 type Position struct {
-	Version ids.Version   `json:"version"`
-	At      hlc.Timestamp `json:"at"`
+	At hlc.Timestamp `json:"at"`
 }
 
 // Entries is one page of a directory listing, sorted by name.
@@ -24,10 +23,10 @@ type Entry struct {
 	Dir  bool    `json:"dir,omitempty"`
 }
 
-// Changes is one page of the cluster's change feed, in delivery order.
+// Changes is one page of the cluster's change feed, by timestamp.
 type Changes struct {
-	Changes []Change    `json:"changes,omitempty"`
-	Next    ids.Version `json:"next"` // cursor for the next Request.After
+	Changes []Change      `json:"changes,omitempty"`
+	Through hlc.Timestamp `json:"through"` // cursor for the next Request.At
 }
 
 // The values of Change.What.
@@ -44,11 +43,11 @@ const (
 )
 
 // Change is one effect of an operation. An operation on several names or files yields several
-// changes with the same version.
+// changes with the same timestamp.
 type Change struct {
-	Version  ids.Version   `json:"version"`
+	Version  ids.Version   `json:"version"` // 0 if the cluster has several groups
 	At       hlc.Timestamp `json:"at"`
-	Node     ids.NodeID    `json:"node"` // origin of the operation
+	Node     ids.NodeID    `json:"node"` // the node or client that submitted the operation
 	What     string        `json:"what"`
 	Ino      ids.Ino       `json:"ino"`
 	Dir      bool          `json:"dir,omitempty"`

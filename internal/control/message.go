@@ -30,7 +30,7 @@ const (
 	CommandLeave  = "leave"  // decommissions and stops this node
 	CommandReload = "reload" // executes the installed binary; returns when the mount pauses
 	CommandMove   = "move"   // sets the address of Request.Node to Request.Address
-	CommandScrub  = "scrub"  // verifies part of the log from Request.From; returns Response.Scrub
+	CommandScrub  = "scrub"  // verifies a log from Request.Group and .From; returns Response.Scrub
 	CommandRetain = "retain" // sets the retention policy to Request.Policy
 	CommandLimit  = "limit"  // sets the quota of Request.Ino to Request.Limits; zero removes it
 	CommandQuotas = "quotas" // returns Response.Quotas after Request.Quota, or for Request.Ino
@@ -48,7 +48,7 @@ const (
 
 	CommandPosition = "moment"  // returns the Position of Request.After or Request.Since, or the newest
 	CommandEntries  = "entries" // lists directory Request.Ino at Request.At, after Request.Name
-	CommandChanges  = "changes" // long-polls for the changes after Request.After
+	CommandChanges  = "changes" // long-polls for the changes after Request.At
 )
 
 // commands maps each command to its timeout (C3). Commands that need a quorum get longer.
@@ -72,7 +72,8 @@ type Request struct {
 	Force    bool       `json:"force,omitempty"`    // remove, leave, replicas: skip the checks and waits
 	Address  string     `json:"address,omitempty"`
 	Replicas int        `json:"replicas,omitempty"`
-	From     uint64     `json:"from,omitempty"` // scrub: LSN to start at
+	From     uint64     `json:"from,omitempty"`  // scrub: LSN to start at
+	Group    ids.Group  `json:"group,omitempty"` // scrub: the replica that From refers to
 	Policy   Policy     `json:"policy,omitzero"`
 	Limits   Limits     `json:"limits,omitzero"`
 	Quota    ids.Quota  `json:"quota,omitempty"`
@@ -111,13 +112,14 @@ type Response struct {
 
 // Scrub is the result of verifying part of the log.
 type Scrub struct {
-	Next     uint64   `json:"next"` // LSN for the next Request.From
-	Done     bool     `json:"done"` // the end of the log was reached
-	Records  int64    `json:"records"`
-	Bytes    int64    `json:"bytes"`
-	Repaired int64    `json:"repaired"`
-	Damaged  []string `json:"damaged,omitempty"` // describes each corruption that was not repaired
-	Lost     int64    `json:"lost,omitempty"`    // how many of Damaged have no intact replica
+	Next     uint64    `json:"next"`            // LSN for the next Request.From
+	Group    ids.Group `json:"group,omitempty"` // for the next Request.Group
+	Done     bool      `json:"done"`            // the end of the last log was reached
+	Records  int64     `json:"records"`
+	Bytes    int64     `json:"bytes"`
+	Repaired int64     `json:"repaired"`
+	Damaged  []string  `json:"damaged,omitempty"` // describes each corruption that was not repaired
+	Lost     int64     `json:"lost,omitempty"`    // how many of Damaged have no intact replica
 }
 
 // Failure is the wire form of an error.

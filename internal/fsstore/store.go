@@ -27,12 +27,6 @@ type Cluster interface {
 	Fence(ctx context.Context, node ids.NodeID, incarnation uint32) error
 }
 
-// A Throttle delays operations that produce history faster than it can be reclaimed.
-type Throttle interface {
-	Delay(op []byte, data [][]byte) (d time.Duration, released <-chan struct{})
-	Wait(op []byte, data [][]byte)
-}
-
 // Config configures a Store.
 type Config struct {
 	Router      *router.Router // its Config.Query must be Query
@@ -41,7 +35,6 @@ type Config struct {
 	Incarnation uint32 // of the mount
 	Shards      int
 	Physical    func() hlc.Timestamp
-	Throttle    Throttle // optional
 }
 
 // A Store is a fusefs.Store.

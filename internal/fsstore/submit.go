@@ -36,7 +36,7 @@ func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ..
 			return nil, err
 		}
 	}
-	s.throttle(op, data)
+	s.throttle(sub, op, data)
 	stream := s.Foreground()
 	if fusefs.IsBackground(ctx) {
 		stream = s.Background()
@@ -50,7 +50,7 @@ func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ..
 
 // SubmitAdmitted is like Submit for data that has already passed the disk space check.
 func (s *Store) SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.Call, error) {
-	s.throttle(op, data)
+	s.throttle(sub, op, data)
 	return wrap(s.Foreground().SubmitAdmitted(ctx, sub, op, data...))
 }
 
@@ -61,18 +61,35 @@ func (s *Store) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (fusefs.C
 			return nil, false
 		}
 	}
-	if t := s.cfg.Throttle; t != nil {
-		if delay, _ := t.Delay(op, data); delay > 0 {
-			return nil, false
-		}
+	if d, _ := s.delay(sub, op, data); d > 0 {
+		return nil, false
 	}
 	c := s.Foreground().TrySubmit(sub, op, data...)
 	return call{c}, c != nil
 }
 
-func (s *Store) throttle(op []byte, data [][]byte) {
-	if t := s.cfg.Throttle; t != nil {
-		t.Wait(op, data)
+// delay returns how long the history throttle delays an operation, unless released is closed first.
+func (s *Store) delay(sub ids.Subgroup, op []byte, data [][]byte) (d time.Duration, released <-chan struct{}) {
+	engaged, released := s.Throttled(sub)
+	if !engaged {
+		return 0, nil
+	}
+	size := budget.MetadataWeight * len(op)
+	for _, part := range data {
+		size += len(part)
+	}
+	return budget.Delay(size), released
+}
+
+// throttle delays an operation while the throttle is engaged. The wait is short and cannot be
+// interrupted: an application that receives many signals would otherwise escape it, or never finish
+// it.
+func (s *Store) throttle(sub ids.Subgroup, op []byte, data [][]byte) {
+	if d, released := s.delay(sub, op, data); d > 0 {
+		select {
+		case <-released:
+		case <-time.After(d):
+		}
 	}
 }
 

@@ -9,10 +9,12 @@ import (
 	"dfs/internal/hint"
 	"dfs/internal/node/changefeed"
 	"dfs/internal/node/datadir"
+	"dfs/internal/node/maintenance"
 	"dfs/internal/node/membership"
 	"dfs/internal/node/rebalance"
 	"dfs/internal/node/replicas"
 	"dfs/shards"
+	"dfs/shards/group"
 	"dfs/versionlog"
 )
 
@@ -37,7 +39,8 @@ type controlAPI struct {
 	host    *replicas.Host
 	feed    *changefeed.Feed
 	clients *clientBackend
-	tasks   *tasks
+	tasks   *maintenance.Tasks
+	host    *replicas.Host
 
 	placement *rebalance.Controller
 }
@@ -73,26 +76,10 @@ func (c *controlAPI) handle(ctx context.Context, req control.Request) (control.R
 		return control.Response{}, c.reload(ctx)
 	case control.CommandScrub:
 		return c.scrub(req)
-	case control.CommandRetain:
-		return control.Response{}, c.tasks.retention.SetPolicy(ctx, req.Policy)
-	case control.CommandBudget:
-		return control.Response{}, c.tasks.budgets.Set(ctx, req.Limits.History)
-	case control.CommandHistory:
-		h, err := c.tasks.budgets.Report(ctx)
-		return control.Response{History: h}, err
-	case control.CommandLimit:
-		return control.Response{}, c.tasks.quotas.Set(ctx, req)
-	case control.CommandQuotas:
-		return control.Response{Quotas: c.tasks.quotas.List(req)}, nil
-	case control.CommandPosition:
-		m, err := c.feed.Resolve(ctx, req)
-		return control.Response{Position: m}, err
-	case control.CommandEntries:
-		e, err := c.feed.Entries(ctx, req)
-		return control.Response{Entries: e}, err
-	case control.CommandChanges:
-		c, err := c.feed.Changes(ctx, req.After)
-		return control.Response{Changes: c}, err
+	case control.CommandRetain, control.CommandBudget, control.CommandHistory, control.CommandLimit,
+		control.CommandQuotas, control.CommandPosition, control.CommandEntries, control.CommandChanges:
+		resp, err := c.handleRouted(ctx, req)
+		return resp, c.members.WrapTimeout(ctx, err)
 	}
 	st, err := c.status(ctx)
 	if err != nil {
@@ -101,16 +88,50 @@ func (c *controlAPI) handle(ctx context.Context, req control.Request) (control.R
 	return control.Response{Status: st}, nil
 }
 
-// scrubBatchBytes is roughly how much of the log one scrub request verifies.
+// handleRouted serves the commands that need the groups which hold the files.
+func (c *controlAPI) handleRouted(ctx context.Context, req control.Request) (resp control.Response, err error) {
+	switch req.Command {
+	case control.CommandRetain:
+		err = c.tasks.SetPolicy(ctx, req.Policy)
+	case control.CommandBudget:
+		err = c.tasks.SetBudget(ctx, req.Limits.History)
+	case control.CommandHistory:
+		resp.History, err = c.tasks.History(ctx)
+	case control.CommandLimit:
+		err = c.tasks.SetQuota(ctx, req)
+	case control.CommandQuotas:
+		resp.Quotas, err = c.tasks.Quotas(ctx, req)
+	case control.CommandPosition:
+		resp.Position, err = c.feed.Resolve(ctx, req)
+	case control.CommandEntries:
+		resp.Entries, err = c.feed.Entries(ctx, req)
+	case control.CommandChanges:
+		resp.Changes, err = c.feed.Changes(ctx, req.At)
+	}
+	return resp, err
+}
+
+// scrubBatchBytes is roughly how much of a log one scrub request verifies.
 const scrubBatchBytes = 64 << 20
 
-// scrub handles control.CommandScrub.
-func (c *controlAPI) scrub(req control.Request) (control.Response, error) {
-	s, err := c.engine.Scrub(versionlog.LSN(req.From), scrubBatchBytes)
-	return control.Response{Scrub: &control.Scrub{
-		Next: uint64(s.Next), Done: s.Done, Records: s.Records, Bytes: s.Bytes, Repaired: s.Repaired,
-		Damaged: s.Damaged, Lost: s.Lost,
-	}}, err
+// scrub handles control.CommandScrub. It goes through the replicas by ascending group ID.
+func (c *controlAPI) scrub(req control.Request) (_ control.Response, err error) {
+	s, from := shards.ScrubResult{Done: true}, versionlog.LSN(req.From)
+	if req.Group == group.Root {
+		s, err = c.engine.Scrub(from, scrubBatchBytes)
+	}
+	out := &control.Scrub{Group: req.Group}
+	for _, r := range c.host.Replicas() {
+		if r.ID == req.Group && r.Acquire() {
+			s, err = r.Engine.Scrub(from, scrubBatchBytes)
+			r.Release()
+		} else if r.ID > req.Group && s.Done {
+			out.Group, s.Next, s.Done = r.ID, 0, false
+		}
+	}
+	out.Next, out.Done, out.Records, out.Bytes = uint64(s.Next), s.Done, s.Records, s.Bytes
+	out.Repaired, out.Damaged, out.Lost = s.Repaired, s.Damaged, s.Lost
+	return control.Response{Scrub: out}, err
 }
 
 // A lifecycleRequest asks instance.supervise to leave the cluster or to upgrade. The result is sent

@@ -20,7 +20,7 @@
 //	replicas.Host       the replicas of the groups other than the root
 //	membership.Manager  links to peers; joining, leaving and moving nodes
 //	changefeed.Feed     the change feed behind dfs watch
-//	tasks               retention, budgets, quotas and garbage collection (package maintenance)
+//	maintenance.Tasks   retention, budgets, quotas and garbage collection
 //	lockReaper          releases the file locks of dead nodes
 //	mounter             the FUSE mount
 //	upgrader            prepares a live upgrade

@@ -14,9 +14,7 @@ import (
 	"dfs/internal/fsstore"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
-	"dfs/internal/node/changefeed"
 	"dfs/internal/node/datadir"
-	"dfs/internal/node/maintenance"
 	"dfs/internal/node/membership"
 	"dfs/internal/node/rebalance"
 	"dfs/internal/node/replicas"
@@ -52,10 +50,11 @@ type instance struct {
 	locks    *lockReaper
 	mounter  *mounter
 	upgrader *upgrader
-	tasks    *tasks
 	api      *controlAPI
 
 	placement *rebalance.Controller
+
+	rootTasks func(context.Context) // runs the maintenance of the root group's replica
 
 	background sync.WaitGroup // the components' goroutines, which cleanup waits for
 	cleanup    cleanupStack
@@ -242,7 +241,7 @@ func (n *instance) openHost() {
 }
 
 // openStore creates the mount's access to the groups.
-func (n *instance) openStore(throttle fsstore.Throttle) {
+func (n *instance) openStore() {
 	incarnation := n.data.Incarnation
 	if previous := n.opts.UpgradeState; previous.hasMount() {
 		incarnation = previous.incarnation
@@ -255,8 +254,7 @@ func (n *instance) openStore(throttle fsstore.Throttle) {
 	n.openClients(c)
 	n.store = fsstore.New(fsstore.Config{
 		Router: n.router, Self: n.cfg.ID, Incarnation: incarnation, Shards: n.data.Shards,
-		Physical: n.physical, Throttle: throttle,
-		Cluster: c,
+		Physical: n.physical, Cluster: c,
 	})
 	n.engine.SetPinSource(func() retention.Pins { return n.store.Pins(n.storage.space.NearlyFull()) })
 	n.mounter.store, n.locks.store = n.store, n.store
@@ -279,22 +277,14 @@ func (n *instance) attachComponents(lastView views.View) {
 		awaitExit:  n.members.AwaitProcessExit,
 		cancel:     func() {},
 	}
-	gauge := new(maintenance.HistoryGauge)
-	n.openStore(gauge)
-
-	feed := changefeed.New(n.engine, n.storage.vlog, n.storage.index, n.members.WrapTimeout)
-
-	env := &maintenance.Env{
-		Engine: n.engine, Index: n.storage.index, Logger: n.log, MountPoint: n.cfg.Mount, Clock: n.opts.Clock,
-		IsLeader: n.members.IsLeader, SubmitDurable: n.members.SubmitDurable,
-	}
-	n.tasks = newTasks(env, n.storage, gauge, &n.background)
+	n.openStore()
+	n.openTasks()
 
 	n.upgrader = &upgrader{
 		reload: n.opts.Reload, engine: n.engine, index: n.storage.index, dir: n.data.Path,
 		host: n.host, checkPeers: n.members.CheckPeersPreserveLocks,
 	}
-	n.api.storage, n.api.engine, n.api.feed, n.api.tasks = n.storage, n.engine, feed, n.tasks
+	n.api.storage, n.api.engine = n.storage, n.engine
 }
 
 // connect takes over an inherited mount and creates the fabric. Neither is started yet.

@@ -37,7 +37,7 @@ func (n *instance) serve(ctx context.Context) error {
 	n.background.Go(func() { n.registry.Run(engineCtx) })
 	n.background.Go(func() { n.placement.Run(engineCtx) })
 	n.background.Go(func() { n.clients.server.Run(engineCtx) })
-	n.tasks.start(engineCtx, &n.background)
+	n.background.Go(func() { n.rootTasks(engineCtx) })
 	n.members.Start(engineCtx)
 	var hosting sync.WaitGroup
 	hosting.Go(func() {

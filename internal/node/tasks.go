@@ -2,38 +2,40 @@ package node
 
 import (
 	"context"
-	"sync"
 
+	"dfs/internal/node/changefeed"
 	"dfs/internal/node/maintenance"
+	"dfs/internal/node/replicas"
+	"dfs/internal/registry"
+	"dfs/shards/placement"
 )
 
-// tasks holds the node's background maintenance tasks.
-type tasks struct {
-	retention *maintenance.Retention
-	budgets   *maintenance.Budgets
-	quotas    *maintenance.Quotas
-	gc        *maintenance.GC
-}
-
-// newTasks creates the tasks. The engine must not have started.
-func newTasks(env *maintenance.Env, s *storage, gauge *maintenance.HistoryGauge, background *sync.WaitGroup) *tasks {
-	t := &tasks{
-		retention: &maintenance.Retention{Env: env, SinceBoot: sinceBoot},
-		budgets: &maintenance.Budgets{
-			Env: env, Gauge: gauge, LastLogged: s.vlog.Last, Background: background, DelayStart: s.data.PreBudget,
-		},
-		quotas: &maintenance.Quotas{Env: env},
-		gc:     &maintenance.GC{Env: env, KV: s.kv, Dir: s.data.Path, Disk: s.space.Disk},
+// openTasks creates the maintenance tasks and the change feed, and attaches every replica to them.
+// The root group's engine must not have started.
+func (n *instance) openTasks() {
+	tasks := maintenance.New(maintenance.Config{
+		Router: n.router, Shards: n.data.Shards, MountPoint: n.cfg.Mount,
+		Clock: n.opts.Clock, SinceBoot: sinceBoot, Capacity: n.store.Capacity, DelayBudgets: n.data.PreBudget,
+	})
+	feed := changefeed.New(n.router, func() placement.Layout {
+		snapshot, _ := n.registry.Snapshot()
+		layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
+		return layout
+	}, n.physical)
+	attach := func(r maintenance.Replica) func(context.Context) {
+		run, detach := tasks.Attach(r), feed.Attach(r.Replica, r.Storage.Log)
+		return func(ctx context.Context) {
+			defer detach()
+			run(ctx)
+		}
 	}
-	env.Engine.OnApply(t.budgets.ApplyHook())
-	return t
-}
-
-// start runs the tasks in background until ctx ends.
-func (t *tasks) start(ctx context.Context, background *sync.WaitGroup) {
-	background.Go(func() { t.retention.Run(ctx) })
-	background.Go(func() { t.budgets.RunGauge(ctx) })
-	background.Go(func() { t.budgets.Run(ctx) })
-	background.Go(func() { t.quotas.Run(ctx) })
-	background.Go(func() { t.gc.Run(ctx) })
+	n.rootTasks = attach(maintenance.Replica{
+		Replica: n.root, Storage: &n.storage.root, Dir: n.data.Path, Logger: n.log, IsLeader: n.members.IsLeader,
+	})
+	n.host.OnStart(func(r *replicas.Replica) func(context.Context) {
+		return attach(maintenance.Replica{
+			Replica: r.Replica, Storage: r.Storage, Dir: r.Dir.Path, Logger: r.Logger, IsLeader: r.IsLeader,
+		})
+	})
+	n.api.tasks, n.api.feed, n.api.host = tasks, feed, n.host
 }

@@ -28,7 +28,7 @@
 // # Encoding
 //
 // The operations of this package begin with the byte 0xff, which the application must not use. Its
-// state is in unversioned rows of index subgroup 0xffff:
+// state is in index subgroup 0xffff, unversioned except for the last row:
 //
 //	'e'                    epoch
 //	'f' node(4)            highest fenced mount incarnation
@@ -36,6 +36,7 @@
 //	'p' sub(2) LSN(8)      during a move: where the data of a record of the source is here
 //	'r' key                registry entry: revision, value
 //	's' sub(2)             state, move ID, attempt, number of the next Import
+//	'x'                    has a version for each operation that was skipped
 //
 // # Invariants
 //
@@ -44,4 +45,5 @@
 //	GR3  After Fence, no operation of that mount incarnation or an earlier one takes effect.
 //	GR4  A subgroup is activated only with all imports of one attempt, each applied once, in order.
 //	GR5  A malformed operation fails and changes nothing.
+//	GR6  Skipped holds for exactly the application's operations that GR1 to GR3 keep from it.
 package group

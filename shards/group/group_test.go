@@ -1,6 +1,7 @@
 package group
 
 import (
+	"strings"
 	"testing"
 
 	"dfs/internal/errs"
@@ -61,6 +62,13 @@ func (h *harness) run(t *testing.T, script []transition) {
 	for _, s := range script {
 		if kind := h.apply(t, s.op); kind != s.kind || h.size() != s.size {
 			t.Fatalf("%s: %v and size %d, want %v and %d", s.name, kind, h.size(), s.kind, s.size)
+		}
+		skipped := s.kind == errs.Duplicate || s.kind == errs.Moved || s.kind == errs.Fenced
+		if Skipped(h.x, h.at) != skipped { // GR6
+			t.Fatalf("%s: Skipped = %v", s.name, !skipped)
+		}
+		if text := Describe(s.op, 0, func([]byte) string { return "resize" }); strings.Contains(text, "cannot") {
+			t.Fatalf("%s: described as %q", s.name, text)
 		}
 	}
 }

@@ -46,7 +46,7 @@ func (m *Machine) Dispatch(
 	switch {
 	case isBare(op):
 		if m.id != Root || m.epoch != 0 && !m.ResidentOp(sub, op) {
-			return errs.Moved, nil
+			return skip(tx.Writer(system, at), errs.Moved, nil)
 		}
 		return m.apply(tx, sub, origin, at, op, data)
 	case isCode(op, codeEnvelope):
@@ -87,18 +87,18 @@ func (m *Machine) applyEnvelope(
 	w, key := tx.Writer(system, at), sessionKey(e)
 	s := getSession(w, key)
 	if e.Incarnation < s.incarnation || uint64(e.Mount) <= getNumber(w, nodeKey(tableFence, e.Origin)) { // GR3
-		return errs.Fenced, nil
+		return skip(w, errs.Fenced, nil)
 	}
 	if e.Incarnation == s.incarnation && e.Counter <= s.counter { // GR1
 		for i := range s.results {
 			if s.results[i].counter == e.Counter {
-				return errs.Duplicate, s.results[i].append(nil)
+				return skip(w, errs.Duplicate, s.results[i].append(nil))
 			}
 		}
-		return errs.Moved, m.ownership(w) // it was rejected, or its origin has the result
+		return skip(w, errs.Moved, m.ownership(w)) // it was rejected, or its origin has the result
 	}
 	if e.Epoch != m.epoch || getShard(w, m.id, sub).state != Owned { // GR2
-		return errs.Moved, m.ownership(w)
+		return skip(w, errs.Moved, m.ownership(w))
 	}
 	out := Outcome{Kind: e.Refusal, Timestamp: at}
 	if out.Kind == errs.OK {
@@ -164,8 +164,11 @@ func (m *Machine) References(x *index.Index, sub ids.Subgroup, fn func(statemach
 
 // Visible protects the history of a subgroup while it is being imported.
 func (m *Machine) Visible(x *index.Index, root index.Reader, pins retention.Pins) statemachine.RowFilter {
-	visible := m.Application.Visible(x, root, pins)
+	visible, retained := m.Application.Visible(x, root, pins), m.Retained(root)
 	return func(sub ids.Subgroup, key []byte, since, until hlc.Timestamp) bool {
+		if sub == system {
+			return retained.Has(since)
+		}
 		return ShardState(m.states[sub].Load()) == Incoming || visible(sub, key, since, until)
 	}
 }

@@ -239,6 +239,9 @@ func decodeStep(op []byte, dataLen int) (s Step, ok bool) {
 	return s, d.Done() && dataLen == 0
 }
 
+// IsDrop reports whether an encoded operation is a Step that deletes data.
+func IsDrop(op []byte) bool { return isAction(op, Drop) }
+
 func isAction(op []byte, a Action) bool {
 	return isCode(op, codeStep) && len(op) > 2 && op[2] == byte(a)
 }

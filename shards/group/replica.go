@@ -19,6 +19,7 @@ type Replica struct {
 
 	machine  *Machine
 	observer atomic.Pointer[Observer]
+	throttle atomic.Pointer[chan struct{}] // closed when the throttle releases; nil unless engaged
 
 	users   atomic.Int64 // successful calls of Acquire, plus closing once Close was called
 	drained chan struct{}
@@ -97,6 +98,24 @@ func (r *Replica) State(sub ids.Subgroup) ShardState { return ShardState(r.machi
 
 // AcceptsBare reports whether this is the root group and no subgroup has ever left it.
 func (r *Replica) AcceptsBare() bool { return r.ID == Root && !r.machine.split.Load() }
+
+// SetThrottled asks the routers that use this replica to slow their writers down, or stops asking.
+func (r *Replica) SetThrottled(engaged bool) {
+	if engaged {
+		released := make(chan struct{})
+		r.throttle.CompareAndSwap(nil, &released)
+	} else if released := r.throttle.Swap(nil); released != nil {
+		close(*released)
+	}
+}
+
+// Throttled reports whether the throttle is engaged. If so, released is closed when that ends.
+func (r *Replica) Throttled() (engaged bool, released <-chan struct{}) {
+	if c := r.throttle.Load(); c != nil {
+		return true, *c
+	}
+	return false, nil
+}
 
 // Acquire keeps the log and the index open until Release. It returns false after Close.
 func (r *Replica) Acquire() bool {

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 
 	"dfs/internal/codec"
+	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
@@ -15,7 +16,7 @@ import (
 const Root ids.Group = 0
 
 // system is the index subgroup of this package's state.
-const system ids.Subgroup = 0xffff
+const system = statemachine.Private
 
 // The first byte of a key selects its table.
 const (
@@ -25,6 +26,7 @@ const (
 	tablePiece    = 'p'
 	tableRegistry = 'r'
 	tableShard    = 's'
+	tableSkipped  = 'x'
 )
 
 // ShardState is the relation of a group to a subgroup. The values are stored.
@@ -89,6 +91,25 @@ func getShard(r index.Reader, g ids.Group, sub ids.Subgroup) shard {
 // StateOf returns the state of a subgroup in the index of a replica of g.
 func StateOf(x *index.Index, g ids.Group, sub ids.Subgroup) ShardState {
 	return getShard(x.At(system, hlc.Latest), g, sub).state
+}
+
+var skippedKey = []byte{tableSkipped}
+
+// skip records that the operation at a timestamp did not reach the application (GR6), and returns
+// its result.
+func skip(w index.Writer, kind errs.Kind, body []byte) (errs.Kind, []byte) {
+	w.Put(skippedKey, []byte{byte(kind)})
+	return kind, body
+}
+
+// Skipped reports whether the logged operation with a retained timestamp was a repetition, or was
+// rejected because of a move or a fence. x is the index of a replica that has applied it.
+func Skipped(x *index.Index, at hlc.Timestamp) bool { return SkippedIn(x, at-1, at) }
+
+// SkippedIn reports whether Skipped holds for any timestamp in (after, upTo].
+func SkippedIn(x *index.Index, after, upTo hlc.Timestamp) bool {
+	since, ok := x.Since(system, skippedKey, upTo)
+	return ok && since > after
 }
 
 // An Entry is a value in the registry.

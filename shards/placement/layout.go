@@ -27,6 +27,10 @@ type Layout struct {
 	LastGroup ids.Group `json:"last_group,omitempty"`
 	LastMove  uint64    `json:"last_move,omitempty"`
 
+	// Forgotten is the latest EmptySince of a deleted group. The logs of the remaining groups hold
+	// all later operations.
+	Forgotten hlc.Timestamp `json:"forgotten,omitempty"`
+
 	// Basis is a hash of the nodes for which the groups were chosen. The planner looks for better
 	// groups only when it changes.
 	Basis uint64 `json:"basis,omitempty"`

@@ -257,7 +257,11 @@ func (p *planner) tidy() {
 		}
 	}
 	p.Groups = slices.DeleteFunc(p.Groups, func(g Group) bool {
-		return g.EmptySince != 0 && (!p.within(g.EmptySince, emptyFor) || p.removed(g))
+		deleted := g.EmptySince != 0 && (!p.within(g.EmptySince, emptyFor) || p.removed(g))
+		if deleted {
+			p.Forgotten = max(p.Forgotten, g.EmptySince)
+		}
+		return deleted
 	})
 	p.Moves = slices.DeleteFunc(p.Moves, func(m Move) bool { return m.Actor() != root && p.group(m.Actor()) == nil })
 }

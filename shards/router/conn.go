@@ -31,6 +31,7 @@ type conn struct {
 	observed atomic.Pointer[group.Replica] // like local, but set before the observer is reset
 	read     atomic.Bool                   // local was read without a request; see noteReadsLocked
 	full     atomic.Bool                   // the gateway reported that the group is full
+	slowed   atomic.Bool                   // the gateway reported that its throttle is engaged
 	cacheTag atomic.Uint64                 // marks the valid entries of the cache; 0 if there are none
 
 	replica *group.Replica // the attached replica, or nil
@@ -329,6 +330,7 @@ func (r *Router) onResponse(p *response) {
 		c.durable = max(c.durable, p.durable)
 	}
 	c.full.Store(p.full)
+	c.slowed.Store(p.slowed)
 	switch {
 	case p.ended:
 		c.endLocked()

@@ -154,6 +154,7 @@ type response struct {
 	lease   time.Duration // term of a lease on the result of verbReadLatest, from the request on
 	durable ids.Version   // last version that is durable on all members
 	full    bool          // the group has no space for new data
+	slowed  bool          // see group.Replica.Throttled
 
 	body      []byte
 	rows      []group.Row
@@ -179,7 +180,7 @@ func (p *response) encode() []byte {
 	b := append(make([]byte, 0, 128+len(p.body)), byte(verbResponse))
 	b = codec.AppendUvarints(b, uint64(p.group), p.session, p.id, uint64(p.kind),
 		uint64(p.at), uint64(p.version), uint64(p.lease), uint64(p.durable))
-	for _, flag := range [...]bool{p.ended, p.full, p.more, p.cacheable, p.reset} {
+	for _, flag := range [...]bool{p.ended, p.full, p.slowed, p.more, p.cacheable, p.reset} {
 		b = codec.AppendBool(b, flag)
 	}
 	b = group.AppendRows(codec.AppendBytes(codec.AppendBytes(b, p.text), p.body), p.rows)
@@ -200,7 +201,7 @@ func decodeResponse(b []byte, maxSub int) (*response, error) {
 		kind: errs.Kind(d.upTo(math.MaxUint16)), at: d.time(),
 		version: ids.Version(d.Uvarint()), lease: time.Duration(d.upTo(uint64(time.Second))),
 		durable: ids.Version(d.Uvarint()),
-		ended:   d.Bool(), full: d.Bool(), more: d.Bool(), cacheable: d.Bool(), reset: d.Bool(),
+		ended:   d.Bool(), full: d.Bool(), slowed: d.Bool(), more: d.Bool(), cacheable: d.Bool(), reset: d.Bool(),
 		text: d.String(MaxMessage), body: d.optional(MaxMessage), rows: group.ReadRows(&d.Decoder),
 	}
 	p.changes = codec.List(d.Count(d.Len()/5), func() group.Change {

@@ -404,3 +404,13 @@ func (r *Router) Owners() (groups []ids.Group, subs map[ids.Group][]ids.Subgroup
 	}
 	return groups, subs
 }
+
+// Throttled is group.Replica.Throttled for the owner of a subgroup. For a remote one it follows the
+// gateway's latest response, and released is nil.
+func (r *Router) Throttled(sub ids.Subgroup) (engaged bool, released <-chan struct{}) {
+	c := r.table.Load().conns[sub]
+	if local := c.local.Load(); local != nil {
+		return local.Throttled()
+	}
+	return c.slowed.Load(), nil
+}

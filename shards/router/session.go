@@ -135,6 +135,7 @@ func (s *session) respond(q *request, p *response) {
 func (s *session) fill(q *request, p *response) {
 	engine := s.replica.Engine
 	p.group, p.session, p.durable, p.full = s.replica.ID, s.id, engine.Progress().Durable, !engine.HasDiskSpace()
+	p.slowed, _ = s.replica.Throttled()
 	if q != nil {
 		p.id = q.id
 	}

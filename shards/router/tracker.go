@@ -35,6 +35,7 @@ type tracker struct {
 	sentAt   time.Duration // of the last response
 	reported ids.Version   // highest version in a response
 	durable  ids.Version   // as of the last response
+	slowed   bool          // likewise
 	full     bool          // as of the last response
 }
 
@@ -130,6 +131,7 @@ func (t *tracker) attach(q *request, p *response, now time.Duration) {
 	p.changes, p.reset = t.changes, t.reset
 	t.changes, t.bytes, t.reset = nil, 0, false
 	t.sentAt, t.reported, t.durable, t.full = now, max(t.reported, p.version), p.durable, p.full
+	t.slowed = p.slowed
 }
 
 // due reports whether the session should push a response. Besides changes, the peer wants to know
@@ -139,6 +141,9 @@ func (t *tracker) due(now time.Duration) bool {
 	engine := t.replica.Engine
 	changed := t.reset || len(t.changes) > 0
 	if changed && (t.eager || t.bytes > maxChangeBytes/4) || t.full == engine.HasDiskSpace() {
+		return true
+	}
+	if slowed, _ := t.replica.Throttled(); t.slowed && !slowed {
 		return true
 	}
 	settled := t.reported > t.durable && engine.Progress().Durable >= t.reported

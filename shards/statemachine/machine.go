@@ -47,6 +47,9 @@ type Dispatcher interface {
 	) (errs.Kind, []byte)
 }
 
+// Private is the subgroup of the index in which a Dispatcher may keep state of its own.
+const Private ids.Subgroup = 0xffff
+
 // DataRef locates a byte range of an operation's data in the local log.
 type DataRef struct {
 	LSN uint64 // position of the record
@@ -60,7 +63,8 @@ type Admission interface {
 	Grows(sub ids.Subgroup, op []byte) bool
 	// Optional reports whether op may be refused to save a disk's last reserve for deletions.
 	Optional(sub ids.Subgroup, op []byte) bool
-	// Cost estimates the bytes of history that op adds, excluding its data.
+	// Cost estimates the bytes of history that op adds, excluding its data. If it is 0, the data
+	// does not count either.
 	Cost(op []byte) int64
 	// Fence returns a substitute if origin must not send op in a view with the given members, and
 	// otherwise nil. It is called on submission, and again if op is resent in a later view. Only

@@ -1,46 +1,78 @@
 package changefeed
 
 import (
+	"cmp"
+	"context"
 	"slices"
 
 	"dfs/internal/control"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/node/remote"
 	"dfs/internal/objects"
 	"dfs/namespace"
-	"dfs/versionlog/record"
+	"dfs/shards/group"
 )
 
-// changesOf returns the visible changes made by the encoded operation b.
-func (f *Feed) changesOf(h *record.Header, b []byte) []control.Change {
-	c := control.Change{Version: h.Version, At: h.Timestamp, Node: h.Origin}
-	if h.Subgroup != ids.Namespace {
-		op, err := objects.Decode(b)
+// describeMethod returns the changes that operations have made.
+const describeMethod remote.Method[describeRequest, []control.Change] = "changefeed.describe"
+
+type describeRequest struct {
+	From hlc.Timestamp // precedes all operations, and must be retained
+	Ops  []operation   // durable, ascending
+}
+
+func serveDescribe(ctx context.Context, r *group.Replica, q describeRequest) (changes []control.Change, _ error) {
+	for _, o := range q.Ops {
+		if o.Sub == ids.Namespace && o.At > r.Engine.Progress().Time {
+			if _, err := r.Engine.ReadAt(ctx, ids.Namespace, o.At); err != nil {
+				return nil, err
+			}
+		}
+		changes = append(changes, changesOf(r.Index, o)...)
+	}
+	return changes, cmp.Or(r.Index.Err(), checkRetained(r, q.From))
+}
+
+// mayChange reports whether changesOf can find a change in an encoded operation.
+func mayChange(sub ids.Subgroup, b []byte) bool {
+	if sub != ids.Namespace {
+		return changesOf(nil, operation{Sub: sub, Op: b}) != nil
+	}
+	op, err := namespace.Decode(b)
+	what, _ := subjects(op)
+	return err == nil && what != ""
+}
+
+// changesOf returns the visible changes made by an operation. For one on the namespace, x must be
+// the index of its current owner.
+func changesOf(x *index.Index, o operation) []control.Change {
+	c := control.Change{Version: o.Version, At: o.At, Node: o.Origin}
+	if o.Sub != ids.Namespace {
+		op, err := objects.Decode(o.Op)
 		if err != nil {
 			return nil
 		}
-		return contentChanges(c, op, objects.Begins(b))
+		return contentChanges(c, op, objects.Begins(o.Op))
 	}
-	op, err := namespace.Decode(b)
+	op, err := namespace.Decode(o.Op)
 	if err != nil {
 		return nil
 	}
-	d := namespaceDiff{
-		before: f.index.At(ids.Namespace, h.Timestamp-1), after: f.index.At(ids.Namespace, h.Timestamp), base: c,
-	}
-	return f.unlessThinned(c, op, d.changes(op))
+	d := namespaceDiff{before: x.At(ids.Namespace, o.At-1), after: x.At(ids.Namespace, o.At), base: c}
+	return unlessThinned(x, c, op, d.changes(op))
 }
 
-func (f *Feed) thinned(ino ids.Ino, at hlc.Timestamp) bool {
-	return namespace.VisibilityAt(f.engine.Applied(ids.Namespace), ino, at) != namespace.Intact
+func thinned(x *index.Index, ino ids.Ino, at hlc.Timestamp) bool {
+	return namespace.VisibilityAt(x.At(ids.Namespace, hlc.Latest), ino, at) != namespace.Intact
 }
 
 // unlessThinned returns the changes found for an operation if the records that they were derived
 // from are intact. Otherwise it returns what can be told from the operation alone.
-func (f *Feed) unlessThinned(base control.Change, op namespace.Op, found []control.Change) []control.Change {
+func unlessThinned(x *index.Index, base control.Change, op namespace.Op, found []control.Change) []control.Change {
 	what, inos := subjects(op)
-	if !slices.ContainsFunc(inos, func(ino ids.Ino) bool { return f.thinned(ino, base.At-1) }) {
+	if !slices.ContainsFunc(inos, func(ino ids.Ino) bool { return thinned(x, ino, base.At-1) }) {
 		return found
 	}
 	var out []control.Change

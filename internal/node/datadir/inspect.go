@@ -117,10 +117,11 @@ func (i *Inspection) Entries(from versionlog.LSN, fn func(Entry) error) error {
 		if h.Kind == record.Op {
 			e.Version, e.Time = h.Version.String(), h.Timestamp
 			e.Origin, e.Incarnation, e.Counter = h.Origin, h.Incarnation, h.Counter
-			e.Subgroup, e.Operation = SubgroupName(h.Subgroup), controlText(r.Op())
-			if op, client, ok := group.Unwrap(r.Op()); ok {
-				e.Client, e.Operation = client, operationText(h.Subgroup, op)
-			}
+			e.Subgroup = SubgroupName(h.Subgroup)
+			e.Operation = group.Describe(r.Op(), int(h.DataLen), func(op []byte) string {
+				return operationText(h.Subgroup, op)
+			})
+			_, e.Client, _ = group.Unwrap(r.Op())
 		}
 		return fn(e)
 	})
@@ -211,14 +212,6 @@ func peersOf(nodes []ids.NodeID) []views.Peer {
 		out = append(out, views.Peer{Node: n})
 	}
 	return out
-}
-
-// controlText describes an operation of package group.
-func controlText(op []byte) string {
-	if group.IsPut(op) {
-		return "registry update"
-	}
-	return "shard move or fence"
 }
 
 // operationText formats an operation on one line: its name and its nonzero fields.

@@ -2,16 +2,16 @@ package maintenance
 
 import (
 	"context"
-	"sync"
+	"slices"
 	"time"
 
 	"dfs/internal/budget"
-	"dfs/internal/control"
-	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/node/config"
 	"dfs/namespace"
+	"dfs/shards"
+	"dfs/shards/group"
 )
 
 const (
@@ -26,89 +26,165 @@ const (
 	recheckPeriod = 5 * time.Second
 	// thinningLogPeriod is how often the log reports on a producer that is thinned continuously.
 	thinningLogPeriod = time.Minute
-	// maxProducers limits the number of producers in a report.
-	maxProducers = 500
+	// maxUnlogged is the number of enforcements that may wait to be logged.
+	maxUnlogged = 1024
 )
 
-// Budgets keeps history within its space budgets; package budget has the algorithms.
-type Budgets struct {
-	*Env
-	Gauge      *HistoryGauge                       // shared with the write path
-	LastLogged func() (ids.Version, hlc.Timestamp) // returns the newest operation in the log
-	Background *sync.WaitGroup                     // tracks the goroutines that ApplyHook starts
-
-	// DelayStart postpones enforcement after an upgrade from a release without budgets.
-	DelayStart bool
+// A tally describes the last census, to schedule the next.
+type tally struct {
+	gauges   map[ids.Group]reading // when it began
+	headroom int64                 // see budget.Plan
+	total    int64
+	byGroup  map[ids.Group]int64 // nil unless the groups have limits of their own
+	over     bool                // the cluster or a group exceeded its limit
+	ended    time.Time
+	took     time.Duration
 }
 
-// Run thins history and refuses the writes of producers that are over budget, until ctx ends. It
-// acts only on the leader.
-func (b *Budgets) Run(ctx context.Context) {
-	if b.DelayStart { // thinning cannot be undone, so the operator gets time to choose budgets
-		b.Logger.Warn("history now has a space budget; see dfs retention", "enforced_in", gracePeriod)
-		if Sleep(ctx, gracePeriod) != nil {
+// groupLimit returns the budget of one group, given the size of its history in bytes (MT3). It
+// refuses no producer, because new files can go to other groups.
+func groupLimit(history int64, space shards.Capacity) budget.Limit {
+	return budget.Limit{Bytes: budget.ClusterLimit(0, history, space.Total, space.Free).Bytes}
+}
+
+// due reports whether to take a census, given the current readings. limit returns the cluster's
+// budget for an amount of history.
+func (t *tally) due(now time.Time, gauges map[ids.Group]reading, reconfigured bool, limit func(int64) int64) bool {
+	var grown int64
+	var exceeded, urgent bool
+	for g, r := range gauges {
+		more := r.Produced
+		if before := t.gauges[g]; before.Gauge == r.Gauge {
+			more -= before.Produced
+		} else {
+			reconfigured = true
+		}
+		history := t.byGroup[g] + more
+		grown, urgent = grown+more, urgent || more > r.Space.Free/8
+		exceeded = exceeded || t.byGroup != nil && history > groupLimit(history, r.Space).Bytes
+	}
+	exceeded = exceeded || t.total+grown > limit(t.total+grown)
+	idle := now.Sub(t.ended)
+	due := grown > t.headroom || reconfigured || exceeded != t.over || t.over && idle > recheckPeriod
+	return due && (idle >= censusIdleFactor*t.took || urgent)
+}
+
+// runBudgets thins history and refuses the writes of producers that are over budget, until ctx
+// ends. Package budget has the algorithms.
+func (w *worker) runBudgets(ctx context.Context) {
+	if w.cfg.DelayBudgets { // thinning cannot be undone, so the operator gets time to choose budgets
+		if w.ID == group.Root {
+			w.Logger.Warn("history now has a space budget; see dfs retention", "enforced_in", gracePeriod)
+		}
+		if Sleep(ctx, gracePeriod-time.Since(w.started)) != nil {
 			return
 		}
 	}
-	gauge := b.Gauge
-	var (
-		headroom        int64 = -1 // this block describes the last census
-		produced, total int64
-		over            bool
-		ended           time.Time
-		took            time.Duration
-	)
+	var known readings
+	last, names := tally{headroom: -1}, w.Engine.Applied(ids.Namespace)
+	limit := func(history int64) int64 { return w.clusterLimit(names, history).Bytes }
 	Every(ctx, budgetPeriod, func() {
-		if !b.IsLeader() {
-			headroom = -1
+		if !w.leads() {
+			last.headroom = -1
 			return
 		}
-		grown, idle := gauge.produced.Load()-produced, time.Since(ended)
-		exceeded := total+grown > b.clusterLimit(total+grown).Bytes
-		due := grown > headroom || gauge.reconfigured.Load() || exceeded != over || over && idle > recheckPeriod
-		urgent := grown > b.Engine.Capacity().Free/8
-		if !due || idle < censusIdleFactor*took && !urgent {
+		gauges := w.readGauges(ctx, &known)
+		if len(gauges) == 0 || w.cfg.Capacity().Total == 0 || !last.due(time.Now(), gauges, w.reconfigured.Load(), limit) {
 			return
 		}
-		gauge.reconfigured.Store(false)
-		headroom, produced = -1, produced+grown
-		began := time.Now()
-		census, err := b.census(ctx)
-		if err != nil {
-			return // the node is stopping
+		w.reconfigured.Store(false)
+		if err := w.enforce(ctx, gauges, &last); err != nil {
+			w.Logger.Debug("history budgets will be enforced later", "reason", err)
+			last.headroom = -1
 		}
-		limit := b.clusterLimit(census.Total())
-		plan := census.Plan(limit)
-		total, over, ended, took = census.Total(), census.Total() > limit.Bytes, time.Now(), time.Since(began)
-		for _, op := range plan.Ops {
-			if _, err := b.submit(ctx, ids.Namespace, op.Encode()); err != nil {
-				b.Logger.Debug("history budgets will be enforced later", "reason", err)
-				return
-			}
-		}
-		headroom = plan.Headroom
 	})
 }
 
-func (b *Budgets) census(ctx context.Context) (*budget.Census, error) {
-	return budget.TakeCensus(ctx, b.Index, b.Engine, hlc.Timestamp(b.Gauge.cutoff.Load()))
+// enforce takes a census of the groups that have a reading, acts on it and updates last.
+func (w *worker) enforce(ctx context.Context, gauges map[ids.Group]reading, last *tally) error {
+	var cutoff hlc.Timestamp
+	for _, r := range gauges {
+		cutoff = max(cutoff, r.Cutoff)
+	}
+	if cutoff > w.Engine.Progress().Time { // a Trim must be stamped later
+		if err := w.Engine.Observe(cutoff); err != nil {
+			return err
+		}
+	}
+	began := time.Now()
+	census, err := w.takeCensus(ctx, w.Replica.Replica, cutoff, func(g ids.Group) bool { return gauges[g].Gauge != 0 })
+	if err != nil {
+		return err
+	}
+	names, owners := w.Engine.Applied(ids.Namespace), w.cfg.Router.Routes().Owner
+	limit := w.clusterLimit(names, census.Total())
+	plan := census.Plan(limit)
+	*last = tally{gauges: gauges, total: census.Total(), over: census.Total() > limit.Bytes}
+	if groups, _ := w.cfg.Router.Owners(); len(groups) > 1 && owners != nil {
+		if len(gauges) < len(groups) { // the history that caused a refusal may be in a missing group
+			plan.Ops = slices.DeleteFunc(plan.Ops, func(op namespace.Op) bool {
+				refuse, ok := op.(namespace.Refuse)
+				return ok && !refuse.Refused
+			})
+		}
+		if namespace.GetBudget(names).Bytes == 0 {
+			last.limitGroups(census.ByGroup(owners), &plan)
+		}
+	}
+	last.headroom, last.ended, last.took = plan.Headroom, time.Now(), time.Since(began)
+	for _, op := range plan.Ops {
+		if !w.leads() {
+			last.headroom = -1
+			break
+		}
+		if _, err := w.submit(ctx, ids.Namespace, op.Encode()); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
-// clusterLimit returns the cluster's budget, given the size of its history in bytes.
-func (b *Budgets) clusterLimit(history int64) budget.Limit {
-	configured, space := namespace.GetBudget(b.Engine.Applied(ids.Namespace)).Bytes, b.Engine.Capacity()
-	return budget.ClusterLimit(configured, history, space.Total, space.Free)
+// limitGroups adds the trims to plan that keep each group within its own limit (MT3).
+func (t *tally) limitGroups(parts map[ids.Group]*budget.Census, plan *budget.Plan) {
+	t.byGroup = map[ids.Group]int64{}
+	for g, part := range parts {
+		r, ok := t.gauges[g]
+		if !ok {
+			continue
+		}
+		t.byGroup[g] = part.Total()
+		limit := groupLimit(part.Total(), r.Space)
+		if part.Total() <= limit.Bytes {
+			continue
+		}
+		t.over = true
+		own := part.Plan(limit)
+		plan.Headroom = min(plan.Headroom, own.Headroom)
+		for _, op := range own.Ops {
+			if _, ok := op.(namespace.Trim); ok {
+				plan.Ops = append(plan.Ops, op)
+			}
+		}
+	}
 }
 
-// ApplyHook returns an engine callback that detects budget changes and logs their enforcement.
-func (b *Budgets) ApplyHook() func(ids.Subgroup, ids.NodeID, hlc.Timestamp, []byte) {
+// applyHook returns an engine callback that detects budget changes and dropped shards, and reports
+// the enforcements that are worth logging.
+func (w *worker) applyHook(enforcements chan<- namespace.Op) func(ids.Subgroup, ids.NodeID, hlc.Timestamp, []byte) {
 	logged := map[namespace.Producer]hlc.Timestamp{}
 	return func(sub ids.Subgroup, _ ids.NodeID, at hlc.Timestamp, encoded []byte) {
+		if group.IsDrop(encoded) && w.State(sub) == group.Absent {
+			w.drops.Add(1)
+		}
 		if sub != ids.Namespace {
 			return
 		}
+		encoded, _, ok := group.Unwrap(encoded)
+		if !ok {
+			return
+		}
 		if namespace.ChangesBudgets(encoded) {
-			b.Gauge.reconfigured.Store(true)
+			w.reconfigured.Store(true)
 		}
 		if op := namespace.DecodeEnforcement(encoded); op != nil {
 			if trim, ok := op.(namespace.Trim); ok {
@@ -117,70 +193,44 @@ func (b *Budgets) ApplyHook() func(ids.Subgroup, ids.NodeID, hlc.Timestamp, []by
 				}
 				logged[trim.Producer] = at
 			}
-			b.Background.Go(func() { b.logEnforcement(op) }) // finding a path must not block the engine
+			select {
+			case enforcements <- op: // finding a path must not block the engine
+			default:
+			}
 		}
 	}
 }
 
-func (b *Budgets) logEnforcement(op namespace.Op) {
+// logEnforcements logs the operations that it receives, until ctx ends.
+func (w *worker) logEnforcements(ctx context.Context, enforcements <-chan namespace.Op) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case op := <-enforcements:
+			w.logEnforcement(newPathFinder(w.Replica.Replica, w.cfg.MountPoint), op)
+		}
+	}
+}
+
+func (w *worker) logEnforcement(paths *pathFinder, op namespace.Op) {
 	switch op := op.(type) {
 	case namespace.Trim:
-		p := describeProducer(b.newPathFinder(), op.Producer)
-		b.Logger.Warn("thinned history that exceeded its budget; see dfs retention",
+		p := describeProducer(paths, op.Producer)
+		w.Logger.Warn("thinned history that exceeded its budget; see dfs retention",
 			"producer", p.Name(), "total_thinned", config.Size(p.Thinned>>10<<10))
 	case namespace.Refuse:
-		name := describeProducer(b.newPathFinder(), op.Producer).Name()
+		name := describeProducer(paths, op.Producer).Name()
 		if op.Refused {
-			b.Logger.Warn("refusing writes: history that cannot be thinned exceeds its budget; see dfs retention",
+			w.Logger.Warn("refusing writes: history that cannot be thinned exceeds its budget; see dfs retention",
 				"producer", name)
 		} else {
-			b.Logger.Info("accepting writes again: history is within its budget", "producer", name)
+			w.Logger.Info("accepting writes again: history is within its budget", "producer", name)
 		}
 	}
 }
 
-// describeProducer returns the replicated state of a producer.
-func describeProducer(paths *pathFinder, p namespace.Producer) control.Producer {
-	s := namespace.GetProducer(paths.names, p)
-	out := control.Producer{Quota: p.Quota, Thinned: int64(s.Thinned), ThinnedAt: s.ThinnedAt, Refused: s.Refused}
-	if p.Quota == 0 {
-		out.UID = &p.UID
-	} else if q, ok := namespace.GetQuota(paths.names, p.Quota); ok {
-		out.Path, out.Budget = paths.of(q.Dir), int64(q.HistoryBudget())
-	}
-	return out
-}
-
-// Report measures the history of each producer (control.CommandHistory).
-func (b *Budgets) Report(ctx context.Context) (*control.History, error) {
-	census, err := b.census(ctx)
-	if err != nil {
-		return nil, errs.Wrap(errs.Unavailable, err, "measure the history")
-	}
-	paths := b.newPathFinder()
-	out := &control.History{
-		Bytes: census.Total(), Snapshots: census.Snapshots, Producers: []control.Producer{},
-		Budget: b.clusterLimit(census.Total()).Bytes, Automatic: namespace.GetBudget(paths.names).Bytes == 0,
-	}
-	all := census.AllProducers()
-	for _, p := range all[:min(len(all), maxProducers)] {
-		d := describeProducer(paths, p)
-		u := census.Producers[p]
-		d.Bytes, d.Snapshots, d.Fragments = u.Total(), u.Snapshots, u.Fragments
-		if q, ok := namespace.GetQuota(paths.names, p.Quota); ok {
-			d.Logged = int64(q.Logged(b.now()))
-			d.LogFull = d.Logged > 0 && d.Logged > d.Budget-namespace.MaxXattr-namespace.MaxXattrName
-		}
-		out.Producers = append(out.Producers, d)
-	}
-	return out, nil
-}
-
-// Set sets the cluster's history budget; 0 selects the automatic one (control.CommandBudget).
-func (b *Budgets) Set(ctx context.Context, bytes uint64) error {
-	kind, _, err := b.SubmitDurable(ctx, namespace.SetBudget{Bytes: bytes})
-	if err == nil && kind != errs.OK {
-		err = errs.New(kind, "the budget was refused: %v", kind)
-	}
-	return err
+// SetBudget sets the cluster's history budget; 0 selects the automatic one (control.CommandBudget).
+func (t *Tasks) SetBudget(ctx context.Context, bytes uint64) error {
+	return t.configure(ctx, "budget", namespace.SetBudget{Bytes: bytes})
 }

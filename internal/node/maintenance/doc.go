@@ -1,12 +1,20 @@
 // Package maintenance contains a node's periodic tasks and the control commands that configure
 // them.
 //
-// Retention, Budgets and Quotas change replicated state. They run on every node, but only the
-// leader proposes operations, and a new leader resumes from that state. GC is local: each node
-// reclaims its own disk space.
+// Each replica runs its own tasks (Tasks.Attach). Retention, budgets and quotas change replicated
+// state, so they act only on the leader of the group that owns the namespace, and a new leader
+// resumes from that state. The commands work on any node: they call a replica of that group.
+//
+// Garbage collection is local: each replica reclaims its own disk space. One that does not hold the
+// namespace learns what to retain from the node's copy of the namespace's retention records
+// (rules.go).
 //
 // # Invariants
 //
 //	MT1  More than an hour of history expires at once only after the wall clock has been steady for
 //	     five minutes.
+//	MT2  Garbage collection acts only on durable retention records, and knows every snapshot that
+//	     is as old as one of their horizons.
+//	MT3  Under the automatic budget, the history in each group is also limited by that group's own
+//	     free space.
 package maintenance

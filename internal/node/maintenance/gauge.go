@@ -2,84 +2,137 @@ package maintenance
 
 import (
 	"context"
+	"math/rand/v2"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"dfs/internal/budget"
+	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/internal/node/remote"
 	"dfs/internal/objects"
+	"dfs/shards"
+	"dfs/shards/group"
 )
 
-// HistoryGauge is a cheap running estimate of how much history the cluster produces. It drives the
-// write throttle, and tells the leader when a census is worthwhile. The zero value is ready to use.
-type HistoryGauge struct {
-	produced     atomic.Int64                  // bytes, since this node started
-	cutoff       atomic.Int64                  // hlc.Timestamp that was the newest graceTicks ago
-	reconfigured atomic.Bool                   // budgets changed since the last census
-	throttled    atomic.Pointer[chan struct{}] // closed when the throttle releases; nil unless engaged
+const (
+	// gaugePeriod is how often the leader reads the gauges of the other groups.
+	gaugePeriod = 3 * budgetPeriod
+	// gaugeTimeout is how long a group may take to answer before a census goes on without it.
+	gaugeTimeout = 5 * time.Second
+)
+
+// A gauge is a cheap running estimate of how much history a group produces. It drives the write
+// throttle, and tells the leader when a census is worthwhile.
+type gauge struct{ atomic.Pointer[reading] }
+
+// A reading is the state of one replica's gauge.
+type reading struct {
+	Gauge    uint64        // random; Produced is comparable only between readings of one gauge
+	Produced int64         // bytes
+	Cutoff   hlc.Timestamp // was the newest graceTicks ago
+	Space    shards.Capacity
 }
 
-// RunGauge updates the gauge until ctx ends. Applied bytes that did not add to the live data count
+// runGauge updates the gauge until ctx ends. Applied bytes that did not add to the live data count
 // as history.
-func (b *Budgets) RunGauge(ctx context.Context) {
-	g, s := b.Gauge, b.Engine
-	current := func() (bytes int64) {
-		for sub := range s.DataShards() {
-			bytes += objects.Usage(s.Applied(ids.Subgroup(sub + 1)))
-		}
-		return bytes
-	}
+func (w *worker) runGauge(ctx context.Context) {
 	var throttle budget.Throttle
 	var newest [graceTicks]hlc.Timestamp
-	applied, live, tick := s.AppliedBytes(), current(), 0
-	defer g.setThrottled(false)
+	applied, tick, current := w.Engine.AppliedBytes(), 0, reading{Gauge: rand.Uint64()}
+	live, owned := w.liveBytes()
+	defer w.SetThrottled(false)
 	Every(ctx, budgetPeriod, func() {
-		g.cutoff.Store(int64(newest[tick]))
-		_, newest[tick] = b.LastLogged()
+		current.Cutoff, current.Space = newest[tick], w.Engine.Capacity()
+		_, newest[tick] = w.Storage.Log.Last()
 		tick = (tick + 1) % graceTicks
 
-		var grown, free int64
-		if now := s.AppliedBytes(); now != applied {
-			before := applied - live
-			applied, live = now, current()
-			grown, free = max(0, applied-live-before), s.Capacity().FileFree
+		var grown int64
+		if now := w.Engine.AppliedBytes(); now != applied {
+			before, ownedBefore := applied-live, owned
+			applied = now
+			if live, owned = w.liveBytes(); slices.Equal(owned, ownedBefore) {
+				grown = max(0, applied-live-before)
+			} else {
+				current.Gauge = rand.Uint64() // history has moved with a shard
+			}
 		}
-		g.produced.Add(grown)
-		g.setThrottled(throttle.Observe(grown, free, budgetPeriod))
+		current.Produced += grown
+		published := current
+		w.gauge.Store(&published)
+		w.SetThrottled(throttle.Observe(grown, current.Space.FileFree, budgetPeriod))
 	})
 }
 
-func (g *HistoryGauge) setThrottled(engaged bool) {
-	if engaged {
-		released := make(chan struct{})
-		g.throttled.CompareAndSwap(nil, &released)
-	} else if released := g.throttled.Swap(nil); released != nil {
-		close(*released)
-	}
-}
-
-// Delay returns how long an operation must wait, unless released is closed first.
-func (g *HistoryGauge) Delay(op []byte, data [][]byte) (d time.Duration, released <-chan struct{}) {
-	throttled := g.throttled.Load()
-	if throttled == nil {
-		return 0, nil
-	}
-	size := budget.MetadataWeight * len(op)
-	for _, part := range data {
-		size += len(part)
-	}
-	return budget.Delay(size), *throttled
-}
-
-// Wait delays an operation while the throttle is engaged. The wait is short and cannot be
-// interrupted: an application that receives many signals would otherwise escape it, or never finish
-// it.
-func (g *HistoryGauge) Wait(op []byte, data [][]byte) {
-	if d, released := g.Delay(op, data); d > 0 {
-		select {
-		case <-released:
-		case <-time.After(d):
+// liveBytes returns the size of the current data in the shards that the replica owns.
+func (w *worker) liveBytes() (bytes int64, owned []ids.Subgroup) {
+	for sub := ids.Subgroup(1); int(sub) <= w.cfg.Shards; sub++ {
+		if w.State(sub) == group.Owned {
+			bytes, owned = bytes+objects.Usage(w.Engine.Applied(sub)), append(owned, sub)
 		}
 	}
+	return bytes, owned
+}
+
+const gaugeMethod remote.Method[struct{}, reading] = "maintenance.gauge"
+
+func (t *Tasks) serveGauge(_ context.Context, r *group.Replica, _ struct{}) (reading, error) {
+	if g, ok := t.gauges.Load(r); ok {
+		if current := g.(*gauge).Load(); current != nil {
+			return *current, nil
+		}
+	}
+	return reading{}, errs.New(errs.Unavailable, "the replica of group %d is starting or stopping", r.ID)
+}
+
+// readings holds the leader's latest reading of each group that answers.
+type readings struct {
+	mu     sync.Mutex
+	groups map[ids.Group]*remoteGauge
+}
+
+type remoteGauge struct {
+	reading   // zero while the group does not answer
+	asking    bool
+	idleUntil time.Time
+}
+
+// readGauges returns the latest readings of the groups that own a subgroup and have answered, and
+// asks for new ones without waiting.
+func (w *worker) readGauges(ctx context.Context, known *readings) map[ids.Group]reading {
+	known.mu.Lock()
+	defer known.mu.Unlock()
+	groups, _ := w.cfg.Router.Owners()
+	all, gauges := map[ids.Group]reading{}, map[ids.Group]*remoteGauge{}
+	for _, g := range groups {
+		if g == w.ID {
+			if own := w.gauge.Load(); own != nil {
+				all[g] = *own
+			}
+			continue
+		}
+		r := known.groups[g]
+		if r == nil {
+			r = &remoteGauge{}
+		}
+		if gauges[g] = r; r.Gauge != 0 {
+			all[g] = r.reading
+		}
+		if !r.asking && time.Now().After(r.idleUntil) {
+			r.asking = true
+			w.background.Go(func() {
+				ctx, cancel := context.WithTimeout(ctx, gaugeTimeout)
+				defer cancel()
+				current, _ := gaugeMethod.Call(ctx, w.cfg.Router, g, struct{}{})
+				known.mu.Lock()
+				defer known.mu.Unlock()
+				*r = remoteGauge{reading: current, idleUntil: time.Now().Add(gaugePeriod - budgetPeriod/2)}
+			})
+		}
+	}
+	known.groups = gauges
+	return all
 }

@@ -3,15 +3,17 @@ package maintenance
 import (
 	"context"
 	"reflect"
-	"sync/atomic"
 	"time"
 
 	"dfs/internal/control"
+	"dfs/internal/ids"
 	"dfs/internal/index"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/retention"
+	"dfs/namespace"
 	"dfs/shards"
+	"dfs/shards/group"
 )
 
 const (
@@ -26,6 +28,8 @@ type gcRoots struct {
 	retained retention.Retained
 	pins     retention.Pins
 	trims    uint64
+	stamp    uint64 // of the node's copy of the rules, if the run uses it
+	drops    uint64 // see worker.drops
 }
 
 // lastRun describes the previous run, to schedule the next.
@@ -35,6 +39,7 @@ type lastRun struct {
 	idleUntil  time.Time // end of the pause after the run
 	free       int64     // free bytes at its start or end, whichever is more
 	unfinished bool      // the run failed or left work to do
+	thorough   bool      // the run was thorough and is unfinished
 }
 
 // due reports whether to start a run. When disk space is low the pause is skipped, and shrinking
@@ -50,69 +55,104 @@ func (l lastRun) due(now time.Time, current gcRoots, disk shards.Disk) bool {
 	return now.After(l.idleUntil) && (changed || l.unfinished || now.Sub(l.began) >= gcMaxInterval)
 }
 
-// GC schedules and throttles the engine's garbage collection, which frees the space of expired
-// history by log compaction. Each node runs it independently.
-type GC struct {
-	*Env
-	KV   *index.Pebble      // the store below Index
-	Dir  string             // the data directory
-	Disk func() shards.Disk // returns the current disk space
+// LastGC returns the result of the latest garbage collection that freed space, or nil.
+func (t *Tasks) LastGC() *control.GC { return t.lastGC.Load() }
 
-	last atomic.Pointer[control.GC]
+// roots returns what a run would have to preserve. copied is nil if the replica has the namespace.
+func (w *worker) roots(ctx context.Context) (current gcRoots, copied index.Reader) {
+	current = gcRoots{pins: w.Engine.Pins(), drops: w.drops.Load()}
+	names := w.Engine.Applied(ids.Namespace)
+	if !w.State(ids.Namespace).Readable() {
+		rules := w.rules.recent(ctx)
+		names, copied, current.stamp = rules, rules, rules.stamp
+	}
+	_, current.retained = namespace.Retained(names)
+	current.trims = namespace.GetBudget(names).Trims
+	return current, copied
 }
 
-// Last returns the result of the latest run that freed space, or nil.
-func (g *GC) Last() *control.GC { return g.last.Load() }
+// newGC begins a run, or returns nil if it is too early for one.
+func (w *worker) newGC(ctx context.Context, copied index.Reader) *shards.GC {
+	s := w.Engine.NewGCFrom(copied, w.throttle(ctx))
+	if s == nil || copied != nil {
+		return s
+	}
+	// The run must have read a complete namespace (MT2). An imported one has only retained history.
+	imported := w.LastMove(ids.Namespace) != 0
+	if imported && !intact(w.Replica.Replica, s.Durable) || !w.State(ids.Namespace).Readable() {
+		return nil
+	}
+	return s
+}
 
-// Run collects garbage whenever a run is due, until ctx ends.
-func (g *GC) Run(ctx context.Context) {
-	var last lastRun
+// hasDropped reports whether the replica lacks a subgroup that it once had.
+func (w *worker) hasDropped() bool {
+	for sub := range ids.Subgroup(w.cfg.Shards + 1) {
+		if w.State(sub) == group.Absent && w.LastMove(sub) != 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// runGC schedules and throttles the engine's garbage collection, which frees the space of expired
+// history and of dropped shards by log compaction, until ctx ends.
+func (w *worker) runGC(ctx context.Context) {
+	last := lastRun{thorough: w.hasDropped()}
 	var deadRows int64 // bytes deleted from the index since it was compacted
 	for Sleep(ctx, gcPollPeriod) == nil {
-		began, disk := time.Now(), g.Disk()
-		if !last.due(began, gcRoots{g.Engine.Retained(), g.Engine.Pins(), g.Engine.Trims()}, disk) {
+		current, copied := w.roots(ctx)
+		began, disk := time.Now(), w.disk()
+		if !last.due(began, current, disk) {
 			continue
 		}
-		s := g.Engine.NewGC(g.throttle(ctx))
+		s := w.newGC(ctx, copied)
 		if s == nil {
 			continue
 		}
-		err := g.collect(ctx, s)
+		s.Thorough = last.thorough || current.drops != last.drops
+		err := w.collect(ctx, s)
 		deadRows += s.RowBytes
 		if err == nil {
-			deadRows, err = g.compactIndex(ctx, deadRows)
+			deadRows, err = w.compactIndex(ctx, deadRows, current.drops != last.drops)
 		}
 		idle := gcIdleFactor * time.Since(began)
 		if err != nil && ctx.Err() == nil {
-			g.Logger.Error("garbage collection failed", "err", err)
+			w.Logger.Error("garbage collection failed", "err", err)
 			idle = max(idle, gcIdleFactor*time.Minute)
 		} else if s.Unfinished && (s.Freed > 0 || !last.unfinished) {
 			idle = 0
 		}
+		current.retained, current.pins, current.trims = s.Retained, s.Pins, s.Trims
 		last = lastRun{
-			gcRoots: gcRoots{s.Retained, s.Pins, s.Trims}, began: began, idleUntil: time.Now().Add(idle),
-			free: max(disk.Available, g.Disk().Available), unfinished: s.Unfinished || err != nil,
+			gcRoots: current, began: began, idleUntil: time.Now().Add(idle),
+			free: max(disk.Available, w.disk().Available), unfinished: s.Unfinished || err != nil,
 		}
+		last.thorough = s.Thorough && last.unfinished
 	}
 }
 
-// compactIndex reclaims the space of deleted rows if the disk is low and they matter: by itself the
-// index compacts only when it is written to. It returns how many of the dead bytes remain.
-func (g *GC) compactIndex(ctx context.Context, dead int64) (int64, error) {
-	disk, size := g.Disk(), g.KV.Size()
-	worth := disk.Low() && min(dead, size) > max(disk.Available/8, size/16, 1<<20)
-	if !worth || datadir.NeedFree(g.Dir, datadir.IndexHeadroom) != nil {
+func (w *worker) disk() shards.Disk { return w.Storage.Space.Disk() }
+
+// compactIndex reclaims the space of deleted rows if a shard was dropped, or if the disk is low
+// and they matter: by itself the index compacts only when it is written to. It returns how many of
+// the dead bytes remain.
+func (w *worker) compactIndex(ctx context.Context, dead int64, dropped bool) (int64, error) {
+	kv := w.Storage.KV
+	disk, size := w.disk(), kv.Size()
+	worth := dropped || disk.Low() && min(dead, size) > max(disk.Available/8, size/16, 1<<20)
+	if !worth || datadir.NeedFree(w.Dir, datadir.IndexHeadroom) != nil {
 		return dead, nil
 	}
-	if err := g.KV.Flush(); err != nil || datadir.NeedFree(g.Dir, g.KV.Size()+datadir.IndexHeadroom/4) != nil {
+	if err := kv.Flush(); err != nil || datadir.NeedFree(w.Dir, kv.Size()+datadir.IndexHeadroom/4) != nil {
 		return dead, err
 	}
-	return 0, g.KV.Compact(ctx)
+	return 0, kv.Compact(ctx)
 }
 
 // collect performs one run and records its result.
-func (g *GC) collect(ctx context.Context, s *shards.GC) error {
-	began := g.Clock()
+func (w *worker) collect(ctx context.Context, s *shards.GC) error {
+	began := w.cfg.Clock()
 	for more := true; more; {
 		var err error
 		if more, err = s.Next(ctx); err != nil {
@@ -120,17 +160,17 @@ func (g *GC) collect(ctx context.Context, s *shards.GC) error {
 		}
 	}
 	if s.Freed > 0 {
-		ended := g.Clock()
-		g.Logger.Info("garbage collection gave back disk space",
+		ended := w.cfg.Clock()
+		w.Logger.Info("garbage collection gave back disk space",
 			"log", config.Size(s.Freed>>20<<20), "rows", s.Rows, "took", ended.Sub(began).Round(time.Millisecond))
-		g.last.Store(&control.GC{Ended: ended, Freed: s.Freed, Rows: s.Rows})
+		w.lastGC.Store(&control.GC{Ended: ended, Freed: s.Freed, Rows: s.Rows})
 	}
 	return nil
 }
 
 // throttle returns a function that limits a run to gcRate. The run calls it before each unit of
 // work.
-func (g *GC) throttle(ctx context.Context) func(bytes int) error {
+func (w *worker) throttle(ctx context.Context) func(bytes int) error {
 	ahead := 0
 	return func(bytes int) error {
 		ahead += bytes
@@ -139,7 +179,7 @@ func (g *GC) throttle(ctx context.Context) func(bytes int) error {
 		}
 		wait := time.Duration(ahead) * time.Second / gcRate
 		ahead = 0
-		if g.Disk().Low() {
+		if w.disk().Low() {
 			wait = 0
 		}
 		return Sleep(ctx, wait)

@@ -7,6 +7,7 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/index"
 	"dfs/namespace"
+	"dfs/shards/group"
 )
 
 // pathFinder resolves directory inodes to paths, and caches the results.
@@ -14,17 +15,28 @@ type pathFinder struct {
 	names  index.Reader
 	known  map[ids.Ino]string
 	listed map[ids.Ino]bool
+	bytes  int // total length of the paths returned by of
 }
 
-func (e *Env) newPathFinder() *pathFinder {
+// maxPathBytes bounds the paths in one response. JSON may take six bytes for one.
+const maxPathBytes = 256 << 10
+
+// newPathFinder returns a pathFinder for a replica that owns the namespace.
+func newPathFinder(r *group.Replica, mountPoint string) *pathFinder {
 	return &pathFinder{
-		names: e.Index.At(ids.Namespace, hlc.Latest),
-		known: map[ids.Ino]string{ids.RootIno: e.MountPoint}, listed: map[ids.Ino]bool{},
+		names: r.Index.At(ids.Namespace, hlc.Latest),
+		known: map[ids.Ino]string{ids.RootIno: mountPoint}, listed: map[ids.Ino]bool{},
 	}
 }
 
 // of returns the path of a directory, or "" if it was removed.
 func (p *pathFinder) of(dir ids.Ino) string {
+	path := p.find(dir)
+	p.bytes += len(path)
+	return path
+}
+
+func (p *pathFinder) find(dir ids.Ino) string {
 	if path, ok := p.known[dir]; ok {
 		return path
 	}
@@ -32,7 +44,7 @@ func (p *pathFinder) of(dir ids.Ino) string {
 	if err != nil || p.listed[parent] {
 		return ""
 	}
-	above := p.of(parent)
+	above := p.find(parent)
 	p.listed[parent] = true
 	namespace.List(p.names, parent, "", func(name string, ino ids.Ino, t namespace.Type) bool {
 		if t == namespace.Directory {

@@ -2,38 +2,39 @@ package maintenance
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"time"
 
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/internal/node/remote"
 	"dfs/internal/objects"
 	"dfs/namespace"
+	"dfs/shards/group"
 )
 
 // inheritPeriod is how often the leader checks for new quotas on non-empty directories.
 const inheritPeriod = time.Second
 
-// maxQuotas is the page size of List.
+// maxQuotas is the page size of Quotas.
 const maxQuotas = 1000
 
-// Quotas sets and lists directory quotas, and applies new ones to existing files.
-type Quotas struct{ *Env }
-
-// Run charges existing files to newly created quotas, until ctx ends. It acts only on the leader.
-func (qs *Quotas) Run(ctx context.Context) {
+// runQuotas charges existing files to newly created quotas, until ctx ends.
+func (w *worker) runQuotas(ctx context.Context) {
 	Every(ctx, inheritPeriod, func() {
-		if !qs.IsLeader() {
+		if !w.leads() {
 			return
 		}
-		namespace.Quotas(qs.Index.At(ids.Namespace, hlc.Latest), func(id ids.Quota, q namespace.Quota) bool {
+		namespace.Quotas(w.Index.At(ids.Namespace, hlc.Latest), func(id ids.Quota, q namespace.Quota) bool {
 			if !q.Metered {
-				_, _ = qs.submit(ctx, ids.Namespace, namespace.MeterQuota{Quota: id}.Encode()) // retried next period
+				_, _ = w.submit(ctx, ids.Namespace, namespace.MeterQuota{Quota: id}.Encode()) // retried next period
 			}
 			if q.Pending {
-				if err := qs.inherit(ctx, id, q.Dir); err != nil && ctx.Err() == nil {
-					qs.Logger.Debug("failed to apply a quota to existing files; will retry",
+				if err := w.inherit(ctx, id, q.Dir); err != nil && ctx.Err() == nil {
+					w.Logger.Debug("failed to apply a quota to existing files; will retry",
 						"directory", q.Dir, "reason", err)
 				}
 			}
@@ -44,12 +45,12 @@ func (qs *Quotas) Run(ctx context.Context) {
 
 // inherit assigns the tree below top to a quota. Files may be renamed during the walk, so it
 // repeats until a pass changes nothing. A new leader starts over, and skips the work already done.
-func (qs *Quotas) inherit(ctx context.Context, id ids.Quota, top ids.Ino) error {
+func (w *worker) inherit(ctx context.Context, id ids.Quota, top ids.Ino) error {
 	for again := true; again; {
 		again = false
 		for dirs := []ids.Ino{top}; len(dirs) > 0; {
 			last := len(dirs) - 1
-			below, changed, err := qs.inheritIn(ctx, id, dirs[last])
+			below, changed, err := w.inheritIn(ctx, id, dirs[last])
 			if err != nil {
 				return err
 			}
@@ -57,13 +58,16 @@ func (qs *Quotas) inherit(ctx context.Context, id ids.Quota, top ids.Ino) error 
 			again = again || changed
 		}
 	}
-	_, err := qs.submit(ctx, ids.Namespace, namespace.Inherited{Quota: id}.Encode())
+	if !w.leads() {
+		return errs.New(errs.Moved, "the namespace has another leader")
+	}
+	_, err := w.submit(ctx, ids.Namespace, namespace.Inherited{Quota: id}.Encode())
 	return err
 }
 
 // inheritIn assigns the entries of one directory to a quota, and returns its subdirectories.
-func (qs *Quotas) inheritIn(ctx context.Context, id ids.Quota, dir ids.Ino) (below []ids.Ino, changed bool, err error) {
-	names := qs.Index.At(ids.Namespace, hlc.Latest)
+func (w *worker) inheritIn(ctx context.Context, id ids.Quota, dir ids.Ino) (below []ids.Ino, changed bool, err error) {
+	names := w.Index.At(ids.Namespace, hlc.Latest)
 	if inode, err := namespace.Stat(names, dir); err != nil || inode.Quota != id {
 		return nil, false, nil // the directory was moved or removed, or the quota was removed
 	}
@@ -88,7 +92,7 @@ func (qs *Quotas) inheritIn(ctx context.Context, id ids.Quota, dir ids.Ino) (bel
 		return true
 	})
 	for after, more := "", changed; more; more = after != "" {
-		res, err := qs.submit(ctx, ids.Namespace, namespace.Inherit{Dir: dir, After: after}.Encode())
+		res, err := w.submit(ctx, ids.Namespace, namespace.Inherit{Dir: dir, After: after}.Encode())
 		if err == nil && res.Kind == errs.OK {
 			after, err = namespace.DecodeNext(res.Body)
 		} else {
@@ -98,67 +102,152 @@ func (qs *Quotas) inheritIn(ctx context.Context, id ids.Quota, dir ids.Ino) (bel
 			return nil, false, err
 		}
 	}
-	charged, err := qs.charge(ctx, id, files)
+	charged, err := w.charge(ctx, id, files)
 	return below, changed || charged, err
 }
 
 // charge charges the data of files to a quota, and reports whether any needed it.
-func (qs *Quotas) charge(ctx context.Context, id ids.Quota, files []ids.Ino) (changed bool, err error) {
-	others := map[ids.Subgroup][]ids.Ino{}
-	for _, ino := range files {
-		sub := qs.Engine.DataShard(ino)
-		if a, _ := objects.Stat(qs.Index.At(sub, hlc.Latest), ino); a.Bytes > 0 && a.Quota != id {
-			others[sub] = append(others[sub], ino)
+func (w *worker) charge(ctx context.Context, id ids.Quota, files []ids.Ino) (changed bool, err error) {
+	for batch := range slices.Chunk(files, objects.MaxBatch) {
+		others, err := w.findUncharged(ctx, id, batch)
+		if err != nil {
+			return false, err
 		}
-	}
-	for sub, inos := range others {
-		for len(inos) > 0 {
-			batch := inos[:min(len(inos), objects.MaxBatch)]
-			if _, err := qs.submit(ctx, sub, objects.Charge{Quota: id, Inos: batch}.Encode()); err != nil {
+		for sub, inos := range others {
+			if _, err := w.submit(ctx, sub, objects.Charge{Quota: id, Inos: inos}.Encode()); err != nil {
 				return false, err
 			}
-			inos = inos[len(batch):]
+			changed = true
 		}
 	}
-	return len(others) > 0, nil
+	return changed, nil
 }
 
-// Set sets the quota of directory req.Ino; zero limits remove it (control.CommandLimit).
-func (qs *Quotas) Set(ctx context.Context, req control.Request) error {
-	op := namespace.SetQuota{Dir: req.Ino, Limits: namespace.Limits(req.Limits)}
-	kind, _, err := qs.SubmitDurable(ctx, op)
-	if err == nil && kind != errs.OK {
-		err = errs.New(kind, "the quota was refused: %v", kind)
-		if kind == errs.NotFound && op.Limits == (namespace.Limits{}) {
-			err = errs.New(kind, "the directory has no quota")
+// filesByShard lists files by the shard that stores their contents.
+type filesByShard = map[ids.Subgroup][]ids.Ino
+
+const unchargedMethod remote.Method[unchargedRequest, filesByShard] = "maintenance.uncharged"
+
+type unchargedRequest struct {
+	Quota ids.Quota
+	Files filesByShard
+}
+
+// findUncharged returns the files that have data which is not charged to a quota.
+func (w *worker) findUncharged(ctx context.Context, id ids.Quota, files []ids.Ino) (filesByShard, error) {
+	asked := map[ids.Group]filesByShard{}
+	for _, ino := range files {
+		sub := w.Engine.DataShard(ino)
+		g, _ := w.cfg.Router.Locate(sub)
+		if asked[g] == nil {
+			asked[g] = filesByShard{}
 		}
+		asked[g][sub] = append(asked[g][sub], ino)
+	}
+	found, err := remote.Each(ctx, slices.Collect(maps.Keys(asked)),
+		func(ctx context.Context, g ids.Group) (filesByShard, error) {
+			subs := slices.Collect(maps.Keys(asked[g]))
+			return unchargedMethod.Call(ctx, w.cfg.Router, g, unchargedRequest{id, asked[g]}, subs...)
+		})
+	all := filesByShard{}
+	for _, some := range found {
+		maps.Copy(all, some)
+	}
+	return all, err
+}
+
+func serveUncharged(_ context.Context, r *group.Replica, q unchargedRequest) (filesByShard, error) {
+	others := filesByShard{}
+	for sub, inos := range q.Files {
+		for _, ino := range inos {
+			if a, _ := objects.Stat(r.Index.At(sub, hlc.Latest), ino); a.Bytes > 0 && a.Quota != q.Quota {
+				others[sub] = append(others[sub], ino)
+			}
+		}
+	}
+	return others, nil
+}
+
+// SetQuota sets the quota of directory req.Ino; zero limits remove it (control.CommandLimit).
+func (t *Tasks) SetQuota(ctx context.Context, req control.Request) error {
+	op := namespace.SetQuota{Dir: req.Ino, Limits: namespace.Limits(req.Limits)}
+	err := t.configure(ctx, "quota", op)
+	if errs.KindOf(err) == errs.NotFound && op.Limits == (namespace.Limits{}) {
+		err = errs.New(errs.NotFound, "the directory has no quota")
 	}
 	return err
 }
 
-// List returns a page of the quotas with IDs above req.Quota, or only that of directory req.Ino if
+// Quotas returns a page of the quotas with IDs above req.Quota, or only that of directory req.Ino if
 // set (control.CommandQuotas).
-func (qs *Quotas) List(req control.Request) *control.Quotas {
-	names, out := qs.Index.At(ids.Namespace, hlc.Latest), &control.Quotas{}
-	paths := qs.newPathFinder()
-	namespace.Quotas(names, func(id ids.Quota, q namespace.Quota) bool {
-		if id <= req.Quota || req.Ino != 0 && req.Ino != q.Dir {
+func (t *Tasks) Quotas(ctx context.Context, req control.Request) (*control.Quotas, error) {
+	out, err := quotasMethod.CallNamespace(ctx, t.cfg.Router, quotasRequest{req.Quota, req.Ino, t.cfg.MountPoint})
+	if err != nil || len(out.Quotas) == 0 {
+		return out, err
+	}
+	var listed []ids.Quota
+	for _, q := range out.Quotas {
+		listed = append(listed, q.Quota)
+	}
+	var charged [][]uint64
+	err = remote.Retry(ctx, func() (err error) {
+		groups, subs := t.dataOwners()
+		charged, err = remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) ([]uint64, error) {
+			return chargedMethod.Call(ctx, t.cfg.Router, g, chargedRequest{listed, subs[g]}, subs[g]...)
+		})
+		return err
+	})
+	for _, inGroup := range charged {
+		for i, bytes := range inGroup {
+			out.Quotas[i].Used.Bytes += bytes
+		}
+	}
+	return out, err
+}
+
+// quotasMethod returns a page of quotas, without the bytes used.
+const quotasMethod remote.Method[quotasRequest, *control.Quotas] = "maintenance.quotas"
+
+type quotasRequest struct {
+	After      ids.Quota
+	Dir        ids.Ino // 0 for any
+	MountPoint string
+}
+
+func serveQuotas(_ context.Context, r *group.Replica, req quotasRequest) (*control.Quotas, error) {
+	paths, out := newPathFinder(r, req.MountPoint), &control.Quotas{}
+	namespace.Quotas(paths.names, func(id ids.Quota, q namespace.Quota) bool {
+		if id <= req.After || req.Dir != 0 && req.Dir != q.Dir {
 			return true
 		}
-		out.More = len(out.Quotas) == maxQuotas
+		out.More = len(out.Quotas) == maxQuotas || paths.bytes > maxPathBytes
 		if out.More {
 			return false
 		}
-		var used uint64
-		for sub := range qs.Engine.DataShards() {
-			used += uint64(objects.Charged(qs.Index.At(ids.Subgroup(sub+1), hlc.Latest), id))
-		}
 		out.Quotas = append(out.Quotas, control.Quota{
 			Quota: id, Ino: q.Dir, Path: paths.of(q.Dir), Limits: control.Limits(q.Limits),
-			Used: control.Limits{Bytes: used, Files: q.Used}, Counting: q.Pending,
+			Used: control.Limits{Files: q.Used}, Counting: q.Pending,
 			Metadata: q.Metadata, MetadataLimit: q.MetadataLimit(),
 		})
 		return true
 	})
-	return out
+	return out, nil
+}
+
+// chargedMethod returns the bytes that are charged to each quota in some shards.
+const chargedMethod remote.Method[chargedRequest, []uint64] = "maintenance.charged"
+
+type chargedRequest struct {
+	Quotas []ids.Quota
+	Shards []ids.Subgroup
+}
+
+func serveCharged(_ context.Context, r *group.Replica, q chargedRequest) ([]uint64, error) {
+	bytes := make([]uint64, len(q.Quotas))
+	for _, sub := range q.Shards {
+		for i, id := range q.Quotas {
+			bytes[i] += uint64(objects.Charged(r.Index.At(sub, hlc.Latest), id))
+		}
+	}
+	return bytes, nil
 }

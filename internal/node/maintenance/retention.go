@@ -5,12 +5,14 @@ import (
 	"time"
 
 	"dfs/internal/control"
-	"dfs/internal/errs"
 	"dfs/internal/hint"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/node/remote"
 	"dfs/internal/retention"
 	"dfs/namespace"
+	"dfs/shards/group"
 )
 
 // thinPeriod is how often the leader checks for expired history.
@@ -44,52 +46,79 @@ func thinDue(policy retention.Policy, kept, next retention.Retained, steady time
 	return policy.ShouldAdvance(kept, next) && (steady >= gracePeriod || next.From-kept.From <= hlc.Timestamp(bigStep))
 }
 
-// Retention expires history according to the retention policy.
-type Retention struct {
-	*Env
-	SinceBoot func() time.Duration // monotonic clock that includes suspends
-}
-
-// Run expires history according to the policy, until ctx ends.
-func (r *Retention) Run(ctx context.Context) {
+// runRetention expires history according to the policy, until ctx ends.
+func (w *worker) runRetention(ctx context.Context) {
 	var clock clockStability
 	Every(ctx, thinPeriod, func() {
-		if err := r.thin(ctx, clock.observe(r.now(), r.SinceBoot())); err != nil && ctx.Err() == nil {
-			r.Logger.Debug("failed to expire history; will retry", "reason", err)
+		if err := w.thin(ctx, clock.observe(w.now(), w.cfg.SinceBoot())); err != nil && ctx.Err() == nil {
+			w.Logger.Debug("failed to expire history; will retry", "reason", err)
 		}
 	})
 }
 
-// thin proposes the next expiry step if it is due and this node is the leader.
-func (r *Retention) thin(ctx context.Context, steady time.Duration) error {
-	if !r.IsLeader() {
+// thin proposes the next expiry step if it is due and this replica leads.
+func (w *worker) thin(ctx context.Context, steady time.Duration) error {
+	if !w.leads() {
 		return nil
 	}
-	now := r.now()
-	policy, kept, next := namespace.PreviewThin(r.Index.At(ids.Namespace, hlc.Latest), now)
-	if !thinDue(policy, kept, next, steady) {
+	now := w.now()
+	policy, kept, next := namespace.PreviewThin(w.Index.At(ids.Namespace, hlc.Latest), now)
+	if !thinDue(policy, kept, next, steady) || !w.leads() {
 		return nil
 	}
-	_, err := r.submit(ctx, ids.Namespace, namespace.Thin{Now: now}.Encode())
+	_, err := w.submit(ctx, ids.Namespace, namespace.Thin{Now: now}.Encode())
 	return err
 }
 
 // SetPolicy validates and replicates a retention policy (control.CommandRetain).
-func (r *Retention) SetPolicy(ctx context.Context, p control.Policy) error {
+func (t *Tasks) SetPolicy(ctx context.Context, p control.Policy) error {
 	policy := retention.Calendar(p.All, p.Hourly, p.Daily)
 	if err := policy.Validate(); err != nil {
 		return hint.Add(err, "for example: dfs retention set --all 24h --hourly 7d --daily 30d")
 	}
-	kind, _, err := r.SubmitDurable(ctx, namespace.SetPolicy{Policy: policy})
-	if err == nil && kind != errs.OK {
-		err = errs.New(kind, "the policy was refused: %v", kind)
-	}
-	return err
+	return t.configure(ctx, "policy", namespace.SetPolicy{Policy: policy})
 }
 
-// Status returns the policy, the retained history and the snapshots, as applied on this node.
-func (r *Retention) Status() *control.Retention {
-	names := r.Index.At(ids.Namespace, hlc.Latest)
+// retentionTimeout is how long Retention waits for the namespace's group.
+const retentionTimeout = 500 * time.Millisecond
+
+const retentionMethod remote.Method[struct{}, *control.Retention] = "maintenance.retention"
+
+// Retention returns the policy, the retained history and the snapshots. If the namespace's group
+// does not answer in time, it returns the previous result, or nil.
+func (t *Tasks) Retention(ctx context.Context) *control.Retention {
+	if r := t.localNamespace(); r != nil {
+		defer r.Release()
+		if out := describeRetention(r.Index.At(ids.Namespace, hlc.Latest)); remote.Owns(r, ids.Namespace) {
+			t.lastRetention.Store(out)
+			return out
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, retentionTimeout)
+	defer cancel()
+	if r, err := retentionMethod.CallNamespace(ctx, t.cfg.Router, struct{}{}); err == nil {
+		t.lastRetention.Store(r)
+	}
+	return t.lastRetention.Load()
+}
+
+// localNamespace acquires the local replica that owns the namespace, or returns nil.
+func (t *Tasks) localNamespace() *group.Replica {
+	g, _ := t.cfg.Router.Locate(ids.Namespace)
+	for key := range t.gauges.Range {
+		r := key.(*group.Replica)
+		if r.ID == g && (g == group.Root || r.Engine.Serving()) && remote.Owns(r, ids.Namespace) && r.Acquire() {
+			return r
+		}
+	}
+	return nil
+}
+
+func serveRetention(_ context.Context, r *group.Replica, _ struct{}) (*control.Retention, error) {
+	return describeRetention(r.Index.At(ids.Namespace, hlc.Latest)), nil
+}
+
+func describeRetention(names index.Reader) *control.Retention {
 	policy, kept := namespace.Retained(names)
 	all, hourly, daily := policy.Durations()
 	out := &control.Retention{

@@ -28,6 +28,8 @@ type Config struct {
 	Groups int                         // group g is on node g+1
 	Skew   map[ids.Group]time.Duration // added to the clock of a group
 	Router router.Config               // template for all routers
+	// OnStart, if set, is called before the engine of a replica starts, with its node's router.
+	OnStart func(*router.Router, *group.Replica, *versionlog.Log)
 }
 
 // A Cluster is a set of routers and groups. The test's cleanup stops it.
@@ -119,6 +121,9 @@ func (c *Cluster) start(g ids.Group) {
 	}
 	r.Replica = group.NewReplica(machine, engine, x)
 	c.Router(node).Attach(r.Replica)
+	if c.cfg.OnStart != nil {
+		c.cfg.OnStart(c.Router(node), r.Replica, log)
+	}
 	engine.Start(noFabric{})
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup

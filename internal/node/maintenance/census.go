@@ -1,0 +1,139 @@
+package maintenance
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"dfs/internal/budget"
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/node/remote"
+	"dfs/namespace"
+	"dfs/shards/group"
+)
+
+const (
+	// surveyLimit keeps a budget.Part within the size of a response.
+	surveyLimit = 8192
+	// surveyTimeout limits the wait for one part from another group.
+	surveyTimeout = time.Minute
+	// maxProducers limits the number of producers in a report.
+	maxProducers = 500
+)
+
+const surveyMethod remote.Method[surveyRequest, budget.Part] = "maintenance.survey"
+
+type surveyRequest struct {
+	budget.Survey
+	Names hlc.Timestamp // of the namespace when the census began
+}
+
+func (t *Tasks) serveSurvey(ctx context.Context, r *group.Replica, q surveyRequest) (budget.Part, error) {
+	names, err := t.rules.since(ctx, q.Names)
+	if err != nil {
+		return budget.Part{}, err
+	}
+	return q.Measure(ctx, r.Index, names, r.Engine)
+}
+
+// takeCensus measures the history in the namespace, which r must own, and in the data shards of the
+// groups that include accepts. Each shard is counted by its owner. It fails with errs.Moved if a
+// subgroup moves meanwhile.
+func (t *Tasks) takeCensus(
+	ctx context.Context, r *group.Replica, cutoff hlc.Timestamp, include func(ids.Group) bool,
+) (*budget.Census, error) {
+	census, at := budget.NewCensus(r.Index, cutoff), r.Engine.Progress().Time
+	groups, subs := t.dataOwners()
+	var adding sync.Mutex
+	_, err := remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) (none struct{}, _ error) {
+		for s := (&budget.Survey{Shards: subs[g], Cutoff: cutoff, Limit: surveyLimit}); s != nil && include(g); {
+			part, err := t.survey(ctx, r, g, surveyRequest{*s, at})
+			if err != nil {
+				return none, err
+			}
+			adding.Lock()
+			census.Add(part)
+			adding.Unlock()
+			s = part.Next
+		}
+		return none, nil
+	})
+	if err == nil {
+		err = census.Finish(ctx)
+	}
+	if !remote.Owns(r, ids.Namespace) {
+		err = errs.Moved
+	}
+	return census, err
+}
+
+// survey gets one part from group g. r owns the namespace.
+func (t *Tasks) survey(ctx context.Context, r *group.Replica, g ids.Group, q surveyRequest) (budget.Part, error) {
+	if g != r.ID {
+		ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+		defer cancel()
+		return surveyMethod.Call(ctx, t.cfg.Router, g, q, q.Shards...)
+	}
+	part, err := q.Measure(ctx, r.Index, r.Index.At(ids.Namespace, r.Index.Newest(ids.Namespace)), r.Engine)
+	if !remote.Owns(r, q.Shards...) {
+		err = errs.Moved
+	}
+	return part, err
+}
+
+// clusterLimit returns the cluster's budget, given the size of its history in bytes.
+func (t *Tasks) clusterLimit(names index.Reader, history int64) budget.Limit {
+	space := t.cfg.Capacity()
+	return budget.ClusterLimit(namespace.GetBudget(names).Bytes, history, space.Total, space.Free)
+}
+
+// The request of reportMethod is the caller's mount point.
+const reportMethod remote.Method[string, *control.History] = "maintenance.report"
+
+// History measures the history of each producer (control.CommandHistory).
+func (t *Tasks) History(ctx context.Context) (*control.History, error) {
+	return reportMethod.CallNamespace(ctx, t.cfg.Router, t.cfg.MountPoint)
+}
+
+func (t *Tasks) serveReport(ctx context.Context, r *group.Replica, mountPoint string) (*control.History, error) {
+	census, err := t.takeCensus(ctx, r, 0, func(ids.Group) bool { return true })
+	if err != nil {
+		return nil, errs.Wrap(errs.KindOf(err), err, "measure the history")
+	}
+	paths := newPathFinder(r, mountPoint)
+	out := &control.History{
+		Bytes: census.Total(), Snapshots: census.Snapshots, Producers: []control.Producer{},
+		Budget:    t.clusterLimit(paths.names, census.Total()).Bytes,
+		Automatic: namespace.GetBudget(paths.names).Bytes == 0,
+	}
+	all := census.AllProducers()
+	for _, p := range all[:min(len(all), maxProducers)] {
+		d := describeProducer(paths, p)
+		u := census.Producers[p]
+		d.Bytes, d.Snapshots, d.Fragments = u.Total(), u.Snapshots, u.Fragments
+		if q, ok := namespace.GetQuota(paths.names, p.Quota); ok {
+			d.Logged = int64(q.Logged(t.now()))
+			d.LogFull = d.Logged > 0 && d.Logged > d.Budget-namespace.MaxXattr-namespace.MaxXattrName
+		}
+		if out.Producers = append(out.Producers, d); paths.bytes > maxPathBytes {
+			break
+		}
+	}
+	return out, nil
+}
+
+// describeProducer returns the replicated state of a producer.
+func describeProducer(paths *pathFinder, p namespace.Producer) control.Producer {
+	s := namespace.GetProducer(paths.names, p)
+	out := control.Producer{Quota: p.Quota, Thinned: int64(s.Thinned), ThinnedAt: s.ThinnedAt, Refused: s.Refused}
+	if p.Quota == 0 {
+		out.UID = &p.UID
+	} else if q, ok := namespace.GetQuota(paths.names, p.Quota); ok {
+		out.Path, out.Budget = paths.of(q.Dir), int64(q.HistoryBudget())
+	}
+	return out
+}

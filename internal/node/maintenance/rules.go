@@ -1,0 +1,200 @@
+package maintenance
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"hash/fnv"
+	"slices"
+	"sync"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/node/remote"
+	"dfs/namespace"
+	"dfs/shards/group"
+)
+
+const (
+	rulesMaxAge      = gcPollPeriod / 2 // a younger copy is not refreshed
+	rulesIdleFactor  = 4                // pause after a refresh, as a multiple of its duration
+	rulesPageTimeout = 2 * time.Second
+	rulesPageRows    = 10_000 // horizons, of less than 100 bytes each
+)
+
+// rules is an immutable copy of the namespace's records that determine which history is kept. The
+// zero value keeps everything.
+type rules struct {
+	rows  []row         // ascending
+	stamp uint64        // identifies the state from which the first page came
+	at    hlc.Timestamp // the copy has all changes up to here
+}
+
+type row struct{ Key, Value []byte }
+
+func (r *rules) find(key []byte) (int, bool) {
+	return slices.BinarySearchFunc(r.rows, key, func(r row, key []byte) int { return bytes.Compare(r.Key, key) })
+}
+
+func (r *rules) between(from, to []byte) []row {
+	first, _ := r.find(from)
+	end := len(r.rows)
+	if to != nil {
+		end, _ = r.find(to)
+	}
+	return r.rows[first:max(first, end)]
+}
+
+// Get implements index.Reader.
+func (r *rules) Get(key []byte) ([]byte, bool) {
+	if i, ok := r.find(key); ok {
+		return r.rows[i].Value, true
+	}
+	return nil, false
+}
+
+// Scan implements index.Reader.
+func (r *rules) Scan(from, to []byte, fn func(key, value []byte) bool) {
+	for _, row := range r.between(from, to) {
+		if !fn(row.Key, row.Value) {
+			return
+		}
+	}
+}
+
+// Last implements index.Reader.
+func (r *rules) Last(from, to []byte) (key, value []byte, ok bool) {
+	if rows := r.between(from, to); len(rows) > 0 {
+		return rows[len(rows)-1].Key, rows[len(rows)-1].Value, true
+	}
+	return nil, nil, false
+}
+
+const rulesMethod remote.Method[rulesRequest, rulesPage] = "maintenance.rules"
+
+type rulesRequest struct {
+	Stamp uint64        // of the caller's copy; 0 after the first page
+	At    hlc.Timestamp // the page must be at least this recent
+	After []byte        // the last key of the previous page
+}
+
+// A rulesPage has no rows if the caller's copy is current. Each page comes from a state of its own,
+// no older than the previous one. The last page has all records other than horizons (MT2).
+type rulesPage struct {
+	Stamp uint64
+	At    hlc.Timestamp
+	Rows  []row
+	More  bool
+}
+
+func serveRules(ctx context.Context, r *group.Replica, q rulesRequest) (rulesPage, error) {
+	if q.At > r.Engine.Progress().Time {
+		if _, err := r.Engine.ReadAt(ctx, ids.Namespace, q.At); err != nil {
+			return rulesPage{}, err
+		}
+	}
+	at := r.Engine.Progress().Time
+	page := readRules(r.Index.At(ids.Namespace, at), q, rulesPageRows)
+	page.At = at
+	switch {
+	case !intact(r, at):
+		return rulesPage{}, errs.New(errs.Moved, "history was thinned during the read") // the caller retries
+	case page.Stamp != q.Stamp:
+		_, err := r.Engine.ReadAt(ctx, ids.Namespace, at) // MT2
+		return page, cmp.Or(err, r.Index.Err())
+	}
+	return page, nil
+}
+
+// intact reports whether garbage collection cannot have removed any of the namespace's rows at t.
+func intact(r *group.Replica, t hlc.Timestamp) bool {
+	names := r.Index.At(ids.Namespace, hlc.Latest)
+	_, retained := namespace.Retained(names)
+	return t >= retained.From && t >= namespace.GetBudget(names).Cutoff
+}
+
+// readRules returns a page with at most limit horizons.
+func readRules(names index.Reader, q rulesRequest, limit int) (page rulesPage) {
+	var others []row
+	hash := fnv.New64a()
+	namespace.RetentionRows(names, func(key, value []byte) {
+		others = append(others, row{bytes.Clone(key), bytes.Clone(value)})
+		hash.Write(key)
+		hash.Write(value)
+	})
+	if page.Stamp = hash.Sum64(); page.Stamp == q.Stamp {
+		return page
+	}
+	namespace.HorizonRows(names, q.After, func(key, value []byte) bool {
+		if page.More = len(page.Rows) == limit; !page.More {
+			page.Rows = append(page.Rows, row{bytes.Clone(key), bytes.Clone(value)})
+		}
+		return !page.More
+	})
+	if !page.More {
+		page.Rows = append(page.Rows, others...)
+	}
+	return page
+}
+
+// ruleCache holds a node's copy of the rules.
+type ruleCache struct {
+	fetch func(context.Context, rulesRequest) (rulesPage, error)
+
+	mu        sync.Mutex // held during a refresh
+	current   rules
+	idleUntil time.Time
+}
+
+// recent returns a copy that is recent if the namespace is available, and otherwise the last one.
+func (c *ruleCache) recent(ctx context.Context) *rules {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if began := time.Now(); began.After(c.idleUntil) {
+		_ = c.refresh(ctx, 0) // an old copy keeps more than is necessary
+		c.idleUntil = time.Now().Add(max(rulesMaxAge, rulesIdleFactor*time.Since(began)))
+	}
+	current := c.current
+	return &current
+}
+
+// since returns a copy that has all changes up to a timestamp of the namespace.
+func (c *ruleCache) since(ctx context.Context, at hlc.Timestamp) (_ *rules, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.current.at < at {
+		err = c.refresh(ctx, at)
+	}
+	current := c.current
+	return &current, err
+}
+
+// refresh replaces the copy if it can read all pages.
+func (c *ruleCache) refresh(ctx context.Context, at hlc.Timestamp) error {
+	var next rules
+	for q := (rulesRequest{Stamp: c.current.stamp, At: at}); ; {
+		ctx, cancel := context.WithTimeout(ctx, rulesPageTimeout)
+		page, err := c.fetch(ctx, q)
+		cancel()
+		if err != nil {
+			return err
+		}
+		if q.After == nil {
+			next.stamp, next.at = page.Stamp, max(at, page.At)
+		}
+		if page.Stamp == q.Stamp {
+			c.current.at = max(c.current.at, next.at)
+			return nil
+		}
+		if next.rows = append(next.rows, page.Rows...); !page.More {
+			break
+		}
+		q = rulesRequest{At: page.At, After: page.Rows[len(page.Rows)-1].Key}
+	}
+	slices.SortFunc(next.rows, func(a, b row) int { return bytes.Compare(a.Key, b.Key) })
+	c.current = next
+	return nil
+}

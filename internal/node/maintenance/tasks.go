@@ -1,0 +1,162 @@
+package maintenance
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/node/datadir"
+	"dfs/internal/node/remote"
+	"dfs/namespace"
+	"dfs/shards"
+	"dfs/shards/group"
+	"dfs/shards/router"
+)
+
+// Config configures Tasks. All fields except MountPoint and DelayBudgets are required.
+type Config struct {
+	Router     *router.Router
+	Shards     int    // number of data shards
+	MountPoint string // prefix of the paths in reports
+
+	Clock     func() time.Time       // wall clock
+	SinceBoot func() time.Duration   // monotonic clock that includes suspends
+	Capacity  func() shards.Capacity // of the cluster; must not block
+
+	// DelayBudgets postpones enforcement after an upgrade from a release without budgets.
+	DelayBudgets bool
+}
+
+// Tasks is the maintenance of one node. It is safe for concurrent use. Its commands wait while a
+// group that they need is unavailable, and fail with errs.Interrupted if their context ends.
+type Tasks struct {
+	cfg     Config
+	started time.Time
+	rules   ruleCache
+	gauges  sync.Map // *gauge by *group.Replica
+
+	lastGC        atomic.Pointer[control.GC]
+	lastRetention atomic.Pointer[control.Retention]
+}
+
+// New returns the tasks of a node, and registers their methods with the router.
+func New(cfg Config) *Tasks {
+	t := &Tasks{cfg: cfg, started: time.Now()}
+	t.rules.fetch = func(ctx context.Context, q rulesRequest) (rulesPage, error) {
+		return rulesMethod.CallNamespace(ctx, cfg.Router, q)
+	}
+	rulesMethod.Handle(cfg.Router, serveRules)
+	retentionMethod.Handle(cfg.Router, serveRetention)
+	quotasMethod.Handle(cfg.Router, serveQuotas)
+	chargedMethod.Handle(cfg.Router, serveCharged)
+	unchargedMethod.Handle(cfg.Router, serveUncharged)
+	gaugeMethod.Handle(cfg.Router, t.serveGauge)
+	surveyMethod.Handle(cfg.Router, t.serveSurvey)
+	reportMethod.Handle(cfg.Router, t.serveReport)
+	return t
+}
+
+// A Replica is a local replica of a group.
+type Replica struct {
+	*group.Replica
+	Storage  *datadir.Storage
+	Dir      string // holds Storage
+	Logger   *slog.Logger
+	IsLeader func() bool // reports whether this node is the first member of the group's view
+}
+
+// worker runs the tasks of one replica.
+type worker struct {
+	*Tasks
+	Replica
+	gauge        gauge
+	reconfigured atomic.Bool   // budgets changed since the last census
+	drops        atomic.Uint64 // number of applied operations that delete a shard
+	background   sync.WaitGroup
+}
+
+// Attach adds a replica whose engine has not started. The caller must call run, which performs the
+// replica's tasks until ctx ends.
+func (t *Tasks) Attach(r Replica) (run func(ctx context.Context)) {
+	w := &worker{Tasks: t, Replica: r}
+	enforcements := make(chan namespace.Op, maxUnlogged)
+	r.Engine.OnApply(w.applyHook(enforcements))
+	t.gauges.Store(r.Replica, &w.gauge)
+	return func(ctx context.Context) {
+		defer t.gauges.Delete(r.Replica)
+		for _, task := range []func(context.Context){w.runRetention, w.runGauge, w.runBudgets, w.runQuotas, w.runGC} {
+			w.background.Go(func() { task(ctx) })
+		}
+		w.logEnforcements(ctx, enforcements)
+		w.background.Wait()
+	}
+}
+
+// leads reports whether this replica runs the tasks that concern the whole filesystem. A task that
+// has read the namespace must check again before it acts: the rows of a subgroup that has moved
+// disappear.
+func (w *worker) leads() bool { return w.IsLeader() && remote.Owns(w.Replica.Replica, ids.Namespace) }
+
+func (t *Tasks) now() hlc.Timestamp { return hlc.FromTime(t.cfg.Clock()) }
+
+// submit replicates an operation and waits until it is applied.
+func (t *Tasks) submit(ctx context.Context, sub ids.Subgroup, op []byte) (shards.Result, error) {
+	call, err := t.cfg.Router.Background().Submit(ctx, sub, op)
+	if err != nil {
+		return shards.Result{}, err
+	}
+	return call.Wait(ctx)
+}
+
+// configure replicates a namespace operation and waits until it is durable on all replicas. what
+// names the setting in the error for a failed operation.
+func (t *Tasks) configure(ctx context.Context, what string, op namespace.Op) error {
+	result, err := t.submit(ctx, ids.Namespace, op.Encode())
+	if err == nil {
+		err = t.cfg.Router.Sync(ctx, ids.Namespace)
+	}
+	if err == nil && result.Kind != errs.OK {
+		err = errs.New(result.Kind, "the %s was refused: %v", what, result.Kind)
+	}
+	return err
+}
+
+// dataOwners returns the groups that own data shards, and those shards.
+func (t *Tasks) dataOwners() (groups []ids.Group, subs map[ids.Group][]ids.Subgroup) {
+	groups, subs = t.cfg.Router.Owners()
+	names := groups[0]
+	if subs[names] = subs[names][1:]; len(subs[names]) == 0 {
+		groups = groups[1:]
+	}
+	return groups, subs
+}
+
+// Every calls fn once per period until ctx ends.
+func Every(ctx context.Context, period time.Duration, fn func()) {
+	tick := time.NewTicker(period)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+			fn()
+		}
+	}
+}
+
+// Sleep waits for d. It fails with errs.Interrupted if ctx ends first.
+func Sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-ctx.Done():
+		return errs.New(errs.Interrupted, "this node is stopping")
+	case <-time.After(d):
+		return nil
+	}
+}

@@ -1,0 +1,9 @@
+// Package remote runs a node's code at a replica of any group: typed calls on top of
+// router.Router.Call, with requests and responses in JSON. Only nodes may make them.
+//
+// # Invariants
+//
+//	RM1  A caller gets the handler's error with its kind and hint.
+//	RM2  A response that depends on a subgroup comes from a replica that owned the subgroup before
+//	     and after the handler ran.
+package remote

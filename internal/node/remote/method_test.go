@@ -1,0 +1,54 @@
+package remote
+
+import (
+	"context"
+	"testing"
+
+	"dfs/internal/errs"
+	"dfs/internal/fsmachine"
+	"dfs/internal/hint"
+	"dfs/internal/ids"
+	"dfs/shards/group"
+	"dfs/shards/router"
+	"dfs/shards/router/routertest"
+	"dfs/versionlog"
+)
+
+// RM1, RM2.
+func TestCall(t *testing.T) {
+	const where Method[string, ids.Group] = "where"
+	entered, moved := make(chan struct{}), make(chan struct{})
+	c := routertest.New(t, routertest.Config{
+		App: fsmachine.Machine{}, Shards: 1, Groups: 2,
+		OnStart: func(r *router.Router, _ *group.Replica, _ *versionlog.Log) {
+			where.Handle(r, func(_ context.Context, r *group.Replica, q string) (ids.Group, error) {
+				if q == "fail" {
+					return 0, hint.Add(errs.New(errs.Unavailable, "not now"), "try later")
+				}
+				if r.ID == group.Root {
+					close(entered)
+					<-moved
+				}
+				return r.ID, nil
+			})
+		},
+	})
+	caller, answer := c.Router(9), make(chan ids.Group)
+	_, err := where.Call(t.Context(), caller, 1, "fail")
+	if errs.KindOf(err) != errs.Unavailable || err.Error() != "not now" || hint.Of(err) != "try later" {
+		t.Errorf("error %q with hint %q", err, hint.Of(err))
+	}
+	if _, err := where.Call(t.Context(), caller, 1, "", ids.Namespace); errs.KindOf(err) != errs.Moved {
+		t.Errorf("call to a group that lacks the subgroup: %v", err)
+	}
+	go func() {
+		g, _ := where.CallNamespace(t.Context(), caller, "")
+		answer <- g
+	}()
+	<-entered
+	c.Move(1, ids.Namespace)
+	close(moved)
+	if g := <-answer; g != 1 {
+		t.Errorf("group %d answered after the move", g)
+	}
+}

@@ -1,0 +1,47 @@
+package group
+
+import (
+	"fmt"
+
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+)
+
+var actionNames = map[Action]string{
+	Begin: "begin", Import: "import", Seal: "seal", Activate: "activate", Drop: "drop",
+}
+
+// Describe formats a logged operation with dataLen bytes of data on one line. application formats
+// the operations of the application.
+func Describe(op []byte, dataLen int, application func(op []byte) string) string {
+	if isBare(op) {
+		return application(op)
+	}
+	d := codec.NewDecoder(op[min(2, len(op)):])
+	switch {
+	case isCode(op, codeEnvelope):
+		if e, ok := decodeEnvelope(op); ok {
+			text := fmt.Sprintf("refused (%v)", e.Refusal)
+			if e.Refusal == errs.OK {
+				text = application(e.Op)
+			}
+			return fmt.Sprintf("%s [for %d.%d.%d stream=%d epoch=%d]",
+				text, e.Origin, e.Incarnation, e.Counter, e.Stream, e.Epoch)
+		}
+	case isCode(op, codePut):
+		key, revision := d.Bytes(maxRegistryKey), d.Uvarint()
+		if value := d.Take(d.Len()); d.Done() {
+			return fmt.Sprintf("registry key=%q revision=%d (%d bytes)", key, revision, len(value))
+		}
+	case isCode(op, codeFence):
+		if origin, mount := d.Uint32(), d.Uint32(); d.Done() {
+			return fmt.Sprintf("fence origin=%d mount=%d", origin, mount)
+		}
+	case isCode(op, codeStep):
+		if s, ok := decodeStep(op, dataLen); ok && actionNames[s.Action] != "" {
+			return fmt.Sprintf("%s move=%d attempt=%d seq=%d pieces=%d rows=%d",
+				actionNames[s.Action], s.Move, s.Attempt, s.Seq, len(s.Pieces), len(s.Rows))
+		}
+	}
+	return fmt.Sprintf("cannot decode: malformed group operation of %d bytes", len(op))
+}
