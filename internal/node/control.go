@@ -36,7 +36,6 @@ type controlAPI struct {
 	// These are set during recovery. Only requests that have passed the gate may use them.
 	storage *storage
 	engine  *shards.Node
-	host    *replicas.Host
 	feed    *changefeed.Feed
 	clients *clientBackend
 	tasks   *maintenance.Tasks

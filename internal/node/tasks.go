@@ -37,5 +37,5 @@ func (n *instance) openTasks() {
 			Replica: r.Replica, Storage: r.Storage, Dir: r.Dir.Path, Logger: r.Logger, IsLeader: r.IsLeader,
 		})
 	})
-	n.api.tasks, n.api.feed, n.api.host = tasks, feed, n.host
+	n.api.tasks, n.api.feed = tasks, feed
 }
