@@ -62,6 +62,7 @@ func (f *filesystem) beginChange(sub ids.Subgroup, op []byte, end func(Result, e
 	}
 	call.Then(func() {
 		res, err := call.Wait(context.Background()) // already complete
+		f.ops.completed(sub)
 		if err == nil && res.Kind != errs.OK {
 			err = res.Kind
 		}

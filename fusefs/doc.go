@@ -166,6 +166,8 @@
 //	     subgroups, and an unavailable group delays neither unmounting nor reaping in the others.
 //	U29  No path, in the current state or in history, leads out of Config.Root.
 //	U30  With Config.ReadOnly, the mount submits only lock operations and releases of orphans.
+//	U31  Two requests share a read of the namespace only within one system call, and only if this
+//	     mount has not changed the namespace in between.
 //
 // # Locking
 //

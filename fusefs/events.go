@@ -78,6 +78,7 @@ func (f *filesystem) onMissedOps(sub ids.Subgroup) {
 		f.notifier.onMissedOps(sub)
 	}
 	if sub == ids.Namespace {
+		f.walks.changes.Add(1)
 		f.history.rules.epoch.Add(1)
 		f.ruleChanges.Add(1)
 		f.quotas.reset()

@@ -33,6 +33,7 @@ type filesystem struct {
 	ops       *submitter
 	coalescer *writeCoalescer
 	history   *history
+	walks     pathWalks
 
 	// Coherence of the kernel's caches.
 	pages      *pageInvalidator
@@ -79,7 +80,10 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 	f.history = newHistory(store, f.reads, f.nodes, cfg.History, cfg.Zone)
 	f.pages = newPageInvalidator(ctx, store, f.reads, f.nodes, f.log, cfg.MountPoint)
 	f.coalescer = newWriteCoalescer(store, f.pages.trackWrite, cfg.Logger)
-	f.ops = &submitter{ctx: ctx, store: store, coalescer: f.coalescer, notifier: f.notifier, tasks: f.tasks}
+	f.ops = &submitter{
+		ctx: ctx, store: store, coalescer: f.coalescer, notifier: f.notifier, tasks: f.tasks,
+		walks: &f.walks,
+	}
 	f.follower = newRenameFollower(store, f.nodes, &f.history.dirNames, f.notifier)
 	f.writeback = newWriteback(store, f.twins, f.tasks, f.pages.dropPages, cfg.Logger)
 	f.merger = &pageMerger{

@@ -11,6 +11,7 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/internal/objects"
 	"dfs/namespace"
 )
@@ -74,7 +75,11 @@ func (f *filesystem) liveEntry(
 	ctx context.Context, parent *node, name string, thread uint32, out *fuse.EntryOut,
 ) error {
 	before := f.attrLeases.epoch()
-	ino, inode, err := f.reads.resolveName(ctx, parent, name)
+	var r index.Reader
+	if f.sharesWalkReads() {
+		r = f.walks.take(thread, parent)
+	}
+	ino, inode, err := f.reads.resolveName(ctx, r, parent, name)
 	if err != nil {
 		return err
 	}
@@ -101,6 +106,11 @@ func (f *filesystem) liveEntry(
 		out.SetAttrTimeout(attrs)
 	}
 	return nil
+}
+
+// sharesWalkReads reports whether every LOOKUP follows a GETATTR of its directory; see pathWalks.
+func (f *filesystem) sharesWalkReads() bool {
+	return f.cfg.Cache == 0 && isRemote(f.store, ids.Namespace)
 }
 
 // leaseAttrs returns how long the kernel may cache the attributes in a lookup reply.
@@ -222,9 +232,13 @@ func (f *filesystem) attr(ctx context.Context, n *node, out *fuse.Attr) (inode n
 	if n.virtual() {
 		return inode, f.history.virtualAttr(ctx, n, out)
 	}
+	changes := f.walks.changes.Load()
 	r, err := f.reads.forTraversal(ctx, n)
 	if err != nil {
 		return inode, err
+	}
+	if f.sharesWalkReads() {
+		f.walks.record(ctx, n, r, changes)
 	}
 	inode, err = namespace.Stat(r, n.ino)
 	if err != nil {

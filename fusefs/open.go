@@ -50,7 +50,7 @@ func (f *filesystem) openExisting(cancel <-chan struct{}, in *fuse.CreateIn, nam
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	ino, inode, err := f.reads.resolveName(ctx, parent, name)
+	ino, inode, err := f.reads.resolveName(ctx, nil, parent, name)
 	if err != nil {
 		return err
 	}

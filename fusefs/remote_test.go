@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -261,5 +262,38 @@ func TestRemoteHistoryIsNotPinned(t *testing.T) {
 	m.store.expireHistory()
 	if _, err := unix.Pread(fd, buf, 0); err != unix.ESTALE {
 		t.Errorf("read at a discarded timestamp: %v", err)
+	}
+}
+
+// U31: the read of one system call does not serve the next.
+func TestPathWalkSeesRemoteChanges(t *testing.T) {
+	m, _ := mountRemote(t)
+	m.sh(t, "mkdir d")
+	dir, err := os.Open(filepath.Join(m.dir, "d"))
+	must(t, err)
+	defer dir.Close()
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	for i := range 20 {
+		var st unix.Stat_t
+		must(t, unix.Fstat(int(dir.Fd()), &st))
+		op := namespace.Create{Parent: ids.Ino(st.Ino), Name: fmt.Sprint(i), Mode: unix.S_IFREG | 0o644}
+		m.store.mustFrom(fakeOther, ids.Namespace, op.Encode())
+		must(t, unix.Fstatat(int(dir.Fd()), op.Name, &st, 0))
+	}
+}
+
+// U31: a LOOKUP that waited for the directory's lock sees the change made under that lock.
+func TestLookupAfterOwnChange(t *testing.T) {
+	w := newWire(t)
+	s := newRemoteStore(w.store)
+	w.proxy.Store = s
+	s.OnApply(w.f.onApply)
+	walker := fuse.InHeader{NodeId: uint64(rootID), Caller: fuse.Caller{Pid: uint32(os.Getpid())}}
+	var entry fuse.EntryOut
+	w.f.GetAttr(nil, &fuse.GetAttrIn{InHeader: walker}, new(fuse.AttrOut))
+	w.f.Mkdir(nil, &fuse.MkdirIn{InHeader: fuse.InHeader{NodeId: uint64(rootID)}, Mode: 0o755}, "d", &entry)
+	if status := w.f.Lookup(nil, &walker, "d", &entry); !status.Ok() {
+		t.Error(status)
 	}
 }

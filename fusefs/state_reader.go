@@ -76,13 +76,15 @@ func (sr *stateReader) namespaceAt(ctx context.Context, t hlc.Timestamp) (index.
 	return r, nil
 }
 
-// resolveName returns the inode with a name in a live directory.
+// resolveName returns the inode with a name in a live directory. r is the current namespace, or nil
+// if the caller has not read it.
 func (sr *stateReader) resolveName(
-	ctx context.Context, parent *node, name string,
+	ctx context.Context, r index.Reader, parent *node, name string,
 ) (ino ids.Ino, inode namespace.Inode, err error) {
-	r, err := sr.latest(ctx, ids.Namespace)
-	if err != nil {
-		return 0, inode, err
+	if r == nil {
+		if r, err = sr.latest(ctx, ids.Namespace); err != nil {
+			return 0, inode, err
+		}
 	}
 	if ino, _, err = namespace.Lookup(r, parent.ino, name); err != nil {
 		return 0, inode, err

@@ -15,6 +15,7 @@ type submitter struct {
 	coalescer *writeCoalescer
 	notifier  *notifier // nil without Config.Cache
 	tasks     *backgroundTasks
+	walks     *pathWalks
 }
 
 // submit submits an operation without waiting for its delivery.
@@ -38,6 +39,7 @@ func (s *submitter) do(ctx context.Context, sub ids.Subgroup, op []byte) (Result
 		return Result{}, err
 	}
 	res, err := await(ctx, call)
+	s.completed(sub)
 	if errs.KindOf(err) == errs.Interrupted && s.notifier != nil {
 		s.tasks.start(func() { s.notifier.awaitAbandoned(s.ctx, call, sub, op) })
 	}
@@ -45,6 +47,13 @@ func (s *submitter) do(ctx context.Context, sub ids.Subgroup, op []byte) (Result
 		err = res.Kind
 	}
 	return res, err
+}
+
+// completed must be called before the kernel learns the result of an operation.
+func (s *submitter) completed(sub ids.Subgroup) {
+	if sub == ids.Namespace {
+		s.walks.changes.Add(1)
+	}
 }
 
 // sync waits until all submitted operations, and all completed operations on subs, are durable on

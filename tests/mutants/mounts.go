@@ -16,6 +16,8 @@ var mounts = []mutant{
 		"q.reads.catchUp(ctx, dataShards(q.store))", "nil"),
 	one("a remote timestamp counts as pinned", "./fusefs TestRemoteHistoryIsNotPinned", "fusefs/pins.go",
 		"u.pin.Covers(ino) && m.local()", "u.pin.Covers(ino)"),
+	one("a lookup reuses a state from before the mount's own change", "./fusefs TestLookupAfterOwnChange",
+		"fusefs/path_walks.go", "step.changes != w.changes.Load() || ", ""),
 	one("history shows a directory from before it entered the root", "./fusefs TestSubdirectoryMount",
 		"fusefs/history_rules.go", "return s, errOutsideRoot", "return s, nil"),
 }

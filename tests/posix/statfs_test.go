@@ -2,7 +2,6 @@ package posix
 
 import (
 	"fmt"
-	"math"
 	"os"
 	"path/filepath"
 	"testing"
@@ -23,11 +22,13 @@ func TestStatFS(t *testing.T) {
 	}
 	used := func(st *unix.Statfs_t) float64 { return float64(st.Blocks-st.Bfree) * float64(st.Bsize) }
 	// Other processes write to the disk too, and some space is reserved for the log.
-	const tolerance = 4 << 30
-	if d := used(&before) - used(&disk); math.Abs(d) > tolerance {
+	share := max(1, float64(*nodesFlag)/float64(*replicasFlag)) // every node counts the same disk
+	tolerance := share * (4 << 30)
+	if d := used(&before) - used(&disk); d < -tolerance || d > (share-1)*used(&disk)+tolerance {
 		t.Errorf("mount reports %.0f bytes used, disk %.0f", used(&before), used(&disk))
 	}
-	if avail := float64(disk.Bavail) * float64(disk.Bsize); float64(before.Bavail)*float64(before.Bsize) > avail+tolerance {
+	avail := share * float64(disk.Bavail) * float64(disk.Bsize)
+	if float64(before.Bavail)*float64(before.Bsize) > avail+tolerance {
 		t.Errorf("%d blocks are free, more than the disk has", before.Bavail)
 	}
 	const files = 50
