@@ -47,6 +47,7 @@ type cluster struct {
 	registry *snapshot
 	current  *task // the running task, or nil
 	trace    trace
+	charging bool // the machines pay their costs
 
 	// These do nothing by default.
 	onStart   func(*process) // starts the applications of a process

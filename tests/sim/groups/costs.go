@@ -18,6 +18,7 @@ type costs struct {
 	requestCost time.Duration // CPU time of the application for one operation
 	kibCost     time.Duration // CPU time to send or to log 1 KiB
 	diskRate    int64         // bytes per second that a sync writes; 0 for no limit
+	slowdown    float64       // CPU work takes 1+slowdown times as long
 }
 
 // A resource does one piece of work at a time.
@@ -33,7 +34,11 @@ func (r *resource) use(now, work time.Duration) time.Duration {
 }
 
 // spend charges the machine's processor. The process does not run again until that time is over.
-func (m *machine) spend(d time.Duration) { m.cpu.use(m.c.now(), d) }
+func (m *machine) spend(d time.Duration) {
+	if m.c.charging {
+		m.cpu.use(m.c.now(), d+time.Duration(m.slowdown*float64(d)))
+	}
+}
 
 func (m *machine) received() { m.spend(m.packetCost) }
 

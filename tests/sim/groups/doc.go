@@ -26,6 +26,13 @@
 // root group. The loops of packages replicas and rebalance are rewritten as coroutines. Retention,
 // full and failing disks, timeouts of calls, and races between goroutines are not covered.
 //
+// # Costs
+//
+// A testbed (load.go) is the same cluster without faults and checkers, in which work takes virtual
+// time on each node's processor, disk and link. docs/scaling.md has the results.
+//
+//	go test -v ./tests/sim/groups -run TestScaling -args -plots=$PWD/docs/scaling
+//
 // Invariants
 //
 //	GS1  An operation takes effect at most once, and its caller gets the result of that execution.
@@ -42,4 +49,6 @@
 //	     after a crash or the deletion of a group.
 //	GS9  Before a current read shows a change to a key that was read earlier, the observer hears of it.
 //	GS10 The same seed gives the same run.
+//	GS11 Throughput grows with the nodes, within the default memory limit for each. A slow node or
+//	     link slows only its own groups.
 package groups

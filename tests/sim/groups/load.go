@@ -1,0 +1,186 @@
+package groups
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/fabric/sim"
+	"dfs/internal/fsmachine"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/shards"
+	"dfs/shards/placement"
+	"dfs/shards/router"
+)
+
+// The machines of a testbed. docs/scaling.md lists these figures.
+var standardCosts = costs{
+	stepCost: 3 * time.Microsecond, memberCost: 20 * time.Nanosecond, packetCost: 4 * time.Microsecond,
+	recordCost: 8 * time.Microsecond, requestCost: 10 * time.Microsecond, kibCost: 300 * time.Nanosecond,
+	diskRate: 1e9,
+}
+
+const (
+	linkRate    = 1_250_000_000 // bytes per second in each direction
+	linkDelay   = 25 * time.Microsecond
+	syncDelay   = 200 * time.Microsecond
+	wakeupDelay = 10 * time.Microsecond
+	diskBytes   = 1 << 40
+)
+
+// A testbed is a cluster without faults for measurements in virtual time. Its engines have the
+// settings of real nodes. Work is free until measure.
+type testbed struct {
+	*cluster
+	written []int // writes that each node has completed, by index
+}
+
+// newTestbed returns a cluster that has not started. replicas is that of the root group.
+func newTestbed(nodes, replicas int) *testbed {
+	p := parameters{
+		app: fsmachine.Machine{}, rootRing: 16 << 20, segmentSize: 16 << 20, steady: true,
+		engine: shards.Config{Shards: 128, Replicas: replicas, RingBytes: 8 << 20},
+		wakeup: wakeupDelay, sync: syncDelay, link: linkDelay, access: time.Millisecond, routes: time.Millisecond,
+	}
+	network := sim.Config{Seed: 1, MinDelay: int64(linkDelay * 4 / 5), MaxDelay: int64(linkDelay * 6 / 5)}
+	b := &testbed{cluster: newCluster(p, rand.New(rand.NewPCG(1, 1)), network, nodes, 0), written: make([]int, nodes)}
+	for _, m := range b.machines {
+		m.costs = standardCosts
+		b.net.SetRate(m.id, linkRate, linkRate)
+	}
+	return b
+}
+
+func (b *testbed) runUntil(what string, done func() bool) {
+	for end := b.now() + time.Minute; !done(); b.runFor(5*time.Millisecond, nil) {
+		if b.now() > end {
+			fail("GS7: timeout while waiting for %s", what)
+		}
+	}
+}
+
+// start waits until all nodes are in one view.
+func (b *testbed) start() {
+	for _, m := range b.machines {
+		m.start()
+	}
+	b.runUntil("a view", func() bool {
+		return !slices.ContainsFunc(b.machines, func(m *machine) bool {
+			return len(m.process.view.Members) < len(b.nodes) || !m.process.root.Engine.Serving()
+		})
+	})
+}
+
+// facts returns the planner's input.
+func (b *testbed) facts() placement.Cluster {
+	c := placement.Cluster{
+		Now: b.machines[0].physical(), Born: epoch, Shards: b.engine.Shards, Replicas: b.engine.Replicas,
+		Actual: map[ids.Group][]ids.NodeID{},
+	}
+	for _, id := range b.nodes {
+		c.Nodes = append(c.Nodes, placement.Node{ID: id, Capacity: diskBytes, Free: diskBytes / 2})
+	}
+	for id, r := range b.registry.records {
+		if r.View > 0 {
+			c.Actual[id] = r.Nodes
+		}
+	}
+	return c
+}
+
+// plan carries out the plans of package placement, and returns the shards in which each node then
+// creates its files.
+func (b *testbed) plan() func(ids.NodeID) []ids.Subgroup {
+	b.runUntil("the planner", func() bool {
+		b.edit(func(s *snapshot) bool { s.layout = placement.Plan(s.layout, b.facts()); return true })
+		return b.facts().Settled(b.registry.layout) && len(b.registry.layout.Moves) == 0
+	})
+	disks := map[ids.NodeID]placement.Disk{}
+	for _, id := range b.nodes {
+		disks[id] = placement.Disk{Total: diskBytes, Free: diskBytes / 2}
+	}
+	routes := placement.NewMap(b.registry.layout, b.facts(), disks)
+	return func(id ids.NodeID) []ids.Subgroup {
+		if subs := routes.Preferred(id, nil); subs != nil {
+			return subs
+		}
+		return []ids.Subgroup{ids.Subgroup(1 + int(id)%b.engine.Shards)}
+	}
+}
+
+// arrange creates a group on each set of nodes, and moves shard i to group i, counting from 1.
+func (b *testbed) arrange(sets ...[]ids.NodeID) {
+	b.edit(func(s *snapshot) bool {
+		l := &s.layout
+		l.Owner = make([]ids.Group, b.engine.Shards+1)
+		for _, nodes := range sets {
+			l.LastGroup, l.LastMove = l.LastGroup+1, l.LastMove+1
+			l.Groups = append(l.Groups, placement.Group{ID: l.LastGroup, Nodes: nodes})
+			l.Moves = append(l.Moves, placement.Move{
+				ID: l.LastMove, To: l.LastGroup, Shards: []ids.Subgroup{ids.Subgroup(l.LastGroup)}, Phase: placement.Copying,
+			})
+		}
+		return true
+	})
+	b.runUntil("the moves", func() bool { return len(b.registry.layout.Moves) == 0 })
+}
+
+// A load is what the writers of each node do. Each overwrites the start of its own files, in turn.
+type load struct {
+	shards  func(ids.NodeID) []ids.Subgroup
+	writers int
+	window  int // writes that a writer has in flight
+	bytes   int
+	fsync   bool          // a writer syncs after each write
+	period  time.Duration // of the measurement, which follows a warm-up of half as long
+}
+
+// measure returns the writes per second that each node completes.
+func (b *testbed) measure(l load) []float64 {
+	b.runFor(10*time.Millisecond, nil)
+	b.charging = true
+	for i, m := range b.machines {
+		for n := range l.writers {
+			m.process.spawn(func() { b.write(m.process, l, ids.Ino((i*l.writers+n+1)<<16)) })
+		}
+	}
+	b.runFor(l.period/2, nil)
+	clear(b.written)
+	b.runFor(l.period, nil)
+	var rates []float64
+	for _, n := range b.written {
+		rates = append(rates, float64(n)/l.period.Seconds())
+	}
+	return rates
+}
+
+// write is one writer, whose inode numbers begin at first.
+func (b *testbed) write(p *process, l load, first ids.Ino) {
+	ctx, subs, data := context.Background(), l.shards(p.id), make([]byte, l.bytes)
+	check := func(err error) {
+		if err != nil {
+			fail("GS7: a write on %s failed: %v", name(p.id), err)
+		}
+	}
+	var calls []*router.Call
+	for i := 0; ; i++ {
+		sub := subs[i%len(subs)]
+		p.spend(p.requestCost)
+		call, err := p.router.Foreground().Submit(ctx, sub, objects.Write{Ino: first + ids.Ino(sub)}.Encode(), data)
+		check(err)
+		if calls = append(calls, call); l.fsync {
+			check(p.router.Sync(ctx, sub))
+		}
+		if len(calls) == l.window {
+			result, err := calls[0].Wait(ctx)
+			if check(err); result.Kind != errs.OK {
+				check(result.Kind)
+			}
+			calls = calls[1:]
+			b.written[p.id-1]++
+		}
+	}
+}

@@ -1,0 +1,210 @@
+package groups
+
+import (
+	"flag"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"testing"
+	"time"
+
+	"dfs/internal/ids"
+	"dfs/internal/node/config"
+)
+
+var plotsFlag = flag.String("plots", "",
+	"run the experiments of docs/scaling.md at full size, which takes minutes, and write their plots to this directory")
+
+// sizes returns the values of an experiment's parameter: all with -plots, and otherwise two.
+func sizes(quick int, all ...float64) []float64 {
+	if *plotsFlag == "" {
+		return []float64{all[0], all[quick]}
+	}
+	return all
+}
+
+// onTestbed runs fn on a new testbed, and returns its result.
+func onTestbed(t *testing.T, nodes, replicas int, fn func(*testbed) []float64) (rates []float64) {
+	t.Helper()
+	defer debug.SetGCPercent(debug.SetGCPercent(25)) // most of the heap is rings that are never touched
+	b := newTestbed(nodes, replicas)
+	if failed := b.try(func() { b.start(); rates = fn(b) }); failed != "" {
+		t.Fatalf("%d nodes, after %v: %s\n%s", nodes, b.now(), failed, b.trace.last())
+	}
+	return rates
+}
+
+// thousands returns the sum of rates, in thousands.
+func thousands(rates []float64) (sum float64) {
+	for _, r := range rates {
+		sum += r / 1000
+	}
+	return sum
+}
+
+func (p *plot) add(y ...float64) {
+	for i := range y {
+		p.series[i].y = append(p.series[i].y, y[i])
+	}
+}
+
+// change returns the last value of a series relative to the first.
+func (p *plot) change(series int) float64 {
+	y := p.series[series].y
+	return y[len(y)-1] / y[0]
+}
+
+func heap() uint64 {
+	var stats runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&stats)
+	return stats.HeapAlloc
+}
+
+const perSecond = "thousand writes/s"
+
+// The periods are short, because the simulator executes every write on every replica.
+var (
+	syncedWrites    = load{writers: 8, window: 1, bytes: 4096, fsync: true, period: 20 * time.Millisecond}
+	pipelinedWrites = load{writers: 1, window: 16, bytes: 4096, period: 20 * time.Millisecond}
+)
+
+func (l load) to(shards func(ids.NodeID) []ids.Subgroup) load {
+	l.shards = shards
+	return l
+}
+
+// GS11: throughput grows with the nodes, and each node stays within the default memory limit.
+func TestScalingWithNodes(t *testing.T) {
+	p := plot{
+		title: "4 KiB writes on every node, three replicas", xLabel: "nodes", yLabel: perSecond, linear: true,
+		x: sizes(2, 3, 6, 12, 24, 48, 96, 128), series: []series{{name: "write + fsync"}, {name: "write"}},
+	}
+	for _, x := range p.x {
+		nodes := int(x)
+		run := func(l load) float64 {
+			before := heap()
+			return thousands(onTestbed(t, nodes, 3, func(b *testbed) []float64 {
+				shards := b.plan()
+				size, most := (heap()-before)/uint64(nodes), 0
+				for _, m := range b.machines {
+					most = max(most, len(m.process.replicas)-1)
+				}
+				t.Logf("%d nodes: %d groups, at most %d on a node; %d MiB of heap per node",
+					nodes, len(b.registry.layout.Groups), most, size>>20)
+				if size > uint64(config.DefaultMemory) {
+					t.Errorf("GS11: a node needs %d MiB", size>>20)
+				}
+				return b.measure(l.to(shards))
+			}))
+		}
+		p.add(run(syncedWrites), run(pipelinedWrites))
+		for i, s := range p.series {
+			if want := map[int]float64{12: 2.5, 48: 12}[nodes]; p.change(i) < want {
+				t.Errorf("GS11: %s is %.1f times as fast on %d nodes as on 3, want %v", s.name, p.change(i), nodes, want)
+			}
+		}
+	}
+	p.save(t, "nodes")
+}
+
+// inThreeGroups runs a load on 9 nodes in disjoint groups, after impair has changed the first node.
+// It returns the throughput of that node's group, and the mean of the others.
+func inThreeGroups(t *testing.T, l load, impair func(*testbed)) (affected, others float64) {
+	rates := onTestbed(t, 9, 3, func(b *testbed) []float64 {
+		b.arrange(slices.Collect(slices.Chunk(b.nodes, 3))...)
+		impair(b)
+		return b.measure(l.to(func(id ids.NodeID) []ids.Subgroup { return []ids.Subgroup{ids.Subgroup(id+2) / 3} }))
+	})
+	return thousands(rates[:3]), thousands(rates[3:]) / 2
+}
+
+func checkIsolated(t *testing.T, p *plot) {
+	if p.change(0) > 0.9 || p.change(1) < 0.95 {
+		t.Errorf("GS11: the node's group keeps %.2f of its throughput, and the others %.2f", p.change(0), p.change(1))
+	}
+}
+
+// GS11: a congested link slows only the groups of its node.
+func TestScalingWithLinkContention(t *testing.T) {
+	p := plot{
+		title: "64 KiB writes while other traffic takes part of one node's link", linear: true,
+		xLabel: "share of the link that is taken, %", yLabel: "MB/s", x: sizes(3, 0, 25, 50, 75, 90),
+		series: []series{{name: "the group of that node"}, {name: "each other group"}},
+	}
+	l := load{writers: 1, window: 8, bytes: 64 << 10, period: 40 * time.Millisecond}
+	for _, taken := range p.x {
+		affected, others := inThreeGroups(t, l, func(b *testbed) {
+			left := int64(linkRate * (100 - taken) / 100)
+			b.net.SetRate(1, left, left)
+		})
+		p.add(affected*float64(l.bytes)/1000, others*float64(l.bytes)/1000)
+	}
+	checkIsolated(t, &p)
+	p.save(t, "contention")
+}
+
+// GS11: a slow processor slows only the groups of its node.
+func TestScalingWithSlowMember(t *testing.T) {
+	p := plot{
+		title: "4 KiB writes with one slow node, before it is demoted", xLabel: "slowdown of that node's processor",
+		yLabel: perSecond, x: sizes(2, 1, 2, 4, 8, 16),
+		series: []series{{name: "the group of that node"}, {name: "each other group"}},
+	}
+	l := pipelinedWrites
+	for _, factor := range p.x {
+		l.period = pipelinedWrites.period * time.Duration(max(factor/4, 1))
+		p.add(inThreeGroups(t, l, func(b *testbed) { b.node(1).slowdown = factor - 1 }))
+	}
+	checkIsolated(t, &p)
+	p.save(t, "slow-member")
+}
+
+// GS11: groups on the same nodes share their capacity.
+func TestScalingWithOverlap(t *testing.T) {
+	p := plot{
+		title: "4 KiB writes in groups that all have the same 6 members", xLabel: "groups", yLabel: perSecond,
+		x:      sizes(1, 1, 2, 3, 6),
+		series: []series{{name: "each node writes to one group"}, {name: "each write goes to the next group"}},
+	}
+	for _, x := range p.x {
+		groups := int(x)
+		run := func(shards func(ids.NodeID) []ids.Subgroup) float64 {
+			return thousands(onTestbed(t, 6, 3, func(b *testbed) []float64 {
+				b.arrange(slices.Repeat([][]ids.NodeID{b.nodes}, groups)...)
+				return b.measure(pipelinedWrites.to(shards))
+			}))
+		}
+		p.add(run(func(id ids.NodeID) []ids.Subgroup { return []ids.Subgroup{ids.Subgroup(1 + int(id)%groups)} }),
+			run(func(ids.NodeID) []ids.Subgroup { return []ids.Subgroup{1, 2, 3, 4, 5, 6}[:groups] }))
+	}
+	if p.change(0) < 0.5 {
+		t.Errorf("GS11: %v groups have %.2f of the throughput of one", p.x[len(p.x)-1], p.change(0))
+	}
+	p.save(t, "overlap")
+}
+
+// GS11: the throughput of one group falls slowly with its size.
+func TestScalingOfOneGroup(t *testing.T) {
+	p := plot{
+		title: "64-byte writes by all members of one group", xLabel: "members", yLabel: perSecond,
+		x:      sizes(2, 2, 4, 8, 16, 32, 64, 128),
+		series: []series{{name: "256 writes in flight in the group"}, {name: "1 write in flight on each member"}},
+	}
+	for _, x := range p.x {
+		members := int(x)
+		run := func(window int) float64 {
+			return thousands(onTestbed(t, members, members, func(b *testbed) []float64 {
+				return b.measure(load{
+					shards: func(ids.NodeID) []ids.Subgroup { return []ids.Subgroup{1} }, writers: 1, window: window,
+					bytes: 64, period: time.Duration(30+members/2) * time.Millisecond,
+				})
+			}))
+		}
+		p.add(run(256/members), run(1))
+	}
+	if p.change(0) < 0.2 {
+		t.Errorf("GS11: %v members have %.2f of the throughput of two", p.x[len(p.x)-1], p.change(0))
+	}
+	p.save(t, "group-size")
+}
