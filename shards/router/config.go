@@ -48,6 +48,7 @@ type Config struct {
 	// A simulator sets these.
 	Monotonic func() time.Duration    // default the Go runtime's clock
 	Go        func(fn func())         // runs fn, which may block; default a new goroutine
+	Sleep     func(time.Duration)     // delays an event loop; default time.Sleep
 	Await     func(ready func() bool) // is called before blocking, and may return once ready does
 }
 
@@ -68,6 +69,9 @@ func (c Config) withDefaults() Config {
 	if c.Monotonic == nil {
 		start := time.Now()
 		c.Monotonic = func() time.Duration { return time.Since(start) }
+	}
+	if c.Sleep == nil {
+		c.Sleep = time.Sleep
 	}
 	if c.Go == nil {
 		c.Go = func(fn func()) { go fn() }

@@ -72,7 +72,7 @@ func (g *grants) await(sub ids.Subgroup, sender group.Sender) {
 	}
 	g.mu.Unlock()
 	if wait > 0 {
-		time.Sleep(wait)
+		g.cfg.Sleep(wait)
 	}
 }
 

@@ -26,7 +26,7 @@ const (
 	verbOpen             // start a session; fails with errs.Fenced if version was lost
 	verbClose            // end the session; there is no response
 	verbSubmit           // submit envelope and data
-	verbSync             // wait until all completed operations are durable
+	verbSync             // wait until all completed operations are durable; fails like verbOpen
 	verbReadLatest       // get a timestamp for a linearizable read
 	verbReadAt           // wait until the state at a timestamp is final
 	verbGet              // key

@@ -111,7 +111,7 @@ func (m *mover) begin(ctx context.Context) error {
 		step := group.Step{Action: group.Begin, Move: m.ID, Attempt: m.attempt}
 		_, err := m.router.control(ctx, m.To, sub, step.Encode(), nil, true)
 		if errs.KindOf(err) == errs.NotEmpty {
-			if err = m.router.drop(ctx, m.To, sub, m.ID, m.attempt); err == nil {
+			if _, err = m.router.drop(ctx, m.To, sub, m.ID, m.attempt); err == nil {
 				_, err = m.router.control(ctx, m.To, sub, step.Encode(), nil, true)
 			}
 		}
@@ -176,28 +176,46 @@ func (m *mover) finish(ctx context.Context) error {
 	}
 	for _, sub := range m.Shards {
 		if err == nil && !slices.ContainsFunc(m.exports, func(e *export) bool { return e.sub == sub && len(e.records) == 0 }) {
-			err = r.drop(ctx, m.To, sub, m.ID, 0)
+			_, err = r.drop(ctx, m.To, sub, m.ID, 0)
 		}
 	}
-	if err == nil {
-		_, err = r.roundTrip(ctx, m.To, request{verb: verbSync})
+	if err != nil {
+		return err
 	}
-	return err
+	return r.confirm(ctx, m.Move)
+}
+
+// confirm waits until the destination durably owns the subgroups. It fails with errs.Moved if the
+// destination has lost an activation in a crash.
+func (r *Router) confirm(ctx context.Context, m Move) error {
+	return r.requestAll(ctx, m.To, m.Shards, func(int) request { return request{verb: verbSync, limit: 1} })
 }
 
 // stepAll submits a step for each subgroup at once, and waits for all of them.
 func (m *mover) stepAll(ctx context.Context, g ids.Group, stepOf func(*export) group.Step) error {
-	var replies []*reply
-	m.router.mu.Lock()
+	var subs []ids.Subgroup
 	for _, e := range m.exports {
-		step := stepOf(e)
-		q := request{verb: verbControl, flags: flagAdmitted, sub: e.sub, key: step.Encode()}
-		replies = append(replies, m.router.connLocked(g).requestLocked(q, false))
+		subs = append(subs, e.sub)
 	}
-	m.router.unlock()
+	return m.router.requestAll(ctx, g, subs, func(i int) request {
+		step := stepOf(m.exports[i])
+		return request{verb: verbControl, flags: flagAdmitted, key: step.Encode()}
+	})
+}
+
+// requestAll sends a request for each of subs at once, and waits for all of them.
+func (r *Router) requestAll(ctx context.Context, g ids.Group, subs []ids.Subgroup, requestOf func(int) request) error {
+	var replies []*reply
+	r.mu.Lock()
+	for i, sub := range subs {
+		q := requestOf(i)
+		q.sub = sub
+		replies = append(replies, r.connLocked(g).requestLocked(q, false))
+	}
+	r.unlock()
 	for i, reply := range replies {
 		if _, err := reply.wait(ctx); err != nil {
-			return errs.Wrap(errs.KindOf(err), err, "hand over subgroup %d in group %d", m.exports[i].sub, g)
+			return errs.Wrap(errs.KindOf(err), err, "hand over subgroup %d in group %d", subs[i], g)
 		}
 	}
 	return nil
@@ -218,15 +236,31 @@ func (r *Router) control(
 // name the destination, or the destination's once the move was abandoned. moveID is that of the move
 // (see group.Replica.LastMove). Drop fails with errs.Stale if a later move has begun.
 func (r *Router) Drop(ctx context.Context, replica *group.Replica, sub ids.Subgroup, moveID uint64) error {
-	return r.drop(ctx, replica.ID, sub, moveID, math.MaxUint64)
+	return r.durably(ctx, replica.ID, func() (*response, error) {
+		return r.drop(ctx, replica.ID, sub, moveID, math.MaxUint64)
+	})
 }
 
-func (r *Router) drop(ctx context.Context, g ids.Group, sub ids.Subgroup, moveID, attempt uint64) error {
+// durably repeats submit until the operation whose response it returns is durable in a group.
+func (r *Router) durably(ctx context.Context, g ids.Group, submit func() (*response, error)) error {
+	for {
+		p, err := submit()
+		if err != nil {
+			return err
+		}
+		_, err = r.roundTrip(ctx, g, request{verb: verbSync, version: p.version})
+		if errs.KindOf(err) != errs.Fenced || r.Err() != nil {
+			return err
+		}
+	}
+}
+
+func (r *Router) drop(ctx context.Context, g ids.Group, sub ids.Subgroup, moveID, attempt uint64) (*response, error) {
 	step := group.Step{Action: group.Drop, Move: moveID, Attempt: attempt}
 	for {
 		p, err := r.control(ctx, g, sub, step.Encode(), nil, true)
 		if err != nil || !bytes.Equal(p.body, []byte{1}) {
-			return err
+			return p, err
 		}
 	}
 }
@@ -239,10 +273,7 @@ func (r *Router) Fence(ctx context.Context, origin ids.NodeID, mount uint32) err
 	slices.Sort(groups)
 	op := group.Fence{Origin: origin, Mount: mount}.Encode()
 	for _, g := range slices.Compact(groups) {
-		_, err := r.control(ctx, g, 0, op, nil, true)
-		if err == nil {
-			_, err = r.roundTrip(ctx, g, request{verb: verbSync})
-		}
+		err := r.durably(ctx, g, func() (*response, error) { return r.control(ctx, g, 0, op, nil, true) })
 		if err != nil && errs.KindOf(err) != errs.Moved { // a deleted group needs no fence
 			return errs.Wrap(errs.KindOf(err), err, "fence node %d in group %d", origin, g)
 		}

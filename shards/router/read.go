@@ -258,31 +258,17 @@ func (r *Router) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []by
 	v.scan(v.request(verbHistoryKeys, from, to), func(row group.Row) bool { return fn(row.Key) })
 }
 
-// The pages of a remote scan grow, since many callers stop early.
-const firstPageRows, maxPageRows = 128, 8192
+// The pages of a scan grow, since many callers stop early.
+const firstLocalPageRows, firstPageRows, maxPageRows = 8, 128, 8192
 
-// scan calls fn for the rows that q selects, until fn returns false.
+// scan calls fn for the rows that q selects, until fn returns false. fn may wait for a group, which
+// may be waiting for its local replica to restart. So only the root's replica stays open meanwhile.
 func (v *reader) scan(q request, fn func(group.Row) bool) {
-	if v.acquire() {
-		var last group.Row
-		visited, stopped := false, false
-		eachRow(v.replica, v.rows, &q, func(row group.Row) bool {
-			if !v.valid() {
-				return false
-			}
-			last.Key, last.Since, visited = append(last.Key[:0], row.Key...), row.Since, true
-			stopped = !fn(row)
-			return !stopped
-		})
-		if v.release() || stopped {
-			return
-		}
-		if visited {
-			q.continueAfter(last)
-		}
+	if v.replica != nil && v.replica.ID == group.Root && v.scanInPlace(&q, fn) {
+		return
 	}
-	for q.limit = firstPageRows; ; q.limit = min(4*q.limit, maxPageRows) {
-		p, err := v.router.ask(context.Background(), q, true)
+	for q.limit = firstLocalPageRows; ; q.limit = min(4*q.limit, maxPageRows) {
+		p, err := v.page(&q)
 		if err != nil {
 			return
 		}
@@ -296,6 +282,42 @@ func (v *reader) scan(q request, fn func(group.Row) bool) {
 		}
 		q.continueAfter(p.rows[len(p.rows)-1])
 	}
+}
+
+// scanInPlace scans the local replica without copying, and reports whether the scan is over.
+// Otherwise q selects the rest.
+func (v *reader) scanInPlace(q *request, fn func(group.Row) bool) bool {
+	if !v.acquire() {
+		return false
+	}
+	var last group.Row
+	visited, stopped := false, false
+	eachRow(v.replica, v.rows, q, func(row group.Row) bool {
+		if !v.valid() {
+			return false
+		}
+		last.Key, last.Since, visited = append(last.Key[:0], row.Key...), row.Since, true
+		stopped = !fn(row)
+		return !stopped
+	})
+	over := v.release() || stopped
+	if visited && !over {
+		q.continueAfter(last)
+	}
+	return over
+}
+
+// page returns the first rows that q selects.
+func (v *reader) page(q *request) (*response, error) {
+	if v.acquire() {
+		p, size := &response{}, 0
+		eachRow(v.replica, v.rows, q, func(row group.Row) bool { return p.addRow(row, q.limit, &size) })
+		if v.release() {
+			return p, nil
+		}
+	}
+	q.limit = max(q.limit, firstPageRows)
+	return v.router.ask(context.Background(), *q, true)
 }
 
 // continueAfter makes a scan skip the rows up to and including row.

@@ -22,7 +22,7 @@ func (r *Router) Recreate(ctx context.Context, m Move) error {
 			_, err := r.control(ctx, m.To, sub, s.Encode(), nil, true)
 			return err
 		}
-		err := r.drop(ctx, m.To, sub, m.ID, attempt)
+		_, err := r.drop(ctx, m.To, sub, m.ID, attempt)
 		if err == nil {
 			err = step(group.Begin)
 		}
@@ -33,6 +33,5 @@ func (r *Router) Recreate(ctx context.Context, m Move) error {
 			return errs.Wrap(errs.KindOf(err), err, "recreate subgroup %d in group %d", sub, m.To)
 		}
 	}
-	_, err = r.roundTrip(ctx, m.To, request{verb: verbSync})
-	return err
+	return r.confirm(ctx, m)
 }

@@ -65,7 +65,7 @@ func (s *session) read(q *request) (*response, error) {
 
 func (s *session) execute(q *request) (*response, error) {
 	switch q.verb {
-	case verbOpen:
+	case verbOpen, verbSync:
 		return s.checkVersion(q)
 	case verbCall:
 		return s.call(q)
@@ -90,7 +90,7 @@ func (s *session) execute(q *request) (*response, error) {
 	return p, err
 }
 
-// checkVersion fails the session with errs.Fenced if the log lacks q.version.
+// checkVersion fails the request with errs.Fenced if the log lacks q.version.
 func (s *session) checkVersion(q *request) (*response, error) {
 	switch _, err := s.replica.Engine.TimeOf(q.version); errs.KindOf(err) {
 	case errs.OK, errs.Stale:
@@ -130,12 +130,16 @@ func (s *session) rows(q *request) (*response, error) {
 	}
 	size := 0
 	eachRow(s.replica, rowsOf(s.replica, q.sub, q.at, q.flags), q, func(row group.Row) bool {
-		p.more = len(p.rows) >= max(q.limit, 1) || size >= pageBytes
-		if !p.more {
-			row.Key, row.Value = bytes.Clone(row.Key), bytes.Clone(row.Value)
-			p.rows, size = append(p.rows, row), size+16+len(row.Key)+len(row.Value)
-		}
-		return !p.more
+		return p.addRow(row, q.limit, &size)
 	})
 	return p, nil
+}
+
+// addRow copies a row into a page of size bytes so far, unless the page is full.
+func (p *response) addRow(row group.Row, limit int, size *int) bool {
+	if p.more = len(p.rows) >= max(limit, 1) || *size >= pageBytes; !p.more {
+		row.Key, row.Value = bytes.Clone(row.Key), bytes.Clone(row.Value)
+		p.rows, *size = append(p.rows, row), *size+16+len(row.Key)+len(row.Value)
+	}
+	return !p.more
 }

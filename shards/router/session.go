@@ -182,9 +182,7 @@ func (s *session) handle(q *request) {
 		s.submit(q, s.seal(q))
 	case q.verb == verbControl:
 		s.control(q)
-	case q.verb == verbOpen:
-		s.open(q)
-	case q.verb == verbSync:
+	case q.verb == verbOpen || q.verb == verbSync:
 		s.sync(q)
 	case q.verb == verbReadLatest:
 		holder := group.Sender{Origin: s.origin, Incarnation: q.envelope.Incarnation}
@@ -324,25 +322,21 @@ func (s *session) synced(q *request, fn func()) {
 	})
 }
 
-// sync serves verbSync. With a limit, it also checks that the group still owns the subgroup.
+// sync serves verbSync and verbOpen. With a limit, it checks that the group owns the subgroup, and
+// that this is durable too. With a version, it checks that the group has not lost it.
+//
+// For verbOpen, this brings the replica up to all that the conn has seen at others (RT5). A loss
+// during the session would stop the replica.
 func (s *session) sync(q *request) {
+	owned := s.replica.State(q.sub) == group.Owned
 	s.synced(q, func() {
-		if q.limit > 0 && s.replica.State(q.sub) != group.Owned {
+		switch {
+		case q.limit > 0 && (!owned || s.replica.State(q.sub) != group.Owned):
 			s.respond(q, &response{kind: errs.Moved})
-		} else {
-			s.respond(q, &response{})
-		}
-	})
-}
-
-// open brings the replica up to all that the conn has seen at others, and checks that the group
-// has not lost it (RT5). A loss during the session would stop the replica.
-func (s *session) open(q *request) {
-	s.synced(q, func() {
-		if q.version == 0 {
-			s.respond(q, &response{})
-		} else {
+		case q.version != 0:
 			s.router.cfg.Go(func() { s.serve(q) })
+		default:
+			s.respond(q, &response{})
 		}
 	})
 }
