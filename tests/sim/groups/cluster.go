@@ -26,7 +26,8 @@ type parameters struct {
 	rootRing    int           // overrides engine.RingBytes in the root group
 	segmentSize int64
 	importBytes int
-	lowDisk     bool // the disks report little space, which makes GC eager
+	lease       time.Duration // see router.Config
+	lowDisk     bool          // the disks report little space, which makes GC eager
 
 	// Mean delays. They are constant if steady is set.
 	wakeup time.Duration // from an event until the process runs

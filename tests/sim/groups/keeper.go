@@ -148,6 +148,8 @@ func (k *keeper) start(epoch uint32, a arbiter.Action) {
 // reap stops the engine, and closes the replica once it has no users.
 func (k *keeper) reap() {
 	p, r := k.p, k.replica
+	p.await(func() bool { return !r.stepping })
+	r.loop.stop()
 	cause := r.Engine.Err()
 	p.c.note(p.id, "stops group %d: %v", k.id, cause)
 	k.replica, r.stopped = nil, true

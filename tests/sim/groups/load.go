@@ -41,7 +41,7 @@ type testbed struct {
 // newTestbed returns a cluster that has not started. replicas is that of the root group.
 func newTestbed(nodes, replicas int) *testbed {
 	p := parameters{
-		app: fsmachine.Machine{}, rootRing: 16 << 20, segmentSize: 16 << 20, steady: true,
+		app: fsmachine.Machine{}, rootRing: 16 << 20, segmentSize: 16 << 20, lease: router.DefaultLease, steady: true,
 		engine: shards.Config{Shards: 128, Replicas: replicas, RingBytes: 8 << 20},
 		wakeup: wakeupDelay, sync: syncDelay, link: linkDelay, access: time.Millisecond, routes: time.Millisecond,
 	}

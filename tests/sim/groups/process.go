@@ -83,7 +83,7 @@ func (m *machine) start() {
 	p.router = router.New(router.Config{
 		Self: m.id, Incarnation: m.incarnation, Shards: c.engine.Shards, Send: p.send, Dial: p.dial,
 		OnFenced: func(err error) { p.fenced = err; p.wake() }, Query: fsstore.Query, Logger: p.logger(group.Root),
-		ImportBytes: c.importBytes, Monotonic: c.now, Go: p.spawn, Await: p.await,
+		ImportBytes: c.importBytes, Lease: c.lease, Monotonic: c.now, Go: p.spawn, Sleep: p.sleep, Await: p.await,
 	})
 	if m.id.IsClient() {
 		p.adopt(c.registry) // it comes with the handshake

@@ -59,6 +59,8 @@ type replica struct {
 	log      *versionlog.Log
 	channel  fabric.Fabric
 	standing arbiter.Standing
+	loop     *task
+	stepping bool // the loop is within a step
 	stepAt   time.Duration
 	stopped  bool
 	sweeping bool
@@ -126,7 +128,8 @@ func (r *replica) open(g ids.Group, cfg shards.Config) {
 }
 
 func (r *replica) start(channel fabric.Fabric) {
-	r.channel = channel
+	r.channel, r.loop = channel, newTask(r.runLoop)
+	r.loop.loop = true
 	r.p.replicas = append(r.p.replicas, r)
 	r.p.router.Attach(r.Replica)
 	r.Engine.Start(channel)
@@ -143,6 +146,9 @@ func (r *replica) after(d time.Duration, fn func()) {
 
 // due returns when the engine needs its next step.
 func (r *replica) due() time.Duration {
+	if r.stepping {
+		return forever // the end of its sleep wakes the process
+	}
 	if r.Engine.Woken() {
 		r.stepAt = 0
 	}
@@ -152,12 +158,20 @@ func (r *replica) due() time.Duration {
 // step steps the engine if that is due. At times it waits, as if its thread were not scheduled.
 func (r *replica) step() {
 	c := r.p.c
-	if r.due() > c.now() || !c.steady && c.rng.IntN(8) == 0 {
-		return
+	if r.stepping || r.due() <= c.now() && (c.steady || c.rng.IntN(8) > 0) {
+		c.proceed(r.loop)
 	}
-	r.p.spend(r.p.stepCost + r.p.memberCost*time.Duration(r.members()))
-	if r.stepAt = 0; !r.Engine.Step() {
-		r.stepAt = c.now() + r.Engine.Due()
+}
+
+// runLoop takes one step whenever it is resumed.
+func (r *replica) runLoop() {
+	for {
+		r.p.spend(r.p.stepCost + r.p.memberCost*time.Duration(r.members()))
+		if r.stepAt, r.stepping = 0, true; !r.Engine.Step() {
+			r.stepAt = r.p.c.now() + r.Engine.Due()
+		}
+		r.stepping = false
+		r.loop.suspend(nil)
 	}
 }
 

@@ -13,6 +13,7 @@ type task struct {
 	yield  func(struct{}) bool
 	ready  func() bool // nil before the task has begun
 	done   bool
+	loop   bool // it is the event loop of an engine
 }
 
 // killed is the panic value that unwinds the tasks of a dead process.
@@ -20,9 +21,13 @@ type killed struct{}
 
 // spawn runs fn as a new task.
 func (p *process) spawn(fn func()) {
-	if p.dead {
-		return
+	if !p.dead {
+		p.tasks = append(p.tasks, newTask(fn))
+		p.wake()
 	}
+}
+
+func newTask(fn func()) *task {
 	t := &task{}
 	t.resume, t.stop = iter.Pull(func(yield func(struct{}) bool) {
 		defer func() {
@@ -34,8 +39,18 @@ func (p *process) spawn(fn func()) {
 		t.yield = yield
 		fn()
 	})
-	p.tasks = append(p.tasks, t)
-	p.wake()
+	return t
+}
+
+// proceed runs a task until it blocks, if it is ready, and reports whether it was.
+func (c *cluster) proceed(t *task) bool {
+	if t.done || t.ready != nil && !t.ready() {
+		return false
+	}
+	c.current = t
+	t.resume()
+	c.current = nil
+	return true
 }
 
 // await suspends the running task until ready returns true.
@@ -43,10 +58,13 @@ func (p *process) await(ready func() bool) {
 	if ready() {
 		return
 	}
-	t := p.c.current
-	if t == nil {
+	if t := p.c.current; t == nil || t.loop {
 		fail("%s blocks an event loop", name(p.id))
 	}
+	p.c.current.suspend(ready)
+}
+
+func (t *task) suspend(ready func() bool) {
 	if t.ready = ready; !t.yield(struct{}{}) {
 		panic(killed{})
 	}
@@ -59,18 +77,19 @@ func (p *process) awaitFor(d time.Duration, ready func() bool) {
 	p.await(func() bool { return over || ready() })
 }
 
-func (p *process) sleep(d time.Duration) { p.awaitFor(d, func() bool { return false }) }
+// sleep suspends the running task for d. Even an event loop may do that.
+func (p *process) sleep(d time.Duration) {
+	over := false
+	p.after(d, func() { over = true })
+	p.c.current.suspend(func() bool { return over })
+}
 
 // runTasks resumes the tasks that can proceed, until there is none.
 func (p *process) runTasks() {
 	for again := true; again; {
 		again = false
 		for i := 0; i < len(p.tasks); i++ { // a task may add others
-			if t := p.tasks[i]; !t.done && (t.ready == nil || t.ready()) {
-				p.c.current, again = t, true
-				t.resume()
-				p.c.current = nil
-			}
+			again = p.c.proceed(p.tasks[i]) || again
 		}
 	}
 	p.tasks = slices.DeleteFunc(p.tasks, func(t *task) bool { return t.done })
@@ -78,6 +97,9 @@ func (p *process) runTasks() {
 
 func (p *process) endTasks() {
 	p.dead = true
+	for _, r := range p.replicas {
+		r.loop.stop()
+	}
 	for _, t := range p.tasks {
 		p.c.current = t
 		t.stop()
