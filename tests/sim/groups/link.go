@@ -1,10 +1,10 @@
 package groups
 
 import (
+	"context"
 	"slices"
 	"time"
 
-	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/shards/router"
 )
@@ -46,7 +46,7 @@ func (p *process) dial(to ids.NodeID) {
 			return
 		}
 		l := &link{client: p, node: node, arrival: map[*process]time.Duration{}}
-		l.peer = node.router.Accept(p.id, allowAll{}, func(msg []byte) {
+		l.peer = node.router.Accept(p.id, allowAll{p.incarnation}, func(msg []byte) {
 			l.transmit(p, func() { p.router.OnMessage(to, msg) })
 		})
 		p.links, node.links = append(p.links, l), append(node.links, l)
@@ -81,14 +81,11 @@ func (p *process) breakLinks() {
 }
 
 // allowAll is the router.Guard of a client without restrictions.
-type allowAll struct{}
+type allowAll struct{ incarnation uint32 }
 
-func (allowAll) Submit(ids.Subgroup, []byte, int) error          { return nil }
-func (allowAll) Read(router.Read) error                          { return nil }
-func (allowAll) Query(ids.Subgroup, hlc.Timestamp, []byte) error { return nil }
-func (allowAll) Call(string, []byte) error                       { return nil }
-func (allowAll) Change(ids.Subgroup, []byte) bool                { return true }
+func (g allowAll) Incarnation() uint32         { return g.incarnation }
+func (allowAll) Redact(c router.Change) []byte { return c.Op }
 
-func (allowAll) Row(_ ids.Subgroup, _ hlc.Timestamp, _, value []byte) ([]byte, bool) {
-	return value, true
+func (allowAll) Check(context.Context, router.Request) (router.Permit, error) {
+	return router.Permit{}, nil
 }
