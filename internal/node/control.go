@@ -78,7 +78,7 @@ func (c *controlAPI) handle(ctx context.Context, req control.Request) (control.R
 	case control.CommandRetain, control.CommandBudget, control.CommandHistory, control.CommandLimit,
 		control.CommandQuotas, control.CommandPosition, control.CommandEntries, control.CommandChanges:
 		resp, err := c.handleRouted(ctx, req)
-		return resp, c.members.WrapTimeout(ctx, err)
+		return resp, c.wrapTimeout(ctx, err)
 	}
 	st, err := c.status(ctx)
 	if err != nil {
@@ -108,6 +108,14 @@ func (c *controlAPI) handleRouted(ctx context.Context, req control.Request) (res
 		resp.Changes, err = c.feed.Changes(ctx, req.At)
 	}
 	return resp, err
+}
+
+// wrapTimeout turns the error of a request that timed out into errs.Unavailable, with its cause.
+func (c *controlAPI) wrapTimeout(ctx context.Context, err error) error {
+	if ctx.Err() != nil && errs.KindOf(err) == errs.Interrupted && c.engine.Serving() {
+		return hint.Add(errs.New(errs.Unavailable, "timed out: %v", err), "a replica of each group must run; see: dfs status")
+	}
+	return c.members.WrapTimeout(ctx, err)
 }
 
 // scrubBatchBytes is roughly how much of a log one scrub request verifies.

@@ -11,7 +11,6 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/node/remote"
-	"dfs/internal/objects"
 	"dfs/shards/group"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
@@ -114,8 +113,8 @@ type operation struct {
 // weight bounds the bytes of JSON for an operation and for its changes.
 func (o *operation) weight() int {
 	const overhead, perInode = 512, 160
-	if o.Sub != ids.Namespace { // a list of inodes takes at least a byte for each
-		return overhead + perInode*min(len(o.Op), objects.MaxBatch)
+	if o.Sub != ids.Namespace {
+		return overhead + perInode*len(changesOf(nil, *o))
 	}
 	return overhead + 4*len(o.Op)
 }

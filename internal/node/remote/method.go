@@ -77,6 +77,9 @@ func (m Method[Request, Response]) Call(
 	if err == nil {
 		b, err = r.Call(ctx, g, string(m), b)
 	}
+	if errs.KindOf(err) == errs.Interrupted {
+		err = errs.New(errs.Interrupted, "group %d did not answer", g)
+	}
 	if err == nil {
 		err = json.Unmarshal(b, &p)
 	}
