@@ -5,7 +5,7 @@ const leaseTest, storeTests = "./shards/router TestLease", "./internal/fsstore T
 // nonMembers holds the bugs in the leases, fences and snapshots of mounts that span groups.
 var nonMembers = []mutant{
 	one("an operation does not wait for the leases of non-members", leaseTest, "shards/router/lease.go",
-		"time.Sleep(wait)", "_ = wait"),
+		"g.cfg.Sleep(wait)", "_ = wait"),
 	one("a lease hides its holder's own operations", leaseTest, "shards/router/conn.go",
 		"q.verb == verbSubmit || q.verb == verbReadLatest {", "q.verb == verbReadLatest {"),
 	one("a lock is taken without a fence", storeTests, "internal/fsstore/submit.go",
