@@ -4,7 +4,9 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"dfs/internal/codec"
 	"dfs/internal/fabric/sim"
+	"dfs/shards/slow"
 )
 
 // delays holds the timing parameters of a run.
@@ -96,4 +98,38 @@ func (m *machine) spend(records int) {
 		c.busyUntil = max(c.busyUntil, m.w.now()) + time.Duration(records)*c.record
 		m.pausedUntil = max(m.pausedUntil, c.busyUntil)
 	}
+}
+
+// crawls reports whether the run has the faults crawl and demote. It uses its own random stream.
+func (w *world) crawls() bool { return rand.New(rand.NewPCG(w.seed, 0xc4a7)).IntN(16) == 0 }
+
+// crawl makes the link or the disk of one machine slow for long enough to get it demoted.
+func (f *faults) crawl() {
+	w, m := f.w, f.randomMachine()
+	if rate := int64(2 * w.ringBytes); w.rng.IntN(2) == 0 {
+		w.net.SetRate(m.id, rate*w.rng.Int64N(2), rate*w.rng.Int64N(2))
+	} else {
+		m.costs.sync = suspectAfter / 4
+	}
+	f.during(about(w.rng, 6*suspectAfter), func() {
+		w.net.SetRate(m.id, 0, 0)
+		m.costs.sync = 0
+	})
+}
+
+// demote makes a member announce the demotion of a random one, because other faults usually
+// interrupt the detector before it reaches a verdict. Each demotion may double a probation, so
+// there are few.
+func (f *faults) demote() {
+	const most, demoteMessage = 2, 16 // see package wire
+	from, to, subject := f.randomMachine(), f.randomMachine(), f.randomMachine()
+	if f.demoted == most || from == to || !to.up() || to.wedged || to.ringView == 0 || from.wedged ||
+		from.ringView != to.ringView || !f.w.net.Connected(from.id, to.id) {
+		return
+	}
+	f.demoted++
+	cause := pick(f.w.rng, slow.Link, slow.Disk)
+	msg := codec.AppendUvarints([]byte{demoteMessage}, uint64(to.ringView), uint64(subject.id), uint64(cause), 0)
+	from.fab.Send(to.id, msg)
+	from.fab.Flush()
 }

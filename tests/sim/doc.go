@@ -8,7 +8,7 @@
 //   - Clients: random operations, current and historical reads, and syncs on every node.
 //   - Faults: slow, stalled, broken and flapping links; one-way and two-way partitions, shorter and
 //     longer than the failure detection timeout; paused and killed processes; power failures of one
-//     or all nodes; slow, hung, failing and full disks; clock skew.
+//     or all nodes; slow, hung, failing and full disks; clock skew; demotions.
 //   - Membership changes: nodes join, leave and are replaced, and data is rebalanced, under all
 //     other faults. A disk is lost only while all data is fully replicated.
 //   - Bit rot: bits flip in the data or metadata of records that have another replica.

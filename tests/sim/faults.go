@@ -18,6 +18,7 @@ type faults struct {
 	// protocol is most vulnerable then.
 	provoked int
 	points   points
+	demoted  int      // calls of demote that took effect
 	offline  *machine // machine in a long outage, if any
 	undo     []func() // idempotent functions that end the temporary faults
 }
@@ -84,6 +85,9 @@ func newFaults(w *world) *faults {
 	}
 	if rand.New(rand.NewPCG(w.seed, 0x4a7d)).IntN(8) == 0 { // separate stream, to preserve existing seeds
 		f.kind = append(f.kind, action{"hang", 3 * time.Second, f.hang})
+	}
+	if w.crawls() {
+		f.kind = append(f.kind, action{"crawl", 2 * time.Second, f.crawl}, action{"demote", time.Second, f.demote})
 	}
 	return f
 }

@@ -23,7 +23,7 @@ var (
 	stopFlag  = flag.Bool("stop", false, "stop at the first seed that fails")
 	withFlag  = flag.String("with", "",
 		"run only seeds with any of these comma-separated features: nodes (membership changes), rot (bit rot), "+
-			"trims (per-inode thinning), copies (state transfer)")
+			"trims (per-inode thinning), copies (state transfer), slow (a slow link or disk)")
 	traceFlag = flag.Bool("trace", false, "with DFS_SEED, print every event")
 )
 
@@ -106,6 +106,7 @@ func TestSim(t *testing.T) {
 func (w *world) has(names string) bool {
 	rare := map[string]bool{
 		"": true, "nodes": w.spares > 0, "rot": w.rots, "trims": w.workload.trims, "copies": w.catchUp > 0,
+		"slow": w.crawls(),
 	}
 	return slices.ContainsFunc(strings.Split(names, ","), func(name string) bool { return rare[name] })
 }
