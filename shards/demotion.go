@@ -30,7 +30,9 @@ type demoter struct {
 }
 
 func newDemoter(e *env) *demoter {
-	cfg := slow.Config{Self: e.cfg.Self.Node, Timeout: e.cfg.SuspectAfter, ProbeBytes: e.cfg.RingBytes / probeRingDivisor}
+	cfg := slow.Config{
+		Self: e.cfg.Self.Node, Timeout: e.cfg.SuspectAfter, ProbeBytes: e.cfg.RingBytes / probeRingDivisor,
+	}
 	return &demoter{env: e, detector: slow.New(cfg, e.cfg.Monotonic())}
 }
 

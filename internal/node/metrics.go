@@ -57,16 +57,17 @@ var (
 	metricMembers   = metric("members", "Members of the view.")
 	metricNodes     = metric("nodes", "Nodes that belong to the cluster.")
 	metricConnected = metric("peer_connected", "1 if there is a connection to the node.", "peer")
-	metricSlow      = metric("peer_slow", "1 while the node's link, disk or cpu is far slower than its peers'.", "peer", "cause")
-	metricDemoted   = metric("peer_demoted", "1 if a slow node is a learner, 0 if it is still in the view.", "peer")
-	metricLag       = metric("peer_lag_seconds", "How far a member or a demoted node is behind.", "peer")
-	metricPending   = metric("operations_pending", "Operations submitted by this node that are in flight.")
-	metricRing      = metric("ring_used_ratio", "Fraction of this node's send ring that is in use. Writers block at 1.")
-	metricEnd       = metric("log_written_bytes_total", "Total bytes appended to the log.")
-	metricUnsynced  = metric("log_unsynced_bytes", "Bytes at the end of the log that are not synced yet.")
-	metricDisk      = metric("log_disk_bytes", "Disk space used by the log.")
-	metricFree      = metric("disk_free_bytes", "Disk space that is left for new data. At 0 writes fail with ENOSPC.")
-	metricReadable  = metric("readable_timestamp_seconds",
+	metricSlow      = metric("peer_slow",
+		"1 while the node's link, disk or cpu is far slower than its peers'.", "peer", "cause")
+	metricDemoted  = metric("peer_demoted", "1 if a slow node is a learner, 0 if it is still in the view.", "peer")
+	metricLag      = metric("peer_lag_seconds", "How far a member or a demoted node is behind.", "peer")
+	metricPending  = metric("operations_pending", "Operations submitted by this node that are in flight.")
+	metricRing     = metric("ring_used_ratio", "Fraction of this node's send ring that is in use. Writers block at 1.")
+	metricEnd      = metric("log_written_bytes_total", "Total bytes appended to the log.")
+	metricUnsynced = metric("log_unsynced_bytes", "Bytes at the end of the log that are not synced yet.")
+	metricDisk     = metric("log_disk_bytes", "Disk space used by the log.")
+	metricFree     = metric("disk_free_bytes", "Disk space that is left for new data. At 0 writes fail with ENOSPC.")
+	metricReadable = metric("readable_timestamp_seconds",
 		"Latest time that can be read without waiting. It stalls without a quorum.")
 	metricMoving   = metric("shards_moving", "Subgroups that are gaining a replica.")
 	metricRetained = metric("history_timestamp_seconds",

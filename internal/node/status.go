@@ -96,7 +96,7 @@ func (c *controlAPI) addEngine(st *control.Status, engine *shards.Status) {
 	}
 	for _, m := range engine.Slow {
 		if m.Node == st.Node && m.Demoted {
-			st.Reason = fmt.Sprintf("this node's %v is far slower than its peers': it is a learner until it keeps up", m.Cause)
+			st.Reason = fmt.Sprintf("this node's %v is slow: it is a learner until it keeps up", m.Cause)
 		}
 	}
 	if engine.TransferredBytes > 0 {

@@ -28,13 +28,14 @@ const (
 type slowRun struct {
 	*world
 	writing bool
+	blocked map[*machine]time.Duration // total time for which each writer has waited to submit
 }
 
 // runSlow runs a scenario for each seed on a new cluster, and then checks that it converges.
 func runSlow(t *testing.T, name string, nodes, replicas int, scenario func(r *slowRun)) {
 	t.Run(name, func(t *testing.T) {
 		for seed := range uint64(*slowSeedsFlag) {
-			r := &slowRun{world: sizedWorld(1+1000*seed, nodes), writing: true}
+			r := &slowRun{world: sizedWorld(1+1000*seed, nodes), writing: true, blocked: map[*machine]time.Duration{}}
 			r.ringBytes, r.segmentSize, r.replicas, r.quiet = slowRing, 1<<20, replicas, true
 			r.relay = []multicast.Relay{multicast.RelayOff, multicast.RelayAuto, multicast.RelayOn}[seed%3]
 			r.relayFrom, r.delays.link = 1000, 50*time.Microsecond
@@ -79,8 +80,11 @@ func (r *slowRun) write(m *machine, size int, every time.Duration) {
 	var next func()
 	next = func() {
 		if r.writing {
-			op := objects.Append{Ino: c.own}.Encode()
-			c.send(shards.ShardOf(c.own, dataShards), op, data, nil, func() { r.after(every, next) })
+			op, began := objects.Append{Ino: c.own}.Encode(), r.now()
+			c.send(shards.ShardOf(c.own, dataShards), op, data, nil, func() {
+				r.blocked[m] += r.now() - began
+				r.after(every, next)
+			})
 		}
 	}
 	next()
@@ -136,11 +140,15 @@ func (r *slowRun) expectDemotion(bad *machine, cause slow.Cause, within time.Dur
 	}
 	r.wait(2 * suspectAfter)
 	r.expectNamed(r.machines, slow.Member{Node: bad.id, Cause: cause, Demoted: true})
+	clear(r.blocked)
 	for range 3 {
 		r.expectView(probation)
 		for _, m := range r.machines {
 			if m != bad {
 				r.expectPrompt(m)
+			}
+			if r.blocked[m] > 0 {
+				r.fail("W16: the writer on node %d was throttled for %v", m.id, r.blocked[m])
 			}
 		}
 	}
