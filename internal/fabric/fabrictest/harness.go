@@ -42,8 +42,9 @@ type event struct {
 // node is a fabric together with a record of its callbacks.
 type node struct {
 	fabric.Fabric
-	id    ids.NodeID
-	wakes atomic.Uint64
+	id      ids.NodeID
+	wakes   atomic.Uint64 // calls of Wake that followed a report of a write
+	written atomic.Bool
 
 	mu     sync.Mutex
 	events []event
@@ -106,11 +107,15 @@ func (h *harness) record(nd *node) fabric.Events {
 		h.notify()
 	}
 	return fabric.Events{
-		Up:      func(peer ids.NodeID) { add(event{kind: "up", peer: peer}) },
-		Down:    func(peer ids.NodeID, err error) { add(event{kind: "down", peer: peer, msg: fmt.Append(nil, err)}) },
-		Message: func(peer ids.NodeID, msg []byte) { add(event{kind: "message", peer: peer, msg: msg}) },
+		Up:              func(peer ids.NodeID) { add(event{kind: "up", peer: peer}) },
+		Down:            func(peer ids.NodeID, err error) { add(event{kind: "down", peer: peer, msg: fmt.Append(nil, err)}) },
+		Message:         func(peer ids.NodeID, msg []byte) { add(event{kind: "message", peer: peer, msg: msg}) },
+		Written:         func(ids.NodeID, fabric.RegionID) { nd.written.Store(true) },
+		WrittenAnywhere: func() { nd.written.Store(true) },
 		Wake: func() {
-			nd.wakes.Add(1)
+			if nd.written.Swap(false) {
+				nd.wakes.Add(1)
+			}
 			if nd.onWake != nil {
 				nd.onWake()
 			}

@@ -11,8 +11,7 @@ import (
 	"dfs/internal/ids"
 )
 
-// Channel is one user's share of the fabric. It implements fabric.Fabric, except that it calls
-// neither Events.Written nor Events.WrittenAnywhere.
+// Channel is one user's share of the fabric. It implements fabric.Shared.
 type Channel struct {
 	m      *Mux
 	key    Key
@@ -66,11 +65,14 @@ func (c *Channel) down(p ids.NodeID, err error)     { c.call(func() { c.events.D
 func (c *Channel) message(p ids.NodeID, msg []byte) { c.call(func() { c.events.Message(p, msg) }) }
 
 func (c *Channel) wake(drained bool) {
-	if drained {
-		c.call(c.events.Drained)
-	} else {
-		c.call(c.events.Wake)
-	}
+	c.call(func() {
+		c.events.WrittenAnywhere()
+		if drained {
+			c.events.Drained()
+		} else {
+			c.events.Wake()
+		}
+	})
 }
 
 // Register implements fabric.Fabric.
