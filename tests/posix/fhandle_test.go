@@ -60,7 +60,7 @@ func TestFileHandles(t *testing.T) {
 		}
 	}
 	everyNode("initially")
-	if err := cluster.dfs("dev", "restart", filepath.Join(cluster.dir, "c"), nodeID(2)); err != nil {
+	if err := cluster.dfs("dev", "restart", filepath.Join(cluster.dir, "c"), mountOwner(2)); err != nil {
 		t.Fatal(err)
 	}
 	everyNode("after a restart of node 3")

@@ -55,14 +55,31 @@ const mounts = 3
 var (
 	nodesFlag    = flag.Int("nodes", mounts, "cluster size; the tests use three of the mounts")
 	skipFlag     = flag.Int("skip", 0, "number of nodes before those whose mounts the tests use")
+	clientsFlag  = flag.Bool("clients", false, "use three client mounts instead of those of nodes")
 	replicasFlag = flag.Int("replicas", 3, "number of replicas of file data")
 )
 
 // nodeID returns the ID of a node. Nodes are numbered from 0, starting with those that tests use.
 func nodeID(node int) string { return fmt.Sprint((node+*skipFlag)%*nodesFlag + 1) }
 
-// mount returns the mount point of a node.
+// mountOwner returns the argument of dfs dev kill for the process that serves a mount.
+func mountOwner(node int) string {
+	if *clientsFlag {
+		return fmt.Sprint("client", node+1)
+	}
+	return nodeID(node)
+}
+
+// mount returns the mount point of a node or, with -clients, of a client.
 func (c *testCluster) mount(node int) string {
+	if *clientsFlag {
+		return filepath.Join(c.dir, "c", mountOwner(node))
+	}
+	return c.nodeMount(node)
+}
+
+// nodeMount returns the mount point of a node, which administrative commands need.
+func (c *testCluster) nodeMount(node int) string {
 	return filepath.Join(c.dir, "c", "mnt"+nodeID(node))
 }
 
@@ -98,8 +115,14 @@ func (c *testCluster) begin() error {
 
 // startNodes starts a cluster in the subdirectory name.
 func (c *testCluster) startNodes(name string) error {
-	return c.dfs("dev", "start", filepath.Join(c.dir, name), "--nodes", fmt.Sprint(*nodesFlag), "--replicas",
-		fmt.Sprint(*replicasFlag))
+	args := []string{
+		"dev", "start", filepath.Join(c.dir, name), "--nodes", fmt.Sprint(*nodesFlag), "--replicas",
+		fmt.Sprint(*replicasFlag),
+	}
+	if *clientsFlag {
+		args = append(args, "--clients", fmt.Sprint(mounts))
+	}
+	return c.dfs(args...)
 }
 
 // guardVariable is the environment variable that makes the test binary run guard on a directory.

@@ -342,10 +342,10 @@ func TestNodeCrashReleasesLocks(t *testing.T) {
 	f[2].lock(0, setlk, wr, 0, 0)
 	f[2].flock(0, unix.LOCK_EX)
 	waits := f[0].beginBlocked(f[0].lockRequest(setlkw, wr, 0, 0))
-	if err := cluster.dfs("dev", "kill", filepath.Join(cluster.dir, "c"), nodeID(2)); err != nil {
+	if err := cluster.dfs("dev", "kill", filepath.Join(cluster.dir, "c"), mountOwner(2)); err != nil {
 		t.Fatal(err)
 	}
-	if err := cluster.dfs("dev", "restart", filepath.Join(cluster.dir, "c"), nodeID(2)); err != nil {
+	if err := cluster.dfs("dev", "restart", filepath.Join(cluster.dir, "c"), mountOwner(2)); err != nil {
 		t.Fatal(err)
 	}
 	w.awaitLock(waits, 0)

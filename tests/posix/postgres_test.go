@@ -106,11 +106,11 @@ func TestPostgres(t *testing.T) {
 	p.shell(0, "! flock -n pg.lock true")
 
 	dir := filepath.Join(cluster.dir, "c")
-	if err := cluster.dfs("dev", "kill", dir, nodeID(1)); err != nil {
+	if err := cluster.dfs("dev", "kill", dir, mountOwner(1)); err != nil {
 		t.Fatal(err)
 	}
 	defer func() {
-		if err := cluster.dfs("dev", "restart", dir, nodeID(1)); err != nil {
+		if err := cluster.dfs("dev", "restart", dir, mountOwner(1)); err != nil {
 			t.Fatal(err)
 		}
 	}()

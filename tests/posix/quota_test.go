@@ -12,7 +12,7 @@ import (
 func TestQuota(t *testing.T) {
 	runBothModes(t, func(w *workspace) {
 		r, a := w.as(root), w.as(alice)
-		top := filepath.Join(cluster.mount(0), w.dir, "d")
+		top := filepath.Join(cluster.nodeMount(0), w.dir, "d")
 		quota := func(args ...string) {
 			w.Helper()
 			if err := cluster.dfs(append([]string{"quota"}, args...)...); err != nil {

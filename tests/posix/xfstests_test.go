@@ -130,7 +130,7 @@ func TestXfstests(t *testing.T) {
 		if err := os.WriteFile(config, []byte("suid = true\ndev = true\n"+string(text)), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if err := cluster.dfs("dev", "restart", c, nodeID(0)); err != nil {
+		if err := cluster.dfs("dev", "restart", c, mountOwner(0)); err != nil {
 			t.Fatal(err)
 		}
 	}
