@@ -24,6 +24,7 @@ CUTS ?= 3
 JOBS ?=
 CYCLES ?= 50
 HISTORIES ?= 50
+ROUNDS ?= 12
 FUZZTIME ?= 5000x
 
 # Results are never taken from the test cache: it knows nothing of bin/dfs, the kernel or timing.
@@ -82,12 +83,12 @@ race: prepare-race ## tests of the packages with goroutines under the race detec
 
 cluster: build ## mounted clusters, with killed, paused and partitioned nodes
 	@scripts/prepare fuse git net programs
-	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/cluster/... ./tests/faults
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/cluster/... ./tests/faults -skip '^TestGroupsUnderFaults$$'
 
 faults: build ## kill nodes under load CYCLES=50 times, check HISTORIES=50 of calls for linearizability
 	@scripts/prepare fuse
-	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run 'KillCycles|Linearizable|CausalOrder|Rebalancing|Takeover' \
-		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rebalance=7 -takeovers=10
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run 'KillCycles|Linearizable|CausalOrder|Groups|Rebalancing|Takeover' \
+		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -rebalance=7 -takeovers=10
 
 # External test suites, if their directories are given.
 SUITES := $(if $(PJDFSTEST),-pjdfstest=$(abspath $(PJDFSTEST))) $(if $(LTP),-ltp=$(abspath $(LTP))) $(if $(XFSTESTS),-xfstests=$(abspath $(XFSTESTS))) \

@@ -138,7 +138,7 @@ var model = porcupine.Model{
 type history struct {
 	c       *cluster
 	dir     string
-	serving [size + 1]atomic.Bool // by node: clients may use its mount
+	serving []atomic.Bool // by node: clients may use its mount
 	done    atomic.Bool
 	begun   atomic.Int64
 
@@ -236,30 +236,36 @@ func (h *history) injectFault(which int, rng *rand.Rand) string {
 
 func TestLinearizable(t *testing.T) {
 	c, rng := start(t, devcluster.Options{Consistency: config.Strict}), testenv.Rand(t)
-	setup := spawn(t, "calls")
 	for i := range *historyCount {
-		h := &history{c: c, dir: fmt.Sprint("h", i)}
-		setup.must(t, call{Op: "mkdir", Path: c.path(1, h.dir)})
-		for r := range registers {
-			setup.must(t, call{Op: "create", Path: c.path(1, h.dir, fmt.Sprint("r", r))})
-		}
-		for d := range folders {
-			setup.must(t, call{Op: "mkdir", Path: c.path(1, h.dir, fmt.Sprint("d", d))})
-		}
-		var clients sync.WaitGroup
-		seed := rng.Uint64()
-		for id := range size * perNode {
-			h.serving[1+id%size].Store(true)
-			clients.Go(func() { h.client(id, 1+id%size, seed) })
-		}
-		waitFor(t, "the clients", func() bool { return h.begun.Load() > historyCalls/4 })
-		fault := h.injectFault(i, rng)
-		at := h.begun.Load()
-		waitFor(t, "the clients", func() bool { return h.begun.Load() > max(historyCalls, at+historyCalls/4) })
-		h.done.Store(true)
-		clients.Wait()
-		h.verify(i, fault)
+		c.checkHistory(i, size*perNode, rng, func(h *history) string { return h.injectFault(i, rng) })
 	}
+}
+
+// checkHistory runs callers on all mounts while it injects a fault, and verifies their history.
+func (c *cluster) checkHistory(i, callers int, rng *rand.Rand, inject func(*history) string) {
+	t, mounts, setup := c.t, len(c.All()), spawn(c.t, "calls")
+	defer setup.kill()
+	h := &history{c: c, dir: fmt.Sprint("h", i), serving: make([]atomic.Bool, mounts+1)}
+	setup.must(t, call{Op: "mkdir", Path: c.path(1, h.dir)})
+	for r := range registers { // through different mounts, which prefer different groups
+		setup.must(t, call{Op: "create", Path: c.path(1+(i+3*r)%mounts, h.dir, fmt.Sprint("r", r))})
+	}
+	for d := range folders {
+		setup.must(t, call{Op: "mkdir", Path: c.path(1, h.dir, fmt.Sprint("d", d))})
+	}
+	var clients sync.WaitGroup
+	seed := rng.Uint64()
+	for id := range callers {
+		h.serving[1+id%mounts].Store(true)
+		clients.Go(func() { h.client(id, 1+id%mounts, seed) })
+	}
+	waitFor(t, "the clients", func() bool { return h.begun.Load() > historyCalls/4 })
+	fault := inject(h)
+	at := h.begun.Load()
+	waitFor(t, "the clients", func() bool { return h.begun.Load() > max(historyCalls, at+historyCalls/4) })
+	h.done.Store(true)
+	clients.Wait()
+	h.verify(i, fault)
 }
 
 // verify checks that the history is linearizable (F4).

@@ -70,7 +70,7 @@ func start(t testing.TB, o devcluster.Options) *cluster {
 // (F6).
 func (c *cluster) registerCleanup() {
 	c.t.Cleanup(func() {
-		for _, n := range c.Nodes {
+		for _, n := range c.All() {
 			b, _ := os.ReadFile(n.LogPath())
 			if c.t.Failed() {
 				c.t.Logf("log of node %d ends with:\n%s", n.N, b[max(0, len(b)-4000):])
@@ -82,7 +82,7 @@ func (c *cluster) registerCleanup() {
 				}
 			}
 		}
-		if _, err := c.Stop(c.Nodes); err != nil {
+		if _, err := c.Stop(c.All()); err != nil {
 			c.t.Errorf("F6: %v", err)
 		}
 		c.Close()
@@ -91,7 +91,7 @@ func (c *cluster) registerCleanup() {
 
 func (c *cluster) selected(which []int) (nodes []*devcluster.Node) {
 	for _, n := range which {
-		nodes = append(nodes, c.Nodes[n-1])
+		nodes = append(nodes, c.All()[n-1])
 	}
 	return nodes
 }
@@ -117,7 +117,7 @@ func (c *cluster) restart(which ...int) {
 // signal sends a signal to a running node.
 func (c *cluster) signal(n int, s unix.Signal) {
 	c.t.Helper()
-	pid, err := control.Holder(c.Nodes[n-1].Config.Data)
+	pid, err := control.Holder(c.All()[n-1].Config.Data)
 	if err == nil && pid == 0 {
 		err = unix.ESRCH
 	}
@@ -129,9 +129,9 @@ func (c *cluster) signal(n int, s unix.Signal) {
 	}
 }
 
-// path returns a path under the mount of node n.
+// path returns a path under the mount of node n. Clients are numbered after the nodes.
 func (c *cluster) path(n int, elem ...string) string {
-	return filepath.Join(append([]string{c.Nodes[n-1].Config.Mount}, elem...)...)
+	return filepath.Join(append([]string{c.All()[n-1].Config.Mount}, elem...)...)
 }
 
 // awaitMembers waits until node n serves in a view with the given number of members.
