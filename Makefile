@@ -112,7 +112,7 @@ bench: build ## benchmarks of the packages, then of a cluster through its mounts
 	bin/dfs bench replication
 	bin/dfs bench fs --cluster
 
-lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric siw cluster nvm power" CUTS=3
+lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric siw cluster groups nvm power" CUTS=3
 	@scripts/prepare go git cc lab
 	$(MAKE) --no-print-directory lab-programs
 	CUTS=$(CUTS) tests/lab/run $(JOBS)
