@@ -111,6 +111,7 @@ bench: build ## benchmarks of the packages, then of a cluster through its mounts
 	bin/dfs bench multicast
 	bin/dfs bench replication
 	bin/dfs bench fs --cluster
+	bin/dfs bench scale
 
 lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric siw cluster groups nvm power" CUTS=3
 	@scripts/prepare go git cc lab

@@ -1,10 +1,8 @@
 package bench
 
 import (
-	"bytes"
 	"fmt"
 	"os"
-	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -19,25 +17,21 @@ func cpuTime() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// tick is the unit of the CPU times in proc_pid_stat(5).
-const tick = time.Second / 100
-
 // cpuTimeOf returns the total CPU time of the given processes, ignoring any that have exited.
 func cpuTimeOf(pids []int) (sum time.Duration) {
 	for _, pid := range pids {
-		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-		if err != nil {
-			continue
-		}
-		// Field 2, the command name, may contain spaces and ends at the last parenthesis. User and
-		// system time are fields 14 and 15.
-		fields := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
-		for _, i := range []int{14 - 3, 15 - 3} {
-			if i < len(fields) {
-				n, _ := strconv.Atoi(string(fields[i]))
-				sum += time.Duration(n) * tick
-			}
+		var t unix.Timespec
+		if unix.ClockGettime(int32(^pid<<3|2), &t) == nil { // the result of clock_getcpuclockid(3)
+			sum += time.Duration(t.Nano())
 		}
 	}
 	return sum
+}
+
+// residentOf returns the resident memory of a process in bytes, or 0 if it has exited.
+func residentOf(pid int) int64 {
+	var size, pages int64
+	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
+	_, _ = fmt.Sscan(string(b), &size, &pages)
+	return pages * int64(os.Getpagesize())
 }

@@ -98,7 +98,8 @@ func (c *Cluster) launchClient(ctx context.Context, binary string, n *Node) (*st
 	options := fmt.Sprintf("timeout=0,consistency=%s,cache=%v", cmp.Or(first.Consistency, config.Causal),
 		time.Duration(first.Cache))
 	for i := range c.Nodes {
-		options += ",addr=" + c.Nodes[(n.N-1+i)%len(c.Nodes)].Config.Listen
+		node := c.Nodes[(n.N-1+i)%len(c.Nodes)].Config
+		options += ",addr=" + cmp.Or(node.Advertise, node.Listen)
 	}
 	if !client.IsEnrolled(n.Config.Data) {
 		if err := c.enroll(ctx, n); err != nil {

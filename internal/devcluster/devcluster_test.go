@@ -169,7 +169,7 @@ func TestFailedStart(t *testing.T) {
 	if err == nil || err.Error() != "node 2 did not start: port in use" || hint.Of(err) != "ss -ltn" {
 		t.Errorf("got %v, hint %q", err, hint.Of(err))
 	}
-	if running, err := c.running(t.Context()); err != nil || len(running) != 0 {
+	if running, err := runningOf(t.Context(), c.Nodes); err != nil || len(running) != 0 {
 		t.Errorf("DC2: nodes %v are still running; error %v", running, err)
 	}
 	if err := os.Remove(c.Nodes[1].Dir + "/fail"); err != nil {
@@ -199,7 +199,7 @@ func TestStartCancelled(t *testing.T) {
 	if err == nil || err.Error() != "node 1 is not serving: waiting: no peers" {
 		t.Errorf("got %v", err)
 	}
-	if running, err := c.running(t.Context()); err != nil || len(running) != 0 {
+	if running, err := runningOf(t.Context(), c.Nodes); err != nil || len(running) != 0 {
 		t.Errorf("DC2: nodes %v are still running; error %v", running, err)
 	}
 }
