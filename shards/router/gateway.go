@@ -19,6 +19,32 @@ type gateway struct {
 	handlers map[string]Handler
 	peers    map[ids.NodeID]*Peer // nodes only
 	sessions []*session
+	// overdrafts holds the bytes admitted on a client's word since a group became full. They outlast
+	// sessions and connections, or a client could fill the disk by starting new ones.
+	overdrafts map[overdraftKey]int
+}
+
+type overdraftKey struct {
+	client ids.NodeID
+	group  ids.Group
+}
+
+// overdraw reports whether the client of s may submit size more bytes to its full group.
+func (g *gateway) overdraw(s *session, size int) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.overdrafts == nil {
+		g.overdrafts = map[overdraftKey]int{}
+	}
+	key := overdraftKey{s.origin, s.replica.ID}
+	g.overdrafts[key] += size
+	return g.overdrafts[key] <= admittedBytes
+}
+
+func (g *gateway) clearOverdraft(s *session) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	delete(g.overdrafts, overdraftKey{s.origin, s.replica.ID})
 }
 
 // Handle registers the handler for a method of Router.Call. Every node must do the same.

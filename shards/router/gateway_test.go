@@ -2,11 +2,17 @@ package router_test
 
 import (
 	"errors"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"dfs/internal/errs"
 	"dfs/internal/fsmachine"
+	"dfs/internal/fsstore"
+	"dfs/internal/guard"
+	"dfs/internal/ids"
 	"dfs/internal/objects"
+	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
@@ -37,6 +43,37 @@ func FuzzGateway(f *testing.F) {
 		do(t, r, 2, appendOp, []byte("after"))
 		if objects.Digest(r.Applied(1)) != before || !r.Direct() || len(group.Entries(c.Replica(0).Index)) > 0 {
 			t.Fatal("an unauthorized request changed the state")
+		}
+	})
+}
+
+// RT7: whatever a client with full rights sends, the replica keeps running and its state is valid.
+func FuzzGuardedGateway(f *testing.F) {
+	for _, b := range router.Seeds() {
+		f.Add(b)
+	}
+	f.Fuzz(func(t *testing.T, msg []byte) {
+		var running atomic.Int32
+		c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 3, Groups: 1, Router: router.Config{
+			Query: fsstore.Query, Go: func(fn func()) { running.Add(1); go func() { fn(); running.Add(-1) }() },
+		}})
+		r := c.Router(1)
+		do(t, r, 0, namespace.Init{}.Encode())
+		do(t, r, 0, namespace.Create{Parent: ids.RootIno, Name: "f", Mode: namespace.Regular.Mode()}.Encode())
+		do(t, r, ids.ShardOf(2, 3), objects.Append{Ino: 2}.Encode(), []byte("data"))
+		peer := r.Accept(outsider, guard.New(guard.Config{
+			Client: outsider, Incarnation: 1, State: r, Shards: 3, Now: time.Now,
+			Members: func() []ids.NodeID { return []ids.NodeID{1} },
+		}), func([]byte) {})
+		defer peer.Close()
+		_, _ = peer.Handle(router.Seeds()[0]), peer.Handle(msg)
+		for running.Load() > 0 {
+			time.Sleep(100 * time.Microsecond)
+		}
+		do(t, r, 0, namespace.NoOp())
+		namespace.Check(r.Applied(0), func(problem string) { t.Error(problem) })
+		for sub := range ids.Subgroup(3) {
+			objects.Check(r.Applied(sub+1), func(problem string) { t.Error(problem) })
 		}
 	})
 }

@@ -187,7 +187,7 @@ func (s *session) replaceOp(q *request, op []byte) {
 
 // filterPages applies q.filter to p, the first page of q. It reads on while no row is left.
 func (s *session) filterPages(q request, p *response) (_ *response, err error) {
-	for err == nil && len(p.rows) > 0 {
+	for q.limit = maxPageRows; err == nil && len(p.rows) > 0; {
 		q.continueAfter(p.rows[len(p.rows)-1])
 		shown := p.rows[:0]
 		for _, row := range p.rows {

@@ -41,7 +41,6 @@ type session struct {
 	checking   bool       // a goroutine is emptying unchecked
 	requests   int        // unanswered requests of peer
 	bytes      int        // their size
-	overdraft  int        // bytes admitted on the client's word since the group became full
 	lastServed time.Duration
 	stalled    bool // the replica has not been serving since lastServed
 	ctx        context.Context
@@ -216,13 +215,11 @@ func (s *session) seal(q *request) []byte {
 // admit checks that the group has space for an operation.
 func (s *session) admit(q *request, op []byte) error {
 	err := s.replica.Engine.Admit(q.sub, op, q.data)
-	switch {
-	case err == nil && len(q.data) > 0:
-		s.overdraft = 0
-	case err != nil && q.flags&flagAdmitted != 0:
-		if s.overdraft += q.size(); s.guard() == nil || s.overdraft <= admittedBytes {
-			return nil
-		}
+	switch admitted := err != nil && q.flags&flagAdmitted != 0; {
+	case admitted && (s.guard() == nil || s.router.gateway.overdraw(s, q.size())):
+		return nil
+	case err == nil && len(q.data) > 0 && s.guard() != nil:
+		s.router.gateway.clearOverdraft(s)
 	}
 	return err
 }
