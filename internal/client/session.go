@@ -18,6 +18,12 @@ import (
 // maxSilence is how long a node may be silent before the client uses another.
 const maxSilence = 2 * time.Second
 
+// maxUnused is how long a connection stays open if neither the router nor the home needs it. The
+// router dials several replicas but uses one, and the heartbeats of the others would be wasted.
+const maxUnused = 2 * time.Second
+
+var errUnused = errors.New("the connection is not used")
+
 // An observer receives the events of the connections. The calls for one node are sequential.
 type observer interface {
 	OnUp(node ids.NodeID)
@@ -52,7 +58,11 @@ type session struct {
 // A link is a connection to a node.
 type link struct {
 	*clientlink.Conn
-	pending map[uint64]chan error // requests by ID; guarded by session.mu
+
+	// These are guarded by session.mu.
+	pending map[uint64]chan error // requests by ID
+	used    bool                  // the router has sent something
+	age     time.Duration
 }
 
 // newSession returns a session for the incarnation that g started. The caller must call start and
@@ -98,9 +108,9 @@ func (s *session) Dial(node ids.NodeID) {
 // Send sends a router message without blocking. It drops the message if there is no connection.
 func (s *session) Send(node ids.NodeID, msg []byte) {
 	s.mu.Lock()
-	l := s.links[node]
-	s.mu.Unlock()
-	if l != nil {
+	defer s.mu.Unlock()
+	if l := s.links[node]; l != nil {
+		l.used = true
 		l.Send(clientlink.KindRouter, msg)
 	}
 }
@@ -193,7 +203,7 @@ func (s *session) serve(g *greeting) {
 		}
 	}
 	err = errs.Wrap(errs.Unavailable, l.Close(err), "lost the connection to node %d", g.Node)
-	if s.ctx.Err() == nil {
+	if s.ctx.Err() == nil && !errors.Is(err, errUnused) {
 		s.log.Info("lost a connection", "reason", err)
 	}
 	s.mu.Lock()
@@ -229,7 +239,7 @@ func (s *session) handle(node ids.NodeID, l *link, kind clientlink.Kind, body []
 	return nil
 }
 
-// watchLinks sends heartbeats and closes the connections of silent nodes.
+// watchLinks sends heartbeats and closes the connections that are silent or unused.
 func (s *session) watchLinks() {
 	ticker := time.NewTicker(clientlink.Interval)
 	defer ticker.Stop()
@@ -240,9 +250,12 @@ func (s *session) watchLinks() {
 		case <-ticker.C:
 		}
 		s.mu.Lock()
-		for _, l := range s.links {
-			if l.Tick() >= maxSilence {
+		for node, l := range s.links {
+			switch l.age += clientlink.Interval; {
+			case l.Tick() >= maxSilence:
 				l.Close(errors.New("the node is silent"))
+			case !l.used && l.age >= maxUnused && node != s.home:
+				l.Close(errUnused)
 			}
 		}
 		s.mu.Unlock()

@@ -69,7 +69,6 @@ func writeDurably(f *os.File, text string) error {
 // CM3: a client keeps its open files and locks when its home dies. A client that is paused or killed
 // loses a contended lock after its lease; the paused one is fenced and mounts again.
 func TestClientFailures(t *testing.T) {
-	t.Parallel()
 	c := start(t, "--clients", "3")
 	on := func(client int, name string) string { return filepath.Join(c.dir, fmt.Sprint("client", client), name) }
 	resume, survivor := holdLock(t, on(1, "paused")), openLocked(t, on(3, "survivor"))
