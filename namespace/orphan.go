@@ -92,6 +92,11 @@ func (c *change) release(ino ids.Ino, o Orphan, node ids.NodeID, members []ids.N
 	if o.Gone {
 		return
 	}
+	// Clients come and go without bound, so forget those that have left. One that returns releases
+	// the orphan again.
+	o.Released = slices.DeleteFunc(o.Released, func(n ids.NodeID) bool {
+		return n.IsClient() && n != node && !slices.Contains(members, n)
+	})
 	o, changed := o.withRelease(node)
 	switch {
 	case o.releasedBy(members):

@@ -46,7 +46,7 @@ Options for -o, separated by commas:
   addr=HOST:PORT        try this node first, for example after all nodes have moved
   timeout=30s           how long to wait for the cluster when mounting; 0 waits forever
   soft=30s              fail with EIO after this long without a quorum; omit to wait
-  consistency=, cache=, history=, memory=, log_level=     as in dfs node --help`
+  consistency=, cache=, history=, log_level=     as in dfs node --help`
 
 // mountFlags are the flags of dfs mount.
 type mountFlags struct {

@@ -6,9 +6,11 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 
+	"dfs/internal/client"
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/hint"
@@ -120,6 +122,9 @@ func defaultNode() (string, error) {
 	nodes, err := mountedNodes()
 	if err != nil {
 		return "", err
+	}
+	if storing := slices.DeleteFunc(slices.Clone(nodes), client.IsEnrolled); len(storing) > 0 {
+		nodes = storing
 	}
 	if len(nodes) > 1 {
 		return "", usageError("cd to the mount of one, or add: --data "+hint.Quote(nodes[0]),

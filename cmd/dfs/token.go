@@ -9,6 +9,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"dfs/internal/client"
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/hint"
@@ -88,8 +89,9 @@ func (e *env) filesystemPath(ctx context.Context, dir, data string) (inside, nod
 		if _, mounted := mountpoint.At(top); !mounted {
 			continue
 		}
-		if root, err := findDir(top); err != nil || root.ino != ids.RootIno {
-			return "", "", usageError("name it below the mount point of a node", "%s is in a bind mount", dir)
+		if root, err := findDir(top); err != nil || root.ino != ids.RootIno || client.IsEnrolled(found.data) {
+			return "", "", usageError("name it below the mount point of a node",
+				"%s is in a bind mount or a client mount", dir)
 		}
 		return "/" + strings.TrimPrefix(found.path, top), cmp.Or(data, found.data), nil
 	}
@@ -147,7 +149,8 @@ has already admitted is not affected; see dfs node remove and dfs client revoke.
 		Example: "  dfs token revoke 3fa94c07d1e2",
 		Args:    needArgs("a token or its ID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			resp, err := e.askNode(cmd.Context(), data, control.Request{Command: control.CommandRevokeToken, Token: args[0]})
+			req := control.Request{Command: control.CommandRevokeToken, Token: args[0]}
+			resp, err := e.askNode(cmd.Context(), data, req)
 			for _, t := range resp.Tokens {
 				e.say("revoked token %s", t.ID)
 				if t.UsedBy != 0 {

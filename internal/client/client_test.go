@@ -43,7 +43,8 @@ func TestSkew(t *testing.T) {
 		-2 * time.Second: "2s ahead of", -time.Second: "", 2 * time.Second: "", 4 * time.Second: "",
 		5 * time.Second: "2s behind",
 	} {
-		err := checkSkew(&clientlink.Welcome{Clock: hlc.FromTime(sent.Add(offset)), MaxSkew: time.Second}, sent, received)
+		w := clientlink.Welcome{Clock: hlc.FromTime(sent.Add(offset)), MaxSkew: time.Second}
+		err := checkSkew(&w, sent, received)
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("node clock at %v: got %v, want %q", offset, err, want)
 		}

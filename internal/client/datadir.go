@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -53,10 +54,10 @@ type dataDir struct {
 	state state // zero before the enrolment
 }
 
-// DefaultData returns the default data directory of the client that mounts at an absolute path. As
-// in the names of systemd's mount units, /mnt/my-data becomes mnt-my\x2ddata.
+// DefaultData returns the default data directory of the client that mounts at an absolute path. The
+// names are distinct and need no quoting in /etc/fstab: /mnt/my-data becomes mnt-my%2Ddata.
 func DefaultData(mount string) (string, error) {
-	name := strings.NewReplacer("-", `\x2d`, `\`, `\x5c`, "/", "-").Replace(strings.TrimPrefix(mount, "/"))
+	name := strings.NewReplacer("-", "%2D", "%2F", "-").Replace(url.PathEscape(strings.TrimPrefix(mount, "/")))
 	if os.Geteuid() == 0 {
 		return filepath.Join("/var/lib/dfs-client", name), nil
 	}
@@ -74,13 +75,16 @@ func DefaultData(mount string) (string, error) {
 // IsEnrolled reports whether data is the data directory of a client.
 func IsEnrolled(data string) bool {
 	_, err := os.Stat(filepath.Join(data, stateName))
-	return !errors.Is(err, fs.ErrNotExist)
+	return err == nil
 }
 
 // openData locks and reads a data directory. With create, it creates the directory and the key if
 // they are missing.
 func openData(ctx context.Context, path string, create bool) (*dataDir, error) {
-	switch {
+	switch _, err := os.Stat(filepath.Join(path, stateName)); {
+	case errors.Is(err, fs.ErrPermission):
+		return nil, hint.Add(errs.Wrap(errs.AccessDenied, err, "read the client credentials"),
+			"run as the user that made the first mount")
 	case datadir.IsDataDir(path):
 		err := errs.New(errs.Invalid, "%s is the data directory of a node", path)
 		return nil, hint.Add(err, "run that node with dfs node, or choose another directory for the client")

@@ -12,8 +12,8 @@ import (
 
 // Enroll redeems a client token and saves the credentials in c.Data, replacing any from another
 // token. It does nothing if c.Data was already enrolled with this token, or if token is empty and
-// c.Data has credentials. It fails with errs.AccessDenied if the cluster rejects the token, and with
-// errs.Busy if c.Data is in use.
+// c.Data has credentials. It fails with errs.AccessDenied if the cluster rejects the token, and
+// with errs.Busy if c.Data is in use.
 func Enroll(ctx context.Context, token string, c Config) error {
 	var t identity.Token
 	if token != "" {

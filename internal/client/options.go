@@ -90,8 +90,6 @@ func (c *Config) setValue(name, value string) (known bool, err error) {
 		err = c.Cache.UnmarshalText([]byte(value))
 	case "soft":
 		err = c.Soft.UnmarshalText([]byte(value))
-	case "memory":
-		err = c.Memory.UnmarshalText([]byte(value))
 	default:
 		return false, nil
 	}

@@ -13,6 +13,7 @@ import (
 	"dfs/internal/guard"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/internal/sched"
 	"dfs/shards"
 	"dfs/shards/placement"
 	"dfs/shards/router"
@@ -44,7 +45,7 @@ func newRemote(s *session, soft time.Duration) *remote {
 	r.layout.Store(&layout{})
 	cfg := router.Config{
 		Self: w.Client, Incarnation: w.Incarnation, Shards: w.Shards, Send: s.Send, Dial: s.Dial, OnFenced: s.end,
-		Query: fsstore.Query, Timeout: soft, Logger: s.log,
+		Query: fsstore.Query, Timeout: soft, Monotonic: sched.SinceBoot, Logger: s.log,
 	}
 	if w.Grant.Root != 0 {
 		cfg.Prover = &r.prover

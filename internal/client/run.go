@@ -6,7 +6,6 @@ import (
 	"errors"
 	"log/slog"
 	"os"
-	"runtime/debug"
 	"slices"
 	"sync"
 	"time"
@@ -54,18 +53,15 @@ type process struct {
 }
 
 // Run mounts the filesystem with the credentials in c.Data, and serves it until ctx ends or it is
-// unmounted. It then returns nil. It fails with RevokedError if the client was revoked, errs.Busy if
-// another mount uses the credentials, and errs.Unavailable if no node accepts the first mount within
-// c.Timeout. c must be valid and have its defaults. Run sets the memory limit of the whole process.
+// unmounted. It then returns nil. It fails with RevokedError if the client was revoked, errs.Busy
+// if another mount uses the credentials, and errs.Unavailable if no node accepts the first mount
+// within c.Timeout. c must be valid and have its defaults.
 func Run(ctx context.Context, c Config, o Options) (err error) {
 	data, err := openData(ctx, c.Data, false)
 	if err != nil {
 		return err
 	}
 	defer data.lock.Release()
-	if os.Getenv("GOMEMLIMIT") == "" {
-		debug.SetMemoryLimit(int64(c.Memory))
-	}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	p := &process{

@@ -45,7 +45,8 @@ func (p *process) status() *control.Status {
 		Cluster: state.Cluster, Phase: p.phase, PID: os.Getpid(), Program: p.opts.Program,
 		Incarnation: state.Incarnation, Started: p.started, Now: time.Now(), Mount: p.cfg.Mount, Data: p.cfg.Data,
 		Links: control.LinksTLS, Consistency: p.cfg.Consistency,
-		Members: []control.Member{}, Nodes: []control.Node{}, Subgroups: []control.Subgroup{}, Groups: []control.Group{},
+		Members: []control.Member{}, Nodes: []control.Node{}, Subgroups: []control.Subgroup{},
+		Groups: []control.Group{},
 		Client: &control.Client{
 			Number: state.Client.ClientNumber(), State: control.ClientUnmounted,
 			ReadOnly: p.cfg.ReadOnly || p.grant.ReadOnly, Path: p.grant.Path,

@@ -1,8 +1,8 @@
 // Package clientlink implements the connection between a client mount and a node.
 //
-// A client dials a node's only port. If the cluster has a certificate authority, the connection uses
-// TLS (see package identity). Otherwise it is plain, and the node tells it from a link between nodes
-// by its first byte. Both sides then exchange frames:
+// A client dials a node's only port. If the cluster has a certificate authority, the connection
+// uses TLS (see package identity). Otherwise it is plain, and the node tells it from a link between
+// nodes by its first byte. Both sides then exchange frames:
 //
 //	bytes  field
 //	1      Kind

@@ -126,8 +126,8 @@ func abortStartups(launched []*startup) {
 	all.Wait()
 }
 
-// runningOf returns the set of running nodes. A node that does not respond may just have been killed,
-// so it gets exitGrace to exit.
+// runningOf returns the set of running nodes. A node that does not respond may just have been
+// killed, so it gets exitGrace to exit.
 func runningOf(ctx context.Context, nodes []*Node) (map[int]bool, error) {
 	found := map[int]bool{}
 	for _, n := range nodes {

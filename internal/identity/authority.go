@@ -30,6 +30,19 @@ type Fingerprint [sha256.Size]byte
 // String returns the fingerprint in hexadecimal.
 func (f Fingerprint) String() string { return hex.EncodeToString(f[:]) }
 
+// MarshalText returns the fingerprint in hexadecimal.
+func (f Fingerprint) MarshalText() ([]byte, error) { return []byte(f.String()), nil }
+
+// UnmarshalText is the inverse of MarshalText. It fails with errs.Corrupt.
+func (f *Fingerprint) UnmarshalText(text []byte) error {
+	b, err := hex.DecodeString(string(text))
+	if err != nil || len(b) != len(f) {
+		return errs.New(errs.Corrupt, "malformed fingerprint %q", text)
+	}
+	*f = Fingerprint(b)
+	return nil
+}
+
 // Short returns the first eight hexadecimal digits, for use in messages.
 func (f Fingerprint) Short() string { return hex.EncodeToString(f[:4]) }
 

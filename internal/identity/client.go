@@ -13,8 +13,9 @@ import (
 	"dfs/internal/ids"
 )
 
-// DialClient performs the TLS handshake of a client mount on nc, and returns the ID of the node that
-// answered. It fails unless that node belongs to the cluster whose CA has the fingerprint want.
+// DialClient performs the TLS handshake of a client mount on nc, and returns the ID of the node
+// that answered. It fails unless that node belongs to the cluster whose CA has the fingerprint
+// want.
 func DialClient(
 	ctx context.Context, nc net.Conn, want Fingerprint, key ed25519.PrivateKey, clock func() time.Time,
 ) (net.Conn, ids.NodeID, error) {

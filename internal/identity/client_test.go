@@ -31,7 +31,8 @@ func TestClientConnection(t *testing.T) {
 
 	near, far = pair(t)
 	go server.Secure(t.Context(), far, 0)
-	if _, _, err := DialClient(t.Context(), near, Fingerprint{1}, key, at(noon)); errs.KindOf(err) != errs.AccessDenied {
+	_, _, err := DialClient(t.Context(), near, Fingerprint{1}, key, at(noon))
+	if errs.KindOf(err) != errs.AccessDenied {
 		t.Errorf("dialing a node of another cluster: %v", err)
 	}
 }

@@ -27,8 +27,8 @@
 //
 // A client mount connects to the same port with ALPN "dfs-client/1". It verifies the node as a
 // joiner does, and presents a self-signed certificate, which only proves possession of its key. The
-// cluster's registry says which keys are clients and what they may do. The CA thus signs nothing for
-// a client, and a client has nothing to renew.
+// cluster's registry says which keys are clients and what they may do. The CA thus signs nothing
+// for a client, and a client has nothing to renew.
 //
 // # The CA key
 //

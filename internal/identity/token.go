@@ -180,7 +180,8 @@ func ParseToken(text string) (Token, error) {
 	t := Token{Client: strings.HasPrefix(text, clientTokenPrefix)}
 	body, ok := strings.CutPrefix(text, t.prefix())
 	if !ok || len(text) > maxToken {
-		return Token{}, errs.New(errs.Invalid, "not a token: tokens begin with %s or %s", tokenPrefix, clientTokenPrefix)
+		return Token{}, errs.New(errs.Invalid, "not a token: tokens begin with %s or %s",
+			tokenPrefix, clientTokenPrefix)
 	}
 	damaged := errs.New(errs.Invalid, "the token is damaged: it was truncated or altered")
 	b, err := base64.RawURLEncoding.Strict().DecodeString(body)

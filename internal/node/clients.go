@@ -36,7 +36,8 @@ func (n *instance) openClients(c *cluster) {
 	n.clients = &clientBackend{cluster: c, members: n.members, holders: n.locks.holders, guard: n.newGuard}
 	c.clients = clients.New(clients.Config{
 		Self: n.cfg.ID, Cluster: n.cfg.Cluster, Authority: n.members.Authority(), Shards: n.data.Shards,
-		MaxSkew: time.Duration(n.cfg.MaxSkew), Registry: n.registry, Backend: n.clients, Clock: n.opts.Clock, Logger: n.log,
+		MaxSkew: time.Duration(n.cfg.MaxSkew), Registry: n.registry, Backend: n.clients,
+		Clock: n.opts.Clock, Logger: n.log,
 	})
 	n.members.ServeClients(c.clients)
 	n.clients.server, n.api.clients = c.clients, n.clients

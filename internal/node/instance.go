@@ -185,7 +185,7 @@ func (n *instance) openEngine() (views.View, error) {
 		OnNodes:           n.members.OnConfigChanged,
 
 		Physical:  n.physical,
-		Monotonic: sinceBoot,
+		Monotonic: sched.SinceBoot,
 		Yield:     sched.Yield,
 		Logger:    n.log,
 	})
@@ -206,7 +206,7 @@ func (n *instance) openRouter() {
 			n.mux.Messages().Flush()
 		},
 		OnFenced: func(err error) { n.engine.Abandon(&fencedError{err}) },
-		Query:    fsstore.Query, Timeout: time.Duration(n.cfg.Soft), Monotonic: sinceBoot, Logger: n.log,
+		Query:    fsstore.Query, Timeout: time.Duration(n.cfg.Soft), Monotonic: sched.SinceBoot, Logger: n.log,
 	})
 	n.mux = mux.New(n.cfg.ID, n.data.Incarnation, n.engine.Events(), fabric.Events{
 		Up: n.router.OnUp, Down: func(p ids.NodeID, _ error) { n.router.OnDown(p) }, Message: n.router.OnMessage,
@@ -234,7 +234,7 @@ func (n *instance) openHost() {
 		Engine: shards.Config{
 			Relay: shards.Relay(n.cfg.Relay), KeepSlow: n.cfg.KeepSlow,
 			CatchUp: time.Duration(n.cfg.CatchUp), MaxSkew: time.Duration(n.cfg.MaxSkew),
-			Physical: n.physical, Monotonic: sinceBoot, Yield: sched.Yield,
+			Physical: n.physical, Monotonic: sched.SinceBoot, Yield: sched.Yield,
 		},
 	})
 	n.api.host = n.host

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"dfs/internal/node/rebalance"
+	"dfs/internal/sched"
 	"dfs/shards/group"
 	"dfs/versionlog"
 )
@@ -16,7 +17,7 @@ func (n *instance) openPlacement() {
 			RebuildAfter: time.Duration(n.cfg.RebuildAfter),
 		},
 		Root: n.engine, Registry: n.registry, Router: n.router, Locals: n.locals,
-		Clock: n.opts.Clock, Monotonic: sinceBoot, Logger: n.log,
+		Clock: n.opts.Clock, Monotonic: sched.SinceBoot, Logger: n.log,
 	})
 	n.api.placement = n.placement
 }

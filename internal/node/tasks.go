@@ -7,6 +7,7 @@ import (
 	"dfs/internal/node/maintenance"
 	"dfs/internal/node/replicas"
 	"dfs/internal/registry"
+	"dfs/internal/sched"
 	"dfs/shards/placement"
 )
 
@@ -15,7 +16,7 @@ import (
 func (n *instance) openTasks() {
 	tasks := maintenance.New(maintenance.Config{
 		Router: n.router, Shards: n.data.Shards, MountPoint: n.cfg.Mount,
-		Clock: n.opts.Clock, SinceBoot: sinceBoot, Capacity: n.store.Capacity, DelayBudgets: n.data.PreBudget,
+		Clock: n.opts.Clock, SinceBoot: sched.SinceBoot, Capacity: n.store.Capacity, DelayBudgets: n.data.PreBudget,
 	})
 	feed := changefeed.New(n.router, func() placement.Layout {
 		snapshot, _ := n.registry.Snapshot()

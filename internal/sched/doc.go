@@ -4,7 +4,7 @@
 // reclaims it. If such threads hold all processors, every other goroutine stalls until then,
 // including those that handle peer traffic. Reserve prevents this by raising GOMAXPROCS. Yield is
 // for a thread that switches from latency-critical work to background work. Bell and Rescheduler
-// avoid needless thread wakeups.
+// avoid needless thread wakeups. SinceBoot is a clock for leases that needs no system call.
 //
 // # Invariants
 //

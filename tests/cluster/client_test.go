@@ -43,7 +43,8 @@ func openLocked(t *testing.T, path string) *os.File {
 }
 
 // holdLock starts a process that locks a file and writes "1". resume makes it write "2" and exit.
-// The test cannot have that file open itself: each exec would close it, and wait for its paused mount.
+// The test cannot have that file open itself: each exec would close it, and wait for its paused
+// mount.
 func holdLock(t *testing.T, path string) (resume func()) {
 	t.Helper()
 	const script = `exec 9>>"$0"; flock 9; printf 1 >&9; sync "$0"; echo; read line; printf 2 >&9`
@@ -66,8 +67,8 @@ func writeDurably(f *os.File, text string) error {
 	return errors.Join(err, f.Sync())
 }
 
-// CM3: a client keeps its open files and locks when its home dies. A client that is paused or killed
-// loses a contended lock after its lease; the paused one is fenced and mounts again.
+// CM3: a client keeps its open files and locks when its home dies. A client that is paused or
+// killed loses a contended lock after its lease; the paused one is fenced and mounts again.
 func TestClientFailures(t *testing.T) {
 	c := start(t, "--clients", "3")
 	on := func(client int, name string) string { return filepath.Join(c.dir, fmt.Sprint("client", client), name) }

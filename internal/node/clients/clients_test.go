@@ -90,7 +90,8 @@ func (c *cluster) node(id ids.NodeID) *Server {
 func (c *cluster) token(s *Server, client bool) identity.Token {
 	t, err := identity.NewClientToken(identity.Fingerprint{}, "test", []string{"a:1"}, time.Hour, c.now)
 	t.Client = client
-	if err = errors.Join(err, s.RecordToken(c.t.Context(), t, clientlink.Grant{Root: 7, Path: "/granted"})); err != nil {
+	err = errors.Join(err, s.RecordToken(c.t.Context(), t, clientlink.Grant{Root: 7, Path: "/granted"}))
+	if err != nil {
 		c.t.Fatal(err)
 	}
 	return t
@@ -202,7 +203,8 @@ func TestAuthorization(t *testing.T) {
 		t.Errorf("the gateway has the grant %q, %v", path, err)
 	}
 	// The node that revokes crashes halfway, and the leader finishes.
-	if err := home.update(t.Context(), ids.ClientID(1), func(r *record) error { r.Revoked = true; return nil }); err != nil {
+	err = home.update(t.Context(), ids.ClientID(1), func(r *record) error { r.Revoked = true; return nil })
+	if err != nil {
 		t.Fatal(err)
 	}
 	c.pass(other, 0)
@@ -313,9 +315,11 @@ func FuzzConnection(f *testing.F) {
 	hello := clientlink.Hello{Format: clientlink.Format, Cluster: "test", Key: key(1), Client: ids.ClientID(1)}
 	hello.Action, hello.Incarnation = clientlink.Link, 1
 	for _, action := range []clientlink.Action{clientlink.Attach, clientlink.Detach, clientlink.Fence, "other"} {
-		f.Add(append(frame(clientlink.KindHello, hello), frame(clientlink.KindRequest, clientlink.Request{Action: action})...))
+		request := frame(clientlink.KindRequest, clientlink.Request{Action: action})
+		f.Add(append(frame(clientlink.KindHello, hello), request...))
 	}
-	hello.Action, hello.Token = clientlink.Enroll, identity.Token{Client: true, Cluster: "test", Addresses: []string{"a:1"}}.Encode()
+	hello.Action = clientlink.Enroll
+	hello.Token = identity.Token{Client: true, Cluster: "test", Addresses: []string{"a:1"}}.Encode()
 	f.Add(frame(clientlink.KindHello, hello))
 	f.Fuzz(func(t *testing.T, input []byte) {
 		c := newCluster(t)

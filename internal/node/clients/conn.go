@@ -96,7 +96,8 @@ func (s *Server) admit(ctx context.Context, c *conn) (r *record, err error) {
 	defer cancel()
 	switch h := c.hello; {
 	case h.Cluster != s.cfg.Cluster: // not final: another cluster may have taken over an old address
-		err = errs.New(errs.Unavailable, "node %d belongs to cluster %q, not to %q", s.cfg.Self, s.cfg.Cluster, h.Cluster)
+		err = errs.New(errs.Unavailable, "node %d belongs to cluster %q, not to %q",
+			s.cfg.Self, s.cfg.Cluster, h.Cluster)
 	case h.Action == clientlink.Enroll:
 		if r, err = s.enroll(ctx, h); err == nil {
 			s.cfg.Logger.Info("admitted a client", "client", r.ID.ClientNumber(), "name", h.Name, "from", c.address)

@@ -135,7 +135,8 @@ func (s *Server) detach(ctx context.Context, id ids.NodeID, incarnation uint32) 
 func (s *Server) expire(ctx context.Context, seen *record) error {
 	return s.update(ctx, seen.ID, func(r *record) error {
 		if r.live() && r.Since.Equal(seen.Since) && r.Home == seen.Home {
-			s.cfg.Logger.Warn("a client is silent; its locks may be revoked", "client", r.ID.ClientNumber(), "name", r.Name)
+			s.cfg.Logger.Warn("a client is silent; its locks may be revoked",
+				"client", r.ID.ClientNumber(), "name", r.Name)
 			r.enter(control.ClientExpired, 0, s.cfg.Clock())
 		}
 		return nil

@@ -27,8 +27,8 @@ type Backend interface {
 	View() View
 	// RefreshRoutes brings Placement up to date with the registry.
 	RefreshRoutes(ctx context.Context) error
-	// Placement returns the body of a clientlink.KindPlacement frame, or nil if it is not known yet,
-	// and a channel that is closed when the routes change. It does not block.
+	// Placement returns the body of a clientlink.KindPlacement frame, or nil if it is not known
+	// yet, and a channel that is closed when the routes change. It does not block.
 	Placement() (body []byte, changed <-chan struct{})
 }
 

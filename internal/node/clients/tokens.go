@@ -56,7 +56,7 @@ func (s *Server) RecordToken(ctx context.Context, t identity.Token, grant client
 	for _, key := range snapshot.Keys(tokenPrefix) {
 		r, ok := registry.Get[tokenRecord](snapshot, key)
 		if err == nil && ok && s.cfg.Clock().Sub(r.Expires) > tokenRetention {
-			err = registry.Update(ctx, s.cfg.Registry, key, func(*tokenRecord) (*tokenRecord, error) { return nil, nil })
+			err = registry.Update(ctx, s.cfg.Registry, key, func(*any) (*any, error) { return nil, nil })
 		}
 	}
 	return err
@@ -96,7 +96,8 @@ func (s *Server) enroll(ctx context.Context, h *clientlink.Hello) (*record, erro
 			return r, nil
 		}
 		fresh := &record{
-			ID: ids.ClientID(l.last.ClientNumber() + 1), Token: t.Digest(), Key: keyHash(h.Key), Grant: grant, Name: h.Name,
+			ID: ids.ClientID(l.last.ClientNumber() + 1), Token: t.Digest(), Key: keyHash(h.Key),
+			Grant: grant, Name: h.Name,
 		}
 		fresh.enter(control.ClientUnmounted, 0, s.cfg.Clock())
 		err := registry.Update(ctx, s.cfg.Registry, recordKey(fresh.ID), func(taken *record) (*record, error) {

@@ -114,5 +114,5 @@ func WriteConfig(c config.Config) error {
 		return err
 	}
 	text = append([]byte("# Start this node with: dfs node --data "+hint.Quote(c.Data)+"\n"), text...)
-	return replaceFile(filepath.Join(c.Data, ConfigName), text)
+	return ReplaceFile(filepath.Join(c.Data, ConfigName), text)
 }

@@ -222,11 +222,11 @@ func nextIncarnation(dir string, now time.Time) (uint32, error) {
 		}
 	}
 	next := uint32(max(last+1, uint64(min(max(now.Unix(), 0), math.MaxUint32/2))))
-	return next, replaceFile(path, []byte(strconv.FormatUint(uint64(next), 10)+"\n"))
+	return next, ReplaceFile(path, []byte(strconv.FormatUint(uint64(next), 10)+"\n"))
 }
 
-// replaceFile atomically and durably replaces the content of a file.
-func replaceFile(path string, text []byte) error {
+// ReplaceFile atomically and durably replaces the content of a file.
+func ReplaceFile(path string, text []byte) error {
 	tmp := path + ".tmp"
 	f, err := os.OpenFile(tmp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
@@ -262,7 +262,7 @@ func syncDir(path string) error {
 
 // MarkLeft records that the node has left its cluster, which prevents further starts.
 func (d *Dir) MarkLeft(now time.Time) error {
-	return replaceFile(filepath.Join(d.Path, leftName), []byte(now.UTC().Format(time.RFC3339)+"\n"))
+	return ReplaceFile(filepath.Join(d.Path, leftName), []byte(now.UTC().Format(time.RFC3339)+"\n"))
 }
 
 // NotMemberError reports that the node has left its cluster or was removed. Restarting it will not

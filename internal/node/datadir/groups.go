@@ -208,5 +208,5 @@ func writeNumbers[T ~uint32](path string, numbers ...T) error {
 	for _, n := range numbers {
 		text = fmt.Appendf(text, "%d\n", uint32(n))
 	}
-	return replaceFile(path, text)
+	return ReplaceFile(path, text)
 }

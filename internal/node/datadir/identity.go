@@ -66,7 +66,7 @@ func writeIdentity(dir string, id Identity) error {
 		return errs.Wrap(errs.Invalid, err, "encode identity")
 	}
 	text = append([]byte("# Identity of this data directory. Do not edit.\n"), text...)
-	return replaceFile(filepath.Join(dir, identityName), text)
+	return ReplaceFile(filepath.Join(dir, identityName), text)
 }
 
 // ReadIdentity reads and verifies the identity file. It fails with errs.NotFound if dir is not a

@@ -47,12 +47,12 @@ func LoadNodeKey(data string) (ed25519.PrivateKey, error) {
 	if text, err = identity.EncodeKey(key); err != nil {
 		return nil, err
 	}
-	return key, replaceFile(path, text)
+	return key, ReplaceFile(path, text)
 }
 
 // SaveCertificate writes the certificate of this node.
 func SaveCertificate(data string, der []byte) error {
-	return replaceFile(filepath.Join(data, keysName, nodeCrtName), identity.EncodeCertificate(der))
+	return ReplaceFile(filepath.Join(data, keysName, nodeCrtName), identity.EncodeCertificate(der))
 }
 
 // SaveAuthority writes the CA certificate and, if available, the CA key.
@@ -63,11 +63,11 @@ func SaveAuthority(data string, a *identity.Authority) error {
 		if err != nil {
 			return err
 		}
-		if err := replaceFile(filepath.Join(dir, authorityKeyName), text); err != nil {
+		if err := ReplaceFile(filepath.Join(dir, authorityKeyName), text); err != nil {
 			return err
 		}
 	}
-	return replaceFile(filepath.Join(dir, authorityCrtName), identity.EncodeCertificate(a.Cert.Raw))
+	return ReplaceFile(filepath.Join(dir, authorityCrtName), identity.EncodeCertificate(a.Cert.Raw))
 }
 
 // LoadCredentials reads this node's TLS credentials. It fails with errs.Corrupt if a required file
@@ -132,6 +132,3 @@ func decodeFile[T any](path string, text []byte, decode func([]byte) (T, error))
 	}
 	return v, err
 }
-
-// ReplaceFile atomically and durably replaces a file that only its owner may read.
-func ReplaceFile(path string, text []byte) error { return replaceFile(path, text) }

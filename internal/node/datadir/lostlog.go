@@ -51,7 +51,7 @@ func (d *Dir) markLogLost() error {
 	if err := dropCheckpoints(d.Path, 0); err != nil {
 		return err
 	}
-	return replaceFile(filepath.Join(d.Path, lostName),
+	return ReplaceFile(filepath.Join(d.Path, lostName),
 		[]byte("The log of this node is gone. It will be fetched from its peers.\n"))
 }
 

@@ -215,7 +215,7 @@ func (r *Roster) save() error {
 	if err != nil {
 		return errs.Wrap(errs.Invalid, err, "encode the roster")
 	}
-	return replaceFile(r.path, append(text, '\n'))
+	return ReplaceFile(r.path, append(text, '\n'))
 }
 
 // Knows reports whether node is configured or, like a learner, is known only by its certificate.

@@ -79,7 +79,7 @@ func createViewFile(dir string) error {
 	b, state := make([]byte, viewFileSize), encodeView(views.PersistentState{}, 1)
 	copy(b, state)
 	copy(b[viewCopySize:], state)
-	return replaceFile(filepath.Join(dir, viewName), b)
+	return ReplaceFile(filepath.Join(dir, viewName), b)
 }
 
 // padViewFile extends a view file from before format 9, which grew on demand, to its full size.
@@ -96,7 +96,7 @@ func (id Identity) padViewFile(dir string) error {
 	if err != nil {
 		return errs.Wrap(errs.IO, err, "read the view state")
 	}
-	return replaceFile(path, append(b, make([]byte, max(0, viewFileSize-len(b)))...))
+	return ReplaceFile(path, append(b, make([]byte, max(0, viewFileSize-len(b)))...))
 }
 
 // decodeView parses and verifies the copy at the start of b.

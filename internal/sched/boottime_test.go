@@ -1,4 +1,4 @@
-package node
+package sched
 
 import (
 	"testing"
@@ -59,7 +59,7 @@ func TestBootClockDoesNotFollowTheWallClock(t *testing.T) {
 
 func TestBootClockMatchesKernel(t *testing.T) {
 	before := readBootTime()
-	got := sinceBoot()
+	got := SinceBoot()
 	if after := readBootTime(); got < before-clockTolerance || got > after+clockTolerance {
 		t.Errorf("got %v, want between %v and %v", got, before, after)
 	}
@@ -67,6 +67,6 @@ func TestBootClockMatchesKernel(t *testing.T) {
 
 func BenchmarkSinceBoot(b *testing.B) {
 	for b.Loop() {
-		sinceBoot()
+		SinceBoot()
 	}
 }

@@ -1,4 +1,4 @@
-package node
+package sched
 
 import (
 	"sync/atomic"
@@ -7,9 +7,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sinceBoot returns the time since boot. It includes time spent suspended, so leases expire during
+// SinceBoot returns the time since boot. It includes time spent suspended, so leases expire during
 // a suspend.
-var sinceBoot = (&bootClock{read: readClocks, boot: readBootTime}).now
+func SinceBoot() time.Duration { return systemClock.now() }
+
+var systemClock = bootClock{read: readClocks, boot: readBootTime}
 
 // bootClock emulates CLOCK_BOOTTIME without system calls, since one operation reads the clock
 // dozens of times.
