@@ -230,6 +230,9 @@ func runGroup(cmd *cobra.Command, args []string) error {
 		begun := slices.IndexFunc(near, func(name string) bool { return strings.HasPrefix(name, args[0]) })
 		hint = "did you mean: " + cmd.CommandPath() + " " + near[max(0, begun)]
 	}
+	if args[0] == "unmount" || args[0] == "umount" { // the closest command does the opposite
+		hint = "umount MOUNTPOINT"
+	}
 	return usageError(hint, "%s has no command %q", cmd.CommandPath(), args[0])
 }
 
