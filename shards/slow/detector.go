@@ -110,9 +110,9 @@ func (d *Detector) OnReport(from ids.NodeID, r Report, now time.Duration) {
 }
 
 // OnProbe records a probe from a member of the open view. It makes this node join the test, unless
-// the probe may belong to one that has just ended here.
+// the probe may belong to one that has ended here: members would restart each other's tests.
 func (d *Detector) OnProbe(now time.Duration) {
-	d.probed = d.test == nil && now > d.testEnded+d.cfg.skew()
+	d.probed = d.test == nil && now > d.testEnded+d.testPause/2
 }
 
 // OnProbeReply records the reply to the probe that carried sentAt.

@@ -290,3 +290,15 @@ func TestHistory(t *testing.T) {
 		}
 	}
 }
+
+// SL1: a link is found although the others were busy when the test began, even if its own probe
+// takes long to return.
+func TestReferenceIsRefreshed(t *testing.T) {
+	c := newCluster(3)
+	c.nodes[0].rate, c.nodes[0].lag = crawl/100, time.Second
+	c.nodes[1].rate = crawl / 2
+	c.run(timeout)
+	c.nodes[1].rate = fast
+	c.run(2 * timeout)
+	c.checkNamed(t, Member{Node: 1, Cause: Link})
+}

@@ -13,10 +13,13 @@ const (
 	minTestedMembers, maxTestedMembers = 3, 16
 	// maxTestPause bounds the pause between link tests, in multiples of Config.Timeout.
 	maxTestPause = 8
+	// recentProbes is the number of probes that determine the typical rate of a link.
+	recentProbes = 5
 )
 
-// linkTest measures the links to all peers. It sends probes for Config.probeFor, one at a time on
-// each link, and ends when the last has returned.
+// linkTest measures the links to all peers. It sends one probe at a time on each link, and ends
+// when every link has returned the probes of the first Config.probeFor. Until then it keeps probing
+// the other links, which may at first have been busy with the same writes.
 type linkTest struct {
 	start time.Duration
 	links []*link
@@ -26,6 +29,7 @@ type linkTest struct {
 type link struct {
 	peer    ids.NodeID
 	waiting bool          // a probe is outstanding
+	done    bool          // the probes of the first Config.probeFor have returned
 	sentAt  time.Duration // of the last probe
 	times   []time.Duration
 
@@ -71,11 +75,16 @@ func (t *linkTest) tick(cfg *Config, in *Input) (probe []ids.NodeID, ended bool)
 		l.count(&l.in, p.Received)
 		if l.waiting {
 			l.flow = rateOf(l.moved, in.Now-t.start)
-		} else if in.Now-t.start < cfg.probeFor() {
+		} else {
+			l.done = in.Now-t.start >= cfg.probeFor()
+		}
+		ended = ended && l.done
+	}
+	for _, l := range t.links {
+		if !ended && !l.waiting {
 			l.waiting, l.sentAt = true, in.Now
 			probe = append(probe, l.peer)
 		}
-		ended = ended && !l.waiting
 	}
 	return probe, ended
 }
@@ -88,13 +97,14 @@ func (l *link) best(cfg *Config) Rate {
 	return max(l.flow, rateOf(2*uint64(cfg.ProbeBytes), slices.Min(l.times)))
 }
 
-// typical returns the rate of the median probe, or 0 if fewer than two have returned. A first probe
-// may pass a rate limiter as a burst.
+// typical returns the median rate of the recent probes, or 0 if fewer than two have returned. A
+// first probe may pass a rate limiter as a burst.
 func (l *link) typical(cfg *Config) Rate {
 	if len(l.times) < 2 {
 		return 0
 	}
-	return rateOf(2*uint64(cfg.ProbeBytes), slices.Sorted(slices.Values(l.times))[len(l.times)/2])
+	recent := slices.Sorted(slices.Values(l.times[max(0, len(l.times)-recentProbes):]))
+	return rateOf(2*uint64(cfg.ProbeBytes), recent[len(recent)/2])
 }
 
 // slowLinks returns the rate that the given number of links reach, and the peers whose links are
