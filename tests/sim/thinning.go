@@ -15,7 +15,7 @@ import (
 func (c *client) operation() (sub ids.Subgroup, op, data []byte) {
 	p := c.m.w.workload
 	switch {
-	case p.trims && namespace.Count(c.m.node.Applied(ids.Namespace)) == 0:
+	case namespace.Count(c.m.node.Applied(ids.Namespace)) == 0:
 		return ids.Namespace, namespace.Init{}.Encode(), nil
 	case p.trims && c.m.pos > 0 && c.rng.IntN(20) == 0:
 		return ids.Namespace, c.m.trim(c.rng).Encode(), nil
