@@ -83,10 +83,11 @@ func (e *export) copyKey(ctx context.Context, key []byte, upTo hlc.Timestamp) er
 		}
 		return since > e.upTo
 	})
-	if len(versions) == 0 && e.upTo != 0 {
-		// The tombstone of a key that an earlier round copied may have been collected.
-		if _, exists := x.At(e.sub, upTo).Get(key); !exists {
-			versions = []group.Row{{Key: key, Since: upTo, Deleted: true}}
+	if e.upTo != 0 && upTo > e.upTo {
+		// The version that an earlier round copied may have been collected, with its tombstone. Then no
+		// retained timestamp shows it, and it must not stay visible in the destination.
+		if _, exists := x.At(e.sub, e.upTo+1).Get(key); !exists {
+			versions = append(versions, group.Row{Key: key, Since: e.upTo + 1, Deleted: true})
 		}
 	}
 	for _, row := range slices.Backward(versions) {
