@@ -25,6 +25,7 @@ type checker struct {
 	chains [dataShards + 1][]*effect // the successful effects that have survived, by depth
 	lost   [dataShards + 1][]*effect // the other successful ones
 	model  *index.Index              // the chains applied in one place; a log position is an operation's ID
+	from   hlc.Timestamp             // earlier states may have been discarded
 	buf    []byte
 }
 
@@ -40,6 +41,7 @@ func (s *scenario) check() {
 	}
 	k.classify()
 	k.buildModel()
+	k.from = fsmachine.Machine{}.Retained(k.model.At(ids.Namespace, hlc.Latest)).From
 	k.markVisible()
 	for _, m := range s.mounts {
 		k.checkOrder(m)
@@ -194,6 +196,27 @@ func (k *checker) checkOrder(m *mount) {
 	}
 }
 
+// checkCauses checks that no crash at this moment could keep a new effect and lose one of its causes
+// in another group (GS2).
+func (s *scenario) checkCauses(e *effect) {
+	o := e.op
+	check := func(cause *effect) {
+		if cause != nil && cause.op != nil && cause.group != e.group && cause.at > s.synced[cause.group] {
+			fail("GS2: %v is executed before %v is durable", e, cause)
+		}
+	}
+	for _, earlier := range o.mount.operations {
+		if earlier.submitted < o.submitted && earlier.background == o.background {
+			check(earlier.result)
+		}
+	}
+	for _, r := range o.mount.reads {
+		if r.ended < o.submitted && !o.background {
+			check(r.head)
+		}
+	}
+}
+
 // checkSyncs checks that nothing which a Sync covers was lost (GS6).
 func (k *checker) checkSyncs(m *mount) {
 	for _, call := range m.syncs {
@@ -258,7 +281,7 @@ func (k *checker) checkRead(m *mount, r *read) {
 			fail("%s misses %v", what(), e)
 		}
 	}
-	if k.doubtful(r) {
+	if next := shown.depth + 1; k.doubtful(r) || next < len(chain) && chain[next].at <= k.from {
 		return
 	}
 	if r.head != nil && r.head != shown {
@@ -317,7 +340,7 @@ func (k *checker) compareReplica(r *replica, sub ids.Subgroup) {
 	keys := slices.Concat(k.model.Keys(sub, nil, math.MaxInt), r.Index.Keys(sub, nil, math.MaxInt))
 	slices.SortFunc(keys, bytes.Compare)
 	for _, key := range slices.CompactFunc(keys, bytes.Equal) {
-		if got, want := versions(r.Index, sub, key), versions(k.model, sub, key); !slices.Equal(got, want) {
+		if got, want := k.versions(r.Index, sub, key), k.versions(k.model, sub, key); !slices.Equal(got, want) {
 			fail("GS5: key %x of subgroup %d has the versions %v on %s, and %v in the model",
 				key, sub, got, name(r.p.id), want)
 		}
@@ -330,8 +353,8 @@ type version struct {
 	deleted bool
 }
 
-// versions returns the history of a key, without the log positions of data.
-func versions(x *index.Index, sub ids.Subgroup, key []byte) (all []version) {
+// versions returns the retained history of a key, without the log positions of data.
+func (k *checker) versions(x *index.Index, sub ids.Subgroup, key []byte) (all []version) {
 	if (fsmachine.Machine{}).Unversioned(sub, key) {
 		value, ok := x.At(sub, hlc.Latest).Get(key)
 		return []version{{0, string(value), !ok}}
@@ -341,7 +364,7 @@ func versions(x *index.Index, sub ids.Subgroup, key []byte) (all []version) {
 			value = nil
 		}
 		all = append(all, version{since, string(value), deleted})
-		return true
+		return since > k.from
 	})
 	for len(all) > 0 && all[len(all)-1].deleted { // these hide nothing
 		all = all[:len(all)-1]

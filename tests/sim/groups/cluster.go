@@ -21,7 +21,7 @@ const epoch = hlc.Timestamp(1_795_341_600_000_000_000)
 
 // parameters describe the machines of a cluster and their software.
 type parameters struct {
-	app         group.Application
+	app         func(ids.Group) group.Application
 	engine      shards.Config // the timeouts and sizes of every engine
 	rootRing    int           // overrides engine.RingBytes in the root group
 	segmentSize int64
@@ -48,20 +48,22 @@ type cluster struct {
 	registry *snapshot
 	current  *task // the running task, or nil
 	trace    trace
-	charging bool // the machines pay their costs
+	synced   map[ids.Group]hlc.Timestamp // the latest operation that any replica has synced
+	charging bool                        // the machines pay their costs
 
 	// These do nothing by default.
 	onStart   func(*process) // starts the applications of a process
 	onFenced  func(*process, error)
-	onAdvance func(placement.Move, placement.Phase)
+	onAdvance func(*process, placement.Move, placement.Phase) // runs in the task of the move
 
 	takeovers, truncations int
 }
 
 func newCluster(p parameters, rng *rand.Rand, network sim.Config, nodes, clients int) *cluster {
 	c := &cluster{parameters: p, rng: rng, net: sim.New(network), registry: &snapshot{}}
+	c.synced = map[ids.Group]hlc.Timestamp{}
 	c.onStart, c.onFenced = func(*process) {}, func(*process, error) {}
-	c.onAdvance = func(placement.Move, placement.Phase) {}
+	c.onAdvance = func(*process, placement.Move, placement.Phase) {}
 	for i := range nodes {
 		c.nodes = append(c.nodes, ids.NodeID(i+1))
 		c.machines = append(c.machines, &machine{c: c, id: ids.NodeID(i + 1), stores: map[ids.Group]*store{}})

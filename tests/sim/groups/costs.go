@@ -5,8 +5,6 @@ import (
 
 	"dfs/internal/fabric"
 	"dfs/internal/ids"
-	"dfs/versionlog"
-	"dfs/versionlog/record"
 )
 
 // costs is what work takes on one machine. The zero value makes all work free.
@@ -48,19 +46,6 @@ func (m *machine) writeToDisk(bytes int64) time.Duration {
 		return 0
 	}
 	return m.disk.use(m.c.now(), time.Duration(bytes*int64(time.Second)/m.diskRate))
-}
-
-// meteredLog charges for the records that an engine logs.
-type meteredLog struct {
-	*versionlog.Log
-	m *machine
-}
-
-func (l meteredLog) Append(records []record.Record) ([]versionlog.LSN, error) {
-	from := l.End()
-	lsns, err := l.Log.Append(records)
-	l.m.spend(l.m.recordCost*time.Duration(len(records)) + l.m.kibCost*time.Duration(l.End()-from)>>10)
-	return lsns, err
 }
 
 // meteredFabric charges for what a node sends.

@@ -11,9 +11,9 @@
 //     historical reads of rows, directories and file contents, and syncs.
 //   - Layout: groups of 1 to 3 replicas are created and deleted and change their replicas. Subgroups
 //     move out of the root group, onward and back, and some moves are canceled.
-//   - Faults: clock skew, pauses, partitions, broken links, late routes, garbage collection, fences,
-//     killed processes, and power failures of one node, of one group and of all nodes. They are aimed
-//     at operations in flight and at the hand-over of a move.
+//   - Faults: clock skew, pauses, partitions, broken links, late routes, fences, killed processes,
+//     and power failures of one node, of one group and of all nodes. They are aimed at operations in
+//     flight and at the hand-over of a move. Garbage collection runs between the rounds of a move.
 //
 // The state machine is extended by one row that names the last operation of each subgroup, so that
 // every result and every state says which history it belongs to (history.go). After the faults, the
@@ -23,8 +23,9 @@
 //	DFS_SEED=7 go test ./tests/sim/groups -run TestSim -args -trace
 //
 // The registry is a model: a linearizable store that a node can use while it is in a view of the
-// root group. The loops of packages replicas and rebalance are rewritten as coroutines. Retention,
-// full and failing disks, timeouts of calls, and races between goroutines are not covered.
+// root group. The loops of packages replicas and rebalance are rewritten as coroutines. Only the
+// namespace's group discards history. Full and failing disks, timeouts of calls, and races between
+// goroutines are not covered.
 //
 // # Costs
 //
@@ -42,7 +43,7 @@
 //	     had completed or had been read anywhere before the read began, and its causes in all groups.
 //	GS4  A read at a timestamp shows the final state at that timestamp. With GS2, the reads of all
 //	     subgroups at one timestamp are a causal cut that never changes.
-//	GS5  After any moves, each replica has every version of every row.
+//	GS5  After any moves, each replica has every retained version of every row.
 //	GS6  An operation is lost only in a crash, and not after a Sync that covers it has succeeded.
 //	GS7  No call fails, and after the faults all calls, moves and replica changes finish.
 //	GS8  No operation of a mount takes effect after Fence. A router stops only if it was fenced, or

@@ -5,7 +5,9 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/placement"
 )
@@ -13,7 +15,7 @@ import (
 // chooseFaults picks a subset of the kinds of faults, so that runs differ in character (Groce et al.,
 // Swarm Testing, ISSTA 2012).
 func (s *scenario) chooseFaults() {
-	s.faults, s.disturbsMoves = []func(){s.maintain}, s.rng.IntN(3) == 0
+	s.faults, s.aimed = []func(){s.maintain}, s.rng.IntN(3) == 0
 	for _, fault := range []func(){
 		s.pauseOne, s.breakLink, s.isolate, s.killOne, s.cutPower, s.cutGroupPower, s.cutGroupPower, s.fence,
 		s.delayRoutes,
@@ -98,23 +100,72 @@ func (s *scenario) crash(m *machine, power bool, d time.Duration) {
 
 func (s *scenario) killOne() { s.crash(pick(s.rng, s.machines...), s.rng.IntN(2) == 0, s.outage()) }
 
-// disturbMove is called when a move is about to seal its source, and when it is done. It causes
-// activity, and may crash replicas of one of the groups.
-func (s *scenario) disturbMove(m placement.Move, phase placement.Phase) {
-	if s.burst(); phase == placement.Done {
-		s.moves++
+// disturbMove is called when a move begins, when it is about to seal its source, and when it is done.
+// It causes activity, and may crash replicas of one of the groups.
+func (s *scenario) disturbMove(executor *process, m placement.Move, phase placement.Phase) {
+	if s.thins && phase == placement.Committed && s.phase == working {
+		s.collectBetweenRounds(executor, m)
 	}
-	if !s.disturbsMoves || s.rng.IntN(3) > 0 {
+	g, state, wait := m.To, group.Owned, s.roundTrip()
+	switch {
+	case phase == placement.Copying:
+		state, wait = group.Incoming, pick(s.rng, 3*wait+s.sync, s.engine.SyncAfter)
+	case phase == placement.Done:
+		s.moves++
+		s.burst()
+	default:
+		if s.burst(); s.rng.IntN(2) == 0 {
+			g, state = m.From, group.Sealed
+		}
+	}
+	if !s.aimed || s.phase != working || s.rng.IntN(3) > 0 {
 		return
 	}
-	nodes, power := s.replicasOf(pick(s.rng, m.From, m.To)), s.rng.IntN(3) > 0
-	s.after(s.delay(pick(s.rng, s.roundTrip(), 3*s.roundTrip()+s.sync)), func() {
-		for i := 0; i < len(nodes) && s.phase == working; i++ {
-			if i == 0 || power {
-				s.crash(s.node(nodes[i]), power, s.delay(20*time.Millisecond))
-			}
-		}
+	nodes, power := s.replicasOf(g), s.rng.IntN(4) > 0
+	if !power {
+		nodes = nodes[:1]
+	}
+	if p := s.node(nodes[0]).process; p != nil && p.replica(g) != nil {
+		r := p.replica(g)
+		p.spawn(func() {
+			p.awaitFor(time.Second, func() bool { return r.State(m.Shards[0]) == state })
+			s.after(s.delay(wait), func() { s.crashAll(nodes, power) })
+		})
+	}
+}
+
+// collectBetweenRounds makes the source of a move discard recent history, and the destination collect
+// garbage, before the last round. It blocks.
+func (s *scenario) collectBetweenRounds(executor *process, m placement.Move) {
+	w := s.running[executor.id].newWorker()
+	for range 2 {
+		s.burst()
+		executor.sleep(retainedFor)
+	}
+	thinned := false
+	executor.spawn(func() { // this may have to wait for the move
+		w.finish(w.submit(ids.Namespace, namespace.Thin{Now: hlc.Latest}.Encode(), nil, false))
+		w.sync()
+		thinned = true
 	})
+	executor.awaitFor(100*time.Millisecond, func() bool { return thinned })
+	for _, id := range s.replicasOf(m.To) {
+		if p := s.node(id).process; p != nil && p.replica(m.To) != nil {
+			p.spawn(p.replica(m.To).sweep)
+		}
+	}
+	if r := executor.replica(m.From); r != nil {
+		r.sweep()
+	}
+}
+
+// crashAll crashes nodes for a short time, unless the faults have ended.
+func (s *scenario) crashAll(nodes []ids.NodeID, power bool) {
+	if s.phase == working {
+		for _, id := range nodes {
+			s.crash(s.node(id), power, s.delay(20*time.Millisecond))
+		}
+	}
 }
 
 // delayRoutes keeps a process from learning about moves for a while.
@@ -124,11 +175,7 @@ func (s *scenario) delayRoutes() {
 	}
 }
 
-func (s *scenario) cutPower() {
-	for _, id := range s.nodes {
-		s.crash(s.node(id), true, s.delay(20*time.Millisecond))
-	}
-}
+func (s *scenario) cutPower() { s.crashAll(s.nodes, true) }
 
 // cutGroupPower makes one group lose its unsynced operations, while other routers live on.
 func (s *scenario) cutGroupPower() {
@@ -136,9 +183,26 @@ func (s *scenario) cutGroupPower() {
 	if e := s.effects[len(s.effects)-1]; e.op != nil {
 		sub = e.op.sub
 	}
-	for _, id := range s.replicasOf(s.registry.layout.OwnerOf(sub)) {
-		s.crash(s.node(id), true, s.delay(20*time.Millisecond))
+	g := s.registry.layout.OwnerOf(sub)
+	s.crashAll(s.replicasOf(g), true)
+	if s.rng.IntN(2) == 0 {
+		s.afterRecovery(g, s.burst)
 	}
+}
+
+// afterRecovery calls fn when a group serves again.
+func (s *scenario) afterRecovery(g ids.Group, fn func()) {
+	s.after(max(s.roundTrip(), 2*time.Millisecond), func() {
+		serving := slices.ContainsFunc(s.replicasOf(g), func(id ids.NodeID) bool {
+			p := s.node(id).process
+			return p != nil && p.replica(g) != nil && p.replica(g).Engine.Serving()
+		})
+		if serving {
+			fn()
+		} else if s.phase == working {
+			s.afterRecovery(g, fn)
+		}
+	})
 }
 
 func (s *scenario) replicasOf(g ids.Group) []ids.NodeID {
@@ -152,20 +216,21 @@ func (s *scenario) replicasOf(g ids.Group) []ids.NodeID {
 // that is done only once a subgroup has left the root group.
 func (s *scenario) fence() {
 	p, victim := s.node(pick(s.rng, s.nodes...)).process, s.running[pick(s.rng, s.machines...).id]
-	if p == nil || victim == nil || victim.id == p.id || !victim.id.IsClient() && p.router.Direct() {
+	if p == nil || victim.dead || victim.id == p.id || !victim.id.IsClient() && p.router.Direct() {
 		return
 	}
 	id, incarnation := victim.id, victim.incarnation
 	s.note(p.id, "fences %s", name(id))
-	if victim.dead {
-		return
+	victim.staleUntil = s.now() + s.delay(s.duration/2)
+	if s.aimed {
+		s.after(s.delay(s.access+4*s.roundTrip()), s.cutGroupPower)
 	}
-	victim.pause(s.outage())
 	p.spawn(func() {
 		p.update(forever, func(r *snapshot) bool { r.fences[id] = max(r.fences[id], incarnation); return true })
 		if p.router.Fence(context.Background(), id, incarnation) == nil && victim.fencedAt == 0 {
 			s.note(p.id, "has fenced %s", name(id))
 			victim.fencedAt = s.tick()
+			s.burst()
 		}
 	})
 }

@@ -54,6 +54,7 @@ type operation struct {
 // where a group has lost operations. A failed operation is a leaf.
 type effect struct {
 	id       int
+	group    ids.Group
 	prev     *effect // the last successful one before it
 	depth    int     // successful operations up to and including this one
 	op       *operation
@@ -91,16 +92,17 @@ func (h *history) head(r index.Reader, sub ids.Subgroup) *effect {
 // effects.
 type recorder struct {
 	fsmachine.Machine
-	h *history
+	s     *scenario
+	group ids.Group
 }
 
 // Apply implements statemachine.Machine.
 func (r recorder) Apply(
 	w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
 ) (errs.Kind, []byte) {
-	prev, o := r.h.head(w, sub), r.h.operation(op)
+	prev, o := r.s.head(w, sub), r.s.operation(op)
 	kind, body := r.Machine.Apply(w, sub, at, o.op, data)
-	e := r.h.execute(prev, o, at, kind)
+	e := r.execute(prev, o, at, kind)
 	if kind == errs.OK {
 		w.Put(headKey, tag(e.id))
 	}
@@ -108,17 +110,21 @@ func (r recorder) Apply(
 }
 
 // execute returns the effect of an execution, which is the same on all replicas.
-func (h *history) execute(prev *effect, o *operation, at hlc.Timestamp, kind errs.Kind) *effect {
+func (r recorder) execute(prev *effect, o *operation, at hlc.Timestamp, kind errs.Kind) *effect {
 	for _, e := range o.effects {
 		if e.prev == prev && e.at == at && e.kind == kind {
 			return e
 		}
 	}
-	e := &effect{id: len(h.effects), prev: prev, depth: prev.depth, op: o, at: at, kind: kind, executed: h.tick()}
+	h := r.s.history
+	e := &effect{
+		id: len(h.effects), group: r.group, prev: prev, depth: prev.depth, op: o, at: at, kind: kind, executed: h.tick(),
+	}
 	if kind == errs.OK {
 		e.depth++
 	}
 	h.effects, o.effects = append(h.effects, e), append(o.effects, e)
+	r.s.checkCauses(e)
 	return e
 }
 

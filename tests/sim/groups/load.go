@@ -3,6 +3,7 @@ package groups
 import (
 	"context"
 	"math/rand/v2"
+	"reflect"
 	"slices"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/objects"
 	"dfs/shards"
+	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/router"
 )
@@ -35,18 +37,23 @@ const (
 // settings of real nodes. Work is free until measure.
 type testbed struct {
 	*cluster
-	written []int // writes that each node has completed, by index
+	written  []int // writes that each node has completed, by index
+	stopping bool  // the writers must stop
 }
 
 // newTestbed returns a cluster that has not started. replicas is that of the root group.
 func newTestbed(nodes, replicas int) *testbed {
 	p := parameters{
-		app: fsmachine.Machine{}, rootRing: 16 << 20, segmentSize: 16 << 20, lease: router.DefaultLease, steady: true,
+		app:      func(ids.Group) group.Application { return fsmachine.Machine{} },
+		rootRing: 16 << 20, segmentSize: 16 << 20, lease: router.DefaultLease, steady: true,
 		engine: shards.Config{Shards: 128, Replicas: replicas, RingBytes: 8 << 20},
 		wakeup: wakeupDelay, sync: syncDelay, link: linkDelay, access: time.Millisecond, routes: time.Millisecond,
 	}
 	network := sim.Config{Seed: 1, MinDelay: int64(linkDelay * 4 / 5), MaxDelay: int64(linkDelay * 6 / 5)}
 	b := &testbed{cluster: newCluster(p, rand.New(rand.NewPCG(1, 1)), network, nodes, 0), written: make([]int, nodes)}
+	b.onAdvance = func(_ *process, m placement.Move, to placement.Phase) { // the copies are empty, and need no Drop
+		b.edit(func(s *snapshot) bool { s.layout.Forget(m.ID); return to == placement.Done })
+	}
 	for _, m := range b.machines {
 		m.costs = standardCosts
 		b.net.SetRate(m.id, linkRate, linkRate)
@@ -66,6 +73,7 @@ func (b *testbed) runUntil(what string, done func() bool) {
 func (b *testbed) start() {
 	for _, m := range b.machines {
 		m.start()
+		m.process.pausedUntil = 50 * time.Millisecond // it saves much time if all links come up at once
 	}
 	b.runUntil("a view", func() bool {
 		return !slices.ContainsFunc(b.machines, func(m *machine) bool {
@@ -95,7 +103,10 @@ func (b *testbed) facts() placement.Cluster {
 // creates its files.
 func (b *testbed) plan() func(ids.NodeID) []ids.Subgroup {
 	b.runUntil("the planner", func() bool {
-		b.edit(func(s *snapshot) bool { s.layout = placement.Plan(s.layout, b.facts()); return true })
+		b.edit(func(s *snapshot) bool {
+			s.layout = placement.Plan(s.layout, b.facts())
+			return !reflect.DeepEqual(s.layout, b.registry.layout)
+		})
 		return b.facts().Settled(b.registry.layout) && len(b.registry.layout.Moves) == 0
 	})
 	disks := map[ids.NodeID]placement.Disk{}
@@ -140,8 +151,8 @@ type load struct {
 
 // measure returns the writes per second that each node completes.
 func (b *testbed) measure(l load) []float64 {
-	b.runFor(10*time.Millisecond, nil)
-	b.charging = true
+	b.runFor(60*time.Millisecond, nil) // until earlier writes are durable
+	b.charging, b.stopping = true, false
 	for i, m := range b.machines {
 		for n := range l.writers {
 			m.process.spawn(func() { b.write(m.process, l, ids.Ino((i*l.writers+n+1)<<16)) })
@@ -154,6 +165,7 @@ func (b *testbed) measure(l load) []float64 {
 	for _, n := range b.written {
 		rates = append(rates, float64(n)/l.period.Seconds())
 	}
+	b.charging, b.stopping = false, true
 	return rates
 }
 
@@ -166,7 +178,7 @@ func (b *testbed) write(p *process, l load, first ids.Ino) {
 		}
 	}
 	var calls []*router.Call
-	for i := 0; ; i++ {
+	for i := 0; !b.stopping; i++ {
 		sub := subs[i%len(subs)]
 		p.spend(p.requestCost)
 		call, err := p.router.Foreground().Submit(ctx, sub, objects.Write{Ino: first + ids.Ino(sub)}.Encode(), data)

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/retention"
 	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/router"
@@ -33,6 +34,9 @@ type mount struct {
 	synced, verified bool
 }
 
+// retainedFor is how much history is kept in a run that thins.
+const retainedFor = 20 * time.Millisecond
+
 // A worker is one task of a mount.
 type worker struct {
 	*mount
@@ -48,9 +52,12 @@ func (s *scenario) startMount(p *process) {
 	s.mounts, s.running[p.id] = append(s.mounts, m), m
 	p.router.SetObserver(group.Observer{Applied: m.onApplied, Acknowledged: func(ids.Subgroup, []byte) {}})
 	for range m.workers {
-		w := &worker{mount: m, rng: rand.New(rand.NewPCG(s.rng.Uint64(), 0)), buf: make([]byte, fileBytes)}
-		p.spawn(w.run)
+		p.spawn(m.newWorker().run)
 	}
+}
+
+func (m *mount) newWorker() *worker {
+	return &worker{mount: m, rng: rand.New(rand.NewPCG(m.s.rng.Uint64(), 0)), buf: make([]byte, fileBytes)}
 }
 
 func (m *mount) onApplied(sub ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []byte) {
@@ -65,6 +72,9 @@ func (w *worker) run() {
 	if w.await(w.reachesRegistry); !w.s.initialized {
 		w.s.initialized = true
 		w.finish(w.submit(ids.Namespace, namespace.Init{}.Encode(), nil, false))
+		if policy := (namespace.SetPolicy{Policy: retention.Policy{All: retainedFor}}); w.s.thins {
+			w.finish(w.submit(ids.Namespace, policy.Encode(), nil, false))
+		}
 	}
 	for w.think(); w.s.phase == working; w.think() {
 		w.act()

@@ -167,6 +167,7 @@ func (p *process) perform(ctx context.Context, holder *replica, m placement.Move
 	p.c.note(p.id, "works on move %+v", m)
 	var err error
 	if m.Active() {
+		p.c.onAdvance(p, m, placement.Copying)
 		move := router.Move{ID: m.ID, From: m.From, To: m.To, Shards: m.Shards}
 		commit := func(ctx context.Context) error { return p.advance(ctx, m, placement.Committed) }
 		if err = p.router.Move(ctx, holder.Replica, move, func(int64) {}, commit); err == nil {
@@ -201,6 +202,6 @@ func (p *process) advance(ctx context.Context, m placement.Move, to placement.Ph
 		return errs.New(errs.Stale, "move %d cannot become %s", id, to)
 	}
 	p.c.note(p.id, "move %d is %s", id, to)
-	p.c.onAdvance(m, to)
+	p.c.onAdvance(p, m, to)
 	return nil
 }

@@ -16,6 +16,7 @@ import (
 	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 	"dfs/views"
 )
 
@@ -51,12 +52,36 @@ func (s *store) crash(rng *rand.Rand, power bool) {
 	s.kv = s.kv.Crash()
 }
 
+// watchedLog charges for the records that an engine logs, and notes what it syncs.
+type watchedLog struct {
+	*versionlog.Log
+	m     *machine
+	group ids.Group
+	last  hlc.Timestamp // of the last record
+}
+
+func (l *watchedLog) Append(records []record.Record) ([]versionlog.LSN, error) {
+	from := l.End()
+	lsns, err := l.Log.Append(records)
+	l.m.spend(l.m.recordCost*time.Duration(len(records)) + l.m.kibCost*time.Duration(l.End()-from)>>10)
+	for _, r := range records {
+		l.last = max(l.last, r.Header().Timestamp)
+	}
+	return lsns, err
+}
+
+func (l *watchedLog) Sync() (versionlog.LSN, error) {
+	synced := l.m.c.synced
+	synced[l.group] = max(synced[l.group], l.last)
+	return l.Log.Sync()
+}
+
 // A replica is one run of a group's engine.
 type replica struct {
 	*group.Replica
 	p        *process
 	store    *store
-	log      *versionlog.Log
+	log      *watchedLog
 	channel  fabric.Fabric
 	standing arbiter.Standing
 	loop     *task
@@ -104,12 +129,13 @@ func (r *replica) logConfig() versionlog.Config {
 // open recovers the engine from the store.
 func (r *replica) open(g ids.Group, cfg shards.Config) {
 	p, s := r.p, r.store
-	var err error
-	if r.log, err = versionlog.Open(r.logConfig()); err != nil {
+	log, err := versionlog.Open(r.logConfig())
+	if err != nil {
 		fail("%s cannot open the log of group %d: %v", name(p.id), g, err)
 	}
-	x, m := index.New(s.kv, index.Config{CacheBytes: 1 << 20}), group.NewMachine(p.c.app, g)
-	cfg.Self.Node, cfg.Machine, cfg.Log, cfg.Index = p.id, m, meteredLog{r.log, p.machine}, x
+	r.log = &watchedLog{Log: log, m: p.machine, group: g}
+	x, m := index.New(s.kv, index.Config{CacheBytes: 1 << 20}), group.NewMachine(p.c.app(g), g)
+	cfg.Self.Node, cfg.Machine, cfg.Log, cfg.Index = p.id, m, r.log, x
 	cfg.ViewState, cfg.SaveState = s.state, func(state views.PersistentState) error { s.state = state; return nil }
 	cfg.MaxReadTimestamp, cfg.SaveFloor = s.floor, func(t hlc.Timestamp) error { s.floor = t; return nil }
 	cfg.LogLost, cfg.Logger, cfg.Physical, cfg.Monotonic = s.logLost, p.logger(g), p.physical, p.c.now
@@ -124,6 +150,7 @@ func (r *replica) open(g ids.Group, cfg shards.Config) {
 	if err != nil {
 		fail("%s cannot start group %d: %v", name(p.id), g, err)
 	}
+	p.c.synced[g] = max(p.c.synced[g], engine.Progress().Time) // recovery syncs
 	r.Replica = group.NewReplica(m, engine, x)
 }
 

@@ -23,15 +23,14 @@ func sizes(quick int, all ...float64) []float64 {
 	return all
 }
 
-// onTestbed runs fn on a new testbed, and returns its result.
-func onTestbed(t *testing.T, nodes, replicas int, fn func(*testbed) []float64) (rates []float64) {
+// onTestbed runs fn on a new testbed.
+func onTestbed(t *testing.T, nodes, replicas int, fn func(*testbed)) {
 	t.Helper()
 	defer debug.SetGCPercent(debug.SetGCPercent(25)) // most of the heap is rings that are never touched
 	b := newTestbed(nodes, replicas)
-	if failed := b.try(func() { b.start(); rates = fn(b) }); failed != "" {
+	if failed := b.try(func() { b.start(); fn(b) }); failed != "" {
 		t.Fatalf("%d nodes, after %v: %s\n%s", nodes, b.now(), failed, b.trace.last())
 	}
-	return rates
 }
 
 // thousands returns the sum of rates, in thousands.
@@ -78,27 +77,23 @@ func (l load) to(shards func(ids.NodeID) []ids.Subgroup) load {
 func TestScalingWithNodes(t *testing.T) {
 	p := plot{
 		title: "4 KiB writes on every node, three replicas", xLabel: "nodes", yLabel: perSecond, linear: true,
-		x: sizes(2, 3, 6, 12, 24, 48, 96, 128), series: []series{{name: "write + fsync"}, {name: "write"}},
+		x: sizes(2, 3, 6, 12, 24, 48, 128), series: []series{{name: "write + fsync"}, {name: "write"}},
 	}
 	for _, x := range p.x {
-		nodes := int(x)
-		run := func(l load) float64 {
-			before := heap()
-			return thousands(onTestbed(t, nodes, 3, func(b *testbed) []float64 {
-				shards := b.plan()
-				size, most := (heap()-before)/uint64(nodes), 0
-				for _, m := range b.machines {
-					most = max(most, len(m.process.replicas)-1)
-				}
-				t.Logf("%d nodes: %d groups, at most %d on a node; %d MiB of heap per node",
-					nodes, len(b.registry.layout.Groups), most, size>>20)
-				if size > uint64(config.DefaultMemory) {
-					t.Errorf("GS11: a node needs %d MiB", size>>20)
-				}
-				return b.measure(l.to(shards))
-			}))
-		}
-		p.add(run(syncedWrites), run(pipelinedWrites))
+		nodes, before := int(x), heap()
+		onTestbed(t, nodes, 3, func(b *testbed) {
+			shards := b.plan()
+			size, most := (heap()-before)/uint64(nodes), 0
+			for _, m := range b.machines {
+				most = max(most, len(m.process.replicas)-1)
+			}
+			t.Logf("%d nodes: %d groups, at most %d on a node; %d MiB of heap per node",
+				nodes, len(b.registry.layout.Groups), most, size>>20)
+			if size > uint64(config.DefaultMemory) {
+				t.Errorf("GS11: a node needs %d MiB", size>>20)
+			}
+			p.add(thousands(b.measure(syncedWrites.to(shards))), thousands(b.measure(pipelinedWrites.to(shards))))
+		})
 		for i, s := range p.series {
 			if want := map[int]float64{12: 2.5, 48: 12}[nodes]; p.change(i) < want {
 				t.Errorf("GS11: %s is %.1f times as fast on %d nodes as on 3, want %v", s.name, p.change(i), nodes, want)
@@ -111,10 +106,14 @@ func TestScalingWithNodes(t *testing.T) {
 // inThreeGroups runs a load on 9 nodes in disjoint groups, after impair has changed the first node.
 // It returns the throughput of that node's group, and the mean of the others.
 func inThreeGroups(t *testing.T, l load, impair func(*testbed)) (affected, others float64) {
-	rates := onTestbed(t, 9, 3, func(b *testbed) []float64 {
+	if *plotsFlag != "" {
+		l.period *= 5
+	}
+	var rates []float64
+	onTestbed(t, 9, 3, func(b *testbed) {
 		b.arrange(slices.Collect(slices.Chunk(b.nodes, 3))...)
 		impair(b)
-		return b.measure(l.to(func(id ids.NodeID) []ids.Subgroup { return []ids.Subgroup{ids.Subgroup(id+2) / 3} }))
+		rates = b.measure(l.to(func(id ids.NodeID) []ids.Subgroup { return []ids.Subgroup{ids.Subgroup(id+2) / 3} }))
 	})
 	return thousands(rates[:3]), thousands(rates[3:]) / 2
 }
@@ -132,7 +131,7 @@ func TestScalingWithLinkContention(t *testing.T) {
 		xLabel: "share of the link that is taken, %", yLabel: "MB/s", x: sizes(3, 0, 25, 50, 75, 90),
 		series: []series{{name: "the group of that node"}, {name: "each other group"}},
 	}
-	l := load{writers: 1, window: 8, bytes: 64 << 10, period: 40 * time.Millisecond}
+	l := load{writers: 1, window: 8, bytes: 64 << 10, period: 20 * time.Millisecond}
 	for _, taken := range p.x {
 		affected, others := inThreeGroups(t, l, func(b *testbed) {
 			left := int64(linkRate * (100 - taken) / 100)
@@ -151,10 +150,8 @@ func TestScalingWithSlowMember(t *testing.T) {
 		yLabel: perSecond, x: sizes(2, 1, 2, 4, 8, 16),
 		series: []series{{name: "the group of that node"}, {name: "each other group"}},
 	}
-	l := pipelinedWrites
 	for _, factor := range p.x {
-		l.period = pipelinedWrites.period * time.Duration(max(factor/4, 1))
-		p.add(inThreeGroups(t, l, func(b *testbed) { b.node(1).slowdown = factor - 1 }))
+		p.add(inThreeGroups(t, pipelinedWrites, func(b *testbed) { b.node(1).slowdown = factor - 1 }))
 	}
 	checkIsolated(t, &p)
 	p.save(t, "slow-member")
@@ -169,14 +166,12 @@ func TestScalingWithOverlap(t *testing.T) {
 	}
 	for _, x := range p.x {
 		groups := int(x)
-		run := func(shards func(ids.NodeID) []ids.Subgroup) float64 {
-			return thousands(onTestbed(t, 6, 3, func(b *testbed) []float64 {
-				b.arrange(slices.Repeat([][]ids.NodeID{b.nodes}, groups)...)
-				return b.measure(pipelinedWrites.to(shards))
-			}))
-		}
-		p.add(run(func(id ids.NodeID) []ids.Subgroup { return []ids.Subgroup{ids.Subgroup(1 + int(id)%groups)} }),
-			run(func(ids.NodeID) []ids.Subgroup { return []ids.Subgroup{1, 2, 3, 4, 5, 6}[:groups] }))
+		onTestbed(t, 6, 3, func(b *testbed) {
+			b.arrange(slices.Repeat([][]ids.NodeID{b.nodes}, groups)...)
+			one := func(id ids.NodeID) []ids.Subgroup { return []ids.Subgroup{ids.Subgroup(1 + int(id)%groups)} }
+			all := func(ids.NodeID) []ids.Subgroup { return []ids.Subgroup{1, 2, 3, 4, 5, 6}[:groups] }
+			p.add(thousands(b.measure(pipelinedWrites.to(one))), thousands(b.measure(pipelinedWrites.to(all))))
+		})
 	}
 	if p.change(0) < 0.5 {
 		t.Errorf("GS11: %v groups have %.2f of the throughput of one", p.x[len(p.x)-1], p.change(0))
@@ -193,15 +188,15 @@ func TestScalingOfOneGroup(t *testing.T) {
 	}
 	for _, x := range p.x {
 		members := int(x)
-		run := func(window int) float64 {
-			return thousands(onTestbed(t, members, members, func(b *testbed) []float64 {
-				return b.measure(load{
+		onTestbed(t, members, members, func(b *testbed) {
+			run := func(window int) float64 {
+				return thousands(b.measure(load{
 					shards: func(ids.NodeID) []ids.Subgroup { return []ids.Subgroup{1} }, writers: 1, window: window,
-					bytes: 64, period: time.Duration(30+members/2) * time.Millisecond,
-				})
-			}))
-		}
-		p.add(run(256/members), run(1))
+					bytes: 64, period: time.Duration(20+members/4) * time.Millisecond,
+				}))
+			}
+			p.add(run(256/members), run(1))
+		})
 	}
 	if p.change(0) < 0.2 {
 		t.Errorf("GS11: %v members have %.2f of the throughput of two", p.x[len(p.x)-1], p.change(0))

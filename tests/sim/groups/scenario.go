@@ -9,6 +9,7 @@ import (
 	"dfs/internal/fabric/sim"
 	"dfs/internal/ids"
 	"dfs/shards"
+	"dfs/shards/group"
 	"dfs/versionlog"
 )
 
@@ -33,7 +34,8 @@ type scenario struct {
 	faults   []func()      // the kinds of faults in this run
 	phase    int
 
-	disturbsMoves bool
+	thins bool // retention discards history
+	aimed bool // crashes are aimed at moves and fences
 
 	running     map[ids.NodeID]*mount
 	initialized bool // a mount has begun to create the root directory
@@ -50,10 +52,12 @@ func newScenario(seed uint64) *scenario {
 		history: newHistory(dataShards + 1), seed: seed, running: map[ids.NodeID]*mount{},
 		duration: pick(rng, 600*ms, 1000*ms, 2000*ms), skew: pick(rng, 0, 5*ms, 100*ms),
 	}
+	s.thins = rng.IntN(5) == 0
 	s.think = s.duration / pick[time.Duration](rng, 4, 8, 16)
 	p := parameters{
-		app: recorder{h: s.history}, rootRing: 64 << 10, segmentSize: versionlog.MinSegmentSize,
-		importBytes: pick(rng, 512, 2048, 8192), lowDisk: rng.IntN(4) == 0, lease: pick(rng, 0, 10*ms, 40*ms),
+		app:      func(g ids.Group) group.Application { return recorder{s: s, group: g} },
+		rootRing: 64 << 10, segmentSize: versionlog.MinSegmentSize,
+		importBytes: pick(rng, 512, 2048, 8192), lowDisk: s.thins || rng.IntN(4) == 0, lease: pick(rng, 0, 10*ms, 40*ms),
 		engine: shards.Config{
 			Shards: dataShards, Replicas: pick(rng, 3, 7), RingBytes: 64 << 10, SyncAfter: pick(rng, 50*ms, 400*ms),
 			Heartbeat: 150 * ms, SuspectAfter: 600 * ms, Grace: 100 * ms, MaxSkew: 250 * ms,
