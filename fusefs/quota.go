@@ -142,6 +142,21 @@ func (q *quotaEnforcer) available(ctx context.Context, id ids.Quota, limit uint6
 	return int64(left)
 }
 
+// refresh is a cheaper catchUp that reads one shard of each remote group. The response brings the
+// changes to all shards that the replica has applied, so charged lags no more than on a replica.
+func (q *quotaEnforcer) refresh(ctx context.Context) error {
+	if q.store.Local() {
+		return nil
+	}
+	var remote []ids.Subgroup
+	for _, subs := range byGroup(q.store, dataShards(q.store)) {
+		if isRemote(q.store, subs[0]) {
+			remote = append(remote, subs[0])
+		}
+	}
+	return q.reads.catchUp(ctx, remote)
+}
+
 // catchUp makes charged reflect all completed operations, which other groups may report late.
 func (q *quotaEnforcer) catchUp(ctx context.Context) error {
 	if q.store.Local() {
@@ -201,6 +216,9 @@ func (q *quotaEnforcer) admit(ctx context.Context, n *node, id ids.Quota, bytes,
 		return 0, nil
 	}
 	q.setShare(id, 0) // the share did not allow for this write
+	if err := q.refresh(ctx); err != nil {
+		return 0, err
+	}
 	for fits := func() bool { return bytes <= available() }; ; {
 		applied := q.flow(id).applied // read first, so that available reflects at least these
 		left := available()

@@ -234,16 +234,24 @@ func TestIdleClientUsesNoDataShard(t *testing.T) {
 	}
 }
 
-// A quota counts this mount's writes to remote shards, which are reported late.
+// A quota counts the writes to remote shards, which are reported late, of this and other mounts.
 func TestRemoteQuota(t *testing.T) {
 	m, _ := mountRemote(t)
-	m.store.must(ids.Namespace, namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: 250}}.Encode())
-	for i := range 3 {
-		err := os.WriteFile(filepath.Join(m.dir, fmt.Sprint(i)), make([]byte, 100), 0o644)
-		if errors.Is(err, unix.EDQUOT) != (i == 2) {
-			t.Errorf("file %d: %v", i, err)
-		}
+	m.store.must(ids.Namespace, namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: 350}}.Encode())
+	write := func(name string, size int) error {
+		return os.WriteFile(filepath.Join(m.dir, name), make([]byte, size), 0o644)
 	}
+	must(t, write("a", 100))
+	must(t, write("b", 10))
+	ino := m.store.inoAt(t, "a")
+	inode, err := namespace.Stat(m.store.Applied(ids.Namespace), ino)
+	must(t, err)
+	op := objects.Append{Ino: ino, Quota: inode.Quota}
+	m.store.mustFrom(fakeOther, m.store.DataShard(ino), op.Encode(), make([]byte, 200))
+	if err := write("c", 41); !errors.Is(err, unix.EDQUOT) {
+		t.Errorf("a write beyond the limit: %v", err)
+	}
+	must(t, write("d", 40))
 }
 
 // U3: without pins, an open historical file fails as soon as its timestamp is discarded.

@@ -13,7 +13,7 @@ var mounts = []mutant{
 	one("a lock is granted before other groups report their writes", "./fusefs TestLockRevalidatesRemoteFiles",
 		"fusefs/lock_requests.go", "slices.Compact(subs)", "subs[:0]"),
 	one("a quota ignores late reports", "./fusefs TestRemoteQuota", "fusefs/quota.go",
-		"q.reads.catchUp(ctx, dataShards(q.store))", "nil"),
+		"q.reads.catchUp(ctx, remote)", "q.reads.catchUp(ctx, nil)"),
 	one("a remote timestamp counts as pinned", "./fusefs TestRemoteHistoryIsNotPinned", "fusefs/pins.go",
 		"u.pin.Covers(ino) && m.local()", "u.pin.Covers(ino)"),
 	one("a lookup reuses a state from before the mount's own change", "./fusefs TestLookupAfterOwnChange",
