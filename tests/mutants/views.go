@@ -167,7 +167,7 @@ var membership = []mutant{
 		"c.wedge()\n\t\treturn\n\t}\n\tc.maybeAdmit()",
 		"c.wedge()\n\t\treturn\n\t}\n\tif c.durable.View.Rank(from) < 0 {\n\t\tc.maybeAdmit()\n\t}"),
 	one("catching up ends after a slow round", "./shards TestCatchesUpAgain", "shards/log_fetch.go",
-		"f.catchUp && now-f.roundStart > caughtUpWithin && f.rounds < maxCatchUpRounds", "false"),
+		"f.catchUp && now-f.roundStart > caughtUpWithin &&", "false && now-f.roundStart > caughtUpWithin &&"),
 	one("submitted operations are not fenced", "./tests/sim TestNoLockIsTakenFromAMember", "shards/submit.go",
 		"substitute != nil {", "false {"),
 	one("resent operations are not fenced", "./tests/sim TestNoLockIsTakenFromAMember", "shards/view.go",
