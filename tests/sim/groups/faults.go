@@ -17,8 +17,8 @@ import (
 func (s *scenario) chooseFaults() {
 	s.faults, s.aimed = []func(){s.maintain}, s.rng.IntN(3) == 0
 	for _, fault := range []func(){
-		s.pauseOne, s.breakLink, s.isolate, s.killOne, s.cutPower, s.cutGroupPower, s.cutGroupPower, s.fence,
-		s.delayRoutes,
+		s.pauseOne, s.breakLink, s.isolateOne, s.killOne, s.cutPower, s.cutGroupPower, s.cutGroupPower, s.fence,
+		s.delayRoutes, s.removeQuorum,
 	} {
 		if s.rng.IntN(5) < 2 {
 			s.faults = append(s.faults, fault)
@@ -28,6 +28,9 @@ func (s *scenario) chooseFaults() {
 
 // injectFault injects a fault while operations are in flight, or have just finished.
 func (s *scenario) injectFault() {
+	if s.now() < s.quietUntil {
+		return
+	}
 	s.burst()
 	s.after(s.delay(pick[time.Duration](s.rng, 1, 2, 4)*s.roundTrip()), func() {
 		if s.phase == working {
@@ -68,9 +71,12 @@ func (s *scenario) breakLink() {
 	}
 }
 
+func (s *scenario) isolateOne() {
+	s.isolate(pick(s.rng, s.machines...), s.outage(), s.rng.IntN(2) == 0)
+}
+
 // isolate cuts a client off, or a node from some or all of the other nodes.
-func (s *scenario) isolate() {
-	m, d, all := pick(s.rng, s.machines...), s.outage(), s.rng.IntN(2) == 0
+func (s *scenario) isolate(m *machine, d time.Duration, all bool) {
 	s.note(m.id, "is isolated for %v", d)
 	if m.id.IsClient() {
 		if m.cutOffUntil = max(m.cutOffUntil, s.now()+d); m.process != nil {
@@ -179,14 +185,37 @@ func (s *scenario) cutPower() { s.crashAll(s.nodes, true) }
 
 // cutGroupPower makes one group lose its unsynced operations, while other routers live on.
 func (s *scenario) cutGroupPower() {
-	sub := ids.Subgroup(s.rng.IntN(dataShards + 1))
-	if e := s.effects[len(s.effects)-1]; e.op != nil {
-		sub = e.op.sub
-	}
-	g := s.registry.layout.OwnerOf(sub)
+	g := s.activeGroup()
 	s.crashAll(s.replicasOf(g), true)
 	if s.rng.IntN(2) == 0 {
 		s.afterRecovery(g, s.burst)
+	}
+}
+
+// activeGroup returns the group that has executed the latest operation.
+func (s *scenario) activeGroup() ids.Group { return s.effects[len(s.effects)-1].group }
+
+// removeQuorum isolates or kills all but one replica of a group, for so long that this one takes over.
+// The first such fault prolongs the run.
+func (s *scenario) removeQuorum() {
+	const outage = 2 * time.Second
+	nodes := s.registry.records[s.activeGroup()].Members
+	if len(nodes) < 2 || 2*(len(nodes)-1) >= len(s.nodes) { // the root group must keep its quorum
+		return
+	}
+	survivor := pick(s.rng, nodes...)
+	for _, id := range nodes {
+		switch {
+		case id == survivor:
+		case s.rng.IntN(4) == 0:
+			s.crash(s.node(id), true, s.delay(outage))
+		default:
+			s.isolate(s.node(id), s.delay(outage), true)
+		}
+	}
+	if s.end == s.duration {
+		s.quietUntil = s.now() + outage*2/5
+		s.end = max(s.end, s.now()+outage)
 	}
 }
 
@@ -233,89 +262,4 @@ func (s *scenario) fence() {
 			s.burst()
 		}
 	})
-}
-
-// administer makes a random change of the layout. It keeps the rules of package placement, but is
-// far more restless than the planner.
-func (s *scenario) administer() {
-	s.edit(func(r *snapshot) bool {
-		for len(r.layout.Groups) < 2 {
-			s.addGroup(r)
-		}
-		change := pick(s.rng, s.addMove, s.addMove, s.addMove, s.addMove, s.addMove, s.addMove, s.addMove,
-			s.cancelMove, s.changeReplicas, s.addGroup)
-		return s.rng.IntN(3) == 0 && s.deleteGroup(r) || change(r) || s.registry.layout.LastGroup != r.layout.LastGroup
-	})
-}
-
-func (s *scenario) randomNodes() []ids.NodeID {
-	nodes := slices.Clone(s.nodes)
-	s.rng.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
-	return slices.Sorted(slices.Values(nodes[:pick(s.rng, 1, 2, 2, 3, 3)]))
-}
-
-func (s *scenario) addGroup(r *snapshot) bool {
-	l := &r.layout
-	if len(l.Groups) == 3 || len(l.Groups) == 2 && s.rng.IntN(2) == 0 {
-		return false
-	}
-	if l.LastGroup++; l.Owner == nil {
-		l.Owner = make([]ids.Group, dataShards+1)
-	}
-	l.Groups = append(l.Groups, placement.Group{ID: l.LastGroup, Nodes: s.randomNodes()})
-	s.note(0, "group %d is created on %v", l.LastGroup, l.Groups[len(l.Groups)-1].Nodes)
-	return true
-}
-
-func (s *scenario) changeReplicas(r *snapshot) bool {
-	g := &r.layout.Groups[s.rng.IntN(len(r.layout.Groups))]
-	g.Nodes = s.randomNodes()
-	s.note(0, "group %d is wanted on %v", g.ID, g.Nodes)
-	return true
-}
-
-func (s *scenario) deleteGroup(r *snapshot) bool {
-	l := &r.layout
-	i := slices.IndexFunc(l.Groups, func(g placement.Group) bool {
-		return g.Gave != 0 && !slices.Contains(l.Owner, g.ID) &&
-			!slices.ContainsFunc(l.Moves, func(m placement.Move) bool { return m.From == g.ID || m.To == g.ID })
-	})
-	if i < 0 {
-		return false
-	}
-	s.note(0, "group %d is deleted", l.Groups[i].ID)
-	l.Groups = slices.Delete(l.Groups, i, i+1)
-	s.deletions++
-	return true
-}
-
-func (s *scenario) addMove(r *snapshot) bool {
-	l := &r.layout
-	m := placement.Move{ID: l.LastMove + 1, From: pick(s.rng, l.Owner...), Bytes: 1, Phase: placement.Copying}
-	for m.To = m.From; m.To == m.From; {
-		m.To = pick(s.rng, l.Groups...).ID
-	}
-	for _, sub := range l.Owned(m.From) {
-		blocked := slices.ContainsFunc(l.Moves, func(o placement.Move) bool {
-			return slices.Contains(o.Shards, sub) && (o.Active() || o.Actor() == m.To)
-		})
-		if !blocked && (len(m.Shards) == 0 || s.rng.IntN(2) == 0) {
-			m.Shards = append(m.Shards, sub)
-		}
-	}
-	if len(m.Shards) == 0 || r.records[m.To].View == 0 {
-		return false
-	}
-	s.note(0, "plans move %+v", m)
-	l.LastMove, l.Moves = m.ID, append(l.Moves, m)
-	return true
-}
-
-func (s *scenario) cancelMove(r *snapshot) bool {
-	if len(r.layout.Moves) == 0 {
-		return false
-	}
-	id := pick(s.rng, r.layout.Moves...).ID
-	s.note(0, "cancels move %d if it can", id)
-	return r.layout.Advance(id, placement.Canceled, epoch)
 }

@@ -27,12 +27,14 @@ const settleTime = time.Minute
 type scenario struct {
 	*cluster
 	*history
-	seed     uint64
-	duration time.Duration // of the first phase
-	think    time.Duration // mean pause of a worker
-	skew     time.Duration // largest offset of a clock
-	faults   []func()      // the kinds of faults in this run
-	phase    int
+	seed       uint64
+	duration   time.Duration // of the first phase, as planned
+	end        time.Duration // of the first phase; removeQuorum may postpone it
+	quietUntil time.Duration // there is no new fault or change of the layout before this time
+	think      time.Duration // mean pause of a worker
+	skew       time.Duration // largest offset of a clock
+	faults     []func()      // the kinds of faults in this run
+	phase      int
 
 	thins bool // retention discards history
 	aimed bool // crashes are aimed at moves and fences
@@ -88,7 +90,9 @@ func (s *scenario) run() failure {
 		s.after(s.delay(s.duration/20), s.administer)
 		s.repeat(s.duration/12, s.administer)
 		s.repeat(s.duration/pick[time.Duration](s.rng, 2, 4, 8), s.injectFault)
-		s.runFor(s.duration, nil)
+		for s.end = s.duration; s.now() < s.end; {
+			s.runFor(s.end-s.now(), nil)
+		}
 		s.note(0, "the faults end")
 		s.settle(settling, func(m *mount) bool { return m.synced })
 		s.settle(verifying, func(m *mount) bool { return m.verified })
