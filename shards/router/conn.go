@@ -363,6 +363,14 @@ func (c *conn) onOpenLocked(p *response) {
 	close(c.opened)
 }
 
+// forgetLocked drops the cached rows and the lease, without telling the observer.
+func (c *conn) forgetLocked() {
+	if c.lease.until = 0; c.cacheTag.Load() != 0 {
+		c.router.lastID++
+		c.cacheTag.Store(c.router.lastID)
+	}
+}
+
 // resetLocked invalidates all that was cached from the group.
 func (c *conn) resetLocked() {
 	c.router.lastID++

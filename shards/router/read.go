@@ -165,7 +165,7 @@ type reader struct {
 
 func (r *Router) newReader(sub ids.Subgroup, at hlc.Timestamp, f flags) *reader {
 	v := &reader{router: r, sub: sub, at: at, flags: f, replica: r.table.Load().conns[sub].local.Load()}
-	if v.replica != nil && v.replica.State(sub).Readable() {
+	if v.replica != nil && startsReads(v.replica, sub) {
 		v.rows = rowsOf(v.replica, sub, at, f)
 	} else {
 		v.replica = nil

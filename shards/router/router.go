@@ -123,6 +123,7 @@ func (r *Router) SetRoutes(routes Routes) {
 		t.inRoot = t.inRoot && routes.owner(sub) == group.Root
 		if old != nil && old.conns[sub] != t.conns[sub] {
 			moved = append(moved, sub)
+			t.conns[sub].forgetLocked() // the group may have owned sub before
 		}
 	}
 	// The observer hears of a move before a read can show its effects (RT4), and again afterwards,

@@ -70,7 +70,7 @@ func (s *session) execute(q *request) (*response, error) {
 	case verbCall:
 		return s.call(q)
 	}
-	if !s.replica.State(q.sub).Readable() {
+	if !startsReads(s.replica, q.sub) {
 		return &response{kind: errs.Moved}, nil
 	}
 	var p *response
@@ -88,6 +88,14 @@ func (s *session) execute(q *request) (*response, error) {
 		return &response{kind: errs.Moved}, nil
 	}
 	return p, err
+}
+
+// startsReads reports whether a replica may begin to serve a reader. Routes that lag may lead to a
+// sealed copy although the reader comes from a later owner, to which the subgroup has moved back. That
+// cannot happen in the root group, whose readers must not wait while they run on its event loop.
+func startsReads(replica *group.Replica, sub ids.Subgroup) bool {
+	state := replica.State(sub)
+	return state == group.Owned || state == group.Sealed && replica.ID == group.Root
 }
 
 // checkVersion fails the request with errs.Fenced if the log lacks q.version.

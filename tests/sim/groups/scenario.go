@@ -145,6 +145,11 @@ func (s *scenario) unsettled(done func(*mount) bool) error {
 		if m.process == nil || !done(s.running[m.id]) {
 			return fmt.Errorf("%s is still waiting", name(m.id))
 		}
+		for _, r := range m.process.replicas {
+			if !r.Engine.Serving() && slices.Contains(s.replicasOf(r.ID), m.id) {
+				return fmt.Errorf("group %d does not serve on %s", r.ID, name(m.id))
+			}
+		}
 	}
 	return nil
 }
