@@ -78,7 +78,7 @@ func (c *controlAPI) handle(ctx context.Context, req control.Request) (control.R
 	case control.CommandRetain, control.CommandBudget, control.CommandHistory, control.CommandLimit,
 		control.CommandQuotas, control.CommandPosition, control.CommandEntries, control.CommandChanges:
 		resp, err := c.handleRouted(ctx, req)
-		return resp, c.wrapTimeout(ctx, err)
+		return resp, c.explain(ctx, err)
 	}
 	st, err := c.status(ctx)
 	if err != nil {
@@ -110,8 +110,11 @@ func (c *controlAPI) handleRouted(ctx context.Context, req control.Request) (res
 	return resp, err
 }
 
-// wrapTimeout turns the error of a request that timed out into errs.Unavailable, with its cause.
-func (c *controlAPI) wrapTimeout(ctx context.Context, err error) error {
+// explain turns an error after which the client may try again into errs.Unavailable, with its cause.
+func (c *controlAPI) explain(ctx context.Context, err error) error {
+	if errs.KindOf(err) == errs.Fenced {
+		return errs.New(errs.Unavailable, "the node is restarting: %v", err)
+	}
 	if ctx.Err() != nil && errs.KindOf(err) == errs.Interrupted && c.engine.Serving() {
 		return hint.Add(errs.New(errs.Unavailable, "timed out: %v", err), "a replica of each group must run; see: dfs status")
 	}
