@@ -104,8 +104,8 @@ func newScanner(x *index.Index, names index.Reader, cutoff hlc.Timestamp) scanne
 }
 
 // Finish measures the namespace and charges all history to its producers. The namespace comes last,
-// so that it has the names of the deleted files found in the shards. Finish fails if ctx ends or the
-// index fails.
+// so that it has the names of the deleted files found in the shards. Finish fails if ctx ends or
+// the index fails.
 func (c *Census) Finish(ctx context.Context) error {
 	c.scanNamespace(ctx)
 	for _, n := range c.inodes {

@@ -150,7 +150,7 @@ func notRetained(after hlc.Timestamp) error {
 }
 
 func forgotten(after, from hlc.Timestamp) error {
-	err := errs.New(errs.Stale, "the changes after %v are no longer retained: a group that logged some was deleted", after)
+	err := errs.New(errs.Stale, "the changes after %v are no longer retained: a group's log was deleted", after)
 	return hint.Add(err, "the changes are complete from here on: dfs watch --after %v DIR", from)
 }
 

@@ -68,8 +68,8 @@ func (f *Feed) scanAll(ctx context.Context, after, upTo hlc.Timestamp) (page sca
 	return page, err
 }
 
-// merge combines the scans of all groups, by ascending group ID, into one of limited weight. It does
-// not separate operations with equal timestamps.
+// merge combines the scans of all groups, by ascending group ID, into one of limited weight. It
+// does not separate operations with equal timestamps.
 func merge(scans []scan) scan {
 	out := scan{Through: hlc.Latest}
 	for _, s := range scans {

@@ -89,7 +89,8 @@ func (w *worker) runBudgets(ctx context.Context) {
 			return
 		}
 		gauges := w.readGauges(ctx, &known)
-		if len(gauges) == 0 || w.cfg.Capacity().Total == 0 || !last.due(time.Now(), gauges, w.reconfigured.Load(), limit) {
+		measured := len(gauges) > 0 && w.cfg.Capacity().Total > 0
+		if !measured || !last.due(time.Now(), gauges, w.reconfigured.Load(), limit) {
 			return
 		}
 		w.reconfigured.Store(false)

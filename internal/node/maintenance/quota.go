@@ -178,8 +178,8 @@ func (t *Tasks) SetQuota(ctx context.Context, req control.Request) error {
 	return err
 }
 
-// Quotas returns a page of the quotas with IDs above req.Quota, or only that of directory req.Ino if
-// set (control.CommandQuotas).
+// Quotas returns a page of the quotas with IDs above req.Quota, or only that of directory req.Ino
+// if set (control.CommandQuotas).
 func (t *Tasks) Quotas(ctx context.Context, req control.Request) (*control.Quotas, error) {
 	out, err := quotasMethod.CallNamespace(ctx, t.cfg.Router, quotasRequest{req.Quota, req.Ino, t.cfg.MountPoint})
 	if err != nil || len(out.Quotas) == 0 {

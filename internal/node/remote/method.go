@@ -20,8 +20,8 @@ const retryDelay = 20 * time.Millisecond
 // A Method names a call. Its response is limited to shards.MaxData bytes of JSON.
 type Method[Request, Response any] string
 
-// A Handler serves a call on a replica, which stays open meanwhile. It may block until ctx ends, and
-// may run more than once for a call.
+// A Handler serves a call on a replica, which stays open meanwhile. It may block until ctx ends,
+// and may run more than once for a call.
 type Handler[Request, Response any] func(context.Context, *group.Replica, Request) (Response, error)
 
 type request[T any] struct {
