@@ -6,6 +6,7 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/internal/index"
 	"dfs/shards"
 	"dfs/shards/group"
