@@ -45,8 +45,8 @@ func Get[T any](s Snapshot, key string) (T, bool) {
 type Store interface {
 	// Load returns entries that are durable and include every Put that completed before the call.
 	Load(ctx context.Context) (Snapshot, error)
-	// Put sets a key, or deletes it if value is nil. It fails with errs.Stale unless revision is that
-	// of the present entry, or 0 for an absent one.
+	// Put sets a key, or deletes it if value is nil. It fails with errs.Stale unless revision is
+	// that of the present entry, or 0 for an absent one.
 	Put(ctx context.Context, key string, revision uint64, value []byte) error
 }
 

@@ -1,9 +1,9 @@
 // Package placement decides which groups exist, which nodes are their replicas, and which group
 // serves each subgroup.
 //
-// Plan is a pure function from a Layout and the state of the cluster to the next Layout. It uses few
-// replica sets (Cidon et al., Copysets, ATC 2013), so that a node is in a handful of groups however
-// large the cluster is. A Map is the result as a mount needs it: routes and free space.
+// Plan is a pure function from a Layout and the state of the cluster to the next Layout. It uses
+// few replica sets (Cidon et al., Copysets, ATC 2013), so that a node is in a handful of groups
+// however large the cluster is. A Map is the result as a mount needs it: routes and free space.
 //
 // While the root group holds data on more nodes than it has replicas, a Table assigns that data by
 // rendezvous hashing (Thaler and Ravishankar, A Name-Based Mapping Scheme for Rendezvous, 1996).
@@ -13,8 +13,9 @@
 //	PL1  A Table's replica set depends only on the nodes, the shard and the replication factor.
 //	PL2  Adding or removing a node moves only the replicas of a Table that this node gains or loses.
 //	PL3  A cluster with no more nodes than replicas keeps the zero Layout.
-//	PL4  With unchanged inputs, planning reaches a layout that it no longer changes. There each group
-//	     has the wanted replicas, spread over the zones, and no node is in more than four data groups.
+//	PL4  With unchanged inputs, planning reaches a layout that it no longer changes. There each
+//	     group has the wanted replicas, spread over the zones, and no node is in more than four data
+//	     groups.
 //	PL5  A subgroup is in at most one active move, and never moves into a group that still has to
 //	     drop a copy of it. A group that owns a subgroup is never deleted.
 //	PL6  Only a committed move changes an owner, and a committed move is never canceled.

@@ -123,13 +123,13 @@ func (m Map) Space() (s Space) {
 	return s
 }
 
-// Preferred returns the data shards of the one group in which a mount should create files, or nil if
-// any shard will do. self is the node or client, and previous the last result.
+// Preferred returns the data shards of the one group in which a mount should create files, or nil
+// if any shard will do. self is the node or client, and previous the last result.
 //
-// It considers the groups that have at least a quarter of the free space of the emptiest one, and of
-// those the ones that include self, if any. To fill disks evenly, it then skips groups whose nodes
-// have clearly less space on average. It takes the namespace's group if self is a replica of it,
-// because changing groups costs a sync, and otherwise keeps the previous group.
+// It considers the groups that have at least a quarter of the free space of the emptiest one, and
+// of those the ones that include self, if any. To fill disks evenly, it then skips groups whose
+// nodes have clearly less space on average. It takes the namespace's group if self is a replica of
+// it, because changing groups costs a sync, and otherwise keeps the previous group.
 func (m Map) Preferred(self ids.NodeID, previous []ids.Subgroup) []ids.Subgroup {
 	groups := m.open()
 	narrow := func(keep func(ids.Group) bool) {

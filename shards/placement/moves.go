@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// batchBytes limits the data in flight out of a group and into a group. One larger shard may move
-	// alone.
+	// batchBytes limits the data in flight out of a group and into a group. One larger shard may
+	// move alone.
 	batchBytes = 256 << 20
 	// restFor is the time for garbage collection to free the space of data that has moved away, and
 	// the pause after a canceled move.
@@ -192,8 +192,8 @@ func (m *mover) transfer(sub ids.Subgroup, from, to *target) {
 	}
 }
 
-// placeNamespace moves the namespace to its dedicated group if there is one, and otherwise to a data
-// group with much free space, where it stays until a disk is nearly full.
+// placeNamespace moves the namespace to its dedicated group if there is one, and otherwise to a
+// data group with much free space, where it stays until a disk is nearly full.
 func (m *mover) placeNamespace() {
 	if m.namespaceInRoot() {
 		return
@@ -296,8 +296,8 @@ func (m *mover) relieveFrom(from *target, n Node) (moved int64) {
 	return moved
 }
 
-// balance moves one shard to a group that has too few for its capacity, and reports whether it found
-// one.
+// balance moves one shard to a group that has too few for its capacity, and reports whether it
+// found one.
 func (m *mover) balance() bool {
 	sources := slices.SortedStableFunc(slices.Values(m.targets), func(a, b *target) int {
 		return cmp.Compare(b.load(-1), a.load(-1))

@@ -253,7 +253,8 @@ func (p *planner) tidy() {
 			return !slices.ContainsFunc(p.eligible, func(n Node) bool { return n.ID == id })
 		})
 		if len(g.Nodes) == 0 {
-			g.Nodes = []ids.NodeID{slices.MaxFunc(p.eligible, func(a, b Node) int { return cmp.Compare(a.Free, b.Free) }).ID}
+			emptiest := slices.MaxFunc(p.eligible, func(a, b Node) int { return cmp.Compare(a.Free, b.Free) })
+			g.Nodes = []ids.NodeID{emptiest.ID}
 		}
 	}
 	p.Groups = slices.DeleteFunc(p.Groups, func(g Group) bool {

@@ -2,7 +2,6 @@ package placement
 
 import (
 	"cmp"
-	"math"
 	"slices"
 
 	"dfs/internal/ids"
@@ -31,7 +30,7 @@ type host struct {
 // load returns the load of the node with extra more sets.
 func (h *host) load(extra int) float64 {
 	if h.sets+extra > maxGroups {
-		return math.MaxFloat64 / float64(2+maxGroups) * min(float64(h.sets+extra-maxGroups), maxGroups)
+		return float64(h.sets+extra) + maxGroups // above the load of any node within the limit
 	}
 	return float64(h.sets+extra) / float64(h.Capacity)
 }
@@ -138,8 +137,8 @@ func (t *topology) trim(s *replicaSet) {
 	}
 }
 
-// complete adds the least loaded nodes to a set that is too small. It takes a node that is down only
-// if there is no other.
+// complete adds the least loaded nodes to a set that is too small. It takes a node that is down
+// only if there is no other.
 func (t *topology) complete(s *replicaSet) {
 	for len(s.nodes) < t.size {
 		var best *host
@@ -203,7 +202,8 @@ func (t *topology) balance() bool {
 			s := &t.sets[i]
 			for _, n := range s.nodes {
 				h := t.byID[n]
-				better := from == nil || cmp.Or(cmp.Compare(h.load(0), from.load(0)), cmp.Compare(set.bytes, s.bytes)) >= 0
+				better := from == nil ||
+					cmp.Or(cmp.Compare(h.load(0), from.load(0)), cmp.Compare(set.bytes, s.bytes)) >= 0
 				if h.load(0) > threshold && better && t.fits(s, to, h) {
 					from, set = h, s
 				}

@@ -8,8 +8,8 @@ import (
 )
 
 // Recreate completes a move whose source is lost for good: m.To becomes the owner of the subgroups,
-// which are empty unless an earlier attempt of m has activated them. The caller must be certain that
-// no replica of m.From will ever serve again. Recreate may be repeated.
+// which are empty unless an earlier attempt of m has activated them. The caller must be certain
+// that no replica of m.From will ever serve again. Recreate may be repeated.
 func (r *Router) Recreate(ctx context.Context, m Move) error {
 	p, err := r.control(ctx, m.To, 0, group.Fence{}.Encode(), nil, true) // its timestamp orders the attempts
 	if err != nil {

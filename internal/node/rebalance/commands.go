@@ -62,8 +62,8 @@ func (c *Controller) Holds() (split, holds bool) {
 }
 
 // SetReplicas changes the number of copies of data. It returns once that is durable; the replicas
-// follow in the background. It fails with errs.Invalid if count is out of range, and unless force is
-// set with errs.NoSpace if the data would not fit.
+// follow in the background. It fails with errs.Invalid if count is out of range, and unless force
+// is set with errs.NoSpace if the data would not fit.
 func (c *Controller) SetReplicas(ctx context.Context, count int, force bool) error {
 	if count < 1 || count > config.MaxReplicas {
 		return errs.New(errs.Invalid, "replicas: %d is not between 1 and %d", count, config.MaxReplicas)

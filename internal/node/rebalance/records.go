@@ -20,8 +20,8 @@ const (
 // NodeKey returns the registry key of a node's NodeRecord.
 func NodeKey(node ids.NodeID) string { return nodePrefix + strconv.FormatUint(uint64(node), 10) }
 
-// A NodeRecord is what a node publishes for the planner, in bytes. Free space is not part of it: the
-// members of the root group exchange that with their heartbeats.
+// A NodeRecord is what a node publishes for the planner, in bytes. Free space is not part of it:
+// the members of the root group exchange that with their heartbeats.
 type NodeRecord struct {
 	Zone     string `json:"zone,omitempty"`
 	Capacity int64  `json:"capacity"` // space that dfs uses or can use

@@ -128,7 +128,8 @@ func (s *State) Plan() placement.Layout {
 	return placement.Plan(s.Layout, s.Cluster())
 }
 
-// Obsolete returns the registry keys of removed nodes and deleted groups if this node is the leader.
+// Obsolete returns the registry keys of removed nodes and deleted groups if this node is the
+// leader.
 func (s *State) Obsolete() (keys []string) {
 	if !s.Leads(group.Root) {
 		return nil

@@ -30,7 +30,8 @@ func newState(nodes, replicas int) *State {
 	return s
 }
 
-// install installs a view of all nodes but those that are down, and waits until the leader may plan.
+// install installs a view of all nodes but those that are down, and waits until the leader may
+// plan.
 func (s *State) install(down ...ids.NodeID) {
 	v := views.View{ID: s.view.ID + 1}
 	for n := range ids.NodeID(len(s.Disks)) {

@@ -94,7 +94,8 @@ func (s *State) addStatus(st *control.Status, reports []*groupReport) {
 		}
 	}
 	root := &st.Groups[0]
-	root.View, root.Nodes, root.Wanted, root.LogBytes = s.view.ID, m.Nodes[group.Root], m.Nodes[group.Root], st.Log.Bytes
+	root.Nodes, root.Wanted = m.Nodes[group.Root], m.Nodes[group.Root]
+	root.View, root.LogBytes = s.view.ID, st.Log.Bytes
 	for _, member := range s.view.Members {
 		root.Members = append(root.Members, member.Node)
 	}
@@ -130,7 +131,8 @@ func (s *State) addGroup(st *control.Status, g placement.Group, report *groupRep
 	for i, old := range st.Subgroups {
 		if s.Layout.OwnerOf(old.Subgroup) == g.ID {
 			sub := report.Subgroup
-			sub.Subgroup, sub.Name, sub.Group, sub.Replicas, sub.Gaining = old.Subgroup, old.Name, g.ID, members, gaining
+			sub.Subgroup, sub.Name, sub.Group = old.Subgroup, old.Name, g.ID
+			sub.Replicas, sub.Gaining = members, gaining
 			st.Subgroups[i] = sub
 		}
 	}
