@@ -331,9 +331,11 @@ func TestLastReplicaIsKept(t *testing.T) {
 	w.settle()
 	groups := w.OnlyOn(w.layout, 2)
 	w.node(2).Lost = true
+	w.join(100*gib, "")
 	w.Now += hlc.Timestamp(time.Hour)
 	w.settle()
-	if len(groups) != 1 || !slices.Equal(w.Holding(w.layout, 2), groups) || len(w.layout.Owned(groups[0])) == 0 {
+	if len(groups) != 1 || !slices.Equal(w.Holding(w.layout, 2), groups) ||
+		len(w.layout.Owned(groups[0])) == 0 {
 		t.Errorf("node 2 had %v; now %+v", groups, w.layout)
 	}
 
