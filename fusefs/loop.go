@@ -59,7 +59,9 @@ type loop struct {
 	done           chan struct{}    // closed when the connection has ended
 	offer          chan *readerSlot // passes a slot to an idle goroutine; nil makes it exit
 	serving        sync.WaitGroup
-	releaseThreads func() // undoes the thread reservation of prepare
+	releaseThreads func()        // undoes the thread reservation of prepare
+	monitorParked  atomic.Bool   // monitorStalls waits for wakeMonitor
+	wakeMonitor    chan struct{} // capacity 1
 	inlineCount    atomic.Uint64
 	detachedCount  atomic.Uint64
 	async          asyncReplies
@@ -133,7 +135,7 @@ func newLoop(fd int, protocol *fuse.ProtocolServer) *loop {
 	l := &loop{
 		fd: fd, protocol: protocol, detachedReqs: map[uint64]struct{}{},
 		async: asyncReplies{pending: map[uint64]*asyncReply{}}, ready: make(chan struct{}),
-		done: make(chan struct{}), offer: make(chan *readerSlot, maxIdle),
+		done: make(chan struct{}), offer: make(chan *readerSlot, maxIdle), wakeMonitor: make(chan struct{}, 1),
 	}
 	l.large.New = func() any { b := make([]byte, maxIO+headRoom); return &b }
 	l.small.New = func() any { b := make([]byte, maxInlineReply); return &b }
@@ -188,34 +190,6 @@ func (l *loop) detachLocked(slot *readerSlot, unique uint64) {
 			l.serving.Add(1)
 			go l.serve(slot)
 		}
-	}
-}
-
-// stallCheckInterval is the period of monitorStalls. A blocked reader is detached after one to two
-// periods.
-const stallCheckInterval = 100 * time.Millisecond
-
-// monitorStalls detaches blocked readers until the connection ends. An inline request can block
-// after all if the quorum is lost or its data turns out to be remote. Without a reader, not even an
-// INTERRUPT would get through.
-func (l *loop) monitorStalls() {
-	tick := time.NewTicker(stallCheckInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-l.done:
-			return
-		case <-tick.C:
-		}
-		l.mu.Lock()
-		for _, slot := range l.slots {
-			unique := slot.busy.Load()
-			if unique == slot.lastBusy {
-				l.detachBusyLocked(slot, unique)
-			}
-			slot.lastBusy = unique
-		}
-		l.mu.Unlock()
 	}
 }
 
@@ -313,6 +287,9 @@ func (l *loop) dispatch(slot *readerSlot, h header, n int, ready bool) *readerSl
 		slot.buf = l.large.Get().(*[]byte)
 	}
 	slot.busy.Store(h.unique) // cleared if the request is detached
+	if l.monitorParked.Load() {
+		poke(l.wakeMonitor)
+	}
 	if h.opcode == opWrite && l.tryWrite((*request)[:n]) {
 		l.replyWrite(h, n-inHeaderSize-writeInSize)
 		from.Put(request)
