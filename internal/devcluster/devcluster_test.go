@@ -257,7 +257,7 @@ func TestStartedTwice(t *testing.T) {
 	c := create(t, 1)
 	var both []*startup
 	for range 2 {
-		s, err := c.Nodes[0].launch(testBinary(t))
+		s, err := c.Nodes[0].launch(testBinary(t), c.Nodes[0].ConfigPath())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -277,7 +277,7 @@ func TestStartWithPeerDown(t *testing.T) {
 	if err := os.Mkdir(c.Nodes[1].Dir+"/wait", 0o700); err != nil {
 		t.Fatal(err)
 	}
-	s, err := c.Nodes[1].launch(testBinary(t))
+	s, err := c.Nodes[1].launch(testBinary(t), c.Nodes[1].ConfigPath())
 	if err != nil {
 		t.Fatal(err)
 	}
