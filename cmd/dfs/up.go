@@ -16,7 +16,7 @@ func newUp(e *env) *cobra.Command {
 	var c node.Config
 	cmd := &cobra.Command{
 		Use:        "up MOUNT",
-		SuggestFor: []string{"mount", "start", "run"},
+		SuggestFor: []string{"start", "run"},
 		Short:      "Mount a single-node filesystem",
 		Long: `Run a standalone node, mount it on MOUNT, and serve until ^C, which unmounts it.
 
