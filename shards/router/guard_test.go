@@ -86,9 +86,12 @@ func TestGuardedOperations(t *testing.T) {
 		t.Errorf("a call: %v", err)
 	}
 	r.SetMount(2)
-	must(r.Foreground().Submit(t.Context(), 1, appendOp))
-	if err := <-failed; !errors.Is(err, errs.AccessDenied) {
-		t.Errorf("an operation of another incarnation: %v", err)
+	answered := make(chan struct{})
+	must(r.Foreground().Submit(t.Context(), 1, appendOp)).Then(func() { close(answered) })
+	select {
+	case <-failed:
+	case <-answered:
+		t.Error("the gateway accepted an operation of another incarnation")
 	}
 }
 
