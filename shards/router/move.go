@@ -175,7 +175,8 @@ func (m *mover) finish(ctx context.Context) error {
 		err = m.stepAll(ctx, m.To, func(e *export) group.Step { return e.step(group.Activate) })
 	}
 	for _, sub := range m.Shards {
-		if err == nil && !slices.ContainsFunc(m.exports, func(e *export) bool { return e.sub == sub && len(e.records) == 0 }) {
+		noData := func(e *export) bool { return e.sub == sub && len(e.records) == 0 }
+		if err == nil && !slices.ContainsFunc(m.exports, noData) {
 			_, err = r.drop(ctx, m.To, sub, m.ID, 0)
 		}
 	}

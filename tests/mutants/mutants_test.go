@@ -108,6 +108,9 @@ func tests(by string) (pkg, pattern string) {
 	if by == simulation || by == copies {
 		return "./tests/sim", "TestSim$"
 	}
+	if by == groups {
+		return "./tests/sim/groups", "TestSim$"
+	}
 	pkg, pattern, _ = strings.Cut(by, " ")
 	return pkg, pattern
 }
@@ -126,6 +129,8 @@ func run(t *testing.T, dir, by string, number int, seeds string) (string, time.D
 	switch by {
 	case simulation:
 		args = append(args, "-seeds="+seeds, "-stop")
+	case groups:
+		args = append(args, "-seeds="+seeds+"0")
 	case copies:
 		args = append(args, "-seeds="+seeds+"0", "-with=copies", "-stop") // one seed in seven qualifies
 	}

@@ -5,15 +5,17 @@ import "slices"
 // mutant is a deliberately injected bug.
 type mutant struct {
 	name  string
-	by    string // tests that must catch it: simulation, copies, or "PACKAGE PATTERN"
+	by    string // tests that must catch it: simulation, copies, groups, or "PACKAGE PATTERN"
 	edits []edit
 }
 
 // edit replaces a text that occurs once in a file.
 type edit struct{ file, old, new string }
 
-// Values of mutant.by that select tests/sim: all seeds, or only those with state transfers.
+// Values of mutant.by that select tests/sim: all seeds, or only those with state transfers; or
+// tests/sim/groups.
 const (
+	groups     = "groups"
 	simulation = "simulation"
 	copies     = "copies"
 )
@@ -26,7 +28,7 @@ func one(name, by, file, old, new string) mutant {
 // table holds all mutants.
 var table = slices.Concat(
 	arbitration, authorization, engine, membership, sweeping, slowMembers, ringSizes, budgets, clientMounts, nonMembers,
-	mounts,
+	mounts, routing,
 )
 
 // engine holds the mutants that belong to none of the more specific lists.

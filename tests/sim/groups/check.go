@@ -126,10 +126,11 @@ func (o *operation) outcome() (outcome *effect) {
 
 func (k *checker) buildModel() {
 	tx := k.model.Begin()
-	for sub, chain := range k.chains {
+	for _, chain := range k.chains {
 		for _, e := range chain[1:] {
-			w, data := tx.Writer(ids.Subgroup(sub), e.at), statemachine.DataRef{LSN: uint64(e.op.id), Len: len(e.op.data)}
-			if kind, _ := (fsmachine.Machine{}).Apply(w, ids.Subgroup(sub), e.at, e.op.op, data); kind != errs.OK {
+			w := tx.Writer(e.op.sub, e.at)
+			data := statemachine.DataRef{LSN: uint64(e.op.id), Len: len(e.op.data)}
+			if kind, _ := (fsmachine.Machine{}).Apply(w, e.op.sub, e.at, e.op.op, data); kind != errs.OK {
 				fail("GS5: %v fails in the model: %v", e, kind)
 			}
 			w.Put(headKey, tag(e.id))
@@ -274,7 +275,8 @@ func (k *checker) checkRead(m *mount, r *read) {
 		rule = "GS4"
 	}
 	what := func() string {
-		return fmt.Sprintf("%s: the read of subgroup %d at %v on %s", rule, r.sub, time.Duration(r.at-epoch), name(m.id))
+		at := time.Duration(r.at - epoch)
+		return fmt.Sprintf("%s: the read of subgroup %d at %v on %s", rule, r.sub, at, name(m.id))
 	}
 	if next := shown.depth + 1; !r.historical && next < len(chain) {
 		if e := chain[next]; e.visible != 0 && e.visible < r.began {

@@ -48,7 +48,7 @@
 //	GS7  No call fails, and after the faults all calls, moves and replica changes finish.
 //	GS8  No operation of a mount takes effect after Fence. A router stops only if it was fenced, or
 //	     after a crash or the deletion of a group.
-//	GS9  Before a current read shows a change to a key that was read earlier, the observer hears of it.
+//	GS9  The observer hears of a change to a key that was read, before a current read shows it.
 //	GS10 The same seed gives the same run.
 //	GS11 Throughput grows with the nodes, within the default memory limit for each. A slow node or
 //	     link slows only its own groups.

@@ -118,7 +118,8 @@ func (r recorder) execute(prev *effect, o *operation, at hlc.Timestamp, kind err
 	}
 	h := r.s.history
 	e := &effect{
-		id: len(h.effects), group: r.group, prev: prev, depth: prev.depth, op: o, at: at, kind: kind, executed: h.tick(),
+		id: len(h.effects), group: r.group, prev: prev, depth: prev.depth, op: o, at: at, kind: kind,
+		executed: h.tick(),
 	}
 	if kind == errs.OK {
 		e.depth++

@@ -131,7 +131,8 @@ func (b *testbed) arrange(sets ...[]ids.NodeID) {
 			l.LastGroup, l.LastMove = l.LastGroup+1, l.LastMove+1
 			l.Groups = append(l.Groups, placement.Group{ID: l.LastGroup, Nodes: nodes})
 			l.Moves = append(l.Moves, placement.Move{
-				ID: l.LastMove, To: l.LastGroup, Shards: []ids.Subgroup{ids.Subgroup(l.LastGroup)}, Phase: placement.Copying,
+				ID: l.LastMove, To: l.LastGroup, Shards: []ids.Subgroup{ids.Subgroup(l.LastGroup)},
+				Phase: placement.Copying,
 			})
 		}
 		return true

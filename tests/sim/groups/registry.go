@@ -134,9 +134,8 @@ func (p *process) superviseMoves() {
 	p.await(func() bool { return p.known != nil })
 	for {
 		known, view, replicas := p.known, p.view.ID, len(p.replicas)
-		moves := slices.DeleteFunc(slices.Clone(known.layout.Moves), func(m placement.Move) bool {
-			return !p.leads(m.Actor()) || p.replica(m.Actor()) == nil
-		})
+		foreign := func(m placement.Move) bool { return !p.leads(m.Actor()) }
+		moves := slices.DeleteFunc(slices.Clone(known.layout.Moves), foreign)
 		for _, j := range jobs {
 			if !slices.ContainsFunc(moves, func(m placement.Move) bool {
 				return m.ID == j.move.ID && m.Active() == j.move.Active()
@@ -145,9 +144,10 @@ func (p *process) superviseMoves() {
 			}
 		}
 		for _, m := range moves {
-			if !slices.ContainsFunc(jobs, func(j *job) bool { return j.move.ID == m.ID }) {
+			holder := p.replica(m.Actor())
+			if holder != nil && !slices.ContainsFunc(jobs, func(j *job) bool { return j.move.ID == m.ID }) {
 				ctx, cancel := context.WithCancel(context.Background())
-				j, holder := &job{m, cancel}, p.replica(m.Actor())
+				j := &job{m, cancel}
 				jobs = append(jobs, j)
 				p.spawn(func() {
 					p.perform(ctx, holder, m)

@@ -96,7 +96,7 @@ func TestScalingWithNodes(t *testing.T) {
 		})
 		for i, s := range p.series {
 			if want := map[int]float64{12: 2.5, 48: 12}[nodes]; p.change(i) < want {
-				t.Errorf("GS11: %s is %.1f times as fast on %d nodes as on 3, want %v", s.name, p.change(i), nodes, want)
+				t.Errorf("GS11: %s scales by %.1f from 3 to %d nodes, want %v", s.name, p.change(i), nodes, want)
 			}
 		}
 	}

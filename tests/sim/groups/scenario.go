@@ -59,7 +59,8 @@ func newScenario(seed uint64) *scenario {
 	p := parameters{
 		app:      func(g ids.Group) group.Application { return recorder{s: s, group: g} },
 		rootRing: 64 << 10, segmentSize: versionlog.MinSegmentSize,
-		importBytes: pick(rng, 512, 2048, 8192), lowDisk: s.thins || rng.IntN(4) == 0, lease: pick(rng, 0, 10*ms, 40*ms),
+		importBytes: pick(rng, 512, 2048, 8192), lowDisk: s.thins || rng.IntN(4) == 0,
+		lease: pick(rng, 0, 10*ms, 40*ms),
 		engine: shards.Config{
 			Shards: dataShards, Replicas: pick(rng, 3, 7), RingBytes: 64 << 10, SyncAfter: pick(rng, 50*ms, 400*ms),
 			Heartbeat: 150 * ms, SuspectAfter: 600 * ms, Grace: 100 * ms, MaxSkew: 250 * ms,
