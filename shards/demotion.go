@@ -184,7 +184,7 @@ func (n *Node) onDemote(m wire.Demote) {
 		return
 	}
 	d.last, d.confirmed = m, false
-	n.logger.Warn("demoting a slow member until it keeps up", "node", node, "cause", m.Verdict.Cause, "view", v.ID)
+	n.logger.Warn("demoting a slow member until it keeps up", "member", node, "cause", m.Verdict.Cause, "view", v.ID)
 	n.broadcast(m)
 	n.applyEffects(n.core.Exclude(node))
 	if m.Verdict.Cause == slow.Link && slices.Contains(n.peers(), node) {
