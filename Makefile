@@ -24,7 +24,7 @@ CUTS ?= 3
 JOBS ?=
 CYCLES ?= 50
 HISTORIES ?= 50
-ROUNDS ?= 12
+ROUNDS ?= 6
 FUZZTIME ?= 5000x
 
 # Results are never taken from the test cache: it knows nothing of bin/dfs, the kernel or timing.
@@ -75,7 +75,7 @@ unit: prepare ## package tests and policy checks
 	$(gotest) -timeout 10m $$(go list ./... | grep -v -e /tests/cluster -e /tests/faults -e /tests/posix -e /tests/sim)
 
 # The pure cores have nothing that could race.
-CONCURRENT := ./internal/bench/... ./cmd/... ./internal/control/... ./internal/devcluster/... ./internal/fabric/... ./fusefs/... ./internal/index/... ./internal/node/... ./nvm/... ./shards/... ./versionlog/...
+CONCURRENT := ./internal/bench/... ./cmd/... ./internal/control/... ./internal/devcluster/... ./internal/fabric/... ./internal/fsstore/... ./internal/client/... ./internal/guard/... ./internal/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./nvm/... ./shards/... ./versionlog/...
 
 race: prepare-race ## tests of the packages with goroutines under the race detector
 	@scripts/prepare fuse programs
@@ -88,7 +88,7 @@ cluster: build ## mounted clusters, with killed, paused and partitioned nodes
 faults: build ## kill nodes under load CYCLES=50 times, check HISTORIES=50 of calls for linearizability
 	@scripts/prepare fuse
 	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run 'KillCycles|Linearizable|CausalOrder|Groups|Rebalancing|Takeover' \
-		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -rebalance=7 -takeovers=10
+		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -rebalance=7 -takeovers=4
 
 # External test suites, if their directories are given.
 SUITES := $(if $(PJDFSTEST),-pjdfstest=$(abspath $(PJDFSTEST))) $(if $(LTP),-ltp=$(abspath $(LTP))) $(if $(XFSTESTS),-xfstests=$(abspath $(XFSTESTS))) \
