@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/shards/group"
@@ -125,7 +126,7 @@ func (t *tracker) track(hash uint64, at hlc.Timestamp) (unchanged bool) {
 // attach adds the queued changes to p, the response to q. q may be nil.
 func (t *tracker) attach(q *request, p *response, now time.Duration) {
 	t.collect()
-	if q != nil && q.verb == verbGet && q.flags&flagTracked != 0 && p.at != 0 {
+	if q != nil && q.verb == verbGet && q.flags&flagTracked != 0 && p.kind == errs.OK {
 		p.cacheable = t.track(group.Hash(q.sub, q.key), p.at)
 	}
 	p.changes, p.reset = t.changes, t.reset

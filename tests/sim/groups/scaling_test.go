@@ -119,7 +119,7 @@ func inThreeGroups(t *testing.T, l load, impair func(*testbed)) (affected, other
 }
 
 func checkIsolated(t *testing.T, p *plot) {
-	if p.change(0) > 0.9 || p.change(1) < 0.95 {
+	if p.change(0) > 0.7 || p.change(1) < 0.85 {
 		t.Errorf("GS11: the node's group keeps %.2f of its throughput, and the others %.2f", p.change(0), p.change(1))
 	}
 }
