@@ -208,9 +208,9 @@ func (s *scenario) removeQuorum() {
 		switch {
 		case id == survivor:
 		case s.rng.IntN(4) == 0:
-			s.crash(s.node(id), true, s.delay(outage))
+			s.crash(s.node(id), true, min(s.delay(outage), 2*outage))
 		default:
-			s.isolate(s.node(id), s.delay(outage), true)
+			s.isolate(s.node(id), min(s.delay(outage), 2*outage), true)
 		}
 	}
 	if s.end == s.duration {
