@@ -35,7 +35,7 @@ Otherwise use --config, flags, or both; flags override the file. All settings:
   replicas = 3                 # replicas per data shard at creation; later see dfs replicas
   zone = "rack-1"              # failure domain; replicas go to different zones
   rebuild_after = "10m"        # how long a node may be down before others take over its replicas
-  consistency = "causal"       # "strict": write() waits until every node has received the data
+  consistency = "causal"       # "strict": write() waits until every replica has the data
   cache = "0s"                 # kernel cache timeout; above 0, remote changes appear slightly late
   atime = "relatime"           # "noatime": reads do not update access times
   history = "on"               # access to @t=, @history and @snapshots: "on", "root" or "off"
