@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"bytes"
 	"context"
 	"sync/atomic"
 	"time"
@@ -21,6 +22,9 @@ type stateReader struct {
 	// unavailableSince is when forTraversal first had to wait for the current state. It is nil
 	// while that state is readable.
 	unavailableSince atomic.Pointer[time.Time]
+	// lastRoot is the root's inode record as forTraversal last had to wait for it. It stands in for
+	// a local replica, so that umount(8), which calls stat(2), works while no node is reachable.
+	lastRoot atomic.Pointer[[]byte]
 }
 
 // readerStore is the part of Store that stateReader uses.
@@ -116,15 +120,34 @@ func (sr *stateReader) forTraversal(ctx context.Context, n *node) (index.Reader,
 	switch {
 	case err == nil:
 		sr.markAvailable()
+		if value, ok := r.Get(namespace.InodeKey(n.ino)); ok {
+			sr.lastRoot.Store(&value)
+		}
 		return r, nil
 	case ctx.Err() != nil: // a signal, which may not be fatal
 		return sr.namespace(ctx, n)
+	}
+	if _, local := sr.store.Locate(ids.Namespace); !local && sr.lastRoot.Load() != nil {
+		return withRow{sr.store.Applied(ids.Namespace), namespace.InodeKey(n.ino), *sr.lastRoot.Load()}, nil
 	}
 	return fetch(ctx, sr.store, func() index.Reader {
 		r := sr.store.Applied(ids.Namespace)
 		_, _ = namespace.Stat(r, n.ino) // blocks here, killably, unless the root is cached
 		return r
 	})
+}
+
+// withRow is a Reader that knows one row without asking.
+type withRow struct {
+	index.Reader
+	key, value []byte
+}
+
+func (r withRow) Get(key []byte) ([]byte, bool) {
+	if bytes.Equal(key, r.key) {
+		return r.value, true
+	}
+	return r.Reader.Get(key)
 }
 
 // quorumLost reports whether the root is being served from local state.
