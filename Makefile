@@ -104,7 +104,7 @@ sim: prepare ## simulate whole clusters: SEEDS=500 from the first, or one with S
 	$(gotest) -v -timeout 60m ./tests/sim/groups $(if $(SEED),-run '^TestSim$$',-args -seeds=$$(($(SEEDS) / 2)))
 
 mutants: prepare ## every seeded bug must be caught by a test
-	@set -o pipefail; $(gotest) -timeout 60m -v ./tests/mutants -args -all | grep -v -e '^=== '
+	@set -o pipefail; $(gotest) -timeout 60m -v ./tests/mutants -args -all | grep -a -v -e '^=== '
 
 bench: build ## benchmarks of the packages, then of a cluster through its mounts
 	go test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) ./...
