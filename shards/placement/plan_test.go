@@ -339,7 +339,7 @@ func TestLastReplicaIsKept(t *testing.T) {
 		t.Errorf("node 2 had %v; now %+v", groups, w.layout)
 	}
 
-	// Once the operator has given it up, its shards begin anew in other groups.
+	// Once the operator has given it up, its shards start empty in other groups.
 	w.Cluster = w.Without(2)
 	for w.step() {
 		if slices.ContainsFunc(w.layout.Moves, func(m Move) bool { return m.Lost != (m.From == groups[0]) }) {

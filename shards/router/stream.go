@@ -143,7 +143,8 @@ func (s *Stream) try(
 		return nil, nil, err
 	}
 	return s.enqueue(c, &Call{
-		router: r, done: make(chan struct{}), sub: sub, op: bytes.Clone(op), data: bytes.Join(data, nil), admitted: admitted,
+		router: r, done: make(chan struct{}), sub: sub, op: bytes.Clone(op), data: bytes.Join(data, nil),
+		admitted: admitted,
 	})
 }
 

@@ -1,7 +1,7 @@
 // Package replicas hosts a node's replicas of the groups other than the root. It creates, runs,
 // repairs and deletes them as the registry demands, without disturbing the mount.
 //
-// Each group has one goroutine, its keeper, which executes the decisions of package arbiter. A
+// Each group has one goroutine, its supervisor, which executes the decisions of package arbiter. A
 // Replica is one run of a group's engine, with its own incarnation, channel, log and index. Replicas
 // that exist on disk start without waiting for the registry.
 //
@@ -12,6 +12,6 @@
 //
 //	RH1  A replica is attached and visible from the start of its engine until it stops. Its log and
 //	     index are closed only after its tasks and readers have finished.
-//	RH2  The failure of a replica affects neither other groups nor the node. The keeper repairs what
+//	RH2  The failure of a replica affects neither other groups nor the node. The supervisor repairs what
 //	     it can, and otherwise restarts the replica after a growing delay.
 package replicas

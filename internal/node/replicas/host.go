@@ -46,16 +46,16 @@ type Host struct {
 	hooks []Hook
 	cache *index.BlockCache // set by Run
 
-	mu       sync.Mutex
-	keepers  map[ids.Group]bool
-	running  map[ids.Group]*Replica
-	failures map[ids.Group]error
+	mu          sync.Mutex
+	supervisors map[ids.Group]bool
+	running     map[ids.Group]*Replica
+	failures    map[ids.Group]error
 }
 
 // New returns a host that is idle until Run.
 func New(cfg Config) *Host {
 	return &Host{
-		cfg: cfg, keepers: map[ids.Group]bool{}, running: map[ids.Group]*Replica{}, failures: map[ids.Group]error{},
+		cfg: cfg, supervisors: map[ids.Group]bool{}, running: map[ids.Group]*Replica{}, failures: map[ids.Group]error{},
 	}
 }
 
@@ -74,17 +74,17 @@ func (h *Host) Run(ctx context.Context) error {
 	if err := h.cfg.Data.FinishDeletions(); err != nil {
 		h.cfg.Logger.Warn("cannot remove a deleted replica", "err", err)
 	}
-	var keepers sync.WaitGroup
-	defer keepers.Wait()
+	var supervisors sync.WaitGroup
+	defer supervisors.Wait()
 	for _, g := range existing {
-		h.keep(ctx, g, &keepers)
+		h.supervise(ctx, g, &supervisors)
 	}
 	for {
 		snapshot, changed := h.cfg.Registry.Snapshot()
 		layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
 		for _, g := range layout.Groups {
 			if slices.Contains(g.Nodes, h.cfg.Self) {
-				h.keep(ctx, g.ID, &keepers)
+				h.supervise(ctx, g.ID, &supervisors)
 			}
 		}
 		select {
@@ -95,13 +95,13 @@ func (h *Host) Run(ctx context.Context) error {
 	}
 }
 
-// keep starts the keeper of a group unless it has had one. A keeper lasts as long as its group.
-func (h *Host) keep(ctx context.Context, g ids.Group, keepers *sync.WaitGroup) {
+// supervise starts the supervisor of a group unless it has had one. It lasts as long as the group.
+func (h *Host) supervise(ctx context.Context, g ids.Group, supervisors *sync.WaitGroup) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if !h.keepers[g] {
-		h.keepers[g] = true
-		keepers.Go(func() { newKeeper(h, g).run(ctx) })
+	if !h.supervisors[g] {
+		h.supervisors[g] = true
+		supervisors.Go(func() { newSupervisor(h, g).run(ctx) })
 	}
 }
 

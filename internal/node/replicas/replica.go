@@ -36,7 +36,7 @@ type Replica struct {
 	Logger  *slog.Logger
 
 	standing atomic.Pointer[arbiter.Standing]
-	changed  chan<- struct{} // tells the keeper about a new standing
+	changed  chan<- struct{} // tells the supervisor about a new standing
 
 	stop    context.CancelFunc // stops the engine
 	done    chan struct{}      // closed when the engine has stopped

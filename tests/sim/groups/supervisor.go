@@ -11,7 +11,7 @@ import (
 	"dfs/shards/arbiter"
 )
 
-// hostGroups starts a keeper for each group of which the node has or needs a replica.
+// hostGroups starts a supervisor for each group of which the node has or needs a replica.
 func (p *process) hostGroups() {
 	kept := map[ids.Group]bool{}
 	for {
@@ -19,15 +19,15 @@ func (p *process) hostGroups() {
 		for g := ids.Group(1); g <= p.c.registry.layout.LastGroup; g++ {
 			if !kept[g] && (p.stores[g] != nil || known != nil && slices.Contains(known.replicas(g), p.id)) {
 				kept[g] = true
-				p.spawn((&keeper{p: p, id: g, core: arbiter.Core{Self: p.id}}).run)
+				p.spawn((&supervisor{p: p, id: g, core: arbiter.Core{Self: p.id}}).run)
 			}
 		}
 		p.await(func() bool { return p.known != known })
 	}
 }
 
-// A keeper executes the actions of package arbiter for one group, as in package replicas.
-type keeper struct {
+// A supervisor executes the actions of package arbiter for one group, as in package replicas.
+type supervisor struct {
 	p       *process
 	id      ids.Group
 	core    arbiter.Core
@@ -36,10 +36,10 @@ type keeper struct {
 	fresh   bool
 }
 
-// registryTimeout is how long a keeper waits for the registry before it looks at its engine again.
+// registryTimeout is how long a supervisor waits for the registry before it looks at its engine again.
 const registryTimeout = time.Second
 
-func (k *keeper) run() {
+func (k *supervisor) run() {
 	for {
 		if k.replica != nil && k.replica.Engine.Err() != nil {
 			k.reap()
@@ -58,7 +58,7 @@ func (k *keeper) run() {
 	}
 }
 
-func (k *keeper) input() arbiter.Input {
+func (k *supervisor) input() arbiter.Input {
 	in := arbiter.Input{Now: k.p.c.now(), Known: k.p.known != nil, Fresh: k.fresh}
 	if s := k.p.stores[k.id]; s != nil {
 		in.Epoch, in.Formed = s.epoch, s.state.View.ID > 0
@@ -75,7 +75,7 @@ func (k *keeper) input() arbiter.Input {
 }
 
 // wait blocks until the input may have changed.
-func (k *keeper) wait() {
+func (k *supervisor) wait() {
 	p, r, known := k.p, k.replica, k.p.known
 	if r == nil {
 		p.await(func() bool { return p.known != known })
@@ -92,7 +92,7 @@ func (k *keeper) wait() {
 	}
 }
 
-func (k *keeper) execute(in arbiter.Input, a arbiter.Action) {
+func (k *supervisor) execute(in arbiter.Input, a arbiter.Action) {
 	p := k.p
 	switch a.Kind {
 	case arbiter.Refresh:
@@ -121,7 +121,7 @@ func (k *keeper) execute(in arbiter.Input, a arbiter.Action) {
 }
 
 // put replaces the group's record, if it is still old.
-func (k *keeper) put(s *snapshot, old, record arbiter.Record) bool {
+func (k *supervisor) put(s *snapshot, old, record arbiter.Record) bool {
 	if !s.records[k.id].Equal(old) {
 		return false
 	}
@@ -133,7 +133,7 @@ func (k *keeper) put(s *snapshot, old, record arbiter.Record) bool {
 	return true
 }
 
-func (k *keeper) start(epoch uint32, a arbiter.Action) {
+func (k *supervisor) start(epoch uint32, a arbiter.Action) {
 	p := k.p
 	p.engines++
 	r := p.openGroup(k.id, p.engines, a)
@@ -146,7 +146,7 @@ func (k *keeper) start(epoch uint32, a arbiter.Action) {
 }
 
 // reap stops the engine, and closes the replica once it has no users.
-func (k *keeper) reap() {
+func (k *supervisor) reap() {
 	p, r := k.p, k.replica
 	p.await(func() bool { return !r.stepping })
 	r.loop.stop()

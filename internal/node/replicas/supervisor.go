@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	registryTimeout = time.Second // after which the keeper looks at its engine again
+	registryTimeout = time.Second // after which the supervisor looks at its engine again
 	healthPeriod    = time.Second // between checks for an index error
 	minBackoff      = 250 * time.Millisecond
 	maxBackoff      = 30 * time.Second
@@ -27,8 +27,8 @@ const (
 	stableAfter     = time.Minute      // a replica that has run this long starts with a clean slate
 )
 
-// keeper manages this node's replica of one group.
-type keeper struct {
+// supervisor manages this node's replica of one group.
+type supervisor struct {
 	host    *Host
 	id      ids.Group
 	dir     *datadir.GroupDir
@@ -48,15 +48,15 @@ type keeper struct {
 	rebuilds     int // of the index: first from the checkpoint, then without it
 }
 
-func newKeeper(h *Host, g ids.Group) *keeper {
-	return &keeper{
+func newSupervisor(h *Host, g ids.Group) *supervisor {
+	return &supervisor{
 		host: h, id: g, dir: h.cfg.Data.GroupDir(g), log: h.cfg.Logger.With("group", g),
 		core: arbiter.Core{Self: h.cfg.Self}, began: time.Now(), changed: make(chan struct{}, 1),
 	}
 }
 
 // run keeps the replica until ctx ends or the group is gone.
-func (k *keeper) run(ctx context.Context) {
+func (k *supervisor) run(ctx context.Context) {
 	for gone := false; !gone && ctx.Err() == nil; {
 		var err error
 		if gone, err = k.step(ctx); err != nil {
@@ -72,7 +72,7 @@ func (k *keeper) run(ctx context.Context) {
 }
 
 // backOff reports a failure and waits (RH2).
-func (k *keeper) backOff(ctx context.Context, err error) {
+func (k *supervisor) backOff(ctx context.Context, err error) {
 	err = datadir.WithDiskHint(err, k.host.cfg.Data.Path)
 	k.backoff = min(max(2*k.backoff, minBackoff), maxBackoff)
 	k.log.Error("the replica has failed", "err", err, "retry in", k.backoff)
@@ -83,8 +83,8 @@ func (k *keeper) backOff(ctx context.Context, err error) {
 	}
 }
 
-// step takes one action or waits for one event. It reports whether the keeper's work is over.
-func (k *keeper) step(ctx context.Context) (gone bool, err error) {
+// step takes one action or waits for one event. It reports whether the supervisor's work is over.
+func (k *supervisor) step(ctx context.Context) (gone bool, err error) {
 	if k.replica != nil && k.replica.Engine.Err() != nil { // its standing is void
 		return false, k.reap()
 	}
@@ -111,7 +111,7 @@ func (k *keeper) step(ctx context.Context) (gone bool, err error) {
 	return false, k.wait(ctx, in, registryChanged)
 }
 
-func (k *keeper) input(snapshot registry.Snapshot) arbiter.Input {
+func (k *supervisor) input(snapshot registry.Snapshot) arbiter.Input {
 	in := arbiter.Input{
 		Now: time.Since(k.began), Known: snapshot != nil, Fresh: k.fresh,
 		Epoch: k.state.Epoch, Formed: k.state.Formed, Lost: k.state.Lost, Damaged: time.Now().Before(k.damagedUntil),
@@ -127,7 +127,7 @@ func (k *keeper) input(snapshot registry.Snapshot) arbiter.Input {
 }
 
 // tend does the work for a running replica that needs no decision.
-func (k *keeper) tend(in arbiter.Input) error {
+func (k *supervisor) tend(in arbiter.Input) error {
 	r := k.replica
 	if r == nil {
 		return nil
@@ -154,7 +154,7 @@ func (k *keeper) tend(in arbiter.Input) error {
 }
 
 // wait blocks until the input may have changed.
-func (k *keeper) wait(ctx context.Context, in arbiter.Input, registryChanged <-chan struct{}) error {
+func (k *supervisor) wait(ctx context.Context, in arbiter.Input, registryChanged <-chan struct{}) error {
 	var stopped <-chan struct{}
 	var timeout <-chan time.Time
 	switch {
@@ -176,7 +176,7 @@ func (k *keeper) wait(ctx context.Context, in arbiter.Input, registryChanged <-c
 	return nil
 }
 
-func (k *keeper) execute(ctx context.Context, in arbiter.Input, a arbiter.Action) error {
+func (k *supervisor) execute(ctx context.Context, in arbiter.Input, a arbiter.Action) error {
 	switch a.Kind {
 	case arbiter.Refresh, arbiter.Put:
 		return k.useRegistry(ctx, in, a)
@@ -211,7 +211,7 @@ func (k *keeper) execute(ctx context.Context, in arbiter.Input, a arbiter.Action
 }
 
 // useRegistry executes Refresh or Put. Their failure is normal while the root group has no view.
-func (k *keeper) useRegistry(ctx context.Context, in arbiter.Input, a arbiter.Action) (err error) {
+func (k *supervisor) useRegistry(ctx context.Context, in arbiter.Input, a arbiter.Action) (err error) {
 	limited, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
 	if a.Kind == arbiter.Refresh {
@@ -233,7 +233,7 @@ func (k *keeper) useRegistry(ctx context.Context, in arbiter.Input, a arbiter.Ac
 	return nil
 }
 
-func (k *keeper) start(a arbiter.Action) error {
+func (k *supervisor) start(a arbiter.Action) error {
 	r := &Replica{Storage: &datadir.Storage{}, Logger: k.log, changed: k.changed}
 	err := r.open(k.host, k.dir, a)
 	if err == nil {
@@ -247,7 +247,7 @@ func (k *keeper) start(a arbiter.Action) error {
 }
 
 // reap waits for the engine to stop, and closes the replica.
-func (k *keeper) reap() error {
+func (k *supervisor) reap() error {
 	r := k.replica
 	<-r.done
 	k.replica = nil
@@ -256,7 +256,7 @@ func (k *keeper) reap() error {
 
 // repair closes a replica that has ended with cause, and prepares its directory for the next start.
 // It returns nil if that may happen at once.
-func (k *keeper) repair(r *Replica, cause error) error {
+func (k *supervisor) repair(r *Replica, cause error) error {
 	closeErr := r.close()
 	k.state = nil
 	var cut *shards.TruncateError
