@@ -83,11 +83,11 @@ race: prepare-race ## tests of the packages with goroutines under the race detec
 
 cluster: build ## mounted clusters, with killed, paused and partitioned nodes
 	@scripts/prepare fuse git net programs
-	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/cluster/... ./tests/faults -skip '^TestGroupsUnderFaults$$'
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/cluster/... ./tests/faults -skip '^Test(GroupsUnderFaults|Rebalancing|Takeover|SlowLinkIsDemoted)$$'
 
-faults: build ## kill nodes under load CYCLES=50 times, check HISTORIES=50 of calls for linearizability
+faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 checked for linearizability, groups
 	@scripts/prepare fuse
-	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run 'KillCycles|Linearizable|CausalOrder|Groups|Rebalancing|Takeover' \
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run 'KillCycles|Linearizable|CausalOrder|Groups|Rebalancing|Takeover|SlowLink' \
 		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -rebalance=7 -takeovers=4
 
 # External test suites, if their directories are given.
