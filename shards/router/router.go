@@ -196,10 +196,14 @@ func (r *Router) Attach(replica *group.Replica) {
 }
 
 // Detach removes a local replica. Requests continue at other members, and moves from it fail.
+// The router cannot leave its replica of the root group, so detaching that one closes the router.
 func (r *Router) Detach(replica *group.Replica) {
+	if replica.ID == group.Root {
+		r.Close()
+	}
 	r.mu.Lock()
 	c := r.connLocked(replica.ID)
-	if c.replica == replica {
+	if c.replica == replica && !c.pinned {
 		c.replica = nil
 		grants := c.grants // the next replica knows nothing of them
 		r.deferLocked(func() { grants.await(ids.Namespace, group.Sender{}) })

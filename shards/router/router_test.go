@@ -356,3 +356,15 @@ func TestLease(t *testing.T) {
 		t.Error("the holder misses a completed operation")
 	}
 }
+
+// A router that loses its replica of the root group stops.
+func TestDetachRoot(t *testing.T) {
+	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 3, Groups: 1})
+	r := c.Router(1)
+	do(t, r, 1, appendOp, []byte("data"))
+	r.Detach(c.Replica(group.Root))
+	r.Tick()
+	if r.Err() == nil {
+		t.Error("the router is still running")
+	}
+}
