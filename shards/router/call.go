@@ -18,7 +18,7 @@ type Call struct {
 	bare   *shards.Call // set if the operation went directly to the root engine
 	done   chan struct{}
 
-	// These are guarded by Router.mu until done is closed.
+	// These are guarded by Router.mu until done is closed, and constant afterwards.
 	result    shards.Result
 	err       error
 	callbacks []func()
@@ -30,6 +30,10 @@ type Call struct {
 	state    callState
 	counter  uint64
 	cleared  bool // the stream has collected the dependencies since the call was submitted
+
+	// The latest response, guarded by Router.mu. It may arrive after the call has failed.
+	answer    shards.Result
+	answerErr error
 }
 
 type callState byte
@@ -154,7 +158,7 @@ func (r *Router) endBare(stream byte, sub ids.Subgroup, bare *shards.Call) *Call
 		if bare.Moved() {
 			c.op, c.data = bare.Rejected()
 			r.mu.Lock()
-			c.result, _ = bare.Wait(context.Background())
+			c.answer, _ = bare.Wait(context.Background())
 			r.bare.rejected[stream] = append(r.bare.rejected[stream], c)
 			r.mu.Unlock()
 		}
@@ -175,6 +179,6 @@ func (r *Router) settleBare() {
 func (b *bareCalls) takeRejectedLocked(stream byte) []*Call {
 	calls := b.rejected[stream]
 	b.rejected[stream] = nil
-	slices.SortFunc(calls, func(a, b *Call) int { return cmp.Compare(a.result.Version, b.result.Version) })
+	slices.SortFunc(calls, func(a, b *Call) int { return cmp.Compare(a.answer.Version, b.answer.Version) })
 	return calls
 }

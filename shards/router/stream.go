@@ -258,7 +258,7 @@ func (s *Stream) finishLocked() {
 		c := s.queue[answered]
 		s.bytes -= len(c.op) + len(c.data)
 		c.op, c.data = nil, nil
-		c.finishLocked(c.result, c.err)
+		c.finishLocked(c.answer, c.answerErr)
 	}
 	if answered > 0 {
 		s.queue, s.sent = slices.Delete(s.queue, 0, answered), s.sent-answered
@@ -275,7 +275,7 @@ func (s *Stream) finishLocked() {
 // another attempt. That waits for new routes if the group no longer owns the first one's subgroup.
 func (s *Stream) requeueLocked() {
 	g, first := s.groupLocked(s.conn), s.queue[0]
-	if o, err := group.DecodeOwnership(first.result.Body); err == nil && o.Epoch >= g.epoch {
+	if o, err := group.DecodeOwnership(first.answer.Body); err == nil && o.Epoch >= g.epoch {
 		g.epoch, g.owned = o.Epoch, o.Owned
 	}
 	if !slices.Contains(g.owned, first.sub) {
@@ -379,12 +379,12 @@ func (s *Stream) onResult(c *conn, call *Call, p *response) {
 	}
 	r.mu.Lock()
 	defer r.unlock()
-	call.state, call.result = callAnswered, shards.Result{Kind: p.kind, Body: p.body, Timestamp: p.at, Version: p.version}
+	call.state, call.answer = callAnswered, shards.Result{Kind: p.kind, Body: p.body, Timestamp: p.at, Version: p.version}
 	switch g := s.groupLocked(c); {
 	case p.kind == errs.Moved:
 		call.state = callRejected
 	case p.version == 0: // the operation never reached the group, or its outcome is unknown
-		call.result, call.err = shards.Result{}, p.err()
+		call.answer, call.answerErr = shards.Result{}, p.err()
 	default:
 		s.dependLocked(c, p.version)
 		if !slices.Contains(g.owned, call.sub) {
