@@ -11,7 +11,7 @@ import (
 // pure lists the deterministic core packages. Do not remove entries.
 var pure = []string{
 	"internal/ids", "internal/errs", "internal/hlc", "internal/codec", "versionlog/record", "internal/retention",
-	"sst", "multicast", "views", "shards/arbiter", "namespace", "internal/objects",
+	"sst", "multicast", "views", "shards/arbiter", "namespace", "internal/objects", "internal/streams",
 }
 
 // impure maps each import that is forbidden in a core to the reason.

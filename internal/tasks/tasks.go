@@ -1,0 +1,177 @@
+package tasks
+
+import (
+	"context"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"dfs/internal/errs"
+)
+
+// A Scheduler runs blocking code. A nil Scheduler is the Go runtime; a simulator sets all fields.
+type Scheduler struct {
+	Spawn     func(fn func())         // runs fn, which may block
+	Await     func(ready func() bool) // returns once ready does
+	Monotonic func() time.Duration
+	Uint64    func() uint64 // returns a random number
+}
+
+var began = time.Now()
+
+// Go runs fn in a new goroutine.
+func (s *Scheduler) Go(fn func()) {
+	if s == nil {
+		go fn()
+		return
+	}
+	s.Spawn(fn)
+}
+
+// Now reads the monotonic clock.
+func (s *Scheduler) Now() time.Duration {
+	if s == nil {
+		return time.Since(began)
+	}
+	return s.Monotonic()
+}
+
+// Random returns a random number.
+func (s *Scheduler) Random() uint64 {
+	if s == nil {
+		return rand.Uint64()
+	}
+	return s.Uint64()
+}
+
+// Wait blocks until done is closed. It fails with errs.Interrupted, which wraps the context's
+// error, if ctx ends first.
+func (s *Scheduler) Wait(ctx context.Context, done <-chan struct{}) error {
+	return s.WaitEither(ctx, done, nil)
+}
+
+// WaitEither is like Wait, for the first of two channels. Either may be nil.
+func (s *Scheduler) WaitEither(ctx context.Context, a, b <-chan struct{}) error {
+	if Closed(a) || Closed(b) {
+		return nil
+	}
+	if s == nil {
+		select {
+		case <-a:
+			return nil
+		case <-b:
+			return nil
+		case <-ctx.Done():
+			return Interrupted(ctx)
+		}
+	}
+	s.Await(func() bool { return Closed(a) || Closed(b) || ctx.Err() != nil })
+	if Closed(a) || Closed(b) {
+		return nil
+	}
+	return Interrupted(ctx)
+}
+
+// Sleep blocks for d, and fails like Wait.
+func (s *Scheduler) Sleep(ctx context.Context, d time.Duration) error {
+	limited, cancel := s.WithTimeout(ctx, d)
+	defer cancel()
+	return s.Wait(ctx, limited.Done())
+}
+
+// WithTimeout is context.WithTimeout on the scheduler's clock.
+func (s *Scheduler) WithTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	if s == nil {
+		return context.WithTimeout(ctx, d)
+	}
+	limited, cancel := context.WithCancel(ctx)
+	deadline := s.Monotonic() + d
+	s.Spawn(func() {
+		s.Await(func() bool { return s.Monotonic() >= deadline || limited.Err() != nil })
+		cancel()
+	})
+	return limited, cancel
+}
+
+// Interrupted returns the error for a wait that ctx has ended.
+func Interrupted(ctx context.Context) error {
+	return errs.Wrap(errs.Interrupted, ctx.Err(), "interrupted")
+}
+
+// Closed reports whether c is closed, without blocking.
+func Closed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+// A Signal is a condition variable for Scheduler.Wait. The zero value is ready for use. A mutex of
+// its owner must guard it, together with the condition.
+type Signal struct{ c chan struct{} }
+
+// Next returns a channel that the next Broadcast closes (TK1).
+func (s *Signal) Next() <-chan struct{} {
+	if s.c == nil {
+		s.c = make(chan struct{})
+	}
+	return s.c
+}
+
+// Broadcast wakes all waiters.
+func (s *Signal) Broadcast() {
+	if s.c != nil {
+		close(s.c)
+		s.c = nil
+	}
+}
+
+// Until blocks until cond holds, and fails like Wait. The caller holds mu, which guards changed and
+// what cond reads. Until releases mu while it blocks.
+func (s *Scheduler) Until(ctx context.Context, mu sync.Locker, changed *Signal, cond func() bool) error {
+	for !cond() {
+		next := changed.Next()
+		mu.Unlock()
+		err := s.Wait(ctx, next)
+		mu.Lock()
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// A Group is a sync.WaitGroup for a Scheduler. The zero value uses the Go runtime.
+type Group struct {
+	Scheduler *Scheduler
+
+	mu      sync.Mutex
+	running int
+	idle    Signal
+}
+
+// Go runs fn in a new goroutine of the group.
+func (g *Group) Go(fn func()) {
+	g.mu.Lock()
+	g.running++
+	g.mu.Unlock()
+	g.Scheduler.Go(func() {
+		defer func() {
+			g.mu.Lock()
+			defer g.mu.Unlock()
+			if g.running--; g.running == 0 {
+				g.idle.Broadcast()
+			}
+		}()
+		fn()
+	})
+}
+
+// Wait blocks until no goroutine of the group is running.
+func (g *Group) Wait() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	_ = g.Scheduler.Until(context.Background(), &g.mu, &g.idle, func() bool { return g.running == 0 }) // cannot fail
+}
