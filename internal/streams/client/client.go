@@ -1,0 +1,157 @@
+package client
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/streams"
+	"dfs/internal/streams/session"
+	"dfs/internal/tasks"
+)
+
+// RetryInterval is the pause before a failed attempt is repeated.
+const RetryInterval = 50 * time.Millisecond
+
+// ErrClosed is the error of calls on a Client or a Sender that was closed.
+var ErrClosed = errs.New(errs.Unavailable, "closed")
+
+// Config configures a Client. Only Dial is required.
+type Config struct {
+	Dial      session.Dialer
+	Handler   session.Handler // answers the calls of other sessions
+	Scheduler *tasks.Scheduler
+	Logger    *slog.Logger
+}
+
+// A Client keeps a session open. It is safe for concurrent use.
+type Client struct {
+	cfg   Config
+	sched *tasks.Scheduler
+	stop  context.CancelFunc
+	group tasks.Group
+
+	mu      sync.Mutex
+	changed tasks.Signal
+	current session.Session // nil before the first one
+	err     error           // why there will be no session soon
+}
+
+// New returns a client that dials in the background until Close.
+func New(cfg Config) *Client {
+	if cfg.Logger == nil {
+		cfg.Logger = slog.New(slog.DiscardHandler)
+	}
+	ctx, stop := context.WithCancel(context.Background())
+	c := &Client{cfg: cfg, sched: cfg.Scheduler, stop: stop, group: tasks.Group{Scheduler: cfg.Scheduler}}
+	c.group.Go(func() { c.run(ctx) })
+	return c
+}
+
+// Close ends the session. It is idempotent.
+func (c *Client) Close() {
+	c.stop()
+	c.group.Wait()
+}
+
+func (c *Client) run(ctx context.Context) {
+	defer c.publish(nil, ErrClosed)
+	for ctx.Err() == nil {
+		s, err := c.cfg.Dial(ctx, c.cfg.Handler)
+		switch errs.KindOf(err) {
+		case errs.OK:
+			c.publish(s, nil)
+			if c.sched.Wait(ctx, s.Done()) == nil {
+				c.cfg.Logger.Warn("the session with the node has ended; reconnecting")
+			}
+			s.Close()
+		case errs.Unavailable, errs.Interrupted:
+			c.publish(nil, nil)
+		default:
+			c.publish(nil, err)
+		}
+		_ = c.sched.Sleep(ctx, RetryInterval) // the loop checks ctx
+	}
+}
+
+func (c *Client) publish(s session.Session, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.current, c.err = s, err
+	c.changed.Broadcast()
+}
+
+// Session returns the current session, and waits while the node is down. It fails with ErrClosed,
+// or with the Dialer's last error if that is not errs.Unavailable.
+func (c *Client) Session(ctx context.Context) (session.Session, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	err := c.sched.Until(ctx, &c.mu, &c.changed, func() bool {
+		return c.err != nil || c.current != nil && !tasks.Closed(c.current.Done())
+	})
+	if err != nil {
+		return nil, err
+	}
+	return c.current, c.err
+}
+
+// Do calls fn with the current session, and again with the next one for as long as fn fails with
+// errs.Unavailable.
+func (c *Client) Do(ctx context.Context, fn func(session.Session) error) error {
+	for {
+		s, err := c.Session(ctx)
+		if err != nil {
+			return err
+		}
+		if err = fn(s); errs.KindOf(err) != errs.Unavailable {
+			return err
+		}
+		if err := c.sched.Sleep(ctx, RetryInterval); err != nil {
+			return err
+		}
+	}
+}
+
+// Submit submits one operation and waits for its result. After errs.Interrupted or
+// errs.Unavailable the operation may still take effect.
+func Submit(
+	ctx context.Context, sched *tasks.Scheduler, s session.Session, op *streams.Op, data []byte,
+) (streams.Result, error) {
+	var result streams.Result
+	var failure error
+	done := make(chan struct{})
+	err := s.Submit(ctx, op, data, func(r streams.Result, err error) {
+		result, failure = r, err
+		close(done)
+	})
+	if err == nil {
+		err = sched.Wait(ctx, done)
+	}
+	if err != nil {
+		return streams.Result{}, err
+	}
+	return result, failure
+}
+
+// Complete submits an operation that is safe to repeat, such as Create, Trim or Delete, until it has
+// a result without More.
+func (c *Client) Complete(ctx context.Context, op *streams.Op) error {
+	return c.Do(ctx, func(s session.Session) error {
+		for {
+			if result, err := Submit(ctx, c.sched, s, op, nil); err != nil || !result.More {
+				return err
+			}
+		}
+	})
+}
+
+// State is Session.State, across sessions.
+func (c *Client) State(ctx context.Context, id streams.ID) (state streams.State, err error) {
+	err = c.Do(ctx, func(s session.Session) (err error) {
+		state, err = s.State(ctx, id)
+		return err
+	})
+	return state, err
+}

@@ -1,0 +1,72 @@
+package client
+
+import (
+	"context"
+	"io"
+
+	"dfs/internal/streams"
+	"dfs/internal/streams/session"
+	"dfs/internal/tasks"
+)
+
+// ChunkBytes is the size of the chunks of a snapshot.
+const ChunkBytes = 1 << 20
+
+// WriteSnapshot stores what r yields as the snapshot at a position of a persistent stream. It fails
+// with errs.Stale if the stream has a snapshot at or after that position, or if another session
+// begins to store one meanwhile.
+func WriteSnapshot(
+	ctx context.Context, sched *tasks.Scheduler, s session.Session, id streams.ID, at streams.Position, r io.Reader,
+) error {
+	op, chunk := streams.Op{Code: streams.Chunk, Stream: id, Member: s.Self(), At: at}, make([]byte, ChunkBytes)
+	for ; !op.Last; op.Index++ {
+		n, err := io.ReadFull(r, chunk)
+		if op.Last = err == io.EOF || err == io.ErrUnexpectedEOF; err != nil && !op.Last {
+			return err
+		}
+		if _, err := Submit(ctx, sched, s, &op, chunk[:n]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ReadSnapshot returns a reader of a snapshot. It fails like Session.Chunk.
+func ReadSnapshot(ctx context.Context, s session.Session, id streams.ID, snapshot streams.Snapshot) *ChunkReader {
+	return NewChunkReader(snapshot.Chunks, func(i int) ([]byte, error) {
+		return s.Chunk(ctx, id, snapshot.Time, uint32(i))
+	})
+}
+
+// A ChunkReader reads the concatenation of chunks that it fetches one at a time.
+type ChunkReader struct {
+	fetch       func(i int) ([]byte, error)
+	next, total int
+	rest        []byte
+	err         error
+}
+
+// NewChunkReader returns a reader of the chunks numbered from 0 to total-1.
+func NewChunkReader(total int, fetch func(i int) ([]byte, error)) *ChunkReader {
+	return &ChunkReader{fetch: fetch, total: total}
+}
+
+// Read implements io.Reader.
+func (r *ChunkReader) Read(p []byte) (int, error) {
+	for len(r.rest) == 0 {
+		if r.err != nil {
+			return 0, r.err
+		}
+		if r.next == r.total {
+			return 0, io.EOF
+		}
+		r.rest, r.err = r.fetch(r.next)
+		r.next++
+	}
+	n := copy(p, r.rest)
+	r.rest = r.rest[n:]
+	return n, nil
+}
+
+// Err returns the error of a failed fetch, which a decoder on top of r may have obscured.
+func (r *ChunkReader) Err() error { return r.err }
