@@ -2,6 +2,7 @@ package streams
 
 import (
 	"bytes"
+	"encoding/binary"
 	"slices"
 
 	"dfs/internal/errs"
@@ -9,8 +10,8 @@ import (
 	"dfs/internal/index"
 )
 
-// maxDeletions is the most rows that one operation deletes (ST6).
-const maxDeletions = 1024
+// maxRows is the most rows that one operation deletes, and the most senders that it examines (ST6).
+const maxRows = 1024
 
 // Apply executes an operation with the timestamp at. If it succeeds, the reply is a Result.
 func Apply(w index.Writer, at hlc.Timestamp, op []byte, data DataRef) (errs.Kind, []byte) {
@@ -18,7 +19,7 @@ func Apply(w index.Writer, at hlc.Timestamp, op []byte, data DataRef) (errs.Kind
 	if err != nil || data.Len > MaxData || data.Len > 0 && o.Code != Append && o.Code != Chunk {
 		return errs.Invalid, nil
 	}
-	c := change{w: w, at: at, op: &o, id: o.Stream, data: data, deletions: maxDeletions}
+	c := change{w: w, at: at, op: &o, id: o.Stream, data: data, deletions: maxRows}
 	c.head, c.exists = getHead(w, o.Stream)
 	c.result = Result{Position: c.head.last, Epoch: c.head.epoch}
 	before := c.head
@@ -114,7 +115,7 @@ func (c *change) add(e Entry, versions uint64) {
 		c.w.PutUnversioned(c.id.key(tableEntry, uint64(c.at)), AppendEntry(appendRef(nil, c.data), &e))
 	}
 	c.head.last = e.Position
-	c.head.appended += uint64(entryOverhead + c.data.Len)
+	c.head.appended += uint64(e.Size() + c.data.Len)
 	c.result.Position, c.result.Prev = e.Position, e.Prev
 }
 
@@ -151,7 +152,7 @@ func (c *change) changeMembers() errs.Kind {
 
 func (c *change) chunk() errs.Kind {
 	o, h := c.op, &c.head
-	if h.volatile || o.Member == (MemberID{}) {
+	if h.volatile {
 		return errs.Invalid
 	}
 	if o.Index == 0 {
@@ -159,7 +160,7 @@ func (c *change) chunk() errs.Kind {
 		if superseded || !isEntry(c.w, c.id, o.At) {
 			return errs.Stale
 		}
-		for i := range h.upload.Chunks {
+		for i := range min(h.upload.Chunks, maxRows) { // trim deletes the rest
 			c.w.DeleteUnversioned(c.id.chunkKey(h.upload.Time, uint32(i)))
 		}
 		h.uploader, h.upload = o.Member, Snapshot{Position: o.At}
@@ -193,13 +194,31 @@ func (c *change) trim() {
 		stored -= uint64(s.Size)
 	}
 	for _, table := range []byte{tableSnapshot, tableChunk} {
-		c.deleteRows(c.id.key(table), c.id.key(table, uint64(h.start.Time)), nil)
+		c.deleteRows(c.id.key(table), c.id.key(table, uint64(h.start.Time)))
 	}
-	c.deleteRows(c.id.key(tableEntry), c.id.key(tableEntry, uint64(h.start.Time)+1), nil)
-	c.deleteRows(c.id.key(tableSender), c.id.key(tableSender+1), func(value []byte) bool {
-		recent := decodeSender(value).recent
-		return len(recent) == 0 || c.at-recent[len(recent)-1].Time > hlc.Timestamp(SenderLifetime)
+	c.deleteRows(c.id.key(tableEntry), c.id.key(tableEntry, uint64(h.start.Time)+1))
+	c.expireSenders()
+}
+
+// expireSenders examines the next senders in turn, and deletes those that have expired.
+func (c *change) expireSenders() {
+	var expired [][]byte
+	from, examined := c.head.nextSender, 0
+	c.head.nextSender = 0
+	c.w.Scan(c.id.key(tableSender, from), c.id.key(tableSender+1), func(key, value []byte) bool {
+		if examined++; examined > c.deletions {
+			c.head.nextSender = binary.BigEndian.Uint64(key[len(key)-8:])
+			c.result.More = c.result.More || len(expired) > 0
+			return false
+		}
+		if s := decodeSender(value); s.expired(c.at) {
+			expired = append(expired, bytes.Clone(key))
+		}
+		return true
 	})
+	for _, key := range expired {
+		c.w.DeleteUnversioned(key)
+	}
 }
 
 func (c *change) delete() errs.Kind {
@@ -210,8 +229,8 @@ func (c *change) delete() errs.Kind {
 		return errs.Busy
 	}
 	c.head.deleted = true
-	c.deleteRows(c.id.key(0), c.id.key(tableHead), nil)
-	c.deleteRows(c.id.key(tableHead+1), c.id.key(0xff), nil)
+	c.deleteRows(c.id.key(0), c.id.key(tableHead))
+	c.deleteRows(c.id.key(tableHead+1), c.id.key(0xff))
 	if !c.result.More {
 		c.w.DeleteUnversioned(c.id.key(tableHead))
 		c.exists = false
@@ -219,14 +238,10 @@ func (c *change) delete() errs.Kind {
 	return errs.OK
 }
 
-// deleteRows deletes the rows in [from, to) that match, or all if match is nil, as far as the
-// operation's budget allows.
-func (c *change) deleteRows(from, to []byte, match func(value []byte) bool) {
+// deleteRows deletes the rows in [from, to), as far as the operation's budget allows.
+func (c *change) deleteRows(from, to []byte) {
 	var keys [][]byte
-	c.w.Scan(from, to, func(key, value []byte) bool {
-		if match != nil && !match(value) {
-			return true
-		}
+	c.w.Scan(from, to, func(key, _ []byte) bool {
 		if len(keys) == c.deletions {
 			c.result.More = true
 			return false

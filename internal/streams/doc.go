@@ -34,5 +34,5 @@
 //	ST3  A snapshot is listed only when one member has stored all of its chunks.
 //	ST4  The entries after State.Start are readable, and Start is the beginning or a listed snapshot.
 //	ST5  The ready members of a volatile stream descend from the member that began its epoch.
-//	ST6  A malformed or rejected operation changes nothing, and no operation takes unbounded time.
+//	ST6  A malformed or rejected operation changes nothing, and none deletes more than 1024 rows.
 package streams

@@ -83,7 +83,9 @@ func (r *Result) Encode() []byte {
 // errs.Corrupt.
 func DecodeResult(reply []byte) (Result, error) {
 	d := codec.NewDecoder(reply)
-	r := Result{Position: ReadPosition(&d), Prev: ReadPosition(&d), Members: readMembers(&d), Epoch: d.Uvarint(), More: d.Bool()}
+	r := Result{
+		Position: ReadPosition(&d), Prev: ReadPosition(&d), Members: readMembers(&d), Epoch: d.Uvarint(), More: d.Bool(),
+	}
 	if !d.Done() {
 		return Result{}, errs.New(errs.Corrupt, "malformed reply from a stream")
 	}

@@ -43,6 +43,7 @@ const (
 	Chunk
 	// Trim (At.Time, Keep) discards what precedes the last snapshot at or before a time. If Keep is not
 	// 0, it also discards what precedes a later snapshot while more than Keep bytes would remain.
+	// It also forgets expired senders, so volatile streams need it too.
 	Trim
 	// Delete deletes the stream. It fails with errs.Busy while the stream has members.
 	Delete
@@ -124,8 +125,10 @@ func DecodeOp(op []byte) (o Op, err error) {
 	case Join, Update, Leave:
 		m := readMember(&d)
 		o.Member, o.Ready, o.Info, o.Epoch = m.ID, m.Ready, m.Info, d.Uvarint()
+		d.Require(o.Member != MemberID{})
 	case Chunk:
 		o.Member, o.At, o.Index, o.Last = ReadMemberID(&d), ReadPosition(&d), d.Uint32(), d.Bool()
+		d.Require(o.Member != MemberID{})
 	case Trim:
 		o.At, o.Keep = ReadPosition(&d), d.Uvarint()
 	default:

@@ -100,6 +100,8 @@ type head struct {
 	appended uint64
 	epoch    uint64
 
+	nextSender uint64 // the first one that the next Trim examines
+
 	uploader MemberID // zero unless an upload is in progress
 	upload   Snapshot // the chunks so far
 }
@@ -107,7 +109,7 @@ type head struct {
 func (h *head) encode() []byte {
 	b := codec.AppendBool(codec.AppendBool(codec.AppendBool(make([]byte, 0, 64), h.volatile), h.deleted), h.ready)
 	b = codec.AppendUvarints(AppendPosition(AppendPosition(b, h.last), h.start), uint64(h.created), h.appended, h.epoch)
-	return appendSnapshot(AppendMemberID(b, h.uploader), h.upload)
+	return appendSnapshot(AppendMemberID(binary.AppendUvarint(b, h.nextSender), h.uploader), h.upload)
 }
 
 func getHead(r index.Reader, id ID) (head, bool) {
@@ -116,7 +118,7 @@ func getHead(r index.Reader, id ID) (head, bool) {
 	return head{
 		volatile: d.Bool(), deleted: d.Bool(), ready: d.Bool(), last: ReadPosition(&d), start: ReadPosition(&d),
 		created: hlc.Timestamp(d.Uvarint()), appended: d.Uvarint(), epoch: d.Uvarint(),
-		uploader: ReadMemberID(&d), upload: readSnapshot(&d),
+		nextSender: d.Uvarint(), uploader: ReadMemberID(&d), upload: readSnapshot(&d),
 	}, ok
 }
 
@@ -145,6 +147,10 @@ type sender struct {
 func decodeSender(value []byte) sender {
 	d := codec.NewDecoder(value)
 	return sender{counter: d.Uvarint(), recent: codec.List(d.Count(Window), func() Position { return ReadPosition(&d) })}
+}
+
+func (s *sender) expired(now hlc.Timestamp) bool {
+	return len(s.recent) == 0 || now-s.recent[len(s.recent)-1].Time > hlc.Timestamp(SenderLifetime)
 }
 
 func (s *sender) encode() []byte {
@@ -195,11 +201,12 @@ func ScanEntries(r index.Reader, id ID, after hlc.Timestamp, fn func(e Entry, re
 	})
 }
 
-// Contains reports whether a persistent stream has had a position, or has trimmed past its time.
+// Contains reports whether a persistent stream has had a position, or has trimmed past it.
 func Contains(r index.Reader, id ID, p Position) bool {
 	found := isEntry(r, id, p)
 	h, err := getLiveHead(r, id)
-	return err == nil && (found || h.created <= p.Time && p.Time <= h.start.Time)
+	trimmed := h.created <= p.Time && p.Time < h.start.Time && p.Version < h.start.Version
+	return err == nil && (found || p == h.start || trimmed)
 }
 
 func isEntry(r index.Reader, id ID, p Position) bool {

@@ -121,7 +121,13 @@ type Entry struct {
 func (e *Entry) IsView() bool { return e.Sender == 0 }
 
 // Size approximates the bytes that e takes in memory or on disk.
-func (e *Entry) Size() int { return entryOverhead + len(e.Data) }
+func (e *Entry) Size() int {
+	size := entryOverhead + len(e.Data)
+	for _, m := range e.Members {
+		size += len(m.Info)
+	}
+	return size
+}
 
 // entryOverhead approximates the bytes of an entry without its data.
 const entryOverhead = 256

@@ -76,10 +76,14 @@ func (s *Scheduler) WaitEither(ctx context.Context, a, b <-chan struct{}) error 
 func (s *Scheduler) Sleep(ctx context.Context, d time.Duration) error {
 	limited, cancel := s.WithTimeout(ctx, d)
 	defer cancel()
-	return s.Wait(ctx, limited.Done())
+	if _ = s.Wait(context.Background(), limited.Done()); ctx.Err() != nil { // TK2
+		return Interrupted(ctx)
+	}
+	return nil
 }
 
-// WithTimeout is context.WithTimeout on the scheduler's clock.
+// WithTimeout is context.WithTimeout on the scheduler's clock. In a simulator the context has no
+// deadline, and its error is always context.Canceled.
 func (s *Scheduler) WithTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	if s == nil {
 		return context.WithTimeout(ctx, d)
@@ -132,15 +136,17 @@ func (s *Signal) Broadcast() {
 // what cond reads. Until releases mu while it blocks.
 func (s *Scheduler) Until(ctx context.Context, mu sync.Locker, changed *Signal, cond func() bool) error {
 	for !cond() {
-		next := changed.Next()
-		mu.Unlock()
-		err := s.Wait(ctx, next)
-		mu.Lock()
-		if err != nil {
+		if err := s.waitUnlocked(ctx, mu, changed.Next()); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (s *Scheduler) waitUnlocked(ctx context.Context, mu sync.Locker, done <-chan struct{}) error {
+	mu.Unlock()
+	defer mu.Lock() // TK3
+	return s.Wait(ctx, done)
 }
 
 // A Group is a sync.WaitGroup for a Scheduler. The zero value uses the Go runtime.
