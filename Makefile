@@ -26,6 +26,7 @@ CYCLES ?= 50
 HISTORIES ?= 50
 ROUNDS ?= 6
 FUZZTIME ?= 5000x
+PEERS ?= $(notdir $(patsubst %/main.go,%,$(wildcard tests/peers/*/main.go)))
 
 # Results are never taken from the test cache: it knows nothing of bin/dfs, the kernel or timing.
 gotest := go test -count=1
@@ -35,7 +36,7 @@ gotest := go test -count=1
 export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
-.PHONY: help build package demo test check unit race cluster faults posix sim mutants bench lab lab-programs lint fuzz clean prepare prepare-race
+.PHONY: help build package demo test check unit race cluster faults posix sim mutants bench peers lab lab-programs lint fuzz clean prepare prepare-race
 
 help: ## list the targets
 	@printf 'usage: make TARGET\n\n'
@@ -75,7 +76,7 @@ unit: prepare ## package tests and policy checks
 	$(gotest) -timeout 10m $$(go list ./... | grep -v -e /tests/cluster -e /tests/faults -e /tests/posix -e /tests/sim)
 
 # The pure cores have nothing that could race.
-CONCURRENT := ./internal/bench/... ./cmd/... ./internal/control/... ./internal/devcluster/... ./internal/fabric/... ./internal/fsstore/... ./internal/client/... ./internal/guard/... ./internal/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./nvm/... ./shards/... ./versionlog/...
+CONCURRENT := ./examples/... ./internal/bench/... ./cmd/... ./internal/control/... ./internal/devcluster/... ./internal/fabric/... ./internal/fsstore/... ./internal/client/... ./internal/guard/... ./internal/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./nvm/... ./shards/... ./versionlog/...
 
 race: prepare-race ## tests of the packages with goroutines under the race detector
 	@scripts/prepare fuse programs
@@ -113,6 +114,10 @@ bench: build ## benchmarks of the packages, then of a cluster through its mounts
 	bin/dfs bench fs --cluster
 	bin/dfs bench scale
 
+peers: prepare ## benchmarks against other systems: PEERS="etcd zookeeper"
+	@scripts/prepare peers
+	set -e; for peer in $(PEERS); do go -C tests/peers run ./$$peer; done
+
 lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric siw cluster groups nvm power" CUTS=3
 	@scripts/prepare go git cc lab
 	$(MAKE) --no-print-directory lab-programs
@@ -127,6 +132,7 @@ lab-programs: # binaries for the guest
 lint: prepare ## go vet, staticcheck, gofmt
 	@test -z "$$(gofmt -l $$(git ls-files '*.go'))" || { gofmt -l $$(git ls-files '*.go'); echo 'dfs: hint: gofmt -w the files above'; exit 1; }
 	go vet ./...
+	go -C tests/peers vet ./...
 	go tool staticcheck ./...
 	$(if $(VERBS),CGO_ENABLED=1 go vet -tags verbs ./internal/fabric/verbs)
 

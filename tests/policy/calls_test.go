@@ -3,6 +3,7 @@ package policy
 import (
 	"go/ast"
 	"go/token"
+	"path"
 	"slices"
 	"strings"
 	"testing"
@@ -59,10 +60,11 @@ func isErrorText(e ast.Expr) bool {
 	return ok && sel.Sel.Name == "Error"
 }
 
-// P5: libraries return errors. Only commands exit the process or print to stdout.
+// P5: libraries return errors. Only commands and examples exit the process or print to stdout.
 func TestOnlyCommandsExit(t *testing.T) {
 	eachSource(t, func(s *source) {
-		if strings.HasPrefix(s.path, "cmd/") {
+		if strings.HasPrefix(s.path, "cmd/") || strings.HasPrefix(s.path, "examples/") && s.pkg.Name == "main" ||
+			strings.HasPrefix(path.Base(s.path), "example_") {
 			return
 		}
 		s.uses("log", func(sel *ast.SelectorExpr) {
