@@ -7,5 +7,5 @@
 //
 //	TK1  A Signal's channel is closed by the first Broadcast after it was obtained.
 //	TK2  A wait succeeds only if its event has happened. Sleep fails if its context has ended.
-//	TK3  Until returns with the mutex held, also when a simulator unwinds the goroutine with a panic.
+//	TK3  Until and Unlocked end with the mutex held, also when a simulator unwinds the goroutine.
 package tasks

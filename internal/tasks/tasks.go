@@ -134,19 +134,19 @@ func (s *Signal) Broadcast() {
 
 // Until blocks until cond holds, and fails like Wait. The caller holds mu, which guards changed and
 // what cond reads. Until releases mu while it blocks.
-func (s *Scheduler) Until(ctx context.Context, mu sync.Locker, changed *Signal, cond func() bool) error {
-	for !cond() {
-		if err := s.waitUnlocked(ctx, mu, changed.Next()); err != nil {
-			return err
-		}
+func (s *Scheduler) Until(ctx context.Context, mu sync.Locker, changed *Signal, cond func() bool) (err error) {
+	for err == nil && !cond() {
+		next := changed.Next()
+		Unlocked(mu, func() { err = s.Wait(ctx, next) })
 	}
-	return nil
+	return err
 }
 
-func (s *Scheduler) waitUnlocked(ctx context.Context, mu sync.Locker, done <-chan struct{}) error {
+// Unlocked releases mu while it calls fn, which may block (TK3).
+func Unlocked(mu sync.Locker, fn func()) {
 	mu.Unlock()
-	defer mu.Lock() // TK3
-	return s.Wait(ctx, done)
+	defer mu.Lock()
+	fn()
 }
 
 // A Group is a sync.WaitGroup for a Scheduler. The zero value uses the Go runtime.

@@ -177,6 +177,9 @@ func (s *Sender) round(session session.Session) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.sent, s.failure = 0, nil
+	for _, b := range s.unknown {
+		b.appended = false // a crash may have lost it, together with the batch before it
+	}
 	for s.sched.Until(s.ctx, &s.mu, &s.work, s.hasWorkLocked) == nil && s.failure == nil {
 		if s.sent == len(s.unknown) {
 			s.unknown, s.open = append(s.unknown, s.open), nil
@@ -202,11 +205,11 @@ func (s *Sender) submitLocked(session session.Session, b *Batch) {
 		Sender: s.id, Counter: s.counter + uint64(s.sent), Count: b.count,
 	}
 	done := func(r streams.Result, err error) { s.answered(b, r.Position, err) }
-	s.mu.Unlock()
-	if err := session.Submit(s.ctx, &op, data, done); err != nil {
-		done(streams.Result{}, err)
-	}
-	s.mu.Lock()
+	tasks.Unlocked(&s.mu, func() {
+		if err := session.Submit(s.ctx, &op, data, done); err != nil {
+			done(streams.Result{}, err)
+		}
+	})
 }
 
 // answered records the result of one submission.
@@ -259,7 +262,7 @@ func (s *Sender) recoverLocked() {
 	case errs.Stale: // the stream has forgotten this sender, or a crash has lost its last batch
 		s.id, s.counter = s.sched.Random()|1, 0
 		for _, b := range s.unknown {
-			b.doubtful, b.appended = false, false
+			b.doubtful = false
 		}
 	case errs.NoSpace: // the node refuses even a repetition, so this says nothing of earlier attempts
 		if !first.doubtful {
@@ -290,13 +293,11 @@ func (s *Sender) finish() {
 	defer s.mu.Unlock()
 	for s.ctx.Err() == nil && s.sched.Until(s.ctx, &s.mu, &s.resolved, func() bool { return len(s.ordered) > 0 }) == nil {
 		b := s.ordered[0]
-		s.mu.Unlock()
-		b.outcome, b.outcomeErr = s.cfg.Finish(s.ctx, b.position, b.count)
+		tasks.Unlocked(&s.mu, func() { b.outcome, b.outcomeErr = s.cfg.Finish(s.ctx, b.position, b.count) })
 		if b.outcomeErr != nil && s.ctx.Err() != nil {
 			b.outcomeErr = ErrClosed
 		}
 		close(b.finished)
-		s.mu.Lock()
 		if s.ordered = slices.Delete(s.ordered, 0, 1); s.sealableLocked() {
 			s.work.Broadcast()
 		}
