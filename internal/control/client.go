@@ -3,48 +3,28 @@ package control
 import (
 	"context"
 	"errors"
-	"net"
 	"os"
 	"path/filepath"
 	"time"
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
-
-	"golang.org/x/sys/unix"
 )
 
 // ErrNotRunning says that no node serves the data directory.
 var ErrNotRunning = errs.New(errs.Unavailable, "no node is running")
 
-const hintOwner = "run as the user that started the node, or as root"
-
 // Call sends a request to the node of a data directory and returns its response. It fails with
 // ErrNotRunning if there is no node, errs.Unavailable on a timeout, or the error that the node
 // sent.
 func Call(ctx context.Context, data string, req Request) (Response, error) {
-	dir, err := openDir(data)
-	if err != nil {
-		if errs.KindOf(err) == errs.AccessDenied {
-			return Response{}, hint.Add(err, hintOwner)
-		}
-		return Response{}, hint.Add(err, "name the data directory of a node with --data")
-	}
-	defer unix.Close(dir)
 	timeout := max(Timeout, commands[req.Command])
 	caller := ctx
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	var dialer net.Dialer
-	conn, err := dialer.DialContext(ctx, "unix", socketPath(dir))
-	switch {
-	case errors.Is(err, unix.ECONNREFUSED), errors.Is(err, unix.ENOENT):
-		return Response{}, hint.Add(notRunning{data}, "start it with dfs up, dfs node or dfs dev start; "+
-			"to see those that are mounted: dfs status")
-	case errors.Is(err, unix.EACCES), errors.Is(err, unix.EPERM):
-		return Response{}, hint.Add(errs.Wrap(errs.AccessDenied, err, "talk to the node of %s", data), hintOwner)
-	case err != nil:
-		return Response{}, errs.Wrap(errs.Unavailable, err, "talk to the node of %s", data)
+	conn, err := Dial(ctx, data, SocketName)
+	if err != nil {
+		return Response{}, err
 	}
 	defer conn.Close()
 	deadline, _ := ctx.Deadline()

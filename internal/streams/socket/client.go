@@ -1,0 +1,139 @@
+package socket
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"io"
+	"net"
+
+	"dfs/internal/codec"
+	"dfs/internal/control"
+	"dfs/internal/hlc"
+	"dfs/internal/streams"
+	"dfs/internal/streams/session"
+)
+
+// Dialer returns a Dialer for the node that runs on a data directory. Besides the errors of the
+// node's own Dialer, it fails like control.Dial, and with errs.NotSupported if the node has another
+// protocol version.
+func Dialer(data string) session.Dialer {
+	return func(ctx context.Context, handler session.Handler) (session.Session, error) {
+		socket, err := control.Dial(ctx, data, Name)
+		if err != nil {
+			return nil, err
+		}
+		c := newClient(socket, handler)
+		go c.run()
+		hello := codec.AppendBool(binary.AppendUvarint(nil, protocol), handler != nil)
+		if c.self, err = query(ctx, c, kindHello, hello, streams.ReadMemberID); err != nil {
+			c.Close()
+			return nil, err
+		}
+		return c, nil
+	}
+}
+
+// A client is the program's end of a session.
+type client struct {
+	*conn
+	self    streams.MemberID
+	handler session.Handler
+	cursors cursors // guarded by mu
+}
+
+func newClient(socket *net.UnixConn, handler session.Handler) *client {
+	return &client{conn: newConn(socket), handler: handler, cursors: cursors{
+		all: make(map[uint64]*cursor), idle: make(map[place]*cursor),
+	}}
+}
+
+// run reads the connection until it ends. It never waits for anything else, so the server may stop
+// reading while its output is full.
+func (c *client) run() {
+	defer c.abandon()
+	for {
+		f, err := readFrame(c.input, nil)
+		if err == nil {
+			err = c.dispatch(f)
+		}
+		if errors.Is(err, io.EOF) {
+			err = errors.New("the node has stopped")
+		}
+		if err != nil {
+			c.end(err)
+			return
+		}
+	}
+}
+
+func (c *client) dispatch(f frame) error {
+	switch {
+	case f.kind == kindReply, f.kind == kindFailure:
+		return c.onOutcome(f)
+	case f.kind == kindEntries:
+		return c.onEntries(f)
+	case f.kind == kindCancel:
+		c.onCancel(f.id)
+		return nil
+	case f.kind == kindHandle && c.handler != nil:
+		request := f.body
+		return c.serve(f, func(ctx context.Context) ([]byte, error) { return c.handler(ctx, request) })
+	}
+	return errMalformed
+}
+
+// query sends a request and decodes its response.
+func query[T any](ctx context.Context, c *client, k kind, body []byte, read func(*codec.Decoder) T) (T, error) {
+	response, err := c.roundTrip(ctx, k, body, nil)
+	if err != nil {
+		return *new(T), err
+	}
+	d := codec.NewDecoder(response)
+	return read(&d), finish(&d)
+}
+
+func (c *client) Self() streams.MemberID { return c.self }
+func (c *client) Done() <-chan struct{}  { return c.ctx.Done() }
+func (c *client) Close()                 { c.end(errors.New("it was closed")) }
+
+func (c *client) Submit(ctx context.Context, op *streams.Op, data []byte, done func(streams.Result, error)) error {
+	_, err := c.start(ctx, kindSubmit, codec.AppendBytes(nil, op.Encode()), data, func(reply []byte, err error) {
+		if err != nil {
+			done(streams.Result{}, err)
+			return
+		}
+		done(streams.DecodeResult(reply))
+	})
+	return err
+}
+
+func (c *client) Head(ctx context.Context, id streams.ID, settled hlc.Timestamp) (streams.Position, error) {
+	return query(ctx, c, kindHead, binary.AppendVarint(streams.AppendID(nil, id), int64(settled)), streams.ReadPosition)
+}
+
+func (c *client) State(ctx context.Context, id streams.ID) (streams.State, error) {
+	return query(ctx, c, kindState, streams.AppendID(nil, id), streams.ReadState)
+}
+
+func (c *client) Chunk(ctx context.Context, id streams.ID, snapshot hlc.Timestamp, i uint32) ([]byte, error) {
+	body := binary.AppendVarint(streams.AppendID(nil, id), int64(snapshot))
+	return c.roundTrip(ctx, kindChunk, binary.AppendUvarint(body, uint64(i)), nil)
+}
+
+func (c *client) Sync(ctx context.Context, id streams.ID, upTo streams.Position) error {
+	_, err := c.roundTrip(ctx, kindSync, streams.AppendPosition(streams.AppendID(nil, id), upTo), nil)
+	return err
+}
+
+func (c *client) Local(ctx context.Context, all []streams.ID) ([]bool, error) {
+	body := binary.AppendUvarint(nil, uint64(len(all)))
+	for _, id := range all {
+		body = streams.AppendID(body, id)
+	}
+	return query(ctx, c, kindLocal, body, func(d *codec.Decoder) []bool { return codec.List(len(all), d.Bool) })
+}
+
+func (c *client) Call(ctx context.Context, to streams.MemberID, request []byte) ([]byte, error) {
+	return c.roundTrip(ctx, kindCall, streams.AppendMemberID(nil, to), request)
+}

@@ -1,0 +1,235 @@
+package socket
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/codec"
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/hlc"
+	"dfs/internal/streams"
+	"dfs/internal/streams/session"
+)
+
+// maxSessions bounds the connections to a server (SK3).
+const maxSessions = 1024
+
+// A Server offers sessions on the socket of a data directory.
+type Server struct {
+	listener *control.Listener
+	dial     session.Dialer
+	sessions atomic.Int32
+	ctx      context.Context
+	cancel   context.CancelFunc
+	running  sync.WaitGroup
+}
+
+// Serve listens until Close, replacing a stale socket, and opens a session with dial for each
+// connection. The caller must hold the lock of the data directory.
+func Serve(data string, dial session.Dialer) (*Server, error) {
+	listener, err := control.Listen(data, Name)
+	if err != nil {
+		return nil, err
+	}
+	s := &Server{listener: listener, dial: dial}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	s.running.Go(func() {
+		for socket, ok := listener.Accept(); ok; socket, ok = listener.Accept() {
+			s.running.Go(func() { s.run(socket) })
+		}
+	})
+	return s, nil
+}
+
+// Close removes the socket, ends all sessions and waits for their requests.
+func (s *Server) Close() error {
+	err := s.listener.Close()
+	s.cancel()
+	s.running.Wait()
+	return err
+}
+
+// An agent is the node's end of a session. It executes the requests of one client.
+type agent struct {
+	*conn
+	session session.Session
+
+	// Guarded by mu.
+	backlog []submission // those that wait for the session, oldest first
+	feeds   map[uint64]*feed
+}
+
+// run serves a connection until it ends.
+func (s *Server) run(socket *net.UnixConn) {
+	a := &agent{conn: newConn(socket), feeds: make(map[uint64]*feed)}
+	defer context.AfterFunc(s.ctx, func() { a.end(s.ctx.Err()) })()
+	defer s.sessions.Add(-1)
+	dial := s.dial
+	if s.sessions.Add(1) > maxSessions {
+		dial = func(context.Context, session.Handler) (session.Session, error) {
+			return nil, errs.New(errs.Unavailable, "the node already has %d sessions", maxSessions)
+		}
+	}
+	err := a.greet(dial)
+	if err == nil {
+		a.running.Go(func() {
+			select {
+			case <-a.session.Done():
+				a.end(errors.New("the node has ended it"))
+			case <-a.ctx.Done():
+			}
+			a.session.Close()
+		})
+		err = a.receive()
+	}
+	a.end(err)
+	a.abandon()
+	a.running.Wait()
+}
+
+// greet answers the client's hello, and opens the session.
+func (a *agent) greet(dial session.Dialer) error {
+	_ = a.socket.SetReadDeadline(time.Now().Add(control.Timeout)) // fails only if reading does too
+	f, err := readFrame(a.input, nil)
+	_ = a.socket.SetReadDeadline(time.Time{})
+	if err != nil {
+		return err
+	}
+	var self []byte
+	if err = a.open(f, dial); err == nil {
+		self = streams.AppendMemberID(nil, a.session.Self())
+	}
+	k, body := outcome(self, err)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.queueLocked(k, f.id, body)
+	a.flushLocked() // the socket is empty, so it takes the frame before a failure closes it
+	return err
+}
+
+func (a *agent) open(hello frame, dial session.Dialer) (err error) {
+	d := codec.NewDecoder(hello.body)
+	d.Require(hello.kind == kindHello)
+	if version := d.Uvarint(); version != 0 && version != protocol {
+		err := errs.New(errs.NotSupported, "the program has version %d of the protocol for streams, and the node has %d",
+			version, protocol)
+		return hint.Add(err, "build the program with the version of dfs that the node runs")
+	}
+	var handler session.Handler
+	if d.Bool() {
+		handler = a.handle
+	}
+	if err = finish(&d); err == nil {
+		a.session, err = dial(a.ctx, handler)
+	}
+	return err
+}
+
+// handle passes a call to the client's Handler.
+func (a *agent) handle(ctx context.Context, request []byte) ([]byte, error) {
+	response, err := a.roundTrip(ctx, kindHandle, request, nil)
+	if err != nil && a.ctx.Err() != nil {
+		return nil, errs.New(errs.Moved, "the session that was called has ended")
+	}
+	return response, err
+}
+
+// receive executes frames until the connection fails. It pauses while the client does not read (SK3).
+func (a *agent) receive() error {
+	var buf []byte
+	for {
+		f, err := readFrame(a.input, buf)
+		if err != nil {
+			return err
+		}
+		buf = f.body
+		if err := a.dispatch(f); err != nil {
+			return err
+		}
+		a.mu.Lock()
+		err = a.awaitLocked(a.ctx, a.hasRoomLocked)
+		a.mu.Unlock()
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// dispatch executes a frame without blocking, and does not keep its body.
+func (a *agent) dispatch(f frame) error {
+	switch f.kind {
+	case kindSubmit:
+		return a.onSubmit(f)
+	case kindCredit:
+		return a.onCredit(f)
+	case kindCancel:
+		a.onCancel(f.id)
+		return nil
+	}
+	f.body = bytes.Clone(f.body)
+	if f.kind == kindReply || f.kind == kindFailure {
+		return a.onOutcome(f)
+	}
+	d := codec.NewDecoder(f.body)
+	execute := a.decode(f, &d)
+	if execute == nil {
+		return errMalformed
+	}
+	if !d.Done() { // the client does not check names
+		execute = func(context.Context) ([]byte, error) {
+			return nil, errs.New(errs.Invalid, "invalid name of a stream, or malformed request")
+		}
+	}
+	return a.serve(f, execute)
+}
+
+// decode reads the arguments of a request, and returns the function that executes it. It returns nil
+// for an unknown kind.
+func (a *agent) decode(f frame, d *codec.Decoder) func(context.Context) ([]byte, error) {
+	switch f.kind {
+	case kindFollow:
+		var feed *feed
+		if at, eager := (place{streams.ReadID(d), streams.ReadPosition(d)}), d.Bool(); d.Done() {
+			feed = a.newFeed(f.id, at, eager) // now, because the next frame may be its credit
+		}
+		return func(ctx context.Context) ([]byte, error) { return nil, a.follow(ctx, feed) }
+	case kindHead:
+		id, settled := streams.ReadID(d), hlc.Timestamp(d.Varint())
+		return func(ctx context.Context) ([]byte, error) {
+			head, err := a.session.Head(ctx, id, settled)
+			return streams.AppendPosition(nil, head), err
+		}
+	case kindState:
+		id := streams.ReadID(d)
+		return func(ctx context.Context) ([]byte, error) {
+			state, err := a.session.State(ctx, id)
+			return streams.AppendState(nil, &state), err
+		}
+	case kindChunk:
+		id, snapshot, i := streams.ReadID(d), hlc.Timestamp(d.Varint()), d.Uint32()
+		return func(ctx context.Context) ([]byte, error) { return a.session.Chunk(ctx, id, snapshot, i) }
+	case kindSync:
+		id, upTo := streams.ReadID(d), streams.ReadPosition(d)
+		return func(ctx context.Context) ([]byte, error) { return nil, a.session.Sync(ctx, id, upTo) }
+	case kindLocal:
+		all := codec.List(d.Count(maxBody/streams.MaxName), func() streams.ID { return streams.ReadID(d) })
+		return func(ctx context.Context) (b []byte, _ error) {
+			local, err := a.session.Local(ctx, all)
+			for _, is := range local {
+				b = codec.AppendBool(b, is)
+			}
+			return b, err
+		}
+	case kindCall:
+		to, request := streams.ReadMemberID(d), d.Take(d.Len())
+		return func(ctx context.Context) ([]byte, error) { return a.session.Call(ctx, to, request) }
+	}
+	return nil
+}
