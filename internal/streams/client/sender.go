@@ -52,6 +52,7 @@ type Sender struct {
 	unknown  []*Batch     // sealed and not known to be in the stream
 	ordered  []*Batch     // in the stream and waiting for Finish
 	spare    [][]byte     // buffers of earlier batches
+	lent     *Batch       // Session.Submit is reading its buffer
 	id       uint64       // streams.Op.Sender
 	counter  uint64       // of the batch before unknown[0]
 	sent     int          // the prefix of unknown that the current round has submitted
@@ -178,6 +179,7 @@ func (s *Sender) round(session session.Session) {
 	defer s.mu.Unlock()
 	s.sent, s.failure = 0, nil
 	for _, b := range s.unknown {
+		b.err = nil
 		b.appended = false // a crash may have lost it, together with the batch before it
 	}
 	for s.sched.Until(s.ctx, &s.mu, &s.work, s.hasWorkLocked) == nil && s.failure == nil {
@@ -200,6 +202,7 @@ func (s *Sender) hasWorkLocked() bool {
 func (s *Sender) submitLocked(session session.Session, b *Batch) {
 	s.sent++
 	s.inFlight++
+	s.lent = b
 	data, op := b.data, streams.Op{
 		Code: streams.Append, Stream: s.cfg.Stream, Volatile: s.cfg.Volatile,
 		Sender: s.id, Counter: s.counter + uint64(s.sent), Count: b.count,
@@ -210,6 +213,7 @@ func (s *Sender) submitLocked(session session.Session, b *Batch) {
 			done(streams.Result{}, err)
 		}
 	})
+	s.lent = nil
 }
 
 // answered records the result of one submission.
@@ -239,7 +243,7 @@ func (s *Sender) answered(b *Batch, at streams.Position, err error) {
 func (s *Sender) resolveFirstLocked() {
 	b := s.unknown[0]
 	s.unknown, s.sent, s.counter = slices.Delete(s.unknown, 0, 1), max(0, s.sent-1), s.counter+1
-	if len(s.spare) < streams.Window && cap(b.data) <= 2*s.cfg.BatchBytes {
+	if b != s.lent && len(s.spare) < streams.Window && cap(b.data) <= 2*s.cfg.BatchBytes {
 		s.spare = append(s.spare, b.data[:0])
 	}
 	b.data, b.err = nil, nil

@@ -1,0 +1,29 @@
+// Package object runs replicated objects on streams, after Derecho (Jha et al., Derecho: Fast State
+// Machine Replication for Cloud Services, 2019). It deals in bytes; package replicated adds the types.
+//
+// An object has a stream for each shard, numbered from 1, and a roster: the volatile stream 0, whose
+// members are the programs that host the object. Every program computes the same shard map from a
+// view of the roster (shardmap.go). A host runs a replica for each shard that the map gives it:
+//
+//	Join --> load a snapshot --> execute entries --> ready --> execute entries ... --> Leave
+//
+// A replica of a persistent shard loads from the stream, and one of a volatile shard from a ready
+// member. Replicas only read streams, so a slow one delays no other.
+//
+// An update is a message, which any program appends directly. Each replica keeps the recent replies,
+// and the sender collects them from its own replica or else from any other. A query goes to one
+// replica in the same way. A query of the past runs on a second copy of the state, which the replica
+// rebuilds from a snapshot and the entries after it.
+//
+// The package blocks only through a tasks.Scheduler, so a simulator can run it.
+//
+// # Invariants
+//
+//	OB1  The state of a replica at a version is the result of the updates up to that version, in order,
+//	     without those that panicked. An update that panics leaves no trace.
+//	OB2  A replica that cannot execute an update stops. It never skips one.
+//	OB3  A query is linearizable. A query at a time sees a state that is final and durable.
+//	OB4  A replica that the map no longer lists leaves only when those that it lists are ready.
+//	OB5  A host's triggers see a shard's updates in order and at most once, from when it joined.
+//	OB6  A malformed request fails and changes nothing.
+package object

@@ -1,0 +1,116 @@
+package object
+
+import (
+	"encoding/binary"
+	"slices"
+	"sync"
+	"time"
+
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/streams"
+	"dfs/internal/streams/client"
+	"dfs/internal/tasks"
+)
+
+// A verb selects what a request asks of a member.
+type verb byte
+
+// The verbs, with the fields of request that they use.
+const (
+	verbQuery        verb = 1 + iota // method, arg
+	verbQueryTime                    // method, arg, at.Time
+	verbQueryVersion                 // method, arg, at.Version
+	verbReplies                      // at: the replies of that batch
+	verbState                        // at: a position at or after it, and the snapshot there
+	verbSnapshot                     // stores a snapshot
+	verbFetch                        // handle, chunk: a part of a long response
+)
+
+// A request is a call from one program to a replica in another.
+type request struct {
+	verb   verb
+	stream streams.ID
+	at     streams.Position
+	method Method
+	arg    []byte
+
+	handle, chunk uint64
+
+	own bool // the batch is from this program; not encoded
+}
+
+func (q *request) encode() []byte {
+	b := streams.AppendID(append(make([]byte, 0, 128+len(q.arg)), byte(q.verb)), q.stream)
+	b = codec.AppendUvarints(streams.AppendPosition(b, q.at), uint64(q.method), q.handle, q.chunk)
+	return append(b, q.arg...)
+}
+
+func decodeRequest(b []byte) (request, error) {
+	d := codec.NewDecoder(b)
+	q := request{
+		verb: verb(d.Byte()), stream: streams.ReadID(&d), at: streams.ReadPosition(&d), method: Method(d.Uint32()),
+		handle: d.Uvarint(), chunk: d.Uvarint(), arg: d.Take(d.Len()),
+	}
+	if !d.Done() || q.verb < verbQuery || q.verb > verbFetch { // OB6
+		return request{}, errs.New(errs.Invalid, "malformed request to an object")
+	}
+	return q, nil
+}
+
+// responseLifetime is how long a long response waits for its next fetch.
+const responseLifetime = 30 * time.Second
+
+// responses holds the responses that are too long for one call, until they have been fetched.
+type responses struct {
+	sched *tasks.Scheduler
+
+	mu      sync.Mutex
+	handles uint64
+	pending []*response
+}
+
+type response struct {
+	handle uint64
+	data   []byte
+	used   time.Duration
+}
+
+// first returns the answer to a call: the number of chunks in data, a handle to fetch the others,
+// and the first chunk.
+func (rs *responses) first(data []byte) []byte {
+	chunks, handle := max(1, (len(data)+client.ChunkBytes-1)/client.ChunkBytes), uint64(0)
+	if chunks > 1 {
+		rs.expire()
+		rs.mu.Lock()
+		rs.handles++
+		handle = rs.handles
+		rs.pending = append(rs.pending, &response{handle, data, rs.sched.Now()})
+		rs.mu.Unlock()
+		data = data[:client.ChunkBytes]
+	}
+	return append(codec.AppendUvarints(make([]byte, 0, len(data)+2*binary.MaxVarintLen64), uint64(chunks), handle), data...)
+}
+
+// fetch returns a chunk, and forgets the response with its last one.
+func (rs *responses) fetch(handle, chunk uint64) ([]byte, error) {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	i := slices.IndexFunc(rs.pending, func(r *response) bool { return r.handle == handle })
+	if i < 0 || chunk > uint64(len(rs.pending[i].data)-1)/client.ChunkBytes {
+		return nil, errs.New(errs.Busy, "the response has expired")
+	}
+	r := rs.pending[i]
+	rest := r.data[chunk*client.ChunkBytes:]
+	if r.used = rs.sched.Now(); len(rest) <= client.ChunkBytes {
+		rs.pending = slices.Delete(rs.pending, i, i+1)
+	}
+	return rest[:min(len(rest), client.ChunkBytes)], nil
+}
+
+func (rs *responses) expire() {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	now := rs.sched.Now()
+	rs.pending = slices.DeleteFunc(rs.pending, func(r *response) bool { return now-r.used > responseLifetime })
+}

@@ -1,0 +1,149 @@
+package object
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+
+	"dfs/internal/errs"
+	"dfs/internal/streams"
+)
+
+const (
+	// MaxShards is the most shards of an object.
+	MaxShards = 1024
+	// DefaultReplicas is the default of Options.Replicas.
+	DefaultReplicas = 3
+
+	kindObject = "object"
+)
+
+// spec is the streams.State.Spec of a roster: what is fixed when an object is created.
+type spec struct {
+	Kind     string `json:"kind"`
+	Summary  string `json:"summary"`
+	Type     string `json:"type"`
+	Shards   int    `json:"shards"`
+	Replicas int    `json:"replicas"`
+	Volatile bool   `json:"volatile,omitempty"`
+	Deleting bool   `json:"deleting,omitempty"`
+}
+
+func (s spec) describe() string {
+	lifetime, replicas := "persistent", fmt.Sprint(s.Replicas)
+	if s.Volatile {
+		lifetime = "volatile"
+	}
+	if s.Replicas == AllHosts {
+		replicas = "all hosts"
+	}
+	return fmt.Sprintf("type %s, %s, shards: %d, replicas: %s", s.Type, lifetime, s.Shards, replicas)
+}
+
+// op returns the operation that creates the roster of an object.
+func (s spec) op(name string) *streams.Op {
+	s.Kind, s.Summary = kindObject, s.describe()
+	encoded, _ := json.Marshal(s) // cannot fail
+	return &streams.Op{Code: streams.Create, Stream: rosterOf(name), Volatile: true, Spec: encoded}
+}
+
+func rosterOf(name string) streams.ID { return streams.ID{Name: name} }
+
+func streamOf(name string, shard int) streams.ID {
+	return streams.ID{Name: name, Shard: uint16(shard + 1)}
+}
+
+// decodeSpec parses the specification of a roster. It fails with errs.Exists.
+func decodeSpec(name string, b []byte) (s spec, err error) {
+	err = json.Unmarshal(b, &s)
+	if err != nil || s.Kind != kindObject || s.Shards < 1 || s.Shards > MaxShards || s.Replicas < AllHosts {
+		return spec{}, errs.New(errs.Exists, "the name %q belongs to a service; choose another", name)
+	}
+	return s, nil
+}
+
+func errDeleting(name string) error {
+	return errs.New(errs.Busy, "object %q is being deleted; if that was interrupted, delete it again", name)
+}
+
+// ensure returns the specification of an object, which a host creates if necessary, and the state of
+// its roster.
+func (n *Node) ensure(ctx context.Context, typ *Type, name string, o *Options) (spec, streams.State, error) {
+	wanted := spec{
+		Type: typ.Name, Shards: cmp.Or(o.Shards, 1), Replicas: cmp.Or(o.Replicas, DefaultReplicas), Volatile: o.Volatile,
+	}
+	roster, err := n.client.State(ctx, rosterOf(name))
+	if errs.KindOf(err) == errs.NotFound {
+		if o.Client {
+			return spec{}, roster, errs.New(errs.NotFound, "object %q does not exist; a host must open it first", name)
+		}
+		if err = n.client.Complete(ctx, wanted.op(name)); err == nil || errs.KindOf(err) == errs.Exists {
+			roster, err = n.client.State(ctx, rosterOf(name))
+		}
+	}
+	if err != nil {
+		return spec{}, roster, err
+	}
+	s, err := decodeSpec(name, roster.Spec)
+	wanted.Shards, wanted.Replicas = cmp.Or(o.Shards, s.Shards), cmp.Or(o.Replicas, s.Replicas)
+	wanted.Volatile = o.Volatile || o.Client && s.Volatile
+	switch {
+	case err != nil:
+	case s.Deleting:
+		err = errDeleting(name)
+	case s.describe() != wanted.describe():
+		err = errs.New(errs.Exists, "object %q exists with {%s}, not {%s}; open it as it is, or delete it",
+			name, s.describe(), wanted.describe())
+	default:
+		err = n.ensureShards(ctx, name, s)
+	}
+	return s, roster, err
+}
+
+// ensureShards creates the streams of the shards in ascending order, unless the last one exists.
+func (n *Node) ensureShards(ctx context.Context, name string, s spec) error {
+	_, err := n.client.State(ctx, streamOf(name, s.Shards-1))
+	if errs.KindOf(err) != errs.NotFound {
+		return err
+	}
+	for shard := range s.Shards {
+		create := streams.Op{Code: streams.Create, Stream: streamOf(name, shard), Volatile: s.Volatile}
+		if err := n.client.Complete(ctx, &create); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Delete deletes an object with its history. It fails with errs.NotFound, or with errs.Busy while the
+// object has hosts. An interrupted Delete can be repeated, and until then the object cannot be opened.
+func (n *Node) Delete(ctx context.Context, name string) error {
+	if err := streams.CheckName(name); err != nil {
+		return err
+	}
+	roster, err := n.client.State(ctx, rosterOf(name))
+	if errs.KindOf(err) == errs.NotFound {
+		return errs.New(errs.NotFound, "object %q does not exist", name)
+	} else if err != nil {
+		return err
+	}
+	s, err := decodeSpec(name, roster.Spec)
+	if err != nil {
+		return err
+	}
+	s.Deleting = true
+	mark := s.op(name)
+	mark.Replace = true
+	err = n.client.Complete(ctx, mark)
+	for shard := s.Shards - 1; shard >= 0 && err == nil; shard-- {
+		err = n.client.Complete(ctx, &streams.Op{Code: streams.Delete, Stream: streamOf(name, shard)})
+	}
+	if err == nil {
+		err = n.client.Complete(ctx, &streams.Op{Code: streams.Delete, Stream: rosterOf(name)})
+	}
+	if errs.KindOf(err) == errs.Busy {
+		return errs.New(errs.Busy, "object %q has hosts; close it on all of them first", name)
+	}
+	return err
+}
