@@ -1,6 +1,7 @@
 package shards
 
 import (
+	"bytes"
 	"time"
 
 	"dfs/internal/hlc"
@@ -14,6 +15,28 @@ import (
 func (n *Node) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)) {
 	n.onApply = append(n.onApply, fn)
 }
+
+// A Delivery is a successful operation. Op is valid only during the callback that receives it.
+type Delivery struct {
+	Result
+	Sub ids.Subgroup
+	Op  []byte
+
+	record record.Record
+}
+
+// Data returns a verified copy of the operation's data. ok is false if this node lacks the data: it
+// is no replica, or has fetched a volatile operation from a log. Call it during the callback.
+func (d *Delivery) Data() (data []byte, ok bool) {
+	if d.record.MetadataOnly() || d.record.VerifyData() != nil {
+		return nil, false
+	}
+	return bytes.Clone(d.record.Data()), true
+}
+
+// OnDeliver is like OnApply, for a callback that needs the result or the data (G17). It runs before
+// the operation's Call is done.
+func (n *Node) OnDeliver(fn func(Delivery)) { n.onDeliver = append(n.onDeliver, fn) }
 
 // OnAcknowledge sets a callback for cache invalidation (G10). fn sees each operation before this
 // node acknowledges or publishes it. It is also called with a nil op for each subgroup when

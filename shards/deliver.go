@@ -7,6 +7,7 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/multicast"
+	"dfs/shards/statemachine"
 	"dfs/versionlog/record"
 )
 
@@ -69,7 +70,8 @@ func (n *Node) deliver(o *order, ds []multicast.Delivery) {
 // errs.NoSpace nothing has changed, and the call may be repeated.
 func (n *Node) ingest(o *order, recs []record.Record) error {
 	defer n.measureApply(n.cfg.Monotonic(), n.log.End())
-	lsns, err := n.applier.append(recs)
+	logged := n.withoutVolatileData(recs)
+	lsns, err := n.applier.append(logged)
 	if err != nil {
 		return errs.Wrap(errs.KindOf(err), err, "appending to the log")
 	}
@@ -80,12 +82,19 @@ func (n *Node) ingest(o *order, recs []record.Record) error {
 	if n.cfg.Monotonic() < n.syncer.eagerUntil && len(lsns) > 0 {
 		n.log.StartWriteback(lsns[0]) // overlap writeback with applying
 	}
-	results, err := n.applier.apply(o, lsns, recs, n.log.End())
+	results, err := n.applier.apply(o, lsns, logged, n.log.End())
 	if err != nil {
 		return err
 	}
 	o.unsynced.push(batchEnd{end: n.log.End(), version: o.last})
 	o.uncommitted.push(o.lastPosition())
+	for _, fn := range n.onDeliver {
+		for i, r := range recs {
+			if results[i].Kind == errs.OK {
+				fn(Delivery{Result: results[i], Sub: r.Subgroup(), Op: r.Op(), record: r})
+			}
+		}
+	}
 	n.completeCalls(o, recs, results)
 	for _, fn := range n.onApply {
 		for i, r := range recs {
@@ -96,6 +105,21 @@ func (n *Node) ingest(o *order, recs []record.Record) error {
 		}
 	}
 	return nil
+}
+
+// withoutVolatileData returns recs as the log stores them (G17). It does not modify recs.
+func (n *Node) withoutVolatileData(recs []record.Record) []record.Record {
+	m, ok := n.cfg.Machine.(statemachine.Messenger)
+	logged := recs
+	for i, r := range recs {
+		if ok && r.DataLen() > 0 && m.IsVolatile(r.Subgroup(), r.Op()) {
+			if &logged[0] == &recs[0] {
+				logged = slices.Clone(recs)
+			}
+			logged[i] = r.AsReclaimed()
+		}
+	}
+	return logged
 }
 
 // completeCalls passes results to the local submitters, or holds them if no view is open.

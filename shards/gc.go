@@ -200,7 +200,7 @@ func (g *GC) onLoop(fn func() error) {
 // sweep starts the scan of a subgroup's history.
 func (g *GC) sweep(sub ids.Subgroup) {
 	g.rowScan = g.cfg.Index.Sweep(sub, func(key []byte, since, until hlc.Timestamp) bool {
-		return g.visible(sub, key, since, until)
+		return until > g.Durable || g.visible(sub, key, since, until) // G11
 	})
 }
 

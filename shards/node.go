@@ -21,13 +21,14 @@ type Node struct {
 	*env
 	log appendLog
 
-	core    *views.Core
-	view    *activeView // the last installed view; nil before the first
-	orders  orders
-	acked   []atomic.Uint64 // per subgroup: order.acked when its last operation was acknowledged
-	timers  timers
-	onApply []func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)
-	onAck   func(sub ids.Subgroup, op []byte)
+	core      *views.Core
+	view      *activeView // the last installed view; nil before the first
+	orders    orders
+	acked     []atomic.Uint64 // per subgroup: order.acked when its last operation was acknowledged
+	timers    timers
+	onApply   []func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)
+	onDeliver []func(Delivery)
+	onAck     func(sub ids.Subgroup, op []byte)
 
 	// callers is the state that the event loop shares with submitting and reading goroutines.
 	callers callers

@@ -1,9 +1,11 @@
 // Package fsmachine presents the filesystem to the replication engine as one state machine. It
-// routes subgroup 0 to package namespace and the data shards to package objects, and applies
-// history budgets to garbage collection.
+// routes subgroup 0 to package namespace and the data shards to packages objects and streams, and
+// applies history budgets to garbage collection.
 //
 // Invariants
 //
 //	FM1  No operation revokes a lock of a member of the view in which it is delivered. A node
 //	     therefore learns of a revocation before it sends anything again (G14 of shards).
+//	FM2  Streams are no part of the filesystem's history: their operations cost no budget and reach no
+//	     mount, and what they have trimmed is garbage whatever is retained.
 package fsmachine

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/objects"
 	"dfs/internal/retention"
+	"dfs/internal/streams"
 	"dfs/namespace"
 	"dfs/shards/statemachine"
 )
@@ -17,24 +18,44 @@ import (
 // Machine is the filesystem's statemachine.Machine. All of its state is in the index.
 type Machine struct{}
 
-// Apply executes an operation on the namespace or on file contents.
+// Apply executes an operation on the namespace, on a stream or on file contents.
 func (Machine) Apply(
 	w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
 ) (errs.Kind, []byte) {
 	if sub == ids.Namespace {
 		return namespace.Apply(w, at, op)
 	}
+	if streams.IsOp(op) {
+		return streams.Apply(w, at, op, streams.DataRef(data))
+	}
 	return objects.Apply(w, at, op, objects.DataRef(data))
 }
 
-// References reports the data of every extent in a data shard.
+// References reports the data of every extent and every stream in a data shard.
 func (Machine) References(x *index.Index, sub ids.Subgroup, fn func(statemachine.DataRef) error) error {
+	err := streams.References(x, sub, func(ref streams.DataRef) error { return fn(statemachine.DataRef(ref)) })
+	if err != nil {
+		return err
+	}
 	return objects.References(x, sub, func(ref objects.DataRef) error { return fn(statemachine.DataRef(ref)) })
 }
 
-// Grows reports whether op adds to the namespace.
+// IsMessage reports whether op belongs to a stream (FM2).
+func (Machine) IsMessage(sub ids.Subgroup, op []byte) bool {
+	return sub != ids.Namespace && streams.IsOp(op)
+}
+
+// IsVolatile reports whether op appends to a volatile stream.
+func (Machine) IsVolatile(sub ids.Subgroup, op []byte) bool {
+	return sub != ids.Namespace && streams.IsVolatile(op)
+}
+
+// Grows reports whether op adds to the namespace or to a stream.
 func (Machine) Grows(sub ids.Subgroup, op []byte) bool {
-	return sub == ids.Namespace && namespace.Grows(op)
+	if sub == ids.Namespace {
+		return namespace.Grows(op)
+	}
+	return streams.Grows(op)
 }
 
 // Optional reports whether space can be freed without op.
@@ -42,14 +63,20 @@ func (Machine) Optional(sub ids.Subgroup, op []byte) bool {
 	if sub == ids.Namespace {
 		return namespace.Optional(op)
 	}
-	return objects.Optional(op)
+	return !streams.IsOp(op) && objects.Optional(op)
 }
 
 // opOverhead approximates the bytes of the index rows that one operation supersedes.
 const opOverhead = 768
 
-// Cost estimates the bytes of history that op adds, weighted as in history budgets.
-func (Machine) Cost(op []byte) int64 { return opOverhead + budget.MetadataWeight*int64(len(op)) }
+// Cost estimates the bytes of history that op adds, weighted as in history budgets. Streams have
+// no history (FM2).
+func (Machine) Cost(op []byte) int64 {
+	if streams.IsOp(op) {
+		return 0
+	}
+	return opOverhead + budget.MetadataWeight*int64(len(op))
+}
 
 // Fence replaces the revocation of a member's locks with a no-op (FM1), because it was meant for a
 // view without that node. This includes locks of earlier incarnations: only the node itself knows
@@ -92,6 +119,8 @@ func (m Machine) Visible(x *index.Index, names index.Reader, pins retention.Pins
 		owner := objects.Owner
 		if sub == ids.Namespace {
 			owner = namespace.Owner
+		} else if streams.IsKey(key) {
+			return false
 		}
 		ino := owner(key)
 		needed := func(since hlc.Timestamp) bool {
@@ -105,23 +134,33 @@ func (m Machine) Visible(x *index.Index, names index.Reader, pins retention.Pins
 	}
 }
 
-// Reference returns the data of a row that is an extent.
+// Reference returns the data of a row that is an extent, or an entry or a chunk of a stream.
 func (Machine) Reference(sub ids.Subgroup, key, value []byte) (statemachine.DataRef, bool) {
 	if sub == ids.Namespace {
 		return statemachine.DataRef{}, false
+	}
+	if streams.IsKey(key) {
+		ref, ok := streams.Reference(key, value)
+		return statemachine.DataRef(ref), ok
 	}
 	ref, ok := objects.Reference(key, value)
 	return statemachine.DataRef(ref), ok
 }
 
-// Relocate returns the value of an extent whose data is now at ref.
-func (Machine) Relocate(_ ids.Subgroup, _, _ []byte, ref statemachine.DataRef) []byte {
+// Relocate returns the value of a row whose data is now at ref.
+func (Machine) Relocate(_ ids.Subgroup, key, value []byte, ref statemachine.DataRef) []byte {
+	if streams.IsKey(key) {
+		return streams.Relocate(value, streams.DataRef(ref))
+	}
 	return objects.ExtentValue(objects.DataRef(ref))
 }
 
-// Unversioned reports whether a key belongs to the lock table.
+// Unversioned reports whether a key belongs to the lock table, or describes a stream.
 func (Machine) Unversioned(sub ids.Subgroup, key []byte) bool {
-	return sub == ids.Namespace && namespace.Unversioned(key)
+	if sub == ids.Namespace {
+		return namespace.Unversioned(key)
+	}
+	return streams.Unversioned(key)
 }
 
 // ResidentKey reports whether a key belongs to the join claims, which every node needs locally.

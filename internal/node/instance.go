@@ -21,6 +21,7 @@ import (
 	"dfs/internal/registry"
 	"dfs/internal/retention"
 	"dfs/internal/sched"
+	"dfs/internal/streams/hub"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/router"
@@ -42,6 +43,7 @@ type instance struct {
 	router   *router.Router
 	registry *registry.Client
 	store    *fsstore.Store
+	hub      *hub.Hub
 	fab      membership.Network
 	mux      *mux.Mux       // shares fab among the groups and the router
 	host     *replicas.Host // of the groups other than the root
@@ -279,6 +281,7 @@ func (n *instance) attachComponents(lastView views.View) {
 	}
 	n.openStore()
 	n.openTasks()
+	n.openHub()
 
 	n.upgrader = &upgrader{
 		reload: n.opts.Reload, engine: n.engine, index: n.storage.index, dir: n.data.Path,
@@ -315,6 +318,7 @@ func (n *instance) onView(v views.View) {
 	n.placement.OnView(v)
 	n.locks.onView(v)
 	n.clients.onView(v)
+	n.hub.OnView(v)
 }
 
 // alone reports whether this node knows no peers.

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/mountpoint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
+	"dfs/internal/streams/session"
 	"dfs/internal/watchdog"
 	"dfs/shards"
 )
@@ -29,6 +30,9 @@ type Options struct {
 	Logger  func(level slog.Level) *slog.Logger // nil: nothing is logged
 	Ready   func(c Config)                      // called once when the node serves; c has all defaults
 
+	// Streams, if set, receives the dialer of each incarnation when that begins to serve, before Ready.
+	// The dialer fails with errs.Unavailable once its incarnation is over. Streams must not block.
+	Streams func(session.Dialer)
 	// Reload enables live upgrades if it is not nil.
 	Reload *Reload
 	// UpgradeState is the state inherited from the previous binary, or nil.

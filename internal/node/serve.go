@@ -46,6 +46,7 @@ func (n *instance) serve(ctx context.Context) error {
 		}
 	})
 	defer func() {
+		n.hub.Close()
 		stopEngine()
 		<-ended
 		n.router.Close() // ends reads that keep a replica open
@@ -75,8 +76,12 @@ func (n *instance) serve(ctx context.Context) error {
 	if moved := n.members.UnannouncedMove(); moved != "" {
 		n.log.Warn("address mismatch", "reason", moved)
 	}
+	if n.opts.Streams != nil {
+		n.opts.Streams(n.hub.Dial)
+	}
 	n.opts.Ready(n.cfg)
 	left, err := n.supervise(ctx, &server, ended)
+	n.hub.Close() // before the final sync, and before a live upgrade
 	if errors.Is(err, errUpgrading) {
 		n.api.gate.setPhase(control.Stopping)
 		return err
@@ -120,7 +125,7 @@ func (n *instance) supervise(ctx context.Context, server **fusefs.Server, ended 
 			if err := n.storage.index.Err(); err != nil {
 				return false, err // reads already fail, but the engine would notice only at its next commit
 			}
-			adjustMemoryLimit(n.cfg.Memory+idleRings(n.root), *server)
+			adjustMemoryLimit(n.cfg.Memory+idleRings(n.root)+streamBuffers(n.hub), *server)
 		case r := <-n.api.reloads:
 			err := n.upgrader.pause(r.ctx, *server)
 			r.done <- err

@@ -112,7 +112,7 @@ func (c *change) append() errs.Kind {
 func (c *change) add(e Entry, versions uint64) {
 	e.Prev, e.Position = c.head.last, Position{Version: c.head.last.Version + versions, Time: c.at}
 	if !c.head.volatile {
-		c.w.PutUnversioned(c.id.key(tableEntry, uint64(c.at)), AppendEntry(appendRef(nil, c.data), &e))
+		c.w.Add(c.id.key(tableEntry, uint64(c.at)), AppendEntry(appendRef(nil, c.data), &e))
 	}
 	c.head.last = e.Position
 	c.head.appended += uint64(e.Size() + c.data.Len)
@@ -161,13 +161,13 @@ func (c *change) chunk() errs.Kind {
 			return errs.Stale
 		}
 		for i := range min(h.upload.Chunks, maxRows) { // trim deletes the rest
-			c.w.DeleteUnversioned(c.id.chunkKey(h.upload.Time, uint32(i)))
+			c.w.Delete(c.id.chunkKey(h.upload.Time, uint32(i)))
 		}
 		h.uploader, h.upload = o.Member, Snapshot{Position: o.At}
 	} else if o.Member != h.uploader || o.At != h.upload.Position || int(o.Index) != h.upload.Chunks { // ST3
 		return errs.Stale
 	}
-	c.w.PutUnversioned(c.id.chunkKey(o.At.Time, o.Index), appendRef(nil, c.data))
+	c.w.Put(c.id.chunkKey(o.At.Time, o.Index), appendRef(nil, c.data))
 	h.upload.Chunks++
 	h.upload.Size += int64(c.data.Len)
 	if o.Last {
@@ -250,7 +250,11 @@ func (c *change) deleteRows(from, to []byte) {
 		return true
 	})
 	for _, key := range keys {
-		c.w.DeleteUnversioned(key)
+		if hasData(key) {
+			c.w.Delete(key)
+		} else {
+			c.w.DeleteUnversioned(key)
+		}
 	}
 	c.deletions -= len(keys)
 }

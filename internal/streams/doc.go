@@ -15,8 +15,11 @@
 //
 // # Encoding
 //
-// Operations begin with the byte 0xfe. All rows are unversioned. Their keys begin with 't', the
-// stream's name with its length, and its shard (2 bytes, big-endian), and continue with:
+// Only chunks and entries are versioned rows. A move can therefore copy them while the stream is in
+// use, and their data outlives a Trim until that is durable. No reader needs their history.
+//
+// Operations begin with the byte 0xfe. Keys begin with 't', the stream's name with its length, and
+// its shard (2 bytes, big-endian), and continue with:
 //
 //	'c' time(8) index(4)  a chunk of the snapshot at that time: its data
 //	'e' time(8)           an entry: its data, and the other fields of Entry

@@ -48,6 +48,18 @@ func (w *countingWriter) DeleteUnversioned(key []byte) {
 	w.Writer.DeleteUnversioned(key)
 }
 
+func (w *countingWriter) Add(key, value []byte) { w.Put(key, value) }
+
+func (w *countingWriter) Put(key, value []byte) {
+	w.puts++
+	w.Writer.Put(key, value)
+}
+
+func (w *countingWriter) Delete(key []byte) {
+	w.deletions++
+	w.Writer.Delete(key)
+}
+
 // apply executes an operation and checks ST6.
 func (h *harness) apply(op, data []byte) (Result, errs.Kind) {
 	h.t.Helper()

@@ -201,7 +201,7 @@ func TestMaxMembers(t *testing.T) {
 func TestReferences(t *testing.T) {
 	h := populated(t)
 	var found []string
-	if err := References(h.r(), func(ref DataRef) error {
+	if err := References(h.x, 1, func(ref DataRef) error {
 		found = append(found, string(h.data(ref)))
 		return nil
 	}); err != nil || !slices.Equal(found, []string{"whole", "part", "\x01a", "\x01b"}) {

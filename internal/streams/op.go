@@ -54,6 +54,14 @@ var codeNames = [...]string{
 	Trim: "trim", Delete: "delete",
 }
 
+// String returns the name of the operation, in lower case.
+func (c Code) String() string {
+	if c < Create || c > Delete {
+		return fmt.Sprintf("operation %d", byte(c))
+	}
+	return codeNames[c]
+}
+
 // An Op is an operation on a stream. Submit it to the stream's subgroup.
 type Op struct {
 	Code   Code

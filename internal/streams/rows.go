@@ -7,6 +7,7 @@ import (
 	"dfs/internal/codec"
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/internal/index"
 )
 
@@ -61,16 +62,27 @@ func (id ID) chunkKey(at hlc.Timestamp, i uint32) []byte {
 	return binary.BigEndian.AppendUint32(id.key(tableChunk, uint64(at)), i)
 }
 
-// IsKey reports whether a key of a data shard belongs to this package. All of them are unversioned.
+// IsKey reports whether a key of a data shard belongs to this package.
 func IsKey(key []byte) bool { return len(key) > 0 && key[0] == keyPrefix }
+
+// tableOf returns the table of a key of this package, or 0.
+func tableOf(key []byte) byte {
+	if !IsKey(key) || len(key) < 2 || len(key) <= int(key[1])+4 {
+		return 0
+	}
+	return key[int(key[1])+4]
+}
+
+// hasData reports whether a key is that of a chunk or an entry.
+func hasData(key []byte) bool { return tableOf(key) == tableChunk || tableOf(key) == tableEntry }
+
+// Unversioned reports whether a key belongs to this package and has no history.
+func Unversioned(key []byte) bool { return IsKey(key) && !hasData(key) }
 
 // Reference returns the data that a row refers to, if any.
 func Reference(key, value []byte) (DataRef, bool) {
-	if !IsKey(key) || len(key) < 2 || len(key) <= int(key[1])+4 {
-		return DataRef{}, false
-	}
-	table, ref := key[int(key[1])+4], decodeRef(value)
-	return ref, (table == tableChunk || table == tableEntry) && ref.Len > 0
+	ref := decodeRef(value)
+	return ref, hasData(key) && ref.Len > 0
 }
 
 // Relocate returns the value of a row for which Reference succeeds, changed to refer to ref.
@@ -78,15 +90,37 @@ func Relocate(value []byte, ref DataRef) []byte {
 	return append(appendRef(nil, ref), value[refSize:]...)
 }
 
-// References calls fn for the data of all streams in a subgroup, and returns fn's first error.
-func References(r index.Reader, fn func(DataRef) error) (err error) {
-	r.Scan([]byte{keyPrefix}, []byte{keyPrefix + 1}, func(key, value []byte) bool {
+// References calls fn for the data of all streams in a subgroup, and returns fn's first error. That
+// includes trimmed data until garbage collection has deleted the history of its rows.
+func References(x *index.Index, sub ids.Subgroup, fn func(DataRef) error) (err error) {
+	visit := func(key, value []byte) bool {
 		if ref, ok := Reference(key, value); ok {
 			err = fn(ref)
 		}
 		return err == nil
-	})
+	}
+	from, to := []byte{keyPrefix}, []byte{keyPrefix + 1}
+	if x.At(sub, hlc.Latest).Scan(from, to, visit); err == nil {
+		x.Superseded(sub, from, to, func(v index.Version) bool { return visit(v.Key, v.Value) })
+	}
 	return err
+}
+
+// List returns the streams that have rows in a subgroup. Its cost does not depend on their length.
+func List(r index.Reader) (all []ID) {
+	for from := []byte{keyPrefix}; from != nil; {
+		first := from
+		from = nil
+		r.Scan(first, []byte{keyPrefix + 1}, func(key, _ []byte) bool {
+			if tableOf(key) != 0 {
+				end := 2 + int(key[1])
+				id := ID{Name: string(key[2:end]), Shard: binary.BigEndian.Uint16(key[end:])}
+				all, from = append(all, id), id.key(0xff)
+			}
+			return from == nil
+		})
+	}
+	return all
 }
 
 // head is the row that every change of a stream reads.
@@ -161,7 +195,7 @@ func (s *sender) encode() []byte {
 	return b
 }
 
-// The functions below read a stream from a Reader of its subgroup. All rows are unversioned, so it
+// The functions below read a stream from a Reader of its subgroup. Most rows are unversioned, so it
 // must follow the newest state (hlc.Latest): a Reader at a timestamp misses rows that change later.
 
 func getLiveHead(r index.Reader, id ID) (head, error) {

@@ -13,7 +13,7 @@ import (
 // journalBytes bounds the memory of a Journal.
 const journalBytes = 4 << 20
 
-// A Change is a successful operation of the application.
+// A Change is a successful operation of the application, other than a message.
 type Change struct {
 	At     hlc.Timestamp
 	Sub    ids.Subgroup
@@ -76,16 +76,23 @@ func (j *Journal) add(c Change, keys [][]byte) {
 	for i, key := range keys {
 		c.Keys[i] = Hash(c.Sub, key)
 	}
+	j.markDirty(c.Sub, c.At, keys)
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.changes, j.bytes = append(j.changes, c), j.bytes+c.size()
 	for j.bytes > journalBytes {
 		j.from, j.bytes, j.changes = j.changes[0].At, j.bytes-j.changes[0].size(), j.changes[1:]
 	}
+}
+
+// markDirty tells the moves of a subgroup that keys have changed.
+func (j *Journal) markDirty(sub ids.Subgroup, at hlc.Timestamp, keys [][]byte) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
 	for _, d := range j.dirty {
-		if d.sub == c.Sub {
+		if d.sub == sub {
 			for _, key := range keys {
-				d.keys[string(key)] = c.At
+				d.keys[string(key)] = at
 			}
 		}
 	}

@@ -20,8 +20,9 @@ type Application = statemachine.Movable
 // until that engine stops.
 type Machine struct {
 	Application
-	id      ids.Group
-	journal Journal
+	messenger statemachine.Messenger // the application, or nil
+	id        ids.Group
+	journal   Journal
 
 	// These are owned by the event loop. They mirror the index, including uncommitted changes.
 	loaded bool
@@ -34,7 +35,10 @@ type Machine struct {
 }
 
 // NewMachine returns the machine for a replica of the group with the given ID.
-func NewMachine(app Application, id ids.Group) *Machine { return &Machine{Application: app, id: id} }
+func NewMachine(app Application, id ids.Group) *Machine {
+	messenger, _ := app.(statemachine.Messenger)
+	return &Machine{Application: app, messenger: messenger, id: id}
+}
 
 // Dispatch implements statemachine.Dispatcher.
 func (m *Machine) Dispatch(
@@ -75,7 +79,11 @@ func (m *Machine) apply(
 	}
 	recorder := keyRecorder{Writer: w}
 	kind, body := m.Apply(&recorder, sub, at, op, data)
-	if kind == errs.OK {
+	switch {
+	case kind != errs.OK:
+	case m.IsMessage(sub, op):
+		m.journal.markDirty(sub, at, recorder.keys)
+	default:
 		m.journal.add(Change{At: at, Sub: sub, Origin: origin, Op: op}, recorder.keys)
 	}
 	return kind, body
@@ -189,6 +197,18 @@ func (m *Machine) Grows(sub ids.Subgroup, op []byte) bool {
 func (m *Machine) Optional(sub ids.Subgroup, op []byte) bool {
 	inner, _, ok := Unwrap(op)
 	return ok && m.Application.Optional(sub, inner)
+}
+
+// IsMessage implements statemachine.Messenger by asking the application about its own operations.
+func (m *Machine) IsMessage(sub ids.Subgroup, op []byte) bool {
+	inner, _, ok := Unwrap(op)
+	return ok && m.messenger != nil && m.messenger.IsMessage(sub, inner)
+}
+
+// IsVolatile is like IsMessage.
+func (m *Machine) IsVolatile(sub ids.Subgroup, op []byte) bool {
+	inner, _, ok := Unwrap(op)
+	return ok && m.messenger != nil && m.messenger.IsVolatile(sub, inner)
 }
 
 // Cost asks the application about its own operations.

@@ -29,7 +29,7 @@ type Replica struct {
 const closing = 1 << 40
 
 // An Observer receives the application's operations from the event loop, without their envelopes. A
-// nil op means that anything in sub may have changed.
+// nil op means that anything in sub may have changed. It does not hear of messages; see OnMessage.
 type Observer struct {
 	Applied      func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) // see shards.Node.OnApply
 	Acknowledged func(sub ids.Subgroup, op []byte)                                      // see shards.Node.OnAcknowledge
@@ -68,7 +68,7 @@ func (r *Replica) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp,
 	if activated {
 		r.machine.publish(sub, StateOf(r.Index, r.ID, sub))
 	}
-	if o := r.observer.Load(); o != nil && (ok || activated) {
+	if o := r.observer.Load(); o != nil && (ok || activated) && !r.machine.IsMessage(sub, op) {
 		o.Applied(sub, cmp.Or(sender, origin), at, inner)
 	}
 }
@@ -76,7 +76,7 @@ func (r *Replica) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp,
 func (r *Replica) onAcknowledge(sub ids.Subgroup, op []byte) {
 	o := r.observer.Load()
 	inner, _, ok := Unwrap(op)
-	if o == nil || !ok && !isAction(op, Seal) {
+	if o == nil || !ok && !isAction(op, Seal) || r.machine.IsMessage(sub, op) {
 		return
 	}
 	o.Acknowledged(sub, inner)
@@ -84,6 +84,23 @@ func (r *Replica) onAcknowledge(sub ids.Subgroup, op []byte) {
 		e, _ := decodeEnvelope(op)
 		o.Hold(sub, Sender{e.Origin, e.Incarnation})
 	}
+}
+
+// OnMessage adds callbacks for a statemachine.Messenger, under the rules of shards.Node.OnDeliver.
+// deliver receives its messages without their envelopes. moved is called when the group has gained
+// or lost a subgroup.
+func (r *Replica) OnMessage(deliver func(shards.Delivery), moved func(ids.Subgroup)) {
+	r.Engine.OnDeliver(func(d shards.Delivery) {
+		if r.machine.IsMessage(d.Sub, d.Op) {
+			d.Op, _, _ = Unwrap(d.Op)
+			deliver(d)
+		}
+	})
+	r.Engine.OnApply(func(sub ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []byte) {
+		if isAction(op, Seal) || isAction(op, Activate) {
+			moved(sub)
+		}
+	})
 }
 
 // Application returns the state machine that the group replicates.

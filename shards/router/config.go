@@ -98,5 +98,5 @@ func (t *Routes) owner(sub ids.Subgroup) ids.Group {
 }
 
 // A Handler serves Router.Call on a replica, which stays open until it returns. It may block, and
-// may run more than once for a call. The response is limited to shards.MaxData bytes.
+// may run more than once for a call. The response is limited to MaxResponse bytes.
 type Handler func(ctx context.Context, replica *group.Replica, request []byte) ([]byte, error)

@@ -407,6 +407,9 @@ func (c *conn) completeLocked(p *response) {
 	case verbReadLatest:
 		r.observe(p.at)
 		r.Foreground().dependLocked(c, p.version)
+	case verbCall:
+		r.observe(p.at)
+		r.Programs().dependLocked(c, p.version) // 0 unless the request came from Ask
 	case verbGet:
 		if p.cacheable && c.session == nil {
 			r.cache.put(c.cacheTag.Load(), &q.request, p)

@@ -29,6 +29,12 @@
 // cache is current. For subgroup 0 it also yields a lease of a few milliseconds, during which
 // ReadLatest is local. No operation waits for a non-member any longer than that.
 //
+// # Programs
+//
+// Programs that share the node with a mount have a stream of their own, so that the mount never waits
+// behind their operations or for their groups. They read through handlers (Visit, Ask), and call each
+// other directly (CallNode). A call carries the clock and the dependencies of that stream both ways.
+//
 // # Moving subgroups
 //
 // Move copies a subgroup with its history to another group while it is in use, repeats that for the
@@ -55,4 +61,6 @@
 //	RT7  A malformed or unauthorized request changes nothing, and a peer's requests take bounded
 //	     memory.
 //	RT8  While a router has a lease, no operation of another on that subgroup is visible anywhere.
+//	RT9  CallNode runs the handler at most once. It ends when the link does, and so does the context
+//	     of the handler.
 package router

@@ -18,6 +18,9 @@ import (
 // MaxMessage bounds the size of a message between routers, in bytes.
 const MaxMessage = shards.MaxData + record.MaxOp + MaxProof + 4096
 
+// MaxResponse is the longest response of a Handler, in bytes: the data of an operation, and a header.
+const MaxResponse = shards.MaxData + 4096
+
 // A verb is the first byte of a message. All but verbResponse are requests.
 type verb byte
 
@@ -46,7 +49,7 @@ type flags byte
 
 const (
 	flagHistorical flags = 1 << iota // read through the machine's ReadAt
-	flagTracked                      // report later changes of the key
+	flagTracked                      // report later changes of the key; verbCall: see Ask
 	flagAdmitted                     // skip the check for disk space
 	flagEager                        // push changes without delay
 )

@@ -37,15 +37,16 @@ type Router struct {
 	eager    atomic.Int32 // active calls of DeliverEagerly
 	cache    cache
 
-	mu       sync.Mutex
-	conns    []*conn
-	up       map[ids.NodeID]bool
-	streams  [numStreams]Stream
-	bare     bareCalls
-	lastID   uint64 // of sessions and requests
-	sleepers []sleeper
-	movers   []*mover
-	deferred []func() // run by unlock
+	mu        sync.Mutex
+	conns     []*conn
+	up        map[ids.NodeID]bool
+	streams   [numStreams]Stream
+	bare      bareCalls
+	nodeCalls nodeCalls
+	lastID    uint64 // of sessions and requests
+	sleepers  []sleeper
+	movers    []*mover
+	deferred  []func() // run by unlock
 }
 
 // table is an immutable snapshot of the routes.
@@ -60,6 +61,7 @@ func New(cfg Config) *Router {
 	r := &Router{cfg: cfg.withDefaults(), wake: make(chan struct{}, 1), up: map[ids.NodeID]bool{}}
 	r.ctx, r.cancel = context.WithCancelCause(context.Background())
 	r.gateway = gateway{router: r, handlers: map[string]Handler{}, peers: map[ids.NodeID]*Peer{}}
+	r.nodeCalls = nodeCalls{outgoing: map[nodeCallID]*nodeCall{}, incoming: map[nodeCallID]context.CancelFunc{}}
 	r.mount.Store(cfg.Incarnation)
 	r.observer.Store(&group.Observer{
 		Applied:      func(ids.Subgroup, ids.NodeID, hlc.Timestamp, []byte) {},
@@ -248,6 +250,7 @@ func (r *Router) OnDown(node ids.NodeID) {
 	r.mu.Lock()
 	defer r.unlock()
 	delete(r.up, node)
+	r.nodeCalls.onDownLocked(node)
 	for _, c := range r.conns {
 		if c.sessionID != 0 && c.gateway == node {
 			c.endLocked()
@@ -259,12 +262,18 @@ func (r *Router) OnDown(node ids.NodeID) {
 // OnMessage handles a message from a node, and owns msg. It does not wait for other nodes.
 func (r *Router) OnMessage(from ids.NodeID, msg []byte) {
 	var err error
-	if len(msg) > 0 && verb(msg[0]) == verbResponse {
+	switch {
+	case len(msg) > 0 && verb(msg[0]) == verbResponse:
 		var p *response
 		if p, err = decodeResponse(msg, r.cfg.Shards); err == nil {
 			r.onResponse(p)
 		}
-	} else {
+	case len(msg) > 0 && verb(msg[0]) >= verbNodeCall:
+		var m *nodeMessage
+		if m, err = decodeNodeMessage(msg); err == nil {
+			r.onNodeMessage(from, m)
+		}
+	default:
 		err = r.gateway.peer(from).Handle(msg)
 	}
 	if err != nil {

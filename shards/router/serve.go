@@ -119,10 +119,19 @@ func (s *session) call(q *request) (*response, error) {
 		return nil, errs.New(errs.NotSupported, "unknown method %.40q", method)
 	}
 	body, err := handler(s.context(), s.replica, q.data)
-	if len(body) > shards.MaxData {
+	if len(body) > MaxResponse {
 		return nil, errs.New(errs.TooLarge, "the response to %s has %d bytes", method, len(body))
 	}
-	return &response{body: body}, err
+	p := &response{body: body}
+	kind := errs.KindOf(err)
+	if revealing := len(body) > 0 || kind == errs.NotFound || kind == errs.Stale; revealing && q.flags&flagTracked != 0 {
+		if err != nil {
+			p, err = failure(err), nil
+		}
+		progress := s.replica.Engine.Progress()
+		p.at, p.version = progress.Time, progress.Version
+	}
+	return p, err
 }
 
 func (s *session) query(q *request) (*response, error) {

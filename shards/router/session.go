@@ -22,8 +22,9 @@ const (
 	admittedBytes = 2 * streamBytes
 )
 
-// A session serves the requests of one conn from one replica. It submits operations in the order of
-// their arrival, and none after it has ended, so that the next session can continue the sequence.
+// A session serves the requests of one conn from one replica. It submits the operations of a
+// stream in the order of their arrival, and none after it has ended, so that the next session can
+// continue the sequence.
 type session struct {
 	router  *Router
 	replica *group.Replica
@@ -35,8 +36,7 @@ type session struct {
 	mu         sync.Mutex
 	closed     bool
 	tracker    *tracker // nil for the local conn
-	backlog    []submission
-	submitting bool       // a goroutine is emptying backlog
+	backlogs   [numStreams]backlog
 	unchecked  []*request // of a client, in order
 	checking   bool       // a goroutine is emptying unchecked
 	requests   int        // unanswered requests of peer
@@ -45,6 +45,12 @@ type session struct {
 	stalled    bool // the replica has not been serving since lastServed
 	ctx        context.Context
 	cancel     context.CancelFunc
+}
+
+// A backlog holds the operations of one stream that wait for the ring, so that they delay no other.
+type backlog struct {
+	queue      []submission
+	submitting bool // a goroutine is emptying queue
 }
 
 // A submission is an operation on its way into the engine.
@@ -91,7 +97,7 @@ func (s *session) context() context.Context {
 func (s *session) close() {
 	s.mu.Lock()
 	wasClosed := s.closed
-	s.closed, s.backlog, s.unchecked = true, nil, nil
+	s.closed, s.backlogs, s.unchecked = true, [numStreams]backlog{}, nil
 	if s.cancel != nil {
 		s.cancel()
 	}
@@ -233,20 +239,21 @@ func (s *session) control(q *request) {
 }
 
 func (s *session) submit(q *request, op []byte) {
+	b := &s.backlogs[q.envelope.Stream]
 	s.mu.Lock()
-	s.backlog = append(s.backlog, submission{q, op})
-	idle := !s.submitting
-	s.submitting = true
+	b.queue = append(b.queue, submission{q, op})
+	idle := !b.submitting
+	b.submitting = true
 	s.mu.Unlock()
 	if idle {
-		s.drain()
+		s.drain(b)
 	}
 }
 
-// drain passes the backlog to the engine. It continues in the background if the ring is full.
-func (s *session) drain() {
+// drain passes a backlog to the engine. It continues in the background if the ring is full.
+func (s *session) drain(b *backlog) {
 	for {
-		next, ok := s.front()
+		next, ok := s.front(b)
 		if !ok {
 			return
 		}
@@ -255,12 +262,12 @@ func (s *session) drain() {
 		if retry != nil {
 			s.router.cfg.Go(func() {
 				if s.router.wait(s.context(), retry) == nil {
-					s.drain()
+					s.drain(b)
 				}
 			})
 			return
 		}
-		s.pop()
+		s.pop(b)
 		if err != nil {
 			s.fail(q, err)
 		} else {
@@ -270,21 +277,21 @@ func (s *session) drain() {
 }
 
 // front returns the next submission. If there is none, the caller must stop draining.
-func (s *session) front() (submission, bool) {
+func (s *session) front(b *backlog) (submission, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.submitting = len(s.backlog) > 0 && !s.closed; !s.submitting {
+	if b.submitting = len(b.queue) > 0 && !s.closed; !b.submitting {
 		return submission{}, false
 	}
-	return s.backlog[0], true
+	return b.queue[0], true
 }
 
-func (s *session) pop() {
+func (s *session) pop(b *backlog) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.backlog) > 0 {
-		s.backlog[0] = submission{}
-		s.backlog = s.backlog[1:]
+	if len(b.queue) > 0 {
+		b.queue[0] = submission{}
+		b.queue = b.queue[1:]
 	}
 }
 

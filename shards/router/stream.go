@@ -15,6 +15,7 @@ import (
 const (
 	foreground = iota
 	background
+	programs
 	numStreams
 )
 

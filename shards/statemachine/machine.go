@@ -127,3 +127,13 @@ type Vacater interface {
 	// the members of a view.
 	Vacant(x *index.Index, sub ids.Subgroup) bool
 }
+
+// A Messenger is a Machine with operations that carry messages for readers on the nodes, which take
+// them from shards.Node.OnDeliver.
+type Messenger interface {
+	// IsMessage reports whether op is such an operation. Routers must not cache the rows that it writes.
+	IsMessage(sub ids.Subgroup, op []byte) bool
+	// IsVolatile reports whether the data of op is only delivered. The log gets a reclaimed record in
+	// its place, so no row may refer to the data.
+	IsVolatile(sub ids.Subgroup, op []byte) bool
+}

@@ -18,6 +18,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/node/config"
 	"dfs/internal/objects"
+	"dfs/internal/streams"
 	"dfs/namespace"
 	"dfs/nvm"
 	"dfs/shards"
@@ -119,7 +120,7 @@ func (i *Inspection) Entries(from versionlog.LSN, fn func(Entry) error) error {
 			e.Origin, e.Incarnation, e.Counter = h.Origin, h.Incarnation, h.Counter
 			e.Subgroup = SubgroupName(h.Subgroup)
 			e.Operation = group.Describe(r.Op(), int(h.DataLen), func(op []byte) string {
-				return operationText(h.Subgroup, op)
+				return operationText(h.Subgroup, op, int(h.DataLen))
 			})
 			_, e.Client, _ = group.Unwrap(r.Op())
 		}
@@ -215,7 +216,10 @@ func peersOf(nodes []ids.NodeID) []views.Peer {
 }
 
 // operationText formats an operation on one line: its name and its nonzero fields.
-func operationText(sub ids.Subgroup, b []byte) string {
+func operationText(sub ids.Subgroup, b []byte, dataLen int) string {
+	if sub != ids.Namespace && streams.IsOp(b) {
+		return streams.Describe(b, dataLen)
+	}
 	var op any
 	var err error
 	if sub == ids.Namespace {

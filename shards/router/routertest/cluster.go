@@ -1,6 +1,7 @@
 package routertest
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"math/rand/v2"
@@ -28,6 +29,8 @@ type Config struct {
 	Groups int                         // group g is on node g+1
 	Skew   map[ids.Group]time.Duration // added to the clock of a group
 	Router router.Config               // template for all routers
+	// RingBytes is the size of the rings; default 8 MiB, which is too small for shards.MaxData.
+	RingBytes int
 	// OnStart, if set, is called before the engine of a replica starts, with its node's router.
 	OnStart func(*router.Router, *group.Replica, *versionlog.Log)
 }
@@ -110,7 +113,8 @@ func (c *Cluster) start(g ids.Group) {
 	r.incarnation++
 	machine, x := group.NewMachine(c.cfg.App, g), index.New(index.NewMem(), index.Config{})
 	engine, err := shards.New(shards.Config{
-		Machine: machine, Shards: c.cfg.Shards, Imports: g != group.Root, Log: log, Index: x, RingBytes: 8 << 20,
+		Machine: machine, Shards: c.cfg.Shards, Imports: g != group.Root, Log: log, Index: x,
+		RingBytes: cmp.Or(c.cfg.RingBytes, 8<<20),
 		Self: views.Member{Node: node, Incarnation: r.incarnation}, Nodes: []views.Peer{{Node: node}},
 		ViewState: r.state, SaveState: func(s views.PersistentState) error { r.state = s; return nil },
 		SyncAfter: time.Hour, // only on request, so that tests can lose the tail

@@ -1,0 +1,106 @@
+package hub
+
+import (
+	"bytes"
+	"context"
+
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/streams"
+	"dfs/internal/streams/session"
+	"dfs/internal/tasks"
+)
+
+// A nodeRequest goes to the hub of one node. It calls a session, or fetches entries from a tail.
+type nodeRequest struct {
+	fetch bool
+
+	to   streams.MemberID
+	body []byte
+
+	stream streams.ID
+	after  streams.Position
+}
+
+func (q *nodeRequest) encode() []byte {
+	b := codec.AppendBool(make([]byte, 0, 128+len(q.body)), q.fetch)
+	if q.fetch {
+		return streams.AppendPosition(streams.AppendID(b, q.stream), q.after)
+	}
+	return codec.AppendBytes(streams.AppendMemberID(b, q.to), q.body)
+}
+
+// decodeNodeRequest parses a request, which then aliases b. It fails with errs.Invalid.
+func decodeNodeRequest(b []byte) (q nodeRequest, err error) {
+	d := codec.NewDecoder(b)
+	if q.fetch = d.Bool(); q.fetch {
+		q.stream, q.after = streams.ReadID(&d), streams.ReadPosition(&d)
+	} else {
+		q.to, q.body = streams.ReadMemberID(&d), d.Bytes(session.MaxCall)
+	}
+	if !d.Done() {
+		return nodeRequest{}, errs.New(errs.Invalid, "malformed request to a hub")
+	}
+	return q, nil
+}
+
+func (s *localSession) Call(ctx context.Context, to streams.MemberID, request []byte) (response []byte, err error) {
+	if len(request) > session.MaxCall {
+		return nil, tooLarge("the request", len(request), session.MaxCall)
+	}
+	h := s.hub
+	err = s.run(ctx, func(ctx context.Context) error {
+		if to.Node == h.cfg.Self {
+			response, err = h.serveCall(ctx, to, bytes.Clone(request))
+		} else {
+			response, err = h.router.CallNode(ctx, to.Node, (&nodeRequest{to: to, body: request}).encode())
+		}
+		return err
+	})
+	return response, err
+}
+
+// serveNode answers the nodeRequest of another hub.
+func (h *Hub) serveNode(ctx context.Context, request []byte) ([]byte, error) {
+	q, err := decodeNodeRequest(request)
+	if err != nil {
+		return nil, err
+	}
+	if !q.fetch {
+		return h.serveCall(ctx, q.to, q.body)
+	}
+	var a answer
+	h.mu.Lock()
+	if t := h.tails.all[q.stream]; t != nil {
+		if a.entries = t.after(q.after, nil); len(a.entries) > 0 {
+			t.used = h.sched.Now()
+		}
+	}
+	h.mu.Unlock()
+	return a.encode(), nil
+}
+
+// serveCall runs the handler of a local session.
+func (h *Hub) serveCall(ctx context.Context, to streams.MemberID, request []byte) ([]byte, error) {
+	h.mu.Lock()
+	s := h.sessions[to.Session]
+	h.mu.Unlock()
+	if s == nil || s.self != to {
+		return nil, errs.New(errs.Moved, "session %v has ended", to)
+	}
+	if s.handler == nil {
+		return nil, errs.New(errs.NotSupported, "session %v serves no calls", to)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	response, err := h.detached(ctx, s.done, func() ([]byte, error) { return s.handler(ctx, request) })
+	switch {
+	case err != nil && tasks.Closed(s.done):
+		return nil, errs.New(errs.Moved, "session %v has ended", to)
+	case err != nil:
+		return nil, err
+	case len(response) > session.MaxCall:
+		return nil, tooLarge("the response", len(response), session.MaxCall)
+	}
+	return response, nil
+}

@@ -1,0 +1,213 @@
+package router
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"math"
+
+	"dfs/internal/codec"
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/shards/group"
+)
+
+// A NodeHandler serves Router.CallNode. It may block until ctx ends, which it does when the caller
+// has given up or is unreachable. The response is limited to MaxResponse bytes.
+type NodeHandler func(ctx context.Context, request []byte) ([]byte, error)
+
+// nodeCalls is the state of CallNode at both ends. It is guarded by Router.mu.
+type nodeCalls struct {
+	handler  NodeHandler
+	outgoing map[nodeCallID]*nodeCall
+	incoming map[nodeCallID]context.CancelFunc
+}
+
+type nodeCallID struct {
+	peer ids.NodeID
+	id   uint64
+}
+
+type nodeCall struct {
+	done  chan struct{}
+	reply *nodeMessage // nil if the link broke
+}
+
+// HandleNode sets the handler for CallNode.
+func (r *Router) HandleNode(fn NodeHandler) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.nodeCalls.handler = fn
+}
+
+// CallNode runs the NodeHandler of another node, at most once (RT9), and returns its result. It fails
+// with errs.Moved if there is no link to that node or the link breaks, with errs.TooLarge if the
+// request exceeds MaxResponse, and with errs.Interrupted if ctx ends first.
+func (r *Router) CallNode(ctx context.Context, node ids.NodeID, request []byte) ([]byte, error) {
+	if len(request) > MaxResponse {
+		return nil, errs.New(errs.TooLarge, "request of %d bytes for node %d", len(request), node)
+	}
+	r.mu.Lock()
+	r.lastID++
+	call, id := &nodeCall{done: make(chan struct{})}, nodeCallID{node, r.lastID}
+	if r.up[node] {
+		r.nodeCalls.outgoing[id] = call
+		r.sendNodeLocked(node, &nodeMessage{verb: verbNodeCall, id: id.id, body: request})
+	} else {
+		close(call.done)
+	}
+	r.unlock()
+	if err := r.wait(ctx, call.done); err != nil {
+		r.mu.Lock()
+		defer r.unlock()
+		delete(r.nodeCalls.outgoing, id)
+		r.cfg.Send(node, (&nodeMessage{verb: verbNodeCancel, id: id.id}).encode())
+		return nil, err
+	}
+	switch m := call.reply; {
+	case m == nil:
+		return nil, errs.New(errs.Moved, "node %d is unreachable", node)
+	case m.kind != errs.OK:
+		return nil, errs.New(m.kind, "%s", cmp.Or(string(m.body), m.kind.Error()))
+	default:
+		return m.body, nil
+	}
+}
+
+// sendNodeLocked sends m with the clock and the dependencies of the programs (RT2).
+func (r *Router) sendNodeLocked(to ids.NodeID, m *nodeMessage) {
+	s := r.Programs()
+	for _, c := range s.undurableLocked() {
+		m.depends = append(m.depends, dependency{c.group, s.groupLocked(c).depends})
+	}
+	if root := r.direct(); root != nil { // bare operations leave no trace in the stream
+		p := root.Engine.Progress()
+		r.observe(p.Time)
+		m.depends = append(m.depends, dependency{group.Root, p.Version})
+	}
+	m.clock = hlc.Timestamp(r.clock.Load())
+	r.cfg.Send(to, m.encode())
+}
+
+// adoptLocked makes the programs' later operations follow what the sender of m had seen. A group that
+// has left the routes has made all of its operations durable elsewhere.
+func (r *Router) adoptLocked(m *nodeMessage) {
+	r.observe(m.clock)
+	for _, d := range m.depends {
+		if _, exists := r.table.Load().Nodes[d.group]; exists || d.group == group.Root {
+			c := r.connLocked(d.group)
+			r.Programs().dependLocked(c, d.version)
+			c.wantLocked()
+		}
+	}
+}
+
+func (r *Router) onNodeMessage(from ids.NodeID, m *nodeMessage) {
+	r.mu.Lock()
+	defer r.unlock()
+	calls, id := &r.nodeCalls, nodeCallID{from, m.id}
+	switch {
+	case m.verb == verbNodeCall && calls.incoming[id] == nil:
+		r.adoptLocked(m)
+		ctx, cancel := context.WithCancel(r.ctx)
+		handler := calls.handler
+		calls.incoming[id] = cancel
+		r.deferLocked(func() { r.cfg.Go(func() { r.serveNode(ctx, handler, id, m.body) }) })
+	case m.verb == verbNodeReply && calls.outgoing[id] != nil:
+		r.adoptLocked(m)
+		calls.outgoing[id].reply = m
+		close(calls.outgoing[id].done)
+		delete(calls.outgoing, id)
+	case m.verb == verbNodeCancel && calls.incoming[id] != nil:
+		calls.incoming[id]()
+		delete(calls.incoming, id)
+	}
+}
+
+// maxErrorText is the most bytes of a handler's error that the caller receives.
+const maxErrorText = 64 << 10
+
+func (r *Router) serveNode(ctx context.Context, handler NodeHandler, id nodeCallID, request []byte) {
+	body, err := []byte(nil), errs.New(errs.NotSupported, "node %d serves no calls", r.cfg.Self)
+	if handler != nil {
+		body, err = handler(ctx, request)
+	}
+	if err == nil && len(body) > MaxResponse {
+		err = errs.New(errs.TooLarge, "the response has %d bytes", len(body))
+	}
+	if err != nil {
+		body = []byte(err.Error())
+		body = body[:min(len(body), maxErrorText)]
+	}
+	r.mu.Lock()
+	defer r.unlock()
+	if ctx.Err() == nil { // otherwise id may belong to a call on a later link
+		r.nodeCalls.incoming[id]()
+		delete(r.nodeCalls.incoming, id)
+		r.sendNodeLocked(id.peer, &nodeMessage{verb: verbNodeReply, id: id.id, kind: errs.KindOf(err), body: body})
+	}
+}
+
+// onDownLocked ends the calls from and to a node.
+func (n *nodeCalls) onDownLocked(node ids.NodeID) {
+	for id, call := range n.outgoing { // in any order: this only wakes the callers
+		if id.peer == node {
+			close(call.done)
+			delete(n.outgoing, id)
+		}
+	}
+	for id, cancel := range n.incoming { // in any order, likewise
+		if id.peer == node {
+			cancel()
+			delete(n.incoming, id)
+		}
+	}
+}
+
+// The messages between two nodes belong to no session.
+const (
+	verbNodeCall verb = 0x80 + iota
+	verbNodeReply
+	verbNodeCancel
+)
+
+// A nodeMessage is a request, a reply or a cancellation of CallNode.
+type nodeMessage struct {
+	verb    verb
+	id      uint64
+	kind    errs.Kind // of a reply; unless it is errs.OK, body is the text of the error
+	clock   hlc.Timestamp
+	depends []dependency
+	body    []byte
+}
+
+// A dependency is a version of a group that may not be durable yet.
+type dependency struct {
+	group   ids.Group
+	version ids.Version
+}
+
+func (m *nodeMessage) encode() []byte {
+	b := append(make([]byte, 0, 64+len(m.body)), byte(m.verb))
+	b = codec.AppendUvarints(b, m.id, uint64(m.kind), uint64(m.clock), uint64(len(m.depends)))
+	for _, d := range m.depends {
+		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(d.group)), uint64(d.version))
+	}
+	return codec.AppendBytes(b, m.body)
+}
+
+// decodeNodeMessage is like decodeRequest.
+func decodeNodeMessage(b []byte) (*nodeMessage, error) {
+	d := decoder{codec.NewDecoder(b)}
+	m := &nodeMessage{verb: verb(d.Byte()), id: d.Uvarint(), kind: errs.Kind(d.upTo(math.MaxUint16)), clock: d.time()}
+	m.depends = codec.List(d.Count(math.MaxUint16), func() dependency {
+		return dependency{ids.Group(d.upTo(math.MaxUint16)), ids.Version(d.Uvarint())}
+	})
+	m.body = d.optional(MaxResponse)
+	d.Require(m.verb >= verbNodeCall && m.verb <= verbNodeCancel)
+	if !d.Done() {
+		return nil, errs.New(errs.Corrupt, "malformed call of %d bytes", len(b))
+	}
+	return m, nil
+}
