@@ -11,8 +11,9 @@ import (
 
 // A Scheduler runs blocking code. A nil Scheduler is the Go runtime; a simulator sets all fields.
 type Scheduler struct {
-	Spawn     func(fn func())         // runs fn, which may block
-	Await     func(ready func() bool) // returns once ready does
+	Spawn     func(fn func())                  // runs fn, which may block
+	Await     func(ready func() bool)          // returns once ready does
+	After     func(d time.Duration, fn func()) // calls fn, which does not block, after d
 	Monotonic func() time.Duration
 	Uint64    func() uint64 // returns a random number
 }
@@ -89,11 +90,7 @@ func (s *Scheduler) WithTimeout(ctx context.Context, d time.Duration) (context.C
 		return context.WithTimeout(ctx, d)
 	}
 	limited, cancel := context.WithCancel(ctx)
-	deadline := s.Monotonic() + d
-	s.Spawn(func() {
-		s.Await(func() bool { return s.Monotonic() >= deadline || limited.Err() != nil })
-		cancel()
-	})
+	s.After(d, cancel)
 	return limited, cancel
 }
 

@@ -3,6 +3,7 @@ package tasks
 import (
 	"context"
 	"errors"
+	"runtime"
 	"sync"
 	"testing"
 	"time"
@@ -10,7 +11,7 @@ import (
 	"dfs/internal/errs"
 )
 
-// virtual returns a Scheduler whose clock advances by a second whenever a goroutine would block.
+// virtual returns a Scheduler whose clock advances by the duration of each timer.
 func virtual() *Scheduler {
 	var mu sync.Mutex
 	var now time.Duration
@@ -24,8 +25,12 @@ func virtual() *Scheduler {
 		Spawn: func(fn func()) { go fn() },
 		Await: func(ready func() bool) {
 			for !ready() {
-				advance(time.Second)
+				runtime.Gosched()
 			}
+		},
+		After: func(d time.Duration, fn func()) {
+			advance(d)
+			fn()
 		},
 		Monotonic: func() time.Duration { return advance(0) },
 		Uint64:    func() uint64 { return 4 },
