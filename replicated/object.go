@@ -21,15 +21,23 @@ type Node struct {
 	objects *object.Node
 	log     *slog.Logger
 	stop    func() error // stops an embedded node, once
+
+	id   int
+	dir  string          // the node's data directory
+	life context.Context // ends with Err as its cause
+	end  context.CancelCauseFunc
 }
 
 func newNode(dial session.Dialer, log *slog.Logger, stop func() error) *Node {
 	log = cmp.Or(log, slog.New(slog.DiscardHandler))
-	return &Node{objects: object.New(object.Config{Dial: dial, Logger: log}), log: log, stop: sync.OnceValue(stop)}
+	n := &Node{objects: object.New(object.Config{Dial: dial, Logger: log}), log: log, stop: sync.OnceValue(stop)}
+	n.life, n.end = context.WithCancelCause(context.Background())
+	return n
 }
 
 // Close closes the open objects, and stops the node if it is embedded. It is idempotent.
 func (n *Node) Close() error {
+	defer n.end(ErrClosed)
 	n.objects.Close()
 	return n.stop()
 }

@@ -15,11 +15,12 @@ func newBench(e *env) *cobra.Command {
 		Example: `  dfs bench multicast                # messages between three processes
   dfs bench multicast --in-process   # the cores alone
   dfs bench replication              # with log and index
+  dfs bench objects                  # replicated objects against multicast
   dfs bench fs --cluster             # through the mounts of three nodes
   dfs bench scale                    # 12 nodes against 3`,
 		RunE: runGroup,
 	}
-	bench.AddCommand(newBenchMulticast(e), newBenchReplication(e), newBenchFS(e), newBenchScale(e),
-		newBenchMember(e), newBenchLoopback(e))
+	bench.AddCommand(newBenchMulticast(e), newBenchReplication(e), newBenchObjects(e), newBenchFS(e),
+		newBenchScale(e), newBenchMember(e), newBenchLoopback(e))
 	return bench
 }

@@ -39,8 +39,8 @@ with one message in flight. BARE columns are ratios to plain TCP between the sam
 			if c.Worker, err = e.benchWorker(); err != nil {
 				return err
 			}
-			if c.Fabric != "tcp" && c.Fabric != "verbs" {
-				return usageError("one of: tcp, verbs", "unknown fabric %q", c.Fabric)
+			if c.Fabric != "tcp" && c.Fabric != "tls" && c.Fabric != "verbs" {
+				return usageError("one of: tcp, tls, verbs", "unknown fabric %q", c.Fabric)
 			}
 			c.Progress = e.benchProgress(asJSON)
 			rows, err := c.Run(cmd.Context())
@@ -63,7 +63,7 @@ with one message in flight. BARE columns are ratios to plain TCP between the sam
 	f.DurationVar(&c.Time, "time", 2*time.Second, "measurement time per case")
 	f.DurationVar(&c.WarmUp, "warm-up", 300*time.Millisecond, "warm-up time per case")
 	f.IntVar(&c.Rounds, "rounds", 3, "number of rounds; medians are reported")
-	f.StringVar(&c.Fabric, "fabric", "tcp", "between processes: tcp, or verbs for an RDMA adapter of this machine")
+	f.StringVar(&c.Fabric, "fabric", "tcp", "between processes: tcp, tls, or verbs for an RDMA adapter of this machine")
 	f.BoolVar(&c.InProcess, "in-process", false, "all members in one process, over shared memory")
 	f.BoolVar(&c.Latency, "latency", true, "also measure latency with one message in flight")
 	f.StringVar(&c.Profile, "profile", "", "directory to write CPU profiles to")

@@ -29,7 +29,7 @@ func newStatus(e *env) *cobra.Command {
 		Use:   "status",
 		Short: "Show the status of a node",
 		Long: `Show a running node's log and view, the zone, free space and lag of every node, the replicas and
-shards of each group, and the progress of rebalancing.
+shards of each group, the progress of rebalancing, and the replicated services and objects.
 
 Without --data, show every node mounted on this machine. With --json, print one object per node.`,
 		Example: `  dfs status
@@ -179,6 +179,7 @@ func writeTables(w *tabwriter.Writer, st *control.Status, noRDMA string) {
 		w.Flush()
 	}
 	writeGroups(w, st)
+	writePrograms(w, st)
 }
 
 func linksText(links string) string {

@@ -25,7 +25,7 @@ type Multicast struct {
 	InProcess bool   // run all members in this process, over shared memory
 	Latency   bool   // also measure closed-loop latency
 	Profile   string // directory for CPU profiles; empty disables profiling
-	Fabric    string // transport between processes: "tcp" (default), or "verbs" for RDMA
+	Fabric    string // transport between processes: "tcp" (default), "tls", or "verbs" for RDMA
 
 	// Worker returns a command that calls RunWorker. Run connects its standard input and output and
 	// starts it.
@@ -36,7 +36,7 @@ type Multicast struct {
 
 // MulticastResult is the result of one case.
 type MulticastResult struct {
-	Transport string `json:"transport"` // "tcp" (loopback), "verbs" (RDMA) or "memory"
+	Transport string `json:"transport"` // "tcp" or "tls" (loopback), "verbs" (RDMA) or "memory"
 	Members   int    `json:"members"`
 	Senders   int    `json:"senders"`
 	Size      int    `json:"size"`

@@ -25,8 +25,8 @@ type Load struct {
 	WarmUp     time.Duration // time before the measurement starts
 	Time       time.Duration // duration of the measurement
 
-	Clients int  // replication only: concurrent clients per sender
-	Sync    bool // replication only: wait until each write is durable
+	Clients int  // replication: concurrent clients per sender; puts: callers in all
+	Sync    bool // replication and objects: wait until each write is durable
 }
 
 // opLimit is the largest message, in bytes, that is sent as an operation without data. This mirrors

@@ -2,6 +2,10 @@ package bench
 
 import (
 	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -22,6 +26,7 @@ import (
 //
 //	join     connect to the other members; reply when all links are up
 //	engine   like join, but start a complete engine; reply when it is serving
+//	node     embed a node that creates or joins a cluster; reply with a token for the next one
 //	prepare  set up the member for a case; reply when peers may write to it
 //	go       measure and reply with the Measurement; keep serving the peers
 //	end      tear down the case
@@ -33,8 +38,9 @@ type command struct {
 	Do      string
 	Rank    ids.Rank
 	Addrs   []string   // join, engine: addresses of all members, by rank
-	Fabric  string     // join: tcp or verbs
-	Dir     string     // engine: directory for the log and the index
+	Fabric  string     // join, node: tcp, tls or verbs
+	Dir     string     // engine, node: directory for the data of all members
+	Token   string     // node: empty for the first
 	Raw     bool       // prepare: run the TCP baseline
 	View    ids.ViewID // prepare: unique for each case
 	Load    Load       // prepare
@@ -44,6 +50,7 @@ type command struct {
 // reply is a worker's response to a command.
 type reply struct {
 	Addr  string // fabric and baseline addresses, space-separated; sent once at startup
+	Token string
 	Count Measurement
 	Err   string
 }
@@ -60,6 +67,7 @@ type worker struct {
 	current  atomic.Pointer[member]
 	baseline *tcpBaseline
 	engine   *engine
+	host     *objectHost
 	load     Load // load for the engine's next measurement
 }
 
@@ -105,6 +113,9 @@ func (w *worker) close() {
 	if w.engine != nil {
 		_ = w.engine.close()
 	}
+	if w.host != nil {
+		_ = w.host.node.Close()
+	}
 }
 
 func (w *worker) execute(ctx context.Context, o command, r *reply) (err error) {
@@ -115,7 +126,16 @@ func (w *worker) execute(ctx context.Context, o command, r *reply) (err error) {
 		w.rank, w.addrs, w.dir = o.Rank, o.Addrs, o.Dir
 		w.engine, err = startEngine(ctx, o.Dir, o.Rank, o.Addrs, w.listener)
 		return err
+	case "node":
+		w.listener.Close() // the node takes its address
+		if w.host, err = startObjectHost(ctx, o, w.listener.Addr().String()); err == nil {
+			r.Token, err = w.host.node.Token(ctx)
+		}
+		return err
 	case "prepare":
+		if w.host != nil {
+			return w.host.open(ctx, o.Load)
+		}
 		if o.Raw {
 			w.baseline, err = newTCPBaseline(o.Load, w.rank, w.addrs, w.raw, w.dir)
 			return err
@@ -138,6 +158,10 @@ func (w *worker) execute(ctx context.Context, o command, r *reply) (err error) {
 		defer stop()
 		if w.baseline != nil {
 			r.Count, err = w.baseline.measure()
+			return err
+		}
+		if w.host != nil {
+			r.Count, err = w.host.measure(ctx)
 			return err
 		}
 		if w.engine != nil {
@@ -197,8 +221,14 @@ func (w *worker) join(ctx context.Context, o command) (err error) {
 	return nil
 }
 
-// connect starts the RDMA fabric if name is "verbs", and the TCP fabric otherwise.
-func (w *worker) connect(name string, cfg tcp.Config) error {
+// connect starts the RDMA fabric if name is "verbs", and otherwise the TCP fabric, which is encrypted
+// if name is "tls".
+func (w *worker) connect(name string, cfg tcp.Config) (err error) {
+	if name == "tls" {
+		if cfg.Secure, err = encryptLinks(); err != nil {
+			return err
+		}
+	}
 	if name == "verbs" {
 		f, err := verbs.New(verbs.Config{TCP: cfg, Mode: verbs.Required})
 		if err != nil {
@@ -215,6 +245,28 @@ func (w *worker) connect(name string, cfg tcp.Config) error {
 	w.fab = f
 	f.Start()
 	return nil
+}
+
+// encryptLinks returns a tcp.Config.Secure with the ciphers of a node. It authenticates no peer,
+// which would add only to the cost of the handshake.
+func encryptLinks() (func(context.Context, net.Conn, ids.NodeID) (net.Conn, error), error) {
+	public, private, err := ed25519.GenerateKey(nil)
+	if err != nil {
+		return nil, err
+	}
+	template := new(x509.Certificate)
+	certificate, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
+	config := &tls.Config{
+		Certificates: []tls.Certificate{{Certificate: [][]byte{certificate}, PrivateKey: private}},
+		MinVersion:   tls.VersionTLS13, InsecureSkipVerify: true,
+	}
+	return func(ctx context.Context, nc net.Conn, peer ids.NodeID) (net.Conn, error) {
+		secured := tls.Server(nc, config)
+		if peer != 0 {
+			secured = tls.Client(nc, config)
+		}
+		return secured, secured.HandshakeContext(ctx)
+	}, err
 }
 
 // profile writes a CPU profile to the named file until stop is called. An empty name disables it.

@@ -26,7 +26,7 @@ type workerPool struct {
 }
 
 // startWorkers starts n workers and sends each the join command, completed with its rank and all
-// addresses.
+// addresses. Embedded nodes join one after the other.
 func startWorkers(
 	ctx context.Context, n int, start func(context.Context) *exec.Cmd, join command,
 ) (_ *workerPool, err error) {
@@ -58,11 +58,38 @@ func startWorkers(
 		}
 		addrs = append(addrs, r.Addr)
 	}
+	if join.Do == "node" {
+		return w, w.formCluster(join)
+	}
 	_, err = w.broadcast(func(r ids.Rank) command {
 		join.Rank, join.Addrs = r, addrs
 		return join
 	})
 	return w, err
+}
+
+// formCluster sends the node command to each worker, with the token from the one before.
+func (w *workerPool) formCluster(join command) error {
+	for rank, p := range w.all {
+		join.Rank = ids.Rank(rank)
+		if err := p.enc.Encode(join); err != nil {
+			return fmt.Errorf("send command to member process: %w", err)
+		}
+		r, err := p.readReply()
+		if err != nil {
+			return err
+		}
+		join.Token = r.Token
+	}
+	return nil
+}
+
+// pids returns the process IDs of the workers.
+func (w *workerPool) pids() (all []int) {
+	for _, p := range w.all {
+		all = append(all, p.cmd.Process.Pid)
+	}
+	return all
 }
 
 // preferContextErr replaces a non-nil err with the error of ctx if ctx is done. Cancellation kills

@@ -49,6 +49,9 @@ type Status struct {
 	Replicas    int          `json:"replicas"`              // wanted copies of data; 0 while the node is starting
 	Rebalancing *Rebalancing `json:"rebalancing,omitempty"` // nil once the layout has settled
 
+	Programs           []Program `json:"programs,omitempty"`            // services and objects, by name
+	ProgramsIncomplete bool      `json:"programs_incomplete,omitempty"` // a group is down, or there are too many
+
 	Clients []Client `json:"clients,omitempty"` // the cluster's clients that are mounted or expired
 	Client  *Client  `json:"client,omitempty"`  // set if this process is a client mount; Node is then 0
 }
@@ -135,6 +138,21 @@ type Move struct {
 	Subgroups []ids.Subgroup `json:"subgroups"`
 	Bytes     int64          `json:"bytes"` // estimated size
 	Copied    int64          `json:"copied"`
+}
+
+// Program is a replicated service or object.
+type Program struct {
+	Name    string `json:"name"`
+	Kind    string `json:"kind"` // "service" or "object"
+	Summary string `json:"summary"`
+	Copies  []Copy `json:"copies"` // by node
+}
+
+// Copy is a process that runs a service or hosts an object.
+type Copy struct {
+	Node   ids.NodeID `json:"node"`
+	Ready  bool       `json:"ready"`  // it has the state
+	Status string     `json:"status"` // in its own words
 }
 
 // Ring is the usage of one sender's ring buffer, in bytes.

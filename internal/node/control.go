@@ -13,6 +13,7 @@ import (
 	"dfs/internal/node/membership"
 	"dfs/internal/node/rebalance"
 	"dfs/internal/node/replicas"
+	"dfs/internal/streams/hub"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/versionlog"
@@ -40,6 +41,7 @@ type controlAPI struct {
 	clients *clientBackend
 	tasks   *maintenance.Tasks
 	host    *replicas.Host
+	hub     *hub.Hub
 
 	placement *rebalance.Controller
 }

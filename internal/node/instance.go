@@ -124,7 +124,10 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 		return err
 	}
 	n.attachComponents(lastView)
-	return n.connect(listener)
+	if err := n.connect(listener); err != nil {
+		return err
+	}
+	return n.serveStreams()
 }
 
 // openMembership loads the roster and the credentials, and recovers from a lost view state.

@@ -85,7 +85,7 @@ var (
 
 // Describe implements prometheus.Collector.
 func (c *collector) Describe(out chan<- *prometheus.Desc) {
-	for _, d := range slices.Concat(allNodeMetrics, placementMetrics) {
+	for _, d := range slices.Concat(allNodeMetrics, placementMetrics, programMetrics) {
 		out <- d
 	}
 }
@@ -133,6 +133,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	}
 	c.collectReplication(st, gauge)
 	collectPlacement(st, gauge)
+	collectPrograms(st, gauge)
 	for _, r := range c.requests() {
 		upto := map[float64]uint64{}
 		for i, n := range r.Buckets {

@@ -36,6 +36,7 @@ func TestMetrics(t *testing.T) {
 			{Frontier: hlc.Timestamp(11 * time.Second)},
 			{Frontier: hlc.Timestamp(10 * time.Second), Gaining: []ids.NodeID{2}},
 		},
+		Programs:  []control.Program{{Name: "cache", Kind: "service", Copies: []control.Copy{{Ready: true}, {}}}},
 		Retention: &control.Retention{From: hlc.Timestamp(5 * time.Second), Snapshots: make([]control.Snapshot, 1)},
 	}
 	request := fusefs.RequestCount{Name: "lookup", Count: 3, Total: 10 * time.Second}
@@ -64,6 +65,8 @@ func TestMetrics(t *testing.T) {
 		dfs_peer_lag_seconds{peer="1"} 1.5
 		dfs_peer_lag_seconds{peer="2"} 0
 		dfs_peer_slow{cause="disk",peer="1"} 1
+		dfs_program_copies{kind="service",name="cache"} 2
+		dfs_program_ready_copies{kind="service",name="cache"} 1
 		dfs_readable_timestamp_seconds 10
 		dfs_request_duration_seconds_bucket{request="lookup",le="+Inf"} 3
 		dfs_request_duration_seconds_bucket{request="lookup",le="5"} 2

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/mountpoint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
+	"dfs/internal/sched"
 	"dfs/internal/streams/session"
 	"dfs/internal/watchdog"
 	"dfs/shards"
@@ -40,11 +41,16 @@ type Options struct {
 	// Watchdog enables the helper processes of package watchdog. The program must call
 	// watchdog.Main.
 	Watchdog bool
+	// Embedded leaves the memory limit and GOMAXPROCS to the program that calls Run.
+	Embedded bool
+	// Opened, if set, is called when an incarnation has recovered its storage, before it waits for a
+	// quorum.
+	Opened func()
 }
 
 // Run runs a node until ctx ends or the filesystem is unmounted, and returns nil after a graceful
 // shutdown. It starts a new incarnation after errors that it can repair, such as a corrupt index.
-// It sets the memory limit of the whole process.
+// Unless it is embedded, it sets the memory limit of the whole process.
 //
 // A node that fails expects to be restarted, and leaves a dead mount in place; see mounter.cover.
 func Run(ctx context.Context, c Config, o Options) (err error) {
@@ -54,7 +60,11 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 			err = errors.Join(err, mountpoint.DetachStale(c.Mount, c.Data))
 		}
 	}()
-	limitMemory(c.Memory, os.Getenv)
+	if o.Embedded {
+		sched.Disable()
+	} else {
+		limitMemory(c.Memory, os.Getenv)
+	}
 	ready := o.Ready
 	o.Ready = onceReady(ready)
 	rebuilds := 0 // first from the checkpoint, then without it; after that, assume a bad disk

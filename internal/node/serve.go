@@ -53,6 +53,9 @@ func (n *instance) serve(ctx context.Context) error {
 		hosting.Wait()
 	}()
 	n.api.gate.open()
+	if n.opts.Opened != nil {
+		n.opts.Opened()
+	}
 	server := n.mounter.resumeInherited()
 	if err := n.awaitFirstView(ctx, ended); err != nil {
 		stopped := ctx.Err() != nil && errors.Is(err, errs.Interrupted) // shut down while waiting
@@ -125,7 +128,9 @@ func (n *instance) supervise(ctx context.Context, server **fusefs.Server, ended 
 			if err := n.storage.index.Err(); err != nil {
 				return false, err // reads already fail, but the engine would notice only at its next commit
 			}
-			adjustMemoryLimit(n.cfg.Memory+idleRings(n.root)+streamBuffers(n.hub), *server)
+			if !n.opts.Embedded {
+				adjustMemoryLimit(n.cfg.Memory+idleRings(n.root)+streamBuffers(n.hub), *server)
+			}
 		case r := <-n.api.reloads:
 			err := n.upgrader.pause(r.ctx, *server)
 			r.done <- err

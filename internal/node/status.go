@@ -6,6 +6,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"sync"
 	"time"
 
 	"dfs/internal/control"
@@ -53,7 +54,12 @@ func (c *controlAPI) status(ctx context.Context) (*control.Status, error) {
 		return st, nil // the engine is stopping; return the partial status
 	}
 	c.addEngine(st, &engine)
+	var listing sync.WaitGroup // both wait for groups that are down
+	if st.Phase == control.Serving {
+		listing.Go(func() { addPrograms(ctx, c.hub, st) })
+	}
 	c.placement.AddStatus(ctx, st)
+	listing.Wait()
 	c.addFailures(st)
 	return st, nil
 }

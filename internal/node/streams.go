@@ -3,9 +3,13 @@ package node
 import (
 	"context"
 
+	"dfs/internal/control"
+	"dfs/internal/errs"
 	"dfs/internal/node/config"
 	"dfs/internal/node/replicas"
 	"dfs/internal/streams/hub"
+	"dfs/internal/streams/session"
+	"dfs/internal/streams/socket"
 )
 
 // openHub creates the hub of the streams, and attaches every replica to it. The root group's engine
@@ -14,6 +18,7 @@ func (n *instance) openHub() {
 	n.hub = hub.New(hub.Config{
 		Self: n.cfg.ID, Incarnation: n.data.Incarnation, Shards: n.data.Shards, Router: n.router, Logger: n.log,
 	})
+	n.api.hub = n.hub
 	n.hub.Attach(n.root) // it stops together with the hub
 	n.host.OnStart(func(r *replicas.Replica) func(context.Context) {
 		detach := n.hub.Attach(r.Replica)
@@ -22,6 +27,20 @@ func (n *instance) openHub() {
 			detach()
 		}
 	})
+}
+
+// serveStreams opens the socket on which other processes get sessions, once the node serves.
+func (n *instance) serveStreams() error {
+	server, err := socket.Serve(n.data.Path, func(ctx context.Context, handler session.Handler) (session.Session, error) {
+		if phase := n.api.gate.currentPhase(); phase != control.Serving {
+			return nil, errs.New(errs.Unavailable, "node %d is not serving: %s", n.cfg.ID, phase)
+		}
+		return n.hub.Dial(ctx, handler)
+	})
+	if err == nil {
+		n.cleanup.push("socket for streams", server.Close)
+	}
+	return err
 }
 
 // streamBuffers returns the memory to allow for the hub's buffers. They turn over quickly, so the Go

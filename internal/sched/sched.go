@@ -9,25 +9,32 @@ import (
 )
 
 var (
-	mu    sync.Mutex                      // serializes changes to GOMAXPROCS
-	fixed = os.Getenv("GOMAXPROCS") != "" // the user chose the value
+	mu    sync.Mutex                      // guards fixed, and serializes changes to GOMAXPROCS
+	fixed = os.Getenv("GOMAXPROCS") != "" // the user or the program chooses the value
 )
+
+// Disable makes all later calls of Reserve do nothing. It is for code that runs in another program.
+func Disable() {
+	mu.Lock()
+	defer mu.Unlock()
+	fixed = true
+}
 
 // Reserve raises GOMAXPROCS by count, the number of goroutines that will block in system calls,
 // until done is called. Changing GOMAXPROCS stops the world, so use it only for long-lived
 // goroutines.
 func Reserve(count int) (done func()) {
+	mu.Lock()
+	defer mu.Unlock()
 	if fixed {
 		return func() {}
 	}
-	add(count)
-	return sync.OnceFunc(func() { add(-count) })
-}
-
-func add(count int) {
-	mu.Lock()
-	defer mu.Unlock()
 	runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + count)
+	return sync.OnceFunc(func() {
+		mu.Lock()
+		defer mu.Unlock()
+		runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) - count)
+	})
 }
 
 // Yield offers the CPU to other threads, including those of other processes. See sched_yield(2).

@@ -98,7 +98,7 @@ var restrictedImports = map[string][]string{
 	"syscall": {
 		"internal/fabric/tcp", "internal/fabric/verbs", "nvm", "fusefs", "internal/node", "internal/devcluster",
 		"internal/control", "cmd/dfs", "internal/sched", "internal/watchdog", "internal/clientlink",
-		"internal/node/membership",
+		"internal/node/membership", "internal/streams/socket",
 	},
 }
 

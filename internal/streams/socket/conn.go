@@ -9,6 +9,8 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/tasks"
+
+	"golang.org/x/sys/unix"
 )
 
 const (
@@ -115,7 +117,7 @@ func (c *conn) flushLocked() {
 	out, written := c.takeLocked(), 0
 	c.mu.Unlock()
 	_ = c.raw.Write(func(fd uintptr) bool { // drain meets any error again
-		n, _ := syscall.SendmsgN(int(fd), out, nil, nil, syscall.MSG_NOSIGNAL)
+		n, _ := unix.SendmsgN(int(fd), out, nil, nil, unix.MSG_NOSIGNAL)
 		written = max(n, 0)
 		return true
 	})

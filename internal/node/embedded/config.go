@@ -1,0 +1,105 @@
+package embedded
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+
+	"dfs/internal/errs"
+	"dfs/internal/identity"
+	"dfs/internal/node/config"
+	"dfs/internal/node/datadir"
+	"dfs/internal/node/membership"
+)
+
+// Config has the fields of replicated.Config, which documents them.
+type Config struct {
+	Dir       string
+	Listen    string
+	Advertise string
+	Token     string
+	Cluster   string
+	Replicas  int
+	Zone      string
+	Fabric    string
+	Metrics   string
+	Logger    *slog.Logger
+}
+
+// prepare returns the node's configuration, after creating or joining a cluster if c.Dir has no node
+// yet (EM1). It reports whether the node then needs others that may not be running.
+func (c *Config) prepare(ctx context.Context) (_ config.Config, restart bool, err error) {
+	switch {
+	case c.Dir == "":
+		return config.Config{}, false, errs.New(errs.Invalid, "Config.Dir is empty: name a directory for the node's data")
+	case datadir.IsDataDir(c.Dir):
+		return c.load()
+	case c.Token != "" && c.Listen == "":
+		return config.Config{}, false, errs.New(errs.Invalid,
+			"Config.Token needs Config.Listen, the host:port at which the other nodes reach this one")
+	}
+	fresh := config.Config{Cluster: c.Cluster, Replicas: c.Replicas}
+	if c.override(&fresh); c.Listen == "" {
+		return fresh, false, nil
+	}
+	if err := fresh.Validate(); err != nil {
+		return fresh, false, err
+	}
+	if err := config.CheckDialable(fresh.WithDefaults().Advertised()); err != nil {
+		return fresh, false, errs.New(errs.Invalid,
+			"Config.Listen: %v; set Config.Advertise to the host:port at which other nodes reach this one", err)
+	}
+	var created *membership.Created
+	if c.Token == "" {
+		created, err = membership.Init(fresh)
+	} else {
+		created, err = membership.Join(ctx, c.Token, fresh)
+	}
+	if err != nil {
+		return fresh, false, err
+	}
+	return created.Config, false, nil
+}
+
+// load is prepare for a directory that has a node.
+func (c *Config) load() (_ config.Config, restart bool, _ error) {
+	id, err := datadir.ReadIdentity(c.Dir)
+	if err != nil {
+		return config.Config{}, false, err
+	}
+	if err := c.check(&id); err != nil {
+		return config.Config{}, false, err
+	}
+	stored, err := datadir.LoadConfig("", c.Dir, func(stored *config.Config) error {
+		stored.Cluster, stored.ID = cmp.Or(stored.Cluster, id.Cluster), cmp.Or(stored.ID, id.Node)
+		c.override(stored)
+		return nil
+	})
+	return stored, stored.Listen != "", err
+}
+
+// check fails if c asks for another cluster than the one that the directory belongs to.
+func (c *Config) check(id *datadir.Identity) error {
+	if id.Authority == "" && len(id.Members) == 1 && (c.Listen != "" || c.Token != "") {
+		return errs.New(errs.Invalid, "the node in %s was created without Config.Listen, and cannot become part of "+
+			"a cluster: choose a new directory", c.Dir)
+	}
+	if c.Token == "" && c.Cluster != "" && c.Cluster != id.Cluster {
+		return errs.New(errs.Invalid, "%s belongs to the cluster %q, and Config.Cluster is %q", c.Dir, id.Cluster, c.Cluster)
+	}
+	if c.Token == "" {
+		return nil
+	}
+	token, err := identity.ParseToken(c.Token)
+	if err == nil && token.Authority.String() != id.Authority {
+		err = errs.New(errs.Invalid, "%s belongs to another cluster than Config.Token: choose a new directory", c.Dir)
+	}
+	return err
+}
+
+// override copies the settings that may change from one start to the next.
+func (c *Config) override(to *config.Config) {
+	to.Data, to.Mount = c.Dir, ""
+	to.Listen, to.Advertise = cmp.Or(c.Listen, to.Listen), cmp.Or(c.Advertise, to.Advertise)
+	to.Zone, to.Fabric, to.Metrics = cmp.Or(c.Zone, to.Zone), cmp.Or(c.Fabric, to.Fabric), cmp.Or(c.Metrics, to.Metrics)
+}

@@ -1,0 +1,127 @@
+package embedded
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"runtime"
+	"runtime/debug"
+	"strings"
+	"testing"
+
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/streams"
+	"dfs/internal/streams/client"
+	"dfs/internal/streams/session"
+	"dfs/internal/streams/socket"
+	"dfs/tests/testenv"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func start(t *testing.T, c Config) *Node {
+	t.Helper()
+	n, err := Start(t.Context(), c)
+	must(t, err)
+	t.Cleanup(func() { n.Stop() })
+	return n
+}
+
+func connect(t *testing.T, dial session.Dialer) *client.Client {
+	c := client.New(client.Config{Dial: dial})
+	t.Cleanup(c.Close)
+	return c
+}
+
+var create = streams.Op{Code: streams.Create, Stream: streams.ID{Name: "kept"}}
+
+// EM1, EM2, EM3
+func TestCluster(t *testing.T) {
+	ctx, procs, limit := t.Context(), runtime.GOMAXPROCS(0), debug.SetMemoryLimit(-1)
+	var configs []Config
+	var nodes []*Node
+	for i := range 3 {
+		c := Config{Dir: t.TempDir(), Listen: testenv.FreeAddress(t)}
+		if i > 0 {
+			var err error
+			c.Token, err = Token(ctx, nodes[i-1].Dir)
+			must(t, err)
+		}
+		configs, nodes = append(configs, c), append(nodes, start(t, c))
+	}
+	attached := connect(t, socket.Dialer(nodes[0].Dir))
+	must(t, attached.Complete(ctx, &create))
+	if runtime.GOMAXPROCS(0) != procs || debug.SetMemoryLimit(-1) != limit {
+		t.Error("the nodes have changed GOMAXPROCS or the memory limit")
+	}
+
+	for _, n := range nodes {
+		must(t, n.Stop())
+	}
+	for i, c := range configs {
+		if nodes[i] = start(t, c); int(nodes[i].ID) != i+1 {
+			t.Errorf("node %d has restarted with the ID %d", i+1, nodes[i].ID)
+		}
+	}
+	for _, c := range []*client.Client{attached, connect(t, nodes[2].Dial)} {
+		_, err := c.State(ctx, create.Stream)
+		must(t, err)
+	}
+	if status, err := control.GetStatus(ctx, nodes[2].Dir); err != nil || status.Links != control.LinksTLS {
+		t.Errorf("status = %+v, %v", status, err)
+	}
+
+	must(t, Leave(ctx, nodes[2].Dir))
+	<-nodes[2].Done()
+	if _, err := connect(t, nodes[2].Dial).Session(ctx); !errors.Is(err, ErrStopped) {
+		t.Errorf("a session with a node that has left: got error %v", err)
+	}
+	if _, err := Start(ctx, configs[2]); err == nil || !strings.Contains(err.Error(), "left cluster") {
+		t.Errorf("starting a node that has left: got error %v", err)
+	}
+}
+
+// EM1
+func TestBadConfig(t *testing.T) {
+	alone, member := start(t, Config{Dir: t.TempDir()}), start(t, Config{Dir: t.TempDir(), Listen: testenv.FreeAddress(t)})
+	other := Config{Dir: t.TempDir(), Listen: testenv.FreeAddress(t)}
+	token, err := Token(t.Context(), start(t, other).Dir)
+	must(t, err)
+	fresh, full, free := filepath.Join(t.TempDir(), "new"), t.TempDir(), testenv.FreeAddress(t)
+	must(t, os.WriteFile(filepath.Join(full, "notes"), nil, 0o600))
+	for want, c := range map[string]Config{
+		"Config.Dir is empty":       {},
+		"in use by a running node":  {Dir: alone.Dir},
+		"is not empty":              {Dir: full},
+		"created without":           {Dir: alone.Dir, Listen: free},
+		"another cluster":           {Dir: member.Dir, Token: token},
+		"Config.Cluster is":         {Dir: member.Dir, Cluster: "photos"},
+		"needs Config.Listen":       {Dir: fresh, Token: token},
+		"token":                     {Dir: fresh, Listen: free, Token: "junk"},
+		"set Config.Advertise":      {Dir: fresh, Listen: "0.0.0.0:7940"},
+		"is in use on":              {Dir: fresh, Listen: other.Listen},
+		"replicas: 99":              {Dir: fresh, Replicas: 99},
+		`fabric: "pigeons" is none`: {Dir: fresh, Listen: free, Fabric: "pigeons"},
+	} {
+		if _, err := Start(t.Context(), c); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%+v: got error %v, want %q", c, err, want)
+		}
+	}
+	if _, err := os.Stat(fresh); err == nil {
+		t.Error("a rejected Config has created its directory")
+	}
+
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, err := Start(ctx, Config{Dir: fresh}); errs.KindOf(err) != errs.Interrupted {
+		t.Errorf("got error %v after cancellation", err)
+	}
+	must(t, connect(t, start(t, Config{Dir: fresh}).Dial).Complete(t.Context(), &create))
+}
