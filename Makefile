@@ -36,7 +36,11 @@ gotest := go test -count=1
 export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
+<<<<<<< Updated upstream
 .PHONY: help build package demo test check unit race cluster faults posix sim mutants bench peers lab lab-programs lint fuzz clean prepare prepare-race
+=======
+.PHONY: help build package demo test check unit race cluster faults posix sim mutants bench lab lab-programs lint fuzz clean shim prepare prepare-race
+>>>>>>> Stashed changes
 
 help: ## list the targets
 	@printf 'usage: make TARGET\n\n'
@@ -45,7 +49,7 @@ help: ## list the targets
 	@printf 'or for one test: DFS_SEED=N go test -run TEST ./PACKAGE\n'
 	@printf '\nstart with: make demo\n'
 
-build: prepare ## build bin/dfs
+build: shim ## build bin/dfs
 	@mkdir -p bin
 	$(verbs_build) go build $(verbs_tags) -ldflags '-X main.revision=$(REVISION)' -o bin/dfs ./cmd/dfs
 
@@ -71,14 +75,18 @@ test: ## all tests, below 10 minutes on 2 cores
 
 check: test lint race demo mutants ## everything that must pass before a commit; .ci/run adds faults, fuzz and lab
 
-unit: prepare ## package tests and policy checks
+unit: shim ## package tests and policy checks
 	@scripts/prepare fuse programs
 	$(gotest) -timeout 10m $$(go list ./... | grep -v -e /tests/cluster -e /tests/faults -e /tests/posix -e /tests/sim)
 
 # The pure cores have nothing that could race.
+<<<<<<< Updated upstream
 CONCURRENT := ./examples/... ./internal/bench/... ./cmd/... ./internal/control/... ./internal/devcluster/... ./internal/fabric/... ./internal/fsstore/... ./internal/client/... ./internal/guard/... ./internal/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/...
+=======
+CONCURRENT := ./internal/service/... ./internal/bench/... ./cmd/... ./internal/control/... ./internal/devcluster/... ./internal/fabric/... ./internal/fsstore/... ./internal/client/... ./internal/guard/... ./internal/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./nvm/... ./shards/... ./versionlog/...
+>>>>>>> Stashed changes
 
-race: prepare-race ## tests of the packages with goroutines under the race detector
+race: prepare-race shim ## tests of the packages with goroutines under the race detector
 	@scripts/prepare fuse programs
 	CGO_ENABLED=1 $(gotest) -race -short -timeout 15m $(CONCURRENT)
 
@@ -141,7 +149,11 @@ fuzz: prepare ## fuzz every decoder with FUZZTIME=5000x inputs, or for a time: F
 
 clean: ## remove build output
 	go clean -testcache
-	rm -rf bin
+	rm -rf bin internal/service/interpose/shim/*.so
+
+shim: prepare # the library that dfs embeds and preloads into replicated servers
+	@scripts/prepare cc
+	@internal/service/interpose/shim/build $$(go env GOHOSTARCH)
 
 prepare:
 	@scripts/prepare go git

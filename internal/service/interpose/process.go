@@ -1,0 +1,139 @@
+package interpose
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// A process is a running server and the pipes to its library.
+type process struct {
+	cmd      *exec.Cmd
+	input    *os.File
+	output   *os.File
+	lifeline *os.File // the kernel kills the server when this closes (IP2)
+	log      logTail
+
+	done chan struct{}
+	exit error // valid when done is closed
+}
+
+func startProcess(cfg *Config, argv []string) (*process, error) {
+	p := &process{done: make(chan struct{}), log: logTail{w: cfg.Log}}
+	inherited, err := p.connect()
+	defer closeAll(inherited...)
+	if err == nil {
+		p.cmd = &exec.Cmd{
+			Path:        cfg.Program.path,
+			Args:        argv,
+			Dir:         cfg.Dir,
+			Env:         append(environment(), "LD_PRELOAD="+cfg.Program.preload()),
+			Stdout:      &p.log,
+			Stderr:      &p.log,
+			ExtraFiles:  inherited,
+			SysProcAttr: &syscall.SysProcAttr{Setpgid: true}, // out of reach of the terminal's signals
+			WaitDelay:   time.Second,
+		}
+		err = p.cmd.Start()
+	}
+	if err != nil {
+		closeAll(p.input, p.output, p.lifeline)
+		return nil, fmt.Errorf("start %s: %w", cfg.Program.path, err)
+	}
+	go func() {
+		p.cmd.Wait()
+		p.exit = fmt.Errorf("%w (%v)%s", ErrExited, p.cmd.ProcessState, p.log.quote())
+		close(p.done)
+	}()
+	return p, nil
+}
+
+// preload returns the libraries to preload. jemalloc starts its threads through the definition of
+// pthread_create that follows its own place in the search order, so it has to come first.
+func (p *Program) preload() string {
+	const library, jemalloc = "/proc/self/fd/6", "libjemalloc.so.2"
+	if p.Identity[jemalloc] != "" {
+		return jemalloc + ":" + library
+	}
+	return library
+}
+
+// connect creates the pipes. It returns the server's descriptors 3 to 6: its input, output and
+// lifeline, and the library.
+func (p *process) connect() ([]*os.File, error) {
+	files := make([]*os.File, 4)
+	var errs [4]error
+	files[0], p.input, errs[0] = os.Pipe()
+	p.output, files[1], errs[1] = os.Pipe()
+	files[2], p.lifeline, errs[2] = os.Pipe()
+	files[3], errs[3] = libraryFile()
+	if err := errors.Join(errs[:]...); err != nil {
+		return files, err
+	}
+	for _, f := range files[:2] {
+		unix.FcntlInt(f.Fd(), unix.F_SETPIPE_SZ, maxOutput) // only for speed
+	}
+	return files, nil
+}
+
+// libraryFile returns the library as a file in memory, which no mount option keeps from executing.
+func libraryFile() (*os.File, error) {
+	lib, err := library()
+	if err != nil {
+		return nil, err
+	}
+	fd, err := unix.MemfdCreate("dfs-shim", unix.MFD_CLOEXEC)
+	if err != nil {
+		return nil, os.NewSyscallError("memfd_create", err)
+	}
+	f := os.NewFile(uintptr(fd), "dfs-shim")
+	_, err = f.Write(lib)
+	return f, err
+}
+
+// stop kills the process and waits for its end.
+func (p *process) stop() {
+	p.cmd.Process.Kill()
+	closeAll(p.input, p.output, p.lifeline)
+	<-p.done
+}
+
+func closeAll(files ...*os.File) {
+	for _, f := range files {
+		f.Close() // does nothing if f is nil or closed
+	}
+}
+
+// A logTail passes the server's log on and keeps its end.
+type logTail struct {
+	w    io.Writer
+	tail []byte
+}
+
+func (l *logTail) Write(p []byte) (int, error) {
+	const keep = 2048
+	l.tail = append(l.tail, p...)
+	l.tail = l.tail[max(0, len(l.tail)-keep):]
+	if l.w != nil {
+		l.w.Write(p) // the server's behavior must not depend on the result
+	}
+	return len(p), nil
+}
+
+// quote returns the last lines, for an error message. The process must have ended.
+func (l *logTail) quote() string {
+	text := string(bytes.TrimSpace(l.tail))
+	if text == "" {
+		return ""
+	}
+	lines := strings.Split(text, "\n")
+	return "; its log ends with:\n\t" + strings.Join(lines[max(0, len(lines)-6):], "\n\t")
+}

@@ -1,0 +1,180 @@
+// The library that package interpose preloads into a server. It replaces the functions of the C
+// library through which the outside world reaches a program, so that the server's behavior is a
+// function of the steps that it reads from its parent.
+//
+// Exactly one thread runs at a time (thread.c), so no state of the library needs a lock.
+#ifndef SHIM_H
+#define SHIM_H
+
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <poll.h>
+#include <pthread.h>
+#include <signal.h>
+#include <stdarg.h>
+#include <stdbool.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <sys/syscall.h>
+#include <sys/uio.h>
+#include <time.h>
+#include <unistd.h>
+
+// EXPORT marks a function that replaces the C library's. REAL(f) is the function that f replaces.
+#define EXPORT __attribute__((visibility("default")))
+#define REAL(f)                                                                                    \
+	({                                                                                         \
+		static __typeof__(&f) real_;                                                       \
+		if (!real_)                                                                        \
+			real_ = (__typeof__(&f))dlsym(RTLD_NEXT, #f);                              \
+		real_;                                                                             \
+	})
+
+// ALIAS exports f under a second name, such as that of its large-file variant.
+#define ALIAS(name, f) __asm__(".globl " #name "\n.set " #name ", " #f)
+
+#define MIN(a, b) ((a) < (b) ? (a) : (b))
+#define MAX(a, b) ((a) > (b) ? (a) : (b))
+
+static inline int fail(int error)
+{
+	errno = error;
+	return -1;
+}
+
+// channel.c: the exchange with the parent. wire.go describes the records.
+
+enum record_kind {
+	REC_HELLO = 1,
+	REC_BATCH,
+	REC_STEP,
+	REC_OPEN,
+	REC_DATA,
+	REC_CLOSE,
+	REC_COUNTER,
+	REC_STARTING,
+	REC_IDLE,
+};
+
+enum { FD_INPUT = 3, FD_OUTPUT, FD_LIFELINE, FD_LIBRARY };
+
+void start(void);
+void next_step(int64_t next_timer);
+void emit(enum record_kind kind, uint64_t arg, const struct iovec *iov, int count, size_t size);
+_Noreturn void die(const char *why);
+void *allocate(size_t size);
+
+// clock.c: time, in nanoseconds since 1970. All clocks show the same time.
+
+#define NEVER INT64_MAX
+#define MICROSECOND 1000LL
+#define MILLISECOND 1000000LL
+#define SECOND 1000000000LL
+
+extern int64_t now;
+extern int64_t horizon; // timers up to this time fire within the current step
+
+void clock_step(int64_t time);
+void note_progress(void);
+int64_t deadline_at(const struct timespec *time);
+int64_t deadline_in(const struct timespec *duration);
+
+// thread.c: the scheduler.
+
+void thread_start(void);
+void thread_forked(void);
+bool scheduled(void);
+bool wait_until(const void *address, int64_t deadline, bool (*ready)(void *), void *arg);
+int wake(const void *address, int limit);
+void yield(void);
+
+// wait_on blocks until address is woken, and returns true, or until the deadline.
+static inline bool wait_on(const void *address, int64_t deadline)
+{
+	return wait_until(address, deadline, NULL, NULL);
+}
+
+// sync.c
+
+long emulate_futex(uint32_t *word, int op, uint32_t value, const struct timespec *timeout);
+
+// random.c
+
+void random_start(const uint8_t seed[32]);
+void random_fill(void *buffer, size_t size);
+
+// process.c
+
+#define MAX_FILES 65536
+
+extern bool forked; // this process is a child of the server
+
+void process_start(uint64_t max_files);
+void set_counter(uint64_t current, uint64_t next);
+
+// file.c: descriptors that exist only in this library.
+
+enum file_kind { SOCKET, CONNECTION, PIPE, EVENTFD, EPOLL, RANDOM };
+
+struct file {
+	enum file_kind kind;
+	int references;
+	bool nonblocking;
+	struct watch *watches; // the epoll instances that watch this file
+
+	// CONNECTION and PIPE: the unread input is input[head:tail].
+	char *input;
+	size_t head, tail, capacity;
+	bool eof;          // no more input follows
+	bool shut;         // no more output follows
+	struct file *peer; // PIPE: the other end, until it is closed
+
+	// SOCKET and CONNECTION.
+	int type;
+	struct sockaddr_storage address;
+	socklen_t address_size;
+	uint64_t id;
+	struct file *next_in_bucket, *next_in_backlog;
+
+	uint64_t count; // EVENTFD
+
+	struct watch *first_ready, *last_ready; // EPOLL
+	int watched_listeners;
+};
+
+struct file *file_new(enum file_kind kind, bool nonblocking);
+struct file *file_of(int fd);
+int file_install(struct file *f);
+int file_pair(int fds[2], bool nonblocking);
+void file_release(struct file *f);
+void file_append(struct file *f, const void *data, size_t size);
+int file_events(struct file *f);
+ssize_t file_read(struct file *f, const struct iovec *iov, int count, int flags);
+ssize_t file_write(struct file *f, const struct iovec *iov, int count);
+void file_shut(struct file *f);
+
+// socket.c
+
+extern struct file *listener; // the socket at which connections arrive
+extern struct file *backlog;  // the connections that the server has not accepted yet
+extern bool serving;          // a thread has waited for a connection
+
+void connection_open(uint64_t id);
+void connection_data(uint64_t id, const void *data, size_t size);
+void connection_eof(uint64_t id);
+void connection_forget(struct file *f);
+
+// poll.c
+
+extern int idle_polls; // polls since the last input or output
+
+void notify(struct file *f);
+void unwatch(struct file *f);
+
+#endif

@@ -1,0 +1,154 @@
+package interpose
+
+import (
+	"bufio"
+	"encoding/binary"
+	"fmt"
+	"io"
+)
+
+// The library and this package exchange records over two pipes. A record is a header and a payload.
+// The header holds the kind (4 bytes), the payload's size (4) and an argument (8), little-endian.
+const (
+	recordHello    = iota + 1 // in: the time; the limit on open files (8) and the seed. Out: empty
+	recordBatch               // in: the size of the batch, including this header
+	recordStep                // in: the time
+	recordOpen                // in: the connection
+	recordData                // in and out: the connection; data
+	recordClose               // in and out: the connection
+	recordCounter             // in: the value of a variable of the server; its new value (8)
+	recordStarting            // out: like recordIdle, but the server awaits no connection yet
+	recordIdle                // out: the step has ended; the time of the next timer
+
+	headerSize = 16
+	maxPayload = 1 << 30
+
+	// maxOutput is the size of the parts in which Config.Output receives a larger write.
+	maxOutput = 256 << 10
+)
+
+type header struct {
+	kind, size uint32
+	arg        uint64
+}
+
+func parseHeader(b []byte) header {
+	return header{binary.LittleEndian.Uint32(b), binary.LittleEndian.Uint32(b[4:]), binary.LittleEndian.Uint64(b[8:])}
+}
+
+func (h header) append(b []byte) []byte {
+	b = binary.LittleEndian.AppendUint32(b, h.kind)
+	b = binary.LittleEndian.AppendUint32(b, h.size)
+	return binary.LittleEndian.AppendUint64(b, h.arg)
+}
+
+// A Batch is a sequence of steps. The zero value is empty. Open, Data and Close add an event to the
+// last step, and panic if there is none.
+type Batch struct {
+	records []byte
+	steps   int
+}
+
+// Step begins a step at a time in Unix nanoseconds. The server's clock never goes back, whatever
+// the time. A step without events only fires timers.
+func (b *Batch) Step(time int64) {
+	if b.steps == 0 {
+		b.records = header{}.append(b.records[:0]) // filled in by encode
+	}
+	b.steps++
+	b.add(recordStep, uint64(time), nil)
+}
+
+// Open adds a new connection. The caller chooses conn, below 1<<63, and never uses it again with
+// the same Server.
+func (b *Batch) Open(conn uint64) { b.add(recordOpen, conn, nil) }
+
+// Data adds a copy of p to the input of a connection. It is ignored if the connection is unknown or
+// either side has closed it.
+func (b *Batch) Data(conn uint64, p []byte) {
+	for len(p) > 0 {
+		n := min(len(p), maxPayload)
+		b.add(recordData, conn, p[:n])
+		p = p[n:]
+	}
+}
+
+// Close ends the input of a connection. The server can still write to it until it closes it too.
+func (b *Batch) Close(conn uint64) { b.add(recordClose, conn, nil) }
+
+// Steps returns the number of steps.
+func (b *Batch) Steps() int { return b.steps }
+
+// Size returns the size of the batch in bytes.
+func (b *Batch) Size() int { return len(b.records) }
+
+// Reset empties the batch. It keeps up to 4 MiB of memory for reuse.
+func (b *Batch) Reset() {
+	if cap(b.records) > 4<<20 {
+		b.records = nil
+	}
+	b.records, b.steps = b.records[:0], 0
+}
+
+func (b *Batch) add(kind uint32, arg uint64, payload []byte) {
+	if b.steps == 0 {
+		panic("interpose: event outside a step")
+	}
+	b.records = append(header{kind, uint32(len(payload)), arg}.append(b.records), payload...)
+}
+
+// all iterates over the records of the batch and their payloads.
+func (b *Batch) all(yield func(header, []byte) bool) {
+	for rest := b.records; len(rest) > 0; {
+		h := parseHeader(rest)
+		end := headerSize + int(h.size)
+		if !yield(h, rest[headerSize:end]) {
+			return
+		}
+		rest = rest[end:]
+	}
+}
+
+func (b *Batch) encode() []byte {
+	header{kind: recordBatch, arg: uint64(len(b.records))}.append(b.records[:0])
+	return b.records
+}
+
+// A decoder reads the library's records.
+type decoder struct {
+	r    *bufio.Reader
+	rest header // of a record that has been returned in part
+}
+
+func newDecoder(r io.Reader) *decoder { return &decoder{r: bufio.NewReaderSize(r, maxOutput)} }
+
+// next returns the next record, or the next maxOutput bytes of it. The payload is valid until the
+// next call.
+func (d *decoder) next() (header, []byte, error) {
+	if d.rest.size == 0 {
+		b, err := d.take(headerSize)
+		if err != nil {
+			return header{}, nil, err
+		}
+		d.rest = parseHeader(b)
+	}
+	h := d.rest
+	switch {
+	case h.kind == recordData:
+	case h.size == 0 && (h.kind == recordHello || h.kind == recordClose || h.kind == recordStarting || h.kind == recordIdle):
+	default:
+		return header{}, nil, fmt.Errorf("malformed record of kind %d and size %d", h.kind, h.size)
+	}
+	h.size = min(h.size, maxOutput)
+	d.rest.size -= h.size
+	payload, err := d.take(int(h.size))
+	return h, payload, err
+}
+
+func (d *decoder) take(n int) ([]byte, error) {
+	b, err := d.r.Peek(n)
+	if err == nil {
+		_, err = d.r.Discard(n)
+	}
+	return b, err
+}
