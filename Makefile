@@ -36,11 +36,7 @@ gotest := go test -count=1
 export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
-<<<<<<< Updated upstream
-.PHONY: help build package demo test check unit race cluster faults posix sim mutants bench peers lab lab-programs lint fuzz clean prepare prepare-race
-=======
-.PHONY: help build package demo test check unit race cluster faults posix sim mutants bench lab lab-programs lint fuzz clean shim prepare prepare-race
->>>>>>> Stashed changes
+.PHONY: help build package demo test check unit race cluster faults posix sim mutants bench peers lab lab-programs lint fuzz clean shim prepare prepare-race
 
 help: ## list the targets
 	@printf 'usage: make TARGET\n\n'
@@ -80,11 +76,7 @@ unit: shim ## package tests and policy checks
 	$(gotest) -timeout 10m $$(go list ./... | grep -v -e /tests/cluster -e /tests/faults -e /tests/posix -e /tests/sim)
 
 # The pure cores have nothing that could race.
-<<<<<<< Updated upstream
-CONCURRENT := ./examples/... ./internal/bench/... ./cmd/... ./internal/control/... ./internal/devcluster/... ./internal/fabric/... ./internal/fsstore/... ./internal/client/... ./internal/guard/... ./internal/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/...
-=======
-CONCURRENT := ./internal/service/... ./internal/bench/... ./cmd/... ./internal/control/... ./internal/devcluster/... ./internal/fabric/... ./internal/fsstore/... ./internal/client/... ./internal/guard/... ./internal/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./nvm/... ./shards/... ./versionlog/...
->>>>>>> Stashed changes
+CONCURRENT := ./examples/... ./internal/bench/... ./cmd/... ./internal/control/... ./internal/devcluster/... ./internal/fabric/... ./internal/fsstore/... ./internal/client/... ./internal/guard/... ./internal/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/...
 
 race: prepare-race shim ## tests of the packages with goroutines under the race detector
 	@scripts/prepare fuse programs
