@@ -1,0 +1,53 @@
+package object
+
+import (
+	"bytes"
+	"reflect"
+	"testing"
+
+	"dfs/internal/errs"
+	"dfs/internal/streams"
+	"dfs/internal/streams/client"
+)
+
+// OB6
+func FuzzRequest(f *testing.F) {
+	f.Add((&request{verb: verbQueryTime, stream: streamOf("a", 3), at: streams.Position{Time: 7}, arg: []byte("x")}).encode())
+	f.Add((&request{verb: verbFetch, stream: streamOf("a", 0), handle: 1, chunk: 1 << 44}).encode())
+	long := make([]byte, client.ChunkBytes+1)
+	f.Fuzz(func(t *testing.T, b []byte) {
+		n := &Node{responses: responses{handles: 1, pending: []*response{{handle: 1, data: long}}}}
+		_, handleErr := n.handle(t.Context(), b)
+		q, err := decodeRequest(b)
+		if err != nil {
+			if errs.KindOf(handleErr) != errs.Invalid {
+				t.Fatalf("a malformed request yields %v", handleErr)
+			}
+			return
+		}
+		if again, err := decodeRequest(q.encode()); err != nil || !reflect.DeepEqual(again, q) {
+			t.Fatalf("%+v becomes %+v, %v", q, again, err)
+		}
+	})
+}
+
+func FuzzReplies(f *testing.F) {
+	f.Add(appendReply(appendReply(nil, Reply{Data: []byte("a")}), Reply{Status: Panicked}), byte(2))
+	f.Fuzz(func(t *testing.T, b []byte, n byte) {
+		if replies, err := decodeReplies(b, int(n)); err == nil && len(replies) != int(n) {
+			t.Fatalf("got %d replies, want %d", len(replies), n)
+		}
+	})
+}
+
+func FuzzRoster(f *testing.F) {
+	f.Add(spec{Type: "t", Shards: 2, Replicas: AllHosts}.op("a").Spec, []byte(`{"updates":[1,1],"local":"Aw=="}`))
+	f.Fuzz(func(t *testing.T, encoded, info []byte) {
+		if s, err := decodeSpec("a", encoded); err == nil {
+			members := streams.Members{{ID: streams.MemberID{Node: 1}, Info: info}, {Info: bytes.ToUpper(info)}}
+			if v := newView(streams.Position{}, members, s.Shards, s.Replicas); len(v.Shards) != s.Shards {
+				t.Fatalf("the map has %d of %d shards", len(v.Shards), s.Shards)
+			}
+		}
+	})
+}
