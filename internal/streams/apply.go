@@ -92,6 +92,8 @@ func (c *change) append() errs.Kind {
 	value, _ := c.w.Get(key)
 	s := decodeSender(value)
 	switch {
+	case o.CreatedBy != 0 && c.head.created > o.CreatedBy:
+		return errs.NotFound
 	case o.Volatile != c.head.volatile || o.Count > c.data.Len:
 		return errs.Invalid
 	case o.Counter <= s.counter && s.counter-o.Counter < uint64(len(s.recent)): // ST2

@@ -26,7 +26,8 @@ const (
 	Create Code = 1 + iota
 	// Append (Sender, Counter, Count, Volatile; data) appends a batch. It fails with errs.Stale unless
 	// Counter follows the sender's last one or repeats one of the last Window (ST2), and with
-	// errs.WouldBlock if the stream is volatile and has no ready member.
+	// errs.WouldBlock if the stream is volatile and has no ready member. If CreatedBy is set, a stream
+	// that was created after that time does not count as existing.
 	Append
 	// Join (Member, Info) makes a session the last member, which is not ready. If no other member of a
 	// volatile stream is ready, it begins a new epoch instead, as a ready member. Join fails with
@@ -75,6 +76,8 @@ type Op struct {
 	Counter uint64 // counts a sender's batches from 1
 	Count   int    // messages in the batch, at least 1
 
+	CreatedBy hlc.Timestamp
+
 	Member MemberID
 	Ready  bool
 	Info   []byte
@@ -107,7 +110,7 @@ func (o *Op) Encode() []byte {
 	case Create:
 		b = codec.AppendBool(codec.AppendBytes(b, o.Spec), o.Replace)
 	case Append:
-		b = codec.AppendUvarints(b, o.Sender, o.Counter, uint64(o.Count))
+		b = codec.AppendUvarints(b, o.Sender, o.Counter, uint64(o.Count), uint64(o.CreatedBy))
 	case Join, Update, Leave:
 		b = binary.AppendUvarint(appendMember(b, Member{ID: o.Member, Ready: o.Ready, Info: o.Info}), o.Epoch)
 	case Chunk:
@@ -129,6 +132,7 @@ func DecodeOp(op []byte) (o Op, err error) {
 		o.Spec, o.Replace = d.Bytes(MaxSpec), d.Bool()
 	case Append:
 		o.Sender, o.Counter, o.Count = d.Uvarint(), d.Uvarint(), int(d.Uint32())
+		o.CreatedBy = hlc.Timestamp(d.Uvarint())
 		d.Require(o.Sender != 0 && o.Counter != 0 && o.Count > 0)
 	case Join, Update, Leave:
 		m := readMember(&d)

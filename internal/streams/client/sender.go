@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"dfs/internal/errs"
+	"dfs/internal/hlc"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
 	"dfs/internal/tasks"
@@ -23,6 +24,9 @@ const (
 type SenderConfig struct {
 	Stream   streams.ID
 	Volatile bool // as the stream was created
+	// CreatedBy, unless it is 0, keeps the messages out of a stream that replaces the intended one:
+	// they fail with errs.NotFound if the stream was created after this time.
+	CreatedBy hlc.Timestamp
 
 	// BatchBytes is the size at which a batch is full. A full batch is sent if the window allows it,
 	// and any other one only when no batch is outstanding.
@@ -204,7 +208,7 @@ func (s *Sender) submitLocked(session session.Session, b *Batch) {
 	s.inFlight++
 	s.lent = b
 	data, op := b.data, streams.Op{
-		Code: streams.Append, Stream: s.cfg.Stream, Volatile: s.cfg.Volatile,
+		Code: streams.Append, Stream: s.cfg.Stream, Volatile: s.cfg.Volatile, CreatedBy: s.cfg.CreatedBy,
 		Sender: s.id, Counter: s.counter + uint64(s.sent), Count: b.count,
 	}
 	done := func(r streams.Result, err error) { s.answered(b, r.Position, err) }

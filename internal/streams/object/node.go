@@ -86,11 +86,11 @@ func (n *Node) Open(ctx context.Context, typ *Type, name string, options Options
 	if err := cmp.Or(streams.CheckName(name), options.check()); err != nil {
 		return nil, err
 	}
-	s, roster, err := n.ensure(ctx, typ, name, &options)
+	s, created, err := n.ensure(ctx, typ, name, &options)
 	if err != nil {
 		return nil, err
 	}
-	o := newObject(n, typ, name, s, roster.Created, options)
+	o := newObject(n, typ, name, s, created, options)
 	if err := n.start(o); err != nil {
 		return nil, err
 	}

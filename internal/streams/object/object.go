@@ -75,7 +75,7 @@ type Object struct {
 	typ     *Type
 	name    string
 	spec    spec
-	created hlc.Timestamp // of the roster, which tells the object from a later one with its name
+	created hlc.Timestamp // of its last stream, which tells it from a later object with its name
 	options Options
 	shards  []*Shard
 

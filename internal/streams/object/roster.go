@@ -60,7 +60,7 @@ func (o *Object) followRosterIn(s session.Session) error {
 	if err != nil {
 		return err
 	}
-	if current, _ := decodeSpec(o.name, state.Spec); state.Created != o.created || current.Deleting {
+	if current, _ := decodeSpec(o.name, state.Spec); state.Created > o.created || current.Deleting {
 		return errs.NotFound
 	}
 	entries := []streams.Entry{{Position: state.Head, Members: state.Members, Epoch: state.Epoch}}

@@ -52,7 +52,7 @@ type Future struct {
 // Send sends an update. It fails with errs.TooLarge beyond MaxArg, and with errs.NotSupported if a
 // host lacks the method. After an error nothing was sent.
 func (s *Shard) Send(ctx context.Context, method Method, arg []byte) (Future, error) {
-	if err := checkArg(arg); err != nil {
+	if err := checkCall(ctx, arg); err != nil {
 		return Future{}, err
 	}
 	if err := s.checkUpdate(ctx, method); err != nil {
@@ -71,7 +71,10 @@ func (s *Shard) Send(ctx context.Context, method Method, arg []byte) (Future, er
 	return Future{s, batch, index}, nil
 }
 
-func checkArg(arg []byte) error {
+func checkCall(ctx context.Context, arg []byte) error {
+	if ctx.Err() != nil {
+		return tasks.Interrupted(ctx)
+	}
 	if len(arg) > MaxArg {
 		return errs.New(errs.TooLarge, "the argument has %d bytes, and the limit is %d; send it in parts", len(arg), MaxArg)
 	}
@@ -104,7 +107,9 @@ func (s *Shard) openSender() (*client.Sender, error) {
 	defer s.mu.Unlock()
 	o := s.object
 	if s.sender.Load() == nil && o.Err() == nil {
-		s.sender.Store(o.node.client.NewSender(client.SenderConfig{Stream: s.id, Volatile: o.spec.Volatile, Finish: s.collect}))
+		s.sender.Store(o.node.client.NewSender(client.SenderConfig{
+			Stream: s.id, Volatile: o.spec.Volatile, CreatedBy: o.created, Finish: s.collect,
+		}))
 	}
 	return s.sender.Load(), o.Err()
 }
@@ -224,7 +229,7 @@ type Query struct {
 // errs.Stale if the state does not exist yet or any longer, and errs.Moved if Query.Member is no
 // ready member.
 func (s *Shard) Query(ctx context.Context, query Query) (_ Reply, err error) {
-	if err := cmp.Or(checkArg(query.Arg), s.object.Err()); err != nil {
+	if err := cmp.Or(checkCall(ctx, query.Arg), s.object.Err()); err != nil {
 		return Reply{}, err
 	}
 	ctx, release := s.object.bound(ctx)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"dfs/internal/errs"
+	"dfs/internal/hlc"
 	"dfs/internal/streams"
 )
 
@@ -67,23 +68,23 @@ func errDeleting(name string) error {
 	return errs.New(errs.Busy, "object %q is being deleted; if that was interrupted, delete it again", name)
 }
 
-// ensure returns the specification of an object, which a host creates if necessary, and the state of
-// its roster.
-func (n *Node) ensure(ctx context.Context, typ *Type, name string, o *Options) (spec, streams.State, error) {
+// ensure returns the specification of an object, which a host creates if necessary, and the time at
+// which its last stream was created.
+func (n *Node) ensure(ctx context.Context, typ *Type, name string, o *Options) (spec, hlc.Timestamp, error) {
 	wanted := spec{
 		Type: typ.Name, Shards: cmp.Or(o.Shards, 1), Replicas: cmp.Or(o.Replicas, DefaultReplicas), Volatile: o.Volatile,
 	}
 	roster, err := n.client.State(ctx, rosterOf(name))
 	if errs.KindOf(err) == errs.NotFound {
 		if o.Client {
-			return spec{}, roster, errs.New(errs.NotFound, "object %q does not exist; a host must open it first", name)
+			return spec{}, 0, errs.New(errs.NotFound, "object %q does not exist; a host must open it first", name)
 		}
 		if err = n.client.Complete(ctx, wanted.op(name)); err == nil || errs.KindOf(err) == errs.Exists {
 			roster, err = n.client.State(ctx, rosterOf(name))
 		}
 	}
 	if err != nil {
-		return spec{}, roster, err
+		return spec{}, 0, err
 	}
 	s, err := decodeSpec(name, roster.Spec)
 	wanted.Shards, wanted.Replicas = cmp.Or(o.Shards, s.Shards), cmp.Or(o.Replicas, s.Replicas)
@@ -96,24 +97,25 @@ func (n *Node) ensure(ctx context.Context, typ *Type, name string, o *Options) (
 		err = errs.New(errs.Exists, "object %q exists with {%s}, not {%s}; open it as it is, or delete it",
 			name, s.describe(), wanted.describe())
 	default:
-		err = n.ensureShards(ctx, name, s)
+		last, err := n.ensureShards(ctx, name, s)
+		return s, last.Created, err
 	}
-	return s, roster, err
+	return s, 0, err
 }
 
-// ensureShards creates the streams of the shards in ascending order, unless the last one exists.
-func (n *Node) ensureShards(ctx context.Context, name string, s spec) error {
-	_, err := n.client.State(ctx, streamOf(name, s.Shards-1))
+// ensureShards creates the streams of the shards in ascending order, and returns the last one.
+func (n *Node) ensureShards(ctx context.Context, name string, s spec) (streams.State, error) {
+	last, err := n.client.State(ctx, streamOf(name, s.Shards-1))
 	if errs.KindOf(err) != errs.NotFound {
-		return err
+		return last, err
 	}
 	for shard := range s.Shards {
 		create := streams.Op{Code: streams.Create, Stream: streamOf(name, shard), Volatile: s.Volatile}
 		if err := n.client.Complete(ctx, &create); err != nil {
-			return err
+			return last, err
 		}
 	}
-	return nil
+	return n.client.State(ctx, streamOf(name, s.Shards-1))
 }
 
 // Delete deletes an object with its history. It fails with errs.NotFound, or with errs.Busy while the
