@@ -10,6 +10,7 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/objects"
+	"dfs/internal/streams"
 	"dfs/namespace"
 	"dfs/shards/router"
 )
@@ -137,6 +138,10 @@ func (w *world) dataCases() (all []opCase) {
 		}
 	}
 	add("write to a future inode", shardOf(1000), objects.Write{Ino: 1000}, 5, outcomes{stale, readOnly, stale})
+	for code := streams.Create; code <= streams.Delete; code++ {
+		op := &streams.Op{Code: code, Stream: streams.ID{Name: "a"}, Sender: 1, Counter: 1, Count: 1}
+		add(code.String()+" a stream", 1, op, 0, outcomes{invalid, invalid, invalid})
+	}
 	add("purge", 1, objects.Purge{}, 0, inside)
 	add("stray data", 1, objects.Purge{}, 5, outcomes{invalid, readOnly, invalid})
 	return all

@@ -152,6 +152,13 @@ func (w *world) readCases() (all []readCase) {
 	home := namespace.DirentKey(w.inos["/home"], "")
 	get("the parent of the root", 0, namespace.InodeKey(ids.RootIno), full)
 	get("node counter", 0, []byte("n"), neither)
+	stream := []byte("t\x01a\x00\x00p")
+	get("the specification of a stream", 1, stream, neither)
+	for _, access := range []router.Access{router.AccessScan, router.AccessHistory, router.AccessHistoryKeys} {
+		all = append(all, readCase{"streams", router.Request{Access: access, Sub: 1, Key: stream, End: []byte("u")}, neither})
+	}
+	into := router.Request{Access: router.AccessScan, Sub: 1, Key: []byte("s"), End: []byte("u")}
+	all = append(all, readCase{"into the streams", into, neither})
 	get("short key", 0, []byte("i"), full)
 	scan("into the next directory", home, namespace.DirentKey(w.inos["/home"]+1, "z"), full)
 	scan("all entries", home, []byte("e"), full)

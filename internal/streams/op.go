@@ -102,6 +102,11 @@ func Grows(op []byte) bool {
 	return len(op) > 1 && op[0] == opPrefix && (Code(op[1]) == Create || Code(op[1]) == Append || Code(op[1]) == Chunk)
 }
 
+// Shrinks reports whether op is a Trim or a Delete.
+func Shrinks(op []byte) bool {
+	return len(op) > 1 && op[0] == opPrefix && (Code(op[1]) == Trim || Code(op[1]) == Delete)
+}
+
 // Encode returns the operation to submit.
 func (o *Op) Encode() []byte {
 	b := append(make([]byte, 0, 48+len(o.Stream.Name)+len(o.Spec)+len(o.Info)), opPrefix, byte(o.Code))

@@ -55,6 +55,7 @@ type conn struct {
 
 	lease   lease
 	seen    ids.Version // highest version written or read
+	adopted ids.Version // highest version that the other end of a CallNode had written or read
 	durable ids.Version // highest version known to be durable
 }
 
@@ -140,8 +141,8 @@ func (c *conn) openLocked() {
 	}
 	c.startLocked(gateway)
 	q := request{verb: verbOpen, id: c.sessionID}
-	if c.seen > c.durable {
-		q.version = c.seen
+	if seen := max(c.seen, c.adopted); seen > c.durable {
+		q.version = seen
 	}
 	c.sendLocked(q)
 }

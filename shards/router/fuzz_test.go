@@ -26,7 +26,13 @@ func FuzzMessage(f *testing.F) {
 		text: "t", body: []byte("b"), rows: []group.Row{{Key: []byte("k")}}, more: true,
 		changes: []group.Change{{Op: []byte("op"), Keys: []uint64{1}}},
 	}).encode())
+	f.Add((&nodeMessage{verb: verbNodeReply, id: 1, depends: []dependency{{1, 2}}, body: []byte("b")}).encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
+		if m, err := decodeNodeMessage(b); err == nil {
+			if again, err := decodeNodeMessage(m.encode()); err != nil || !reflect.DeepEqual(m, again) {
+				t.Fatalf("call %+v became %+v, %v", m, again, err)
+			}
+		}
 		if q, err := decodeRequest(b, 3); err == nil {
 			if again, err := decodeRequest(q.encode(), 3); err != nil || !reflect.DeepEqual(q, again) {
 				t.Fatalf("request %+v became %+v, %v", q, again, err)

@@ -97,8 +97,9 @@ func (r *Router) adoptLocked(m *nodeMessage) {
 	for _, d := range m.depends {
 		if _, exists := r.table.Load().Nodes[d.group]; exists || d.group == group.Root {
 			c := r.connLocked(d.group)
-			r.Programs().dependLocked(c, d.version)
-			c.wantLocked()
+			g := r.Programs().groupLocked(c)
+			g.depends, c.adopted = max(g.depends, d.version), max(c.adopted, d.version)
+			c.wantLocked() // the next session checks that the group has not lost it
 		}
 	}
 }

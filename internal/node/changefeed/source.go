@@ -11,6 +11,7 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/node/remote"
+	"dfs/internal/streams"
 	"dfs/shards/group"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
@@ -34,7 +35,11 @@ type mark struct {
 // Attach adds a local replica whose engine has not started. The caller must call detach once the
 // engine has stopped.
 func (f *Feed) Attach(r *group.Replica, log *versionlog.Log) (detach func()) {
-	r.Engine.OnApply(func(ids.Subgroup, ids.NodeID, hlc.Timestamp, []byte) { f.watchers.wake() })
+	r.Engine.OnApply(func(_ ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []byte) {
+		if inner, _, _ := group.Unwrap(op); !streams.IsOp(inner) {
+			f.watchers.wake()
+		}
+	})
 	f.sources.Store(r, &source{Replica: r, log: log})
 	return func() { f.sources.Delete(r) }
 }

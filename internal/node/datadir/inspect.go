@@ -153,6 +153,7 @@ func (i *Inspection) CheckState(report func(problem string)) error {
 				namespace.Check(x.At(sub, hlc.Latest), report)
 			default:
 				objects.Check(x.At(sub, hlc.Latest), report)
+				streams.Check(x.At(sub, hlc.Latest), report)
 			}
 		}
 	})

@@ -6,21 +6,24 @@ import (
 	"time"
 
 	"dfs/internal/control"
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/retention"
+	"dfs/internal/streams"
 	"dfs/namespace"
 	"dfs/shards"
 	"dfs/shards/group"
 )
 
 const (
-	gcPollPeriod  = time.Second    // how often to check whether a run is due
-	gcIdleFactor  = 10             // pause after a run, as a multiple of its duration
-	gcRate        = 64 << 20       // bytes per second, unless disk space is low
-	gcMaxInterval = 24 * time.Hour // records also expire by age (shards.Config.CatchUp)
+	gcPollPeriod  = time.Second     // how often to check whether a run is due
+	gcIdleFactor  = 10              // pause after a run, as a multiple of its duration
+	gcRate        = 64 << 20        // bytes per second, unless disk space is low
+	gcMaxInterval = 24 * time.Hour  // records also expire by age (shards.Config.CatchUp)
+	gcQuietPeriod = 5 * time.Second // without a trim of a stream, after which a thorough run follows
 )
 
 // gcRoots determines which data a run must preserve.
@@ -30,6 +33,23 @@ type gcRoots struct {
 	trims    uint64
 	stamp    uint64 // of the node's copy of the rules, if the run uses it
 	drops    uint64 // see worker.drops
+
+	streamTrim hlc.Timestamp // see worker.streamTrim
+	quietTrim  hlc.Timestamp // the same, if gcQuietPeriod has passed since
+}
+
+// needsThorough reports whether a shard was dropped or the trimming of streams has paused. While it
+// goes on, the rest of a segment is likely to die soon, and compacting it early would be a waste.
+func (r *gcRoots) needsThorough(last *gcRoots) bool {
+	return r.drops != last.drops || r.quietTrim > last.quietTrim
+}
+
+// noteStreamTrim makes a run due if an operation has trimmed a stream, or has imported one that was.
+func (w *worker) noteStreamTrim(sub ids.Subgroup, _ ids.NodeID, at hlc.Timestamp, op []byte) {
+	inner, _, ok := group.Unwrap(op)
+	if (!ok || streams.Shrinks(inner)) && sub != ids.Namespace && streams.HasGarbage(w.Index, sub) {
+		w.streamTrim.Store(int64(at))
+	}
 }
 
 // lastRun describes the previous run, to schedule the next.
@@ -60,7 +80,10 @@ func (t *Tasks) LastGC() *control.GC { return t.lastGC.Load() }
 
 // roots returns what a run would have to preserve. copied is nil if the replica has the namespace.
 func (w *worker) roots(ctx context.Context) (current gcRoots, copied index.Reader) {
-	current = gcRoots{pins: w.Engine.Pins(), drops: w.drops.Load()}
+	current = gcRoots{pins: w.Engine.Pins(), drops: w.drops.Load(), streamTrim: hlc.Timestamp(w.streamTrim.Load())}
+	if w.now()-current.streamTrim > hlc.Timestamp(gcQuietPeriod) {
+		current.quietTrim = current.streamTrim
+	}
 	names := w.Engine.Applied(ids.Namespace)
 	if !w.State(ids.Namespace).Readable() {
 		rules := w.rules.recent(ctx)
@@ -96,7 +119,7 @@ func (w *worker) hasDropped() bool {
 }
 
 // runGC schedules and throttles the engine's garbage collection, which frees the space of expired
-// history and of dropped shards by log compaction, until ctx ends.
+// history, of trimmed streams and of dropped shards by log compaction, until ctx ends.
 func (w *worker) runGC(ctx context.Context) {
 	last := lastRun{thorough: w.hasDropped()}
 	var deadRows int64 // bytes deleted from the index since it was compacted
@@ -110,7 +133,7 @@ func (w *worker) runGC(ctx context.Context) {
 		if s == nil {
 			continue
 		}
-		s.Thorough = last.thorough || current.drops != last.drops
+		s.Thorough = last.thorough || current.needsThorough(&last.gcRoots)
 		err := w.collect(ctx, s)
 		deadRows += s.RowBytes
 		if err == nil {
@@ -126,7 +149,8 @@ func (w *worker) runGC(ctx context.Context) {
 		current.retained, current.pins, current.trims = s.Retained, s.Pins, s.Trims
 		last = lastRun{
 			gcRoots: current, began: began, idleUntil: time.Now().Add(idle),
-			free: max(disk.Available, w.disk().Available), unfinished: s.Unfinished || err != nil,
+			free:       max(disk.Available, w.disk().Available),
+			unfinished: s.Unfinished || err != nil || s.Durable < current.streamTrim,
 		}
 		last.thorough = s.Thorough && last.unfinished
 	}

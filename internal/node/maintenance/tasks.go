@@ -78,6 +78,7 @@ type worker struct {
 	gauge        gauge
 	reconfigured atomic.Bool   // budgets changed since the last census
 	drops        atomic.Uint64 // number of applied operations that delete a shard
+	streamTrim   atomic.Int64  // timestamp of the last operation that left garbage of a stream
 	background   sync.WaitGroup
 }
 
@@ -87,6 +88,7 @@ func (t *Tasks) Attach(r Replica) (run func(ctx context.Context)) {
 	w := &worker{Tasks: t, Replica: r}
 	enforcements := make(chan namespace.Op, maxUnlogged)
 	r.Engine.OnApply(w.applyHook(enforcements))
+	r.Engine.OnApply(w.noteStreamTrim)
 	t.gauges.Store(r.Replica, &w.gauge)
 	return func(ctx context.Context) {
 		defer t.gauges.Delete(r.Replica)

@@ -14,6 +14,7 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/objects"
 	"dfs/internal/registry"
+	"dfs/internal/streams"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/placement"
@@ -253,7 +254,8 @@ func measure(l Local, s *State) map[ids.Subgroup]int64 {
 		case sub == ids.Namespace:
 			current[sub] = 0
 		default:
-			current[sub] = objects.Usage(l.Index.At(sub, hlc.Latest))
+			rows := l.Index.At(sub, hlc.Latest)
+			current[sub] = objects.Usage(rows) + streams.Usage(rows)
 		}
 	}
 	if s.hasGarbage(l.ID) {

@@ -3,10 +3,12 @@ package hub
 import (
 	"context"
 	"encoding/binary"
+	"slices"
 	"time"
 
 	"dfs/internal/codec"
 	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/internal/streams"
 	"dfs/internal/tasks"
 	"dfs/shards/group"
@@ -15,7 +17,7 @@ import (
 const queryMethod = "streams.query"
 
 // A node has at most maxAskers queries in flight to a group, which leaves half of the router's requests
-// to the mount (HB7). Those beyond longPollers return soon, so that any number of readers take turns.
+// to the mount (HB7). Beyond longPollers they return soon, so that any number of readers take turns.
 const (
 	maxAskers, longPollers = 256, 192
 	longPoll, shortPoll    = time.Second, 10 * time.Millisecond
@@ -66,51 +68,70 @@ func (h *Hub) query(ctx context.Context, q query) (a answer, err error) {
 	}
 }
 
-// askers counts the queries that are in flight to one group.
+// askers is a semaphore for the queries in flight to one group. It is guarded by Hub.mu.
 type askers struct {
-	count int
-	freed tasks.Signal
+	count   int
+	waiting []chan struct{} // in the order of arrival; closed to pass on a place
 }
 
-// ask sends q to a replica. The query counts as in flight until it is answered, even if ctx ends.
-func (h *Hub) ask(ctx context.Context, q query) (answer, error) {
-	sub := h.subgroup(q.stream)
-	g, _ := h.router.Locate(sub)
+func (a *askers) leave() {
+	if len(a.waiting) == 0 {
+		a.count--
+		return
+	}
+	close(a.waiting[0])
+	a.waiting = a.waiting[1:]
+}
+
+// admit waits until a group may get another query, and returns how long that may wait for an entry.
+// Unless it fails, the caller must call leave.
+func (h *Hub) admit(ctx context.Context, g ids.Group) (poll time.Duration, leave func(), err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.askers[g] == nil {
 		h.askers[g] = &askers{}
 	}
-	askers := h.askers[g]
+	a := h.askers[g]
+	if a.count < maxAskers {
+		a.count++
+	} else {
+		turn := make(chan struct{})
+		a.waiting = append(a.waiting, turn)
+		if tasks.Unlocked(&h.mu, func() { err = h.sched.Wait(ctx, turn) }); !tasks.Closed(turn) {
+			a.waiting = slices.DeleteFunc(a.waiting, func(c chan struct{}) bool { return c == turn })
+			return 0, nil, err
+		}
+	}
+	if poll = longPoll; a.count > longPollers {
+		poll = shortPoll
+	}
+	return poll, func() {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		a.leave()
+	}, nil
+}
+
+// ask sends q to a replica. The query counts as in flight until it is answered, even if ctx ends.
+func (h *Hub) ask(ctx context.Context, q query) (answer, error) {
 	if ctx.Err() != nil {
 		return answer{}, tasks.Interrupted(ctx)
 	}
-	if err := h.sched.Until(ctx, &h.mu, &askers.freed, func() bool { return askers.count < maxAskers }); err != nil {
+	sub := h.subgroup(q.stream)
+	g, _ := h.router.Locate(sub)
+	poll, leave, err := h.admit(ctx, g)
+	if err != nil {
 		return answer{}, err
 	}
-	if askers.count, q.poll = askers.count+1, longPoll; askers.count > longPollers {
-		q.poll = shortPoll
-	}
-	var a answer
-	var err error
-	tasks.Unlocked(&h.mu, func() {
-		var body []byte
-		body, err = h.detached(ctx, nil, func() ([]byte, error) {
-			defer h.leave(askers)
-			return h.router.Ask(h.ctx, sub, queryMethod, q.encode())
-		})
-		if err == nil && len(body) > 0 {
-			a, err = decodeAnswer(body)
-		}
+	q.poll = poll
+	body, err := h.detached(ctx, nil, func() ([]byte, error) {
+		defer leave()
+		return h.router.Ask(h.ctx, sub, queryMethod, q.encode())
 	})
-	return a, err
-}
-
-func (h *Hub) leave(a *askers) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	a.count--
-	a.freed.Broadcast()
+	if err != nil || len(body) == 0 {
+		return answer{}, err
+	}
+	return decodeAnswer(body)
 }
 
 // detached runs fn in a goroutine of its own and returns its result. It does not wait for that once

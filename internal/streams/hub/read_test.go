@@ -2,9 +2,12 @@ package hub
 
 import (
 	"bytes"
+	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"dfs/internal/errs"
 	"dfs/internal/ids"
@@ -100,4 +103,122 @@ func TestVolatileStream(t *testing.T) {
 			u.t.Fatalf("the log has grown by %d bytes", logged)
 		}
 	})
+}
+
+// HB2: readers follow a stream to another group, and the entries from before the move stay readable.
+func TestMove(t *testing.T) {
+	for _, volatile := range []bool{false, true} {
+		w, id := newWorld(t, routertest.Config{}), stream(1)
+		u := w.dial(4, nil)
+		first := u.create(id, volatile)
+		waiting := []func() ([]streams.Entry, error){
+			w.dial(1, nil).startRead(id, first, 1), u.startRead(id, first, 1),
+		}
+		w.Move(1, 1)
+		u.append(id, volatile, "a")
+		for _, wait := range waiting {
+			if entries, err := wait(); err != nil || string(entries[0].Data) != "a" {
+				t.Fatalf("the waiting Read got %v, %v", entries, err)
+			}
+		}
+		w.Move(2, 1)
+		u.append(id, volatile, "b")
+		for node := range ids.NodeID(testNodes) {
+			w.dial(node+1, nil).expect(id, first, "a", "b")
+		}
+		if volatile {
+			w.dropTail(2, id)
+			_, err := u.Read(w.ctx, id, first, false)
+			w.want(errs.Stale, err)
+		}
+	}
+}
+
+// HB4, RT5 of router: after a crash, the tail has no entry that the group has lost. The sessions of a
+// node that has seen one end.
+func TestLostTail(t *testing.T) {
+	for _, volatile := range []bool{false, true} {
+		w, id := newWorld(t, routertest.Config{}), stream(1)
+		w.Move(1, 1)
+		writer, witness, other := w.dial(4, nil), w.dial(1, nil), w.dial(3, nil)
+		first := writer.create(id, volatile)
+		kept := writer.append(id, volatile, "kept")
+		waiting := witness.startRead(id, kept, 2)
+		w.calm(1)
+		writer.append(id, volatile, "lost")
+		_, err := waiting()
+		w.check(err)
+
+		w.PowerCycle(1)
+		other.append(id, volatile, "new")
+		other.expect(id, kept, "new")
+		other.expect(id, first, "kept", "new")
+		for _, u := range []*user{writer, witness} {
+			_, err := u.State(w.ctx, id)
+			w.want(errs.Unavailable, err)
+			<-u.Done()
+		}
+	}
+}
+
+// HB7: there may be more remote readers than the router has requests, and the mount still gets through.
+func TestManyReaders(t *testing.T) {
+	w, id := newWorld(t, routertest.Config{}), stream(1)
+	u, h := w.dial(4, nil), w.hubs[4]
+	first := u.create(id, false)
+	var readers []func() ([]streams.Entry, error)
+	for range 3 * maxAskers {
+		readers = append(readers, start(func() ([]streams.Entry, error) { return u.Read(w.ctx, id, first, false) }))
+	}
+	w.eventually("the readers ask", func() bool {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		a := h.askers[0]
+		if a != nil && a.count > maxAskers {
+			t.Fatalf("%d queries are in flight", a.count)
+		}
+		return a != nil && len(a.waiting) >= maxAskers
+	})
+	w.writeFile(4, 1)
+	u.state(id)
+	u.append(id, false, "a")
+	for _, wait := range readers {
+		_, err := wait()
+		w.check(err)
+	}
+}
+
+// HB2: the list has the root streams of all groups that answer.
+func TestRoots(t *testing.T) {
+	w := newWorld(t, routertest.Config{})
+	w.Move(1, 1)
+	u := w.dial(4, nil)
+	var all, inRoot []string
+	for i := range 100 { // more than a page
+		id := streams.ID{Name: fmt.Sprintf("%03d", i)}
+		u.do(streams.Op{Code: streams.Create, Stream: id, Spec: make([]byte, streams.MaxSpec)}, nil)
+		u.create(streams.ID{Name: id.Name, Shard: 1}, false)
+		if all = append(all, id.Name); id.Subgroup(testShards) != 1 {
+			inRoot = append(inRoot, id.Name)
+		}
+	}
+	names := func(roots []Root) (names []string) {
+		for _, r := range roots {
+			names = append(names, r.Name)
+		}
+		return names
+	}
+	if roots, err := w.hubs[4].Roots(w.ctx); err != nil || !slices.Equal(names(roots), all) {
+		t.Fatalf("the roots are %v, %v", names(roots), err)
+	}
+	w.Hold(2, 4)
+	for limit := 10 * time.Millisecond; ; limit *= 2 {
+		ctx, cancel := context.WithTimeout(w.ctx, limit)
+		roots, err := w.hubs[4].Roots(ctx)
+		cancel()
+		w.want(errs.Interrupted, err)
+		if w.check(w.ctx.Err()); slices.Equal(names(roots), inRoot) {
+			return
+		}
+	}
 }

@@ -9,8 +9,10 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/fsmachine"
 	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
+	"dfs/internal/tasks"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/router"
@@ -213,17 +215,43 @@ func (u *user) state(id streams.ID) streams.State {
 	return state
 }
 
-// startRead begins a Read that must wait, and returns once it does on the given node.
+func (w *world) dropTail(node ids.NodeID, id streams.ID) {
+	h := w.hubs[node]
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.tails.remove(id)
+}
+
+// startRead begins a Read at the head, and returns once it waits on the given node.
 func (u *user) startRead(id streams.ID, after streams.Position, on ids.NodeID) func() ([]streams.Entry, error) {
 	h := u.hubs[on]
 	h.mu.Lock()
-	h.tails.remove(id)
+	t := h.tailLocked(id)
+	t.changed.Broadcast()
 	h.mu.Unlock()
 	wait := start(func() ([]streams.Entry, error) { return u.Read(u.ctx, id, after, true) })
-	u.eventually("the Read arrives", func() bool {
+	u.eventually("a Read waits", func() bool {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		return h.tails.all[id] != nil
+		return t.changed != tasks.Signal{}
 	})
 	return wait
+}
+
+// writeFile writes to a file of a data shard, as the mount of a node would.
+func (w *world) writeFile(node ids.NodeID, sub ids.Subgroup) {
+	w.t.Helper()
+	call, err := w.Router(node).Foreground().Submit(w.ctx, sub, objects.Write{Ino: 9}.Encode(), []byte("data"))
+	w.check(err)
+	result, err := call.Wait(w.ctx)
+	if w.check(err); result.Kind != errs.OK {
+		w.t.Fatal(result.Kind)
+	}
+}
+
+// calm makes a group durable, and waits until its engine no longer expects another sync. What it logs
+// afterwards stays undurable until that is requested.
+func (w *world) calm(g ids.Group) {
+	w.check(w.Replica(g).Engine.Sync(w.ctx))
+	time.Sleep(30 * time.Millisecond)
 }

@@ -115,7 +115,7 @@ func (c *Cluster) start(g ids.Group) {
 	engine, err := shards.New(shards.Config{
 		Machine: machine, Shards: c.cfg.Shards, Imports: g != group.Root, Log: log, Index: x,
 		RingBytes: cmp.Or(c.cfg.RingBytes, 8<<20),
-		Self: views.Member{Node: node, Incarnation: r.incarnation}, Nodes: []views.Peer{{Node: node}},
+		Self:      views.Member{Node: node, Incarnation: r.incarnation}, Nodes: []views.Peer{{Node: node}},
 		ViewState: r.state, SaveState: func(s views.PersistentState) error { r.state = s; return nil },
 		SyncAfter: time.Hour, // only on request, so that tests can lose the tail
 		Physical:  func() hlc.Timestamp { return hlc.FromTime(time.Now().Add(c.cfg.Skew[g])) },
