@@ -25,12 +25,7 @@ const (
 func (r *replica) maintain() {
 	for r.ctx.Err() == nil {
 		ctx, cancel := r.sched.WithTimeout(r.ctx, min(maintenanceInterval, max(r.object.options.History/2, time.Second)))
-		r.mu.Lock()
-		periodic := r.sched.Until(ctx, &r.mu, &r.chore, func() bool { return r.due }) != nil
-		s, urgent := r.session, r.urgent
-		r.due, r.urgent = false, false
-		r.replies.expire(r.sched.Now())
-		r.mu.Unlock()
+		s, urgent, periodic := r.awaitChore(ctx)
 		cancel()
 		r.past.expire(r.sched.Now() - maintenanceInterval)
 		r.object.node.responses.expire()
@@ -48,6 +43,16 @@ func (r *replica) maintain() {
 			_ = r.sched.Sleep(r.ctx, time.Second) // the loop checks the context
 		}
 	}
+}
+
+// awaitChore waits until maintenance is due, or else until ctx ends, which makes it periodic.
+func (r *replica) awaitChore(ctx context.Context) (s session.Session, urgent, periodic bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	periodic = r.sched.Until(ctx, &r.mu, &r.chore, func() bool { return r.due }) != nil
+	urgent, r.due, r.urgent = r.urgent, false, false
+	r.replies.expire(r.sched.Now())
+	return r.session, urgent, periodic
 }
 
 // maintainMemory takes a checkpoint of a volatile shard when that costs less than the entries since

@@ -19,7 +19,7 @@ type verb byte
 // The verbs, with the fields of request that they use.
 const (
 	verbQuery        verb = 1 + iota // method, arg
-	verbQueryTime                    // method, arg, at.Time
+	verbQueryTime                    // method, arg, at.Time, which the caller has settled
 	verbQueryVersion                 // method, arg, at.Version
 	verbReplies                      // at: the replies of that batch
 	verbState                        // at: a position at or after it, and the snapshot there

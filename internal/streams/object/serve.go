@@ -51,8 +51,8 @@ func (r *replica) await(ctx context.Context, s session.Session, t hlc.Timestamp)
 }
 
 // catchUp waits until the replica has executed every entry that was complete at the call (OB3).
-func (r *replica) catchUp(ctx context.Context, s session.Session, settled hlc.Timestamp) (streams.Position, error) {
-	head, err := s.Head(ctx, r.shard.id, settled)
+func (r *replica) catchUp(ctx context.Context, s session.Session) (streams.Position, error) {
+	head, err := s.Head(ctx, r.shard.id, 0)
 	if err == nil {
 		err = r.await(ctx, s, head.Time)
 	}
@@ -65,7 +65,7 @@ func (r *replica) serveReplies(ctx context.Context, s session.Session, q *reques
 	} else if replies, ok := r.cachedReplies(q.at); ok {
 		return replies, nil
 	} else {
-		_, err = r.catchUp(ctx, s, 0)
+		_, err = r.catchUp(ctx, s)
 	}
 	if err != nil {
 		return nil, err
@@ -83,7 +83,7 @@ func (r *replica) cachedReplies(at streams.Position) ([]byte, bool) {
 }
 
 func (r *replica) serveState(ctx context.Context, s session.Session) ([]byte, error) {
-	if _, err := r.catchUp(ctx, s, 0); err != nil {
+	if _, err := r.catchUp(ctx, s); err != nil {
 		return nil, err
 	}
 	data, at, err := r.encodeLive(0)
@@ -91,7 +91,7 @@ func (r *replica) serveState(ctx context.Context, s session.Session) ([]byte, er
 }
 
 func (r *replica) serveSnapshot(ctx context.Context, s session.Session) error {
-	head, err := r.catchUp(ctx, s, 0)
+	head, err := r.catchUp(ctx, s)
 	if err != nil {
 		return err
 	}
@@ -106,14 +106,14 @@ func (r *replica) serveSnapshot(ctx context.Context, s session.Session) error {
 }
 
 func (r *replica) serveQuery(ctx context.Context, s session.Session, q *request) ([]byte, error) {
-	l, settled := unlimited, hlc.Timestamp(0)
+	l := unlimited
 	switch q.verb {
 	case verbQueryTime:
-		l, settled = limit{math.MaxUint64, q.at.Time}, max(q.at.Time, 1)
+		l = limit{math.MaxUint64, q.at.Time}
 	case verbQueryVersion:
 		l = limit{q.at.Version, hlc.Latest}
 	}
-	head, err := r.catchUp(ctx, s, settled)
+	head, err := r.catchUp(ctx, s)
 	if err != nil {
 		return nil, err
 	}

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"
+	"dfs/internal/streams/session"
 	"dfs/internal/tasks"
 )
 
@@ -237,7 +238,10 @@ func (s *Shard) Query(ctx context.Context, query Query) (_ Reply, err error) {
 	q, timeout := request{verb: verbQuery, method: query.Method, arg: query.Arg}, slowTimeout
 	switch {
 	case query.Time != nil:
-		q.verb, q.at.Time = verbQueryTime, max(*query.Time, 0)
+		q.verb, q.at.Time = verbQueryTime, max(*query.Time, 1)
+		if err := s.settle(ctx, q.at.Time); err != nil {
+			return Reply{}, err
+		}
 	case query.Version != nil:
 		q.verb, q.at.Version = verbQueryVersion, *query.Version
 	default:
@@ -250,6 +254,15 @@ func (s *Shard) Query(ctx context.Context, query Query) (_ Reply, err error) {
 		response, err = s.ask(ctx, &q, timeout)
 	}
 	return pickReply(response, err, 0, 1)
+}
+
+// settle waits until the shard's history up to a time is final (OB3). The caller's node does that,
+// because its present may be the future of a member's node.
+func (s *Shard) settle(ctx context.Context, t hlc.Timestamp) error {
+	return s.object.node.client.Do(ctx, func(c session.Session) error {
+		_, err := c.Head(ctx, s.id, t)
+		return err
+	})
 }
 
 // Snapshot has a member store a snapshot that includes all completed updates.

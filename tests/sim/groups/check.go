@@ -16,6 +16,7 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/index"
 	"dfs/internal/objects"
+	"dfs/internal/streams"
 	"dfs/shards/statemachine"
 )
 
@@ -54,6 +55,9 @@ func (s *scenario) check() {
 		for _, r := range k.holders(sub) {
 			k.compareReplica(r, sub)
 		}
+	}
+	if s.world != nil {
+		k.checkObjects()
 	}
 }
 
@@ -340,6 +344,7 @@ func (k *checker) compareReplica(r *replica, sub ids.Subgroup) {
 		return // it is about to apply the rest
 	}
 	keys := slices.Concat(k.model.Keys(sub, nil, math.MaxInt), r.Index.Keys(sub, nil, math.MaxInt))
+	keys = slices.DeleteFunc(keys, func(key []byte) bool { return sub != ids.Namespace && streams.IsKey(key) })
 	slices.SortFunc(keys, bytes.Compare)
 	for _, key := range slices.CompactFunc(keys, bytes.Equal) {
 		if got, want := k.versions(r.Index, sub, key), k.versions(k.model, sub, key); !slices.Equal(got, want) {

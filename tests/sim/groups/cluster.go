@@ -27,6 +27,7 @@ type parameters struct {
 	segmentSize int64
 	importBytes int
 	lease       time.Duration // see router.Config
+	hubs        bool          // the nodes serve streams
 	lowDisk     bool          // the disks report little space, which makes GC eager
 
 	// Mean delays. They are constant if steady is set.
@@ -43,7 +44,8 @@ type cluster struct {
 	parameters
 	rng      *rand.Rand
 	net      *sim.Network
-	machines []*machine // the nodes by ascending ID, and then the clients
+	machines []*machine        // the nodes by ascending ID, and then the clients
+	programs func() []*process // the running ones of a world
 	nodes    []ids.NodeID
 	registry *snapshot
 	current  *task // the running task, or nil
@@ -53,6 +55,7 @@ type cluster struct {
 
 	// These do nothing by default.
 	onStart   func(*process) // starts the applications of a process
+	onKill    func(*process)
 	onFenced  func(*process, error)
 	onAdvance func(*process, placement.Move, placement.Phase) // runs in the task of the move
 
@@ -61,8 +64,9 @@ type cluster struct {
 
 func newCluster(p parameters, rng *rand.Rand, network sim.Config, nodes, clients int) *cluster {
 	c := &cluster{parameters: p, rng: rng, net: sim.New(network), registry: &snapshot{}}
+	c.programs = func() []*process { return nil }
 	c.synced = map[ids.Group]hlc.Timestamp{}
-	c.onStart, c.onFenced = func(*process) {}, func(*process, error) {}
+	c.onStart, c.onKill, c.onFenced = func(*process) {}, func(*process) {}, func(*process, error) {}
 	c.onAdvance = func(*process, placement.Move, placement.Phase) {}
 	for i := range nodes {
 		c.nodes = append(c.nodes, ids.NodeID(i+1))
@@ -126,12 +130,20 @@ func (c *cluster) try(fn func()) (failed failure) {
 		}
 	}()
 	fn()
-	for _, m := range c.machines {
-		if m.process != nil {
-			m.process.endTasks()
-		}
+	for _, p := range c.processes() {
+		p.endTasks()
 	}
 	return ""
+}
+
+// processes returns the running nodes, clients and programs.
+func (c *cluster) processes() (all []*process) {
+	for _, m := range c.machines {
+		if m.process != nil {
+			all = append(all, m.process)
+		}
+	}
+	return append(all, c.programs()...)
 }
 
 // trace holds a hash of the notable events of a run, and the most recent ones.

@@ -185,21 +185,18 @@ func (s *scenario) cutPower() { s.crashAll(s.nodes, true) }
 
 // cutGroupPower makes one group lose its unsynced operations, while other routers live on.
 func (s *scenario) cutGroupPower() {
-	g := s.activeGroup()
+	g := s.active
 	s.crashAll(s.replicasOf(g), true)
 	if s.rng.IntN(2) == 0 {
 		s.afterRecovery(g, s.burst)
 	}
 }
 
-// activeGroup returns the group that has executed the latest operation.
-func (s *scenario) activeGroup() ids.Group { return s.effects[len(s.effects)-1].group }
-
 // removeQuorum isolates or kills all but one replica of a group, for so long that this one takes over.
 // The first such fault prolongs the run.
 func (s *scenario) removeQuorum() {
 	const outage = 2 * time.Second
-	nodes := s.registry.records[s.activeGroup()].Members
+	nodes := s.registry.records[s.active].Members
 	if len(nodes) < 2 || 2*(len(nodes)-1) >= len(s.nodes) { // the root group must keep its quorum
 		return
 	}

@@ -28,15 +28,20 @@ func TestMain(m *testing.M) {
 
 // report formats a failed run. tests/mutants parses its first two lines.
 func report(s *scenario, failed failure) string {
+	test := "TestSim"
+	if s.world != nil {
+		test = "TestObjects"
+	}
 	return fmt.Sprintf("seed %d, after %v of virtual time, with %d nodes:\n%s\n\nthe last events:\n%s\n"+
-		"replay: DFS_SEED=%d go test ./tests/sim/groups -run TestSim -args -trace\n",
-		s.seed, s.now(), len(s.nodes), failed, s.trace.last(), s.seed)
+		"replay: DFS_SEED=%d go test ./tests/sim/groups -run %s -args -trace\n",
+		s.seed, s.now(), len(s.nodes), failed, s.trace.last(), s.seed, test)
 }
 
 // totals sums up what has happened in runs.
 type totals struct {
 	seeds, failed, operations, rejected, lost, reads, syncs int
 	moves, crashes, takeovers, truncations, fencings        int
+	updates, lostUpdates, panics, queries, restores, epochs int
 	simulated                                               time.Duration
 }
 
@@ -54,6 +59,10 @@ func (t *totals) add(s *scenario) {
 	for _, m := range s.mounts {
 		t.reads, t.syncs = t.reads+len(m.reads), t.syncs+len(m.syncs)
 	}
+	if w := s.world; w != nil {
+		t.updates, t.queries, t.restores = t.updates+len(w.updates), t.queries+len(w.queries), t.restores+w.restores
+		t.lostUpdates, t.panics, t.epochs = t.lostUpdates+w.lostUpdates, t.panics+w.panics, t.epochs+w.epochs
+	}
 }
 
 func (t totals) String() string {
@@ -64,7 +73,16 @@ func (t totals) String() string {
 }
 
 // GS1 GS2 GS3 GS4 GS5 GS6 GS7 GS8 GS9: TestSim runs the seeds, with one worker per processor.
-func TestSim(t *testing.T) {
+func TestSim(t *testing.T) { t.Log(runSeeds(t, newScenario)) }
+
+// GS12 GS13 GS14 GS15 GS16 GS17: TestObjects is TestSim with programs that use replicated objects.
+func TestObjects(t *testing.T) {
+	total := runSeeds(t, newObjectScenario)
+	t.Logf("%v; %d updates (%d panicked, %d lost after their delivery), %d queries, %d restores, %d new epochs",
+		total, total.updates, total.panics, total.lostUpdates, total.queries, total.restores, total.epochs)
+}
+
+func runSeeds(t *testing.T, newScenario func(seed uint64) *scenario) totals {
 	next, end := *firstFlag, *firstFlag+uint64(*seedsFlag)
 	if seed, ok := testenv.Replay(t); ok {
 		next, end = seed, seed+1
@@ -92,15 +110,15 @@ func TestSim(t *testing.T) {
 		})
 	}
 	workers.Wait()
-	t.Log(total)
+	return total
 }
 
 // GS10: the same seed gives the same run.
 func TestSameSeedSameRun(t *testing.T) {
-	for seed := uint64(1); seed <= 10; seed++ {
+	for seed := uint64(1); seed <= 20; seed++ {
 		var hashes [2]uint64
 		for i := range hashes {
-			s := newScenario(seed)
+			s := []func(uint64) *scenario{newScenario, newObjectScenario}[seed%2](seed)
 			if failed := s.run(); failed != "" {
 				t.Fatal(report(s, failed))
 			}

@@ -8,6 +8,7 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/streams"
 	"dfs/shards/statemachine"
 )
 
@@ -100,6 +101,13 @@ type recorder struct {
 func (r recorder) Apply(
 	w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
 ) (errs.Kind, []byte) {
+	if streams.IsOp(op) {
+		kind, body := r.Machine.Apply(w, sub, at, op, data)
+		if kind == errs.OK && r.s.world.recordEntry(op, body) {
+			r.s.active = r.group
+		}
+		return kind, body
+	}
 	prev, o := r.s.head(w, sub), r.s.operation(op)
 	kind, body := r.Machine.Apply(w, sub, at, o.op, data)
 	e := r.execute(prev, o, at, kind)
@@ -125,6 +133,7 @@ func (r recorder) execute(prev *effect, o *operation, at hlc.Timestamp, kind err
 		e.depth++
 	}
 	h.effects, o.effects = append(h.effects, e), append(o.effects, e)
+	r.s.active = r.group
 	r.s.checkCauses(e)
 	return e
 }

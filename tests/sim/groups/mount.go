@@ -89,12 +89,14 @@ func (w *worker) run() {
 	w.verified = true
 }
 
-// think pauses for a random time. A burst ends the pause of some workers.
-func (w *worker) think() {
-	s, next := w.s, w.s.bursts+pick(w.rng, 1, 1, 2, 3)
-	w.awaitFor(s.delay(s.think), func() bool { return s.bursts >= next || s.phase != working })
+func (w *worker) think() { w.s.pauseBetweenCalls(w.process, w.rng) }
+
+// pauseBetweenCalls suspends a task for a random time. A burst ends the pause of some tasks.
+func (s *scenario) pauseBetweenCalls(p *process, rng *rand.Rand) {
+	next := s.bursts + pick(rng, 1, 1, 2, 3)
+	p.awaitFor(s.delay(s.think), func() bool { return s.bursts >= next || s.phase != working })
 	if s.bursts >= next {
-		w.sleep(s.delay(s.roundTrip()))
+		p.sleep(s.delay(s.roundTrip()))
 	}
 }
 

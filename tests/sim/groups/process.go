@@ -13,6 +13,7 @@ import (
 	"dfs/internal/fsstore"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/internal/streams/hub"
 	"dfs/shards/group"
 	"dfs/shards/router"
 	"dfs/views"
@@ -51,6 +52,8 @@ type process struct {
 	root     *replica
 	replicas []*replica // the running ones, including root
 	view     views.View // of the root group
+
+	hub *hub.Hub // nil unless the node serves streams
 
 	tasks       []*task
 	inbox       []func()
@@ -97,6 +100,12 @@ func (m *machine) start() {
 func (p *process) startNode() {
 	p.root = p.openRoot()
 	r := p.router
+	if p.c.hubs {
+		p.hub = hub.New(hub.Config{
+			Self: p.id, Incarnation: p.incarnation, Shards: p.c.engine.Shards, Router: r,
+			Scheduler: p.scheduler(), Logger: p.logger(group.Root),
+		})
+	}
 	p.mux = mux.New(p.id, p.incarnation, p.root.Engine.Events(), fabric.Events{
 		Up: r.OnUp, Down: func(peer ids.NodeID, _ error) { r.OnDown(peer) }, Message: r.OnMessage,
 	})
@@ -135,6 +144,7 @@ func (m *machine) kill(power bool) {
 		}
 		p.endTasks()
 		p.breakLinks()
+		m.c.onKill(p)
 	}
 	for _, g := range slices.Sorted(maps.Keys(m.stores)) {
 		m.stores[g].crash(m.c.rng, power)
@@ -203,7 +213,11 @@ func (p *process) run() {
 	for i := 0; i < len(p.inbox); i++ {
 		p.inbox[i]()
 	}
-	p.inbox = p.inbox[:0]
+	if p.inbox = p.inbox[:0]; p.router == nil { // a program
+		p.runTasks()
+		p.running = false
+		return
+	}
 	for _, r := range p.replicas {
 		r.step()
 	}

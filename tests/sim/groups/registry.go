@@ -44,10 +44,8 @@ func (c *cluster) edit(fn func(*snapshot) bool) {
 }
 
 func (c *cluster) wakeAll() {
-	for _, m := range c.machines {
-		if m.process != nil {
-			m.process.wake()
-		}
+	for _, p := range c.processes() {
+		p.wake()
 	}
 }
 

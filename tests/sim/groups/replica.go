@@ -83,6 +83,7 @@ type replica struct {
 	store    *store
 	log      *watchedLog
 	channel  fabric.Fabric
+	detach   func() // from the hub
 	standing arbiter.Standing
 	loop     *task
 	stepping bool // the loop is within a step
@@ -99,7 +100,11 @@ func (p *process) openRoot() *replica {
 	r := &replica{p: p, store: p.store(group.Root)}
 	cfg := p.c.engine
 	cfg.Self.Incarnation, cfg.Nodes, cfg.RingBytes = p.incarnation, peers(p.c.nodes), p.c.rootRing
-	cfg.OnView = func(v views.View) { p.view, r.store.logLost = v, false }
+	cfg.OnView = func(v views.View) {
+		if p.view, r.store.logLost = v, false; p.hub != nil {
+			p.hub.OnView(v)
+		}
+	}
 	r.open(group.Root, cfg)
 	return r
 }
@@ -159,6 +164,9 @@ func (r *replica) start(channel fabric.Fabric) {
 	r.loop.loop = true
 	r.p.replicas = append(r.p.replicas, r)
 	r.p.router.Attach(r.Replica)
+	if r.detach = func() {}; r.p.hub != nil {
+		r.detach = r.p.hub.Attach(r.Replica)
+	}
 	r.Engine.Start(channel)
 }
 

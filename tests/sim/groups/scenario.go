@@ -27,6 +27,7 @@ const settleTime = time.Minute
 type scenario struct {
 	*cluster
 	*history
+	world      *world // nil unless the run has objects
 	seed       uint64
 	duration   time.Duration // of the first phase, as planned
 	end        time.Duration // of the first phase; removeQuorum may postpone it
@@ -40,11 +41,12 @@ type scenario struct {
 	aimed bool // crashes are aimed at moves and fences
 
 	running     map[ids.NodeID]*mount
-	initialized bool // a mount has begun to create the root directory
-	bursts      int  // calls of burst
-	moves       int  // that are done
-	deletions   int  // of groups
-	fencings    int  // routers that have stopped
+	active      ids.Group // has executed the latest operation
+	initialized bool      // a mount has begun to create the root directory
+	bursts      int       // calls of burst
+	moves       int       // that are done
+	deletions   int       // of groups
+	fencings    int       // routers that have stopped
 }
 
 func newScenario(seed uint64) *scenario {
@@ -141,6 +143,9 @@ func (s *scenario) unsettled(done func(*mount) bool) error {
 	}
 	if moves := registry.layout.Moves; len(moves) > 0 {
 		return fmt.Errorf("the moves %+v are not over", moves)
+	}
+	if s.world != nil && s.world.unsettled() != nil {
+		return fmt.Errorf("program %d is still waiting", s.world.unsettled().number)
 	}
 	for _, m := range s.machines {
 		if m.process == nil || !done(s.running[m.id]) {

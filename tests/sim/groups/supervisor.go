@@ -157,6 +157,7 @@ func (k *supervisor) reap() {
 	r.Engine.Close()
 	r.channel.Close()
 	p.router.Detach(r.Replica)
+	r.detach()
 	p.await(r.TryClose)
 	r.flush()
 	r.store.kv = r.store.kv.Crash()
