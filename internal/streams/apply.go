@@ -56,6 +56,8 @@ func (c *change) run() errs.Kind {
 		return errs.NotFound
 	case code == Append:
 		return c.append()
+	case code == Confirm:
+		return c.confirm()
 	case code == Chunk:
 		return c.chunk()
 	case code == Trim:
@@ -107,6 +109,13 @@ func (c *change) append() errs.Kind {
 	c.add(Entry{Sender: o.Sender}, uint64(o.Count))
 	s = sender{counter: o.Counter, recent: append(s.recent[max(0, len(s.recent)+1-Window):], c.head.last)}
 	c.w.PutUnversioned(key, s.encode())
+	return errs.OK
+}
+
+func (c *change) confirm() errs.Kind {
+	if value, _ := c.w.Get(c.id.key(tableSender, c.op.Sender)); decodeSender(value).counter < c.op.Counter {
+		return errs.Stale
+	}
 	return errs.OK
 }
 

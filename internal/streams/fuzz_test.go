@@ -28,6 +28,7 @@ var sampleOps = []Op{
 	{Code: Leave, Stream: testID, Member: member(1)},
 	{Code: Chunk, Stream: testID, Member: member(1), At: Position{2, 30}, Index: 1, Last: true},
 	{Code: Trim, Stream: testID, At: Position{Time: 30}, Keep: 100},
+	{Code: Confirm, Stream: testID, Sender: 1, Counter: 2},
 	{Code: Delete, Stream: testID},
 }
 

@@ -48,11 +48,14 @@ const (
 	Trim
 	// Delete deletes the stream. It fails with errs.Busy while the stream has members.
 	Delete
+	// Confirm (Sender, Counter) changes nothing. It fails with errs.Stale unless the stream has had that
+	// batch, even if it is trimmed, and remembers the sender.
+	Confirm
 )
 
 var codeNames = [...]string{
 	Create: "create", Append: "append", Join: "join", Update: "update", Leave: "leave", Chunk: "chunk",
-	Trim: "trim", Delete: "delete",
+	Trim: "trim", Delete: "delete", Confirm: "confirm",
 }
 
 // String returns the name of the operation, in lower case.
@@ -123,6 +126,8 @@ func (o *Op) Encode() []byte {
 		b = codec.AppendBool(binary.AppendUvarint(b, uint64(o.Index)), o.Last)
 	case Trim:
 		b = binary.AppendUvarint(AppendPosition(b, o.At), o.Keep)
+	case Confirm:
+		b = codec.AppendUvarints(b, o.Sender, o.Counter)
 	}
 	return b
 }
@@ -148,6 +153,8 @@ func DecodeOp(op []byte) (o Op, err error) {
 		d.Require(o.Member != MemberID{})
 	case Trim:
 		o.At, o.Keep = ReadPosition(&d), d.Uvarint()
+	case Confirm:
+		o.Sender, o.Counter = d.Uvarint(), d.Uvarint()
 	default:
 		d.Require(o.Code == Delete)
 	}

@@ -73,6 +73,8 @@ func parseOp(verb string, f args) (o Op, data []byte) {
 		for message := range strings.SplitSeq(f[2], ",") {
 			o.Count, data = o.Count+1, AppendMessage(data, []byte(message))
 		}
+	case Confirm: // SENDER COUNTER
+		o.Sender, o.Counter = f.num(0), f.num(1)
 	case Join, Leave: // MEMBER
 		o.Member = f.member(0)
 	case Update: // MEMBER EPOCH INFO

@@ -69,13 +69,15 @@ type Batch struct {
 	sender *Sender
 
 	// These are guarded by Sender.mu until done is closed.
-	data     []byte
-	count    int
-	doubtful bool // an attempt has ended without a result
-	appended bool // position is valid
-	position streams.Position
-	err      error
-	done     chan struct{}
+	data        []byte
+	count       int
+	doubtful    bool // an attempt has ended without a result
+	appended    bool // position is valid
+	position    streams.Position
+	session     session.Session // of the last attempt
+	id, counter uint64          // of the last attempt
+	err         error
+	done        chan struct{}
 
 	outcome    any
 	outcomeErr error
@@ -207,9 +209,10 @@ func (s *Sender) submitLocked(session session.Session, b *Batch) {
 	s.sent++
 	s.inFlight++
 	s.lent = b
+	b.session, b.id, b.counter = session, s.id, s.counter+uint64(s.sent)
 	data, op := b.data, streams.Op{
 		Code: streams.Append, Stream: s.cfg.Stream, Volatile: s.cfg.Volatile, CreatedBy: s.cfg.CreatedBy,
-		Sender: s.id, Counter: s.counter + uint64(s.sent), Count: b.count,
+		Sender: b.id, Counter: b.counter, Count: b.count,
 	}
 	done := func(r streams.Result, err error) { s.answered(b, r.Position, err) }
 	tasks.Unlocked(&s.mu, func() {
@@ -336,8 +339,7 @@ func (b *Batch) Outcome(ctx context.Context) (any, error) {
 // Sync blocks until the batch is durable, and fails like Wait and Session.Sync. Concurrent calls
 // share one request.
 func (b *Batch) Sync(ctx context.Context) error {
-	at, err := b.Wait(ctx)
-	if err != nil {
+	if _, err := b.Wait(ctx); err != nil {
 		return err
 	}
 	s := b.sender
@@ -346,7 +348,7 @@ func (b *Batch) Sync(ctx context.Context) error {
 		b.synced = make(chan struct{})
 		s.group.Go(func() {
 			defer close(b.synced)
-			b.syncErr = s.client.Do(s.ctx, func(c session.Session) error { return c.Sync(s.ctx, s.cfg.Stream, at) })
+			b.syncErr = s.client.Do(s.ctx, b.syncIn)
 			if b.syncErr != nil && s.ctx.Err() != nil {
 				b.syncErr = ErrClosed
 			}
@@ -361,4 +363,18 @@ func (b *Batch) Sync(ctx context.Context) error {
 		return err
 	}
 	return b.syncErr
+}
+
+// syncIn does the work of Sync in one session (SC3).
+func (b *Batch) syncIn(c session.Session) error {
+	s := b.sender
+	if c != b.session {
+		op := streams.Op{Code: streams.Confirm, Stream: s.cfg.Stream, Sender: b.id, Counter: b.counter}
+		if _, err := Submit(s.ctx, s.sched, c, &op, nil); errs.KindOf(err) == errs.Stale {
+			return errs.New(errs.Stale, "a crash has lost version %d of stream %v", b.position.Version, s.cfg.Stream)
+		} else if err != nil {
+			return err
+		}
+	}
+	return c.Sync(s.ctx, s.cfg.Stream, b.position)
 }

@@ -65,7 +65,8 @@ type Session interface {
 	// Chunk returns a part of the snapshot at a time. It fails with errs.Stale if that was trimmed.
 	Chunk(ctx context.Context, id streams.ID, snapshot hlc.Timestamp, i uint32) ([]byte, error)
 	// Sync waits until a persistent stream is durable up to a position on all replicas of its group.
-	// It fails with errs.Stale if a crash has lost that position.
+	// It fails with errs.Stale if a crash has lost that position. It cannot tell that for one that
+	// is trimmed and that the session has not seen; streams.Confirm can.
 	Sync(ctx context.Context, id streams.ID, upTo streams.Position) error
 	// Local reports, for each stream, whether the node is a replica of the group that stores it.
 	Local(ctx context.Context, all []streams.ID) ([]bool, error)
