@@ -186,7 +186,9 @@ func (s *Sender) round(session session.Session) {
 	s.sent, s.failure = 0, nil
 	for _, b := range s.unknown {
 		b.err = nil
-		b.appended = false // a crash may have lost it, together with the batch before it
+		if b.appended { // a crash may have lost it, together with the batch before it
+			b.appended, b.doubtful = false, true
+		}
 	}
 	for s.sched.Until(s.ctx, &s.mu, &s.work, s.hasWorkLocked) == nil && s.failure == nil {
 		if s.sent == len(s.unknown) {

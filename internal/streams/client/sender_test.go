@@ -1,0 +1,158 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/index"
+	"dfs/internal/streams"
+	"dfs/internal/streams/session"
+	"dfs/tests/testenv"
+)
+
+var testStream = streams.ID{Name: "test"}
+
+// A fakeNode runs the real state machine behind sessions that fail at random.
+type fakeNode struct {
+	mu       sync.Mutex
+	rand     *rand.Rand
+	tx       *index.Tx
+	now      hlc.Timestamp
+	messages []string // message i has version i+1
+	faulty   bool
+}
+
+func newFakeNode(seed uint64, faulty bool) *fakeNode {
+	n := &fakeNode{rand: rand.New(rand.NewPCG(seed, 0)), tx: index.New(index.NewMem(), index.Config{}).Begin()}
+	n.apply(&streams.Op{Code: streams.Create, Stream: testStream}, nil)
+	n.faulty = faulty
+	return n
+}
+
+func (n *fakeNode) apply(op *streams.Op, data []byte) (streams.Result, error) {
+	n.now++
+	kind, reply := streams.Apply(n.tx.Writer(1, n.now), n.now, op.Encode(), streams.DataRef{Len: len(data)})
+	if kind != errs.OK {
+		return streams.Result{}, kind
+	}
+	result, err := streams.DecodeResult(reply)
+	if e, ok := streams.Delivered(op, &result, data); ok {
+		for _, message := range e.Messages() {
+			n.messages = append(n.messages, string(message))
+		}
+	}
+	return result, err
+}
+
+func (n *fakeNode) dial(context.Context, session.Handler) (session.Session, error) {
+	done := make(chan struct{})
+	return &fakeSession{node: n, done: done, end: sync.OnceFunc(func() { close(done) })}, nil
+}
+
+type fakeSession struct {
+	session.Session // the methods that a Sender does not use
+	node            *fakeNode
+	done            chan struct{}
+	end             func()
+}
+
+func (s *fakeSession) Done() <-chan struct{} { return s.done }
+func (s *fakeSession) Close()                { s.end() }
+
+// Submit answers late and out of order. It may refuse the operation, or end the session before or
+// after the operation takes effect.
+func (s *fakeSession) Submit(_ context.Context, op *streams.Op, data []byte, done func(streams.Result, error)) error {
+	n := s.node
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	result, err, fault := streams.Result{}, error(errs.Unavailable), n.rand.IntN(25)
+	switch {
+	case n.faulty && fault == 0:
+		return errs.NoSpace
+	case n.faulty && fault == 1:
+		s.end()
+	case n.faulty && fault == 2:
+		n.apply(op, data)
+		s.end()
+	default:
+		result, err = n.apply(op, data)
+	}
+	time.AfterFunc(time.Duration(n.rand.IntN(1000))*time.Microsecond, func() { done(result, err) })
+	return nil
+}
+
+// SC1: the stream has exactly the messages that were reported as appended, where they were reported.
+func TestSenderAppendsExactlyOnce(t *testing.T) {
+	seed := testenv.Rand(t).Uint64()
+	synctest.Test(t, func(t *testing.T) {
+		node := newFakeNode(seed, true)
+		c := New(Config{Dial: node.dial})
+		defer c.Close()
+		s := c.NewSender(SenderConfig{Stream: testStream, BatchBytes: 12})
+		defer s.Close()
+		batches, indexes := make([]*Batch, 5000), make([]int, 5000)
+		for i := range batches {
+			var err error
+			if batches[i], indexes[i], err = s.Send(t.Context(), fmt.Append(nil, i)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		var want []string
+		for i, b := range batches {
+			at, err := b.Wait(t.Context())
+			if errs.KindOf(err) == errs.NoSpace {
+				continue
+			}
+			want = append(want, fmt.Sprint(i))
+			if version := int(at.Version) - b.Len() + 1 + indexes[i]; err != nil || version != len(want) {
+				t.Fatalf("message %d has version %d and error %v, want version %d", i, version, err, len(want))
+			}
+		}
+		synctest.Wait()
+		if !slices.Equal(node.messages, want) || len(want) == 0 || len(want) == len(batches) {
+			t.Errorf("the stream has %d messages; %d of %d were reported", len(node.messages), len(want), len(batches))
+		}
+	})
+}
+
+// SC2
+func TestSenderWaitsForFinish(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := New(Config{Dial: newFakeNode(0, false).dial})
+		defer c.Close()
+		s := c.NewSender(SenderConfig{
+			Stream: testStream, BatchBytes: 1,
+			Finish: func(ctx context.Context, _ streams.Position, _ int) (any, error) {
+				<-ctx.Done()
+				return nil, ctx.Err()
+			},
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		var batches []*Batch
+		for len(batches) < 100 {
+			b, _, err := s.Send(ctx, []byte("x"))
+			if err != nil {
+				break
+			}
+			batches = append(batches, b)
+		}
+		if len(batches) != streams.Window+1 {
+			t.Errorf("the sender has taken %d batches", len(batches))
+		}
+		s.Close()
+		for i, b := range batches {
+			if _, err := b.Outcome(t.Context()); err != ErrClosed {
+				t.Errorf("batch %d after Close: %v", i, err)
+			}
+		}
+	})
+}
