@@ -42,6 +42,9 @@ func launch(t testing.TB, cfg Config) *replica {
 	}
 	r := &replica{t: t, now: cfg.Time, unread: map[uint64][]byte{}, closed: map[uint64]bool{}, opened: map[uint64]bool{}}
 	cfg.Dir = filepath.Join(t.TempDir(), strings.Repeat("d", 1+int(time.Now().UnixMicro()%100)))
+	if testing.Verbose() {
+		cfg.Log = t.Output()
+	}
 	if cfg.Output == nil {
 		cfg.Output = r.record
 	}

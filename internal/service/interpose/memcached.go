@@ -18,7 +18,7 @@ import (
 // no options: like the workers, they run in a deterministic order.
 //
 // Its saved state is the memory limit in MiB, the list of items, and the last CAS value. An item has
-// two fields: "KEY FLAGS EXPIRY CAS", with the key in base 64, and the value.
+// two fields: "KEY FLAGS EXPIRY CAS", with the key quoted, and the value.
 type memcached []string
 
 // memcachedValued are the short options that take a value.
@@ -45,8 +45,9 @@ func newMemcached(args []string, maxFiles uint64) (memcached, error) {
 		}
 	}
 	// Of two equal options the last counts. -u has an effect only for root, and is required then.
+	// A crawler that never sleeps finishes within a step, and so is free whenever the keeper needs it.
 	defaults := []string{"memcached", "-u", "root", "-c", strconv.FormatUint(maxFiles, 10)}
-	return slices.Concat(defaults, args, []string{"-p", "11211", "-U", "0"}), nil
+	return slices.Concat(defaults, args, []string{"-p", "11211", "-U", "0", "-o", "lru_crawler_sleep=0"}), nil
 }
 
 // nextMemcachedOptions splits the first argument as getopt_long does. It returns the names of its
@@ -109,17 +110,26 @@ const memcachedWindow = 128
 
 // An item is the metadata of a value.
 type item struct {
-	key        string // in base 64
+	key        string
 	flags, cas uint64
 	expiry     int64 // in Unix seconds, or 0
 }
 
 func (it item) String() string {
-	return fmt.Sprintf("%s %d %d %d", it.key, it.flags, it.expiry, it.cas)
+	return fmt.Sprintf("%q %d %d %d", it.key, it.flags, it.expiry, it.cas)
+}
+
+// name returns the key for a meta command, and the flag that it needs. Base 64 cannot serve for all
+// keys, because the limit of 250 bytes applies to the encoding.
+func (it item) name() (key, flag string) {
+	if strings.ContainsAny(it.key, "\x00\r\n ") {
+		return base64.StdEncoding.EncodeToString([]byte(it.key)), " b"
+	}
+	return it.key, ""
 }
 
 func parseItem(s string) (it item, err error) {
-	if _, err := fmt.Sscanf(s, "%s %d %d %d", &it.key, &it.flags, &it.expiry, &it.cas); err != nil {
+	if _, err := fmt.Sscanf(s, "%q %d %d %d", &it.key, &it.flags, &it.expiry, &it.cas); err != nil {
 		return it, fmt.Errorf("malformed item %.100q in the saved state", s)
 	}
 	return it, nil
@@ -138,15 +148,17 @@ func parseListed(line string) (it item, err error) {
 	if err != nil {
 		return it, errReply(line)
 	}
-	it.key, it.expiry = base64.StdEncoding.EncodeToString([]byte(key)), max(it.expiry, 0)
+	it.key, it.expiry = key, max(it.expiry, 0)
 	return it, nil
 }
 
 // listItems walks the hash table. A walk of the LRU lists could miss items that move between them.
 func listItems(c *conversation) ([]item, error) {
-	c.sendf("lru_crawler enable\r\n") // fails if it is enabled
-	if _, err := c.line(); err != nil {
-		return nil, err
+	for _, setting := range []string{"enable", "sleep 0"} { // a client may have changed them
+		c.sendf("lru_crawler %s\r\n", setting)
+		if _, err := c.line(); err != nil {
+			return nil, err
+		}
 	}
 	c.sendf("lru_crawler metadump hash\r\n")
 	var items []item
@@ -169,9 +181,11 @@ func writeItems(c *conversation, w *stateWriter) error {
 	if err != nil {
 		return err
 	}
+	slices.SortFunc(items, func(a, b item) int { return strings.Compare(a.key, b.key) })
 	for window := range slices.Chunk(items, memcachedWindow) {
 		for _, it := range window {
-			c.sendf("mg %s v f c u b\r\n", it.key)
+			key, flag := it.name()
+			c.sendf("mg %s v f c u%s\r\n", key, flag)
 		}
 		for _, it := range window {
 			line, err := c.line()
@@ -226,8 +240,7 @@ func (memcachedKeeper) save(c *conversation, w *stateWriter) error {
 // if the server is full and does not evict (-M).
 func lastCAS(c *conversation, n int) (cas uint64, err error) {
 	key := base64.StdEncoding.EncodeToString([]byte("\x00dfs replicate\x00"))
-	c.sendf("%s", strings.Repeat("ms "+key+" 0 b q\r\n\r\n", n))
-	c.sendf("ms %s 0 b c\r\n\r\nmd %[1]s b q\r\nmn\r\n", key)
+	c.sendf("ms %s 1 b c\r\n0\r\n%smd %[1]s b q\r\nmn\r\n", key, strings.Repeat("ma "+key+" b c\r\n", n))
 	for line, err := c.line(); line != "MN"; line, err = c.line() {
 		if err != nil {
 			return 0, err
@@ -264,8 +277,9 @@ func (l *itemLoader) load() error {
 	if err != nil {
 		return err
 	}
-	l.c.sendf("cache_memlimit %d\r\n", limit) // fails if it is below 8, and so has never been changed
-	if _, err := l.c.line(); err != nil {
+	// Each size class gets its first page even above the limit, so whether the items fit depends on
+	// their order.
+	if err := l.setLimit(limit, limit+limit/8+64); err != nil {
 		return err
 	}
 	if l.counter, err = findCounter(l.c); err != nil {
@@ -276,12 +290,26 @@ func (l *itemLoader) load() error {
 		return err
 	}
 	last, err := l.number()
+	if err != nil {
+		return err
+	}
 	l.setCounter(max(last, highest))
+	return l.setLimit(limit, limit)
+}
+
+// setLimit sets the memory limit, in MiB, unless the command could not set it back to final.
+func (l *itemLoader) setLimit(final, limit uint64) error {
+	if final < 8 {
+		return nil
+	}
+	l.c.sendf("cache_memlimit %d\r\n", limit)
+	_, err := l.c.line() // a server with preallocated memory (-L) refuses
 	return err
 }
 
-// findCounter gives the counter of CAS values a value that no other variable has, and returns it.
-func findCounter(c *conversation) (uint64, error) { return lastCAS(c, 1236) }
+// findCounter gives the counter of CAS values a value that no other global variable has, and returns
+// it. Increments advance that counter, but not the count of stored items.
+func findCounter(c *conversation) (uint64, error) { return lastCAS(c, 1776) }
 
 func (l *itemLoader) number() (uint64, error) {
 	if err := l.state.field(&l.field); err != nil {
@@ -315,7 +343,8 @@ func (l *itemLoader) loadItems() (highest uint64, err error) {
 		}
 		highest = max(highest, it.cas)
 		l.setCounter(it.cas - 1)
-		l.c.sendf("ms %s %d F%d T%d q b\r\n%s\r\n", it.key, l.field.Len(), it.flags, it.expiry, l.field.Bytes())
+		key, flag := it.name()
+		l.c.sendf("ms %s %d F%d T%d q%s\r\n%s\r\n", key, l.field.Len(), it.flags, it.expiry, flag, l.field.Bytes())
 		if l.c.batch.Size() > 512<<10 {
 			if err := l.confirm(); err != nil {
 				return 0, err

@@ -8,10 +8,10 @@ import (
 )
 
 func memcachedRequest(intn func(int) int) string {
-	k, size := intn(400), 1+intn(3)*20000
+	k, size := intn(400), 1+intn(3)*intn(3)*30000
 	switch intn(8) {
 	case 0, 1:
-		return fmt.Sprintf("set k%d %d %d %d\r\n%s\r\n", k, intn(9), intn(3), size, strings.Repeat("v", size))
+		return fmt.Sprintf("set k%d %d %d %d\r\n%s\r\n", k, intn(9), intn(2)*intn(3), size, strings.Repeat("v", size))
 	case 2:
 		return fmt.Sprintf("add a%d 0 0 1\r\n1\r\n", k%5)
 	case 3:
@@ -27,12 +27,13 @@ func memcachedRequest(intn func(int) int) string {
 
 // IP1, IP4: with four workers and all background threads, through eviction and a restart.
 func TestMemcachedCopiesStayEqual(t *testing.T) {
-	p := inspect(t, "memcached", "-t", "4", "-m", "4")
+	p := inspect(t, "memcached", "-t", "4", "-m", "8")
 	w := newWorkload(t, 600, memcachedRequest)
 	r := playEqually(t, p, nil, epoch, w)
 	if stats := r.ask(1, "stats\r\n"); !strings.Contains(stats, "STAT threads 4") || strings.Contains(stats, "STAT evictions 0") {
 		t.Errorf("no evictions, or not four threads: %s", stats)
 	}
+	r.pass(4 * time.Second) // the server rounds the time, so an item may expire a second earlier or later
 	if r.digest() != r.restart().digest() {
 		t.Error("a restart changed the digest")
 	}
@@ -47,16 +48,19 @@ func TestMemcachedSave(t *testing.T) {
 	r.pass(2 * time.Second)
 	r.want(1, "set a%b 7 0 3\r\none\r\nset brief 0 5 0\r\n\r\nms AAEgCg== 1 b\r\nx", "STORED STORED HD")
 	r.want(1, "set gone 0 0 1\r\nx\r\ndelete gone\r\ncache_memlimit 99", "STORED DELETED OK")
-	r.want(1, "gets a%b", "VALUE a%b 7 3 2 one END")
+	r.want(1, "gets a%b", "VALUE a%b 7 3 3 one END")
+	long := strings.Repeat("é", 125)
+	r.want(1, "set "+long+" 0 0 1\r\nx", "STORED")
 	before := r.digest()
 
 	r = r.restart()
 	if after := r.digest(); after != before || after == empty {
 		t.Errorf("digests: empty %x, before %x, after %x", empty, before, after)
 	}
-	r.want(1, "gets a%b flushed gone", "VALUE a%b 7 3 2 one END")
+	r.want(1, "gets a%b flushed gone", "VALUE a%b 7 3 3 one END")
+	r.want(1, "mg "+long+" v", "VA 1 x")
 	r.want(1, "mg AAEgCg== b v", "VA 1 x")
-	r.want(1, "cas a%b 0 0 3 2\r\ntwo\r\ngets a%b", "STORED VALUE a%b 0 3 7 two END")
+	r.want(1, "cas a%b 0 0 3 3\r\ntwo\r\ngets a%b", "STORED VALUE a%b 0 3 9 two END")
 	if settings := r.ask(1, "stats settings\r\n"); !strings.Contains(settings, fmt.Sprint("maxbytes ", 99<<20)) {
 		t.Errorf("the memory limit is lost: %.100s", settings)
 	}

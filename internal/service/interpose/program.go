@@ -159,7 +159,10 @@ func checkExecutable(path string) (string, error) {
 
 // environment returns the server's environment, which is the same at all copies.
 func environment() []string {
-	env := []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "TZ=UTC", "LC_ALL=C"}
+	// jemalloc draws the offsets of large objects, and when to read the clock and return memory, from
+	// a generator that it seeds with an address.
+	const jemalloc = "MALLOC_CONF=dirty_decay_ms:-1,cache_oblivious:false"
+	env := []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "TZ=UTC", "LC_ALL=C", jemalloc, "JE_" + jemalloc}
 	if dirs := os.Getenv("LD_LIBRARY_PATH"); dirs != "" {
 		env = append(env, "LD_LIBRARY_PATH="+dirs)
 	}

@@ -2,6 +2,7 @@ package interpose
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha1"
 	"crypto/sha256"
 	"fmt"
@@ -21,8 +22,8 @@ const (
 
 // redis is the profile of Redis 7 and later, and of Valkey.
 //
-// Its saved state has three parts: the configuration, with the changes of CONFIG SET and ACL
-// SETUSER; an RDB file; and the list of cached scripts.
+// Its saved state has four parts: the user's configuration; the server's, with the changes of CONFIG
+// SET and ACL SETUSER; an RDB file; and the list of cached scripts.
 type redis struct {
 	name   string
 	config redisConfig
@@ -42,19 +43,18 @@ func newRedis(name string, args []string, id Identity) (*redis, error) {
 func (r *redis) command(cfg *Config, state *stateReader) ([]string, keeper, error) {
 	k := &redisKeeper{
 		dir:      cfg.Dir,
+		config:   r.config,
 		password: fmt.Sprintf("%x", sha256.Sum256(append([]byte(redisUser), cfg.Seed[:]...))),
 		scripts:  newScriptFinder(),
 	}
 	config := r.config
 	if state != nil {
-		var saved bytes.Buffer
-		if err := state.field(&saved); err != nil {
+		var given, saved bytes.Buffer
+		err := cmp.Or(state.field(&given), state.field(&saved), state.file(filepath.Join(cfg.Dir, redisDump)))
+		if err != nil {
 			return nil, nil, err
 		}
-		if err := state.file(filepath.Join(cfg.Dir, redisDump)); err != nil {
-			return nil, nil, err
-		}
-		config = strings.Split(saved.String(), "\n")
+		config = splitRedisConfig(saved.String()).rebase(splitRedisConfig(given.String()), r.config)
 	}
 	// Redis keeps both paths in memory that counts towards maxmemory, so they must not vary.
 	argv := []string{"/" + r.name, privateDir + "/" + redisConf}
@@ -63,6 +63,7 @@ func (r *redis) command(cfg *Config, state *stateReader) ([]string, keeper, erro
 
 type redisKeeper struct {
 	dir      string
+	config   redisConfig // the user's
 	password string
 	scripts  *scriptFinder
 }
@@ -113,6 +114,7 @@ func (k *redisKeeper) save(c *conversation, w *stateWriter) error {
 	if err := k.writeFiles(c, "SAVE", "-ERR\n"); err != nil {
 		return err
 	}
+	w.field([]byte(strings.Join(k.config, "\n")))
 	for _, name := range []string{redisConf, redisDump} {
 		if err := w.file(filepath.Join(k.dir, name)); err != nil {
 			return err

@@ -1,6 +1,7 @@
 package interpose
 
 import (
+	"bytes"
 	"crypto/sha1"
 	"errors"
 	"fmt"
@@ -147,6 +148,15 @@ func TestRedisSave(t *testing.T) {
 	r.want(1, "EXISTS brief", ":1")
 	r.pass(2100 * time.Millisecond)
 	r.want(1, "EXISTS brief", ":0")
+}
+
+// Options that the user changes between two starts take precedence over the saved ones.
+func TestRedisRestartsWithOtherOptions(t *testing.T) {
+	r := startRedis(t, "--requirepass", "old", "--hz", "20", "--timeout", "900")
+	r.want(1, "AUTH old\r\nSET k v\r\nCONFIG SET timeout 800", "+OK +OK +OK")
+	p := inspect(t, "redis-server", "--databases", "32", "--timeout", "900")
+	r = launch(t, Config{Program: p, State: bytes.NewReader(r.save())})
+	r.want(1, "GET k\r\nSELECT 31\r\nCONFIG GET hz\r\nCONFIG GET timeout", "$1 v +OK *2 $2 hz $2 10 *2 $7 timeout $3 800")
 }
 
 // IP3

@@ -48,6 +48,8 @@ const redisUser = "dfs-replicate"
 // A redisConfig is the lines of a configuration file.
 type redisConfig []string
 
+func splitRedisConfig(text string) redisConfig { return strings.Split(text, "\n") }
+
 // parseRedisArgs returns the configuration that a command line amounts to.
 func parseRedisArgs(args []string) (redisConfig, error) {
 	var lines redisConfig
@@ -118,7 +120,7 @@ func (c redisConfig) expand(depth int) (redisConfig, error) {
 			if err != nil {
 				return nil, fmt.Errorf("read the server's configuration: %w", err)
 			}
-			lines, err := redisConfig(strings.Split(string(text), "\n")).expand(depth + 1)
+			lines, err := splitRedisConfig(string(text)).expand(depth + 1)
 			if err != nil {
 				return nil, err
 			}
@@ -140,6 +142,29 @@ func (c redisConfig) check() error {
 		}
 	}
 	return nil
+}
+
+// rebase applies the user's changes, from before to after, to a saved configuration. The settings
+// that the user has not changed keep the values that clients gave them.
+func (c redisConfig) rebase(before, after redisConfig) redisConfig {
+	changed := func(line string) bool {
+		other := func(l string) bool { return setting(l) != setting(line) }
+		return !slices.Equal(slices.DeleteFunc(slices.Clone(before), other), slices.DeleteFunc(slices.Clone(after), other))
+	}
+	unchanged := func(line string) bool { return !changed(line) }
+	return append(slices.DeleteFunc(c, changed), slices.DeleteFunc(slices.Clone(after), unchanged)...)
+}
+
+// setting names what a line sets.
+func setting(line string) string {
+	switch name, first, _ := directive(line); name {
+	case "requirepass":
+		return "user default"
+	case "user":
+		return "user " + first
+	default:
+		return name
+	}
 }
 
 // render returns the file that the server reads. c is the user's configuration, or one that CONFIG

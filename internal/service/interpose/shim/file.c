@@ -164,6 +164,8 @@ ssize_t file_write(struct file *f, const struct iovec *iov, int count)
 	size_t size = 0;
 	for (int i = 0; i < count; i++)
 		size += iov[i].iov_len;
+	if (forked) // the parent has the file, and would never see the data
+		return size;
 	if (f->shut || (f->kind == PIPE && !f->peer))
 		return fail(EPIPE);
 	note_progress();
