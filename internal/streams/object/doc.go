@@ -26,4 +26,5 @@
 //	OB4  A replica that the map no longer lists leaves only when those that it lists are ready.
 //	OB5  A host's triggers see a shard's updates in order and at most once, from when it joined.
 //	OB6  A malformed request fails and changes nothing.
+//	OB7  No crash undoes the creation of an object that a program has opened.
 package object

@@ -9,6 +9,8 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/streams"
+	"dfs/internal/streams/session"
+	"dfs/internal/tasks"
 )
 
 const (
@@ -69,8 +71,25 @@ func errDeleting(name string) error {
 }
 
 // ensure returns the specification of an object, which a host creates if necessary, and the time at
-// which its last stream was created.
-func (n *Node) ensure(ctx context.Context, typ *Type, name string, o *Options) (spec, hlc.Timestamp, error) {
+// which its last stream was created. It waits until no crash can undo that (OB7), and starts over if
+// the session ends first.
+func (n *Node) ensure(
+	ctx context.Context, typ *Type, name string, o *Options,
+) (s spec, created hlc.Timestamp, err error) {
+	err = n.client.Do(ctx, func(c session.Session) (err error) {
+		if s, created, err = n.create(ctx, typ, name, o); err == nil {
+			_, err = c.Head(ctx, streamOf(name, s.Shards-1), created)
+		}
+		if err != nil && tasks.Closed(c.Done()) {
+			return errs.Unavailable
+		}
+		return err
+	})
+	return s, created, err
+}
+
+// create is ensure without the wait.
+func (n *Node) create(ctx context.Context, typ *Type, name string, o *Options) (spec, hlc.Timestamp, error) {
 	wanted := spec{
 		Type: typ.Name, Shards: cmp.Or(o.Shards, 1), Replicas: cmp.Or(o.Replicas, DefaultReplicas), Volatile: o.Volatile,
 	}

@@ -149,7 +149,7 @@ func (c *objectChecker) checkChain(ch *chain) {
 		if ch.steps[v].reset {
 			c.epochs++
 		}
-		if ch.steps[v].reset && c.calm {
+		if ch.steps[v].reset && c.calm && c.s.fencings == 0 {
 			c.checkAbandoned(abandoned, ch.steps[abandoned.Version-1].view.Members.Ready()[0])
 		}
 	}

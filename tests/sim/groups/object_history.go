@@ -105,6 +105,7 @@ func (w *world) recordEntry(op, reply []byte) bool {
 		w.entries[at] = &entry{Entry: e, stream: o.Stream, appended: w.s.tick()}
 		if e.IsView() {
 			w.s.note(0, "%v is the view %v of epoch %d, after %s", at, viewText(e.Members), e.Epoch, streams.Describe(op, 0))
+			w.disturbView()
 		}
 		return true
 	case old.Prev != e.Prev || old.Sender != e.Sender:

@@ -19,9 +19,11 @@ type world struct {
 	objectHistory
 	s          *scenario
 	objects    []objectSpec
-	stateBytes int  // the padding of a snapshot
-	panicky    bool // some updates panic
-	calm       bool // only programs fail, and no node or link does
+	stateBytes int      // the padding of a snapshot
+	panicky    bool     // some updates panic
+	calm       bool     // only programs fail, and no node or link does
+	faults     []func() // the kinds of faults of programs in this run
+	aimed      bool     // they also follow changes of the members
 
 	programs []*program
 	stations map[ids.NodeID]*station // the latest of each node
@@ -93,9 +95,10 @@ func newObjectScenario(seed uint64) *scenario {
 	}
 	for _, fault := range []func(){w.killProgram, w.pauseProgram, w.breakSocket, w.closeObject, w.closeObject} {
 		if rng.IntN(2) == 0 {
-			s.faults = append(s.faults, fault)
+			w.faults = append(w.faults, fault)
 		}
 	}
+	s.faults, w.aimed = append(s.faults, w.faults...), rng.IntN(2) == 0
 	s.hubs = true
 	s.world, s.onStart, s.onKill, s.programs = w, w.onStart, w.onKill, w.processes
 	return s
@@ -185,6 +188,17 @@ func (in *instance) dial(ctx context.Context, handler session.Handler) (session.
 	in.note("has session %v", s.Self())
 	in.w.owners[s.Self()] = in
 	return s, nil
+}
+
+// disturbView is called when a stream has a new view. It may inject a fault while replicas react.
+func (w *world) disturbView() {
+	if s := w.s; w.aimed && len(w.faults) > 0 && s.rng.IntN(4) == 0 {
+		s.after(s.delay(s.roundTrip()), func() {
+			if s.phase == working {
+				pick(s.rng, w.faults...)()
+			}
+		})
+	}
 }
 
 func (w *world) victim() *instance { return pick(w.s.rng, w.programs...).running }
