@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/go-zookeeper/zk"
+	"golang.org/x/sys/unix"
 
 	"dfs/examples/calvin/ledger"
 )
@@ -136,10 +137,11 @@ func (c *cluster) callAll(q request) ([]response, error) {
 type result struct {
 	rate    float64       // transactions a second
 	latency time.Duration // median, of a batch
+	cpu     float64       // microseconds a transaction, in the replicas and the servers that they use
 }
 
 func (r result) String() string {
-	return fmt.Sprintf("%.0f /s, %.2f ms", r.rate, r.latency.Seconds()*1e3)
+	return fmt.Sprintf("%.0f /s, %.2f ms, %.1f µs", r.rate, r.latency.Seconds()*1e3, r.cpu)
 }
 
 // measure runs a workload at every replica of a new ledger, and checks it against a serial run.
@@ -154,7 +156,9 @@ func (c *cluster) measure(s system, w ledger.Workload) (result, error) {
 	if _, err := c.callAll(request{Open: &openRequest{System: s, Name: name}}); err != nil {
 		return result{}, err
 	}
+	before := c.cpuTime(s)
 	runs, err := c.callAll(request{Run: &w})
+	cpu := c.cpuTime(s) - before
 	if err != nil {
 		return result{}, err
 	}
@@ -170,11 +174,11 @@ func (c *cluster) measure(s system, w ledger.Workload) (result, error) {
 	if err != nil {
 		return result{}, err
 	}
-	return evaluate(w, runs, ends)
+	return evaluate(w, cpu, runs, ends)
 }
 
 // evaluate checks the responses of the replicas to Run and Finish.
-func evaluate(w ledger.Workload, runs, ends []response) (result, error) {
+func evaluate(w ledger.Workload, cpu time.Duration, runs, ends []response) (result, error) {
 	var records []ledger.Record
 	var elapsed time.Duration
 	for i := range ends {
@@ -190,5 +194,23 @@ func evaluate(w ledger.Workload, runs, ends []response) (result, error) {
 		}
 	}
 	slices.SortFunc(records, func(a, b ledger.Record) int { return cmp.Compare(a.Latency, b.Latency) })
-	return result{float64(len(records)*w.BatchSize) / elapsed.Seconds(), records[len(records)/2].Latency}, nil
+	txns := float64(len(records) * w.BatchSize)
+	return result{txns / elapsed.Seconds(), records[len(records)/2].Latency, cpu.Seconds() * 1e6 / txns}, nil
+}
+
+// cpuTime returns the processor time that the processes of a system have used so far.
+func (c *cluster) cpuTime(s system) (sum time.Duration) {
+	var all []*exec.Cmd
+	for _, p := range c.processes {
+		all = append(all, p.cmd)
+	}
+	if s != dfs {
+		all = append(all, c.ensemble.servers...)
+	}
+	for _, cmd := range all {
+		var used unix.Timespec                                     // stays 0 if the process has exited, which fails the next request
+		_ = unix.ClockGettime(int32(^cmd.Process.Pid<<3|2), &used) // the clock of clock_getcpuclockid(3)
+		sum += time.Duration(used.Nano())
+	}
+	return sum
 }

@@ -63,7 +63,7 @@ func compare(ctx context.Context) error {
 			}
 		}
 	}
-	fmt.Printf("Medians of %d rounds: transactions a second, and the median latency of a batch.\n\n", *rounds)
+	fmt.Printf("Medians of %d rounds: transactions a second, latency of a batch, CPU time of a transaction.\n\n", *rounds)
 	fmt.Println("| batch | clients | dfs | ZooKeeper, pipelined | ratio | ZooKeeper, merged | ratio |")
 	fmt.Println("|---|---|---|---|---|---|---|")
 	for _, batch := range *batches {
