@@ -75,6 +75,15 @@ func (n *Node) Close() {
 	n.client.Close()
 }
 
+func (n *Node) leaveTimeout() time.Duration {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.closed {
+		return closingTimeout
+	}
+	return leaveTimeout
+}
+
 // Open opens an object, which a host creates if necessary. It returns when the replicas that the
 // shard map gives this program are ready. It fails with
 //   - errs.Invalid for a bad name or option, or a snapshot that cannot be restored;

@@ -25,8 +25,11 @@ const (
 	DefaultSnapshotBytes   = 32 << 20
 )
 
-// leaveTimeout bounds the wait for a Leave. If it is lost, the end of the session has the same effect.
-const leaveTimeout = 2 * time.Second
+// These bound the wait for a Leave. If it is lost, the end of the session has the same effect.
+const (
+	leaveTimeout   = 2 * time.Second
+	closingTimeout = 200 * time.Millisecond // if the session is about to end, perhaps without a quorum
+)
 
 // Options are the parameters of Open; see replicated.Options.
 type Options struct {
@@ -230,7 +233,7 @@ func (o *Object) explain(err error) error {
 // leave removes a session from a stream. It works after the object's context has ended.
 func (o *Object) leave(s session.Session, id streams.ID) {
 	if s != nil {
-		ctx, cancel := o.sched.WithTimeout(context.Background(), leaveTimeout)
+		ctx, cancel := o.sched.WithTimeout(context.Background(), o.node.leaveTimeout())
 		defer cancel()
 		_, _ = client.Submit(ctx, o.sched, s, &streams.Op{Code: streams.Leave, Stream: id, Member: s.Self()}, nil)
 	}
