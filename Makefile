@@ -84,11 +84,11 @@ race: prepare-race shim ## tests of the packages with goroutines under the race 
 
 cluster: build ## mounted clusters, with killed, paused and partitioned nodes
 	@scripts/prepare fuse git net programs
-	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/cluster/... ./tests/faults -skip '^Test(GroupsUnderFaults|Rebalancing|Takeover|SlowLinkIsDemoted)$$'
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/cluster/... ./tests/faults -skip '^Test(GroupsUnderFaults|Rebalancing|Takeover|SlowLinkIsDemoted|Streams.*)$$'
 
 faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 checked for linearizability, groups
 	@scripts/prepare fuse
-	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run 'KillCycles|Linearizable|CausalOrder|Groups|Rebalancing|Takeover|SlowLink' \
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run 'Streams|KillCycles|Linearizable|CausalOrder|Groups|Rebalancing|Takeover|SlowLink' \
 		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -rebalance=7 -takeovers=4
 
 # External test suites, if their directories are given.

@@ -33,8 +33,9 @@ func adjustMemoryLimit(base config.Size, server *fusefs.Server) {
 	if server != nil {
 		st := server.Stats()
 		pinned := (st.Nodes + st.Past + st.Handles) / inodesPerStep * inodesPerStep
-		limitMemory(base+config.Size(pinned*bytesPerInode), os.Getenv)
+		base += config.Size(pinned * bytesPerInode)
 	}
+	limitMemory(base, os.Getenv)
 }
 
 // idleRings returns the size of the root group's rings once its subgroups have begun to leave it.

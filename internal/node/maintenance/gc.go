@@ -19,11 +19,10 @@ import (
 )
 
 const (
-	gcPollPeriod  = time.Second     // how often to check whether a run is due
-	gcIdleFactor  = 10              // pause after a run, as a multiple of its duration
-	gcRate        = 64 << 20        // bytes per second, unless disk space is low
-	gcMaxInterval = 24 * time.Hour  // records also expire by age (shards.Config.CatchUp)
-	gcQuietPeriod = 5 * time.Second // without a trim of a stream, after which a thorough run follows
+	gcPollPeriod  = time.Second    // how often to check whether a run is due
+	gcIdleFactor  = 10             // pause after a run, as a multiple of its duration
+	gcRate        = 64 << 20       // bytes per second, unless disk space is low
+	gcMaxInterval = 24 * time.Hour // records also expire by age (shards.Config.CatchUp)
 )
 
 // gcRoots determines which data a run must preserve.
@@ -35,13 +34,6 @@ type gcRoots struct {
 	drops    uint64 // see worker.drops
 
 	streamTrim hlc.Timestamp // see worker.streamTrim
-	quietTrim  hlc.Timestamp // the same, if gcQuietPeriod has passed since
-}
-
-// needsThorough reports whether a shard was dropped or the trimming of streams has paused. While it
-// goes on, the rest of a segment is likely to die soon, and compacting it early would be a waste.
-func (r *gcRoots) needsThorough(last *gcRoots) bool {
-	return r.drops != last.drops || r.quietTrim > last.quietTrim
 }
 
 // noteStreamTrim makes a run due if an operation has trimmed a stream, or has imported one that was.
@@ -81,9 +73,6 @@ func (t *Tasks) LastGC() *control.GC { return t.lastGC.Load() }
 // roots returns what a run would have to preserve. copied is nil if the replica has the namespace.
 func (w *worker) roots(ctx context.Context) (current gcRoots, copied index.Reader) {
 	current = gcRoots{pins: w.Engine.Pins(), drops: w.drops.Load(), streamTrim: hlc.Timestamp(w.streamTrim.Load())}
-	if w.now()-current.streamTrim > hlc.Timestamp(gcQuietPeriod) {
-		current.quietTrim = current.streamTrim
-	}
 	names := w.Engine.Applied(ids.Namespace)
 	if !w.State(ids.Namespace).Readable() {
 		rules := w.rules.recent(ctx)
@@ -133,7 +122,7 @@ func (w *worker) runGC(ctx context.Context) {
 		if s == nil {
 			continue
 		}
-		s.Thorough = last.thorough || current.needsThorough(&last.gcRoots)
+		s.Thorough = last.thorough || current.drops != last.drops
 		err := w.collect(ctx, s)
 		deadRows += s.RowBytes
 		if err == nil {

@@ -6,6 +6,7 @@ import (
 
 	"dfs/internal/codec"
 	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
 	"dfs/internal/tasks"
@@ -18,6 +19,7 @@ type nodeRequest struct {
 	to   streams.MemberID
 	body []byte
 
+	group  ids.Group // of the replica that lacks the entries
 	stream streams.ID
 	after  streams.Position
 }
@@ -25,7 +27,7 @@ type nodeRequest struct {
 func (q *nodeRequest) encode() []byte {
 	b := codec.AppendBool(make([]byte, 0, 128+len(q.body)), q.fetch)
 	if q.fetch {
-		return streams.AppendPosition(streams.AppendID(b, q.stream), q.after)
+		return streams.AppendPosition(streams.AppendID(codec.AppendUvarints(b, uint64(q.group)), q.stream), q.after)
 	}
 	return codec.AppendBytes(streams.AppendMemberID(b, q.to), q.body)
 }
@@ -34,7 +36,7 @@ func (q *nodeRequest) encode() []byte {
 func decodeNodeRequest(b []byte) (q nodeRequest, err error) {
 	d := codec.NewDecoder(b)
 	if q.fetch = d.Bool(); q.fetch {
-		q.stream, q.after = streams.ReadID(&d), streams.ReadPosition(&d)
+		q.group, q.stream, q.after = ids.Group(d.Uint32()), streams.ReadID(&d), streams.ReadPosition(&d)
 	} else {
 		q.to, q.body = streams.ReadMemberID(&d), d.Bytes(session.MaxCall)
 	}
@@ -69,15 +71,11 @@ func (h *Hub) serveNode(ctx context.Context, request []byte) ([]byte, error) {
 	if !q.fetch {
 		return h.serveCall(ctx, q.to, q.body)
 	}
-	var a answer
-	h.mu.Lock()
-	if t := h.tails.all[q.stream]; t != nil {
-		if a.entries = t.after(q.after, nil); len(a.entries) > 0 {
-			t.used = h.sched.Now()
-		}
+	entries, err := h.serveFetch(ctx, &q)
+	if err != nil {
+		return nil, err
 	}
-	h.mu.Unlock()
-	return a.encode(), nil
+	return (&answer{entries: entries}).encode(), nil
 }
 
 // serveCall runs the handler of a local session.

@@ -1,22 +1,14 @@
 package hub
 
 import (
-	"slices"
-	"time"
-
 	"dfs/internal/errs"
-	"dfs/internal/ids"
 	"dfs/internal/streams"
 	"dfs/internal/tasks"
 )
 
-const (
-	// A page is the result of one Read. It exceeds pageBytes only if it has one entry, and so fits into
-	// a response of the router.
-	pageBytes, pageEntries = 1 << 20, 256
-	// fetchTimeout is how long another node may take to look into its tail.
-	fetchTimeout = 5 * time.Second
-)
+// A page is the result of one Read. It exceeds pageBytes only if it has one entry, and so fits into a
+// response of the router.
+const pageBytes, pageEntries = 1 << 20, 256
 
 // A page collects consecutive entries.
 type page struct {
@@ -125,40 +117,5 @@ func (v *visit) missing(id streams.ID, after streams.Position) ([]streams.Entry,
 	case !state.Volatile || after.Time < state.Created || after.Time >= state.Head.Time:
 		return nil, errs.New(errs.Stale, "stream %v does not have version %d of time %v", id, after.Version, after.Time)
 	}
-	for _, node := range v.peers() {
-		entries := v.fetch(node, id, after)
-		entries = slices.DeleteFunc(entries, func(e streams.Entry) bool { return e.Time > state.Head.Time })
-		if len(entries) > 0 {
-			return entries, nil
-		}
-	}
-	if v.ctx.Err() != nil {
-		return nil, tasks.Interrupted(v.ctx)
-	}
-	return nil, errs.New(errs.Stale, "no node has stream %v after version %d in memory any more", id, after.Version)
-}
-
-// peers returns the other nodes, beginning with the replicas of the visited group.
-func (v *visit) peers() []ids.NodeID {
-	nodes := slices.Clone(v.router.Routes().Nodes[v.replica.ID])
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	for _, m := range v.view {
-		if !slices.Contains(nodes, m.Node) {
-			nodes = append(nodes, m.Node)
-		}
-	}
-	return slices.DeleteFunc(nodes, func(node ids.NodeID) bool { return node == v.cfg.Self })
-}
-
-// fetch returns the entries after a position from the tail of another node, if it answers.
-func (v *visit) fetch(node ids.NodeID, id streams.ID, after streams.Position) []streams.Entry {
-	ctx, cancel := v.sched.WithTimeout(v.ctx, fetchTimeout)
-	defer cancel()
-	body, err := v.router.CallNode(ctx, node, (&nodeRequest{fetch: true, stream: id, after: after}).encode())
-	if err != nil {
-		return nil
-	}
-	a, _ := decodeAnswer(body) // a malformed answer has no entries
-	return a.entries
+	return v.fetch(id, after, state.Head.Time)
 }

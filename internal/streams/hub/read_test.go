@@ -134,6 +134,21 @@ func TestMove(t *testing.T) {
 	}
 }
 
+// HB2: a node that does not answer at once is asked again for a volatile entry.
+func TestFetchAgain(t *testing.T) {
+	w, id := newWorld(t, routertest.Config{}), stream(1)
+	writer, u := w.dial(1, nil), w.dial(2, nil)
+	first := writer.create(id, true)
+	writer.append(id, true, "a")
+	w.Move(1, 1)
+	held := w.Hold(2, 1)
+	wait := start(func() ([]streams.Entry, error) { return u.Read(w.ctx, id, first, false) })
+	<-held
+	w.Reconnect(1, 2)
+	_, err := wait()
+	w.check(err)
+}
+
 // HB4, RT5 of router: after a crash, the tail has no entry that the group has lost. The sessions of a
 // node that has seen one end.
 func TestLostTail(t *testing.T) {

@@ -61,15 +61,20 @@ func (b *buffered) valid() bool { return b.durable() || b.source.Engine.LeaseRem
 func newTails() tails { return tails{all: map[streams.ID]*tail{}} }
 
 // after returns the entries that follow a position. The caller vouches for those from trusted.
-func (t *tail) after(position streams.Position, trusted *group.Replica) []streams.Entry {
+// withheld means that the next one is here, but is not valid now.
+func (t *tail) after(position streams.Position, trusted *group.Replica) (_ []streams.Entry, withheld bool) {
 	p := page{end: position}
 	i := sort.Search(len(t.entries), func(i int) bool { return t.entries[i].Time > position.Time })
 	for ; i < len(t.entries); i++ {
-		if b := &t.entries[i]; b.source != trusted && !b.valid() || !p.add(&b.Entry, b.Size()) {
+		b := &t.entries[i]
+		if b.source != trusted && !b.valid() {
+			return p.entries, b.Prev == p.end
+		}
+		if !p.add(&b.Entry, b.Size()) {
 			break
 		}
 	}
-	return p.entries
+	return p.entries, false
 }
 
 // add appends an entry to t, and discards the oldest ones beyond the limits.
@@ -176,7 +181,7 @@ func (h *Hub) watch(id streams.ID, after streams.Position, trusted *group.Replic
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	t := h.tailLocked(id)
-	entries := t.after(after, trusted)
+	entries, _ := t.after(after, trusted)
 	if len(entries) > 0 || !t.volatile {
 		t.used = h.sched.Now()
 	}

@@ -34,7 +34,7 @@ func TestTailLimits(t *testing.T) {
 	if persistent.bytes != persistentBytes || volatile.bytes != session.VolatileBytes {
 		t.Errorf("the tails have %d and %d bytes", persistent.bytes, volatile.bytes)
 	}
-	if len(volatile.after(position(35), nil)) != 0 || len(volatile.after(position(36), nil)) != 1 {
+	if volatile.entries[0].Prev != position(36) {
 		t.Error("the volatile tail does not begin 64 MiB before its end")
 	}
 	for shard := range uint16(8) {
@@ -64,7 +64,7 @@ func TestTailGap(t *testing.T) {
 	ts.fill(0, true, 4, 6)
 	tail := ts.fill(0, true, 2, 3) // too late
 	for after, want := range []int{1, 1, 0, 0, 1, 1, 0} {
-		if got := tail.after(position(after), nil); len(got) != want || want > 0 && got[0].Prev != position(after) {
+		if got, _ := tail.after(position(after), nil); len(got) != want || want > 0 && got[0].Prev != position(after) {
 			t.Errorf("%d entries follow version %d, want %d", len(got), after, want)
 		}
 	}

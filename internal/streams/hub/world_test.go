@@ -37,7 +37,7 @@ type world struct {
 }
 
 func newWorld(t testing.TB, cfg routertest.Config) *world {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	t.Cleanup(cancel)
 	w := &world{
 		t: t, ctx: ctx, hubs: map[ids.NodeID]*Hub{}, logs: map[ids.Group]*versionlog.Log{}, detach: map[ids.Group]func(){},
