@@ -84,7 +84,7 @@ race: prepare-race shim ## tests of the packages with goroutines under the race 
 
 cluster: build ## mounted clusters, with killed, paused and partitioned nodes
 	@scripts/prepare fuse git net programs
-	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/cluster/... ./tests/faults -skip '^Test(GroupsUnderFaults|Rebalancing|Takeover|SlowLinkIsDemoted|Streams.*)$$'
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/cluster/... ./tests/faults -skip '^Test(GroupsUnderFaults|Rebalancing|Takeover|SlowLinkIsDemoted|Streams.*|Service.*)$$'
 
 faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 checked for linearizability, groups
 	@scripts/prepare fuse

@@ -17,10 +17,11 @@ func newBench(e *env) *cobra.Command {
   dfs bench replication              # with log and index
   dfs bench objects                  # replicated objects against multicast
   dfs bench fs --cluster             # through the mounts of three nodes
+  dfs bench replicate                # three copies of Redis against one
   dfs bench scale                    # 12 nodes against 3`,
 		RunE: runGroup,
 	}
 	bench.AddCommand(newBenchMulticast(e), newBenchReplication(e), newBenchObjects(e), newBenchFS(e),
-		newBenchScale(e), newBenchMember(e), newBenchLoopback(e))
+		newBenchScale(e), newBenchReplicate(e), newBenchMember(e), newBenchLoopback(e))
 	return bench
 }

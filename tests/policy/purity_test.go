@@ -12,6 +12,7 @@ import (
 var pure = []string{
 	"internal/ids", "internal/errs", "internal/hlc", "internal/codec", "versionlog/record", "internal/retention",
 	"sst", "multicast", "views", "shards/arbiter", "namespace", "internal/objects", "internal/streams",
+	"internal/service/order",
 }
 
 // impure maps each import that is forbidden in a core to the reason.

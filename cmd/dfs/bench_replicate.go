@@ -1,0 +1,67 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"text/tabwriter"
+
+	"dfs/internal/bench"
+	"dfs/internal/errs"
+
+	"github.com/spf13/cobra"
+)
+
+const benchReplicateHelp = `Measure three copies of redis-server under dfs replicate, on three nodes with TCP and TLS. The
+baselines are one bare Redis, and Redis's own replication to two replicas, with and without WAIT 2
+after each write. Only the former acknowledges a write when all three servers have it.
+
+The client is redis-benchmark, which sets random keys to values of 64 bytes. It cannot send WAIT after
+each write, so there a client in this process takes its place. The rounds of all cases alternate. CPU
+is the time that all servers, copies and nodes use for one request; that of the client is left out.
+
+It needs the Debian packages redis-server and redis-tools. Run it on an idle machine.`
+
+func newBenchReplicate(e *env) *cobra.Command {
+	var c bench.Replicate
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use:   "replicate",
+		Short: "Measure replicated Redis against one server and its own replication",
+		Long:  benchReplicateHelp,
+		Example: `  dfs bench replicate
+  dfs bench replicate --pipeline 16 --requests 500000
+  dfs bench replicate --clients 1 --requests 10000 --sync`,
+		Args: needArgs(),
+		RunE: func(cmd *cobra.Command, _ []string) (err error) {
+			if c.Binary, err = executable(); err != nil {
+				return err
+			}
+			c.Progress = e.benchProgress(asJSON)
+			results, err := c.Run(cmd.Context())
+			switch {
+			case errors.Is(err, errs.Invalid):
+				return usageError("dfs bench replicate --help", "%v", err)
+			case err != nil:
+				return err
+			case asJSON:
+				return e.printJSON(results)
+			}
+			w := tabwriter.NewWriter(e.stdout, 0, 0, 2, ' ', 0)
+			fmt.Fprintln(w, "SERVERS\tPER SECOND\tRATIO\tCPU EACH\tRATIO")
+			for _, r := range results {
+				fmt.Fprintf(w, "%s\t%.0f\t%.2f\t%s\t%.2f\n", r.Case, r.PerSecond, r.RateRatio, bench.FormatDuration(r.CPU), r.CPURatio)
+			}
+			return w.Flush()
+		},
+	}
+	f := cmd.Flags()
+	f.IntVar(&c.Clients, "clients", 50, "connections")
+	f.IntVar(&c.Pipeline, "pipeline", 1, "requests that each connection sends at once")
+	f.IntVar(&c.Requests, "requests", 100000, "requests of one measurement")
+	f.IntVar(&c.Rounds, "rounds", 5, "number of rounds; medians are reported")
+	f.BoolVar(&c.Sync, "sync", false, "run the copies with --sync")
+	f.StringVar(&c.Dir, "dir", os.TempDir(), "directory for the temporary cluster")
+	f.BoolVar(&asJSON, "json", false, "print JSON")
+	return cmd
+}

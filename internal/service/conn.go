@@ -1,0 +1,209 @@
+package service
+
+import (
+	"io"
+	"math"
+	"os"
+	"time"
+
+	"dfs/internal/service/order"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// lingerTime is how long a closed connection waits for its client to close as well. Closing a socket
+	// with unread input would reset the connection, and so discard replies on their way.
+	lingerTime = 2 * time.Second
+	// keepBuffer is the largest buffer that an idle connection keeps.
+	keepBuffer = 16 << 10
+	// writeChunk is how much a closed connection's client must read within Config.Timeout.
+	writeChunk = 64 << 10
+)
+
+// A conn is a client's connection. front.mu guards it.
+type conn struct {
+	id  uint64
+	fd  int
+	eof bool // the client has closed its side
+
+	staged  []byte // output that the client must not see yet
+	closing bool   // the server has closed the connection after staged
+	touched bool   // it is in front.touched
+
+	// Output that does not fit into the socket is left to a goroutine, which has a duplicate of fd.
+	writer  *os.File
+	queue   [][]byte
+	backlog int  // bytes in queue and in the writer's hands
+	gone    bool // fd is closed
+}
+
+// stage holds output of the server until flush.
+func (f *front) stage(id uint64, data []byte, closed bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	c := f.byID[id]
+	if c == nil {
+		return
+	}
+	if c.backlog+len(c.staged)+len(data) > f.limit { // SV6
+		f.log.Warn("closing a client that does not read its replies", "limit", f.limit)
+		f.drop(c)
+		return
+	}
+	if !c.touched {
+		f.touched = append(f.touched, c)
+	}
+	c.staged, c.closing, c.touched = append(c.staged, data...), c.closing || closed, true
+}
+
+// hasStaged reports whether flush has anything to do.
+func (f *front) hasStaged() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return len(f.touched) > 0
+}
+
+// flush sends the staged output. It does not block.
+func (f *front) flush() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, c := range f.touched {
+		if c.touched = false; !c.gone {
+			f.write(c)
+		}
+		if c.closing && !c.gone {
+			f.finish(c)
+		}
+	}
+	clear(f.touched)
+	f.touched = f.touched[:0]
+}
+
+func (f *front) write(c *conn) {
+	rest := c.staged
+	if c.writer == nil && len(rest) > 0 {
+		n, err := unix.Write(c.fd, rest)
+		if err != nil && err != unix.EAGAIN && err != unix.EINTR {
+			f.drop(c)
+			return
+		}
+		rest = rest[max(n, 0):]
+	}
+	if len(rest) > 0 {
+		c.queue, c.backlog = append(c.queue, rest), c.backlog+len(rest)
+		f.startWriter(c)
+	}
+	if c.staged = c.staged[:0]; len(rest) > 0 || cap(c.staged) > keepBuffer {
+		c.staged = nil
+	}
+}
+
+// finishUpTo closes the connections up to an ID after the output that was flushed.
+func (f *front) finishUpTo(id uint64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, c := range f.byID {
+		if c.id <= id {
+			f.finish(c)
+		}
+	}
+}
+
+func (f *front) finishAll() { f.finishUpTo(math.MaxUint64) }
+
+// finish closes a connection after the output that was flushed (SV5).
+func (f *front) finish(c *conn) {
+	if !c.eof {
+		f.startWriter(c)
+	}
+	if c.writer != nil {
+		c.writer.SetWriteDeadline(time.Now().Add(f.timeout))
+	}
+	f.release(c)
+}
+
+// drop closes a connection at once.
+func (f *front) drop(c *conn) {
+	if c.writer != nil {
+		c.writer.Close()
+	}
+	c.queue = nil
+	f.release(c)
+}
+
+func (f *front) release(c *conn) {
+	if !c.gone {
+		f.stopReading(c)
+		unix.Close(c.fd)
+		delete(f.byID, c.id)
+		c.gone, c.staged = true, nil
+	}
+}
+
+// stopReading orders the end of a connection's input, so that all servers see it at the same step.
+func (f *front) stopReading(c *conn) {
+	if f.byFD[int32(c.fd)] != c {
+		return
+	}
+	delete(f.byFD, int32(c.fd))
+	unix.EpollCtl(f.epoll, unix.EPOLL_CTL_DEL, c.fd, nil)
+	if len(f.closes) == 0 {
+		f.ring()
+	}
+	f.closes = order.AppendEvent(f.closes, order.Event{Action: order.Close, Conn: c.id})
+}
+
+func (f *front) startWriter(c *conn) {
+	if c.writer != nil {
+		return
+	}
+	fd, err := unix.FcntlInt(uintptr(c.fd), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		f.drop(c)
+		return
+	}
+	w := os.NewFile(uintptr(fd), "client")
+	c.writer = w
+	f.writers.Go(func() {
+		defer w.Close()
+		if f.drain(c, w) {
+			linger(w)
+		}
+	})
+}
+
+// drain writes a connection's queue until it is empty. It reports whether the connection is to be
+// closed now.
+func (f *front) drain(c *conn, w *os.File) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for len(c.queue) > 0 {
+		chunk := c.queue[0][:min(len(c.queue[0]), writeChunk)]
+		if c.queue[0] = c.queue[0][len(chunk):]; len(c.queue[0]) == 0 {
+			c.queue[0], c.queue = nil, c.queue[1:]
+		}
+		if c.gone {
+			w.SetWriteDeadline(time.Now().Add(f.timeout))
+		}
+		f.mu.Unlock()
+		_, err := w.Write(chunk)
+		f.mu.Lock()
+		if c.backlog -= len(chunk); err != nil {
+			f.drop(c)
+			return false
+		}
+	}
+	c.writer = nil
+	return c.gone
+}
+
+// linger ends the output of a socket, and discards its input until the client closes it.
+func linger(w *os.File) {
+	raw, err := w.SyscallConn()
+	if err != nil || raw.Control(func(fd uintptr) { unix.Shutdown(int(fd), unix.SHUT_WR) }) != nil {
+		return
+	}
+	w.SetReadDeadline(time.Now().Add(lingerTime))
+	io.Copy(io.Discard, w)
+}
