@@ -48,7 +48,7 @@ func nonCommuting(rng *rand.Rand) string {
 		fmt.Sprintf("XADD stream%d MAXLEN 100 * f %d", k, v),
 		fmt.Sprintf("SET short%d %d PX %d", v%50, v, 1+v%50),
 		fmt.Sprintf("SET long%d %d EX %d", v, v, 1000+v),
-		fmt.Sprintf("COPY short%d seen%d REPLACE", v%50, v),
+		fmt.Sprintf("COPY short%d seen%d REPLACE", v%50, k),
 		fmt.Sprintf("RPUSH list%d %d", k, v),
 		fmt.Sprintf("LMOVE list%d list%d LEFT RIGHT", k, v%8),
 	}[rng.IntN(8)]
@@ -87,7 +87,8 @@ func runNonCommuting(t *testing.T, address func(i int) string) {
 	time.Sleep(100 * time.Millisecond) // the short keys expire
 }
 
-const readShortKeys = `EVAL "for i = 0, 49 do redis.call('GET', 'short' .. i) end return 'OK'" 0`
+// readShortKeys removes the keys that have expired, so that the digest no longer changes.
+const readShortKeys = `EVAL "for i = 0, 49 do redis.call('MGET', 'short' .. i, 'seen' .. i) end return 'OK'" 0`
 
 // The copies end equal, also one that replays everything, where an ordered proxy does not.
 func testDeterminism(t *testing.T, c *cluster) {
@@ -98,6 +99,9 @@ func testDeterminism(t *testing.T, c *cluster) {
 	unix.Kill(s.serverPID(2), unix.SIGKILL)
 	s.awaitLog(2, "restarting the server")
 	s.expectEqual(1, 2, 3)
+	if strings.Contains(s.log(1), "different replies") {
+		t.Error("the copies have sent different replies")
+	}
 
 	proxy, servers := startOrderedProxy(t)
 	runNonCommuting(t, func(int) string { return proxy })
@@ -250,8 +254,8 @@ func testDivergence(t *testing.T, c *cluster) {
 func testPoison(t *testing.T, c *cluster) {
 	s := c.replicate(t, "poison", "", redisServer, 1, 2)
 	s.expect(1, "SET key kept", "OK")
-	if reply, err := askText(s.address[2], "SHUTDOWN NOSAVE"); err == nil {
-		t.Fatalf("SHUTDOWN is answered with %q", reply)
+	if reply, err := askText(s.address[2], "DEBUG SEGFAULT"); err == nil {
+		t.Fatalf("the request is answered with %q", reply)
 	}
 	var hints [2]string
 	for i := range hints {
