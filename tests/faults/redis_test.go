@@ -145,12 +145,12 @@ func (s *copies) start(nodes ...int) {
 	}
 }
 
-// log returns what a copy has printed, without the log of Redis.
+// log returns what a copy has printed, without the log of its server.
 func (s *copies) log(n int) string {
 	b, _ := os.ReadFile(filepath.Join(s.dir, fmt.Sprint(n)))
 	var text strings.Builder
 	for line := range strings.Lines(string(b)) {
-		if strings.HasPrefix(line, "dfs") || !strings.Contains(line, ":M ") && !strings.Contains(line, ":C ") {
+		if strings.HasPrefix(line, "dfs: ") || strings.HasPrefix(line, "time=") {
 			text.WriteString(line)
 		}
 	}
