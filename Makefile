@@ -72,14 +72,14 @@ test: ## all tests, below 10 minutes on 2 cores
 check: test lint race demo mutants ## everything that must pass before a commit; .ci/run adds faults, fuzz and lab
 
 unit: shim ## package tests and policy checks
-	@scripts/prepare fuse programs
+	@scripts/prepare fuse programs servers
 	$(gotest) -timeout 10m $$(go list ./... | grep -v -e /tests/cluster -e /tests/faults -e /tests/posix -e /tests/sim)
 
 # The pure cores have nothing that could race.
 CONCURRENT := ./examples/... ./internal/bench/... ./cmd/... ./internal/control/... ./internal/devcluster/... ./internal/fabric/... ./internal/fsstore/... ./internal/client/... ./internal/guard/... ./internal/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/...
 
 race: prepare-race shim ## tests of the packages with goroutines under the race detector
-	@scripts/prepare fuse programs
+	@scripts/prepare fuse programs servers
 	CGO_ENABLED=1 $(gotest) -race -short -timeout 15m $(CONCURRENT)
 
 cluster: build ## mounted clusters, with killed, paused and partitioned nodes
