@@ -102,7 +102,7 @@ posix: build ## POSIX semantics across three mounts; also PJDFSTEST=dir LTP=dir 
 
 sim: prepare ## simulate whole clusters: SEEDS=500 from the first, or one with SEED=7
 	$(gotest) -v -timeout 60m ./tests/sim $(if $(SEED),-run '^TestSim$$',-args -seeds=$(SEEDS))
-	$(gotest) -v -timeout 60m ./tests/sim/groups $(if $(SEED),-run '^TestSim$$',-args -seeds=$$(($(SEEDS) / 2)))
+	$(gotest) -v -timeout 60m ./tests/sim/groups $(if $(SEED),-run '^Test(Sim|Objects)$$',-args -seeds=$$(($(SEEDS) / 2)))
 
 mutants: prepare ## every seeded bug must be caught by a test
 	@set -o pipefail; $(gotest) -timeout 60m -v ./tests/mutants -args -all | grep -a -v -e '^=== '

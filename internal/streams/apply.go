@@ -138,6 +138,8 @@ func (c *change) changeMembers() errs.Kind {
 	case o.Code == Leave && i < 0:
 		c.result.Members = members
 		return errs.OK
+	case o.Code == Leave && o.Ready && members[i].Ready && len(members.Ready()) == 1:
+		return errs.Busy
 	case o.Code == Join && i < 0 && len(members) == MaxMembers:
 		return errs.TooLarge
 	case o.Code == Update && (i < 0 || o.Epoch != c.head.epoch): // ST5

@@ -36,7 +36,8 @@ const (
 	// Update (Member, Ready, Info, Epoch) changes a member. It fails with errs.Stale if the session is
 	// no member or the epoch has changed.
 	Update
-	// Leave (Member) removes a member, if it is one.
+	// Leave (Member, Ready) removes a member, if it is one. If Ready is set, it fails with errs.Busy
+	// rather than remove the last ready member.
 	Leave
 	// Chunk (Member, At, Index, Last; data) stores a part of the snapshot at a position. Index 0
 	// replaces any unfinished upload, and the chunk with Last set lists the snapshot (ST3). Chunk fails

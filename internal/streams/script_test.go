@@ -76,7 +76,7 @@ func parseOp(verb string, f args) (o Op, data []byte) {
 	case Confirm: // SENDER COUNTER
 		o.Sender, o.Counter = f.num(0), f.num(1)
 	case Join, Leave: // MEMBER
-		o.Member = f.member(0)
+		o.Member, o.Ready = f.member(0), f.has("ready")
 	case Update: // MEMBER EPOCH INFO
 		o.Member, o.Epoch, o.Info, o.Ready = f.member(0), f.num(1), []byte(f[2]), f.has("ready")
 	case Chunk: // MEMBER POSITION INDEX DATA

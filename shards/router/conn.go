@@ -140,11 +140,19 @@ func (c *conn) openLocked() {
 		}
 	}
 	c.startLocked(gateway)
-	q := request{verb: verbOpen, id: c.sessionID}
-	if seen := max(c.seen, c.adopted); seen > c.durable {
-		q.version = seen
+	c.sendLocked(request{verb: verbOpen, id: c.sessionID, version: c.unconfirmedLocked()})
+}
+
+// unconfirmedLocked returns the version that the group must not have lost, or 0 (RT5). A version of a
+// later view says nothing of the router's own, which therefore comes first.
+func (c *conn) unconfirmedLocked() ids.Version {
+	switch {
+	case c.seen > c.durable && c.adopted.View() > c.seen.View():
+		return c.seen
+	case max(c.seen, c.adopted) > c.durable:
+		return max(c.seen, c.adopted)
 	}
-	c.sendLocked(q)
+	return 0
 }
 
 // nextGatewayLocked returns the next connected replica in turn, or 0. It asks for links to those

@@ -111,6 +111,9 @@ func tests(by string) (pkg, pattern string) {
 	if by == groups {
 		return "./tests/sim/groups", "TestSim$"
 	}
+	if by == objects {
+		return "./tests/sim/groups", "TestObjects$"
+	}
 	pkg, pattern, _ = strings.Cut(by, " ")
 	return pkg, pattern
 }
@@ -131,6 +134,8 @@ func run(t *testing.T, dir, by string, number int, seeds string) (string, time.D
 		args = append(args, "-seeds="+seeds, "-stop")
 	case groups:
 		args = append(args, "-seeds="+seeds+"0")
+	case objects:
+		args = append(args, "-seeds="+seeds)
 	case copies:
 		args = append(args, "-seeds="+seeds+"0", "-with=copies", "-stop") // one seed in seven qualifies
 	}

@@ -44,7 +44,7 @@ var routing = []mutant{
 	one("Sync skips the groups that the router depends on", groups, "shards/router/sync.go",
 		"for _, c := range conns {", "for _, c := range conns[:0] {"),
 	one("a new session does not check for lost versions", groups, "shards/router/conn.go",
-		"q.version = c.seen", "q.version = 0"),
+		", version: c.unconfirmedLocked()", ""),
 	one("a router outlives a deleted group that it depends on", groups, "shards/router/conn.go",
 		"c.seen > c.durable || slices", "false && slices"),
 

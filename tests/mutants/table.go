@@ -5,7 +5,7 @@ import "slices"
 // mutant is a deliberately injected bug.
 type mutant struct {
 	name  string
-	by    string // tests that must catch it: simulation, copies, groups, or "PACKAGE PATTERN"
+	by    string // tests that must catch it: simulation, copies, groups, objects, or "PACKAGE PATTERN"
 	edits []edit
 }
 
@@ -13,9 +13,10 @@ type mutant struct {
 type edit struct{ file, old, new string }
 
 // Values of mutant.by that select tests/sim: all seeds, or only those with state transfers; or
-// tests/sim/groups.
+// tests/sim/groups, without or with replicated objects.
 const (
 	groups     = "groups"
+	objects    = "objects"
 	simulation = "simulation"
 	copies     = "copies"
 )
@@ -28,7 +29,7 @@ func one(name, by, file, old, new string) mutant {
 // table holds all mutants.
 var table = slices.Concat(
 	arbitration, authorization, engine, membership, sweeping, slowMembers, ringSizes, budgets, clientMounts, nonMembers,
-	mounts, routing, rebalancing, hubs,
+	mounts, routing, rebalancing, programs, hubs,
 )
 
 // engine holds the mutants that belong to none of the more specific lists.

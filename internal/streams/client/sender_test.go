@@ -156,3 +156,32 @@ func TestSenderWaitsForFinish(t *testing.T) {
 		}
 	})
 }
+
+// Sync is that of a node whose stream is trimmed past every position.
+func (s *fakeSession) Sync(context.Context, streams.ID, streams.Position) error { return nil }
+
+// SC3: a crash loses the second of two batches, and the session.
+func TestSyncAfterCrash(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, recovered := newFakeNode(0, false), newFakeNode(0, false)
+		c := New(Config{Dial: node.dial})
+		defer c.Close()
+		s := c.NewSender(SenderConfig{Stream: testStream})
+		defer s.Close()
+		var batches [2]*Batch
+		for i := range batches {
+			batches[i], _, _ = s.Send(t.Context(), []byte("x"))
+			if _, err := batches[i].Wait(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		first := streams.Op{Code: streams.Append, Stream: testStream, Sender: batches[0].id, Counter: 1, Count: 1}
+		recovered.apply(&first, []byte{0})
+		node.tx = recovered.tx
+		batches[0].session.Close()
+		if kept, lost := batches[0].Sync(t.Context()), batches[1].Sync(t.Context()); kept != nil ||
+			errs.KindOf(lost) != errs.Stale {
+			t.Errorf("SC3: Sync yields %v for the batch that was kept, and %v for the lost one", kept, lost)
+		}
+	})
+}

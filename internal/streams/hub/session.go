@@ -121,7 +121,7 @@ func (s *localSession) Head(ctx context.Context, id streams.ID, settled hlc.Time
 				return err
 			})
 		})
-		if err != nil && errs.KindOf(err) != errs.BeforeBeginning { // no entry precedes the cluster
+		if err != nil {
 			return streams.Position{}, err
 		}
 	}

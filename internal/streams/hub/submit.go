@@ -77,7 +77,7 @@ func (s *localSession) Submit(
 	if err != nil {
 		return err
 	}
-	if code == streams.Join || code == streams.Leave && op.Member == s.self {
+	if code == streams.Join || code == streams.Leave && op.Member == s.self && !op.Ready {
 		s.setJoined(id, code == streams.Join)
 	}
 	stop := s.onEnd(func() { done(streams.Result{}, errEnded) })

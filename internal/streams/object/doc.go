@@ -23,7 +23,8 @@
 //	     without those that panicked. An update that panics leaves no trace.
 //	OB2  A replica that cannot execute an update stops. It never skips one.
 //	OB3  A query is linearizable. A query at a time sees a state that is final and durable.
-//	OB4  A replica that the map no longer lists leaves only when those that it lists are ready.
+//	OB4  A replica that the map no longer lists leaves only when those that it lists are ready, and
+//	     never as the last ready member.
 //	OB5  A host's triggers see a shard's updates in order and at most once, from when it joined.
 //	OB6  A malformed request fails and changes nothing.
 //	OB7  No crash undoes the creation of an object that a program has opened.

@@ -162,8 +162,9 @@ func (o *Object) notify() {
 		switch r, wanted := s.replica.Load(), slices.Contains(v.Shards[i], o.self); {
 		case r == nil && wanted:
 			o.startReplicaLocked(s)
-		case r != nil && !wanted && r.sees(v.Shards[i]): // OB4
-			r.stop()
+		case r != nil && !wanted && !r.retiring && r.sees(v.Shards[i]): // OB4
+			r.retiring = true
+			o.group.Go(r.retire)
 		}
 	}
 }

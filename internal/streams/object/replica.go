@@ -27,6 +27,8 @@ type replica struct {
 	ctx    context.Context
 	stop   context.CancelFunc
 
+	retiring bool // retire is running; guarded by Object.mu
+
 	// These belong to run.
 	epoch     uint64        // of the state, if the shard is volatile
 	triggered hlc.Timestamp // triggers have seen, or must not see, the entries up to here
@@ -90,6 +92,24 @@ func (r *replica) run() error {
 		_ = r.sched.Sleep(r.ctx, client.RetryInterval) // the loop checks the context
 	}
 	return nil
+}
+
+// retire stops the replica, unless the stream has no other ready member (OB4). The views that the
+// replica has seen may be out of date, so the stream decides.
+func (r *replica) retire() {
+	s, err := r.object.node.client.Session(r.ctx)
+	if err == nil {
+		op := streams.Op{Code: streams.Leave, Stream: r.shard.id, Member: s.Self(), Ready: true}
+		_, err = client.Submit(r.ctx, r.sched, s, &op, nil)
+	}
+	if err == nil {
+		r.stop()
+	} else if r.sched.Sleep(r.ctx, client.RetryInterval) == nil {
+		r.object.mu.Lock()
+		r.retiring = false
+		r.object.mu.Unlock()
+		r.object.notify()
+	}
 }
 
 // follow joins the stream in one session, and executes it until an error.
@@ -178,6 +198,9 @@ func (r *replica) execute(s session.Session, e *streams.Entry, joined hlc.Timest
 			return errs.New(errs.Stale, "the shard has started empty before this replica was ready")
 		}
 		r.publish(func() { r.members = e.Members })
+	}
+	if e.IsView() && e.Time > joined && e.Epoch != r.epoch { // OB1
+		return errs.New(errs.Stale, "the shard has begun anew before this replica was ready")
 	}
 	replies, err := r.executeWhole(s, e)
 	if err != nil {

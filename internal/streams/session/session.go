@@ -57,8 +57,8 @@ type Session interface {
 	// are not if eager is set, or once Head has returned them.
 	Read(ctx context.Context, id streams.ID, after streams.Position, eager bool) ([]streams.Entry, error)
 	// Head returns the position of the last entry, linearizably. Unless settled is 0, Head first
-	// waits until no entry at or before that time can be added or lost, and fails with errs.Future
-	// if it has not come yet.
+	// waits until no entry at or before that time can be added or lost, and fails like
+	// shards.Node.ReadAt.
 	Head(ctx context.Context, id streams.ID, settled hlc.Timestamp) (streams.Position, error)
 	// State returns the state of a stream, linearizably.
 	State(ctx context.Context, id streams.ID) (streams.State, error)

@@ -22,10 +22,24 @@
 //	go test ./tests/sim/groups -run TestSim -args -seeds=2000
 //	DFS_SEED=7 go test ./tests/sim/groups -run TestSim -args -trace
 //
+// # Objects
+//
+// TestObjects adds 2 to 4 programs to such a run (program.go). They use persistent and volatile
+// objects of up to 3 shards, as hosts or as clients, through the real packages object, client and hub.
+// A program is a process of its own behind a model of the socket, and may outlive its node. Programs
+// are killed and paused, lose their sessions and close their objects, often just after a view. Some
+// updates panic, and snapshots and trims are frequent. The state of a shard names its last update, so
+// every reply says which history it belongs to (object_history.go).
+//
+//	go test ./tests/sim/groups -run TestObjects -args -seeds=2000
+//
+// # Limits
+//
 // The registry is a model: a linearizable store that a node can use while it is in a view of the
 // root group. The loops of packages replicas and rebalance are rewritten as coroutines. Only the
 // namespace's group discards history. Full and failing disks, timeouts of calls, and races between
-// goroutines are not covered.
+// goroutines are not covered. Neither are the deletion of objects, snapshots of several chunks, and
+// the limits of the hub's memory.
 //
 // # Costs
 //
@@ -52,4 +66,14 @@
 //	GS10 The same seed gives the same run.
 //	GS11 Throughput grows with the nodes, within the default memory limit for each. A slow node or
 //	     link slows only its own groups.
+//	GS12 An update takes effect at most once, where its sender is told, and in that sender's order.
+//	GS13 All replicas of a shard have the same state and the same reply at each version. They skip no
+//	     update, and one that panics leaves no trace.
+//	GS14 A query is linearizable, and one of the past shows the final history. An update survives only
+//	     with what its node's programs had seen. It has a later timestamp than that and than the mount's
+//	     earlier operations, and the reverse holds too. So shards and files at one time are a causal cut.
+//	GS15 An update is lost only in a crash, and not once it is durable. While the nodes are healthy, a
+//	     volatile shard loses its state only if its last ready member is killed or closes the object.
+//	GS16 All programs see the same views. Triggers see each update of a member once, and in order.
+//	GS17 No call on an open object fails without a reason, and after the faults all calls finish.
 package groups

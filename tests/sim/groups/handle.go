@@ -221,7 +221,7 @@ func (c *caller) query(shard *object.Shard, request object.Query) {
 	case request.Member != nil:
 		allowed = []errs.Kind{errs.Moved}
 	case request.Time != nil:
-		allowed = []errs.Kind{errs.Stale}
+		allowed = []errs.Kind{errs.Stale, errs.BeforeBeginning}
 	case request.Version != nil:
 		allowed = []errs.Kind{errs.Stale, errs.Future}
 	}

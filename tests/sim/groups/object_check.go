@@ -286,6 +286,7 @@ func (c *objectChecker) checkQuery(q *query) {
 		}
 	}
 	switch {
+	case q.kind == errs.BeforeBeginning && *q.Time < ch.state.Created:
 	case q.Time != nil:
 		version := sort.Search(len(ch.steps), func(v int) bool { return ch.steps[v].Time > *q.Time })
 		c.checkPast(q, ch, uint64(max(0, version-1)))

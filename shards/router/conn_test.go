@@ -1,0 +1,24 @@
+package router
+
+import (
+	"testing"
+
+	"dfs/internal/ids"
+)
+
+// RT5: what another node has seen of a later view does not hide a version that a crash may have lost.
+func TestUnconfirmedVersion(t *testing.T) {
+	v := ids.MakeVersion
+	for _, test := range []struct{ durable, seen, adopted, want ids.Version }{
+		{v(1, 5), v(1, 5), v(1, 4), 0},
+		{v(1, 5), v(1, 7), v(1, 6), v(1, 7)},
+		{v(1, 5), v(1, 7), v(1, 9), v(1, 9)},
+		{v(1, 5), v(1, 5), v(2, 1), v(2, 1)},
+		{v(1, 5), v(1, 7), v(2, 1), v(1, 7)},
+	} {
+		c := conn{durable: test.durable, seen: test.seen, adopted: test.adopted}
+		if got := c.unconfirmedLocked(); got != test.want {
+			t.Errorf("RT5: %+v: the next session checks version %v", test, got)
+		}
+	}
+}

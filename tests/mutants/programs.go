@@ -1,0 +1,58 @@
+package mutants
+
+const (
+	streamTests = "./internal/streams TestScripts|TestModel"
+	senderTests = "./internal/streams/client ."
+)
+
+// programs holds the mutants of streams and of the replicated objects on them.
+var programs = []mutant{
+	// The state machine (ST1 to ST6).
+	one("a stream accepts a gap in a sender's batches", streamTests, "internal/streams/apply.go",
+		"o.Counter != s.counter+1:", "o.Counter <= s.counter:"),
+	one("a repeated batch gets the position of the last", streamTests, "internal/streams/apply.go",
+		"-int(s.counter-o.Counter)]", "]"),
+	one("two members share one snapshot upload", streamTests, "internal/streams/apply.go",
+		"o.Member != h.uploader || ", ""),
+	one("Trim deletes the snapshot at the start", streamTests, "internal/streams/apply.go",
+		"c.id.key(table, uint64(h.start.Time)))", "c.id.key(table, uint64(h.start.Time)+1))"),
+	one("a member becomes ready with the state of an old epoch", streamTests, "internal/streams/apply.go",
+		"(i < 0 || o.Epoch != c.head.epoch)", "i < 0"),
+	one("a volatile stream accepts batches that no member executes", streamTests, "internal/streams/apply.go",
+		"c.head.volatile && !c.head.ready:", "false:"),
+	one("the last ready member may retire", streamTests, "internal/streams/apply.go",
+		"len(members.Ready()) == 1:", "false:"),
+	one("Trim always examines the same senders", streamTests, "internal/streams/apply.go",
+		"from, examined := c.head.nextSender, 0", "from, examined := uint64(0), 0"),
+
+	// Senders (SC1, SC3).
+	one("a sender changes its ID after a lost session", senderTests, "internal/streams/client/sender.go",
+		"	s.sent, s.failure = 0, nil\n", "	s.sent, s.failure, s.id, s.counter = 0, nil, s.id+2, 0\n"),
+	one("a batch that may be in the stream is reported as refused", senderTests, "internal/streams/client/sender.go",
+		"if !first.doubtful {", "if true {"),
+	one("a lost batch is durable once the stream is trimmed", senderTests, "internal/streams/client/sender.go",
+		"if c != b.session {", "if false {"),
+
+	// Replicas (OB1 to OB7).
+	one("a panic leaves its trace in the state", objects, "internal/streams/object/replica.go",
+		"r.rebuild(r.ctx, s, nil, limit{e.Prev.Version, e.Prev.Time}, e.Prev)",
+		"newMachine(m.typ, m.shard, m.state, e.Prev), error(nil)"),
+	one("a new replica of a volatile shard starts empty", objects, "internal/streams/object/load.go",
+		"	case founder:", "	case true:"),
+	{"a replica leaves before its successors are ready", objects, []edit{
+		{"internal/streams/object/replica.go", "Member: s.Self(), Ready: true}\n", "Member: s.Self()}\n"},
+		{"internal/streams/object/object.go", " && r.sees(v.Shards[i])", ""},
+	}},
+	one("a query does not wait for its replica", objects, "internal/streams/object/serve.go",
+		"err = r.await(ctx, s, head.Time)", "_ = head"),
+	one("a query at a time does not wait until that is final", objects, "internal/streams/object/shard.go",
+		"c.Head(ctx, s.id, t)", "c.Head(ctx, s.id, 0)"),
+	one("a query of the past continues from a later state", objects, "internal/streams/object/history.go",
+		"m != nil && !l.includes(streams.Position{Version: m.version, Time: m.time})", "false"),
+	one("Durable waits only for delivery", objects, "internal/streams/client/sender.go",
+		"return c.Sync(s.ctx, s.cfg.Stream, b.position)", "return nil"),
+	one("triggers miss the first batch", objects, "internal/streams/object/replica.go",
+		"r.triggered = joined.Time //", "r.triggered = joined.Time + 1e8 //"),
+	one("an object is opened before its creation is durable", objects, "internal/streams/object/spec.go",
+		"streamOf(name, s.Shards-1), created)", "streamOf(name, s.Shards-1), 0)"),
+}
