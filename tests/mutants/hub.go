@@ -42,7 +42,7 @@ var hubs = []mutant{
 	// Reading (HB1, HB2, HB4).
 	one("the head comes from a replica that lags", objectSimulation, hubDir+"visit.go",
 		"\t\terr = v.barrier()\n", ""),
-	one("a replica that lags calls a position stale", objectSimulation, hubDir+"read.go",
+	one("a replica that lags calls a position stale", hubTest("TestReadDuringDelivery"), hubDir+"read.go",
 		"barriers == 2", "barriers == 0"),
 	one("a page skips entries", hubTest("TestTailGap"), hubDir+"read.go", "e.Prev != p.end || ", ""),
 	one("a tail keeps the entries that a crash has lost", hubTest("TestLostTail"), hubDir+"tail.go",

@@ -12,7 +12,11 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/ids"
 	"dfs/internal/streams"
+	"dfs/shards"
+	"dfs/shards/group"
+	"dfs/shards/router"
 	"dfs/shards/router/routertest"
+	"dfs/versionlog"
 )
 
 // everywhere runs a test for a session on a replica and for one elsewhere, of a stream in the root
@@ -132,6 +136,28 @@ func TestMove(t *testing.T) {
 			w.want(errs.Stale, err)
 		}
 	}
+}
+
+// HB2: an entry that is in the index but not yet in the tail is not missing.
+func TestReadDuringDelivery(t *testing.T) {
+	applied, resume := make(chan struct{}), make(chan struct{})
+	w := newWorld(t, routertest.Config{OnStart: func(_ *router.Router, r *group.Replica, _ *versionlog.Log) {
+		r.Engine.OnDeliver(func(d shards.Delivery) {
+			if streams.IsVolatile(d.Op) {
+				close(applied)
+				<-resume
+			}
+		})
+	}})
+	u, id := w.dial(1, nil), stream(1)
+	first := u.create(id, true)
+	go u.send(u.appendOp(id, true), []byte("a"))
+	<-applied
+	wait := start(func() ([]streams.Entry, error) { return u.Read(w.ctx, id, first, false) })
+	time.Sleep(50 * time.Millisecond) // for the Read to find the tail behind
+	close(resume)
+	_, err := wait()
+	w.check(err)
 }
 
 // HB2: a node that does not answer at once is asked again for a volatile entry.

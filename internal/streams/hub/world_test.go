@@ -44,7 +44,11 @@ func newWorld(t testing.TB, cfg routertest.Config) *world {
 	}
 	cfg.App, cfg.Shards, cfg.Groups = fsmachine.Machine{}, testShards, testNodes-1
 	cfg.RingBytes = shards.DefaultRingBytes
+	onStart := cfg.OnStart
 	cfg.OnStart = func(r *router.Router, replica *group.Replica, log *versionlog.Log) {
+		if onStart != nil {
+			onStart(r, replica, log)
+		}
 		if detach := w.detach[replica.ID]; detach != nil {
 			detach()
 		}
