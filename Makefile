@@ -90,6 +90,8 @@ faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 chec
 	@scripts/prepare fuse
 	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run 'Streams|KillCycles|Linearizable|CausalOrder|Groups|Rebalancing|Takeover|SlowLink' \
 		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -rebalance=7 -takeovers=4
+	@scripts/prepare mariadb
+	$(seeded) $(gotest) -tags mariadb -run MariaDB ./internal/service/interpose
 
 # External test suites, if their directories are given.
 SUITES := $(if $(PJDFSTEST),-pjdfstest=$(abspath $(PJDFSTEST))) $(if $(LTP),-ltp=$(abspath $(LTP))) $(if $(XFSTESTS),-xfstests=$(abspath $(XFSTESTS))) \

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -12,6 +13,8 @@ import (
 )
 
 var epoch = time.Date(2031, 5, 6, 7, 8, 9, 0, time.UTC).UnixNano()
+
+var launches atomic.Int64
 
 func inspect(t testing.TB, argv ...string) *Program {
 	t.Helper()
@@ -41,10 +44,7 @@ func launch(t testing.TB, cfg Config) *replica {
 		cfg.Time = epoch
 	}
 	r := &replica{t: t, now: cfg.Time, unread: map[uint64][]byte{}, closed: map[uint64]bool{}, opened: map[uint64]bool{}}
-	cfg.Dir = filepath.Join(t.TempDir(), strings.Repeat("d", 1+int(time.Now().UnixMicro()%100)))
-	if testing.Verbose() {
-		cfg.Log = t.Output()
-	}
+	cfg.Dir = filepath.Join(t.TempDir(), strings.Repeat("d", 1+int(launches.Add(17)%100))) // lengths must not matter
 	if cfg.Output == nil {
 		cfg.Output = r.record
 	}

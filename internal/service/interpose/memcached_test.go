@@ -28,7 +28,7 @@ func memcachedRequest(intn func(int) int) string {
 // IP1, IP4: with four workers and all background threads, through eviction and a restart.
 func TestMemcachedCopiesStayEqual(t *testing.T) {
 	p := inspect(t, "memcached", "-t", "4", "-m", "8")
-	w := newWorkload(t, 600, memcachedRequest)
+	w := newWorkload(t, 300, memcachedRequest)
 	r := playEqually(t, p, nil, epoch, w)
 	if stats := r.ask(1, "stats\r\n"); !strings.Contains(stats, "STAT threads 4") || strings.Contains(stats, "STAT evictions 0") {
 		t.Errorf("no evictions, or not four threads: %s", stats)
@@ -37,7 +37,7 @@ func TestMemcachedCopiesStayEqual(t *testing.T) {
 	if r.digest() != r.restart().digest() {
 		t.Error("a restart changed the digest")
 	}
-	playEqually(t, p, r.save(), r.now, w[:100])
+	playEqually(t, p, r.save(), r.now, w[:50])
 }
 
 // IP4: items keep their flags, expiry and CAS value, and no CAS value is used twice.

@@ -2,16 +2,21 @@ package interpose
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
+	"runtime"
 	"strings"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"dfs/internal/hint"
 )
 
 // A process is a running server and the pipes to its library.
@@ -42,7 +47,7 @@ func startProcess(cfg *Config, argv []string) (*process, error) {
 			SysProcAttr: &syscall.SysProcAttr{Setpgid: true}, // out of reach of the terminal's signals
 			WaitDelay:   time.Second,
 		}
-		err = p.cmd.Start()
+		err = startCommand(p.cmd, cfg.Program.strict)
 	}
 	if err != nil {
 		closeAll(p.input, p.output, p.lifeline)
@@ -54,6 +59,48 @@ func startProcess(cfg *Config, argv []string) (*process, error) {
 		close(p.done)
 	}()
 	return p, nil
+}
+
+// makeDir creates or empties dir, and returns the server's working directory. If strict is set,
+// that is a subdirectory whose path is equally long at all copies: a server that keeps the path on
+// the heap would otherwise have its other objects at different addresses.
+func makeDir(dir string, strict bool) (string, error) {
+	if dir == "" {
+		return "", errors.New("no directory for the server")
+	}
+	if err := cmp.Or(os.RemoveAll(dir), os.MkdirAll(dir, 0o700)); err != nil || !strict {
+		return dir, err
+	}
+	const length = 250
+	dir, err := filepath.Abs(dir)
+	if err == nil {
+		dir, err = filepath.EvalSymlinks(dir)
+	}
+	if err != nil {
+		return "", err
+	}
+	if dir = filepath.Join(dir, "data"); len(dir) > length {
+		return "", hint.Add(fmt.Errorf("the path %s is longer than %d bytes", dir, length), "use a directory with a shorter path")
+	}
+	dir += strings.Repeat("_", length-len(dir))
+	return dir, os.Mkdir(dir, 0o700)
+}
+
+// startCommand starts cmd, without address space layout randomization if strict is set.
+func startCommand(cmd *exec.Cmd, strict bool) error {
+	if !strict {
+		return cmd.Start()
+	}
+	const addrNoRandomize, query = 0x0040000, 0xffffffff // personality(2)
+	runtime.LockOSThread()                               // a child inherits the personality of its thread
+	defer runtime.UnlockOSThread()
+	before, _, _ := unix.RawSyscall(unix.SYS_PERSONALITY, query, 0, 0)
+	if _, _, errno := unix.RawSyscall(unix.SYS_PERSONALITY, before|addrNoRandomize, 0, 0); errno != 0 {
+		return hint.Add(fmt.Errorf("disable address space layout randomization: %w", errno),
+			"in a container, allow the system call personality in its seccomp profile")
+	}
+	defer unix.RawSyscall(unix.SYS_PERSONALITY, before, 0, 0)
+	return cmd.Start()
 }
 
 // preload returns the libraries to preload. jemalloc starts its threads through the definition of

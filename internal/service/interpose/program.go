@@ -34,6 +34,11 @@ type Program struct {
 	path     string
 	maxFiles uint64
 	profile  profile
+
+	// strict is for a server that takes entropy from the addresses of its globals and its heap, and
+	// from the processor's cycle counter. It disables address space layout randomization, and has the
+	// library emulate the counter.
+	strict bool
 }
 
 // A profile adapts one kind of server, with the arguments that the user gave.
@@ -77,7 +82,7 @@ func Inspect(argv []string) (*Program, error) {
 	if err := p.chooseProfile(argv[1:]); err != nil {
 		return nil, err
 	}
-	if err := p.Identity.addCode(path, loader); err != nil {
+	if err := p.identifyCode(loader); err != nil {
 		return nil, err
 	}
 	if _, err := library(); err != nil {
@@ -94,6 +99,9 @@ func (p *Program) chooseProfile(args []string) (err error) {
 	case "memcached":
 		p.Profile = "memcached"
 		p.profile, err = newMemcached(args, p.maxFiles)
+	case "mariadbd", "mysqld":
+		p.Profile, p.strict = "mariadb", true
+		p.profile, err = newMariaDB(p.path, args, p.Identity)
 	default:
 		p.Profile = "generic"
 		p.profile, err = newGeneric(p.path, args, p.Identity)
@@ -114,10 +122,10 @@ func (p *Program) limitFiles() error {
 }
 
 // CanDigest reports whether Server.Digest works for the program.
-func (p *Program) CanDigest() bool { return p.CanSave() }
+func (p *Program) CanDigest() bool { return p.Profile == "redis" || p.Profile == "memcached" }
 
 // CanSave reports whether Server.Save and Config.State work for the program.
-func (p *Program) CanSave() bool { return p.Profile == "redis" || p.Profile == "memcached" }
+func (p *Program) CanSave() bool { return p.Profile != "generic" }
 
 // checkExecutable checks that the library can be preloaded into path and would see its system
 // calls. It returns the path of the dynamic loader.
@@ -162,7 +170,10 @@ func environment() []string {
 	// jemalloc draws the offsets of large objects, and when to read the clock and return memory, from
 	// a generator that it seeds with an address.
 	const jemalloc = "MALLOC_CONF=dirty_decay_ms:-1,cache_oblivious:false"
-	env := []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "TZ=UTC", "LC_ALL=C", jemalloc, "JE_" + jemalloc}
+	env := []string{
+		"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "TZ=UTC", "LC_ALL=C", jemalloc, "JE_" + jemalloc,
+		"MALLOC_ARENA_MAX=1", // the C library maps further arenas at addresses of the kernel's choice
+	}
 	if dirs := os.Getenv("LD_LIBRARY_PATH"); dirs != "" {
 		env = append(env, "LD_LIBRARY_PATH="+dirs)
 	}
@@ -216,8 +227,9 @@ var inertLibraries = []string{
 	"libnuma", "libsasl2", "libselinux", "libssl", "libsystemd", "liburing", "libzstd",
 }
 
-// addCode adds the executable and the shared libraries that the loader finds for it.
-func (id Identity) addCode(path, loader string) error {
+// identifyCode adds the executable and its shared libraries to the identity.
+func (p *Program) identifyCode(loader string) error {
+	id, path := p.Identity, p.path
 	file, err := filepath.EvalSymlinks(path) // for $ORIGIN
 	if err != nil {
 		return err
@@ -231,7 +243,8 @@ func (id Identity) addCode(path, loader string) error {
 	for line := range strings.Lines(string(out)) { // libc.so.6 => /lib/libc.so.6 (0x7f00)
 		name, rest, _ := strings.Cut(strings.TrimSpace(line), " => ")
 		lib, _, found := strings.Cut(rest, " (0x")
-		if stem, _, _ := strings.Cut(name, ".so"); found && !filepath.IsAbs(name) && !slices.Contains(inertLibraries, stem) {
+		stem, _, _ := strings.Cut(name, ".so")
+		if found && !filepath.IsAbs(name) && (p.strict || !slices.Contains(inertLibraries, stem)) {
 			if err := id.addFile(name, lib); err != nil {
 				return err
 			}

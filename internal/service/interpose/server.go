@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -93,7 +92,8 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 		}
 		state = newStateReader(cfg.State)
 	}
-	if err := emptyDir(cfg.Dir); err != nil {
+	var err error
+	if cfg.Dir, err = makeDir(cfg.Dir, cfg.Program.strict); err != nil {
 		return nil, err
 	}
 	argv, keeper, err := cfg.Program.profile.command(&cfg, state)
@@ -120,24 +120,12 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	return s, nil
 }
 
-func emptyDir(dir string) error {
-	if dir == "" {
-		return errors.New("no directory for the server")
-	}
-	if err := os.RemoveAll(dir); err != nil {
-		return err
-	}
-	return os.MkdirAll(dir, 0o700)
-}
-
 // boot greets the library and fires timers until the server awaits connections.
 func (s *Server) boot(state *stateReader) error {
 	if state != nil {
 		defer s.bePatient()()
 	}
-	hello := header{recordHello, 8 + 32, uint64(s.cfg.Time)}.append(nil)
-	hello = append(binary.LittleEndian.AppendUint64(hello, s.cfg.Program.maxFiles), s.cfg.Seed[:]...)
-	err := s.exchange(hello, 1)
+	err := s.exchange(encodeHello(&s.cfg), 1)
 	if !s.reported {
 		return fmt.Errorf("the preloaded library did not report in: %w", cmp.Or(err, ErrExited))
 	}
@@ -259,7 +247,7 @@ func (s *Server) NextTimer() int64 { return s.nextTimer }
 // Digest returns a checksum of the server's state. It takes steps at the given time, so every copy
 // must call it at the same point of its input. An error other than ErrBusy is final, as in Run.
 func (s *Server) Digest(time int64) ([32]byte, error) {
-	if s.keeper == nil {
+	if !s.cfg.Program.CanDigest() {
 		return [32]byte{}, s.cfg.Program.errStateless()
 	}
 	sum := sha256.New()

@@ -10,7 +10,7 @@ import (
 // The library and this package exchange records over two pipes. A record is a header and a payload.
 // The header holds the kind (4 bytes), the payload's size (4) and an argument (8), little-endian.
 const (
-	recordHello    = iota + 1 // in: the time; the limit on open files (8) and the seed. Out: empty
+	recordHello    = iota + 1 // in: the time; the limit on open files (4), strict (4), the seed. Out: empty
 	recordBatch               // in: the size of the batch, including this header
 	recordStep                // in: the time
 	recordOpen                // in: the connection
@@ -40,6 +40,16 @@ func (h header) append(b []byte) []byte {
 	b = binary.LittleEndian.AppendUint32(b, h.kind)
 	b = binary.LittleEndian.AppendUint32(b, h.size)
 	return binary.LittleEndian.AppendUint64(b, h.arg)
+}
+
+func encodeHello(cfg *Config) []byte {
+	var strict uint32
+	if cfg.Program.strict {
+		strict = 1
+	}
+	b := header{recordHello, 4 + 4 + 32, uint64(cfg.Time)}.append(nil)
+	b = binary.LittleEndian.AppendUint32(b, uint32(cfg.Program.maxFiles))
+	return append(binary.LittleEndian.AppendUint32(b, strict), cfg.Seed[:]...)
 }
 
 // A Batch is a sequence of steps. The zero value is empty. Open, Data and Close add an event to the

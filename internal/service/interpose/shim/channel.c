@@ -10,7 +10,8 @@ struct record {
 };
 
 // The buffers do not come from malloc: their size depends on how the parent groups steps, which
-// must leave no trace in the server's heap.
+// must leave no trace in the server's heap. A large batch is mapped away from all other memory.
+#define LARGE_BATCH ((void *)(1ULL << 43))
 static char small_batch[1 << 20];
 static char *batch = small_batch;
 static size_t batch_size, batch_used;
@@ -118,7 +119,7 @@ static void receive_batch(void)
 	batch_size = header.arg;
 	batch_used = sizeof header;
 	if (batch_size > sizeof small_batch) {
-		batch = REAL(mmap)(NULL, batch_size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+		batch = REAL(mmap)(LARGE_BATCH, batch_size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
 		if (batch == MAP_FAILED)
 			die("out of memory");
 		memcpy(batch, small_batch, got);
@@ -192,7 +193,7 @@ void start(void)
 
 	struct {
 		struct record header;
-		uint64_t max_files;
+		uint32_t max_files, strict;
 		uint8_t seed[32];
 	} hello;
 	hold_lifeline();
@@ -203,6 +204,8 @@ void start(void)
 	random_start(hello.seed);
 	process_start(hello.max_files);
 	thread_start();
+	if (hello.strict)
+		trap_cycle_counter();
 	emit(REC_HELLO, 0, NULL, 0, 0);
 	flush();
 }

@@ -109,6 +109,10 @@ long emulate_futex(uint32_t *word, int op, uint32_t value, const struct timespec
 void random_start(const uint8_t seed[32]);
 void random_fill(void *buffer, size_t size);
 
+// cycles.c
+
+void trap_cycle_counter(void);
+
 // process.c
 
 #define MAX_FILES 65536
