@@ -83,12 +83,12 @@ race: prepare-race shim ## tests of the packages with goroutines under the race 
 	CGO_ENABLED=1 $(gotest) -race -short -timeout 15m $(CONCURRENT)
 
 cluster: build ## mounted clusters, with killed, paused and partitioned nodes
-	@scripts/prepare fuse git net programs
+	@scripts/prepare fuse git net programs servers
 	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/cluster/... ./tests/faults -skip '^Test(GroupsUnderFaults|Rebalancing|Takeover|SlowLinkIsDemoted|Streams.*|Service.*)$$'
 
 faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 checked for linearizability, groups
-	@scripts/prepare fuse
-	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run 'Streams|KillCycles|Linearizable|CausalOrder|Groups|Rebalancing|Takeover|SlowLink' \
+	@scripts/prepare fuse net servers
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run 'Streams|KillCycles|Linearizable|CausalOrder|Groups|Rebalancing|Takeover|SlowLink|^TestService' \
 		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -rebalance=7 -takeovers=4
 	@scripts/prepare mariadb
 	$(seeded) $(gotest) -tags mariadb -run MariaDB ./internal/service/interpose
