@@ -60,7 +60,7 @@ same transport, and the other with multicast over the first one.`,
 	f.IntVar(&c.Window, "window", 5000, "messages that a sender has in flight")
 	f.StringVar(&c.Dir, "dir", os.TempDir(), "directory for temporary data directories")
 	f.DurationVar(&c.Time, "time", 2*time.Second, "measurement time per case")
-	f.DurationVar(&c.WarmUp, "warm-up", 500*time.Millisecond, "warm-up time per case")
+	f.DurationVar(&c.WarmUp, "warm-up", 3*time.Second, "warm-up time per case, in which the heaps grow")
 	f.IntVar(&c.Rounds, "rounds", 3, "number of rounds; medians are reported")
 	f.StringVar(&c.Profile, "profile", "", "directory to write CPU profiles to")
 	f.BoolVar(&asJSON, "json", false, "print JSON")

@@ -23,7 +23,7 @@ var executed atomic.Uint64
 var (
 	registers = replicated.NewType[register]("bench.register")
 	set       = replicated.NewUpdate(registers, "set", func(r *register, _ replicated.Stamp, b []byte) (struct{}, error) {
-		r.Last = append(r.Last[:0], b...)
+		r.Last = b
 		executed.Add(1)
 		return struct{}{}, nil
 	})

@@ -1,7 +1,6 @@
 package bench
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -57,7 +56,7 @@ var (
 		if t.Values == nil {
 			t.Values = make(map[string][]byte)
 		}
-		t.Values[string(pair[:putKeySize])] = bytes.Clone(pair[putKeySize:])
+		t.Values[string(pair[:putKeySize])] = pair[putKeySize:]
 		return struct{}{}, nil
 	})
 )

@@ -28,6 +28,7 @@ func TestStopAndRestart(t *testing.T) {
 		t.Helper()
 		counter, err := replicated.Open(ctx, c.Node(i), counters, "hits", replicated.Options{})
 		must(err)
+		defer counter.Close()
 		if got, err := add.Call(ctx, counter.Shard(0), 1); got != want || err != nil || c.Node(i).ID() != i+1 {
 			t.Fatalf("node %d has the sum %d, %v; want %d at node %d", c.Node(i).ID(), got, err, want, i+1)
 		}
