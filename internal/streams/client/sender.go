@@ -29,7 +29,7 @@ type SenderConfig struct {
 	CreatedBy hlc.Timestamp
 
 	// BatchBytes is the size at which a batch is full. A full batch is sent if the window allows it,
-	// and any other one only when no batch is outstanding.
+	// and any other one only when no batch is outstanding or being synced (group commit).
 	BatchBytes int
 	// Finish, if set, is called for each batch once it is in the stream, one at a time and in order.
 	// The batch is outstanding until Finish returns, which it must do when ctx ends. Batch.Outcome
@@ -61,6 +61,8 @@ type Sender struct {
 	counter  uint64       // of the batch before unknown[0]
 	sent     int          // the prefix of unknown that the current round has submitted
 	inFlight int          // submissions without an answer
+	syncing  int          // batches for which a Sync is in progress
+	shared   bool         // the last batch had several messages
 	failure  error        // the first error of the current round
 }
 
@@ -161,7 +163,7 @@ func (s *Sender) fullLocked() bool { return s.open != nil && len(s.open.data) >=
 
 func (s *Sender) sealableLocked() bool {
 	outstanding := len(s.unknown) + len(s.ordered)
-	return s.open != nil && (outstanding == 0 || s.fullLocked() && outstanding < streams.Window)
+	return s.open != nil && (outstanding+s.syncing == 0 || s.fullLocked() && outstanding < streams.Window)
 }
 
 // pump submits batches in rounds. A round ends with the first error, because the stream rejects all
@@ -192,14 +194,24 @@ func (s *Sender) round(session session.Session) {
 	}
 	for s.sched.Until(s.ctx, &s.mu, &s.work, s.hasWorkLocked) == nil && s.failure == nil {
 		if s.sent == len(s.unknown) {
-			s.unknown, s.open = append(s.unknown, s.open), nil
-			s.space.Broadcast()
+			s.sealLocked()
 		}
 		s.submitLocked(session, s.unknown[s.sent])
 	}
 	if s.sched.Until(s.ctx, &s.mu, &s.work, func() bool { return s.inFlight == 0 }) == nil && s.ctx.Err() == nil {
 		s.recoverLocked()
 	}
+}
+
+// sealLocked ends the open batch. Callers that shared a batch wake up together, so it first lets those
+// run that are about to send again. Otherwise the first would have a batch of its own.
+func (s *Sender) sealLocked() {
+	if s.shared && !s.fullLocked() {
+		tasks.Unlocked(&s.mu, s.sched.Yield)
+	}
+	s.shared = s.open.count > 1
+	s.unknown, s.open = append(s.unknown, s.open), nil
+	s.space.Broadcast()
 }
 
 func (s *Sender) hasWorkLocked() bool {
@@ -348,8 +360,9 @@ func (b *Batch) Sync(ctx context.Context) error {
 	s.mu.Lock()
 	if b.synced == nil && s.err == nil {
 		b.synced = make(chan struct{})
+		s.syncing++
 		s.group.Go(func() {
-			defer close(b.synced)
+			defer s.endSync(b)
 			b.syncErr = s.client.Do(s.ctx, b.syncIn)
 			if b.syncErr != nil && s.ctx.Err() != nil {
 				b.syncErr = ErrClosed
@@ -365,6 +378,15 @@ func (b *Batch) Sync(ctx context.Context) error {
 		return err
 	}
 	return b.syncErr
+}
+
+func (s *Sender) endSync(b *Batch) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.syncing--; s.sealableLocked() {
+		s.work.Broadcast()
+	}
+	close(b.synced)
 }
 
 // syncIn does the work of Sync in one session (SC3).
