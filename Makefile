@@ -113,6 +113,7 @@ bench: build ## benchmarks of the packages, then of a cluster through its mounts
 	go test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) ./...
 	bin/dfs bench multicast
 	bin/dfs bench replication
+	bin/dfs bench objects
 	bin/dfs bench fs --cluster
 	bin/dfs bench scale
 
