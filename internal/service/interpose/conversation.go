@@ -10,8 +10,8 @@ import (
 // internalConn is the lowest identifier of the connections that profiles open.
 const internalConn = 1 << 63
 
-// maxWait is how far a conversation advances the server's clock to get a reply. It covers the pauses
-// of a background thread, and is too short for clients to notice that keys expire early.
+// maxWait is how far a conversation advances the server's clock to get a reply. It covers the
+// pauses of a background thread, and is too short for clients to notice that keys expire early.
 const maxWait = 20 * time.Millisecond
 
 // A conversation is an internal connection to the server. It takes steps when it needs a reply.

@@ -23,7 +23,8 @@ func FuzzDecoder(f *testing.F) {
 
 // The scripts that are found do not depend on how the input is split.
 func FuzzScriptFinder(f *testing.F) {
-	f.Add([]byte("PING\r\n"+resp("SET", "EVAL", "x")+resp("eval", "return 1", "0")+resp("SCRIPT", "LOAD", "")), uint8(2))
+	f.Add([]byte("PING\r\n"+resp("SET", "EVAL", "x")+resp("eval", "return 1", "0")+resp("SCRIPT", "LOAD", "")),
+		uint8(2))
 	f.Fuzz(func(t *testing.T, input []byte, size uint8) {
 		whole, parts := map[string]struct{}{}, map[string]struct{}{}
 		new(respScanner).scan(input, whole)

@@ -19,7 +19,8 @@ func compileServer(t *testing.T, flags ...string) string {
 	t.Helper()
 	testenv.NeedPrograms(t, "cc")
 	path := filepath.Join(t.TempDir(), "server")
-	if out, err := exec.Command("cc", append(flags, "-pthread", "-o", path, "testdata/server.c")...).CombinedOutput(); err != nil {
+	out, err := exec.Command("cc", append(flags, "-pthread", "-o", path, "testdata/server.c")...).CombinedOutput()
+	if err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	return path
@@ -63,7 +64,8 @@ func TestGenericServer(t *testing.T) {
 	t.Run("exit", func(t *testing.T) {
 		r := launch(t, Config{Program: p})
 		err := r.send(1, "x")
-		if !errors.Is(err, ErrExited) || !strings.Contains(err.Error(), "status 3") || !strings.Contains(err.Error(), "asked to exit") {
+		if !errors.Is(err, ErrExited) || !strings.Contains(err.Error(), "status 3") || !strings.Contains(err.Error(),
+			"asked to exit") {
 			t.Errorf("got %v", err)
 		}
 		if again := r.send(1, "t"); again != err || r.Err() != err {
@@ -131,15 +133,20 @@ func TestBadPrograms(t *testing.T) {
 	}
 
 	p := inspect(t, "redis-server", "--no-such-option", "1")
-	if _, err := Start(t.Context(), Config{Program: p, Dir: t.TempDir()}); !strings.Contains(fmt.Sprint(err), "no-such-option") {
+	start := func(cfg Config) error {
+		cfg.Program, cfg.Dir, cfg.Time = p, t.TempDir(), epoch
+		_, err := Start(t.Context(), cfg)
+		return err
+	}
+	if err := start(Config{}); !strings.Contains(fmt.Sprint(err), "no-such-option") {
 		t.Errorf("an unknown option: got %v", err)
 	}
 	p = inspect(t, "memcached")
-	if _, err := Start(t.Context(), Config{Program: p, Dir: t.TempDir(), Time: epoch, State: strings.NewReader("\x0264")}); err == nil {
+	if err := start(Config{State: strings.NewReader("\x0264")}); err == nil {
 		t.Error("started from a truncated state")
 	}
 	p.path, p.profile = static, generic{static, "idle"} // as if the file had been replaced after Inspect
-	if _, err := Start(t.Context(), Config{Program: p, Dir: t.TempDir(), Timeout: 50 * time.Millisecond}); !strings.Contains(fmt.Sprint(err), "did not report in") {
+	if err := start(Config{Timeout: 50 * time.Millisecond}); !strings.Contains(fmt.Sprint(err), "did not report in") {
 		t.Errorf("without the library: got %v", err)
 	}
 }

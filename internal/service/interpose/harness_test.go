@@ -43,7 +43,8 @@ func launch(t testing.TB, cfg Config) *replica {
 	if cfg.Time == 0 {
 		cfg.Time = epoch
 	}
-	r := &replica{t: t, now: cfg.Time, unread: map[uint64][]byte{}, closed: map[uint64]bool{}, opened: map[uint64]bool{}}
+	r := &replica{t: t, now: cfg.Time, unread: map[uint64][]byte{}, closed: map[uint64]bool{},
+		opened: map[uint64]bool{}}
 	cfg.Dir = filepath.Join(t.TempDir(), strings.Repeat("d", 1+int(launches.Add(17)%100))) // lengths must not matter
 	if cfg.Output == nil {
 		cfg.Output = r.record

@@ -56,7 +56,8 @@ func compile(name string) ([]byte, error) {
 	if err := os.CopyFS(dir, shim); err != nil {
 		return nil, err
 	}
-	if out, err := exec.Command("/bin/sh", filepath.Join(dir, "shim", "build"), runtime.GOARCH).CombinedOutput(); err != nil {
+	build := exec.Command("/bin/sh", filepath.Join(dir, "shim", "build"), runtime.GOARCH)
+	if out, err := build.CombinedOutput(); err != nil {
 		return nil, hint.Add(fmt.Errorf("compile the preloaded library: %w: %.1000s", err, out), advice)
 	}
 	return os.ReadFile(filepath.Join(dir, "shim", name))

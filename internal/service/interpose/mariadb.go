@@ -15,7 +15,8 @@ import (
 	"dfs/internal/hint"
 )
 
-// mariadbDefaults precede the user's options. --user has an effect only for root, and is required then.
+// mariadbDefaults precede the user's options. --user has an effect only for root, and is required
+// then.
 var mariadbDefaults = []string{"--user=root", "--innodb-log-file-size=16M"}
 
 // mariadbForced follow the user's options.
@@ -27,8 +28,8 @@ var mariadbForced = []string{
 	"--innodb-flush-method=nosync",
 }
 
-// mariadb is the profile of MariaDB. The directory that --datadir names is a template: it is part of
-// the identity, and each copy starts with a copy of it.
+// mariadb is the profile of MariaDB. The directory that --datadir names is a template: it is part
+// of the identity, and each copy starts with a copy of it.
 //
 // MariaDB seeds login challenges, RAND and UUID with addresses and the cycle counter, so it runs in
 // strict mode (Program.strict).
@@ -52,7 +53,7 @@ func newMariaDB(path string, args []string, id Identity) (*mariadb, error) {
 	})
 	id["arguments"] = quoteAll(args)
 	if _, err := os.Stat(filepath.Join(m.template, "mysql")); m.template == "" || err != nil {
-		return nil, hint.Add(errors.New("MariaDB needs --datadir=DIR with an initialized data directory, which dfs copies and does not change"),
+		return nil, hint.Add(errors.New("MariaDB needs --datadir=DIR with an initialized data directory to copy"),
 			"run mariadb-install-db --no-defaults --datadir=DIR once, and copy DIR to every node")
 	}
 	sum := sha256.New()

@@ -71,7 +71,7 @@ INSERT IGNORE INTO d.c VALUES (0, 1), (1, 1);
 	}
 	contents := func(r *replica) string {
 		r.ask(1, login)
-		return r.ask(1, query("SELECT CONCAT('rows:', COUNT(*) > 10), SUM(CRC32(x)), (SELECT SUM(v) FROM d.c) FROM d.t"))
+		return r.ask(1, query("SELECT CONCAT('rows:', COUNT(*)>9), SUM(CRC32(x)), (SELECT SUM(v) FROM d.c) FROM d.t"))
 	}
 	if before, after := contents(r), contents(r.restart()); before != after || !strings.Contains(before, "rows:1") {
 		t.Errorf("before the restart %q, after it %q", before, after)

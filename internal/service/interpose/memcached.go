@@ -17,8 +17,8 @@ import (
 // memcached is the profile of memcached 1.6. It is the server's argv. The background threads need
 // no options: like the workers, they run in a deterministic order.
 //
-// Its saved state is the memory limit in MiB, the list of items, and the last CAS value. An item has
-// two fields: "KEY FLAGS EXPIRY CAS", with the key quoted, and the value.
+// Its saved state is the memory limit in MiB, the list of items, and the last CAS value. An item
+// has two fields: "KEY FLAGS EXPIRY CAS", with the key quoted, and the value.
 type memcached []string
 
 // memcachedValued are the short options that take a value.
@@ -45,7 +45,8 @@ func newMemcached(args []string, maxFiles uint64) (memcached, error) {
 		}
 	}
 	// Of two equal options the last counts. -u has an effect only for root, and is required then.
-	// A crawler that never sleeps finishes within a step, and so is free whenever the keeper needs it.
+	// A crawler that never sleeps finishes within a step, and so is free whenever the keeper needs
+	// it.
 	defaults := []string{"memcached", "-u", "root", "-c", strconv.FormatUint(maxFiles, 10)}
 	return slices.Concat(defaults, args, []string{"-p", "11211", "-U", "0", "-o", "lru_crawler_sleep=0"}), nil
 }
@@ -135,7 +136,8 @@ func parseItem(s string) (it item, err error) {
 	return it, nil
 }
 
-// parseListed parses a line of a listing: key=a%20b exp=-1 la=1700000000 cas=2 fetch=no cls=1 size=63
+// parseListed parses a line of a listing: key=a%20b exp=-1 la=1700000000 cas=2 fetch=no cls=1
+// size=63
 func parseListed(line string) (it item, err error) {
 	words := strings.Fields(line)
 	if len(words) < 2 || !strings.HasPrefix(words[0], "key=") {
@@ -307,8 +309,8 @@ func (l *itemLoader) setLimit(final, limit uint64) error {
 	return err
 }
 
-// findCounter gives the counter of CAS values a value that no other global variable has, and returns
-// it. Increments advance that counter, but not the count of stored items.
+// findCounter gives the counter of CAS values a value that no other global variable has, and
+// returns it. Increments advance that counter, but not the count of stored items.
 func findCounter(c *conversation) (uint64, error) { return lastCAS(c, 1776) }
 
 func (l *itemLoader) number() (uint64, error) {

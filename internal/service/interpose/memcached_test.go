@@ -30,7 +30,8 @@ func TestMemcachedCopiesStayEqual(t *testing.T) {
 	p := inspect(t, "memcached", "-t", "4", "-m", "8")
 	w := newWorkload(t, 300, memcachedRequest)
 	r := playEqually(t, p, nil, epoch, w)
-	if stats := r.ask(1, "stats\r\n"); !strings.Contains(stats, "STAT threads 4") || strings.Contains(stats, "STAT evictions 0") {
+	stats := r.ask(1, "stats\r\n")
+	if !strings.Contains(stats, "STAT threads 4") || strings.Contains(stats, "STAT evictions 0") {
 		t.Errorf("no evictions, or not four threads: %s", stats)
 	}
 	r.pass(4 * time.Second) // the server rounds the time, so an item may expire a second earlier or later

@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -44,7 +43,7 @@ func startProcess(cfg *Config, argv []string) (*process, error) {
 			Stdout:      &p.log,
 			Stderr:      &p.log,
 			ExtraFiles:  inherited,
-			SysProcAttr: &syscall.SysProcAttr{Setpgid: true}, // out of reach of the terminal's signals
+			SysProcAttr: &unix.SysProcAttr{Setpgid: true}, // out of reach of the terminal's signals
 			WaitDelay:   time.Second,
 		}
 		err = startCommand(p.cmd, cfg.Program.strict)
@@ -80,7 +79,8 @@ func makeDir(dir string, strict bool) (string, error) {
 		return "", err
 	}
 	if dir = filepath.Join(dir, "data"); len(dir) > length {
-		return "", hint.Add(fmt.Errorf("the path %s is longer than %d bytes", dir, length), "use a directory with a shorter path")
+		return "", hint.Add(fmt.Errorf("the path %s is longer than %d bytes", dir, length),
+			"use a directory with a shorter path")
 	}
 	dir += strings.Repeat("_", length-len(dir))
 	return dir, os.Mkdir(dir, 0o700)
@@ -92,7 +92,8 @@ func startCommand(cmd *exec.Cmd, strict bool) error {
 		return cmd.Start()
 	}
 	const addrNoRandomize, query = 0x0040000, 0xffffffff // personality(2)
-	runtime.LockOSThread()                               // a child inherits the personality of its thread
+
+	runtime.LockOSThread() // a child inherits the personality of its thread
 	defer runtime.UnlockOSThread()
 	before, _, _ := unix.RawSyscall(unix.SYS_PERSONALITY, query, 0, 0)
 	if _, _, errno := unix.RawSyscall(unix.SYS_PERSONALITY, before|addrNoRandomize, 0, 0); errno != 0 {

@@ -36,8 +36,8 @@ type Program struct {
 	profile  profile
 
 	// strict is for a server that takes entropy from the addresses of its globals and its heap, and
-	// from the processor's cycle counter. It disables address space layout randomization, and has the
-	// library emulate the counter.
+	// from the processor's cycle counter. It disables address space layout randomization, and has
+	// the library emulate the counter.
 	strict bool
 }
 
@@ -69,7 +69,8 @@ func Inspect(argv []string) (*Program, error) {
 		path, err = filepath.Abs(path)
 	}
 	if err != nil {
-		return nil, hint.Add(fmt.Errorf("cannot run %s: %w", argv[0], errors.Unwrap(err)), "install the server, or give its full path")
+		return nil, hint.Add(fmt.Errorf("cannot run %s: %w", argv[0], errors.Unwrap(err)),
+			"install the server, or give its full path")
 	}
 	loader, err := checkExecutable(path)
 	if err != nil {
@@ -135,18 +136,21 @@ func checkExecutable(path string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if _, err := unix.Getxattr(path, "security.capability", nil); err == nil || info.Mode()&(os.ModeSetuid|os.ModeSetgid) != 0 {
-		return "", hint.Add(fmt.Errorf("%s is setuid or setgid or has capabilities, so the loader would not preload a library into it", path),
+	_, err = unix.Getxattr(path, "security.capability", nil)
+	if err == nil || info.Mode()&(os.ModeSetuid|os.ModeSetgid) != 0 {
+		return "", hint.Add(fmt.Errorf("%s is setuid, setgid or has capabilities, which rules out preloading", path),
 			"run a plain copy of the file")
 	}
 	f, err := elf.Open(path)
 	if errors.Is(err, os.ErrPermission) {
 		return "", err
 	} else if err != nil {
-		return "", hint.Add(fmt.Errorf("%s is not an ELF executable", path), "if it is a script, name the server that it starts")
+		return "", hint.Add(fmt.Errorf("%s is not an ELF executable", path),
+			"if it is a script, name the server that it starts")
 	}
 	defer f.Close()
-	if want := map[string]elf.Machine{"amd64": elf.EM_X86_64, "arm64": elf.EM_AARCH64}[runtime.GOARCH]; f.Machine != want {
+	machines := map[string]elf.Machine{"amd64": elf.EM_X86_64, "arm64": elf.EM_AARCH64}
+	if f.Machine != machines[runtime.GOARCH] {
 		return "", hint.Add(fmt.Errorf("%s is built for %v, and dfs for %s", path, f.Machine, runtime.GOARCH), advice)
 	}
 	if f.Section(".go.buildinfo") != nil {
@@ -155,7 +159,8 @@ func checkExecutable(path string) (string, error) {
 	}
 	i := slices.IndexFunc(f.Progs, func(p *elf.Prog) bool { return p.Type == elf.PT_INTERP })
 	if i < 0 {
-		return "", hint.Add(fmt.Errorf("%s is statically linked, so dfs cannot preload a library into it", path), advice)
+		return "", hint.Add(fmt.Errorf("%s is statically linked, so dfs cannot preload a library into it", path),
+			advice)
 	}
 	name, _ := io.ReadAll(io.LimitReader(f.Progs[i].Open(), unix.PathMax))
 	loader := strings.TrimRight(string(name), "\x00")
@@ -167,8 +172,8 @@ func checkExecutable(path string) (string, error) {
 
 // environment returns the server's environment, which is the same at all copies.
 func environment() []string {
-	// jemalloc draws the offsets of large objects, and when to read the clock and return memory, from
-	// a generator that it seeds with an address.
+	// jemalloc draws the offsets of large objects, and when to read the clock and return memory,
+	// from a generator that it seeds with an address.
 	const jemalloc = "MALLOC_CONF=dirty_decay_ms:-1,cache_oblivious:false"
 	env := []string{
 		"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "TZ=UTC", "LC_ALL=C", jemalloc, "JE_" + jemalloc,

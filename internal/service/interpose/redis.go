@@ -22,8 +22,8 @@ const (
 
 // redis is the profile of Redis 7 and later, and of Valkey.
 //
-// Its saved state has four parts: the user's configuration; the server's, with the changes of CONFIG
-// SET and ACL SETUSER; an RDB file; and the list of cached scripts.
+// Its saved state has four parts: the user's configuration; the server's, with the changes of
+// CONFIG SET and ACL SETUSER; an RDB file; and the list of cached scripts.
 type redis struct {
 	name   string
 	config redisConfig
@@ -34,7 +34,8 @@ func newRedis(name string, args []string, id Identity) (*redis, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(args) > 0 && !strings.HasPrefix(args[0], "-") || slices.Contains(args, "--include") || slices.Contains(args, "--aclfile") {
+	hasFile := len(args) > 0 && !strings.HasPrefix(args[0], "-")
+	if hasFile || slices.Contains(args, "--include") || slices.Contains(args, "--aclfile") {
 		id["configuration"] = fmt.Sprintf("sha256:%.8x", sha256.Sum256(config.render("")))
 	}
 	return &redis{name, config}, config.check()

@@ -44,7 +44,8 @@ func redisRequest(intn func(int) int) string {
 
 // IP1, IP4: copies stay equal through expiry, eviction and lazy freeing, also after a restart.
 func TestRedisCopiesStayEqual(t *testing.T) {
-	p := inspect(t, "redis-server", "--maxmemory", "3mb", "--maxmemory-policy", "allkeys-lru", "--lazyfree-lazy-eviction", "yes")
+	p := inspect(t, "redis-server", "--maxmemory", "3mb", "--maxmemory-policy", "allkeys-lru",
+		"--lazyfree-lazy-eviction", "yes")
 	w := newWorkload(t, 600, redisRequest)
 	r := playEqually(t, p, nil, epoch, w)
 	stats := r.ask(1, "INFO everything\r\n")
@@ -73,7 +74,8 @@ func TestSeedAndTimeReachTheServer(t *testing.T) {
 }
 
 func TestRedisCommands(t *testing.T) {
-	r := startRedis(t, "--enable-debug-command", "yes", "--busy-reply-threshold", "50", "--daemonize", "yes", "--io-threads", "4")
+	r := startRedis(t, "--enable-debug-command", "yes", "--busy-reply-threshold", "50", "--daemonize", "yes",
+		"--io-threads", "4")
 
 	r.want(1, "BLPOP q 2", "")
 	r.pass(1900 * time.Millisecond)
@@ -101,7 +103,8 @@ func TestRedisCommands(t *testing.T) {
 	r.pass(300 * time.Millisecond)
 	r.want(1, "CONFIG SET appendonly yes", "+OK")
 	r.pass(300 * time.Millisecond)
-	if info := r.ask(1, "INFO persistence\r\n"); strings.Contains(info, ":err") || strings.Contains(info, "in_progress:1") {
+	info := r.ask(1, "INFO persistence\r\n")
+	if strings.Contains(info, ":err") || strings.Contains(info, "in_progress:1") {
 		t.Errorf("after BGSAVE and an AOF rewrite: %s", info)
 	}
 
@@ -156,14 +159,16 @@ func TestRedisRestartsWithOtherOptions(t *testing.T) {
 	r.want(1, "AUTH old\r\nSET k v\r\nCONFIG SET timeout 800", "+OK +OK +OK")
 	p := inspect(t, "redis-server", "--databases", "32", "--timeout", "900")
 	r = launch(t, Config{Program: p, State: bytes.NewReader(r.save())})
-	r.want(1, "GET k\r\nSELECT 31\r\nCONFIG GET hz\r\nCONFIG GET timeout", "$1 v +OK *2 $2 hz $2 10 *2 $7 timeout $3 800")
+	r.want(1, "GET k\r\nSELECT 31\r\nCONFIG GET hz\r\nCONFIG GET timeout",
+		"$1 v +OK *2 $2 hz $2 10 *2 $7 timeout $3 800")
 }
 
 // IP3
 func TestLargeValuesAndManyConnections(t *testing.T) {
 	r := startRedis(t)
 	value := strings.Repeat("0123456789abcdef", 1<<20)
-	if got := r.ask(1, resp("SET", "k", value)+"GET k\r\n"); got != fmt.Sprintf("+OK\r\n$%d\r\n%s\r\n", len(value), value) {
+	got := r.ask(1, resp("SET", "k", value)+"GET k\r\n")
+	if got != fmt.Sprintf("+OK\r\n$%d\r\n%s\r\n", len(value), value) {
 		t.Fatalf("got %d bytes: %.50q", len(got), got)
 	}
 	conns := min(3000, r.cfg.Program.maxFiles-100)

@@ -26,8 +26,8 @@ var redisForced = []string{
 // redisDropped are the directives that have no meaning here.
 var redisDropped = []string{"unixsocket", "unixsocketperm"}
 
-// redisRejected maps the directives that cannot work to the reason. They are harmless if their value
-// is no or 0.
+// redisRejected maps the directives that cannot work to the reason. They are harmless if their
+// value is no or 0.
 var redisRejected = map[string]string{
 	"replicaof":       "a copy cannot connect to other servers",
 	"slaveof":         "a copy cannot connect to other servers",
@@ -63,7 +63,8 @@ func parseRedisArgs(args []string) (redisConfig, error) {
 		case isOption:
 			lines = append(lines, name)
 		case i == 0:
-			return nil, hint.Add(fmt.Errorf("unexpected argument %q", arg), "give a configuration file first, then options such as --maxmemory 1gb")
+			return nil, hint.Add(fmt.Errorf("unexpected argument %q", arg),
+				"give a configuration file first, then options such as --maxmemory 1gb")
 		default:
 			lines[len(lines)-1] += " " + quoteRedis(arg)
 		}
@@ -89,8 +90,8 @@ func quoteRedis(word string) string {
 	return `"` + quoted.String() + `"`
 }
 
-// directive returns the name of the directive in a line, in lower case, and its first word and all of
-// its value, without outer quotes.
+// directive returns the name of the directive in a line, in lower case, and its first word and all
+// of its value, without outer quotes.
 func directive(line string) (name, first, value string) {
 	words := append(strings.Fields(line), "", "")
 	value = strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(line), words[0]))
@@ -138,8 +139,8 @@ func (c redisConfig) check() error {
 			return hint.Add(fmt.Errorf("the option %s cannot be replicated: %s", name, why), "remove it")
 		}
 		if name == "rename-command" && slices.Contains(redisNeeded, strings.ToLower(first)) {
-			return hint.Add(fmt.Errorf("the command %s cannot be renamed: dfs uses it to compare and save the state", first),
-				"deny it to clients with an ACL rule, such as: user default on nopass ~* &* +@all -%s", strings.ToLower(first))
+			return hint.Add(fmt.Errorf("the command %s cannot be renamed: dfs uses it", first),
+				"deny it to clients with an ACL rule, such as: user default on nopass ~* &* +@all -%s", first)
 		}
 	}
 	return nil
@@ -150,10 +151,13 @@ func (c redisConfig) check() error {
 func (c redisConfig) rebase(before, after redisConfig) redisConfig {
 	changed := func(line string) bool {
 		other := func(l string) bool { return setting(l) != setting(line) }
-		return !slices.Equal(slices.DeleteFunc(slices.Clone(before), other), slices.DeleteFunc(slices.Clone(after), other))
+		return !slices.Equal(before.without(other), after.without(other))
 	}
-	unchanged := func(line string) bool { return !changed(line) }
-	return append(slices.DeleteFunc(c, changed), slices.DeleteFunc(slices.Clone(after), unchanged)...)
+	return append(c.without(changed), after.without(func(line string) bool { return !changed(line) })...)
+}
+
+func (c redisConfig) without(drop func(line string) bool) redisConfig {
+	return slices.DeleteFunc(slices.Clone(c), drop)
 }
 
 // setting names what a line sets.

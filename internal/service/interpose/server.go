@@ -22,8 +22,9 @@ var (
 	// ErrExited means that the server has exited or was killed.
 	ErrExited = errors.New("the server exited")
 
-	// ErrBusy means that the server did not give its state: it is paused, asleep, running a script or
-	// out of connections, or it refused. The server keeps running, and all copies return this error.
+	// ErrBusy means that the server did not give its state: it is paused, asleep, running a script
+	// or out of connections, or it refused. The server keeps running, and all copies return this
+	// error.
 	ErrBusy = errors.New("the server cannot give its state now")
 )
 
@@ -258,8 +259,8 @@ func (s *Server) Digest(time int64) ([32]byte, error) {
 // Save writes the server's state to w, for Config.State (IP4). It takes steps as Digest does. If it
 // fails with an error other than ErrBusy, the copy may differ from the others and must be closed.
 //
-// Connections and the server's hidden state, such as its hash keys, are not saved. A copy that starts
-// from the result therefore equals the others that do, but not the one that wrote it.
+// Connections and the server's hidden state, such as its hash keys, are not saved. A copy that
+// starts from the result therefore equals the others that do, but not the one that wrote it.
 func (s *Server) Save(time int64, w io.Writer) error {
 	if s.keeper == nil {
 		return s.cfg.Program.errStateless()

@@ -143,10 +143,8 @@ func (d *decoder) next() (header, []byte, error) {
 		d.rest = parseHeader(b)
 	}
 	h := d.rest
-	switch {
-	case h.kind == recordData:
-	case h.size == 0 && (h.kind == recordHello || h.kind == recordClose || h.kind == recordStarting || h.kind == recordIdle):
-	default:
+	empty := h.kind == recordHello || h.kind == recordClose || h.kind == recordStarting || h.kind == recordIdle
+	if h.kind != recordData && (!empty || h.size > 0) {
 		return header{}, nil, fmt.Errorf("malformed record of kind %d and size %d", h.kind, h.size)
 	}
 	h.size = min(h.size, maxOutput)

@@ -1,5 +1,5 @@
-// Sockets. None is real. Connections arrive at the first TCP socket on which the server listens, and
-// outgoing connections are refused.
+// Sockets. None is real. Connections arrive at the first TCP socket on which the server listens,
+// and outgoing connections are refused.
 #include "shim.h"
 
 #include <netdb.h>

@@ -1,5 +1,5 @@
-// A server for the tests of the generic profile, with a thread for each connection. A request is one
-// letter. With any argument it never listens.
+// A server for the tests of the generic profile, with a thread for each connection. A request is
+// one letter. With any argument it never listens.
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <netinet/in.h>
