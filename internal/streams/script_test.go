@@ -80,7 +80,8 @@ func parseOp(verb string, f args) (o Op, data []byte) {
 	case Update: // MEMBER EPOCH INFO
 		o.Member, o.Epoch, o.Info, o.Ready = f.member(0), f.num(1), []byte(f[2]), f.has("ready")
 	case Chunk: // MEMBER POSITION INDEX DATA
-		o.Member, o.At, o.Index, o.Last, data = f.member(0), f.position(1), uint32(f.num(2)), f.has("last"), []byte(f[3])
+		o.Member, o.At, o.Index = f.member(0), f.position(1), uint32(f.num(2))
+		o.Last, data = f.has("last"), []byte(f[3])
 	case Trim: // TIME KEEP
 		o.At.Time, o.Keep = hlc.Timestamp(f.num(0)), f.num(1)
 	}

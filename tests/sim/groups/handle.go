@@ -60,7 +60,8 @@ func (in *instance) open(spec *objectSpec) *handle {
 	}
 	for {
 		var err error
-		if h.object, err = in.objects.Open(context.Background(), w.objectType(spec.name), spec.name, options); err == nil {
+		h.object, err = in.objects.Open(context.Background(), w.objectType(spec.name), spec.name, options)
+		if err == nil {
 			in.note("has opened %s", spec.name)
 			return h
 		} else if errs.KindOf(err) != errs.NotFound || !in.client {

@@ -65,7 +65,8 @@ func (k *checker) checkObjects() {
 func (c *objectChecker) findChain(k *checker, id streams.ID) *chain {
 	ch, sub := &chain{}, id.Subgroup(dataShards)
 	for _, r := range k.holders(sub) {
-		if s, err := streams.GetState(r.Index.At(sub, hlc.Latest), id); err == nil && s.Head.Time >= ch.state.Head.Time {
+		s, err := streams.GetState(r.Index.At(sub, hlc.Latest), id)
+		if err == nil && s.Head.Time >= ch.state.Head.Time {
 			ch.state = s
 		}
 	}
@@ -311,7 +312,8 @@ func (c *objectChecker) current(q *query, ch *chain, from uint64) bool {
 // forked reports whether a crash has lost entries that a query may have seen.
 func (c *objectChecker) forked(q *query) bool {
 	for _, e := range c.entries {
-		if e.stream == q.stream && !e.survived && e.appended < q.ended && (q.Version == nil || e.Prev.Version < *q.Version) {
+		lost := e.stream == q.stream && !e.survived && e.appended < q.ended
+		if lost && (q.Version == nil || e.Prev.Version < *q.Version) {
 			return true
 		}
 	}
@@ -323,7 +325,7 @@ func (c *objectChecker) checkPast(q *query, ch *chain, version uint64) {
 	case q.result != nil && !ch.explains(version, q.result):
 		fail("GS14: %v shows %v, which is not the state at %v", q, q.result, ch.steps[version].place)
 	case q.result == nil && !ch.state.Volatile && version >= ch.state.Start.Version && len(c.s.crashes) == 0:
-		fail("GS14: %v has failed with %v, although the history begins with version %d", q, q.kind, ch.state.Start.Version)
+		fail("GS14: %v has failed with %v, but the history begins at version %d", q, q.kind, ch.state.Start.Version)
 	}
 }
 

@@ -104,7 +104,7 @@ func (w *world) recordEntry(op, reply []byte) bool {
 	case old == nil:
 		w.entries[at] = &entry{Entry: e, stream: o.Stream, appended: w.s.tick()}
 		if e.IsView() {
-			w.s.note(0, "%v is the view %v of epoch %d, after %s", at, viewText(e.Members), e.Epoch, streams.Describe(op, 0))
+			w.s.note(0, "%v is view %v of epoch %d: %v %v", at, viewText(e.Members), e.Epoch, o.Code, o.Member)
 			w.disturbView()
 		}
 		return true
@@ -163,7 +163,9 @@ func (w *world) objectType(name string) *object.Type {
 			},
 		},
 		Queries: map[object.Method]func(any, []byte, []byte) ([]byte, error){
-			methodQuery: func(state any, _, buf []byte) ([]byte, error) { return append(buf, tag(w.use(state).id)...), nil },
+			methodQuery: func(state any, _, buf []byte) ([]byte, error) {
+				return append(buf, tag(w.use(state).id)...), nil
+			},
 		},
 	}
 }

@@ -190,15 +190,20 @@ func (in *instance) dial(ctx context.Context, handler session.Handler) (session.
 	return s, nil
 }
 
-// disturbView is called when a stream has a new view. It may inject a fault while replicas react.
+// disturbView is called when a stream has a new view. It may inject a fault while replicas react, or a
+// power failure just after an object was created.
 func (w *world) disturbView() {
-	if s := w.s; w.aimed && len(w.faults) > 0 && s.rng.IntN(4) == 0 {
-		s.after(s.delay(s.roundTrip()), func() {
-			if s.phase == working {
-				pick(s.rng, w.faults...)()
-			}
-		})
+	s, faults := w.s, w.faults
+	if len(w.entries) == 1 && !w.calm && s.rng.IntN(2) == 0 {
+		faults = []func(){s.cutGroupPower}
+	} else if len(faults) == 0 || s.rng.IntN(4) > 0 {
+		return
 	}
+	s.after(s.delay(s.roundTrip()), func() {
+		if w.aimed && s.phase == working {
+			pick(s.rng, faults...)()
+		}
+	})
 }
 
 func (w *world) victim() *instance { return pick(w.s.rng, w.programs...).running }

@@ -168,7 +168,9 @@ func (s *socket) State(ctx context.Context, id streams.ID) (streams.State, error
 }
 
 func (s *socket) Chunk(ctx context.Context, id streams.ID, snapshot hlc.Timestamp, i uint32) ([]byte, error) {
-	return cross(ctx, s, s.node, func(ctx context.Context) ([]byte, error) { return s.inner.Chunk(ctx, id, snapshot, i) })
+	return cross(ctx, s, s.node, func(ctx context.Context) ([]byte, error) {
+		return s.inner.Chunk(ctx, id, snapshot, i)
+	})
 }
 
 func (s *socket) Sync(ctx context.Context, id streams.ID, upTo streams.Position) error {
