@@ -14,7 +14,7 @@ import (
 
 const benchReplicateHelp = `Measure three copies of redis-server under dfs replicate, on three nodes with TCP and TLS. The
 baselines are one bare Redis, and Redis's own replication to two replicas, with and without WAIT 2
-after each write. Only the former acknowledges a write when all three servers have it.
+after each write. Only with WAIT does Redis reply after all three servers have it.
 
 The client is redis-benchmark, which sets random keys to values of 64 bytes. It cannot send WAIT after
 each write, so there a client in this process takes its place. The rounds of all cases alternate. CPU
@@ -50,7 +50,8 @@ func newBenchReplicate(e *env) *cobra.Command {
 			w := tabwriter.NewWriter(e.stdout, 0, 0, 2, ' ', 0)
 			fmt.Fprintln(w, "SERVERS\tPER SECOND\tRATIO\tCPU EACH\tRATIO")
 			for _, r := range results {
-				fmt.Fprintf(w, "%s\t%.0f\t%.2f\t%s\t%.2f\n", r.Case, r.PerSecond, r.RateRatio, bench.FormatDuration(r.CPU), r.CPURatio)
+				fmt.Fprintf(w, "%s\t%.0f\t%.2f\t%s\t%.2f\n",
+					r.Case, r.PerSecond, r.RateRatio, bench.FormatDuration(r.CPU), r.CPURatio)
 			}
 			return w.Flush()
 		},

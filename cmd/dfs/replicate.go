@@ -37,7 +37,8 @@ type replicateFlags struct {
 }
 
 func newReplicate(e *env) *cobra.Command {
-	r := replicateFlags{Config: service.Config{LogLimit: service.DefaultLogLimit, ClientBuffer: service.DefaultClientBuffer}}
+	var r replicateFlags
+	r.LogLimit, r.ClientBuffer = service.DefaultLogLimit, service.DefaultClientBuffer
 	cmd := &cobra.Command{
 		Use:   "replicate --name NAME --listen ADDRESS [flags] -- SERVER [ARGUMENT...]",
 		Short: "Replicate an unmodified server, such as Redis or memcached",
@@ -60,11 +61,14 @@ func newReplicate(e *env) *cobra.Command {
 	f.StringVar(&r.Name, "name", "", "name of the service, the same for all its copies")
 	f.StringVar(&r.Listen, "listen", "", "`address` on which this copy accepts clients, as HOST:PORT")
 	f.BoolVar(&r.Sync, "sync", false, "reply only when the request is on the disks of all replicas")
-	f.Var((*sizeFlag)(&r.LogLimit), "log-limit", "log size at which to store a snapshot, if also 4 times the last one")
+	f.Var((*sizeFlag)(&r.LogLimit), "log-limit", "store a snapshot when the log has this size")
 	f.Var((*sizeFlag)(&r.ClientBuffer), "client-buffer", "unread replies at which to close a client")
-	f.DurationVar(&r.CheckInterval, "check-interval", service.DefaultCheckInterval, "least time between comparisons of the copies")
-	f.DurationVar(&r.Timeout, "timeout", service.DefaultTimeout, "close clients that wait this long for a quorum or the server")
-	f.DurationVar(&r.StepTimeout, "step-timeout", service.DefaultStepTimeout, "restart a server that is busy for this long")
+	f.DurationVar(&r.CheckInterval, "check-interval", service.DefaultCheckInterval,
+		"least time between comparisons of the copies")
+	f.DurationVar(&r.Timeout, "timeout", service.DefaultTimeout,
+		"close clients that wait this long for a quorum or the server")
+	f.DurationVar(&r.StepTimeout, "step-timeout", service.DefaultStepTimeout,
+		"restart a server that is busy for this long")
 	f.BoolVar(&r.Replace, "replace", false, "make this the command of the existing service")
 	f.Int64SliceVar(&r.skip, "skip", nil, "never execute this `entry`, which kills the server")
 	f.BoolVar(&r.Force, "force", false, "accept a replay that may differ from what clients have seen")

@@ -28,8 +28,8 @@ const (
 	redisValue = 64 // bytes
 )
 
-// Replicate measures Redis under dfs replicate, on three local nodes with TCP and TLS. It needs FUSE,
-// redis-server and redis-benchmark.
+// Replicate measures Redis under dfs replicate, on three local nodes with TCP and TLS. It needs
+// FUSE, redis-server and redis-benchmark.
 type Replicate struct {
 	Binary   string // the dfs program
 	Dir      string // for the temporary directory
@@ -41,8 +41,8 @@ type Replicate struct {
 	Progress func(string)
 }
 
-// ReplicateResult is the result of one case. The ratios are medians of those to bare Redis in the same
-// round.
+// ReplicateResult is the result of one case. The ratios are medians of those to bare Redis in the
+// same round.
 type ReplicateResult struct {
 	Case      string        `json:"case"`
 	PerSecond float64       `json:"per_second"`
@@ -59,8 +59,8 @@ type redisCase struct {
 	load    func(ctx context.Context, address string) (perSecond float64, err error)
 }
 
-// Run measures all cases in alternating rounds (B2), and removes what it has started (B5). The first
-// result is that of bare Redis. Run fails with errs.Invalid if a field is out of range.
+// Run measures all cases in alternating rounds (B2), and removes what it has started (B5). The
+// first result is that of bare Redis. Run fails with errs.Invalid if a field is out of range.
 func (r *Replicate) Run(ctx context.Context) (_ []ReplicateResult, err error) {
 	if min(r.Clients, r.Pipeline, r.Rounds) < 1 || r.Requests/r.Pipeline < r.Clients {
 		return nil, errs.New(errs.Invalid,
@@ -137,7 +137,8 @@ func (r *Replicate) measure(ctx context.Context, c redisCase) (ReplicateResult, 
 		return ReplicateResult{}, errs.Wrap(errs.IO, err, "%s", c.name)
 	}
 	time.Sleep(100 * time.Millisecond) // for the replicas that are behind
-	return ReplicateResult{Case: c.name, PerSecond: rate, CPU: (cpuTimeOf(pids) - before) / time.Duration(r.Requests)}, nil
+	cpu := (cpuTimeOf(pids) - before) / time.Duration(r.Requests)
+	return ReplicateResult{Case: c.name, PerSecond: rate, CPU: cpu}, nil
 }
 
 func withChildren(pids []int) (all []int) {
@@ -263,8 +264,8 @@ func (s *redisServers) startRedis(ctx context.Context, replicas int) (primary st
 	for i := range 1 + replicas {
 		address, pid, err := s.launch(ctx, func(address string) []string {
 			host, port, _ := net.SplitHostPort(address)
-			args := []string{"redis-server", "--bind", host, "--port", port, "--save", "", "--dbfilename", port + ".rdb",
-				"--repl-diskless-sync-delay", "0"}
+			args := []string{"redis-server", "--bind", host, "--port", port, "--save", "",
+				"--dbfilename", port + ".rdb", "--repl-diskless-sync-delay", "0"}
 			if host, port, _ := net.SplitHostPort(primary); i > 0 {
 				args = append(args, "--replicaof", host, port)
 			}

@@ -33,8 +33,8 @@ type Config struct {
 
 	// Sync holds each reply until its request is durable on all replicas of the stream.
 	Sync bool
-	// LogLimit is the size of the log in bytes at which a new epoch begins, or four times the size of the
-	// last snapshot if that is more.
+	// LogLimit is the size of the log in bytes at which a new epoch begins, or four times the size
+	// of the last snapshot if that is more.
 	LogLimit int64
 	// ClientBuffer is the most bytes of replies that a client may leave unread before it is closed.
 	ClientBuffer int64
@@ -50,8 +50,9 @@ type Config struct {
 	// Skip lists the times of entries that no copy is to execute from now on. No other copy may be
 	// running, unless they are skipped already.
 	Skip []hlc.Timestamp
-	// Force accepts a state that may differ from the one that clients have seen: that of a replay with
-	// a replaced command, or of one that fails the recorded checks while no other copy can help.
+	// Force accepts a state that may differ from the one that clients have seen: that of a replay
+	// with a replaced command, or of one that fails the recorded checks while no other copy can
+	// help.
 	Force bool
 
 	Logger    *slog.Logger
@@ -59,8 +60,8 @@ type Config struct {
 	Serving   func(address string) // called each time the copy begins to serve
 }
 
-// Validate fails with errs.Invalid if a setting is out of range. It names settings as the flags of dfs
-// replicate do.
+// Validate fails with errs.Invalid if a setting is out of range. It names settings as the flags of
+// dfs replicate do.
 func (c *Config) Validate() error {
 	switch {
 	case c.LogLimit < minBytes || c.ClientBuffer < minBytes:

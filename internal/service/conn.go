@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// lingerTime is how long a closed connection waits for its client to close as well. Closing a socket
-	// with unread input would reset the connection, and so discard replies on their way.
+	// lingerTime is how long a closed connection waits for its client to close as well. Closing a
+	// socket with unread input would reset the connection, and so discard replies on their way.
 	lingerTime = 2 * time.Second
 	// keepBuffer is the largest buffer that an idle connection keeps.
 	keepBuffer = 16 << 10

@@ -4,21 +4,22 @@
 //	   ^          |        (all copies read it)                          |
 //	   +----------+------------ replies to this copy's clients ----------+
 //
-// There is no primary. Every copy accepts clients and appends what they send to the stream. Every copy
-// executes the whole stream, reads included, and answers its own clients from its own server. Package
-// order decides what the entries mean, and package interpose makes the server deterministic.
+// There is no primary. Every copy accepts clients and appends what they send to the stream. Every
+// copy executes the whole stream, reads included, and answers its own clients from its own server.
+// Package order decides what the entries mean, and package interpose makes the server
+// deterministic.
 //
-// A copy works in terms. In each it joins the stream, catches up, becomes ready and serves. The term
-// ends if the node restarts or is cut off, or if the server dies or diverges. That closes the copy's
-// clients. The next term continues with the same server if it is intact, and otherwise rebuilds it from
-// the last snapshot.
+// A copy works in terms. In each it joins the stream, catches up, becomes ready and serves. The
+// term ends if the node restarts or is cut off, or if the server dies or diverges. That closes the
+// copy's clients. The next term continues with the same server if it is intact, and otherwise
+// rebuilds it from the last snapshot.
 //
 // # Invariants
 //
 //	SV1  A client gets a reply only after every replica of the stream has its request, and with
 //	     Config.Sync only after that is durable. Clients at all copies see one linearizable server.
-//	SV2  A copy recovers from the loss of its server or its node. If it cannot, it ends with an error
-//	     that says what to do.
+//	SV2  A copy recovers from the loss of its server or its node. If it cannot, it ends with an
+//	     error that says what to do.
 //	SV3  A copy that is catching up, cut off or stalled closes its clients and refuses new ones. It
 //	     delays neither the other copies nor the filesystem.
 //	SV4  A snapshot replaces the log only after a server has loaded it.

@@ -20,8 +20,8 @@ import (
 	"dfs/internal/streams/session"
 )
 
-// trimDelay is how long the log of an epoch outlasts it, so that slower copies can finish it and answer
-// their clients.
+// trimDelay is how long the log of an epoch outlasts it, so that slower copies can finish it and
+// answer their clients.
 const trimDelay = 5 * time.Second
 
 // origin returns where a new machine begins: at the last snapshot before a time, or else at the
@@ -38,7 +38,8 @@ func origin(
 	return state.Start, order.Header{}, nil
 }
 
-// A snapshot is the length of its header (2 bytes, little-endian), the header, and the server's state.
+// A snapshot is the length of its header (2 bytes, little-endian), the header, and the server's
+// state.
 
 func writeHeader(w io.Writer, h *order.Header) error {
 	b := h.Encode()
@@ -81,8 +82,8 @@ func (t *term) pause() error {
 	return t.propose(outcome)
 }
 
-// save stores the server's state as the snapshot of the current pause, and returns its size. It stops
-// the server, which saving has made different from the others.
+// save stores the server's state as the snapshot of the current pause, and returns its size. It
+// stops the server, which saving has made different from the others.
 func (t *term) save() (int64, error) {
 	ctx, cancel := context.WithCancel(t.ctx)
 	var group sync.WaitGroup
@@ -118,8 +119,8 @@ func (t *term) save() (int64, error) {
 	return size, err
 }
 
-// heartbeat keeps the other copies from aborting the pause. It calls lost if the cluster does not take
-// one within Config.Timeout.
+// heartbeat keeps the other copies from aborting the pause. It calls lost if the cluster does not
+// take one within Config.Timeout.
 func (t *term) heartbeat(ctx context.Context, lost func()) {
 	for s := newSender(t.session, t.id); sleep(ctx, order.Heartbeat); {
 		limited, cancel := context.WithTimeout(ctx, t.cfg.Timeout)
@@ -194,8 +195,8 @@ func startFailure(err error) error {
 	return nil
 }
 
-// trim discards what precedes a snapshot from which this copy has started. If it fails, another copy or
-// the next epoch makes up for that.
+// trim discards what precedes a snapshot from which this copy has started. If it fails, another
+// copy or the next epoch makes up for that.
 func (t *term) trim(at streams.Position) {
 	if !sleep(t.ctx, trimDelay) {
 		return

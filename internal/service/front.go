@@ -22,7 +22,8 @@ const (
 	maxRead   = 256 << 10 // bytes that one batch reads from one socket
 	maxAccept = 256       // connections that one batch opens
 
-	// admissionTime is how long new clients wait for a copy that is not serving before it refuses them.
+	// admissionTime is how long new clients wait for a copy that is not serving before it refuses
+	// them.
 	admissionTime = 2 * time.Second
 	// refuseInterval is how often a copy that refuses clients closes those that have connected.
 	refuseInterval = 20 * time.Millisecond
@@ -77,9 +78,9 @@ func listen(cfg *Config) (*front, error) {
 	}
 	defer l.Close()
 	f := &front{
-		log: cfg.Logger, timeout: cfg.Timeout, limit: int(cfg.ClientBuffer), address: l.Addr().String(), epoll: -1, bell: -1,
+		log: cfg.Logger, timeout: cfg.Timeout, limit: int(cfg.ClientBuffer), address: l.Addr().String(),
 		links: make(chan *link), events: make([]unix.EpollEvent, maxEvents), scratch: make([]byte, maxRead),
-		byID: map[uint64]*conn{}, byFD: map[int32]*conn{},
+		byID: map[uint64]*conn{}, byFD: map[int32]*conn{}, epoll: -1, bell: -1,
 	}
 	if err := f.open(l.(*net.TCPListener)); err != nil {
 		f.close()
@@ -175,7 +176,8 @@ func (f *front) serve(l *link) {
 	defer func() { <-rung }()
 	var batch []byte
 	for l.ctx.Err() == nil {
-		// An empty batch tells whether the copy still works, for the sake of clients that only listen.
+		// An empty batch tells whether the copy still works, for the sake of clients that only
+		// listen.
 		n, err := unix.EpollWait(f.epoll, f.events, int(f.timeout.Milliseconds()/2+1))
 		if err != nil {
 			continue // a signal
@@ -248,8 +250,8 @@ func (f *front) shed() {
 	})
 }
 
-// read reads a socket once. The end of its input is thus in a later step than the last bytes, so that
-// the server answers them first.
+// read reads a socket once. The end of its input is thus in a later step than the last bytes, so
+// that the server answers them first.
 func (f *front) read(batch []byte, c *conn, buffer []byte) []byte {
 	switch n, err := unix.Read(c.fd, buffer); {
 	case n > 0:

@@ -25,8 +25,9 @@ type machine struct {
 	first hlc.Timestamp // of the entries in steps
 	local order.Local
 
-	// unverified says that the server has failed a check while it replayed. Another replay is unlikely to
-	// do better, so the machine follows the stream until a new epoch replaces its state.
+	// unverified says that the server has failed a check while it replayed. Another replay is
+	// unlikely to do better, so the machine follows the stream until a new epoch replaces its
+	// state.
 	unverified bool
 	warned     bool // of different output in this epoch
 }

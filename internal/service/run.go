@@ -22,7 +22,8 @@ import (
 )
 
 const (
-	// maxCrashesAtEntry is how often the server may die in the same entries before the copy gives up.
+	// maxCrashesAtEntry is how often the server may die in the same entries before the copy gives
+	// up.
 	maxCrashesAtEntry = 3
 	// maxCrashes is how often it may die anywhere without the copy having served in between.
 	maxCrashes = 10
@@ -62,8 +63,8 @@ type StartError struct{ error }
 // Unwrap returns the reason.
 func (e StartError) Unwrap() error { return e.error }
 
-// Run runs a copy until ctx ends, and then returns nil. It outlasts failures of the server and the node,
-// and fails only if it needs an operator (SV2).
+// Run runs a copy until ctx ends, and then returns nil. It outlasts failures of the server and the
+// node, and fails only if it needs an operator (SV2).
 func Run(ctx context.Context, cfg Config) error {
 	c := &copier{cfg: cfg, log: cfg.Logger, id: streams.ID{Name: cfg.Name}, stopping: ctx.Done(), before: hlc.Latest}
 	node := client.New(client.Config{Dial: cfg.Dial, Logger: cfg.Logger})
@@ -146,7 +147,8 @@ func sleep(ctx context.Context, d time.Duration) bool {
 
 func (c *copier) serverConfig() interpose.Config {
 	return interpose.Config{
-		Program: c.program, Dir: filepath.Join(c.dir.Name(), "server"), Log: c.cfg.ServerLog, Timeout: c.cfg.StepTimeout,
+		Program: c.program, Dir: filepath.Join(c.dir.Name(), "server"),
+		Log: c.cfg.ServerLog, Timeout: c.cfg.StepTimeout,
 	}
 }
 
@@ -165,8 +167,8 @@ var (
 	errDiverged = errs.New(errs.Corrupt, "this copy has diverged from the others")
 )
 
-// A crash is the death of the server while it executed the entries from first to last. They are zero if
-// it was idle.
+// A crash is the death of the server while it executed the entries from first to last. They are
+// zero if it was idle.
 type crash struct {
 	error
 	first, last hlc.Timestamp
@@ -209,8 +211,8 @@ func (c *copier) recover(ctx context.Context, err error) error {
 	return nil
 }
 
-// countCrash fails if restarting is futile. After a crash the machine executes the same entries one at a
-// time, so that the next crash names one of them.
+// countCrash fails if restarting is futile. After a crash the machine executes the same entries one
+// at a time, so that the next crash names one of them.
 func (c *copier) countCrash(died crash) error {
 	if died.first == 0 || died.first < c.crash.first || died.last > c.crash.last {
 		c.repeats = 0
@@ -222,7 +224,8 @@ func (c *copier) countCrash(died crash) error {
 	case c.repeats >= maxCrashesAtEntry:
 		err := errs.Wrap(errs.IO, died.error, "the server fails each time it executes entry %d of service %s",
 			int64(died.last), c.id.Name)
-		return hint.Add(err, "if all copies report this entry, no client was answered for it: restart them with --skip %d",
+		return hint.Add(err,
+			"if all copies report this entry, no client was answered for it: restart them with --skip %d",
 			int64(died.last))
 	case c.crashes >= maxCrashes:
 		return errs.Wrap(errs.IO, died.error, "the server has failed %d times in a row", c.crashes)

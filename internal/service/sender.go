@@ -11,8 +11,8 @@ import (
 )
 
 // A sender appends messages to a stream, each as an entry of its own. It repeats nothing, because a
-// message means nothing once the session of its member has ended. It is not safe for concurrent use,
-// and must not be used after an error.
+// message means nothing once the session of its member has ended. It is not safe for concurrent
+// use, and must not be used after an error.
 type sender struct {
 	session       session.Session
 	op            streams.Op

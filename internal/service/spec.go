@@ -76,7 +76,7 @@ func (c *copier) compare(stored spec) error {
 	}
 	if diff := c.program.Identity.Diff(stored.Identity); diff != "" {
 		return hint.Add(errs.New(errs.Exists, "this copy differs from service %s: %s", c.id.Name, diff),
-			"run the same program with the same arguments; to change them, stop all copies and start one with --replace")
+			"run the same binary with the same arguments; to change them, stop all copies and start one with --replace")
 	}
 	return nil
 }
@@ -106,8 +106,11 @@ func (c *copier) establish(ctx context.Context, s session.Session) error {
 		return hint.Add(errs.New(errs.TooLarge, "the server's arguments exceed %d bytes", streams.MaxSpec),
 			"move some of them to a configuration file")
 	}
-	_, err = client.Submit(ctx, nil, s, &streams.Op{Code: streams.Create, Stream: c.id, Spec: text, Replace: exists}, nil)
+	op := &streams.Op{Code: streams.Create, Stream: c.id, Spec: text, Replace: exists}
+	result, err := client.Submit(ctx, nil, s, op, nil)
 	switch {
+	case err == nil && !exists: // a copy could not tell a creation that a crash has lost from a deletion
+		_, err = s.Head(ctx, c.id, result.Time)
 	case errors.Is(err, errs.Exists): // another copy was faster
 		_, _, err = c.readSpec(ctx, s)
 	case errors.Is(err, errs.Busy) && exists:
@@ -149,8 +152,9 @@ func (c *copier) checkReplace(ctx context.Context, s session.Session, state *str
 	if c.program.CanSave() {
 		next = "start one copy with the old command and stop it with SIGTERM, which stores a snapshot; or " + next
 	}
-	return hint.Add(errs.New(errs.Exists,
-		"service %s has input that is in no snapshot, and the new command might execute it differently", c.id.Name), "%s", next)
+	err = errs.New(errs.Exists,
+		"service %s has input that is in no snapshot, and the new command might execute it differently", c.id.Name)
+	return hint.Add(err, "%s", next)
 }
 
 // hasInput reports whether a rebuild would replay any input of clients.
@@ -177,8 +181,8 @@ func (c *copier) hasInput(ctx context.Context, s session.Session, state *streams
 }
 
 // Delete removes a service and its data from the cluster, and its directory from a node's data
-// directory. It fails with errs.NotFound if there is no such service, and with errs.Busy while a copy
-// is running.
+// directory. It fails with errs.NotFound if there is no such service, and with errs.Busy while a
+// copy is running.
 func Delete(ctx context.Context, dial session.Dialer, data, name string) error {
 	id := streams.ID{Name: name}
 	c := client.New(client.Config{Dial: dial})
@@ -203,7 +207,8 @@ func Delete(ctx context.Context, dial session.Dialer, data, name string) error {
 		dir.Close()
 	}
 	if missing != nil {
-		return hint.Add(errs.New(errs.NotFound, "there is no service %s", name), "dfs status --data %s", hint.Quote(data))
+		return hint.Add(errs.New(errs.NotFound, "there is no service %s", name),
+			"dfs status --data %s", hint.Quote(data))
 	}
 	return nil
 }
@@ -223,8 +228,8 @@ func lockDir(data, name string) (*os.File, error) {
 	}
 	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		dir.Close()
-		return nil, hint.Add(errs.New(errs.Busy, "a copy of service %s is already running on the node in %s", name, data),
-			"run one copy beside each node, or choose another --name")
+		err := errs.New(errs.Busy, "a copy of service %s is already running on the node in %s", name, data)
+		return nil, hint.Add(err, "run one copy beside each node, or choose another --name")
 	}
 	return dir, nil
 }

@@ -271,8 +271,8 @@ func (t *term) serve() {
 	}
 }
 
-// handOver ends the term, unless this is the last copy and has state that is in no snapshot. If several
-// copies stop at once, exactly one finds that no other is ready.
+// handOver ends the term, unless this is the last copy and has state that is in no snapshot. If
+// several copies stop at once, exactly one finds that no other is ready.
 func (t *term) handOver() error {
 	members, err := t.setReady(false, encodeInfo("stopping"))
 	if err != nil {

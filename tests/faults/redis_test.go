@@ -43,8 +43,8 @@ func (c *textClient) do(command string) (string, error) {
 	return c.reply()
 }
 
-// reply returns a string without its type, an array with spaces between its elements, and nil as "".
-// An error keeps its minus sign. A line of another protocol is returned as it is.
+// reply returns a string without its type, an array with spaces between its elements, and nil as
+// "". An error keeps its minus sign. A line of another protocol is returned as it is.
 func (c *textClient) reply() (string, error) {
 	line, err := c.in.ReadString('\n')
 	if err != nil {

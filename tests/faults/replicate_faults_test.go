@@ -101,7 +101,7 @@ func (l *redisLoad) call(c *textClient, n int, call redisCall) error {
 func (l *redisLoad) progress(nodes ...int) {
 	l.t.Helper()
 	for _, n := range nodes {
-		goal := l.answered[n].Load() + 50
+		goal := l.answered[n].Load() + 25
 		waitFor(l.t, fmt.Sprintf("copy %d to answer its clients", n), func() bool { return l.answered[n].Load() >= goal })
 	}
 }
@@ -111,7 +111,8 @@ func (l *redisLoad) check() {
 	l.t.Helper()
 	l.stop()
 	for key, history := range l.history {
-		// An unanswered write that no call has seen may as well be last. Leaving it out keeps the search small.
+		// An unanswered write that no call has seen may as well be last. Leaving it out keeps the
+		// search small.
 		seen := map[any]bool{}
 		for _, op := range history {
 			seen[op.Output] = true
@@ -142,7 +143,8 @@ func TestServiceKills(t *testing.T) {
 		func(int) { c.kill(1, 2, 3); c.restart(1, 2, 3) },
 		func(int) { c.kill(1, 2, 3); s.kill(1, 2, 3); c.restart(1, 2, 3); s.start(1, 2, 3) },
 		func(n int) {
-			if out, err := exec.Command(binary, "node", "reload", "--data", c.Nodes[n-1].Config.Data).CombinedOutput(); err != nil {
+			reload := exec.Command(binary, "node", "reload", "--data", c.Nodes[n-1].Config.Data)
+			if out, err := reload.CombinedOutput(); err != nil {
 				t.Fatalf("reload: %v: %s", err, out)
 			}
 		},

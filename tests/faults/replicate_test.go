@@ -38,8 +38,8 @@ func TestReplicate(t *testing.T) {
 	}
 }
 
-// nonCommuting returns a command whose effect depends on the order, the clock or random numbers. Keys
-// expire within 50 ms or not during the test.
+// nonCommuting returns a command whose effect depends on the order, the clock or random numbers.
+// Keys expire within 50 ms or not during the test.
 func nonCommuting(rng *rand.Rand) string {
 	k, v := rng.IntN(8), rng.IntN(1000)
 	return []string{
@@ -118,8 +118,8 @@ func testDeterminism(t *testing.T, c *cluster) {
 	}
 }
 
-// startOrderedProxy starts three plain servers, and a proxy that writes all input to them in one order.
-// Its clients get the replies of the first.
+// startOrderedProxy starts three plain servers, and a proxy that writes all input to them in one
+// order. Its clients get the replies of the first.
 func startOrderedProxy(t *testing.T) (proxy string, servers []string) {
 	for range 3 {
 		address := testenv.FreeAddress(t)

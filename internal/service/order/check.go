@@ -37,8 +37,8 @@ type round struct {
 // WantsDigest reports whether the last Check asks for the server's digest.
 func (c *Core) WantsDigest() bool { return c.round.digest }
 
-// Record takes the server's digest for the last Check, or zero if it has none. It returns the report,
-// which the caller should send if it is ready.
+// Record takes the server's digest for the last Check, or zero if it has none. It returns the
+// report, which the caller should send if it is ready.
 func (c *Core) Record(state [32]byte) Message {
 	c.round.own, c.sums = Sum{State: state, Output: c.sums.crc}, sums{}
 	return Message{Kind: Report, Ref: c.round.version, Sum: c.round.own}

@@ -70,8 +70,8 @@ type Core struct {
 	usage usage
 }
 
-// New returns a core in the pause that began at a position. The beginning of a stream is a pause with
-// the zero Header.
+// New returns a core in the pause that began at a position. The beginning of a stream is a pause
+// with the zero Header.
 func New(cfg Config, steps Steps, at streams.Position, h Header) *Core {
 	return &Core{
 		cfg: cfg, steps: steps, at: at, header: h, paused: true, pausedAt: at, phase: at,

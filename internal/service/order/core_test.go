@@ -290,8 +290,8 @@ func TestMarksAreRare(t *testing.T) {
 	}
 }
 
-// OR1: a core that begins at a pause takes the same steps as one that has read everything, whatever the
-// members propose. No step is taken while there is no server.
+// OR1: a core that begins at a pause takes the same steps as one that has read everything, whatever
+// the members propose. No step is taken while there is no server.
 func TestLateCoreAgrees(t *testing.T) {
 	rng, members, compared := testenv.Rand(t), []streams.MemberID{a, b, c}, 0
 	for range 300 {

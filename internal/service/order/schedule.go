@@ -20,7 +20,8 @@ const (
 	abortDelay = 5 * time.Second
 	// idleTime is how long a service must be without clients to count as idle.
 	idleTime = 2 * time.Second
-	// replayPerMicrosecond converts the time of a digest into bytes of log that take as long to replay.
+	// replayPerMicrosecond converts the time of a digest into bytes of log that take as long to
+	// replay.
 	replayPerMicrosecond = 32
 )
 
@@ -58,8 +59,8 @@ type Local struct {
 	Work       time.Duration // how long the steps since then took
 }
 
-// Next returns the message that this copy should propose if no entry arrives, and how long after the
-// last entry. The copy must be ready. The caller chooses the Seed of a Resume.
+// Next returns the message that this copy should propose if no entry arrives, and how long after
+// the last entry. The copy must be ready. The caller chooses the Seed of a Resume.
 func (c *Core) Next(l *Local) (Message, time.Duration) {
 	switch {
 	case c.paused && c.header.Epoch == 0:
@@ -104,8 +105,9 @@ func (c *Core) nextMark(l *Local) (Message, time.Duration) {
 	return Message{}, Never
 }
 
-// nextCheck asks for a digest, which stops the server, if that adds a twentieth to the work since the
-// last one or takes a thousandth of the time. A difference in output justifies a hundredth (OR6).
+// nextCheck asks for a digest, which stops the server, if that adds a twentieth to the work since
+// the last one or takes a thousandth of the time. A difference in output justifies a hundredth
+// (OR6).
 func (c *Core) nextCheck(l *Local) (Message, time.Duration) {
 	u := &c.usage
 	delay, digestDelay := c.until(u.checked, l.CheckInterval), Never
