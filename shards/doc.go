@@ -74,6 +74,6 @@
 //	    every shard remain. It throttles no writer, and returns only when it keeps up or is needed.
 //	G16 The rings of a view take at most five times Config.RingBytes, except those that members have
 //	    asked to be larger. Every operation that fits a full ring can be sent in a view of any size.
-//	G17 The data of a volatile operation reaches OnDeliver on the replicas that receive it in a view.
-//	    No log stores it, and no node considers it missing.
+//	G17 The data of a volatile operation reaches OnDeliver on the replicas that receive it in a
+//	    view. No log stores it, and no node considers it missing.
 package shards

@@ -6,6 +6,6 @@
 //
 //	FM1  No operation revokes a lock of a member of the view in which it is delivered. A node
 //	     therefore learns of a revocation before it sends anything again (G14 of shards).
-//	FM2  Streams are no part of the filesystem's history: their operations cost no budget and reach no
-//	     mount, and what they have trimmed is garbage whatever is retained.
+//	FM2  Streams are no part of the filesystem's history: their operations cost no budget and reach
+//	     no mount, and what they have trimmed is garbage whatever is retained.
 package fsmachine

@@ -155,7 +155,8 @@ func (w *world) readCases() (all []readCase) {
 	stream := []byte("t\x01a\x00\x00p")
 	get("the specification of a stream", 1, stream, neither)
 	for _, access := range []router.Access{router.AccessScan, router.AccessHistory, router.AccessHistoryKeys} {
-		all = append(all, readCase{"streams", router.Request{Access: access, Sub: 1, Key: stream, End: []byte("u")}, neither})
+		q := router.Request{Access: access, Sub: 1, Key: stream, End: []byte("u")}
+		all = append(all, readCase{"streams", q, neither})
 	}
 	into := router.Request{Access: router.AccessScan, Sub: 1, Key: []byte("s"), End: []byte("u")}
 	all = append(all, readCase{"into the streams", into, neither})

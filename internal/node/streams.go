@@ -43,8 +43,8 @@ func (n *instance) serveStreams() error {
 	return err
 }
 
-// streamBuffers returns the memory to allow for the hub's buffers. They turn over quickly, so the Go
-// collector needs as much again to run at its usual pace.
+// streamBuffers returns the memory to allow for the hub's buffers. They turn over quickly, so the
+// Go collector needs as much again to run at its usual pace.
 func streamBuffers(h *hub.Hub) config.Size {
 	const step = 16 << 20 // each adjustment of the limit stops the world
 	return config.Size(2 * h.BufferedBytes() / step * step)

@@ -24,7 +24,8 @@ func Usage(r index.Reader) (bytes int64) {
 	return bytes
 }
 
-// HasGarbage reports whether a subgroup has deleted entries or chunks that await garbage collection.
+// HasGarbage reports whether a subgroup has deleted entries or chunks that await garbage
+// collection.
 func HasGarbage(x *index.Index, sub ids.Subgroup) (found bool) {
 	x.HistoryKeys(sub, []byte{keyPrefix}, []byte{keyPrefix + 1}, func([]byte) bool {
 		found = true

@@ -31,7 +31,8 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// ST4: trimmed data no longer counts as used, but is referenced for as long as its rows have history.
+// ST4: trimmed data no longer counts as used, but is referenced for as long as its rows have
+// history.
 func TestTrimmedData(t *testing.T) {
 	h := newHarness(t)
 	other := Op{Code: Create, Stream: ID{Name: "another"}}
@@ -49,6 +50,7 @@ func TestTrimmedData(t *testing.T) {
 	referenced := 0
 	_ = References(h.x, 1, func(ref DataRef) error { referenced += ref.Len; return nil })
 	if got := Usage(h.r()); got != 8 || referenced != 5+8 || !HasGarbage(h.x, 1) {
-		t.Errorf("after Trim %d bytes are used and %d referenced, and HasGarbage is %v", got, referenced, HasGarbage(h.x, 1))
+		t.Errorf("after Trim %d bytes are used and %d referenced, and HasGarbage is %v",
+			got, referenced, HasGarbage(h.x, 1))
 	}
 }

@@ -31,9 +31,10 @@
 //
 // # Programs
 //
-// Programs that share the node with a mount have a stream of their own, so that the mount never waits
-// behind their operations or for their groups. They read through handlers (Visit, Ask), and call each
-// other directly (CallNode). A call carries the clock and the dependencies of that stream both ways.
+// Programs that share the node with a mount have a stream of their own, so that the mount never
+// waits behind their operations or for their groups. They read through handlers (Visit, Ask), and
+// call each other directly (CallNode). A call carries the clock and the dependencies of that stream
+// both ways.
 //
 // # Moving subgroups
 //

@@ -18,7 +18,8 @@ import (
 // MaxMessage bounds the size of a message between routers, in bytes.
 const MaxMessage = shards.MaxData + record.MaxOp + MaxProof + 4096
 
-// MaxResponse is the longest response of a Handler, in bytes: the data of an operation, and a header.
+// MaxResponse is the longest response of a Handler, in bytes: the data of an operation, and a
+// header.
 const MaxResponse = shards.MaxData + 4096
 
 // A verb is the first byte of a message. All but verbResponse are requests.

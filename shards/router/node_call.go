@@ -41,9 +41,9 @@ func (r *Router) HandleNode(fn NodeHandler) {
 	r.nodeCalls.handler = fn
 }
 
-// CallNode runs the NodeHandler of another node, at most once (RT9), and returns its result. It fails
-// with errs.Moved if there is no link to that node or the link breaks, with errs.TooLarge if the
-// request exceeds MaxResponse, and with errs.Interrupted if ctx ends first.
+// CallNode runs the NodeHandler of another node, at most once (RT9), and returns its result. It
+// fails with errs.Moved if there is no link to that node or the link breaks, with errs.TooLarge if
+// the request exceeds MaxResponse, and with errs.Interrupted if ctx ends first.
 func (r *Router) CallNode(ctx context.Context, node ids.NodeID, request []byte) ([]byte, error) {
 	if len(request) > MaxResponse {
 		return nil, errs.New(errs.TooLarge, "request of %d bytes for node %d", len(request), node)
@@ -90,8 +90,8 @@ func (r *Router) sendNodeLocked(to ids.NodeID, m *nodeMessage) {
 	r.cfg.Send(to, m.encode())
 }
 
-// adoptLocked makes the programs' later operations follow what the sender of m had seen. A group that
-// has left the routes has made all of its operations durable elsewhere.
+// adoptLocked makes the programs' later operations follow what the sender of m had seen. A group
+// that has left the routes has made all of its operations durable elsewhere.
 func (r *Router) adoptLocked(m *nodeMessage) {
 	r.observe(m.clock)
 	for _, d := range m.depends {

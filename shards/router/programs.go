@@ -11,9 +11,9 @@ import (
 // what Visit and Ask have read, and what the other end of a CallNode had written or read.
 func (r *Router) Programs() *Stream { return &r.streams[programs] }
 
-// Visit runs fn on the local replica of the group that owns sub, which stays open meanwhile. fn must
-// return soon after ended is closed. Visit returns false if the router uses no such replica, or has
-// stopped using it. The caller must then discard what fn has read, and use Ask.
+// Visit runs fn on the local replica of the group that owns sub, which stays open meanwhile. fn
+// must return soon after ended is closed. Visit returns false if the router uses no such replica,
+// or has stopped using it. The caller must then discard what fn has read, and use Ask.
 func (r *Router) Visit(sub ids.Subgroup, fn func(replica *group.Replica, ended <-chan struct{})) bool {
 	r.mu.Lock()
 	c, local := r.localOwner(sub)
@@ -36,9 +36,9 @@ func (r *Router) Visit(sub ids.Subgroup, fn func(replica *group.Replica, ended <
 	return true
 }
 
-// Ask is like Call, for the group that owns sub. It repeats the request while the handler fails with
-// errs.Moved, and waits beyond Config.Timeout. The handler must show nothing that the replica's
-// Progress does not cover. An empty response counts as no read.
+// Ask is like Call, for the group that owns sub. It repeats the request while the handler fails
+// with errs.Moved, and waits beyond Config.Timeout. The handler must show nothing that the
+// replica's Progress does not cover. An empty response counts as no read.
 func (r *Router) Ask(ctx context.Context, sub ids.Subgroup, method string, req []byte) ([]byte, error) {
 	p, err := r.ask(ctx, request{verb: verbCall, flags: flagTracked, sub: sub, key: []byte(method), data: req}, true)
 	if err != nil {

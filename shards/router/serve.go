@@ -124,7 +124,8 @@ func (s *session) call(q *request) (*response, error) {
 	}
 	p := &response{body: body}
 	kind := errs.KindOf(err)
-	if revealing := len(body) > 0 || kind == errs.NotFound || kind == errs.Stale; revealing && q.flags&flagTracked != 0 {
+	revealing := len(body) > 0 || kind == errs.NotFound || kind == errs.Stale
+	if revealing && q.flags&flagTracked != 0 { // see Ask
 		if err != nil {
 			p, err = failure(err), nil
 		}

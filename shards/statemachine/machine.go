@@ -131,9 +131,10 @@ type Vacater interface {
 // A Messenger is a Machine with operations that carry messages for readers on the nodes, which take
 // them from shards.Node.OnDeliver.
 type Messenger interface {
-	// IsMessage reports whether op is such an operation. Routers must not cache the rows that it writes.
+	// IsMessage reports whether op is such an operation. Routers must not cache the rows that it
+	// writes.
 	IsMessage(sub ids.Subgroup, op []byte) bool
-	// IsVolatile reports whether the data of op is only delivered. The log gets a reclaimed record in
-	// its place, so no row may refer to the data.
+	// IsVolatile reports whether the data of op is only delivered. The log gets a reclaimed record
+	// in its place, so no row may refer to the data.
 	IsVolatile(sub ids.Subgroup, op []byte) bool
 }

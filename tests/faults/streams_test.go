@@ -68,7 +68,8 @@ func (u *streamUser) state(id streams.ID) (state streams.State) {
 	return state
 }
 
-// A flow sends numbered messages to a stream, and its readers check that each arrives once and in order.
+// A flow sends numbered messages to a stream, and its readers check that each arrives once and in
+// order.
 type flow struct {
 	id       streams.ID
 	first    streams.Position
@@ -164,8 +165,8 @@ func (c *cluster) logBytes(n int) (bytes int64) {
 	return bytes
 }
 
-// FM2 of fsmachine: while a program sends as fast as it can, the mounts go on and no node is demoted.
-// Trimming then frees the disk of every node, although the filesystem is idle.
+// FM2 of fsmachine: while a program sends as fast as it can, the mounts go on and no node is
+// demoted. Trimming then frees the disk of every node, although the filesystem is idle.
 func TestStreamsBesideFiles(t *testing.T) {
 	c := start(t, devcluster.Options{})
 	users := []*streamUser{c.attach(1), c.attach(2), c.attach(3)}
@@ -212,8 +213,8 @@ func TestStreamsBesideFiles(t *testing.T) {
 	t.Logf("the space was free after %v", time.Since(trimmed))
 }
 
-// HB2, HB5 of hub: the members of a node that dies are evicted, and when it returns it gets from the
-// others what it has missed of a volatile stream. A restart of all nodes begins a new epoch.
+// HB2, HB5 of hub: the members of a node that dies are evicted, and when it returns it gets from
+// the others what it has missed of a volatile stream. A restart of all nodes begins a new epoch.
 func TestStreamsAfterCrashes(t *testing.T) {
 	c := start(t, devcluster.Options{})
 	u, victim := c.attach(1), c.attach(3)
@@ -239,8 +240,8 @@ func TestStreamsAfterCrashes(t *testing.T) {
 	waitFor(t, "the earlier member to be evicted", func() bool { return len(u.state(kept).Members) == 0 })
 }
 
-// HB1, HB2 of hub: readers on all nodes miss nothing while the cluster splits into groups, and when a
-// node dies afterwards.
+// HB1, HB2 of hub: readers on all nodes miss nothing while the cluster splits into groups, and when
+// a node dies afterwards.
 func TestStreamsAcrossMoves(t *testing.T) {
 	c := newSecure(t, func(*node.Config) {})
 	for len(c.Nodes) < 3 {

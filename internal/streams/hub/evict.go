@@ -35,8 +35,8 @@ func (h *Hub) dead(m streams.MemberID) bool {
 	return h.view != nil && (i < 0 || h.view[i].Incarnation > m.Incarnation)
 }
 
-// refreshView waits until the node is in the root group's current view. With an older one, dead would
-// accuse the nodes that have returned since.
+// refreshView waits until the node is in the root group's current view. With an older one, dead
+// would accuse the nodes that have returned since.
 func (h *Hub) refreshView(ctx context.Context) error {
 	for {
 		root := h.replica(group.Root)

@@ -17,13 +17,13 @@ import (
 const (
 	// fetchTimeout is how long another node may take to look into its tail.
 	fetchTimeout = 3 * time.Second
-	// fetchRounds is how often the nodes are asked while one of them cannot tell. The rounds outlast a
-	// view change.
+	// fetchRounds is how often the nodes are asked while one of them cannot tell. The rounds
+	// outlast a view change.
 	fetchRounds = 150
 )
 
-// fetch returns entries of a volatile stream from the tail of any node (HB2). The visited replica has
-// applied the stream up to the time head, which is after the position.
+// fetch returns entries of a volatile stream from the tail of any node (HB2). The visited replica
+// has applied the stream up to the time head, which is after the position.
 func (v *visit) fetch(id streams.ID, after streams.Position, head hlc.Timestamp) ([]streams.Entry, error) {
 	q := nodeRequest{fetch: true, group: v.replica.ID, stream: id, after: after}
 	for round, unsure := 0, true; unsure && round < fetchRounds; round++ {
@@ -41,7 +41,8 @@ func (v *visit) fetch(id streams.ID, after streams.Position, head hlc.Timestamp)
 			if v.ctx.Err() != nil {
 				return nil, tasks.Interrupted(v.ctx)
 			}
-			if entries = slices.DeleteFunc(entries, func(e streams.Entry) bool { return e.Time > head }); len(entries) > 0 {
+			entries = slices.DeleteFunc(entries, func(e streams.Entry) bool { return e.Time > head })
+			if len(entries) > 0 {
 				return entries, nil
 			}
 			unsure = unsure || err != nil && errs.KindOf(err) != errs.Interrupted && v.inView(node)
@@ -87,7 +88,8 @@ func (v *visit) fetchFrom(node ids.NodeID, q *nodeRequest) ([]streams.Entry, err
 	return a.entries, err
 }
 
-// serveFetch answers the fetch of another node. A replica of that node's group first catches up with it.
+// serveFetch answers the fetch of another node. A replica of that node's group first catches up
+// with it.
 func (h *Hub) serveFetch(ctx context.Context, q *nodeRequest) ([]streams.Entry, error) {
 	entries, err := h.lookUp(q, nil)
 	r := h.replica(q.group)

@@ -33,8 +33,8 @@ type Config struct {
 	Logger    *slog.Logger     // nil for none
 }
 
-// A Hub serves the sessions of one incarnation of a node, and answers the hubs of other nodes from the
-// local replicas. It is safe for concurrent use.
+// A Hub serves the sessions of one incarnation of a node, and answers the hubs of other nodes from
+// the local replicas. It is safe for concurrent use.
 type Hub struct {
 	cfg    Config
 	router *router.Router
@@ -87,8 +87,8 @@ func (h *Hub) Attach(r *group.Replica) (detach func()) {
 	}
 }
 
-// OnView reports a view that the node has installed in the root group, like shards.Config.OnView. It
-// does not block.
+// OnView reports a view that the node has installed in the root group, like shards.Config.OnView.
+// It does not block.
 func (h *Hub) OnView(v views.View) {
 	h.mu.Lock()
 	h.view = slices.Clone(v.Members)
@@ -146,8 +146,8 @@ func (h *Hub) replica(g ids.Group) *group.Replica {
 	return nil
 }
 
-// patiently repeats fn while it fails with errs.IO, which is how the router and the engine report that
-// a mount should not wait any longer for a group.
+// patiently repeats fn while it fails with errs.IO, which is how the router and the engine report
+// that a mount should not wait any longer for a group.
 func (h *Hub) patiently(ctx context.Context, fn func() error) error {
 	for {
 		if err := fn(); errs.KindOf(err) != errs.IO || h.router.Err() != nil {

@@ -26,9 +26,9 @@ type Root struct {
 
 func byName(a, b Root) int { return cmp.Compare(a.Name, b.Name) }
 
-// Roots returns the root streams of the cluster, sorted by name. Their states may be a little out of
-// date. Roots asks all groups at once, and waits for those that are unavailable until ctx ends. It then
-// returns what the others have answered, together with an error that names the rest.
+// Roots returns the root streams of the cluster, sorted by name. Their states may be a little out
+// of date. Roots asks all groups at once, and waits for those that are unavailable until ctx ends.
+// It then returns what the others have answered, together with an error that names the rest.
 func (h *Hub) Roots(ctx context.Context) ([]Root, error) {
 	groups, _ := h.router.Owners()
 	found, failures := make([][]Root, len(groups)), make([]error, len(groups))

@@ -16,8 +16,9 @@ import (
 
 const queryMethod = "streams.query"
 
-// A node has at most maxAskers queries in flight to a group, which leaves half of the router's requests
-// to the mount (HB7). Beyond longPollers they return soon, so that any number of readers take turns.
+// A node has at most maxAskers queries in flight to a group, which leaves half of the router's
+// requests to the mount (HB7). Beyond longPollers they return soon, so that any number of readers
+// take turns.
 const (
 	maxAskers, longPollers = 256, 192
 	longPoll, shortPoll    = time.Second, 10 * time.Millisecond

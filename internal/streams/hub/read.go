@@ -6,8 +6,8 @@ import (
 	"dfs/internal/tasks"
 )
 
-// A page is the result of one Read. It exceeds pageBytes only if it has one entry, and so fits into a
-// response of the router.
+// A page is the result of one Read. It exceeds pageBytes only if it has one entry, and so fits into
+// a response of the router.
 const pageBytes, pageEntries = 1 << 20, 256
 
 // A page collects consecutive entries.
@@ -51,11 +51,12 @@ func (v *visit) read(q query) ([]streams.Entry, error) {
 	}
 }
 
-// next returns the entries after a position. If that is the head, it returns a channel instead, which
-// is closed when there may be some.
+// next returns the entries after a position. If that is the head, it returns a channel instead,
+// which is closed when there may be some.
 //
 // An entry is missing only if two barriers have not made it appear (HB2). After the first, the head
-// shows that the position is not the last. After the second, the tail has all entries up to that head.
+// shows that the position is not the last. After the second, the tail has all entries up to that
+// head.
 func (v *visit) next(id streams.ID, after streams.Position) (_ []streams.Entry, changed <-chan struct{}, err error) {
 	for barriers := 0; ; barriers++ {
 		var entries []streams.Entry

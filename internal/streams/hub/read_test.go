@@ -109,7 +109,8 @@ func TestVolatileStream(t *testing.T) {
 	})
 }
 
-// HB2: readers follow a stream to another group, and the entries from before the move stay readable.
+// HB2: readers follow a stream to another group, and the entries from before the move stay
+// readable.
 func TestMove(t *testing.T) {
 	for _, volatile := range []bool{false, true} {
 		w, id := newWorld(t, routertest.Config{}), stream(1)
@@ -175,8 +176,8 @@ func TestFetchAgain(t *testing.T) {
 	w.check(err)
 }
 
-// HB4, RT5 of router: after a crash, the tail has no entry that the group has lost. The sessions of a
-// node that has seen one end.
+// HB4, RT5 of router: after a crash, the tail has no entry that the group has lost. The sessions of
+// a node that has seen one end.
 func TestLostTail(t *testing.T) {
 	for _, volatile := range []bool{false, true} {
 		w, id := newWorld(t, routertest.Config{}), stream(1)
@@ -202,7 +203,8 @@ func TestLostTail(t *testing.T) {
 	}
 }
 
-// HB7: there may be more remote readers than the router has requests, and the mount still gets through.
+// HB7: there may be more remote readers than the router has requests, and the mount still gets
+// through.
 func TestManyReaders(t *testing.T) {
 	w, id := newWorld(t, routertest.Config{}), stream(1)
 	u, h := w.dial(4, nil), w.hubs[4]

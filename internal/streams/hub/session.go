@@ -53,8 +53,9 @@ func (s *localSession) Close() {
 	}
 }
 
-// onEnd calls fn when the session ends, or at once if it has (HB6). It differs from context.AfterFunc
-// in that it starts no goroutine. stop prevents the call, and returns false if it is too late for that.
+// onEnd calls fn when the session ends, or at once if it has (HB6). It differs from
+// context.AfterFunc in that it starts no goroutine. stop prevents the call, and returns false if it
+// is too late for that.
 func (s *localSession) onEnd(fn func()) (stop func() bool) {
 	mu := &s.hub.mu
 	mu.Lock()

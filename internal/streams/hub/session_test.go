@@ -267,7 +267,8 @@ func TestSoftTimeout(t *testing.T) {
 	w, id := newWorld(t, routertest.Config{Router: router.Config{Timeout: time.Millisecond}}), stream(1)
 	u, held := w.dial(4, nil), w.Hold(1, 4)
 	reading := start(func() (streams.State, error) { return u.State(w.ctx, stream(2)) })
-	creating := start(func() (streams.Result, error) { return u.send(streams.Op{Code: streams.Create, Stream: id}, nil)() })
+	create := streams.Op{Code: streams.Create, Stream: id}
+	creating := start(func() (streams.Result, error) { return u.send(create, nil)() })
 	<-held
 	time.Sleep(3 * retryDelay)
 	w.Reconnect(1, 4)
@@ -283,7 +284,7 @@ func TestBadOperations(t *testing.T) {
 	for want, op := range map[string]streams.Op{
 		"invalid name":          {Code: streams.Create, Stream: streams.ID{Name: "a/b"}},
 		"the specification has": {Code: streams.Create, Stream: id, Spec: make([]byte, streams.MaxSpec+1)},
-		"of the member has":     {Code: streams.Join, Stream: id, Member: u.Self(), Info: make([]byte, streams.MaxInfo+1)},
+		"of the member has":     {Code: streams.Join, Stream: id, Info: make([]byte, streams.MaxInfo+1)},
 		"operation 99: invalid": {Code: 99, Stream: id},
 	} {
 		if _, err := u.send(op, nil)(); err == nil || !strings.Contains(err.Error(), want) {

@@ -131,7 +131,8 @@ func (s *localSession) setJoined(id streams.ID, joined bool) {
 	}
 }
 
-// outcome returns the result of a call that is done. It fails with errs.Unavailable if that is unknown.
+// outcome returns the result of a call that is done. It fails with errs.Unavailable if that is
+// unknown.
 func outcome(call *router.Call, id streams.ID, code streams.Code) (streams.Result, error) {
 	r, err := call.Wait(context.Background())
 	switch kind := errs.KindOf(err); {

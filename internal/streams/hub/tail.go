@@ -54,8 +54,8 @@ func (b *buffered) durable() bool {
 	return b.source == nil || b.version <= b.source.Engine.Progress().Durable
 }
 
-// valid reports whether the entry is certain to be in the stream (HB4). A replica without a lease may
-// be cut off from a group that has lost the entry.
+// valid reports whether the entry is certain to be in the stream (HB4). A replica without a lease
+// may be cut off from a group that has lost the entry.
 func (b *buffered) valid() bool { return b.durable() || b.source.Engine.LeaseRemaining() > 0 }
 
 func newTails() tails { return tails{all: map[streams.ID]*tail{}} }
@@ -123,8 +123,8 @@ func (ts *tails) remove(id streams.ID) {
 	}
 }
 
-// forget discards the entries of a stopped replica that its group may lose (HB4), and all persistent
-// ones: this node will not hear when they are trimmed.
+// forget discards the entries of a stopped replica that its group may lose (HB4), and all
+// persistent ones: this node will not hear when they are trimmed.
 func (ts *tails) forget(r *group.Replica) {
 	for _, t := range ts.all { // in any order: each changes on its own
 		t.entries = slices.DeleteFunc(t.entries, func(b buffered) bool {
@@ -175,8 +175,8 @@ func (ts *tails) expire(now time.Duration) {
 	}
 }
 
-// watch is tail.after for a reader. If there are no entries, it returns a channel that is closed when
-// the stream changes or moves.
+// watch is tail.after for a reader. If there are no entries, it returns a channel that is closed
+// when the stream changes or moves.
 func (h *Hub) watch(id streams.ID, after streams.Position, trusted *group.Replica) ([]streams.Entry, <-chan struct{}) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

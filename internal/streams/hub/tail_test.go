@@ -27,7 +27,8 @@ func (ts *tails) fill(shard uint16, volatile bool, from, to int) *tail {
 	return ts.all[id]
 }
 
-// HB4: each tail and all of them together are bounded, and a short one does not pay for the long ones.
+// HB4: each tail and all of them together are bounded, and a short one does not pay for the long
+// ones.
 func TestTailLimits(t *testing.T) {
 	ts := newTails()
 	persistent, volatile := ts.fill(0, false, 0, 100), ts.fill(1, true, 0, 100)

@@ -66,7 +66,8 @@ func (v *visit) inspect(q query) (a answer, err error) {
 	case q.kind == queryChunk:
 		a.chunk, err = v.chunk(q)
 	case q.kind == querySync && !streams.Contains(v.rows(), q.stream, q.at):
-		err = errs.New(errs.Stale, "stream %v has not stored version %d, or has lost it in a crash", q.stream, q.at.Version)
+		err = errs.New(errs.Stale, "stream %v has not stored version %d, or a crash has lost it",
+			q.stream, q.at.Version)
 	}
 	if err := v.confirm(max(a.state.Head.Time, v.replica.Index.Newest(v.sub))); err != nil {
 		return answer{}, err
@@ -104,8 +105,9 @@ func (v *visit) data(ref streams.DataRef) ([]byte, error) {
 	return p, err
 }
 
-// confirm waits until what the replica has applied up to a time may be shown (HB1), and its Progress
-// covers that (HB3). It has no lease while it holds operations that were delivered between two views.
+// confirm waits until what the replica has applied up to a time may be shown (HB1), and its
+// Progress covers that (HB3). It has no lease while it holds operations that were delivered between
+// two views.
 func (v *visit) confirm(t hlc.Timestamp) error {
 	if engine := v.replica.Engine; engine.Progress().Time >= t && engine.LeaseRemaining() > 0 {
 		return nil
@@ -113,8 +115,8 @@ func (v *visit) confirm(t hlc.Timestamp) error {
 	return v.barrier()
 }
 
-// barrier waits until the replica has applied every operation of the subgroup that is visible anywhere,
-// and has passed it to the tails.
+// barrier waits until the replica has applied every operation of the subgroup that is visible
+// anywhere, and has passed it to the tails.
 func (v *visit) barrier() error { return v.await(v.replica.Engine.ReadLatestAsync(v.sub)) }
 
 func (v *visit) await(p shards.Pending, err error) error {

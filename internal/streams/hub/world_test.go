@@ -40,7 +40,8 @@ func newWorld(t testing.TB, cfg routertest.Config) *world {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	t.Cleanup(cancel)
 	w := &world{
-		t: t, ctx: ctx, hubs: map[ids.NodeID]*Hub{}, logs: map[ids.Group]*versionlog.Log{}, detach: map[ids.Group]func(){},
+		t: t, ctx: ctx, hubs: map[ids.NodeID]*Hub{},
+		logs: map[ids.Group]*versionlog.Log{}, detach: map[ids.Group]func(){},
 	}
 	cfg.App, cfg.Shards, cfg.Groups = fsmachine.Machine{}, testShards, testNodes-1
 	cfg.RingBytes = shards.DefaultRingBytes
@@ -253,8 +254,8 @@ func (w *world) writeFile(node ids.NodeID, sub ids.Subgroup) {
 	}
 }
 
-// calm makes a group durable, and waits until its engine no longer expects another sync. What it logs
-// afterwards stays undurable until that is requested.
+// calm makes a group durable, and waits until its engine no longer expects another sync. What it
+// logs afterwards stays undurable until that is requested.
 func (w *world) calm(g ids.Group) {
 	w.check(w.Replica(g).Engine.Sync(w.ctx))
 	time.Sleep(30 * time.Millisecond)
