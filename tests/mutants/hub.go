@@ -35,7 +35,7 @@ var hubs = []mutant{
 		"max(g.depends, d.version)", "g.depends"),
 	one("a call carries no clock", hubTest("TestCausality"), "shards/router/node_call.go", "r.observe(m.clock)", ""),
 	one("the loss of what a caller has seen goes unnoticed", hubTest("TestLostCause"), "shards/router/conn.go",
-		"max(c.seen, c.adopted)", "c.seen"),
+		"case max(c.seen, c.adopted) > c.durable:", "case c.seen > c.durable:"),
 	one("programs share the stream of the mount", hubTest("TestCausality"), "shards/router/programs.go",
 		"&r.streams[programs]", "&r.streams[foreground]"),
 
