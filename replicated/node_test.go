@@ -78,9 +78,9 @@ func TestOtherModule(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for from, to := range map[string]string{"testdata/counter/main.go": "main.go", "../go.mod": "go.mod", "../go.sum": "go.sum"} {
+	for _, from := range []string{"testdata/counter/main.go", "../go.mod", "../go.sum"} {
 		text, err := os.ReadFile(from)
-		if err = errors.Join(err, os.WriteFile(filepath.Join(dir, to), text, 0o644)); err != nil {
+		if err = errors.Join(err, os.WriteFile(filepath.Join(dir, filepath.Base(from)), text, 0o644)); err != nil {
 			t.Fatal(err)
 		}
 	}

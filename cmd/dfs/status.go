@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -135,8 +136,11 @@ func statusText(st *control.Status) string {
 	if st.Retention != nil {
 		line("history\t%s, %d snapshots", retainedText(st.Retention), len(st.Retention.Snapshots))
 	}
-	line("memory\t%s resident, %s heap, soft limit %s", bytesText(st.Memory.Resident), bytesText(st.Memory.Heap),
-		bytesText(st.Memory.Limit))
+	limit := "no soft limit" // as in most programs that embed a node
+	if st.Memory.Limit < math.MaxInt64 {
+		limit = "soft limit " + bytesText(st.Memory.Limit)
+	}
+	line("memory\t%s resident, %s heap, %s", bytesText(st.Memory.Resident), bytesText(st.Memory.Heap), limit)
 	if st.Certificate != nil {
 		line("links\t%s, certificate until %s", linksText(st.Links), st.Certificate.UTC().Format("2006-01-02"))
 	} else if st.Links != "" {
