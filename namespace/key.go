@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 
 	"dfs/internal/ids"
+	"dfs/internal/index"
 )
 
 // The first byte of a key selects its table.
@@ -11,7 +12,7 @@ const (
 	tableBudget    = 'b'
 	tableHorizon   = 'h'
 	tableProducer  = 'u'
-	tableDirent    = 'd'
+	tableDirent    = index.Listed // 'd'
 	tableInode     = 'i'
 	tableRetention = 'k'
 	tableNode      = 'n'

@@ -14,13 +14,15 @@ import (
 func (t *Tx) Backdated(sub ids.Subgroup, at, since hlc.Timestamp) Writer {
 	st := t.x.subgroup(sub)
 	t.touch(st, at)
+	t.touched(sub).rewritten = true
 	return &writer{t: t, committed: reader{x: t.x, sub: st, at: hlc.Latest}, at: since}
 }
 
 // Clear deletes the keys of a subgroup and their history, except for those that keep accepts. It
-// deletes at most limit live and limit historical rows, and reports whether more may remain.
+// deletes at most limit rows of each table, and reports whether more may remain.
 func (t *Tx) Clear(sub ids.Subgroup, at hlc.Timestamp, limit int, keep func(key []byte) bool) (more bool) {
 	w, count := t.Writer(sub, at), 0
+	t.touched(sub).rewritten = true
 	w.Scan(nil, nil, func(key, _ []byte) bool {
 		if !keep(key) {
 			w.DeleteUnversioned(key)
@@ -40,6 +42,13 @@ func (t *Tx) Clear(sub ids.Subgroup, at hlc.Timestamp, limit int, keep func(key 
 			t.out = append(t.out, Change{Key: bytes.Clone(row), Delete: true})
 			count++
 		}
+		return count < limit
+	})
+	more, count = more || count == limit, 0
+
+	t.x.each(prefix(nil, tableGeneration, sub), tableEnd(tableGeneration, sub), func(row, _ []byte) bool {
+		t.dropped = append(t.dropped, bytes.Clone(row))
+		count++
 		return count < limit
 	})
 	return more || count == limit

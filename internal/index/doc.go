@@ -10,8 +10,7 @@
 //	                               -> empty          tombstone: the key was deleted at since
 //
 // Changing a key moves its old value from live to history, so current reads never step over old
-// versions. A file that was overwritten a million times has one live row, and deleted directory
-// entries slow a scan only until the store compacts them away.
+// versions. A file that was overwritten a million times has one live row.
 //
 //	At(sub, T).Get    cache, else live; if that row is after T, the newest history row <= T
 //	At(sub, T).Scan   live alone if nothing after T was committed, else live merged with history
@@ -28,6 +27,24 @@
 //     file offset.
 //   - memtable batches writes to the on-disk store and absorbs frequently updated and short-lived
 //     rows.
+//
+// # Generations
+//
+// A scan of those tables steps over every key that its range ever had: in history, and as the
+// store's own tombstones in live. Summaries of blocks by time cannot prevent that, because with
+// random keys every block has rows from every period. So a family of keys (see Listed) that has more
+// than a few rows is also stored by time, as in a multiversion B-tree (Becker et al., 1996):
+//
+//	generation  subgroup, family, begun              -> from, until, counts
+//	            subgroup, family, begun, key, since  -> as in history
+//
+// A generation has all versions of the family during [from, until), and a Scan reads nothing else.
+// Each change adds one row to the newest generation. When that has several times as many rows as
+// the family has keys, or had at any time in the generation, the following commits copy the existing
+// keys to a new one, a few for each change. On average a change causes at most about one such copy.
+//
+// Generations are redundant and differ between replicas. Without one, Scan uses live and history.
+// That is the case for the history that Backdated imports.
 //
 // # Durability
 //
@@ -52,6 +69,10 @@
 //	X8  Sweep finds only rows that no retained timestamp needs. It finds all of them, except for
 //	    keys that change during the sweep.
 //	X9  No recorded gap contains a live key.
+//	X10 A generation whose head exists and covers a retained timestamp has the state of its family
+//	    at that timestamp.
+//	X11 If a family has n keys at a retained timestamp, a Scan of them visits O(n) rows, plus those
+//	    of one Tx. A commit visits O(1) rows for each change.
 //
 // # Concurrency
 //

@@ -69,13 +69,14 @@ func (v *reader) mergeLast(live cursor, hi, from, to []byte) (key, value []byte,
 	return nil, nil, false
 }
 
-// historyIter iterates over the distinct keys of the history table and looks up their values as of
-// a timestamp.
+// historyIter iterates over the distinct keys of the history table or of a generation, and looks up
+// their values as of a timestamp.
 type historyIter struct {
 	it     cursor
 	at     hlc.Timestamp
-	sub    ids.Subgroup
 	lo, hi []byte
+	skip   int    // length of the prefix before the escaped key
+	stem   []byte // start of every key, which the rows omit
 	ok     bool   // the iterator is positioned at a key
 	key    []byte // current key, unescaped
 	group  []byte // prefix of exactly the current key's rows
@@ -84,7 +85,7 @@ type historyIter struct {
 
 func (v *reader) newHistoryIter(from, to []byte) *historyIter {
 	lo, hi := historyRange(v.sub.id, from, to)
-	return &historyIter{it: v.x.iter(lo, hi), at: v.at, sub: v.sub.id, lo: lo, hi: hi}
+	return &historyIter{it: v.x.iter(lo, hi), at: v.at, lo: lo, hi: hi, skip: prefixLen}
 }
 
 // HistoryKeys calls fn for the keys in [from, to) that were changed or deleted, in ascending order,
@@ -124,7 +125,7 @@ func (p *historyIter) loadKey(ok bool) {
 	if ok {
 		r := p.it.Key()
 		p.group = append(p.group[:0], r[:len(r)-8]...)
-		p.key = appendUnescaped(p.key[:0], p.group[prefixLen:len(p.group)-2])
+		p.key = appendUnescaped(append(p.key[:0], p.stem...), p.group[p.skip:len(p.group)-2])
 	}
 }
 

@@ -59,6 +59,8 @@ type Index struct {
 	gaps  gaps
 	tx    Tx // reused by every Begin
 
+	families map[family]*familyState // cache of the writing goroutine
+
 	mu   sync.Mutex // serialises additions to subs
 	subs atomic.Pointer[map[ids.Subgroup]*subgroup]
 
@@ -73,7 +75,7 @@ func New(kv KV, cfg Config) *Index {
 	case cfg.CacheBytes < 0:
 		cfg.CacheBytes = 0
 	}
-	x := &Index{kv: kv, cache: newCache(cfg.CacheBytes)}
+	x := &Index{kv: kv, cache: newCache(cfg.CacheBytes), families: make(map[family]*familyState)}
 	x.tx.x = x
 	subs := make(map[ids.Subgroup]*subgroup)
 	x.each([]byte{tableNewest}, []byte{tableNewest + 1}, func(key, value []byte) bool {
@@ -203,6 +205,13 @@ func (x *Index) each(lo, hi []byte, fn func(key, value []byte) bool) {
 	for ok := it.SeekGE(lo); ok && fn(it.Key(), it.Value()); {
 		ok = it.Next()
 	}
+}
+
+// any reports whether the store has a row in [lo, hi).
+func (x *Index) any(lo, hi []byte) bool {
+	it := x.iter(lo, hi)
+	defer it.close()
+	return it.SeekGE(lo)
 }
 
 // cursor is an iterator that reports its errors to the index.

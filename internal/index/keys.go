@@ -14,14 +14,17 @@ import (
 //	2 subgroup(2)                                     newest committed timestamp
 //	3 subgroup(2) key                                 live
 //	4 subgroup(2) escaped(key) 00 01 descending(8)    history
+//	5 subgroup(2) family(9) descending(8)             head of a generation
+//	5 ... escaped(rest of key) 00 01 descending(8)    version in that generation
 //
 // escaped replaces 00 by 00 ff, so that the suffix never affects the order of two different keys.
 // Integers are big-endian so that they sort numerically; descending sorts later timestamps first.
 const (
-	tableMeta    = 1
-	tableNewest  = 2
-	tableLive    = 3
-	tableHistory = 4
+	tableMeta       = 1
+	tableNewest     = 2
+	tableLive       = 3
+	tableHistory    = 4
+	tableGeneration = 5
 )
 
 const (

@@ -104,6 +104,9 @@ func (v *reader) isCurrent() bool { return hlc.Timestamp(v.sub.intent.Load()) <=
 
 // Scan visits the keys in [from, to) at the reader's timestamp.
 func (v *reader) Scan(from, to []byte, fn func(key, value []byte) bool) {
+	if v.scanGeneration(from, to, fn) {
+		return
+	}
 	lo, hi := liveRange(v.sub.id, from, to)
 	live := v.x.iter(lo, hi)
 	defer live.close()

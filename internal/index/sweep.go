@@ -7,9 +7,9 @@ import (
 	"dfs/internal/ids"
 )
 
-// Sweep is a garbage collection scan that finds the history rows of a subgroup that no retained
-// timestamp needs. It only reads: the caller passes the rows to Tx.DeleteRows in the order found.
-// If a crash undoes the deletions, the next Sweep finds the rows again.
+// Sweep is a garbage collection scan that finds the history rows and generations of a subgroup that
+// no retained timestamp needs. It only reads: the caller passes the rows to Tx.DeleteRows in the
+// order found. If a crash undoes the deletions, the next Sweep finds the rows again.
 type Sweep struct {
 	x        *Index
 	sub      ids.Subgroup
@@ -21,12 +21,14 @@ type Sweep struct {
 	until   hlc.Timestamp // timestamp of the current key's next newer row
 	deleted []byte        // the key's newest row, if a tombstone with no retained value under it so far
 	older   [][]byte      // older tombstones with no retained value under them so far
+	kept    []byte        // head of the last generation that is still needed
 
 	Bytes int64 // total key and value size of the superseded rows found so far
 }
 
 // Sweep starts a scan of a subgroup's history. retained reports whether key may still be read at
-// some timestamp in [since, until). Once it returns false for an interval, it must always do so.
+// some timestamp in [since, until). Once it returns false for an interval, it must always do so. For
+// a generation, key is the prefix of its family.
 func (x *Index) Sweep(sub ids.Subgroup, retained func(key []byte, since, until hlc.Timestamp) bool) *Sweep {
 	lo, hi := historyRange(sub, nil, nil)
 	return &Sweep{x: x, sub: sub, retained: retained, at: lo, end: hi}
@@ -35,6 +37,18 @@ func (x *Index) Sweep(sub ids.Subgroup, retained func(key []byte, since, until h
 // Next examines up to limit rows and returns the store keys of the garbage found. more is false at
 // the end.
 func (s *Sweep) Next(limit int) (rows [][]byte, more bool) {
+	if s.at[0] == tableGeneration {
+		return s.scan(limit, s.visitGeneration)
+	}
+	if rows, more = s.scan(limit, s.visit); more {
+		return rows, true
+	}
+	s.at, s.end = prefix(nil, tableGeneration, s.sub), tableEnd(tableGeneration, s.sub)
+	return s.finish(rows), s.x.any(s.at, s.end)
+}
+
+// scan passes up to limit rows of the current table to visit.
+func (s *Sweep) scan(limit int, visit func(rows [][]byte, k []byte, r row) [][]byte) (rows [][]byte, more bool) {
 	it := s.x.iter(s.at, s.end)
 	defer it.close()
 	n := 0
@@ -44,9 +58,32 @@ func (s *Sweep) Next(limit int) (rows [][]byte, more bool) {
 			return rows, true
 		}
 		n++
-		rows = s.visit(rows, it.Key(), it.Value())
+		rows = visit(rows, it.Key(), it.Value())
 	}
-	return s.finish(rows), false
+	return rows, false
+}
+
+// visitGeneration examines one row of a generation, and appends it to rows if it is garbage. A head
+// precedes its rows, so it is deleted first (X10).
+func (s *Sweep) visitGeneration(rows [][]byte, k []byte, r row) [][]byte {
+	if g := decodeGeneration(k, r); g != nil && s.needed(g) {
+		s.kept = g.head
+	}
+	if bytes.Equal(k[:generationLen], s.kept) {
+		return rows
+	}
+	s.Bytes += int64(len(k) + len(r))
+	return append(rows, bytes.Clone(k))
+}
+
+// needed reports whether a generation covers a retained timestamp of a family that has keys or
+// history.
+func (s *Sweep) needed(g *generation) bool {
+	from, to := family(g.head).keys()
+	if g.until != hlc.Latest {
+		return s.retained(from, g.from, g.until)
+	}
+	return g.live > 0 || s.x.any(historyRange(s.sub, from, to)) || s.x.any(liveRange(s.sub, from, to))
 }
 
 // visit examines one history row and appends any garbage to rows.
@@ -105,7 +142,11 @@ func (x *Index) MetaRows(from, to string) (rows [][]byte) {
 // DeleteRows deletes rows returned by Sweep.Next or MetaRows.
 func (t *Tx) DeleteRows(rows [][]byte) {
 	for _, k := range rows {
-		t.out = append(t.out, Change{Key: k, Delete: true})
+		if k[0] == tableGeneration {
+			t.dropped = append(t.dropped, k)
+		} else {
+			t.out = append(t.out, Change{Key: k, Delete: true})
+		}
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
@@ -21,6 +22,8 @@ type Tx struct {
 	changed int                  // counts overlay updates, so that Scan knows when to seek again
 	out     []Change             // history and meta rows; Commit adds the rest
 	subs    []touched
+	listed  []listedChange // changes to the keys of families, in order
+	dropped [][]byte       // rows of generations to delete
 }
 
 // pending is the uncommitted state of a live key.
@@ -31,8 +34,9 @@ type pending struct {
 }
 
 type touched struct {
-	st *subgroup
-	at hlc.Timestamp
+	st        *subgroup
+	at        hlc.Timestamp
+	rewritten bool // the Tx changes the subgroup's past
 }
 
 // Begin opens a transaction for use by the calling goroutine. It panics if one is already open.
@@ -65,8 +69,13 @@ func (t *Tx) touch(st *subgroup, at hlc.Timestamp) {
 		panic(fmt.Sprintf("index: X3: a change at %d comes after one at %d", at, newest))
 	}
 	if st != nil {
-		t.subs = append(t.subs, touched{st, at})
+		t.subs = append(t.subs, touched{st: st, at: at})
 	}
+}
+
+// touched returns the entry of a subgroup for which the Tx has had a Writer.
+func (t *Tx) touched(sub ids.Subgroup) *touched {
+	return &t.subs[slices.IndexFunc(t.subs, func(s touched) bool { return s.st.id == sub })]
 }
 
 // SetMeta stores an unversioned value outside all subgroups, atomically with the Tx. Meta returns
@@ -82,13 +91,15 @@ func (t *Tx) Len() int { return t.overlay.Len() }
 func (t *Tx) Discard() {
 	clear(t.out)
 	clear(t.subs)
-	*t = Tx{x: t.x, out: t.out[:0], subs: t.subs[:0]}
+	clear(t.listed)
+	*t = Tx{x: t.x, out: t.out[:0], subs: t.subs[:0], listed: t.listed[:0]}
 }
 
 // Commit atomically makes the changes visible and ends the Tx. If it fails, none are visible and
 // all later commits fail (see Err).
 func (t *Tx) Commit() error {
 	defer t.Discard()
+	t.updateGenerations()
 	if err := t.x.Err(); err != nil {
 		return err
 	}

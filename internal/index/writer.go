@@ -108,6 +108,7 @@ func (w *writer) historyKey(key []byte, since hlc.Timestamp) []byte {
 // nil.
 func (w *writer) set(live []byte, r, old row, p *pending) {
 	w.t.changed++
+	w.t.noteListed(w.committed.sub.id, listedChange{key: live[prefixLen:], row: r, at: w.at, existed: old != nil})
 	if p != nil {
 		p.row, p.since = r, w.at
 		return
