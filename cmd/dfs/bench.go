@@ -18,10 +18,11 @@ func newBench(e *env) *cobra.Command {
   dfs bench objects                  # replicated objects against multicast
   dfs bench fs --cluster             # through the mounts of three nodes
   dfs bench replicate                # three copies of Redis against one
+  dfs bench ageing                   # an old filesystem against a young one
   dfs bench scale                    # 12 nodes against 3`,
 		RunE: runGroup,
 	}
 	bench.AddCommand(newBenchMulticast(e), newBenchReplication(e), newBenchObjects(e), newBenchFS(e),
-		newBenchScale(e), newBenchReplicate(e), newBenchMember(e), newBenchLoopback(e))
+		newBenchScale(e), newBenchAgeing(e), newBenchReplicate(e), newBenchMember(e), newBenchLoopback(e))
 	return bench
 }

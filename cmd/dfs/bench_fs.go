@@ -23,8 +23,8 @@ import (
 func newBenchFS(e *env) *cobra.Command {
 	var c bench.FS
 	var o devcluster.Options
-	var cluster, plain, asJSON bool
-	var disk string
+	var cluster, dev, plain, asJSON bool
+	var against string
 	var timeout time.Duration
 	cmd := &cobra.Command{
 		Use:   "fs DIR...",
@@ -33,36 +33,55 @@ func newBenchFS(e *env) *cobra.Command {
 latency. Rounds alternate with a baseline: go-fuse's loopback filesystem on the same disk, which
 shows the cost of FUSE alone. RATIO is the throughput relative to that baseline.
 
+The nodes of --cluster are set up with dfs init and dfs join, and use TCP with TLS. With --against,
+the baseline is a second such cluster that runs another dfs binary. The rates of untar, git clone
+and rm -rf are in entries of the tree. The dd workload bypasses the filesystem, and shows the most
+that three replicas on this disk could write.
+
 Workloads:
   ` + strings.Join(bench.WorkloadNames(), "\n  "),
 		Example: `  dfs bench fs --cluster
   dfs bench fs /tmp/dfs/mnt1 /tmp/dfs/mnt2 /tmp/dfs/mnt3 --disk /tmp
-  dfs bench fs --cluster --only stat,rename --rounds 5`,
+  dfs bench fs --cluster --only stat,rename --rounds 5
+  dfs bench fs --cluster --against /usr/bin/dfs`,
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if cluster == (len(args) > 0) {
 				return usageError("for example: dfs bench fs --cluster", "give either directories or --cluster")
 			}
-			c.Dirs = args
-			if cluster {
-				var stop func() error
-				if c.Dirs, stop, err = e.benchCluster(cmd.Context(), disk, o); err != nil {
-					return err
-				}
-				defer func() { err = errors.Join(err, stop()) }()
+			if !cluster && (dev || against != "") || plain && against != "" {
+				return usageError("for example: dfs bench fs --cluster --against /usr/bin/dfs",
+					"--against and --dev need --cluster, and --against excludes --alone")
 			}
-			if !plain {
-				c.DiskDir = disk
-			}
-			c.Pids = serverPIDs(cmd.Context(), c.Dirs)
 			self, err := executable()
 			if err != nil {
 				return err
 			}
-			c.Baseline = func(ctx context.Context, dir, mount string) *exec.Cmd {
-				w := exec.CommandContext(context.WithoutCancel(ctx), self, "bench", "loopback", dir, mount, "--timeout",
-					timeout.String())
-				w.Stderr = e.stderr
-				return w
+			c.Dirs = args
+			if against != "" {
+				if against, err = findBinary(against); err != nil {
+					return err
+				}
+				var stop func() error
+				if c.Against, stop, err = e.benchCluster(cmd.Context(), against, c.DiskDir, dev, o); err != nil {
+					return err
+				}
+				defer func() { err = errors.Join(err, stop()) }()
+			}
+			if cluster {
+				var stop func() error
+				if c.Dirs, stop, err = e.benchCluster(cmd.Context(), self, c.DiskDir, dev, o); err != nil {
+					return err
+				}
+				defer func() { err = errors.Join(err, stop()) }()
+			}
+			c.Pids, c.AgainstPids = serverPIDs(cmd.Context(), c.Dirs), serverPIDs(cmd.Context(), c.Against)
+			if !plain {
+				c.Baseline = func(ctx context.Context, dir, mount string) *exec.Cmd {
+					w := exec.CommandContext(context.WithoutCancel(ctx), self, "bench", "loopback", dir, mount,
+						"--timeout", timeout.String())
+					w.Stderr = e.stderr
+					return w
+				}
 			}
 			c.Progress = e.benchProgress(asJSON)
 			rows, err := c.Run(cmd.Context())
@@ -77,10 +96,12 @@ Workloads:
 		},
 	}
 	f := cmd.Flags()
-	f.BoolVar(&cluster, "cluster", false, "run on a temporary local cluster")
+	f.BoolVar(&cluster, "cluster", false, "run on a temporary local cluster, with TCP and TLS")
+	f.BoolVar(&dev, "dev", false, "for --cluster: use Unix sockets without TLS, as dfs dev does")
+	f.StringVar(&against, "against", "", "for --cluster: use a cluster of this dfs `binary` as the baseline")
 	f.IntVar(&o.Nodes, "nodes", 3, "number of nodes for --cluster")
 	f.StringVar(&o.Consistency, "consistency", "", "consistency mode for --cluster: causal or strict")
-	f.StringVar(&disk, "disk", os.TempDir(), "directory on the disk that the filesystem stores its data on")
+	f.StringVar(&c.DiskDir, "disk", os.TempDir(), "directory on the disk that the filesystem stores its data on")
 	f.BoolVar(&c.Drop, "drop-caches", true, "drop the kernel's caches before cold reads (needs root)")
 	f.BoolVar(&plain, "alone", false, "skip the loopback baseline")
 	f.DurationVar(&timeout, "floor-timeout", 0, "entry and attribute cache timeout of the loopback mount")
@@ -91,9 +112,19 @@ Workloads:
 	return cmd
 }
 
-// benchCluster starts a cluster in a temporary directory. stop shuts it down and removes it.
-func (e *env) benchCluster(ctx context.Context, disk string, o devcluster.Options) (mounts []string, stop func() error,
-	err error) {
+// findBinary returns the absolute path of a program.
+func findBinary(name string) (string, error) {
+	path, err := exec.LookPath(name)
+	if err != nil {
+		return "", usageError("give the path of a dfs binary", "%v", err)
+	}
+	return filepath.Abs(path)
+}
+
+// benchCluster starts a cluster of binary in a temporary directory. stop shuts it down and removes
+// it.
+func (e *env) benchCluster(ctx context.Context, binary, disk string, dev bool, o devcluster.Options) (mounts []string,
+	stop func() error, err error) {
 	if err := mountpoint.CheckFUSE("/dev/fuse"); err != nil {
 		return nil, nil, refused{err}
 	}
@@ -101,13 +132,25 @@ func (e *env) benchCluster(ctx context.Context, disk string, o devcluster.Option
 	if err != nil {
 		return nil, nil, err
 	}
-	remove := func() error { return os.RemoveAll(top) }
-	c, err := devcluster.Create(filepath.Join(top, "cluster"), o)
-	if err != nil {
-		return nil, nil, errors.Join(err, remove())
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
+	defer cancel()
+	var c *devcluster.Cluster
+	if dev {
+		c, err = devcluster.Create(top, o)
+	} else {
+		c, err = devcluster.Deploy(ctx, binary, top, o)
 	}
-	stop = func() error { return errors.Join(e.stop(c, c.Nodes), c.Close(), remove()) }
-	if _, err := start(ctx, c, c.Nodes, time.Minute); err != nil {
+	if err != nil {
+		return nil, nil, errors.Join(err, os.RemoveAll(top))
+	}
+	stop = func() error { return errors.Join(e.stop(c, c.Nodes), c.Close(), os.RemoveAll(top)) }
+	if dev {
+		_, err = c.Start(ctx, binary, c.Nodes)
+	}
+	if err == nil {
+		err = c.AwaitSettled(ctx)
+	}
+	if err != nil {
 		return nil, nil, errors.Join(err, stop())
 	}
 	for _, n := range c.Nodes {
@@ -154,7 +197,7 @@ func fsText(rows []bench.FSResult) string {
 	fmt.Fprint(w, "WORKLOAD\tRATE\tP50\tP99\tP99.9\tCPU EACH")
 	compared := len(rows) > 0 && rows[0].Baseline != nil
 	if compared {
-		fmt.Fprint(w, "\tLOOPBACK\tP50\tP99\tCPU EACH\tRATIO")
+		fmt.Fprint(w, "\tBASELINE\tP50\tP99\tCPU EACH\tRATIO")
 	}
 	fmt.Fprintln(w)
 	for _, r := range rows {

@@ -1,5 +1,5 @@
 // Package bench implements the benchmarks of "dfs bench". It returns results; the command prints
-// them. There are five levels:
+// them. They are:
 //
 //   - Multicast measures atomic multicast without a log or a state machine. Each member runs in a
 //     worker process (RunWorker), or all run in this process over shared memory.
@@ -7,6 +7,7 @@
 //   - Objects and Puts measure package replicated, with a node embedded in each worker.
 //   - FS runs application workloads on one or more mounts of a filesystem.
 //   - Scale deploys clusters of two sizes, and compares the cost of an operation.
+//   - Ageing compares an engine that holds many files, versions and extents with a young one.
 //
 // Absolute numbers vary from day to day even on one machine, so each benchmark alternates with a
 // baseline in the same run: plain TCP between the same processes, multicast, a FUSE loopback mount,

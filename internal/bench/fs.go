@@ -23,7 +23,7 @@ type FS struct {
 	Only    []string // workloads to run; empty means all
 	Rounds  int      // repetitions; the median is reported
 	Scale   float64  // multiplier for the amount of work, normally 1
-	DiskDir string   // directory on the same disk for the baseline; empty means no baseline
+	DiskDir string   // directory on the same disk, for local files; empty means os.TempDir
 	// Drop makes cold reads drop all kernel caches first, if permitted. Otherwise only the file's
 	// pages are dropped.
 	Drop bool
@@ -31,7 +31,12 @@ type FS struct {
 	// Pids lists the processes that serve Dirs, if known. Their CPU time is reported.
 	Pids []int
 
-	// Baseline returns a command that runs Loopback to mount dir on mount.
+	// Against and AgainstPids are like Dirs and Pids for a second filesystem, which is the baseline.
+	Against     []string
+	AgainstPids []int
+
+	// Baseline returns a command that runs Loopback to mount dir on mount. It is used if Against is
+	// empty. If it is nil too, there is no baseline.
 	Baseline func(ctx context.Context, dir, mount string) *exec.Cmd
 	Progress func(text string)
 }
@@ -51,7 +56,7 @@ type FSResult struct {
 	Ratio    float64       `json:"ratio,omitempty"` // Rate divided by Baseline.Rate
 }
 
-// FSBaseline is the result of a workload on the loopback mount. The fields are as in FSResult.
+// FSBaseline is the result of a workload on the baseline. The fields are as in FSResult.
 type FSBaseline struct {
 	Rate    float64       `json:"rate"`
 	Rates   []float64     `json:"rates"`
@@ -66,6 +71,7 @@ type target struct {
 	created string // path to remove on cleanup, or ""
 	pids    []int  // processes that serve the filesystem
 	drop    bool
+	scratch string // directory on the local disk, shared by all targets
 }
 
 // dir returns the working directory on mount i, modulo the number of mounts.
@@ -113,20 +119,30 @@ func WorkloadNames() []string {
 // Run measures the selected workloads and returns one result for each. The filesystem and the
 // baseline alternate in going first from round to round.
 func (c FS) Run(ctx context.Context) (rows []FSResult, err error) {
-	targets := []*target{{mounts: c.Dirs, pids: c.Pids, drop: c.Drop}}
+	scratch, err := os.MkdirTemp(c.DiskDir, "dfs-bench-local-")
+	if err == nil {
+		scratch, err = filepath.Abs(scratch)
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(scratch)) }()
+	targets := []*target{{mounts: c.Dirs, pids: c.Pids, drop: c.Drop, scratch: scratch}}
 	defer func() {
 		for _, p := range targets {
 			err = errors.Join(err, p.cleanUp())
 		}
 	}()
-	if c.DiskDir != "" {
+	if len(c.Against) > 0 {
+		targets = append(targets, &target{mounts: c.Against, pids: c.AgainstPids, drop: c.Drop, scratch: scratch})
+	} else if c.Baseline != nil {
 		var stop func() error
 		var mount string
 		var pid int
 		if stop, mount, pid, err = c.startBaseline(ctx); err != nil {
 			return nil, err
 		}
-		targets = append(targets, &target{mounts: []string{mount}, pids: []int{pid}, drop: c.Drop})
+		targets = append(targets, &target{mounts: []string{mount}, pids: []int{pid}, drop: c.Drop, scratch: scratch})
 		defer func() { err = errors.Join(err, targets[1].cleanUp(), stop()) }()
 	}
 	chosen, err := c.selectWorkloads()

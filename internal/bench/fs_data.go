@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -153,6 +154,23 @@ func smallWrites(r *run) error {
 	return errors.Join(err, f.Close())
 }
 
+// overwriteRecord overwrites one page again and again, and syncs after every hundredth write.
+func overwriteRecord(r *run) error {
+	f, err := os.Create(filepath.Join(r.dir(0), "record"))
+	if err != nil {
+		return err
+	}
+	p := randomBytes(page)
+	err = r.timeEach(r.scaled(6000), func(i int) error {
+		binary.BigEndian.PutUint64(p, uint64(i))
+		if _, err := f.WriteAt(p, 0); err != nil || i%100 != 99 {
+			return err
+		}
+		return f.Sync()
+	})
+	return errors.Join(err, f.Close())
+}
+
 func appendSync(r *run) error {
 	f, err := os.OpenFile(filepath.Join(r.dir(0), "log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
@@ -192,13 +210,7 @@ func randomRead(r *run) error {
 func threeWriters(r *run) error {
 	n := r.scaled(bigSize)
 	return r.time(3*n, func() error {
-		var wg sync.WaitGroup
-		all := make([]error, 3)
-		for i := range all {
-			wg.Go(func() { all[i] = writeAndSync(filepath.Join(r.dir(i), "writer"+string(rune('1'+i))), n) })
-		}
-		wg.Wait()
-		return errors.Join(all...)
+		return inParallel(3, func(i int) error { return writeAndSync(filepath.Join(r.dir(i), fmt.Sprint("writer", i+1)), n) })
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 const (
 	smallFiles = 1000
 	smallDirs  = 20
+	threads    = 4
 )
 
 // smallPath returns the path of file i in the named set of small files, on the given mount.
@@ -45,31 +46,47 @@ func createSerial(r *run) error {
 	return r.timeEach(r.scaled(smallFiles), func(i int) error { return writeFile(r.smallPath(0, "small", i), p) })
 }
 
+// inParallel calls fn(0) to fn(n-1) concurrently and joins their errors.
+func inParallel(n int, fn func(k int) error) error {
+	var wg sync.WaitGroup
+	all := make([]error, n)
+	for k := range all {
+		wg.Go(func() { all[k] = fn(k) })
+	}
+	wg.Wait()
+	return errors.Join(all...)
+}
+
+// timeThreads has each thread call fn for every file in a set of its own.
+func (r *run) timeThreads(fn func(name string) error) error {
+	perThread, each := r.scaled(smallFiles/2), make([]run, threads)
+	err := r.time(threads*perThread, func() error {
+		return inParallel(threads, func(k int) error {
+			return each[k].timeEach(perThread, func(i int) error { return fn(r.smallPath(0, fmt.Sprint("small", k), i)) })
+		})
+	})
+	for k := range each {
+		r.latency.Merge(&each[k].latency)
+	}
+	return err
+}
+
 func createParallel(r *run) error {
-	const threads = 4
-	p, perThread, sets := randomBytes(page), r.scaled(smallFiles/2), make([]*run, threads)
-	for k := range sets {
-		sets[k] = &run{target: r.target, scale: r.scale}
+	for k := range threads {
 		if err := r.makeSmallDirs(fmt.Sprint("small", k)); err != nil {
 			return err
 		}
 	}
-	return r.time(threads*perThread, func() error {
-		var wg sync.WaitGroup
-		all := make([]error, threads)
-		for k, s := range sets {
-			wg.Go(func() {
-				all[k] = s.timeEach(perThread, func(i int) error {
-					return writeFile(s.smallPath(0, fmt.Sprint("small", k), i), p)
-				})
-			})
-		}
-		wg.Wait()
-		for _, s := range sets {
-			r.latency.Merge(&s.latency)
-		}
-		return errors.Join(all...)
-	})
+	p := randomBytes(page)
+	return r.timeThreads(func(name string) error { return writeFile(name, p) })
+}
+
+func renameParallel(r *run) error {
+	return r.timeThreads(func(name string) error { return os.Rename(name, name+".new") })
+}
+
+func unlinkParallel(r *run) error {
+	return r.timeThreads(func(name string) error { return os.Remove(name + ".new") })
 }
 
 func statAll(r *run) error {

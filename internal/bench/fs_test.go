@@ -34,6 +34,18 @@ func TestWorkloads(t *testing.T) {
 	}
 }
 
+// B2: a second filesystem takes the place of the loopback mount.
+func TestAgainst(t *testing.T) {
+	c := FS{
+		Dirs: []string{t.TempDir()}, Against: []string{t.TempDir()}, Only: []string{"mkdir"}, Rounds: 2, Scale: 0.01,
+		Progress: func(string) {},
+	}
+	rows, err := c.Run(context.Background())
+	if err != nil || len(rows) != 1 || rows[0].Ratio <= 0 || len(rows[0].Baseline.Rates) != 2 {
+		t.Fatalf("got %+v, %v", rows, err)
+	}
+}
+
 // B5: Run rejects directories that do not show the same files, and still cleans up.
 func TestNotOneFilesystem(t *testing.T) {
 	one, two := t.TempDir(), t.TempDir()

@@ -1,24 +1,26 @@
 package devcluster
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
 	"time"
 
 	"dfs/internal/control"
 	"dfs/internal/errs"
-	"dfs/internal/node/membership"
 
 	"golang.org/x/sys/unix"
 )
 
 // Deploy creates and starts a cluster in the existing, empty directory dir in the way that users do:
 // with dfs init, and dfs join for each further node. Its links are TCP with TLS. Open does not find
-// such a cluster, and Start can start only its clients. On failure Deploy stops what it has started.
+// such a cluster, and Start can start only its clients. It ignores o.Cache. On failure Deploy stops
+// what it has started.
 func Deploy(ctx context.Context, binary, dir string, o Options) (*Cluster, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -50,10 +52,8 @@ func Deploy(ctx context.Context, binary, dir string, o Options) (*Cluster, error
 // deploy creates the data directory of a node, starts the node and waits until it serves.
 func (c *Cluster) deploy(ctx context.Context, binary string, n *Node) error {
 	err := errors.Join(os.MkdirAll(n.Dir, 0o700), os.MkdirAll(n.Config.Mount, 0o755))
-	if err == nil && n.N == 1 {
-		_, err = membership.Init(n.Config)
-	} else if err == nil {
-		err = c.join(ctx, n)
+	if err == nil {
+		err = c.enrollNode(ctx, binary, n)
 	}
 	if err != nil {
 		return err
@@ -68,16 +68,27 @@ func (c *Cluster) deploy(ctx context.Context, binary string, n *Node) error {
 	return err
 }
 
-func (c *Cluster) join(ctx context.Context, n *Node) error {
-	req := control.Request{Command: control.CommandToken, Lifetime: int64(time.Hour / time.Second)}
-	resp, err := control.Call(ctx, c.Nodes[0].Config.Data, req)
-	if err != nil {
-		return err
-	}
+// enrollNode runs dfs init or dfs join. The binary does that itself, because it may use another data
+// format than this program.
+func (c *Cluster) enrollNode(ctx context.Context, binary string, n *Node) error {
 	cfg := n.Config
-	cfg.ID, cfg.Cluster, cfg.Shards, cfg.Replicas = 0, "", 0, 0 // the cluster assigns these
-	_, err = membership.Join(ctx, resp.Token, cfg)
-	return err
+	args := []string{
+		"init", "--cluster", cfg.Cluster, "--shards", strconv.Itoa(cfg.Shards), "--replicas", strconv.Itoa(cfg.Replicas),
+	}
+	if n.N > 1 {
+		req := control.Request{Command: control.CommandToken, Lifetime: int64(time.Hour / time.Second)}
+		resp, err := control.Call(ctx, c.Nodes[0].Config.Data, req)
+		if err != nil {
+			return err
+		}
+		args = []string{"join", resp.Token}
+	}
+	args = append(args, "--data", cfg.Data, "--listen", cfg.Listen, "--advertise", cfg.Advertise, "--mount", cfg.Mount,
+		"--consistency", cfg.Consistency)
+	if out, err := exec.CommandContext(ctx, binary, args...).CombinedOutput(); err != nil {
+		return errs.Wrap(errs.Unavailable, err, "%s %s: %s", binary, args[0], bytes.TrimSpace(out))
+	}
+	return nil
 }
 
 // Pause stops the node's process for d, or until ctx ends. It fails with errs.Unavailable if the

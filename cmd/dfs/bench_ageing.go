@@ -1,0 +1,58 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"text/tabwriter"
+
+	"dfs/internal/bench"
+
+	"github.com/spf13/cobra"
+)
+
+const benchAgeingHelp = `Build an old filesystem with 2 million files, a file with a million versions, a file with a million
+extents, and a directory through which 400,000 files have passed. Build a young one of the same shape
+and a thousandth of the size. Restart and query them in turns, and report the time of each call.
+Then truncate and delete the fragmented file, and report the longest create of another caller.
+
+Each filesystem is one node without a mount, so the times leave out FUSE and the network, and the
+ratios are higher than a program would see.`
+
+func newBenchAgeing(e *env) *cobra.Command {
+	var c bench.Ageing
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use:   "ageing",
+		Short: "Measure how costs grow with the number of files, versions and extents",
+		Long:  benchAgeingHelp,
+		Example: `  dfs bench ageing
+  dfs bench ageing --scale 0.1 --dir /var/tmp`,
+		Args: needArgs(),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if !(c.Scale > 0 && c.Scale <= 100) {
+				return usageError("for example: --scale 0.1", "the scale must be above 0 and at most 100")
+			}
+			c.Progress = e.benchProgress(asJSON)
+			rows, err := c.Run(cmd.Context())
+			if err != nil {
+				return err
+			}
+			if asJSON {
+				return e.printJSON(rows)
+			}
+			w := tabwriter.NewWriter(e.stdout, 0, 0, 2, ' ', 0)
+			fmt.Fprintln(w, "CALL\tYOUNG\tOLD\tRATIO")
+			for _, r := range rows {
+				fmt.Fprintf(w, "%s\t%s\t%s\t%.2f\n", r.Name, bench.FormatDuration(r.Young), bench.FormatDuration(r.Old),
+					r.Ratio)
+			}
+			return w.Flush()
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&c.Dir, "dir", os.TempDir(), "directory for the temporary data")
+	f.Float64Var(&c.Scale, "scale", 1, "factor for the size of the old filesystem")
+	f.IntVar(&c.Rounds, "rounds", 3, "number of rounds; medians are reported")
+	f.BoolVar(&asJSON, "json", false, "print JSON")
+	return cmd
+}

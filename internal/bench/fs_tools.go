@@ -1,0 +1,110 @@
+package bench
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+)
+
+// The tool workloads copy a tree of sourceEntries entries, of which one in sourceFanOut is a
+// directory. Its files have up to treeLargest bytes.
+const (
+	sourceEntries = 2546
+	sourceFanOut  = 12
+)
+
+// tool runs a program in dir. It shields git from the user's configuration and repository.
+func tool(dir, program string, args ...string) error {
+	cmd := exec.Command(program, args...)
+	cmd.Dir = dir
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "GIT_CONFIG_GLOBAL=/dev/null", "GIT_CONFIG_NOSYSTEM=1"}
+	out, err := cmd.CombinedOutput()
+	if errors.Is(err, exec.ErrNotFound) {
+		return fmt.Errorf("%w; install it, or choose other workloads with --only", err)
+	}
+	if err != nil {
+		return fmt.Errorf("%s %s: %w: %s", program, strings.Join(args, " "), err, bytes.TrimSpace(out))
+	}
+	return nil
+}
+
+// source returns the path of a tree on the local disk, which it creates on first use.
+func (r *run) source() (string, error) {
+	top := filepath.Join(r.scratch, "source")
+	if _, err := os.Stat(top); err == nil {
+		return top, nil
+	}
+	dir, p := top, randomBytes(treeLargest+r.scaled(sourceEntries))
+	for i := range r.scaled(sourceEntries) {
+		var err error
+		if i%sourceFanOut == 0 {
+			dir = filepath.Join(top, fmt.Sprint("dir", i/(4*sourceFanOut)))
+			if i%(4*sourceFanOut) != 0 {
+				dir = filepath.Join(dir, fmt.Sprint("below", i))
+			}
+			err = os.MkdirAll(dir, 0o755)
+		} else {
+			err = os.WriteFile(filepath.Join(dir, fmt.Sprint("file", i)), p[i:][:1+i*7919%treeLargest], 0o644)
+		}
+		if err != nil {
+			return "", err
+		}
+	}
+	return top, nil
+}
+
+// timeTool measures a program that handles each entry of the source tree once.
+func (r *run) timeTool(program string, args ...string) error {
+	r.resetCPU()
+	return r.time(r.scaled(sourceEntries), func() error { return tool(r.dir(0), program, args...) })
+}
+
+func untar(r *run) error {
+	source, err := r.source()
+	if err == nil {
+		err = tool(r.scratch, "tar", "-cf", "source.tar", "--exclude=.git", filepath.Base(source))
+	}
+	if err != nil {
+		return err
+	}
+	return r.timeTool("tar", "-xf", source+".tar")
+}
+
+func gitClone(r *run) error {
+	source, err := r.source()
+	if err != nil {
+		return err
+	}
+	if _, err := os.Stat(filepath.Join(source, ".git")); err != nil {
+		for _, args := range []string{
+			"init -q", "add -A", "-c user.name=dfs -c user.email=dfs@localhost -c gc.auto=0 commit -qm tree", "repack -qad",
+		} {
+			if err := tool(source, "git", strings.Fields(args)...); err != nil {
+				return err
+			}
+		}
+	}
+	return r.timeTool("git", "clone", "-q", "--no-hardlinks", source, "clone")
+}
+
+func removeUntarred(r *run) error { return r.timeTool("rm", "-rf", "source") }
+
+// parallelDD writes three copies of the large file straight to the local disk. That bounds the
+// sequential rate of three replicas on one machine. It counts the bytes of one copy.
+func parallelDD(r *run) error {
+	n := r.scaled(bigSize)
+	name := func(k int) string { return filepath.Join(r.scratch, fmt.Sprint("dd", k)) }
+	err := r.time(n, func() error {
+		return inParallel(3, func(k int) error {
+			return tool(r.scratch, "dd", "if=/dev/zero", "of="+name(k), "bs=1M", fmt.Sprint("count=", n), "conv=fsync")
+		})
+	})
+	if err != nil {
+		return err
+	}
+	return errors.Join(os.Remove(name(0)), os.Remove(name(1)), os.Remove(name(2)))
+}
