@@ -125,12 +125,18 @@ func (w *world) enforce(limit Limit, cutoff hlc.Timestamp) {
 func (w *world) sweep(rows int) {
 	f := NewFilter(w.names())
 	for sub, owner := range []func([]byte) ids.Ino{namespace.Owner, objects.Owner} {
-		found, _ := w.x.Sweep(ids.Subgroup(sub), func(key []byte, since, until hlc.Timestamp) bool {
+		s := w.x.Sweep(ids.Subgroup(sub), func(key []byte, since, until hlc.Timestamp) bool {
 			return f.Keeps(owner(key), since, until, f.retained.Any(since, until))
-		}).Next(rows)
-		tx := w.x.Begin()
-		tx.DeleteRows(found)
-		w.commit(tx)
+		})
+		for range 2 { // history, then generations
+			found, more := s.Next(rows)
+			tx := w.x.Begin()
+			tx.DeleteRows(found)
+			w.commit(tx)
+			if !more {
+				break
+			}
+		}
 	}
 }
 

@@ -35,7 +35,8 @@ func (x *Index) Sweep(sub ids.Subgroup, retained func(key []byte, since, until h
 }
 
 // Next examines up to limit rows and returns the store keys of the garbage found. more is false at
-// the end.
+// the end. The generations follow in calls of their own, because they depend on the history that
+// remains.
 func (s *Sweep) Next(limit int) (rows [][]byte, more bool) {
 	if s.at[0] == tableGeneration {
 		return s.scan(limit, s.visitGeneration)
