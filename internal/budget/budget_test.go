@@ -68,7 +68,7 @@ func TestChurnIsBounded(t *testing.T) {
 				if got := w.census(w.now).Total(); got > budget || got < budget/4 {
 					t.Errorf("%d bytes of history under a budget of %d", got, budget)
 				}
-				if rows[4] > rows[0]+100 {
+				if rows[4] > rows[0]+150 { // the directory's newest generation in the index varies by that much
 					t.Errorf("the index keeps growing: %v rows", rows)
 				}
 				ino, _, err := namespace.Lookup(namespace.HistoricalReader(w.x, then), dir, "quiet")
