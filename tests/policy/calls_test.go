@@ -25,6 +25,9 @@ func TestNoBranchingOnErrorText(t *testing.T) {
 		if s.test {
 			return // tests may check user-facing messages
 		}
+		if s.path == "replicated/errors.go" {
+			return // the errors of applications have no kind, and cross the network as text
+		}
 		ast.Inspect(s.file, func(n ast.Node) bool {
 			switch n := n.(type) {
 			case *ast.BinaryExpr:
