@@ -166,7 +166,7 @@ func (c *Core) isReady(m streams.MemberID) bool { return slices.Contains(c.heade
 func (c *Core) view(ready []streams.MemberID) Effect {
 	c.header.Ready = ready
 	lost := map[uint64]bool{}
-	for member, slot := range c.slots {
+	for member, slot := range c.slots { // in any order
 		if !c.isReady(member) {
 			lost[slot] = true
 			delete(c.slots, member)
