@@ -339,7 +339,7 @@ func changedContents(b []byte) changedInodes {
 			c.inos = append(c.inos, a.Ino)
 		}
 		return c
-	case objects.Drop, objects.Purge, objects.Closed, objects.Charge:
+	case objects.Drop, objects.Purge, objects.Closed, objects.Charge, objects.Defragment:
 		return changedInodes{}
 	}
 	ino := objects.WrittenInode(op)

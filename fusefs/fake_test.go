@@ -373,8 +373,13 @@ func (s *fakeStore) ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestam
 }
 
 func (s *fakeStore) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (int, error) {
-	return objects.Read(r, ino, off, p, func(lsn uint64, off int, p []byte) error {
-		return s.readData(ctx, lsn, off, p)
+	return objects.Read(r, ino, off, p, func(ranges []objects.DataRange) error {
+		for _, r := range ranges {
+			if err := s.readData(ctx, r.LSN, r.Off, r.P); err != nil {
+				return err
+			}
+		}
+		return nil
 	})
 }
 

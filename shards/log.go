@@ -53,6 +53,7 @@ type readLog interface {
 	Scan(from versionlog.LSN, fn func(versionlog.LSN, record.Record) error) error
 	Record(lsn versionlog.LSN) (record.Record, error)
 	ReadData(lsn versionlog.LSN, off int, p []byte) error
+	ReadMany(ranges []versionlog.DataRange) (rest []versionlog.DataRange)
 }
 
 // repairLog also rewrites corrupt records.

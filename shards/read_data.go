@@ -23,6 +23,26 @@ func (n *Node) ReadData(ctx context.Context, lsn uint64, off int, p []byte) erro
 	return nil
 }
 
+// A DataRange asks for len(P) bytes at offset Off in the data of the record at LSN.
+type DataRange = versionlog.DataRange
+
+// ReadRanges is like a ReadData for each range, but much faster for many small ones. It reorders
+// ranges.
+func (n *Node) ReadRanges(ctx context.Context, ranges []DataRange) error {
+	for _, r := range n.ReadNearby(ranges) {
+		if err := n.ReadData(ctx, r.LSN, r.Off, r.P); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ReadNearby is the part of ReadRanges that never waits for other nodes. It returns the ranges that
+// remain for ReadData or ReadDataAsync.
+func (n *Node) ReadNearby(ranges []DataRange) (rest []DataRange) {
+	return n.remote.log.ReadMany(ranges)
+}
+
 // ReadDataAsync is like ReadData but does not wait for other nodes. p is valid after Wait.
 func (n *Node) ReadDataAsync(lsn uint64, off int, p []byte) *DataRead {
 	return cmp.Or(n.remote.read(versionlog.LSN(lsn), off, p), &DataRead{})

@@ -20,6 +20,8 @@ const (
 	// rowOverhead is what a version costs in bytes besides its key and value: timestamps, a
 	// tombstone, and the versions of counters that came with it.
 	rowOverhead = 64
+	// ExtentCost is about the bytes of history that a replaced extent takes, besides its data.
+	ExtentCost = MetadataWeight*32 + rowOverhead
 	// resolution is the number of steps in which the versions of one inode can be discarded.
 	resolution = 64
 )

@@ -75,7 +75,7 @@ func (Machine) Cost(op []byte) int64 {
 	if streams.IsOp(op) {
 		return 0
 	}
-	return opOverhead + budget.MetadataWeight*int64(len(op))
+	return opOverhead + budget.MetadataWeight*int64(len(op)) + budget.ExtentCost*int64(objects.Rewrites(op))
 }
 
 // Fence replaces the revocation of a member's locks with a no-op (FM1), because it was meant for a

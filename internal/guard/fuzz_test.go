@@ -105,7 +105,7 @@ func (w *world) read(g *Guard, q router.Request) (rows []group.Row) {
 		w.x.HistoryKeys(q.Sub, q.Key, q.End, func(key []byte) bool { return add(group.Row{Key: key}) })
 	case router.AccessQuery:
 		ino, _, _ := fsstore.DecodeQuery(q.Key)
-		_, _ = fsstore.Query(r, func(uint64, int, []byte) error { return nil }, q.Key, make([]byte, 64))
+		_, _ = fsstore.Query(r, func([]objects.DataRange) error { return nil }, q.Key, make([]byte, 64))
 		add(group.Row{Key: objects.AttrKey(ino)})
 	}
 	return slices.DeleteFunc(rows, func(row group.Row) bool {

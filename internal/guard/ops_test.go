@@ -129,6 +129,7 @@ func (w *world) dataCases() (all []opCase) {
 		add("closed "+p, sub, objects.Closed{Inos: []ids.Ino{ino}}, 0, inside)
 		add("wrong shard "+p, 3-sub, objects.Write{Ino: ino}, 5, outcomes{invalid, readOnly, invalid})
 		add("drop "+p, sub, objects.Drop{Inos: []ids.Ino{ino}}, 0, nodesOnly)
+		add("defragment "+p, sub, objects.Defragment{Ino: ino, Extents: 2}, 0, nodesOnly)
 		add("charge "+p, sub, objects.Charge{Inos: []ids.Ino{ino}}, 0, nodesOnly)
 	}
 	src := w.inos["/secret/f"]
@@ -143,6 +144,7 @@ func (w *world) dataCases() (all []opCase) {
 		add(code.String()+" a stream", 1, op, 0, outcomes{invalid, invalid, invalid})
 	}
 	add("purge", 1, objects.Purge{}, 0, inside)
+	add("defragment with data", 1, objects.Defragment{Extents: 2}, 5, outcomes{invalid, readOnly, invalid})
 	add("stray data", 1, objects.Purge{}, 5, outcomes{invalid, readOnly, invalid})
 	return all
 }

@@ -2,8 +2,11 @@ package index
 
 import (
 	"bytes"
+	"encoding/binary"
+	"math"
 	"sync"
 
+	"dfs/internal/ids"
 	"dfs/internal/index/btree"
 )
 
@@ -17,6 +20,20 @@ type gaps struct {
 	mu    sync.RWMutex
 	ends  btree.Tree[[]byte] // live key -> end; no live key is strictly between them
 	epoch uint64             // seqlock counter; odd during a commit
+}
+
+// gapReach is how far Last looks beyond a key that ends with a 64-bit number, such as a file offset,
+// to find the end of a gap. Without a limit it would step over any number of deleted rows.
+const gapReach = 1 << 20
+
+// gapLimit returns the live key up to which Last looks for the end of the gap at hi.
+func gapLimit(sub ids.Subgroup, hi []byte) []byte {
+	if at := len(hi) - 8; at >= prefixLen {
+		if n := binary.BigEndian.Uint64(hi[at:]); n <= math.MaxUint64-gapReach {
+			return binary.BigEndian.AppendUint64(hi[:at:at], n+gapReach)
+		}
+	}
+	return tableEnd(tableLive, sub)
 }
 
 // loadEpoch returns the epoch. Reads between two calls that return the same even value see one

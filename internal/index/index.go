@@ -31,6 +31,8 @@ type Reader interface {
 // keys after the current one.
 type Writer interface {
 	Reader
+	// Since returns the timestamp at which key got its value. ok is false if it has none.
+	Since(key []byte) (since hlc.Timestamp, ok bool)
 	// Put sets the value of key. Both are copied.
 	Put(key, value []byte)
 	// Add is Put for a key that the caller knows to be absent. It skips the lookup.

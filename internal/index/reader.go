@@ -127,7 +127,7 @@ func (v *reader) Last(from, to []byte) (key, value []byte, ok bool) {
 	if live, r, known := v.lastKnown(lo, hi); known {
 		return unprefixed(live, r)
 	}
-	epoch, end := v.x.gaps.loadEpoch(), tableEnd(tableLive, v.sub.id)
+	epoch, end := v.x.gaps.loadEpoch(), gapLimit(v.sub.id, hi)
 	live := v.x.iter(lo, end)
 	defer live.close()
 	if !v.isCurrent() {

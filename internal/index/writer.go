@@ -167,7 +167,7 @@ func (w *writer) Last(from, to []byte) (key, value []byte, ok bool) {
 		}
 		k, p, inOverlay = w.t.overlay.Lower(hi)
 	}
-	epoch, end := w.committed.x.gaps.loadEpoch(), tableEnd(tableLive, w.committed.sub.id)
+	epoch, end := w.committed.x.gaps.loadEpoch(), gapLimit(w.committed.sub.id, hi)
 	it := w.committed.x.iter(lo, end)
 	defer it.close()
 	it.last(hi, end, epoch)

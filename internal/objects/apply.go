@@ -9,9 +9,9 @@ import (
 )
 
 // Apply executes an encoded operation at timestamp now and returns the encoded result. data locates
-// the operation's payload in the log; only Write, WriteMany and Append use it. Apart from log
-// positions, Apply is deterministic (O1). On any kind other than errs.OK, the state is unchanged
-// (O5) and the result is nil.
+// the operation's payload in the log; only Write, WriteMany, Append and Defragment use it. Apart
+// from log positions, Apply is deterministic (O1). On any kind other than errs.OK, the state is
+// unchanged (O5) and the result is nil.
 func Apply(w index.Writer, now hlc.Timestamp, op []byte, data DataRef) (errs.Kind, []byte) {
 	o, err := Decode(op)
 	if err != nil {
@@ -177,20 +177,22 @@ func (c *change) deleteInline(ino ids.Ino, a *Attr) int {
 			return 1
 		}
 	}
-	return c.deleteExtents(ino, a.Epoch, maxInlineDelete)
+	n, _ := c.deleteExtents(ino, a.Epoch, 0, maxInlineDelete)
+	return n
 }
 
-// deleteExtents deletes up to limit extents of an epoch and returns the number deleted.
-func (c *change) deleteExtents(ino ids.Ino, epoch Epoch, limit int) int {
+// deleteExtents deletes up to limit extents of an epoch, beginning at file offset from. It returns
+// their number and the end of the last one.
+func (c *change) deleteExtents(ino ids.Ino, epoch Epoch, from int64, limit int) (n int, end int64) {
 	var keys [][]byte
-	scanExtents(c.w, ino, epoch, 0, MaxSize, func(e Extent) bool {
-		keys = append(keys, e.Key())
+	scanExtents(c.w, ino, epoch, from, MaxSize, func(e Extent) bool {
+		keys, end = append(keys, e.Key()), e.end()
 		return len(keys) < limit
 	})
 	for _, k := range keys {
 		c.w.Delete(k)
 	}
-	return len(keys)
+	return len(keys), end
 }
 
 // checkRange validates the range [off, off+length).
@@ -273,15 +275,17 @@ func (o Purge) apply(c *change) (errs.Kind, []byte) {
 	counts := loadCounters(c.w)
 	left := MaxPurge
 	for left > 0 && counts.garbage > 0 {
-		ino, epoch, ok := firstGarbage(c.w)
+		ino, epoch, from, ok := firstGarbage(c.w)
 		if !ok {
 			panicf("O6: garbage counter is %d, but there are no garbage records", counts.garbage)
 		}
-		n := c.deleteExtents(ino, epoch, left)
+		n, end := c.deleteExtents(ino, epoch, from, left)
 		if n < left { // the epoch has no extents left
 			c.w.Delete(garbageKey(ino, epoch))
 			counts.garbage--
 			c.w.Put(counterKey(), counts.encode())
+		} else {
+			c.w.Put(garbageKey(ino, epoch), encodeSize(end))
 		}
 		left -= n
 	}

@@ -24,7 +24,7 @@ type Epoch uint32
 type Attr struct {
 	Size                int64
 	Bytes               int64  // total length of the extents: Size minus holes
-	Extents             uint64 // number of extents
+	Extents             uint64 // number of extents, without the savings of Defragment
 	Epoch               Epoch  // generation of the live extents
 	Set                 TimeMask
 	Quota               ids.Quota // quota that Bytes is charged to

@@ -74,6 +74,9 @@ func (f *file) updateCtime() {
 // save stores the attributes and updates the usage counters.
 func (f *file) save() {
 	f.First = f.c.begins
+	if f.Bytes == 0 {
+		f.Extents = 0
+	}
 	if f.oldBytes == 0 {
 		f.Quota = f.quota
 	}
@@ -175,7 +178,7 @@ func (f *file) unmap(from, to int64, limit int) int64 {
 	if from >= f.Size || from >= to || f.Extents == 0 {
 		return to // no extent reaches beyond the size (O2)
 	}
-	if e, ok := lastBefore(f.c.w, f.ino, f.Epoch, from); ok && e.end() > from {
+	if e, ok := extentAcross(f.c.w, f.ino, f.Epoch, from); ok {
 		f.shorten(e, from-e.FileOff)
 		if e.end() > to {
 			f.put(e.from(to))

@@ -105,7 +105,7 @@ func (c *checker) checkAttrs() {
 			s = &extentTotals{}
 		}
 		delete(c.totals, b)
-		if a.Bytes != s.bytes || a.Extents != s.extents {
+		if a.Bytes != s.bytes || a.Extents < s.extents || a.Extents > 0 && s.extents == 0 {
 			c.report("O3: file %d has %d bytes in %d extents, counted %d in %d",
 				ino, a.Bytes, a.Extents, s.bytes, s.extents)
 		}

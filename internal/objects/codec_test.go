@@ -26,6 +26,7 @@ var ops = []Op{
 	Closed{Inos: []ids.Ino{2, 3}},
 	Charge{Quota: 5, Inos: []ids.Ino{2, 3}},
 	Write{Ino: 2, Off: 3},
+	Defragment{Ino: 2, Off: MaxSize, Extents: MaxUnmap, AsOf: 5},
 	WriteMany{Ino: 2, Parts: []Part{{Off: MaxSize, Len: 1}, {Off: 3, Len: MaxSize}}, Quota: 4},
 }
 
@@ -47,7 +48,7 @@ func TestOpsRoundTrip(t *testing.T) {
 			t.Errorf("%T with a trailing byte: %v", op, err)
 		}
 	}
-	for c := codeWrite; c <= codeWriteMany; c++ {
+	for c := codeWrite; c <= codeDefragment; c++ {
 		if !seen[c] {
 			t.Errorf("opcode %d has no test case", c)
 		}
@@ -59,6 +60,7 @@ func TestDecodeRejectsOutOfRange(t *testing.T) {
 	for _, op := range []Op{
 		Write{Ino: 1, Off: -1}, Truncate{Ino: 1, Size: -1}, PunchHole{Ino: 1, Off: math.MinInt64, Len: 1},
 		SetTimes{Ino: 1, Atime: Time{Kind: 3}}, Clone{Len: -5}, Drop{Inos: make([]ids.Ino, MaxBatch+1)},
+		Defragment{Extents: MaxUnmap + 1}, Defragment{AsOf: -1},
 	} {
 		if got, err := Decode(op.Encode()); errs.KindOf(err) != errs.Invalid {
 			t.Errorf("%T: %+v, %v", op, got, err)

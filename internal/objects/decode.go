@@ -58,6 +58,8 @@ func (d *decoder) op() Op {
 		return Touch{Files: codec.List(d.Count(MaxBatch), d.access)}
 	case codeClosed:
 		return Closed{Inos: d.inos()}
+	case codeDefragment:
+		return d.defragment()
 	case codeCharge:
 		return Charge{Quota: ids.Quota(d.Uvarint()), Inos: d.inos()}
 	}

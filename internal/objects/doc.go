@@ -17,7 +17,8 @@
 //	                        extents, epoch; ctime; mtime and atime relative to ctime; quota,
 //	                        if any; Written relative to ctime, unless it equals mtime
 //	'e' inode epoch offset  extent: length, LSN, offset within the log record's data
-//	'g' inode epoch         marks the epoch's extents as garbage; the value is empty
+//	'g' inode epoch         marks the epoch's extents as garbage; the offset that Purge has reached,
+//	                        or empty
 //	'q' quota               bytes charged to the quota
 //	's'                     bytes in all live extents, number of 'g' records
 //
@@ -31,7 +32,14 @@
 // An operation takes time proportional to the number of extents it touches, so emptying or dropping
 // a file with many extents would stall all other operations. Instead, the file's epoch is marked as
 // garbage, and a file that still exists starts the next epoch. While HasGarbage is true, the caller
-// submits Purge operations, each of which deletes a bounded number of extents.
+// submits Purge operations, each of which deletes a bounded number of extents. The index
+// steps over deleted rows until it compacts them, so each Purge resumes where the last one stopped.
+//
+// # Defragmentation
+//
+// Small writes leave small extents. A Finder selects runs of them, and Defragment replaces a run by
+// a copy of its data if none of its rows has changed meanwhile. Earlier timestamps keep the old
+// extents. The attribute record stays as it is, so nothing that watches a file sees a change.
 //
 // # Invariants
 //
@@ -39,11 +47,14 @@
 //	    their timestamps, so replicas have equal Digests.
 //	O2  A file's extents do not overlap. None is empty, is longer than MaxExtent or extends past the
 //	    end of the file.
-//	O3  The byte and extent counts of files, quotas and the shard equal the sums over live extents.
+//	O3  The byte counts of files, quotas and the shard equal the sums over live extents. A file's
+//	    extent count is an upper bound, and exact unless the file has been defragmented.
 //	O4  Later operations never change the result of a read at a timestamp.
 //	O5  A failed operation changes nothing.
 //	O6  Every record decodes. Every extent belongs either to its file's current epoch or to a
 //	    garbage epoch, never both. The count of garbage records is exact.
+//	O7  Defragment changes neither the bytes nor the holes of any file, whatever was applied since
+//	    its data was read, and no record other than the extents of its range.
 //
 // Check verifies O2, O3 and O6 over an entire state.
 package objects

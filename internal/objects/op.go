@@ -13,7 +13,7 @@ const (
 	MaxBatch  = 4096 // inodes in one Drop, Touch, Closed or Charge, parts of a WriteMany
 	MaxPieces = 4096 // extents created by one Clone
 	MaxPurge  = 1024 // extents deleted by one Purge or Drop
-	MaxUnmap  = 1024 // extents deleted by one Truncate, PunchHole, ZeroRange or Clone
+	MaxUnmap  = 1024 // extents deleted by one Truncate, PunchHole, ZeroRange, Clone or Defragment
 	// maxInlineDelete is the largest number of a file's extents that Drop or a Truncate to zero
 	// deletes immediately. Files with more are left to Purge.
 	maxInlineDelete = 64
@@ -24,20 +24,21 @@ const (
 type code byte
 
 const (
-	codeWrite     code = 1
-	codeAppend    code = 2
-	codeTruncate  code = 3
-	codeSetTimes  code = 4
-	codeDrop      code = 5
-	codePunchHole code = 6
-	codeZeroRange code = 7
-	codeAllocate  code = 8
-	codeClone     code = 9
-	codePurge     code = 10
-	codeTouch     code = 11
-	codeClosed    code = 12
-	codeCharge    code = 13
-	codeWriteMany code = 14
+	codeWrite      code = 1
+	codeAppend     code = 2
+	codeTruncate   code = 3
+	codeSetTimes   code = 4
+	codeDrop       code = 5
+	codePunchHole  code = 6
+	codeZeroRange  code = 7
+	codeAllocate   code = 8
+	codeClone      code = 9
+	codePurge      code = 10
+	codeTouch      code = 11
+	codeClosed     code = 12
+	codeCharge     code = 13
+	codeWriteMany  code = 14
+	codeDefragment code = 15
 
 	flagBegin code = 0x80 // set by Begin
 	flagQuota code = 0x40 // the operation ends with a quota

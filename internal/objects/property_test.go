@@ -304,6 +304,8 @@ type run struct {
 	digest  uint64 // digest after the previous operation
 	replica *harness
 	tx      *index.Tx // the replica's open transaction
+
+	delayed []rewrite
 }
 
 func newRun(t *testing.T, seed uint64) *run {
@@ -318,6 +320,7 @@ func (r *run) run() {
 	for range *opsFlag {
 		op, data := r.p.op()
 		r.applyAndCompare(op, data)
+		r.defragmentSometimes()
 		if r.p.rng.IntN(40) == 0 { // enough extents for a new epoch
 			for i := range int64(maxInlineDelete) {
 				r.applyAndCompare(Write{Ino: 1, Off: 10 * i}, []byte("burst"))
@@ -347,12 +350,30 @@ func (r *run) run() {
 	}
 }
 
+// defragmentSometimes reads a run for a later Defragment, or applies one that it has read before. To
+// the oracle that does nothing, whether or not it succeeds (O7).
+func (r *run) defragmentSometimes() {
+	if r.p.coin() {
+		if w, ok := r.readRun(r.p.ino(), r.p.upTo(700), 2+r.p.rng.IntN(6)); ok {
+			r.delayed = append(r.delayed, w)
+		}
+	} else if len(r.delayed) > 0 {
+		w := r.delayed[0]
+		r.delayed = r.delayed[1:]
+		r.applyAndCompare(w.op, w.data)
+	}
+}
+
 // applyAndCompare executes an operation on both replicas and the oracle, and compares them.
 func (r *run) applyAndCompare(op Op, data []byte) {
 	fmt.Fprintf(&r.trace, "%d %T%+v %q\n", r.now+10, op, op, data)
 	kind, body := r.do(op, data)
 	want, wantBody := r.w.apply(op, data, int64(r.now))
-	if _, purge := op.(Purge); !purge && (kind != want || !bytes.Equal(body, wantBody)) {
+	switch op.(type) {
+	case Purge, Defragment: // the oracle has no extents
+		want, wantBody = kind, body
+	}
+	if kind != want || !bytes.Equal(body, wantBody) {
 		r.t.Fatalf("%s%v %x, want %v %x", &r.trace, kind, body, want, wantBody)
 	}
 	before := r.digest

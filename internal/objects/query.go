@@ -3,6 +3,7 @@ package objects
 import (
 	"crypto/sha256"
 	"encoding/binary"
+	"slices"
 
 	"dfs/internal/codec"
 	"dfs/internal/ids"
@@ -41,7 +42,7 @@ func Map(r index.Reader, ino ids.Ino, off, length int64, fn func(Piece) bool) in
 	}
 	m := mapping{at: off, to: off + min(length, a.Size-off), fn: fn}
 	if a.Extents > 0 {
-		m.emitExtents(r, ino, a.Epoch)
+		m.emitExtents(r, ino, &a)
 	}
 	if !m.stopped && m.at < m.to {
 		m.emit(Piece{FileOff: m.at, Len: m.to - m.at, Hole: true})
@@ -49,22 +50,37 @@ func Map(r index.Reader, ino ids.Ino, off, length int64, fn func(Piece) bool) in
 	return m.at - off
 }
 
+// A DataRange asks for len(P) bytes at offset Off in the data of the log record at LSN.
+type DataRange = struct {
+	LSN uint64
+	Off int
+	P   []byte
+}
+
 // Read fills p with a file's contents from offset off and returns the number of bytes, which is
-// less than len(p) only at the end of the file. readData must fill its p from the data of the log
-// record at lsn, starting at byte off. It is not called during a scan of r, so it may block.
-func Read(
-	r index.Reader, ino ids.Ino, off int64, p []byte, readData func(lsn uint64, off int, p []byte) error,
-) (int, error) {
-	pieces := make([]Piece, 0, 16)
+// less than len(p) only at the end of the file. readData must fill all of its ranges, and may
+// reorder them. It is called at most once, and not during a scan of r, so it may block.
+func Read(r index.Reader, ino ids.Ino, off int64, p []byte, readData func([]DataRange) error) (int, error) {
+	var ranges []DataRange
+	var prev Piece
 	n := Map(r, ino, off, int64(len(p)), func(piece Piece) bool {
-		pieces = append(pieces, piece)
+		switch part := p[piece.FileOff-off:][:piece.Len]; {
+		case piece.Hole:
+			clear(part)
+		case len(ranges) > 0 && !prev.Hole && piece.LSN == prev.LSN && piece.Off == prev.Off+prev.Len:
+			last := &ranges[len(ranges)-1]
+			last.P = last.P[:len(last.P)+len(part)]
+		default:
+			if len(ranges) == cap(ranges) { // append grows a long slice too slowly
+				ranges = slices.Grow(ranges, 3*len(ranges))
+			}
+			ranges = append(ranges, DataRange{LSN: piece.LSN, Off: int(piece.Off), P: part})
+		}
+		prev = piece
 		return true
 	})
-	for _, piece := range pieces {
-		part := p[piece.FileOff-off:][:piece.Len]
-		if piece.Hole {
-			clear(part)
-		} else if err := readData(piece.LSN, int(piece.Off), part); err != nil {
+	if len(ranges) > 0 {
+		if err := readData(ranges); err != nil {
 			return 0, err
 		}
 	}
@@ -101,16 +117,41 @@ func (m *mapping) emitExtent(e Extent) bool {
 
 // emitExtents emits all extents in the range. A read that starts at an extent boundary and stays
 // within that extent needs only a point lookup, which the index caches.
-func (m *mapping) emitExtents(r index.Reader, ino ids.Ino, epoch Epoch) {
-	e, ok := extentAt(r, ino, epoch, m.at)
+func (m *mapping) emitExtents(r index.Reader, ino ids.Ino, a *Attr) {
+	if a.Fragmented() && m.followStrides(r, ino, a.Epoch) {
+		return
+	}
+	e, ok := extentAt(r, ino, a.Epoch, m.at)
 	if !ok {
-		e, ok = lastBefore(r, ino, epoch, m.at)
-		ok = ok && e.end() > m.at
+		e, ok = extentAcross(r, ino, a.Epoch, m.at)
 	}
 	if ok && !m.emitExtent(e) || m.at >= m.to {
 		return
 	}
-	scanExtents(r, ino, epoch, m.at, m.to, m.emitExtent)
+	scanExtents(r, ino, a.Epoch, m.at, m.to, m.emitExtent)
+}
+
+// followStrides emits the extents that Defragment has made, and reports whether the mapping is
+// complete. It goes from each to the next by a point lookup, because a scan would step over all
+// that they replaced. It gives up where the extents are small.
+func (m *mapping) followStrides(r index.Reader, ino ids.Ino, epoch Epoch) (done bool) {
+	if e, ok := extentAt(r, ino, epoch, m.at); ok && e.end() >= m.to {
+		m.emitExtent(e)
+		return true
+	}
+	for at, small := m.at-m.at%stride, 0; small < 3; {
+		e, ok := extentAt(r, ino, epoch, at)
+		if !ok {
+			break
+		}
+		if !m.emitExtent(e) || m.at >= m.to {
+			return true
+		}
+		if at, small = e.end(), small+1; e.Len >= largeExtent {
+			small = 0
+		}
+	}
+	return false
 }
 
 // SeekData returns the first offset at or after off that holds data, like SEEK_DATA in lseek(2). ok
@@ -159,15 +200,16 @@ func Charged(r index.Reader, q ids.Quota) int64 {
 // HasGarbage reports whether any extents await Purge.
 func HasGarbage(r index.Reader) bool { return loadCounters(r).garbage > 0 }
 
-// firstGarbage returns the first epoch that awaits Purge.
-func firstGarbage(r index.Reader) (ino ids.Ino, epoch Epoch, ok bool) {
+// firstGarbage returns the first epoch that awaits Purge, and the offset that Purge has reached.
+func firstGarbage(r index.Reader) (ino ids.Ino, epoch Epoch, reached int64, ok bool) {
 	from, to := tableRange(tableGarbage)
-	r.Scan(from, to, func(k, _ []byte) bool {
+	r.Scan(from, to, func(k, v []byte) bool {
 		ino, epoch = parseGarbageKey(k)
+		reached, _ = decodeSize(v) // 0 for an empty value
 		ok = true
 		return false
 	})
-	return ino, epoch, ok
+	return ino, epoch, reached, ok
 }
 
 // freshEpoch returns the initial epoch for a file without attributes. It skips epochs that still
@@ -227,6 +269,17 @@ func lastBefore(r index.Reader, ino ids.Ino, epoch Epoch, off int64) (Extent, bo
 		return Extent{}, false
 	}
 	return mustExtent(k, v), true
+}
+
+// extentAcross returns the extent that begins before off and ends after it. It looks back no
+// further than an extent can reach (O2), because deleted rows cost time too.
+func extentAcross(r index.Reader, ino ids.Ino, epoch Epoch, off int64) (Extent, bool) {
+	k, v, ok := r.Last(ExtentKey(ino, epoch, max(0, off-MaxExtent)), ExtentKey(ino, epoch, off))
+	if !ok {
+		return Extent{}, false
+	}
+	e := mustExtent(k, v)
+	return e, e.end() > off
 }
 
 // scanExtents calls fn for the extents that begin in [from, to).

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/shards"
 	"dfs/shards/group"
 )
 
@@ -52,8 +53,8 @@ type Config struct {
 	Await     func(ready func() bool) // is called before blocking, and may return once ready does
 }
 
-// ReadData fills p from the data of a record in a replica's log; see shards.Node.ReadData.
-type ReadData = func(lsn uint64, off int, p []byte) error
+// ReadData fills ranges from a replica's log; see shards.Node.ReadRanges.
+type ReadData = func([]shards.DataRange) error
 
 func (c Config) withDefaults() Config {
 	c.ImportBytes = cmp.Or(c.ImportBytes, 1<<20)

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/statemachine"
 	"dfs/versionlog/record"
@@ -126,7 +127,9 @@ func (e *export) addRow(ctx context.Context, row group.Row) error {
 // addRecord adds all data of a record, so that the rows which share it do so in the destination
 // too. It returns false if it fails, or if the record is gone because only garbage refers to it.
 func (e *export) addRecord(ctx context.Context, ref statemachine.DataRef) (exists bool, err error) {
-	read := e.router.dataReader(ctx, e.source)
+	read := func(lsn uint64, off int, p []byte) error {
+		return e.router.dataReader(ctx, e.source)([]shards.DataRange{{LSN: lsn, Off: off, P: p}})
+	}
 	size := int(e.source.Engine.DataLen(ref.LSN))
 	if size == 0 { // reading repairs corrupt metadata
 		if err := read(ref.LSN, ref.Off, make([]byte, 1)); err != nil {

@@ -378,12 +378,17 @@ func (r *Router) Query(ctx context.Context, state index.Reader, request, p []byt
 
 func (r *Router) dataReader(ctx context.Context, replica *group.Replica) ReadData {
 	if r.cfg.Await == nil {
-		return func(lsn uint64, off int, p []byte) error { return replica.Engine.ReadData(ctx, lsn, off, p) }
+		return func(ranges []shards.DataRange) error { return replica.Engine.ReadRanges(ctx, ranges) }
 	}
-	return func(lsn uint64, off int, p []byte) error {
-		read := replica.Engine.ReadDataAsync(lsn, off, p)
-		r.await(ctx, read.Ready)
-		return read.Wait(ctx)
+	return func(ranges []shards.DataRange) error {
+		for _, rest := range replica.Engine.ReadNearby(ranges) {
+			read := replica.Engine.ReadDataAsync(rest.LSN, rest.Off, rest.P)
+			r.await(ctx, read.Ready)
+			if err := read.Wait(ctx); err != nil {
+				return err
+			}
+		}
+		return nil
 	}
 }
 

@@ -112,6 +112,14 @@ func (m snapshot) Last(from, to []byte) (key, val []byte, ok bool) {
 
 type writer struct{ snapshot }
 
+func (w writer) Since(key []byte) (hlc.Timestamp, bool) {
+	if _, ok := w.Get(key); !ok {
+		return 0, false
+	}
+	past := w.t.versions[string(key)]
+	return past[len(past)-1].at, true
+}
+
 func (w writer) Put(key, val []byte) { w.set(key, value{at: w.at, bytes: bytes.Clone(val)}) }
 
 func (w writer) Add(key, val []byte) {

@@ -9,6 +9,8 @@
 // namespace learns what to retain from the node's copy of the namespace's retention records
 // (rules.go).
 //
+// The leader of each group defragments the files in its shards (defragment.go).
+//
 // # Invariants
 //
 //	MT1  More than an hour of history expires at once only after the wall clock has been steady for
@@ -17,4 +19,6 @@
 //	     is as old as one of their horizons.
 //	MT3  Under the automatic budget, the history in each group is also limited by that group's own
 //	     free space.
+//	MT4  Defragmentation runs only while every disk of the group has a tenth free, and fills no
+//	     history budget beyond half.
 package maintenance

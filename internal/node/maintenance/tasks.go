@@ -59,6 +59,7 @@ func New(cfg Config) *Tasks {
 	gaugeMethod.Handle(cfg.Router, t.serveGauge)
 	surveyMethod.Handle(cfg.Router, t.serveSurvey)
 	reportMethod.Handle(cfg.Router, t.serveReport)
+	allowanceMethod.Handle(cfg.Router, t.serveAllowance)
 	return t
 }
 
@@ -92,7 +93,9 @@ func (t *Tasks) Attach(r Replica) (run func(ctx context.Context)) {
 	t.gauges.Store(r.Replica, &w.gauge)
 	return func(ctx context.Context) {
 		defer t.gauges.Delete(r.Replica)
-		for _, task := range []func(context.Context){w.runRetention, w.runGauge, w.runBudgets, w.runQuotas, w.runGC} {
+		for _, task := range []func(context.Context){
+			w.runRetention, w.runGauge, w.runBudgets, w.runQuotas, w.runGC, w.runDefragmenter,
+		} {
 			w.background.Go(func() { task(ctx) })
 		}
 		w.logEnforcements(ctx, enforcements)
@@ -108,8 +111,8 @@ func (w *worker) leads() bool { return w.IsLeader() && remote.Owns(w.Replica.Rep
 func (t *Tasks) now() hlc.Timestamp { return hlc.FromTime(t.cfg.Clock()) }
 
 // submit replicates an operation and waits until it is applied.
-func (t *Tasks) submit(ctx context.Context, sub ids.Subgroup, op []byte) (shards.Result, error) {
-	call, err := t.cfg.Router.Background().Submit(ctx, sub, op)
+func (t *Tasks) submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (shards.Result, error) {
+	call, err := t.cfg.Router.Background().Submit(ctx, sub, op, data...)
 	if err != nil {
 		return shards.Result{}, err
 	}

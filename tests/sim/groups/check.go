@@ -133,6 +133,7 @@ func (k *checker) buildModel() {
 	for _, chain := range k.chains {
 		for _, e := range chain[1:] {
 			w := tx.Writer(e.op.sub, e.at)
+			k.checkDefragment(w, e)
 			data := statemachine.DataRef{LSN: uint64(e.op.id), Len: len(e.op.data)}
 			if kind, _ := (fsmachine.Machine{}).Apply(w, e.op.sub, e.at, e.op.op, data); kind != errs.OK {
 				fail("GS5: %v fails in the model: %v", e, kind)
@@ -307,8 +308,10 @@ func (k *checker) checkRead(m *mount, r *read) {
 	}
 }
 
-func (k *checker) readData(lsn uint64, off int, p []byte) error {
-	copy(p, k.operations[lsn].data[off:])
+func (k *checker) readData(ranges []objects.DataRange) error {
+	for _, r := range ranges {
+		copy(r.P, k.operations[r.LSN].data[r.Off:])
+	}
 	return nil
 }
 

@@ -8,7 +8,8 @@
 // A seed determines a run of 3 to 5 nodes and 1 or 2 clients:
 //
 //   - Mounts: pipelined operations on the namespace and on files in both streams, current and
-//     historical reads of rows, directories and file contents, and syncs.
+//     historical reads of rows, directories and file contents, and syncs. In a third of the runs
+//     the nodes also defragment files.
 //   - Layout: groups of 1 to 3 replicas are created and deleted and change their replicas. Subgroups
 //     move out of the root group, onward and back, and some moves are canceled.
 //   - Faults: clock skew, pauses, partitions, broken links, late routes, fences, killed processes,
@@ -76,4 +77,5 @@
 //	     volatile shard loses its state only if its last ready member is killed or closes the object.
 //	GS16 All programs see the same views. Triggers see each update of a member once, and in order.
 //	GS17 No call on an open object fails without a reason, and after the faults all calls finish.
+//	GS18 A Defragment that takes effect carries exactly the bytes that it replaces.
 package groups

@@ -42,12 +42,14 @@ type totals struct {
 	seeds, failed, operations, rejected, lost, reads, syncs int
 	moves, crashes, takeovers, truncations, fencings        int
 	updates, lostUpdates, panics, queries, restores, epochs int
+	defragmented, outrun                                    int
 	simulated                                               time.Duration
 }
 
 func (t *totals) add(s *scenario) {
 	t.seeds, t.operations, t.simulated = t.seeds+1, t.operations+len(s.operations), t.simulated+s.now()
 	t.moves, t.crashes, t.takeovers = t.moves+s.moves, t.crashes+len(s.crashes), t.takeovers+s.takeovers
+	t.defragmented, t.outrun = t.defragmented+s.defragmented, t.outrun+s.outrun
 	t.truncations, t.fencings = t.truncations+s.truncations, t.fencings+s.fencings
 	for _, o := range s.operations {
 		if o.result != nil && !o.result.survived {
@@ -69,10 +71,11 @@ func (t totals) String() string {
 	return fmt.Sprintf("%d seeds, %.1f simulated hours: %d operations (%d rejected, %d lost after their result), "+
 		"%d reads, %d syncs, %d moves, %d crashes, %d takeovers, %d log truncations, %d fenced routers",
 		t.seeds, t.simulated.Hours(), t.operations, t.rejected, t.lost, t.reads, t.syncs,
-		t.moves, t.crashes, t.takeovers, t.truncations, t.fencings)
+		t.moves, t.crashes, t.takeovers, t.truncations, t.fencings) +
+		fmt.Sprintf(", %d defragmentations (%d more refused)", t.defragmented, t.outrun)
 }
 
-// GS1 GS2 GS3 GS4 GS5 GS6 GS7 GS8 GS9: TestSim runs the seeds, with one worker per processor.
+// GS1 GS2 GS3 GS4 GS5 GS6 GS7 GS8 GS9 GS18: TestSim runs the seeds, with one worker per processor.
 func TestSim(t *testing.T) { t.Log(runSeeds(t, newScenario)) }
 
 // GS12 GS13 GS14 GS15 GS16 GS17 OB1 OB3 OB4 OB5 OB7 SS1: TestObjects is TestSim with objects.

@@ -119,6 +119,10 @@ func (w *worker) nextSubgroup() ids.Subgroup {
 }
 
 func (w *worker) act() {
+	if w.s.defragments && w.rng.IntN(3) == 0 {
+		w.defragment()
+		return
+	}
 	switch n := w.rng.IntN(20); {
 	case n < 7:
 		w.write()

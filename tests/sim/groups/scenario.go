@@ -47,6 +47,9 @@ type scenario struct {
 	moves       int       // that are done
 	deletions   int       // of groups
 	fencings    int       // routers that have stopped
+
+	defragments          bool // the nodes defragment files
+	defragmented, outrun int  // calls of Defragment that succeeded, and that met a change
 }
 
 func newScenario(seed uint64) *scenario {
@@ -54,7 +57,8 @@ func newScenario(seed uint64) *scenario {
 	rng := rand.New(rand.NewPCG(seed, 0x6209))
 	s := &scenario{
 		history: newHistory(dataShards + 1), seed: seed, running: map[ids.NodeID]*mount{},
-		duration: pick(rng, 600*ms, 1000*ms, 2000*ms), skew: pick(rng, 0, 5*ms, 100*ms),
+		defragments: seed%3 == 0,
+		duration:    pick(rng, 600*ms, 1000*ms, 2000*ms), skew: pick(rng, 0, 5*ms, 100*ms),
 	}
 	s.thins = rng.IntN(5) == 0
 	s.think = s.duration / pick[time.Duration](rng, 4, 8, 16)
