@@ -223,3 +223,6 @@ func (l *memLog) MetadataBytes(uint64) int64 { return 0 }
 func (l *memLog) Active() uint64 { return 0 }
 
 func (l *memLog) Seal(uint64) error { return nil }
+
+// ReadMany leaves all ranges to ReadData.
+func (l *memLog) ReadMany(ranges []versionlog.DataRange) []versionlog.DataRange { return ranges }
