@@ -10,10 +10,11 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const benchAgeingHelp = `Build an old filesystem with 2 million files, a file with a million versions, a file with a million
-extents, and a directory through which 400,000 files have passed. Build a young one of the same shape
-and a thousandth of the size. Restart and query them in turns, and report the time of each call.
-Then truncate and delete the fragmented file, and report the longest create of another caller.
+const benchAgeingHelp = `Build an old filesystem with 2 million files, a file with a million versions,
+a file with a million extents, and a directory through which 400,000 files have passed. Build a young
+one of the same shape and a thousandth of the size. Restart and query them in turns, and report the
+time of each call. Then truncate and delete the fragmented file, and report the longest create of
+another caller.
 
 Each filesystem is one node without a mount, so the times leave out FUSE and the network, and the
 ratios are higher than a program would see.`

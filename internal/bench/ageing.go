@@ -98,7 +98,8 @@ func (c Ageing) Run(ctx context.Context) (rows []AgeingResult, err error) {
 	}
 	for _, name := range names {
 		young, old := medianBy(times[name][0], time.Duration.Seconds), medianBy(times[name][1], time.Duration.Seconds)
-		rows = append(rows, AgeingResult{Name: name, Young: young, Old: old, Ratio: float64(old) / float64(max(young, 1))})
+		ratio := float64(old) / float64(max(young, 1))
+		rows = append(rows, AgeingResult{Name: name, Young: young, Old: old, Ratio: ratio})
 	}
 	return rows, nil
 }

@@ -171,7 +171,8 @@ func (a *aged) buildExtents(ctx context.Context, n int) (err error) {
 	if a.fragmented, err = a.create(ctx, ids.RootIno, "fragmented", namespace.Regular); err != nil {
 		return err
 	}
-	a.extentTimes, err = a.pipeline(ctx, a.node.DataShard(a.fragmented), n/extentsPerCall, func(i int) (_, data []byte) {
+	sub := a.node.DataShard(a.fragmented)
+	a.extentTimes, err = a.pipeline(ctx, sub, n/extentsPerCall, func(i int) (_, data []byte) {
 		op := objects.WriteMany{Ino: a.fragmented}
 		for k := i * extentsPerCall; k < (i+1)*extentsPerCall; k++ {
 			op.Parts = append(op.Parts, objects.Part{Off: int64(k * extentStride), Len: recordBytes})

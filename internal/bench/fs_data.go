@@ -210,7 +210,9 @@ func randomRead(r *run) error {
 func threeWriters(r *run) error {
 	n := r.scaled(bigSize)
 	return r.time(3*n, func() error {
-		return inParallel(3, func(i int) error { return writeAndSync(filepath.Join(r.dir(i), fmt.Sprint("writer", i+1)), n) })
+		return inParallel(3, func(i int) error {
+			return writeAndSync(filepath.Join(r.dir(i), fmt.Sprint("writer", i+1)), n)
+		})
 	})
 }
 

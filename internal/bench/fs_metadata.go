@@ -62,7 +62,8 @@ func (r *run) timeThreads(fn func(name string) error) error {
 	perThread, each := r.scaled(smallFiles/2), make([]run, threads)
 	err := r.time(threads*perThread, func() error {
 		return inParallel(threads, func(k int) error {
-			return each[k].timeEach(perThread, func(i int) error { return fn(r.smallPath(0, fmt.Sprint("small", k), i)) })
+			set := fmt.Sprint("small", k)
+			return each[k].timeEach(perThread, func(i int) error { return fn(r.smallPath(0, set, i)) })
 		})
 	})
 	for k := range each {

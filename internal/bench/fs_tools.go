@@ -81,7 +81,8 @@ func gitClone(r *run) error {
 	}
 	if _, err := os.Stat(filepath.Join(source, ".git")); err != nil {
 		for _, args := range []string{
-			"init -q", "add -A", "-c user.name=dfs -c user.email=dfs@localhost -c gc.auto=0 commit -qm tree", "repack -qad",
+			"init -q", "add -A", "-c user.name=dfs -c user.email=dfs@localhost -c gc.auto=0 commit -qm tree",
+			"repack -qad",
 		} {
 			if err := tool(source, "git", strings.Fields(args)...); err != nil {
 				return err

@@ -73,7 +73,8 @@ func (c *Cluster) deploy(ctx context.Context, binary string, n *Node) error {
 func (c *Cluster) enrollNode(ctx context.Context, binary string, n *Node) error {
 	cfg := n.Config
 	args := []string{
-		"init", "--cluster", cfg.Cluster, "--shards", strconv.Itoa(cfg.Shards), "--replicas", strconv.Itoa(cfg.Replicas),
+		"init", "--cluster", cfg.Cluster,
+		"--shards", strconv.Itoa(cfg.Shards), "--replicas", strconv.Itoa(cfg.Replicas),
 	}
 	if n.N > 1 {
 		req := control.Request{Command: control.CommandToken, Lifetime: int64(time.Hour / time.Second)}
