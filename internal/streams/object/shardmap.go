@@ -50,24 +50,36 @@ func newView(at streams.Position, members streams.Members, shards, replicas int)
 	if replicas == AllHosts || replicas > len(members) {
 		replicas = len(members)
 	}
-	for shard := range shards {
-		v.Shards = append(v.Shards, rank(v.Hosts, infos, shard)[:replicas])
+	claims := make([][]claim, shards)
+	for shard := range claims {
+		claims[shard] = rank(v.Hosts, infos, shard)
+	}
+	balance(claims, replicas, len(members))
+	v.Shards = make([][]streams.MemberID, shards)
+	for shard := range claims {
+		for _, c := range claims[shard][:replicas] {
+			v.Shards[shard] = append(v.Shards[shard], v.Hosts[c.host])
+		}
 	}
 	return v
 }
 
+// A claim describes one host as a place for one shard.
+type claim struct {
+	host    int // index in View.Hosts
+	node    uint64
+	earlier int // hosts before it on its node
+	away    int // 1 unless its node stores the stream
+	weight  uint64
+}
+
 // rank orders hosts by their claim to a shard. It prefers distinct nodes, then nodes that store the
 // shard's stream, and then follows rendezvous hashing, so that a change of hosts moves few replicas.
-func rank(hosts []streams.MemberID, infos []hostInfo, shard int) []streams.MemberID {
-	type claim struct {
-		host          streams.MemberID
-		earlier, away int // hosts before it on its node; 1 unless the stream is local
-		weight        uint64
-	}
+func rank(hosts []streams.MemberID, infos []hostInfo, shard int) []claim {
 	claims, perNode := make([]claim, len(hosts)), map[uint64]int{}
 	for i, host := range hosts {
 		node := uint64(host.Node)
-		claims[i] = claim{host: host, earlier: perNode[node], weight: mix(node<<32 | uint64(shard))}
+		claims[i] = claim{host: i, node: node, earlier: perNode[node], weight: mix(node<<32 | uint64(shard))}
 		if perNode[node]++; !infos[i].isLocal(shard) {
 			claims[i].away = 1
 		}
@@ -75,11 +87,45 @@ func rank(hosts []streams.MemberID, infos []hostInfo, shard int) []streams.Membe
 	slices.SortFunc(claims, func(a, b claim) int {
 		return cmp.Or(cmp.Compare(a.earlier, b.earlier), cmp.Compare(a.away, b.away), cmp.Compare(a.weight, b.weight))
 	})
-	ranked := make([]streams.MemberID, len(claims))
-	for i, c := range claims {
-		ranked[i] = c.host
+	return claims
+}
+
+// balance evens out the load, where the first claims of each shard are its replicas. Hashing alone
+// fails at that if there are few shards, or several hosts on a node. Each exchange lowers the sum of
+// the squared loads, so the loop ends.
+func balance(shards [][]claim, replicas, hosts int) {
+	load := make([]int, hosts)
+	for _, claims := range shards {
+		for _, c := range claims[:replicas] {
+			load[c.host]++
+		}
 	}
-	return ranked
+	for moved := true; moved; {
+		moved = false
+		for _, claims := range shards {
+			holders, others := claims[:replicas], claims[replicas:]
+			for i, from := range holders {
+				j := slices.IndexFunc(others, func(to claim) bool {
+					return overloaded(load[from.host], load[to.host]) && mayReplace(holders, from, to)
+				})
+				if j >= 0 {
+					load[from.host]--
+					load[others[j].host]++
+					holders[i], others[j], moved = others[j], from, true
+				}
+			}
+		}
+	}
+}
+
+// overloaded reports whether a host with a replicas should give one to a host with b. It tolerates a
+// quarter more, so that a change of hosts moves few replicas of an object with many shards.
+func overloaded(a, b int) bool { return a > b+1+b/4 }
+
+// mayReplace reports whether a replica can move without leaving its stream or sharing a node.
+func mayReplace(holders []claim, from, to claim) bool {
+	return to.node == from.node ||
+		to.away <= from.away && !slices.ContainsFunc(holders, func(c claim) bool { return c.node == to.node })
 }
 
 // ShardFor maps a key to a shard in [0, shards). Programs rely on it never changing.
