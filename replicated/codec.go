@@ -2,13 +2,13 @@ package replicated
 
 import (
 	"bytes"
+	"cmp"
 	"encoding"
 	"fmt"
 	"math"
 	"math/big"
 	"reflect"
 	"strings"
-	"time"
 
 	"github.com/fxamacker/cbor/v2"
 )
@@ -87,12 +87,13 @@ type cborValue interface {
 // checkEncodable fails if CBOR would reject a value of type t or lose a part of it (RP1). path names
 // the value in the error.
 func checkEncodable(t reflect.Type, path string, seen map[reflect.Type]bool) error {
-	pointer := reflect.PointerTo(t)
-	if seen[t] || t == reflect.TypeFor[time.Time]() || t == reflect.TypeFor[big.Int]() ||
-		pointer.Implements(reflect.TypeFor[binaryValue]()) || pointer.Implements(reflect.TypeFor[cborValue]()) {
+	if seen[t] {
 		return nil
 	}
 	seen[t] = true
+	if err := checkEmbedded(t, path); err != nil || encodesItself(t) {
+		return err
+	}
 	switch t.Kind() {
 	case reflect.Interface, reflect.Func, reflect.Chan, reflect.Complex64, reflect.Complex128, reflect.Uintptr,
 		reflect.UnsafePointer:
@@ -107,6 +108,58 @@ func checkEncodable(t reflect.Type, path string, seen map[reflect.Type]bool) err
 	case reflect.Struct:
 		for field := range t.Fields() {
 			if err := checkField(field, path+"."+field.Name, seen); err != nil {
+				return err
+			}
+		}
+		return checkNames(t, path, map[string]string{})
+	}
+	return nil
+}
+
+func encodesItself(t reflect.Type) bool {
+	if t.Kind() != reflect.Pointer {
+		t = reflect.PointerTo(t)
+	}
+	return t == reflect.TypeFor[*big.Int]() ||
+		t.Implements(reflect.TypeFor[binaryValue]()) || t.Implements(reflect.TypeFor[cborValue]())
+}
+
+// checkEmbedded rejects a struct that embeds a type such as time.Time. The struct either inherits
+// methods that encode only that field, or has it flattened, which drops its unexported fields.
+func checkEmbedded(t reflect.Type, path string) error {
+	if t.Kind() != reflect.Struct || t.NumField() == 1 && encodesItself(t) {
+		return nil
+	}
+	for field := range t.Fields() {
+		if field.Anonymous && encodesItself(field.Type) {
+			return fmt.Errorf("%s embeds %v, which encodes itself, so a part would be lost; name the field", path, field.Type)
+		}
+	}
+	return nil
+}
+
+// checkNames fails if two fields of a struct, or of those that it embeds, have one encoded name. taken
+// maps the names to the paths of their fields.
+func checkNames(t reflect.Type, path string, taken map[string]string) error {
+	for field := range t.Fields() {
+		tag := cmp.Or(field.Tag.Get("cbor"), field.Tag.Get("json"))
+		if tag == "-" || field.Name == "_" {
+			continue
+		}
+		name, _, _ := strings.Cut(tag, ",")
+		inner, here := field.Type, path+"."+field.Name
+		if inner.Kind() == reflect.Pointer {
+			inner = inner.Elem()
+		}
+		flattened := field.Anonymous && name == "" && inner.Kind() == reflect.Struct
+		if name = cmp.Or(name, field.Name); flattened {
+			name = "embedded " + inner.String() // which also ends a cycle
+		}
+		if other, ok := taken[name]; ok {
+			return fmt.Errorf("%s and %s have the same name, so one would be lost; give it a cbor tag", other, here)
+		}
+		if taken[name] = here; flattened {
+			if err := checkNames(inner, here, taken); err != nil {
 				return err
 			}
 		}

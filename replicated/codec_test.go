@@ -3,6 +3,7 @@ package replicated
 import (
 	"bytes"
 	"math"
+	"math/big"
 	"net/netip"
 	"reflect"
 	"strings"
@@ -50,6 +51,8 @@ func TestValuesSurviveEncoding(t *testing.T) {
 	})
 	roundTrip(t, []byte("bytes"))
 	roundTrip(t, struct{}{})
+	roundTrip(t, struct{ time.Time }{time.Unix(1e9, 1).UTC()})
+	roundTrip(t, struct{ N *big.Int }{big.NewInt(7)})
 	roundTrip(t, netip.MustParseAddr("10.0.0.1"))
 	roundTrip(t, (*awkward)(nil))
 }
@@ -63,6 +66,14 @@ func TestLossyTypesAreRejected(t *testing.T) {
 		"[key].n is not exported":   checkType[map[private]int](),
 		".Values has the type":      checkType[struct{ Values []any }](),
 		"has the type func()":       checkType[*func()](),
+		"embeds time.Time": checkType[struct {
+			time.Time
+			Value int
+		}](),
+		"have the same name": checkType[struct {
+			embeddedPart
+			Inner int
+		}](),
 		"would be lost because": checkType[struct {
 			N int `json:"-"`
 		}](),

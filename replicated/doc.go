@@ -30,9 +30,9 @@
 //
 // Arguments, replies and snapshots are encoded as CBOR (RFC 8949), so fields may be added to a
 // struct later. Types that implement [encoding.BinaryMarshaler] and [encoding.BinaryUnmarshaler]
-// encode themselves. [Open] rejects types that would lose something: those with interfaces, or with
-// unexported fields that are not tagged `cbor:"-"`. A state with such fields, with shared pointers,
-// or of a large size should implement [Snapshotter].
+// encode themselves. [Open] rejects types that would lose something: those with interfaces, with
+// shadowed fields, or with unexported fields that are not tagged `cbor:"-"`. A state with such fields,
+// with shared pointers, or of a large size should implement [Snapshotter].
 //
 // # Failures
 //
