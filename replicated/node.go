@@ -24,7 +24,8 @@ type Config struct {
 	// --data, and dfs node can run it in place of the program.
 	Dir string
 	// Listen is the host:port on which the node accepts other nodes, with mutual TLS. A node that was
-	// created without it cannot become part of a cluster.
+	// created without it cannot become part of a cluster. With the port 0, a new node picks a free
+	// one, and keeps it when it restarts.
 	Listen string
 	// Advertise is the host:port that other nodes dial, if that differs from Listen.
 	Advertise string

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"net"
+	"strings"
 
 	"dfs/internal/errs"
 	"dfs/internal/identity"
@@ -41,6 +43,9 @@ func (c *Config) prepare(ctx context.Context) (_ config.Config, restart bool, er
 	fresh := config.Config{Cluster: c.Cluster, Replicas: c.Replicas}
 	if c.override(&fresh); c.Listen == "" {
 		return fresh, false, nil
+	}
+	if fresh.Listen, err = choosePort(c.Listen); err != nil {
+		return fresh, false, err
 	}
 	if err := fresh.Validate(); err != nil {
 		return fresh, false, err
@@ -100,6 +105,27 @@ func (c *Config) check(id *datadir.Identity) error {
 // override copies the settings that may change from one start to the next.
 func (c *Config) override(to *config.Config) {
 	to.Data, to.Mount = c.Dir, ""
-	to.Listen, to.Advertise = cmp.Or(c.Listen, to.Listen), cmp.Or(c.Advertise, to.Advertise)
+	to.Listen, to.Advertise = cmp.Or(keepPort(c.Listen, to.Listen), to.Listen), cmp.Or(c.Advertise, to.Advertise)
 	to.Zone, to.Fabric, to.Metrics = cmp.Or(c.Zone, to.Zone), cmp.Or(c.Fabric, to.Fabric), cmp.Or(c.Metrics, to.Metrics)
+}
+
+// choosePort replaces the port 0 in an address with a free one.
+func choosePort(address string) (string, error) {
+	if !strings.HasSuffix(address, ":0") {
+		return address, nil
+	}
+	probe, err := net.Listen("tcp", address)
+	if err != nil {
+		return "", errs.Wrap(errs.Invalid, err, "Config.Listen")
+	}
+	return keepPort(address, probe.Addr().String()), probe.Close()
+}
+
+// keepPort replaces the port 0 in an address with the port of chosen, if that has one.
+func keepPort(address, chosen string) string {
+	host, anyPort := strings.CutSuffix(address, ":0")
+	if _, port, err := net.SplitHostPort(chosen); anyPort && err == nil {
+		return host + ":" + port
+	}
+	return address
 }

@@ -89,6 +89,20 @@ func TestCluster(t *testing.T) {
 }
 
 // EM1
+func TestAnyPort(t *testing.T) {
+	c := Config{Dir: t.TempDir(), Listen: "127.0.0.1:0"}
+	first := start(t, c)
+	token, err := Token(t.Context(), first.Dir)
+	must(t, err)
+	start(t, Config{Dir: t.TempDir(), Listen: c.Listen, Token: token})
+	before, _, err := (&Config{Dir: c.Dir}).load()
+	must(t, err)
+	if after, _, err := c.load(); err != nil || after.Listen != before.Listen || after.Listen == c.Listen {
+		t.Errorf("the node has listened on %s, and would restart on %s, %v", before.Listen, after.Listen, err)
+	}
+}
+
+// EM1
 func TestBadConfig(t *testing.T) {
 	alone, member := start(t, Config{Dir: t.TempDir()}), start(t, Config{Dir: t.TempDir(), Listen: testenv.FreeAddress(t)})
 	other := Config{Dir: t.TempDir(), Listen: testenv.FreeAddress(t)}
