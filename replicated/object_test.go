@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -21,7 +22,7 @@ func TestCluster(t *testing.T) {
 	for name, test := range map[string]func(*fixture){
 		"order": testOrder, "client": testClient, "history": testHistory, "trim": testTrim, "cut": testCut,
 		"panic": testPanic, "triggers": testTriggers, "handover": testHandover, "upgrade": testUpgrade,
-		"slow": testSlowReplica, "errors": testErrors, "delete": testDelete,
+		"slow": testSlowReplica, "errors": testErrors, "delete": testDelete, "panics": testManyPanics,
 	} {
 		for _, volatile := range []bool{false, true} {
 			name := name + map[bool]string{true: "-volatile"}[volatile]
@@ -119,6 +120,7 @@ func testClient(f *fixture) {
 
 // OB1: every version is readable, across snapshots and within batches, in any order.
 func testHistory(f *fixture) {
+	early := time.Now()
 	host := f.open(0, replicated.Options{SnapshotBytes: 2000}).Shard(0)
 	client := f.open(1, replicated.Options{Client: true}).Shard(0)
 	var all []string
@@ -144,7 +146,10 @@ func testHistory(f *fixture) {
 	wantLines(f.T, "before the first update", ok(lines.At(f.ctx, host, stamps[0].Time.Add(-1), none)))
 	wantError(f.T, "version", errOf(lines.AtVersion(f.ctx, client, 1000, none)), replicated.ErrFuture)
 	wantError(f.T, "time", errOf(lines.At(f.ctx, client, time.Now().Add(time.Hour), none)), replicated.ErrFuture)
-	wantError(f.T, "zero time", errOf(lines.At(f.ctx, client, time.Time{}, none)), replicated.ErrGone)
+	for _, at := range []time.Time{{}, time.Unix(0, 1), early} {
+		wantError(f.T, "before the object", errOf(lines.At(f.ctx, host, at, none)), replicated.ErrGone)
+		wantError(f.T, "before the object", errOf(lines.At(f.ctx, client, at, none)), replicated.ErrGone)
+	}
 }
 
 // History is discarded by size and on request, and a new replica starts from a snapshot.
@@ -223,6 +228,29 @@ func testPanic(f *fixture) {
 		f.Errorf("the query that panics: %v", err)
 	}
 	wantError(f.T, "method's error", errOf(write.Call(f.ctx, s, "")), errEmptyLine)
+}
+
+// OB1: the panics of a batch share one replay of the history.
+func testManyPanics(f *fixture) {
+	var replays atomic.Int64
+	held, typ := make(chan struct{}), replicated.NewType[journal]("journal")
+	write := replicated.NewUpdate(typ, "write", func(j *journal, at replicated.Stamp, line string) (int, error) {
+		if line == "first" {
+			replays.Add(1)
+			<-held // the sender meanwhile collects the others in one batch
+		}
+		return writeLine(j, at, line)
+	})
+	s := f.openAs(typ, 0, replicated.Options{}).Shard(0)
+	ok(ok(write.Send(f.ctx, s, "first")).Delivered(f.ctx))
+	for range 50 {
+		ok(write.Send(f.ctx, s, "kept"))
+		ok(write.Send(f.ctx, s, "panic"))
+	}
+	close(held)
+	if n := ok(write.Call(f.ctx, s, "last")); n != 52 || replays.Load() != 2 {
+		f.Errorf("there are %d lines, and the first was executed %d times", n, replays.Load())
+	}
 }
 
 // OB5: triggers begin at the join, skip failed updates, may call the object, and survive a panic.

@@ -39,7 +39,7 @@ func (q *Query[T, A, R]) On(ctx context.Context, s Shard[T], host Host, arg A) (
 
 // At reads the state after all updates whose [Stamp] is at or before t. It waits until no other can be
 // added or lost, so the answer never changes. It fails with [ErrFuture], and with [ErrGone] if t is no
-// longer retained.
+// longer retained or precedes the creation of the object.
 //
 // Unless nothing has changed since t, the replica loads the last snapshot before t and replays the
 // updates after it. It keeps the result, so a series of queries at ascending times costs one replay.

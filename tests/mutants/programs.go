@@ -35,8 +35,7 @@ var programs = []mutant{
 
 	// Replicas (OB1 to OB7).
 	one("a panic leaves its trace in the state", objects, "internal/streams/object/replica.go",
-		"r.rebuild(r.ctx, s, nil, limit{e.Prev.Version, e.Prev.Time}, e.Prev)",
-		"newMachine(m.typ, m.shard, m.state, e.Prev), error(nil)"),
+		"r.undo(s, e, before)", "newMachine(m.typ, m.shard, m.state, e.Prev), before, error(nil)"),
 	one("a new replica of a volatile shard starts empty", objects, "internal/streams/object/load.go",
 		"	case founder:", "	case true:"),
 	{"a replica leaves before its successors are ready", objects, []edit{

@@ -1,6 +1,7 @@
 package object
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"log/slog"
@@ -229,6 +230,7 @@ func (r *replica) execute(s session.Session, e *streams.Entry, joined hlc.Timest
 // executeWhole runs an entry on the live state and returns its replies. If an update panics, it
 // rebuilds the state from before the entry, and runs the entry again without that update (OB1).
 func (r *replica) executeWhole(s session.Session, e *streams.Entry) ([]byte, error) {
+	var before []byte
 	for m := r.live; ; {
 		r.state.Lock()
 		replies, err := m.execute(e, e.Version, r.panics.lookup(e.Time), r.scratch[:0])
@@ -248,13 +250,30 @@ func (r *replica) executeWhole(s session.Session, e *streams.Entry) ([]byte, err
 		r.mu.Lock()
 		r.urgent = true
 		r.mu.Unlock()
-		if m, err = r.rebuild(r.ctx, s, nil, limit{e.Prev.Version, e.Prev.Time}, e.Prev); err != nil {
+		if m, before, err = r.undo(s, e, before); err != nil {
 			return nil, err
 		}
-		if m.at != e.Prev {
-			return nil, errs.New(errs.Stale, "a crash has lost version %d", e.Prev.Version)
-		}
 	}
+}
+
+// undo returns the state from before an entry, and its snapshot if it can be encoded. The caller passes
+// that to the next undo of the same entry, so that many panics in a batch cost only one replay.
+func (r *replica) undo(s session.Session, e *streams.Entry, snapshot []byte) (*machine, []byte, error) {
+	if snapshot != nil {
+		m, err := restore(r.object.typ, r.shard.index, bytes.NewReader(snapshot), e.Prev)
+		return m, snapshot, err
+	}
+	m, err := r.rebuild(r.ctx, s, nil, limit{e.Prev.Version, e.Prev.Time}, e.Prev)
+	if err != nil {
+		return nil, nil, err
+	}
+	if m.at != e.Prev {
+		return nil, nil, errs.New(errs.Stale, "a crash has lost version %d", e.Prev.Version)
+	}
+	if e.Version-e.Prev.Version > 1 {
+		snapshot, _ = m.snapshot(0) // maintain reports the error
+	}
+	return m, snapshot, nil
 }
 
 // trigger queues the deliveries of a batch for the application (OB5).

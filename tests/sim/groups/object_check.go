@@ -32,16 +32,18 @@ type step struct {
 // An objectChecker compares the history of the programs with the final state of the streams.
 type objectChecker struct {
 	*world
-	chains map[streams.ID]*chain
+	chains  map[streams.ID]*chain
+	created map[string]hlc.Timestamp // of the last stream of each object
 }
 
 func (k *checker) checkObjects() {
-	c := &objectChecker{world: k.world, chains: map[streams.ID]*chain{}}
+	c := &objectChecker{world: k.world, chains: map[streams.ID]*chain{}, created: map[string]hlc.Timestamp{}}
 	var all []*chain
 	for _, spec := range c.objects {
 		for shard := range spec.Shards {
 			id := streamOf(spec.name, shard)
 			c.chains[id] = c.findChain(k, id)
+			c.created[spec.name] = c.chains[id].state.Created
 			all = append(all, c.chains[id])
 		}
 	}
@@ -287,7 +289,7 @@ func (c *objectChecker) checkQuery(q *query) {
 		}
 	}
 	switch {
-	case q.kind == errs.BeforeBeginning && *q.Time < ch.state.Created:
+	case q.kind == errs.BeforeBeginning && *q.Time < c.created[q.stream.Name]:
 	case q.Time != nil:
 		version := sort.Search(len(ch.steps), func(v int) bool { return ch.steps[v].Time > *q.Time })
 		c.checkPast(q, ch, uint64(max(0, version-1)))
