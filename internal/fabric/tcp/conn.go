@@ -57,12 +57,37 @@ type conn struct {
 // closes base, because closing a TLS connection writes to it and may block.
 type transport struct {
 	nc, base net.Conn
-	sock     *socket // replaces nc and base if the socket is not wrapped
+	wire     *wire // between nc and base, if nc wraps a socket
+
+	// These replace nc and base if that is a socket.
+	sock    *socket
+	secured *secured // nil for a plain socket
+}
+
+// write sends as much of b as sock takes without blocking, or all of b if wait is set. It reports
+// whether all of b has been sent.
+func (l *transport) write(b *batch, wait bool) (done bool, err error) {
+	if l.secured != nil {
+		return l.secured.write(b, wait)
+	}
+	err = l.sock.write(b, wait)
+	return err == nil && b.done(), err
+}
+
+// read passes the input that sock has to d; see socket.read.
+func (l *transport) read(d *decoder, buf []byte) (n int, drained bool, err error) {
+	if l.secured != nil {
+		return l.secured.read(d, buf)
+	}
+	return l.sock.read(d, buf)
 }
 
 // newConn takes ownership of l. The caller must call free once reading has stopped.
 func newConn(p *peer, l transport) *conn {
-	if s := detach(l.nc, p.f.cfg.DeadAfter); s != nil {
+	switch s := detach(l.base, p.f.cfg.DeadAfter); {
+	case s != nil && l.wire != nil:
+		l = transport{sock: s, secured: newSecured(l.nc, l.wire, s)}
+	case s != nil:
 		l = transport{sock: s}
 	}
 	return &conn{
@@ -113,21 +138,20 @@ func (c *conn) readLoop() error {
 		}
 		return n, n < maxTLSRecord, err
 	}
-	switch {
-	case c.sock != nil && !f.cfg.MessageMayBlock:
-		return f.pollerOf(c.p.id).read(c, d, buf)
-	case c.sock != nil:
-		next = func() (int, bool, error) {
-			c.sock.await(unix.POLLIN, -1)
-			return c.sock.read(d, buf)
-		}
+	if c.sock != nil {
+		next = func() (int, bool, error) { return c.read(d, buf) }
 	}
-	for {
+	for { // the first read also takes what TLS has buffered during the handshake
 		n, drained, err := next()
 		c.countReceived(n)
 		f.notify(d.takeLanded(), drained)
-		if err != nil {
+		switch {
+		case err != nil:
 			return err
+		case c.sock != nil && f.cfg.MessageMayBlock:
+			c.sock.await(unix.POLLIN, -1)
+		case c.sock != nil:
+			return f.pollerOf(c.p.id).read(c, d, buf)
 		}
 	}
 }
@@ -154,7 +178,7 @@ func (c *conn) writeLoop() {
 		for more := true; more; {
 			var err error
 			if c.sock != nil {
-				err = c.sock.write(c.cur, true)
+				_, err = c.write(c.cur, true)
 			} else {
 				err = writePieces(out, c.cur)
 			}
@@ -259,8 +283,10 @@ func (c *conn) acquireTokenLocked() bool {
 // goroutine. The caller holds the token.
 func (c *conn) flush() {
 	// Closing the socket may block, so errors are left for the writer goroutine to hit again.
-	if c.sock != nil && c.recordTimeout(c.sock.write(c.cur, false)) == nil && c.cur.done() && !c.finishBatch() {
-		return
+	if c.sock != nil {
+		if done, err := c.write(c.cur, false); c.recordTimeout(err) == nil && done && !c.finishBatch() {
+			return
+		}
 	}
 	c.kick <- struct{}{} // cannot block: there is only one token
 }

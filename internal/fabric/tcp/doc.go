@@ -39,8 +39,8 @@
 //
 // For TLS, Config.Secure wraps a connection before anything is sent, and Config.Identify returns
 // the peer's authenticated ID. Config.Divert hands connections to other protocols, so that a node
-// needs only one port. A wrapped connection has no non-blocking write, so only its writer goroutine
-// writes to it.
+// needs only one port. After the handshake, TLS only encrypts and decrypts, and the socket below it is
+// used like a plain one. Its wrapper must therefore survive a read that fails with a temporary error.
 //
 // Invariants
 //

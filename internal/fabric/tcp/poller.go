@@ -16,7 +16,7 @@ import (
 // pollerCount returns the number of pollers per Fabric. Each occupies an OS thread.
 func pollerCount() int { return max(1, min(4, runtime.NumCPU()/4)) }
 
-// poller reads several raw sockets on one goroutine. It notifies the owner once for all sockets
+// poller reads several sockets on one goroutine. It notifies the owner once for all sockets
 // that are ready together.
 type poller struct {
 	f             *Fabric
@@ -184,7 +184,7 @@ func (p *poller) park(events []unix.EpollEvent) (n int, err error) {
 // readOnce reads from r once. It reports whether a write completed and whether the socket is
 // drained.
 func (p *poller) readOnce(r *polledConn) (landed, drained bool) {
-	n, drained, err := r.c.sock.read(r.d, r.buf)
+	n, drained, err := r.c.read(r.d, r.buf)
 	r.c.countReceived(n)
 	if err != nil {
 		_ = unix.EpollCtl(p.epoll, unix.EPOLL_CTL_DEL, r.c.sock.fd, nil)

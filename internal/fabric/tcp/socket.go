@@ -34,8 +34,8 @@ type socket struct {
 	iov [maxIovecs]unix.Iovec // scratch space for write, which never runs concurrently (K1)
 }
 
-// detach takes over the socket of nc and closes nc. If nc is wrapped, for example in TLS, it
-// returns nil and leaves nc untouched.
+// detach takes over the socket of nc and closes nc. If nc has none, it returns nil and leaves nc
+// untouched.
 func detach(nc net.Conn, deadAfter time.Duration) *socket {
 	rc := rawConn(nc)
 	if rc == nil {
@@ -132,6 +132,33 @@ func (s *socket) read(d *decoder, buf []byte) (n int, drained bool, err error) {
 	return direct + n, drained, d.consume(buf[:n])
 }
 
+// readInto performs one non-blocking read. It returns 0 if no input is pending.
+func (s *socket) readInto(p []byte) (int, error) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if s.closed {
+		return 0, net.ErrClosed
+	}
+	iov := unix.Iovec{Base: unsafe.SliceData(p)}
+	iov.SetLen(len(p))
+	return s.readv([]unix.Iovec{iov})
+}
+
+// readv is a non-blocking readv(2). It returns 0 if no input is pending. The caller holds s.mu.
+func (s *socket) readv(iov []unix.Iovec) (int, error) {
+	got, _, errno := syscall.RawSyscall(unix.SYS_READV, uintptr(s.fd), uintptr(unsafe.Pointer(&iov[0])), uintptr(len(iov)))
+	switch {
+	case errno == syscall.EINTR || errno == syscall.EAGAIN:
+		return 0, nil
+	case errno != 0:
+		return 0, os.NewSyscallError("readv", errno)
+	case got == 0:
+		return 0, io.EOF
+	}
+	raceAcquire()
+	return int(got), nil
+}
+
 // receive performs one non-blocking readv under the registry's lock (K3). It returns the number of
 // bytes read into a region (direct) and into buf (n).
 func (s *socket) receive(d *decoder, buf []byte) (direct, n int, drained bool, err error) {
@@ -159,19 +186,13 @@ func (s *socket) receive(d *decoder, buf []byte) (direct, n int, drained bool, e
 		iov[k].SetLen(len(buf))
 		k++
 	}
-	got, _, errno := syscall.RawSyscall(unix.SYS_READV, uintptr(s.fd), uintptr(unsafe.Pointer(&iov[0])), uintptr(k))
-	switch {
-	case errno == syscall.EINTR || errno == syscall.EAGAIN:
-		return 0, 0, true, nil
-	case errno != 0:
-		return 0, 0, false, os.NewSyscallError("readv", errno)
-	case got == 0:
-		return 0, 0, false, io.EOF
+	got, err := s.readv(iov[:k])
+	if got == 0 {
+		return 0, 0, err == nil, err
 	}
-	raceAcquire()
 	drained = uint64(got) < uint64(iov[0].Len)+uint64(iov[1].Len)
-	direct = min(int(got), len(mem))
+	direct = min(got, len(mem))
 	raceWrites(mem[:direct])
 	d.advance(direct)
-	return direct, int(got) - direct, drained, nil
+	return direct, got - direct, drained, nil
 }

@@ -231,7 +231,14 @@ func (f *Fabric) establish(
 	setSocketOptions(nc, f.cfg.DeadAfter)
 	l, err := transport{nc: nc, base: nc}, error(nil)
 	if f.cfg.Secure != nil {
-		if l.nc, err = f.cfg.Secure(ctx, nc, peer); err != nil {
+		if rawConn(nc) != nil {
+			l.wire = &wire{Conn: nc}
+			l.nc = l.wire
+		}
+		below := l.nc
+		if l.nc, err = f.cfg.Secure(ctx, below, peer); err == nil && l.nc == below { // not secured after all
+			l = transport{nc: nc, base: nc}
+		} else if err != nil {
 			if refusedByTLS(err) {
 				err = errs.Wrap(errs.AccessDenied, err,
 					"the remote end does not accept this node's certificate; see its log")
