@@ -145,10 +145,25 @@ func TestBadPrograms(t *testing.T) {
 	if err := start(Config{State: strings.NewReader("\x0264")}); err == nil {
 		t.Error("started from a truncated state")
 	}
-	p.path, p.profile = static, generic{static, "idle"} // as if the file had been replaced after Inspect
+	p.path, p.profile = static, generic{static, "idle"} // as if Inspect had missed that it is static
+	p.file, _ = os.Open(static)
 	if err := start(Config{Timeout: 50 * time.Millisecond}); !strings.Contains(fmt.Sprint(err), "did not report in") {
 		t.Errorf("without the library: got %v", err)
 	}
+}
+
+// IP1: an upgrade of the server's package does not change the program of a copy that is running.
+func TestReplacedExecutable(t *testing.T) {
+	code, err := os.ReadFile(inspect(t, "redis-server").path)
+	path := filepath.Join(t.TempDir(), "redis-server")
+	if err := errors.Join(err, os.WriteFile(path, code, 0o700)); err != nil {
+		t.Fatal(err)
+	}
+	p := inspect(t, path)
+	if err := errors.Join(os.Remove(path), os.Symlink("/bin/false", path)); err != nil {
+		t.Fatal(err)
+	}
+	launch(t, Config{Program: p}).want(1, "PING", "+PONG")
 }
 
 func TestIdentity(t *testing.T) {

@@ -26,6 +26,9 @@ func query(format string, args ...any) string { return packet(0, "\x03"+fmt.Spri
 var login = packet(1, "\x00\x82\x00\x00\x00\x00\x00\x01\x08"+strings.Repeat("\x00", 23)+"app\x00\x00")
 
 func transaction(intn func(int) int) string {
+	if intn(8) == 0 {
+		return query("SHOW TABLE STATUS FROM d") // with the times of files
+	}
 	first := intn(2) // opposite orders cause deadlocks
 	return query("BEGIN") + query("UPDATE d.c SET v = (v*31 + %d) %% 1000003 WHERE id = %d", intn(99), first) +
 		query("INSERT INTO d.t (x) VALUES (CONCAT(RAND(), UUID(), NOW(6), HEX(RANDOM_BYTES(4))))") +
@@ -75,6 +78,10 @@ INSERT IGNORE INTO d.c VALUES (0, 1), (1, 1);
 	}
 	if before, after := contents(r), contents(r.restart()); before != after || !strings.Contains(before, "rows:1") {
 		t.Errorf("before the restart %q, after it %q", before, after)
+	}
+	created := r.ask(1, query("SELECT CREATE_TIME FROM information_schema.TABLES WHERE TABLE_SCHEMA = 'd'"))
+	if !strings.Contains(created, time.Unix(0, epoch).UTC().Format(time.DateTime)) {
+		t.Errorf("the time of a table is not that of the order: %q", created)
 	}
 	playEqually(t, p, r.save(), r.now, w[:20])
 }

@@ -36,7 +36,7 @@ func startProcess(cfg *Config, argv []string) (*process, error) {
 	defer closeAll(inherited...)
 	if err == nil {
 		p.cmd = &exec.Cmd{
-			Path:        cfg.Program.path,
+			Path:        cfg.Program.executable(),
 			Args:        argv,
 			Dir:         cfg.Dir,
 			Env:         append(environment(), "LD_PRELOAD="+cfg.Program.preload()),

@@ -32,12 +32,13 @@ type Program struct {
 	Identity Identity
 
 	path     string
+	file     *os.File // the executable that was identified
 	maxFiles uint64
 	profile  profile
 
 	// strict is for a server that takes entropy from the addresses of its globals and its heap, and
 	// from the processor's cycle counter. It disables address space layout randomization, and has
-	// the library emulate the counter.
+	// the library emulate the counter and the times of files.
 	strict bool
 }
 
@@ -77,6 +78,9 @@ func Inspect(argv []string) (*Program, error) {
 		return nil, err
 	}
 	p := &Program{path: path, Identity: Identity{"shim": sourceSum(), "arguments": quoteAll(argv[1:])}}
+	if p.file, err = os.Open(path); err != nil {
+		return nil, err
+	}
 	if err := p.limitFiles(); err != nil {
 		return nil, err
 	}
@@ -109,6 +113,16 @@ func (p *Program) chooseProfile(args []string) (err error) {
 	}
 	p.Identity["profile"] = p.Profile
 	return err
+}
+
+// executable returns a path of the file that was identified, even if an upgrade of the server's
+// package has replaced or removed it since.
+func (p *Program) executable() string {
+	identified, _ := p.file.Stat()
+	if current, _ := os.Stat(p.path); os.SameFile(identified, current) {
+		return p.path
+	}
+	return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), p.file.Fd())
 }
 
 // limitFiles chooses the limit on open files. Servers size tables by it, so copies must agree.
@@ -172,9 +186,9 @@ func checkExecutable(path string) (string, error) {
 
 // environment returns the server's environment, which is the same at all copies.
 func environment() []string {
-	// jemalloc draws the offsets of large objects, and when to read the clock and return memory,
-	// from a generator that it seeds with an address.
-	const jemalloc = "MALLOC_CONF=dirty_decay_ms:-1,cache_oblivious:false"
+	// jemalloc draws when to read the clock and return memory from a generator that it seeds with
+	// an address.
+	const jemalloc = "MALLOC_CONF=dirty_decay_ms:-1"
 	env := []string{
 		"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "TZ=UTC", "LC_ALL=C", jemalloc, "JE_" + jemalloc,
 		"MALLOC_ARENA_MAX=1", // the C library maps further arenas at addresses of the kernel's choice

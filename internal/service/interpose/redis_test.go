@@ -163,6 +163,15 @@ func TestRedisRestartsWithOtherOptions(t *testing.T) {
 		"$1 v +OK *2 $2 hz $2 10 *2 $7 timeout $3 800")
 }
 
+// The settings that dfs adds cause no complaints in the server's log.
+func TestRedisAcceptsEnvironment(t *testing.T) {
+	var log bytes.Buffer
+	launch(t, Config{Program: inspect(t, "redis-server"), Log: &log}).Close()
+	if text := log.String(); strings.Contains(text, "<jemalloc>") || !strings.Contains(text, "Ready to accept") {
+		t.Errorf("the log is:\n%s", text)
+	}
+}
+
 // IP3
 func TestLargeValuesAndManyConnections(t *testing.T) {
 	r := startRedis(t)

@@ -204,8 +204,10 @@ void start(void)
 	random_start(hello.seed);
 	process_start(hello.max_files);
 	thread_start();
-	if (hello.strict)
+	if (hello.strict) {
 		trap_cycle_counter();
+		freeze_file_times();
+	}
 	emit(REC_HELLO, 0, NULL, 0, 0);
 	flush();
 }

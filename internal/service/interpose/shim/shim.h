@@ -113,6 +113,10 @@ void random_fill(void *buffer, size_t size);
 
 void trap_cycle_counter(void);
 
+// stat.c
+
+void freeze_file_times(void);
+
 // process.c
 
 #define MAX_FILES 65536
