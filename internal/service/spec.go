@@ -224,7 +224,8 @@ func lockDir(data, name string) (*os.File, error) {
 		dir, err = os.Open(path)
 	}
 	if err != nil {
-		return nil, errs.Wrap(errs.IO, err, "create the directory of service %s", name)
+		return nil, hint.Add(errs.Wrap(errs.IO, err, "create the directory of service %s", name),
+			"run as the node's user, and check that this user owns %s", filepath.Join(data, "services"))
 	}
 	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		dir.Close()

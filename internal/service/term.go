@@ -359,7 +359,7 @@ func (t *term) handle(effect order.Effect) error {
 func (t *term) check() error {
 	m := t.machine
 	answerErr := t.answer() // before the digest, which may take long but must not be left out
-	if m.core.OutputDiffers() && !m.warned && t.stage == serving {
+	if m.core.OutputDiffers() && t.program.CanDigest() && !m.warned && t.stage == serving {
 		m.warned = true
 		t.log.Warn("the copies have sent different replies; that is harmless for statistics such as memory usage")
 	}
