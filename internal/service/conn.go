@@ -6,6 +6,7 @@ import (
 	"os"
 	"time"
 
+	"dfs/internal/sched"
 	"dfs/internal/service/order"
 
 	"golang.org/x/sys/unix"
@@ -83,7 +84,7 @@ func (f *front) flush() {
 func (f *front) write(c *conn) {
 	rest := c.staged
 	if c.writer == nil && len(rest) > 0 {
-		n, err := unix.Write(c.fd, rest)
+		n, err := sched.Write(c.fd, rest)
 		if err != nil && err != unix.EAGAIN && err != unix.EINTR {
 			f.drop(c)
 			return

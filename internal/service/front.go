@@ -8,9 +8,11 @@ import (
 	"os"
 	"sync"
 	"time"
+	"unsafe"
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
+	"dfs/internal/sched"
 	"dfs/internal/service/order"
 
 	"golang.org/x/sys/unix"
@@ -21,6 +23,10 @@ const (
 	maxBatch  = 1 << 20   // bytes that one batch reads
 	maxRead   = 256 << 10 // bytes that one batch reads from one socket
 	maxAccept = 256       // connections that one batch opens
+
+	// After a batch from minGather sockets, the next may wait up to maxGatherPauses times.
+	minGather, maxGatherPauses = 8, 8
+	gatherPause                = 50 * time.Microsecond // the kernel's timer slack adds as much
 
 	// admissionTime is how long new clients wait for a copy that is not serving before it refuses
 	// them.
@@ -175,10 +181,13 @@ func (f *front) serve(l *link) {
 	context.AfterFunc(l.ctx, func() { f.ring(); close(rung) })
 	defer func() { <-rung }()
 	var batch []byte
-	for l.ctx.Err() == nil {
+	for n := 0; l.ctx.Err() == nil; {
 		// An empty batch tells whether the copy still works, for the sake of clients that only
 		// listen.
-		n, err := unix.EpollWait(f.epoll, f.events, int(f.timeout.Milliseconds()/2+1))
+		var err error
+		if n = f.gather(n); n == 0 {
+			n, err = unix.EpollWait(f.epoll, f.events, int(f.timeout.Milliseconds()/2+1))
+		}
 		if err != nil {
 			continue // a signal
 		}
@@ -188,6 +197,35 @@ func (f *front) serve(l *link) {
 		l.submit(batch)
 		await(f, l.executed, l.lost, f.timeout, f.stalled)
 	}
+}
+
+// gather returns the number of sockets in events that are ready. If the last batch had several,
+// their clients are likely to send again at once, and gather waits for them while they keep coming.
+// A batch costs as much as dozens of requests, and without this the clients would take turns in two.
+func (f *front) gather(last int) int {
+	n := poll(f.epoll, f.events)
+	if last < minGather {
+		return n
+	}
+	f.mu.Lock()
+	expected := min(n+last, len(f.byFD), maxEvents)
+	f.mu.Unlock()
+	for before, pauses := -1, 0; before < n && n < expected && pauses < maxGatherPauses; pauses++ {
+		pause := unix.NsecToTimespec(gatherPause.Nanoseconds())
+		unix.RawSyscall(unix.SYS_NANOSLEEP, uintptr(unsafe.Pointer(&pause)), 0, 0)
+		before, n = n, poll(f.epoll, f.events)
+	}
+	return n
+}
+
+// poll is epoll_wait(2) without a wait; see sched.Read.
+func poll(epoll int, events []unix.EpollEvent) int {
+	n, _, errno := unix.RawSyscall6(unix.SYS_EPOLL_PWAIT,
+		uintptr(epoll), uintptr(unsafe.Pointer(&events[0])), uintptr(len(events)), 0, 0, 0)
+	if errno != 0 {
+		return 0
+	}
+	return int(n)
 }
 
 func (f *front) stalled() {
@@ -253,7 +291,7 @@ func (f *front) shed() {
 // read reads a socket once. The end of its input is thus in a later step than the last bytes, so
 // that the server answers them first.
 func (f *front) read(batch []byte, c *conn, buffer []byte) []byte {
-	switch n, err := unix.Read(c.fd, buffer); {
+	switch n, err := sched.Read(c.fd, buffer); {
 	case n > 0:
 		return order.AppendEvent(batch, order.Event{Action: order.Data, Conn: c.id, Data: buffer[:n]})
 	case err == nil:

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/hint"
+	"dfs/internal/sched"
 )
 
 // A process is a running server and the pipes to its library.
@@ -58,6 +59,12 @@ func startProcess(cfg *Config, argv []string) (*process, error) {
 		close(p.done)
 	}()
 	return p, nil
+}
+
+// direct returns one of the pipes of a process for use in each step.
+func direct(pipe *os.File) sched.File {
+	raw, _ := pipe.SyscallConn() // fails only for nil
+	return sched.File{RawConn: raw}
 }
 
 // makeDir creates or empties dir, and returns the server's working directory. If strict is set,

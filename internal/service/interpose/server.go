@@ -164,7 +164,7 @@ func (s *Server) run(b *Batch) error {
 // exchange sends records and delivers the output of so many steps.
 func (s *Server) exchange(records []byte, steps int) error {
 	s.extendDeadline()
-	_, err := s.proc.input.Write(records)
+	_, err := direct(s.proc.input).Write(records)
 	for step := 0; err == nil && step < steps; {
 		var h header
 		var data []byte
@@ -238,7 +238,7 @@ func (r timedReader) Read(p []byte) (int, error) {
 	if r.s.stepEnded {
 		r.s.extendDeadline()
 	}
-	return r.s.proc.output.Read(p)
+	return direct(r.s.proc.output).Read(p)
 }
 
 // NextTimer returns the time, in Unix nanoseconds, at which the server wants a step even without

@@ -8,9 +8,8 @@ import (
 	"syscall"
 
 	"dfs/internal/errs"
+	"dfs/internal/sched"
 	"dfs/internal/tasks"
-
-	"golang.org/x/sys/unix"
 )
 
 const (
@@ -53,11 +52,11 @@ type request struct {
 
 func newConn(socket *net.UnixConn) *conn {
 	c := &conn{
-		socket: socket, input: bufio.NewReaderSize(socket, readBuffer),
-		pending: make(map[uint64]request), serving: make(map[uint64]context.CancelFunc),
+		socket: socket, pending: make(map[uint64]request), serving: make(map[uint64]context.CancelFunc),
 	}
 	c.raw, _ = socket.SyscallConn()         // fails only for a nil socket
 	_ = socket.SetWriteBuffer(socketBuffer) // an optimization
+	c.input = bufio.NewReaderSize(sched.File{RawConn: c.raw}, readBuffer)
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	return c
 }
@@ -117,7 +116,7 @@ func (c *conn) flushLocked() {
 	out, written := c.takeLocked(), 0
 	c.mu.Unlock()
 	_ = c.raw.Write(func(fd uintptr) bool { // drain meets any error again
-		n, _ := unix.SendmsgN(int(fd), out, nil, nil, unix.MSG_NOSIGNAL)
+		n, _ := sched.Write(int(fd), out)
 		written = max(n, 0)
 		return true
 	})
