@@ -3,7 +3,10 @@ package sched
 import (
 	"io"
 	"syscall"
+	"time"
 	"unsafe"
+
+	"golang.org/x/sys/unix"
 )
 
 // Read is read(2) on a descriptor that does not block. Unlike syscall.Read it does not wake the
@@ -29,6 +32,23 @@ func transfer(call uintptr, fd int, p []byte) (int, error) {
 		return -1, errno
 	}
 	return int(n), nil
+}
+
+// Poll is like Read, for epoll_wait(2) without a wait. It returns 0 on an error.
+func Poll(epoll int, events []unix.EpollEvent) int {
+	n, _, errno := syscall.RawSyscall6(unix.SYS_EPOLL_PWAIT,
+		uintptr(epoll), uintptr(unsafe.Pointer(unsafe.SliceData(events))), uintptr(len(events)), 0, 0, 0)
+	if errno != 0 {
+		return 0
+	}
+	return int(n)
+}
+
+// Pause sleeps for well under a millisecond, to which time.Sleep would round up. The goroutine keeps
+// its processor meanwhile.
+func Pause(d time.Duration) {
+	t := unix.NsecToTimespec(d.Nanoseconds())
+	_, _, _ = syscall.RawSyscall(unix.SYS_NANOSLEEP, uintptr(unsafe.Pointer(&t)), 0, 0)
 }
 
 // A File uses Read and Write on a socket or a pipe, and waits for it in the runtime's poller. It

@@ -8,7 +8,6 @@ import (
 	"os"
 	"sync"
 	"time"
-	"unsafe"
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
@@ -203,7 +202,7 @@ func (f *front) serve(l *link) {
 // their clients are likely to send again at once, and gather waits for them while they keep coming.
 // A batch costs as much as dozens of requests, and without this the clients would take turns in two.
 func (f *front) gather(last int) int {
-	n := poll(f.epoll, f.events)
+	n := sched.Poll(f.epoll, f.events)
 	if last < minGather {
 		return n
 	}
@@ -211,21 +210,10 @@ func (f *front) gather(last int) int {
 	expected := min(n+last, len(f.byFD), maxEvents)
 	f.mu.Unlock()
 	for before, pauses := -1, 0; before < n && n < expected && pauses < maxGatherPauses; pauses++ {
-		pause := unix.NsecToTimespec(gatherPause.Nanoseconds())
-		unix.RawSyscall(unix.SYS_NANOSLEEP, uintptr(unsafe.Pointer(&pause)), 0, 0)
-		before, n = n, poll(f.epoll, f.events)
+		sched.Pause(gatherPause)
+		before, n = n, sched.Poll(f.epoll, f.events)
 	}
 	return n
-}
-
-// poll is epoll_wait(2) without a wait; see sched.Read.
-func poll(epoll int, events []unix.EpollEvent) int {
-	n, _, errno := unix.RawSyscall6(unix.SYS_EPOLL_PWAIT,
-		uintptr(epoll), uintptr(unsafe.Pointer(&events[0])), uintptr(len(events)), 0, 0, 0)
-	if errno != 0 {
-		return 0
-	}
-	return int(n)
 }
 
 func (f *front) stalled() {
