@@ -239,7 +239,7 @@ func testDivergence(t *testing.T, c *cluster) {
 	s.corrupt(3, right, wrong)
 	waitFor(t, "copy 3 to diverge", func() bool { s.ask(1, "PING"); return strings.Contains(s.log(3), "has diverged") })
 	s.expect(3, "GET key", right)
-	if members := s.state(1).Members; !strings.Contains(fmt.Sprintf("%s", members[len(members)-1].Info), "diverged") {
+	if members := s.state(1).Members; !strings.Contains(string(members[len(members)-1].Info), "diverged") {
 		t.Errorf("the status of the copy is %s", members[len(members)-1].Info)
 	}
 	s.expectEqual(1, 2)
