@@ -58,7 +58,8 @@ type Options struct {
 	// not be given afterwards. The cluster stores a shard's log as many times as a file's data.
 	Shards, Replicas int
 	// Volatile keeps the object out of the logs, and its history in the memory of the replicas. A shard
-	// lasts as long as one of its replicas does, and then starts empty. All hosts must agree on it.
+	// lasts as long as one of its replicas does and misses no update, and then starts empty. A failure
+	// of all nodes can make them miss one. All hosts must agree on it.
 	Volatile bool
 	// Client opens an existing object without hosting it. The program then has no replicas.
 	Client bool

@@ -29,6 +29,9 @@ func TestCluster(t *testing.T) {
 			t.Run(name, func(t *testing.T) { test(&fixture{t, testContext(t), c, name, volatile}) })
 		}
 	}
+	for name, test := range map[string]func(*fixture){"snapshots": testConcurrentSnapshots, "rivals": testRivalSnapshots} {
+		t.Run(name, func(t *testing.T) { test(&fixture{t, testContext(t), c, name, false}) })
+	}
 }
 
 type fixture struct {

@@ -14,7 +14,7 @@ const ChunkBytes = 1 << 20
 
 // WriteSnapshot stores what r yields as the snapshot at a position of a persistent stream. It fails
 // with errs.Stale if the stream has a snapshot at or after that position, or if another session
-// begins to store one meanwhile.
+// begins to store one meanwhile. A session must store only one snapshot of a stream at a time.
 func WriteSnapshot(
 	ctx context.Context, sched *tasks.Scheduler, s session.Session, id streams.ID, at streams.Position, r io.Reader,
 ) error {

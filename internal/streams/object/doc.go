@@ -28,4 +28,6 @@
 //	OB5  A host's triggers see a shard's updates in order and at most once, from when it joined.
 //	OB6  A malformed request fails and changes nothing.
 //	OB7  No crash undoes the creation of an object that a program has opened.
+//	OB8  A stored snapshot is one encoding of the state. Members that compete to store one do not keep
+//	     interrupting each other.
 package object

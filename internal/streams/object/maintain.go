@@ -11,6 +11,7 @@ import (
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"
 	"dfs/internal/streams/session"
+	"dfs/internal/tasks"
 )
 
 const (
@@ -84,6 +85,13 @@ func (r *replica) maintainMemory(urgent bool) error {
 	return err
 }
 
+// A lostUpload is a snapshot that another member's has interrupted. The replica does not interrupt that
+// in turn until the stream has grown twice as much, so one of them completes (OB8).
+type lostUpload struct {
+	after streams.Position // of the last snapshot
+	grown int64            // bytes since then
+}
+
 // maintainStream is the duty of the last ready member: it stores a snapshot if one is due, and trims.
 func (r *replica) maintainStream(s session.Session, urgent, periodic bool) error {
 	r.mu.Lock()
@@ -108,8 +116,13 @@ func (r *replica) maintainStream(s session.Session, urgent, periodic bool) error
 	if rank == 0 {
 		due = grown >= threshold || urgent || last.Time < cutoff && last.Position != state.Head
 	}
-	if due = due && !state.Volatile; due {
-		if err := r.storeSnapshot(r.ctx, s, int(last.Size)); err != nil {
+	yielding := !periodic && r.lost.after == last.Position && grown < 2*r.lost.grown
+	if due = due && !state.Volatile && !yielding; due {
+		err := r.storeSnapshot(r.ctx, s, int(last.Size))
+		if errs.KindOf(err) == errs.Stale {
+			r.lost = lostUpload{last.Position, grown}
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -132,7 +145,23 @@ func (r *replica) encodeLive(sizeHint int) ([]byte, streams.Position, error) {
 	return data, r.live.at, err
 }
 
+// storeSnapshot stores a snapshot of the live state. Calls take turns, because the stream cannot tell
+// apart two uploads of one session at one position, and their encodings may differ (OB8).
 func (r *replica) storeSnapshot(ctx context.Context, s session.Session, sizeHint int) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err := r.sched.Until(ctx, &r.mu, &r.stored, func() bool { return !r.storing }); err != nil {
+		return err
+	}
+	var err error
+	r.storing = true
+	tasks.Unlocked(&r.mu, func() { err = r.upload(ctx, s, sizeHint) })
+	r.storing = false
+	r.stored.Broadcast()
+	return err
+}
+
+func (r *replica) upload(ctx context.Context, s session.Session, sizeHint int) error {
 	data, at, err := r.encodeLive(sizeHint)
 	if err != nil {
 		return err

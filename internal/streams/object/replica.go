@@ -36,6 +36,8 @@ type replica struct {
 	unsaved   int64         // bytes of entries since maintain was last woken
 	scratch   []byte
 
+	lost lostUpload // belongs to maintain
+
 	// state guards live and what it points to. It is held while the application's methods run, and
 	// is taken before mu. Only run changes them.
 	state sync.RWMutex
@@ -55,6 +57,8 @@ type replica struct {
 	chore    tasks.Signal  // wakes maintain
 	due      bool          // maintain has work
 	urgent   bool          // an update has panicked since the last snapshot
+	storing  bool          // storeSnapshot is running
+	stored   tasks.Signal  // it has returned
 }
 
 func newReplica(s *Shard) *replica {

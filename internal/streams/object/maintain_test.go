@@ -1,0 +1,56 @@
+package object
+
+import (
+	"context"
+	"io"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"dfs/internal/streams"
+	"dfs/internal/streams/client"
+	"dfs/internal/streams/session"
+)
+
+// A chunkRecorder is a session that takes a while to accept each chunk, and records its index.
+type chunkRecorder struct {
+	session.Session
+	mu      sync.Mutex
+	indexes []uint32
+}
+
+func (*chunkRecorder) Self() streams.MemberID { return streams.MemberID{} }
+
+func (c *chunkRecorder) Submit(_ context.Context, op *streams.Op, _ []byte, done func(streams.Result, error)) error {
+	time.Sleep(time.Millisecond)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.indexes = append(c.indexes, op.Index)
+	done(streams.Result{}, nil)
+	return nil
+}
+
+// OB8
+func TestUploadsTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		typ := &Type{Snapshot: func(_ any, w io.Writer) error {
+			_, err := w.Write(make([]byte, client.ChunkBytes+1))
+			return err
+		}}
+		r, s := &replica{shard: &Shard{}, live: newMachine(typ, 0, nil, streams.Position{})}, &chunkRecorder{}
+		var callers sync.WaitGroup
+		for range 2 {
+			callers.Go(func() {
+				if err := r.storeSnapshot(t.Context(), s, 0); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		callers.Wait()
+		if !slices.Equal(s.indexes, []uint32{0, 1, 0, 1}) {
+			t.Errorf("the chunks were submitted in the order %v", s.indexes)
+		}
+	})
+}
