@@ -15,6 +15,7 @@ import (
 // so after a few milliseconds the waiter parks on a channel instead.
 type Bell struct {
 	fd     int           // eventfd(2) descriptor
+	block  int           // milliseconds that the waiter stays in the kernel
 	parked atomic.Bool   // the waiter is parked on woken
 	woken  chan struct{} // receives a value each time Ring clears parked
 }
@@ -25,7 +26,11 @@ func NewBell() (*Bell, error) {
 	if err != nil {
 		return nil, os.NewSyscallError("eventfd", err)
 	}
-	return &Bell{fd: fd, woken: make(chan struct{}, 1)}, nil
+	b := &Bell{fd: fd, woken: make(chan struct{}, 1)}
+	if Reserving() {
+		b.block = int(yieldInterval.Milliseconds())
+	}
+	return b, nil
 }
 
 // Ring wakes the current Wait call, or the next one if there is none. It does not block.
@@ -40,7 +45,7 @@ func (b *Bell) Ring() {
 // Wait blocks until Ring has been called since the last Wait. Only one goroutine may wait at a
 // time.
 func (b *Bell) Wait() {
-	if !b.poll(int(yieldInterval.Milliseconds())) {
+	if !b.poll(b.block) {
 		b.parked.Store(true)
 		if !b.poll(0) || !b.parked.Swap(false) {
 			<-b.woken

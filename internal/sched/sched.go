@@ -20,6 +20,14 @@ func Disable() {
 	fixed = true
 }
 
+// Reserving reports whether Reserve has an effect. If not, a goroutine should not wait in a system
+// call: the processor that it keeps may be the only free one.
+func Reserving() bool {
+	mu.Lock()
+	defer mu.Unlock()
+	return !fixed
+}
+
 // Reserve raises GOMAXPROCS by count, the number of goroutines that will block in system calls,
 // until done is called. Changing GOMAXPROCS stops the world, so use it only for long-lived
 // goroutines.

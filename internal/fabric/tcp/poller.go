@@ -26,6 +26,10 @@ type poller struct {
 	closeOnce     sync.Once
 	releaseThread func() // undoes the thread reservation made by start
 
+	// These belong to run.
+	mayBlock bool     // it has a processor of its own to keep in epoll_wait
+	parking  *os.File // a duplicate of epoll that the runtime's netpoller watches, or nil
+
 	mu      sync.Mutex
 	conns   map[int32]*polledConn // by epoll key; keys are never reused
 	lastKey int32
@@ -66,7 +70,7 @@ func (p *poller) watch(fd int, key int32) error {
 }
 
 func (p *poller) start() {
-	p.releaseThread = sched.Reserve(1)
+	p.releaseThread, p.mayBlock = sched.Reserve(1), sched.Reserving()
 	p.reader.Go(p.run)
 }
 
@@ -101,6 +105,7 @@ func (p *poller) read(c *conn, d *decoder, buf []byte) error {
 }
 
 func (p *poller) run() {
+	defer p.stopParking()
 	events := make([]unix.EpollEvent, 64)
 	var turns sched.Rescheduler
 	var w activity
@@ -143,7 +148,8 @@ const (
 
 // wait blocks until events are ready and updates w.
 func (p *poller) wait(w *activity, events []unix.EpollEvent) (n int, err error) {
-	if left := w.busyUntil.Sub(w.last); left > 0 {
+	if left := w.busyUntil.Sub(w.last); left > 0 && p.mayBlock {
+		p.stopParking()
 		n, err = unix.EpollWait(p.epoll, events, int(left.Milliseconds())+1)
 	}
 	if n == 0 && err == nil {
@@ -162,23 +168,31 @@ func (p *poller) wait(w *activity, events []unix.EpollEvent) (n int, err error) 
 }
 
 // park waits for events in the runtime's netpoller. It uses a duplicate of the epoll descriptor, so
-// that the netpoller watches it only during the call.
+// that the netpoller watches it only until stopParking.
 func (p *poller) park(events []unix.EpollEvent) (n int, err error) {
-	fd, err := unix.FcntlInt(uintptr(p.epoll), unix.F_DUPFD_CLOEXEC, 0)
-	if err != nil {
-		return unix.EpollWait(p.epoll, events, -1) // out of descriptors
+	if p.parking == nil {
+		fd, err := unix.FcntlInt(uintptr(p.epoll), unix.F_DUPFD_CLOEXEC, 0)
+		if err != nil {
+			return unix.EpollWait(p.epoll, events, -1) // out of descriptors
+		}
+		p.parking = os.NewFile(uintptr(fd), "epoll")
 	}
-	f := os.NewFile(uintptr(fd), "epoll")
-	defer f.Close()
-	rc, err := f.SyscallConn()
+	rc, err := p.parking.SyscallConn()
 	if err != nil {
 		return 0, err
 	}
-	rerr := rc.Read(func(fd uintptr) bool {
-		n, err = unix.EpollWait(int(fd), events, 0)
-		return n > 0 || err != nil
+	err = rc.Read(func(fd uintptr) bool {
+		n = sched.Poll(int(fd), events)
+		return n > 0
 	})
-	return n, errors.Join(err, rerr)
+	return n, err
+}
+
+func (p *poller) stopParking() {
+	if p.parking != nil {
+		_ = p.parking.Close() // cannot fail
+		p.parking = nil
+	}
 }
 
 // readOnce reads from r once. It reports whether a write completed and whether the socket is
