@@ -250,11 +250,11 @@ func testDivergence(t *testing.T, c *cluster) {
 	s.expectEqual(1, 2)
 }
 
-// SV2: a request that kills the server is reported, and can be skipped without a loss of data.
+// SV2: a request that ends the server is reported, and can be skipped without a loss of data.
 func testPoison(t *testing.T, c *cluster) {
-	s := c.replicate(t, "poison", "", redisServer, 1, 2)
+	s := c.replicate(t, "poison", "", []string{"redis-server", "--rename-command", "SHUTDOWN", "HALT"}, 1, 2)
 	s.expect(1, "SET key kept", "OK")
-	if reply, err := askText(s.address[2], "DEBUG SEGFAULT"); err == nil {
+	if reply, err := askText(s.address[2], "HALT NOSAVE"); err == nil {
 		t.Fatalf("the request is answered with %q", reply)
 	}
 	var hints [2]string

@@ -94,7 +94,7 @@ func TestRedisCommands(t *testing.T) {
 	r.pass(3100 * time.Millisecond)
 	r.want(1, "", "+OK")
 
-	r.want(1, `EVAL "while true do end" 0`, "")
+	r.want(1, `EVAL "for i = 1, 5e9 do end" 0`, "")
 	r.want(3, "GET n", "-BUSY*")
 	r.want(3, "SCRIPT KILL", "+OK")
 	r.want(1, "", "-ERR Script killed*")
