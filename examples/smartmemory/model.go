@@ -20,7 +20,7 @@ const (
 	training  = 20 // readings that are ordinary whatever their value
 	memory    = 16 // the model averages over about this many readings
 	tolerance = 5  // mean deviations by which an ordinary reading may differ from the mean
-	patience  = 3  // interesting readings in a row that raise an alert
+	alertRun  = 3  // interesting readings in a row that raise an alert
 )
 
 // A Model knows what is ordinary for one sensor. It uses integers, because the last bit of a
@@ -39,7 +39,7 @@ func (m *Model) observe(value int) Verdict {
 	}
 	distance := max(value-m.Mean, m.Mean-value)
 	if m.Readings > training && distance > tolerance*m.Deviation {
-		if m.Streak++; m.Streak == patience {
+		if m.Streak++; m.Streak == alertRun {
 			return Alarming
 		}
 		return Interesting

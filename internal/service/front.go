@@ -144,10 +144,10 @@ func (f *front) run(stop <-chan struct{}) {
 	}
 }
 
-// await receives from c, unless stop is closed first. If that takes longer than patience, it calls
+// await receives from c, unless stop is closed first. If that takes longer than timeout, it calls
 // late and from then on refuses new clients (SV3).
-func await[T any](f *front, c <-chan T, stop <-chan struct{}, patience time.Duration, late func()) (v T, ok bool) {
-	timer := time.NewTimer(patience)
+func await[T any](f *front, c <-chan T, stop <-chan struct{}, timeout time.Duration, late func()) (v T, ok bool) {
+	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	for first := true; ; first = false {
 		select {

@@ -126,8 +126,10 @@ func TestFastSenderWaits(t *testing.T) {
 	b := newBench(t, time.Minute)
 	conn := b.dial()
 	b.next(order.Open)
+	request := bytes.Repeat(large(), 4)
+	conn.Write(request[:1]) // there is input even if the deadline passes before the next write begins
 	conn.SetWriteDeadline(time.Now().Add(200 * time.Millisecond))
-	if _, err := conn.Write(bytes.Repeat(large(), 4)); !errors.Is(err, os.ErrDeadlineExceeded) {
+	if _, err := conn.Write(request); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("a write of 68 MiB that nothing executes: %v", err)
 	}
 	if n := len(b.next(order.Data).Data); n > maxRead {

@@ -88,9 +88,9 @@ const Poll = 50 * time.Millisecond
 // How long a replica goes without a view before it takes over. Safety does not depend on these. A
 // survivor goes first, because it can deliver what is in its rings.
 const (
-	survivorPatience = 500 * time.Millisecond // without a quorum of links
-	startPatience    = 2 * time.Second        // the same for an engine that has just started
-	stuckPatience    = 10 * time.Second       // with a quorum of links
+	survivorTimeout = 500 * time.Millisecond // without a quorum of links
+	startTimeout    = 2 * time.Second        // the same for an engine that has just started
+	stuckTimeout    = 10 * time.Second       // with a quorum of links
 )
 
 // Core is the state machine for one group on one node.
@@ -180,7 +180,7 @@ func (c *Core) retire(in Input) Action {
 // all founders, with the view state that they had when the attempt began.
 func (c *Core) mustFound(in Input) bool {
 	return !slices.Equal(in.Record.Nodes, in.Wanted) ||
-		in.Epoch == in.Record.Epoch && c.stalled.elapsed >= stuckPatience && in.Standing.View.ID > 0
+		in.Epoch == in.Record.Epoch && c.stalled.elapsed >= stuckTimeout && in.Standing.View.ID > 0
 }
 
 // supervise registers the views of a running engine of the current epoch (AR1), or takes over.
@@ -193,16 +193,16 @@ func (c *Core) supervise(in Input) Action {
 		if c.unconfirmed.elapsed >= 2*Poll*time.Duration(s.View.Rank(c.Self)) { // one member is enough
 			return Action{Kind: Put, Record: recordOf(r.Epoch, &s.View)}
 		}
-	case s.Phase == Changing && c.outOfPatience(s) && c.mayTakeOver(in):
+	case s.Phase == Changing && c.timedOut(s) && c.mayTakeOver(in):
 		self := []ids.NodeID{c.Self}
 		return in.ifFresh(Action{Kind: Put, Record: Record{Epoch: r.Epoch + 1, View: s.View.ID, Members: self, Nodes: self}})
 	}
 	return Action{}
 }
 
-func (c *Core) outOfPatience(s *Standing) bool {
-	return c.stalled.elapsed >= stuckPatience || c.isolated.elapsed >= startPatience ||
-		s.Survivor && c.isolated.elapsed >= survivorPatience
+func (c *Core) timedOut(s *Standing) bool {
+	return c.stalled.elapsed >= stuckTimeout || c.isolated.elapsed >= startTimeout ||
+		s.Survivor && c.isolated.elapsed >= survivorTimeout
 }
 
 // mayTakeOver implements AR2.

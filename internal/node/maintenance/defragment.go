@@ -157,8 +157,8 @@ func (d *defragmenter) visitFile(ctx context.Context, s *watchedShard, ino ids.I
 	return nil
 }
 
-// rewriteRuns rewrites the runs that finder finds. finished is false if it had to give up on the
-// file for now. An error ends the pass.
+// rewriteRuns rewrites the runs that finder finds. finished is false if the file must be visited
+// again. An error ends the pass.
 func (d *defragmenter) rewriteRuns(
 	ctx context.Context, s *watchedShard, finder *objects.Finder, quota ids.Quota,
 ) (finished bool, err error) {

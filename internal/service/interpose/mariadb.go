@@ -75,22 +75,22 @@ func newMariaDB(path string, args []string, id Identity) (*mariadb, error) {
 	return m, nil
 }
 
-func (m *mariadb) command(cfg *Config, state *stateReader) ([]string, keeper, error) {
+func (m *mariadb) command(cfg *Config, state *stateReader) ([]string, adapter, error) {
 	if state != nil {
-		return m.argv, treeKeeper(cfg.Dir), readTree(state, cfg.Dir)
+		return m.argv, treeAdapter(cfg.Dir), readTree(state, cfg.Dir)
 	}
-	return m.argv, treeKeeper(cfg.Dir), os.CopyFS(cfg.Dir, os.DirFS(m.template))
+	return m.argv, treeAdapter(cfg.Dir), os.CopyFS(cfg.Dir, os.DirFS(m.template))
 }
 
-// A treeKeeper keeps the state of a server that has all of it in this directory.
-type treeKeeper string
+// A treeAdapter keeps the state of a server that has all of it in this directory.
+type treeAdapter string
 
-func (treeKeeper) observe(*Batch)                   {}
-func (treeKeeper) load(*Server, *stateReader) error { return nil }
+func (treeAdapter) observe(*Batch)                   {}
+func (treeAdapter) load(*Server, *stateReader) error { return nil }
 
-func (dir treeKeeper) digest(*conversation, io.Writer) error { return errors.ErrUnsupported }
+func (dir treeAdapter) digest(*conversation, io.Writer) error { return errors.ErrUnsupported }
 
-func (dir treeKeeper) save(_ *conversation, w *stateWriter) error { return writeTree(w, string(dir)) }
+func (dir treeAdapter) save(_ *conversation, w *stateWriter) error { return writeTree(w, string(dir)) }
 
 // writeTree writes the list of the files under dir. The path of a directory ends with a slash.
 func writeTree(w *stateWriter, dir string) error {

@@ -45,7 +45,7 @@ func newMemcached(args []string, maxFiles uint64) (memcached, error) {
 		}
 	}
 	// Of two equal options the last counts. -u has an effect only for root, and is required then.
-	// A crawler that never sleeps finishes within a step, and so is free whenever the keeper needs
+	// A crawler that never sleeps finishes within a step, and so is free whenever the adapter needs
 	// it.
 	defaults := []string{"memcached", "-u", "root", "-c", strconv.FormatUint(maxFiles, 10)}
 	return slices.Concat(defaults, args, []string{"-p", "11211", "-U", "0", "-o", "lru_crawler_sleep=0"}), nil
@@ -98,13 +98,13 @@ func checkMemcachedOptions(options []string) error {
 	return nil
 }
 
-func (m memcached) command(*Config, *stateReader) ([]string, keeper, error) {
-	return m, memcachedKeeper{}, nil
+func (m memcached) command(*Config, *stateReader) ([]string, adapter, error) {
+	return m, memcachedAdapter{}, nil
 }
 
-type memcachedKeeper struct{}
+type memcachedAdapter struct{}
 
-func (memcachedKeeper) observe(*Batch) {}
+func (memcachedAdapter) observe(*Batch) {}
 
 // memcachedWindow is the number of items whose values are requested at once.
 const memcachedWindow = 128
@@ -212,7 +212,7 @@ func writeItems(c *conversation, w *stateWriter) error {
 	return nil
 }
 
-func (memcachedKeeper) digest(c *conversation, w io.Writer) error {
+func (memcachedAdapter) digest(c *conversation, w io.Writer) error {
 	state := newStateWriter(w)
 	if err := writeItems(c, state); err != nil {
 		return err
@@ -220,7 +220,7 @@ func (memcachedKeeper) digest(c *conversation, w io.Writer) error {
 	return state.flush()
 }
 
-func (memcachedKeeper) save(c *conversation, w *stateWriter) error {
+func (memcachedAdapter) save(c *conversation, w *stateWriter) error {
 	c.sendf("stats settings\r\n")
 	var limit uint64
 	for line, err := c.line(); line != "END"; line, err = c.line() {
@@ -252,7 +252,7 @@ func lastCAS(c *conversation, n int) (cas uint64, err error) {
 	return cas, nil
 }
 
-func (memcachedKeeper) load(s *Server, state *stateReader) error {
+func (memcachedAdapter) load(s *Server, state *stateReader) error {
 	if state == nil {
 		return nil
 	}

@@ -45,12 +45,12 @@ type Program struct {
 // A profile adapts one kind of server, with the arguments that the user gave.
 type profile interface {
 	// command fills the private directory and returns the server's argv. state is nil or what the
-	// keeper saved; the keeper's load method gets the rest of it.
-	command(cfg *Config, state *stateReader) ([]string, keeper, error)
+	// adapter saved; the adapter's load method gets the rest of it.
+	command(cfg *Config, state *stateReader) ([]string, adapter, error)
 }
 
-// A keeper reaches the state of one running server.
-type keeper interface {
+// An adapter reaches the state of one running server.
+type adapter interface {
 	// observe is told of every batch of client input, before it runs.
 	observe(b *Batch)
 	// load completes the start of the server. state may be nil.

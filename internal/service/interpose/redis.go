@@ -41,8 +41,8 @@ func newRedis(name string, args []string, id Identity) (*redis, error) {
 	return &redis{name, config}, config.check()
 }
 
-func (r *redis) command(cfg *Config, state *stateReader) ([]string, keeper, error) {
-	k := &redisKeeper{
+func (r *redis) command(cfg *Config, state *stateReader) ([]string, adapter, error) {
+	k := &redisAdapter{
 		dir:      cfg.Dir,
 		config:   r.config,
 		password: fmt.Sprintf("%x", sha256.Sum256(append([]byte(redisUser), cfg.Seed[:]...))),
@@ -62,14 +62,14 @@ func (r *redis) command(cfg *Config, state *stateReader) ([]string, keeper, erro
 	return argv, k, os.WriteFile(filepath.Join(cfg.Dir, redisConf), config.render(k.password), 0o600)
 }
 
-type redisKeeper struct {
+type redisAdapter struct {
 	dir      string
 	config   redisConfig // the user's
 	password string
 	scripts  *scriptFinder
 }
 
-func (k *redisKeeper) observe(b *Batch) { k.scripts.observe(b) }
+func (k *redisAdapter) observe(b *Batch) { k.scripts.observe(b) }
 
 // callRedis sends a command and returns the first line of the reply, unless that is an error.
 func callRedis(c *conversation, args ...string) (string, error) {
@@ -86,13 +86,13 @@ func callRedis(c *conversation, args ...string) (string, error) {
 
 // login authenticates the connection. A client may have deleted the account (ACL DELUSER), and the
 // default user may still do; so only the next command tells whether there is a problem.
-func (k *redisKeeper) login(c *conversation) error {
+func (k *redisAdapter) login(c *conversation) error {
 	c.sendf("AUTH %s %s\r\n", redisUser, k.password)
 	_, err := c.line()
 	return err
 }
 
-func (k *redisKeeper) digest(c *conversation, w io.Writer) error {
+func (k *redisAdapter) digest(c *conversation, w io.Writer) error {
 	if err := k.login(c); err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func (k *redisKeeper) digest(c *conversation, w io.Writer) error {
 	return err
 }
 
-func (k *redisKeeper) save(c *conversation, w *stateWriter) error {
+func (k *redisAdapter) save(c *conversation, w *stateWriter) error {
 	if err := k.login(c); err != nil {
 		return err
 	}
@@ -130,7 +130,7 @@ func (k *redisKeeper) save(c *conversation, w *stateWriter) error {
 
 // writeFiles sends a command that writes to the private directory. A reply that begins with
 // diskError is a failure of this copy alone, and so not ErrBusy.
-func (k *redisKeeper) writeFiles(c *conversation, command, diskError string) error {
+func (k *redisAdapter) writeFiles(c *conversation, command, diskError string) error {
 	c.sendf("%s\r\n", command)
 	line, err := c.line()
 	switch {
@@ -144,7 +144,7 @@ func (k *redisKeeper) writeFiles(c *conversation, command, diskError string) err
 }
 
 // cachedScripts returns those of the scripts that clients have sent that are in the server's cache.
-func (k *redisKeeper) cachedScripts(c *conversation) ([]string, error) {
+func (k *redisAdapter) cachedScripts(c *conversation) ([]string, error) {
 	var cached []string
 	for _, script := range slices.Sorted(maps.Keys(k.scripts.found)) {
 		if _, err := callRedis(c, "SCRIPT", "EXISTS", fmt.Sprintf("%x", sha1.Sum([]byte(script)))); err != nil {
@@ -159,7 +159,7 @@ func (k *redisKeeper) cachedScripts(c *conversation) ([]string, error) {
 	return cached, nil
 }
 
-func (k *redisKeeper) load(s *Server, state *stateReader) error {
+func (k *redisAdapter) load(s *Server, state *stateReader) error {
 	if state == nil {
 		return nil
 	}

@@ -40,10 +40,10 @@ var redisRejected = map[string]string{
 // redisDisabled are the commands that would stop all copies, or make them read-only.
 var redisDisabled = []string{"shutdown", "replicaof", "slaveof", "failover"}
 
-// redisNeeded are the commands that the keeper sends.
+// redisNeeded are the commands that the adapter sends.
 var redisNeeded = []string{"auth", "config", "debug", "save", "script"}
 
-// redisUser is the account of the keeper, which works whatever password clients set.
+// redisUser is the account of the adapter, which works whatever password clients set.
 const redisUser = "dfs-replicate"
 
 // A redisConfig is the lines of a configuration file.

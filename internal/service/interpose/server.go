@@ -69,7 +69,7 @@ type Server struct {
 	cfg     Config
 	proc    *process
 	decoder *decoder
-	keeper  keeper // nil if the profile cannot reach the state
+	adapter adapter // nil if the profile cannot reach the state
 
 	reported  bool // the library has reported in
 	serving   bool // the server has awaited a connection
@@ -97,7 +97,7 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	if cfg.Dir, err = makeDir(cfg.Dir, cfg.Program.strict); err != nil {
 		return nil, err
 	}
-	argv, keeper, err := cfg.Program.profile.command(&cfg, state)
+	argv, adapter, err := cfg.Program.profile.command(&cfg, state)
 	if err != nil {
 		return nil, err
 	}
@@ -106,7 +106,7 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 		return nil, err
 	}
 	cfg.Timeout = cmp.Or(cfg.Timeout, defaultTimeout)
-	s := &Server{cfg: cfg, proc: proc, keeper: keeper, timeout: cfg.Timeout, lastInternal: internalConn}
+	s := &Server{cfg: cfg, proc: proc, adapter: adapter, timeout: cfg.Timeout, lastInternal: internalConn}
 	s.decoder = newDecoder(timedReader{s})
 
 	release := context.AfterFunc(ctx, proc.stop)
@@ -139,17 +139,17 @@ func (s *Server) boot(state *stateReader) error {
 		tick.Step(s.nextTimer)
 		err = s.run(tick)
 	}
-	if err != nil || s.keeper == nil {
+	if err != nil || s.adapter == nil {
 		return err
 	}
-	return s.keeper.load(s, state)
+	return s.adapter.load(s, state)
 }
 
 // Run executes the steps of b in one exchange with the server. After an error, which wraps ErrStuck
 // or ErrExited, the server has ended and every call returns that error.
 func (s *Server) Run(b *Batch) error {
-	if s.keeper != nil {
-		s.keeper.observe(b)
+	if s.adapter != nil {
+		s.adapter.observe(b)
 	}
 	return s.run(b)
 }
@@ -252,7 +252,7 @@ func (s *Server) Digest(time int64) ([32]byte, error) {
 		return [32]byte{}, s.cfg.Program.errStateless()
 	}
 	sum := sha256.New()
-	err := s.converse(time, func(c *conversation) error { return s.keeper.digest(c, sum) })
+	err := s.converse(time, func(c *conversation) error { return s.adapter.digest(c, sum) })
 	return [32]byte(sum.Sum(nil)), err
 }
 
@@ -262,11 +262,11 @@ func (s *Server) Digest(time int64) ([32]byte, error) {
 // Connections and the server's hidden state, such as its hash keys, are not saved. A copy that
 // starts from the result therefore equals the others that do, but not the one that wrote it.
 func (s *Server) Save(time int64, w io.Writer) error {
-	if s.keeper == nil {
+	if s.adapter == nil {
 		return s.cfg.Program.errStateless()
 	}
 	state := newStateWriter(w)
-	if err := s.converse(time, func(c *conversation) error { return s.keeper.save(c, state) }); err != nil {
+	if err := s.converse(time, func(c *conversation) error { return s.adapter.save(c, state) }); err != nil {
 		return err
 	}
 	return state.flush()

@@ -100,6 +100,9 @@ func (c *caller) nextShard() *object.Shard {
 // ok reports whether a call has succeeded. It fails the run unless the error is of an allowed kind,
 // or the object was closed.
 func (c *caller) ok(err error, what string, allowed ...errs.Kind) bool {
+	if c.dead {
+		panic(killed{}) // the object has recovered from the first panic, as if it came from a handler
+	}
 	for _, kind := range allowed {
 		if errs.KindOf(err) == kind {
 			return false
