@@ -13,6 +13,7 @@ import (
 // ScrubResult describes one call of Scrub.
 type ScrubResult struct {
 	Next     versionlog.LSN // where the next call should start
+	End      versionlog.LSN // where the log ended when the call began
 	Done     bool           // the end of the log was reached
 	Records  int64          // records verified
 	Bytes    int64          // bytes verified
@@ -32,7 +33,7 @@ func (n *Node) Scrub(from versionlog.LSN, budget int64) (ScrubResult, error) {
 }
 
 func (r *repairer) scrub(from versionlog.LSN, budget int64) (ScrubResult, error) {
-	s := ScrubResult{Next: from}
+	s := ScrubResult{Next: from, End: r.log.End()}
 	for {
 		err := r.log.Scan(s.Next, func(lsn versionlog.LSN, rec record.Record) error {
 			s.Next = lsn + versionlog.LSN(rec.Size())

@@ -53,6 +53,7 @@ func newJoin(e *env) *cobra.Command {
 			e.say("created node %d of cluster %q, %s, with peers %s, in %s", made.Config.ID, made.Config.Cluster,
 				made.Authority.Short(), strings.Join(others, ", "), made.Config.Data)
 			if start {
+				defer e.showTransfers(cmd.Context(), made.Config.Data, true)()
 				return e.serve(cmd.Context(), made.Config, "")
 			}
 			e.say("start it with: dfs node --data %s", hint.Quote(made.Config.Data))

@@ -31,13 +31,16 @@ it, and data that only this node has is lost.`,
   dfs node leave --data /var/lib/dfs`,
 		Args: needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			resp, err := control.Response{Moving: true}, error(nil)
-			for progress := ""; resp.Moving && err == nil; {
+			resp, err, reported := control.Response{Moving: true}, error(nil), ""
+			barShown := isTerminal(e.stderr)
+			stop := e.showTransfers(cmd.Context(), data, false)
+			for resp.Moving && err == nil {
 				resp, err = e.askNode(cmd.Context(), data, control.Request{Command: control.CommandLeave, Force: force})
-				if resp.Moving {
-					progress = e.reportRebalancing(cmd.Context(), data, progress)
+				if resp.Moving && !barShown {
+					reported = e.reportRebalancing(cmd.Context(), data, reported)
 				}
 			}
+			stop()
 			if err == nil {
 				e.say("the node has left its cluster; its data directory can be deleted")
 			}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 
 	"dfs/internal/control"
 	"dfs/internal/errs"
@@ -31,6 +32,9 @@ The scrub is not throttled, and can be interrupted at any time.`,
 
 func (e *env) scrub(ctx context.Context, data string) error {
 	var sum control.Scrub
+	bar := e.newProgress(inBytes, false)
+	defer bar.clear()
+	bar.set("verifying", 0, 0)
 	for !sum.Done {
 		req := control.Request{Command: control.CommandScrub, Group: sum.Group, From: sum.Next}
 		resp, err := e.askNode(ctx, data, req)
@@ -44,7 +48,9 @@ func (e *env) scrub(ctx context.Context, data string) error {
 		sum.Group, sum.Next, sum.Done = s.Group, s.Next, s.Done
 		sum.Records, sum.Bytes, sum.Repaired = sum.Records+s.Records, sum.Bytes+s.Bytes, sum.Repaired+s.Repaired
 		sum.Damaged, sum.Lost = append(sum.Damaged, s.Damaged...), sum.Lost+s.Lost
+		bar.set(fmt.Sprintf("verifying group %d", s.Group), int64(s.Next), int64(s.End))
 	}
+	bar.clear()
 	e.print("%d records verified, %d repaired\n", sum.Records, sum.Repaired)
 	if len(sum.Damaged) == 0 {
 		return nil

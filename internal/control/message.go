@@ -113,6 +113,7 @@ type Response struct {
 // Scrub is the result of verifying part of the log.
 type Scrub struct {
 	Next     uint64    `json:"next"`            // LSN for the next Request.From
+	End      uint64    `json:"end,omitempty"`   // LSN at which that log ends, or 0 if it is unknown
 	Group    ids.Group `json:"group,omitempty"` // for the next Request.Group
 	Done     bool      `json:"done"`            // the end of the last log was reached
 	Records  int64     `json:"records"`

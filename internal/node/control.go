@@ -138,11 +138,11 @@ func (c *controlAPI) scrub(req control.Request) (_ control.Response, err error) 
 			s, err = r.Engine.Scrub(from, scrubBatchBytes)
 			r.Release()
 		} else if r.ID > req.Group && s.Done {
-			out.Group, s.Next, s.Done = r.ID, 0, false
+			out.Group, s.Next, s.End, s.Done = r.ID, 0, 0, false
 		}
 	}
 	out.Next, out.Done, out.Records, out.Bytes = uint64(s.Next), s.Done, s.Records, s.Bytes
-	out.Repaired, out.Damaged, out.Lost = s.Repaired, s.Damaged, s.Lost
+	out.End, out.Repaired, out.Damaged, out.Lost = uint64(s.End), s.Repaired, s.Damaged, s.Lost
 	return control.Response{Scrub: out}, err
 }
 
