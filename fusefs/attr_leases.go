@@ -319,7 +319,8 @@ func changedAttrs(sub ids.Subgroup, b []byte) changedInodes {
 		return c
 	case namespace.SetLock, namespace.Unlock, namespace.TestLock, namespace.CancelLock, namespace.ReleaseNode,
 		namespace.Release, namespace.ReleaseAll, namespace.Dropped, namespace.SetQuota, namespace.Inherit,
-		namespace.Inherited, namespace.MeterQuota, namespace.SetBudget, namespace.Trim, namespace.Refuse:
+		namespace.Inherited, namespace.MeterQuota, namespace.SetBudget, namespace.Trim, namespace.Refuse,
+		namespace.SetKeep, namespace.Expire:
 		return changedInodes{}
 	}
 	return changedInodes{all: true}

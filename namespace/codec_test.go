@@ -54,6 +54,8 @@ var ops = []Op{
 	SetQuota{Dir: 1, Limits: Limits{Bytes: 7}, unmetered: true},
 	SetQuota{Dir: 1, Limits: Limits{History: Unlimited}},
 	MeterQuota{Quota: 7},
+	SetKeep{Dir: 1, UID: 1000, Keep: retention.Forever, Remove: true},
+	Expire{Cutoff: 30, Inodes: []InodeHorizon{{1, Horizon{20, 10}}, {2, Erased}}},
 	SetBudget{Bytes: 1 << 30},
 	Refuse{Producer: Producer{UID: 1000}, Refused: true},
 	Trim{Producer: Producer{Quota: 7}, Bytes: 9, Cutoff: 30, Inodes: []InodeHorizon{{1, Horizon{20, 10}}, {2, Erased}}},

@@ -64,6 +64,8 @@ func (d *decoder) op() Op {
 		return SetBudget{Bytes: d.Uvarint()}
 	case codeTrim:
 		return d.trim()
+	case codeSetKeep, codeExpire:
+		return d.keepOp(c)
 	case codeRefuse:
 		return Refuse{Producer: d.producer(), Refused: d.Bool()}
 	case codeSetQuota, codeSetMeteredQuota, codeMeterQuota, codeInherit, codeInherited:

@@ -10,6 +10,7 @@
 //
 //	'b'              cluster history budget, number of Trims, latest Trim cutoff
 //	'd' parent name  directory entry: inode number, type
+//	'e' inode        keep rule: duration, user ID, timestamp
 //	'h' inode        horizon: last inode covered, Before, Stable
 //	'i' inode        inode: format (1); flags (1 linkable, 2 has quota, 4 moved, FileFlags);
 //	                 quota, if any; mode, uid, gid, nlink, total length of xattr names; btime;
@@ -72,7 +73,7 @@
 // garbage collector does that later.
 //
 // Trim discards further history of individual inodes by giving them a Horizon. Package budget
-// chooses the inodes.
+// chooses the inodes. Expire does the same for the KeepRules of directories; see package usage.
 //
 // # Orphans
 //

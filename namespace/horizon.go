@@ -78,8 +78,16 @@ func (o Trim) valid(c *change) bool {
 }
 
 func (o Trim) apply(c *change) (errs.Kind, []byte) {
+	s := GetProducer(c.r, o.Producer)
+	s.Thinned, s.ThinnedAt = s.Thinned+o.Bytes, hlc.Timestamp(c.now)
+	c.put(o.Producer.key(), s.encode())
+	return o.advance(c), nil
+}
+
+// advance moves the horizons.
+func (o Trim) advance(c *change) errs.Kind {
 	if !o.valid(c) {
-		return errs.Invalid, nil
+		return errs.Invalid
 	}
 	_, retained := Retained(c.r)
 	var run span
@@ -95,10 +103,7 @@ func (o Trim) apply(c *change) (errs.Kind, []byte) {
 	b := GetBudget(c.r)
 	b.Trims, b.Cutoff = b.Trims+1, max(b.Cutoff, o.Cutoff)
 	c.put(budgetKey, b.encode())
-	s := GetProducer(c.r, o.Producer)
-	s.Thinned, s.ThinnedAt = s.Thinned+o.Bytes, hlc.Timestamp(c.now)
-	c.put(o.Producer.key(), s.encode())
-	return errs.OK, nil
+	return errs.OK
 }
 
 // Deleted reports whether neither an inode nor its contents exist.

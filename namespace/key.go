@@ -21,6 +21,7 @@ const (
 	tableCounter   = 's'
 	tableClaim     = 't'
 	tableQuota     = 'q'
+	tableKeep      = 'e'
 	tableXattr     = 'x'
 	tableLock      = 'y'
 	tableWait      = 'z'

@@ -69,6 +69,9 @@ const (
 
 	codePlacedCreate  code = 37 // Create with a ShardSet
 	codePlacedTmpfile code = 38 // Tmpfile with a ShardSet
+
+	codeSetKeep code = 44
+	codeExpire  code = 45
 )
 
 // Op is a namespace operation. Encode returns the input for Apply and Decode. Each operation's
