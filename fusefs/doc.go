@@ -9,6 +9,7 @@
 //
 //	nodeTable, handleTable    the inodes that the kernel knows, and the open files
 //	stateReader, submitter    killable reads from and submissions to the Store
+//	cloner                    decides whether and how a copy can share stored data
 //	writeCoalescer            merges small writes into one operation
 //	pageInvalidator           page cache invalidation after remote writes
 //	attrLeases, dentryLeases  let the kernel cache attributes and names coherently

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"dfs/internal/errs"
+	"dfs/internal/fsmachine"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
@@ -247,6 +248,8 @@ func (s *fakeStore) apply(tx *index.Tx, c *fakeCall) {
 	w := recorder{tx.Writer(c.sub, at), s, c}
 	if c.sub == ids.Namespace {
 		c.result.Kind, c.result.Body = namespace.Apply(w, at, c.op)
+	} else if source, ok := (fsmachine.Machine{}).Source(c.sub, c.op); ok {
+		c.result.Kind, c.result.Body = fsmachine.Machine{}.Share(w, at, c.op, source.In(tx), tx.Reader(ids.Namespace))
 	} else {
 		c.result.Kind, c.result.Body = objects.Apply(w, at, c.op, ref)
 	}

@@ -33,6 +33,7 @@ type filesystem struct {
 	ops       *submitter
 	coalescer *writeCoalescer
 	history   *history
+	cloner    *cloner
 	walks     pathWalks
 
 	// Coherence of the kernel's caches.
@@ -84,6 +85,7 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 		ctx: ctx, store: store, coalescer: f.coalescer, notifier: f.notifier, tasks: f.tasks,
 		walks: &f.walks,
 	}
+	f.cloner = &cloner{store: store, reads: f.reads}
 	f.follower = newRenameFollower(store, f.nodes, &f.history.dirNames, f.notifier)
 	f.writeback = newWriteback(store, f.twins, f.tasks, f.pages.dropPages, cfg.Logger)
 	f.merger = &pageMerger{

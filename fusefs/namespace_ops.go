@@ -71,7 +71,7 @@ func (f *filesystem) fillCreate(h *fuse.InHeader, op *namespace.Create) error {
 	}
 	op.Parent, op.UID, op.GID, op.Exclusive = parent.ino, h.Uid, h.Gid, true
 	if op.Mode&syscall.S_IFMT == syscall.S_IFREG {
-		op.Shards = f.preferredShards()
+		op.Shards = f.shardsFor(h.Pid)
 	}
 	return checkNewName(op.Name)
 }

@@ -150,10 +150,15 @@ func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Ope
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
-	if !n.live() {
-		return f.toStatus("open", f.openHistorical(ctx, n, in, out))
+	if n.live() {
+		err = f.open(ctx, n, in, out)
+	} else {
+		err = f.openHistorical(ctx, n, in, out)
 	}
-	return f.toStatus("open", f.open(ctx, n, in, out))
+	if err == nil && !isWritable(in.Flags) && in.Flags&openForExec == 0 {
+		f.cloner.opened(in.Pid, out.Fh)
+	}
+	return f.toStatus("open", err)
 }
 
 func (f *filesystem) openHistorical(ctx *caller, n *node, in *fuse.OpenIn, out *fuse.OpenOut) error {

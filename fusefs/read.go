@@ -29,6 +29,8 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 	defer ctx.end()
 	if !h.accessed.Load() && h.n.live() && !f.atimes.disabled {
 		f.recordDirectRead(ctx, h)
+	} else {
+		h.accessed.Store(true)
 	}
 	cached := in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.n.live() // only direct reads carry a lock owner
 	if cached {

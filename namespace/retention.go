@@ -127,3 +127,10 @@ func decodeRetention(v []byte) (p retention.Policy, k retention.Retained, err er
 }
 
 func retentionKey() []byte { return []byte{tableRetention} }
+
+// ContentsRetained reports whether garbage collection preserves a file's contents at a timestamp on
+// every replica. Once it is false, it stays so. Replicated operations rely on it to read history.
+func ContentsRetained(r index.Reader, ino ids.Ino, at hlc.Timestamp) bool {
+	_, retained := Retained(r)
+	return retained.Has(at) && VisibilityAt(r, ino, at) == Intact
+}

@@ -65,6 +65,7 @@ type applier struct {
 	log     appendLog
 	orders  orders
 	missing *missingData
+	sharer  statemachine.Sharer // the machine, or nil
 
 	clock        hlc.Clock             // has observed every applied timestamp
 	next         versionlog.LSN        // first record that is not applied
@@ -85,8 +86,9 @@ type origin struct {
 }
 
 func newApplier(cfg *Config, log appendLog, all orders, missing *missingData) *applier {
+	sharer, _ := cfg.Machine.(statemachine.Sharer)
 	return &applier{
-		cfg: cfg, log: log, orders: all, missing: missing,
+		cfg: cfg, log: log, orders: all, missing: missing, sharer: sharer,
 		origins: map[ids.NodeID]origin{}, subgroups: make([]SubgroupStatus, cfg.subgroups()),
 	}
 }
@@ -104,14 +106,33 @@ func (a *applier) append(recs []record.Record) ([]versionlog.LSN, error) {
 	return lsns, err
 }
 
-// apply runs the state machine on a batch of logged records that ends at next, in one index
-// transaction. It needs only their metadata.
+// apply runs the state machine on a batch of logged records that ends at next. It needs only their
+// metadata.
 func (a *applier) apply(o *order, lsns []versionlog.LSN, recs []record.Record, next versionlog.LSN) ([]Result, error) {
-	tx := a.cfg.Index.Begin()
 	results := make([]Result, len(recs))
+	for done := 0; done < len(recs); {
+		count, err := a.applyTx(o, lsns[done:], recs[done:], next, results[done:])
+		if err != nil {
+			return nil, err
+		}
+		done += count
+	}
+	return results, nil
+}
+
+// applyTx applies as many of recs as one index transaction can take, and returns their number.
+func (a *applier) applyTx(
+	o *order, lsns []versionlog.LSN, recs []record.Record, next versionlog.LSN, results []Result,
+) (count int, err error) {
+	tx := a.cfg.Index.Begin()
 	var h record.Header
 	changedOrigins, missingChanged := map[ids.NodeID]bool{}, false
 	for i, r := range recs {
+		if a.readsUncommitted(tx, r) {
+			next = lsns[i]
+			break
+		}
+		count++
 		h = r.Header()
 		results[i] = Result{Timestamp: h.Timestamp, Version: h.Version}
 		if a.born.Load() == 0 {
@@ -142,16 +163,31 @@ func (a *applier) apply(o *order, lsns []versionlog.LSN, recs []record.Record, n
 		a.missing.save(tx)
 	}
 	if err := commit(tx); err != nil {
-		return nil, err
+		return 0, err
 	}
 	a.advance(o, positionOf(h))
-	return results, nil
+	return count, nil
+}
+
+// readsUncommitted reports whether an operation reads the history of a subgroup that tx has changed.
+// It would miss those changes, on the replicas that happen to batch it with them (G1).
+func (a *applier) readsUncommitted(tx *index.Tx, r record.Record) bool {
+	if a.sharer == nil {
+		return false
+	}
+	source, ok := a.sharer.Source(r.Subgroup(), r.Op())
+	return ok && source.At != 0 && tx.Touches(source.Sub)
 }
 
 // run passes one operation to the state machine.
 func (a *applier) run(tx *index.Tx, h *record.Header, op []byte, data statemachine.DataRef) (errs.Kind, []byte) {
 	if d, ok := a.cfg.Machine.(statemachine.Dispatcher); ok {
 		return d.Dispatch(tx, h.Subgroup, h.Origin, h.Timestamp, op, data)
+	}
+	if a.sharer != nil {
+		if source, ok := a.sharer.Source(h.Subgroup, op); ok {
+			return a.sharer.Share(tx.Writer(h.Subgroup, h.Timestamp), h.Timestamp, op, source.In(tx), tx.Reader(0))
+		}
 	}
 	return a.cfg.Machine.Apply(tx.Writer(h.Subgroup, h.Timestamp), h.Subgroup, h.Timestamp, op, data)
 }

@@ -98,6 +98,8 @@ type GC struct {
 	rowScan    *index.Sweep  // the scan in progress in phase 1
 	hasPrivate bool          // phase 1 includes statemachine.Private
 	marking    bool          // phase 1 is complete
+	marked     bool          // phase 2 is complete
+	clearings  uint64        // Vacater.Clearings before the current pass of phase 2
 	live       liveData
 	segments   []uint64 // the segments left in phase 3
 	deadCopies [][]byte // copyIndex rows that the last compaction made obsolete
@@ -165,11 +167,13 @@ func (g *GC) Next(ctx context.Context) (more bool, err error) {
 		g.sweep(statemachine.Private)
 		g.next = statemachine.Private
 	case !g.marking:
-		g.marking, g.next = true, 1
+		g.marking = true
 		err = g.beginMarking()
 	case int(sub) <= g.cfg.Shards:
 		err = g.mark(sub)
 		g.next++
+	case !g.marked:
+		g.endMarking()
 	case len(g.deadCopies) > 0:
 		count := min(len(g.deadCopies), gcBatchRows)
 		g.deleteRows(g.deadCopies[:count])
@@ -241,7 +245,25 @@ func (g *GC) beginMarking() error {
 	g.greedy = greedyPhase{unweighed: g.segments, eligible: uint64(len(g.segments))}
 	g.live = newLiveData(g.log.End())
 	g.expireEarly()
+	g.beginPass()
 	return g.prepareCheckpoint()
+}
+
+// beginPass starts a pass of marking over all shards.
+func (g *GC) beginPass() {
+	g.next = 1
+	if v, ok := g.cfg.Machine.(statemachine.Vacater); ok {
+		g.onLoop(func() error { g.clearings = v.Clearings(); return nil }) // between transactions
+	}
+}
+
+// endMarking ends phase 2, unless a shard has lost its rows during the pass. A shard that was already
+// marked may have begun to share its data just before that.
+func (g *GC) endMarking() {
+	v, ok := g.cfg.Machine.(statemachine.Vacater)
+	if g.marked = !ok || v.Clearings() == g.clearings; !g.marked {
+		g.beginPass()
+	}
 }
 
 // mark marks the data to which a subgroup refers.
@@ -250,7 +272,7 @@ func (g *GC) mark(sub ids.Subgroup) error {
 	g.live.byBlock[sub] = slices.Contains(replicas, g.cfg.Self.Node)
 	count := 0
 	err := g.cfg.Machine.References(g.cfg.Index, sub, func(ref statemachine.DataRef) error {
-		g.live.add(sub, ref)
+		g.live.add(ref)
 		count++
 		if count%rowsPerMiB == 0 {
 			return g.pace(1 << 20)

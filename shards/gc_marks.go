@@ -61,9 +61,9 @@ func (m *marks) has(lsn versionlog.LSN) bool {
 type liveData struct {
 	end     versionlog.LSN // everything from here on counts as live
 	records marks
-	// blocks holds a record's position plus the offset of a block in its data. Only the shards in
-	// byBlock are tracked: the others have metadata-only records, whose offsets would overlap the
-	// following records.
+	// blocks holds a record's position plus the offset of a block in its data. It is consulted only for
+	// the records of the shards in byBlock. The others are metadata-only, so their offsets merely keep
+	// blocks of the following records.
 	blocks  marks
 	byBlock map[ids.Subgroup]bool
 }
@@ -75,13 +75,12 @@ func newLiveData(end versionlog.LSN) liveData {
 	}
 }
 
-func (l *liveData) add(sub ids.Subgroup, ref statemachine.DataRef) {
+// add marks data, which may be in a record of any shard.
+func (l *liveData) add(ref statemachine.DataRef) {
 	lsn := versionlog.LSN(ref.LSN)
 	l.records.add(lsn)
-	if l.byBlock[sub] {
-		for at := ref.Off - ref.Off%record.BlockSize; at < ref.Off+ref.Len; at += record.BlockSize {
-			l.blocks.add(lsn + versionlog.LSN(at))
-		}
+	for at := ref.Off - ref.Off%record.BlockSize; at < ref.Off+ref.Len; at += record.BlockSize {
+		l.blocks.add(lsn + versionlog.LSN(at))
 	}
 }
 

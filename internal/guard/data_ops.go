@@ -38,11 +38,40 @@ func (c *check) dataOp(q router.Request) ([]byte, error) {
 		_, err = c.file(q.Sub, op.Ino)
 		return nil, err
 	case objects.Clone:
-		if _, err := c.file(q.Sub, op.Src); err != nil && c.confined {
+		if err := c.cloneSource(q.Sub, op); err != nil {
 			return nil, err
 		}
 	}
 	return c.write(q, op)
+}
+
+// cloneSource checks that the client may read what a Clone copies. It also repeats the client's check
+// that the history is retained, on which the replicas rely to stay equal (GD7).
+func (c *check) cloneSource(sub ids.Subgroup, op objects.Clone) error {
+	from := op.From
+	if from.Shard != 0 {
+		if sub = from.Shard; sub != ids.ShardOf(op.Src, c.cfg.Shards) {
+			return errWrongShard
+		}
+	}
+	if from.At == 0 {
+		if _, err := c.file(sub, op.Src); err != nil && c.confined {
+			return err
+		}
+		return nil
+	}
+	if from.Checked != 0 {
+		if _, err := c.cfg.State.ReadAt(c.ctx, ids.Namespace, from.Checked); err != nil {
+			return errs.Wrap(errs.Stale, err, "check the source of a copy")
+		}
+		if err := c.refresh(); err != nil {
+			return err
+		}
+		if !namespace.ContentsRetained(c.now.names, op.Src, from.At) {
+			return errs.Stale
+		}
+	}
+	return c.requireAt(op.Src, from.At)
 }
 
 func takesData(op objects.Op) bool {
@@ -168,7 +197,7 @@ func (c *check) shard(sub ids.Subgroup) (index.Reader, error) {
 
 // growth estimates how much of the size bytes that op writes are new. Overwritten bytes are free.
 func (c *check) growth(r index.Reader, op objects.Op, size int64) int64 {
-	stored := func(ino ids.Ino, off, length int64) (bytes, end int64) {
+	stored := func(r index.Reader, ino ids.Ino, off, length int64) (bytes, end int64) {
 		end = objects.Map(r, ino, off, length, func(p objects.Piece) bool {
 			if !p.Hole {
 				bytes += p.Len
@@ -185,11 +214,24 @@ func (c *check) growth(r index.Reader, op objects.Op, size int64) int64 {
 		parts = op.Parts
 	case objects.Clone:
 		parts = []objects.Part{{Off: op.DstOff}}
-		size, parts[0].Len = stored(op.Src, op.SrcOff, op.Len)
+		if source, err := c.sourceRows(r, op.From); err == nil {
+			size, parts[0].Len = stored(source, op.Src, op.SrcOff, op.Len)
+		}
 	}
 	for _, p := range parts {
-		old, _ := stored(objects.WrittenInode(op), p.Off, p.Len)
+		old, _ := stored(r, objects.WrittenInode(op), p.Off, p.Len)
 		size -= old
 	}
 	return max(size, 0)
+}
+
+// sourceRows returns the state that a Clone reads. own is that of the shard that it changes.
+func (c *check) sourceRows(own index.Reader, from objects.Source) (index.Reader, error) {
+	switch {
+	case from.At != 0:
+		return c.cfg.State.ReadAt(c.ctx, from.Shard, from.At)
+	case from.Shard != 0:
+		return c.shard(from.Shard)
+	}
+	return own, nil
 }

@@ -132,3 +132,16 @@ func (t *Tx) Commit() error {
 	}
 	return nil
 }
+
+// Reader returns a subgroup's state with the changes of the Tx so far. It is valid until the Tx ends.
+func (t *Tx) Reader(sub ids.Subgroup) Reader {
+	return &writer{t: t, committed: reader{x: t.x, sub: t.x.subgroup(sub), at: hlc.Latest}}
+}
+
+// Committed returns a subgroup's state at a timestamp, without the changes of the Tx.
+func (t *Tx) Committed(sub ids.Subgroup, at hlc.Timestamp) Reader { return t.x.At(sub, at) }
+
+// Touches reports whether the Tx may have changed a subgroup.
+func (t *Tx) Touches(sub ids.Subgroup) bool {
+	return slices.ContainsFunc(t.subs, func(s touched) bool { return s.st.id == sub })
+}

@@ -240,14 +240,20 @@ func (o Allocate) apply(c *change) (errs.Kind, []byte) {
 }
 
 func (o Clone) apply(c *change) (errs.Kind, []byte) {
+	source := c.source
+	if o.From == (Source{}) {
+		source = c.w
+	}
 	switch {
+	case source == nil:
+		return errs.CrossDevice, nil
 	case o.SrcOff > MaxSize-o.Len, o.DstOff > MaxSize-o.Len:
 		return errs.TooLarge, nil
-	case o.Src == o.Dst && o.SrcOff < o.DstOff+o.Len && o.DstOff < o.SrcOff+o.Len:
+	case o.Src == o.Dst && o.From.At == 0 && o.SrcOff < o.DstOff+o.Len && o.DstOff < o.SrcOff+o.Len:
 		return errs.Invalid, nil
 	}
 	var pieces []Piece
-	copied := Map(c.w, o.Src, o.SrcOff, o.Len, func(p Piece) bool {
+	copied := Map(source, o.Src, o.SrcOff, o.Len, func(p Piece) bool {
 		pieces = append(pieces, p)
 		return len(pieces) < MaxPieces
 	})

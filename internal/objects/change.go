@@ -17,7 +17,8 @@ type change struct {
 	w      index.Writer
 	now    int64
 	data   DataRef
-	begins bool // the operation was marked by Begin
+	source index.Reader // the state that Clone.From names; see ApplyFrom
+	begins bool         // the operation was marked by Begin
 }
 
 // DataRef locates an operation's payload: Len bytes at offset Off in the data of the log record at

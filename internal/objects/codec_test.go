@@ -21,6 +21,7 @@ var ops = []Op{
 	ZeroRange{Ino: 2, Off: 3, Len: 4, KeepSize: true},
 	Allocate{Ino: 2, Off: 3, Len: 4, KeepSize: true},
 	Clone{Src: 2, SrcOff: 3, Dst: 4, DstOff: 5, Len: 6, Quota: 7},
+	Clone{Src: 2, Dst: 4, Len: 6, Quota: 7, From: Source{Shard: 8, At: 9, Checked: 10}},
 	Purge{},
 	Touch{Files: []Access{{Ino: 2, OldAtime: math.MinInt64, At: math.MaxInt64}, {Ino: 3, OldAtime: 5, At: 4}}},
 	Closed{Inos: []ids.Ino{2, 3}},

@@ -52,6 +52,8 @@ func (d *decoder) op() Op {
 		return Allocate{Ino: d.ino(), Off: d.size(), Len: d.size(), KeepSize: d.Bool()}
 	case codeClone:
 		return Clone{Src: d.ino(), SrcOff: d.size(), Dst: d.ino(), DstOff: d.size(), Len: d.size(), Quota: d.quota()}
+	case codeCloneFrom:
+		return d.cloneFrom()
 	case codePurge:
 		return Purge{}
 	case codeTouch:

@@ -35,6 +35,13 @@
 // submits Purge operations, each of which deletes a bounded number of extents. The index
 // steps over deleted rows until it compacts them, so each Purge resumes where the last one stopped.
 //
+// # Sharing
+//
+// A Clone makes extents that refer to the data of another file's extents, current or historical.
+// That file may be in any shard of the same group, since a group has one log. Nothing counts or lists
+// the sharers: to find all users of some log data, scan the extents of every shard of the group, with
+// their history (References). A log record's shard is only that of the file that first wrote it.
+//
 // # Defragmentation
 //
 // Small writes leave small extents. A Finder selects runs of them, and Defragment replaces a run by

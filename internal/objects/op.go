@@ -39,6 +39,7 @@ const (
 	codeCharge     code = 13
 	codeWriteMany  code = 14
 	codeDefragment code = 15
+	codeCloneFrom  code = 16 // Clone with a Source
 
 	flagBegin code = 0x80 // set by Begin
 	flagQuota code = 0x40 // the operation ends with a quota
@@ -208,7 +209,7 @@ type Allocate struct {
 
 // Clone copies a range from Src to Dst by sharing the data in the log (a reflink). It stops at the
 // end of Src, after copying MaxPieces extents, or after deleting MaxUnmap extents of Dst. Ranges
-// within one file must not overlap. Result: the number of bytes copied; see DecodeLength.
+// within one current file must not overlap. Result: the number of bytes copied; see DecodeLength.
 type Clone struct {
 	Src    ids.Ino
 	SrcOff int64
@@ -216,6 +217,7 @@ type Clone struct {
 	DstOff int64
 	Len    int64
 	Quota  ids.Quota // as in Write, for Dst
+	From   Source    // zero for the current contents of a file in Dst's shard
 }
 
 // Charge moves the usage of files to another quota. It skips files without data, whose next write
@@ -302,8 +304,13 @@ func (o Allocate) Encode() []byte {
 
 // Encode implements Op.
 func (o Clone) Encode() []byte {
-	return appendQuota(codec.AppendUvarints([]byte{byte(codeClone)}, uint64(o.Src), uint64(o.SrcOff),
-		uint64(o.Dst), uint64(o.DstOff), uint64(o.Len)), o.Quota)
+	b := codec.AppendUvarints([]byte{byte(codeClone)}, uint64(o.Src), uint64(o.SrcOff),
+		uint64(o.Dst), uint64(o.DstOff), uint64(o.Len))
+	if o.From != (Source{}) {
+		b[0] = byte(codeCloneFrom)
+		b = codec.AppendUvarints(b, uint64(o.From.Shard), uint64(o.From.At), uint64(o.From.Checked))
+	}
+	return appendQuota(b, o.Quota)
 }
 
 // Encode implements Op.

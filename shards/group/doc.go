@@ -32,6 +32,7 @@
 //
 //	'e'                    epoch
 //	'f' node(4)            highest fenced mount incarnation
+//	'l' sub(2) sub(2)      root group only: the second subgroup shares data of the first
 //	'o' node(4) stream(1)  session: incarnation, counter, list of results
 //	'p' sub(2) LSN(8)      during a move: where the data of a record of the source is here
 //	'r' key                registry entry: revision, value
@@ -46,4 +47,6 @@
 //	GR4  A subgroup is activated only with all imports of one attempt, each applied once, in order.
 //	GR5  A malformed operation fails and changes nothing.
 //	GR6  Skipped holds for exactly the application's operations that GR1 to GR3 keep from it.
+//	GR7  An operation reads another subgroup only if the group owns it, and reads history only if no
+//	     replica can have collected it.
 package group

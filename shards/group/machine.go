@@ -21,6 +21,7 @@ type Application = statemachine.Movable
 type Machine struct {
 	Application
 	messenger statemachine.Messenger // the application, or nil
+	sharer    statemachine.Sharer    // the application, or nil
 	id        ids.Group
 	journal   Journal
 
@@ -32,12 +33,15 @@ type Machine struct {
 	// them after.
 	states []atomic.Uint32
 	split  atomic.Bool // the epoch is not 0
+
+	clearings atomic.Uint64
 }
 
 // NewMachine returns the machine for a replica of the group with the given ID.
 func NewMachine(app Application, id ids.Group) *Machine {
 	messenger, _ := app.(statemachine.Messenger)
-	return &Machine{Application: app, messenger: messenger, id: id}
+	sharer, _ := app.(statemachine.Sharer)
+	return &Machine{Application: app, messenger: messenger, sharer: sharer, id: id}
 }
 
 // Dispatch implements statemachine.Dispatcher.
@@ -75,10 +79,10 @@ func (m *Machine) apply(
 ) (errs.Kind, []byte) {
 	w := tx.Writer(sub, at)
 	if !m.journal.begin(at) {
-		return m.Apply(w, sub, at, op, data)
+		return m.run(tx, w, sub, at, op, data)
 	}
 	recorder := keyRecorder{Writer: w}
-	kind, body := m.Apply(&recorder, sub, at, op, data)
+	kind, body := m.run(tx, &recorder, sub, at, op, data)
 	switch {
 	case kind != errs.OK:
 	case m.IsMessage(sub, op):
@@ -183,8 +187,11 @@ func (m *Machine) Visible(x *index.Index, root index.Reader, pins retention.Pins
 
 // Vacant implements statemachine.Vacater. Only the root group stores a shard on some of its members.
 func (m *Machine) Vacant(x *index.Index, sub ids.Subgroup) bool {
-	return m.id == Root && StateOf(x, Root, sub) == Absent
+	return m.id == Root && StateOf(x, Root, sub) == Absent && !stillShared(x.At(system, hlc.Latest), sub)
 }
+
+// Clearings implements statemachine.Vacater.
+func (m *Machine) Clearings() uint64 { return m.clearings.Load() }
 
 // Grows asks the application about its own operations. The others must work on a full disk, unless
 // they carry data.

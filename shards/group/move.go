@@ -146,6 +146,7 @@ func (m *Machine) drop(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *S
 
 // clear deletes up to limit rows of each kind, and reports whether more may remain.
 func (m *Machine) clear(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, limit int) (more bool) {
+	m.clearings.Add(1)
 	more = forgetPieces(tx.Writer(system, at), sub, limit)
 	return tx.Clear(sub, at, limit, func(key []byte) bool { return m.ResidentKey(sub, key) }) || more
 }

@@ -22,6 +22,7 @@ const system = statemachine.Private
 const (
 	tableEpoch    = 'e'
 	tableFence    = 'f'
+	tableLent     = 'l'
 	tableSession  = 'o'
 	tablePiece    = 'p'
 	tableRegistry = 'r'

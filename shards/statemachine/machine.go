@@ -126,6 +126,8 @@ type Vacater interface {
 	// Vacant reports whether sub has left. Its data then needs neither backfill nor a replica among
 	// the members of a view.
 	Vacant(x *index.Index, sub ids.Subgroup) bool
+	// Clearings counts the operations that have deleted rows of a shard together with their history.
+	Clearings() uint64
 }
 
 // A Messenger is a Machine with operations that carry messages for readers on the nodes, which take

@@ -75,7 +75,7 @@ func (w *worker) roots(ctx context.Context) (current gcRoots, copied index.Reade
 	current = gcRoots{pins: w.Engine.Pins(), drops: w.drops.Load(), streamTrim: hlc.Timestamp(w.streamTrim.Load())}
 	names := w.Engine.Applied(ids.Namespace)
 	if !w.State(ids.Namespace).Readable() {
-		rules := w.rules.recent(ctx)
+		rules := w.settledRules(ctx)
 		names, copied, current.stamp = rules, rules, rules.stamp
 	}
 	_, current.retained = namespace.Retained(names)

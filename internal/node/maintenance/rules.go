@@ -16,6 +16,7 @@ import (
 	"dfs/internal/node/remote"
 	"dfs/namespace"
 	"dfs/shards/group"
+	"dfs/shards/statemachine"
 )
 
 const (
@@ -31,6 +32,7 @@ type rules struct {
 	rows  []row         // ascending
 	stamp uint64        // identifies the state from which the first page came
 	at    hlc.Timestamp // the copy has all changes up to here
+	upTo  hlc.Timestamp // the copy has no later change
 }
 
 type row struct{ Key, Value []byte }
@@ -189,6 +191,7 @@ func (c *ruleCache) refresh(ctx context.Context, at hlc.Timestamp) error {
 			c.current.at = max(c.current.at, next.at)
 			return nil
 		}
+		next.upTo = page.At
 		if next.rows = append(next.rows, page.Rows...); !page.More {
 			break
 		}
@@ -197,4 +200,25 @@ func (c *ruleCache) refresh(ctx context.Context, at hlc.Timestamp) error {
 	slices.SortFunc(next.rows, func(a, b row) int { return bytes.Compare(a.Key, b.Key) })
 	c.current = next
 	return nil
+}
+
+// settledRules returns a copy of the rules by which the replica may collect garbage. The group accepts
+// a copy from history for statemachine.ShareWindow after its submitter has checked the rules, so the
+// replica must first apply all operations up to that long after they changed.
+func (w *worker) settledRules(ctx context.Context) *rules {
+	recent := w.rules.recent(ctx)
+	if recent.stamp != w.settled.stamp {
+		ctx, cancel := context.WithTimeout(ctx, 2*statemachine.ShareWindow)
+		defer cancel()
+		end := recent.upTo + hlc.Timestamp(statemachine.ShareWindow)
+		select {
+		case <-ctx.Done():
+		case <-time.After(time.Duration(end - hlc.FromTime(time.Now()))):
+			if _, err := w.Engine.ReadAt(ctx, 1, end); err == nil {
+				w.settled = *recent
+			}
+		}
+	}
+	settled := w.settled
+	return &settled
 }

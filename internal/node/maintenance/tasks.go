@@ -81,6 +81,7 @@ type worker struct {
 	drops        atomic.Uint64 // number of applied operations that delete a shard
 	streamTrim   atomic.Int64  // timestamp of the last operation that left garbage of a stream
 	background   sync.WaitGroup
+	settled      rules // see settledRules; owned by runGC
 }
 
 // Attach adds a replica whose engine has not started. The caller must call run, which performs the

@@ -1,0 +1,82 @@
+package group
+
+import (
+	"encoding/binary"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/shards/statemachine"
+)
+
+// Source implements statemachine.Sharer by asking the application about its own operations.
+func (m *Machine) Source(sub ids.Subgroup, op []byte) (statemachine.Source, bool) {
+	inner, _, ok := Unwrap(op)
+	if !ok || m.sharer == nil {
+		return statemachine.Source{}, false
+	}
+	return m.sharer.Source(sub, inner)
+}
+
+// Share implements statemachine.Sharer. Only Dispatch calls it.
+func (m *Machine) Share(w index.Writer, at hlc.Timestamp, op []byte, source, root index.Reader) (errs.Kind, []byte) {
+	return m.sharer.Share(w, at, op, source, root)
+}
+
+// run passes an operation to the application. One with a source fails with errs.CrossDevice if the
+// group does not own that, and with errs.Stale if a replica may have collected it (GR7).
+func (m *Machine) run(
+	tx *index.Tx, w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
+) (errs.Kind, []byte) {
+	source, ok := m.Source(sub, op)
+	if !ok {
+		return m.Apply(w, sub, at, op, data)
+	}
+	own := tx.Writer(system, at)
+	if getShard(own, m.id, source.Sub).state != Owned {
+		return errs.CrossDevice, nil
+	}
+	var root index.Reader
+	if getShard(own, m.id, 0).state == Owned {
+		root = tx.Reader(0)
+	} else if source.At != 0 && !checkedLately(own, source, at) {
+		return errs.Stale, nil
+	}
+	kind, body := m.Share(w, at, op, source.In(tx), root)
+	if kind == errs.OK && m.id == Root && source.Sub != sub {
+		lend(own, source.Sub, sub)
+	}
+	return kind, body
+}
+
+// checkedLately reports whether the submitter's check of retention covers an operation. A group
+// collects without delay while it holds subgroup 0, so the check must also be later than the last
+// move of that subgroup and of the source.
+func checkedLately(own index.Writer, source statemachine.Source, at hlc.Timestamp) bool {
+	rootMoved, _ := own.Since(subKey(tableShard, 0))
+	sourceMoved, _ := own.Since(subKey(tableShard, source.Sub))
+	return source.Checked >= max(at-hlc.Timestamp(statemachine.ShareWindow), rootMoved, sourceMoved)
+}
+
+// lend records that borrower refers to data of lender. The root group places data by the subgroup
+// that wrote it, and must keep doing so after that subgroup has left.
+func lend(own index.Writer, lender, borrower ids.Subgroup) {
+	key := binary.BigEndian.AppendUint16(subKey(tableLent, lender), uint16(borrower))
+	if _, ok := own.Get(key); !ok {
+		own.PutUnversioned(key, nil)
+	}
+}
+
+// stillShared reports whether a subgroup of the root group may refer to data that sub wrote. The data
+// can have passed through other subgroups, so any borrower counts.
+func stillShared(own index.Reader, sub ids.Subgroup) (shared bool) {
+	if _, _, lent := own.Last(subKey(tableLent, sub), subKey(tableLent, sub+1)); !lent {
+		return false
+	}
+	own.Scan([]byte{tableLent}, []byte{tableLent + 1}, func(key, _ []byte) bool {
+		shared = getShard(own, Root, ids.Subgroup(binary.BigEndian.Uint16(key[3:]))).state != Absent
+		return !shared
+	})
+	return shared
+}

@@ -1,0 +1,44 @@
+package statemachine
+
+import (
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+)
+
+// A Sharer is a Machine with operations that copy references to data from another subgroup of the
+// group, or from history.
+//
+// Replicas collect garbage independently, so such an operation is deterministic only if none can have
+// collected what it reads. If the group holds subgroup 0, Share looks that up there. Otherwise the
+// submitter does, and the operation is valid only for ShareWindow after that.
+type Sharer interface {
+	// Source returns the state that op reads. ok is false for an operation that Apply executes.
+	Source(sub ids.Subgroup, op []byte) (s Source, ok bool)
+	// Share is Apply for an operation that has a Source. root is the current state of subgroup 0,
+	// or nil if the caller has made sure that source is retained.
+	Share(w index.Writer, at hlc.Timestamp, op []byte, source, root index.Reader) (errs.Kind, []byte)
+}
+
+// ShareWindow is how much later than Source.Checked an operation may be stamped. A replica of a group
+// without subgroup 0 must not collect garbage by a state of subgroup 0 until it has applied all
+// operations up to ShareWindow after that state.
+const ShareWindow = 2 * time.Second
+
+// A Source is a state of a subgroup.
+type Source struct {
+	Sub     ids.Subgroup
+	At      hlc.Timestamp // 0 for the current state
+	Checked hlc.Timestamp // subgroup 0 still retained At as of this timestamp
+}
+
+// In returns the state for an operation of tx. For a past state, tx must not have changed Sub.
+func (s Source) In(tx *index.Tx) index.Reader {
+	if s.At == 0 {
+		return tx.Reader(s.Sub)
+	}
+	return tx.Committed(s.Sub, s.At)
+}
