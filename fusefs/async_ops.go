@@ -110,12 +110,18 @@ func (f *filesystem) beginSetAttr(request []byte, reply replyFunc) bool {
 	if times != nil {
 		sub, op = f.store.DataShard(n.ino), times
 	}
+	var out fuse.AttrOut
+	if f.pipelineSetAttr(n, &in, sub, op, &out.Attr) {
+		reply(fuse.OK, bytesOf(&out)...)
+		return true
+	}
 	return f.beginChange(sub, op, func(res Result, err error) bool {
-		var out fuse.AttrOut
 		if err == nil && sub == ids.Namespace {
 			var changed namespace.InodeResult
 			changed, err = namespace.DecodeInodeResult(res.Body)
 			inode = changed.Inode
+		} else if err == nil && n.file().attrs.used.Load() {
+			inode, err = namespace.Stat(f.store.Applied(ids.Namespace), n.ino)
 		}
 		if err != nil {
 			return reply(f.toStatus("setattr", staleIfMissing(n, err)))
@@ -273,6 +279,7 @@ func (f *filesystem) beginClose(file *handle, reply replyFunc) bool {
 	if file.n.file().lockOwners.count.Load() > 0 {
 		return false
 	}
+	file.n.file().attrs.onClose(file)
 	f.closes.closeRun(file, runWrote)
 	w := &file.n.file().writes
 	w.afterDelivery(w.lastSeq(), func() { f.replyWriteError("close", false, file, reply) })

@@ -19,6 +19,9 @@ import (
 // asyncReplies holds the requests that await an asynchronous reply, by request ID.
 type asyncReplies struct {
 	count atomic.Int64 // replies not yet sent
+	// corked is nonzero if a pending reply may depend on a corked operation. It then counts the
+	// requests since.
+	corked atomic.Int32
 
 	mu      sync.Mutex
 	pending map[uint64]*asyncReply
@@ -40,6 +43,9 @@ func (l *loop) beginAsync(h header, request []byte) bool {
 	l.async.mu.Unlock()
 	reply := func(status fuse.Status, body ...byte) bool { return l.completeAsync(h.unique, status, body...) }
 	if l.begin(h, request, reply) {
+		if l.async.count.Load() > 0 { // otherwise begin has replied already
+			l.async.corked.CompareAndSwap(0, 1)
+		}
 		return true
 	}
 	p := l.takeAsync(h.unique)
@@ -52,6 +58,31 @@ func (l *loop) beginAsync(h header, request []byte) bool {
 		l.reply(header{opcode: opInterrupt, unique: h.unique | interruptBit}, fuse.Status(unix.EAGAIN))
 	}
 	return false
+}
+
+// maxCorkedRequests bounds the requests that are served while an operation waits to be published.
+const maxCorkedRequests = 8
+
+// publishIfIdle publishes the operations that callers wait for, unless another request is ready to
+// be read. The operations of concurrent callers thus share a round.
+func (l *loop) publishIfIdle() {
+	if l.async.corked.Load() == 0 {
+		return
+	}
+	// With several readers, another may take the request, and this one would block.
+	if len(l.slots) == 1 && l.async.corked.Add(1) <= maxCorkedRequests && isReadable(l.fd) {
+		return
+	}
+	l.async.corked.Store(0)
+	l.publish()
+}
+
+// isReadable reports whether a read of fd would return without blocking.
+func isReadable(fd int) bool {
+	poll, timeout := unix.PollFd{Fd: int32(fd), Events: unix.POLLIN}, unix.Timespec{}
+	n, _, errno := unix.RawSyscall6(unix.SYS_PPOLL,
+		uintptr(unsafe.Pointer(&poll)), 1, uintptr(unsafe.Pointer(&timeout)), 0, 0, 0)
+	return errno == 0 && n == 1
 }
 
 // takeAsync claims the right to reply to a request. It returns nil if that is already taken.

@@ -169,6 +169,9 @@
 //	U30  With Config.ReadOnly, the mount submits only lock operations and releases of orphans.
 //	U31  Two requests share a read of the namespace only within one system call, and only if this
 //	     mount has not changed the namespace in between.
+//	U32  While the handle that created a file is open, a change of its mode, owner or times is a
+//	     pending write (U7), unless the Store is not Local or the change has side effects. Local
+//	     requests see it at once.
 //
 // # Locking
 //
@@ -178,7 +181,7 @@
 //   - dirStream.mu is held across Store calls, and around nodeTable.mu, recentDirs.mu and
 //     atimeTracker.mu.
 //   - pendingWrites.mu may be held around handle.mu, and writeback.mu around twins.mu.
-//   - eofState.mu is held around the non-blocking submission of a write.
+//   - eofState.mu and pipelinedAttrs.mu are held around a non-blocking submission.
 //   - attrLeases.mu is held during attribute invalidation, which never blocks.
 //   - Server.pauseMu may be held around all others. HandOver nests several, while nothing else
 //     runs.

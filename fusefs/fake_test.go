@@ -174,6 +174,8 @@ func (s *fakeStore) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (Call
 	return c, err == nil
 }
 
+func (s *fakeStore) Publish() {}
+
 func (s *fakeStore) SyncThen(fn func(error), _ ...ids.Subgroup) bool {
 	go func() { fn(s.Sync(context.Background())) }()
 	return true

@@ -287,6 +287,15 @@ func (f *filesystem) attrOf(ctx context.Context, n *node, inode *namespace.Inode
 		if a, err = f.reads.fileAttr(ctx, n); err != nil {
 			return err
 		}
+		if n.file().attrs.used.Load() { // inode may predate a change that fileAttr has waited for (U32)
+			r, err := f.reads.latest(ctx, ids.Namespace)
+			if err != nil {
+				return err
+			}
+			if changed, err := namespace.Stat(r, n.ino); err == nil {
+				*inode = changed
+			}
+		}
 	}
 	f.mergeAttr(n, inode, a, out)
 	return nil

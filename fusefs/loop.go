@@ -39,6 +39,7 @@ type loop struct {
 	onWriteReceived func(request []byte)                // called as soon as a WRITE is read
 	// begin starts a request with an asynchronous reply. If it returns false, it has done nothing.
 	begin    func(h header, request []byte, answer replyFunc) bool
+	publish  func() // sends the operations that begin has submitted
 	onKilled func() // called when a caller is killed while awaiting an asynchronous reply
 	log      func(msg string, args ...any)
 	onInit   func(initHandshake) // called after INIT, before any other request
@@ -248,6 +249,7 @@ func (l *loop) serve(slot *readerSlot) {
 			l.vacate(slot)
 			return
 		}
+		l.publishIfIdle()
 		yielder.MaybeYield()
 		n, errno := l.readRequest(slot)
 		switch errno {

@@ -79,6 +79,7 @@ type node struct {
 // may know millions of files that never are.
 type fileState struct {
 	writes     pendingWrites
+	attrs      pipelinedAttrs
 	lastOpen   lastOpenAttr
 	lockOwners lockOwners
 	eof        eofState

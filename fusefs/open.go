@@ -107,6 +107,8 @@ func (f *filesystem) openCreated(in *fuse.CreateIn, out *fuse.CreateOut) fuse.St
 	out.Fh = f.handles.add(h)
 	if !f.store.Local() {
 		f.onCreated(h, &out.Attr)
+	} else if isWritable(in.Flags) && !f.cfg.Strict && in.Flags&(syscall.O_SYNC|syscall.O_DSYNC) == 0 {
+		n.mutableFile().attrs.creator.Store(h)
 	}
 	return fuse.OK
 }
@@ -271,6 +273,7 @@ func (f *filesystem) Flush(cancel <-chan struct{}, in *fuse.FlushIn) fuse.Status
 	defer ctx.end()
 	var err error
 	if h.n.live() {
+		h.n.file().attrs.onClose(h)
 		f.closes.closeRun(h, runWrote)
 		err = f.drainHandle(ctx, h, false)
 	}
@@ -316,6 +319,7 @@ func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 		return
 	}
 	if h.n.live() {
+		h.n.file().attrs.onClose(h)
 		f.closes.closeRun(h, runTruncated)
 		if err := h.n.file().writes.drain(f.ctx); err == nil {
 			if k := h.takeError(); k != errs.OK { // pages of a mapping that were written back after close

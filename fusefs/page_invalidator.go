@@ -280,7 +280,7 @@ func (p *pageInvalidator) expireAttrs(n *node) {
 // trackWrite adds a submitted write to its file's pending writes.
 func (p *pageInvalidator) trackWrite(w fileWrite, call Call) {
 	done := p.appendDone(w.h.n.ino, uint64(w.off), w.atEnd)
-	w.h.n.mutableFile().writes.add(pendingWrite{call: call, h: w.h, done: done})
+	w.h.n.mutableFile().writes.add(pendingWrite{call: call, h: w.h, end: w.end(), done: done})
 }
 
 // appendDone returns the delivery callback of an append, or nil for other writes. The kernel cached

@@ -102,6 +102,7 @@ func (s *Server) connect() (err error) {
 	// Requests, from the loop to the filesystem.
 	l.onInit, l.onRequest, l.onWriteReceived = f.onInit, f.attrLeases.dentries.onRequest, f.onWriteReceived
 	l.canServeInline, l.tryWrite, l.begin = f.canServeInline, f.tryWrite, f.begin
+	l.publish = f.store.Publish
 	l.onKilled, l.log = func() { f.interrupted.Add(1) }, f.log.warn
 
 	// Scheduling, from the filesystem to the loop.

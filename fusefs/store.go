@@ -38,7 +38,11 @@ type Writer interface {
 	// delivered in that order; see IsBackground for the exception. On error, nothing was submitted.
 	Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error)
 	// TrySubmit is the non-blocking form of Submit. If it returns false, nothing was submitted.
+	// The operation may be corked for a few milliseconds, so that it shares a round with later
+	// ones. Publish, Submit, Sync and Call.Wait send it at once; Call.Then does not.
 	TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (Call, bool)
+	// Publish sends the corked operations, without blocking.
+	Publish()
 	// HasDiskSpace reports whether there is disk space for new data in a subgroup.
 	HasDiskSpace(sub ids.Subgroup) bool
 	// SubmitAdmitted is Submit without the disk space check, for data that was accepted while

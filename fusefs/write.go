@@ -204,6 +204,9 @@ type fileWrite struct {
 	data  []byte
 }
 
+// end returns the offset after the write's last byte.
+func (w *fileWrite) end() int64 { return w.off + int64(len(w.data)) }
+
 // op encodes the write and adds it to its handle's write run.
 func (w *fileWrite) op() []byte {
 	op := objects.Write{Ino: w.h.n.ino, Off: w.off, Quota: w.quota}.Encode()

@@ -59,6 +59,8 @@ const (
 	maxCoalescedWrite = 32 << 10  // bytes; larger writes are submitted directly
 	maxBatchBytes     = 128 << 10 // payload of one batch
 	maxBatchParts     = 256       // disjoint ranges in one batch
+	// batchDelay is how long a batch collects writes unless it fills up or is waited for.
+	batchDelay = 4 * time.Millisecond
 )
 
 // add batches a write if it is small and an earlier write to the file is in flight. If taken is
@@ -96,11 +98,18 @@ func (c *writeCoalescer) addLocked(w fileWrite) bool {
 	}
 	part := objects.Part{Off: w.off, Len: int64(len(w.data))}
 	if b := c.batch; b != nil {
-		if b.h != w.h || b.quota != w.quota || b.atEnd != w.atEnd || len(c.data)+len(w.data) > maxBatchBytes ||
-			!b.addPart(part) {
+		if b.h != w.h || b.quota != w.quota || b.atEnd != w.atEnd {
+			return false
+		}
+		if last := b.parts[len(b.parts)-1]; !b.atEnd && last.Off <= w.off && w.end() <= last.Off+last.Len {
+			copy(c.data[int64(len(c.data))-last.Len+w.off-last.Off:], w.data) // it overwrites the last part
+			return true
+		}
+		if len(c.data)+len(w.data) > maxBatchBytes || !b.addPart(part) {
 			return false
 		}
 		c.data = append(c.data, w.data...)
+		w.h.n.file().writes.extend(b, w.end())
 		return true
 	}
 	prev := w.h.n.mutableFile().writes.newest()
@@ -220,13 +229,18 @@ func (c *writeCoalescer) finalFlush() {
 	}
 }
 
-// run submits each batch once its previous write is delivered, until ctx ends.
+// run submits each batch after batchDelay, once its previous write is delivered, until ctx ends.
 func (c *writeCoalescer) run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-c.wake:
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(batchDelay):
 		}
 		if c.mu.lock(ctx) != nil {
 			return

@@ -220,3 +220,33 @@ func TestRunStartsAtFirstSubmittedWrite(t *testing.T) {
 		w.store.mu.Unlock()
 	}
 }
+
+// A write within the batch's last range replaces those bytes instead of adding to the batch.
+func TestOverwritesAreCoalescedInPlace(t *testing.T) {
+	m := mount(t)
+	f := m.openFile(t, "f", os.O_RDWR)
+	put := func(off int64, s string) {
+		t.Helper()
+		_, err := f.WriteAt([]byte(s), off)
+		must(t, err)
+	}
+	put(0, "....................")
+	m.awaitWrites(t, f)
+	m.store.hold(true)
+	defer m.store.hold(false)
+	put(0, "a")
+	put(2, "bb")
+	put(10, "cccccc")
+	put(10, "dddddd")
+	put(12, "ee")
+	put(15, "ff") // reaches beyond the range
+	put(2, "g")   // within an earlier range
+	must(t, m.f.coalescer.flush(t.Context()))
+	if got, want := m.store.queuedWrites(), "Write(1) WriteMany(11)"; got != want {
+		t.Errorf("submitted %s, want %s", got, want)
+	}
+	m.store.hold(false)
+	if got, want := read(t, f.Name()), "a.gb......ddeedff..."; got != want {
+		t.Errorf("the file has %q, want %q", got, want)
+	}
+}

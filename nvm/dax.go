@@ -219,9 +219,6 @@ func (f *daxFile) flush(l int) {
 	}
 }
 
-// StartWriteback is a no-op: writes are durable when they return.
-func (f *daxFile) StartWriteback(off, n int64) {}
-
 // Persist only checks that the file is open: writes are durable when they return.
 func (f *daxFile) Persist() error {
 	f.mu.RLock()

@@ -37,9 +37,6 @@ type File interface {
 	// WriteAt writes the concatenation of parts at off. It returns errs.Invalid unless the whole
 	// range lies within the file. After an error, any subset of the data may have been written.
 	WriteAt(off int64, parts ...[]byte) error
-	// StartWriteback starts writing the n bytes at off to storage, to shorten an imminent Persist.
-	// It is a hint and does not guarantee durability.
-	StartWriteback(off, n int64)
 	// Persist makes everything written so far durable (N1, N5).
 	Persist() error
 	// Close releases the file without persisting it.

@@ -280,11 +280,6 @@ func skip(parts [][]byte, n int) [][]byte {
 	return parts
 }
 
-func (f *osFile) StartWriteback(off, n int64) {
-	// The next fdatasync reports any writeback error.
-	_ = withFD(f.File, func(fd int) error { return unix.SyncFileRange(fd, off, n, unix.SYNC_FILE_RANGE_WRITE) })
-}
-
 func (f *osFile) Persist() error {
 	if err := withFD(f.File, f.sync); err != nil {
 		return wrapOSError(err, "persist", f.Name())

@@ -25,6 +25,8 @@ type Call struct {
 	result  Result
 	err     error
 	record  record.Record // the operation in the ring; once the call is done, see Rejected
+
+	corkedBy *Node // set by TrySubmitCorked
 }
 
 // Rejected returns the operation and the data of a finished call whose result is errs.Moved, so
@@ -56,6 +58,9 @@ func (c *Call) Then(fn func()) { c.latch.onDone(fn) }
 // quorum. The operation may still take effect after an error. A rejection by the state machine is
 // not an error; Result.Kind reports it.
 func (c *Call) Wait(ctx context.Context) (Result, error) {
+	if c.corkedBy != nil && !c.Ready() {
+		c.corkedBy.Publish()
+	}
 	select {
 	case <-c.latch.wait():
 		return c.result, c.err

@@ -28,6 +28,7 @@ type callers struct {
 	building      int           // ring reservations that submitters are still filling
 	built         sync.Cond     // signaled when building drops to 0
 	ringAvailable chan struct{} // closed and replaced when blocked submitters should retry
+	cork          cork
 	catchUp       catchUpThrottle
 	ring          ringDemand
 

@@ -70,7 +70,6 @@ type Config struct {
 	Physical  func() hlc.Timestamp // the wall clock
 	Monotonic func() time.Duration // the monotonic clock; default the Go runtime's
 	Work      func(fn func())      // runs fn in the background; default a goroutine pool
-	Yield     func()               // yields the CPU to other processes; optional
 	Sync      func()               // schedules Log.Sync, then Node.Synced; by default Run does
 	Disk      func() Disk          // must be fast and safe for concurrent use; default unlimited
 	Logger    *slog.Logger
@@ -127,9 +126,6 @@ func (c Config) withDefaults() Config {
 	}
 	if c.SaveFloor == nil {
 		c.SaveFloor = func(hlc.Timestamp) error { return nil }
-	}
-	if c.Yield == nil {
-		c.Yield = func() {}
 	}
 	if c.Disk == nil {
 		c.Disk = func() Disk { return unlimited }

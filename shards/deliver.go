@@ -79,9 +79,6 @@ func (n *Node) ingest(o *order, recs []record.Record) error {
 	if o.unsynced.len() == 0 {
 		n.syncer.startDelay(o)
 	}
-	if n.cfg.Monotonic() < n.syncer.eagerUntil && len(lsns) > 0 {
-		n.log.StartWriteback(lsns[0]) // overlap writeback with applying
-	}
 	results, err := n.applier.apply(o, lsns, logged, n.log.End())
 	if err != nil {
 		return err
@@ -140,5 +137,8 @@ func (n *Node) completeCalls(o *order, recs []record.Record, results []Result) {
 		} else {
 			c.held = append(c.held, heldResult{call, results[i]})
 		}
+	}
+	if c.cork.count.Load() > 0 {
+		n.bell.Ring() // operations were corked behind these during this step (G18)
 	}
 }

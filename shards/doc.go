@@ -76,4 +76,6 @@
 //	    asked to be larger. Every operation that fits a full ring can be sent in a view of any size.
 //	G17 The data of a volatile operation reaches OnDeliver on the replicas that receive it in a
 //	    view. No log stores it, and no node considers it missing.
+//	G18 A corked operation is published by the next step. That follows the completion of an earlier
+//	    operation, a wait for it, or MaxCorkDelay.
 package shards

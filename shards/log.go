@@ -31,7 +31,6 @@ type appendLog interface {
 	metadataLog
 	Append(recs []record.Record) ([]versionlog.LSN, error)
 	DiscardFailedAppend() error
-	StartWriteback(from versionlog.LSN)
 	Reserve() error
 	Reserved() bool
 }

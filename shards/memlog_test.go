@@ -66,8 +66,6 @@ func (l *memLog) DiscardFailedAppend() error {
 
 func (l *memLog) Reserve() error { return nil }
 
-func (l *memLog) StartWriteback(versionlog.LSN) {}
-
 func (l *memLog) Reserved() bool { return true }
 
 func (l *memLog) Sync() (versionlog.LSN, error) {

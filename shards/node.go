@@ -169,6 +169,7 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	n.timers.start(&n.cfg, n.bell.Ring)
 	defer n.timers.stop()
+	defer n.startCorkTimer()()
 	n.syncer.timer = time.AfterFunc(n.cfg.SyncAfter, n.bell.Ring)
 	defer n.syncer.timer.Stop()
 	n.bell.Run(n.Step)

@@ -98,9 +98,6 @@ func (n *Node) stepView(v *activeView) (again bool) {
 		n.announce(o)
 		o.writeRings(v, n.fab)
 		v.pushRow(n.fab)
-		if k := len(eff.Deliveries); k > 0 && eff.Deliveries[k-1].Sender != v.rank {
-			n.cfg.Yield() // no local caller waits, but the sender may, on this same machine
-		}
 		n.deliver(o, eff.Deliveries)
 		n.disks.poll(false)
 		again = again || eff.More && len(o.stalled) == 0 // a full log is retried on the next tick
@@ -119,6 +116,7 @@ func (n *Node) collectSubmissions(v *activeView) {
 	expectSync := n.cfg.Monotonic() < n.syncer.expectCallUntil
 	n.callers.mu.Lock()
 	defer n.callers.mu.Unlock()
+	n.callers.cork.count.Store(0)
 	freed := false
 	for _, o := range n.orders {
 		freed = o.mc.Collect() || freed

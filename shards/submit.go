@@ -35,7 +35,7 @@ func (n *Node) submit(ctx context.Context, sub ids.Subgroup, op []byte, data [][
 		if err := n.disks.admit(sub, op, data); err != nil && !admitted {
 			return nil, err
 		}
-		call, retry, err := n.trySubmit(sub, op, data)
+		call, retry, err := n.trySubmit(sub, op, data, false)
 		if retry == nil {
 			return call, err
 		}
@@ -53,12 +53,12 @@ func (n *Node) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (call *Cal
 	if err := n.disks.admit(sub, op, data); err != nil {
 		return nil, nil, err
 	}
-	return n.trySubmit(sub, op, data)
+	return n.trySubmit(sub, op, data, false)
 }
 
 // TrySubmitAdmitted is the non-blocking form of SubmitAdmitted; see TrySubmit.
 func (n *Node) TrySubmitAdmitted(sub ids.Subgroup, op []byte, data ...[]byte) (*Call, <-chan struct{}, error) {
-	return n.trySubmit(sub, op, data)
+	return n.trySubmit(sub, op, data, false)
 }
 
 // Admit fails with errs.NoSpace if Submit would refuse the operation for lack of disk space.
@@ -90,7 +90,9 @@ func dataSize(data [][]byte) (size int) {
 	return size
 }
 
-func (n *Node) trySubmit(sub ids.Subgroup, op []byte, data [][]byte) (call *Call, retry <-chan struct{}, err error) {
+func (n *Node) trySubmit(
+	sub ids.Subgroup, op []byte, data [][]byte, corked bool,
+) (call *Call, retry <-chan struct{}, err error) {
 	size := dataSize(data)
 	if size > MaxData || len(op) > record.MaxOp || !n.cfg.fitsRing(len(op), size) {
 		return nil, nil, errs.New(errs.TooLarge, "operation of %d bytes with %d bytes of data", len(op), size)
@@ -122,6 +124,9 @@ func (n *Node) trySubmit(sub ids.Subgroup, op []byte, data [][]byte) (call *Call
 	}
 	o.counter++
 	call = &Call{counter: o.counter, latch: newLatch(), record: slot.Buf}
+	if corked {
+		call.corkedBy = n
+	}
 	o.calls.push(call)
 	c.building++
 	c.mu.Unlock()
@@ -138,8 +143,11 @@ func (n *Node) trySubmit(sub ids.Subgroup, op []byte, data [][]byte) (call *Call
 	if c.building == 0 {
 		c.built.Broadcast()
 	}
+	held := c.cork.holdLocked(o, size, corked)
 	c.mu.Unlock()
-	n.tryStep()
+	if !held {
+		n.tryStep()
+	}
 	return call, nil, nil
 }
 

@@ -342,32 +342,3 @@ func TestZerosAhead(t *testing.T) {
 		})
 	}
 }
-
-// StartWriteback is safe at any offset, including at segment boundaries.
-func TestStartWriteback(t *testing.T) {
-	d, err := nvm.OpenOS(t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	l, sizes := open(t, d), []int{0}
-	for l.End() < 3*testSize {
-		i := len(sizes)
-		sizes = append(sizes, i*997%9000)
-		lsns, err := l.Append([]record.Record{rec(i, sizes[i])})
-		if err != nil {
-			t.Fatal(err)
-		}
-		l.StartWriteback(lsns[0])
-		if _, err := l.Sync(); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if err := l.Close(); err != nil {
-		t.Fatal(err)
-	}
-	l = open(t, d)
-	defer l.Close()
-	if n := checkPrefix(t, l, sizes); n != len(sizes)-1 {
-		t.Errorf("L1: recovered %d of %d records", n, len(sizes)-1)
-	}
-}

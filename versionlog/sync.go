@@ -45,17 +45,6 @@ func (l *Log) Sync() (LSN, error) {
 	return end, l.Reserve()
 }
 
-// StartWriteback starts writing the records from LSN from on to disk, to shorten an imminent Sync.
-// It does nothing if the range spans segments, or is so large that the call might block.
-func (l *Log) StartWriteback(from LSN) {
-	l.mu.Lock()
-	active, end := l.active, l.end
-	l.mu.Unlock()
-	if n := end - from; n <= smallSyncBytes && l.number(from) == l.number(end) {
-		active.StartWriteback(l.offset(from), int64(n))
-	}
-}
-
 // persist makes the log durable up to end, then updates the watermark. l.syncMu must be held.
 func (l *Log) persist(end LSN, full []nvm.File, active nvm.File, dirDirty bool) error {
 	for _, f := range full {

@@ -19,7 +19,6 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/index"
 	"dfs/internal/objects"
-	"dfs/internal/sched"
 	"dfs/nvm"
 	"dfs/shards"
 	"dfs/versionlog"
@@ -77,7 +76,7 @@ func startEngine(
 		Self: views.Member{Node: node(rank), Incarnation: saved.incarnation}, Nodes: nodes, Shards: dataShards,
 		Log: e.vlog, Index: e.index, ViewState: saved.view,
 		SaveState: func(s views.PersistentState) error { saved.view = s; return nil },
-		Physical:  func() hlc.Timestamp { return hlc.FromTime(time.Now()) }, Yield: sched.Yield,
+		Physical:  func() hlc.Timestamp { return hlc.FromTime(time.Now()) },
 	})
 	if err != nil {
 		return e, err

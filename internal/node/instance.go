@@ -191,7 +191,6 @@ func (n *instance) openEngine() (views.View, error) {
 
 		Physical:  n.physical,
 		Monotonic: sched.SinceBoot,
-		Yield:     sched.Yield,
 		Logger:    n.log,
 	})
 	if err == nil {
@@ -239,7 +238,7 @@ func (n *instance) openHost() {
 		Engine: shards.Config{
 			Relay: shards.Relay(n.cfg.Relay), KeepSlow: n.cfg.KeepSlow,
 			CatchUp: time.Duration(n.cfg.CatchUp), MaxSkew: time.Duration(n.cfg.MaxSkew),
-			Physical: n.physical, Monotonic: sched.SinceBoot, Yield: sched.Yield,
+			Physical: n.physical, Monotonic: sched.SinceBoot,
 		},
 	})
 	n.api.host = n.host

@@ -2,9 +2,9 @@
 //
 // A thread in a system call keeps its processor (P) until the runtime's monitor thread, sysmon,
 // reclaims it. If such threads hold all processors, every other goroutine stalls until then,
-// including those that handle peer traffic. Reserve prevents this by raising GOMAXPROCS. Yield is
-// for a thread that switches from latency-critical work to background work. Bell and Rescheduler
-// avoid needless thread wakeups. SinceBoot is a clock for leases that needs no system call.
+// including those that handle peer traffic. Reserve prevents this by raising GOMAXPROCS. Bell and
+// Rescheduler avoid needless thread wakeups. SinceBoot is a clock for leases that needs no system
+// call.
 //
 // # Invariants
 //

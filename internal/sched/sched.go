@@ -4,7 +4,6 @@ import (
 	"os"
 	"runtime"
 	"sync"
-	"syscall"
 	"time"
 )
 
@@ -44,9 +43,6 @@ func Reserve(count int) (done func()) {
 		runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) - count)
 	})
 }
-
-// Yield offers the CPU to other threads, including those of other processes. See sched_yield(2).
-func Yield() { _, _, _ = syscall.RawSyscall(syscall.SYS_SCHED_YIELD, 0, 0, 0) }
 
 // Rescheduler periodically sends a goroutine that loops over system calls through the Go scheduler.
 // After 10 ms without rescheduling, sysmon would take the goroutine's processor away and then poll

@@ -340,8 +340,6 @@ func (f *memFile) write(off int64, p []byte) {
 	}
 }
 
-func (o *handle) StartWriteback(off, n int64) {}
-
 func (o *handle) Persist() error {
 	o.s.mu.Lock()
 	defer o.s.mu.Unlock()

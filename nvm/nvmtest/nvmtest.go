@@ -83,7 +83,6 @@ func createIsZeroed(t *testing.T, d nvm.Dir) {
 func writeParts(t *testing.T, d nvm.Dir) {
 	f := create(t, d, "a", 10_000)
 	must(t, f.WriteAt(4090, []byte("hello"), nil, []byte(" "), []byte("world")))
-	f.StartWriteback(4090, 11)
 	must(t, f.Persist())
 	if got := read(t, f, 4089, 13); string(got) != "\x00hello world\x00" {
 		t.Fatalf("read %q", got)

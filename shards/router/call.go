@@ -133,6 +133,13 @@ func (r *Router) direct() *group.Replica {
 // the network. Once it is false, it stays false.
 func (r *Router) Direct() bool { return r.direct() != nil }
 
+// Publish sends the operations that Stream.TrySubmit has corked.
+func (r *Router) Publish() {
+	if root := r.direct(); root != nil {
+		root.Engine.Publish()
+	}
+}
+
 // beginBare returns the root engine if the caller may submit to it directly, and must then call
 // endBare.
 func (r *Router) beginBare() *shards.Node {

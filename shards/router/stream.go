@@ -87,8 +87,13 @@ func (s *Stream) SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte
 	return s.submit(ctx, sub, op, data, true)
 }
 
-// TrySubmit is the non-blocking form of Submit. If it returns nil, nothing was submitted.
+// TrySubmit is the non-blocking form of Submit. If it returns nil, nothing was submitted. While
+// Router.Direct holds, the operation is corked: see shards.Node.TrySubmitCorked and Router.Publish.
 func (s *Stream) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) *Call {
+	if engine := s.router.beginBare(); engine != nil {
+		bare, _, _ := engine.TrySubmitCorked(sub, op, data...)
+		return s.router.endBare(s.id, sub, bare)
+	}
 	call, _, _ := s.try(sub, op, data, false)
 	return call
 }

@@ -1,0 +1,76 @@
+package shards
+
+import (
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/ids"
+)
+
+// A round costs each member a wakeup, a system call and a TLS record, however many operations it
+// carries. A corked operation is in the ring, but has not triggered a step of the event loop. The
+// next step publishes it together with any that follow (G18).
+
+const (
+	// MaxCorkDelay is the longest that TrySubmitCorked delays an operation.
+	MaxCorkDelay = 2 * time.Millisecond
+	// busyInFlight is the number of operations in flight from which a small one waits for the step
+	// that completes one of them, as in Nagle's algorithm (RFC 896).
+	busyInFlight = 4
+)
+
+// TrySubmitCorked is like TrySubmit, for a caller that expects further operations. The operation is
+// sent with the next one that is not corked, or by Publish, Call.Wait or Sync, and at the latest
+// after MaxCorkDelay. Until then it has no timestamp, and reads do not wait for it.
+func (n *Node) TrySubmitCorked(sub ids.Subgroup, op []byte, data ...[]byte) (*Call, <-chan struct{}, error) {
+	if err := n.disks.admit(sub, op, data); err != nil {
+		return nil, nil, err
+	}
+	return n.trySubmit(sub, op, data, true)
+}
+
+// Publish sends the corked operations, if there are any.
+func (n *Node) Publish() {
+	if n.callers.cork.count.Load() > 0 {
+		n.tryStep()
+	}
+}
+
+// cork tracks the corked operations.
+type cork struct {
+	count atomic.Int32 // operations corked since the last step; changed under callers.mu
+	armed atomic.Bool  // the timer is running
+	timer *time.Timer  // nil unless Run drives the node; guarded by callers.mu
+}
+
+// holdLocked decides whether the newest of o's calls, with size bytes of data, is corked.
+func (c *cork) holdLocked(o *order, size int, requested bool) bool {
+	inFlight := o.calls.len() - 1 - int(c.count.Load())
+	switch {
+	case size >= bulkBytes:
+		return false
+	case inFlight >= busyInFlight:
+	case !requested || c.timer == nil:
+		return false
+	case c.armed.CompareAndSwap(false, true):
+		c.timer.Reset(MaxCorkDelay)
+	}
+	c.count.Add(1)
+	return true
+}
+
+// startCorkTimer enables TrySubmitCorked to delay operations, until stop is called.
+func (n *Node) startCorkTimer() (stop func() bool) {
+	c := &n.callers
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.cork.timer = time.AfterFunc(MaxCorkDelay, func() {
+		c.cork.armed.Store(false)
+		c.mu.Lock() // waits for a submitter that has found the timer armed
+		defer c.mu.Unlock()
+		if c.cork.count.Load() > 0 {
+			n.bell.Ring()
+		}
+	})
+	return c.cork.timer.Stop
+}

@@ -1,0 +1,59 @@
+package shards
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+)
+
+// G18: a corked operation waits for Publish, Sync, or an operation that is not corked.
+func TestCork(t *testing.T) {
+	n, now := newManualNode(t, &silentFabric{}, 1)
+	stepUntilServing(t, n, now)
+	n.callers.cork.timer = time.AfterFunc(time.Hour, func() {})
+	defer n.callers.cork.timer.Stop()
+	for name, uncork := range map[string]func(){
+		"Publish":   n.Publish,
+		"TrySubmit": func() { _, _, _ = n.TrySubmit(ids.Namespace, create("plain")) },
+		"Sync":      func() { _, _ = n.SyncAsync() },
+	} {
+		n.Woken()
+		var calls []*Call
+		for i := range 2 * busyInFlight {
+			call, _, err := n.TrySubmitCorked(ids.Namespace, create(fmt.Sprint(name, i)))
+			if err != nil {
+				t.Fatal(err)
+			}
+			calls = append(calls, call)
+		}
+		if n.Woken() {
+			t.Errorf("%s: a corked operation woke the event loop", name)
+		}
+		if uncork(); !n.Woken() {
+			t.Errorf("%s did not wake the event loop", name)
+		}
+		for n.Step() {
+		}
+		for i, call := range calls {
+			if !call.Ready() {
+				t.Errorf("%s: operation %d is not done", name, i)
+			}
+		}
+	}
+}
+
+// G18: a corked operation is delivered even if nothing else happens.
+func TestCorkExpires(t *testing.T) {
+	c := newTestCluster(t, 3)
+	c.do(0, 1, objects.Append{Ino: 7}.Encode(), []byte("first")) // waits for a view
+	for i := range 3 {
+		call, _, err := c.members[0].node.TrySubmitCorked(ids.Namespace, create(fmt.Sprint(i)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		<-call.Done()
+	}
+}
