@@ -145,10 +145,9 @@ func (e *env) benchCluster(ctx context.Context, binary, disk string, dev bool, o
 	}
 	stop = func() error { return errors.Join(e.stop(c, c.Nodes), c.Close(), os.RemoveAll(top)) }
 	if dev {
-		_, err = c.Start(ctx, binary, c.Nodes)
-	}
-	if err == nil {
-		err = c.AwaitSettled(ctx)
+		if _, err = c.Start(ctx, binary, c.Nodes); err == nil {
+			err = c.AwaitSettled(ctx)
+		}
 	}
 	if err != nil {
 		return nil, nil, errors.Join(err, stop())

@@ -2,6 +2,7 @@ package devcluster
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -13,14 +14,15 @@ import (
 
 	"dfs/internal/control"
 	"dfs/internal/errs"
+	"dfs/shards"
 
 	"golang.org/x/sys/unix"
 )
 
 // Deploy creates and starts a cluster in the existing, empty directory dir in the way that users do:
 // with dfs init, and dfs join for each further node. Its links are TCP with TLS. Open does not find
-// such a cluster, and Start can start only its clients. It ignores o.Cache. On failure Deploy stops
-// what it has started.
+// such a cluster, and Start can start only its clients. It ignores o.Cache. Deploy returns when the
+// groups have formed. On failure it stops what it has started.
 func Deploy(ctx context.Context, binary, dir string, o Options) (*Cluster, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -39,11 +41,17 @@ func Deploy(ctx context.Context, binary, dir string, o Options) (*Cluster, error
 	}
 	for i, n := range c.Nodes {
 		// Nodes reach a loopback address through a Unix socket, but a host name through TCP.
-		port := strconv.Itoa(ports[i])
-		n.Config.Listen, n.Config.Advertise = "127.0.0.1:"+port, "localhost:"+port
+		n.Config.Listen = net.JoinHostPort("localhost", strconv.Itoa(ports[i]))
 		if err := c.deploy(ctx, binary, n); err != nil {
 			_, stopErr := stopAll(c.Nodes[:i])
 			return nil, errors.Join(errs.Wrap(errs.KindOf(err), err, "deploy %v", n), stopErr, c.Close())
+		}
+	}
+	// A single group has nothing to rebalance, and older binaries do not report that.
+	if o.Nodes > cmp.Or(o.Replicas, shards.DefaultReplicas) {
+		if err := c.AwaitSettled(ctx); err != nil {
+			_, stopErr := stopAll(c.Nodes)
+			return nil, errors.Join(err, stopErr, c.Close())
 		}
 	}
 	return c, nil
@@ -84,8 +92,7 @@ func (c *Cluster) enrollNode(ctx context.Context, binary string, n *Node) error 
 		}
 		args = []string{"join", resp.Token}
 	}
-	args = append(args, "--data", cfg.Data, "--listen", cfg.Listen, "--advertise", cfg.Advertise, "--mount", cfg.Mount,
-		"--consistency", cfg.Consistency)
+	args = append(args, "--data", cfg.Data, "--listen", cfg.Listen, "--mount", cfg.Mount, "--consistency", cfg.Consistency)
 	if out, err := exec.CommandContext(ctx, binary, args...).CombinedOutput(); err != nil {
 		return errs.Wrap(errs.Unavailable, err, "%s %s: %s", binary, args[0], bytes.TrimSpace(out))
 	}
