@@ -117,9 +117,9 @@ bench: build ## benchmarks of the packages, then of a cluster through its mounts
 	bin/dfs bench fs --cluster
 	bin/dfs bench scale
 
-peers: prepare ## benchmarks against other systems: PEERS="etcd zookeeper"
-	@scripts/prepare peers
-	set -e; for peer in $(PEERS); do go -C tests/peers run ./$$peer; done
+peers: build ## benchmarks against other systems: PEERS="etcd filesystems zookeeper", with FLAGS for one
+	@scripts/prepare $(if $(filter-out filesystems,$(PEERS)),peers) $(if $(filter filesystems,$(PEERS)),fuse filesystems)
+	set -e; for peer in $(PEERS); do go -C tests/peers run ./$$peer $(FLAGS); done
 
 lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric siw cluster groups nvm power" CUTS=3
 	@scripts/prepare go git cc lab

@@ -5,7 +5,8 @@
 //     worker process (RunWorker), or all run in this process over shared memory.
 //   - Replication measures complete engines of package shards, with log and index.
 //   - Objects and Puts measure package replicated, with a node embedded in each worker.
-//   - FS runs application workloads on one or more mounts of a filesystem.
+//   - FS runs application workloads on one or more mounts of a filesystem, or compares several
+//     filesystems (FS.Compare).
 //   - Scale deploys clusters of two sizes, and compares the cost of an operation.
 //   - Ageing compares an engine that holds many files, versions and extents with a young one.
 //

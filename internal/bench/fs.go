@@ -2,6 +2,7 @@ package bench
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,6 +25,9 @@ type FS struct {
 	Rounds  int      // repetitions; the median is reported
 	Scale   float64  // multiplier for the amount of work, normally 1
 	DiskDir string   // directory on the same disk, for local files; empty means os.TempDir
+	// FileSize is the size in MiB of the file for sequential and random access. Zero means 128 times
+	// Scale.
+	FileSize int
 	// Drop makes cold reads drop all kernel caches first, if permitted. Otherwise only the file's
 	// pages are dropped.
 	Drop bool
@@ -163,7 +167,7 @@ func (c FS) Run(ctx context.Context) (rows []FSResult, err error) {
 			c.Progress(fmt.Sprintf("round %d: %s", round+1, w.name))
 			for k := range targets {
 				k = (k + round) % len(targets)
-				o, err := w.measure(targets[k], c.Scale)
+				o, err := w.measure(targets[k], &c)
 				if err != nil {
 					return nil, fmt.Errorf("%s in %s: %w", w.name, targets[k].mounts[0], err)
 				}
@@ -278,9 +282,10 @@ func (c FS) startBaseline(ctx context.Context) (stop func() error, mount string,
 }
 
 // measure runs a workload once.
-func (w *workload) measure(p *target, scale float64) (*outcome, error) {
+func (w *workload) measure(p *target, c *FS) (*outcome, error) {
 	unix.Sync() // keep the previous workload's writeback out of this measurement
-	r := &run{target: p, scale: scale}
+	r := &run{target: p, scale: c.Scale}
+	r.fileSize = cmp.Or(c.FileSize, r.scaled(bigSize))
 	r.resetCPU()
 	if err := w.fn(r); err != nil {
 		return nil, err
@@ -296,8 +301,9 @@ func (w *workload) measure(p *target, scale float64) (*outcome, error) {
 type run struct {
 	outcome
 	*target
-	scale   float64
-	elapsed time.Duration
+	scale    float64
+	fileSize int // of the large file, in MiB
+	elapsed  time.Duration
 }
 
 // resetCPU starts or restarts the measurement of CPU time.

@@ -46,8 +46,7 @@ func writeAndSync(name string, mebibytes int) error {
 }
 
 func seqWrite(r *run) error {
-	n := r.scaled(bigSize)
-	return r.time(n, func() error { return writeAndSync(r.bigPath(0), n) })
+	return r.time(r.fileSize, func() error { return writeAndSync(r.bigPath(0), r.fileSize) })
 }
 
 func (r *run) read(name string) error {
@@ -57,9 +56,8 @@ func (r *run) read(name string) error {
 	}
 	defer func() { _ = f.Close() }()
 	p := make([]byte, mib)
-	n := r.scaled(bigSize)
-	return r.time(n, func() error {
-		for range n {
+	return r.time(r.fileSize, func() error {
+		for range r.fileSize {
 			if _, err := io.ReadFull(f, p); err != nil {
 				return err
 			}
@@ -120,7 +118,7 @@ func (r *run) writeRandomPages(n int, after func(f *os.File) error) error {
 	if err != nil {
 		return err
 	}
-	p, rng, all := randomBytes(page), rand.New(rand.NewPCG(3, 4)), r.scaled(bigSize)*mib/page
+	p, rng, all := randomBytes(page), rand.New(rand.NewPCG(3, 4)), r.fileSize*mib/page
 	err = r.timeEach(n, func(int) error {
 		if _, err := f.WriteAt(p, int64(rng.IntN(all))*page); err != nil {
 			return err
@@ -194,7 +192,7 @@ func randomRead(r *run) error {
 	if err != nil {
 		return err
 	}
-	p, rng, all := make([]byte, page), rand.New(rand.NewPCG(5, 6)), r.scaled(bigSize)*mib/page
+	p, rng, all := make([]byte, page), rand.New(rand.NewPCG(5, 6)), r.fileSize*mib/page
 	// Disable read-ahead, which offsets that happen to look sequential would trigger.
 	err = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_RANDOM)
 	if err == nil {

@@ -111,7 +111,7 @@ func TestAwaitCounter(t *testing.T) {
 	}
 	seen := make(chan int, 1)
 	go func() {
-		reads, err := awaitCounter(name, 2)
+		_, reads, err := awaitCounter(name, 2)
 		if err != nil {
 			t.Error(err)
 		}
@@ -130,5 +130,28 @@ func TestAwaitCounter(t *testing.T) {
 		}
 	case <-time.After(visibilityTimeout):
 		t.Fatal("awaitCounter did not return")
+	}
+}
+
+// B2: a workload that fails on one filesystem does not keep Compare from measuring the others.
+func TestCompare(t *testing.T) {
+	good, bad := t.TempDir(), t.TempDir()
+	c := FS{Only: []string{"mkdir", SequentialWrite}, Rounds: 2, Scale: 0.01, FileSize: 1}
+	c.Progress = func(text string) {
+		if text == "round 2: mkdir" {
+			os.RemoveAll(bad)
+		}
+	}
+	result, err := c.Compare(t.Context(), []Filesystem{{Dirs: []string{bad}}, {Dirs: []string{good}}})
+	if err != nil || len(result.Rows) != 2 {
+		t.Fatalf("got %+v, %v", result, err)
+	}
+	for _, row := range result.Rows {
+		for k, cell := range row.Cells {
+			failed := row.Name == "mkdir" && k == 0
+			if failed != (cell.Err != nil) || failed != (cell.Rate == 0) || failed == (len(cell.Rates) == 2) {
+				t.Errorf("%s on filesystem %d: %+v", row.Name, k, cell)
+			}
+		}
 	}
 }

@@ -97,7 +97,7 @@ func removeUntarred(r *run) error { return r.timeTool("rm", "-rf", "source") }
 // parallelDD writes three copies of the large file straight to the local disk. That bounds the
 // sequential rate of three replicas on one machine. It counts the bytes of one copy.
 func parallelDD(r *run) error {
-	n := r.scaled(bigSize)
+	n := r.fileSize
 	name := func(k int) string { return filepath.Join(r.scratch, fmt.Sprint("dd", k)) }
 	err := r.time(n, func() error {
 		return inParallel(3, func(k int) error {

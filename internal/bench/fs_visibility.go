@@ -4,13 +4,18 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"time"
 )
 
-// visibilityTimeout bounds the wait for a change to become visible on another mount.
-const visibilityTimeout = 10 * time.Second
+const (
+	// visibilityTimeout bounds the wait for a change to become visible on another mount.
+	visibilityTimeout = 10 * time.Second
+	// visibilityLimit ends a workload early. Some filesystems take a second for each change.
+	visibilityLimit = 2 * time.Second
+)
 
 // readCounter returns the number stored in a file, or 0 if the file is missing or incomplete.
 func readCounter(name string) (uint64, error) {
@@ -33,17 +38,18 @@ func writeCounter(name string, v uint64) error {
 	return writeFile(name, binary.LittleEndian.AppendUint64(nil, v))
 }
 
-// awaitCounter polls a file until its counter is at least v, and returns the number of reads.
-func awaitCounter(name string, v uint64) (reads int, err error) {
+// awaitCounter polls a file until its counter is at least v, and returns the counter and the
+// number of reads.
+func awaitCounter(name string, v uint64) (got uint64, reads int, err error) {
 	start := time.Now()
 	for reads = 1; ; reads++ {
 		switch got, err := readCounter(name); {
 		case err != nil:
-			return reads, err
+			return 0, reads, err
 		case got >= v:
-			return reads, nil
+			return got, reads, nil
 		case time.Since(start) > visibilityTimeout:
-			return reads, fmt.Errorf("%s: update not visible after %v", name, visibilityTimeout)
+			return 0, reads, fmt.Errorf("%s: update not visible after %v", name, visibilityTimeout)
 		}
 	}
 }
@@ -52,7 +58,7 @@ func awaitCounter(name string, v uint64) (reads int, err error) {
 // another.
 func closeToVisible(r *run) error {
 	here, there := filepath.Join(r.dir(0), "seen"), filepath.Join(r.dir(1), "seen")
-	for i := range r.scaled(400) {
+	for i := 0; i < r.scaled(400) && r.elapsed < visibilityLimit; i++ {
 		f, err := os.OpenFile(here, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 		if err != nil {
 			return err
@@ -64,7 +70,7 @@ func closeToVisible(r *run) error {
 		if err := f.Close(); err != nil {
 			return err
 		}
-		reads, err := awaitCounter(there, uint64(i+1))
+		_, reads, err := awaitCounter(there, uint64(i+1))
 		if err != nil {
 			return err
 		}
@@ -80,27 +86,32 @@ func closeToVisible(r *run) error {
 
 // pingPong passes a counter back and forth between two mounts, using one file per direction.
 func pingPong(r *run) error {
-	rounds := r.scaled(200)
+	const last = math.MaxUint64 // ends the answering side
 	answered := make(chan error, 1)
-	go func() {
-		for i := range rounds {
-			if _, err := awaitCounter(filepath.Join(r.dir(1), "ping"), uint64(i+1)); err != nil {
-				answered <- err
-				return
+	go func() { answered <- answer(filepath.Join(r.dir(1), "ping"), filepath.Join(r.dir(1), "pong"), last) }()
+	ping, pong := filepath.Join(r.dir(0), "ping"), filepath.Join(r.dir(0), "pong")
+	var err error
+	for i := uint64(1); err == nil && r.count < r.scaled(200) && r.elapsed < visibilityLimit; i++ {
+		err = r.timeEach(1, func(int) error {
+			if err := writeCounter(ping, i); err != nil {
+				return err
 			}
-			if err := writeCounter(filepath.Join(r.dir(1), "pong"), uint64(i+1)); err != nil {
-				answered <- err
-				return
-			}
-		}
-		answered <- nil
-	}()
-	err := r.timeEach(rounds, func(i int) error {
-		if err := writeCounter(filepath.Join(r.dir(0), "ping"), uint64(i+1)); err != nil {
+			_, _, err := awaitCounter(pong, i)
+			return err
+		})
+	}
+	return errors.Join(err, writeCounter(ping, last), <-answered)
+}
+
+// answer copies each new value of the counter in ping to pong, until it reads last.
+func answer(ping, pong string, last uint64) error {
+	for i := uint64(1); ; i++ {
+		got, _, err := awaitCounter(ping, i)
+		if err != nil || got == last {
 			return err
 		}
-		_, err := awaitCounter(filepath.Join(r.dir(0), "pong"), uint64(i+1))
-		return err
-	})
-	return errors.Join(err, <-answered)
+		if err := writeCounter(pong, i); err != nil {
+			return err
+		}
+	}
 }

@@ -12,19 +12,26 @@ const (
 	perSecond = "/s"
 )
 
+// Names of two workloads. ParallelDD bypasses the filesystem, and is the limit for SequentialWrite
+// with three replicas on one disk.
+const (
+	SequentialWrite = "sequential write + fsync"
+	ParallelDD      = "three parallel dd conv=fsync on the disk"
+)
+
 // workloads lists all workloads in execution order. Later ones use the files of earlier ones.
 var workloads = []workload{
-	{"sequential write + fsync", mebibytes, nil, seqWrite},
-	{"three parallel dd conv=fsync on the disk", mebibytes, nil, parallelDD},
-	{"cold sequential read", mebibytes, []string{"sequential write + fsync"}, seqReadCold},
-	{"warm sequential read", mebibytes, []string{"sequential write + fsync", "cold sequential read"}, seqReadWarm},
-	{"cold sequential read at another mount", mebibytes, []string{"sequential write + fsync"}, seqReadOther},
-	{"4 KiB random write + fsync", perSecond, []string{"sequential write + fsync"}, randomWriteSync},
+	{SequentialWrite, mebibytes, nil, seqWrite},
+	{ParallelDD, mebibytes, nil, parallelDD},
+	{"cold sequential read", mebibytes, []string{SequentialWrite}, seqReadCold},
+	{"warm sequential read", mebibytes, []string{SequentialWrite, "cold sequential read"}, seqReadWarm},
+	{"cold sequential read at another mount", mebibytes, []string{SequentialWrite}, seqReadOther},
+	{"4 KiB random write + fsync", perSecond, []string{SequentialWrite}, randomWriteSync},
 	{"4 KiB append + fsync", perSecond, nil, appendSync},
 	{"overwrite 4 KiB + fsync every 100", perSecond, nil, overwriteRecord},
-	{"4 KiB random writes + one fsync", perSecond, []string{"sequential write + fsync"}, randomWrite},
+	{"4 KiB random writes + one fsync", perSecond, []string{SequentialWrite}, randomWrite},
 	{"4 KiB sequential writes + one fsync", perSecond, nil, smallWrites},
-	{"cold 4 KiB random read", perSecond, []string{"sequential write + fsync"}, randomRead},
+	{"cold 4 KiB random read", perSecond, []string{SequentialWrite}, randomRead},
 	{"create + write 4 KiB + close", perSecond, nil, createSerial},
 	{"create by 4 threads", perSecond, nil, createParallel},
 	{"create beside a large write", perSecond, nil, createDuringLargeWrite},
