@@ -373,6 +373,7 @@ func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *f
 func (f *filesystem) ReleaseDir(in *fuse.ReleaseIn) {
 	if h := f.handles.remove(in.Fh); h != nil {
 		h.dir.close()
+		f.calls.close(in.Fh)
 		f.history.pins.closed(h.n)
 		f.nodes.close(h.n)
 		f.reaper.onUnused(h.n.ino)

@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/ids"
+	"dfs/internal/mountcall"
 	"dfs/namespace"
 )
 
@@ -24,14 +25,20 @@ const (
 	xflagsShifted = uint32(namespace.Immutable|namespace.AppendOnly) >> 1
 )
 
-// Ioctl is ioctl(2). It supports only getting and setting inode flags. The kernel has already
-// checked the caller's permission.
+// Ioctl is ioctl(2). It carries calls (call.go), and gets and sets inode flags, for which the
+// kernel has already checked the caller's permission.
 func (f *filesystem) Ioctl(
-	cancel <-chan struct{}, in *fuse.IoctlIn, arg []byte, _ *fuse.IoctlOut, reply []byte,
+	cancel <-chan struct{}, in *fuse.IoctlIn, arg []byte, out *fuse.IoctlOut, reply []byte,
 ) fuse.Status {
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
 	switch {
+	case in.Cmd == mountcall.IoctlSend:
+		return fuse.Status(f.sendCall(in, arg))
+	case in.Cmd == mountcall.IoctlReceive:
+		n, errno := f.receiveCall(in, reply)
+		*out = fuse.IoctlOut{Result: int32(n)}
+		return fuse.Status(errno)
 	case in.Cmd == iocGetFlags && len(reply) >= 4, in.Cmd == iocGetXFlags && len(reply) >= fsxattrSize:
 		n, err := f.node(in.NodeId)
 		if err != nil {

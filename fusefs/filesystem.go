@@ -27,6 +27,7 @@ type filesystem struct {
 	nodes      *nodeTable
 	handles    *handleTable
 	recentDirs recentDirs
+	calls      callTable
 
 	// Access to the replicated state.
 	reads     *stateReader

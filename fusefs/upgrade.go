@@ -44,6 +44,7 @@ func (s *Server) Pause(ctx context.Context) error {
 		return errUnmounted
 	}
 	s.f.locks.setPaused(true)
+	s.f.calls.setPaused(true)
 	err := s.loop.quiesce(ctx)
 	if err == nil {
 		select {
@@ -70,6 +71,7 @@ func (s *Server) Resume() {
 
 func (s *Server) resumeLocked() {
 	s.f.locks.setPaused(false)
+	s.f.calls.setPaused(false)
 	s.startWorkers()
 	if err := s.loop.resume(); err != nil {
 		s.cfg.Logger.Error("failed to resume the mount after a pause", "error", err)

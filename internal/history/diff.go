@@ -1,0 +1,24 @@
+package history
+
+import (
+	"context"
+
+	"dfs/internal/hlc"
+	"dfs/internal/mountcall"
+)
+
+// Diff compares a directory or file at two retained moments, in either order, without reading file
+// contents. It fails with errs.NotFound if the path existed at neither.
+func Diff(ctx context.Context, t mountcall.Target, from, to hlc.Timestamp) (mountcall.DiffReply, error) {
+	var all mountcall.DiffReply
+	add := func(part mountcall.DiffReply) error {
+		all.Changes, all.Skipped = append(all.Changes, part.Changes...), append(all.Skipped, part.Skipped...)
+		return nil
+	}
+	last, err := mountcall.Diff.Stream(ctx, t.Mount, mountcall.DiffRequest{Path: t.Path, From: from, To: to}, add)
+	if err != nil {
+		return mountcall.DiffReply{}, err
+	}
+	err = add(last)
+	return all, err
+}

@@ -1,0 +1,29 @@
+package mountcall
+
+import "dfs/internal/hlc"
+
+// Diff compares a path at two retained moments.
+var Diff = Call[DiffRequest, DiffReply]{Name: "diff", Repeatable: true}
+
+// DiffRequest is the request of Diff. From may be later than To.
+type DiffRequest struct {
+	Path     string
+	From, To hlc.Timestamp
+}
+
+// DiffReply is a part of the result of Diff.
+type DiffReply struct {
+	Changes []Change // in the order of their paths
+	// Skipped lists the directories that were not compared, because they are closed to the caller.
+	Skipped []string
+}
+
+// Change is a difference between two moments. Everything below an added or removed directory is
+// listed too. The entries of a renamed directory are listed only if they changed themselves.
+type Change struct {
+	Action   Action
+	Old, New *State // Old is nil for Added, and New for Removed
+	// Fields names what differs: "contents", "type", "mode", "owner", "mtime", "xattrs", "flags",
+	// "links" or "inode", which means that another file has the name.
+	Fields []string `cbor:",omitempty"`
+}
