@@ -25,12 +25,13 @@ import (
 // open dir, so the handler must check every other permission.
 type call struct {
 	// ctx ends when the client closes the directory or dies, and when the mount pauses or ends.
-	ctx   *caller
-	dir   ids.Ino     // the live directory to which paths are relative
-	creds credentials // as of the last page of the request
-	owner fuse.Owner  // the filesystem user and group IDs
-	caps  uint64      // the effective capabilities, if the caller is in the mount's user namespace
-	auth  *authorizer // checks creds against history; not safe for concurrent use
+	ctx      *caller
+	dir      ids.Ino     // the live directory to which paths are relative
+	creds    credentials // as of the last page of the request
+	owner    fuse.Owner  // the filesystem user and group IDs
+	caps     uint64      // the effective capabilities, if the caller is in the mount's user namespace
+	readOnly bool        // the directory was opened through a read-only mount
+	auth     *authorizer // checks creds against history; not safe for concurrent use
 
 	frames chan []byte // encoded replies; closed when the handler has returned
 }
@@ -207,7 +208,7 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 	s.frames = make(chan []byte)
 	c := &call{
 		ctx: &caller{mount: s.ctx, signal: s.ctx.Done()}, dir: h.n.ino, creds: readCredentials(in.Pid), owner: owner,
-		frames: s.frames,
+		readOnly: request.Name == mountcall.Restore.Name && ioctlIsReadOnly(in.Pid), frames: s.frames,
 	}
 	if c.creds.identified && procFile(in.Pid, "uid_map") == ownUIDMap() {
 		c.caps, _ = strconv.ParseUint(procStatusField(in.Pid, "CapEff:"), 16, 64)

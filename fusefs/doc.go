@@ -172,6 +172,8 @@
 //	U32  While the handle that created a file is open, a change of its mode, owner or times is a
 //	     pending write (U7), unless the Store is not Local or the change has side effects. Local
 //	     requests see it at once.
+//	U33  A restore changes nothing until all of its permissions and quotas are checked, and does only
+//	     what its caller could do by system calls. A path that it adds appears complete or not at all.
 //
 // # Locking
 //

@@ -16,8 +16,8 @@ import (
 // dirVersionGap separates the versions of a directory: changes in quicker succession count as one.
 const dirVersionGap = hlc.Timestamp(time.Second)
 
-// treeChanges holds the timestamps of the retained changes below a directory, each with the number
-// of names that it added. The number is negative for a removal and 0 for a write or a rename.
+// treeChanges holds the timestamps of the retained changes below a directory, each with a number
+// that is negative if the change only removed a name.
 type treeChanges map[hlc.Timestamp]int
 
 // changesBelow returns the changes to a directory and to everything below it during t. It takes
@@ -66,7 +66,7 @@ func (h *history) collectChanges(
 	dirs := []nameBinding{t}
 	for name := range h.allNames(dirs, "") {
 		for _, child := range h.bindingsIn(retained, dirs, name) {
-			changes[child.since]++
+			changes[child.since] += 2 // a rename that replaces a file is no removal
 			if child.until < t.until && child.until > retained.From {
 				changes[child.until]--
 			}
@@ -103,4 +103,16 @@ func (c treeChanges) versions(retained retention.Retained, until hlc.Timestamp) 
 	}
 	slices.Reverse(found)
 	return found
+}
+
+// beforeRemoval returns the last timestamp before the burst of removals, such as rm -r, with which a
+// directory lost its name at until.
+func (c treeChanges) beforeRemoval(until hlc.Timestamp) hlc.Timestamp {
+	for _, at := range slices.Backward(slices.Sorted(maps.Keys(c))) {
+		if at < until && (c[at] >= 0 || until-at >= dirVersionGap) {
+			break
+		}
+		until = min(until, at)
+	}
+	return until - 1
 }

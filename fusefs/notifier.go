@@ -106,28 +106,33 @@ func (t *notifier) run(ctx context.Context) {
 			return
 		case <-t.wake:
 		}
-		t.mu.Lock()
-		inos, names, missed := t.inos, t.names, t.missed
-		t.inos, t.names, t.missed = map[ids.Ino]struct{}{}, map[entryKey]bool{}, map[ids.Subgroup]bool{}
-		t.mu.Unlock()
-		if len(missed) > 0 {
-			for _, ino := range t.nodes.liveInodes() {
-				if missed[ids.Namespace] || missed[t.shardOf(ino)] {
-					inos[ino] = struct{}{}
-				}
+		t.flush()
+	}
+}
+
+// flush sends the queued invalidations.
+func (t *notifier) flush() {
+	t.mu.Lock()
+	inos, names, missed := t.inos, t.names, t.missed
+	t.inos, t.names, t.missed = map[ids.Ino]struct{}{}, map[entryKey]bool{}, map[ids.Subgroup]bool{}
+	t.mu.Unlock()
+	if len(missed) > 0 {
+		for _, ino := range t.nodes.liveInodes() {
+			if missed[ids.Namespace] || missed[t.shardOf(ino)] {
+				inos[ino] = struct{}{}
 			}
 		}
-		for ino := range inos {
-			for _, id := range t.nodes.nodeIDs([]ids.Ino{ino}) {
-				if !t.invalidateAttr(nodeID(id)) {
-					t.onUnknown(ino)
-				}
+	}
+	for ino := range inos {
+		for _, id := range t.nodes.nodeIDs([]ids.Ino{ino}) {
+			if !t.invalidateAttr(nodeID(id)) {
+				t.onUnknown(ino)
 			}
 		}
-		for at, moved := range names {
-			for _, id := range t.nodes.nodeIDs([]ids.Ino{at.parent}) {
-				t.invalidateEntry(id, at.name, moved)
-			}
+	}
+	for at, moved := range names {
+		for _, id := range t.nodes.nodeIDs([]ids.Ino{at.parent}) {
+			t.invalidateEntry(id, at.name, moved)
 		}
 	}
 }

@@ -2,10 +2,12 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
 
 	"dfs/internal/errs"
+	"dfs/internal/fsmachine"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/objects"
@@ -193,6 +195,9 @@ func (o *order) run(pos int) {
 		w := o.model.writer(e.sub, e.time)
 		if e.sub == ids.Namespace {
 			e.kind, e.body = namespace.Apply(w, e.time, e.op)
+		} else if source, ok := (fsmachine.Machine{}).Source(e.sub, e.op); ok {
+			rows, names := o.model.at(source.Sub, cmp.Or(source.At, hlc.Latest)), o.model.at(ids.Namespace, hlc.Latest)
+			e.kind, e.body = fsmachine.Machine{}.Share(w, e.time, e.op, rows, names)
 		} else {
 			e.kind, e.body = objects.Apply(w, e.time, e.op,
 				objects.DataRef{LSN: uint64(o.modeled + 1), Len: len(e.data)})

@@ -1,0 +1,192 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/history"
+	"dfs/internal/mountcall"
+
+	"github.com/spf13/cobra"
+)
+
+// restoreFlags are the flags of dfs restore.
+type restoreFlags struct {
+	at, to                 string
+	remove, dryRun, asJSON bool
+}
+
+func newRestore(e *env) *cobra.Command {
+	var flags restoreFlags
+	cmd := &cobra.Command{
+		Use:   "restore PATH",
+		Short: "Bring back a file or tree from history",
+		Long: `Make PATH what it was at an earlier time, with owners, modes, times, extended attributes, hard
+links and holes. The restored files share the stored data, so they take next to no space.
+
+With --at, PATH is changed in place: what it has gained since is removed. With --to, PATH stays as it
+is and the old state gets a new name. Without --at, PATH must have been deleted, and comes back as it
+was just before.
+
+A restore is new history, and prints the command that undoes it. If it is interrupted, run it again.
+Users other than root need permission to read the old files and to write the new ones, which they own.`,
+		Example: `  dfs restore /mnt/dfs/src/main.go                    # undelete
+  dfs restore --at -10m --dry-run /mnt/dfs/src        # what would change
+  dfs restore --at -10m /mnt/dfs/src
+  dfs restore --at nightly /mnt/dfs/db --to /mnt/dfs/db.old`,
+		Args: needArgs("a path"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			for _, name := range []string{"at", "to"} {
+				if f := cmd.Flags().Lookup(name); f.Changed && f.Value.String() == "" {
+					return usageError("dfs restore --help", "--%s is empty", name)
+				}
+			}
+			return e.restore(cmd.Context(), args[0], flags)
+		},
+	}
+	cmd.Flags().StringVar(&flags.at, "at", "", "the time or snapshot to restore (default: just before PATH was deleted)")
+	cmd.Flags().StringVar(&flags.to, "to", "", "restore to this new path instead of PATH")
+	cmd.Flags().BoolVar(&flags.remove, "remove", false, "remove PATH if it did not exist at that time")
+	cmd.Flags().BoolVarP(&flags.dryRun, "dry-run", "n", false, "list the changes without making them")
+	cmd.Flags().BoolVar(&flags.asJSON, "json", false, "print JSON")
+	return cmd
+}
+
+func (e *env) restore(ctx context.Context, path string, flags restoreFlags) error {
+	target, o, err := resolveRestore(ctx, path, flags)
+	if err != nil {
+		return err
+	}
+	bar := e.newProgress(inItems, flags.asJSON)
+	o.Progress = func(done, total int) { bar.set("restoring", int64(done), int64(total)) }
+	result, err := history.Restore(ctx, target, o)
+	bar.clear()
+	if err != nil {
+		return explainRestore(err, target, o, result)
+	}
+	report := newRestoreReport(target.Mount, result, flags.dryRun)
+	if flags.asJSON {
+		return e.printJSON(report)
+	}
+	e.printRestore(report)
+	return nil
+}
+
+// resolveRestore turns the command line into the arguments of history.Restore.
+func resolveRestore(
+	ctx context.Context, path string, flags restoreFlags,
+) (target mountcall.Target, o history.RestoreOptions, err error) {
+	o = history.RestoreOptions{Remove: flags.remove, DryRun: flags.dryRun}
+	if target, err = mountcall.Resolve(path); err != nil {
+		return target, o, err
+	}
+	switch {
+	case target.Time != "" && flags.at != "":
+		return target, o, usageError("give the time either in the path or with --at", "there are two times")
+	case flags.remove && (flags.to != "" || flags.at == "" && target.Time == ""):
+		return target, o, usageError("dfs restore --help", "--remove needs --at, and excludes --to")
+	}
+	if when := target.Time + flags.at; when != "" {
+		if o.At, err = mountcall.ResolveTime(ctx, target.Mount, when); err != nil {
+			return target, o, err
+		}
+	}
+	if flags.to == "" {
+		return target, o, nil
+	}
+	to, err := mountcall.Resolve(flags.to)
+	switch {
+	case err != nil:
+	case to.Time != "":
+		err = hint.Add(errs.New(errs.ReadOnly, "%s is in history, which is read-only", flags.to), "give --to a present path")
+	case to.Mount != target.Mount:
+		err = hint.Add(errs.New(errs.CrossDevice, "%s and %s are in different mounts", path, flags.to),
+			"name both below %s, or copy with cp -a", target.Mount.Dir)
+	}
+	o.To = to.Path
+	return target, o, err
+}
+
+// explainRestore says how to go on after a restore that failed once it had begun.
+func explainRestore(err error, t mountcall.Target, o history.RestoreOptions, result history.Restored) error {
+	if result.Before == 0 {
+		return err
+	}
+	again := "dfs restore --at " + mountcall.FormatTime(result.At)
+	if o.Remove {
+		again += " --remove"
+	}
+	if again += " " + hint.Quote(t.Abs()); o.To != "" {
+		again += " --to " + hint.Quote(filepath.Join(t.Mount.Dir, o.To))
+	}
+	if result.Undo == "" {
+		return hint.Add(err, "to finish the restore: %s", again)
+	}
+	return hint.Add(err, "to finish the restore: %s; to undo it: %s", again, result.Undo)
+}
+
+// restoreReport is the JSON output of dfs restore.
+type restoreReport struct {
+	Path    string          `json:"path"` // the highest path that is restored
+	At      time.Time       `json:"at"`
+	DryRun  bool            `json:"dry_run"`
+	Changes []restoreChange `json:"changes"`
+	Bytes   int64           `json:"bytes"`        // of restored contents
+	Copied  int64           `json:"copied_bytes"` // the part of them that could not be shared
+	Reduced int             `json:"reduced"`      // files without their old owner, group or mode
+	Undo    string          `json:"undo,omitempty"`
+}
+
+type restoreChange struct {
+	Action mountcall.Action `json:"action"`
+	Path   string           `json:"path"`
+	Dir    bool             `json:"directory,omitempty"`
+}
+
+func newRestoreReport(m mountcall.Mount, r history.Restored, dryRun bool) restoreReport {
+	report := restoreReport{
+		Path: filepath.Join(m.Dir, r.Top), At: time.Unix(0, int64(r.At)), DryRun: dryRun, Changes: []restoreChange{},
+		Bytes: r.Bytes, Copied: r.Copied, Reduced: r.Reduced, Undo: r.Undo,
+	}
+	for _, c := range r.Changes {
+		report.Changes = append(report.Changes, restoreChange{c.Action, filepath.Join(m.Dir, c.Path), c.Dir})
+	}
+	return report
+}
+
+func (e *env) printRestore(r restoreReport) {
+	path, at := quotePath(r.Path), r.At.Format(time.RFC3339Nano)
+	if len(r.Changes) == 0 {
+		e.print("nothing to restore: %s is as it was at %s\n", path, at)
+		return
+	}
+	counts := map[mountcall.Action]int{}
+	for _, c := range r.Changes {
+		if counts[c.Action]++; c.Dir {
+			c.Path += "/"
+		}
+		if r.DryRun {
+			e.print("%-8s  %s\n", c.Action, quotePath(c.Path))
+		}
+	}
+	summary := fmt.Sprintf("%s as of %s: %d added, %d modified, %d removed, %s", path, at, counts[mountcall.Added],
+		counts[mountcall.Modified]+counts[mountcall.Changed], counts[mountcall.Removed], bytesText(r.Bytes))
+	switch {
+	case r.DryRun:
+		e.print("would restore %s\n", summary)
+	case r.Copied > 0:
+		e.print("restored %s, of which %s had to be copied\n", summary, bytesText(r.Copied))
+	default:
+		e.print("restored %s\n", summary)
+	}
+	if r.Reduced > 0 {
+		e.say("only root can restore the old owner, group or mode of %d of the files", r.Reduced)
+	}
+	if r.Undo != "" {
+		e.print("to undo: %s\n", r.Undo)
+	}
+}

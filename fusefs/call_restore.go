@@ -1,0 +1,323 @@
+package fusefs
+
+import (
+	"cmp"
+	"fmt"
+	"hash/fnv"
+	"os"
+	"path"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/mountcall"
+	"dfs/namespace"
+)
+
+func init() { handleCall(mountcall.Restore, (*filesystem).callRestore) }
+
+// restoreChangesPerReply bounds the size of a reply.
+const restoreChangesPerReply = 4096
+
+func (f *filesystem) callRestore(c *call, req mountcall.RestoreRequest) (reply mountcall.RestoreReply, err error) {
+	run, err := f.planRestore(c, req, &reply)
+	if err != nil {
+		return reply, err
+	}
+	changes := run.changes()
+	reply.At, reply.Bytes, reply.Reduced = run.at, run.bytes, run.reduced
+	if !req.DryRun && len(changes) > 0 {
+		res, err := f.ops.do(c.ctx, ids.Namespace, namespace.NoOp()) // later than all that the plan has read
+		if err != nil {
+			return reply, err
+		}
+		reply.Before = res.Timestamp
+		_, reply.Total = run.progress()
+	}
+	for reply.Changes = range slices.Chunk(changes, restoreChangesPerReply) {
+		if err := c.send(reply); err != nil {
+			return reply, err
+		}
+	}
+	reply.Changes = nil
+	for done := reply.Before == 0; !done; {
+		if done, err = run.step(c.ctx); f.notifier != nil {
+			f.notifier.flush()
+		}
+		reply.Done, _ = run.progress()
+		if reply.Copied = run.copied; err == nil && !done {
+			err = c.send(reply)
+		}
+		if err != nil {
+			run.abandon(f.ctx)
+			return reply, err
+		}
+	}
+	return reply, nil
+}
+
+// planRestore checks a request and plans its changes. It sets reply.Top and reply.New.
+func (f *filesystem) planRestore(
+	c *call, req mountcall.RestoreRequest, reply *mountcall.RestoreReply,
+) (*restoreRun, error) {
+	p, err := f.newRestorePlanner(c, req)
+	if err != nil {
+		return nil, err
+	}
+	top, err := p.findTarget(c, req)
+	if err != nil {
+		return nil, err
+	}
+	if p.at = req.At; req.At == 0 {
+		if p.at, err = f.deletedAt(c, req.Path); err != nil {
+			return nil, err
+		}
+	}
+	if err := f.checkMoment(c, p.at); err != nil {
+		return nil, err
+	}
+	if p.then, err = f.reads.namespaceAt(c.ctx, p.at); err != nil {
+		return nil, err
+	}
+	reply.Top, reply.New = top.path(), top.cur == nil
+	run := &restoreRun{f: f}
+	switch source, err := f.lookupAt(c, req.Path, p.at); {
+	case kindOf(err) == errs.NotFound && req.Remove && req.To == "" && top.name != ".":
+		if top.cur != nil {
+			if err := p.remove(top); err != nil {
+				return nil, err
+			}
+		}
+	case kindOf(err) == errs.NotFound:
+		return nil, hint.Add(err, "dfs log shows when it existed")
+	case err != nil:
+		return nil, err
+	default:
+		if err := p.planFrom(source, top, run); err != nil {
+			return nil, err
+		}
+	}
+	run.restorePlan = p.restorePlan
+	if err := run.checkRetained(c); err != nil {
+		return nil, err
+	}
+	return run, hint.Add(run.checkLimits(c), "free some space or raise the limit; see dfs quota")
+}
+
+func (f *filesystem) newRestorePlanner(c *call, req mountcall.RestoreRequest) (p *restorePlanner, err error) {
+	if err := c.admit(); err != nil {
+		return nil, err
+	}
+	if !req.DryRun && (f.cfg.ReadOnly || c.readOnly) {
+		return nil, hint.Add(errReadOnlyMount, "restore through a writable mount")
+	}
+	shards := f.store.DataShards() + 1
+	p = &restorePlanner{
+		restorePlan: restorePlan{needs: map[ids.Quota]*quotaNeed{}}, f: f, v: c.auth,
+		shardsAt: make([]index.Reader, shards), shardsNow: make([]index.Reader, shards),
+		linked: map[ids.Ino][]*restoreItem{},
+	}
+	if p.user, err = newRestoringUser(c); err != nil {
+		return nil, err
+	}
+	if !req.DryRun { // the plan must see the writes that have returned
+		if _, err := f.ops.do(c.ctx, ids.Namespace, namespace.NoOp()); err != nil {
+			return nil, err
+		}
+	}
+	// The state is not fixed at a timestamp, which garbage collection might discard during a long plan.
+	p.now, err = c.auth.latest()
+	return p, err
+}
+
+// findTarget returns the item of the path that a request changes or, if directories above that are
+// missing, of the highest of those.
+func (p *restorePlanner) findTarget(c *call, req mountcall.RestoreRequest) (*restoreItem, error) {
+	target := cmp.Or(req.To, req.Path)
+	names, err := splitPath(target)
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range names {
+		if err := checkNewName(name); err != nil {
+			return nil, err
+		} else if len(name) > namespace.MaxName {
+			return nil, errs.New(errs.NameTooLong, "%q: file name too long", target)
+		}
+	}
+	live, err := p.f.walkLive(c, p.now, names)
+	if err != nil {
+		return nil, err
+	}
+	depth := max(min(len(live), len(names))-1, 0) // of the directory that holds the item
+	dirPath, exists := path.Join(names[:depth]...), len(live) > len(names)
+	switch {
+	case exists && req.To != "":
+		return nil, hint.Add(errs.New(errs.Exists, "%q already exists", target), "give --to a new name")
+	case exists && req.At == 0:
+		return nil, hint.Add(errs.New(errs.Exists, "%q already exists", target),
+			"to replace it by an earlier version, give the time with --at; dfs log lists the versions")
+	case live[depth].typ != namespace.Directory:
+		return nil, hint.Add(errs.New(errs.NotDirectory, "%q is not a directory", dirPath), "restore elsewhere with --to")
+	case req.To != "" && depth < len(names)-1:
+		return nil, hint.Add(errs.New(errs.NotFound, "the directory %q does not exist", path.Dir(target)), "create it")
+	}
+	dir, err := p.loadOne(live[depth], false)
+	if err != nil {
+		return nil, err
+	}
+	top := &restoreItem{parent: &restoreItem{name: dirPath, cur: dir, ino: dir.ino, want: attributesOf(dir)}}
+	if len(names) == 0 {
+		top.name, top.cur = ".", dir
+		return top, nil
+	}
+	top.name, top.only = names[depth], names[depth+1:]
+	top.cur, err = p.loadEntry(dir.ino, top.name, false)
+	return top, err
+}
+
+// planFrom plans the restore of source. A top that is new is built under a name that depends only on the
+// target and the user, so that a repetition finds and removes what a crash has left.
+func (p *restorePlanner) planFrom(source pathEntry, top *restoreItem, run *restoreRun) (err error) {
+	for range top.only {
+		source = pathEntry{dir: p.f.history.parentOf(p.then, source.dir), ino: source.dir, typ: namespace.Directory}
+	}
+	if top.old, err = p.loadOne(source, true); err != nil {
+		return err
+	}
+	if err := p.planTree(top, source.dir, source.name); err != nil || top.kept() {
+		return err
+	}
+	hash := fnv.New64a()
+	fmt.Fprint(hash, p.user.uid, "/", top.name)
+	run.top, run.staging = top, fmt.Sprintf(".dfs-restore-%016x", hash.Sum64())
+	left, err := p.loadEntry(top.parent.ino, run.staging, false)
+	if left == nil {
+		return err
+	}
+	return p.remove(&restoreItem{parent: top.parent, name: run.staging, cur: left})
+}
+
+// deletedAt returns the last retained moment at which a path existed. For a directory, it is the moment
+// before the burst of removals that emptied it.
+func (f *filesystem) deletedAt(c *call, name string) (hlc.Timestamp, error) {
+	names, err := splitPath(name)
+	if err != nil {
+		return 0, err
+	}
+	live, err := f.walkLive(c, f.store.Applied(ids.Namespace), names)
+	if err != nil {
+		return 0, err
+	}
+	depth := len(live) - 1
+	if live[depth].typ != namespace.Directory || depth == len(names) {
+		depth = max(depth-1, 0)
+	}
+	steps, err := c.auth.livePath(live[depth].ino)
+	if err != nil {
+		return 0, err
+	}
+	retained := f.store.Retained()
+	found := f.history.lineage(retained, steps)
+	for _, name := range names[depth:] {
+		found = f.history.bindingsIn(retained, found, name)
+	}
+	missing := hint.Add(errs.New(errs.NotFound, "no deleted %q is retained", name),
+		"dfs log --deleted DIR lists what can be restored")
+	if len(found) == 0 {
+		return 0, missing
+	}
+	last := found[0]
+	at := last.until - 1
+	if last.until == hlc.Latest {
+		return f.present(c)
+	}
+	if _, err := f.lookupAt(c, name, at); kindOf(err) == errs.AccessDenied {
+		return 0, missing // the names in that directory were private
+	}
+	if last.typ == namespace.Directory {
+		changes, err := f.history.changesBelow(c.ctx, retained, last)
+		if err != nil {
+			return 0, err
+		}
+		if full, ok := retained.Resolve(changes.beforeRemoval(last.until)); ok && full >= last.since {
+			at = full
+		}
+	}
+	return at, nil
+}
+
+// checkRetained fails if garbage collection may have removed something that the plan has read.
+func (r *restoreRun) checkRetained(c *call) error {
+	if err := r.f.checkMoment(c, r.at); err != nil {
+		return err
+	}
+	for _, it := range slices.Concat(r.dirs, r.items) {
+		if err := r.f.reads.checkThinned(it.old.ino, r.at, namespace.Intact); err != nil && len(it.only) == 0 {
+			return pathError(it, err)
+		}
+	}
+	return nil
+}
+
+// checkLimits fails with errs.OverQuota unless the whole restore fits in the quotas.
+func (r *restoreRun) checkLimits(c *call) error {
+	for id, need := range r.needs {
+		q, _ := namespace.GetQuota(r.f.store.Applied(ids.Namespace), id)
+		if left := int64(q.Files - min(q.Files, q.Used)); q.Files > 0 && need.files > left {
+			return errs.New(errs.OverQuota, "quota exceeded: %d more files are needed, and %d are left", need.files, left)
+		}
+	}
+	return r.checkQuotas(c.ctx, r.items)
+}
+
+// changes lists the plan by path. A name that is removed and added again is modified.
+func (r *restoreRun) changes() (all []mountcall.RestoreChange) {
+	replaced := map[string]bool{}
+	for _, it := range slices.Concat(r.items, r.links) {
+		change := mountcall.RestoreChange{Action: mountcall.Modified, Path: it.path(), Dir: it.old.IsDir()}
+		switch {
+		case it.cur == nil:
+			change.Action = mountcall.Added
+		case !it.kept():
+			replaced[change.Path] = true
+		case it.dirty && it.want.equalBesidesTimes(attributesOf(it.cur)):
+			continue // only the time that its entries have changed
+		case !it.write:
+			change.Action = mountcall.Changed
+		}
+		all = append(all, change)
+	}
+	for _, e := range r.removals {
+		if !replaced[e.path] {
+			dir := e.typ == namespace.Directory
+			all = append(all, mountcall.RestoreChange{Action: mountcall.Removed, Path: e.path, Dir: dir})
+		}
+	}
+	slices.SortFunc(all, func(a, b mountcall.RestoreChange) int { return cmp.Compare(a.Path, b.Path) })
+	return all
+}
+
+// ioctlIsReadOnly reports whether a thread waits in an ioctl on a read-only bind mount. The kernel
+// does not check that for an ioctl, and FUSE does not tell.
+func ioctlIsReadOnly(thread uint32) bool {
+	in := readIntent(thread)
+	if in.number != unix.SYS_IOCTL {
+		return false
+	}
+	_, rest, _ := strings.Cut(procFile(thread, fmt.Sprintf("fdinfo/%d", uint32(in.args[0]))), "mnt_id:\t")
+	id, _, _ := strings.Cut(rest, "\n")
+	mounts, _ := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", thread))
+	for line := range strings.Lines(string(mounts)) {
+		if fields := strings.Fields(line); len(fields) > 5 && fields[0] == id { // see proc_pid_mountinfo(5)
+			return slices.Contains(strings.Split(fields[5], ","), "ro")
+		}
+	}
+	return false
+}

@@ -1,0 +1,190 @@
+package fusefs
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/namespace"
+)
+
+// A restore bypasses the kernel, so the mount makes the kernel's checks of write access itself. A
+// caller can do nothing by a restore that it could not do with cp -a, rm and chmod (U33).
+
+const (
+	mayWrite namespace.Right = 2
+
+	capabilityXattr = "security.capability"
+	setIDBits       = namespace.ModeSetuid | namespace.ModeSetgid
+)
+
+var (
+	errSticky    = errs.New(errs.AccessDenied, "permission denied: another user owns it in a sticky directory")
+	errProtected = errs.New(errs.NotPermitted, "it is immutable or append-only")
+)
+
+// restoringUser is the caller of a restore.
+type restoringUser struct {
+	*credentials
+	has func(capability int) bool
+	// privileged means that the capabilities override all checks of ownership and modes.
+	privileged bool
+}
+
+func newRestoringUser(c *call) (restoringUser, error) {
+	u := restoringUser{credentials: &c.creds, has: c.capable}
+	if !u.identified {
+		return u, errs.New(errs.AccessDenied, "permission denied: the caller is outside the PID namespace of the mount")
+	}
+	u.privileged = u.has(unix.CAP_CHOWN) && u.has(unix.CAP_DAC_OVERRIDE) && u.has(unix.CAP_FOWNER) &&
+		u.has(unix.CAP_FSETID)
+	return u, nil
+}
+
+func (u restoringUser) owns(s *inodeState) bool { return u.privileged || s.UID == u.uid }
+
+// may reports whether the caller has a right on a live inode, or could give it to itself.
+func (u restoringUser) may(s *inodeState, want namespace.Right) bool {
+	return u.owns(s) || s.perm.Allows(u.uid, u.groups, want)
+}
+
+func (u restoringUser) mayList(dir *inodeState) error {
+	if !u.may(dir, namespace.MayRead|namespace.MayExecute) {
+		return errs.New(errs.AccessDenied, "permission denied: the directory is not readable")
+	}
+	return nil
+}
+
+func (u restoringUser) mayChangeEntries(dir *inodeState) error {
+	switch {
+	case dir.Flags&(namespace.Immutable|namespace.AppendOnly) != 0:
+		return errProtected
+	case !u.may(dir, mayWrite|namespace.MayExecute):
+		return errs.New(errs.AccessDenied, "permission denied: the directory is not writable")
+	}
+	return nil
+}
+
+func (u restoringUser) mayRemove(dir, s *inodeState) error {
+	switch {
+	case dir.Mode&namespace.ModeSticky != 0 && !u.owns(dir) && !u.owns(s):
+		return errSticky
+	case s.Flags&(namespace.Immutable|namespace.AppendOnly) != 0:
+		return errProtected
+	}
+	return u.mayChangeEntries(dir)
+}
+
+// mayChange checks a change of an inode's attributes, and of its contents if write is set.
+func (u restoringUser) mayChange(s *inodeState, write bool) error {
+	switch {
+	case s.Flags&(namespace.Immutable|namespace.AppendOnly) != 0:
+		return errProtected
+	case write && !u.may(s, mayWrite):
+		return errs.New(errs.AccessDenied, "permission denied: the file is not writable")
+	}
+	return nil
+}
+
+func (u restoringUser) mayCreate(old *inodeState) error {
+	whiteout := old.Type() == namespace.CharDev && old.Rdev == 0
+	if t := old.Type(); (t == namespace.CharDev || t == namespace.BlockDev) && !whiteout && !u.has(unix.CAP_MKNOD) {
+		return errs.New(errs.NotPermitted, "only root can restore a device")
+	}
+	return nil
+}
+
+// maySet reports whether the caller may set or remove an extended attribute of an inode that it owns.
+func (u restoringUser) maySet(name string) bool {
+	switch {
+	case name == aclAccess || name == aclDefault || strings.HasPrefix(name, "user."):
+		return true
+	case name == capabilityXattr:
+		return u.privileged && u.has(unix.CAP_SETFCAP)
+	}
+	return u.privileged && u.has(unix.CAP_SYS_ADMIN)
+}
+
+// restoredAttrs are the attributes that a restore sets.
+type restoredAttrs struct {
+	mode, uid, gid uint32
+	xattrs         map[string]string
+	atime, mtime   int64
+	keepTimes      bool // the caller may not set the times
+	quota          ids.Quota
+}
+
+func attributesOf(s *inodeState) restoredAttrs {
+	return restoredAttrs{
+		mode: s.Mode, uid: s.UID, gid: s.GID, xattrs: s.xattrs, atime: s.Atime, mtime: s.Mtime, quota: s.Quota,
+	}
+}
+
+// equal ignores the access time, which any read may change.
+func (a restoredAttrs) equal(b restoredAttrs) bool {
+	return a.mtime == b.mtime && a.equalBesidesTimes(b)
+}
+
+func (a restoredAttrs) equalBesidesTimes(b restoredAttrs) bool {
+	return a.mode == b.mode && a.uid == b.uid && a.gid == b.gid && maps.Equal(a.xattrs, b.xattrs)
+}
+
+// withoutPrivileges returns the attributes without those that would make a program privileged.
+func (a restoredAttrs) withoutPrivileges() restoredAttrs {
+	a.mode &^= setIDBits
+	if _, ok := a.xattrs[capabilityXattr]; ok {
+		a.xattrs = maps.Clone(a.xattrs)
+		delete(a.xattrs, capabilityXattr)
+	}
+	return a
+}
+
+// attributes returns as much of an item's historical attributes as the caller may set. kept is the
+// live inode that gets them, or nil for a new one.
+func (u restoringUser) attributes(it *restoreItem, kept *inodeState) restoredAttrs {
+	if kept != nil && !u.owns(kept) {
+		a := attributesOf(kept)
+		if a.keepTimes = true; it.write {
+			return a.withoutPrivileges()
+		}
+		return a
+	}
+	a := attributesOf(it.old)
+	if len(a.xattrs) > 0 || kept != nil && len(kept.xattrs) > 0 {
+		a.xattrs = map[string]string{}
+		for name, value := range it.old.xattrs {
+			if u.maySet(name) {
+				a.xattrs[name] = value
+			}
+		}
+		if kept != nil {
+			for name, value := range kept.xattrs {
+				if !u.maySet(name) && (name != capabilityXattr || !it.write) {
+					a.xattrs[name] = value
+				}
+			}
+		}
+	}
+	if u.privileged {
+		return a
+	}
+	switch parent := it.parent.want; {
+	case slices.Contains(u.groups, a.gid):
+	case kept != nil:
+		a.gid = kept.GID
+	case parent.mode&namespace.ModeSetgid != 0:
+		a.gid = parent.gid
+	default:
+		a.gid = u.groups[len(u.groups)-1] // the filesystem group ID
+	}
+	untouched := kept != nil && !it.write && kept.Mode == a.mode && kept.GID == a.gid
+	if !it.old.IsDir() && !untouched && (a.uid != u.uid || a.gid != it.old.GID || !slices.Contains(u.groups, a.gid)) {
+		a.mode &^= setIDBits
+	}
+	a.uid = u.uid
+	return a
+}

@@ -1,0 +1,527 @@
+package fusefs
+
+import (
+	"bytes"
+	"cmp"
+	"maps"
+	"path"
+	"slices"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/objects"
+	"dfs/namespace"
+)
+
+// A restore makes a live path equal to a historical one (U33). It first compares the two trees and
+// checks all permissions, which gives a plan and changes nothing. Then it carries out the plan with
+// ordinary operations, many at a time (restore_run.go). What is already equal is left alone, so a
+// restore that was interrupted can be repeated.
+
+// inodeState is all that a restore knows of an inode in one state of the filesystem.
+type inodeState struct {
+	namespace.Inode // with the effective times
+	ino             ids.Ino
+	perm            namespace.Permission
+	xattrs          map[string]string
+	contents        objects.Attr
+	rows            index.Reader // the data shard of a regular file
+}
+
+// A restoreItem is one name of the restored tree.
+type restoreItem struct {
+	parent *restoreItem // nil for the live directory that holds the tree
+	name   string
+	old    *inodeState // the historical inode
+	cur    *inodeState // the live inode with this name, or nil
+	only   []string    // for a missing directory above the requested path: the rest of that path
+
+	ino    ids.Ino      // the inode that has the name afterwards; 0 until it is created
+	linkTo *restoreItem // the name becomes a hard link to this item's inode
+	want   restoredAttrs
+	write  bool // the contents must be copied
+	dirty  bool // entries are added to or removed from this directory
+}
+
+func (it *restoreItem) path() string {
+	if it.parent == nil {
+		return it.name
+	}
+	return path.Join(it.parent.path(), it.name)
+}
+
+// kept reports whether the live inode stays.
+func (it *restoreItem) kept() bool { return it.cur != nil && it.cur.ino == it.ino }
+
+// A removal is a live name that a restore removes.
+type removal struct {
+	parent ids.Ino
+	name   string
+	typ    namespace.Type
+	path   string
+}
+
+// quotaNeed is what a restore adds to and takes from the usage of a quota.
+type quotaNeed struct{ bytes, freedBytes, files int64 }
+
+// A restorePlan lists the changes of a restore.
+type restorePlan struct {
+	at       hlc.Timestamp
+	removals []removal      // children before their directory
+	items    []*restoreItem // inodes to create or change, directories before their children
+	links    []*restoreItem
+	dirs     []*restoreItem // all directories of the tree
+	needs    map[ids.Quota]*quotaNeed
+	bytes    int64 // of the contents to copy
+	reduced  int   // inodes that do not get all of their old attributes
+}
+
+// restorePlanner makes a restorePlan.
+type restorePlanner struct {
+	restorePlan
+	f         *filesystem
+	v         *authorizer
+	user      restoringUser
+	then, now index.Reader
+	shardsAt  []index.Reader // by data shard, at the plan's timestamp; see dataShard
+	shardsNow []index.Reader
+	linked    map[ids.Ino][]*restoreItem // the names of each historical inode that has several
+	order     []ids.Ino                  // the keys of linked, in the order found
+}
+
+// dataShard returns the state of a file's shard, which it reads once for the whole plan.
+func (p *restorePlanner) dataShard(ino ids.Ino, historical bool) (r index.Reader, err error) {
+	sub, cache := p.f.store.DataShard(ino), p.shardsNow
+	if historical {
+		cache = p.shardsAt
+	}
+	switch {
+	case cache[sub] != nil:
+	case historical:
+		cache[sub], err = p.f.reads.asOf(p.v.ctx, sub, p.at)
+	default:
+		cache[sub], err = p.f.reads.latest(p.v.ctx, sub)
+	}
+	return cache[sub], err
+}
+
+// each calls read for each index below count, concurrently if it may have to wait for other nodes.
+func (p *restorePlanner) each(count int, read func(i int) error) (err error) {
+	if !p.f.store.Local() {
+		return cmp.Or(inParallel(count, read), p.v.ctx.Err())
+	}
+	for i := 0; i < count && err == nil; i++ {
+		err = read(i)
+	}
+	return cmp.Or(err, p.v.ctx.Err())
+}
+
+// load reads the inodes of entries.
+func (p *restorePlanner) load(entries []pathEntry, historical bool) (map[string]*inodeState, error) {
+	names, states := p.now, make([]inodeState, len(entries))
+	if historical {
+		names = p.then
+	}
+	for i, e := range entries {
+		if states[i].ino = e.ino; e.typ == namespace.Regular {
+			var err error
+			if states[i].rows, err = p.dataShard(e.ino, historical); err != nil {
+				return nil, err
+			}
+		}
+	}
+	err := p.each(len(entries), func(i int) error {
+		if err := states[i].read(names); err != nil && historical {
+			return errs.New(errs.Stale, "%q is no longer retained", entries[i].name)
+		} else if err != nil {
+			return errs.New(errs.Busy, "%q was removed during the restore", entries[i].name)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	byName := make(map[string]*inodeState, len(entries))
+	for i, e := range entries {
+		byName[e.name] = &states[i]
+	}
+	return byName, nil
+}
+
+// loadOne is load for one inode.
+func (p *restorePlanner) loadOne(e pathEntry, historical bool) (*inodeState, error) {
+	byName, err := p.load([]pathEntry{e}, historical)
+	return byName[e.name], err
+}
+
+// loadEntry returns the inode that has a name in a directory, or nil.
+func (p *restorePlanner) loadEntry(dir ids.Ino, name string, historical bool) (*inodeState, error) {
+	names := p.now
+	if historical {
+		names = p.then
+	}
+	ino, typ, err := namespace.Lookup(names, dir, name)
+	if kindOf(err) == errs.NotFound {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	return p.loadOne(pathEntry{dir, name, ino, typ}, historical)
+}
+
+// loadDir returns the inodes in a directory by name.
+func (p *restorePlanner) loadDir(dir ids.Ino, historical bool) (map[string]*inodeState, error) {
+	names, entries := p.now, []pathEntry(nil)
+	if historical {
+		names = p.then
+	}
+	namespace.List(names, dir, "", func(name string, ino ids.Ino, t namespace.Type) bool {
+		entries = append(entries, pathEntry{dir, name, ino, t})
+		return true
+	})
+	return p.load(entries, historical)
+}
+
+// read fills a state whose ino and rows are set.
+func (s *inodeState) read(names index.Reader) (err error) {
+	if s.Inode, err = namespace.Stat(names, s.ino); err != nil {
+		return err
+	}
+	s.perm = namespace.PermissionOf(names, s.ino, &s.Inode)
+	if s.XattrBytes > 0 {
+		all, _ := namespace.ListXattr(names, s.ino)
+		s.xattrs = make(map[string]string, len(all))
+		for _, name := range all {
+			value, _ := namespace.GetXattr(names, s.ino, name)
+			s.xattrs[name] = string(value)
+		}
+	}
+	if s.rows != nil {
+		s.contents, _ = objects.Stat(s.rows, s.ino)
+		s.Atime, s.Mtime, s.Ctime = s.contents.Times(s.Atime, s.Mtime, s.Ctime)
+	}
+	return nil
+}
+
+// pathError adds an item's path to an error.
+func pathError(it *restoreItem, err error) error {
+	if err == nil {
+		return nil
+	}
+	return errs.Wrap(kindOf(err), err, "%q", it.path())
+}
+
+// planTree plans the tree below top, level by level. from is the historical directory of top.
+func (p *restorePlanner) planTree(top *restoreItem, from ids.Ino, oldName string) error {
+	if err := p.mayRead(top, from, oldName); err != nil {
+		return pathError(top, err)
+	}
+	if err := p.planName(top); err != nil {
+		return err
+	}
+	for i := 0; i < len(p.dirs); i++ {
+		if err := p.planEntries(p.dirs[i]); err != nil {
+			return err
+		}
+	}
+	for _, ino := range p.order {
+		if err := p.planInode(p.linked[ino]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// planEntries compares the entries of a directory.
+func (p *restorePlanner) planEntries(dir *restoreItem) (err error) {
+	var old, cur map[string]*inodeState
+	if len(dir.only) == 0 {
+		old, err = p.loadDir(dir.old.ino, true)
+	} else {
+		old = map[string]*inodeState{}
+		old[dir.only[0]], err = p.loadEntry(dir.old.ino, dir.only[0], true)
+	}
+	if err == nil && dir.kept() {
+		if err = p.user.mayList(dir.cur); err == nil {
+			cur, err = p.loadDir(dir.ino, false)
+		}
+	}
+	if err != nil {
+		return pathError(dir, err)
+	}
+	for _, name := range slices.Sorted(maps.Keys(cur)) {
+		if old[name] == nil {
+			if err := p.remove(&restoreItem{parent: dir, name: name, cur: cur[name]}); err != nil {
+				return err
+			}
+		}
+	}
+	var items []*restoreItem
+	for _, name := range slices.Sorted(maps.Keys(old)) {
+		it := &restoreItem{parent: dir, name: name, old: old[name], cur: cur[name]}
+		if len(dir.only) > 0 {
+			it.only = dir.only[1:]
+		}
+		if it.old == nil {
+			return pathError(it, errNotRetained(p.at))
+		}
+		items = append(items, it)
+	}
+	err = p.each(len(items), func(i int) error {
+		return pathError(items[i], p.mayRead(items[i], dir.old.ino, items[i].name))
+	})
+	for i := 0; i < len(items) && err == nil; i++ {
+		err = p.planName(items[i])
+	}
+	return err
+}
+
+// planName plans a name. The names of an inode with several are planned together, once all are known.
+func (p *restorePlanner) planName(it *restoreItem) error {
+	if it.old.IsDir() || it.old.Nlink <= 1 {
+		return p.planInode([]*restoreItem{it})
+	}
+	if p.linked[it.old.ino] == nil {
+		p.order = append(p.order, it.old.ino)
+	}
+	p.linked[it.old.ino] = append(p.linked[it.old.ino], it)
+	return nil
+}
+
+// mayRead checks that the caller may read an item's historical inode, which was oldName in the
+// directory from (U20). A file that has not changed need not be readable.
+func (p *restorePlanner) mayRead(it *restoreItem, from ids.Ino, oldName string) error {
+	if err := p.f.reads.checkThinned(it.old.ino, p.at, namespace.Intact); err != nil && len(it.only) == 0 {
+		return err
+	}
+	if p.user.privileged {
+		return nil
+	}
+	use := inodeUse{ino: it.old.ino, name: oldName, want: namespace.MayRead}
+	err := p.v.check(searchKey{dir: from, at: p.at}, use)
+	switch old := it.old; {
+	case kindOf(err) != errs.AccessDenied:
+		return err
+	case len(it.only) > 0, !old.IsDir() && old.Type() != namespace.Regular:
+		old.xattrs = maps.Clone(old.xattrs) // the rest is what stat(2) shows
+		maps.DeleteFunc(old.xattrs, func(name, _ string) bool { return name != aclAccess && name != aclDefault })
+	case old.IsDir() || it.cur == nil || it.cur.ino != old.ino || it.cur.Ctime != old.Ctime || old.Nlink > 1:
+		return errs.New(errs.AccessDenied, "permission denied: the old version is not readable")
+	}
+	return p.v.search(from, p.at)
+}
+
+// planInode plans the names of one historical inode.
+func (p *restorePlanner) planInode(names []*restoreItem) error {
+	it := names[max(0, slices.IndexFunc(names, func(it *restoreItem) bool { return p.mayKeep(it, names) }))]
+	var kept *inodeState
+	if p.mayKeep(it, names) {
+		kept, it.ino = it.cur, it.cur.ino
+	}
+	for _, other := range names {
+		if kept != nil && other.cur != nil && other.cur.ino == kept.ino {
+			continue
+		}
+		if err := p.planNewName(other); err != nil {
+			return err
+		}
+		if other != it {
+			other.linkTo, p.links = it, append(p.links, other)
+			if kept != nil && !p.user.owns(kept) && !p.user.may(kept, namespace.MayRead|mayWrite) {
+				return pathError(other, errs.New(errs.AccessDenied, "permission denied: cannot link to the file"))
+			}
+		}
+	}
+	if err := p.planAttributes(it, kept); err != nil {
+		return pathError(it, err)
+	}
+	if it.old.IsDir() {
+		p.dirs = append(p.dirs, it)
+	}
+	return nil
+}
+
+// planNewName plans that a name is added, after the removal of what has it now.
+func (p *restorePlanner) planNewName(it *restoreItem) error {
+	if it.cur != nil {
+		if err := p.remove(it); err != nil {
+			return err
+		}
+	}
+	it.parent.dirty = true
+	if it.parent.kept() {
+		return pathError(it.parent, p.user.mayChangeEntries(it.parent.cur))
+	}
+	return nil
+}
+
+// mayKeep reports whether the live inode of a name can become the restored one. It is the historical
+// inode itself, or one that has no other names and the same permissions, so that its open descriptors
+// reveal nothing. names are all names of the historical inode.
+func (p *restorePlanner) mayKeep(it *restoreItem, names []*restoreItem) bool {
+	old, cur := it.old, it.cur
+	switch {
+	case cur == nil || cur.Type() != old.Type() || cur.Target != old.Target || cur.Rdev != old.Rdev:
+		return false
+	case cur.ino == old.ino && cur.Ctime == old.Ctime, cur.IsDir():
+		return true
+	case cur.Type() == namespace.Regular && p.running(cur):
+		return false
+	case cur.ino == old.ino:
+		return true
+	}
+	links := uint32(0)
+	for _, other := range names {
+		if other.cur != nil && other.cur.ino == cur.ino {
+			links++
+		}
+	}
+	// An ordinary user overwrites a file as cp does. A new one would change its owner.
+	overwrites := !p.user.privileged && p.user.mayRemove(it.parent.cur, cur) != errSticky
+	return links == cur.Nlink && (cur.perm == old.perm || overwrites)
+}
+
+// running reports whether a file may be a running program, which must not be overwritten (U27).
+func (p *restorePlanner) running(s *inodeState) bool {
+	if s.Mode&0o111 == 0 {
+		return false
+	}
+	n := p.f.nodes.findLive(s.ino)
+	return n != nil && p.f.nodes.isOpen(n) || len(namespace.Locks(p.now, s.ino|execLockBit)) > 0
+}
+
+// planAttributes plans an item's attributes and contents. kept is nil if its inode is new.
+func (p *restorePlanner) planAttributes(it *restoreItem, kept *inodeState) (err error) {
+	old := it.old
+	if old.Type() == namespace.Regular {
+		if it.write = old.contents.Size > 0; kept != nil {
+			same, err := p.sameContents(old, kept)
+			if it.write = !same; err != nil {
+				return err
+			}
+		}
+	}
+	it.want = p.user.attributes(it, kept)
+	if it.want.uid != old.UID || it.want.gid != old.GID || it.want.mode != old.Mode {
+		p.reduced++
+	}
+	quota := it.parent.want.quota
+	if kept != nil {
+		if quota = kept.Quota; !it.write && it.want.equal(attributesOf(kept)) {
+			it.want.quota = quota
+			return nil
+		}
+		err = p.user.mayChange(kept, it.write)
+	} else {
+		p.need(quota).files++
+		err = p.user.mayCreate(old)
+	}
+	it.want.quota, p.items = quota, append(p.items, it)
+	if it.write && err == nil {
+		p.bytes += old.contents.Bytes
+		p.need(quota).bytes += old.contents.Bytes
+		if kept != nil {
+			p.need(quota).freedBytes += kept.contents.Bytes
+		}
+		if namespace.Refused(p.now, &namespace.Inode{UID: it.want.uid, Quota: quota}) {
+			return errs.New(errs.OverQuota, "the history budget is exceeded")
+		}
+	}
+	return err
+}
+
+func (p *restorePlanner) need(id ids.Quota) *quotaNeed {
+	if p.needs[id] == nil {
+		p.needs[id] = new(quotaNeed)
+	}
+	return p.needs[id]
+}
+
+// sameContents reports whether two files are known to have the same bytes. It reads them only if
+// their sizes and modification times are equal and they share no data.
+func (p *restorePlanner) sameContents(old, cur *inodeState) (bool, error) {
+	a, b := &old.contents, &cur.contents
+	switch {
+	case a.Size != b.Size || a.Bytes != b.Bytes:
+		return false, nil
+	case a.Bytes == 0, old.ino == cur.ino && a.Ctime == b.Ctime:
+		return true, nil
+	case p.f.store.Local() && slices.Equal(piecesOf(old), piecesOf(cur)):
+		return true, nil
+	case old.Mtime != cur.Mtime || !p.user.may(cur, namespace.MayRead):
+		return false, nil
+	}
+	size := min(a.Size, restoreChunk)
+	x, y := make([]byte, size), make([]byte, size)
+	for _, s := range []*inodeState{old, cur} { // where only one has data, the other must read as zeros
+		for _, r := range dataRanges(s) {
+			n, err := p.f.reads.readFile(p.v.ctx, old.rows, old.ino, r.Off, x[:r.Len])
+			if err != nil {
+				return false, err
+			}
+			m, err := p.f.reads.readFile(p.v.ctx, cur.rows, cur.ino, r.Off, y[:r.Len])
+			if err != nil || !bytes.Equal(x[:n], y[:m]) {
+				return false, nil // after an error, the file may just have been overwritten
+			}
+		}
+		if a.Bytes == a.Size {
+			break
+		}
+	}
+	return true, nil
+}
+
+func piecesOf(s *inodeState) (all []objects.Piece) {
+	objects.Map(s.rows, s.ino, 0, s.contents.Size, func(p objects.Piece) bool {
+		all = append(all, p)
+		return true
+	})
+	return all
+}
+
+// dataRanges returns the parts of a file that are not holes, none longer than restoreChunk.
+func dataRanges(s *inodeState) (all []objects.Part) {
+	for _, p := range piecesOf(s) {
+		for off, end := p.FileOff, p.FileOff+p.Len; off < end && !p.Hole; {
+			if n := len(all) - 1; n < 0 || all[n].Off+all[n].Len != off || all[n].Len == restoreChunk {
+				all = append(all, objects.Part{Off: off})
+			}
+			last := &all[len(all)-1]
+			more := min(end-off, restoreChunk-last.Len)
+			last.Len, off = last.Len+more, off+more
+		}
+	}
+	return all
+}
+
+// remove plans the removal of an item's live name and of everything below it.
+func (p *restorePlanner) remove(it *restoreItem) error {
+	cur := it.cur
+	if err := p.user.mayRemove(it.parent.cur, cur); err != nil {
+		return pathError(it, err)
+	}
+	if cur.IsDir() && cur.Entries > 0 {
+		if err := p.user.mayList(cur); err != nil {
+			return pathError(it, err)
+		}
+		children, err := p.loadDir(cur.ino, false)
+		if err != nil {
+			return pathError(it, err)
+		}
+		dir := &restoreItem{parent: it.parent, name: it.name, cur: cur}
+		for _, name := range slices.Sorted(maps.Keys(children)) {
+			if err := p.remove(&restoreItem{parent: dir, name: name, cur: children[name]}); err != nil {
+				return err
+			}
+		}
+	}
+	it.parent.dirty = true
+	p.removals = append(p.removals, removal{it.parent.cur.ino, it.name, cur.Type(), it.path()})
+	if cur.IsDir() || cur.Nlink == 1 {
+		need := p.need(cur.Quota)
+		need.files, need.freedBytes = need.files-1, need.freedBytes+cur.contents.Bytes
+	}
+	return nil
+}

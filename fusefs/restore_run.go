@@ -1,0 +1,487 @@
+package fusefs
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/namespace"
+)
+
+const (
+	restoreBatch = 256       // names whose operations are in flight together
+	restoreBytes = 256 << 20 // contents after which a batch ends, in case they have to be copied
+	restoreChunk = 128 << 10 // bytes in one read or write of contents that cannot be shared
+	// maxCloneAttempts bounds how often a copy is sent because its check of retention came too early.
+	maxCloneAttempts = 3
+)
+
+// A restoreRun carries out a plan, one batch at a time.
+type restoreRun struct {
+	restorePlan
+	f *filesystem
+	// top is the top of the tree if that is new. It has the name staging until it is complete.
+	top     *restoreItem
+	staging string
+
+	removed, changed, linked, dated int   // how much of the plan's lists is done
+	copied                          int64 // bytes that could not be shared
+}
+
+// A pipeline submits operations without waiting for each.
+type pipeline struct {
+	f       *filesystem
+	ctx     context.Context
+	pending []pendingOp
+	err     error // the first failure, after which nothing more is submitted
+}
+
+type pendingOp struct {
+	sub  ids.Subgroup
+	op   []byte
+	call Call
+	then func(Result, error) error
+}
+
+// submit submits an operation. wait passes its outcome to then, which returns any failure.
+func (p *pipeline) submit(sub ids.Subgroup, op []byte, then func(Result, error) error, data ...[]byte) {
+	if p.err != nil {
+		return
+	}
+	call, err := p.f.ops.submit(p.ctx, sub, op, data...)
+	if err != nil {
+		p.err = cmp.Or(then(Result{}, err), err)
+		return
+	}
+	p.pending = append(p.pending, pendingOp{sub, op, call, then})
+}
+
+// wait waits for the submitted operations, and returns the first failure.
+func (p *pipeline) wait() error {
+	pending := p.pending
+	p.pending = nil
+	for _, o := range pending {
+		res, err := await(p.ctx, o.call)
+		if kindOf(err) == errs.Interrupted {
+			p.f.tasks.start(func() {
+				if res, err := o.call.Wait(p.f.ctx); err == nil {
+					p.f.bypassedKernel(o.sub, res.Timestamp, o.op)
+				}
+			})
+		} else if err == nil && res.Kind != errs.OK {
+			err = res.Kind
+		} else if err == nil {
+			p.f.bypassedKernel(o.sub, res.Timestamp, o.op)
+		}
+		p.err = cmp.Or(p.err, o.then(res, err))
+	}
+	return p.err
+}
+
+// bypassedKernel updates the kernel's caches after an operation of this mount that no request of the
+// kernel has caused, as it would for another node's.
+func (f *filesystem) bypassedKernel(sub ids.Subgroup, at hlc.Timestamp, op []byte) {
+	if f.ops.completed(sub); sub == ids.Namespace {
+		f.onOwnInodeChange(op)
+	} else {
+		f.onRemoteDataOp(sub, f.store.Self(), at, op)
+	}
+	if f.notifier != nil {
+		f.notifier.onApply(sub, 0, op)
+	}
+}
+
+// failure returns the callback for an operation whose result does not matter.
+func (it *restoreItem) failure() func(Result, error) error {
+	return func(_ Result, err error) error { return pathError(it, err) }
+}
+
+// progress returns how many steps of the plan are done, and their total.
+func (r *restoreRun) progress() (done, total int) {
+	return r.removed + r.changed + r.linked + r.dated, len(r.removals) + len(r.items) + len(r.links) + len(r.dirs)
+}
+
+// step does the next batch, and reports whether the restore is complete and durable.
+func (r *restoreRun) step(ctx context.Context) (done bool, err error) {
+	p := &pipeline{f: r.f, ctx: ctx}
+	switch {
+	case r.removed < len(r.removals):
+		r.removeNames(p, nextBatch(r.removals, &r.removed))
+	case r.changed < len(r.items):
+		return false, r.restoreInodes(p)
+	case r.linked < len(r.links):
+		for _, it := range nextBatch(r.links, &r.linked) {
+			op := namespace.Link{Ino: it.linkTo.ino, Parent: it.parent.ino, Name: it.name}
+			p.submit(ids.Namespace, op.Encode(), it.failure())
+		}
+	case r.dated < len(r.dirs):
+		for _, it := range nextBatch(r.dirs, &r.dated) {
+			if !it.kept() || it.dirty || it.cur.Mtime != it.want.mtime {
+				r.setTimes(p, it)
+			}
+		}
+	default:
+		return true, r.finish(ctx, p)
+	}
+	return false, p.wait()
+}
+
+// nextBatch returns the batch of all that begins at *done, and advances that.
+func nextBatch[T any](all []T, done *int) []T {
+	batch := all[*done:min(*done+restoreBatch, len(all))]
+	*done += len(batch)
+	return batch
+}
+
+func (r *restoreRun) removeNames(p *pipeline, batch []removal) {
+	for _, e := range batch {
+		op := namespace.Unlink{Parent: e.parent, Name: e.name, Track: true}.Encode()
+		if e.typ == namespace.Directory {
+			op = namespace.Rmdir{Parent: e.parent, Name: e.name}.Encode()
+		}
+		p.submit(ids.Namespace, op, func(_ Result, err error) error {
+			if err == nil || kindOf(err) == errs.NotFound {
+				return nil
+			}
+			return errs.Wrap(kindOf(err), err, "remove %q", e.path)
+		})
+	}
+}
+
+// restoreInodes creates or changes the next inodes. A file has its owner and permissions before it has
+// contents, and is a privileged program only afterwards.
+func (r *restoreRun) restoreInodes(p *pipeline) error {
+	var batch, written []*restoreItem
+	var bytes int64
+	for _, it := range r.items[r.changed:] {
+		if len(batch) == restoreBatch || bytes > restoreBytes || it.parent.ino == 0 {
+			break
+		}
+		if batch = append(batch, it); it.write {
+			written, bytes = append(written, it), bytes+it.old.contents.Bytes
+		}
+	}
+	if err := r.checkQuotas(p.ctx, written); err != nil {
+		return err
+	}
+	has := make([]restoredAttrs, len(batch))
+	for i, it := range batch {
+		if it.kept() {
+			has[i] = attributesOf(it.cur)
+		} else {
+			r.create(p, it, &has[i])
+		}
+	}
+	if err := p.wait(); err != nil {
+		return err
+	}
+	for i, it := range batch {
+		if it.write {
+			r.setAttributes(p, it, &has[i], it.want.withoutPrivileges())
+		}
+	}
+	if err := cmp.Or(p.wait(), r.restoreContents(p, written)); err != nil {
+		return err
+	}
+	for i, it := range batch {
+		r.setAttributes(p, it, &has[i], it.want)
+	}
+	for _, it := range batch { // apart from the attributes, because each change of group costs a sync
+		if !it.old.IsDir() {
+			r.setTimes(p, it)
+		}
+	}
+	r.changed += len(batch)
+	return p.wait()
+}
+
+// create submits the creation of an item's inode, which stores its attributes in has.
+func (r *restoreRun) create(p *pipeline, it *restoreItem, has *restoredAttrs) {
+	op := namespace.Create{
+		Parent: it.parent.ino, Name: it.name, Mode: it.want.mode &^ setIDBits, UID: it.want.uid, GID: it.want.gid,
+		Rdev: it.old.Rdev, Target: it.old.Target, Exclusive: true,
+	}
+	if it == r.top {
+		op.Name = r.staging
+	}
+	if it.old.Type() == namespace.Regular {
+		op.Shards = r.f.cloner.shardsNear(it.old.ino)
+	}
+	parent := it.parent.want
+	otherGroup := parent.mode&namespace.ModeSetgid != 0 && parent.gid != op.GID
+	if otherGroup || it.want.xattrs[aclAccess] != "" || parent.xattrs[aclDefault] != "" {
+		op.Mode &^= 0o077 // until setAttributes, these bits would apply to other users
+	}
+	p.submit(ids.Namespace, op.Encode(), func(res Result, err error) error {
+		if err != nil {
+			return pathError(it, err)
+		}
+		created, err := namespace.DecodeCreateResult(res.Body)
+		it.ino, *has = created.Ino, attributesOf(&inodeState{Inode: created.Inode})
+		if created.Inode.XattrBytes > 0 { // inherited, with values that differ from any wanted one
+			has.xattrs = map[string]string{aclAccess: "", aclDefault: ""}
+		}
+		return err
+	})
+}
+
+// setAttributes submits the operations that change an inode's attributes, apart from its times, and
+// updates has.
+func (r *restoreRun) setAttributes(p *pipeline, it *restoreItem, has *restoredAttrs, want restoredAttrs) {
+	if has.equalBesidesTimes(want) {
+		return
+	}
+	for _, name := range slices.Sorted(maps.Keys(has.xattrs)) {
+		if _, ok := want.xattrs[name]; !ok {
+			p.submit(ids.Namespace, namespace.RemoveXattr{Ino: it.ino, Name: name}.Encode(), func(_ Result, err error) error {
+				if kindOf(err) == errs.NoAttribute {
+					return nil
+				}
+				return pathError(it, err)
+			})
+		}
+	}
+	set := namespace.SetAttr{Ino: it.ino, Mode: want.mode, UID: want.uid, GID: want.gid}
+	if has.uid != want.uid || has.gid != want.gid {
+		set.Valid = namespace.AttrUID | namespace.AttrGID
+	}
+	if (set.Valid != 0 || has.mode != want.mode) && it.old.Type() != namespace.Symlink {
+		set.Valid |= namespace.AttrMode
+	}
+	chown := set
+	if chown.Valid &^= namespace.AttrMode; chown.Valid != 0 { // first, because it clears capabilities
+		p.submit(ids.Namespace, chown.Encode(), it.failure())
+	}
+	for _, name := range slices.Sorted(maps.Keys(want.xattrs)) {
+		if value, ok := has.xattrs[name]; !ok || value != want.xattrs[name] || chown.Valid != 0 {
+			op := namespace.SetXattr{Ino: it.ino, Name: name, Value: []byte(want.xattrs[name])}
+			p.submit(ids.Namespace, op.Encode(), it.failure())
+		}
+	}
+	if set.Valid &= namespace.AttrMode; set.Valid != 0 { // last, because it would widen an inherited ACL
+		p.submit(ids.Namespace, set.Encode(), it.failure())
+	}
+	*has = want
+}
+
+func (r *restoreRun) setTimes(p *pipeline, it *restoreItem) {
+	switch a := it.want; {
+	case a.keepTimes:
+	case it.old.Type() == namespace.Regular:
+		op := objects.SetTimes{
+			Ino: it.ino, Atime: objects.Time{Kind: objects.TimeAt, At: a.atime},
+			Mtime: objects.Time{Kind: objects.TimeAt, At: a.mtime},
+		}
+		p.submit(r.f.store.DataShard(it.ino), op.Encode(), it.failure())
+	default:
+		op := namespace.SetAttr{
+			Ino: it.ino, Valid: namespace.AttrAtime | namespace.AttrMtime, Atime: a.atime, Mtime: a.mtime,
+		}
+		p.submit(ids.Namespace, op.Encode(), it.failure())
+	}
+}
+
+// checkQuotas fails with errs.OverQuota unless the contents of items fit, given what the whole restore
+// frees. It waits for the space of files that have just been removed.
+func (r *restoreRun) checkQuotas(ctx context.Context, items []*restoreItem) error {
+	bytes := map[ids.Quota]int64{}
+	for _, it := range items {
+		if it.write {
+			bytes[it.want.quota] += it.old.contents.Bytes
+		}
+	}
+	q := r.f.quotas
+	for id, need := range bytes {
+		limits, _ := namespace.GetQuota(r.f.store.Applied(ids.Namespace), id)
+		if need -= r.needs[id].freedBytes; limits.Bytes == 0 || need <= 0 {
+			continue
+		}
+		if err := q.catchUp(ctx); err != nil {
+			return err
+		}
+		q.setShare(id, 0) // the share does not allow for the restore
+		fits := func() bool { return need <= q.available(ctx, id, limits.Bytes) }
+		if !fits() && !q.awaitReclaim(ctx, id, fits) {
+			return errs.New(errs.OverQuota, "quota exceeded: %d more bytes are needed, and %d are left",
+				need, q.available(ctx, id, limits.Bytes))
+		}
+	}
+	return nil
+}
+
+// A contentCopy is the progress of one file's contents.
+type contentCopy struct {
+	*restoreItem
+	off      int64 // the contents are in place up to here
+	size     int64 // of the live file
+	attempts int   // consecutive copies that were refused
+	begun    bool
+}
+
+// tag makes the first operation on a file start a version.
+func (c *contentCopy) tag(op objects.Op) []byte {
+	if c.begun {
+		return op.Encode()
+	}
+	c.begun = true
+	return objects.Begin(op.Encode())
+}
+
+// restoreContents gives files their historical contents. Most need one operation, and the others go on
+// in further rounds.
+func (r *restoreRun) restoreContents(p *pipeline, items []*restoreItem) error {
+	var left []*contentCopy
+	for _, it := range items {
+		c := &contentCopy{restoreItem: it}
+		if left = append(left, c); it.kept() {
+			c.size = objects.MaxSize // a writer may have extended it since the plan
+		}
+	}
+	byGroup := func(a, b *contentCopy) int { return cmp.Compare(r.f.cloner.groupOf(a.ino), r.f.cloner.groupOf(b.ino)) }
+	slices.SortStableFunc(left, byGroup)
+	for len(left) > 0 && p.err == nil {
+		var check retentionCheck
+		for _, c := range left {
+			switch size := c.old.contents.Size; {
+			case c.off == size:
+				r.truncate(p, c, size)
+			case c.attempts < maxCloneAttempts:
+				r.share(p, c, &check)
+			default:
+				p.err = cmp.Or(p.wait(), pathError(c.restoreItem, r.copyBytes(p, c)))
+			}
+		}
+		_ = p.wait()
+		left = slices.DeleteFunc(left, func(c *contentCopy) bool { return c.off == c.old.contents.Size && c.size == c.off })
+	}
+	for _, it := range items {
+		r.f.closes.add(it.ino)
+	}
+	return p.err
+}
+
+func (r *restoreRun) truncate(p *pipeline, c *contentCopy, size int64) {
+	sub := r.f.store.DataShard(c.ino)
+	p.submit(sub, c.tag(objects.Truncate{Ino: c.ino, Size: size}), func(res Result, err error) error {
+		if err == nil {
+			c.size, err = objects.DecodeOffset(res.Body)
+			r.f.reaper.schedulePurge(sub)
+		}
+		return pathError(c.restoreItem, err)
+	})
+}
+
+// share submits a Clone of the rest of a file.
+func (r *restoreRun) share(p *pipeline, c *contentCopy, check *retentionCheck) {
+	first := !c.begun
+	finish := func(res Result, err error) error {
+		var length int64
+		switch kindOf(err) {
+		case errs.OK:
+			if length, err = objects.DecodeLength(res.Body); err == nil && length == 0 {
+				err = errNotRetained(r.at)
+			}
+			c.off, c.size, c.attempts = c.off+length, max(c.size, c.off+length), 0
+		case errs.CrossDevice:
+			c.attempts, c.begun, err = maxCloneAttempts, !first, nil
+		case errs.Stale:
+			c.attempts, c.begun, err = c.attempts+1, !first, nil
+		}
+		return pathError(c.restoreItem, err)
+	}
+	from, err := r.f.cloner.source(p.ctx, c.old.ino, r.at, c.ino, check)
+	if err != nil {
+		p.err = cmp.Or(p.err, finish(Result{}, err))
+		return
+	}
+	op := objects.Clone{
+		Src: c.old.ino, SrcOff: c.off, Dst: c.ino, DstOff: c.off, Len: c.old.contents.Size - c.off,
+		Quota: c.want.quota, From: from,
+	}
+	p.submit(r.f.store.DataShard(c.ino), c.tag(op), finish)
+}
+
+// copyBytes copies a file whose data cannot be shared. It writes nothing that it has not found to be
+// retained after reading it.
+func (r *restoreRun) copyBytes(p *pipeline, c *contentCopy) error {
+	const window = 32 // writes in flight
+	source := &node{nodeKey: nodeKey{kind: kindHistorical, ino: c.old.ino, at: r.at}}
+	retained := func(err error) error { return r.f.history.checkRetained(p.ctx, source, err) }
+	ranges, buf := dataRanges(c.old), make([]byte, restoreChunk)
+	if err := retained(nil); err != nil {
+		return err
+	}
+	for c.size > 0 && p.err == nil {
+		r.truncate(p, c, 0)
+		_ = p.wait()
+	}
+	for i, part := range ranges {
+		n, err := r.f.reads.readFile(p.ctx, c.old.rows, c.old.ino, part.Off, buf[:part.Len])
+		if err = retained(err); err != nil || p.err != nil {
+			_ = p.wait()
+			return err
+		}
+		op := objects.Write{Ino: c.ino, Off: part.Off, Quota: c.want.quota}
+		p.submit(r.f.store.DataShard(c.ino), c.tag(op), c.failure(), buf[:n])
+		if r.copied += int64(n); i%window == window-1 {
+			_ = p.wait()
+		}
+	}
+	c.off, c.size = c.old.contents.Size, objects.MaxSize // the next round sets the size
+	return nil
+}
+
+// finish gives a new tree its name, and makes the restore durable.
+func (r *restoreRun) finish(ctx context.Context, p *pipeline) error {
+	if top := r.top; top != nil {
+		names, err := r.f.reads.latest(ctx, ids.Namespace)
+		if err != nil {
+			return err
+		}
+		if ino, _, _ := namespace.Lookup(names, top.parent.ino, r.staging); ino != top.ino {
+			return pathError(top, errs.New(errs.Busy, "another restore has the same target"))
+		}
+		r.f.closes.flush(ctx)
+		op := namespace.Rename{
+			OldParent: top.parent.ino, OldName: r.staging, NewParent: top.parent.ino, NewName: top.name,
+			Flags: namespace.RenameNoReplace | namespace.RenameTrackAll,
+		}
+		if p.submit(ids.Namespace, op.Encode(), top.failure()); p.wait() != nil {
+			return p.err
+		}
+		r.top = nil
+	}
+	return r.f.ops.sync(ctx)
+}
+
+// abandon removes a new tree that has not got its name, as far as it can.
+func (r *restoreRun) abandon(ctx context.Context) {
+	if r.top == nil || r.top.ino == 0 {
+		return
+	}
+	names, err := r.f.reads.latest(ctx, ids.Namespace)
+	if err != nil {
+		return
+	}
+	var created []removal
+	for _, it := range slices.Backward(slices.Concat(r.items, r.links[:r.linked])) {
+		switch {
+		case it == r.top:
+			if ino, _, _ := namespace.Lookup(names, it.parent.ino, r.staging); ino == it.ino {
+				created = append(created, removal{parent: it.parent.ino, name: r.staging, typ: it.old.Type()})
+			}
+		case it.ino != 0 || it.linkTo != nil:
+			created = append(created, removal{parent: it.parent.ino, name: it.name, typ: it.old.Type()})
+		}
+	}
+	p := &pipeline{f: r.f, ctx: ctx}
+	for batch := range slices.Chunk(created, restoreBatch) {
+		r.removeNames(p, batch)
+		_ = p.wait() // the next restore to this target removes the rest
+	}
+}

@@ -1,0 +1,66 @@
+package history
+
+import (
+	"context"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/hlc"
+	"dfs/internal/mountcall"
+)
+
+// RestoreOptions says what Restore does. The zero value undeletes.
+type RestoreOptions struct {
+	At hlc.Timestamp // the moment to restore; 0 for the one before the path was deleted
+	// To is where to put the restored files: a path that does not exist, relative to the target's
+	// Mount.Dir. If it is "", they replace the target, and what the target has gained since is removed.
+	To     string
+	Remove bool // remove the target if it did not exist at At, instead of failing
+	DryRun bool // only report the changes
+	// Progress, if not nil, is called with the steps done and their total.
+	Progress func(done, total int)
+}
+
+// Restored is the outcome of Restore.
+type Restored struct {
+	mountcall.RestoreReply // with all changes
+	// Undo is the shell command that undoes the changes, or "" if there were none.
+	Undo string
+}
+
+// Restore makes a file or tree what it was at a retained moment, sharing the stored data. When it
+// returns nil, the changes are durable.
+//
+// Bad input changes nothing. It fails with errs.NotFound, errs.Exists, errs.AccessDenied,
+// errs.NotPermitted, errs.ReadOnly, errs.OverQuota, or as mountcall.ResolveTime does. After any other
+// failure the call can be repeated, and the result has an Undo if the target may have changed.
+func Restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restored, error) {
+	var result Restored
+	var fs unix.Statfs_t
+	if !o.DryRun && unix.Statfs(t.Mount.Dir, &fs) == nil && fs.Flags&unix.ST_RDONLY != 0 {
+		return result, hint.Add(errs.New(errs.ReadOnly, "%s is mounted read-only", t.Mount.Dir),
+			"restore through a writable mount")
+	}
+	add := func(part mountcall.RestoreReply) error {
+		part.Changes = append(result.Changes, part.Changes...)
+		if result.RestoreReply = part; o.Progress != nil && part.Before != 0 {
+			o.Progress(part.Done, part.Total)
+		}
+		return nil
+	}
+	req := mountcall.RestoreRequest{Path: t.Path, At: o.At, To: o.To, Remove: o.Remove, DryRun: o.DryRun}
+	last, err := mountcall.Restore.Stream(ctx, t.Mount, req, add)
+	if err == nil {
+		err = add(last)
+	}
+	if result.Before != 0 && (err == nil || !result.New) { // a new tree gets its name last
+		result.Undo = "dfs restore --at " + mountcall.FormatTime(result.Before)
+		if result.New {
+			result.Undo += " --remove"
+		}
+		result.Undo += " " + hint.Quote(mountcall.Target{Mount: t.Mount, Path: result.Top}.Abs())
+	}
+	return result, err
+}

@@ -1,0 +1,64 @@
+package group
+
+import (
+	"testing"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/internal/retention"
+	"dfs/namespace"
+	"dfs/shards/statemachine"
+)
+
+// GR7.
+func TestSharing(t *testing.T) {
+	h, counter := newHarness(Root), uint64(0)
+	apply := func(sub ids.Subgroup, op []byte, want errs.Kind) hlc.Timestamp {
+		t.Helper()
+		if h.at, counter = h.at+1, counter+1; isBare(op) {
+			e := Envelope{Origin: 5, Incarnation: 1, Mount: 1, Counter: counter, Epoch: h.m.epoch, Op: op}
+			op = e.Encode()
+		}
+		tx := h.x.Begin()
+		kind, _ := h.m.Dispatch(tx, sub, 1, h.at, op, statemachine.DataRef{})
+		if err := tx.Commit(); err != nil || kind != want {
+			t.Fatalf("got %v, %v; want %v", kind, err, want)
+		}
+		return h.at
+	}
+	copyFrom := func(at, checked hlc.Timestamp, want errs.Kind, size int64) {
+		t.Helper()
+		apply(1, resize(0), errs.OK)
+		from := objects.Source{Shard: 2, At: at, Checked: checked}
+		if apply(1, objects.Clone{Src: 8, Dst: 7, Len: 100, From: from}.Encode(), want); h.size() != size {
+			t.Fatalf("size %d, want %d", h.size(), size)
+		}
+	}
+	expired := apply(2, objects.Truncate{Ino: 8, Size: 10}.Encode(), errs.OK)
+	apply(2, objects.Truncate{Ino: 8, Size: 20}.Encode(), errs.OK)
+	copyFrom(0, 0, errs.OK, 20)
+	copyFrom(expired, 0, errs.OK, 10)
+	copyFrom(h.at+100, 0, errs.Stale, 0)
+	h.at += 1000
+	apply(0, namespace.SetPolicy{Policy: retention.Policy{All: 1}}.Encode(), errs.OK)
+	retained := apply(0, namespace.Thin{Now: hlc.Latest}.Encode(), errs.OK)
+	copyFrom(expired, h.at, errs.Stale, 0)
+
+	sealed := apply(0, step(Seal, 1, 0, 0), errs.OK)
+	copyFrom(retained, sealed-1, errs.Stale, 0)
+	copyFrom(retained, sealed, errs.OK, 20)
+	h.at += hlc.Timestamp(statemachine.ShareWindow)
+	copyFrom(retained, sealed, errs.Stale, 0)
+
+	apply(2, step(Seal, 1, 0, 0), errs.OK)
+	copyFrom(0, 0, errs.CrossDevice, 0)
+	if apply(2, step(Drop, 1, 0, 0), errs.OK); h.m.Vacant(h.x, 2) || h.m.Clearings() != 1 {
+		t.Errorf("shard 2 is vacant while shard 1 shares its data, or %d clearings are counted", h.m.Clearings())
+	}
+	apply(1, step(Seal, 1, 0, 0), errs.OK)
+	if apply(1, step(Drop, 1, 0, 0), errs.OK); !h.m.Vacant(h.x, 2) {
+		t.Error("shard 2 is not vacant after both have left")
+	}
+}
