@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"encoding/json"
 	"net/http/httptest"
 	"os"
 	"regexp"
@@ -83,16 +84,8 @@ func TestMetrics(t *testing.T) {
 			t.Errorf("missing: %s", line)
 		}
 	}
-	// The packaged alert rules use only metrics that exist.
-	alerts, err := os.ReadFile("../../scripts/packaging/alerts.yml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, name := range regexp.MustCompile(`dfs_[a-z_]+`).FindAllString(string(alerts), -1) {
-		if !strings.Contains(got, "\n"+name+" ") && !strings.Contains(got, "\n"+name+"{") {
-			t.Errorf("alerts.yml uses unknown metric %s", name)
-		}
-	}
+	st.Replicas, st.Rebalancing = 3, &control.Rebalancing{}
+	checkPackagedQueries(t, scrape(t, g))
 	if t.Failed() {
 		t.Log(got)
 	}
@@ -100,6 +93,28 @@ func TestMetrics(t *testing.T) {
 	g.status = func(context.Context) (*control.Status, error) { return nil, errs.New(errs.Unavailable, "stopping") }
 	if _, err := testutil.CollectAndLint(g); err == nil {
 		t.Error("the scrape succeeded although the status failed")
+	}
+}
+
+// checkPackagedQueries checks that the alert rules and the dashboard use only metrics of a scrape.
+func checkPackagedQueries(t *testing.T, scraped string) {
+	for _, file := range []string{"alerts.yml", "dashboard.json"} {
+		text, err := os.ReadFile("../../scripts/packaging/" + file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if strings.HasSuffix(file, ".json") && !json.Valid(text) {
+			t.Errorf("%s is not valid JSON", file)
+		}
+		names := regexp.MustCompile(`dfs_\w+`).FindAllString(string(text), -1)
+		if len(names) == 0 {
+			t.Errorf("%s uses no metric", file)
+		}
+		for _, name := range names {
+			if !strings.Contains(scraped, "\n"+name+" ") && !strings.Contains(scraped, "\n"+name+"{") {
+				t.Errorf("%s uses unknown metric %s", file, name)
+			}
+		}
 	}
 }
 
