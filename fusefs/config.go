@@ -1,11 +1,13 @@
 package fusefs
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"path/filepath"
 	"time"
 
+	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/ids"
 	"dfs/internal/timefmt"
@@ -45,6 +47,8 @@ type Config struct {
 	History HistoryAccess
 	// Zone is the time zone of time travel names that specify none. If nil, the local zone is used.
 	Zone *time.Location
+	// Overview describes the cluster to any user of the mount. If nil, that call is not supported.
+	Overview func(context.Context) (*control.Overview, error)
 	// Logger receives warnings and errors. If nil, slog.Default is used.
 	Logger *slog.Logger
 	// MaxPending bounds, per file, the writes that have returned but are not yet delivered. The

@@ -46,7 +46,7 @@ func (s *session) tryAttach() bool {
 	home := s.home
 	s.mu.Unlock()
 	if home != 0 {
-		err := s.request(s.ctx, home, clientlink.Request{Action: clientlink.Attach})
+		_, err := s.request(s.ctx, home, clientlink.Request{Action: clientlink.Attach})
 		s.mu.Lock()
 		s.problem = err
 		s.mu.Unlock()
@@ -120,7 +120,7 @@ func (s *session) ask(ctx context.Context, req clientlink.Request) error {
 	for backoff := minBackoff; s.ctx.Err() == nil; backoff = min(2*backoff, maxHomeBackoff) {
 		home, err := s.currentHome()
 		if err == nil {
-			if err = s.request(ctx, home, req); !errors.Is(err, errs.Unavailable) {
+			if _, err = s.request(ctx, home, req); !errors.Is(err, errs.Unavailable) {
 				return err
 			}
 		}

@@ -162,7 +162,7 @@ func (p *process) mountConfig(store fusefs.Store, grant clientlink.Grant) fusefs
 	c := p.cfg
 	return fusefs.Config{
 		MountPoint: c.Mount, Source: c.Data, Store: store, Logger: p.log, Watchdog: p.opts.Watchdog,
-		ReadOnly: c.ReadOnly || grant.ReadOnly, Root: grant.Root,
+		ReadOnly: c.ReadOnly || grant.ReadOnly, Root: grant.Root, Overview: p.overview,
 		Strict: c.Consistency == config.Strict, Cache: time.Duration(c.Cache), History: c.HistoryAccess(),
 		AllowOther: *c.AllowOther, Suid: c.Suid, Dev: c.Dev, NoExec: c.NoExec, NoAtime: c.Atime == config.NoAtime,
 	}

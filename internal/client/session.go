@@ -60,8 +60,8 @@ type link struct {
 	*clientlink.Conn
 
 	// These are guarded by session.mu.
-	pending map[uint64]chan error // requests by ID
-	used    bool                  // the router has sent something
+	pending map[uint64]chan clientlink.Reply // requests by ID
+	used    bool                             // the router has sent something
 	age     time.Duration
 }
 
@@ -188,7 +188,7 @@ func (s *session) endIfRefused(err error) {
 
 // serve handles the frames of a connection until it ends.
 func (s *session) serve(g *greeting) {
-	l := &link{Conn: clientlink.NewConn(g.nc), pending: map[uint64]chan error{}}
+	l := &link{Conn: clientlink.NewConn(g.nc), pending: map[uint64]chan clientlink.Reply{}}
 	defer context.AfterFunc(s.ctx, func() { l.Close(context.Cause(s.ctx)) })()
 	s.mu.Lock()
 	s.links[g.Node], s.wanted[g.Node] = l, false
@@ -209,7 +209,7 @@ func (s *session) serve(g *greeting) {
 	s.mu.Lock()
 	delete(s.links, g.Node)
 	for _, done := range l.pending {
-		done <- err
+		done <- clientlink.Reply{Failure: clientlink.FailureOf(err)}
 	}
 	s.mu.Unlock()
 	s.loseHome(g.Node, err)
@@ -225,7 +225,7 @@ func (s *session) handle(node ids.NodeID, l *link, kind clientlink.Kind, body []
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if done := l.pending[reply.ID]; done != nil && err == nil {
-			done <- clientlink.ErrorOf(reply.Failure)
+			done <- reply
 			delete(l.pending, reply.ID)
 		}
 		return err
@@ -262,11 +262,11 @@ func (s *session) watchLinks() {
 	}
 }
 
-// request sends req to a node and returns its answer. It fails with errs.Unavailable if there is
+// request sends req to a node and returns its reply. It fails with errs.Unavailable if there is
 // none.
-func (s *session) request(ctx context.Context, node ids.NodeID, req clientlink.Request) error {
+func (s *session) request(ctx context.Context, node ids.NodeID, req clientlink.Request) (clientlink.Reply, error) {
 	req.ID = s.lastRequest.Add(1)
-	done := make(chan error, 1)
+	done := make(chan clientlink.Reply, 1)
 	s.mu.Lock()
 	l := s.links[node]
 	if l != nil {
@@ -275,16 +275,16 @@ func (s *session) request(ctx context.Context, node ids.NodeID, req clientlink.R
 	}
 	s.mu.Unlock()
 	if l == nil {
-		return errs.New(errs.Unavailable, "not connected to node %d", node)
+		return clientlink.Reply{}, errs.New(errs.Unavailable, "not connected to node %d", node)
 	}
 	select {
-	case err := <-done:
-		return err
+	case reply := <-done:
+		return reply, clientlink.ErrorOf(reply.Failure)
 	case <-ctx.Done():
 	case <-time.After(replyTimeout):
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(l.pending, req.ID)
-	return errs.New(errs.Unavailable, "node %d does not answer", node)
+	return clientlink.Reply{}, errs.New(errs.Unavailable, "node %d does not answer", node)
 }

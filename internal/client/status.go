@@ -72,3 +72,20 @@ func (p *process) status() *control.Status {
 	}
 	return st
 }
+
+// overview asks the home to describe the cluster. Without a home it returns the little that the
+// client knows.
+func (p *process) overview(ctx context.Context) (*control.Overview, error) {
+	st := p.status()
+	p.mu.Lock()
+	s := p.session
+	p.mu.Unlock()
+	if s == nil || st.Phase != control.Serving {
+		return st.Overview(), nil
+	}
+	reply, err := s.request(ctx, st.Client.Home, clientlink.Request{Action: clientlink.Survey})
+	if err == nil && reply.Overview == nil {
+		err = errs.New(errs.Invalid, "node %d sent no overview of the cluster", st.Client.Home)
+	}
+	return reply.Overview, err
+}

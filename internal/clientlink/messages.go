@@ -6,6 +6,7 @@ import (
 	"time"
 	"unicode"
 
+	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/hint"
 	"dfs/internal/hlc"
@@ -31,6 +32,7 @@ const (
 	Attach Action = "attach" // make this node the client's home
 	Detach Action = "detach" // end the mount and release its locks
 	Fence  Action = "fence"  // fence a silent lock holder
+	Survey Action = "survey" // describe the cluster in Reply.Overview
 )
 
 // Hello is the first message of a connection.
@@ -106,8 +108,9 @@ type Request struct {
 
 // Reply answers the Request with the same ID.
 type Reply struct {
-	ID      uint64            `json:"id"`
-	Failure *identity.Failure `json:"failure,omitempty"`
+	ID       uint64            `json:"id"`
+	Failure  *identity.Failure `json:"failure,omitempty"`
+	Overview *control.Overview `json:"overview,omitempty"` // for Survey
 }
 
 // Cluster is what a client needs to know about the cluster. Its home node sends it after each

@@ -27,13 +27,14 @@ type clientBackend struct {
 	server  *clients.Server
 	members *membership.Manager
 	holders *lockHolders
+	api     *controlAPI
 	guard   func(client ids.NodeID, incarnation uint32, grant clientlink.Grant) router.Guard
 	inView  atomic.Pointer[[]ids.NodeID] // nil before the first view
 }
 
 // openClients creates the server for client mounts, and makes them part of c.
 func (n *instance) openClients(c *cluster) {
-	n.clients = &clientBackend{cluster: c, members: n.members, holders: n.locks.holders, guard: n.newGuard}
+	n.clients = &clientBackend{cluster: c, members: n.members, holders: n.locks.holders, api: n.api, guard: n.newGuard}
 	c.clients = clients.New(clients.Config{
 		Self: n.cfg.ID, Cluster: n.cfg.Cluster, Authority: n.members.Authority(), Shards: n.data.Shards,
 		MaxSkew: time.Duration(n.cfg.MaxSkew), Registry: n.registry, Backend: n.clients,
@@ -67,6 +68,11 @@ func (b *clientBackend) Placement() ([]byte, <-chan struct{}) {
 		return nil, changed
 	}
 	return clientlink.Encode(m), changed
+}
+
+// Overview implements clients.Backend.
+func (b *clientBackend) Overview(ctx context.Context) (*control.Overview, error) {
+	return b.api.overview(ctx)
 }
 
 // RefreshRoutes implements clients.Backend.

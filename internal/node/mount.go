@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"net"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"dfs/fusefs"
+	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/fabric/tcp"
 	"dfs/internal/fsstore"
@@ -24,6 +26,7 @@ type mounter struct {
 	log      *slog.Logger
 	watchdog bool           // see Options.Watchdog
 	store    *fsstore.Store // set once the engine is open
+	overview func(context.Context) (*control.Overview, error)
 
 	previous  *UpgradeState                 // from the previous incarnation, or nil
 	inherited *fusefs.Server                // taken over from previous and not yet resumed
@@ -59,6 +62,7 @@ func (m *mounter) mountConfig() fusefs.Config {
 		NoAtime:    m.cfg.Atime == config.NoAtime,
 		Logger:     m.log,
 		History:    m.cfg.HistoryAccess(),
+		Overview:   m.overview,
 	}
 }
 

@@ -64,6 +64,15 @@ func (c *controlAPI) status(ctx context.Context) (*control.Status, error) {
 	return st, nil
 }
 
+// overview returns what the users of mounts may know of the status.
+func (c *controlAPI) overview(ctx context.Context) (*control.Overview, error) {
+	st, err := c.status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return st.Overview(), nil
+}
+
 // addFailures reports the first replica that has failed, unless the node has a graver problem.
 func (c *controlAPI) addFailures(st *control.Status) {
 	if failures := c.host.Failures(); len(failures) > 0 && st.Reason == "" {

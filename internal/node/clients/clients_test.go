@@ -42,6 +42,8 @@ func (c *cluster) note(format string, args ...any) error {
 	return nil
 }
 
+func (*cluster) Overview(context.Context) (*control.Overview, error) { return nil, errs.NotSupported }
+
 // expect checks and forgets the calls of the Backend.
 func (c *cluster) expect(want ...string) {
 	c.t.Helper()

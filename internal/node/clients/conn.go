@@ -202,6 +202,7 @@ func (s *Server) poke() {
 func (s *Server) answer(ctx context.Context, c *conn, req clientlink.Request) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+	reply := clientlink.Reply{ID: req.ID}
 	var err error
 	switch req.Action {
 	case clientlink.Attach:
@@ -210,10 +211,12 @@ func (s *Server) answer(ctx context.Context, c *conn, req clientlink.Request) {
 		err = s.detach(ctx, c.hello.Client, c.incarnation)
 	case clientlink.Fence:
 		err = s.FenceSilent(ctx, req.Holder, req.Incarnation)
+	case clientlink.Survey:
+		reply.Overview, err = s.cfg.Backend.Overview(ctx)
 	default:
 		err = errs.New(errs.NotSupported, "unknown request %q", req.Action)
 	}
-	reply := clientlink.Reply{ID: req.ID, Failure: clientlink.FailureOf(s.explain(err))}
+	reply.Failure = clientlink.FailureOf(s.explain(err))
 	c.Send(clientlink.KindReply, clientlink.Encode(reply))
 }
 

@@ -25,6 +25,8 @@ type Backend interface {
 	ReleaseLocks(ctx context.Context, client ids.NodeID, incarnation uint32) error
 	// View returns what this node knows about the nodes, without blocking.
 	View() View
+	// Overview describes the cluster as this node sees it.
+	Overview(ctx context.Context) (*control.Overview, error)
 	// RefreshRoutes brings Placement up to date with the registry.
 	RefreshRoutes(ctx context.Context) error
 	// Placement returns the body of a clientlink.KindPlacement frame, or nil if it is not known
