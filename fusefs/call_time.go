@@ -23,6 +23,10 @@ func (f *filesystem) callTime(c *call, req mountcall.TimeRequest) (reply mountca
 	if reply.At, err = f.parseTime(c, req.Text, reply.Now); err != nil || req.Bound {
 		return reply, err
 	}
+	if req.Round {
+		before, _ := f.store.Retained().Resolve(reply.At)
+		reply.At = max(before, reply.Earliest)
+	}
 	return reply, f.checkMoment(c, reply.At)
 }
 

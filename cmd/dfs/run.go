@@ -169,7 +169,7 @@ func newRoot(e *env) *cobra.Command {
 		newReplicas(e),
 		newQuota(e), newCheck(e), newScrub(e), newWatch(e), newDump(e), newBench(e), newVersion(e), newManual())
 	root.AddCommand(newRestore(e))
-	root.AddCommand(newMount(e), newClient(e), newReplicate(e))
+	root.AddCommand(newMount(e), newClient(e), newReplicate(e), newUI(e))
 	return root
 }
 

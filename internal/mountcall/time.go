@@ -15,6 +15,9 @@ type TimeRequest struct {
 	Text string // anything that @t= takes; "" and "now" are the present
 	// Bound accepts a time that is not retained or is in the future, as the end of a range.
 	Bound bool
+	// Round replaces a time that is not retained with the latest moment before it that is, or with
+	// the earliest.
+	Round bool
 }
 
 // TimeReply is the reply of Time.

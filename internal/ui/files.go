@@ -1,0 +1,150 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"io/fs"
+	"mime"
+	"net/http"
+	"net/url"
+	"os"
+	"os/user"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// pageSize is the most items that a reply lists (UI4).
+const pageSize = 200
+
+// A listing is one page of the items whose names match a filter.
+type listing[T any] struct {
+	Items []T `json:"items"`
+	Total int `json:"total"` // on all pages
+	Size  int `json:"size"`  // of a full page
+}
+
+// paginate applies the filter and the offset of q to all, and converts the items that remain.
+func paginate[S, T any](q url.Values, all []S, name func(S) string, convert func(S) T) listing[T] {
+	filter := strings.ToLower(q.Get("filter"))
+	all = slices.DeleteFunc(all, func(item S) bool { return !strings.Contains(strings.ToLower(name(item)), filter) })
+	offset, _ := strconv.Atoi(q.Get("offset"))
+	rest := all[min(max(offset, 0), len(all)):]
+	l := listing[T]{Items: []T{}, Total: len(all), Size: pageSize}
+	for _, item := range rest[:min(len(rest), pageSize)] {
+		l.Items = append(l.Items, convert(item))
+	}
+	return l
+}
+
+// An entry is a name in a directory. It has only Path and Type if the user may not stat it.
+type entry struct {
+	Path     string `json:"path"`
+	Type     string `json:"type"`
+	Size     int64  `json:"size"`
+	Mode     string `json:"mode,omitempty"`
+	Owner    string `json:"owner,omitempty"`
+	Modified int64  `json:"modified"`         // in Unix seconds
+	Target   string `json:"target,omitempty"` // of a symbolic link
+}
+
+// files lists the directory path at the time at, subdirectories first.
+func (s *Server) files(ctx context.Context, q url.Values) (any, error) {
+	p, err := parsePlace(q.Get("path"), q.Get("at"))
+	if err != nil {
+		return nil, err
+	}
+	dir, err := s.open(p, unix.O_RDONLY|unix.O_DIRECTORY)
+	if err != nil {
+		return nil, err
+	}
+	defer dir.Close()
+	var all []fs.DirEntry
+	for err == nil {
+		var batch []fs.DirEntry
+		batch, err = dir.ReadDir(4096)
+		all, err = append(all, batch...), cmp.Or(err, ctx.Err())
+	}
+	if err != io.EOF {
+		return nil, describe(err, p.path)
+	}
+	slices.SortFunc(all, func(a, b fs.DirEntry) int {
+		return cmp.Or(cmp.Compare(b.Type()&fs.ModeDir, a.Type()&fs.ModeDir), strings.Compare(a.Name(), b.Name()))
+	})
+	users := userNames{}
+	return paginate(q, all, fs.DirEntry.Name, func(d fs.DirEntry) entry { return entryOf(dir, d, users) }), nil
+}
+
+func entryOf(dir *os.File, d fs.DirEntry, users userNames) entry {
+	e := entry{Path: escape(path.Join(dir.Name(), d.Name())), Type: "unknown"}
+	var st unix.Stat_t
+	if unix.Fstatat(int(dir.Fd()), d.Name(), &st, unix.AT_SYMLINK_NOFOLLOW) != nil {
+		if d.IsDir() {
+			e.Type = typeName(unix.S_IFDIR)
+		}
+		return e
+	}
+	e.Type, e.Size, e.Modified, e.Owner = typeName(st.Mode), st.Size, int64(st.Mtim.Sec), users.of(st.Uid)
+	e.Mode = fs.FileMode(st.Mode).Perm().String()[1:]
+	if d.Type() == fs.ModeSymlink {
+		target, _ := readlinkAt(dir, d.Name()) // it may have been removed since
+		e.Target = url.PathEscape(target)
+	}
+	return e
+}
+
+// typeName takes a mode as in stat(2).
+func typeName(mode uint32) string {
+	switch mode & unix.S_IFMT {
+	case unix.S_IFREG:
+		return "file"
+	case unix.S_IFDIR:
+		return "directory"
+	case unix.S_IFLNK:
+		return "symlink"
+	}
+	return "special"
+}
+
+// userNames caches the names of users for one request.
+type userNames map[uint32]string
+
+// of returns the name of a user on this machine, or else the number.
+func (names userNames) of(uid uint32) string {
+	if names[uid] == "" {
+		names[uid] = strconv.FormatUint(uint64(uid), 10)
+		if u, err := user.LookupId(names[uid]); err == nil {
+			names[uid] = u.Username
+		}
+	}
+	return names[uid]
+}
+
+// download sends the file path as of the time at, in a form that no browser displays (UI3).
+func (s *Server) download(w http.ResponseWriter, r *http.Request) {
+	p, err := parsePlace(r.FormValue("path"), r.FormValue("at"))
+	if err != nil {
+		writeError(w, err)
+		return
+	}
+	f, info, err := s.openRegular(p)
+	if err != nil {
+		writeError(w, err)
+		return
+	}
+	defer f.Close()
+	// A purged or thinned version must fail while the status can still say so.
+	if _, err := f.ReadAt(make([]byte, 1), 0); err != nil && err != io.EOF {
+		writeError(w, describe(err, p.path))
+		return
+	}
+	name := map[string]string{"filename": strings.ToValidUTF8(path.Base(p.path), "_")}
+	w.Header().Set("Content-Disposition", mime.FormatMediaType("attachment", name))
+	w.Header().Set("Content-Type", "application/octet-stream")
+	w.Header().Set("Content-Security-Policy", "default-src 'none'; sandbox allow-downloads")
+	http.ServeContent(w, r, "", info.ModTime(), f)
+}

@@ -1,0 +1,64 @@
+// The view of the cluster: nodes, groups, lag, space and rebalancing.
+import {badge, bytes, card, count, el, table} from './lib.js';
+
+const list = nodes => (nodes ?? []).join(', ');
+const size = nodes => nodes?.length ?? 0;
+const serves = g => g.namespace || g.shards > 0;
+
+function nodeState(n) {
+  const notes = [n.leaving && 'leaving', n.slow && `slow ${n.slow}`, n.full && 'disk full'].filter(Boolean);
+  let main = badge('down', 'bad');
+  if (n.lost) main = badge('lost', 'bad');
+  else if (n.demoted) main = badge('learner', 'warn');
+  else if (n.expected) main = badge('joining', 'warn');
+  else if (n.connected) main = n.in_view ? badge('up', 'good') : badge('catching up', 'warn');
+  return [main, ...notes.flatMap(note => [' ', badge(note, 'warn')])];
+}
+
+function groupState(g) {
+  if (!g.view) return badge('forming', 'warn');
+  if (g.unavailable) return badge('not answering', 'bad');
+  if (g.retired) return badge('retired');
+  if (size(g.members) < size(g.nodes)) return badge(`${size(g.members)} of ${size(g.nodes)} running`, 'warn');
+  return serves(g) && !g.free_bytes ? badge('full', 'bad') : badge('ok', 'good');
+}
+
+const nodeRow = c => n => [
+  `${n.node}${n.node === c.node ? ' (reporting)' : ''}`, nodeState(n), n.address, n.zone || '–', n.transport || '–',
+  n.in_view || n.demoted ? `${n.lag_seconds.toFixed(1)} s` : '–',
+  n.total_bytes ? [
+    el('meter', {max: n.total_bytes, high: 0.9 * n.total_bytes, value: n.total_bytes - n.free_bytes, title: 'Used'}),
+    `${bytes(n.free_bytes)} free of ${bytes(n.total_bytes)}`,
+  ] : '–',
+];
+
+const groupRow = g => [
+  String(g.group), groupState(g), list(g.nodes) + (list(g.nodes) === list(g.wanted) ? '' : ` → ${list(g.wanted)}`),
+  [g.namespace && 'namespace', g.shards && count(g.shards, 'shard')].filter(Boolean).join(', ') || 'membership',
+  serves(g) ? bytes(g.free_bytes) : '–',
+];
+
+function moveRow(m) {
+  const total = Math.max(m.bytes, m.copied, 1);
+  return [`group ${m.from}`, `group ${m.to}`, String(size(m.subgroups)),
+    [el('progress', {max: total, value: String(m.copied)}), `${bytes(m.copied)} of about ${bytes(total)}`]];
+}
+
+export async function cluster(_, get) {
+  const c = await get('cluster'), nodes = c.nodes ?? [], groups = c.groups ?? [], r = c.rebalancing;
+  const figure = (title, value, note) => el('div', {class: 'card'},
+    el('span', {class: 'dim'}, title), el('strong', {}, value), el('span', {class: 'dim'}, note));
+  const section = (title, headings, rows) => card(el('h2', {}, title), table(headings, rows));
+  return el('div', {id: 'cluster'},
+    c.reason && el('p', {class: 'notice'}, c.reason),
+    el('div', {class: 'figures'},
+      figure('Cluster', c.phase, c.cluster),
+      figure('Nodes', `${nodes.filter(n => n.in_view && n.connected).length} of ${nodes.length} up`,
+        `${count(c.replicas, 'replica')} wanted`),
+      figure('Space for new data', ...c.total_bytes ? [bytes(c.free_bytes), `of ${bytes(c.total_bytes)}`] : ['–']),
+      figure('Rebalancing', r ? `${bytes(r.bytes)} to move` : 'settled',
+        r ? `${count(r.subgroups, 'subgroup')}; ${count(r.groups, 'group')} changing replicas` : 'nothing to move')),
+    section('Nodes', ['Node', 'State', 'Address', 'Zone', 'Link', 'Lag', 'Disk'], nodes.map(nodeRow(c))),
+    section('Groups', ['Group', 'State', 'Replicas', 'Serves', 'Free'], groups.map(groupRow)),
+    size(r?.moves) > 0 && section('Moves', ['From', 'To', 'Subgroups', 'Copied'], r.moves.map(moveRow)));
+}

@@ -1,0 +1,94 @@
+// Renders the view that the address names, and handles the keyboard.
+import {$, call, el, errorBox, href, label, state} from './lib.js';
+import {changes, deleted, files} from './directory.js';
+import {file} from './file.js';
+import {cluster} from './cluster.js';
+import {showTimeline} from './timeline.js';
+
+const views = new Map(Object.entries({'': files, deleted, changes, file, cluster}));
+const slowAfter = 4000, pollEvery = 2000; // milliseconds
+const info = await call('info');
+let rendering, poll;
+
+function showFrame({view, path, at}) {
+  const inCluster = view === 'cluster', names = path.split('/').filter(Boolean);
+  $('timeline').hidden = $('crumbs').hidden = inCluster;
+  $('to-files').ariaCurrent = inCluster ? null : 'page';
+  $('to-cluster').ariaCurrent = inCluster ? 'page' : null;
+  $('crumbs').replaceChildren(el('a', {href: href({at})}, label(info.top)), ...names.map((name, i) => {
+    const to = {view: i === names.length - 1 && view, path: names.slice(0, i + 1).join('/'), at};
+    return el('a', {href: href(to)}, label(name));
+  }));
+  document.title = `${inCluster ? 'Cluster' : label(names.at(-1) ?? info.top)} · dfs`;
+}
+
+// render replaces the view. A later call cancels the requests of an earlier one.
+async function render(event) {
+  rendering?.abort();
+  clearTimeout(poll);
+  const {signal} = rendering = new AbortController(), s = state(), view = $('view');
+  const slow = setTimeout(() => $('slow').hidden = signal.aborted, slowAfter);
+  view.ariaBusy = 'true';
+  showFrame(s);
+  let content;
+  try {
+    if (s.at) s.at = (await call('time', {at: s.at, round: true}, {signal})).at;
+    if (s.view !== 'cluster') showTimeline(s, event?.type === 'refresh');
+    content = await (views.get(s.view) ?? files)(s, (name, values) => call(name, values, {signal}), info);
+  } catch (error) {
+    if (!signal.aborted && s.view !== 'cluster') showTimeline(s);
+    content = errorBox(error);
+  }
+  clearTimeout(slow);
+  if (signal.aborted) return;
+  replace(view, content);
+  view.ariaBusy = 'false';
+  $('slow').hidden = true;
+  if (s.view === 'cluster') poll = setTimeout(render, pollEvery);
+}
+
+// replace keeps the focus on the element with the same id, or else within the view.
+function replace(view, content) {
+  const focused = document.activeElement, inside = view.contains(focused);
+  view.replaceChildren(content);
+  if (!inside) return;
+  const next = (focused.id && $(focused.id)) || view;
+  if (next instanceof HTMLInputElement) {
+    next.value = focused.value;
+    next.setSelectionRange(focused.selectionStart, focused.selectionEnd);
+  }
+  next.focus({preventScroll: next === view});
+}
+
+// step moves the focus to the next or previous row. It also selects a version.
+function step(by) {
+  const rows = [...document.querySelectorAll('td.name a, .versions a')];
+  let i = rows.indexOf(document.activeElement);
+  if (i < 0) i = rows.findIndex(row => row.ariaCurrent);
+  const next = rows[i < 0 ? 0 : i + by];
+  next?.focus();
+  if (next?.closest('.versions')) location.replace(next.href);
+}
+
+const keys = new Map(Object.entries({
+  'j': () => step(1),
+  'k': () => step(-1),
+  'u': () => $('crumbs').lastChild.previousSibling?.click(),
+  '/': () => $('filter')?.focus(),
+  't': () => $('slider').focus(),
+  '[': () => $('earlier').click(),
+  ']': () => $('later').click(),
+  'n': () => $('now').click(),
+}));
+
+addEventListener('keydown', event => {
+  const typing = event.target.matches('input:not([type=range]), select');
+  if (typing || event.ctrlKey || event.metaKey || event.altKey || $('restore').open) return;
+  if (!keys.has(event.key) || state().view === 'cluster') return;
+  event.preventDefault();
+  keys.get(event.key)();
+});
+addEventListener('hashchange', render);
+addEventListener('refresh', render);
+$('identity').textContent = `as ${info.user}${info.read_only ? ', read-only' : ''}`;
+render();
