@@ -36,7 +36,7 @@ gotest := go test -count=1
 export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
-.PHONY: help build package demo test check unit race cluster faults posix sim mutants bench peers lab lab-programs lint fuzz clean shim prepare prepare-race
+.PHONY: help build package demo test check unit race cluster faults posix ui sim mutants bench peers lab lab-programs lint fuzz clean shim prepare prepare-race
 
 help: ## list the targets
 	@printf 'usage: make TARGET\n\n'
@@ -69,7 +69,7 @@ test: ## all tests, below 10 minutes on 2 cores
 	done; \
 	[ -z "$$failed" ] || { echo "dfs: error: failed:$$failed"; exit 1; }
 
-check: test lint race demo mutants ## everything that must pass before a commit; .ci/run adds faults, fuzz and lab
+check: test lint race demo mutants ## everything that must pass before a commit; .ci/run adds faults, fuzz, ui and lab
 
 unit: shim ## package tests and policy checks
 	@scripts/prepare fuse programs servers
@@ -101,6 +101,10 @@ posix: build ## POSIX semantics across three mounts; also PJDFSTEST=dir LTP=dir 
 	@scripts/prepare fuse git programs
 	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix
 	$(if $(strip $(SUITES)),DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -v -timeout 240m -run '^Test(Pjdfstest|LTP|Xfstests|SQLiteLocking)$$' ./tests/posix -args $(SUITES))
+
+ui: build ## the page of dfs ui, in Chromium; SCREENSHOTS=dir saves its views
+	@scripts/prepare fuse browser
+	DFS_BINARY=$(CURDIR)/bin/dfs go -C tests/browser test -count=1 -timeout 10m . -args -screenshots=$(abspath $(SCREENSHOTS))
 
 sim: prepare ## simulate whole clusters: SEEDS=500 from the first, or one with SEED=7
 	$(gotest) -v -timeout 60m ./tests/sim $(if $(SEED),-run '^TestSim$$',-args -seeds=$(SEEDS))
@@ -136,6 +140,7 @@ lint: prepare ## go vet, staticcheck, gofmt
 	@test -z "$$(gofmt -l $$(git ls-files '*.go'))" || { gofmt -l $$(git ls-files '*.go'); echo 'dfs: hint: gofmt -w the files above'; exit 1; }
 	go vet ./...
 	go -C tests/peers vet ./...
+	go -C tests/browser vet ./...
 	go tool staticcheck ./...
 	$(if $(VERBS),CGO_ENABLED=1 go vet -tags verbs ./internal/fabric/verbs)
 
