@@ -18,11 +18,13 @@ func newBench(e *env) *cobra.Command {
   dfs bench objects                  # replicated objects against multicast
   dfs bench fs --cluster             # through the mounts of three nodes
   dfs bench replicate                # three copies of Redis against one
+  dfs bench history                  # dfs diff and dfs restore against diff and cp
   dfs bench ageing                   # an old filesystem against a young one
   dfs bench scale                    # 12 nodes against 3`,
 		RunE: runGroup,
 	}
 	bench.AddCommand(newBenchMulticast(e), newBenchReplication(e), newBenchObjects(e), newBenchFS(e),
-		newBenchScale(e), newBenchAgeing(e), newBenchReplicate(e), newBenchMember(e), newBenchLoopback(e))
+		newBenchScale(e), newBenchAgeing(e), newBenchHistory(e), newBenchReplicate(e),
+		newBenchMember(e), newBenchLoopback(e))
 	return bench
 }

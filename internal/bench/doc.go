@@ -8,6 +8,7 @@
 //   - FS runs application workloads on one or more mounts of a filesystem, or compares several
 //     filesystems (FS.Compare).
 //   - Scale deploys clusters of two sizes, and compares the cost of an operation.
+//   - History compares dfs diff and dfs restore with diff -rq and cp -a.
 //   - Ageing compares an engine that holds many files, versions and extents with a young one.
 //
 // Absolute numbers vary from day to day even on one machine, so each benchmark alternates with a

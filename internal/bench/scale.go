@@ -2,9 +2,7 @@ package bench
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"time"
 
@@ -107,27 +105,15 @@ type scaleCluster struct {
 // onCluster calls measure with a new cluster.
 func (s *Scale) onCluster(
 	ctx context.Context, nodes int, res *ScaleResult, measure func(context.Context, *scaleCluster, *ScaleResult) error,
-) (err error) {
+) error {
 	s.Progress(fmt.Sprintf("starting %d nodes", nodes))
-	dir, err := os.MkdirTemp(s.Dir, "dfs-bench-scale-")
-	if err != nil {
-		return errs.Wrap(errs.IO, err, "create a temporary directory")
-	}
-	starting, cancel := context.WithTimeout(ctx, scaleTimeout)
-	defer cancel()
-	c := &scaleCluster{}
-	c.Cluster, err = devcluster.Deploy(starting, s.Binary, dir, devcluster.Options{Nodes: nodes, Replicas: ScaleNodes})
-	if err != nil {
-		return errors.Join(err, os.RemoveAll(dir))
-	}
-	defer func() {
-		_, stopErr := c.Stop(c.All())
-		err = errors.Join(err, stopErr, c.Close(), os.RemoveAll(dir))
-	}()
-	if err := c.settle(ctx); err != nil {
-		return err
-	}
-	return measure(ctx, c, res)
+	return onDeployed(ctx, s.Binary, s.Dir, nodes, func(deployed *devcluster.Cluster) error {
+		c := &scaleCluster{Cluster: deployed}
+		if err := c.settle(ctx); err != nil {
+			return err
+		}
+		return measure(ctx, c, res)
+	})
 }
 
 // settle waits until all nodes are in the view and no data is moving.

@@ -1,0 +1,163 @@
+package history
+
+import (
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/hlc"
+	"dfs/internal/mountcall"
+)
+
+// Verdict is the result of testing a directory at one moment.
+type Verdict string
+
+// The values of Verdict.
+const (
+	Good Verdict = "good"
+	Bad  Verdict = "bad"
+	Skip Verdict = "skip" // the moment cannot be tested
+)
+
+// Trial is a moment that Bisect wants tested.
+type Trial struct {
+	At   hlc.Timestamp
+	Dir  string // the absolute, read-only path of the directory then; "" if it cannot be read
+	Left int    // the number of moments that may still be the first bad one
+}
+
+// Culprit is the result of Bisect.
+type Culprit struct {
+	LastGood, FirstBad hlc.Timestamp
+	// Events has the changes after LastGood up to FirstBad, oldest first. If Skipped is 0 and Thinned
+	// is false, they happened at one moment.
+	Events  []mountcall.Event
+	Skipped int  // moments between the two that could not be tested
+	Thinned bool // moments between the two are no longer retained
+}
+
+// Bisect finds the change below a directory after which test turned from Good to Bad, by binary
+// search over the retained moments in (good, bad]. It tests both ends first, and fails with
+// errs.Invalid unless they get those verdicts. An error from test ends the search.
+func Bisect(ctx context.Context, t mountcall.Target, good, bad hlc.Timestamp, test func(Trial) (Verdict, error)) (
+	c Culprit, _ error) {
+	if good >= bad {
+		return c, hint.Add(errs.New(errs.Invalid, "the good time, %v, is not before the bad one, %v", good, bad),
+			"to find the change that fixed something, exchange the times and negate the command")
+	}
+	moments, err := Moments(ctx, t, good, bad)
+	if err != nil {
+		return c, err
+	}
+	if len(moments) == 0 {
+		return c, hint.Add(errs.New(errs.Invalid, "nothing changed in %s between %v and %v", t.Abs(), good, bad),
+			"choose an earlier good time, or a directory further up")
+	}
+	// The bad end may differ from the last moment by writes to files that were still open.
+	points := slices.Compact(slices.Concat([]hlc.Timestamp{good}, moments, []hlc.Timestamp{bad}))
+	try := func(i, left int) (Verdict, error) {
+		dir, err := readableDir(t, points[i])
+		if err != nil {
+			return "", err
+		}
+		return test(Trial{points[i], dir, left})
+	}
+	for _, end := range []struct {
+		i    int
+		want Verdict
+	}{{0, Good}, {len(points) - 1, Bad}} {
+		if got, err := try(end.i, len(points)-1); err != nil {
+			return c, err
+		} else if got != end.want {
+			return c, errWrongEnd(points[end.i], got, end.want)
+		}
+	}
+	lo, hi, err := search(len(points), try)
+	if err != nil {
+		return c, err
+	}
+	c = Culprit{LastGood: points[lo], FirstBad: points[hi], Skipped: hi - lo - 1}
+	if c.Events, err = Log(ctx, t, LogOptions{Since: c.LastGood + 1, Until: c.FirstBad}); err != nil {
+		return c, err
+	}
+	slices.Reverse(c.Events)
+	// Nothing differs between LastGood and the retained moments before the next point. So the change
+	// is exact if the nanosecond before that point is one of them.
+	for _, at := range points[lo+1 : hi+1] {
+		_, err := mountcall.ResolveTime(ctx, t.Mount, mountcall.FormatTime(at-1))
+		if c.Thinned = errors.Is(err, errs.BeforeBeginning); c.Thinned {
+			break
+		} else if err != nil {
+			return c, err
+		}
+	}
+	return c, nil
+}
+
+func errWrongEnd(at hlc.Timestamp, got, want Verdict) error {
+	if got == Skip {
+		return hint.Add(errs.New(errs.Invalid, "the %s time, %v, cannot be tested", want, at),
+			"choose another --%s; dfs log lists the changes", want)
+	}
+	outcome := map[Verdict]string{Good: "succeeds", Bad: "fails"}[got]
+	return hint.Add(errs.New(errs.Invalid, "the command %s at the %s time, %v", outcome, want, at),
+		"choose another --%s. The command runs in a read-only directory; if it writes there, add --copy", want)
+}
+
+// readableDir returns the path of a directory at a moment, or "" if it did not exist, was closed to
+// the caller, or was thinned.
+func readableDir(t mountcall.Target, at hlc.Timestamp) (string, error) {
+	// The second path follows renames of the directory.
+	for _, dir := range []string{t.AbsAt(at), filepath.Join(t.Abs(), "@t="+mountcall.FormatTime(at))} {
+		f, err := os.Open(dir + "/")
+		if err == nil {
+			_, err = f.ReadDir(1)
+			f.Close()
+		}
+		switch {
+		case err == nil || errors.Is(err, io.EOF):
+			return dir, nil
+		case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) &&
+			!errors.Is(err, syscall.ENOTDIR) && !errors.Is(err, syscall.ESTALE):
+			return "", errs.Wrap(errs.IO, err, "read the directory at %v", at)
+		}
+	}
+	return "", nil
+}
+
+// search returns a good and a bad one of n points with only skipped ones in between. The first point
+// is good and the last one bad. It tests no point twice.
+func search(n int, test func(i, left int) (Verdict, error)) (good, bad int, _ error) {
+	tested := []int{0, n - 1} // good, the skipped points in order, and bad
+	for {
+		// Halve the widest gap. Skipped points come in runs, so that is the most likely to be testable.
+		gap := 0
+		for k := range len(tested) - 1 {
+			if tested[k+1]-tested[k] > tested[gap+1]-tested[gap] {
+				gap = k
+			}
+		}
+		good, bad = tested[0], tested[len(tested)-1]
+		i := (tested[gap] + tested[gap+1]) / 2
+		if i == tested[gap] {
+			return good, bad, nil
+		}
+		verdict, err := test(i, bad-good)
+		if err != nil {
+			return 0, 0, err
+		}
+		switch tested = slices.Insert(tested, gap+1, i); verdict {
+		case Good:
+			tested = tested[gap+1:]
+		case Bad:
+			tested = tested[:gap+2]
+		}
+	}
+}
