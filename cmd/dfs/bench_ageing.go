@@ -16,8 +16,9 @@ one of the same shape and a thousandth of the size. Restart and query them in tu
 time of each call. Then truncate and delete the fragmented file, and report the longest create of
 another caller.
 
-Each filesystem is one node without a mount, so the times leave out FUSE and the network, and the
-ratios are higher than a program would see.`
+Each filesystem is a cluster of one node. It is filled without a mount, which is much faster, and
+measured through one. A read includes opening and closing the file. Cold means that the node and the
+mount are new; the disk's pages may still be cached.`
 
 func newBenchAgeing(e *env) *cobra.Command {
 	var c bench.Ageing
@@ -32,6 +33,10 @@ func newBenchAgeing(e *env) *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !(c.Scale > 0 && c.Scale <= 100) {
 				return usageError("for example: --scale 0.1", "the scale must be above 0 and at most 100")
+			}
+			var err error
+			if c.Binary, err = executable(); err != nil {
+				return err
 			}
 			c.Progress = e.benchProgress(asJSON)
 			rows, err := c.Run(cmd.Context())

@@ -2,6 +2,7 @@ package bench
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -9,15 +10,17 @@ import (
 	"path/filepath"
 	"time"
 
-	"dfs/internal/ids"
-	"dfs/internal/objects"
-	"dfs/namespace"
+	"dfs/internal/control"
+	"dfs/internal/devcluster"
+	"dfs/internal/hlc"
+	"dfs/internal/mountcall"
+	"dfs/internal/node/config"
 )
 
 // Ageing configures the benchmark that compares an old filesystem with a young one of the same
-// shape. Each is one engine in this process. Without FUSE and peers, which cost the same at any age,
-// it builds its state quickly, and its ratios are higher than those seen through a mount.
+// shape, through their mounts. Each is a cluster of one node with the default settings.
 type Ageing struct {
+	Binary   string  // the dfs program
 	Dir      string  // directory for the temporary data
 	Scale    float64 // multiplier for the size of the old filesystem, normally 1
 	Rounds   int     // repetitions; the median is reported
@@ -43,7 +46,7 @@ type AgeingResult struct {
 // ageingProbes lists the calls that are timed. Each checks its result.
 var ageingProbes = []struct {
 	name string
-	call func(a *aged, ctx context.Context, rng *rand.Rand) error
+	call func(a *aged, rng *rand.Rand) error
 }{
 	{"lookup", (*aged).lookup},
 	{"read a file with many versions", (*aged).readNewest},
@@ -55,18 +58,24 @@ var ageingProbes = []struct {
 }
 
 // Run builds both filesystems and measures them in turns. A round restarts a filesystem, and times
-// each kind of call on cold caches and then with the same arguments again.
+// each kind of call with the empty caches of a new node and mount, and then with the same arguments
+// again.
 func (c Ageing) Run(ctx context.Context) (rows []AgeingResult, err error) {
 	top, err := os.MkdirTemp(c.Dir, "dfs-bench-ageing-")
 	if err != nil {
 		return nil, err
 	}
 	both := [2]*aged{
-		{dir: filepath.Join(top, "young"), size: youngSize},
-		{dir: filepath.Join(top, "old"), size: max(int(oldSize*c.Scale), youngSize)},
+		{binary: c.Binary, size: youngSize},
+		{binary: c.Binary, size: max(int(oldSize*c.Scale), youngSize)},
 	}
-	defer func() { err = errors.Join(err, both[0].stop(), both[1].stop(), os.RemoveAll(top)) }()
-	for _, a := range both {
+	defer func() { err = errors.Join(err, os.RemoveAll(top)) }()
+	for k, a := range both {
+		options := devcluster.Options{Nodes: 1, Shards: config.DefaultShards}
+		if a.Cluster, err = devcluster.Create(filepath.Join(top, fmt.Sprint(k)), options); err != nil {
+			return nil, err
+		}
+		defer func() { err = errors.Join(err, a.stop(), a.Close()) }()
 		if err := a.build(ctx, c.Progress); err != nil {
 			return nil, err
 		}
@@ -104,13 +113,20 @@ func (c Ageing) Run(ctx context.Context) (rows []AgeingResult, err error) {
 	return rows, nil
 }
 
+func (a *aged) stop() error {
+	_, err := a.Stop(a.Nodes)
+	return err
+}
+
 // measure runs one round.
 func (a *aged) measure(ctx context.Context, seed uint64, record func(string, time.Duration)) error {
 	if err := a.stop(); err != nil {
 		return err
 	}
+	starting, cancel := context.WithTimeout(ctx, scaleTimeout)
+	defer cancel()
 	start := time.Now()
-	if err := a.start(ctx); err != nil {
+	if _, err := a.Start(starting, a.binary, a.Nodes); err != nil {
 		return err
 	}
 	record("restart", time.Since(start))
@@ -118,7 +134,7 @@ func (a *aged) measure(ctx context.Context, seed uint64, record func(string, tim
 		for _, cache := range []string{", cold", ", warm"} {
 			rng, start := rand.New(rand.NewPCG(seed, 1)), time.Now()
 			for range probes {
-				if err := p.call(a, ctx, rng); err != nil {
+				if err := p.call(a, rng); err != nil {
 					return fmt.Errorf("%s: %w", p.name, err)
 				}
 			}
@@ -128,24 +144,19 @@ func (a *aged) measure(ctx context.Context, seed uint64, record func(string, tim
 	return nil
 }
 
-// measureStalls truncates the fragmented file to half its size and then deletes it, as a mount does.
+// measureStalls truncates the fragmented file to half its size, and then deletes it.
 func (a *aged) measureStalls(ctx context.Context, record func(string, time.Duration)) error {
+	name := inMount(a.Cluster, "fragmented")
 	for _, step := range []struct {
 		name string
-		op   objects.Op
+		fn   func() error
 	}{
-		{"longest create during truncate", objects.Truncate{Ino: a.fragmented, Size: int64(a.size / 2 * extentStride)}},
-		{"longest create during delete", objects.Drop{Inos: []ids.Ino{a.fragmented}}},
+		{"longest create during truncate", func() error { return os.Truncate(name, int64(a.size/2*extentStride)) }},
+		{"longest create during delete", func() error { return os.Remove(name) }},
 	} {
 		done := make(chan error, 1)
-		go func() { done <- a.purgeAfter(ctx, step.op) }()
-		var longest time.Duration
-		var err error
-		for i := 0; err == nil && (i == 0 || len(done) == 0); i++ {
-			start := time.Now()
-			_, err = a.create(ctx, ids.RootIno, fmt.Sprint(step.name, i), namespace.Regular)
-			longest = max(longest, time.Since(start))
-		}
+		go func() { done <- step.fn() }()
+		longest, err := a.longestCreate(ctx, step.name, func() bool { return len(done) > 0 })
 		if err := errors.Join(err, <-done); err != nil {
 			return err
 		}
@@ -154,12 +165,94 @@ func (a *aged) measureStalls(ctx context.Context, record func(string, time.Durat
 	return nil
 }
 
-// purgeAfter applies op to the fragmented file, and then deletes the extents that it has detached.
-func (a *aged) purgeAfter(ctx context.Context, op objects.Op) error {
-	sub := a.node.DataShard(a.fragmented)
-	_, err := a.call(ctx, sub, op.Encode())
-	for err == nil && objects.HasGarbage(a.node.Applied(sub)) {
-		_, err = a.call(ctx, sub, objects.Purge{}.Encode())
+// longestCreate creates files until done reports true and the node has ended the work that it does
+// in the background. It detects such work by the growth of the log during short pauses.
+func (a *aged) longestCreate(ctx context.Context, prefix string, done func() bool) (longest time.Duration, _ error) {
+	const burst, pause, quiet = 100 * time.Millisecond, 10 * time.Millisecond, 500 * time.Millisecond
+	for i, busy := 0, time.Now(); time.Since(busy) < quiet; {
+		for end := time.Now().Add(burst); time.Now().Before(end); i++ {
+			start := time.Now()
+			if err := writeFile(inMount(a.Cluster, fmt.Sprint(prefix, i)), nil); err != nil {
+				return 0, err
+			}
+			longest = max(longest, time.Since(start))
+		}
+		var logEnd [2]uint64
+		for k := range logEnd {
+			time.Sleep(pause)
+			st, err := control.GetStatus(ctx, a.Nodes[0].Config.Data)
+			if err != nil {
+				return 0, err
+			}
+			logEnd[k] = st.Log.End
+		}
+		if logEnd[0] != logEnd[1] || !done() {
+			busy = time.Now()
+		}
+	}
+	return longest, nil
+}
+
+// path returns the path of a name in the root directory at a timestamp, or in the present for 0.
+func (a *aged) path(name string, at hlc.Timestamp) string {
+	if at != 0 {
+		name += "@t=" + mountcall.FormatTime(at)
+	}
+	return inMount(a.Cluster, name)
+}
+
+func (a *aged) lookup(rng *rand.Rand) error {
+	i := rng.IntN(2 * a.size / filesPerDir * filesPerDir)
+	_, err := os.Lstat(inMount(a.Cluster, fmt.Sprint("dir", i/filesPerDir), scatteredName(i)))
+	return err
+}
+
+// readRecord opens a file, reads the record at an offset, and checks its number.
+func readRecord(name string, off, number int) error {
+	f, err := os.Open(name)
+	if err != nil {
+		return err
+	}
+	p := make([]byte, recordBytes)
+	_, err = f.ReadAt(p, int64(off))
+	if got := binary.BigEndian.Uint64(p); err == nil && got != uint64(number) {
+		err = fmt.Errorf("%s has record %d, want %d", name, got, number)
+	}
+	return errors.Join(err, f.Close())
+}
+
+func (a *aged) readNewest(*rand.Rand) error {
+	return readRecord(a.path("versioned", 0), 0, len(a.versionTimes)-1)
+}
+
+func (a *aged) readVersion(rng *rand.Rand) error {
+	i := rng.IntN(len(a.versionTimes))
+	return readRecord(a.path("versioned", a.versionTimes[i]), 0, i)
+}
+
+func (a *aged) readExtent(rng *rand.Rand) error {
+	i := rng.IntN(len(a.extentTimes) * extentsPerCall)
+	return readRecord(a.path("fragmented", 0), i*extentStride, i)
+}
+
+// readOldExtent reads an extent as of the time when it was written.
+func (a *aged) readOldExtent(rng *rand.Rand) error {
+	i := rng.IntN(len(a.extentTimes) * extentsPerCall)
+	return readRecord(a.path("fragmented", a.extentTimes[i/extentsPerCall]), i*extentStride, i)
+}
+
+// list lists a directory, and checks the number of entries.
+func list(dir string, want int) error {
+	entries, err := os.ReadDir(dir)
+	if err == nil && len(entries) != want {
+		err = fmt.Errorf("%s has %d entries, want %d", dir, len(entries), want)
 	}
 	return err
+}
+
+func (a *aged) listSpool(*rand.Rand) error { return list(a.path("spool", 0), spoolEntries) }
+
+func (a *aged) listOldSpool(rng *rand.Rand) error {
+	i := rng.IntN(len(a.spoolTimes))
+	return list(a.path("spool", a.spoolTimes[i]), spoolEntries+1-i%2)
 }

@@ -5,15 +5,16 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"net"
 
+	"dfs/internal/devcluster"
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	dfsnode "dfs/internal/node"
 	"dfs/internal/objects"
 	"dfs/namespace"
 	"dfs/shards"
+	"dfs/shards/router"
 )
 
 const (
@@ -27,47 +28,55 @@ const (
 
 // aged is a filesystem of the ageing benchmark.
 type aged struct {
-	*engine // nil while it is stopped
-	dir     string
-	size    int
-	saved   engineState
+	*devcluster.Cluster // of one node
+	binary              string
+	size                int
+	stream              *router.Stream // while it is built
 
-	dirs                         []ids.Ino
-	versioned, fragmented, spool ids.Ino
-	// The timestamps of the operations that wrote these three.
+	// The timestamps of the operations that wrote "versioned", "fragmented" and "spool".
 	versionTimes, extentTimes, spoolTimes []hlc.Timestamp
 }
 
-func (a *aged) start(ctx context.Context) error {
-	l, err := net.Listen("tcp", "127.0.0.1:0") // the only member has no peers
-	if err != nil {
-		return err
+// build fills the filesystem. That would take an hour through a mount, so it runs the node in this
+// process, and pipelines the operations.
+func (a *aged) build(ctx context.Context, progress func(string)) error {
+	cfg := a.Nodes[0].Config
+	cfg.Mount = ""
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	serving, ended := make(chan *router.Router, 1), make(chan error, 1)
+	go func() {
+		ended <- dfsnode.Run(ctx, cfg, dfsnode.Options{Embedded: true, Router: func(r *router.Router) {
+			select {
+			case serving <- r:
+			default: // a later incarnation; the operations of the first have failed
+			}
+		}})
+	}()
+	select {
+	case err := <-ended:
+		return errors.Join(err, ctx.Err())
+	case r := <-serving:
+		a.stream = r.Foreground()
 	}
-	if a.engine, err = startEngine(ctx, a.dir, 0, []string{"alone"}, l, &a.saved); err != nil {
-		_ = l.Close()
-	}
-	return err
+	err := a.fill(ctx, progress)
+	a.stream = nil
+	stop()
+	return errors.Join(err, <-ended)
 }
 
-func (a *aged) stop() error {
-	e := a.engine
-	if e == nil {
-		return nil
-	}
-	a.engine = nil
-	return errors.Join(e.index.Flush(), e.close())
-}
+func (a *aged) shardOf(ino ids.Ino) ids.Subgroup { return ids.ShardOf(ino, a.Nodes[0].Config.Shards) }
 
 // call submits an operation and waits for its success.
 func (a *aged) call(ctx context.Context, sub ids.Subgroup, op []byte) (shards.Result, error) {
-	call, err := a.node.Submit(ctx, sub, op)
+	call, err := a.stream.Submit(ctx, sub, op)
 	if err != nil {
 		return shards.Result{}, err
 	}
 	return succeeded(ctx, call)
 }
 
-func succeeded(ctx context.Context, call *shards.Call) (shards.Result, error) {
+func succeeded(ctx context.Context, call *router.Call) (shards.Result, error) {
 	r, err := call.Wait(ctx)
 	if err == nil && r.Kind != errs.OK {
 		err = errs.New(r.Kind, "operation failed: %v", r.Kind)
@@ -78,7 +87,7 @@ func succeeded(ctx context.Context, call *shards.Call) (shards.Result, error) {
 // pipeline submits n operations without waiting for each, and returns their timestamps.
 func (a *aged) pipeline(ctx context.Context, sub ids.Subgroup, n int, next func(i int) (op, data []byte)) (
 	[]hlc.Timestamp, error) {
-	times, calls := make([]hlc.Timestamp, 0, n), make([]*shards.Call, buildWindow)
+	times, calls := make([]hlc.Timestamp, 0, n), make([]*router.Call, buildWindow)
 	for i := range n + buildWindow {
 		slot := &calls[i%buildWindow]
 		if i >= buildWindow {
@@ -91,7 +100,7 @@ func (a *aged) pipeline(ctx context.Context, sub ids.Subgroup, n int, next func(
 		if i < n {
 			op, data := next(i)
 			var err error
-			if *slot, err = a.node.Submit(ctx, sub, op, data); err != nil {
+			if *slot, err = a.stream.Submit(ctx, sub, op, data); err != nil {
 				return nil, err
 			}
 		}
@@ -119,14 +128,7 @@ func appendRecord(p []byte, number int) []byte {
 	return append(binary.BigEndian.AppendUint64(p, uint64(number)), make([]byte, recordBytes-8)...)
 }
 
-// build starts the filesystem and fills it.
-func (a *aged) build(ctx context.Context, progress func(string)) error {
-	if err := a.start(ctx); err != nil {
-		return err
-	}
-	if _, err := a.call(ctx, ids.Namespace, namespace.Init{}.Encode()); err != nil {
-		return err
-	}
+func (a *aged) fill(ctx context.Context, progress func(string)) error {
 	for _, step := range []struct {
 		what string
 		n    int
@@ -144,36 +146,39 @@ func (a *aged) build(ctx context.Context, progress func(string)) error {
 }
 
 func (a *aged) buildFiles(ctx context.Context, n int) error {
+	var dirs []ids.Ino
 	for i := range n / filesPerDir {
 		dir, err := a.create(ctx, ids.RootIno, fmt.Sprint("dir", i), namespace.Directory)
 		if err != nil {
 			return err
 		}
-		a.dirs = append(a.dirs, dir)
+		dirs = append(dirs, dir)
 	}
-	_, err := a.pipeline(ctx, ids.Namespace, len(a.dirs)*filesPerDir, func(i int) (_, _ []byte) {
-		return createOp(a.dirs[i/filesPerDir], scatteredName(i), namespace.Regular), nil
+	_, err := a.pipeline(ctx, ids.Namespace, len(dirs)*filesPerDir, func(i int) (_, _ []byte) {
+		return createOp(dirs[i/filesPerDir], scatteredName(i), namespace.Regular), nil
 	})
 	return err
 }
 
-func (a *aged) buildVersions(ctx context.Context, n int) (err error) {
-	if a.versioned, err = a.create(ctx, ids.RootIno, "versioned", namespace.Regular); err != nil {
+func (a *aged) buildVersions(ctx context.Context, n int) error {
+	ino, err := a.create(ctx, ids.RootIno, "versioned", namespace.Regular)
+	if err != nil {
 		return err
 	}
-	a.versionTimes, err = a.pipeline(ctx, a.node.DataShard(a.versioned), n, func(i int) (_, _ []byte) {
-		return objects.Write{Ino: a.versioned}.Encode(), appendRecord(nil, i)
+	a.versionTimes, err = a.pipeline(ctx, a.shardOf(ino), n, func(i int) (_, _ []byte) {
+		return objects.Write{Ino: ino}.Encode(), appendRecord(nil, i)
 	})
 	return err
 }
 
-func (a *aged) buildExtents(ctx context.Context, n int) (err error) {
-	if a.fragmented, err = a.create(ctx, ids.RootIno, "fragmented", namespace.Regular); err != nil {
+func (a *aged) buildExtents(ctx context.Context, n int) error {
+	ino, err := a.create(ctx, ids.RootIno, "fragmented", namespace.Regular)
+	if err != nil {
 		return err
 	}
-	sub := a.node.DataShard(a.fragmented)
+	sub := a.shardOf(ino)
 	a.extentTimes, err = a.pipeline(ctx, sub, n/extentsPerCall, func(i int) (_, data []byte) {
-		op := objects.WriteMany{Ino: a.fragmented}
+		op := objects.WriteMany{Ino: ino}
 		for k := i * extentsPerCall; k < (i+1)*extentsPerCall; k++ {
 			op.Parts = append(op.Parts, objects.Part{Off: int64(k * extentStride), Len: recordBytes})
 			data = appendRecord(data, k)
@@ -184,89 +189,21 @@ func (a *aged) buildExtents(ctx context.Context, n int) (err error) {
 }
 
 // buildSpool creates files and removes the oldest in turns. The last spoolEntries remain.
-func (a *aged) buildSpool(ctx context.Context, n int) (err error) {
-	if a.spool, err = a.create(ctx, ids.RootIno, "spool", namespace.Directory); err != nil {
+func (a *aged) buildSpool(ctx context.Context, n int) error {
+	spool, err := a.create(ctx, ids.RootIno, "spool", namespace.Directory)
+	if err != nil {
 		return err
 	}
 	for i := range spoolEntries {
-		if _, err := a.create(ctx, a.spool, scatteredName(i), namespace.Regular); err != nil {
+		if _, err := a.create(ctx, spool, scatteredName(i), namespace.Regular); err != nil {
 			return err
 		}
 	}
 	a.spoolTimes, err = a.pipeline(ctx, ids.Namespace, 2*n, func(i int) (_, _ []byte) {
 		if i%2 == 0 {
-			return createOp(a.spool, scatteredName(spoolEntries+i/2), namespace.Regular), nil
+			return createOp(spool, scatteredName(spoolEntries+i/2), namespace.Regular), nil
 		}
-		return namespace.Unlink{Parent: a.spool, Name: scatteredName(i / 2)}.Encode(), nil
+		return namespace.Unlink{Parent: spool, Name: scatteredName(i / 2)}.Encode(), nil
 	})
 	return err
-}
-
-func (a *aged) lookup(_ context.Context, rng *rand.Rand) error {
-	i, r := rng.IntN(len(a.dirs)*filesPerDir), a.node.Applied(ids.Namespace)
-	ino, _, err := namespace.Lookup(r, a.dirs[i/filesPerDir], scatteredName(i))
-	if err == nil {
-		_, err = namespace.Stat(r, ino)
-	}
-	return err
-}
-
-// readRecord reads the record at an offset of a file as of a timestamp, and checks its number.
-func (a *aged) readRecord(ctx context.Context, ino ids.Ino, at hlc.Timestamp, off, number int) error {
-	var piece objects.Piece
-	objects.Map(a.index.At(a.node.DataShard(ino), at), ino, int64(off), recordBytes, func(p objects.Piece) bool {
-		piece = p
-		return false
-	})
-	p := make([]byte, recordBytes)
-	if piece.Hole || piece.Len != recordBytes {
-		return fmt.Errorf("record %d is missing", number)
-	}
-	if err := a.node.ReadData(ctx, piece.LSN, int(piece.Off), p); err != nil {
-		return err
-	}
-	if got := binary.BigEndian.Uint64(p); got != uint64(number) {
-		return fmt.Errorf("got record %d, want %d", got, number)
-	}
-	return nil
-}
-
-func (a *aged) readNewest(ctx context.Context, _ *rand.Rand) error {
-	return a.readRecord(ctx, a.versioned, hlc.Latest, 0, len(a.versionTimes)-1)
-}
-
-func (a *aged) readVersion(ctx context.Context, rng *rand.Rand) error {
-	i := rng.IntN(len(a.versionTimes))
-	return a.readRecord(ctx, a.versioned, a.versionTimes[i], 0, i)
-}
-
-func (a *aged) readExtent(ctx context.Context, rng *rand.Rand) error {
-	i := rng.IntN(len(a.extentTimes) * extentsPerCall)
-	return a.readRecord(ctx, a.fragmented, hlc.Latest, i*extentStride, i)
-}
-
-// readOldExtent reads an extent as of the time when it was written.
-func (a *aged) readOldExtent(ctx context.Context, rng *rand.Rand) error {
-	i := rng.IntN(len(a.extentTimes) * extentsPerCall)
-	return a.readRecord(ctx, a.fragmented, a.extentTimes[i/extentsPerCall], i*extentStride, i)
-}
-
-// list lists the spool directory as of a timestamp, and checks the number of entries.
-func (a *aged) list(at hlc.Timestamp, want int) error {
-	got := 0
-	namespace.List(a.index.At(ids.Namespace, at), a.spool, "", func(string, ids.Ino, namespace.Type) bool {
-		got++
-		return true
-	})
-	if got != want {
-		return fmt.Errorf("got %d entries, want %d", got, want)
-	}
-	return nil
-}
-
-func (a *aged) listSpool(context.Context, *rand.Rand) error { return a.list(hlc.Latest, spoolEntries) }
-
-func (a *aged) listOldSpool(_ context.Context, rng *rand.Rand) error {
-	i := rng.IntN(len(a.spoolTimes))
-	return a.list(a.spoolTimes[i], spoolEntries+1-i%2)
 }

@@ -9,7 +9,7 @@
 //     filesystems (FS.Compare).
 //   - Scale deploys clusters of two sizes, and compares the cost of an operation.
 //   - History compares dfs diff and dfs restore with diff -rq and cp -a.
-//   - Ageing compares an engine that holds many files, versions and extents with a young one.
+//   - Ageing compares a mounted filesystem with many files, versions and extents with a young one.
 //
 // Absolute numbers vary from day to day even on one machine, so each benchmark alternates with a
 // baseline in the same run: plain TCP between the same processes, multicast, a FUSE loopback mount,

@@ -40,17 +40,9 @@ type engine struct {
 // dataShards is the number of data shards in the benchmark cluster.
 const dataShards = 4
 
-// engineState is what an engine keeps across a restart, besides its files.
-type engineState struct {
-	incarnation uint32
-	view        views.PersistentState
-}
-
-// startEngine starts the member at rank and waits for the first view. It updates saved until it is
-// closed.
-func startEngine(
-	ctx context.Context, dir string, rank ids.Rank, addrs []string, l net.Listener, saved *engineState,
-) (e *engine, err error) {
+// startEngine starts the member at rank and waits for the first view.
+func startEngine(ctx context.Context, dir string, rank ids.Rank, addrs []string, l net.Listener) (
+	e *engine, err error) {
 	e = &engine{rank: rank, runErr: make(chan error, 1)}
 	defer func() {
 		if err != nil {
@@ -69,13 +61,12 @@ func startEngine(
 			peers[id], _ = splitAddr(addr)
 		}
 	}
-	saved.incarnation++
 	e.node, err = shards.New(shards.Config{
 		Machine: fsmachine.Machine{},
 
-		Self: views.Member{Node: node(rank), Incarnation: saved.incarnation}, Nodes: nodes, Shards: dataShards,
-		Log: e.vlog, Index: e.index, ViewState: saved.view,
-		SaveState: func(s views.PersistentState) error { saved.view = s; return nil },
+		Self: views.Member{Node: node(rank), Incarnation: 1}, Nodes: nodes, Shards: dataShards,
+		Log: e.vlog, Index: e.index,
+		SaveState: func(views.PersistentState) error { return nil },
 		Physical:  func() hlc.Timestamp { return hlc.FromTime(time.Now()) },
 	})
 	if err != nil {

@@ -124,7 +124,7 @@ func (w *worker) execute(ctx context.Context, o command, r *reply) (err error) {
 		return w.join(ctx, o)
 	case "engine":
 		w.rank, w.addrs, w.dir = o.Rank, o.Addrs, o.Dir
-		w.engine, err = startEngine(ctx, o.Dir, o.Rank, o.Addrs, w.listener, new(engineState))
+		w.engine, err = startEngine(ctx, o.Dir, o.Rank, o.Addrs, w.listener)
 		return err
 	case "node":
 		w.listener.Close() // the node takes its address

@@ -17,6 +17,7 @@ import (
 	"dfs/internal/node/datadir"
 	"dfs/internal/sched"
 	"dfs/internal/streams/session"
+	"dfs/shards/router"
 	"dfs/internal/watchdog"
 	"dfs/shards"
 )
@@ -34,6 +35,8 @@ type Options struct {
 	// Streams, if set, receives the dialer of each incarnation when that begins to serve, before Ready.
 	// The dialer fails with errs.Unavailable once its incarnation is over. Streams must not block.
 	Streams func(session.Dialer)
+	// Router, if set, is like Streams for the router. Benchmarks fill a filesystem through it.
+	Router func(*router.Router)
 	// Reload enables live upgrades if it is not nil.
 	Reload *Reload
 	// UpgradeState is the state inherited from the previous binary, or nil.

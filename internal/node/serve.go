@@ -82,6 +82,9 @@ func (n *instance) serve(ctx context.Context) error {
 	if n.opts.Streams != nil {
 		n.opts.Streams(n.hub.Dial)
 	}
+	if n.opts.Router != nil {
+		n.opts.Router(n.router)
+	}
 	n.opts.Ready(n.cfg)
 	left, err := n.supervise(ctx, &server, ended)
 	n.hub.Close() // before the final sync, and before a live upgrade
