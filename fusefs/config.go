@@ -10,6 +10,7 @@ import (
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/ids"
+	"dfs/internal/mountcall"
 	"dfs/internal/timefmt"
 )
 
@@ -49,6 +50,8 @@ type Config struct {
 	Zone *time.Location
 	// Overview describes the cluster to any user of the mount. If nil, that call is not supported.
 	Overview func(context.Context) (*control.Overview, error)
+	// Watch reads the change feed, for any user. If nil, that call is not supported.
+	Watch func(context.Context, mountcall.WatchRequest) (mountcall.WatchReply, error)
 	// Logger receives warnings and errors. If nil, slog.Default is used.
 	Logger *slog.Logger
 	// MaxPending bounds, per file, the writes that have returned but are not yet delivered. The

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"dfs/internal/control"
+	"dfs/internal/errs"
 	"dfs/internal/hint"
 )
 
@@ -72,6 +73,8 @@ func whyWaiting(ctx context.Context, data string) (why, next string) {
 	st, err := control.GetStatus(ctx, data)
 	next = "dfs status --data " + hint.Quote(data)
 	switch {
+	case errs.KindOf(err) == errs.AccessDenied: // only the node's user may ask it
+		return "the filesystem does not answer", ""
 	case err != nil:
 		return err.Error(), hint.Of(err)
 	case st.Phase == control.Waiting:

@@ -1,20 +1,21 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 	"unicode/utf8"
 
-	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/hint"
-	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/internal/mountcall"
 
 	"github.com/spf13/cobra"
 )
@@ -29,7 +30,8 @@ func newWatch(e *env) *cobra.Command {
 
 Each line has the time, version, node, event and path. Events are create, link, remove, rename,
 attrib, truncate, modify (a program began to write) and write (it closed the file). A change is
-printed once it is durable on all replicas.
+printed once it is durable on all replicas. Any user can run the command, on a node or on a
+client, and sees the changes in those directories that it could list then and can list now.
 
 To resume without gaps or repeats, pass the last printed version to --after. That works while every
 moment since then is retained (dfs retention). --after also takes any time that @t= does. With
@@ -52,13 +54,8 @@ U+FFFD, and "path_base64" or "to_base64" has the exact bytes.`,
 				return usageError("dfs watch --once --after 3.1042 "+hint.Quote(args[0]),
 					"dfs watch --once needs --after")
 			}
-			w := &watch{env: e, once: once, json: asJSON}
-			if v, err := ids.ParseVersion(after); err == nil {
-				w.after = v
-			} else {
-				w.since = after
-			}
-			return w.run(cmd.Context(), args[0])
+			w := &watch{env: e, dir: args[0], json: asJSON}
+			return w.run(cmd.Context(), after, once)
 		},
 	}
 	cmd.Flags().StringVar(&after, "after", "", "start after this version or time (default: now)")
@@ -70,13 +67,9 @@ U+FFFD, and "path_base64" or "to_base64" has the exact bytes.`,
 // watch is one run of the command.
 type watch struct {
 	env   *env
-	once  bool
+	dir   string // as the user named it
 	json  bool
-	data  string        // data directory of the node
-	after ids.Version   // start version, or 0
-	since string        // start time, used if after is 0
-	at    hlc.Timestamp // all changes up to here are printed
-	tree  *tree
+	mount mountcall.Mount
 }
 
 // watchEvent is a change as it is printed.
@@ -95,123 +88,93 @@ type watchEvent struct {
 	ToBytes   []byte `json:"to_base64,omitempty"`
 }
 
-// newWatchEvent returns the event for a change, without its paths.
-func newWatchEvent(c *control.Change) watchEvent {
-	h := watchEvent{When: c.At.String(), Version: c.Version.String(), Node: c.Node, What: c.What, Dir: c.Dir}
-	if t := c.At.Time(); c.Version == 0 {
-		h.Version = fmt.Sprintf("%d.%09d", t.Unix(), t.Nanosecond())
+func (w *watch) newEvent(c *mountcall.WatchEvent) *watchEvent {
+	h := &watchEvent{When: c.At.String(), Version: c.Version.String(), Node: c.Node, What: c.What, Dir: c.IsDir}
+	if c.Version == 0 {
+		h.Version = mountcall.FormatTime(c.At)
 	}
 	if c.Node.IsClient() {
 		h.Node, h.Client = 0, uint32(c.Node.ClientNumber())
 	}
+	h.Path = filepath.Join(w.dir, string(c.Names[0].Path))
+	if len(c.Names) > 1 {
+		h.To = filepath.Join(w.dir, string(c.Names[1].Path))
+	}
 	return h
 }
 
-func (w *watch) run(ctx context.Context, dir string) error {
-	at, err := w.env.findDir(ctx, dir)
+func (w *watch) run(ctx context.Context, after string, once bool) error {
+	first, err := await(ctx, w.env, guessNode(w.dir), func() (mountcall.WatchReply, error) { return w.begin(ctx, after) })
 	if err != nil {
 		return err
 	}
-	if isHistorical(at.ino) {
-		return hint.Add(errs.New(errs.ReadOnly, "%s is a read-only historical path", dir),
+	for at := first.Through; !once || at < first.Newest; {
+		page, err := w.ask(ctx, mountcall.WatchRequest{Dir: first.Dir, After: at})
+		if ctx.Err() != nil {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		for _, c := range page.Events {
+			h := w.newEvent(&c)
+			if c.What == mountcall.WatchThinned {
+				return hint.Add(errs.New(errs.Stale, "the changes in %q at %v were thinned", h.Path, c.At), "dfs retention")
+			}
+			w.print(h)
+		}
+		at = page.Through
+	}
+	return nil
+}
+
+// begin finds the mount, the directory and the starting point.
+func (w *watch) begin(ctx context.Context, after string) (none mountcall.WatchReply, _ error) {
+	t, err := mountcall.ResolveDir(w.dir)
+	if err != nil {
+		return none, err
+	}
+	if t.Time != "" {
+		return none, hint.Add(errs.New(errs.ReadOnly, "%s is a read-only historical path", w.dir),
 			"to see what was done since then: dfs watch --after VERSION DIR")
 	}
-	w.data, w.tree = at.data, newTree(at.ino, filepath.Clean(dir))
-	now, err := await(ctx, w.env, w.data, func() (hlc.Timestamp, error) { return w.begin(ctx) })
-	if err != nil {
-		return err
-	}
-	for !w.once || w.at < now {
-		resp, err := w.ask(ctx, control.Request{Command: control.CommandChanges, At: w.at})
-		if err != nil {
-			return ignoreInterrupt(ctx, err)
+	w.mount = t.Mount
+	req := mountcall.WatchRequest{Path: t.Path}
+	if req.Version, err = ids.ParseVersion(after); err != nil && after != "" {
+		if req.After, err = mountcall.ResolveTime(ctx, t.Mount, after); err != nil {
+			return none, err
 		}
-		for _, c := range resp.Changes.Changes {
-			if c.What == control.Thinned && w.tree.known[c.Ino] {
-				err := errs.New(errs.Stale, "the changes in %q at %v were thinned", w.tree.inodePath(c.Ino), c.At)
-				return hint.Add(err, "dfs retention")
-			}
-			h, unknown := w.tree.change(&c)
-			if unknown != 0 { // a directory was moved into the tree
-				if err := w.loadSubtree(ctx, unknown, c.At); err != nil {
-					return ignoreInterrupt(ctx, err)
-				}
-			}
-			if h.Path != "" {
-				w.print(&h)
-			}
-		}
-		w.at = resp.Changes.Through
 	}
-	return nil
+	return w.ask(ctx, req)
 }
 
-// begin loads the tree as of the starting point, and returns the time of the newest operation.
-func (w *watch) begin(ctx context.Context) (now hlc.Timestamp, err error) {
-	newest, err := w.ask(ctx, control.Request{Command: control.CommandPosition})
-	if err != nil {
-		return 0, err
-	}
-	begin := newest
-	if w.after != 0 || w.since != "" {
-		if begin, err = w.ask(ctx, control.Request{
-			Command: control.CommandPosition, After: w.after, Since: w.since,
-		}); err != nil {
-			return 0, err
-		}
-	}
-	w.at = begin.Position.At
-	return newest.Position.At, w.loadSubtree(ctx, w.tree.root, w.at)
-}
+const (
+	retryInterval = time.Second      // between requests to an unavailable mount
+	slowReply     = 15 * time.Second // longer than a mount takes to report that it is waiting
+)
 
-// ignoreInterrupt returns nil if the command was interrupted, and err otherwise.
-func ignoreInterrupt(ctx context.Context, err error) error {
-	if ctx.Err() != nil {
-		return nil
-	}
-	return err
-}
-
-// loadSubtree adds everything below dir, as of a timestamp, to the tree.
-func (w *watch) loadSubtree(ctx context.Context, dir ids.Ino, at hlc.Timestamp) error {
-	for dirs := []ids.Ino{dir}; len(dirs) > 0; {
-		dir, dirs = dirs[len(dirs)-1], dirs[:len(dirs)-1]
-		req := control.Request{Command: control.CommandEntries, Ino: dir, At: at}
-		for more := true; more; {
-			resp, err := w.ask(ctx, req)
-			if err != nil {
-				return err
-			}
-			w.tree.track(dir)
-			for _, e := range resp.Entries.Entries {
-				w.tree.add(e.Ino, control.Dentry{Parent: dir, Name: e.Name})
-				req.Name = e.Name
-				if e.Dir {
-					dirs = append(dirs, e.Ino)
-				}
-			}
-			more = resp.Entries.More
-		}
-	}
-	return nil
-}
-
-// retryInterval is the delay between requests to an unavailable node.
-const retryInterval = time.Second
-
-// ask sends a request and retries while the node is unavailable.
-func (w *watch) ask(ctx context.Context, req control.Request) (control.Response, error) {
-	for told := false; ; told = true {
-		resp, err := control.Call(ctx, w.data, req)
-		if errs.KindOf(err) != errs.Unavailable || ctx.Err() != nil {
-			return resp, err
-		}
-		if !told {
-			w.env.say("waiting for the node: %v", err)
+// ask sends a request, and repeats it while the mount is unavailable or is being mounted again.
+func (w *watch) ask(ctx context.Context, req mountcall.WatchRequest) (mountcall.WatchReply, error) {
+	var told sync.Once
+	tell := func(why any) { told.Do(func() { w.env.say("waiting for the node: %v", why) }) }
+	defer time.AfterFunc(slowReply, func() { tell("the filesystem does not answer") }).Stop()
+	for again := false; ; {
+		reply, err := mountcall.Watch.Do(ctx, w.mount, req)
+		switch {
+		case err == nil || ctx.Err() != nil:
+			return reply, cmp.Or(ctx.Err(), err)
+		case errs.KindOf(err) == errs.Unavailable:
+			tell(err)
+		case guessNode(w.mount.Dir) != w.mount.Source:
+			tell(w.mount.Dir + " is not mounted")
+		case errs.KindOf(err) == errs.NotSupported && !again: // the request may have preceded the mount
+			again = true
+			continue
+		default:
+			return reply, err
 		}
 		select {
 		case <-ctx.Done():
-			return resp, ctx.Err()
+			return reply, ctx.Err()
 		case <-time.After(retryInterval):
 		}
 	}

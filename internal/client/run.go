@@ -45,6 +45,8 @@ type process struct {
 	stop    context.CancelFunc
 	data    *dataDir // its state changes only on the goroutine of Run, under mu
 
+	watching chan struct{} // has an element for each request of the change feed
+
 	mu      sync.Mutex
 	phase   control.Phase
 	waiting error    // why there is no session
@@ -66,7 +68,7 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 	defer stop()
 	p := &process{
 		cfg: c, opts: o, log: o.Logger.With("client", data.state.Client.ClientNumber()), started: time.Now(),
-		stop: stop, data: data, phase: control.Starting,
+		stop: stop, data: data, phase: control.Starting, watching: make(chan struct{}, maxWatchRequests),
 	}
 	p.opts.Ready = sync.OnceFunc(o.Ready)
 	api, err := control.Serve(c.Data, p.handle)
@@ -162,7 +164,7 @@ func (p *process) mountConfig(store fusefs.Store, grant clientlink.Grant) fusefs
 	c := p.cfg
 	return fusefs.Config{
 		MountPoint: c.Mount, Source: c.Data, Store: store, Logger: p.log, Watchdog: p.opts.Watchdog,
-		ReadOnly: c.ReadOnly || grant.ReadOnly, Root: grant.Root, Overview: p.overview,
+		ReadOnly: c.ReadOnly || grant.ReadOnly, Root: grant.Root, Overview: p.overview, Watch: p.watch,
 		Strict: c.Consistency == config.Strict, Cache: time.Duration(c.Cache), History: c.HistoryAccess(),
 		AllowOther: *c.AllowOther, Suid: c.Suid, Dev: c.Dev, NoExec: c.NoExec, NoAtime: c.Atime == config.NoAtime,
 	}

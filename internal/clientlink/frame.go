@@ -32,7 +32,7 @@ const headerSize = 5
 // bodyLimits holds the maximum body size of each kind of frame, in bytes (CL3).
 var bodyLimits = map[Kind]int{
 	KindHello: 16 << 10, KindWelcome: 64 << 10, KindHeartbeat: 0, KindRouter: router.MaxMessage,
-	KindRequest: 1 << 10, KindReply: 1 << 20, KindCluster: 1 << 20, KindPlacement: 1 << 20, KindDisown: 0,
+	KindRequest: 1 << 10, KindReply: 4 << 20, KindCluster: 1 << 20, KindPlacement: 1 << 20, KindDisown: 0,
 }
 
 func appendFrame(b []byte, kind Kind, body []byte) []byte {

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/identity"
 	"dfs/internal/ids"
+	"dfs/internal/mountcall"
 )
 
 // Format is the version of the protocol, including the messages of package router.
@@ -33,6 +34,7 @@ const (
 	Detach Action = "detach" // end the mount and release its locks
 	Fence  Action = "fence"  // fence a silent lock holder
 	Survey Action = "survey" // describe the cluster in Reply.Overview
+	Watch  Action = "watch"  // read the change feed
 )
 
 // Hello is the first message of a connection.
@@ -104,6 +106,8 @@ type Request struct {
 	Action      Action     `json:"action"`
 	Holder      ids.NodeID `json:"holder,omitempty"`      // for Fence
 	Incarnation uint32     `json:"incarnation,omitempty"` // of Holder
+
+	Watch mountcall.WatchRequest `json:"watch,omitzero"`
 }
 
 // Reply answers the Request with the same ID.
@@ -111,6 +115,8 @@ type Reply struct {
 	ID       uint64            `json:"id"`
 	Failure  *identity.Failure `json:"failure,omitempty"`
 	Overview *control.Overview `json:"overview,omitempty"` // for Survey
+
+	Watch mountcall.WatchReply `json:"watch,omitzero"`
 }
 
 // Cluster is what a client needs to know about the cluster. Its home node sends it after each

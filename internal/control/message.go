@@ -8,7 +8,6 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
-	"dfs/internal/hlc"
 	"dfs/internal/ids"
 )
 
@@ -45,10 +44,6 @@ const (
 
 	CommandBudget  = "budget"  // sets the cluster's history budget to Request.Limits.History
 	CommandHistory = "history" // measures the space used by history; returns Response.History
-
-	CommandPosition = "moment"  // returns the Position of Request.After or Request.Since, or the newest
-	CommandEntries  = "entries" // lists directory Request.Ino at Request.At, after Request.Name
-	CommandChanges  = "changes" // long-polls for the changes after Request.At
 )
 
 // commands maps each command to its timeout (C3). Commands that need a quorum get longer.
@@ -59,7 +54,6 @@ var commands = map[string]time.Duration{
 	CommandBudget: LongTimeout, CommandHistory: LongTimeout, CommandReplicas: LongTimeout,
 	CommandClientToken: LongTimeout, CommandTokens: LongTimeout, CommandRevokeToken: LongTimeout,
 	CommandClients: LongTimeout, CommandRevokeClient: LongTimeout,
-	CommandPosition: LongTimeout, CommandEntries: LongTimeout, CommandChanges: LongTimeout,
 }
 
 // Request is a command and its arguments. The Command constants say which fields apply.
@@ -82,11 +76,7 @@ type Request struct {
 	ReadOnly bool   `json:"read_only,omitempty"`
 	Path     string `json:"path,omitempty"` // a directory, relative to the root of the filesystem
 
-	After ids.Version   `json:"after,omitempty"`
-	Since string        `json:"since,omitempty"` // a time in any format of @t=
-	Ino   ids.Ino       `json:"ino,omitempty"`
-	At    hlc.Timestamp `json:"at,omitempty"`
-	Name  []byte        `json:"name,omitempty"`
+	Ino ids.Ino `json:"ino,omitempty"`
 }
 
 // Response holds either Error or the result of the command.
@@ -104,10 +94,7 @@ type Response struct {
 	Tokens  []Token  `json:"tokens,omitempty"`
 	Clients []Client `json:"clients,omitempty"`
 
-	History  *History  `json:"history,omitempty"`
-	Position *Position `json:"moment,omitempty"`
-	Entries  *Entries  `json:"entries,omitempty"`
-	Changes  *Changes  `json:"changes,omitempty"`
+	History *History `json:"history,omitempty"`
 }
 
 // Scrub is the result of verifying part of the log.

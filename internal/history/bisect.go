@@ -8,7 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"syscall"
+
+	"golang.org/x/sys/unix"
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
@@ -125,7 +126,7 @@ func readableDir(t mountcall.Target, at hlc.Timestamp) (string, error) {
 		case err == nil || errors.Is(err, io.EOF):
 			return dir, nil
 		case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) &&
-			!errors.Is(err, syscall.ENOTDIR) && !errors.Is(err, syscall.ESTALE):
+			!errors.Is(err, unix.ENOTDIR) && !errors.Is(err, unix.ESTALE):
 			return "", errs.Wrap(errs.IO, err, "read the directory at %v", at)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/identity"
 	"dfs/internal/ids"
+	"dfs/internal/mountcall"
 	"dfs/internal/node/clients"
 	"dfs/internal/node/membership"
 	"dfs/namespace"
@@ -73,6 +74,12 @@ func (b *clientBackend) Placement() ([]byte, <-chan struct{}) {
 // Overview implements clients.Backend.
 func (b *clientBackend) Overview(ctx context.Context) (*control.Overview, error) {
 	return b.api.overview(ctx)
+}
+
+// Watch implements clients.Backend.
+func (b *clientBackend) Watch(ctx context.Context, req mountcall.WatchRequest, root ids.Ino) (
+	mountcall.WatchReply, error) {
+	return b.api.watch(ctx, req, root)
 }
 
 // RefreshRoutes implements clients.Backend.

@@ -78,7 +78,7 @@ func (c *controlAPI) handle(ctx context.Context, req control.Request) (control.R
 	case control.CommandScrub:
 		return c.scrub(req)
 	case control.CommandRetain, control.CommandBudget, control.CommandHistory, control.CommandLimit,
-		control.CommandQuotas, control.CommandPosition, control.CommandEntries, control.CommandChanges:
+		control.CommandQuotas:
 		resp, err := c.handleRouted(ctx, req)
 		return resp, c.explain(ctx, err)
 	}
@@ -102,12 +102,6 @@ func (c *controlAPI) handleRouted(ctx context.Context, req control.Request) (res
 		err = c.tasks.SetQuota(ctx, req)
 	case control.CommandQuotas:
 		resp.Quotas, err = c.tasks.Quotas(ctx, req)
-	case control.CommandPosition:
-		resp.Position, err = c.feed.Resolve(ctx, req)
-	case control.CommandEntries:
-		resp.Entries, err = c.feed.Entries(ctx, req)
-	case control.CommandChanges:
-		resp.Changes, err = c.feed.Changes(ctx, req.At)
 	}
 	return resp, err
 }

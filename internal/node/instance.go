@@ -106,7 +106,7 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 		data: n.data, members: n.members, gate: newRequestGate(),
 		stop: stop, leaves: make(chan lifecycleRequest), reloads: make(chan lifecycleRequest),
 	}
-	n.mounter.overview = n.api.overview
+	n.mounter.overview, n.mounter.watch = n.api.overview, n.api.watch
 	server, err := control.Serve(n.data.Path, n.api.handle)
 	if err != nil {
 		return err

@@ -15,6 +15,8 @@ import (
 	"dfs/internal/fabric/tcp"
 	"dfs/internal/fsstore"
 	"dfs/internal/hint"
+	"dfs/internal/ids"
+	"dfs/internal/mountcall"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 )
@@ -27,6 +29,7 @@ type mounter struct {
 	watchdog bool           // see Options.Watchdog
 	store    *fsstore.Store // set once the engine is open
 	overview func(context.Context) (*control.Overview, error)
+	watch    func(context.Context, mountcall.WatchRequest, ids.Ino) (mountcall.WatchReply, error)
 
 	previous  *UpgradeState                 // from the previous incarnation, or nil
 	inherited *fusefs.Server                // taken over from previous and not yet resumed
@@ -63,6 +66,9 @@ func (m *mounter) mountConfig() fusefs.Config {
 		Logger:     m.log,
 		History:    m.cfg.HistoryAccess(),
 		Overview:   m.overview,
+		Watch: func(ctx context.Context, req mountcall.WatchRequest) (mountcall.WatchReply, error) {
+			return m.watch(ctx, req, 0)
+		},
 	}
 }
 

@@ -17,9 +17,9 @@ import (
 	"dfs/internal/node/datadir"
 	"dfs/internal/sched"
 	"dfs/internal/streams/session"
-	"dfs/shards/router"
 	"dfs/internal/watchdog"
 	"dfs/shards"
+	"dfs/shards/router"
 )
 
 // Config is the configuration of a node.

@@ -2,7 +2,11 @@ package node
 
 import (
 	"context"
+	"time"
 
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/internal/mountcall"
 	"dfs/internal/node/changefeed"
 	"dfs/internal/node/maintenance"
 	"dfs/internal/node/replicas"
@@ -22,7 +26,7 @@ func (n *instance) openTasks() {
 		snapshot, _ := n.registry.Snapshot()
 		layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
 		return layout
-	}, n.physical)
+	})
 	attach := func(r maintenance.Replica) func(context.Context) {
 		run, detach := tasks.Attach(r), feed.Attach(r.Replica, r.Storage.Log)
 		return func(ctx context.Context) {
@@ -39,4 +43,21 @@ func (n *instance) openTasks() {
 		})
 	})
 	n.api.tasks, n.api.feed = tasks, feed
+}
+
+// watchTimeout ends a request to the change feed that waits for a group, so that dfs watch can say so.
+const watchTimeout = 10 * time.Second
+
+// watch serves the change feed to the mount and to clients; see changefeed.Feed.Watch.
+func (c *controlAPI) watch(ctx context.Context, req mountcall.WatchRequest, root ids.Ino) (
+	mountcall.WatchReply, error) {
+	ctx, release, ok := c.gate.enter(ctx)
+	defer release()
+	if !ok {
+		return mountcall.WatchReply{}, errs.New(errs.Unavailable, "the node is starting or stopping")
+	}
+	ctx, cancel := context.WithTimeout(ctx, watchTimeout)
+	defer cancel()
+	reply, err := c.feed.Watch(ctx, req, root)
+	return reply, c.explain(ctx, err)
 }

@@ -27,6 +27,8 @@ var budgets = []mutant{
 		"case !Owns(replica, q.Subs...):", "case false:"),
 	one("the feed reports skipped operations", "./internal/node/changefeed TestChangesAcrossMoves",
 		"internal/node/changefeed/source.go", "|| anySkipped &&", "|| false && anySkipped &&"),
+	one("the feed ignores the root of a confined client", "./internal/node/changefeed TestWatch",
+		"internal/node/changefeed/watch.go", "if isBelow(names, dir, root) {", "if isBelow(names, dir, dir) {"),
 	one("the feed trusts an old layout", "./internal/node/changefeed TestChangesAcrossMoves",
 		"internal/node/changefeed/merge.go", "page.LastMove > layout.LastMove", "false"),
 	one("the feed returns a page that is not final", "./internal/node/changefeed TestPageIsFinal",

@@ -5,10 +5,10 @@ import (
 	"context"
 	"slices"
 
-	"dfs/internal/control"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/mountcall"
 	"dfs/internal/node/remote"
 	"dfs/internal/objects"
 	"dfs/namespace"
@@ -16,14 +16,14 @@ import (
 )
 
 // describeMethod returns the changes that operations have made.
-const describeMethod remote.Method[describeRequest, []control.Change] = "changefeed.describe"
+const describeMethod remote.Method[describeRequest, []change] = "changefeed.describe"
 
 type describeRequest struct {
 	From hlc.Timestamp // precedes all operations, and must be retained
 	Ops  []operation   // durable, ascending
 }
 
-func serveDescribe(ctx context.Context, r *group.Replica, q describeRequest) (changes []control.Change, _ error) {
+func serveDescribe(ctx context.Context, r *group.Replica, q describeRequest) (changes []change, _ error) {
 	for _, o := range q.Ops {
 		if o.Sub == ids.Namespace && o.At > r.Engine.Progress().Time {
 			if _, err := r.Engine.ReadAt(ctx, ids.Namespace, o.At); err != nil {
@@ -47,8 +47,8 @@ func mayChange(sub ids.Subgroup, b []byte) bool {
 
 // changesOf returns the visible changes made by an operation. For one on the namespace, x must be
 // the index of its current owner.
-func changesOf(x *index.Index, o operation) []control.Change {
-	c := control.Change{Version: o.Version, At: o.At, Node: o.Origin}
+func changesOf(x *index.Index, o operation) []change {
+	c := change{Version: o.Version, At: o.At, Node: o.Origin}
 	if o.Sub != ids.Namespace {
 		op, err := objects.Decode(o.Op)
 		if err != nil {
@@ -70,12 +70,12 @@ func thinned(x *index.Index, ino ids.Ino, at hlc.Timestamp) bool {
 
 // unlessThinned returns the changes found for an operation if the records that they were derived
 // from are intact. Otherwise it returns what can be told from the operation alone.
-func unlessThinned(x *index.Index, base control.Change, op namespace.Op, found []control.Change) []control.Change {
+func unlessThinned(x *index.Index, base change, op namespace.Op, found []change) []change {
 	what, inos := subjects(op)
 	if !slices.ContainsFunc(inos, func(ino ids.Ino) bool { return thinned(x, ino, base.At-1) }) {
 		return found
 	}
-	var out []control.Change
+	var out []change
 	for _, ino := range inos {
 		base.What, base.Ino = what, ino
 		out = append(out, base)
@@ -88,56 +88,56 @@ func unlessThinned(x *index.Index, base control.Change, op namespace.Op, found [
 func subjects(op namespace.Op) (what string, inos []ids.Ino) {
 	switch op := op.(type) {
 	case namespace.Create:
-		return control.Thinned, []ids.Ino{op.Parent}
+		return mountcall.WatchThinned, []ids.Ino{op.Parent}
 	case namespace.Link:
-		return control.Thinned, []ids.Ino{op.Parent}
+		return mountcall.WatchThinned, []ids.Ino{op.Parent}
 	case namespace.Unlink:
-		return control.Thinned, []ids.Ino{op.Parent}
+		return mountcall.WatchThinned, []ids.Ino{op.Parent}
 	case namespace.Rmdir:
-		return control.Thinned, []ids.Ino{op.Parent}
+		return mountcall.WatchThinned, []ids.Ino{op.Parent}
 	case namespace.Rename:
-		return control.Thinned, []ids.Ino{op.OldParent, op.NewParent}
+		return mountcall.WatchThinned, []ids.Ino{op.OldParent, op.NewParent}
 	case namespace.SetAttr:
-		return control.Attributes, []ids.Ino{op.Ino}
+		return mountcall.WatchAttrib, []ids.Ino{op.Ino}
 	case namespace.SetXattr:
-		return control.Attributes, []ids.Ino{op.Ino}
+		return mountcall.WatchAttrib, []ids.Ino{op.Ino}
 	case namespace.RemoveXattr:
-		return control.Attributes, []ids.Ino{op.Ino}
+		return mountcall.WatchAttrib, []ids.Ino{op.Ino}
 	case namespace.SetFlags:
-		return control.Attributes, []ids.Ino{op.Ino}
+		return mountcall.WatchAttrib, []ids.Ino{op.Ino}
 	}
 	return "", nil
 }
 
 // contentChanges returns the changes made by an operation on file contents. A run of writes is
 // reported twice: at the first write and at close.
-func contentChanges(base control.Change, op objects.Op, begins bool) []control.Change {
-	one := func(what string, ino ids.Ino) control.Change {
+func contentChanges(base change, op objects.Op, begins bool) []change {
+	one := func(what string, ino ids.Ino) change {
 		c := base
 		c.What, c.Ino = what, ino
 		return c
 	}
 	switch op := op.(type) {
 	case objects.Closed:
-		var all []control.Change
+		var all []change
 		seen := map[ids.Ino]bool{} // op.Inos has one entry per close
 		for _, ino := range op.Inos {
 			if !seen[ino] {
 				seen[ino] = true
-				all = append(all, one(control.Written, ino))
+				all = append(all, one(mountcall.WatchWrite, ino))
 			}
 		}
 		return all
 	case objects.SetTimes:
 		if op == (objects.SetTimes{Ino: op.Ino, KeepCtime: true}) { // how older releases logged a close
-			return []control.Change{one(control.Written, op.Ino)}
+			return []change{one(mountcall.WatchWrite, op.Ino)}
 		}
-		return []control.Change{one(control.Attributes, op.Ino)}
+		return []change{one(mountcall.WatchAttrib, op.Ino)}
 	case objects.Truncate:
-		return []control.Change{one(control.Truncated, op.Ino)}
+		return []change{one(mountcall.WatchTruncate, op.Ino)}
 	}
 	if ino := objects.WrittenInode(op); begins && ino != 0 {
-		return []control.Change{one(control.Modified, ino)}
+		return []change{one(mountcall.WatchModify, ino)}
 	}
 	return nil
 }
@@ -145,16 +145,16 @@ func contentChanges(base control.Change, op objects.Op, begins bool) []control.C
 // namespaceDiff compares the namespace before and after one operation.
 type namespaceDiff struct {
 	before, after index.Reader
-	base          control.Change
+	base          change
 }
 
 // changes returns the effect of op, or nil if it had none.
-func (d *namespaceDiff) changes(op namespace.Op) []control.Change {
+func (d *namespaceDiff) changes(op namespace.Op) []change {
 	switch op := op.(type) {
 	case namespace.Create:
-		return d.appeared(control.Created, op.Parent, op.Name)
+		return d.appeared(mountcall.WatchCreate, op.Parent, op.Name)
 	case namespace.Link:
-		return d.appeared(control.Linked, op.Parent, op.Name)
+		return d.appeared(mountcall.WatchLink, op.Parent, op.Name)
 	case namespace.Unlink:
 		return d.disappeared(op.Parent, op.Name)
 	case namespace.Rmdir:
@@ -187,45 +187,45 @@ func lookup(r index.Reader, parent ids.Ino, name string) (ino ids.Ino, dir bool)
 	return ino, t == namespace.Directory
 }
 
-func (d *namespaceDiff) appeared(what string, parent ids.Ino, name string) []control.Change {
+func (d *namespaceDiff) appeared(what string, parent ids.Ino, name string) []change {
 	c := d.base
 	was, _ := lookup(d.before, parent, name)
 	c.Ino, c.Dir = lookup(d.after, parent, name)
 	if c.Ino == 0 || c.Ino == was {
 		return nil
 	}
-	c.What, c.To = what, &control.Dentry{Parent: parent, Name: []byte(name)}
-	return []control.Change{c}
+	c.What, c.To = what, &dentry{Parent: parent, Name: []byte(name)}
+	return []change{c}
 }
 
-func (d *namespaceDiff) disappeared(parent ids.Ino, name string) []control.Change {
+func (d *namespaceDiff) disappeared(parent ids.Ino, name string) []change {
 	c := d.base
 	is, _ := lookup(d.after, parent, name)
 	c.Ino, c.Dir = lookup(d.before, parent, name)
 	if c.Ino == 0 || is != 0 {
 		return nil
 	}
-	c.What, c.From = control.Removed, &control.Dentry{Parent: parent, Name: []byte(name)}
-	return []control.Change{c}
+	c.What, c.From = mountcall.WatchRemove, &dentry{Parent: parent, Name: []byte(name)}
+	return []change{c}
 }
 
-func (d *namespaceDiff) moved(parent ids.Ino, name string, to ids.Ino, as string) []control.Change {
-	out := d.appeared(control.Renamed, to, as)
+func (d *namespaceDiff) moved(parent ids.Ino, name string, to ids.Ino, as string) []change {
+	out := d.appeared(mountcall.WatchRename, to, as)
 	if was, _ := lookup(d.before, parent, name); out == nil || out[0].Ino != was {
 		return nil
 	}
-	out[0].From = &control.Dentry{Parent: parent, Name: []byte(name)}
+	out[0].From = &dentry{Parent: parent, Name: []byte(name)}
 	out[0].Replaced, _ = lookup(d.before, to, as)
 	return out
 }
 
-func (d *namespaceDiff) altered(ino ids.Ino) []control.Change {
+func (d *namespaceDiff) altered(ino ids.Ino) []change {
 	was, missing := namespace.Stat(d.before, ino)
 	is, gone := namespace.Stat(d.after, ino)
 	if missing != nil || gone != nil || was == is {
 		return nil
 	}
 	c := d.base
-	c.What, c.Ino, c.Dir = control.Attributes, ino, is.IsDir()
-	return []control.Change{c}
+	c.What, c.Ino, c.Dir = mountcall.WatchAttrib, ino, is.IsDir()
+	return []change{c}
 }

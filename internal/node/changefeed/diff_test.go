@@ -4,10 +4,10 @@ import (
 	"slices"
 	"testing"
 
-	"dfs/internal/control"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/mountcall"
 	"dfs/namespace"
 )
 
@@ -23,11 +23,11 @@ func TestOnlyEffectiveOperationsAreReported(t *testing.T) {
 		want []string
 	}{
 		{namespace.Init{}, nil},
-		{create, []string{control.Created}},
+		{create, []string{mountcall.WatchCreate}},
 		{create, nil},
-		{rename, []string{control.Renamed}},
+		{rename, []string{mountcall.WatchRename}},
 		{rename, nil},
-		{unlink, []string{control.Removed}},
+		{unlink, []string{mountcall.WatchRemove}},
 		{unlink, nil},
 	} {
 		at := hlc.Timestamp(10 * (i + 1))

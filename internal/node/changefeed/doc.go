@@ -1,7 +1,7 @@
-// Package changefeed reports changes to the filesystem in order, for dfs watch. Clients long-poll
+// Package changefeed reports changes to the filesystem in order, for dfs watch. Callers long-poll
 // with the timestamp up to which they have seen everything.
 //
-// The feed stores nothing. The logs supply every operation, including those that failed. The
+// The feed stores nothing on disk. The logs supply every operation, including those that failed. The
 // versioned index of the namespace shows what each one did, since it can be read just before and
 // just after the operation's timestamp. If that history was thinned, the feed reports only the
 // affected inodes.
@@ -11,9 +11,15 @@
 // scans got (merge.go). The group that owns the namespace then works out the effects (diff.go). A
 // group is scanned even if it owns nothing, because a move leaves the log behind.
 //
+// Operations name inodes. The node finds their paths in a tree of the names below the watched
+// directory (tree.go), which it keeps between requests (watch.go). The mount then removes the events
+// that the caller may not see.
+//
 // # Invariants
 //
 //	CF1  While its history is intact, a namespace operation is reported only if it had an effect.
 //	CF2  A page has the operations of all groups in an interval of timestamps, each once, wherever
 //	     their subgroups have moved. If a log no longer has them, the request fails.
+//	CF3  A reply depends only on the directory and the cursor, so any node can continue a watch.
+//	CF4  A confined client gets only the events that happened below its root.
 package changefeed

@@ -1,18 +1,17 @@
 package changefeed
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
 
-	"dfs/fusefs"
-	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/hint"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/internal/mountcall"
 	"dfs/internal/node/remote"
-	"dfs/internal/timefmt"
 	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/placement"
@@ -20,12 +19,12 @@ import (
 )
 
 const (
-	pollTimeout = 20 * time.Second       // how long Changes waits for an operation
+	pollTimeout = 2 * time.Second        // how long Watch waits for an operation; below the timeout of a client
 	pollPeriod  = 100 * time.Millisecond // how often it asks remote groups meanwhile
 	pageWeight  = 768 << 10              // see operation.weight; the last operation may add as much
 	maxScanned  = 100_000                // operations of one group scanned per response
 	maxEntries  = 2000
-	maxWatchers = 16 // less than the control socket's connection limit
+	maxMarks    = 64 // positions that a source remembers
 )
 
 // A Feed serves the change feed on one node. It is safe for concurrent use. Its methods wait while
@@ -33,44 +32,35 @@ const (
 type Feed struct {
 	router   *router.Router
 	layout   func() placement.Layout
-	physical func() hlc.Timestamp
 	watchers *watchers
+	watches  watchTable
+	maxNames int      // in all watches
 	sources  sync.Map // *source by *group.Replica
 }
 
 // New returns a feed, and registers its methods with the router. layout returns a recent durable
-// layout without blocking, and physical the time of the wall clock.
-func New(r *router.Router, layout func() placement.Layout, physical func() hlc.Timestamp) *Feed {
-	f := &Feed{router: r, layout: layout, physical: physical, watchers: newWatchers()}
+// layout without blocking.
+func New(r *router.Router, layout func() placement.Layout) *Feed {
+	f := &Feed{router: r, layout: layout, watchers: newWatchers(), maxNames: maxTreeNames}
 	onSource(f, headMethod, (*source).head)
 	onSource(f, versionMethod, (*source).version)
 	onSource(f, scanMethod, (*source).scan)
-	snapshotMethod.Handle(r, serveSnapshot)
 	entriesMethod.Handle(r, serveEntries)
 	describeMethod.Handle(r, serveDescribe)
 	return f
 }
 
-// Resolve returns the timestamp that req.Since or req.After names, by default that of the latest
-// operation (control.CommandPosition). It waits until everything up to that point is durable, and
-// fails with errs.Stale if the point is not retained.
-func (f *Feed) Resolve(ctx context.Context, req control.Request) (_ *control.Position, err error) {
-	spec := fusefs.Spec{Version: req.After}
-	if req.Since != "" {
-		if spec, err = f.parseSpec(ctx, req.Since); err != nil {
-			return nil, err
-		}
+// begin returns the starting point of a watch, and the timestamp of the latest operation. It waits
+// until everything up to the starting point is durable, and fails with errs.Stale if that is not
+// retained.
+func (f *Feed) begin(ctx context.Context, req mountcall.WatchRequest) (reply mountcall.WatchReply, err error) {
+	if reply.Newest, err = f.newest(ctx, true); err != nil {
+		return reply, err
 	}
-	at := spec.At
-	switch {
-	case spec.Relative():
-		at = f.physical() - hlc.Timestamp(spec.Back)
-	case spec.Version != 0:
-		at, err = f.timeOf(ctx, spec.Version)
-	case req.Since == "":
-		at, err = f.newest(ctx, true)
-	}
-	if err == nil && req.Since != "" { // rejects the future, and times before the beginning
+	at := cmp.Or(req.After, reply.Newest)
+	if req.Version != 0 {
+		at, err = f.timeOf(ctx, req.Version)
+	} else if req.After != 0 { // rejects the future, and times before the beginning
 		_, err = f.router.ReadAt(ctx, ids.Namespace, at)
 	}
 	if err == nil {
@@ -79,10 +69,8 @@ func (f *Feed) Resolve(ctx context.Context, req control.Request) (_ *control.Pos
 	if err == nil { // no group may stamp a later operation at or before this point
 		_, err = f.scanAll(ctx, at, at)
 	}
-	if err != nil {
-		return nil, err
-	}
-	return &control.Position{At: at}, nil
+	reply.Through = at
+	return reply, err
 }
 
 // timeOf returns the timestamp of a version of the namespace's group. A watch that ran before the
@@ -105,37 +93,6 @@ func (f *Feed) timeOf(ctx context.Context, v ids.Version) (hlc.Timestamp, error)
 	return current.At, ctx.Err()
 }
 
-// snapshotMethod returns the timestamp of a snapshot, or 0.
-const snapshotMethod remote.Method[snapshotRequest, hlc.Timestamp] = "changefeed.snapshot"
-
-type snapshotRequest struct {
-	Name   []byte
-	Latest bool // a snapshot that is not yet applied on the replica counts too
-}
-
-// parseSpec parses the syntax that follows "@t=". As in the mount, a snapshot name takes precedence
-// over a time.
-func (f *Feed) parseSpec(ctx context.Context, text string) (fusefs.Spec, error) {
-	s, invalid := fusefs.ParseSpec(text, timefmt.Local())
-	at, err := snapshotMethod.CallNamespace(ctx, f.router, snapshotRequest{[]byte(text), invalid != nil})
-	if err != nil || at != 0 {
-		return fusefs.Spec{At: at}, err
-	}
-	return s, invalid
-}
-
-func serveSnapshot(ctx context.Context, r *group.Replica, q snapshotRequest) (hlc.Timestamp, error) {
-	if q.Latest {
-		if _, err := r.Engine.ReadLatest(ctx, ids.Namespace); err != nil {
-			return 0, err
-		}
-	}
-	if at, err := namespace.FindSnapshot(r.Engine.Applied(ids.Namespace), string(q.Name)); err == nil {
-		return at, nil
-	}
-	return 0, nil
-}
-
 // checkRetained fails unless t is retained. r must own the namespace.
 func checkRetained(r *group.Replica, t hlc.Timestamp) error {
 	if r.Engine.Retained().Has(t) {
@@ -154,66 +111,66 @@ func forgotten(after, from hlc.Timestamp) error {
 	return hint.Add(err, "the changes are complete from here on: dfs watch --after %v DIR", from)
 }
 
-const entriesMethod remote.Method[control.Request, *control.Entries] = "changefeed.entries"
+// entriesMethod returns a page of a directory. It fails with errs.Stale if the time is not retained.
+const entriesMethod remote.Method[entriesRequest, entries] = "changefeed.entries"
 
-// Entries returns a page of directory req.Ino as of req.At, starting after req.Name
-// (control.CommandEntries). It fails with errs.Stale if that state is not retained.
-func (f *Feed) Entries(ctx context.Context, req control.Request) (*control.Entries, error) {
-	return entriesMethod.CallNamespace(ctx, f.router, req)
+type entriesRequest struct {
+	Ino  ids.Ino
+	At   hlc.Timestamp
+	Name []byte // the page starts after this name
 }
 
-func serveEntries(ctx context.Context, r *group.Replica, req control.Request) (*control.Entries, error) {
+type entries struct {
+	Entries []entry // by name
+	More    bool    // another page follows
+	Thinned bool    // entries may be missing
+}
+
+type entry struct {
+	Name []byte
+	Ino  ids.Ino
+	Dir  bool
+}
+
+func serveEntries(ctx context.Context, r *group.Replica, req entriesRequest) (out entries, _ error) {
 	_ = r.Engine.Observe(req.At) // it may come from another group; if it is too far ahead, ReadAt says so
 	names, err := r.Engine.ReadAt(ctx, ids.Namespace, req.At)
 	if err != nil {
-		return nil, err
+		return out, err
 	}
-	out := &control.Entries{}
 	namespace.List(names, req.Ino, string(req.Name), func(name string, ino ids.Ino, t namespace.Type) bool {
-		out.More = len(out.Entries) == maxEntries
-		if !out.More {
-			out.Entries = append(out.Entries, control.Entry{
-				Name: []byte(name), Ino: ino, Dir: t == namespace.Directory,
-			})
+		if out.More = len(out.Entries) == maxEntries; !out.More {
+			out.Entries = append(out.Entries, entry{[]byte(name), ino, t == namespace.Directory})
 		}
 		return !out.More
 	})
-	if thinned(r.Index, req.Ino, req.At) {
-		err := errs.New(errs.Stale, "the history of directory %d at %v was thinned", req.Ino, req.At)
-		return nil, hint.Add(err, "dfs retention")
-	}
+	out.Thinned = thinned(r.Index, req.Ino, req.At)
 	return out, checkRetained(r, req.At)
 }
 
-// Changes returns a page of the changes after a timestamp, waiting up to pollTimeout for a new
-// operation (control.CommandChanges). It fails with errs.Stale if the changes are no longer
-// retained, and with errs.Busy if there are too many watchers.
-func (f *Feed) Changes(ctx context.Context, after hlc.Timestamp) (*control.Changes, error) {
-	if after <= 0 {
-		return nil, hint.Add(errs.New(errs.Invalid, "this dfs watch is older than the node"), "start it again")
-	}
-	select {
-	case f.watchers.slots <- struct{}{}:
-		defer func() { <-f.watchers.slots }()
-	default:
-		return nil, errs.New(errs.Busy, "this node already has %d watchers", maxWatchers)
-	}
-	upTo, err := f.awaitOperation(ctx, after)
+// changes returns a page of the changes in (after, through], and waits for a new operation if there
+// is none. It fails with errs.Stale if the changes are no longer retained.
+func (f *Feed) changes(ctx context.Context, after hlc.Timestamp, wait time.Duration) (
+	_ []change, through hlc.Timestamp, _ error) {
+	upTo, err := f.awaitOperation(ctx, after, wait)
 	if err != nil || upTo <= after {
-		return &control.Changes{Through: after}, err
+		return nil, after, err
 	}
 	page, err := f.scanAll(ctx, after, upTo)
-	if err != nil || page.First == 0 {
-		return &control.Changes{Through: page.Through}, err
+	var changes []change
+	if err == nil && page.First != 0 {
+		changes, err = describeMethod.CallNamespace(ctx, f.router, describeRequest{From: page.First - 1, Ops: page.Ops})
 	}
-	changes, err := describeMethod.CallNamespace(ctx, f.router, describeRequest{From: page.First - 1, Ops: page.Ops})
-	return &control.Changes{Changes: changes, Through: page.Through}, err
+	if err != nil {
+		return nil, after, err
+	}
+	return changes, page.Through, nil
 }
 
 // awaitOperation returns the timestamp of the newest operation once that exceeds after, or when
-// pollTimeout has passed.
-func (f *Feed) awaitOperation(ctx context.Context, after hlc.Timestamp) (hlc.Timestamp, error) {
-	timeout := time.NewTimer(pollTimeout)
+// wait has passed.
+func (f *Feed) awaitOperation(ctx context.Context, after hlc.Timestamp, wait time.Duration) (hlc.Timestamp, error) {
+	timeout := time.NewTimer(wait)
 	defer timeout.Stop()
 	for {
 		applied := f.watchers.wait()

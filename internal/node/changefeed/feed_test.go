@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/fsmachine"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/internal/mountcall"
 	"dfs/internal/objects"
 	"dfs/namespace"
 	"dfs/shards"
@@ -43,14 +43,13 @@ func newWorld(t *testing.T) *world {
 		}
 		return *w.layout.Load()
 	}
-	now := func() hlc.Timestamp { return hlc.FromTime(time.Now()) }
 	w.Cluster = routertest.New(t, routertest.Config{
 		App: fsmachine.Machine{}, Shards: 1, Groups: 3, Skew: map[ids.Group]time.Duration{1: 50 * time.Millisecond},
 		OnStart: func(r *router.Router, replica *group.Replica, log *versionlog.Log) {
-			New(r, layout, now).Attach(replica, log)
+			New(r, layout).Attach(replica, log)
 		},
 	})
-	w.feed = New(w.Router(writer), layout, now)
+	w.feed = New(w.Router(writer), layout)
 	w.do(ids.Namespace, namespace.Init{}.Encode())
 	return w
 }
@@ -84,29 +83,29 @@ func (w *world) move(to ids.Group, sub ids.Subgroup) {
 	})
 }
 
-func (w *world) resolve(req control.Request) hlc.Timestamp {
+func (w *world) resolve(req mountcall.WatchRequest) hlc.Timestamp {
 	w.Helper()
-	p, err := w.feed.Resolve(w.Context(), req)
+	p, err := w.feed.Watch(w.Context(), req, 0)
 	if err != nil {
 		w.Fatal(err)
 	}
-	return p.At
+	return p.Through
 }
 
 // read returns all changes after a timestamp.
 func (w *world) read(after hlc.Timestamp) (all []string) {
 	w.Helper()
-	for now := w.resolve(control.Request{}); after < now; {
-		page, err := w.feed.Changes(w.Context(), after)
+	for now := w.resolve(mountcall.WatchRequest{}); after < now; {
+		changes, through, err := w.feed.changes(w.Context(), after, pollTimeout)
 		if err != nil {
 			w.Fatal(err)
 		}
-		for _, c := range page.Changes {
+		for _, c := range changes {
 			if all = append(all, fmt.Sprint(c.What, " ", c.Ino)); c.Node != writer {
 				w.Errorf("%+v has the wrong origin", c)
 			}
 		}
-		after = page.Through
+		after = through
 	}
 	return all
 }
@@ -115,7 +114,7 @@ func (w *world) read(after hlc.Timestamp) (all []string) {
 func TestChangesAcrossMoves(t *testing.T) {
 	w := newWorld(t)
 	version := w.do(ids.Namespace, namespace.SetBudget{}.Encode()).Version
-	begin, want := w.resolve(control.Request{}), w.touch("in the root")
+	begin, want := w.resolve(mountcall.WatchRequest{}), w.touch("in the root")
 	for i, m := range []struct {
 		to  ids.Group
 		sub ids.Subgroup
@@ -134,11 +133,11 @@ func TestChangesAcrossMoves(t *testing.T) {
 	if got := w.read(begin); !slices.Equal(got, want) {
 		t.Errorf("changes %q, want %q", got, want)
 	}
-	if at := w.resolve(control.Request{After: version}); at != begin {
+	if at := w.resolve(mountcall.WatchRequest{Version: version}); at != begin {
 		t.Errorf("version %v of the root group is %v, want %v", version, at, begin)
 	}
 
-	now := w.resolve(control.Request{})
+	now := w.resolve(mountcall.WatchRequest{})
 	w.stale.Store(&placement.Layout{})
 	if page, err := w.feed.scanAll(t.Context(), begin, now); err != nil || len(page.Ops) != len(want) {
 		t.Errorf("with an old layout: %d operations, want %d; error %v", len(page.Ops), len(want), err)
@@ -146,7 +145,7 @@ func TestChangesAcrossMoves(t *testing.T) {
 	deleted := *w.layout.Load()
 	deleted.Forgotten = begin + 1
 	w.layout.Store(&deleted)
-	if _, err := w.feed.Changes(t.Context(), begin); errs.KindOf(err) != errs.Stale {
+	if _, _, err := w.feed.changes(t.Context(), begin, pollTimeout); errs.KindOf(err) != errs.Stale {
 		t.Errorf("after a group was deleted: %v", err)
 	}
 }
@@ -178,7 +177,7 @@ func TestPageIsFinal(t *testing.T) {
 	w := newWorld(t)
 	w.move(1, ids.Namespace)
 	w.move(2, 1)
-	ahead := w.resolve(control.Request{}) + hlc.Timestamp(200*time.Millisecond)
+	ahead := w.resolve(mountcall.WatchRequest{}) + hlc.Timestamp(200*time.Millisecond)
 	if _, err := w.feed.scanAll(t.Context(), ahead-1, ahead); err != nil {
 		t.Fatal(err)
 	}

@@ -204,5 +204,5 @@ func (s *source) remember(marks ...mark) {
 			s.marks = append(slices.DeleteFunc(s.marks, func(o mark) bool { return o == m }), m)
 		}
 	}
-	s.marks = s.marks[max(0, len(s.marks)-4*maxWatchers):]
+	s.marks = s.marks[max(0, len(s.marks)-maxMarks):]
 }

@@ -17,6 +17,7 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/identity"
 	"dfs/internal/ids"
+	"dfs/internal/mountcall"
 	"dfs/internal/registry"
 )
 
@@ -43,6 +44,10 @@ func (c *cluster) note(format string, args ...any) error {
 }
 
 func (*cluster) Overview(context.Context) (*control.Overview, error) { return nil, errs.NotSupported }
+
+func (*cluster) Watch(context.Context, mountcall.WatchRequest, ids.Ino) (mountcall.WatchReply, error) {
+	return mountcall.WatchReply{}, errs.NotSupported
+}
 
 // expect checks and forgets the calls of the Backend.
 func (c *cluster) expect(want ...string) {

@@ -156,7 +156,7 @@ func (s *Server) serve(ctx context.Context, c *conn, grant clientlink.Grant) err
 			var req clientlink.Request
 			if req, err = clientlink.Decode[clientlink.Request](body); err == nil {
 				slots <- struct{}{}
-				requests.Go(func() { s.answer(ctx, c, req); <-slots })
+				requests.Go(func() { s.answer(ctx, c, grant, req); <-slots })
 			}
 		default:
 			err = errs.New(errs.Invalid, "unexpected frame of kind %q", kind)
@@ -199,7 +199,7 @@ func (s *Server) poke() {
 }
 
 // answer performs a request and sends the reply.
-func (s *Server) answer(ctx context.Context, c *conn, req clientlink.Request) {
+func (s *Server) answer(ctx context.Context, c *conn, grant clientlink.Grant, req clientlink.Request) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	reply := clientlink.Reply{ID: req.ID}
@@ -213,6 +213,8 @@ func (s *Server) answer(ctx context.Context, c *conn, req clientlink.Request) {
 		err = s.FenceSilent(ctx, req.Holder, req.Incarnation)
 	case clientlink.Survey:
 		reply.Overview, err = s.cfg.Backend.Overview(ctx)
+	case clientlink.Watch:
+		reply.Watch, err = s.cfg.Backend.Watch(ctx, req.Watch, grant.Root)
 	default:
 		err = errs.New(errs.NotSupported, "unknown request %q", req.Action)
 	}

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/control"
 	"dfs/internal/identity"
 	"dfs/internal/ids"
+	"dfs/internal/mountcall"
 	"dfs/internal/registry"
 )
 
@@ -27,6 +28,8 @@ type Backend interface {
 	View() View
 	// Overview describes the cluster as this node sees it.
 	Overview(ctx context.Context) (*control.Overview, error)
+	// Watch reads the change feed. Unless root is 0, it returns only events below that directory.
+	Watch(ctx context.Context, req mountcall.WatchRequest, root ids.Ino) (mountcall.WatchReply, error)
 	// RefreshRoutes brings Placement up to date with the registry.
 	RefreshRoutes(ctx context.Context) error
 	// Placement returns the body of a clientlink.KindPlacement frame, or nil if it is not known

@@ -1,41 +1,42 @@
-package main
+package changefeed
 
 import (
+	"path"
 	"testing"
 
-	"dfs/internal/control"
 	"dfs/internal/ids"
+	"dfs/internal/mountcall"
 )
 
 // at returns a directory entry.
-func at(dir ids.Ino, name string) *control.Dentry {
-	return &control.Dentry{Parent: dir, Name: []byte(name)}
+func at(dir ids.Ino, name string) *dentry {
+	return &dentry{Parent: dir, Name: []byte(name)}
 }
 
 // The root is 10 and has the directory 11, "sub", with the file 12, "f". 20 is a directory
 // elsewhere.
 func TestWatchTree(t *testing.T) {
 	type step struct {
-		c       control.Change
+		c       change
 		want    string // event, path and new path
 		unknown ids.Ino
 	}
-	create := func(ino ids.Ino, dir bool, to *control.Dentry, want string) step {
-		return step{c: control.Change{What: control.Created, Ino: ino, Dir: dir, To: to}, want: want}
+	create := func(ino ids.Ino, dir bool, to *dentry, want string) step {
+		return step{c: change{What: mountcall.WatchCreate, Ino: ino, Dir: dir, To: to}, want: want}
 	}
-	rename := func(ino ids.Ino, dir bool, from, to *control.Dentry, replaced ids.Ino, want string) step {
+	rename := func(ino ids.Ino, dir bool, from, to *dentry, replaced ids.Ino, want string) step {
 		return step{
-			c: control.Change{
-				What: control.Renamed, Ino: ino, Dir: dir, From: from, To: to, Replaced: replaced,
+			c: change{
+				What: mountcall.WatchRename, Ino: ino, Dir: dir, From: from, To: to, Replaced: replaced,
 			}, want: want,
 		}
 	}
 	written := func(ino ids.Ino, want string) step {
-		return step{c: control.Change{What: control.Written, Ino: ino}, want: want}
+		return step{c: change{What: mountcall.WatchWrite, Ino: ino}, want: want}
 	}
-	link := step{c: control.Change{What: control.Linked, Ino: 12, To: at(10, "g")}, want: "link top/g "}
-	remove := func(ino ids.Ino, from *control.Dentry, want string) step {
-		return step{c: control.Change{What: control.Removed, Ino: ino, From: from}, want: want}
+	linked := step{c: change{What: mountcall.WatchLink, Ino: 12, To: at(10, "g")}, want: "link top/g "}
+	remove := func(ino ids.Ino, from *dentry, want string) step {
+		return step{c: change{What: mountcall.WatchRemove, Ino: ino, From: from}, want: want}
 	}
 	learn := rename(21, true, at(20, "d"), at(11, "d"), 0, "create top/sub/d ")
 	learn.unknown = 21
@@ -62,21 +63,23 @@ func TestWatchTree(t *testing.T) {
 			create(13, true, at(11, "d"), ""), create(14, false, at(13, "x"), ""),
 			rename(11, true, at(20, "sub"), at(10, "back"), 0, "create top/back "), written(14, "write top/back/d/x "),
 		},
-		"first link removed": {link, remove(12, at(11, "f"), "remove top/sub/f "), written(12, "write top/g "),
+		"first link removed": {linked, remove(12, at(11, "f"), "remove top/sub/f "), written(12, "write top/g "),
 			remove(12, at(10, "g"), "remove top/g "), written(12, "")},
-		"second link removed": {link, remove(12, at(10, "g"), "remove top/g "), written(12, "write top/sub/f ")},
+		"second link removed": {linked, remove(12, at(10, "g"), "remove top/g "), written(12, "write top/sub/f ")},
 	} {
 		t.Run(name, func(t *testing.T) {
-			tree := newTree(10, "top")
-			tree.track(10)
-			tree.add(11, *at(10, "sub"))
-			tree.track(11)
-			tree.add(12, *at(11, "f"))
+			tree := newTree(10)
+			tree.known[10], tree.known[11] = true, true
+			tree.add(11, link{10, "sub"})
+			tree.add(12, link{11, "f"})
 			for i, s := range steps {
-				h, unknown := tree.change(&s.c)
+				e, unknown := tree.apply(&s.c)
 				got := ""
-				if h.Path != "" {
-					got = h.What + " " + h.Path + " " + h.To
+				if len(e.Names) > 0 {
+					got = e.What + " " + path.Join("top", string(e.Names[0].Path)) + " "
+					if e.What == mountcall.WatchRename {
+						got += path.Join("top", string(e.Names[1].Path))
+					}
 				}
 				if got != s.want || unknown != s.unknown {
 					t.Errorf("step %d: %q, and %d is unknown; want %q and %d", i, got, unknown, s.want, s.unknown)

@@ -1,0 +1,105 @@
+package fusefs
+
+import (
+	"cmp"
+
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/mountcall"
+	"dfs/namespace"
+)
+
+func init() { handleCall(mountcall.Watch, (*filesystem).callWatch) }
+
+// callWatch passes on the events of Config.Watch that the caller could also find by listing history.
+// A request may name any directory, because each event is checked.
+func (f *filesystem) callWatch(c *call, req mountcall.WatchRequest) (reply mountcall.WatchReply, err error) {
+	if f.cfg.Watch == nil {
+		return reply, errs.New(errs.NotSupported, "this mount has no change feed")
+	}
+	// Such a caller passes every check, also on a mount that hides history.
+	privileged := c.creds.override && !c.creds.nested
+	if !privileged {
+		if err := c.admit(); err != nil {
+			return reply, err
+		}
+	}
+	if req.Dir == 0 {
+		return f.beginWatch(c, req)
+	}
+	page, err := f.cfg.Watch(c.ctx, req)
+	reply.Through = page.Through
+	for _, e := range page.Events {
+		visible := func(name mountcall.WatchName) bool {
+			if privileged || err != nil {
+				return privileged
+			}
+			var ok bool
+			ok, err = f.mayWatch(c, name.Dirs, e.At)
+			return ok
+		}
+		if !e.Restrict(visible) {
+			continue
+		}
+		if e.What != mountcall.WatchRename {
+			e.Names = e.Names[:1]
+		}
+		reply.Events = append(reply.Events, e)
+	}
+	return reply, err
+}
+
+// beginWatch finds the directory and the starting point.
+func (f *filesystem) beginWatch(c *call, req mountcall.WatchRequest) (reply mountcall.WatchReply, _ error) {
+	names, err := splitPath(req.Path)
+	if err != nil {
+		return reply, err
+	}
+	now, err := f.reads.latest(c.ctx, ids.Namespace)
+	if err != nil {
+		return reply, err
+	}
+	found, err := f.walkLive(c, now, names)
+	if err != nil {
+		return reply, err
+	}
+	dir := found[len(found)-1].ino
+	switch inode, err := namespace.Stat(now, dir); {
+	case err != nil || len(found) <= len(names):
+		return reply, hint.Add(errs.New(errs.NotFound, "%s does not exist", req.Path), "watch its parent")
+	case !inode.IsDir():
+		return reply, hint.Add(errs.New(errs.NotDirectory, "%s is not a directory", req.Path),
+			"name the directory that it is in")
+	case !c.creds.may(namespace.PermissionOf(now, dir, &inode), namespace.MayRead|namespace.MayExecute):
+		return reply, hint.Add(errDenied(req.Path), "watching a directory needs the rights to read and search it")
+	}
+	reply, err = f.cfg.Watch(c.ctx, req)
+	reply.Dir = dir
+	return reply, err
+}
+
+// mayWatch reports whether the caller may list and search a chain of directories at a timestamp. If
+// thinning has left that unknown, it fails unless they are closed now, so that no event is skipped
+// silently.
+func (f *filesystem) mayWatch(c *call, dirs []ids.Ino, at hlc.Timestamp) (bool, error) {
+	check := func(at hlc.Timestamp) error {
+		for _, dir := range dirs {
+			if err := cmp.Or(c.auth.search(dir, at), c.auth.list(dir, at)); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	err := check(at)
+	if kindOf(err) == errs.Stale {
+		if now, failed := f.present(c); failed == nil && check(now) != nil {
+			return false, nil
+		}
+	}
+	if kindOf(err) == errs.AccessDenied {
+		return false, nil
+	}
+	return err == nil, err
+}

@@ -1,0 +1,35 @@
+package client
+
+import (
+	"context"
+
+	"dfs/internal/clientlink"
+	"dfs/internal/errs"
+	"dfs/internal/mountcall"
+)
+
+// maxWatchRequests leaves room for other requests among those that a node serves at once.
+const maxWatchRequests = 8
+
+// watch implements fusefs.Config.Watch by asking the home.
+func (p *process) watch(ctx context.Context, req mountcall.WatchRequest) (none mountcall.WatchReply, _ error) {
+	select {
+	case p.watching <- struct{}{}:
+	case <-ctx.Done():
+		return none, errs.Interrupted
+	}
+	defer func() { <-p.watching }()
+	p.mu.Lock()
+	s := p.session
+	p.mu.Unlock()
+	if s == nil {
+		return none, errs.New(errs.Unavailable, "the client is not connected")
+	}
+	home, err := s.currentHome()
+	if err != nil {
+		return none, errs.Wrap(errs.Unavailable, err, "the client has no home node")
+	}
+	// The node serves the request to its end even if the caller has gone, so it still counts.
+	reply, err := s.request(s.ctx, home, clientlink.Request{Action: clientlink.Watch, Watch: req})
+	return reply.Watch, err
+}

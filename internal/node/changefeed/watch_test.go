@@ -1,0 +1,80 @@
+package changefeed
+
+import (
+	"slices"
+	"testing"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/mountcall"
+	"dfs/internal/objects"
+	"dfs/namespace"
+)
+
+func (w *world) create(parent ids.Ino, name string, t namespace.Type) ids.Ino {
+	op := namespace.Create{Parent: parent, Name: name, Mode: t.Mode()}
+	created, _ := namespace.DecodeCreateResult(w.do(ids.Namespace, op.Encode()).Body)
+	return created.Ino
+}
+
+func (w *world) rename(from ids.Ino, name string, to ids.Ino) {
+	w.do(ids.Namespace, namespace.Rename{OldParent: from, OldName: name, NewParent: to, NewName: name}.Encode())
+}
+
+// watch returns the events below dir after a timestamp, and the next cursor.
+func (w *world) watch(dir, root ids.Ino, after hlc.Timestamp) (all []string, _ hlc.Timestamp) {
+	w.Helper()
+	for now := w.resolve(mountcall.WatchRequest{}); after < now; {
+		page, err := w.feed.Watch(w.Context(), mountcall.WatchRequest{Dir: dir, After: after}, root)
+		if err != nil {
+			w.Fatal(err)
+		}
+		for _, e := range page.Events {
+			all = append(all, e.What+" "+string(e.Names[0].Path))
+		}
+		after = page.Through
+	}
+	return all, after
+}
+
+// CF3, CF4.
+func TestWatch(t *testing.T) {
+	w := newWorld(t)
+	jail, top := w.create(ids.RootIno, "jail", namespace.Directory), w.create(ids.RootIno, "top", namespace.Directory)
+	sub := w.create(ids.RootIno, "sub", namespace.Directory)
+	file := w.create(sub, "file", namespace.Regular)
+	truncate := func() { w.do(1, objects.Truncate{Ino: file, Size: 1}.Encode()) }
+	check := func(what string, got []string, want ...string) {
+		t.Helper()
+		if !slices.Equal(got, want) {
+			t.Errorf("%s: got %q, want %q", what, got, want)
+		}
+	}
+	begin := w.resolve(mountcall.WatchRequest{})
+	truncate()
+	w.rename(ids.RootIno, "sub", top)
+	truncate()
+	got, middle := w.watch(top, 0, begin)
+	check("a directory moves in", got, "create sub", "truncate sub/file")
+
+	w.rename(ids.RootIno, "top", jail)
+	w.create(sub, "inside", namespace.Regular)
+	truncate()
+	w.rename(jail, "top", ids.RootIno)
+	w.create(sub, "outside", namespace.Regular)
+	for _, what := range []string{"with the kept tree", "with a new tree"} {
+		got, _ = w.watch(top, 0, middle)
+		check(what, got, "create sub/inside", "truncate sub/file", "create sub/outside")
+	}
+	got, _ = w.watch(top, jail, begin)
+	check("confined", got, "create sub/inside", "truncate sub/file")
+
+	// Idle watches make room for a new one, which fails only if it is too large by itself.
+	w.feed.maxNames = 4
+	w.watch(top, 0, begin)
+	_, err := w.feed.Watch(t.Context(), mountcall.WatchRequest{Dir: ids.RootIno, After: middle}, 0)
+	if errs.KindOf(err) != errs.TooLarge || w.feed.watches.names != 0 {
+		t.Errorf("with too many names: error %v, and %d names are counted", err, w.feed.watches.names)
+	}
+}
