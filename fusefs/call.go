@@ -168,6 +168,12 @@ func (t *callTable) close(fh uint64) {
 	}
 }
 
+func (t *callTable) isPaused() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.paused
+}
+
 // setPaused cancels all calls and refuses new ones, or accepts them again.
 func (t *callTable) setPaused(paused bool) {
 	t.mu.Lock()

@@ -2,12 +2,14 @@ package fusefs
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"hash/fnv"
 	"os"
 	"path"
 	"slices"
 	"strings"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -25,7 +27,36 @@ func init() { handleCall(mountcall.Restore, (*filesystem).callRestore) }
 // restoreChangesPerReply bounds the size of a reply.
 const restoreChangesPerReply = 4096
 
+// restoreTable holds the targets of the restores in progress, so that a repetition waits until the
+// interrupted restore has stopped. The zero value is ready to use.
+type restoreTable struct{ running sync.Map } // from restoreTarget to a channel that is closed at the end
+
+type restoreTarget struct {
+	uid  uint32
+	dir  ids.Ino
+	path string
+}
+
+func (t *restoreTable) acquire(ctx context.Context, target restoreTarget) (release func(), err error) {
+	for done := make(chan struct{}); ; {
+		other, busy := t.running.LoadOrStore(target, done)
+		if !busy {
+			return func() { t.running.Delete(target); close(done) }, nil
+		}
+		select {
+		case <-other.(chan struct{}):
+		case <-ctx.Done():
+			return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "wait for an earlier restore")
+		}
+	}
+}
+
 func (f *filesystem) callRestore(c *call, req mountcall.RestoreRequest) (reply mountcall.RestoreReply, err error) {
+	release, err := f.restores.acquire(c.ctx, restoreTarget{c.creds.uid, c.dir, cmp.Or(req.To, req.Path)})
+	if err != nil {
+		return reply, err
+	}
+	defer release()
 	run, err := f.planRestore(c, req, &reply)
 	if err != nil {
 		return reply, err
@@ -55,7 +86,7 @@ func (f *filesystem) callRestore(c *call, req mountcall.RestoreRequest) (reply m
 			err = c.send(reply)
 		}
 		if err != nil {
-			run.abandon(f.ctx)
+			run.abandon()
 			return reply, err
 		}
 	}

@@ -35,6 +35,7 @@ type filesystem struct {
 	coalescer *writeCoalescer
 	history   *history
 	cloner    *cloner
+	restores  restoreTable
 	walks     pathWalks
 
 	// Coherence of the kernel's caches.

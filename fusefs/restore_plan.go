@@ -238,7 +238,9 @@ func (p *restorePlanner) planTree(top *restoreItem, from ids.Ino, oldName string
 func (p *restorePlanner) planEntries(dir *restoreItem) (err error) {
 	var old, cur map[string]*inodeState
 	if len(dir.only) == 0 {
-		old, err = p.loadDir(dir.old.ino, true)
+		if old, err = p.loadDir(dir.old.ino, true); err == nil && uint64(len(old)) != dir.old.Entries {
+			err = errNotRetained(p.at) // a name that is missing here would be removed
+		}
 	} else {
 		old = map[string]*inodeState{}
 		old[dir.only[0]], err = p.loadEntry(dir.old.ino, dir.only[0], true)
@@ -371,6 +373,10 @@ func (p *restorePlanner) mayKeep(it *restoreItem, names []*restoreItem) bool {
 		return false
 	case cur.ino == old.ino:
 		return true
+	}
+	if cur.contents.Size > 0 && p.f.cloner.groupOf(cur.ino) != p.f.cloner.groupOf(old.ino) &&
+		p.user.owns(cur) && p.user.mayRemove(it.parent.cur, cur) == nil {
+		return false // only a new inode can share the data
 	}
 	links := uint32(0)
 	for _, other := range names {

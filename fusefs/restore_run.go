@@ -5,6 +5,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"time"
 
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
@@ -19,6 +20,7 @@ const (
 	restoreChunk = 128 << 10 // bytes in one read or write of contents that cannot be shared
 	// maxCloneAttempts bounds how often a copy is sent because its check of retention came too early.
 	maxCloneAttempts = 3
+	restoreLinger    = 2 * time.Second // how long an interrupted restore waits for its operations
 )
 
 // A restoreRun carries out a plan, one batch at a time.
@@ -65,8 +67,10 @@ func (p *pipeline) submit(sub ids.Subgroup, op []byte, then func(Result, error) 
 func (p *pipeline) wait() error {
 	pending := p.pending
 	p.pending = nil
+	ctx, cancel := lingering(p.ctx, p.f.ctx)
+	defer cancel()
 	for _, o := range pending {
-		res, err := await(p.ctx, o.call)
+		res, err := o.call.Wait(ctx)
 		if kindOf(err) == errs.Interrupted {
 			p.f.tasks.start(func() {
 				if res, err := o.call.Wait(p.f.ctx); err == nil {
@@ -81,6 +85,14 @@ func (p *pipeline) wait() error {
 		p.err = cmp.Or(p.err, o.then(res, err))
 	}
 	return p.err
+}
+
+// lingering returns a context that ends restoreLinger after ctx does, or with mount. An interrupted
+// restore uses it to learn what it has created.
+func lingering(ctx, mount context.Context) (context.Context, context.CancelFunc) {
+	longer, cancel := context.WithCancel(mount)
+	stop := context.AfterFunc(ctx, func() { time.AfterFunc(restoreLinger, cancel) })
+	return longer, func() { stop(); cancel() }
 }
 
 // bypassedKernel updates the kernel's caches after an operation of this mount that no request of the
@@ -436,15 +448,23 @@ func (r *restoreRun) copyBytes(p *pipeline, c *contentCopy) error {
 	return nil
 }
 
+// checkStaging fails if a restore on another mount has taken over the temporary name.
+func (r *restoreRun) checkStaging(ctx context.Context) error {
+	names, err := r.f.reads.latest(ctx, ids.Namespace)
+	if err != nil {
+		return err
+	}
+	if ino, _, _ := namespace.Lookup(names, r.top.parent.ino, r.staging); ino != r.top.ino {
+		return pathError(r.top, errs.New(errs.Busy, "another restore has the same target"))
+	}
+	return nil
+}
+
 // finish gives a new tree its name, and makes the restore durable.
 func (r *restoreRun) finish(ctx context.Context, p *pipeline) error {
 	if top := r.top; top != nil {
-		names, err := r.f.reads.latest(ctx, ids.Namespace)
-		if err != nil {
+		if err := r.checkStaging(ctx); err != nil {
 			return err
-		}
-		if ino, _, _ := namespace.Lookup(names, top.parent.ino, r.staging); ino != top.ino {
-			return pathError(top, errs.New(errs.Busy, "another restore has the same target"))
 		}
 		r.f.closes.flush(ctx)
 		op := namespace.Rename{
@@ -459,29 +479,33 @@ func (r *restoreRun) finish(ctx context.Context, p *pipeline) error {
 	return r.f.ops.sync(ctx)
 }
 
-// abandon removes a new tree that has not got its name, as far as it can.
-func (r *restoreRun) abandon(ctx context.Context) {
+// abandon removes a new tree that has not got its name. It gives up if the mount pauses or an operation
+// is slow; the next restore to this target then removes the rest.
+func (r *restoreRun) abandon() {
 	if r.top == nil || r.top.ino == 0 {
-		return
-	}
-	names, err := r.f.reads.latest(ctx, ids.Namespace)
-	if err != nil {
 		return
 	}
 	var created []removal
 	for _, it := range slices.Backward(slices.Concat(r.items, r.links[:r.linked])) {
-		switch {
-		case it == r.top:
-			if ino, _, _ := namespace.Lookup(names, it.parent.ino, r.staging); ino == it.ino {
-				created = append(created, removal{parent: it.parent.ino, name: r.staging, typ: it.old.Type()})
-			}
-		case it.ino != 0 || it.linkTo != nil:
+		if it != r.top && (it.ino != 0 || it.linkTo != nil) {
 			created = append(created, removal{parent: it.parent.ino, name: it.name, typ: it.old.Type()})
 		}
 	}
-	p := &pipeline{f: r.f, ctx: ctx}
-	for batch := range slices.Chunk(created, restoreBatch) {
+	remove := func(batch []removal) bool {
+		ctx, cancel := context.WithTimeout(r.f.ctx, restoreLinger)
+		defer cancel()
+		p := &pipeline{f: r.f, ctx: ctx}
 		r.removeNames(p, batch)
-		_ = p.wait() // the next restore to this target removes the rest
+		return p.wait() == nil && !r.f.calls.isPaused()
+	}
+	for batch := range slices.Chunk(created, restoreBatch) {
+		if !remove(batch) {
+			return
+		}
+	}
+	ctx, cancel := context.WithTimeout(r.f.ctx, restoreLinger)
+	defer cancel()
+	if r.checkStaging(ctx) == nil {
+		remove([]removal{{parent: r.top.parent.ino, name: r.staging, typ: r.top.old.Type()}})
 	}
 }

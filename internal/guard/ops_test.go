@@ -10,6 +10,7 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/objects"
+	"dfs/internal/retention"
 	"dfs/internal/streams"
 	"dfs/namespace"
 	"dfs/shards/router"
@@ -138,6 +139,15 @@ func (w *world) dataCases() (all []opCase) {
 			add("clone from the outside", shardOf(src), objects.Clone{Src: src, Dst: dst, Len: 5}, 0, outside)
 		}
 	}
+	for p, want := range map[string]outcomes{"/home/sub/f": inside, "/secret/f": outside} {
+		src, dst := w.inos[p], w.inos["/home/f"]
+		for _, at := range []hlc.Timestamp{0, w.now} {
+			clone := objects.Clone{Src: src, Dst: dst, Len: 5, From: objects.Source{Shard: shardOf(src), At: at, Checked: at}}
+			add("clone with a source "+p, shardOf(dst), clone, 0, want)
+			clone.From.Shard = 3 - clone.From.Shard
+			add("clone from the wrong shard "+p, shardOf(dst), clone, 0, outcomes{invalid, readOnly, invalid})
+		}
+	}
 	add("write to a future inode", shardOf(1000), objects.Write{Ino: 1000}, 5, outcomes{stale, readOnly, stale})
 	for code := streams.Create; code <= streams.Delete; code++ {
 		op := &streams.Op{Code: code, Stream: streams.ID{Name: "a"}, Sender: 1, Counter: 1, Count: 1}
@@ -161,6 +171,19 @@ func TestOperations(t *testing.T) {
 				t.Errorf("%s (%x) under grant %d: %v, want %v", tc.name, tc.q.Op[:min(len(tc.q.Op), 20)], i, got, want)
 			}
 		}
+	}
+}
+
+// GD7: a client cannot claim that expired history is retained.
+func TestCloneFromExpiredHistory(t *testing.T) {
+	w := newWorld(t)
+	ino, expired := w.inos["/home/f"], w.now+1
+	w.do(0, namespace.SetPolicy{Policy: retention.Policy{All: 1}}, 0)
+	w.do(0, namespace.Thin{Now: hlc.Latest}, 0)
+	clone := objects.Clone{Src: ino, Dst: ino, Len: 5}
+	clone.From = objects.Source{Shard: shardOf(ino), At: expired, Checked: w.now}
+	if kind := w.submit(w.grant(0), router.Request{Sub: shardOf(ino), Op: clone.Encode()}); kind != stale {
+		t.Errorf("got %v", kind)
 	}
 }
 

@@ -107,7 +107,13 @@ func (w *world) apply(sub ids.Subgroup, op []byte, size int) (errs.Kind, []byte)
 	w.now += hlc.Timestamp(time.Second)
 	tx := w.x.Begin()
 	data := statemachine.DataRef{LSN: uint64(w.now), Len: size}
-	kind, body := fsmachine.Machine{}.Apply(tx.Writer(sub, w.now), sub, w.now, op, data)
+	var kind errs.Kind
+	var body []byte
+	if source, ok := (fsmachine.Machine{}).Source(sub, op); ok { // as in a group without the namespace
+		kind, body = fsmachine.Machine{}.Share(tx.Writer(sub, w.now), w.now, op, source.In(tx), nil)
+	} else {
+		kind, body = fsmachine.Machine{}.Apply(tx.Writer(sub, w.now), sub, w.now, op, data)
+	}
 	if err := tx.Commit(); err != nil {
 		w.t.Fatal(err)
 	}

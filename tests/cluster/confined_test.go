@@ -49,6 +49,14 @@ test "$(ls -A)" = old
 ! mkdir @snapshots/late 2> /dev/null
 `
 
+// restoreWorkload follows confinedWorkload, and leaves the same state. $0 is dfs.
+const restoreWorkload = `
+"$0" restore gone --json | grep -q '"copied_bytes": 0'; test "$(cat gone/f)" = lost; rm -r gone
+undo=$("$0" restore --at early . | sed -n 's/^to undo: dfs //p'); diff -r . @t=early
+cp old copy; cp @t=early/gone/f lost; test "$(cat copy lost)" = "$(printf 'first\nlost')"
+"$0" $undo; test "$(ls -A)" = old
+`
+
 // GD6: in a cluster whose data groups lack the namespace, confined and read-only mounts work, and
 // keep their open files when a gateway dies. GD4: they lose those that leave their directory.
 func TestConfinedClients(t *testing.T) {
@@ -59,6 +67,8 @@ func TestConfinedClients(t *testing.T) {
 	home, data := c.mountLimited("--path", "/home")
 	viewer, _ := c.mountLimited("--path", "/home", "--read-only")
 	run(t, home, "sh", "-ec", confinedWorkload)
+	run(t, home, "sh", "-ec", restoreWorkload, binary)
+	run(t, viewer, "sh", "-ec", `! "$0" restore --at early old 2> /dev/null; "$0" restore -n --at early old`, binary)
 	run(t, viewer, "sh", "-ec", `test "$(cat old)" = second; flock old true; ! touch old 2> /dev/null`)
 
 	open := func(name string, flags int) *os.File {

@@ -29,7 +29,7 @@ func one(name, by, file, old, new string) mutant {
 // table holds all mutants.
 var table = slices.Concat(
 	arbitration, authorization, engine, membership, sweeping, slowMembers, ringSizes, budgets, clientMounts, nonMembers,
-	mounts, routing, rebalancing, programs, hubs, extents,
+	mounts, routing, rebalancing, programs, hubs, extents, sharing,
 )
 
 // engine holds the mutants that belong to none of the more specific lists.

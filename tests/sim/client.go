@@ -168,6 +168,7 @@ func (c *client) finished(id opID, sub ids.Subgroup, op []byte, call *shards.Cal
 	m.w.count.calls++
 	m.w.note(m.id, "over", id.counter, uint64(r.Timestamp))
 	m.w.order.result(m, id, r.Kind, r.Body, r.Timestamp, r.Version)
+	m.w.workload.moments = append(m.w.workload.moments, r.Timestamp)
 	if sub != ids.Namespace || r.Kind != errs.OK {
 		return
 	}

@@ -18,10 +18,11 @@ type workload struct {
 	inos    ids.Ino // highest inode number seen
 	dirs    []ids.Ino
 	files   []ids.Ino
-	sizes   []int // choices for the maximum write size in bytes
-	thins   bool  // retention discards history
-	forgets bool  // history is discarded as early as possible
-	trims   bool  // single inodes are thinned too
+	moments []hlc.Timestamp // of the completed calls
+	sizes   []int           // choices for the maximum write size in bytes
+	thins   bool            // retention discards history
+	forgets bool            // history is discarded as early as possible
+	trims   bool            // single inodes are thinned too
 }
 
 func newWorkload(ringBytes int) *workload {
@@ -190,5 +191,13 @@ func (p *workload) dataOp(rng *rand.Rand, ino ids.Ino) objects.Op {
 	case 14:
 		return objects.Allocate{Ino: ino, Off: off, Len: length}
 	}
-	return objects.Clone{Src: ino, SrcOff: off / 2, Dst: ino, DstOff: 30000 + off, Len: length}
+	clone := objects.Clone{Src: ino, SrcOff: off / 2, Dst: ino, DstOff: 30000 + off, Len: length}
+	if off%3 > 0 && len(p.files) > 0 { // from any shard, and half of these from history
+		clone.Src = p.files[int(length)%min(len(p.files), 6)]
+		clone.From.Shard = shards.ShardOf(clone.Src, dataShards)
+		if off%3 > 1 {
+			clone.From.At = p.moments[max(0, len(p.moments)-1-int(length%8*length%64))]
+		}
+	}
+	return clone
 }

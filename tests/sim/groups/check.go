@@ -128,21 +128,30 @@ func (o *operation) outcome() (outcome *effect) {
 	return outcome
 }
 
+// buildModel applies the surviving effects by time, because a copy may read another subgroup.
 func (k *checker) buildModel() {
-	tx := k.model.Begin()
+	var all []*effect
 	for _, chain := range k.chains {
-		for _, e := range chain[1:] {
-			w := tx.Writer(e.op.sub, e.at)
-			k.checkDefragment(w, e)
-			data := statemachine.DataRef{LSN: uint64(e.op.id), Len: len(e.op.data)}
-			if kind, _ := (fsmachine.Machine{}).Apply(w, e.op.sub, e.at, e.op.op, data); kind != errs.OK {
-				fail("GS5: %v fails in the model: %v", e, kind)
-			}
-			w.Put(headKey, tag(e.id))
-		}
+		all = append(all, chain[1:]...)
 	}
-	if err := tx.Commit(); err != nil {
-		fail("the model fails: %v", err)
+	slices.SortStableFunc(all, func(a, b *effect) int { return cmp.Compare(a.at, b.at) })
+	for _, e := range all {
+		tx, machine, kind := k.model.Begin(), fsmachine.Machine{}, errs.OK
+		w := tx.Writer(e.op.sub, e.at)
+		k.checkDefragment(w, e)
+		if source, ok := machine.Source(e.op.sub, e.op.op); ok {
+			kind, _ = machine.Share(w, e.at, e.op.op, source.In(tx), nil)
+		} else {
+			data := statemachine.DataRef{LSN: uint64(e.op.id), Len: len(e.op.data)}
+			kind, _ = machine.Apply(w, e.op.sub, e.at, e.op.op, data)
+		}
+		if kind != errs.OK {
+			fail("GS5: %v fails in the model: %v", e, kind)
+		}
+		w.Put(headKey, tag(e.id))
+		if err := tx.Commit(); err != nil {
+			fail("the model fails: %v", err)
+		}
 	}
 }
 
@@ -182,7 +191,7 @@ func (k *checker) checkOrder(m *mount) {
 			continue
 		}
 		for _, earlier := range m.operations[:i] {
-			if cause := earlier.outcome(); earlier.background != o.background {
+			if cause := earlier.outcome(); earlier.background != o.background || cause == nil && earlier.refusable() {
 				continue
 			} else if cause == nil {
 				fail("GS2: %v has survived, but not operation %d before it", e, earlier.id)
@@ -227,7 +236,7 @@ func (s *scenario) checkCauses(e *effect) {
 func (k *checker) checkSyncs(m *mount) {
 	for _, call := range m.syncs {
 		for _, o := range m.operations {
-			if !o.background && o.submitted < call.began && o.outcome() == nil {
+			if !o.background && o.submitted < call.began && o.outcome() == nil && !o.refusable() {
 				fail("GS6: operation %d was lost although %s has synced", o.id, name(m.id))
 			}
 		}

@@ -51,6 +51,13 @@ type operation struct {
 	result              *effect   // as reported to the application, or nil
 }
 
+// refusable reports whether a group may refuse the operation without an effect, because it does not
+// own the source of a copy.
+func (o *operation) refusable() bool {
+	source, ok := fsmachine.Machine{}.Source(o.sub, o.op)
+	return ok && source.Sub != o.sub
+}
+
 // An effect is one execution of an operation. Those of a subgroup form a tree, which branches only
 // where a group has lost operations. A failed operation is a leaf.
 type effect struct {
@@ -108,8 +115,26 @@ func (r recorder) Apply(
 		}
 		return kind, body
 	}
-	prev, o := r.s.head(w, sub), r.s.operation(op)
-	kind, body := r.Machine.Apply(w, sub, at, o.op, data)
+	return r.record(w, at, op, func(op []byte) (errs.Kind, []byte) { return r.Machine.Apply(w, sub, at, op, data) })
+}
+
+// Source implements statemachine.Sharer.
+func (r recorder) Source(sub ids.Subgroup, op []byte) (statemachine.Source, bool) {
+	return r.Machine.Source(sub, op[:max(0, len(op)-tagLen)])
+}
+
+// Share implements statemachine.Sharer.
+func (r recorder) Share(w index.Writer, at hlc.Timestamp, op []byte, source, root index.Reader) (errs.Kind, []byte) {
+	return r.record(w, at, op, func(op []byte) (errs.Kind, []byte) { return r.Machine.Share(w, at, op, source, root) })
+}
+
+// record applies a tagged operation, and tags its result.
+func (r recorder) record(
+	w index.Writer, at hlc.Timestamp, op []byte, apply func([]byte) (errs.Kind, []byte),
+) (errs.Kind, []byte) {
+	o := r.s.operation(op)
+	prev := r.s.head(w, o.sub)
+	kind, body := apply(o.op)
 	e := r.execute(prev, o, at, kind)
 	if kind == errs.OK {
 		w.Put(headKey, tag(e.id))

@@ -43,7 +43,8 @@ type worker struct {
 	rng   *rand.Rand
 	sub   ids.Subgroup // the subgroup in use
 	buf   []byte
-	old   *read // an earlier read, and its reader
+	past  hlc.Timestamp // of the last completed operation
+	old   *read         // an earlier read, and its reader
 	state index.Reader
 }
 
@@ -151,7 +152,7 @@ func (w *worker) write() {
 	background := w.rng.IntN(8) == 0
 	for range pick(w.rng, 1, 1, 1, 2, 2, 4) {
 		sub := w.nextSubgroup()
-		op, data := randomOperation(w.rng, sub)
+		op, data := randomOperation(w.rng, sub, w.past)
 		calls = append(calls, w.submit(sub, op, data, background))
 		if w.rng.IntN(4) == 0 {
 			w.sleep(w.c.delay(w.c.link))
@@ -181,6 +182,9 @@ func (w *worker) submit(sub ids.Subgroup, op, data []byte, background bool) pend
 func (w *worker) finish(c pendingCall) {
 	result, err := c.call.Wait(context.Background())
 	w.check(err, "an operation")
+	if w.past = result.Timestamp; result.Kind == errs.CrossDevice && c.refusable() {
+		return
+	}
 	if len(result.Body) < tagLen {
 		fail("GS1: operation %d has the result %v, which is not from the state machine", c.id, result.Kind)
 	}

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 
 	"dfs/internal/codec"
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
 	"dfs/internal/objects"
@@ -36,8 +37,9 @@ func fileIn(rng *rand.Rand, sub ids.Subgroup) ids.Ino {
 	}
 }
 
-// randomOperation returns an operation on a subgroup, and its data.
-func randomOperation(rng *rand.Rand, sub ids.Subgroup) (op, data []byte) {
+// randomOperation returns an operation on a subgroup, and its data. past is 0 or the timestamp
+// of an operation that has completed.
+func randomOperation(rng *rand.Rand, sub ids.Subgroup, past hlc.Timestamp) (op, data []byte) {
 	if sub == ids.Namespace {
 		return namespaceOperation(rng).Encode(), nil
 	}
@@ -48,7 +50,15 @@ func randomOperation(rng *rand.Rand, sub ids.Subgroup) (op, data []byte) {
 	case 1:
 		return objects.PunchHole{Ino: ino, Off: off, Len: length}.Encode(), nil
 	case 2:
-		return objects.Clone{Src: ino, SrcOff: off / 4, Dst: ino, DstOff: fileBytes / 2, Len: length}.Encode(), nil
+		clone := objects.Clone{Src: ino, SrcOff: off / 4, Dst: ino, DstOff: fileBytes / 2, Len: length}
+		if length%4 > 0 { // from any shard, which may be in another group. All history is retained.
+			clone.Src = ids.RootIno + ids.Ino(length/4%(2*dataShards))
+			clone.From = objects.Source{Shard: ids.ShardOf(clone.Src, dataShards), Checked: hlc.Latest}
+			if length%4 == 1 {
+				clone.From.At = past
+			}
+		}
+		return clone.Encode(), nil
 	case 3, 4:
 		return objects.Append{Ino: ino}.Encode(), randomData(rng)
 	}

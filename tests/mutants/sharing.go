@@ -1,0 +1,19 @@
+package mutants
+
+// sharing holds the bugs of copies that share data, and of restores.
+var sharing = []mutant{
+	one("a copy from history misses the changes of its batch", simulation, "shards/apply.go",
+		"source.At != 0 && tx.Touches(source.Sub)", "source.At != 0 && false"),
+	one("a copy reads history that has expired", "./shards/group TestSharing", "internal/fsmachine/share.go",
+		"then != 0 && names != nil &&", "false &&"),
+	one("a copy relies on an old check of retention", "./shards/group TestSharing", "shards/group/share.go",
+		"at-hlc.Timestamp(statemachine.ShareWindow), ", ""),
+	one("a copy reads a shard that has left", "./shards/group TestSharing", "shards/group/share.go",
+		"source.Sub).state != Owned", "source.Sub).state == Incoming"),
+	one("a client vouches for expired history", "./internal/guard TestCloneFromExpiredHistory",
+		"internal/guard/data_ops.go", "if from.Checked != 0 {", "if false {"),
+	one("a restore gives a user the privileges of another", "./fusefs TestRestoreAsUser", "fusefs/restore_access.go",
+		"!it.old.IsDir() && !untouched &&", "untouched &&"),
+	one("a restore leaves old pages in the kernel's cache", "./fusefs TestRestore$", "fusefs/restore_run.go",
+		"f.onRemoteDataOp(sub, f.store.Self(), at, op)", "_ = at"),
+}
