@@ -88,7 +88,7 @@ cluster: build ## mounted clusters, with killed, paused and partitioned nodes
 
 faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 checked for linearizability, groups
 	@scripts/prepare fuse net servers
-	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run 'Streams|KillCycles|Linearizable|CausalOrder|Groups|Rebalancing|Takeover|SlowLink|^TestService' \
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run 'History|Streams|KillCycles|Linearizable|CausalOrder|Groups|Rebalancing|Takeover|SlowLink|^TestService' \
 		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -rebalance=7 -takeovers=4
 	@scripts/prepare mariadb
 	$(seeded) $(gotest) -tags mariadb -run MariaDB ./internal/service/interpose
