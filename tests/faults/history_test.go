@@ -15,7 +15,7 @@ import (
 	"testing"
 
 	"dfs/internal/devcluster"
-	"dfs/internal/history"
+	commands "dfs/internal/history"
 	"dfs/internal/hlc"
 	"dfs/internal/mountcall"
 	"dfs/tests/testenv"
@@ -103,7 +103,7 @@ func wantSameTree(t *testing.T, want, got string) {
 // diff reports.
 func wantDiff(t *testing.T, target mountcall.Target, at map[string]hlc.Timestamp, from, to string) {
 	t.Helper()
-	diff, err := history.Diff(context.Background(), target, at[from], at[to])
+	diff, err := commands.Diff(context.Background(), target, at[from], at[to])
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -207,7 +207,7 @@ func TestHistoryDiffAndRestore(t *testing.T) {
 		when, many := mountcall.FormatTime(at[past]), fmt.Sprint("many", round)
 
 		killed := false
-		_, err := history.Restore(context.Background(), target(n, "many"), history.RestoreOptions{
+		_, err := commands.Restore(context.Background(), target(n, "many"), commands.RestoreOptions{
 			At: at[past], To: many, Progress: func(done, _ int) {
 				if done > 1 && !killed {
 					killed = true
