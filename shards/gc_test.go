@@ -11,6 +11,7 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/index"
 	"dfs/namespace"
+	"dfs/shards/statemachine"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 	"dfs/views"
@@ -48,7 +49,7 @@ func newCompactingGC(t *testing.T, log Log, segments ...uint64) (*GC, *Node) {
 	}
 	return &GC{
 		collector: n.collector, pace: func(int) error { return nil },
-		marking: true, next: ids.Subgroup(n.cfg.Shards) + 1, segments: segments,
+		marking: true, marked: true, next: ids.Subgroup(n.cfg.Shards) + 1, segments: segments,
 	}, n
 }
 
@@ -129,6 +130,41 @@ func TestGCDeletesCopyRows(t *testing.T) {
 		if at, ok := n.missing.copies.find(c.of); ok != (c.of == 128 || c.of >= 1024) || ok && at != c.at {
 			t.Errorf("copy of the record at %d: found = %v, at %d", c.of, ok, at)
 		}
+	}
+}
+
+// handingOver is a machine whose shard 2 passes its data to shard 1 and leaves, just after shard 1 was
+// marked.
+type handingOver struct {
+	fsmachine.Machine
+	clearings uint64
+}
+
+func (m *handingOver) Vacant(*index.Index, ids.Subgroup) bool { return false }
+
+func (m *handingOver) Clearings() uint64 { return m.clearings }
+
+func (m *handingOver) References(_ *index.Index, sub ids.Subgroup, fn func(statemachine.DataRef) error) error {
+	if sub == 1 && m.clearings > 0 {
+		return fn(statemachine.DataRef{LSN: 128, Len: 1})
+	}
+	m.clearings = 1
+	return nil
+}
+
+// G11: marking finds data that changes shards behind its back.
+func TestGCMarksDataOfDepartedShard(t *testing.T) {
+	gc, n := newCompactingGC(t, &compactionLog{})
+	gc.cfg.Machine, gc.cfg.Shards = &handingOver{}, 2
+	gc.marked, gc.live = false, newLiveData(4096)
+	for gc.beginPass(); !gc.marked; {
+		n.runEvents()
+		if _, err := gc.Next(context.Background()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if !gc.live.hasRecord(128) {
+		t.Error("the shared record is not marked")
 	}
 }
 

@@ -10,6 +10,8 @@ var sharing = []mutant{
 		"at-hlc.Timestamp(statemachine.ShareWindow), ", ""),
 	one("a copy reads a shard that has left", "./shards/group TestSharing", "shards/group/share.go",
 		"source.Sub).state != Owned", "source.Sub).state == Incoming"),
+	one("marking misses the data of a shard that leaves", "./shards TestGCMarksDataOfDepartedShard", "shards/gc.go",
+		"!ok || v.Clearings() == g.clearings", "!ok || v.Clearings() >= g.clearings"),
 	one("a client vouches for expired history", "./internal/guard TestCloneFromExpiredHistory",
 		"internal/guard/data_ops.go", "if from.Checked != 0 {", "if false {"),
 	one("a restore gives a user the privileges of another", "./fusefs TestRestoreAsUser", "fusefs/restore_access.go",
