@@ -124,7 +124,8 @@ func TestRestore(t *testing.T) {
 				t.Errorf("%d records of data were added", got-stored)
 			}
 
-			m.sh(t, `cd d; echo ONE >f; ln f ../outside; rm sub/link; ln -f g empty; echo more >>suid; rm -r sub/deep
+			m.sh(t, `cd d; echo ONE >f; touch -d 2020-01-01 f; ln f ../outside; rm sub/link
+				ln -f g empty; echo more >>suid; rm -r sub/deep
 				echo file >sub/deep; rm symlink fifo; mkdir -p fifo/new; ln -s g symlink; echo filled >sparse
 				setfattr -n user.c -v 3 g; setfattr -x system.posix_acl_access g; chown 7:7 shared
 				setfattr -x system.posix_acl_default sub`)
@@ -132,12 +133,14 @@ func TestRestore(t *testing.T) {
 			open, err := os.Open(m.dir + "/d/f")
 			must(t, err)
 			defer open.Close()
+			got := make([]byte, 3)
+			_, err = open.ReadAt(got, 0)
+			must(t, err)
 			if dry := m.restore(t, restoreRequest{Path: "d", At: at, DryRun: true}); len(dry.Changes) == 0 || dry.Before != 0 {
 				t.Errorf("dry run: %+v", dry)
 			}
 			m.wantTree(t, "after a dry run", "d", changed)
 			done := m.restore(t, restoreRequest{Path: "d", At: at})
-			got := make([]byte, 3)
 			if _, err := open.ReadAt(got, 0); err != nil || string(got) != "one" {
 				t.Errorf("an open descriptor reads %q, %v", got, err)
 			}
