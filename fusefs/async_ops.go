@@ -110,6 +110,7 @@ func (f *filesystem) beginSetAttr(request []byte, reply replyFunc) bool {
 	if times != nil {
 		sub, op = f.store.DataShard(n.ino), times
 	}
+	op = withAuthor(sub, op, f.authorOf(&in.InHeader))
 	var out fuse.AttrOut
 	if f.pipelineSetAttr(n, &in, sub, op, &out.Attr) {
 		reply(fuse.OK, bytesOf(&out)...)
@@ -146,7 +147,8 @@ func (f *filesystem) beginMkdir(request []byte, reply replyFunc) bool {
 	if f.fillCreate(&in.InHeader, &op) != nil {
 		return false
 	}
-	return f.beginChange(ids.Namespace, op.Encode(), func(res Result, err error) bool {
+	encoded := namespace.WithAuthor(op.Encode(), f.authorOf(&in.InHeader))
+	return f.beginChange(ids.Namespace, encoded, func(res Result, err error) bool {
 		var out fuse.EntryOut
 		if err == nil {
 			err = f.createdEntry(res, dentry{in.NodeId, op.Name}, &out)
@@ -180,7 +182,8 @@ func (f *filesystem) beginCreate(request []byte, reply replyFunc) bool {
 		return replied
 	}
 	createDone := f.reaper.trackCreate()
-	begun := f.beginChange(ids.Namespace, op.Encode(), func(res Result, err error) bool {
+	encoded := namespace.WithAuthor(op.Encode(), f.authorOf(&in.InHeader))
+	begun := f.beginChange(ids.Namespace, encoded, func(res Result, err error) bool {
 		var out fuse.CreateOut
 		if errs.KindOf(err) == errs.Exists && in.Flags&syscall.O_EXCL == 0 { // another node won the race
 			signal := make(chan struct{})
@@ -225,7 +228,8 @@ func (f *filesystem) beginRename(request []byte, reply replyFunc) bool {
 	}
 	op := namespace.Rename{OldParent: from.ino, OldName: oldEntry.name, NewParent: to.ino, NewName: newEntry.name,
 		Flags: namespace.RenameTrackAll, UID: in.Uid, GID: in.Gid}
-	return f.beginChange(ids.Namespace, op.Encode(), func(res Result, err error) bool {
+	encoded := namespace.WithAuthor(op.Encode(), f.authorOf(&in.InHeader))
+	return f.beginChange(ids.Namespace, encoded, func(res Result, err error) bool {
 		replied := reply(f.toStatus("rename", f.finishRename(res, err, oldEntry, newEntry, 0)))
 		if !replied && err == nil {
 			_ = f.finishRename(res, nil, newEntry, oldEntry, 0) // the kernel keeps the old name
@@ -246,7 +250,8 @@ func (f *filesystem) beginRemoval(what string, request []byte, reply replyFunc, 
 		f.attrLeases.dentries.leased(entryKey{parent.ino, names[0]}) {
 		return false
 	}
-	return f.beginChange(ids.Namespace, op(parent.ino, names[0]), func(_ Result, err error) bool {
+	encoded := namespace.WithAuthor(op(parent.ino, names[0]), f.authorOf(&in))
+	return f.beginChange(ids.Namespace, encoded, func(_ Result, err error) bool {
 		return reply(f.toStatus(what, f.nameError(names[0], err)))
 	})
 }

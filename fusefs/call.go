@@ -213,7 +213,8 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 	}
 	s.frames = make(chan []byte)
 	c := &call{
-		ctx: &caller{mount: s.ctx, signal: s.ctx.Done()}, dir: h.n.ino, creds: readCredentials(in.Pid), owner: owner,
+		ctx: &caller{mount: s.ctx, signal: s.ctx.Done(), author: ids.Author{Node: f.store.Self(), UID: owner.Uid}},
+		dir: h.n.ino, creds: readCredentials(in.Pid), owner: owner,
 		readOnly: request.Name == mountcall.Restore.Name && ioctlIsReadOnly(in.Pid), frames: s.frames,
 	}
 	if c.creds.identified && procFile(in.Pid, "uid_map") == ownUIDMap() {

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/errs"
+	"dfs/internal/ids"
 )
 
 // caller is the context of one request. It is canceled by the first signal to the calling thread,
@@ -29,6 +30,7 @@ type caller struct {
 	signal  <-chan struct{} // closed on the first signal; the kernel reports no later ones
 	thread  uint32
 	unique  uint64                      // the kernel's request ID
+	author  ids.Author                  // see identify
 	killCtx atomic.Pointer[killContext] // set after the first signal
 }
 
@@ -39,7 +41,8 @@ type killContext struct {
 }
 
 func (f *filesystem) caller(signal <-chan struct{}, h *fuse.InHeader) *caller {
-	return &caller{mount: f.ctx, signal: signal, thread: h.Pid, unique: h.Unique}
+	author := ids.Author{Node: f.store.Self(), UID: h.Uid}
+	return &caller{mount: f.ctx, signal: signal, thread: h.Pid, unique: h.Unique, author: author}
 }
 
 // end releases the context's resources.

@@ -410,6 +410,10 @@ func (s *fakeStore) History(sub ids.Subgroup, key []byte,
 	s.index.History(sub, key, fn)
 }
 
+func (s *fakeStore) ChangedKeys(sub ids.Subgroup, from, to []byte, after, until hlc.Timestamp, fn func([]byte) bool) {
+	s.index.ChangedKeys(sub, from, to, after, until, fn)
+}
+
 func (s *fakeStore) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte) bool) {
 	s.mu.Lock()
 	keys := slices.Sorted(maps.Keys(s.known))

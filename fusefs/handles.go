@@ -7,14 +7,16 @@ import (
 	"sync/atomic"
 
 	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/internal/objects"
 )
 
 // handle is one open file or directory.
 type handle struct {
-	n     *node
-	flags uint32     // open(2) flags
-	dir   *dirStream // nil for files
+	n      *node
+	flags  uint32     // open(2) flags
+	dir    *dirStream // nil for files
+	author ids.Author // of the writes; set if the handle is writable
 
 	direct     bool // I/O bypasses the page cache
 	internal   bool // opened by writeback; its FSYNC persists nothing
@@ -100,6 +102,7 @@ func (h *handle) tagForRun(op []byte) []byte {
 // tagForRunLocked also starts a new run if another run of the file has ended, whose result must
 // remain a version (U8).
 func (h *handle) tagForRunLocked(op []byte) []byte {
+	op = objects.WithAuthor(op, h.author)
 	if h.run != runNone && h.runEpoch != h.n.file().endedRuns.Load() {
 		h.resetRunLocked()
 	}

@@ -93,8 +93,16 @@ func (v *authorizer) check(key searchKey, u inodeUse) error {
 		return err
 	}
 	then, err := v.history.reads.asOf(v.ctx, ids.Namespace, key.at)
+	if err != nil {
+		return err
+	}
+	return v.checkIn(then, key, u)
+}
+
+// checkIn is check for a caller that has been admitted and has read then, the namespace at key.at.
+func (v *authorizer) checkIn(then index.Reader, key searchKey, u inodeUse) (err error) {
 	var s searchRules
-	if err == nil && key.dir != 0 {
+	if key.dir != 0 {
 		s, err = v.history.rules.search(then, key, 0)
 	}
 	if err == nil && u.want != 0 {

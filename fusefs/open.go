@@ -103,6 +103,7 @@ func (f *filesystem) openCreated(in *fuse.CreateIn, out *fuse.CreateOut) fuse.St
 	f.attrLeases.revokeOnOpen(n.ino)
 	out.OpenFlags = f.openFlags(in.Flags, n)
 	h := &handle{n: n, flags: in.Flags, direct: out.OpenFlags&fuse.FOPEN_DIRECT_IO != 0}
+	h.author = f.authorOf(&in.InHeader)
 	f.writeback.opened(h)
 	out.Fh = f.handles.add(h)
 	if !f.store.Local() {
@@ -197,6 +198,9 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 		return err
 	}
 	h := &handle{n: n, flags: in.Flags}
+	if isWritable(in.Flags) {
+		h.author = f.authorOf(&in.InHeader)
+	}
 	if isWritable(in.Flags) && !f.store.Local() {
 		f.precheckRules(h, changes, &inode)
 	}

@@ -106,6 +106,10 @@ type Archive interface {
 	// HistoryKeys calls fn with each key in [from, to) that was overwritten or deleted, in order,
 	// until fn returns false.
 	HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []byte) bool)
+	// ChangedKeys calls fn with each key in [from, to) that was set or deleted in (after, until], in
+	// order, until fn returns false. Call ReadAt for until first. On the mount of a subdirectory, the
+	// keys must belong to one inode, which was below the root at until.
+	ChangedKeys(sub ids.Subgroup, from, to []byte, after, until hlc.Timestamp, fn func(key []byte) bool)
 	// Retained returns the timestamps that retention preserves. A read at a timestamp that has been
 	// discarded may return anything. Like Applied, it may lag behind other nodes.
 	Retained() retention.Retained

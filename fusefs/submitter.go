@@ -25,6 +25,7 @@ func (s *submitter) submit(ctx context.Context, sub ids.Subgroup, op []byte, dat
 			return nil, err
 		}
 	}
+	op = withCaller(ctx, sub, op)
 	err = waitKillable(ctx, func(ctx context.Context) error {
 		call, err = s.store.Submit(ctx, sub, op, data...)
 		return err

@@ -312,7 +312,8 @@ func (f *filesystem) restore(c *upgradeState) error {
 func (f *filesystem) restoreHandle(n *node, saved *savedHandle) *handle {
 	n.opens++
 	h := &handle{
-		n: n, flags: saved.flags, direct: saved.direct, appendOnly: saved.appendOnly, maps: saved.maps,
+		author: ids.Author{Node: f.store.Self(), UID: ids.UnknownUID},
+		n:      n, flags: saved.flags, direct: saved.direct, appendOnly: saved.appendOnly, maps: saved.maps,
 		failed: saved.failed, errorsSeen: saved.synced, lockOwners: saved.locked,
 	}
 	if saved.dir == nil && n.live() {

@@ -144,15 +144,17 @@ func (b *writeBatch) addPart(p objects.Part) bool {
 	return true
 }
 
-func (b *writeBatch) encode() []byte {
+func (b *writeBatch) encode() []byte { return objects.WithAuthor(b.op().Encode(), b.h.author) }
+
+func (b *writeBatch) op() objects.Op {
 	ino := b.h.n.ino
 	switch {
 	case b.atEnd:
-		return objects.Append{Ino: ino, Quota: b.quota}.Encode()
+		return objects.Append{Ino: ino, Quota: b.quota}
 	case len(b.parts) == 1:
-		return objects.Write{Ino: ino, Off: b.parts[0].Off, Quota: b.quota}.Encode()
+		return objects.Write{Ino: ino, Off: b.parts[0].Off, Quota: b.quota}
 	}
-	return objects.WriteMany{Ino: ino, Parts: b.parts, Quota: b.quota}.Encode()
+	return objects.WriteMany{Ino: ino, Parts: b.parts, Quota: b.quota}
 }
 
 // flush submits the batch, if any. It fails only if ctx ends.

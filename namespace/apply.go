@@ -25,10 +25,11 @@ func Apply(w index.Writer, now hlc.Timestamp, op []byte) (errs.Kind, []byte) {
 
 // run executes an encoded operation and buffers its writes.
 func (c *change) run(op []byte) (errs.Kind, []byte) {
-	o, err := Decode(op)
+	o, author, err := decode(op)
 	if err != nil {
 		return errs.Invalid, nil
 	}
+	c.author = author
 	kind, result := o.apply(c)
 	if kind == errs.OK {
 		kind = c.meter(op)

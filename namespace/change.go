@@ -13,9 +13,10 @@ import (
 // A change is the transaction of one operation. It buffers writes, which reach the index only if
 // the operation succeeds (T5).
 type change struct {
-	r     index.Reader
-	now   int64
-	track bool // record Orphan.Dir
+	r      index.Reader
+	now    int64
+	author ids.Author
+	track  bool // record Orphan.Dir
 
 	inodes   []*loadedInode
 	accounts []*account
@@ -84,9 +85,10 @@ func (c *change) mustInode(ino ids.Ino) *loadedInode {
 	return n
 }
 
-// touch marks the inode dirty and sets its ctime to the operation's timestamp.
+// touch marks the inode dirty and sets its ctime and author to those of the operation.
 func (c *change) touch(n *loadedInode) *loadedInode {
 	n.Ctime, n.dirty = c.now, true
+	n.Author = c.author
 	return n
 }
 
@@ -127,6 +129,7 @@ func (c *change) add(inode Inode) *loadedInode {
 	count := c.counters()
 	n := &loadedInode{Inode: inode, ino: count.next, dirty: true}
 	n.Atime, n.Mtime, n.Ctime, n.Btime = c.now, c.now, c.now, c.now
+	n.Author = c.author
 	count.next++
 	count.inodes++
 	c.inodes = append(c.inodes, n)

@@ -12,12 +12,21 @@ type decoder struct{ codec.Decoder }
 // Decode parses an encoded operation. It fails with errs.Invalid. It accepts overlong names, so
 // that Apply can reject them with a more specific error.
 func Decode(b []byte) (Op, error) {
+	op, _, err := decode(b)
+	return op, err
+}
+
+func decode(b []byte) (_ Op, author ids.Author, _ error) {
 	d := decoder{codec.NewDecoder(b)}
 	op := d.op()
-	if op == nil || !d.Done() {
-		return nil, errs.New(errs.Invalid, "malformed namespace operation of %d bytes", len(b))
+	if d.atAuthor() && TakesAuthor(b) {
+		d.Byte()
+		author = d.author()
 	}
-	return op, nil
+	if op == nil || !d.Done() {
+		return nil, ids.Author{}, errs.New(errs.Invalid, "malformed namespace operation of %d bytes", len(b))
+	}
+	return op, author, nil
 }
 
 // op decodes an operation. It relies on the calls in a composite literal running left to right.
@@ -78,7 +87,7 @@ func (d *decoder) op() Op {
 }
 
 func (d *decoder) track() bool {
-	present := d.Len() > 0
+	present := d.Len() > 0 && !d.atAuthor()
 	d.Require(!present || d.Byte() == trackMark)
 	return present
 }

@@ -12,10 +12,11 @@
 //	'd' parent name  directory entry: inode number, type
 //	'e' inode        keep rule: duration, user ID, timestamp
 //	'h' inode        horizon: last inode covered, Before, Stable
-//	'i' inode        inode: format (1); flags (1 linkable, 2 has quota, 4 moved, FileFlags);
-//	                 quota, if any; mode, uid, gid, nlink, total length of xattr names; btime;
-//	                 atime, mtime and ctime relative to btime; then parent and entry count
-//	                 (directory), rdev (device) or target (symlink); parent, if moved
+//	'i' inode        inode: format (1); flags (1 linkable, 2 has quota, 4 moved, 8 has author,
+//	                 FileFlags); quota, if any; mode, uid, gid, nlink, length of xattr names;
+//	                 btime; atime, mtime and ctime relative to btime; then parent and entry count
+//	                 (directory), rdev (device) or target (symlink); parent, if moved;
+//	                 node and user ID of the author, if any
 //	'k'              retention: Policy.All, list of tiers (period, duration), From,
 //	                 list of delta-encoded retention points
 //	'n'              highest node ID allocated
@@ -35,7 +36,7 @@
 //
 // Flags, formats and types are single bytes, times are signed varints, and other numbers are
 // unsigned varints. Strings and lists are length-prefixed. An operation is an opcode byte followed
-// by its struct fields in declaration order.
+// by its struct fields in declaration order, and optionally by its author; see WithAuthor.
 //
 // # Validation
 //

@@ -63,8 +63,9 @@ type Inode struct {
 	// Parent is a directory's parent; the root is its own. For other types it is 0 unless set by
 	// RenameTrack.
 	Parent  ids.Ino
-	Entries uint64 // number of entries in a Directory
-	Target  string // target of a Symlink
+	Entries uint64     // number of entries in a Directory
+	Target  string     // target of a Symlink
+	Author  ids.Author // of the operation that last set Ctime
 }
 
 // Type returns the file type.
@@ -80,15 +81,19 @@ const (
 	flagLinkable = 1
 	flagQuota    = 2 // a quota follows
 	flagMoved    = 4 // not a directory, and the record ends with Parent
+	flagAuthor   = 8 // the author follows everything else
 )
 
 // Encode returns the inode's record. See the package comment for the layout.
 func (n *Inode) Encode() []byte {
-	b := make([]byte, 0, 48+len(n.Target))
+	b := make([]byte, 0, 56+len(n.Target))
 	b = append(b, inodeFormat)
 	flags := byte(n.Flags)
 	if n.Linkable {
 		flags |= flagLinkable
+	}
+	if n.Author.Node != 0 {
+		flags |= flagAuthor
 	}
 	moved := !n.IsDir() && n.Parent != 0
 	if moved {
@@ -118,6 +123,9 @@ func (n *Inode) Encode() []byte {
 	if moved {
 		b = binary.AppendUvarint(b, uint64(n.Parent))
 	}
+	if n.Author.Node != 0 {
+		b = n.Author.Append(b)
+	}
 	return b
 }
 
@@ -143,7 +151,7 @@ func (d *decoder) inode() Inode {
 		n.Quota = ids.Quota(d.Uvarint())
 		d.Require(n.Quota != 0)
 	}
-	d.Require(flags&^(flagLinkable|flagQuota|flagMoved|byte(KnownFlags)) == 0)
+	d.Require(flags&^(flagLinkable|flagQuota|flagMoved|flagAuthor|byte(KnownFlags)) == 0)
 	n.Mode, n.UID, n.GID, n.Nlink, n.XattrBytes = d.Uint32(), d.Uint32(), d.Uint32(), d.Uint32(), d.Uint32()
 	n.Btime = d.Varint()
 	n.Atime, n.Mtime, n.Ctime = n.Btime+d.Varint(), n.Btime+d.Varint(), n.Btime+d.Varint()
@@ -160,6 +168,9 @@ func (d *decoder) inode() Inode {
 	if flags&flagMoved != 0 {
 		n.Parent = d.ino()
 		d.Require(n.Parent != 0 && !n.IsDir())
+	}
+	if flags&flagAuthor != 0 {
+		n.Author = d.author()
 	}
 	d.Require(n.Mode&^(ModeType|ModePerm) == 0)
 	return n

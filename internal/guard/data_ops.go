@@ -111,7 +111,7 @@ func (c *check) write(q router.Request, op objects.Op) ([]byte, error) {
 	if err := c.checkQuota(q, op, &inode); err != nil {
 		return nil, err
 	}
-	encoded := charged.Encode()
+	encoded := objects.WithAuthor(charged.Encode(), objects.AuthorOf(q.Op))
 	if objects.Begins(q.Op) {
 		objects.Begin(encoded)
 	}

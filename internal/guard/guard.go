@@ -9,6 +9,8 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/objects"
+	"dfs/namespace"
 	"dfs/shards/router"
 )
 
@@ -146,12 +148,25 @@ func (c *check) decide(q router.Request) (permit router.Permit, err error) {
 		err = c.query(q)
 	case q.Access != router.AccessSubmit:
 		permit.Filter, err = c.read(q)
+	case !c.mayAuthor(q):
+		err = errForbidden
 	case q.Sub == ids.Namespace:
 		permit.Op, err = c.namespaceOp(q.Op)
+		permit.Op = namespace.WithAuthor(permit.Op, namespace.AuthorOf(q.Op))
 	default:
 		permit.Op, err = c.dataOp(q)
 	}
 	return permit, err
+}
+
+// mayAuthor reports whether an operation names no other author than the client (GD1).
+func (c *check) mayAuthor(q router.Request) bool {
+	authorOf := objects.AuthorOf
+	if q.Sub == ids.Namespace {
+		authorOf = namespace.AuthorOf
+	}
+	node := authorOf(q.Op).Node
+	return node == 0 || node == c.cfg.Client
 }
 
 // cacheEntries bounds each cache of a connection.

@@ -7,12 +7,13 @@ import (
 	"dfs/internal/mountcall"
 )
 
-// Diff compares a directory or file at two retained moments, in either order, without reading file
-// contents. It fails with errs.NotFound if the path existed at neither.
+// Diff compares a directory or file at two retained moments, in either order, from their
+// metadata. It fails with errs.NotFound if the path existed at neither.
 func Diff(ctx context.Context, t mountcall.Target, from, to hlc.Timestamp) (mountcall.DiffReply, error) {
 	var all mountcall.DiffReply
 	add := func(part mountcall.DiffReply) error {
 		all.Changes, all.Skipped = append(all.Changes, part.Changes...), append(all.Skipped, part.Skipped...)
+		all.Expired = append(all.Expired, part.Expired...)
 		return nil
 	}
 	last, err := mountcall.Diff.Stream(ctx, t.Mount, mountcall.DiffRequest{Path: t.Path, From: from, To: to}, add)

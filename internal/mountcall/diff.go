@@ -16,6 +16,9 @@ type DiffReply struct {
 	Changes []Change // in the order of their paths
 	// Skipped lists the directories that were not compared, because they are closed to the caller.
 	Skipped []string
+	// Expired lists the paths that were not compared, because a history budget or the retention of
+	// their directory has discarded one of the moments.
+	Expired []string
 }
 
 // Change is a difference between two moments. Everything below an added or removed directory is
@@ -23,7 +26,7 @@ type DiffReply struct {
 type Change struct {
 	Action   Action
 	Old, New *State // Old is nil for Added, and New for Removed
-	// Fields names what differs: "contents", "type", "mode", "owner", "mtime", "xattrs", "flags",
-	// "links" or "inode", which means that another file has the name.
+	// Fields names what differs: "contents", "type", "mode", "owner", "mtime", "xattrs", "flags"
+	// or "links". The mtime and the link count of a directory are not compared.
 	Fields []string `cbor:",omitempty"`
 }

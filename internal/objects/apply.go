@@ -13,12 +13,12 @@ import (
 // from log positions, Apply is deterministic (O1). On any kind other than errs.OK, the state is
 // unchanged (O5) and the result is nil.
 func Apply(w index.Writer, now hlc.Timestamp, op []byte, data DataRef) (errs.Kind, []byte) {
-	o, err := Decode(op)
+	o, author, err := decode(op)
 	if err != nil {
 		return errs.Invalid, nil
 	}
 	c := newChange(w, now, data)
-	c.begins = Begins(op)
+	c.begins, c.author = Begins(op), author
 	return o.apply(c)
 }
 

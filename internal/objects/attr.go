@@ -30,7 +30,8 @@ type Attr struct {
 	Quota               ids.Quota // quota that Bytes is charged to
 	First               bool      // this version starts a write session; see Begin
 	Atime, Mtime, Ctime int64
-	Written             int64 // last change of the contents; equals Mtime unless that was set later
+	Written             int64      // last change of the contents; equals Mtime unless that was set later
+	Author              ids.Author // of the operation that last set Ctime
 }
 
 // TimeMask records which times of an Attr have been set. The others come from the inode.
@@ -64,6 +65,7 @@ const (
 	firstBit   = 0x80 // Attr.First; these bits share a byte with the TimeMask
 	quotaBit   = 0x40 // the record includes Quota
 	writtenBit = 0x20 // the record ends with Written
+	authorBit  = 0x10 // the author follows everything else
 )
 
 // Encode returns the attribute record. See the package comment for the layout.
@@ -78,6 +80,9 @@ func (a *Attr) Encode() []byte {
 	if a.Written != a.Mtime {
 		set |= writtenBit
 	}
+	if a.Author.Node != 0 {
+		set |= authorBit
+	}
 	b := append(make([]byte, 0, 48), attrFormat, set)
 	for _, v := range [...]uint64{uint64(a.Size), uint64(a.Bytes), a.Extents, uint64(a.Epoch)} {
 		b = binary.AppendUvarint(b, v)
@@ -91,6 +96,9 @@ func (a *Attr) Encode() []byte {
 	if a.Written != a.Mtime {
 		b = binary.AppendVarint(b, a.Written-a.Ctime)
 	}
+	if a.Author.Node != 0 {
+		b = a.Author.Append(b)
+	}
 	return b
 }
 
@@ -99,8 +107,8 @@ func DecodeAttr(b []byte) (Attr, error) {
 	d := decoder{Decoder: codec.NewDecoder(b)}
 	format, set := d.Byte(), d.Byte()
 	a := Attr{
-		Set: TimeMask(set &^ (firstBit | quotaBit | writtenBit)), First: set&firstBit != 0, Size: d.size(),
-		Bytes: d.size(), Extents: d.Uvarint(), Epoch: Epoch(d.Uint32()),
+		Set: TimeMask(set &^ (firstBit | quotaBit | writtenBit | authorBit)), First: set&firstBit != 0,
+		Size: d.size(), Bytes: d.size(), Extents: d.Uvarint(), Epoch: Epoch(d.Uint32()),
 	}
 	a.Ctime = d.Varint()
 	a.Mtime, a.Atime = a.Ctime+d.Varint(), a.Ctime+d.Varint()
@@ -110,6 +118,9 @@ func DecodeAttr(b []byte) (Attr, error) {
 	if set&writtenBit != 0 {
 		a.Written = a.Ctime + d.Varint()
 		d.Require(a.Written != a.Mtime)
+	}
+	if set&authorBit != 0 {
+		a.Author = d.author()
 	}
 	if !d.Done() || format != attrFormat || a.Set&^allSet != 0 {
 		return Attr{}, errs.New(errs.Corrupt, "malformed attributes %x", b)

@@ -18,7 +18,8 @@ type change struct {
 	now    int64
 	data   DataRef
 	source index.Reader // the state that Clone.From names; see ApplyFrom
-	begins bool         // the operation was marked by Begin
+	author ids.Author
+	begins bool // the operation was marked by Begin
 }
 
 // DataRef locates an operation's payload: Len bytes at offset Off in the data of the log record at
@@ -66,9 +67,9 @@ func (f *file) updateMtime() {
 	f.updateCtime()
 }
 
-// updateCtime sets ctime to the operation's timestamp.
+// updateCtime sets the ctime and the author to those of the operation.
 func (f *file) updateCtime() {
-	f.Ctime = f.c.now
+	f.Ctime, f.Author = f.c.now, f.c.author
 	f.Set |= CtimeSet
 }
 

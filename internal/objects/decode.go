@@ -19,17 +19,26 @@ func (d *decoder) Done() bool { return !d.quotaPending && d.Decoder.Done() }
 
 // Decode parses an encoded operation. It fails with errs.Invalid.
 func Decode(b []byte) (Op, error) {
+	op, _, err := decode(b)
+	return op, err
+}
+
+func decode(b []byte) (_ Op, author ids.Author, _ error) {
 	d := decoder{Decoder: codec.NewDecoder(b)}
 	op := d.op()
-	if op == nil || !d.Done() {
-		return nil, errs.New(errs.Invalid, "malformed objects operation of %d bytes", len(b))
+	if op != nil && code(b[0])&flagAuthor != 0 {
+		d.Require(TakesAuthor([]byte{b[0] &^ byte(flagAuthor)}))
+		author = d.author()
 	}
-	return op, nil
+	if op == nil || !d.Done() {
+		return nil, ids.Author{}, errs.New(errs.Invalid, "malformed objects operation of %d bytes", len(b))
+	}
+	return op, author, nil
 }
 
 // op decodes an operation. It relies on the calls in a composite literal running left to right.
 func (d *decoder) op() Op {
-	c := code(d.Byte()) &^ flagBegin
+	c := code(d.Byte()) &^ (flagBegin | flagAuthor)
 	d.quotaPending = c&flagQuota != 0
 	switch c &^ flagQuota {
 	case codeWrite:

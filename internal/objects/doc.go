@@ -25,7 +25,8 @@
 // The format and flags are single bytes, times are signed varints, and other numbers are unsigned
 // varints. An operation is an opcode byte followed by its struct fields in declaration order, with
 // length-prefixed lists. One bit of the opcode byte is set by Begin. Another indicates that a
-// Write, WriteMany, Append or Clone ends with a quota.
+// Write, WriteMany, Append or Clone ends with a quota. A third, and a bit in the flags of the
+// attributes, indicate that the node and user ID of the author follow; see WithAuthor.
 //
 // # Bounded work
 //

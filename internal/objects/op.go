@@ -41,8 +41,9 @@ const (
 	codeDefragment code = 15
 	codeCloneFrom  code = 16 // Clone with a Source
 
-	flagBegin code = 0x80 // set by Begin
-	flagQuota code = 0x40 // the operation ends with a quota
+	flagBegin  code = 0x80 // set by Begin
+	flagQuota  code = 0x40 // the operation ends with a quota
+	flagAuthor code = 0x20 // an author follows everything else
 )
 
 // Begin marks an encoded operation, in place, as the first of a write session: a series of changes

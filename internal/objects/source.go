@@ -30,7 +30,7 @@ func (d *decoder) cloneFrom() Clone {
 // DecodeCloneFrom returns an encoded operation if it is a Clone with a Source. It is cheap for all
 // others.
 func DecodeCloneFrom(encoded []byte) (op Clone, ok bool) {
-	if len(encoded) == 0 || code(encoded[0])&^(flagBegin|flagQuota) != codeCloneFrom {
+	if len(encoded) == 0 || code(encoded[0])&^(flagBegin|flagQuota|flagAuthor) != codeCloneFrom {
 		return Clone{}, false
 	}
 	decoded, _ := Decode(encoded)
@@ -46,6 +46,6 @@ func ApplyFrom(w index.Writer, now hlc.Timestamp, encoded []byte, source index.R
 		return errs.Invalid, nil
 	}
 	c := newChange(w, now, DataRef{})
-	c.begins, c.source = Begins(encoded), source
+	c.begins, c.author, c.source = Begins(encoded), AuthorOf(encoded), source
 	return op.apply(c)
 }

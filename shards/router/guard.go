@@ -86,7 +86,7 @@ type Prover interface {
 
 var accessOf = [numVerbs]Access{
 	verbSubmit: AccessSubmit, verbGet: AccessGet, verbScan: AccessScan, verbLast: AccessScan,
-	verbHistory: AccessHistory, verbHistoryKeys: AccessHistoryKeys, verbQuery: AccessQuery,
+	verbHistory: AccessHistory, verbHistoryKeys: AccessHistoryKeys, verbQuery: AccessQuery, verbChangedKeys: AccessScan,
 }
 
 func (q *request) public() Request {

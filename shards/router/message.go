@@ -42,6 +42,7 @@ const (
 	verbTimeOf           // the timestamp of version
 	verbCall             // the Handler named key, with data as the request
 	verbControl          // submit key, an operation of package group, and data; nodes only
+	verbChangedKeys      // up to limit keys in [key, end) that changed in (after, at]
 	numVerbs
 )
 
@@ -66,6 +67,7 @@ type request struct {
 
 	sub      ids.Subgroup
 	at       hlc.Timestamp
+	after    hlc.Timestamp // verbChangedKeys only
 	version  ids.Version
 	limit    int
 	key, end []byte         // a nil end means no bound
@@ -87,6 +89,9 @@ func (q *request) encode() []byte {
 	b = codec.AppendUvarints(b, uint64(q.group), q.session, q.id, uint64(q.clock),
 		uint64(q.sub), uint64(q.at), uint64(q.version), uint64(q.limit), uint64(q.envelope.Incarnation))
 	b = codec.AppendBytes(codec.AppendBytes(b, q.key), q.end)
+	if q.verb == verbChangedKeys {
+		b = codec.AppendUvarints(b, uint64(q.after))
+	}
 	if e := &q.envelope; q.verb == verbSubmit {
 		b = codec.AppendUvarints(append(b, e.Stream), uint64(e.Mount), e.Counter, e.Oldest, e.Epoch)
 		b = codec.AppendBytes(b, e.Op)
@@ -126,6 +131,9 @@ func decodeRequest(b []byte, maxSub int) (*request, error) {
 		at: d.time(), version: ids.Version(d.Uvarint()), limit: int(d.upTo(shards.MaxData)),
 		envelope: group.Envelope{Incarnation: d.Uint32()},
 		key:      d.optional(record.MaxOp), end: d.optional(record.MaxOp),
+	}
+	if q.verb == verbChangedKeys {
+		q.after = d.time()
 	}
 	if q.verb == verbSubmit {
 		q.envelope = group.Envelope{

@@ -258,6 +258,15 @@ func (r *Router) HistoryKeys(sub ids.Subgroup, from, to []byte, fn func(key []by
 	v.scan(v.request(verbHistoryKeys, from, to), func(row group.Row) bool { return fn(row.Key) })
 }
 
+// ChangedKeys calls fn for the keys in [from, to) that were set or deleted in (after, until], until
+// fn returns false. The router must already have seen the subgroup at until or later.
+func (r *Router) ChangedKeys(sub ids.Subgroup, from, to []byte, after, until hlc.Timestamp, fn func(key []byte) bool) {
+	v := r.newReader(sub, until, 0)
+	q := v.request(verbChangedKeys, from, to)
+	q.after = max(after, 0)
+	v.scan(q, func(row group.Row) bool { return fn(row.Key) })
+}
+
 // The pages of a scan grow, since many callers stop early.
 const firstLocalPageRows, firstPageRows, maxPageRows = 8, 128, 8192
 
@@ -346,6 +355,10 @@ func eachRow(replica *group.Replica, rows index.Reader, q *request, fn func(grou
 	case verbHistory:
 		replica.Index.History(q.sub, q.key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
 			return since > q.at || fn(group.Row{Key: q.key, Value: value, Since: since, Deleted: deleted})
+		})
+	case verbChangedKeys:
+		replica.Index.ChangedKeys(q.sub, q.key, q.end, q.after, q.at, func(key []byte) bool {
+			return fn(group.Row{Key: key})
 		})
 	case verbHistoryKeys:
 		replica.Index.HistoryKeys(q.sub, q.key, q.end, func(key []byte) bool { return fn(group.Row{Key: key}) })

@@ -1,0 +1,220 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+
+	"dfs/internal/history"
+	"dfs/internal/mountcall"
+
+	"github.com/spf13/cobra"
+)
+
+// logFlags are the flags of dfs log.
+type logFlags struct {
+	since, until           string
+	limit                  int
+	patch, deleted, asJSON bool
+}
+
+func newLog(e *env) *cobra.Command {
+	var flags logFlags
+	cmd := &cobra.Command{
+		Use:   "log PATH",
+		Short: "List the versions of a file, or the changes below a directory",
+		Long: `List the changes to a file, or to everything below a directory, newest first. PATH need not exist
+any more.
+
+Each line has the time, the event, the size, the node and user that made the change, and the path.
+Events are added, modified, changed (attributes only), renamed and removed. The time is exact, so
+@t=, dfs diff and dfs restore take it as it is printed. For a removal, --deleted prints the last
+moment at which the file existed.
+
+The log of a file follows its renames and those of the directories above it. Where a file replaced
+another, as editors do when they save, the log continues with the replaced one.
+
+Paths are relative to PATH if that is a directory, and otherwise to its parent. Those with
+unprintable bytes are quoted as in Go. Directories that you cannot read, then or now, are left out.`,
+		Example: `  dfs log /mnt/dfs/src/main.go
+  dfs log -p -n 3 /mnt/dfs/src/main.go          # the last three changes, line by line
+  dfs log --since -2h /mnt/dfs/src
+  dfs log --deleted /mnt/dfs/src
+  dfs log --json /mnt/dfs/src | jq -r '.events[] | select(.user == "ann").path'`,
+		Args: needArgs("a path"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := rejectEmptyFlags(cmd, "since", "until"); err != nil {
+				return err
+			}
+			if cmd.Flags().Changed("max-count") && flags.limit < 1 {
+				return usageError("dfs log -n 10 PATH", "-n must be at least 1")
+			}
+			return e.log(cmd.Context(), args[0], flags)
+		},
+	}
+	cmd.Flags().BoolVarP(&flags.patch, "patch", "p", false, "show the changed lines of text files")
+	cmd.Flags().BoolVar(&flags.deleted, "deleted", false, "list what was removed below a directory and is still missing")
+	cmd.Flags().IntVarP(&flags.limit, "max-count", "n", 0, "list only the newest `N` changes")
+	cmd.Flags().StringVar(&flags.since, "since", "", "list the changes at or after this `time` or snapshot")
+	cmd.Flags().StringVar(&flags.until, "until", "", "list the changes at or before this `time` or snapshot")
+	cmd.Flags().BoolVar(&flags.asJSON, "json", false, "print JSON")
+	completeTimes(cmd, "since", "until")
+	return cmd
+}
+
+func (e *env) log(ctx context.Context, path string, flags logFlags) error {
+	resolve, list := mountcall.Resolve, history.Log
+	if flags.deleted {
+		resolve, list = mountcall.ResolveDir, history.Deleted
+	}
+	target, err := e.findTarget(ctx, path, resolve)
+	if err != nil {
+		return err
+	}
+	o := history.LogOptions{Limit: flags.limit}
+	if flags.since != "" {
+		if o.Since, err = mountcall.ResolveBound(ctx, target.Mount, flags.since); err != nil {
+			return timeFlagError("since", err)
+		}
+	}
+	if until := cmp.Or(flags.until, target.Time); until != "" {
+		if o.Until, err = mountcall.ResolveBound(ctx, target.Mount, until); err != nil {
+			return timeFlagError("until", err)
+		}
+		if o.Until = max(o.Until, 1); o.Until < o.Since {
+			return usageError("swap them", "--since is later than --until")
+		}
+	}
+	events, err := list(ctx, target, o)
+	if err != nil {
+		return err
+	}
+	p := newHistoryPrinter(e, target, func(yield func(*mountcall.State) bool) {
+		for _, event := range events {
+			if !yield(cmp.Or(event.New, event.Old)) {
+				return
+			}
+		}
+	})
+	if flags.asJSON {
+		return e.printJSON(p.logJSON(ctx, events, flags.patch))
+	}
+	return p.printLog(ctx, events, flags)
+}
+
+// author returns the node and the user of an event, each "-" if it was not recorded.
+func (p *historyPrinter) author(a mountcall.Author) (node, user string) {
+	node, user = "-", "-"
+	if a.Node != 0 {
+		node = fmt.Sprintf("node %d", a.Node)
+	}
+	if a.Node.IsClient() {
+		node = fmt.Sprintf("client %d", a.Node.ClientNumber())
+	}
+	if a.UID != nil {
+		user = p.user(*a.UID)
+	}
+	return node, user
+}
+
+func (p *historyPrinter) printLog(ctx context.Context, events []mountcall.Event, flags logFlags) error {
+	nodeWidth, userWidth := 0, 0
+	for _, event := range events {
+		node, user := p.author(event.Author)
+		nodeWidth, userWidth = max(nodeWidth, len(node)), max(userWidth, len(user))
+	}
+	for _, event := range events {
+		time, size := event.Time, "-"
+		switch {
+		case flags.deleted:
+			time = event.Old.At
+		case event.New != nil:
+			time = event.New.At
+		}
+		if s := cmp.Or(event.New, event.Old); !isDirState(s) {
+			size = bytesText(s.Size)
+		}
+		node, user := p.author(event.Author)
+		p.env.print("%s  %-8s  %9s  %-*s  %-*s  %s%s\n", time, event.Action, size, nodeWidth, node, userWidth, user,
+			p.subject(event.Action, event.Old, event.New), p.attributeChanges(event))
+		if flags.patch {
+			if patch := p.eventPatch(event); patch != "" {
+				p.printPatch(patch + "\n")
+			}
+		}
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// attributeChanges describes a new mode or owner.
+func (p *historyPrinter) attributeChanges(event mountcall.Event) string {
+	a, b := p.stateJSON(event.Old), p.stateJSON(event.New)
+	var parts []string
+	if a != nil && b != nil && a.Mode != b.Mode {
+		parts = append(parts, fmt.Sprintf("mode %s to %s", a.Mode, b.Mode))
+	}
+	if a != nil && b != nil && (a.UID != b.UID || a.GID != b.GID) {
+		parts = append(parts, fmt.Sprintf("owner %s:%d to %s:%d", p.user(a.UID), a.GID, p.user(b.UID), b.GID))
+	}
+	if parts == nil {
+		return ""
+	}
+	return "  (" + strings.Join(parts, ", ") + ")"
+}
+
+func (p *historyPrinter) eventPatch(event mountcall.Event) string {
+	switch {
+	case event.Action == mountcall.Modified && event.Old == nil:
+		return "The previous version is not available\n"
+	case event.Action == mountcall.Changed || event.Action == mountcall.Renamed:
+		return ""
+	}
+	return p.patch(event.Old, event.New)
+}
+
+// logJSON is the output of dfs log --json.
+type logJSON struct {
+	Events []eventJSON `json:"events"`
+}
+
+type eventJSON struct {
+	Time   string           `json:"time"`
+	Action mountcall.Action `json:"action"`
+	pathJSON
+	Size   int64      `json:"size"`
+	Node   uint32     `json:"node,omitempty"`
+	Client uint32     `json:"client,omitempty"`
+	UID    *uint32    `json:"uid,omitempty"`
+	User   string     `json:"user,omitempty"`
+	Old    *stateJSON `json:"old,omitempty"`
+	New    *stateJSON `json:"new,omitempty"`
+	Patch  string     `json:"patch,omitempty"`
+}
+
+func (p *historyPrinter) logJSON(ctx context.Context, events []mountcall.Event, patch bool) logJSON {
+	out := logJSON{Events: []eventJSON{}}
+	for _, event := range events {
+		s := cmp.Or(event.New, event.Old)
+		j := eventJSON{
+			Time: event.Time.String(), Action: event.Action, pathJSON: p.pathJSON(s.Path), Size: s.Size,
+			UID: event.Author.UID, Old: p.stateJSON(event.Old), New: p.stateJSON(event.New),
+		}
+		if node := event.Author.Node; node.IsClient() {
+			j.Client = node.ClientNumber()
+		} else {
+			j.Node = uint32(node)
+		}
+		if j.UID != nil {
+			j.User = p.user(*j.UID)
+		}
+		if patch && ctx.Err() == nil {
+			j.Patch = p.eventPatch(event)
+		}
+		out.Events = append(out.Events, j)
+	}
+	return out
+}

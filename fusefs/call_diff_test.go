@@ -1,0 +1,281 @@
+package fusefs
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/mountcall"
+	"dfs/tests/testenv"
+)
+
+// comparedState returns, by path relative to root, everything about each file below dir that a diff
+// compares. It uses only system calls.
+func comparedState(t *testing.T, root, dir string) map[string]string {
+	t.Helper()
+	tree := map[string]string{}
+	must(t, filepath.WalkDir(filepath.Join(root, dir), func(full string, e fs.DirEntry, err error) error {
+		var st unix.Stat_t
+		if err = cmp.Or(err, unix.Lstat(full, &st)); err != nil {
+			return err
+		}
+		xattr := make([]byte, 8)
+		_, _ = unix.Lgetxattr(full, "user.a", xattr)
+		text := fmt.Sprintf("%o %d:%d %q", st.Mode, st.Uid, st.Gid, xattr)
+		if !e.IsDir() {
+			contents, _ := os.Readlink(full)
+			if e.Type().IsRegular() {
+				contents = read(t, full)
+			}
+			text += fmt.Sprintf(" %d %d %q", st.Nlink, st.Mtim.Nano(), contents)
+		}
+		tree[strings.TrimPrefix(full, root+"/")] = text
+		return nil
+	}))
+	return tree
+}
+
+// changeRandomly makes one change below root, which may fail.
+func changeRandomly(rng *rand.Rand, root string) {
+	pick := func() string {
+		p := root + "/" + []string{"top", "top", "top", "top", "out"}[rng.IntN(5)]
+		for {
+			p += "/" + string(rune('a'+rng.IntN(3)))
+			if info, err := os.Lstat(p); err != nil || !info.IsDir() || rng.IntN(4) == 0 {
+				return p
+			}
+		}
+	}
+	a, b, text := pick(), pick(), []byte(strings.Repeat("xy"[rng.IntN(2):], 1+rng.IntN(2)))
+	switch rng.IntN(21) {
+	case 0, 1, 2, 3, 4:
+		_ = os.Mkdir(a, 0o755)
+	case 5, 6, 7:
+		_ = os.WriteFile(a, text, 0o644)
+	case 8, 9, 10:
+		_ = unix.Rename(a, b)
+	case 11:
+		_ = unix.Renameat2(unix.AT_FDCWD, a, unix.AT_FDCWD, b, unix.RENAME_EXCHANGE)
+	case 12:
+		_ = os.Link(a, b)
+	case 13:
+		_ = os.Symlink("/missing/"+string(text), a)
+	case 14:
+		_ = os.Remove(a)
+	case 15:
+		_ = os.RemoveAll(a)
+	case 16:
+		_ = os.Chmod(a, 0o700|fs.FileMode(rng.IntN(2)))
+	case 17:
+		_ = os.Lchown(a, rng.IntN(2), 0)
+	case 18:
+		_ = unix.Lsetxattr(a, "user.a", append(text, '.'), 0)
+	case 19:
+		_ = unix.Lutimes(a, make([]unix.Timeval, 2))
+	case 20:
+		_ = os.Truncate(a, int64(rng.IntN(3)))
+	}
+}
+
+// checkChanges fails unless the changes turn one tree into the other, and each changes something.
+func checkChanges(t *testing.T, before, after map[string]string, changes []mountcall.Change) {
+	t.Helper()
+	byOld, got := map[string]mountcall.Change{}, map[string]string{}
+	put := func(path, text string) {
+		if _, taken := got[path]; taken {
+			t.Errorf("two files end up at %s", path)
+		}
+		got[path] = text
+	}
+	for _, c := range changes {
+		if c.Old != nil {
+			byOld[c.Old.Path] = c
+		}
+		if c.New != nil && (c.Old == nil || len(c.Fields) > 0) {
+			put(c.New.Path, after[c.New.Path])
+		}
+		if c.Old == nil || c.New == nil {
+			continue
+		}
+		_, oldData, _ := strings.Cut(before[c.Old.Path][strings.LastIndex(before[c.Old.Path], " "):], " ")
+		rewritten := slices.Contains(c.Fields, "contents") == strings.HasSuffix(after[c.New.Path], " "+oldData)
+		if (before[c.Old.Path] != after[c.New.Path]) != (len(c.Fields) > 0) ||
+			rewritten && c.Old.Mode&c.New.Mode&unix.S_IFREG != 0 && !slices.Contains(c.Fields, "type") {
+			t.Errorf("%s %v: %s became %s", changeText(c), c.Fields, before[c.Old.Path], after[c.New.Path])
+		}
+	}
+	moved := map[string]string{".": "."}
+	for _, old := range slices.Sorted(maps.Keys(before)) {
+		c, listed := byOld[old]
+		switch {
+		case listed && c.New == nil:
+			continue
+		case c.Action == mountcall.Renamed:
+			moved[old] = c.New.Path
+		default:
+			moved[old] = path.Join(cmp.Or(moved[path.Dir(old)], "nowhere"), path.Base(old))
+		}
+		if listed && c.New.Path != moved[old] {
+			t.Errorf("%s is not a rename, but leads away from %s", changeText(c), moved[old])
+		}
+		if len(c.Fields) == 0 {
+			put(moved[old], before[old])
+		}
+	}
+	if !maps.Equal(got, after) {
+		t.Fatalf("before: %q\nafter: %q\nwith the changes: %q\n%s", before, after, got, changesText(changes))
+	}
+}
+
+func changeText(c mountcall.Change) string {
+	if c.Action == mountcall.Renamed {
+		return fmt.Sprintf("renamed %s %s", c.Old.Path, c.New.Path)
+	}
+	return fmt.Sprintf("%s %s", c.Action, cmp.Or(c.New, c.Old).Path)
+}
+
+func changesText(changes []mountcall.Change) string {
+	var lines []string
+	for _, c := range changes {
+		lines = append(lines, changeText(c))
+	}
+	return strings.Join(lines, "; ")
+}
+
+func (m *testMount) diff(t *testing.T, path string, from, to hlc.Timestamp) (mountcall.DiffReply, error) {
+	return mountcall.Diff.Do(t.Context(), mountcall.Mount{Dir: m.dir}, mountcall.DiffRequest{Path: path, From: from, To: to})
+}
+
+func TestDiffOfRandomHistories(t *testing.T) {
+	m, rng := mount(t), testenv.Rand(t)
+	m.sh(t, "mkdir top out")
+	var moments []hlc.Timestamp
+	var trees []map[string]string
+	for i := range 16 {
+		for range 1 + rng.IntN(40) {
+			changeRandomly(rng, m.dir)
+		}
+		moments, trees = append(moments, m.store.mark()), append(trees, comparedState(t, m.dir, "top"))
+		if i%2 == 0 {
+			m.sh(t, fmt.Sprint("mkdir @snapshots/s", i))
+			moments[i] = m.resolveTime(t, fmt.Sprint("s", i))
+		}
+	}
+	compareAll := func(step int) {
+		for i := 0; i < len(moments); i += step {
+			for j := 0; j < len(moments); j += step {
+				reply, err := m.diff(t, "top", moments[i], moments[j])
+				must(t, err)
+				checkChanges(t, trees[i], trees[j], reply.Changes)
+			}
+		}
+	}
+	compareAll(1)
+
+	// The tree is the same at any time as at the last of its moments.
+	req := mountcall.MomentsRequest{Path: "top", After: moments[0]}
+	reply, err := mountcall.Moments.Do(t.Context(), mountcall.Mount{Dir: m.dir}, req)
+	must(t, err)
+	for i, at := range moments {
+		last := moments[0]
+		if n, _ := slices.BinarySearch(reply.Moments, at+1); n > 0 {
+			last = reply.Moments[n-1]
+		}
+		missed, err := m.diff(t, "top", last, at)
+		must(t, err)
+		for _, c := range missed.Changes {
+			if !slices.Equal(c.Fields, []string{"links"}) {
+				t.Errorf("no moment before round %d has %s %v", i, changeText(c), c.Fields)
+			}
+		}
+	}
+
+	m.store.expireHistory()
+	m.store.gc()
+	compareAll(2)
+	if _, err := m.diff(t, "top", moments[1], moments[0]); !errors.Is(err, errs.BeforeBeginning) {
+		t.Errorf("diff from an expired moment: %v", err)
+	}
+}
+
+func (m *testMount) resolveTime(t *testing.T, text string) hlc.Timestamp {
+	t.Helper()
+	at, err := mountcall.ResolveTime(t.Context(), mountcall.Mount{Dir: m.dir}, text)
+	must(t, err)
+	return at
+}
+
+// onThreadOf runs fn on a thread that has a user ID and no capabilities, and ends that thread.
+func onThreadOf(t *testing.T, uid int, fn func()) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		runtime.LockOSThread()
+		_, _, errno := unix.RawSyscall(unix.SYS_SETRESUID, ^uintptr(0), uintptr(uid), ^uintptr(0))
+		if errno != 0 {
+			t.Error(errno)
+			return
+		}
+		defer unix.RawSyscall(unix.SYS_SETRESUID, ^uintptr(0), 0, ^uintptr(0))
+		fn()
+	}()
+	<-done
+}
+
+// U20: neither command shows a name from a directory that was closed then, or is now.
+func TestLogAndDiffPermissions(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "mkdir open later; mkdir -m 700 earlier closed; mkdir -m 711 blind; touch earlier/secret closed/secret")
+	from := m.store.mark()
+	m.sh(t, `touch open/a later/secret blind/secret; rm earlier/secret; mv closed/secret open/b
+		chmod 700 later; chmod 755 earlier`)
+	to := m.store.mark()
+	onThreadOf(t, 1002, func() {
+		reply, err := m.diff(t, ".", from, to)
+		const want = "changed earlier; changed later; added open/a; added open/b [blind closed earlier later] <nil>"
+		if got := fmt.Sprint(changesText(reply.Changes), " ", reply.Skipped, err); got != want {
+			t.Errorf("diff: got %s, want %s", got, want)
+		}
+		if _, err := m.diff(t, "later", from, to); !errors.Is(err, errs.AccessDenied) {
+			t.Errorf("diff of a closed directory: %v", err)
+		}
+		for _, req := range []mountcall.LogRequest{
+			{Path: "."}, {Path: ".", Deleted: true}, {Path: "open/b"}, {Path: "earlier/secret"}, {Path: "later/secret"},
+		} {
+			if got := m.logText(t, req); strings.Contains(got, "added "+req.Path) != (req.Path == "open/b") ||
+				strings.Contains(got, "secret") {
+				t.Errorf("log %+v: %s", req, got)
+			}
+		}
+		if got := m.logText(t, mountcall.LogRequest{Path: "blind/secret"}); got != "added blind/secret 0" {
+			t.Errorf("log of a file whose name the caller knows: %s", got)
+		}
+	})
+}
+
+func TestDiffSkipsThinnedFiles(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "echo 1 >busy; echo 1 >calm")
+	from := m.store.mark()
+	m.sh(t, "echo 2 >busy; echo 2 >calm")
+	to := m.store.mark()
+	m.store.trim("busy", to)
+	reply, err := m.diff(t, ".", from, to)
+	if got := fmt.Sprint(changesText(reply.Changes), reply.Expired, err); got != "modified calm[busy] <nil>" {
+		t.Error(got)
+	}
+}

@@ -1,0 +1,280 @@
+package fusefs
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/mountcall"
+	"dfs/namespace"
+)
+
+func init() {
+	handleCall(mountcall.Log, (*filesystem).callLog)
+	handleCall(mountcall.Moments, (*filesystem).callMoments)
+}
+
+// logQuery is the search for the changes at and below one path.
+type logQuery struct {
+	changeFinder
+	bindings []namedFile // of the path, newest first; never empty
+}
+
+// isTree reports whether the path is a directory, or was last.
+func (q *logQuery) isTree() bool { return q.bindings[0].typ == namespace.Directory }
+
+// newLogQuery resolves a path for the changes in (after, until]. An until of 0 is the present.
+func (f *filesystem) newLogQuery(c *call, path string, after, until hlc.Timestamp) (*logQuery, error) {
+	names, err := splitPath(path)
+	if err = cmp.Or(err, c.admit()); err != nil {
+		return nil, err
+	}
+	now, err := f.present(c)
+	if err != nil {
+		return nil, err
+	}
+	q := &logQuery{changeFinder: changeFinder{
+		f: f, c: c, paths: f.newPathFinder(c, path), retained: f.store.Retained(), after: max(after, 0),
+	}}
+	q.until, _ = q.retained.Resolve(min(cmp.Or(until, now), now))
+	if q.until < f.earliest() {
+		q.after, q.until = now, now
+	}
+	q.changed = f.newInodeFilter(q.after, q.until)
+	if err := q.resolve(names); err != nil {
+		return nil, err
+	}
+	if len(q.bindings) == 0 {
+		return nil, hint.Add(errs.New(errs.NotFound, "%s has no retained history", path),
+			"dfs log --deleted DIR lists what was removed below a directory")
+	}
+	return q, nil
+}
+
+// resolve sets q.bindings. Names that no longer exist are looked up in the history of the deepest
+// directory that does.
+func (q *logQuery) resolve(names []string) error {
+	now, err := q.c.auth.latest()
+	if err != nil {
+		return err
+	}
+	live, err := q.f.walkLive(q.c, now, names)
+	if err != nil {
+		return err
+	}
+	if live[len(live)-1].typ != namespace.Directory {
+		live = live[:len(live)-1]
+	}
+	dir := live[len(live)-1]
+	found, err := q.f.history.historyDirs(q.c.auth, q.retained, dir.ino)
+	if err != nil {
+		return err
+	}
+	if len(live) > len(names) {
+		if inode, _ := namespace.Stat(now, dir.ino); !q.c.creds.may(namespace.PermissionOf(now, dir.ino, &inode),
+			namespace.MayRead) {
+			return errDenied(cmp.Or(strings.Join(names, "/"), "."))
+		}
+	}
+	name := ""
+	for _, name = range names[len(live)-1:] {
+		dirs := slices.DeleteFunc(found, func(t nameBinding) bool { return t.typ != namespace.Directory })
+		search := q.c.auth.accessFinder(q.c.auth.search)
+		found = slices.DeleteFunc(q.f.history.bindingsIn(q.retained, dirs, name), func(t nameBinding) bool {
+			return findVisible(search, []nameBinding{t}) != nil
+		})
+	}
+	for _, t := range found {
+		if name == "" { // a directory is found by its inode, whatever its name was
+			t.dir = 0
+		}
+		q.bindings = append(q.bindings, namedFile{t, name})
+	}
+	return q.c.ctx.Err()
+}
+
+// find sets q.changes, newest first.
+func (q *logQuery) find(follow bool) error {
+	q.changes = nil
+	if follow && !q.isTree() {
+		if err := q.follow(q.bindings[0]); err != nil {
+			return err
+		}
+	} else {
+		for _, n := range q.bindings {
+			if err := q.addBinding(n, n.ino != q.c.dir, n.until != hlc.Latest, 0); err != nil {
+				return err
+			}
+		}
+		q.pairRenames()
+	}
+	slices.SortFunc(q.changes, func(a, b logChange) int {
+		return cmp.Or(cmp.Compare(b.time, a.time), cmp.Compare(b.new.at, a.new.at),
+			strings.Compare(a.old.name, b.old.name), strings.Compare(a.new.name, b.new.name))
+	})
+	return nil
+}
+
+func (f *filesystem) callLog(c *call, req mountcall.LogRequest) (reply mountcall.LogReply, err error) {
+	q, err := f.newLogQuery(c, req.Path, req.Since-1, req.Until)
+	if err != nil {
+		return reply, err
+	}
+	if req.Deleted && !q.isTree() && q.bindings[0].until == hlc.Latest {
+		return reply, hint.Add(errs.New(errs.NotDirectory, "%s is not a directory", req.Path),
+			"name the directory below which files were removed")
+	}
+	q.namesOnly = req.Deleted
+	if err := q.find(!req.Deleted); err != nil {
+		return reply, err
+	}
+	count, listed, next := 0, map[string]bool{}, q.until+1
+	for _, l := range q.changes {
+		if req.Deleted && l.new.at != 0 {
+			continue
+		}
+		event, err := q.describe(l, next)
+		if next = l.time; err != nil {
+			return reply, err
+		}
+		if event == nil || req.Deleted && (listed[event.Old.Path] || q.existsNow(l.old.pathEntry, event.Old.Path)) {
+			continue
+		}
+		if req.Deleted {
+			listed[event.Old.Path] = true
+		}
+		if len(reply.Events) == replyItems {
+			if err := c.send(reply); err != nil {
+				return reply, err
+			}
+			reply.Events = nil
+		}
+		reply.Events = append(reply.Events, *event)
+		if count++; count == req.Limit {
+			break
+		}
+	}
+	return reply, nil
+}
+
+// existsNow reports whether the name of a removed entry, or its path, is in use again.
+func (q *logQuery) existsNow(e pathEntry, path string) bool {
+	now := q.f.store.Applied(ids.Namespace)
+	if _, _, err := namespace.Lookup(now, e.dir, e.name); err == nil {
+		return true
+	}
+	names := strings.Split(path, "/")
+	live, _ := q.f.walkLive(q.c, now, names)
+	return len(live) > len(names)
+}
+
+// state reads an entry, and returns nil if there is none, or if it is closed or no longer retained.
+func (q *logQuery) state(e entryAt) (*fileAt, *mountcall.State, error) {
+	if e.at == 0 {
+		return nil, nil, nil
+	}
+	path, ok := q.paths.pathOf(e.pathEntry, e.at)
+	if !ok {
+		return nil, nil, q.c.ctx.Err()
+	}
+	then, err := q.f.reads.namespaceAt(q.c.ctx, e.at)
+	var file *fileAt
+	if err == nil {
+		file, err = q.f.readFileAt(q.c, then, e.ino, e.at)
+	}
+	switch k := kindOf(err); {
+	case k == errs.Stale || k == errs.BeforeBeginning || k == errs.OK && !q.f.store.Retained().Has(e.at):
+		return nil, nil, nil
+	case err != nil:
+		return nil, nil, err
+	}
+	return file, file.public(path), nil
+}
+
+// describe returns the event for a change, or nil if the caller may not see it or nothing differs.
+// next is the time of the following change.
+func (q *logQuery) describe(l logChange, next hlc.Timestamp) (*mountcall.Event, error) {
+	old, oldState, err := q.state(l.old)
+	if err != nil {
+		return nil, err
+	}
+	now, newState, err := q.state(l.new)
+	if now == nil && err == nil && l.new.at != 0 && !q.isTree() { // the directory may have been opened later
+		t := nameBinding{dir: l.new.dir, ino: l.new.ino, until: next}
+		if at, closed := q.c.auth.accessFinder(q.c.auth.search).first(t, l.new.at, next); closed == nil {
+			now, newState, err = q.state(entryAt{l.new.pathEntry, at})
+		}
+	}
+	e := &mountcall.Event{Time: l.time, Action: mountcall.Modified, Old: oldState, New: newState}
+	inPlace := l.old.dir == l.new.dir && l.old.name == l.new.name
+	switch {
+	case err != nil, old == nil && now == nil, now == nil && inPlace && l.new.at != 0:
+		return nil, err
+	case now == nil:
+		e.Action = mountcall.Removed
+	case old == nil && (!inPlace || l.old.at == 0):
+		e.Action = mountcall.Added
+	case old == nil || old.ino != now.ino:
+	case !inPlace || l.author.Node == 0 && oldState.Path != newState.Path && old.sameData(now):
+		e.Action = mountcall.Renamed
+	case !old.sameData(now):
+	case slices.ContainsFunc(old.differences(now), func(field string) bool { return field != "links" }):
+		e.Action = mountcall.Changed
+	default:
+		return nil, nil
+	}
+	author := cmp.Or(l.author, q.authorOfRename(l))
+	e.Author.Node = author.Node
+	if author.Node != 0 && author.UID != ids.UnknownUID {
+		e.Author.UID = &author.UID
+	}
+	return e, nil
+}
+
+// authorOfRename returns the author of a change of names. It is recorded in the inodes whose ctime
+// the change set: the file, or a directory above it.
+func (q *logQuery) authorOfRename(l logChange) ids.Author {
+	if l.author.Node != 0 {
+		return l.author
+	}
+	r, e := q.f.store.Before(ids.Namespace, l.time+1), cmp.Or(l.new, l.old)
+	inos := []ids.Ino{e.ino, e.dir}
+	for i := 0; i < len(inos) && i < maxHistoryDepth; i++ {
+		inode, err := namespace.Stat(r, inos[i])
+		if inode.Ctime == int64(l.time) {
+			return inode.Author
+		}
+		if i > 0 && err == nil && inos[i] != q.f.nodes.root && inos[i] != ids.RootIno {
+			inos = append(inos, inode.Parent)
+		}
+	}
+	return ids.Author{}
+}
+
+func (f *filesystem) callMoments(c *call, req mountcall.MomentsRequest) (reply mountcall.MomentsReply, err error) {
+	q, err := f.newLogQuery(c, req.Path, req.After, req.Until)
+	if err == nil {
+		err = q.find(false)
+	}
+	if err != nil {
+		return reply, err
+	}
+	shown := func(e entryAt) (ok bool) {
+		if e.at != 0 {
+			_, ok = q.paths.pathOf(e.pathEntry, e.at)
+		}
+		return ok
+	}
+	for _, l := range q.changes {
+		if at := l.visibleAt(q.retained); at <= q.until && (shown(l.new) || shown(l.old)) {
+			reply.Moments = append(reply.Moments, at)
+		}
+	}
+	slices.Sort(reply.Moments)
+	reply.Moments = slices.Compact(reply.Moments)
+	return reply, c.ctx.Err()
+}

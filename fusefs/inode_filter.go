@@ -1,0 +1,82 @@
+package fusefs
+
+import (
+	"context"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/namespace"
+)
+
+// inodeFilter tells which inodes have a new record, in the namespace or in their data shard, in
+// the interval (after, until]. The files of a tree have nearby numbers, and scanning a row costs a
+// small fraction of looking it up, so it scans whole blocks of inode numbers and keeps the result.
+type inodeFilter struct {
+	f            *filesystem
+	after, until hlc.Timestamp
+	scanned      map[inodeBlock]bool
+	changed      map[ids.Ino]bool
+}
+
+// inodeBlock is the range [first, end) of inode numbers in one subgroup.
+type inodeBlock struct {
+	sub        ids.Subgroup
+	first, end ids.Ino
+}
+
+// The number of inodes in a block. A data shard holds only a small share of them.
+const namespaceBlock, shardBlock = 1 << 12, 1 << 17
+
+func (f *filesystem) newInodeFilter(after, until hlc.Timestamp) *inodeFilter {
+	return &inodeFilter{f, after, until, map[inodeBlock]bool{}, map[ids.Ino]bool{}}
+}
+
+// load prepares has for entries that exist at until.
+func (s *inodeFilter) load(ctx *caller, entries []pathEntry) error {
+	var blocks []inodeBlock
+	add := func(sub ids.Subgroup, ino, size ids.Ino) {
+		if s.f.nodes.root != ids.RootIno { // the mount may read no inode outside of its root
+			size = 1
+		}
+		first := ino - ino%size
+		if b := (inodeBlock{sub, first, first + size}); !s.scanned[b] {
+			s.scanned[b], blocks = size > 1, append(blocks, b)
+		}
+	}
+	for _, e := range entries {
+		add(ids.Namespace, e.ino, namespaceBlock)
+		if e.typ == namespace.Regular {
+			add(s.f.store.DataShard(e.ino), e.ino, shardBlock)
+		}
+	}
+	found := make([][]ids.Ino, len(blocks))
+	err := inParallel(len(blocks), func(i int) (err error) {
+		found[i], err = s.scan(ctx.mount, blocks[i])
+		return err
+	})
+	for _, inos := range found {
+		for _, ino := range inos {
+			s.changed[ino] = true
+		}
+	}
+	return err
+}
+
+func (s *inodeFilter) scan(ctx context.Context, b inodeBlock) (inos []ids.Ino, _ error) {
+	if _, err := s.f.store.ReadAt(ctx, b.sub, s.until); err != nil {
+		return nil, err
+	}
+	keyOf, owner := objects.AttrKey, objects.Owner
+	if b.sub == ids.Namespace {
+		keyOf, owner = namespace.InodeKey, namespace.Owner
+	}
+	s.f.store.ChangedKeys(b.sub, keyOf(b.first), keyOf(b.end), s.after, s.until, func(key []byte) bool {
+		inos = append(inos, owner(key))
+		return true
+	})
+	return inos, ctx.Err()
+}
+
+// has reports whether a loaded inode has changed.
+func (s *inodeFilter) has(ino ids.Ino) bool { return s.changed[ino] }

@@ -1,0 +1,303 @@
+package fusefs
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/objects"
+	"dfs/internal/retention"
+	"dfs/namespace"
+)
+
+// logChange is a change that the index rows show, before its states and paths have been read.
+type logChange struct {
+	time     hlc.Timestamp
+	old, new entryAt    // zero if the file did not exist
+	author   ids.Author // zero if it must be looked up
+}
+
+// entryAt is an entry at a retained timestamp.
+type entryAt struct {
+	pathEntry
+	at hlc.Timestamp
+}
+
+// visibleAt returns the first retained timestamp that shows the change.
+func (l *logChange) visibleAt(retained retention.Retained) hlc.Timestamp {
+	return cmp.Or(l.new.at, retained.First(l.time))
+}
+
+// namedFile is a nameBinding with its name.
+type namedFile struct {
+	nameBinding
+	name string
+}
+
+func (n namedFile) entry() pathEntry { return pathEntry{n.dir, n.name, n.ino, n.typ} }
+
+// changeFinder collects the changes in the interval (after, until].
+type changeFinder struct {
+	f            *filesystem
+	c            *call
+	paths        *pathFinder
+	retained     retention.Retained
+	after, until hlc.Timestamp
+	namesOnly    bool // skip changes of contents and attributes
+	changed      *inodeFilter
+	changes      []logChange
+}
+
+// first returns a file at the first retained timestamp of its binding.
+func (s *changeFinder) first(n namedFile) entryAt {
+	return entryAt{n.entry(), n.readable(s.f.store, s.retained).First(n.since)}
+}
+
+// last returns a file at the last retained timestamp of its binding, up to s.until.
+func (s *changeFinder) last(n namedFile) entryAt {
+	at, _ := s.retained.Resolve(min(n.until-1, s.until))
+	return entryAt{n.entry(), at}
+}
+
+// ended returns when a binding was first seen to have ended.
+func (s *changeFinder) ended(n namedFile) hlc.Timestamp { return s.retained.First(n.until) }
+
+func (s *changeFinder) add(l logChange) {
+	if s.after < l.time && l.time <= s.until {
+		s.changes = append(s.changes, l)
+	}
+}
+
+// sameSave is the longest pause between steps that count as one save: from creating a file to the
+// first write, and from moving the old file aside to creating the new one.
+const sameSave = hlc.Timestamp(time.Second)
+
+// writeRun is a series of changes to a regular file by one writer; see objects.Begin.
+type writeRun struct {
+	first, last hlc.Timestamp // the times of its changes
+	at          hlc.Timestamp // a retained timestamp that shows its result
+	author      ids.Author
+	reopened    bool // it began with O_TRUNC of a file that had never been written
+}
+
+// versions calls fn with the rows of a key that a retained timestamp sees during a binding, newest
+// first, each with the first such timestamp. The last call is for the row in effect when the
+// binding began.
+func (s *changeFinder) versions(
+	n namedFile, sub ids.Subgroup, key []byte, fn func(value []byte, since, at hlc.Timestamp) bool,
+) {
+	readable, until := n.readable(s.f.store, s.retained), min(n.until, s.until+1)
+	s.f.store.History(sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+		at := readable.First(max(since, n.since))
+		more := deleted || at >= until || fn(value, since, at)
+		until = min(until, since)
+		return more && since > n.since && s.c.ctx.Err() == nil
+	})
+}
+
+// writeRuns returns the write runs during a binding, newest first, back to one that ended by after.
+// Where retention has thinned history, each retained state is a run of its own.
+func (s *changeFinder) writeRuns(n namedFile) (runs []writeRun) {
+	open := false
+	s.versions(n, s.f.store.DataShard(n.ino), objects.AttrKey(n.ino), func(value []byte, since, at hlc.Timestamp) bool {
+		a, err := objects.DecodeAttr(value)
+		changed := min(since, hlc.Timestamp(a.Ctime)) // earlier if the row changed only the atime
+		if err != nil || changed <= n.since {
+			return false
+		}
+		thinned := at > since
+		if len(runs) == 0 || changed < runs[len(runs)-1].first && (!open || thinned) {
+			runs = append(runs, writeRun{last: changed, author: a.Author})
+		}
+		run := &runs[len(runs)-1]
+		if run.first = changed; changed == run.last {
+			run.at = at
+		}
+		run.reopened = a.Written == 0 && a.Set&objects.AtimeSet == 0
+		open = !thinned && !(a.First && changed == since)
+		return run.last > s.after && len(runs) <= maxItemsOfRoot
+	})
+	return runs
+}
+
+// attributeChanges returns the changes of an inode's record during a binding, newest first, except
+// those that only reflect links or directory entries.
+func (s *changeFinder) attributeChanges(n namedFile) (found []writeRun) {
+	var newer namespace.Inode
+	var newerAt hlc.Timestamp
+	s.versions(n, ids.Namespace, namespace.InodeKey(n.ino), func(value []byte, since, at hlc.Timestamp) bool {
+		inode, err := namespace.DecodeInode(value)
+		if err != nil {
+			return false
+		}
+		time := hlc.Timestamp(newer.Ctime)
+		linked := inode.Nlink != newer.Nlink || inode.IsDir() && newer.Mtime == newer.Ctime
+		if newerAt != 0 && inode.Ctime != newer.Ctime && time > n.since && time <= newerAt &&
+			(!linked || inode.Mode != newer.Mode || inode.UID != newer.UID || inode.GID != newer.GID) {
+			found = append(found, writeRun{first: time, last: time, at: newerAt, author: newer.Author})
+		}
+		newer, newerAt = inode, at
+		return since > s.after
+	})
+	return found
+}
+
+// addVersions adds the changes of contents and attributes during a binding. If the binding began
+// with the creation of the file, the write run that filled it is returned instead.
+func (s *changeFinder) addVersions(n namedFile) (filled writeRun, _ error) {
+	if s.namesOnly {
+		return filled, s.c.checkItems(len(s.changes))
+	}
+	var runs []writeRun
+	if n.typ == namespace.Regular {
+		if _, err := s.f.reads.asOf(s.c.ctx, s.f.store.DataShard(n.ino), s.until); err != nil {
+			return filled, err
+		}
+		runs = s.writeRuns(n)
+	}
+	if last := len(runs) - 1; last >= 0 && s.fills(n, runs[last]) {
+		runs[last].first, filled = n.since, runs[last]
+	}
+	all := slices.Clone(runs)
+	for _, change := range s.attributeChanges(n) {
+		for len(runs) > 0 && runs[0].first > change.last {
+			runs = runs[1:]
+		}
+		if len(runs) == 0 || runs[0].at < change.at && runs[0].last < change.last { // not part of a run
+			all = append(all, change)
+		}
+	}
+	for _, run := range all {
+		if run.last != filled.last {
+			before, _ := s.retained.Resolve(run.first - 1)
+			s.add(logChange{run.last, entryAt{n.entry(), before}, entryAt{n.entry(), run.at}, run.author})
+		}
+	}
+	return filled, s.c.checkItems(len(s.changes))
+}
+
+// fills reports whether the oldest write run of a binding belongs to the creation of its file.
+func (s *changeFinder) fills(n namedFile, run writeRun) bool {
+	first := s.first(n).at
+	if run.at == first {
+		return true // no retained timestamp shows the file before the run
+	}
+	inode, _ := namespace.Stat(s.f.store.Before(ids.Namespace, first+1), n.ino)
+	return inode.Btime == int64(n.since) && run.first-n.since < sameSave && !run.reopened && run.last > s.after
+}
+
+// beginning returns the change with which a binding began, given the result of addVersions.
+func (s *changeFinder) beginning(n namedFile, filled writeRun) logChange {
+	if filled.last != 0 {
+		return logChange{time: filled.last, new: entryAt{n.entry(), filled.at}, author: filled.author}
+	}
+	return logChange{time: n.since, new: s.first(n)}
+}
+
+// below adds the changes to the entries of a directory during its binding, and to all below them.
+func (s *changeFinder) below(dir nameBinding, depth int) error {
+	after := max(dir.since, s.after)
+	end := s.last(namedFile{nameBinding: dir}).at
+	if end < after || depth > maxHistoryDepth {
+		return nil
+	}
+	then, err := s.f.reads.namespaceAt(s.c.ctx, end)
+	if err != nil {
+		return err
+	}
+	var files []namedFile
+	rebound := map[string]bool{}
+	from, to := namespace.DirentKey(dir.ino, ""), namespace.DirentKey(dir.ino+1, "")
+	s.f.store.ChangedKeys(ids.Namespace, from, to, after, end, func(key []byte) bool {
+		rebound[string(key[len(from):])] = true
+		return true
+	})
+	for name := range rebound {
+		for _, t := range s.f.history.bindings(s.retained, dir.ino, name) {
+			if t.since <= end && t.until > after {
+				files = append(files, namedFile{t, name})
+			}
+		}
+		if err := s.c.checkItems(len(s.changes) + len(files)); err != nil {
+			return err
+		}
+	}
+	steady := slices.DeleteFunc(listEntries(then, dir.ino), func(e pathEntry) bool {
+		return rebound[e.name] || s.namesOnly && e.typ != namespace.Directory
+	})
+	filter := end == s.until && !s.namesOnly
+	if filter {
+		if err := s.changed.load(s.c.ctx, steady); err != nil {
+			return err
+		}
+	}
+	for _, e := range steady {
+		t := nameBinding{dir: dir.ino, ino: e.ino, typ: e.typ, since: dir.since, until: dir.until}
+		if filter && !s.changed.has(e.ino) {
+			if e.typ == namespace.Directory {
+				err = cmp.Or(err, s.below(t, depth+1))
+			}
+			continue
+		}
+		for _, t := range s.f.history.bindings(s.retained, dir.ino, e.name) {
+			if t.since <= end && end < t.until {
+				files = append(files, namedFile{t, e.name})
+			}
+		}
+	}
+	for _, n := range files {
+		began, ended := n.since > dir.since, n.until < dir.until
+		n.since, n.until = max(n.since, dir.since), min(n.until, dir.until)
+		if err == nil {
+			err = s.addBinding(n, began, ended, depth+1)
+		}
+	}
+	return err
+}
+
+// addBinding adds the changes to a file during a binding and, for a directory, those below it.
+// began and ended say whether the ends of the binding are changes of their own.
+func (s *changeFinder) addBinding(n namedFile, began, ended bool, depth int) error {
+	filled, err := s.addVersions(n)
+	if began {
+		s.add(s.beginning(n, filled))
+	}
+	if ended {
+		s.add(logChange{time: s.ended(n), old: s.last(n)})
+	}
+	if err != nil || n.typ != namespace.Directory {
+		return err
+	}
+	return s.below(n.nameBinding, depth)
+}
+
+// pairRenames merges an end and a beginning of bindings that become visible together: of one inode
+// into a rename, and of one name into a replacement.
+func (s *changeFinder) pairRenames() {
+	type key struct {
+		at       hlc.Timestamp
+		ino, dir ids.Ino
+		name     string
+	}
+	ends := map[key]*logChange{}
+	for i := range s.changes {
+		if l := &s.changes[i]; l.new.at == 0 {
+			ends[key{at: l.time, ino: l.old.ino}], ends[key{at: l.time, dir: l.old.dir, name: l.old.name}] = l, l
+		}
+	}
+	for _, byName := range []bool{false, true} {
+		for i := range s.changes {
+			l := &s.changes[i]
+			k := key{at: l.new.at, ino: l.new.ino}
+			if byName {
+				k = key{at: l.new.at, dir: l.new.dir, name: l.new.name}
+			}
+			if end := ends[k]; end != nil && end.time != 0 && (l.old.at == 0 || byName) {
+				l.old, end.time = cmp.Or(l.old, end.old), 0
+			}
+		}
+	}
+	s.changes = slices.DeleteFunc(s.changes, func(l logChange) bool { return l.time == 0 })
+}

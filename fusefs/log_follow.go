@@ -1,0 +1,149 @@
+package fusefs
+
+import (
+	"slices"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/namespace"
+)
+
+// follow adds the changes to a file that is not a directory, from the newest binding of its path
+// backward. At the beginning of a binding it continues with:
+//
+//   - the previous file of that name, if this one replaced it, as editors do;
+//   - otherwise the previous name of this file, if it was renamed;
+//   - otherwise the previous file of that name, which had been removed.
+func (s *changeFinder) follow(n namedFile) error {
+	s.addEnd(n)
+	for {
+		filled, err := s.addVersions(n)
+		if err != nil {
+			return err
+		}
+		for _, time := range s.paths.moves(n.dir, n.since, n.until, 0) {
+			before, _ := s.retained.Resolve(time - 1)
+			if at := s.retained.First(time); before >= n.since && at < n.until && s.pathChanged(n.entry(), before, at) {
+				s.add(logChange{time: time, old: entryAt{n.entry(), before}, new: entryAt{n.entry(), at}})
+			}
+		}
+		begin := s.beginning(n, filled)
+		previous, found := s.previous(n)
+		replaced := found && s.ended(previous)+sameSave > s.first(n).at && previous.ino != n.ino
+		if !replaced || s.ended(previous) < n.since {
+			if source, renamed := s.renamedFrom(n); renamed {
+				previous, found, replaced = source, true, true
+			}
+		}
+		if replaced {
+			begin.old = s.last(previous)
+		} else if found {
+			s.addEnd(previous)
+		}
+		s.add(begin)
+		if !found || n.since <= s.after {
+			return s.c.ctx.Err()
+		}
+		n = previous
+	}
+}
+
+func (s *changeFinder) pathChanged(e pathEntry, before, after hlc.Timestamp) bool {
+	a, _ := s.paths.pathOf(e, before)
+	b, _ := s.paths.pathOf(e, after)
+	return a != b
+}
+
+// addEnd adds the removal or rename that ended a binding, if it has ended.
+func (s *changeFinder) addEnd(n namedFile) {
+	if n.until > s.until {
+		return
+	}
+	end := logChange{time: s.ended(n), old: s.last(n)}
+	if target, ok := s.otherName(n.entry(), end.old.at, end.time); ok {
+		end.new = entryAt{target, end.time}
+	}
+	s.add(end)
+}
+
+// previous returns the binding that the path of n had before n, unless that was a directory.
+func (s *changeFinder) previous(n namedFile) (namedFile, bool) {
+	then, err := s.f.reads.namespaceAt(s.c.ctx, s.first(n).at)
+	if err != nil {
+		return namedFile{}, false
+	}
+	path, err := s.f.history.dirNames.path(then, n.dir)
+	if err != nil {
+		return namedFile{}, false
+	}
+	for _, t := range s.f.history.bindingsIn(s.retained, s.f.history.lineage(s.retained, path), n.name) {
+		if t.until <= n.since {
+			return namedFile{t, n.name}, t.typ != namespace.Directory
+		}
+	}
+	return namedFile{}, false
+}
+
+// renamedFrom returns the binding that ended when n began, if n began with a rename.
+func (s *changeFinder) renamedFrom(n namedFile) (namedFile, bool) {
+	before, ok := s.retained.Resolve(n.since - 1)
+	if !ok {
+		return namedFile{}, false
+	}
+	if source, ok := s.otherName(n.entry(), s.first(n).at, before); ok {
+		for _, t := range s.f.history.bindings(s.retained, source.dir, source.name) {
+			if t.since <= before {
+				t.until = min(t.until, before+1)
+				return namedFile{t, source.name}, true
+			}
+		}
+	}
+	return namedFile{}, false
+}
+
+// otherName returns the name at the timestamp there of a file that is e at the timestamp here, if
+// the file was renamed in between. A file does not know its names, so this searches the tree at
+// there, starting near e.
+func (s *changeFinder) otherName(e pathEntry, here, there hlc.Timestamp) (pathEntry, bool) {
+	near, err := s.f.reads.namespaceAt(s.c.ctx, here)
+	far, err2 := s.f.reads.namespaceAt(s.c.ctx, there)
+	if err != nil || err2 != nil {
+		return e, false
+	}
+	own, _ := namespace.Stat(near, e.ino)
+	other, err := namespace.Stat(far, e.ino)
+	if err != nil || other.Nlink < own.Nlink {
+		return e, false
+	}
+	if ino, _, _ := namespace.Lookup(far, e.dir, e.name); ino == e.ino {
+		return e, true // a directory above it was renamed
+	}
+	var queue []ids.Ino
+	seen := map[ids.Ino]bool{0: true}
+	enqueue := func(dir ids.Ino) {
+		if !seen[dir] {
+			seen[dir], queue = true, append(queue, dir)
+		}
+	}
+	for _, dir := range []ids.Ino{other.Parent, e.dir, s.c.dir} {
+		enqueue(dir)
+	}
+	for ; len(queue) > 0 && s.c.ctx.Err() == nil; queue = queue[1:] {
+		entries := listEntries(far, queue[0])
+		i := slices.IndexFunc(entries, func(candidate pathEntry) bool {
+			if candidate.typ == namespace.Directory {
+				enqueue(candidate.ino)
+			}
+			if candidate.ino != e.ino {
+				return false
+			}
+			kept, _, _ := namespace.Lookup(near, candidate.dir, candidate.name) // as another hard link
+			return kept != e.ino
+		})
+		if i >= 0 {
+			return entries[i], true
+		}
+		enqueue(s.f.history.parentOf(far, queue[0]))
+	}
+	return e, false
+}

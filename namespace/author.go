@@ -1,0 +1,47 @@
+package namespace
+
+import "dfs/internal/ids"
+
+// authorMark precedes the author at the end of an operation.
+const authorMark = 0xa5
+
+// WithAuthor appends an author to an encoded operation that has none. Apply records it in every
+// inode whose ctime the operation sets. Operations that change no file, and a zero author, leave op
+// as it is.
+func WithAuthor(op []byte, a ids.Author) []byte {
+	if a.Node == 0 || !TakesAuthor(op) {
+		return op
+	}
+	return a.Append(append(op[:len(op):len(op)], authorMark))
+}
+
+// TakesAuthor reports whether an encoded operation is of a type that may have an author.
+func TakesAuthor(op []byte) bool {
+	if len(op) == 0 {
+		return false
+	}
+	switch code(op[0]) {
+	case codeCreate, codePlacedCreate, codeTmpfile, codePlacedTmpfile, codeLink, codeUnlink, codeRmdir, codeRename,
+		codeSetAttr, codeSetXattr, codeRemoveXattr, codeSetFlags:
+		return true
+	}
+	return false
+}
+
+// AuthorOf returns the author of an encoded operation, which is zero if it has none or is malformed.
+func AuthorOf(op []byte) ids.Author {
+	_, a, _ := decode(op)
+	return a
+}
+
+// atAuthor reports whether the next byte is authorMark.
+func (d *decoder) atAuthor() bool {
+	ahead := *d
+	return d.Len() > 0 && ahead.Byte() == authorMark
+}
+
+func (d *decoder) author() ids.Author {
+	a := ids.Author{Node: d.node(), UID: d.Uint32()}
+	d.Require(a.Node != 0)
+	return a
+}
