@@ -37,8 +37,8 @@ type Trial struct {
 // Culprit is the result of Bisect.
 type Culprit struct {
 	LastGood, FirstBad hlc.Timestamp
-	// Events has the changes after LastGood up to FirstBad, oldest first. If Skipped is 0 and Thinned
-	// is false, they happened at one moment.
+	// Events has the changes after LastGood up to FirstBad, oldest first. There are several if one
+	// operation made them, if files were being written at the same time, or for the reasons below.
 	Events  []mountcall.Event
 	Skipped int  // moments between the two that could not be tested
 	Thinned bool // moments between the two are no longer retained
@@ -89,27 +89,34 @@ func Bisect(ctx context.Context, t mountcall.Target, good, bad hlc.Timestamp, te
 		return c, err
 	}
 	slices.Reverse(c.Events)
-	// Nothing differs between LastGood and the retained moments before the next point. So the change
-	// is exact if the nanosecond before that point is one of them.
-	for _, at := range points[lo+1 : hi+1] {
-		_, err := mountcall.ResolveTime(ctx, t.Mount, mountcall.FormatTime(at-1))
-		if c.Thinned = errors.Is(err, errs.BeforeBeginning); c.Thinned {
-			break
-		} else if err != nil {
-			return c, err
+	// Thinning merges the changes before a retained moment, so the nanosecond before must be retained.
+	_, err = mountcall.ResolveTime(ctx, t.Mount, mountcall.FormatTime(c.FirstBad-1))
+	if c.Thinned = errors.Is(err, errs.BeforeBeginning); c.Thinned {
+		return c, nil
+	} else if err != nil {
+		return c, err
+	}
+	// The directory, or a file in it, may keep less history than the filesystem.
+	for _, e := range c.Events {
+		if e.Old != nil {
+			_, err := os.Lstat(mountcall.Target{Mount: t.Mount, Path: e.Old.Path}.AbsAt(c.FirstBad - 1))
+			c.Thinned = c.Thinned || errors.Is(err, unix.ESTALE)
 		}
 	}
 	return c, nil
 }
 
 func errWrongEnd(at hlc.Timestamp, got, want Verdict) error {
-	if got == Skip {
-		return hint.Add(errs.New(errs.Invalid, "the %s time, %v, cannot be tested", want, at),
-			"choose another --%s; dfs log lists the changes", want)
+	switch got {
+	case Good:
+		return hint.Add(errs.New(errs.Invalid, "the command succeeds at the bad time, %v", at),
+			"choose another --bad, and make the command name files relative to its working directory")
+	case Bad:
+		return hint.Add(errs.New(errs.Invalid, "the command fails at the good time, %v", at),
+			"choose another --good; a command that writes in the directory needs --copy")
 	}
-	outcome := map[Verdict]string{Good: "succeeds", Bad: "fails"}[got]
-	return hint.Add(errs.New(errs.Invalid, "the command %s at the %s time, %v", outcome, want, at),
-		"choose another --%s. The command runs in a read-only directory; if it writes there, add --copy", want)
+	return hint.Add(errs.New(errs.Invalid, "the %s time, %v, cannot be tested", want, at),
+		"choose another --%s; dfs log lists the changes", want)
 }
 
 // readableDir returns the path of a directory at a moment, or "" if it did not exist, was closed to
