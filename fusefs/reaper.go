@@ -370,7 +370,7 @@ func (r *reaper) purge(ctx context.Context, sub ids.Subgroup) bool {
 		return true
 	}
 	for more := objects.HasGarbage(r.store.Applied(sub)); more; {
-		call, err := r.submit(ctx, sub, objects.Purge{}.Encode())
+		call, err := r.submit(ctx, sub, objects.Purge{Limit: objects.StepLimit}.Encode())
 		if err != nil {
 			return false
 		}

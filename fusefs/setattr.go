@@ -157,12 +157,14 @@ func (f *filesystem) truncate(ctx context.Context, n *node, in *fuse.SetAttrIn) 
 		defer f.closes.closeRun(h, runWrote)
 	}
 	sub := f.store.DataShard(n.ino)
+	op := objects.Truncate{Ino: n.ino, Size: int64(in.Size)}
 	for size := int64(-1); size != int64(in.Size); { // a fragmented file takes several operations
-		res, err := f.ops.do(ctx, sub, h.tagForRun(objects.Truncate{Ino: n.ino, Size: int64(in.Size)}.Encode()))
+		res, err := f.ops.do(ctx, sub, h.tagForRun(op.Encode()))
 		if err != nil {
 			return err
 		}
 		h.advanceRun(runWrote)
+		op.Limit = objects.StepLimit // the first step is larger, so that most files need no other
 		if size, err = objects.DecodeOffset(res.Body); err != nil {
 			return err
 		}

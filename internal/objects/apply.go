@@ -1,6 +1,8 @@
 package objects
 
 import (
+	"cmp"
+
 	"dfs/internal/codec"
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
@@ -87,8 +89,8 @@ func (o Truncate) apply(c *change) (errs.Kind, []byte) {
 		f.Extents, f.Bytes = 0, 0
 	}
 	size := o.Size
-	if f.Extents > MaxUnmap {
-		size = f.truncateStep(o.Size)
+	if limit := cmp.Or(o.Limit, MaxUnmap); f.Extents > uint64(limit) {
+		size = f.truncateStep(o.Size, limit)
 	}
 	f.unmap(size, f.Size, MaxUnmap)
 	if f.Size == size {
@@ -279,7 +281,7 @@ func (o Clone) apply(c *change) (errs.Kind, []byte) {
 
 func (o Purge) apply(c *change) (errs.Kind, []byte) {
 	counts := loadCounters(c.w)
-	left := MaxPurge
+	left := cmp.Or(o.Limit, MaxPurge)
 	for left > 0 && counts.garbage > 0 {
 		ino, epoch, from, ok := firstGarbage(c.w)
 		if !ok {

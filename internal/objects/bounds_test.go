@@ -57,7 +57,7 @@ func TestHistoryOfAttributes(t *testing.T) {
 	h := newHarness(t)
 	h.must(Write{Ino: 5, Off: 0}, []byte("one"))
 	h.must(Append{Ino: 5}, []byte("two"))
-	h.must(Truncate{5, 0}, nil)
+	h.must(Truncate{5, 0, 0}, nil)
 	h.must(Drop{[]ids.Ino{5}}, nil)
 	var sizes []int64
 	h.x.History(shard, AttrKey(5), func(since hlc.Timestamp, v []byte, deleted bool) bool {
@@ -91,7 +91,7 @@ func TestUnmapIsBounded(t *testing.T) {
 		want string                             // expected prefix of the file
 	}{
 		"truncate": {func(h *harness, _ int64) int64 {
-			at, err := DecodeOffset(h.must(Truncate{5, 3}, nil))
+			at, err := DecodeOffset(h.must(Truncate{5, 3, 0}, nil))
 			if a, _ := Stat(h.r(), 5); err != nil || a.Size != at {
 				t.Fatalf("size is %d, but Truncate returned %d, %v", a.Size, at, err)
 			}
@@ -133,5 +133,29 @@ func TestUnmapIsBounded(t *testing.T) {
 				t.Errorf("reads %q after %d steps, want %q after 3", got, steps, c.want)
 			}
 		})
+	}
+}
+
+// Truncate and Purge delete no more extents than their Limit.
+func TestLimitOfStep(t *testing.T) {
+	h := newHarness(t)
+	const extents, limit = 100, 7
+	for i := range int64(extents) {
+		h.must(Write{Ino: 5, Off: 2 * i}, []byte("x"))
+	}
+	for i, ops := range [][]Op{
+		{Truncate{Ino: 5, Size: 1, Limit: limit}},
+		{Drop{[]ids.Ino{5}}, Purge{Limit: limit}},
+	} {
+		for _, op := range ops {
+			h.must(op, nil)
+		}
+		h.check()
+		left := 0
+		from, to := tableRange(tableExtent)
+		h.r().Scan(from, to, func(_, _ []byte) bool { left++; return true })
+		if want := extents - (i+1)*limit; left != want {
+			t.Errorf("after %+v: %d extents are left, want %d", ops, left, want)
+		}
 	}
 }

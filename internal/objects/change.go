@@ -208,10 +208,10 @@ func (f *file) unmap(from, to int64, limit int) int64 {
 }
 
 // truncateStep returns the smallest size, not less than from, that the file can be truncated to by
-// deleting at most MaxUnmap extents.
-func (f *file) truncateStep(from int64) int64 {
+// deleting at most limit extents.
+func (f *file) truncateStep(from int64, limit int) int64 {
 	at := f.Size
-	for range MaxUnmap {
+	for range limit {
 		e, ok := lastBefore(f.c.w, f.ino, f.Epoch, at)
 		if !ok || e.FileOff <= from {
 			return from

@@ -23,6 +23,8 @@ var ops = []Op{
 	Clone{Src: 2, SrcOff: 3, Dst: 4, DstOff: 5, Len: 6, Quota: 7},
 	Clone{Src: 2, Dst: 4, Len: 6, Quota: 7, From: Source{Shard: 8, At: 9, Checked: 10}},
 	Purge{},
+	Purge{Limit: StepLimit},
+	Truncate{Ino: 2, Size: 3, Limit: StepLimit},
 	Touch{Files: []Access{{Ino: 2, OldAtime: math.MinInt64, At: math.MaxInt64}, {Ino: 3, OldAtime: 5, At: 4}}},
 	Closed{Inos: []ids.Ino{2, 3}},
 	Charge{Quota: 5, Inos: []ids.Ino{2, 3}},
@@ -59,7 +61,8 @@ func TestOpsRoundTrip(t *testing.T) {
 // Decode rejects out-of-range offsets, lengths and counts.
 func TestDecodeRejectsOutOfRange(t *testing.T) {
 	for _, op := range []Op{
-		Write{Ino: 1, Off: -1}, Truncate{Ino: 1, Size: -1}, PunchHole{Ino: 1, Off: math.MinInt64, Len: 1},
+		Write{Ino: 1, Off: -1}, Truncate{Ino: 1, Size: -1}, Purge{Limit: MaxPurge + 1},
+		Truncate{Ino: 1, Limit: MaxUnmap + 1}, PunchHole{Ino: 1, Off: math.MinInt64, Len: 1},
 		SetTimes{Ino: 1, Atime: Time{Kind: 3}}, Clone{Len: -5}, Drop{Inos: make([]ids.Ino, MaxBatch+1)},
 		Defragment{Extents: MaxUnmap + 1}, Defragment{AsOf: -1},
 	} {

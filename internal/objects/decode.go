@@ -49,6 +49,8 @@ func (d *decoder) op() Op {
 		return Append{Ino: d.ino(), Quota: d.quota()}
 	case codeTruncate:
 		return Truncate{Ino: d.ino(), Size: d.size()}
+	case codeTruncateStep:
+		return Truncate{Ino: d.ino(), Size: d.size(), Limit: d.limit(MaxUnmap)}
 	case codeSetTimes:
 		return SetTimes{Ino: d.ino(), Atime: d.time(), Mtime: d.time(), KeepCtime: d.Bool()}
 	case codeDrop:
@@ -65,6 +67,8 @@ func (d *decoder) op() Op {
 		return d.cloneFrom()
 	case codePurge:
 		return Purge{}
+	case codePurgeStep:
+		return Purge{Limit: d.limit(MaxPurge)}
 	case codeTouch:
 		return Touch{Files: codec.List(d.Count(MaxBatch), d.access)}
 	case codeClosed:
@@ -87,6 +91,13 @@ func (d *decoder) size() int64 {
 		return 0
 	}
 	return int64(v)
+}
+
+// limit decodes a number of extents from 1 to most.
+func (d *decoder) limit(most uint64) int {
+	v := d.Uvarint()
+	d.Require(v > 0 && v <= most)
+	return int(v)
 }
 
 // quota decodes the optional quota field, or returns 0 if it is absent.

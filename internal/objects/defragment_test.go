@@ -87,11 +87,11 @@ func TestDefragmentConflicts(t *testing.T) {
 		"exact overwrite":    {[]step{{Write{Ino: 1, Off: 120}, "same shape"}}, errs.Stale},
 		"overwrite":          {[]step{{Write{Ino: 1, Off: 149}, "x"}}, errs.Stale},
 		"hole":               {[]step{{PunchHole{1, 120, 10}, ""}}, errs.Stale},
-		"truncate and grow":  {[]step{{Truncate{1, 140}, ""}, {Truncate{1, 1000}, ""}}, errs.Stale},
+		"truncate and grow":  {[]step{{Truncate{1, 140, 0}, ""}, {Truncate{1, 1000, 0}, ""}}, errs.Stale},
 		"clone of old data":  {[]step{{Clone{Src: 1, Dst: 1, DstOff: 100, Len: 50}, ""}}, errs.Stale},
 		"drop":               {[]step{{Drop{[]ids.Ino{1}}, ""}}, errs.Stale},
 		"drop and write":     {refill(Drop{[]ids.Ino{1}}), errs.Stale},
-		"truncate and write": {refill(Truncate{1, 0}), errs.Stale},
+		"truncate and write": {refill(Truncate{1, 0, 0}), errs.Stale},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newHarness(t)

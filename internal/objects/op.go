@@ -14,13 +14,16 @@ const (
 	MaxPieces = 4096 // extents created by one Clone
 	MaxPurge  = 1024 // extents deleted by one Purge or Drop
 	MaxUnmap  = 1024 // extents deleted by one Truncate, PunchHole, ZeroRange, Clone or Defragment
+	// StepLimit is the Limit for a Truncate or Purge that is repeated until it is done. Other callers
+	// wait for one step in each of their rounds, which takes about 2 ms.
+	StepLimit = 128
 	// maxInlineDelete is the largest number of a file's extents that Drop or a Truncate to zero
 	// deletes immediately. Files with more are left to Purge.
 	maxInlineDelete = 64
 )
 
 // code is the opcode, the first byte of an encoded operation. The values are stored in logs and
-// must never change.
+// must never change. With all flags set, 30 and 31 would be the first bytes of other packages.
 type code byte
 
 const (
@@ -40,6 +43,9 @@ const (
 	codeWriteMany  code = 14
 	codeDefragment code = 15
 	codeCloneFrom  code = 16 // Clone with a Source
+
+	codeTruncateStep code = 24 // Truncate with a Limit
+	codePurgeStep    code = 25 // Purge with a Limit
 
 	flagBegin  code = 0x80 // set by Begin
 	flagQuota  code = 0x40 // the operation ends with a quota
@@ -133,11 +139,12 @@ type Append struct {
 	Quota ids.Quota // as in Write
 }
 
-// Truncate sets a file's size, deleting at most MaxUnmap extents from its end. Result: the new
+// Truncate sets a file's size, deleting a limited number of extents from its end. Result: the new
 // size; see DecodeOffset. The caller must repeat the operation until the result equals Size.
 type Truncate struct {
-	Ino  ids.Ino
-	Size int64
+	Ino   ids.Ino
+	Size  int64
+	Limit int // extents to delete, at most MaxUnmap; 0 for MaxUnmap
 }
 
 // TimeKind selects how SetTimes updates a time, as in utimensat(2).
@@ -228,9 +235,11 @@ type Charge struct {
 	Inos  []ids.Ino
 }
 
-// Purge deletes up to MaxPurge extents that Truncate and Drop left as garbage. Result: whether
-// garbage remains; see DecodeMore.
-type Purge struct{}
+// Purge deletes extents that Truncate and Drop left as garbage. Result: whether garbage remains; see
+// DecodeMore.
+type Purge struct {
+	Limit int // extents to delete, at most MaxPurge; 0 for MaxPurge
+}
 
 // Encode implements Op.
 func (o Write) Encode() []byte {
@@ -254,6 +263,9 @@ func (o Append) Encode() []byte {
 
 // Encode implements Op.
 func (o Truncate) Encode() []byte {
+	if o.Limit != 0 {
+		return codec.AppendUvarints([]byte{byte(codeTruncateStep)}, uint64(o.Ino), uint64(o.Size), uint64(o.Limit))
+	}
 	return codec.AppendUvarints([]byte{byte(codeTruncate)}, uint64(o.Ino), uint64(o.Size))
 }
 
@@ -315,7 +327,12 @@ func (o Clone) Encode() []byte {
 }
 
 // Encode implements Op.
-func (o Purge) Encode() []byte { return []byte{byte(codePurge)} }
+func (o Purge) Encode() []byte {
+	if o.Limit != 0 {
+		return codec.AppendUvarints([]byte{byte(codePurgeStep)}, uint64(o.Limit))
+	}
+	return []byte{byte(codePurge)}
+}
 
 // Encode implements Op.
 func (o Charge) Encode() []byte {

@@ -240,9 +240,9 @@ func (p generator) op() (Op, []byte) {
 	case 5, 6:
 		return Append{Ino: ino, Quota: quota}, p.data(30)
 	case 7:
-		return Truncate{ino, off}, nil
+		return Truncate{ino, off, 0}, nil
 	case 8:
-		return Truncate{ino, 0}, nil
+		return Truncate{ino, 0, 0}, nil
 	case 9:
 		return SetTimes{ino, p.time(), p.time(), keep}, nil
 	case 10:

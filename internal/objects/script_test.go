@@ -136,7 +136,7 @@ func (h *harness) op(verb string, f args) (Op, string) {
 		}
 		return Charge{ids.Quota(f.num(0)), inos}, ""
 	case "truncate":
-		return Truncate{f.ino(0), f.num(1)}, ""
+		return Truncate{Ino: f.ino(0), Size: f.num(1)}, ""
 	case "settimes":
 		return SetTimes{f.ino(0), f.time(1), f.time(2), f.has("keepctime")}, ""
 	case "drop":
