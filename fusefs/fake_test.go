@@ -17,6 +17,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/objects"
 	"dfs/internal/retention"
+	"dfs/internal/usage"
 	"dfs/namespace"
 )
 
@@ -157,6 +158,10 @@ func (s *fakeStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, dat
 		return nil, errs.New(errs.NoSpace, "the disk is full")
 	}
 	return s.SubmitAdmitted(ctx, sub, op, data...)
+}
+
+func (s *fakeStore) Usage(context.Context, usage.Query) (usage.Report, error) {
+	return usage.Report{}, errs.NotSupported
 }
 
 func (s *fakeStore) HasDiskSpace(ids.Subgroup) bool { return !s.diskFull.Load() }

@@ -148,6 +148,9 @@ func (f *filesystem) renameSnapshot(cancel <-chan struct{}, in *fuse.RenameIn, o
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
+	if err := f.checkSnapshotOwner(ctx, &in.Caller, oldName); err != nil {
+		return err
+	}
 	_, err := f.ops.do(ctx, ids.Namespace, namespace.RenameSnapshot{OldName: oldName, NewName: newName}.Encode())
 	return err
 }
@@ -159,6 +162,24 @@ func (f *filesystem) removeSnapshot(cancel <-chan struct{}, h *fuse.InHeader, na
 	}
 	ctx := f.caller(cancel, h)
 	defer ctx.end()
+	if err := f.checkSnapshotOwner(ctx, &h.Caller, name); err != nil {
+		return err
+	}
 	_, err := f.ops.do(ctx, ids.Namespace, namespace.RemoveSnapshot{Name: name}.Encode())
+	return err
+}
+
+// checkSnapshotOwner applies the rule of a sticky directory, whatever the mode of the root: a
+// snapshot is for root, its owner and the owner of the root to remove or rename.
+func (f *filesystem) checkSnapshotOwner(ctx context.Context, caller *fuse.Caller, name string) error {
+	r, err := f.reads.latest(ctx, ids.Namespace)
+	if err != nil {
+		return err
+	}
+	_, attr, err := namespace.StatSnapshot(r, name)
+	root, _ := namespace.Stat(r, ids.RootIno)
+	if uid := fsOwner(caller).Uid; err == nil && uid != 0 && uid != attr.UID && uid != root.UID {
+		return errs.NotPermitted
+	}
 	return err
 }

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/index"
 	"dfs/internal/retention"
+	"dfs/internal/usage"
 )
 
 // Store is the mount's interface to the storage engine of its node, in production package shards.
@@ -29,6 +30,8 @@ type Store interface {
 
 	// Space returns the capacity of the cluster as this node knows it, without blocking.
 	Space() Space
+	// Usage asks a replica of the namespace about the space below a directory. It waits for all groups.
+	Usage(ctx context.Context, q usage.Query) (usage.Report, error)
 }
 
 // Writer submits operations to the replicated state machines.

@@ -18,7 +18,7 @@ func (sr *stateReader) checkThinned(ino ids.Ino, at hlc.Timestamp, need namespac
 	if namespace.VisibilityAt(sr.store.Applied(ids.Namespace), ino, at) <= need {
 		return nil
 	}
-	return errs.New(errs.Stale, "inode %d at %v was thinned to meet a history budget: see dfs retention", ino, at)
+	return errs.New(errs.Stale, "inode %d at %v was discarded by a budget or a rule: see dfs retention", ino, at)
 }
 
 // intact reports whether no history budget has affected an inode at a timestamp.

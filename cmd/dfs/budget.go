@@ -64,6 +64,7 @@ func producersText(all []control.Producer) string {
 	w := tabwriter.NewWriter(&table, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "\nHISTORY\tIN SNAPSHOTS\tBUDGET\tPRODUCER\tSTATE")
 	for _, p := range all {
+		name := quotePath(p.Name())
 		budget, state, raise := "-", "ok", "dfs retention set --budget SIZE"
 		if p.Budget != 0 && p.Budget != control.Unlimited {
 			budget = bytesText(p.Budget)
@@ -79,16 +80,16 @@ func producersText(all []control.Producer) string {
 			state = "refused"
 			fmt.Fprintf(&notes, "\n%s cannot write: overlapping writes have left %s in partly used blocks.\n"+
 				"Delete those files or move them out and back, or raise the budget: %s\n",
-				p.Name(), bytesText(p.Fragments), raise)
+				name, bytesText(p.Fragments), raise)
 		case p.Refused:
 			state = "refused"
 			fmt.Fprintf(&notes, "\n%s cannot write: snapshots hold more of its history than the budget allows.\n"+
-				"Remove snapshots, or raise the budget: %s\n", p.Name(), raise)
+				"Remove snapshots, or raise the budget: %s\n", name, raise)
 		case p.LogFull:
 			fmt.Fprintf(&notes, "\n%s is refused long extended attributes and names: it wrote %s of them this week.\n"+
-				"Wait, or raise the budget: %s\n", p.Name(), bytesText(p.Logged), raise)
+				"Wait, or raise the budget: %s\n", name, bytesText(p.Logged), raise)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", bytesText(p.Bytes), bytesText(p.Snapshots), budget, p.Name(), state)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", bytesText(p.Bytes), bytesText(p.Snapshots), budget, name, state)
 	}
 	w.Flush()
 	return table.String() + notes.String()

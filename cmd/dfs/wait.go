@@ -99,7 +99,7 @@ func (e *env) askNode(ctx context.Context, data string, req control.Request) (re
 
 func changesCluster(command string) bool {
 	switch command {
-	case control.CommandRemove, control.CommandLeave, control.CommandMove, control.CommandRetain, control.CommandLimit,
+	case control.CommandRemove, control.CommandLeave, control.CommandMove, control.CommandRetain,
 		control.CommandReplicas, control.CommandRevokeToken, control.CommandRevokeClient:
 		return true
 	}

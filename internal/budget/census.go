@@ -257,10 +257,15 @@ func (c *scanner) scan(ctx context.Context, sub ids.Subgroup, from []byte, owner
 	return next
 }
 
+// RowCost returns the bytes of history that the index row of a version takes.
+func RowCost(v index.Version) int64 {
+	return int64(MetadataWeight*(len(v.Key)+len(v.Value)) + rowOverhead)
+}
+
 // count charges the index row of a version, unless it only awaits garbage collection.
 func (c *scanner) count(n *inodeHistory, v index.Version) (retained, inSnapshot bool) {
 	n.changed = max(n.changed, v.Until)
-	bytes := int64(MetadataWeight*(len(v.Key)+len(v.Value)) + rowOverhead)
+	bytes := RowCost(v)
 	switch {
 	case c.filter.snapshots.Any(v.Since, v.Until):
 		n.Snapshots += bytes

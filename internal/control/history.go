@@ -3,6 +3,7 @@ package control
 import (
 	"fmt"
 	"math"
+	"time"
 
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
@@ -11,6 +12,11 @@ import (
 // Unlimited is a history budget that is never exceeded.
 const Unlimited = math.MaxInt64
 
+// Limits is the argument of CommandBudget.
+type Limits struct {
+	History uint64 `json:"history,omitempty"` // budget in bytes; 0 for the default
+}
+
 // History is the space that history takes. Sizes are estimates, in bytes of one replica.
 type History struct {
 	Bytes     int64      `json:"bytes"`
@@ -18,6 +24,16 @@ type History struct {
 	Budget    int64      `json:"budget"`
 	Automatic bool       `json:"automatic"` // Budget follows the free space
 	Producers []Producer `json:"producers"` // the heaviest, in descending order
+
+	Directories []KeepRule `json:"directories"` // those with their own retention, by path
+}
+
+// KeepRule is the retention of a directory.
+type KeepRule struct {
+	Path  string        `json:"path"`
+	Keep  time.Duration `json:"keep"`  // 0 for none; math.MaxInt64 for the cluster's policy
+	UID   uint32        `json:"uid"`   // set the rule; unless that is root, it covers only this user's files
+	Since hlc.Timestamp `json:"since"` // when it was set
 }
 
 // Producer is the history of a quota directory, or of a user's files outside of quota directories.

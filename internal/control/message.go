@@ -31,8 +31,6 @@ const (
 	CommandMove   = "move"   // sets the address of Request.Node to Request.Address
 	CommandScrub  = "scrub"  // verifies a log from Request.Group and .From; returns Response.Scrub
 	CommandRetain = "retain" // sets the retention policy to Request.Policy
-	CommandLimit  = "limit"  // sets the quota of Request.Ino to Request.Limits; zero removes it
-	CommandQuotas = "quotas" // returns Response.Quotas after Request.Quota, or for Request.Ino
 
 	CommandReplicas = "replicas" // sets the number of copies of data to Request.Replicas
 
@@ -50,7 +48,7 @@ const (
 var commands = map[string]time.Duration{
 	CommandStatus: Timeout, CommandStop: Timeout, CommandToken: Timeout,
 	CommandRemove: LongTimeout, CommandLeave: LongTimeout, CommandMove: LongTimeout, CommandReload: LongTimeout,
-	CommandScrub: LongTimeout, CommandRetain: LongTimeout, CommandLimit: LongTimeout, CommandQuotas: LongTimeout,
+	CommandScrub: LongTimeout, CommandRetain: LongTimeout,
 	CommandBudget: LongTimeout, CommandHistory: LongTimeout, CommandReplicas: LongTimeout,
 	CommandClientToken: LongTimeout, CommandTokens: LongTimeout, CommandRevokeToken: LongTimeout,
 	CommandClients: LongTimeout, CommandRevokeClient: LongTimeout,
@@ -70,7 +68,6 @@ type Request struct {
 	Group    ids.Group  `json:"group,omitempty"` // scrub: the replica that From refers to
 	Policy   Policy     `json:"policy,omitzero"`
 	Limits   Limits     `json:"limits,omitzero"`
-	Quota    ids.Quota  `json:"quota,omitempty"`
 
 	Token    string `json:"token,omitempty"` // a token, or a prefix of its ID
 	ReadOnly bool   `json:"read_only,omitempty"`
@@ -85,7 +82,6 @@ type Response struct {
 	Status *Status  `json:"status,omitempty"`
 	Token  string   `json:"token,omitempty"`
 	Scrub  *Scrub   `json:"scrub,omitempty"`
-	Quotas *Quotas  `json:"quotas,omitempty"`
 	Moving bool     `json:"moving,omitempty"` // leave: data is still moving; repeat the request
 
 	Pending   bool       `json:"pending,omitempty"`   // move: there is no quorum; the node commits it later

@@ -27,8 +27,9 @@
 //
 // # Invariants
 //
-//	GD1  A client submits only the operations of a mount, in its own name. It releases the lock of
-//	     another holder only after that holder was fenced, and cannot release an orphan for another.
+//	GD1  A client submits only the operations of a mount, in its own name. Those include keep rules
+//	     and, unless it is confined, quotas. It releases the lock of another holder only after that
+//	     holder was fenced, and cannot release an orphan for another.
 //	GD2  A client changes the contents only of existing regular files, in their own shard, and is
 //	     charged to their quota. The gateway refuses growth far beyond a quota's limit.
 //	GD3  A read-only client changes only its locks and its releases of orphans.

@@ -146,6 +146,8 @@ func (c *check) decide(q router.Request) (permit router.Permit, err error) {
 	switch {
 	case q.Access == router.AccessQuery:
 		err = c.query(q)
+	case q.Access == router.AccessCall:
+		err = c.call(q)
 	case q.Access != router.AccessSubmit:
 		permit.Filter, err = c.read(q)
 	case !c.mayAuthor(q):

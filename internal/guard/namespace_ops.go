@@ -42,10 +42,10 @@ func (c *check) namespaceOp(encoded []byte) ([]byte, error) {
 	return c.change(op, encoded)
 }
 
-// change checks an operation that changes the tree or the snapshots.
+// change checks an operation that changes the tree, the snapshots or the settings of a directory.
 func (c *check) change(op namespace.Op, encoded []byte) ([]byte, error) {
 	inos := operands(op)
-	if inos == nil && (c.confined || !changesSnapshots(op)) { // GD1
+	if inos == nil && (c.confined || !changesWhole(op)) { // GD1
 		return nil, errForbidden
 	}
 	if err := c.require(inos...); err != nil { // GD4
@@ -111,15 +111,19 @@ func operands(op namespace.Op) []ids.Ino {
 		return []ids.Ino{op.Ino}
 	case namespace.RemoveXattr:
 		return []ids.Ino{op.Ino}
+	case namespace.SetKeep:
+		return []ids.Ino{op.Dir}
 	case namespace.SetFlags:
 		return []ids.Ino{op.Ino}
 	}
 	return nil
 }
 
-func changesSnapshots(op namespace.Op) bool {
+// changesWhole reports whether an operation takes a mount of the whole filesystem. A quota can lift
+// the one around it.
+func changesWhole(op namespace.Op) bool {
 	switch op.(type) {
-	case namespace.Snapshot, namespace.RenameSnapshot, namespace.RemoveSnapshot:
+	case namespace.Snapshot, namespace.RenameSnapshot, namespace.RemoveSnapshot, namespace.SetQuota:
 		return true
 	}
 	return false

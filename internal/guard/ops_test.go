@@ -74,12 +74,15 @@ func (w *world) namespaceCases() (all []opCase) {
 	for _, op := range []encoder{
 		namespace.Snapshot{Name: "n"}, namespace.RemoveSnapshot{Name: "first"},
 		namespace.RenameSnapshot{OldName: "first", NewName: "n"},
+		namespace.SetQuota{Dir: w.inos["/home/sub"], Limits: namespace.Limits{Files: 9}},
 	} {
-		add("snapshots", op, outcomes{ok, readOnly, denied})
+		add("snapshots and quotas", op, outcomes{ok, readOnly, denied})
 	}
+	add("retention", namespace.SetKeep{Dir: w.inos["/home"]}, inside)
+	add("retention above", namespace.SetKeep{Dir: ids.RootIno}, outcomes{ok, readOnly, stale})
 	for _, op := range []encoder{
 		namespace.Init{}, namespace.Claim{}, namespace.AdvanceClaim{State: 2}, namespace.Thin{}, namespace.Trim{},
-		namespace.SetBudget{}, namespace.Refuse{}, namespace.SetQuota{Dir: w.inos["/home/sub"]}, namespace.SetPolicy{},
+		namespace.SetBudget{}, namespace.Refuse{}, namespace.Expire{}, namespace.SetPolicy{},
 		namespace.MeterQuota{Quota: 1}, namespace.Inherit{Dir: w.inos["/home"]}, namespace.Inherited{Quota: 1},
 		namespace.Dropped{}, namespace.ReleaseAll{Node: client, Members: []ids.NodeID{client}},
 	} {

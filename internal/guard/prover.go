@@ -133,7 +133,7 @@ func (p *Prover) Prove(q router.Request) (b []byte) {
 // subjects returns the inodes that a request needs to reach.
 func subjects(q router.Request) []ids.Ino {
 	switch q.Access {
-	case router.AccessBarrier:
+	case router.AccessBarrier, router.AccessCall:
 		return nil
 	case router.AccessQuery:
 		ino, _, _ := fsstore.DecodeQuery(q.Key)

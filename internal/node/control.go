@@ -77,8 +77,7 @@ func (c *controlAPI) handle(ctx context.Context, req control.Request) (control.R
 		return control.Response{}, c.reload(ctx)
 	case control.CommandScrub:
 		return c.scrub(req)
-	case control.CommandRetain, control.CommandBudget, control.CommandHistory, control.CommandLimit,
-		control.CommandQuotas:
+	case control.CommandRetain, control.CommandBudget, control.CommandHistory:
 		resp, err := c.handleRouted(ctx, req)
 		return resp, c.explain(ctx, err)
 	}
@@ -98,10 +97,6 @@ func (c *controlAPI) handleRouted(ctx context.Context, req control.Request) (res
 		err = c.tasks.SetBudget(ctx, req.Limits.History)
 	case control.CommandHistory:
 		resp.History, err = c.tasks.History(ctx)
-	case control.CommandLimit:
-		err = c.tasks.SetQuota(ctx, req)
-	case control.CommandQuotas:
-		resp.Quotas, err = c.tasks.Quotas(ctx, req)
 	}
 	return resp, err
 }

@@ -38,3 +38,20 @@ func ExtentValue(ref DataRef) []byte {
 	e := Extent{Len: int64(ref.Len), LSN: ref.LSN, Off: int64(ref.Off)}
 	return e.Encode()
 }
+
+// Extents calls fn for all extents in a state of a shard, by file, until fn returns false. current
+// is false for an extent that awaits Purge.
+func Extents(r index.Reader, fn func(e Extent, current bool) bool) {
+	var ino ids.Ino
+	var attr Attr
+	var exists bool
+	from, to := tableRange(tableExtent)
+	r.Scan(from, to, func(k, v []byte) bool {
+		e := mustExtent(k, v)
+		if e.Ino != ino {
+			ino = e.Ino
+			attr, exists = Stat(r, ino)
+		}
+		return fn(e, exists && attr.Epoch == e.Epoch)
+	})
+}

@@ -11,7 +11,7 @@ import (
 )
 
 // A Guard authorizes the requests of one client connection. It must be safe for concurrent use.
-// Whatever it says, a client can use neither Router.Call nor the operations that administer a group.
+// Whatever it says, a client cannot use the operations that administer a group.
 type Guard interface {
 	// Incarnation returns the only incarnation under which the client may submit operations.
 	Incarnation() uint32
@@ -36,6 +36,7 @@ const (
 	AccessHistory                   // the versions of Key
 	AccessHistoryKeys               // the keys in [Key, End) that have older versions
 	AccessQuery                     // Config.Query at At, with Key as the request
+	AccessCall                      // Router.Call of the method Key, with Op as the request
 )
 
 // A Request describes a request of a client. Sub exists; all else comes unchecked from the network.
@@ -87,12 +88,17 @@ type Prover interface {
 var accessOf = [numVerbs]Access{
 	verbSubmit: AccessSubmit, verbGet: AccessGet, verbScan: AccessScan, verbLast: AccessScan,
 	verbHistory: AccessHistory, verbHistoryKeys: AccessHistoryKeys, verbQuery: AccessQuery, verbChangedKeys: AccessScan,
+	verbCall: AccessCall,
 }
 
 func (q *request) public() Request {
+	op := q.envelope.Op
+	if q.verb == verbCall {
+		op = q.data
+	}
 	return Request{
 		Access: accessOf[q.verb], Sub: q.sub, Clock: q.clock, At: q.at, Key: q.key, End: q.end,
-		Op: q.envelope.Op, Size: len(q.data), Proof: q.proof,
+		Op: op, Size: len(q.data), Proof: q.proof,
 	}
 }
 
@@ -157,7 +163,7 @@ var errNodesOnly = errs.New(errs.AccessDenied, "only nodes may administer a grou
 
 // check reports whether the session should handle q. If not, q needs no further response.
 func (s *session) check(ctx context.Context, q *request) bool {
-	if q.verb == verbCall || q.verb == verbControl {
+	if q.verb == verbControl {
 		s.respond(q, failure(errNodesOnly))
 		return false
 	}

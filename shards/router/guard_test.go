@@ -68,6 +68,8 @@ func TestGuardedOperations(t *testing.T) {
 		switch {
 		case checks.Add(1) == 1:
 			return router.Permit{}, errs.Unavailable
+		case q.Access == router.AccessCall && string(q.Op) != "allowed":
+			return router.Permit{}, errs.AccessDenied
 		case q.Sub == 2:
 			return router.Permit{}, errs.ReadOnly
 		}
@@ -85,6 +87,7 @@ func TestGuardedOperations(t *testing.T) {
 	if _, err := r.Call(t.Context(), group.Root, "method", nil); !errors.Is(err, errs.AccessDenied) {
 		t.Errorf("a call: %v", err)
 	}
+	must(r.Call(t.Context(), group.Root, "method", []byte("allowed")))
 	r.SetMount(2)
 	answered := make(chan struct{})
 	must(r.Foreground().Submit(t.Context(), 1, appendOp)).Then(func() { close(answered) })

@@ -88,7 +88,7 @@ func TestMaintenanceAcrossGroups(t *testing.T) {
 	c.dfs("quota", "set", c.path(5, "top"), "--size", "1GiB", "--history", "32MiB")
 	usage := regexp.MustCompile(fmt.Sprintf(`10\.0 MiB +1\.0 GiB +%d `, nodes+small+3))
 	for n := 1; n <= nodes; n++ {
-		waitFor(t, "the quota's usage", func() bool { return usage.MatchString(c.dfs("quota", "--data", c.data(n))) })
+		waitFor(t, "the quota's usage", func() bool { return usage.MatchString(c.dfs("quota", c.path(n))) })
 	}
 
 	st := c.status(1)

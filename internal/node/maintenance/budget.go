@@ -9,6 +9,7 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/node/config"
+	"dfs/internal/usage"
 	"dfs/namespace"
 	"dfs/shards"
 	"dfs/shards/group"
@@ -209,19 +210,25 @@ func (w *worker) logEnforcements(ctx context.Context, enforcements <-chan namesp
 		case <-ctx.Done():
 			return
 		case op := <-enforcements:
-			w.logEnforcement(newPathFinder(w.Replica.Replica, w.cfg.MountPoint), op)
+			w.logEnforcement(op)
 		}
 	}
 }
 
-func (w *worker) logEnforcement(paths *pathFinder, op namespace.Op) {
+func (w *worker) logEnforcement(op namespace.Op) {
+	names := w.Index.At(ids.Namespace, hlc.Latest)
+	finder, err := usage.NewFinder(names, usage.Everything)
+	if err != nil { // the namespace has moved
+		return
+	}
 	switch op := op.(type) {
 	case namespace.Trim:
-		p := describeProducer(paths, op.Producer)
+		p, _ := describeProducer(names, finder, w.cfg.MountPoint, op.Producer)
 		w.Logger.Warn("thinned history that exceeded its budget; see dfs retention",
 			"producer", p.Name(), "total_thinned", config.Size(p.Thinned>>10<<10))
 	case namespace.Refuse:
-		name := describeProducer(paths, op.Producer).Name()
+		p, _ := describeProducer(names, finder, w.cfg.MountPoint, op.Producer)
+		name := p.Name()
 		if op.Refused {
 			w.Logger.Warn("refusing writes: history that cannot be thinned exceeds its budget; see dfs retention",
 				"producer", name)

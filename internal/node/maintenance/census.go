@@ -2,6 +2,7 @@ package maintenance
 
 import (
 	"context"
+	"path"
 	"sync"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/index"
 	"dfs/internal/node/remote"
+	"dfs/internal/usage"
 	"dfs/namespace"
 	"dfs/shards/group"
 )
@@ -23,6 +25,8 @@ const (
 	surveyTimeout = time.Minute
 	// maxProducers limits the number of producers in a report.
 	maxProducers = 500
+	// maxPathBytes bounds their paths. JSON may take six bytes for one.
+	maxPathBytes = 256 << 10
 )
 
 const surveyMethod remote.Method[surveyRequest, budget.Part] = "maintenance.survey"
@@ -100,40 +104,62 @@ func (t *Tasks) History(ctx context.Context) (*control.History, error) {
 }
 
 func (t *Tasks) serveReport(ctx context.Context, r *group.Replica, mountPoint string) (*control.History, error) {
-	census, err := t.takeCensus(ctx, r, 0, func(ids.Group) bool { return true })
+	finder, err := usage.NewFinder(r.Index.At(ids.Namespace, hlc.Latest), usage.Everything)
+	if err != nil {
+		return nil, err
+	}
+	h, err := t.describeHistory(ctx, r, finder, mountPoint)
+	if err == nil { // the control socket limits the size of a response
+		h.Directories = h.Directories[:min(len(h.Directories), maxProducers)]
+	}
+	return h, err
+}
+
+// describeHistory measures the history of the producers that finder shows. prefix is that of the paths.
+func (t *Tasks) describeHistory(
+	ctx context.Context, r *group.Replica, finder *usage.Finder, prefix string,
+) (*control.History, error) {
+	census, err := t.takeCensus(ctx, r, 0, everyGroup)
 	if err != nil {
 		return nil, errs.Wrap(errs.KindOf(err), err, "measure the history")
 	}
-	paths := newPathFinder(r, mountPoint)
+	names, pathBytes := r.Index.At(ids.Namespace, hlc.Latest), 0
 	out := &control.History{
 		Bytes: census.Total(), Snapshots: census.Snapshots, Producers: []control.Producer{},
-		Budget:    t.clusterLimit(paths.names, census.Total()).Bytes,
-		Automatic: namespace.GetBudget(paths.names).Bytes == 0,
+		Budget:    t.clusterLimit(names, census.Total()).Bytes,
+		Automatic: namespace.GetBudget(names).Bytes == 0, Directories: finder.Rules(prefix),
 	}
-	all := census.AllProducers()
-	for _, p := range all[:min(len(all), maxProducers)] {
-		d := describeProducer(paths, p)
+	for _, p := range census.AllProducers() {
+		d, shown := describeProducer(names, finder, prefix, p)
+		if !shown {
+			continue
+		}
 		u := census.Producers[p]
 		d.Bytes, d.Snapshots, d.Fragments = u.Total(), u.Snapshots, u.Fragments
-		if q, ok := namespace.GetQuota(paths.names, p.Quota); ok {
+		if q, ok := namespace.GetQuota(names, p.Quota); ok {
 			d.Logged = int64(q.Logged(t.now()))
 			d.LogFull = d.Logged > 0 && d.Logged > d.Budget-namespace.MaxXattr-namespace.MaxXattrName
 		}
-		if out.Producers = append(out.Producers, d); paths.bytes > maxPathBytes {
+		out.Producers, pathBytes = append(out.Producers, d), pathBytes+len(d.Path)
+		if len(out.Producers) == maxProducers || pathBytes > maxPathBytes {
 			break
 		}
 	}
 	return out, nil
 }
 
-// describeProducer returns the replicated state of a producer.
-func describeProducer(paths *pathFinder, p namespace.Producer) control.Producer {
-	s := namespace.GetProducer(paths.names, p)
+// describeProducer returns the replicated state of a producer, and whether finder shows it.
+func describeProducer(
+	names index.Reader, finder *usage.Finder, prefix string, p namespace.Producer,
+) (_ control.Producer, shown bool) {
+	s := namespace.GetProducer(names, p)
 	out := control.Producer{Quota: p.Quota, Thinned: int64(s.Thinned), ThinnedAt: s.ThinnedAt, Refused: s.Refused}
 	if p.Quota == 0 {
 		out.UID = &p.UID
-	} else if q, ok := namespace.GetQuota(paths.names, p.Quota); ok {
-		out.Path, out.Budget = paths.of(q.Dir), int64(q.HistoryBudget())
+	} else if q, ok := namespace.GetQuota(names, p.Quota); ok {
+		place, found := finder.Find(q.Dir)
+		out.Path, out.Budget = path.Join(prefix, place.String()), int64(q.HistoryBudget())
+		return out, found
 	}
-	return out
+	return out, finder.Shows(p.UID)
 }

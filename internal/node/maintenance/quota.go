@@ -6,21 +6,18 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/node/remote"
 	"dfs/internal/objects"
+	"dfs/internal/usage"
 	"dfs/namespace"
 	"dfs/shards/group"
 )
 
 // inheritPeriod is how often the leader checks for new quotas on non-empty directories.
 const inheritPeriod = time.Second
-
-// maxQuotas is the page size of Quotas.
-const maxQuotas = 1000
 
 // runQuotas charges existing files to newly created quotas, until ctx ends.
 func (w *worker) runQuotas(ctx context.Context) {
@@ -168,71 +165,31 @@ func serveUncharged(_ context.Context, r *group.Replica, q unchargedRequest) (fi
 	return others, nil
 }
 
-// SetQuota sets the quota of directory req.Ino; zero limits remove it (control.CommandLimit).
-func (t *Tasks) SetQuota(ctx context.Context, req control.Request) error {
-	op := namespace.SetQuota{Dir: req.Ino, Limits: namespace.Limits(req.Limits)}
-	err := t.configure(ctx, "quota", op)
-	if errs.KindOf(err) == errs.NotFound && op.Limits == (namespace.Limits{}) {
-		err = errs.New(errs.NotFound, "the directory has no quota")
-	}
-	return err
-}
-
-// Quotas returns a page of the quotas with IDs above req.Quota, or only that of directory req.Ino
-// if set (control.CommandQuotas).
-func (t *Tasks) Quotas(ctx context.Context, req control.Request) (*control.Quotas, error) {
-	out, err := quotasMethod.CallNamespace(ctx, t.cfg.Router, quotasRequest{req.Quota, req.Ino, t.cfg.MountPoint})
-	if err != nil || len(out.Quotas) == 0 {
-		return out, err
-	}
-	var listed []ids.Quota
-	for _, q := range out.Quotas {
-		listed = append(listed, q.Quota)
-	}
-	var charged [][]uint64
-	err = remote.Retry(ctx, func() (err error) {
+// addCharged fills in the bytes that each quota uses.
+func (t *Tasks) addCharged(ctx context.Context, quotas []usage.Quota) error {
+	for batch := range slices.Chunk(quotas, maxCharged) {
+		var listed []ids.Quota
+		for _, q := range batch {
+			listed = append(listed, q.ID)
+		}
 		groups, subs := t.dataOwners()
-		charged, err = remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) ([]uint64, error) {
+		charged, err := remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) ([]uint64, error) {
 			return chargedMethod.Call(ctx, t.cfg.Router, g, chargedRequest{listed, subs[g]}, subs[g]...)
 		})
-		return err
-	})
-	for _, inGroup := range charged {
-		for i, bytes := range inGroup {
-			out.Quotas[i].Used.Bytes += bytes
+		if err != nil {
+			return err
+		}
+		for _, inGroup := range charged {
+			for i, bytes := range inGroup {
+				batch[i].Bytes += bytes
+			}
 		}
 	}
-	return out, err
+	return nil
 }
 
-// quotasMethod returns a page of quotas, without the bytes used.
-const quotasMethod remote.Method[quotasRequest, *control.Quotas] = "maintenance.quotas"
-
-type quotasRequest struct {
-	After      ids.Quota
-	Dir        ids.Ino // 0 for any
-	MountPoint string
-}
-
-func serveQuotas(_ context.Context, r *group.Replica, req quotasRequest) (*control.Quotas, error) {
-	paths, out := newPathFinder(r, req.MountPoint), &control.Quotas{}
-	namespace.Quotas(paths.names, func(id ids.Quota, q namespace.Quota) bool {
-		if id <= req.After || req.Dir != 0 && req.Dir != q.Dir {
-			return true
-		}
-		out.More = len(out.Quotas) == maxQuotas || paths.bytes > maxPathBytes
-		if out.More {
-			return false
-		}
-		out.Quotas = append(out.Quotas, control.Quota{
-			Quota: id, Ino: q.Dir, Path: paths.of(q.Dir), Limits: control.Limits(q.Limits),
-			Used: control.Limits{Files: q.Used}, Counting: q.Pending,
-			Metadata: q.Metadata, MetadataLimit: q.MetadataLimit(),
-		})
-		return true
-	})
-	return out, nil
-}
+// maxCharged is the most quotas in a chargedRequest.
+const maxCharged = 10_000
 
 // chargedMethod returns the bytes that are charged to each quota in some shards.
 const chargedMethod remote.Method[chargedRequest, []uint64] = "maintenance.charged"
@@ -242,7 +199,10 @@ type chargedRequest struct {
 	Shards []ids.Subgroup
 }
 
-func serveCharged(_ context.Context, r *group.Replica, q chargedRequest) ([]uint64, error) {
+func serveCharged(ctx context.Context, r *group.Replica, q chargedRequest) ([]uint64, error) {
+	if _, err := r.Engine.ReadLatest(ctx, q.Shards[0]); err != nil {
+		return nil, err
+	}
 	bytes := make([]uint64, len(q.Quotas))
 	for _, sub := range q.Shards {
 		for i, id := range q.Quotas {

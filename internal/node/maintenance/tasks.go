@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/control"
 	"dfs/internal/errs"
+	"dfs/internal/fsstore"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/node/datadir"
@@ -41,19 +42,23 @@ type Tasks struct {
 	rules   ruleCache
 	gauges  sync.Map // *gauge by *group.Replica
 
+	scans    atomic.Int32  // see maxScans
+	scanning chan struct{} // holds a value while one of them runs
+
 	lastGC        atomic.Pointer[control.GC]
 	lastRetention atomic.Pointer[control.Retention]
 }
 
 // New returns the tasks of a node, and registers their methods with the router.
 func New(cfg Config) *Tasks {
-	t := &Tasks{cfg: cfg, started: time.Now()}
+	t := &Tasks{cfg: cfg, started: time.Now(), scanning: make(chan struct{}, 1)}
 	t.rules.fetch = func(ctx context.Context, q rulesRequest) (rulesPage, error) {
 		return rulesMethod.CallNamespace(ctx, cfg.Router, q)
 	}
 	rulesMethod.Handle(cfg.Router, serveRules)
 	retentionMethod.Handle(cfg.Router, serveRetention)
-	quotasMethod.Handle(cfg.Router, serveQuotas)
+	fsstore.UsageMethod.Handle(cfg.Router, t.serveUsage)
+	usageSurveyMethod.Handle(cfg.Router, t.serveUsageSurvey)
 	chargedMethod.Handle(cfg.Router, serveCharged)
 	unchargedMethod.Handle(cfg.Router, serveUncharged)
 	gaugeMethod.Handle(cfg.Router, t.serveGauge)
@@ -95,7 +100,7 @@ func (t *Tasks) Attach(r Replica) (run func(ctx context.Context)) {
 	return func(ctx context.Context) {
 		defer t.gauges.Delete(r.Replica)
 		for _, task := range []func(context.Context){
-			w.runRetention, w.runGauge, w.runBudgets, w.runQuotas, w.runGC, w.runDefragmenter,
+			w.runRetention, w.runGauge, w.runBudgets, w.runExpiry, w.runQuotas, w.runGC, w.runDefragmenter,
 		} {
 			w.background.Go(func() { task(ctx) })
 		}

@@ -1,5 +1,6 @@
 // Package remote runs a node's code at a replica of any group: typed calls on top of
-// router.Router.Call, with requests and responses in JSON. Only nodes may make them.
+// router.Router.Call, with requests and responses in JSON. A long response travels in pages. A
+// client may make only the calls that package guard admits.
 //
 // # Invariants
 //

@@ -17,7 +17,7 @@ import (
 // retryDelay is the pause before a call is repeated because a subgroup has moved.
 const retryDelay = 20 * time.Millisecond
 
-// A Method names a call. Its response is limited to shards.MaxData bytes of JSON.
+// A Method names a call. Its request is limited to shards.MaxData bytes of JSON.
 type Method[Request, Response any] string
 
 // A Handler serves a call on a replica, which stays open meanwhile. It may block until ctx ends,
@@ -26,26 +26,47 @@ type Handler[Request, Response any] func(context.Context, *group.Replica, Reques
 
 type request[T any] struct {
 	Subs []ids.Subgroup // those that the replica must own
+	Page *page          `json:",omitempty"` // continues a long response
 	Body T
 }
 
 type response[T any] struct {
 	Kind       errs.Kind
 	Text, Hint string
+	Page       *page `json:",omitempty"` // replaces the other fields
 	Body       T
 }
 
 // Handle registers the method's handler. Every node must do the same.
 func (m Method[Request, Response]) Handle(r *router.Router, fn Handler[Request, Response]) {
+	var long pager
 	r.Handle(string(m), func(ctx context.Context, replica *group.Replica, b []byte) ([]byte, error) {
-		return fn.serve(ctx, replica, b)
+		return fn.serve(ctx, replica, &long, b)
 	})
 }
 
-func (fn Handler[Request, Response]) serve(ctx context.Context, replica *group.Replica, b []byte) ([]byte, error) {
-	var q request[Request]
+// Decode returns the arguments of Call from an encoded request. It fails with errs.Invalid.
+func (m Method[Request, Response]) Decode(b []byte) (Request, []ids.Subgroup, error) {
+	q, err := decode[Request](b)
+	return q.Body, q.Subs, err
+}
+
+func decode[T any](b []byte) (q request[T], _ error) {
 	if err := json.Unmarshal(b, &q); err != nil {
-		return nil, errs.Wrap(errs.Invalid, err, "decode a call")
+		return q, errs.Wrap(errs.Invalid, err, "decode a call")
+	}
+	return q, nil
+}
+
+func (fn Handler[Request, Response]) serve(
+	ctx context.Context, replica *group.Replica, long *pager, b []byte,
+) ([]byte, error) {
+	q, err := decode[Request](b)
+	if err != nil {
+		return nil, err
+	}
+	if q.Page != nil {
+		return json.Marshal(response[Response]{Page: long.get(*q.Page)})
 	}
 	if !Owns(replica, q.Subs...) { // RM2
 		return nil, errs.Moved
@@ -55,7 +76,10 @@ func (fn Handler[Request, Response]) serve(ctx context.Context, replica *group.R
 	case !Owns(replica, q.Subs...):
 		return nil, errs.Moved
 	case err == nil:
-		return json.Marshal(response[Response]{Body: body})
+		if b, err = json.Marshal(response[Response]{Body: body}); len(b) <= pageBytes {
+			return b, err
+		}
+		return json.Marshal(response[Response]{Page: long.get(page{Token: long.add(b)})})
 	case replica.ID != group.Root && !replica.Engine.Serving():
 		return nil, errs.Wrap(errs.Unavailable, err, "serve a call") // the router tries another replica
 	}
@@ -72,8 +96,32 @@ func Owns(replica *group.Replica, subs ...ids.Subgroup) bool {
 func (m Method[Request, Response]) Call(
 	ctx context.Context, r *router.Router, g ids.Group, body Request, subs ...ids.Subgroup,
 ) (Response, error) {
-	var p response[Response]
-	b, err := json.Marshal(request[Request]{subs, body})
+	q := request[Request]{Subs: subs, Body: body}
+	p, err := m.exchange(ctx, r, g, q)
+	for long := []byte(nil); err == nil && p.Page != nil; {
+		if long = append(long, p.Page.Data...); !p.Page.More {
+			p = response[Response]{}
+			err = json.Unmarshal(long, &p)
+			break
+		}
+		q.Page = &page{Token: p.Page.Token, Offset: len(long)}
+		if p, err = m.exchange(ctx, r, g, q); err == nil && p.Page == nil { // another replica has taken over
+			q.Page, long = nil, nil
+			p, err = m.exchange(ctx, r, g, q)
+		}
+	}
+	if err == nil && p.Kind != errs.OK { // RM1
+		if err = errs.New(p.Kind, "%s", p.Text); p.Hint != "" {
+			err = hint.Add(err, "%s", p.Hint)
+		}
+	}
+	return p.Body, err
+}
+
+func (m Method[Request, Response]) exchange(
+	ctx context.Context, r *router.Router, g ids.Group, q request[Request],
+) (p response[Response], _ error) {
+	b, err := json.Marshal(q)
 	if err == nil {
 		b, err = r.Call(ctx, g, string(m), b)
 	}
@@ -83,12 +131,7 @@ func (m Method[Request, Response]) Call(
 	if err == nil {
 		err = json.Unmarshal(b, &p)
 	}
-	if err == nil && p.Kind != errs.OK { // RM1
-		if err = errs.New(p.Kind, "%s", p.Text); p.Hint != "" {
-			err = hint.Add(err, "%s", p.Hint)
-		}
-	}
-	return p.Body, err
+	return p, err
 }
 
 // CallNamespace calls a replica of the group that owns the namespace, wherever that moves.

@@ -52,3 +52,24 @@ func TestCall(t *testing.T) {
 		t.Errorf("group %d answered after the move", g)
 	}
 }
+
+// A response may be longer than a message.
+func TestLongResponse(t *testing.T) {
+	const count Method[int, []int] = "count"
+	c := routertest.New(t, routertest.Config{
+		App: fsmachine.Machine{}, Shards: 1, Groups: 1,
+		OnStart: func(r *router.Router, _ *group.Replica, _ *versionlog.Log) {
+			count.Handle(r, func(_ context.Context, _ *group.Replica, n int) (all []int, _ error) {
+				for i := range n {
+					all = append(all, i<<40)
+				}
+				return all, nil
+			})
+		},
+	})
+	const n = 200_000
+	all, err := count.CallNamespace(t.Context(), c.Router(9), n)
+	if err != nil || len(all) != n || all[n-1] != (n-1)<<40 {
+		t.Errorf("%d numbers, %v", len(all), err)
+	}
+}

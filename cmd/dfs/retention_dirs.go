@@ -1,0 +1,166 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"dfs/internal/control"
+	"dfs/internal/history"
+	"dfs/internal/hlc"
+	"dfs/internal/retention"
+
+	"github.com/spf13/cobra"
+)
+
+// keepFlag is how long a directory keeps versions: a duration, "none" or "cluster".
+type keepFlag time.Duration
+
+// Set implements pflag.Value.
+func (k *keepFlag) Set(text string) error {
+	switch text {
+	case "none", "0":
+		*k = 0
+	case "cluster":
+		*k = keepFlag(retention.Forever)
+	default:
+		d, err := hlc.ParseSpan(text)
+		if err != nil {
+			return fmt.Errorf("%q %w; for example: 1h, 7d, none, or cluster for as long as the cluster's policy", text, err)
+		}
+		*k = keepFlag(d)
+	}
+	return nil
+}
+
+// String implements pflag.Value. It is empty, because there is no default.
+func (k *keepFlag) String() string { return "" }
+
+// Type implements pflag.Value.
+func (k *keepFlag) Type() string { return "time" }
+
+// keepText is the inverse of keepFlag.Set.
+func keepText(keep time.Duration) string {
+	switch keep {
+	case 0:
+		return "none"
+	case retention.Forever:
+		return "cluster"
+	}
+	return hlc.FormatSpan(keep)
+}
+
+const dryRunUsage = "change nothing, and show what would be discarded and freed"
+
+func newRetentionUnset(e *env, asJSON *bool) *cobra.Command {
+	var dryRun bool
+	cmd := &cobra.Command{
+		Use:   "unset DIR",
+		Short: "Remove the retention of a directory",
+		Long: `Let a directory follow the nearest rule above it again, or the cluster's policy. What was discarded
+does not come back.`,
+		Example:           "  dfs retention unset /mnt/dfs/scratch",
+		Args:              needArgs("a directory"),
+		ValidArgsFunction: completeOneDir,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return e.changeKeep(cmd.Context(), args[0], history.KeepChange{Remove: true}, dryRun, *asJSON)
+		},
+	}
+	cmd.Flags().BoolVarP(&dryRun, "dry-run", "n", false, dryRunUsage)
+	return cmd
+}
+
+// changeKeep changes the rule of a directory, or shows what that would do.
+func (e *env) changeKeep(ctx context.Context, dir string, change history.KeepChange, dryRun, asJSON bool) error {
+	t, err := e.dirOrMount(ctx, []string{dir})
+	if err != nil {
+		return err
+	}
+	p, err := await(ctx, e, t.Mount.Source, func() (*history.KeepPreview, error) {
+		if !dryRun {
+			return nil, history.SetKeep(ctx, t, change)
+		}
+		p, err := history.PreviewKeep(ctx, t, change)
+		for i := range p.Losses {
+			p.Losses[i].Path = placeIn(t.Mount, p.Losses[i].Path)
+		}
+		return &p, err
+	})
+	switch {
+	case err != nil:
+		return err
+	case asJSON:
+		out := struct {
+			Path   string `json:"path"`
+			Keep   string `json:"keep,omitempty"`
+			DryRun bool   `json:"dry_run"`
+			*history.KeepPreview
+		}{t.Abs(), keepText(change.Keep), dryRun, p}
+		if change.Remove {
+			out.Keep = ""
+		}
+		return e.printJSON(out)
+	case dryRun:
+		e.print("%s", previewText(p))
+	case change.Remove:
+		e.say("removed the retention of %s", quotePath(dir))
+	case change.Keep == 0:
+		e.say("%s keeps no history, apart from snapshots", quotePath(dir))
+	case change.Keep == retention.Forever:
+		e.say("%s keeps history by the policy of the cluster", quotePath(dir))
+	default:
+		e.say("%s keeps history for at most %s, apart from snapshots", quotePath(dir), keepText(change.Keep))
+	}
+	return nil
+}
+
+// maxLosses is how many files previewText names.
+const maxLosses = 20
+
+func previewText(p *history.KeepPreview) string {
+	var b strings.Builder
+	slices.SortStableFunc(p.Losses, func(a, b history.Loss) int { return cmp.Compare(b.Frees, a.Frees) })
+	for i, l := range p.Losses[:min(len(p.Losses), maxLosses)] {
+		if i == 0 {
+			fmt.Fprintf(&b, "%10s  PATH\n", "FREES")
+		}
+		fmt.Fprintf(&b, "%10s  %s\n", bytesText(l.Frees), markDeleted(l.Path, l.Deleted))
+	}
+	if more := len(p.Losses) - maxLosses; more > 0 {
+		fmt.Fprintf(&b, "%10s  and %d more; --json lists all\n", "", more)
+	}
+	dirs := strings.Replace(countText(p.Dirs, "directory"), "ys", "ies", 1)
+	fmt.Fprintf(&b, "would discard versions of %s and %s, and free %s\n", countText(p.Files, "file"), dirs,
+		bytesText(p.Frees))
+	if p.Held > 0 {
+		fmt.Fprintf(&b, "another %s would stay for snapshots or for other files that share it\n", bytesText(p.Held))
+	}
+	if p.Spared > 0 {
+		fmt.Fprintf(&b, "would spare the history of %s with another owner, another rule or a name elsewhere\n",
+			countText(p.Spared, "file"))
+	}
+	return b.String()
+}
+
+// keepRulesText is the table of the directories that have their own retention.
+func keepRulesText(all []control.KeepRule) string {
+	if len(all) == 0 {
+		return ""
+	}
+	var b strings.Builder
+	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "\nKEEP\tFILES OF\tSET AT\tDIRECTORY")
+	for _, r := range all {
+		owner := "everyone"
+		if r.UID != 0 {
+			owner = ownerName(r.UID)
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", keepText(r.Keep), owner, timestampText(r.Since), quotePath(r.Path))
+	}
+	w.Flush()
+	return b.String()
+}

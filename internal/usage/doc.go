@@ -1,0 +1,30 @@
+// Package usage attributes stored bytes to directories and snapshots, and decides which history the
+// keep rules of directories discard. It does no I/O of its own.
+//
+// Each group measures its data shards (Survey). Files share data by pointing at the same bytes of a
+// log, so the result is a list of Shares: amounts of bytes, each with the files that hold it. A
+// replica of the namespace adds these to a Graph of the current and the former names, and answers
+// questions from that.
+//
+// # Keep rules
+//
+// An inode follows the nearest namespace.KeepRule at or above it that root or its owner has set. A
+// deleted inode counts as being where it last had a name. Two exceptions keep a user from
+// discarding the history of others by moving their files or by owning their directory:
+//
+//   - An inode that has another name, or had one after the rule was set, keeps its history as long as
+//     that place does.
+//   - A directory keeps its history as long as anything that is or was below it, because paths into
+//     history lead through it.
+//
+// No path leads to a file that has no name in any retained moment, so its history is discarded too.
+//
+// # Invariants
+//
+//	US1  A stored byte counts once. It is live if any current file holds it, and otherwise history.
+//	US2  A report names only what the caller may list, and nothing outside of Query.Root.
+//	US3  A rule discards no version that was current within its duration, and none that a snapshot
+//	     shows.
+//	US4  A rule that a user has set leaves every version of another user's files readable, under
+//	     every name that they had. So does moving them below any rule.
+package usage
