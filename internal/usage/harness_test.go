@@ -133,7 +133,8 @@ func (w *world) reap() {
 
 // graph measures with so little memory that it takes several passes.
 func (w *world) graph(caller Caller, before hlc.Timestamp) *Graph {
-	s := Survey{Shards: []ids.Subgroup{shard}, Bytes: true, Before: before}
+	s := NewSurvey(w.x, before)
+	s.Shards = []ids.Subgroup{shard}
 	part := check(s.measure(w.Context(), w.x, w.names(), 8))
 	return check(NewGraph(w.Context(), w.x, caller, s, []Part{part}))
 }

@@ -22,6 +22,27 @@ type Survey struct {
 	Shards []ids.Subgroup // all those of one group, because they share a log
 	Bytes  bool           // measure Part.Shares, which reads the current extents too
 	Before hlc.Timestamp  // versions that ended by then are old
+	// Unlinked has the time at which files lost their last link, if their contents still exist. Those
+	// count as history from then on, although they are deleted only when no mount has the file open.
+	Unlinked map[ids.Ino]hlc.Timestamp
+}
+
+// maxUnlinked keeps a Survey within the size of a request. Further files count as live for a while.
+const maxUnlinked = 50_000
+
+// NewSurvey returns a survey of bytes, without Shards. x is an index that holds the namespace.
+func NewSurvey(x *index.Index, before hlc.Timestamp) Survey {
+	s := Survey{Bytes: true, Before: before, Unlinked: map[ids.Ino]hlc.Timestamp{}}
+	at := x.Newest(ids.Namespace)
+	names := x.At(ids.Namespace, at)
+	namespace.Orphans(names, 0, func(ino ids.Ino, _ namespace.Orphan) bool {
+		s.Unlinked[ino] = at
+		if inode, err := namespace.Stat(names, ino); err == nil {
+			s.Unlinked[ino] = min(at, hlc.Timestamp(inode.Ctime))
+		}
+		return len(s.Unlinked) < maxUnlinked
+	})
+	return s
 }
 
 // A Part is the result of a Survey. It can be sent as JSON.
@@ -235,11 +256,14 @@ func (w *window) add(e objects.Extent, c claim) {
 // collect adds the current and the retained extents of a shard to w.
 func (m *meter) collect(ctx context.Context, x *index.Index, sub ids.Subgroup, w *window) {
 	objects.Extents(x.At(sub, x.Newest(sub)), func(e objects.Extent, current bool) bool {
-		why := live
-		if !current {
-			why = recent
+		c := newClaim(e.Ino, live, 0)
+		if until, ok := m.Unlinked[e.Ino]; ok {
+			since, _ := x.Since(sub, e.Key(), hlc.Latest)
+			c, _ = m.classify(e.Ino, index.Version{Since: since, Until: max(until, since+1)})
+		} else if !current {
+			c = newClaim(e.Ino, recent, 0)
 		}
-		w.add(e, newClaim(e.Ino, why, 0))
+		w.add(e, c)
 		return ctx.Err() == nil
 	})
 	x.Superseded(sub, nil, nil, func(v index.Version) bool {

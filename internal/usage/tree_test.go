@@ -37,7 +37,7 @@ func TestTree(t *testing.T) {
 	q := w.query(Root, "/")
 	w.wantDu("all", q, map[string]size{".": {20, 9}, "a": {20, 9}, "a/gone (deleted)": {0, 8}, "b": {}, "empty": {}})
 	w.wantDu("shared data counts where it is asked for", w.query(Root, "/b"), map[string]size{".": {20, 1}})
-	w.remove("/a/original")
+	w.must(namespace.Unlink{Parent: w.ino("/a"), Name: "original"}) // it may still be open
 	q.Depth = 1
 	w.wantDu("what a copy has is not history", q, map[string]size{".": {20, 9}, "a": {4, 9}, "b": {16, 0}, "empty": {}})
 
@@ -146,7 +146,7 @@ func TestSnapshots(t *testing.T) {
 	w.must(namespace.Snapshot{Name: "z", Attr: namespace.SnapshotAttr{Mode: namespace.Directory.Mode(), UID: bob}})
 	w.write(ann, "/first", 4*mib)
 	w.must(namespace.Snapshot{Name: "a"})
-	w.remove("/both")
+	w.must(namespace.Unlink{Parent: ids.RootIno, Name: "both"}) // it may still be open
 	want := func(what string, want ...size) {
 		t.Helper()
 		all := check(w.graph(Root, 0).Snapshots(t.Context(), Everything))

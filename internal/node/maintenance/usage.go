@@ -82,7 +82,7 @@ func (t *Tasks) awaitTurn(ctx context.Context) (done func(), err error) {
 
 // measure returns the graph of all bytes for a caller.
 func (t *Tasks) measure(ctx context.Context, r *group.Replica, caller usage.Caller) (*usage.Graph, error) {
-	s := usage.Survey{Bytes: true}
+	s := usage.NewSurvey(r.Index, 0)
 	parts, err := t.surveyUsage(ctx, r, s, everyGroup)
 	if err != nil {
 		return nil, err
@@ -94,7 +94,7 @@ func (t *Tasks) preview(
 	ctx context.Context, r *group.Replica, q usage.Query, keep time.Duration,
 ) (*usage.Preview, *usage.Tree, error) {
 	now := t.now() + hlc.Timestamp(usage.Grace) // the latest versions are about to go as well
-	s := usage.Survey{Bytes: true, Before: usage.Cutoff(now, keep)}
+	s := usage.NewSurvey(r.Index, usage.Cutoff(now, keep))
 	parts, err := t.surveyUsage(ctx, r, s, everyGroup)
 	if err != nil {
 		return nil, nil, err
