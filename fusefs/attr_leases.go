@@ -320,7 +320,7 @@ func changedAttrs(sub ids.Subgroup, b []byte) changedInodes {
 	case namespace.SetLock, namespace.Unlock, namespace.TestLock, namespace.CancelLock, namespace.ReleaseNode,
 		namespace.Release, namespace.ReleaseAll, namespace.Dropped, namespace.SetQuota, namespace.Inherit,
 		namespace.Inherited, namespace.MeterQuota, namespace.SetBudget, namespace.Trim, namespace.Refuse,
-		namespace.SetKeep, namespace.Expire:
+		namespace.SetKeep, namespace.Expire, namespace.Purge, namespace.ReportErasure:
 		return changedInodes{}
 	}
 	return changedInodes{all: true}

@@ -73,6 +73,8 @@ func (d *decoder) op() Op {
 		return SetBudget{Bytes: d.Uvarint()}
 	case codeTrim:
 		return d.trim()
+	case codePurge, codeReportErasure:
+		return d.purgeOp(c)
 	case codeSetKeep, codeExpire:
 		return d.keepOp(c)
 	case codeRefuse:

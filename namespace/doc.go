@@ -8,9 +8,13 @@
 // The first byte of a key selects the table. Inode numbers in keys are 8 bytes, big-endian, so a
 // directory's entries are adjacent and sorted by name.
 //
+//	'a' ID(8)        audit record of a purge: ID, origin, uid, files, path, timestamp, number
 //	'b'              cluster history budget, number of Trims, latest Trim cutoff
+//	'c' node(4)      number of purges that the node has erased
 //	'd' parent name  directory entry: inode number, type
 //	'e' inode        keep rule: duration, user ID, timestamp
+//	'g'              number of purges
+//	'g' inode        timestamp before which the file's contents are purged
 //	'h' inode        horizon: last inode covered, Before, Stable
 //	'i' inode        inode: format (1); flags (1 linkable, 2 has quota, 4 moved, 8 has author,
 //	                 FileFlags); quota, if any; mode, uid, gid, nlink, length of xattr names;
@@ -112,6 +116,7 @@
 //	     directory.
 //	T13  A quota's Metadata is at most that of the inodes charged to it, and equal if it was always
 //	     metered. Only SetQuota and Inherit can take it over the limit.
+//	T14  Contents that are Purged stay so. The current contents of a file with links never are.
 //
 // Check verifies T2, T3, T6, T7, T8, T9, T11 and T13 over an entire state.
 package namespace

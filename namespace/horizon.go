@@ -182,9 +182,10 @@ func Trimmed(r index.Reader, fn func(ids.Ino)) {
 // HorizonOf returns the horizon of an inode.
 func HorizonOf(r index.Reader, ino ids.Ino) Horizon { return spanOf(r, ino).Horizon }
 
-// HorizonRows calls fn for the horizon records with keys above after, until fn returns false.
+// HorizonRows calls fn for the records of purged files and the horizon records with keys above after,
+// until fn returns false. The number of Purges comes first.
 func HorizonRows(r index.Reader, after []byte, fn func(key, value []byte) bool) {
-	from, to := tableRange(tableHorizon)
+	from, to := []byte{tablePurged}, []byte{tableHorizon + 1}
 	if len(after) > 0 {
 		from = append(slices.Clip(after), 0)
 	}

@@ -9,6 +9,9 @@ import (
 
 // The first byte of a key selects its table.
 const (
+	tableAudit     = 'a'
+	tableErasure   = 'c'
+	tablePurged    = 'g' // directly before tableHorizon; see HorizonRows
 	tableBudget    = 'b'
 	tableHorizon   = 'h'
 	tableProducer  = 'u'

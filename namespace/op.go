@@ -72,6 +72,9 @@ const (
 
 	codeSetKeep code = 44
 	codeExpire  code = 45
+
+	codePurge         code = 50
+	codeReportErasure code = 51
 )
 
 // Op is a namespace operation. Encode returns the input for Apply and Decode. Each operation's

@@ -132,5 +132,5 @@ func retentionKey() []byte { return []byte{tableRetention} }
 // every replica. Once it is false, it stays so. Replicated operations rely on it to read history.
 func ContentsRetained(r index.Reader, ino ids.Ino, at hlc.Timestamp) bool {
 	_, retained := Retained(r)
-	return retained.Has(at) && VisibilityAt(r, ino, at) == Intact
+	return retained.Has(at) && VisibilityAt(r, ino, at) == Intact && !Purged(r, ino, at)
 }

@@ -22,6 +22,7 @@ const (
 	metaOrigin  = "origin." // + node u32: incarnation u64, counter u64
 	metaOrder   = "order."  // + group digit: last version u64, its timestamp u64, durable time u64
 	metaMissing = "lacks"   // subgroup u16, LSN u64, version u64, for each missingRange
+	metaErased  = "erased"  // label of the last Erasure
 	metaCopy    = "copy."   // + LSN u64 of a metadata-only record: LSN u64 of its copy
 )
 

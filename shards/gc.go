@@ -58,7 +58,7 @@ func (c *collector) durableEverywhere() position {
 }
 
 // A GC is one run of garbage collection. It frees the space of history that is no longer retained,
-// on this node only. The caller drives it off the event loop, through four phases:
+// on this node only. The caller drives it off the event loop, through these phases:
 //
 //  1. Find the index rows that no retained timestamp can see. The event loop deletes them in
 //     batches.
@@ -66,6 +66,7 @@ func (c *collector) durableEverywhere() position {
 //  3. Compact the segments that have much unmarked data (log compaction). Record metadata stays for
 //     Config.CatchUp, for nodes that catch up. After that, unmarked records are dropped entirely.
 //  4. If the disk is still low or the run is thorough, also compact segments with less dead data.
+//  5. If the run is part of an Erasure, compact every segment that has any dead data.
 //
 // Only segments that were complete before marking began are compacted. Any later reference is to
 // data that was already referenced then, or that lies after those segments. Both the retention
@@ -82,6 +83,8 @@ type GC struct {
 	// Thorough makes the run compact segments with little dead data even if the disk is not low.
 	// The caller may set it before the first call of Next.
 	Thorough bool
+	// Erasure, which may be set likewise, must have begun before the run.
+	Erasure *Erasure
 
 	Rows       int64 // index rows deleted
 	RowBytes   int64 // uncompressed size of the deleted rows
@@ -90,6 +93,7 @@ type GC struct {
 
 	*collector
 	pace    func(bytes int) error
+	root    index.Reader
 	visible statemachine.RowFilter
 	cutoff  hlc.Timestamp // cutoff of the latest history trim
 
@@ -104,6 +108,8 @@ type GC struct {
 	segments   []uint64 // the segments left in phase 3
 	deadCopies [][]byte // copyIndex rows that the last compaction made obsolete
 	greedy     greedyPhase
+	exact      *exactRefs // nil without an Erasure
+	erasing    erasePhase
 }
 
 // NewGC begins a garbage collection run. Only one may be in use at a time. pace is called before
@@ -123,7 +129,7 @@ func (n *Node) NewGCFrom(root index.Reader, pace func(bytes int) error) *GC {
 	if root == nil {
 		root = n.cfg.Index.At(ids.Namespace, at)
 	}
-	g := &GC{collector: c, pace: pace, Retained: machine.Retained(root), Pins: n.Pins(), Durable: at}
+	g := &GC{collector: c, pace: pace, root: root, Retained: machine.Retained(root), Pins: n.Pins(), Durable: at}
 	g.Trims, g.cutoff = machine.Trims(root)
 	_, g.hasPrivate = machine.(statemachine.Dispatcher)
 	g.visible = machine.Visible(n.cfg.Index, root, g.Pins)
@@ -182,7 +188,10 @@ func (g *GC) Next(ctx context.Context) (more bool, err error) {
 		err = g.compact(g.segments[0], false)
 		g.segments = g.segments[1:]
 	default:
-		return g.nextGreedy()
+		if more, err = g.nextGreedy(); more || err != nil {
+			return more, err
+		}
+		return g.nextErasure()
 	}
 	return err == nil, err
 }
@@ -236,7 +245,7 @@ func (g *GC) deleteRows(rows [][]byte) {
 // beginMarking fixes the set of segments that this run may compact.
 func (g *GC) beginMarking() error {
 	// Fetched operations, or a seal by the previous run, may not be durable yet.
-	if g.adopted.Load() != nil || g.Thorough || g.cfg.Disk().Low() {
+	if g.adopted.Load() != nil || g.Thorough || g.Erasure != nil || g.cfg.Disk().Low() {
 		if _, err := g.log.Sync(); err != nil {
 			return err
 		}
@@ -244,6 +253,9 @@ func (g *GC) beginMarking() error {
 	g.segments = g.log.Compactable(g.durableEverywhere().Version)
 	g.greedy = greedyPhase{unweighed: g.segments, eligible: uint64(len(g.segments))}
 	g.live = newLiveData(g.log.End())
+	if g.Erasure != nil {
+		g.exact = newExactRefs(g.Erasure.from, maxExactRefs)
+	}
 	g.expireEarly()
 	g.beginPass()
 	return g.prepareCheckpoint()
@@ -263,6 +275,8 @@ func (g *GC) endMarking() {
 	v, ok := g.cfg.Machine.(statemachine.Vacater)
 	if g.marked = !ok || v.Clearings() == g.clearings; !g.marked {
 		g.beginPass()
+	} else if g.exact != nil {
+		g.exact.merge()
 	}
 }
 
@@ -271,8 +285,11 @@ func (g *GC) mark(sub ids.Subgroup) error {
 	replicas := placement.ReplicasOf(g.configuredIDs(), sub, g.cfg.Replicas)
 	g.live.byBlock[sub] = slices.Contains(replicas, g.cfg.Self.Node)
 	count := 0
-	err := g.cfg.Machine.References(g.cfg.Index, sub, func(ref statemachine.DataRef) error {
+	err := g.cfg.Machine.References(g.cfg.Index, g.root, sub, func(ref statemachine.DataRef) error {
 		g.live.add(ref)
+		if g.exact != nil {
+			g.exact.add(ref)
+		}
 		count++
 		if count%rowsPerMiB == 0 {
 			return g.pace(1 << 20)

@@ -22,9 +22,13 @@ type compactedSegment struct {
 }
 
 func (g *GC) compactOptions(sparse bool) versionlog.CompactOptions {
-	return versionlog.CompactOptions{
+	options := versionlog.CompactOptions{
 		Live: g.live.hasRecord, LiveBlock: g.live.hasBlock, Throttle: g.pace, Sparse: sparse,
 	}
+	if g.exact != nil {
+		g.exact.refine(&options, g.live.end)
+	}
+	return options
 }
 
 // compact frees the unmarked data of a segment if that is worthwhile or forced. If the segment has

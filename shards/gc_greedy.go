@@ -9,7 +9,7 @@ import (
 	"dfs/versionlog/record"
 )
 
-// greedyPhase is the last phase of a GC, for a disk that is low. It compacts the segments whose
+// greedyPhase is the fourth phase of a GC, for a disk that is low. It compacts the segments whose
 // share of dead data exceeds half the disk's share of free space, deadest first (greedy cleaning:
 // Rosenblum and Ousterhout, The Design and Implementation of a Log-Structured File System, 1992).
 // The remaining dead data is thus less than half of the free space and shrinks with it, while a
@@ -31,7 +31,7 @@ type victim struct {
 // deletions that are cheaper to reclaim.
 const maxVictims = 64
 
-// nextGreedy implements Next in the last phase.
+// nextGreedy implements Next in the fourth phase.
 func (g *GC) nextGreedy() (more bool, err error) {
 	p, disk := &g.greedy, g.cfg.Disk()
 	switch {
@@ -98,11 +98,16 @@ func (g *GC) sealActive(disk Disk) {
 	}
 	if w := g.weigh(active); disk.Low() && w.Dead > max(disk.Available/8, w.Size/256) || g.thoroughFor(w) {
 		g.Unfinished = true
-		g.onLoop(func() error {
-			if err := g.log.Seal(active); err != nil && errs.KindOf(err) != errs.NoSpace {
-				return errs.Wrap(errs.KindOf(err), err, "sealing a segment of the log")
-			}
-			return nil
-		})
+		g.seal(active)
 	}
+}
+
+// seal ends a segment if it is still the active one.
+func (g *GC) seal(segment uint64) {
+	g.onLoop(func() error {
+		if err := g.log.Seal(segment); err != nil && errs.KindOf(err) != errs.NoSpace {
+			return errs.Wrap(errs.KindOf(err), err, "sealing a segment of the log")
+		}
+		return nil
+	})
 }

@@ -69,6 +69,7 @@ type compactLog interface {
 	Compactable(upTo ids.Version) []uint64
 	Compact(segment uint64, how versionlog.CompactOptions) (freed int64, settled bool, err error)
 	EstimateCompaction(segment uint64, how versionlog.CompactOptions) (versionlog.CompactionEstimate, error)
+	HasDeadData(segment uint64, how versionlog.CompactOptions) (bool, error)
 	MetadataBytes(segment uint64) int64
 	Active() uint64
 	Seal(segment uint64) error

@@ -34,6 +34,9 @@ type CompactOptions struct {
 	// LiveBlock reports whether the block at a byte offset in the data of a live record is needed.
 	// The others are erased (see record.Tombstone). If it is nil, all are needed.
 	LiveBlock func(sub ids.Subgroup, lsn LSN, off int) bool
+	// LiveRanges, if it is set and reports that it knows them, returns the needed parts of a live
+	// record's data in ascending order. The rest is erased, also within blocks (record.MinErase).
+	LiveRanges func(LSN) (live []Range, known bool)
 	// Force compacts the segment however little that frees.
 	Force bool
 	// Sparse also drops the metadata of records without live data. See Log.CompactionHorizon.
@@ -344,7 +347,7 @@ func (p *compactor) add(off int64, meta record.Record, live bool, fix *patch) er
 			copy(b, fix.data[at:])
 			return nil
 		})
-	case compacted && len(p.opts.deadBlocks(meta, 0, meta.DataLen())) == 0:
+	case compacted && len(p.opts.deadRanges(meta)) == 0:
 		return p.copyChunks(from, off+int64(at), meta, fix != nil)
 	}
 	return p.addData(off+int64(at), meta, func(b []byte, at int) error {
@@ -353,8 +356,9 @@ func (p *compactor) add(off int64, meta record.Record, live bool, fix *patch) er
 	})
 }
 
-// addData verifies a record's data, erases its dead blocks and writes it to the output.
+// addData verifies a record's data, erases its dead parts and writes it to the output.
 func (p *compactor) addData(off int64, meta record.Record, read func(b []byte, at int) error) error {
+	tombstone, dead := meta.Tombstone(), p.opts.deadRanges(meta)
 	for at := 0; at < meta.DataLen(); at += dataChunkSize {
 		b := make([]byte, min(dataChunkSize, meta.DataLen()-at))
 		err := read(b, at)
@@ -364,9 +368,10 @@ func (p *compactor) addData(off int64, meta record.Record, read func(b []byte, a
 		if err != nil {
 			return p.corruption(meta, off+int64(at), err)
 		}
-		tombstone := meta.Tombstone()
-		for _, dead := range p.opts.deadBlocks(meta, at, len(b)) {
-			tombstone.Erase(b[dead-at:][:record.BlockSize])
+		for ; len(dead) > 0 && dead[0].From < at+len(b); dead = dead[1:] {
+			if from, to := dead[0].From-at, dead[0].To-at; !tombstone.Covers(b, from, to) {
+				tombstone.EraseRange(b[from:to])
+			}
 		}
 		if err := p.compress(dataChunk, off+int64(at), b); err != nil {
 			return err

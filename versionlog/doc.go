@@ -43,7 +43,8 @@
 // all records is preserved, so that a joining node can replay every operation. A record whose data
 // was dropped is marked as reclaimed (R5 in package record), and padding takes the data's place. In
 // a large write that was partly overwritten, the dead blocks are erased (record.Tombstone). Seal
-// ends the active segment early so that it can be compacted too.
+// ends the active segment early so that it can be compacted too. To remove data for good, the caller
+// names the live bytes exactly (CompactOptions.LiveRanges), and asks HasDeadData what is left.
 //
 // Once no node is expected to replay a segment, Compact may also drop whole records, which makes
 // the segment sparse. A node that needs operations from before Log.CompactionHorizon gets a state

@@ -242,7 +242,7 @@ func (r *reader) data(f *openFile, h *recordInfo, off int, p []byte) error {
 	if &buf[0] != &p[0] {
 		copy(p, buf[off-from:])
 	}
-	if h.erased.In(buf, 0, len(buf)) {
+	if h.erased.In(buf, off-from, off-from+len(p)) {
 		return ErrErased
 	}
 	return nil

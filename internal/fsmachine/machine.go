@@ -31,13 +31,33 @@ func (Machine) Apply(
 	return objects.Apply(w, at, op, objects.DataRef(data))
 }
 
-// References reports the data of every extent and every stream in a data shard.
-func (Machine) References(x *index.Index, sub ids.Subgroup, fn func(statemachine.DataRef) error) error {
+// References reports the data of every extent and every stream in a data shard. It omits the
+// files that are purged entirely, whose extents exist for as long as a node may have them open.
+func (Machine) References(
+	x *index.Index, names index.Reader, sub ids.Subgroup, fn func(statemachine.DataRef) error,
+) error {
 	err := streams.References(x, sub, func(ref streams.DataRef) error { return fn(statemachine.DataRef(ref)) })
 	if err != nil {
 		return err
 	}
-	return objects.References(x, sub, func(ref objects.DataRef) error { return fn(statemachine.DataRef(ref)) })
+	purgedBefore := purgeFinder(names)
+	return objects.References(x, sub, 0, func(ino ids.Ino, ref objects.DataRef) error {
+		if purgedBefore(ino) == hlc.Latest {
+			return nil
+		}
+		return fn(statemachine.DataRef(ref))
+	})
+}
+
+// purgeFinder returns a namespace.PurgedBefore that is fast for runs of calls with the same inode.
+func purgeFinder(names index.Reader) func(ids.Ino) hlc.Timestamp {
+	purges, last := namespace.Purges(names), namespace.PurgedFile{}
+	return func(ino ids.Ino) hlc.Timestamp {
+		if purges > 0 && ino != last.Ino {
+			last = namespace.PurgedFile{Ino: ino, Before: namespace.PurgedBefore(names, ino)}
+		}
+		return last.Before
+	}
 }
 
 // IsMessage reports whether op belongs to a stream (FM2).
@@ -113,14 +133,20 @@ func (Machine) Trims(names index.Reader) (count uint64, cutoff hlc.Timestamp) {
 
 // Visible accepts the rows that are retained or pinned, subject to the horizon of their inode. The
 // last permissions of a deleted inode guard all of its history, so they stay as long as any does.
+// A purged version keeps its attributes, and loses its extents.
 func (m Machine) Visible(x *index.Index, names index.Reader, pins retention.Pins) statemachine.RowFilter {
 	retained, horizons := m.Retained(names), budget.NewFilter(names)
+	purgedBefore := purgeFinder(names)
 	return func(sub ids.Subgroup, key []byte, since, until hlc.Timestamp) bool {
 		owner := objects.Owner
 		if sub == ids.Namespace {
 			owner = namespace.Owner
 		} else if streams.IsKey(key) {
 			return false
+		} else if objects.IsExtentKey(key) {
+			if since = max(since, purgedBefore(owner(key))); since >= until {
+				return false
+			}
 		}
 		ino := owner(key)
 		needed := func(since hlc.Timestamp) bool {

@@ -153,19 +153,20 @@ func (t *Tx) DeleteRows(rows [][]byte) {
 
 // Values calls fn for the live values and then the historical values of the keys in [from, to),
 // until fn returns false. A value that moves to history during the call is visited at least once.
-// value is valid only during the call.
-func (x *Index) Values(sub ids.Subgroup, from, to []byte, fn func(value []byte) bool) {
+// key and value are valid only during the call.
+func (x *Index) Values(sub ids.Subgroup, from, to []byte, fn func(key, value []byte) bool) {
 	going := true
-	see := func(_, value []byte) bool {
-		if r := row(value); !r.deleted() {
-			going = fn(r.value())
-		}
+	x.Live(sub, from, to, func(key, value []byte, _ hlc.Timestamp) bool {
+		going = fn(key, value)
 		return going
+	})
+	if !going {
+		return
 	}
-	lo, hi := liveRange(sub, from, to)
-	x.each(lo, hi, see)
-	if going {
-		lo, hi = historyRange(sub, from, to)
-		x.each(lo, hi, see)
-	}
+	var key []byte
+	lo, hi := historyRange(sub, from, to)
+	x.each(lo, hi, func(k, value []byte) bool {
+		key = appendUnescaped(key[:0], k[prefixLen:len(k)-sinceLen-2])
+		return row(value).deleted() || fn(key, row(value).value())
+	})
 }

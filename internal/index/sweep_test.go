@@ -162,7 +162,7 @@ func TestValues(t *testing.T) {
 	}
 	seen := map[string]bool{}
 	at := hlc.Timestamp(30)
-	x.Values(1, []byte("a"), []byte("d"), func(value []byte) bool {
+	x.Values(1, []byte("a"), []byte("d"), func(_, value []byte) bool {
 		seen[string(value)] = true
 		put(at, "c", "c4")
 		at++

@@ -6,18 +6,23 @@ import (
 	"dfs/internal/index"
 )
 
-// References calls fn for the log data of every current or historical extent in a subgroup, until
-// fn returns an error. It visits every record that stays referenced throughout the call. A
-// concurrent Clone cannot hide a record, because the source extent is visited either as a current
-// or as a historical version. It fails with errs.Corrupt or fn's error.
-func References(x *index.Index, sub ids.Subgroup, fn func(DataRef) error) (err error) {
+// References calls fn for the log data of every current or historical extent of a file, or of all
+// files in the subgroup if ino is 0, until fn returns an error.
+//
+// It visits every record that stays referenced throughout the call. A concurrent Clone cannot hide a
+// record, because the source extent is visited either as a current or as a historical version. It
+// fails with errs.Corrupt or fn's error.
+func References(x *index.Index, sub ids.Subgroup, ino ids.Ino, fn func(ids.Ino, DataRef) error) (err error) {
 	from, to := tableRange(tableExtent)
-	x.Values(sub, from, to, func(value []byte) bool {
+	if ino != 0 {
+		from, to = ExtentKey(ino, 0, 0), ExtentKey(ino+1, 0, 0)
+	}
+	x.Values(sub, from, to, func(key, value []byte) bool {
 		var e Extent
 		if !e.decodeValue(value) {
 			err = errs.New(errs.Corrupt, "malformed extent %x in subgroup %d", value, sub)
 		} else {
-			err = fn(DataRef{LSN: e.LSN, Off: int(e.Off), Len: int(e.Len)})
+			err = fn(Owner(key), DataRef{LSN: e.LSN, Off: int(e.Off), Len: int(e.Len)})
 		}
 		return err == nil
 	})

@@ -163,7 +163,9 @@ func applyFence(w index.Writer, op []byte) errs.Kind {
 
 // References adds the imported data to which later imports may refer. It reports that data first,
 // because a finished move forgets it once the rows are in place.
-func (m *Machine) References(x *index.Index, sub ids.Subgroup, fn func(statemachine.DataRef) error) (err error) {
+func (m *Machine) References(
+	x *index.Index, root index.Reader, sub ids.Subgroup, fn func(statemachine.DataRef) error,
+) (err error) {
 	scanPieces(x.At(system, hlc.Latest), sub, func(_, value []byte) bool {
 		err = fn(decodePiece(value))
 		return err == nil
@@ -171,7 +173,7 @@ func (m *Machine) References(x *index.Index, sub ids.Subgroup, fn func(statemach
 	if err != nil {
 		return err
 	}
-	return m.Application.References(x, sub, fn)
+	return m.Application.References(x, root, sub, fn)
 }
 
 // Visible protects the history of a subgroup while it is being imported.

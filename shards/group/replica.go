@@ -166,6 +166,12 @@ func (r *Replica) Close() {
 // the index are no longer in use.
 func (r *Replica) TryClose() bool { return r.users.Or(closing)&^closing == 0 }
 
+// Importing reports whether a move to this group keeps data that no row may need.
+func (r *Replica) Importing(sub ids.Subgroup) bool {
+	_, _, pieces := r.Index.At(system, hlc.Latest).Last(subKey(tablePiece, sub), subKey(tablePiece, sub+1))
+	return pieces || r.State(sub) == Incoming
+}
+
 // LastMove returns the ID of the latest move of a subgroup from or to this group, or 0.
 func (r *Replica) LastMove(sub ids.Subgroup) uint64 {
 	return getShard(r.Index.At(system, hlc.Latest), r.ID, sub).move

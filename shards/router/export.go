@@ -153,7 +153,9 @@ func (e *export) addRecord(ctx context.Context, ref statemachine.DataRef) (exist
 	if err != nil {
 		return false, err
 	}
-	e.pieces, e.data = append(e.pieces, group.Piece{LSN: ref.LSN, Len: size}), append(e.data, buf...)
+	// With this padding, a piece can be erased completely while its neighbours are in use.
+	buf = append(buf, make([]byte, (record.MinErase-size%record.MinErase)%record.MinErase)...)
+	e.pieces, e.data = append(e.pieces, group.Piece{LSN: ref.LSN, Len: len(buf)}), append(e.data, buf...)
 	e.records[ref.LSN], e.rowBytes = true, e.rowBytes+16
 	return true, nil
 }

@@ -16,8 +16,9 @@ type Machine interface {
 	// operation's data but cannot read the data, which only some nodes have.
 	Apply(w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data DataRef) (errs.Kind, []byte)
 	// References calls fn for all data that a current or historical row of sub refers to, and
-	// returns fn's first error. The engine garbage-collects all other data (SM2).
-	References(x *index.Index, sub ids.Subgroup, fn func(DataRef) error) error
+	// returns fn's first error. The engine garbage-collects all other data (SM2). It may omit data that
+	// root, a state of subgroup 0, has made unreadable for good.
+	References(x *index.Index, root index.Reader, sub ids.Subgroup, fn func(DataRef) error) error
 
 	Admission
 	History

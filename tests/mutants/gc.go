@@ -31,7 +31,7 @@ var sweeping = []mutant{
 	one("the last block of an extent is erased", simulation, "shards/gc_marks.go",
 		"at < ref.Off+ref.Len;", "at+record.BlockSize <= ref.Off+ref.Len;"),
 	one("an erased block is served", "./versionlog TestCompactErasesBlocks", "versionlog/read.go",
-		"h.erased.In(buf, 0, len(buf))", "h.erased.In(buf, 0, 0)"),
+		"h.erased.In(buf, off-from, off-from+len(p))", "h.erased.In(buf, 0, 0)"),
 	one("an erased block from another node is served", "./shards TestRemoteReadOfErasedBlock", "shards/read_data.go",
 		"at-c.off, at-c.off+n)", "n, 0)"),
 	one("the log takes the space reserved for compaction", "./versionlog TestCompactOnFullDisk", "versionlog/space.go",

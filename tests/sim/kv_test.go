@@ -44,8 +44,10 @@ func (kvMachine) Apply(
 	return errs.OK, nil
 }
 
-func (kvMachine) References(x *index.Index, sub ids.Subgroup, fn func(statemachine.DataRef) error) (err error) {
-	x.Values(sub, []byte{0}, []byte{0xff}, func(row []byte) bool {
+func (kvMachine) References(
+	x *index.Index, _ index.Reader, sub ids.Subgroup, fn func(statemachine.DataRef) error,
+) (err error) {
+	x.Values(sub, []byte{0}, []byte{0xff}, func(_, row []byte) bool {
 		_, lsn := kvDecode(row)
 		err = fn(statemachine.DataRef{LSN: lsn, Len: kvValueSize})
 		return err == nil

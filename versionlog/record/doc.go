@@ -43,6 +43,6 @@
 //	    can verify data fetched from another node.
 //	R5  Data that one node has reclaimed is never read again on any node: no replica considers it
 //	    missing or tries to fetch it.
-//	R6  An erased block matches its checksum but is not file contents: readers check for the
-//	    Tombstone.
+//	R6  An erased block or range matches its checksum but is not file contents: readers check for
+//	    the Tombstone.
 package record

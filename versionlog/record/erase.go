@@ -25,7 +25,11 @@ func (r Record) Tombstone() (t Tombstone) {
 
 // Erase overwrites a block of BlockSize bytes without changing its checksum. See Stigge et al.,
 // Reversing CRC: Theory and Practice, 2006.
-func (t *Tombstone) Erase(block []byte) {
+func (t *Tombstone) Erase(block []byte) { overwrite(block, t[:]) }
+
+// overwrite replaces block by prefix, zeros and four bytes that restore its checksum. The checksum of
+// anything that contains block stays the same too.
+func overwrite(block, prefix []byte) {
 	state := ^crc32.Checksum(block, castagnoli)
 	for range 32 { // run the CRC register backwards over the last four bytes
 		if state>>31 == 1 {
@@ -34,18 +38,69 @@ func (t *Tombstone) Erase(block []byte) {
 			state <<= 1
 		}
 	}
-	body := block[:BlockSize-4]
-	clear(body[copy(body, t[:]):])
+	body := block[:len(block)-4]
+	clear(body[copy(body, prefix):])
 	binary.LittleEndian.PutUint32(block[len(body):], state^^crc32.Checksum(body, castagnoli))
 }
 
-// In reports whether one of the blocks of data that overlap data[from:to] is erased. data must
-// start at a block boundary and hold these blocks completely.
+// In reports whether any of data[from:to] is erased. data must start at a block boundary, and hold
+// the blocks that overlap the range completely.
 func (t *Tombstone) In(data []byte, from, to int) bool {
 	for at := from - from%BlockSize; at < to; at += BlockSize {
 		if bytes.HasPrefix(data[at:], t[:]) {
 			return true
 		}
 	}
-	return false
+	_, _, ok := t.firstRange(data, from, to)
+	return ok && from < to
+}
+
+// MinErase is the length in bytes of the shortest range that EraseRange accepts.
+const MinErase = rangeMarkLen + 2 + 4
+
+const rangeMarkLen = 10
+
+// rangeMark returns the bytes with which an erased range begins: one that text does not have, the
+// lowest of the version, and the timestamp.
+func (t *Tombstone) rangeMark() (mark [rangeMarkLen]byte) {
+	mark[0], mark[1] = 0xf7, t[8]
+	copy(mark[2:], t[16:])
+	return mark
+}
+
+// EraseRange overwrites at least MinErase bytes within one block without changing the block's
+// checksum. The range then holds a mark, its length, zeros, and four bytes as in Erase.
+func (t *Tombstone) EraseRange(part []byte) {
+	if len(part) == BlockSize {
+		t.Erase(part)
+		return
+	}
+	mark := t.rangeMark()
+	overwrite(part, binary.LittleEndian.AppendUint16(mark[:], uint16(len(part))))
+}
+
+// Covers reports whether data[from:to], which must be within one block, was erased in one piece.
+// data is as for In.
+func (t *Tombstone) Covers(data []byte, from, to int) bool {
+	if bytes.HasPrefix(data[from-from%BlockSize:], t[:]) {
+		return true
+	}
+	start, end, ok := t.firstRange(data, from, to)
+	return ok && start <= from && end >= to
+}
+
+// firstRange returns the first range erased by EraseRange that overlaps data[from:to].
+func (t *Tombstone) firstRange(data []byte, from, to int) (start, end int, ok bool) {
+	mark := t.rangeMark()
+	for at, limit := from-from%BlockSize, min(to+rangeMarkLen-1, len(data)-2); at < limit; at = start + rangeMarkLen {
+		found := bytes.Index(data[at:limit], mark[:])
+		if found < 0 {
+			break
+		}
+		start = at + found
+		if end = start + int(binary.LittleEndian.Uint16(data[start+rangeMarkLen:])); end > from {
+			return start, end, true
+		}
+	}
+	return 0, 0, false
 }

@@ -115,7 +115,7 @@ func (w *worker) runGC(ctx context.Context) {
 	for Sleep(ctx, gcPollPeriod) == nil {
 		current, copied := w.roots(ctx)
 		began, disk := time.Now(), w.disk()
-		if !last.due(began, current, disk) {
+		if !w.scheduleErasure(ctx, copied, began.After(last.idleUntil)) && !last.due(began, current, disk) {
 			continue
 		}
 		s := w.newGC(ctx, copied)
@@ -123,7 +123,9 @@ func (w *worker) runGC(ctx context.Context) {
 			continue
 		}
 		s.Thorough = last.thorough || current.drops != last.drops
+		s.Erasure = w.eraser.active
 		err := w.collect(ctx, s)
+		w.eraser.endRun()
 		deadRows += s.RowBytes
 		if err == nil {
 			deadRows, err = w.compactIndex(ctx, deadRows, current.drops != last.drops)

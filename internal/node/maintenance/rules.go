@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/binary"
 	"hash/fnv"
 	"slices"
 	"sync"
@@ -127,6 +128,7 @@ func readRules(names index.Reader, q rulesRequest, limit int) (page rulesPage) {
 		hash.Write(key)
 		hash.Write(value)
 	})
+	hash.Write(binary.AppendUvarint(nil, namespace.Purges(names)))
 	if page.Stamp = hash.Sum64(); page.Stamp == q.Stamp {
 		return page
 	}

@@ -41,6 +41,7 @@ type Tasks struct {
 	started time.Time
 	rules   ruleCache
 	gauges  sync.Map // *gauge by *group.Replica
+	erasers sync.Map // *eraser by ids.Group
 
 	scans    atomic.Int32  // see maxScans
 	scanning chan struct{} // holds a value while one of them runs
@@ -82,6 +83,7 @@ type worker struct {
 	*Tasks
 	Replica
 	gauge        gauge
+	eraser eraser
 	reconfigured atomic.Bool   // budgets changed since the last census
 	drops        atomic.Uint64 // number of applied operations that delete a shard
 	streamTrim   atomic.Int64  // timestamp of the last operation that left garbage of a stream
@@ -96,11 +98,15 @@ func (t *Tasks) Attach(r Replica) (run func(ctx context.Context)) {
 	enforcements := make(chan namespace.Op, maxUnlogged)
 	r.Engine.OnApply(w.applyHook(enforcements))
 	r.Engine.OnApply(w.noteStreamTrim)
+	r.Engine.OnApply(w.noteDefragment)
+	t.erasers.Store(r.ID, &w.eraser)
 	t.gauges.Store(r.Replica, &w.gauge)
 	return func(ctx context.Context) {
 		defer t.gauges.Delete(r.Replica)
+		defer t.erasers.CompareAndDelete(r.ID, &w.eraser)
 		for _, task := range []func(context.Context){
 			w.runRetention, w.runGauge, w.runBudgets, w.runExpiry, w.runQuotas, w.runGC, w.runDefragmenter,
+			w.reportErasures,
 		} {
 			w.background.Go(func() { task(ctx) })
 		}

@@ -1,0 +1,194 @@
+package maintenance
+
+import (
+	"context"
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/codec"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/node/datadir"
+	"dfs/internal/objects"
+	"dfs/internal/retention"
+	"dfs/namespace"
+	"dfs/shards"
+	"dfs/shards/group"
+)
+
+const (
+	// A replica erases expired data once per retention.Policy.All, within these limits.
+	minErasurePeriod, maxErasurePeriod = time.Minute, 24 * time.Hour
+
+	erasureBeginTimeout = 5 * time.Second
+	eagerErasureRuns    = 3 // runs of an erasure that follow each other without a pause
+	erasureReportPeriod = 200 * time.Millisecond
+
+	// importing is the erasureScope.moves of a replica that is receiving a shard.
+	importing = math.MaxUint64
+)
+
+// An erasureScope says what an erasure covers. It is the label of a shards.Erasure.
+type erasureScope struct {
+	purges uint64        // namespace.Purges
+	moves  uint64        // changes with each move of a shard, which may bring purged data along
+	at     hlc.Timestamp // when the erasure began
+	reach  time.Duration // see reachOf
+}
+
+func (s erasureScope) encode() []byte {
+	return codec.AppendUvarints(nil, s.purges, s.moves, uint64(s.at), uint64(s.reach))
+}
+
+// reachOf returns a number that falls when a policy is shortened.
+func reachOf(p retention.Policy) time.Duration {
+	all, hourly, daily := p.Durations()
+	return all/4 + hourly/4 + daily/4 // each may be retention.Forever
+}
+
+// eraser schedules the erasures of one replica (MT5). It is owned by runGC, except where noted.
+type eraser struct {
+	active    *shards.Erasure // nil if none is in progress
+	scope     erasureScope    // of active
+	runs      int             // of active
+	shortened hlc.Timestamp   // when a policy was first seen to be shorter than at the last erasure
+	copied    bool            // purged data was defragmented since the last erasure began
+
+	defragmented sync.Map               // set of ids.Ino, filled by the event loop
+	erased       atomic.Pointer[uint64] // the number of purges that are erased; nil until it is known
+}
+
+// noteDefragment records the files whose data is copied to the end of the log. A copy that was in
+// flight during a purge may arrive after the erasure has begun.
+func (w *worker) noteDefragment(sub ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []byte) {
+	if inner, _, ok := group.Unwrap(op); ok && sub != ids.Namespace && objects.Rewrites(inner) > 0 {
+		decoded, _ := objects.Decode(inner)
+		w.eraser.defragmented.Store(decoded.(objects.Defragment).Ino, nil)
+	}
+}
+
+// lastErasure returns the scope of the replica's last complete erasure.
+func (w *worker) lastErasure() erasureScope {
+	d := codec.NewDecoder(w.Engine.LastErasure())
+	s := erasureScope{d.Uvarint(), d.Uvarint(), hlc.Timestamp(d.Uvarint()), time.Duration(d.Uvarint())}
+	if !d.Done() {
+		return erasureScope{at: w.Engine.Born(), reach: reachOf(retention.Default())}
+	}
+	return s
+}
+
+func (w *worker) moves() (sum uint64) {
+	for sub := ids.Subgroup(1); int(sub) <= w.cfg.Shards; sub++ {
+		if w.Importing(sub) {
+			return importing
+		}
+		sum += w.LastMove(sub)
+	}
+	return sum
+}
+
+// scheduleErasure begins an erasure if one is due, and reports whether garbage collection should run
+// for it now. copied is as for newGC. rested means that the pause after the last run is over.
+func (w *worker) scheduleErasure(ctx context.Context, copied index.Reader, rested bool) (run bool) {
+	e, names := &w.eraser, copied
+	if names == nil {
+		names = w.Engine.Applied(ids.Namespace)
+	}
+	policy, retained := namespace.Retained(names)
+	last, next := w.lastErasure(), erasureScope{purges: namespace.Purges(names), at: w.now(), reach: reachOf(policy)}
+	if next.purges < last.purges || last.at == 0 { // the rules or the log have not arrived yet
+		return false
+	}
+	if next.purges > 0 {
+		next.moves = w.moves()
+	}
+	for ino := range e.defragmented.Range {
+		e.defragmented.Delete(ino)
+		if namespace.Purged(names, ino.(ids.Ino), hlc.Latest) {
+			e.copied, e.active = true, nil
+		}
+	}
+	erased := last.purges
+	if e.copied || next.moves == importing || next.moves != last.moves && last.purges > 0 {
+		erased = 0
+	}
+	e.erased.Store(&erased)
+
+	if e.active != nil && next.purges == e.scope.purges {
+		return rested || e.runs < eagerErasureRuns
+	}
+	if !e.due(last, next, policy, retained, rested) {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, erasureBeginTimeout)
+	defer cancel()
+	e.active, _ = w.Engine.BeginErasure(ctx, next.encode()) // the next poll tries again
+	e.scope, e.runs = next, 0
+	return e.active != nil
+}
+
+// due reports whether to begin an erasure with the scope next.
+func (e *eraser) due(last, next erasureScope, policy retention.Policy, kept retention.Retained, rested bool) bool {
+	if next.reach >= last.reach {
+		e.shortened = 0
+	} else if e.shortened == 0 {
+		e.shortened = next.at - hlc.Timestamp(gcPollPeriod)
+	}
+	switch {
+	case next.purges > last.purges, e.copied:
+		return true
+	case e.shortened != 0 && kept.From >= e.shortened-hlc.Timestamp(policy.All): // the policy is in effect
+		return true
+	case next.moves != last.moves && next.moves != importing:
+		return rested
+	}
+	return rested && time.Duration(next.at-last.at) >= min(max(policy.All, minErasurePeriod), maxErasurePeriod)
+}
+
+// endRun follows each garbage collection.
+func (e *eraser) endRun() {
+	if e.runs++; e.active != nil && e.active.Done {
+		e.active, e.copied = nil, false
+	}
+}
+
+// reportErasures keeps the namespace informed of how many purges all replicas on this node have
+// erased, until ctx ends. It runs with the root group, of which every node has a replica.
+func (w *worker) reportErasures(ctx context.Context) {
+	if w.ID != group.Root {
+		return
+	}
+	var reported uint64 // if known
+	known := false
+	Every(ctx, erasureReportPeriod, func() {
+		least, most, ok := w.erasedHere()
+		if !ok || known && least == reported || !known && most == 0 {
+			return
+		}
+		op := namespace.ReportErasure{Node: w.Engine.Self(), Purges: least}
+		_, err := w.submit(ctx, ids.Namespace, op.Encode())
+		reported, known = least, err == nil
+	})
+}
+
+// erasedHere returns the least and the greatest number of purges that a replica in the data directory
+// has erased. ok is false if one of them is not running.
+func (w *worker) erasedHere() (least, most uint64, ok bool) {
+	groups, err := datadir.Groups(w.Dir)
+	least = math.MaxUint64
+	for _, g := range append(groups, group.Root) {
+		e, running := w.erasers.Load(g)
+		if !running || err != nil {
+			return 0, 0, false
+		}
+		erased := e.(*eraser).erased.Load()
+		if erased == nil {
+			return 0, 0, false
+		}
+		least, most = min(least, *erased), max(most, *erased)
+	}
+	return least, most, true
+}
