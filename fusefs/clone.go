@@ -142,6 +142,9 @@ func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRang
 }
 
 func (f *filesystem) clone(ctx context.Context, src *node, dst *handle, in *fuse.CopyFileRangeIn) (int64, error) {
+	if err := f.reads.checkPurged(src); err != nil {
+		return 0, err
+	}
 	var at hlc.Timestamp
 	if !src.live() {
 		at = src.at

@@ -19,6 +19,8 @@ import (
 type Config struct {
 	MountPoint string
 	Store      Store
+	// Purger serves dfs purge. If it is nil, the mount refuses that.
+	Purger Purger
 
 	// Source is shown as the mount's device. It should name the node's data directory.
 	Source string

@@ -33,6 +33,9 @@ func (f *filesystem) onNamespaceOp(op []byte, remote bool) {
 	f.reads.markAvailable()
 	f.history.rules.epoch.Add(1)
 	f.locks.onApply(op)
+	if namespace.IsPurge(op) {
+		poke(f.purged)
+	}
 	if namespace.ChangesFlags(op) || namespace.ChangesQuotas(op) {
 		f.ruleChanges.Add(1)
 		f.quotas.reset()
@@ -84,6 +87,7 @@ func (f *filesystem) onMissedOps(sub ids.Subgroup) {
 		f.quotas.reset()
 		f.locks.wakeWaiters()
 		poke(f.follower.missed)
+		poke(f.purged)
 		f.reaper.poke()
 		return
 	}

@@ -47,6 +47,7 @@ type filesystem struct {
 	twins      *twins
 	merger     *pageMerger
 	newFiles   newFiles
+	purged     chan struct{} // wakes watchPurges
 
 	// POSIX semantics across nodes.
 	locks  *lockTable
@@ -55,8 +56,9 @@ type filesystem struct {
 	closes *closeReporter
 	reaper *reaper
 
-	readBarrier func() // see loop.readBarrier
-	willWait    func() // see loop.detachAll
+	readBarrier    func()             // see loop.readBarrier
+	willWait       func()             // see loop.detachAll
+	invalidateNode func(nodeID) error // drops all cached pages
 
 	directMmap  bool          // the kernel can map direct handles; set at INIT
 	ruleChanges atomic.Uint64 // applied operations that changed inode flags or quotas
@@ -74,6 +76,7 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 		nodes: newNodeTable(cfg.Root), handles: newHandleTable(), twins: new(twins),
 		newFiles:    newFiles{wake: make(chan struct{}, 1)},
 		readBarrier: func() {}, willWait: func() {},
+		purged: make(chan struct{}, 1), invalidateNode: func(nodeID) error { return nil },
 	}
 	if cfg.Cache > 0 {
 		f.notifier = newNotifier(f.nodes, store.Self(), store.DataShard)

@@ -232,11 +232,16 @@ func (t *handleTable) nodes() (all []*node) {
 
 // liveFiles returns the live files that are open, each once.
 func (t *handleTable) liveFiles() []*node {
+	return slices.DeleteFunc(t.files(), func(n *node) bool { return !n.live() })
+}
+
+// files is like liveFiles, and includes historical ones.
+func (t *handleTable) files() []*node {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	files := map[*node]struct{}{}
 	for _, h := range t.all {
-		if h.dir == nil && h.n.live() {
+		if h.dir == nil {
 			files[h.n] = struct{}{}
 		}
 	}

@@ -45,7 +45,12 @@ func (s *Server) extendSize(ino ids.Ino, size int64) error {
 // invalidatePages invalidates a file's attributes and its pages from an offset on. The caller must
 // not hold a reader slot, because the kernel may wait for an outstanding READ.
 func (s *Server) invalidatePages(ino ids.Ino, from int64) error {
-	msg := invalidation(nodeID(ino), from)
+	return s.invalidateNodePages(nodeID(ino), from)
+}
+
+// invalidateNodePages is invalidatePages for any node.
+func (s *Server) invalidateNodePages(id nodeID, from int64) error {
+	msg := invalidation(id, from)
 	_, err := unix.Write(s.fd, msg[:])
 	if err == unix.ENOENT || err == unix.ENODEV { // the inode is not cached, or the mount is gone
 		return nil

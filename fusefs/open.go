@@ -175,6 +175,9 @@ func (f *filesystem) openHistorical(ctx *caller, n *node, in *fuse.OpenIn, out *
 	if err := f.history.authorizer(ctx).authorize(n.nodeKey, want); err != nil {
 		return err
 	}
+	if err := f.reads.checkPurged(n); err != nil {
+		return err
+	}
 	if err := f.history.pins.opened(n, false); err != nil {
 		return err
 	}

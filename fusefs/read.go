@@ -38,7 +38,8 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 	}
 	f.history.pins.reading(h.n)
 	n, err := f.read(ctx, h, int64(in.Offset), buf)
-	if err = f.history.checkRetained(ctx, h.n, err); err != nil {
+	err = f.history.checkRetained(ctx, h.n, err)
+	if err = cmp.Or(err, f.reads.checkPurged(h.n)); err != nil {
 		return nil, f.toStatus("read", err)
 	}
 	if cached {

@@ -114,6 +114,7 @@ func (s *Server) connect() (err error) {
 	f.attrLeases.invalidate, f.attrLeases.onUnknown = s.invalidateAttr, f.pages.markStale
 	f.writeback.openRoot, f.follower.openRoot = s.openRoot, s.openRoot
 	f.reaper.prune = s.pruneNodes
+	f.invalidateNode = func(id nodeID) error { return s.invalidateNodePages(id, 0) }
 	if t := f.notifier; t != nil {
 		t.invalidateAttr, t.invalidateEntry, t.onUnknown = s.invalidateAttr, s.invalidateEntry, f.pages.markStale
 		f.pages.invalidateAttr = s.invalidateAttr
@@ -141,7 +142,7 @@ func (s *Server) startWorkers() {
 	s.stopWorkers = cancel
 	runs := []func(ctx context.Context){
 		s.f.reaper.run, s.f.pages.run, s.f.pages.revalidator.run, s.f.atimes.run, s.f.closes.run, s.f.coalescer.run,
-		s.f.writeback.run, s.f.follower.run, s.f.readNewFiles,
+		s.f.writeback.run, s.f.follower.run, s.f.readNewFiles, s.f.watchPurges,
 	}
 	if s.f.notifier != nil {
 		runs = append(runs, s.f.notifier.run)

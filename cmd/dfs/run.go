@@ -168,7 +168,7 @@ func newRoot(e *env) *cobra.Command {
 	root.AddCommand(newUp(e), newInit(e), newJoin(e), newToken(e), newNode(e), newDev(e), newStatus(e), newRetention(e),
 		newReplicas(e),
 		newQuota(e), newCheck(e), newScrub(e), newWatch(e), newDump(e), newBench(e), newVersion(e), newManual())
-	root.AddCommand(newLog(e), newDiff(e), newRestore(e), newBisect(e))
+	root.AddCommand(newLog(e), newDiff(e), newRestore(e), newPurge(e), newBisect(e))
 	root.AddCommand(newMount(e), newClient(e), newReplicate(e), newUI(e))
 	root.AddCommand(newSnapshot(e), newDu(e))
 	return root

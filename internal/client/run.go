@@ -16,6 +16,7 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/mountpoint"
 	"dfs/internal/node/config"
+	"dfs/internal/node/purge"
 )
 
 // finalTimeout limits each of the two steps after an unmount: syncing and detaching.
@@ -160,7 +161,7 @@ func (p *process) save(change func(*state)) error {
 	return p.data.save()
 }
 
-func (p *process) mountConfig(store fusefs.Store, grant clientlink.Grant) fusefs.Config {
+func (p *process) mountConfig(store *fsstore.Store, grant clientlink.Grant) fusefs.Config {
 	c := p.cfg
 	return fusefs.Config{
 		MountPoint: c.Mount, Source: c.Data, Store: store, Logger: p.log, Watchdog: p.opts.Watchdog,

@@ -19,6 +19,7 @@ import (
 	"dfs/internal/mountcall"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
+	"dfs/internal/node/purge"
 )
 
 // mounter owns the FUSE mount of one incarnation. Only requests may be called concurrently.
@@ -56,6 +57,7 @@ func (m *mounter) mountConfig() fusefs.Config {
 		Standalone: m.cfg.Listen == "",
 		MountPoint: m.cfg.Mount,
 		Store:      m.store,
+		Purger:     purge.Client{Router: m.store.Router},
 		Source:     m.data.Path,
 		Strict:     m.cfg.Consistency == config.Strict,
 		Cache:      m.cacheTimeout(),

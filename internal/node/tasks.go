@@ -9,6 +9,7 @@ import (
 	"dfs/internal/mountcall"
 	"dfs/internal/node/changefeed"
 	"dfs/internal/node/maintenance"
+	"dfs/internal/node/purge"
 	"dfs/internal/node/replicas"
 	"dfs/internal/registry"
 	"dfs/internal/sched"
@@ -22,6 +23,7 @@ func (n *instance) openTasks() {
 		Router: n.router, Shards: n.data.Shards, MountPoint: n.cfg.Mount,
 		Clock: n.opts.Clock, SinceBoot: sched.SinceBoot, Capacity: n.store.Capacity, DelayBudgets: n.data.PreBudget,
 	})
+	purge.Service{Router: n.router, Root: n.root.Engine, Logger: n.log}.Register()
 	feed := changefeed.New(n.router, func() placement.Layout {
 		snapshot, _ := n.registry.Snapshot()
 		layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)

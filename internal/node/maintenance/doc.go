@@ -11,6 +11,9 @@
 //
 // The leader of each group defragments the files in its shards (defragment.go).
 //
+// Each replica erases all dead data from its log after a purge, after retention is shortened, and
+// at least once a day (erasure.go).
+//
 // # Invariants
 //
 //	MT1  More than an hour of history expires at once only after the wall clock has been steady for
@@ -21,4 +24,6 @@
 //	     free space.
 //	MT4  Defragmentation runs only while every disk of the group has a tenth free, and fills no
 //	     history budget beyond half.
+//	MT5  A node reports a purge as erased only if each of its replicas has completed an erasure that
+//	     began after the purge, and after the last move of any of its shards.
 package maintenance

@@ -83,7 +83,7 @@ type worker struct {
 	*Tasks
 	Replica
 	gauge        gauge
-	eraser eraser
+	eraser       eraser
 	reconfigured atomic.Bool   // budgets changed since the last census
 	drops        atomic.Uint64 // number of applied operations that delete a shard
 	streamTrim   atomic.Int64  // timestamp of the last operation that left garbage of a stream

@@ -1,0 +1,295 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/history"
+	"dfs/internal/ids"
+	"dfs/internal/mountcall"
+
+	"github.com/spf13/cobra"
+)
+
+const purgeHelp = `Erase the contents of every regular file that is or ever was at or below PATH: from all history and
+snapshots, and from the disks of all nodes. Files that exist there now are deleted. This cannot be
+undone. Only root may run it, and it asks first.
+
+It lists other paths that share the data: hard links, earlier and later names, and copies made by cp
+or dfs restore. What exists outside PATH is not changed, so its data stays on the disks until you purge
+that path too. Names, sizes, times and extended attributes stay in history.
+
+Reading a purged version fails at once. The command then waits until the nodes have erased the data.
+A node that is down does so when it returns. --list shows the audit records, and which nodes are done.`
+
+type purgeFlags struct {
+	yes, dryRun, list, asJSON bool
+	wait                      time.Duration
+}
+
+// purgePollPeriod is how often dfs purge asks which nodes have erased the data.
+const purgePollPeriod = 200 * time.Millisecond
+
+func newPurge(e *env) *cobra.Command {
+	var flags purgeFlags
+	cmd := &cobra.Command{
+		Use:   "purge PATH",
+		Short: "Erase a path's contents from history, snapshots and disks",
+		Long:  purgeHelp,
+		Example: `  dfs purge /mnt/dfs/src/id_rsa
+  dfs purge --dry-run /mnt/dfs/customers/acme      # what would be erased
+  dfs purge --list /mnt/dfs                        # the purges of this filesystem`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if flags.list && len(args) == 0 {
+				return nil
+			}
+			return needArgs("a path")(cmd, args)
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if flags.wait < 0 || flags.list && (flags.yes || flags.dryRun) {
+				return usageError("dfs purge --help", "--wait must not be negative, and --list takes only --json")
+			}
+			t, err := mountcall.Resolve(append(args, ".")[0])
+			if err != nil {
+				return err
+			}
+			if flags.list {
+				return e.listPurges(cmd.Context(), t.Mount, flags.asJSON)
+			}
+			return e.purge(cmd.Context(), t, flags)
+		},
+	}
+	cmd.Flags().BoolVarP(&flags.yes, "yes", "y", false, "do not ask")
+	cmd.Flags().BoolVarP(&flags.dryRun, "dry-run", "n", false, "show what would be erased, and change nothing")
+	cmd.Flags().BoolVar(&flags.list, "list", false, "list the purges of the filesystem that PATH is in (default: .)")
+	cmd.Flags().DurationVar(&flags.wait, "wait", 5*time.Minute, "how long to wait for the nodes to erase the data")
+	cmd.Flags().BoolVar(&flags.asJSON, "json", false, "print JSON")
+	return cmd
+}
+
+// purgeReport is the output of dfs purge --json.
+type purgeReport struct {
+	Path    string         `json:"path"`
+	DryRun  bool           `json:"dry_run"`
+	Files   int            `json:"files"`   // that are or were at or below the path
+	Deleted int            `json:"deleted"` // names that existed there
+	Shared  []sharedReport `json:"shared"`
+	Omitted int            `json:"shared_omitted,omitempty"`
+	Record  *auditReport   `json:"record,omitempty"`
+}
+
+type sharedReport struct {
+	Path     string             `json:"path"`
+	Relation mountcall.Relation `json:"relation"`
+	Exists   bool               `json:"exists"`
+	Keeps    bool               `json:"keeps_data"`
+}
+
+// auditReport is an element of the output of dfs purge --list --json.
+type auditReport struct {
+	Time    time.Time    `json:"time"`
+	Path    string       `json:"path"`
+	Files   uint64       `json:"files"`
+	UID     uint32       `json:"uid"`
+	Origin  string       `json:"origin"` // "node N" or "client N"
+	Erased  []ids.NodeID `json:"erased"`
+	Pending []ids.NodeID `json:"pending"`
+	Absent  []ids.NodeID `json:"absent"` // part of Pending
+}
+
+// mountedPath returns the absolute form of a path from the root of the filesystem, given that of the
+// mount's directory. A path that the mount does not show begins with "dfs:/".
+func mountedPath(m mountcall.Mount, dir, path string) string {
+	if relative, err := filepath.Rel(dir, path); err == nil && filepath.IsLocal(relative) {
+		return filepath.Join(m.Dir, relative)
+	}
+	return "dfs:/" + path
+}
+
+func newPurgeReport(t mountcall.Target, r mountcall.PurgeReply) purgeReport {
+	report := purgeReport{Path: t.Abs(), Files: r.Files, Deleted: r.Current, Shared: []sharedReport{}, Omitted: r.Omitted}
+	for _, s := range r.Shared {
+		report.Shared = append(report.Shared, sharedReport{mountedPath(t.Mount, r.Dir, s.Path), s.Relation, s.Exists, s.Keeps})
+	}
+	return report
+}
+
+func newAuditReport(m mountcall.Mount, dir string, r mountcall.PurgeRecord) auditReport {
+	origin, none := fmt.Sprint("node ", uint32(r.Origin)), []ids.NodeID{}
+	if r.Origin.IsClient() {
+		origin = fmt.Sprint("client ", r.Origin.ClientNumber())
+	}
+	return auditReport{
+		Time: r.At.Time(), Path: mountedPath(m, dir, r.Path), Files: r.Files, UID: r.UID, Origin: origin,
+		Erased: append(none, r.Erased...), Pending: append(none, r.Pending...), Absent: append(none, r.Absent...),
+	}
+}
+
+func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) error {
+	plan, err := history.PlanPurge(ctx, t)
+	if err != nil {
+		return errs.Wrap(errs.KindOf(err), err, "purge %s", shownPath(t.Abs()))
+	}
+	report := newPurgeReport(t, plan)
+	report.DryRun = flags.dryRun
+	if !flags.asJSON {
+		e.print("%s", report.planText())
+	} else if !flags.yes && !flags.dryRun {
+		fmt.Fprint(e.stderr, report.planText())
+	}
+	if !flags.dryRun {
+		if !flags.yes {
+			if err := e.confirmPurge(ctx); err != nil {
+				return err
+			}
+		}
+		if report.Record, err = e.runPurge(ctx, t, plan, flags); err != nil {
+			return err
+		}
+	}
+	if flags.asJSON {
+		return e.printPurgeJSON(report)
+	}
+	if !flags.dryRun {
+		e.print("%s", report.resultText())
+	}
+	return nil
+}
+
+func (e *env) confirmPurge(ctx context.Context) error {
+	fmt.Fprint(e.stderr, "Erase these contents for good? [y/N] ")
+	answer := make(chan string, 1)
+	go func() {
+		line, _ := bufio.NewReader(e.stdin).ReadString('\n')
+		answer <- line
+	}()
+	line := ""
+	select {
+	case line = <-answer:
+	case <-ctx.Done():
+	}
+	if !strings.HasSuffix(line, "\n") || !isTerminal(e.stdin) {
+		fmt.Fprintln(e.stderr)
+	}
+	if line = strings.ToLower(strings.TrimSpace(line)); line == "y" || line == "yes" {
+		return nil
+	}
+	return hint.Add(errs.Wrap(errs.Interrupted, ctx.Err(), "nothing was purged"), "answer y, or pass --yes")
+}
+
+// runPurge purges a path, and waits until only absent nodes have yet to erase the data.
+func (e *env) runPurge(
+	ctx context.Context, t mountcall.Target, plan mountcall.PurgeReply, flags purgeFlags,
+) (*auditReport, error) {
+	bar, deleted := e.newProgress(inItems, flags.asJSON), int64(0)
+	defer bar.clear()
+	id, err := history.Purge(ctx, t, func() {
+		deleted++
+		bar.set("deleting files", deleted, int64(plan.Current))
+	})
+	if err != nil {
+		return nil, errs.Wrap(errs.KindOf(err), err, "the purge is incomplete, and can be repeated")
+	}
+	for deadline := time.Now().Add(flags.wait); ; time.Sleep(purgePollPeriod) {
+		records, dir, err := history.Purges(ctx, t.Mount, id)
+		if err != nil || len(records) == 0 {
+			err = errs.Wrap(errs.KindOf(err), err, "the contents are purged, and the nodes go on erasing them")
+			return nil, hint.Add(err, "to see which are done: dfs purge --list %s", hint.Quote(t.Mount.Dir))
+		}
+		r := newAuditReport(t.Mount, dir, records[0])
+		if len(r.Pending) == len(r.Absent) || time.Now().After(deadline) {
+			return &r, nil
+		}
+		bar.set("erasing on nodes", int64(len(r.Erased)), int64(len(r.Erased)+len(r.Pending)-len(r.Absent)))
+	}
+}
+
+func (r purgeReport) planText() string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "%s: all versions of %s; %d to delete\n", shownPath(r.Path), countText(r.Files, "file"), r.Deleted)
+	if len(r.Shared) > 0 {
+		b.WriteString("other paths that share the data:\n")
+	}
+	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
+	for _, s := range r.Shared {
+		effect := "its history is erased too"
+		if s.Exists {
+			effect = "keeps its contents"
+		} else if s.Keeps {
+			effect = "keeps them in its history"
+		}
+		fmt.Fprintf(w, "  %s\t%s\t%s\n", shownPath(s.Path), s.Relation, effect)
+	}
+	w.Flush()
+	if r.Omitted > 0 {
+		fmt.Fprintf(&b, "  and %d more\n", r.Omitted)
+	}
+	return b.String()
+}
+
+func (r purgeReport) resultText() string {
+	text := fmt.Sprintf("purged; %s\n", r.Record.progressText())
+	if len(r.Record.Pending) > 0 {
+		text += "each node erases the data on its own; to see which are done: dfs purge --list\n"
+	}
+	if i := slices.IndexFunc(r.Shared, func(s sharedReport) bool { return s.Keeps }); i >= 0 {
+		text += fmt.Sprintf("the data that other paths keep is still on the disks; purge each, as in: dfs purge %s\n",
+			shownPath(hint.Quote(r.Shared[i].Path)))
+	}
+	return text
+}
+
+func (r auditReport) progressText() string {
+	text := "erased on " + ids.Names(r.Erased)
+	if len(r.Pending) > 0 {
+		text += "; pending on " + ids.Names(r.Pending)
+	}
+	if len(r.Absent) > 0 {
+		text += "; absent: " + ids.Names(r.Absent)
+	}
+	return text
+}
+
+func (e *env) listPurges(ctx context.Context, m mountcall.Mount, asJSON bool) error {
+	records, dir, err := history.Purges(ctx, m, 0)
+	if err != nil {
+		return err
+	}
+	reports := []auditReport{}
+	for _, r := range records {
+		reports = append(reports, newAuditReport(m, dir, r))
+	}
+	if asJSON {
+		return e.printPurgeJSON(reports)
+	}
+	w := tabwriter.NewWriter(e.stdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "TIME\tUID\tFROM\tFILES\tPATH\tSTATE")
+	for _, r := range reports {
+		fmt.Fprintf(w, "%s\t%d\t%s\t%d\t%s\t%s\n", r.Time.Format(time.RFC3339), r.UID, r.Origin, r.Files,
+			shownPath(r.Path), r.progressText())
+	}
+	return w.Flush()
+}
+
+func (e *env) printPurgeJSON(v any) error {
+	enc := json.NewEncoder(e.stdout)
+	enc.SetIndent("", "  ")
+	return enc.Encode(v)
+}
+
+func shownPath(path string) string {
+	if quoted := strconv.Quote(path); quoted[1:len(quoted)-1] != path {
+		return quoted
+	}
+	return path
+}
