@@ -41,9 +41,9 @@ type Relation string
 
 // The relations.
 const (
-	HardLink Relation = "hard link" // the same file had both paths at once
+	HardLink  Relation = "hard link" // the same file had both paths at once
 	OtherName Relation = "rename"    // the same file had the paths at different times
-	Copy     Relation = "copy"      // another file, which shares stored data
+	Copy      Relation = "copy"      // another file, which shares stored data
 )
 
 // Purges returns the audit records of purges, oldest first. Only root may call it, on a mount of the

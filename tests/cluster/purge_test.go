@@ -1,0 +1,147 @@
+package cluster
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"dfs/tests/residue"
+)
+
+type purgeOutput struct {
+	Files  int
+	Shared []struct {
+		Path, Relation string
+		Keeps          bool `json:"keeps_data"`
+	}
+	Record struct{ Erased, Pending []int }
+}
+
+func (c *cluster) purge(args ...string) (out purgeOutput) {
+	c.t.Helper()
+	if err := json.Unmarshal([]byte(c.dfs(append([]string{"purge", "--json"}, args...)...)), &out); err != nil {
+		c.t.Fatal(err)
+	}
+	return out
+}
+
+// nodesWith returns how many nodes have text in their data directories.
+func (c *cluster) nodesWith(text string) (count int) {
+	for n := 1; n <= 3; n++ {
+		count += min(1, len(residue.Find(c.t, filepath.Join(c.dir, fmt.Sprint("node", n), "data"), text)))
+	}
+	return count
+}
+
+func (c *cluster) poll(what string, done func() bool) {
+	c.t.Helper()
+	for deadline := time.Now().Add(time.Minute); !done(); time.Sleep(100 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			c.t.Fatalf("timed out waiting until %s", what)
+		}
+	}
+}
+
+// T14, PG1, PG2, MT5.
+func TestPurge(t *testing.T) {
+	c := start(t, "--clients", "1")
+	client := filepath.Join(c.dir, "client1")
+	first, second, linked, shredded := rand.Text(), rand.Text(), rand.Text(), rand.Text()
+	run(t, c.path(1), "sh", "-ec", `mkdir old; for i in $(seq 200); do echo $0; done >old/key; mv old dir
+		mkdir @snapshots/first; echo $1 >dir/.new; mv dir/.new dir/key; mkdir @snapshots/second
+		echo $2 >shared; ln shared link; cp shared copy; echo kept >dir/other; sync dir/other`, first, second, linked)
+
+	t.Run("refusals", func(t *testing.T) {
+		for _, dir := range []string{filepath.Dir(filepath.Dir(c.dir)), filepath.Dir(c.dir)} {
+			if err := os.Chmod(dir, 0o755); err != nil {
+				t.Fatal(err)
+			}
+		}
+		program := filepath.Join(filepath.Dir(c.dir), "dfs") // where any user can run it
+		run(t, "/", "cp", binary, program)
+		for want, args := range map[string][]string{
+			"nothing was purged": {c.path(1, "dir")},
+			"no regular file":    {"--yes", c.path(1, "missing")},
+			"not one moment":     {"--yes", c.path(1, "@t=first", "dir")},
+			"not in a dfs":       {"--yes", "/etc"},
+			"only root":          {"--yes", c.path(1, "dir")},
+		} {
+			cmd := exec.Command(program, append([]string{"purge"}, args...)...)
+			if want == "only root" {
+				cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 1234, Gid: 1234}}
+			}
+			if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), want) {
+				t.Errorf("dfs purge %v: %v: %s; want %q", args, err, out, want)
+			}
+		}
+	})
+
+	var open []*os.File // with cached pages
+	for _, path := range []string{c.path(2, "@t=first/dir/key"), c.path(3, "dir/key"), client + "/@t=second/dir/key"} {
+		f, err := os.Open(path)
+		if err == nil {
+			defer f.Close()
+			_, err = f.ReadAt(make([]byte, 8), 0)
+		}
+		if open = append(open, f); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if out := c.purge("--dry-run", c.path(2, "shared")); fmt.Sprint(out.Shared) !=
+		fmt.Sprintf("[{%s copy true} {%s hard link true}]", c.path(2, "copy"), c.path(2, "link")) {
+		t.Errorf("paths that share the data: %v", out.Shared)
+	}
+	c.purge("--yes", "--wait", "0s", c.path(2, "shared"))
+	if c.read(3, "link") != linked+"\n" || c.read(3, "copy") != linked+"\n" {
+		t.Error("PG2: a purge changed a file outside its path")
+	}
+	c.purge("--yes", "--wait", "0s", c.path(2, "link"))
+	if out := c.purge("--yes", c.path(2, "copy")); c.nodesWith(linked) != 0 || len(out.Record.Erased) != 3 {
+		t.Errorf("data remains after all of its paths were purged: %+v", out)
+	}
+
+	if c.nodesWith(first) != 3 || c.nodesWith(second) != 3 { // in compressed segments by now
+		t.Fatal("data that is not purged was not found")
+	}
+	out := c.purge("--yes", filepath.Join(client, "dir", "key"))
+	if out.Files != 2 || !slices.Equal(out.Record.Erased, []int{1, 2, 3}) || c.nodesWith(first)+c.nodesWith(second) > 0 {
+		t.Errorf("MT5: data remains after %+v", out)
+	}
+	for _, mount := range []string{c.path(1), c.path(2), client} {
+		for _, version := range []string{"@t=first/dir/key", "@snapshots/second/dir/key"} {
+			if b, err := os.ReadFile(filepath.Join(mount, version)); !errors.Is(err, syscall.ESTALE) {
+				t.Errorf("T14: %s/%s: read %q, %v", mount, version, b, err)
+			}
+		}
+	}
+	for _, f := range open {
+		c.poll(f.Name()+" is unreadable", func() bool {
+			n, err := f.ReadAt(make([]byte, 8), 0)
+			return n == 0 && errors.As(err, new(syscall.Errno))
+		})
+	}
+	list := c.dfs("purge", "--list", c.path(3))
+	if strings.Count(list, "\n") != 5 || !strings.Contains(list, "client 1  2      "+c.path(3, "dir/key")) {
+		t.Errorf("audit records:\n%s", list)
+	}
+
+	// Expired data goes too, even a few bytes of a block that is still in use.
+	c.write(1, "config", "user=ann password="+shredded+" host=db")
+	run(t, c.path(1), "sh", "-ec", `printf %26s | dd of=config bs=26 seek=18 oflag=seek_bytes conv=notrunc,fsync`)
+	written := time.Now()
+	c.poll("the write is older than the next policy", func() bool { return time.Since(written) > time.Second })
+	c.dfs("retention", "set", "--all", "1s", "--hourly", "0s", "--daily", "0s", "--data", c.dir+"/node1/data")
+	c.poll("expired data is erased", func() bool { return c.nodesWith(shredded) == 0 })
+	if got := c.read(2, "config") + c.read(2, "dir/other"); got != fmt.Sprintf("user=ann password=%26s host=dbkept\n", "") {
+		t.Errorf("the data that remains is %q", got)
+	}
+}

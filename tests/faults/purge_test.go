@@ -1,0 +1,63 @@
+package faults
+
+import (
+	"crypto/rand"
+	"strings"
+	"testing"
+	"time"
+
+	"dfs/internal/ids"
+	"dfs/tests/residue"
+)
+
+func (c *cluster) checkErased(secret string, nodes ...int) {
+	c.t.Helper()
+	for _, n := range nodes {
+		if files := residue.Find(c.t, c.Nodes[n-1].Config.Data, secret); len(files) > 0 {
+			c.t.Errorf("MT5: node %d has purged data in %v", n, files)
+		}
+	}
+}
+
+func (c *cluster) awaitErasure() {
+	c.t.Helper()
+	waitFor(c.t, "all nodes to erase the purged data", func() bool {
+		time.Sleep(200 * time.Millisecond)
+		return !strings.Contains(c.shell(`$0 purge --list $1`, binary, c.path(1)), "pending")
+	})
+}
+
+// MT5: a node that is down during a purge erases the data on its return. So does a node that no
+// longer has the shard, and one that received it along with other files, in several groups.
+func TestHistoryPurge(t *testing.T) {
+	c := newSecure(t, nil)
+	early, moved := rand.Text(), rand.Text()[:10]
+	c.shell(`cd $0; mkdir keys stays; for i in $(seq 900); do echo $1; done >>key
+		for i in $(seq 200); do printf $2 >keys/$i; echo stays $i >stays/$i; done; mkdir @snapshots/s; sync key`,
+		c.path(1), early, moved)
+	c.kill(3)
+	c.awaitMembers(1, 2)
+	if out := c.shell(`$0 purge --yes $1`, binary, c.path(2, "key")); !strings.Contains(out, "pending on node 3") {
+		t.Errorf("the absent node is not named: %s", out)
+	}
+	c.checkErased(early, 1, 2)
+	if len(residue.Find(t, c.Nodes[2].Config.Data, early)) == 0 {
+		t.Fatal("the absent node never had the data")
+	}
+	c.restart(3)
+	c.awaitErasure()
+	c.checkErased(early, 3)
+
+	c.grow()
+	c.awaitLayout("shards on four nodes", 3, func(holders []ids.NodeID) bool { return len(holders) == 4 })
+	c.shell(`$0 purge --yes --wait 0s $1`, binary, c.path(4, "keys"))
+	c.kill(2)
+	c.restart(2)
+	c.awaitErasure()
+	c.checkErased(moved, 1, 2, 3, 4)
+	c.checkErased(early, 4)
+	for n := 1; n <= 4; n++ {
+		c.shell(`cd $0; [ "$(cat stays/* | sort)" = "$(seq -f 'stays %g' 200 | sort)" ]
+			for f in key keys/1 keys/200; do [ -e @t=s/$f ]; if cat @t=s/$f; then exit 1; fi; done`, c.path(n))
+	}
+}
