@@ -115,7 +115,9 @@ func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) (mo
 		err = r.awaitRoutes(starting)
 	}
 	if err == nil {
-		server, err = fusefs.Mount(p.mountConfig(r.store, g.Grant))
+		mount := p.mountConfig(r.store, g.Grant)
+		mount.Purger = purge.Client{Router: r.store.Router}
+		server, err = fusefs.Mount(mount)
 	}
 	if err != nil {
 		p.detach(s)
@@ -161,7 +163,7 @@ func (p *process) save(change func(*state)) error {
 	return p.data.save()
 }
 
-func (p *process) mountConfig(store *fsstore.Store, grant clientlink.Grant) fusefs.Config {
+func (p *process) mountConfig(store fusefs.Store, grant clientlink.Grant) fusefs.Config {
 	c := p.cfg
 	return fusefs.Config{
 		MountPoint: c.Mount, Source: c.Data, Store: store, Logger: p.log, Watchdog: p.opts.Watchdog,

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"dfs/internal/ids"
+	"dfs/internal/node"
 	"dfs/tests/residue"
 )
 
@@ -30,7 +31,7 @@ func (c *cluster) awaitErasure() {
 // MT5: a node that is down during a purge erases the data on its return. So does a node that no
 // longer has the shard, and one that received it along with other files, in several groups.
 func TestHistoryPurge(t *testing.T) {
-	c := newSecure(t, nil)
+	c := newSecure(t, func(*node.Config) {})
 	early, moved := rand.Text(), rand.Text()[:10]
 	c.shell(`cd $0; mkdir keys stays; for i in $(seq 900); do echo $1; done >>key
 		for i in $(seq 200); do printf $2 >keys/$i; echo stays $i >stays/$i; done; mkdir @snapshots/s; sync key`,
