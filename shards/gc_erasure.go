@@ -5,6 +5,7 @@ import (
 	"context"
 	"math"
 	"slices"
+	"sort"
 
 	"dfs/internal/errs"
 	"dfs/shards/statemachine"
@@ -37,7 +38,7 @@ func (n *Node) BeginErasure(ctx context.Context, label []byte) (*Erasure, error)
 	began := make(chan *Erasure, 1)
 	n.post(func() {
 		if n.missing.backfilled && n.collector.durableEverywhere().Version >= version {
-			began <- &Erasure{label: label, end: n.log.End(), clean: map[uint64]bool{}}
+			began <- n.NewErasure(label)
 		}
 		close(began)
 	})
@@ -49,6 +50,11 @@ func (n *Node) BeginErasure(ctx context.Context, label []byte) (*Erasure, error)
 	case <-ctx.Done():
 	}
 	return nil, errs.New(errs.Unavailable, "the replica is not up to date")
+}
+
+// NewErasure is like BeginErasure, but covers only what is in the local log, and does not block.
+func (n *Node) NewErasure(label []byte) *Erasure {
+	return &Erasure{label: label, end: n.log.End(), clean: map[uint64]bool{}}
 }
 
 // LastErasure returns the label of the last erasure that was completed, or nil. The label is stored
@@ -161,7 +167,9 @@ func (x *exactRefs) add(ref statemachine.DataRef) {
 
 // merge sorts the references, and joins those that touch.
 func (x *exactRefs) merge() {
-	slices.SortFunc(x.refs, func(a, b exactRef) int { return cmp.Or(cmp.Compare(a.lsn, b.lsn), cmp.Compare(a.from, b.from)) })
+	slices.SortFunc(x.refs, func(a, b exactRef) int {
+		return cmp.Or(cmp.Compare(a.lsn, b.lsn), cmp.Compare(a.from, b.from))
+	})
 	merged := x.refs[:0]
 	for _, r := range x.refs {
 		if last := len(merged) - 1; last >= 0 && merged[last].lsn == r.lsn && r.from <= merged[last].to {
@@ -174,8 +182,7 @@ func (x *exactRefs) merge() {
 }
 
 func (x *exactRefs) search(lsn versionlog.LSN) int {
-	i, _ := slices.BinarySearchFunc(x.refs, lsn, func(r exactRef, lsn versionlog.LSN) int { return cmp.Compare(r.lsn, lsn) })
-	return i
+	return sort.Search(len(x.refs), func(i int) bool { return x.refs[i].lsn >= lsn })
 }
 
 // ranges returns the live parts of a record, and whether they are known. It requires merge.

@@ -5,7 +5,7 @@ var sweeping = []mutant{
 	one("garbage collection ignores retained points in time", simulation, "internal/fsmachine/machine.go",
 		"retained.Any(since, until)", "max(since, retained.From) < until"),
 	one("garbage collection marks only current extents", simulation, "internal/index/sweep.go",
-		"if going {", "if going && lo == nil {"),
+		"if !going {", "if !going || x != nil {"),
 	one("the liveness of a copy is looked up by its own LSN", "./versionlog TestCompact", "versionlog/compact.go",
 		"if r.Kind() != record.Copy {", "if r.Kind() != 0 {"),
 	one("backfill rejects reclaimed records", "./shards TestReclaimedDataIsNotMissing", "shards/backfill_copies.go",

@@ -28,7 +28,8 @@ func one(name, by, file, old, new string) mutant {
 
 // table holds all mutants.
 var table = slices.Concat(
-	arbitration, authorization, engine, membership, sweeping, slowMembers, ringSizes, budgets, clientMounts, nonMembers,
+	arbitration, authorization, engine, membership, sweeping,
+	purging, slowMembers, ringSizes, budgets, clientMounts, nonMembers,
 	mounts, routing, rebalancing, programs, hubs, extents, sharing,
 )
 

@@ -16,9 +16,13 @@ func (m *machine) startGC() {
 		return
 	}
 	m.gc = m.node.NewGC(func(int) error { return nil })
-	if m.gc != nil {
-		m.continueGC(m.gc)
+	if m.gc == nil {
+		return
 	}
+	if m.w.workload.thins && m.w.count.gcRuns%4 == 3 {
+		m.gc.Erasure = m.node.NewErasure([]byte("label"))
+	}
+	m.continueGC(m.gc)
 }
 
 func (m *machine) continueGC(s *shards.GC) {

@@ -1,0 +1,47 @@
+package namespace
+
+import (
+	"testing"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/tests/testenv"
+)
+
+// T14, against a model: random purges of files that gain and lose links.
+func TestPurge(t *testing.T) {
+	h, rng := newWithRoot(t), testenv.Rand(t)
+	names := []string{"a", "b", "c", "d"}
+	linked, want := map[string]ids.Ino{}, map[ids.Ino]hlc.Timestamp{}
+	var all []ids.Ino
+	for id := uint64(1); id <= 200; id++ {
+		if name := names[rng.IntN(len(names))]; linked[name] == 0 {
+			linked[name] = h.create(Create{Parent: ids.RootIno, Name: name, Mode: Regular.Mode()})
+			all = append(all, linked[name])
+		} else if rng.IntN(3) == 0 {
+			h.must(Unlink{Parent: ids.RootIno, Name: name})
+			delete(linked, name)
+		}
+		f := PurgedFile{all[max(0, len(all)-1-rng.IntN(6))], hlc.Timestamp(rng.Int64N(2 * int64(h.now)))}
+		h.must(Purge{PurgeRequest{ID: (id + 1) / 2, Path: "p"}, []PurgedFile{f}})
+		before := hlc.Latest
+		for _, ino := range linked {
+			if ino == f.Ino {
+				before = min(f.Before, h.now)
+			}
+		}
+		want[f.Ino] = max(want[f.Ino], before)
+		for _, ino := range all {
+			if got := PurgedBefore(h.r(), ino); got != want[ino] || Purged(h.r(), ino, hlc.Latest) != (got == hlc.Latest) {
+				t.Fatalf("file %d is purged before %d, want %d", ino, got, want[ino])
+			}
+		}
+	}
+	if kind, _ := h.do(Purge{Files: []PurgedFile{{Ino: all[0]}, {Ino: 1 << 40}}}); kind != errs.Invalid {
+		t.Errorf("purging a file that is yet to be created: %v", kind)
+	}
+	if records := PurgeRecords(h.r()); len(records) != 100 || records[99].Number != 200 || Purges(h.r()) != 200 {
+		t.Errorf("200 operations with 100 IDs left %d audit records", len(records))
+	}
+}

@@ -1,0 +1,17 @@
+package mutants
+
+// purging holds the bugs that would leave purged data readable or on disk, or erase other data.
+var purging = []mutant{
+	one("a purge takes the current contents of a file with links", "./namespace TestPurge", "namespace/purge.go",
+		"err == nil && n.Nlink > 0 {", "err == nil && n.Nlink > 1 {"),
+	one("a later purge makes contents readable again", "./namespace TestPurge", "namespace/purge.go",
+		"before > PurgedBefore(c.r, f.Ino)", "before > 0"),
+	one("a purge follows a directory that has left its path", "./internal/node/purge TestPlan",
+		"internal/node/purge/plan.go", "until := min(e.Until, left);", "until := min(e.Until, left|hlc.Latest);"),
+	one("an erased range is served", "./versionlog TestCompactErasesRanges", "versionlog/record/erase.go",
+		"return ok && from < to", "return ok && from > to"),
+	one("erasure skips the live records of a compacted segment", "./versionlog TestCompactErasesRanges",
+		"versionlog/compact.go", "len(p.opts.deadRanges(meta)) == 0", "len(p.opts.deadRanges(meta)) >= 0"),
+	one("erasure forgets the references that did not fit", "./shards TestExactRefs", "shards/gc_erasure.go",
+		"x.refs = x.refs[:x.search(x.to)]", "x.refs = x.refs[:x.search(x.to-1)]"),
+}
