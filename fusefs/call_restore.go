@@ -62,7 +62,7 @@ func (f *filesystem) callRestore(c *call, req mountcall.RestoreRequest) (reply m
 		return reply, err
 	}
 	changes := run.changes()
-	reply.At, reply.Bytes, reply.Reduced = run.at, run.bytes, run.reduced
+	reply.At, reply.Bytes, reply.Reduced, reply.Purged = run.at, run.bytes, run.reduced, run.purged
 	if !req.DryRun && len(changes) > 0 {
 		res, err := f.ops.do(c.ctx, ids.Namespace, namespace.NoOp()) // later than all that the plan has read
 		if err != nil {
@@ -292,6 +292,9 @@ func (r *restoreRun) checkRetained(c *call) error {
 	for _, it := range slices.Concat(r.dirs, r.items) {
 		if err := r.f.reads.checkThinned(it.old.ino, r.at, namespace.Intact); err != nil && len(it.only) == 0 {
 			return pathError(it, err)
+		}
+		if r.f.reads.isPurged(it.old.ino, r.at) {
+			return pathError(it, errPurged)
 		}
 	}
 	return nil

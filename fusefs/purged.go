@@ -9,6 +9,8 @@ import (
 	"dfs/namespace"
 )
 
+var errPurged = errs.New(errs.Stale, "its contents were erased by dfs purge")
+
 // isPurged reports whether the contents of a file at a timestamp are purged. Callers check after
 // reading, and after history.checkRetained, which brings the namespace up to date.
 func (sr *stateReader) isPurged(ino ids.Ino, at hlc.Timestamp) bool {
@@ -22,7 +24,7 @@ func (sr *stateReader) checkPurged(n *node) error {
 		at = hlc.Latest
 	}
 	if sr.isPurged(n.ino, at) {
-		return errs.New(errs.Stale, "the contents of inode %d were purged", n.ino)
+		return errPurged
 	}
 	return nil
 }

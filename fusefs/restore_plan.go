@@ -76,6 +76,7 @@ type restorePlan struct {
 	needs    map[ids.Quota]*quotaNeed
 	bytes    int64 // of the contents to copy
 	reduced  int   // inodes that do not get all of their old attributes
+	purged   int   // files that are left out
 }
 
 // restorePlanner makes a restorePlan.
@@ -253,6 +254,13 @@ func (p *restorePlanner) planEntries(dir *restoreItem) (err error) {
 	if err != nil {
 		return pathError(dir, err)
 	}
+	for name, s := range old {
+		if len(dir.only) == 0 && s != nil && p.f.reads.isPurged(s.ino, p.at) { // its name stays as it is now
+			delete(old, name)
+			delete(cur, name)
+			p.purged++
+		}
+	}
 	for _, name := range slices.Sorted(maps.Keys(cur)) {
 		if old[name] == nil {
 			if err := p.remove(&restoreItem{parent: dir, name: name, cur: cur[name]}); err != nil {
@@ -297,6 +305,9 @@ func (p *restorePlanner) planName(it *restoreItem) error {
 func (p *restorePlanner) mayRead(it *restoreItem, from ids.Ino, oldName string) error {
 	if err := p.f.reads.checkThinned(it.old.ino, p.at, namespace.Intact); err != nil && len(it.only) == 0 {
 		return err
+	}
+	if p.f.reads.isPurged(it.old.ino, p.at) {
+		return errPurged
 	}
 	if p.user.privileged {
 		return nil

@@ -423,7 +423,9 @@ func (r *restoreRun) share(p *pipeline, c *contentCopy, check *retentionCheck) {
 func (r *restoreRun) copyBytes(p *pipeline, c *contentCopy) error {
 	const window = 32 // writes in flight
 	source := &node{nodeKey: nodeKey{kind: kindHistorical, ino: c.old.ino, at: r.at}}
-	retained := func(err error) error { return r.f.history.checkRetained(p.ctx, source, err) }
+	retained := func(err error) error {
+		return cmp.Or(r.f.history.checkRetained(p.ctx, source, err), r.f.reads.checkPurged(source))
+	}
 	ranges, buf := dataRanges(c.old), make([]byte, restoreChunk)
 	if err := retained(nil); err != nil {
 		return err

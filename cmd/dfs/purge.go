@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -119,7 +118,8 @@ func mountedPath(m mountcall.Mount, dir, path string) string {
 func newPurgeReport(t mountcall.Target, r mountcall.PurgeReply) purgeReport {
 	report := purgeReport{Path: t.Abs(), Files: r.Files, Deleted: r.Current, Shared: []sharedReport{}, Omitted: r.Omitted}
 	for _, s := range r.Shared {
-		report.Shared = append(report.Shared, sharedReport{mountedPath(t.Mount, r.Dir, s.Path), s.Relation, s.Exists, s.Keeps})
+		path := mountedPath(t.Mount, r.Dir, s.Path)
+		report.Shared = append(report.Shared, sharedReport{path, s.Relation, s.Exists, s.Keeps})
 	}
 	return report
 }
@@ -138,7 +138,7 @@ func newAuditReport(m mountcall.Mount, dir string, r mountcall.PurgeRecord) audi
 func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) error {
 	plan, err := history.PlanPurge(ctx, t)
 	if err != nil {
-		return errs.Wrap(errs.KindOf(err), err, "purge %s", shownPath(t.Abs()))
+		return errs.Wrap(errs.KindOf(err), err, "purge %s", quotePath(t.Abs()))
 	}
 	report := newPurgeReport(t, plan)
 	report.DryRun = flags.dryRun
@@ -216,7 +216,7 @@ func (e *env) runPurge(
 
 func (r purgeReport) planText() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s: all versions of %s; %d to delete\n", shownPath(r.Path), countText(r.Files, "file"), r.Deleted)
+	fmt.Fprintf(&b, "%s: all versions of %s; %d to delete\n", quotePath(r.Path), countText(r.Files, "file"), r.Deleted)
 	if len(r.Shared) > 0 {
 		b.WriteString("other paths that share the data:\n")
 	}
@@ -228,7 +228,7 @@ func (r purgeReport) planText() string {
 		} else if s.Keeps {
 			effect = "keeps them in its history"
 		}
-		fmt.Fprintf(w, "  %s\t%s\t%s\n", shownPath(s.Path), s.Relation, effect)
+		fmt.Fprintf(w, "  %s\t%s\t%s\n", quotePath(s.Path), s.Relation, effect)
 	}
 	w.Flush()
 	if r.Omitted > 0 {
@@ -244,7 +244,7 @@ func (r purgeReport) resultText() string {
 	}
 	if i := slices.IndexFunc(r.Shared, func(s sharedReport) bool { return s.Keeps }); i >= 0 {
 		text += fmt.Sprintf("the data that other paths keep is still on the disks; purge each, as in: dfs purge %s\n",
-			shownPath(hint.Quote(r.Shared[i].Path)))
+			quotePath(hint.Quote(r.Shared[i].Path)))
 	}
 	return text
 }
@@ -276,7 +276,7 @@ func (e *env) listPurges(ctx context.Context, m mountcall.Mount, asJSON bool) er
 	fmt.Fprintln(w, "TIME\tUID\tFROM\tFILES\tPATH\tSTATE")
 	for _, r := range reports {
 		fmt.Fprintf(w, "%s\t%d\t%s\t%d\t%s\t%s\n", r.Time.Format(time.RFC3339), r.UID, r.Origin, r.Files,
-			shownPath(r.Path), r.progressText())
+			quotePath(r.Path), r.progressText())
 	}
 	return w.Flush()
 }
@@ -285,11 +285,4 @@ func (e *env) printPurgeJSON(v any) error {
 	enc := json.NewEncoder(e.stdout)
 	enc.SetIndent("", "  ")
 	return enc.Encode(v)
-}
-
-func shownPath(path string) string {
-	if quoted := strconv.Quote(path); quoted[1:len(quoted)-1] != path {
-		return quoted
-	}
-	return path
 }

@@ -138,6 +138,7 @@ type restoreReport struct {
 	Bytes   int64           `json:"bytes"`        // of restored contents
 	Copied  int64           `json:"copied_bytes"` // the part of them that could not be shared
 	Reduced int             `json:"reduced"`      // files without their old owner, group or mode
+	Purged  int             `json:"purged"`       // files that are left out
 	Undo    string          `json:"undo,omitempty"`
 }
 
@@ -150,7 +151,7 @@ type restoreChange struct {
 func newRestoreReport(m mountcall.Mount, r history.Restored, dryRun bool) restoreReport {
 	report := restoreReport{
 		Path: filepath.Join(m.Dir, r.Top), At: time.Unix(0, int64(r.At)), DryRun: dryRun, Changes: []restoreChange{},
-		Bytes: r.Bytes, Copied: r.Copied, Reduced: r.Reduced, Undo: r.Undo,
+		Bytes: r.Bytes, Copied: r.Copied, Reduced: r.Reduced, Purged: r.Purged, Undo: r.Undo,
 	}
 	for _, c := range r.Changes {
 		report.Changes = append(report.Changes, restoreChange{c.Action, filepath.Join(m.Dir, c.Path), c.Dir})
@@ -160,6 +161,9 @@ func newRestoreReport(m mountcall.Mount, r history.Restored, dryRun bool) restor
 
 func (e *env) printRestore(r restoreReport) {
 	path, at := quotePath(r.Path), r.At.Format(time.RFC3339Nano)
+	if r.Purged > 0 {
+		e.say("left out %s whose contents were purged", countText(r.Purged, "file"))
+	}
 	if len(r.Changes) == 0 {
 		e.print("nothing to restore: %s is as it was at %s\n", path, at)
 		return

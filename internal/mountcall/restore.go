@@ -28,6 +28,7 @@ type RestoreReply struct {
 	Changes []RestoreChange // those that earlier replies have not listed
 	Bytes   int64           // of the contents to restore, without holes
 	Reduced int             // files that do not get their old owner, group or mode, for lack of rights
+	Purged  int             // files whose old contents are purged, and whose names are left alone
 
 	Done, Total int   // steps, about one for each name
 	Copied      int64 // the part of Bytes that had to be stored again so far

@@ -109,7 +109,7 @@ func TestPurge(t *testing.T) {
 		t.Errorf("data remains after all of its paths were purged: %+v", out)
 	}
 
-	if c.nodesWith(first) != 3 || c.nodesWith(second) != 3 { // in compressed segments by now
+	if c.nodesWith(first) != 3 || c.nodesWith(second) != 3 { // RE1: their segment is compacted by now
 		t.Fatal("data that is not purged was not found")
 	}
 	out := c.purge("--yes", filepath.Join(client, "dir", "key"))
@@ -128,6 +128,13 @@ func TestPurge(t *testing.T) {
 			n, err := f.ReadAt(make([]byte, 8), 0)
 			return n == 0 && errors.As(err, new(syscall.Errno))
 		})
+	}
+	if out, err := runDFS("restore", "--at", "second", c.path(1, "dir", "key")); !strings.Contains(out, "purge") {
+		t.Errorf("restoring a purged file: %v: %s", err, out)
+	}
+	c.dfs("restore", "--at", "second", c.path(1, "dir"), "--to", c.path(1, "restored"))
+	if entries, err := os.ReadDir(c.path(1, "restored")); err != nil || len(entries) > 0 {
+		t.Errorf("a restored directory with only a purged file has %v, %v", entries, err)
 	}
 	list := c.dfs("purge", "--list", c.path(3))
 	if strings.Count(list, "\n") != 5 || !strings.Contains(list, "client 1  2      "+c.path(3, "dir/key")) {

@@ -108,10 +108,12 @@ func (p *plan) shared(copies map[ids.Ino]bool) []mountcall.SharedPath {
 	}
 	byPath := map[string]mountcall.SharedPath{}
 	for _, e := range entries {
-		s := mountcall.SharedPath{Path: pathOf(e, dirs), Relation: mountcall.Copy, Exists: e.Until == hlc.Latest, Keeps: true}
+		s := mountcall.SharedPath{Path: pathOf(e, dirs), Exists: e.Until == hlc.Latest}
+		s.Relation, s.Keeps = mountcall.Copy, true
 		if stay, planned := p.files[e.Ino]; planned {
-			s.Relation, s.Keeps = mountcall.OtherName, survives[e.Ino] && e.Until > stay.until
-			if _, moved := p.inside[entryID{e.Dir, e.Name, e.Since}]; !moved && e.Since < stay.until && e.Until > stay.since {
+			s.Relation, s.Keeps = mountcall.OtherName, s.Exists || survives[e.Ino] && e.Until > stay.until
+			_, moved := p.inside[entryID{e.Dir, e.Name, e.Since}] // with its directory
+			if !moved && e.Since < stay.until && e.Until > stay.since {
 				s.Relation = mountcall.HardLink
 			}
 		}
