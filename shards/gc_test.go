@@ -144,7 +144,9 @@ func (m *handingOver) Vacant(*index.Index, ids.Subgroup) bool { return false }
 
 func (m *handingOver) Clearings() uint64 { return m.clearings }
 
-func (m *handingOver) References(_ *index.Index, sub ids.Subgroup, fn func(statemachine.DataRef) error) error {
+func (m *handingOver) References(
+	_ *index.Index, _ index.Reader, sub ids.Subgroup, fn func(statemachine.DataRef) error,
+) error {
 	if sub == 1 && m.clearings > 0 {
 		return fn(statemachine.DataRef{LSN: 128, Len: 1})
 	}

@@ -218,6 +218,8 @@ func (l *memLog) EstimateCompaction(uint64, versionlog.CompactOptions) (versionl
 
 func (l *memLog) MetadataBytes(uint64) int64 { return 0 }
 
+func (l *memLog) HasDeadData(uint64, versionlog.CompactOptions) (bool, error) { return false, nil }
+
 func (l *memLog) Active() uint64 { return 0 }
 
 func (l *memLog) Seal(uint64) error { return nil }
