@@ -22,6 +22,7 @@ type fileAt struct {
 	inode  namespace.Inode
 	attr   objects.Attr
 	xattrs map[string]string
+	purged bool
 }
 
 // readFileAt reads an inode's metadata from then, the namespace at a timestamp. It fails with
@@ -46,6 +47,7 @@ func (f *filesystem) readFileAt(c *call, then index.Reader, ino ids.Ino, at hlc.
 			return nil, err
 		}
 		file.attr, _ = objects.Stat(r, ino)
+		file.purged = f.reads.isPurged(ino, at)
 	}
 	return file, f.reads.checkThinned(ino, at, namespace.Traversable)
 }
@@ -60,6 +62,7 @@ func (s *fileAt) public(path string) *mountcall.State {
 	return &mountcall.State{
 		Path: path, At: s.at, Ino: s.ino, Mode: s.inode.Mode, UID: s.inode.UID, GID: s.inode.GID,
 		Size: s.attr.Size + int64(len(s.inode.Target)), Mtime: s.mtime(), Target: s.inode.Target,
+		Purged: s.purged,
 	}
 }
 

@@ -165,6 +165,7 @@ type stateJSON struct {
 	Size   int64  `json:"size"`
 	Mtime  string `json:"mtime"`
 	Target string `json:"target,omitempty"`
+	Purged bool   `json:"purged,omitempty"`
 }
 
 var fileTypeNames = map[uint32]string{
@@ -179,7 +180,7 @@ func (p *historyPrinter) stateJSON(s *mountcall.State) *stateJSON {
 	return &stateJSON{
 		pathJSON: p.pathJSON(s.Path), At: s.At.String(), Type: fileTypeNames[s.Mode&syscall.S_IFMT],
 		Mode: fmt.Sprintf("%04o", s.Mode&^syscall.S_IFMT), UID: s.UID, GID: s.GID, Size: s.Size,
-		Mtime: hlc.Timestamp(s.Mtime).String(), Target: s.Target,
+		Mtime: hlc.Timestamp(s.Mtime).String(), Target: s.Target, Purged: s.Purged,
 	}
 }
 

@@ -132,12 +132,16 @@ func (p *historyPrinter) printLog(ctx context.Context, events []mountcall.Event,
 		case event.New != nil:
 			time = event.New.At
 		}
-		if s := cmp.Or(event.New, event.Old); !isDirState(s) {
+		s, notes := cmp.Or(event.New, event.Old), p.attributeChanges(event)
+		if !isDirState(s) {
 			size = bytesText(s.Size)
+		}
+		if s.Purged {
+			notes += "  (purged)"
 		}
 		node, user := p.author(event.Author)
 		p.env.print("%s  %-8s  %9s  %-*s  %-*s  %s%s\n", time, event.Action, size, nodeWidth, node, userWidth, user,
-			p.subject(event.Action, event.Old, event.New), p.attributeChanges(event))
+			p.subject(event.Action, event.Old, event.New), notes)
 		if flags.patch {
 			if patch := p.eventPatch(event); patch != "" {
 				p.printPatch(patch + "\n")

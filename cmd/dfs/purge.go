@@ -58,7 +58,7 @@ func newPurge(e *env) *cobra.Command {
 			if flags.wait < 0 || flags.list && (flags.yes || flags.dryRun) {
 				return usageError("dfs purge --help", "--wait must not be negative, and --list takes only --json")
 			}
-			t, err := mountcall.Resolve(append(args, ".")[0])
+			t, err := e.findTarget(cmd.Context(), append(args, ".")[0], mountcall.Resolve)
 			if err != nil {
 				return err
 			}

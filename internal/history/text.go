@@ -29,6 +29,8 @@ func ReadText(m mountcall.Mount, s *mountcall.State) (string, error) {
 	switch {
 	case s != nil && s.Mode&syscall.S_IFMT == syscall.S_IFLNK:
 		return s.Target + "\n", nil
+	case s != nil && s.Purged:
+		return "", errs.New(errs.Stale, "the contents were purged")
 	case s == nil || s.Mode&syscall.S_IFMT != syscall.S_IFREG || s.Size == 0:
 		return "", nil
 	case s.Size > MaxText:

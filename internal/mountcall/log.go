@@ -42,6 +42,7 @@ type State struct {
 	Size     int64  // in bytes; 0 unless it is a regular file or a symbolic link
 	Mtime    int64  // in Unix nanoseconds
 	Target   string `cbor:",omitempty"` // of a symbolic link
+	Purged   bool   `cbor:",omitempty"` // the contents were erased by dfs purge
 }
 
 // Author identifies the origin of a change.

@@ -136,6 +136,9 @@ func TestPurge(t *testing.T) {
 	if entries, err := os.ReadDir(c.path(1, "restored")); err != nil || len(entries) > 0 {
 		t.Errorf("a restored directory with only a purged file has %v, %v", entries, err)
 	}
+	if log := c.dfs("log", "-p", c.path(2, "dir", "key")); !strings.Contains(log, "(purged)") {
+		t.Errorf("dfs log does not mark the purged versions:\n%s", log)
+	}
 	list := c.dfs("purge", "--list", c.path(3))
 	if strings.Count(list, "\n") != 5 || !strings.Contains(list, "client 1  2      "+c.path(3, "dir/key")) {
 		t.Errorf("audit records:\n%s", list)
