@@ -53,6 +53,7 @@ Users other than root need permission to read the old files and to write the new
 	cmd.Flags().BoolVar(&flags.remove, "remove", false, "remove PATH if it did not exist at that time")
 	cmd.Flags().BoolVarP(&flags.dryRun, "dry-run", "n", false, "list the changes without making them")
 	cmd.Flags().BoolVar(&flags.asJSON, "json", false, "print JSON")
+	completeTimes(cmd, "at")
 	return cmd
 }
 

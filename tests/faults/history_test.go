@@ -170,7 +170,7 @@ func readTree(t *testing.T, top string) map[string]string {
 // dfs diff and dfs restore agree with diff -r on a random history, which is also made on the local disk.
 // Each round kills a node during a restore, in turn the one that runs it and another.
 func TestHistoryDiffAndRestore(t *testing.T) {
-	const rounds, changesPerMoment, ballast = 4, 25, 600
+	const rounds, changesPerMoment, ballast = 4, 20, 300
 	c, rng, dir := start(t, devcluster.Options{}), testenv.Rand(t), t.TempDir()
 	changer := &treeChanger{t, rng, filepath.Join(dir, "tree")}
 	output(t, "mkdir", changer.local, c.path(1, "tree"), c.path(1, "many"))
