@@ -44,5 +44,6 @@ func withCaller(ctx context.Context, sub ids.Subgroup, op []byte) []byte {
 	if !ok || sub == ids.Namespace && !namespace.TakesAuthor(op) || sub != ids.Namespace && !objects.TakesAuthor(op) {
 		return op
 	}
-	return withAuthor(sub, op, identify(c.author, c.thread))
+	// The caller goes on using op, which withAuthor changes in place.
+	return withAuthor(sub, append(make([]byte, 0, len(op)+16), op...), identify(c.author, c.thread))
 }

@@ -27,6 +27,11 @@ func init() { handleCall(mountcall.Restore, (*filesystem).callRestore) }
 // restoreChangesPerReply bounds the size of a reply.
 const restoreChangesPerReply = 4096
 
+// stagingPrefix begins the name under which a restore builds a new file or tree.
+const stagingPrefix = ".dfs-restore-"
+
+func isStaging(name string) bool { return strings.HasPrefix(name, stagingPrefix) }
+
 // restoreTable holds the targets of the restores in progress, so that a repetition waits until the
 // interrupted restore has stopped. The zero value is ready to use.
 type restoreTable struct{ running sync.Map } // from restoreTarget to a channel that is closed at the end
@@ -162,7 +167,8 @@ func (f *filesystem) newRestorePlanner(c *call, req mountcall.RestoreRequest) (p
 			return nil, err
 		}
 	}
-	// The state is not fixed at a timestamp, which garbage collection might discard during a long plan.
+	// The state is not fixed at a timestamp, which garbage collection might discard during a long
+	// plan.
 	p.now, err = c.auth.latest()
 	return p, err
 }
@@ -195,7 +201,8 @@ func (p *restorePlanner) findTarget(c *call, req mountcall.RestoreRequest) (*res
 		return nil, hint.Add(errs.New(errs.Exists, "%q already exists", target),
 			"to replace it by an earlier version, give the time with --at; dfs log lists the versions")
 	case live[depth].typ != namespace.Directory:
-		return nil, hint.Add(errs.New(errs.NotDirectory, "%q is not a directory", dirPath), "restore elsewhere with --to")
+		return nil, hint.Add(errs.New(errs.NotDirectory, "%q is not a directory", dirPath),
+			"restore elsewhere with --to")
 	case req.To != "" && depth < len(names)-1:
 		return nil, hint.Add(errs.New(errs.NotFound, "the directory %q does not exist", path.Dir(target)), "create it")
 	}
@@ -213,8 +220,8 @@ func (p *restorePlanner) findTarget(c *call, req mountcall.RestoreRequest) (*res
 	return top, err
 }
 
-// planFrom plans the restore of source. A top that is new is built under a name that depends only on the
-// target and the user, so that a repetition finds and removes what a crash has left.
+// planFrom plans the restore of source. A top that is new is built under a name that depends only
+// on the target and the user, so that a repetition finds and removes what a crash has left.
 func (p *restorePlanner) planFrom(source pathEntry, top *restoreItem, run *restoreRun) (err error) {
 	for range top.only {
 		source = pathEntry{dir: p.f.history.parentOf(p.then, source.dir), ino: source.dir, typ: namespace.Directory}
@@ -227,7 +234,7 @@ func (p *restorePlanner) planFrom(source pathEntry, top *restoreItem, run *resto
 	}
 	hash := fnv.New64a()
 	fmt.Fprint(hash, p.user.uid, "/", top.name)
-	run.top, run.staging = top, fmt.Sprintf(".dfs-restore-%016x", hash.Sum64())
+	run.top, run.staging = top, fmt.Sprintf("%s%016x", stagingPrefix, hash.Sum64())
 	left, err := p.loadEntry(top.parent.ino, run.staging, false)
 	if left == nil {
 		return err
@@ -235,8 +242,8 @@ func (p *restorePlanner) planFrom(source pathEntry, top *restoreItem, run *resto
 	return p.remove(&restoreItem{parent: top.parent, name: run.staging, cur: left})
 }
 
-// deletedAt returns the last retained moment at which a path existed. For a directory, it is the moment
-// before the burst of removals that emptied it.
+// deletedAt returns the last retained moment at which a path existed. For a directory, it is the
+// moment before the burst of removals that emptied it.
 func (f *filesystem) deletedAt(c *call, name string) (hlc.Timestamp, error) {
 	names, err := splitPath(name)
 	if err != nil {
@@ -305,7 +312,8 @@ func (r *restoreRun) checkLimits(c *call) error {
 	for id, need := range r.needs {
 		q, _ := namespace.GetQuota(r.f.store.Applied(ids.Namespace), id)
 		if left := int64(q.Files - min(q.Files, q.Used)); q.Files > 0 && need.files > left {
-			return errs.New(errs.OverQuota, "quota exceeded: %d more files are needed, and %d are left", need.files, left)
+			return errs.New(errs.OverQuota, "quota exceeded: %d more files are needed, and %d are left",
+				need.files, left)
 		}
 	}
 	return r.checkQuotas(c.ctx, r.items)

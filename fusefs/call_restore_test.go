@@ -77,9 +77,11 @@ func describeTree(t *testing.T, top string) string {
 			firstName[st.Ino] = name
 		}
 		target, _ := os.Readlink(path)
-		fmt.Fprintf(&b, "%s = %s %o %d:%d %d %v %q", name, firstName[st.Ino], st.Mode, st.Uid, st.Gid, st.Rdev, st.Mtim, target)
+		fmt.Fprintf(&b, "%s = %s %o %d:%d %d %v %q", name, firstName[st.Ino], st.Mode, st.Uid, st.Gid,
+			st.Rdev, st.Mtim, target)
 		if d.Type().IsRegular() {
-			fmt.Fprintf(&b, " %d blocks %q", st.Blocks, strings.ReplaceAll(read(t, path), strings.Repeat("\x00", 1024), "0"))
+			text := strings.ReplaceAll(read(t, path), strings.Repeat("\x00", 1024), "0")
+			fmt.Fprintf(&b, " %d blocks %q", st.Blocks, text)
 		}
 		list, value := make([]byte, 1024), make([]byte, 1024)
 		n, _ := unix.Llistxattr(path, list)
@@ -136,7 +138,8 @@ func TestRestore(t *testing.T) {
 			got := make([]byte, 3)
 			_, err = open.ReadAt(got, 0)
 			must(t, err)
-			if dry := m.restore(t, restoreRequest{Path: "d", At: at, DryRun: true}); len(dry.Changes) == 0 || dry.Before != 0 {
+			dry := m.restore(t, restoreRequest{Path: "d", At: at, DryRun: true})
+			if len(dry.Changes) == 0 || dry.Before != 0 {
 				t.Errorf("dry run: %+v", dry)
 			}
 			m.wantTree(t, "after a dry run", "d", changed)
@@ -267,4 +270,20 @@ func TestCopySharesData(t *testing.T) {
 	m.store.expireHistory()
 	m.store.gc()
 	m.expect(t, "", "cat new? old? | uniq -c | xargs", "8 new 8 old")
+}
+
+// The log of a restored file continues with the file that was deleted.
+func TestLogAcrossRestore(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "mkdir d; echo x >f; echo x >d/f; rm -r f d")
+	deleted := m.moment(t)
+	m.restore(t, restoreRequest{Path: "f"})
+	m.restore(t, restoreRequest{Path: "d"})
+	for _, path := range []string{"f", "d/f"} {
+		req := mountcall.LogRequest{Path: path}
+		reply, err := mountcall.Log.Do(context.Background(), mountcall.Mount{Dir: m.dir}, req)
+		if all := reply.Events; err != nil || len(all) == 0 || all[len(all)-1].Time > deleted {
+			t.Errorf("%s: got %+v, %v", path, all, err)
+		}
+	}
 }

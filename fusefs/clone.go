@@ -15,8 +15,8 @@ import (
 	"dfs/namespace"
 )
 
-// checkReuse is how long one check of retention serves further copies. It is a small part of the time
-// for which a group accepts the check.
+// checkReuse is how long one check of retention serves further copies. It is a small part of the
+// time for which a group accepts the check.
 const checkReuse = 250 * time.Millisecond
 
 // cloner prepares copies that share stored data, which is possible within one group.
@@ -109,9 +109,9 @@ func (c *cloner) opened(thread uint32, fh uint64) {
 	}
 }
 
-// shardsFor returns the data shards that are acceptable for a regular file that a thread creates. cp
-// opens its source and then creates the copy, so a thread that has just opened a file and not read it
-// gets the shards of that file's group.
+// shardsFor returns the data shards that are acceptable for a regular file that a thread creates.
+// cp opens its source and then creates the copy, so a thread that has just opened a file and not
+// read it gets the shards of that file's group.
 func (f *filesystem) shardsFor(thread uint32) namespace.ShardSet {
 	slot := &f.cloner.unread[int(thread)%len(f.cloner.unread)]
 	if last := slot.Load(); last != nil && last.thread == thread && slot.CompareAndSwap(last, nil) {

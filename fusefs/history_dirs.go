@@ -105,8 +105,8 @@ func (c treeChanges) versions(retained retention.Retained, until hlc.Timestamp) 
 	return found
 }
 
-// beforeRemoval returns the last timestamp before the burst of removals, such as rm -r, with which a
-// directory lost its name at until.
+// beforeRemoval returns the last timestamp before the burst of removals, such as rm -r, with which
+// a directory lost its name at until.
 func (c treeChanges) beforeRemoval(until hlc.Timestamp) hlc.Timestamp {
 	for _, at := range slices.Backward(slices.Sorted(maps.Keys(c))) {
 		if at < until && (c[at] >= 0 || until-at >= dirVersionGap) {

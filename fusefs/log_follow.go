@@ -68,13 +68,18 @@ func (s *changeFinder) addEnd(n namedFile) {
 
 // previous returns the binding that the path of n had before n, unless that was a directory.
 func (s *changeFinder) previous(n namedFile) (namedFile, bool) {
-	then, err := s.f.reads.namespaceAt(s.c.ctx, s.first(n).at)
-	if err != nil {
-		return namedFile{}, false
-	}
-	path, err := s.f.history.dirNames.path(then, n.dir)
-	if err != nil {
-		return namedFile{}, false
+	var path []pathStep
+	for _, at := range []hlc.Timestamp{s.first(n).at, s.last(n).at} { // a restored tree gets its name late
+		then, err := s.f.reads.namespaceAt(s.c.ctx, at)
+		if err != nil {
+			return namedFile{}, false
+		}
+		if path, err = s.f.history.dirNames.path(then, n.dir); err != nil {
+			return namedFile{}, false
+		}
+		if !slices.ContainsFunc(path, func(step pathStep) bool { return isStaging(step.name) }) {
+			break
+		}
 	}
 	for _, t := range s.f.history.bindingsIn(s.retained, s.f.history.lineage(s.retained, path), n.name) {
 		if t.until <= n.since {
@@ -90,7 +95,7 @@ func (s *changeFinder) renamedFrom(n namedFile) (namedFile, bool) {
 	if !ok {
 		return namedFile{}, false
 	}
-	if source, ok := s.otherName(n.entry(), s.first(n).at, before); ok {
+	if source, ok := s.otherName(n.entry(), s.first(n).at, before); ok && !isStaging(source.name) {
 		for _, t := range s.f.history.bindings(s.retained, source.dir, source.name) {
 			if t.since <= before {
 				t.until = min(t.until, before+1)

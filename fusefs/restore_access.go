@@ -98,7 +98,8 @@ func (u restoringUser) mayCreate(old *inodeState) error {
 	return nil
 }
 
-// maySet reports whether the caller may set or remove an extended attribute of an inode that it owns.
+// maySet reports whether the caller may set or remove an extended attribute of an inode that it
+// owns.
 func (u restoringUser) maySet(name string) bool {
 	switch {
 	case name == aclAccess || name == aclDefault || strings.HasPrefix(name, "user."):

@@ -288,7 +288,8 @@ func (p *restorePlanner) planEntries(dir *restoreItem) (err error) {
 	return err
 }
 
-// planName plans a name. The names of an inode with several are planned together, once all are known.
+// planName plans a name. The names of an inode with several are planned together, once all are
+// known.
 func (p *restorePlanner) planName(it *restoreItem) error {
 	if it.old.IsDir() || it.old.Nlink <= 1 {
 		return p.planInode([]*restoreItem{it})
@@ -370,9 +371,9 @@ func (p *restorePlanner) planNewName(it *restoreItem) error {
 	return nil
 }
 
-// mayKeep reports whether the live inode of a name can become the restored one. It is the historical
-// inode itself, or one that has no other names and the same permissions, so that its open descriptors
-// reveal nothing. names are all names of the historical inode.
+// mayKeep reports whether the live inode of a name can become the restored one. It is the
+// historical inode itself, or one that has no other names and the same permissions, so that its
+// open descriptors reveal nothing. names are all names of the historical inode.
 func (p *restorePlanner) mayKeep(it *restoreItem, names []*restoreItem) bool {
 	old, cur := it.old, it.cur
 	switch {

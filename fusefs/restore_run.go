@@ -18,7 +18,8 @@ const (
 	restoreBatch = 256       // names whose operations are in flight together
 	restoreBytes = 256 << 20 // contents after which a batch ends, in case they have to be copied
 	restoreChunk = 128 << 10 // bytes in one read or write of contents that cannot be shared
-	// maxCloneAttempts bounds how often a copy is sent because its check of retention came too early.
+	// maxCloneAttempts bounds how often a copy is sent because its check of retention came too
+	// early.
 	maxCloneAttempts = 3
 	restoreLinger    = 2 * time.Second // how long an interrupted restore waits for its operations
 )
@@ -95,8 +96,8 @@ func lingering(ctx, mount context.Context) (context.Context, context.CancelFunc)
 	return longer, func() { stop(); cancel() }
 }
 
-// bypassedKernel updates the kernel's caches after an operation of this mount that no request of the
-// kernel has caused, as it would for another node's.
+// bypassedKernel updates the kernel's caches after an operation of this mount that no request of
+// the kernel has caused, as it would for another node's.
 func (f *filesystem) bypassedKernel(sub ids.Subgroup, at hlc.Timestamp, op []byte) {
 	if f.ops.completed(sub); sub == ids.Namespace {
 		f.onOwnInodeChange(op)
@@ -165,8 +166,8 @@ func (r *restoreRun) removeNames(p *pipeline, batch []removal) {
 	}
 }
 
-// restoreInodes creates or changes the next inodes. A file has its owner and permissions before it has
-// contents, and is a privileged program only afterwards.
+// restoreInodes creates or changes the next inodes. A file has its owner and permissions before it
+// has contents, and is a privileged program only afterwards.
 func (r *restoreRun) restoreInodes(p *pipeline) error {
 	var batch, written []*restoreItem
 	var bytes int64
@@ -250,7 +251,8 @@ func (r *restoreRun) setAttributes(p *pipeline, it *restoreItem, has *restoredAt
 	}
 	for _, name := range slices.Sorted(maps.Keys(has.xattrs)) {
 		if _, ok := want.xattrs[name]; !ok {
-			p.submit(ids.Namespace, namespace.RemoveXattr{Ino: it.ino, Name: name}.Encode(), func(_ Result, err error) error {
+			op := namespace.RemoveXattr{Ino: it.ino, Name: name}
+			p.submit(ids.Namespace, op.Encode(), func(_ Result, err error) error {
 				if kindOf(err) == errs.NoAttribute {
 					return nil
 				}
@@ -298,8 +300,8 @@ func (r *restoreRun) setTimes(p *pipeline, it *restoreItem) {
 	}
 }
 
-// checkQuotas fails with errs.OverQuota unless the contents of items fit, given what the whole restore
-// frees. It waits for the space of files that have just been removed.
+// checkQuotas fails with errs.OverQuota unless the contents of items fit, given what the whole
+// restore frees. It waits for the space of files that have just been removed.
 func (r *restoreRun) checkQuotas(ctx context.Context, items []*restoreItem) error {
 	bytes := map[ids.Quota]int64{}
 	for _, it := range items {
@@ -335,6 +337,8 @@ type contentCopy struct {
 	begun    bool
 }
 
+func (c *contentCopy) done() bool { return c.off == c.old.contents.Size && c.size == c.off }
+
 // tag makes the first operation on a file start a version.
 func (c *contentCopy) tag(op objects.Op) []byte {
 	if c.begun {
@@ -344,8 +348,8 @@ func (c *contentCopy) tag(op objects.Op) []byte {
 	return objects.Begin(op.Encode())
 }
 
-// restoreContents gives files their historical contents. Most need one operation, and the others go on
-// in further rounds.
+// restoreContents gives files their historical contents. Most need one operation, and the others go
+// on in further rounds.
 func (r *restoreRun) restoreContents(p *pipeline, items []*restoreItem) error {
 	var left []*contentCopy
 	for _, it := range items {
@@ -369,7 +373,7 @@ func (r *restoreRun) restoreContents(p *pipeline, items []*restoreItem) error {
 			}
 		}
 		_ = p.wait()
-		left = slices.DeleteFunc(left, func(c *contentCopy) bool { return c.off == c.old.contents.Size && c.size == c.off })
+		left = slices.DeleteFunc(left, (*contentCopy).done)
 	}
 	for _, it := range items {
 		r.f.closes.add(it.ino)
@@ -418,8 +422,8 @@ func (r *restoreRun) share(p *pipeline, c *contentCopy, check *retentionCheck) {
 	p.submit(r.f.store.DataShard(c.ino), c.tag(op), finish)
 }
 
-// copyBytes copies a file whose data cannot be shared. It writes nothing that it has not found to be
-// retained after reading it.
+// copyBytes copies a file whose data cannot be shared. It writes nothing that it has not found to
+// be retained after reading it.
 func (r *restoreRun) copyBytes(p *pipeline, c *contentCopy) error {
 	const window = 32 // writes in flight
 	source := &node{nodeKey: nodeKey{kind: kindHistorical, ino: c.old.ino, at: r.at}}
@@ -481,8 +485,8 @@ func (r *restoreRun) finish(ctx context.Context, p *pipeline) error {
 	return r.f.ops.sync(ctx)
 }
 
-// abandon removes a new tree that has not got its name. It gives up if the mount pauses or an operation
-// is slow; the next restore to this target then removes the rest.
+// abandon removes a new tree that has not got its name. It gives up if the mount pauses or an
+// operation is slow; the next restore to this target then removes the rest.
 func (r *restoreRun) abandon() {
 	if r.top == nil || r.top.ino == 0 {
 		return

@@ -48,7 +48,8 @@ Users other than root need permission to read the old files and to write the new
 			return e.restore(cmd.Context(), args[0], flags)
 		},
 	}
-	cmd.Flags().StringVar(&flags.at, "at", "", "the time or snapshot to restore (default: just before PATH was deleted)")
+	cmd.Flags().StringVar(&flags.at, "at", "",
+		"the time or snapshot to restore (default: just before PATH was deleted)")
 	cmd.Flags().StringVar(&flags.to, "to", "", "restore to this new path instead of PATH")
 	cmd.Flags().BoolVar(&flags.remove, "remove", false, "remove PATH if it did not exist at that time")
 	cmd.Flags().BoolVarP(&flags.dryRun, "dry-run", "n", false, "list the changes without making them")
@@ -103,7 +104,8 @@ func resolveRestore(
 	switch {
 	case err != nil:
 	case to.Time != "":
-		err = hint.Add(errs.New(errs.ReadOnly, "%s is in history, which is read-only", flags.to), "give --to a present path")
+		err = hint.Add(errs.New(errs.ReadOnly, "%s is in history, which is read-only", flags.to),
+			"give --to a present path")
 	case to.Mount != target.Mount:
 		err = hint.Add(errs.New(errs.CrossDevice, "%s and %s are in different mounts", path, flags.to),
 			"name both below %s, or copy with cp -a", target.Mount.Dir)

@@ -15,7 +15,8 @@ import (
 type RestoreOptions struct {
 	At hlc.Timestamp // the moment to restore; 0 for the one before the path was deleted
 	// To is where to put the restored files: a path that does not exist, relative to the target's
-	// Mount.Dir. If it is "", they replace the target, and what the target has gained since is removed.
+	// Mount.Dir. If it is "", they replace the target, and what the target has gained since is
+	// removed.
 	To     string
 	Remove bool // remove the target if it did not exist at At, instead of failing
 	DryRun bool // only report the changes
@@ -34,8 +35,9 @@ type Restored struct {
 // returns nil, the changes are durable.
 //
 // Bad input changes nothing. It fails with errs.NotFound, errs.Exists, errs.AccessDenied,
-// errs.NotPermitted, errs.ReadOnly, errs.OverQuota, or as mountcall.ResolveTime does. After any other
-// failure the call can be repeated, and the result has an Undo if the target may have changed.
+// errs.NotPermitted, errs.ReadOnly, errs.OverQuota, or as mountcall.ResolveTime does. After any
+// other failure the call can be repeated, and the result has an Undo if the target may have
+// changed.
 func Restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restored, error) {
 	var result Restored
 	var fs unix.Statfs_t

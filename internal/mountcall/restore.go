@@ -2,8 +2,8 @@ package mountcall
 
 import "dfs/internal/hlc"
 
-// Restore makes a path what it was at a retained moment. The mount first replies with the plan, in one
-// or more parts, and then with the progress.
+// Restore makes a path what it was at a retained moment. The mount first replies with the plan, in
+// one or more parts, and then with the progress.
 var Restore = Call[RestoreRequest, RestoreReply]{Name: "restore", Repeatable: true}
 
 // RestoreRequest is the request of Restore.

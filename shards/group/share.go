@@ -68,8 +68,8 @@ func lend(own index.Writer, lender, borrower ids.Subgroup) {
 	}
 }
 
-// stillShared reports whether a subgroup of the root group may refer to data that sub wrote. The data
-// can have passed through other subgroups, so any borrower counts.
+// stillShared reports whether a subgroup of the root group may refer to data that sub wrote. The
+// data can have passed through other subgroups, so any borrower counts.
 func stillShared(own index.Reader, sub ids.Subgroup) (shared bool) {
 	if _, _, lent := own.Last(subKey(tableLent, sub), subKey(tableLent, sub+1)); !lent {
 		return false

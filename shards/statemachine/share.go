@@ -12,9 +12,9 @@ import (
 // A Sharer is a Machine with operations that copy references to data from another subgroup of the
 // group, or from history.
 //
-// Replicas collect garbage independently, so such an operation is deterministic only if none can have
-// collected what it reads. If the group holds subgroup 0, Share looks that up there. Otherwise the
-// submitter does, and the operation is valid only for ShareWindow after that.
+// Replicas collect garbage independently, so such an operation is deterministic only if none can
+// have collected what it reads. If the group holds subgroup 0, Share looks that up there. Otherwise
+// the submitter does, and the operation is valid only for ShareWindow after that.
 type Sharer interface {
 	// Source returns the state that op reads. ok is false for an operation that Apply executes.
 	Source(sub ids.Subgroup, op []byte) (s Source, ok bool)
@@ -23,9 +23,9 @@ type Sharer interface {
 	Share(w index.Writer, at hlc.Timestamp, op []byte, source, root index.Reader) (errs.Kind, []byte)
 }
 
-// ShareWindow is how much later than Source.Checked an operation may be stamped. A replica of a group
-// without subgroup 0 must not collect garbage by a state of subgroup 0 until it has applied all
-// operations up to ShareWindow after that state.
+// ShareWindow is how much later than Source.Checked an operation may be stamped. A replica of a
+// group without subgroup 0 must not collect garbage by a state of subgroup 0 until it has applied
+// all operations up to ShareWindow after that state.
 const ShareWindow = 2 * time.Second
 
 // A Source is a state of a subgroup.

@@ -99,8 +99,8 @@ func wantSameTree(t *testing.T, want, got string) {
 	}
 }
 
-// wantDiff checks that a copy of the local tree from becomes the local tree to by the changes that dfs
-// diff reports.
+// wantDiff checks that a copy of the local tree from becomes the local tree to by the changes that
+// dfs diff reports.
 func wantDiff(t *testing.T, target mountcall.Target, at map[string]hlc.Timestamp, from, to string) {
 	t.Helper()
 	diff, err := commands.Diff(context.Background(), target, at[from], at[to])
@@ -150,7 +150,8 @@ func wantDiff(t *testing.T, target mountcall.Target, at map[string]hlc.Timestamp
 	}
 }
 
-// readTree returns the type and contents of each path, which is "" for top and else starts with "/".
+// readTree returns the type and contents of each path, which is "" for top and else starts with
+// "/".
 func readTree(t *testing.T, top string) map[string]string {
 	all := map[string]string{}
 	err := filepath.WalkDir(top, func(path string, d fs.DirEntry, err error) error {
@@ -167,8 +168,8 @@ func readTree(t *testing.T, top string) map[string]string {
 	return all
 }
 
-// dfs diff and dfs restore agree with diff -r on a random history, which is also made on the local disk.
-// Each round kills a node during a restore, in turn the one that runs it and another.
+// dfs diff and dfs restore agree with diff -r on a random history, which is also made on the local
+// disk. Each round kills a node during a restore, in turn the one that runs it and another.
 func TestHistoryDiffAndRestore(t *testing.T) {
 	const rounds, changesPerMoment, ballast = 4, 20, 300
 	c, rng, dir := start(t, devcluster.Options{}), testenv.Rand(t), t.TempDir()
@@ -235,7 +236,8 @@ func TestHistoryDiffAndRestore(t *testing.T) {
 		}
 		remember(survivor)
 		for range 10 {
-			wantDiff(t, target(1+rng.IntN(size), "tree"), at, copies[rng.IntN(len(copies))], copies[rng.IntN(len(copies))])
+			from, to := copies[rng.IntN(len(copies))], copies[rng.IntN(len(copies))]
+			wantDiff(t, target(1+rng.IntN(size), "tree"), at, from, to)
 		}
 	}
 	if left, _ := filepath.Glob(c.path(1, ".dfs-restore-*")); len(left) > 0 {
