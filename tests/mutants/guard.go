@@ -9,7 +9,7 @@ var authorization = []mutant{
 	one("a clone may come from outside the root", "./internal/guard TestOperations",
 		"internal/guard/data_ops.go", "err != nil && c.confined", "err != nil && false"),
 	one("a client chooses its quota", "./internal/guard TestQuota",
-		"internal/guard/data_ops.go", "encoded := charged.Encode()", "encoded, _ := op.Encode(), charged"),
+		"internal/guard/data_ops.go", "WithAuthor(charged.Encode(),", "WithAuthor([]objects.Op{op, charged}[0].Encode(),"),
 	one("a proof is believed without its entry", "./internal/guard TestOpenFiles",
 		"internal/guard/reach.go", "return err == nil && found == ino", "return err == nil || found == ino"),
 	one("an unlinked file forgets its directory", "./internal/guard TestOpenFiles",
