@@ -1,6 +1,10 @@
 package control
 
-import "dfs/internal/ids"
+import (
+	"slices"
+
+	"dfs/internal/ids"
+)
 
 // Overview is the part of a node's Status that any user of a mount may see, on a client too. It
 // leaves out the node's process and log, the clients, the programs and the snapshots.
@@ -15,10 +19,16 @@ type Overview struct {
 	Rebalancing *Rebalancing `json:"rebalancing,omitempty"`
 }
 
-// Overview returns the public part of s, which shares its slices.
+// Overview returns the public part of s. It shares memory with s.
 func (s *Status) Overview() *Overview {
+	nodes := slices.Clone(s.Nodes)
+	for i, n := range nodes {
+		if n.Node == s.Node && n.Address == "" {
+			nodes[i].Address = s.Listen
+		}
+	}
 	return &Overview{
 		Cluster: s.Cluster, Node: s.Node, Phase: s.Phase, Reason: s.Reason, Replicas: s.Replicas,
-		Nodes: s.Nodes, Groups: s.Groups, Rebalancing: s.Rebalancing,
+		Nodes: nodes, Groups: s.Groups, Rebalancing: s.Rebalancing,
 	}
 }

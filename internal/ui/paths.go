@@ -85,23 +85,24 @@ func (p place) name() string {
 // open opens p with the flags of open(2). The kernel enforces UI2, so a concurrent rename cannot
 // defeat it.
 func (s *Server) open(p place, flags uint64) (*os.File, error) {
-	top, err := unix.Open(s.top.Abs(), unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	top, err := openat2(unix.AT_FDCWD, s.top.Abs(), unix.O_PATH|unix.O_DIRECTORY, 0)
 	if err != nil {
 		return nil, describe(err, s.top.Abs())
 	}
 	defer unix.Close(top)
-	how := &unix.OpenHow{
-		Flags:   flags | unix.O_CLOEXEC,
-		Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_XDEV,
+	fd, err := openat2(top, p.name(), flags, unix.RESOLVE_BENEATH|unix.RESOLVE_NO_XDEV)
+	if err != nil {
+		return nil, describe(err, p.path)
 	}
+	return os.NewFile(uintptr(fd), p.path), nil
+}
+
+// openat2 is openat2(2) without symbolic links.
+func openat2(dir int, name string, flags, resolve uint64) (int, error) {
+	how := &unix.OpenHow{Flags: flags | unix.O_CLOEXEC, Resolve: resolve | unix.RESOLVE_NO_SYMLINKS}
 	for {
-		fd, err := unix.Openat2(top, p.name(), how)
-		switch err {
-		case nil:
-			return os.NewFile(uintptr(fd), p.path), nil
-		case unix.EINTR:
-		default:
-			return nil, describe(err, p.path)
+		if fd, err := unix.Openat2(dir, name, how); err != unix.EINTR {
+			return fd, err
 		}
 	}
 }

@@ -43,11 +43,15 @@ type Server struct {
 // New returns a server with a new token. It fails with errs.Invalid unless top is a directory of
 // the present.
 func New(top mountcall.Target) (*Server, error) {
-	var mount unix.Statfs_t
-	if info, err := os.Stat(top.Abs()); err != nil || !info.IsDir() || top.Time != "" {
-		return nil, hint.Add(errs.New(errs.Invalid, "the page needs a directory that exists now"),
+	if top.Time != "" {
+		return nil, hint.Add(errs.New(errs.Invalid, "the path is in history"),
+			"name a present directory, and choose the time on the page")
+	}
+	if info, err := os.Stat(top.Abs()); err != nil || !info.IsDir() {
+		return nil, hint.Add(errs.New(errs.Invalid, "%s is not a directory", top.Abs()),
 			"dfs ui %s", hint.Quote(top.Mount.Dir))
 	}
+	var mount unix.Statfs_t
 	if err := unix.Statfs(top.Abs(), &mount); err != nil {
 		return nil, describe(err, top.Abs())
 	}

@@ -121,8 +121,17 @@ func TestPage(t *testing.T) {
 		p := openTab(t, browser, root+"#path=many")
 		p.press("button", "Next")
 		p.contains(".bar", "201 to 230 of 230")
-		p.keys("/23")
+		p.keys("/" + kb.Backspace + "23") // unlike a keyboard, the driver also types a shortcut
 		p.expect(names, "023", "123", "223", "230")
+	})
+
+	// UI2
+	t.Run("restore through a link", func(t *testing.T) {
+		c.shell(t, "ln -s ../home c/mnt1/site/out")
+		p := openTab(t, browser, c.serve(t, "c/mnt2/site", 0)+"#at="+before)
+		p.press("button.restore", "app.toml")
+		p.keys("out/app.toml")
+		p.contains("#restore-result .error", "not a directory")
 	})
 
 	t.Run("ordinary user on a client", func(t *testing.T) {
@@ -154,6 +163,7 @@ func TestPage(t *testing.T) {
 		p.contains(".figures", "3 of 4 up")
 		p.contains("#cluster .badge", "2 of 3 running")
 		p.screenshot("cluster")
-		openTab(t, browser, root+"#view=cluster").contains("#cluster .badge", "down")
+		c.shell(t, "./dfs dev kill c 3")
+		openTab(t, browser, root+"#view=cluster").contains(".figures", "waiting") // without a quorum
 	})
 }

@@ -5,7 +5,8 @@ const list = nodes => (nodes ?? []).join(', ');
 const size = nodes => nodes?.length ?? 0;
 const serves = g => g.namespace || g.shards > 0;
 
-function nodeState(n) {
+function nodeState(n, c) {
+  if (!c.node) return n.connected ? badge('connected') : badge('not connected', 'warn'); // a client without a home
   const notes = [n.leaving && 'leaving', n.slow && `slow ${n.slow}`, n.full && 'disk full'].filter(Boolean);
   let main = badge('down', 'bad');
   if (n.lost) main = badge('lost', 'bad');
@@ -24,7 +25,7 @@ function groupState(g) {
 }
 
 const nodeRow = c => n => [
-  `${n.node}${n.node === c.node ? ' (reporting)' : ''}`, nodeState(n), n.address, n.zone || '–', n.transport || '–',
+  `${n.node}${n.node === c.node ? ' (reporting)' : ''}`, nodeState(n, c), n.address, n.zone || '–', n.transport || '–',
   n.in_view || n.demoted ? `${n.lag_seconds.toFixed(1)} s` : '–',
   n.total_bytes ? [
     el('meter', {max: n.total_bytes, high: 0.9 * n.total_bytes, value: n.total_bytes - n.free_bytes, title: 'Used'}),
@@ -53,12 +54,12 @@ export async function cluster(_, get) {
     c.reason && el('p', {class: 'notice'}, c.reason),
     el('div', {class: 'figures'},
       figure('Cluster', c.phase, c.cluster),
-      figure('Nodes', `${nodes.filter(n => n.in_view && n.connected).length} of ${nodes.length} up`,
-        `${count(c.replicas, 'replica')} wanted`),
+      figure('Nodes', `${nodes.filter(n => n.connected).length} of ${nodes.length} ${c.node ? 'up' : 'connected'}`,
+        c.replicas && `${count(c.replicas, 'replica')} wanted`),
       figure('Space for new data', ...c.total_bytes ? [bytes(c.free_bytes), `of ${bytes(c.total_bytes)}`] : ['–']),
-      figure('Rebalancing', r ? `${bytes(r.bytes)} to move` : 'settled',
+      c.replicas && figure('Rebalancing', r ? `${bytes(r.bytes)} to move` : 'settled',
         r ? `${count(r.subgroups, 'subgroup')}; ${count(r.groups, 'group')} changing replicas` : 'nothing to move')),
     section('Nodes', ['Node', 'State', 'Address', 'Zone', 'Link', 'Lag', 'Disk'], nodes.map(nodeRow(c))),
-    section('Groups', ['Group', 'State', 'Replicas', 'Serves', 'Free'], groups.map(groupRow)),
+    groups.length && section('Groups', ['Group', 'State', 'Replicas', 'Serves', 'Free'], groups.map(groupRow)),
     size(r?.moves) > 0 && section('Moves', ['From', 'To', 'Subgroups', 'Copied'], r.moves.map(moveRow)));
 }
