@@ -4,13 +4,15 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 )
 
-// TestTour follows the README's tour: write on one node, read on another, and read history on all.
+// TestTour follows the README's tour: write on one node, read on another, read history on all, and
+// restore from it.
 func TestTour(t *testing.T) {
 	c := start(t)
 	c.write(1, "plan.md", "first\n")
@@ -60,6 +62,21 @@ func TestTour(t *testing.T) {
 	}
 	if out := c.dfs("status", "--json", "--data", c.data(2)); !strings.Contains(out, `"serving"`) {
 		t.Errorf("status: %s", out)
+	}
+	for _, step := range []struct {
+		args []string
+		want string
+	}{
+		{[]string{"log", c.path(2, "plan.md")}, `^.* modified .* node 3 .*\n.* added .* node 1 .*\n$`},
+		{[]string{"diff", "--from", then, c.path(3)}, `^added +later/\nmodified +plan.md.*\n$`},
+		{[]string{"restore", "--at", then, c.path(1, "plan.md")}, `to undo: dfs restore`},
+	} {
+		if out := c.dfs(step.args...); !regexp.MustCompile(step.want).MatchString(out) {
+			t.Errorf("dfs %q printed:\n%s", step.args, out)
+		}
+	}
+	if got := c.read(2, "plan.md"); got != "first\n" {
+		t.Errorf("after the restore node 2 reads %q", got)
 	}
 }
 
