@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"syscall"
@@ -9,6 +10,7 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/namespace"
 )
 
@@ -85,11 +87,29 @@ func (f *filesystem) GetXAttr(
 	if err != nil {
 		return 0, f.toStatus("getxattr", err)
 	}
-	value, err := namespace.GetXattr(r, n.ino, attr)
+	value, err := f.readXattr(ctx, r, n, attr)
 	if err = f.history.checkRetained(ctx, n, staleIfMissing(n, err)); err != nil {
 		return 0, f.toStatus("getxattr", err)
 	}
 	return copyXattr(dest, string(value))
+}
+
+// readXattr is namespace.GetXattr with a killable wait. It reads only the inode if that has no
+// attributes, so that the kernel's query for the ACL of the root needs no quorum; see forTraversal.
+func (f *filesystem) readXattr(ctx *caller, r index.Reader, n *node, name string) ([]byte, error) {
+	var value []byte
+	failure, err := fetch(ctx, f.store, func() error {
+		inode, err := namespace.Stat(r, n.ino)
+		if err != nil || inode.XattrBytes == 0 {
+			return cmp.Or[error](err, errs.NoAttribute)
+		}
+		value, err = namespace.GetXattr(r, n.ino, name)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return value, failure
 }
 
 // ListXAttr is listxattr(2).
