@@ -163,7 +163,9 @@ func TestPage(t *testing.T) {
 		p.contains(".figures", "3 of 4 up")
 		p.contains("#cluster .badge", "2 of 3 running")
 		p.screenshot("cluster")
-		c.shell(t, "./dfs dev kill c 3")
-		openTab(t, browser, root+"#view=cluster").contains(".figures", "waiting") // without a quorum
+
+		c.shell(t, "./dfs dev kill c 3; ./dfs dev kill c 2") // no group has a quorum
+		p.contains(".figures", "waiting")
+		openTab(t, browser, root+"#view=cluster").contains(".figures", "1 of 4 up")
 	})
 }
