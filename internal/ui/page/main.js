@@ -47,10 +47,17 @@ async function render(event) {
   if (s.view === 'cluster') poll = setTimeout(render, pollEvery);
 }
 
-// replace keeps the focus on the element with the same id, or else within the view.
+// replace keeps the selected version in sight, and the focus on the element with the same id or
+// else within the view.
 function replace(view, content) {
   const focused = document.activeElement, inside = view.contains(focused);
+  const scrolled = view.querySelector('.versions')?.scrollTop ?? 0;
   view.replaceChildren(content);
+  const selected = view.querySelector('.versions [aria-current]');
+  if (selected) {
+    const list = selected.closest('.versions'), bottom = selected.offsetTop + selected.offsetHeight;
+    list.scrollTop = Math.max(Math.min(scrolled, selected.offsetTop), bottom - list.clientHeight);
+  }
   if (!inside) return;
   const next = (focused.id && $(focused.id)) || view;
   if (next instanceof HTMLInputElement) {
