@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+	"time"
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
@@ -44,7 +45,6 @@ func (f *filesystem) newLogQuery(c *call, path string, after, until hlc.Timestam
 	if q.until < f.earliest() {
 		q.after, q.until = now, now
 	}
-	q.changed = f.newInodeFilter(q.after, q.until)
 	if err := q.resolve(names); err != nil {
 		return nil, err
 	}
@@ -99,23 +99,33 @@ func (q *logQuery) resolve(names []string) error {
 
 // find sets q.changes, newest first.
 func (q *logQuery) find(follow bool) error {
-	q.changes = nil
+	q.changes, q.changed = nil, q.f.newInodeFilter(q.after, q.until)
 	if follow && !q.isTree() {
 		if err := q.follow(q.bindings[0]); err != nil {
 			return err
 		}
 	} else {
 		for _, n := range q.bindings {
-			if err := q.addBinding(n, n.ino != q.c.dir, n.until != hlc.Latest, 0); err != nil {
+			err := q.addBinding(n, n.ino != q.c.dir, n.until != hlc.Latest)
+			if err == nil && n.typ == namespace.Directory {
+				err = q.below(n.nameBinding, 0)
+			}
+			if err != nil {
 				return err
+			}
+			if follow {
+				q.addMoves(n, cmp.Or(n.dir, n.ino))
 			}
 		}
 		q.pairRenames()
 	}
 	slices.SortFunc(q.changes, func(a, b logChange) int {
 		return cmp.Or(cmp.Compare(b.time, a.time), cmp.Compare(b.new.at, a.new.at),
-			strings.Compare(a.old.name, b.old.name), strings.Compare(a.new.name, b.new.name))
+			strings.Compare(a.old.name, b.old.name), strings.Compare(a.new.name, b.new.name),
+			cmp.Compare(b.author.Node, a.author.Node))
 	})
+	// The rename of a directory is also a change of its own inode.
+	q.changes = slices.CompactFunc(q.changes, func(a, b logChange) bool { return a.old == b.old && a.new == b.new })
 	return nil
 }
 
@@ -129,36 +139,68 @@ func (f *filesystem) callLog(c *call, req mountcall.LogRequest) (reply mountcall
 			"name the directory below which files were removed")
 	}
 	q.namesOnly = req.Deleted
-	if err := q.find(!req.Deleted); err != nil {
-		return reply, err
-	}
-	count, listed, next := 0, map[string]bool{}, q.until+1
-	for _, l := range q.changes {
-		if req.Deleted && l.new.at != 0 {
-			continue
-		}
-		event, err := q.describe(l, next)
-		if next = l.time; err != nil {
-			return reply, err
-		}
-		if event == nil || req.Deleted && (listed[event.Old.Path] || q.existsNow(l.old.pathEntry, event.Old.Path)) {
-			continue
-		}
-		if req.Deleted {
-			listed[event.Old.Path] = true
-		}
+	collect := func(e mountcall.Event) (err error) {
 		if len(reply.Events) == replyItems {
-			if err := c.send(reply); err != nil {
-				return reply, err
-			}
-			reply.Events = nil
+			err, reply.Events = c.send(reply), nil
 		}
-		reply.Events = append(reply.Events, *event)
-		if count++; count == req.Limit {
+		reply.Events = append(reply.Events, e)
+		return err
+	}
+	// A few of the newest changes in a tree are far cheaper to find in a short interval.
+	since, earliest := q.after, f.earliest()
+	for span := firstSpan; q.isTree() && req.Limit > 0 && req.Limit <= replyItems; span *= spanGrowth {
+		if q.after = q.until - span; q.after <= max(since, earliest) {
 			break
 		}
+		if err := q.events(req.Limit, collect); err != nil || len(reply.Events) == req.Limit {
+			return reply, err
+		}
+		reply.Events = nil
 	}
-	return reply, nil
+	q.after = since
+	err = q.events(req.Limit, collect)
+	return reply, err
+}
+
+// The intervals that callLog tries.
+const firstSpan, spanGrowth = hlc.Timestamp(4 * time.Second), 8
+
+// events calls fn for the newest limit events, or for all if limit is 0. With namesOnly, those are
+// the last removals of the paths that do not exist now.
+func (q *logQuery) events(limit int, fn func(mountcall.Event) error) error {
+	if err := q.find(!q.namesOnly); err != nil {
+		return err
+	}
+	if q.namesOnly {
+		q.changes = slices.DeleteFunc(q.changes, func(l logChange) bool { return l.new.at != 0 })
+	}
+	count, listed := 0, map[string]bool{}
+	for first := 0; first < len(q.changes); first += maxParallelReads {
+		batch := make([]*mountcall.Event, min(maxParallelReads, len(q.changes)-first))
+		err := inParallel(len(batch), func(i int) (err error) {
+			batch[i], err = q.describe(first + i)
+			if e := batch[i]; e != nil && q.namesOnly && q.existsNow(q.changes[first+i].old.pathEntry, e.Old.Path) {
+				batch[i] = nil
+			}
+			return cmp.Or(err, q.c.ctx.Err())
+		})
+		if err != nil {
+			return err
+		}
+		for _, e := range batch {
+			if e == nil || q.namesOnly && listed[e.Old.Path] {
+				continue
+			}
+			if q.namesOnly {
+				listed[e.Old.Path] = true
+			}
+			count++
+			if err := fn(*e); err != nil || count == limit {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // existsNow reports whether the name of a removed entry, or its path, is in use again.
@@ -195,9 +237,12 @@ func (q *logQuery) state(e entryAt) (*fileAt, *mountcall.State, error) {
 	return file, file.public(path), nil
 }
 
-// describe returns the event for a change, or nil if the caller may not see it or nothing differs.
-// next is the time of the following change.
-func (q *logQuery) describe(l logChange, next hlc.Timestamp) (*mountcall.Event, error) {
+// describe returns the event for q.changes[i], or nil if the caller may not see it or nothing differs.
+func (q *logQuery) describe(i int) (*mountcall.Event, error) {
+	l, next := q.changes[i], q.until+1
+	if i > 0 {
+		next = q.changes[i-1].time
+	}
 	old, oldState, err := q.state(l.old)
 	if err != nil {
 		return nil, err
@@ -219,7 +264,7 @@ func (q *logQuery) describe(l logChange, next hlc.Timestamp) (*mountcall.Event, 
 	case old == nil && (!inPlace || l.old.at == 0):
 		e.Action = mountcall.Added
 	case old == nil || old.ino != now.ino:
-	case !inPlace || l.author.Node == 0 && oldState.Path != newState.Path && old.sameData(now):
+	case !inPlace || oldState.Path != newState.Path && old.sameData(now):
 		e.Action = mountcall.Renamed
 	case !old.sameData(now):
 	case slices.ContainsFunc(old.differences(now), func(field string) bool { return field != "links" }):
@@ -227,7 +272,7 @@ func (q *logQuery) describe(l logChange, next hlc.Timestamp) (*mountcall.Event, 
 	default:
 		return nil, nil
 	}
-	author := cmp.Or(l.author, q.authorOfRename(l))
+	author := q.authorOf(l)
 	e.Author.Node = author.Node
 	if author.Node != 0 && author.UID != ids.UnknownUID {
 		e.Author.UID = &author.UID
@@ -235,9 +280,9 @@ func (q *logQuery) describe(l logChange, next hlc.Timestamp) (*mountcall.Event, 
 	return e, nil
 }
 
-// authorOfRename returns the author of a change of names. It is recorded in the inodes whose ctime
-// the change set: the file, or a directory above it.
-func (q *logQuery) authorOfRename(l logChange) ids.Author {
+// authorOf returns the author of a change. For a change of names, that is recorded in the inodes
+// whose ctime it set: the file, or a directory above it.
+func (q *logQuery) authorOf(l logChange) ids.Author {
 	if l.author.Node != 0 {
 		return l.author
 	}

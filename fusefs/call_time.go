@@ -72,7 +72,7 @@ func (f *filesystem) parseTime(c *call, text string, now hlc.Timestamp) (hlc.Tim
 	}
 	switch {
 	case err != nil:
-		return 0, hint.Add(errs.Wrap(errs.Invalid, err, "%q is neither a snapshot nor a time", text), specForms)
+		return 0, hint.Add(errs.New(errs.Invalid, "%q is neither a snapshot nor a time: it %v", text, err), specForms)
 	case spec.Version != 0:
 		return f.store.TimeOf(spec.Version)
 	case spec.Relative():

@@ -3,6 +3,7 @@ package fusefs
 import (
 	"cmp"
 	"slices"
+	"sync"
 	"time"
 
 	"dfs/internal/hlc"
@@ -47,7 +48,10 @@ type changeFinder struct {
 	after, until hlc.Timestamp
 	namesOnly    bool // skip changes of contents and attributes
 	changed      *inodeFilter
-	changes      []logChange
+
+	mu      sync.Mutex // the files of a directory are examined in parallel, since the reads may be remote
+	changes []logChange
+	final   sync.Map // the data shards that are known to be final up to until
 }
 
 // first returns a file at the first retained timestamp of its binding.
@@ -65,9 +69,18 @@ func (s *changeFinder) last(n namedFile) entryAt {
 func (s *changeFinder) ended(n namedFile) hlc.Timestamp { return s.retained.First(n.until) }
 
 func (s *changeFinder) add(l logChange) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	if s.after < l.time && l.time <= s.until {
 		s.changes = append(s.changes, l)
 	}
+}
+
+// check fails if the call is canceled or has found too many changes.
+func (s *changeFinder) check() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.c.checkItems(len(s.changes))
 }
 
 // sameSave is the longest pause between steps that count as one save: from creating a file to the
@@ -148,12 +161,16 @@ func (s *changeFinder) attributeChanges(n namedFile) (found []writeRun) {
 // with the creation of the file, the write run that filled it is returned instead.
 func (s *changeFinder) addVersions(n namedFile) (filled writeRun, _ error) {
 	if s.namesOnly {
-		return filled, s.c.checkItems(len(s.changes))
+		return filled, s.check()
 	}
 	var runs []writeRun
 	if n.typ == namespace.Regular {
-		if _, err := s.f.reads.asOf(s.c.ctx, s.f.store.DataShard(n.ino), s.until); err != nil {
-			return filled, err
+		sub := s.f.store.DataShard(n.ino)
+		if _, final := s.final.Load(sub); !final {
+			if _, err := s.f.reads.asOf(s.c.ctx, sub, s.until); err != nil {
+				return filled, err
+			}
+			s.final.Store(sub, true)
 		}
 		runs = s.writeRuns(n)
 	}
@@ -175,7 +192,7 @@ func (s *changeFinder) addVersions(n namedFile) (filled writeRun, _ error) {
 			s.add(logChange{run.last, entryAt{n.entry(), before}, entryAt{n.entry(), run.at}, run.author})
 		}
 	}
-	return filled, s.c.checkItems(len(s.changes))
+	return filled, s.check()
 }
 
 // fills reports whether the oldest write run of a binding belongs to the creation of its file.
@@ -198,68 +215,78 @@ func (s *changeFinder) beginning(n namedFile, filled writeRun) logChange {
 
 // below adds the changes to the entries of a directory during its binding, and to all below them.
 func (s *changeFinder) below(dir nameBinding, depth int) error {
-	after := max(dir.since, s.after)
-	end := s.last(namedFile{nameBinding: dir}).at
+	after, end := max(dir.since, s.after), s.last(namedFile{nameBinding: dir}).at
 	if end < after || depth > maxHistoryDepth {
 		return nil
 	}
-	then, err := s.f.reads.namespaceAt(s.c.ctx, end)
+	names, subdirs, err := s.changedNames(dir, after, end)
 	if err != nil {
 		return err
 	}
-	var files []namedFile
-	rebound := map[string]bool{}
-	from, to := namespace.DirentKey(dir.ino, ""), namespace.DirentKey(dir.ino+1, "")
-	s.f.store.ChangedKeys(ids.Namespace, from, to, after, end, func(key []byte) bool {
-		rebound[string(key[len(from):])] = true
-		return true
-	})
-	for name := range rebound {
-		for _, t := range s.f.history.bindings(s.retained, dir.ino, name) {
-			if t.since <= end && t.until > after {
-				files = append(files, namedFile{t, name})
-			}
-		}
-		if err := s.c.checkItems(len(s.changes) + len(files)); err != nil {
+	found := make([][]nameBinding, len(names))
+	err = inParallel(len(names), func(i int) error {
+		if err := s.check(); err != nil {
 			return err
 		}
-	}
-	steady := slices.DeleteFunc(listEntries(then, dir.ino), func(e pathEntry) bool {
-		return rebound[e.name] || s.namesOnly && e.typ != namespace.Directory
+		for _, t := range s.f.history.bindings(s.retained, dir.ino, names[i]) {
+			if t.since > end || t.until <= after {
+				continue
+			}
+			began, ended := t.since > dir.since, t.until < dir.until
+			t.since, t.until = max(t.since, dir.since), min(t.until, dir.until)
+			if err := s.addBinding(namedFile{t, names[i]}, began, ended); err != nil {
+				return err
+			}
+			if t.typ == namespace.Directory {
+				found[i] = append(found[i], t)
+			}
+		}
+		return nil
 	})
-	filter := end == s.until && !s.namesOnly
-	if filter {
-		if err := s.changed.load(s.c.ctx, steady); err != nil {
-			return err
-		}
-	}
-	for _, e := range steady {
-		t := nameBinding{dir: dir.ino, ino: e.ino, typ: e.typ, since: dir.since, until: dir.until}
-		if filter && !s.changed.has(e.ino) {
-			if e.typ == namespace.Directory {
-				err = cmp.Or(err, s.below(t, depth+1))
-			}
-			continue
-		}
-		for _, t := range s.f.history.bindings(s.retained, dir.ino, e.name) {
-			if t.since <= end && end < t.until {
-				files = append(files, namedFile{t, e.name})
-			}
-		}
-	}
-	for _, n := range files {
-		began, ended := n.since > dir.since, n.until < dir.until
-		n.since, n.until = max(n.since, dir.since), min(n.until, dir.until)
+	for _, t := range append(subdirs, slices.Concat(found...)...) {
 		if err == nil {
-			err = s.addBinding(n, began, ended, depth+1)
+			err = s.below(t, depth+1)
 		}
 	}
 	return err
 }
 
-// addBinding adds the changes to a file during a binding and, for a directory, those below it.
-// began and ended say whether the ends of the binding are changes of their own.
-func (s *changeFinder) addBinding(n namedFile, began, ended bool, depth int) error {
+// changedNames returns the names in a directory that were rebound in (after, end] or whose inode may
+// have changed, and the subdirectories under all other names.
+func (s *changeFinder) changedNames(
+	dir nameBinding, after, end hlc.Timestamp,
+) (names []string, subdirs []nameBinding, _ error) {
+	then, err := s.f.reads.namespaceAt(s.c.ctx, end)
+	if err != nil {
+		return nil, nil, err
+	}
+	from, to := namespace.DirentKey(dir.ino, ""), namespace.DirentKey(dir.ino+1, "")
+	s.f.store.ChangedKeys(ids.Namespace, from, to, after, end, func(key []byte) bool {
+		names = append(names, string(key[len(from):]))
+		err = s.c.checkItems(len(names))
+		return err == nil
+	})
+	steady := slices.DeleteFunc(listEntries(then, dir.ino), func(e pathEntry) bool {
+		_, rebound := slices.BinarySearch(names, e.name)
+		return rebound
+	})
+	filtered := end == s.until && !s.namesOnly
+	if err == nil && filtered {
+		err = s.changed.load(s.c.ctx, steady)
+	}
+	for _, e := range steady {
+		if !s.namesOnly && (!filtered || s.changed.has(e.ino)) {
+			names = append(names, e.name)
+		} else if e.typ == namespace.Directory {
+			subdirs = append(subdirs, nameBinding{dir.ino, e.ino, e.typ, dir.since, dir.until})
+		}
+	}
+	return names, subdirs, cmp.Or(err, s.check())
+}
+
+// addBinding adds the changes to a file during a binding. began and ended say whether the ends of
+// the binding are changes of their own.
+func (s *changeFinder) addBinding(n namedFile, began, ended bool) error {
 	filled, err := s.addVersions(n)
 	if began {
 		s.add(s.beginning(n, filled))
@@ -267,10 +294,7 @@ func (s *changeFinder) addBinding(n namedFile, began, ended bool, depth int) err
 	if ended {
 		s.add(logChange{time: s.ended(n), old: s.last(n)})
 	}
-	if err != nil || n.typ != namespace.Directory {
-		return err
-	}
-	return s.below(n.nameBinding, depth)
+	return err
 }
 
 // pairRenames merges an end and a beginning of bindings that become visible together: of one inode

@@ -15,30 +15,32 @@ import (
 //   - otherwise the previous name of this file, if it was renamed;
 //   - otherwise the previous file of that name, which had been removed.
 func (s *changeFinder) follow(n namedFile) error {
-	s.addEnd(n)
+	if n.until <= s.until {
+		s.add(s.end(n))
+	}
 	for {
 		filled, err := s.addVersions(n)
 		if err != nil {
 			return err
 		}
-		for _, time := range s.paths.moves(n.dir, n.since, n.until, 0) {
-			before, _ := s.retained.Resolve(time - 1)
-			if at := s.retained.First(time); before >= n.since && at < n.until && s.pathChanged(n.entry(), before, at) {
-				s.add(logChange{time: time, old: entryAt{n.entry(), before}, new: entryAt{n.entry(), at}})
-			}
-		}
+		s.addMoves(n, n.dir)
 		begin := s.beginning(n, filled)
 		previous, found := s.previous(n)
-		replaced := found && s.ended(previous)+sameSave > s.first(n).at && previous.ino != n.ino
-		if !replaced || s.ended(previous) < n.since {
+		continued := found && previous.ino != n.ino && s.ended(previous) >= n.since
+		if !continued {
 			if source, renamed := s.renamedFrom(n); renamed {
-				previous, found, replaced = source, true, true
+				previous, found, continued = source, true, true
 			}
 		}
-		if replaced {
+		if found && !continued {
+			end := s.end(previous)
+			// An editor may move the old file aside before it creates the new one.
+			if continued = end.new.at != 0 && n.since-end.time < sameSave && previous.ino != n.ino; !continued {
+				s.add(end)
+			}
+		}
+		if continued {
 			begin.old = s.last(previous)
-		} else if found {
-			s.addEnd(previous)
 		}
 		s.add(begin)
 		if !found || n.since <= s.after {
@@ -48,22 +50,28 @@ func (s *changeFinder) follow(n namedFile) error {
 	}
 }
 
-func (s *changeFinder) pathChanged(e pathEntry, before, after hlc.Timestamp) bool {
-	a, _ := s.paths.pathOf(e, before)
-	b, _ := s.paths.pathOf(e, after)
-	return a != b
+// addMoves adds a change for each rename of dir, or of a directory above it, during a binding.
+func (s *changeFinder) addMoves(n namedFile, dir ids.Ino) {
+	for _, time := range s.paths.moves(dir, max(n.since, s.after), min(n.until, s.until+1), 0) {
+		before, _ := s.retained.Resolve(time - 1)
+		at := s.retained.First(time)
+		if before < n.since || at >= n.until {
+			continue
+		}
+		a, _ := s.paths.pathOf(n.entry(), before)
+		if b, _ := s.paths.pathOf(n.entry(), at); a != b && a != "" && b != "" {
+			s.add(logChange{time: time, old: entryAt{n.entry(), before}, new: entryAt{n.entry(), at}})
+		}
+	}
 }
 
-// addEnd adds the removal or rename that ended a binding, if it has ended.
-func (s *changeFinder) addEnd(n namedFile) {
-	if n.until > s.until {
-		return
-	}
+// end returns the removal or rename that ended a binding.
+func (s *changeFinder) end(n namedFile) logChange {
 	end := logChange{time: s.ended(n), old: s.last(n)}
 	if target, ok := s.otherName(n.entry(), end.old.at, end.time); ok {
 		end.new = entryAt{target, end.time}
 	}
-	s.add(end)
+	return end
 }
 
 // previous returns the binding that the path of n had before n, unless that was a directory.

@@ -4,6 +4,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"sync"
 
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
@@ -14,9 +15,11 @@ import (
 // may learn them. Directories seldom move or change their permissions, so it works that out once
 // for each period in which a directory and its ancestors did neither.
 type pathFinder struct {
-	f       *filesystem
-	c       *call
-	named   []string // the components of the request's path, which are no secret to the caller
+	f     *filesystem
+	c     *call
+	named []string // the components of the request's path, which are no secret to the caller
+
+	mu      sync.Mutex // makes pathOf safe for concurrent use
 	periods map[ids.Ino][]dirPeriod
 	views   map[dirViewKey]*dirView
 }
@@ -40,7 +43,10 @@ type dirViewKey struct {
 }
 
 func (f *filesystem) newPathFinder(c *call, requested string) *pathFinder {
-	return &pathFinder{f, c, strings.Split(requested, "/"), map[ids.Ino][]dirPeriod{}, map[dirViewKey]*dirView{}}
+	return &pathFinder{
+		f: f, c: c, named: strings.Split(requested, "/"),
+		periods: map[ids.Ino][]dirPeriod{}, views: map[dirViewKey]*dirView{},
+	}
 }
 
 // period returns the period of a directory that contains a timestamp.
@@ -107,6 +113,8 @@ func (p *pathFinder) join(dir *dirView, name string) string {
 // pathOf returns the path of an entry at a retained timestamp, if the caller may learn it. A name
 // from the request needs only the right to search its directory, and others the right to list it.
 func (p *pathFinder) pathOf(e pathEntry, at hlc.Timestamp) (path string, ok bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	if e.name == "" || e.ino == p.c.dir {
 		path = p.view(e.ino, at, 0).path
 	} else {

@@ -160,6 +160,7 @@ func TestMalformedResultsAreRejected(t *testing.T) {
 func FuzzDecode(f *testing.F) {
 	for _, op := range ops {
 		f.Add(op.Encode())
+		f.Add(WithAuthor(op.Encode(), ids.Author{Node: 1, UID: 2}))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		op, err := Decode(b)

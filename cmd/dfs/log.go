@@ -124,7 +124,7 @@ func (p *historyPrinter) printLog(ctx context.Context, events []mountcall.Event,
 		node, user := p.author(event.Author)
 		nodeWidth, userWidth = max(nodeWidth, len(node)), max(userWidth, len(user))
 	}
-	for _, event := range events {
+	for i, event := range events {
 		time, size := event.Time, "-"
 		switch {
 		case flags.deleted:
@@ -143,7 +143,7 @@ func (p *historyPrinter) printLog(ctx context.Context, events []mountcall.Event,
 		p.env.print("%s  %-8s  %9s  %-*s  %-*s  %s%s\n", time, event.Action, size, nodeWidth, node, userWidth, user,
 			p.subject(event.Action, event.Old, event.New), notes)
 		if flags.patch {
-			if patch := p.eventPatch(event); patch != "" {
+			if patch := p.eventPatch(events, i); patch != "" {
 				p.printPatch(patch + "\n")
 			}
 		}
@@ -170,8 +170,19 @@ func (p *historyPrinter) attributeChanges(event mountcall.Event) string {
 	return "  (" + strings.Join(parts, ", ") + ")"
 }
 
-func (p *historyPrinter) eventPatch(event mountcall.Event) string {
+// eventPatch returns the changed lines of events[i]. A file that was removed and then added again,
+// as by git checkout, is compared with the removed one.
+func (p *historyPrinter) eventPatch(events []mountcall.Event, i int) string {
+	recreates := func(i int) bool {
+		return i >= 0 && i+1 < len(events) && events[i].Action == mountcall.Added &&
+			events[i+1].Action == mountcall.Removed && events[i].New.Path == events[i+1].Old.Path
+	}
+	event := events[i]
 	switch {
+	case recreates(i):
+		return p.patch(events[i+1].Old, event.New)
+	case recreates(i - 1):
+		return ""
 	case event.Action == mountcall.Modified && event.Old == nil:
 		return "The previous version is not available\n"
 	case event.Action == mountcall.Changed || event.Action == mountcall.Renamed:
@@ -201,7 +212,7 @@ type eventJSON struct {
 
 func (p *historyPrinter) logJSON(ctx context.Context, events []mountcall.Event, patch bool) logJSON {
 	out := logJSON{Events: []eventJSON{}}
-	for _, event := range events {
+	for i, event := range events {
 		s := cmp.Or(event.New, event.Old)
 		j := eventJSON{
 			Time: event.Time.String(), Action: event.Action, pathJSON: p.pathJSON(s.Path), Size: s.Size,
@@ -216,7 +227,7 @@ func (p *historyPrinter) logJSON(ctx context.Context, events []mountcall.Event, 
 			j.User = p.user(*j.UID)
 		}
 		if patch && ctx.Err() == nil {
-			j.Patch = p.eventPatch(event)
+			j.Patch = p.eventPatch(events, i)
 		}
 		out.Events = append(out.Events, j)
 	}

@@ -61,6 +61,7 @@ U+FFFD, and "path_base64" or "to_base64" has the exact bytes.`,
 	cmd.Flags().StringVar(&after, "after", "", "start after this version or time (default: now)")
 	cmd.Flags().BoolVar(&once, "once", false, "exit after the changes made so far")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print one JSON object per line")
+	completeTimes(cmd, "after")
 	return cmd
 }
 
