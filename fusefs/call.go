@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -33,6 +34,8 @@ type call struct {
 	readOnly bool        // the directory was opened through a read-only mount
 	auth     *authorizer // checks creds against history; not safe for concurrent use
 
+	items  atomic.Int64 // see checkItems
+	table  *callTable
 	frames chan []byte // encoded replies; closed when the handler has returned
 }
 
@@ -87,14 +90,16 @@ func handleCall[Req, Reply any](def mountcall.Call[Req, Reply], fn func(*filesys
 }
 
 const (
-	maxCallsPerUser = 8
-	maxCalls        = 64                    // root is limited by this alone, and counts separately
-	receiveWait     = 20 * time.Millisecond // shorter than quiesceAttempt (MC3)
+	maxCallsPerUser = 32
+	maxCalls        = 256                    // root is limited by this alone, and counts separately
+	receiveWait     = 100 * time.Millisecond // a pause ends it early (MC3)
 )
 
 // callTable holds the calls in progress, by the handle of their directory. The zero value is ready
 // to use.
 type callTable struct {
+	items atomic.Int64 // the sum of call.items
+
 	mu     sync.Mutex
 	all    map[uint64]*callState
 	counts map[uint32]int // by user; includes canceled calls whose handlers are still running
@@ -214,7 +219,7 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 	s.frames = make(chan []byte)
 	c := &call{
 		ctx: &caller{mount: s.ctx, signal: s.ctx.Done(), author: ids.Author{Node: f.store.Self(), UID: owner.Uid}},
-		dir: h.n.ino, creds: readCredentials(in.Pid), owner: owner,
+		dir: h.n.ino, creds: readCredentials(in.Pid), owner: owner, table: &f.calls,
 		readOnly: request.Name == mountcall.Restore.Name && ioctlIsReadOnly(in.Pid), frames: s.frames,
 	}
 	if c.creds.identified && procFile(in.Pid, "uid_map") == ownUIDMap() {
@@ -226,6 +231,7 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 		defer s.running.Done()
 		defer close(c.frames)
 		defer c.ctx.end()
+		defer func() { f.calls.items.Add(-c.items.Load()) }()
 		data, err := f.runCall(c, request)
 		if err != nil {
 			data = mountcall.EncodeError(err)
@@ -272,6 +278,8 @@ func (f *filesystem) receiveCall(in *fuse.IoctlIn, page []byte) (n int, _ syscal
 			if s.unsent == nil {
 				return 0, mountcall.ErrDropped
 			}
+		case <-s.ctx.Done():
+			return 0, mountcall.ErrDropped
 		case <-timer.C:
 		}
 	}

@@ -35,6 +35,7 @@ type treeDiff struct {
 type diffSide struct {
 	at        hlc.Timestamp
 	names     index.Reader
+	top       string       // the path that is compared
 	unmatched []*diffEntry // parents before their entries
 }
 
@@ -67,6 +68,7 @@ func (f *filesystem) callDiff(c *call, req mountcall.DiffRequest) (reply mountca
 		return reply, err
 	}
 	reply = d.result
+	reply.FromPath, reply.ToPath = d.from.top, d.to.top
 	slices.SortFunc(reply.Changes, func(a, b mountcall.Change) int {
 		return cmp.Or(strings.Compare(cmp.Or(a.New, a.Old).Path, cmp.Or(b.New, b.Old).Path),
 			strings.Compare(string(a.Action), string(b.Action)))
@@ -126,6 +128,7 @@ func (d *treeDiff) top(s *diffSide, path string) (_ *diffEntry, err error) {
 	if !ok {
 		return nil, errDenied(path)
 	}
+	s.top = then
 	return &diffEntry{pathEntry: e, path: then}, nil
 }
 

@@ -131,14 +131,23 @@ func listEntries(r index.Reader, dir ids.Ino) (entries []pathEntry) {
 	return entries
 }
 
-// maxItems bounds the changes that one call holds in memory, at about 200 bytes each.
-const maxItems, maxItemsOfRoot = 1 << 20, 1 << 24
+// The limits on the changes that calls hold in memory, at a few hundred bytes each.
+const (
+	maxItems       = 1 << 20 // of one call
+	maxSharedItems = 1 << 21 // of all calls together
+	maxItemsOfRoot = 1 << 24 // of one call by root, to which the others do not apply
+)
 
-// checkItems fails if the call is canceled, or if n changes are too many for it.
+// checkItems records that the call holds n changes. It fails if those are too many, or if the call
+// is canceled.
 func (c *call) checkItems(n int) error {
-	if n > maxItemsOfRoot || n > maxItems && !c.creds.is(0) {
-		return hint.Add(errs.New(errs.TooLarge, "there are more than %d changes", n-1),
+	root := c.creds.is(0)
+	if n > maxItemsOfRoot || n > maxItems && !root {
+		return hint.Add(errs.New(errs.TooLarge, "there are too many changes: at least %d", n),
 			"name a subdirectory or a shorter interval")
+	}
+	if !root && c.table.items.Add(int64(n)-c.items.Swap(int64(n))) > maxSharedItems && n > replyItems {
+		return hint.Add(errs.New(errs.Busy, "other commands are using the mount's memory"), "try again later")
 	}
 	return c.ctx.Err()
 }

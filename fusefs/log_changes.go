@@ -263,7 +263,7 @@ func (s *changeFinder) changedNames(
 	from, to := namespace.DirentKey(dir.ino, ""), namespace.DirentKey(dir.ino+1, "")
 	s.f.store.ChangedKeys(ids.Namespace, from, to, after, end, func(key []byte) bool {
 		names = append(names, string(key[len(from):]))
-		err = s.c.checkItems(len(names))
+		err = s.c.checkItems(len(s.changes) + len(names))
 		return err == nil
 	})
 	steady := slices.DeleteFunc(listEntries(then, dir.ino), func(e pathEntry) bool {

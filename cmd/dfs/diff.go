@@ -85,6 +85,9 @@ func (e *env) diff(ctx context.Context, path string, flags diffFlags) error {
 			}
 		}
 	})
+	if p.base == target.Path {
+		p.bases = map[hlc.Timestamp]string{from: result.FromPath, to: result.ToPath}
+	}
 	for _, path := range result.Skipped {
 		e.say("skipped %s: permission denied", quotePath(p.relative(path)))
 	}
@@ -141,7 +144,7 @@ func (p *historyPrinter) diffJSON(
 	out := diffJSON{From: from.String(), To: to.String(), Changes: []changeJSON{}}
 	for _, c := range result.Changes {
 		j := changeJSON{
-			Action: c.Action, pathJSON: p.pathJSON(cmp.Or(c.New, c.Old).Path), Fields: c.Fields,
+			Action: c.Action, pathJSON: newPathJSON(p.statePath(cmp.Or(c.New, c.Old))), Fields: c.Fields,
 			Old: p.stateJSON(c.Old), New: p.stateJSON(c.New),
 		}
 		if patch && ctx.Err() == nil {
@@ -150,10 +153,10 @@ func (p *historyPrinter) diffJSON(
 		out.Changes = append(out.Changes, j)
 	}
 	for _, path := range result.Skipped {
-		out.Skipped = append(out.Skipped, p.pathJSON(path))
+		out.Skipped = append(out.Skipped, newPathJSON(p.relative(path)))
 	}
 	for _, path := range result.Expired {
-		out.Expired = append(out.Expired, p.pathJSON(path))
+		out.Expired = append(out.Expired, newPathJSON(p.relative(path)))
 	}
 	return out
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,7 +31,8 @@ func (e *env) findTarget(
 type historyPrinter struct {
 	env   *env
 	mount mountcall.Mount
-	base  string // printed paths are relative to this one
+	base  string                   // printed paths are relative to this one
+	bases map[hlc.Timestamp]string // the path of base at some moments
 	users map[uint32]string
 }
 
@@ -60,12 +62,18 @@ func (p *historyPrinter) relative(path string) string {
 	return rel
 }
 
+// statePath is relative for the path of a state, whose base may have had another name.
+func (p *historyPrinter) statePath(s *mountcall.State) string {
+	rel, _ := filepath.Rel(cmp.Or(p.bases[s.At], p.base), s.Path)
+	return rel
+}
+
 // name returns the path of a state for a terminal. Directories end with a slash.
 func (p *historyPrinter) name(s *mountcall.State) string {
 	if isDirState(s) {
-		return quotePath(p.relative(s.Path) + "/")
+		return quotePath(p.statePath(s) + "/")
 	}
-	return quotePath(p.relative(s.Path))
+	return quotePath(p.statePath(s))
 }
 
 // subject returns the path that an action is about, or both paths of a rename.
@@ -97,7 +105,7 @@ func (p *historyPrinter) patch(before, after *mountcall.State) string {
 		if s == nil {
 			return os.DevNull
 		}
-		return quotePath(prefix + p.relative(s.Path))
+		return quotePath(prefix + p.statePath(s))
 	}
 	a, b := label("a/", before), label("b/", after)
 	oldText, err := history.ReadText(p.mount, before)
@@ -149,10 +157,7 @@ type pathJSON struct {
 	PathBase64 []byte `json:"path_base64,omitempty"` // the exact bytes, if they are not UTF-8
 }
 
-func (p *historyPrinter) pathJSON(path string) pathJSON {
-	rel := p.relative(path)
-	return pathJSON{rel, bytesIfNotUTF8(rel)}
-}
+func newPathJSON(path string) pathJSON { return pathJSON{path, bytesIfNotUTF8(path)} }
 
 // stateJSON is a mountcall.State in JSON output.
 type stateJSON struct {
@@ -178,7 +183,7 @@ func (p *historyPrinter) stateJSON(s *mountcall.State) *stateJSON {
 		return nil
 	}
 	return &stateJSON{
-		pathJSON: p.pathJSON(s.Path), At: s.At.String(), Type: fileTypeNames[s.Mode&syscall.S_IFMT],
+		pathJSON: newPathJSON(p.statePath(s)), At: s.At.String(), Type: fileTypeNames[s.Mode&syscall.S_IFMT],
 		Mode: fmt.Sprintf("%04o", s.Mode&^syscall.S_IFMT), UID: s.UID, GID: s.GID, Size: s.Size,
 		Mtime: hlc.Timestamp(s.Mtime).String(), Target: s.Target, Purged: s.Purged,
 	}

@@ -215,7 +215,7 @@ func (p *historyPrinter) logJSON(ctx context.Context, events []mountcall.Event, 
 	for i, event := range events {
 		s := cmp.Or(event.New, event.Old)
 		j := eventJSON{
-			Time: event.Time.String(), Action: event.Action, pathJSON: p.pathJSON(s.Path), Size: s.Size,
+			Time: event.Time.String(), Action: event.Action, pathJSON: newPathJSON(p.statePath(s)), Size: s.Size,
 			UID: event.Author.UID, Old: p.stateJSON(event.Old), New: p.stateJSON(event.New),
 		}
 		if node := event.Author.Node; node.IsClient() {

@@ -20,6 +20,7 @@ func Diff(ctx context.Context, t mountcall.Target, from, to hlc.Timestamp) (moun
 	if err != nil {
 		return mountcall.DiffReply{}, err
 	}
+	all.FromPath, all.ToPath = last.FromPath, last.ToPath
 	err = add(last)
 	return all, err
 }

@@ -13,7 +13,10 @@ type DiffRequest struct {
 
 // DiffReply is a part of the result of Diff.
 type DiffReply struct {
-	Changes []Change // in the order of their paths
+	// FromPath and ToPath are the request's path at each moment, or "" if it did not exist. They differ
+	// from it if a directory on the path has been renamed. Only the last part has them.
+	FromPath, ToPath string
+	Changes          []Change // in the order of their paths
 	// Skipped lists the directories that were not compared, because they are closed to the caller.
 	Skipped []string
 	// Expired lists the paths that were not compared, because a history budget or the retention of
