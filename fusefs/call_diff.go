@@ -281,7 +281,7 @@ func (e *diffEntry) unknown() bool {
 // movedTo reports whether an entry has another name or directory than its counterpart b.
 func (e *diffEntry) movedTo(b *diffEntry) bool {
 	if e.parent == nil || b.parent == nil {
-		return e.path != b.path
+		return e.parent != b.parent // the two tops are what the request names
 	}
 	return e.name != b.name || e.parent.partner != b.parent
 }
