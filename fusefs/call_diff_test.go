@@ -157,7 +157,8 @@ func changesText(changes []mountcall.Change) string {
 }
 
 func (m *testMount) diff(t *testing.T, path string, from, to hlc.Timestamp) (mountcall.DiffReply, error) {
-	return mountcall.Diff.Do(t.Context(), mountcall.Mount{Dir: m.dir}, mountcall.DiffRequest{Path: path, From: from, To: to})
+	req := mountcall.DiffRequest{Path: path, From: from, To: to}
+	return mountcall.Diff.Do(t.Context(), mountcall.Mount{Dir: m.dir}, req)
 }
 
 func TestDiffOfRandomHistories(t *testing.T) {
@@ -236,7 +237,7 @@ func onThreadOf(t *testing.T, uid int, fn func()) {
 	<-done
 }
 
-// U20: neither command shows a name from a directory that was closed then, or is now.
+// HI1, U20: neither command shows a name from a directory that was closed then, or is now.
 func TestLogAndDiffPermissions(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir open later; mkdir -m 700 earlier closed; mkdir -m 711 blind; touch earlier/secret closed/secret")

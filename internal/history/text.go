@@ -6,9 +6,9 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"syscall"
 
 	"github.com/aymanbagabas/go-udiff"
+	"golang.org/x/sys/unix"
 
 	"dfs/internal/errs"
 	"dfs/internal/mountcall"
@@ -27,17 +27,17 @@ var (
 // "" for nil and for other types. A file with a NUL byte is binary.
 func ReadText(m mountcall.Mount, s *mountcall.State) (string, error) {
 	switch {
-	case s != nil && s.Mode&syscall.S_IFMT == syscall.S_IFLNK:
+	case s != nil && s.Mode&unix.S_IFMT == unix.S_IFLNK:
 		return s.Target + "\n", nil
 	case s != nil && s.Purged:
 		return "", errs.New(errs.Stale, "the contents were purged")
-	case s == nil || s.Mode&syscall.S_IFMT != syscall.S_IFREG || s.Size == 0:
+	case s == nil || s.Mode&unix.S_IFMT != unix.S_IFREG || s.Size == 0:
 		return "", nil
 	case s.Size > MaxText:
 		return "", ErrTooLarge
 	}
 	var data []byte
-	f, err := os.OpenFile(mountcall.Target{Mount: m, Path: s.Path}.AbsAt(s.At), os.O_RDONLY|syscall.O_NOFOLLOW, 0)
+	f, err := os.OpenFile(mountcall.Target{Mount: m, Path: s.Path}.AbsAt(s.At), os.O_RDONLY|unix.O_NOFOLLOW, 0)
 	if err == nil {
 		defer f.Close()
 		data, err = io.ReadAll(io.LimitReader(f, MaxText))

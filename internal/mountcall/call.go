@@ -3,7 +3,6 @@ package mountcall
 import (
 	"context"
 	"errors"
-	"syscall"
 	"time"
 	"unsafe"
 
@@ -151,7 +150,7 @@ type conn struct {
 }
 
 // transportError is the failure of an ioctl, as opposed to that of a handler.
-type transportError struct{ errno syscall.Errno }
+type transportError struct{ errno unix.Errno }
 
 func (e transportError) Error() string { return e.errno.Error() }
 
@@ -183,7 +182,7 @@ func (c *conn) Read(p []byte) (int, error) {
 
 // explain adds a kind and a hint to the failure of a system call on a path.
 func explain(path string, err error) error {
-	var errno syscall.Errno
+	var errno unix.Errno
 	errors.As(err, &errno)
 	switch errno {
 	case ErrDropped:

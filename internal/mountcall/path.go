@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -202,6 +201,6 @@ func (w *walker) enterHistory(name string) bool {
 // isLive reports whether a path names a present file. The inode numbers of history have the top
 // bit set.
 func isLive(path string) bool {
-	var st syscall.Stat_t
-	return syscall.Lstat(path, &st) == nil && st.Ino < 1<<63
+	var st unix.Stat_t
+	return unix.Lstat(path, &st) == nil && st.Ino < 1<<63
 }

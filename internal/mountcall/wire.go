@@ -2,9 +2,9 @@ package mountcall
 
 import (
 	"encoding/binary"
-	"syscall"
 
 	"github.com/fxamacker/cbor/v2"
+	"golang.org/x/sys/unix"
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
@@ -29,8 +29,8 @@ const (
 
 // The errors of the ioctls that a client can recover from.
 const (
-	ErrDropped = syscall.ECONNRESET // the mount has canceled or forgotten the call
-	ErrTooMany = syscall.EBUSY      // too many calls are in progress; this one has not started
+	ErrDropped = unix.ECONNRESET // the mount has canceled or forgotten the call
+	ErrTooMany = unix.EBUSY      // too many calls are in progress; this one has not started
 )
 
 var (
@@ -57,13 +57,13 @@ type Assembler struct{ data []byte }
 
 // Add appends the argument of an IoctlSend, and returns the request if that was its last page. It
 // fails with ErrDropped if earlier pages are missing, and with EINVAL if the input is malformed.
-func (a *Assembler) Add(page []byte) (*Request, syscall.Errno) {
+func (a *Assembler) Add(page []byte) (*Request, unix.Errno) {
 	if len(page) != PageSize {
-		return nil, syscall.EINVAL
+		return nil, unix.EINVAL
 	}
 	offset, total := binary.LittleEndian.Uint32(page), binary.LittleEndian.Uint32(page[4:])
 	if total > MaxRequest || offset >= total {
-		return nil, syscall.EINVAL
+		return nil, unix.EINVAL
 	}
 	if int(offset) != len(a.data) {
 		return nil, ErrDropped
@@ -74,7 +74,7 @@ func (a *Assembler) Add(page []byte) (*Request, syscall.Errno) {
 	}
 	var r Request
 	if decoding.Unmarshal(a.data, &r) != nil {
-		return nil, syscall.EINVAL
+		return nil, unix.EINVAL
 	}
 	a.data = nil
 	return &r, 0

@@ -96,7 +96,7 @@ func TestOnlyCommandsExit(t *testing.T) {
 var restrictedImports = map[string][]string{
 	"unsafe": {
 		"internal/fabric", "internal/fabric/tcp", "internal/fabric/verbs", "nvm", "sst", "fusefs", "internal/sched",
-		"internal/watchdog",
+		"internal/watchdog", "internal/mountcall",
 	},
 	"syscall": {
 		"internal/fabric/tcp", "internal/fabric/verbs", "nvm", "fusefs", "internal/node", "internal/devcluster",
