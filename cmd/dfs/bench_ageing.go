@@ -11,7 +11,7 @@ import (
 )
 
 const benchAgeingHelp = `Build an old filesystem with 2 million files, a file with a million versions,
-a file with a million extents, and a directory through which 400,000 files have passed. Build a young
+a file with a million extents, and a directory through which 400,000 names have passed. Build a young
 one of the same shape and a thousandth of the size. Restart and query them in turns, and report the
 time of each call. Then truncate and delete the fragmented file, and report the longest create of
 another caller.

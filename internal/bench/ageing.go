@@ -28,7 +28,7 @@ type Ageing struct {
 }
 
 // The old filesystem at scale 1 has twice oldSize files, a file with oldSize versions, a file with
-// oldSize extents, and a directory through which two fifths as many files have passed.
+// oldSize extents, and a directory through which two fifths as many names have passed.
 const (
 	oldSize   = 1_000_000
 	youngSize = 1000

@@ -135,7 +135,7 @@ func (a *aged) fill(ctx context.Context, progress func(string)) error {
 		fn   func(ctx context.Context, n int) error
 	}{
 		{"files", 2 * a.size, a.buildFiles}, {"versions", a.size, a.buildVersions},
-		{"extents", a.size, a.buildExtents}, {"short-lived files", a.size * 2 / 5, a.buildSpool},
+		{"extents", a.size, a.buildExtents}, {"short-lived names", a.size * 2 / 5, a.buildSpool},
 	} {
 		progress(fmt.Sprintf("writing %d %s", step.n, step.what))
 		if err := step.fn(ctx, step.n); err != nil {
@@ -188,22 +188,28 @@ func (a *aged) buildExtents(ctx context.Context, n int) error {
 	return err
 }
 
-// buildSpool creates files and removes the oldest in turns. The last spoolEntries remain.
+// buildSpool adds entries and removes the oldest in turns. The last spoolEntries remain. They are
+// links to one file, because deleted files would be left for the mount to reclaim while it is measured.
 func (a *aged) buildSpool(ctx context.Context, n int) error {
 	spool, err := a.create(ctx, ids.RootIno, "spool", namespace.Directory)
 	if err != nil {
 		return err
 	}
+	file, err := a.create(ctx, ids.RootIno, "spooled", namespace.Regular)
+	if err != nil {
+		return err
+	}
+	link := func(i int) []byte { return namespace.Link{Ino: file, Parent: spool, Name: scatteredName(i)}.Encode() }
 	for i := range spoolEntries {
-		if _, err := a.create(ctx, spool, scatteredName(i), namespace.Regular); err != nil {
+		if _, err := a.call(ctx, ids.Namespace, link(i)); err != nil {
 			return err
 		}
 	}
 	a.spoolTimes, err = a.pipeline(ctx, ids.Namespace, 2*n, func(i int) (_, _ []byte) {
 		if i%2 == 0 {
-			return createOp(spool, scatteredName(spoolEntries+i/2), namespace.Regular), nil
+			return link(spoolEntries + i/2), nil
 		}
-		return namespace.Unlink{Parent: spool, Name: scatteredName(i / 2)}.Encode(), nil
+		return namespace.Unlink{Parent: spool, Name: scatteredName(i / 2), Track: true}.Encode(), nil
 	})
 	return err
 }
