@@ -119,7 +119,8 @@ func (w *watch) run(ctx context.Context, after string, once bool) error {
 		for _, c := range page.Events {
 			h := w.newEvent(&c)
 			if c.What == mountcall.WatchThinned {
-				return hint.Add(errs.New(errs.Stale, "the changes in %q at %v were thinned", h.Path, c.At), "dfs retention")
+				return hint.Add(errs.New(errs.Stale, "the changes in %q at %v were thinned", h.Path, c.At),
+					"leave out --after, or watch a directory that keeps its history; see: dfs retention")
 			}
 			w.print(h)
 		}

@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -98,10 +99,8 @@ func Bisect(ctx context.Context, t mountcall.Target, good, bad hlc.Timestamp, te
 	}
 	// The directory, or a file in it, may keep less history than the filesystem.
 	for _, e := range c.Events {
-		if e.Old != nil {
-			_, err := os.Lstat(mountcall.Target{Mount: t.Mount, Path: e.Old.Path}.AbsAt(c.FirstBad - 1))
-			c.Thinned = c.Thinned || errors.Is(err, unix.ESTALE)
-		}
+		_, err := os.Lstat(mountcall.Target{Mount: t.Mount, Path: cmp.Or(e.Old, e.New).Path}.AbsAt(c.FirstBad - 1))
+		c.Thinned = c.Thinned || errors.Is(err, unix.ESTALE)
 	}
 	return c, nil
 }
