@@ -2,12 +2,11 @@ package main
 
 import (
 	"context"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
+	"dfs/internal/history"
 	"dfs/internal/mountcall"
 	"dfs/internal/mountpoint"
 
@@ -40,7 +39,7 @@ func completeTimes(cmd *cobra.Command, flags ...string) {
 
 // snapshotsNear lists the snapshots in the mount of the first of paths that is in one, or else of
 // the working directory, or else in the first dfs mount of the machine.
-func snapshotsNear(paths []string) (names []string) {
+func snapshotsNear(paths []string) []string {
 	paths = append(slices.Clone(paths), ".")
 	mounts, _ := mountpoint.List()
 	for _, m := range mounts {
@@ -50,12 +49,8 @@ func snapshotsNear(paths []string) (names []string) {
 	}
 	for _, path := range paths {
 		if target, err := mountcall.Resolve(path); err == nil {
-			entries, _ := os.ReadDir(filepath.Join(target.Mount.Dir, "@snapshots"))
-			for _, e := range entries {
-				names = append(names, e.Name())
-			}
-			break
+			return history.SnapshotNames(target.Mount)
 		}
 	}
-	return names
+	return nil
 }

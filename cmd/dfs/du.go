@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -88,7 +87,8 @@ of files that you may not read.`,
 // du measures each path. Like du(1), it prints what it can before it fails.
 func (e *env) du(ctx context.Context, paths []string, f duFlags) error {
 	lines, sum, hidden := []history.Space{}, history.Space{Path: "total"}, 0
-	var failures []error
+	var last error // the earlier failures are already reported
+	measured := false
 	for _, path := range paths {
 		var closed int
 		some, err := await(ctx, e, guessNode(path), func() (some []history.Space, err error) {
@@ -96,17 +96,22 @@ func (e *env) du(ctx context.Context, paths []string, f duFlags) error {
 			return some, err
 		})
 		if err != nil {
-			if failures = append(failures, err); ctx.Err() != nil {
+			if ctx.Err() != nil {
 				return ctx.Err()
 			}
+			if last != nil {
+				report(e.stderr, last)
+			}
+			last = err
 			continue
 		}
+		measured = true
 		top := some[len(some)-1]
 		sum.Live, sum.History, sum.Snapshots = sum.Live+top.Live, sum.History+top.History, sum.Snapshots+top.Snapshots
 		lines, hidden = append(lines, some...), hidden+closed
 	}
-	if len(failures) == len(paths) {
-		return errors.Join(failures...)
+	if !measured {
+		return last
 	}
 	size := duOrders[cmp.Or(f.order, "total")]
 	lines = slices.DeleteFunc(lines, func(s history.Space) bool { return size(s) < int64(f.threshold) })
@@ -124,11 +129,10 @@ func (e *env) du(ctx context.Context, paths []string, f duFlags) error {
 		e.say("%d directories that you may not list are not counted", hidden)
 	}
 	if f.asJSON {
-		failures = append(failures, e.printJSON(lines))
-	} else {
-		e.print("%s", duText(lines, f.exact))
+		return cmp.Or(e.printJSON(lines), last)
 	}
-	return errors.Join(failures...)
+	e.print("%s", duText(lines, f.exact))
+	return last
 }
 
 // measure is history.Du with paths that start as the user has written it.

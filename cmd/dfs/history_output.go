@@ -6,9 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/user"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"syscall"
 
@@ -90,10 +88,7 @@ func (p *historyPrinter) subject(action mountcall.Action, before, after *mountca
 // user returns the name of a user ID on this machine, or the number.
 func (p *historyPrinter) user(uid uint32) string {
 	if _, ok := p.users[uid]; !ok {
-		p.users[uid] = strconv.FormatUint(uint64(uid), 10)
-		if u, err := user.LookupId(p.users[uid]); err == nil {
-			p.users[uid] = u.Username
-		}
+		p.users[uid] = ownerName(uid)
 	}
 	return p.users[uid]
 }

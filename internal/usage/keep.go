@@ -128,21 +128,21 @@ type Plan struct {
 // operations of the namespace up to Cutoff(now, 0). Expire fails if ctx ends or the index fails.
 func (g *Graph) Expire(ctx context.Context, now hlc.Timestamp) (Plan, error) {
 	plan, rules := Plan{Due: hlc.Latest}, namespace.KeepRules(g.names)
-	keeps := g.keeps(ctx, rules)
+	keeps, limits := g.keeps(ctx, rules), g.orphanLimits()
 	var files, dirs []namespace.InodeHorizon
 	for _, ino := range slices.Sorted(maps.Keys(g.nodes)) {
 		n := g.nodes[ino]
 		if n.Oldest == 0 || keeps[n] == retention.Forever {
 			continue
 		}
-		cutoff := Cutoff(now, keeps[n])
+		cutoff := min(Cutoff(now, keeps[n]), cmp.Or(limits[n], hlc.Latest))
 		h, ok := g.horizon(n, cutoff)
 		if ok && n.dir {
 			dirs = append(dirs, namespace.InodeHorizon{Ino: ino, Horizon: h})
 		} else if ok {
 			files = append(files, namespace.InodeHorizon{Ino: ino, Horizon: h})
 		}
-		if h.Before < n.Newest || !ok {
+		if cutoff != limits[n] && (h.Before < n.Newest || !ok) { // only an operation lifts a limit
 			plan.Due = min(plan.Due, now+min(max(n.Oldest-cutoff, 0), hlc.Latest-now))
 		}
 	}
@@ -157,6 +157,23 @@ func (g *Graph) Expire(ctx context.Context, now hlc.Timestamp) (Plan, error) {
 		}
 	}
 	return plan, cmp.Or(ctx.Err(), g.x.Err())
+}
+
+// orphanLimits returns the latest horizons under which the unlinked files whose contents still exist
+// keep their last paths. Tree could otherwise not tell where they take space.
+func (g *Graph) orphanLimits() map[*node]hlc.Timestamp {
+	limits := map[*node]hlc.Timestamp{}
+	namespace.Orphans(g.names, 0, func(ino ids.Ino, _ namespace.Orphan) bool {
+		for n := g.load(ino); n.nlink == 0; {
+			home, ok := g.home(n)
+			if !ok || cmp.Or(limits[home.dir], hlc.Latest) < home.until {
+				break
+			}
+			n, limits[home.dir] = home.dir, home.until-1
+		}
+		return true
+	})
+	return limits
 }
 
 // maxGap is the most unused inode numbers that fillGaps bridges.

@@ -61,7 +61,12 @@ func TestExpiry(t *testing.T) {
 	}
 	w.must(namespace.RemoveSnapshot{Name: "s"})
 	w.expire(time.Hour)
-	w.data(objects.Write{Ino: open}, 2*mib) // its name has expired
+	if got := w.du(w.query(Root, "/s"))["."]; got != (size{4, 2}) {
+		t.Errorf("with an open file that is deleted: %v", got)
+	}
+	tmp := check(namespace.DecodeCreateResult(w.must(namespace.Tmpfile{Parent: w.ino("/s")}))).Ino
+	w.data(objects.Write{Ino: open}, 2*mib)
+	w.data(objects.Write{Ino: tmp}, 2*mib)
 	w.reap()
 	if plan := w.expire(time.Minute); plan.Due != hlc.Latest {
 		t.Errorf("with nothing left to expire, a pass is due at %v", plan.Due)
