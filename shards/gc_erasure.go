@@ -146,10 +146,10 @@ type exactRef struct {
 }
 
 func newExactRefs(from versionlog.LSN, limit int) *exactRefs {
-	return &exactRefs{from: from, to: math.MaxUint64, limit: limit}
+	return &exactRefs{from: from, to: math.MaxInt64, limit: limit}
 }
 
-func (x *exactRefs) complete() bool { return x.to == math.MaxUint64 }
+func (x *exactRefs) complete() bool { return x.to == math.MaxInt64 }
 
 func (x *exactRefs) add(ref statemachine.DataRef) {
 	lsn := versionlog.LSN(ref.LSN)

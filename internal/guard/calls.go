@@ -8,8 +8,18 @@ import (
 	"dfs/shards/router"
 )
 
+// The methods of package purge that a mount calls.
+const purgeMethod, purgeListMethod = "purge.run", "purge.list"
+
 // call checks a call of a method. A report on usage stays below the root that its query names (GD5).
+// A purge names paths anywhere and overrides snapshots, so it takes the grant that may delete those.
 func (c *check) call(q router.Request) error {
+	switch method := string(q.Key); {
+	case method == purgeMethod && c.cfg.ReadOnly: // GD3
+		return errReadOnly
+	case (method == purgeMethod || method == purgeListMethod) && !c.confined:
+		return nil
+	}
 	if string(q.Key) != string(fsstore.UsageMethod) {
 		return errForbidden
 	}

@@ -77,9 +77,6 @@ func (g *Guard) Check(ctx context.Context, q router.Request) (router.Permit, err
 	if err := g.awaitClock(ctx, q.Clock); err != nil || q.Access == router.AccessBarrier {
 		return router.Permit{}, err
 	}
-	if isPurgeCall(q) {
-		return router.Permit{}, g.checkPurge(q)
-	}
 	proof, err := decodeProof(q.Proof)
 	if err != nil {
 		return router.Permit{}, err

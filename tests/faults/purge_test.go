@@ -2,12 +2,15 @@ package faults
 
 import (
 	"crypto/rand"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"dfs/internal/control"
 	"dfs/internal/ids"
 	"dfs/internal/node"
+	"dfs/internal/node/config"
 	"dfs/tests/residue"
 )
 
@@ -61,4 +64,27 @@ func TestHistoryPurge(t *testing.T) {
 		c.shell(`cd $0; [ "$(cat stays/* | sort)" = "$(seq -f 'stays %g' 200 | sort)" ]
 			for f in key keys/1 keys/200; do [ -e @t=s/$f ]; if cat @t=s/$f; then exit 1; fi; done`, c.path(n))
 	}
+}
+
+// MT5: a node that returns after the others have dropped the records it missed gets a state transfer,
+// which leaves none of its old files behind.
+func TestHistoryPurgeByStateTransfer(t *testing.T) {
+	c, secret := newSecure(t, func(c *node.Config) { c.CatchUp = config.Duration(time.Second) }), rand.Text()
+	c.shell(`cd $0; echo $1 >key; mkdir @snapshots/s; sync key`, c.path(1), secret)
+	c.kill(3)
+	c.awaitMembers(1, 2)
+	c.shell(`cd $0; mkdir missed-name $(od -vAn -tx1 -w64 -N32768 /dev/urandom | tr -d ' ')`, c.path(1)) // worth dropping
+	c.ask(control.Request{Command: control.CommandRetain, Policy: control.Policy{All: time.Second}})
+	c.shell(`$0 purge --yes $1`, binary, c.path(1, "key"))
+	for n := 1; n <= 2; n++ {
+		waitFor(t, "the first records to be dropped", func() bool {
+			time.Sleep(200 * time.Millisecond)
+			return len(residue.Find(t, filepath.Join(c.Nodes[n-1].Config.Data, "segments"), "missed-name")) == 0
+		})
+	}
+	c.restart(3)
+	c.checkTransferred(3)
+	c.awaitErasure()
+	c.checkErased(secret, 1, 2, 3)
+	c.shell(`[ -e $0 ]; ! cat $0`, c.path(3, "@t=s", "key"))
 }

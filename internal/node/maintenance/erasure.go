@@ -99,7 +99,10 @@ func (w *worker) scheduleErasure(ctx context.Context, copied index.Reader, reste
 	}
 	policy, retained := namespace.Retained(names)
 	last, next := w.lastErasure(), erasureScope{purges: namespace.Purges(names), at: w.now(), reach: reachOf(policy)}
-	if next.purges < last.purges || last.at == 0 { // the rules or the log have not arrived yet
+	if last.at == 0 && w.Engine.Serving() { // the log is empty
+		e.erased.Store(&next.purges)
+	}
+	if last.at == 0 || next.purges < last.purges { // the log or the rules have not arrived yet
 		return false
 	}
 	if next.purges > 0 {
@@ -120,7 +123,7 @@ func (w *worker) scheduleErasure(ctx context.Context, copied index.Reader, reste
 	if e.active != nil && next.purges == e.scope.purges {
 		return rested || e.runs < eagerErasureRuns
 	}
-	if !e.due(last, next, policy, retained, rested) {
+	if !e.due(last, next, policy, retained, rested) || !w.Engine.Serving() {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, erasureBeginTimeout)
