@@ -92,7 +92,7 @@ func handleCall[Req, Reply any](def mountcall.Call[Req, Reply], fn func(*filesys
 const (
 	maxCallsPerUser = 32
 	maxCalls        = 256                    // root is limited by this alone, and counts separately
-	receiveWait     = 100 * time.Millisecond // a pause ends it early (MC3)
+	receiveWait     = 100 * time.Millisecond // a pause ends it early
 )
 
 // callTable holds the calls in progress, by the handle of their directory. The zero value is ready

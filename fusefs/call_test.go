@@ -58,7 +58,7 @@ func (m *testMount) target(t testing.TB, path string) mountcall.Target {
 	return target
 }
 
-// MC1, MC2, MC3: a call keeps its bytes and errors, can be canceled, and does not delay an upgrade.
+// A call keeps its bytes and errors, can be canceled, and does not delay an upgrade.
 func TestCallTransport(t *testing.T) {
 	m := mount(t)
 	at := m.target(t, "").Mount

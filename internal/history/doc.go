@@ -5,7 +5,5 @@
 // Functions take a mountcall.Target from mountcall.Resolve, and timestamps from
 // mountcall.ResolveTime. The paths in their results are relative to the target's Mount.Dir.
 //
-// # Invariants
-//
-//	HI1  A result names nothing that the caller could not find through the mount's historical names.
+// A result names nothing that the caller could not find through the mount's historical names.
 package history

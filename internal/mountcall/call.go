@@ -23,7 +23,7 @@ type Mount struct {
 type Call[Req, Reply any] struct {
 	Name string
 	// Repeatable means that running the handler again, after it was canceled at any point or has
-	// finished, does no harm (MC2).
+	// finished, does no harm.
 	Repeatable bool
 }
 

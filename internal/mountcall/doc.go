@@ -11,9 +11,7 @@
 // Closing the directory cancels it, and so does the death of the client. Each call has a file in
 // this package with its types, and a handler in package fusefs.
 //
-// # Invariants
-//
-//	MC1  Errors keep their kind and hint. Strings keep their bytes, whether or not they are UTF-8.
-//	MC2  A call that the mount drops, as in a live upgrade, is repeated only if it is Repeatable.
-//	MC3  No ioctl waits long for a handler, so a call never delays a signal or a live upgrade.
+// Errors keep their kind and hint, and strings keep their bytes, whether or not they are UTF-8. No
+// ioctl waits long for a handler, so a call delays neither a signal nor a live upgrade. An upgrade
+// drops the calls in progress, and the client repeats those that are Repeatable.
 package mountcall
