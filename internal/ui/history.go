@@ -26,14 +26,14 @@ const (
 // info describes the server.
 func (s *Server) info(context.Context, url.Values) (any, error) {
 	return map[string]any{
-		"top": escape(s.top.Abs()), "user": userNames{}.of(uint32(os.Geteuid())), "read_only": s.readOnly,
+		"top": escape(s.top.Dir), "user": userNames{}.of(uint32(os.Geteuid())), "read_only": s.readOnly,
 	}, nil
 }
 
 // resolveTime returns the retained moment that the text at names. With round, a time that is not
 // retained yields the moment that @t= shows for it, instead of an error.
 func (s *Server) resolveTime(ctx context.Context, q url.Values) (any, error) {
-	reply, err := mountcall.Time.Do(ctx, s.top.Mount, mountcall.TimeRequest{Text: q.Get("at"), Round: q.Has("round")})
+	reply, err := mountcall.Time.Do(ctx, s.top, mountcall.TimeRequest{Text: q.Get("at"), Round: q.Has("round")})
 	return map[string]string{"at": mountcall.FormatTime(reply.At)}, err
 }
 
@@ -77,10 +77,10 @@ type version struct {
 // subject returns the state that a version describes, which is nil if it is not known.
 func subject(e mountcall.Event) *mountcall.State { return cmp.Or(e.New, e.Old) }
 
-func (s *Server) versionOf(e mountcall.Event, users userNames) version {
+func versionOf(e mountcall.Event, users userNames) version {
 	f := subject(e)
 	return version{
-		Path: s.relative(f.Path), At: mountcall.FormatTime(f.At), Time: mountcall.FormatTime(e.Time),
+		Path: escape(f.Path), At: mountcall.FormatTime(f.At), Time: mountcall.FormatTime(e.Time),
 		Action: string(e.Action), Type: typeName(f.Mode), Size: f.Size, Author: authorText(e.Author, users),
 	}
 }
@@ -99,9 +99,9 @@ func authorText(a mountcall.Author, users userNames) string {
 	return users.of(*a.UID) + " on " + cmp.Or(machine, "an unknown machine")
 }
 
-// visible drops the events whose file is unknown or was outside the top directory (UI2).
-func (s *Server) visible(events []mountcall.Event) []mountcall.Event {
-	return slices.DeleteFunc(events, func(e mountcall.Event) bool { return !s.contains(subject(e)) })
+// described drops the events without a subject.
+func described(events []mountcall.Event) []mountcall.Event {
+	return slices.DeleteFunc(events, func(e mountcall.Event) bool { return subject(e) == nil })
 }
 
 // versions lists the newest versions of the file path. If they all follow the time at, it lists
@@ -117,8 +117,8 @@ func (s *Server) versions(ctx context.Context, q url.Values) (any, error) {
 		events, err = history.Log(ctx, t, history.LogOptions{Until: at, Limit: maxVersions})
 	}
 	list, users := []version{}, userNames{}
-	for _, e := range s.visible(events) {
-		list = append(list, s.versionOf(e, users))
+	for _, e := range described(events) {
+		list = append(list, versionOf(e, users))
 	}
 	return map[string]any{"versions": list, "partial": partial}, err
 }
@@ -131,8 +131,8 @@ func (s *Server) deleted(ctx context.Context, q url.Values) (any, error) {
 	}
 	events, err := history.Deleted(ctx, t, history.LogOptions{})
 	users := userNames{}
-	return paginate(q, s.visible(events), func(e mountcall.Event) string { return subject(e).Path },
-		func(e mountcall.Event) version { return s.versionOf(e, users) }), err
+	return paginate(q, described(events), func(e mountcall.Event) string { return subject(e).Path },
+		func(e mountcall.Event) version { return versionOf(e, users) }), err
 }
 
 // A change is a difference in one path.
@@ -157,9 +157,9 @@ func (s *Server) changes(ctx context.Context, q url.Values) (any, error) {
 	name := func(c mountcall.Change) string { return cmp.Or(c.New, c.Old).Path }
 	return paginate(q, diff.Changes, name, func(c mountcall.Change) change {
 		f := cmp.Or(c.New, c.Old)
-		item := change{Path: s.relative(f.Path), Action: c.Action, Type: typeName(f.Mode)}
-		if c.Action == mountcall.Renamed && s.contains(c.Old) {
-			item.From = s.relative(c.Old.Path)
+		item := change{Path: escape(f.Path), Action: c.Action, Type: typeName(f.Mode)}
+		if c.Action == mountcall.Renamed {
+			item.From = escape(c.Old.Path)
 		}
 		return item
 	}), err
@@ -167,14 +167,12 @@ func (s *Server) changes(ctx context.Context, q url.Values) (any, error) {
 
 // cluster describes the cluster and its space.
 func (s *Server) cluster(ctx context.Context, _ url.Values) (any, error) {
-	overview, err := mountcall.Overview.Do(ctx, s.top.Mount, struct{}{})
+	overview, err := mountcall.Overview.Do(ctx, s.top, struct{}{})
 	if err != nil {
 		return nil, err
 	}
 	var space unix.Statfs_t
-	if overview.Phase == control.Serving { // statfs waits for a quorum
-		err = describe(unix.Statfs(s.top.Mount.Dir, &space), s.top.Mount.Dir)
-	}
+	err = describe(unix.Statfs(s.top.Dir, &space), s.top.Dir)
 	return struct {
 		control.Overview
 		Free  uint64 `json:"free_bytes"`

@@ -48,7 +48,7 @@ func escape(name string) string {
 // target decodes a path of a request for package history, which follows no symbolic links.
 func (s *Server) target(escaped string) (mountcall.Target, error) {
 	p, err := parsePlace(escaped, "")
-	return mountcall.Target{Mount: s.top.Mount, Path: path.Join(s.top.Path, p.path)}, err
+	return mountcall.Target{Mount: s.top, Path: p.path}, err
 }
 
 // targetAt decodes the parameters path and at.
@@ -59,19 +59,6 @@ func (s *Server) targetAt(ctx context.Context, q url.Values) (mountcall.Target, 
 	}
 	at, err := mountcall.ResolveTime(ctx, t.Mount, q.Get("at"))
 	return t, at, err
-}
-
-// contains reports whether f is the top directory or below it. f may be nil.
-func (s *Server) contains(f *mountcall.State) bool {
-	return f != nil && (s.top.Path == "." || strings.HasPrefix(f.Path+"/", s.top.Path+"/"))
-}
-
-// relative returns a path of package history, at or below the top directory, for a reply.
-func (s *Server) relative(name string) string {
-	if name == s.top.Path {
-		return ""
-	}
-	return escape(strings.TrimPrefix(name, s.top.Path+"/"))
 }
 
 // name returns the name of p relative to the top directory.
@@ -85,9 +72,9 @@ func (p place) name() string {
 // open opens p with the flags of open(2). The kernel enforces UI2, so a concurrent rename cannot
 // defeat it.
 func (s *Server) open(p place, flags uint64) (*os.File, error) {
-	top, err := openat2(unix.AT_FDCWD, s.top.Abs(), unix.O_PATH|unix.O_DIRECTORY, 0)
+	top, err := openat2(unix.AT_FDCWD, s.top.Dir, unix.O_PATH|unix.O_DIRECTORY, 0)
 	if err != nil {
-		return nil, describe(err, s.top.Abs())
+		return nil, describe(err, s.top.Dir)
 	}
 	defer unix.Close(top)
 	fd, err := openat2(top, p.name(), flags, unix.RESOLVE_BENEATH|unix.RESOLVE_NO_XDEV)

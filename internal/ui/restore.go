@@ -42,7 +42,7 @@ func (s *Server) restore(ctx context.Context, q url.Values) (any, error) {
 	r := restoration{Counts: map[mountcall.Action]int{}, Changes: []change{}, Reduced: done.Reduced, Undo: done.Undo}
 	for _, c := range done.Changes {
 		if r.Counts[c.Action]++; len(r.Changes) < pageSize {
-			r.Changes = append(r.Changes, change{Path: s.relative(c.Path), Action: c.Action})
+			r.Changes = append(r.Changes, change{Path: escape(c.Path), Action: c.Action})
 		}
 	}
 	return r, err

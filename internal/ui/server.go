@@ -34,7 +34,7 @@ const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; 
 // A Server serves the page for one directory of a mount. It keeps no file open between requests, so
 // it does not prevent an unmount.
 type Server struct {
-	top      mountcall.Target
+	top      mountcall.Mount // calls through a directory name nothing outside it (UI2)
 	readOnly bool
 	token    string
 	routes   http.Handler
@@ -55,7 +55,8 @@ func New(top mountcall.Target) (*Server, error) {
 	if err := unix.Statfs(top.Abs(), &mount); err != nil {
 		return nil, describe(err, top.Abs())
 	}
-	s := &Server{top: top, readOnly: mount.Flags&unix.ST_RDONLY != 0, token: rand.Text()}
+	s := &Server{top: top.Mount, readOnly: mount.Flags&unix.ST_RDONLY != 0, token: rand.Text()}
+	s.top.Dir = top.Abs()
 	mux := http.NewServeMux()
 	files, _ := fs.Sub(page, "page") // the name is valid
 	mux.Handle("GET /", http.FileServerFS(files))

@@ -94,7 +94,7 @@ func TestAdmission(t *testing.T) {
 // UI2
 func TestConfinement(t *testing.T) {
 	s := serve(t, map[string]string{"d/f": "", "@t=1/f": ""})
-	outside := s.top.Mount.Dir
+	outside := filepath.Dir(s.top.Dir)
 	must(t, os.Symlink("..", outside+"/top/up"), os.Symlink(outside, outside+"/top/@t=1/up"),
 		os.Symlink("../secret", outside+"/top/link"), os.Symlink("..", outside+"/top/@t=2"))
 	for _, p := range []place{
@@ -112,9 +112,6 @@ func TestConfinement(t *testing.T) {
 			}
 		}
 	}
-	if s.contains(&mountcall.State{Path: "topmost/f"}) || !s.contains(&mountcall.State{Path: "top/f"}) {
-		t.Error("contains must compare whole names")
-	}
 }
 
 // UI3, UI4
@@ -129,7 +126,7 @@ func TestDownload(t *testing.T) {
 		h.Get("Content-Disposition") != "attachment; filename*=utf-8''%22a%22%0D%0A_%25.html" {
 		t.Errorf("headers %v, body %q", h, w.Body)
 	}
-	must(t, unix.Mkfifo(s.top.Abs()+"/fifo", 0o644))
+	must(t, unix.Mkfifo(s.top.Dir+"/fifo", 0o644))
 	if w := s.get("download?path=fifo"); w.Code != http.StatusBadRequest {
 		t.Errorf("FIFO: status %d", w.Code)
 	}
@@ -158,7 +155,7 @@ func TestRepliesAreBounded(t *testing.T) {
 		files[fmt.Sprintf("f%03d", i)] = ""
 	}
 	s := serve(t, files)
-	must(t, os.Truncate(s.top.Abs()+"/z/huge", 1<<36))
+	must(t, os.Truncate(s.top.Dir+"/z/huge", 1<<36))
 	for query, want := range map[string]string{
 		"": "200 of 211 from z", "offset=200": "11 of 211 from f199", "filter=F20": "10 of 10 from f200",
 	} {

@@ -126,9 +126,15 @@ func TestPage(t *testing.T) {
 	})
 
 	// UI2
-	t.Run("restore through a link", func(t *testing.T) {
-		c.shell(t, "ln -s ../home c/mnt1/site/out")
-		p := openTab(t, browser, c.serve(t, "c/mnt2/site", 0)+"#at="+before)
+	t.Run("renamed subdirectory", func(t *testing.T) {
+		c.shell(t, "ln -s ../home c/mnt1/site/out; mv c/mnt1/site c/mnt1/www")
+		defer c.shell(t, "mv c/mnt1/www c/mnt1/site")
+		p := openTab(t, browser, c.serve(t, "c/mnt2/www", 0)+"#at="+before)
+		p.press("button.restore", "this directory")
+		p.contains("#restore-result li", "removed index.html")
+		p.press("#restore-close", "")
+		p.press(names, "app.toml")
+		p.contains(".diff td", "workers = 4")
 		p.press("button.restore", "app.toml")
 		p.keys("out/app.toml")
 		p.contains("#restore-result .error", "not a directory")
