@@ -28,7 +28,8 @@ const nodeRow = c => n => [
   `${n.node}${n.node === c.node ? ' (reporting)' : ''}`, nodeState(n, c), n.address, n.zone || '–', n.transport || '–',
   n.in_view || n.demoted ? `${n.lag_seconds.toFixed(1)} s` : '–',
   n.total_bytes ? [
-    el('meter', {max: n.total_bytes, high: 0.9 * n.total_bytes, value: n.total_bytes - n.free_bytes, title: 'Used'}),
+    el('meter', {max: n.total_bytes, high: 0.9 * n.total_bytes, value: n.total_bytes - n.free_bytes,
+      'aria-label': 'Used'}),
     `${bytes(n.free_bytes)} free of ${bytes(n.total_bytes)}`,
   ] : '–',
 ];
