@@ -163,7 +163,7 @@ func describe(err error, name string) error {
 	case unix.ENOTDIR, unix.ENAMETOOLONG:
 		kind = errs.Invalid
 	case unix.ESTALE:
-		kind = errs.Stale
+		return errs.New(errs.Stale, "this version of %q has expired or was purged", name)
 	}
 	return errs.Wrap(kind, errno, "read %q", name)
 }
