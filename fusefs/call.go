@@ -32,7 +32,7 @@ type call struct {
 	owner    fuse.Owner  // the filesystem user and group IDs
 	caps     uint64      // the effective capabilities, if the caller is in the mount's user namespace
 	readOnly bool        // the directory was opened through a read-only mount
-	auth     *authorizer // checks creds against history; not safe for concurrent use
+	auth     *authorizer // checks creds against history; concurrent use only after auth.latest
 
 	items  atomic.Int64 // see checkItems
 	table  *callTable

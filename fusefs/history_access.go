@@ -61,8 +61,8 @@ func (v *authorizer) latest() (index.Reader, error) {
 		if err := v.history.awaitNamespace(v.ctx); err != nil {
 			return nil, err
 		}
+		v.current = true
 	}
-	v.current = true
 	return v.history.store.Applied(ids.Namespace), nil
 }
 
