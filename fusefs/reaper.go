@@ -56,7 +56,8 @@ const (
 	// maxKernelHold is how long a kernel reference alone, such as a shell's working directory,
 	// delays the release of an orphan.
 	maxKernelHold = time.Minute
-	reapBatch     = 4096
+	// reapBatch is the number of inodes in one operation, for which all other callers wait.
+	reapBatch = 256
 	// maxParallelDrops is the number of shards in which contents are dropped concurrently.
 	maxParallelDrops = 16
 	// pruneBatch keeps the message to the kernel small.
