@@ -6,4 +6,8 @@
 // mountcall.ResolveTime. The paths in their results are relative to the target's Mount.Dir.
 //
 // A result names nothing that the caller could not find through the mount's historical names.
+//
+// # Invariants
+//
+//	HI1  A comparison by lines takes only text, and reads at most MaxText bytes of each file.
 package history

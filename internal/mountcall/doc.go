@@ -11,7 +11,11 @@
 // Closing the directory cancels it, and so does the death of the client. Each call has a file in
 // this package with its types, and a handler in package fusefs.
 //
-// Errors keep their kind and hint, and strings keep their bytes, whether or not they are UTF-8. No
-// ioctl waits long for a handler, so a call delays neither a signal nor a live upgrade. An upgrade
-// drops the calls in progress, and the client repeats those that are Repeatable.
+// No ioctl waits long for a handler, so a call delays neither a signal nor a live upgrade. An
+// upgrade drops the calls in progress, and the client repeats those that are Repeatable.
+//
+// # Invariants
+//
+//	MC1  A request arrives whole or not at all. Its strings keep their bytes, UTF-8 or not.
+//	MC2  An error keeps its kind, text and hint.
 package mountcall

@@ -3,9 +3,24 @@ package mountcall
 import (
 	"bytes"
 	"testing"
+
+	"dfs/internal/errs"
+	"dfs/internal/hint"
 )
 
-// FuzzAssembler checks that any request survives paging, and that no page is too much for Add.
+// MC2: an error keeps its kind, text and hint.
+func TestErrorFrame(t *testing.T) {
+	var f frame[string]
+	err := decoding.Unmarshal(EncodeError(hint.Add(errs.New(errs.Exists, "\xff exists"), "remove it")), &f)
+	if err != nil || !f.Last {
+		t.Fatalf("%+v, %v", f, err)
+	}
+	if got := f.err(); errs.KindOf(got) != errs.Exists || got.Error() != "\xff exists" || hint.Of(got) != "remove it" {
+		t.Errorf("got %q with the hint %q", got, hint.Of(got))
+	}
+}
+
+// FuzzAssembler checks that any request survives paging (MC1), and that Add accepts any page.
 func FuzzAssembler(f *testing.F) {
 	f.Add("log", []byte("path"), uint8(0))
 	f.Add("\xff", []byte{0, 0, 0, 0, 2, 0, 0, 0, 0xa1, 0xff}, uint8(40))
