@@ -10,6 +10,7 @@
 //
 //	'a' ID(8)        audit record of a purge: ID, origin, uid, files, path, timestamp, number
 //	'b'              cluster history budget, number of Trims, latest Trim cutoff
+//	'c'              number of purges that all nodes have erased
 //	'c' node(4)      number of purges that the node has erased
 //	'd' parent name  directory entry: inode number, type
 //	'e' inode        keep rule: duration, user ID, timestamp

@@ -45,11 +45,13 @@ type PurgeRecord struct {
 }
 
 // ReportErasure records that the disks of a node have none of the data that the first Purges
-// operations of type Purge made unreadable. The number can fall when the node receives data.
+// operations of type Purge made unreadable. The number can fall when the node receives data, but not
+// below one that all of Nodes have reached at the same time: then no node has such data to send.
 // Result: none.
 type ReportErasure struct {
 	Node   ids.NodeID
 	Purges uint64
+	Nodes  []ids.NodeID // all nodes of the cluster
 }
 
 // Encode implements Op.
@@ -63,7 +65,7 @@ func (o Purge) Encode() []byte {
 
 // Encode implements Op.
 func (o ReportErasure) Encode() []byte {
-	return codec.AppendUvarints([]byte{byte(codeReportErasure)}, uint64(o.Node), o.Purges)
+	return codec.AppendList(codec.AppendUvarints([]byte{byte(codeReportErasure)}, uint64(o.Node), o.Purges), o.Nodes)
 }
 
 func (q PurgeRequest) append(b []byte) []byte {
@@ -78,7 +80,7 @@ func (d *decoder) purgeRequest() PurgeRequest {
 
 func (d *decoder) purgeOp(c code) Op {
 	if c == codeReportErasure {
-		return ReportErasure{Node: d.node(), Purges: d.Uvarint()}
+		return ReportErasure{Node: d.node(), Purges: d.Uvarint(), Nodes: d.nodes()}
 	}
 	file := func() PurgedFile { return PurgedFile{d.ino(), d.timestamp()} }
 	return Purge{d.purgeRequest(), codec.List(d.Count(MaxPurge), file)}
@@ -107,6 +109,13 @@ func (o Purge) apply(c *change) (errs.Kind, []byte) {
 }
 
 func (o ReportErasure) apply(c *change) (errs.Kind, []byte) {
+	everywhere := max(o.Purges, ErasedOn(c.r, o.Node))
+	for _, node := range o.Nodes {
+		if node != o.Node {
+			everywhere = min(everywhere, ErasedOn(c.r, node))
+		}
+	}
+	c.put([]byte{tableErasure}, binary.AppendUvarint(nil, everywhere))
 	c.put(erasureKey(o.Node), binary.AppendUvarint(nil, o.Purges))
 	return errs.OK, nil
 }
@@ -143,8 +152,10 @@ func Purged(r index.Reader, ino ids.Ino, at hlc.Timestamp) bool {
 	return min(at, hlc.Latest-1) < PurgedBefore(r, ino)
 }
 
-// ErasedOn returns the number in a node's latest ReportErasure, or 0.
-func ErasedOn(r index.Reader, node ids.NodeID) uint64 { return numberAt(r, erasureKey(node)) }
+// ErasedOn returns the number of Purge operations whose data is not on a node; see ReportErasure.
+func ErasedOn(r index.Reader, node ids.NodeID) uint64 {
+	return max(numberAt(r, erasureKey(node)), numberAt(r, []byte{tableErasure}))
+}
 
 // PurgeRecords returns all audit records, in the order of their IDs.
 func PurgeRecords(r index.Reader) (records []PurgeRecord) {

@@ -45,3 +45,21 @@ func TestPurge(t *testing.T) {
 		t.Errorf("200 operations with 100 IDs left %d audit records", len(records))
 	}
 }
+
+// A node can take its report back only until all nodes have erased the data.
+func TestReportErasure(t *testing.T) {
+	h := newWithRoot(t)
+	for _, step := range []struct {
+		node   ids.NodeID
+		purges uint64
+		want   [3]uint64 // for the nodes 1, 2 and a later one
+	}{
+		{1, 2, [3]uint64{2, 0, 0}}, {1, 0, [3]uint64{0, 0, 0}}, {2, 1, [3]uint64{0, 1, 0}},
+		{1, 2, [3]uint64{2, 1, 1}}, {1, 0, [3]uint64{1, 1, 1}},
+	} {
+		h.must(ReportErasure{Node: step.node, Purges: step.purges, Nodes: []ids.NodeID{1, 2}})
+		if got := [3]uint64{ErasedOn(h.r(), 1), ErasedOn(h.r(), 2), ErasedOn(h.r(), 3)}; got != step.want {
+			t.Errorf("%+v: got %v", step, got)
+		}
+	}
+}

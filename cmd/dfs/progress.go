@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"io"
 	"os"
 	"sync"
@@ -59,6 +60,16 @@ func (p *progress) set(activity string, done, total int64) {
 		p.clearLocked()
 		return
 	}
+	switch { // the library would add a rate, which is wrong for work that began before the bar
+	case p.bytes && total > 0:
+		activity += ": " + bytesText(done) + " of " + bytesText(total)
+	case p.bytes:
+		activity += ": " + bytesText(done)
+	case total > 0:
+		activity += fmt.Sprintf(": %d of %d", done, total)
+	default:
+		activity += fmt.Sprintf(": %d", done)
+	}
 	if total == 0 {
 		total = -1
 	}
@@ -66,8 +77,8 @@ func (p *progress) set(activity string, done, total int64) {
 		p.clearLocked()
 		p.bar = progressbar.NewOptions64(total, progressbar.OptionSetWriter(p.out), progressbar.OptionSetWidth(20),
 			progressbar.OptionSetDescription(activity), progressbar.OptionThrottle(progressPeriod),
-			progressbar.OptionShowCount(), progressbar.OptionShowBytes(p.bytes), progressbar.OptionUseIECUnits(true),
-			progressbar.OptionShowTotalBytes(total > 0), progressbar.OptionSetSpinnerChangeInterval(0))
+			progressbar.OptionSetPredictTime(false), progressbar.OptionSetElapsedTime(true),
+			progressbar.OptionSetSpinnerChangeInterval(0))
 	} else if total > p.total {
 		p.bar.ChangeMax64(total)
 	}

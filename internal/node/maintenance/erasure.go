@@ -171,7 +171,7 @@ func (w *worker) reportErasures(ctx context.Context) {
 		if !ok || known && least == reported || !known && most == 0 {
 			return
 		}
-		op := namespace.ReportErasure{Node: w.Engine.Self(), Purges: least}
+		op := namespace.ReportErasure{Node: w.Engine.Self(), Purges: least, Nodes: w.Engine.Members()}
 		_, err := w.submit(ctx, ids.Namespace, op.Encode())
 		reported, known = least, err == nil
 	})
