@@ -33,7 +33,8 @@ func TestPurge(t *testing.T) {
 		}
 		want[f.Ino] = max(want[f.Ino], before)
 		for _, ino := range all {
-			if got := PurgedBefore(h.r(), ino); got != want[ino] || Purged(h.r(), ino, hlc.Latest) != (got == hlc.Latest) {
+			got := PurgedBefore(h.r(), ino)
+			if got != want[ino] || Purged(h.r(), ino, hlc.Latest) != (got == hlc.Latest) {
 				t.Fatalf("file %d is purged before %d, want %d", ino, got, want[ino])
 			}
 		}

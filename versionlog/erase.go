@@ -56,7 +56,8 @@ func (l *Log) HasDeadData(number uint64, opts CompactOptions) (found bool, err e
 			block := buf[:min(record.BlockSize, r.DataLen()-at)]
 			n, _ := f.ReadAt(block, off+int64(r.DataOffset()+at))
 			throttleErr = opts.Throttle(len(block))
-			if found = throttleErr != nil || n < len(block) || !tombstone.Covers(block, dead.From-at, dead.To-at); found {
+			found = throttleErr != nil || n < len(block) || !tombstone.Covers(block, dead.From-at, dead.To-at)
+			if found {
 				return false
 			}
 		}

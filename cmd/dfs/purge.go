@@ -116,7 +116,9 @@ func mountedPath(m mountcall.Mount, dir, path string) string {
 }
 
 func newPurgeReport(t mountcall.Target, r mountcall.PurgeReply) purgeReport {
-	report := purgeReport{Path: t.Abs(), Files: r.Files, Deleted: r.Current, Shared: []sharedReport{}, Omitted: r.Omitted}
+	report := purgeReport{
+		Path: t.Abs(), Files: r.Files, Deleted: r.Current, Shared: []sharedReport{}, Omitted: r.Omitted,
+	}
 	for _, s := range r.Shared {
 		path := mountedPath(t.Mount, r.Dir, s.Path)
 		report.Shared = append(report.Shared, sharedReport{path, s.Relation, s.Exists, s.Keeps})

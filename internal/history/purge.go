@@ -7,7 +7,8 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"syscall"
+
+	"golang.org/x/sys/unix"
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
@@ -36,24 +37,34 @@ func Purge(ctx context.Context, t mountcall.Target, deleted func()) (id uint64, 
 }
 
 // deleteFiles unlinks the regular files of a tree. It follows no symbolic link out of the mount, and
-// enters no other filesystem.
+// enters no other mount.
 func deleteFiles(ctx context.Context, t mountcall.Target, deleted func()) error {
 	root, err := os.OpenRoot(t.Mount.Dir)
 	if err != nil {
 		return err
 	}
 	defer root.Close()
-	top, err := root.Lstat(".")
+	mount, err := mountIDOf(root)
 	if err != nil {
 		return err
 	}
-	d := deleter{ctx: ctx, device: top.Sys().(*syscall.Stat_t).Dev, deleted: deleted}
-	return d.remove(root, t.Path)
+	return deleter{ctx, mount, deleted}.remove(root, t.Path)
+}
+
+func mountIDOf(dir *os.Root) (uint64, error) {
+	f, err := dir.Open(".")
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	var st unix.Statx_t
+	err = unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_MNT_ID, &st)
+	return st.Mnt_id, err
 }
 
 type deleter struct {
 	ctx     context.Context
-	device  uint64
+	mount   uint64
 	deleted func()
 }
 
@@ -62,7 +73,7 @@ func (d deleter) remove(parent *os.Root, name string) error {
 	switch {
 	case d.ctx.Err() != nil:
 		return errs.Wrap(errs.Interrupted, d.ctx.Err(), "delete the files")
-	case err != nil || info.Sys().(*syscall.Stat_t).Dev != d.device:
+	case err != nil:
 	case info.IsDir():
 		return d.removeBelow(parent, name, info)
 	case info.Mode().IsRegular():
@@ -81,6 +92,9 @@ func (d deleter) removeBelow(parent *os.Root, name string, info fs.FileInfo) err
 	if opened, err := dir.Lstat("."); err != nil || !os.SameFile(info, opened) { // it was replaced meanwhile
 		return deletionError(parent, name, err)
 	}
+	if mount, err := mountIDOf(dir); err != nil || mount != d.mount {
+		return deletionError(parent, name, err)
+	}
 	entries, err := fs.ReadDir(dir.FS(), ".")
 	for _, e := range entries {
 		if err := d.remove(dir, e.Name()); err != nil {
@@ -92,7 +106,7 @@ func (d deleter) removeBelow(parent *os.Root, name string, info fs.FileInfo) err
 
 // deletionError explains err, or returns nil if it means that there is nothing to delete.
 func deletionError(parent *os.Root, name string, err error) error {
-	if err == nil || errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
+	if err == nil || errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
 		return nil
 	}
 	return hint.Add(errs.Wrap(errs.IO, err, "cannot delete %q", filepath.Join(parent.Name(), name)),

@@ -113,7 +113,8 @@ func TestPurge(t *testing.T) {
 		t.Fatal("data that is not purged was not found")
 	}
 	out := c.purge("--yes", filepath.Join(client, "dir", "key"))
-	if out.Files != 2 || !slices.Equal(out.Record.Erased, []int{1, 2, 3}) || c.nodesWith(first)+c.nodesWith(second) > 0 {
+	done := slices.Equal(out.Record.Erased, []int{1, 2, 3})
+	if out.Files != 2 || !done || c.nodesWith(first)+c.nodesWith(second) > 0 {
 		t.Errorf("MT5: data remains after %+v", out)
 	}
 	for _, mount := range []string{c.path(1), c.path(2), client} {
@@ -151,7 +152,8 @@ func TestPurge(t *testing.T) {
 	c.poll("the write is older than the next policy", func() bool { return time.Since(written) > time.Second })
 	c.dfs("retention", "set", "--all", "1s", "--hourly", "0s", "--daily", "0s", "--data", c.dir+"/node1/data")
 	c.poll("expired data is erased", func() bool { return c.nodesWith(shredded) == 0 })
-	if got := c.read(2, "config") + c.read(2, "dir/other"); got != fmt.Sprintf("user=ann password=%26s host=dbkept\n", "") {
+	got := c.read(2, "config") + c.read(2, "dir/other")
+	if got != fmt.Sprintf("user=ann password=%26s host=dbkept\n", "") {
 		t.Errorf("the data that remains is %q", got)
 	}
 }

@@ -17,7 +17,8 @@ func TestPlan(t *testing.T) {
 	do := func(op namespace.Op) {
 		now++
 		tx := x.Begin()
-		if kind, _ := namespace.Apply(tx.Writer(ids.Namespace, now), now, op.Encode()); kind != errs.OK || tx.Commit() != nil {
+		kind, _ := namespace.Apply(tx.Writer(ids.Namespace, now), now, op.Encode())
+		if kind != errs.OK || tx.Commit() != nil {
 			t.Fatalf("%+v: %v", op, kind)
 		}
 	}

@@ -86,7 +86,7 @@ func (s Service) run(ctx context.Context, r *group.Replica, q runRequest) (reply
 	p := newPlan(r.Index, q.Path)
 	if len(p.files) == 0 && q.DryRun { // otherwise the history of the deleted files may just have expired
 		return reply, hint.Add(errs.New(errs.NotFound, "no regular file is or was at or below this path"),
-			"to see what was deleted: dfs log --deleted DIR; contents whose history has expired are erased within a day")
+			"see dfs log --deleted DIR; contents whose history has expired are erased within a day")
 	}
 	copies, err := findSharing(ctx, s.Router, r.Engine.DataShards(), slices.Sorted(maps.Keys(p.files)))
 	if err != nil {

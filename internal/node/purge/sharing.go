@@ -32,7 +32,7 @@ func findSharing(ctx context.Context, r *router.Router, shards int, files []ids.
 		all = map[ids.Ino]bool{}
 		groups, subs := r.Owners()
 		found, err := remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) ([]ids.Ino, error) {
-			owned := slices.DeleteFunc(slices.Clone(subs[g]), func(sub ids.Subgroup) bool { return sub == ids.Namespace })
+			owned := slices.DeleteFunc(slices.Clone(subs[g]), func(s ids.Subgroup) bool { return s == ids.Namespace })
 			here := slices.DeleteFunc(slices.Clone(files), func(ino ids.Ino) bool {
 				return !slices.Contains(owned, ids.ShardOf(ino, shards))
 			})
