@@ -49,6 +49,7 @@ func (b *backfiller) appendCopies(copies []record.Record) error {
 	if hasData && !b.fetching.admitsData(b.cfg.Disk()) {
 		return errs.New(errs.NoSpace, "no disk space for the data that this node lacks")
 	}
+	b.applier.log.ExpectErased()
 	lsns, err := b.applier.append(copies)
 	if err != nil {
 		return errs.Wrap(errs.KindOf(err), err, "appending data to the log")

@@ -66,6 +66,12 @@ func (n *Node) deliver(o *order, ds []multicast.Delivery) {
 	}
 }
 
+// ingestFetched is ingest for records from another node's log.
+func (n *Node) ingestFetched(o *order, recs []record.Record) error {
+	n.log.ExpectErased()
+	return n.ingest(o, recs)
+}
+
 // ingest logs and applies delivered or fetched records, and notifies the callers (G5). After
 // errs.NoSpace nothing has changed, and the call may be repeated.
 func (n *Node) ingest(o *order, recs []record.Record) error {

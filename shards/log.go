@@ -30,6 +30,7 @@ type appendLog interface {
 	syncLog
 	metadataLog
 	Append(recs []record.Record) ([]versionlog.LSN, error)
+	ExpectErased()
 	DiscardFailedAppend() error
 	Reserve() error
 	Reserved() bool

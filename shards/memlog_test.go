@@ -68,6 +68,8 @@ func (l *memLog) Reserve() error { return nil }
 
 func (l *memLog) Reserved() bool { return true }
 
+func (l *memLog) ExpectErased() {}
+
 func (l *memLog) Sync() (versionlog.LSN, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

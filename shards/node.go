@@ -131,7 +131,7 @@ func (n *Node) assemble(log Log) {
 	}
 	n.fetcher = &logFetcher{
 		env: e, fetchState: fetching, log: log, orders: n.orders, locator: n.locator, syncer: n.syncer,
-		backfiller: n.backfiller, transfer: n.stateReceiver, eviction: n.eviction, ingest: n.ingest,
+		backfiller: n.backfiller, transfer: n.stateReceiver, eviction: n.eviction, ingest: n.ingestFetched,
 		demoter:    n.demoter,
 		onDiskFull: func(source ids.NodeID) { n.collector.adoptDurable(n.disks.reports[source].Durable) },
 	}

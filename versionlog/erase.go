@@ -68,3 +68,14 @@ func (l *Log) HasDeadData(number uint64, opts CompactOptions) (found bool, err e
 	}
 	return found || err != nil, err
 }
+
+// ExpectErased announces that the records of the next successful Append come from another log, which
+// may have erased parts of them. It must not run concurrently with Append.
+func (l *Log) ExpectErased() { l.expectErased = true }
+
+// suspectErased raises intactFrom to end.
+func (l *Log) suspectErased(end LSN) {
+	for old := l.intactFrom.Load(); old < uint64(end) && !l.intactFrom.CompareAndSwap(old, uint64(end)); {
+		old = l.intactFrom.Load()
+	}
+}

@@ -46,3 +46,33 @@ func TestCompactErasesRanges(t *testing.T) {
 		}
 	}
 }
+
+// R6: what another log has erased is not served, whether it arrives by an append or by a repair.
+func TestErasedRecordFromAnotherLog(t *testing.T) {
+	erased := func(i int) record.Record {
+		r := noise(i, 100)
+		tombstone := r.Tombstone()
+		tombstone.EraseRange(r.Data()[30:60])
+		return r
+	}
+	dir := nvmtest.NewCrashableDir()
+	l := open(t, dir)
+	check := func(how string, lsn LSN) {
+		if err := l.ReadData(lsn, 0, make([]byte, 100)); !errors.Is(err, ErrErased) {
+			t.Errorf("after %s: %v", how, err)
+		}
+	}
+	l.ExpectErased()
+	check("an append", l.mustAppend(t, erased(1))[0])
+	lsn := l.mustAppend(t, noise(2, 100))[0]
+	if err := l.Repair(lsn, erased(2)); err != nil {
+		t.Fatal(err)
+	}
+	check("a repair", lsn)
+	l.mustSync(t)
+	if err := l.Close(); err != nil {
+		t.Fatal(err)
+	}
+	l = open(t, dir)
+	check("a restart", lsn)
+}

@@ -79,6 +79,7 @@ func (l *Log) Gap(lsn LSN) (g Gap, err error) {
 func (l *Log) RepairGap(g Gap, ops []record.Record, copies map[LSN]record.Record) error {
 	l.compactMu.Lock()
 	defer l.compactMu.Unlock()
+	l.suspectErased(l.End())
 	number := l.number(g.From)
 	if _, compacted := l.compactedSize(number); compacted {
 		return errs.New(errs.NotSupported, "cannot repair the gap at LSN %d: its segment was compacted", g.From)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math"
 	"sync"
+	"sync/atomic"
 
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
@@ -24,6 +25,12 @@ type Log struct {
 	// segment allocation. They are acquired in that order, and before mu.
 	compactMu, syncMu, allocMu sync.Mutex
 	watermark                  *durableWatermark // guarded by syncMu
+
+	// No record from intactFrom on has come from another log, so none has erased parts until its
+	// segment is compacted. Reads of them skip the search for a record.Tombstone, which costs more
+	// than the checksum.
+	intactFrom   atomic.Uint64
+	expectErased bool // see ExpectErased; owned by the caller of Append
 
 	mu         sync.Mutex
 	segs       []segment        // consecutive segments; the last is the active one
@@ -168,9 +175,13 @@ func (l *Log) Append(recs []record.Record) ([]LSN, error) {
 	if err != nil {
 		return nil, err
 	}
+	if l.expectErased {
+		l.suspectErased(p.end)
+	}
 	if err := l.write(p); err != nil {
 		return nil, err
 	}
+	l.expectErased = false
 	for i, lsn := range p.lsns {
 		// Caching does not pay off for records that are small enough to be read in one piece.
 		if recs[i].DataLen() > 4*record.BlockSize {

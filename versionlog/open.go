@@ -44,6 +44,7 @@ func openLog(cfg Config) (*Log, error) {
 		// Records past the watermark may so far exist only in the page cache.
 		end: r.end, durable: r.watermark, last: r.last,
 	}
+	l.suspectErased(r.end)
 	l.reader.init(cfg.Dir, r.size, dec, cfg)
 	if err := l.applyRecovery(&r); err != nil {
 		return nil, errors.Join(err, l.release())

@@ -212,8 +212,8 @@ func (r *reader) info(f *openFile, lsn LSN) (*recordInfo, error) {
 var blockBufs = sync.Pool{New: func() any { return new([]byte) }}
 
 // data reads a record's data at off into p. It widens the read to whole blocks in order to verify
-// them.
-func (r *reader) data(f *openFile, h *recordInfo, off int, p []byte) error {
+// them. intact means that no part of the record can be erased.
+func (r *reader) data(f *openFile, h *recordInfo, off int, p []byte, intact bool) error {
 	first, last := off/record.BlockSize, (off+len(p)-1)/record.BlockSize
 	from, to := first*record.BlockSize, min((last+1)*record.BlockSize, h.dataLen)
 	buf := p
@@ -242,7 +242,7 @@ func (r *reader) data(f *openFile, h *recordInfo, off int, p []byte) error {
 	if &buf[0] != &p[0] {
 		copy(p, buf[off-from:])
 	}
-	if h.erased.In(buf, off-from, off-from+len(p)) {
+	if !intact && h.erased.In(buf, off-from, off-from+len(p)) {
 		return ErrErased
 	}
 	return nil
@@ -295,5 +295,6 @@ func (l *Log) ReadData(lsn LSN, off int, p []byte) error {
 	if h.metadataOnly {
 		return &MetadataOnlyError{LSN: lsn}
 	}
-	return l.reader.data(f, h, off, p)
+	_, compacted := f.File.(*compactedFile)
+	return l.reader.data(f, h, off, p, !compacted && uint64(lsn) >= l.intactFrom.Load())
 }

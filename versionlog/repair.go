@@ -65,6 +65,7 @@ func (l *Log) Repair(lsn LSN, rec record.Record) error {
 	if _, compacted := l.compactedSize(l.number(lsn)); compacted {
 		return l.repairCompacted(lsn, data)
 	}
+	l.suspectErased(lsn + 1)
 	return l.overwrite(lsn+LSN(meta.DataOffset()), data)
 }
 
