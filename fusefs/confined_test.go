@@ -66,6 +66,7 @@ func TestReadOnlyMount(t *testing.T) {
 	whole := mount(t)
 	whole.sh(t, "mkdir d @snapshots/s; echo data >f")
 	whole.unmount(t)
+	must(t, whole.store.drain(t.Context())) // the unmount has reported that f was closed
 	whole.store.failWith(func(sub ids.Subgroup, op []byte) errs.Kind {
 		if sub != ids.Namespace || !namespace.ChangesLocks(op) {
 			t.Errorf("submitted %x to subgroup %d", op, sub)
