@@ -29,7 +29,8 @@ FUZZTIME ?= 5000x
 PEERS ?= $(notdir $(patsubst %/main.go,%,$(wildcard tests/peers/*/main.go)))
 
 # Results are never taken from the test cache: it knows nothing of bin/dfs, the kernel or timing.
-gotest := go test -count=1
+# Vet is left to the target lint.
+gotest := go test -count=1 -vet=off
 
 # Tests read the seed from the environment (tests/testenv). For fault injection make draws it, so
 # that it is printed with the command even if the tests pass.
@@ -84,7 +85,7 @@ race: prepare-race shim ## tests of the packages with goroutines under the race 
 
 cluster: build ## mounted clusters, with killed, paused and partitioned nodes
 	@scripts/prepare fuse git net programs servers
-	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/cluster/... ./tests/faults -skip '^Test(GroupsUnderFaults|Rebalancing|Takeover|SlowLinkIsDemoted|Streams.*|Service.*)$$'
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/cluster/... ./tests/faults -skip '^Test(GroupsUnderFaults|Rebalancing|Takeover|SlowLinkIsDemoted|History(Purge.*|DiffAndRestore)|Streams.*|Service.*)$$'
 
 faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 checked for linearizability, groups
 	@scripts/prepare fuse net servers

@@ -132,6 +132,3 @@ func defaultNode() (string, error) {
 	}
 	return nodes[0], nil
 }
-
-// isHistorical reports whether an st_ino belongs to history.
-func isHistorical(ino ids.Ino) bool { return ino >= 1<<63 }

@@ -214,6 +214,10 @@ func threeWriters(r *run) error {
 	})
 }
 
+// maxBesideMiB ends the large write. On a filesystem that starves the creates, it could otherwise
+// fill the disk.
+const maxBesideMiB = 2048
+
 // createDuringLargeWrite creates small files while another mount keeps overwriting a large file.
 func createDuringLargeWrite(r *run) error {
 	big, err := os.Create(filepath.Join(r.dir(1), "beside"))
@@ -224,7 +228,7 @@ func createDuringLargeWrite(r *run) error {
 	var writer sync.WaitGroup
 	var writeErr error
 	writer.Go(func() {
-		for i := int64(0); writeErr == nil; i++ {
+		for i := int64(0); writeErr == nil && i < maxBesideMiB; i++ {
 			select {
 			case <-done:
 				return

@@ -193,7 +193,7 @@ func explain(path string, err error) error {
 			"wait until other dfs commands have finished")
 	case unix.ENOTCONN, unix.ECONNABORTED:
 		return hint.Add(errs.New(errs.Unavailable, "%s: the process behind the mount is gone", path),
-			"start the node or the client mount again")
+			"start the node or the client mount again; if it is running, dfs status --data DIR says what it waits for")
 	case unix.ENOTTY, unix.ENOSYS:
 		return hint.Add(errs.New(errs.NotSupported, "the mount at %s does not support this command", path),
 			"upgrade the node: dfs node reload")
