@@ -45,12 +45,13 @@
 //
 // # Timestamps
 //
-// The sender stamps a record with its clock when it publishes it. Delivery assigns the final
-// timestamp, max(stamp, previous timestamp + 1), and advances the local clock to it. A member's
-// Frontier is its promise that messages past Sent will have later stamps. Its undelivered messages
-// are either already in its ring, with ascending stamps, or past Sent and so after its Frontier.
-// None of them can be at or before min(Frontier, first undelivered stamp - 1). The minimum of this
-// over all members is the local time frontier.
+// The sender stamps a record with its clock when it publishes it, from the physical time of that
+// moment or of Reservation.At. Delivery assigns the final timestamp, max(stamp, previous timestamp
+// + 1), and advances the local clock to it. A member's Frontier is its promise that messages past
+// Sent will have later stamps. Its undelivered messages are either already in its ring, with
+// ascending stamps, or past Sent and so after its Frontier. None of them can be at or before
+// min(Frontier, first undelivered stamp - 1). The minimum of this over all members is the local
+// time frontier.
 //
 // # Delayed acknowledgement and delivery
 //

@@ -3,6 +3,7 @@ package multicast
 import (
 	"fmt"
 
+	"dfs/internal/hlc"
 	"dfs/versionlog/record"
 )
 
@@ -34,13 +35,17 @@ type span struct {
 	pad       uint32 // size of the Pad record that precedes it to fill the end of the ring, or 0
 	size      uint32
 	committed bool
+	at        hlc.Timestamp // Reservation.At
 }
 
 // Reservation is space for one message in the local ring. Fill Buf with record.Build, or with a
 // copy of a record of the same size, then call Commit.
 type Reservation struct {
 	Buf []byte
-	id  uint64
+	// At, if it is set before Commit, is the physical time for the message's stamp. The default is that
+	// of the Step that publishes the message.
+	At hlc.Timestamp
+	id uint64
 }
 
 // Fits reports whether a message with the given operation and data lengths can ever be sent. Its
@@ -102,7 +107,7 @@ func (o *Outbox) Commit(r Reservation) {
 	if p := o.at(r.id); err != nil || size != int(p.size) || record.Record(r.Buf).Kind() != record.Op {
 		panic(fmt.Sprintf("multicast: M9: want an operation record of %d bytes, got %d bytes (%v)", p.size, size, err))
 	}
-	o.at(r.id).committed = true
+	o.at(r.id).committed, o.at(r.id).at = true, r.At
 	o.open--
 }
 

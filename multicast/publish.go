@@ -1,6 +1,7 @@
 package multicast
 
 import (
+	"cmp"
 	"fmt"
 
 	"dfs/internal/hlc"
@@ -66,7 +67,7 @@ func (g *Group) publish(now hlc.Timestamp) {
 			record.BuildPad(own.ring[at:], record.Header{})
 			g.write(ringWrite{off: int(at), end: int(at) + record.HeaderSize, to: toAll})
 		}
-		stamp := g.clock.Now(now)
+		stamp := g.clock.Now(min(now, cmp.Or(p.at, now)))
 		if stamp <= own.stamp || stamp <= own.frontier {
 			panic(fmt.Sprintf("multicast: M8: stamp %d after stamp %d and frontier %d", stamp, own.stamp, own.frontier))
 		}

@@ -21,7 +21,8 @@ const (
 
 // TrySubmitCorked is like TrySubmit, for a caller that expects further operations. The operation is
 // sent with the next one that is not corked, or by Publish, Call.Wait or Sync, and at the latest
-// after MaxCorkDelay. Until then it has no timestamp, and reads do not wait for it.
+// after MaxCorkDelay. Reads do not wait for it until then. Its timestamp is the time of this call,
+// unless an earlier operation in the order has a later one.
 func (n *Node) TrySubmitCorked(sub ids.Subgroup, op []byte, data ...[]byte) (*Call, <-chan struct{}, error) {
 	if err := n.disks.admit(sub, op, data); err != nil {
 		return nil, nil, err
@@ -43,14 +44,16 @@ type cork struct {
 	timer *time.Timer  // nil unless Run drives the node; guarded by callers.mu
 }
 
-// holdLocked decides whether the newest of o's calls, with size bytes of data, is corked.
-func (c *cork) holdLocked(o *order, size int, requested bool) bool {
+// holdLocked decides whether one of o's calls, with size bytes of data, is corked.
+func (c *cork) holdLocked(o *order, call *Call, size int) bool {
 	inFlight := o.calls.len() - 1 - int(c.count.Load())
 	switch {
 	case size >= bulkBytes:
 		return false
+	case call.counter != o.counter: // later calls are not in flight, but wait for this one in the ring
+		return false
 	case inFlight >= busyInFlight:
-	case !requested || c.timer == nil:
+	case call.corkedBy == nil || c.timer == nil:
 		return false
 	case c.armed.CompareAndSwap(false, true):
 		c.timer.Reset(MaxCorkDelay)

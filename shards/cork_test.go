@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/objects"
 )
@@ -42,6 +43,46 @@ func TestCork(t *testing.T) {
 				t.Errorf("%s: operation %d is not done", name, i)
 			}
 		}
+	}
+}
+
+// G18: the delay does not show in a corked operation's timestamp, so history has a write at the time
+// at which it returned.
+func TestCorkKeepsTime(t *testing.T) {
+	n, now := newManualNode(t, &silentFabric{}, 1)
+	stepUntilServing(t, n, now)
+	n.callers.cork.timer = time.AfterFunc(time.Hour, func() {})
+	defer n.callers.cork.timer.Stop()
+	submitted := map[*Call]hlc.Timestamp{}
+	for i := range 2 {
+		*now += MaxCorkDelay / 2
+		call, _, err := n.TrySubmitCorked(ids.Namespace, create(fmt.Sprint(i)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		submitted[call] = n.cfg.Physical()
+	}
+	*now += MaxCorkDelay / 2
+	for n.Step() {
+	}
+	for call, want := range submitted {
+		if got := call.result.Timestamp; got != want {
+			t.Errorf("an operation from %v has the timestamp %v", want, got)
+		}
+	}
+}
+
+// G18: no completion would publish a call that later ones have overtaken while it was being built.
+func TestCorkOvertaken(t *testing.T) {
+	var c cork
+	o, slow := &order{counter: 1}, &Call{counter: 1}
+	o.calls.push(slow)
+	for range busyInFlight {
+		o.counter++
+		o.calls.push(&Call{counter: o.counter})
+	}
+	if c.holdLocked(o, slow, 0) {
+		t.Error("a call was corked behind those that wait for it")
 	}
 }
 

@@ -138,12 +138,15 @@ func (n *Node) trySubmit(
 	}, op, data...)
 
 	c.mu.Lock()
+	held := c.cork.holdLocked(o, call, size)
+	if held && corked {
+		slot.At = n.cfg.Physical() // the caller returns to its application before the next step
+	}
 	out.Commit(slot)
 	c.building--
 	if c.building == 0 {
 		c.built.Broadcast()
 	}
-	held := c.cork.holdLocked(o, size, corked)
 	c.mu.Unlock()
 	if !held {
 		n.tryStep()
