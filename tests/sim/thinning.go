@@ -3,6 +3,7 @@ package sim
 import (
 	"math/rand/v2"
 	"slices"
+	"time"
 
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
@@ -20,14 +21,28 @@ func (c *client) operation() (sub ids.Subgroup, op, data []byte) {
 	case p.trims && c.m.pos > 0 && c.rng.IntN(20) == 0:
 		return ids.Namespace, c.m.trim(c.rng).Encode(), nil
 	}
-	return p.operation(c.rng, c.own)
+	sub, op, data = p.operation(c.rng, c.own)
+	author := ids.Author{Node: c.m.id, UID: uint32(c.m.counter % 3 * 1000)}
+	switch {
+	case c.m.counter%4 == 0: // as in the logs of older formats
+		return sub, op, data
+	case sub == ids.Namespace:
+		return sub, namespace.WithAuthor(op, author), data
+	}
+	return sub, objects.WithAuthor(op, author), data
 }
 
-// trim draws an operation that thins the history of one inode.
-func (m *machine) trim(rng *rand.Rand) namespace.Trim {
+// trim draws an operation that thins the history of one inode, or sets a directory's rule.
+func (m *machine) trim(rng *rand.Rand) namespace.Op {
 	at := m.w.order.entries[rng.IntN(m.pos)].time
 	ino := pick(rng, m.w.workload.file(rng), m.w.workload.dir(rng))
 	horizon := namespace.InodeHorizon{Ino: ino, Horizon: namespace.Horizon{Before: at, Stable: at}}
+	switch m.counter % 5 {
+	case 0:
+		return namespace.SetKeep{Dir: ino, Keep: time.Duration(m.counter), Remove: m.counter%3 == 0}
+	case 1, 2:
+		return namespace.Expire{Cutoff: at, Inodes: []namespace.InodeHorizon{horizon}}
+	}
 	return namespace.Trim{Cutoff: at, Inodes: []namespace.InodeHorizon{horizon}}
 }
 
