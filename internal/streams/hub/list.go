@@ -79,7 +79,7 @@ func decodeRoots(b []byte) (roots []Root, err error) {
 		left = d.Len()
 		roots = append(roots, Root{Name: d.String(streams.MaxName), State: streams.ReadState(&d)})
 	}
-	if !d.Done() {
+	if len(b) > 0 && !d.Done() { // a group without streams responds with nil
 		return nil, errs.New(errs.Corrupt, "malformed list of streams")
 	}
 	return roots, nil
