@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io/fs"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
@@ -34,13 +36,26 @@ type call struct {
 	readOnly bool        // the directory was opened through a read-only mount
 	auth     *authorizer // checks creds against history; concurrent use only after auth.latest
 
-	items  atomic.Int64 // see checkItems
+	changes, extra atomic.Int64 // see checkItems and hold
+	items          atomic.Int64 // their sum, as included in callTable.items
+
 	table  *callTable
 	frames chan []byte // encoded replies; closed when the handler has returned
 }
 
 // capable reports whether the caller has a capability, such as unix.CAP_CHOWN.
 func (c *call) capable(capability int) bool { return c.caps&(1<<capability) != 0 }
+
+// isAdministrator reports whether the caller is root with CAP_SYS_ADMIN, which quotactl(2) takes too.
+// The root of a container that was given a directory is not.
+func (c *call) isAdministrator() bool { return c.owner.Uid == 0 && c.capable(unix.CAP_SYS_ADMIN) }
+
+const administratorHint = "run the command with sudo; root needs CAP_SYS_ADMIN, and the mount must see its process"
+
+// changingCalls are the calls that can change something, for which call.readOnly covers bind mounts.
+var changingCalls = []string{
+	mountcall.Restore.Name, mountcall.Purge.Name, mountcall.SetKeep.Name, mountcall.SetQuota.Name,
+}
 
 // send passes a reply that is not the last one, of the call's reply type. It blocks until the
 // client has started to read the previous one.
@@ -220,7 +235,8 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 	c := &call{
 		ctx: &caller{mount: s.ctx, signal: s.ctx.Done(), author: ids.Author{Node: f.store.Self(), UID: owner.Uid}},
 		dir: h.n.ino, creds: readCredentials(in.Pid), owner: owner, table: &f.calls,
-		readOnly: request.Name == mountcall.Restore.Name && ioctlIsReadOnly(in.Pid), frames: s.frames,
+		readOnly: f.cfg.ReadOnly || slices.Contains(changingCalls, request.Name) && ioctlIsReadOnly(in.Pid),
+		frames:   s.frames,
 	}
 	if c.creds.identified && procFile(in.Pid, "uid_map") == ownUIDMap() {
 		c.caps, _ = strconv.ParseUint(procStatusField(in.Pid, "CapEff:"), 16, 64)

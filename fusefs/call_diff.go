@@ -154,8 +154,9 @@ func (d *treeDiff) checkSize() error {
 // walk compares the entries of two directories that have the same place in the tree.
 func (d *treeDiff) walk(a, b *diffEntry) error {
 	a.partner, b.partner = b, a
+	d.c.hold(len(a.path) + len(b.path))
 	if !d.readable(&d.from, a) || !d.readable(&d.to, b) {
-		return nil
+		return d.checkSize()
 	}
 	before := listEntries(d.from.names, a.ino)
 	after := before
@@ -212,6 +213,7 @@ func (d *treeDiff) expand(s *diffSide, e *diffEntry) error {
 		return nil
 	}
 	s.unmatched = append(s.unmatched, e)
+	d.c.hold(len(e.path))
 	if err := d.checkSize(); err != nil || !e.isDir() || !d.readable(s, e) {
 		return err
 	}
@@ -316,17 +318,20 @@ func (d *treeDiff) compare(a, b *diffEntry) (err error) {
 	if a != nil {
 		if old, err = d.f.readFileAt(d.c, d.from.names, a.ino, d.from.at); err == nil {
 			change.Old = old.public(a.path)
+			d.c.hold(len(a.path) + len(change.Old.Target))
 		}
 	}
 	if b != nil && err == nil {
 		if now, err = d.f.readFileAt(d.c, d.to.names, b.ino, d.to.at); err == nil {
 			change.New = now.public(b.path)
+			d.c.hold(len(b.path) + len(change.New.Target))
 		}
 	}
 	switch {
 	case kindOf(err) == errs.Stale:
 		d.result.Expired = append(d.result.Expired, cmp.Or(b, a).path)
-		return nil
+		d.c.hold(len(cmp.Or(b, a).path))
+		return d.checkSize()
 	case err != nil:
 		return err
 	case a == nil:

@@ -119,6 +119,9 @@ func (q *logQuery) find(follow bool) error {
 		}
 		q.pairRenames()
 	}
+	if err := q.paths.err(); err != nil {
+		return err
+	}
 	slices.SortFunc(q.changes, func(a, b logChange) int {
 		return cmp.Or(cmp.Compare(b.time, a.time), cmp.Compare(b.new.at, a.new.at),
 			strings.Compare(a.old.name, b.old.name), strings.Compare(a.new.name, b.new.name),
@@ -182,7 +185,7 @@ func (q *logQuery) events(limit int, fn func(mountcall.Event) error) error {
 			if e := batch[i]; e != nil && q.namesOnly && q.existsNow(q.changes[first+i].old.pathEntry, e.Old.Path) {
 				batch[i] = nil
 			}
-			return cmp.Or(err, q.c.ctx.Err())
+			return cmp.Or(err, q.paths.err())
 		})
 		if err != nil {
 			return err
@@ -321,5 +324,5 @@ func (f *filesystem) callMoments(c *call, req mountcall.MomentsRequest) (reply m
 	}
 	slices.Sort(reply.Moments)
 	reply.Moments = slices.Compact(reply.Moments)
-	return reply, c.ctx.Err()
+	return reply, q.paths.err()
 }

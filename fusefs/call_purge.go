@@ -28,7 +28,7 @@ func (f *filesystem) callPurge(c *call, req mountcall.PurgeRequest) (reply mount
 	if err != nil {
 		return reply, err
 	}
-	if f.cfg.ReadOnly {
+	if c.readOnly {
 		return reply, hint.Add(errs.New(errs.ReadOnly, "the mount is read-only"), "run dfs purge on a node")
 	}
 	if _, err := splitPath(req.Path); err != nil {
@@ -56,8 +56,8 @@ func (f *filesystem) callPurges(c *call, req mountcall.PurgesRequest) (reply mou
 // admitPurger checks that the caller may know about purges, and returns the path of c.dir.
 func (f *filesystem) admitPurger(c *call) (dir string, _ error) {
 	switch {
-	case c.owner.Uid != 0:
-		return "", hint.Add(errs.New(errs.AccessDenied, "only root may purge"), "run the command with sudo")
+	case !c.isAdministrator():
+		return "", hint.Add(errs.New(errs.AccessDenied, "only root may purge"), "%s", administratorHint)
 	case f.cfg.Root != ids.RootIno || f.cfg.Purger == nil:
 		return "", hint.Add(errs.New(errs.AccessDenied, "a mount that is confined to a directory may not purge"),
 			"run dfs purge on a node")

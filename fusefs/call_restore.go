@@ -122,7 +122,7 @@ func (f *filesystem) planRestore(
 		return nil, err
 	}
 	reply.Top, reply.New = top.path(), top.cur == nil
-	run := &restoreRun{f: f}
+	run := &restoreRun{f: f, user: p.user}
 	switch source, err := f.lookupAt(c, req.Path, p.at); {
 	case kindOf(err) == errs.NotFound && req.Remove && req.To == "" && top.name != ".":
 		if top.cur != nil {
@@ -150,12 +150,12 @@ func (f *filesystem) newRestorePlanner(c *call, req mountcall.RestoreRequest) (p
 	if err := c.admit(); err != nil {
 		return nil, err
 	}
-	if !req.DryRun && (f.cfg.ReadOnly || c.readOnly) {
+	if !req.DryRun && c.readOnly {
 		return nil, hint.Add(errReadOnlyMount, "restore through a writable mount")
 	}
 	shards := f.store.DataShards() + 1
 	p = &restorePlanner{
-		restorePlan: restorePlan{needs: map[ids.Quota]*quotaNeed{}}, f: f, v: c.auth,
+		restorePlan: restorePlan{needs: map[ids.Quota]*quotaNeed{}}, f: f, c: c, v: c.auth,
 		shardsAt: make([]index.Reader, shards), shardsNow: make([]index.Reader, shards),
 		linked: map[ids.Ino][]*restoreItem{},
 	}
@@ -355,10 +355,13 @@ func ioctlIsReadOnly(thread uint32) bool {
 	}
 	_, rest, _ := strings.Cut(procFile(thread, fmt.Sprintf("fdinfo/%d", uint32(in.args[0]))), "mnt_id:\t")
 	id, _, _ := strings.Cut(rest, "\n")
+	if id == "" { // another thread has closed the descriptor
+		return true
+	}
 	mounts, _ := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", thread))
 	for line := range strings.Lines(string(mounts)) {
 		if fields := strings.Fields(line); len(fields) > 5 && fields[0] == id { // see proc_pid_mountinfo(5)
-			return slices.Contains(strings.Split(fields[5], ","), "ro")
+			return slices.Contains(strings.Split(fields[5], ","), "ro") || !strings.Contains(line, " - fuse")
 		}
 	}
 	return false

@@ -59,7 +59,7 @@ func (f *filesystem) callUsage(c *call, req mountcall.UsageRequest) (report usag
 		err = c.admit()
 	}
 	if err == nil && q.Topic == usage.TopicPreview {
-		err = f.checkWritable()
+		err = c.checkWritable()
 	}
 	if err == nil && q.Topic == usage.TopicTree {
 		_, q.Dir, name, err = f.findLiveDir(c, req.Path)
@@ -80,8 +80,8 @@ func (f *filesystem) callUsage(c *call, req mountcall.UsageRequest) (report usag
 	return report, err
 }
 
-func (f *filesystem) checkWritable() error {
-	if f.cfg.ReadOnly {
+func (c *call) checkWritable() error {
+	if c.readOnly {
 		return errReadOnlyMount
 	}
 	return nil
@@ -97,7 +97,7 @@ func (f *filesystem) configure(c *call, op namespace.Op) error {
 
 func (f *filesystem) callSetKeep(c *call, req mountcall.SetKeepRequest) (none struct{}, _ error) {
 	_, dir, err := f.requireLiveDir(c, req.Path)
-	if err := cmp.Or(c.admit(), f.checkWritable(), err); err != nil {
+	if err := cmp.Or(c.admit(), c.checkWritable(), err); err != nil {
 		return none, err
 	}
 	op := namespace.SetKeep{Dir: dir, UID: c.owner.Uid, Keep: req.Keep, Remove: req.Remove}
@@ -118,12 +118,12 @@ func explainKeep(op namespace.SetKeep, err error) error {
 
 func (f *filesystem) callSetQuota(c *call, req mountcall.SetQuotaRequest) (none struct{}, _ error) {
 	r, dir, err := f.requireLiveDir(c, req.Path)
-	if err := cmp.Or(f.checkWritable(), err); err != nil {
+	if err := cmp.Or(c.checkWritable(), err); err != nil {
 		return none, err
 	}
 	// The files below a quota do not count for the one around it, so any quota can lift another.
-	if c.owner.Uid != 0 && int(c.owner.Uid) != os.Geteuid() {
-		return none, hint.Add(errs.New(errs.NotPermitted, "only root may change quotas"), "ask the administrator")
+	if !c.isAdministrator() && (c.owner.Uid == 0 || int(c.owner.Uid) != os.Geteuid()) {
+		return none, hint.Add(errs.New(errs.NotPermitted, "only root may change quotas"), "%s", administratorHint)
 	}
 	if f.cfg.Root != ids.RootIno {
 		return none, hint.Add(errs.New(errs.NotPermitted, "a mount of a subdirectory cannot change quotas"),

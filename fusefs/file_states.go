@@ -138,15 +138,28 @@ const (
 	maxItemsOfRoot = 1 << 24 // of one call by root, to which the others do not apply
 )
 
+// itemBytes is the memory that counts as one change.
+const itemBytes = 256
+
+// hold counts a value of any size, such as a path, toward the limits of checkItems until the call
+// ends. The paths of a deep tree take memory in proportion to the square of its depth.
+func (c *call) hold(bytes int) { c.extra.Add(int64(bytes / itemBytes)) }
+
 // checkItems records that the call holds n changes. It fails if those are too many, or if the call
 // is canceled.
 func (c *call) checkItems(n int) error {
-	root := c.creds.is(0)
+	c.changes.Store(int64(n))
+	return c.checkHeld()
+}
+
+// checkHeld is checkItems for an unchanged number of changes.
+func (c *call) checkHeld() error {
+	n, root := c.changes.Load()+c.extra.Load(), c.creds.is(0)
 	if n > maxItemsOfRoot || n > maxItems && !root {
-		return hint.Add(errs.New(errs.TooLarge, "there are too many changes: at least %d", n),
+		return hint.Add(errs.New(errs.TooLarge, "there are too many changes, or their paths are too long"),
 			"name a subdirectory or a shorter interval")
 	}
-	if !root && c.table.items.Add(int64(n)-c.items.Swap(int64(n))) > maxSharedItems && n > replyItems {
+	if !root && c.table.items.Add(n-c.items.Swap(n)) > maxSharedItems && n > replyItems {
 		return hint.Add(errs.New(errs.Busy, "other commands are using the mount's memory"), "try again later")
 	}
 	return c.ctx.Err()

@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"cmp"
 	"path"
 	"slices"
 	"strings"
@@ -22,6 +23,7 @@ type pathFinder struct {
 	mu      sync.Mutex // makes pathOf safe for concurrent use
 	periods map[ids.Ino][]dirPeriod
 	views   map[dirViewKey]*dirView
+	full    error // the paths have exceeded the call's memory, so no more are found
 }
 
 // dirPeriod is the start of an interval in which a directory kept its name and permissions.
@@ -107,7 +109,21 @@ func (p *pathFinder) join(dir *dirView, name string) string {
 	if dir.path == "" || name == "" || !dir.list && (!dir.search || !slices.Contains(p.named, name)) {
 		return ""
 	}
+	if size := len(dir.path) + len(name); size >= itemBytes && p.full == nil {
+		p.c.hold(size)
+		p.full = p.c.checkHeld()
+	}
+	if p.full != nil {
+		return ""
+	}
 	return path.Join(dir.path, name)
+}
+
+// err fails if pathOf may have found no path for another reason than the caller's permissions.
+func (p *pathFinder) err() error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return cmp.Or(p.full, p.c.ctx.Err())
 }
 
 // pathOf returns the path of an entry at a retained timestamp, if the caller may learn it. A name

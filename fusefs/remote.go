@@ -3,6 +3,7 @@ package fusefs
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -63,14 +64,23 @@ const maxParallelReads = 16
 func inParallel(count int, do func(i int) error) error {
 	var all sync.WaitGroup
 	failures := make([]error, min(count, maxParallelReads))
+	panics := make(chan string, len(failures))
 	for first := range failures {
 		all.Go(func() {
+			defer func() {
+				if v := recover(); v != nil {
+					panics <- fmt.Sprint(v, "\n", stack())
+				}
+			}()
 			for i := first; i < count; i += maxParallelReads {
 				failures[first] = cmp.Or(failures[first], do(i))
 			}
 		})
 	}
 	all.Wait()
+	if len(panics) > 0 {
+		panic(<-panics) // the handler of the request recovers
+	}
 	return cmp.Or(failures...)
 }
 

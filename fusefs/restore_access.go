@@ -1,6 +1,8 @@
 package fusefs
 
 import (
+	"cmp"
+	"context"
 	"maps"
 	"slices"
 	"strings"
@@ -8,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/errs"
+	"dfs/internal/hint"
 	"dfs/internal/ids"
 	"dfs/namespace"
 )
@@ -188,4 +191,60 @@ func (u restoringUser) attributes(it *restoreItem, kept *inodeState) restoredAtt
 	}
 	a.uid = u.uid
 	return a
+}
+
+// recheck fails with errs.Busy if the plan's checks of permissions no longer hold for the next batch.
+// The caller can delay each batch for as long as it likes, by not reading the replies.
+func (r *restoreRun) recheck(ctx context.Context) error {
+	if r.user.privileged {
+		return nil
+	}
+	var removals []removal
+	var items []*restoreItem
+	switch removed, changed, linked, dated := r.removed, r.changed, r.linked, r.dated; {
+	case removed < len(r.removals):
+		removals = nextBatch(r.removals, &removed)
+	case changed < len(r.items):
+		items = nextBatch(r.items, &changed)
+	case linked < len(r.links):
+		items = nextBatch(r.links, &linked)
+	case dated < len(r.dirs):
+		items = nextBatch(r.dirs, &dated)
+	case r.top != nil:
+		items = []*restoreItem{r.top}
+	}
+	names, err := r.f.reads.latest(ctx, ids.Namespace)
+	if err != nil {
+		return err
+	}
+	// The restore itself changes no owner, and the permissions only of what the user owns.
+	differs := func(planned *inodeState) bool {
+		now, err := namespace.Stat(names, planned.ino)
+		return err == nil && (now.UID != planned.UID || now.Flags != planned.Flags ||
+			!r.user.owns(planned) && namespace.PermissionOf(names, planned.ino, &now) != planned.perm)
+	}
+	taken := func(it *restoreItem) bool { // an inode that the restore has created
+		now, err := namespace.Stat(names, it.ino)
+		return err == nil && now.UID != r.user.uid
+	}
+	revoked := func(it *restoreItem) bool {
+		return it.kept() && differs(it.cur) || !it.kept() && it.ino != 0 && taken(it)
+	}
+	changed := func(path string) error {
+		return hint.Add(errs.New(errs.Busy, "%q was replaced or got other permissions during the restore", path),
+			"run the command again")
+	}
+	return cmp.Or(inParallel(len(removals), func(i int) error {
+		e := removals[i]
+		ino, _, err := namespace.Lookup(names, e.parent, e.name)
+		if err == nil && (ino != e.file.ino || differs(e.file) || differs(e.dir)) {
+			return changed(e.path)
+		}
+		return nil
+	}), inParallel(len(items), func(i int) error {
+		if it := items[i]; revoked(it) || !it.kept() && revoked(it.parent) {
+			return changed(it.path())
+		}
+		return nil
+	}))
 }

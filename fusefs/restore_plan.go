@@ -46,10 +46,12 @@ type restoreItem struct {
 }
 
 func (it *restoreItem) path() string {
-	if it.parent == nil {
-		return it.name
+	var names []string
+	for ; it != nil; it = it.parent {
+		names = append(names, it.name)
 	}
-	return path.Join(it.parent.path(), it.name)
+	slices.Reverse(names)
+	return path.Join(names...)
 }
 
 // kept reports whether the live inode stays.
@@ -61,6 +63,8 @@ type removal struct {
 	name   string
 	typ    namespace.Type
 	path   string
+
+	dir, file *inodeState // as planned
 }
 
 // quotaNeed is what a restore adds to and takes from the usage of a quota.
@@ -83,6 +87,7 @@ type restorePlan struct {
 type restorePlanner struct {
 	restorePlan
 	f         *filesystem
+	c         *call
 	v         *authorizer
 	user      restoringUser
 	then, now index.Reader
@@ -121,6 +126,10 @@ func (p *restorePlanner) each(count int, read func(i int) error) (err error) {
 
 // load reads the inodes of entries.
 func (p *restorePlanner) load(entries []pathEntry, historical bool) (map[string]*inodeState, error) {
+	p.c.hold(len(entries) * itemBytes)
+	if err := p.c.checkHeld(); err != nil {
+		return nil, err
+	}
 	names, states := p.now, make([]inodeState, len(entries))
 	if historical {
 		names = p.then
@@ -139,7 +148,8 @@ func (p *restorePlanner) load(entries []pathEntry, historical bool) (map[string]
 		} else if err != nil {
 			return errs.New(errs.Busy, "%q was removed during the restore", entries[i].name)
 		}
-		return nil
+		p.c.hold(int(states[i].XattrBytes) + len(states[i].Target))
+		return p.c.checkHeld()
 	})
 	if err != nil {
 		return nil, err
@@ -288,9 +298,22 @@ func (p *restorePlanner) planEntries(dir *restoreItem) (err error) {
 	return err
 }
 
+// holdPath counts the memory that an item's path takes in the list of changes.
+func (p *restorePlanner) holdPath(it *restoreItem) error {
+	size := 0
+	for ; it != nil; it = it.parent {
+		size += len(it.name) + 1
+	}
+	p.c.hold(size)
+	return p.c.checkHeld()
+}
+
 // planName plans a name. The names of an inode with several are planned together, once all are
 // known.
 func (p *restorePlanner) planName(it *restoreItem) error {
+	if err := p.holdPath(it); err != nil {
+		return err
+	}
 	if it.old.IsDir() || it.old.Nlink <= 1 {
 		return p.planInode([]*restoreItem{it})
 	}
@@ -517,6 +540,9 @@ func dataRanges(s *inodeState) (all []objects.Part) {
 // remove plans the removal of an item's live name and of everything below it.
 func (p *restorePlanner) remove(it *restoreItem) error {
 	cur := it.cur
+	if err := p.holdPath(it); err != nil {
+		return err
+	}
 	if err := p.user.mayRemove(it.parent.cur, cur); err != nil {
 		return pathError(it, err)
 	}
@@ -536,7 +562,7 @@ func (p *restorePlanner) remove(it *restoreItem) error {
 		}
 	}
 	it.parent.dirty = true
-	p.removals = append(p.removals, removal{it.parent.cur.ino, it.name, cur.Type(), it.path()})
+	p.removals = append(p.removals, removal{it.parent.cur.ino, it.name, cur.Type(), it.path(), it.parent.cur, cur})
 	if cur.IsDir() || cur.Nlink == 1 {
 		need := p.need(cur.Quota)
 		need.files, need.freedBytes = need.files-1, need.freedBytes+cur.contents.Bytes

@@ -27,7 +27,8 @@ const (
 // A restoreRun carries out a plan, one batch at a time.
 type restoreRun struct {
 	restorePlan
-	f *filesystem
+	f    *filesystem
+	user restoringUser
 	// top is the top of the tree if that is new. It has the name staging until it is complete.
 	top     *restoreItem
 	staging string
@@ -121,6 +122,9 @@ func (r *restoreRun) progress() (done, total int) {
 
 // step does the next batch, and reports whether the restore is complete and durable.
 func (r *restoreRun) step(ctx context.Context) (done bool, err error) {
+	if err := r.recheck(ctx); err != nil {
+		return false, err
+	}
 	p := &pipeline{f: r.f, ctx: ctx}
 	switch {
 	case r.removed < len(r.removals):

@@ -87,6 +87,13 @@ func (d *decoder) purgeOp(c code) Op {
 }
 
 func (o Purge) apply(c *change) (errs.Kind, []byte) {
+	auditKey := binary.BigEndian.AppendUint64([]byte{tableAudit}, o.ID)
+	if v, ok := c.r.Get(auditKey); ok {
+		d := decoder{codec.NewDecoder(v)}
+		if first := d.purgeRequest(); first.Origin != o.Origin || first.UID != o.UID || first.Path != o.Path {
+			return errs.Invalid, nil // it would replace the record of another purge
+		}
+	}
 	previous, next := ids.Ino(0), loadCounters(c.r).next
 	for _, f := range o.Files {
 		if f.Ino <= previous || f.Ino >= next {
@@ -103,8 +110,7 @@ func (o Purge) apply(c *change) (errs.Kind, []byte) {
 	}
 	number := Purges(c.r) + 1
 	c.put([]byte{tablePurged}, binary.AppendUvarint(nil, number))
-	c.put(binary.BigEndian.AppendUint64([]byte{tableAudit}, o.ID),
-		codec.AppendUvarints(o.PurgeRequest.append(nil), uint64(c.now), number))
+	c.put(auditKey, codec.AppendUvarints(o.PurgeRequest.append(nil), uint64(c.now), number))
 	return errs.OK, nil
 }
 

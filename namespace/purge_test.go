@@ -42,6 +42,9 @@ func TestPurge(t *testing.T) {
 	if kind, _ := h.do(Purge{Files: []PurgedFile{{Ino: all[0]}, {Ino: 1 << 40}}}); kind != errs.Invalid {
 		t.Errorf("purging a file that is yet to be created: %v", kind)
 	}
+	if kind, _ := h.do(Purge{PurgeRequest: PurgeRequest{ID: 1, Path: "other"}}); kind != errs.Invalid {
+		t.Errorf("replacing an audit record: %v", kind)
+	}
 	if records := PurgeRecords(h.r()); len(records) != 100 || records[99].Number != 200 || Purges(h.r()) != 200 {
 		t.Errorf("200 operations with 100 IDs left %d audit records", len(records))
 	}

@@ -1,10 +1,12 @@
 package guard
 
 import (
+	"encoding/json"
 	"slices"
 
 	"dfs/internal/fsstore"
 	"dfs/internal/ids"
+	"dfs/namespace"
 	"dfs/shards/router"
 )
 
@@ -17,7 +19,13 @@ func (c *check) call(q router.Request) error {
 	switch method := string(q.Key); {
 	case method == purgeMethod && c.cfg.ReadOnly: // GD3
 		return errReadOnly
-	case (method == purgeMethod || method == purgeListMethod) && !c.confined:
+	case method == purgeMethod && !c.confined:
+		var run struct{ Body namespace.PurgeRequest }                             // as package remote encodes it
+		if json.Unmarshal(q.Op, &run) != nil || run.Body.Origin != c.cfg.Client { // GD1
+			return errForbidden
+		}
+		return nil
+	case method == purgeListMethod && !c.confined:
 		return nil
 	}
 	if string(q.Key) != string(fsstore.UsageMethod) {

@@ -1,6 +1,7 @@
 package guard
 
 import (
+	"fmt"
 	"testing"
 
 	"dfs/internal/errs"
@@ -13,7 +14,12 @@ func TestPurgeCalls(t *testing.T) {
 	cases := map[string]outcomes{purgeMethod: {ok, readOnly, denied}, purgeListMethod: {ok, ok, denied}}
 	for method, want := range cases {
 		for i := range want {
-			_, err := w.check(w.grant(i), router.Request{Access: router.AccessCall, Key: []byte(method)})
+			q := router.Request{Access: router.AccessCall, Key: []byte(method), Op: []byte(`{"Body":{"Origin":1}}`)}
+			if _, err := w.check(w.grant(i), q); err == nil && method == purgeMethod {
+				t.Errorf("grant %d may purge in the name of a node", i)
+			}
+			q.Op = fmt.Appendf(nil, `{"Body":{"Origin":%d}}`, uint32(client))
+			_, err := w.check(w.grant(i), q)
 			if errs.KindOf(err) != want[i] {
 				t.Errorf("%s with grant %d: %v", method, i, err)
 			}

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -70,6 +71,7 @@ func (c *controlAPI) overview(ctx context.Context) (*control.Overview, error) {
 	if err != nil {
 		return nil, err
 	}
+	st.Reason = strings.ReplaceAll(st.Reason, c.data.Path, "DATA")
 	return st.Overview(), nil
 }
 

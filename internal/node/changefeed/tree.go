@@ -2,6 +2,7 @@ package changefeed
 
 import (
 	"slices"
+	"strings"
 
 	"dfs/internal/ids"
 	"dfs/internal/mountcall"
@@ -17,7 +18,7 @@ type tree struct {
 	known map[ids.Ino]bool   // directories whose entries are all tracked
 	names map[ids.Ino]link   // first name of each inode
 	links map[ids.Ino][]link // additional hard links
-	size  int                // number of names
+	size  int                // the sum of link.weight
 }
 
 // A link is a dentry in less memory.
@@ -28,13 +29,16 @@ type link struct {
 
 func (d *dentry) link() link { return link{d.Parent, string(d.Name)} }
 
+// weight returns how many names of ordinary length take as much memory.
+func (l link) weight() int { return 1 + len(l.name)/80 }
+
 func newTree(root ids.Ino) *tree {
 	return &tree{root: root, known: map[ids.Ino]bool{}, names: map[ids.Ino]link{}, links: map[ids.Ino][]link{}}
 }
 
 // add records a name of an inode.
 func (t *tree) add(ino ids.Ino, l link) {
-	t.size++
+	t.size += l.weight()
 	if _, more := t.names[ino]; more {
 		t.links[ino] = append(t.links[ino], l)
 	} else {
@@ -55,7 +59,7 @@ func (t *tree) remove(ino ids.Ino, l link) {
 	default:
 		delete(t.names, ino)
 	}
-	t.size--
+	t.size -= l.weight()
 	if t.links[ino] = others; len(others) == 0 {
 		delete(t.links, ino)
 	}
@@ -63,18 +67,17 @@ func (t *tree) remove(ino ids.Ino, l link) {
 
 // path returns the path of a link. Its Dirs is empty if the link is not below the root.
 func (t *tree) path(l link) mountcall.WatchName {
-	if l.parent == t.root {
-		return mountcall.WatchName{Path: []byte(l.name), Dirs: []ids.Ino{t.root}}
+	names, dirs := []string{l.name}, []ids.Ino{l.parent}
+	for l.parent != t.root {
+		up, ok := t.names[l.parent]
+		if !ok || len(dirs) > len(t.names) { // thinned history need not form a tree
+			return mountcall.WatchName{}
+		}
+		l, names, dirs = up, append(names, up.name), append(dirs, up.parent)
 	}
-	up, ok := t.names[l.parent]
-	if !ok {
-		return mountcall.WatchName{}
-	}
-	n := t.path(up)
-	if inside(n) {
-		n.Path, n.Dirs = append(append(n.Path, '/'), l.name...), append(n.Dirs, l.parent)
-	}
-	return n
+	slices.Reverse(names)
+	slices.Reverse(dirs)
+	return mountcall.WatchName{Path: []byte(strings.Join(names, "/")), Dirs: dirs}
 }
 
 func inside(n mountcall.WatchName) bool { return len(n.Dirs) > 0 }

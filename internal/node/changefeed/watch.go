@@ -18,6 +18,7 @@ import (
 const (
 	maxWatchers  = 128              // requests in progress
 	maxTreeNames = 3 << 20          // in the trees of all watches; each takes about 80 bytes
+	userShares   = 3                // a user other than root may have one of this many parts of that
 	watchExpiry  = 30 * time.Second // how long a watch is kept for its next request
 	replyWeight  = 256 << 10        // see weight; the last timestamp may add more
 )
@@ -25,6 +26,7 @@ const (
 // A watch is the state behind a cursor. It only saves work: a request that finds none builds it
 // again from the history of the namespace (CF3).
 type watch struct {
+	user     uint32
 	tree     *tree
 	at       hlc.Timestamp    // the cursor; all changes up to here are applied
 	unloaded []entriesRequest // directories whose entries as of the cursor are not in the tree yet
@@ -38,22 +40,23 @@ type watch struct {
 // watchTable keeps watches between their requests.
 type watchTable struct {
 	mu    sync.Mutex
-	idle  []*watch // least recently used first
-	names int      // in all watches, idle or not
+	idle  []*watch       // least recently used first
+	names int            // in all watches, idle or not
+	users map[uint32]int // the same, by user
 }
 
 // take returns a watch for a cursor. The caller must put it back or drop it.
-func (t *watchTable) take(dir ids.Ino, after hlc.Timestamp) *watch {
+func (t *watchTable) take(user uint32, dir ids.Ino, after hlc.Timestamp) *watch {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i, w := range slices.Backward(t.idle) {
-		if w.tree.root == dir && w.at == after {
+		if w.user == user && w.tree.root == dir && w.at == after {
 			w.expiry.Stop()
 			t.idle = slices.Delete(t.idle, i, i+1)
 			return w
 		}
 	}
-	return &watch{tree: newTree(dir), at: after, unloaded: []entriesRequest{{Ino: dir}}}
+	return &watch{user: user, tree: newTree(dir), at: after, unloaded: []entriesRequest{{Ino: dir}}}
 }
 
 func (t *watchTable) put(w *watch) {
@@ -73,8 +76,18 @@ func (t *watchTable) put(w *watch) {
 
 func (t *watchTable) evictLocked(i int) {
 	t.idle[i].expiry.Stop()
-	t.names -= t.idle[i].counted
+	t.recountLocked(t.idle[i], 0)
 	t.idle = slices.Delete(t.idle, i, i+1)
+}
+
+func (t *watchTable) recountLocked(w *watch, names int) {
+	if t.users == nil {
+		t.users = map[uint32]int{}
+	}
+	if t.users[w.user] += names - w.counted; t.users[w.user] == 0 {
+		delete(t.users, w.user)
+	}
+	t.names, w.counted = t.names+names-w.counted, names
 }
 
 // count accounts for the growth of a watch that is in use, and evicts idle ones to make room. If
@@ -82,16 +95,28 @@ func (t *watchTable) evictLocked(i int) {
 func (t *watchTable) count(w *watch, limit int) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.names, w.counted = t.names+w.tree.size-w.counted, w.tree.size
-	for t.names > limit && len(t.idle) > 0 {
+	t.recountLocked(w, w.tree.size)
+	for w.user != 0 && t.users[w.user] > limit/userShares {
+		i := slices.IndexFunc(t.idle, func(other *watch) bool { return other.user == w.user })
+		if i < 0 {
+			return t.dropLocked(w, "user", limit/userShares)
+		}
+		t.evictLocked(i)
+	}
+	for t.names > limit {
+		if len(t.idle) == 0 {
+			return t.dropLocked(w, "node", limit)
+		}
 		t.evictLocked(0)
 	}
-	if t.names <= limit {
-		return nil
-	}
-	t.names, w.tree = t.names-w.counted, nil
-	return hint.Add(errs.New(errs.TooLarge, "the watched directories of this node have more than %d entries", limit),
-		"watch a smaller directory, or use another node")
+	return nil
+}
+
+func (t *watchTable) dropLocked(w *watch, whose string, limit int) error {
+	t.recountLocked(w, 0)
+	w.tree = nil
+	err := errs.New(errs.TooLarge, "the watched directories of this %s have more than %d entries", whose, limit)
+	return hint.Add(err, "watch a smaller directory, or use another node")
 }
 
 // Watch serves mountcall.Watch, except for its Path and the caller's permissions. A request without
@@ -112,7 +137,7 @@ func (f *Feed) Watch(ctx context.Context, req mountcall.WatchRequest, root ids.I
 	if req.After <= 0 {
 		return reply, errs.New(errs.Invalid, "the request has no cursor")
 	}
-	w := f.watches.take(req.Dir, req.After)
+	w := f.watches.take(req.User, req.Dir, req.After)
 	events, err := f.advance(ctx, w)
 	if w.tree == nil {
 		return reply, err

@@ -1,6 +1,7 @@
 package changefeed
 
 import (
+	"errors"
 	"slices"
 	"testing"
 
@@ -76,5 +77,24 @@ func TestWatch(t *testing.T) {
 	_, err := w.feed.Watch(t.Context(), mountcall.WatchRequest{Dir: ids.RootIno, After: middle}, 0)
 	if errs.KindOf(err) != errs.TooLarge || w.feed.watches.names != 0 {
 		t.Errorf("with too many names: error %v, and %d names are counted", err, w.feed.watches.names)
+	}
+}
+
+// One user cannot take the memory that the watches of others need.
+func TestWatchShares(t *testing.T) {
+	var table watchTable
+	grow := func(user uint32, names int) error {
+		w := table.take(user, ids.RootIno, 1)
+		w.tree.size = names
+		return table.count(w, 30)
+	}
+	if err := grow(1000, 10); err != nil {
+		t.Fatal(err)
+	}
+	if err := grow(1000, 1); errs.KindOf(err) != errs.TooLarge {
+		t.Errorf("beyond the user's share: %v", err)
+	}
+	if err := errors.Join(grow(1001, 5), grow(0, 15)); err != nil || table.names != 30 {
+		t.Errorf("other users: %v, with %d names", err, table.names)
 	}
 }
