@@ -128,6 +128,9 @@ func (d *treeDiff) top(s *diffSide, path string) (_ *diffEntry, err error) {
 	if !ok {
 		return nil, errDenied(path)
 	}
+	if !d.f.reads.intact(e.ino, s.at) {
+		return nil, d.f.errDiscarded(path, e.ino, s.at)
+	}
 	s.top = then
 	return &diffEntry{pathEntry: e, path: then}, nil
 }

@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"cmp"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -177,7 +178,7 @@ func (q *logQuery) events(limit int, fn func(mountcall.Event) error) error {
 	if q.namesOnly {
 		q.changes = slices.DeleteFunc(q.changes, func(l logChange) bool { return l.new.at != 0 })
 	}
-	count, listed := 0, map[string]bool{}
+	count, listed, staged := 0, map[string]bool{}, stagedPaths{}
 	for first := 0; first < len(q.changes); first += maxParallelReads {
 		batch := make([]*mountcall.Event, min(maxParallelReads, len(q.changes)-first))
 		err := inParallel(len(batch), func(i int) (err error) {
@@ -191,7 +192,7 @@ func (q *logQuery) events(limit int, fn func(mountcall.Event) error) error {
 			return err
 		}
 		for _, e := range batch {
-			if e == nil || q.namesOnly && listed[e.Old.Path] {
+			if e == nil || q.namesOnly && listed[e.Old.Path] || !staged.fold(e) {
 				continue
 			}
 			if q.namesOnly {
@@ -204,6 +205,24 @@ func (q *logQuery) events(limit int, fn func(mountcall.Event) error) error {
 		}
 	}
 	return nil
+}
+
+// stagedPaths holds the temporary paths under which completed restores have built their results.
+type stagedPaths map[string]bool
+
+// fold takes events newest first, and reports whether to show each. It turns the rename that
+// completes a restore into an addition, and hides the steps before that.
+func (s stagedPaths) fold(e *mountcall.Event) bool {
+	if e.Action == mountcall.Renamed && isStaging(path.Base(e.Old.Path)) && !isStaging(path.Base(e.New.Path)) {
+		s[e.Old.Path], e.Action, e.Old = true, mountcall.Added, nil
+		return true
+	}
+	for p := cmp.Or(e.New, e.Old).Path; len(s) > 0 && p != "."; p = path.Dir(p) {
+		if s[p] {
+			return false
+		}
+	}
+	return true
 }
 
 // existsNow reports whether the name of a removed entry, or its path, is in use again.

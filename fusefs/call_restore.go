@@ -68,6 +68,11 @@ func (f *filesystem) callRestore(c *call, req mountcall.RestoreRequest) (reply m
 	}
 	changes := run.changes()
 	reply.At, reply.Bytes, reply.Reduced, reply.Purged = run.at, run.bytes, run.reduced, run.purged
+	for expired := range slices.Chunk(run.expired, restoreChangesPerReply) {
+		if err := c.send(mountcall.RestoreReply{Expired: expired}); err != nil {
+			return reply, err
+		}
+	}
 	if !req.DryRun && len(changes) > 0 {
 		res, err := f.ops.do(c.ctx, ids.Namespace, namespace.NoOp()) // later than all that the plan has read
 		if err != nil {
@@ -98,7 +103,8 @@ func (f *filesystem) callRestore(c *call, req mountcall.RestoreRequest) (reply m
 	return reply, nil
 }
 
-// planRestore checks a request and plans its changes. It sets reply.Top and reply.New.
+// planRestore checks a request and plans its changes. It sets reply.Top, reply.New and
+// reply.Fuller.
 func (f *filesystem) planRestore(
 	c *call, req mountcall.RestoreRequest, reply *mountcall.RestoreReply,
 ) (*restoreRun, error) {
@@ -111,7 +117,7 @@ func (f *filesystem) planRestore(
 		return nil, err
 	}
 	if p.at = req.At; req.At == 0 {
-		if p.at, err = f.deletedAt(c, req.Path); err != nil {
+		if p.at, reply.Fuller, err = f.deletedAt(c, req.Path); err != nil {
 			return nil, err
 		}
 	}
@@ -123,7 +129,7 @@ func (f *filesystem) planRestore(
 	}
 	reply.Top, reply.New = top.path(), top.cur == nil
 	run := &restoreRun{f: f, user: p.user}
-	switch source, err := f.lookupAt(c, req.Path, p.at); {
+	switch source, err := f.lookupAt(c, cmp.Or(req.From, req.Path), p.at); {
 	case kindOf(err) == errs.NotFound && req.Remove && req.To == "" && top.name != ".":
 		if top.cur != nil {
 			if err := p.remove(top); err != nil {
@@ -134,6 +140,10 @@ func (f *filesystem) planRestore(
 		return nil, hint.Add(err, "dfs log shows when it existed")
 	case err != nil:
 		return nil, err
+	case !f.reads.intact(source.ino, p.at):
+		return nil, f.errDiscarded(req.Path, source.ino, p.at)
+	case req.From != "" && (source.typ == namespace.Directory || len(top.only) > 0):
+		return nil, errs.New(errs.NotFound, "%s did not exist at %v", req.Path, p.at)
 	default:
 		if err := p.planFrom(source, top, run); err != nil {
 			return nil, err
@@ -157,7 +167,7 @@ func (f *filesystem) newRestorePlanner(c *call, req mountcall.RestoreRequest) (p
 	p = &restorePlanner{
 		restorePlan: restorePlan{needs: map[ids.Quota]*quotaNeed{}}, f: f, c: c, v: c.auth,
 		shardsAt: make([]index.Reader, shards), shardsNow: make([]index.Reader, shards),
-		linked: map[ids.Ino][]*restoreItem{},
+		linked: map[ids.Ino][]*restoreItem{}, partial: req.Partial,
 	}
 	if p.user, err = newRestoringUser(c); err != nil {
 		return nil, err
@@ -243,15 +253,15 @@ func (p *restorePlanner) planFrom(source pathEntry, top *restoreItem, run *resto
 }
 
 // deletedAt returns the last retained moment at which a path existed. For a directory, it is the
-// moment before the burst of removals that emptied it.
-func (f *filesystem) deletedAt(c *call, name string) (hlc.Timestamp, error) {
+// moment before the burst of removals that emptied it; see mountcall.RestoreReply for fuller.
+func (f *filesystem) deletedAt(c *call, name string) (at, fuller hlc.Timestamp, _ error) {
 	names, err := splitPath(name)
 	if err != nil {
-		return 0, err
+		return 0, 0, err
 	}
 	live, err := f.walkLive(c, f.store.Applied(ids.Namespace), names)
 	if err != nil {
-		return 0, err
+		return 0, 0, err
 	}
 	depth := len(live) - 1
 	if live[depth].typ != namespace.Directory || depth == len(names) {
@@ -259,7 +269,7 @@ func (f *filesystem) deletedAt(c *call, name string) (hlc.Timestamp, error) {
 	}
 	steps, err := c.auth.livePath(live[depth].ino)
 	if err != nil {
-		return 0, err
+		return 0, 0, err
 	}
 	retained := f.store.Retained()
 	found := f.history.lineage(retained, steps)
@@ -269,26 +279,30 @@ func (f *filesystem) deletedAt(c *call, name string) (hlc.Timestamp, error) {
 	missing := hint.Add(errs.New(errs.NotFound, "no deleted %q is retained", name),
 		"dfs log --deleted DIR lists what can be restored")
 	if len(found) == 0 {
-		return 0, missing
+		return 0, 0, missing
 	}
 	last := found[0]
-	at := last.until - 1
+	at = last.until - 1
 	if last.until == hlc.Latest {
-		return f.present(c)
+		at, err = f.present(c)
+		return at, 0, err
 	}
 	if _, err := f.lookupAt(c, name, at); kindOf(err) == errs.AccessDenied {
-		return 0, missing // the names in that directory were private
+		return 0, 0, missing // the names in that directory were private
 	}
 	if last.typ == namespace.Directory {
 		changes, err := f.history.changesBelow(c.ctx, retained, last)
 		if err != nil {
-			return 0, err
+			return 0, 0, err
 		}
 		if full, ok := retained.Resolve(changes.beforeRemoval(last.until)); ok && full >= last.since {
 			at = full
 		}
+		if full, ok := retained.Resolve(changes.beforeSlowRemoval(at)); ok && full >= last.since && full < at {
+			fuller = full
+		}
 	}
-	return at, nil
+	return at, fuller, nil
 }
 
 // checkRetained fails if garbage collection may have removed something that the plan has read.

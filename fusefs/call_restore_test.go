@@ -35,14 +35,16 @@ func (m *testMount) restoreAs(
 		defer unix.Setfsuid(0) // unless it is the main thread
 		defer unix.Setfsgid(0)
 		var changes []mountcall.RestoreChange
+		var expired []string
 		collect := func(part mountcall.RestoreReply) error {
+			expired = append(expired, part.Expired...)
 			if changes = append(changes, part.Changes...); progress != nil {
 				return progress(part)
 			}
 			return nil
 		}
 		reply, err = mountcall.Restore.Stream(context.Background(), mountcall.Mount{Dir: m.dir}, req, collect)
-		reply.Changes = changes
+		reply.Changes, reply.Expired = changes, expired
 	}()
 	<-done
 	return reply, err
@@ -285,5 +287,8 @@ func TestLogAcrossRestore(t *testing.T) {
 		if all := reply.Events; err != nil || len(all) == 0 || all[len(all)-1].Time > deleted {
 			t.Errorf("%s: got %+v, %v", path, all, err)
 		}
+	}
+	if got := m.logText(t, mountcall.LogRequest{Path: "."}); strings.Contains(got, stagingPrefix) {
+		t.Errorf("the log shows temporary names: %s", got)
 	}
 }

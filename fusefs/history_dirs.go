@@ -106,13 +106,34 @@ func (c treeChanges) versions(retained retention.Retained, until hlc.Timestamp) 
 }
 
 // beforeRemoval returns the last timestamp before the burst of removals, such as rm -r, with which
-// a directory lost its name at until.
+// a directory lost its name at until. If the directory had been empty for a while, it is the burst
+// that emptied it.
 func (c treeChanges) beforeRemoval(until hlc.Timestamp) hlc.Timestamp {
+	first := until
 	for _, at := range slices.Backward(slices.Sorted(maps.Keys(c))) {
-		if at < until && (c[at] >= 0 || until-at >= dirVersionGap) {
+		if at < first && (c[at] >= 0 || first-at >= dirVersionGap && first < until) {
 			break
 		}
-		until = min(until, at)
+		first = min(first, at)
 	}
-	return until - 1
+	return first - 1
+}
+
+// slowRemovalGap is the longest pause between removals that may be one action, as during a failover
+// or with rm -i.
+const slowRemovalGap = hlc.Timestamp(time.Minute)
+
+// beforeSlowRemoval returns the last timestamp before the removals that led up to the timestamp
+// last, with no new name in between. It returns last if there are none.
+func (c treeChanges) beforeSlowRemoval(last hlc.Timestamp) hlc.Timestamp {
+	for _, at := range slices.Backward(slices.Sorted(maps.Keys(c))) {
+		switch {
+		case at > last:
+		case c[at] > 0 || last-at >= slowRemovalGap:
+			return last
+		case c[at] < 0:
+			last = at - 1
+		}
+	}
+	return last
 }

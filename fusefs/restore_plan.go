@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"dfs/internal/errs"
+	"dfs/internal/hint"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
@@ -81,6 +82,8 @@ type restorePlan struct {
 	bytes    int64 // of the contents to copy
 	reduced  int   // inodes that do not get all of their old attributes
 	purged   int   // files that are left out
+	// expired has the paths that are left as they are, because their history has been discarded.
+	expired []string
 }
 
 // restorePlanner makes a restorePlan.
@@ -90,6 +93,7 @@ type restorePlanner struct {
 	c         *call
 	v         *authorizer
 	user      restoringUser
+	partial   bool // see mountcall.RestoreRequest
 	then, now index.Reader
 	shardsAt  []index.Reader // by data shard, at the plan's timestamp; see dataShard
 	shardsNow []index.Reader
@@ -182,17 +186,51 @@ func (p *restorePlanner) loadEntry(dir ids.Ino, name string, historical bool) (*
 	return p.loadOne(pathEntry{dir, name, ino, typ}, historical)
 }
 
-// loadDir returns the inodes in a directory by name.
-func (p *restorePlanner) loadDir(dir ids.Ino, historical bool) (map[string]*inodeState, error) {
-	names, entries := p.now, []pathEntry(nil)
-	if historical {
-		names = p.then
+// loadLiveDir returns the inodes in a live directory by name.
+func (p *restorePlanner) loadLiveDir(dir ids.Ino) (map[string]*inodeState, error) {
+	return p.load(listEntries(p.now, dir), false)
+}
+
+// loadOldDir returns the historical inodes in an item's directory by name, and the names that the
+// restore leaves as they are now.
+func (p *restorePlanner) loadOldDir(dir *restoreItem) (old map[string]*inodeState, left []string, err error) {
+	all := listEntries(p.then, dir.old.ino)
+	if uint64(len(all)) != dir.old.Entries {
+		return nil, nil, pathError(dir, errNotRetained(p.at)) // a name that is missing here would be removed
 	}
-	namespace.List(names, dir, "", func(name string, ino ids.Ino, t namespace.Type) bool {
-		entries = append(entries, pathEntry{dir, name, ino, t})
-		return true
-	})
-	return p.load(entries, historical)
+	entries := all[:0]
+	for _, e := range all {
+		switch it := (restoreItem{parent: dir, name: e.name}); {
+		case p.f.reads.isPurged(e.ino, p.at):
+			left, p.purged = append(left, e.name), p.purged+1
+		case p.f.reads.intact(e.ino, p.at):
+			entries = append(entries, e)
+		case p.partial || p.hasRule(e.ino) || p.belowRule(dir):
+			left, p.expired = append(left, e.name), append(p.expired, it.path())
+		default:
+			err := p.f.errDiscarded(it.path(), e.ino, p.at)
+			return nil, nil, hint.Add(err, "%s; --partial restores all that is retained", hint.Of(err))
+		}
+	}
+	old, err = p.load(entries, true)
+	return old, left, pathError(dir, err)
+}
+
+// hasRule reports whether an inode is a directory that is set to keep less history.
+func (p *restorePlanner) hasRule(ino ids.Ino) bool {
+	rule, ok := namespace.GetKeepRule(p.now, ino)
+	return ok && rule.Shortens()
+}
+
+// belowRule reports whether hasRule holds for a directory or one above it, other than the one that
+// the request names.
+func (p *restorePlanner) belowRule(dir *restoreItem) bool {
+	for ; dir.parent.old != nil && len(dir.parent.only) == 0; dir = dir.parent {
+		if p.hasRule(dir.old.ino) {
+			return true
+		}
+	}
+	return false
 }
 
 // read fills a state whose ino and rows are set.
@@ -248,9 +286,10 @@ func (p *restorePlanner) planTree(top *restoreItem, from ids.Ino, oldName string
 // planEntries compares the entries of a directory.
 func (p *restorePlanner) planEntries(dir *restoreItem) (err error) {
 	var old, cur map[string]*inodeState
+	var left []string
 	if len(dir.only) == 0 {
-		if old, err = p.loadDir(dir.old.ino, true); err == nil && uint64(len(old)) != dir.old.Entries {
-			err = errNotRetained(p.at) // a name that is missing here would be removed
+		if old, left, err = p.loadOldDir(dir); err != nil {
+			return err
 		}
 	} else {
 		old = map[string]*inodeState{}
@@ -258,18 +297,14 @@ func (p *restorePlanner) planEntries(dir *restoreItem) (err error) {
 	}
 	if err == nil && dir.kept() {
 		if err = p.user.mayList(dir.cur); err == nil {
-			cur, err = p.loadDir(dir.ino, false)
+			cur, err = p.loadLiveDir(dir.ino)
 		}
 	}
 	if err != nil {
 		return pathError(dir, err)
 	}
-	for name, s := range old {
-		if len(dir.only) == 0 && s != nil && p.f.reads.isPurged(s.ino, p.at) { // its name stays as it is now
-			delete(old, name)
-			delete(cur, name)
-			p.purged++
-		}
+	for _, name := range left {
+		delete(cur, name)
 	}
 	for _, name := range slices.Sorted(maps.Keys(cur)) {
 		if old[name] == nil {
@@ -547,10 +582,14 @@ func (p *restorePlanner) remove(it *restoreItem) error {
 		return pathError(it, err)
 	}
 	if cur.IsDir() && cur.Entries > 0 {
+		if cur.Btime <= int64(p.at) && !p.f.reads.intact(cur.ino, p.at) && p.hasRule(cur.ino) {
+			return hint.Add(errs.New(errs.NotEmpty, "%q was moved and keeps too little history to be moved back",
+				it.path()), "move it back or out of the tree, or remove it")
+		}
 		if err := p.user.mayList(cur); err != nil {
 			return pathError(it, err)
 		}
-		children, err := p.loadDir(cur.ino, false)
+		children, err := p.loadLiveDir(cur.ino)
 		if err != nil {
 			return pathError(it, err)
 		}

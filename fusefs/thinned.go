@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"dfs/internal/errs"
+	"dfs/internal/hint"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/retention"
@@ -19,6 +20,20 @@ func (sr *stateReader) checkThinned(ino ids.Ino, at hlc.Timestamp, need namespac
 		return nil
 	}
 	return errs.New(errs.Stale, "inode %d at %v was discarded by a budget or a rule: see dfs retention", ino, at)
+}
+
+// errDiscarded is the error of a command for a path whose inode is not intact at a timestamp.
+func (f *filesystem) errDiscarded(path string, ino ids.Ino, at hlc.Timestamp) error {
+	err := errs.New(errs.Stale, "%q is no longer retained at %v: a retention rule or a budget has discarded it", path, at)
+	retained := namespace.RetainedFor(f.store.Applied(ids.Namespace), f.store.Retained(), ino)
+	nearest := retained.First(at)
+	if before, ok := retained.Resolve(at); ok && at-before < nearest-at {
+		nearest = before
+	}
+	if nearest >= namespace.Erased.Before {
+		return hint.Add(err, "see dfs retention")
+	}
+	return hint.Add(err, "its nearest retained moment is %v", nearest)
 }
 
 // intact reports whether no history budget has affected an inode at a timestamp.

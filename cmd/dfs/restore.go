@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
-	"time"
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
@@ -16,8 +15,8 @@ import (
 
 // restoreFlags are the flags of dfs restore.
 type restoreFlags struct {
-	at, to                 string
-	remove, dryRun, asJSON bool
+	at, to                          string
+	remove, partial, dryRun, asJSON bool
 }
 
 func newRestore(e *env) *cobra.Command {
@@ -40,18 +39,17 @@ Users other than root need permission to read the old files and to write the new
   dfs restore --at nightly /mnt/dfs/db --to /mnt/dfs/db.old`,
 		Args: needArgs("a path"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			for _, name := range []string{"at", "to"} {
-				if f := cmd.Flags().Lookup(name); f.Changed && f.Value.String() == "" {
-					return usageError("dfs restore --help", "--%s is empty", name)
-				}
+			if err := rejectEmptyFlags(cmd, "at", "to"); err != nil {
+				return err
 			}
 			return e.restore(cmd.Context(), args[0], flags)
 		},
 	}
 	cmd.Flags().StringVar(&flags.at, "at", "",
-		"the time or snapshot to restore (default: just before PATH was deleted)")
-	cmd.Flags().StringVar(&flags.to, "to", "", "restore to this new path instead of PATH")
+		"the `time` or snapshot to restore (default: just before PATH was deleted)")
+	cmd.Flags().StringVar(&flags.to, "to", "", "restore to this new `path` instead of PATH")
 	cmd.Flags().BoolVar(&flags.remove, "remove", false, "remove PATH if it did not exist at that time")
+	cmd.Flags().BoolVar(&flags.partial, "partial", false, "leave alone what is no longer retained, instead of failing")
 	cmd.Flags().BoolVarP(&flags.dryRun, "dry-run", "n", false, "list the changes without making them")
 	cmd.Flags().BoolVar(&flags.asJSON, "json", false, "print JSON")
 	completeTimes(cmd, "at")
@@ -59,7 +57,7 @@ Users other than root need permission to read the old files and to write the new
 }
 
 func (e *env) restore(ctx context.Context, path string, flags restoreFlags) error {
-	target, o, err := resolveRestore(ctx, path, flags)
+	target, o, err := e.resolveRestore(ctx, path, flags)
 	if err != nil {
 		return err
 	}
@@ -79,11 +77,11 @@ func (e *env) restore(ctx context.Context, path string, flags restoreFlags) erro
 }
 
 // resolveRestore turns the command line into the arguments of history.Restore.
-func resolveRestore(
+func (e *env) resolveRestore(
 	ctx context.Context, path string, flags restoreFlags,
 ) (target mountcall.Target, o history.RestoreOptions, err error) {
-	o = history.RestoreOptions{Remove: flags.remove, DryRun: flags.dryRun}
-	if target, err = mountcall.Resolve(path); err != nil {
+	o = history.RestoreOptions{Remove: flags.remove, DryRun: flags.dryRun, Partial: flags.partial}
+	if target, err = e.findTarget(ctx, path, mountcall.Resolve); err != nil {
 		return target, o, err
 	}
 	switch {
@@ -93,7 +91,9 @@ func resolveRestore(
 		return target, o, usageError("dfs restore --help", "--remove needs --at, and excludes --to")
 	}
 	if when := target.Time + flags.at; when != "" {
-		if o.At, err = mountcall.ResolveTime(ctx, target.Mount, when); err != nil {
+		if o.At, err = mountcall.ResolveTime(ctx, target.Mount, when); err != nil && flags.at != "" {
+			return target, o, timeFlagError("at", err)
+		} else if err != nil {
 			return target, o, err
 		}
 	}
@@ -123,6 +123,9 @@ func explainRestore(err error, t mountcall.Target, o history.RestoreOptions, res
 	if o.Remove {
 		again += " --remove"
 	}
+	if o.Partial {
+		again += " --partial"
+	}
 	if again += " " + hint.Quote(t.Abs()); o.To != "" {
 		again += " --to " + hint.Quote(filepath.Join(t.Mount.Dir, o.To))
 	}
@@ -134,40 +137,60 @@ func explainRestore(err error, t mountcall.Target, o history.RestoreOptions, res
 
 // restoreReport is the JSON output of dfs restore.
 type restoreReport struct {
-	Path    string          `json:"path"` // the highest path that is restored
-	At      time.Time       `json:"at"`
-	DryRun  bool            `json:"dry_run"`
-	Changes []restoreChange `json:"changes"`
-	Bytes   int64           `json:"bytes"`        // of restored contents
-	Copied  int64           `json:"copied_bytes"` // the part of them that could not be shared
-	Reduced int             `json:"reduced"`      // files without their old owner, group or mode
-	Purged  int             `json:"purged"`       // files that are left out
-	Undo    string          `json:"undo,omitempty"`
+	pathJSON                 // the highest path that is restored
+	At       string          `json:"at"`
+	Fuller   string          `json:"fuller_at,omitempty"` // see mountcall.RestoreReply
+	DryRun   bool            `json:"dry_run"`
+	Changes  []restoreChange `json:"changes"`
+	Bytes    int64           `json:"bytes"`        // of restored contents
+	Copied   int64           `json:"copied_bytes"` // the part of them that could not be shared
+	Reduced  int             `json:"reduced"`      // files without their old owner, group or mode
+	Purged   int             `json:"purged"`       // files that are left out
+	Expired  []pathJSON      `json:"expired,omitempty"`
+	Undo     string          `json:"undo,omitempty"`
 }
 
 type restoreChange struct {
 	Action mountcall.Action `json:"action"`
-	Path   string           `json:"path"`
-	Dir    bool             `json:"directory,omitempty"`
+	pathJSON
+	Dir bool `json:"directory,omitempty"`
 }
 
 func newRestoreReport(m mountcall.Mount, r history.Restored, dryRun bool) restoreReport {
+	abs := func(path string) pathJSON { return newPathJSON(filepath.Join(m.Dir, path)) }
 	report := restoreReport{
-		Path: filepath.Join(m.Dir, r.Top), At: time.Unix(0, int64(r.At)), DryRun: dryRun, Changes: []restoreChange{},
+		pathJSON: abs(r.Top), At: r.At.String(), DryRun: dryRun, Changes: []restoreChange{},
 		Bytes: r.Bytes, Copied: r.Copied, Reduced: r.Reduced, Purged: r.Purged, Undo: r.Undo,
 	}
 	for _, c := range r.Changes {
-		report.Changes = append(report.Changes, restoreChange{c.Action, filepath.Join(m.Dir, c.Path), c.Dir})
+		report.Changes = append(report.Changes, restoreChange{c.Action, abs(c.Path), c.Dir})
+	}
+	for _, path := range r.Expired {
+		report.Expired = append(report.Expired, abs(path))
+	}
+	if r.Fuller != 0 {
+		report.Fuller = r.Fuller.String()
 	}
 	return report
 }
 
 func (e *env) printRestore(r restoreReport) {
-	path, at := quotePath(r.Path), r.At.Format(time.RFC3339Nano)
+	path, at := quotePath(r.Path), r.At
+	for _, p := range r.Expired {
+		e.say("skipped %s: that moment is not retained for it", quotePath(p.Path))
+	}
+	if r.Fuller != "" {
+		e.say("more entries were removed shortly before; to restore those too, give --at %s", r.Fuller)
+	}
 	if r.Purged > 0 {
 		e.say("left out %s whose contents were purged", countText(r.Purged, "file"))
 	}
-	if len(r.Changes) == 0 {
+	switch {
+	case len(r.Changes) > 0:
+	case r.Purged+len(r.Expired) > 0:
+		e.print("nothing else to restore in %s as of %s\n", path, at)
+		return
+	default:
 		e.print("nothing to restore: %s is as it was at %s\n", path, at)
 		return
 	}

@@ -29,7 +29,7 @@ const (
 // The tables by the first byte of their keys; see packages namespace and objects.
 var (
 	namespaceTables = [256]class{
-		'i': perInode, 'd': perInode, 'x': perInode, 'y': perLock, 'q': perQuota, 'u': pointwise,
+		'i': perInode, 'd': perInode, 'x': perInode, 'y': perLock, 'q': perQuota, 'u': pointwise, 'e': pointwise,
 		'b': shared, 'g': shared, 'h': shared, 'k': shared, 'o': shared, 'p': shared, 's': shared,
 	}
 	dataTables = [256]class{'a': perInode, 'e': perInode, 'q': perQuota, 's': shared}

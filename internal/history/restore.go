@@ -2,6 +2,9 @@ package history
 
 import (
 	"context"
+	"errors"
+	"os"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -20,6 +23,9 @@ type RestoreOptions struct {
 	To     string
 	Remove bool // remove the target if it did not exist at At, instead of failing
 	DryRun bool // only report the changes
+	// Partial leaves alone the paths whose history has been discarded, instead of failing. That is
+	// always done in a directory below the target that has a retention rule.
+	Partial bool
 	// Progress, if not nil, is called with the steps done and their total.
 	Progress func(done, total int)
 }
@@ -32,7 +38,7 @@ type Restored struct {
 }
 
 // Restore makes a file or tree what it was at a retained moment, sharing the stored data. When it
-// returns nil, the changes are durable.
+// returns nil, the changes are durable. If nothing had the path then, it follows renames as Log does.
 //
 // Bad input changes nothing. It fails with errs.NotFound, errs.Exists, errs.AccessDenied,
 // errs.NotPermitted, errs.ReadOnly, errs.OverQuota, or as mountcall.ResolveTime does. After any
@@ -47,13 +53,21 @@ func Restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restore
 	}
 	add := func(part mountcall.RestoreReply) error {
 		part.Changes = append(result.Changes, part.Changes...)
+		part.Expired = append(result.Expired, part.Expired...)
 		if result.RestoreReply = part; o.Progress != nil && part.Before != 0 {
 			o.Progress(part.Done, part.Total)
 		}
 		return nil
 	}
-	req := mountcall.RestoreRequest{Path: t.Path, At: o.At, To: o.To, Remove: o.Remove, DryRun: o.DryRun}
+	req := mountcall.RestoreRequest{
+		Path: t.Path, At: o.At, To: o.To, Remove: o.Remove, DryRun: o.DryRun, Partial: o.Partial,
+	}
 	last, err := mountcall.Restore.Stream(ctx, t.Mount, req, add)
+	if errors.Is(err, errs.NotFound) && o.At != 0 && result.At == 0 {
+		if req.From = formerPath(ctx, t, o.At); req.From != "" {
+			last, err = mountcall.Restore.Stream(ctx, t.Mount, req, add)
+		}
+	}
 	if err == nil {
 		err = add(last)
 	}
@@ -65,4 +79,18 @@ func Restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restore
 		result.Undo += " " + hint.Quote(mountcall.Target{Mount: t.Mount, Path: result.Top}.Abs())
 	}
 	return result, err
+}
+
+// formerPath returns the path that a present file had at a moment. It returns "" for a directory,
+// and unless the file has existed ever since.
+func formerPath(ctx context.Context, t mountcall.Target, at hlc.Timestamp) string {
+	if info, err := os.Lstat(t.Abs()); err != nil || info.IsDir() {
+		return ""
+	}
+	events, _ := Log(ctx, t, LogOptions{Since: at + 1})
+	gap := func(e mountcall.Event) bool { return e.Old == nil || e.New == nil }
+	if len(events) == 0 || slices.ContainsFunc(events, gap) {
+		return ""
+	}
+	return events[len(events)-1].Old.Path
 }

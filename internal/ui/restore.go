@@ -14,6 +14,7 @@ type restoration struct {
 	Counts  map[mountcall.Action]int `json:"counts"`  // of paths
 	Changes []change                 `json:"changes"` // the first pageSize
 	Reduced int                      `json:"reduced"` // see mountcall.RestoreReply
+	Skipped int                      `json:"skipped"` // paths that are purged or no longer retained
 	Undo    string                   `json:"undo"`    // a shell command
 }
 
@@ -40,6 +41,7 @@ func (s *Server) restore(ctx context.Context, q url.Values) (any, error) {
 	}
 	done, err := history.Restore(ctx, t, o)
 	r := restoration{Counts: map[mountcall.Action]int{}, Changes: []change{}, Reduced: done.Reduced, Undo: done.Undo}
+	r.Skipped = done.Purged + len(done.Expired)
 	for _, c := range done.Changes {
 		if r.Counts[c.Action]++; len(r.Changes) < pageSize {
 			r.Changes = append(r.Changes, change{Path: escape(c.Path), Action: c.Action})

@@ -27,11 +27,12 @@ function request(values, signal) {
   return call('restore', {...source, to, ...values}, {method: 'POST', signal});
 }
 
-function preview({counts, changes, reduced}) {
+function preview({counts, changes, reduced, skipped}) {
   const verbs = {added: 'add', modified: 'overwrite', changed: 'reset the attributes of', removed: 'remove'};
   const parts = Object.keys(verbs).filter(a => counts[a]).map(a => `${verbs[a]} ${count(counts[a], 'path')}`);
   return el('div', {}, el('p', {}, `This would ${parts.join(', ') || 'change nothing'}.`),
     el('ul', {}, changes.map(c => el('li', {}, actionBadge(c.action), ' ', label(c.path) || '.'))),
+    skipped > 0 && el('p', {class: 'notice'}, `It leaves out ${count(skipped, 'path')} whose history is gone.`),
     reduced > 0 && el('p', {class: 'notice'}, `You may not give ${count(reduced, 'file')} the old owner or mode.`));
 }
 

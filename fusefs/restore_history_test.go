@@ -1,0 +1,109 @@
+package fusefs
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/history"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/mountcall"
+	"dfs/namespace"
+)
+
+// A restore leaves alone what a subdirectory's rule has discarded. Any other gap is an error.
+func TestRestoreOfDiscardedHistory(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "mkdir -p d/scratch d/db; cd d; echo old | tee f busy scratch/a db/table >/dev/null")
+	at := m.moment(t)
+	m.sh(t, "cd d; echo new | tee f busy scratch/b db/table >/dev/null")
+	ino := func(path string) ids.Ino { return ids.Ino(stat(t, m.dir+"/d/"+path).Ino) }
+	horizon := m.store.mark()
+	discard := func(path string) {
+		h := namespace.InodeHorizon{Ino: ino(path), Horizon: namespace.NextHorizon(m.store.index, ino(path), horizon)}
+		m.store.must(ids.Namespace, namespace.Expire{Cutoff: horizon, Inodes: []namespace.InodeHorizon{h}}.Encode())
+	}
+	for dir, path := range map[string]string{"scratch": "scratch", "db": "db/table"} {
+		m.store.must(ids.Namespace, namespace.SetKeep{Dir: ino(dir)}.Encode())
+		discard(path)
+	}
+	if got := m.restore(t, restoreRequest{Path: "d", At: at, To: "copy"}).Expired; len(got) != 2 {
+		t.Errorf("left out %q", got)
+	}
+	m.expect(t, "", "find copy | xargs", "copy copy/busy copy/db copy/f")
+
+	discard("busy")
+	for _, path := range []string{"d", "d/db", "d/scratch"} {
+		_, err := m.restoreAs(0, restoreRequest{Path: path, At: at}, nil)
+		if errs.KindOf(err) != errs.Stale || !strings.Contains(hint.Of(err), horizon.String()) {
+			t.Errorf("restore of %s: %v, with the hint %q", path, err, hint.Of(err))
+		}
+	}
+	if _, err := m.diff(t, "d/scratch", at, horizon); errs.KindOf(err) != errs.Stale {
+		t.Errorf("diff of a discarded directory: %v", err)
+	}
+	req := restoreRequest{Path: "d", At: at, Partial: true}
+	m.sh(t, "mv d/scratch d/moved")
+	if _, err := m.restoreAs(0, req, nil); errs.KindOf(err) != errs.NotEmpty {
+		t.Errorf("a restore that would remove files without history: %v", err)
+	}
+	m.sh(t, "mv d/moved d/scratch")
+	if got := fmt.Sprint(m.restore(t, req).Expired); got != "[d/busy d/scratch d/db/table]" {
+		t.Errorf("left out %s", got)
+	}
+	m.expect(t, "", "cd d; cat f busy scratch/? db/table | xargs", "old new old new new")
+}
+
+// A file that must keep its inode, in another group than its old contents, gets a copy of them.
+func TestRestoreCopiesBetweenGroups(t *testing.T) {
+	m, _ := mountRemote(t)
+	m.sh(t, `mkdir d; cd d; umask 0; for f in a b c d; do seq 30000 >$f
+		echo $f | dd of=$f bs=4096 seek=100 conv=notrunc status=none; truncate -s 500000 $f; done`)
+	const summary = "cd d; cksum *; stat -c %s,%b *"
+	want, at := m.sh(t, summary), m.moment(t)
+	m.sh(t, "cd d; umask 0; for f in a b c d; do seq 100000 >new; mv new $f; done")
+	reply, err := m.restoreAs(1001, restoreRequest{Path: "d", At: at}, nil)
+	if must(t, err); reply.Copied == 0 {
+		t.Error("no bytes were copied")
+	}
+	m.expect(t, "", summary, want)
+}
+
+func TestRestoreFollowsRenames(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "mkdir d; echo old >a")
+	at := m.moment(t)
+	m.sh(t, "mv a d/b; sed -i s/old/new/ d/b; echo x >c; mv c later")
+	for path, want := range map[string]errs.Kind{"d/b": errs.OK, "later": errs.NotFound} {
+		target := mountcall.Target{Mount: mountcall.Mount{Dir: m.dir}, Path: path}
+		if _, err := history.Restore(t.Context(), target, history.RestoreOptions{At: at}); errs.KindOf(err) != want {
+			t.Errorf("%s: %v", path, err)
+		}
+	}
+	m.expect(t, "", "cat d/b later; ls", "old\nx\nd\nlater")
+}
+
+func TestMomentBeforeRemovals(t *testing.T) {
+	const s = hlc.Timestamp(time.Second)
+	const end = 1000 * s
+	for name, c := range map[string]struct {
+		changes    treeChanges
+		at, fuller hlc.Timestamp
+	}{
+		"rm -r":           {treeChanges{s: 2, end - 2: -1, end - 1: -1}, end - 3, end - 3},
+		"emptied earlier": {treeChanges{s: 2, 9 * s: -1, 9*s + 1: -1}, 9*s - 1, 9*s - 1},
+		"always empty":    {treeChanges{s: 0}, end - 1, end - 1},
+		"stalled":         {treeChanges{s: 2, 9 * s: -1, end - 5*s: -1, end - 1: -1}, end - 2, end - 5*s - 1},
+		"with a writer":   {treeChanges{s: 2, end - 3: -1, end - 2: 0, end - 1: -1}, end - 2, end - 4},
+		"with a new name": {treeChanges{s: 2, end - 3: -1, end - 2: 2, end - 1: -1}, end - 2, end - 2},
+	} {
+		at := c.changes.beforeRemoval(end)
+		if fuller := c.changes.beforeSlowRemoval(at); at != c.at || fuller != c.fuller {
+			t.Errorf("%s: got %d and %d, want %d and %d", name, at, fuller, c.at, c.fuller)
+		}
+	}
+}
