@@ -213,7 +213,8 @@ type stagedPaths map[string]bool
 // fold takes events newest first, and reports whether to show each. It turns the rename that
 // completes a restore into an addition, and hides the steps before that.
 func (s stagedPaths) fold(e *mountcall.Event) bool {
-	if e.Action == mountcall.Renamed && isStaging(path.Base(e.Old.Path)) && !isStaging(path.Base(e.New.Path)) {
+	staged := func(s *mountcall.State) bool { return strings.Contains("/"+s.Path, "/"+stagingPrefix) }
+	if e.Action == mountcall.Renamed && staged(e.Old) && !staged(e.New) {
 		s[e.Old.Path], e.Action, e.Old = true, mountcall.Added, nil
 		return true
 	}

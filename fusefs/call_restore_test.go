@@ -288,7 +288,9 @@ func TestLogAcrossRestore(t *testing.T) {
 			t.Errorf("%s: got %+v, %v", path, all, err)
 		}
 	}
-	if got := m.logText(t, mountcall.LogRequest{Path: "."}); strings.Contains(got, stagingPrefix) {
-		t.Errorf("the log shows temporary names: %s", got)
+	for _, path := range []string{".", "d", "d/f"} {
+		if got := m.logText(t, mountcall.LogRequest{Path: path}); strings.Contains(got, stagingPrefix) {
+			t.Errorf("the log of %s shows temporary names: %s", path, got)
+		}
 	}
 }

@@ -8,7 +8,7 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
-	"dfs/internal/history"
+	commands "dfs/internal/history"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/mountcall"
@@ -80,7 +80,7 @@ func TestRestoreFollowsRenames(t *testing.T) {
 	m.sh(t, "mv a d/b; sed -i s/old/new/ d/b; echo x >c; mv c later")
 	for path, want := range map[string]errs.Kind{"d/b": errs.OK, "later": errs.NotFound} {
 		target := mountcall.Target{Mount: mountcall.Mount{Dir: m.dir}, Path: path}
-		if _, err := history.Restore(t.Context(), target, history.RestoreOptions{At: at}); errs.KindOf(err) != want {
+		if _, err := commands.Restore(t.Context(), target, commands.RestoreOptions{At: at}); errs.KindOf(err) != want {
 			t.Errorf("%s: %v", path, err)
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 )
 
 // hinted wraps an error with a hint.
@@ -31,11 +33,25 @@ func Of(err error) string {
 	return ""
 }
 
-// Quote quotes arg, if necessary, so that a POSIX shell reads it as a single word.
+// Quote quotes arg, if necessary, so that a POSIX shell reads it as a single word. The result is
+// UTF-8 and has no control characters other than newlines and tabs, so it is safe to print.
 func Quote(arg string) string {
 	const plain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_@%+=:,./-"
 	if arg != "" && strings.Trim(arg, plain) == "" {
 		return arg
 	}
-	return "'" + strings.ReplaceAll(arg, "'", `'\''`) + "'"
+	quoted := []byte{'\''}
+	for arg != "" {
+		r, size := utf8.DecodeRuneInString(arg)
+		switch {
+		case r == '\'':
+			quoted = append(quoted, `'\''`...)
+		case r == utf8.RuneError && size == 1, unicode.IsControl(r) && r != '\n' && r != '\t':
+			size, quoted = 1, fmt.Appendf(quoted, `'"$(printf '\%03o')"'`, arg[0])
+		default:
+			quoted = append(quoted, arg[:size]...)
+		}
+		arg = arg[size:]
+	}
+	return string(quoted) + "'"
 }
