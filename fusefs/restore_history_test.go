@@ -55,7 +55,8 @@ func TestRestoreOfDiscardedHistory(t *testing.T) {
 	if got := fmt.Sprint(m.restore(t, req).Expired); got != "[d/busy d/scratch d/db/table]" {
 		t.Errorf("left out %s", got)
 	}
-	m.expect(t, "", "cd d; cat f busy scratch/? db/table | xargs", "old new old new new")
+	m.expect(t, "", "cd d; grep . f busy scratch/? db/table | xargs",
+		"f:old busy:new scratch/a:old scratch/b:new db/table:new")
 }
 
 // A file that must keep its inode, in another group than its old contents, gets a copy of them.
