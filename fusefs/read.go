@@ -76,7 +76,12 @@ func (f *filesystem) readOnce(ctx context.Context, h *handle, off int64, buf []b
 			length, err = f.reads.readFile(ctx, r, n.ino, off, buf)
 		}
 	}
-	return length, cmp.Or(f.reads.checkThinned(n.ino, index.TimestampOf(r), namespace.Intact), err)
+	at := index.TimestampOf(r)
+	thinned := f.reads.checkThinned(n.ino, at, namespace.Intact)
+	if thinned != nil && n.live() && f.reads.isCurrent(ctx, f.store.DataShard(n.ino), at) {
+		thinned = nil // the newest state of an idle group can be older than the file's horizon
+	}
+	return length, cmp.Or(thinned, err)
 }
 
 // recordDirectRead updates the atime for a READ that no GETATTR preceded, as with mappings and

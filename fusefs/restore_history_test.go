@@ -26,7 +26,6 @@ func TestRestoreOfDiscardedHistory(t *testing.T) {
 	discard := func(path string) {
 		h := namespace.InodeHorizon{Ino: ino(path), Horizon: namespace.NextHorizon(m.store.index, ino(path), horizon)}
 		m.store.must(ids.Namespace, namespace.Expire{Cutoff: horizon, Inodes: []namespace.InodeHorizon{h}}.Encode())
-		m.sh(t, "touch d/"+path) // the time of a fake shard advances only with its operations
 	}
 	for dir, path := range map[string]string{"scratch": "scratch", "db": "db/table"} {
 		m.store.must(ids.Namespace, namespace.SetKeep{Dir: ino(dir)}.Encode())

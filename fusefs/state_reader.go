@@ -52,6 +52,12 @@ func (sr *stateReader) newest(ctx context.Context) (index.Reader, error) {
 	return sr.store.Applied(ids.Namespace), nil
 }
 
+// isCurrent reports whether a subgroup's current state is still the one at a timestamp.
+func (sr *stateReader) isCurrent(ctx context.Context, sub ids.Subgroup, at hlc.Timestamp) bool {
+	r, err := sr.latest(ctx, sub)
+	return err == nil && index.TimestampOf(r) == at
+}
+
 // asOf returns a subgroup's state at a timestamp.
 func (sr *stateReader) asOf(ctx context.Context, sub ids.Subgroup, at hlc.Timestamp) (r index.Reader, err error) {
 	err = waitKillable(ctx, func(ctx context.Context) error { r, err = sr.store.ReadAt(ctx, sub, at); return err })
