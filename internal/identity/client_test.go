@@ -16,12 +16,15 @@ func TestClientConnection(t *testing.T) {
 	a := newAuthority(t, "photos")
 	server, key := node(t, a, Name{"photos", 2, noon.Unix()}, noon), must[ed25519.PrivateKey](t)(NewKey())
 	near, far := pair(t)
+	dialed := make(chan struct{})
 	go func() {
+		defer close(dialed)
 		if _, id, err := DialClient(t.Context(), near, a.Fingerprint(), key, at(noon)); err != nil || id != 2 {
 			t.Errorf("reached node %d, %v; want node 2", id, err)
 		}
 	}()
 	nc := must[net.Conn](t)(server.Secure(t.Context(), far, 0))
+	<-dialed // the end of the test would cancel it
 	if !ClientKey(nc).Equal(key.Public()) {
 		t.Error("the node did not learn the client's key")
 	}
