@@ -52,10 +52,10 @@ type operation struct {
 }
 
 // refusable reports whether a group may refuse the operation without an effect, because it does not
-// own the source of a copy.
+// own the source of a copy or cannot tell that it is retained.
 func (o *operation) refusable() bool {
 	source, ok := fsmachine.Machine{}.Source(o.sub, o.op)
-	return ok && source.Sub != o.sub
+	return ok && (source.Sub != o.sub || source.At != 0 && source.Checked == 0)
 }
 
 // An effect is one execution of an operation. Those of a subgroup form a tree, which branches only

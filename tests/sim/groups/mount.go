@@ -150,9 +150,13 @@ type pendingCall struct {
 func (w *worker) write() {
 	var calls []pendingCall
 	background := w.rng.IntN(8) == 0
+	checked := hlc.Latest // all history is retained
+	if w.s.thins {
+		checked = 0 // only the group of the namespace can tell, and the others must refuse
+	}
 	for range pick(w.rng, 1, 1, 1, 2, 2, 4) {
 		sub := w.nextSubgroup()
-		op, data := randomOperation(w.rng, sub, w.past)
+		op, data := randomOperation(w.rng, sub, w.past, checked)
 		calls = append(calls, w.submit(sub, op, data, background))
 		if w.rng.IntN(4) == 0 {
 			w.sleep(w.c.delay(w.c.link))
@@ -182,7 +186,7 @@ func (w *worker) submit(sub ids.Subgroup, op, data []byte, background bool) pend
 func (w *worker) finish(c pendingCall) {
 	result, err := c.call.Wait(context.Background())
 	w.check(err, "an operation")
-	if w.past = result.Timestamp; result.Kind == errs.CrossDevice && c.refusable() {
+	if w.past = result.Timestamp; result.Kind != errs.OK && len(result.Body) == 0 && c.refusable() {
 		return
 	}
 	if len(result.Body) < tagLen {

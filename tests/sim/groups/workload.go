@@ -38,8 +38,8 @@ func fileIn(rng *rand.Rand, sub ids.Subgroup) ids.Ino {
 }
 
 // randomOperation returns an operation on a subgroup, and its data. past is 0 or the timestamp
-// of an operation that has completed.
-func randomOperation(rng *rand.Rand, sub ids.Subgroup, past hlc.Timestamp) (op, data []byte) {
+// of an operation that has completed, and checked its objects.Source.Checked.
+func randomOperation(rng *rand.Rand, sub ids.Subgroup, past, checked hlc.Timestamp) (op, data []byte) {
 	if sub == ids.Namespace {
 		return namespaceOperation(rng).Encode(), nil
 	}
@@ -51,9 +51,9 @@ func randomOperation(rng *rand.Rand, sub ids.Subgroup, past hlc.Timestamp) (op, 
 		return objects.PunchHole{Ino: ino, Off: off, Len: length}.Encode(), nil
 	case 2:
 		clone := objects.Clone{Src: ino, SrcOff: off / 4, Dst: ino, DstOff: fileBytes / 2, Len: length}
-		if length%4 > 0 { // from any shard, which may be in another group. All history is retained.
+		if length%4 > 0 { // from any shard, which may be in another group
 			clone.Src = ids.RootIno + ids.Ino(length/4%(2*dataShards))
-			clone.From = objects.Source{Shard: ids.ShardOf(clone.Src, dataShards), Checked: hlc.Latest}
+			clone.From = objects.Source{Shard: ids.ShardOf(clone.Src, dataShards), Checked: checked}
 			if length%4 == 1 {
 				clone.From.At = past
 			}
