@@ -58,6 +58,10 @@ func (req *lockRequest) registerOwner(ctx context.Context) {
 // may guard, show what was submitted before the lock was last released (U24).
 func (f *filesystem) revalidateAfterLock(ctx context.Context, locked *node) {
 	if f.store.Local() { // one order: the earlier writes were applied before the grant
+		// A batch completes its calls before it reports its writes. This read waits for the reports.
+		if _, err := f.reads.latest(ctx, ids.Namespace); err != nil {
+			return // the next read reports the error
+		}
 		if locked.live() {
 			f.pages.revalidate(ctx, locked)
 		}
