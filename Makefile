@@ -83,14 +83,19 @@ race: prepare-race shim ## tests of the packages with goroutines under the race 
 	@scripts/prepare fuse programs servers
 	CGO_ENABLED=1 $(gotest) -race -short -timeout 15m $(CONCURRENT)
 
+# The cluster tests that are left to the target faults.
+LONG := ^Test(KillCycles|Linearizable|CausalOrder|GroupsUnderFaults|Rebalancing|Takeover|SlowLinkIsDemoted|StateTransfer
+LONG := $(LONG)|History(Purge.*|DiffAndRestore)|Streams.*|Service.*|SourceTree)$$
+
 cluster: build ## mounted clusters, with killed, paused and partitioned nodes
 	@scripts/prepare fuse git net programs servers
-	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/cluster/... ./tests/faults -skip '^Test(GroupsUnderFaults|Rebalancing|Takeover|SlowLinkIsDemoted|History(Purge.*|DiffAndRestore)|Streams.*|Service.*)$$'
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/cluster/... ./tests/faults -skip '$(LONG)'
 
 faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 checked for linearizability, groups
-	@scripts/prepare fuse net servers
-	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run 'History|Streams|KillCycles|Linearizable|CausalOrder|Groups|Rebalancing|Takeover|SlowLink|^TestService' \
+	@scripts/prepare fuse git net programs servers
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run '$(LONG)' \
 		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -rebalance=7 -takeovers=4
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/cluster -run '$(LONG)'
 	@scripts/prepare mariadb
 	$(seeded) $(gotest) -tags mariadb -run MariaDB ./internal/service/interpose
 

@@ -50,7 +50,7 @@ var engine = []mutant{
 		"} else if g.table.DirtyForAll() {", "} else if g.table.Dirty() {"),
 	one("deliver in the order of senders", simulation, "multicast/deliver.go",
 		"if h := g.members[i].head; h < head {", "if h := g.members[i].head; head == none {"),
-	one("reuse the ring before others have logged", simulation, "multicast/publish.go",
+	one("reuse the ring before others have logged", "./multicast TestScripts", "multicast/publish.go",
 		"if e.index*n+uint64(g.self) >= g.minPeerDelivered {", "if n == 0 {"),
 	one("send too few nulls", simulation, "multicast/publish.go",
 		"want = max(want, sent)", "want = max(want, sent-min(sent, 1))"),
