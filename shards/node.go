@@ -203,6 +203,15 @@ func (n *Node) closeTransfers() {
 
 var errStopped = errs.New(errs.Unavailable, "the node was stopped")
 
+// stoppedError is the error of calls after Close. It names the failure that stopped the node, if
+// any, because a caller may report its own error before Run has returned.
+func (n *Node) stoppedError() error {
+	if err := n.Err(); err != nil {
+		return errs.New(errs.Unavailable, "the node was stopped: %v", err)
+	}
+	return errStopped
+}
+
 // Close fails all pending and future calls with errs.Unavailable. It is idempotent.
 func (n *Node) Close() {
 	c := &n.callers
@@ -213,20 +222,21 @@ func (n *Node) Close() {
 		return
 	}
 	c.closed = true
+	stopped := n.stoppedError()
 	for _, o := range n.orders {
-		c.failCallsLocked(o, errStopped)
+		c.failCallsLocked(o, stopped)
 		o.calls = queue[*Call]{}
 	}
 	// The held operations did take effect. Reporting that is safe now: a reader on an excluded node
 	// can no longer compare its state with this node's. The node of an arbitrated engine lives on.
 	if n.cfg.arbitrated() {
 		for _, h := range c.held {
-			c.finishCallLocked(h.call, Result{}, errStopped)
+			c.finishCallLocked(h.call, Result{}, stopped)
 		}
 	} else {
 		c.releaseHeldLocked()
 	}
-	c.failWaitersLocked(errStopped)
+	c.failWaitersLocked(stopped)
 	close(c.ringAvailable)
 	close(n.stopped)
 }

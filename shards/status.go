@@ -87,7 +87,7 @@ func (n *Node) AppliedBytes() int64 { return n.applier.appliedBytes.Load() }
 // first, and with errs.Unavailable if the node is closed.
 func (n *Node) Status(ctx context.Context) (Status, error) {
 	if isClosed(n.stopped) {
-		return Status{}, errStopped
+		return Status{}, n.stoppedError()
 	}
 	out := make(chan Status, 1)
 	n.inbox.add(event{run: func() { out <- n.StatusNow() }, evenIfFailed: true})

@@ -172,7 +172,7 @@ func (n *Node) fenceLocked(sub ids.Subgroup, op []byte) []byte {
 // usableLocked returns the error with which new calls must fail, or nil.
 func (n *Node) usableLocked() error {
 	if n.callers.closed {
-		return errStopped
+		return n.stoppedError()
 	}
 	if err := n.Err(); err != nil {
 		return errs.Wrap(errs.IO, err, "this replica has stopped")
