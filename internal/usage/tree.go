@@ -132,7 +132,7 @@ func (b *treeBuilder) couldList(l link) bool {
 	return false
 }
 
-// placeShare returns the entry of the oldest holder that the tree counts, or nowhere. Anyone who may
+// placeShare returns the entry of the oldest holder that the tree counts, or nowhere. A user that may
 // list a directory sees the sizes of its files, but their history takes the right to read them.
 func (b *treeBuilder) placeShare(s Share) int {
 	for _, h := range s.Holders {

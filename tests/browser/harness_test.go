@@ -22,8 +22,8 @@ import (
 
 var screenshots = flag.String("screenshots", "", "save screenshots in this directory")
 
-// patience bounds each wait for the page.
-const patience = time.Minute
+// pageTimeout bounds each wait for the page.
+const pageTimeout = time.Minute
 
 func must(t *testing.T, err error) {
 	t.Helper()
@@ -80,7 +80,7 @@ func startBrowser(t *testing.T) context.Context {
 	testenv.NeedPrograms(t, "chromium")
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath("chromium"), chromedp.DisableGPU,
 		chromedp.Flag("disable-component-update", true), chromedp.Flag("disable-quic", true),
-		chromedp.Flag("no-sandbox", os.Geteuid() == 0), chromedp.StartTimeout(patience))
+		chromedp.Flag("no-sandbox", os.Geteuid() == 0), chromedp.StartTimeout(pageTimeout))
 	ctx, stop := chromedp.NewExecAllocator(context.Background(), options...)
 	t.Cleanup(stop)
 	ctx, cancel := chromedp.NewContext(ctx)
@@ -117,7 +117,7 @@ func openTab(t *testing.T, browser context.Context, address string) tab {
 
 func (p tab) do(steps ...chromedp.Action[chromedp.Void]) {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(p.ctx, patience)
+	ctx, cancel := context.WithTimeout(p.ctx, pageTimeout)
 	defer cancel()
 	must(p.t, chromedp.Do(ctx, steps...))
 }
@@ -135,7 +135,7 @@ func (p tab) eval(format string, args ...any) string {
 func (p tab) await(format string, args ...any) {
 	p.t.Helper()
 	condition := fmt.Sprintf(format, args...)
-	for deadline := time.Now().Add(patience); ; time.Sleep(20 * time.Millisecond) {
+	for deadline := time.Now().Add(pageTimeout); ; time.Sleep(20 * time.Millisecond) {
 		if p.eval(`document.querySelector('#view[aria-busy=false]') && !!(%s)`, condition) == "true" {
 			return
 		}
