@@ -54,10 +54,11 @@ type cluster struct {
 	charging bool                        // the machines pay their costs
 
 	// These do nothing by default.
-	onStart   func(*process) // starts the applications of a process
-	onKill    func(*process)
-	onFenced  func(*process, error)
-	onAdvance func(*process, placement.Move, placement.Phase) // runs in the task of the move
+	onStart     func(*process) // starts the applications of a process
+	onKill      func(*process)
+	onFenced    func(*process, error)
+	onAdvance   func(*process, placement.Move, placement.Phase) // runs in the task of the move
+	onMilestone func()                                          // a view change, a takeover or a move has taken a step
 
 	takeovers, truncations int
 }
@@ -67,6 +68,7 @@ func newCluster(p parameters, rng *rand.Rand, network sim.Config, nodes, clients
 	c.programs = func() []*process { return nil }
 	c.synced = map[ids.Group]hlc.Timestamp{}
 	c.onStart, c.onKill, c.onFenced = func(*process) {}, func(*process) {}, func(*process, error) {}
+	c.onMilestone = func() {}
 	c.onAdvance = func(*process, placement.Move, placement.Phase) {}
 	for i := range nodes {
 		c.nodes = append(c.nodes, ids.NodeID(i+1))

@@ -15,6 +15,8 @@
 //   - Faults: clock skew, pauses, partitions, broken links, late routes, fences, killed processes,
 //     and power failures of one node, of one group and of all nodes. They are aimed at operations in
 //     flight and at the hand-over of a move. Garbage collection runs between the rounds of a move.
+//   - Storms: arbitrary sets of links fail, in one direction or both. The set changes at the steps of
+//     view changes, takeovers and moves (storm.go).
 //
 // The state machine is extended by one row that names the last operation of each subgroup, so that
 // every result and every state says which history it belongs to (history.go). After the faults, the
@@ -78,4 +80,6 @@
 //	GS16 All programs see the same views. Triggers see each update of a member once, and in order.
 //	GS17 No call on an open object fails without a reason, and after the faults all calls finish.
 //	GS18 A Defragment that takes effect carries exactly the bytes that it replaces.
+//	GS19 All replicas of a group end with the same record at each version, and with the same rows.
+//	GS20 No replica discards its log or stops as diverged, since no disk is damaged.
 package groups

@@ -18,11 +18,14 @@ func (s *scenario) chooseFaults() {
 	s.faults, s.aimed = []func(){s.maintain}, s.rng.IntN(3) == 0
 	for _, fault := range []func(){
 		s.pauseOne, s.breakLink, s.isolateOne, s.killOne, s.cutPower, s.cutGroupPower, s.cutGroupPower, s.fence,
-		s.delayRoutes, s.removeQuorum,
+		s.delayRoutes, s.removeQuorum, s.startStorm,
 	} {
-		if s.rng.IntN(5) < 2 {
+		if s.rng.IntN(5) < 2 && (!s.stormy || s.rng.IntN(4) == 0) {
 			s.faults = append(s.faults, fault)
 		}
+	}
+	if s.stormy {
+		s.faults = append(s.faults, s.startStorm, s.startStorm)
 	}
 }
 
@@ -109,6 +112,7 @@ func (s *scenario) killOne() { s.crash(pick(s.rng, s.machines...), s.rng.IntN(2)
 // disturbMove is called when a move begins, when it is about to seal its source, and when it is done.
 // It causes activity, and may crash replicas of one of the groups.
 func (s *scenario) disturbMove(executor *process, m placement.Move, phase placement.Phase) {
+	s.milestone()
 	if s.thins && phase == placement.Committed && s.phase == working {
 		s.collectBetweenRounds(executor, m)
 	}

@@ -75,7 +75,7 @@ func (t totals) String() string {
 		fmt.Sprintf(", %d defragmentations (%d more refused)", t.defragmented, t.outrun)
 }
 
-// GS1 GS2 GS3 GS4 GS5 GS6 GS7 GS8 GS9 GS18: TestSim runs the seeds, with one worker per processor.
+// GS1 GS2 GS3 GS4 GS5 GS6 GS7 GS8 GS9 GS18 GS19 GS20: TestSim runs the seeds, with one worker per processor.
 func TestSim(t *testing.T) { t.Log(runSeeds(t, newScenario)) }
 
 // GS12 GS13 GS14 GS15 GS16 GS17 OB1 OB3 OB4 OB5 OB7 SS1: TestObjects is TestSim with objects.

@@ -26,7 +26,11 @@ func (s *scenario) administer() {
 func (s *scenario) randomNodes() []ids.NodeID {
 	nodes := slices.Clone(s.nodes)
 	s.rng.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
-	return slices.Sorted(slices.Values(nodes[:pick(s.rng, 1, 2, 2, 3, 3)]))
+	size := pick(s.rng, 1, 2, 2, 3, 3)
+	if s.stormy {
+		size = pick(s.rng, 2, 3, 3, 3, 3)
+	}
+	return slices.Sorted(slices.Values(nodes[:size]))
 }
 
 func (s *scenario) addGroup(r *snapshot) bool {

@@ -80,6 +80,11 @@ func (w *worker) run() {
 	for w.think(); w.s.phase == working; w.think() {
 		w.act()
 	}
+	w.retire()
+}
+
+// retire ends a worker. The last one of a mount syncs, and later verifies the final state.
+func (w *worker) retire() {
 	if w.workers--; w.workers > 0 {
 		return
 	}

@@ -115,7 +115,12 @@ func (p *process) openGroup(g ids.Group, incarnation uint32, start arbiter.Actio
 	cfg.Self.Incarnation, cfg.Nodes, cfg.Join = incarnation, peers(start.Record.Nodes), start.Join
 	cfg.Replicas, cfg.Imports = math.MaxInt16, true
 	cfg.OnView = func(views.View) { r.store.logLost = false }
-	cfg.OnStanding = func(s arbiter.Standing) { r.standing = s }
+	cfg.OnStanding = func(s arbiter.Standing) {
+		if s.Phase != r.standing.Phase || s.View.ID != r.standing.View.ID {
+			p.c.onMilestone()
+		}
+		r.standing = s
+	}
 	r.open(g, cfg)
 	return r
 }
@@ -147,11 +152,6 @@ func (r *replica) open(g ids.Group, cfg shards.Config) {
 	cfg.Work = func(fn func()) { r.after(p.c.delay(p.c.wakeup), fn) }
 	cfg.Sync, cfg.Disk, cfg.Checkpoint, cfg.NewTransferTarget = r.startSync, r.space, r.checkpoint, r.newTransferTarget
 	engine, err := shards.New(cfg)
-	if errors.Is(err, shards.ErrLogCompacted) {
-		s.replace(nvmtest.NewCrashableDir(), index.NewMem())
-		r.open(g, cfg)
-		return
-	}
 	if err != nil {
 		fail("%s cannot start group %d: %v", name(p.id), g, err)
 	}
@@ -291,6 +291,6 @@ func (r *replica) repair(cause error) {
 	case errors.As(cause, new(*shards.StateReceivedError)):
 		s.replace(r.incomingDisk.Crash(nil), r.incomingKV.Crash())
 	case cause != nil && !errors.Is(cause, shards.ErrSalvaged):
-		fail("group %d stopped on %s: %v", r.ID, name(r.p.id), cause)
+		fail("GS20: group %d stopped on %s: %v", r.ID, name(r.p.id), cause)
 	}
 }

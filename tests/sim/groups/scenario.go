@@ -37,8 +37,10 @@ type scenario struct {
 	faults     []func()      // the kinds of faults in this run
 	phase      int
 
-	thins bool // retention discards history
-	aimed bool // crashes are aimed at moves and fences
+	thins  bool   // retention discards history
+	aimed  bool   // crashes are aimed at moves and fences
+	stormy bool   // most faults are storms, and groups are large enough to split
+	storm  *storm // the one that is under way, or nil
 
 	running     map[ids.NodeID]*mount
 	active      ids.Group // has executed the latest operation
@@ -79,7 +81,12 @@ func newScenario(seed uint64) *scenario {
 		Seed: rng.Uint64(), MinDelay: int64(p.link / 2), MaxDelay: int64(p.link), Early: pick(rng, 0, 0, 0.1),
 		MinRetry: int64(ms), MaxRetry: int64(pick(rng, 2*ms, 50*ms)), Tear: pick(rng, 0, 0, 0, 0.05),
 	}
-	s.cluster = newCluster(p, rng, network, pick(rng, 3, 4, 4, 5), pick(rng, 1, 1, 2))
+	nodes := pick(rng, 3, 4, 4, 5)
+	if s.stormy = rng.IntN(3) == 0; s.stormy {
+		nodes = pick(rng, 4, 5, 5, 5)
+	}
+	s.cluster = newCluster(p, rng, network, nodes, pick(rng, 1, 1, 2))
+	s.onMilestone = s.milestone
 	s.onStart, s.onFenced, s.onAdvance = s.startMount, s.checkFenced, s.disturbMove
 	for _, m := range s.machines {
 		m.offset = time.Duration(rng.Int64N(int64(2*s.skew)+1)) - s.skew
@@ -100,9 +107,13 @@ func (s *scenario) run() failure {
 		for s.end = s.duration; s.now() < s.end; {
 			s.runFor(s.end-s.now(), nil)
 		}
+		for s.quietUntil = forever; s.storm != nil; {
+			s.runFor(20*time.Millisecond, nil)
+		}
 		s.note(0, "the faults end")
 		s.settle(settling, func(m *mount) bool { return m.synced })
 		s.settle(verifying, func(m *mount) bool { return m.verified })
+		s.compareGroups()
 		s.check()
 	})
 }
@@ -114,6 +125,22 @@ func (s *scenario) roundTrip() time.Duration { return 3 * (s.link + s.wakeup) }
 func (s *scenario) burst() {
 	s.bursts++
 	s.wakeAll()
+}
+
+// volley makes most mounts write to a subgroup at about the same time.
+func (s *scenario) volley(sub ids.Subgroup) {
+	for _, m := range s.machines {
+		if mount := s.running[m.id]; m.process != nil && s.phase == working && s.rng.IntN(4) > 0 {
+			mount.workers++
+			w := mount.newWorker()
+			w.spawn(func() {
+				w.sleep(s.delay(s.roundTrip()))
+				op, data := randomOperation(w.rng, sub, 0, 0)
+				w.finish(w.submit(sub, op, data, w.rng.IntN(4) == 0))
+				w.retire()
+			})
+		}
+	}
 }
 
 // repeat calls fn at random intervals during the first phase.

@@ -6,8 +6,6 @@ import (
 
 	"dfs/internal/fabric/mux"
 	"dfs/internal/ids"
-	"dfs/internal/index"
-	"dfs/nvm/nvmtest"
 	"dfs/shards/arbiter"
 )
 
@@ -113,7 +111,7 @@ func (k *supervisor) execute(in arbiter.Input, a arbiter.Action) {
 		s := p.store(k.id)
 		s.state, s.epoch = a.Record.Adopt(p.id, s.state), a.Record.Epoch
 	case arbiter.Rebuild:
-		p.store(k.id).replace(nvmtest.NewCrashableDir(), index.NewMem())
+		fail("GS20: %s discards its log of group %d", name(p.id), k.id)
 	case arbiter.Delete:
 		p.c.note(p.id, "deletes its replica of group %d", k.id)
 		delete(p.stores, k.id)
@@ -130,6 +128,7 @@ func (k *supervisor) put(s *snapshot, old, record arbiter.Record) bool {
 	}
 	k.p.c.note(k.p.id, "registers group %d as %+v", k.id, record)
 	s.records[k.id] = record
+	k.p.c.onMilestone()
 	return true
 }
 

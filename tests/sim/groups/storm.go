@@ -1,0 +1,168 @@
+package groups
+
+import (
+	"slices"
+	"time"
+
+	"dfs/internal/ids"
+)
+
+// A path is one direction of the link between two nodes.
+type path struct{ from, to ids.NodeID }
+
+// A storm is a sequence of arbitrary changes to the set of failed paths. Most changes follow a step
+// of a view change, a takeover or a move, so that a protocol starts on one network and continues on
+// another. The mounts write to the storm's subgroup after each change.
+type storm struct {
+	*scenario
+	sub     ids.Subgroup
+	failed  map[path]bool
+	changes int    // that are still to come
+	pending func() // makes the next change; it is nil unless the storm waits for a milestone
+}
+
+// startStorm begins a storm, unless one is under way.
+func (s *scenario) startStorm() {
+	if s.storm != nil {
+		return
+	}
+	s.storm = &storm{scenario: s, failed: map[path]bool{}, changes: 2 + s.rng.IntN(4)}
+	for range 4 { // prefer a large group other than the root, which can disagree with the registry
+		sub := ids.Subgroup(s.rng.IntN(dataShards + 1))
+		if g := s.registry.layout.OwnerOf(sub); len(s.registry.records[g].Members) >= len(s.storm.members()) {
+			s.storm.sub = sub
+		}
+	}
+	s.storm.change()
+}
+
+// members returns the members of the group that the storm is aimed at, or nil for the root group.
+func (t *storm) members() []ids.NodeID {
+	return t.registry.records[t.registry.layout.OwnerOf(t.sub)].Members
+}
+
+// milestone tells the storm that a view change, a takeover or a move has taken a step.
+func (s *scenario) milestone() {
+	if t := s.storm; t != nil && t.pending != nil && s.rng.IntN(2) == 0 {
+		s.after(s.delay(pick[time.Duration](s.rng, 0, 1, 4)*s.roundTrip()), t.pending)
+	}
+}
+
+// change fails or restores some paths, and schedules the next change.
+func (t *storm) change() {
+	nodes := t.nodes
+	if members := t.members(); len(members) > 1 && t.rng.IntN(4) > 0 {
+		nodes = members
+	}
+	pick(t.rng, t.failLink, t.failLink, t.split, t.split, t.scramble, t.restoreSome)(nodes)
+	t.volley(t.sub)
+	if t.changes--; t.changes == 0 {
+		t.after(t.delay(pick(t.rng, 100*time.Millisecond, time.Second, time.Second)), t.subside)
+		return
+	}
+	done := false
+	next := func() {
+		if !done {
+			done, t.pending = true, nil
+			t.change()
+		}
+	}
+	if t.rng.IntN(3) > 0 {
+		t.pending = next
+	}
+	t.after(t.delay(pick(t.rng, 4*t.roundTrip(), 100*time.Millisecond, t.engine.SuspectAfter)), next)
+}
+
+// failLink fails the link between two of the nodes.
+func (t *storm) failLink(nodes []ids.NodeID) {
+	if a, b := pick(t.rng, nodes...), pick(t.rng, nodes...); a != b {
+		t.separate([]ids.NodeID{a}, []ids.NodeID{b})
+	} else {
+		t.failLink(nodes)
+	}
+}
+
+// split separates some of the nodes from the rest of the cluster.
+func (t *storm) split(nodes []ids.NodeID) {
+	side := slices.Clone(nodes)
+	t.rng.Shuffle(len(side), func(i, j int) { side[i], side[j] = side[j], side[i] })
+	side = side[:min(pick(t.rng, 1, 2, 2), len(side)-1)]
+	t.separate(side, slices.DeleteFunc(slices.Clone(t.nodes), func(n ids.NodeID) bool { return slices.Contains(side, n) }))
+}
+
+// separate fails the paths between two sets of nodes, in one direction or in both.
+func (t *storm) separate(left, right []ids.NodeID) {
+	directions, reset := pick(t.rng, 1, 2, 3, 3, 3), t.rng.IntN(3) == 0
+	for _, a := range left {
+		for _, b := range right {
+			if directions&1 != 0 {
+				t.fail(path{a, b}, reset)
+			}
+			if directions&2 != 0 {
+				t.fail(path{b, a}, reset)
+			}
+		}
+	}
+}
+
+// scramble decides anew for each path of the nodes whether it works.
+func (t *storm) scramble(nodes []ids.NodeID) {
+	odds := pick(t.rng, 2, 4, 8)
+	for _, p := range t.paths(nodes) {
+		if t.rng.IntN(odds) == 0 {
+			t.fail(p, t.rng.IntN(3) == 0)
+		} else {
+			t.restore(p)
+		}
+	}
+}
+
+func (t *storm) restoreSome(nodes []ids.NodeID) {
+	for _, p := range t.paths(nodes) {
+		if t.rng.IntN(2) == 0 {
+			t.restore(p)
+		}
+	}
+}
+
+// paths returns the paths that begin or end at one of the nodes.
+func (t *storm) paths(nodes []ids.NodeID) (paths []path) {
+	for _, from := range t.nodes {
+		for _, to := range t.nodes {
+			if from != to && (slices.Contains(nodes, from) || slices.Contains(nodes, to)) {
+				paths = append(paths, path{from, to})
+			}
+		}
+	}
+	return paths
+}
+
+// fail stops the traffic on a path. If reset is set, both ends soon see the connection break.
+// Otherwise only their failure detectors can tell.
+func (t *storm) fail(p path, reset bool) {
+	t.note(p.from, "cannot reach node %d (reset: %v)", p.to, reset)
+	t.failed[p] = true
+	t.net.Clog(p.from, p.to)
+	if reset {
+		t.after(t.delay(2*t.roundTrip()), func() { t.net.Break(p.from, p.to) })
+	}
+}
+
+func (t *storm) restore(p path) {
+	if t.failed[p] {
+		t.note(p.from, "can reach node %d again", p.to)
+		delete(t.failed, p)
+		t.net.Unclog(p.from, p.to)
+	}
+}
+
+// subside restores all paths, in two steps, and ends the storm.
+func (t *storm) subside() {
+	t.restoreSome(pick(t.rng, nil, t.nodes))
+	t.after(t.delay(pick(t.rng, t.roundTrip(), 100*time.Millisecond)), func() {
+		for _, p := range t.paths(t.nodes) {
+			t.restore(p)
+		}
+		t.scenario.storm = nil
+	})
+}
