@@ -63,10 +63,12 @@ func (c *Call) Wait(ctx context.Context) (Result, error) {
 	}
 	select {
 	case <-c.latch.wait():
-		return c.result, c.err
 	case <-ctx.Done():
-		return Result{}, errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for an operation")
+		if !c.Ready() {
+			return Result{}, errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for an operation")
+		}
 	}
+	return c.result, c.err
 }
 
 // Moved reports whether the result of a finished call is errs.Moved.

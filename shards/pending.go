@@ -41,14 +41,16 @@ func (p *Pending) Wait(ctx context.Context) (index.Reader, error) {
 	for _, w := range p.waiters {
 		select {
 		case <-w.latch.wait():
-			if w.err != nil {
-				return nil, w.err
-			}
 		case <-ctx.Done():
+		}
+		if !w.latch.isDone() {
 			for _, w := range p.waiters {
 				p.n.callers.cancel(w)
 			}
 			return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for the cluster")
+		}
+		if w.err != nil {
+			return nil, w.err
 		}
 	}
 	switch {

@@ -223,7 +223,7 @@ func (n *instance) openRouter() {
 		}
 		return nil
 	})
-	n.registry = registry.New(registry.NewStore(n.root))
+	n.registry = registry.New(registry.NewStore(n.root, nil), nil)
 	n.engine.OnApply(func(_ ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []byte) {
 		if group.IsPut(op) {
 			n.registry.Notify()
@@ -234,7 +234,8 @@ func (n *instance) openRouter() {
 // openHost creates the host of the other groups, whose engines are configured like the root's.
 func (n *instance) openHost() {
 	n.host = replicas.New(replicas.Config{
-		Self: n.cfg.ID, Data: n.data, Disk: n.storage.disk, Mux: n.mux, Registry: n.registry, Logger: n.log,
+		Self: n.cfg.ID, Store: replicas.OnDisk(n.data, n.storage.disk, n.log),
+		Mux: n.mux, Registry: n.registry, Logger: n.log,
 		Application: fsmachine.Machine{}, Address: n.roster.Address, Attach: n.router.Attach, Detach: n.router.Detach,
 		Engine: shards.Config{
 			Relay: shards.Relay(n.cfg.Relay), KeepSlow: n.cfg.KeepSlow,

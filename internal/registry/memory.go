@@ -20,7 +20,7 @@ type Memory struct {
 func (m *Memory) NewClient() *Client {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	c := New(m)
+	c := New(m, nil)
 	m.clients = append(m.clients, c)
 	return c
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"dfs/internal/errs"
+	"dfs/internal/tasks"
 )
 
 // retryDelay is the pause after a failed attempt to load the registry.
@@ -52,20 +53,24 @@ type Store interface {
 
 // A Client keeps a snapshot of the registry current. It is safe for concurrent use.
 type Client struct {
-	store   Store
-	dirty   chan struct{}
-	loading chan struct{} // holds a token during a load (RG1)
+	store     Store
+	scheduler *tasks.Scheduler
+	dirty     chan struct{}
+	idle      chan struct{} // holds a token except during a load (RG1)
 
 	mu       sync.Mutex
 	snapshot Snapshot
 	changed  chan struct{}
 }
 
-// New returns a client that has no snapshot yet.
-func New(store Store) *Client {
-	return &Client{
-		store: store, dirty: make(chan struct{}, 1), loading: make(chan struct{}, 1), changed: make(chan struct{}),
+// New returns a client that has no snapshot yet. scheduler is nil except in a simulator.
+func New(store Store, scheduler *tasks.Scheduler) *Client {
+	c := &Client{
+		store: store, scheduler: scheduler,
+		dirty: make(chan struct{}, 1), idle: make(chan struct{}, 1), changed: make(chan struct{}),
 	}
+	c.idle <- struct{}{}
+	return c
 }
 
 // Notify tells Run that the store may have changed. It does not block.
@@ -78,17 +83,12 @@ func (c *Client) Notify() {
 
 // Run loads the registry at once and after each Notify, until ctx ends.
 func (c *Client) Run(ctx context.Context) {
-	for {
-		var retry <-chan time.Time
+	for ctx.Err() == nil {
+		var retry time.Duration
 		if _, err := c.Refresh(ctx); err != nil {
-			retry = time.After(retryDelay)
+			retry = retryDelay
 		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-c.dirty:
-		case <-retry:
-		}
+		c.scheduler.Select(ctx, retry, c.dirty, nil, nil)
 	}
 }
 
@@ -102,12 +102,10 @@ func (c *Client) Snapshot() (Snapshot, <-chan struct{}) {
 
 // Refresh loads and returns a snapshot that includes every update that completed before the call.
 func (c *Client) Refresh(ctx context.Context) (Snapshot, error) {
-	select {
-	case c.loading <- struct{}{}:
-		defer func() { <-c.loading }()
-	case <-ctx.Done():
+	if !c.scheduler.Select(ctx, 0, c.idle, nil, nil) {
 		return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "read the registry")
 	}
+	defer func() { c.idle <- struct{}{} }()
 	s, err := c.store.Load(ctx)
 	if err != nil {
 		return nil, err

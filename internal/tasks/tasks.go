@@ -81,6 +81,45 @@ func (s *Scheduler) WaitEither(ctx context.Context, a, b <-chan struct{}) error 
 	return Interrupted(ctx)
 }
 
+// Select receives from the first of three channels that is ready, and reports whether it has. It
+// gives up when ctx ends or, if timeout is positive, after that time. A channel may be nil. Unlike
+// Wait, Select also suits channels that carry tokens.
+func (s *Scheduler) Select(ctx context.Context, timeout time.Duration, a, b, c <-chan struct{}) (received bool) {
+	if s != nil {
+		expired := false
+		if timeout > 0 {
+			s.After(timeout, func() { expired = true })
+		}
+		s.Await(func() bool {
+			received = received || Closed(a) || Closed(b) || Closed(c)
+			return received || expired || ctx.Err() != nil
+		})
+		return received
+	}
+	var expired <-chan time.Time
+	if timeout > 0 {
+		expired = time.After(timeout)
+	}
+	select {
+	case <-a:
+	case <-b:
+	case <-c:
+	case <-expired:
+		return false
+	case <-ctx.Done():
+		return false
+	}
+	return true
+}
+
+// Expect must precede a call that blocks without the Scheduler until ready holds or ctx ends. A
+// simulator waits here instead, so that the call returns at once. The Go runtime does nothing.
+func (s *Scheduler) Expect(ctx context.Context, ready func() bool) {
+	if s != nil {
+		s.Await(func() bool { return ready() || ctx.Err() != nil })
+	}
+}
+
 // Sleep blocks for d, and fails like Wait.
 func (s *Scheduler) Sleep(ctx context.Context, d time.Duration) error {
 	limited, cancel := s.WithTimeout(ctx, d)

@@ -131,3 +131,18 @@ func TestUntilIsUnwound(t *testing.T) {
 	mu.Lock()
 	_ = s.Until(t.Context(), &mu, &Signal{}, func() bool { return false })
 }
+
+// Select takes one token, and gives up after its timeout or when its context ends.
+func TestSelect(t *testing.T) {
+	withEachScheduler(t, func(t *testing.T, s *Scheduler) {
+		tokens := make(chan struct{}, 2)
+		tokens <- struct{}{}
+		tokens <- struct{}{}
+		if !s.Select(t.Context(), 0, nil, tokens, nil) || len(tokens) != 1 {
+			t.Errorf("Select left %d of 2 tokens", len(tokens))
+		}
+		if s.Select(t.Context(), time.Millisecond, nil, nil, nil) || s.Select(canceled(), 0, nil, nil, nil) {
+			t.Error("Select received from a nil channel")
+		}
+	})
+}

@@ -54,6 +54,7 @@ func NewReplica(m *Machine, engine *shards.Node, x *index.Index) *Replica {
 		m.publish(sub, StateOf(x, m.id, sub))
 	}
 	m.split.Store(getNumber(x.At(system, hlc.Latest), []byte{tableEpoch}) != 0)
+	m.journal.begin(engine.Progress().Time) // it lacks the changes of earlier runs
 	engine.OnApply(r.onApply)
 	engine.OnAcknowledge(r.onAcknowledge)
 	return r

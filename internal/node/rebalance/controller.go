@@ -15,6 +15,7 @@ import (
 	"dfs/internal/objects"
 	"dfs/internal/registry"
 	"dfs/internal/streams"
+	"dfs/internal/tasks"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/placement"
@@ -38,7 +39,7 @@ type Local struct {
 // used returns the size of the log without the space that it has allocated ahead.
 func (l Local) used() int64 { return min(l.LogBytes, l.Logged) }
 
-// Config configures a Controller. All fields are required.
+// Config configures a Controller. All fields but the last two are required.
 type Config struct {
 	Settings
 	Root      *shards.Node
@@ -48,6 +49,10 @@ type Config struct {
 	Clock     func() time.Time
 	Monotonic func() time.Duration
 	Logger    *slog.Logger
+
+	// A simulator sets these.
+	Scheduler *tasks.Scheduler
+	Planner   Planner // default placement.Plan
 }
 
 // A Controller runs the placement of one node. It is safe for concurrent use.
@@ -71,10 +76,13 @@ type Controller struct {
 
 // New returns a controller and registers its handler with the router.
 func New(cfg Config) *Controller {
+	if cfg.Planner == nil {
+		cfg.Planner = placement.Plan
+	}
 	c := &Controller{
 		cfg: cfg, viewed: make(chan struct{}, 1), state: State{Settings: cfg.Settings}, changed: make(chan struct{}),
 	}
-	c.mover = mover{c: c, jobs: map[uint64]*job{}}
+	c.mover = mover{c: c, running: tasks.Group{Scheduler: cfg.Scheduler}, jobs: map[uint64]*job{}}
 	cfg.Router.Handle(statusMethod, c.serveStatus)
 	return c
 }
@@ -110,7 +118,7 @@ func (c *Controller) current() (s *State, ok bool) {
 
 // Run feeds the router, publishes the node's record, plans and moves shards until ctx ends.
 func (c *Controller) Run(ctx context.Context) {
-	var loops sync.WaitGroup
+	loops := tasks.Group{Scheduler: c.cfg.Scheduler}
 	loops.Go(func() { c.loop(ctx, c.viewed, func(*State) { c.route() }) })
 	loops.Go(func() { c.loop(ctx, nil, func(s *State) { c.mover.reconcile(ctx, s.Tasks()) }) })
 	var published time.Duration
@@ -127,20 +135,12 @@ func (c *Controller) Run(ctx context.Context) {
 
 // loop calls step after each change of the registry, each signal on wake and each tick.
 func (c *Controller) loop(ctx context.Context, wake <-chan struct{}, step func(*State)) {
-	tick := time.NewTicker(tickPeriod)
-	defer tick.Stop()
-	for {
+	for ctx.Err() == nil {
 		_, changed := c.cfg.Registry.Snapshot()
 		if s, ok := c.current(); ok {
 			step(s)
 		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-changed:
-		case <-wake:
-		case <-tick.C:
-		}
+		c.cfg.Scheduler.Select(ctx, tickPeriod, changed, wake, nil)
 	}
 }
 
@@ -271,14 +271,14 @@ func (c *Controller) plan(ctx context.Context, s *State) error {
 			return err
 		}
 	}
-	if reflect.DeepEqual(s.Plan(), s.Layout) {
+	if reflect.DeepEqual(s.Plan(c.cfg.Planner), s.Layout) {
 		return nil
 	}
 	var before, after placement.Layout
 	err := c.updateLayout(ctx, func(l *placement.Layout) error {
 		s, _ := c.current() // at least as recent as l
 		s.Layout = *l
-		*l = s.Plan()
+		*l = s.Plan(c.cfg.Planner)
 		before, after = s.Layout, *l
 		return nil
 	})

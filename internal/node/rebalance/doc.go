@@ -4,7 +4,8 @@
 // leader of the root group plans. The first running member of a group performs that group's part of
 // each move. All state is in the registry, so any node can take over at any point.
 //
-// The decisions are methods of State, which does no I/O. A Controller runs them.
+// The decisions are methods of State, which does no I/O. A Controller runs them on a
+// tasks.Scheduler, also in tests/sim/groups.
 //
 // Invariants
 //

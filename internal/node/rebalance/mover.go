@@ -10,6 +10,7 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
+	"dfs/internal/tasks"
 	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/router"
@@ -21,7 +22,7 @@ const retryDelay = 200 * time.Millisecond
 // A mover runs this node's part of the moves.
 type mover struct {
 	c       *Controller
-	running sync.WaitGroup
+	running tasks.Group
 
 	mu   sync.Mutex
 	jobs map[uint64]*job // by move ID
@@ -34,16 +35,16 @@ type job struct {
 	copied  atomic.Int64 // bytes
 }
 
-// reconcile starts a job for each task, and cancels the jobs that are no longer wanted.
-func (m *mover) reconcile(ctx context.Context, tasks []placement.Move) {
+// reconcile starts a job for each wanted move, and cancels the jobs that are no longer wanted.
+func (m *mover) reconcile(ctx context.Context, wanted []placement.Move) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for id, j := range m.jobs {
-		if !slices.ContainsFunc(tasks, func(t placement.Move) bool { return t.ID == id && t.Active() == j.copying }) {
+		if !slices.ContainsFunc(wanted, func(t placement.Move) bool { return t.ID == id && t.Active() == j.copying }) {
 			j.cancel()
 		}
 	}
-	for _, task := range tasks {
+	for _, task := range wanted {
 		if m.jobs[task.ID] == nil {
 			m.start(ctx, task)
 		}
@@ -73,10 +74,7 @@ func (m *mover) start(ctx context.Context, task placement.Move) {
 		}
 		if err != nil && ctx.Err() == nil {
 			m.c.cfg.Logger.Warn("a move failed; retrying", "move", task.ID, "phase", task.Phase, "err", err)
-			select {
-			case <-ctx.Done():
-			case <-time.After(retryDelay):
-			}
+			_ = m.c.cfg.Scheduler.Sleep(ctx, retryDelay) // a canceled job need not wait
 		}
 		m.mu.Lock()
 		defer m.mu.Unlock()

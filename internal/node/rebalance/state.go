@@ -111,9 +111,12 @@ func (s *State) Publishes() bool {
 	return s.view.Configured(s.Self) && (exists || s.Zone != "" || s.Cluster().NeedsGroups(s.Layout))
 }
 
+// A Planner returns the layout that follows another, like placement.Plan.
+type Planner func(placement.Layout, placement.Cluster) placement.Layout
+
 // Plan returns the next layout. It is s.Layout unless this node is the leader and knows enough
 // (RB3).
-func (s *State) Plan() placement.Layout {
+func (s *State) Plan(planner Planner) placement.Layout {
 	if !s.Leads(group.Root) || s.Born == 0 || s.Monotonic-s.viewSince < planDelay {
 		return s.Layout
 	}
@@ -125,7 +128,7 @@ func (s *State) Plan() placement.Layout {
 			return s.Layout
 		}
 	}
-	return placement.Plan(s.Layout, s.Cluster())
+	return planner(s.Layout, s.Cluster())
 }
 
 // Obsolete returns the registry keys of removed nodes and deleted groups if this node is the

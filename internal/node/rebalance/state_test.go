@@ -45,7 +45,7 @@ func (s *State) install(down ...ids.NodeID) {
 
 // settle carries out plans until none remains.
 func (s *State) settle() {
-	for s.Layout = s.Plan(); !s.Cluster().Settled(s.Layout); s.Layout = s.Plan() {
+	for s.Layout = s.Plan(placement.Plan); !s.Cluster().Settled(s.Layout); s.Layout = s.Plan(placement.Plan) {
 		for _, g := range s.Layout.Groups {
 			s.Groups[g.ID] = arbiter.Record{Epoch: 1, View: 1, Members: g.Nodes, Nodes: g.Nodes}
 		}
@@ -98,7 +98,7 @@ func TestPlanWaitsForRecords(t *testing.T) {
 		"before a first start":  func(s *State) { delete(s.Nodes, 4); s.install(4) },
 	} {
 		s := newState(4, 3)
-		if change(s); s.Plan().Split() {
+		if change(s); s.Plan(placement.Plan).Split() {
 			t.Errorf("planned %s", name)
 		}
 	}

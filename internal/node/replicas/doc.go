@@ -8,6 +8,9 @@
 // All replicas share the node's disk (datadir.Disk) and a cache of index blocks. Their rings and
 // other caches are smaller than the root group's, so that six fit into the default memory limit.
 //
+// The package blocks only through a tasks.Scheduler, and reaches the disk only through a Store, so
+// that tests/sim/groups can run it.
+//
 // Invariants
 //
 //	RH1  A replica is attached and visible from the start of its engine until it stops. Its log and

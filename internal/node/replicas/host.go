@@ -10,9 +10,8 @@ import (
 
 	"dfs/internal/fabric/mux"
 	"dfs/internal/ids"
-	"dfs/internal/index"
-	"dfs/internal/node/datadir"
 	"dfs/internal/registry"
+	"dfs/internal/tasks"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/placement"
@@ -21,8 +20,7 @@ import (
 // Config configures a Host.
 type Config struct {
 	Self     ids.NodeID
-	Data     *datadir.Dir
-	Disk     *datadir.Disk
+	Store    Store
 	Mux      *mux.Mux
 	Registry *registry.Client
 	Logger   *slog.Logger
@@ -34,6 +32,10 @@ type Config struct {
 	Address func(ids.NodeID) string
 	// Attach is called before a replica's engine starts, and Detach after it has stopped.
 	Attach, Detach func(*group.Replica)
+
+	// A simulator sets these.
+	Scheduler *tasks.Scheduler
+	RunEngine func(context.Context, *Replica) error // default shards.Node.Run
 }
 
 // A Hook is called for each replica before its engine starts. It returns nil, or a task that runs
@@ -44,7 +46,6 @@ type Hook func(*Replica) (task func(ctx context.Context))
 type Host struct {
 	cfg   Config
 	hooks []Hook
-	cache *index.BlockCache // set by Run
 
 	mu          sync.Mutex
 	supervisors map[ids.Group]bool
@@ -54,6 +55,9 @@ type Host struct {
 
 // New returns a host that is idle until Run.
 func New(cfg Config) *Host {
+	if cfg.RunEngine == nil {
+		cfg.RunEngine = func(ctx context.Context, r *Replica) error { return r.Engine.Run(ctx) }
+	}
 	return &Host{
 		cfg: cfg, supervisors: map[ids.Group]bool{}, running: map[ids.Group]*Replica{}, failures: map[ids.Group]error{},
 	}
@@ -65,16 +69,12 @@ func (h *Host) OnStart(hook Hook) { h.hooks = append(h.hooks, hook) }
 // Run hosts the replicas until ctx ends, and returns when all are closed. It fails at once if it
 // cannot list their directories.
 func (h *Host) Run(ctx context.Context) error {
-	existing, err := datadir.Groups(h.cfg.Data.Path)
+	existing, err := h.cfg.Store.Open()
 	if err != nil {
 		return err
 	}
-	h.cache = index.NewBlockCache(blockCacheBytes)
-	defer h.cache.Close()
-	if err := h.cfg.Data.FinishDeletions(); err != nil {
-		h.cfg.Logger.Warn("cannot remove a deleted replica", "err", err)
-	}
-	var supervisors sync.WaitGroup
+	defer h.cfg.Store.Close()
+	supervisors := tasks.Group{Scheduler: h.cfg.Scheduler}
 	defer supervisors.Wait()
 	for _, g := range existing {
 		h.supervise(ctx, g, &supervisors)
@@ -87,16 +87,14 @@ func (h *Host) Run(ctx context.Context) error {
 				h.supervise(ctx, g.ID, &supervisors)
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if h.cfg.Scheduler.Wait(ctx, changed) != nil {
 			return nil
-		case <-changed:
 		}
 	}
 }
 
 // supervise starts the supervisor of a group unless it has had one. It lasts as long as the group.
-func (h *Host) supervise(ctx context.Context, g ids.Group, supervisors *sync.WaitGroup) {
+func (h *Host) supervise(ctx context.Context, g ids.Group, supervisors *tasks.Group) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if !h.supervisors[g] {

@@ -87,10 +87,10 @@ func newCluster(t *testing.T, size ids.NodeID) *cluster {
 
 func (c *cluster) start(id ids.NodeID, client *registry.Client) {
 	n := c.nodes[id]
-	disk := datadir.NewDisk(n.data.Path)
+	logger := slog.New(slog.NewTextHandler(c.t.Output(), nil)).With("node", id)
 	n.host = New(Config{
-		Self: id, Data: n.data, Disk: disk, Mux: n.mux, Registry: client, Application: fsmachine.Machine{},
-		Logger: slog.New(slog.NewTextHandler(c.t.Output(), nil)).With("node", id),
+		Self: id, Store: OnDisk(n.data, datadir.NewDisk(n.data.Path), logger), Mux: n.mux, Registry: client,
+		Application: fsmachine.Machine{}, Logger: logger,
 		Engine: shards.Config{
 			Physical: func() hlc.Timestamp { return hlc.FromTime(time.Now()) }, Heartbeat: 50 * time.Millisecond,
 			LeaseFor: 100 * time.Millisecond, MaxSkew: 10 * time.Millisecond, Grace: 100 * time.Millisecond,
@@ -243,7 +243,7 @@ func TestWithoutRegistry(t *testing.T) {
 	if c.record().Epoch != epoch {
 		return // node 2 has taken over, so node 1 must read the registry
 	}
-	c.start(1, registry.New(unavailable{}))
+	c.start(1, registry.New(unavailable{}, nil))
 	c.await("the replica", func() bool { return len(c.nodes[1].host.Replicas()) == 1 })
 	c.start(2, c.store.NewClient())
 	c.await("a view", func() bool { return c.record().Epoch != epoch || c.with(1, (*Replica).IsLeader) })

@@ -2,47 +2,36 @@ package replicas
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"sync"
 	"sync/atomic"
 
 	"dfs/internal/fabric/mux"
 	"dfs/internal/ids"
-	"dfs/internal/index"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
+	"dfs/internal/tasks"
 	"dfs/shards"
 	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/views"
 )
 
-// The memory of the replicas: about 40 MiB for each with three members, and one block cache.
-const (
-	ringBytes          = 8 << 20 // must be the same on all nodes; a record takes at most a quarter
-	valueCacheBytes    = 8 << 20
-	metadataCacheBytes = 2 << 20
-	bufferBytes        = 2 << 20
-	memtableBytes      = 4 << 20 // counts against the block cache
-	blockCacheBytes    = 80 << 20
-)
-
 // A Replica is one run of a group's engine on this node.
 type Replica struct {
 	*group.Replica
-	Dir     *datadir.Dir
-	Storage *datadir.Storage
+	Dir     *datadir.Dir     // set by the Store that OnDisk returns
+	Storage *datadir.Storage // opened by that Store
 	Logger  *slog.Logger
 
 	standing atomic.Pointer[arbiter.Standing]
 	changed  chan<- struct{} // tells the supervisor about a new standing
 
-	stop    context.CancelFunc // stops the engine
-	done    chan struct{}      // closed when the engine has stopped
-	err     error              // why it stopped; valid after done
-	tasks   sync.WaitGroup
-	closers []func() error // in the order of opening
+	stop  context.CancelFunc // stops the engine
+	done  chan struct{}      // closed when the engine has stopped
+	err   error              // why it stopped; valid after done
+	tasks tasks.Group
+	dir   Dir
 }
 
 // Standing returns the engine's last report about its view, without blocking.
@@ -64,62 +53,28 @@ func (r *Replica) onStanding(s arbiter.Standing) {
 }
 
 // open opens the storage and recovers the engine. The caller must call close even if it fails.
-func (r *Replica) open(h *Host, dir *datadir.GroupDir, start arbiter.Action) (err error) {
+func (r *Replica) open(h *Host, g ids.Group, start arbiter.Action) error {
 	r.standing.Store(&arbiter.Standing{})
-	if r.Dir, err = dir.Start(); err != nil {
-		return err
-	}
-	r.closers = append(r.closers, r.Storage.Close)
-	if err := r.Storage.Open(r.Dir, h.cfg.Disk, datadir.StorageConfig{
-		MetadataCacheBytes: metadataCacheBytes,
-		Store:              index.PebbleConfig{SharedCache: h.cache, MemtableBytes: memtableBytes, BufferBytes: bufferBytes},
-		Index:              index.Config{CacheBytes: valueCacheBytes},
-	}); err != nil {
-		return err
-	}
-	c, machine := h.cfg.Engine, group.NewMachine(h.cfg.Application, dir.Group)
-	if err := r.openState(&c); err != nil {
-		return err
-	}
-	c.Self = views.Member{Node: h.cfg.Self, Incarnation: r.Dir.Incarnation}
-	c.Nodes, c.Join = h.peers(start.Record.Nodes), start.Join
-	c.Machine, c.Shards, c.Replicas, c.Imports = machine, r.Dir.Shards, config.MaxNodes, true
-	c.RingBytes, c.Logger = ringBytes, r.Logger
+	c, machine := h.cfg.Engine, group.NewMachine(h.cfg.Application, g)
+	c.Self.Node, c.Nodes, c.Join = h.cfg.Self, h.peers(start.Record.Nodes), start.Join
+	c.Machine, c.Replicas, c.Imports, c.Logger = machine, config.MaxNodes, true, r.Logger
 	c.QuorumTimeout = 0 // the router has the deadline
-	c.OnStanding = r.onStanding
-	engine, err := shards.New(c)
-	if err != nil {
-		return err
-	}
-	r.Replica = group.NewReplica(machine, engine, r.Storage.Index)
-	return nil
-}
-
-// openState sets the fields of c that refer to the replica's directory.
-func (r *Replica) openState(c *shards.Config) error {
-	state, durable, err := r.Dir.OpenView()
-	if err != nil {
-		return err
-	}
-	r.closers = append(r.closers, state.Close)
-	floor, latest, err := r.Dir.OpenFloor()
-	if err != nil {
-		return err
-	}
-	r.closers = append(r.closers, floor.Close)
-	s := r.Storage
-	c.Log, c.Index, c.LogLost, c.Disk = s.Log, s.Index, s.LogLost, s.Space.Disk
-	c.ViewState, c.SaveState, c.MaxReadTimestamp, c.SaveFloor = durable, state.Save, latest, floor.Save
-	c.NewTransferTarget = r.Dir.BeginTransfer
-	c.Checkpoint = func() (func(ids.Version) error, error) { return datadir.WriteCheckpoint(r.Dir.Path, s.KV) }
 	clearMarker := sync.OnceFunc(func() {
 		r.tasks.Go(func() {
-			if err := r.Dir.ClearLostMarker(); err != nil {
+			if err := r.dir.ClearLostMarker(); err != nil {
 				r.Logger.Error("failed to clear the lost-log marker", "err", err)
 			}
 		})
 	})
-	c.OnView = func(views.View) { clearMarker() }
+	c.OnStanding, c.OnView = r.onStanding, func(views.View) { clearMarker() }
+	if err := r.dir.Open(r, &c); err != nil {
+		return err
+	}
+	engine, err := shards.New(c)
+	if err != nil {
+		return err
+	}
+	r.Replica = group.NewReplica(machine, engine, c.Index)
 	return nil
 }
 
@@ -129,10 +84,10 @@ func (r *Replica) start(h *Host, epoch uint32) error {
 	if err != nil {
 		return err
 	}
-	var tasks []func(context.Context)
+	var background []func(context.Context)
 	for _, hook := range h.hooks {
 		if task := hook(r); task != nil {
-			tasks = append(tasks, task)
+			background = append(background, task)
 		}
 	}
 	h.cfg.Attach(r.Replica)
@@ -140,31 +95,29 @@ func (r *Replica) start(h *Host, epoch uint32) error {
 	h.publish(r.ID, r)
 	ctx, cancel := context.WithCancel(context.Background())
 	r.stop, r.done = cancel, make(chan struct{})
-	for _, task := range tasks {
+	for _, task := range background {
 		r.tasks.Go(func() { task(ctx) })
 	}
-	go func() {
+	h.cfg.Scheduler.Go(func() {
 		defer close(r.done)
-		r.err = r.Engine.Run(ctx)
+		r.err = h.cfg.RunEngine(ctx, r)
 		cancel()
 		_ = channel.Close() // cannot fail
 		h.publish(r.ID, nil)
 		h.cfg.Detach(r.Replica)
-	}()
+	})
 	return nil
 }
 
 // close releases the storage of a replica whose engine has stopped or never started.
-func (r *Replica) close() (err error) {
+func (r *Replica) close() error {
 	if r.Replica != nil {
 		r.Engine.Close()
 		r.tasks.Wait()
+		r.tasks.Scheduler.Expect(context.Background(), r.TryClose)
 		r.Replica.Close()
 	}
-	for i := len(r.closers) - 1; i >= 0; i-- {
-		err = errors.Join(err, r.closers[i]())
-	}
-	return err
+	return r.dir.Close()
 }
 
 func (h *Host) peers(nodes []ids.NodeID) (peers []views.Peer) {

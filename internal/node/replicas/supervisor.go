@@ -12,6 +12,7 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/node/datadir"
 	"dfs/internal/registry"
+	"dfs/internal/tasks"
 	"dfs/shards"
 	"dfs/shards/arbiter"
 	"dfs/shards/placement"
@@ -29,29 +30,32 @@ const (
 
 // supervisor manages this node's replica of one group.
 type supervisor struct {
-	host    *Host
-	id      ids.Group
-	dir     *datadir.GroupDir
-	log     *slog.Logger
-	core    arbiter.Core
-	began   time.Time
-	changed chan struct{} // the replica's standing has changed
+	host      *Host
+	id        ids.Group
+	dir       Dir
+	scheduler *tasks.Scheduler
+	log       *slog.Logger
+	core      arbiter.Core
+	changed   chan struct{} // the replica's standing has changed
 
 	state   *datadir.GroupState // nil if it must be read again
 	replica *Replica            // nil unless the engine has started and is not closed yet
-	started time.Time           // when replica started
+	started time.Duration       // when replica started
 	wanted  []ids.NodeID        // as last passed to the engine
 	fresh   bool                // see arbiter.Input
 
+	registered arbiter.Input   // the fields that come from the registry
+	decoded    <-chan struct{} // identifies the snapshot from which they came
+
 	backoff      time.Duration
-	damagedUntil time.Time
+	damagedUntil time.Duration
 	rebuilds     int // of the index: first from the checkpoint, then without it
 }
 
 func newSupervisor(h *Host, g ids.Group) *supervisor {
 	return &supervisor{
-		host: h, id: g, dir: h.cfg.Data.GroupDir(g), log: h.cfg.Logger.With("group", g),
-		core: arbiter.Core{Self: h.cfg.Self}, began: time.Now(), changed: make(chan struct{}, 1),
+		host: h, id: g, dir: h.cfg.Store.Dir(g), scheduler: h.cfg.Scheduler, log: h.cfg.Logger.With("group", g),
+		core: arbiter.Core{Self: h.cfg.Self}, changed: make(chan struct{}, 1),
 	}
 }
 
@@ -73,14 +77,11 @@ func (k *supervisor) run(ctx context.Context) {
 
 // backOff reports a failure and waits (RH2).
 func (k *supervisor) backOff(ctx context.Context, err error) {
-	err = datadir.WithDiskHint(err, k.host.cfg.Data.Path)
+	err = k.dir.WithDiskHint(err)
 	k.backoff = min(max(2*k.backoff, minBackoff), maxBackoff)
 	k.log.Error("the replica has failed", "err", err, "retry in", k.backoff)
 	k.host.setFailure(k.id, err)
-	select {
-	case <-ctx.Done():
-	case <-time.After(k.backoff):
-	}
+	_ = k.scheduler.Sleep(ctx, k.backoff) // run checks ctx
 }
 
 // step takes one action or waits for one event. It reports whether the supervisor's work is over.
@@ -96,7 +97,11 @@ func (k *supervisor) step(ctx context.Context) (gone bool, err error) {
 		k.state = &state
 	}
 	snapshot, registryChanged := k.host.cfg.Registry.Snapshot()
-	in := k.input(snapshot)
+	if registryChanged != k.decoded {
+		k.decode(snapshot)
+		k.decoded = registryChanged
+	}
+	in := k.input()
 	if in.Gone && in.Epoch == 0 {
 		k.host.setFailure(k.id, nil)
 		return true, nil
@@ -111,15 +116,19 @@ func (k *supervisor) step(ctx context.Context) (gone bool, err error) {
 	return false, k.wait(ctx, in, registryChanged)
 }
 
-func (k *supervisor) input(snapshot registry.Snapshot) arbiter.Input {
-	in := arbiter.Input{
-		Now: time.Since(k.began), Known: snapshot != nil, Fresh: k.fresh,
-		Epoch: k.state.Epoch, Formed: k.state.Formed, Lost: k.state.Lost, Damaged: time.Now().Before(k.damagedUntil),
-	}
+func (k *supervisor) decode(snapshot registry.Snapshot) {
 	layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
+	record, _ := registry.Get[arbiter.Record](snapshot, arbiter.Key(k.id))
 	g, listed := layout.Group(k.id)
-	in.Wanted, in.Gone = g.Nodes, !listed && k.id <= layout.LastGroup
-	in.Record, _ = registry.Get[arbiter.Record](snapshot, arbiter.Key(k.id))
+	k.registered = arbiter.Input{
+		Known: snapshot != nil, Record: record, Wanted: g.Nodes, Gone: !listed && k.id <= layout.LastGroup,
+	}
+}
+
+func (k *supervisor) input() arbiter.Input {
+	in := k.registered
+	in.Now, in.Fresh = k.scheduler.Now(), k.fresh
+	in.Epoch, in.Formed, in.Lost, in.Damaged = k.state.Epoch, k.state.Formed, k.state.Lost, in.Now < k.damagedUntil
 	if k.replica != nil {
 		in.Standing = k.replica.standing.Load()
 	}
@@ -143,7 +152,7 @@ func (k *supervisor) tend(in arbiter.Input) error {
 		return nil
 	}
 	k.host.setFailure(k.id, nil)
-	if time.Since(k.started) > stableAfter {
+	if in.Now-k.started > stableAfter {
 		k.backoff, k.rebuilds = 0, 0
 	}
 	if k.state.Lost != nil {
@@ -156,22 +165,17 @@ func (k *supervisor) tend(in arbiter.Input) error {
 // wait blocks until the input may have changed.
 func (k *supervisor) wait(ctx context.Context, in arbiter.Input, registryChanged <-chan struct{}) error {
 	var stopped <-chan struct{}
-	var timeout <-chan time.Time
+	var timeout time.Duration
 	switch {
 	case k.replica != nil && in.Standing.Phase != arbiter.Confirmed:
-		stopped, timeout = k.replica.done, time.After(arbiter.Poll)
+		stopped, timeout = k.replica.done, arbiter.Poll
 	case k.replica != nil:
-		stopped, timeout = k.replica.done, time.After(healthPeriod)
+		stopped, timeout = k.replica.done, healthPeriod
 	case in.Damaged:
-		timeout = time.After(time.Until(k.damagedUntil))
+		timeout = k.damagedUntil - in.Now
 	}
-	select {
-	case <-stopped:
+	if k.scheduler.Select(ctx, timeout, stopped, registryChanged, k.changed); tasks.Closed(stopped) {
 		return k.reap()
-	case <-ctx.Done():
-	case <-registryChanged:
-	case <-k.changed:
-	case <-timeout:
 	}
 	return nil
 }
@@ -199,11 +203,11 @@ func (k *supervisor) execute(ctx context.Context, in arbiter.Input, a arbiter.Ac
 		})
 	case arbiter.Rebuild:
 		k.log.Warn("rebuilding the replica from its peers")
-		k.damagedUntil, k.rebuilds = time.Time{}, 0
+		k.damagedUntil, k.rebuilds = 0, 0
 		return k.dir.Discard()
 	case arbiter.Delete:
 		k.log.Info("deleting the replica")
-		k.state, k.damagedUntil = nil, time.Time{}
+		k.state, k.damagedUntil = nil, 0
 		k.host.setFailure(k.id, nil)
 		return k.dir.Delete()
 	}
@@ -212,7 +216,7 @@ func (k *supervisor) execute(ctx context.Context, in arbiter.Input, a arbiter.Ac
 
 // useRegistry executes Refresh or Put. Their failure is normal while the root group has no view.
 func (k *supervisor) useRegistry(ctx context.Context, in arbiter.Input, a arbiter.Action) (err error) {
-	limited, cancel := context.WithTimeout(ctx, registryTimeout)
+	limited, cancel := k.scheduler.WithTimeout(ctx, registryTimeout)
 	defer cancel()
 	if a.Kind == arbiter.Refresh {
 		_, err = k.host.cfg.Registry.Refresh(limited)
@@ -234,22 +238,23 @@ func (k *supervisor) useRegistry(ctx context.Context, in arbiter.Input, a arbite
 }
 
 func (k *supervisor) start(a arbiter.Action) error {
-	r := &Replica{Storage: &datadir.Storage{}, Logger: k.log, changed: k.changed}
-	err := r.open(k.host, k.dir, a)
+	r := &Replica{Storage: &datadir.Storage{}, Logger: k.log, changed: k.changed, dir: k.dir}
+	r.tasks.Scheduler = k.scheduler
+	err := r.open(k.host, k.id, a)
 	if err == nil {
 		err = r.start(k.host, k.state.Epoch)
 	}
 	if err != nil {
 		return k.repair(r, err)
 	}
-	k.replica, k.started, k.wanted = r, time.Now(), nil
+	k.replica, k.started, k.wanted = r, k.scheduler.Now(), nil
 	return nil
 }
 
 // reap waits for the engine to stop, and closes the replica.
 func (k *supervisor) reap() error {
 	r := k.replica
-	<-r.done
+	_ = k.scheduler.Wait(context.Background(), r.done) // cannot fail
 	k.replica = nil
 	return k.repair(r, r.err)
 }
@@ -262,20 +267,20 @@ func (k *supervisor) repair(r *Replica, cause error) error {
 	var cut *shards.TruncateError
 	switch {
 	case errors.As(cause, &cut):
-		return datadir.TruncateLog(k.dir.Path, cut.After)
+		return k.dir.TruncateLog(cut.After)
 	case errors.As(cause, new(*shards.StateReceivedError)):
-		return datadir.InstallTransfer(k.dir.Path)
+		return k.dir.InstallTransfer()
 	case r.Storage.IndexDamaged() && k.rebuilds < 2:
 		k.log.Error("the index is damaged; rebuilding it from the log", "err", cause)
 		keep := ids.Version(math.MaxUint64)
 		if k.rebuilds++; k.rebuilds > 1 {
 			keep = 0
 		}
-		return datadir.RemoveIndex(k.dir.Path, keep)
+		return k.dir.RemoveIndex(keep)
 	case cause == nil, errors.Is(cause, shards.ErrSalvaged):
 		return closeErr
 	case errors.Is(cause, errs.Corrupt), errors.Is(cause, shards.ErrLogCompacted):
-		k.damagedUntil = time.Now().Add(k.backoff + damageTimeout)
+		k.damagedUntil = k.scheduler.Now() + k.backoff + damageTimeout
 	}
 	return cause
 }

@@ -394,7 +394,8 @@ func (k *checker) versions(x *index.Index, sub ids.Subgroup, key []byte) (all []
 // checkFenced checks that a router has a reason to stop (GS8).
 func (s *scenario) checkFenced(p *process, err error) {
 	s.fencings++
-	if len(s.crashes)+s.deletions == 0 && s.registry.fences[p.id] < p.incarnation {
+	deleted := int(s.registry.layout.LastGroup) > len(s.registry.layout.Groups)
+	if len(s.crashes) == 0 && !deleted && s.registry.fenced(p.id) < p.incarnation {
 		fail("GS8: %s was fenced without a reason: %v", name(p.id), err)
 	}
 	s.crashes = append(s.crashes, s.tick())

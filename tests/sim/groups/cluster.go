@@ -11,7 +11,10 @@ import (
 	"dfs/internal/fabric/sim"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/internal/node/rebalance"
+	"dfs/internal/registry"
 	"dfs/shards"
+	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/shards/placement"
 )
@@ -21,20 +24,20 @@ const epoch = hlc.Timestamp(1_795_341_600_000_000_000)
 
 // parameters describe the machines of a cluster and their software.
 type parameters struct {
-	app         func(ids.Group) group.Application
-	engine      shards.Config // the timeouts and sizes of every engine
-	rootRing    int           // overrides engine.RingBytes in the root group
-	segmentSize int64
-	importBytes int
-	lease       time.Duration // see router.Config
-	hubs        bool          // the nodes serve streams
-	lowDisk     bool          // the disks report little space, which makes GC eager
+	app          group.Application
+	engine       shards.Config // the timeouts and sizes of every engine
+	rootRing     int           // overrides engine.RingBytes in the root group
+	segmentSize  int64
+	importBytes  int
+	lease        time.Duration // see router.Config
+	rebuildAfter time.Duration // see rebalance.Settings
+	hubs         bool          // the nodes serve streams
+	lowDisk      bool          // the disks report little space, which makes GC eager
 
 	// Mean delays. They are constant if steady is set.
 	wakeup time.Duration // from an event until the process runs
 	sync   time.Duration // of a disk sync
 	link   time.Duration // of a message between a client and a node
-	access time.Duration // of an access to the registry
 	routes time.Duration // until a process hears of a change in the registry
 	steady bool
 }
@@ -48,7 +51,9 @@ type cluster struct {
 	programs func() []*process // the running ones of a world
 	nodes    []ids.NodeID
 	registry *snapshot
-	current  *task // the running task, or nil
+	planner  rebalance.Planner // by default it changes nothing
+	applying ids.Group         // whose engine is running
+	current  *task             // the running task, or nil
 	trace    trace
 	synced   map[ids.Group]hlc.Timestamp // the latest operation that any replica has synced
 	charging bool                        // the machines pay their costs
@@ -57,19 +62,21 @@ type cluster struct {
 	onStart     func(*process) // starts the applications of a process
 	onKill      func(*process)
 	onFenced    func(*process, error)
-	onAdvance   func(*process, placement.Move, placement.Phase) // runs in the task of the move
-	onMilestone func()                                          // a view change, a takeover or a move has taken a step
+	onAdvance   func(*process, placement.Move) // runs in the task that has stored the move's phase
+	onMilestone func()                         // a view change, a takeover or a move has taken a step
 
 	takeovers, truncations int
 }
 
 func newCluster(p parameters, rng *rand.Rand, network sim.Config, nodes, clients int) *cluster {
-	c := &cluster{parameters: p, rng: rng, net: sim.New(network), registry: &snapshot{}}
+	c := &cluster{parameters: p, rng: rng, net: sim.New(network)}
+	c.registry = &snapshot{entries: registry.Snapshot{}, records: map[ids.Group]arbiter.Record{}}
+	c.planner = func(l placement.Layout, _ placement.Cluster) placement.Layout { return l }
 	c.programs = func() []*process { return nil }
 	c.synced = map[ids.Group]hlc.Timestamp{}
 	c.onStart, c.onKill, c.onFenced = func(*process) {}, func(*process) {}, func(*process, error) {}
 	c.onMilestone = func() {}
-	c.onAdvance = func(*process, placement.Move, placement.Phase) {}
+	c.onAdvance = func(*process, placement.Move) {}
 	for i := range nodes {
 		c.nodes = append(c.nodes, ids.NodeID(i+1))
 		c.machines = append(c.machines, &machine{c: c, id: ids.NodeID(i + 1), stores: map[ids.Group]*store{}})

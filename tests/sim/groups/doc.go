@@ -1,7 +1,8 @@
 // Package groups is a deterministic simulator for clusters of several groups. It runs the real
-// engines, logs, indexes, state machines, multiplexers, arbiters and routers of all nodes and clients
-// on one goroutine at a time, with a simulated network, simulated disks and virtual time. Code that
-// blocks runs in coroutines. The parent package tests one engine in more depth.
+// engines, logs, indexes, state machines, multiplexers, routers, registry, supervisors (package
+// replicas) and movers (package rebalance) of all nodes and clients on one goroutine at a time, with
+// a simulated network, simulated disks and virtual time. Code that blocks runs in coroutines. The
+// parent package tests one engine in more depth.
 //
 // # Scenarios
 //
@@ -38,9 +39,9 @@
 //
 // # Limits
 //
-// The registry is a model: a linearizable store that a node can use while it is in a view of the
-// root group. The loops of packages replicas and rebalance are rewritten as coroutines. Only the
-// namespace's group discards history. Full and failing disks, timeouts of calls, and races between
+// The simulator has its own code for what package node does to start a node, for the data directory,
+// and for the links that bring clients their routes. Only the namespace's group discards history.
+// Full and failing disks, timeouts of calls, and races between
 // goroutines are not covered. Neither are the deletion of objects, snapshots of several chunks, and
 // the limits of the hub's memory.
 //

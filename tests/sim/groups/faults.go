@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/internal/registry"
 	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/placement"
@@ -111,7 +112,11 @@ func (s *scenario) killOne() { s.crash(pick(s.rng, s.machines...), s.rng.IntN(2)
 
 // disturbMove is called when a move begins, when it is about to seal its source, and when it is done.
 // It causes activity, and may crash replicas of one of the groups.
-func (s *scenario) disturbMove(executor *process, m placement.Move, phase placement.Phase) {
+func (s *scenario) disturbMove(executor *process, m placement.Move) {
+	phase := m.Phase
+	if phase == placement.Canceled {
+		return
+	}
 	s.milestone()
 	if s.thins && phase == placement.Committed && s.phase == working {
 		s.collectBetweenRounds(executor, m)
@@ -253,11 +258,20 @@ func (s *scenario) fence() {
 	s.note(p.id, "fences %s", name(id))
 	victim.staleUntil = s.now() + s.delay(s.duration/2)
 	if s.aimed {
-		s.after(s.delay(s.access+4*s.roundTrip()), s.cutGroupPower)
+		s.after(s.delay(s.sync+8*s.roundTrip()), s.cutGroupPower)
 	}
 	p.spawn(func() {
-		p.update(forever, func(r *snapshot) bool { r.fences[id] = max(r.fences[id], incarnation); return true })
-		if p.router.Fence(context.Background(), id, incarnation) == nil && victim.fencedAt == 0 {
+		ctx := context.Background()
+		err := registry.Update(ctx, p.registry, registry.FenceKey(id), func(old *uint32) (*uint32, error) {
+			if old != nil && *old > incarnation {
+				return old, nil
+			}
+			return &incarnation, nil
+		})
+		if err != nil || p.placement.RefreshRoutes(ctx) != nil {
+			return
+		}
+		if p.router.Fence(ctx, id, incarnation) == nil && victim.fencedAt == 0 {
 			s.note(p.id, "has fenced %s", name(id))
 			victim.fencedAt = s.tick()
 			s.burst()

@@ -100,8 +100,7 @@ func (h *history) head(r index.Reader, sub ids.Subgroup) *effect {
 // effects.
 type recorder struct {
 	fsmachine.Machine
-	s     *scenario
-	group ids.Group
+	s *scenario
 }
 
 // Apply implements statemachine.Machine.
@@ -111,7 +110,7 @@ func (r recorder) Apply(
 	if streams.IsOp(op) {
 		kind, body := r.Machine.Apply(w, sub, at, op, data)
 		if kind == errs.OK && r.s.world.recordEntry(op, body) {
-			r.s.active = r.group
+			r.s.active = r.s.applying
 		}
 		return kind, body
 	}
@@ -151,14 +150,14 @@ func (r recorder) execute(prev *effect, o *operation, at hlc.Timestamp, kind err
 	}
 	h := r.s.history
 	e := &effect{
-		id: len(h.effects), group: r.group, prev: prev, depth: prev.depth, op: o, at: at, kind: kind,
+		id: len(h.effects), group: r.s.applying, prev: prev, depth: prev.depth, op: o, at: at, kind: kind,
 		executed: h.tick(),
 	}
 	if kind == errs.OK {
 		e.depth++
 	}
 	h.effects, o.effects = append(h.effects, e), append(o.effects, e)
-	r.s.active = r.group
+	r.s.active = r.s.applying
 	r.s.checkCauses(e)
 	return e
 }

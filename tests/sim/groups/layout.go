@@ -7,19 +7,24 @@ import (
 	"dfs/shards/placement"
 )
 
-// administer makes a random change of the layout. It keeps the rules of package placement, but is
-// far more restless than the planner.
+// administer makes a node change the layout at random. It keeps the rules of package placement, but
+// is far more restless than the planner.
 func (s *scenario) administer() {
-	if s.now() < s.quietUntil {
+	p := s.node(pick(s.rng, s.nodes...)).process
+	if s.now() < s.quietUntil || p == nil || p.editing {
 		return
 	}
-	s.edit(func(r *snapshot) bool {
-		for len(r.layout.Groups) < 2 {
-			s.addGroup(r)
+	p.editLayout(func(l *placement.Layout) {
+		if s.phase != working {
+			return
 		}
-		change := pick(s.rng, s.addMove, s.addMove, s.addMove, s.addMove, s.addMove, s.addMove, s.addMove,
-			s.cancelMove, s.changeReplicas, s.addGroup)
-		return s.rng.IntN(3) == 0 && s.deleteGroup(r) || change(r) || s.registry.layout.LastGroup != r.layout.LastGroup
+		for len(l.Groups) < 2 {
+			s.addGroup(l)
+		}
+		if s.rng.IntN(3) > 0 || !s.deleteGroup(l) {
+			pick(s.rng, s.addMove, s.addMove, s.addMove, s.addMove, s.addMove, s.addMove, s.addMove,
+				s.cancelMove, s.changeReplicas, s.addGroup)(l)
+		}
 	})
 }
 
@@ -33,43 +38,33 @@ func (s *scenario) randomNodes() []ids.NodeID {
 	return slices.Sorted(slices.Values(nodes[:size]))
 }
 
-func (s *scenario) addGroup(r *snapshot) bool {
-	l := &r.layout
+func (s *scenario) addGroup(l *placement.Layout) {
 	if len(l.Groups) == 3 || len(l.Groups) == 2 && s.rng.IntN(2) == 0 {
-		return false
+		return
 	}
 	if l.LastGroup++; l.Owner == nil {
 		l.Owner = make([]ids.Group, dataShards+1)
 	}
-	l.Groups = append(l.Groups, placement.Group{ID: l.LastGroup, Nodes: s.randomNodes()})
-	s.note(0, "group %d is created on %v", l.LastGroup, l.Groups[len(l.Groups)-1].Nodes)
-	return true
+	nodes := s.randomNodes()
+	l.Groups = append(l.Groups, placement.Group{ID: l.LastGroup, Nodes: nodes, Founders: nodes})
 }
 
-func (s *scenario) changeReplicas(r *snapshot) bool {
-	g := &r.layout.Groups[s.rng.IntN(len(r.layout.Groups))]
-	g.Nodes = s.randomNodes()
-	s.note(0, "group %d is wanted on %v", g.ID, g.Nodes)
-	return true
+func (s *scenario) changeReplicas(l *placement.Layout) {
+	l.Groups[s.rng.IntN(len(l.Groups))].Nodes = s.randomNodes()
 }
 
-func (s *scenario) deleteGroup(r *snapshot) bool {
-	l := &r.layout
+func (s *scenario) deleteGroup(l *placement.Layout) bool {
 	i := slices.IndexFunc(l.Groups, func(g placement.Group) bool {
 		return g.Gave != 0 && !slices.Contains(l.Owner, g.ID) &&
 			!slices.ContainsFunc(l.Moves, func(m placement.Move) bool { return m.From == g.ID || m.To == g.ID })
 	})
-	if i < 0 {
-		return false
+	if i >= 0 {
+		l.Groups = slices.Delete(l.Groups, i, i+1)
 	}
-	s.note(0, "group %d is deleted", l.Groups[i].ID)
-	l.Groups = slices.Delete(l.Groups, i, i+1)
-	s.deletions++
-	return true
+	return i >= 0
 }
 
-func (s *scenario) addMove(r *snapshot) bool {
-	l := &r.layout
+func (s *scenario) addMove(l *placement.Layout) {
 	m := placement.Move{ID: l.LastMove + 1, From: pick(s.rng, l.Owner...), Bytes: 1, Phase: placement.Copying}
 	for m.To = m.From; m.To == m.From; {
 		m.To = pick(s.rng, l.Groups...).ID
@@ -82,19 +77,13 @@ func (s *scenario) addMove(r *snapshot) bool {
 			m.Shards = append(m.Shards, sub)
 		}
 	}
-	if len(m.Shards) == 0 || r.records[m.To].View == 0 {
-		return false
+	if len(m.Shards) > 0 && s.registry.records[m.To].View > 0 {
+		l.LastMove, l.Moves = m.ID, append(l.Moves, m)
 	}
-	s.note(0, "plans move %+v", m)
-	l.LastMove, l.Moves = m.ID, append(l.Moves, m)
-	return true
 }
 
-func (s *scenario) cancelMove(r *snapshot) bool {
-	if len(r.layout.Moves) == 0 {
-		return false
+func (s *scenario) cancelMove(l *placement.Layout) {
+	if len(l.Moves) > 0 {
+		l.Advance(pick(s.rng, l.Moves...).ID, placement.Canceled, epoch)
 	}
-	id := pick(s.rng, r.layout.Moves...).ID
-	s.note(0, "cancels move %d if it can", id)
-	return r.layout.Advance(id, placement.Canceled, epoch)
 }

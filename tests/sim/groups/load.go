@@ -3,7 +3,6 @@ package groups
 import (
 	"context"
 	"math/rand/v2"
-	"reflect"
 	"slices"
 	"time"
 
@@ -13,7 +12,6 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/objects"
 	"dfs/shards"
-	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/router"
 )
@@ -30,7 +28,6 @@ const (
 	linkDelay   = 25 * time.Microsecond
 	syncDelay   = 200 * time.Microsecond
 	wakeupDelay = 10 * time.Microsecond
-	diskBytes   = 1 << 40
 )
 
 // A testbed is a cluster without faults for measurements in virtual time. Its engines have the
@@ -44,16 +41,13 @@ type testbed struct {
 // newTestbed returns a cluster that has not started. replicas is that of the root group.
 func newTestbed(nodes, replicas int) *testbed {
 	p := parameters{
-		app:      func(ids.Group) group.Application { return fsmachine.Machine{} },
+		app: fsmachine.Machine{}, rebuildAfter: time.Hour,
 		rootRing: 16 << 20, segmentSize: 16 << 20, lease: router.DefaultLease, steady: true,
 		engine: shards.Config{Shards: 128, Replicas: replicas, RingBytes: 8 << 20},
-		wakeup: wakeupDelay, sync: syncDelay, link: linkDelay, access: time.Millisecond, routes: time.Millisecond,
+		wakeup: wakeupDelay, sync: syncDelay, link: linkDelay, routes: time.Millisecond,
 	}
 	network := sim.Config{Seed: 1, MinDelay: int64(linkDelay * 4 / 5), MaxDelay: int64(linkDelay * 6 / 5)}
 	b := &testbed{cluster: newCluster(p, rand.New(rand.NewPCG(1, 1)), network, nodes, 0), written: make([]int, nodes)}
-	b.onAdvance = func(_ *process, m placement.Move, to placement.Phase) { // the copies are empty, and need no Drop
-		b.edit(func(s *snapshot) bool { s.layout.Forget(m.ID); return to == placement.Done })
-	}
 	for _, m := range b.machines {
 		m.costs = standardCosts
 		b.net.SetRate(m.id, linkRate, linkRate)
@@ -82,40 +76,16 @@ func (b *testbed) start() {
 	})
 }
 
-// facts returns the planner's input.
-func (b *testbed) facts() placement.Cluster {
-	c := placement.Cluster{
-		Now: b.machines[0].physical(), Born: epoch, Shards: b.engine.Shards, Replicas: b.engine.Replicas,
-		Actual: map[ids.Group][]ids.NodeID{},
-	}
-	for _, id := range b.nodes {
-		c.Nodes = append(c.Nodes, placement.Node{ID: id, Capacity: diskBytes, Free: diskBytes / 2})
-	}
-	for id, r := range b.registry.records {
-		if r.View > 0 {
-			c.Actual[id] = r.Nodes
-		}
-	}
-	return c
-}
-
-// plan carries out the plans of package placement, and returns the shards in which each node then
-// creates its files.
+// plan lets the planner work, and returns the shards in which each node then creates its files.
 func (b *testbed) plan() func(ids.NodeID) []ids.Subgroup {
-	b.runUntil("the planner", func() bool {
-		b.edit(func(s *snapshot) bool {
-			s.layout = placement.Plan(s.layout, b.facts())
-			return !reflect.DeepEqual(s.layout, b.registry.layout)
-		})
-		return b.facts().Settled(b.registry.layout) && len(b.registry.layout.Moves) == 0
-	})
-	disks := map[ids.NodeID]placement.Disk{}
-	for _, id := range b.nodes {
-		disks[id] = placement.Disk{Total: diskBytes, Free: diskBytes / 2}
+	settled := len(b.nodes) <= b.engine.Replicas
+	b.planner = func(l placement.Layout, facts placement.Cluster) placement.Layout {
+		settled = facts.Settled(l)
+		return placement.Plan(l, facts)
 	}
-	routes := placement.NewMap(b.registry.layout, b.facts(), disks)
+	b.runUntil("the planner", func() bool { return settled })
 	return func(id ids.NodeID) []ids.Subgroup {
-		if subs := routes.Preferred(id, nil); subs != nil {
+		if subs := b.node(id).process.placement.PreferredShards(); subs != nil {
 			return subs
 		}
 		return []ids.Subgroup{ids.Subgroup(1 + int(id)%b.engine.Shards)}
@@ -124,20 +94,18 @@ func (b *testbed) plan() func(ids.NodeID) []ids.Subgroup {
 
 // arrange creates a group on each set of nodes, and moves shard i to group i, counting from 1.
 func (b *testbed) arrange(sets ...[]ids.NodeID) {
-	b.edit(func(s *snapshot) bool {
-		l := &s.layout
+	b.node(1).process.editLayout(func(l *placement.Layout) {
 		l.Owner = make([]ids.Group, b.engine.Shards+1)
 		for _, nodes := range sets {
 			l.LastGroup, l.LastMove = l.LastGroup+1, l.LastMove+1
-			l.Groups = append(l.Groups, placement.Group{ID: l.LastGroup, Nodes: nodes})
+			l.Groups = append(l.Groups, placement.Group{ID: l.LastGroup, Nodes: nodes, Founders: nodes})
 			l.Moves = append(l.Moves, placement.Move{
 				ID: l.LastMove, To: l.LastGroup, Shards: []ids.Subgroup{ids.Subgroup(l.LastGroup)},
 				Phase: placement.Copying,
 			})
 		}
-		return true
 	})
-	b.runUntil("the moves", func() bool { return len(b.registry.layout.Moves) == 0 })
+	b.runUntil("the moves", func() bool { return b.registry.layout.Split() && len(b.registry.layout.Moves) == 0 })
 }
 
 // A load is what the writers of each node do. Each overwrites the start of its own files, in turn.

@@ -70,7 +70,7 @@ func (m *mount) onApplied(sub ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []
 }
 
 func (w *worker) run() {
-	if w.await(w.reachesRegistry); !w.s.initialized {
+	if w.await(w.connected); !w.s.initialized {
 		w.s.initialized = true
 		w.finish(w.submit(ids.Namespace, namespace.Init{}.Encode(), nil, false))
 		if policy := (namespace.SetPolicy{Policy: retention.Policy{All: retainedFor}}); w.s.thins {

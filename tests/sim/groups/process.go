@@ -13,8 +13,9 @@ import (
 	"dfs/internal/fsstore"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/internal/node/rebalance"
+	"dfs/internal/registry"
 	"dfs/internal/streams/hub"
-	"dfs/shards/group"
 	"dfs/shards/router"
 	"dfs/views"
 )
@@ -38,22 +39,25 @@ type machine struct {
 
 func (m *machine) physical() hlc.Timestamp { return epoch + hlc.Timestamp(m.c.now()+m.offset) }
 
-// A process is one incarnation of a node or a client. It does what package node does, in tasks.
+// A process is one incarnation of a node or a client.
 type process struct {
 	*machine
-	router   *router.Router
-	known    *snapshot // the latest state of the registry that the process has read, or nil
-	links    []*link   // between clients and nodes
-	dialing  map[ids.NodeID]bool
-	fenced   error
-	dead     bool
-	endpoint fabric.Fabric // nil on a client, like the next four
-	mux      *mux.Mux
-	root     *replica
-	replicas []*replica // the running ones, including root
-	view     views.View // of the root group
+	router  *router.Router
+	links   []*link // between clients and nodes
+	dialing map[ids.NodeID]bool
+	fenced  error
+	dead    bool
 
-	hub *hub.Hub // nil unless the node serves streams
+	// These are zero on a client.
+	endpoint  fabric.Fabric
+	registry  *registry.Client
+	placement *rebalance.Controller
+	mux       *mux.Mux
+	root      *replica
+	replicas  []*replica // the running ones, including root
+	view      views.View // of the root group
+	editing   bool       // editLayout is under way
+	hub       *hub.Hub   // nil unless the node serves streams
 
 	tasks       []*task
 	inbox       []func()
@@ -85,42 +89,17 @@ func (m *machine) start() {
 	m.process = p
 	p.router = router.New(router.Config{
 		Self: m.id, Incarnation: m.incarnation, Shards: c.engine.Shards, Send: p.send, Dial: p.dial,
-		OnFenced: func(err error) { p.fenced = err; p.wake() }, Query: fsstore.Query, Logger: p.logger(group.Root),
+		OnFenced: func(err error) { p.fenced = err; p.wake() }, Query: fsstore.Query, Logger: p.logger(),
 		ImportBytes: c.importBytes, Lease: c.lease, Monotonic: c.now, Go: p.spawn, Sleep: p.sleep, Await: p.await,
 	})
 	if m.id.IsClient() {
-		p.adopt(c.registry) // it comes with the handshake
+		known := c.registry
+		p.setRoutes(known) // they come with the handshake
+		p.spawn(func() { p.followRoutes(known) })
 	} else {
 		p.startNode()
 	}
-	p.spawn(p.followRegistry)
 	c.onStart(p)
-}
-
-func (p *process) startNode() {
-	p.root = p.openRoot()
-	r := p.router
-	if p.c.hubs {
-		p.hub = hub.New(hub.Config{
-			Self: p.id, Incarnation: p.incarnation, Shards: p.c.engine.Shards, Router: r,
-			Scheduler: p.scheduler(), Logger: p.logger(group.Root),
-		})
-	}
-	p.mux = mux.New(p.id, p.incarnation, p.root.Engine.Events(), fabric.Events{
-		Up: r.OnUp, Down: func(peer ids.NodeID, _ error) { r.OnDown(peer) }, Message: r.OnMessage,
-	})
-	e := p.mux.Events().WithDefaults()
-	p.endpoint = p.meter(p.c.net.Endpoint(p.id, fabric.Events{
-		Up:      func(peer ids.NodeID) { e.Up(peer); p.wake() },
-		Down:    func(peer ids.NodeID, err error) { e.Down(peer, err); p.wake() },
-		Message: func(peer ids.NodeID, msg []byte) { p.received(); e.Message(peer, msg); p.wake() },
-		Wake:    func() { p.received(); e.Wake(); p.wake() },
-		Written: e.Written, WrittenAnywhere: e.WrittenAnywhere,
-	}))
-	p.mux.Attach(p.endpoint)
-	p.root.start(p.mux.Root())
-	p.spawn(p.hostGroups)
-	p.spawn(p.superviseMoves)
 }
 
 func (p *process) send(to ids.NodeID, msg []byte) {
@@ -264,13 +243,13 @@ func (p *process) exited() bool {
 	}
 	p.kill(false)
 	if err != nil {
-		p.root.repair(err)
+		p.repairRoot(err)
 	}
 	p.c.after(p.c.delay(10*time.Millisecond), p.start)
 	return true
 }
 
-func (p *process) logger(g ids.Group) *slog.Logger { return slog.New(&logHandler{p: p, group: g}) }
+func (p *process) logger() *slog.Logger { return slog.New(&logHandler{p: p}) }
 
 // logHandler copies a log to the trace. A message at error level fails the run.
 type logHandler struct {
@@ -280,6 +259,16 @@ type logHandler struct {
 }
 
 func (h *logHandler) Enabled(context.Context, slog.Level) bool { return true }
+
+func (h *logHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	with := *h
+	for _, a := range attrs {
+		if g, ok := a.Value.Any().(ids.Group); ok {
+			with.group = g
+		}
+	}
+	return &with
+}
 
 func (h *logHandler) Handle(_ context.Context, r slog.Record) error {
 	line := logLine{r.Clone()}

@@ -3,11 +3,8 @@ package groups
 import (
 	"context"
 	"errors"
-	"math"
-	"math/rand/v2"
 	"time"
 
-	"dfs/internal/fabric"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
@@ -19,38 +16,6 @@ import (
 	"dfs/versionlog/record"
 	"dfs/views"
 )
-
-// A store is the directory of one group on one node.
-type store struct {
-	epoch          uint32
-	state          views.PersistentState
-	floor          hlc.Timestamp // survives a crash of the process, but not a power failure
-	disk           *nvmtest.CrashableDir
-	kv             *index.Mem
-	checkpoint     *index.Mem
-	checkpointUpTo ids.Version
-	logLost        bool
-}
-
-func (m *machine) store(g ids.Group) *store {
-	if m.stores[g] == nil {
-		m.stores[g] = &store{}
-		m.stores[g].replace(nvmtest.NewCrashableDir(), index.NewMem())
-	}
-	return m.stores[g]
-}
-
-// replace installs another log and index.
-func (s *store) replace(disk *nvmtest.CrashableDir, kv *index.Mem) {
-	s.disk, s.kv, s.checkpoint, s.checkpointUpTo, s.logLost = disk, kv, index.NewMem(), 0, s.state.View.ID > 0
-}
-
-func (s *store) crash(rng *rand.Rand, power bool) {
-	if power {
-		s.disk, s.floor = s.disk.Crash(rng), 0
-	}
-	s.kv = s.kv.Crash()
-}
 
 // watchedLog charges for the records that an engine logs, and notes what it syncs.
 type watchedLog struct {
@@ -82,8 +47,7 @@ type replica struct {
 	p        *process
 	store    *store
 	log      *watchedLog
-	channel  fabric.Fabric
-	detach   func() // from the hub
+	index    *index.Index
 	standing arbiter.Standing
 	loop     *task
 	stepping bool // the loop is within a step
@@ -96,78 +60,31 @@ type replica struct {
 	incomingKV   *index.Mem
 }
 
-func (p *process) openRoot() *replica {
-	r := &replica{p: p, store: p.store(group.Root)}
-	cfg := p.c.engine
-	cfg.Self.Incarnation, cfg.Nodes, cfg.RingBytes = p.incarnation, peers(p.c.nodes), p.c.rootRing
-	cfg.OnView = func(v views.View) {
-		if p.view, r.store.logLost = v, false; p.hub != nil {
-			p.hub.OnView(v)
-		}
-	}
-	r.open(group.Root, cfg)
-	return r
-}
-
-func (p *process) openGroup(g ids.Group, incarnation uint32, start arbiter.Action) *replica {
-	r := &replica{p: p, store: p.store(g)}
-	cfg := p.c.engine
-	cfg.Self.Incarnation, cfg.Nodes, cfg.Join = incarnation, peers(start.Record.Nodes), start.Join
-	cfg.Replicas, cfg.Imports = math.MaxInt16, true
-	cfg.OnView = func(views.View) { r.store.logLost = false }
-	cfg.OnStanding = func(s arbiter.Standing) {
-		if s.Phase != r.standing.Phase || s.View.ID != r.standing.View.ID {
-			p.c.onMilestone()
-		}
-		r.standing = s
-	}
-	r.open(g, cfg)
-	return r
-}
-
-func peers(nodes []ids.NodeID) (peers []views.Peer) {
-	for _, n := range nodes {
-		peers = append(peers, views.Peer{Node: n})
-	}
-	return peers
-}
-
-func (r *replica) logConfig() versionlog.Config {
-	return versionlog.Config{Dir: r.store.disk, SegmentSize: r.p.c.segmentSize}
-}
-
-// open recovers the engine from the store.
-func (r *replica) open(g ids.Group, cfg shards.Config) {
-	p, s := r.p, r.store
-	log, err := versionlog.Open(r.logConfig())
+// openReplica opens the log and the index of a group, and sets the fields of cfg that refer to them.
+func (p *process) openReplica(g ids.Group, cfg *shards.Config) *replica {
+	s := p.store(g)
+	log, err := versionlog.Open(p.logConfig(g))
 	if err != nil {
 		fail("%s cannot open the log of group %d: %v", name(p.id), g, err)
 	}
-	r.log = &watchedLog{Log: log, m: p.machine, group: g}
-	x, m := index.New(s.kv, index.Config{CacheBytes: 1 << 20}), group.NewMachine(p.c.app(g), g)
-	cfg.Self.Node, cfg.Machine, cfg.Log, cfg.Index = p.id, m, r.log, x
+	r := &replica{p: p, store: s, log: &watchedLog{Log: log, m: p.machine, group: g}}
+	r.index = index.New(s.kv, index.Config{CacheBytes: 1 << 20})
+	s.opened, p.c.applying = r, g // the engine replays its log next
+	cfg.Log, cfg.Index, cfg.LogLost = r.log, r.index, s.logLost
 	cfg.ViewState, cfg.SaveState = s.state, func(state views.PersistentState) error { s.state = state; return nil }
 	cfg.MaxReadTimestamp, cfg.SaveFloor = s.floor, func(t hlc.Timestamp) error { s.floor = t; return nil }
-	cfg.LogLost, cfg.Logger, cfg.Physical, cfg.Monotonic = s.logLost, p.logger(g), p.physical, p.c.now
 	cfg.Work = func(fn func()) { r.after(p.c.delay(p.c.wakeup), fn) }
 	cfg.Sync, cfg.Disk, cfg.Checkpoint, cfg.NewTransferTarget = r.startSync, r.space, r.checkpoint, r.newTransferTarget
-	engine, err := shards.New(cfg)
-	if err != nil {
-		fail("%s cannot start group %d: %v", name(p.id), g, err)
-	}
-	p.c.synced[g] = max(p.c.synced[g], engine.Progress().Time) // recovery syncs
-	r.Replica = group.NewReplica(m, engine, x)
+	return r
 }
 
-func (r *replica) start(channel fabric.Fabric) {
-	r.channel, r.loop = channel, newTask(r.runLoop)
+// start makes the process step an engine that has recovered.
+func (r *replica) start(engine *group.Replica) {
+	c := r.p.c
+	r.Replica, r.loop = engine, newTask(r.runLoop)
 	r.loop.loop = true
 	r.p.replicas = append(r.p.replicas, r)
-	r.p.router.Attach(r.Replica)
-	if r.detach = func() {}; r.p.hub != nil {
-		r.detach = r.p.hub.Attach(r.Replica)
-	}
-	r.Engine.Start(channel)
+	c.synced[r.ID] = max(c.synced[r.ID], r.Engine.Progress().Time) // recovery syncs
 }
 
 // after calls fn after d, unless the replica has stopped.
@@ -194,6 +111,7 @@ func (r *replica) due() time.Duration {
 func (r *replica) step() {
 	c := r.p.c
 	if r.stepping || r.due() <= c.now() && (c.steady || c.rng.IntN(8) > 0) {
+		c.applying = r.ID
 		c.proceed(r.loop)
 	}
 }
@@ -249,8 +167,8 @@ func (r *replica) newTransferTarget() (shards.TransferTarget, error) {
 // flush makes the log durable, and then the index.
 func (r *replica) flush() {
 	_, err := r.log.Sync()
-	if err = errors.Join(err, r.Index.Flush()); err != nil {
-		fail("%s cannot flush group %d: %v", name(r.p.id), r.ID, err)
+	if err = errors.Join(err, r.index.Flush()); err != nil {
+		fail("%s cannot flush group %d: %v", name(r.p.id), r.log.group, err)
 	}
 }
 
@@ -273,24 +191,4 @@ func (r *replica) sweep() {
 	}
 	r.sweeping = false
 	r.p.c.note(r.p.id, "group %d: GC deleted %d rows and freed %d bytes", r.ID, gc.Rows, gc.Freed)
-}
-
-// repair prepares the store for the next start, after the engine has stopped with cause.
-func (r *replica) repair(cause error) {
-	s := r.store
-	var cut *shards.TruncateError
-	switch {
-	case errors.As(cause, &cut):
-		r.p.c.truncations++
-		if err := versionlog.TruncateAfter(r.logConfig(), cut.After); err != nil {
-			fail("%s cannot truncate the log of group %d: %v", name(r.p.id), r.ID, err)
-		}
-		if s.kv = s.checkpoint.Crash(); s.checkpointUpTo > cut.After {
-			s.kv = index.NewMem()
-		}
-	case errors.As(cause, new(*shards.StateReceivedError)):
-		s.replace(r.incomingDisk.Crash(nil), r.incomingKV.Crash())
-	case cause != nil && !errors.Is(cause, shards.ErrSalvaged):
-		fail("GS20: group %d stopped on %s: %v", r.ID, name(r.p.id), cause)
-	}
 }

@@ -9,7 +9,6 @@ import (
 	"dfs/internal/fabric/sim"
 	"dfs/internal/ids"
 	"dfs/shards"
-	"dfs/shards/group"
 	"dfs/versionlog"
 )
 
@@ -47,7 +46,6 @@ type scenario struct {
 	initialized bool      // a mount has begun to create the root directory
 	bursts      int       // calls of burst
 	moves       int       // that are done
-	deletions   int       // of groups
 	fencings    int       // routers that have stopped
 
 	defragments          bool // the nodes defragment files
@@ -65,16 +63,16 @@ func newScenario(seed uint64) *scenario {
 	s.thins = rng.IntN(5) == 0
 	s.think = s.duration / pick[time.Duration](rng, 4, 8, 16)
 	p := parameters{
-		app:      func(g ids.Group) group.Application { return recorder{s: s, group: g} },
+		app:      recorder{s: s},
 		rootRing: 64 << 10, segmentSize: versionlog.MinSegmentSize,
 		importBytes: pick(rng, 512, 2048, 8192), lowDisk: s.thins || rng.IntN(4) == 0,
-		lease: pick(rng, 0, 10*ms, 40*ms),
+		lease: pick(rng, 10*ms, 40*ms), rebuildAfter: time.Hour,
 		engine: shards.Config{
 			Shards: dataShards, Replicas: pick(rng, 3, 7), RingBytes: 64 << 10, SyncAfter: pick(rng, 50*ms, 400*ms),
 			Heartbeat: 150 * ms, SuspectAfter: 600 * ms, Grace: 100 * ms, MaxSkew: 250 * ms,
 		},
 		wakeup: pick(rng, us, 20*us, 500*us), sync: pick(rng, 20*us, ms, ms, 10*ms),
-		link: pick(rng, 5*us, 50*us, 500*us, 3*ms), access: pick(rng, 100*us, 5*ms),
+		link:   pick(rng, 5*us, 50*us, 500*us, 3*ms),
 		routes: pick(rng, ms, ms, 20*ms, 200*ms),
 	}
 	network := sim.Config{
@@ -179,7 +177,7 @@ func (s *scenario) unsettled(done func(*mount) bool) error {
 		return fmt.Errorf("program %d is still waiting", s.world.unsettled().number)
 	}
 	for _, m := range s.machines {
-		if m.process == nil || !done(s.running[m.id]) {
+		if m.process == nil || m.process.editing || !done(s.running[m.id]) {
 			return fmt.Errorf("%s is still waiting", name(m.id))
 		}
 		for _, r := range m.process.replicas {

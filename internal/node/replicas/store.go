@@ -1,0 +1,135 @@
+package replicas
+
+import (
+	"errors"
+	"log/slog"
+
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/node/datadir"
+	"dfs/shards"
+	"dfs/views"
+)
+
+// A Store keeps the replicas of a node. OnDisk returns the real one; a simulator has its own.
+type Store interface {
+	// Open returns the groups that have a replica. If it succeeds, Close follows the last use.
+	Open() ([]ids.Group, error)
+	Close()
+	// Dir returns the place of a group's replica, which need not exist.
+	Dir(ids.Group) Dir
+}
+
+// A Dir holds a node's replica of one group. The methods without a comment are those of
+// datadir.GroupDir. Between Open and Close, only ClearForced and ClearLostMarker may be called.
+type Dir interface {
+	State() (datadir.GroupState, error)
+	Adopt(epoch uint32, fn func(views.PersistentState) views.PersistentState) error
+	ClearForced() error
+	ClearLostMarker() error
+	Discard() error
+	Delete() error
+
+	// Open opens the log, the index and the view state for a run of the engine. It sets the fields of
+	// c that refer to them, and a new incarnation. Close must follow even if Open fails.
+	Open(r *Replica, c *shards.Config) error
+	Close() error
+
+	// These are the functions of package datadir with the same names.
+	TruncateLog(after ids.Version) error
+	InstallTransfer() error
+	RemoveIndex(keep ids.Version) error
+	WithDiskHint(err error) error
+}
+
+// The memory of the replicas: about 40 MiB for each with three members, and one block cache.
+const (
+	ringBytes          = 8 << 20 // must be the same on all nodes; a record takes at most a quarter
+	valueCacheBytes    = 8 << 20
+	metadataCacheBytes = 2 << 20
+	bufferBytes        = 2 << 20
+	memtableBytes      = 4 << 20 // counts against the block cache
+	blockCacheBytes    = 80 << 20
+)
+
+// OnDisk returns the Store in a node's data directory.
+func OnDisk(data *datadir.Dir, disk *datadir.Disk, logger *slog.Logger) Store {
+	return &diskStore{data: data, disk: disk, logger: logger}
+}
+
+type diskStore struct {
+	data   *datadir.Dir
+	disk   *datadir.Disk
+	logger *slog.Logger
+	cache  *index.BlockCache // set by Open
+}
+
+func (s *diskStore) Open() ([]ids.Group, error) {
+	existing, err := datadir.Groups(s.data.Path)
+	if err != nil {
+		return nil, err
+	}
+	s.cache = index.NewBlockCache(blockCacheBytes)
+	if err := s.data.FinishDeletions(); err != nil {
+		s.logger.Warn("cannot remove a deleted replica", "err", err)
+	}
+	return existing, nil
+}
+
+func (s *diskStore) Close() { s.cache.Close() }
+
+func (s *diskStore) Dir(g ids.Group) Dir { return &diskDir{GroupDir: s.data.GroupDir(g), store: s} }
+
+type diskDir struct {
+	*datadir.GroupDir
+	store   *diskStore
+	running *datadir.Dir   // set by Open
+	closers []func() error // in the order of opening
+}
+
+func (d *diskDir) Open(r *Replica, c *shards.Config) (err error) {
+	if d.running, err = d.Start(); err != nil {
+		return err
+	}
+	dir, s := d.running, r.Storage
+	r.Dir, d.closers = dir, append(d.closers, s.Close)
+	if err := s.Open(dir, d.store.disk, datadir.StorageConfig{
+		MetadataCacheBytes: metadataCacheBytes,
+		Index:              index.Config{CacheBytes: valueCacheBytes},
+		Store: index.PebbleConfig{
+			SharedCache: d.store.cache, MemtableBytes: memtableBytes, BufferBytes: bufferBytes,
+		},
+	}); err != nil {
+		return err
+	}
+	state, durable, err := dir.OpenView()
+	if err != nil {
+		return err
+	}
+	d.closers = append(d.closers, state.Close)
+	floor, latest, err := dir.OpenFloor()
+	if err != nil {
+		return err
+	}
+	d.closers = append(d.closers, floor.Close)
+	c.Self.Incarnation, c.Shards, c.RingBytes = dir.Incarnation, dir.Shards, ringBytes
+	c.Log, c.Index, c.LogLost, c.Disk = s.Log, s.Index, s.LogLost, s.Space.Disk
+	c.ViewState, c.SaveState, c.MaxReadTimestamp, c.SaveFloor = durable, state.Save, latest, floor.Save
+	c.NewTransferTarget = dir.BeginTransfer
+	c.Checkpoint = func() (func(ids.Version) error, error) { return datadir.WriteCheckpoint(dir.Path, s.KV) }
+	return nil
+}
+
+func (d *diskDir) Close() (err error) {
+	for i := len(d.closers) - 1; i >= 0; i-- {
+		err = errors.Join(err, d.closers[i]())
+	}
+	d.closers = nil
+	return err
+}
+
+func (d *diskDir) ClearLostMarker() error              { return d.running.ClearLostMarker() }
+func (d *diskDir) TruncateLog(after ids.Version) error { return datadir.TruncateLog(d.Path, after) }
+func (d *diskDir) InstallTransfer() error              { return datadir.InstallTransfer(d.Path) }
+func (d *diskDir) RemoveIndex(keep ids.Version) error  { return datadir.RemoveIndex(d.Path, keep) }
+func (d *diskDir) WithDiskHint(err error) error        { return datadir.WithDiskHint(err, d.store.data.Path) }

@@ -1,0 +1,138 @@
+package groups
+
+import (
+	"maps"
+	"math/rand/v2"
+	"slices"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/node/datadir"
+	"dfs/internal/node/replicas"
+	"dfs/nvm/nvmtest"
+	"dfs/shards"
+	"dfs/shards/arbiter"
+	"dfs/versionlog"
+	"dfs/views"
+)
+
+// A store is the directory of one group on one node.
+type store struct {
+	epoch          uint32
+	state          views.PersistentState
+	floor          hlc.Timestamp // survives a crash of the process, but not a power failure
+	disk           *nvmtest.CrashableDir
+	kv             *index.Mem
+	checkpoint     *index.Mem
+	checkpointUpTo ids.Version
+	logLost        bool
+	opened         *replica // the latest run
+}
+
+func (m *machine) store(g ids.Group) *store {
+	if m.stores[g] == nil {
+		m.stores[g] = &store{}
+		m.stores[g].replace(nvmtest.NewCrashableDir(), index.NewMem())
+	}
+	return m.stores[g]
+}
+
+// replace installs another log and index.
+func (s *store) replace(disk *nvmtest.CrashableDir, kv *index.Mem) {
+	s.disk, s.kv, s.checkpoint, s.checkpointUpTo, s.logLost = disk, kv, index.NewMem(), 0, s.state.View.ID > 0
+}
+
+func (s *store) crash(rng *rand.Rand, power bool) {
+	if power {
+		s.disk, s.floor = s.disk.Crash(rng), 0
+	}
+	s.kv = s.kv.Crash()
+}
+
+func (m *machine) logConfig(g ids.Group) versionlog.Config {
+	return versionlog.Config{Dir: m.stores[g].disk, SegmentSize: m.c.segmentSize}
+}
+
+// dirs is the replicas.Store of a node.
+type dirs struct{ p *process }
+
+func (d dirs) Open() ([]ids.Group, error)   { return slices.Sorted(maps.Keys(d.p.stores))[1:], nil }
+func (d dirs) Close()                       {}
+func (d dirs) Dir(g ids.Group) replicas.Dir { return dir{d.p, g} }
+
+// dir is the replicas.Dir of a store.
+type dir struct {
+	p *process
+	g ids.Group
+}
+
+func (d dir) State() (state datadir.GroupState, _ error) {
+	if s := d.p.stores[d.g]; s != nil {
+		state.Epoch, state.Formed = s.epoch, s.state.View.ID > 0
+	}
+	return state, nil
+}
+
+func (d dir) Adopt(epoch uint32, fn func(views.PersistentState) views.PersistentState) error {
+	s := d.p.store(d.g)
+	s.state, s.epoch = fn(s.state), epoch
+	return nil
+}
+
+func (d dir) Open(_ *replicas.Replica, cfg *shards.Config) error {
+	d.p.engines++
+	r, report := d.p.openReplica(d.g, cfg), cfg.OnStanding
+	cfg.Self.Incarnation = d.p.engines
+	cfg.OnStanding = func(s arbiter.Standing) {
+		if s.Phase != r.standing.Phase || s.View.ID != r.standing.View.ID {
+			d.p.c.onMilestone()
+		}
+		r.standing = s
+		report(s)
+	}
+	return nil
+}
+
+func (d dir) Close() error {
+	s := d.p.stores[d.g]
+	s.opened.flush()
+	s.kv = s.kv.Crash()
+	return nil
+}
+
+func (d dir) TruncateLog(after ids.Version) error {
+	s := d.p.stores[d.g]
+	d.p.c.truncations++
+	if s.kv = s.checkpoint.Crash(); s.checkpointUpTo > after {
+		s.kv = index.NewMem()
+	}
+	return versionlog.TruncateAfter(d.p.logConfig(d.g), after)
+}
+
+func (d dir) InstallTransfer() error {
+	s := d.p.stores[d.g]
+	s.replace(s.opened.incomingDisk.Crash(nil), s.opened.incomingKV.Crash())
+	return nil
+}
+
+func (d dir) Delete() error {
+	delete(d.p.stores, d.g)
+	return nil
+}
+
+func (d dir) ClearLostMarker() error {
+	d.p.stores[d.g].logLost = false
+	return nil
+}
+
+func (d dir) ClearForced() error            { return nil }
+func (d dir) WithDiskHint(err error) error  { return err }
+func (d dir) Discard() error                { return d.needless("discards its log") }
+func (d dir) RemoveIndex(ids.Version) error { return d.needless("discards its index") }
+
+// needless fails the run for a repair that only damage to a disk can justify.
+func (d dir) needless(what string) error {
+	fail("GS20: %s %s of group %d", name(d.p.id), what, d.g)
+	return nil
+}
