@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/ids"
 	"dfs/shards/arbiter"
+	"dfs/shards/internal/wire"
 	"dfs/sst"
 	"dfs/views"
 )
@@ -19,7 +20,9 @@ var ErrSalvaged = errors.New("this replica takes over its group")
 
 // arbitration is what the owner of an arbitrated engine has told it.
 type arbitration struct {
-	confirmed ids.ViewID
+	confirmed ids.ViewID    // this view may open
+	ended     ids.ViewID    // the trims of this view and of earlier ones may be logged
+	held      *views.Effect // a DeliverTrim that waits for the registration of its trim, or nil
 	wanted    []views.Peer
 }
 
@@ -33,20 +36,58 @@ func (n *Node) Confirm(view ids.ViewID) {
 	})
 }
 
+// ConfirmTrim allows an arbitrated engine to log the trim of a view, which the registry has
+// accepted. It does not block.
+func (n *Node) ConfirmTrim(view ids.ViewID) { n.post(func() { n.onTrimConfirmed(view) }) }
+
+// onTrimConfirmed continues the view change that waited for the registry.
+func (n *Node) onTrimConfirmed(view ids.ViewID) {
+	n.arbitration.ended = max(n.arbitration.ended, view)
+	if e := n.heldTrim(); e != nil {
+		n.applyEffects([]views.Effect{*e})
+	}
+}
+
+// holdTrim reports whether a DeliverTrim must wait for the registry, and if so keeps it for later.
+// Otherwise it passes on the confirmation, for peers that cannot reach the registry themselves.
+func (n *Node) holdTrim(e views.Effect) bool {
+	a := &n.arbitration
+	a.held = nil
+	switch {
+	case !n.cfg.arbitrated() || e.Trim == nil:
+	case a.ended >= e.Trim.View:
+		n.broadcast(wire.TrimConfirmed{View: a.ended})
+	case a.confirmed == e.Trim.View: // otherwise the view never opened here, and there is nothing to log
+		a.held = &e
+	}
+	return a.held != nil
+}
+
+// heldTrim returns the effect that holdTrim has kept, unless its ballot has been abandoned.
+func (n *Node) heldTrim() *views.Effect {
+	if e := n.arbitration.held; e != nil && n.core.Finishing(e.Number) {
+		return e
+	}
+	return nil
+}
+
 // Want sets the configuration toward which an arbitrated engine moves while it is the first member
 // of its view. It does not block.
 func (n *Node) Want(nodes []views.Peer) { n.post(func() { n.arbitration.wanted = nodes }) }
 
-// Salvage delivers and syncs everything that this node has received in its last view, and stops the
-// replica with ErrSalvaged. The owner must have ensured that no other view of the group can open.
-// It does not block.
-func (n *Node) Salvage() {
+// Salvage ends the last view of this node, syncs, and stops the replica with ErrSalvaged. It delivers
+// up to registered, the trim in the registry, or if that is nil everything that it has received. The
+// owner must have ensured that the registry accepts no other trim or view. It does not block.
+func (n *Node) Salvage(registered *views.Trim) {
 	n.post(func() {
 		n.applyEffects(n.core.Break())
 		if v := n.view; v != nil && n.Err() == nil {
-			trim := &views.Trim{View: v.ID}
-			for _, o := range n.orders {
-				trim.Upto = append(trim.Upto, o.mc.ReceivedVector(nil))
+			trim := registered
+			if trim == nil || trim.View != v.ID {
+				trim = &views.Trim{View: v.ID}
+				for _, o := range n.orders {
+					trim.Upto = append(trim.Upto, o.mc.ReceivedVector(nil))
+				}
 			}
 			n.endLease()
 			_ = n.deliverTrim(trim) && n.syncNow() // a failure loses only operations that no caller has synced
@@ -73,6 +114,9 @@ func (n *Node) reportStanding() {
 		if n.arbitration.confirmed == v.ID {
 			s.Phase = arbiter.Confirmed
 		}
+	}
+	if e := n.heldTrim(); e != nil {
+		s.Phase, s.Trim = arbiter.Ending, e.Trim
 	}
 	n.cfg.OnStanding(s)
 }

@@ -61,8 +61,9 @@ type Config struct {
 	// OnNodes is like OnView, but reports the configured nodes of a view that excludes this node.
 	OnNodes func([]views.Peer)
 	// OnStanding, if set, makes the engine arbitrated (package arbiter): a view opens only after
-	// Confirm, and a read lease needs all members. It is called like OnView, after every change and
-	// also in between. All replicas of a group must agree on whether it is set.
+	// Confirm, its trim is logged only after ConfirmTrim, and a read lease needs all members. It is
+	// called like OnView, after every change and also in between. All replicas of a group must agree
+	// on whether it is set.
 	OnStanding func(arbiter.Standing)
 	// Join means that the group exists already, so that this node must not form a first view.
 	Join bool

@@ -94,6 +94,8 @@ func (n *Node) dispatch(from ids.NodeID, m wire.Message) error {
 	case wire.Shutdown: // the peer's last message, so there is no need to wait for the link to close
 		n.lease.onShutdown(from, n.view)
 		n.applyEffects(n.core.PeerDown(from))
+	case wire.TrimConfirmed:
+		n.onTrimConfirmed(m.View)
 	case wire.SlowReport:
 		n.demoter.onReport(from, m)
 	case wire.Probe:

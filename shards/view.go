@@ -31,7 +31,7 @@ func (n *Node) applyEffects(effects []views.Effect) {
 		case views.DeliverTrim:
 			n.fetcher.truncation = nil
 			n.endLease() // the trim must stay invisible until the next view opens
-			if (e.Trim == nil || n.deliverTrim(e.Trim)) && n.syncNow() {
+			if !n.holdTrim(*e) && (e.Trim == nil || n.deliverTrim(e.Trim)) && n.syncNow() {
 				effects = append(effects, n.core.Finished(e.Number)...)
 				n.logServer.servePending()
 			}

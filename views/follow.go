@@ -184,10 +184,15 @@ func (c *Core) onDecided(m message) {
 // Finished completes the DeliverTrim or Fetch effect with the given Number. The result must be
 // durable. Calls for an abandoned ballot are ignored.
 func (c *Core) Finished(number uint64) []Effect {
-	if c.phase == finishing && number == c.ballot.Number() {
+	if c.Finishing(number) {
 		c.sendReady()
 	}
 	return c.takeEffects()
+}
+
+// Finishing reports whether the core still waits for a call of Finished with the given number.
+func (c *Core) Finishing(number uint64) bool {
+	return c.phase == finishing && number == c.ballot.Number()
 }
 
 func (c *Core) sendReady() {

@@ -46,6 +46,10 @@ func TestDecisions(t *testing.T) {
 	installed := func(id ids.ViewID) func(*Input) {
 		return func(in *Input) { in.Standing.Phase, in.Standing.View = Unconfirmed, view(id, nodes{1, 2}, in.Wanted) }
 	}
+	trim := &views.Trim{View: 5, Upto: [][]uint64{{0, 1, 1}}}
+	ending := func(in *Input) { in.Standing.Phase, in.Standing.Trim = Ending, trim }
+	ended := func(in *Input) { in.Record.Trim = trim }
+	withTrim := func(r Record) Record { r.Trim = trim; return r }
 	type edits = []func(*Input)
 	for _, c := range []struct {
 		name  string
@@ -54,7 +58,9 @@ func TestDecisions(t *testing.T) {
 	}{
 		{"AR1: a new view is registered", edits{installed(6)},
 			Action{Kind: Put, Record: Record{Epoch: 1, View: 6, Members: nodes{1, 2}, Nodes: nodes{1, 2, 3}}}},
-		{"AR1: the registered view opens", edits{installed(5)}, Action{Kind: Confirm}},
+		{"AR1: the registered view opens", edits{installed(5), func(in *Input) { in.Record.Members = nodes{1, 2} }},
+			Action{Kind: Confirm}},
+		{"AR1: another view with its number does not", edits{installed(5)}, Action{}},
 		{"AR1: an older view does not", edits{installed(4)}, Action{}},
 		{"AR1: nor one of an older epoch", edits{installed(5), func(in *Input) { in.Record.Epoch++ }}, Action{Kind: Stop}},
 		{"AR2: a member takes over", nil, Action{Kind: Put, Record: takeover}},
@@ -66,6 +72,11 @@ func TestDecisions(t *testing.T) {
 		{"AR2: one member is declared lost", edits{excluded, func(in *Input) { in.Lost = nodes{2} }}, Action{}},
 		{"AR2: all members are declared lost", edits{excluded, func(in *Input) { in.Lost = nodes{2, 3} }},
 			Action{Kind: Put, Record: takeover}},
+		{"AR7: a trim is registered", edits{ending}, Action{Kind: Put, Record: withTrim(isolated().Record)}},
+		{"AR7: and then logged", edits{ending, ended}, Action{Kind: ConfirmTrim}},
+		{"AR7: like that of an earlier view", edits{ending, func(in *Input) { in.Record.View++ }}, Action{Kind: ConfirmTrim}},
+		{"AR7: but not after a takeover", edits{ending, func(in *Input) { in.Record.Epoch++ }}, Action{Kind: Stop}},
+		{"AR7: a takeover obeys the trim", edits{ended}, Action{Kind: Put, Record: withTrim(takeover)}},
 		{"AR4: a founder starts", edits{unformed}, Action{Kind: Start}},
 		{"AR4: others join", edits{stopped}, Action{Kind: Start, Join: true}},
 		{"AR4: the founders have changed", edits{unformed, func(in *Input) { in.Wanted = nodes{1, 4} }},

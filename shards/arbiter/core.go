@@ -16,15 +16,17 @@ const (
 	Changing    Phase = iota // the engine has no view that all members have installed
 	Unconfirmed              // the view waits for its registration
 	Confirmed                // the view is open, or opens once old leases have expired
+	Ending                   // the view has wedged, and its trim waits for its registration
 )
 
 // Standing is what a running engine reports about itself.
 type Standing struct {
 	View     views.View // the last installed view; its ID is 0 if there is none
 	Phase    Phase
-	Quorate  bool // a quorum of the configured nodes is connected
-	Survivor bool // the engine has been in a view since it started
-	Intact   bool // the replica has all data of View, and is able to work
+	Trim     *views.Trim // the end of View, while Phase is Ending
+	Quorate  bool        // a quorum of the configured nodes is connected
+	Survivor bool        // the engine has been in a view since it started
+	Intact   bool        // the replica has all data of View, and is able to work
 }
 
 // Input is the state of the registry and of the local replica.
@@ -65,9 +67,11 @@ const (
 	Start
 	// Confirm passes Record.View to the engine's Confirm.
 	Confirm
+	// ConfirmTrim passes the ID of Standing.View to the engine's ConfirmTrim.
+	ConfirmTrim
 	// Stop stops the engine.
 	Stop
-	// Salvage stops the engine with its Salvage.
+	// Salvage passes Record.Trim to the engine's Salvage, which stops it.
 	Salvage
 	// Rebuild discards the log and the index, and marks the log as lost.
 	Rebuild
@@ -132,7 +136,7 @@ func (c *Core) Step(in Input) Action {
 	case r.Epoch > in.Epoch && s == nil:
 		return Action{Kind: Adopt, Record: r}
 	case r.Epoch > in.Epoch && r.heldBy(c.Self):
-		return Action{Kind: Salvage}
+		return Action{Kind: Salvage, Record: r}
 	case r.Epoch > in.Epoch:
 		return Action{Kind: Stop}
 	case s != nil:
@@ -183,19 +187,29 @@ func (c *Core) mustFound(in Input) bool {
 		in.Epoch == in.Record.Epoch && c.stalled.elapsed >= stuckTimeout && in.Standing.View.ID > 0
 }
 
-// supervise registers the views of a running engine of the current epoch (AR1), or takes over.
+// supervise registers the views and trims of a running engine of the current epoch, or takes over.
 func (c *Core) supervise(in Input) Action {
 	s, r := in.Standing, in.Record
 	switch {
-	case s.Phase == Unconfirmed && s.View.ID == r.View:
+	case s.Phase == Unconfirmed && s.View.ID == r.View && slices.Equal(recordOf(r.Epoch, &s.View).Members, r.Members):
 		return Action{Kind: Confirm, Record: r}
 	case s.Phase == Unconfirmed && s.View.ID > r.View:
 		if c.unconfirmed.elapsed >= 2*Poll*time.Duration(s.View.Rank(c.Self)) { // one member is enough
 			return Action{Kind: Put, Record: recordOf(r.Epoch, &s.View)}
 		}
+	case s.Phase == Ending && r.ended(s.View.ID):
+		return Action{Kind: ConfirmTrim}
+	case s.Phase == Ending:
+		next := recordOf(r.Epoch, &s.View)
+		next.Trim = s.Trim
+		return Action{Kind: Put, Record: next}
 	case s.Phase == Changing && c.timedOut(s) && c.mayTakeOver(in):
 		self := []ids.NodeID{c.Self}
-		return in.ifFresh(Action{Kind: Put, Record: Record{Epoch: r.Epoch + 1, View: s.View.ID, Members: self, Nodes: self}})
+		next := Record{Epoch: r.Epoch + 1, View: s.View.ID, Members: self, Nodes: self}
+		if r.View == s.View.ID {
+			next.Trim = r.Trim // other replicas may have logged it
+		}
+		return in.ifFresh(Action{Kind: Put, Record: next})
 	}
 	return Action{}
 }

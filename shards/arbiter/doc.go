@@ -9,10 +9,18 @@
 //
 //  1. It replaces the record, by compare-and-set, with one of the next epoch that names it alone.
 //     Views of the old epoch can no longer open, and the last one cannot proceed without it.
-//  2. It delivers all that it has received in the last view, which includes everything that any
-//     member has delivered, and restarts its engine as the only configured node.
+//  2. It ends the last view, and restarts its engine as the only configured node. If the record has
+//     a trim, it delivers as much of that as it has received, and otherwise all that it has
+//     received. Either includes everything that any member delivered while the view was open.
 //  3. It waits until the read leases and timestamp promises of the old epoch have passed, and opens
 //     a view. A read lease in such a group needs the echoes of all members, so none outlasts this.
+//
+// Both the group's Paxos and a takeover can thus end a view, and they would choose different trims.
+// Suppose that the link between A and B fails while they send a and b. B and C decide to deliver b
+// alone. If they are then cut off from the registry, A takes over and delivers a under the version
+// that they gave to b. The registry therefore has the last word: a replica logs a trim only after it
+// is in the record. Either B and C register theirs first, and A obeys it, or A's takeover comes first,
+// and they log nothing.
 //
 // Replicas of different epochs have no link. A replica that finds a later epoch in the registry
 // drops its view state, keeps its log, and catches up like a new one. The first member of a view
@@ -31,4 +39,6 @@
 //	     wanted nor configured or the group is gone.
 //	AR6  The configuration changes by one node at a time, and loses a node only when all wanted
 //	     nodes are members.
+//	AR7  A view has one trim, which no replica logs before the registry has accepted it. A version
+//	     therefore names the same operation in every log.
 package arbiter

@@ -1,6 +1,7 @@
 package arbiter
 
 import (
+	"reflect"
 	"slices"
 	"strconv"
 
@@ -17,12 +18,19 @@ type Record struct {
 	View    ids.ViewID   `json:"view,omitempty"`    // the registered view; 0 until the group has formed
 	Members []ids.NodeID `json:"members,omitempty"` // of View, ascending; they have all operations
 	Nodes   []ids.NodeID `json:"nodes"`             // the configuration, ascending
+	// Trim is the end of View, once the group's Paxos has decided it. It is nil before.
+	Trim *views.Trim `json:"trim,omitempty"`
 }
 
 // Equal reports whether two records are the same.
 func (r Record) Equal(o Record) bool {
-	return r.Epoch == o.Epoch && r.View == o.View && slices.Equal(r.Members, o.Members) && slices.Equal(r.Nodes, o.Nodes)
+	return r.Epoch == o.Epoch && r.View == o.View && slices.Equal(r.Members, o.Members) &&
+		slices.Equal(r.Nodes, o.Nodes) && reflect.DeepEqual(r.Trim, o.Trim)
 }
+
+// ended reports whether the end of a view is settled, so that no takeover can give it another one.
+// That holds for earlier views too, because only members of the registered view take over.
+func (r Record) ended(view ids.ViewID) bool { return r.View > view || r.View == view && r.Trim != nil }
 
 // heldBy reports whether node is the only replica of a group that has formed.
 func (r Record) heldBy(node ids.NodeID) bool {

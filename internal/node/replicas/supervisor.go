@@ -187,13 +187,16 @@ func (k *supervisor) execute(ctx context.Context, in arbiter.Input, a arbiter.Ac
 	case arbiter.Confirm:
 		k.replica.Engine.Confirm(a.Record.View)
 		return k.wait(ctx, in, nil)
+	case arbiter.ConfirmTrim:
+		k.replica.Engine.ConfirmTrim(in.Standing.View.ID)
+		return k.wait(ctx, in, nil)
 	case arbiter.Start:
 		return k.start(a)
 	case arbiter.Stop:
 		k.replica.stop()
 		return k.reap()
 	case arbiter.Salvage:
-		k.replica.Engine.Salvage()
+		k.replica.Engine.Salvage(a.Record.Trim)
 		return k.reap()
 	case arbiter.Adopt:
 		k.log.Info("entering an epoch", "epoch", a.Record.Epoch, "nodes", a.Record.Nodes)

@@ -12,22 +12,23 @@ import (
 
 // The first byte of each message.
 const (
-	msgViews        = 1
-	msgFetchReq     = 2
-	msgFetchResp    = 3
-	msgPing         = 4
-	msgShutdown     = 5
-	msgRepairReq    = 6
-	msgRepairResp   = 7
-	msgBackfillReq  = 8
-	msgBackfillResp = 9
-	msgReadReq      = 10
-	msgReadResp     = 11
-	msgStateReq     = 12
-	msgStateResp    = 13
-	msgSlowReport   = 14
-	msgProbe        = 15
-	msgDemote       = 16
+	msgViews         = 1
+	msgFetchReq      = 2
+	msgFetchResp     = 3
+	msgPing          = 4
+	msgShutdown      = 5
+	msgRepairReq     = 6
+	msgRepairResp    = 7
+	msgBackfillReq   = 8
+	msgBackfillResp  = 9
+	msgReadReq       = 10
+	msgReadResp      = 11
+	msgStateReq      = 12
+	msgStateResp     = 13
+	msgSlowReport    = 14
+	msgProbe         = 15
+	msgDemote        = 16
+	msgTrimConfirmed = 17
 )
 
 // Encode implements Message.
@@ -46,6 +47,9 @@ func (m Ping) Encode() []byte {
 
 // Encode implements Message.
 func (Shutdown) Encode() []byte { return encoder{msgShutdown} }
+
+// Encode implements Message.
+func (m TrimConfirmed) Encode() []byte { return encoder{msgTrimConfirmed}.u32(uint32(m.View)) }
 
 // Encode implements Message.
 func (m FetchReq) Encode() []byte {
@@ -117,6 +121,8 @@ func (d *decoder) message(kind byte) Message {
 		return Ping{d.diskReport()}
 	case msgShutdown:
 		return Shutdown{}
+	case msgTrimConfirmed:
+		return TrimConfirmed{ids.ViewID(d.u32())}
 	case msgFetchReq:
 		return FetchReq{d.u64(), d.u16(), Position{d.version(), hlc.Timestamp(d.u64())}, d.rest()}
 	case msgFetchResp:

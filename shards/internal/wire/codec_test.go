@@ -41,6 +41,7 @@ var golden = []struct {
 	}}, "0e 01 01 020304 02 00 05 06 07 0a 0108 0109"},
 	{Probe{1, true, payload}, "0f 0100000000000000 01 aa"},
 	{Demote{1, slow.Verdict{Node: 2, Cause: slow.Link, Rate: 3}}, "10 01 02 01 03"},
+	{TrimConfirmed{1}, "11 01000000"},
 }
 
 var goldenPieces = map[string]Piece{

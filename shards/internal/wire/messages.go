@@ -41,6 +41,9 @@ type Position struct {
 // Shutdown announces that the sender is stopping and has given up its read lease.
 type Shutdown struct{}
 
+// TrimConfirmed announces that the registry has accepted the trim of a view (package arbiter).
+type TrimConfirmed struct{ View ids.ViewID }
+
 // FetchReq asks for the log records that follow an operation.
 type FetchReq struct {
 	Ballot uint64 // number of the view change's ballot, or ForCatchUp, or ForGapRepair
