@@ -26,11 +26,10 @@ type activeView struct {
 	snap      *sst.Snapshot   // the table as of the current step
 	placement placement.Table // union of the stable and the target placement
 
-	mustAwaitLeases   bool // an excluded node may still hold a read lease
-	opening           bool // all members have installed the view; it opens when old leases expire
-	open              bool // operations flow
-	trimmed           bool // the final deliveries are done
-	divergenceChecked bool
+	mustAwaitLeases bool // an excluded node may still hold a read lease
+	opening         bool // all members have installed the view; it opens when old leases expire
+	open            bool // operations flow
+	trimmed         bool // the final deliveries are done
 
 	lastHeartbeat hlc.Timestamp                  // wall time of this node's last heartbeat
 	sentAt        [heartbeatWindow]time.Duration // monotonic send times, indexed by heartbeat number

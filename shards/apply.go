@@ -21,6 +21,8 @@ const (
 	metaOrigins = "origins" // node u32, for each node that has a metaOrigin key
 	metaOrigin  = "origin." // + node u32: incarnation u64, counter u64
 	metaOrder   = "order."  // + group digit: last version u64, its timestamp u64, durable time u64
+	metaHash    = "hash"    // running hash u64 of the log up to the last version
+	metaHashAt  = "hash."   // + version u64 that precedes a segment: running hash u64 up to it
 	metaMissing = "lacks"   // subgroup u16, LSN u64, version u64, for each missingRange
 	metaErased  = "erased"  // label of the last Erasure
 	metaCopy    = "copy."   // + LSN u64 of a metadata-only record: LSN u64 of its copy
@@ -66,6 +68,7 @@ type applier struct {
 	log     appendLog
 	orders  orders
 	missing *missingData
+	hashes  logHashes
 	sharer  statemachine.Sharer // the machine, or nil
 
 	clock        hlc.Clock             // has observed every applied timestamp
@@ -89,7 +92,7 @@ type origin struct {
 func newApplier(cfg *Config, log appendLog, all orders, missing *missingData) *applier {
 	sharer, _ := cfg.Machine.(statemachine.Sharer)
 	return &applier{
-		cfg: cfg, log: log, orders: all, missing: missing, sharer: sharer,
+		cfg: cfg, log: log, orders: all, missing: missing, hashes: logHashes{log, cfg.Index}, sharer: sharer,
 		origins: map[ids.NodeID]origin{}, subgroups: make([]SubgroupStatus, cfg.subgroups()),
 	}
 }
@@ -127,6 +130,7 @@ func (a *applier) applyTx(
 ) (count int, err error) {
 	tx := a.cfg.Index.Begin()
 	var h record.Header
+	prefix := o.lastPrefix()
 	changedOrigins, missingChanged := map[ids.NodeID]bool{}, false
 	for i, r := range recs {
 		if a.readsUncommitted(tx, r) {
@@ -135,6 +139,7 @@ func (a *applier) applyTx(
 		}
 		count++
 		h = r.Header()
+		prefix = a.hashes.extend(tx, prefix, r)
 		results[i] = Result{Timestamp: h.Timestamp, Version: h.Version}
 		if a.born.Load() == 0 {
 			a.born.Store(int64(h.Timestamp))
@@ -159,6 +164,7 @@ func (a *applier) applyTx(
 	}
 	a.setNext(tx, next)
 	setMeta(tx, orderKey(o.id), uint64(h.Version), uint64(h.Timestamp), uint64(o.durableTime.Load()))
+	setMeta(tx, metaHash, prefix.hash)
 	a.saveOrigins(tx, changedOrigins)
 	if missingChanged {
 		a.missing.save(tx)
@@ -166,7 +172,7 @@ func (a *applier) applyTx(
 	if err := commit(tx); err != nil {
 		return 0, err
 	}
-	a.advance(o, positionOf(h))
+	a.advance(o, prefix)
 	return count, nil
 }
 
@@ -194,8 +200,8 @@ func (a *applier) run(tx *index.Tx, h *record.Header, op []byte, data statemachi
 }
 
 // advance records the last applied operation of o.
-func (a *applier) advance(o *order, last position) {
-	o.last, o.lastTime = last.Version, last.Time
+func (a *applier) advance(o *order, last logPrefix) {
+	o.last, o.lastTime, o.hash = last.Version, last.Time, last.hash
 	a.clock.Observe(last.Time)
 	o.version.Store(uint64(last.Version))
 	o.now.Store(int64(last.Time))

@@ -2,52 +2,108 @@ package shards
 
 import (
 	"fmt"
-	"log/slog"
-	"slices"
 
 	"dfs/internal/errs"
 	"dfs/internal/ids"
+	"dfs/shards/internal/wire"
 )
 
-// DivergenceError stops a node whose log differs from the logs of Others at the same version (G13).
-// This happens if a node is started from an old copy of its data directory: it forgets what it
-// agreed with some nodes, and then agrees on something else with others.
-type DivergenceError struct{ Others []ids.NodeID }
+// DivergenceError stops a node whose log has operations after version After that the log of Source
+// does not have, and that may have been reported as synced (G13). This happens if some node is
+// started from an old copy of its data directory: it forgets what it agreed with some nodes, and
+// then agrees on something else with others. Only the operator can decide to give them up.
+type DivergenceError struct {
+	Source ids.NodeID
+	After  ids.Version
+}
 
-// Error names the other nodes and the likely cause.
+// Error names the other node and the likely cause.
 func (e *DivergenceError) Error() string {
-	return fmt.Sprintf("history has diverged from %s: one of the nodes was started on an old copy of its data",
-		ids.Names(e.Others))
+	return fmt.Sprintf("history has diverged from node %d after version %v: "+
+		"one of the nodes was started on an old copy of its data", e.Source, e.After)
 }
 
 // Unwrap returns errs.Corrupt.
 func (e *DivergenceError) Unwrap() error { return errs.Corrupt }
 
-// tailFingerprint hashes the timestamps of the last operations.
-func (all orders) tailFingerprint() (hash uint64) {
-	for _, o := range all {
-		hash = hash*31 + uint64(o.lastTime)
-	}
-	return hash
+// A tailSearch finds the first operation of the local log that the sources of a fetch do not have,
+// by bisection. A probe is an ordinary fetch request for what follows a prefix of the local log: the
+// source sends records only if its own log has that prefix.
+type tailSearch struct {
+	// The logs agree up to lo, and differ at hi, which is a version of the local log.
+	lo, hi ids.Version
+	common ids.Version // the last local version up to lo
+
+	mid   ids.Version
+	probe logPrefix // the local log up to mid; zero while it is being computed
 }
 
-// checkDivergence verifies that the members' logs, which ended at the same version when the view
-// began (V5), also ended with the same operation. It fails unless a majority agrees with this node.
-func (v *activeView) checkDivergence(logger *slog.Logger) error {
-	v.divergenceChecked = true
-	column := v.table.Layout().TailFingerprint()
-	var others []ids.NodeID
-	for r, m := range v.Members {
-		if r := ids.Rank(r); r != v.rank && v.snap.Get(r, column) != v.table.Get(column) {
-			others = append(others, m.Node)
+// next chooses the next probe, which stays zero if the search is over. It reads the log.
+func (s tailSearch) next(hashes logHashes, applied logPrefix) (tailSearch, error) {
+	for ; s.hi > s.lo+1; s.lo = s.mid {
+		s.mid = s.lo + (s.hi-s.lo)/2
+		p, err := hashes.upTo(s.mid, applied)
+		if err != nil && errs.KindOf(err) != errs.Stale {
+			return s, err
+		}
+		if p.Version > s.lo {
+			s.probe = p
+			break
 		}
 	}
-	if 2*len(others) >= len(v.Members) {
-		slices.Sort(others)
-		return &DivergenceError{Others: others}
+	return s, nil
+}
+
+// searchTail begins a search, after a source has found that it does not have the local log.
+func (l *logFetcher) searchTail(f *fetch, from ids.NodeID) {
+	_, horizon := l.log.CompactionHorizon() // all members have persisted what precedes it
+	f.search = &tailSearch{lo: horizon, hi: l.orders[f.group].last, common: horizon}
+	l.continueSearch(f, from)
+}
+
+// onProbe narrows the search by a response. A source that has compacted the probe away cannot tell.
+// If the logs do differ there, the fetch after the cut leads to a state transfer.
+func (l *logFetcher) onProbe(f *fetch, from ids.NodeID, status wire.FetchStatus) {
+	s := f.search
+	if status == wire.FetchDiverged || status.Truncates() {
+		s.hi = s.probe.Version
+	} else {
+		s.lo, s.common = s.mid, s.probe.Version
 	}
-	if len(others) > 0 {
-		logger.Error("the history of other nodes has diverged; they will stop", "nodes", others)
+	s.probe = logPrefix{}
+	l.continueSearch(f, from)
+}
+
+func (l *logFetcher) continueSearch(f *fetch, from ids.NodeID) {
+	s, applied := *f.search, l.orders[f.group].lastPrefix()
+	l.cfg.Work(func() {
+		s, err := s.next(l.hashes, applied)
+		l.post(func() {
+			switch {
+			case l.active != f:
+			case err != nil:
+				l.fail(errs.Wrap(errs.KindOf(err), err, "comparing the log with that of node %d", from))
+			case s.probe.Version == 0:
+				l.onDiverged(from, s.common)
+			default:
+				*f.search = s
+				l.request()
+			}
+		})
+	})
+}
+
+// onDiverged stops a replica whose log differs from that of source after version common.
+//
+// An arbitrated replica has its tail cut: the source is in the registry's current epoch, so the tail
+// belongs to a history that a takeover has ended. Any other node cannot tell which side is right.
+func (l *logFetcher) onDiverged(source ids.NodeID, common ids.Version) {
+	last := l.orders[l.active.group].last
+	if !l.cfg.arbitrated() || common >= last {
+		l.fail(&DivergenceError{Source: source, After: common})
+		return
 	}
-	return nil
+	l.logger.Error("the end of the log has diverged from the group's; dropping it",
+		"source", source, "after", common, "last", last)
+	l.restart(&TruncateError{After: common, Diverged: true})
 }

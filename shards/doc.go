@@ -67,7 +67,9 @@
 //	G12 Compaction drops a whole record only if it holds no retained data and its effect is in a
 //	    durable index checkpoint that cannot be rolled back. A node that needs such a record gets a
 //	    state transfer and, once that is durable, restarts as if it had lost its log.
-//	G13 Nodes whose logs hold different operations at the same version do not continue together.
+//	G13 Nodes whose logs hold different operations up to the same version do not continue together:
+//	    every fetch and every view change compares their running hashes. A replica then gives up no
+//	    more than the operations from the first difference on.
 //	G14 An operation is delivered only in a view for which the state machine's Fence accepted it.
 //	    The filesystem uses this never to revoke a lock of a member.
 //	G15 A member that stays far slower than its peers leaves the view if a quorum and a replica of

@@ -29,7 +29,12 @@ const (
 // TruncateError stops a node whose log ends in operations that the cluster has lost: it alone had
 // persisted them, and was absent when the others restarted. The owner must truncate the log after
 // version After and start the node again.
-type TruncateError struct{ After ids.Version }
+type TruncateError struct {
+	After ids.Version
+	// Diverged means that the others have operations in place of these. The node may be counted on
+	// to have them, so the owner must set Config.LogLost until the node has installed a view.
+	Diverged bool
+}
 
 // Error names the version at which to truncate.
 func (e *TruncateError) Error() string {
@@ -46,6 +51,7 @@ type fetch struct {
 	pieces  int           // pieces received since the sources last rotated
 	askedAt time.Duration // time of the last request
 	timeout time.Duration // adaptive; applies if it exceeds the default
+	search  *tailSearch   // set once the log is known to have diverged
 
 	rounds     int // completed catch-up rounds
 	roundStart time.Duration
@@ -58,16 +64,24 @@ func (f *fetch) rotateSources() { f.sources, f.pieces = append(f.sources[1:], f.
 
 // fetchState is the part of logFetcher that backfill and the log server consult.
 type fetchState struct {
-	active     *fetch         // nil if there is no fetch
-	truncation *TruncateError // required before the proposed view is installed, or nil
+	active     *fetch     // nil if there is no fetch
+	truncation *logPrefix // what must remain of the log if the proposed view is installed, or nil
 }
 
 // validUpTo returns the last version that survives the pending truncation, if any.
 func (s *fetchState) validUpTo() ids.Version {
 	if s.truncation != nil {
-		return s.truncation.After
+		return s.truncation.Version
 	}
 	return math.MaxUint64
+}
+
+// validPrefix returns the part of the log that survives the pending truncation, if any.
+func (s *fetchState) validPrefix(o *order) logPrefix {
+	if s.truncation != nil {
+		return *s.truncation
+	}
+	return o.lastPrefix()
 }
 
 func (s *fetchState) blocksViewChange() bool { return s.active != nil && !s.active.catchUp }
@@ -95,6 +109,7 @@ type logFetcher struct {
 	*env
 	*fetchState
 	log        metadataLog
+	hashes     logHashes
 	orders     orders
 	locator    *locator
 	syncer     *syncer
@@ -152,13 +167,24 @@ func (l *logFetcher) proceed(f *fetch) {
 	})
 }
 
+// asked returns the prefix of the local log whose continuation the active fetch asks for. ok is false
+// while a search is choosing it.
+func (l *logFetcher) asked() (p logPrefix, ok bool) {
+	if s := l.active.search; s != nil {
+		return s.probe, s.probe.Version != 0
+	}
+	return l.orders[l.active.group].lastPrefix(), true
+}
+
 func (l *logFetcher) request() {
 	f := l.active
 	f.askedAt = l.cfg.Monotonic()
-	l.send(f.sources[0], wire.FetchReq{
-		Ballot: f.ballot, Group: uint16(f.group), After: l.orders[f.group].lastPosition(),
-		Data: l.locator.localShards(l.locator.target),
-	})
+	if after, ok := l.asked(); ok {
+		l.send(f.sources[0], wire.FetchReq{
+			Ballot: f.ballot, Group: uint16(f.group), After: after.position, Hash: after.hash,
+			Data: l.locator.localShards(l.locator.target),
+		})
+	}
 }
 
 // resume repeats the current request, if there is one.
@@ -216,24 +242,29 @@ func (l *logFetcher) expects(from ids.NodeID, m wire.FetchResp) bool {
 	if !l.needsRecords() || int(m.Group) != f.group {
 		return false
 	}
-	return slices.Contains(f.sources, from) && m.Ballot == f.ballot && m.After == l.orders[f.group].last
+	after, ok := l.asked()
+	return ok && slices.Contains(f.sources, from) && m.Ballot == f.ballot && m.After == after.Version
 }
 
 func (l *logFetcher) onResponse(from ids.NodeID, m wire.FetchResp) error {
 	if !l.expects(from, m) || l.transfer.active != nil { // a state transfer supersedes the fetch
 		return nil
 	}
+	f, o := l.active, l.orders[m.Group]
+	if f.search != nil {
+		l.onProbe(f, from, m.Status)
+		return nil
+	}
 	switch m.Status {
 	case wire.FetchTruncate, wire.FetchSourceEnds:
-		return l.onTruncate(m)
+		return l.onTruncate(from, m)
 	case wire.FetchCompacted:
 		l.transfer.start(from)
 		return nil
 	case wire.FetchDiverged:
-		l.fail(&DivergenceError{Others: []ids.NodeID{from}})
+		l.searchTail(f, from)
 		return nil
 	}
-	f, o := l.active, l.orders[m.Group]
 	recs, err := parseFetched(m.Records, o.lastPosition(), l.cfg.subgroups())
 	if err != nil || !l.store(o, recs) {
 		return err
@@ -286,19 +317,28 @@ func (l *logFetcher) store(o *order, recs []record.Record) bool {
 // the node stops for truncation at once. If the source's log merely ends there, the proposed view
 // may yet fail, and a node with the same suffix may return. This node then takes part as if its log
 // were truncated, and stops only when that view is decided.
-func (l *logFetcher) onTruncate(m wire.FetchResp) error {
+func (l *logFetcher) onTruncate(from ids.NodeID, m wire.FetchResp) error {
 	f, o := l.active, l.orders[m.Group]
 	if durable := ids.Version(o.durable.Load()); m.Common >= o.last || m.Common < durable {
 		return errs.New(errs.Corrupt, "cannot truncate after %v: the log ends at %v and is durable everywhere up to %v",
 			m.Common, o.last, durable)
 	}
-	truncation := &TruncateError{After: m.Common}
-	_, err := l.log.Find(m.Common)
-	if f.catchUp || m.Status != wire.FetchSourceEnds || m.Common > 0 && err != nil {
-		l.restart(truncation)
+	common, err := l.hashes.upTo(m.Common, o.lastPrefix())
+	switch {
+	case err != nil: // the fetch after the truncation compares the logs
+		l.restart(&TruncateError{After: m.Common})
+		return nil
+	case common.Version != m.Common || m.Hash != 0 && m.Hash != common.hash:
+		l.searchTail(f, from)
+		return nil
+	case common.Time < o.durablePosition().Time: // the suffix was persisted by all members of a view
+		l.onDiverged(from, m.Common)
+		return nil
+	case f.catchUp || m.Status != wire.FetchSourceEnds:
+		l.restart(&TruncateError{After: m.Common})
 		return nil
 	}
-	l.truncation = truncation
+	l.truncation = &common
 	f.group++
 	l.proceed(f)
 	return nil

@@ -15,6 +15,7 @@ import (
 type logServer struct {
 	*env
 	log      readLog
+	hashes   logHashes
 	orders   orders
 	gaps     *gapRepairer
 	fetching *fetchState
@@ -78,7 +79,7 @@ func (s *logServer) servePending() {
 }
 
 func (s *logServer) serve(q fetchRequest) {
-	limit := s.fetching.validUpTo()
+	limit, applied := s.fetching.validUpTo(), s.orders[q.Group].lastPrefix()
 	var cursor *fetchCursor
 	if c, ok := s.cursors[q.peer]; ok && c.group == q.Group && c.after == q.After.Version && c.after <= limit {
 		cursor = &c
@@ -90,6 +91,9 @@ func (s *logServer) serve(q fetchRequest) {
 			s.repairAndRetry(q, err)
 			return
 		}
+		if cursor == nil && q.Ballot != wire.ForGapRepair && !s.compare(q.FetchReq, &resp, applied) {
+			next = nil
+		}
 		msg := resp.Encode()
 		s.post(func() {
 			served := 0
@@ -100,6 +104,24 @@ func (s *logServer) serve(q fetchRequest) {
 			s.onServed(q.peer, served)
 		})
 	})
+}
+
+// compare checks the requester's hash against the local log, and amends the response. It reports
+// false if the logs differ. If corruption keeps it from computing the hash, it lets the fetch proceed:
+// the view change that admits the requester compares the hashes of the whole logs.
+func (s *logServer) compare(q wire.FetchReq, resp *wire.FetchResp, applied logPrefix) (same bool) {
+	switch {
+	case resp.Status.Truncates():
+		common, _ := s.hashes.upTo(resp.Common, applied)
+		resp.Hash = common.hash
+	case resp.Status == wire.FetchMore, resp.Status == wire.FetchDone:
+		local, err := s.hashes.upTo(q.After.Version, applied)
+		if err == nil && local.Version == q.After.Version && local.hash != q.Hash {
+			resp.Status, resp.Records = wire.FetchDiverged, nil
+			return false
+		}
+	}
+	return true
 }
 
 // repairAndRetry handles a failure to read the log for q. It runs in the background.

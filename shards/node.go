@@ -126,13 +126,13 @@ func (n *Node) assemble(log Log) {
 		transfers: &n.stateSender.count, compacted: map[uint64]*compactedSegment{},
 	}
 	n.logServer = &logServer{
-		env: e, log: log, orders: n.orders, gaps: n.gaps, fetching: fetching,
+		env: e, log: log, hashes: n.applier.hashes, orders: n.orders, gaps: n.gaps, fetching: fetching,
 		canServe: n.canServeFetch, onServed: n.countServed, cursors: map[ids.NodeID]fetchCursor{},
 	}
 	n.fetcher = &logFetcher{
 		env: e, fetchState: fetching, log: log, orders: n.orders, locator: n.locator, syncer: n.syncer,
 		backfiller: n.backfiller, transfer: n.stateReceiver, eviction: n.eviction, ingest: n.ingestFetched,
-		demoter:    n.demoter,
+		demoter: n.demoter, hashes: n.applier.hashes,
 		onDiskFull: func(source ids.NodeID) { n.collector.adoptDurable(n.disks.reports[source].Durable) },
 	}
 	n.stateReceiver.resumeFetch = n.fetcher.resume

@@ -25,6 +25,7 @@ type order struct {
 	releaseSources []func()             // results of Fabric.Source for the rings
 	last           ids.Version          // version of the last applied operation
 	lastTime       hlc.Timestamp        // timestamp of the last applied operation
+	hash           uint64               // running hash of the log up to last
 	unsynced       queue[batchEnd]      // batches not yet durable locally
 	unsyncedSince  time.Duration        // start of the sync delay, by Config.Monotonic
 	uncommitted    queue[position]      // batches not yet known to be durable on all members
@@ -79,6 +80,8 @@ func (o *order) contains(sub ids.Subgroup) bool { return slices.Contains(o.layou
 func (o *order) appliedTime() hlc.Timestamp { return hlc.Timestamp(o.now.Load()) }
 
 func (o *order) lastPosition() position { return position{Version: o.last, Time: o.lastTime} }
+
+func (o *order) lastPrefix() logPrefix { return logPrefix{o.lastPosition(), o.hash} }
 
 func (o *order) durablePosition() position {
 	return position{Version: ids.Version(o.durable.Load()), Time: hlc.Timestamp(o.durableTime.Load())}

@@ -58,7 +58,7 @@ func (a *applier) loadProgress() {
 	}
 	for _, o := range a.orders {
 		if w := getMeta(x, orderKey(o.id), 3); w != nil {
-			a.advance(o, position{Version: ids.Version(w[0]), Time: hlc.Timestamp(w[1])})
+			a.advance(o, logPrefix{position{Version: ids.Version(w[0]), Time: hlc.Timestamp(w[1])}, a.hashes.stored(metaHash)})
 			o.durableTime.Store(int64(w[2]))
 		}
 	}

@@ -77,12 +77,6 @@ func (n *Node) stepView(v *activeView) (again bool) {
 		interval = hlc.Timestamp(n.cfg.Heartbeat) / 2 // aligning with the peers saves wakeups
 	}
 	n.updateCatchUpThrottle(v)
-	if !v.divergenceChecked && v.openEverywhere() {
-		if err := v.checkDivergence(n.logger); err != nil {
-			n.fail(err)
-			return false
-		}
-	}
 	n.callers.releaseHeld(v)
 	if now < v.lastHeartbeat || now-v.lastHeartbeat >= interval {
 		n.sendHeartbeat(v, now, n.lease.servedRead.Swap(false))

@@ -42,7 +42,7 @@ func (n *Node) applyEffects(effects []views.Effect) {
 			n.fetcher.start(append([]ids.NodeID{e.To}, e.Others...), wire.ForCatchUp, true, e.Placements)
 		case views.Truncate:
 			if n.fetcher.truncation != nil {
-				n.restart(n.fetcher.truncation)
+				n.restart(&TruncateError{After: n.fetcher.truncation.Version})
 			}
 		case views.Activate:
 			n.activate(e.View, e.MustAwaitLeases)
@@ -60,7 +60,7 @@ func (n *Node) applyEffects(effects []views.Effect) {
 func (n *Node) logStatus() views.LogStatus {
 	s := views.LogStatus{
 		End: make([]ids.Version, len(n.orders)), Floor: n.applier.clock.Last(), Now: n.cfg.Physical(),
-		Backfilled: n.missing.backfilled, Lost: n.cfg.LogLost,
+		Hash: n.fetcher.validPrefix(n.orders[0]).hash, Backfilled: n.missing.backfilled, Lost: n.cfg.LogLost,
 	}
 	v := n.view
 	for g, o := range n.orders {
@@ -203,7 +203,6 @@ func (n *Node) activate(view views.View, mustAwaitLeases bool) {
 			return
 		}
 	}
-	v.table.Set(layout.TailFingerprint(), n.orders.tailFingerprint())
 	n.fab.Register(tableRegion(view.ID), mem)
 
 	n.view = v

@@ -19,7 +19,6 @@
 //	Echo[n]          latest Heartbeat that m has seen from each member
 //	DiskFull         odd while m has no disk space for new data
 //	Backfilled       1 once m has all data that the target placement assigns to it
-//	TailFingerprint  fingerprint of the end of m's log when the view started
 //	CatchUpBytes     log bytes that m has served to nodes that are catching up
 //	Wedged           1 once m has stopped sending and receiving in this view
 //	WantEcho         Heartbeat that m wants echoed immediately

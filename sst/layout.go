@@ -89,13 +89,9 @@ func (l Layout) DiskFull() Column { return Column(l.Groups*l.groupWords() + l.Me
 // to it.
 func (l Layout) Backfilled() Column { return l.DiskFull() + 1 }
 
-// TailFingerprint is a checksum of the end of the owner's log when the view started. It is the same
-// for all members unless their logs have diverged.
-func (l Layout) TailFingerprint() Column { return l.Backfilled() + 1 }
-
 // CatchUpBytes is the number of log bytes that the owner has served to nodes catching up with the
 // view.
-func (l Layout) CatchUpBytes() Column { return l.TailFingerprint() + 1 }
+func (l Layout) CatchUpBytes() Column { return l.Backfilled() + 1 }
 
 // Wedged is 1 once the owner has stopped sending and receiving in this view. It guards the Received
 // and Frontier columns of all groups, which are then final.

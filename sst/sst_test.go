@@ -42,7 +42,6 @@ func allColumns(l Layout) (names map[Column]string) {
 	}
 	add(l.DiskFull(), "diskFull")
 	add(l.Backfilled(), "backfilled")
-	add(l.TailFingerprint(), "tailFingerprint")
 	add(l.CatchUpBytes(), "catchUpBytes")
 	add(l.Wedged(), "wedged")
 	add(l.WantEcho(), "wantEcho")

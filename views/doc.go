@@ -22,8 +22,8 @@
 //	persist the proposal               ->   Accepted
 //	                                   <-   Decided{sources}, once all have accepted
 //	deliver up to the trim, or fetch
-//	missing records; sync              ->   Ready{end of log, end of data}
-//	                                   <-   Commit, once all logs end at the same version
+//	missing records; sync              ->   Ready{end of log, its hash, end of data}
+//	                                   <-   Commit, once all logs have the same end and hash
 //	persist and install the view       ->   Installed, to every member
 //
 // Prepare through Accepted is Paxos (Lamport, The Part-Time Parliament), with one instance per view
@@ -67,8 +67,8 @@
 //	V3  All survivors deliver up to the same trim, which is part of the decided proposal.
 //	V4  A node rejects ballots below the one that it promised. Starting a new attempt aborts its
 //	    participation in the current ballot.
-//	V5  No message of view k+1 is delivered until every member's log ends where view k ended and
-//	    every member has installed view k+1.
+//	V5  No message of view k+1 is delivered until every member's log ends where view k ended, with
+//	    the same running hash, and every member has installed view k+1.
 //	V6  The members of a view are a quorum of its configuration. Any quorum that decides its
 //	    successor therefore includes a member with every record that all members persisted.
 //	V7  At least one participant of a ballot knows the previous decision, even though new nodes and

@@ -197,7 +197,8 @@ func (c *Core) Finishing(number uint64) bool {
 
 func (c *Core) sendReady() {
 	c.phase = ready
-	m := message{kind: readyMsg, ballot: c.ballot, end: c.cfg.LogStatus().End}
+	log := c.cfg.LogStatus()
+	m := message{kind: readyMsg, ballot: c.ballot, end: log.End, hash: log.Hash}
 	m.nextData, m.baseData = m.end, m.end
 	if c.cfg.CompleteUpTo != nil {
 		p := c.durable.Accepted

@@ -23,7 +23,10 @@ type leader struct {
 }
 
 // logEnd is the content of a participant's Ready message. See message for the fields.
-type logEnd struct{ end, nextData, baseData, written []ids.Version }
+type logEnd struct {
+	end, nextData, baseData, written []ids.Version
+	hash                             uint64
+}
 
 // covered reports whether a replica whose data is complete up to has stores all of the shard's data
 // in this log.
@@ -114,7 +117,7 @@ func (c *Core) onReply(from ids.NodeID, m message) {
 		}
 	case readyMsg:
 		if l.decided {
-			l.ready[from] = logEnd{m.end, m.nextData, m.baseData, m.written}
+			l.ready[from] = logEnd{m.end, m.nextData, m.baseData, m.written, m.hash}
 			c.compareEnds()
 		}
 	}
@@ -313,7 +316,7 @@ func (c *Core) chooseMembers(v *View, base ids.ViewID) bool {
 }
 
 // compareEnds commits the view once the logs of all participating members end at the version chosen
-// by chooseEnd (V5). It tells the members that differ to fetch or truncate.
+// by chooseEnd, with the same hash (V5). It tells the members that differ to fetch or truncate.
 func (c *Core) compareEnds() {
 	l := &c.lead
 	for _, s := range l.participants {
@@ -327,9 +330,11 @@ func (c *Core) compareEnds() {
 	if len(sources) == 0 || l.awaitingData {
 		return
 	}
-	same := true
+	sources = l.largestAgreeing(sources)
+	same, hash := true, l.ready[sources[0]].hash
 	for _, m := range l.proposal.View.Members {
-		if r, ok := l.ready[m.Node]; ok && (!slices.Equal(r.end, end) || slices.Compare(r.nextData, end) < 0) {
+		r, ok := l.ready[m.Node]
+		if ok && (!slices.Equal(r.end, end) || r.hash != hash || slices.Compare(r.nextData, end) < 0) {
 			same = false
 			delete(l.ready, m.Node)
 			c.send(m.Node, message{kind: decidedMsg, ballot: l.ballot, sources: sources})
@@ -339,6 +344,22 @@ func (c *Core) compareEnds() {
 	if same && c.coversAllShards(l.proposal.View.stablePlacement(), in) { // every shard needs a ready replica
 		c.commit()
 	}
+}
+
+// largestAgreeing returns the largest subset of nodes whose logs have the same hash. Logs that end
+// at the same version differ only if a node has forgotten its promises, for example because it was
+// restored from a backup.
+func (l *leader) largestAgreeing(nodes []ids.NodeID) (largest []ids.NodeID) {
+	for _, n := range nodes {
+		differs := func(other ids.NodeID) bool { return l.ready[other].hash != l.ready[n].hash }
+		if same := slices.DeleteFunc(slices.Clone(nodes), differs); len(same) > len(largest) {
+			largest = same
+		}
+		if 2*len(largest) >= len(nodes) {
+			break
+		}
+	}
+	return largest
 }
 
 // caughtUpToMember reports whether a non-member's log that ends at end contains every record that

@@ -31,6 +31,7 @@ type message struct {
 	proposal    *Proposal
 	sources     []ids.NodeID  // decided: nodes to fetch from; empty in the first round
 	end         []ids.Version // ready: last version in the log, by group
+	hash        uint64        // ready: running hash of the log up to end
 	nextData    []ids.Version // ready: Config.CompleteUpTo for the next stable placement
 	baseData    []ids.Version // ready: Config.CompleteUpTo for the base stable placement
 	written     []ids.Version // ready: Config.LastWritten
@@ -71,6 +72,7 @@ func (m *message) encode() []byte {
 		e.versions(m.nextData)
 		e.versions(m.baseData)
 		e.versions(m.written)
+		e.u64(m.hash)
 		e.vectors([][]uint64{m.attempts})
 		e.flag(m.awaitLeases)
 	}
@@ -120,6 +122,7 @@ func decodeMessage(b []byte) (message, error) {
 		m.ballot = d.ballot()
 		m.sources = d.nodes()
 		m.end, m.nextData, m.baseData, m.written = d.versions(), d.versions(), d.versions(), d.versions()
+		m.hash = d.Uvarint()
 		if v := d.vectors(); len(v) == 1 {
 			m.attempts = v[0]
 		} else {

@@ -163,6 +163,7 @@ func (d PersistentState) Without(lost []ids.NodeID) PersistentState {
 // LogStatus describes a node's log and clock in its report to the leader.
 type LogStatus struct {
 	End              []ids.Version // last version in the log, by group
+	Hash             uint64        // running hash of the log up to End; sent only with Ready
 	Floor            hlc.Timestamp // latest timestamp that the node has read at or promised
 	Now              hlc.Timestamp // wall clock
 	Backfilled       bool          // all data assigned by the target placement is durable

@@ -278,10 +278,14 @@ var engine = []mutant{
 		" || n.disks.mayOverfill(inFlight)", ""),
 	one("a full log is retried in a busy loop", simulation, "shards/step.go",
 		"eff.More && len(o.stalled) == 0", "eff.More"),
-	one("members with diverged logs continue", "./shards TestViewDetectsDivergence", "shards/divergence.go",
-		"2*len(others) >= len(v.Members)", "false"),
+	one("members with diverged logs continue", "./shards TestDivergentTail", "views/lead.go",
+		" || r.hash != hash", " || r.hash != hash && hash == 0"),
+	one("only the last operations of two logs are compared", "./shards TestDivergentTail", "versionlog/record/hash.go",
+		"PutUint64(b[:], prev)", "PutUint64(b[:], 0)"),
+	one("a diverged replica cuts more than its tail", "./shards TestDivergentTail", "shards/divergence.go",
+		"s.lo, s.common = s.mid, s.probe.Version", "s.lo = s.mid"),
 	one("a fetch extends a diverged log", "./shards TestFetchDetectsDivergence", "shards/log_server.go",
-		"h.Version == after && h.Timestamp != q.After.Time", "false"),
+		"local.hash != q.Hash", "false"),
 
 	// Kernel caches.
 	one("a remote write does not revoke a file's attribute lease", "./fusefs TestFileAttrLeaseIsRevoked",

@@ -24,7 +24,7 @@ import (
 // protocol. It increases with every change that an older binary would misread. Data directories
 // from oldestFormat on are upgraded when opened.
 const (
-	Format       = 13
+	Format       = 14
 	oldestFormat = 2
 	budgetFormat = 11 // the first with history budgets
 )

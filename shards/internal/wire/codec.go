@@ -54,14 +54,14 @@ func (m TrimConfirmed) Encode() []byte { return encoder{msgTrimConfirmed}.u32(ui
 // Encode implements Message.
 func (m FetchReq) Encode() []byte {
 	e := encoder{msgFetchReq}.u64(m.Ballot).u16(m.Group)
-	return e.version(m.After.Version).u64(uint64(m.After.Time)).rest(m.Data)
+	return e.version(m.After.Version).u64(uint64(m.After.Time)).u64(m.Hash).rest(m.Data)
 }
 
 // Encode implements Message.
 func (m FetchResp) Encode() []byte {
 	e := encoder{msgFetchResp}.u64(m.Ballot).u16(m.Group).version(m.After).u8(byte(m.Status))
 	if m.Status.Truncates() {
-		return e.version(m.Common)
+		return e.version(m.Common).u64(m.Hash)
 	}
 	return e.rest(m.Records)
 }
@@ -124,11 +124,11 @@ func (d *decoder) message(kind byte) Message {
 	case msgTrimConfirmed:
 		return TrimConfirmed{ids.ViewID(d.u32())}
 	case msgFetchReq:
-		return FetchReq{d.u64(), d.u16(), Position{d.version(), hlc.Timestamp(d.u64())}, d.rest()}
+		return FetchReq{d.u64(), d.u16(), Position{d.version(), hlc.Timestamp(d.u64())}, d.u64(), d.rest()}
 	case msgFetchResp:
 		m := FetchResp{Ballot: d.u64(), Group: d.u16(), After: d.version(), Status: FetchStatus(d.Byte())}
 		if m.Status.Truncates() {
-			m.Common = d.version()
+			m.Common, m.Hash = d.version(), d.u64()
 		} else {
 			m.Records = d.rest()
 		}

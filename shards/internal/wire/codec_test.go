@@ -21,9 +21,11 @@ var golden = []struct {
 	hex     string
 }{
 	{Views{payload}, "01 aa"},
-	{FetchReq{1, 2, Position{3, 4}, payload}, "02 0100000000000000 0200 0300000000000000 0400000000000000 aa"},
-	{FetchResp{1, 2, 3, FetchDone, 0, payload}, "03 0100000000000000 0200 0300000000000000 01 aa"},
-	{FetchResp{1, 2, 3, FetchTruncate, 5, nil}, "03 0100000000000000 0200 0300000000000000 02 0500000000000000"},
+	{FetchReq{1, 2, Position{3, 4}, 5, payload},
+		"02 0100000000000000 0200 0300000000000000 0400000000000000 0500000000000000 aa"},
+	{FetchResp{1, 2, 3, FetchDone, 0, 0, payload}, "03 0100000000000000 0200 0300000000000000 01 aa"},
+	{FetchResp{1, 2, 3, FetchTruncate, 5, 6, nil},
+		"03 0100000000000000 0200 0300000000000000 02 0500000000000000 0600000000000000"},
 	{Ping{}, "04"},
 	{Ping{&DiskReport{128, Position{2, 3}, -5, true, false}}, "04 8001 02 03 09 01 00"},
 	{Shutdown{}, "05"},

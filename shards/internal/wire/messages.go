@@ -49,6 +49,7 @@ type FetchReq struct {
 	Ballot uint64 // number of the view change's ballot, or ForCatchUp, or ForGapRepair
 	Group  uint16
 	After  Position
+	Hash   uint64      // running hash of the sender's log up to After; unused with ForGapRepair
 	Data   SubgroupSet // records of other subgroups are sent without their data
 }
 
@@ -72,11 +73,13 @@ func (s SubgroupSet) Has(sub ids.Subgroup) bool { return s[sub/8]&(1<<(sub%8)) !
 
 // FetchResp answers a FetchReq. Its first three fields repeat the request.
 type FetchResp struct {
-	Ballot  uint64
-	Group   uint16
-	After   ids.Version
-	Status  FetchStatus
-	Common  ids.Version // last version in both logs; present only if Status.Truncates
+	Ballot uint64
+	Group  uint16
+	After  ids.Version
+	Status FetchStatus
+	// These two are present only if Status.Truncates.
+	Common  ids.Version // the source's last version before After
+	Hash    uint64      // running hash of its log up to Common, or 0 if it cannot tell
 	Records []byte      // consecutive records; present otherwise
 }
 
@@ -90,7 +93,7 @@ const (
 	FetchTruncate   FetchStatus = 2 // the source's log continues differently after Common
 	FetchCompacted  FetchStatus = 3 // the records were compacted away; use state transfer
 	FetchSourceEnds FetchStatus = 4 // the source's log ends at Common
-	FetchDiverged   FetchStatus = 5 // the source has a different operation at version After
+	FetchDiverged   FetchStatus = 5 // the source has version After, but other operations up to it
 )
 
 // Truncates reports whether the requester's log has a suffix that the source's lacks.
