@@ -93,6 +93,10 @@ type Config struct {
 	// them.
 	KeepSlow bool
 
+	// CompareEvery is the shortest interval at which the members compare their states in the
+	// background; default 1 minute. It grows with the size of the state.
+	CompareEvery time.Duration
+
 	// CatchUp is how long the log keeps all operations for absent nodes; default one week. A node
 	// that returns later needs a state transfer.
 	CatchUp time.Duration
@@ -115,6 +119,7 @@ func (c Config) withDefaults() Config {
 	c.Grace = cmp.Or(c.Grace, time.Second)
 	c.MaxSkew = cmp.Or(c.MaxSkew, 500*time.Millisecond)
 	c.CatchUp = cmp.Or(c.CatchUp, 7*24*time.Hour)
+	c.CompareEvery = cmp.Or(c.CompareEvery, time.Minute)
 	if c.Monotonic == nil {
 		start := time.Now()
 		c.Monotonic = func() time.Duration { return time.Since(start) }

@@ -34,6 +34,7 @@ func (n *Node) deliver(o *order, ds []multicast.Delivery) {
 	}
 	for len(ds) > 0 {
 		batch := ds[:min(len(ds), maxApplyBatch)]
+		batch = batch[:n.comparer.beforeApplying(batch)]
 		recs := make([]record.Record, len(batch))
 		for i := range batch {
 			recs[i] = n.locator.localForm(n.view.placement, batch[i].Record)

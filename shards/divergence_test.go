@@ -2,21 +2,22 @@ package shards
 
 import (
 	"errors"
+	"fmt"
+	"slices"
 	"testing"
-	"time"
 
-	"dfs/internal/errs"
-	"dfs/internal/fabric"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/internal/objects"
 	"dfs/shards/internal/wire"
-	"dfs/sst"
+	"dfs/versionlog"
+	"dfs/versionlog/record"
 	"dfs/views"
 )
 
-// G13: a source detects that a fetcher's last operation differs from its own, and the fetcher
-// stops.
+// A source sends no records to a node whose log has another hash, even if it ends with the same
+// operation.
 func TestFetchDetectsDivergence(t *testing.T) {
 	f := &silentFabric{}
 	n, now := newManualNode(t, f, 1)
@@ -29,66 +30,143 @@ func TestFetchDetectsDivergence(t *testing.T) {
 		n.Step()
 	}
 	o := n.orders[0]
-	if kind := requestLog(t, n, f, o.last, o.lastTime).Status; kind != wire.FetchDone {
-		t.Errorf("same history: status = %d, want FetchDone", kind)
-	}
-	if kind := requestLog(t, n, f, o.last, o.lastTime+1).Status; kind != wire.FetchDiverged {
-		t.Errorf("different history: status = %d, want FetchDiverged", kind)
-	}
-	requester, _, _ := newFetchingNode(t)
-	respondEmpty(t, requester, 2, wire.FetchDiverged)
-	if past := (*DivergenceError)(nil); !errors.As(requester.Err(), &past) ||
-		errs.KindOf(requester.Err()) != errs.Corrupt {
-		t.Errorf("err = %v, want a divergence error", requester.Err())
+	for hash, want := range map[uint64]wire.FetchStatus{o.hash: wire.FetchDone, o.hash + 1: wire.FetchDiverged} {
+		f.sent = nil
+		err := receive(n, 2, wire.FetchReq{After: o.lastPosition(), Hash: hash, Data: wire.SubgroupSet{0xff}})
+		if n.Step(); err != nil || !sentOne[wire.FetchResp](f) || f.sent[0].(wire.FetchResp).Status != want {
+			t.Errorf("hash %x of %x: sent %+v, %v; want status %d", hash, o.hash, f.sent, err, want)
+		}
 	}
 }
 
-// G13: a member stops unless a majority's logs ended with the same operation as its own.
-func TestViewDetectsDivergence(t *testing.T) {
-	for _, c := range []struct {
-		stamps []hlc.Timestamp // the peers' last timestamps
-		stops  bool
+// versionOf numbers the operations of a prepared log from 0. They span three views.
+func versionOf(i int) ids.Version { return ids.MakeVersion(ids.ViewID(1+i/400), uint64(1+i%400)) }
+
+// prepare fills the log of a node that is not running with count operations, over several segments.
+// The one with the number odd differs from that of other logs.
+func (c *simCluster) prepare(id ids.NodeID, count, odd int) {
+	r := c.replicas[id]
+	for i := range count {
+		h := record.Header{
+			Kind: record.Op, Origin: 9, Incarnation: 1, Counter: uint64(i + 1), Subgroup: 1,
+			Version: versionOf(i), Timestamp: hlc.Timestamp(i + 1),
+		}
+		data := make([]byte, versionlog.MinSegmentSize/200)
+		if i == odd {
+			data[0] = 1
+		}
+		if _, err := r.log.Append([]record.Record{buildRecord(h, objects.Append{Ino: 7}.Encode(), data)}); err != nil {
+			c.t.Fatal(err)
+		}
+	}
+	v := views.View{ID: 3, Nodes: r.cfg.Nodes}
+	for _, p := range v.Nodes {
+		v.Members = append(v.Members, views.Member{Node: p.Node})
+	}
+	r.cfg.ViewState = views.PersistentState{View: v}
+}
+
+// One operation in the log of node 1 differs, and all that follow are the same again. The node finds
+// exactly where, in a view change or while catching up. It then joins with the rest of its log.
+func TestDivergentTail(t *testing.T) {
+	const length = 1000
+	for _, tc := range []struct {
+		count, odd          int
+		catchUp, arbitrated bool
 	}{
-		{nil, false}, {[]hlc.Timestamp{5}, false}, {[]hlc.Timestamp{6}, true}, {[]hlc.Timestamp{5, 6}, false},
-		{[]hlc.Timestamp{6, 6}, true},
-		{[]hlc.Timestamp{5, 6, 6}, true}, {[]hlc.Timestamp{5, 5, 6, 6}, false},
+		{length, 998, false, true}, {length, 998, true, true}, {length, 998, false, false}, {length, 998, true, false},
+		{length, 0, false, true}, {length, 400, true, true}, {length, 399, false, true}, {length, 999, true, true},
+		{length - 300, 555, false, true}, {length - 300, 555, true, true}, {length + 50, 555, true, true},
 	} {
-		n, _ := newManualNode(t, &silentFabric{}, 1)
-		n.orders[0].lastTime = 5
-		layout := sst.Layout{Members: len(c.stamps) + 1, Groups: 1}
-		words := fabric.Words(fabric.Alloc(layout.Words() * 8))
-		v := &activeView{table: sst.New(layout, 0, words), snap: sst.NewSnapshot(layout)}
-		v.table.Set(layout.TailFingerprint(), n.orders.tailFingerprint())
-		v.Members = []views.Member{{Node: 1}}
-		for i, stamp := range c.stamps {
-			v.Members = append(v.Members, views.Member{Node: ids.NodeID(i + 2)})
-			words[(i+1)*layout.RowWords()+int(layout.TailFingerprint())] = uint64(stamp)
-		}
-		if err := v.table.Snapshot(v.snap); err != nil {
-			t.Fatal(err)
-		}
-		if err := v.checkDivergence(n.logger); (err != nil) != c.stops {
-			t.Errorf("last timestamp 5, peers %v: err = %v", c.stamps, err)
-		}
+		t.Run(fmt.Sprintf("%+v", tc), func(t *testing.T) {
+			c := newSimCluster(t, 3)
+			c.arbitrated = tc.arbitrated
+			c.prepare(1, tc.count, tc.odd)
+			c.prepare(2, length, -1)
+			c.prepare(3, length, -1)
+			if c.start(2, 3); tc.catchUp {
+				c.awaitView(2, 3)
+			}
+			c.start(1)
+			r, common := c.replicas[1], ids.Version(0)
+			if tc.odd > 0 {
+				common = versionOf(tc.odd - 1)
+			}
+			c.runUntil("node 1 to stop", func() bool { return r.Err() != nil || r.Serving() })
+			cut, diverged := &TruncateError{}, &DivergenceError{}
+			if tc.arbitrated && (!errors.As(r.Err(), &cut) || *cut != TruncateError{After: common, Diverged: true}) ||
+				!tc.arbitrated && (!errors.As(r.Err(), &diverged) || diverged.After != common) {
+				t.Fatalf("node 1 stopped with %#v; the logs agree up to %v", r.Err(), common)
+			}
+
+			if err := errors.Join(r.log.Close(), versionlog.TruncateAfter(r.logConfig(), common)); err != nil {
+				t.Fatal(err)
+			}
+			c.openLog(r)
+			r.cfg.Index, r.cfg.LogLost = index.New(index.NewMem(), index.Config{}), true
+			c.start(1)
+			c.awaitView(1, 2, 3)
+			if got := c.compare(1); got.Version != versionOf(length-1) || got.Differing != nil {
+				t.Errorf("afterwards: %+v", got)
+			}
+		})
 	}
 }
 
-// The tail fingerprint survives a restart.
-func TestTailFingerprintIsRecovered(t *testing.T) {
-	f := &silentFabric{}
-	n, now := newManualNode(t, f, 1)
-	stepUntilServing(t, n, now)
-	if _, retry, err := n.TrySubmit(1, objects.Append{Ino: 7}.Encode(), []byte("x")); retry != nil || err != nil {
-		t.Fatal("submit failed:", err)
+// A node does not silently drop operations that all members of a view had persisted, which the others
+// can have forgotten only if they were restored from old copies.
+func TestSyncedTailIsNotTruncated(t *testing.T) {
+	c := newSimCluster(t, 3)
+	for id := range ids.NodeID(3) {
+		c.prepare(id+1, 900, -1)
 	}
-	for range 5 {
-		*now += time.Millisecond
-		n.Step()
+	c.start(1, 2, 3)
+	c.awaitView(1, 2, 3)
+	c.submit(1, "precious")
+	c.runUntil("a sync", func() bool { p := c.replicas[1].Progress(); return p.Durable == p.Version })
+	c.submit(1, "later") // the index learns of the sync with the next operation
+
+	old := newSimCluster(t, 3)
+	old.replicas[1].cfg.Index, old.replicas[1].cfg.Log = c.replicas[1].cfg.Index, c.replicas[1].log
+	old.replicas[1].log, old.replicas[1].cfg.ViewState = c.replicas[1].log, c.replicas[1].cfg.ViewState
+	old.prepare(2, 900, -1)
+	old.prepare(3, 900, -1)
+	for range 2 { // until their view is the later one
+		old.start(2, 3)
+		old.awaitView(2, 3)
 	}
-	cfg := n.cfg
-	cfg.Self.Incarnation = 2
-	again, err := New(cfg)
-	if err != nil || again.orders.tailFingerprint() != n.orders.tailFingerprint() || n.orders.tailFingerprint() == 0 {
-		t.Errorf("%d before and %d after, %v", n.orders.tailFingerprint(), again.orders.tailFingerprint(), err)
+	old.start(1)
+	r := old.replicas[1]
+	old.runUntil("node 1 to stop", func() bool { return r.Err() != nil || r.Serving() })
+	if diverged := (&DivergenceError{}); !errors.As(r.Err(), &diverged) || diverged.After != versionOf(899) {
+		t.Errorf("node 1 stopped with %#v", r.Err())
+	}
+}
+
+// The hash of every prefix can be recomputed, and that of the whole log survives a restart.
+func TestHashOfPrefix(t *testing.T) {
+	c := newSimCluster(t, 1)
+	c.prepare(1, 900, -1)
+	c.start(1)
+	c.start(1)
+	r := c.replicas[1]
+	want := []logPrefix{{}}
+	err := r.log.Scan(0, func(_ versionlog.LSN, rec record.Record) error {
+		if rec.Kind() == record.Op {
+			want = append(want, logPrefix{positionOf(rec.Header()), rec.Chain(want[len(want)-1].hash)})
+		}
+		return nil
+	})
+	if _, segments := r.log.Size(); err != nil || segments < 4 {
+		t.Fatalf("%d segments, %v", segments, err)
+	}
+	for i, p := range slices.Backward(want) {
+		upTo := ids.Version(1<<63 - 1)
+		if i+1 < len(want) {
+			upTo = want[i+1].Version - 1 // between two views, no operation has this version
+		}
+		if got, err := r.applier.hashes.upTo(upTo, r.orders[0].lastPrefix()); got != p || err != nil {
+			t.Fatalf("up to %v: got %+v, %v; want %+v", upTo, got, err, p)
+		}
 	}
 }

@@ -24,6 +24,7 @@
 // node.go connects them, and events.go routes messages and ticks to them.
 //
 //	storage      applier, syncer, diskMonitor, collector (garbage collection, log compaction)
+//	agreement    logHashes, tailSearch, comparer
 //	liveness     failureDetector, readLease, wallClock, selfEviction, demoter
 //	membership   reconfigurer
 //	catching up  logFetcher and logServer, stateReceiver and stateSender (state transfer)
@@ -80,4 +81,6 @@
 //	    view. No log stores it, and no node considers it missing.
 //	G18 A corked operation is published by the next step. That follows the completion of an earlier
 //	    operation, a wait for it, or MaxCorkDelay.
+//	G19 A member whose state differs from that of a majority at the same version stops when the members
+//	    next compare their digests.
 package shards

@@ -96,6 +96,10 @@ func (n *Node) dispatch(from ids.NodeID, m wire.Message) error {
 		n.applyEffects(n.core.PeerDown(from))
 	case wire.TrimConfirmed:
 		n.onTrimConfirmed(m.View)
+	case wire.Compare:
+		n.comparer.join(m, n.view)
+	case wire.Digest:
+		n.comparer.onDigest(from, m, n.view)
 	case wire.SlowReport:
 		n.demoter.onReport(from, m)
 	case wire.Probe:
@@ -209,6 +213,7 @@ func (n *Node) tick() {
 	n.backfiller.tick()
 	n.fetcher.tick()
 	n.stateReceiver.tick()
+	n.comparer.tick(n.view)
 	n.rollOverView()
 	n.resizeRing()
 	n.finishRebalance()

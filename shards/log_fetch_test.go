@@ -21,7 +21,8 @@ import (
 func requestLog(t *testing.T, n *Node, f *silentFabric, after ids.Version, at hlc.Timestamp) wire.FetchResp {
 	t.Helper()
 	f.sent = nil
-	err := receive(n, 2, wire.FetchReq{After: position{Version: after, Time: at}, Data: wire.SubgroupSet{0xff}})
+	own, _ := n.applier.hashes.upTo(after, n.orders[0].lastPrefix())
+	err := receive(n, 2, wire.FetchReq{After: position{Version: after, Time: at}, Hash: own.hash, Data: wire.SubgroupSet{0xff}})
 	n.Step()
 	if err != nil || !sentOne[wire.FetchResp](f) {
 		t.Fatalf("fetch after %v: err = %v, sent %+v", after, err, f.sent)

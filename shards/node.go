@@ -38,6 +38,7 @@ type Node struct {
 	syncer    *syncer
 	disks     *diskMonitor
 	collector *collector
+	comparer  *comparer
 
 	// Liveness and membership.
 	detector *failureDetector
@@ -81,9 +82,11 @@ func New(cfg Config) (*Node, error) {
 	n.assemble(cfg.Log)
 	n.applier.clock.Observe(cfg.MaxReadTimestamp)
 	n.callers.floor = cfg.MaxReadTimestamp
+	indexed := IndexedUpTo(cfg.Index)
 	if err := n.applier.recover(); err != nil {
 		return nil, err
 	}
+	n.comparer.replayed = indexed == 0 && n.orders[0].last > 0
 	n.missing.backfilled = cfg.ViewState.View.ID > 0 && !n.missing.anyIn(n.locator.current)
 	n.core = views.New(views.Config{
 		Self: cfg.Self, Nodes: cfg.Nodes, State: cfg.ViewState, Grace: n.cfg.Grace, MaxSkew: n.cfg.MaxSkew,
@@ -109,6 +112,8 @@ func (n *Node) assemble(log Log) {
 	n.locator = &locator{env: e, current: n.cfg.place(n.cfg.ViewState.View.Placements()...)}
 	n.missing = &missingData{cfg: &e.cfg, log: log, copies: copies, locator: n.locator}
 	n.applier = newApplier(&e.cfg, log, n.orders, n.missing)
+
+	n.comparer = newComparer(e, n.orders[0])
 
 	n.gaps = &gapRepairer{env: e, log: log, copies: copies, locator: n.locator}
 	n.repairer = &repairer{env: e, log: log, locator: n.locator, gaps: n.gaps, pending: map[ids.Version]*repair{}}
@@ -156,6 +161,7 @@ func (n *Node) Start(f fabric.Fabric) {
 func (n *Node) Run(ctx context.Context) error {
 	defer n.Close()
 	defer n.closeTransfers()
+	defer n.comparer.close()
 	defer n.workers.stop()
 	if n.cfg.Sync == nil {
 		stop, err := n.syncer.startThread(func(lsn versionlog.LSN, err error) {

@@ -26,6 +26,9 @@ type Status struct {
 	Connected        []ids.NodeID // connected nodes, including this one
 	Evicted          error        // why this node has evicted itself, or nil
 
+	// Mismatches lists the replicas whose state has differed since this one started, by node ID.
+	Mismatches []Mismatch
+
 	// Slow lists the nodes that are far slower than their peers, in ascending order.
 	Slow []slow.Member
 	// Lag tells how far each member of an open view and each demoted node is behind this node,
@@ -128,6 +131,7 @@ func (n *Node) StatusNow() Status {
 		}
 	}
 	s.Slow = n.demoter.detector.Slow(n.cfg.Monotonic())
+	s.Mismatches = n.comparer.status()
 	s.Lag = n.lags(s.Slow)
 	if n.eviction.evicted {
 		s.Evicted = n.eviction.reason

@@ -177,6 +177,7 @@ func (n *Node) activate(view views.View, mustAwaitLeases bool) {
 		n.retire(n.view)
 	}
 	n.fetcher.onViewInstalled()
+	n.comparer.onViewInstalled()
 	n.cfg.LogLost = false
 	n.callers.deferReads()
 

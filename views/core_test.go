@@ -385,7 +385,7 @@ func TestSources(t *testing.T) {
 	c.lead = leader{
 		reports: map[ids.NodeID]*report{1: {}, 2: {}, 3: {}},
 		ready: map[ids.NodeID]logEnd{
-			1: {end, end, end, nil}, 2: {end, end, end, nil}, 3: {end: []ids.Version{3}},
+			1: {end, end, end, nil, 0}, 2: {end, end, end, nil, 0}, 3: {end: []ids.Version{3}},
 		},
 		participants: []state{{member: Member{1, 1}}, {member: Member{2, 1}}, {member: Member{3, 1}}},
 	}
@@ -689,8 +689,8 @@ func TestKeepsSuffixWithoutShardData(t *testing.T) {
 			opened: 9, reports: map[ids.NodeID]*report{1: {view: base}, 2: {view: base}},
 			participants: []state{{member: base.Members[0]}, {member: base.Members[1]}},
 			ready: map[ids.NodeID]logEnd{
-				1: {long, long, long, []ids.Version{long[0], c.written}},
-				2: {short, short, short, []ids.Version{short[0], short[0]}},
+				1: {long, long, long, []ids.Version{long[0], c.written}, 0},
+				2: {short, short, short, []ids.Version{short[0], short[0]}, 0},
 			},
 		}}
 		if end, _ := core.chooseEnd(&Proposal{Base: base, View: base}); len(end) == 0 || end[0] != c.end {
@@ -711,7 +711,7 @@ func TestProceedsWhenDataIsLost(t *testing.T) {
 		l := leader{opened: 9, reports: map[ids.NodeID]*report{}, ready: map[ids.NodeID]logEnd{}}
 		for _, m := range base.Members[:present] {
 			l.participants = append(l.participants, state{member: m})
-			l.reports[m.Node], l.ready[m.Node] = &report{view: base}, logEnd{end, none, none, nil}
+			l.reports[m.Node], l.ready[m.Node] = &report{view: base}, logEnd{end, none, none, nil, 0}
 		}
 		core := &Core{lead: l}
 		if _, sources := core.chooseEnd(&Proposal{Base: base, View: base}); len(sources) > 0 != (present == 3) {
@@ -740,7 +740,7 @@ func TestCommitNeedsReplicas(t *testing.T) {
 		}
 		for n := ids.NodeID(1); n <= present; n++ {
 			l.participants = append(l.participants, state{member: Member{Node: n, Incarnation: 1}})
-			l.reports[n], l.ready[n] = &report{view: base, attempt: 1}, logEnd{end, end, end, nil}
+			l.reports[n], l.ready[n] = &report{view: base, attempt: 1}, logEnd{end, end, end, nil, 0}
 		}
 		core := &Core{
 			cfg: Config{Self: Member{Node: 1, Incarnation: 1}, ReplicasOf: replicasOf},
@@ -765,7 +765,7 @@ func TestWaitsForData(t *testing.T) {
 		opened: 9, since: time.Second, proposal: &Proposal{Base: base, View: base},
 		reports:      map[ids.NodeID]*report{1: {view: base}, 2: {view: base}},
 		participants: []state{{member: base.Members[0]}, {member: base.Members[1]}},
-		ready:        map[ids.NodeID]logEnd{1: {long, short, short, nil}, 2: {short, short, short, nil}},
+		ready:        map[ids.NodeID]logEnd{1: {long, short, short, nil, 0}, 2: {short, short, short, nil, 0}},
 	}
 	core := &Core{cfg: Config{Self: base.Members[0], Grace: time.Second}, up: map[ids.NodeID]bool{2: true}, lead: l}
 	for _, now := range []time.Duration{time.Second, 2*time.Second - 1, 2 * time.Second} {

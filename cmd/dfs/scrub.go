@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -20,11 +21,21 @@ func newScrub(e *env) *cobra.Command {
 other replicas. Data that cannot be repaired is reported with file and offset; the exit code is
 then 5.
 
+Then compare the log and the state of each of these groups with those of its other replicas. A
+replica that differs from the majority stops serving and is rebuilt; the exit code is 5 then too.
+The replicas also compare themselves in the background.
+
 The scrub is not throttled, and can be interrupted at any time.`,
 		Example: `  dfs scrub
   dfs scrub --data /var/lib/dfs`,
 		Args: needArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error { return e.scrub(cmd.Context(), data) },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			err := e.scrub(cmd.Context(), data)
+			if err != nil && errs.KindOf(err) != errs.Corrupt {
+				return err
+			}
+			return cmp.Or(err, e.compare(cmd.Context(), data))
+		},
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory of the node (default: the one mounted here)")
 	return cmd

@@ -158,10 +158,23 @@ func statusText(st *control.Status) string {
 	if st.Replicas > 0 && len(st.Nodes) > 1 {
 		line("layout\t%s, %s", countText(st.Replicas, "replica"), rebalancingText(st.Rebalancing))
 	}
+	for _, g := range st.Groups {
+		for _, m := range g.Mismatches {
+			line("replica\t%s", mismatchText(g.Group, m, st.Now))
+		}
+	}
 	w.Flush()
 
 	writeTables(w, st, noRDMA)
 	return b.String()
+}
+
+func mismatchText(g ids.Group, m control.Mismatch, now time.Time) string {
+	if m.Resolved {
+		return fmt.Sprintf("node %d differed from group %d %v ago, and has been rebuilt",
+			m.Node, g, max(0, now.Sub(m.At.Time())).Round(time.Second))
+	}
+	return fmt.Sprintf("node %d DIFFERS from group %d and has not been rebuilt yet; see dfs scrub", m.Node, g)
 }
 
 // writeTables writes the tables of nodes, subgroups and multicast groups.

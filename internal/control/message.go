@@ -22,15 +22,16 @@ const Protocol = 1
 
 // The commands.
 const (
-	CommandStatus = "status" // returns Response.Status
-	CommandStop   = "stop"   // starts a clean shutdown and returns at once
-	CommandToken  = "token"  // returns Response.Token for Request.Lifetime and Request.Node
-	CommandRemove = "remove" // removes Request.Node from the cluster
-	CommandLeave  = "leave"  // decommissions and stops this node
-	CommandReload = "reload" // executes the installed binary; returns when the mount pauses
-	CommandMove   = "move"   // sets the address of Request.Node to Request.Address
-	CommandScrub  = "scrub"  // verifies a log from Request.Group and .From; returns Response.Scrub
-	CommandRetain = "retain" // sets the retention policy to Request.Policy
+	CommandStatus  = "status"  // returns Response.Status
+	CommandStop    = "stop"    // starts a clean shutdown and returns at once
+	CommandToken   = "token"   // returns Response.Token for Request.Lifetime and Request.Node
+	CommandRemove  = "remove"  // removes Request.Node from the cluster
+	CommandLeave   = "leave"   // decommissions and stops this node
+	CommandReload  = "reload"  // executes the installed binary; returns when the mount pauses
+	CommandMove    = "move"    // sets the address of Request.Node to Request.Address
+	CommandScrub   = "scrub"   // verifies a log from Request.Group and .From; returns Response.Scrub
+	CommandCompare = "compare" // compares the replicas of the node's groups; returns Response.Comparisons
+	CommandRetain  = "retain"  // sets the retention policy to Request.Policy
 
 	CommandReplicas = "replicas" // sets the number of copies of data to Request.Replicas
 
@@ -48,7 +49,7 @@ const (
 var commands = map[string]time.Duration{
 	CommandStatus: Timeout, CommandStop: Timeout, CommandToken: Timeout,
 	CommandRemove: LongTimeout, CommandLeave: LongTimeout, CommandMove: LongTimeout, CommandReload: LongTimeout,
-	CommandScrub: LongTimeout, CommandRetain: LongTimeout,
+	CommandScrub: LongTimeout, CommandCompare: LongTimeout, CommandRetain: LongTimeout,
 	CommandBudget: LongTimeout, CommandHistory: LongTimeout, CommandReplicas: LongTimeout,
 	CommandClientToken: LongTimeout, CommandTokens: LongTimeout, CommandRevokeToken: LongTimeout,
 	CommandClients: LongTimeout, CommandRevokeClient: LongTimeout,
@@ -59,15 +60,16 @@ type Request struct {
 	Protocol int    `json:"protocol"`
 	Command  string `json:"command"`
 
-	Lifetime int64      `json:"lifetime,omitempty"` // token: validity in seconds
-	Node     ids.NodeID `json:"node,omitempty"`     // token: ID to replace, or 0; remove, move: the target
-	Force    bool       `json:"force,omitempty"`    // remove, leave, replicas: skip the checks and waits
-	Address  string     `json:"address,omitempty"`
-	Replicas int        `json:"replicas,omitempty"`
-	From     uint64     `json:"from,omitempty"`  // scrub: LSN to start at
-	Group    ids.Group  `json:"group,omitempty"` // scrub: the replica that From refers to
-	Policy   Policy     `json:"policy,omitzero"`
-	Limits   Limits     `json:"limits,omitzero"`
+	Lifetime int64       `json:"lifetime,omitempty"` // token: validity in seconds
+	Node     ids.NodeID  `json:"node,omitempty"`     // token: ID to replace, or 0; remove, move: the target
+	Force    bool        `json:"force,omitempty"`    // remove, leave, replicas: skip the checks and waits
+	Address  string      `json:"address,omitempty"`
+	Replicas int         `json:"replicas,omitempty"`
+	From     uint64      `json:"from,omitempty"`  // scrub: LSN to start at
+	Group    ids.Group   `json:"group,omitempty"` // scrub: the replica that From refers to
+	Skip     []ids.Group `json:"skip,omitempty"`  // compare: groups to leave out
+	Policy   Policy      `json:"policy,omitzero"`
+	Limits   Limits      `json:"limits,omitzero"`
 
 	Token    string `json:"token,omitempty"` // a token, or a prefix of its ID
 	ReadOnly bool   `json:"read_only,omitempty"`
@@ -91,6 +93,22 @@ type Response struct {
 	Clients []Client `json:"clients,omitempty"`
 
 	History *History `json:"history,omitempty"`
+
+	Comparisons []Comparison `json:"comparisons,omitempty"` // by group
+}
+
+// Comparison is the result of comparing the logs and the states of a group's replicas.
+type Comparison struct {
+	Group ids.Group `json:"group"`
+	// Running means that there is no result yet. The caller repeats the request, and lists the groups
+	// that it no longer needs in Request.Skip.
+	Running bool   `json:"running,omitempty"`
+	Error   string `json:"error,omitempty"` // why the replicas could not be compared
+
+	Version   string       `json:"version,omitempty"`   // of the states, VIEW.NUMBER
+	Members   []ids.NodeID `json:"members,omitempty"`   // the replicas that were compared
+	Absent    []ids.NodeID `json:"absent,omitempty"`    // those that are down or catching up
+	Differing []ids.NodeID `json:"differing,omitempty"` // all members if there is no majority
 }
 
 // Scrub is the result of verifying part of the log.

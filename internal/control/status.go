@@ -120,6 +120,15 @@ type Group struct {
 	LogBytes    int64 `json:"log_bytes"`             // disk space of this node's replica
 	Retired     bool  `json:"retired,omitempty"`     // it is being emptied and deleted
 	Unavailable bool  `json:"unavailable,omitempty"` // no replica answered this node
+
+	Mismatches []Mismatch `json:"mismatches,omitempty"` // by node
+}
+
+// Mismatch says that the state of a group's replica has differed from that of the others.
+type Mismatch struct {
+	Node     ids.NodeID    `json:"node"`
+	At       hlc.Timestamp `json:"at"`       // when it was last seen to differ, in Unix ns
+	Resolved bool          `json:"resolved"` // it has been rebuilt, and agrees with them
 }
 
 // Rebalancing is the work that remains until the layout has settled. Further moves may follow those

@@ -177,6 +177,10 @@ func (x *Index) Err() error {
 	return nil
 }
 
+// Condemn makes all later reads and commits fail with err, as if the store had reported it. It is
+// for an owner that has found the contents to be wrong.
+func (x *Index) Condemn(err error) { x.fail(err) }
+
 // fail records err if it is the first error.
 func (x *Index) fail(err error) {
 	if errs.KindOf(err) == errs.OK {

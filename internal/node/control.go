@@ -75,6 +75,8 @@ func (c *controlAPI) handle(ctx context.Context, req control.Request) (control.R
 		return control.Response{}, c.members.WrapTimeout(ctx, c.placement.SetReplicas(ctx, req.Replicas, req.Force))
 	case control.CommandReload:
 		return control.Response{}, c.reload(ctx)
+	case control.CommandCompare:
+		return c.compare(ctx, req), nil
 	case control.CommandScrub:
 		return c.scrub(req)
 	case control.CommandRetain, control.CommandBudget, control.CommandHistory:

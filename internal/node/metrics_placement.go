@@ -2,6 +2,7 @@ package node
 
 import (
 	"strconv"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -18,10 +19,14 @@ var (
 	metricGroupUp      = metric("group_available", "1 if a replica of the group answers this node.", "group")
 	metricGroupShards  = metric("group_shards", "Data shards that the group serves.", "group")
 	metricGroupFree    = metric("group_free_bytes", "Space for new data on the group's fullest replica.", "group")
+	metricDiffers      = metric("replica_differs",
+		"1 while the state of a replica differs from that of its group, 0 once it has been rebuilt.", "group", "peer")
+	metricDiffered = metric("replica_differed_timestamp_seconds",
+		"When the state of a replica was last seen to differ from that of its group.", "group", "peer")
 
 	placementMetrics = []*prometheus.Desc{
 		metricReplicas, metricRebalancing, metricToMove, metricPeerFree, metricGroupWanted, metricGroupMembers,
-		metricGroupUp, metricGroupShards, metricGroupFree,
+		metricGroupUp, metricGroupShards, metricGroupFree, metricDiffers, metricDiffered,
 	}
 )
 
@@ -49,5 +54,9 @@ func collectPlacement(st *control.Status, gauge func(*prometheus.Desc, float64, 
 		gauge(metricGroupUp, boolValue(!g.Unavailable), label)
 		gauge(metricGroupShards, float64(g.Shards), label)
 		gauge(metricGroupFree, float64(g.Free), label)
+		for _, m := range g.Mismatches {
+			gauge(metricDiffers, boolValue(!m.Resolved), label, nodeLabel(m.Node))
+			gauge(metricDiffered, time.Duration(m.At).Seconds(), label, nodeLabel(m.Node))
+		}
 	}
 }

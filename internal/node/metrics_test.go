@@ -85,6 +85,10 @@ func TestMetrics(t *testing.T) {
 		}
 	}
 	st.Replicas, st.Rebalancing = 3, &control.Rebalancing{}
+	st.Groups[0].Mismatches = []control.Mismatch{{Node: 3, At: hlc.Timestamp(time.Second)}}
+	if !strings.Contains(scrape(t, g), "\ndfs_replica_differs{group=\"0\",peer=\"3\"} 1\n") {
+		t.Error("the replica that differs is not named")
+	}
 	checkPackagedQueries(t, scrape(t, g))
 	if t.Failed() {
 		t.Log(got)

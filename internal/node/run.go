@@ -89,7 +89,7 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 		case ctx.Err() != nil:
 			return err
 		case errors.As(err, &cut):
-			if err := datadir.TruncateLog(c.Data, cut.After); err != nil {
+			if err := datadir.TruncateLog(c.Data, cut); err != nil {
 				return errs.Wrap(errs.KindOf(err), err, "truncate the log after version %v", cut.After)
 			}
 		case errors.As(err, new(*fencedError)): // restart with a new mount
@@ -99,6 +99,10 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 			}
 		case errors.As(err, &lost):
 			if err := datadir.SetLogAside(c.Data); err != nil {
+				return err
+			}
+		case errors.As(err, new(*shards.StateError)):
+			if err := datadir.RemoveIndex(c.Data, 0); err != nil {
 				return err
 			}
 		case errors.As(err, &damaged) && rebuilds < 2:

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
+	"dfs/internal/node/membership"
 	"dfs/shards"
 )
 
@@ -95,7 +96,7 @@ func (c *controlAPI) addEngine(st *control.Status, engine *shards.Status) {
 	c.members.AddView(st, engine)
 	for _, g := range engine.Groups {
 		st.Groups = append(st.Groups, control.Group{
-			Group: g.Group, Pending: g.Pending,
+			Group: g.Group, Pending: g.Pending, Mismatches: membership.Mismatches(engine),
 			Rings: []control.Ring{{Sender: c.cfg.ID, Used: int64(g.RingUsed), Size: int64(g.RingBytes)}},
 		})
 		for _, s := range g.Subgroups {

@@ -30,6 +30,10 @@ groups:
         for: 5m
         annotations:
           summary: "{{ $labels.instance }}: writers wait for the slowest node"
+      - alert: DfsReplicaDiffered
+        expr: dfs_replica_differs == 1 or time() - dfs_replica_differed_timestamp_seconds < 86400
+        annotations:
+          summary: "the state of node {{ $labels.peer }} differed from that of group {{ $labels.group }}; test its memory and its disk"
       - alert: DfsNodeSlow
         expr: dfs_peer_slow == 1
         for: 1m

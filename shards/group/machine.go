@@ -176,6 +176,22 @@ func (m *Machine) References(
 	return m.Application.References(x, root, sub, fn)
 }
 
+// Reference adds the rows in which a move records where the imported data is.
+func (m *Machine) Reference(sub ids.Subgroup, key, value []byte) (statemachine.DataRef, bool) {
+	if sub == system {
+		return decodePiece(value), key[0] == tablePiece
+	}
+	return m.Application.Reference(sub, key, value)
+}
+
+// Relocate is the counterpart of Reference.
+func (m *Machine) Relocate(sub ids.Subgroup, key, value []byte, ref statemachine.DataRef) []byte {
+	if sub == system {
+		return codec.AppendUvarints(nil, ref.LSN, uint64(ref.Off), uint64(ref.Len))
+	}
+	return m.Application.Relocate(sub, key, value, ref)
+}
+
 // Visible protects the history of a subgroup while it is being imported.
 func (m *Machine) Visible(x *index.Index, root index.Reader, pins retention.Pins) statemachine.RowFilter {
 	visible, retained := m.Application.Visible(x, root, pins), m.Retained(root)

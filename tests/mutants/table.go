@@ -284,6 +284,8 @@ var engine = []mutant{
 		"PutUint64(b[:], prev)", "PutUint64(b[:], 0)"),
 	one("a diverged replica cuts more than its tail", "./shards TestDivergentTail", "shards/divergence.go",
 		"s.lo, s.common = s.mid, s.probe.Version", "s.lo = s.mid"),
+	one("a replica whose state differs continues", "./shards TestCompare", "shards/compare.go",
+		"	c.act(result)\n", ""),
 	one("a fetch extends a diverged log", "./shards TestFetchDetectsDivergence", "shards/log_server.go",
 		"local.hash != q.Hash", "false"),
 

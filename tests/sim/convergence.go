@@ -9,6 +9,7 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/objects"
 	"dfs/namespace"
+	"dfs/shards"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 )
@@ -56,6 +57,19 @@ func (w *world) checkConvergence() {
 		w.checkPlacement(m)
 	}
 	w.repeatReads()
+	w.compareDigests()
+}
+
+// compareDigests has the nodes compare themselves. The other checks have found them equal, so a
+// difference would be a false alarm.
+func (w *world) compareDigests() {
+	var result shards.Comparison
+	m := w.present()[0]
+	m.node.CompareAsync(func(c shards.Comparison) { result = c })
+	m.wake()
+	if !w.runUntil(w.now()+livenessTimeout, func() bool { return result.Members != nil }) || result.Differing != nil {
+		w.fail("G19: the comparison of the replicas yields %+v", result)
+	}
 }
 
 // probe sends one request of each kind to a node of an idle cluster. The node must respond without

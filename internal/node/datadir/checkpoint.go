@@ -14,6 +14,7 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/index"
 	"dfs/nvm"
+	"dfs/shards"
 	"dfs/versionlog"
 )
 
@@ -171,13 +172,18 @@ func RemoveIndex(data string, after ids.Version) error {
 
 // TruncateLog drops a log suffix that the cluster discarded when it recovered without this node.
 // The index may reflect that suffix, so it is removed first and rebuilt later.
-func TruncateLog(data string, after ids.Version) error {
-	if err := RemoveIndex(data, after); err != nil {
+func TruncateLog(data string, cut *shards.TruncateError) error {
+	if cut.Diverged {
+		if err := (&Dir{Path: data}).writeLostMarker(); err != nil {
+			return err
+		}
+	}
+	if err := RemoveIndex(data, cut.After); err != nil {
 		return err
 	}
 	dir, err := nvm.OpenOS((&Dir{Path: data}).Segments())
 	if err != nil {
 		return err
 	}
-	return versionlog.TruncateAfter(versionlog.Config{Dir: dir}, after)
+	return versionlog.TruncateAfter(versionlog.Config{Dir: dir}, cut.After)
 }

@@ -51,8 +51,12 @@ func (d *Dir) markLogLost() error {
 	if err := dropCheckpoints(d.Path, 0); err != nil {
 		return err
 	}
+	return d.writeLostMarker()
+}
+
+func (d *Dir) writeLostMarker() error {
 	return ReplaceFile(filepath.Join(d.Path, lostName),
-		[]byte("The log of this node is gone. It will be fetched from its peers.\n"))
+		[]byte("The log of this node is gone or incomplete. It will be fetched from its peers.\n"))
 }
 
 // ClearLostMarker undoes markLogLost once the node is in a view again.

@@ -58,6 +58,14 @@ func (m *Manager) AddView(st *control.Status, engine *shards.Status) {
 	}
 }
 
+// Mismatches converts the mismatches that an engine reports.
+func Mismatches(engine *shards.Status) (all []control.Mismatch) {
+	for _, m := range engine.Mismatches {
+		all = append(all, control.Mismatch(m))
+	}
+	return all
+}
+
 // AddSlow adds the slow nodes and the lags that one engine reports to those in st.
 func AddSlow(st *control.Status, engine *shards.Status) {
 	for i := range st.Nodes {

@@ -23,9 +23,10 @@ const (
 
 // A groupReport is the state of a group according to one of its replicas.
 type groupReport struct {
-	Subgroup control.Subgroup // the fields that all subgroups of the group share
-	Slow     []slow.Member
-	Lag      map[ids.NodeID]time.Duration
+	Subgroup   control.Subgroup // the fields that all subgroups of the group share
+	Mismatches []control.Mismatch
+	Slow       []slow.Member
+	Lag        map[ids.NodeID]time.Duration
 }
 
 // serveStatus handles statusMethod.
@@ -37,7 +38,7 @@ func (c *Controller) serveStatus(ctx context.Context, r *group.Replica, _ []byte
 	g := st.Groups[0]
 	report := groupReport{
 		Subgroup: control.Subgroup{Delivered: g.Version.String(), Persisted: g.Durable.String(), Frontier: g.Frontier},
-		Slow:     st.Slow, Lag: st.Lag,
+		Slow:     st.Slow, Lag: st.Lag, Mismatches: membership.Mismatches(&st),
 	}
 	return json.Marshal(report)
 }
@@ -126,6 +127,7 @@ func (s *State) addGroup(st *control.Status, g placement.Group, report *groupRep
 	if report == nil {
 		report = &groupReport{Subgroup: control.Subgroup{Delivered: "-", Persisted: "-"}}
 	}
+	st.Groups[len(st.Groups)-1].Mismatches = report.Mismatches
 	membership.AddSlow(st, &shards.Status{Slow: report.Slow, Lag: report.Lag})
 	gaining := slices.DeleteFunc(slices.Clone(g.Nodes), func(n ids.NodeID) bool { return slices.Contains(r.Nodes, n) })
 	for i, old := range st.Subgroups {

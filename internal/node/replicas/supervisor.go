@@ -270,9 +270,11 @@ func (k *supervisor) repair(r *Replica, cause error) error {
 	var cut *shards.TruncateError
 	switch {
 	case errors.As(cause, &cut):
-		return k.dir.TruncateLog(cut.After)
+		return k.dir.TruncateLog(cut)
 	case errors.As(cause, new(*shards.StateReceivedError)):
 		return k.dir.InstallTransfer()
+	case errors.As(cause, new(*shards.StateError)):
+		return k.dir.RemoveIndex(0)
 	case r.Storage.IndexDamaged() && k.rebuilds < 2:
 		k.log.Error("the index is damaged; rebuilding it from the log", "err", cause)
 		keep := ids.Version(math.MaxUint64)

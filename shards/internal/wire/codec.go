@@ -29,6 +29,8 @@ const (
 	msgProbe         = 15
 	msgDemote        = 16
 	msgTrimConfirmed = 17
+	msgCompare       = 18
+	msgDigest        = 19
 )
 
 // Encode implements Message.
@@ -50,6 +52,18 @@ func (Shutdown) Encode() []byte { return encoder{msgShutdown} }
 
 // Encode implements Message.
 func (m TrimConfirmed) Encode() []byte { return encoder{msgTrimConfirmed}.u32(uint32(m.View)) }
+
+// Encode implements Message.
+func (m Compare) Encode() []byte { return m.appendTo([]byte{msgCompare}) }
+
+func (m Compare) appendTo(b []byte) []byte {
+	return codec.AppendList(codec.AppendUvarints(b, uint64(m.View), uint64(m.At)), m.Suspects)
+}
+
+// Encode implements Message.
+func (m Digest) Encode() []byte {
+	return encoder(m.appendTo([]byte{msgDigest})).version(m.Version).u64(m.Log).u64(m.State)
+}
 
 // Encode implements Message.
 func (m FetchReq) Encode() []byte {
@@ -123,6 +137,10 @@ func (d *decoder) message(kind byte) Message {
 		return Shutdown{}
 	case msgTrimConfirmed:
 		return TrimConfirmed{ids.ViewID(d.u32())}
+	case msgCompare:
+		return d.compare()
+	case msgDigest:
+		return Digest{d.compare(), d.version(), d.u64(), d.u64()}
 	case msgFetchReq:
 		return FetchReq{d.u64(), d.u16(), Position{d.version(), hlc.Timestamp(d.u64())}, d.u64(), d.rest()}
 	case msgFetchResp:
@@ -161,6 +179,10 @@ func (d *decoder) message(kind byte) Message {
 		return d.demote()
 	}
 	return nil
+}
+
+func (d *decoder) compare() Compare {
+	return Compare{ids.ViewID(d.Uint32()), hlc.Timestamp(d.Uvarint()), d.nodes()}
 }
 
 func (d *decoder) diskReport() *DiskReport {

@@ -44,6 +44,22 @@ type Shutdown struct{}
 // TrimConfirmed announces that the registry has accepted the trim of a view (package arbiter).
 type TrimConfirmed struct{ View ids.ViewID }
 
+// Compare asks the members of a view for a Digest of their state at a timestamp. Its integers are
+// varints.
+type Compare struct {
+	View     ids.ViewID
+	At       hlc.Timestamp
+	Suspects []ids.NodeID // nodes that differed when they were last compared
+}
+
+// Digest is a member's answer to Compare, which it sends to all members.
+type Digest struct {
+	Compare             // it may overtake the request, so it repeats it
+	Version ids.Version // last operation in the state
+	Log     uint64      // running hash of the log up to Version
+	State   uint64      // hash of the rows
+}
+
 // FetchReq asks for the log records that follow an operation.
 type FetchReq struct {
 	Ballot uint64 // number of the view change's ballot, or ForCatchUp, or ForGapRepair

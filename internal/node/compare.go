@@ -1,0 +1,65 @@
+package node
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/shards"
+	"dfs/shards/group"
+)
+
+// comparePatience is how long a request waits for the comparisons. Those of large groups go on, and
+// the next request joins them.
+const comparePatience = 10 * time.Second
+
+// compare handles control.CommandCompare. It compares all groups at once.
+func (c *controlAPI) compare(ctx context.Context, req control.Request) control.Response {
+	engines := map[ids.Group]*shards.Node{group.Root: c.engine}
+	for _, r := range c.host.Replicas() {
+		engines[r.ID] = r.Engine
+	}
+	var all []control.Comparison
+	for g, err := range c.host.Failures() {
+		if engines[g] == nil && !slices.Contains(req.Skip, g) {
+			all = append(all, control.Comparison{Group: g, Error: "this node's replica has failed: " + err.Error()})
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, comparePatience)
+	defer cancel()
+	var mu sync.Mutex
+	var running sync.WaitGroup
+	for g, engine := range engines {
+		if !slices.Contains(req.Skip, g) {
+			running.Go(func() {
+				result := compareGroup(ctx, g, engine)
+				mu.Lock()
+				defer mu.Unlock()
+				all = append(all, result)
+			})
+		}
+	}
+	running.Wait()
+	slices.SortFunc(all, func(a, b control.Comparison) int { return int(a.Group) - int(b.Group) })
+	return control.Response{Comparisons: all}
+}
+
+func compareGroup(ctx context.Context, g ids.Group, engine *shards.Node) control.Comparison {
+	c, err := engine.Compare(ctx)
+	switch {
+	case errs.KindOf(err) == errs.Interrupted && engine.Serving():
+		return control.Comparison{Group: g, Running: true}
+	case errs.KindOf(err) == errs.Interrupted:
+		return control.Comparison{Group: g, Error: "this node's replica is not in a view"}
+	case err != nil:
+		return control.Comparison{Group: g, Error: err.Error()}
+	}
+	absent := slices.DeleteFunc(engine.Members(), func(n ids.NodeID) bool { return slices.Contains(c.Members, n) })
+	return control.Comparison{
+		Group: g, Version: c.Version.String(), Members: c.Members, Absent: absent, Differing: c.Differing,
+	}
+}
