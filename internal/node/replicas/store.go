@@ -36,7 +36,7 @@ type Dir interface {
 	Close() error
 
 	// These are the functions of package datadir with the same names.
-	TruncateLog(after ids.Version) error
+	TruncateLog(cut *shards.TruncateError) error
 	InstallTransfer() error
 	RemoveIndex(keep ids.Version) error
 	WithDiskHint(err error) error
@@ -128,8 +128,11 @@ func (d *diskDir) Close() (err error) {
 	return err
 }
 
-func (d *diskDir) ClearLostMarker() error              { return d.running.ClearLostMarker() }
-func (d *diskDir) TruncateLog(after ids.Version) error { return datadir.TruncateLog(d.Path, after) }
-func (d *diskDir) InstallTransfer() error              { return datadir.InstallTransfer(d.Path) }
-func (d *diskDir) RemoveIndex(keep ids.Version) error  { return datadir.RemoveIndex(d.Path, keep) }
-func (d *diskDir) WithDiskHint(err error) error        { return datadir.WithDiskHint(err, d.store.data.Path) }
+func (d *diskDir) ClearLostMarker() error { return d.running.ClearLostMarker() }
+func (d *diskDir) TruncateLog(cut *shards.TruncateError) error {
+	return datadir.TruncateLog(d.Path, cut)
+}
+
+func (d *diskDir) InstallTransfer() error             { return datadir.InstallTransfer(d.Path) }
+func (d *diskDir) RemoveIndex(keep ids.Version) error { return datadir.RemoveIndex(d.Path, keep) }
+func (d *diskDir) WithDiskHint(err error) error       { return datadir.WithDiskHint(err, d.store.data.Path) }

@@ -116,7 +116,7 @@ func (p *process) repairRoot(cause error) {
 	d := dir{p, group.Root}
 	switch {
 	case errors.As(cause, &cut):
-		cause = d.TruncateLog(cut.After)
+		cause = d.TruncateLog(cut)
 	case errors.As(cause, new(*shards.StateReceivedError)):
 		cause = d.InstallTransfer()
 	}

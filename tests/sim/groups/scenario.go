@@ -70,6 +70,7 @@ func newScenario(seed uint64) *scenario {
 		engine: shards.Config{
 			Shards: dataShards, Replicas: pick(rng, 3, 7), RingBytes: 64 << 10, SyncAfter: pick(rng, 50*ms, 400*ms),
 			Heartbeat: 150 * ms, SuspectAfter: 600 * ms, Grace: 100 * ms, MaxSkew: 250 * ms,
+			CompareEvery: 700 * ms, // so that comparisons meet the faults
 		},
 		wakeup: pick(rng, us, 20*us, 500*us), sync: pick(rng, 20*us, ms, ms, 10*ms),
 		link:   pick(rng, 5*us, 50*us, 500*us, 3*ms),

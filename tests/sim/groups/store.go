@@ -101,13 +101,13 @@ func (d dir) Close() error {
 	return nil
 }
 
-func (d dir) TruncateLog(after ids.Version) error {
+func (d dir) TruncateLog(cut *shards.TruncateError) error {
 	s := d.p.stores[d.g]
 	d.p.c.truncations++
-	if s.kv = s.checkpoint.Crash(); s.checkpointUpTo > after {
+	if s.kv = s.checkpoint.Crash(); s.checkpointUpTo > cut.After {
 		s.kv = index.NewMem()
 	}
-	return versionlog.TruncateAfter(d.p.logConfig(d.g), after)
+	return versionlog.TruncateAfter(d.p.logConfig(d.g), cut.After)
 }
 
 func (d dir) InstallTransfer() error {
