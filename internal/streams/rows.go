@@ -35,7 +35,12 @@ type DataRef struct {
 // refSize is the length of an encoded DataRef, with which the values of chunks and entries begin.
 const refSize = 16
 
+// appendRef stores no position for empty data. Reference would not report it, and replicas, whose logs
+// have the record at different positions, would seem to differ.
 func appendRef(b []byte, ref DataRef) []byte {
+	if ref.Len == 0 {
+		ref = DataRef{}
+	}
 	b = binary.LittleEndian.AppendUint64(b, ref.LSN)
 	return binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint32(b, uint32(ref.Off)), uint32(ref.Len))
 }
