@@ -9,6 +9,7 @@ import (
 
 var actionNames = map[Action]string{
 	Begin: "begin", Import: "import", Seal: "seal", Activate: "activate", Drop: "drop",
+	Complete: "complete", Unseal: "unseal", Discard: "discard",
 }
 
 // Describe formats a logged operation with dataLen bytes of data on one line. application formats

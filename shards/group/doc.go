@@ -6,8 +6,12 @@
 // Each subgroup is owned by one group at a time; at first the root group owns all. A move takes a
 // subgroup through these states, by operations that are safe to repeat:
 //
-//	source       Owned ------------------ Seal --> Sealed --- Drop --> Absent
-//	destination  Absent -- Begin --> Incoming (Import...) -- Activate --> Owned
+//	source       Owned ---------- Seal --> Sealed ------------------------------- Discard --> Absent
+//	destination  Absent -- Begin --> Incoming (Import...) -- Complete --> Received -- Activate --> Owned
+//
+// Between Complete and Activate, the caller records the new owner in the registry. Until then the
+// destination has served nothing, so the caller may revert the move instead, without asking the
+// destination: Unseal makes the source the owner again, and Discard clears the destination.
 //
 // Every Seal raises the group's epoch. An operation names the epoch that its sender knows, and
 // fails with errs.Moved in any other. So once one of a sender's pipelined operations is rejected,

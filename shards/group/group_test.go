@@ -97,7 +97,15 @@ func TestSource(t *testing.T) {
 		{"sealed", envelope(3, 2, 1, 8), errs.Moved, 7},
 		{"repeated after the seal", envelope(3, 1, 0, 7), errs.Duplicate, 7},
 		{"drop of an earlier move", step(Drop, 1, 0, 0), errs.Stale, 7},
-		{"drop", step(Drop, 2, 0, 0), errs.OK, 0},
+		{"unseal by a later move", step(Unseal, 3, 0, 0), errs.Stale, 7},
+		{"unseal", step(Unseal, 2, 0, 0), errs.OK, 7},
+		{"seal, delayed", step(Seal, 2, 0, 0), errs.Stale, 7},
+		{"owned again", envelope(3, 3, 1, 8), errs.OK, 8},
+		{"unseal that overtakes its seal", step(Unseal, 3, 0, 0), errs.OK, 8},
+		{"that seal", step(Seal, 3, 0, 0), errs.Stale, 8},
+		{"next seal", step(Seal, 4, 0, 0), errs.OK, 8},
+		{"discard", step(Discard, 4, 0, 0), errs.OK, 0},
+		{"unseal without a copy", step(Unseal, 4, 0, 0), errs.Stale, 0},
 	})
 }
 
@@ -125,11 +133,27 @@ func TestDestination(t *testing.T) {
 		{"import again", rows(2, 0, 4), errs.OK, 4},
 		{"repeated import", rows(2, 0, 5), errs.OK, 4},
 		{"drop of the first, delayed", step(Drop, 2, 2, 0), errs.Stale, 4},
-		{"activate with an import missing", step(Activate, 2, 2, 2), errs.Stale, 4},
-		{"activate", step(Activate, 2, 2, 1), errs.OK, 4},
+		{"complete with an import missing", step(Complete, 2, 2, 2), errs.Stale, 4},
+		{"activate an incomplete copy", step(Activate, 2, 0, 0), errs.Stale, 4},
+		{"complete", step(Complete, 2, 2, 1), errs.OK, 4},
+		{"complete, but not active", envelope(1, 1, 0, 9), errs.Moved, 4},
 		{"third attempt", step(Begin, 2, 3, 0), errs.Exists, 4},
+		{"drop for the third attempt", step(Drop, 2, 3, 0), errs.Stale, 4},
+		{"activate", step(Activate, 2, 0, 0), errs.OK, 4},
+		{"activate again", step(Activate, 2, 0, 0), errs.OK, 4},
 		{"seal by the same move", step(Seal, 2, 0, 0), errs.Stale, 4},
 		{"owned", envelope(1, 2, 0, 9), errs.OK, 9},
+	})
+	newHarness(1).run(t, []transition{
+		{"begin", step(Begin, 2, 1, 0), errs.OK, 0},
+		{"import", rows(1, 0, 1), errs.OK, 1},
+		{"complete", step(Complete, 2, 1, 1), errs.OK, 1},
+		{"discard", step(Discard, 2, 0, 0), errs.OK, 0},
+		{"begin, delayed", step(Begin, 2, 2, 0), errs.Stale, 0},
+		{"activate, delayed", step(Activate, 2, 0, 0), errs.Stale, 0},
+		{"the next move", step(Begin, 3, 1, 0), errs.OK, 0},
+		{"activate as in format 13", step(Activate, 3, 1, 0), errs.OK, 0},
+		{"owned", envelope(1, 1, 0, 9), errs.OK, 9},
 	})
 }
 

@@ -27,11 +27,15 @@ func (m *Machine) applyStep(
 	switch step.Action {
 	case Begin:
 		kind = m.begin(tx, sub, at, step, &s)
-	case Import, Activate:
+	case Import, Complete:
 		kind = m.receive(tx, sub, at, step, &s, data)
 	case Seal:
 		kind = m.seal(w, step, &s)
-	case Drop:
+	case Activate:
+		kind = m.activate(tx, sub, at, step, &s)
+	case Unseal:
+		kind = m.unseal(tx, sub, at, step, &s)
+	case Drop, Discard:
 		kind, body = m.drop(tx, sub, at, step, &s)
 	}
 	if kind == errs.OK {
@@ -53,7 +57,7 @@ func (m *Machine) publish(sub ids.Subgroup, s ShardState) {
 func (m *Machine) begin(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard) errs.Kind {
 	same := step.Move == s.move
 	switch {
-	case same && s.state == Owned:
+	case same && (s.state == Received || s.state == Owned):
 		return errs.Exists
 	case same && s.state == Incoming && step.Attempt == s.attempt:
 		return errs.OK
@@ -68,11 +72,13 @@ func (m *Machine) begin(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *
 	return errs.OK
 }
 
-// receive executes Import and Activate (GR4).
+// receive executes Import and Complete (GR4).
 func (m *Machine) receive(
 	tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard, data statemachine.DataRef,
 ) errs.Kind {
 	switch {
+	case step.Action == Complete && step.Move == s.move && (s.state == Received || s.state == Owned):
+		return errs.OK // by any attempt
 	case step.Move != s.move || step.Attempt != s.attempt || step.Seq > s.seq:
 		return errs.Stale
 	case step.Seq < s.seq:
@@ -81,12 +87,8 @@ func (m *Machine) receive(
 		return errs.Stale
 	}
 	s.seq++
-	if step.Action == Activate {
-		s.state = Owned
-		tx.Writer(sub, at) // advances the subgroup past the imported rows
-		if m.journal.begin(at) {
-			m.journal.add(Change{At: at, Sub: sub}, nil)
-		}
+	if step.Action == Complete {
+		s.state = Received
 		return errs.OK
 	}
 	pieces, off := tx.Writer(system, at), 0
@@ -132,11 +134,45 @@ func (m *Machine) seal(w index.Writer, step *Step, s *shard) errs.Kind {
 	return errs.OK
 }
 
-func (m *Machine) drop(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard) (errs.Kind, []byte) {
-	if s.state == Owned {
-		return errs.OK, codec.AppendBool(nil, forgetPieces(tx.Writer(system, at), sub, dropRows))
+func (m *Machine) activate(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard) errs.Kind {
+	if step.Move == s.move && s.state == Incoming && step.Attempt == s.attempt && step.Seq == s.seq {
+		s.state, s.seq = Received, s.seq+1 // in a log of data format 13, Activate includes Complete
 	}
-	if s.state == Incoming && step.Move == s.move && step.Attempt <= s.attempt {
+	if step.Move != s.move || s.state != Received && s.state != Owned {
+		return errs.Stale
+	}
+	m.own(tx, sub, at, s)
+	return errs.OK
+}
+
+func (m *Machine) unseal(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard) errs.Kind {
+	if s.state != Owned && (s.state != Sealed || step.Move != s.move) {
+		return errs.Stale
+	}
+	s.move = step.Move
+	m.own(tx, sub, at, s)
+	return errs.OK
+}
+
+// own makes the group the owner of a subgroup, unless it is.
+func (m *Machine) own(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, s *shard) {
+	if s.state == Owned {
+		return
+	}
+	s.state = Owned
+	tx.Writer(sub, at) // advances the subgroup past the imported rows
+	if m.journal.begin(at) {
+		m.journal.add(Change{At: at, Sub: sub}, nil)
+	}
+}
+
+func (m *Machine) drop(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard) (errs.Kind, []byte) {
+	switch same := step.Move == s.move; {
+	case s.state == Owned:
+		return errs.OK, codec.AppendBool(nil, forgetPieces(tx.Writer(system, at), sub, dropRows))
+	case step.Action == Discard:
+		s.move, s.attempt = step.Move, math.MaxUint64
+	case same && s.state == Received, same && s.state == Incoming && step.Attempt <= s.attempt:
 		return errs.Stale, nil // a delayed Drop of an earlier attempt, or of the one before this Begin
 	}
 	s.state = Absent

@@ -158,18 +158,25 @@ type Action byte
 
 // The actions of a move. Each fails with errs.Stale if a later move or attempt has superseded it.
 const (
-	// Begin starts an attempt in the destination. It fails with errs.Exists if the move has already
-	// been activated, and with errs.NotEmpty if Drop must first clear an earlier attempt.
+	// Begin starts an attempt in the destination. It fails with errs.Exists if an attempt of the move
+	// is complete, and with errs.NotEmpty if Drop must first clear an earlier attempt.
 	Begin Action = 1 + iota
 	// Import adds data and rows to the destination.
 	Import
 	// Seal ends the source's ownership.
 	Seal
-	// Activate starts the destination's ownership. It must be stamped later than the Seal.
+	// Activate starts the destination's ownership of a complete copy.
 	Activate
-	// Drop deletes some of a subgroup that the group does not own, or else some of the bookkeeping
-	// of a finished move. The reply is one byte, which is 1 if the caller should repeat it.
+	// Drop deletes some of an earlier attempt or, if the group owns the subgroup, some of the
+	// bookkeeping of its move. The reply is one byte, which is 1 if the caller should repeat it.
 	Drop
+	// Complete follows the last Import. It must be stamped later than the Seal.
+	Complete
+	// Unseal gives the subgroup back to the source. A delayed Seal of the move then fails.
+	Unseal
+	// Discard is like Drop, for the copy that is left when the move is over. A delayed Begin of the
+	// move then fails.
+	Discard
 )
 
 // A Step is one operation of a move. Submit it to the subgroup that moves.
@@ -177,7 +184,7 @@ type Step struct {
 	Action  Action
 	Move    uint64 // increases with each move of a subgroup
 	Attempt uint64 // increases with each attempt of a move
-	Seq     uint64 // Import, Activate: the number of earlier imports in this attempt
+	Seq     uint64 // Import, Complete: the number of earlier imports in this attempt
 
 	Pieces []Piece // Import: the parts of the operation's data, in order
 	Rows   []Row   // Import: versions in ascending order for each key
@@ -240,7 +247,10 @@ func decodeStep(op []byte, dataLen int) (s Step, ok bool) {
 }
 
 // IsDrop reports whether an encoded operation is a Step that deletes data.
-func IsDrop(op []byte) bool { return isAction(op, Drop) }
+func IsDrop(op []byte) bool { return isAction(op, Drop) || isAction(op, Discard) }
+
+// startsOwnership reports whether an encoded operation is a Step that makes the group the owner.
+func startsOwnership(op []byte) bool { return isAction(op, Activate) || isAction(op, Unseal) }
 
 func isAction(op []byte, a Action) bool {
 	return isCode(op, codeStep) && len(op) > 2 && op[2] == byte(a)

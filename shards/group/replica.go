@@ -65,7 +65,7 @@ func (r *Replica) SetObserver(o *Observer) { r.observer.Store(o) }
 
 func (r *Replica) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
 	inner, sender, ok := Unwrap(op)
-	activated := isAction(op, Activate)
+	activated := startsOwnership(op)
 	if activated {
 		r.machine.publish(sub, StateOf(r.Index, r.ID, sub))
 	}
@@ -98,7 +98,7 @@ func (r *Replica) OnMessage(deliver func(shards.Delivery), moved func(ids.Subgro
 		}
 	})
 	r.Engine.OnApply(func(sub ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []byte) {
-		if isAction(op, Seal) || isAction(op, Activate) {
+		if isAction(op, Seal) || startsOwnership(op) {
 			moved(sub)
 		}
 	})
@@ -170,7 +170,8 @@ func (r *Replica) TryClose() bool { return r.users.Or(closing)&^closing == 0 }
 // Importing reports whether a move to this group keeps data that no row may need.
 func (r *Replica) Importing(sub ids.Subgroup) bool {
 	_, _, pieces := r.Index.At(system, hlc.Latest).Last(subKey(tablePiece, sub), subKey(tablePiece, sub+1))
-	return pieces || r.State(sub) == Incoming
+	state := r.State(sub)
+	return pieces || state == Incoming || state == Received
 }
 
 // LastMove returns the ID of the latest move of a subgroup from or to this group, or 0.

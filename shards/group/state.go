@@ -39,6 +39,7 @@ const (
 	Incoming
 	Owned
 	Sealed
+	Received
 )
 
 // Readable reports whether the group has all rows of the subgroup, at least up to its Seal.

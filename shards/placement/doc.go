@@ -18,8 +18,12 @@
 //	     groups.
 //	PL5  A subgroup is in at most one active move, and never moves into a group that still has to
 //	     drop a copy of it. A group that owns a subgroup is never deleted.
-//	PL6  Only a committed move changes an owner, and a committed move is never canceled.
+//	PL6  The destination of a move becomes the owner only with a complete copy. A move that may have
+//	     sealed its source ends only when one of its groups serves the subgroups, or their owner is
+//	     gone.
 //	PL7  Data is assigned only to nodes that have room for it.
 //	PL8  A group whose replicas are all lost keeps them, because only they have its data. Its
 //	     shards start empty elsewhere only once all of them have been removed from the cluster.
+//	PL9  No move waits for a group that has been removed, and no sealed source waits for a destination
+//	     that is down.
 package placement

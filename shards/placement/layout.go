@@ -53,13 +53,19 @@ type Group struct {
 // Phase is the stage of a Move.
 type Phase string
 
-// A move goes from Copying through Committed to Done, or from Copying to Canceled. It leaves the
-// layout once the copy that is no longer needed has been dropped.
+// The phases of a move. It leaves the layout once the copy that is no longer needed has been dropped.
+//
+//	Copying --> Sealing --> Activating --> Done
+//	   |           |            | only if To has lost its copy
+//	Canceled       +-------> Reverting --> Reverted
 const (
-	Copying   Phase = "copying"
-	Committed Phase = "committed" // the source may be sealed, so the move must complete
-	Done      Phase = "done"      // To is the owner; From still has to drop its copy
-	Canceled  Phase = "canceled"  // From is the owner; To still has to drop its copy
+	Copying    Phase = "copying"
+	Sealing    Phase = "committed"  // From may have stopped serving, for the last round of the copy
+	Activating Phase = "activating" // To is the owner; it has a complete copy, and has to start serving
+	Done       Phase = "done"       // From has to drop its copy
+	Canceled   Phase = "canceled"   // To has to drop its copy
+	Reverting  Phase = "reverting"  // From is the owner, and has to serve again
+	Reverted   Phase = "reverted"   // To has to drop its copy
 )
 
 // A Move transfers subgroups, with their history, from one group to another.
@@ -71,20 +77,23 @@ type Move struct {
 	Bytes  int64          `json:"bytes,omitempty"` // estimated size
 	Phase  Phase          `json:"phase"`
 
-	// Lost says that all replicas of From have been removed from the cluster. To starts the shards
-	// empty.
+	// Lost says that all replicas of From have been removed from the cluster. To starts a shard
+	// empty unless it has a complete copy.
 	Lost bool `json:"lost,omitempty"`
 }
 
-// Active reports whether the move is still transferring its subgroups.
-func (m Move) Active() bool { return m.Phase == Copying || m.Phase == Committed }
+// Active reports whether the move is still transferring its subgroups, or giving them back.
+func (m Move) Active() bool { return m.Phase != Done && m.Phase != Canceled && m.Phase != Reverted }
 
-// Actor returns the group that takes the next step: it copies the subgroups or drops its copy.
+// Transferring reports whether the next step is to give To a complete copy.
+func (m Move) Transferring() bool { return m.Phase == Copying || m.Phase == Sealing }
+
+// Actor returns the group that takes the next step.
 func (m Move) Actor() ids.Group {
-	if m.Phase == Canceled || m.Lost && m.Active() {
-		return m.To
+	if m.Phase == Done || m.Phase == Reverting || m.Transferring() && !m.Lost {
+		return m.From
 	}
-	return m.From
+	return m.To
 }
 
 // Split reports whether the cluster has ever had a group other than the root.
@@ -133,8 +142,8 @@ func (l *Layout) group(id ids.Group) *Group {
 	return nil
 }
 
-// Advance takes a move to its next phase. It reports whether the move has reached or passed that
-// phase, and changes nothing if the move is unknown or cannot get there (PL6).
+// Advance takes a move to its next phase, and reports whether the move is in that phase afterwards. It
+// changes nothing if the move is unknown or cannot get there (PL6).
 func (l *Layout) Advance(id uint64, to Phase, now hlc.Timestamp) bool {
 	i := slices.IndexFunc(l.Moves, func(m Move) bool { return m.ID == id })
 	if i < 0 {
@@ -142,23 +151,30 @@ func (l *Layout) Advance(id uint64, to Phase, now hlc.Timestamp) bool {
 	}
 	m := &l.Moves[i]
 	switch {
-	case m.Phase == Copying && to == Committed:
+	case m.Phase == Copying && to == Sealing, m.Phase == Reverting && to == Reverted:
 	case m.Phase == Copying && to == Canceled:
 		if g := l.group(m.To); g != nil {
 			g.Refused = now
 		}
-	case m.Phase == Committed && to == Done:
-		for _, sub := range m.Shards {
-			l.Owner[sub] = m.To
-		}
+	case m.Phase == Sealing && to == Activating:
+		l.assign(m.Shards, m.To)
+	case m.Phase == Activating && to == Done:
 		if g := l.group(m.From); g != nil && m.Bytes > 0 {
 			g.Gave = now
 		}
+	case (m.Phase == Sealing || m.Phase == Activating) && to == Reverting:
+		l.assign(m.Shards, m.From)
 	default:
-		return m.Phase == to || m.Phase == Done && to == Committed
+		return m.Phase == to
 	}
 	m.Phase = to
 	return true
+}
+
+func (l *Layout) assign(subs []ids.Subgroup, owner ids.Group) {
+	for _, sub := range subs {
+		l.Owner[sub] = owner
+	}
 }
 
 // Forget removes a move that is no longer active. The caller has dropped the leftover copy.

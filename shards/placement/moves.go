@@ -83,25 +83,12 @@ func (m *mover) plan() {
 	m.relieve()
 	for !slices.ContainsFunc(m.homeless, m.reachable) && m.balance() { // those shards get the space first
 	}
-	for i, move := range m.out.Moves {
-		m.out.Moves[i].Lost = m.givenUp(move.From, move.Shards[0])
-	}
 }
 
 // givenUp reports whether sub is a data shard and no replica of a group is in the cluster any more.
 func (m *mover) givenUp(id ids.Group, sub ids.Subgroup) bool {
 	g, listed := m.Group(id)
 	return listed && sub != ids.Namespace && m.removed(g)
-}
-
-// running returns how many configured replicas of a group are running, and how many there are.
-func (m *mover) running(id ids.Group) (running, all int) {
-	for _, id := range m.c.Actual[id] {
-		if n, ok := m.nodes[id]; ok && !n.Down {
-			running++
-		}
-	}
-	return running, len(m.c.Actual[id])
 }
 
 // reachable reports whether a subgroup can leave its group now.
@@ -168,7 +155,9 @@ func (m *mover) propose(sub ids.Subgroup, to Group) {
 	if batch < 0 {
 		m.out.LastMove++
 		batch = len(m.out.Moves)
-		m.out.Moves = append(m.out.Moves, Move{ID: m.out.LastMove, From: from, To: to.ID, Phase: Copying})
+		m.out.Moves = append(m.out.Moves, Move{
+			ID: m.out.LastMove, From: from, To: to.ID, Phase: Copying, Lost: m.givenUp(from, sub),
+		})
 	} else if batch < m.firstNew {
 		return
 	}

@@ -37,6 +37,7 @@ func Plan(l Layout, c Cluster) Layout {
 	p.protectNamespace()
 	p.planGroups()
 	p.planNamespaceGroup()
+	p.resolveMoves()
 	p.tidy()
 	newMover(newPlanner(p.Layout, c), &p.Layout).plan()
 	return p.Layout
@@ -232,16 +233,45 @@ func (p *planner) planNamespaceGroup() {
 	p.adopt(t, dedicated, true)
 }
 
-// tidy cancels moves into retired groups, and shrinks and eventually deletes groups that are empty.
-func (p *planner) tidy() {
-	for _, m := range p.Moves {
-		if g, _ := p.Group(m.To); g.Retired || p.stranded(g) {
+// resolveMoves ends the moves that would otherwise wait for a group that is down or gone (PL9).
+func (p *planner) resolveMoves() {
+	for i, m := range p.Moves {
+		from, listed := p.Group(m.From)
+		to, _ := p.Group(m.To)
+		sourceRemoved := listed && p.removed(from)
+		p.Moves[i].Lost = sourceRemoved
+		switch running, all := p.running(m.To); {
+		case m.Phase == Copying && (to.Retired || p.stranded(to)):
 			p.Advance(m.ID, Canceled, p.c.Now)
+		case m.Phase == Sealing && sourceRemoved && !p.removed(to): // To may have the only copy
+		case m.Phase == Sealing && running <= all/2: // the subgroups are unavailable until the move ends
+			p.Advance(m.ID, Reverting, p.c.Now)
+		case m.Phase == Activating && p.removed(to): // To may have accepted writes, so From is out of date
+			p.Advance(m.ID, Done, p.c.Now)
+		case m.Phase == Reverting && sourceRemoved:
+			p.Advance(m.ID, Reverted, p.c.Now)
 		}
 	}
+}
+
+// running returns how many configured replicas of a group are running, and how many there are.
+func (p *planner) running(id ids.Group) (running, all int) {
+	for _, id := range p.c.Actual[id] {
+		if n, ok := p.nodes[id]; ok && !n.Down {
+			running++
+		}
+	}
+	return running, len(p.c.Actual[id])
+}
+
+// tidy shrinks and eventually deletes groups that are empty.
+func (p *planner) tidy() {
 	for i := range p.Groups {
 		g := &p.Groups[i]
-		active := func(m Move) bool { return m.Active() && m.To == g.ID }
+		if actual := p.c.Actual[g.ID]; len(actual) > 0 && !slices.ContainsFunc(actual, p.configured) {
+			g.Nodes = actual // the other wanted nodes have no replica to catch up from
+		}
+		active := func(m Move) bool { return m.Active() && (m.To == g.ID || m.From == g.ID) }
 		if slices.Contains(p.Owner, g.ID) || slices.ContainsFunc(p.Moves, active) || !g.Retired && !p.stranded(*g) {
 			continue
 		}
@@ -269,9 +299,12 @@ func (p *planner) tidy() {
 
 // removed reports whether no wanted or actual replica of a group is in the cluster.
 func (p *planner) removed(g Group) bool {
-	return !slices.ContainsFunc(p.c.Nodes, func(n Node) bool {
-		return slices.Contains(g.Nodes, n.ID) || slices.Contains(p.c.Actual[g.ID], n.ID)
-	})
+	return !slices.ContainsFunc(g.Nodes, p.configured) && !slices.ContainsFunc(p.c.Actual[g.ID], p.configured)
+}
+
+func (p *planner) configured(id ids.NodeID) bool {
+	_, ok := p.nodes[id]
+	return ok
 }
 
 // within reports whether t is set and less than d ago.

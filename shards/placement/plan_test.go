@@ -112,10 +112,13 @@ func (w *world) step() bool {
 		switch {
 		case skip():
 		case m.Phase == Copying:
-			w.layout.Advance(m.ID, Committed, w.Now)
+			w.layout.Advance(m.ID, Sealing, w.Now)
 			w.copied += m.Bytes * int64(len(w.Actual[m.To]))
-		case m.Phase == Committed:
+		case m.Phase == Sealing:
+			w.layout.Advance(m.ID, Activating, w.Now)
 			w.layout.Advance(m.ID, Done, w.Now)
+		case m.Phase == Reverting:
+			w.layout.Advance(m.ID, Reverted, w.Now)
 		default:
 			w.layout.Forget(m.ID)
 		}
@@ -349,18 +352,77 @@ func TestLastReplicaIsKept(t *testing.T) {
 	w.checkSettled()
 }
 
-// PL6: a move is either committed or canceled.
-func TestCommittedMoveIsNotCanceled(t *testing.T) {
-	l := Layout{Owner: []ids.Group{0, 0}, Moves: []Move{{ID: 1, To: 1, Shards: []ids.Subgroup{1}, Phase: Copying}}}
-	canceled := l.Clone()
-	if l.Advance(1, Done, 1) || !l.Advance(1, Committed, 1) || l.Advance(1, Canceled, 1) || l.Owner[1] != 0 {
-		t.Errorf("committing: %+v", l)
+// PL9: whichever side of a move is down or removed in whichever phase, the next step is up to a group
+// that can take it, or that has the only copy.
+func TestMoveLosesASide(t *testing.T) {
+	const source, destination = 1, 2 // each is a group and its only node
+	for _, c := range []struct {
+		phase         Phase
+		down, removed []ids.NodeID
+		want          Phase
+		actor         ids.Group
+	}{
+		{Copying, nil, []ids.NodeID{destination}, Canceled, destination},
+		{Copying, nil, []ids.NodeID{source}, Copying, destination},
+		{Sealing, []ids.NodeID{destination}, nil, Reverting, source},
+		{Sealing, nil, []ids.NodeID{destination}, Reverting, source},
+		{Sealing, []ids.NodeID{source}, nil, Sealing, source},
+		{Sealing, nil, []ids.NodeID{source}, Sealing, destination},
+		{Sealing, []ids.NodeID{destination}, []ids.NodeID{source}, Sealing, destination},
+		{Sealing, nil, []ids.NodeID{source, destination}, Reverting, source},
+		{Activating, []ids.NodeID{destination}, nil, Activating, destination},
+		{Activating, nil, []ids.NodeID{source}, Activating, destination},
+		{Activating, nil, []ids.NodeID{destination}, Done, source},
+		{Reverting, nil, []ids.NodeID{source}, Reverted, destination},
+	} {
+		l := Layout{Owner: []ids.Group{root, source, source, destination}, LastGroup: 2, LastMove: 1}
+		cluster := Cluster{Now: 1, Shards: 3, Replicas: 1, Actual: map[ids.Group][]ids.NodeID{}}
+		for id := ids.NodeID(1); id <= 3; id++ {
+			if nodes := []ids.NodeID{id}; id <= destination {
+				l.Groups, cluster.Actual[ids.Group(id)] = append(l.Groups, Group{ID: ids.Group(id), Nodes: nodes}), nodes
+			}
+			if !slices.Contains(c.removed, id) {
+				cluster.Nodes = append(cluster.Nodes, Node{ID: id, Capacity: gib, Free: gib, Down: slices.Contains(c.down, id)})
+			}
+		}
+		l.Moves = []Move{{ID: 1, From: source, To: destination, Shards: []ids.Subgroup{1}, Phase: c.phase}}
+		if c.phase == Activating {
+			l.Owner[1] = destination
+		}
+		if m := Plan(l, cluster).Moves[0]; m.Phase != c.want || m.Actor() != c.actor {
+			t.Errorf("%+v: the move is %+v", c, m)
+		}
 	}
-	if l.Forget(1); !l.Advance(1, Done, 1) || l.Owner[1] != 1 {
-		t.Errorf("finishing: %+v", l)
+}
+
+// PL8: a wanted node that has not caught up does not keep a group from being given up.
+func TestGroupIsGivenUpWithoutItsLearner(t *testing.T) {
+	w := newWorld(t, 3, 1, 16)
+	w.settle()
+	lost := w.OnlyOn(w.layout, 2)[0]
+	w.layout.group(lost).Nodes = []ids.NodeID{1}
+	if l := Plan(w.layout, w.Without(2)); !slices.ContainsFunc(l.Moves, func(m Move) bool { return m.Lost }) {
+		t.Errorf("the shards of group %d stay where they are: %+v", lost, l)
 	}
-	if !canceled.Advance(1, Canceled, 1) || canceled.Advance(1, Committed, 1) || canceled.Advance(1, Done, 1) {
-		t.Errorf("canceling: %+v", canceled)
+}
+
+// PL6: a move takes only the steps of its diagram, and its phase decides the owner.
+func TestPhasesOfAMove(t *testing.T) {
+	next := map[Phase][]Phase{
+		Copying: {Sealing, Canceled}, Sealing: {Activating, Reverting}, Activating: {Done, Reverting},
+		Reverting: {Reverted}, Done: nil, Canceled: nil, Reverted: nil,
+	}
+	owner := map[Phase]ids.Group{Activating: 1, Done: 1}
+	for from := range next {
+		for to := range next {
+			l := Layout{
+				Owner: []ids.Group{0, owner[from]}, Moves: []Move{{ID: 1, To: 1, Shards: []ids.Subgroup{1}, Phase: from}},
+			}
+			allowed := from == to || slices.Contains(next[from], to)
+			if ok := l.Advance(1, to, 1); ok != allowed || l.Owner[1] != owner[l.Moves[0].Phase] {
+				t.Errorf("from %s to %s: %v, %+v", from, to, ok, l)
+			}
+		}
 	}
 }
 

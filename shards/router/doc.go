@@ -39,7 +39,8 @@
 // # Moving subgroups
 //
 // Move copies a subgroup with its history to another group while it is in use, repeats that for the
-// keys that changed meanwhile, and seals the source only for the last round.
+// keys that changed meanwhile, and seals the source only for the last round. The caller then
+// decides the outcome: Activate passes the subgroup to the destination, and Unseal gives it back.
 //
 // # Concurrency
 //

@@ -175,7 +175,7 @@ func (e *export) flush(ctx context.Context) error {
 	}
 	step := e.step(group.Import)
 	step.Pieces, step.Rows = e.pieces, e.rows
-	if _, err := e.router.control(ctx, e.To, e.sub, step.Encode(), e.data, e.committed); err != nil {
+	if _, err := e.router.control(ctx, e.To, e.sub, step.Encode(), e.data, e.sealed); err != nil {
 		return err
 	}
 	e.seq++

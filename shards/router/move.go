@@ -3,8 +3,8 @@ package router
 import (
 	"bytes"
 	"context"
+	"errors"
 	"maps"
-	"math"
 	"slices"
 
 	"dfs/internal/errs"
@@ -26,15 +26,20 @@ const (
 	maxRounds         = 8
 )
 
-// Move copies subgroups with their history from source, a local replica of m.From, and passes their
-// ownership to m.To (RT6). Afterwards the caller must update the routes, and may then call Drop.
+// ErrMustRevert is in the error of a step of a move that no repetition can complete, because a group
+// has lost what an earlier step did.
+var ErrMustRevert = errors.New("the move must be reverted")
+
+// Move copies subgroups with their history from source, a local replica of m.From, to m.To (RT6). When
+// it succeeds, the source is sealed and the copy is complete and durable. The caller then records
+// the new owner, calls Activate, and calls Discard for the source.
 //
-// Move reports the bytes copied so far to progress. It calls commit before it seals the source.
-// Until commit has succeeded the caller may abandon the move, for example after errs.NoSpace.
-// From then on some member of m.From must repeat Move until it succeeds, because the subgroups may
-// be unavailable meanwhile.
+// Move reports the bytes copied so far to progress. It calls sealing before it seals the source.
+// Until that has succeeded the caller may simply abandon the move, for example after errs.NoSpace.
+// From then on the subgroups may be unavailable, so some member of m.From must either repeat Move or,
+// having ensured that Activate is never called, call Unseal.
 func (r *Router) Move(
-	ctx context.Context, source *group.Replica, m Move, progress func(bytes int64), commit func(context.Context) error,
+	ctx context.Context, source *group.Replica, m Move, progress func(bytes int64), sealing func(context.Context) error,
 ) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -55,7 +60,7 @@ func (r *Router) Move(
 			break
 		}
 	}
-	if err := commit(ctx); err != nil {
+	if err := sealing(ctx); err != nil {
 		return err
 	}
 	return mv.finish(ctx)
@@ -69,10 +74,10 @@ type mover struct {
 	progress func(bytes int64)
 	cancel   context.CancelFunc
 
-	attempt   uint64
-	exports   []*export // the subgroups that the destination does not own yet
-	copied    int64
-	committed bool // the destination must take the rest even if it is full
+	attempt uint64
+	exports []*export // the subgroups of which the destination has no complete copy
+	copied  int64
+	sealed  bool // the destination must take the rest even if it is full
 }
 
 // open acquires the source, and lets Detach cancel the move. The move may be waiting for the source's
@@ -100,27 +105,20 @@ func (m *mover) close() {
 }
 
 // begin prepares the destination.
-func (m *mover) begin(ctx context.Context) error {
-	// A timestamp of the source orders the attempts. Any operation will do.
-	p, err := m.router.control(ctx, m.From, 0, group.Fence{}.Encode(), nil, true)
-	if err != nil {
+func (m *mover) begin(ctx context.Context) (err error) {
+	if m.attempt, err = m.router.newAttempt(ctx, m.From); err != nil {
 		return err
 	}
-	m.attempt = uint64(p.at)
 	for _, sub := range m.Shards {
-		step := group.Step{Action: group.Begin, Move: m.ID, Attempt: m.attempt}
-		_, err := m.router.control(ctx, m.To, sub, step.Encode(), nil, true)
-		if errs.KindOf(err) == errs.NotEmpty {
-			if _, err = m.router.drop(ctx, m.To, sub, m.ID, m.attempt); err == nil {
-				_, err = m.router.control(ctx, m.To, sub, step.Encode(), nil, true)
-			}
+		complete, err := m.router.begin(ctx, m.Move, sub, m.attempt)
+		if err == nil && complete {
+			err = m.checkSealed(ctx, sub)
 		}
-		switch state := m.source.State(sub); {
-		case errs.KindOf(err) == errs.Exists: // an earlier attempt has activated it
-		case err != nil:
-			return errs.Wrap(errs.KindOf(err), err, "begin to move subgroup %d to group %d", sub, m.To)
-		default:
-			m.committed = m.committed || state == group.Sealed
+		if err != nil {
+			return err
+		}
+		if !complete {
+			m.sealed = m.sealed || m.source.State(sub) == group.Sealed
 			m.exports = append(m.exports, &export{
 				mover: m, sub: sub, dirty: m.source.Journal().Track(sub),
 				records: map[uint64]bool{}, unversioned: map[string]bool{},
@@ -128,6 +126,40 @@ func (m *mover) begin(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// checkSealed fails if the source serves a subgroup of which the destination has a complete copy. That
+// copy may be out of date: a stale replica has taken the source over, without the seal.
+func (m *mover) checkSealed(ctx context.Context, sub ids.Subgroup) error {
+	err := m.syncSource(ctx)
+	if err == nil && m.source.State(sub) == group.Owned {
+		err = errs.Wrap(errs.Stale, ErrMustRevert, "group %d owns subgroup %d again", m.From, sub)
+	}
+	return err
+}
+
+// newAttempt returns the number of a new attempt, which is a timestamp of g.
+func (r *Router) newAttempt(ctx context.Context, g ids.Group) (uint64, error) {
+	p, err := r.control(ctx, g, 0, group.Fence{}.Encode(), nil, true) // any operation will do
+	if err != nil {
+		return 0, err
+	}
+	return uint64(p.at), nil
+}
+
+// begin starts an attempt in the destination, unless an earlier one is complete.
+func (r *Router) begin(ctx context.Context, m Move, sub ids.Subgroup, attempt uint64) (complete bool, err error) {
+	step := group.Step{Action: group.Begin, Move: m.ID, Attempt: attempt}
+	_, err = r.control(ctx, m.To, sub, step.Encode(), nil, true)
+	if errs.KindOf(err) == errs.NotEmpty {
+		if _, err = r.drop(ctx, m.To, sub, group.Step{Action: group.Drop, Move: m.ID, Attempt: attempt}); err == nil {
+			_, err = r.control(ctx, m.To, sub, step.Encode(), nil, true)
+		}
+	}
+	if err != nil && errs.KindOf(err) != errs.Exists {
+		return false, errs.Wrap(errs.KindOf(err), err, "begin to move subgroup %d to group %d", sub, m.To)
+	}
+	return err != nil, nil
 }
 
 // syncSource waits until the local replica has applied all completed operations, and they are
@@ -162,64 +194,88 @@ func (m *mover) copyRound(ctx context.Context, last bool) error {
 	return nil
 }
 
-// finish seals the source, copies the rest and activates the destination. The router's clock
-// carries the timestamps of the seals to the activations.
+// finish seals the source, copies the rest and completes the copy. The router's clock carries the
+// timestamps of the seals to the destination.
 func (m *mover) finish(ctx context.Context) error {
-	r := m.router
-	m.committed = true
-	err := m.stepAll(ctx, m.From, func(*export) group.Step { return group.Step{Action: group.Seal, Move: m.ID} })
-	if err == nil {
-		err = m.copyRound(ctx, true)
-	}
-	if err == nil {
-		err = m.stepAll(ctx, m.To, func(e *export) group.Step { return e.step(group.Activate) })
-	}
-	for _, sub := range m.Shards {
-		noData := func(e *export) bool { return e.sub == sub && len(e.records) == 0 }
-		if err == nil && !slices.ContainsFunc(m.exports, noData) {
-			_, err = r.drop(ctx, m.To, sub, m.ID, 0)
-		}
-	}
-	if err != nil {
-		return err
-	}
-	return r.confirm(ctx, m.Move)
-}
-
-// confirm waits until the destination durably owns the subgroups. It fails with errs.Moved if the
-// destination has lost an activation in a crash.
-func (r *Router) confirm(ctx context.Context, m Move) error {
-	return r.requestAll(ctx, m.To, m.Shards, func(int) request { return request{verb: verbSync, limit: 1} })
-}
-
-// stepAll submits a step for each subgroup at once, and waits for all of them.
-func (m *mover) stepAll(ctx context.Context, g ids.Group, stepOf func(*export) group.Step) error {
+	m.sealed = true
 	var subs []ids.Subgroup
 	for _, e := range m.exports {
 		subs = append(subs, e.sub)
 	}
-	return m.router.requestAll(ctx, g, subs, func(i int) request {
-		step := stepOf(m.exports[i])
-		return request{verb: verbControl, flags: flagAdmitted, key: step.Encode()}
+	if _, err := m.router.stepAll(ctx, m.From, subs, m.stepFor(group.Seal)); err != nil {
+		return err
+	}
+	if err := m.copyRound(ctx, true); err != nil {
+		return err
+	}
+	return m.router.stepDurably(ctx, m.To, m.Shards, func(sub ids.Subgroup) group.Step {
+		if i := slices.Index(subs, sub); i >= 0 {
+			return m.exports[i].step(group.Complete)
+		}
+		return group.Step{Action: group.Complete, Move: m.ID} // checks that a crash has not undone it
 	})
 }
 
-// requestAll sends a request for each of subs at once, and waits for all of them.
-func (r *Router) requestAll(ctx context.Context, g ids.Group, subs []ids.Subgroup, requestOf func(int) request) error {
+// stepFor returns the steps for an action that belongs to no attempt.
+func (m Move) stepFor(action group.Action) func(ids.Subgroup) group.Step {
+	return func(ids.Subgroup) group.Step { return group.Step{Action: action, Move: m.ID} }
+}
+
+// Activate makes m.To serve the copy that Move or Recreate has completed, and waits until that is
+// durable. It may be repeated.
+func (r *Router) Activate(ctx context.Context, m Move) error {
+	err := r.stepDurably(ctx, m.To, m.Shards, m.stepFor(group.Activate))
+	if errs.KindOf(err) == errs.Stale {
+		return errs.Wrap(errs.Stale, ErrMustRevert, "group %d has no complete copy", m.To)
+	}
+	for i := 0; i < len(m.Shards) && err == nil; i++ {
+		_, err = r.drop(ctx, m.To, m.Shards[i], group.Step{Action: group.Drop, Move: m.ID})
+	}
+	return err
+}
+
+// Unseal makes m.From serve the subgroups again, and waits until that is durable. It does not need
+// m.To, and may be repeated.
+func (r *Router) Unseal(ctx context.Context, m Move) error {
+	return r.stepDurably(ctx, m.From, m.Shards, m.stepFor(group.Unseal))
+}
+
+// stepDurably is like stepAll, and waits until the steps are durable. It fails with errs.Fenced if
+// the group has lost one in a crash.
+func (r *Router) stepDurably(
+	ctx context.Context, g ids.Group, subs []ids.Subgroup, stepOf func(ids.Subgroup) group.Step,
+) error {
+	versions, err := r.stepAll(ctx, g, subs, stepOf)
+	slices.Sort(versions)
+	for i, v := range versions {
+		lastOfView := i+1 == len(versions) || versions[i+1].View() != v.View()
+		if err == nil && lastOfView {
+			_, err = r.roundTrip(ctx, g, request{verb: verbSync, version: v})
+		}
+	}
+	return err
+}
+
+// stepAll submits a step for each of subs at once, waits for all of them, and returns their versions.
+func (r *Router) stepAll(
+	ctx context.Context, g ids.Group, subs []ids.Subgroup, stepOf func(ids.Subgroup) group.Step,
+) (versions []ids.Version, err error) {
 	var replies []*reply
 	r.mu.Lock()
-	for i, sub := range subs {
-		q := requestOf(i)
-		q.sub = sub
+	for _, sub := range subs {
+		step := stepOf(sub)
+		q := request{verb: verbControl, flags: flagAdmitted, sub: sub, key: step.Encode()}
 		replies = append(replies, r.connLocked(g).requestLocked(q, false))
 	}
 	r.unlock()
 	for i, reply := range replies {
-		if _, err := reply.wait(ctx); err != nil {
-			return errs.Wrap(errs.KindOf(err), err, "hand over subgroup %d in group %d", subs[i], g)
+		p, err := reply.wait(ctx)
+		if err != nil {
+			return nil, errs.Wrap(errs.KindOf(err), err, "hand over subgroup %d in group %d", subs[i], g)
 		}
+		versions = append(versions, p.version)
 	}
-	return nil
+	return versions, nil
 }
 
 // control submits an operation of package group, at least once, and waits for its result.
@@ -233,12 +289,18 @@ func (r *Router) control(
 	return r.roundTrip(ctx, g, q)
 }
 
-// Drop deletes a subgroup that the group of replica does not own: the source's copy once the routes
-// name the destination, or the destination's once the move was abandoned. moveID is that of the move
-// (see group.Replica.LastMove). Drop fails with errs.Stale if a later move has begun.
-func (r *Router) Drop(ctx context.Context, replica *group.Replica, sub ids.Subgroup, moveID uint64) error {
+// Discard deletes the copy of a subgroup that a move has left in the group of replica: the source's
+// after Activate, or the destination's once the move was abandoned. moveID is that of the move (see
+// group.Replica.LastMove). Discard fails with errs.Stale if a later move has begun.
+func (r *Router) Discard(ctx context.Context, replica *group.Replica, sub ids.Subgroup, moveID uint64) error {
 	return r.durably(ctx, replica.ID, func() (*response, error) {
-		return r.drop(ctx, replica.ID, sub, moveID, math.MaxUint64)
+		if replica.State(sub) == group.Owned { // a stale replica has taken the source over, without the seal
+			seal := group.Step{Action: group.Seal, Move: moveID}
+			if _, err := r.control(ctx, replica.ID, sub, seal.Encode(), nil, true); err != nil {
+				return nil, err
+			}
+		}
+		return r.drop(ctx, replica.ID, sub, group.Step{Action: group.Discard, Move: moveID})
 	})
 }
 
@@ -256,8 +318,8 @@ func (r *Router) durably(ctx context.Context, g ids.Group, submit func() (*respo
 	}
 }
 
-func (r *Router) drop(ctx context.Context, g ids.Group, sub ids.Subgroup, moveID, attempt uint64) (*response, error) {
-	step := group.Step{Action: group.Drop, Move: moveID, Attempt: attempt}
+// drop repeats a Drop or a Discard until nothing is left.
+func (r *Router) drop(ctx context.Context, g ids.Group, sub ids.Subgroup, step group.Step) (*response, error) {
 	for {
 		p, err := r.control(ctx, g, sub, step.Encode(), nil, true)
 		if err != nil || !bytes.Equal(p.body, []byte{1}) {

@@ -4,34 +4,29 @@ import (
 	"context"
 
 	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/shards/group"
 )
 
-// Recreate completes a move whose source is lost for good: m.To becomes the owner of the subgroups,
-// which are empty unless an earlier attempt of m has activated them. The caller must be certain
-// that no replica of m.From will ever serve again. Recreate may be repeated.
+// Recreate stands in for Move if the source is lost for good. It gives m.To an empty copy of each
+// subgroup of which an earlier attempt has not left a complete one. The caller must be certain that
+// no replica of m.From will ever serve again. Recreate may be repeated. It fails with ErrMustRevert
+// rather than start subgroup 0 empty, without which the other subgroups have no meaning.
 func (r *Router) Recreate(ctx context.Context, m Move) error {
-	p, err := r.control(ctx, m.To, 0, group.Fence{}.Encode(), nil, true) // its timestamp orders the attempts
+	attempt, err := r.newAttempt(ctx, m.To)
 	if err != nil {
 		return err
 	}
-	attempt := uint64(p.at)
 	for _, sub := range m.Shards {
-		step := func(action group.Action) error {
-			s := group.Step{Action: action, Move: m.ID, Attempt: attempt}
-			_, err := r.control(ctx, m.To, sub, s.Encode(), nil, true)
+		complete, err := r.begin(ctx, m, sub, attempt)
+		switch {
+		case err != nil:
 			return err
-		}
-		_, err := r.drop(ctx, m.To, sub, m.ID, attempt)
-		if err == nil {
-			err = step(group.Begin)
-		}
-		if err == nil {
-			err = step(group.Activate)
-		}
-		if err != nil && errs.KindOf(err) != errs.Exists {
-			return errs.Wrap(errs.KindOf(err), err, "recreate subgroup %d in group %d", sub, m.To)
+		case !complete && sub == ids.Namespace:
+			return errs.Wrap(errs.NotFound, ErrMustRevert, "group %d has no complete copy of subgroup %d", m.To, sub)
 		}
 	}
-	return r.confirm(ctx, m)
+	return r.stepDurably(ctx, m.To, m.Shards, func(ids.Subgroup) group.Step {
+		return group.Step{Action: group.Complete, Move: m.ID, Attempt: attempt}
+	})
 }

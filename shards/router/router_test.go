@@ -368,3 +368,83 @@ func TestDetachRoot(t *testing.T) {
 		t.Error("the router is still running")
 	}
 }
+
+// handOver is a move of shard 1 from the root group to group 1 that has completed its copy.
+func handOver(t *testing.T) (*routertest.Cluster, router.Move) {
+	c := newCluster(t, nil)
+	do(t, c.Router(1), 1, appendOp, []byte("once"))
+	m := router.Move{ID: 1, From: group.Root, To: 1, Shards: []ids.Subgroup{1}}
+	if err := transfer(t, c, m); err != nil || c.Replica(0).State(1) != group.Sealed {
+		t.Fatalf("Move: %v; the source is in state %v", err, c.Replica(0).State(1))
+	}
+	return c, m
+}
+
+func transfer(t *testing.T, c *routertest.Cluster, m router.Move) error {
+	return c.Router(1).Move(t.Context(), c.Replica(0), m, func(int64) {}, func(context.Context) error { return nil })
+}
+
+// If the source is lost, a complete copy is kept, and the namespace never starts empty.
+func TestRecreateKeepsACompleteCopy(t *testing.T) {
+	c, m := handOver(t)
+	r := c.Router(2)
+	if err := errors.Join(r.Recreate(t.Context(), m), r.Activate(t.Context(), m)); err != nil {
+		t.Fatal(err)
+	}
+	if a, _ := objects.Stat(c.Replica(1).Index.At(1, hlc.Latest), file); a.Size != 4 {
+		t.Errorf("the file has %d bytes, want 4", a.Size)
+	}
+	m.ID, m.Shards = 2, []ids.Subgroup{ids.Namespace}
+	if err := r.Recreate(t.Context(), m); !errors.Is(err, router.ErrMustRevert) {
+		t.Errorf("recreating the namespace: %v", err)
+	}
+	if err := r.Activate(t.Context(), m); !errors.Is(err, router.ErrMustRevert) {
+		t.Errorf("activating an incomplete copy: %v", err)
+	}
+}
+
+// A source that serves again, as after a takeover by a stale replica, outdates the copy. If the move
+// is past that point, the source gives the subgroup up once more.
+func TestSourceLosesItsSeal(t *testing.T) {
+	c, m := handOver(t)
+	r := c.Router(1)
+	if err := r.Unseal(t.Context(), m); err != nil {
+		t.Fatal(err)
+	}
+	do(t, r, 1, appendOp, []byte(" more"))
+	if got := contents(t, r, 1); got != "once more" {
+		t.Errorf("after Unseal the file has %q", got)
+	}
+	if err := transfer(t, c, m); !errors.Is(err, router.ErrMustRevert) {
+		t.Errorf("repeating the move: %v", err)
+	}
+	if err := r.Discard(t.Context(), c.Replica(0), 1, m.ID+1); err != nil || c.Replica(0).State(1) != group.Absent {
+		t.Errorf("Discard: %v; the source is in state %v", err, c.Replica(0).State(1))
+	}
+}
+
+// RT4: a replica that has restarted does not know which rows changed before, so it must not let a
+// router cache the row of an earlier read.
+func TestOldReadIsNotCachedAfterRestart(t *testing.T) {
+	c := newCluster(t, nil)
+	c.Move(1, 1)
+	r := c.Router(outsider)
+	do(t, r, 1, appendOp, []byte("once"))
+	old, err := r.ReadLatest(t.Context(), 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	do(t, r, 1, appendOp, []byte(" more"))
+	if err := r.Sync(t.Context(), 1); err != nil {
+		t.Fatal(err)
+	}
+	c.Restart(1)
+	objects.Stat(old, file)
+	latest, err := r.ReadLatest(t.Context(), 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if a, _ := objects.Stat(latest, file); a.Size != 9 {
+		t.Errorf("the file has %d bytes, want 9", a.Size)
+	}
+}

@@ -2,10 +2,10 @@ package mutants
 
 // rebalancing holds the bugs in the layout and in its execution.
 var rebalancing = []mutant{
-	one("a committed move is canceled", "./shards/placement TestCommittedMoveIsNotCanceled",
+	one("a move is canceled without unsealing its source", "./shards/placement TestPhasesOfAMove",
 		"shards/placement/layout.go", "m.Phase == Copying && to == Canceled", "m.Active() && to == Canceled"),
-	one("a move finishes without a commit", "./shards/placement TestCommittedMoveIsNotCanceled",
-		"shards/placement/layout.go", "m.Phase == Committed && to == Done", "m.Active() && to == Done"),
+	one("a move finishes without an activation", "./shards/placement TestPhasesOfAMove",
+		"shards/placement/layout.go", "m.Phase == Activating && to == Done", "m.Active() && to == Done"),
 	one("a shard is in two moves", "./shards/placement TestRandomChanges",
 		"shards/placement/moves.go", "return !m.busy[sub] && ", "return "),
 	one("the namespace loses replicas with the data", "./shards/placement TestFewerReplicas",

@@ -38,6 +38,8 @@ var routing = []mutant{
 		"r.observer.Load().Applied(change.Sub, change.Origin, change.At, change.Op)", ""),
 	one("the observer is not told of a new session", groups, "shards/router/conn.go",
 		"c.router.reportUnknown(c.subgroups())", ""),
+	one("the journal of a restarted replica claims to be complete", "./shards/router TestOldReadIsNotCached",
+		"shards/group/replica.go", "m.journal.begin(engine.Progress().Time)", "m.journal.begin(0)"),
 	one("a lease outlives its term", groups, "shards/router/lease.go", "q.sentAt+p.lease", "q.sentAt+9*p.lease"),
 
 	// Durability (RT5).
@@ -54,7 +56,8 @@ var routing = []mutant{
 
 	// Moves (GR4, RT6).
 	one("an import may follow a lost one", "./shards/group .", "shards/group/move.go", " || step.Seq > s.seq:", ":"),
-	one("a move skips its last round", groups, "shards/router/move.go", "err = m.copyRound(ctx, true)", "_ = ctx"),
+	one("a move skips its last round", groups, "shards/router/move.go",
+		"err := m.copyRound(ctx, true);", "err := ctx.Err();"),
 	one("a move copies only the newest version of a row", groups, "shards/router/export.go",
 		"return since > e.upTo\n", "return len(versions) == 0\n"),
 	one("a move keeps a row whose tombstone was collected", groups, "shards/router/export.go",
@@ -62,6 +65,20 @@ var routing = []mutant{
 	one("a move leaves the locks behind", groups, "shards/router/export.go", "\tif last {", "\tif last && false {"),
 	one("a move keeps its source from restarting", groups, "shards/router/router.go", "m.cancel()", "_ = m"),
 	one("a move misplaces data", groups, "shards/group/move.go", "piece.Off+ref.Off", "ref.Off"),
-	one("a move ends although its destination has lost the activation", groups, "shards/router/move.go",
-		"request{verb: verbSync, limit: 1}", "request{verb: verbSync}"),
+	one("a reverted move leaves its source sealed", groups, "internal/node/rebalance/mover.go",
+		"placement.Reverted, r.Unseal(ctx, move)", "placement.Reverted, nil"),
+	one("a move is not activated", groups, "internal/node/rebalance/mover.go",
+		"placement.Done, r.Activate(ctx, move)", "placement.Done, nil"),
+	one("a delayed seal follows the revert", "./shards/group TestSource", "shards/group/move.go",
+		"\ts.move = step.Move\n", ""),
+	one("a delayed attempt follows the end of its move", "./shards/group TestDestination", "shards/group/move.go",
+		"s.move, s.attempt = step.Move, math.MaxUint64", "s.move = step.Move"),
+	one("a sealed source waits for a destination that is gone", groups, "shards/placement/plan.go",
+		"m.Phase == Sealing && running <= all/2", "m.Phase == Sealing && running > all"),
+	one("a move waits for a source that is gone", "./shards/placement TestMoveLosesASide",
+		"shards/placement/plan.go", "p.Moves[i].Lost = sourceRemoved", "_ = i"),
+	one("a move waits for an activation by a group that is gone", "./shards/placement TestMoveLosesASide",
+		"shards/placement/plan.go", "m.Phase == Activating && p.removed(to)", "false"),
+	one("a move goes on although its destination has lost a step", groups, "shards/router/move.go",
+		"request{verb: verbSync, version: v}", "request{verb: verbSync}"),
 }

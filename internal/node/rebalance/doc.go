@@ -13,6 +13,7 @@
 //	RB2  A node counts as lost only after it has been outside the root group's view for the
 //	     configured delay.
 //	RB3  The leader plans only with the records and disk reports of all running nodes.
-//	RB4  A source group seals a subgroup only after the move is committed in the registry, and drops
-//	     it only after the registry names the new owner.
+//	RB4  Each step of a move follows the phase in the registry that allows it. So the source seals only
+//	     when someone will finish or revert the move, the destination serves only once the registry
+//	     names it, and the source drops its copy only once the destination serves.
 package rebalance

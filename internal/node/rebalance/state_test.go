@@ -50,7 +50,8 @@ func (s *State) settle() {
 			s.Groups[g.ID] = arbiter.Record{Epoch: 1, View: 1, Members: g.Nodes, Nodes: g.Nodes}
 		}
 		for _, m := range slices.Clone(s.Layout.Moves) {
-			s.Layout.Advance(m.ID, placement.Committed, s.Now)
+			s.Layout.Advance(m.ID, placement.Sealing, s.Now)
+			s.Layout.Advance(m.ID, placement.Activating, s.Now)
 			s.Layout.Advance(m.ID, placement.Done, s.Now)
 			s.Layout.Forget(m.ID)
 		}
@@ -109,7 +110,7 @@ func TestTasks(t *testing.T) {
 	s := newState(6, 3)
 	s.settle()
 	s.Layout.Moves = []placement.Move{
-		{ID: 1, From: 1, To: 2, Phase: placement.Committed}, {ID: 2, From: 1, To: 2, Phase: placement.Canceled},
+		{ID: 1, From: 1, To: 2, Phase: placement.Sealing}, {ID: 2, From: 1, To: 2, Phase: placement.Canceled},
 	}
 	s.install(1)
 	for self, want := range map[ids.NodeID][]placement.Move{2: s.Layout.Moves[:1], 3: nil, 4: s.Layout.Moves[1:]} {

@@ -51,6 +51,7 @@ type Cluster struct {
 type replica struct {
 	*group.Replica
 	dir         *nvmtest.CrashableDir
+	kv          *index.Mem
 	state       views.PersistentState
 	incarnation uint32
 	stop        func()
@@ -62,7 +63,7 @@ func New(t testing.TB, cfg Config) *Cluster {
 	c.routes = router.Routes{Owner: make([]ids.Group, cfg.Shards+1), Nodes: map[ids.Group][]ids.NodeID{}}
 	for g := range ids.Group(cfg.Groups) {
 		c.routes.Nodes[g] = []ids.NodeID{ids.NodeID(g + 1)}
-		c.replicas = append(c.replicas, &replica{dir: nvmtest.NewCrashableDir()})
+		c.replicas = append(c.replicas, &replica{dir: nvmtest.NewCrashableDir(), kv: index.NewMem()})
 	}
 	for g := range ids.Group(cfg.Groups) {
 		c.Router(ids.NodeID(g + 1))
@@ -111,7 +112,7 @@ func (c *Cluster) start(g ids.Group) {
 		c.t.Fatal(err)
 	}
 	r.incarnation++
-	machine, x := group.NewMachine(c.cfg.App, g), index.New(index.NewMem(), index.Config{})
+	machine, x := group.NewMachine(c.cfg.App, g), index.New(r.kv, index.Config{})
 	engine, err := shards.New(shards.Config{
 		Machine: machine, Shards: c.cfg.Shards, Imports: g != group.Root, Log: log, Index: x,
 		RingBytes: cmp.Or(c.cfg.RingBytes, 8<<20),
@@ -144,6 +145,16 @@ func (c *Cluster) start(g ids.Group) {
 func (c *Cluster) PowerCycle(g ids.Group) {
 	c.replicas[g].stop()
 	c.replicas[g].dir = c.replicas[g].dir.Crash(rand.New(nvmtest.DurableOnly{}))
+	c.replicas[g].kv = index.NewMem()
+	c.start(g)
+}
+
+// Restart restarts a group other than the root with its index, so that it does not replay its log.
+func (c *Cluster) Restart(g ids.Group) {
+	c.replicas[g].stop()
+	if err := c.replicas[g].Index.Flush(); err != nil {
+		c.t.Fatal(err)
+	}
 	c.start(g)
 }
 
@@ -166,8 +177,11 @@ func (c *Cluster) Move(to ids.Group, subs ...ids.Subgroup) {
 	for _, r := range routers {
 		r.SetRoutes(c.routes)
 	}
+	if err := r.Activate(ctx, m); err != nil {
+		c.t.Fatal(err)
+	}
 	for _, sub := range subs {
-		if err := r.Drop(ctx, source, sub, m.ID); err != nil {
+		if err := r.Discard(ctx, source, sub, m.ID); err != nil {
 			c.t.Fatal(err)
 		}
 	}

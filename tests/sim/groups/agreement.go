@@ -38,6 +38,7 @@ func (s *scenario) compareGroups() {
 		for _, r := range replicas[1:] {
 			compareStates(replicas[0], r)
 		}
+		s.checkOwners(replicas[0])
 	}
 }
 

@@ -37,6 +37,7 @@ func (e *effect) String() string {
 
 func (s *scenario) check() {
 	k := &checker{scenario: s, model: index.New(index.NewMem(), index.Config{}), buf: make([]byte, fileBytes)}
+	s.forgetEmptied()
 	for sub := range ids.Subgroup(dataShards + 1) {
 		k.findChain(sub)
 	}
@@ -61,8 +62,11 @@ func (s *scenario) check() {
 	}
 }
 
-// holders returns the replicas of the group that owns a subgroup.
+// holders returns the replicas of the group that owns a subgroup, unless that was emptied.
 func (k *checker) holders(sub ids.Subgroup) (replicas []*replica) {
+	if k.loss.emptied[sub] {
+		return nil
+	}
 	g := k.registry.layout.OwnerOf(sub)
 	for _, id := range k.replicasOf(g) {
 		if r := k.node(id).process.replica(g); r != nil && r.Engine.Serving() && r.State(sub).Readable() {

@@ -12,12 +12,14 @@
 //     historical reads of rows, directories and file contents, and syncs. In a third of the runs
 //     the nodes also defragment files.
 //   - Layout: groups of 1 to 3 replicas are created and deleted and change their replicas. Subgroups
-//     move out of the root group, onward and back, and some moves are canceled.
+//     move out of the root group, onward and back, and some moves are canceled or reverted.
 //   - Faults: clock skew, pauses, partitions, broken links, late routes, fences, killed processes,
 //     and power failures of one node, of one group and of all nodes. They are aimed at operations in
 //     flight and at the hand-over of a move. Garbage collection runs between the rounds of a move.
 //   - Storms: arbitrary sets of links fail, in one direction or both. The set changes at the steps of
 //     view changes, takeovers and moves (storm.go).
+//   - Losses: at some step of a move, its source, its destination or both go down for seconds, or for
+//     good and are removed. The real planner then has to settle the layout (loss.go).
 //
 // The state machine is extended by one row that names the last operation of each subgroup, so that
 // every result and every state says which history it belongs to (history.go). After the faults, the
@@ -83,4 +85,6 @@
 //	GS18 A Defragment that takes effect carries exactly the bytes that it replaces.
 //	GS19 All replicas of a group end with the same record at each version, and with the same rows.
 //	GS20 No replica discards its log or stops as diverged, since no disk is damaged.
+//	GS21 In the end each subgroup is owned by one group, which the layout names, and no other has a
+//	     copy. A subgroup starts empty only if all replicas of its owner are lost for good.
 package groups

@@ -110,35 +110,47 @@ func (s *scenario) crash(m *machine, power bool, d time.Duration) {
 
 func (s *scenario) killOne() { s.crash(pick(s.rng, s.machines...), s.rng.IntN(2) == 0, s.outage()) }
 
-// disturbMove is called when a move begins, when it is about to seal its source, and when it is done.
-// It causes activity, and may crash replicas of one of the groups.
+// disturbMove is called when a move has entered a phase. It causes activity, and may revert the move
+// or crash replicas of one of its groups.
 func (s *scenario) disturbMove(executor *process, m placement.Move) {
-	phase := m.Phase
-	if phase == placement.Canceled {
-		return
-	}
 	s.milestone()
-	if s.thins && phase == placement.Committed && s.phase == working {
-		s.collectBetweenRounds(executor, m)
+	if s.loses && s.rng.IntN(3) == 0 && (m.From != group.Root || s.rng.IntN(4) == 0) {
+		s.after(s.delay(pick[time.Duration](s.rng, 1, 2, 4, 8)*(s.roundTrip()+s.sync)), func() { s.loseSide(m) })
 	}
-	g, state, wait := m.To, group.Owned, s.roundTrip()
-	switch {
-	case phase == placement.Copying:
+	g, state, wait := m.To, group.Received, s.roundTrip()
+	switch m.Phase {
+	case placement.Copying:
 		state, wait = group.Incoming, pick(s.rng, 3*wait+s.sync, s.engine.SyncAfter)
-	case phase == placement.Done:
-		s.moves++
-		s.burst()
-	default:
-		if s.burst(); s.rng.IntN(2) == 0 {
+	case placement.Sealing:
+		if s.thins && s.phase == working {
+			s.collectBetweenRounds(executor, m)
+		}
+		if s.rng.IntN(6) == 0 {
+			s.after(s.delay(2*(wait+s.sync)), func() { s.change(s.revertMoves) })
+		}
+		if s.rng.IntN(2) == 0 {
 			g, state = m.From, group.Sealed
 		}
+	case placement.Activating:
+		if state = group.Owned; m.Lost {
+			s.noteEmptied(executor, m)
+		}
+		s.moves++
+	case placement.Reverting:
+		g, state = m.From, group.Owned
+		s.reverts++
+	default:
+		return
+	}
+	if m.Phase != placement.Copying {
+		s.burst()
 	}
 	if !s.aimed || s.phase != working || s.rng.IntN(3) > 0 {
 		return
 	}
 	nodes, power := s.replicasOf(g), s.rng.IntN(4) > 0
 	if !power {
-		nodes = nodes[:1]
+		nodes = nodes[:1] // usually the node that takes the group's steps
 	}
 	if p := s.node(nodes[0]).process; p != nil && p.replica(g) != nil {
 		r := p.replica(g)

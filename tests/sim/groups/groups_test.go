@@ -42,6 +42,7 @@ type totals struct {
 	seeds, failed, operations, rejected, lost, reads, syncs int
 	moves, crashes, takeovers, truncations, fencings        int
 	updates, lostUpdates, panics, queries, restores, epochs int
+	reverts, losses, emptied, beyondRepair                  int
 	defragmented, outrun                                    int
 	simulated                                               time.Duration
 }
@@ -51,6 +52,8 @@ func (t *totals) add(s *scenario) {
 	t.moves, t.crashes, t.takeovers = t.moves+s.moves, t.crashes+len(s.crashes), t.takeovers+s.takeovers
 	t.defragmented, t.outrun = t.defragmented+s.defragmented, t.outrun+s.outrun
 	t.truncations, t.fencings = t.truncations+s.truncations, t.fencings+s.fencings
+	t.reverts, t.losses = t.reverts+s.reverts, t.losses+count(s.loss.happened)
+	t.emptied, t.beyondRepair = t.emptied+count(s.loss.emptied[:]...), t.beyondRepair+count(s.beyondRepair())
 	for _, o := range s.operations {
 		if o.result != nil && !o.result.survived {
 			t.lost++
@@ -67,15 +70,26 @@ func (t *totals) add(s *scenario) {
 	}
 }
 
+func count(conditions ...bool) (n int) {
+	for _, holds := range conditions {
+		if holds {
+			n++
+		}
+	}
+	return n
+}
+
 func (t totals) String() string {
 	return fmt.Sprintf("%d seeds, %.1f simulated hours: %d operations (%d rejected, %d lost after their result), "+
 		"%d reads, %d syncs, %d moves, %d crashes, %d takeovers, %d log truncations, %d fenced routers",
 		t.seeds, t.simulated.Hours(), t.operations, t.rejected, t.lost, t.reads, t.syncs,
 		t.moves, t.crashes, t.takeovers, t.truncations, t.fencings) +
-		fmt.Sprintf(", %d defragmentations (%d more refused)", t.defragmented, t.outrun)
+		fmt.Sprintf(", %d defragmentations (%d more refused)", t.defragmented, t.outrun) +
+		fmt.Sprintf(", %d reverted moves, %d losses (%d emptied subgroups, %d beyond repair)",
+			t.reverts, t.losses, t.emptied, t.beyondRepair)
 }
 
-// GS1 GS2 GS3 GS4 GS5 GS6 GS7 GS8 GS9 GS18 GS19 GS20: TestSim runs the seeds, with one worker per processor.
+// GS1 GS2 GS3 GS4 GS5 GS6 GS7 GS8 GS9 GS18 GS19 GS20 GS21: TestSim runs the seeds, with one worker per processor.
 func TestSim(t *testing.T) { t.Log(runSeeds(t, newScenario)) }
 
 // GS12 GS13 GS14 GS15 GS16 GS17 OB1 OB3 OB4 OB5 OB7 SS1: TestObjects is TestSim with objects.

@@ -10,14 +10,7 @@ import (
 // administer makes a node change the layout at random. It keeps the rules of package placement, but
 // is far more restless than the planner.
 func (s *scenario) administer() {
-	p := s.node(pick(s.rng, s.nodes...)).process
-	if s.now() < s.quietUntil || p == nil || p.editing {
-		return
-	}
-	p.editLayout(func(l *placement.Layout) {
-		if s.phase != working {
-			return
-		}
+	s.change(func(l *placement.Layout) {
 		for len(l.Groups) < 2 {
 			s.addGroup(l)
 		}
@@ -28,12 +21,25 @@ func (s *scenario) administer() {
 	})
 }
 
+// change makes some node apply fn to the layout, unless it is time to leave that alone.
+func (s *scenario) change(fn func(*placement.Layout)) {
+	if p := s.node(pick(s.rng, s.nodes...)).process; s.now() >= s.quietUntil && p != nil && !p.editing {
+		p.editLayout(func(l *placement.Layout) {
+			if s.phase == working && !s.loss.happened {
+				fn(l)
+			}
+		})
+	}
+}
+
 func (s *scenario) randomNodes() []ids.NodeID {
 	nodes := slices.Clone(s.nodes)
 	s.rng.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 	size := pick(s.rng, 1, 2, 2, 3, 3)
 	if s.stormy {
 		size = pick(s.rng, 2, 3, 3, 3, 3)
+	} else if s.loses {
+		size = pick(s.rng, 1, 1, 2, 2, 2)
 	}
 	return slices.Sorted(slices.Values(nodes[:size]))
 }
@@ -85,5 +91,13 @@ func (s *scenario) addMove(l *placement.Layout) {
 func (s *scenario) cancelMove(l *placement.Layout) {
 	if len(l.Moves) > 0 {
 		l.Advance(pick(s.rng, l.Moves...).ID, placement.Canceled, epoch)
+	}
+}
+
+func (s *scenario) revertMoves(l *placement.Layout) {
+	for _, m := range l.Moves {
+		if m.Phase == placement.Sealing {
+			l.Advance(m.ID, placement.Reverting, epoch)
+		}
 	}
 }

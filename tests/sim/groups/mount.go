@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"dfs/internal/errs"
+	"dfs/internal/fsmachine"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
@@ -155,13 +156,9 @@ type pendingCall struct {
 func (w *worker) write() {
 	var calls []pendingCall
 	background := w.rng.IntN(8) == 0
-	checked := hlc.Latest // all history is retained
-	if w.s.thins {
-		checked = 0 // only the group of the namespace can tell, and the others must refuse
-	}
 	for range pick(w.rng, 1, 1, 1, 2, 2, 4) {
 		sub := w.nextSubgroup()
-		op, data := randomOperation(w.rng, sub, w.past, checked)
+		op, data := w.randomOperation(sub)
 		calls = append(calls, w.submit(sub, op, data, background))
 		if w.rng.IntN(4) == 0 {
 			w.sleep(w.c.delay(w.c.link))
@@ -173,6 +170,20 @@ func (w *worker) write() {
 	for _, c := range calls {
 		w.finish(c)
 	}
+}
+
+// randomOperation returns an operation on a subgroup, and its data. If a subgroup may be emptied,
+// the others do not copy from it.
+func (w *worker) randomOperation(sub ids.Subgroup) (op, data []byte) {
+	checked := hlc.Latest // all history is retained
+	if w.s.thins {
+		checked = 0 // only the group of the namespace can tell, and the others must refuse
+	}
+	op, data = randomOperation(w.rng, sub, w.past, checked)
+	if source, ok := (fsmachine.Machine{}).Source(sub, op); ok && source.Sub != sub && w.s.loses {
+		return w.randomOperation(sub)
+	}
+	return op, data
 }
 
 func (w *worker) submit(sub ids.Subgroup, op, data []byte, background bool) pendingCall {
@@ -269,7 +280,7 @@ func (w *worker) take(p probe, r *read, state index.Reader) {
 func (w *worker) readApplied(sub ids.Subgroup) {
 	want := w.depth[sub]
 	got := w.s.head(w.router.Applied(sub), sub).depth
-	if w.check(nil, "Get"); got < want {
+	if w.check(nil, "Get"); got < want && w.s.loss.gone == nil {
 		fail("GS3: Applied on %s shows %d operations of subgroup %d, after it has seen %d", name(w.id), got, sub, want)
 	}
 }

@@ -80,7 +80,7 @@ func (m *machine) start() {
 		return
 	}
 	if c.now() < m.offUntil {
-		c.after(m.offUntil-c.now(), m.start)
+		c.net.At(int64(m.offUntil), m.start)
 		return
 	}
 	m.incarnation++

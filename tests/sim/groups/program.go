@@ -70,7 +70,7 @@ type instance struct {
 // newObjectScenario returns a scenario in which programs run beside the mounts.
 func newObjectScenario(seed uint64) *scenario {
 	s := newScenario(seed)
-	s.defragments = false
+	s.defragments, s.loses = false, false
 	rng := s.rng
 	w := &world{
 		objectHistory: objectHistory{

@@ -62,8 +62,8 @@ func (c *cluster) observe(read registry.Snapshot) {
 		c.onMilestone()
 	}
 	c.registry = s
-	for _, m := range c.machines[len(c.nodes):] {
-		if m.process != nil {
+	for _, m := range c.machines {
+		if m.id.IsClient() && m.process != nil {
 			m.process.wake()
 		}
 	}

@@ -36,17 +36,19 @@ type scenario struct {
 	faults     []func()      // the kinds of faults in this run
 	phase      int
 
-	thins  bool   // retention discards history
-	aimed  bool   // crashes are aimed at moves and fences
-	stormy bool   // most faults are storms, and groups are large enough to split
+	thins  bool // retention discards history
+	aimed  bool // crashes are aimed at moves and fences
+	stormy bool // most faults are storms, and groups are large enough to split
+	loses  bool // a side of a move may be lost
+	loss   loss
 	storm  *storm // the one that is under way, or nil
 
-	running     map[ids.NodeID]*mount
-	active      ids.Group // has executed the latest operation
-	initialized bool      // a mount has begun to create the root directory
-	bursts      int       // calls of burst
-	moves       int       // that are done
-	fencings    int       // routers that have stopped
+	running        map[ids.NodeID]*mount
+	active         ids.Group // has executed the latest operation
+	initialized    bool      // a mount has begun to create the root directory
+	bursts         int       // calls of burst
+	moves, reverts int       // that have reached these outcomes
+	fencings       int       // routers that have stopped
 
 	defragments          bool // the nodes defragment files
 	defragmented, outrun int  // calls of Defragment that succeeded, and that met a change
@@ -83,6 +85,9 @@ func newScenario(seed uint64) *scenario {
 	nodes := pick(rng, 3, 4, 4, 5)
 	if s.stormy = rng.IntN(3) == 0; s.stormy {
 		nodes = pick(rng, 4, 5, 5, 5)
+	} else if s.loses = rng.IntN(4) == 0; s.loses { // every node has all data of the root group
+		nodes, p.engine.Replicas, p.rebuildAfter = 5, 7, pick(rng, time.Second, time.Hour)
+		s.duration *= 2 // until subgroups move between groups other than the root
 	}
 	s.cluster = newCluster(p, rng, network, nodes, pick(rng, 1, 1, 2))
 	s.onMilestone = s.milestone
@@ -112,8 +117,10 @@ func (s *scenario) run() failure {
 		s.note(0, "the faults end")
 		s.settle(settling, func(m *mount) bool { return m.synced })
 		s.settle(verifying, func(m *mount) bool { return m.verified })
-		s.compareGroups()
-		s.check()
+		if !s.beyondRepair() {
+			s.compareGroups()
+			s.check()
+		}
 	})
 }
 
@@ -134,7 +141,7 @@ func (s *scenario) volley(sub ids.Subgroup) {
 			w := mount.newWorker()
 			w.spawn(func() {
 				w.sleep(s.delay(s.roundTrip()))
-				op, data := randomOperation(w.rng, sub, 0, 0)
+				op, data := w.randomOperation(sub)
 				w.finish(w.submit(sub, op, data, w.rng.IntN(4) == 0))
 				w.retire()
 			})
@@ -156,7 +163,7 @@ func (s *scenario) repeat(mean time.Duration, fn func()) {
 func (s *scenario) settle(phase int, done func(*mount) bool) {
 	s.phase = phase
 	s.wakeAll()
-	for end := s.now() + settleTime; s.unsettled(done) != nil; s.runFor(20*time.Millisecond, nil) {
+	for end := s.now() + settleTime; s.unsettled(done) != nil && !s.beyondRepair(); s.runFor(20*time.Millisecond, nil) {
 		if s.now() > end {
 			fail("GS7: %v after the faults have ended, %v", settleTime, s.unsettled(done))
 		}
@@ -174,10 +181,16 @@ func (s *scenario) unsettled(done func(*mount) bool) error {
 	if moves := registry.layout.Moves; len(moves) > 0 {
 		return fmt.Errorf("the moves %+v are not over", moves)
 	}
+	if s.loss.happened && !s.loss.planned {
+		return fmt.Errorf("the planner has not settled %+v", registry.layout)
+	}
 	if s.world != nil && s.world.unsettled() != nil {
 		return fmt.Errorf("program %d is still waiting", s.world.unsettled().number)
 	}
 	for _, m := range s.machines {
+		if slices.Contains(s.loss.gone, m.id) {
+			continue
+		}
 		if m.process == nil || m.process.editing || !done(s.running[m.id]) {
 			return fmt.Errorf("%s is still waiting", name(m.id))
 		}

@@ -1,0 +1,134 @@
+package groups
+
+import (
+	"reflect"
+	"slices"
+	"time"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/shards/group"
+	"dfs/shards/placement"
+	"dfs/views"
+)
+
+// A loss takes all replicas of the source or the destination of a move, or of both, for some seconds
+// or for good. From then on the real planner replaces administer, and has to settle the layout.
+type loss struct {
+	happened bool
+	planned  bool                 // the planner has nothing more to do
+	gone     []ids.NodeID         // the nodes that never return
+	emptied  [dataShards + 1]bool // the subgroups that have lost their history
+}
+
+// loseSide causes the loss, unless it would leave the cluster without a quorum or a namespace.
+func (s *scenario) loseSide(m placement.Move) {
+	var nodes []ids.NodeID
+	for _, g := range pick(s.rng, []ids.Group{m.From}, []ids.Group{m.To}, []ids.Group{m.To}, []ids.Group{m.From, m.To}) {
+		nodes = append(nodes, s.registry.records[g].Nodes...)
+	}
+	nodes = slices.Compact(slices.Sorted(slices.Values(nodes)))
+	names := s.registry.records[s.registry.layout.OwnerOf(ids.Namespace)].Members
+	hopeless := within(names, nodes) && (m.Shards[0] != ids.Namespace || m.Phase != placement.Sealing)
+	forGood := s.rng.IntN(4) > 0
+	if s.phase != working || s.loss.happened || len(nodes) == 0 || 2*len(nodes) >= len(s.nodes) || forGood && hopeless {
+		return
+	}
+	s.note(0, "nodes %v are lost during move %d (for good: %v)", nodes, m.ID, forGood)
+	s.loss.happened, s.planner = true, s.plan
+	for _, id := range nodes {
+		if forGood {
+			s.node(id).offUntil = forever
+		}
+		s.crash(s.node(id), true, s.delay(2*time.Second))
+	}
+	if forGood {
+		s.loss.gone = nodes
+		s.nodes = slices.DeleteFunc(slices.Clone(s.nodes), func(id ids.NodeID) bool { return slices.Contains(nodes, id) })
+		s.after(s.delay(pick(s.rng, 50*time.Millisecond, time.Second)), s.removeGone)
+	}
+}
+
+// within reports whether nodes is a subset of all, and is not empty.
+func within(nodes, all []ids.NodeID) bool {
+	return len(nodes) > 0 && !slices.ContainsFunc(nodes, func(id ids.NodeID) bool { return !slices.Contains(all, id) })
+}
+
+// removeGone removes the nodes that never return from the cluster, like dfs node remove --force.
+func (s *scenario) removeGone() {
+	if p := s.node(pick(s.rng, s.nodes...)).process; p != nil && p.connected() {
+		i := slices.IndexFunc(s.loss.gone, p.view.Configured)
+		if i < 0 {
+			return
+		}
+		_, _ = p.root.Engine.ReconfigureAsync(func(peers []views.Peer) []views.Peer { // the next call checks
+			return slices.DeleteFunc(slices.Clone(peers), func(p views.Peer) bool { return p.Node == s.loss.gone[i] })
+		})
+		p.wake()
+	}
+	s.after(100*time.Millisecond, s.removeGone)
+}
+
+// plan is placement.Plan with two replicas, and with a clock on which a minute takes a second.
+func (s *scenario) plan(l placement.Layout, facts placement.Cluster) placement.Layout {
+	l.Replicas, facts.Now = 2, epoch+60*hlc.Timestamp(s.now())
+	next := placement.Plan(l, facts)
+	s.loss.planned = reflect.DeepEqual(next, l) && facts.Settled(l) &&
+		!slices.ContainsFunc(facts.Nodes, func(n placement.Node) bool { return n.Down })
+	return next
+}
+
+// noteEmptied is called when the destination of a move without a source has its copy. Only a loss for
+// good justifies such a move (GS21).
+func (s *scenario) noteEmptied(executor *process, m placement.Move) {
+	if nodes := s.registry.records[m.From].Nodes; !within(nodes, s.loss.gone) {
+		fail("GS21: move %d gives up group %d, which is on %v", m.ID, m.From, nodes)
+	}
+	for _, sub := range m.Shards {
+		if r := executor.replica(m.To); r == nil || s.head(r.Index.At(sub, hlc.Latest), sub).depth == 0 {
+			s.loss.emptied[sub] = true
+		}
+	}
+}
+
+// beyondRepair reports whether the loss has taken the namespace, or has left a group only with stale
+// replicas. The run then ends, since the operator would have to step in.
+func (s *scenario) beyondRepair() bool {
+	l := &s.registry.layout
+	return slices.ContainsFunc(l.Groups, func(g placement.Group) bool {
+		r := s.registry.records[g.ID]
+		rescue := func(m placement.Move) bool { return m.Active() && m.Shards[0] == ids.Namespace }
+		names := l.OwnerOf(ids.Namespace) == g.ID && !slices.ContainsFunc(l.Moves, rescue)
+		return within(r.Members, s.loss.gone) && (names || !within(r.Nodes, s.loss.gone))
+	})
+}
+
+// forgetEmptied removes what the mounts did in the emptied subgroups from the history, so that the
+// checkers examine all the rest.
+func (s *scenario) forgetEmptied() {
+	emptied := func(sub ids.Subgroup) bool { return s.loss.emptied[sub] }
+	for _, m := range s.mounts {
+		m.operations = slices.DeleteFunc(m.operations, func(o *operation) bool { return emptied(o.sub) })
+		m.reads = slices.DeleteFunc(m.reads, func(r *read) bool { return emptied(r.sub) })
+	}
+	for _, o := range s.operations {
+		if emptied(o.sub) {
+			o.effects, o.result = nil, nil
+		}
+	}
+}
+
+// checkOwners checks that each subgroup is owned by the group that the layout names, and that no move
+// has left a trace in any group (GS21).
+func (s *scenario) checkOwners(r *replica) {
+	for sub := range ids.Subgroup(dataShards + 1) {
+		want := group.Absent
+		if s.registry.layout.OwnerOf(sub) == r.ID {
+			want = group.Owned
+		}
+		if r.State(sub) != want || r.Importing(sub) {
+			fail("GS21: subgroup %d has state %d instead of %d in group %d on %s (importing: %v)",
+				sub, r.State(sub), want, r.ID, name(r.p.id), r.Importing(sub))
+		}
+	}
+}
