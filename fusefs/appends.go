@@ -98,7 +98,7 @@ func (p *pageInvalidator) append(ctx context.Context, w fileWrite, submit func()
 		return err
 	}
 	if err := p.extendSize(n.ino, w.off+int64(len(w.data))); err != nil && p.ctx.Err() == nil {
-		p.log.warn("failed to update the kernel's file size", "inode", n.ino, "error", err)
+		p.log.Warn("failed to update the kernel's file size", "inode", n.ino, "error", err)
 	}
 	p.dropPages(n, w.off)
 	return nil

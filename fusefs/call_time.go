@@ -68,7 +68,7 @@ func (f *filesystem) parseTime(c *call, text string, now hlc.Timestamp) (hlc.Tim
 	}
 	spec, err := parseSpec(text, f.cfg.Zone)
 	if p, _, _ := parseTimeTravelName(timePrefix+text, f.cfg.Zone); p.anchored {
-		spec, err = p.spec, nil
+		return p.spec.At, nil
 	}
 	switch {
 	case err != nil:
@@ -76,9 +76,9 @@ func (f *filesystem) parseTime(c *call, text string, now hlc.Timestamp) (hlc.Tim
 	case spec.Version != 0:
 		return f.store.TimeOf(spec.Version)
 	case spec.Relative():
-		return now - hlc.Timestamp(spec.Back), nil
+		spec.At = now - hlc.Timestamp(spec.Back)
 	}
-	return spec.At, nil
+	return spec.At, f.store.CheckTime(spec.At, spec.Relative())
 }
 
 // checkMoment fails with errs.Future or errs.BeforeBeginning unless the mount can show a timestamp.

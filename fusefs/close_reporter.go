@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"context"
+	"log/slog"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -18,7 +19,7 @@ type closeReporter struct {
 	store Replica
 	ops   *submitter
 	nodes *nodeTable
-	log   *throttledLog
+	log   *slog.Logger
 
 	wake  chan struct{}
 	count atomic.Int32 // len(inos), for a lock-free fast path
@@ -33,7 +34,7 @@ const (
 	closeFinalTimeout = time.Second // for the last flush, at unmount
 )
 
-func newCloseReporter(store Replica, ops *submitter, nodes *nodeTable, log *throttledLog) *closeReporter {
+func newCloseReporter(store Replica, ops *submitter, nodes *nodeTable, log *slog.Logger) *closeReporter {
 	return &closeReporter{store: store, ops: ops, nodes: nodes, log: log, wake: make(chan struct{}, 1)}
 }
 
@@ -93,7 +94,7 @@ func (c *closeReporter) flush(ctx context.Context) {
 func (c *closeReporter) submit(ctx context.Context, inos []ids.Ino) {
 	for batch := range slices.Chunk(inos, objects.MaxBatch) {
 		if _, err := c.ops.submit(ctx, c.store.DataShard(batch[0]), objects.Closed{Inos: batch}.Encode()); err != nil {
-			c.log.warn("failed to report closed files; watchers will miss them", "files", len(batch), "error", err)
+			c.log.Warn("failed to report closed files; watchers will miss them", "files", len(batch), "error", err)
 		}
 	}
 }

@@ -448,6 +448,8 @@ func (s *fakeStore) TimeOf(v ids.Version) (hlc.Timestamp, error) {
 	return 0, errs.New(errs.NotFound, "no version %v", v)
 }
 
+func (s *fakeStore) CheckTime(hlc.Timestamp, bool) error { return nil }
+
 func (s *fakeStore) Physical() hlc.Timestamp { return hlc.FromTime(time.Now()) }
 
 func (s *fakeStore) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)) {

@@ -2,12 +2,14 @@ package fusefs
 
 import (
 	"context"
+	"log/slog"
 	"sync/atomic"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/errs"
+	"dfs/internal/lograte"
 	"dfs/namespace"
 )
 
@@ -20,7 +22,7 @@ type filesystem struct {
 	ctx   context.Context // ends with the mount
 	cfg   Config
 	store Store
-	log   *throttledLog
+	log   *slog.Logger
 	tasks *backgroundTasks
 
 	// What the kernel references.
@@ -72,7 +74,7 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 	f := &filesystem{
 		RawFileSystem: fuse.NewDefaultRawFileSystem(),
 
-		ctx: ctx, cfg: cfg, store: store, log: newThrottledLog(cfg.Logger), tasks: new(backgroundTasks),
+		ctx: ctx, cfg: cfg, store: store, log: lograte.Limit(cfg.Logger), tasks: new(backgroundTasks),
 		nodes: newNodeTable(cfg.Root), handles: newHandleTable(), twins: new(twins),
 		newFiles:    newFiles{wake: make(chan struct{}, 1)},
 		readBarrier: func() {}, willWait: func() {},
@@ -136,7 +138,7 @@ func (f *filesystem) toStatus(what string, err error) fuse.Status {
 	k := kindOf(err)
 	switch k {
 	case errs.IO, errs.Corrupt, errs.Unavailable:
-		f.log.warn("request failed", "request", what, "error", err)
+		f.log.Warn("request failed", "request", what, "error", err)
 	case errs.Interrupted:
 		f.interrupted.Add(1)
 	}

@@ -150,7 +150,7 @@ func (f *filesystem) lookupVersion(v *authorizer, versionDir *node, name string,
 	}
 	retained := f.store.Retained()
 	if _, err := f.reads.namespaceAt(v.ctx, retained.First(requested)); err != nil {
-		f.log.warn("failed to resolve time travel name", "name", name, "directory", versionDir.ino, "reason", err)
+		f.log.Warn("failed to resolve time travel name", "name", name, "directory", versionDir.ino, "reason", err)
 		return err
 	}
 	dirs, err := f.history.historyDirs(v, retained, versionDir.ino)

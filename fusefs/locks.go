@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"context"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -45,7 +46,7 @@ type lockDeps struct {
 	nodes *nodeTable
 	pages *pageInvalidator
 	tasks *backgroundTasks
-	log   *throttledLog
+	log   *slog.Logger
 
 	flushMappings func(context.Context) error  // writes back all dirty mapped pages
 	revalidate    func(context.Context, *node) // see filesystem.revalidateAfterLock
@@ -206,7 +207,7 @@ func (t *lockTable) requestLock(ctx context.Context, op namespace.SetLock) (name
 		if err != nil || res.Granted || !t.store.Silent(l.Owner.Node) {
 			return res, err
 		}
-		t.log.warn("lock holder is unreachable; revoking its lock", "holder", l.Owner.Node, "inode", op.Ino)
+		t.log.Warn("lock holder is unreachable; revoking its lock", "holder", l.Owner.Node, "inode", op.Ino)
 		free := namespace.Unlock{Ino: op.Ino, Owner: l.Owner, Flock: l.Flock, Start: l.Start, End: l.End}
 		if _, err := t.ops.do(ctx, ids.Namespace, free.Encode()); err != nil {
 			return res, err
@@ -370,7 +371,7 @@ func (t *lockTable) releaseOwner(n *node, owner uint64, released *handle) error 
 	}
 	_, err := t.unlockAll(t.ctx, n, owner)
 	if err != nil {
-		t.log.warn("failed to release the locks of a closed file; retrying", "inode", n.ino, "error", err)
+		t.log.Warn("failed to release the locks of a closed file; retrying", "inode", n.ino, "error", err)
 		l.restore(owner, released)
 	}
 	return err

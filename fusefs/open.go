@@ -330,7 +330,7 @@ func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 		f.closes.closeRun(h, runTruncated)
 		if err := h.n.file().writes.drain(f.ctx); err == nil {
 			if k := h.takeError(); k != errs.OK { // pages of a mapping that were written back after close
-				f.log.warn("a write failed after its file was closed", "inode", h.n.ino, "error", k)
+				f.log.Warn("a write failed after its file was closed", "inode", h.n.ino, "error", k)
 			}
 		}
 	}

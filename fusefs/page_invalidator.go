@@ -3,6 +3,7 @@ package fusefs
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"maps"
 	"math"
 	"slices"
@@ -31,7 +32,7 @@ type pageInvalidator struct {
 	store invalidatorStore
 	reads *stateReader
 	nodes *nodeTable
-	log   *throttledLog
+	log   *slog.Logger
 
 	invalidateAttr func(id nodeID) bool // nil without Config.Cache
 
@@ -69,7 +70,7 @@ const invalidateDelay = 10 * time.Millisecond
 // newPageInvalidator returns an invalidator whose kernel notifications do nothing until
 // Server.connect replaces them.
 func newPageInvalidator(
-	ctx context.Context, store invalidatorStore, reads *stateReader, nodes *nodeTable, log *throttledLog,
+	ctx context.Context, store invalidatorStore, reads *stateReader, nodes *nodeTable, log *slog.Logger,
 	mountPoint string,
 ) *pageInvalidator {
 	return &pageInvalidator{
@@ -229,7 +230,7 @@ func (p *pageInvalidator) invalidateNow(ctx context.Context, n *node) {
 
 func (p *pageInvalidator) dropPages(n *node, from int64) {
 	if err := p.notifyInvalidate(n.ino, from); err != nil && p.ctx.Err() == nil {
-		p.log.warn("page cache invalidation failed", "inode", n.ino, "error", err)
+		p.log.Warn("page cache invalidation failed", "inode", n.ino, "error", err)
 	}
 }
 

@@ -33,7 +33,7 @@ func (f *filesystem) killPrivileges(ctx context.Context, n *node, caller *fuse.C
 		return
 	}
 	if _, err := f.ops.do(ctx, ids.Namespace, namespace.SetAttr{Ino: n.ino, Valid: how}.Encode()); err != nil {
-		f.log.warn("failed to clear set-user-ID bit", "inode", n.ino, "error", err)
+		f.log.Warn("failed to clear set-user-ID bit", "inode", n.ino, "error", err)
 	}
 	f.pages.expireAttrs(n)
 }

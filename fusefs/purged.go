@@ -54,7 +54,7 @@ func (f *filesystem) dropPurgedPages(ctx context.Context) {
 	})
 	for _, n := range purged {
 		if err := f.invalidateNode(n.id); err != nil && f.ctx.Err() == nil {
-			f.log.warn("page cache invalidation failed", "inode", n.ino, "error", err)
+			f.log.Warn("page cache invalidation failed", "inode", n.ino, "error", err)
 		}
 	}
 }

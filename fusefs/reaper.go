@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"context"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -26,7 +27,7 @@ type reaper struct {
 	groupTimeout time.Duration // Config.groupTimeout
 	ops          *submitter
 	nodes        *nodeTable
-	log          *throttledLog
+	log          *slog.Logger
 	prune        func(inos []ids.Ino) // asks the kernel to evict unused inodes
 
 	wake chan struct{}
@@ -64,7 +65,7 @@ const (
 	pruneBatch = 256
 )
 
-func newReaper(store clusterStore, ops *submitter, nodes *nodeTable, log *throttledLog) *reaper {
+func newReaper(store clusterStore, ops *submitter, nodes *nodeTable, log *slog.Logger) *reaper {
 	return &reaper{
 		store: store, ops: ops, nodes: nodes, log: log, prune: func([]ids.Ino) {},
 		wake: make(chan struct{}, 1), shards: map[ids.Subgroup]struct{}{}, firstSeen: map[ids.Ino]sighting{},
@@ -136,7 +137,7 @@ func (r *reaper) run(ctx context.Context) {
 		r.postponed = false
 		began := time.Now()
 		if err := r.reap(ctx); err != nil && ctx.Err() == nil {
-			r.log.warn("failed to delete removed files; will retry", "error", err)
+			r.log.Warn("failed to delete removed files; will retry", "error", err)
 		}
 		r.purgeGarbage(ctx)
 		delay = min(max(reapDelay, reapBackoffFactor*time.Since(began)), reapMaxBackoff)

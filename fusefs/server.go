@@ -103,7 +103,7 @@ func (s *Server) connect() (err error) {
 	l.onInit, l.onRequest, l.onWriteReceived = f.onInit, f.attrLeases.dentries.onRequest, f.onWriteReceived
 	l.canServeInline, l.tryWrite, l.begin = f.canServeInline, f.tryWrite, f.begin
 	l.publish = f.store.Publish
-	l.onKilled, l.log = func() { f.interrupted.Add(1) }, f.log.warn
+	l.onKilled, l.log = func() { f.interrupted.Add(1) }, f.log.Warn
 
 	// Scheduling, from the filesystem to the loop.
 	f.willWait, f.follower.willWait, f.attrLeases.dentries.beforeSleep = l.detachAll, l.detachAll, l.detachAll

@@ -161,6 +161,9 @@ type Membership interface {
 type Clock interface {
 	// Physical returns the node's wall-clock time.
 	Physical() hlc.Timestamp
+	// CheckTime fails if a clock was wrong, so that the state at timestamp t may not be the one at the
+	// time that a user means by it. relative means that t was counted back from Physical.
+	CheckTime(t hlc.Timestamp, relative bool) error
 }
 
 // clusterStore is the part of Store for components that consult local state and membership.

@@ -89,7 +89,7 @@ func (f *filesystem) lookupTimeTravel(
 	switch k := kindOf(err); k {
 	case errs.OK, errs.Interrupted, errs.AccessDenied, errs.ReadOnly:
 	default:
-		f.log.warn("failed to resolve time travel name", "name", name, "directory", parent.ino, "reason", err)
+		f.log.Warn("failed to resolve time travel name", "name", name, "directory", parent.ino, "reason", err)
 		if k != errs.IO && k != errs.Corrupt && k != errs.Unavailable {
 			err = errs.NotFound
 		}
@@ -173,6 +173,11 @@ func (h *history) resolveTime(
 			return at, nil
 		}
 		requested = now - hlc.Timestamp(p.spec.Back)
+	}
+	if p.spec.Version == 0 && !p.anchored && tree.snapshot == "" {
+		if err := h.store.CheckTime(requested, p.spec.Relative()); err != nil {
+			return 0, err
+		}
 	}
 	key := resolutionKey{process: processOf(v.ctx.thread), dir: parent.id, name: tree.route}
 	at, ok := h.pins.resolve(key, now, requested, p.spec.Relative())

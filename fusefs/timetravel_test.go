@@ -187,10 +187,10 @@ func TestUnresolvableTimeTravelNames(t *testing.T) {
 	}
 	_, err := os.Stat(filepath.Join(m.dir, "young/@snapshots"))
 	wantErrno(t, "@snapshots below the root", err, unix.ENOENT)
-	for range 3 * linesPerSecond {
+	for range 100 {
 		_, _ = os.Stat(filepath.Join(m.dir, "@t=again"))
 	}
-	if n := strings.Count(m.log.String(), "again"); n > 2*linesPerSecond {
+	if n := strings.Count(m.log.String(), "again"); n > 50 {
 		t.Errorf("a repeated failure was logged %d times", n)
 	}
 }

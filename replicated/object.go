@@ -11,6 +11,7 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
+	"dfs/internal/lograte"
 	"dfs/internal/streams"
 	"dfs/internal/streams/object"
 	"dfs/internal/streams/session"
@@ -29,7 +30,7 @@ type Node struct {
 }
 
 func newNode(dial session.Dialer, log *slog.Logger, stop func() error) *Node {
-	log = cmp.Or(log, slog.New(slog.DiscardHandler))
+	log = cmp.Or(lograte.Limit(log), slog.New(slog.DiscardHandler))
 	n := &Node{objects: object.New(object.Config{Dial: dial, Logger: log}), log: log, stop: sync.OnceValue(stop)}
 	n.life, n.end = context.WithCancelCause(context.Background())
 	return n

@@ -11,10 +11,9 @@ import (
 // limit at which peers reject a timestamp (multicast.Config).
 const maxClockJump = 5 * time.Second
 
-// wallClock protects the cluster from a wall clock that jumps forward. Nodes compare clocks only
-// when they connect. Timestamps never decrease, so after a later jump all nodes would stamp
-// operations in the future until real time caught up. A node therefore caps its time and drops its
-// links, which forces a new comparison.
+// wallClock keeps a jump of Config.Physical from reaching the peers unchecked. The clock of a node
+// jumps only on purpose (package clock), but nodes compare clocks only when they connect. A node
+// therefore caps its time and drops its links, which forces a new comparison.
 type wallClock struct {
 	*env
 	offset hlc.Timestamp // wall clock minus monotonic clock, excluding jumps not yet accepted
@@ -27,6 +26,13 @@ func newWallClock(e *env) *wallClock {
 // now returns the wall clock, capped at maxClockJump beyond its expected value.
 func (c *wallClock) now() hlc.Timestamp {
 	return min(c.cfg.Physical(), c.offset+hlc.Timestamp(c.cfg.Monotonic()+maxClockJump))
+}
+
+// reportAhead calls Config.OnAhead if the hybrid clock is further ahead than skew can explain.
+func (c *wallClock) reportAhead(hybrid, now hlc.Timestamp) {
+	if c.cfg.OnAhead != nil && time.Duration(hybrid-now) > maxClockJump+2*c.cfg.MaxSkew {
+		c.cfg.OnAhead(hybrid)
+	}
 }
 
 // disconnectOnJump drops all links if the clock has jumped too far, and then accepts the new time.

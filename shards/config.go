@@ -65,6 +65,9 @@ type Config struct {
 	// called like OnView, after every change and also in between. All replicas of a group must agree
 	// on whether it is set.
 	OnStanding func(arbiter.Standing)
+	// OnAhead, if set, is called on the event loop while an open view uses a timestamp that is far
+	// ahead of Physical. The owner should advance Physical to it; see clock.Clock.Reach.
+	OnAhead func(hlc.Timestamp)
 	// Join means that the group exists already, so that this node must not form a first view.
 	Join bool
 

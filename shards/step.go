@@ -67,6 +67,7 @@ func (n *Node) tryStep() {
 // stepView is the part of Step that needs an open view.
 func (n *Node) stepView(v *activeView) (again bool) {
 	now := n.wall.now()
+	n.wall.reportAhead(n.applier.clock.Last(), now)
 	n.collectSubmissions(v)
 	if err := v.table.Snapshot(v.snap); err != nil {
 		n.onCorruptMember(err)

@@ -125,6 +125,9 @@ func clientStatusText(st *control.Status) string {
 		phase += ": " + st.Reason
 	}
 	line("client\t%d of cluster %s, %s", st.Client.Number, st.Cluster, phase)
+	if st.Clock.Problem != "" {
+		line("clock\t%s", st.Clock.Problem)
+	}
 	line("process\t%d, up %v, dfs %s", st.PID, st.Now.Sub(st.Started).Round(time.Second), st.Program)
 	line("mount\t%s", st.Mount)
 	line("data\t%s", st.Data)

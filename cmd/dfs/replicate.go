@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/control"
 	"dfs/internal/hlc"
+	"dfs/internal/lograte"
 	"dfs/internal/node/config"
 	"dfs/internal/service"
 	"dfs/internal/streams"
@@ -123,7 +124,7 @@ func (e *env) replicate(ctx context.Context, r *replicateFlags) (err error) {
 	starting, started := context.WithCancel(ctx)
 	defer started()
 	go e.explain(starting, r.Data)
-	r.Logger, r.ServerLog = slog.New(slog.NewTextHandler(e.stderr, nil)), e.stderr
+	r.Logger, r.ServerLog = lograte.Limit(slog.New(slog.NewTextHandler(e.stderr, nil))), e.stderr
 	r.Serving = func(address string) {
 		started()
 		e.say("service %s serves on %s", r.Name, address)

@@ -122,6 +122,9 @@ func statusText(st *control.Status) string {
 		phase += ": " + st.Reason
 	}
 	line("node\t%d of cluster %s, %s", st.Node, st.Cluster, phase)
+	if st.Clock.Problem != "" {
+		line("clock\t%s", st.Clock.Problem)
+	}
 	line("process\t%d, up %v, dfs %s", st.PID, st.Now.Sub(st.Started).Round(time.Second), st.Program)
 	line("mount\t%s", orNone(st.Mount))
 	line("data\t%s", st.Data)

@@ -13,6 +13,7 @@ import (
 	"unicode"
 
 	"dfs/internal/clientlink"
+	"dfs/internal/clock"
 	"dfs/internal/errs"
 	"dfs/internal/fabric/tcp"
 	"dfs/internal/hint"
@@ -31,11 +32,11 @@ const (
 type dialer struct {
 	authority identity.Fingerprint
 	key       ed25519.PrivateKey
-	clock     func() time.Time
+	clock     *clock.Clock
 	hello     clientlink.Hello // the fields that all connections share
 }
 
-func newDialer(s state, key ed25519.PrivateKey, mount string, clock func() time.Time) dialer {
+func newDialer(s state, key ed25519.PrivateKey, mount string, clock *clock.Clock) dialer {
 	host, _ := os.Hostname()
 	name := strings.Join(strings.FieldsFunc(host+":"+mount, unicode.IsControl), "?")
 	return dialer{authority: s.Authority, key: key, clock: clock, hello: clientlink.Hello{
@@ -65,7 +66,7 @@ func (d *dialer) dial(ctx context.Context, address string, action clientlink.Act
 	}
 	defer context.AfterFunc(ctx, func() { nc.Close() })()
 	_ = nc.SetDeadline(time.Now().Add(replyTimeout))
-	g, hello, sent := &greeting{nc: nc, address: address}, d.hello, d.clock()
+	g, hello, sent := &greeting{nc: nc, address: address}, d.hello, time.Now()
 	hello.Action = action
 	if err = clientlink.Write(nc, clientlink.KindHello, hello); err == nil {
 		g.Welcome, err = clientlink.Read[clientlink.Welcome](nc, clientlink.KindWelcome)
@@ -81,7 +82,10 @@ func (d *dialer) dial(ctx context.Context, address string, action clientlink.Act
 		err = errs.New(errs.Unavailable, "node %d presented the certificate of node %d", g.Node, node)
 	default:
 		_ = nc.SetDeadline(time.Time{})
-		g.skew = checkSkew(&g.Welcome, sent, d.clock())
+		took := time.Since(sent)
+		d.clock.Compare(g.Clock, g.ClockReport, g.MaxSkew+took)
+		received := d.clock.Time()
+		g.skew = checkSkew(&g.Welcome, received.Add(-took), received)
 		return g, nil
 	}
 	nc.Close()
@@ -96,7 +100,7 @@ func (d *dialer) connect(ctx context.Context, address string) (_ net.Conn, node 
 	if err != nil || d.authority == (identity.Fingerprint{}) {
 		return nc, 0, err
 	}
-	secured, node, err := identity.DialClient(ctx, nc, d.authority, d.key, d.clock)
+	secured, node, err := identity.DialClient(ctx, nc, d.authority, d.key, d.clock.Time)
 	if err != nil {
 		nc.Close()
 	}

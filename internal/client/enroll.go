@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"dfs/internal/clientlink"
+	"dfs/internal/clock"
 	"dfs/internal/errs"
 	"dfs/internal/hint"
 	"dfs/internal/identity"
@@ -35,7 +36,7 @@ func Enroll(ctx context.Context, token string, c Config) error {
 		return nil
 	}
 	data.state = state{Cluster: t.Cluster, Authority: t.Authority, Token: t.Digest(), Addresses: t.Addresses}
-	d := newDialer(data.state, data.key, c.Mount, time.Now)
+	d := newDialer(data.state, data.key, c.Mount, clock.New(clock.Machine(time.Now), clock.State{}))
 	d.hello.Token = t.Encode()
 	ctx, cancel := withTimeout(ctx, c.Timeout)
 	defer cancel()

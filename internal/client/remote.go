@@ -11,7 +11,6 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/fsstore"
 	"dfs/internal/guard"
-	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/sched"
 	"dfs/shards"
@@ -53,7 +52,7 @@ func newRemote(s *session, soft time.Duration) *remote {
 	r.router = router.New(cfg)
 	r.store = fsstore.New(fsstore.Config{
 		Router: r.router, Cluster: r, Self: w.Client, Incarnation: w.Incarnation, Shards: w.Shards,
-		Physical: func() hlc.Timestamp { return hlc.FromTime(time.Now()) },
+		Clock: s.dialer.clock,
 	})
 	s.running.Go(func() { r.router.Run(s.ctx) })
 	s.start(r.router, r.setPlacement)

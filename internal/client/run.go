@@ -12,8 +12,10 @@ import (
 
 	"dfs/fusefs"
 	"dfs/internal/clientlink"
+	"dfs/internal/clock"
 	"dfs/internal/control"
 	"dfs/internal/errs"
+	"dfs/internal/lograte"
 	"dfs/internal/mountpoint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/purge"
@@ -42,6 +44,7 @@ type process struct {
 	cfg     Config
 	opts    Options
 	log     *slog.Logger
+	clock   *clock.Clock
 	started time.Time
 	stop    context.CancelFunc
 	data    *dataDir // its state changes only on the goroutine of Run, under mu
@@ -67,8 +70,10 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 	defer data.lock.Release()
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
+	wall := clock.New(clock.Machine(time.Now), clock.State{})
 	p := &process{
-		cfg: c, opts: o, log: o.Logger.With("client", data.state.Client.ClientNumber()), started: time.Now(),
+		cfg: c, opts: o, log: lograte.Limit(o.Logger).With("client", data.state.Client.ClientNumber()),
+		clock: wall, started: wall.Time(),
 		stop: stop, data: data, phase: control.Starting, watching: make(chan struct{}, maxWatchRequests),
 	}
 	p.opts.Ready = sync.OnceFunc(o.Ready)
@@ -77,6 +82,10 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 		return err
 	}
 	defer api.Close()
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	defer stop()
+	watching.Go(func() { wall.Watch(ctx, p.log, func() {}) })
 	for timeout := c.Timeout; ; timeout = 0 {
 		mounted, err := p.runIncarnation(ctx, timeout)
 		switch {
@@ -140,7 +149,7 @@ func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) (mo
 
 // startIncarnation asks the cluster for a new incarnation, and records it.
 func (p *process) startIncarnation(ctx context.Context) (dialer, *greeting, error) {
-	d := newDialer(p.data.state, p.data.key, p.cfg.Mount, time.Now)
+	d := newDialer(p.data.state, p.data.key, p.cfg.Mount, p.clock)
 	d.hello.Directory, d.hello.Nonce = p.data.instance(), rand.Text()
 	g, err := d.dialAny(ctx, p.cfg.Addresses, p.data.state.Addresses, clientlink.Mount, func(why error) {
 		p.mu.Lock()

@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"os"
-	"time"
 
 	"dfs/internal/clientlink"
 	"dfs/internal/control"
@@ -43,8 +42,8 @@ func (p *process) status() *control.Status {
 	state := &p.data.state
 	st := &control.Status{
 		Cluster: state.Cluster, Phase: p.phase, PID: os.Getpid(), Program: p.opts.Program,
-		Incarnation: state.Incarnation, Started: p.started, Now: time.Now(), Mount: p.cfg.Mount, Data: p.cfg.Data,
-		Links: control.LinksTLS, Consistency: p.cfg.Consistency,
+		Incarnation: state.Incarnation, Started: p.started, Now: p.clock.Time(), Mount: p.cfg.Mount, Data: p.cfg.Data,
+		Clock: p.clock.Status(), Links: control.LinksTLS, Consistency: p.cfg.Consistency,
 		Members: []control.Member{}, Nodes: []control.Node{}, Subgroups: []control.Subgroup{},
 		Groups: []control.Group{},
 		Client: &control.Client{

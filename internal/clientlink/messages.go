@@ -6,6 +6,7 @@ import (
 	"time"
 	"unicode"
 
+	"dfs/internal/clock"
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/hint"
@@ -85,7 +86,8 @@ type Welcome struct {
 	Failure *identity.Failure `json:"failure,omitempty"`
 
 	Node        ids.NodeID    `json:"node,omitempty"`
-	Clock       hlc.Timestamp `json:"clock,omitempty"` // the node's wall clock
+	Clock       hlc.Timestamp `json:"clock,omitempty"` // the node's clock.Clock.Time
+	ClockReport clock.Report  `json:"clock_report,omitzero"`
 	MaxSkew     time.Duration `json:"max_skew,omitempty"`
 	Shards      int           `json:"shards,omitempty"`
 	Client      ids.NodeID    `json:"client,omitempty"`

@@ -35,6 +35,8 @@ const (
 
 	CommandReplicas = "replicas" // sets the number of copies of data to Request.Replicas
 
+	CommandAcceptClock = "accept-clock" // follows the system clock; returns Response.Status
+
 	CommandClientToken  = "client-token"  // returns Response.Token for Request.Lifetime, ReadOnly and Path
 	CommandTokens       = "tokens"        // returns Response.Tokens
 	CommandRevokeToken  = "revoke-token"  // revokes Request.Token; returns it in Response.Tokens
@@ -47,7 +49,7 @@ const (
 
 // commands maps each command to its timeout (C3). Commands that need a quorum get longer.
 var commands = map[string]time.Duration{
-	CommandStatus: Timeout, CommandStop: Timeout, CommandToken: Timeout,
+	CommandStatus: Timeout, CommandStop: Timeout, CommandToken: Timeout, CommandAcceptClock: Timeout,
 	CommandRemove: LongTimeout, CommandLeave: LongTimeout, CommandMove: LongTimeout, CommandReload: LongTimeout,
 	CommandScrub: LongTimeout, CommandCompare: LongTimeout, CommandRetain: LongTimeout,
 	CommandBudget: LongTimeout, CommandHistory: LongTimeout, CommandReplicas: LongTimeout,

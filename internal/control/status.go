@@ -3,6 +3,7 @@ package control
 import (
 	"time"
 
+	"dfs/internal/clock"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 )
@@ -21,21 +22,22 @@ const (
 
 // Status is the state of a node, as printed by dfs status --json. Fields are only ever added.
 type Status struct {
-	Node        ids.NodeID `json:"node"`
-	Cluster     string     `json:"cluster"`
-	Phase       Phase      `json:"phase"`
-	Reason      string     `json:"reason,omitempty"`
-	PID         int        `json:"pid"`
-	Program     string     `json:"program"` // version of the binary
-	Incarnation uint32     `json:"incarnation"`
-	Started     time.Time  `json:"started"`
-	Now         time.Time  `json:"now"`
-	Mount       string     `json:"mount,omitempty"`
-	Data        string     `json:"data"`
-	Listen      string     `json:"listen,omitempty"`
-	Links       string     `json:"links,omitempty"`       // LinksTLS or LinksPlain; empty if standalone
-	Certificate *time.Time `json:"certificate,omitempty"` // expiry of the node's certificate, if any
-	Consistency string     `json:"consistency"`
+	Node        ids.NodeID   `json:"node"`
+	Cluster     string       `json:"cluster"`
+	Phase       Phase        `json:"phase"`
+	Reason      string       `json:"reason,omitempty"`
+	PID         int          `json:"pid"`
+	Program     string       `json:"program"` // version of the binary
+	Incarnation uint32       `json:"incarnation"`
+	Started     time.Time    `json:"started"`
+	Now         time.Time    `json:"now"`
+	Clock       clock.Status `json:"clock"`
+	Mount       string       `json:"mount,omitempty"`
+	Data        string       `json:"data"`
+	Listen      string       `json:"listen,omitempty"`
+	Links       string       `json:"links,omitempty"`       // LinksTLS or LinksPlain; empty if standalone
+	Certificate *time.Time   `json:"certificate,omitempty"` // expiry of the node's certificate, if any
+	Consistency string       `json:"consistency"`
 
 	View      ids.ViewID `json:"view"`
 	Members   []Member   `json:"members"`

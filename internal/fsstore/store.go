@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"dfs/fusefs"
+	"dfs/internal/clock"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
@@ -34,7 +35,7 @@ type Config struct {
 	Self        ids.NodeID
 	Incarnation uint32 // of the mount
 	Shards      int
-	Physical    func() hlc.Timestamp
+	Clock       *clock.Clock
 }
 
 // A Store is a fusefs.Store.
@@ -113,8 +114,13 @@ func (s *Store) SetIncarnation(incarnation uint32) {
 	s.SetMount(incarnation)
 }
 
-// Physical returns the time of the wall clock.
-func (s *Store) Physical() hlc.Timestamp { return s.cfg.Physical() }
+// Physical returns the physical time for timestamps.
+func (s *Store) Physical() hlc.Timestamp { return s.cfg.Clock.Now() }
+
+// CheckTime implements fusefs.Clock.
+func (s *Store) CheckTime(t hlc.Timestamp, relative bool) error {
+	return s.cfg.Clock.Check(t, relative)
+}
 
 // Local reports whether this node has all subgroups in one group.
 func (s *Store) Local() bool { return s.Direct() }

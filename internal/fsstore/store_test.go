@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"dfs/fusefs"
+	"dfs/internal/clock"
 	"dfs/internal/errs"
 	"dfs/internal/fsmachine"
-	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/objects"
 	"dfs/namespace"
@@ -47,7 +47,7 @@ func newStore(c *routertest.Cluster, node ids.NodeID) *Store {
 	r := c.Router(node)
 	return New(Config{
 		Router: r, Cluster: fencer{router: r}, Self: node, Incarnation: 2, Shards: 1,
-		Physical: func() hlc.Timestamp { return hlc.FromTime(time.Now()) },
+		Clock: clock.New(clock.Machine(time.Now), clock.State{}),
 	})
 }
 

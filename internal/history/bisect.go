@@ -122,7 +122,7 @@ func errWrongEnd(at hlc.Timestamp, got, want Verdict) error {
 // the caller, or was thinned.
 func readableDir(t mountcall.Target, at hlc.Timestamp) (string, error) {
 	// The second path follows renames of the directory.
-	for _, dir := range []string{t.AbsAt(at), filepath.Join(t.Abs(), "@t="+mountcall.FormatTime(at))} {
+	for _, dir := range []string{t.AbsAt(at), filepath.Join(t.Abs(), mountcall.TimestampName(at))} {
 		f, err := os.Open(dir + "/")
 		if err == nil {
 			_, err = f.ReadDir(1)

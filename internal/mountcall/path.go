@@ -32,7 +32,7 @@ func (t Target) Abs() string { return filepath.Join(t.Mount.Dir, t.Path) }
 
 // AbsAt returns the absolute path by which the mount shows t.Path at a retained timestamp.
 func (t Target) AbsAt(at hlc.Timestamp) string {
-	return filepath.Join(t.Mount.Dir, "@t="+FormatTime(at), t.Path)
+	return filepath.Join(t.Mount.Dir, TimestampName(at), t.Path)
 }
 
 const (

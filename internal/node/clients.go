@@ -39,7 +39,7 @@ func (n *instance) openClients(c *cluster) {
 	c.clients = clients.New(clients.Config{
 		Self: n.cfg.ID, Cluster: n.cfg.Cluster, Authority: n.members.Authority(), Shards: n.data.Shards,
 		MaxSkew: time.Duration(n.cfg.MaxSkew), Registry: n.registry, Backend: n.clients,
-		Clock: n.opts.Clock, Logger: n.log,
+		Clock: n.clock.Time, ClockReport: n.clock.Report, Logger: n.log,
 	})
 	n.members.ServeClients(c.clients)
 	n.clients.server, n.api.clients = c.clients, n.clients
@@ -55,7 +55,7 @@ func (b *clientBackend) onView(v views.View) {
 
 // View implements clients.Backend.
 func (b *clientBackend) View() clients.View {
-	v := clients.View{Nodes: b.members.Nodes(), Members: b.nodes(), Silent: b.holders.silent()}
+	v := clients.View{Nodes: b.members.Nodes(), Members: b.nodes(), Silent: b.holders.silent(b.api.clock.Time())}
 	if nodes := b.inView.Load(); nodes != nil {
 		v.Serving, v.InView = b.root.Serving(), *nodes
 	}

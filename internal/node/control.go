@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"dfs/internal/clock"
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/hint"
@@ -24,7 +25,7 @@ import (
 type controlAPI struct {
 	cfg     Config
 	program string // see Options.Program
-	clock   func() time.Time
+	clock   *clock.Clock
 	started time.Time
 	data    *datadir.Dir
 	members *membership.Manager
@@ -43,7 +44,8 @@ type controlAPI struct {
 	host    *replicas.Host
 	hub     *hub.Hub
 
-	placement *rebalance.Controller
+	placement   *rebalance.Controller
+	clockKeeper *clockKeeper
 }
 
 // handle serves one request from the control socket.
@@ -77,6 +79,8 @@ func (c *controlAPI) handle(ctx context.Context, req control.Request) (control.R
 		return control.Response{}, c.reload(ctx)
 	case control.CommandCompare:
 		return c.compare(ctx, req), nil
+	case control.CommandAcceptClock:
+		c.clockKeeper.accept()
 	case control.CommandScrub:
 		return c.scrub(req)
 	case control.CommandRetain, control.CommandBudget, control.CommandHistory:

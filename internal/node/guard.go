@@ -14,6 +14,6 @@ func (n *instance) newGuard(client ids.NodeID, incarnation uint32, grant clientl
 	return guard.New(guard.Config{
 		Client: client, Incarnation: incarnation, ReadOnly: grant.ReadOnly, Root: grant.Root,
 		State: n.router, Shards: n.data.Shards, Members: n.clients.Members, Fence: n.clients.server.FenceSilent,
-		Now: n.opts.Clock, MaxSkew: time.Duration(n.cfg.MaxSkew),
+		Now: func() time.Time { return n.clock.Now().Time() }, MaxSkew: time.Duration(n.cfg.MaxSkew),
 	})
 }

@@ -7,12 +7,13 @@ import (
 	"sync"
 	"time"
 
+	"dfs/internal/hlc"
+	"dfs/internal/clock"
 	"dfs/internal/control"
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/mux"
 	"dfs/internal/fsmachine"
 	"dfs/internal/fsstore"
-	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
@@ -36,6 +37,7 @@ type instance struct {
 	log  *slog.Logger
 
 	data     *datadir.Dir
+	clock    *clock.Clock
 	roster   *datadir.Roster
 	storage  *storage
 	engine   *shards.Node   // of the root group
@@ -65,7 +67,6 @@ type instance struct {
 // open assembles the node without starting the engine. On failure it closes everything that it
 // opened. stop is called when a control request asks for a shutdown.
 func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc) (err error) {
-	started := n.opts.Clock()
 	defer func() {
 		if err != nil {
 			if closeErr := n.cleanup.run(); closeErr != nil {
@@ -93,6 +94,7 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 	}
 	n.cleanup.push("data directory", n.data.Close)
 	n.log = n.log.With("node", n.cfg.ID)
+	n.clock = clock.New(clock.Machine(n.opts.Clock), n.data.LoadClock())
 	n.mounter = &mounter{cfg: n.cfg, data: n.data, log: n.log, watchdog: n.opts.Watchdog, previous: n.opts.UpgradeState}
 	if err := n.mounter.cover(); err != nil {
 		return err
@@ -102,8 +104,9 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 	}
 
 	n.api = &controlAPI{
-		cfg: n.cfg, program: n.opts.Program, clock: n.opts.Clock, started: started,
-		data: n.data, members: n.members, gate: newRequestGate(),
+		cfg: n.cfg, program: n.opts.Program, clock: n.clock, clockKeeper: &clockKeeper{instance: n},
+		started: n.clock.Time(),
+		data:    n.data, members: n.members, gate: newRequestGate(),
 		stop: stop, leaves: make(chan lifecycleRequest), reloads: make(chan lifecycleRequest),
 	}
 	n.mounter.overview, n.mounter.watch = n.api.overview, n.api.watch
@@ -137,7 +140,7 @@ func (n *instance) openMembership() (err error) {
 	if err != nil {
 		return err
 	}
-	n.members, err = membership.New(n.cfg, n.data, n.roster, n.opts.Clock, n.log, &n.background)
+	n.members, err = membership.New(n.cfg, n.data, n.roster, n.clock, n.log, &n.background)
 	if err != nil {
 		return err
 	}
@@ -190,7 +193,8 @@ func (n *instance) openEngine() (views.View, error) {
 		OnView:            n.onView,
 		OnNodes:           n.members.OnConfigChanged,
 
-		Physical:  n.physical,
+		Physical:  n.clock.Now,
+		OnAhead:   n.clock.Reach,
 		Monotonic: sched.SinceBoot,
 		Logger:    n.log,
 	})
@@ -199,8 +203,6 @@ func (n *instance) openEngine() (views.View, error) {
 	}
 	return durable.View, err
 }
-
-func (n *instance) physical() hlc.Timestamp { return hlc.FromTime(n.opts.Clock()) }
 
 // openRouter creates the router and the registry on top of the root group.
 func (n *instance) openRouter() {
@@ -240,7 +242,7 @@ func (n *instance) openHost() {
 		Engine: shards.Config{
 			Relay: shards.Relay(n.cfg.Relay), KeepSlow: n.cfg.KeepSlow,
 			CatchUp: time.Duration(n.cfg.CatchUp), MaxSkew: time.Duration(n.cfg.MaxSkew),
-			Physical: n.physical, Monotonic: sched.SinceBoot,
+			Physical: n.clock.Now, OnAhead: n.clock.Reach, Monotonic: sched.SinceBoot,
 		},
 	})
 	n.api.host = n.host
@@ -260,7 +262,7 @@ func (n *instance) openStore() {
 	n.openClients(c)
 	n.store = fsstore.New(fsstore.Config{
 		Router: n.router, Self: n.cfg.ID, Incarnation: incarnation, Shards: n.data.Shards,
-		Physical: n.physical, Cluster: c,
+		Clock: n.clock, Cluster: c,
 	})
 	n.engine.SetPinSource(func() retention.Pins { return n.store.Pins(n.storage.space.NearlyFull()) })
 	n.mounter.store, n.locks.store = n.store, n.store

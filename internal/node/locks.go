@@ -55,13 +55,14 @@ func (l *lockHolders) missingFor(node ids.NodeID, d time.Duration) bool {
 }
 
 // silent returns the nodes whose locks may be revoked, and a bound on the incarnation of each.
-func (l *lockHolders) silent() map[ids.NodeID]uint32 {
+func (l *lockHolders) silent(now time.Time) map[ids.NodeID]uint32 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	all := map[ids.NodeID]uint32{}
 	for node, m := range l.all {
 		if !m.missingSince.IsZero() && time.Since(m.missingSince) > lockGracePeriod {
-			all[node] = cmp.Or(m.Incarnation, uint32(m.missingSince.Unix())) // incarnations follow the clock
+			since := now.Add(-time.Since(m.missingSince))
+			all[node] = cmp.Or(m.Incarnation, uint32(since.Unix())) // incarnations follow the clock
 		}
 	}
 	return all

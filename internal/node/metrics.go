@@ -75,11 +75,14 @@ var (
 	metricSnapshots = metric("snapshots", "Number of snapshots.")
 	metricCert      = metric("certificate_expiry_timestamp_seconds",
 		"Expiry of the node's certificate, which is renewed automatically.")
-	metricRequests = metric("request_duration_seconds", "Latency of FUSE requests, by type.", "request")
-	allNodeMetrics = []*prometheus.Desc{
+	metricClockJump = metric("clock_jump_seconds", "Size of a jump of the system clock that the node has not followed.")
+	metricClockLead = metric("clock_lead_seconds", "How far timestamps are ahead of the corrected system clock.")
+	metricRequests  = metric("request_duration_seconds", "Latency of FUSE requests, by type.", "request")
+	allNodeMetrics  = []*prometheus.Desc{
 		metricInfo, metricServing, metricView, metricMembers, metricNodes, metricConnected, metricPending, metricRing,
 		metricEnd, metricUnsynced, metricDisk, metricFree, metricReadable, metricMoving, metricRetained,
-		metricSnapshots, metricCert, metricRequests, metricSlow, metricDemoted, metricLag,
+		metricSnapshots, metricCert, metricRequests, metricSlow, metricDemoted, metricLag, metricClockJump,
+		metricClockLead,
 	}
 )
 
@@ -104,6 +107,8 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	}
 	gauge(metricInfo, 1, nodeLabel(st.Node), st.Cluster, st.Program)
 	gauge(metricServing, boolValue(st.Phase == control.Serving))
+	gauge(metricClockJump, st.Clock.Jump.Seconds())
+	gauge(metricClockLead, st.Clock.Lead.Seconds())
 	gauge(metricView, float64(st.View))
 	gauge(metricMembers, float64(len(st.Members)))
 	configured := slices.DeleteFunc(slices.Clone(st.Nodes), func(p control.Node) bool { return p.Expected })

@@ -31,6 +31,7 @@ type movingCluster struct {
 	t      *testing.T
 	config map[ids.NodeID]*Config
 	stops  map[ids.NodeID]func()
+	ahead  atomic.Int64 // error of all system clocks, in nanoseconds
 }
 
 func newMovingCluster(t *testing.T, size int) *movingCluster {
@@ -39,7 +40,7 @@ func newMovingCluster(t *testing.T, size int) *movingCluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &movingCluster{t, map[ids.NodeID]*Config{1: &made.Config}, map[ids.NodeID]func(){}}
+	c := &movingCluster{t: t, config: map[ids.NodeID]*Config{1: &made.Config}, stops: map[ids.NodeID]func(){}}
 	c.start(1)
 	for c.awaitSettled(); len(c.config) < size; c.awaitSettled() {
 		c.start(c.join())
@@ -69,7 +70,11 @@ func (c *movingCluster) start(nodes ...ids.NodeID) {
 		cfg := *c.config[id]
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			if err := Run(ctx, cfg, Options{Logger: func(slog.Level) *slog.Logger { return log }}); err != nil {
+			o := Options{
+				Logger: func(slog.Level) *slog.Logger { return log },
+				Clock:  func() time.Time { return time.Now().Add(time.Duration(c.ahead.Load())) },
+			}
+			if err := Run(ctx, cfg, o); err != nil {
 				c.t.Errorf("node %d: %v", id, err)
 			}
 		})

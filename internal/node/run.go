@@ -12,6 +12,7 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/hint"
 	"dfs/internal/ids"
+	"dfs/internal/lograte"
 	"dfs/internal/mountpoint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
@@ -28,7 +29,7 @@ type Config = config.Config
 // Options holds the parameters of Run that are not part of the configuration file.
 type Options struct {
 	Program string                              // version string, shown in the status
-	Clock   func() time.Time                    // nil: time.Now
+	Clock   func() time.Time                    // the system clock; nil: time.Now
 	Logger  func(level slog.Level) *slog.Logger // nil: nothing is logged
 	Ready   func(c Config)                      // called once when the node serves; c has all defaults
 
@@ -142,7 +143,7 @@ func (o *Options) logger(c Config) *slog.Logger {
 	if o.Logger == nil {
 		return slog.New(slog.DiscardHandler)
 	}
-	return o.Logger(c.Level())
+	return lograte.Limit(o.Logger(c.Level()))
 }
 
 // indexCorruptError ends an incarnation whose index failed verification. The next one rebuilds the

@@ -38,6 +38,7 @@ func (n *instance) serve(ctx context.Context) error {
 	n.background.Go(func() { n.placement.Run(engineCtx) })
 	n.background.Go(func() { n.clients.server.Run(engineCtx) })
 	n.background.Go(func() { n.rootTasks(engineCtx) })
+	n.background.Go(func() { n.api.clockKeeper.run(engineCtx) })
 	n.members.Start(engineCtx)
 	var hosting sync.WaitGroup
 	hosting.Go(func() {
@@ -220,7 +221,7 @@ func (n *instance) leave(ctx context.Context, server **fusefs.Server) (left bool
 		return false, errors.Join(err, mountErr)
 	}
 	n.log.Info("this node has left the cluster")
-	return true, n.data.MarkLeft(n.opts.Clock())
+	return true, n.data.MarkLeft(n.clock.Time())
 }
 
 // finalSync briefly waits for the peers to persist this node's operations. The local log has them

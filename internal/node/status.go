@@ -30,8 +30,9 @@ func (c *controlAPI) status(ctx context.Context) (*control.Status, error) {
 	phase := c.gate.currentPhase()
 	st := &control.Status{
 		Node: c.cfg.ID, Cluster: c.cfg.Cluster, Phase: phase, PID: os.Getpid(), Program: c.program,
-		Incarnation: c.data.Incarnation, Started: c.started, Now: c.clock(), Mount: c.cfg.Mount, Data: c.data.Path,
-		Listen: c.cfg.Listen, Consistency: c.cfg.Consistency, Memory: memoryUsage(),
+		Incarnation: c.data.Incarnation, Started: c.started, Now: c.clock.Time(), Clock: c.clock.Status(),
+		Mount: c.cfg.Mount, Data: c.data.Path, Listen: c.cfg.Listen, Consistency: c.cfg.Consistency,
+		Memory:  memoryUsage(),
 		Members: []control.Member{}, Nodes: []control.Node{}, Subgroups: []control.Subgroup{},
 		Groups: []control.Group{},
 	}

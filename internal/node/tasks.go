@@ -12,7 +12,6 @@ import (
 	"dfs/internal/node/purge"
 	"dfs/internal/node/replicas"
 	"dfs/internal/registry"
-	"dfs/internal/sched"
 	"dfs/shards/placement"
 )
 
@@ -21,7 +20,7 @@ import (
 func (n *instance) openTasks() {
 	tasks := maintenance.New(maintenance.Config{
 		Router: n.router, Shards: n.data.Shards, MountPoint: n.cfg.Mount,
-		Clock: n.opts.Clock, SinceBoot: sched.SinceBoot, Capacity: n.store.Capacity, DelayBudgets: n.data.PreBudget,
+		Clock: n.clock, Capacity: n.store.Capacity, DelayBudgets: n.data.PreBudget,
 	})
 	purge.Service{Router: n.router, Root: n.root.Engine, Logger: n.log}.Register()
 	feed := changefeed.New(n.router, func() placement.Layout {

@@ -21,6 +21,11 @@ groups:
         for: 1m
         annotations:
           summary: "{{ $labels.instance }}: delivery has stalled"
+      - alert: DfsClockWrong
+        expr: dfs_clock_jump_seconds != 0 or dfs_clock_lead_seconds > 0
+        for: 1m
+        annotations:
+          summary: "{{ $labels.instance }}: the clock is or was wrong; see dfs clock"
       - alert: DfsViewsChange
         expr: changes(dfs_view[1h]) > 10
         annotations:

@@ -180,7 +180,8 @@ func (s *session) handle(q *request) {
 	engine := s.replica.Engine
 	err := engine.Observe(q.clock) // RT2
 	switch {
-	case err != nil && (q.verb == verbSubmit || q.verb == verbControl):
+	case err != nil && (q.verb == verbSubmit || q.verb == verbControl || q.verb == verbOpen):
+		// Refusing the next session too makes the conn pause between attempts, and time out.
 		s.router.cfg.Logger.Warn("the clock of a router is too far ahead", "origin", s.origin, "err", err)
 		s.end()
 	case q.verb == verbSubmit:

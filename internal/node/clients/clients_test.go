@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"dfs/internal/clientlink"
+	"dfs/internal/clock"
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/identity"
@@ -88,7 +89,8 @@ func (e echo) Close()                  {}
 func (c *cluster) node(id ids.NodeID) *Server {
 	s := New(Config{
 		Self: id, Cluster: "test", Registry: c.store.NewClient(), Backend: c, Logger: slog.New(slog.DiscardHandler),
-		Clock: func() time.Time { return c.now },
+		ClockReport: func(bool) clock.Report { return clock.Report{} },
+		Clock:       func() time.Time { return c.now },
 	})
 	c.t.Cleanup(s.stop)
 	return s

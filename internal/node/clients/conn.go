@@ -127,6 +127,7 @@ func (s *Server) welcome(r *record, err error) clientlink.Welcome {
 	return clientlink.Welcome{
 		Node: s.cfg.Self, Clock: hlc.FromTime(s.cfg.Clock()), MaxSkew: s.cfg.MaxSkew, Shards: s.cfg.Shards,
 		Client: r.ID, Incarnation: r.Incarnation, Grant: r.Grant,
+		ClockReport: s.cfg.ClockReport(s.cfg.Backend.View().Serving),
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"dfs/internal/clientlink"
+	"dfs/internal/clock"
 	"dfs/internal/control"
 	"dfs/internal/identity"
 	"dfs/internal/ids"
@@ -63,6 +64,8 @@ type Config struct {
 	Backend   Backend
 	Clock     func() time.Time
 	Logger    *slog.Logger
+
+	ClockReport func(serving bool) clock.Report
 }
 
 // A Server serves the clients that connect to one node. It is safe for concurrent use.
@@ -85,6 +88,15 @@ func New(cfg Config) *Server {
 	return &Server{
 		cfg: cfg, greetings: make(chan struct{}, maxGreetings), wake: make(chan struct{}, 1),
 		conns: map[ids.NodeID]*conn{}, busy: map[ids.NodeID]bool{},
+	}
+}
+
+// Disconnect closes the connections of all clients, which then connect again.
+func (s *Server) Disconnect(reason error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, c := range s.conns {
+		c.Close(reason)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"dfs/internal/clock"
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/hint"
@@ -122,7 +123,8 @@ func (d *Dir) start(floor uint32) (err error) {
 	if err := os.MkdirAll(d.Segments(), 0o700); err != nil {
 		return errs.Wrap(errs.IO, err, "create %s", d.Segments())
 	}
-	d.Incarnation, err = nextIncarnation(d.Path, time.Unix(max(time.Now().Unix(), int64(floor)+1), 0))
+	now := clock.New(clock.Machine(time.Now), d.LoadClock()).Time()
+	d.Incarnation, err = nextIncarnation(d.Path, time.Unix(max(now.Unix(), int64(floor)+1), 0))
 	return err
 }
 

@@ -167,7 +167,7 @@ func (w *worker) compactIndex(ctx context.Context, dead int64, dropped bool) (in
 
 // collect performs one run and records its result.
 func (w *worker) collect(ctx context.Context, s *shards.GC) error {
-	began := w.cfg.Clock()
+	began := w.cfg.Clock.Time()
 	for more := true; more; {
 		var err error
 		if more, err = s.Next(ctx); err != nil {
@@ -175,7 +175,7 @@ func (w *worker) collect(ctx context.Context, s *shards.GC) error {
 		}
 	}
 	if s.Freed > 0 {
-		ended := w.cfg.Clock()
+		ended := w.cfg.Clock.Time()
 		w.Logger.Info("garbage collection gave back disk space",
 			"log", config.Size(s.Freed>>20<<20), "rows", s.Rows, "took", ended.Sub(began).Round(time.Millisecond))
 		w.lastGC.Store(&control.GC{Ended: ended, Freed: s.Freed, Rows: s.Rows})

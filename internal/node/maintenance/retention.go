@@ -18,52 +18,36 @@ import (
 // thinPeriod is how often the leader checks for expired history.
 const thinPeriod = time.Second
 
-// Expiring more than bigStep of history at once requires that the wall clock has run for
-// gracePeriod without a jump of that size. This leaves time to correct a wrong clock, and to choose
-// a policy after upgrading from a release without retention.
+// Expiring more than bigStep of history at once requires that the node has run for gracePeriod. This
+// leaves time to correct the clock of a node that has no record of an earlier time.
 const (
 	bigStep     = time.Hour
 	gracePeriod = 5 * time.Minute
 )
 
-// clockStability tracks the last jump of the wall clock by more than bigStep.
-type clockStability struct {
-	since  time.Duration // time of the jump, since boot
-	offset time.Duration // wall clock minus boot clock after the jump
-}
-
-// observe takes a reading of both clocks and returns the time since the last jump.
-func (s *clockStability) observe(wall hlc.Timestamp, boot time.Duration) time.Duration {
-	if offset := time.Duration(wall) - boot; (offset - s.offset).Abs() > bigStep {
-		*s = clockStability{since: boot, offset: offset}
-	}
-	return boot - s.since
-}
-
 // thinDue reports whether to advance the retained history from kept to next, given how long the
-// clock has been steady.
-func thinDue(policy retention.Policy, kept, next retention.Retained, steady time.Duration) bool {
-	return policy.ShouldAdvance(kept, next) && (steady >= gracePeriod || next.From-kept.From <= hlc.Timestamp(bigStep))
+// node has run.
+func thinDue(policy retention.Policy, kept, next retention.Retained, uptime time.Duration) bool {
+	return policy.ShouldAdvance(kept, next) && (uptime >= gracePeriod || next.From-kept.From <= hlc.Timestamp(bigStep))
 }
 
 // runRetention expires history according to the policy, until ctx ends.
 func (w *worker) runRetention(ctx context.Context) {
-	var clock clockStability
 	Every(ctx, thinPeriod, func() {
-		if err := w.thin(ctx, clock.observe(w.now(), w.cfg.SinceBoot())); err != nil && ctx.Err() == nil {
+		if err := w.thin(ctx); err != nil && ctx.Err() == nil {
 			w.Logger.Debug("failed to expire history; will retry", "reason", err)
 		}
 	})
 }
 
 // thin proposes the next expiry step if it is due and this replica leads.
-func (w *worker) thin(ctx context.Context, steady time.Duration) error {
+func (w *worker) thin(ctx context.Context) error {
 	if !w.leads() {
 		return nil
 	}
-	now := w.now()
+	now := w.cfg.Clock.Expiry()
 	policy, kept, next := namespace.PreviewThin(w.Index.At(ids.Namespace, hlc.Latest), now)
-	if !thinDue(policy, kept, next, steady) || !w.leads() {
+	if !thinDue(policy, kept, next, time.Since(w.started)) || !w.leads() {
 		return nil
 	}
 	_, err := w.submit(ctx, ids.Namespace, namespace.Thin{Now: now}.Encode())

@@ -215,7 +215,7 @@ func (w *worker) settledRules(ctx context.Context) *rules {
 		end := recent.upTo + hlc.Timestamp(statemachine.ShareWindow)
 		select {
 		case <-ctx.Done():
-		case <-time.After(time.Duration(end - hlc.FromTime(time.Now()))):
+		case <-time.After(time.Duration(end - w.now())):
 			if _, err := w.Engine.ReadAt(ctx, 1, end); err == nil {
 				w.settled = *recent
 			}

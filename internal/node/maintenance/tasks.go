@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/clock"
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/fsstore"
@@ -26,9 +27,8 @@ type Config struct {
 	Shards     int    // number of data shards
 	MountPoint string // prefix of the paths in reports
 
-	Clock     func() time.Time       // wall clock
-	SinceBoot func() time.Duration   // monotonic clock that includes suspends
-	Capacity  func() shards.Capacity // of the cluster; must not block
+	Clock    *clock.Clock
+	Capacity func() shards.Capacity // of the cluster; must not block
 
 	// DelayBudgets postpones enforcement after an upgrade from a release without budgets.
 	DelayBudgets bool
@@ -120,7 +120,7 @@ func (t *Tasks) Attach(r Replica) (run func(ctx context.Context)) {
 // disappear.
 func (w *worker) leads() bool { return w.IsLeader() && remote.Owns(w.Replica.Replica, ids.Namespace) }
 
-func (t *Tasks) now() hlc.Timestamp { return hlc.FromTime(t.cfg.Clock()) }
+func (t *Tasks) now() hlc.Timestamp { return t.cfg.Clock.Now() }
 
 // submit replicates an operation and waits until it is applied.
 func (t *Tasks) submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (shards.Result, error) {

@@ -191,12 +191,8 @@ func (e *expiry) due(now time.Time, current expiry) bool {
 func (w *worker) runExpiry(ctx context.Context) {
 	var last expiry
 	var known readings
-	var clock clockStability
-	clock.observe(w.now(), w.cfg.SinceBoot())
-	started := clock
 	Every(ctx, minExpiryPause/2, func() {
-		steady := clock.observe(w.now(), w.cfg.SinceBoot())
-		if !w.leads() || clock != started && steady < gracePeriod {
+		if !w.leads() {
 			last = expiry{}
 			return
 		}
@@ -207,7 +203,7 @@ func (w *worker) runExpiry(ctx context.Context) {
 		for g, r := range current.produced {
 			current.produced[g] = reading{Gauge: r.Gauge, Produced: r.Produced}
 		}
-		began := w.cfg.Clock()
+		began := w.cfg.Clock.Time()
 		if !last.due(began, current) {
 			return
 		}
@@ -223,7 +219,7 @@ func (w *worker) runExpiry(ctx context.Context) {
 func (w *worker) expire(ctx context.Context, e *expiry) error {
 	ctx, cancel := context.WithTimeout(ctx, expiryTimeout)
 	defer cancel()
-	began, now := time.Now(), w.now()
+	began, now := time.Now(), w.cfg.Clock.Expiry()
 	if _, err := w.Engine.ReadAt(ctx, ids.Namespace, usage.Cutoff(now, 0)); err != nil {
 		return err
 	}
@@ -242,7 +238,7 @@ func (w *worker) expire(ctx context.Context, e *expiry) error {
 		return err
 	}
 	// After a long wait for another group, the pause need not be long.
-	e.next, e.ended, e.took = plan.Due, w.cfg.Clock(), min(time.Since(began), maxExpiryPause/censusIdleFactor)
+	e.next, e.ended, e.took = plan.Due, w.cfg.Clock.Time(), min(time.Since(began), maxExpiryPause/censusIdleFactor)
 	for _, op := range plan.Ops {
 		if !w.leads() || !maps.Equal(e.rules, namespace.KeepRules(w.Engine.Applied(ids.Namespace))) {
 			return errs.New(errs.Moved, "the leader or the rules have changed")

@@ -68,5 +68,5 @@ func (m *Manager) NewClientToken(lifetime time.Duration) (identity.Token, error)
 			rest = append(rest, p.Addr)
 		}
 	}
-	return identity.NewClientToken(m.Authority(), m.cfg.Cluster, append(running, rest...), lifetime, m.clock())
+	return identity.NewClientToken(m.Authority(), m.cfg.Cluster, append(running, rest...), lifetime, m.clock.Time())
 }

@@ -32,7 +32,7 @@ func (m *Manager) CreateToken(req control.Request) (control.Response, error) {
 	token, err := m.admission.newToken(lifetime, req.Node)
 	if err == nil {
 		m.log.Info("created a join token",
-			"expires", m.clock().Add(lifetime).UTC().Format(time.RFC3339), "replaces", req.Node)
+			"expires", m.clock.Time().Add(lifetime).UTC().Format(time.RFC3339), "replaces", req.Node)
 	}
 	return control.Response{Token: token}, err
 }

@@ -58,7 +58,8 @@ func (m *Manager) hello() hello {
 		Shards:      m.data.Shards,
 		Replicas:    m.data.Replicas,
 		Authority:   m.data.Identity.Authority,
-		Clock:       hlc.FromTime(m.clock()),
+		Clock:       hlc.FromTime(m.clock.Time()),
+		ClockReport: m.clock.Report(m.engine.Serving()),
 		Incarnation: m.data.Incarnation,
 		SparesLocks: true,
 	}
@@ -73,9 +74,12 @@ func (m *Manager) checkHello(peer ids.NodeID, b []byte) error {
 	m.links.recordHello(peer)
 	theirs, err := decodeHello(b)
 	if err == nil {
+		if theirs.Cluster == m.cfg.Cluster && theirs.Authority == m.data.Identity.Authority {
+			m.clock.Compare(theirs.Clock, theirs.ClockReport, time.Duration(m.cfg.MaxSkew))
+		}
 		ours := m.hello()
 		if peer < m.cfg.ID {
-			theirs = theirs.discountQueueing(ours)
+			theirs = theirs.expectCorrection(ours).discountQueueing(ours)
 		}
 		err = ours.check(peer, theirs, time.Duration(m.cfg.MaxSkew))
 	}

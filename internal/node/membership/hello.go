@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/clock"
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
@@ -22,6 +23,7 @@ type hello struct {
 
 	Authority   string        `json:"authority,omitempty"` // fingerprint of the cluster's CA
 	Clock       hlc.Timestamp `json:"clock"`
+	ClockReport clock.Report  `json:"clock_report,omitzero"`
 	Incarnation uint32        `json:"incarnation,omitempty"` // see ND3
 	// SparesLocks is set by binaries that let a restarted node release its own locks, which live
 	// upgrade requires (ND8).
@@ -79,6 +81,17 @@ func (ours hello) check(peer ids.NodeID, theirs hello, skew time.Duration) error
 // The dialer detects a real lag from the response.
 func (h hello) discountQueueing(ours hello) hello {
 	h.Clock = max(h.Clock, ours.Clock)
+	return h
+}
+
+// expectCorrection adjusts the hello of a dialing peer to its system clock, if that is nearer and
+// this node can vouch for the time. A refusal would deny the peer the response from which it learns
+// to follow that clock. The dialer compares the clocks again afterwards.
+func (h hello) expectCorrection(ours hello) hello {
+	system := h.Clock + hlc.Timestamp(h.ClockReport.Jump)
+	if ours.ClockReport.Trusted && time.Duration(system-ours.Clock).Abs() < time.Duration(h.Clock-ours.Clock).Abs() {
+		h.Clock = system
+	}
 	return h
 }
 

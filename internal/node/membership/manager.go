@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/clock"
 	"dfs/internal/errs"
 	"dfs/internal/hint"
 	"dfs/internal/hlc"
@@ -34,7 +35,7 @@ type Manager struct {
 	cfg        config.Config
 	data       *datadir.Dir
 	log        *slog.Logger
-	clock      func() time.Time
+	clock      *clock.Clock
 	background *sync.WaitGroup
 	roster     *datadir.Roster
 	links      *links
@@ -62,7 +63,7 @@ type Manager struct {
 // New loads the node's credentials and returns its Manager. The goroutines that the Manager
 // starts are added to background.
 func New(
-	cfg config.Config, data *datadir.Dir, r *datadir.Roster, clock func() time.Time, log *slog.Logger,
+	cfg config.Config, data *datadir.Dir, r *datadir.Roster, clock *clock.Clock, log *slog.Logger,
 	background *sync.WaitGroup,
 ) (*Manager, error) {
 	m := &Manager{
@@ -73,7 +74,7 @@ func New(
 		return m, nil
 	}
 	var err error
-	if m.creds, err = datadir.LoadCredentials(data.Path, clock); err != nil {
+	if m.creds, err = datadir.LoadCredentials(data.Path, clock.Time); err != nil {
 		return nil, err
 	}
 	if cfg.Listen == "" {
@@ -86,7 +87,7 @@ func New(
 	}
 	m.admission = &admission{
 		creds: m.creds, roster: m.roster, advertised: cfg.Advertised(), shards: data.Shards, replicas: data.Replicas,
-		insecure: data.Identity.Insecure, clock: clock, log: log, reconfigure: m.reconfigure, submit: m.SubmitDurable,
+		insecure: data.Identity.Insecure, clock: clock.Time, log: log, reconfigure: m.reconfigure, submit: m.SubmitDurable,
 		claims:    func() index.Reader { return m.index.At(ids.Namespace, hlc.Latest) },
 		isRunning: func(id ids.NodeID) bool { return id == cfg.ID || m.links.connected(id) },
 		readBarrier: func(ctx context.Context) error {

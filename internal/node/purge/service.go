@@ -14,6 +14,7 @@ import (
 	"dfs/internal/hint"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/internal/lograte"
 	"dfs/internal/mountcall"
 	"dfs/internal/node/remote"
 	"dfs/namespace"
@@ -133,7 +134,8 @@ func (s Service) commit(ctx context.Context, q namespace.PurgeRequest, files []n
 			return errs.New(result.Kind, "the purge was refused: %v", result.Kind)
 		}
 	}
-	s.Logger.Warn("purged", "path", q.Path, "files", q.Total, "origin", q.Origin, "uid", q.UID)
+	s.Logger.WarnContext(lograte.Audit(context.Background()), "purged",
+		"path", q.Path, "files", q.Total, "origin", q.Origin, "uid", q.UID)
 	return s.Router.Sync(ctx, ids.Namespace)
 }
 

@@ -92,6 +92,22 @@ type lostUpload struct {
 	grown int64            // bytes since then
 }
 
+// maxClockLead is how far the program's clock may be ahead of the cluster's time.
+const maxClockLead = 5 * time.Second
+
+// historyCutoff returns the time before which the stream needs no history. It is 0 while the
+// program's clock is ahead of the cluster's, so that a jump does not expire anything.
+func (r *replica) historyCutoff(s session.Session, state streams.State) hlc.Timestamp {
+	now := r.object.node.cfg.Physical()
+	cutoff, reached := max(0, now-hlc.Timestamp(r.object.options.History)), now-hlc.Timestamp(maxClockLead)
+	if cutoff > state.Start.Time && reached > state.Head.Time {
+		if _, err := s.Head(r.ctx, r.shard.id, reached); err != nil {
+			return 0
+		}
+	}
+	return cutoff
+}
+
 // maintainStream is the duty of the last ready member: it stores a snapshot if one is due, and trims.
 func (r *replica) maintainStream(s session.Session, urgent, periodic bool) error {
 	r.mu.Lock()
@@ -110,7 +126,7 @@ func (r *replica) maintainStream(s session.Session, urgent, periodic bool) error
 	if n := len(state.Snapshots); n > 0 {
 		last = state.Snapshots[n-1]
 	}
-	cutoff := max(0, r.object.node.cfg.Physical()-hlc.Timestamp(options.History))
+	cutoff := r.historyCutoff(s, state)
 	grown, threshold := int64(state.Appended-last.Appended), max(options.SnapshotBytes, last.Size)
 	due := grown >= deputyFactor*threshold
 	if rank == 0 {

@@ -1,0 +1,95 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"dfs/internal/clock"
+	"dfs/internal/control"
+	"dfs/internal/hlc"
+
+	"github.com/spf13/cobra"
+)
+
+func newClock(e *env) *cobra.Command {
+	var data string
+	var flags discardFlags
+	cmd := &cobra.Command{
+		Use:   "clock",
+		Short: "Show the time of a node, or accept a jump of its clock",
+		Long: `Show the time that a node or client uses, and the periods in which a clock was wrong. Names like
+@t=10:42 are refused in those periods.
+
+dfs does not follow a jump of the system clock by more than five seconds, because timestamps can
+never go back. It keeps its own time until the clock is corrected, or until you accept the jump.`,
+		Example: `  dfs clock
+  dfs clock accept --data /var/lib/dfs`,
+		Args: cobra.ArbitraryArgs,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) > 0 {
+				return runGroup(cmd, args)
+			}
+			resp, err := e.askNode(cmd.Context(), data, control.Request{Command: control.CommandStatus})
+			if err == nil {
+				e.print("%s", clockText(resp.Status.Now, resp.Status.Clock))
+			}
+			return err
+		},
+	}
+	cmd.PersistentFlags().StringVar(&data, "data", "", "data directory of the node (default: the one mounted here)")
+	accept := &cobra.Command{
+		Use:   "accept",
+		Short: "Declare that the system clock of a node is right",
+		Long: `Make a node follow its system clock. The other nodes and the clients follow if their system clocks
+agree with it. History then ages by that clock: what the retention policy no longer covers is
+discarded, irreversibly. Check the clock first, for example with chronyc tracking.`,
+		Example: "  dfs clock accept --dry-run",
+		Args:    needArgs(),
+		RunE:    func(cmd *cobra.Command, _ []string) error { return e.acceptClock(cmd.Context(), data, flags) },
+	}
+	flags.addTo(accept)
+	cmd.AddCommand(accept)
+	return cmd
+}
+
+func (e *env) acceptClock(ctx context.Context, data string, flags discardFlags) error {
+	resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandStatus})
+	if err != nil {
+		return err
+	}
+	st := resp.Status
+	effect := fmt.Sprintf("would set the time to %s, and age history by %s\n",
+		timestampText(hlc.FromTime(st.Now.Add(st.Clock.Jump))), secondsText(st.Clock.Jump+st.Clock.Deferred))
+	if flags.dryRun {
+		e.print("%s", effect)
+		return nil
+	}
+	if err := e.confirm(ctx, flags.yes, effect); err != nil {
+		return err
+	}
+	if resp, err = e.askNode(ctx, data, control.Request{Command: control.CommandAcceptClock}); err == nil {
+		e.say("the time is %s", timestampText(hlc.FromTime(resp.Status.Now)))
+	}
+	return err
+}
+
+func secondsText(d time.Duration) string { return hlc.FormatSpan(max(0, d).Round(time.Second)) }
+
+// clockText formats the output of dfs clock.
+func clockText(now time.Time, c clock.Status) string {
+	var b strings.Builder
+	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
+	fmt.Fprintf(w, "time\t%s\n", timestampText(hlc.FromTime(now)))
+	fmt.Fprintf(w, "problem\t%s\n", orNone(c.Problem))
+	if c.Deferred >= time.Minute {
+		fmt.Fprintf(w, "history\texpires %s late, because this machine was down\n", secondsText(c.Deferred))
+	}
+	for _, p := range c.Doubtful {
+		fmt.Fprintf(w, "in doubt\t%s to %s\n", timestampText(p.From), timestampText(p.Until))
+	}
+	w.Flush()
+	return b.String()
+}
