@@ -84,7 +84,7 @@ race: prepare-race shim ## tests of the packages with goroutines under the race 
 	CGO_ENABLED=1 $(gotest) -race -short -timeout 15m $(CONCURRENT)
 
 # The cluster tests that are left to the target faults.
-LONG := ^Test(KillCycles|Linearizable|CausalOrder|GroupsUnderFaults|Rebalancing|Takeover|SlowLinkIsDemoted|StateTransfer
+LONG := ^Test(KillCycles|Linearizable|CausalOrder|GroupsUnderFaults|Rebalancing|Takeover|Damage|SlowLinkIsDemoted|StateTransfer
 LONG := $(LONG)|History(Purge.*|DiffAndRestore)|Streams.*|Service.*|SourceTree)$$
 
 cluster: build ## mounted clusters, with killed, paused and partitioned nodes

@@ -42,6 +42,7 @@ type loop struct {
 	publish  func() // sends the operations that begin has submitted
 	onKilled func() // called when a caller is killed while awaiting an asynchronous reply
 	log      func(msg string, args ...any)
+	storeErr func() error        // see Config.StoreErr; may be nil
 	onInit   func(initHandshake) // called after INIT, before any other request
 
 	large sync.Pool // *[]byte of maxIO+headRoom
@@ -460,6 +461,12 @@ func (l *loop) replyWrite(h header, bytes int) {
 }
 
 func (l *loop) send(h header, reply []byte) {
+	if l.storeErr != nil && l.storeErr() != nil && h.opcode != opInterrupt {
+		status := -int32(unix.EIO)
+		reply = reply[:outHeaderSize]
+		binary.NativeEndian.PutUint32(reply[0:], outHeaderSize)
+		binary.NativeEndian.PutUint32(reply[4:], uint32(status))
+	}
 	// Some errors are expected. ENOENT: the request is gone, for example because its caller was
 	// killed. ENODEV: the connection has ended, which the readers detect too. EINVAL: there was no
 	// INTERRUPT to resend.

@@ -98,6 +98,7 @@ func (s *Server) connect() (err error) {
 		return errs.Wrap(errs.IO, err, "reserve a page")
 	}
 	f, l := s.f, s.loop
+	l.storeErr = s.cfg.StoreErr
 
 	// Requests, from the loop to the filesystem.
 	l.onInit, l.onRequest, l.onWriteReceived = f.onInit, f.attrLeases.dentries.onRequest, f.onWriteReceived

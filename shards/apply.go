@@ -129,6 +129,13 @@ func (a *applier) applyTx(
 	o *order, lsns []versionlog.LSN, recs []record.Record, next versionlog.LSN, results []Result,
 ) (count int, err error) {
 	tx := a.cfg.Index.Begin()
+	defer func() {
+		// A failed index reports rows as absent, which can violate the state machine's invariants.
+		if failed := a.cfg.Index.Err(); failed != nil && recover() != nil {
+			tx.Discard()
+			count, err = 0, failed
+		}
+	}()
 	var h record.Header
 	prefix := o.lastPrefix()
 	changedOrigins, missingChanged := map[ids.NodeID]bool{}, false

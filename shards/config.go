@@ -105,6 +105,9 @@ type Config struct {
 	CatchUp time.Duration
 	// NewTransferTarget creates empty storage for a state transfer. It runs in the background.
 	NewTransferTarget func() (TransferTarget, error)
+	// DeferRebuild lets the owner choose when a serving replica stops for its rebuilt state; see
+	// Node.Rebuilt.
+	DeferRebuild bool
 	// Checkpoint makes a durable copy of the index, which can no longer be rebuilt from the log
 	// alone once compaction drops records. install makes that copy, which has no operation after
 	// upTo, replace the previous one. install is nil if no copy can be made now. Both run in the

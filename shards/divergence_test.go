@@ -32,6 +32,7 @@ func TestFetchDetectsDivergence(t *testing.T) {
 	o := n.orders[0]
 	for hash, want := range map[uint64]wire.FetchStatus{o.hash: wire.FetchDone, o.hash + 1: wire.FetchDiverged} {
 		f.sent = nil
+		clear(n.logServer.cursors) // a cursor stands for a hash that has matched
 		err := receive(n, 2, wire.FetchReq{After: o.lastPosition(), Hash: hash, Data: wire.SubgroupSet{0xff}})
 		if n.Step(); err != nil || !sentOne[wire.FetchResp](f) || f.sent[0].(wire.FetchResp).Status != want {
 			t.Errorf("hash %x of %x: sent %+v, %v; want status %d", hash, o.hash, f.sent, err, want)

@@ -28,7 +28,8 @@
 //	liveness     failureDetector, readLease, wallClock, selfEviction, demoter
 //	membership   reconfigurer
 //	catching up  logFetcher and logServer, stateReceiver and stateSender (state transfer)
-//	data         locator, missingData, backfiller, remoteReader, repairer, gapRepairer, dataServer
+//	data         locator, missingData, backfiller, remoteReader, repairer, gapRepairer, dataServer,
+//	             rebuilder
 //	throttles    bulkThrottle, catchUpThrottle
 //
 // # Concurrency
@@ -83,4 +84,6 @@
 //	    operation, a wait for it, or MaxCorkDelay.
 //	G19 A member whose state differs from that of a majority at the same version stops when the members
 //	    next compare their digests.
+//	G20 A rebuild discards a damaged replica only once a verified and complete copy is durable beside
+//	    it, and while its source is in the open view or a view runs without the damaged replica.
 package shards

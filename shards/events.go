@@ -44,6 +44,7 @@ func (n *Node) onPeerUp(p ids.NodeID) {
 	n.applyEffects(n.core.PeerUp(p))
 	n.backfiller.onPeerUp(n.view)
 	n.remote.onPeerUp()
+	n.rebuilder.retryNow()
 }
 
 func (n *Node) onLinkDown(p ids.NodeID, err error) {
@@ -57,6 +58,7 @@ func (n *Node) onLinkDown(p ids.NodeID, err error) {
 	n.backfiller.onPeerDown(p)
 	n.fetcher.onPeerDown(p)
 	n.stateReceiver.onPeerDown(p)
+	n.rebuilder.transfer.onPeerDown(p)
 	n.disks.onPeerDown(p)
 	if !n.view.isOpenWith(p) {
 		n.callers.mu.Lock()
@@ -129,6 +131,7 @@ func (n *Node) dispatch(from ids.NodeID, m wire.Message) error {
 		n.stateSender.onRequest(from, m)
 	case wire.StateResp:
 		n.stateReceiver.onResponse(from, m)
+		n.rebuilder.transfer.onResponse(from, m)
 	}
 	return nil
 }
@@ -214,6 +217,7 @@ func (n *Node) tick() {
 	n.fetcher.tick()
 	n.stateReceiver.tick()
 	n.comparer.tick(n.view)
+	n.tickRebuild()
 	n.rollOverView()
 	n.resizeRing()
 	n.finishRebalance()

@@ -17,9 +17,10 @@ import (
 // may be the one that a view change is waiting to fetch.
 type gapRepairer struct {
 	*env
-	log     repairLog
-	copies  copyIndex
-	locator *locator
+	log       repairLog
+	copies    copyIndex
+	locator   *locator
+	rebuilder *rebuilder
 
 	pending []*gapRepair
 }
@@ -42,6 +43,7 @@ type gapRepair struct {
 func (r *gapRepairer) repair(lsn versionlog.LSN, done func(error)) {
 	gap, err := r.log.Gap(lsn)
 	if err != nil {
+		r.rebuilder.reportIfFinal(errs.Wrap(errs.Corrupt, err, "the log is corrupt at LSN %d", lsn), err)
 		r.post(func() { done(err) })
 		return
 	}
@@ -85,12 +87,14 @@ func (r *gapRepairer) request(g *gapRepair) {
 	r.send(g.peer, wire.FetchReq{Ballot: wire.ForGapRepair, After: g.after, Data: local})
 }
 
-// tick moves on from silent peers, and eventually gives up unless an absent node might help.
+// tick moves on from silent peers. It eventually gives up, unless no peer has had an answer and an
+// absent node might.
 func (r *gapRepairer) tick() {
 	for _, g := range slices.Clone(r.pending) {
 		now := r.cfg.Monotonic()
 		switch waited := now - g.started; {
-		case waited > repairGiveUpAfter && r.allConnected(), r.cfg.softExpired(waited, repairGiveUpAfter):
+		case waited > repairGiveUpAfter && (r.allConnected() || g.lastErr != errNoCopy),
+			r.cfg.softExpired(waited, repairGiveUpAfter):
 			r.finish(g, g.lastErr)
 		case now-g.askedAt > repairRetryInterval:
 			r.askNextPeer(g)
@@ -106,6 +110,9 @@ func (r *gapRepairer) onResponse(from ids.NodeID, m wire.FetchResp) error {
 	g := r.pending[i]
 	ops, err := parseFetched(m.Records, g.after, r.cfg.subgroups())
 	if err != nil || m.Status != wire.FetchMore && m.Status != wire.FetchDone {
+		if m.Status == wire.FetchCompacted {
+			g.lastErr = errs.New(errs.Corrupt, "node %d no longer has the records", from)
+		}
 		r.askNextPeer(g)
 		return err
 	}
@@ -139,6 +146,7 @@ func (r *gapRepairer) onRewritten(g *gapRepair, err error) {
 
 func (r *gapRepairer) finish(g *gapRepair, err error) {
 	r.pending = remove(r.pending, g)
+	r.rebuilder.reportIfFinal(errs.New(errs.Corrupt, "the log is corrupt from LSN %d to %d", g.gap.From, g.gap.To), err)
 	if err == nil {
 		r.logger.Warn("a corrupt range of the log was rebuilt from another node",
 			"from", g.gap.From, "to", g.gap.To, "operations", len(g.ops))

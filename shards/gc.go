@@ -36,9 +36,10 @@ type collector struct {
 	adopted atomic.Pointer[position] // see adoptDurable
 
 	// Owned by the goroutine that runs the GC.
-	compacted  map[uint64]*compactedSegment
-	checkpoint checkpoint
-	expiry     earlyExpiry
+	compacted      map[uint64]*compactedSegment
+	checkpoint     checkpoint
+	checkpointLost atomic.Bool // see Node.ForgetCheckpoint
+	expiry         earlyExpiry
 }
 
 // adoptDurable takes over the durable position of a fetch source, so that a node that is too full

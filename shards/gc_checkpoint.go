@@ -18,9 +18,16 @@ type checkpoint struct {
 	atLeast, atMost ids.Version
 }
 
+// ForgetCheckpoint tells the replica that its owner has removed the installed checkpoint. The next
+// garbage collection makes a new one. It does not block.
+func (n *Node) ForgetCheckpoint() { n.collector.checkpointLost.Store(true) }
+
 // prepareCheckpoint copies the index if the installed checkpoint does not cover an expired segment.
 func (g *GC) prepareCheckpoint() (err error) {
 	c := &g.checkpoint
+	if g.checkpointLost.Swap(false) {
+		c.upTo = 0
+	}
 	uncovered := func(segment uint64) bool { return g.expired(segment) && !g.checkpointed(segment) }
 	if g.cfg.Checkpoint == nil || c.install != nil || !slices.ContainsFunc(g.segments, uncovered) {
 		return nil

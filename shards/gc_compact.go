@@ -69,7 +69,8 @@ func (g *GC) compact(segment uint64, force bool) error {
 	case errs.NoSpace: // compacting other segments may free enough
 		g.Unfinished = true
 		return nil
-	case errs.Corrupt, errs.IO: // beyond repair
+	case errs.Corrupt, errs.IO: // beyond repair in place
+		g.repairer.repairCause(err)
 		g.logger.Error("cannot compact a log segment; skipping it", "err", err)
 		return nil
 	}

@@ -59,6 +59,7 @@ type readLog interface {
 // repairLog also rewrites corrupt records.
 type repairLog interface {
 	readLog
+	verifyLog
 	Repair(lsn versionlog.LSN, rec record.Record) error
 	Gap(lsn versionlog.LSN) (versionlog.Gap, error)
 	RepairGap(g versionlog.Gap, ops []record.Record, copies map[versionlog.LSN]record.Record) error
@@ -78,9 +79,18 @@ type compactLog interface {
 	SegmentEndTime(segment uint64) hlc.Timestamp
 }
 
+// verifyLog checks all that is stored.
+type verifyLog interface {
+	End() versionlog.LSN
+	Scan(from versionlog.LSN, fn func(versionlog.LSN, record.Record) error) error
+	VerifyFiles() error
+}
+
 // exportLog reads the segment files for a state transfer.
 type exportLog interface {
 	syncLog
+	verifyLog
+	Size() (bytes int64, segments int)
 	Export() (*versionlog.Export, error)
 }
 

@@ -171,7 +171,7 @@ func (l *memLog) Repair(lsn versionlog.LSN, rec record.Record) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !bytes.Equal(rec.Data(), l.recs[slices.Index(l.lsns, lsn)].Data()) {
-		return errs.New(errs.Corrupt, "not a copy")
+		return versionlog.ErrMismatch
 	}
 	if lsn == l.unwritable {
 		return errs.New(errs.IO, "write error")
@@ -228,3 +228,7 @@ func (l *memLog) Seal(uint64) error { return nil }
 
 // ReadMany leaves all ranges to ReadData.
 func (l *memLog) ReadMany(ranges []versionlog.DataRange) []versionlog.DataRange { return ranges }
+
+func (l *memLog) VerifyFiles() error { return nil }
+
+func (l *memLog) Size() (bytes int64, segments int) { return 0, 0 }

@@ -63,6 +63,7 @@ type Node struct {
 	remote     *remoteReader
 	repairer   *repairer
 	gaps       *gapRepairer
+	rebuilder  *rebuilder
 	dataServer *dataServer
 }
 
@@ -115,8 +116,11 @@ func (n *Node) assemble(log Log) {
 
 	n.comparer = newComparer(e, n.orders[0])
 
-	n.gaps = &gapRepairer{env: e, log: log, copies: copies, locator: n.locator}
-	n.repairer = &repairer{env: e, log: log, locator: n.locator, gaps: n.gaps, pending: map[ids.Version]*repair{}}
+	n.rebuilder = &rebuilder{env: e, log: log, locator: n.locator}
+	n.gaps = &gapRepairer{env: e, log: log, copies: copies, locator: n.locator, rebuilder: n.rebuilder}
+	n.repairer = &repairer{
+		env: e, log: log, locator: n.locator, gaps: n.gaps, rebuilder: n.rebuilder, pending: map[ids.Version]*repair{},
+	}
 	n.remote = &remoteReader{env: e, log: log, copies: copies, locator: n.locator, repairer: n.repairer, lastID: baseID}
 	n.dataServer = &dataServer{env: e, log: log, copies: copies, gaps: n.gaps, onServed: n.countServed}
 	n.backfiller = &backfiller{
@@ -124,8 +128,15 @@ func (n *Node) assemble(log Log) {
 		gaps: n.gaps, eviction: n.eviction, fetching: fetching, lastID: baseID,
 	}
 
-	n.stateSender = &stateSender{env: e, log: log, active: map[ids.NodeID]*outgoingTransfer{}}
-	n.stateReceiver = &stateReceiver{env: e, lastID: baseID}
+	n.stateSender = &stateSender{
+		env: e, log: log, repairer: n.repairer, active: map[ids.NodeID]*outgoingTransfer{},
+		isIntact: func() bool { return n.view.isOpen() && n.isIntact() },
+	}
+	n.stateReceiver = &stateReceiver{env: e, rebuilder: n.rebuilder, lastID: baseID}
+	n.rebuilder.catchUp = n.stateReceiver
+	n.rebuilder.transfer = &stateReceiver{
+		env: e, rebuilder: n.rebuilder, forRebuild: true, resumeFetch: func() {}, lastID: baseID + 1<<31,
+	}
 	n.collector = &collector{
 		env: e, log: log, order: n.orders[0], copies: copies, repairer: n.repairer,
 		transfers: &n.stateSender.count, compacted: map[uint64]*compactedSegment{},
@@ -205,6 +216,7 @@ func (n *Node) announceShutdown() {
 func (n *Node) closeTransfers() {
 	n.stateSender.close()
 	n.stateReceiver.close()
+	n.rebuilder.transfer.close()
 }
 
 var errStopped = errs.New(errs.Unavailable, "the node was stopped")

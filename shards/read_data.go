@@ -12,7 +12,8 @@ import (
 // ReadData fills p with verified data of the record at lsn, starting at off. It reads from a
 // replica if the data is not stored locally, and repairs local data that is corrupt. It blocks
 // while an absent replica may have the data. The errors are:
-//   - errs.Corrupt, with the file and offset, if no node can repair the local data;
+//   - errs.Corrupt, with the file and offset, if the local data cannot be repaired in place, or is
+//     corrupt in a replica that is being rebuilt;
 //   - errs.IO if the data is lost on all of its replicas;
 //   - errs.Stale if it was garbage-collected;
 //   - errs.Interrupted if ctx ends first.
@@ -82,7 +83,10 @@ func (r *remoteReader) read(lsn versionlog.LSN, off int, p []byte) *DataRead {
 	}
 	switch {
 	case errs.KindOf(d.err) == errs.Corrupt:
-		d.repair = r.repairer.repairAsync(d.lsn)
+		// Once a repair has failed for good, the caller is better off asking another replica at once.
+		if repair := r.repairer.repairAsync(d.lsn); !r.repairer.rebuilder.damaged() {
+			d.repair = repair
+		}
 	case isMetadataOnly(d.err):
 		d.chunks, d.err = r.readChunks(d.lsn, off, len(p))
 	}

@@ -1,6 +1,7 @@
 package shards
 
 import (
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -23,9 +24,10 @@ var errNoCopy = errs.New(errs.Unavailable, "no other node has sent a good copy")
 // first intact copy. Like a remote read, a repair waits while an absent replica may have one.
 type repairer struct {
 	*env
-	log     repairLog
-	locator *locator
-	gaps    *gapRepairer
+	log       repairLog
+	locator   *locator
+	gaps      *gapRepairer
+	rebuilder *rebuilder
 
 	pending map[ids.Version]*repair
 }
@@ -70,6 +72,16 @@ func (r *repairer) repairAsync(lsn versionlog.LSN) *repairWaiter {
 		})
 	})
 	return w
+}
+
+// repairCause starts to repair the corruption of the log that caused err, if any, and ignores the
+// outcome. It is called off the event loop.
+func (r *repairer) repairCause(err error) {
+	if c := corruption(err); c != nil {
+		r.repairAsync(c.LSN)
+	} else if errs.KindOf(err) == errs.Corrupt {
+		r.rebuilder.report(err)
+	}
 }
 
 // repairData looks up the record's version and hands w to the event loop.
@@ -153,9 +165,10 @@ func (r *repairer) onResponse(from ids.NodeID, m wire.RepairResp) error {
 
 func (r *repairer) onRewritten(v ids.Version, err error) {
 	switch {
-	case errs.KindOf(err) == errs.Corrupt:
+	case errors.Is(err, versionlog.ErrMismatch):
 		r.logger.Warn("a peer's copy does not match the record; waiting for another", "version", v, "err", err)
 	case r.pending[v] != nil:
+		r.rebuilder.reportIfFinal(err, err)
 		r.finish(v, err)
 	}
 }

@@ -102,7 +102,7 @@ func TestScrubContinuesAfterFailure(t *testing.T) {
 		sum.Repaired += s.Repaired
 		sum.Damaged = append(sum.Damaged, s.Damaged...)
 	}
-	if sum.Repaired != 2 || len(sum.Damaged) != 2 || sum.Lost != 0 ||
+	if sum.Repaired != 2 || len(sum.Damaged) != 2 ||
 		!strings.Contains(sum.Damaged[1], "to the next good record") {
 		t.Errorf("repaired %d and reported %q, want two of each", sum.Repaired, sum.Damaged)
 	}

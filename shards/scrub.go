@@ -19,12 +19,15 @@ type ScrubResult struct {
 	Bytes    int64          // bytes verified
 	Repaired int64          // records repaired
 	Damaged  []string       // a description of each failed repair
-	Lost     int64          // repairs that failed because no peer had an intact copy
 }
 
+// verifyBatchBytes is how much of the log is verified at a time in the background.
+const verifyBatchBytes = 64 << 20
+
 // Scrub verifies about budget bytes of the log, starting at from, and repairs corrupt records. A
-// scrub from 0 also retries data that backfill has skipped. Scrub returns early after a failed
-// repair, because each can take seconds.
+// scrub from 0 also verifies the segment files as a whole, and retries data that backfill has
+// skipped. Scrub returns early after a failed repair, because each can take seconds. Damage that
+// cannot be repaired in place starts a rebuild; see Damage.
 func (n *Node) Scrub(from versionlog.LSN, budget int64) (ScrubResult, error) {
 	if from == 0 {
 		n.post(func() { n.backfiller.retrySkipped(n.view) })
@@ -32,23 +35,62 @@ func (n *Node) Scrub(from versionlog.LSN, budget int64) (ScrubResult, error) {
 	return n.repairer.scrub(from, budget)
 }
 
+// Verify scrubs the whole log. It fails unless the replica then has an intact copy of all data of
+// its shards, and if the replica stops.
+func (n *Node) Verify() (err error) {
+	for s := (ScrubResult{}); !s.Done; {
+		if s, err = n.repairer.scrub(s.Next, verifyBatchBytes); err != nil {
+			return err
+		}
+		if isClosed(n.stopped) {
+			return n.stoppedError()
+		}
+		if len(s.Damaged) > 0 {
+			return errs.New(errs.Corrupt, "%s", s.Damaged[0])
+		}
+	}
+	if !n.askLoop(n.isIntact) {
+		return errs.New(errs.Corrupt, "no other replica has supplied some of the data")
+	}
+	return nil
+}
+
+// verify checks about budget bytes of the log, starting at from, up to the first corruption. From 0
+// it first checks the segment files.
+func verify(log verifyLog, from versionlog.LSN, budget int64) (ScrubResult, error) {
+	s := ScrubResult{Next: from, End: log.End()}
+	if from == 0 {
+		if err := log.VerifyFiles(); err != nil {
+			return s, err
+		}
+	}
+	err := log.Scan(from, func(lsn versionlog.LSN, rec record.Record) error {
+		s.Next = lsn + versionlog.LSN(rec.Size())
+		s.Records++
+		s.Bytes += int64(rec.Size())
+		if s.Bytes >= budget {
+			return errStopScan
+		}
+		return nil
+	})
+	if s.Done = err == nil; errors.Is(err, errStopScan) {
+		err = nil
+	}
+	return s, err
+}
+
 func (r *repairer) scrub(from versionlog.LSN, budget int64) (ScrubResult, error) {
-	s := ScrubResult{Next: from, End: r.log.End()}
+	s := ScrubResult{Next: from}
 	for {
-		err := r.log.Scan(s.Next, func(lsn versionlog.LSN, rec record.Record) error {
-			s.Next = lsn + versionlog.LSN(rec.Size())
-			s.Records++
-			s.Bytes += int64(rec.Size())
-			if s.Bytes >= budget {
-				return errStopScan
-			}
-			return nil
-		})
-		if err == nil || errors.Is(err, errStopScan) {
-			s.Done = err == nil
+		part, err := verify(r.log, s.Next, budget-s.Bytes)
+		s.Next, s.End, s.Done = part.Next, part.End, part.Done
+		s.Records, s.Bytes = s.Records+part.Records, s.Bytes+part.Bytes
+		corrupt := corruption(err)
+		if corrupt == nil && errs.KindOf(err) == errs.Corrupt { // a file as a whole
+			r.rebuilder.report(err)
+			s.Done, s.Damaged = true, append(s.Damaged, err.Error())
 			return s, nil
 		}
-		corrupt := corruption(err)
 		if corrupt == nil {
 			return s, err
 		}
@@ -60,14 +102,12 @@ func (r *repairer) scrub(from versionlog.LSN, budget int64) (ScrubResult, error)
 		}
 		kind := errs.KindOf(repairErr)
 		if corrupt.InMetadata {
+			r.rebuilder.reportIfFinal(err, repairErr)
 			size := corrupt.Next - corrupt.LSN
 			repairErr = errs.Wrap(kind, repairErr, "the %d bytes up to the next good record are unreadable", size)
 		}
 		if kind != errs.Stale {
 			s.Damaged = append(s.Damaged, fmt.Sprintf("%v: %v", err, repairErr))
-		}
-		if kind == errs.Unavailable {
-			s.Lost++
 		}
 		s.Next = corrupt.Next
 		return s, nil

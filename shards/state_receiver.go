@@ -42,6 +42,9 @@ func (*StateReceivedError) Error() string {
 type stateReceiver struct {
 	*env
 	resumeFetch func() // repeats the log fetch, whose response may start another transfer
+	// rebuilder is the owner of this receiver if forRebuild is set. Otherwise it gives way to this one.
+	rebuilder  *rebuilder
+	forRebuild bool
 
 	active  *incomingTransfer
 	aborted *incomingTransfer // an aborted transfer whose target is still open
@@ -52,7 +55,8 @@ type stateReceiver struct {
 // start begins a transfer from a peer, unless one is running or was aborted so recently that it may
 // still write to the same target.
 func (r *stateReceiver) start(from ids.NodeID) {
-	if r.active != nil || r.aborted != nil || r.cfg.Monotonic() < r.retryAt {
+	r.rebuilder.transfer.abort()
+	if r.busy() || r.rebuilder.transfer.busy() || r.cfg.Monotonic() < r.retryAt {
 		return
 	}
 	if r.cfg.NewTransferTarget == nil {
@@ -60,13 +64,28 @@ func (r *stateReceiver) start(from ids.NodeID) {
 		return
 	}
 	r.logger.Warn("missing records were compacted away; starting state transfer", "source", from)
+	r.begin(from)
+}
+
+// busy reports whether a transfer may still write to the target.
+func (r *stateReceiver) busy() bool { return r.active != nil || r.aborted != nil }
+
+// completed returns the active transfer if it is complete and durable, and otherwise nil.
+func (r *stateReceiver) completed() *incomingTransfer {
+	if t := r.active; t != nil && !t.storing && t.complete {
+		return t
+	}
+	return nil
+}
+
+func (r *stateReceiver) begin(from ids.NodeID) {
 	r.lastID++
 	r.active = &incomingTransfer{from: from, id: r.lastID}
 	r.request(0)
 }
 
 func (r *stateReceiver) request(seq uint64) {
-	r.send(r.active.from, wire.StateReq{ID: r.active.id, Seq: seq})
+	r.send(r.active.from, wire.StateReq{ID: r.active.id, Seq: seq, Intact: r.forRebuild})
 }
 
 func (r *stateReceiver) onResponse(from ids.NodeID, m wire.StateResp) {
@@ -88,10 +107,14 @@ func (r *stateReceiver) onStored(t *incomingTransfer, err error) {
 	switch {
 	case r.active != t:
 		r.discardAborted()
+	case err != nil && r.forRebuild:
+		r.rebuilder.onFailed(t.from, err)
+		r.abort()
 	case err != nil:
 		r.logger.Warn("state transfer failed; will retry", "source", t.from, "err", err)
 		r.retryAt = r.cfg.Monotonic() + transferRetryDelay
 		r.abort()
+	case t.complete && r.forRebuild: // see Node.tickRebuild
 	case t.complete:
 		r.restart(&StateReceivedError{})
 	default:
@@ -177,7 +200,7 @@ func (t *incomingTransfer) store(b []byte, newTarget func() (TransferTarget, err
 		t.complete = true
 		return errors.Join(t.target.Log.Finish(piece.End), t.target.Index.Flush(), t.closeTarget())
 	}
-	return errs.New(errs.Unavailable, "the source could not read its state; see its log")
+	return errs.New(errs.Unavailable, "the source has no intact state to send; see its log")
 }
 
 func (t *incomingTransfer) closeTarget() error {

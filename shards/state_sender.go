@@ -15,7 +15,9 @@ import (
 // stateSender is the source side of state transfer; see stateReceiver.
 type stateSender struct {
 	*env
-	log exportLog
+	log      exportLog
+	repairer *repairer
+	isIntact func() bool // the replica is in an open view, and knows of nothing damaged or missing
 
 	active map[ids.NodeID]*outgoingTransfer
 	// ended is kept for close, because shutdown drops queued background work. Transfers are rare.
@@ -33,9 +35,12 @@ func (s *stateSender) onRequest(from ids.NodeID, m wire.StateReq) {
 		return
 	case !known && m.Seq != 0:
 		return // the transfer has ended
+	case m.Intact && (!known && !s.isIntact() || s.repairer.rebuilder.damaged()):
+		s.send(from, wire.StateResp{ID: m.ID, Seq: m.Seq, Piece: wire.EncodePiece(wire.Piece{Kind: wire.PieceFailed})})
+		return
 	case !known:
 		s.end(from)
-		t = &outgoingTransfer{id: m.ID}
+		t = &outgoingTransfer{id: m.ID, verifying: m.Intact}
 		s.active[from] = t
 		s.count.Add(1)
 		s.logger.Info("sending state transfer", "peer", from)
@@ -46,6 +51,7 @@ func (s *stateSender) onRequest(from ids.NodeID, m wire.StateReq) {
 			return nil
 		}
 		if err != nil {
+			s.repairer.repairCause(err)
 			s.logger.Error("cannot send state transfer", "peer", from, "err", err)
 			piece = wire.EncodePiece(wire.Piece{Kind: wire.PieceFailed})
 		}
@@ -81,6 +87,9 @@ type outgoingTransfer struct {
 	rows   index.Iter // positioned at the next row; nil after the last
 	files  *versionlog.Export
 	closed bool
+
+	verifying bool           // the log is being verified, and nothing has been sent
+	verified  versionlog.LSN // how far that has come
 }
 
 // next returns piece number seq, encoded. It fails with errs.Interrupted after close.
@@ -94,6 +103,11 @@ func (t *outgoingTransfer) next(x *index.Index, log exportLog, seq uint64) ([]by
 		return nil, errs.New(errs.Invalid, "request for piece %d, expected %d", seq, t.seq)
 	}
 	t.seq++
+	if t.verifying { // empty pieces keep the receiver asking
+		s, err := verify(log, t.verified, verifyBatchBytes)
+		t.verifying, t.verified = !s.Done, s.Next
+		return wire.EncodePiece(wire.Piece{Kind: wire.PieceRows}), err
+	}
 	if t.files == nil {
 		if err := t.open(x, log); err != nil {
 			return nil, err

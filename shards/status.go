@@ -1,6 +1,7 @@
 package shards
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -139,7 +140,7 @@ func (n *Node) StatusNow() Status {
 	if f := n.fetcher.active; f != nil {
 		s.FetchSource = f.sources[0]
 	}
-	if t := n.stateReceiver.active; t != nil {
+	if t := cmp.Or(n.stateReceiver.active, n.rebuilder.transfer.active); t != nil {
 		s.FetchSource, s.TransferredBytes = t.from, t.bytes
 	}
 	n.callers.mu.Lock()

@@ -35,7 +35,8 @@ func (l *Log) Gap(lsn LSN) (g Gap, err error) {
 	}
 	l.mu.Unlock()
 	if s.compacted {
-		return g, errs.New(errs.NotSupported, "cannot repair corrupt metadata in a compacted segment")
+		return g, errs.New(errs.NotSupported, "%v: the metadata of %s is compacted, and cannot be rewritten",
+			l.dir, segmentName(number))
 	}
 	f, err := l.reader.acquire(number)
 	if err != nil {

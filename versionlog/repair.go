@@ -39,8 +39,11 @@ func (l *Log) Record(lsn LSN) (record.Record, error) {
 	return slices.Clone(rec), err
 }
 
+// ErrMismatch, of kind errs.Corrupt, means that Repair was given the wrong record.
+var ErrMismatch = errs.New(errs.Corrupt, "the replacement does not match the record")
+
 // Repair durably replaces the corrupt data of the record at lsn with that of rec, the same record
-// from another replica. It fails with errs.Corrupt unless rec matches the local metadata.
+// from another replica. It fails with ErrMismatch unless rec matches the local metadata.
 func (l *Log) Repair(lsn LSN, rec record.Record) error {
 	l.compactMu.Lock()
 	defer l.compactMu.Unlock()
@@ -49,17 +52,16 @@ func (l *Log) Repair(lsn LSN, rec record.Record) error {
 		return err
 	}
 	if meta.MetadataOnly() || rec.MetadataOnly() {
-		return errs.New(errs.Corrupt, "repair record at LSN %d: the record or its replacement is metadata-only", lsn)
+		return errs.Wrap(errs.Corrupt, ErrMismatch, "repair record at LSN %d: one of the two is metadata-only", lsn)
 	}
 	if meta.Header().Version != rec.Header().Version || meta.DataLen() != rec.DataLen() {
-		return errs.New(errs.Corrupt, "replacement of version %v with %d bytes does not match the record at LSN %d",
-			rec.Header().Version, rec.DataLen(), lsn)
+		return errs.Wrap(errs.Corrupt, ErrMismatch, "repair record at LSN %d with version %v of %d bytes",
+			lsn, rec.Header().Version, rec.DataLen())
 	}
 	data := rec.Data()
 	for i, block := range slices.Collect(slices.Chunk(data, record.BlockSize)) {
 		if !meta.VerifyBlock(i, block) {
-			return errs.New(errs.Corrupt, "repair record at LSN %d: block %d of the replacement fails its checksum",
-				lsn, i)
+			return errs.Wrap(errs.Corrupt, ErrMismatch, "repair block %d of the record at LSN %d", i, lsn)
 		}
 	}
 	if _, compacted := l.compactedSize(l.number(lsn)); compacted {

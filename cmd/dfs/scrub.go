@@ -4,10 +4,13 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
+	"time"
 
 	"dfs/internal/control"
 	"dfs/internal/errs"
 	"dfs/internal/hint"
+	"dfs/internal/ids"
 
 	"github.com/spf13/cobra"
 )
@@ -17,15 +20,16 @@ func newScrub(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "scrub",
 		Short: "Verify and repair the data of a running node",
-		Long: `Read the logs of all groups on a running node, verify all checksums, and repair corrupt data from
-other replicas. Data that cannot be repaired is reported with file and offset; the exit code is
-then 5.
+		Long: `Read the logs, indexes and checkpoints of all replicas on a running node, verify all checksums, and
+repair what is damaged from other replicas. If that takes a new copy of a whole replica, the command
+waits for it; the node serves meanwhile. Damage that cannot be repaired is reported with its file;
+the exit code is then 5.
 
 Then compare the log and the state of each of these groups with those of its other replicas. A
 replica that differs from the majority stops serving and is rebuilt; the exit code is 5 then too.
 The replicas also compare themselves in the background.
 
-The scrub is not throttled, and can be interrupted at any time.`,
+The scrub is not throttled, and can be interrupted at any time. A rebuild then continues.`,
 		Example: `  dfs scrub
   dfs scrub --data /var/lib/dfs`,
 		Args: needArgs(),
@@ -41,38 +45,127 @@ The scrub is not throttled, and can be interrupted at any time.`,
 	return cmd
 }
 
-func (e *env) scrub(ctx context.Context, data string) error {
-	var sum control.Scrub
-	bar := e.newProgress(inBytes, false)
-	defer bar.clear()
-	bar.set("verifying", 0, 0)
-	for !sum.Done {
-		req := control.Request{Command: control.CommandScrub, Group: sum.Group, From: sum.Next}
-		resp, err := e.askNode(ctx, data, req)
+const (
+	rebuildPoll    = 250 * time.Millisecond
+	rebuildTimeout = 30 * time.Second // without progress
+)
+
+// A scrubber is one run of dfs scrub.
+type scrubber struct {
+	*env
+	data string
+	bar  *progress
+
+	groups            []ids.Group // as of the latest response
+	records, repaired int64
+	report            []string // lines for stdout
+	failure           error    // about the first damage that remains
+}
+
+func (e *env) scrub(ctx context.Context, data string) (err error) {
+	if data == "" { // once, because the mount is gone while the node restarts
+		if data, err = await(ctx, e, guessNode("."), defaultNode); err != nil {
+			return err
+		}
+	}
+	s := scrubber{env: e, data: data, bar: e.newProgress(inBytes, false)}
+	defer s.bar.clear()
+	s.bar.set("verifying", 0, 0)
+	for g := ids.Group(0); ; {
+		if err := s.scrubReplica(ctx, g); err != nil {
+			return err
+		}
+		next := slices.IndexFunc(s.groups, func(other ids.Group) bool { return other > g })
+		if next < 0 {
+			break
+		}
+		g = s.groups[next]
+	}
+	s.bar.clear()
+	e.print("%d records verified, %d repaired\n", s.records, s.repaired)
+	for _, line := range s.report {
+		e.print("%s\n", line)
+	}
+	return s.failure
+}
+
+// scrubReplica verifies the node's replica of a group. After a rebuild it verifies the new one.
+func (s *scrubber) scrubReplica(ctx context.Context, g ids.Group) error {
+	var damaged []string
+	req := control.Request{Command: control.CommandScrub, Group: g}
+	for rebuilt := false; ; {
+		r, err := s.ask(ctx, req)
 		if err != nil {
 			return err
 		}
-		s := resp.Scrub
-		if s == nil || !s.Done && s.Group <= sum.Group && s.Next <= sum.Next {
+		if r.Rebuild != nil {
+			last := r.Rebuild
+			if !rebuilt { // a second rebuild would mean a failing disk
+				if last, err = s.awaitRebuild(ctx, g, last); err != nil {
+					return err
+				}
+			}
+			if last != nil {
+				s.fail(last.Hint, fmt.Sprintf("the replica of group %d is damaged", g), last.Reason)
+				return nil
+			}
+			s.report = append(s.report, fmt.Sprintf("rebuilt the replica of group %d: %s", g, r.Rebuild.Reason))
+			rebuilt, damaged, req.Part, req.From = true, nil, 0, 0
+			continue
+		}
+		if damaged = append(damaged, r.Damaged...); r.Done {
+			s.fail("start all nodes and try again; otherwise restore the files from history or a backup",
+				"some corrupt data has no intact replica", damaged...)
+			return nil
+		}
+		if r.Part == req.Part && r.Next <= req.From {
 			return errs.New(errs.Invalid, "invalid response from the node")
 		}
-		sum.Group, sum.Next, sum.Done = s.Group, s.Next, s.Done
-		sum.Records, sum.Bytes, sum.Repaired = sum.Records+s.Records, sum.Bytes+s.Bytes, sum.Repaired+s.Repaired
-		sum.Damaged, sum.Lost = append(sum.Damaged, s.Damaged...), sum.Lost+s.Lost
-		bar.set(fmt.Sprintf("verifying group %d", s.Group), int64(s.Next), int64(s.End))
+		req.Part, req.From = r.Part, r.Next
+		s.bar.set(fmt.Sprintf("verifying group %d", g), int64(r.Next), int64(r.End))
 	}
-	bar.clear()
-	e.print("%d records verified, %d repaired\n", sum.Records, sum.Repaired)
-	if len(sum.Damaged) == 0 {
-		return nil
+}
+
+func (s *scrubber) ask(ctx context.Context, req control.Request) (*control.Scrub, error) {
+	resp, err := s.askNode(ctx, s.data, req)
+	if err != nil {
+		return nil, err
 	}
-	for _, d := range sum.Damaged {
-		e.print("damaged: %s\n", d)
+	if resp.Scrub == nil {
+		return nil, errs.New(errs.Invalid, "invalid response from the node")
 	}
-	if sum.Lost > 0 {
-		err := errs.New(errs.Corrupt, "some corrupt data has no intact replica")
-		return hint.Add(err, "start all nodes and try again; otherwise restore the files from history or a backup")
+	s.groups, s.repaired = resp.Scrub.Groups, s.repaired+resp.Scrub.Repaired
+	if !req.Again {
+		s.records += resp.Scrub.Records
 	}
-	err := errs.New(errs.Corrupt, "the log has corruption that cannot be repaired in place")
-	return hint.Add(err, "stop the node, remove segments and index from its data directory, and start it to resynchronize")
+	return resp.Scrub, nil
+}
+
+// awaitRebuild waits for the rebuild of a replica. It returns the last state if that does not finish.
+func (s *scrubber) awaitRebuild(ctx context.Context, g ids.Group, last *control.Rebuild) (*control.Rebuild, error) {
+	s.bar.set(fmt.Sprintf("rebuilding group %d", g), 0, 0)
+	for advanced := time.Now(); last != nil && !last.Stuck && time.Since(advanced) < rebuildTimeout; {
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-time.After(rebuildPoll):
+		}
+		r, err := s.ask(ctx, control.Request{Command: control.CommandScrub, Group: g, Again: true})
+		if err != nil {
+			continue // the node restarts on a rebuilt root group
+		}
+		if r.Rebuild != nil && r.Rebuild.Progress != last.Progress {
+			advanced = time.Now()
+		}
+		last = r.Rebuild
+	}
+	return last, nil
+}
+
+// fail records damage that remains, if there is any.
+func (s *scrubber) fail(next, summary string, damage ...string) {
+	for _, d := range damage {
+		s.report = append(s.report, "damaged: "+d)
+		s.failure = cmp.Or(s.failure, hint.Add(errs.New(errs.Corrupt, "%s", summary), "%s", next))
+	}
 }

@@ -29,7 +29,7 @@ const (
 	CommandLeave   = "leave"   // decommissions and stops this node
 	CommandReload  = "reload"  // executes the installed binary; returns when the mount pauses
 	CommandMove    = "move"    // sets the address of Request.Node to Request.Address
-	CommandScrub   = "scrub"   // verifies a log from Request.Group and .From; returns Response.Scrub
+	CommandScrub   = "scrub"   // verifies a replica from Request.Group, .Part and .From; returns Response.Scrub
 	CommandCompare = "compare" // compares the replicas of the node's groups; returns Response.Comparisons
 	CommandRetain  = "retain"  // sets the retention policy to Request.Policy
 
@@ -67,7 +67,9 @@ type Request struct {
 	Force    bool        `json:"force,omitempty"`    // remove, leave, replicas: skip the checks and waits
 	Address  string      `json:"address,omitempty"`
 	Replicas int         `json:"replicas,omitempty"`
-	From     uint64      `json:"from,omitempty"`  // scrub: LSN to start at
+	From     uint64      `json:"from,omitempty"`  // scrub: where to start in Part
+	Part     int         `json:"part,omitempty"`  // scrub: the log, the index or the checkpoint
+	Again    bool        `json:"again,omitempty"` // scrub: the caller is waiting for a rebuild
 	Group    ids.Group   `json:"group,omitempty"` // scrub: the replica that From refers to
 	Skip     []ids.Group `json:"skip,omitempty"`  // compare: groups to leave out
 	Policy   Policy      `json:"policy,omitzero"`
@@ -113,17 +115,27 @@ type Comparison struct {
 	Differing []ids.NodeID `json:"differing,omitempty"` // all members if there is no majority
 }
 
-// Scrub is the result of verifying part of the log.
+// Scrub is the result of verifying part of a replica.
 type Scrub struct {
-	Next     uint64    `json:"next"`            // LSN for the next Request.From
-	End      uint64    `json:"end,omitempty"`   // LSN at which that log ends, or 0 if it is unknown
-	Group    ids.Group `json:"group,omitempty"` // for the next Request.Group
-	Done     bool      `json:"done"`            // the end of the last log was reached
-	Records  int64     `json:"records"`
-	Bytes    int64     `json:"bytes"`
-	Repaired int64     `json:"repaired"`
-	Damaged  []string  `json:"damaged,omitempty"` // describes each corruption that was not repaired
-	Lost     int64     `json:"lost,omitempty"`    // how many of Damaged have no intact replica
+	Groups   []ids.Group `json:"groups"`         // of which the node has a replica, ascending
+	Part     int         `json:"part,omitempty"` // for the next Request.Part
+	Next     uint64      `json:"next"`           // for the next Request.From
+	End      uint64      `json:"end,omitempty"`  // where Next ends in this part, or 0 if it is unknown
+	Done     bool        `json:"done"`           // the end of the replica was reached
+	Records  int64       `json:"records"`
+	Bytes    int64       `json:"bytes"`
+	Repaired int64       `json:"repaired"`
+	Damaged  []string    `json:"damaged,omitempty"` // describes each corruption that was not repaired
+	// Rebuild is set if the replica is being replaced. The caller waits, and starts over.
+	Rebuild *Rebuild `json:"rebuild,omitempty"`
+}
+
+// Rebuild describes a replica that is damaged or incomplete.
+type Rebuild struct {
+	Reason   string `json:"reason"`
+	Progress int64  `json:"progress"`        // changes while the rebuild advances
+	Stuck    bool   `json:"stuck,omitempty"` // waiting will not help
+	Hint     string `json:"hint"`            // what to do if the rebuild does not finish
 }
 
 // Failure is the wire form of an error.

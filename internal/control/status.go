@@ -39,6 +39,8 @@ type Status struct {
 	Certificate *time.Time   `json:"certificate,omitempty"` // expiry of the node's certificate, if any
 	Consistency string       `json:"consistency"`
 
+	Damaged []ids.Group `json:"damaged,omitempty"` // groups whose replica on this node awaits a rebuild
+
 	View      ids.ViewID `json:"view"`
 	Members   []Member   `json:"members"`
 	Nodes     []Node     `json:"nodes"` // all configured nodes, in the view or not

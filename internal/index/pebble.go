@@ -32,6 +32,9 @@ type PebbleConfig struct {
 	MaxOpenFiles    int
 	SharedCache     *BlockCache // if set, it is used instead of a cache of BlockCacheBytes
 
+	// ReadOnly opens an existing store without changing its files.
+	ReadOnly bool
+
 	// BeforeFlush must sync the log. It is called before earlier commits become durable (X7). If it
 	// fails, the store stops writing to disk. It may run on any goroutine and must not use the
 	// index.
@@ -101,8 +104,9 @@ func (c PebbleConfig) blockCache() *pebble.Cache {
 
 // pebbleKV is a KV on Pebble without its write-ahead log.
 type pebbleKV struct {
-	db *pebble.DB
-	fs *stoppableFS
+	db  *pebble.DB
+	fs  *stoppableFS
+	dir string
 }
 
 // Pebble is the on-disk KV: a Pebble database with a memtable in front of it.
@@ -142,7 +146,7 @@ func OpenPebble(dir string, cfg PebbleConfig) (*Pebble, error) {
 		return nil, err
 	}
 	cfg.withDefaults()
-	kv := &pebbleKV{fs: newStoppableFS(cfg.FS, cfg.BeforeFlush)}
+	kv := &pebbleKV{fs: newStoppableFS(cfg.FS, cfg.BeforeFlush), dir: dir}
 	opts := cfg.options(kv.fs)
 	defer opts.Cache.Unref()
 	db, err := pebble.Open(dir, opts)
@@ -164,6 +168,7 @@ func (c PebbleConfig) options(fs *stoppableFS) *pebble.Options {
 	o := &pebble.Options{
 		FS:                          fs,
 		DisableWAL:                  true,
+		ReadOnly:                    c.ReadOnly,
 		FormatMajorVersion:          pebble.FormatTableFormatV6,
 		Cache:                       c.blockCache(),
 		MemTableSize:                uint64(c.MemtableBytes),

@@ -16,8 +16,6 @@ import (
 	"dfs/internal/node/replicas"
 	"dfs/internal/streams/hub"
 	"dfs/shards"
-	"dfs/shards/group"
-	"dfs/versionlog"
 )
 
 // controlAPI serves the control socket by dispatching each command to a component. It starts before
@@ -82,7 +80,7 @@ func (c *controlAPI) handle(ctx context.Context, req control.Request) (control.R
 	case control.CommandAcceptClock:
 		c.clockKeeper.accept()
 	case control.CommandScrub:
-		return c.scrub(req)
+		return c.scrub(ctx, req)
 	case control.CommandRetain, control.CommandBudget, control.CommandHistory:
 		resp, err := c.handleRouted(ctx, req)
 		return resp, c.explain(ctx, err)
@@ -116,29 +114,6 @@ func (c *controlAPI) explain(ctx context.Context, err error) error {
 		return hint.Add(errs.New(errs.Unavailable, "timed out: %v", err), "a replica of each group must run; see: dfs status")
 	}
 	return c.members.WrapTimeout(ctx, err)
-}
-
-// scrubBatchBytes is roughly how much of a log one scrub request verifies.
-const scrubBatchBytes = 64 << 20
-
-// scrub handles control.CommandScrub. It goes through the replicas by ascending group ID.
-func (c *controlAPI) scrub(req control.Request) (_ control.Response, err error) {
-	s, from := shards.ScrubResult{Done: true}, versionlog.LSN(req.From)
-	if req.Group == group.Root {
-		s, err = c.engine.Scrub(from, scrubBatchBytes)
-	}
-	out := &control.Scrub{Group: req.Group}
-	for _, r := range c.host.Replicas() {
-		if r.ID == req.Group && r.Acquire() {
-			s, err = r.Engine.Scrub(from, scrubBatchBytes)
-			r.Release()
-		} else if r.ID > req.Group && s.Done {
-			out.Group, s.Next, s.End, s.Done = r.ID, 0, 0, false
-		}
-	}
-	out.Next, out.Done, out.Records, out.Bytes = uint64(s.Next), s.Done, s.Records, s.Bytes
-	out.End, out.Repaired, out.Damaged, out.Lost = uint64(s.End), s.Repaired, s.Damaged, s.Lost
-	return control.Response{Scrub: out}, err
 }
 
 // A lifecycleRequest asks instance.supervise to leave the cluster or to upgrade. The result is sent

@@ -177,6 +177,9 @@ func TestIndexRebuildWhileServing(t *testing.T) {
 		bad := 0
 		for _, name := range names {
 			if _, err := os.Stat(name); err != nil {
+				if _, gone := f.Stat(); errors.Is(err, os.ErrNotExist) && gone == nil {
+					t.Fatalf("the damaged index reports %s as absent", name)
+				}
 				bad++
 			}
 		}

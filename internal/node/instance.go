@@ -7,13 +7,13 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/hlc"
 	"dfs/internal/clock"
 	"dfs/internal/control"
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/mux"
 	"dfs/internal/fsmachine"
 	"dfs/internal/fsstore"
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
@@ -120,7 +120,11 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 	}
 
 	n.storage = &storage{data: n.data, log: n.log}
-	if err := n.storage.open(n.alone(), &n.cleanup, func() bool { return n.mounter.inUse }); err != nil {
+	sc := datadir.StorageConfig{Unreplicated: n.alone()}
+	if !n.opts.UpgradeState.hasMount() { // otherwise applications are waiting
+		sc.VerifyBytes = startVerifyBytes
+	}
+	if err := n.storage.open(sc, &n.cleanup, func() bool { return n.mounter.inUse }); err != nil {
 		return err
 	}
 	lastView, err := n.openEngine()
@@ -136,6 +140,9 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 
 // openMembership loads the roster and the credentials, and recovers from a lost view state.
 func (n *instance) openMembership() (err error) {
+	if err := n.data.DropDamagedRoster(n.log); err != nil {
+		return err
+	}
 	n.roster, err = datadir.LoadRoster(n.data.Path, n.cfg.ID, n.data.Identity.Nodes(), n.cfg.PeerAddresses())
 	if err != nil {
 		return err
@@ -186,6 +193,7 @@ func (n *instance) openEngine() (views.View, error) {
 		NoOpenFiles:      !n.opts.UpgradeState.hasMount(),
 
 		NewTransferTarget: n.data.BeginTransfer,
+		DeferRebuild:      true,
 		Checkpoint:        n.storage.checkpoint,
 		SaveState:         state.Save,
 		SaveFloor:         floor.Save,
@@ -266,6 +274,7 @@ func (n *instance) openStore() {
 	})
 	n.engine.SetPinSource(func() retention.Pins { return n.store.Pins(n.storage.space.NearlyFull()) })
 	n.mounter.store, n.locks.store = n.store, n.store
+	n.mounter.indexErr = n.storage.index.Err
 	n.store.Watch(n.locks.fenceIfRevoked)
 }
 
@@ -318,7 +327,7 @@ func (n *instance) connect(listener net.Listener) (err error) {
 
 // onView passes a newly installed view to the components. It runs on the event loop.
 func (n *instance) onView(v views.View) {
-	n.storage.onView(&n.background)
+	n.storage.onView(&n.background, n.engine.Verify)
 	n.members.OnView(v)
 	n.registry.Notify()
 	n.placement.OnView(v)

@@ -53,6 +53,7 @@ var (
 		"node", "cluster", "version")
 	metricServing = metric("serving",
 		"1 while the node serves requests, 0 while they block, for example without a quorum.")
+	metricDamaged   = metric("replicas_damaged", "Replicas on this node that are damaged and await a rebuild.")
 	metricView      = metric("view", "ID of the current view. It increases with every membership change.")
 	metricMembers   = metric("members", "Members of the view.")
 	metricNodes     = metric("nodes", "Nodes that belong to the cluster.")
@@ -82,7 +83,7 @@ var (
 		metricInfo, metricServing, metricView, metricMembers, metricNodes, metricConnected, metricPending, metricRing,
 		metricEnd, metricUnsynced, metricDisk, metricFree, metricReadable, metricMoving, metricRetained,
 		metricSnapshots, metricCert, metricRequests, metricSlow, metricDemoted, metricLag, metricClockJump,
-		metricClockLead,
+		metricClockLead, metricDamaged,
 	}
 )
 
@@ -109,6 +110,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	gauge(metricServing, boolValue(st.Phase == control.Serving))
 	gauge(metricClockJump, st.Clock.Jump.Seconds())
 	gauge(metricClockLead, st.Clock.Lead.Seconds())
+	gauge(metricDamaged, float64(len(st.Damaged)))
 	gauge(metricView, float64(st.View))
 	gauge(metricMembers, float64(len(st.Members)))
 	configured := slices.DeleteFunc(slices.Clone(st.Nodes), func(p control.Node) bool { return p.Expected })

@@ -29,6 +29,7 @@ type mounter struct {
 	log      *slog.Logger
 	watchdog bool           // see Options.Watchdog
 	store    *fsstore.Store // set once the engine is open
+	indexErr func() error   // of the root group; set with store
 	overview func(context.Context) (*control.Overview, error)
 	watch    func(context.Context, mountcall.WatchRequest, ids.Ino) (mountcall.WatchReply, error)
 
@@ -57,6 +58,7 @@ func (m *mounter) mountConfig() fusefs.Config {
 		Standalone: m.cfg.Listen == "",
 		MountPoint: m.cfg.Mount,
 		Store:      m.store,
+		StoreErr:   m.indexErr,
 		Purger:     purge.Client{Router: m.store.Router},
 		Source:     m.data.Path,
 		Strict:     m.cfg.Consistency == config.Strict,
@@ -176,7 +178,6 @@ func (m *mounter) abortInherited() {
 
 // exportState returns the state for the next incarnation. The engine must have stopped.
 func (m *mounter) exportState(listener net.Listener) (*UpgradeState, error) {
-	m.log.Info("starting live upgrade", "mount", m.cfg.Mount)
 	e := &UpgradeState{incarnation: m.store.Incarnation()}
 	if server := m.mounted.Load(); server != nil {
 		h, err := server.HandOver()

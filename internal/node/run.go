@@ -71,17 +71,28 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 	}
 	ready := o.Ready
 	o.Ready = onceReady(ready)
-	rebuilds := 0 // first from the checkpoint, then without it; after that, assume a bad disk
+	// The index is rebuilt from the checkpoint, then without it, and then the whole replica from the
+	// peers. After that, assume a bad disk.
+	rebuilds, setAside := 0, false
 	for {
+		began := time.Now()
 		err := runIncarnation(ctx, c, o)
+		if time.Since(began) > stableAfter {
+			rebuilds, setAside = 0, false
+		}
 		o.UpgradeState.close()
 		o.UpgradeState = nil
 		var cut *shards.TruncateError
 		var damaged *indexCorruptError
 		var copied *shards.StateReceivedError
-		var lost *indexLostError
 		var upgrade *upgradeError
 		switch {
+		case errors.As(err, &upgrade) && upgrade.rebuilt:
+			o.UpgradeState = upgrade.state
+			if err := datadir.InstallTransfer(c.Data); err != nil {
+				o.UpgradeState.close()
+				return err
+			}
 		case errors.As(err, &upgrade):
 			o.UpgradeState = upgrade.state
 			o.Ready = onceReady(ready)
@@ -98,10 +109,6 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 			if err := datadir.InstallTransfer(c.Data); err != nil {
 				return err
 			}
-		case errors.As(err, &lost):
-			if err := datadir.SetLogAside(c.Data); err != nil {
-				return err
-			}
 		case errors.As(err, new(*shards.StateError)):
 			if err := datadir.RemoveIndex(c.Data, 0); err != nil {
 				return err
@@ -115,11 +122,20 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 			if err := datadir.RemoveIndex(c.Data, keep); err != nil {
 				return err
 			}
+		case errors.As(err, new(*replicaDamagedError)) && !setAside:
+			o.logger(c).Error("the replica is damaged; rebuilding it from the other nodes", "node", c.ID, "err", err)
+			setAside = true
+			if failed := datadir.SetAside(c.Data); failed != nil {
+				return hint.Add(errs.New(errs.Corrupt, "%v; %v", err, failed), "%s", hint.Of(failed))
+			}
 		default:
 			return err
 		}
 	}
 }
+
+// stableAfter is how long an incarnation must last for earlier damage to be forgotten.
+const stableAfter = time.Hour
 
 // exec executes the new binary. It returns only if that fails or the node is stopping.
 func (o *Options) exec(ctx context.Context, c Config) error {
@@ -152,11 +168,11 @@ type indexCorruptError struct{ error }
 
 func (d *indexCorruptError) Unwrap() error { return d.error }
 
-// indexLostError ends an incarnation whose index is missing and cannot be rebuilt from the
-// compacted log. The next one requests a state transfer.
-type indexLostError struct{ error }
+// replicaDamagedError ends an incarnation whose replica of the root group cannot start, and which
+// has peers. The next one fetches the state from them.
+type replicaDamagedError struct{ error }
 
-func (u *indexLostError) Unwrap() error { return u.error }
+func (u *replicaDamagedError) Unwrap() error { return u.error }
 
 // runIncarnation opens, serves and closes the node once.
 func runIncarnation(ctx context.Context, c Config, o Options) error {
@@ -173,7 +189,11 @@ func runIncarnation(ctx context.Context, c Config, o Options) error {
 	if err = n.open(listener, metrics, stop); err == nil {
 		err = n.serve(ctx)
 		var exported *UpgradeState
+		rebuilt := errors.As(n.engine.Err(), new(*shards.StateReceivedError))
 		if errors.Is(err, errUpgrading) {
+			if !rebuilt {
+				n.log.Info("starting live upgrade", "mount", c.Mount)
+			}
 			exported, err = n.mounter.exportState(listener)
 		}
 		n.mounter.abortInherited()
@@ -188,15 +208,15 @@ func runIncarnation(ctx context.Context, c Config, o Options) error {
 		case err != nil, ctx.Err() != nil: // a failure or shutdown cancels the upgrade
 			exported.close()
 		case exported != nil:
-			return &upgradeError{exported}
+			return &upgradeError{exported, rebuilt}
 		}
 	}
-	if errors.Is(err, shards.ErrLogCompacted) && len(n.roster.Others()) > 0 {
-		n.log.Error("the index is lost; requesting a state transfer", "err", err)
-		return &indexLostError{err}
+	indexDamaged := n.storage != nil && n.storage.indexDamaged()
+	unreadable := n.storage != nil && n.engine == nil && errors.Is(err, errs.Corrupt)
+	if err = n.withCorruptionHint(err); (indexDamaged || unreadable) && !n.alone() {
+		err = &replicaDamagedError{err}
 	}
-	err = n.withCorruptionHint(err)
-	if n.storage != nil && n.storage.indexDamaged() {
+	if indexDamaged {
 		n.log.Error("the index is damaged; rebuilding it from the log", "err", err)
 		return &indexCorruptError{err}
 	}

@@ -57,7 +57,10 @@ func (n *instance) serve(ctx context.Context) error {
 	if n.opts.Opened != nil {
 		n.opts.Opened()
 	}
-	server := n.mounter.resumeInherited()
+	var server *fusefs.Server
+	if !n.storage.logLost { // a rebuilt replica is older than what the mount has seen
+		server = n.mounter.resumeInherited()
+	}
 	if err := n.awaitFirstView(ctx, ended); err != nil {
 		stopped := ctx.Err() != nil && errors.Is(err, errs.Interrupted) // shut down while waiting
 		n.mounter.unmount(server, !stopped)
@@ -68,6 +71,9 @@ func (n *instance) serve(ctx context.Context) error {
 			err = errors.Join(err, n.mounter.cover())
 		}
 		return err
+	}
+	if server == nil {
+		server = n.mounter.resumeInherited()
 	}
 	if server == nil {
 		var err error
@@ -109,7 +115,7 @@ func (n *instance) serve(ctx context.Context) error {
 }
 
 // supervise is the main loop of a serving node. It returns on shutdown, unmount, departure from the
-// cluster, live upgrade (errUpgrading), or a failure of the engine or the index.
+// cluster, live upgrade or rebuild (errUpgrading), or a failure of the engine or the index.
 func (n *instance) supervise(ctx context.Context, server **fusefs.Server, ended <-chan error) (left bool, err error) {
 	ticker := time.NewTicker(healthCheckPeriod)
 	defer ticker.Stop()
@@ -132,6 +138,9 @@ func (n *instance) supervise(ctx context.Context, server **fusefs.Server, ended 
 			if err := n.storage.index.Err(); err != nil {
 				return false, err // reads already fail, but the engine would notice only at its next commit
 			}
+			if n.engine.Rebuilt() && n.finishRebuild(ctx, *server) {
+				return false, errUpgrading
+			}
 			if !n.opts.Embedded {
 				adjustMemoryLimit(n.cfg.Memory+idleRings(n.root)+streamBuffers(n.hub), *server)
 			}
@@ -151,6 +160,25 @@ func (n *instance) supervise(ctx context.Context, server **fusefs.Server, ended 
 			n.log.Warn("could not leave the cluster", "reason", err)
 		}
 	}
+}
+
+// finishRebuild stops the root group's engine for its rebuilt state, and reports whether it did. It
+// pauses the mount as for a live upgrade, so that applications keep their files open.
+func (n *instance) finishRebuild(ctx context.Context, server *fusefs.Server) bool {
+	if server == nil {
+		return n.engine.FinishRebuild()
+	}
+	ctx, cancel := context.WithTimeout(ctx, pauseTimeout)
+	defer cancel()
+	if err := server.Pause(ctx); err != nil {
+		n.log.Warn("cannot pause the mount to install the rebuilt replica; retrying", "err", err)
+		return false
+	}
+	finished := n.engine.FinishRebuild()
+	if !finished {
+		server.Resume()
+	}
+	return finished
 }
 
 // awaitFirstView waits until the node is in a view and the root directory exists. It fails with

@@ -17,6 +17,7 @@ import (
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
 	"dfs/shards"
+	"dfs/shards/group"
 )
 
 // statusTimeout limits the wait for the engine's status. The event loop may be busy, but never
@@ -77,8 +78,27 @@ func (c *controlAPI) overview(ctx context.Context) (*control.Overview, error) {
 	return st.Overview(), nil
 }
 
-// addFailures reports the first replica that has failed, unless the node has a graver problem.
+// addFailures reports the damaged replicas, or else the first that has failed, unless the node has a
+// graver problem.
 func (c *controlAPI) addFailures(st *control.Status) {
+	engines := map[ids.Group]*shards.Node{group.Root: c.engine}
+	for _, r := range c.host.Replicas() {
+		engines[r.ID] = r.Engine
+	}
+	for _, g := range slices.Sorted(maps.Keys(engines)) {
+		damage, stuck := engines[g].Damage()
+		if damage == nil {
+			continue
+		}
+		if st.Damaged = append(st.Damaged, g); st.Phase != control.Serving {
+			continue
+		}
+		st.Reason = fmt.Sprintf("this node's replica of group %d is damaged, and is being rebuilt: %v", g, damage)
+		if stuck != nil {
+			st.Reason = fmt.Sprintf("this node's replica of group %d is damaged, and cannot be rebuilt: %v; "+
+				"see: dfs scrub", g, stuck)
+		}
+	}
 	if failures := c.host.Failures(); len(failures) > 0 && st.Reason == "" {
 		g := slices.Min(slices.Collect(maps.Keys(failures)))
 		st.Reason = fmt.Sprintf("this node's replica of group %d has failed: %v", g, failures[g])

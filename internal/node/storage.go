@@ -16,6 +16,10 @@ import (
 // spacePeriod is how often the disk is measured. In between, the log counts what it appends.
 const spacePeriod = 250 * time.Millisecond
 
+// startVerifyBytes is how much of the root group's index a start verifies. Damage that a read finds
+// later costs the applications their open files, because the mount cannot leave that replica.
+const startVerifyBytes = 256 << 20
+
 // storage is the open log and index of the root group in one incarnation.
 type storage struct {
 	data *datadir.Dir
@@ -29,12 +33,13 @@ type storage struct {
 	space  *datadir.DiskMonitor
 	medium string // describes the device that holds the log
 
-	logLost bool // the log was lost, and the node has not been in a view since
+	logLost bool // the log was lost or replaced before this incarnation
+	viewed  bool // this incarnation has been in a view
 }
 
 // open opens the log and the index, and registers their cleanup. If inUse reports true at that
 // time, they are flushed but stay open.
-func (s *storage) open(alone bool, cleanup *cleanupStack, inUse func() bool) error {
+func (s *storage) open(c datadir.StorageConfig, cleanup *cleanupStack, inUse func() bool) error {
 	s.disk = datadir.NewDisk(s.data.Path)
 	r := &s.root
 	cleanup.push("storage", func() error {
@@ -43,7 +48,7 @@ func (s *storage) open(alone bool, cleanup *cleanupStack, inUse func() bool) err
 		}
 		return r.Close()
 	})
-	err := r.Open(s.data, s.disk, datadir.StorageConfig{Unreplicated: alone})
+	err := r.Open(s.data, s.disk, c)
 	s.vlog, s.kv, s.index, s.space, s.medium, s.logLost = r.Log, r.KV, r.Index, r.Space, r.Medium, r.LogLost
 	if s.logLost {
 		s.log.Warn("the log was lost or replaced; fetching the missing data from peers")
@@ -64,16 +69,17 @@ func (s *storage) watchDisk(ctx context.Context) {
 	maintenance.Every(ctx, spacePeriod, func() { _ = s.disk.Measure() }) // the log reports a failing disk
 }
 
-// onView clears the lost-log marker, since a member of a view has caught up. It does so in the
-// background: deleting a log that was set aside can take long, and would stall the event loop.
-func (s *storage) onView(background *sync.WaitGroup) {
-	if !s.logLost {
+// onView ends the recovery from a lost log, since a member of a view has caught up. It works in the
+// background, because verifying the new log can take long.
+func (s *storage) onView(background *sync.WaitGroup, verify func() error) {
+	if s.viewed {
 		return
 	}
-	s.logLost = false
+	s.viewed = true
 	background.Go(func() {
 		if err := s.data.ClearLostMarker(); err != nil {
 			s.log.Error("failed to clear the lost-log marker; the next start will treat the log as lost", "err", err)
 		}
+		s.data.DropAside(verify, s.log)
 	})
 }

@@ -36,11 +36,14 @@ type Reload struct {
 }
 
 // upgradeError ends an incarnation and carries its exported state to Run.
-type upgradeError struct{ state *UpgradeState }
+type upgradeError struct {
+	state   *UpgradeState
+	rebuilt bool // the same binary continues, on a rebuilt replica of the root group
+}
 
 func (*upgradeError) Error() string { return "live upgrade requested" }
 
-// errUpgrading is returned by serve once the mount is paused for a live upgrade.
+// errUpgrading is returned by serve once the mount is paused for a live upgrade or a rebuild.
 var errUpgrading = errors.New("mount paused for a live upgrade")
 
 const (

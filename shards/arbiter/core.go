@@ -73,7 +73,7 @@ const (
 	Stop
 	// Salvage passes Record.Trim to the engine's Salvage, which stops it.
 	Salvage
-	// Rebuild discards the log and the index, and marks the log as lost.
+	// Rebuild sets the log and the index aside, and marks the log as lost.
 	Rebuild
 	// Delete removes the replica.
 	Delete

@@ -45,6 +45,10 @@ func (r *Router) HandleNode(fn NodeHandler) {
 // fails with errs.Moved if there is no link to that node or the link breaks, with errs.TooLarge if
 // the request exceeds MaxResponse, and with errs.Interrupted if ctx ends first.
 func (r *Router) CallNode(ctx context.Context, node ids.NodeID, request []byte) ([]byte, error) {
+	return r.callNode(ctx, node, verbNodeCall, request)
+}
+
+func (r *Router) callNode(ctx context.Context, node ids.NodeID, verb verb, request []byte) ([]byte, error) {
 	if len(request) > MaxResponse {
 		return nil, errs.New(errs.TooLarge, "request of %d bytes for node %d", len(request), node)
 	}
@@ -53,7 +57,7 @@ func (r *Router) CallNode(ctx context.Context, node ids.NodeID, request []byte) 
 	call, id := &nodeCall{done: make(chan struct{})}, nodeCallID{node, r.lastID}
 	if r.up[node] {
 		r.nodeCalls.outgoing[id] = call
-		r.sendNodeLocked(node, &nodeMessage{verb: verbNodeCall, id: id.id, body: request})
+		r.sendNodeLocked(node, &nodeMessage{verb: verb, id: id.id, body: request})
 	} else {
 		close(call.done)
 	}
@@ -109,10 +113,13 @@ func (r *Router) onNodeMessage(from ids.NodeID, m *nodeMessage) {
 	defer r.unlock()
 	calls, id := &r.nodeCalls, nodeCallID{from, m.id}
 	switch {
-	case m.verb == verbNodeCall && calls.incoming[id] == nil:
+	case (m.verb == verbNodeCall || m.verb == verbNodeQuery) && calls.incoming[id] == nil:
 		r.adoptLocked(m)
 		ctx, cancel := context.WithCancel(r.ctx)
 		handler := calls.handler
+		if m.verb == verbNodeQuery {
+			handler = r.servePeerQuery
+		}
 		calls.incoming[id] = cancel
 		r.deferLocked(func() { r.cfg.Go(func() { r.serveNode(ctx, handler, id, m.body) }) })
 	case m.verb == verbNodeReply && calls.outgoing[id] != nil:
@@ -171,6 +178,7 @@ const (
 	verbNodeCall verb = 0x80 + iota
 	verbNodeReply
 	verbNodeCancel
+	verbNodeQuery // like verbNodeCall, for queryPeers
 )
 
 // A nodeMessage is a request, a reply or a cancellation of CallNode.
@@ -206,7 +214,7 @@ func decodeNodeMessage(b []byte) (*nodeMessage, error) {
 		return dependency{ids.Group(d.upTo(math.MaxUint16)), ids.Version(d.Uvarint())}
 	})
 	m.body = d.optional(MaxResponse)
-	d.Require(m.verb >= verbNodeCall && m.verb <= verbNodeCancel)
+	d.Require(m.verb >= verbNodeCall && m.verb <= verbNodeQuery)
 	if !d.Done() {
 		return nil, errs.New(errs.Corrupt, "malformed call of %d bytes", len(b))
 	}

@@ -192,7 +192,17 @@ func (v *reader) release() bool {
 	return v.valid()
 }
 
-func (v *reader) valid() bool { return v.replica.State(v.sub).Readable() }
+func (v *reader) valid() bool { return isReadable(v.replica, v.sub) }
+
+// isReadable reports whether what was read of a subgroup from a replica is valid. A failed index
+// reports rows as absent, so isReadable stops such a replica before anything acts on that.
+func isReadable(replica *group.Replica, sub ids.Subgroup) bool {
+	if err := replica.Index.Err(); err != nil {
+		replica.Engine.Abandon(err)
+		return false
+	}
+	return replica.State(sub).Readable()
+}
 
 func (v *reader) request(verb verb, key, end []byte) request {
 	return request{verb: verb, flags: v.flags, sub: v.sub, at: v.at, key: key, end: end}
@@ -372,6 +382,11 @@ func (r *Router) Query(ctx context.Context, state index.Reader, request, p []byt
 	v := state.(*reader)
 	if v.acquire() {
 		n, err := r.cfg.Query(v.rows, r.dataReader(ctx, v.replica), request, p)
+		if errs.KindOf(err) == errs.Corrupt {
+			var body []byte
+			body, err = r.queryPeers(ctx, v.replica, v.query(request, len(p)), err)
+			n = copy(p, body)
+		}
 		// A replica that has stopped or left its view may fail where another succeeds.
 		if v.release() && (err == nil || ctx.Err() != nil || v.replica.ID == group.Root || v.replica.Engine.Serving()) {
 			return n, err
@@ -380,13 +395,17 @@ func (r *Router) Query(ctx context.Context, state index.Reader, request, p []byt
 	if len(p) > shards.MaxData {
 		return 0, errs.New(errs.TooLarge, "query for %d bytes", len(p))
 	}
-	q := v.request(verbQuery, bytes.Clone(request), nil)
-	q.limit = len(p)
-	response, err := r.ask(ctx, q, false)
+	response, err := r.ask(ctx, v.query(request, len(p)), false)
 	if err != nil {
 		return 0, err
 	}
 	return copy(p, response.body), nil
+}
+
+func (v *reader) query(body []byte, limit int) request {
+	q := v.request(verbQuery, bytes.Clone(body), nil)
+	q.limit = limit
+	return q
 }
 
 func (r *Router) dataReader(ctx context.Context, replica *group.Replica) ReadData {

@@ -56,10 +56,9 @@ func (s *session) read(q *request) (*response, error) {
 	}
 	defer s.replica.Release()
 	p, err := s.execute(q)
-	if err == nil {
-		if err = s.replica.Index.Err(); err != nil {
-			err = errs.Wrap(errs.Unavailable, err, "read the index")
-		}
+	if failed := s.replica.Index.Err(); failed != nil {
+		s.replica.Engine.Abandon(failed) // or the conn would come back to this replica
+		err = errs.Wrap(errs.Unavailable, failed, "read the index")
 	}
 	return p, err
 }
@@ -138,7 +137,10 @@ func (s *session) call(q *request) (*response, error) {
 func (s *session) query(q *request) (*response, error) {
 	r, buf := s.router, make([]byte, q.limit)
 	n, err := r.cfg.Query(rowsOf(s.replica, q.sub, q.at, q.flags), r.dataReader(s.context(), s.replica), q.key, buf)
-	return &response{body: buf[:n]}, err
+	if buf = buf[:n]; errs.KindOf(err) == errs.Corrupt {
+		buf, err = r.queryPeers(s.context(), s.replica, *q, err)
+	}
+	return &response{body: buf}, err
 }
 
 // rows returns a page of the rows that q selects.

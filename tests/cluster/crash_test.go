@@ -289,7 +289,7 @@ func TestWritersWaitForMember(t *testing.T) {
 }
 
 // The log is corrupted while its node is down. Corrupt data is repaired from a peer on read.
-// Corrupt record metadata fails startup with an error that locates it. Neither is ever served.
+// Corrupt record metadata that prevents a start makes the node fetch everything again.
 func TestDamagedLog(t *testing.T) {
 	c := start(t)
 	text := strings.Repeat("x", 5000)
@@ -313,17 +313,20 @@ func TestDamagedLog(t *testing.T) {
 		}
 	}
 	c.dfs("dev", "kill", c.dir, "all")
-	segment := corruptLog(t, data, "f33")
-	if out, err := runDFS("dev", "restart", c.dir, "all"); err == nil {
-		t.Error("node started despite corrupt record metadata")
-	} else if !strings.Contains(out, segment) || !strings.Contains(out, "dfs: hint:") {
-		t.Errorf("error lacks the segment name or a hint: %s", out)
+	corruptLog(t, data, "f33")
+	c.dfs("dev", "restart", c.dir, "all")
+	if c.read(2, "f33") != text {
+		t.Error("f33 reads wrong bytes")
 	}
+	waitFor(t, "the removal of the damaged log", func() bool {
+		_, err := os.Stat(filepath.Join(data, "aside"))
+		return errors.Is(err, os.ErrNotExist)
+	})
 }
 
 // corruptLog flips a bit in the first occurrence of text in a stopped node's first log segment, and
-// deletes the index to force a replay. It returns the segment's name.
-func corruptLog(t *testing.T, data, text string) string {
+// deletes the index to force a replay.
+func corruptLog(t *testing.T, data, text string) {
 	t.Helper()
 	const name = "segment-0000000000"
 	log, err := os.OpenFile(filepath.Join(data, "segments", name), os.O_RDWR, 0)
@@ -343,5 +346,4 @@ func corruptLog(t *testing.T, data, text string) string {
 	if err := os.RemoveAll(filepath.Join(data, "index")); err != nil {
 		t.Fatal(err)
 	}
-	return name
 }

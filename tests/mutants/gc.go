@@ -38,6 +38,8 @@ var sweeping = []mutant{
 		"< l.rewriteBytes()+l.cfg.KeepFree {", "< 0 {"),
 
 	// Log compaction and state transfer.
+	one("a replica is rebuilt from a source that has not verified itself", "./tests/sim TestRebuild",
+		"shards/state_sender.go", "verifying: m.Intact}", "verifying: false}"),
 	one("compaction drops records without a checkpoint", "./shards TestDropsOnlyCheckpointedRecords",
 		"shards/gc_compact.go",
 		" && g.checkpointed(segment)", ""),

@@ -3,10 +3,12 @@ package datadir
 import (
 	"errors"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -49,8 +51,13 @@ func WriteCheckpoint(data string, kv *index.Pebble) (commit func(upTo ids.Versio
 	return func(upTo ids.Version) error { return commitCheckpoint(data, upTo) }, nil
 }
 
+// checkpointMu keeps a checkpoint from being replaced while it is verified.
+var checkpointMu sync.Mutex
+
 // commitCheckpoint atomically replaces the current checkpoint with the newly written one.
 func commitCheckpoint(data string, upTo ids.Version) error {
+	checkpointMu.Lock()
+	defer checkpointMu.Unlock()
 	dir, target := checkpointDir(data), checkpointPath(data, upTo)
 	next := filepath.Join(dir, nextCheckpoint)
 	err := os.Rename(next, target)
@@ -158,7 +165,31 @@ func copyCheckpoint(data, dir string) error {
 	if err != nil {
 		return err
 	}
+	// Most tables are shared with the index, and with them the damage that it may have had.
+	if _, _, err := kv.Verify(0, math.MaxInt64); err != nil {
+		return errors.Join(err, kv.Close())
+	}
 	return errors.Join(kv.Checkpoint(dir), kv.Close(), os.Chmod(dir, 0o700))
+}
+
+// VerifyCheckpoint is index.Pebble.Verify for the newest checkpoint of a replica, which may be
+// running. It removes a checkpoint that is damaged, and then sets dropped.
+func VerifyCheckpoint(data string, from uint64, budget int64) (next uint64, done, dropped bool, err error) {
+	checkpointMu.Lock()
+	defer checkpointMu.Unlock()
+	all, err := checkpoints(data)
+	if err != nil || len(all) == 0 {
+		return 0, true, false, err
+	}
+	kv, err := index.OpenPebble(checkpointPath(data, all[0]), index.PebbleConfig{ReadOnly: true})
+	if err == nil {
+		next, done, err = kv.Verify(from, budget)
+		err = errors.Join(err, kv.Close())
+	}
+	if IsIndexCorrupt(err) {
+		return 0, true, true, dropCheckpoints(data, 0)
+	}
+	return next, done, false, err
 }
 
 // RemoveIndex removes the index, and the checkpoints that may contain operations after the given

@@ -3,12 +3,10 @@ package datadir
 import (
 	"cmp"
 	"errors"
-	"io/fs"
 	"math"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -123,6 +121,10 @@ func (d *Dir) start(floor uint32) (err error) {
 	if err := os.MkdirAll(d.Segments(), 0o700); err != nil {
 		return errs.Wrap(errs.IO, err, "create %s", d.Segments())
 	}
+	// The last view stands in for an incarnation file that is damaged.
+	if state, _, err := d.loadView(); err == nil && state.View.Rank(d.Identity.Node) >= 0 {
+		floor = max(floor, state.View.Members[state.View.Rank(d.Identity.Node)].Incarnation)
+	}
 	now := clock.New(clock.Machine(time.Now), d.LoadClock()).Time()
 	d.Incarnation, err = nextIncarnation(d.Path, time.Unix(max(now.Unix(), int64(floor)+1), 0))
 	return err
@@ -210,21 +212,16 @@ func checkEmpty(dir string, allowed ...string) error {
 // lost its data directory does not reuse an incarnation.
 func nextIncarnation(dir string, now time.Time) (uint32, error) {
 	path := filepath.Join(dir, incarnationName)
-	var last uint64
-	text, err := os.ReadFile(path)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-	case err != nil:
-		return 0, errs.Wrap(errs.IO, err, "read the incarnation")
-	default:
-		last, err = strconv.ParseUint(strings.TrimSpace(string(text)), 10, 32)
-		if err != nil || last == math.MaxUint32 {
-			err := errs.New(errs.Corrupt, "%s is damaged", path)
-			return 0, hint.Add(err, "if the clock of this machine is right, remove that file")
-		}
+	stored, err := readNumbers(path)
+	if err != nil {
+		return 0, err
 	}
-	next := uint32(max(last+1, uint64(min(max(now.Unix(), 0), math.MaxUint32/2))))
-	return next, ReplaceFile(path, []byte(strconv.FormatUint(uint64(next), 10)+"\n"))
+	last := slices.Max(append(stored, 0))
+	if last == math.MaxUint32 {
+		return 0, hint.Add(damaged(path), "if the clock of this machine is right, remove that file")
+	}
+	next := max(last+1, uint32(min(max(now.Unix(), 0), math.MaxUint32/2)))
+	return next, writeNumbers(path, next)
 }
 
 // ReplaceFile atomically and durably replaces the content of a file.

@@ -1,9 +1,11 @@
 package datadir
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -131,14 +133,45 @@ func TestDamagedDataDir(t *testing.T) {
 			d.Close()
 		}
 	}
+}
+
+// ND3: a damaged incarnation file is replaced, and the incarnation exceeds that in the last view.
+func TestDamagedIncarnation(t *testing.T) {
 	cfg := testConfig(t)
-	mustOpen(t, cfg).Close()
-	for _, bad := range []string{"", "x", "-1", "4294967295", "99999999999"} {
+	d := mustOpen(t, cfg)
+	ahead := d.Incarnation + 1000
+	f, _, err := d.OpenView()
+	if err == nil {
+		member := views.Member{Node: cfg.ID, Incarnation: ahead}
+		view := views.View{ID: 3, Members: []views.Member{member}, Nodes: []views.Peer{{Node: cfg.ID}}}
+		err = errors.Join(f.Save(views.PersistentState{View: view}), f.Close(), d.Close())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, bad := range []string{"", "x", "-1", "99999999999", checksumPrefix + "00000000\n4000000000\n"} {
 		if err := os.WriteFile(filepath.Join(cfg.Data, incarnationName), []byte(bad), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := Open(cfg); errs.KindOf(err) != errs.Corrupt || hint.Of(err) == "" {
-			t.Errorf("ND3: incarnation %q: got %v", bad, err)
+		d := mustOpen(t, cfg)
+		if d.Close(); d.Incarnation != ahead+1 {
+			t.Errorf("after %q the incarnation is %d, want %d", bad, d.Incarnation, ahead+1)
+		}
+	}
+}
+
+// No flipped bit turns a small file into other numbers.
+func TestFlippedNumbers(t *testing.T) {
+	path := filepath.Join(t.TempDir(), epochName)
+	good := withChecksum([]byte("1\n"))
+	for bit := range 8 * len(good) {
+		file := slices.Clone(good)
+		file[bit/8] ^= 1 << (bit % 8)
+		if err := os.WriteFile(path, file, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if numbers, err := readNumbers(path); numbers != nil || err != nil {
+			t.Errorf("%q reads as %v, %v", file, numbers, err)
 		}
 	}
 }

@@ -138,17 +138,6 @@ func (g *GroupDir) Start() (*Dir, error) {
 // ClearForced forgets the nodes that Recover has declared lost.
 func (g *GroupDir) ClearForced() error { return os.RemoveAll(filepath.Join(g.Path, forcedName)) }
 
-// Discard removes the log and the index, so that the next start fetches them from the peers.
-func (g *GroupDir) Discard() error {
-	if err := os.MkdirAll(g.Segments(), 0o700); err != nil {
-		return errs.Wrap(errs.IO, err, "discard the log")
-	}
-	if err := SetLogAside(g.Path); err != nil { // atomic, so that a crash leaves no partial log
-		return err
-	}
-	return os.RemoveAll(filepath.Join(g.Path, asideName))
-}
-
 // groupIncarnationMu serializes updates of the file groupIncarnationName.
 var groupIncarnationMu sync.Mutex
 
@@ -187,11 +176,15 @@ func (g *GroupDir) keepIncarnation() error {
 	return writeNumbers(path, slices.Max(append(floor, own...)))
 }
 
-// readNumbers reads a file of decimal numbers. It returns none if the file is missing or malformed.
+// readNumbers reads a file of decimal numbers. It returns none if the file is missing or damaged.
 func readNumbers(path string) (numbers []uint32, err error) {
 	text, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, errs.Wrap(errs.IO, err, "read %s", path)
+	}
+	text, ok := checkedText(text)
+	if !ok {
+		return nil, nil
 	}
 	for field := range strings.FieldsSeq(string(text)) {
 		n, err := strconv.ParseUint(field, 10, 32)
@@ -208,5 +201,5 @@ func writeNumbers[T ~uint32](path string, numbers ...T) error {
 	for _, n := range numbers {
 		text = fmt.Appendf(text, "%d\n", uint32(n))
 	}
-	return ReplaceFile(path, text)
+	return ReplaceFile(path, withChecksum(text))
 }

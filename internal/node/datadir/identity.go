@@ -66,7 +66,7 @@ func writeIdentity(dir string, id Identity) error {
 		return errs.Wrap(errs.Invalid, err, "encode identity")
 	}
 	text = append([]byte("# Identity of this data directory. Do not edit.\n"), text...)
-	return ReplaceFile(filepath.Join(dir, identityName), text)
+	return ReplaceFile(filepath.Join(dir, identityName), withChecksum(text))
 }
 
 // ReadIdentity reads and verifies the identity file. It fails with errs.NotFound if dir is not a
@@ -89,6 +89,9 @@ func ReadIdentity(dir string) (Identity, error) {
 		err := errs.New(errs.NotSupported, "data directory %s has format %d, but this version of dfs uses format %d",
 			dir, id.Format, Format)
 		return Identity{}, hint.Add(err, "use the dfs binary that wrote it; see: dfs version")
+	}
+	if _, ok := checkedText(text); !ok {
+		return Identity{}, damagedIdentity(dir, "is damaged")
 	}
 	if err := id.verify(dir); err != nil {
 		return Identity{}, err

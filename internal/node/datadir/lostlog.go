@@ -15,7 +15,7 @@ import (
 // because the operator removed a corrupt one. It persists that fact: until the node is in a view
 // again, however often it restarts, it must not be assumed to have everything that it acknowledged.
 func (d *Dir) DetectLostLog() (bool, error) {
-	if d.hasLostMarker() {
+	if d.HasLostLog() {
 		return true, nil
 	}
 	gone, err := d.logMissing()
@@ -25,8 +25,9 @@ func (d *Dir) DetectLostLog() (bool, error) {
 	return true, d.markLogLost()
 }
 
-// hasLostMarker reports whether markLogLost is in effect.
-func (d *Dir) hasLostMarker() bool {
+// HasLostLog reports whether the log was lost or replaced, and the replica has not been in a view
+// since.
+func (d *Dir) HasLostLog() bool {
 	_, err := os.Stat(filepath.Join(d.Path, lostName))
 	return err == nil
 }
@@ -61,9 +62,6 @@ func (d *Dir) writeLostMarker() error {
 
 // ClearLostMarker undoes markLogLost once the node is in a view again.
 func (d *Dir) ClearLostMarker() error {
-	if err := os.RemoveAll(filepath.Join(d.Path, asideName)); err != nil { // first, or a crash would leak it
-		return errs.Wrap(errs.IO, err, "remove the log that was set aside")
-	}
 	if err := os.Remove(filepath.Join(d.Path, lostName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return errs.Wrap(errs.IO, err, "remove the lost-log marker")
 	}

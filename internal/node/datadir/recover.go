@@ -39,7 +39,7 @@ func Recover(data string, lost []ids.NodeID) (r Recovered, err error) {
 	}
 	defer func() { err = errors.Join(err, i.Close()) }()
 	d := &Dir{Path: data}
-	if d.hasLostMarker() { // the log may be incomplete
+	if d.HasLostLog() { // the log may be incomplete
 		return r, LogLostError(i.id.Node)
 	}
 	file, state, err := d.OpenView()

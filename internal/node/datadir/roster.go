@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io/fs"
+	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
@@ -55,7 +56,7 @@ func LoadRoster(data string, self ids.NodeID, nodes []identity.Peer, fixed map[i
 		return nil, errs.Wrap(errs.IO, err, "read the roster")
 	}
 	if err == nil {
-		if err := json.Unmarshal(text, &r.stored); err != nil {
+		if text, ok := checkedText(text); !ok || json.Unmarshal(text, &r.stored) != nil {
 			return nil, hint.Add(damaged(r.path), "remove that file and start the node: it rebuilds it")
 		}
 	}
@@ -70,6 +71,19 @@ func LoadRoster(data string, self ids.NodeID, nodes []identity.Peer, fixed map[i
 	}
 	r.Set(nodes)
 	return r, nil
+}
+
+// DropDamagedRoster removes a damaged roster file if the view state can supply the configuration.
+func (d *Dir) DropDamagedRoster(log *slog.Logger) error {
+	_, damage := LoadRoster(d.Path, d.Identity.Node, nil, nil)
+	if !errors.Is(damage, errs.Corrupt) {
+		return nil
+	}
+	if state, _, err := d.loadView(); err != nil || state.View.ID == 0 {
+		return damage
+	}
+	log.Warn("rebuilding the roster; repeat any dfs node move that was pending", "err", damage)
+	return os.Remove(filepath.Join(d.Path, rosterName))
 }
 
 // StoredRoster returns the roster of a stopped node, with the latest configuration on its disk.
@@ -215,7 +229,7 @@ func (r *Roster) save() error {
 	if err != nil {
 		return errs.Wrap(errs.Invalid, err, "encode the roster")
 	}
-	return ReplaceFile(r.path, append(text, '\n'))
+	return ReplaceFile(r.path, withChecksum(append(text, '\n')))
 }
 
 // Knows reports whether node is configured or, like a learner, is known only by its certificate.

@@ -2,6 +2,7 @@ package datadir
 
 import (
 	"errors"
+	"sync/atomic"
 
 	"dfs/internal/errs"
 	"dfs/internal/index"
@@ -12,8 +13,9 @@ import (
 // StorageConfig holds the settings of a Storage. Zero sizes select the defaults of the log and the
 // index.
 type StorageConfig struct {
-	Unreplicated       bool // see versionlog.Config
-	MetadataCacheBytes int  // see versionlog.Config
+	Unreplicated       bool  // see versionlog.Config
+	MetadataCacheBytes int   // see versionlog.Config
+	VerifyBytes        int64 // how much of the index Open verifies
 	Store              index.PebbleConfig
 	Index              index.Config
 }
@@ -27,7 +29,7 @@ type Storage struct {
 	Medium  string // describes the device that holds the log
 	LogLost bool   // when it was opened, the log was lost and the replica not yet in a view again
 
-	indexUnreadable bool // opening the index failed because it is corrupt
+	indexDamaged atomic.Bool // see MarkIndexDamaged
 }
 
 // Open opens the log and the index in d. The caller must call Close even if it fails.
@@ -55,17 +57,24 @@ func (s *Storage) Open(d *Dir, disk *Disk, c StorageConfig) (err error) {
 	}
 	c.Store.BeforeFlush = func() error { _, err := s.Log.Sync(); return err }
 	if s.KV, err = index.OpenPebble(d.Index(), c.Store); err != nil {
-		s.indexUnreadable = IsIndexCorrupt(err)
+		s.indexDamaged.Store(IsIndexCorrupt(err))
 		return err
 	}
 	s.Index = index.New(s.KV, c.Index)
+	if _, _, err := s.KV.Verify(0, c.VerifyBytes); err != nil {
+		s.MarkIndexDamaged()
+		return err
+	}
 	s.Space, err = disk.add(s, keep)
 	return err
 }
 
+// MarkIndexDamaged records damage that no read of the index has met, for IndexDamaged.
+func (s *Storage) MarkIndexDamaged() { s.indexDamaged.Store(true) }
+
 // IndexDamaged reports whether the index failed verification.
 func (s *Storage) IndexDamaged() bool {
-	return s.indexUnreadable || s.Index != nil && errs.KindOf(s.Index.Err()) == errs.Corrupt
+	return s.indexDamaged.Load() || s.Index != nil && errs.KindOf(s.Index.Err()) == errs.Corrupt
 }
 
 // Flush makes the index and the log durable.

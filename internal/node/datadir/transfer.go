@@ -19,7 +19,6 @@ import (
 const (
 	receivingName = "coming" // transfer in progress
 	receivedName  = "come"   // transfer complete, not yet installed
-	asideName     = "aside"  // log that cannot rebuild the index; kept until it is replaced
 )
 
 // BeginTransfer creates an empty staging directory for a state transfer.
@@ -94,26 +93,6 @@ func resumeInstall(data string) error {
 	if err != nil {
 		return hint.Add(errs.Wrap(errs.IO, err, "install the state transfer"),
 			"restart this node to resume the installation")
-	}
-	return nil
-}
-
-// SetLogAside moves the log away and removes the index, so that the next start fetches the state
-// from a peer.
-func SetLogAside(data string) error {
-	aside := filepath.Join(data, asideName)
-	err := RemoveIndex(data, 0)
-	if err == nil {
-		err = os.RemoveAll(aside)
-	}
-	if err == nil {
-		err = os.Rename((&Dir{Path: data}).Segments(), aside)
-	}
-	if err == nil {
-		err = syncDir(data)
-	}
-	if err != nil {
-		return errs.Wrap(errs.IO, err, "set aside the log")
 	}
 	return nil
 }

@@ -64,6 +64,9 @@ func (r *Replica) open(h *Host, g ids.Group, start arbiter.Action) error {
 			if err := r.dir.ClearLostMarker(); err != nil {
 				r.Logger.Error("failed to clear the lost-log marker", "err", err)
 			}
+			if r.Dir != nil {
+				r.Dir.DropAside(r.Engine.Verify, r.Logger)
+			}
 		})
 	})
 	c.OnStanding, c.OnView = r.onStanding, func(views.View) { clearMarker() }

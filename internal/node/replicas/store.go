@@ -27,7 +27,7 @@ type Dir interface {
 	Adopt(epoch uint32, fn func(views.PersistentState) views.PersistentState) error
 	ClearForced() error
 	ClearLostMarker() error
-	Discard() error
+	Discard() error // see datadir.SetAside
 	Delete() error
 
 	// Open opens the log, the index and the view state for a run of the engine. It sets the fields of
@@ -128,6 +128,7 @@ func (d *diskDir) Close() (err error) {
 	return err
 }
 
+func (d *diskDir) Discard() error         { return datadir.SetAside(d.Path) }
 func (d *diskDir) ClearLostMarker() error { return d.running.ClearLostMarker() }
 func (d *diskDir) TruncateLog(cut *shards.TruncateError) error {
 	return datadir.TruncateLog(d.Path, cut)

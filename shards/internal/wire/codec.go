@@ -109,7 +109,9 @@ func (m ReadResp) Encode() []byte {
 }
 
 // Encode implements Message.
-func (m StateReq) Encode() []byte { return encoder{msgStateReq}.u64(m.ID).u64(m.Seq) }
+func (m StateReq) Encode() []byte {
+	return codec.AppendBool(encoder{msgStateReq}.u64(m.ID).u64(m.Seq), m.Intact)
+}
 
 // Encode implements Message.
 func (m StateResp) Encode() []byte { return encoder{msgStateResp}.u64(m.ID).u64(m.Seq).rest(m.Piece) }
@@ -166,7 +168,7 @@ func (d *decoder) message(kind byte) Message {
 	case msgReadResp:
 		return ReadResp{d.u64(), ReadStatus(d.Byte()), d.rest()}
 	case msgStateReq:
-		return StateReq{d.u64(), d.u64()}
+		return StateReq{d.u64(), d.u64(), d.Bool()}
 	case msgStateResp:
 		m := StateResp{d.u64(), d.u64(), d.rest()}
 		d.Require(len(m.Piece) > 0)

@@ -35,7 +35,7 @@ var golden = []struct {
 	{BackfillResp{1, payload}, "09 0100000000000000 aa"},
 	{ReadReq{1, 2, 3, 4}, "0a 0100000000000000 0200000000000000 03000000 04000000"},
 	{ReadResp{1, ReadFound, payload}, "0b 0100000000000000 01 aa"},
-	{StateReq{1, 2}, "0c 0100000000000000 0200000000000000"},
+	{StateReq{1, 2, true}, "0c 0100000000000000 0200000000000000 01"},
 	{StateResp{1, 2, payload}, "0d 0100000000000000 0200000000000000 aa"},
 	{SlowReport{slow.Report{
 		View: 1, Alert: true, Load: slow.Load{Sync: 2, Busy: 3, Logged: 4}, Cause: slow.Disk, Lag: 5, Backlog: 6,

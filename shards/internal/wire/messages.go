@@ -161,7 +161,12 @@ const (
 )
 
 // StateReq asks for piece number Seq, counted from 0, of state transfer ID.
-type StateReq struct{ ID, Seq uint64 }
+type StateReq struct {
+	ID, Seq uint64
+	// Intact asks the source to verify its state first, and to send it only if nothing is damaged or
+	// missing.
+	Intact bool
+}
 
 // AbortTransfer is the StateReq.Seq that cancels a transfer. It gets no response.
 const AbortTransfer = math.MaxUint64

@@ -1,0 +1,62 @@
+package router
+
+import (
+	"context"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/shards/group"
+)
+
+// peerQueryTimeout is how long a query of a damaged replica waits for one of its peers.
+const peerQueryTimeout = 30 * time.Second
+
+// queryPeers runs a verbQuery on the other replicas of a group, because it has met damage in the
+// local one. Reads thus succeed while that replica is being rebuilt. It fails with damage if no peer
+// can answer.
+func (r *Router) queryPeers(ctx context.Context, replica *group.Replica, q request, damage error) ([]byte, error) {
+	q.group = replica.ID
+	for _, node := range replica.Engine.Members() {
+		if node == r.cfg.Self {
+			continue
+		}
+		limited, cancel := context.WithTimeout(ctx, peerQueryTimeout)
+		body, err := r.callNode(limited, node, verbNodeQuery, q.encode())
+		cancel()
+		if err == nil || ctx.Err() != nil {
+			return body, err
+		}
+	}
+	return nil, damage
+}
+
+// servePeerQuery is the NodeHandler for queryPeers.
+func (r *Router) servePeerQuery(ctx context.Context, msg []byte) ([]byte, error) {
+	q, err := decodeRequest(msg, r.cfg.Shards)
+	if err != nil {
+		return nil, err
+	}
+	replica, _ := r.replica(q.group)
+	if replica == nil || !replica.Acquire() {
+		return nil, errClosed
+	}
+	defer replica.Release()
+	// After this barrier, the replica has applied all that the caller's has.
+	barrier, err := replica.Engine.ReadLatestAsync(q.sub)
+	if err == nil {
+		r.await(ctx, barrier.Ready)
+		_, err = barrier.Wait(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	started, p := startsReads(replica, q.sub), make([]byte, q.limit)
+	n, err := r.cfg.Query(rowsOf(replica, q.sub, q.at, q.flags), r.dataReader(ctx, replica), q.key, p)
+	switch {
+	case !started || !isReadable(replica, q.sub):
+		return nil, errs.Moved
+	case q.flags&flagHistorical != 0 && r.Direct() && !replica.Engine.Retained().Has(q.at):
+		return nil, errs.Stale // the caller may rely on a pin, which protects only its own replica
+	}
+	return p[:n], err
+}

@@ -1,0 +1,253 @@
+package faults
+
+import (
+	"bufio"
+	"bytes"
+	encoding "encoding/binary"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"dfs/internal/control"
+	"dfs/internal/ids"
+	"dfs/internal/node"
+	"dfs/internal/node/config"
+)
+
+// finder says what is the first to meet a damaged file.
+type finder string
+
+const (
+	byStart finder = "start" // the node is stopped while the file is damaged
+	byRead  finder = "read"
+	byScrub finder = "scrub"
+)
+
+// A harm damages a file, given its contents.
+type harm func(path string, contents []byte) error
+
+// flipAt flips a bit at the offset that where finds in a file.
+func flipAt(where func(contents []byte) int) harm {
+	return func(path string, contents []byte) error {
+		f, err := os.OpenFile(path, os.O_WRONLY, 0)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		at := where(contents)
+		_, err = f.WriteAt([]byte{contents[at] ^ 2}, int64(at))
+		return err
+	}
+}
+
+func flipByte(at int) harm { return flipAt(func(b []byte) int { return (at + len(b)) % len(b) }) }
+
+// flipChunk flips a bit in the first metadata chunk of a compacted segment, or in its first data chunk.
+func flipChunk(data bool) harm {
+	return flipAt(func(b []byte) int {
+		entry := int(encoding.LittleEndian.Uint64(b[80:]))
+		if data {
+			entry += 20 * int(encoding.LittleEndian.Uint32(b[72:]))
+		}
+		return int(encoding.LittleEndian.Uint32(b[entry+8:])) + 9
+	})
+}
+
+func halve(path string, contents []byte) error { return os.Truncate(path, int64(len(contents)/2)) }
+func unlink(path string, _ []byte) error       { return os.Remove(path) }
+
+// The kinds of segments, which take the place of a file name pattern.
+const activeSegment, sealedSegment, compactedSegment = "active", "sealed", "compacted"
+
+// A replica that cannot start fetches records, and then has no compacted segment. The next rebuild of a
+// running replica copies one.
+var damages = []struct {
+	file, what string
+	harm       harm
+	by         finder
+}{
+	{compactedSegment, "metadata", flipChunk(false), byRead},
+	{compactedSegment, "metadata", flipChunk(false), byStart},
+	{compactedSegment, "data", flipChunk(true), byRead},
+	{compactedSegment, "second header", flipByte(75), byScrub},
+	{compactedSegment, "truncated", halve, byRead},
+	{compactedSegment, "table", flipByte(-3), byStart},
+	{compactedSegment, "header", flipByte(20), byStart},
+	{sealedSegment, "header", flipByte(20), byScrub},
+	{compactedSegment, "missing", unlink, byStart},
+	{sealedSegment, "metadata", flipByte(72), byRead},
+	{sealedSegment, "truncated", halve, byRead},
+	{sealedSegment, "missing", unlink, byScrub},
+	{activeSegment, "header", flipByte(20), byStart},
+	{activeSegment, "metadata", flipByte(72), byStart},
+	{activeSegment, "missing", unlink, byScrub},
+	{"segments/mark", "flipped", flipByte(17), byStart},
+	{"index/*.sst", "flipped", flipByte(100), byScrub},
+	{"index/*.sst", "flipped", flipByte(100), byStart},
+	{"index/*.sst", "missing", unlink, byStart},
+	{"index/MANIFEST-*", "flipped", flipByte(-5), byStart},
+	{"index/marker.*", "missing", unlink, byStart},
+	{"index/OPTIONS-*", "flipped", flipByte(1), byStart},
+	{"view", "truncated", halve, byStart},
+	{"floor", "missing", unlink, byStart},
+	{"incarnation", "flipped", flipByte(-11), byStart},
+	{"epoch", "flipped", flipByte(-2), byStart},
+	{"roster", "flipped", flipByte(-5), byStart},
+}
+
+// F1: whichever file of one replica is damaged, and whatever finds that, its node reads every file
+// correctly, and the replica is repaired. Files that are open on a running node stay usable.
+func TestDamage(t *testing.T) {
+	for name, nodes := range map[string]int{"root": 3, "group": 4} {
+		t.Run(name, func(t *testing.T) { testDamage(t, nodes) })
+	}
+}
+
+func testDamage(t *testing.T, nodes int) {
+	c := newSecure(t, func(c *node.Config) { c.CatchUp = config.Duration(time.Second) })
+	if nodes > size {
+		c.grow()
+		c.awaitLayout("all nodes to hold data", 3, func(holders []ids.NodeID) bool { return len(holders) == nodes })
+	}
+	data := c.Nodes[0].Config.Data
+	t.Cleanup(func() { // node 1 has reason to log errors
+		if !t.Failed() {
+			_ = os.Truncate(c.Nodes[0].LogPath(), 0)
+		}
+	})
+	replica := c.fillReplica()
+	sums := func() string { // history is not in the page cache
+		return c.shell(`cd $0/@t=$(date +%s.%N); md5sum d/*`, c.path(1))
+	}
+	want := sums()
+	scrub := func() string {
+		out, err := exec.Command(c.program, "scrub", "--data", data).CombinedOutput()
+		if err != nil {
+			t.Fatalf("dfs scrub: %v, %s", err, out)
+		}
+		return string(out)
+	}
+	for _, d := range damages {
+		what, stillOpen := fmt.Sprintf("%s, %s, found by %s", d.file, d.what, d.by), func() bool { return true }
+		if d.file == "epoch" && replica == data || d.file == "roster" && replica != data {
+			continue
+		}
+		if d.by == byStart {
+			if _, err := c.Stop(c.Nodes[:1]); err != nil {
+				t.Fatal(err)
+			}
+		} else {
+			stillOpen = c.holdOpen(c.path(1, "d", "1"))
+		}
+		files := findFiles(replica, d.file)
+		if len(files) == 0 {
+			t.Fatalf("%s: there is no such file", what)
+		}
+		for _, path := range files {
+			contents, err := os.ReadFile(path)
+			if err == nil {
+				err = d.harm(path, contents)
+			}
+			if err != nil {
+				t.Fatalf("%s: %v", what, err)
+			}
+		}
+		if d.by == byStart {
+			c.restart(1)
+		}
+		if d.by != byScrub && sums() != want {
+			t.Fatalf("%s: node 1 reads other contents", what)
+		}
+		c.awaitMembers(1, nodes)
+		first := scrub()
+		t.Logf("%s: %s", what, first)
+		if d.by == byScrub && foundNothing(first) || !foundNothing(scrub()) {
+			t.Fatalf("%s: the first scrub has not repaired it", what)
+		}
+		if !stillOpen() || sums() != want {
+			t.Fatalf("%s: the repair has broken an open file, or changed contents", what)
+		}
+		waitFor(t, "the removal of the damaged files", func() bool { return len(findFiles(replica, "aside")) == 0 })
+	}
+	if _, err := c.Stop(c.Nodes[:1]); err != nil {
+		t.Fatal(err)
+	}
+	c.shell(`$0 check --data $1`, c.program, data)
+}
+
+func foundNothing(scrubOutput string) bool {
+	return strings.Contains(scrubOutput, " 0 repaired") && !strings.Contains(scrubOutput, "rebuilt")
+}
+
+// fillReplica writes files to the directory d until a replica on node 1 has each kind of segment.
+// It returns the directory of that replica.
+func (c *cluster) fillReplica() (replica string) {
+	c.shell(`mkdir $0/d; for i in $(seq 60); do seq $i 3000 >$0/d/$i; done
+		for i in $(seq 20) $(seq 20); do head -c 99k /dev/urandom >$0/d/twice$i; done; sync $0/d/1`, c.path(1))
+	time.Sleep(3 * time.Second) // the new policy must find the overwritten data expired
+	c.ask(control.Request{Command: control.CommandRetain, Policy: control.Policy{All: time.Second}})
+	data := c.Nodes[0].Config.Data
+	waitFor(c.t, "a compacted segment", func() bool {
+		all := findFiles(data, "groups/*")
+		if len(all) == 0 {
+			all = []string{data}
+		}
+		i := slices.IndexFunc(all, func(dir string) bool { return len(findFiles(dir, compactedSegment)) > 0 })
+		if i >= 0 {
+			replica = all[i]
+		}
+		return i >= 0
+	})
+	c.ask(control.Request{Command: control.CommandRetain, Policy: control.Policy{All: time.Hour}})
+	for i := 0; len(findFiles(replica, sealedSegment)) == 0; i++ {
+		c.shell(`dd if=/dev/urandom of=$0 bs=1M count=8 conv=fsync status=none`, c.path(1, "d", fmt.Sprint("large", i)))
+	}
+	return replica
+}
+
+// findFiles returns the files of a replica that match a pattern, or one segment of a kind.
+func findFiles(replica, pattern string) []string {
+	if !slices.Contains([]string{activeSegment, sealedSegment, compactedSegment}, pattern) {
+		all, _ := filepath.Glob(filepath.Join(replica, pattern))
+		return all
+	}
+	kind := activeSegment
+	for _, path := range slices.Backward(findFiles(replica, "segments/segment-*")) {
+		f, err := os.Open(path)
+		if err != nil {
+			continue
+		}
+		header := make([]byte, 128)
+		_, _ = f.ReadAt(header, 0)
+		f.Close()
+		switch {
+		case !bytes.HasPrefix(header, []byte("dfsLOG")): // a spare
+		case header[12] > 1:
+			if pattern == compactedSegment && encoding.LittleEndian.Uint32(header[76:]) > 10 { // with data
+				return []string{path}
+			}
+		case pattern == kind:
+			return []string{path}
+		default:
+			kind = sealedSegment
+		}
+	}
+	return nil
+}
+
+// holdOpen opens a file in another process, and returns a function that reads and closes it.
+func (c *cluster) holdOpen(path string) (usable func() bool) {
+	cmd := exec.CommandContext(c.t.Context(), "sh", "-ec", `exec 3<$0; echo; read x || :; cmp - $0 <&3`, path)
+	in, _ := cmd.StdinPipe()
+	out, _ := cmd.StdoutPipe()
+	if err := cmd.Start(); err != nil {
+		c.t.Fatal(err)
+	}
+	_, _ = bufio.NewReader(out).ReadString('\n')
+	return func() bool { in.Close(); return cmd.Wait() == nil }
+}
