@@ -23,4 +23,5 @@
 //	F6  A test leaves no process, mount, network namespace or interface behind, however it ends.
 //	F7  When a node is unresponsive for some seconds, a lock holder on it either keeps its lock or
 //	    is fenced from writing. The locks of a dead process are released immediately.
+//	F8  When a test ends, all running replicas of a group have the same log and the same state.
 package faults

@@ -66,10 +66,13 @@ func start(t testing.TB, o devcluster.Options) *cluster {
 	return c
 }
 
-// registerCleanup makes the test check the node logs for errors and stop the cluster when it ends
-// (F6).
+// registerCleanup makes the test compare the replicas, check the node logs for errors and stop the
+// cluster when it ends (F6).
 func (c *cluster) registerCleanup() {
 	c.t.Cleanup(func() {
+		if !c.t.Failed() {
+			c.compareReplicas()
+		}
 		for _, n := range c.All() {
 			b, _ := os.ReadFile(n.LogPath())
 			if c.t.Failed() {

@@ -168,14 +168,7 @@ func startIn(t testing.TB, w *network, settings func(*node.Config)) *cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The wrapper script derives the namespace from the path of the node's configuration file.
-	script := filepath.Join(t.TempDir(), "dfs")
-	text := fmt.Sprintf("#!/bin/sh\nn=${3%%/node.toml}\nexec nsenter --net=/run/netns/%sn${n##*node} %s \"$@\"\n",
-		w.name, binary)
-	if err := os.WriteFile(script, []byte(text), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	c := &cluster{t, dev, script}
+	c := &cluster{t, dev, w.wrapper()}
 	c.registerCleanup()
 	// Bypass devcluster's Start: it would reassign the ports, because the addresses cannot be bound
 	// outside the namespaces.
@@ -188,10 +181,29 @@ func startIn(t testing.TB, w *network, settings func(*node.Config)) *cluster {
 	return c
 }
 
+// wrapper returns a script that runs the binary in the namespace of a node. It derives that from its
+// working directory, which must be the node's. A client uses the last namespace.
+func (w *network) wrapper() string {
+	script := filepath.Join(w.t.TempDir(), "dfs")
+	text := fmt.Sprintf(`#!/bin/sh
+case ${PWD##*/} in node*) n=${PWD##*/node} ;; *) n=%d ;; esac
+exec nsenter --net=/run/netns/%sn$n %s "$@"
+`, w.nodes, w.name, binary)
+	if err := os.WriteFile(script, []byte(text), 0o700); err != nil {
+		w.t.Fatal(err)
+	}
+	return script
+}
+
 // launch starts node n without waiting for it to serve.
 func (c *cluster) launch(n int) {
 	c.t.Helper()
-	m := c.Nodes[n-1]
+	c.launchWith(c.Nodes[n-1], "node", "--config", c.Nodes[n-1].ConfigPath())
+}
+
+// launchWith starts the process of a node or a client, and returns once the cleanup would find it.
+func (c *cluster) launchWith(m *devcluster.Node, args ...string) {
+	c.t.Helper()
 	log, err := os.Create(m.LogPath())
 	if err == nil {
 		err = os.MkdirAll(m.Config.Mount, 0o755)
@@ -200,14 +212,11 @@ func (c *cluster) launch(n int) {
 		c.t.Fatal(err)
 	}
 	defer log.Close()
-	cmd := exec.Command(c.program, "node", "--config", m.ConfigPath())
-	cmd.Stdout, cmd.Stderr = log, log
+	cmd := exec.Command(c.program, args...)
+	cmd.Dir, cmd.Stdout, cmd.Stderr = m.Dir, log, log
 	if err := cmd.Start(); err != nil {
 		c.t.Fatal(err)
 	}
-	c.t.Cleanup(func() {
-		cmd.Process.Kill()
-		cmd.Wait()
-	})
 	go cmd.Wait()
+	waitFor(c.t, fmt.Sprint(m, " to lock its data directory"), func() bool { return isRunning(m) })
 }

@@ -1,0 +1,183 @@
+package faults
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"dfs/internal/control"
+	"dfs/internal/devcluster"
+	"dfs/internal/ids"
+	"dfs/internal/node/datadir"
+	"dfs/tests/testenv"
+)
+
+var partitionCount = flag.Int("partitions", 4, "number of partitions in TestBuildDuringPartitions")
+
+// deployIn creates a cluster as users do, with dfs init, dfs join and dfs mount, so that its links use
+// TLS. The last namespace of w gets a client, and each of the others a node.
+func deployIn(t *testing.T, w *network) *cluster {
+	dir, program := filepath.Join(t.TempDir(), "cluster"), w.wrapper()
+	var c *cluster
+	token := func(command string) string {
+		return c.ask(control.Request{Command: command, Lifetime: 600}).Token
+	}
+	for n := 1; n < w.nodes; n++ {
+		m := &devcluster.Node{N: n, Dir: filepath.Join(dir, fmt.Sprint("node", n))}
+		data, args := filepath.Join(m.Dir, "data"), []string{"init"}
+		if n > 1 {
+			args = []string{"join", token(control.CommandToken)}
+		}
+		mount := filepath.Join(dir, fmt.Sprint("mnt", n))
+		shell(t, "/", `mkdir -p "$1" "$2"`, m.Dir, mount)
+		shell(t, m.Dir, `"$@" && cp data/node.toml .`,
+			slices.Concat([]string{program}, args, []string{"--data", data, "--listen", address(n) + ":7940", "--mount", mount})...)
+		var err error
+		if m.Config, err = datadir.ReadConfig(m.ConfigPath()); err != nil {
+			t.Fatal(err)
+		}
+		if n == 1 {
+			dev, err := devcluster.Open(dir)
+			if err != nil {
+				t.Fatal(err)
+			}
+			c, dev.Nodes = &cluster{t, dev, program}, nil
+			c.registerCleanup()
+		}
+		c.Nodes = append(c.Nodes, m)
+		c.launch(n)
+		c.awaitMembers(n, n)
+	}
+	if err := c.AddClients(1); err != nil {
+		t.Fatal(err)
+	}
+	client := c.Clients[0]
+	c.launchWith(client, "mount", "--foreground", "--data", client.Config.Data, token(control.CommandClientToken),
+		client.Config.Mount)
+	waitFor(t, "the client to serve", func() bool { s := client.State(t.Context()); return s.Serving() })
+	return c
+}
+
+// tryShell runs a script in dir, with the given arguments, and returns its output.
+func tryShell(dir, script string, args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*waitTimeout)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, "sh", append([]string{"-ec", `cd "$0"; ` + script, dir}, args...)...)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		return "", fmt.Errorf("%s: %w\n%s", script, err, out)
+	}
+	return string(out), nil
+}
+
+func shell(t *testing.T, dir, script string, args ...string) string {
+	t.Helper()
+	out, err := tryShell(dir, script, args...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return out
+}
+
+// A client of five nodes unpacks and builds a source tree, again and again, while links fail and two
+// nodes append to a file. No call fails, and afterwards every mount has the same files (F1, F8).
+func TestBuildDuringPartitions(t *testing.T) {
+	const nodes = 5
+	w, rng := newNetwork(t, nodes+1), testenv.Rand(t)
+	c := deployIn(t, w)
+	t.Cleanup(w.heal)
+	settle := func(what string) {
+		c.awaitLayout(what, 3, func(holders []ids.NodeID) bool { return len(holders) == nodes })
+	}
+	settle("all nodes to hold data")
+	const list = `find . -type f -print0 | sort -z | xargs -0 sha256sum`
+	archive := filepath.Join(t.TempDir(), "source.tar")
+	shell(t, "../..", `tar -cf "$1" go.mod go.sum docs internal multicast namespace nvm sst versionlog views`, archive)
+	want := shell(t, t.TempDir(), `tar -xf "$1"; `+list, archive)
+
+	stop, built := make(chan struct{}), make(chan error, 1)
+	trees := 0
+	go func() {
+		for ; ; trees++ {
+			_, err := tryShell(c.path(nodes+1), `mkdir -p "$1/src" "$1/tmp"; cd "$1/src"; tar -xf "$2"
+				GOTMPDIR=$PWD/../tmp go build -buildvcs=false -o ../views.a ./views; sync ../views.a`, strconv.Itoa(trees), archive)
+			select {
+			case <-stop:
+			default:
+				if err == nil {
+					continue
+				}
+			}
+			built <- err
+			return
+		}
+	}()
+	ledgers := []*ledger{c.startAppender(1, "log"), c.startAppender(2, "log")}
+	for round := range *partitionCount {
+		if round%2 == 0 {
+			c.forceTakeover(w, rng)
+		} else {
+			w.failRandomLinks(rng)
+		}
+		w.heal()
+		settle("the partition to heal")
+	}
+	close(stop)
+	if err := <-built; err != nil {
+		t.Fatal(err)
+	}
+	for _, l := range ledgers {
+		l.finish()
+	}
+
+	for tree := range trees + 1 {
+		if got := shell(t, c.path(nodes+1, strconv.Itoa(tree), "src"), list); got != want {
+			t.Errorf("F1: tree %d differs from the archive", tree)
+		}
+	}
+	onClient := shell(t, c.path(nodes+1), list)
+	for n := 1; n <= nodes; n++ {
+		checkLedgers(t, n, c.readFile(n, "log"), ledgers)
+		if shell(t, c.path(n), list) != onClient {
+			t.Errorf("F1: the files on node %d differ from those on the client", n)
+		}
+		if log, err := os.ReadFile(c.Nodes[n-1].LogPath()); err != nil || strings.Contains(string(log), "rebuilding") {
+			t.Errorf("node %d has discarded a replica: %v", n, err)
+		}
+	}
+}
+
+// forceTakeover lets two replicas of the namespace decide a view change that they cannot register,
+// while the third takes the group over.
+func (c *cluster) forceTakeover(w *network, rng *rand.Rand) {
+	groups := c.ask(control.Request{Command: control.CommandStatus}).Status.Groups
+	replicas := groups[slices.IndexFunc(groups, func(g control.Group) bool { return g.Namespace })].Nodes
+	order := rng.Perm(len(replicas))
+	alone, pair := int(replicas[order[0]]), []int{int(replicas[order[1]]), int(replicas[order[2]])}
+	c.t.Logf("cutting %d from %d, and then %v from the rest", alone, pair[0], pair)
+	w.isolate(alone, pair[0])
+	time.Sleep(time.Duration(rng.Int64N(int64(failureTimeout))))
+	rest := slices.DeleteFunc(upTo(w.nodes), func(n int) bool { return slices.Contains(pair, n) })
+	w.isolate(pair[0], rest...)
+	w.isolate(pair[1], rest...)
+	time.Sleep(3 * failureTimeout)
+}
+
+// failRandomLinks drops the traffic of more and more links, each in one direction.
+func (w *network) failRandomLinks(rng *rand.Rand) {
+	for range 8 {
+		pair := rng.Perm(w.nodes)
+		w.t.Logf("dropping from %d to %d", pair[0]+1, pair[1]+1)
+		w.drop(pair[0]+1, pair[1]+1)
+		time.Sleep(time.Duration(rng.Int64N(int64(failureTimeout))))
+	}
+}

@@ -1,0 +1,49 @@
+package faults
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"dfs/internal/control"
+	"dfs/internal/devcluster"
+	"dfs/internal/ids"
+)
+
+func isRunning(n *devcluster.Node) bool {
+	pid, _ := control.Holder(n.Config.Data)
+	return pid != 0
+}
+
+// compareReplicas has every group compare its log and its state on all nodes that run (F8). It waits
+// for replicas that are still catching up.
+func (c *cluster) compareReplicas() {
+	nodes := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *devcluster.Node) bool { return !isRunning(n) })
+	runs := func(id ids.NodeID) bool {
+		return slices.ContainsFunc(nodes, func(n *devcluster.Node) bool { return n.Config.ID == id })
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
+	defer cancel()
+	req := control.Request{Command: control.CommandCompare}
+	for _, n := range nodes {
+		for done := false; !done; time.Sleep(10 * time.Millisecond) {
+			resp, err := control.Call(ctx, n.Config.Data, req)
+			done = err == nil
+			for _, g := range resp.Comparisons {
+				switch {
+				case len(g.Differing) > 0:
+					c.t.Errorf("F8: the replicas differ: %+v", g)
+					return
+				case g.Running || g.Error != "" || slices.ContainsFunc(g.Absent, runs):
+					done = false
+				default:
+					req.Skip = append(req.Skip, g.Group)
+				}
+			}
+			if !done && ctx.Err() != nil {
+				c.t.Errorf("F8: %v cannot compare its replicas: %+v, %v", n, resp.Comparisons, err)
+				return
+			}
+		}
+	}
+}
