@@ -37,7 +37,7 @@ gotest := go test -count=1 -vet=off
 export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
-.PHONY: help build package demo test check unit race cluster faults posix ui sim mutants bench peers lab lab-programs lint fuzz clean shim prepare prepare-race
+.PHONY: help build package demo test check unit race cluster faults posix ui sim model soak mutants bench peers lab lab-programs lint fuzz clean shim prepare prepare-race
 
 help: ## list the targets
 	@printf 'usage: make TARGET\n\n'
@@ -74,7 +74,7 @@ check: test lint race demo mutants ## everything that must pass before a commit;
 
 unit: shim ## package tests and policy checks
 	@scripts/prepare fuse programs servers
-	$(gotest) -timeout 10m $$(go list ./... | grep -v -e /tests/cluster -e /tests/faults -e /tests/posix -e /tests/sim)
+	$(gotest) -timeout 10m $$(go list ./... | grep -v -e /tests/cluster -e /tests/faults -e /tests/model -e /tests/posix -e /tests/sim)
 
 # The pure cores have nothing that could race.
 CONCURRENT := ./examples/... ./internal/bench/... ./cmd/... ./internal/control/... ./internal/devcluster/... ./internal/fabric/... ./internal/fsstore/... ./internal/client/... ./internal/guard/... ./internal/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/tasks/...
@@ -85,6 +85,7 @@ race: prepare-race shim ## tests of the packages with goroutines under the race 
 
 # The cluster tests that are left to the target faults.
 LONG := ^Test(KillCycles|Linearizable|CausalOrder|GroupsUnderFaults|Rebalancing|Takeover|Damage|SlowLinkIsDemoted|StateTransfer
+LONG := $(LONG)|BuildDuringPartitions
 LONG := $(LONG)|History(Purge.*|DiffAndRestore)|Streams.*|Service.*|SourceTree)$$
 
 cluster: build ## mounted clusters, with killed, paused and partitioned nodes
@@ -115,6 +116,10 @@ ui: build ## the page of dfs ui, in Chromium; SCREENSHOTS=dir saves its views
 sim: prepare ## simulate whole clusters: SEEDS=500 from the first, or one with SEED=7
 	$(gotest) -v -timeout 60m ./tests/sim $(if $(SEED),-run '^TestSim$$',-args -seeds=$(SEEDS))
 	$(gotest) -v -timeout 60m ./tests/sim/groups $(if $(SEED),-run '^Test(Sim|Objects)$$',-args -seeds=$$(($(SEEDS) / 2)))
+
+model: prepare ## check the Promela models of view change, takeover and hand-over, and their mutants
+	@scripts/prepare cc spin
+	@set -o pipefail; $(gotest) -v -timeout 15m ./tests/model | grep -a -v -e '^=== '
 
 mutants: prepare ## every seeded bug must be caught by a test
 	@set -o pipefail; $(gotest) -timeout 60m -v ./tests/mutants -args -all | grep -a -v -e '^=== '

@@ -202,7 +202,9 @@ func (m *mover) finish(ctx context.Context) error {
 	for _, e := range m.exports {
 		subs = append(subs, e.sub)
 	}
-	if _, err := m.router.stepAll(ctx, m.From, subs, m.stepFor(group.Seal)); err != nil {
+	// If a crash undid the seal, the source could accept a write after the last round has begun. That
+	// it is sealed afterwards would prove nothing, because an earlier attempt may have sealed it again.
+	if err := m.router.stepDurably(ctx, m.From, subs, m.stepFor(group.Seal)); err != nil {
 		return err
 	}
 	if err := m.copyRound(ctx, true); err != nil {
