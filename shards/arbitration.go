@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/shards/arbiter"
 	"dfs/shards/internal/wire"
@@ -91,6 +92,11 @@ func (n *Node) Salvage(registered *views.Trim) {
 			}
 			n.endLease()
 			_ = n.deliverTrim(trim) && n.syncNow() // a failure loses only operations that no caller has synced
+			// Peers may have served reads up to the frontier that this node promised, and its clock may
+			// have been set back since. If this fails, the next start still waits for Config.MaxSkew.
+			for _, o := range n.orders {
+				_ = n.raiseFloor(hlc.Timestamp(v.table.Get(v.table.Layout().Frontier(o.id))))
+			}
 		}
 		n.restart(ErrSalvaged)
 	})

@@ -16,6 +16,8 @@ var arbitration = []mutant{
 		"need = len(v.Members) - 1", "need += 0"),
 	one("a takeover ignores old leases", arbitrated, "shards/arbitration.go",
 		"return l.started + max(l.grantDuration(), l.cfg.MaxSkew)", "return 0"),
+	one("a takeover forgets the promised frontier", arbitrated, "shards/arbitration.go",
+		"_ = n.raiseFloor(", "_ = ("),
 	one("an excluded replica takes over", decisions, "shards/arbiter/core.go",
 		"upToDate := slices.Contains(r.Members, c.Self) && ", "upToDate := "),
 	one("a replica without its log takes over", decisions, "shards/arbiter/core.go", " || !s.Intact", ""),

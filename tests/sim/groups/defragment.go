@@ -52,7 +52,7 @@ func (w *worker) defragment() {
 		return nil
 	})
 	r.Release()
-	if len(run) < 2 || err != nil || r.State(sub) != group.Owned || r.LastMove(sub) != move {
+	if len(run) < 2 || len(data) > fileBytes || err != nil || r.State(sub) != group.Owned || r.LastMove(sub) != move {
 		return
 	}
 	if e := pick(w.rng, run...); w.rng.IntN(3) == 0 { // only its timestamp gives this write away

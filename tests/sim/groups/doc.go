@@ -18,6 +18,8 @@
 //     flight and at the hand-over of a move. Garbage collection runs between the rounds of a move.
 //   - Storms: arbitrary sets of links fail, in one direction or both. The set changes at the steps of
 //     view changes, takeovers and moves (storm.go).
+//   - Clock steps: the system clocks of any machines go forward or back, by milliseconds, seconds or a
+//     day, also across a power failure, and the operator may accept a wrong time (clock.go).
 //   - Losses: at some step of a move, its source, its destination or both go down for seconds, or for
 //     good and are removed. The real planner then has to settle the layout (loss.go).
 //
@@ -42,10 +44,10 @@
 // # Limits
 //
 // The simulator has its own code for what package node does to start a node, for the data directory,
-// and for the links that bring clients their routes. Only the namespace's group discards history.
-// Full and failing disks, timeouts of calls, and races between
-// goroutines are not covered. Neither are the deletion of objects, snapshots of several chunks, and
-// the limits of the hub's memory.
+// and for the handshakes and the links of clients. Only the namespace's group discards history. Full
+// and failing disks, timeouts of calls, forced recovery, and races between goroutines are not
+// covered. Neither are the deletion of objects, snapshots of several chunks, and the limits of the
+// hub's memory. Runs with objects have no losses, and their clocks stay within the allowed skew.
 //
 // # Costs
 //
@@ -62,7 +64,8 @@
 //	GS3  A current read shows a state of the subgroup's order. That includes every operation which
 //	     had completed or had been read anywhere before the read began, and its causes in all groups.
 //	GS4  A read at a timestamp shows the final state at that timestamp. With GS2, the reads of all
-//	     subgroups at one timestamp are a causal cut that never changes.
+//	     subgroups at one timestamp are a causal cut that never changes. The exception is a
+//	     crash after the read while a clock is off by more than the allowed skew.
 //	GS5  After any moves, each replica has every retained version of every row.
 //	GS6  An operation is lost only in a crash, and not after a Sync that covers it has succeeded.
 //	GS7  No call fails, and after the faults all calls, moves and replica changes finish.

@@ -19,7 +19,7 @@ func (s *scenario) chooseFaults() {
 	s.faults, s.aimed = []func(){s.maintain}, s.rng.IntN(3) == 0
 	for _, fault := range []func(){
 		s.pauseOne, s.breakLink, s.isolateOne, s.killOne, s.cutPower, s.cutGroupPower, s.cutGroupPower, s.fence,
-		s.delayRoutes, s.removeQuorum, s.startStorm,
+		s.delayRoutes, s.removeQuorum, s.startStorm, s.stepClocks,
 	} {
 		if s.rng.IntN(5) < 2 && (!s.stormy || s.rng.IntN(4) == 0) {
 			s.faults = append(s.faults, fault)
@@ -108,7 +108,11 @@ func (s *scenario) crash(m *machine, power bool, d time.Duration) {
 	m.start()
 }
 
-func (s *scenario) killOne() { s.crash(pick(s.rng, s.machines...), s.rng.IntN(2) == 0, s.outage()) }
+func (s *scenario) killOne() {
+	if s.phase == working {
+		s.crash(pick(s.rng, s.machines...), s.rng.IntN(2) == 0, s.outage())
+	}
+}
 
 // disturbMove is called when a move has entered a phase. It causes activity, and may revert the move
 // or crash replicas of one of its groups.

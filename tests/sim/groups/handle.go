@@ -249,7 +249,7 @@ func (c *caller) queryMembers(shard *object.Shard) {
 
 // cut queries all shards at one time.
 func (c *caller) cut() {
-	at := c.physical()
+	at := c.system()
 	if c.rng.IntN(2) == 0 {
 		at = min(at, max(epoch, c.anyPlace().Time-hlc.Timestamp(c.rng.IntN(2))))
 	}

@@ -235,11 +235,16 @@ func (w *worker) readLatest(sub ids.Subgroup, withHead bool) {
 func (w *worker) readAt(sub ids.Subgroup, at hlc.Timestamp) {
 	r := &read{sub: sub, at: at, historical: true, began: w.s.tick()}
 	state, err := w.router.ReadAt(context.Background(), sub, at)
-	if errs.KindOf(err) == errs.BeforeBeginning {
+	if w.refused(err) {
 		return
 	}
 	w.check(err, "ReadAt")
 	w.examine(r, state, true)
+}
+
+// refused reports whether a historical read has failed because of its timestamp, and rightly.
+func (w *worker) refused(err error) bool {
+	return errs.KindOf(err) == errs.BeforeBeginning || errs.KindOf(err) == errs.Future && w.c.stepped
 }
 
 // examine records a read that has just ended, and looks at its state.
@@ -292,7 +297,7 @@ func (w *worker) verify() {
 		if e := pick(w.rng, w.s.effects...); sub != ids.Namespace && e.at > 0 {
 			r := &read{sub: sub, at: min(e.at, w.physical()), historical: true, began: w.s.tick()}
 			state, err := w.router.ReadAt(context.Background(), sub, r.at)
-			if errs.KindOf(err) != errs.BeforeBeginning {
+			if !w.refused(err) {
 				w.check(err, "ReadAt")
 				w.examine(r, state, true)
 				w.take(probe{file: fileIn(w.rng, sub)}, r, state)

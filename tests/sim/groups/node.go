@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"time"
 
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/mux"
@@ -40,7 +39,7 @@ func (p *process) startNode() {
 			Self: p.id, Shards: c.engine.Shards, Replicas: c.engine.Replicas, RebuildAfter: c.rebuildAfter,
 		},
 		Root: p.root.Engine, Registry: p.registry, Router: r, Locals: p.locals, Logger: logger,
-		Clock: func() time.Time { return p.physical().Time() }, Monotonic: c.now, Scheduler: scheduler,
+		Clock: p.clock.Time, Monotonic: c.now, Scheduler: scheduler,
 		Planner: func(l placement.Layout, facts placement.Cluster) placement.Layout { return c.planner(l, facts) },
 	})
 	host := replicas.New(replicas.Config{
@@ -68,13 +67,33 @@ func (p *process) startNode() {
 	p.spawn(func() { _ = host.Run(ctx) }) // dirs.Open cannot fail
 }
 
-// connect attaches the node to the network.
+// connect attaches the node to the network. It refuses a peer whose clock differs too much.
 func (p *process) connect() {
-	e := p.mux.Events().WithDefaults()
+	e, up := p.mux.Events().WithDefaults(), map[ids.NodeID]bool{}
 	p.endpoint = p.meter(p.c.net.Endpoint(p.id, fabric.Events{
-		Up:      func(peer ids.NodeID) { e.Up(peer); p.wake() },
-		Down:    func(peer ids.NodeID, err error) { e.Down(peer, err); p.wake() },
-		Message: func(peer ids.NodeID, msg []byte) { p.received(); e.Message(peer, msg); p.wake() },
+		Up: func(peer ids.NodeID) {
+			if other := p.c.node(peer).process; other != nil && !p.compareClocks(other) {
+				p.endpoint.Disconnect(peer, errSkew)
+				return
+			}
+			up[peer] = true
+			e.Up(peer)
+			p.wake()
+		},
+		Down: func(peer ids.NodeID, err error) {
+			if up[peer] {
+				delete(up, peer)
+				e.Down(peer, err)
+				p.wake()
+			}
+		},
+		Message: func(peer ids.NodeID, msg []byte) {
+			if up[peer] {
+				p.received()
+				e.Message(peer, msg)
+				p.wake()
+			}
+		},
 		Wake:    func() { p.received(); e.Wake(); p.wake() },
 		Written: e.Written, WrittenAnywhere: e.WrittenAnywhere,
 	}))
@@ -83,7 +102,7 @@ func (p *process) connect() {
 
 func (p *process) engineConfig() shards.Config {
 	cfg := p.c.engine
-	cfg.Physical, cfg.Monotonic = p.physical, p.c.now
+	cfg.Physical, cfg.OnAhead, cfg.Monotonic = p.clock.Now, p.clock.Reach, p.c.now
 	return cfg
 }
 

@@ -8,10 +8,10 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/clock"
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/mux"
 	"dfs/internal/fsstore"
-	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/node/rebalance"
 	"dfs/internal/registry"
@@ -25,10 +25,14 @@ type machine struct {
 	c           *cluster
 	id          ids.NodeID
 	stores      map[ids.Group]*store // nil on a client
-	offset      time.Duration        // of the wall clock
 	incarnation uint32
 	engines     uint32   // starts of engines other than the root
 	process     *process // nil while it is down
+
+	offset     time.Duration // of the system clock, within the skew that the cluster allows
+	step       time.Duration // a further error of the system clock
+	boots      int           // power failures so far
+	clockState clock.State
 
 	costs
 	cpu, disk resource
@@ -37,16 +41,16 @@ type machine struct {
 	cutOffUntil time.Duration // a client has no links before this time
 }
 
-func (m *machine) physical() hlc.Timestamp { return epoch + hlc.Timestamp(m.c.now()+m.offset) }
-
 // A process is one incarnation of a node or a client.
 type process struct {
 	*machine
-	router  *router.Router
-	links   []*link // between clients and nodes
-	dialing map[ids.NodeID]bool
-	fenced  error
-	dead    bool
+	router       *router.Router
+	links        []*link // between clients and nodes
+	dialing      map[ids.NodeID]bool
+	fenced       error
+	clock        *clock.Clock
+	clockChanges uint64 // of which the clients have heard
+	dead         bool
 
 	// These are zero on a client.
 	endpoint  fabric.Fabric
@@ -87,6 +91,7 @@ func (m *machine) start() {
 	c.note(m.id, "starts incarnation %d", m.incarnation)
 	p := &process{machine: m, dialing: map[ids.NodeID]bool{}}
 	m.process = p
+	p.startClock()
 	p.router = router.New(router.Config{
 		Self: m.id, Incarnation: m.incarnation, Shards: c.engine.Shards, Send: p.send, Dial: p.dial,
 		OnFenced: func(err error) { p.fenced = err; p.wake() }, Query: fsstore.Query, Logger: p.logger(),
@@ -124,6 +129,9 @@ func (m *machine) kill(power bool) {
 		p.endTasks()
 		p.breakLinks()
 		m.c.onKill(p)
+	}
+	if power {
+		m.boots++
 	}
 	for _, g := range slices.Sorted(maps.Keys(m.stores)) {
 		m.stores[g].crash(m.c.rng, power)
@@ -251,7 +259,8 @@ func (p *process) exited() bool {
 
 func (p *process) logger() *slog.Logger { return slog.New(&logHandler{p: p}) }
 
-// logHandler copies a log to the trace. A message at error level fails the run.
+// logHandler copies a log to the trace. A message at error level fails the run, unless a
+// fault explains it.
 type logHandler struct {
 	p     *process
 	group ids.Group
@@ -273,7 +282,7 @@ func (h *logHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
 func (h *logHandler) Handle(_ context.Context, r slog.Record) error {
 	line := logLine{r.Clone()}
 	h.p.c.note(h.p.id, "group %d: %v", h.group, line)
-	if r.Level >= slog.LevelError {
+	if r.Level >= slog.LevelError && !h.p.c.refusesClock(line.String()) {
 		fail("%s logged an error in group %d: %v", name(h.p.id), h.group, line)
 	}
 	return nil

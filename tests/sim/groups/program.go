@@ -148,7 +148,7 @@ func (w *world) start(prog *program) {
 	prog.running = in
 	in.note("starts")
 	in.objects = object.New(object.Config{
-		Dial: in.dial, Scheduler: p.scheduler(), Physical: p.physical, Logger: slog.New(&programLog{in: in}),
+		Dial: in.dial, Scheduler: p.scheduler(), Physical: p.system, Logger: slog.New(&programLog{in: in}),
 	})
 	for i := range w.objects {
 		p.spawn(func() { in.use(i) })

@@ -93,7 +93,7 @@ func newScenario(seed uint64) *scenario {
 	s.onMilestone = s.milestone
 	s.onStart, s.onFenced, s.onAdvance = s.startMount, s.checkFenced, s.disturbMove
 	for _, m := range s.machines {
-		m.offset = time.Duration(rng.Int64N(int64(2*s.skew)+1)) - s.skew
+		m.offset = s.randomOffset()
 	}
 	s.chooseFaults()
 	return s
@@ -115,6 +115,7 @@ func (s *scenario) run() failure {
 			s.runFor(20*time.Millisecond, nil)
 		}
 		s.note(0, "the faults end")
+		s.after(time.Second, s.correctClocks)
 		s.settle(settling, func(m *mount) bool { return m.synced })
 		s.settle(verifying, func(m *mount) bool { return m.verified })
 		if !s.beyondRepair() {
