@@ -79,6 +79,6 @@ var routing = []mutant{
 		"shards/placement/plan.go", "p.Moves[i].Lost = sourceRemoved", "_ = i"),
 	one("a move waits for an activation by a group that is gone", "./shards/placement TestMoveLosesASide",
 		"shards/placement/plan.go", "m.Phase == Activating && p.removed(to)", "false"),
-	one("a move goes on although its destination has lost a step", groups, "shards/router/move.go",
-		"request{verb: verbSync, version: v}", "request{verb: verbSync}"),
+	one("a move goes on before its step is durable", groups, "shards/router/move.go",
+		"if err == nil && lastOfView {", "if err == nil && lastOfView && false {"),
 }

@@ -63,8 +63,8 @@ type cluster struct {
 	onStart     func(*process) // starts the applications of a process
 	onKill      func(*process)
 	onFenced    func(*process, error)
-	onAdvance   func(*process, placement.Move) // runs in the task that has stored the move's phase
-	onMilestone func()                         // a view change, a takeover or a move has taken a step
+	onAdvance   func(*process, placement.Move)         // runs in the task that has stored the move's phase
+	onMilestone func(ids.NodeID, ids.Group, milestone) // a view change, a takeover or a move has taken a step
 
 	takeovers, truncations int
 }
@@ -76,7 +76,7 @@ func newCluster(p parameters, rng *rand.Rand, network sim.Config, nodes, clients
 	c.programs = func() []*process { return nil }
 	c.synced = map[ids.Group]hlc.Timestamp{}
 	c.onStart, c.onKill, c.onFenced = func(*process) {}, func(*process) {}, func(*process, error) {}
-	c.onMilestone = func() {}
+	c.onMilestone = func(ids.NodeID, ids.Group, milestone) {}
 	c.onAdvance = func(*process, placement.Move) {}
 	for i := range nodes {
 		c.nodes = append(c.nodes, ids.NodeID(i+1))

@@ -117,7 +117,7 @@ func (s *scenario) killOne() {
 // disturbMove is called when a move has entered a phase. It causes activity, and may revert the move
 // or crash replicas of one of its groups.
 func (s *scenario) disturbMove(executor *process, m placement.Move) {
-	s.milestone()
+	s.reach(executor.id, pick(s.rng, m.From, m.To), m.Phase)
 	if s.loses && s.rng.IntN(3) == 0 && (m.From != group.Root || s.rng.IntN(4) == 0) {
 		s.after(s.delay(pick[time.Duration](s.rng, 1, 2, 4, 8)*(s.roundTrip()+s.sync)), func() { s.loseSide(m) })
 	}

@@ -59,7 +59,6 @@ func (c *cluster) observe(read registry.Snapshot) {
 			c.takeovers++
 		}
 		c.note(0, "group %d is registered as %s", g, newer[arbiter.Key(g)].Value)
-		c.onMilestone()
 	}
 	c.registry = s
 	for _, m := range c.machines {

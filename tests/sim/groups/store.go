@@ -86,7 +86,7 @@ func (d dir) Open(_ *replicas.Replica, cfg *shards.Config) error {
 	cfg.Self.Incarnation = d.p.engines
 	cfg.OnStanding = func(s arbiter.Standing) {
 		if s.Phase != r.standing.Phase || s.View.ID != r.standing.View.ID {
-			d.p.c.onMilestone()
+			d.p.c.onMilestone(d.p.id, d.g, s.Phase)
 		}
 		r.standing = s
 		report(s)

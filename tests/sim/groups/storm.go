@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"dfs/internal/ids"
+	"dfs/shards/arbiter"
+	"dfs/shards/placement"
 )
 
 // A path is one direction of the link between two nodes.
@@ -17,7 +19,9 @@ type storm struct {
 	*scenario
 	sub     ids.Subgroup
 	failed  map[path]bool
-	changes int    // that are still to come
+	changes int        // that are still to come
+	latest  ids.NodeID // has taken the latest step, or 0
+	awaited milestone
 	pending func() // makes the next change; it is nil unless the storm waits for a milestone
 }
 
@@ -26,25 +30,39 @@ func (s *scenario) startStorm() {
 	if s.storm != nil {
 		return
 	}
-	s.storm = &storm{scenario: s, failed: map[path]bool{}, changes: 2 + s.rng.IntN(4)}
-	for range 4 { // prefer a large group other than the root, which can disagree with the registry
-		sub := ids.Subgroup(s.rng.IntN(dataShards + 1))
+	s.storm = &storm{scenario: s, failed: map[path]bool{}, changes: pick(s.rng, 2, 2, 2, 3, 4)}
+	for _, i := range s.rng.Perm(dataShards + 1) { // prefer a group that can disagree with the registry
+		sub := ids.Subgroup(i)
 		if g := s.registry.layout.OwnerOf(sub); len(s.registry.records[g].Members) >= len(s.storm.members()) {
 			s.storm.sub = sub
 		}
+	}
+	if len(s.storm.members()) < 3 && s.rng.IntN(4) > 0 {
+		s.storm = nil
+		return
 	}
 	s.storm.change()
 }
 
 // members returns the members of the group that the storm is aimed at, or nil for the root group.
-func (t *storm) members() []ids.NodeID {
-	return t.registry.records[t.registry.layout.OwnerOf(t.sub)].Members
+func (t *storm) members() []ids.NodeID { return t.registry.records[t.group()].Members }
+
+func (t *storm) group() ids.Group { return t.registry.layout.OwnerOf(t.sub) }
+
+// A milestone is a step of a view change, a takeover or a move: the phase that a replica or a move has
+// entered.
+type milestone any
+
+var milestones = []milestone{
+	arbiter.Changing, arbiter.Ending, arbiter.Unconfirmed, arbiter.Unconfirmed, arbiter.Unconfirmed, arbiter.Confirmed,
 }
 
-// milestone tells the storm that a view change, a takeover or a move has taken a step.
-func (s *scenario) milestone() {
-	if t := s.storm; t != nil && t.pending != nil && s.rng.IntN(2) == 0 {
-		s.after(s.delay(pick[time.Duration](s.rng, 0, 1, 4)*s.roundTrip()), t.pending)
+// reach tells the storm that a node has reached a milestone in a group.
+func (s *scenario) reach(node ids.NodeID, g ids.Group, m milestone) {
+	_, moves := m.(placement.Phase)
+	if t := s.storm; t != nil && t.pending != nil && g == t.group() && (m == t.awaited || moves && s.rng.IntN(3) == 0) {
+		s.after(s.delay(pick[time.Duration](s.rng, 0, 0, 1, 4)*s.roundTrip()), t.pending)
+		t.latest, t.pending = node, nil
 	}
 }
 
@@ -54,10 +72,18 @@ func (t *storm) change() {
 	if members := t.members(); len(members) > 1 && t.rng.IntN(4) > 0 {
 		nodes = members
 	}
-	pick(t.rng, t.failLink, t.failLink, t.split, t.split, t.scramble, t.restoreSome)(nodes)
+	if t.latest != 0 && t.rng.IntN(3) > 0 {
+		t.cutOff(t.latest, nodes)
+	} else if len(t.failed) == 0 && t.rng.IntN(2) == 0 {
+		t.failLink(nodes)
+	} else {
+		pick(t.rng, t.failLink, t.failLink, t.split, t.split, t.scramble, t.restoreSome)(nodes)
+	}
+	t.latest = 0
 	t.volley(t.sub)
 	if t.changes--; t.changes == 0 {
-		t.after(t.delay(pick(t.rng, 100*time.Millisecond, time.Second, time.Second)), t.subside)
+		takeover := t.engine.SuspectAfter + 600*time.Millisecond // about as long as one takes
+		t.after(pick(t.rng, 0, takeover, takeover)+t.delay(200*time.Millisecond), t.subside)
 		return
 	}
 	done := false
@@ -67,10 +93,12 @@ func (t *storm) change() {
 			t.change()
 		}
 	}
-	if t.rng.IntN(3) > 0 {
-		t.pending = next
+	if t.rng.IntN(4) > 0 {
+		t.pending, t.awaited = next, pick(t.rng, milestones...)
+		t.after(2*t.engine.SuspectAfter, next)
+	} else {
+		t.after(t.delay(pick(t.rng, 4*t.roundTrip(), 100*time.Millisecond)), next)
 	}
-	t.after(t.delay(pick(t.rng, 4*t.roundTrip(), 100*time.Millisecond, t.engine.SuspectAfter)), next)
 }
 
 // failLink fails the link between two of the nodes.
@@ -86,7 +114,23 @@ func (t *storm) failLink(nodes []ids.NodeID) {
 func (t *storm) split(nodes []ids.NodeID) {
 	side := slices.Clone(nodes)
 	t.rng.Shuffle(len(side), func(i, j int) { side[i], side[j] = side[j], side[i] })
-	side = side[:min(pick(t.rng, 1, 2, 2), len(side)-1)]
+	t.splitOff(side[:min(pick(t.rng, 1, 2, 2), len(side)-1)])
+}
+
+// cutOff separates a node, and a peer that it can reach, from the rest of the cluster. They cannot
+// tell anyone else of what they have just done.
+func (t *storm) cutOff(node ids.NodeID, peers []ids.NodeID) {
+	side := []ids.NodeID{node}
+	peers = slices.DeleteFunc(slices.Clone(peers), func(p ids.NodeID) bool {
+		return p == node || t.failed[path{node, p}] || t.failed[path{p, node}]
+	})
+	if len(peers) > 0 {
+		side = append(side, pick(t.rng, peers...))
+	}
+	t.splitOff(side)
+}
+
+func (t *storm) splitOff(side []ids.NodeID) {
 	t.separate(side, slices.DeleteFunc(slices.Clone(t.nodes), func(n ids.NodeID) bool { return slices.Contains(side, n) }))
 }
 
