@@ -9,12 +9,15 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"dfs/internal/control"
+	"dfs/internal/ids"
 	"dfs/tests/program"
 	"dfs/tests/testenv"
 
@@ -41,8 +44,9 @@ type testCluster struct {
 	once   sync.Once
 	err    error
 	binary string
-	dir    string // world-accessible parent of the nodes and mounts
-	count  int    // number of test directories created
+	dir    string       // world-accessible parent of the nodes and mounts
+	nodes  []ids.NodeID // in the order in which tests use them
+	count  int          // number of test directories created
 	guard  *exec.Cmd
 	alive  io.Closer // the guard's stdin; closing it triggers cleanup
 }
@@ -51,16 +55,16 @@ var cluster testCluster
 
 const mounts = 3
 
-// The other nodes get no system calls, but store data that the three must read remotely.
+// In a larger cluster the tests use the nodes outside the namespace's group first, since every call
+// of theirs crosses the network. The other nodes get no system calls, but store data.
 var (
 	nodesFlag    = flag.Int("nodes", mounts, "cluster size; the tests use three of the mounts")
-	skipFlag     = flag.Int("skip", 0, "number of nodes before those whose mounts the tests use")
 	clientsFlag  = flag.Bool("clients", false, "use three client mounts instead of those of nodes")
 	replicasFlag = flag.Int("replicas", 3, "number of replicas of file data")
 )
 
 // nodeID returns the ID of a node. Nodes are numbered from 0, starting with those that tests use.
-func nodeID(node int) string { return fmt.Sprint((node+*skipFlag)%*nodesFlag + 1) }
+func nodeID(node int) string { return fmt.Sprint(cluster.nodes[node%len(cluster.nodes)]) }
 
 // mountOwner returns the argument of dfs dev kill for the process that serves a mount.
 func mountOwner(node int) string {
@@ -110,7 +114,32 @@ func (c *testCluster) begin() error {
 	if err := c.startGuard(); err != nil {
 		return err
 	}
-	return c.startNodes("c")
+	if err := c.startNodes("c"); err != nil {
+		return err
+	}
+	return c.orderNodes()
+}
+
+// orderNodes sets c.nodes.
+func (c *testCluster) orderNodes() error {
+	st, err := control.GetStatus(context.Background(), filepath.Join(c.dir, "c", "node1", "data"))
+	if err != nil {
+		return err
+	}
+	g := st.Groups[max(0, slices.IndexFunc(st.Groups, func(g control.Group) bool { return g.Namespace }))]
+	var inside []ids.NodeID
+	for _, n := range st.Nodes {
+		if g.Group == 0 || slices.Contains(g.Nodes, n.Node) {
+			inside = append(inside, n.Node)
+		} else {
+			c.nodes = append(c.nodes, n.Node)
+		}
+	}
+	if *nodesFlag > *replicasFlag && (len(c.nodes) == 0 || st.Rebalancing != nil) {
+		return fmt.Errorf("no node is outside the namespace's group for good: %+v", st.Groups)
+	}
+	c.nodes = append(c.nodes, inside...)
+	return nil
 }
 
 // startNodes starts a cluster in the subdirectory name.
