@@ -14,10 +14,10 @@ VERBS ?= $(if $(and $(wildcard /usr/include/rdma/rdma_cma.h),$(shell command -v 
 verbs_build := $(if $(VERBS),CGO_ENABLED=1)
 verbs_tags := $(if $(VERBS),-tags "verbs netgo osusergo")
 
-PARTS ?= build unit sim cluster posix
-
 REVISION := $(shell git describe --always --dirty 2>/dev/null)
+PACKAGES ?= ./tests/faults ./tests/cluster ./tests/posix ./cmd/... ./fusefs ./...
 SEEDS ?= 500
+FIRST ?= 1
 SEED ?= $(DFS_SEED)
 BENCHTIME ?= 1s
 CUTS ?= 3
@@ -25,6 +25,7 @@ JOBS ?=
 CYCLES ?= 50
 HISTORIES ?= 50
 ROUNDS ?= 6
+PARTITIONS ?= 4
 FUZZTIME ?= 5000x
 PEERS ?= $(notdir $(patsubst %/main.go,%,$(wildcard tests/peers/*/main.go)))
 
@@ -37,7 +38,7 @@ gotest := go test -count=1 -vet=off
 export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
-.PHONY: help build package demo test check unit race cluster faults posix ui sim model soak mutants bench peers lab lab-programs lint fuzz clean shim prepare prepare-race
+.PHONY: help build package demo test long check race faults posix ui sim model soak mutants bench peers lab lab-programs lint fuzz clean shim prepare prepare-race
 
 help: ## list the targets
 	@printf 'usage: make TARGET\n\n'
@@ -57,24 +58,22 @@ demo: build ## start three nodes, show the tour of the README, stop them
 	@scripts/prepare fuse
 	scripts/demo bin/dfs
 
-test: ## all tests, below 10 minutes on 2 cores
-	@failed=; \
-	for part in $(PARTS); do \
-		began=$$SECONDS; \
-		if $(MAKE) --no-print-directory $$part; then \
-			echo "--- $$part passed in $$((SECONDS - began)) s"; \
-		else \
-			echo "--- $$part FAILED after $$((SECONDS - began)) s"; failed="$$failed $$part"; \
-			[ $$part != build ] || break; \
-		fi; \
-	done; \
-	[ -z "$$failed" ] || { echo "dfs: error: failed:$$failed"; exit 1; }
+# A pattern for the tests of tests/long.txt, and the packages that have any.
+long_tests = $(shell sed -n 's|/|$$/^|; s/^Test.*/^&$$/p' tests/long.txt | paste -sd '|')
+long_packages = $(sort $(dir $(shell grep -rlE --include='*_test.go' \
+	"^func ($$(grep -o '^Test[^/]*' tests/long.txt | paste -sd '|'))[(]" .)))
 
-check: test lint race demo mutants ## everything that must pass before a commit; .ci/run adds faults, fuzz, ui and lab
+# Many tests wait for timers, so more packages run at once than there are cores. The slowest go first.
+test: build ## the tests of all PACKAGES but the long ones, in 5 minutes on 2 cores
+	@scripts/prepare fuse git net programs
+	@DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -p 4 -timeout 15m -skip '$(long_tests)' $(PACKAGES)
 
-unit: shim ## package tests and policy checks
-	@scripts/prepare fuse programs servers
-	$(gotest) -timeout 10m $$(go list ./... | grep -v -e /tests/cluster -e /tests/faults -e /tests/model -e /tests/posix -e /tests/sim)
+long: build ## the long tests that no other target runs
+	@scripts/prepare fuse git net programs
+	@DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 20m -run '$(long_tests)' \
+		$(filter-out ./tests/faults/ ./tests/model/ ./tests/posix/,$(long_packages))
+
+check: test long sim lint race demo mutants ## the checks before a commit; .ci/run adds posix, model, faults, fuzz, ui and lab
 
 # The pure cores have nothing that could race.
 CONCURRENT := ./examples/... ./internal/bench/... ./cmd/... ./internal/control/... ./internal/devcluster/... ./internal/fabric/... ./internal/fsstore/... ./internal/client/... ./internal/guard/... ./internal/registry/... ./fusefs/... ./internal/index/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/tasks/...
@@ -83,20 +82,10 @@ race: prepare-race shim ## tests of the packages with goroutines under the race 
 	@scripts/prepare fuse programs servers
 	CGO_ENABLED=1 $(gotest) -race -short -timeout 15m $(CONCURRENT)
 
-# The cluster tests that are left to the target faults.
-LONG := ^Test(KillCycles|Linearizable|CausalOrder|GroupsUnderFaults|Rebalancing|Takeover|Damage|SlowLinkIsDemoted|StateTransfer
-LONG := $(LONG)|BuildDuringPartitions
-LONG := $(LONG)|History(Purge.*|DiffAndRestore)|Streams.*|Service.*|SourceTree)$$
-
-cluster: build ## mounted clusters, with killed, paused and partitioned nodes
-	@scripts/prepare fuse git net programs servers
-	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/cluster/... ./tests/faults -skip '$(LONG)'
-
 faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 checked for linearizability, groups
-	@scripts/prepare fuse git net programs servers
-	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 60m ./tests/faults -run '$(LONG)' \
-		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -rebalance=7 -takeovers=4
-	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/cluster -run '$(LONG)'
+	@scripts/prepare fuse git net programs
+	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 120m ./tests/faults -run '$(long_tests)' \
+		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -partitions=$(PARTITIONS) -rebalance=7 -takeovers=4
 	@scripts/prepare mariadb
 	$(seeded) $(gotest) -tags mariadb -run MariaDB ./internal/service/interpose
 
@@ -104,9 +93,11 @@ faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 chec
 SUITES := $(if $(PJDFSTEST),-pjdfstest=$(abspath $(PJDFSTEST))) $(if $(LTP),-ltp=$(abspath $(LTP))) $(if $(XFSTESTS),-xfstests=$(abspath $(XFSTESTS))) \
 	$(if $(SQLITE),-sqlite=$(abspath $(SQLITE)))
 
-posix: build ## POSIX semantics across three mounts; also PJDFSTEST=dir LTP=dir XFSTESTS=dir SQLITE=dir
-	@scripts/prepare fuse git programs
+posix: build ## POSIX semantics on three nodes, on five and on clients; also PJDFSTEST=dir LTP=dir XFSTESTS=dir SQLITE=dir
+	@scripts/prepare fuse git programs servers
 	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix
+	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix -args -nodes=5
+	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix -args -nodes=5 -clients
 	$(if $(strip $(SUITES)),DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -v -timeout 240m -run '^Test(Pjdfstest|LTP|Xfstests|SQLiteLocking)$$' ./tests/posix -args $(SUITES))
 
 ui: build ## the page of dfs ui, in Chromium; SCREENSHOTS=dir saves its views
@@ -116,6 +107,11 @@ ui: build ## the page of dfs ui, in Chromium; SCREENSHOTS=dir saves its views
 sim: prepare ## simulate whole clusters: SEEDS=500 from the first, or one with SEED=7
 	$(gotest) -v -timeout 60m ./tests/sim $(if $(SEED),-run '^TestSim$$',-args -seeds=$(SEEDS))
 	$(gotest) -v -timeout 60m ./tests/sim/groups $(if $(SEED),-run '^Test(Sim|Objects)$$',-args -seeds=$$(($(SEEDS) / 2)))
+
+soak: build ## hours of faults: 100,000 seeds of each simulation from FIRST=1, then real clusters
+	$(gotest) -v -timeout 0 ./tests/sim/groups -run '^Test(Sim|Objects)$$' -args -first=$(FIRST) -seeds=100000
+	$(gotest) -v -timeout 0 ./tests/sim -run '^TestSim$$' -args -first=$(FIRST) -seeds=100000
+	$(MAKE) --no-print-directory faults CYCLES=200 HISTORIES=200 ROUNDS=30 PARTITIONS=40
 
 model: prepare ## check the Promela models of view change, takeover and hand-over, and their mutants
 	@scripts/prepare cc spin

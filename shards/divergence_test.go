@@ -30,9 +30,12 @@ func TestFetchDetectsDivergence(t *testing.T) {
 		n.Step()
 	}
 	o := n.orders[0]
-	for hash, want := range map[uint64]wire.FetchStatus{o.hash: wire.FetchDone, o.hash + 1: wire.FetchDiverged} {
+	for _, hash := range []uint64{o.hash + 1, o.hash, o.hash + 1} { // the last one finds a cursor
+		want := wire.FetchDiverged
+		if hash == o.hash {
+			want = wire.FetchDone
+		}
 		f.sent = nil
-		clear(n.logServer.cursors) // a cursor stands for a hash that has matched
 		err := receive(n, 2, wire.FetchReq{After: o.lastPosition(), Hash: hash, Data: wire.SubgroupSet{0xff}})
 		if n.Step(); err != nil || !sentOne[wire.FetchResp](f) || f.sent[0].(wire.FetchResp).Status != want {
 			t.Errorf("hash %x of %x: sent %+v, %v; want status %d", hash, o.hash, f.sent, err, want)

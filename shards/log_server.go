@@ -35,6 +35,7 @@ type fetchRequest struct {
 type fetchCursor struct {
 	group uint16
 	after ids.Version
+	hash  uint64 // of the peer's log, once it has appended the piece
 	lsn   versionlog.LSN // position of the next record
 	// served is the size of the piece. It includes reclaimed data, which is progress for the peer
 	// although it is not sent.
@@ -81,7 +82,9 @@ func (s *logServer) servePending() {
 func (s *logServer) serve(q fetchRequest) {
 	limit, applied := s.fetching.validUpTo(), s.orders[q.Group].lastPrefix()
 	var cursor *fetchCursor
-	if c, ok := s.cursors[q.peer]; ok && c.group == q.Group && c.after == q.After.Version && c.after <= limit {
+	c, ok := s.cursors[q.peer]
+	if ok && c.group == q.Group && c.after == q.After.Version && c.after <= limit &&
+		(c.hash == q.Hash || q.Ballot == wire.ForGapRepair) {
 		cursor = &c
 	}
 	delete(s.cursors, q.peer) // restored only if the response continues the peer's log
@@ -152,7 +155,7 @@ func (s *logServer) readPiece(
 ) (wire.FetchResp, *fetchCursor, error) {
 	after := q.After.Version
 	resp := wire.FetchResp{Ballot: q.Ballot, Group: q.Group, After: after, Status: wire.FetchDone}
-	next := fetchCursor{group: q.Group, after: after}
+	next := fetchCursor{group: q.Group, after: after, hash: q.Hash}
 	common := after // the last local version that does not exceed after
 	if cursor != nil {
 		next.lsn = cursor.lsn
@@ -184,7 +187,7 @@ func (s *logServer) readPiece(
 			r = r.WithoutData()
 		}
 		records = append(records, r...)
-		next.after, next.lsn, next.served = h.Version, end, next.served+len(r)
+		next.after, next.hash, next.lsn, next.served = h.Version, r.Chain(next.hash), end, next.served+len(r)
 		if r.Reclaimed() {
 			next.served += r.DataLen()
 		}

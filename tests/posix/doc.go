@@ -9,6 +9,9 @@
 // through all three, so that each change is immediately observed through another node. Calls on a
 // file descriptor always go to the agent that opened it.
 //
+// By default the cluster has three nodes, which all store everything. With -nodes=5, two of the three
+// mounts are on nodes outside the namespace's group, and with -clients all three are on clients.
+//
 // The package also has a fuzzer that checks random programs against an in-memory model, cache
 // coherence stress tests, and drivers for third-party suites, which `make posix` runs if they are
 // installed.

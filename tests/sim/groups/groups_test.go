@@ -14,7 +14,7 @@ import (
 )
 
 var (
-	seedsFlag = flag.Int("seeds", 100, "number of seeds to run")
+	seedsFlag = flag.Int("seeds", 30, "number of seeds to run")
 	firstFlag = flag.Uint64("first", 1, "first seed")
 	stopFlag  = flag.Int("failures", 1, "stop after this many seeds have failed")
 	traceFlag = flag.Bool("trace", false, "with DFS_SEED, print every event")
