@@ -185,7 +185,12 @@ func (a *atimeTracker) submit(ctx context.Context) (calls []Call) {
 	a.inFlight, a.pending = a.pending, map[ids.Ino]namespace.Access{}
 	batch := slices.Collect(maps.Values(a.inFlight))
 	a.mu.Unlock()
-	updates, _ := fetch(ctx, a.store, func() atimeUpdates { return a.partition(batch) })
+	if !a.store.Local() { // a group that goes down must not keep flushMu locked
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, defaultGroupTimeout)
+		defer cancel()
+	}
+	updates, _ := fetchAny(ctx, a.store, func() atimeUpdates { return a.partition(batch) })
 	submit := func(sub ids.Subgroup, op []byte) {
 		if call, err := a.store.Submit(ctx, sub, op); err == nil {
 			calls = append(calls, call)
@@ -213,9 +218,11 @@ type atimeUpdates struct {
 func (a *atimeTracker) partition(batch []namespace.Access) atimeUpdates {
 	u := atimeUpdates{files: map[ids.Subgroup][]objects.Access{}}
 	for _, s := range batch {
-		if sub := a.store.DataShard(s.Ino); a.inDataShard(s.Ino, sub) {
+		switch sub := a.store.DataShard(s.Ino); {
+		case isDown(a.store, sub): // the update is dropped
+		case a.inDataShard(s.Ino, sub):
 			u.files[sub] = append(u.files[sub], objects.Access(s))
-		} else {
+		default:
 			u.inodes = append(u.inodes, s)
 		}
 	}

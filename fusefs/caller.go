@@ -32,6 +32,8 @@ type caller struct {
 	unique  uint64                      // the kernel's request ID
 	author  ids.Author                  // see identify
 	killCtx atomic.Pointer[killContext] // set after the first signal
+	// impatient is set while other callers would have to wait for this one; see fetch.
+	impatient bool
 }
 
 // killContext is a context that is canceled when the caller is being killed.

@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 	"sync"
@@ -16,7 +17,7 @@ import (
 // written. Reports are batched and asynchronous, but precede this node's later renames and
 // removals. A crash loses pending reports.
 type closeReporter struct {
-	store Replica
+	store readerStore
 	ops   *submitter
 	nodes *nodeTable
 	log   *slog.Logger
@@ -34,7 +35,7 @@ const (
 	closeFinalTimeout = time.Second // for the last flush, at unmount
 )
 
-func newCloseReporter(store Replica, ops *submitter, nodes *nodeTable, log *slog.Logger) *closeReporter {
+func newCloseReporter(store readerStore, ops *submitter, nodes *nodeTable, log *slog.Logger) *closeReporter {
 	return &closeReporter{store: store, ops: ops, nodes: nodes, log: log, wake: make(chan struct{}, 1)}
 }
 
@@ -90,10 +91,19 @@ func (c *closeReporter) flush(ctx context.Context) {
 	}
 }
 
-// submit submits the reports for files of one group.
+// submit submits the reports for files of one group. If that is down, it keeps them for later,
+// because every rename and removal waits for flush.
 func (c *closeReporter) submit(ctx context.Context, inos []ids.Ino) {
 	for batch := range slices.Chunk(inos, objects.MaxBatch) {
-		if _, err := c.ops.submit(ctx, c.store.DataShard(batch[0]), objects.Closed{Inos: batch}.Encode()); err != nil {
+		sub := c.store.DataShard(batch[0])
+		_, err := fetchUnlessDown(ctx, c.store, sub, func(ctx context.Context) (Call, error) {
+			return c.ops.submit(ctx, sub, objects.Closed{Inos: batch}.Encode())
+		})
+		if errors.Is(err, errGroupDown) {
+			for _, ino := range batch {
+				c.add(ino)
+			}
+		} else if err != nil {
 			c.log.Warn("failed to report closed files; watchers will miss them", "files", len(batch), "error", err)
 		}
 	}

@@ -39,6 +39,7 @@ type dirStream struct {
 	open   func(ctx *caller, at hlc.Timestamp) (lister, hlc.Timestamp, error)
 	n      *node
 	recent *recentDirs
+	store  readerStore
 
 	mu    sync.Mutex
 	list  lister        // nil until the first read
@@ -98,7 +99,7 @@ func (f *filesystem) newStream(n *node, flags uint32, dots [2]uint64) *dirStream
 		}
 		return list, f.store.Physical(), err
 	}
-	return &dirStream{n: n, recent: &f.recentDirs, dots: dots, open: open}
+	return &dirStream{n: n, recent: &f.recentDirs, store: f.store, dots: dots, open: open}
 }
 
 // lister returns a lister for a live or historical directory, and the timestamp that it reads. A
@@ -116,7 +117,7 @@ func (f *filesystem) lister(
 	if err != nil {
 		return nil, 0, err
 	}
-	inode, err := namespace.Stat(r, n.ino)
+	inode, err := f.reads.stat(ctx, r, n.ino)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -154,7 +155,7 @@ func (f *filesystem) dots(ctx context.Context, n *node) ([2]uint64, error) {
 	if err != nil {
 		return [2]uint64{}, err
 	}
-	parent, err := namespace.Parent(r, n.ino)
+	parent, err := fetchNames(ctx, f.store, func() (ids.Ino, error) { return namespace.Parent(r, n.ino) })
 	if err != nil {
 		return [2]uint64{}, err
 	}
@@ -232,21 +233,25 @@ func (r *recentDirs) add(d *dirStream) {
 }
 
 // seek moves the stream to an offset, which excludes "." and "..".
-func (d *dirStream) seek(off uint64) {
+func (d *dirStream) seek(ctx context.Context, off uint64) error {
 	switch {
 	case off == d.next:
-		return
+		return nil
 	case off > d.next && off-d.next < uint64(len(d.ahead)):
 		d.skip(int(off - d.next))
-		return
+		return nil
 	}
 	m := min(off/markEvery, uint64(len(d.marks)-1))
 	if d.next > off || d.next < m*markEvery {
 		d.ahead, d.next, d.last = nil, m*markEvery, d.marks[m]
 	}
-	for d.next < off && d.fill() {
+	for d.next < off {
+		if more, err := d.fill(ctx); !more {
+			return err
+		}
 		d.skip(min(len(d.ahead), int(min(off-d.next, batchSize))))
 	}
+	return nil
 }
 
 // skip consumes k buffered entries.
@@ -262,16 +267,20 @@ func (d *dirStream) skip(k int) {
 }
 
 // fill fetches more entries if the buffer is empty. It returns false at the end of the directory.
-func (d *dirStream) fill() bool {
+func (d *dirStream) fill(ctx context.Context) (more bool, err error) {
 	if len(d.ahead) > 0 {
-		return true
+		return true, nil
 	}
-	d.ahead = make([]dirEntry, 0, batchSize)
-	d.list(d.last, func(e dirEntry) bool {
-		d.ahead = append(d.ahead, e)
-		return len(d.ahead) < batchSize
+	list, last := d.list, d.last
+	d.ahead, err = fetchNames(ctx, d.store, func() ([]dirEntry, error) {
+		batch := make([]dirEntry, 0, batchSize)
+		list(last, func(e dirEntry) bool {
+			batch = append(batch, e)
+			return len(batch) < batchSize
+		})
+		return batch, nil
 	})
-	return len(d.ahead) > 0
+	return len(d.ahead) > 0, err
 }
 
 // read calls add for each entry from offset off until add returns false. after is the offset of the
@@ -295,20 +304,21 @@ func (d *dirStream) read(ctx *caller, off uint64, add func(e dirEntry, after uin
 			return nil
 		}
 	}
-	d.seek(off - dotEntries)
-	if d.fill() && d.next+uint64(len(d.ahead)) > fewEntries {
+	if err := d.seek(ctx, off-dotEntries); err != nil {
+		return err
+	}
+	more, err := d.fill(ctx)
+	if more && d.next+uint64(len(d.ahead)) > fewEntries {
 		d.recent.add(d)
 	}
 	if d.next != off-dotEntries {
-		return nil // beyond the end
+		return err // beyond the end
 	}
-	for d.fill() {
-		if !add(d.ahead[0], d.next+dotEntries+1) {
-			return nil
-		}
+	for more && add(d.ahead[0], d.next+dotEntries+1) {
 		d.skip(1)
+		more, err = d.fill(ctx)
 	}
-	return nil
+	return err
 }
 
 // dirHandle returns the directory handle numbered fh, or nil.
@@ -390,7 +400,7 @@ func (f *filesystem) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.
 	ctx, stop := context.WithTimeout(f.ctx, statfsTimeout)
 	defer stop()
 	id, total := h.NodeId, f.store.Space()
-	space, err := fetch(ctx, f.store, func() Space { return f.quotas.capSpace(id, total) })
+	space, err := fetchAny(ctx, f.store, func() Space { return f.quotas.capSpace(id, total) })
 	if err != nil {
 		space = total
 	}

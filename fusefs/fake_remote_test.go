@@ -21,6 +21,7 @@ type remoteStore struct {
 	*fakeStore
 	members  []ids.NodeID
 	down     atomic.Int32  // 1 + the subgroup that is unavailable, or 0
+	soft     atomic.Bool   // Outage reports a timeout
 	closed   chan struct{} // ends the reads that wait for it
 	submits  [16]atomic.Int64
 	accesses [16]atomic.Int64 // reads of any kind
@@ -124,6 +125,16 @@ func (s *remoteStore) reach(ctx context.Context, sub ids.Subgroup) error {
 		}
 	}
 	return nil
+}
+
+func (s *remoteStore) Outage(sub ids.Subgroup) (time.Duration, error) {
+	switch {
+	case s.down.Load() != int32(sub)+1:
+		return 0, nil
+	case s.soft.Load():
+		return time.Hour, errs.IO
+	}
+	return time.Hour, nil
 }
 
 func (s *remoteStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error) {

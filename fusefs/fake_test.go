@@ -393,7 +393,9 @@ func (s *fakeStore) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, o
 	})
 }
 
-func (s *fakeStore) Local() bool                           { return true }
+func (s *fakeStore) Local() bool                                { return true }
+func (s *fakeStore) Outage(ids.Subgroup) (time.Duration, error) { return 0, nil }
+
 func (s *fakeStore) Locate(ids.Subgroup) (ids.Group, bool) { return 0, true }
 func (s *fakeStore) PreferredShards() []ids.Subgroup       { return nil }
 

@@ -138,7 +138,7 @@ func (f *filesystem) mayOverwrite(ctx context.Context, h *handle) error {
 	if err != nil {
 		return err
 	}
-	inode, err := namespace.Stat(r, h.n.ino)
+	inode, err := f.reads.stat(ctx, r, h.n.ino)
 	if err != nil {
 		return staleIfMissing(h.n, err)
 	}
@@ -160,7 +160,7 @@ func (f *filesystem) mayChange(ctx context.Context, h *handle) error {
 	if err != nil {
 		return err
 	}
-	inode, err := namespace.Stat(r, h.n.ino)
+	inode, err := f.reads.stat(ctx, r, h.n.ino)
 	if err != nil {
 		return staleIfMissing(h.n, err)
 	}

@@ -68,17 +68,52 @@ func (f *filesystem) revalidateAfterLock(ctx context.Context, locked *node) {
 		f.pages.revalidateOpenFiles(ctx)
 		return
 	}
+	files := f.handles.liveFiles()
 	var subs []ids.Subgroup
-	for _, n := range f.handles.liveFiles() {
-		f.readNewContents(ctx, n)
-		subs = append(subs, f.store.DataShard(n.ino))
+	for _, n := range files {
+		sub := f.store.DataShard(n.ino)
+		subs = append(subs, sub)
+		if n.file().remote.unread.Load() {
+			f.unlessDown(ctx, n, f.readNewContents)
+		}
 	}
 	slices.Sort(subs)
-	if f.reads.catchUp(ctx, slices.Compact(subs)) != nil {
+	down, err := f.reads.catchUp(ctx, slices.Compact(subs))
+	if err != nil {
 		return // the next read reports the error
 	}
-	f.pages.revalidateOpenFiles(ctx)
-	f.pages.revalidateSize(ctx, locked)
+	for _, n := range files {
+		_, stale := f.pages.findMark(n.ino)
+		if slices.Contains(down, f.store.DataShard(n.ino)) ||
+			(stale || n == locked && f.pages.isStale(n)) && !f.unlessDown(ctx, n, f.pages.refresh) {
+			f.dropUnverifiedPages(n)
+		}
+	}
+}
+
+// unlessDown calls do, and reports whether it returned before the file's group went down.
+func (f *filesystem) unlessDown(ctx context.Context, n *node, do func(context.Context, *node)) bool {
+	_, err := fetchUnlessDown(ctx, f.store, f.store.DataShard(n.ino), func(ctx context.Context) (struct{}, error) {
+		do(ctx, n)
+		return struct{}{}, nil
+	})
+	return err == nil
+}
+
+// dropUnverifiedPages drops the pages of a file whose group is down, so that a mapping waits for the
+// group instead of showing old bytes. The kernel cannot drop a page that is being read or written, so
+// the wait is limited.
+func (f *filesystem) dropUnverifiedPages(n *node) {
+	limited, cancel := context.WithTimeout(f.ctx, downAfter)
+	defer cancel()
+	dropping := &n.mutableFile().remote.dropping
+	if dropping.lock(limited) == nil {
+		_, _ = fetchAny(limited, f.store, func() (none struct{}) {
+			defer dropping.unlock()
+			f.pages.dropPages(n, 0)
+			return none
+		})
+	}
 }
 
 // closeGrace is how long a non-blocking lock request or query waits before it retries after a

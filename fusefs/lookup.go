@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"context"
+	"errors"
 	"math"
 	"strconv"
 	"strings"
@@ -71,9 +72,7 @@ func (f *filesystem) lookup(cancel <-chan struct{}, h *fuse.InHeader, name strin
 
 // liveEntry looks up a name in a live directory for a thread, fills the reply, and counts the
 // kernel's reference.
-func (f *filesystem) liveEntry(
-	ctx context.Context, parent *node, name string, thread uint32, out *fuse.EntryOut,
-) error {
+func (f *filesystem) liveEntry(ctx *caller, parent *node, name string, thread uint32, out *fuse.EntryOut) error {
 	before := f.attrLeases.epoch()
 	var r index.Reader
 	if f.sharesWalkReads() {
@@ -87,7 +86,7 @@ func (f *filesystem) liveEntry(
 	if inode.IsDir() {
 		f.follower.onLookup(ino, where, thread)
 	}
-	if err := f.entryOf(ctx, ino, &inode, where, out); err != nil {
+	if complete, err := f.lookedUpEntry(ctx, ino, &inode, where, out); !complete {
 		return err
 	}
 	if f.cfg.Cache > 0 {
@@ -153,6 +152,28 @@ func (f *filesystem) entryOf(
 	return f.fillEntry(ctx, f.nodes.refLive(ino, inode.IsDir(), at), inode, out)
 }
 
+// lookedUpEntry is entryOf for a request during which the kernel locks the directory. Waiting for a
+// file whose group is down would block every create and remove there. So the reply then lacks the
+// size and must not be cached, and the caller waits in the GETATTR that follows. That is not possible
+// for an open file: the kernel would drop its dirty pages.
+func (f *filesystem) lookedUpEntry(
+	ctx *caller, ino ids.Ino, inode *namespace.Inode, at dentry, out *fuse.EntryOut,
+) (complete bool, err error) {
+	n := f.nodes.refLive(ino, inode.IsDir(), at)
+	ctx.impatient = !f.store.Local() && !f.nodes.isOpen(n)
+	err = f.fillAttr(ctx, n, inode, &out.Attr, false)
+	ctx.impatient, complete = false, err == nil
+	if errors.Is(err, errGroupDown) {
+		f.mergeAttr(n, inode, objects.Attr{}, &out.Attr)
+		n.kernel.lowerSize(0)
+	} else if err != nil {
+		f.nodes.forget(uint64(n.id), 1)
+		return false, err
+	}
+	f.finishEntry(n, inode, out)
+	return complete, nil
+}
+
 // createdEntry fills the reply for a newly created inode and counts the kernel's reference. It
 // never blocks.
 func (f *filesystem) createdEntry(res Result, at dentry, out *fuse.EntryOut) error {
@@ -200,6 +221,7 @@ func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fu
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
+	ctx.impatient = f.writeback.thread.sent(in.Pid)
 	before := f.attrLeases.epoch()
 	inode, err := f.attr(ctx, n, &out.Attr)
 	if err != nil {
@@ -240,7 +262,7 @@ func (f *filesystem) attr(ctx context.Context, n *node, out *fuse.Attr) (inode n
 	if f.sharesWalkReads() {
 		f.walks.record(ctx, n, r, changes)
 	}
-	inode, err = namespace.Stat(r, n.ino)
+	inode, err = f.reads.stat(ctx, r, n.ino)
 	if err != nil {
 		return inode, f.history.checkRetained(ctx, n, staleIfMissing(n, err))
 	}
@@ -362,7 +384,7 @@ func (f *filesystem) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte,
 	if err != nil {
 		return nil, f.toStatus("readlink", err)
 	}
-	inode, err := namespace.Stat(r, n.ino)
+	inode, err := f.reads.stat(ctx, r, n.ino)
 	if err := f.history.checkRetained(ctx, n, staleIfMissing(n, err)); err != nil {
 		return nil, f.toStatus("readlink", err)
 	}
@@ -383,6 +405,7 @@ func (f *filesystem) lookupForWriteback(ctx *caller, name string, out *fuse.Entr
 	if err != nil {
 		return errs.NotFound
 	}
+	ctx.impatient = true
 	defer out.SetEntryTimeout(0) // or other processes could use the name
 	return f.lookupSelf(ctx, id, out)
 }

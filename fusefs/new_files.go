@@ -77,7 +77,7 @@ func (f *filesystem) readNewContents(ctx context.Context, n *node) {
 	}
 	written, err := f.reads.subscribe(ctx, n.ino)
 	if err != nil {
-		return // the caller is being killed, or the mount has ended
+		return // the next read fails the same way
 	}
 	if written && f.nodes.isOpen(n) {
 		f.pages.markStale(n.ino)
@@ -88,8 +88,9 @@ func (f *filesystem) readNewContents(ctx context.Context, n *node) {
 // subscribe makes a remote shard report all later changes to a file. It reports whether the file
 // has ever been changed.
 func (sr *stateReader) subscribe(ctx context.Context, ino ids.Ino) (written bool, err error) {
-	return fetch(ctx, sr.store, func() bool {
-		_, ok := objects.Stat(sr.store.Applied(sr.store.DataShard(ino)), ino)
-		return ok
+	sub := sr.store.DataShard(ino)
+	return fetch(ctx, sr.store, sub, func(context.Context) (bool, error) {
+		_, ok := objects.Stat(sr.store.Applied(sub), ino)
+		return ok, nil
 	})
 }

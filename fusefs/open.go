@@ -243,7 +243,7 @@ func (f *filesystem) checkOpen(ctx context.Context, n *node, how uint32) (inode 
 	if err != nil {
 		return inode, err
 	}
-	if inode, err = namespace.Stat(r, n.ino); err != nil {
+	if inode, err = f.reads.stat(ctx, r, n.ino); err != nil {
 		return inode, staleIfMissing(n, err)
 	}
 	if inode.Nlink == 0 && f.nodes.isReleased(n.ino) {
@@ -262,12 +262,8 @@ func (f *filesystem) unchangedSinceOpen(ctx context.Context, n *node) bool {
 	if isRemote(f.store, f.store.DataShard(n.ino)) {
 		_, _ = f.reads.subscribe(ctx, n.ino) // on failure, the next call fails too
 	}
-	r, err := f.reads.contents(ctx, n)
-	if err != nil {
-		return false
-	}
-	a, _ := objects.Stat(r, n.ino)
-	return n.mutableFile().lastOpen.update(a)
+	a, err := f.reads.fileAttr(ctx, n)
+	return err == nil && n.mutableFile().lastOpen.update(a)
 }
 
 // Flush is close(2): when it returns every member has received what was written through the handle.

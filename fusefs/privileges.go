@@ -21,7 +21,7 @@ func (f *filesystem) killPrivileges(ctx context.Context, n *node, caller *fuse.C
 	if err != nil {
 		return // the write that follows fails the same way
 	}
-	inode, err := namespace.Stat(r, n.ino)
+	inode, err := f.reads.stat(ctx, r, n.ino)
 	if err != nil {
 		return
 	}

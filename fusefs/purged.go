@@ -44,7 +44,7 @@ func (f *filesystem) watchPurges(ctx context.Context) {
 // dropPurgedPages removes the open files that are purged from the kernel's page cache. The others
 // cannot be opened again.
 func (f *filesystem) dropPurgedPages(ctx context.Context) {
-	purged, _ := fetch(ctx, f.store, func() (purged []*node) {
+	purged, _ := fetchAny(ctx, f.store, func() (purged []*node) {
 		for _, n := range f.handles.files() {
 			if f.reads.checkPurged(n) != nil {
 				purged = append(purged, n)

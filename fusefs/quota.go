@@ -39,10 +39,20 @@ type quotaEnforcer struct {
 	shares   map[ids.Quota]share
 	timedOut map[ids.Quota]time.Time // when awaitReclaim last timed out
 	flows    map[ids.Quota]flow
+	charges  map[groupCharge]uint64 // the latest results, for groups that are down
+}
+
+// groupCharge identifies the bytes that one group charges to a quota.
+type groupCharge struct {
+	id    ids.Quota
+	group ids.Group
 }
 
 func newQuotaEnforcer(store clusterStore, reads *stateReader, ops *submitter, nodes *nodeTable) *quotaEnforcer {
-	q := &quotaEnforcer{store: store, reads: reads, ops: ops, nodes: nodes, flows: map[ids.Quota]flow{}}
+	q := &quotaEnforcer{
+		store: store, reads: reads, ops: ops, nodes: nodes, flows: map[ids.Quota]flow{},
+		charges: map[groupCharge]uint64{},
+	}
 	q.reset()
 	return q
 }
@@ -122,23 +132,39 @@ func (q *quotaEnforcer) reset() {
 	q.shares, q.timedOut = map[ids.Quota]share{}, map[ids.Quota]time.Time{}
 }
 
-// charged returns the bytes charged to a quota across all shards.
+// charged returns the bytes charged to a quota across all shards. A group that is down counts with
+// what this mount last saw of it.
 func (q *quotaEnforcer) charged(id ids.Quota) (bytes uint64) {
-	of := func(i int) uint64 { return uint64(objects.Charged(q.store.Applied(ids.Subgroup(i+1)), id)) }
+	of := func(sub ids.Subgroup) uint64 { return uint64(objects.Charged(q.store.Applied(sub), id)) }
 	if q.store.Local() {
 		for i := range q.store.DataShards() {
-			bytes += of(i)
+			bytes += of(ids.Subgroup(i + 1))
 		}
 		return bytes
 	}
-	var sum atomic.Uint64
-	_ = inParallel(q.store.DataShards(), func(i int) error { sum.Add(of(i)); return nil })
-	return sum.Load()
+	groups := byGroup(q.store, dataShards(q.store))
+	_ = inParallel(len(groups), func(g int) error {
+		subs := groups[g]
+		charge, err := fetchUnlessDown(context.Background(), q.reads.store, subs[0], func(context.Context) (uint64, error) {
+			var sum atomic.Uint64
+			err := inParallel(len(subs), func(i int) error { sum.Add(of(subs[i])); return nil })
+			return sum.Load(), err
+		})
+		group, _ := q.store.Locate(subs[0])
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		if err == nil {
+			q.charges[groupCharge{id, group}] = charge
+		}
+		bytes += q.charges[groupCharge{id, group}]
+		return nil
+	})
+	return bytes
 }
 
 // available returns how many bytes are left under a limit, or 0 if the caller is being killed.
 func (q *quotaEnforcer) available(ctx context.Context, id ids.Quota, limit uint64) int64 {
-	left, _ := fetch(ctx, q.store, func() uint64 { return limit - min(limit, q.charged(id)) })
+	left, _ := fetchAny(ctx, q.store, func() uint64 { return limit - min(limit, q.charged(id)) })
 	return int64(left)
 }
 
@@ -154,7 +180,8 @@ func (q *quotaEnforcer) refresh(ctx context.Context) error {
 			remote = append(remote, subs[0])
 		}
 	}
-	return q.reads.catchUp(ctx, remote)
+	_, err := q.reads.catchUp(ctx, remote)
+	return err
 }
 
 // catchUp makes charged reflect all completed operations, which other groups may report late.
@@ -162,7 +189,8 @@ func (q *quotaEnforcer) catchUp(ctx context.Context) error {
 	if q.store.Local() {
 		return nil
 	}
-	return q.reads.catchUp(ctx, dataShards(q.store))
+	_, err := q.reads.catchUp(ctx, dataShards(q.store))
+	return err
 }
 
 // checkQuota calls submit if the file's quota allows writing the given number of bytes within [off,
@@ -310,7 +338,11 @@ func (q *quotaEnforcer) awaitReclaim(ctx context.Context, id ids.Quota, fits fun
 func (q *quotaEnforcer) hasReclaimable(id ids.Quota) (found bool) {
 	names := q.store.Applied(ids.Namespace)
 	namespace.Orphans(names, 0, func(ino ids.Ino, _ namespace.Orphan) bool {
-		a, _ := objects.Stat(q.store.Applied(q.store.DataShard(ino)), ino)
+		sub := q.store.DataShard(ino)
+		a, _ := fetchUnlessDown(context.Background(), q.reads.store, sub, func(context.Context) (objects.Attr, error) {
+			a, _ := objects.Stat(q.store.Applied(sub), ino)
+			return a, nil
+		})
 		n := q.nodes.findLive(ino)
 		found = a.Quota == id && a.Bytes > 0 && (n == nil || !q.nodes.isOpen(n))
 		return !found

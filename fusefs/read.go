@@ -39,7 +39,10 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 	f.history.pins.reading(h.n)
 	n, err := f.read(ctx, h, int64(in.Offset), buf)
 	err = f.history.checkRetained(ctx, h.n, err)
-	if err = cmp.Or(err, f.reads.checkPurged(h.n)); err != nil {
+	if err == nil {
+		err = f.reads.check(ctx, func() error { return f.reads.checkPurged(h.n) })
+	}
+	if err != nil {
 		return nil, f.toStatus("read", err)
 	}
 	if cached {
@@ -77,8 +80,8 @@ func (f *filesystem) readOnce(ctx context.Context, h *handle, off int64, buf []b
 		}
 	}
 	at := index.TimestampOf(r)
-	thinned := f.reads.checkThinned(n.ino, at, namespace.Intact)
-	if thinned != nil && n.live() && f.reads.isCurrent(ctx, f.store.DataShard(n.ino), at) {
+	thinned := f.reads.check(ctx, func() error { return f.reads.checkThinned(n.ino, at, namespace.Intact) })
+	if kindOf(thinned) == errs.Stale && n.live() && f.reads.isCurrent(ctx, f.store.DataShard(n.ino), at) {
 		thinned = nil // the newest state of an idle group can be older than the file's horizon
 	}
 	return length, cmp.Or(thinned, err)
@@ -92,7 +95,7 @@ func (f *filesystem) recordDirectRead(ctx context.Context, h *handle) {
 	if err != nil {
 		return
 	}
-	if inode, err := namespace.Stat(r, h.n.ino); err == nil && f.attrOf(ctx, h.n, &inode, &attr) == nil {
+	if inode, err := f.reads.stat(ctx, r, h.n.ino); err == nil && f.attrOf(ctx, h.n, &inode, &attr) == nil {
 		f.atimes.recordFileRead(h, &inode, &attr)
 	}
 }

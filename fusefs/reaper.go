@@ -177,7 +177,7 @@ func (r *reaper) awaitIdle(ctx context.Context, least time.Duration) bool {
 
 // reap releases the orphans that are not open here, and drops those that all nodes have released.
 func (r *reaper) reap(ctx context.Context) error {
-	orphans, err := fetch(ctx, r.store, r.listOrphans)
+	orphans, err := fetchAny(ctx, r.store, r.listOrphans)
 	if err != nil {
 		return err
 	}

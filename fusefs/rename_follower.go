@@ -97,7 +97,7 @@ func (w *renameFollower) run(ctx context.Context) {
 // those that have changed.
 func (w *renameFollower) followMissed(ctx context.Context) {
 	for ino, cached := range w.nodes.directories(maxRenamed) {
-		to, err := fetch(ctx, w.store, func() entryKey {
+		to, err := fetchAny(ctx, w.store, func() entryKey {
 			r := w.store.Applied(ids.Namespace)
 			if found, _, _ := namespace.Lookup(r, cached.parent, cached.name); found == ino {
 				return entryKey{}
@@ -131,7 +131,7 @@ func (w *renameFollower) pathTo(to entryKey) []pathStep {
 // follow looks up a new name through the mount, if it names a directory that the kernel knows.
 // After an error the directory stays where the kernel has it.
 func (w *renameFollower) follow(ctx context.Context, to entryKey) {
-	path, _ := fetch(ctx, w.store, func() []pathStep { return w.pathTo(to) })
+	path, _ := fetchAny(ctx, w.store, func() []pathStep { return w.pathTo(to) })
 	if path == nil {
 		return
 	}

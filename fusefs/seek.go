@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"context"
 	"syscall"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -68,11 +69,17 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 	if in.Offset > objects.MaxSize {
 		return fuse.Status(syscall.ENXIO)
 	}
-	at, ok := seek(r, h.n.ino, int64(in.Offset))
-	if err := f.history.checkRetained(ctx, h.n, nil); err != nil {
+	from := int64(in.Offset)
+	at, err := fetch(ctx, f.store, f.store.DataShard(h.n.ino), func(context.Context) (int64, error) {
+		if at, ok := seek(r, h.n.ino, from); ok {
+			return at, nil
+		}
+		return -1, nil
+	})
+	if err := f.history.checkRetained(ctx, h.n, err); err != nil {
 		return f.toStatus("lseek", err)
 	}
-	if !ok {
+	if at < 0 {
 		return fuse.Status(syscall.ENXIO) // a normal result, not a failure
 	}
 	out.Offset = uint64(at)

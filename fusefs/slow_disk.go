@@ -8,7 +8,10 @@ import (
 // slowDiskDetector detects that requests which need no other node are waiting for the disk. It
 // accumulates the time that they take beyond handoffCost, the cost of detaching. A fast disk stays
 // below that cost.
-type slowDiskDetector struct{ excess atomic.Int64 } // nanoseconds
+type slowDiskDetector struct {
+	excess   atomic.Int64 // nanoseconds
+	disabled atomic.Bool  // by tests that need a request to be served in a certain way
+}
 
 const (
 	handoffCost   = 100 * time.Microsecond
@@ -22,4 +25,6 @@ func (s *slowDiskDetector) observe(d time.Duration) {
 }
 
 // isSlow reports whether the next request should be served detached.
-func (s *slowDiskDetector) isSlow() bool { return s.excess.Load() > int64(slowThreshold) }
+func (s *slowDiskDetector) isSlow() bool {
+	return s.excess.Load() > int64(slowThreshold) && !s.disabled.Load()
+}

@@ -96,11 +96,31 @@ func (sr *stateReader) resolveName(
 			return 0, inode, err
 		}
 	}
-	if ino, _, err = namespace.Lookup(r, parent.ino, name); err != nil {
-		return 0, inode, err
+	type entry struct {
+		ino   ids.Ino
+		inode namespace.Inode
 	}
-	inode, err = namespace.Stat(r, ino)
-	return ino, inode, err
+	e, err := fetchNames(ctx, sr.store, func() (e entry, err error) {
+		if e.ino, _, err = namespace.Lookup(r, parent.ino, name); err == nil {
+			e.inode, err = namespace.Stat(r, e.ino)
+		}
+		return e, err
+	})
+	return e.ino, e.inode, err
+}
+
+// stat is namespace.Stat with the waits of fetch.
+func (sr *stateReader) stat(ctx context.Context, r index.Reader, ino ids.Ino) (namespace.Inode, error) {
+	if !isRemote(sr.store, ids.Namespace) { // saves two allocations
+		return namespace.Stat(r, ino)
+	}
+	return fetchNames(ctx, sr.store, func() (namespace.Inode, error) { return namespace.Stat(r, ino) })
+}
+
+// check runs a check that reads the namespace, with the waits of fetch.
+func (sr *stateReader) check(ctx context.Context, check func() error) error {
+	_, err := fetchNames(ctx, sr.store, func() (struct{}, error) { return struct{}{}, check() })
+	return err
 }
 
 // forTraversal is like namespace, for the attributes that the kernel needs to walk a path through
@@ -136,10 +156,10 @@ func (sr *stateReader) forTraversal(ctx context.Context, n *node) (index.Reader,
 	if _, local := sr.store.Locate(ids.Namespace); !local && sr.lastRoot.Load() != nil {
 		return withRow{sr.store.Applied(ids.Namespace), namespace.InodeKey(n.ino), *sr.lastRoot.Load()}, nil
 	}
-	return fetch(ctx, sr.store, func() index.Reader {
+	return fetchNames(ctx, sr.store, func() (index.Reader, error) {
 		r := sr.store.Applied(ids.Namespace)
 		_, _ = namespace.Stat(r, n.ino) // blocks here, killably, unless the root is cached
-		return r
+		return r, nil
 	})
 }
 
@@ -182,6 +202,15 @@ func (sr *stateReader) contents(ctx context.Context, n *node) (index.Reader, err
 
 // fileAttr returns the data shard's part of a regular file's attributes.
 func (sr *stateReader) fileAttr(ctx context.Context, n *node) (objects.Attr, error) {
+	if sr.store.Local() { // saves an allocation
+		return sr.readFileAttr(ctx, n)
+	}
+	return fetch(ctx, sr.store, sr.store.DataShard(n.ino), func(ctx context.Context) (objects.Attr, error) {
+		return sr.readFileAttr(ctx, n)
+	})
+}
+
+func (sr *stateReader) readFileAttr(ctx context.Context, n *node) (objects.Attr, error) {
 	r, err := sr.contents(ctx, n)
 	if err != nil {
 		return objects.Attr{}, err

@@ -92,6 +92,9 @@ type Replica interface {
 	Local() bool
 	// Locate returns a subgroup's group, and whether this node has a replica of it.
 	Locate(sub ids.Subgroup) (group ids.Group, local bool)
+	// Outage returns for how long a subgroup's group has been unavailable, or 0. It fails with errs.IO
+	// if calls should no longer wait for that group.
+	Outage(sub ids.Subgroup) (time.Duration, error)
 	// Applied returns the newest local state of a subgroup, which may lag behind other nodes.
 	Applied(sub ids.Subgroup) index.Reader
 	// DataShard returns the subgroup that stores a file's contents.

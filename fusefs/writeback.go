@@ -152,7 +152,10 @@ func (w *writeback) flushFile(n *node) {
 		if w.empty(n) { // as most lock files are
 			return
 		}
-		if fd, ok = w.open(n); !ok {
+		if !isDown(w.store, w.store.DataShard(n.ino)) { // or the open would fail
+			fd, ok = w.open(n)
+		}
+		if !ok {
 			w.dropPages(n, 0)
 			return
 		}

@@ -97,19 +97,13 @@ func (f *filesystem) GetXAttr(
 // readXattr is namespace.GetXattr with a killable wait. It reads only the inode if that has no
 // attributes, so that the kernel's query for the ACL of the root needs no quorum; see forTraversal.
 func (f *filesystem) readXattr(ctx *caller, r index.Reader, n *node, name string) ([]byte, error) {
-	var value []byte
-	failure, err := fetch(ctx, f.store, func() error {
+	return fetchNames(ctx, f.store, func() ([]byte, error) {
 		inode, err := namespace.Stat(r, n.ino)
 		if err != nil || inode.XattrBytes == 0 {
-			return cmp.Or[error](err, errs.NoAttribute)
+			return nil, cmp.Or[error](err, errs.NoAttribute)
 		}
-		value, err = namespace.GetXattr(r, n.ino, name)
-		return err
+		return namespace.GetXattr(r, n.ino, name)
 	})
-	if err != nil {
-		return nil, err
-	}
-	return value, failure
 }
 
 // ListXAttr is listxattr(2).

@@ -3,8 +3,9 @@
 //
 // # Invariants
 //
-//	FS1  Before an operation takes the locks of another mount, that mount is fenced in every group,
-//	     so none of its writes can follow those of the next holder.
+//	FS1  Before an operation takes the locks of another mount, that mount is fenced, so none of
+//	     its writes can follow those of a later holder. A group that is down gets the fence before a
+//	     later holder uses it (RT10).
 //	FS2  A snapshot includes every operation that completed before it was requested, and none that
 //	     began after it returned, in all groups that answer within snapshotTimeout. It is a causally
 //	     consistent cut in any case.

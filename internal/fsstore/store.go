@@ -23,8 +23,8 @@ type Cluster interface {
 	Silent(node ids.NodeID) bool     // see fusefs.Membership
 	PreferredShards() []ids.Subgroup // see fusefs.Writer
 	Capacity() shards.Capacity
-	// Fence ensures that no later operation of a node's or a client's mounts, up to an incarnation,
-	// takes effect in any group, present or future.
+	// Fence stops a node's or a client's mounts, up to an incarnation, in all present and future
+	// groups; see router.Router.Fence.
 	Fence(ctx context.Context, node ids.NodeID, incarnation uint32) error
 }
 

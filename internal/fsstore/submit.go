@@ -150,14 +150,17 @@ func (s *Store) settleSnapshot(ctx context.Context, c *router.Call) {
 	}
 }
 
-// eachGroup calls fn concurrently with one subgroup of each group.
+// eachGroup calls fn concurrently with one subgroup of each group, unless that has been down for
+// snapshotTimeout already.
 func (s *Store) eachGroup(ctx context.Context, fn func(context.Context, ids.Subgroup)) {
 	ctx, cancel := context.WithTimeout(ctx, snapshotTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
 	groups, subs := s.Owners()
 	for _, g := range groups {
-		wg.Go(func() { fn(ctx, subs[g][0]) })
+		if outage, _ := s.Outage(subs[g][0]); outage < snapshotTimeout {
+			wg.Go(func() { fn(ctx, subs[g][0]) })
+		}
 	}
 	wg.Wait()
 }

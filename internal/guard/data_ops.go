@@ -7,6 +7,7 @@ import (
 	"dfs/internal/objects"
 	"dfs/namespace"
 	"dfs/shards/router"
+	"time"
 )
 
 var (
@@ -165,14 +166,14 @@ func (c *check) checkQuota(q router.Request, op objects.Op, inode *namespace.Ino
 	if c.credit.update(inode.Quota, func(left int64) int64 { return max(left-size, -1) }) >= 0 {
 		return nil
 	}
-	left, rows := int64(quota.Bytes+quota.Bytes/quotaSlackDivisor+quotaSlack), index.Reader(nil)
+	rows, err := c.shard(q.Sub)
+	if err != nil {
+		return err
+	}
+	left := int64(quota.Bytes+quota.Bytes/quotaSlackDivisor+quotaSlack) - objects.Charged(rows, inode.Quota)
 	for sub := ids.Subgroup(1); int(sub) <= c.cfg.Shards; sub++ {
-		r, err := c.shard(sub)
-		if err != nil {
-			return err
-		}
-		if left -= objects.Charged(r, inode.Quota); sub == q.Sub {
-			rows = r
+		if sub != q.Sub {
+			left -= c.charged(sub, inode.Quota)
 		}
 	}
 	if size > left {
@@ -182,6 +183,37 @@ func (c *check) checkQuota(q router.Request, op objects.Op, inode *namespace.Ino
 	}
 	c.credit.put(inode.Quota, min(left-size, maxCredit))
 	return nil
+}
+
+// maxOutage is how long a write waits for the group of another shard.
+const maxOutage = time.Second
+
+// charged returns the bytes that a shard charges to a quota, or 0 if its group is down.
+func (c *check) charged(sub ids.Subgroup, id ids.Quota) int64 {
+	down := func() bool {
+		outage, _ := c.cfg.State.Outage(sub)
+		return outage >= maxOutage || c.ctx.Err() != nil
+	}
+	if down() {
+		return 0
+	}
+	bytes, reader := make(chan int64, 1), check{Guard: c.Guard, ctx: c.ctx, fresh: c.fresh}
+	go func() { // a reader cannot be interrupted
+		defer close(bytes)
+		if r, err := reader.shard(sub); err == nil {
+			bytes <- objects.Charged(r, id)
+		}
+	}()
+	for poll := time.Tick(maxOutage / 10); ; {
+		select {
+		case n := <-bytes:
+			return n
+		case <-poll:
+			if down() {
+				return 0
+			}
+		}
+	}
 }
 
 func (c *check) shard(sub ids.Subgroup) (index.Reader, error) {

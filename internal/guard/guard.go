@@ -20,6 +20,8 @@ type State interface {
 	ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error)
 	ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error)
 	History(sub ids.Subgroup, key []byte, fn func(since hlc.Timestamp, value []byte, deleted bool) bool)
+	// Outage returns for how long the group of a subgroup has been unavailable.
+	Outage(sub ids.Subgroup) (time.Duration, error)
 	// Err is not nil once readers have stopped finding rows.
 	Err() error
 }

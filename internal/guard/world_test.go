@@ -66,6 +66,8 @@ func newWorld(t testing.TB) *world {
 	return w
 }
 
+func (w *world) Outage(ids.Subgroup) (time.Duration, error) { return 0, nil }
+
 func (w *world) Applied(sub ids.Subgroup) index.Reader {
 	if w.lagsAt != 0 {
 		return w.x.At(sub, w.lagsAt)

@@ -214,6 +214,7 @@ func (n *instance) openEngine() (views.View, error) {
 
 // openRouter creates the router and the registry on top of the root group.
 func (n *instance) openRouter() {
+	n.registry = registry.New(registry.NewStore(n.root, nil), nil)
 	n.router = router.New(router.Config{
 		Self: n.cfg.ID, Incarnation: n.data.Incarnation, Shards: n.data.Shards, Lease: router.DefaultLease,
 		Send: func(to ids.NodeID, msg []byte) {
@@ -221,6 +222,7 @@ func (n *instance) openRouter() {
 			n.mux.Messages().Flush()
 		},
 		OnFenced: func(err error) { n.engine.Abandon(&fencedError{err}) },
+		Fences:   registry.Fences{Client: n.registry},
 		Query:    fsstore.Query, Timeout: time.Duration(n.cfg.Soft), Monotonic: sched.SinceBoot, Logger: n.log,
 	})
 	n.mux = mux.New(n.cfg.ID, n.data.Incarnation, n.engine.Events(), fabric.Events{
@@ -233,7 +235,6 @@ func (n *instance) openRouter() {
 		}
 		return nil
 	})
-	n.registry = registry.New(registry.NewStore(n.root, nil), nil)
 	n.engine.OnApply(func(_ ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []byte) {
 		if group.IsPut(op) {
 			n.registry.Notify()

@@ -2,7 +2,6 @@ package registry
 
 import (
 	"context"
-	"fmt"
 
 	"dfs/internal/errs"
 	"dfs/internal/ids"
@@ -10,9 +9,6 @@ import (
 	"dfs/shards"
 	"dfs/shards/group"
 )
-
-// FenceKey returns the key of the highest fenced mount incarnation of a node or a client, a number.
-func FenceKey(node ids.NodeID) string { return fmt.Sprintf("fence/%d", node) }
 
 // rootStore is the registry in the root group.
 type rootStore struct {

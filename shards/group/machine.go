@@ -35,6 +35,7 @@ type Machine struct {
 	split  atomic.Bool // the epoch is not 0
 
 	clearings atomic.Uint64
+	skipped   atomic.Uint32 // see SkipCounter
 }
 
 // NewMachine returns the machine for a replica of the group with the given ID.
@@ -64,7 +65,10 @@ func (m *Machine) Dispatch(
 	case isCode(op, codePut):
 		return applyPut(tx.Writer(system, at), at, op), nil
 	case isCode(op, codeFence):
-		return applyFence(tx.Writer(system, at), op), nil
+		w := tx.Writer(system, at)
+		kind := applyFence(w, op)
+		m.skipped.Store(fenceOf(w, SkipCounter))
+		return kind, nil
 	case isCode(op, codeStep):
 		if s, ok := decodeStep(op, data.Len); ok {
 			return m.applyStep(tx, sub, at, &s, data)
@@ -159,6 +163,10 @@ func applyFence(w index.Writer, op []byte) errs.Kind {
 	}
 	putNumbers(w, key, max(mount, getNumber(w, key)))
 	return errs.OK
+}
+
+func fenceOf(own index.Reader, origin ids.NodeID) uint32 {
+	return uint32(getNumber(own, nodeKey(tableFence, origin)))
 }
 
 // References adds the imported data to which later imports may refer. It reports that data first,

@@ -148,6 +148,10 @@ type Fence struct {
 	Mount  uint32
 }
 
+// SkipCounter is the Origin of a Fence that stops no mount. Its Mount counts how often a fence has
+// skipped a group that was unavailable. A group gets it only after all fences that preceded it.
+const SkipCounter ids.NodeID = 0
+
 // Encode returns the operation to submit, to any subgroup.
 func (f Fence) Encode() []byte {
 	return codec.AppendUvarints([]byte{marker, codeFence}, uint64(f.Origin), uint64(f.Mount))

@@ -55,6 +55,7 @@ func NewReplica(m *Machine, engine *shards.Node, x *index.Index) *Replica {
 	}
 	m.split.Store(getNumber(x.At(system, hlc.Latest), []byte{tableEpoch}) != 0)
 	m.journal.begin(engine.Progress().Time) // it lacks the changes of earlier runs
+	m.skipped.Store(fenceOf(x.At(system, hlc.Latest), SkipCounter))
 	engine.OnApply(r.onApply)
 	engine.OnAcknowledge(r.onAcknowledge)
 	return r
@@ -116,6 +117,14 @@ func (r *Replica) State(sub ids.Subgroup) ShardState { return ShardState(r.machi
 
 // AcceptsBare reports whether this is the root group and no subgroup has ever left it.
 func (r *Replica) AcceptsBare() bool { return r.ID == Root && !r.machine.split.Load() }
+
+// HasFence reports whether the replica has applied f, or a later fence of its origin.
+func (r *Replica) HasFence(f Fence) bool {
+	return fenceOf(r.Index.At(system, hlc.Latest), f.Origin) >= f.Mount
+}
+
+// SkippedFences returns the group's value of SkipCounter, without blocking.
+func (r *Replica) SkippedFences() uint32 { return r.machine.skipped.Load() }
 
 // SetThrottled asks the routers that use this replica to slow their writers down, or stops asking.
 func (r *Replica) SetThrottled(engaged bool) {

@@ -54,6 +54,7 @@ type conn struct {
 	draining bool       // a goroutine is emptying outbox
 
 	lease   lease
+	skipped uint32      // the group's value of group.SkipCounter
 	seen    ids.Version // highest version written or read
 	adopted ids.Version // highest version that the other end of a CallNode had written or read
 	durable ids.Version // highest version known to be durable
@@ -127,6 +128,21 @@ func (c *conn) timeoutLocked() error {
 		return nil
 	}
 	return errs.New(errs.IO, "group %d has been unavailable for more than %v", c.group, cfg.Timeout)
+}
+
+// Outage returns for how long the router has been waiting for the group that owns sub, or 0. It fails
+// with errs.IO once that exceeds Config.Timeout. It does not block.
+func (r *Router) Outage(sub ids.Subgroup) (time.Duration, error) {
+	c := r.table.Load().conns[sub]
+	if c.cacheTag.Load() != 0 || c.local.Load() != nil {
+		return 0, nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !c.wanted || isClosed(c.opened) {
+		return 0, nil
+	}
+	return r.cfg.Monotonic() - c.downSince, c.timeoutLocked()
 }
 
 // openLocked asks a replica for a session, if one is reachable.
@@ -267,7 +283,7 @@ func (c *conn) cancelLocked(p *pending) {
 func (c *conn) sendLocked(q request) {
 	r := c.router
 	q.group, q.session, q.clock = c.group, c.sessionID, hlc.Timestamp(r.clock.Load())
-	q.envelope.Incarnation = r.cfg.Incarnation
+	q.envelope.Incarnation, q.skipped = r.cfg.Incarnation, r.skipped
 	if r.eager.Load() > 0 {
 		q.flags |= flagEager
 	}
@@ -340,6 +356,8 @@ func (r *Router) onResponse(p *response) {
 	}
 	c.full.Store(p.full)
 	c.slowed.Store(p.slowed)
+	c.skipped = p.skipped
+	r.expectFencesLocked(p.skipped)
 	switch {
 	case p.ended:
 		c.endLocked()
@@ -359,7 +377,7 @@ func (c *conn) onOpenLocked(p *response) {
 		r.fenceLocked(p.err())
 		return
 	}
-	if p.kind != errs.OK || isClosed(c.opened) {
+	if p.kind != errs.OK || isClosed(c.opened) || c.skipped < r.skipped {
 		c.endLocked()
 		return
 	}

@@ -22,6 +22,14 @@
 // A router that finds that a group has lost something that it wrote or read is fenced: it stops,
 // as if its process had crashed with the group.
 //
+// # Fences
+//
+// Fence stops a mount in every group, but does not wait long for one that is down. It then raises a
+// counter (group.SkipCounter) in the registry and in the group of subgroup 0. Responses carry a group's
+// count, so whoever takes a lock of the fenced mount learns of it. That router ends its sessions with
+// groups that have a lower count, and a gateway gives a group the fences that it lacks before it opens
+// a new one.
+//
 // # Caching
 //
 // A non-member caches rows. The gateway remembers which keys the session has read, and each response
@@ -65,4 +73,6 @@
 //	RT8  While a router has a lease, no operation of another on that subgroup is visible anywhere.
 //	RT9  CallNode runs the handler at most once. It ends when the link does, and so does the context
 //	     of the handler.
+//	RT10 Once a router has a response from the owner of subgroup 0 that follows a Fence, no operation
+//	     of the fenced mount takes effect after one of that router's later operations or reads.
 package router

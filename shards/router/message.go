@@ -64,6 +64,7 @@ type request struct {
 	session uint64 // increases with each session of a router
 	id      uint64
 	clock   hlc.Timestamp
+	skipped uint32 // the router's value of group.SkipCounter
 
 	sub      ids.Subgroup
 	at       hlc.Timestamp
@@ -86,7 +87,7 @@ func (q *request) size() int {
 
 func (q *request) encode() []byte {
 	b := append(make([]byte, 0, q.size()), byte(q.verb), byte(q.flags))
-	b = codec.AppendUvarints(b, uint64(q.group), q.session, q.id, uint64(q.clock),
+	b = codec.AppendUvarints(b, uint64(q.group), q.session, q.id, uint64(q.clock), uint64(q.skipped),
 		uint64(q.sub), uint64(q.at), uint64(q.version), uint64(q.limit), uint64(q.envelope.Incarnation))
 	b = codec.AppendBytes(codec.AppendBytes(b, q.key), q.end)
 	if q.verb == verbChangedKeys {
@@ -127,8 +128,9 @@ func decodeRequest(b []byte, maxSub int) (*request, error) {
 	d := decoder{codec.NewDecoder(b)}
 	q := &request{
 		verb: verb(d.Byte()), flags: flags(d.Byte()), group: ids.Group(d.upTo(math.MaxUint16)),
-		session: d.Uvarint(), id: d.Uvarint(), clock: d.time(), sub: ids.Subgroup(d.upTo(uint64(maxSub))),
-		at: d.time(), version: ids.Version(d.Uvarint()), limit: int(d.upTo(shards.MaxData)),
+		session: d.Uvarint(), id: d.Uvarint(), clock: d.time(), skipped: d.Uint32(),
+		sub: ids.Subgroup(d.upTo(uint64(maxSub))),
+		at:  d.time(), version: ids.Version(d.Uvarint()), limit: int(d.upTo(shards.MaxData)),
 		envelope: group.Envelope{Incarnation: d.Uint32()},
 		key:      d.optional(record.MaxOp), end: d.optional(record.MaxOp),
 	}
@@ -165,6 +167,7 @@ type response struct {
 	version ids.Version   // covers the operation or the read
 	lease   time.Duration // term of a lease on the result of verbReadLatest, from the request on
 	durable ids.Version   // last version that is durable on all members
+	skipped uint32        // the group's value of group.SkipCounter
 	full    bool          // the group has no space for new data
 	slowed  bool          // see group.Replica.Throttled
 
@@ -191,7 +194,7 @@ func (p *response) err() error {
 func (p *response) encode() []byte {
 	b := append(make([]byte, 0, 128+len(p.body)), byte(verbResponse))
 	b = codec.AppendUvarints(b, uint64(p.group), p.session, p.id, uint64(p.kind),
-		uint64(p.at), uint64(p.version), uint64(p.lease), uint64(p.durable))
+		uint64(p.at), uint64(p.version), uint64(p.lease), uint64(p.durable), uint64(p.skipped))
 	for _, flag := range [...]bool{p.ended, p.full, p.slowed, p.more, p.cacheable, p.reset} {
 		b = codec.AppendBool(b, flag)
 	}
@@ -212,8 +215,8 @@ func decodeResponse(b []byte, maxSub int) (*response, error) {
 		group: ids.Group(d.upTo(math.MaxUint16)), session: d.Uvarint(), id: d.Uvarint(),
 		kind: errs.Kind(d.upTo(math.MaxUint16)), at: d.time(),
 		version: ids.Version(d.Uvarint()), lease: time.Duration(d.upTo(uint64(time.Second))),
-		durable: ids.Version(d.Uvarint()),
-		ended:   d.Bool(), full: d.Bool(), slowed: d.Bool(), more: d.Bool(), cacheable: d.Bool(), reset: d.Bool(),
+		durable: ids.Version(d.Uvarint()), skipped: d.Uint32(),
+		ended: d.Bool(), full: d.Bool(), slowed: d.Bool(), more: d.Bool(), cacheable: d.Bool(), reset: d.Bool(),
 		text: d.String(MaxMessage), body: d.optional(MaxMessage), rows: group.ReadRows(&d.Decoder),
 	}
 	p.changes = codec.List(d.Count(d.Len()/5), func() group.Change {

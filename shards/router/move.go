@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"maps"
 	"slices"
 
 	"dfs/internal/errs"
@@ -328,20 +327,4 @@ func (r *Router) drop(ctx context.Context, g ids.Group, sub ids.Subgroup, step g
 			return p, err
 		}
 	}
-}
-
-// Fence ensures that no later operation of a node's or a client's mounts, up to an incarnation,
-// takes effect in any group of the current routes. It waits until that is durable.
-func (r *Router) Fence(ctx context.Context, origin ids.NodeID, mount uint32) error {
-	groups, _ := r.Owners()
-	groups = append(groups, slices.Collect(maps.Keys(r.Routes().Nodes))...)
-	slices.Sort(groups)
-	op := group.Fence{Origin: origin, Mount: mount}.Encode()
-	for _, g := range slices.Compact(groups) {
-		err := r.durably(ctx, g, func() (*response, error) { return r.control(ctx, g, 0, op, nil, true) })
-		if err != nil && errs.KindOf(err) != errs.Moved { // a deleted group needs no fence
-			return errs.Wrap(errs.KindOf(err), err, "fence node %d in group %d", origin, g)
-		}
-	}
-	return nil
 }

@@ -43,6 +43,7 @@ type Router struct {
 	streams   [numStreams]Stream
 	bare      bareCalls
 	nodeCalls nodeCalls
+	skipped   uint32 // highest value of group.SkipCounter seen
 	lastID    uint64 // of sessions and requests
 	sleepers  []sleeper
 	movers    []*mover

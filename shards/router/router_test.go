@@ -33,10 +33,12 @@ const (
 func newCluster(t *testing.T, skew map[ids.Group]time.Duration) *routertest.Cluster {
 	return routertest.New(t, routertest.Config{
 		App: fsmachine.Machine{}, Shards: 3, Groups: 3, Skew: skew,
-		Router: router.Config{Query: func(r index.Reader, read router.ReadData, request, p []byte) (int, error) {
-			return objects.Read(r, ids.Ino(request[0]), 0, p, read)
-		}},
+		Router: router.Config{Query: readFile},
 	})
+}
+
+func readFile(r index.Reader, read router.ReadData, request, p []byte) (int, error) {
+	return objects.Read(r, ids.Ino(request[0]), 0, p, read)
 }
 
 // newSplitCluster returns a cluster in which group 1 owns shard 1 and group 2 owns shard 2.

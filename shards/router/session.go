@@ -140,6 +140,7 @@ func (s *session) respond(q *request, p *response) {
 func (s *session) fill(q *request, p *response) {
 	engine := s.replica.Engine
 	p.group, p.session, p.durable, p.full = s.replica.ID, s.id, engine.Progress().Durable, !engine.HasDiskSpace()
+	p.skipped = s.replica.SkippedFences()
 	p.slowed, _ = s.replica.Throttled()
 	if q != nil {
 		p.id = q.id
@@ -188,6 +189,8 @@ func (s *session) handle(q *request) {
 		s.submit(q, s.seal(q))
 	case q.verb == verbControl:
 		s.control(q)
+	case s.mayLackFences(q):
+		s.router.cfg.Go(func() { s.syncFenced(q) })
 	case q.verb == verbOpen || q.verb == verbSync:
 		s.sync(q)
 	case q.verb == verbReadLatest:

@@ -50,7 +50,9 @@ var routing = []mutant{
 	one("a router outlives a deleted group that it depends on", groups, "shards/router/conn.go",
 		"c.seen > c.durable || slices", "false && slices"),
 
-	// Fences (GR3).
+	// Fences (GR3, RT10).
+	one("a router keeps its session with a group that a fence has skipped", "./shards/router TestFenceSkipsGroup",
+		"shards/router/fence.go", "if c.skipped < skipped && c.sessionID != 0", "if false && c.sessionID != 0"),
 	one("a fenced mount goes on writing", groups, "shards/group/machine.go",
 		" || uint64(e.Mount) <= getNumber(w, nodeKey(tableFence, e.Origin))", ""),
 

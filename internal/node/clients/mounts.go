@@ -143,8 +143,8 @@ func (s *Server) expire(ctx context.Context, seen *record) error {
 	})
 }
 
-// Revoke permanently ends a client's access. When it returns, no further operation of the client
-// takes effect and its locks are released. If it fails halfway, the leader completes it. It fails
+// Revoke permanently ends a client's access. When it returns, the client is fenced and its
+// locks are released. If it fails halfway, the leader completes it. It fails
 // with errs.NotFound for an unknown client.
 func (s *Server) Revoke(ctx context.Context, id ids.NodeID) error {
 	var revoked *record

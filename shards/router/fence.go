@@ -1,0 +1,143 @@
+package router
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"dfs/internal/errs"
+	"dfs/internal/ids"
+	"dfs/shards/group"
+)
+
+// A FenceRegistry has the fences of the cluster.
+type FenceRegistry interface {
+	// List returns the fences, with that of group.SkipCounter last. If current is set, it waits until it
+	// has all that were recorded before the call.
+	List(ctx context.Context, current bool) ([]group.Fence, error)
+	// Skip raises the value of group.SkipCounter, and returns it.
+	Skip(ctx context.Context) (uint32, error)
+}
+
+// fencePatience is how long Fence waits for a group before it skips it.
+const fencePatience = time.Second
+
+// Fence makes the later operations of a node's or a client's mounts fail, up to an incarnation, in
+// the groups of the current routes. It waits until that is durable.
+//
+// With Config.Fences, which must have the fence already, it needs only the root group and the owner of
+// subgroup 0. The others get the fence before anyone who depends on it uses them (RT10).
+func (r *Router) Fence(ctx context.Context, origin ids.NodeID, mount uint32) error {
+	op := group.Fence{Origin: origin, Mount: mount}.Encode()
+	fence := func(ctx context.Context, g ids.Group) error {
+		err := r.durably(ctx, g, func() (*response, error) { return r.control(ctx, g, 0, op, nil, true) })
+		if err == nil || errs.KindOf(err) == errs.Moved { // a deleted group needs no fence
+			return nil
+		}
+		return errs.Wrap(errs.KindOf(err), err, "fence node %d in group %d", origin, g)
+	}
+	groups, _ := r.Owners()
+	groups = slices.Concat(groups, slices.Collect(maps.Keys(r.Routes().Nodes)))
+	slices.Sort(groups)
+	var optional []ids.Group
+	for _, g := range slices.Compact(groups) {
+		if r.cfg.Fences != nil && g != group.Root {
+			optional = append(optional, g)
+		} else if err := fence(ctx, g); err != nil {
+			return err
+		}
+	}
+	if r.succeedsInTime(ctx, optional, fence) {
+		return nil
+	}
+	skipped, err := r.cfg.Fences.Skip(ctx)
+	if err != nil {
+		return err
+	}
+	r.mu.Lock()
+	r.expectFencesLocked(skipped)
+	r.unlock()
+	_, err = r.ask(ctx, request{verb: verbSync, sub: ids.Namespace, limit: 1}, false)
+	return err
+}
+
+// succeedsInTime calls do for all groups at once, and reports whether each call succeeded within
+// fencePatience.
+func (r *Router) succeedsInTime(
+	ctx context.Context, groups []ids.Group, do func(context.Context, ids.Group) error,
+) bool {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var succeeded atomic.Int32
+	for _, g := range groups {
+		r.cfg.Go(func() {
+			if do(ctx, g) == nil {
+				succeeded.Add(1)
+			}
+		})
+	}
+	for began := r.cfg.Monotonic(); int(succeeded.Load()) < len(groups); {
+		if r.cfg.Monotonic()-began > fencePatience || r.pause(ctx) != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// expectFencesLocked adopts a value of group.SkipCounter, and leaves the groups that may lack a fence. The
+// root group never does.
+func (r *Router) expectFencesLocked(skipped uint32) {
+	if skipped <= r.skipped {
+		return
+	}
+	r.skipped = skipped
+	for _, c := range r.conns {
+		if c.skipped < skipped && c.sessionID != 0 && isClosed(c.opened) && !c.pinned {
+			c.endLocked()
+			r.poke()
+		}
+	}
+}
+
+// mayLackFences reports whether the group must be compared with the registry before q is served.
+// Every new session does so, which stops a fenced mount as soon as a group is back.
+func (s *session) mayLackFences(q *request) bool {
+	return s.router.cfg.Fences != nil &&
+		(q.verb == verbOpen || q.verb == verbSync && q.skipped > s.replica.SkippedFences())
+}
+
+// syncFenced is sync, after the group has got the fences that it lacks.
+func (s *session) syncFenced(q *request) {
+	if err := s.applyFences(q.skipped > s.replica.SkippedFences()); err != nil {
+		s.fail(q, err)
+	} else {
+		s.sync(q)
+	}
+}
+
+func (s *session) applyFences(current bool) error {
+	ctx := s.context()
+	fences, err := s.router.cfg.Fences.List(ctx, current)
+	if err != nil {
+		return errs.Wrap(errs.Unavailable, err, "list the fences")
+	}
+	if !s.replica.Acquire() {
+		return errClosed
+	}
+	fences = slices.DeleteFunc(fences, s.replica.HasFence)
+	s.replica.Release()
+	for len(fences) > 0 { // sync waits until they are applied
+		_, retry, err := s.replica.Engine.TrySubmitAdmitted(0, fences[0].Encode())
+		if retry != nil {
+			err = s.router.wait(ctx, retry)
+		} else {
+			fences = fences[1:]
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,53 @@
+package router_test
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+
+	"dfs/internal/errs"
+	"dfs/internal/fsmachine"
+	"dfs/internal/ids"
+	"dfs/namespace"
+	"dfs/shards/group"
+	"dfs/shards/router"
+	"dfs/shards/router/routertest"
+)
+
+// staleFences is a registry that fences the outsider, and whose local copies never hear of that.
+type staleFences struct{ skipped atomic.Uint32 }
+
+func (f *staleFences) List(_ context.Context, current bool) ([]group.Fence, error) {
+	if !current {
+		return nil, nil
+	}
+	return []group.Fence{{Origin: outsider, Mount: 2}, {Origin: group.SkipCounter, Mount: f.skipped.Load()}}, nil
+}
+
+func (f *staleFences) Skip(context.Context) (uint32, error) { return f.skipped.Add(1), nil }
+
+// RT10: a fence does not wait for a group that the fencing node cannot reach. Another router, which
+// has been using that group all along, brings the fence there before its next write.
+func TestFenceSkipsGroup(t *testing.T) {
+	c := routertest.New(t, routertest.Config{
+		App: fsmachine.Machine{}, Shards: 1, Groups: 3,
+		Router: router.Config{Query: readFile, Fences: &staleFences{}},
+	})
+	c.Move(1, 0)
+	c.Move(2, 1)
+	old, next := c.Router(outsider), c.Router(outsider+1)
+	do(t, old, 1, appendOp, []byte("old "))
+	do(t, next, 1, appendOp, []byte("before "))
+
+	c.Hold(1, 3)
+	if err := c.Router(1).Fence(t.Context(), outsider, 2); err != nil {
+		t.Fatal(err)
+	}
+	do(t, next, ids.Namespace, namespace.NoOp()) // in place of a lock
+	do(t, next, 1, appendOp, []byte("next"))
+	_, err := must(old.Foreground().Submit(t.Context(), 1, appendOp, []byte("late"))).Wait(t.Context())
+	if got := contents(t, next, 1); !errors.Is(err, errs.Fenced) || got != "old before next" {
+		t.Errorf("append after the fence: %v, and the file has %q", err, got)
+	}
+}
