@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io/fs"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -33,7 +32,7 @@ type call struct {
 	creds    credentials // as of the last page of the request
 	owner    fuse.Owner  // the filesystem user and group IDs
 	caps     uint64      // the effective capabilities, if the caller is in the mount's user namespace
-	readOnly bool        // the directory was opened through a read-only mount
+	readOnly error       // why the call may change nothing, or nil
 	auth     *authorizer // checks creds against history; concurrent use only after auth.latest
 
 	changes, extra atomic.Int64 // see checkItems and hold
@@ -51,11 +50,6 @@ func (c *call) capable(capability int) bool { return c.caps&(1<<capability) != 0
 func (c *call) isAdministrator() bool { return c.owner.Uid == 0 && c.capable(unix.CAP_SYS_ADMIN) }
 
 const administratorHint = "run the command with sudo; root needs CAP_SYS_ADMIN, and the mount must see its process"
-
-// changingCalls are the calls that can change something, for which call.readOnly covers bind mounts.
-var changingCalls = []string{
-	mountcall.Restore.Name, mountcall.Purge.Name, mountcall.SetKeep.Name, mountcall.SetQuota.Name,
-}
 
 // send passes a reply that is not the last one, of the call's reply type. It blocks until the
 // client has started to read the previous one.
@@ -234,10 +228,9 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 	s.frames = make(chan []byte)
 	c := &call{
 		ctx: &caller{mount: s.ctx, signal: s.ctx.Done(), author: ids.Author{Node: f.store.Self(), UID: owner.Uid}},
-		dir: h.n.ino, creds: readCredentials(in.Pid), owner: owner, table: &f.calls,
-		readOnly: f.cfg.ReadOnly || slices.Contains(changingCalls, request.Name) && ioctlIsReadOnly(in.Pid),
-		frames:   s.frames,
+		dir: h.n.ino, owner: owner, table: &f.calls, frames: s.frames,
 	}
+	refusal := f.inspectMount(c, in.Pid, h.n)
 	if c.creds.identified && procFile(in.Pid, "uid_map") == ownUIDMap() {
 		c.caps, _ = strconv.ParseUint(procStatusField(in.Pid, "CapEff:"), 16, 64)
 	}
@@ -248,7 +241,10 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 		defer close(c.frames)
 		defer c.ctx.end()
 		defer func() { f.calls.items.Add(-c.items.Load()) }()
-		data, err := f.runCall(c, request)
+		data, err := []byte(nil), refusal
+		if err == nil {
+			data, err = f.runCall(c, request)
+		}
 		if err != nil {
 			data = mountcall.EncodeError(err)
 		}

@@ -28,7 +28,9 @@ func (f *filesystem) callPurge(c *call, req mountcall.PurgeRequest) (reply mount
 	if err != nil {
 		return reply, err
 	}
-	if c.readOnly {
+	if c.readOnly == errUnknownMount {
+		return reply, c.readOnly
+	} else if c.readOnly != nil {
 		return reply, hint.Add(errs.New(errs.ReadOnly, "the mount is read-only"), "run dfs purge on a node")
 	}
 	if _, err := splitPath(req.Path); err != nil {

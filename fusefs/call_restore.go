@@ -5,13 +5,10 @@ import (
 	"context"
 	"fmt"
 	"hash/fnv"
-	"os"
 	"path"
 	"slices"
 	"strings"
 	"sync"
-
-	"golang.org/x/sys/unix"
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
@@ -160,8 +157,8 @@ func (f *filesystem) newRestorePlanner(c *call, req mountcall.RestoreRequest) (p
 	if err := c.admit(); err != nil {
 		return nil, err
 	}
-	if !req.DryRun && c.readOnly {
-		return nil, hint.Add(errReadOnlyMount, "restore through a writable mount")
+	if !req.DryRun && c.readOnly != nil {
+		return nil, hint.Add(c.readOnly, "%s", cmp.Or(hint.Of(c.readOnly), "restore through a writable mount"))
 	}
 	shards := f.store.DataShards() + 1
 	p = &restorePlanner{
@@ -358,25 +355,4 @@ func (r *restoreRun) changes() (all []mountcall.RestoreChange) {
 	}
 	slices.SortFunc(all, func(a, b mountcall.RestoreChange) int { return cmp.Compare(a.Path, b.Path) })
 	return all
-}
-
-// ioctlIsReadOnly reports whether a thread waits in an ioctl on a read-only bind mount. The kernel
-// does not check that for an ioctl, and FUSE does not tell.
-func ioctlIsReadOnly(thread uint32) bool {
-	in := readIntent(thread)
-	if in.number != unix.SYS_IOCTL {
-		return false
-	}
-	_, rest, _ := strings.Cut(procFile(thread, fmt.Sprintf("fdinfo/%d", uint32(in.args[0]))), "mnt_id:\t")
-	id, _, _ := strings.Cut(rest, "\n")
-	if id == "" { // another thread has closed the descriptor
-		return true
-	}
-	mounts, _ := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", thread))
-	for line := range strings.Lines(string(mounts)) {
-		if fields := strings.Fields(line); len(fields) > 5 && fields[0] == id { // see proc_pid_mountinfo(5)
-			return slices.Contains(strings.Split(fields[5], ","), "ro") || !strings.Contains(line, " - fuse")
-		}
-	}
-	return false
 }

@@ -59,7 +59,7 @@ func (f *filesystem) callUsage(c *call, req mountcall.UsageRequest) (report usag
 		err = c.admit()
 	}
 	if err == nil && q.Topic == usage.TopicPreview {
-		err = c.checkWritable()
+		err = c.readOnly
 	}
 	if err == nil && q.Topic == usage.TopicTree {
 		_, q.Dir, name, err = f.findLiveDir(c, req.Path)
@@ -80,13 +80,6 @@ func (f *filesystem) callUsage(c *call, req mountcall.UsageRequest) (report usag
 	return report, err
 }
 
-func (c *call) checkWritable() error {
-	if c.readOnly {
-		return errReadOnlyMount
-	}
-	return nil
-}
-
 // configure applies an operation to the namespace and waits until it is durable.
 func (f *filesystem) configure(c *call, op namespace.Op) error {
 	if _, err := f.ops.do(c.ctx, ids.Namespace, op.Encode()); err != nil {
@@ -97,7 +90,7 @@ func (f *filesystem) configure(c *call, op namespace.Op) error {
 
 func (f *filesystem) callSetKeep(c *call, req mountcall.SetKeepRequest) (none struct{}, _ error) {
 	_, dir, err := f.requireLiveDir(c, req.Path)
-	if err := cmp.Or(c.admit(), c.checkWritable(), err); err != nil {
+	if err := cmp.Or(c.admit(), c.readOnly, err); err != nil {
 		return none, err
 	}
 	op := namespace.SetKeep{Dir: dir, UID: c.owner.Uid, Keep: req.Keep, Remove: req.Remove}
@@ -118,7 +111,7 @@ func explainKeep(op namespace.SetKeep, err error) error {
 
 func (f *filesystem) callSetQuota(c *call, req mountcall.SetQuotaRequest) (none struct{}, _ error) {
 	r, dir, err := f.requireLiveDir(c, req.Path)
-	if err := cmp.Or(c.checkWritable(), err); err != nil {
+	if err := cmp.Or(c.readOnly, err); err != nil {
 		return none, err
 	}
 	// The files below a quota do not count for the one around it, so any quota can lift another.

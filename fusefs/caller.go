@@ -181,10 +181,10 @@ func mayKeepSetgid(caller *fuse.Caller, gid uint32) bool {
 }
 
 // hasCapSysAdmin reports whether a thread has CAP_SYS_ADMIN, which trusted.* attributes require. A
-// thread that this process cannot see is assumed to have it.
+// thread that this process cannot see does not have it.
 func hasCapSysAdmin(thread uint32) bool {
 	caps, err := strconv.ParseUint(procStatusField(thread, "CapEff:"), 16, 64)
-	return err != nil || caps&(1<<unix.CAP_SYS_ADMIN) != 0
+	return err == nil && caps&(1<<unix.CAP_SYS_ADMIN) != 0 && procFile(thread, "uid_map") == ownUIDMap()
 }
 
 // procStatusField returns the value after key in a thread's proc_pid_status(5), or "".

@@ -16,7 +16,7 @@ import (
 // groups nor capabilities, so they come from proc_pid_status(5).
 //
 // The zero value is an unidentified caller, such as a thread in another PID namespace or the
-// kernel's NFS server. It has only the rights that every user has.
+// kernel's NFS server, or one whose IDs may be mapped. It has only the rights that every user has.
 type credentials struct {
 	identified bool
 	uid        uint32   // filesystem user ID
@@ -96,6 +96,9 @@ func mapsID(idMap string, id uint32) bool {
 
 // is reports whether the caller acts as the given user.
 func (c *credentials) is(uid uint32) bool { return c.identified && c.uid == uid }
+
+// isRoot reports whether the caller is root on this machine, for whom ID mappings make no difference.
+func (c *credentials) isRoot() bool { return c.is(0) && c.override && !c.nested }
 
 // may reports whether the caller has a right under p.
 func (c *credentials) may(p namespace.Permission, want namespace.Right) bool {

@@ -20,6 +20,7 @@ import (
 type remoteStore struct {
 	*fakeStore
 	members  []ids.NodeID
+	absent   []ids.NodeID
 	down     atomic.Int32  // 1 + the subgroup that is unavailable, or 0
 	soft     atomic.Bool   // Outage reports a timeout
 	closed   chan struct{} // ends the reads that wait for it
@@ -173,6 +174,7 @@ func (s *remoteStore) Local() bool                               { return false 
 func (s *remoteStore) Locate(sub ids.Subgroup) (ids.Group, bool) { return ids.Group(sub + 1), false }
 func (s *remoteStore) CanReadLatest(...ids.Subgroup) bool        { return false }
 func (s *remoteStore) LeaseRemaining(ids.Subgroup) time.Duration { return 0 }
+func (s *remoteStore) Absent() []ids.NodeID                      { return s.absent }
 func (s *remoteStore) Members() []ids.NodeID                     { return s.members }
 
 // remoteReader is a current reader of a remoteStore.

@@ -481,6 +481,7 @@ func (s *fakeStore) LeaseRemaining(ids.Subgroup) time.Duration {
 func (s *fakeStore) Silent(n ids.NodeID) bool { return n == fakeOther && s.silent.Load() }
 func (s *fakeStore) Self() ids.NodeID         { return fakeSelf }
 func (s *fakeStore) Incarnation() uint32      { return 1 + s.restarts }
+func (s *fakeStore) Absent() []ids.NodeID     { return nil }
 func (s *fakeStore) Members() []ids.NodeID    { return []ids.NodeID{fakeSelf} }
 func (s *fakeStore) DataShards() int          { return s.shards }
 func (s *fakeStore) Space() Space {

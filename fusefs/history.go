@@ -21,6 +21,8 @@ import (
 // history answers queries about earlier states: which timestamp a name denotes, which versions a
 // file has, and whether a caller may see them. It owns the pins and the caches that these need.
 type history struct {
+	device string // of the mount; see mountpoint.Mount
+
 	store  historyStore
 	reads  *stateReader
 	nodes  *nodeTable

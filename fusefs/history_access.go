@@ -42,6 +42,9 @@ func (h *history) authorizer(ctx *caller) *authorizer { return &authorizer{histo
 func (v *authorizer) credentials() *credentials {
 	if v.creds == nil {
 		c := readCredentials(v.ctx.thread)
+		if c.identified && !c.isRoot() && mayBeIdmapped(v.ctx.thread, v.history.device) {
+			c = credentials{}
+		}
 		v.creds = &c
 	}
 	return v.creds

@@ -338,28 +338,8 @@ func TestUnmount(t *testing.T) {
 // An idmapped mount translates owners: UID 100000 on that mount is root in the filesystem.
 func TestIdmappedMount(t *testing.T) {
 	m := mount(t)
-	var kernel unix.Utsname
-	must(t, unix.Uname(&kernel))
-	var major, minor int
-	if _, err := fmt.Sscanf(unix.ByteSliceToString(kernel.Release[:]), "%d.%d", &major, &minor); err != nil ||
-		major < 6 || major == 6 && minor < 12 {
-		testenv.Unavailable(t, "kernels before 6.12 have no idmapped mounts of FUSE")
-	}
-	const shift = 100000
-	users := exec.Command("cat")
-	numbers := []syscall.SysProcIDMap{{HostID: shift, Size: shift}}
-	users.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWUSER, UidMappings: numbers, GidMappings: numbers}
-	in, err := users.StdinPipe()
-	must(t, errors.Join(err, users.Start()))
-	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/user", users.Process.Pid))
-	must(t, errors.Join(err, in.Close(), users.Wait()))
-	defer ns.Close()
-	tree, err := unix.OpenTree(unix.AT_FDCWD, m.dir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
-	must(t, err)
-	defer unix.Close(tree)
-	must(t, unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &unix.MountAttr{
-		Attr_set: unix.MOUNT_ATTR_IDMAP, Userns_fd: uint64(ns.Fd()),
-	}))
+	const shift = idShift
+	tree := idmappedTree(t, m)
 	<-inBackground(func() {
 		runtime.LockOSThread() // never unlocked, so the thread and its fsuid are discarded
 		err := errors.Join(unix.Setfsgid(shift+2), unix.Setfsuid(shift))
@@ -376,6 +356,34 @@ func TestIdmappedMount(t *testing.T) {
 	if st.Uid != shift || st.Gid != shift+2 {
 		t.Errorf("in the container the file belongs to %d:%d", st.Uid, st.Gid)
 	}
+}
+
+const idShift = 100000
+
+// idmappedTree returns a detached mount that adds idShift to the stored IDs.
+func idmappedTree(t *testing.T, m *testMount) int {
+	var kernel unix.Utsname
+	must(t, unix.Uname(&kernel))
+	var major, minor int
+	if _, err := fmt.Sscanf(unix.ByteSliceToString(kernel.Release[:]), "%d.%d", &major, &minor); err != nil ||
+		major < 6 || major == 6 && minor < 12 {
+		testenv.Unavailable(t, "kernels before 6.12 have no idmapped mounts of FUSE")
+	}
+	users := exec.Command("cat")
+	numbers := []syscall.SysProcIDMap{{HostID: idShift, Size: idShift}}
+	users.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWUSER, UidMappings: numbers, GidMappings: numbers}
+	in, err := users.StdinPipe()
+	must(t, errors.Join(err, users.Start()))
+	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/user", users.Process.Pid))
+	must(t, errors.Join(err, in.Close(), users.Wait()))
+	defer ns.Close()
+	tree, err := unix.OpenTree(unix.AT_FDCWD, m.dir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+	must(t, err)
+	t.Cleanup(func() { unix.Close(tree) })
+	must(t, unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &unix.MountAttr{
+		Attr_set: unix.MOUNT_ATTR_IDMAP, Userns_fd: uint64(ns.Fd()),
+	}))
+	return tree
 }
 
 // A forced unmount fails blocked system calls.

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/namespace"
 )
 
@@ -84,5 +85,39 @@ func TestOutageEndsReads(t *testing.T) {
 		if m.f.toStatus(call, err) != fuse.EIO {
 			t.Errorf("%s: %v, want EIO", call, err)
 		}
+	}
+}
+
+// An absent mount keeps the files that it has unlinked itself, and no others.
+func TestAbsentMountKeepsItsOrphans(t *testing.T) {
+	m, _ := mountRemote(t, func(cfg *Config) { cfg.Store.(*remoteStore).absent = []ids.NodeID{fakeOther} })
+	m.store.must(ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "own", Mode: 0o100644}.Encode())
+	own, unlink := m.store.inoAt(t, "own"), namespace.Unlink{Parent: ids.RootIno, Name: "own"}
+	m.store.mustFrom(fakeOther, m.store.DataShard(own), objects.Append{Ino: own}.Encode(), []byte("data"))
+	m.store.mustFrom(fakeOther, ids.Namespace, namespace.WithAuthor(unlink.Encode(), ids.Author{Node: fakeOther}))
+	for _, name := range []string{"a", "b"} { // two rounds of the reaper
+		other := m.store.orphan(t, name)
+		eventually(t, "another orphan is dropped", func() bool { return !m.store.hasContents(other) })
+	}
+	if !m.store.hasContents(own) {
+		t.Fatal("the file of the absent mount was dropped")
+	}
+}
+
+// A file that was deleted during an absence of this mount does not read as empty.
+func TestReadOfDroppedFile(t *testing.T) {
+	m := mount(t)
+	must(t, os.WriteFile(filepath.Join(m.dir, "f"), []byte("data"), 0o644))
+	ino := m.store.inoAt(t, "f")
+	m.openFile(t, "f", os.O_RDONLY)
+	others := []ids.NodeID{fakeOther}
+	m.store.mustFrom(fakeOther, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
+	m.store.mustFrom(fakeOther, ids.Namespace,
+		namespace.Release{Node: fakeOther, Members: others, Inos: []ids.Ino{ino}}.Encode())
+	m.store.mustFrom(fakeOther, m.store.DataShard(ino), objects.Drop{Inos: []ids.Ino{ino}}.Encode())
+	fh := m.f.handles.add(&handle{n: m.f.nodes.findLive(ino)})
+	defer m.f.handles.remove(fh)
+	if _, status := m.f.Read(nil, &fuse.ReadIn{Fh: fh}, make([]byte, 4)); status != fuse.Status(unix.ESTALE) {
+		t.Errorf("read: %v, want ESTALE", status)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/errs"
+	"dfs/internal/ids"
 	"dfs/internal/index"
 	"dfs/namespace"
 )
@@ -39,6 +40,9 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 	f.history.pins.reading(h.n)
 	n, err := f.read(ctx, h, int64(in.Offset), buf)
 	err = f.history.checkRetained(ctx, h.n, err)
+	if err == nil && n == 0 && h.n.live() {
+		err = f.checkExists(ctx, h.n)
+	}
 	if err == nil {
 		err = f.reads.check(ctx, func() error { return f.reads.checkPurged(h.n) })
 	}
@@ -52,6 +56,16 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 		h.n.kernel.lowerSize(int64(in.Offset) + int64(n)) // a short read sets the kernel's file size
 	}
 	return inPlaceResult(n), fuse.OK
+}
+
+// checkExists fails with errs.Stale if an open file was deleted while this mount was absent. Its shard
+// then shows an empty file.
+func (f *filesystem) checkExists(ctx context.Context, n *node) error {
+	r, err := f.reads.latest(ctx, ids.Namespace)
+	if err == nil {
+		_, err = f.reads.stat(ctx, r, n.ino)
+	}
+	return staleIfMissing(n, err)
 }
 
 // read reads a file at its node's timestamp. A live file's data may be overwritten and

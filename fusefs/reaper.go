@@ -17,6 +17,7 @@ import (
 // reaper deletes orphans: inodes that are unlinked but may still be open on some node (U9). Each
 // node's reaper releases the orphans that are not open locally. Once all nodes have done so, the
 // last one drops the contents. Work interrupted by a crash is found again in the list of orphans.
+// A mount that has long been absent is awaited only for the files that it unlinked itself.
 //
 // Unless the Store is Local, dropping is left to the first member, so clients never do it. A remote
 // namespace does not report new orphans, so the reaper polls it. The garbage of a remote shard is
@@ -183,6 +184,17 @@ func (r *reaper) reap(ctx context.Context) error {
 	}
 	lastCreate := r.nodes.newestCreate() // after the scan, during which the state advances
 	self, members := r.store.Self(), r.store.Members()
+	absent := slices.DeleteFunc(slices.Clone(r.store.Absent()), func(n ids.NodeID) bool {
+		return slices.Contains(members, n)
+	})
+	awaited := func(inos ...ids.Ino) ([]ids.NodeID, error) {
+		if len(absent) == 0 {
+			return members, nil
+		}
+		return fetchAny(ctx, r.store, func() []ids.NodeID {
+			return namespace.WithKeepers(r.store.Applied(ids.Namespace), inos, members, absent)
+		})
+	}
 	first := len(members) > 0 && members[0] == self // the first member finishes abandoned work
 	seen := map[ids.Ino]sighting{}
 	var release, held []ids.Ino
@@ -206,14 +218,20 @@ func (r *reaper) reap(ctx context.Context) error {
 				held = append(held, ino)
 			}
 		case first && containsAll(o.Released, members):
-			release = append(release, ino) // a member that had it open has left the view
+			if all, err := awaited(ino); err == nil && containsAll(o.Released, all) {
+				release = append(release, ino) // a member that had it open has left the view
+			}
 		}
 	}
 	r.firstSeen = seen
 	release = append(release, r.hold(held)...)
 	r.nodes.prune(func(ino ids.Ino) bool { _, ok := seen[ino]; return ok })
 	for batch := range slices.Chunk(release, reapBatch) {
-		op := namespace.Release{Node: self, Members: members, Inos: batch}
+		all, err := awaited(batch...)
+		if err != nil {
+			return err
+		}
+		op := namespace.Release{Node: self, Members: all, Inos: batch}
 		res, err := r.ops.do(ctx, ids.Namespace, op.Encode())
 		if err != nil {
 			return err

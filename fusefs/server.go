@@ -99,6 +99,8 @@ func (s *Server) connect() (err error) {
 	}
 	f, l := s.f, s.loop
 	l.storeErr = s.cfg.StoreErr
+	mounted, _ := s.mount.Find() // a live upgrade does not pass the device on
+	f.history.device = mounted.Device
 
 	// Requests, from the loop to the filesystem.
 	l.onInit, l.onRequest, l.onWriteReceived = f.onInit, f.attrLeases.dentries.onRequest, f.onWriteReceived

@@ -178,7 +178,9 @@ func (f *filesystem) checkSnapshotOwner(ctx context.Context, caller *fuse.Caller
 	}
 	_, attr, err := namespace.StatSnapshot(r, name)
 	root, _ := namespace.Stat(r, ids.RootIno)
-	if uid := fsOwner(caller).Uid; err == nil && uid != 0 && uid != attr.UID && uid != root.UID {
+	uid := fsOwner(caller).Uid
+	owns := (uid == attr.UID || uid == root.UID) && !mayBeIdmapped(caller.Pid, f.history.device)
+	if err == nil && uid != 0 && !owns {
 		return errs.NotPermitted
 	}
 	return err

@@ -156,6 +156,9 @@ type Membership interface {
 	// Members returns, in ascending order, the nodes that may have files open. It omits nodes that
 	// have been absent from the views for very long.
 	Members() []ids.NodeID
+	// Absent returns the nodes and clients that Members omits, but that may return with their files
+	// still open. Call it after Members; it may also include some of those.
+	Absent() []ids.NodeID
 	// Silent reports whether a node has been absent for so long that its locks may be revoked.
 	Silent(node ids.NodeID) bool
 }

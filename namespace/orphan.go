@@ -6,6 +6,7 @@ import (
 	"dfs/internal/codec"
 	"dfs/internal/errs"
 	"dfs/internal/ids"
+	"dfs/internal/index"
 )
 
 func (o Orphan) encode() []byte {
@@ -140,4 +141,35 @@ func (o Dropped) apply(c *change) (errs.Kind, []byte) {
 		}
 	}
 	return errs.OK, nil
+}
+
+// keeper returns the node or client that unlinked an orphan, if that is one of absent and has not
+// released it, and otherwise 0. Adding it to Release.Members keeps the temporary files of a mount
+// through an outage, without keeping all that others remove meanwhile.
+func keeper(r index.Reader, ino ids.Ino, absent []ids.NodeID) ids.NodeID {
+	if len(absent) == 0 {
+		return 0
+	}
+	inode, err := Stat(r, ino)
+	if err != nil || !slices.Contains(absent, inode.Author.Node) {
+		return 0
+	}
+	if v, ok := r.Get(orphanKey(ino)); !ok || slices.Contains(mustOrphan(ino, v).Released, inode.Author.Node) {
+		return 0
+	}
+	return inode.Author.Node
+}
+
+// WithKeepers returns the union of members and the keeper of each orphan, in ascending order. absent
+// may overlap with members.
+func WithKeepers(r index.Reader, inos []ids.Ino, members, absent []ids.NodeID) []ids.NodeID {
+	absent = slices.DeleteFunc(slices.Clone(absent), func(n ids.NodeID) bool { return slices.Contains(members, n) })
+	all := slices.Clone(members)
+	for _, ino := range inos {
+		if node := keeper(r, ino, absent); node != 0 {
+			all = append(all, node)
+		}
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
 }

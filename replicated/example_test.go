@@ -183,7 +183,7 @@ func ExampleStart_cluster() {
 	var nodes []*replicated.Node
 	var replicas []replicated.Shard[Stock]
 	for i := range 3 {
-		config := replicated.Config{Dir: filepath.Join(dir, fmt.Sprint(i)), Listen: address(i)}
+		config := replicated.Config{Dir: filepath.Join(dir, fmt.Sprint(i)), Listen: address(i), Create: i == 0}
 		if i > 0 {
 			config.Token = orExit(nodes[0].Token(ctx))
 		}

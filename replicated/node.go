@@ -14,8 +14,8 @@ import (
 )
 
 // Config configures an embedded node. With only Dir, the node stands alone and needs no port. With
-// Listen, it creates a cluster, and with Listen and Token it joins one. Once Dir has a node, Start
-// restarts that, so a program passes the same Config each time.
+// Listen and Create, it founds a cluster, and with Listen and Token it joins one. Once Dir has a node,
+// Start restarts that, so a program passes the same Config each time, apart from Create.
 //
 // A node of a cluster stores its settings in Dir/node.toml, where more can be added; see dfs node
 // --help. Fields that are set here override them. The settings mount and memory are ignored.
@@ -32,6 +32,11 @@ type Config struct {
 	// Token comes from [Node.Token] or dfs token create. It is used only while Dir has no node, and
 	// may have expired afterwards.
 	Token string
+	// Create founds a new cluster with this node as its first. Set it for that one start only, for
+	// example from a flag: Start refuses it once Dir has a node. A program that always set it would
+	// found a second cluster after losing Dir, and every lock would have two owners. A node that has
+	// lost Dir needs a Token from another, like a new one.
+	Create bool
 
 	// Cluster is the name of a new cluster; default "dfs". Replicas is the number of nodes on which a
 	// new cluster stores each log, from 1 to 16; default 3. A node that joins ignores both.

@@ -94,3 +94,24 @@ func producersText(all []control.Producer) string {
 	w.Flush()
 	return table.String() + notes.String()
 }
+
+// budgetEffect describes what a budget would discard of the history of a place, or returns "".
+func budgetEffect(place string, history, budget int64) string {
+	if history <= budget {
+		return ""
+	}
+	return fmt.Sprintf("would discard the oldest versions in %s, whose %s of history exceed a budget of %s\n",
+		place, bytesText(history), bytesText(budget))
+}
+
+// clusterBudgetEffect is budgetEffect for the cluster. The budget 0 is the default.
+func clusterBudgetEffect(h *control.History, budget int64) string {
+	switch {
+	case budget != 0:
+		return budgetEffect("the cluster", h.Bytes, budget)
+	case h.Automatic || h.Bytes == 0:
+		return ""
+	}
+	return fmt.Sprintf("would discard the oldest versions if the %s of history exceed half of the space "+
+		"that current data leaves\n", bytesText(h.Bytes))
+}

@@ -63,11 +63,7 @@ func (e *env) acceptClock(ctx context.Context, data string, flags discardFlags) 
 	st := resp.Status
 	effect := fmt.Sprintf("would set the time to %s, and age history by %s\n",
 		timestampText(hlc.FromTime(st.Now.Add(st.Clock.Jump))), secondsText(st.Clock.Jump+st.Clock.Deferred))
-	if flags.dryRun {
-		e.print("%s", effect)
-		return nil
-	}
-	if err := e.confirm(ctx, flags.yes, effect); err != nil {
+	if ok, err := e.approve(ctx, flags, false, func() (string, error) { return effect, nil }); !ok {
 		return err
 	}
 	if resp, err = e.askNode(ctx, data, control.Request{Command: control.CommandAcceptClock}); err == nil {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -44,4 +45,25 @@ func (e *env) confirm(ctx context.Context, yes bool, effect string) error {
 		return nil
 	}
 	return hint.Add(errs.Wrap(errs.Interrupted, ctx.Err(), "nothing was changed"), "answer y, or pass --yes")
+}
+
+// approve reports whether a command should go on. effect describes what it would discard, and returns ""
+// if that is nothing. A dry run prints that. Otherwise approve asks, if there is something to lose.
+func (e *env) approve(ctx context.Context, d discardFlags, asJSON bool, effect func() (string, error)) (bool, error) {
+	if d.yes && !d.dryRun {
+		return true, nil
+	}
+	text, err := effect()
+	switch {
+	case err != nil:
+		return false, err
+	case d.dryRun && asJSON:
+		return false, e.printJSON(map[string]any{"dry_run": true, "discards": text != "", "effect": strings.TrimSpace(text)})
+	case d.dryRun:
+		e.print("%s", cmp.Or(text, "would discard nothing\n"))
+		return false, nil
+	case text != "":
+		err = e.confirm(ctx, false, text)
+	}
+	return err == nil, err
 }

@@ -84,6 +84,11 @@ func newNode(e *env) *cobra.Command {
 			if err != nil {
 				return usage{err}
 			}
+			if c.Listen != "" && len(c.Peers) == 0 && !cmd.Flags().Changed("id") && !datadir.IsDataDir(c.Data) {
+				// The configuration has outlived the data. An empty filesystem must not take its place.
+				return usageError("mount its disk, or create a node there with dfs init or dfs join",
+					"there is no node in data directory %s", c.Data)
+			}
 			return e.serve(cmd.Context(), c, "")
 		},
 	}

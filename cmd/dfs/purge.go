@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bufio"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -32,8 +31,9 @@ Reading a purged version fails at once. The command then waits until the nodes h
 A node that is down does so when it returns. --list shows the audit records, and which nodes are done.`
 
 type purgeFlags struct {
-	yes, dryRun, list, asJSON bool
-	wait                      time.Duration
+	discardFlags
+	list, asJSON bool
+	wait         time.Duration
 }
 
 // purgePollPeriod is how often dfs purge asks which nodes have erased the data.
@@ -68,8 +68,7 @@ func newPurge(e *env) *cobra.Command {
 			return e.purge(cmd.Context(), t, flags)
 		},
 	}
-	cmd.Flags().BoolVarP(&flags.yes, "yes", "y", false, "do not ask")
-	cmd.Flags().BoolVarP(&flags.dryRun, "dry-run", "n", false, "show what would be erased, and change nothing")
+	flags.addTo(cmd)
 	cmd.Flags().BoolVar(&flags.list, "list", false, "list the purges of the filesystem that PATH is in (default: .)")
 	cmd.Flags().DurationVar(&flags.wait, "wait", 5*time.Minute, "how long to wait for the nodes to erase the data")
 	cmd.Flags().BoolVar(&flags.asJSON, "json", false, "print JSON")
@@ -150,10 +149,8 @@ func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) e
 		fmt.Fprint(e.stderr, report.planText())
 	}
 	if !flags.dryRun {
-		if !flags.yes {
-			if err := e.confirmPurge(ctx); err != nil {
-				return err
-			}
+		if err := e.confirm(ctx, flags.yes, ""); err != nil {
+			return err
 		}
 		if report.Record, err = e.runPurge(ctx, t, plan, flags); err != nil {
 			return err
@@ -166,27 +163,6 @@ func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) e
 		e.print("%s", report.resultText())
 	}
 	return nil
-}
-
-func (e *env) confirmPurge(ctx context.Context) error {
-	fmt.Fprint(e.stderr, "Erase these contents for good? [y/N] ")
-	answer := make(chan string, 1)
-	go func() {
-		line, _ := bufio.NewReader(e.stdin).ReadString('\n')
-		answer <- line
-	}()
-	line := ""
-	select {
-	case line = <-answer:
-	case <-ctx.Done():
-	}
-	if !strings.HasSuffix(line, "\n") || !isTerminal(e.stdin) {
-		fmt.Fprintln(e.stderr)
-	}
-	if line = strings.ToLower(strings.TrimSpace(line)); line == "y" || line == "yes" {
-		return nil
-	}
-	return hint.Add(errs.Wrap(errs.Interrupted, ctx.Err(), "nothing was purged"), "answer y, or pass --yes")
 }
 
 // runPurge purges a path, and waits until only absent nodes have yet to erase the data.

@@ -1,8 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"path"
+	"path/filepath"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -13,6 +16,7 @@ import (
 	"dfs/internal/history"
 	"dfs/internal/mountcall"
 	"dfs/internal/node/config"
+	"dfs/namespace"
 
 	"github.com/spf13/cobra"
 )
@@ -70,11 +74,64 @@ func (e *env) quotas(ctx context.Context, t mountcall.Target) ([]history.Quota, 
 	return all, err
 }
 
-// setQuota changes the quota of a directory, which it returns.
-func (e *env) setQuota(ctx context.Context, dir string, change mountcall.SetQuotaRequest) (mountcall.Target, error) {
-	t, err := e.dirOrMount(ctx, []string{dir})
+// quotaEffect describes the history that a change of a quota would discard, or returns "".
+func (e *env) quotaEffect(ctx context.Context, t mountcall.Target, change mountcall.SetQuotaRequest) (string, error) {
+	if !change.Remove && change.Bytes == nil && change.History == nil {
+		return "", nil
+	}
+	quotaOf := func(t mountcall.Target) (q history.Quota, err error) { // the nearest at or above t
+		all, err := e.quotas(ctx, t)
+		for _, above := range all {
+			if rest, err := filepath.Rel(above.Path, t.Abs()); err == nil && filepath.IsLocal(rest) {
+				q = above
+			}
+		}
+		return q, err
+	}
+	old, err := quotaOf(t)
 	if err != nil {
-		return t, err
+		return "", err
+	}
+	var limits namespace.Limits
+	if old.Path == t.Abs() {
+		if limits.Bytes = old.BytesLimit; old.HistoryBudget != limits.HistoryBudget() {
+			limits.History = old.HistoryBudget
+		}
+	}
+	limits.Bytes, limits.History = *cmp.Or(change.Bytes, &limits.Bytes), *cmp.Or(change.History, &limits.History)
+	budget := limits.HistoryBudget()
+	if change.Remove { // the history then counts for the quota above
+		t.Path = path.Dir(t.Path)
+		above, err := quotaOf(t)
+		if err != nil || above.Path == "" || above.Path == old.Path {
+			return "", err
+		}
+		budget = above.HistoryBudget
+		t.Path, _ = filepath.Rel(t.Mount.Dir, above.Path)
+	} else if old.Path == t.Abs() && budget >= old.HistoryBudget {
+		return "", nil
+	}
+	if budget >= namespace.Unlimited {
+		return "", nil
+	}
+	return await(ctx, e, t.Mount.Source, func() (string, error) {
+		all, _, err := history.Du(ctx, t, history.DuOptions{})
+		if err != nil {
+			return "", err
+		}
+		return budgetEffect(quotePath(t.Abs()), all[len(all)-1].History, int64(budget)), nil
+	})
+}
+
+// setQuota changes the quota of a directory, which it returns. done is false after a dry run or an error.
+func (e *env) setQuota(
+	ctx context.Context, dir string, change mountcall.SetQuotaRequest, flags discardFlags, asJSON bool,
+) (t mountcall.Target, done bool, err error) {
+	if t, err = e.dirOrMount(ctx, []string{dir}); err != nil {
+		return t, false, err
+	}
+	if ok, err := e.approve(ctx, flags, asJSON, func() (string, error) { return e.quotaEffect(ctx, t, change) }); !ok {
+		return t, false, err
 	}
 	t, err = await(ctx, e, t.Mount.Source, func() (mountcall.Target, error) { return t, history.SetQuota(ctx, t, change) })
 	if ctx.Err() != nil {
@@ -82,19 +139,21 @@ func (e *env) setQuota(ctx context.Context, dir string, change mountcall.SetQuot
 	} else if errs.KindOf(err) == errs.Invalid {
 		err = usageError("dfs quota remove "+hint.Quote(dir), "that is no limit")
 	}
-	return t, err
+	return t, err == nil, err
 }
 
 func newQuotaSet(e *env, asJSON *bool) *cobra.Command {
 	var size bytesFlag
 	var files uint64
 	var budget budgetFlag
+	var discard discardFlags
 	cmd := &cobra.Command{
 		Use:   "set DIR",
 		Short: "Set the quota of a directory",
 		Long: `Limit the bytes or the number of files in a directory tree. Limits that are not given stay
 unchanged. Existing files are counted, and are kept even if they exceed the limit. This takes root,
-and a writable mount of the whole filesystem.`,
+and a writable mount of the whole filesystem. The command asks first if the history of DIR exceeds its
+new budget.`,
 		Example: `  dfs quota set /mnt/dfs/home/ann --size 10GiB --files 100000
   dfs quota set /mnt/dfs/home/ann --files 0      # as many as there is room for
   dfs quota set /mnt/dfs/db --history 50GiB`,
@@ -114,8 +173,8 @@ and a writable mount of the whole filesystem.`,
 			if change == (mountcall.SetQuotaRequest{}) {
 				return usageError("for example: "+firstExample(cmd), "dfs quota set needs --size, --files or --history")
 			}
-			t, err := e.setQuota(cmd.Context(), args[0], change)
-			if err != nil {
+			t, done, err := e.setQuota(cmd.Context(), args[0], change, discard, *asJSON)
+			if !done {
 				return err
 			}
 			return e.awaitCount(cmd.Context(), t, *asJSON)
@@ -124,19 +183,21 @@ and a writable mount of the whole filesystem.`,
 	cmd.Flags().Var(&size, "size", "bytes in files, such as 10GiB; 0 for no limit")
 	cmd.Flags().Uint64Var(&files, "files", 0, "files and directories, DIR included; 0 for no limit")
 	cmd.Flags().Var(&budget, "history", "budget for old versions: a size, unlimited, or default (4 times --size)")
+	discard.addTo(cmd)
 	return cmd
 }
 
 func newQuotaRemove(e *env, asJSON *bool) *cobra.Command {
-	return &cobra.Command{
+	var discard discardFlags
+	cmd := &cobra.Command{
 		Use:               "remove DIR",
 		Short:             "Remove the quota of a directory",
 		Example:           "  dfs quota remove /mnt/dfs/home/ann",
 		Args:              needArgs("a directory"),
 		ValidArgsFunction: completeOneDir,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			t, err := e.setQuota(cmd.Context(), args[0], mountcall.SetQuotaRequest{Remove: true})
-			if err != nil {
+			t, done, err := e.setQuota(cmd.Context(), args[0], mountcall.SetQuotaRequest{Remove: true}, discard, *asJSON)
+			if !done {
 				return err
 			}
 			if *asJSON {
@@ -146,6 +207,8 @@ func newQuotaRemove(e *env, asJSON *bool) *cobra.Command {
 			return nil
 		},
 	}
+	discard.addTo(cmd)
+	return cmd
 }
 
 // awaitCount waits until the existing files are charged to a directory's quota, then prints its usage.

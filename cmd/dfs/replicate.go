@@ -35,6 +35,7 @@ type replicateFlags struct {
 	service.Config
 	skip   []int64
 	delete bool
+	discardFlags
 }
 
 func newReplicate(e *env) *cobra.Command {
@@ -73,7 +74,8 @@ func newReplicate(e *env) *cobra.Command {
 	f.BoolVar(&r.Replace, "replace", false, "make this the command of the existing service")
 	f.Int64SliceVar(&r.skip, "skip", nil, "never execute this `entry`, which kills the server")
 	f.BoolVar(&r.Force, "force", false, "accept a replay that may differ from what clients have seen")
-	f.BoolVar(&r.delete, "delete", false, "delete the service and its data")
+	f.BoolVar(&r.delete, "delete", false, "delete the service and its data, after asking")
+	r.discardFlags.addTo(cmd)
 	return cmd
 }
 
@@ -87,6 +89,8 @@ func (r *replicateFlags) check(example string) error {
 		return usageError("dfs replicate --name "+r.Name+" --delete", "--delete takes no server")
 	case r.delete:
 		return nil
+	case r.yes || r.dryRun:
+		return usageError(example, "--yes and --dry-run need --delete")
 	case len(r.Command) == 0:
 		return usageError(example, "dfs replicate needs the server's command, after --")
 	case r.Listen == "":
@@ -112,6 +116,10 @@ func (e *env) replicate(ctx context.Context, r *replicateFlags) (err error) {
 	}
 	r.Dial = socket.Dialer(r.Data)
 	if r.delete {
+		effect := func() (string, error) { return "would delete service " + r.Name + " and all its data\n", nil }
+		if ok, err := e.approve(ctx, r.discardFlags, false, effect); !ok {
+			return err
+		}
 		_, err := await(ctx, e, r.Data, func() (any, error) { return nil, service.Delete(ctx, r.Dial, r.Data, r.Name) })
 		if err == nil {
 			e.say("deleted service %s", r.Name)

@@ -114,7 +114,7 @@ func newRetentionSet(e *env, asJSON *bool) *cobra.Command {
 	var policy control.Policy
 	var budget budgetFlag
 	var keep keepFlag
-	var dryRun bool
+	var discard discardFlags
 	cmd := &cobra.Command{
 		Use:   "set [DIR]",
 		Short: "Change the retention of a directory, or the policy or budget of the cluster",
@@ -127,7 +127,11 @@ the place that it came from, until the rule is set again.
 Without DIR, change how long the cluster retains history and how much space it may take. This is for
 the administrator of a node. Settings that are not given stay unchanged.
 
-History outside the new limits is discarded within seconds, irreversibly.`,
+History outside the new limits is discarded within seconds, irreversibly. So the command asks first if
+it shortens the cluster's policy, or if a rule or a budget would discard something now.
+
+Times are written like 90s, 30min, 24h, 7d or 4w. There is no unit for months, and "6m" is refused
+because it could mean those.`,
 		Example: `  dfs retention set --all 24h --hourly 7d --daily 30d
   dfs retention set --budget 200GiB
   dfs retention set --all forever --budget unlimited
@@ -144,14 +148,41 @@ History outside the new limits is discarded within seconds, irreversibly.`,
 				return usageError(example, "a directory needs --keep, and takes none of the cluster's settings")
 			case len(args) > 0:
 				change := history.KeepChange{Keep: time.Duration(keep)}
-				return e.changeKeep(cmd.Context(), args[0], change, dryRun, *asJSON)
-			case given("keep") || given("dry-run"):
-				return usageError(example, "--keep and --dry-run need a directory")
+				return e.changeKeep(cmd.Context(), args[0], change, discard, *asJSON)
+			case given("keep"):
+				return usageError(example, "--keep needs a directory")
 			case !forCluster:
 				return usageError("for example: "+firstExample(cmd),
 					"dfs retention set needs a directory and --keep, or --all, --hourly, --daily or --budget")
 			}
-			err := e.setPolicy(cmd.Context(), data, policy, given)
+			before, err := e.getRetention(cmd.Context(), data)
+			if err != nil {
+				return err
+			}
+			wanted, err := changedPolicy(before.Policy, policy, given)
+			if err != nil {
+				return err
+			}
+			ok, err := e.approve(cmd.Context(), discard, *asJSON, func() (string, error) {
+				text := policyEffect(before, wanted, hlc.FromTime(time.Now()))
+				if !given("budget") {
+					return text, nil
+				}
+				resp, err := e.askNode(cmd.Context(), data, control.Request{Command: control.CommandHistory})
+				if err != nil {
+					return "", err
+				}
+				return text + clusterBudgetEffect(resp.History, int64(budget)), nil
+			})
+			if !ok {
+				return err
+			}
+			if slices.ContainsFunc([]string{"all", "hourly", "daily"}, given) {
+				req := control.Request{Command: control.CommandRetain, Policy: wanted}
+				if _, err = e.askNode(cmd.Context(), data, req); err == nil {
+					e.say("the cluster keeps %s", policyText(wanted))
+				}
+			}
 			if err == nil && given("budget") {
 				req := control.Request{Command: control.CommandBudget, Limits: control.Limits{History: uint64(budget)}}
 				if _, err = e.askNode(cmd.Context(), data, req); err == nil {
@@ -170,7 +201,7 @@ History outside the new limits is discarded within seconds, irreversibly.`,
 	}
 	flags := cmd.Flags()
 	flags.Var(&keep, "keep", "how long DIR keeps versions: a time such as 1h, none, or cluster")
-	flags.BoolVarP(&dryRun, "dry-run", "n", false, dryRunUsage)
+	discard.addTo(cmd)
 	flags.StringVar(&data, "data", "", "data directory of the node (default: the one mounted here)")
 	flags.Var((*durationFlag)(&policy.All), "all", "how long to keep every moment, or forever")
 	flags.Var((*durationFlag)(&policy.Hourly), "hourly", "how long to keep one moment per hour")
@@ -181,26 +212,62 @@ History outside the new limits is discarded within seconds, irreversibly.`,
 	return cmd
 }
 
-// setPolicy changes the parts of the cluster's policy whose flags are given, if any.
-func (e *env) setPolicy(ctx context.Context, data string, flags control.Policy, given func(string) bool) error {
-	r, err := e.getRetention(ctx, data)
-	if err != nil || !given("all") && !given("hourly") && !given("daily") {
-		return err
+// changedPolicy returns p with the parts whose flags are given. It fails if the result is not valid, or
+// if a tier is too short to keep anything, which suggests a wrong unit.
+func changedPolicy(p, flags control.Policy, given func(string) bool) (control.Policy, error) {
+	for _, part := range []struct {
+		flag         string
+		to           *time.Duration
+		value, least time.Duration
+	}{
+		{"all", &p.All, flags.All, 0}, {"hourly", &p.Hourly, flags.Hourly, time.Hour},
+		{"daily", &p.Daily, flags.Daily, 24 * time.Hour},
+	} {
+		if !given(part.flag) {
+			continue
+		}
+		if *part.to = part.value; 0 < part.value && part.value < part.least {
+			return p, usageError("give at least "+hlc.FormatSpan(part.least)+", or 0 to keep none",
+				"--%s %s is too short to keep one moment", part.flag, hlc.FormatSpan(part.value))
+		}
 	}
-	wanted := r.Policy
-	if given("all") {
-		wanted.All = flags.All
+	if err := retention.Calendar(p.All, p.Hourly, p.Daily).Validate(); err != nil {
+		return p, hint.Add(err, "for example: dfs retention set --all 24h --hourly 7d --daily 30d")
 	}
-	if given("hourly") {
-		wanted.Hourly = flags.Hourly
+	return p, nil
+}
+
+// policyEffect describes what a policy would discard at now. It returns "" unless the policy is shorter
+// than the present one.
+func policyEffect(r *control.Retention, p control.Policy, now hlc.Timestamp) string {
+	if old := r.Policy; p.All >= old.All && max(p.All, p.Hourly) >= old.Hourly &&
+		max(p.All, p.Hourly, p.Daily) >= old.Daily {
+		return ""
 	}
-	if given("daily") {
-		wanted.Daily = flags.Daily
+	var snapshots []hlc.Timestamp
+	for _, s := range r.Snapshots {
+		snapshots = append(snapshots, s.At)
 	}
-	if _, err = e.askNode(ctx, data, control.Request{Command: control.CommandRetain, Policy: wanted}); err == nil {
-		e.say("the cluster keeps %s", policyText(wanted))
+	next := retention.Calendar(p.All, p.Hourly, p.Daily).Next(
+		retention.Retained{From: r.From, Points: r.Cuts}, snapshots, now)
+	text := fmt.Sprintf("would keep %s\nin place of %s\n", policyText(p), policyText(r.Policy))
+	if p.All < r.Policy.All && next.From > r.From {
+		text += fmt.Sprintf("would no longer keep every moment before %s\n", timestampText(next.From))
 	}
-	return err
+	if lost := slices.DeleteFunc(slices.Clone(r.Cuts), next.Has); len(lost) > 0 {
+		text += fmt.Sprintf("would discard %s from %s to %s\n", countText(len(lost), "hourly or daily moment"),
+			timestampText(lost[0]), timestampText(lost[len(lost)-1]))
+	}
+	return text
+}
+
+// parseRetention is hlc.ParseSpan for a time that decides what is discarded. Other tools read "6m" as
+// months, so minutes alone must be written "6min".
+func parseRetention(text string) (time.Duration, error) {
+	if number, ok := strings.CutSuffix(text, "m"); ok && number != "" && strings.Trim(number, "0123456789") == "" {
+		return 0, fmt.Errorf("could be minutes or months: write %smin, or a number of days", number)
+	}
+	return hlc.ParseSpan(strings.Replace(text, "min", "m", 1))
 }
 
 // getRetention asks a node for the retention state.
@@ -229,7 +296,7 @@ func (s *durationFlag) Set(text string) error {
 		*s = 0
 		return nil
 	}
-	d, err := hlc.ParseSpan(text)
+	d, err := parseRetention(text)
 	if err != nil {
 		return fmt.Errorf("%q %w; for example: 24h or 7d", text, err)
 	}

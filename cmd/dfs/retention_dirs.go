@@ -28,7 +28,7 @@ func (k *keepFlag) Set(text string) error {
 	case "cluster":
 		*k = keepFlag(retention.Forever)
 	default:
-		d, err := hlc.ParseSpan(text)
+		d, err := parseRetention(text)
 		if err != nil {
 			return fmt.Errorf("%q %w; for example: 1h, 7d, none, or cluster for as long as the cluster's policy", text, err)
 		}
@@ -54,10 +54,8 @@ func keepText(keep time.Duration) string {
 	return hlc.FormatSpan(keep)
 }
 
-const dryRunUsage = "change nothing, and show what would be discarded and freed"
-
 func newRetentionUnset(e *env, asJSON *bool) *cobra.Command {
-	var dryRun bool
+	var discard discardFlags
 	cmd := &cobra.Command{
 		Use:   "unset DIR",
 		Short: "Remove the retention of a directory",
@@ -67,29 +65,40 @@ does not come back.`,
 		Args:              needArgs("a directory"),
 		ValidArgsFunction: completeOneDir,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return e.changeKeep(cmd.Context(), args[0], history.KeepChange{Remove: true}, dryRun, *asJSON)
+			return e.changeKeep(cmd.Context(), args[0], history.KeepChange{Remove: true}, discard, *asJSON)
 		},
 	}
-	cmd.Flags().BoolVarP(&dryRun, "dry-run", "n", false, dryRunUsage)
+	discard.addTo(cmd)
 	return cmd
 }
 
 // changeKeep changes the rule of a directory, or shows what that would do.
-func (e *env) changeKeep(ctx context.Context, dir string, change history.KeepChange, dryRun, asJSON bool) error {
+func (e *env) changeKeep(
+	ctx context.Context, dir string, change history.KeepChange, flags discardFlags, asJSON bool,
+) error {
 	t, err := e.dirOrMount(ctx, []string{dir})
 	if err != nil {
 		return err
 	}
-	p, err := await(ctx, e, t.Mount.Source, func() (*history.KeepPreview, error) {
-		if !dryRun {
+	var p *history.KeepPreview
+	dryRun := flags.dryRun
+	if dryRun || !flags.yes && change.Keep != retention.Forever {
+		p, err = await(ctx, e, t.Mount.Source, func() (*history.KeepPreview, error) {
+			p, err := history.PreviewKeep(ctx, t, change)
+			for i := range p.Losses {
+				p.Losses[i].Path = placeIn(t.Mount, p.Losses[i].Path)
+			}
+			return &p, err
+		})
+	}
+	if err == nil && !dryRun && p != nil && p.Files+p.Dirs > 0 {
+		err = e.confirm(ctx, false, previewText(p))
+	}
+	if err == nil && !dryRun {
+		p, err = await(ctx, e, t.Mount.Source, func() (*history.KeepPreview, error) {
 			return nil, history.SetKeep(ctx, t, change)
-		}
-		p, err := history.PreviewKeep(ctx, t, change)
-		for i := range p.Losses {
-			p.Losses[i].Path = placeIn(t.Mount, p.Losses[i].Path)
-		}
-		return &p, err
-	})
+		})
+	}
 	switch {
 	case err != nil:
 		return err

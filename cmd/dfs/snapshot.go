@@ -1,14 +1,18 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
 
+	"dfs/internal/errs"
+	"dfs/internal/hint"
 	"dfs/internal/history"
 	"dfs/internal/hlc"
+	"dfs/internal/mountcall"
 
 	"github.com/spf13/cobra"
 )
@@ -136,13 +140,30 @@ func ageText(age time.Duration) string {
 	return hlc.FormatSpan(max(0, age).Truncate(unit))
 }
 
+// snapshotEffect describes the deletion of a snapshot.
+func (e *env) snapshotEffect(ctx context.Context, m mountcall.Mount, name string) (string, error) {
+	all, err := await(ctx, e, m.Source, func() ([]history.Snapshot, error) { return history.Snapshots(ctx, m) })
+	if err != nil {
+		return "", err
+	}
+	i := slices.IndexFunc(all, func(s history.Snapshot) bool { return s.Name == name })
+	if i < 0 {
+		return "", hint.Add(errs.New(errs.NotFound, "there is no snapshot %s", quotePath(name)), "dfs snapshot list")
+	}
+	return fmt.Sprintf("would delete snapshot %s of %s, and discard %s that no other snapshot shows, %s of it at once\n",
+		quotePath(name), all[i].Time.Local().Format(time.RFC3339), bytesText(all[i].Exclusive),
+		bytesText(all[i].Frees)), nil
+}
+
 func newSnapshotDelete(e *env, asJSON *bool) *cobra.Command {
-	return &cobra.Command{
+	var discard discardFlags
+	cmd := &cobra.Command{
 		Use:     "delete NAME [PATH]",
 		Aliases: []string{"rm"},
 		Short:   "Delete a snapshot",
 		Long: `Delete a snapshot. Users can delete only their own; root and the owner of the root directory can
-delete any. Its moment stays readable by its time for as long as the retention policy keeps it.`,
+delete any. Its moment stays readable by its time for as long as the retention policy keeps it.
+The command asks first.`,
 		Example: "  dfs snapshot delete before-upgrade /mnt/dfs",
 		Args:    optionalArgs("a name", "a path"),
 		ValidArgsFunction: func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
@@ -162,11 +183,16 @@ delete any. Its moment stays readable by its time for as long as the retention p
 				return err
 			}
 			t, err := e.dirOrMount(cmd.Context(), path)
-			if err == nil {
-				_, err = await(cmd.Context(), e, t.Mount.Source, func() (none struct{}, _ error) {
-					return none, history.DeleteSnapshot(t.Mount, name[0])
-				})
+			if err != nil {
+				return err
 			}
+			effect := func() (string, error) { return e.snapshotEffect(cmd.Context(), t.Mount, name[0]) }
+			if ok, err := e.approve(cmd.Context(), discard, *asJSON, effect); !ok {
+				return err
+			}
+			_, err = await(cmd.Context(), e, t.Mount.Source, func() (none struct{}, _ error) {
+				return none, history.DeleteSnapshot(t.Mount, name[0])
+			})
 			if err != nil {
 				return err
 			}
@@ -177,4 +203,6 @@ delete any. Its moment stays readable by its time for as long as the retention p
 			return nil
 		},
 	}
+	discard.addTo(cmd)
+	return cmd
 }

@@ -98,5 +98,8 @@ func (r *remote) awaitRoutes(ctx context.Context) error {
 // PreferredShards returns the data shards for new files, or nil if any will do.
 func (r *remote) PreferredShards() []ids.Subgroup { return r.layout.Load().preferred }
 
+// Absent returns nil. The gateway adds the absent mounts to the releases of a client.
+func (r *remote) Absent() []ids.NodeID { return nil }
+
 // Capacity returns the space of the cluster.
 func (r *remote) Capacity() shards.Capacity { return shards.Capacity(r.layout.Load().space) }

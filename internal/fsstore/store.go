@@ -20,6 +20,7 @@ import (
 // Cluster is what a Store knows about the cluster apart from its state. Only Fence may block.
 type Cluster interface {
 	Members() []ids.NodeID           // see fusefs.Membership
+	Absent() []ids.NodeID            // see fusefs.Membership
 	Silent(node ids.NodeID) bool     // see fusefs.Membership
 	PreferredShards() []ids.Subgroup // see fusefs.Writer
 	Capacity() shards.Capacity

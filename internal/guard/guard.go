@@ -37,7 +37,9 @@ type Config struct {
 	Shards int // number of data shards
 	// Members returns the nodes and clients that may have files open. It does not block.
 	Members func() []ids.NodeID
-	// Fence returns once no later operation of a lock holder can take effect. It fails with
+	// Absent returns the mounts that may return with open files; see fusefs.Membership.
+	Absent func() []ids.NodeID
+	// Fence stops the later operations of a lock holder (FS1). It fails with
 	// errs.NotPermitted unless the holder is silent.
 	Fence func(ctx context.Context, holder ids.NodeID, incarnation uint32) error
 	// Now returns the wall clock, and MaxSkew by how much that of another node may be ahead.

@@ -32,6 +32,7 @@ type encoder interface{ Encode() []byte }
 
 // A world is the state machines of a filesystem, and the State of the guards in front of them.
 type world struct {
+	absent []ids.NodeID
 	t      testing.TB
 	x      *index.Index
 	now    hlc.Timestamp
@@ -93,6 +94,7 @@ func (w *world) Err() error { return nil }
 func (w *world) guard(readOnly bool, root string) *Guard {
 	return New(Config{
 		Client: client, Incarnation: incarnation, ReadOnly: readOnly, Root: w.inos[root], State: w, Shards: testShards,
+		Absent:  func() []ids.NodeID { return w.absent },
 		Members: func() []ids.NodeID { return []ids.NodeID{liveNode, client} },
 		Fence: func(_ context.Context, holder ids.NodeID, _ uint32) error {
 			if holder != silentNode {

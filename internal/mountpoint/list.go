@@ -1,10 +1,12 @@
 package mountpoint
 
 import (
+	"fmt"
 	"io"
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
@@ -19,12 +21,18 @@ type Mount struct {
 	Type   string // filesystem type, for example "ext4" or Type
 	Source string // mount source; for dfs, the data directory of the node
 	ID     string // mount ID in decimal; the kernel may reuse it after an unmount
+
+	Device             string // "MAJOR:MINOR"; all mounts of one filesystem have the same
+	ReadOnly, Idmapped bool   // of this mount
 }
 
 // List returns the mounts visible to this process, in mount order. A later mount hides an earlier
 // one on the same path.
-func List() ([]Mount, error) {
-	f, err := os.Open("/proc/self/mountinfo")
+func List() ([]Mount, error) { return ListOf("self") }
+
+// ListOf is List for the process or thread with a name in /proc.
+func ListOf(process string) ([]Mount, error) {
+	f, err := os.Open("/proc/" + process + "/mountinfo")
 	if err != nil {
 		return nil, err
 	}
@@ -40,7 +48,12 @@ func parse(r io.Reader) ([]Mount, error) {
 	}
 	mounts := make([]Mount, len(infos))
 	for i, m := range infos {
-		mounts[i] = Mount{Path: m.Mountpoint, Type: m.FSType, Source: m.Source, ID: strconv.Itoa(m.ID)}
+		options := strings.Split(m.Options, ",")
+		mounts[i] = Mount{
+			Path: m.Mountpoint, Type: m.FSType, Source: m.Source, ID: strconv.Itoa(m.ID),
+			Device:   fmt.Sprintf("%d:%d", m.Major, m.Minor),
+			ReadOnly: slices.Contains(options, "ro"), Idmapped: slices.Contains(options, "idmapped"),
+		}
 	}
 	return mounts, nil
 }

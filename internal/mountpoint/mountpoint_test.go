@@ -19,18 +19,18 @@ import (
 
 const sample = `22 28 0:20 / /proc rw,nosuid shared:12 - proc proc rw
 90 28 0:52 / /mnt/with\040space rw,nosuid,nodev - fuse.dfs /var/lib/dfs\0111 rw,user_id=0
-91 28 8:1 /sub /data rw master:1 propagate_from:2 - ext4 /dev/sda1 rw
+91 28 8:1 /sub /data ro,idmapped master:1 propagate_from:2 - ext4 /dev/sda1 rw
 ` + "92 28 0:53 / /mnt/no\u00a0break rw - fuse.dfs /data rw\n"
 
 func TestParse(t *testing.T) {
 	want := []Mount{
-		{"/proc", "proc", "proc", "22"},
-		{"/mnt/with space", Type, "/var/lib/dfs\t1", "90"},
-		{"/data", "ext4", "/dev/sda1", "91"},
-		{"/mnt/no\u00a0break", Type, "/data", "92"},
+		{"/proc", "proc", "proc", "22", "0:20", false, false},
+		{"/mnt/with space", Type, "/var/lib/dfs\t1", "90", "0:52", false, false},
+		{"/data", "ext4", "/dev/sda1", "91", "8:1", true, true},
+		{"/mnt/no\u00a0break", Type, "/data", "92", "0:53", false, false},
 	}
 	if got, err := parse(strings.NewReader(sample)); err != nil || !reflect.DeepEqual(got, want) {
-		t.Errorf("got %q, %v, want %q", got, err, want)
+		t.Errorf("got %v, %v, want %v", got, err, want)
 	}
 	if _, err := parse(strings.NewReader("broken line\n")); err == nil {
 		t.Error("malformed line was accepted")

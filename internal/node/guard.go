@@ -13,7 +13,8 @@ import (
 func (n *instance) newGuard(client ids.NodeID, incarnation uint32, grant clientlink.Grant) router.Guard {
 	return guard.New(guard.Config{
 		Client: client, Incarnation: incarnation, ReadOnly: grant.ReadOnly, Root: grant.Root,
-		State: n.router, Shards: n.data.Shards, Members: n.clients.Members, Fence: n.clients.server.FenceSilent,
-		Now: func() time.Time { return n.clock.Now().Time() }, MaxSkew: time.Duration(n.cfg.MaxSkew),
+		State: n.router, Shards: n.data.Shards, Members: n.clients.Members, Absent: n.clients.Absent,
+		Fence: n.clients.server.FenceSilent,
+		Now:   func() time.Time { return n.clock.Now().Time() }, MaxSkew: time.Duration(n.cfg.MaxSkew),
 	})
 }

@@ -33,6 +33,10 @@ func (c *cluster) Silent(node ids.NodeID) bool {
 // Members returns the nodes and the mounted clients, in ascending order.
 func (c *cluster) Members() []ids.NodeID { return append(c.nodes(), c.clients.Members()...) }
 
+// Absent returns the configured nodes and the clients that are mounted or expired. It includes the
+// members, so that a mount which has just returned is in at least one of the two lists.
+func (c *cluster) Absent() []ids.NodeID { return append(c.root.Members(), c.clients.Attached()...) }
+
 // nodes returns the configured nodes, except those that are stranded or have been missing for
 // longer than the orphan grace period.
 func (c *cluster) nodes() []ids.NodeID {

@@ -79,6 +79,8 @@ func (c *Cluster) add(ctx context.Context, dir string) (err error) {
 			return err
 		}
 	}
+	m.config.Create = len(c.members) == 1
+	defer func() { m.config.Create = false }()
 	return c.Restart(ctx, len(c.members)-1)
 }
 

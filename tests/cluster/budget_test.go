@@ -38,7 +38,7 @@ func TestHistoryBudget(t *testing.T) {
 	c.write(1, "heavy", version(1))
 	then := "@t=" + stamp(time.Now())
 	c.write(1, "quiet", "new")
-	c.retention(2, "set", "--budget", "4MiB")
+	c.retention(2, "set", "-y", "--budget", "4MiB")
 	for i := range 80 { // more than a segment of the log
 		c.write(2, "heavy", version(i))
 	}
@@ -62,7 +62,7 @@ func TestHistoryBudget(t *testing.T) {
 func TestRefusedProducer(t *testing.T) {
 	c := start(t)
 	run(t, c.path(1), "mkdir", "ann")
-	c.dfs("quota", "set", c.path(1, "ann"), "--history", "64KiB")
+	c.dfs("quota", "set", "-y", c.path(1, "ann"), "--history", "64KiB")
 	c.write(1, "ann/small", "x")
 	c.write(1, "ann/large", strings.Repeat("x", 1<<20))
 	run(t, c.path(1), "sh", "-c", "mkdir @snapshots/s && rm ann/large")
@@ -88,7 +88,7 @@ func TestWatchThinnedDirectory(t *testing.T) {
 	run(t, c.path(1), "mkdir", "quiet")
 	then := stamp(time.Now())
 	run(t, c.path(1), "sh", "-c", "mkdir busy && cd busy && touch ../quiet/f $(seq 50) && rm *")
-	c.dfs("quota", "set", c.path(1, "busy"), "--history", "1KiB")
+	c.dfs("quota", "set", "-y", c.path(1, "busy"), "--history", "1KiB")
 	waitFor(t, "an error from dfs watch", func() bool {
 		out, err := runDFS("watch", "--once", "--after", then, c.path(2))
 		return err != nil && strings.Contains(out, "were thinned")

@@ -18,7 +18,7 @@ func TestDefragmentation(t *testing.T) {
 	const lines = 600
 	c := start(t, "--nodes", "4", "--replicas", "3", "--shards", "8")
 	run(t, c.path(1), "mkdir", "logs")
-	c.dfs("quota", "set", c.path(1, "logs"), "--history", "2MiB")
+	c.dfs("quota", "set", "-y", c.path(1, "logs"), "--history", "2MiB")
 	c.write(1, "logs/old", strings.Repeat("x", 1<<20))
 	c.write(1, "logs/old", "")
 	names := []string{"logs/a", "logs/b"}
@@ -63,7 +63,7 @@ func TestDefragmentation(t *testing.T) {
 	if n := c.heaviest(1).Snapshots; n > 0 {
 		t.Errorf("defragmentation added %d bytes to a budget that was half used", n)
 	}
-	c.dfs("quota", "set", c.path(1, "logs"), "--history", "1GiB")
+	c.dfs("quota", "set", "-y", c.path(1, "logs"), "--history", "1GiB")
 	waitFor(t, "defragmentation", func() bool { return c.heaviest(1).Snapshots >= 2*int64(want.Len()) })
 	if after := describe(); !slices.Equal(after, before) {
 		t.Errorf("attributes and versions changed from %q to %q", before, after)

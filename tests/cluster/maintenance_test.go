@@ -85,7 +85,7 @@ func TestMaintenanceAcrossGroups(t *testing.T) {
 		}
 	}
 
-	c.dfs("quota", "set", c.path(5, "top"), "--size", "1GiB", "--history", "32MiB")
+	c.dfs("quota", "set", "-y", c.path(5, "top"), "--size", "1GiB", "--history", "32MiB")
 	usage := regexp.MustCompile(fmt.Sprintf(`10\.0 MiB +1\.0 GiB +%d `, nodes+small+3))
 	for n := 1; n <= nodes; n++ {
 		waitFor(t, "the quota's usage", func() bool { return usage.MatchString(c.dfs("quota", c.path(n))) })
@@ -108,7 +108,7 @@ func TestMaintenanceAcrossGroups(t *testing.T) {
 	}
 
 	// The group of that file does not have the namespace's retention records.
-	c.retention(5, "set", "--all", "1s", "--hourly", "0s", "--daily", "0s")
+	c.retention(5, "set", "-y", "--all", "1s", "--hourly", "0s", "--daily", "0s")
 	reclaimed := regexp.MustCompile(`gave back disk space" node=\d group=`)
 	waitFor(t, "the space of expired history", func() bool {
 		replicas := 0

@@ -69,11 +69,11 @@ func TestPurge(t *testing.T) {
 		program := filepath.Join(filepath.Dir(c.dir), "dfs") // where any user can run it
 		run(t, "/", "cp", binary, program)
 		for want, args := range map[string][]string{
-			"nothing was purged": {c.path(1, "dir")},
-			"no regular file":    {"--yes", c.path(1, "missing")},
-			"not one moment":     {"--yes", c.path(1, "@t=first", "dir")},
-			"not in a dfs":       {"--yes", "/etc"},
-			"only root":          {"--yes", c.path(1, "dir")},
+			"nothing was changed": {c.path(1, "dir")},
+			"no regular file":     {"--yes", c.path(1, "missing")},
+			"not one moment":      {"--yes", c.path(1, "@t=first", "dir")},
+			"not in a dfs":        {"--yes", "/etc"},
+			"only root":           {"--yes", c.path(1, "dir")},
 		} {
 			cmd := exec.Command(program, append([]string{"purge"}, args...)...)
 			if want == "only root" {
@@ -150,7 +150,7 @@ func TestPurge(t *testing.T) {
 	run(t, c.path(1), "sh", "-ec", `printf %26s | dd of=config bs=26 seek=18 oflag=seek_bytes conv=notrunc,fsync`)
 	written := time.Now()
 	c.poll("the write is older than the next policy", func() bool { return time.Since(written) > time.Second })
-	c.dfs("retention", "set", "--all", "1s", "--hourly", "0s", "--daily", "0s", "--data", c.dir+"/node1/data")
+	c.dfs("retention", "set", "-y", "--all", "1s", "--hourly", "0s", "--daily", "0s", "--data", c.dir+"/node1/data")
 	c.poll("expired data is erased", func() bool { return c.nodesWith(shredded) == 0 })
 	got := c.read(2, "config") + c.read(2, "dir/other")
 	if got != fmt.Sprintf("user=ann password=%26s host=dbkept\n", "") {

@@ -26,7 +26,7 @@ func TestRetention(t *testing.T) {
 	}
 	expire := func(by int, past string) {
 		t.Helper()
-		c.dfs("retention", "set", "--all", "1s", "--hourly", "0s", "--daily", "0s", "--data", c.data(by))
+		c.dfs("retention", "set", "-y", "--all", "1s", "--hourly", "0s", "--daily", "0s", "--data", c.data(by))
 		for n := by; n <= 3; n++ {
 			waitFor(t, "expiry of "+past, func() bool { return c.read(n, past, "plan.md") == "first" })
 			if now := c.read(n, "plan.md"); now == "first" {

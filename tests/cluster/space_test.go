@@ -36,7 +36,7 @@ func TestFullDisk(t *testing.T) {
 		must(unix.Unmount(data, unix.MNT_DETACH))
 	})
 	c.dfs("dev", "start", c.dir)
-	c.dfs("retention", "set", "--all", "1s", "--hourly", "0s", "--daily", "0s", "--data", data)
+	c.dfs("retention", "set", "-y", "--all", "1s", "--hourly", "0s", "--daily", "0s", "--data", data)
 
 	free := func() int { // in files
 		var st unix.Statfs_t

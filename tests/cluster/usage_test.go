@@ -82,18 +82,18 @@ func TestSpaceCommands(t *testing.T) {
 	if s := snapshots[0]; s.Name != "early" || s.UID != bob || s.Exclusive/mib != 7 || s.Frees != 0 {
 		t.Errorf("snapshot %+v", s)
 	}
-	refused(ann, "only their own", "snapshot", "delete", "early", c.path(3))
+	refused(ann, "only their own", "snapshot", "delete", "-y", "early", c.path(3))
 	refused(0, "permission denied", "snapshot", "create", "late", home)
-	ask(bob, &ignored, "snapshot", "delete", "early", c.path(3))
+	ask(bob, &ignored, "snapshot", "delete", "-y", "early", c.path(3))
 
 	var preview history.KeepPreview
 	ask(ann, &preview, "retention", "set", home+"/ann", "--keep", "none", "--dry-run")
 	if preview.Files != 2 || preview.Frees/mib != 6 || preview.Spared != 1 {
 		t.Errorf("preview %+v", preview)
 	}
-	refused(bob, "only root or the owner", "retention", "set", home+"/ann", "--keep", "none")
-	refused(ann, "read-only", "retention", "set", viewer+"/ann", "--keep", "none")
-	ask(ann, &ignored, "retention", "set", home+"/ann", "--keep", "none")
+	refused(bob, "only root or the owner", "retention", "set", "-y", home+"/ann", "--keep", "none")
+	refused(ann, "read-only", "retention", "set", "-y", viewer+"/ann", "--keep", "none")
+	ask(ann, &ignored, "retention", "set", "-y", home+"/ann", "--keep", "none")
 	waitFor(t, "the rule to discard history", func() bool { return du(ann, viewer)[0] == "3 1 0 ." })
 	for _, dir := range []string{c.path(1, "home"), c.path(4, "home"), viewer} {
 		_, err := os.ReadFile(filepath.Join(dir, then, "ann/db"))
@@ -110,7 +110,7 @@ func TestSpaceCommands(t *testing.T) {
 	if ask(bob, &shown, "retention", viewer); fmt.Sprint(shown.History.Directories) != "[{"+viewer+"/ann}]" {
 		t.Errorf("rules %+v", shown)
 	}
-	ask(ann, &ignored, "retention", "unset", c.path(2, "home/ann"))
+	ask(ann, &ignored, "retention", "unset", "-y", c.path(2, "home/ann"))
 
 	ask(0, &ignored, "quota", "set", whole+"/home/ann", "--size", "1GiB")
 	ask(0, &ignored, "quota", "set", c.path(4, "home/bob"), "--files", "9")

@@ -67,11 +67,12 @@ func (r *record) describe() control.Client {
 
 // A roll is the decoded client records of one registry snapshot. It is immutable.
 type roll struct {
-	changed <-chan struct{} // closed when the snapshot is outdated
-	records map[ids.NodeID]*record
-	fenced  map[ids.NodeID]uint32 // the highest fenced incarnation of each client
-	members []ids.NodeID          // the live clients, ascending
-	last    ids.NodeID            // the highest ID, or 0
+	changed  <-chan struct{} // closed when the snapshot is outdated
+	records  map[ids.NodeID]*record
+	fenced   map[ids.NodeID]uint32 // the highest fenced incarnation of each client
+	members  []ids.NodeID          // the live clients, ascending
+	attached []ids.NodeID          // those and the expired ones that are not fenced
+	last     ids.NodeID            // the highest ID, or 0
 }
 
 func newRoll(s registry.Snapshot, changed <-chan struct{}) *roll {
@@ -82,6 +83,9 @@ func newRoll(s registry.Snapshot, changed <-chan struct{}) *roll {
 			l.fenced[r.ID], _ = registry.Get[uint32](s, registry.FenceKey(r.ID))
 			if r.live() {
 				l.members = append(l.members, r.ID)
+			}
+			if r.live() || r.State == control.ClientExpired && !r.Revoked && l.fenced[r.ID] < r.Incarnation {
+				l.attached = append(l.attached, r.ID)
 			}
 		}
 	}

@@ -115,6 +115,9 @@ func (s *Server) roll() *roll {
 // the result.
 func (s *Server) Members() []ids.NodeID { return s.roll().members }
 
+// Attached is like Members, and includes the expired clients that may continue.
+func (s *Server) Attached() []ids.NodeID { return s.roll().attached }
+
 // Silent reports whether id is a client whose locks may be revoked.
 func (s *Server) Silent(id ids.NodeID) bool {
 	r := s.roll().records[id]

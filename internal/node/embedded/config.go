@@ -20,6 +20,7 @@ type Config struct {
 	Listen    string
 	Advertise string
 	Token     string
+	Create    bool
 	Cluster   string
 	Replicas  int
 	Zone      string
@@ -34,8 +35,16 @@ func (c *Config) prepare(ctx context.Context) (_ config.Config, restart bool, er
 	switch {
 	case c.Dir == "":
 		return config.Config{}, false, errs.New(errs.Invalid, "Config.Dir is empty: name a directory for the node's data")
+	case c.Create && (c.Token != "" || c.Listen == ""):
+		return config.Config{}, false, errs.New(errs.Invalid, "Config.Create needs Config.Listen, and excludes Config.Token")
+	case datadir.IsDataDir(c.Dir) && c.Create: // or the program would found another once the directory is lost
+		return config.Config{}, false, errs.New(errs.Invalid,
+			"%s has a node already: set Config.Create only for the first start of a cluster", c.Dir)
 	case datadir.IsDataDir(c.Dir):
 		return c.load()
+	case c.Listen != "" && c.Token == "" && !c.Create:
+		return config.Config{}, false, errs.New(errs.Invalid, "there is no node in %s: if its disk is not mounted, "+
+			"mount it; to join a cluster, set Config.Token; to found a new one, set Config.Create", c.Dir)
 	case c.Token != "" && c.Listen == "":
 		return config.Config{}, false, errs.New(errs.Invalid,
 			"Config.Token needs Config.Listen, the host:port at which the other nodes reach this one")

@@ -3,8 +3,8 @@
 //
 // # Invariants
 //
-//	EM1  The same Config works for every start: it creates a directory or restarts the node in it. A
-//	     Config that contradicts the directory is rejected, and changes nothing.
+//	EM1  A Config that restarts a node never founds a cluster that can have peers, whatever has
+//	     become of its directory. One that contradicts the directory is rejected, and changes nothing.
 //	EM2  A restart does not wait for other nodes.
 //	EM3  A node changes no setting of the process, and several can run in one.
 package embedded

@@ -48,13 +48,15 @@ func TestCluster(t *testing.T) {
 	var configs []Config
 	var nodes []*Node
 	for i := range 3 {
-		c := Config{Dir: t.TempDir(), Listen: testenv.FreeAddress(t)}
+		c := Config{Dir: t.TempDir(), Listen: testenv.FreeAddress(t), Create: i == 0}
 		if i > 0 {
 			var err error
 			c.Token, err = Token(ctx, nodes[i-1].Dir)
 			must(t, err)
 		}
-		configs, nodes = append(configs, c), append(nodes, start(t, c))
+		nodes = append(nodes, start(t, c))
+		c.Create = false
+		configs = append(configs, c)
 	}
 	attached := connect(t, socket.Dialer(nodes[0].Dir))
 	must(t, attached.Complete(ctx, &create))
@@ -90,7 +92,7 @@ func TestCluster(t *testing.T) {
 
 // EM1
 func TestAnyPort(t *testing.T) {
-	c := Config{Dir: t.TempDir(), Listen: "127.0.0.1:0"}
+	c := Config{Dir: t.TempDir(), Listen: "127.0.0.1:0", Create: true}
 	first := start(t, c)
 	token, err := Token(t.Context(), first.Dir)
 	must(t, err)
@@ -104,8 +106,9 @@ func TestAnyPort(t *testing.T) {
 
 // EM1
 func TestBadConfig(t *testing.T) {
-	alone, member := start(t, Config{Dir: t.TempDir()}), start(t, Config{Dir: t.TempDir(), Listen: testenv.FreeAddress(t)})
-	other := Config{Dir: t.TempDir(), Listen: testenv.FreeAddress(t)}
+	alone := start(t, Config{Dir: t.TempDir()})
+	member := start(t, Config{Dir: t.TempDir(), Listen: testenv.FreeAddress(t), Create: true})
+	other := Config{Dir: t.TempDir(), Listen: testenv.FreeAddress(t), Create: true}
 	token, err := Token(t.Context(), start(t, other).Dir)
 	must(t, err)
 	fresh, full, free := filepath.Join(t.TempDir(), "new"), t.TempDir(), testenv.FreeAddress(t)
@@ -119,10 +122,13 @@ func TestBadConfig(t *testing.T) {
 		"Config.Cluster is":         {Dir: member.Dir, Cluster: "photos"},
 		"needs Config.Listen":       {Dir: fresh, Token: token},
 		"token":                     {Dir: fresh, Listen: free, Token: "junk"},
-		"set Config.Advertise":      {Dir: fresh, Listen: "0.0.0.0:7940"},
-		"is in use on":              {Dir: fresh, Listen: other.Listen},
+		"set Config.Advertise":      {Dir: fresh, Listen: "0.0.0.0:7940", Create: true},
+		"is in use on":              {Dir: fresh, Listen: other.Listen, Create: true},
 		"replicas: 99":              {Dir: fresh, Replicas: 99},
-		`fabric: "pigeons" is none`: {Dir: fresh, Listen: free, Fabric: "pigeons"},
+		`fabric: "pigeons" is none`: {Dir: fresh, Listen: free, Fabric: "pigeons", Create: true},
+		"there is no node in":       {Dir: fresh, Listen: free},
+		"only for the first start":  other,
+		"excludes Config.Token":     {Dir: fresh, Listen: free, Token: token, Create: true},
 	} {
 		if _, err := Start(t.Context(), c); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: got error %v, want %q", c, err, want)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"path/filepath"
 	"runtime/pprof"
 	"time"
 
@@ -109,7 +110,9 @@ func (r *replica) start(ctx context.Context, c startRequest) (token string, err 
 		}
 	}
 	r.config = c
-	if r.node, err = replicated.Start(ctx, replicated.Config{Dir: c.Dir, Listen: c.Listen, Token: c.Token}); err != nil {
+	_, missing := os.Stat(filepath.Join(c.Dir, "identity"))
+	config := replicated.Config{Dir: c.Dir, Listen: c.Listen, Token: c.Token, Create: c.Token == "" && missing != nil}
+	if r.node, err = replicated.Start(ctx, config); err != nil {
 		return "", err
 	}
 	return r.node.Token(ctx)

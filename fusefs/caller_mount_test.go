@@ -1,0 +1,45 @@
+package fusefs
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/errs"
+	"dfs/internal/mountcall"
+)
+
+// Through an idmapped mount, a user does not get the rights of the stored user with the same number.
+func TestHistoryThroughIdmappedMount(t *testing.T) {
+	m := mount(t)
+	const user = idShift // is shown as the owner of root's files
+	m.sh(t, "mkdir -m 755 private; echo old >private/f; chown -R 100000 private; mkdir @snapshots/s; chmod 700 private")
+	view := mountcall.Mount{Dir: filepath.Join(filepath.Dir(m.dir), "view")}
+	must(t, os.Mkdir(view.Dir, 0o755))
+	must(t, unix.MoveMount(idmappedTree(t, m), "", unix.AT_FDCWD, view.Dir, unix.MOVE_MOUNT_F_EMPTY_PATH))
+	defer unix.Unmount(view.Dir, unix.MNT_DETACH)
+	onThreadOf(t, user, func() {
+		_, err := mountcall.Log.Do(t.Context(), view, mountcall.LogRequest{Path: "private"})
+		if errs.KindOf(err) != errs.NotPermitted {
+			t.Errorf("log: %v, want %v", err, errs.NotPermitted)
+		}
+		if _, err := os.ReadFile(view.Dir + "/@snapshots/s/private/f"); !os.IsPermission(err) {
+			t.Errorf("read in a directory that has been closed since: %v", err)
+		}
+	})
+	if _, err := mountcall.Log.Do(t.Context(), view, mountcall.LogRequest{Path: "private"}); err != nil {
+		t.Errorf("log as root: %v", err)
+	}
+}
+
+// A caller that /proc does not show may change nothing, and has no rights of its own.
+func TestCallerThatCannotBeSeen(t *testing.T) {
+	m := mount(t)
+	var c call
+	must(t, m.f.inspectMount(&c, 0, m.f.nodes.find(uint64(rootID))))
+	if c.readOnly != errUnknownMount || c.creds.identified || hasCapSysAdmin(0) {
+		t.Errorf("read-only: %v; credentials %+v", c.readOnly, c.creds)
+	}
+}
