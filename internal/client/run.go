@@ -95,6 +95,9 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 			err = RevokedError{err}
 		case errors.Is(err, errs.Fenced) && ctx.Err() == nil:
 			p.log.Warn("this client was fenced; mounting again", "reason", err)
+			if !mounted {
+				sleep(ctx, maxBackoff)
+			}
 			continue
 		case err != nil && mounted:
 			return err // the dead mount keeps applications from writing to the directory below

@@ -256,3 +256,23 @@ func TestClock(t *testing.T) {
 		}
 	}
 }
+
+// A client's release does not delete a file that an absent mount has unlinked, but deletes others.
+func TestReleaseAwaitsAbsentMount(t *testing.T) {
+	for author, kept := range map[ids.NodeID]bool{silentNode: true, liveNode: false} {
+		w := newWorld(t)
+		w.absent = []ids.NodeID{liveNode, silentNode}
+		inos := []ids.Ino{w.create("/home/temporary", namespace.Regular)}
+		unlink := namespace.Unlink{Parent: w.inos["/home"], Name: "temporary"}
+		w.apply(0, namespace.WithAuthor(unlink.Encode(), ids.Author{Node: author}), 0)
+		members := []ids.NodeID{liveNode, client}
+		w.do(0, namespace.Release{Node: liveNode, Members: members, Inos: inos}, 0)
+		release := namespace.Release{Node: client, Members: members, Inos: inos}
+		if kind := w.submit(w.guard(false, "/"), router.Request{Op: release.Encode()}); kind != errs.OK {
+			t.Fatal(kind)
+		}
+		if _, err := namespace.Stat(w.Applied(0), inos[0]); (err == nil) != kept {
+			t.Errorf("unlinked by node %d: %v", author, err)
+		}
+	}
+}

@@ -52,6 +52,12 @@ type Options struct {
 	Opened func()
 }
 
+// A node that keeps restarting pauses between incarnations, after the first few.
+const (
+	quickRestarts = 3
+	restartPause  = time.Second
+)
+
 // Run runs a node until ctx ends or the filesystem is unmounted, and returns nil after a graceful
 // shutdown. It starts a new incarnation after errors that it can repair, such as a corrupt index.
 // Unless it is embedded, it sets the memory limit of the whole process.
@@ -74,11 +80,17 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 	// The index is rebuilt from the checkpoint, then without it, and then the whole replica from the
 	// peers. After that, assume a bad disk.
 	rebuilds, setAside := 0, false
-	for {
+	for restarts := 0; ; restarts++ {
+		if restarts > quickRestarts {
+			select {
+			case <-ctx.Done():
+			case <-time.After(restartPause):
+			}
+		}
 		began := time.Now()
 		err := runIncarnation(ctx, c, o)
 		if time.Since(began) > stableAfter {
-			rebuilds, setAside = 0, false
+			rebuilds, setAside, restarts = 0, false, 0
 		}
 		o.UpgradeState.close()
 		o.UpgradeState = nil
@@ -94,7 +106,7 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 				return err
 			}
 		case errors.As(err, &upgrade):
-			o.UpgradeState = upgrade.state
+			o.UpgradeState, restarts = upgrade.state, 0
 			o.Ready = onceReady(ready)
 			err := o.exec(ctx, c)
 			o.logger(c).Error("live upgrade failed; continuing with the old binary", "err", err)
