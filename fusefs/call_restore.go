@@ -65,6 +65,7 @@ func (f *filesystem) callRestore(c *call, req mountcall.RestoreRequest) (reply m
 	}
 	changes := run.changes()
 	reply.At, reply.Bytes, reply.Reduced, reply.Purged = run.at, run.bytes, run.reduced, run.purged
+	reply.Lost = run.lost
 	for expired := range slices.Chunk(run.expired, restoreChangesPerReply) {
 		if err := c.send(mountcall.RestoreReply{Expired: expired}); err != nil {
 			return reply, err

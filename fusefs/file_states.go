@@ -71,7 +71,7 @@ func (s *fileAt) public(path string) *mountcall.State {
 func (s *fileAt) sameData(t *fileAt) bool {
 	unwritten := s.ino == t.ino && s.attr.Written == t.attr.Written
 	return s.inode.Target == t.inode.Target && s.inode.Rdev == t.inode.Rdev && s.attr.Size == t.attr.Size &&
-		(unwritten || s.attr.Bytes == 0 && t.attr.Bytes == 0)
+		(unwritten || s.attr.Bytes == 0 && t.attr.Bytes == 0 && !s.attr.Lost && !t.attr.Lost)
 }
 
 // differences returns the mountcall.Change.Fields for the attributes of two files of one type. The

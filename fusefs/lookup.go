@@ -227,6 +227,12 @@ func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fu
 	if err != nil {
 		return f.toStatus("getattr", err)
 	}
+	// The kernel would take any read beyond LostSize for the end of a file that was open before its loss.
+	if in.Flags()&fuse.FUSE_GETATTR_FH != 0 && mayBeLost(&out.Attr) {
+		if err := f.reads.checkNotLost(ctx, n); err != nil {
+			return f.toStatus("getattr", err)
+		}
+	}
 	if !n.live() {
 		valid, err := f.history.authorizeStat(ctx, n, &out.Attr)
 		out.SetTimeout(valid)

@@ -178,6 +178,9 @@ func (f *filesystem) openHistorical(ctx *caller, n *node, in *fuse.OpenIn, out *
 	if err := f.reads.checkPurged(n); err != nil {
 		return err
 	}
+	if err := f.reads.checkNotLost(ctx, n); err != nil {
+		return err
+	}
 	if err := f.history.pins.opened(n, false); err != nil {
 		return err
 	}
@@ -221,7 +224,12 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 		f.reaper.schedulePurge(f.store.DataShard(n.ino))
 	}
 	out.OpenFlags = f.openFlags(in.Flags, n)
-	if f.unchangedSinceOpen(ctx, n) {
+	unchanged, lost := f.contentsAtOpen(ctx, n)
+	if lost && needsContents(in.Flags) {
+		f.nodes.close(n)
+		return objects.ErrLost
+	}
+	if unchanged {
 		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
 	}
 	h.appendOnly = inode.Flags&namespace.AppendOnly != 0 && isWritable(in.Flags)
@@ -256,14 +264,15 @@ func (f *filesystem) checkOpen(ctx context.Context, n *node, how uint32) (inode 
 	return inode, err
 }
 
-// unchangedSinceOpen reports whether the file is unchanged since it was last opened here, so that
+// contentsAtOpen reports whether the file is unchanged since it was last opened here, so that
 // the kernel may keep its pages. This matters for mappings; reads revalidate the attributes anyway.
-func (f *filesystem) unchangedSinceOpen(ctx context.Context, n *node) bool {
+// It also reports whether the file is lost.
+func (f *filesystem) contentsAtOpen(ctx context.Context, n *node) (unchanged, lost bool) {
 	if isRemote(f.store, f.store.DataShard(n.ino)) {
 		_, _ = f.reads.subscribe(ctx, n.ino) // on failure, the next call fails too
 	}
 	a, err := f.reads.fileAttr(ctx, n)
-	return err == nil && n.mutableFile().lastOpen.update(a)
+	return err == nil && n.mutableFile().lastOpen.update(a), a.Lost
 }
 
 // Flush is close(2): when it returns every member has received what was written through the handle.

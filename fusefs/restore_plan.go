@@ -82,6 +82,7 @@ type restorePlan struct {
 	bytes    int64 // of the contents to copy
 	reduced  int   // inodes that do not get all of their old attributes
 	purged   int   // files that are left out
+	lost     int   // likewise
 	// expired has the paths that are left as they are, because their history has been discarded.
 	expired []string
 }
@@ -213,6 +214,12 @@ func (p *restorePlanner) loadOldDir(dir *restoreItem) (old map[string]*inodeStat
 		}
 	}
 	old, err = p.load(entries, true)
+	for name, s := range old { // otherwise mayRead refuses
+		if s.contents.Lost && p.partial {
+			delete(old, name)
+			left, p.lost = append(left, name), p.lost+1
+		}
+	}
 	return old, left, pathError(dir, err)
 }
 
@@ -368,6 +375,9 @@ func (p *restorePlanner) mayRead(it *restoreItem, from ids.Ino, oldName string) 
 	if p.f.reads.isPurged(it.old.ino, p.at) {
 		return errPurged
 	}
+	if it.old.contents.Lost {
+		return hint.Add(objects.ErrLost, "dfs lost lists such files; --partial restores the rest of a directory")
+	}
 	if p.user.privileged {
 		return nil
 	}
@@ -436,6 +446,8 @@ func (p *restorePlanner) mayKeep(it *restoreItem, names []*restoreItem) bool {
 	old, cur := it.old, it.cur
 	switch {
 	case cur == nil || cur.Type() != old.Type() || cur.Target != old.Target || cur.Rdev != old.Rdev:
+		return false
+	case cur.contents.Lost:
 		return false
 	case cur.ino == old.ino && cur.Ctime == old.Ctime, cur.IsDir():
 		return true

@@ -58,6 +58,9 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 	if err != nil {
 		return f.toStatus("lseek", err)
 	}
+	if a, _ := objects.Stat(r, h.n.ino); a.Lost {
+		return f.toStatus("lseek", objects.ErrLost)
+	}
 	seek := seekData
 	switch in.Whence {
 	case unix.SEEK_DATA:

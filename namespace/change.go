@@ -213,3 +213,20 @@ func loadCounters(r index.Reader) counters {
 	}
 	return n
 }
+
+// LastInode returns the highest inode number that has been given out or skipped.
+func LastInode(r index.Reader) ids.Ino { return loadCounters(r).next - 1 }
+
+// minForgottenInodes is the least that SkipForgottenInodes skips. It leaves the numbers of most
+// filesystems within 32 bits, which some programs need.
+const minForgottenInodes = 1 << 28
+
+// SkipForgottenInodes advances the inode numbers of a namespace that has lost its latest changes, past
+// those that it may have given out since. It assumes that those are fewer than minForgottenInodes, or
+// than all before.
+func SkipForgottenInodes(w index.Writer) {
+	if n := loadCounters(w); n.inodes > 0 {
+		n.next += max(n.next, minForgottenInodes)
+		w.Put(counterKey(), n.encode())
+	}
+}

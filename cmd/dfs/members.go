@@ -61,6 +61,8 @@ func newNodeRemove(e *env) *cobra.Command {
 		Long: `Remove a node that is dead or no longer trusted. It stops counting towards the quorum, and the other
 nodes refuse its connections. Its ID is never reused. The other nodes rebuild its replicas. Without
 --force, the command refuses if the data will not fit or if the node has the only copy of some.
+With --force, a replica that was out of date continues without the changes that it has missed. If there
+is none, the files are given up; dfs lost lists them.
 
 Every node holds the key of the certificate authority. If a node was compromised, create a new
 cluster.`,
@@ -157,10 +159,13 @@ func newNodeRecover(e *env) *cobra.Command {
 	var texts []string
 	cmd := &cobra.Command{
 		Use:   "recover --data DIR --lost ID...",
-		Short: "Force a new quorum after most nodes are lost",
+		Short: "Continue after most nodes, or all current replicas of a group, are lost",
 		Long: `When a majority of the nodes is lost permanently, the rest wait forever, because they cannot tell
 that from a partition. This command removes the lost nodes from a stopped node's configuration. Run
 it on every surviving node with the same list, then start them.
+
+If a majority remains, but a group has only a replica that was out of date, run it on the node of that
+replica. The group then continues from there.
 
 It prints the time of the last change that the node has. If the node was down before the others were
 lost, later changes are gone. Lost nodes are refused if they return, so never use this during a
@@ -183,22 +188,39 @@ network partition. Add new machines with dfs token create and dfs join.`,
 			if err != nil {
 				return err
 			}
-			what := "all changes"
-			if r.Split {
-				what = "the cluster's membership and layout"
-			}
-			e.say("node %d has %s up to %v; the cluster is now %s", r.Node, what, r.Upto, ids.Names(r.Remaining))
-			for _, g := range r.Stale {
-				e.say("group %d continues from a replica that was out of date: its latest changes are lost", g)
-			}
-			if r.Static {
-				e.say("remove the lost nodes from peers in its configuration")
-			}
-			e.say("start it with: dfs node --data %s", hint.Quote(data))
+			e.reportRecovery(r, data)
 			return nil
 		},
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory of the stopped node")
 	cmd.Flags().StringSliceVar(&texts, "lost", nil, "ID of a lost node; repeat the flag or separate IDs by commas")
 	return cmd
+}
+
+// reportRecovery says what dfs node recover has done, what may be lost, and what to do next.
+func (e *env) reportRecovery(r datadir.Recovered, data string) {
+	what := "all changes"
+	if r.Split {
+		what = "the cluster's membership and layout"
+	}
+	if !r.Quorum {
+		e.say("node %d has %s up to %v; the cluster is now %s", r.Node, what, r.Upto, ids.Names(r.Remaining))
+	}
+	for _, g := range r.Stale {
+		e.say("group %d has only replicas that were out of date; one continues once you have run this on its node", g)
+	}
+	for _, g := range r.Replicas {
+		e.say("group %d: node %d has the changes up to %v; later ones that only the lost nodes had are gone",
+			g.Group, r.Node, g.Upto)
+	}
+	if r.Static {
+		e.say("remove the lost nodes from peers in its configuration")
+	}
+	e.say("start it with: dfs node --data %s", hint.Quote(data))
+	if r.Quorum {
+		e.say("a quorum remains, so remove the lost nodes once it serves: dfs node remove ID")
+	}
+	if len(r.Stale)+len(r.Replicas) > 0 {
+		e.say("then list the files whose contents are gone: dfs lost MOUNT")
+	}
 }

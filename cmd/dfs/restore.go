@@ -142,10 +142,11 @@ type restoreReport struct {
 	Fuller   string          `json:"fuller_at,omitempty"` // see mountcall.RestoreReply
 	DryRun   bool            `json:"dry_run"`
 	Changes  []restoreChange `json:"changes"`
-	Bytes    int64           `json:"bytes"`        // of restored contents
-	Copied   int64           `json:"copied_bytes"` // the part of them that could not be shared
-	Reduced  int             `json:"reduced"`      // files without their old owner, group or mode
-	Purged   int             `json:"purged"`       // files that are left out
+	Bytes    int64           `json:"bytes"`          // of restored contents
+	Copied   int64           `json:"copied_bytes"`   // the part of them that could not be shared
+	Reduced  int             `json:"reduced"`        // files without their old owner, group or mode
+	Purged   int             `json:"purged"`         // files that are left out
+	Lost     int             `json:"lost,omitempty"` // likewise
 	Expired  []pathJSON      `json:"expired,omitempty"`
 	Undo     string          `json:"undo,omitempty"`
 }
@@ -160,7 +161,7 @@ func newRestoreReport(m mountcall.Mount, r history.Restored, dryRun bool) restor
 	abs := func(path string) pathJSON { return newPathJSON(filepath.Join(m.Dir, path)) }
 	report := restoreReport{
 		pathJSON: abs(r.Top), At: r.At.String(), DryRun: dryRun, Changes: []restoreChange{},
-		Bytes: r.Bytes, Copied: r.Copied, Reduced: r.Reduced, Purged: r.Purged, Undo: r.Undo,
+		Bytes: r.Bytes, Copied: r.Copied, Reduced: r.Reduced, Purged: r.Purged, Lost: r.Lost, Undo: r.Undo,
 	}
 	for _, c := range r.Changes {
 		report.Changes = append(report.Changes, restoreChange{c.Action, abs(c.Path), c.Dir})
@@ -185,9 +186,12 @@ func (e *env) printRestore(r restoreReport) {
 	if r.Purged > 0 {
 		e.say("left out %s whose contents were purged", countText(r.Purged, "file"))
 	}
+	if r.Lost > 0 {
+		e.say("left out %s whose contents are lost; see dfs lost", countText(r.Lost, "file"))
+	}
 	switch {
 	case len(r.Changes) > 0:
-	case r.Purged+len(r.Expired) > 0:
+	case r.Purged+r.Lost+len(r.Expired) > 0:
 		e.print("nothing else to restore in %s as of %s\n", path, at)
 		return
 	default:

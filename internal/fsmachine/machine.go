@@ -198,3 +198,23 @@ func (Machine) ResidentKey(sub ids.Subgroup, key []byte) bool {
 func (Machine) ResidentOp(sub ids.Subgroup, op []byte) bool {
 	return sub == ids.Namespace && namespace.ChangesClaims(op)
 }
+
+// Mark returns the highest inode number that has been given out.
+func (Machine) Mark(names index.Reader) uint64 { return uint64(namespace.LastInode(names)) }
+
+// Rewind keeps the namespace from giving out numbers whose contents the shards may still have, and a
+// shard from showing files as empty whose contents it has forgotten, at any time in their history.
+func (Machine) Rewind(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, mark uint64) {
+	if sub == ids.Namespace {
+		namespace.SkipForgottenInodes(tx.Writer(sub, at))
+	} else if mark > 0 {
+		w := tx.Backdated(sub, at, 1)
+		objects.DeclareLoss(w, at, objects.LastKnown(w), ids.Ino(mark))
+	}
+}
+
+// Revive keeps a shard from showing deleted files as empty, now that they have their names again. It
+// cannot tell them from files that were never written.
+func (Machine) Revive(w index.Writer, at hlc.Timestamp, mark uint64) {
+	objects.DeclareLoss(w, at, 0, ids.Ino(mark))
+}

@@ -36,6 +36,7 @@ type RestoreReply struct {
 	Bytes   int64           // of the contents to restore, without holes
 	Reduced int             // files that do not get their old owner, group or mode, for lack of rights
 	Purged  int             // files whose old contents are purged, and whose names are left alone
+	Lost    int             // the same for contents that are lost; see RestoreRequest.Partial
 	Expired []string        // paths that are left alone; see RestoreRequest.Partial
 
 	Done, Total int   // steps, about one for each name

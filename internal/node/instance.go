@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -247,6 +248,8 @@ func (n *instance) openHost() {
 	n.host = replicas.New(replicas.Config{
 		Self: n.cfg.ID, Store: replicas.OnDisk(n.data, n.storage.disk, n.log),
 		Mux: n.mux, Registry: n.registry, Logger: n.log,
+		Removed: func(node ids.NodeID) bool { return !slices.Contains(n.engine.Members(), node) },
+		Mark:    n.placement.Mark, Revive: n.placement.Revive,
 		Application: fsmachine.Machine{}, Address: n.roster.Address, Attach: n.router.Attach, Detach: n.router.Detach,
 		Engine: shards.Config{
 			Relay: shards.Relay(n.cfg.Relay), KeepSlow: n.cfg.KeepSlow,
@@ -282,8 +285,8 @@ func (n *instance) openStore() {
 // attachComponents creates the components that depend on the engine, and registers their callbacks.
 func (n *instance) attachComponents(lastView views.View) {
 	n.openRouter()
-	n.openHost()
 	n.openPlacement()
+	n.openHost()
 	n.members.Attach(n.engine, n.storage.index)
 
 	n.locks = &lockReaper{

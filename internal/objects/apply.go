@@ -33,6 +33,9 @@ func (o Write) apply(c *change) (errs.Kind, []byte) {
 		return errs.OK, nil
 	}
 	f := c.file(o.Ino)
+	if f.Lost {
+		return errs.IO, nil
+	}
 	f.quota = o.Quota
 	f.write(o.Off, length, c.data.LSN, int64(c.data.Off))
 	f.markWritten()
@@ -55,6 +58,9 @@ func (o WriteMany) apply(c *change) (errs.Kind, []byte) {
 		return errs.Invalid, nil
 	}
 	f := c.file(o.Ino)
+	if f.Lost {
+		return errs.IO, nil
+	}
 	f.quota = o.Quota
 	at := int64(c.data.Off)
 	for _, p := range o.Parts {
@@ -68,6 +74,9 @@ func (o WriteMany) apply(c *change) (errs.Kind, []byte) {
 
 func (o Append) apply(c *change) (errs.Kind, []byte) {
 	f := c.file(o.Ino)
+	if f.Lost {
+		return errs.IO, nil
+	}
 	f.quota = o.Quota
 	at, length := f.Size, int64(c.data.Len)
 	switch {
@@ -83,6 +92,10 @@ func (o Append) apply(c *change) (errs.Kind, []byte) {
 
 func (o Truncate) apply(c *change) (errs.Kind, []byte) {
 	f := c.file(o.Ino)
+	if f.Lost && o.Size > 0 {
+		return errs.IO, nil
+	}
+	f.Lost = false
 	if o.Size == 0 && f.Extents > maxInlineDelete {
 		c.discard(f.ino, f.Epoch)
 		f.Epoch++
@@ -217,6 +230,9 @@ func (o ZeroRange) apply(c *change) (errs.Kind, []byte) {
 		return kind, nil
 	}
 	f := c.file(o.Ino)
+	if f.Lost {
+		return errs.IO, nil
+	}
 	end := f.unmap(o.Off, o.Off+o.Len, MaxUnmap)
 	if !o.KeepSize {
 		f.Size = max(f.Size, end)
@@ -231,6 +247,9 @@ func (o Allocate) apply(c *change) (errs.Kind, []byte) {
 		return kind, nil
 	}
 	f := c.file(o.Ino)
+	if f.Lost {
+		return errs.IO, nil
+	}
 	if end := o.Off + o.Len; !o.KeepSize && end > f.Size {
 		f.Size = end
 		f.markWritten()
@@ -254,8 +273,12 @@ func (o Clone) apply(c *change) (errs.Kind, []byte) {
 	case o.Src == o.Dst && o.From.At == 0 && o.SrcOff < o.DstOff+o.Len && o.DstOff < o.SrcOff+o.Len:
 		return errs.Invalid, nil
 	}
+	src, _ := Stat(source, o.Src)
+	if src.Lost {
+		return errs.IO, nil
+	}
 	var pieces []Piece
-	copied := Map(source, o.Src, o.SrcOff, o.Len, func(p Piece) bool {
+	copied := mapFile(source, o.Src, &src, o.SrcOff, o.Len, func(p Piece) bool {
 		pieces = append(pieces, p)
 		return len(pieces) < MaxPieces
 	})
@@ -263,6 +286,9 @@ func (o Clone) apply(c *change) (errs.Kind, []byte) {
 		return errs.OK, encodeSize(0)
 	}
 	f := c.file(o.Dst)
+	if f.Lost {
+		return errs.IO, nil
+	}
 	f.quota = o.Quota
 	copied = f.unmap(o.DstOff, o.DstOff+copied, MaxUnmap) - o.DstOff
 	for _, p := range pieces {

@@ -29,6 +29,7 @@ type Attr struct {
 	Set                 TimeMask
 	Quota               ids.Quota // quota that Bytes is charged to
 	First               bool      // this version starts a write session; see Begin
+	Lost                bool      // the contents are unknown; see DeclareLoss
 	Atime, Mtime, Ctime int64
 	Written             int64      // last change of the contents; equals Mtime unless that was set later
 	Author              ids.Author // of the operation that last set Ctime
@@ -66,6 +67,7 @@ const (
 	quotaBit   = 0x40 // the record includes Quota
 	writtenBit = 0x20 // the record ends with Written
 	authorBit  = 0x10 // the author follows everything else
+	lostBit    = 0x08 // Attr.Lost
 )
 
 // Encode returns the attribute record. See the package comment for the layout.
@@ -73,6 +75,9 @@ func (a *Attr) Encode() []byte {
 	set := byte(a.Set)
 	if a.First {
 		set |= firstBit
+	}
+	if a.Lost {
+		set |= lostBit
 	}
 	if a.Quota != 0 {
 		set |= quotaBit
@@ -107,7 +112,8 @@ func DecodeAttr(b []byte) (Attr, error) {
 	d := decoder{Decoder: codec.NewDecoder(b)}
 	format, set := d.Byte(), d.Byte()
 	a := Attr{
-		Set: TimeMask(set &^ (firstBit | quotaBit | writtenBit | authorBit)), First: set&firstBit != 0,
+		Set:   TimeMask(set &^ (firstBit | quotaBit | writtenBit | authorBit | lostBit)),
+		First: set&firstBit != 0, Lost: set&lostBit != 0,
 		Size: d.size(), Bytes: d.size(), Extents: d.Uvarint(), Epoch: Epoch(d.Uint32()),
 	}
 	a.Ctime = d.Varint()

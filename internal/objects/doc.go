@@ -19,6 +19,7 @@
 //	'e' inode epoch offset  extent: length, LSN, offset within the log record's data
 //	'g' inode epoch         marks the epoch's extents as garbage; the offset that Purge has reached,
 //	                        or empty
+//	'l'                     list of losses: two inode numbers and a timestamp
 //	'q' quota               bytes charged to the quota
 //	's'                     bytes in all live extents, number of 'g' records
 //
@@ -43,6 +44,12 @@
 // the sharers: to find all users of some log data, scan the extents of every shard of the group, with
 // their history (References). A log record's shard is only that of the file that first wrote it.
 //
+// # Lost files
+//
+// A file without an attribute record is not empty if the shard may have lost that record, and
+// DeclareLoss says which files those are. Reading or changing their contents fails with errs.IO. Their
+// times can be set. A Truncate to zero makes such a file an ordinary one, and Drop deletes it.
+//
 // # Defragmentation
 //
 // Small writes leave small extents. A Finder selects runs of them, and Defragment replaces a run by
@@ -57,7 +64,7 @@
 //	    end of the file.
 //	O3  The byte counts of files, quotas and the shard equal the sums over live extents. A file's
 //	    extent count is an upper bound, and exact unless the file has been defragmented.
-//	O4  Later operations never change the result of a read at a timestamp.
+//	O4  Later operations never change the result of a read at a timestamp, except DeclareLoss.
 //	O5  A failed operation changes nothing.
 //	O6  Every record decodes. Every extent belongs either to its file's current epoch or to a
 //	    garbage epoch, never both. The count of garbage records is exact.

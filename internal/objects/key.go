@@ -11,6 +11,7 @@ const (
 	tableAttr    = 'a'
 	tableExtent  = 'e'
 	tableGarbage = 'g'
+	tableLoss    = 'l'
 	tableQuota   = 'q'
 	tableCounter = 's'
 )

@@ -11,11 +11,11 @@ import (
 )
 
 // Stat returns a file's attributes. ok is false if the file has not been modified since its
-// creation; it is then empty and has its inode's times.
+// creation; it is then empty and has its inode's times, unless it is lost.
 func Stat(r index.Reader, ino ids.Ino) (a Attr, ok bool) {
 	v, ok := r.Get(AttrKey(ino))
 	if !ok {
-		return Attr{}, false
+		return statMissing(r, ino), false
 	}
 	a, err := DecodeAttr(v)
 	if err != nil {
@@ -37,12 +37,16 @@ type Piece struct {
 // It returns the total length of the pieces passed to fn.
 func Map(r index.Reader, ino ids.Ino, off, length int64, fn func(Piece) bool) int64 {
 	a, _ := Stat(r, ino)
+	return mapFile(r, ino, &a, off, length, fn)
+}
+
+func mapFile(r index.Reader, ino ids.Ino, a *Attr, off, length int64, fn func(Piece) bool) int64 {
 	if off < 0 || length <= 0 || off >= a.Size {
 		return 0
 	}
 	m := mapping{at: off, to: off + min(length, a.Size-off), fn: fn}
 	if a.Extents > 0 {
-		m.emitExtents(r, ino, &a)
+		m.emitExtents(r, ino, a)
 	}
 	if !m.stopped && m.at < m.to {
 		m.emit(Piece{FileOff: m.at, Len: m.to - m.at, Hole: true})
@@ -59,11 +63,16 @@ type DataRange = struct {
 
 // Read fills p with a file's contents from offset off and returns the number of bytes, which is
 // less than len(p) only at the end of the file. readData must fill all of its ranges, and may
-// reorder them. It is called at most once, and not during a scan of r, so it may block.
+// reorder them. It is called at most once, and not during a scan of r, so it may block. Read fails
+// with ErrLost for a lost file.
 func Read(r index.Reader, ino ids.Ino, off int64, p []byte, readData func([]DataRange) error) (int, error) {
+	a, _ := Stat(r, ino)
+	if a.Lost {
+		return 0, ErrLost
+	}
 	var ranges []DataRange
 	var prev Piece
-	n := Map(r, ino, off, int64(len(p)), func(piece Piece) bool {
+	n := mapFile(r, ino, &a, off, int64(len(p)), func(piece Piece) bool {
 		switch part := p[piece.FileOff-off:][:piece.Len]; {
 		case piece.Hole:
 			clear(part)

@@ -41,7 +41,7 @@ func (s *Server) restore(ctx context.Context, q url.Values) (any, error) {
 	}
 	done, err := history.Restore(ctx, t, o)
 	r := restoration{Counts: map[mountcall.Action]int{}, Changes: []change{}, Reduced: done.Reduced, Undo: done.Undo}
-	r.Skipped = done.Purged + len(done.Expired)
+	r.Skipped = done.Purged + done.Lost + len(done.Expired)
 	for _, c := range done.Changes {
 		if r.Counts[c.Action]++; len(r.Changes) < pageSize {
 			r.Changes = append(r.Changes, change{Path: escape(c.Path), Action: c.Action})

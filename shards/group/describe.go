@@ -8,7 +8,8 @@ import (
 )
 
 var actionNames = map[Action]string{
-	Begin: "begin", Import: "import", Seal: "seal", Activate: "activate", Drop: "drop",
+	Begin: "begin", Import: "import", Seal: "seal", Activate: "activate", Drop: "drop", Rewind: "rewind",
+	Revive:   "revive",
 	Complete: "complete", Unseal: "unseal", Discard: "discard",
 }
 

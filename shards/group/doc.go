@@ -41,6 +41,7 @@
 //	'p' sub(2) LSN(8)      during a move: where the data of a record of the source is here
 //	'r' key                registry entry: revision, value
 //	's' sub(2)             state, move ID, attempt, number of the next Import
+//	'w'                    timestamp of the last Rewind of an owned subgroup
 //	'x'                    has a version for each operation that was skipped
 //
 // # Invariants
@@ -53,4 +54,6 @@
 //	GR6  Skipped holds for exactly the application's operations that GR1 to GR3 keep from it.
 //	GR7  An operation reads another subgroup only if the group owns it, and reads history only if no
 //	     replica can have collected it.
+//	GR8  After Replica.Rewind, the group owns the subgroups that the cluster expects it to own, and
+//	     the application has heard of each that may have lost changes.
 package group

@@ -36,6 +36,7 @@ type Machine struct {
 
 	clearings atomic.Uint64
 	skipped   atomic.Uint32 // see SkipCounter
+	rewound   atomic.Int64  // see Replica.Rewound
 }
 
 // NewMachine returns the machine for a replica of the group with the given ID.

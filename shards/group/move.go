@@ -20,6 +20,9 @@ func (m *Machine) applyStep(
 ) (errs.Kind, []byte) {
 	w := tx.Writer(system, at)
 	s := getShard(w, m.id, sub)
+	if step.Action == Revive {
+		return m.revive(tx, sub, at, step, &s), nil
+	}
 	if step.Move < s.move {
 		return errs.Stale, nil
 	}
@@ -35,6 +38,8 @@ func (m *Machine) applyStep(
 		kind = m.activate(tx, sub, at, step, &s)
 	case Unseal:
 		kind = m.unseal(tx, sub, at, step, &s)
+	case Rewind:
+		kind = m.rewind(tx, sub, at, step, &s)
 	case Drop, Discard:
 		kind, body = m.drop(tx, sub, at, step, &s)
 	}

@@ -181,6 +181,12 @@ const (
 	// Discard is like Drop, for the copy that is left when the move is over. A delayed Begin of the
 	// move then fails.
 	Discard
+	// Rewind tells the application that a subgroup has lost changes (statemachine.Rewinder): one that the
+	// group owns, or an incoming one that starts empty.
+	Rewind
+	// Revive tells the application in an owned subgroup that subgroup 0 has been rewound. It belongs to
+	// no move, and fails with errs.Moved if the group is not the owner.
+	Revive
 )
 
 // A Step is one operation of a move. Submit it to the subgroup that moves.
@@ -188,7 +194,7 @@ type Step struct {
 	Action  Action
 	Move    uint64 // increases with each move of a subgroup
 	Attempt uint64 // increases with each attempt of a move
-	Seq     uint64 // Import, Complete: the number of earlier imports in this attempt
+	Seq     uint64 // Import, Complete: the number of earlier imports in this attempt; Rewind, Revive: the mark
 
 	Pieces []Piece // Import: the parts of the operation's data, in order
 	Rows   []Row   // Import: versions in ascending order for each key

@@ -56,6 +56,7 @@ func NewReplica(m *Machine, engine *shards.Node, x *index.Index) *Replica {
 	m.split.Store(getNumber(x.At(system, hlc.Latest), []byte{tableEpoch}) != 0)
 	m.journal.begin(engine.Progress().Time) // it lacks the changes of earlier runs
 	m.skipped.Store(fenceOf(x.At(system, hlc.Latest), SkipCounter))
+	m.rewound.Store(int64(getNumber(x.At(system, hlc.Latest), []byte{tableRewound})))
 	engine.OnApply(r.onApply)
 	engine.OnAcknowledge(r.onAcknowledge)
 	return r

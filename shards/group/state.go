@@ -27,6 +27,7 @@ const (
 	tablePiece    = 'p'
 	tableRegistry = 'r'
 	tableShard    = 's'
+	tableRewound  = 'w'
 	tableSkipped  = 'x'
 )
 

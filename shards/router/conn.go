@@ -54,10 +54,11 @@ type conn struct {
 	draining bool       // a goroutine is emptying outbox
 
 	lease   lease
-	skipped uint32      // the group's value of group.SkipCounter
-	seen    ids.Version // highest version written or read
-	adopted ids.Version // highest version that the other end of a CallNode had written or read
-	durable ids.Version // highest version known to be durable
+	skipped uint32         // the group's value of group.SkipCounter
+	seen    ids.Version    // highest version written or read
+	adopted ids.Version    // highest version that the other end of a CallNode had written or read
+	durable ids.Version    // highest version known to be durable
+	rewound *hlc.Timestamp // group.Replica.Rewound at the first session; nil before
 }
 
 // A pending is a request that awaits its response.
@@ -379,6 +380,10 @@ func (c *conn) onOpenLocked(p *response) {
 	}
 	if p.kind != errs.OK || isClosed(c.opened) || c.skipped < r.skipped {
 		c.endLocked()
+		return
+	}
+	if c.rewound = cmp.Or(c.rewound, &p.at); *c.rewound != p.at { // even durable versions may be gone
+		r.fenceLocked(errs.New(errs.Fenced, "group %d has continued from a replica that was out of date", c.group))
 		return
 	}
 	c.durable = max(c.durable, p.durable)

@@ -163,7 +163,7 @@ type response struct {
 	kind    errs.Kind // the result of an operation, or why the request failed
 	text    string    // explains kind
 
-	at      hlc.Timestamp // of the operation or the read
+	at      hlc.Timestamp // of the operation or the read; verbOpen: group.Replica.Rewound
 	version ids.Version   // covers the operation or the read
 	lease   time.Duration // term of a lease on the result of verbReadLatest, from the request on
 	durable ids.Version   // last version that is durable on all members

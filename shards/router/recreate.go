@@ -5,18 +5,21 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/shards/group"
 )
 
 // Recreate stands in for Move if the source is lost for good. It gives m.To an empty copy of each
-// subgroup of which an earlier attempt has not left a complete one. The caller must be certain that
-// no replica of m.From will ever serve again. Recreate may be repeated. It fails with ErrMustRevert
-// rather than start subgroup 0 empty, without which the other subgroups have no meaning.
-func (r *Router) Recreate(ctx context.Context, m Move) error {
+// subgroup of which an earlier attempt has not left a complete one, and tells the application of that
+// loss (group.Rewind). mark is its argument. The caller must be certain that no replica of m.From
+// will ever serve again. Recreate may be repeated. It fails with ErrMustRevert rather than start
+// subgroup 0 empty, without which the other subgroups have no meaning.
+func (r *Router) Recreate(ctx context.Context, m Move, mark func(context.Context) (uint64, error)) error {
 	attempt, err := r.newAttempt(ctx, m.To)
 	if err != nil {
 		return err
 	}
+	var empty []ids.Subgroup
 	for _, sub := range m.Shards {
 		complete, err := r.begin(ctx, m, sub, attempt)
 		switch {
@@ -24,9 +27,52 @@ func (r *Router) Recreate(ctx context.Context, m Move) error {
 			return err
 		case !complete && sub == ids.Namespace:
 			return errs.Wrap(errs.NotFound, ErrMustRevert, "group %d has no complete copy of subgroup %d", m.To, sub)
+		case !complete:
+			empty = append(empty, sub)
+		}
+	}
+	if len(empty) > 0 {
+		seq, err := mark(ctx)
+		if err != nil {
+			return err
+		}
+		rewind := group.Step{Action: group.Rewind, Move: m.ID, Attempt: attempt, Seq: seq}
+		if err := r.stepDurably(ctx, m.To, empty, func(ids.Subgroup) group.Step { return rewind }); err != nil {
+			return err
 		}
 	}
 	return r.stepDurably(ctx, m.To, m.Shards, func(ids.Subgroup) group.Step {
 		return group.Step{Action: group.Complete, Move: m.ID, Attempt: attempt}
 	})
+}
+
+// Revive submits a group.Revive to the owner of each of subs, and waits until all are durable.
+func (r *Router) Revive(ctx context.Context, subs []ids.Subgroup, mark uint64) error {
+	step := group.Step{Action: group.Revive, Seq: mark}
+	for len(subs) > 0 {
+		g, _ := r.Locate(subs[0])
+		err := r.durably(ctx, g, func() (*response, error) { return r.control(ctx, g, subs[0], step.Encode(), nil, true) })
+		switch errs.KindOf(err) {
+		case errs.OK:
+			subs = subs[1:]
+		case errs.Moved:
+			err = r.pause(ctx)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ReadDurable is like ReadLatest, for a state that no crash can take back.
+func (r *Router) ReadDurable(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
+	state, err := r.ReadLatest(ctx, sub)
+	if err != nil {
+		return nil, err
+	}
+	if at := index.TimestampOf(state); at > 0 {
+		_, err = r.ReadAt(ctx, sub, at)
+	}
+	return state, err
 }

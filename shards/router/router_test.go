@@ -390,14 +390,14 @@ func transfer(t *testing.T, c *routertest.Cluster, m router.Move) error {
 func TestRecreateKeepsACompleteCopy(t *testing.T) {
 	c, m := handOver(t)
 	r := c.Router(2)
-	if err := errors.Join(r.Recreate(t.Context(), m), r.Activate(t.Context(), m)); err != nil {
+	if err := errors.Join(r.Recreate(t.Context(), m, nil), r.Activate(t.Context(), m)); err != nil {
 		t.Fatal(err)
 	}
 	if a, _ := objects.Stat(c.Replica(1).Index.At(1, hlc.Latest), file); a.Size != 4 {
 		t.Errorf("the file has %d bytes, want 4", a.Size)
 	}
 	m.ID, m.Shards = 2, []ids.Subgroup{ids.Namespace}
-	if err := r.Recreate(t.Context(), m); !errors.Is(err, router.ErrMustRevert) {
+	if err := r.Recreate(t.Context(), m, nil); !errors.Is(err, router.ErrMustRevert) {
 		t.Errorf("recreating the namespace: %v", err)
 	}
 	if err := r.Activate(t.Context(), m); !errors.Is(err, router.ErrMustRevert) {

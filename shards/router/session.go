@@ -145,6 +145,9 @@ func (s *session) fill(q *request, p *response) {
 	if q != nil {
 		p.id = q.id
 	}
+	if q != nil && q.verb == verbOpen {
+		p.at = s.replica.Rewound()
+	}
 }
 
 // push sends the changes and the progress that the peer should not have to ask for.

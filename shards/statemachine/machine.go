@@ -40,6 +40,18 @@ type Movable interface {
 	ResidentOp(sub ids.Subgroup, op []byte) bool
 }
 
+// A Rewinder is a Machine whose subgroups refer to each other, and which must therefore know when one
+// of them has lost its latest changes, or all, while the others have kept theirs.
+type Rewinder interface {
+	// Mark returns what Rewind needs to know of root, the state of subgroup 0 after the loss.
+	Mark(root index.Reader) uint64
+	// Rewind records the loss in a subgroup. mark is 0 if subgroup 0 has gone back to the same moment.
+	Rewind(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, mark uint64)
+	// Revive tells a subgroup of another group that subgroup 0 has been rewound, and may refer again to
+	// what has been deleted there.
+	Revive(w index.Writer, at hlc.Timestamp, mark uint64)
+}
+
 // A Dispatcher is a Machine whose operations span subgroups. The engine calls Dispatch in place of
 // Apply, with the transaction and the node that submitted the operation.
 type Dispatcher interface {

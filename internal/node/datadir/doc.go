@@ -16,6 +16,7 @@
 //	groups/ID/          the replica of group ID
 //	groups/ID/epoch     its epoch (package arbiter)
 //	groups/ID/forced    the nodes that dfs node recover has declared lost, until a view opens
+//	groups/ID/rewind    present from a takeover by an out-of-date replica until its rewind
 //	group-incarnation   the highest incarnation of any deleted replica
 //
 // A state transfer adds temporary directories (transfer.go). In a dynamic cluster there are also:

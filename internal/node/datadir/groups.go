@@ -20,6 +20,7 @@ const (
 	groupsName           = "groups"
 	epochName            = "epoch"
 	forcedName           = "forced"
+	rewindName           = "rewind"
 	groupIncarnationName = "group-incarnation"
 	deletedSuffix        = ".deleted"
 )
@@ -57,7 +58,7 @@ func (d *Dir) FinishDeletions() (err error) {
 }
 
 // GroupDir is the directory of a node's replica of a group other than the root. It need not exist.
-// Only ClearForced may be called while an engine runs on it.
+// Only ClearForced and SetRewind may be called while an engine runs on it.
 type GroupDir struct {
 	Dir
 	data string // the node's data directory, whose lock covers this one
@@ -75,6 +76,7 @@ type GroupState struct {
 	Epoch  uint32       // 0 if the replica does not exist
 	Formed bool         // the view state has a view
 	Lost   []ids.NodeID // the nodes that Recover has declared lost
+	Rewind uint32       // see SetRewind
 }
 
 // State reads the replica's state. A damaged file counts as missing, which makes the replica join
@@ -92,6 +94,10 @@ func (g *GroupDir) State() (s GroupState, err error) {
 		return s, err
 	}
 	lost, err := readNumbers(filepath.Join(g.Path, forcedName))
+	rewind, rewindErr := readNumbers(filepath.Join(g.Path, rewindName))
+	if err = errors.Join(err, rewindErr); exists(g.Path, rewindName) {
+		s.Rewind = append(rewind, epoch[0])[0] // in doubt, rewind
+	}
 	s.Epoch, s.Formed = epoch[0], view.View.ID > 0
 	for _, n := range lost {
 		s.Lost = append(s.Lost, ids.NodeID(n))
@@ -137,6 +143,19 @@ func (g *GroupDir) Start() (*Dir, error) {
 
 // ClearForced forgets the nodes that Recover has declared lost.
 func (g *GroupDir) ClearForced() error { return os.RemoveAll(filepath.Join(g.Path, forcedName)) }
+
+// SetRewind durably records the epoch in which the replica takes over although it is out of date, or
+// with 0 that it has been reconciled with the other groups.
+func (g *GroupDir) SetRewind(epoch uint32) error {
+	path := filepath.Join(g.Path, rewindName)
+	if epoch > 0 {
+		return writeNumbers(path, epoch)
+	}
+	if err := errors.Join(os.RemoveAll(path), syncDir(g.Path)); err != nil {
+		return errs.Wrap(errs.IO, err, "remove %s", path)
+	}
+	return nil
+}
 
 // groupIncarnationMu serializes updates of the file groupIncarnationName.
 var groupIncarnationMu sync.Mutex

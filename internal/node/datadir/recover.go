@@ -26,12 +26,23 @@ type Recovered struct {
 	Remaining []ids.NodeID  // the new configuration
 	Static    bool          // the operator must update the peers setting
 	Stale     []ids.Group   // groups that have lost all up-to-date replicas, and with them recent changes
+	Quorum    bool          // the other nodes are still a quorum, so the configuration is unchanged
+	// Replicas are this node's replicas of the groups that have lost some. A node that was down does not
+	// know whether they are up to date.
+	Replicas []RecoveredReplica
+}
+
+// A RecoveredReplica may continue its group if no other current replica remains.
+type RecoveredReplica struct {
+	Group ids.Group
+	Upto  hlc.Timestamp // time of the last operation in its log
 }
 
 // Recover forcibly removes permanently lost nodes from the view state of a stopped node, so that a
-// minority can form a quorum. It fails with errs.Invalid if the remaining nodes already are a
-// quorum, or if all replicas of a shard are lost. It also allows the node's replicas of other groups
-// to take over if only lost nodes were up to date (package arbiter).
+// minority can form a quorum. It also allows the node's replicas of other groups to take over if only
+// lost nodes were up to date (package arbiter), and does only that if the remaining nodes are a
+// quorum. It fails with errs.Invalid if there is nothing to do, or if a minority would continue
+// without any replica of a shard.
 func Recover(data string, lost []ids.NodeID) (r Recovered, err error) {
 	i, err := Inspect(data, false)
 	if err != nil {
@@ -47,23 +58,32 @@ func Recover(data string, lost []ids.NodeID) (r Recovered, err error) {
 		return r, err
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
-	if err := i.id.checkRecoverable(state.View, lost); err != nil {
+	v := state.View
+	if err := i.id.checkRecoverable(v, lost); err != nil {
 		return r, err
 	}
-	layout, records, err := i.readLayout(state.View)
+	layout, records, err := i.readLayout(v)
 	if err != nil {
 		return r, err
 	}
-	stale, err := i.id.checkData(state.View, lost, layout, records)
-	if err == nil {
-		err = declareLost(data, lost)
-	}
-	if err != nil {
+	_, upto := i.vlog.Last()
+	r = Recovered{Node: i.id.Node, Upto: upto, Split: layout.Split()}
+	r.Remaining = slices.DeleteFunc(v.NodeIDs(), func(n ids.NodeID) bool { return slices.Contains(lost, n) })
+	r.Quorum = len(r.Remaining) >= v.Quorum()
+	if r.Stale, err = i.id.checkData(v, lost, layout, records); err != nil && !r.Quorum {
 		return r, err
+	}
+	if r.Replicas, err = i.declareLost(lost); err != nil {
+		return r, err
+	}
+	if r.Quorum && len(r.Stale)+len(r.Replicas) == 0 {
+		err := errs.New(errs.Invalid, "a quorum remains: %s", ids.Names(r.Remaining))
+		return r, hint.Add(err, "start them, and then: dfs node remove ID")
+	}
+	if r.Quorum {
+		return r, nil
 	}
 	state = state.Without(lost)
-	_, upto := i.vlog.Last()
-	r = Recovered{Node: i.id.Node, Upto: upto, Remaining: state.View.NodeIDs(), Stale: stale, Split: layout.Split()}
 	r.Static = i.id.Authority == ""
 	if r.Static { // reject the lost nodes; done first because it is idempotent
 		i.id.Members = r.Remaining
@@ -74,7 +94,7 @@ func Recover(data string, lost []ids.NodeID) (r Recovered, err error) {
 	return r, file.Save(state)
 }
 
-// checkRecoverable fails if recovery without the lost nodes is impossible or unnecessary.
+// checkRecoverable fails if recovery without the lost nodes is impossible.
 func (id Identity) checkRecoverable(v views.View, lost []ids.NodeID) error {
 	for _, n := range lost {
 		switch {
@@ -84,13 +104,8 @@ func (id Identity) checkRecoverable(v views.View, lost []ids.NodeID) error {
 			return errs.New(errs.Invalid, "there is no node %d in the cluster, only %s", n, ids.Names(v.NodeIDs()))
 		}
 	}
-	left := slices.DeleteFunc(v.NodeIDs(), func(n ids.NodeID) bool { return slices.Contains(lost, n) })
-	switch {
-	case v.ID == 0:
+	if v.ID == 0 {
 		return errs.New(errs.Invalid, "node %d has never been in a view: there is nothing to recover", id.Node)
-	case len(left) >= v.Quorum():
-		err := errs.New(errs.Invalid, "a quorum remains: %s", ids.Names(left))
-		return hint.Add(err, "start them, and then: dfs node remove ID")
 	}
 	return nil
 }
@@ -142,11 +157,19 @@ func (i *Inspection) readLayout(v views.View) (l placement.Layout, records map[i
 	return l, records, err
 }
 
-// declareLost records the lost nodes in the directories of all groups.
-func declareLost(data string, lost []ids.NodeID) error {
-	groups, err := Groups(data)
+// declareLost records the lost nodes in the directories of the groups that had one of them, and returns
+// those replicas.
+func (i *Inspection) declareLost(lost []ids.NodeID) (replicas []RecoveredReplica, err error) {
+	groups, err := Groups(i.dir.Path)
 	for _, g := range groups {
-		err = errors.Join(err, writeNumbers(filepath.Join(groupPath(data, g), forcedName), lost...))
+		replica := &Inspection{id: i.id, dir: Dir{Path: groupPath(i.dir.Path, g), Group: g}}
+		state, _, _ := replica.dir.loadView()
+		// A replica without a view or a log cannot take over.
+		if slices.ContainsFunc(lost, state.View.Configured) && replica.openLog(false) == nil {
+			_, upto := replica.vlog.Last()
+			replicas = append(replicas, RecoveredReplica{g, upto})
+			err = errors.Join(err, replica.vlog.Close(), writeNumbers(filepath.Join(replica.dir.Path, forcedName), lost...))
+		}
 	}
-	return err
+	return replicas, err
 }

@@ -27,10 +27,24 @@ func (s *State) CheckRemoval(node ids.NodeID, drains bool) error {
 		}
 		if groups := current.OnlyOn(s.Layout, node); len(groups) > 0 {
 			err := errs.New(errs.NotPermitted, "node %d has the only current replica of group %d", node, groups[0])
-			return hint.Add(err, "start it and run dfs node leave there   (or give up that data: --force)")
+			return hint.Add(err, "start it and run dfs node leave there   (or %s: --force)", s.lossWithout(node, groups[0]))
 		}
 	}
 	return checkFit(c.Without(node), s.Layout, fmt.Sprintf("without node %d", node))
+}
+
+// lossWithout says what the operator gives up with the only current replica of a group.
+func (s *State) lossWithout(node ids.NodeID, g ids.Group) string {
+	stale := slices.DeleteFunc(slices.Clone(s.Groups[g].Nodes), func(n ids.NodeID) bool {
+		return n == node || !s.view.Configured(n)
+	})
+	switch {
+	case len(stale) > 0:
+		return fmt.Sprintf("continue from %s, without the changes that it has missed", ids.Names(stale))
+	case s.Layout.OwnerOf(ids.Namespace) == g:
+		return "give up the whole filesystem"
+	}
+	return "give up its files, which dfs lost then lists"
 }
 
 // checkFit fails with errs.NoSpace if the data of a split cluster exceeds its capacity.

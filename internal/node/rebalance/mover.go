@@ -91,7 +91,7 @@ func (m *mover) perform(ctx context.Context, local *group.Replica, j *job) (err 
 	var next placement.Phase
 	switch {
 	case task.Transferring() && task.Lost:
-		next, err = placement.Activating, m.recreate(ctx, task, move)
+		next, err = placement.Activating, m.recreate(ctx, local, task, move)
 	case task.Transferring():
 		next, err = placement.Activating, r.Move(ctx, local, move, j.copied.Store, func(ctx context.Context) error {
 			return m.advance(ctx, task, placement.Sealing)
@@ -133,13 +133,13 @@ func (m *mover) revert(ctx context.Context, task placement.Move) error {
 }
 
 // recreate starts the shards of a group that no longer exists, empty, in the destination.
-func (m *mover) recreate(ctx context.Context, task placement.Move, move router.Move) error {
+func (m *mover) recreate(ctx context.Context, to *group.Replica, task placement.Move, move router.Move) error {
 	err := m.advance(ctx, task, placement.Sealing)
 	if err == nil {
-		err = m.c.cfg.Router.Recreate(ctx, move)
+		err = m.c.cfg.Router.Recreate(ctx, move, func(ctx context.Context) (uint64, error) { return m.c.Mark(ctx, to) })
 	}
 	if err == nil {
-		m.c.cfg.Logger.Warn("all replicas of a group were removed; the files in its shards are now empty",
+		m.c.cfg.Logger.Warn("all replicas of a group were removed; the files in its shards are lost; see dfs lost",
 			"group", task.From, "shards", task.Shards)
 	}
 	return err

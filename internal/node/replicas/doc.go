@@ -17,4 +17,6 @@
 //	     index are closed only after its tasks and readers have finished.
 //	RH2  The failure of a replica affects neither other groups nor the node. The supervisor repairs what
 //	     it can, and otherwise restarts the replica after a growing delay.
+//	RH3  A replica that has taken over although it was out of date is neither attached nor visible,
+//	     and admits no other, until group.Replica.Rewind has succeeded. This holds across restarts.
 package replicas

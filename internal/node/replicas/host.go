@@ -30,6 +30,11 @@ type Config struct {
 	Engine shards.Config
 	// Address returns the address of a node.
 	Address func(ids.NodeID) string
+	// Removed reports whether a node is no longer in the cluster. By default none is.
+	Removed func(ids.NodeID) bool
+	// Mark and Revive are the methods of rebalance.Controller. Only a rewind needs them.
+	Mark   func(context.Context, *group.Replica) (uint64, error)
+	Revive func(ctx context.Context, others []ids.Subgroup, mark uint64) error
 	// Attach is called before a replica's engine starts, and Detach after it has stopped.
 	Attach, Detach func(*group.Replica)
 
@@ -55,6 +60,9 @@ type Host struct {
 
 // New returns a host that is idle until Run.
 func New(cfg Config) *Host {
+	if cfg.Removed == nil {
+		cfg.Removed = func(ids.NodeID) bool { return false }
+	}
 	if cfg.RunEngine == nil {
 		cfg.RunEngine = func(ctx context.Context, r *Replica) error { return r.Engine.Run(ctx) }
 	}

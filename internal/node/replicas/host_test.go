@@ -40,6 +40,8 @@ type cluster struct {
 	nodes    map[ids.NodeID]*node
 	writes   int
 	attached atomic.Int32
+	removed  sync.Map    // set of ids.NodeID
+	marks    chan uint64 // the results of Config.Mark
 }
 
 type node struct {
@@ -59,7 +61,7 @@ func must[T any](v T, err error) T {
 
 func newCluster(t *testing.T, size ids.NodeID) *cluster {
 	t.Parallel()
-	c := &cluster{t: t, nodes: map[ids.NodeID]*node{}}
+	c := &cluster{t: t, nodes: map[ids.NodeID]*node{}, marks: make(chan uint64)}
 	c.client = c.store.NewClient()
 	for id := size; id > 0; id-- {
 		listener, peers := must(net.Listen("tcp", "127.0.0.1:0")), map[ids.NodeID]string{}
@@ -94,6 +96,18 @@ func (c *cluster) start(id ids.NodeID, client *registry.Client) {
 		Engine: shards.Config{
 			Physical: func() hlc.Timestamp { return hlc.FromTime(time.Now()) }, Heartbeat: 50 * time.Millisecond,
 			LeaseFor: 100 * time.Millisecond, MaxSkew: 10 * time.Millisecond, Grace: 100 * time.Millisecond,
+		},
+		Removed: func(id ids.NodeID) bool { _, ok := c.removed.Load(id); return ok },
+		Mark: func(ctx context.Context, _ *group.Replica) (uint64, error) {
+			select {
+			case mark := <-c.marks:
+				if mark == 0 {
+					return 0, errs.Unavailable
+				}
+				return mark, nil
+			case <-ctx.Done():
+				return 0, ctx.Err()
+			}
 		},
 		Address: func(id ids.NodeID) string { return c.nodes[id].addr },
 		Attach:  func(*group.Replica) { c.attached.Add(1) }, Detach: func(*group.Replica) { c.attached.Add(-1) },
@@ -225,6 +239,33 @@ func TestTakeover(t *testing.T) {
 	c.start(3, c.store.NewClient())
 	c.settle(1, 2, 3)
 	c.write(2)
+}
+
+// RH3: a replica that is out of date takes over once the current ones are removed, and serves only
+// after its rewind, even if that fails and the node restarts.
+func TestRewind(t *testing.T) {
+	c := newCluster(t, 3)
+	c.want(1, 2, 3)
+	c.write(1)
+	c.settle(1, 2, 3)
+	c.nodes[3].stop()
+	c.write(1)
+	c.writes-- // that one is lost
+	for id := range ids.NodeID(2) {
+		c.nodes[id+1].stop()
+		c.removed.Store(id+1, nil)
+	}
+	for _, mark := range []uint64{0, 0, 1} {
+		c.nodes[3].stop()
+		c.start(3, c.store.NewClient())
+		c.marks <- mark
+		if n := c.attached.Load(); mark == 0 && n > 0 {
+			t.Fatal("the replica is attached before its rewind")
+		}
+	}
+	c.want(3)
+	c.settle(3)
+	c.write(3)
 }
 
 // unavailable is the registry of a root group without a quorum.

@@ -24,6 +24,7 @@ type Replica struct {
 	Storage *datadir.Storage // opened by that Store
 	Logger  *slog.Logger
 
+	hidden   bool // it runs only for Host.rewind
 	standing atomic.Pointer[arbiter.Standing]
 	changed  chan<- struct{} // tells the supervisor about a new standing
 
@@ -88,14 +89,19 @@ func (r *Replica) start(h *Host, epoch uint32) error {
 		return err
 	}
 	var background []func(context.Context)
-	for _, hook := range h.hooks {
-		if task := hook(r); task != nil {
-			background = append(background, task)
+	if r.hidden {
+		background = append(background, func(ctx context.Context) { h.rewind(ctx, r) })
+		r.Engine.Start(channel)
+	} else {
+		for _, hook := range h.hooks {
+			if task := hook(r); task != nil {
+				background = append(background, task)
+			}
 		}
+		h.cfg.Attach(r.Replica)
+		r.Engine.Start(channel)
+		h.publish(r.ID, r)
 	}
-	h.cfg.Attach(r.Replica)
-	r.Engine.Start(channel)
-	h.publish(r.ID, r)
 	ctx, cancel := context.WithCancel(context.Background())
 	r.stop, r.done = cancel, make(chan struct{})
 	for _, task := range background {
@@ -106,8 +112,10 @@ func (r *Replica) start(h *Host, epoch uint32) error {
 		r.err = h.cfg.RunEngine(ctx, r)
 		cancel()
 		_ = channel.Close() // cannot fail
-		h.publish(r.ID, nil)
-		h.cfg.Detach(r.Replica)
+		if !r.hidden {
+			h.publish(r.ID, nil)
+			h.cfg.Detach(r.Replica)
+		}
 	})
 	return nil
 }

@@ -128,7 +128,7 @@ func (k *supervisor) decode(snapshot registry.Snapshot) {
 func (k *supervisor) input() arbiter.Input {
 	in := k.registered
 	in.Now, in.Fresh = k.scheduler.Now(), k.fresh
-	in.Epoch, in.Formed, in.Lost, in.Damaged = k.state.Epoch, k.state.Formed, k.state.Lost, in.Now < k.damagedUntil
+	in.Epoch, in.Formed, in.Lost, in.Damaged = k.state.Epoch, k.state.Formed, k.lost(in.Record), in.Now < k.damagedUntil
 	if k.replica != nil {
 		in.Standing = k.replica.standing.Load()
 	}
@@ -144,7 +144,7 @@ func (k *supervisor) tend(in arbiter.Input) error {
 	if err := r.Index.Err(); err != nil {
 		r.Engine.Abandon(err) // reads already fail, but the engine would notice only at its next commit
 	}
-	if !slices.Equal(in.Wanted, k.wanted) {
+	if !slices.Equal(in.Wanted, k.wanted) && !r.hidden {
 		k.wanted = in.Wanted
 		r.Engine.Want(k.host.peers(in.Wanted))
 	}
@@ -181,6 +181,9 @@ func (k *supervisor) wait(ctx context.Context, in arbiter.Input, registryChanged
 }
 
 func (k *supervisor) execute(ctx context.Context, in arbiter.Input, a arbiter.Action) error {
+	if err := k.prepareRewind(in, a); err != nil {
+		return err
+	}
 	switch a.Kind {
 	case arbiter.Refresh, arbiter.Put:
 		return k.useRegistry(ctx, in, a)
@@ -241,7 +244,7 @@ func (k *supervisor) useRegistry(ctx context.Context, in arbiter.Input, a arbite
 }
 
 func (k *supervisor) start(a arbiter.Action) error {
-	r := &Replica{Storage: &datadir.Storage{}, Logger: k.log, changed: k.changed, dir: k.dir}
+	r := &Replica{Storage: &datadir.Storage{}, Logger: k.log, hidden: k.mustRewind(), changed: k.changed, dir: k.dir}
 	r.tasks.Scheduler = k.scheduler
 	err := r.open(k.host, k.id, a)
 	if err == nil {

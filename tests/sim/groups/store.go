@@ -127,6 +127,7 @@ func (d dir) ClearLostMarker() error {
 }
 
 func (d dir) ClearForced() error            { return nil }
+func (d dir) SetRewind(uint32) error        { return d.needless("rewinds its replica") }
 func (d dir) WithDiskHint(err error) error  { return err }
 func (d dir) Discard() error                { return d.needless("discards its log") }
 func (d dir) RemoveIndex(ids.Version) error { return d.needless("discards its index") }

@@ -1,0 +1,90 @@
+package replicas
+
+import (
+	"context"
+	"slices"
+
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/registry"
+	"dfs/shards/arbiter"
+	"dfs/shards/group"
+	"dfs/shards/placement"
+)
+
+// A replica that was out of date takes over if the operator has given up all current ones. The group
+// then goes back in time, and the rest of the cluster does not. So the replica first runs hidden from
+// the router, for group.Replica.Rewind (RH3).
+
+// lost returns the nodes that the operator has given up: by dfs node recover, or by removing them
+// from the cluster.
+func (k *supervisor) lost(r arbiter.Record) []ids.NodeID {
+	removed := slices.DeleteFunc(slices.Clone(r.Members), func(n ids.NodeID) bool { return !k.host.cfg.Removed(n) })
+	return append(removed, k.state.Lost...)
+}
+
+// prepareRewind durably notes that the replica will need a rewind, if a is such a takeover. It undoes
+// that if the takeover has not happened.
+func (k *supervisor) prepareRewind(in arbiter.Input, a arbiter.Action) error {
+	self, epoch := k.core.Self, k.state.Rewind
+	alone := slices.Equal(a.Record.Members, []ids.NodeID{self})
+	switch {
+	case a.Kind == arbiter.Put && alone && a.Record.Epoch > in.Record.Epoch && in.Record.View > 0 &&
+		!slices.Contains(in.Record.Members, self):
+		epoch = a.Record.Epoch
+	case a.Kind == arbiter.Adopt && !alone, a.Kind == arbiter.Confirm && !k.mustRewind():
+		epoch = 0
+	}
+	if epoch == k.state.Rewind {
+		return nil
+	}
+	err := k.dir.SetRewind(epoch)
+	if err == nil {
+		k.state.Rewind = epoch
+	}
+	return err
+}
+
+// mustRewind reports whether the replica has taken over although it was out of date.
+func (k *supervisor) mustRewind() bool { return k.state.Rewind != 0 && k.state.Rewind <= k.state.Epoch }
+
+// rewind is the only task of a hidden replica. It stops the replica when it is done or has failed.
+func (h *Host) rewind(ctx context.Context, r *Replica) {
+	r.Logger.Warn("continuing from a replica that was out of date; later changes in this group are lost",
+		"after", r.Engine.Progress().Time)
+	snapshot, err := h.cfg.Registry.Refresh(ctx)
+	layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
+	assigned := func(sub ids.Subgroup) group.Assignment {
+		a := group.Assignment{Owns: layout.OwnerOf(sub) == r.ID}
+		for _, m := range layout.Moves {
+			switch {
+			case !m.Active() || !slices.Contains(m.Shards, sub):
+			case m.From == r.ID:
+				a.Leaving = m.ID
+			case m.To == r.ID:
+				a.Arriving = m.ID
+			}
+		}
+		return a
+	}
+	if err == nil {
+		err = r.Rewind(ctx, assigned, func(ctx context.Context) (uint64, error) { return h.cfg.Mark(ctx, r.Replica) })
+	}
+	if err == nil && assigned(ids.Namespace).Owns {
+		var others []ids.Subgroup
+		for sub, owner := range layout.Owner {
+			if owner != r.ID {
+				others = append(others, ids.Subgroup(sub))
+			}
+		}
+		err = h.cfg.Revive(ctx, others, r.Mark(r.Index.At(ids.Namespace, hlc.Latest)))
+	}
+	if err == nil {
+		err = r.dir.SetRewind(0)
+	}
+	if err != nil {
+		r.Engine.Abandon(err)
+	} else {
+		r.stop()
+	}
+}

@@ -1,0 +1,138 @@
+package group
+
+import (
+	"bytes"
+	"context"
+
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/shards/statemachine"
+)
+
+// rewind executes the step Rewind.
+func (m *Machine) rewind(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard) errs.Kind {
+	if step.Move != s.move || s.state != Owned && (s.state != Incoming || step.Attempt != s.attempt) {
+		return errs.Stale
+	}
+	if app, ok := m.Application.(statemachine.Rewinder); ok {
+		app.Rewind(tx, sub, at, step.Seq)
+	}
+	if s.state == Owned {
+		putNumbers(tx.Writer(system, at), []byte{tableRewound}, uint64(at))
+		m.rewound.Store(int64(at))
+	}
+	return errs.OK
+}
+
+// revive executes the step Revive.
+func (m *Machine) revive(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard) errs.Kind {
+	if s.state != Owned {
+		return errs.Moved
+	}
+	if app, ok := m.Application.(statemachine.Rewinder); ok && sub != 0 {
+		app.Revive(tx.Writer(sub, at), at, step.Seq)
+	}
+	if m.journal.begin(at) { // other routers must drop what they have cached
+		m.journal.add(Change{At: at, Sub: sub}, nil)
+	}
+	return errs.OK
+}
+
+// Rewound returns when the group last continued from a replica that was out of date, or 0. It does
+// not block.
+func (r *Replica) Rewound() hlc.Timestamp { return hlc.Timestamp(r.machine.rewound.Load()) }
+
+// Mark returns the Step.Seq for a Rewind of a subgroup other than 0. root is the durable state of
+// subgroup 0.
+func (r *Replica) Mark(root index.Reader) uint64 {
+	if app, ok := r.Application().(statemachine.Rewinder); ok {
+		return app.Mark(root)
+	}
+	return 0
+}
+
+// An Assignment is what the cluster expects of a group and one subgroup.
+type Assignment struct {
+	Owns              bool   // the group is the owner
+	Leaving, Arriving uint64 // the ID of a move from or to the group that is under way, or 0
+}
+
+// Rewind reconciles a replica that was out of date, and now continues its group alone, with the rest
+// of the cluster (GR8). It gives up the subgroups that have moved away without it, starts those that
+// have arrived as empty, and tells the application what may be missing. It returns once that is
+// durable, and may be repeated. No router must use the replica until then.
+//
+// assigned describes each subgroup. remoteMark returns the Mark if another group owns subgroup 0.
+func (r *Replica) Rewind(
+	ctx context.Context, assigned func(ids.Subgroup) Assignment, remoteMark func(context.Context) (uint64, error),
+) (err error) {
+	mark, hasRoot := r.Mark(r.Index.At(0, hlc.Latest)), assigned(0).Owns
+	if s := r.State(0); hasRoot && (s == Absent || s == Incoming) {
+		return errs.New(errs.NotFound, "the replica of group %d is older than the arrival of the namespace there", r.ID)
+	}
+	if !hasRoot {
+		if mark, err = remoteMark(ctx); err != nil {
+			return err
+		}
+	}
+	for sub := range ids.Subgroup(r.Engine.DataShards() + 1) {
+		s, a := getShard(r.Index.At(system, hlc.Latest), r.ID, sub), assigned(sub)
+		mark := mark
+		if hasRoot && s.state == Owned { // it has gone back to the same moment as subgroup 0
+			mark = 0
+		}
+		for _, step := range rewindSteps(s, a, mark) {
+			if err := r.run(ctx, sub, step); err != nil {
+				return errs.Wrap(errs.KindOf(err), err, "%s subgroup %d", actionNames[step.Action], sub)
+			}
+		}
+	}
+	return r.Engine.Sync(ctx)
+}
+
+// rewindSteps returns the steps that bring a subgroup from state s to its assignment.
+func rewindSteps(s shard, a Assignment, mark uint64) (steps []Step) {
+	attempt := s.attempt + 1
+	var actions []Action
+	switch {
+	case a.Owns && s.state == Owned:
+	case a.Arriving != 0, a.Leaving != 0 && s.state == Sealed, !a.Owns && s.state != Owned:
+		return nil // a move that is under way completes or reverts by itself
+	case !a.Owns && a.Leaving != 0:
+		return []Step{{Action: Seal, Move: a.Leaving}}
+	case !a.Owns: // the move that the replica has missed had at least this ID
+		return []Step{{Action: Seal, Move: s.move + 1}, {Action: Discard, Move: s.move + 1}}
+	case s.state == Sealed:
+		actions = []Action{Unseal}
+	case s.state == Received:
+		actions = []Action{Activate}
+	case s.state == Incoming:
+		actions = []Action{Drop, Begin, Complete, Activate}
+	default:
+		s.move, attempt, actions = s.move+1, 1, []Action{Begin, Complete, Activate}
+	}
+	for _, action := range actions {
+		steps = append(steps, Step{Action: action, Move: s.move, Attempt: attempt})
+	}
+	return append(steps, Step{Action: Rewind, Move: s.move, Seq: mark})
+}
+
+// run submits a step at this replica, as often as it takes.
+func (r *Replica) run(ctx context.Context, sub ids.Subgroup, step Step) error {
+	for {
+		call, err := r.Engine.Submit(ctx, sub, step.Encode())
+		if err != nil {
+			return err
+		}
+		switch result, err := call.Wait(ctx); {
+		case err != nil:
+			return err
+		case result.Kind != errs.OK:
+			return result.Kind
+		case !bytes.Equal(result.Body, []byte{1}):
+			return nil
+		}
+	}
+}

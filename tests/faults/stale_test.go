@@ -1,0 +1,122 @@
+package faults
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"dfs/internal/control"
+	"dfs/internal/ids"
+	"dfs/internal/node"
+	"dfs/internal/node/config"
+)
+
+// Two of five nodes are lost for good, and the third replica of their groups had missed changes. The
+// operator continues from it, in either of the two ways. No file then has contents that it never had.
+func TestStaleReplica(t *testing.T) {
+	for _, way := range []string{"remove", "recover"} {
+		t.Run(way, func(t *testing.T) { testStaleReplica(t, way) })
+	}
+}
+
+func testStaleReplica(t *testing.T, way string) {
+	c := newSecure(t, func(c *node.Config) { c.CatchUp = config.Duration(time.Second) }) // also limits the life of orphans
+	for len(c.Nodes) < 5 {
+		c.grow()
+	}
+	c.awaitLayout("all nodes to hold data", 3, func(holders []ids.NodeID) bool { return len(holders) == 5 })
+	// Each file holds its name. A node creates files in its own groups.
+	create := func(prefix string, nodes ...int) {
+		for _, n := range nodes {
+			c.shell(`cd $0; for i in $(seq 12); do echo $1-$i >$1-$i; sync $1-$i; done`, c.path(n), fmt.Sprint(prefix, n))
+		}
+	}
+	create("kept", upTo(5)...)
+	create("deleted", upTo(5)...)
+
+	// One run rewinds the namespace, and the other a group in which node a creates its files.
+	st := c.ask(control.Request{Command: control.CommandStatus}).Status
+	replicasOf := func(sub ids.Subgroup) []ids.NodeID {
+		return st.Groups[slices.IndexFunc(st.Groups, func(g control.Group) bool { return g.Group == st.Subgroups[sub].Group })].Nodes
+	}
+	replicas := replicasOf(ids.Namespace)
+	a := int(replicas[0])
+	if way == "recover" {
+		a = slices.DeleteFunc(upTo(5), func(n int) bool { return slices.Contains(replicas, ids.NodeID(n)) })[0]
+		ino, _ := strconv.Atoi(c.shell(`stat --printf %i $0`, c.path(a, fmt.Sprint("kept", a, "-1"))))
+		replicas = replicasOf(ids.ShardOf(ids.Ino(ino), len(st.Subgroups)-1))
+	}
+	others := slices.DeleteFunc(slices.Clone(replicas), func(n ids.NodeID) bool { return int(n) == a })
+	b, stale := int(others[0]), int(others[1])
+	healthy := slices.DeleteFunc(upTo(5), func(n int) bool { return n == a || n == b || n == stale })
+	x := healthy[0]
+	c.kill(stale)
+	c.awaitMembers(x, 4)
+	create("missed", a, b, x)
+	if way == "remove" {
+		inodes := func() int {
+			count, _ := strconv.Atoi(c.shell(`sync $0; printf $(($(stat -f -c '%c - %d' $0)))`, c.path(a)))
+			return count
+		}
+		want := inodes() - 60
+		c.shell(`cd $0; rm deleted*`, c.path(x))
+		waitFor(t, "their contents to be dropped", func() bool { time.Sleep(100 * time.Millisecond); return inodes() <= want })
+	}
+	c.kill(a, b)
+
+	data := func(n int) string { return c.Nodes[n-1].Config.Data }
+	if way == "recover" {
+		out := c.shell(`$0 node recover --data $1 --lost $2 2>&1`, c.program, data(stale), fmt.Sprint(a, ",", b))
+		if !strings.Contains(out, "has the changes up to 20") {
+			t.Errorf("dfs node recover does not say what is lost:\n%s", out)
+		}
+		c.restart(stale)
+	} else {
+		started := make(chan error, 1)
+		go func() { // it serves only once the namespace does
+			_, err := c.Start(t.Context(), c.program, c.selected([]int{stale}))
+			started <- err
+		}()
+		c.awaitMembers(x, 3)
+		c.shell(`$0 node remove $2 --data $1`, c.program, data(x), strconv.Itoa(a))
+		out := c.shell(`! $0 node remove $2 --data $1 2>&1`, c.program, data(x), strconv.Itoa(b))
+		if !strings.Contains(out, fmt.Sprintf("continue from node %d, without the changes", stale)) {
+			t.Errorf("dfs node remove does not say what is lost:\n%s", out)
+		}
+		c.shell(`$0 node remove $2 --force --data $1`, c.program, data(x), strconv.Itoa(b))
+		if err := <-started; err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	// The mounts of the healthy nodes restart, so the checks use that of the stale one.
+	c.shell(`cat $0/kept*`, c.path(stale)) // waits for the group
+	create("new", stale)
+	c.shell(`cd $0; for i in $(seq 200); do : >>empty$i; test ! -s empty$i; done; rm empty*`, c.path(stale))
+	wrong := c.shell(`cd $0; for f in *; do text=$(cat $f 2>&1) || :; [ "$text" = $f ] || echo "$text"; done`, c.path(stale))
+	var want strings.Builder
+	lost := strings.Fields(c.shell(`cd $1; $0 lost`, c.program, c.path(stale)))
+	for _, name := range lost {
+		if fmt.Fprintf(&want, "cat: %s: Input/output error\n", name); strings.HasPrefix(name, "kept") {
+			t.Errorf("%s is lost, although the replica had it", name)
+		}
+	}
+	if len(lost) == 0 || !slices.Equal(sortedLines(wrong), sortedLines(want.String())) {
+		t.Errorf("dfs lost lists %q, and the files that do not hold their names give:\n%s", lost, wrong)
+	}
+	if kept := c.shell(`cd $0; ls kept* | wc -l`, c.path(stale)); kept != "60\n" {
+		t.Errorf("%s of 60 files from before are left", kept)
+	}
+	for _, n := range healthy {
+		waitFor(t, "the other mounts", func() bool {
+			return c.shell(`cat $0 2>&1 || :`, c.path(n, fmt.Sprint("new", stale, "-1"))) == fmt.Sprint("new", stale, "-1\n")
+		})
+		_ = os.Truncate(c.Nodes[n-1].LogPath(), 0) // requests fail while a fenced node restarts
+	}
+}
+
+func sortedLines(text string) []string { return slices.Sorted(strings.Lines(text)) }
