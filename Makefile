@@ -61,7 +61,7 @@ demo: build ## start three nodes, show the tour of the README, stop them
 # A pattern for the tests of tests/long.txt, and the packages that have any.
 long_tests = $(shell sed -n 's|/|$$/^|; s/^Test.*/^&$$/p' tests/long.txt | paste -sd '|')
 long_packages = $(sort $(dir $(shell grep -rlE --include='*_test.go' \
-	"^func ($$(grep -o '^Test[^/]*' tests/long.txt | paste -sd '|'))[(]" .)))
+	"^func ($$(grep -o '^Test[^/]*' tests/long.txt | paste -sd '|'))\b" .)))
 
 # Many tests wait for timers, so more packages run at once than there are cores. The slowest go first.
 test: build ## the tests of all PACKAGES but the long ones, in 5 minutes on 2 cores
