@@ -13,6 +13,7 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/internal/mountcall"
 	"dfs/internal/objects"
 	"dfs/internal/retention"
 	"dfs/namespace"
@@ -606,5 +607,29 @@ func TestHistoryWithoutQuorumShortAttempts(t *testing.T) {
 	}.Encode())
 	if got := m.sh(t, "for i in $(seq 60); do timeout 0.5 cat "+then+"/f && exit; done; true"); got != "text" {
 		t.Errorf("%q", got)
+	}
+}
+
+// doubtfulStore has a clock that was wrong at all times.
+type doubtfulStore struct{ Store }
+
+func (doubtfulStore) CheckTime(hlc.Timestamp, bool) error { return errs.Invalid }
+
+// After a clock was wrong, times are refused. Snapshots and timestamps still name the same state.
+func TestTimesInDoubt(t *testing.T) {
+	m := mount(t, func(c *Config) { c.Store = doubtfulStore{c.Store} })
+	m.sh(t, "echo old >f; mkdir @snapshots/s")
+	at, err := mountcall.ResolveTime(t.Context(), mountcall.Mount{Dir: m.dir}, "s")
+	must(t, err)
+	for name, ok := range map[string]bool{
+		"@t=" + mountcall.FormatTime(at): false, "@t=-0s": false, "@t=s": true, mountcall.TimestampName(at): true,
+	} {
+		if _, err := os.ReadFile(filepath.Join(m.dir, name, "f")); (err == nil) != ok {
+			t.Errorf("read in %s: %v", name, err)
+		}
+		text := strings.TrimPrefix(name, "@t=")
+		if _, err := mountcall.ResolveTime(t.Context(), mountcall.Mount{Dir: m.dir}, text); (err == nil) != ok {
+			t.Errorf("resolve %s: %v", text, err)
+		}
 	}
 }

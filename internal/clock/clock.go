@@ -343,12 +343,14 @@ func (c *Clock) Check(t hlc.Timestamp, relative bool) error {
 	} else if s.Slow.Until != 0 {
 		periods = append(periods, s.Slow)
 	}
+	meant := t
 	if relative {
-		t -= s.stamp(now) - now
+		meant -= s.stamp(now) - now
 	}
-	if slices.ContainsFunc(periods, func(p Period) bool { return p.From <= t && t <= p.Until }) {
+	if slices.ContainsFunc(periods, func(p Period) bool { return p.From <= meant && meant <= p.Until }) {
 		return hint.Add(errs.New(errs.Invalid, "a clock was wrong, so dfs cannot tell what existed at %v", t),
-			"use a snapshot, or a version from NAME@history; dfs clock has the details")
+			"see dfs clock; use a snapshot or, if dfs itself has printed this time, write it as -0s=%d.%09d",
+			t/1e9, t%1e9)
 	}
 	return nil
 }
