@@ -96,7 +96,8 @@ func (l *logFetcher) continueSearch(f *fetch, from ids.NodeID) {
 // onDiverged stops a replica whose log differs from that of source after version common.
 //
 // An arbitrated replica has its tail cut: the source is in the registry's current epoch, so the tail
-// belongs to a history that a takeover has ended. Any other node cannot tell which side is right.
+// belongs to a history that a takeover has ended. Any other node cannot tell which side is right. If
+// compaction has left no tail to cut, the owner treats the log as corrupt.
 func (l *logFetcher) onDiverged(source ids.NodeID, common ids.Version) {
 	last := l.orders[l.active.group].last
 	if !l.cfg.arbitrated() || common >= last {

@@ -97,7 +97,7 @@ func newNode(e *env) *cobra.Command {
 	flags.register(cmd.Flags())
 	e.registerFingerprintFlag(cmd.Flags())
 	cmd.AddCommand(newNodeReload(e), newNodeLeave(e), newNodeRemove(e), newNodeReplace(e), newNodeMove(e),
-		newNodeRecover(e))
+		newNodeRecover(e), newNodeTruncate(e))
 	return cmd
 }
 

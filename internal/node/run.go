@@ -243,10 +243,10 @@ func (n *instance) withCorruptionHint(err error) error {
 	if n.alone() {
 		return hint.Add(err, "dfs check --data %s   (then restore it from a backup)", hint.Quote(n.cfg.Data))
 	}
-	only := ""
-	if past := (*shards.DivergenceError)(nil); errors.As(err, &past) {
-		only = "; changes that only this node has are lost"
+	if diverged := (*shards.DivergenceError)(nil); errors.As(err, &diverged) {
+		return hint.Add(err, "dfs node truncate --data %s --after %v   (gives up the changes that only this node has)",
+			hint.Quote(n.cfg.Data), diverged.After)
 	}
-	return hint.Add(err, "rm -r %s %s   (then restart this node to fetch everything from its peers%s)",
-		hint.Quote(n.data.Segments()), hint.Quote(n.data.Index()), only)
+	return hint.Add(err, "rm -r %s %s   (then restart this node to fetch everything from its peers)",
+		hint.Quote(n.data.Segments()), hint.Quote(n.data.Index()))
 }
