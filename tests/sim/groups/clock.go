@@ -64,7 +64,7 @@ func (s *scenario) stepClocks() {
 	size := pick(s.rng, 0, 1+s.delay(time.Second), clock.MaxStep+s.delay(clock.MaxStep), 24*time.Hour, 24*time.Hour)
 	if size == 0 || s.world != nil {
 		for _, m := range machines {
-			m.offset = s.randomOffset()
+			s.adjusted, m.offset = true, s.randomOffset()
 			s.note(m.id, "has its clock set to an offset of %v", m.offset)
 		}
 		return

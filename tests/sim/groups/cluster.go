@@ -56,6 +56,7 @@ type cluster struct {
 	current  *task             // the running task, or nil
 	trace    trace
 	synced   map[ids.Group]hlc.Timestamp // the latest operation that any replica has synced
+	adjusted bool                        // a clock has been set, within the skew that the cluster allows
 	stepped  bool                        // a clock has left the skew that the cluster allows
 	charging bool                        // the machines pay their costs
 

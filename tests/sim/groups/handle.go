@@ -226,6 +226,9 @@ func (c *caller) query(shard *object.Shard, request object.Query) {
 		allowed = []errs.Kind{errs.Moved}
 	case request.Time != nil:
 		allowed = []errs.Kind{errs.Stale, errs.BeforeBeginning}
+		if c.c.adjusted { // the node's clock may have been set back, or the program's forward
+			allowed = append(allowed, errs.Future)
+		}
 	case request.Version != nil:
 		allowed = []errs.Kind{errs.Stale, errs.Future}
 	}

@@ -244,7 +244,7 @@ func (w *worker) readAt(sub ids.Subgroup, at hlc.Timestamp) {
 
 // refused reports whether a historical read has failed because of its timestamp, and rightly.
 func (w *worker) refused(err error) bool {
-	return errs.KindOf(err) == errs.BeforeBeginning || errs.KindOf(err) == errs.Future && w.c.stepped
+	return errs.KindOf(err) == errs.BeforeBeginning || errs.KindOf(err) == errs.Future && (w.c.stepped || w.c.adjusted)
 }
 
 // examine records a read that has just ended, and looks at its state.
