@@ -457,3 +457,29 @@ func (p *pair) fuzzAction(what byte, arg uint64, slot *uint64, rng *rand.Rand) {
 		p.row[l.WantPersisted(0)] += arg
 	}
 }
+
+// M6: a member that has missed a null can deliver past it, but not past a message that it has missed.
+func TestTrimSkipsMissedNulls(t *testing.T) {
+	trim := []uint64{3, 2}
+	survivor := newPair(t)
+	survivor.publish(3)
+	survivor.put(record.Op, 900, 3, 0) // the peer's slot 1, after a null
+	survivor.sent(2)
+	if _, err := survivor.step(); err != nil {
+		t.Fatal(err)
+	}
+	survivor.g.Wedge()
+	pending := survivor.g.PendingSlots(trim)
+
+	p := newPair(t) // it has received nothing from the peer
+	p.publish(3)
+	p.g.Wedge()
+	first, err := p.g.Trim(trim)
+	if err != nil || len(first) != 1 {
+		t.Fatalf("Trim delivers %d messages, want 1: %v", len(first), err)
+	}
+	p.g.SkipNulls(trim, pending)
+	if rest, err := p.g.Trim(trim); err != nil || len(rest) != 1 || rest[0].Record.Position() != 2 {
+		t.Errorf("with the pending slots %v, Trim delivers %d more, want the one at position 2: %v", pending, len(rest), err)
+	}
+}

@@ -72,6 +72,46 @@ func (g *Group) Trim(trim []uint64) ([]Delivery, error) {
 	return g.effects.Deliveries, nil
 }
 
+// PendingSlots returns, by group rank, the slots below trim that hold an undelivered message or that
+// this member has not received, as ascending ranges [from, to). Every other slot below trim holds a
+// null, or a message that all members have received (M3).
+func (g *Group) PendingSlots(trim []uint64) [][][2]uint64 {
+	pending := make([][][2]uint64, len(g.members))
+	for i := range min(len(g.members), len(trim)) {
+		m := &g.members[i]
+		add := func(from, to uint64) {
+			if n := len(pending[i]); n > 0 && pending[i][n-1][1] == from {
+				pending[i][n-1][1] = to
+			} else if from < to {
+				pending[i] = append(pending[i], [2]uint64{from, to})
+			}
+		}
+		known := min(m.received, trim[i])
+		for j := m.q.next; j < m.q.last && m.q.at(j).index < known; j++ {
+			add(m.q.at(j).index, m.q.at(j).index+1)
+		}
+		add(known, trim[i])
+	}
+	return pending
+}
+
+// SkipNulls lets the next Trim of a wedged group pass the nulls that this member has missed. pending is
+// the result of PendingSlots on any member. Nothing waits for a null to be acknowledged (M6), so a
+// peer may have delivered messages that follow a slot which is missing here.
+func (g *Group) SkipNulls(trim []uint64, pending [][][2]uint64) {
+	if len(trim) != len(g.members) || len(pending) != len(g.members) {
+		return
+	}
+	for i := range g.members {
+		m, next := &g.members[i], trim[i]
+		if j := slices.IndexFunc(pending[i], func(r [2]uint64) bool { return r[1] > m.received }); j >= 0 {
+			next = pending[i][j][0]
+		}
+		m.received = max(m.received, next)
+	}
+	g.trimmed = nil
+}
+
 // Unsent returns the undelivered local messages in reservation order. They point into the ring, and
 // together fit in an empty ring of the same size. After Trim, no member will deliver them and the
 // caller should resend them. Without a Trim, as when this node was excluded, peers may or may not

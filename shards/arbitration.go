@@ -90,6 +90,12 @@ func (n *Node) Salvage(registered *views.Trim) {
 					trim.Upto = append(trim.Upto, o.mc.ReceivedVector(nil))
 				}
 			}
+			if len(trim.Pending) == len(n.orders) && len(trim.Upto) == len(n.orders) {
+				for g, o := range n.orders {
+					o.mc.SkipNulls(trim.Upto[g], trim.Pending[g])
+				}
+				v.trimmed = false // an earlier delivery may have stopped at one of those nulls
+			}
 			n.endLease()
 			_ = n.deliverTrim(trim) && n.syncNow() // a failure loses only operations that no caller has synced
 			// Peers may have served reads up to the frontier that this node promised, and its clock may
@@ -122,7 +128,10 @@ func (n *Node) reportStanding() {
 		}
 	}
 	if e := n.heldTrim(); e != nil {
-		s.Phase, s.Trim = arbiter.Ending, e.Trim
+		s.Phase, s.Trim = arbiter.Ending, &views.Trim{View: e.Trim.View, Upto: e.Trim.Upto}
+		for g, o := range n.orders[:min(len(n.orders), len(e.Trim.Upto))] {
+			s.Trim.Pending = append(s.Trim.Pending, o.mc.PendingSlots(e.Trim.Upto[g]))
+		}
 	}
 	n.cfg.OnStanding(s)
 }

@@ -114,6 +114,10 @@ func (v *View) isQuorum(in func(ids.NodeID) bool) bool {
 type Trim struct {
 	View ids.ViewID
 	Upto [][]uint64
+
+	// Pending is set only in the registry, for a member that takes the group over and has missed
+	// slots. Pending[g] is the result of multicast.Group.PendingSlots. This package ignores it.
+	Pending [][][][2]uint64 `json:",omitempty"`
 }
 
 // Ballot is a Paxos ballot. It orders all leaders' attempts to get the next view accepted.

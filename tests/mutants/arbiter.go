@@ -18,6 +18,8 @@ var arbitration = []mutant{
 		"return l.started + max(l.grantDuration(), l.cfg.MaxSkew)", "return 0"),
 	one("a takeover forgets the promised frontier", arbitrated, "shards/arbitration.go",
 		"_ = n.raiseFloor(", "_ = ("),
+	one("a takeover skips a message that it has missed", "./multicast TestTrimSkipsMissedNulls", "multicast/wedge.go",
+		"next = pending[i][j][0]", "next = pending[i][j][1]"),
 	one("an excluded replica takes over", decisions, "shards/arbiter/core.go",
 		"upToDate := slices.Contains(r.Members, c.Self) && ", "upToDate := "),
 	one("a replica without its log takes over", decisions, "shards/arbiter/core.go", " || !s.Intact", ""),
