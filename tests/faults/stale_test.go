@@ -45,8 +45,11 @@ func testStaleReplica(t *testing.T, way string) {
 	}
 	replicas := replicasOf(ids.Namespace)
 	a := int(replicas[0])
-	if way == "recover" {
-		a = slices.DeleteFunc(upTo(5), func(n int) bool { return slices.Contains(replicas, ids.NodeID(n)) })[0]
+	outsider := slices.DeleteFunc(upTo(5), func(n int) bool { return slices.Contains(replicas, ids.NodeID(n)) })[0]
+	if way == "remove" { // to its shard, this file looks like one that was deleted
+		c.shell(`: >>$0; sync $0`, c.path(outsider, "blank"))
+	} else {
+		a = outsider
 		ino, _ := strconv.Atoi(c.shell(`stat --printf %i $0`, c.path(a, fmt.Sprint("kept", a, "-1"))))
 		replicas = replicasOf(ids.ShardOf(ids.Ino(ino), len(st.Subgroups)-1))
 	}
@@ -64,7 +67,8 @@ func testStaleReplica(t *testing.T, way string) {
 		}
 		want := inodes() - 60
 		c.shell(`cd $0; rm deleted*`, c.path(x))
-		waitFor(t, "their contents to be dropped", func() bool { time.Sleep(100 * time.Millisecond); return inodes() <= want })
+		waitFor(t, "their release", func() bool { time.Sleep(100 * time.Millisecond); return inodes() <= want })
+		time.Sleep(time.Second) // their contents are dropped next
 	}
 	c.kill(a, b)
 
@@ -81,7 +85,10 @@ func testStaleReplica(t *testing.T, way string) {
 			_, err := c.Start(t.Context(), c.program, c.selected([]int{stale}))
 			started <- err
 		}()
-		c.awaitMembers(x, 3)
+		waitFor(t, "a quorum", func() bool { // a status takes seconds while the namespace is down
+			st, err := control.GetStatus(t.Context(), data(x))
+			return err == nil && st.Phase == control.Serving && len(st.Members) == 3
+		})
 		c.shell(`$0 node remove $2 --data $1`, c.program, data(x), strconv.Itoa(a))
 		out := c.shell(`! $0 node remove $2 --data $1 2>&1`, c.program, data(x), strconv.Itoa(b))
 		if !strings.Contains(out, fmt.Sprintf("continue from node %d, without the changes", stale)) {
@@ -105,6 +112,7 @@ func testStaleReplica(t *testing.T, way string) {
 			t.Errorf("%s is lost, although the replica had it", name)
 		}
 	}
+	t.Logf("%d files are lost", len(lost))
 	if len(lost) == 0 || !slices.Equal(sortedLines(wrong), sortedLines(want.String())) {
 		t.Errorf("dfs lost lists %q, and the files that do not hold their names give:\n%s", lost, wrong)
 	}
