@@ -203,6 +203,9 @@ func (c *caller) collect(u *update, f object.Future) {
 		err := f.Durable(ctx)
 		u.durable, u.lost = c.ok(err, "Durable", errs.Stale), errs.KindOf(err) == errs.Stale
 		c.note("has waited for update %d to be durable: %v", u.id, err)
+		if s := c.w.s; u.durable && s.aimed && c.rng.IntN(8) == 0 { // before a background sync makes it true
+			s.after(0, s.cutGroupPower)
+		}
 	}
 }
 
