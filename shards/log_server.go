@@ -35,7 +35,7 @@ type fetchRequest struct {
 type fetchCursor struct {
 	group uint16
 	after ids.Version
-	hash  uint64 // of the peer's log, once it has appended the piece
+	hash  uint64         // of the peer's log, once it has appended the piece
 	lsn   versionlog.LSN // position of the next record
 	// served is the size of the piece. It includes reclaimed data, which is progress for the peer
 	// although it is not sent.

@@ -77,6 +77,10 @@ func TestDecisions(t *testing.T) {
 		{"AR7: like that of an earlier view", edits{ending, func(in *Input) { in.Record.View++ }}, Action{Kind: ConfirmTrim}},
 		{"AR7: but not after a takeover", edits{ending, func(in *Input) { in.Record.Epoch++ }}, Action{Kind: Stop}},
 		{"AR7: a takeover obeys the trim", edits{ended}, Action{Kind: Put, Record: withTrim(takeover)}},
+		{"AR7: a stale replica reuses no view number", edits{excluded, func(in *Input) { in.Record.View, in.Lost = 9, nodes{2, 3} }},
+			Action{Kind: Put, Record: Record{Epoch: 2, View: 9, Stale: 5, Members: nodes{1}, Nodes: nodes{1}}}},
+		{"AR7: and does not salvage", edits{func(in *Input) { in.Record = takeover; in.Record.View, in.Record.Stale = 9, 5 }},
+			Action{Kind: Stop}},
 		{"AR4: a founder starts", edits{unformed}, Action{Kind: Start}},
 		{"AR4: others join", edits{stopped}, Action{Kind: Start, Join: true}},
 		{"AR4: the founders have changed", edits{unformed, func(in *Input) { in.Wanted = nodes{1, 4} }},
@@ -113,6 +117,10 @@ func TestAdopt(t *testing.T) {
 	}
 	if v := r.Adopt(2, state).View; v.ID != 0 {
 		t.Errorf("node 2 has %+v", v)
+	}
+	r.View, r.Stale = 9, 5
+	if v := r.Adopt(1, r.Adopt(1, state)).View; v.ID != 9 || !slices.Equal(v.NodeIDs(), nodes{1}) {
+		t.Errorf("the stale node 1 has %+v", v)
 	}
 }
 

@@ -135,7 +135,7 @@ func (c *Core) Step(in Input) Action {
 		return in.ifFresh(Action{Kind: Put, Record: Record{Epoch: r.Epoch + 1, Nodes: in.Wanted}})
 	case r.Epoch > in.Epoch && s == nil:
 		return Action{Kind: Adopt, Record: r}
-	case r.Epoch > in.Epoch && r.heldBy(c.Self):
+	case r.Epoch > in.Epoch && r.heldBy(c.Self) && r.Stale == 0:
 		return Action{Kind: Salvage, Record: r}
 	case r.Epoch > in.Epoch:
 		return Action{Kind: Stop}
@@ -205,9 +205,11 @@ func (c *Core) supervise(in Input) Action {
 		return Action{Kind: Put, Record: next}
 	case s.Phase == Changing && c.timedOut(s) && c.mayTakeOver(in):
 		self := []ids.NodeID{c.Self}
-		next := Record{Epoch: r.Epoch + 1, View: s.View.ID, Members: self, Nodes: self}
-		if r.View == s.View.ID {
+		next := Record{Epoch: r.Epoch + 1, View: max(s.View.ID, r.View), Members: self, Nodes: self}
+		if s.View.ID == r.View {
 			next.Trim = r.Trim // other replicas may have logged it
+		} else if s.View.ID < r.View {
+			next.Stale = s.View.ID
 		}
 		return in.ifFresh(Action{Kind: Put, Record: next})
 	}

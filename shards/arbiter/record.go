@@ -20,11 +20,15 @@ type Record struct {
 	Nodes   []ids.NodeID `json:"nodes"`             // the configuration, ascending
 	// Trim is the end of View, once the group's Paxos has decided it. It is nil before.
 	Trim *views.Trim `json:"trim,omitempty"`
+	// Stale is the last view of a replica that has taken over although it was out of date, until it
+	// registers a view. It skips the numbers up to View, whose versions name other operations. For the
+	// same reason it does not salvage: its last view has ended, with a trim that it does not know.
+	Stale ids.ViewID `json:"stale,omitempty"`
 }
 
 // Equal reports whether two records are the same.
 func (r Record) Equal(o Record) bool {
-	return r.Epoch == o.Epoch && r.View == o.View && slices.Equal(r.Members, o.Members) &&
+	return r.Epoch == o.Epoch && r.View == o.View && r.Stale == o.Stale && slices.Equal(r.Members, o.Members) &&
 		slices.Equal(r.Nodes, o.Nodes) && reflect.DeepEqual(r.Trim, o.Trim)
 }
 
@@ -40,6 +44,9 @@ func (r Record) heldBy(node ids.NodeID) bool {
 // Adopt returns the view state with which a replica of an earlier epoch enters the epoch of r. It
 // is idempotent, so the caller may persist the state first and the epoch afterwards.
 func (r Record) Adopt(self ids.NodeID, s views.PersistentState) views.PersistentState {
+	if r.Stale != 0 && s.View.ID == r.Stale {
+		s.View.ID = r.View
+	}
 	if !r.heldBy(self) || s.View.ID < r.View {
 		return views.PersistentState{}
 	}

@@ -4,6 +4,7 @@
  * Member i has sent message i, and the order delivers them by rank. A set of messages is a bit mask.
  * Members receive in any order, so at the end of the view each has an arbitrary set. A trim is a set
  * too: the messages outside it are skipped, and the later ones move up to their versions.
+ * Nulls, which members need not acknowledge, are left to the simulator.
  */
 #define N 3
 #define NONE 8 /* no trim */
