@@ -25,10 +25,11 @@ func mountsOf(thread uint32, device string) ([]mountpoint.Mount, error) {
 
 func isIdmapped(m mountpoint.Mount) bool { return m.Idmapped }
 
-// mayBeIdmapped reports whether a request of a thread may have come through an idmapped mount.
+// mayBeIdmapped reports whether a request of a thread may have come through an idmapped mount. A thread
+// that sees no mount of the device has used one that is detached or outside its root, which may be any.
 func mayBeIdmapped(thread uint32, device string) bool {
 	mounts, err := mountsOf(thread, device)
-	return err != nil || slices.ContainsFunc(mounts, isIdmapped)
+	return err != nil || len(mounts) == 0 || slices.ContainsFunc(mounts, isIdmapped)
 }
 
 // mountsOfOpenDir returns the mounts through which a thread has a directory open. That need not

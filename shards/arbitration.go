@@ -32,7 +32,7 @@ func (c *Config) arbitrated() bool { return c.OnStanding != nil }
 // Confirm allows a view of an arbitrated engine to open. It does not block.
 func (n *Node) Confirm(view ids.ViewID) {
 	n.post(func() {
-		n.arbitration.confirmed = view
+		n.arbitration.confirmed = max(n.arbitration.confirmed, view) // a peer may have confirmed a later one
 		n.reportStanding()
 	})
 }

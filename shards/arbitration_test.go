@@ -8,6 +8,7 @@ import (
 	"dfs/internal/ids"
 	"dfs/shards/arbiter"
 	"dfs/sst"
+	"dfs/views"
 )
 
 // AR1, G2: a view of one member opens only when it is confirmed, and old leases have passed.
@@ -64,5 +65,18 @@ func TestArbitratedSalvageKeepsTheFrontier(t *testing.T) {
 	n.Salvage(nil)
 	if n.Step(); floor != promised {
 		t.Errorf("the floor is %v, want %v; the replica stopped with %v", floor, promised, n.Err())
+	}
+}
+
+// A confirmation that comes late does not make the engine forget that a later view has opened, whose
+// trim must wait for the registry.
+func TestArbitratedTrimAfterLateConfirm(t *testing.T) {
+	n, _ := newManualNode(t, &silentFabric{}, 3)
+	n.cfg.OnStanding = func(arbiter.Standing) {}
+	n.Confirm(5)
+	n.Confirm(4)
+	n.Step()
+	if !n.holdTrim(views.Effect{Kind: views.DeliverTrim, Trim: &views.Trim{View: 5}}) {
+		t.Error("the trim is not held")
 	}
 }

@@ -47,6 +47,9 @@ type Mismatch struct {
 type StateError struct {
 	Version ids.Version
 	Peers   []ids.NodeID
+	// Replayed means that the state came from a replay of the whole log, so that another replay would
+	// not help. The owner must then replace the log too.
+	Replayed bool
 }
 
 // Error names the version and the peers.
@@ -165,6 +168,9 @@ func (c *comparer) suspects() (nodes []ids.NodeID) {
 	}
 	return nodes
 }
+
+// inDoubt reports whether this replica differed when it was last compared.
+func (c *comparer) inDoubt() bool { return slices.Contains(c.suspects(), c.cfg.Self.Node) }
 
 // status returns the mismatches of the configured nodes, by ascending node ID.
 func (c *comparer) status() (all []Mismatch) {
@@ -326,7 +332,8 @@ func (c *comparer) act(result Comparison) {
 	if undecided := len(result.Differing) == len(result.Members); undecided && (c.replayed || horizon > 0) {
 		return
 	}
-	err := &StateError{Version: result.Version, Peers: remove(slices.Clone(result.Members), c.cfg.Self.Node)}
+	peers := remove(slices.Clone(result.Members), c.cfg.Self.Node)
+	err := &StateError{Version: result.Version, Peers: peers, Replayed: c.replayed}
 	c.fab.Flush() // the peers need this node's digest to name it
 	c.cfg.Index.Condemn(err)
 	c.fail(err)

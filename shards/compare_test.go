@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/shards/internal/wire"
 )
 
 // submit creates a file through a node, and waits until that has applied the operation.
@@ -120,4 +121,23 @@ func TestCompareWithoutMajority(t *testing.T) {
 		t.Fatalf("got %+v", got)
 	}
 	c.awaitView(1, 2)
+	if err := receive(c.replicas[1].Node, 2, wire.StateReq{ID: 1}); err != nil || len(c.replicas[1].stateSender.active) > 0 {
+		t.Errorf("a replica that is in doubt sends its state: %v", err)
+	}
+}
+
+// A replica that is outvoted although it has just replayed its log asks for another log.
+func TestCompareAfterReplay(t *testing.T) {
+	c := newSimCluster(t, 3)
+	c.start(1, 2, 3)
+	c.awaitView(1, 2, 3)
+	c.submit(3, "file")
+	for _, replayed := range []bool{false, true} {
+		c.corrupt(3)
+		c.awaitStateError(3)
+		if got := c.replicas[3].Err().(*StateError).Replayed; got != replayed {
+			t.Errorf("Replayed = %v, want %v", got, replayed)
+		}
+		c.start(3)
+	}
 }

@@ -129,7 +129,7 @@ func (n *Node) assemble(log Log) {
 	}
 
 	n.stateSender = &stateSender{
-		env: e, log: log, repairer: n.repairer, active: map[ids.NodeID]*outgoingTransfer{},
+		env: e, log: log, repairer: n.repairer, comparer: n.comparer, active: map[ids.NodeID]*outgoingTransfer{},
 		isIntact: func() bool { return n.view.isOpen() && n.isIntact() },
 	}
 	n.stateReceiver = &stateReceiver{env: e, rebuilder: n.rebuilder, lastID: baseID}

@@ -15,6 +15,7 @@ import (
 // stateSender is the source side of state transfer; see stateReceiver.
 type stateSender struct {
 	*env
+	comparer *comparer
 	log      exportLog
 	repairer *repairer
 	isIntact func() bool // the replica is in an open view, and knows of nothing damaged or missing
@@ -35,7 +36,8 @@ func (s *stateSender) onRequest(from ids.NodeID, m wire.StateReq) {
 		return
 	case !known && m.Seq != 0:
 		return // the transfer has ended
-	case m.Intact && (!known && !s.isIntact() || s.repairer.rebuilder.damaged()):
+	case !known && s.comparer.inDoubt(), // a copy would be a second vote for a state that may be wrong
+		m.Intact && (!known && !s.isIntact() || s.repairer.rebuilder.damaged()):
 		s.send(from, wire.StateResp{ID: m.ID, Seq: m.Seq, Piece: wire.EncodePiece(wire.Piece{Kind: wire.PieceFailed})})
 		return
 	case !known:

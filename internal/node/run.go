@@ -95,6 +95,7 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 		o.UpgradeState.close()
 		o.UpgradeState = nil
 		var cut *shards.TruncateError
+		var differs *shards.StateError
 		var damaged *indexCorruptError
 		var copied *shards.StateReceivedError
 		var upgrade *upgradeError
@@ -121,7 +122,11 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 			if err := datadir.InstallTransfer(c.Data); err != nil {
 				return err
 			}
-		case errors.As(err, new(*shards.StateError)):
+		case errors.As(err, &differs) && differs.Replayed:
+			if failed := datadir.SetAside(c.Data); failed != nil {
+				return hint.Add(errs.New(errs.Corrupt, "%v; %v", err, failed), "%s", hint.Of(failed))
+			}
+		case errors.As(err, &differs):
 			if err := datadir.RemoveIndex(c.Data, 0); err != nil {
 				return err
 			}

@@ -92,6 +92,7 @@ func TestDecisions(t *testing.T) {
 		{"AR5: stop first", edits{removed}, Action{Kind: Stop}},
 		{"AR5: then read", edits{removed, stopped, stale}, Action{Kind: Refresh}},
 		{"AR5: then delete", edits{removed, stopped}, Action{Kind: Delete}},
+		{"AR5: but not the last copy", edits{removed, stopped, excluded, func(in *Input) { in.Lost = nodes{2, 3} }}, Action{}},
 		{"AR5: a damaged member is kept", edits{damaged}, Action{}},
 		{"AR5: until the others continue", edits{damaged, excluded}, Action{Kind: Rebuild}},
 	} {

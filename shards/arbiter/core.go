@@ -174,6 +174,7 @@ func (c *Core) retire(in Input) Action {
 	switch {
 	case in.Standing != nil:
 		return Action{Kind: Stop}
+	case !in.Gone && in.Record.View > 0 && in.membersLost(): // this may be the last copy
 	case in.Epoch > 0:
 		return in.ifFresh(Action{Kind: Delete})
 	}
@@ -228,5 +229,10 @@ func (c *Core) mayTakeOver(in Input) bool {
 		return false
 	}
 	upToDate := slices.Contains(r.Members, c.Self) && s.View.ID >= r.View
-	return upToDate || !slices.ContainsFunc(r.Members, func(n ids.NodeID) bool { return !slices.Contains(in.Lost, n) })
+	return upToDate || in.membersLost()
+}
+
+// membersLost reports whether the operator has given up all members of the registered view.
+func (in *Input) membersLost() bool {
+	return !slices.ContainsFunc(in.Record.Members, func(n ids.NodeID) bool { return !slices.Contains(in.Lost, n) })
 }

@@ -240,10 +240,11 @@ func (p *planner) resolveMoves() {
 		to, _ := p.Group(m.To)
 		sourceRemoved := listed && p.removed(from)
 		p.Moves[i].Lost = sourceRemoved
+		sourceRunning, _ := p.running(m.From)
 		switch running, all := p.running(m.To); {
 		case m.Phase == Copying && (to.Retired || p.stranded(to)):
 			p.Advance(m.ID, Canceled, p.c.Now)
-		case m.Phase == Sealing && sourceRemoved && !p.removed(to): // To may have the only copy
+		case m.Phase == Sealing && listed && sourceRunning == 0 && !p.removed(to): // To may have the only copy
 		case m.Phase == Sealing && running <= all/2: // the subgroups are unavailable until the move ends
 			p.Advance(m.ID, Reverting, p.c.Now)
 		case m.Phase == Activating && p.removed(to): // To may have accepted writes, so From is out of date

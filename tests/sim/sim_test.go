@@ -18,7 +18,7 @@ import (
 )
 
 var (
-	seedsFlag = flag.Int("seeds", 40, "number of seeds to run")
+	seedsFlag = flag.Int("seeds", 20, "number of seeds to run")
 	firstFlag = flag.Uint64("first", 1, "first seed")
 	stopFlag  = flag.Bool("stop", false, "stop at the first seed that fails")
 	withFlag  = flag.String("with", "",

@@ -271,12 +271,15 @@ func (k *supervisor) repair(r *Replica, cause error) error {
 	closeErr := r.close()
 	k.state = nil
 	var cut *shards.TruncateError
+	var differs *shards.StateError
 	switch {
 	case errors.As(cause, &cut):
 		return k.dir.TruncateLog(cut)
 	case errors.As(cause, new(*shards.StateReceivedError)):
 		return k.dir.InstallTransfer()
-	case errors.As(cause, new(*shards.StateError)):
+	case errors.As(cause, &differs) && differs.Replayed:
+		return k.dir.Discard() // a majority has another state, so this is not the last copy
+	case errors.As(cause, &differs):
 		return k.dir.RemoveIndex(0)
 	case r.Storage.IndexDamaged() && k.rebuilds < 2:
 		k.log.Error("the index is damaged; rebuilding it from the log", "err", cause)
