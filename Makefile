@@ -93,11 +93,14 @@ faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 chec
 SUITES := $(if $(PJDFSTEST),-pjdfstest=$(abspath $(PJDFSTEST))) $(if $(LTP),-ltp=$(abspath $(LTP))) $(if $(XFSTESTS),-xfstests=$(abspath $(XFSTESTS))) \
 	$(if $(SQLITE),-sqlite=$(abspath $(SQLITE)))
 
+# Calls that cross the network take several times as long, so those runs repeat less.
+FEWER ?= -steps=5000 -fsx=500 -crowd=100
+
 posix: build ## POSIX semantics on three nodes, on five and on clients; also PJDFSTEST=dir LTP=dir XFSTESTS=dir SQLITE=dir
 	@scripts/prepare fuse git programs servers
 	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix
-	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix -args -nodes=5
-	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix -args -nodes=5 -clients
+	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix -args -nodes=5 $(FEWER)
+	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 15m ./tests/posix -args -nodes=5 -clients $(FEWER)
 	$(if $(strip $(SUITES)),DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -v -timeout 240m -run '^Test(Pjdfstest|LTP|Xfstests|SQLiteLocking)$$' ./tests/posix -args $(SUITES))
 
 ui: build ## the page of dfs ui, in Chromium; SCREENSHOTS=dir saves its views
@@ -112,6 +115,7 @@ soak: build ## hours of faults: 100,000 seeds of each simulation from FIRST=1, t
 	$(gotest) -v -timeout 0 ./tests/sim/groups -run '^Test(Sim|Objects)$$' -args -first=$(FIRST) -seeds=100000
 	$(gotest) -v -timeout 0 ./tests/sim -run '^TestSim$$' -args -first=$(FIRST) -seeds=100000
 	$(MAKE) --no-print-directory faults CYCLES=200 HISTORIES=200 ROUNDS=30 PARTITIONS=40
+	$(MAKE) --no-print-directory posix FEWER=
 
 model: prepare ## check the Promela models of view change, takeover and hand-over, and their mutants
 	@scripts/prepare cc spin

@@ -4,12 +4,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
 
-// allSteps lists the first argument of each command that a full run executes.
-const allSteps = "build servers lint test long posix sim model race faults fuzz demo ui mutants lab"
+// allSteps lists the first argument of each command that a full run executes. Some run at the same time.
+const allSteps = "build servers test faults long race posix lab ui demo sim model mutants fuzz lint"
 
 func must(t *testing.T, err error) {
 	t.Helper()
@@ -67,7 +68,12 @@ func TestRun(t *testing.T) {
 				t.Errorf("got %v, want exit status %d and %q:\n%s", err, c.code, c.out, out)
 			}
 			ran, _ := os.ReadFile(filepath.Join(dir, "ran")) // absent if nothing ran
-			if got := strings.Join(strings.Fields(string(ran)), " "); got != c.ran {
+			got, want := strings.Fields(string(ran)), strings.Fields(c.ran)
+			if c.ran == allSteps {
+				slices.Sort(got)
+				slices.Sort(want)
+			}
+			if !slices.Equal(got, want) {
 				t.Errorf("ran %q, want %q", got, c.ran)
 			}
 		})
