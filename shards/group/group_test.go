@@ -189,3 +189,33 @@ func FuzzDispatch(f *testing.F) {
 		_, _ = DecodeOwnership(op)
 	})
 }
+
+// GR8: whatever state a stale replica had, and wherever its rewind is interrupted, a file that it may have
+// forgotten is lost by the time that it owns the shard.
+func TestLossPrecedesOwnership(t *testing.T) {
+	history := [][]byte{step(Begin, 1, 1, 0), step(Complete, 1, 1, 0), step(Activate, 1, 0, 0), step(Seal, 2, 0, 0)}
+	for _, c := range []struct {
+		steps int // of history, that the replica has
+		a     Assignment
+	}{
+		{0, Assignment{Owns: true}}, {1, Assignment{Owns: true}}, {2, Assignment{Owns: true}},
+		{2, Assignment{Owns: true, Arriving: 1}}, {4, Assignment{Owns: true}},
+	} {
+		h := newHarness(1)
+		for _, op := range history[:c.steps] {
+			h.apply(t, op)
+		}
+		state := func() shard { return getShard(h.x.At(system, hlc.Latest), 1, 1) }
+		for _, s := range rewindSteps(state(), c.a, 7) {
+			if kind := h.apply(t, s.Encode()); kind != errs.OK {
+				t.Fatalf("%+v: %+v fails with %v", c, s, kind)
+			}
+			if file, _ := objects.Stat(h.x.At(1, hlc.Latest), 7); state().state == Owned && !file.Lost {
+				t.Fatalf("%+v: after %+v, the file reads as empty", c, s)
+			}
+		}
+		if state().state != Owned {
+			t.Errorf("%+v: the shard is in state %v", c, state().state)
+		}
+	}
+}

@@ -182,7 +182,7 @@ const (
 	// move then fails.
 	Discard
 	// Rewind tells the application that a subgroup has lost changes (statemachine.Rewinder): one that the
-	// group owns, or an incoming one that starts empty.
+	// group owns, or is about to.
 	Rewind
 	// Revive tells the application in an owned subgroup that subgroup 0 has been rewound. It belongs to
 	// no move, and fails with errs.Moved if the group is not the owner.

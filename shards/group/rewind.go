@@ -13,7 +13,7 @@ import (
 
 // rewind executes the step Rewind.
 func (m *Machine) rewind(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard) errs.Kind {
-	if step.Move != s.move || s.state != Owned && (s.state != Incoming || step.Attempt != s.attempt) {
+	if step.Move != s.move || s.state == Absent || s.state == Incoming && step.Attempt != s.attempt {
 		return errs.Stale
 	}
 	if app, ok := m.Application.(statemachine.Rewinder); ok {
@@ -92,12 +92,15 @@ func (r *Replica) Rewind(
 	return r.Engine.Sync(ctx)
 }
 
-// rewindSteps returns the steps that bring a subgroup from state s to its assignment.
+// rewindSteps returns the steps that bring a subgroup from state s to its assignment. The loss
+// is declared before the group becomes the owner, because a repetition cannot tell that it was not.
 func rewindSteps(s shard, a Assignment, mark uint64) (steps []Step) {
 	attempt := s.attempt + 1
 	var actions []Action
 	switch {
 	case a.Owns && s.state == Owned:
+	case a.Owns && s.state == Received: // the lost replicas may have served it already
+		actions = []Action{Rewind, Activate}
 	case a.Arriving != 0, a.Leaving != 0 && s.state == Sealed, !a.Owns && s.state != Owned:
 		return nil // a move that is under way completes or reverts by itself
 	case !a.Owns && a.Leaving != 0:
@@ -105,16 +108,18 @@ func rewindSteps(s shard, a Assignment, mark uint64) (steps []Step) {
 	case !a.Owns: // the move that the replica has missed had at least this ID
 		return []Step{{Action: Seal, Move: s.move + 1}, {Action: Discard, Move: s.move + 1}}
 	case s.state == Sealed:
-		actions = []Action{Unseal}
-	case s.state == Received:
-		actions = []Action{Activate}
+		actions = []Action{Rewind, Unseal}
 	case s.state == Incoming:
-		actions = []Action{Drop, Begin, Complete, Activate}
+		actions = []Action{Drop, Begin, Rewind, Complete, Activate}
 	default:
-		s.move, attempt, actions = s.move+1, 1, []Action{Begin, Complete, Activate}
+		s.move, attempt, actions = s.move+1, 1, []Action{Begin, Rewind, Complete, Activate}
 	}
 	for _, action := range actions {
-		steps = append(steps, Step{Action: action, Move: s.move, Attempt: attempt})
+		step := Step{Action: action, Move: s.move, Attempt: attempt}
+		if action == Rewind {
+			step.Seq, mark = mark, 0
+		}
+		steps = append(steps, step)
 	}
 	return append(steps, Step{Action: Rewind, Move: s.move, Seq: mark})
 }
