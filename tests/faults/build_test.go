@@ -79,7 +79,7 @@ func tryShell(dir, script string, args ...string) (string, error) {
 	return string(out), nil
 }
 
-func shell(t *testing.T, dir, script string, args ...string) string {
+func shell(t testing.TB, dir, script string, args ...string) string {
 	t.Helper()
 	out, err := tryShell(dir, script, args...)
 	if err != nil {

@@ -9,7 +9,8 @@ import (
 	"dfs/internal/node"
 )
 
-// G15: the other nodes name a node with a slow link, and finish a large write without it.
+// G15: the other nodes name a node with a slow link, and finish a large write without it. It
+// returns once its link is repaired.
 func TestSlowLinkIsDemoted(t *testing.T) {
 	w := newNetwork(t, size)
 	c := startIn(t, w, func(*node.Config) {})
@@ -27,4 +28,6 @@ func TestSlowLinkIsDemoted(t *testing.T) {
 	if err := <-written; err != nil {
 		t.Fatal(err)
 	}
+	w.unlimitNode(3)
+	c.awaitMembers(3, size)
 }
