@@ -3,10 +3,7 @@ package mutants
 // hubTest names tests of package hub.
 func hubTest(pattern string) string { return "./internal/streams/hub " + pattern }
 
-const (
-	objectSimulation = "./tests/sim/groups TestObjects"
-	hubDir           = "internal/streams/hub/"
-)
+const hubDir = "internal/streams/hub/"
 
 // hubs holds the mutants of package hub, and of what the engine and the router do for streams.
 var hubs = []mutant{
@@ -21,7 +18,7 @@ var hubs = []mutant{
 		" && !r.machine.IsMessage(sub, op) {", " {"),
 	one("a remote mount hears of streams", hubTest("TestMountsHearNothing"), "shards/group/machine.go",
 		"case m.IsMessage(sub, op):", "case false:"),
-	one("a move misses the entries that arrive meanwhile", objectSimulation, "shards/group/machine.go",
+	one("a move misses the entries that arrive meanwhile", objects, "shards/group/machine.go",
 		"m.journal.markDirty(sub, at, recorder.keys)", ""),
 
 	// Causality (HB3).
@@ -40,7 +37,7 @@ var hubs = []mutant{
 		"&r.streams[programs]", "&r.streams[foreground]"),
 
 	// Reading (HB1, HB2, HB4).
-	one("the head comes from a replica that lags", objectSimulation, hubDir+"visit.go",
+	one("the head comes from a replica that lags", objects, hubDir+"visit.go",
 		"\t\terr = v.barrier()\n", ""),
 	one("a replica that lags calls a position stale", hubTest("TestReadDuringDelivery"), hubDir+"read.go",
 		"barriers == 2", "barriers == 0"),
