@@ -18,6 +18,7 @@ REVISION := $(shell git describe --always --dirty 2>/dev/null)
 PACKAGES ?= ./tests/faults ./tests/cluster ./tests/posix ./cmd/... ./fusefs ./...
 SEEDS ?= 500
 FIRST ?= 1
+SOAK_SEEDS ?= 100000
 SEED ?= $(DFS_SEED)
 BENCHTIME ?= 1s
 CUTS ?= 3
@@ -39,6 +40,7 @@ export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
 .PHONY: help build package demo test long check race faults posix ui sim model soak mutants bench peers lab lab-programs lint fuzz clean shim prepare prepare-race
+.PHONY: soak-groups soak-objects soak-engine soak-clusters
 
 help: ## list the targets
 	@printf 'usage: make TARGET\n\n'
@@ -111,9 +113,21 @@ sim: prepare ## simulate whole clusters: SEEDS=500 from the first, or one with S
 	$(gotest) -v -timeout 60m ./tests/sim $(if $(SEED),-run '^TestSim$$',-args -seeds=$(SEEDS))
 	$(gotest) -v -timeout 60m ./tests/sim/groups $(if $(SEED),-run '^Test(Sim|Objects)$$',-args -seeds=$$(($(SEEDS) / 2)))
 
-soak: build ## hours of faults: 100,000 seeds of each simulation from FIRST=1, then real clusters
-	$(gotest) -v -timeout 0 ./tests/sim/groups -run '^Test(Sim|Objects)$$' -args -first=$(FIRST) -seeds=100000
-	$(gotest) -v -timeout 0 ./tests/sim -run '^TestSim$$' -args -first=$(FIRST) -seeds=100000
+SOAK ?= groups objects engine clusters
+soak_sim = $(gotest) -v -timeout 0 $(1) -run '^$(2)$$' -args -first=$(FIRST) -seeds=$(SOAK_SEEDS)
+
+soak: $(addprefix soak-,$(SOAK)) ## hours of faults: SOAK="groups objects engine clusters", SOAK_SEEDS=100000 from FIRST=1
+
+soak-groups: prepare
+	$(call soak_sim,./tests/sim/groups,TestSim) -failures=100
+
+soak-objects: prepare
+	$(call soak_sim,./tests/sim/groups,TestObjects) -failures=100
+
+soak-engine: prepare
+	$(call soak_sim,./tests/sim,TestSim)
+
+soak-clusters:
 	$(MAKE) --no-print-directory faults CYCLES=200 HISTORIES=200 ROUNDS=30 PARTITIONS=40
 	$(MAKE) --no-print-directory posix FEWER=
 

@@ -229,10 +229,16 @@ func (r *Router) Activate(ctx context.Context, m Move) error {
 	if errs.KindOf(err) == errs.Stale {
 		return errs.Wrap(errs.Stale, ErrMustRevert, "group %d has no complete copy", m.To)
 	}
-	for i := 0; i < len(m.Shards) && err == nil; i++ {
-		_, err = r.drop(ctx, m.To, m.Shards[i], group.Step{Action: group.Drop, Move: m.ID})
+	if err != nil {
+		return err
 	}
-	return err
+	// The table of imported pieces keeps their data from being erased, and nobody repeats this step.
+	return r.durably(ctx, m.To, func() (last *response, err error) {
+		for i := 0; i < len(m.Shards) && err == nil; i++ {
+			last, err = r.drop(ctx, m.To, m.Shards[i], group.Step{Action: group.Drop, Move: m.ID})
+		}
+		return last, err
+	})
 }
 
 // Unseal makes m.From serve the subgroups again, and waits until that is durable. It does not need

@@ -68,7 +68,7 @@ func (p *process) openReplica(g ids.Group, cfg *shards.Config) *replica {
 		fail("%s cannot open the log of group %d: %v", name(p.id), g, err)
 	}
 	r := &replica{p: p, store: s, log: &watchedLog{Log: log, m: p.machine, group: g}}
-	r.index = index.New(s.kv, index.Config{CacheBytes: 1 << 20})
+	r.index = index.New(s.kv, index.Config{CacheBytes: 256 << 10})
 	s.opened, p.c.applying = r, g // the engine replays its log next
 	cfg.Log, cfg.Index, cfg.LogLost = r.log, r.index, s.logLost
 	cfg.ViewState, cfg.SaveState = s.state, func(state views.PersistentState) error { s.state = state; return nil }
