@@ -223,9 +223,10 @@ const minForgottenInodes = 1 << 28
 
 // SkipForgottenInodes advances the inode numbers of a namespace that has lost its latest changes, past
 // those that it may have given out since. It assumes that those are fewer than minForgottenInodes, or
-// than all before.
-func SkipForgottenInodes(w index.Writer) {
+// than all before. skipped is LastInode after an earlier call that may be among the lost changes, or 0.
+func SkipForgottenInodes(w index.Writer, skipped ids.Ino) {
 	if n := loadCounters(w); n.inodes > 0 {
+		n.next = max(n.next, skipped+1)
 		n.next += max(n.next, minForgottenInodes)
 		w.Put(counterKey(), n.encode())
 	}

@@ -15,6 +15,7 @@ import (
 var (
 	ErrInvalid       error = errs.Invalid      // a name, option, type or value is unusable
 	ErrNotFound      error = errs.NotFound     // the object does not exist
+	ErrLost          error = errs.Lost         // the object may have been given up with its replicas; Delete it
 	ErrMismatch      error = errs.Exists       // the object exists with another type or other options
 	ErrBusy          error = errs.Busy         // the object or the data directory is in use
 	ErrUnknownMethod error = errs.NotSupported // a host does not have the method

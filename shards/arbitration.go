@@ -121,6 +121,9 @@ func (n *Node) reportStanding() {
 		Intact: view.ID > 0 && !n.cfg.LogLost && !n.eviction.evicted &&
 			slices.Contains(placements[len(placements)-1], self),
 	}
+	if !n.cfg.LogLost {
+		s.Last = n.missing.completeUpTo(n.orders, []ids.NodeID{self})[0]
+	}
 	if v := n.view; v != nil && (v.open || v.opening) {
 		s.Phase = arbiter.Unconfirmed
 		if n.arbitration.confirmed == v.ID {

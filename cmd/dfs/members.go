@@ -1,7 +1,9 @@
 package main
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"dfs/internal/control"
@@ -16,6 +18,7 @@ import (
 func newNodeLeave(e *env) *cobra.Command {
 	var data string
 	var force bool
+	var discard discardFlags
 	cmd := &cobra.Command{
 		Use:   "leave",
 		Short: "Decommission this node and stop it",
@@ -26,11 +29,15 @@ The node keeps serving while data moves, which takes time if there are more node
 The command refuses if the data will not fit on the other nodes. Interrupting it cancels the removal.
 
 With --force the node leaves at once. Its data has one replica fewer until the others have rebuilt
-it, and data that only this node has is lost.`,
+it, and data that only this node has is lost. --dry-run lists that, and at a terminal the command
+asks first.`,
 		Example: `  dfs node leave
   dfs node leave --data /var/lib/dfs`,
 		Args: needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if ok, err := e.approveRemoval(cmd.Context(), discard, data, 0, force); !ok {
+				return err
+			}
 			resp, err, reported := control.Response{Moving: true}, error(nil), ""
 			barShown := isTerminal(e.stderr)
 			stop := e.showTransfers(cmd.Context(), data, false)
@@ -49,12 +56,14 @@ it, and data that only this node has is lost.`,
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory of the node (default: the one mounted here)")
 	cmd.Flags().BoolVar(&force, "force", false, "do not wait for the node's data to move")
+	discard.addTo(cmd)
 	return cmd
 }
 
 func newNodeRemove(e *env) *cobra.Command {
 	var data string
 	var force bool
+	var discard discardFlags
 	cmd := &cobra.Command{
 		Use:   "remove ID",
 		Short: "Remove a dead node from the cluster",
@@ -62,16 +71,21 @@ func newNodeRemove(e *env) *cobra.Command {
 nodes refuse its connections. Its ID is never reused. The other nodes rebuild its replicas. Without
 --force, the command refuses if the data will not fit or if the node has the only copy of some.
 With --force, a replica that was out of date continues without the changes that it has missed. If there
-is none, the files are given up; dfs lost lists them.
+is none, the files are given up; dfs lost lists them. --dry-run shows what --force would lose. At a
+terminal, the command asks before it loses anything.
 
 Every node holds the key of the certificate authority. If a node was compromised, create a new
 cluster.`,
 		Example: `  dfs node remove 3
+  dfs node remove 3 --force --dry-run
   dfs node remove 3 --data /var/lib/dfs`,
 		Args: needArgs("the number of a node"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			id, err := parseNode(cmd, args[0])
 			if err != nil {
+				return err
+			}
+			if ok, err := e.approveRemoval(cmd.Context(), discard, data, id, force); !ok {
 				return err
 			}
 			_, err = e.askNode(cmd.Context(), data, control.Request{
@@ -85,7 +99,25 @@ cluster.`,
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory of the node (default: the one mounted here)")
 	cmd.Flags().BoolVar(&force, "force", false, "remove the node even if it is running or its data is needed")
+	discard.addTo(cmd)
 	return cmd
+}
+
+// approveRemoval reports whether the removal of a node should go on. 0 stands for the local one.
+func (e *env) approveRemoval(ctx context.Context, d discardFlags, data string, id ids.NodeID, force bool) (bool, error) {
+	return e.approveNamed(ctx, d, func() (text string, _ error) {
+		if !force && (id == 0 || !d.dryRun) { // the node moves its data first, or refuses
+			return "", nil
+		}
+		resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandLosses, Node: id})
+		for _, loss := range resp.Losses {
+			text += loss + "\n"
+		}
+		if text != "" && !force {
+			text += "the command refuses that without --force\n"
+		}
+		return text, err
+	})
 }
 
 func newNodeReplace(e *env) *cobra.Command {
@@ -157,6 +189,7 @@ dials the new address, passes it on to the others, and commits it once there is 
 func newNodeRecover(e *env) *cobra.Command {
 	var data string
 	var texts []string
+	var discard discardFlags
 	cmd := &cobra.Command{
 		Use:   "recover --data DIR --lost ID...",
 		Short: "Continue after most nodes, or all current replicas of a group, are lost",
@@ -165,13 +198,17 @@ that from a partition. This command removes the lost nodes from a stopped node's
 it on every surviving node with the same list, then start them.
 
 If a majority remains, but a group has only a replica that was out of date, run it on the node of that
-replica. The group then continues from there.
+replica. The group then continues from there. If you run it on several, the freshest continues.
 
 It prints the time of the last change that the node has. If the node was down before the others were
 lost, later changes are gone. Lost nodes are refused if they return, so never use this during a
-network partition. Add new machines with dfs token create and dfs join.`,
-		Example: "  dfs node recover --data /var/lib/dfs --lost 2,3",
-		Args:    needArgs(),
+network partition. Add new machines with dfs token create and dfs join.
+
+--dry-run shows what would be lost. At a terminal the command asks first. In a script, --lost counts
+as the answer.`,
+		Example: `  dfs node recover --data /var/lib/dfs --lost 2,3
+  dfs node recover --data /var/lib/dfs --lost 2,3 --dry-run`,
+		Args: needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if data == "" || len(texts) == 0 {
 				return usageError("for example: "+firstExample(cmd), "dfs node recover needs --data DIR and --lost ID")
@@ -184,27 +221,51 @@ network partition. Add new machines with dfs token create and dfs join.`,
 				}
 				lost = append(lost, id)
 			}
-			r, err := datadir.Recover(data, lost)
-			if err != nil {
-				return err
+			var approved bool
+			r, err := datadir.Recover(data, lost, func(r datadir.Recovered) (_ bool, err error) {
+				approved, err = e.approveNamed(cmd.Context(), discard, func() (string, error) { return recoveryEffect(r), nil })
+				return approved, err
+			})
+			if err == nil && approved {
+				e.reportRecovery(r, data)
 			}
-			e.reportRecovery(r, data)
-			return nil
+			return err
 		},
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory of the stopped node")
 	cmd.Flags().StringSliceVar(&texts, "lost", nil, "ID of a lost node; repeat the flag or separate IDs by commas")
+	discard.addTo(cmd)
 	return cmd
+}
+
+// rootContents says what the log of the root group holds.
+func rootContents(r datadir.Recovered) string {
+	if r.Split {
+		return "the cluster's membership and layout"
+	}
+	return "all changes"
+}
+
+// recoveryEffect says what dfs node recover would give up.
+func recoveryEffect(r datadir.Recovered) (text string) {
+	if !r.Quorum {
+		text = fmt.Sprintf("would reduce the cluster to %s; node %d has %s up to %v\n",
+			ids.Names(r.Remaining), r.Node, rootContents(r), r.Upto)
+	}
+	for _, g := range r.Stale {
+		text += fmt.Sprintf("group %d has only replicas that are out of date\n", g)
+	}
+	for _, g := range r.Replicas {
+		text += fmt.Sprintf("group %d: if no current replica remains, node %d would continue with the changes up to %v\n",
+			g.Group, r.Node, g.Upto)
+	}
+	return text + "would discard the changes that only the lost nodes have\n"
 }
 
 // reportRecovery says what dfs node recover has done, what may be lost, and what to do next.
 func (e *env) reportRecovery(r datadir.Recovered, data string) {
-	what := "all changes"
-	if r.Split {
-		what = "the cluster's membership and layout"
-	}
 	if !r.Quorum {
-		e.say("node %d has %s up to %v; the cluster is now %s", r.Node, what, r.Upto, ids.Names(r.Remaining))
+		e.say("node %d has %s up to %v; the cluster is now %s", r.Node, rootContents(r), r.Upto, ids.Names(r.Remaining))
 	}
 	for _, g := range r.Stale {
 		e.say("group %d has only replicas that were out of date; one continues once you have run this on its node", g)

@@ -13,6 +13,7 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/ids"
 	"dfs/internal/node"
+	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/watchdog"
 
@@ -56,17 +57,22 @@ Otherwise use --config, flags, or both; flags override the file. All settings:
 
   [peers]                      # the other nodes, only without dfs init and dfs join
   2 = "10.0.0.2:7940"
-  3 = "10.0.0.3:7940"`
+  3 = "10.0.0.3:7940"
+
+Nodes with peers never start a new cluster by themselves, because their disks may just be missing. To
+found one, run this command once with --create for the node with the lowest ID. Then start all nodes.`
 
 func newNode(e *env) *cobra.Command {
 	var file string
 	var flags nodeFlags
+	var create bool
 	cmd := &cobra.Command{
 		Use:   "node",
 		Short: "Run one node of a cluster",
 		Long:  nodeHelp,
 		Example: `  dfs node --data /var/lib/dfs
   dfs node --config /etc/dfs.toml
+  dfs node --config /etc/dfs.toml --create
   dfs node --id 1 --listen 127.0.0.1:7941 --peer 2=127.0.0.1:7942 --peer 3=127.0.0.1:7943 --data /var/lib/dfs --mount /mnt/dfs`,
 		Args: needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -89,9 +95,13 @@ func newNode(e *env) *cobra.Command {
 				return usageError("mount its disk, or create a node there with dfs init or dfs join",
 					"there is no node in data directory %s", c.Data)
 			}
+			if create {
+				return e.found(c)
+			}
 			return e.serve(cmd.Context(), c, "")
 		},
 	}
+	cmd.Flags().BoolVar(&create, "create", false, "allow this node to found a cluster with its peers, and exit")
 	cmd.Flags().StringVar(&file, "config", "", "configuration `file` (TOML; "+
 		"default: node.toml in the data directory, if there is one)")
 	flags.register(cmd.Flags())
@@ -99,6 +109,19 @@ func newNode(e *env) *cobra.Command {
 	cmd.AddCommand(newNodeReload(e), newNodeLeave(e), newNodeRemove(e), newNodeReplace(e), newNodeMove(e),
 		newNodeRecover(e), newNodeTruncate(e))
 	return cmd
+}
+
+// found executes dfs node --create. It starts nothing, so that the flag cannot stay in a service file.
+func (e *env) found(c node.Config) error {
+	c = c.WithDefaults()
+	if err := c.Validate(); err != nil {
+		return usage{config.WithHint(err)}
+	}
+	if err := datadir.Found(c); err != nil {
+		return refused{err}
+	}
+	e.say("node %d will found cluster %q; start all nodes, without --create", c.ID, c.Cluster)
+	return nil
 }
 
 // nodeFlags are the settings that can be given as flags.

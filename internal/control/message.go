@@ -27,6 +27,7 @@ const (
 	CommandToken   = "token"   // returns Response.Token for Request.Lifetime and Request.Node
 	CommandRemove  = "remove"  // removes Request.Node from the cluster
 	CommandLeave   = "leave"   // decommissions and stops this node
+	CommandLosses  = "losses"  // returns Response.Losses for the removal of Request.Node, or of this node if that is 0
 	CommandReload  = "reload"  // executes the installed binary; returns when the mount pauses
 	CommandMove    = "move"    // sets the address of Request.Node to Request.Address
 	CommandScrub   = "scrub"   // verifies a replica from Request.Group, .Part and .From; returns Response.Scrub
@@ -51,7 +52,7 @@ const (
 var commands = map[string]time.Duration{
 	CommandStatus: Timeout, CommandStop: Timeout, CommandToken: Timeout, CommandAcceptClock: Timeout,
 	CommandRemove: LongTimeout, CommandLeave: LongTimeout, CommandMove: LongTimeout, CommandReload: LongTimeout,
-	CommandScrub: LongTimeout, CommandCompare: LongTimeout, CommandRetain: LongTimeout,
+	CommandScrub: LongTimeout, CommandCompare: LongTimeout, CommandRetain: LongTimeout, CommandLosses: LongTimeout,
 	CommandBudget: LongTimeout, CommandHistory: LongTimeout, CommandReplicas: LongTimeout,
 	CommandClientToken: LongTimeout, CommandTokens: LongTimeout, CommandRevokeToken: LongTimeout,
 	CommandClients: LongTimeout, CommandRevokeClient: LongTimeout,
@@ -92,6 +93,8 @@ type Response struct {
 
 	Pending   bool       `json:"pending,omitempty"`   // move: there is no quorum; the node commits it later
 	Displaced ids.NodeID `json:"displaced,omitempty"` // move: another node that still has the address
+
+	Losses []string `json:"losses,omitempty"` // a sentence for each group that would lose changes
 
 	Tokens  []Token  `json:"tokens,omitempty"`
 	Clients []Client `json:"clients,omitempty"`

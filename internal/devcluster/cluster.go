@@ -167,6 +167,18 @@ func (c *Cluster) checkEmpty() error {
 	return nil
 }
 
+// Found lets the first node found the cluster, unless it has been launched before. Start calls it.
+func (c *Cluster) Found() error {
+	first := c.Nodes[0]
+	if _, err := os.Stat(first.LogPath()); err == nil || len(first.Config.Peers) < 2 {
+		return nil
+	}
+	if err := datadir.Found(first.Config.WithDefaults()); !errors.Is(err, errs.Exists) { // its log was deleted
+		return err
+	}
+	return nil
+}
+
 // plan validates o and builds the node configurations in memory.
 func (c *Cluster) plan(o Options) error {
 	if o.Nodes < 1 || o.Nodes > MaxNodes {

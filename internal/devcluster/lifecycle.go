@@ -65,6 +65,9 @@ func (c *Cluster) startNodes(ctx context.Context, binary string, nodes []*Node) 
 			return nil, err
 		}
 	}
+	if err := c.Found(); err != nil {
+		return nil, err
+	}
 	var launched []*startup
 	for _, n := range nodes {
 		if running[n.N] {

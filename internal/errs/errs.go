@@ -46,7 +46,8 @@ const (
 	Moved           Kind = 32 // the group does not own the subgroup, or its ownership has changed
 	Duplicate       Kind = 33 // the operation was applied before
 	Fenced          Kind = 34 // the mount has lost a lock or acknowledged operations, and must restart
-	numKinds        Kind = 35
+	Lost            Kind = 35 // the object may have been given up with its last replica
+	numKinds        Kind = 36
 )
 
 var names = [numKinds]string{
@@ -56,7 +57,7 @@ var names = [numKinds]string{
 	"busy", "cross-device", "stale", "interrupted", "unavailable", "corrupt", "would create a loop",
 	"in the future", "before the beginning", "locked by another owner",
 	"would deadlock", "too many locks", "quota exceeded", "text file busy", "moved to another group",
-	"duplicate operation", "fenced",
+	"duplicate operation", "fenced", "lost",
 }
 
 // Kinds returns every Kind except OK, for checking that a table covers them all.

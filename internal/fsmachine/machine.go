@@ -203,12 +203,15 @@ func (Machine) ResidentOp(sub ids.Subgroup, op []byte) bool {
 func (Machine) Mark(names index.Reader) uint64 { return uint64(namespace.LastInode(names)) }
 
 // Rewind keeps the namespace from giving out numbers whose contents the shards may still have, and a
-// shard from showing files as empty whose contents it has forgotten, at any time in their history.
+// shard from showing files as empty whose contents it has forgotten, at any time in their history, or
+// from starting forgotten streams empty.
 func (Machine) Rewind(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, mark uint64) {
 	if sub == ids.Namespace {
-		namespace.SkipForgottenInodes(tx.Writer(sub, at))
-	} else if mark > 0 {
-		w := tx.Backdated(sub, at, 1)
+		namespace.SkipForgottenInodes(tx.Writer(sub, at), ids.Ino(mark))
+		return
+	}
+	w := tx.Backdated(sub, at, 1)
+	if streams.DeclareLoss(w, at); mark > 0 {
 		objects.DeclareLoss(w, at, objects.LastKnown(w), ids.Ino(mark))
 	}
 }

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -63,6 +64,9 @@ func (c *controlAPI) handle(ctx context.Context, req control.Request) (control.R
 		return c.clients.handle(ctx, req)
 	case control.CommandRemove:
 		return control.Response{}, c.members.RemovePeer(ctx, req, c.placement)
+	case control.CommandLosses:
+		losses, err := c.placement.Losses(ctx, cmp.Or(req.Node, c.cfg.ID))
+		return control.Response{Losses: losses}, c.members.WrapTimeout(ctx, err)
 	case control.CommandMove:
 		return c.members.MoveNode(ctx, req)
 	case control.CommandLeave:

@@ -178,6 +178,7 @@ func (n *instance) openEngine() (views.View, error) {
 		Machine:       machine,
 		Self:          views.Member{Node: n.cfg.ID, Incarnation: n.data.Incarnation},
 		Nodes:         n.roster.Configured(),
+		Join:          n.data.Identity.Joins(),
 		Shards:        n.data.Shards,
 		Replicas:      n.data.Replicas,
 		Relay:         shards.Relay(n.cfg.Relay),

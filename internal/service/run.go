@@ -205,7 +205,7 @@ func (c *copier) recover(ctx context.Context, err error) error {
 	case errors.Is(err, errs.NotFound):
 		return errs.New(errs.NotFound, "service %s was deleted", c.id.Name)
 	default:
-		return err
+		return c.withLossHint(err)
 	}
 	sleep(ctx, delay)
 	return nil

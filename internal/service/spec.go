@@ -86,7 +86,7 @@ func (c *copier) establish(ctx context.Context, s session.Session) error {
 	state, stored, err := readService(ctx, s, c.id)
 	want, exists := c.ownSpec(), err == nil
 	if !exists && !errors.Is(err, errs.NotFound) {
-		return err
+		return c.withLossHint(err)
 	}
 	want.Skip = slices.Compact(slices.Sorted(slices.Values(slices.Concat(stored.Skip, c.cfg.Skip))))
 	if exists {
@@ -120,6 +120,14 @@ func (c *copier) establish(ctx context.Context, s session.Session) error {
 			"dfs replicate --data %s --name %s --delete", hint.Quote(c.cfg.Data), c.id.Name)
 	}
 	return err
+}
+
+// withLossHint adds the command that clears errs.Lost to an error of that kind.
+func (c *copier) withLossHint(err error) error {
+	if !errors.Is(err, errs.Lost) {
+		return err
+	}
+	return hint.Add(err, "dfs replicate --data %s --name %s --delete", hint.Quote(c.cfg.Data), c.id.Name)
 }
 
 func stillRunning(name string) error {
@@ -188,7 +196,10 @@ func Delete(ctx context.Context, dial session.Dialer, data, name string) error {
 	c := client.New(client.Config{Dial: dial})
 	defer c.Close()
 	state, missing := c.State(ctx, id)
-	if missing == nil {
+	last := 0
+	if errors.Is(missing, errs.Lost) { // the name may have been that of an object
+		last = streams.MaxShard
+	} else if missing == nil {
 		if _, err := decodeSpec(name, state.Spec); err != nil {
 			return err
 		}
@@ -196,7 +207,7 @@ func Delete(ctx context.Context, dial session.Dialer, data, name string) error {
 		return missing
 	}
 	// A stream that is missing may be one whose deletion was interrupted.
-	switch err := c.Complete(ctx, &streams.Op{Code: streams.Delete, Stream: id}); {
+	switch err := c.DeleteAll(ctx, name, last); {
 	case errors.Is(err, errs.Busy):
 		return stillRunning(name)
 	case err != nil:
@@ -206,7 +217,7 @@ func Delete(ctx context.Context, dial session.Dialer, data, name string) error {
 		os.RemoveAll(dir.Name())
 		dir.Close()
 	}
-	if missing != nil {
+	if errors.Is(missing, errs.NotFound) {
 		return hint.Add(errs.New(errs.NotFound, "there is no service %s", name),
 			"dfs status --data %s", hint.Quote(data))
 	}

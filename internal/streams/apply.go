@@ -48,10 +48,12 @@ type change struct {
 
 func (c *change) run() errs.Kind {
 	switch code := c.op.Code; {
-	case code == Create:
-		return c.create()
 	case code == Delete:
 		return c.delete()
+	case !c.exists && lostAt(c.w, c.id) > c.op.Since:
+		return errs.Lost
+	case code == Create:
+		return c.create()
 	case !c.exists || c.head.deleted:
 		return errs.NotFound
 	case code == Append:
@@ -236,6 +238,9 @@ func (c *change) expireSenders() {
 
 func (c *change) delete() errs.Kind {
 	if !c.exists {
+		if c.id.Shard == 0 { // the others are created with Op.Since, and there may be many
+			c.noteDeletion()
+		}
 		return errs.OK
 	}
 	if len(getMembers(c.w, c.id)) > 0 {
@@ -247,8 +252,16 @@ func (c *change) delete() errs.Kind {
 	if !c.result.More {
 		c.w.DeleteUnversioned(c.id.key(tableHead))
 		c.exists = false
+		c.noteDeletion()
 	}
 	return errs.OK
+}
+
+// noteDeletion keeps a stream that is missing from counting as lost (ST7).
+func (c *change) noteDeletion() {
+	if lostAt(c.w, c.id) != 0 {
+		putTime(c.w, c.id.key(tableDeleted), c.at)
+	}
 }
 
 // deleteRows deletes the rows in [from, to), as far as the operation's budget allows.

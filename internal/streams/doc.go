@@ -22,12 +22,15 @@
 // its shard (2 bytes, big-endian), and continue with:
 //
 //	'c' time(8) index(4)  a chunk of the snapshot at that time: its data
+//	'd'                   when it was deleted, if the data shard had a loss before
 //	'e' time(8)           an entry: its data, and the other fields of Entry
 //	'h'                   the head: position, trim point, epoch, the upload in progress
 //	'm'                   the members
 //	'p'                   the specification
 //	'r' sender(8)         a sender's last counter, and the positions of its last batches
 //	's' time(8)           a snapshot
+//
+// The key 't' 0 holds the time of the data shard's last loss.
 //
 // # Invariants
 //
@@ -38,4 +41,5 @@
 //	ST4  The entries after State.Start are readable, and Start is the beginning or a listed snapshot.
 //	ST5  The ready members of a volatile stream descend from the member that began its epoch.
 //	ST6  A malformed or rejected operation changes nothing, and none deletes more than 1024 rows.
+//	ST7  A stream that a data shard may have forgotten does not start empty until it has been deleted.
 package streams

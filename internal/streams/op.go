@@ -18,11 +18,13 @@ const opPrefix = 0xfe
 type Code byte
 
 // The operations, with the fields of Op that they use. All but Create and Delete fail with
-// errs.NotFound if the stream does not exist. All may be repeated.
+// errs.NotFound if the stream does not exist. All but Delete fail with errs.Lost if it may have
+// been lost (ST7). All may be repeated.
 const (
-	// Create (Spec, Volatile, Replace) creates the stream. If it exists with other values, Create
+	// Create (Spec, Volatile, Replace, Since) creates the stream. If it exists with other values, Create
 	// fails with errs.Exists, unless Replace is set and only Spec differs. Replace fails with
-	// errs.Busy while the stream has members, and so does Create while a Delete is unfinished.
+	// errs.Busy while the stream has members, and so does Create while a Delete is unfinished. If
+	// Since is set, the stream cannot have existed before that time, so earlier losses do not count.
 	Create Code = 1 + iota
 	// Append (Sender, Counter, Count, Volatile; data) appends a batch. It fails with errs.Stale unless
 	// Counter follows the sender's last one or repeats one of the last Window (ST2), and with
@@ -75,6 +77,7 @@ type Op struct {
 	Spec     []byte
 	Volatile bool
 	Replace  bool
+	Since    hlc.Timestamp
 
 	Sender  uint64 // random, and not 0
 	Counter uint64 // counts a sender's batches from 1
@@ -118,6 +121,9 @@ func (o *Op) Encode() []byte {
 	switch o.Code {
 	case Create:
 		b = codec.AppendBool(codec.AppendBytes(b, o.Spec), o.Replace)
+		if o.Since != 0 {
+			b = binary.AppendUvarint(b, uint64(o.Since))
+		}
 	case Append:
 		b = codec.AppendUvarints(b, o.Sender, o.Counter, uint64(o.Count), uint64(o.CreatedBy))
 	case Join, Update, Leave:
@@ -140,7 +146,10 @@ func DecodeOp(op []byte) (o Op, err error) {
 	o.Code, o.Volatile, o.Stream = Code(d.Byte()), d.Bool(), ReadID(&d)
 	switch o.Code {
 	case Create:
-		o.Spec, o.Replace = d.Bytes(MaxSpec), d.Bool()
+		if o.Spec, o.Replace = d.Bytes(MaxSpec), d.Bool(); d.Len() > 0 {
+			o.Since = hlc.Timestamp(d.Uvarint())
+			d.Require(o.Since > 0)
+		}
 	case Append:
 		o.Sender, o.Counter, o.Count = d.Uvarint(), d.Uvarint(), int(d.Uint32())
 		o.CreatedBy = hlc.Timestamp(d.Uvarint())

@@ -17,6 +17,7 @@ const keyPrefix = 't'
 // The tables of a stream; see the package comment.
 const (
 	tableChunk    = 'c'
+	tableDeleted  = 'd'
 	tableEntry    = 'e'
 	tableHead     = 'h'
 	tableMembers  = 'm'
@@ -205,20 +206,24 @@ func (s *sender) encode() []byte {
 
 func getLiveHead(r index.Reader, id ID) (head, error) {
 	h, ok := getHead(r, id)
+	if !ok && lostAt(r, id) != 0 {
+		return head{}, LostError(id)
+	}
 	if !ok || h.deleted {
 		return head{}, errs.New(errs.NotFound, "stream %v does not exist", id)
 	}
 	return h, nil
 }
 
-// GetHead returns the position of the last entry of a stream. It fails with errs.NotFound.
+// GetHead returns the position of the last entry of a stream. It fails with errs.NotFound or
+// errs.Lost.
 func GetHead(r index.Reader, id ID) (Position, error) {
 	h, err := getLiveHead(r, id)
 	return h.last, err
 }
 
 // GetState returns the state of a stream. The members and snapshots may be newer than the head. It
-// fails with errs.NotFound.
+// fails with errs.NotFound or errs.Lost.
 func GetState(r index.Reader, id ID) (State, error) {
 	h, err := getLiveHead(r, id)
 	if err != nil {

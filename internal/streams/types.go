@@ -18,6 +18,7 @@ const (
 	MaxSpec    = 16 << 10
 	MaxInfo    = 4 << 10
 	MaxMembers = 128
+	MaxShard   = 1024    // the highest ID.Shard that programs use
 	MaxData    = 2 << 20 // of a batch or a chunk
 
 	// Window is the most batches of one sender whose outcome it may not know yet.

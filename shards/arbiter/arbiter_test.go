@@ -36,7 +36,7 @@ func isolated() Input {
 }
 
 func TestDecisions(t *testing.T) {
-	takeover := Record{Epoch: 2, View: 5, Members: nodes{1}, Nodes: nodes{1}}
+	takeover := Record{Epoch: 2, View: 5, Members: nodes{1}, Nodes: nodes{1}, Former: nodes{2, 3}}
 	stopped := func(in *Input) { in.Standing = nil }
 	excluded := func(in *Input) { in.Record.Members = nodes{2, 3} }
 	removed := func(in *Input) { in.Wanted, in.Record.Nodes = nodes{2, 3}, nodes{2, 3} }
@@ -50,6 +50,12 @@ func TestDecisions(t *testing.T) {
 	ending := func(in *Input) { in.Standing.Phase, in.Standing.Trim = Ending, trim }
 	ended := func(in *Input) { in.Record.Trim = trim }
 	withTrim := func(r Record) Record { r.Trim = trim; return r }
+	dropped := func(in *Input) { // node 2 has taken over
+		in.Epoch, in.Record = 2, Record{Epoch: 2, View: 6, Members: nodes{2}, Nodes: nodes{2}, Former: nodes{1}}
+		in.Standing = &Standing{View: views.View{Nodes: peers(nodes{2})}, Last: 7, Survivor: true}
+	}
+	orphaned := func(in *Input) { dropped(in); in.Lost = nodes{2} }
+	rejoined := func(in *Input) { in.Record.Former, in.Standing.Phase = nodes{2, 3}, Confirmed }
 	type edits = []func(*Input)
 	for _, c := range []struct {
 		name  string
@@ -72,14 +78,24 @@ func TestDecisions(t *testing.T) {
 		{"AR2: one member is declared lost", edits{excluded, func(in *Input) { in.Lost = nodes{2} }}, Action{}},
 		{"AR2: all members are declared lost", edits{excluded, func(in *Input) { in.Lost = nodes{2, 3} }},
 			Action{Kind: Put, Record: takeover}},
+		{"AR2: a former replica waits for the taker", edits{dropped}, Action{}},
+		{"AR2: unless that is lost", edits{orphaned},
+			Action{Kind: Put, Record: Record{Epoch: 3, View: 6, Stale: true, Members: nodes{1}, Nodes: nodes{1}, Former: nodes{2}}}},
+		{"AR2: without a log it withdraws", edits{orphaned, func(in *Input) { in.Standing.Last = 0 }},
+			Action{Kind: Put, Record: Record{Epoch: 2, View: 6, Members: nodes{2}, Nodes: nodes{2}}}},
+		{"AR2: but not before its engine has reported", edits{orphaned, func(in *Input) { in.Standing = &Standing{} }}, Action{}},
+		{"AR2: a learner does not take over", edits{orphaned, func(in *Input) { in.Record.Former = nil }}, Action{}},
+		{"AR5: a former replica is kept", edits{dropped, func(in *Input) { in.Wanted = nodes{2, 3} }}, Action{}},
+		{"AR5: while a wanted node is missing", edits{rejoined, func(in *Input) { in.Wanted = nodes{1, 4} }}, Action{}},
+		{"AR5: and no longer", edits{rejoined}, Action{Kind: Put, Record: isolated().Record}},
 		{"AR7: a trim is registered", edits{ending}, Action{Kind: Put, Record: withTrim(isolated().Record)}},
 		{"AR7: and then logged", edits{ending, ended}, Action{Kind: ConfirmTrim}},
 		{"AR7: like that of an earlier view", edits{ending, func(in *Input) { in.Record.View++ }}, Action{Kind: ConfirmTrim}},
 		{"AR7: but not after a takeover", edits{ending, func(in *Input) { in.Record.Epoch++ }}, Action{Kind: Stop}},
 		{"AR7: a takeover obeys the trim", edits{ended}, Action{Kind: Put, Record: withTrim(takeover)}},
 		{"AR7: a stale replica reuses no view number", edits{excluded, func(in *Input) { in.Record.View, in.Lost = 9, nodes{2, 3} }},
-			Action{Kind: Put, Record: Record{Epoch: 2, View: 9, Stale: 5, Members: nodes{1}, Nodes: nodes{1}}}},
-		{"AR7: and does not salvage", edits{func(in *Input) { in.Record = takeover; in.Record.View, in.Record.Stale = 9, 5 }},
+			Action{Kind: Put, Record: Record{Epoch: 2, View: 9, Stale: true, Members: nodes{1}, Nodes: nodes{1}, Former: nodes{2, 3}}}},
+		{"AR7: and does not salvage", edits{func(in *Input) { in.Record = takeover; in.Record.View, in.Record.Stale = 9, true }},
 			Action{Kind: Stop}},
 		{"AR4: a founder starts", edits{unformed}, Action{Kind: Start}},
 		{"AR4: others join", edits{stopped}, Action{Kind: Start, Join: true}},
@@ -109,6 +125,36 @@ func TestDecisions(t *testing.T) {
 	}
 }
 
+// Of the out-of-date replicas that run, the one with the longest log takes over, even if it is last to
+// start. One that is down, or has stopped after its offer, only delays that.
+func TestFreshestTakesOver(t *testing.T) {
+	for _, c := range []struct {
+		from, until time.Duration // when node 3, which is the fresher one, runs
+		want        ids.NodeID
+	}{{0, time.Hour, 3}, {2 * time.Second, time.Hour, 3}, {0, 0, 2}, {0, time.Second, 2}} {
+		r := Record{Epoch: 2, View: 6, Members: nodes{1}, Nodes: nodes{1}, Former: nodes{2, 3}}
+		cores := []Core{{Self: 2}, {Self: 3}}
+		for now := time.Duration(0); r.Epoch == 2 && now < time.Minute; now += Poll {
+			for i := range cores {
+				core := &cores[i]
+				if core.Self == 3 && (now < c.from || now >= c.until) || r.Epoch > 2 {
+					continue
+				}
+				in := Input{
+					Now: now, Known: true, Fresh: true, Record: r, Wanted: nodes{2, 3}, Epoch: 2, Lost: nodes{1},
+					Standing: &Standing{Last: ids.Version(core.Self)},
+				}
+				if a := core.Step(in); a.Kind == Put {
+					r = a.Record
+				}
+			}
+		}
+		if !r.heldBy(c.want) {
+			t.Errorf("%+v: the record is %+v", c, r)
+		}
+	}
+}
+
 // AR3: only the node that took over keeps its view state.
 func TestAdopt(t *testing.T) {
 	r := Record{Epoch: 2, View: 5, Members: nodes{1}, Nodes: nodes{1}}
@@ -119,9 +165,12 @@ func TestAdopt(t *testing.T) {
 	if v := r.Adopt(2, state).View; v.ID != 0 {
 		t.Errorf("node 2 has %+v", v)
 	}
-	r.View, r.Stale = 9, 5
+	r.View, r.Stale = 9, true
 	if v := r.Adopt(1, r.Adopt(1, state)).View; v.ID != 9 || !slices.Equal(v.NodeIDs(), nodes{1}) {
 		t.Errorf("the stale node 1 has %+v", v)
+	}
+	if v := r.Adopt(1, views.PersistentState{}).View; v.ID != 9 || v.Rank(1) != 0 {
+		t.Errorf("the stale node 1, which had no view, has %+v", v)
 	}
 }
 

@@ -1,6 +1,7 @@
 package arbiter
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -27,6 +28,7 @@ type Standing struct {
 	Quorate  bool        // a quorum of the configured nodes is connected
 	Survivor bool        // the engine has been in a view since it started
 	Intact   bool        // the replica has all data of View, and is able to work
+	Last     ids.Version // the log has all data up to here; 0 if it is empty or was lost
 }
 
 // Input is the state of the registry and of the local replica.
@@ -95,13 +97,14 @@ const (
 	survivorTimeout = 500 * time.Millisecond // without a quorum of links
 	startTimeout    = 2 * time.Second        // the same for an engine that has just started
 	stuckTimeout    = 10 * time.Second       // with a quorum of links
+	offerTimeout    = 3 * time.Second        // for the offers of other out-of-date replicas
 )
 
 // Core is the state machine for one group on one node.
 type Core struct {
 	Self ids.NodeID
 
-	stalled, isolated, unconfirmed stopwatch
+	stalled, isolated, unconfirmed, offered stopwatch
 }
 
 // A stopwatch measures for how long a condition has held.
@@ -124,18 +127,20 @@ func (c *Core) Step(in Input) Action {
 	c.stalled.observe(changing, in.Now)
 	c.isolated.observe(changing && !s.Quorate, in.Now)
 	c.unconfirmed.observe(s != nil && s.Phase == Unconfirmed, in.Now)
+	_, offered := in.Record.Offers[c.Self]
+	c.offered.observe(changing && offered, in.Now)
 
 	r, wanted := in.Record, slices.Contains(in.Wanted, c.Self)
 	switch {
 	case !in.Known || r.Epoch < in.Epoch && !in.Gone:
 		return c.withoutRecord(in)
-	case in.Gone || !wanted && !slices.Contains(r.Nodes, c.Self):
+	case in.Gone || !wanted && !slices.Contains(r.Holders(), c.Self):
 		return c.retire(in)
 	case r.View == 0 && wanted && c.mustFound(in):
 		return in.ifFresh(Action{Kind: Put, Record: Record{Epoch: r.Epoch + 1, Nodes: in.Wanted}})
 	case r.Epoch > in.Epoch && s == nil:
 		return Action{Kind: Adopt, Record: r}
-	case r.Epoch > in.Epoch && r.heldBy(c.Self) && r.Stale == 0:
+	case r.Epoch > in.Epoch && r.heldBy(c.Self) && !r.Stale:
 		return Action{Kind: Salvage, Record: r}
 	case r.Epoch > in.Epoch:
 		return Action{Kind: Stop}
@@ -164,7 +169,7 @@ func (c *Core) withoutRecord(in Input) Action {
 	case s == nil && in.Formed && !in.Damaged:
 		return Action{Kind: Start, Join: true}
 	case s != nil && in.Known && s.View.ID > 0:
-		return Action{Kind: Put, Record: recordOf(in.Epoch, &s.View)}
+		return Action{Kind: Put, Record: Record{Epoch: in.Epoch}.withView(&s.View)}
 	}
 	return Action{}
 }
@@ -192,27 +197,79 @@ func (c *Core) mustFound(in Input) bool {
 func (c *Core) supervise(in Input) Action {
 	s, r := in.Standing, in.Record
 	switch {
-	case s.Phase == Unconfirmed && s.View.ID == r.View && slices.Equal(recordOf(r.Epoch, &s.View).Members, r.Members):
+	case s.Phase == Unconfirmed && s.View.ID == r.View && slices.Equal(r.withView(&s.View).Members, r.Members):
 		return Action{Kind: Confirm, Record: r}
 	case s.Phase == Unconfirmed && s.View.ID > r.View:
 		if c.unconfirmed.elapsed >= 2*Poll*time.Duration(s.View.Rank(c.Self)) { // one member is enough
-			return Action{Kind: Put, Record: recordOf(r.Epoch, &s.View)}
+			return Action{Kind: Put, Record: r.withView(&s.View)}
 		}
 	case s.Phase == Ending && r.ended(s.View.ID):
 		return Action{Kind: ConfirmTrim}
 	case s.Phase == Ending:
-		next := recordOf(r.Epoch, &s.View)
+		next := r.withView(&s.View)
 		next.Trim = s.Trim
 		return Action{Kind: Put, Record: next}
-	case s.Phase == Changing && c.timedOut(s) && c.mayTakeOver(in):
-		self := []ids.NodeID{c.Self}
-		next := Record{Epoch: r.Epoch + 1, View: max(s.View.ID, r.View), Members: self, Nodes: self}
-		if s.View.ID == r.View {
-			next.Trim = r.Trim // other replicas may have logged it
-		} else if s.View.ID < r.View {
-			next.Stale = s.View.ID
+	case s.Phase == Confirmed && len(r.Former) > 0 && in.restored():
+		r.Former = nil
+		return Action{Kind: Put, Record: r}
+	case s.Phase != Changing || r.View == 0:
+	case in.membersLost():
+		return c.continueStale(in)
+	case c.timedOut(s) && c.mayTakeOver(in):
+		return c.takeOver(in)
+	}
+	return Action{}
+}
+
+// restored reports whether all wanted nodes are members of the registered view, and have its data.
+func (in *Input) restored() bool {
+	v := &in.Standing.View
+	return v.ID == in.Record.View && len(v.Placements()) == 1 && len(without(in.Wanted, in.Record.Members...)) == 0
+}
+
+// takeOver starts an epoch that names this node alone.
+func (c *Core) takeOver(in Input) Action {
+	s, r, self := in.Standing, in.Record, []ids.NodeID{c.Self}
+	next := Record{
+		Epoch: r.Epoch + 1, View: max(s.View.ID, r.View), Members: self, Nodes: self,
+		Stale: s.View.ID < r.View, Former: without(r.Holders(), c.Self),
+	}
+	if s.View.ID == r.View {
+		next.Trim = r.Trim // other replicas may have logged it
+	}
+	return in.ifFresh(Action{Kind: Put, Record: next})
+}
+
+// continueStale lets the freshest of the out-of-date replicas that are running take over. Each
+// enters its last version into the record, and waits a while for the others to do so.
+func (c *Core) continueStale(in Input) Action {
+	s, r := in.Standing, in.Record
+	rivals := without(r.Holders(), append([]ids.NodeID{c.Self}, in.Lost...)...)
+	usable := s.Intact || s.View.ID == 0 && s.Last > 0 // a new epoch has taken only the view state
+	switch last, offered := r.Offers[c.Self]; {
+	case !slices.Contains(r.Holders(), c.Self): // the planner may have given up the group
+		return Action{}
+	case !usable && s.Last == 0 && slices.Contains(r.Former, c.Self) && c.timedOut(s): // so that the planner gives up
+		r.Former = without(r.Former, c.Self)
+		return Action{Kind: Put, Record: r}
+	case !usable:
+		return Action{}
+	case len(rivals) > 0 && (!offered || last != s.Last):
+		r.Offers = map[ids.NodeID]ids.Version{}
+		maps.Copy(r.Offers, in.Record.Offers)
+		r.Offers[c.Self] = s.Last
+		return Action{Kind: Put, Record: r}
+	}
+	var patience time.Duration
+	for _, n := range rivals {
+		if last, offered := r.Offers[n]; !offered {
+			patience = max(patience, offerTimeout)
+		} else if last > s.Last || last == s.Last && n < c.Self {
+			patience += 2 * stuckTimeout // it may have stopped since
 		}
-		return in.ifFresh(Action{Kind: Put, Record: next})
+	}
+	if c.timedOut(s) && c.offered.elapsed >= patience {
+		return c.takeOver(in)
 	}
 	return Action{}
 }
@@ -222,17 +279,14 @@ func (c *Core) timedOut(s *Standing) bool {
 		s.Survivor && c.isolated.elapsed >= survivorTimeout
 }
 
-// mayTakeOver implements AR2.
+// mayTakeOver implements AR2 for a replica that is up to date.
 func (c *Core) mayTakeOver(in Input) bool {
 	s, r := in.Standing, in.Record
-	if r.View == 0 || !s.Intact || len(s.View.Nodes) == 1 {
-		return false
-	}
 	upToDate := slices.Contains(r.Members, c.Self) && s.View.ID >= r.View
-	return upToDate || in.membersLost()
+	return upToDate && s.Intact && len(s.View.Nodes) > 1
 }
 
 // membersLost reports whether the operator has given up all members of the registered view.
 func (in *Input) membersLost() bool {
-	return !slices.ContainsFunc(in.Record.Members, func(n ids.NodeID) bool { return !slices.Contains(in.Lost, n) })
+	return len(without(in.Record.Members, in.Lost...)) == 0
 }

@@ -26,6 +26,10 @@
 // drops its view state, keeps its log, and catches up like a new one. The first member of a view
 // adds and removes replicas until the configuration is the wanted one (NextNodes).
 //
+// If the operator declares all members of the registered view lost, the freshest replica that is
+// running takes over, although it is out of date. That may be one which an earlier takeover has
+// dropped from the configuration (Record.Former): it needs only its log.
+//
 // Invariants
 //
 //	AR1  A view opens only after it is registered, and only views of the record's epoch are
@@ -36,7 +40,7 @@
 //	AR4  A replica founds a group only while no view has ever been registered for it.
 //	AR5  A replica's data is discarded only according to a record that was read after its engine
 //	     stopped: to rebuild it if it is not a registered member, and for good if it is neither
-//	     wanted nor configured or the group is gone.
+//	     wanted nor among Record.Holders, or the group is gone.
 //	AR6  The configuration changes by one node at a time, and loses a node only when all wanted
 //	     nodes are members.
 //	AR7  A view has one trim, which no replica logs before the registry has accepted it. A version

@@ -1,6 +1,7 @@
 package arbiter
 
 import (
+	"maps"
 	"reflect"
 	"slices"
 	"strconv"
@@ -20,16 +21,33 @@ type Record struct {
 	Nodes   []ids.NodeID `json:"nodes"`             // the configuration, ascending
 	// Trim is the end of View, once the group's Paxos has decided it. It is nil before.
 	Trim *views.Trim `json:"trim,omitempty"`
-	// Stale is the last view of a replica that has taken over although it was out of date, until it
-	// registers a view. It skips the numbers up to View, whose versions name other operations. For the
-	// same reason it does not salvage: its last view has ended, with a trim that it does not know.
-	Stale ids.ViewID `json:"stale,omitempty"`
+	// Stale says that the replica which has taken over was out of date, until it registers a view. It
+	// skips the numbers up to View, whose versions name other operations. For the same reason it does
+	// not salvage: its last view has ended, with a trim that it does not know.
+	Stale bool `json:"stale,omitempty"`
+	// Former are the nodes that takeovers have dropped from the configuration, ascending. They keep
+	// their logs until all wanted nodes are members, in case the taker is lost too.
+	Former []ids.NodeID `json:"former,omitempty"`
+	// Offers has the last version of each out-of-date replica that is ready to take over.
+	Offers map[ids.NodeID]ids.Version `json:"offers,omitempty"`
 }
 
 // Equal reports whether two records are the same.
 func (r Record) Equal(o Record) bool {
 	return r.Epoch == o.Epoch && r.View == o.View && r.Stale == o.Stale && slices.Equal(r.Members, o.Members) &&
-		slices.Equal(r.Nodes, o.Nodes) && reflect.DeepEqual(r.Trim, o.Trim)
+		slices.Equal(r.Nodes, o.Nodes) && reflect.DeepEqual(r.Trim, o.Trim) && slices.Equal(r.Former, o.Former) &&
+		maps.Equal(r.Offers, o.Offers)
+}
+
+// Holders returns the nodes from whose replicas the group can continue, ascending. Those that are
+// not among Members are out of date.
+func (r Record) Holders() []ids.NodeID {
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.Nodes, r.Former))))
+}
+
+// without returns a copy of nodes that lacks the given ones.
+func without(nodes []ids.NodeID, these ...ids.NodeID) []ids.NodeID {
+	return slices.DeleteFunc(slices.Clone(nodes), func(n ids.NodeID) bool { return slices.Contains(these, n) })
 }
 
 // ended reports whether the end of a view is settled, so that no takeover can give it another one.
@@ -44,21 +62,22 @@ func (r Record) heldBy(node ids.NodeID) bool {
 // Adopt returns the view state with which a replica of an earlier epoch enters the epoch of r. It
 // is idempotent, so the caller may persist the state first and the epoch afterwards.
 func (r Record) Adopt(self ids.NodeID, s views.PersistentState) views.PersistentState {
-	if r.Stale != 0 && s.View.ID == r.Stale {
-		s.View.ID = r.View
+	if r.heldBy(self) && r.Stale { // an earlier epoch may have left it no view to continue from
+		s.View = views.View{ID: r.View, Members: []views.Member{{Node: self}}, Nodes: []views.Peer{{Node: self}}}
 	}
 	if !r.heldBy(self) || s.View.ID < r.View {
 		return views.PersistentState{}
 	}
-	return s.Without(slices.DeleteFunc(s.View.NodeIDs(), func(n ids.NodeID) bool { return n == self }))
+	return s.Without(without(s.View.NodeIDs(), self))
 }
 
-func recordOf(epoch uint32, v *views.View) Record {
-	r := Record{Epoch: epoch, View: v.ID, Nodes: v.NodeIDs()}
+// withView returns the record that registers v in the epoch of r.
+func (r Record) withView(v *views.View) Record {
+	next := Record{Epoch: r.Epoch, View: v.ID, Nodes: v.NodeIDs(), Former: r.Former}
 	for _, m := range v.Members {
-		r.Members = append(r.Members, m.Node)
+		next.Members = append(next.Members, m.Node)
 	}
-	return r
+	return next
 }
 
 // NextNodes returns the configuration that follows that of v on the way to wanted, or nil if it

@@ -8,12 +8,14 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/tasks"
 	"dfs/shards/statemachine"
 )
 
 // rewind executes the step Rewind.
 func (m *Machine) rewind(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard) errs.Kind {
-	if step.Move != s.move || s.state == Absent || s.state == Incoming && step.Attempt != s.attempt {
+	if step.Move != s.move || s.state == Absent || s.state == Incoming && step.Attempt != s.attempt ||
+		s.state == Owned && step.Attempt != 0 { // it was meant to precede the ownership
 		return errs.Stale
 	}
 	if app, ok := m.Application.(statemachine.Rewinder); ok {
@@ -57,7 +59,17 @@ func (r *Replica) Mark(root index.Reader) uint64 {
 type Assignment struct {
 	Owns              bool   // the group is the owner
 	Leaving, Arriving uint64 // the ID of a move from or to the group that is under way, or 0
+	Mark              uint64 // subgroup 0 only: its Mark after its last rewind on any replica, or 0
 }
+
+// HasReceived reports whether a move has given the replica a complete copy of a subgroup.
+func (r *Replica) HasReceived(sub ids.Subgroup, move uint64) bool {
+	s := getShard(r.Index.At(system, hlc.Latest), r.ID, sub)
+	return s.move == move && (s.state == Received || s.state == Owned)
+}
+
+// ErrNoNamespace is the error of a Rewind that would have to start subgroup 0 empty.
+var ErrNoNamespace = errs.New(errs.NotFound, "the replica is older than the arrival of the namespace in its group")
 
 // Rewind reconciles a replica that was out of date, and now continues its group alone, with the rest
 // of the cluster (GR8). It gives up the subgroups that have moved away without it, starts those that
@@ -66,11 +78,12 @@ type Assignment struct {
 //
 // assigned describes each subgroup. remoteMark returns the Mark if another group owns subgroup 0.
 func (r *Replica) Rewind(
-	ctx context.Context, assigned func(ids.Subgroup) Assignment, remoteMark func(context.Context) (uint64, error),
+	ctx context.Context, sched *tasks.Scheduler,
+	assigned func(ids.Subgroup) Assignment, remoteMark func(context.Context) (uint64, error),
 ) (err error) {
 	mark, hasRoot := r.Mark(r.Index.At(0, hlc.Latest)), assigned(0).Owns
 	if s := r.State(0); hasRoot && (s == Absent || s == Incoming) {
-		return errs.New(errs.NotFound, "the replica of group %d is older than the arrival of the namespace there", r.ID)
+		return ErrNoNamespace
 	}
 	if !hasRoot {
 		if mark, err = remoteMark(ctx); err != nil {
@@ -80,16 +93,23 @@ func (r *Replica) Rewind(
 	for sub := range ids.Subgroup(r.Engine.DataShards() + 1) {
 		s, a := getShard(r.Index.At(system, hlc.Latest), r.ID, sub), assigned(sub)
 		mark := mark
-		if hasRoot && s.state == Owned { // it has gone back to the same moment as subgroup 0
+		if sub == 0 {
+			mark = a.Mark
+		} else if hasRoot && s.state == Owned { // it has gone back to the same moment as subgroup 0
 			mark = 0
 		}
 		for _, step := range rewindSteps(s, a, mark) {
-			if err := r.run(ctx, sub, step); err != nil {
+			if err := r.run(ctx, sched, sub, step); err != nil {
 				return errs.Wrap(errs.KindOf(err), err, "%s subgroup %d", actionNames[step.Action], sub)
 			}
 		}
 	}
-	return r.Engine.Sync(ctx)
+	synced, err := r.Engine.SyncAsync()
+	if err == nil {
+		sched.Expect(ctx, synced.Ready)
+		_, err = synced.Wait(ctx)
+	}
+	return err
 }
 
 // rewindSteps returns the steps that bring a subgroup from state s to its assignment. The loss
@@ -101,12 +121,14 @@ func rewindSteps(s shard, a Assignment, mark uint64) (steps []Step) {
 	case a.Owns && s.state == Owned:
 	case a.Owns && s.state == Received: // the lost replicas may have served it already
 		actions = []Action{Rewind, Activate}
-	case a.Arriving != 0, a.Leaving != 0 && s.state == Sealed, !a.Owns && s.state != Owned:
+	case a.Arriving != 0 && (s.state != Owned || s.move == a.Arriving), s.state == Sealed && s.move == a.Leaving:
 		return nil // a move that is under way completes or reverts by itself
-	case !a.Owns && a.Leaving != 0:
-		return []Step{{Action: Seal, Move: a.Leaving}}
-	case !a.Owns: // the move that the replica has missed had at least this ID
+	case !a.Owns && a.Leaving != 0 && s.state.Readable(): // it may still be sealed for an earlier move
+		return []Step{{Action: Unseal, Move: s.move}, {Action: Seal, Move: a.Leaving}}
+	case !a.Owns && s.state == Owned: // the move that the replica has missed had at least this ID
 		return []Step{{Action: Seal, Move: s.move + 1}, {Action: Discard, Move: s.move + 1}}
+	case !a.Owns: // it may have missed the Discard
+		return []Step{{Action: Discard, Move: s.move}}
 	case s.state == Sealed:
 		actions = []Action{Rewind, Unseal}
 	case s.state == Incoming:
@@ -121,16 +143,23 @@ func rewindSteps(s shard, a Assignment, mark uint64) (steps []Step) {
 		}
 		steps = append(steps, step)
 	}
-	return append(steps, Step{Action: Rewind, Move: s.move, Seq: mark})
+	// Drop forgets the pieces of the move that has brought the subgroup.
+	return append(steps, Step{Action: Rewind, Move: s.move, Seq: mark}, Step{Action: Drop, Move: s.move})
 }
 
 // run submits a step at this replica, as often as it takes.
-func (r *Replica) run(ctx context.Context, sub ids.Subgroup, step Step) error {
+func (r *Replica) run(ctx context.Context, sched *tasks.Scheduler, sub ids.Subgroup, step Step) error {
 	for {
-		call, err := r.Engine.Submit(ctx, sub, step.Encode())
+		call, retry, err := r.Engine.TrySubmitAdmitted(sub, step.Encode())
+		if retry != nil {
+			if err = sched.Wait(ctx, retry); err == nil {
+				continue
+			}
+		}
 		if err != nil {
 			return err
 		}
+		sched.Expect(ctx, call.Ready)
 		switch result, err := call.Wait(ctx); {
 		case err != nil:
 			return err

@@ -11,6 +11,7 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/objects"
 	"dfs/shards/group"
+	"dfs/shards/router"
 	"dfs/shards/router/routertest"
 )
 
@@ -30,7 +31,7 @@ func TestRewind(t *testing.T) {
 	assigned := func(sub ids.Subgroup) group.Assignment { return group.Assignment{Owns: sub == 1 || sub == 2} }
 	mark := func(context.Context) (uint64, error) { return file + 1, nil }
 	for range 2 {
-		if err := c.Replica(1).Rewind(t.Context(), assigned, mark); err != nil {
+		if err := c.Replica(1).Rewind(t.Context(), nil, assigned, mark); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -55,5 +56,40 @@ func TestRewind(t *testing.T) {
 	}
 	if a, _ := objects.Stat(state, file); a.Size != 4 {
 		t.Errorf("a new router finds %+v", a)
+	}
+}
+
+// GR8: a replica that has missed the end of a move keeps no trace of it.
+func TestRewindAfterAMissedEnd(t *testing.T) {
+	const later = 9 // a move that is under way
+	for _, c := range []struct {
+		group    ids.Group // 1 is the source, and 2 the destination
+		assigned group.Assignment
+		want     group.ShardState
+		move     uint64
+	}{
+		{1, group.Assignment{}, group.Absent, 2},
+		{1, group.Assignment{Owns: true, Leaving: later}, group.Owned, 2},
+		{1, group.Assignment{Leaving: later}, group.Sealed, later},
+		{2, group.Assignment{}, group.Absent, 2},
+		{2, group.Assignment{Owns: true}, group.Owned, 2},
+	} {
+		ctx, cluster := t.Context(), routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 1, Groups: 3})
+		cluster.Move(1, 1)
+		call, err := cluster.Router(2).Foreground().Submit(ctx, 1, objects.Append{Ino: 7}.Encode(), []byte("data"))
+		if err == nil {
+			_, err = call.Wait(ctx)
+		}
+		r, m := cluster.Replica(c.group), router.Move{ID: 2, From: 1, To: 2, Shards: []ids.Subgroup{1}}
+		assigned := func(sub ids.Subgroup) group.Assignment { return []group.Assignment{{}, c.assigned}[sub] }
+		if err := errors.Join(err,
+			cluster.Router(2).Move(ctx, cluster.Replica(1), m, func(int64) {}, func(context.Context) error { return nil }),
+			r.Rewind(ctx, nil, assigned, func(context.Context) (uint64, error) { return 1, nil }),
+		); err != nil {
+			t.Fatal(err)
+		}
+		if r.State(1) != c.want || r.LastMove(1) != c.move || r.Importing(1) {
+			t.Errorf("%+v: state %d after move %d (importing: %v)", c, r.State(1), r.LastMove(1), r.Importing(1))
+		}
 	}
 }

@@ -22,6 +22,9 @@ type Cluster struct {
 	Sizes map[ids.Subgroup]int64
 	// Actual lists the configured replicas of each group that has started, other than the root.
 	Actual map[ids.Group][]ids.NodeID
+	// Former lists the nodes that a takeover has dropped from Actual, and that still have an
+	// out-of-date replica from which the group can continue.
+	Former map[ids.Group][]ids.NodeID
 }
 
 // A Node is one configured node.

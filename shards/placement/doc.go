@@ -23,7 +23,8 @@
 //	     gone.
 //	PL7  Data is assigned only to nodes that have room for it.
 //	PL8  A group whose replicas are all lost keeps them, because only they have its data. Its
-//	     shards start empty elsewhere only once all of them have been removed from the cluster.
+//	     shards start empty elsewhere only once all of them have been removed from the cluster,
+//	     and so have its former replicas.
 //	PL9  No move waits for a group that has been removed, and no sealed source waits for a destination
-//	     that is down.
+//	     that is down. A move is not reverted to a source that is down as well.
 package placement

@@ -31,6 +31,10 @@ type Layout struct {
 	// all later operations.
 	Forgotten hlc.Timestamp `json:"forgotten,omitempty"`
 
+	// Mark is group.Replica.Mark of the namespace after its last rewind. The next rewind starts from
+	// there, even on a replica that has missed the last one.
+	Mark uint64 `json:"mark,omitempty"`
+
 	// Basis is a hash of the nodes for which the groups were chosen. The planner looks for better
 	// groups only when it changes.
 	Basis uint64 `json:"basis,omitempty"`
@@ -80,6 +84,9 @@ type Move struct {
 	// Lost says that all replicas of From have been removed from the cluster. To starts a shard
 	// empty unless it has a complete copy.
 	Lost bool `json:"lost,omitempty"`
+	// Served says that the move is reverted although To may have served the subgroups. From has missed
+	// those changes, so it needs a rewind.
+	Served bool `json:"served,omitempty"`
 }
 
 // Active reports whether the move is still transferring its subgroups, or giving them back.
@@ -163,6 +170,7 @@ func (l *Layout) Advance(id uint64, to Phase, now hlc.Timestamp) bool {
 			g.Gave = now
 		}
 	case (m.Phase == Sealing || m.Phase == Activating) && to == Reverting:
+		m.Served = m.Phase == Activating
 		l.assign(m.Shards, m.From)
 	default:
 		return m.Phase == to

@@ -269,7 +269,7 @@ func (p *planner) running(id ids.Group) (running, all int) {
 func (p *planner) tidy() {
 	for i := range p.Groups {
 		g := &p.Groups[i]
-		if actual := p.c.Actual[g.ID]; len(actual) > 0 && !slices.ContainsFunc(actual, p.configured) {
+		if actual := p.c.Actual[g.ID]; len(actual) > 0 && !p.hasCopy(g.ID) {
 			g.Nodes = actual // the other wanted nodes have no replica to catch up from
 		}
 		active := func(m Move) bool { return m.Active() && (m.To == g.ID || m.From == g.ID) }
@@ -298,9 +298,14 @@ func (p *planner) tidy() {
 	p.Moves = slices.DeleteFunc(p.Moves, func(m Move) bool { return m.Actor() != root && p.group(m.Actor()) == nil })
 }
 
-// removed reports whether no wanted or actual replica of a group is in the cluster.
+// removed reports whether no wanted, actual or former replica of a group is in the cluster.
 func (p *planner) removed(g Group) bool {
-	return !slices.ContainsFunc(g.Nodes, p.configured) && !slices.ContainsFunc(p.c.Actual[g.ID], p.configured)
+	return !slices.ContainsFunc(g.Nodes, p.configured) && !p.hasCopy(g.ID)
+}
+
+// hasCopy reports whether an actual or a former replica of a group is in the cluster.
+func (p *planner) hasCopy(id ids.Group) bool {
+	return slices.ContainsFunc(p.c.Actual[id], p.configured) || slices.ContainsFunc(p.c.Former[id], p.configured)
 }
 
 func (p *planner) configured(id ids.NodeID) bool {

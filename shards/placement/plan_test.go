@@ -367,6 +367,7 @@ func TestMoveLosesASide(t *testing.T) {
 		{Sealing, []ids.NodeID{destination}, nil, Reverting, source},
 		{Sealing, nil, []ids.NodeID{destination}, Reverting, source},
 		{Sealing, []ids.NodeID{source}, nil, Sealing, source},
+		{Sealing, []ids.NodeID{source, destination}, nil, Sealing, source}, // the destination may have the only copy
 		{Sealing, nil, []ids.NodeID{source}, Sealing, destination},
 		{Sealing, []ids.NodeID{destination}, []ids.NodeID{source}, Sealing, destination},
 		{Sealing, nil, []ids.NodeID{source, destination}, Reverting, source},
@@ -406,6 +407,20 @@ func TestGroupIsGivenUpWithoutItsLearner(t *testing.T) {
 	}
 }
 
+// PL8: a group is not given up while a replica that a takeover has dropped is in the cluster.
+func TestFormerReplicaKeepsItsGroup(t *testing.T) {
+	w := newWorld(t, 3, 1, 16)
+	w.settle()
+	w.Former = map[ids.Group][]ids.NodeID{}
+	for _, g := range w.OnlyOn(w.layout, 2) {
+		w.Former[g] = []ids.NodeID{1}
+	}
+	l := Plan(Plan(w.layout, w.Without(2)), w.Without(2))
+	if slices.ContainsFunc(l.Moves, func(m Move) bool { return m.Lost }) {
+		t.Errorf("shards are given up: %+v", l)
+	}
+}
+
 // PL6: a move takes only the steps of its diagram, and its phase decides the owner.
 func TestPhasesOfAMove(t *testing.T) {
 	next := map[Phase][]Phase{
@@ -419,7 +434,8 @@ func TestPhasesOfAMove(t *testing.T) {
 				Owner: []ids.Group{0, owner[from]}, Moves: []Move{{ID: 1, To: 1, Shards: []ids.Subgroup{1}, Phase: from}},
 			}
 			allowed := from == to || slices.Contains(next[from], to)
-			if ok := l.Advance(1, to, 1); ok != allowed || l.Owner[1] != owner[l.Moves[0].Phase] {
+			if ok := l.Advance(1, to, 1); ok != allowed || l.Owner[1] != owner[l.Moves[0].Phase] ||
+				l.Moves[0].Served != (from == Activating && to == Reverting) {
 				t.Errorf("from %s to %s: %v, %+v", from, to, ok, l)
 			}
 		}

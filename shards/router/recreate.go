@@ -46,6 +46,15 @@ func (r *Router) Recreate(ctx context.Context, m Move, mark func(context.Context
 	})
 }
 
+// Rewind tells m.From that a subgroup which it has sealed has lost the changes that m.To has accepted
+// since (group.Rewind), and waits until that is durable. marks returns the argument for each of
+// m.Shards. Rewind fails with errs.Stale after Unseal.
+func (r *Router) Rewind(ctx context.Context, m Move, marks func(ids.Subgroup) uint64) error {
+	return r.stepDurably(ctx, m.From, m.Shards, func(sub ids.Subgroup) group.Step {
+		return group.Step{Action: group.Rewind, Move: m.ID, Attempt: 1, Seq: marks(sub)}
+	})
+}
+
 // Revive submits a group.Revive to the owner of each of subs, and waits until all are durable.
 func (r *Router) Revive(ctx context.Context, subs []ids.Subgroup, mark uint64) error {
 	step := group.Step{Action: group.Revive, Seq: mark}

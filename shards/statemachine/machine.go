@@ -46,6 +46,7 @@ type Rewinder interface {
 	// Mark returns what Rewind needs to know of root, the state of subgroup 0 after the loss.
 	Mark(root index.Reader) uint64
 	// Rewind records the loss in a subgroup. mark is 0 if subgroup 0 has gone back to the same moment.
+	// For subgroup 0 itself, mark is the Mark after its last Rewind, which this replica may have missed.
 	Rewind(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, mark uint64)
 	// Revive tells a subgroup of another group that subgroup 0 has been rewound, and may refer again to
 	// what has been deleted there.

@@ -171,6 +171,9 @@ func startIn(t testing.TB, w *network, settings func(*node.Config)) *cluster {
 		}
 	}
 	dev, err := devcluster.Open(dir)
+	if err == nil {
+		err = dev.Found()
+	}
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -94,6 +94,10 @@ func testStaleReplica(t *testing.T, way string) {
 		if !strings.Contains(out, fmt.Sprintf("continue from node %d, without the changes", stale)) {
 			t.Errorf("dfs node remove does not say what is lost:\n%s", out)
 		}
+		out = c.shell(`$0 node remove $2 --force --dry-run --data $1`, c.program, data(x), strconv.Itoa(b))
+		if !strings.Contains(out, fmt.Sprintf("would continue from node %d", stale)) {
+			t.Errorf("the dry run does not say what is lost:\n%s", out)
+		}
 		c.shell(`$0 node remove $2 --force --data $1`, c.program, data(x), strconv.Itoa(b))
 		if err := <-started; err != nil {
 			t.Fatal(err)

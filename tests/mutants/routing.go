@@ -79,6 +79,8 @@ var routing = []mutant{
 		"m.Phase == Sealing && running <= all/2", "m.Phase == Sealing && running > all"),
 	one("a move waits for a source that is gone", "./shards/placement TestMoveLosesASide",
 		"shards/placement/plan.go", "p.Moves[i].Lost = sourceRemoved", "_ = i"),
+	one("a move is reverted while its source is down", "./shards/placement TestMoveLosesASide",
+		"shards/placement/plan.go", "listed && sourceRunning == 0", "listed && sourceRunning < 0"),
 	one("a move waits for an activation by a group that is gone", "./shards/placement TestMoveLosesASide",
 		"shards/placement/plan.go", "m.Phase == Activating && p.removed(to)", "false"),
 	one("a move goes on before its step is durable", groups, "shards/router/move.go",

@@ -30,6 +30,7 @@ type Identity struct {
 	Shards   int          `toml:"shards"`
 	Replicas int          `toml:"replicas"`
 	Created  time.Time    `toml:"created"`
+	Founder  bool         `toml:"founder,omitempty"` // see Found
 
 	// The remaining fields are set only in a dynamic cluster, where Members is the configuration at
 	// the time the directory was created.
@@ -45,6 +46,34 @@ func (id Identity) Nodes() []identity.Peer {
 		nodes = append(nodes, identity.Peer{Node: n, Addr: id.Addresses[strconv.Itoa(int(n))]})
 	}
 	return nodes
+}
+
+// Joins reports whether the node must not start a new cluster, even if all of its peers are empty.
+func (id Identity) Joins() bool { return id.Authority == "" && len(id.Members) > 1 && !id.Founder }
+
+// Found creates c.Data if necessary, and allows its node to start a new cluster with the peers of c,
+// once all of them are up and empty. Otherwise they wait, because their disks may just be missing.
+// c must be valid. Found fails with errs.Invalid unless the node has the lowest ID, and with
+// errs.Exists if it is part of a cluster already.
+func Found(c config.Config) (err error) {
+	if first := c.Members()[0]; first != c.ID { // it leads the first view change
+		err := errs.New(errs.Invalid, "only the node with the lowest ID creates a cluster")
+		return hint.Add(err, "run this on node %d, and just start the others", first)
+	}
+	d, err := Open(c)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, d.Close()) }()
+	state, _, err := d.loadView()
+	if err == nil && (state.View.ID > 0 || d.Identity.Authority != "") {
+		err := errs.New(errs.Exists, "node %d is part of cluster %q already", c.ID, c.Cluster)
+		return hint.Add(err, "start it without --create")
+	}
+	if d.Identity.Founder = true; err == nil {
+		err = writeIdentity(d.Path, d.Identity)
+	}
+	return err
 }
 
 // upgradeFormat upgrades the directory to Format, after which older binaries refuse to open it.

@@ -38,7 +38,7 @@ func TestInspectLostLog(t *testing.T) {
 		err = i.Close()
 	}
 	refused(err)
-	_, err = Recover(d.Path, []ids.NodeID{1, 3})
+	_, err = Recover(d.Path, []ids.NodeID{1, 3}, nil)
 	refused(err)
 	if lost, err := d.DetectLostLog(); err != nil || !lost {
 		t.Errorf("the loss of the log was not detected: %v, %v", lost, err)
@@ -49,7 +49,7 @@ func TestInspectLostLog(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(d.Segments(), "1"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	_, err = Recover(d.Path, []ids.NodeID{1, 3})
+	_, err = Recover(d.Path, []ids.NodeID{1, 3}, nil)
 	refused(err)
 }
 

@@ -43,7 +43,9 @@ type RecoveredReplica struct {
 // lost nodes were up to date (package arbiter), and does only that if the remaining nodes are a
 // quorum. It fails with errs.Invalid if there is nothing to do, or if a minority would continue
 // without any replica of a shard.
-func Recover(data string, lost []ids.NodeID) (r Recovered, err error) {
+//
+// Recover first passes its result to approve, and changes nothing unless that returns true.
+func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, error)) (r Recovered, err error) {
 	i, err := Inspect(data, false)
 	if err != nil {
 		return r, err
@@ -73,18 +75,26 @@ func Recover(data string, lost []ids.NodeID) (r Recovered, err error) {
 	if r.Stale, err = i.id.checkData(v, lost, layout, records); err != nil && !r.Quorum {
 		return r, err
 	}
-	if r.Replicas, err = i.declareLost(lost); err != nil {
+	if r.Replicas, err = i.affectedReplicas(lost, records); err != nil {
 		return r, err
 	}
 	if r.Quorum && len(r.Stale)+len(r.Replicas) == 0 {
 		err := errs.New(errs.Invalid, "a quorum remains: %s", ids.Names(r.Remaining))
 		return r, hint.Add(err, "start them, and then: dfs node remove ID")
 	}
+	r.Static = !r.Quorum && i.id.Authority == ""
+	if ok, err := approve(r); !ok {
+		return r, err
+	}
+	for _, replica := range r.Replicas {
+		if err := writeNumbers(filepath.Join(groupPath(data, replica.Group), forcedName), lost...); err != nil {
+			return r, err
+		}
+	}
 	if r.Quorum {
 		return r, nil
 	}
 	state = state.Without(lost)
-	r.Static = i.id.Authority == ""
 	if r.Static { // reject the lost nodes; done first because it is idempotent
 		i.id.Members = r.Remaining
 		if err := writeIdentity(data, i.id); err != nil {
@@ -121,7 +131,7 @@ func (id Identity) checkData(
 	placements := v.Placements()
 	for sub := range ids.Subgroup(id.Shards + 1) {
 		g := layout.OwnerOf(sub)
-		replicas := records[g].Nodes
+		replicas := records[g].Holders()
 		if g == group.Root {
 			replicas = shards.ReplicasOf(placements[len(placements)-1], sub, id.Replicas)
 		}
@@ -157,18 +167,23 @@ func (i *Inspection) readLayout(v views.View) (l placement.Layout, records map[i
 	return l, records, err
 }
 
-// declareLost records the lost nodes in the directories of the groups that had one of them, and returns
-// those replicas.
-func (i *Inspection) declareLost(lost []ids.NodeID) (replicas []RecoveredReplica, err error) {
+// affectedReplicas returns the node's replicas of the groups that had one of the lost nodes.
+func (i *Inspection) affectedReplicas(
+	lost []ids.NodeID, records map[ids.Group]arbiter.Record,
+) (replicas []RecoveredReplica, err error) {
 	groups, err := Groups(i.dir.Path)
 	for _, g := range groups {
 		replica := &Inspection{id: i.id, dir: Dir{Path: groupPath(i.dir.Path, g), Group: g}}
 		state, _, _ := replica.dir.loadView()
-		// A replica without a view or a log cannot take over.
-		if slices.ContainsFunc(lost, state.View.Configured) && replica.openLog(false) == nil {
+		configured := state.View.NodeIDs()
+		if slices.Contains(records[g].Former, i.id.Node) { // the takeover may have cleared its view state
+			configured = append(configured, records[g].Nodes...)
+		}
+		affected := slices.ContainsFunc(lost, func(n ids.NodeID) bool { return slices.Contains(configured, n) })
+		if affected && replica.openLog(false) == nil {
 			_, upto := replica.vlog.Last()
 			replicas = append(replicas, RecoveredReplica{g, upto})
-			err = errors.Join(err, replica.vlog.Close(), writeNumbers(filepath.Join(replica.dir.Path, forcedName), lost...))
+			err = errors.Join(err, replica.vlog.Close())
 		}
 	}
 	return replicas, err

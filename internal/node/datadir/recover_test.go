@@ -50,4 +50,8 @@ func TestRecoverGroups(t *testing.T) {
 	if _, err := id.checkData(v, []ids.NodeID{3, 4}, layout, records); errs.KindOf(err) != errs.Invalid {
 		t.Errorf("without nodes 3 and 4: %v", err)
 	}
+	records[2] = arbiter.Record{Nodes: []ids.NodeID{3}, Members: []ids.NodeID{3}, Former: []ids.NodeID{4}}
+	if stale, err := id.checkData(v, []ids.NodeID{3}, layout, records); err != nil || len(stale) != 1 {
+		t.Errorf("without node 3, which had taken over: %v, %v", stale, err)
+	}
 }

@@ -19,23 +19,51 @@ func (s *State) CheckRemoval(node ids.NodeID, drains bool) error {
 	if !s.Layout.Split() || !s.view.Configured(node) {
 		return nil
 	}
-	c := s.Cluster()
-	if !drains {
-		current := s.Cluster()
-		for id, r := range s.Groups {
-			current.Actual[id] = r.Members
+	if groups := s.onlyCurrentOn(node); !drains && len(groups) > 0 {
+		err := errs.New(errs.NotPermitted, "node %d has the only current replica of group %d", node, groups[0])
+		return hint.Add(err, "start it and run dfs node leave there   (or %s: --force)", s.lossWithout(node, groups[0]))
+	}
+	return checkFit(s.Cluster().Without(node), s.Layout, fmt.Sprintf("without node %d", node))
+}
+
+// onlyCurrentOn returns the groups that own subgroups, and have no current replica other than node.
+func (s *State) onlyCurrentOn(node ids.NodeID) []ids.Group {
+	current := s.Cluster()
+	for id, r := range s.Groups {
+		current.Actual[id] = r.Members
+	}
+	return current.OnlyOn(s.Layout, node)
+}
+
+// Losses returns a sentence for each group that would lose changes if a node were removed at once.
+func (s *State) Losses(node ids.NodeID) (losses []string) {
+	for _, g := range s.Layout.Groups {
+		staying := func(n ids.NodeID) bool { return n != node && s.view.Configured(n) }
+		r := s.Groups[g.ID]
+		if len(s.Layout.Owned(g.ID)) == 0 || slices.ContainsFunc(r.Members, staying) {
+			continue
 		}
-		if groups := current.OnlyOn(s.Layout, node); len(groups) > 0 {
-			err := errs.New(errs.NotPermitted, "node %d has the only current replica of group %d", node, groups[0])
-			return hint.Add(err, "start it and run dfs node leave there   (or %s: --force)", s.lossWithout(node, groups[0]))
+		last := slices.Contains(r.Holders(), node) && !slices.ContainsFunc(r.Holders(), staying)
+		if last || slices.Contains(r.Members, node) {
+			losses = append(losses, fmt.Sprintf("group %d has no other current replica, and would %s",
+				g.ID, s.lossWithout(node, g.ID)))
 		}
 	}
-	return checkFit(c.Without(node), s.Layout, fmt.Sprintf("without node %d", node))
+	return losses
+}
+
+// Losses is State.Losses for the present state. It needs a quorum.
+func (c *Controller) Losses(ctx context.Context, node ids.NodeID) ([]string, error) {
+	if _, err := c.cfg.Registry.Refresh(ctx); err != nil {
+		return nil, err
+	}
+	s, _ := c.current()
+	return s.Losses(node), nil
 }
 
 // lossWithout says what the operator gives up with the only current replica of a group.
 func (s *State) lossWithout(node ids.NodeID, g ids.Group) string {
-	stale := slices.DeleteFunc(slices.Clone(s.Groups[g].Nodes), func(n ids.NodeID) bool {
+	stale := slices.DeleteFunc(s.Groups[g].Holders(), func(n ids.NodeID) bool {
 		return n == node || !s.view.Configured(n)
 	})
 	switch {

@@ -99,6 +99,11 @@ func (m *mover) perform(ctx context.Context, local *group.Replica, j *job) (err 
 	case task.Phase == placement.Activating:
 		next, err = placement.Done, r.Activate(ctx, move)
 	case task.Phase == placement.Reverting:
+		if task.Served {
+			if err := m.c.rewindSource(ctx, local, move); err != nil {
+				return err
+			}
+		}
 		next, err = placement.Reverted, r.Unseal(ctx, move)
 	default:
 		return m.drop(ctx, local, task)

@@ -2,11 +2,17 @@ package rebalance
 
 import (
 	"context"
+	"slices"
 	"time"
 
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/registry"
+	"dfs/internal/tasks"
 	"dfs/shards/group"
+	"dfs/shards/placement"
+	"dfs/shards/router"
 )
 
 // markKey holds group.Replica.Mark of a namespace that is being rewound. Such a namespace cannot be
@@ -43,11 +49,80 @@ func (c *Controller) Revive(ctx context.Context, others []ids.Subgroup, mark uin
 	publish := func(mark *uint64) error {
 		return registry.Update(ctx, c.cfg.Registry, markKey, func(*uint64) (*uint64, error) { return mark, nil })
 	}
-	if err := publish(&mark); err != nil {
+	err := c.updateLayout(ctx, func(l *placement.Layout) error { l.Mark = max(l.Mark, mark); return nil })
+	if err == nil {
+		err = publish(&mark)
+	}
+	if err != nil {
 		return err
 	}
-	if err := c.cfg.Router.Revive(ctx, others, mark); err != nil {
+	if err := c.reviveOwners(ctx, others, mark); err != nil {
 		return err
 	}
 	return publish(nil)
+}
+
+// reviveOwners is Router.Revive. It starts over when a shard changes its owner, because a group that
+// has been given up never answers.
+func (c *Controller) reviveOwners(ctx context.Context, subs []ids.Subgroup, mark uint64) error {
+	owners := func() (all []ids.Group) {
+		for _, sub := range subs {
+			g, _ := c.cfg.Router.Locate(sub)
+			all = append(all, g)
+		}
+		return all
+	}
+	for {
+		attempt, cancel := context.WithCancel(ctx)
+		before, watcher := owners(), tasks.Group{Scheduler: c.cfg.Scheduler}
+		watcher.Go(func() {
+			for c.cfg.Scheduler.Sleep(attempt, tickPeriod) == nil && slices.Equal(owners(), before) {
+			}
+			cancel()
+		})
+		err := c.cfg.Router.Revive(attempt, subs, mark)
+		moved := attempt.Err() != nil && ctx.Err() == nil
+		cancel()
+		if watcher.Wait(); err == nil || !moved {
+			return err
+		}
+	}
+}
+
+// rewindSource prepares the source of a move to serve again, although the destination may have
+// accepted changes that are now lost. It skips the subgroups that an earlier attempt has unsealed.
+func (c *Controller) rewindSource(ctx context.Context, source *group.Replica, move router.Move) (err error) {
+	if !source.Acquire() {
+		return errs.New(errs.Unavailable, "the replica of group %d has stopped", source.ID)
+	}
+	defer source.Release()
+	all, mark := move.Shards, uint64(0) // shards that go back together with the namespace need no mark
+	move.Shards = slices.DeleteFunc(slices.Clone(all), func(sub ids.Subgroup) bool {
+		return source.State(sub) != group.Sealed
+	})
+	if len(move.Shards) == 0 {
+		return nil
+	}
+	if all[0] != ids.Namespace {
+		if mark, err = c.Mark(ctx, source); err != nil {
+			return err
+		}
+	}
+	s, _ := c.current()
+	err = c.cfg.Router.Rewind(ctx, move, func(sub ids.Subgroup) uint64 {
+		if sub == ids.Namespace {
+			return s.Layout.Mark
+		}
+		return mark
+	})
+	if err != nil || move.Shards[0] != ids.Namespace {
+		return err
+	}
+	var others []ids.Subgroup
+	for sub := range ids.Subgroup(s.Shards + 1) {
+		if !slices.Contains(all, sub) {
+			others = append(others, sub)
+		}
+	}
+	return c.Revive(ctx, others, source.Mark(source.Index.At(ids.Namespace, hlc.Latest)))
 }

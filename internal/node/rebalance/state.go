@@ -63,7 +63,7 @@ func (s *State) SetView(v views.View) {
 func (s *State) Cluster() placement.Cluster {
 	c := placement.Cluster{
 		Now: s.Now, Born: s.Born, Shards: s.Shards, Replicas: s.Replicas,
-		Sizes: map[ids.Subgroup]int64{}, Actual: map[ids.Group][]ids.NodeID{},
+		Sizes: map[ids.Subgroup]int64{}, Actual: map[ids.Group][]ids.NodeID{}, Former: map[ids.Group][]ids.NodeID{},
 	}
 	for _, p := range s.view.Nodes {
 		since, down := s.downSince[p.Node]
@@ -80,7 +80,7 @@ func (s *State) Cluster() placement.Cluster {
 	}
 	for id, r := range s.Groups {
 		if r.View > 0 {
-			c.Actual[id] = r.Nodes
+			c.Actual[id], c.Former[id] = r.Nodes, r.Former
 		}
 	}
 	return c

@@ -3,6 +3,7 @@ package rebalance
 import (
 	"errors"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -133,6 +134,33 @@ func TestCheckRemoval(t *testing.T) {
 	s.Nodes[1] = NodeRecord{Capacity: 10 * gib, Sizes: map[ids.Subgroup]int64{1: 6 * gib, 2: 6 * gib}}
 	if err := s.CheckRemoval(2, true); !errors.Is(err, errs.NoSpace) {
 		t.Errorf("draining 12 GiB to a disk of 10: %v", err)
+	}
+}
+
+func TestLosses(t *testing.T) {
+	s := newState(4, 2)
+	s.settle()
+	const current, stale, removed = 1, 2, 9
+	g := s.Layout.OwnerOf(1)
+	if g == s.Layout.OwnerOf(ids.Namespace) {
+		t.Fatal("the test needs a group without the namespace")
+	}
+	type nodes = []ids.NodeID
+	for _, c := range []struct {
+		members, former nodes
+		node            ids.NodeID
+		want            string
+	}{
+		{nodes{current, stale}, nil, current, ""},
+		{nodes{current}, nodes{stale}, stale, ""},
+		{nodes{current}, nodes{stale}, current, "would continue from node 2, without the changes that it has missed"},
+		{nodes{current}, nodes{removed}, current, "would give up its files"},
+		{nodes{removed}, nodes{stale}, stale, "would give up its files"},
+	} {
+		s.Groups[g] = arbiter.Record{Epoch: 2, View: 1, Members: c.members, Nodes: c.members, Former: c.former}
+		if got := strings.Join(s.Losses(c.node), "\n"); !strings.Contains(got, c.want) || c.want == "" && got != "" {
+			t.Errorf("%+v: %q", c, got)
+		}
 	}
 }
 

@@ -268,6 +268,49 @@ func TestRewind(t *testing.T) {
 	c.write(3)
 }
 
+// A node takes over and is lost before the others have rejoined. The fresher of those continues,
+// although both have entered the new epoch. It first reverts a move of which it has no copy.
+func TestTakerIsLost(t *testing.T) {
+	c := newCluster(t, 3)
+	c.want(1, 2, 3)
+	c.write(1)
+	c.settle(1, 2, 3)
+	c.nodes[2].stop()
+	c.write(1)
+	c.await("node 3 to have it", func() bool {
+		return c.with(3, func(r *Replica) bool { return len(group.Entries(r.Index)) == c.writes })
+	})
+	c.nodes[3].stop()
+	c.write(1)
+	c.writes-- // that one is lost
+	c.nodes[1].stop()
+	epoch := c.record().Epoch
+	for _, id := range []ids.NodeID{2, 3} {
+		c.start(id, c.store.NewClient())
+		c.await("the new epoch", func() bool {
+			return c.with(id, func(r *Replica) bool { return r.Standing().View.ID == 0 && r.Standing().Last > 0 })
+		})
+	}
+	must(0, registry.Update(t.Context(), c.client, placement.LayoutKey, func(l *placement.Layout) (*placement.Layout, error) {
+		l.Owner = []ids.Group{testGroup, 0}
+		l.Moves = []placement.Move{{ID: 1, To: testGroup, Shards: []ids.Subgroup{0}, Phase: placement.Activating}}
+		return l, nil
+	}))
+	c.removed.Store(ids.NodeID(1), nil)
+	c.marks <- 1
+	l, _ := registry.Get[placement.Layout](must(c.client.Refresh(t.Context())), placement.LayoutKey)
+	if m := l.Moves[0]; m.Phase != placement.Reverting || !m.Served {
+		t.Errorf("the move is %+v", m)
+	}
+	c.want(2, 3)
+	c.settle(2, 3)
+	c.write(2)
+	c.await("the end of the takeover", func() bool { return c.record().Former == nil })
+	if got := c.record().Epoch; got != epoch+1 {
+		t.Errorf("the epoch has gone from %d to %d", epoch, got)
+	}
+}
+
 // unavailable is the registry of a root group without a quorum.
 type unavailable struct{ registry.Store }
 

@@ -19,7 +19,7 @@ import (
 // lost returns the nodes that the operator has given up: by dfs node recover, or by removing them
 // from the cluster.
 func (k *supervisor) lost(r arbiter.Record) []ids.NodeID {
-	removed := slices.DeleteFunc(slices.Clone(r.Members), func(n ids.NodeID) bool { return !k.host.cfg.Removed(n) })
+	removed := slices.DeleteFunc(r.Holders(), func(n ids.NodeID) bool { return !k.host.cfg.Removed(n) })
 	return append(removed, k.state.Lost...)
 }
 
@@ -52,14 +52,13 @@ func (k *supervisor) mustRewind() bool { return k.state.Rewind != 0 && k.state.R
 func (h *Host) rewind(ctx context.Context, r *Replica) {
 	r.Logger.Warn("continuing from a replica that was out of date; later changes in this group are lost",
 		"after", r.Engine.Progress().Time)
-	snapshot, err := h.cfg.Registry.Refresh(ctx)
-	layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
+	layout, err := h.revertIncomplete(ctx, r)
 	assigned := func(sub ids.Subgroup) group.Assignment {
-		a := group.Assignment{Owns: layout.OwnerOf(sub) == r.ID}
+		a := group.Assignment{Owns: layout.OwnerOf(sub) == r.ID, Mark: layout.Mark}
 		for _, m := range layout.Moves {
 			switch {
 			case !m.Active() || !slices.Contains(m.Shards, sub):
-			case m.From == r.ID:
+			case m.From == r.ID && m.Phase != placement.Reverting: // or the lost replicas may have served again
 				a.Leaving = m.ID
 			case m.To == r.ID:
 				a.Arriving = m.ID
@@ -68,7 +67,8 @@ func (h *Host) rewind(ctx context.Context, r *Replica) {
 		return a
 	}
 	if err == nil {
-		err = r.Rewind(ctx, assigned, func(ctx context.Context) (uint64, error) { return h.cfg.Mark(ctx, r.Replica) })
+		err = r.Rewind(ctx, h.cfg.Scheduler, assigned,
+			func(ctx context.Context) (uint64, error) { return h.cfg.Mark(ctx, r.Replica) })
 	}
 	if err == nil && assigned(ids.Namespace).Owns {
 		var others []ids.Subgroup
@@ -87,4 +87,23 @@ func (h *Host) rewind(ctx context.Context, r *Replica) {
 	} else {
 		r.stop()
 	}
+}
+
+// revertIncomplete reverts the moves that have made the group the owner of subgroups of which r has
+// no complete copy, and returns the layout. Their sources still have one.
+func (h *Host) revertIncomplete(ctx context.Context, r *Replica) (layout placement.Layout, err error) {
+	err = registry.Update(ctx, h.cfg.Registry, placement.LayoutKey, func(l *placement.Layout) (*placement.Layout, error) {
+		if l == nil {
+			return nil, nil
+		}
+		for _, m := range l.Moves {
+			lacks := func(sub ids.Subgroup) bool { return !r.HasReceived(sub, m.ID) }
+			if m.To == r.ID && m.Phase == placement.Activating && slices.ContainsFunc(m.Shards, lacks) {
+				l.Advance(m.ID, placement.Reverting, 0)
+			}
+		}
+		layout = *l
+		return l, nil
+	})
+	return layout, err
 }

@@ -147,6 +147,15 @@ func (c *Client) Complete(ctx context.Context, op *streams.Op) error {
 	})
 }
 
+// DeleteAll deletes the streams of a name with the shards from last down to 0. If stream 0 is lost, and
+// with it the number of shards, last must be streams.MaxShard: other groups may still have some.
+func (c *Client) DeleteAll(ctx context.Context, name string, last int) (err error) {
+	for shard := last; shard >= 0 && err == nil; shard-- {
+		err = c.Complete(ctx, &streams.Op{Code: streams.Delete, Stream: streams.ID{Name: name, Shard: uint16(shard)}})
+	}
+	return err
+}
+
 // State is Session.State, across sessions.
 func (c *Client) State(ctx context.Context, id streams.ID) (state streams.State, err error) {
 	err = c.Do(ctx, func(s session.Session) (err error) {

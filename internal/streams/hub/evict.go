@@ -55,7 +55,7 @@ func (h *Hub) refreshView(ctx context.Context) error {
 // evictNow removes the dead members of a stream, if it exists (HB5).
 func (h *Hub) evictNow(ctx context.Context, id streams.ID) error {
 	a, err := h.query(ctx, query{kind: queryState, stream: id})
-	if errs.KindOf(err) == errs.NotFound {
+	if kind := errs.KindOf(err); kind == errs.NotFound || kind == errs.Lost {
 		return nil
 	}
 	if err == nil {

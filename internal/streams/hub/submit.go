@@ -142,6 +142,8 @@ func outcome(call *router.Call, id streams.ID, code streams.Code) (streams.Resul
 		return streams.Result{}, errEnded
 	case r.Kind == errs.NotFound:
 		return streams.Result{}, errs.New(r.Kind, "stream %v does not exist", id)
+	case r.Kind == errs.Lost:
+		return streams.Result{}, streams.LostError(id)
 	case r.Kind == errs.NoSpace:
 		return streams.Result{}, errs.New(r.Kind, "the disk of a node is nearly full: dfs status says which")
 	case r.Kind != errs.OK:

@@ -88,6 +88,7 @@ func (n *Node) leaveTimeout() time.Duration {
 // shard map gives this program are ready. It fails with
 //   - errs.Invalid for a bad name or option, or a snapshot that cannot be restored;
 //   - errs.NotFound if a client opens an object that does not exist;
+//   - errs.Lost if its data may have been given up, until it is deleted;
 //   - errs.Exists if the object has another type or other options;
 //   - errs.Busy if it is open on this Node, or is being deleted;
 //   - errs.NotSupported if its history has an update that typ lacks.

@@ -85,7 +85,7 @@ func (r *replica) run() error {
 		last, err = s, r.follow(s)
 		r.publish(func() { r.session, r.ready = nil, false })
 		switch errs.KindOf(err) {
-		case errs.Invalid, errs.NotSupported, errs.NotFound: // OB2
+		case errs.Invalid, errs.NotSupported, errs.NotFound, errs.Lost: // OB2
 			return err
 		case errs.Stale:
 			r.log.Warn("loading the state again", "reason", err)

@@ -32,7 +32,7 @@ func (o *Object) followRoster() {
 		switch kind := errs.KindOf(err); {
 		case kind == errs.NotFound:
 			o.fail(errs.New(errs.NotFound, "object %q was deleted", o.name))
-		case s == nil || kind == errs.Busy || kind == errs.TooLarge || kind == errs.Invalid:
+		case s == nil || kind == errs.Busy || kind == errs.TooLarge || kind == errs.Invalid || kind == errs.Lost:
 			o.fail(err)
 		}
 		_ = o.sched.Sleep(o.ctx, client.RetryInterval) // the loop checks the context

@@ -15,7 +15,7 @@ import (
 
 const (
 	// MaxShards is the most shards of an object.
-	MaxShards = 1024
+	MaxShards = streams.MaxShard
 	// DefaultReplicas is the default of Options.Replicas.
 	DefaultReplicas = 3
 
@@ -116,20 +116,21 @@ func (n *Node) create(ctx context.Context, typ *Type, name string, o *Options) (
 		err = errs.New(errs.Exists, "object %q exists with {%s}, not {%s}; open it as it is, or delete it",
 			name, s.describe(), wanted.describe())
 	default:
-		last, err := n.ensureShards(ctx, name, s)
+		last, err := n.ensureShards(ctx, name, s, roster.Created)
 		return s, last.Created, err
 	}
 	return s, 0, err
 }
 
-// ensureShards creates the streams of the shards in ascending order, and returns the last one.
-func (n *Node) ensureShards(ctx context.Context, name string, s spec) (streams.State, error) {
+// ensureShards creates the streams of the shards in ascending order, and returns the last one. since
+// is when the roster was created.
+func (n *Node) ensureShards(ctx context.Context, name string, s spec, since hlc.Timestamp) (streams.State, error) {
 	last, err := n.client.State(ctx, streamOf(name, s.Shards-1))
-	if errs.KindOf(err) != errs.NotFound {
+	if kind := errs.KindOf(err); kind != errs.NotFound && kind != errs.Lost {
 		return last, err
 	}
 	for shard := range s.Shards {
-		create := streams.Op{Code: streams.Create, Stream: streamOf(name, shard), Volatile: s.Volatile}
+		create := streams.Op{Code: streams.Create, Stream: streamOf(name, shard), Volatile: s.Volatile, Since: since}
 		if err := n.client.Complete(ctx, &create); err != nil {
 			return last, err
 		}
@@ -143,28 +144,33 @@ func (n *Node) Delete(ctx context.Context, name string) error {
 	if err := streams.CheckName(name); err != nil {
 		return err
 	}
-	roster, err := n.client.State(ctx, rosterOf(name))
-	if errs.KindOf(err) == errs.NotFound {
-		return errs.New(errs.NotFound, "object %q does not exist", name)
-	} else if err != nil {
-		return err
-	}
-	s, err := decodeSpec(name, roster.Spec)
-	if err != nil {
-		return err
-	}
-	s.Deleting = true
-	mark := s.op(name)
-	mark.Replace = true
-	err = n.client.Complete(ctx, mark)
-	for shard := s.Shards - 1; shard >= 0 && err == nil; shard-- {
-		err = n.client.Complete(ctx, &streams.Op{Code: streams.Delete, Stream: streamOf(name, shard)})
-	}
+	shards, err := n.markDeleting(ctx, name)
 	if err == nil {
-		err = n.client.Complete(ctx, &streams.Op{Code: streams.Delete, Stream: rosterOf(name)})
+		err = n.client.DeleteAll(ctx, name, shards)
 	}
 	if errs.KindOf(err) == errs.Busy {
 		return errs.New(errs.Busy, "object %q has hosts; close it on all of them first", name)
 	}
 	return err
+}
+
+// markDeleting keeps an object from being opened, and returns how many shards it may have.
+func (n *Node) markDeleting(ctx context.Context, name string) (shards int, err error) {
+	roster, err := n.client.State(ctx, rosterOf(name))
+	switch {
+	case errs.KindOf(err) == errs.NotFound:
+		return 0, errs.New(errs.NotFound, "object %q does not exist", name)
+	case errs.KindOf(err) == errs.Lost:
+		return MaxShards, nil
+	case err != nil:
+		return 0, err
+	}
+	s, err := decodeSpec(name, roster.Spec)
+	if err != nil {
+		return 0, err
+	}
+	s.Deleting = true
+	mark := s.op(name)
+	mark.Replace = true
+	return s.Shards, n.client.Complete(ctx, mark)
 }

@@ -68,6 +68,8 @@ type cluster struct {
 	onMilestone func(ids.NodeID, ids.Group, milestone) // a view change, a takeover or a move has taken a step
 
 	takeovers, truncations int
+	rewound                bool // a replica that was out of date has tried to take over
+	namespaceLost          bool // and was older than the arrival of the namespace
 }
 
 func newCluster(p parameters, rng *rand.Rand, network sim.Config, nodes, clients int) *cluster {

@@ -89,5 +89,6 @@
 //	GS19 All replicas of a group end with the same record at each version, and with the same rows.
 //	GS20 No replica discards its log or stops as diverged, since no disk is damaged.
 //	GS21 In the end each subgroup is owned by one group, which the layout names, and no other has a
-//	     copy. A subgroup starts empty only if all replicas of its owner are lost for good.
+//	     copy. A subgroup starts empty only if all replicas of its owner are lost for good. If an
+//	     out-of-date replica takes over instead, the run still settles, and its replicas agree.
 package groups

@@ -119,7 +119,8 @@ func (s *scenario) killOne() {
 func (s *scenario) disturbMove(executor *process, m placement.Move) {
 	s.reach(executor.id, pick(s.rng, m.From, m.To), m.Phase)
 	if s.loses && s.rng.IntN(3) == 0 && (m.From != group.Root || s.rng.IntN(4) == 0) {
-		s.after(s.delay(pick[time.Duration](s.rng, 1, 2, 4, 8)*(s.roundTrip()+s.sync)), func() { s.loseSide(m) })
+		lose := pick(s.rng, s.loseSide, s.loseSide, s.strandReplica)
+		s.after(s.delay(pick[time.Duration](s.rng, 1, 2, 4, 8)*(s.roundTrip()+s.sync)), func() { lose(m) })
 	}
 	g, state, wait := m.To, group.Received, s.roundTrip()
 	switch m.Phase {
@@ -202,7 +203,7 @@ func (s *scenario) crashAll(nodes []ids.NodeID, power bool) {
 // delayRoutes keeps a process from learning about moves for a while.
 func (s *scenario) delayRoutes() {
 	if p := pick(s.rng, s.machines...).process; p != nil {
-		p.staleUntil = s.now() + s.delay(s.duration/2)
+		p.staleUntil = s.now() + min(s.delay(s.duration/2), settleTime/4)
 	}
 }
 
@@ -272,7 +273,7 @@ func (s *scenario) fence() {
 	}
 	id, incarnation := victim.id, victim.incarnation
 	s.note(p.id, "fences %s", name(id))
-	victim.staleUntil = s.now() + s.delay(s.duration/2)
+	victim.staleUntil = s.now() + min(s.delay(s.duration/2), settleTime/4)
 	if s.aimed {
 		s.after(s.delay(s.sync+8*s.roundTrip()), s.cutGroupPower)
 	}

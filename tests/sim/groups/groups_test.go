@@ -42,7 +42,7 @@ type totals struct {
 	seeds, failed, operations, rejected, lost, reads, syncs int
 	moves, crashes, takeovers, truncations, fencings        int
 	updates, lostUpdates, panics, queries, restores, epochs int
-	reverts, losses, emptied, beyondRepair                  int
+	reverts, losses, emptied, rewinds, beyondRepair         int
 	defragmented, outrun                                    int
 	simulated                                               time.Duration
 }
@@ -52,6 +52,7 @@ func (t *totals) add(s *scenario) {
 	t.moves, t.crashes, t.takeovers = t.moves+s.moves, t.crashes+len(s.crashes), t.takeovers+s.takeovers
 	t.defragmented, t.outrun = t.defragmented+s.defragmented, t.outrun+s.outrun
 	t.truncations, t.fencings = t.truncations+s.truncations, t.fencings+s.fencings
+	t.rewinds += count(s.rewound)
 	t.reverts, t.losses = t.reverts+s.reverts, t.losses+count(s.loss.happened)
 	t.emptied, t.beyondRepair = t.emptied+count(s.loss.emptied[:]...), t.beyondRepair+count(s.beyondRepair())
 	for _, o := range s.operations {
@@ -85,8 +86,8 @@ func (t totals) String() string {
 		t.seeds, t.simulated.Hours(), t.operations, t.rejected, t.lost, t.reads, t.syncs,
 		t.moves, t.crashes, t.takeovers, t.truncations, t.fencings) +
 		fmt.Sprintf(", %d defragmentations (%d more refused)", t.defragmented, t.outrun) +
-		fmt.Sprintf(", %d reverted moves, %d losses (%d emptied subgroups, %d beyond repair)",
-			t.reverts, t.losses, t.emptied, t.beyondRepair)
+		fmt.Sprintf(", %d reverted moves, %d losses (%d emptied subgroups, %d rewinds, %d beyond repair)",
+			t.reverts, t.losses, t.emptied, t.rewinds, t.beyondRepair)
 }
 
 // GS1 GS2 GS3 GS4 GS5 GS6 GS7 GS8 GS9 GS18 GS19 GS20 GS21: TestSim runs the seeds, with one worker per processor.

@@ -25,10 +25,10 @@ type loss struct {
 func (s *scenario) loseSide(m placement.Move) {
 	var nodes []ids.NodeID
 	for _, g := range pick(s.rng, []ids.Group{m.From}, []ids.Group{m.To}, []ids.Group{m.To}, []ids.Group{m.From, m.To}) {
-		nodes = append(nodes, s.registry.records[g].Nodes...)
+		nodes = append(nodes, s.registry.records[g].Members...)
 	}
 	nodes = slices.Compact(slices.Sorted(slices.Values(nodes)))
-	names := s.registry.records[s.registry.layout.OwnerOf(ids.Namespace)].Members
+	names := s.registry.records[s.registry.layout.OwnerOf(ids.Namespace)].Holders()
 	hopeless := within(names, nodes) && (m.Shards[0] != ids.Namespace || m.Phase != placement.Sealing)
 	forGood := s.rng.IntN(4) > 0
 	if s.phase != working || s.loss.happened || len(nodes) == 0 || 2*len(nodes) >= len(s.nodes) || forGood && hopeless {
@@ -40,12 +40,25 @@ func (s *scenario) loseSide(m placement.Move) {
 		if forGood {
 			s.node(id).offUntil = forever
 		}
-		s.crash(s.node(id), true, s.delay(2*time.Second))
+		s.crash(s.node(id), true, min(s.delay(2*time.Second), settleTime/4))
 	}
 	if forGood {
 		s.loss.gone = nodes
 		s.nodes = slices.DeleteFunc(slices.Clone(s.nodes), func(id ids.NodeID) bool { return slices.Contains(nodes, id) })
 		s.after(s.delay(pick(s.rng, 50*time.Millisecond, time.Second)), s.removeGone)
+	}
+}
+
+// strandReplica takes a replica of one side of a move down for long enough that the other one continues
+// alone, and then causes the loss. That may leave the group with a replica that is out of date.
+func (s *scenario) strandReplica(m placement.Move) {
+	const alone = 1500 * time.Millisecond
+	nodes := s.registry.records[pick(s.rng, m.From, m.To)].Nodes
+	if s.phase == working && !s.loss.happened && len(nodes) == 2 && s.now() >= s.quietUntil {
+		s.crash(s.node(pick(s.rng, nodes...)), true, alone)
+		s.end = max(s.end, s.now()+alone)
+		s.quietUntil = s.end
+		s.after(alone-time.Millisecond, func() { s.loseSide(m) })
 	}
 }
 
@@ -81,7 +94,7 @@ func (s *scenario) plan(l placement.Layout, facts placement.Cluster) placement.L
 // noteEmptied is called when the destination of a move without a source has its copy. Only a loss for
 // good justifies such a move (GS21).
 func (s *scenario) noteEmptied(executor *process, m placement.Move) {
-	if nodes := s.registry.records[m.From].Nodes; !within(nodes, s.loss.gone) {
+	if nodes := s.registry.records[m.From].Holders(); !within(nodes, s.loss.gone) {
 		fail("GS21: move %d gives up group %d, which is on %v", m.ID, m.From, nodes)
 	}
 	for _, sub := range m.Shards {
@@ -91,16 +104,12 @@ func (s *scenario) noteEmptied(executor *process, m placement.Move) {
 	}
 }
 
-// beyondRepair reports whether the loss has taken the namespace, or has left a group only with stale
-// replicas. The run then ends, since the operator would have to step in.
+// beyondRepair reports whether the loss has taken every replica of the namespace. The run then ends.
 func (s *scenario) beyondRepair() bool {
 	l := &s.registry.layout
-	return slices.ContainsFunc(l.Groups, func(g placement.Group) bool {
-		r := s.registry.records[g.ID]
-		rescue := func(m placement.Move) bool { return m.Active() && m.Shards[0] == ids.Namespace }
-		names := l.OwnerOf(ids.Namespace) == g.ID && !slices.ContainsFunc(l.Moves, rescue)
-		return within(r.Members, s.loss.gone) && (names || !within(r.Nodes, s.loss.gone))
-	})
+	rescue := func(m placement.Move) bool { return m.Active() && m.Shards[0] == ids.Namespace }
+	return s.namespaceLost || within(s.registry.records[l.OwnerOf(ids.Namespace)].Holders(), s.loss.gone) &&
+		!slices.ContainsFunc(l.Moves, rescue)
 }
 
 // forgetEmptied removes what the mounts did in the emptied subgroups from the history, so that the

@@ -45,6 +45,8 @@ func (p *process) startNode() {
 	host := replicas.New(replicas.Config{
 		Self: p.id, Store: dirs{p}, Mux: p.mux, Registry: p.registry, Logger: logger, Application: c.app,
 		Engine: p.engineConfig(), Address: func(ids.NodeID) string { return "" }, Attach: r.Attach, Detach: r.Detach,
+		Removed: func(id ids.NodeID) bool { return p.view.ID > 0 && !p.view.Configured(id) },
+		Mark:    p.placement.Mark, Revive: p.placement.Revive,
 		Scheduler: scheduler, RunEngine: p.runEngine,
 	})
 	if c.hubs {

@@ -2,6 +2,7 @@ package groups
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -16,6 +17,7 @@ import (
 	"dfs/internal/node/rebalance"
 	"dfs/internal/registry"
 	"dfs/internal/streams/hub"
+	"dfs/shards/group"
 	"dfs/shards/router"
 	"dfs/views"
 )
@@ -282,7 +284,11 @@ func (h *logHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
 func (h *logHandler) Handle(_ context.Context, r slog.Record) error {
 	line := logLine{r.Clone()}
 	h.p.c.note(h.p.id, "group %d: %v", h.group, line)
-	if r.Level >= slog.LevelError && !h.p.c.refusesClock(line.String()) {
+	var err error
+	r.Attrs(func(a slog.Attr) bool { err, _ = a.Value.Any().(error); return err == nil })
+	if errors.Is(err, group.ErrNoNamespace) {
+		h.p.c.namespaceLost = true
+	} else if r.Level >= slog.LevelError && !h.p.c.refusesClock(line.String()) {
 		fail("%s logged an error in group %d: %v", name(h.p.id), h.group, line)
 	}
 	return nil

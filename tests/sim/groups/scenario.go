@@ -118,8 +118,13 @@ func (s *scenario) run() failure {
 		s.after(time.Second, s.correctClocks)
 		s.settle(settling, func(m *mount) bool { return m.synced })
 		s.settle(verifying, func(m *mount) bool { return m.verified })
-		if !s.beyondRepair() {
-			s.compareGroups()
+		if s.rewound && s.loss.gone == nil {
+			fail("GS20: a replica was rewound, although no node is lost")
+		}
+		if s.beyondRepair() {
+			return
+		}
+		if s.compareGroups(); !s.rewound { // a rewind takes back what the mounts have seen and synced
 			s.check()
 		}
 	})

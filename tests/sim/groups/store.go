@@ -19,7 +19,7 @@ import (
 
 // A store is the directory of one group on one node.
 type store struct {
-	epoch          uint32
+	epoch, rewind  uint32
 	state          views.PersistentState
 	floor          hlc.Timestamp // survives a crash of the process, but not a power failure
 	disk           *nvmtest.CrashableDir
@@ -69,7 +69,7 @@ type dir struct {
 
 func (d dir) State() (state datadir.GroupState, _ error) {
 	if s := d.p.stores[d.g]; s != nil {
-		state.Epoch, state.Formed = s.epoch, s.state.View.ID > 0
+		state.Epoch, state.Formed, state.Rewind = s.epoch, s.state.View.ID > 0, s.rewind
 	}
 	return state, nil
 }
@@ -126,8 +126,12 @@ func (d dir) ClearLostMarker() error {
 	return nil
 }
 
+func (d dir) SetRewind(epoch uint32) error {
+	d.p.stores[d.g].rewind, d.p.c.rewound = epoch, true
+	return nil
+}
+
 func (d dir) ClearForced() error            { return nil }
-func (d dir) SetRewind(uint32) error        { return d.needless("rewinds its replica") }
 func (d dir) WithDiskHint(err error) error  { return err }
 func (d dir) Discard() error                { return d.needless("discards its log") }
 func (d dir) RemoveIndex(ids.Version) error { return d.needless("discards its index") }
