@@ -22,9 +22,9 @@ type stateReader struct {
 	// unavailableSince is when forTraversal first had to wait for the current state. It is nil
 	// while that state is readable.
 	unavailableSince atomic.Pointer[time.Time]
-	// lastRoot is the root's inode record as forTraversal last had to wait for it. It stands in for
-	// a local replica, so that umount(8), which calls stat(2), works while no node is reachable.
-	lastRoot atomic.Pointer[[]byte]
+	// lastRoot has the root's rows as forTraversal last read them. They stand in for a local replica,
+	// so that df(1), umount(8) and the overview of the cluster work while the namespace is down.
+	lastRoot atomic.Pointer[[]knownRow]
 }
 
 // readerStore is the part of Store that stateReader uses.
@@ -127,12 +127,22 @@ func (sr *stateReader) check(ctx context.Context, check func() error) error {
 // n. History stays readable without a quorum, but every path to it starts at the root. So after
 // rootTimeout the root is served from local state. The timeout is shared: later callers wait only
 // for what remains of it.
-func (sr *stateReader) forTraversal(ctx context.Context, n *node) (index.Reader, error) {
-	if n.id != rootID {
+func (sr *stateReader) forTraversal(ctx context.Context, n *node) (r index.Reader, err error) {
+	switch {
+	case n.id != rootID:
 		return sr.namespace(ctx, n)
+	case sr.store.CanReadLatest(ids.Namespace):
+		sr.markAvailable()
+		return sr.rememberRoot(sr.store.Applied(ids.Namespace), n.ino), nil
 	}
-	if sr.store.CanReadLatest(ids.Namespace) {
-		return sr.namespace(ctx, n)
+	err = waitKillable(ctx, func(ctx context.Context) error { r, err = sr.awaitRoot(ctx, n.ino); return err })
+	return r, err
+}
+
+// awaitRoot is the part of forTraversal that waits.
+func (sr *stateReader) awaitRoot(ctx context.Context, root ids.Ino) (index.Reader, error) {
+	remember := func(ctx context.Context, r index.Reader) (index.Reader, error) {
+		return fetchNames(ctx, sr.store, func() (index.Reader, error) { return sr.rememberRoot(r, root), nil })
 	}
 	now := time.Now()
 	sr.unavailableSince.CompareAndSwap(nil, &now)
@@ -143,35 +153,58 @@ func (sr *stateReader) forTraversal(ctx context.Context, n *node) (index.Reader,
 	limited, stop := context.WithTimeout(ctx, timeout)
 	defer stop()
 	r, err := sr.store.ReadLatest(limited, ids.Namespace)
-	switch {
+	if err == nil {
+		r, err = remember(limited, r)
+	}
+	switch last := sr.lastRoot.Load(); {
 	case err == nil:
 		sr.markAvailable()
-		if value, ok := r.Get(namespace.InodeKey(n.ino)); ok {
-			sr.lastRoot.Store(&value)
-		}
 		return r, nil
-	case ctx.Err() != nil: // a signal, which may not be fatal
-		return sr.namespace(ctx, n)
+	case ctx.Err() != nil:
+		return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "reading the root")
+	case last != nil && isRemote(sr.store, ids.Namespace):
+		return withRows{sr.store.Applied(ids.Namespace), *last}, nil
 	}
-	if _, local := sr.store.Locate(ids.Namespace); !local && sr.lastRoot.Load() != nil {
-		return withRow{sr.store.Applied(ids.Namespace), namespace.InodeKey(n.ino), *sr.lastRoot.Load()}, nil
-	}
-	return fetchNames(ctx, sr.store, func() (index.Reader, error) {
-		r := sr.store.Applied(ids.Namespace)
-		_, _ = namespace.Stat(r, n.ino) // blocks here, killably, unless the root is cached
-		return r, nil
-	})
+	return remember(ctx, sr.store.Applied(ids.Namespace))
 }
 
-// withRow is a Reader that knows one row without asking.
-type withRow struct {
-	index.Reader
+// rememberRoot reads the rows by which the kernel checks access to the root, and returns a reader
+// that has them even if the namespace fails next.
+func (sr *stateReader) rememberRoot(r index.Reader, root ids.Ino) index.Reader {
+	read := func(key []byte) knownRow {
+		value, exists := r.Get(key)
+		return knownRow{key, bytes.Clone(value), exists}
+	}
+	rows := []knownRow{read(namespace.InodeKey(root))}
+	inode, err := namespace.DecodeInode(rows[0].value)
+	if err != nil {
+		return r
+	}
+	if inode.XattrBytes != 0 {
+		rows = append(rows, read(namespace.XattrKey(root, aclAccess)))
+	}
+	sr.lastRoot.Store(&rows)
+	return withRows{r, rows}
+}
+
+type knownRow struct {
 	key, value []byte
+	exists     bool
 }
 
-func (r withRow) Get(key []byte) ([]byte, bool) {
-	if bytes.Equal(key, r.key) {
-		return r.value, true
+// withRows is a Reader that knows some rows without asking.
+type withRows struct {
+	index.Reader
+	rows []knownRow
+}
+
+func (r withRows) Timestamp() hlc.Timestamp { return index.TimestampOf(r.Reader) }
+
+func (r withRows) Get(key []byte) ([]byte, bool) {
+	for _, row := range r.rows {
+		if bytes.Equal(key, row.key) {
+			return row.value, row.exists
+		}
 	}
 	return r.Reader.Get(key)
 }

@@ -3,6 +3,7 @@ package fusefs
 import (
 	"context"
 	"testing"
+	"time"
 
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
@@ -11,46 +12,68 @@ import (
 	"dfs/namespace"
 )
 
-// unreachableStore has a remote namespace and caches nothing of it.
+// unreachableStore has no namespace while it is down, and caches nothing of it.
 type unreachableStore struct {
 	Store
-	names *index.Index
-	down  bool
+	names         *index.Index
+	replica, down bool // replica means that it uses a local replica while it is up
 }
 
-func (s *unreachableStore) Local() bool                           { return false }
-func (s *unreachableStore) Locate(ids.Subgroup) (ids.Group, bool) { return 1, false }
-func (s *unreachableStore) CanReadLatest(...ids.Subgroup) bool    { return false }
+func (s *unreachableStore) Local() bool                        { return false }
+func (s *unreachableStore) CanReadLatest(...ids.Subgroup) bool { return s.replica && !s.down }
+
+func (s *unreachableStore) Locate(ids.Subgroup) (ids.Group, bool) { return 1, s.CanReadLatest() }
+
+func (s *unreachableStore) Outage(ids.Subgroup) (time.Duration, error) { return 0, nil }
 
 func (s *unreachableStore) Applied(ids.Subgroup) index.Reader {
-	return index.New(index.NewMem(), index.Config{}).At(ids.Namespace, hlc.Latest)
+	if s.down {
+		return index.New(index.NewMem(), index.Config{}).At(ids.Namespace, hlc.Latest)
+	}
+	return s.names.At(ids.Namespace, hlc.Latest)
 }
 
-func (s *unreachableStore) ReadLatest(context.Context, ids.Subgroup) (index.Reader, error) {
+func (s *unreachableStore) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
 	if s.down {
+		<-ctx.Done()
 		return nil, errs.Interrupted
 	}
-	return s.names.At(ids.Namespace, hlc.Latest), nil
+	return s.Applied(sub), nil
 }
 
-// U2: a mount without a replica still has the root's attributes when no node is reachable.
-func TestRootOutlivesRemoteNamespace(t *testing.T) {
-	store := &unreachableStore{names: index.New(index.NewMem(), index.Config{})}
-	tx := store.names.Begin()
+// U2: a mount still has the root's attributes and ACL when the namespace is down, also if it has
+// never had to wait for them, and if the caller gets a signal meanwhile.
+func TestRootOutlivesNamespace(t *testing.T) {
+	names := index.New(index.NewMem(), index.Config{})
+	tx := names.Begin()
 	namespace.Apply(tx.Writer(ids.Namespace, 1), 1, namespace.Init{UID: 7}.Encode())
-	if err := tx.Commit(); err != nil {
-		t.Fatal(err)
-	}
-	reads := &stateReader{store: store, rootTimeout: defaultRootTimeout}
+	namespace.Apply(tx.Writer(ids.Namespace, 2), 2,
+		namespace.SetXattr{Ino: ids.RootIno, Name: "user.a", Value: []byte("a")}.Encode())
+	tx.Writer(ids.Namespace, 3).Put(namespace.XattrKey(ids.RootIno, aclAccess), []byte("acl"))
+	must(t, tx.Commit())
 	top := &node{id: rootID}
 	top.ino = ids.RootIno
-	for _, store.down = range []bool{false, true} {
-		r, err := reads.forTraversal(t.Context(), top)
+	signal := make(chan struct{})
+	close(signal)
+	for _, c := range []struct {
+		name    string
+		replica bool
+		signal  chan struct{}
+	}{{"client", false, nil}, {"replica", true, nil}, {"signal", false, signal}} {
+		store := &unreachableStore{names: names, replica: c.replica}
+		reads := &stateReader{store: store, rootTimeout: defaultRootTimeout}
+		_, err := reads.forTraversal(t.Context(), top)
+		must(t, err)
+		store.down, reads.rootTimeout = true, time.Millisecond
+		mount, stop := context.WithTimeout(t.Context(), 10*time.Second)
+		defer stop()
+		r, err := reads.forTraversal(&caller{mount: mount, signal: c.signal}, top)
 		if err != nil {
-			t.Fatal(err)
+			t.Fatalf("%s: %v", c.name, err)
 		}
-		if root, err := namespace.Stat(r, ids.RootIno); err != nil || root.UID != 7 {
-			t.Errorf("unreachable: %v: the root is %+v, %v", store.down, root, err)
+		acl, _ := namespace.GetXattr(r, ids.RootIno, aclAccess)
+		if root, err := namespace.Stat(r, ids.RootIno); err != nil || root.UID != 7 || string(acl) != "acl" {
+			t.Errorf("%s: the root is %+v with the ACL %q: %v", c.name, root, acl, err)
 		}
 	}
 }

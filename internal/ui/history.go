@@ -167,12 +167,12 @@ func (s *Server) changes(ctx context.Context, q url.Values) (any, error) {
 
 // cluster describes the cluster and its space.
 func (s *Server) cluster(ctx context.Context, _ url.Values) (any, error) {
-	overview, err := mountcall.Overview.Do(ctx, s.top, struct{}{})
+	overview, err := mountcall.Overview.Do(ctx, s.mount, struct{}{})
 	if err != nil {
 		return nil, err
 	}
 	var space unix.Statfs_t
-	err = describe(unix.Statfs(s.top.Dir, &space), s.top.Dir)
+	err = describe(unix.Statfs(s.mount.Dir, &space), s.mount.Dir)
 	return struct {
 		control.Overview
 		Free  uint64 `json:"free_bytes"`

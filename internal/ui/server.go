@@ -35,6 +35,7 @@ const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; 
 // it does not prevent an unmount.
 type Server struct {
 	top      mountcall.Mount // calls through a directory name nothing outside it (UI2)
+	mount    mountcall.Mount // usually the mount point, which unlike top opens without a quorum
 	readOnly bool
 	token    string
 	routes   http.Handler
@@ -55,7 +56,7 @@ func New(top mountcall.Target) (*Server, error) {
 	if err := unix.Statfs(top.Abs(), &mount); err != nil {
 		return nil, describe(err, top.Abs())
 	}
-	s := &Server{top: top.Mount, readOnly: mount.Flags&unix.ST_RDONLY != 0, token: rand.Text()}
+	s := &Server{top: top.Mount, mount: top.Mount, readOnly: mount.Flags&unix.ST_RDONLY != 0, token: rand.Text()}
 	s.top.Dir = top.Abs()
 	mux := http.NewServeMux()
 	files, _ := fs.Sub(page, "page") // the name is valid

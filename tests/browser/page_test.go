@@ -160,7 +160,7 @@ func TestPage(t *testing.T) {
 	})
 
 	t.Run("cluster", func(t *testing.T) {
-		p := openTab(t, browser, user)
+		p, subdirectory := openTab(t, browser, user), c.serve(t, "c/mnt1/site", 0)
 		p.press("header a", "Cluster")
 		p.contains(".figures", "4 of 4 up")
 		p.contains("#cluster td", "namespace")
@@ -173,5 +173,6 @@ func TestPage(t *testing.T) {
 		c.shell(t, "./dfs dev kill c 3; ./dfs dev kill c 2") // no group has a quorum
 		p.contains(".figures", "waiting")
 		openTab(t, browser, root+"#view=cluster").contains(".figures", "1 of 4 up")
+		openTab(t, browser, subdirectory+"#view=cluster").contains(".figures", "1 of 4 up")
 	})
 }
