@@ -45,10 +45,10 @@ type State struct {
 	Last   hlc.Timestamp `json:"last"`   // the time of the last Poll; a reboot does not lower it
 	Expiry hlc.Timestamp `json:"expiry"` // the result of Expiry at that Poll
 	Polled time.Duration `json:"polled"` // SinceBoot at that Poll
-	// Rebooted is Last before the latest reboot. If the time turns out to be ahead, it may have been
-	// so since then.
-	Rebooted hlc.Timestamp `json:"rebooted"`
-	// Implausible means that the system clock was before Rebooted, or too long after it.
+	// Leaps are the periods that Time has skipped, oldest first: at each reboot, and when it followed a
+	// jump. The first is the start of the clock. If the time turns out to be ahead, one of them was too long.
+	Leaps []Period `json:"leaps"`
+	// Implausible means that the system clock was before Last at the latest reboot, or too long after it.
 	Implausible bool     `json:"implausible"`
 	Slow        Period   `json:"slow"` // real time reaches the timestamps at Slow.Until
 	Doubtful    []Period `json:"doubtful"`
@@ -71,7 +71,8 @@ func New(cfg Config, s State) *Clock {
 	system, boot := c.sample()
 	switch {
 	case s.Last == 0:
-		s = State{Origin: system - hlc.Timestamp(boot), Agreed: system, Expiry: system, Polled: boot, Rebooted: system}
+		s = State{Origin: system - hlc.Timestamp(boot), Agreed: system, Expiry: system, Polled: boot}
+		s.leap(system, system)
 	case s.Boot != cfg.Boot || cfg.Boot == "" || boot < s.Polled:
 		s.reboot(system, boot)
 	}
@@ -83,15 +84,39 @@ func New(cfg Config, s State) *Clock {
 
 func (s *State) reboot(system hlc.Timestamp, boot time.Duration) {
 	s.Origin, s.Polled, s.Implausible = system-hlc.Timestamp(boot), boot, !s.plausible(system)
-	if system >= s.Last {
-		s.Rebooted = s.Last
-	}
+	s.leap(s.Last, system)
 	if system > s.Last && s.Implausible {
 		s.Origin = s.Last - hlc.Timestamp(boot)
 	}
 	if system < s.Last-hlc.Timestamp(MaxStep) || system > s.Slow.Until {
 		s.endSlow(s.Last)
 	}
+}
+
+// leap adds a period to Leaps, unless it goes back.
+func (s *State) leap(from, until hlc.Timestamp) {
+	if from > until {
+		return
+	}
+	if s.Leaps = append(slices.Clone(s.Leaps), Period{from, until}); len(s.Leaps) > maxPeriods {
+		a, b := s.Leaps[0], s.Leaps[1]
+		s.Leaps = s.Leaps[1:]
+		s.Leaps[0] = Period{a.From, a.Until + b.Until - b.From}
+	}
+}
+
+// aheadSince returns since when the time may have been ahead by lead. Any leap that is long enough may
+// be the cause, since a clock can stay wrong across later reboots. So may the latest ones together.
+func (s *State) aheadSince(lead hlc.Timestamp) hlc.Timestamp {
+	since, later := hlc.Latest, hlc.Timestamp(0)
+	for _, p := range slices.Backward(s.Leaps) {
+		length := p.Until - p.From
+		if length >= lead || later < lead {
+			since = min(since, p.From)
+		}
+		later += length
+	}
+	return since
 }
 
 func (s *State) plausible(system hlc.Timestamp) bool {
@@ -195,6 +220,7 @@ func (s *State) follow(system hlc.Timestamp, boot time.Duration) {
 	if system < s.real(system, boot) {
 		s.endSlow(s.Slow.Until)
 	}
+	s.leap(s.Last, system)
 	s.Origin, s.Agreed, s.Last, s.Expiry = system-hlc.Timestamp(boot), system, system, min(s.Expiry, system)
 	s.Implausible, s.Slow = false, Period{}
 }
@@ -243,7 +269,7 @@ func (c *Clock) Accept() (step time.Duration) {
 func (c *Clock) Reach(t hlc.Timestamp) {
 	c.update(func(s *State, system hlc.Timestamp, boot time.Duration) {
 		if now := s.real(system, boot); t-s.stamp(now) > hlc.Timestamp(MaxStep) {
-			s.slowDown(Period{min(s.Rebooted, now), t + (t - now)})
+			s.slowDown(Period{min(s.aheadSince(t-now-hlc.Timestamp(MaxStep)), now), t + (t - now)})
 		}
 	})
 }

@@ -169,6 +169,38 @@ func TestBootAhead(t *testing.T) {
 	}
 }
 
+// CK3: the clock stays ahead across further reboots, however long they take, or gains at each.
+func TestAheadAcrossReboots(t *testing.T) {
+	for name, c := range map[string]struct {
+		reboots        int
+		downtime, gain time.Duration
+	}{
+		"short": {1, time.Minute, 0}, "long": {1, 2 * day, 0}, "gaining": {2, 0, day}, "many": {2 * maxPeriods, 0, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := newMachine(t)
+			m.reboot(time.Minute, 0) // too short to be the cause
+			m.run(time.Hour)
+			before := m.at(-time.Second)
+			m.reboot(0, day)
+			m.run(time.Hour)
+			during := m.at(-time.Minute)
+			for range c.reboots {
+				m.reboot(c.downtime, m.wrong+c.gain)
+				m.run(time.Minute)
+			}
+			used := m.Now()
+			m.reboot(0, 0)
+			m.Reach(used)
+			m.expectCheck(during, false, false)
+			m.run(7 * day)
+			m.expectCheck(during, false, false)
+			m.expectCheck(before, false, c.reboots < maxPeriods)
+			m.expectCheck(m.at(-time.Minute), false, true)
+		})
+	}
+}
+
 // CK1: a machine boots with a time that cannot be right, and its clock is set soon after.
 func TestBootImplausible(t *testing.T) {
 	for _, wrong := range []time.Duration{-20 * 365 * day, 20 * 365 * day} {
