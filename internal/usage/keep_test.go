@@ -152,6 +152,23 @@ func TestPreview(t *testing.T) {
 	}
 }
 
+// The extents of a fragmented file outlive its truncation for a while, and the preview counts them.
+func TestPreviewAfterTruncation(t *testing.T) {
+	w := newWorld(t)
+	w.mkdir(ann, "/a")
+	w.write(ann, "/a/f", 4096)
+	for i := range int64(1024) {
+		w.data(objects.Write{Ino: w.ino("/a/f"), Off: 8192 * (i + 1)}, 4096)
+	}
+	w.data(objects.Truncate{Ino: w.ino("/a/f")}, 0)
+	w.now += hlc.Timestamp(time.Minute)
+	q := w.query(Root, "/a")
+	p, _, err := w.graph(Root, Cutoff(w.now, 0)).Preview(t.Context(), q, w.now, w.graph(Root, 0))
+	if err != nil || p.Frees/mib != 4 {
+		t.Errorf("%+v, %v", p, err)
+	}
+}
+
 // Files that are placed in a group skip inode numbers, which must not keep their horizons apart.
 func TestHorizonsMerge(t *testing.T) {
 	w := newWorld(t)

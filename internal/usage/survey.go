@@ -257,11 +257,13 @@ func (w *window) add(e objects.Extent, c claim) {
 func (m *meter) collect(ctx context.Context, x *index.Index, sub ids.Subgroup, w *window) {
 	objects.Extents(x.At(sub, x.Newest(sub)), func(e objects.Extent, current bool) bool {
 		c := newClaim(e.Ino, live, 0)
-		if until, ok := m.Unlinked[e.Ino]; ok {
+		until, ended := m.Unlinked[e.Ino]
+		if !ended && !current { // its row outlives a truncation, until a purge deletes it
+			until, ended = x.Newest(sub), true
+		}
+		if ended {
 			since, _ := x.Since(sub, e.Key(), hlc.Latest)
 			c, _ = m.classify(e.Ino, index.Version{Since: since, Until: max(until, since+1)})
-		} else if !current {
-			c = newClaim(e.Ino, recent, 0)
 		}
 		w.add(e, c)
 		return ctx.Err() == nil
