@@ -43,3 +43,24 @@ func TestCallerThatCannotBeSeen(t *testing.T) {
 		t.Errorf("read-only: %v; credentials %+v", c.readOnly, c.creds)
 	}
 }
+
+// A caller that sees no mount of the filesystem may have come through any, also an idmapped one.
+func TestCallerThatSeesNoMount(t *testing.T) {
+	m := mount(t)
+	self := uint32(os.Getpid())
+	if mayBeIdmapped(self, m.f.history.device) {
+		t.Error("a caller that sees only a plain mount counts as idmapped")
+	}
+	m.f.history.device = "0:0" // of no mount
+	onThreadOf(t, 1000, func() {
+		thread := uint32(unix.Gettid())
+		if v := m.f.history.authorizer(&caller{thread: thread}); v.credentials().identified {
+			t.Errorf("the caller has the credentials %+v in history", *v.creds)
+		}
+		var c call
+		if err := m.f.inspectMount(&c, thread, m.f.nodes.find(uint64(rootID))); err != nil ||
+			c.creds.identified || c.readOnly != errUnknownMount {
+			t.Errorf("call: %v; read-only: %v; credentials %+v", err, c.readOnly, c.creds)
+		}
+	})
+}
