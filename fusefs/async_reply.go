@@ -31,16 +31,13 @@ type asyncReply struct {
 	h         header
 	began     time.Time
 	stopWatch context.CancelFunc // stops watchForKill; nil until the caller gets a signal
+	handled   bool               // a handler is running too; see handleWatched
 }
 
 // beginAsync tries to start a request with an asynchronous reply. If it returns false, the caller
 // must serve the request.
 func (l *loop) beginAsync(h header, request []byte) bool {
-	l.serving.Add(1)
-	l.async.count.Add(1)
-	l.async.mu.Lock()
-	l.async.pending[h.unique] = &asyncReply{h: h, began: time.Now()}
-	l.async.mu.Unlock()
+	l.addAsync(&asyncReply{h: h, began: time.Now()})
 	reply := func(status fuse.Status, body ...byte) bool { return l.completeAsync(h.unique, status, body...) }
 	if l.begin(h, request, reply) {
 		if l.async.count.Load() > 0 { // otherwise begin has replied already
@@ -58,6 +55,45 @@ func (l *loop) beginAsync(h header, request []byte) bool {
 		l.reply(header{opcode: opInterrupt, unique: h.unique | interruptBit}, fuse.Status(unix.EAGAIN))
 	}
 	return false
+}
+
+func (l *loop) addAsync(p *asyncReply) {
+	l.serving.Add(1)
+	l.async.count.Add(1)
+	l.async.mu.Lock()
+	defer l.async.mu.Unlock()
+	l.async.pending[p.h.unique] = p
+}
+
+// handleWatched is like handle, but replies without waiting for the handler if the caller is killed or
+// the request is overdue.
+func (l *loop) handleWatched(h header, request, reply []byte, w *watchedRequest) {
+	began := time.Now()
+	l.addAsync(&asyncReply{h: h, began: began, handled: true})
+	var returned atomic.Bool
+	var poll func()
+	poll = func() {
+		if returned.Load() {
+			return
+		}
+		if status := w.overdue(); status.Ok() {
+			time.AfterFunc(outagePollInterval, poll)
+		} else {
+			l.completeAsync(h.unique, status)
+		}
+	}
+	first := time.AfterFunc(outagePollInterval, poll)
+	n, _ := l.protocol.HandleRequest([][]byte{request}, [][]byte{reply})
+	returned.Store(true)
+	first.Stop()
+	if l.takeAsync(h.unique) == nil {
+		w.end(reply[min(outHeaderSize, n):n]) // an error has no body
+		return
+	}
+	defer l.asyncDone()
+	w.end(nil)
+	l.metrics.count(h.opcode, time.Since(began))
+	l.send(h, reply[:n])
 }
 
 // maxCorkedRequests bounds the requests that are served while an operation waits to be published.
@@ -129,7 +165,7 @@ func (l *loop) reply(h header, status fuse.Status, body ...byte) {
 }
 
 // interruptAsync handles an INTERRUPT if its target awaits an asynchronous reply, and reports
-// whether it did. Like any request, the target ends early only if its caller is being killed.
+// whether no handler needs it. Like any request, the target ends early only if its caller is being killed.
 func (l *loop) interruptAsync(request []byte) bool {
 	if len(request) < inHeaderSize+8 {
 		return false
@@ -150,7 +186,7 @@ func (l *loop) interruptAsync(request []byte) bool {
 			}
 		}, p.h.thread)
 	}
-	return true
+	return !p.handled
 }
 
 // cancelAsyncReplies fails all pending requests with EINTR, after the connection has ended.

@@ -27,8 +27,9 @@ func asBackground(ctx context.Context) context.Context {
 }
 
 // IsBackground reports whether a call to the Store with this context is housekeeping that no
-// application waits for. Such operations must take effect in order among themselves, and after the
-// state of the namespace that the mount has read. They need no order relative to other operations.
+// application waits for. Such operations take effect after the state of the namespace that the mount
+// has read. They need no order relative to other operations, and one on a data shard fails if its group
+// goes down.
 func IsBackground(ctx context.Context) bool { return ctx.Value(backgroundKey{}) != nil }
 
 // poke wakes the goroutine that receives from a channel of capacity 1.

@@ -122,11 +122,13 @@ type callState struct {
 	ctx     context.Context
 	cancel  context.CancelFunc
 	running sync.WaitGroup // the handler
+	reads   readSet        // of ctx
 
 	mu      sync.Mutex // serializes the ioctls of the call
 	request mountcall.Assembler
 	frames  chan []byte // nil until the handler starts
 	unsent  []byte
+	local   bool // the call needs no group
 }
 
 func (t *callTable) find(fh uint64) *callState {
@@ -149,7 +151,7 @@ func (t *callTable) open(mount context.Context, fh uint64, uid uint32) *callStat
 		t.all, t.counts = map[uint64]*callState{}, map[uint32]int{}
 	}
 	s := &callState{uid: uid}
-	s.ctx, s.cancel = context.WithCancel(mount)
+	s.ctx, s.cancel = context.WithCancel(context.WithValue(mount, readSetKey{}, &s.reads))
 	t.all[fh] = s
 	t.countLocked(uid, 1)
 	context.AfterFunc(s.ctx, func() {
@@ -225,7 +227,7 @@ func (f *filesystem) sendCall(in *fuse.IoctlIn, page []byte) syscall.Errno {
 	if request == nil {
 		return errno
 	}
-	s.frames = make(chan []byte)
+	s.frames, s.local = make(chan []byte), request.Name == mountcall.Overview.Name
 	c := &call{
 		ctx: &caller{mount: s.ctx, signal: s.ctx.Done(), author: ids.Author{Node: f.store.Self(), UID: owner.Uid}},
 		dir: h.n.ino, owner: owner, table: &f.calls, frames: s.frames,
@@ -268,6 +270,12 @@ func (f *filesystem) runCall(c *call, request *mountcall.Request) (data []byte, 
 		return nil, hint.Add(errs.New(errs.NotSupported, "the mount does not support %q", request.Name),
 			"run the same version of dfs as the mount")
 	}
+	// A handler that waits in a reader counts towards the limits until the group is back, so wait here.
+	if request.Name != mountcall.Overview.Name && isDown(f.store, ids.Namespace) {
+		if _, err := f.reads.latest(c.ctx, ids.Namespace); err != nil {
+			return nil, err
+		}
+	}
 	reply, err := handler(f, c, request)
 	if err != nil {
 		return nil, err
@@ -293,6 +301,10 @@ func (f *filesystem) receiveCall(in *fuse.IoctlIn, page []byte) (n int, _ syscal
 		case <-s.ctx.Done():
 			return 0, mountcall.ErrDropped
 		case <-timer.C:
+			if err := s.reads.overdue(f.store); err != nil && !s.local {
+				s.cancel()
+				s.unsent = mountcall.EncodeError(err)
+			}
 		}
 	}
 	n = copy(page, s.unsent)

@@ -74,6 +74,16 @@ func (f *filesystem) callUsage(c *call, req mountcall.UsageRequest) (report usag
 		Identified: c.creds.identified, UID: c.owner.Uid, Groups: c.creds.groups,
 		Override: c.creds.override && !c.creds.nested,
 	}
+	if q.Topic != usage.TopicQuotas && !f.store.Local() { // the node that answers waits for all groups
+		var subs []ids.Subgroup
+		for _, group := range byGroup(f.store, dataShards(f.store)) {
+			subs = append(subs, group[0])
+			noteRead(c.ctx, group[0])
+		}
+		if _, err := f.reads.catchUp(c.ctx, subs); err != nil { // from now on, the Store notices their outages
+			return report, err
+		}
+	}
 	if report, err = f.store.Usage(c.ctx, q); q.Topic == usage.TopicPreview {
 		err = explainKeep(q.Op(), err)
 	}

@@ -44,7 +44,8 @@ type killContext struct {
 
 func (f *filesystem) caller(signal <-chan struct{}, h *fuse.InHeader) *caller {
 	author := ids.Author{Node: f.store.Self(), UID: h.Uid}
-	return &caller{mount: f.ctx, signal: signal, thread: h.Pid, unique: h.Unique, author: author}
+	mount := f.watched.contextOf(h.Unique, f.ctx)
+	return &caller{mount: mount, signal: signal, thread: h.Pid, unique: h.Unique, author: author}
 }
 
 // end releases the context's resources.
@@ -70,8 +71,13 @@ func (c *caller) Err() error {
 	}
 }
 
-// Value always returns nil.
-func (c *caller) Value(any) any { return nil }
+// Value returns the caller's readSet, if it has one, and nil for any other key.
+func (c *caller) Value(key any) any {
+	if key != (readSetKey{}) || c.mount == nil {
+		return nil
+	}
+	return c.mount.Value(key)
+}
 
 // waitKillable calls do so that only a fatal signal interrupts it. If any signal interrupts the
 // first call, it calls do again with a killContext. Waiting for the first signal is free, whereas a

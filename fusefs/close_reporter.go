@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/errs"
 	"dfs/internal/ids"
 	"dfs/internal/objects"
 )
@@ -96,13 +97,22 @@ func (c *closeReporter) flush(ctx context.Context) {
 func (c *closeReporter) submit(ctx context.Context, inos []ids.Ino) {
 	for batch := range slices.Chunk(inos, objects.MaxBatch) {
 		sub := c.store.DataShard(batch[0])
-		_, err := fetchUnlessDown(ctx, c.store, sub, func(ctx context.Context) (Call, error) {
+		call, err := fetchUnlessDown(ctx, c.store, sub, func(ctx context.Context) (Call, error) {
 			return c.ops.submit(ctx, sub, objects.Closed{Inos: batch}.Encode())
 		})
-		if errors.Is(err, errGroupDown) {
+		repeat := func() {
 			for _, ino := range batch {
 				c.add(ino)
 			}
+		}
+		if err == nil && !c.store.Local() {
+			call.Then(func() {
+				if _, err := call.Wait(context.Background()); kindOf(err) == errs.Unavailable {
+					repeat()
+				}
+			})
+		} else if errors.Is(err, errGroupDown) {
+			repeat()
 		} else if err != nil {
 			c.log.Warn("failed to report closed files; watchers will miss them", "files", len(batch), "error", err)
 		}

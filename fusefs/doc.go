@@ -58,7 +58,8 @@
 // The Store reads those over the network, grants no leases for them, and reports only the changes
 // to keys that the mount has read (events.go). Requests that read them are never served inline. The
 // mount reads the keys that it depends on: those of an open file, and the lock record of a waiter.
-// Background work uses one group after another and skips those that are unavailable.
+// Background work uses one group after another and skips those that are unavailable. A request
+// that waits for one ends if its caller is killed or the Store gives up (remote.go, history_waits.go).
 //
 // Writes do not read the namespace. So if it is remote, another node's change to a file's
 // set-user-ID bit, flags or quota affects writes through existing handles only once it is reported.

@@ -146,6 +146,13 @@ func (s *remoteStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, d
 	return s.fakeStore.Submit(ctx, sub, op, data...)
 }
 
+func (s *remoteStore) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (Call, bool) {
+	if s.down.Load() == int32(sub)+1 {
+		return nil, false
+	}
+	return s.fakeStore.TrySubmit(sub, op, data...)
+}
+
 func (s *remoteStore) ReadLatest(ctx context.Context, sub ids.Subgroup) (index.Reader, error) {
 	s.accesses[sub].Add(1)
 	if err := s.reach(ctx, sub); err != nil {

@@ -39,6 +39,7 @@ type filesystem struct {
 	cloner    *cloner
 	restores  restoreTable
 	walks     pathWalks
+	watched   watchedRequests
 
 	// Coherence of the kernel's caches.
 	pages      *pageInvalidator
@@ -94,7 +95,7 @@ func newFilesystem(ctx context.Context, cfg Config) *filesystem {
 	}
 	f.cloner = &cloner{store: store, reads: f.reads}
 	f.follower = newRenameFollower(store, f.nodes, &f.history.dirNames, f.notifier)
-	f.writeback = newWriteback(store, f.twins, f.tasks, f.pages.dropPages, cfg.Logger)
+	f.writeback = newWriteback(store, f.twins, f.tasks, f.pages.dropAllPages, cfg.Logger)
 	f.merger = &pageMerger{
 		store: store, reads: f.reads, ops: f.ops, pages: f.pages, twins: f.twins,
 		markShared: f.writeback.markShared, standalone: cfg.Standalone,

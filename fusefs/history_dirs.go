@@ -52,7 +52,7 @@ func (h *history) collectChanges(
 		return inode.Ctime
 	})
 	if t.typ == namespace.Regular {
-		if _, err := h.store.ReadLatest(ctx, h.store.DataShard(t.ino)); err != nil {
+		if _, err := h.reads.latest(ctx, h.store.DataShard(t.ino)); err != nil {
 			return err
 		}
 		rows(h.store.DataShard(t.ino), objects.AttrKey(t.ino), func(value []byte) int64 {

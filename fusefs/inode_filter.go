@@ -64,7 +64,7 @@ func (s *inodeFilter) load(ctx *caller, entries []pathEntry) error {
 }
 
 func (s *inodeFilter) scan(ctx context.Context, b inodeBlock) (inos []ids.Ino, _ error) {
-	if _, err := s.f.store.ReadAt(ctx, b.sub, s.until); err != nil {
+	if _, err := s.f.reads.asOf(ctx, b.sub, s.until); err != nil {
 		return nil, err
 	}
 	keyOf, owner := objects.AttrKey, objects.Owner

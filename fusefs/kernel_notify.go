@@ -48,6 +48,13 @@ func (s *Server) invalidatePages(ino ids.Ino, from int64) error {
 	return s.invalidateNodePages(nodeID(ino), from)
 }
 
+// invalidateRange is invalidatePages for length bytes. It fails only if there is nothing to invalidate.
+func (s *Server) invalidateRange(ino ids.Ino, from, length int64) {
+	msg := invalidation(nodeID(ino), from)
+	binary.NativeEndian.PutUint64(msg[outHeaderSize+16:], uint64(length))
+	_, _ = unix.Write(s.fd, msg[:])
+}
+
 // invalidateNodePages is invalidatePages for any node.
 func (s *Server) invalidateNodePages(id nodeID, from int64) error {
 	msg := invalidation(id, from)

@@ -86,7 +86,7 @@ func (f *filesystem) revalidateAfterLock(ctx context.Context, locked *node) {
 		_, stale := f.pages.findMark(n.ino)
 		if slices.Contains(down, f.store.DataShard(n.ino)) ||
 			(stale || n == locked && f.pages.isStale(n)) && !f.unlessDown(ctx, n, f.pages.refresh) {
-			f.dropUnverifiedPages(n)
+			f.pages.dropUnverified(ctx, n)
 		}
 	}
 }
@@ -98,22 +98,6 @@ func (f *filesystem) unlessDown(ctx context.Context, n *node, do func(context.Co
 		return struct{}{}, nil
 	})
 	return err == nil
-}
-
-// dropUnverifiedPages drops the pages of a file whose group is down, so that a mapping waits for the
-// group instead of showing old bytes. The kernel cannot drop a page that is being read or written, so
-// the wait is limited.
-func (f *filesystem) dropUnverifiedPages(n *node) {
-	limited, cancel := context.WithTimeout(f.ctx, downAfter)
-	defer cancel()
-	dropping := &n.mutableFile().remote.dropping
-	if dropping.lock(limited) == nil {
-		_, _ = fetchAny(limited, f.store, func() (none struct{}) {
-			defer dropping.unlock()
-			f.pages.dropPages(n, 0)
-			return none
-		})
-	}
 }
 
 // closeGrace is how long a non-blocking lock request or query waits before it retries after a

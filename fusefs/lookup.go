@@ -144,34 +144,35 @@ func (f *filesystem) leaseOpenFileAttrs(
 	return f.attrLeases.grantFile(n, entryKey{}, before)
 }
 
-// entryOf fills the reply for a live inode that has already been read, and counts the kernel's
-// reference.
-func (f *filesystem) entryOf(
-	ctx context.Context, ino ids.Ino, inode *namespace.Inode, at dentry, out *fuse.EntryOut,
-) error {
-	return f.fillEntry(ctx, f.nodes.refLive(ino, inode.IsDir(), at), inode, out)
-}
-
-// lookedUpEntry is entryOf for a request during which the kernel locks the directory. Waiting for a
-// file whose group is down would block every create and remove there. So the reply then lacks the
-// size and must not be cached, and the caller waits in the GETATTR that follows. That is not possible
-// for an open file: the kernel would drop its dirty pages.
+// lookedUpEntry fills the reply for a live inode that has already been read, and counts the kernel's
+// reference. The kernel locks the directory meanwhile, so waiting for a file whose group is down would
+// block every create and remove there. The reply is then not complete; see partialAttr.
 func (f *filesystem) lookedUpEntry(
 	ctx *caller, ino ids.Ino, inode *namespace.Inode, at dentry, out *fuse.EntryOut,
 ) (complete bool, err error) {
 	n := f.nodes.refLive(ino, inode.IsDir(), at)
-	ctx.impatient = !f.store.Local() && !f.nodes.isOpen(n)
+	ctx.impatient = !f.store.Local()
 	err = f.fillAttr(ctx, n, inode, &out.Attr, false)
 	ctx.impatient, complete = false, err == nil
 	if errors.Is(err, errGroupDown) {
-		f.mergeAttr(n, inode, objects.Attr{}, &out.Attr)
-		n.kernel.lowerSize(0)
+		f.partialAttr(n, inode, &out.Attr)
 	} else if err != nil {
 		f.nodes.forget(uint64(n.id), 1)
 		return false, err
 	}
 	f.finishEntry(n, inode, out)
 	return complete, nil
+}
+
+// partialAttr fills a file's attributes without its size, for the reply to a LOOKUP. The kernel must not
+// cache them, so that the caller waits in the GETATTR that follows.
+//
+// If the kernel has the file already, the wrong size would make it drop even dirty pages. But it ignores
+// the attributes in a reply if they were invalidated after it sent the request.
+func (f *filesystem) partialAttr(n *node, inode *namespace.Inode, out *fuse.Attr) {
+	f.mergeAttr(n, inode, objects.Attr{}, out)
+	n.kernel.lowerSize(0)
+	f.attrLeases.invalidate(n.id)
 }
 
 // createdEntry fills the reply for a newly created inode and counts the kernel's reference. It

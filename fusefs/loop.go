@@ -45,6 +45,9 @@ type loop struct {
 	storeErr func() error        // see Config.StoreErr; may be nil
 	onInit   func(initHandshake) // called after INIT, before any other request
 
+	// watch returns nil unless a request must be served by handleWatched.
+	watch func(h header, request []byte) *watchedRequest
+
 	large sync.Pool // *[]byte of maxIO+headRoom
 	small sync.Pool // *[]byte of maxInlineReply
 
@@ -318,7 +321,9 @@ func (l *loop) dispatch(slot *readerSlot, h header, n int, ready bool) *readerSl
 			l.detach(slot, h.unique)
 		}
 	}
-	if took := l.handle((*request)[:n], *reply); ready {
+	if w := l.watch(h, (*request)[:n]); w != nil {
+		l.handleWatched(h, (*request)[:n], *reply, w)
+	} else if took := l.handle((*request)[:n], *reply); ready {
 		l.slow.observe(took)
 	}
 	from.Put(request)

@@ -137,7 +137,7 @@ func (f *filesystem) link(cancel <-chan struct{}, in *fuse.LinkIn, name string, 
 	if err != nil {
 		return err
 	}
-	return f.entryOf(ctx, linked.Ino, &linked.Inode, dentry{}, out)
+	return f.fillEntry(ctx, f.nodes.refLive(linked.Ino, false, dentry{}), &linked.Inode, out)
 }
 
 // Unlink is unlink(2).

@@ -54,7 +54,8 @@ func (f *filesystem) openExisting(cancel <-chan struct{}, in *fuse.CreateIn, nam
 	if err != nil {
 		return err
 	}
-	if inode.Type() != namespace.Regular || inode.UID != in.Uid || inode.Mode&0o600 != 0o600 {
+	if inode.Type() != namespace.Regular || inode.UID != in.Uid || inode.Mode&0o600 != 0o600 ||
+		isDown(f.store, f.store.DataShard(ino)) { // the caller must not wait while it holds the lock of the directory
 		return errs.New(errs.Stale, "%q was created concurrently", name)
 	}
 	n := f.nodes.ref(nodeKey{ino: ino})

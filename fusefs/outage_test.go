@@ -1,14 +1,23 @@
 package fusefs
 
 import (
+	"context"
+	"errors"
+	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/errs"
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/internal/mountcall"
 	"dfs/internal/objects"
 	"dfs/namespace"
 )
@@ -63,6 +72,124 @@ func TestOutageLeavesDirectoryUnlocked(t *testing.T) {
 	s.down.Store(0)
 	if got := <-size; got != 4 {
 		t.Errorf("size %d after the outage, want 4", got)
+	}
+}
+
+// The same holds for a file that is open, and the kernel keeps its size and its pages.
+func TestOutageOfOpenFileLeavesDirectoryUnlocked(t *testing.T) {
+	m, s := mountRemote(t)
+	cached, _ := m.cacheFile(t, "down")
+	s.takeDown(t, "down")
+	fd, err := openInTime(t, cached.Name(), unix.O_PATH) // only a LOOKUP
+	must(t, err)
+	defer unix.Close(fd)
+	var st unix.Statx_t
+	must(t, unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_SIZE, &st))
+	if st.Size != uint64(pageSize) || !cachedPage(t, cached) {
+		t.Errorf("the kernel has the size %d, or has dropped the page", st.Size)
+	}
+}
+
+// openInTime is open(2), and fails the test if that blocks.
+func openInTime(t *testing.T, name string, flags int) (fd int, err error) {
+	var returned atomic.Bool
+	go func() { fd, err = unix.Open(name, flags|unix.O_CLOEXEC, 0); returned.Store(true) }()
+	eventually(t, "open returns", returned.Load)
+	return fd, err
+}
+
+// U24: a lock drops the pages behind one that waits for the group.
+func TestLockDropsPagesAroundBlockedOne(t *testing.T) {
+	for name, block := range map[string]func(fd int){
+		"read":  func(fd int) { _ = unix.Fadvise(fd, 0, int64(pageSize), unix.FADV_WILLNEED) },
+		"write": func(fd int) { _, _ = unix.Pwrite(fd, []byte("x"), 1) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			m, s := mountRemote(t)
+			f, _ := m.cacheFile(t, "down")
+			other := m.openFile(t, "other", os.O_RDWR)
+			_, err := f.WriteAt(make([]byte, pageSize), int64(pageSize))
+			must(t, err)
+			must(t, f.Sync())
+			must(t, unix.Fadvise(int(f.Fd()), 0, int64(pageSize), unix.FADV_DONTNEED))
+			n := m.f.nodes.findLive(m.store.inoAt(t, "down"))
+			s.takeDown(t, "down")
+			go block(int(f.Fd()))
+			eventually(t, "the first page waits", func() bool {
+				locked := &n.mutableFile().remote.locked
+				locked.mu.Lock()
+				defer locked.mu.Unlock()
+				return len(locked.requests) > 0
+			})
+			if !cachedPageAt(t, f, int64(pageSize)) {
+				t.Fatal("the second page is not cached")
+			}
+			must(t, unix.Flock(int(other.Fd()), unix.LOCK_EX))
+			if cachedPageAt(t, f, int64(pageSize)) {
+				t.Error("the lock was granted while a page was cached that may be stale")
+			}
+			must(t, unix.Flock(int(other.Fd()), unix.LOCK_UN))
+		})
+	}
+}
+
+// failingStore takes a subgroup down when it is about to be read through Archive.
+type failingStore struct {
+	*remoteStore
+	fails atomic.Int32 // 1 + the subgroup, or 0
+}
+
+func (s *failingStore) History(sub ids.Subgroup, key []byte, fn func(hlc.Timestamp, []byte, bool) bool) {
+	if s.fails.Load() == int32(sub)+1 {
+		s.down.Store(int32(sub) + 1)
+		_ = s.reach(context.Background(), sub)
+	}
+	s.remoteStore.History(sub, key, fn)
+}
+
+// Requests and calls that are reading history when a group fails obey the Store's timeout, and end when
+// their caller is killed. They leave nothing open.
+func TestOutageEndsReadsOfHistory(t *testing.T) {
+	var s *failingStore
+	m, _ := mountRemote(t, func(cfg *Config) {
+		s = &failingStore{remoteStore: cfg.Store.(*remoteStore)}
+		cfg.Store = s
+	})
+	m.sh(t, "echo text >f")
+	defer s.down.Store(0)
+	for _, sub := range []ids.Subgroup{ids.Namespace, s.DataShard(s.inoAt(t, "f"))} {
+		for name, run := range map[string]func() bool{
+			"kill": func() bool {
+				s.soft.Store(false)
+				ls := exec.Command("ls", m.dir+"/@history/f")
+				if ls.Start() != nil {
+					return false
+				}
+				for s.down.Load() == 0 {
+					time.Sleep(time.Millisecond)
+				}
+				return ls.Process.Kill() == nil && ls.Wait() != nil
+			},
+			"soft": func() bool {
+				_, err := os.ReadDir(m.dir + "/@history/f")
+				return errors.Is(err, unix.EIO)
+			},
+			"soft call": func() bool {
+				_, err := mountcall.Log.Do(t.Context(), mountcall.Mount{Dir: m.dir}, mountcall.LogRequest{Path: "f"})
+				return errs.KindOf(err) == errs.IO
+			},
+		} {
+			s.soft.Store(true)
+			s.fails.Store(int32(sub) + 1)
+			var failed atomic.Bool
+			go func() { failed.Store(run()) }()
+			eventually(t, fmt.Sprintf("%s ends the wait for subgroup %d", name, sub), failed.Load)
+			s.fails.Store(0)
+			s.down.Store(0)
+			eventually(t, "the handlers return", func() bool {
+				return m.f.watched.count.Load() == 0 && m.f.handles.count() == 0 && m.f.tasks.running.Load() == 0
+			})
+		}
 	}
 }
 

@@ -36,8 +36,9 @@ type pageInvalidator struct {
 
 	invalidateAttr func(id nodeID) bool // nil without Config.Cache
 
-	notifyInvalidate func(ino ids.Ino, from int64) error // drops cached pages from an offset on
-	extendSize       func(ino ids.Ino, size int64) error // raises the kernel's cached file size
+	notifyInvalidate func(ino ids.Ino, from int64) error   // drops cached pages from an offset on
+	dropRange        func(ino ids.Ino, from, length int64) // is notifyInvalidate for some bytes
+	extendSize       func(ino ids.Ino, size int64) error   // raises the kernel's cached file size
 	revalidator      *sizeRevalidator
 	isDetached       func(unique uint64) bool // reports whether a request may wait for the kernel
 	wake             chan struct{}
@@ -77,6 +78,7 @@ func newPageInvalidator(
 		ctx: ctx, store: store, reads: reads, nodes: nodes, log: log,
 
 		notifyInvalidate: func(ids.Ino, int64) error { return nil },
+		dropRange:        func(ids.Ino, int64, int64) {},
 		extendSize:       func(ids.Ino, int64) error { return nil },
 		isDetached:       func(uint64) bool { return true },
 		revalidator:      &sizeRevalidator{mountPoint: mountPoint, requests: make(chan revalidation)},

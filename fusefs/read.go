@@ -28,12 +28,27 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
+	cached := in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.n.live() // only direct reads carry a lock owner
+	if !cached || f.store.Local() {
+		return f.serveRead(ctx, h, in, buf, cached)
+	}
+	for locked := &h.n.mutableFile().remote.locked; ; { // the bytes must be newer than any lock granted meanwhile
+		pages := locked.add(int64(in.Offset), int64(in.Offset)+int64(in.Size), false)
+		result, status := f.serveRead(ctx, h, in, buf, cached)
+		if !locked.remove(pages) || !status.Ok() {
+			return result, status
+		}
+	}
+}
+
+func (f *filesystem) serveRead(
+	ctx *caller, h *handle, in *fuse.ReadIn, buf []byte, cached bool,
+) (fuse.ReadResult, fuse.Status) {
 	if !h.accessed.Load() && h.n.live() && !f.atimes.disabled {
 		f.recordDirectRead(ctx, h)
 	} else {
 		h.accessed.Store(true)
 	}
-	cached := in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.n.live() // only direct reads carry a lock owner
 	if cached {
 		h.n.mutableFile().eof.onPageRead(h)
 	}

@@ -308,7 +308,7 @@ func (r *reaper) drop(ctx context.Context, all []namespace.Gone) (err error) {
 	var dropped []ids.Ino
 	for _, subs := range byGroup(r.store, slices.Collect(maps.Keys(shards))) {
 		if failure := r.dropIn(ctx, subs, shards); failure != nil {
-			err = failure
+			err, r.postponed = failure, r.postponed || !r.store.Local()
 			continue
 		}
 		for _, sub := range subs {
@@ -345,6 +345,17 @@ func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 			} else if res.Kind != errs.OK {
 				return res.Kind
 			}
+		}
+	}
+	if r.store.Local() {
+		return nil
+	}
+	// The namespace forgets the files next, and a crash of this group alone must not bring their contents back.
+	for _, sub := range subs {
+		limited, cancel := context.WithTimeout(ctx, r.groupTimeout)
+		err := r.ops.store.SyncOwner(limited, sub)
+		if cancel(); err != nil {
+			return err
 		}
 	}
 	return nil

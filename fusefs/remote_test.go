@@ -27,9 +27,11 @@ func TestPosixRemote(t *testing.T) {
 }
 
 // cachedPage reports whether the kernel has the first page of a file. It sends no request.
-func cachedPage(t testing.TB, f *os.File) bool {
+func cachedPage(t testing.TB, f *os.File) bool { return cachedPageAt(t, f, 0) }
+
+func cachedPageAt(t testing.TB, f *os.File, off int64) bool {
 	t.Helper()
-	page, err := unix.Mmap(int(f.Fd()), 0, pageSize, unix.PROT_READ, unix.MAP_SHARED)
+	page, err := unix.Mmap(int(f.Fd()), off, pageSize, unix.PROT_READ, unix.MAP_SHARED)
 	must(t, err)
 	defer unix.Munmap(page)
 	var resident [1]byte

@@ -105,7 +105,7 @@ func (s *Server) connect() (err error) {
 	// Requests, from the loop to the filesystem.
 	l.onInit, l.onRequest, l.onWriteReceived = f.onInit, f.attrLeases.dentries.onRequest, f.onWriteReceived
 	l.canServeInline, l.tryWrite, l.begin = f.canServeInline, f.tryWrite, f.begin
-	l.publish = f.store.Publish
+	l.publish, l.watch = f.store.Publish, f.watch
 	l.onKilled, l.log = func() { f.interrupted.Add(1) }, f.log.Warn
 
 	// Scheduling, from the filesystem to the loop.
@@ -113,7 +113,7 @@ func (s *Server) connect() (err error) {
 	f.readBarrier, f.pages.isDetached = l.readBarrier, l.isDetached
 
 	// Notifications and system calls, from the components to the kernel.
-	f.pages.notifyInvalidate, f.pages.extendSize = s.invalidatePages, s.extendSize
+	f.pages.notifyInvalidate, f.pages.dropRange, f.pages.extendSize = s.invalidatePages, s.invalidateRange, s.extendSize
 	f.attrLeases.invalidate, f.attrLeases.onUnknown = s.invalidateAttr, f.pages.markStale
 	f.writeback.openRoot, f.follower.openRoot = s.openRoot, s.openRoot
 	f.reaper.prune = s.pruneNodes

@@ -170,9 +170,9 @@ type remoteChanges struct {
 	revalidatedAt atomic.Int64 // value of last at the revalidator's latest GETATTR
 	// missed counts the times that a truncation may have gone unreported since the kernel got the
 	// size.
-	missed   atomic.Int32
-	dropping killableMutex // held by dropUnverifiedPages
-	unread   atomic.Bool   // the file is new, and its remote shard reports no changes to it yet
+	missed atomic.Int32
+	unread atomic.Bool // the file is new, and its remote shard reports no changes to it yet
+	locked lockedPages
 }
 
 // sizeMayBeStale reports whether the kernel's cached size may be too large.

@@ -35,6 +35,7 @@ type readerStore interface {
 
 // latest returns a subgroup's current state (a linearizable read).
 func (sr *stateReader) latest(ctx context.Context, sub ids.Subgroup) (r index.Reader, err error) {
+	noteRead(ctx, sub)
 	err = waitKillable(ctx, func(ctx context.Context) error { r, err = sr.store.ReadLatest(ctx, sub); return err })
 	if err == nil && sub == ids.Namespace {
 		sr.markAvailable()
@@ -60,6 +61,7 @@ func (sr *stateReader) isCurrent(ctx context.Context, sub ids.Subgroup, at hlc.T
 
 // asOf returns a subgroup's state at a timestamp.
 func (sr *stateReader) asOf(ctx context.Context, sub ids.Subgroup, at hlc.Timestamp) (r index.Reader, err error) {
+	noteRead(ctx, sub)
 	err = waitKillable(ctx, func(ctx context.Context) error { r, err = sr.store.ReadAt(ctx, sub, at); return err })
 	return r, err
 }

@@ -39,6 +39,7 @@ type Writer interface {
 	// Submit copies an operation and its data into the multicast ring. It blocks only for ring
 	// space or while the subgroup's group is unavailable. Operations submitted in sequence are
 	// delivered in that order; see IsBackground for the exception. On error, nothing was submitted.
+	// Later operations do not wait for an objects.Closed whose group is down: its Call fails.
 	Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error)
 	// TrySubmit is the non-blocking form of Submit. If it returns false, nothing was submitted.
 	// The operation may be corked for a few milliseconds, so that it shares a round with later
@@ -57,6 +58,8 @@ type Writer interface {
 	// Sync waits until everything that this mount has submitted or read, and every operation on
 	// subs that has completed on any node, is durable on every replica.
 	Sync(ctx context.Context, subs ...ids.Subgroup) error
+	// SyncOwner waits until every completed operation on sub is durable. It needs no other group.
+	SyncOwner(ctx context.Context, sub ids.Subgroup) error
 	// SyncThen is the non-blocking form of Sync: it calls fn with the result, as Call.Then does. It
 	// returns false if Sync would fail immediately.
 	SyncThen(fn func(error), subs ...ids.Subgroup) bool

@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"errors"
 	"fmt"
 	"hash/fnv"
 	"os"
@@ -226,7 +227,14 @@ func (f *filesystem) lookupHistorical(v *authorizer, parent *node, name string, 
 func (f *filesystem) historicalEntry(v *authorizer, key nodeKey, out *fuse.EntryOut) error {
 	known := f.nodes.has(key)
 	n := f.nodes.ref(key)
-	_, err := f.attr(v.ctx, n, &out.Attr)
+	v.ctx.impatient = !f.store.Local() // as in lookedUpEntry
+	inode, err := f.attr(v.ctx, n, &out.Attr)
+	v.ctx.impatient = false
+	partial := errors.Is(err, errGroupDown)
+	if partial {
+		f.partialAttr(n, &inode, &out.Attr)
+		err = nil
+	}
 	dir := out.IsDir()
 	// Refusing a directory that the kernel has would detach it for every process. The caller is
 	// refused by the GETATTR that follows.
@@ -249,7 +257,7 @@ func (f *filesystem) historicalEntry(v *authorizer, key nodeKey, out *fuse.Entry
 	}
 	if dir {
 		out.SetEntryTimeout(historicalTTL)
-	} else {
+	} else if !partial {
 		out.SetAttrTimeout(historicalTTL)
 	}
 	return nil

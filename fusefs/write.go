@@ -26,6 +26,10 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 	data = data[:in.Size]
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
+	if end := int64(in.Offset) + int64(in.Size); in.WriteFlags&fuse.WRITE_CACHE == 0 && !h.direct && !f.store.Local() {
+		locked := &h.n.mutableFile().remote.locked
+		defer locked.remove(locked.add(end-1, end, true)) // the kernel unlocks all pages but the last
+	}
 	var err error
 	if isAppend(in) {
 		defer func() {

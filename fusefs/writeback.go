@@ -29,7 +29,7 @@ type writeback struct {
 	store     Replica
 	twins     *twins
 	tasks     *backgroundTasks
-	dropPages func(n *node, from int64) // invalidates a file's cached pages
+	dropPages func(*node) // invalidates a file's cached pages
 	log       *slog.Logger
 
 	openRoot func() (fd int, private bool, err error)
@@ -62,7 +62,7 @@ const (
 )
 
 func newWriteback(
-	store Replica, twins *twins, tasks *backgroundTasks, dropPages func(*node, int64), log *slog.Logger,
+	store Replica, twins *twins, tasks *backgroundTasks, dropPages func(*node), log *slog.Logger,
 ) *writeback {
 	return &writeback{
 		store: store, twins: twins, tasks: tasks, dropPages: dropPages, log: log,
@@ -156,7 +156,7 @@ func (w *writeback) flushFile(n *node) {
 			fd, ok = w.open(n)
 		}
 		if !ok {
-			w.dropPages(n, 0)
+			w.dropPages(n)
 			return
 		}
 		if len(w.files) < maxWritebackFiles {

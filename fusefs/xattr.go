@@ -121,7 +121,7 @@ func (f *filesystem) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dest []
 	if err != nil {
 		return 0, f.toStatus("listxattr", err)
 	}
-	names, err := namespace.ListXattr(r, n.ino)
+	names, err := fetchNames(ctx, f.store, func() ([]string, error) { return namespace.ListXattr(r, n.ino) })
 	if err = f.history.checkRetained(ctx, n, staleIfMissing(n, err)); err != nil {
 		return 0, f.toStatus("listxattr", err)
 	}

@@ -68,12 +68,17 @@ type Progress struct {
 	Time    hlc.Timestamp // all operations up to this timestamp are applied
 	Version ids.Version   // the last applied operation; at least the one at Time
 	Durable ids.Version   // last version persisted by all members
+	// DurableTime is the timestamp up to which all members have persisted the operations.
+	DurableTime hlc.Timestamp
 }
 
 // Progress returns the replica's progress without blocking, even after it has stopped.
 func (n *Node) Progress() Progress {
 	o := n.orders[0]
-	return Progress{Time: o.appliedTime(), Version: ids.Version(o.version.Load()), Durable: ids.Version(o.durable.Load())}
+	return Progress{
+		Time: o.appliedTime(), Version: ids.Version(o.version.Load()), Durable: ids.Version(o.durable.Load()),
+		DurableTime: hlc.Timestamp(o.durableTime.Load()),
+	}
 }
 
 // Serving reports, without blocking, whether this node is a member of an open view.

@@ -252,6 +252,9 @@ func quotasText(all []history.Quota) string {
 		if q.Counting {
 			path += " (still being counted)"
 		}
+		if q.Partial {
+			path += " (without the bytes in a group that is down)"
+		}
 		if q.Metadata > q.MetadataLimit/2 {
 			path += fmt.Sprintf(" (metadata: %s of %s)", bytesText(int64(q.Metadata)),
 				bytesText(int64(q.MetadataLimit)))

@@ -97,6 +97,9 @@ func (c *Cluster) launchClient(ctx context.Context, binary string, n *Node) (*st
 	first := c.Nodes[0].Config
 	options := fmt.Sprintf("timeout=0,consistency=%s,cache=%v", cmp.Or(first.Consistency, config.Causal),
 		time.Duration(first.Cache))
+	if first.Soft > 0 {
+		options += ",soft=" + time.Duration(first.Soft).String()
+	}
 	for i := range c.Nodes {
 		node := c.Nodes[(n.N-1+i)%len(c.Nodes)].Config
 		options += ",addr=" + cmp.Or(node.Advertise, node.Listen)

@@ -68,6 +68,7 @@ type Options struct {
 	Replicas    int
 	Consistency string
 	Cache       time.Duration
+	Soft        time.Duration
 }
 
 // Open opens and locks the cluster in dir. It returns errs.NotFound if dir has no cluster, and
@@ -189,7 +190,7 @@ func (c *Cluster) plan(o Options) error {
 	for n := 1; n <= o.Nodes; n++ {
 		c.Nodes = append(c.Nodes, c.node(n, node.Config{
 			Cluster: "dev-" + hex.EncodeToString(name), Shards: o.Shards, Replicas: o.Replicas,
-			Consistency: o.Consistency, Cache: config.Duration(o.Cache),
+			Consistency: o.Consistency, Cache: config.Duration(o.Cache), Soft: config.Duration(o.Soft),
 		}))
 	}
 	return c.Nodes[0].Config.Validate()

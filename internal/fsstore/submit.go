@@ -9,6 +9,7 @@ import (
 	"dfs/internal/budget"
 	"dfs/internal/errs"
 	"dfs/internal/ids"
+	"dfs/internal/objects"
 	"dfs/namespace"
 	"dfs/shards/router"
 )
@@ -41,7 +42,11 @@ func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ..
 	if fusefs.IsBackground(ctx) {
 		stream = s.Background()
 	}
-	c, err := stream.Submit(ctx, sub, op, data...)
+	submit := stream.Submit
+	if sub != ids.Namespace && (fusefs.IsBackground(ctx) || objects.IsClosed(op)) {
+		submit = stream.SubmitOptional
+	}
+	c, err := submit(ctx, sub, op, data...)
 	if err == nil && sub == ids.Namespace && s.spansGroups(op) {
 		s.settleSnapshot(ctx, c)
 	}

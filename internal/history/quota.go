@@ -18,6 +18,7 @@ type Quota struct {
 	MetadataLimit uint64 `json:"metadata_limit"`
 	HistoryBudget uint64 `json:"history_budget"`     // in bytes; control.Unlimited if there is none
 	Counting      bool   `json:"counting,omitempty"` // existing files are still being counted
+	Partial       bool   `json:"partial,omitempty"`  // Bytes lacks the files of a group that is down
 }
 
 // Quotas returns, by path, the quota that applies to a directory and those below it that the caller
@@ -28,7 +29,7 @@ func Quotas(ctx context.Context, t mountcall.Target) ([]Quota, error) {
 	for _, q := range report.Quotas {
 		all = append(all, Quota{
 			q.Place.String(), q.Bytes, q.Limits.Bytes, q.Files, q.Limits.Files, q.Metadata, q.MetadataLimit,
-			q.HistoryBudget, q.Counting,
+			q.HistoryBudget, q.Counting, q.Partial,
 		})
 	}
 	return all, err

@@ -298,6 +298,9 @@ func (o Drop) Encode() []byte { return encodeInos(codeDrop, o.Inos) }
 // Encode implements Op.
 func (o Closed) Encode() []byte { return encodeInos(codeClosed, o.Inos) }
 
+// IsClosed reports whether op is an encoded Closed.
+func IsClosed(op []byte) bool { return len(op) > 0 && code(op[0]) == codeClosed }
+
 func encodeRange(c code, ino ids.Ino, off, length int64) []byte {
 	return codec.AppendUvarints([]byte{byte(c)}, uint64(ino), uint64(off), uint64(length))
 }

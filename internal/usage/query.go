@@ -125,6 +125,7 @@ type Quota struct {
 	Bytes, Files            uint64 // used
 	Metadata, MetadataLimit uint64 // bytes of names, symlink targets and extended attributes
 	Counting                bool   // existing files are still being counted
+	Partial                 bool   // Bytes lacks the files of a group that is down
 }
 
 // Preview is what a change of a rule would discard at once. Report.Tree then has the paths that

@@ -31,8 +31,9 @@ type Machine struct {
 
 	// states is nil until NewReplica. It loses Owned and Readable before the index does, and gains
 	// them after.
-	states []atomic.Uint32
-	split  atomic.Bool // the epoch is not 0
+	states  []atomic.Uint32
+	split   atomic.Bool    // the epoch is not 0
+	changed []atomic.Int64 // see Replica.Changed; nil until NewReplica
 
 	clearings atomic.Uint64
 	skipped   atomic.Uint32 // see SkipCounter
@@ -72,6 +73,7 @@ func (m *Machine) Dispatch(
 		return kind, nil
 	case isCode(op, codeStep):
 		if s, ok := decodeStep(op, data.Len); ok {
+			m.noteChange(sub, at)
 			return m.applyStep(tx, sub, at, &s, data)
 		}
 	}
@@ -84,10 +86,14 @@ func (m *Machine) apply(
 ) (errs.Kind, []byte) {
 	w := tx.Writer(sub, at)
 	if !m.journal.begin(at) {
+		m.noteChange(sub, at)
 		return m.run(tx, w, sub, at, op, data)
 	}
 	recorder := keyRecorder{Writer: w}
 	kind, body := m.run(tx, &recorder, sub, at, op, data)
+	if len(recorder.keys) > 0 {
+		m.noteChange(sub, at)
+	}
 	switch {
 	case kind != errs.OK:
 	case m.IsMessage(sub, op):
@@ -96,6 +102,12 @@ func (m *Machine) apply(
 		m.journal.add(Change{At: at, Sub: sub, Origin: origin, Op: op}, recorder.keys)
 	}
 	return kind, body
+}
+
+func (m *Machine) noteChange(sub ids.Subgroup, at hlc.Timestamp) {
+	if int(sub) < len(m.changed) {
+		m.changed[sub].Store(int64(at))
+	}
 }
 
 func (m *Machine) applyEnvelope(

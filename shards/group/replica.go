@@ -50,8 +50,10 @@ type Sender struct {
 func NewReplica(m *Machine, engine *shards.Node, x *index.Index) *Replica {
 	r := &Replica{ID: m.id, Engine: engine, Index: x, machine: m, drained: make(chan struct{}, 1)}
 	m.states = make([]atomic.Uint32, engine.DataShards()+1)
+	m.changed = make([]atomic.Int64, len(m.states))
 	for sub := range ids.Subgroup(len(m.states)) {
 		m.publish(sub, StateOf(x, m.id, sub))
+		m.noteChange(sub, engine.Progress().Time)
 	}
 	m.split.Store(getNumber(x.At(system, hlc.Latest), []byte{tableEpoch}) != 0)
 	m.journal.begin(engine.Progress().Time) // it lacks the changes of earlier runs
@@ -115,6 +117,11 @@ func (r *Replica) Journal() *Journal { return &r.machine.journal }
 // State returns the state of a subgroup, without blocking. What a reader got from the index is
 // valid if the state is still Readable afterwards.
 func (r *Replica) State(sub ids.Subgroup) ShardState { return ShardState(r.machine.states[sub].Load()) }
+
+// Changed returns a timestamp after which no applied operation has changed a subgroup. It does not block.
+func (r *Replica) Changed(sub ids.Subgroup) hlc.Timestamp {
+	return hlc.Timestamp(r.machine.changed[sub].Load())
+}
 
 // AcceptsBare reports whether this is the root group and no subgroup has ever left it.
 func (r *Replica) AcceptsBare() bool { return r.ID == Root && !r.machine.split.Load() }

@@ -27,6 +27,7 @@ type Call struct {
 	sub      ids.Subgroup
 	op, data []byte
 	admitted bool
+	optional bool // see SubmitOptional
 	state    callState
 	counter  uint64
 	cleared  bool // the stream has collected the dependencies since the call was submitted

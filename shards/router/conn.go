@@ -19,7 +19,11 @@ const (
 	reopenDelay = 20 * time.Millisecond
 	// openTimeout is how long a conn waits for a session before it tries another replica.
 	openTimeout = 3 * time.Second
+	// optionalTimeout is how long an optional operation waits for a session.
+	optionalTimeout = time.Second
 )
+
+var errSkipped = errs.New(errs.Unavailable, "the group is down")
 
 // A conn is a router's link to one group. Its fields are guarded by Router.mu unless they are
 // atomic.
@@ -64,8 +68,9 @@ type conn struct {
 // A pending is a request that awaits its response.
 type pending struct {
 	request
-	sentAt  time.Duration
-	patient bool // exempt from Config.Timeout
+	sentAt   time.Duration
+	patient  bool // exempt from Config.Timeout
+	optional bool // fails after optionalTimeout
 	// done is called once, without Router.mu.
 	done func(*response)
 }
@@ -109,6 +114,9 @@ func (c *conn) advanceLocked() (waiting bool) {
 	if !isClosed(c.opened) {
 		if err := c.timeoutLocked(); err != nil {
 			c.failLocked(err, func(p *pending) bool { return !p.patient })
+		}
+		if now-c.downSince >= optionalTimeout {
+			c.failLocked(errSkipped, func(p *pending) bool { return p.optional })
 		}
 		r.poke()
 		return true

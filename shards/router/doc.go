@@ -19,6 +19,10 @@
 // router's hybrid logical clock (Kulkarni et al., Logical Physical Clocks, 2014), so an effect has a
 // later timestamp than its cause, and reading all groups at one timestamp gives a consistent cut.
 //
+// The price is that a stream stalls if a group goes down before it has confirmed those. Two rules make
+// that rare: a read of a data shard whose changes are all durable does not count, nor does an operation
+// from SubmitOptional.
+//
 // A router that finds that a group has lost something that it wrote or read is fenced: it stops,
 // as if its process had crashed with the group.
 //
@@ -58,6 +62,8 @@
 // observer's Applied.
 //
 // # Invariants
+//
+// An optional operation takes effect at most once, and does not count as written.
 //
 //	RT1  An operation takes effect exactly once, and those of one stream in submission order.
 //	RT2  An operation is sent only when all that its stream has written or read in other groups is

@@ -59,8 +59,7 @@ func (r *Router) Fence(ctx context.Context, origin ids.NodeID, mount uint32) err
 	r.mu.Lock()
 	r.expectFencesLocked(skipped)
 	r.unlock()
-	_, err = r.ask(ctx, request{verb: verbSync, sub: ids.Namespace, limit: 1}, false)
-	return err
+	return r.SyncOwner(ctx, ids.Namespace)
 }
 
 // succeedsInTime calls do for all groups at once, and reports whether each call succeeded within

@@ -450,3 +450,44 @@ func TestOldReadIsNotCachedAfterRestart(t *testing.T) {
 		t.Errorf("the file has %d bytes, want 9", a.Size)
 	}
 }
+
+// A group that goes down does not hold up a stream that has only read a durable shard there, or
+// submitted optional operations, whether or not those were answered.
+func TestOutageSparesStream(t *testing.T) {
+	c := newCluster(t, nil)
+	c.Move(1, 1, 3)
+	c.Move(2, 2)
+	r, other, exposed := c.Router(outsider), c.Router(8), c.Router(7)
+	contents(t, exposed, 3) // opening a session syncs the group
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	do(t, other, 1, appendOp, []byte("durable"))
+	if err := other.Sync(ctx); err != nil {
+		t.Fatal(err)
+	}
+	for {
+		time.Sleep(30 * time.Millisecond) // after a sync, the engine syncs eagerly for a while
+		res := must(must(r.Foreground().SubmitOptional(ctx, 3, appendOp, []byte("a"))).Wait(ctx))
+		if c.Replica(1).Engine.Progress().Durable < res.Version {
+			break
+		}
+	}
+	contents(t, r, 1)
+	contents(t, exposed, 3)
+	held := c.Hold(outsider, 2)
+	unanswered := must(r.Foreground().SubmitOptional(ctx, 3, appendOp, []byte("b")))
+	<-held
+	r.OnDown(2)
+	exposed.OnDown(2)
+
+	blocked := must(exposed.Foreground().Submit(ctx, 2, appendOp, []byte("effect")))
+	if _, err := must(r.Foreground().Submit(ctx, 2, appendOp, []byte("c"))).Wait(ctx); err != nil {
+		t.Errorf("a write to another group: %v", err)
+	}
+	if _, err := unanswered.Wait(ctx); !errors.Is(err, errs.Unavailable) {
+		t.Errorf("the optional operation: %v, want %v", err, errs.Unavailable)
+	}
+	if blocked.Ready() {
+		t.Error("RT2: a write has passed the read of a change that is not durable")
+	}
+}

@@ -29,7 +29,11 @@ func (s *session) finishBarrier(q *request, p *shards.Pending, err error) {
 	case err != nil:
 		s.fail(q, err)
 	default:
-		answer := &response{at: index.TimestampOf(state), version: s.replica.Engine.Progress().Version}
+		progress := s.replica.Engine.Progress()
+		answer := &response{at: index.TimestampOf(state), version: progress.Version}
+		if q.sub != ids.Namespace && s.replica.Changed(q.sub) <= progress.DurableTime {
+			answer.version = 0 // no crash can undo what the reader sees, so it does not depend on the group
+		}
 		if q.leased {
 			answer.lease = s.router.cfg.Lease
 		}

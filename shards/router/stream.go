@@ -79,12 +79,19 @@ func (s *Stream) dependLocked(c *conn, v ids.Version) {
 // while that group is unavailable or too much is in flight. It fails like shards.Node.Submit, and
 // with errs.Fenced. A remote group may also report errs.NoSpace as the operation's result.
 func (s *Stream) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
-	return s.submit(ctx, sub, op, data, false)
+	return s.submit(ctx, sub, op, data, submitPlain)
+}
+
+// SubmitOptional is like Submit, for an operation that later ones need not follow, such as a report or
+// a cleanup. They do not wait until it is durable. If its group goes down, the call fails with
+// errs.Unavailable after a second and lets them pass; it may still take effect.
+func (s *Stream) SubmitOptional(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
+	return s.submit(ctx, sub, op, data, submitOptional)
 }
 
 // SubmitAdmitted is like Submit, for data that was accepted while HasDiskSpace was true.
 func (s *Stream) SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
-	return s.submit(ctx, sub, op, data, true)
+	return s.submit(ctx, sub, op, data, submitAdmitted)
 }
 
 // TrySubmit is the non-blocking form of Submit. If it returns nil, nothing was submitted. While
@@ -94,13 +101,22 @@ func (s *Stream) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) *Call {
 		bare, _, _ := engine.TrySubmitCorked(sub, op, data...)
 		return s.router.endBare(s.id, sub, bare)
 	}
-	call, _, _ := s.try(sub, op, data, false)
+	call, _, _ := s.try(sub, op, data, submitPlain)
 	return call
 }
 
-func (s *Stream) submit(ctx context.Context, sub ids.Subgroup, op []byte, data [][]byte, admitted bool) (*Call, error) {
+// submitMode tells the variants of Submit apart.
+type submitMode byte
+
+const (
+	submitPlain submitMode = iota
+	submitAdmitted
+	submitOptional
+)
+
+func (s *Stream) submit(ctx context.Context, sub ids.Subgroup, op []byte, data [][]byte, mode submitMode) (*Call, error) {
 	for {
-		call, retry, err := s.try(sub, op, data, admitted)
+		call, retry, err := s.try(sub, op, data, mode)
 		switch {
 		case call != nil || err != nil:
 			return call, err
@@ -118,9 +134,9 @@ func (s *Stream) submit(ctx context.Context, sub ids.Subgroup, op []byte, data [
 // try submits without blocking. If it returns neither a call nor an error, the caller should try
 // again: when retry is closed or, if that is nil, after a pause.
 func (s *Stream) try(
-	sub ids.Subgroup, op []byte, data [][]byte, admitted bool,
+	sub ids.Subgroup, op []byte, data [][]byte, mode submitMode,
 ) (_ *Call, retry <-chan struct{}, err error) {
-	r := s.router
+	r, admitted := s.router, mode == submitAdmitted
 	if engine := r.beginBare(); engine != nil {
 		submit := engine.TrySubmit
 		if admitted {
@@ -150,7 +166,7 @@ func (s *Stream) try(
 	}
 	return s.enqueue(c, &Call{
 		router: r, done: make(chan struct{}), sub: sub, op: bytes.Clone(op), data: bytes.Join(data, nil),
-		admitted: admitted,
+		admitted: admitted, optional: mode == submitOptional,
 	})
 }
 
@@ -372,7 +388,9 @@ func (s *Stream) sendLocked(call *Call) {
 	if call.admitted {
 		q.flags = flagAdmitted
 	}
-	c.enqueueLocked(&pending{request: q, patient: true, done: func(p *response) { s.onResult(c, call, p) }})
+	c.enqueueLocked(&pending{
+		request: q, patient: true, optional: call.optional, done: func(p *response) { s.onResult(c, call, p) },
+	})
 }
 
 func (s *Stream) onResult(c *conn, call *Call, p *response) {
@@ -392,7 +410,9 @@ func (s *Stream) onResult(c *conn, call *Call, p *response) {
 	case p.version == 0: // the operation never reached the group, or its outcome is unknown
 		call.answer, call.answerErr = shards.Result{}, p.err()
 	default:
-		s.dependLocked(c, p.version)
+		if !call.optional {
+			s.dependLocked(c, p.version)
+		}
 		if !slices.Contains(g.owned, call.sub) {
 			g.owned = append(g.owned, call.sub)
 		}

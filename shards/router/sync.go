@@ -36,6 +36,13 @@ func (r *Router) Sync(ctx context.Context, subs ...ids.Subgroup) error {
 	}
 }
 
+// SyncOwner blocks until every operation on sub that has completed anywhere is durable. Unlike Sync, it
+// needs no other group.
+func (r *Router) SyncOwner(ctx context.Context, sub ids.Subgroup) error {
+	_, err := r.ask(ctx, request{verb: verbSync, sub: sub, limit: 1}, false)
+	return err
+}
+
 // SyncThen is the non-blocking form of Sync. It calls fn with the result, as Call.Then does, and
 // returns false instead if Sync would fail at once.
 func (r *Router) SyncThen(fn func(error), subs ...ids.Subgroup) bool {

@@ -23,6 +23,8 @@ var routing = []mutant{
 		"\t\ts.syncDependenciesLocked()\n", ""),
 	one("a remote read is no dependency", groups, "shards/router/conn.go",
 		"r.Foreground().dependLocked(c, p.version)", ""),
+	one("a read of a shard that is not durable is no dependency", "./shards/router TestOutageSparesStream",
+		"shards/router/serve.go", "s.replica.Changed(q.sub) <= progress.DurableTime", "true"),
 	one("a local read is no dependency", groups, "shards/router/conn.go",
 		"c.router.Foreground().dependLocked(c, p.Version)", ""),
 	one("a gateway ignores the clock of a router", groups, "shards/router/session.go",

@@ -184,7 +184,11 @@ func (d *defragmenter) rewriteRuns(
 		if err != nil || !d.owns(s) { // the rows of a shard that is moving may be incomplete
 			return false, nil
 		}
-		result, err := d.submit(ctx, s.sub, op.Encode(), data)
+		call, err := d.cfg.Router.Background().SubmitOptional(ctx, s.sub, op.Encode(), data)
+		if err != nil {
+			return false, err
+		}
+		result, err := call.Wait(ctx)
 		if err != nil {
 			return false, err
 		}

@@ -174,18 +174,38 @@ func (t *Tasks) addCharged(ctx context.Context, quotas []usage.Quota) error {
 		}
 		groups, subs := t.dataOwners()
 		charged, err := remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) ([]uint64, error) {
-			return chargedMethod.Call(ctx, t.cfg.Router, g, chargedRequest{listed, subs[g]}, subs[g]...)
+			return t.chargedIn(ctx, g, chargedRequest{listed, subs[g]})
 		})
 		if err != nil {
 			return err
 		}
 		for _, inGroup := range charged {
+			for i := range batch {
+				batch[i].Partial = batch[i].Partial || inGroup == nil
+			}
 			for i, bytes := range inGroup {
 				batch[i].Bytes += bytes
 			}
 		}
 	}
 	return nil
+}
+
+// chargedIn calls chargedMethod in a group. It returns nil if the group has been down for a second.
+func (t *Tasks) chargedIn(ctx context.Context, g ids.Group, q chargedRequest) ([]uint64, error) {
+	down := func() bool { outage, _ := t.cfg.Router.Outage(q.Shards[0]); return outage >= time.Second }
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() {
+		defer cancel()
+		for !down() && Sleep(ctx, 100*time.Millisecond) == nil {
+		}
+	}()
+	bytes, err := chargedMethod.Call(ctx, t.cfg.Router, g, q, q.Shards...)
+	if err != nil && down() {
+		return nil, nil
+	}
+	return bytes, err
 }
 
 // maxCharged is the most quotas in a chargedRequest.

@@ -123,8 +123,8 @@ func (w *worker) leads() bool { return w.IsLeader() && remote.Owns(w.Replica.Rep
 func (t *Tasks) now() hlc.Timestamp { return t.cfg.Clock.Now() }
 
 // submit replicates an operation and waits until it is applied.
-func (t *Tasks) submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (shards.Result, error) {
-	call, err := t.cfg.Router.Background().Submit(ctx, sub, op, data...)
+func (t *Tasks) submit(ctx context.Context, sub ids.Subgroup, op []byte) (shards.Result, error) {
+	call, err := t.cfg.Router.Background().Submit(ctx, sub, op)
 	if err != nil {
 		return shards.Result{}, err
 	}
