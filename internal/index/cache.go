@@ -160,7 +160,7 @@ func (s *cacheShard) rotate() {
 	for off, kept := 0, 0; off < len(oldest); {
 		e := entry(oldest[off:]).trim()
 		hash := hashKey(e.key())
-		if s.locations[hash] == location(uint64(number)<<32|uint64(off)) {
+		if at, ok := s.locations[hash]; ok && at == location(uint64(number)<<32|uint64(off)) {
 			if e[0]&entryUsed != 0 && kept+len(e) <= s.chunkSize/2 {
 				kept += len(e)
 				s.add(hash, []byte{e[0] &^ entryUsed}, e[1:])

@@ -82,3 +82,18 @@ func TestCacheRetainsHotEntries(t *testing.T) {
 		}
 	}
 }
+
+// The first entry of a shard has location 0. It must not return after a large row has evicted its key.
+func TestEvictedEntryStaysEvicted(t *testing.T) {
+	c, key := newCache(cacheShards*chunksPerShard*512), []byte("key")
+	s, hash := c.shardFor(key)
+	c.publish(key, nil, 1)
+	s.get(hash, key)
+	c.publish(key, appendRow(nil, 2, make([]byte, 512)), 2)
+	for range chunksPerShard {
+		s.rotate()
+	}
+	if r, since, ok := s.get(hash, key); ok {
+		t.Errorf("the cache has the row %x of time %d", r, since)
+	}
+}
