@@ -248,3 +248,31 @@ func TestReadOfDroppedFile(t *testing.T) {
 		t.Errorf("read: %v, want ESTALE", status)
 	}
 }
+
+// unsyncedStore cannot make a data shard durable until it is told to.
+type unsyncedStore struct {
+	*remoteStore
+	refusals atomic.Int32
+	durable  atomic.Bool
+}
+
+func (s *unsyncedStore) SyncOwner(context.Context, ids.Subgroup) error {
+	if s.durable.Load() {
+		return nil
+	}
+	s.refusals.Add(1)
+	return errs.Unavailable
+}
+
+// U9: the namespace remembers a removed file until the deletion of its contents is durable.
+func TestReaperAwaitsDurableDrop(t *testing.T) {
+	var s *unsyncedStore
+	m, _ := mountRemote(t, func(cfg *Config) {
+		s = &unsyncedStore{remoteStore: cfg.Store.(*remoteStore)}
+		cfg.Store = s
+	})
+	m.store.orphan(t, "f")
+	eventually(t, "the reaper tries again", func() bool { return s.refusals.Load() > 1 })
+	s.durable.Store(true)
+	eventually(t, "the file is forgotten", func() bool { return len(m.f.reaper.listOrphans()) == 0 })
+}
