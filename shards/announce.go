@@ -79,6 +79,12 @@ func (n *Node) announceAll() {
 func (n *Node) endLease() {
 	n.lease.expiry.Store(0)
 	n.announceAll()
+	for _, o := range n.orders { // see Progress.Visible
+		if !o.hiding.Load() {
+			o.beforeTrim.Store(o.version.Load())
+			o.hiding.Store(true)
+		}
+	}
 }
 
 // setAcked makes current reads of every subgroup of o wait until pos is applied.

@@ -80,3 +80,21 @@ func TestArbitratedTrimAfterLateConfirm(t *testing.T) {
 		t.Error("the trim is not held")
 	}
 }
+
+// A takeover may undo a trim, so a reader must not count as having seen it before the next view opens.
+func TestTrimIsNotVisible(t *testing.T) {
+	n, _ := newManualNode(t, &silentFabric{}, 3)
+	n.activate(viewOf(n, 2, 3), false)
+	before, trimmed := ids.MakeVersion(1, 7), ids.MakeVersion(1, 9)
+	n.orders[0].version.Store(uint64(before))
+	for range 2 { // a ballot may be repeated
+		n.endLease()
+		n.orders[0].version.Store(uint64(trimmed))
+		if p := n.Progress(); p.Visible != before {
+			t.Errorf("during the view change, version %v is visible, want %v", p.Visible, before)
+		}
+	}
+	if n.open(); n.Progress().Visible != trimmed {
+		t.Errorf("in the next view, version %v is visible, want %v", n.Progress().Visible, trimmed)
+	}
+}

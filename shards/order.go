@@ -45,6 +45,8 @@ type order struct {
 	acked       atomic.Uint64 // slot position after the last acknowledged message
 	applied     atomic.Uint64 // slot position before which all messages are applied
 	version     atomic.Uint64 // version of the last applied operation
+	hiding      atomic.Bool   // a view has ended here, and the next one has not opened
+	beforeTrim  atomic.Uint64 // version when hiding was set
 	now         atomic.Int64  // timestamp of the last applied operation
 	frontier    atomic.Int64  // no operation at or before this timestamp will be delivered
 	durable     atomic.Uint64 // last version persisted by all members

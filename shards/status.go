@@ -70,15 +70,23 @@ type Progress struct {
 	Durable ids.Version   // last version persisted by all members
 	// DurableTime is the timestamp up to which all members have persisted the operations.
 	DurableTime hlc.Timestamp
+
+	// Visible is the last operation that a reader may have seen. It lags Version during a view change,
+	// whose trim no reader sees before the next view opens, and which a takeover may still undo.
+	Visible ids.Version
 }
 
 // Progress returns the replica's progress without blocking, even after it has stopped.
 func (n *Node) Progress() Progress {
 	o := n.orders[0]
-	return Progress{
+	p := Progress{
 		Time: o.appliedTime(), Version: ids.Version(o.version.Load()), Durable: ids.Version(o.durable.Load()),
 		DurableTime: hlc.Timestamp(o.durableTime.Load()),
 	}
+	if p.Visible = p.Version; o.hiding.Load() {
+		p.Visible = min(p.Version, ids.Version(o.beforeTrim.Load()))
+	}
+	return p
 }
 
 // Serving reports, without blocking, whether this node is a member of an open view.

@@ -281,6 +281,7 @@ func (n *Node) open() {
 	c.members, c.quorumLost = v.memberIDs(), false
 	c.ring.base = n.cfg.baseRing(len(v.Members))
 	for _, o := range n.orders {
+		o.hiding.Store(false)
 		o.setDurable(o.last) // every member synced its log before it installed the view
 		o.outbox = o.mc.Outbox()
 		n.resendLocked(o)

@@ -420,6 +420,24 @@ func TestCatchesUpForward(t *testing.T) {
 	}
 }
 
+// A later ballot may commit the view that a node has accepted, and replace it, without that node. The
+// node must then stop waiting for the commit.
+func TestAcceptedViewHasEnded(t *testing.T) {
+	nodes := []Peer{{Node: 1}, {Node: 2}, {Node: 3}}
+	accepted := &Proposal{View: View{ID: 4, Members: []Member{{1, 1}, {2, 1}}, Nodes: nodes}}
+	c := New(Config{Self: Member{2, 1}, State: PersistentState{View: View{ID: 3, Nodes: nodes}, Accepted: accepted}})
+	c.up[1], c.phase = true, ready
+	peer := memberState(1, []ids.NodeID{1, 2, 3})
+	peer.installed = 4
+	if c.onState(1, peer); c.phase != ready {
+		t.Errorf("node 2 gives up view 4, whose commit may be on its way")
+	}
+	peer.installed = 5
+	if c.onState(1, peer); c.phase != seeking || c.source != 1 {
+		t.Errorf("node 2 is in phase %d with source %d, and does not catch up with view 5", c.phase, c.source)
+	}
+}
+
 // V4: a node persists a promise before sending it, and then rejects lower ballots.
 func TestPromise(t *testing.T) {
 	c := newActiveCluster(t)

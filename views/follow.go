@@ -64,15 +64,17 @@ func (c *Core) proceed() {
 	c.tryLead()
 }
 
-// excluded reports whether a peer is active in a newer view while this node has not accepted a
-// proposal that makes it a member.
+// excluded reports whether a peer is active in a newer view, other than one that this node has
+// accepted as a member. That view may have ended already, if a later ballot committed it without this
+// node.
 func (c *Core) excluded() bool {
+	own := c.durable.View.ID
 	if a := c.durable.Accepted; c.phase >= accepted && slices.Contains(a.View.Members, c.cfg.Self) {
-		return false
+		own = a.View.ID
 	}
 	// In any order: one match is enough.
 	for n, s := range c.states {
-		if n != c.cfg.Self.Node && s.active && s.installed > c.durable.View.ID {
+		if n != c.cfg.Self.Node && s.active && s.installed > own {
 			return true
 		}
 	}

@@ -347,7 +347,7 @@ func (c *conn) noteReadsLocked() {
 	c.durable = max(c.durable, p.Durable)
 	if read {
 		c.router.observe(p.Time)
-		c.router.Foreground().dependLocked(c, p.Version)
+		c.router.Foreground().dependLocked(c, p.Visible)
 	}
 }
 

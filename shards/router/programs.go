@@ -31,7 +31,7 @@ func (r *Router) Visit(sub ids.Subgroup, fn func(replica *group.Replica, ended <
 	}
 	p := local.Engine.Progress()
 	r.observe(p.Time)
-	r.Programs().dependLocked(c, p.Version)
+	r.Programs().dependLocked(c, p.Visible)
 	c.durable = max(c.durable, p.Durable)
 	return true
 }

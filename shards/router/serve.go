@@ -30,7 +30,7 @@ func (s *session) finishBarrier(q *request, p *shards.Pending, err error) {
 		s.fail(q, err)
 	default:
 		progress := s.replica.Engine.Progress()
-		answer := &response{at: index.TimestampOf(state), version: progress.Version}
+		answer := &response{at: index.TimestampOf(state), version: progress.Visible}
 		if q.sub != ids.Namespace && s.replica.Changed(q.sub) <= progress.DurableTime {
 			answer.version = 0 // no crash can undo what the reader sees, so it does not depend on the group
 		}
@@ -133,7 +133,7 @@ func (s *session) call(q *request) (*response, error) {
 			p, err = failure(err), nil
 		}
 		progress := s.replica.Engine.Progress()
-		p.at, p.version = progress.Time, progress.Version
+		p.at, p.version = progress.Time, progress.Visible
 	}
 	return p, err
 }

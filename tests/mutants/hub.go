@@ -23,7 +23,7 @@ var hubs = []mutant{
 
 	// Causality (HB3).
 	one("a visit is no dependency", hubTest("TestCausality"), "shards/router/programs.go",
-		"r.Programs().dependLocked(c, p.Version)", ""),
+		"r.Programs().dependLocked(c, p.Visible)", ""),
 	one("a visit does not advance the clock", hubTest("TestCausality"), "shards/router/programs.go",
 		"r.observe(p.Time)", ""),
 	one("a remote query is no dependency", hubTest("TestCausality"), "shards/router/conn.go",

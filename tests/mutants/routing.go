@@ -26,7 +26,7 @@ var routing = []mutant{
 	one("a read of a shard that is not durable is no dependency", "./shards/router TestOutageSparesStream",
 		"shards/router/serve.go", "s.replica.Changed(q.sub) <= progress.DurableTime", "true"),
 	one("a local read is no dependency", groups, "shards/router/conn.go",
-		"c.router.Foreground().dependLocked(c, p.Version)", ""),
+		"c.router.Foreground().dependLocked(c, p.Visible)", ""),
 	one("a gateway ignores the clock of a router", groups, "shards/router/session.go",
 		"engine.Observe(q.clock)", "engine.Observe(0)"),
 

@@ -65,6 +65,7 @@ type cluster struct {
 	onKill      func(*process)
 	onFenced    func(*process, error)
 	onAdvance   func(*process, placement.Move)         // runs in the task that has stored the move's phase
+	onRecreated func(placement.Move)                   // the destination of a move without a source has its copy
 	onMilestone func(ids.NodeID, ids.Group, milestone) // a view change, a takeover or a move has taken a step
 
 	takeovers, truncations int
@@ -80,7 +81,7 @@ func newCluster(p parameters, rng *rand.Rand, network sim.Config, nodes, clients
 	c.synced = map[ids.Group]hlc.Timestamp{}
 	c.onStart, c.onKill, c.onFenced = func(*process) {}, func(*process) {}, func(*process, error) {}
 	c.onMilestone = func(ids.NodeID, ids.Group, milestone) {}
-	c.onAdvance = func(*process, placement.Move) {}
+	c.onAdvance, c.onRecreated = func(*process, placement.Move) {}, func(placement.Move) {}
 	for i := range nodes {
 		c.nodes = append(c.nodes, ids.NodeID(i+1))
 		c.machines = append(c.machines, &machine{c: c, id: ids.NodeID(i + 1), stores: map[ids.Group]*store{}})

@@ -137,9 +137,7 @@ func (s *scenario) disturbMove(executor *process, m placement.Move) {
 			g, state = m.From, group.Sealed
 		}
 	case placement.Activating:
-		if state = group.Owned; m.Lost {
-			s.noteEmptied(executor, m)
-		}
+		state = group.Owned
 		s.moves++
 	case placement.Reverting:
 		g, state = m.From, group.Owned

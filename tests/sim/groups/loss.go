@@ -93,14 +93,17 @@ func (s *scenario) plan(l placement.Layout, facts placement.Cluster) placement.L
 
 // noteEmptied is called when the destination of a move without a source has its copy. Only a loss for
 // good justifies such a move (GS21).
-func (s *scenario) noteEmptied(executor *process, m placement.Move) {
+func (s *scenario) noteEmptied(m placement.Move) {
 	if nodes := s.registry.records[m.From].Holders(); !within(nodes, s.loss.gone) {
 		fail("GS21: move %d gives up group %d, which is on %v", m.ID, m.From, nodes)
 	}
 	for _, sub := range m.Shards {
-		if r := executor.replica(m.To); r == nil || s.head(r.Index.At(sub, hlc.Latest), sub).depth == 0 {
-			s.loss.emptied[sub] = true
+		hasHistory := func(p *process) bool {
+			r := p.replica(m.To)
+			return r != nil && r.LastMove(sub) == m.ID && r.State(sub) == group.Received &&
+				s.head(r.Index.At(sub, hlc.Latest), sub).depth > 0
 		}
+		s.loss.emptied[sub] = s.loss.emptied[sub] || !slices.ContainsFunc(s.processes(), hasHistory)
 	}
 }
 

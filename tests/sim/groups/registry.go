@@ -61,6 +61,12 @@ func (c *cluster) observe(read registry.Snapshot) {
 		c.note(0, "group %d is registered as %s", g, newer[arbiter.Key(g)].Value)
 	}
 	c.registry = s
+	for _, m := range s.layout.Moves { // not in Put, which may fail although it has taken effect
+		known := func(o placement.Move) bool { return o.ID == m.ID && o.Phase == m.Phase }
+		if m.Lost && m.Phase == placement.Activating && !slices.ContainsFunc(old.layout.Moves, known) {
+			c.onRecreated(m)
+		}
+	}
 	for _, m := range c.machines {
 		if m.id.IsClient() && m.process != nil {
 			m.process.wake()

@@ -90,7 +90,7 @@ func newScenario(seed uint64) *scenario {
 		s.duration *= 2 // until subgroups move between groups other than the root
 	}
 	s.cluster = newCluster(p, rng, network, nodes, pick(rng, 1, 1, 2))
-	s.onMilestone = s.reach
+	s.onMilestone, s.onRecreated = s.reach, s.noteEmptied
 	s.onStart, s.onFenced, s.onAdvance = s.startMount, s.checkFenced, s.disturbMove
 	for _, m := range s.machines {
 		m.offset = s.randomOffset()
