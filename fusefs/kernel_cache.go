@@ -5,6 +5,8 @@ import (
 	"sync/atomic"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"dfs/internal/hlc"
 )
 
 // kernelCacheState tracks what the kernel has cached about a regular file.
@@ -38,7 +40,7 @@ func (p *pageInvalidator) beforeAttrReply(ctx context.Context, n *node, a *fuse.
 	n.kernel.lowerSize(int64(a.Size))
 	if ok && p.revalidator.isCaller(c) { // the holder of invalidateMu awaits this reply
 		if u := n.state.Load(); u != nil {
-			u.remote.revalidatedAt.Store(u.remote.last.Load())
+			u.remote.revalidatedAt.Store(int64(hlc.FromTime(a.ChangeTime())))
 		}
 		return
 	}

@@ -212,21 +212,30 @@ func (p *pageInvalidator) revalidateOpenFiles(ctx context.Context) {
 // invalidateNow invalidates a file's pages and raises the kernel's cached size to the actual size,
 // since the kernel may ignore the size in a reply. It detects a smaller size by a short read. The
 // caller holds n.kernel.invalidateMu.
+//
+// The kernel fills the rest of a page with zeros, so its size must never exceed that of the state from
+// which it has read a page. The size is therefore taken before the pages are invalidated, and is left
+// to revalidateSize while reads show the state before a truncation.
 func (p *pageInvalidator) invalidateNow(ctx context.Context, n *node) {
-	remote := isRemote(p.store, p.store.DataShard(n.ino))
-	if remote && p.nodes.isOpen(n) {
+	if isRemote(p.store, p.store.DataShard(n.ino)) {
+		if !p.nodes.isOpen(n) {
+			p.dropPages(n, 0)
+			return // the kernel fetches the size after the next open
+		}
 		_, _ = p.reads.subscribe(ctx, n.ino) // before the kernel reads new pages; see onMissedOps
 	}
+	before, err := p.reads.fileAttr(ctx, n)
 	p.dropPages(n, 0)
-	if remote && !p.nodes.isOpen(n) {
-		return // the kernel fetches the size after the next open
-	}
-	a, err := p.reads.fileAttr(ctx, n)
-	if err != nil || a.Size <= n.kernel.minSize.Load() {
+	if err != nil || before.Size <= n.kernel.minSize.Load() {
 		return // the next read reports any error
 	}
-	if p.extendSize(n.ino, a.Size) == nil { // on failure, the next read finds the end of file
-		n.kernel.minSize.Store(a.Size)
+	after, err := p.reads.fileAttr(ctx, n) // a local truncation may have come in between
+	size := min(before.Size, after.Size)
+	if err != nil || size == 0 || n.file().remote.sizeMayBeStale() && p.revalidator.permitted.Load() {
+		return
+	}
+	if p.extendSize(n.ino, size) == nil { // on failure, the next read finds the end of file
+		n.kernel.minSize.Store(size)
 	}
 }
 

@@ -169,6 +169,22 @@ func TestInvalidationExtendsSize(t *testing.T) {
 	}
 }
 
+// U2: a page that the kernel reads just after an invalidation ends where the file then does. A size that
+// includes a later append would make the kernel return zeros for it.
+func TestSizeNeverExceedsPages(t *testing.T) {
+	w := newWire(t)
+	l := newFakeKernel(w, 9)
+	grow := func(text string) {
+		w.store.mustFrom(fakeOther, w.store.DataShard(9), objects.Append{Ino: 9}.Encode(), []byte(text))
+	}
+	grow("read")
+	l.pages.markStale(9)
+	l.pages.notifyInvalidate = func(ids.Ino, int64) error { grow(" and unread"); return nil }
+	if l.getattr(0, true); l.size != 4 {
+		t.Errorf("U2: notified size = %d, want 4", l.size)
+	}
+}
+
 // U2: extending the kernel's cached size leaves its pages intact, because they may hold a write in
 // flight.
 func TestExtendSizePreservesPages(t *testing.T) {

@@ -103,6 +103,10 @@ func (f *filesystem) readOnce(ctx context.Context, h *handle, off int64, buf []b
 	}
 	length, err := f.reads.readFile(ctx, r, n.ino, off, buf)
 	if n.live() && !h.direct { // direct reads do not depend on the kernel's file size
+		if sub := f.store.DataShard(n.ino); length < len(buf) && !isRemote(f.store, sub) {
+			// A state is readable before onApply has reported its last operations. This waits for that.
+			_, _ = f.reads.latest(ctx, sub)
+		}
 		if old := f.pages.preTruncateState(n); old != nil {
 			r = old
 			length, err = f.reads.readFile(ctx, r, n.ino, off, buf)

@@ -14,6 +14,7 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
+	"dfs/internal/objects"
 )
 
 // sizeRevalidator forces the kernel to refetch a file's size after a remote truncation.
@@ -29,6 +30,7 @@ import (
 type sizeRevalidator struct {
 	mountPoint string
 	thread     atomic.Uint32 // ID of the worker thread; 0 if it is not running
+	permitted  atomic.Bool   // the thread is running, and may open files by handle
 	requests   chan revalidation
 }
 
@@ -58,6 +60,8 @@ func (m *sizeRevalidator) run(ctx context.Context) {
 	if unshareDescriptors() != nil {
 		return
 	}
+	m.permitted.Store(mayOpenByHandle())
+	defer m.permitted.Store(false)
 	m.thread.Store(uint32(unix.Gettid()))
 	defer m.thread.Store(0)
 	for {
@@ -136,6 +140,16 @@ const (
 	revalidateTries = 10
 )
 
+// mayOpenByHandle reports whether this thread has the capability that open_by_handle_at(2) requires.
+// The kernel checks it before it decodes the handle.
+func mayOpenByHandle() bool {
+	fd, err := unix.OpenByHandleAt(unix.AT_FDCWD, unix.NewFileHandle(inoHandle, make([]byte, 12)), unix.O_PATH|unix.O_CLOEXEC)
+	if err == nil {
+		unix.Close(fd)
+	}
+	return err != unix.EPERM && err != unix.ENOSYS
+}
+
 // forceGetattr calls statx(2) until the kernel's cached size matches the reply. It requires root.
 func (m *sizeRevalidator) forceGetattr(ino ids.Ino) {
 	root, err := unix.Open(m.mountPoint, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
@@ -167,7 +181,7 @@ type remoteChanges struct {
 	lastTruncate atomic.Int64 // latest remote truncation
 	// sizeKnownAt is the latest time for which the kernel has the file's size; 0 if unknown.
 	sizeKnownAt   atomic.Int64
-	revalidatedAt atomic.Int64 // value of last at the revalidator's latest GETATTR
+	revalidatedAt atomic.Int64 // ctime in the latest reply to the revalidator
 	// missed counts the times that a truncation may have gone unreported since the kernel got the
 	// size.
 	missed atomic.Int32
@@ -195,7 +209,7 @@ func (p *pageInvalidator) recordRemoteChange(n *node, at hlc.Timestamp, truncate
 	}
 	c.last.Store(int64(at))
 	if truncated {
-		if !c.sizeMayBeStale() {
+		if !c.sizeMayBeStale() && int64(at) > c.sizeKnownAt.Load() {
 			c.sizeKnownAt.Store(int64(at) - 1)
 		}
 		c.lastTruncate.Store(int64(at))
@@ -232,5 +246,14 @@ func (p *pageInvalidator) preTruncateState(n *node) index.Reader {
 		return nil // in particular, a local writer must see its own writes
 	}
 	p.markStale(n.ino) // this read puts stale pages in the cache
-	return p.store.Before(p.store.DataShard(n.ino), known+1)
+	sub := p.store.DataShard(n.ino)
+	state := p.store.Before(sub, known+1)
+	if next := hlc.Timestamp(u.remote.revalidatedAt.Load()); next > known { // the kernel has either size
+		later := p.store.Before(sub, next+1)
+		a, _ := objects.Stat(state, n.ino)
+		if b, _ := objects.Stat(later, n.ino); b.Size > a.Size {
+			return later
+		}
+	}
+	return state
 }

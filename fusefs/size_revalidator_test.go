@@ -9,6 +9,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/ids"
@@ -62,6 +63,31 @@ func TestReadDuringRemoteRewrite(t *testing.T) {
 		if !bytes.HasPrefix(text, got[:n]) {
 			t.Fatalf("U2: read %q", got[:n])
 		}
+	}
+}
+
+// U2: a truncation that follows the revalidator's reply leaves the kernel's size stale, and a read gets
+// the state that has the larger of the sizes which the kernel may hold.
+func TestTruncateDuringRevalidation(t *testing.T) {
+	w := newWire(t)
+	p, n, sub := w.f.pages, w.f.nodes.ref(nodeKey{ino: 7}), w.store.DataShard(7)
+	p.revalidator.thread.Store(1)
+	emptied := w.store.mustFrom(fakeOther, sub, objects.Truncate{Ino: 7}.Encode()).Timestamp
+	written := w.store.mustFrom(fakeOther, sub, objects.Write{Ino: 7}.Encode(), []byte("written")).Timestamp
+	again := w.store.mustFrom(fakeOther, sub, objects.Truncate{Ino: 7}.Encode()).Timestamp
+	c := &n.mutableFile().remote
+	c.sizeKnownAt.Store(int64(emptied))
+	c.last.Store(int64(again))
+	c.lastTruncate.Store(int64(again))
+
+	reply, ctime := fuse.Attr{Size: 7}, written.Time()
+	reply.SetTimes(nil, nil, &ctime)
+	p.beforeAttrReply(&caller{mount: p.ctx, thread: 1}, n, &reply, true)
+	if got := c.revalidatedAt.Load(); got != int64(written) {
+		t.Errorf("U2: the kernel counts as having the size at %d, want %d", got, written)
+	}
+	if a, _ := objects.Stat(p.preTruncateState(n), 7); a.Size != 7 {
+		t.Errorf("U2: a read sees %d bytes, but the kernel may have the size 7", a.Size)
 	}
 }
 
