@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"dfs/internal/clock"
+	"dfs/internal/errs"
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/mux"
 	"dfs/internal/fsstore"
@@ -288,6 +289,8 @@ func (h *logHandler) Handle(_ context.Context, r slog.Record) error {
 	r.Attrs(func(a slog.Attr) bool { err, _ = a.Value.Any().(error); return err == nil })
 	if errors.Is(err, group.ErrNoNamespace) {
 		h.p.c.namespaceLost = true
+	} else if errors.Is(err, errs.Fenced) && h.p.router.Err() != nil {
+		// A rewind needs the router. It is repeated after the restart that the fence causes.
 	} else if r.Level >= slog.LevelError && !h.p.c.refusesClock(line.String()) {
 		fail("%s logged an error in group %d: %v", name(h.p.id), h.group, line)
 	}
