@@ -62,7 +62,8 @@ type Config struct {
 	// Standalone means that there is no other node, so locks need not publish mapped pages.
 	Standalone bool
 	// StoreErr, if set, reports whether reads of the Store have failed. They cannot say so themselves,
-	// and find no rows. Once it returns an error, every request fails with EIO. It must not block.
+	// and find no rows. Once it returns an error, every request fails with EIO, or with
+	// errs.Corrupt waits for Server.Suspend, Abort or Unmount. It must not block.
 	StoreErr func() error
 	// Watchdog starts a helper process that aborts the mount if this process dies; see package
 	// watchdog.

@@ -42,7 +42,7 @@ type loop struct {
 	publish  func() // sends the operations that begin has submitted
 	onKilled func() // called when a caller is killed while awaiting an asynchronous reply
 	log      func(msg string, args ...any)
-	storeErr func() error        // see Config.StoreErr; may be nil
+	storeErr func() error        // see Config.StoreErr
 	onInit   func(initHandshake) // called after INIT, before any other request
 
 	// watch returns nil unless a request must be served by handleWatched.
@@ -138,7 +138,7 @@ func numReaders() int { return max(1, min(4, runtime.NumCPU()/4)) }
 
 func newLoop(fd int, protocol *fuse.ProtocolServer) *loop {
 	l := &loop{
-		fd: fd, protocol: protocol, detachedReqs: map[uint64]struct{}{},
+		fd: fd, protocol: protocol, detachedReqs: map[uint64]struct{}{}, storeErr: func() error { return nil },
 		async: asyncReplies{pending: map[uint64]*asyncReply{}}, ready: make(chan struct{}),
 		done: make(chan struct{}), offer: make(chan *readerSlot, maxIdle), wakeMonitor: make(chan struct{}, 1),
 	}
@@ -274,6 +274,7 @@ func (l *loop) serve(slot *readerSlot) {
 		switch {
 		case !ok:
 			l.log("request has an invalid length", "bytes", n, "header", h.length)
+		case l.holdNew(h, request):
 		case l.quiescing.postponing.Load() && l.postpone(h, request):
 		case h.opcode == opInterrupt && l.interruptAsync(request):
 		default:
@@ -443,8 +444,9 @@ func (l *loop) handle(request, reply []byte) (took time.Duration) {
 	}
 	took = time.Since(began)
 	l.metrics.count(h.opcode, took)
-	if n > 0 { // FORGET and the like have no reply
-		l.send(h, reply[:n])
+	// FORGET and the like have no reply.
+	if failed := l.storeErr(); n > 0 && !(l.awaitsRepair(failed) && l.holdServed(h, request, reply[:n])) {
+		l.sendOrFail(h, reply[:n], failed)
 	}
 	if h.opcode == opInit {
 		l.handshake = initHandshake{slices.Clone(request), slices.Clone(reply[:n])}
@@ -465,8 +467,11 @@ func (l *loop) replyWrite(h header, bytes int) {
 	l.send(h, reply[:])
 }
 
-func (l *loop) send(h header, reply []byte) {
-	if l.storeErr != nil && l.storeErr() != nil && h.opcode != opInterrupt {
+func (l *loop) send(h header, reply []byte) { l.sendOrFail(h, reply, l.storeErr()) }
+
+// sendOrFail sends a reply, or EIO if the Store had failed by the time that the reply was complete.
+func (l *loop) sendOrFail(h header, reply []byte, storeErr error) {
+	if storeErr != nil && h.opcode != opInterrupt {
 		status := -int32(unix.EIO)
 		reply = reply[:outHeaderSize]
 		binary.NativeEndian.PutUint32(reply[0:], outHeaderSize)

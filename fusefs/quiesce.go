@@ -24,6 +24,7 @@ import (
 type quiesceState struct {
 	postponing atomic.Bool // postpone all requests that others cannot depend on; cleared under loop.mu
 	stopped    atomic.Bool // readers must exit; changed under loop.mu
+	noRepair   atomic.Bool // see giveUpRepair
 	postponed  [][]byte    // raw requests; guarded by loop.mu
 }
 

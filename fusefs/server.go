@@ -38,6 +38,8 @@ type Server struct {
 
 	unreadable []byte // a PROT_NONE page; see extendSize
 	unwatch    func() // stops the watchdog
+
+	missedOps bool // see Handover.Suspended
 }
 
 const (
@@ -98,7 +100,9 @@ func (s *Server) connect() (err error) {
 		return errs.Wrap(errs.IO, err, "reserve a page")
 	}
 	f, l := s.f, s.loop
-	l.storeErr = s.cfg.StoreErr
+	if s.cfg.StoreErr != nil {
+		l.storeErr = s.cfg.StoreErr
+	}
 	mounted, _ := s.mount.Find() // a live upgrade does not pass the device on
 	f.history.device = mounted.Device
 
@@ -224,6 +228,7 @@ func (s *Server) Done() <-chan struct{} { return s.done }
 // is set: then the mount is detached immediately and keeps serving its current users. A container's
 // copy of the mount survives either way.
 func (s *Server) Unmount(lazy bool) error {
+	s.loop.giveUpRepair()
 	if lazy {
 		s.f.writeback.finalFlush(s.ctx)
 		defer s.f.coalescer.finalFlush() // the process may exit while files are still open
@@ -259,6 +264,7 @@ func (s *Server) awaitDisconnect() error {
 
 // Abort unmounts by force; calls on open files fail from then on. It requires root.
 func (s *Server) Abort() error {
+	s.loop.giveUpRepair()
 	if !s.Mounted() {
 		return s.awaitDisconnect()
 	}

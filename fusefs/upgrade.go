@@ -25,6 +25,7 @@ import (
 type Handover struct {
 	Connection int    // descriptor of the FUSE connection; closing the last one ends the mount
 	State      []byte // encoded as HandoverFormat
+	Suspended  bool   // the old Store failed, and may not have reported all changes; see Suspend
 }
 
 // Pause blocks all applications on the mount, and returns once every completed request is durable
@@ -122,7 +123,7 @@ func (s *Server) HandOver() (h Handover, err error) {
 	}
 	c := s.f.save()
 	c.mount, c.handshake, c.requests = s.mount, s.loop.handshake, s.loop.handOver()
-	h.State = c.encode()
+	h.State, h.Suspended = c.encode(), s.loop.storeErr() != nil
 	return h, s.Wait()
 }
 
@@ -141,7 +142,7 @@ func TakeOver(cfg Config, h Handover) (*Server, error) {
 		return nil, err
 	}
 	s := newServer(cfg, h.Connection)
-	s.mount = c.mount
+	s.mount, s.missedOps = c.mount, h.Suspended
 	if err = s.connect(); err == nil {
 		if err = s.f.restore(&c); err == nil {
 			err = s.loop.restore(c.handshake, c.requests)
@@ -157,8 +158,8 @@ func TakeOver(cfg Config, h Handover) (*Server, error) {
 
 // Continue starts serving a mount after TakeOver. The Store must be running.
 func (s *Server) Continue() {
-	close(s.f.locks.ready)  // existing locks stay valid
-	if !s.f.store.Local() { // the new Store does not know which keys the mount has read
+	close(s.f.locks.ready)                 // existing locks stay valid
+	if s.missedOps || !s.f.store.Local() { // the new Store does not know which keys the mount has read
 		for sub := range s.f.store.DataShards() + 1 {
 			s.f.onMissedOps(ids.Subgroup(sub))
 		}

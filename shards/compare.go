@@ -42,7 +42,7 @@ type Mismatch struct {
 }
 
 // StateError stops a replica whose state differs from that of its peers (G19). The index reports it
-// too. The owner must delete the index and its checkpoints, which may have the same fault, and start
+// too. The owner must discard the index and its checkpoints, which may have the same fault, and start
 // the replica again.
 type StateError struct {
 	Version ids.Version

@@ -255,7 +255,7 @@ var ErrErased = errs.New(errs.Stale, "data block was garbage-collected")
 // asCorruption converts an I/O error to errs.Corrupt, so that the caller fetches the data from
 // another replica. Media decay usually shows up as a read error.
 func asCorruption(err error) error {
-	if errs.KindOf(err) == errs.IO {
+	if errs.KindOf(err) == errs.IO && nvm.KindOfRead(err) == errs.Corrupt {
 		return errs.Wrap(errs.Corrupt, err, "disk read failed")
 	}
 	return err

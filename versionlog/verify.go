@@ -4,15 +4,16 @@ import (
 	"io"
 
 	"dfs/internal/errs"
+	"dfs/nvm"
 )
 
 // VerifyFiles checks what Scan takes for granted: that every segment has a file of the right length,
 // with a valid header and, if it is compacted, a valid chunk table. It opens the files anew, because
-// an open file outlives its removal and keeps its table in memory. It fails with errs.Corrupt.
+// an open file outlives its removal and keeps its table in memory. Damage is errs.Corrupt.
 func (l *Log) VerifyFiles() error {
 	for number, end := uint64(0), l.End(); l.start(number) < end; number++ {
 		if err := l.verifyFile(number); err != nil {
-			return errs.Wrap(errs.Corrupt, err, "%v: verify %s", l.dir, segmentName(number))
+			return errs.Wrap(nvm.KindOfRead(err), err, "%v: verify %s", l.dir, segmentName(number))
 		}
 	}
 	return nil

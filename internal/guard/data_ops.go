@@ -1,13 +1,14 @@
 package guard
 
 import (
+	"time"
+
 	"dfs/internal/errs"
 	"dfs/internal/ids"
 	"dfs/internal/index"
 	"dfs/internal/objects"
 	"dfs/namespace"
 	"dfs/shards/router"
-	"time"
 )
 
 var (

@@ -10,11 +10,12 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable"
 
 	"dfs/internal/errs"
+	"dfs/nvm"
 )
 
 // Verify reads about budget bytes of the store's tables from the disk, past its caches, and checks
-// their checksums. from is 0, or the result next of the previous call. Verify fails with errs.Corrupt,
-// naming the file. Unlike a read that meets the same damage, it leaves the store running.
+// their checksums. from is 0, or the result next of the previous call. Verify reports damage as
+// errs.Corrupt, naming the file. Unlike a read that meets the same damage, it leaves the store running.
 func (p *Pebble) Verify(from uint64, budget int64) (next uint64, done bool, err error) {
 	tables, err := p.disk.tables()
 	for _, number := range slices.Sorted(maps.Keys(tables)) {
@@ -30,7 +31,7 @@ func (p *Pebble) Verify(from uint64, budget int64) (next uint64, done bool, err 
 		if damage := p.disk.verifyTable(name); damage != nil {
 			live, err := p.disk.tables()
 			if _, ok := live[number]; ok || err != nil { // otherwise a compaction has deleted it
-				return from, false, errs.Wrap(errs.Corrupt, damage, "verify %s", name)
+				return from, false, errs.Wrap(nvm.KindOfRead(damage), damage, "verify %s", name)
 			}
 		}
 	}

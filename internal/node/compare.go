@@ -10,7 +10,6 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/ids"
 	"dfs/shards"
-	"dfs/shards/group"
 )
 
 // comparePatience is how long a request waits for the comparisons. Those of large groups go on, and
@@ -19,10 +18,7 @@ const comparePatience = 10 * time.Second
 
 // compare handles control.CommandCompare. It compares all groups at once.
 func (c *controlAPI) compare(ctx context.Context, req control.Request) control.Response {
-	engines := map[ids.Group]*shards.Node{group.Root: c.engine}
-	for _, r := range c.host.Replicas() {
-		engines[r.ID] = r.Engine
-	}
+	engines := c.engines()
 	var all []control.Comparison
 	for g, err := range c.host.Failures() {
 		if engines[g] == nil && !slices.Contains(req.Skip, g) {

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -26,20 +25,15 @@ import (
 // occurrence of upTo, and with the file removed. Then it restores the file.
 func eachTruncation(t *testing.T, path, upTo string, check func(content []byte)) {
 	t.Helper()
-	must := func(err error) {
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	text, err := os.ReadFile(path)
-	must(err)
+	must(t, err)
 	for n := bytes.LastIndex(text, []byte(upTo)) + len(upTo) - 1; n >= 0; n-- {
-		must(os.Truncate(path, int64(n)))
+		must(t, os.Truncate(path, int64(n)))
 		check(text[:n])
 	}
-	must(os.Remove(path))
+	must(t, os.Remove(path))
 	check(nil)
-	must(os.WriteFile(path, text, 0o600))
+	must(t, os.WriteFile(path, text, 0o600))
 }
 
 // The error names the damaged file, and suggests replacing the node only if there are others.
@@ -139,78 +133,6 @@ func TestLostViewState(t *testing.T) {
 	err = Run(t.Context(), made.Config, Options{Ready: func(Config) { t.Error("the node started serving") }})
 	if errs.KindOf(err) != errs.Corrupt || !strings.Contains(hint.Of(err), "dfs node replace 1") {
 		t.Errorf("%v, hint %q", err, hint.Of(err))
-	}
-}
-
-// A serving node detects a corrupt index and rebuilds it, even without writes. Open files become
-// invalid.
-func TestIndexRebuildWhileServing(t *testing.T) {
-	if os.Geteuid() != 0 {
-		testenv.Unavailable(t, "aborting a busy mount requires root")
-	}
-	c := mountConfig(t)
-	names := make([]string, 3000) // more than one block of the index
-	for i := range names {
-		names[i] = filepath.Join(c.Mount, fmt.Sprintf("file%04d", i))
-	}
-	l := startNode(t, c)
-	for _, name := range names {
-		if err := os.WriteFile(name, nil, 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	l.shutdown()
-	l = startNode(t, c)
-	f, err := os.Open(names[0])
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	tables, err := filepath.Glob(filepath.Join(c.Data, "index", "*.sst"))
-	if err != nil || len(tables) == 0 {
-		t.Fatalf("no tables in the index, %v", err)
-	}
-	for _, table := range tables {
-		damage(t, table)
-	}
-	for deadline := time.Now().Add(30 * time.Second); ; {
-		bad := 0
-		for _, name := range names {
-			if _, err := os.Stat(name); err != nil {
-				if _, gone := f.Stat(); errors.Is(err, os.ErrNotExist) && gone == nil {
-					t.Fatalf("the damaged index reports %s as absent", name)
-				}
-				bad++
-			}
-		}
-		if _, err := f.Stat(); err != nil && bad == 0 {
-			break
-		}
-		select {
-		case err := <-l.ended:
-			t.Fatalf("the node ended: %v", err)
-		default:
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%d files cannot be read", bad)
-		}
-	}
-	l.shutdown()
-}
-
-// damage overwrites the first half of a file.
-func damage(t *testing.T, path string) {
-	t.Helper()
-	f, err := os.OpenFile(path, os.O_WRONLY, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	st, err := f.Stat()
-	if err == nil {
-		_, err = f.WriteAt(bytes.Repeat([]byte{0x55}, int(st.Size()/2)), 0)
-	}
-	if err := errors.Join(err, f.Close()); err != nil {
-		t.Fatal(err)
 	}
 }
 

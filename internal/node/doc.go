@@ -9,7 +9,7 @@
 // Checks run before any persistent change, and each failure carries a hint for the operator
 // (package hint). After a fatal error, such as a failed sync, the node stops serving and exits; it
 // never retries and acknowledges. A corrupt index is not fatal: the node restarts and rebuilds it
-// from the log.
+// from the log or from its peers, and its mount waits meanwhile (repair.go).
 //
 // # Components
 //

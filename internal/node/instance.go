@@ -31,11 +31,14 @@ import (
 )
 
 // instance is one incarnation of a node. It wires the components together (this file) and drives
-// their lifecycle (serve.go). Its fields do not change after open.
+// their lifecycle (serve.go). Its fields do not change after open, except served.
 type instance struct {
 	cfg  Config
 	opts Options
 	log  *slog.Logger
+
+	tolerated error // see rootRepairs
+	served    bool  // set by serve
 
 	data     *datadir.Dir
 	clock    *clock.Clock
@@ -95,7 +98,11 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 	}
 	n.cleanup.push("data directory", n.data.Close)
 	n.log = n.log.With("node", n.cfg.ID)
-	n.clock = clock.New(clock.Machine(n.opts.Clock), n.data.LoadClock())
+	stored, lost := n.data.LoadClock()
+	if lost != nil {
+		n.log.Warn("the state of the clock is lost; believing the system clock", "err", lost)
+	}
+	n.clock = clock.New(clock.Machine(n.opts.Clock), stored)
 	n.mounter = &mounter{cfg: n.cfg, data: n.data, log: n.log, watchdog: n.opts.Watchdog, previous: n.opts.UpgradeState}
 	if err := n.mounter.cover(); err != nil {
 		return err
@@ -122,7 +129,7 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 
 	n.storage = &storage{data: n.data, log: n.log}
 	sc := datadir.StorageConfig{Unreplicated: n.alone()}
-	if !n.opts.UpgradeState.hasMount() { // otherwise applications are waiting
+	if !n.opts.UpgradeState.hasMount() && n.tolerated == nil { // with a mount, applications are waiting
 		sc.VerifyBytes = startVerifyBytes
 	}
 	if err := n.storage.open(sc, &n.cleanup, func() bool { return n.mounter.inUse }); err != nil {
@@ -131,6 +138,9 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 	lastView, err := n.openEngine()
 	if err != nil {
 		return err
+	}
+	if n.tolerated != nil {
+		n.engine.ReportDamage(n.tolerated)
 	}
 	n.attachComponents(lastView)
 	if err := n.connect(listener); err != nil {
@@ -171,7 +181,7 @@ func (n *instance) openEngine() (views.View, error) {
 		n.roster.Adopt(durable.View.Nodes)
 	}
 	if n.storage.logLost && n.alone() {
-		return views.View{}, datadir.LogLostError(n.cfg.ID) // there is no peer to fetch it from
+		return views.View{}, n.data.LogLostError(n.cfg.ID) // there is no peer to fetch it from
 	}
 	machine := group.NewMachine(fsmachine.Machine{}, group.Root)
 	n.engine, err = shards.New(shards.Config{

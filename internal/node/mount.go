@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"dfs/fusefs"
 	"dfs/internal/control"
 	"dfs/internal/errs"
@@ -36,6 +38,8 @@ type mounter struct {
 	previous  *UpgradeState                 // from the previous incarnation, or nil
 	inherited *fusefs.Server                // taken over from previous and not yet resumed
 	mounted   atomic.Pointer[fusefs.Server] // the latest mount
+
+	suspended bool // the mount waits for the next incarnation; see suspendMount
 
 	// inUse is set if a detached mount still has open files. It serves their reads until the
 	// process exits, so the log and the index must stay open.
@@ -140,16 +144,24 @@ func (m *mounter) requests() []fusefs.RequestCount {
 
 // takeOver adopts the inherited mount, if any. It must be called before the engine starts. If
 // adoption fails, that mount is aborted and the node later creates a new one.
+//
+// A suspended mount also stays in m.previous until it is resumed, because a repair may take several
+// incarnations.
 func (m *mounter) takeOver() error {
 	if !m.previous.hasMount() {
 		return nil
 	}
 	h := *m.previous.mount
-	m.previous.mount = nil
 	var err error
+	if !h.Suspended {
+		m.previous.mount = nil
+	} else if h.Connection, err = unix.FcntlInt(uintptr(h.Connection), unix.F_DUPFD_CLOEXEC, 0); err != nil {
+		return errs.Wrap(errs.IO, err, "duplicate the FUSE connection")
+	}
 	if m.inherited, err = fusefs.TakeOver(m.mountConfig(), h); err == nil {
 		return nil
 	}
+	m.previous.close()
 	m.log.Error("aborting the mount; applications must reopen their files", "mount", m.cfg.Mount, "err", err)
 	m.store.SetIncarnation(m.data.Incarnation)
 	return m.cover()
@@ -161,6 +173,7 @@ func (m *mounter) resumeInherited() *fusefs.Server {
 	server := m.inherited
 	if server != nil {
 		m.inherited = nil
+		m.previous.close()
 		m.mounted.Store(server)
 		server.Continue()
 	}
@@ -170,7 +183,9 @@ func (m *mounter) resumeInherited() *fusefs.Server {
 // abortInherited aborts an inherited mount that was never resumed.
 func (m *mounter) abortInherited() {
 	if m.inherited != nil {
-		m.log.Warn("aborting the mount; applications must reopen their files", "mount", m.cfg.Mount)
+		if !m.previous.hasMount() {
+			m.log.Warn("aborting the mount; applications must reopen their files", "mount", m.cfg.Mount)
+		}
 		m.inherited.Abandon()
 		m.inherited = nil
 	}

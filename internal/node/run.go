@@ -4,14 +4,12 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"math"
 	"os"
 	"sync"
 	"time"
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
-	"dfs/internal/ids"
 	"dfs/internal/lograte"
 	"dfs/internal/mountpoint"
 	"dfs/internal/node/config"
@@ -66,6 +64,7 @@ const (
 func Run(ctx context.Context, c Config, o Options) (err error) {
 	c = c.WithDefaults()
 	defer func() {
+		o.UpgradeState.close()
 		if err == nil || errors.As(err, new(datadir.NotMemberError)) {
 			err = errors.Join(err, mountpoint.DetachStale(c.Mount, c.Data))
 		}
@@ -77,9 +76,7 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 	}
 	ready := o.Ready
 	o.Ready = onceReady(ready)
-	// The index is rebuilt from the checkpoint, then without it, and then the whole replica from the
-	// peers. After that, assume a bad disk.
-	rebuilds, setAside := 0, false
+	var repairs rootRepairs
 	for restarts := 0; ; restarts++ {
 		if restarts > quickRestarts {
 			select {
@@ -88,22 +85,25 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 			}
 		}
 		began := time.Now()
-		err := runIncarnation(ctx, c, o)
+		err := runIncarnation(ctx, c, o, repairs.tolerated)
 		if time.Since(began) > stableAfter {
-			rebuilds, setAside, restarts = 0, false, 0
+			repairs, restarts = rootRepairs{}, 0
 		}
-		o.UpgradeState.close()
-		o.UpgradeState = nil
-		var cut *shards.TruncateError
-		var differs *shards.StateError
-		var damaged *indexCorruptError
+		var damage *damageError
 		var copied *shards.StateReceivedError
+		if repairing := errors.As(err, &damage) || errors.As(err, &copied); !repairing || !o.UpgradeState.suspended() {
+			o.UpgradeState.close()
+			o.UpgradeState = nil
+		}
+		if damage != nil && damage.state != nil {
+			o.UpgradeState = damage.state
+		}
+		var cut *shards.TruncateError
 		var upgrade *upgradeError
 		switch {
 		case errors.As(err, &upgrade) && upgrade.rebuilt:
 			o.UpgradeState = upgrade.state
 			if err := datadir.InstallTransfer(c.Data); err != nil {
-				o.UpgradeState.close()
 				return err
 			}
 		case errors.As(err, &upgrade):
@@ -111,7 +111,7 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 			o.Ready = onceReady(ready)
 			err := o.exec(ctx, c)
 			o.logger(c).Error("live upgrade failed; continuing with the old binary", "err", err)
-		case ctx.Err() != nil:
+		case err == nil, ctx.Err() != nil:
 			return err
 		case errors.As(err, &cut):
 			if err := datadir.TruncateLog(c.Data, cut); err != nil {
@@ -122,31 +122,14 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 			if err := datadir.InstallTransfer(c.Data); err != nil {
 				return err
 			}
-		case errors.As(err, &differs) && differs.Replayed:
-			if failed := datadir.SetAside(c.Data); failed != nil {
-				return hint.Add(errs.New(errs.Corrupt, "%v; %v", err, failed), "%s", hint.Of(failed))
-			}
-		case errors.As(err, &differs):
-			if err := datadir.RemoveIndex(c.Data, 0); err != nil {
-				return err
-			}
-		case errors.As(err, &damaged) && rebuilds < 2:
-			keep := ids.Version(math.MaxUint64) // the log alone may not be enough to rebuild
-			rebuilds++
-			if rebuilds > 1 {
-				keep = 0
-			}
-			if err := datadir.RemoveIndex(c.Data, keep); err != nil {
-				return err
-			}
-		case errors.As(err, new(*replicaDamagedError)) && !setAside:
-			o.logger(c).Error("the replica is damaged; rebuilding it from the other nodes", "node", c.ID, "err", err)
-			setAside = true
-			if failed := datadir.SetAside(c.Data); failed != nil {
-				return hint.Add(errs.New(errs.Corrupt, "%v; %v", err, failed), "%s", hint.Of(failed))
-			}
 		default:
-			return err
+			if err := repairs.repair(c.Data, err, o.logger(c).With("node", c.ID)); err != nil {
+				return err
+			}
+			if repairs.tolerated != nil {
+				o.UpgradeState.close() // the waiting requests would meet the damage again
+				o.UpgradeState = nil
+			}
 		}
 	}
 }
@@ -179,20 +162,8 @@ func (o *Options) logger(c Config) *slog.Logger {
 	return lograte.Limit(o.Logger(c.Level()))
 }
 
-// indexCorruptError ends an incarnation whose index failed verification. The next one rebuilds the
-// index from the log.
-type indexCorruptError struct{ error }
-
-func (d *indexCorruptError) Unwrap() error { return d.error }
-
-// replicaDamagedError ends an incarnation whose replica of the root group cannot start, and which
-// has peers. The next one fetches the state from them.
-type replicaDamagedError struct{ error }
-
-func (u *replicaDamagedError) Unwrap() error { return u.error }
-
-// runIncarnation opens, serves and closes the node once.
-func runIncarnation(ctx context.Context, c Config, o Options) error {
+// runIncarnation opens, serves and closes the node once. tolerated is as in rootRepairs.
+func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) error {
 	listener, metrics, err := preflight(c, o.UpgradeState)
 	if err != nil {
 		return err
@@ -202,7 +173,8 @@ func runIncarnation(ctx context.Context, c Config, o Options) error {
 	if o.Clock == nil {
 		o.Clock = time.Now
 	}
-	n := &instance{cfg: c, opts: o, log: o.logger(c)}
+	n := &instance{cfg: c, opts: o, log: o.logger(c), tolerated: tolerated}
+	var suspended *UpgradeState
 	if err = n.open(listener, metrics, stop); err == nil {
 		err = n.serve(ctx)
 		var exported *UpgradeState
@@ -212,6 +184,10 @@ func runIncarnation(ctx context.Context, c Config, o Options) error {
 				n.log.Info("starting live upgrade", "mount", c.Mount)
 			}
 			exported, err = n.mounter.exportState(listener)
+		} else if n.mounter.suspended {
+			var failed error
+			suspended, failed = n.mounter.exportState(listener)
+			err = errors.Join(err, failed)
 		}
 		n.mounter.abortInherited()
 		closeErr := n.cleanup.run()
@@ -230,12 +206,8 @@ func runIncarnation(ctx context.Context, c Config, o Options) error {
 	}
 	indexDamaged := n.storage != nil && n.storage.indexDamaged()
 	unreadable := n.storage != nil && n.engine == nil && errors.Is(err, errs.Corrupt)
-	if err = n.withCorruptionHint(err); (indexDamaged || unreadable) && !n.alone() {
-		err = &replicaDamagedError{err}
-	}
-	if indexDamaged {
-		n.log.Error("the index is damaged; rebuilding it from the log", "err", err)
-		return &indexCorruptError{err}
+	if err = n.withCorruptionHint(err); indexDamaged || unreadable {
+		return &damageError{error: err, inIndex: indexDamaged, alone: n.alone(), served: n.served, state: suspended}
 	}
 	return err
 }

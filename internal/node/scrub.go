@@ -97,9 +97,9 @@ func (r localReplica) scrub(ctx context.Context, req control.Request, out *contr
 }
 
 // replaceIndex has a damaged index rebuilt. A replica with peers copies theirs, because it can serve
-// meanwhile. Any other stops, and replays its log.
+// meanwhile. Any other stops and replays its log, or only reports the damage if that log is not enough.
 func (r localReplica) replaceIndex(damage error) {
-	if len(r.engine.Members()) > 1 {
+	if len(r.engine.Members()) > 1 || datadir.CheckReplay(r.dir.Path, r.storage.Log, datadir.AnyCheckpoint) != nil {
 		r.engine.ReportDamage(damage)
 		return
 	}

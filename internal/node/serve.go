@@ -13,11 +13,13 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/node/datadir"
 	"dfs/namespace"
+	"dfs/shards"
 )
 
 const (
 	slowStartThreshold = 3 * time.Second        // after this, log what the start is waiting for
 	finalSyncTimeout   = 500 * time.Millisecond // how long shutdown waits for peers to sync
+	suspendTimeout     = 20 * time.Second       // for requests in flight; Pebble can take seconds to diagnose a block
 	healthCheckPeriod  = time.Second            // for index errors and the memory limit
 )
 
@@ -82,6 +84,7 @@ func (n *instance) serve(ctx context.Context) error {
 		}
 	}
 	n.api.gate.setPhase(control.Serving)
+	n.served = true
 	n.log.Info("serving", "mount", n.cfg.Mount)
 	if moved := n.members.UnannouncedMove(); moved != "" {
 		n.log.Warn("address mismatch", "reason", moved)
@@ -95,7 +98,7 @@ func (n *instance) serve(ctx context.Context) error {
 	n.opts.Ready(n.cfg)
 	left, err := n.supervise(ctx, &server, ended)
 	n.hub.Close() // before the final sync, and before a live upgrade
-	if errors.Is(err, errUpgrading) {
+	if errors.Is(err, errUpgrading) || err != nil && n.suspendMount(ctx, server, err, ended) {
 		n.api.gate.setPhase(control.Stopping)
 		return err
 	}
@@ -179,6 +182,27 @@ func (n *instance) finishRebuild(ctx context.Context, server *fusefs.Server) boo
 		server.Resume()
 	}
 	return finished
+}
+
+// suspendMount keeps the mount for the next incarnation if this one has failed because its index is
+// damaged, and reports whether it did. Applications then wait until the index is rebuilt.
+func (n *instance) suspendMount(ctx context.Context, server *fusefs.Server, cause error, ended <-chan error) bool {
+	failed := n.storage.index.Err()
+	if server == nil || !errors.Is(failed, errs.Corrupt) || !n.store.Local() ||
+		errors.As(failed, new(*shards.StateError)) { // the mount may have served wrong contents
+		return false
+	}
+	n.engine.Abandon(cause)
+	<-ended
+	n.engine.Close()
+	ctx, cancel := context.WithTimeout(ctx, suspendTimeout)
+	defer cancel()
+	if err := server.Suspend(ctx); err != nil {
+		n.log.Warn("cannot keep the mount while the index is rebuilt", "reason", err)
+		return false
+	}
+	n.mounter.suspended = true
+	return true
 }
 
 // awaitFirstView waits until the node is in a view and the root directory exists. It fails with

@@ -81,10 +81,7 @@ func (c *controlAPI) overview(ctx context.Context) (*control.Overview, error) {
 // addFailures reports the damaged replicas, or else the first that has failed, unless the node has a
 // graver problem.
 func (c *controlAPI) addFailures(st *control.Status) {
-	engines := map[ids.Group]*shards.Node{group.Root: c.engine}
-	for _, r := range c.host.Replicas() {
-		engines[r.ID] = r.Engine
-	}
+	engines := c.engines()
 	for _, g := range slices.Sorted(maps.Keys(engines)) {
 		damage, stuck := engines[g].Damage()
 		if damage == nil {
@@ -152,4 +149,13 @@ func (c *controlAPI) addEngine(st *control.Status, engine *shards.Status) {
 	if engine.FetchSource != 0 && st.Reason == "" {
 		st.Reason = fmt.Sprintf("catching up from node %d", engine.FetchSource)
 	}
+}
+
+// engines returns the engines of this node's running replicas.
+func (c *controlAPI) engines() map[ids.Group]*shards.Node {
+	engines := map[ids.Group]*shards.Node{group.Root: c.engine}
+	for _, r := range c.host.Replicas() {
+		engines[r.ID] = r.Engine
+	}
+	return engines
 }

@@ -17,7 +17,7 @@ import (
 const spacePeriod = 250 * time.Millisecond
 
 // startVerifyBytes is how much of the root group's index a start verifies. Damage that a read finds
-// later costs the applications their open files, because the mount cannot leave that replica.
+// later stalls the mount, which cannot leave that replica.
 const startVerifyBytes = 256 << 20
 
 // storage is the open log and index of the root group in one incarnation.

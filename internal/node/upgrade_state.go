@@ -35,6 +35,9 @@ func (s *UpgradeState) close() {
 	}
 }
 
+// suspended reports whether s has a mount that waits for the repair of the root group's replica.
+func (s *UpgradeState) suspended() bool { return s.hasMount() && s.mount.Suspended }
+
 func (s *UpgradeState) hasMount() bool { return s != nil && s.mount != nil }
 
 // listen returns the inherited listener if there is one, and otherwise listens on address.
@@ -42,10 +45,12 @@ func (s *UpgradeState) listen(address string) (net.Listener, error) {
 	if s == nil || s.port == nil {
 		return tcp.Listen(address)
 	}
-	defer func() {
-		_ = s.port.Close()
-		s.port = nil
-	}()
+	if !s.suspended() { // a repair may restart again, and peers fence a node whose port is closed
+		defer func() {
+			_ = s.port.Close()
+			s.port = nil
+		}()
+	}
 	return tcp.ListenFile(s.port)
 }
 

@@ -36,8 +36,7 @@ type DataRef struct {
 // refSize is the length of an encoded DataRef, with which the values of chunks and entries begin.
 const refSize = 16
 
-// appendRef stores no position for empty data. Reference would not report it, and replicas, whose logs
-// have the record at different positions, would seem to differ.
+// appendRef stores no position for empty data. Nothing reads it, and a move does not copy the record.
 func appendRef(b []byte, ref DataRef) []byte {
 	if ref.Len == 0 {
 		ref = DataRef{}
@@ -85,10 +84,10 @@ func hasData(key []byte) bool { return tableOf(key) == tableChunk || tableOf(key
 // Unversioned reports whether a key belongs to this package and has no history.
 func Unversioned(key []byte) bool { return IsKey(key) && !hasData(key) }
 
-// Reference returns the data that a row refers to, if any.
+// Reference returns the data that a row refers to, if any. That may be empty; data format 13
+// stored a position for it, which differs among the replicas.
 func Reference(key, value []byte) (DataRef, bool) {
-	ref := decodeRef(value)
-	return ref, hasData(key) && ref.Len > 0
+	return decodeRef(value), hasData(key) && len(value) >= refSize
 }
 
 // Relocate returns the value of a row for which Reference succeeds, changed to refer to ref.
@@ -100,7 +99,7 @@ func Relocate(value []byte, ref DataRef) []byte {
 // includes trimmed data until garbage collection has deleted the history of its rows.
 func References(x *index.Index, sub ids.Subgroup, fn func(DataRef) error) (err error) {
 	visit := func(key, value []byte) bool {
-		if ref, ok := Reference(key, value); ok {
+		if ref, ok := Reference(key, value); ok && ref.Len > 0 {
 			err = fn(ref)
 		}
 		return err == nil

@@ -112,7 +112,7 @@ func (m *Machine) importRow(w index.Writer, pieces index.Reader, sub ids.Subgrou
 		w.Delete(row.Key)
 		return
 	}
-	if ref, ok := m.Reference(sub, row.Key, row.Value); ok {
+	if ref, ok := m.Reference(sub, row.Key, row.Value); ok && ref.Len > 0 {
 		value, _ := pieces.Get(pieceKey(sub, ref.LSN))
 		piece := decodePiece(value)
 		ref.LSN, ref.Off = piece.LSN, piece.Off+ref.Off

@@ -112,7 +112,8 @@ func (e *export) copyUnversioned(ctx context.Context) error {
 
 // addRow adds a row to the next Import, after the data that it refers to.
 func (e *export) addRow(ctx context.Context, row group.Row) error {
-	if ref, ok := e.source.Application().Reference(e.sub, row.Key, row.Value); ok && !row.Deleted && !e.records[ref.LSN] {
+	ref, ok := e.source.Application().Reference(e.sub, row.Key, row.Value)
+	if ok && ref.Len > 0 && !row.Deleted && !e.records[ref.LSN] {
 		if exists, err := e.addRecord(ctx, ref); !exists {
 			return err
 		}

@@ -28,7 +28,8 @@ type Machine interface {
 // Keys are never empty.
 type Movable interface {
 	Machine
-	// Reference returns the data that a row refers to, if any.
+	// Reference returns the data that a row refers to, if any. If its Len is 0, the row has a
+	// position in the log but needs nothing from there.
 	Reference(sub ids.Subgroup, key, value []byte) (DataRef, bool)
 	// Relocate returns the value of a row for which Reference succeeds, changed to refer to ref.
 	Relocate(sub ids.Subgroup, key, value []byte, ref DataRef) []byte

@@ -1,12 +1,10 @@
 package faults
 
 import (
-	"context"
 	"flag"
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -38,9 +36,9 @@ func deployIn(t *testing.T, w *network) *cluster {
 			args = []string{"join", token(control.CommandToken)}
 		}
 		mount := filepath.Join(dir, fmt.Sprint("mnt", n))
-		shell(t, "/", `mkdir -p "$1" "$2"`, m.Dir, mount)
-		shell(t, m.Dir, `"$@" && cp data/node.toml .`,
-			slices.Concat([]string{program}, args, []string{"--data", data, "--listen", address(n) + ":7940", "--mount", mount})...)
+		shell(t, `mkdir -p "$0" "$1"`, m.Dir, mount)
+		shell(t, `cd "$0"; "$@" && cp data/node.toml .`, slices.Concat([]string{m.Dir, program}, args,
+			[]string{"--data", data, "--listen", address(n) + ":7940", "--mount", mount})...)
 		var err error
 		if m.Config, err = datadir.ReadConfig(m.ConfigPath()); err != nil {
 			t.Fatal(err)
@@ -67,27 +65,6 @@ func deployIn(t *testing.T, w *network) *cluster {
 	return c
 }
 
-// tryShell runs a script in dir, with the given arguments, and returns its output.
-func tryShell(dir, script string, args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*waitTimeout)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, "sh", append([]string{"-ec", `cd "$0"; ` + script, dir}, args...)...)
-	out, err := cmd.CombinedOutput()
-	if err != nil {
-		return "", fmt.Errorf("%s: %w\n%s", script, err, out)
-	}
-	return string(out), nil
-}
-
-func shell(t testing.TB, dir, script string, args ...string) string {
-	t.Helper()
-	out, err := tryShell(dir, script, args...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return out
-}
-
 // A client of five nodes unpacks and builds a source tree, again and again, while links fail and two
 // nodes append to a file. No call fails, and afterwards every mount has the same files (F1, F8).
 func TestBuildDuringPartitions(t *testing.T) {
@@ -99,17 +76,18 @@ func TestBuildDuringPartitions(t *testing.T) {
 		c.awaitLayout(what, 3, func(holders []ids.NodeID) bool { return len(holders) == nodes })
 	}
 	settle("all nodes to hold data")
-	const list = `find . -type f -print0 | sort -z | xargs -0 sha256sum`
+	const list = `cd "$0"; find . -type f -print0 | sort -z | xargs -0 sha256sum`
 	archive := filepath.Join(t.TempDir(), "source.tar")
-	shell(t, "../..", `tar -cf "$1" go.mod go.sum docs internal multicast namespace nvm sst versionlog views`, archive)
-	want := shell(t, t.TempDir(), `tar -xf "$1"; `+list, archive)
+	shell(t, `tar -C ../.. -cf "$0" go.mod go.sum docs internal multicast namespace nvm sst versionlog views`, archive)
+	want := shell(t, `tar -C "$0" -xf "$1"; `+list, t.TempDir(), archive)
 
 	stop, built := make(chan struct{}), make(chan error, 1)
 	trees := 0
 	go func() {
 		for ; ; trees++ {
-			_, err := tryShell(c.path(nodes+1), `mkdir -p "$1/src" "$1/tmp"; cd "$1/src"; tar -xf "$2"
-				GOTMPDIR=$PWD/../tmp go build -buildvcs=false -o ../views.a ./views; sync ../views.a`, strconv.Itoa(trees), archive)
+			_, err := tryShell(`cd "$0"; mkdir -p "$1/src" "$1/tmp"; cd "$1/src"; tar -xf "$2"
+				GOTMPDIR=$PWD/../tmp go build -buildvcs=false -o ../views.a ./views; sync ../views.a`,
+				c.path(nodes+1), strconv.Itoa(trees), archive)
 			select {
 			case <-stop:
 			default:
@@ -140,14 +118,14 @@ func TestBuildDuringPartitions(t *testing.T) {
 	}
 
 	for tree := range trees + 1 {
-		if got := shell(t, c.path(nodes+1, strconv.Itoa(tree), "src"), list); got != want {
+		if got := shell(t, list, c.path(nodes+1, strconv.Itoa(tree), "src")); got != want {
 			t.Errorf("F1: tree %d differs from the archive", tree)
 		}
 	}
-	onClient := shell(t, c.path(nodes+1), list)
+	onClient := shell(t, list, c.path(nodes+1))
 	for n := 1; n <= nodes; n++ {
 		checkLedgers(t, n, c.readFile(n, "log"), ledgers)
-		if shell(t, c.path(n), list) != onClient {
+		if shell(t, list, c.path(n)) != onClient {
 			t.Errorf("F1: the files on node %d differ from those on the client", n)
 		}
 		if log, err := os.ReadFile(c.Nodes[n-1].LogPath()); err != nil || strings.Contains(string(log), "rebuilding") {

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	encoding "encoding/binary"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -15,8 +16,11 @@ import (
 
 	"dfs/internal/control"
 	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/internal/node"
 	"dfs/internal/node/config"
+	"dfs/internal/node/datadir"
+	"dfs/shards"
 )
 
 // finder says what is the first to meet a damaged file.
@@ -58,6 +62,14 @@ func flipChunk(data bool) harm {
 	})
 }
 
+// flipThroughout flips a bit in every block of a table, so that any read of it meets one.
+func flipThroughout(path string, contents []byte) (err error) {
+	for at := 0; at < len(contents) && err == nil; at += 256 {
+		err = flipByte(at)(path, contents)
+	}
+	return err
+}
+
 func halve(path string, contents []byte) error { return os.Truncate(path, int64(len(contents)/2)) }
 func unlink(path string, _ []byte) error       { return os.Remove(path) }
 
@@ -88,6 +100,9 @@ var damages = []struct {
 	{activeSegment, "missing", unlink, byScrub},
 	{"segments/mark", "flipped", flipByte(17), byStart},
 	{"index/*.sst", "flipped", flipByte(100), byScrub},
+	{"index/*.sst", "flipped throughout", flipThroughout, byRead},
+	{"checkpoints/[0-9]*/MANIFEST-*", "flipped", flipByte(20), byStart},
+	{"checkpoints/[0-9]*/*.sst", "flipped", flipByte(100), byStart}, // and with them those of the index
 	{"index/*.sst", "flipped", flipByte(100), byStart},
 	{"index/*.sst", "missing", unlink, byStart},
 	{"index/MANIFEST-*", "flipped", flipByte(-5), byStart},
@@ -95,6 +110,7 @@ var damages = []struct {
 	{"index/OPTIONS-*", "flipped", flipByte(1), byStart},
 	{"view", "truncated", halve, byStart},
 	{"floor", "missing", unlink, byStart},
+	{"clock", "flipped", flipByte(30), byStart},
 	{"incarnation", "flipped", flipByte(-11), byStart},
 	{"epoch", "flipped", flipByte(-2), byStart},
 	{"roster", "flipped", flipByte(-5), byStart},
@@ -134,15 +150,25 @@ func testDamage(t *testing.T, nodes int) {
 	}
 	for _, d := range damages {
 		what, stillOpen := fmt.Sprintf("%s, %s, found by %s", d.file, d.what, d.by), func() bool { return true }
-		if d.file == "epoch" && replica == data || d.file == "roster" && replica != data {
+		if d.file == "epoch" && replica == data || (d.file == "roster" || d.file == "clock") && replica != data {
 			continue
 		}
-		if d.by == byStart {
+		inCheckpoint := strings.HasPrefix(d.file, "checkpoints/")
+		fresh := d.by == byRead && strings.HasPrefix(d.file, "index/") // a start empties the caches
+		if d.by == byStart || fresh {
 			if _, err := c.Stop(c.Nodes[:1]); err != nil {
 				t.Fatal(err)
 			}
-		} else {
+		}
+		if fresh {
+			c.restart(1)
+			c.awaitMembers(1, nodes)
+		}
+		if d.by != byStart {
 			stillOpen = c.holdOpen(c.path(1, "d", "1"))
+		}
+		if inCheckpoint {
+			writeCheckpoint(t, replica)
 		}
 		files := findFiles(replica, d.file)
 		if len(files) == 0 {
@@ -150,10 +176,10 @@ func testDamage(t *testing.T, nodes int) {
 		}
 		for _, path := range files {
 			contents, err := os.ReadFile(path)
-			if err == nil {
+			if err == nil && (len(contents) > 0 || filepath.Ext(path) != ".sst") { // left by an aborted compaction
 				err = d.harm(path, contents)
 			}
-			if err != nil {
+			if err != nil && !errors.Is(err, os.ErrNotExist) { // or removed by one that has finished
 				t.Fatalf("%s: %v", what, err)
 			}
 		}
@@ -172,12 +198,31 @@ func testDamage(t *testing.T, nodes int) {
 		if !stillOpen() || sums() != want {
 			t.Fatalf("%s: the repair has broken an open file, or changed contents", what)
 		}
+		if _, err := os.Stat(files[0]); inCheckpoint && err == nil {
+			t.Fatalf("%s: the checkpoint is still there", what)
+		}
 		waitFor(t, "the removal of the damaged files", func() bool { return len(findFiles(replica, "aside")) == 0 })
 	}
 	if _, err := c.Stop(c.Nodes[:1]); err != nil {
 		t.Fatal(err)
 	}
 	c.shell(`$0 check --data $1`, c.program, data)
+}
+
+// writeCheckpoint gives a stopped replica a checkpoint, which it would write only for an expired segment.
+func writeCheckpoint(t *testing.T, replica string) {
+	kv, err := index.OpenPebble(filepath.Join(replica, "index"), index.PebbleConfig{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	x := index.New(kv, index.Config{})
+	commit, err := datadir.WriteCheckpoint(replica, kv)
+	if err == nil {
+		err = commit(shards.IndexedUpTo(x))
+	}
+	if err := errors.Join(err, x.Close()); err != nil {
+		t.Fatal(err)
+	}
 }
 
 func foundNothing(scrubOutput string) bool {

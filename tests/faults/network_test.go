@@ -140,7 +140,7 @@ func (w *network) limitNode(n, mbits int) {
 // unlimitNode undoes limitNode.
 func (w *network) unlimitNode(n int) {
 	w.t.Helper()
-	shell(w.t, "/", `tc -n "$1" qdisc del dev eth0 root; tc qdisc del dev "$2" root`, w.netns(n), w.port(n))
+	shell(w.t, `tc -n "$0" qdisc del dev eth0 root; tc qdisc del dev "$1" root`, w.netns(n), w.port(n))
 }
 
 // startIn starts a cluster with one node in each namespace of w. It applies settings to every

@@ -1,10 +1,8 @@
 package faults
 
 import (
-	"context"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -91,19 +89,6 @@ func (c *cluster) checkTransferred(n int) {
 		!strings.Contains(string(b), "starting state transfer") {
 		c.t.Errorf("node %d logged no state transfer: %v", n, err)
 	}
-}
-
-// shell runs a script and returns its output. Unlike the test process, the script may access
-// mounts.
-func (c *cluster) shell(script string, args ...string) string {
-	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
-	defer cancel()
-	out, err := exec.CommandContext(ctx, "sh", append([]string{"-ec", script}, args...)...).CombinedOutput()
-	if err != nil {
-		c.t.Fatalf("%v: %s", err, out)
-	}
-	return string(out)
 }
 
 // tree lists every file on node n with its attributes and content hash.

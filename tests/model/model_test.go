@@ -35,7 +35,8 @@ func TestModels(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			for _, mutant := range append(symbol.FindAllString(mutantList.FindString(string(text))[1:], -1), "REACH") {
+			listed := mutantList.FindStringSubmatch(string(text))[1]
+			for _, mutant := range append(symbol.FindAllString(listed, -1), "REACH") {
 				violation := regexp.MustCompile(`assertion violated.*`).FindString(search(t, model, mutant))
 				if t.Logf("%s: %s", mutant, violation); violation == "" {
 					t.Errorf("MO2: %s violates no assertion", mutant)

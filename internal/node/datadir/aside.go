@@ -6,13 +6,15 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
 	"dfs/internal/node/config"
 )
 
-// asideName holds the files of replicas that were too damaged to start, each in a directory.
+// asideName holds the files that a replica cannot use, and cannot replace without its peers. Each
+// occasion has a directory.
 const asideName = "aside"
 
 // SetAside moves the log, the index and the checkpoints of a replica out of the way, so that the next
@@ -25,14 +27,22 @@ func SetAside(replica string) error {
 		err := errs.New(errs.NoSpace, "the disk has no space to rebuild %s beside its %v", replica, config.Size(size))
 		return WithDiscardHint(err, replica)
 	}
+	return moveAside(replica, checkpointsName, indexName, segmentsName) // an index must not outlast its log
+}
+
+// moveAside moves those of the names that a replica has to a new directory in asideName, in order.
+func moveAside(replica string, names ...string) error {
+	if names = slices.DeleteFunc(names, func(name string) bool { return !exists(replica, name) }); len(names) == 0 {
+		return nil
+	}
 	aside := filepath.Join(replica, asideName)
 	err := os.MkdirAll(aside, 0o700)
 	var target string
 	if err == nil {
 		target, err = os.MkdirTemp(aside, "")
 	}
-	for _, name := range []string{checkpointsName, indexName, segmentsName} { // an index must not outlast its log
-		if err == nil && exists(replica, name) {
+	for _, name := range names {
+		if err == nil {
 			err = os.Rename(filepath.Join(replica, name), filepath.Join(target, name))
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"dfs/nvm"
 	"dfs/shards"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // A lost index is rebuilt by replaying the log. Once compaction has dropped old records
@@ -119,7 +120,7 @@ func dropCheckpoints(data string, after ids.Version) error {
 }
 
 // RestoreIndex recreates a missing index from the newest checkpoint, or empty if there is no usable
-// one. Log replay supplies the rest.
+// one. Log replay supplies the rest. A damaged checkpoint is set aside.
 func RestoreIndex(data string) error {
 	target := (&Dir{Path: data}).Index()
 	if _, err := os.Stat(target); err == nil {
@@ -127,7 +128,7 @@ func RestoreIndex(data string) error {
 	}
 	err := copyCheckpoint(data, target+".tmp")
 	if IsIndexCorrupt(err) {
-		if err := dropCheckpoints(data, 0); err != nil {
+		if err := moveAside(data, checkpointsName); err != nil {
 			return err
 		}
 		err = copyCheckpoint(data, target+".tmp")
@@ -173,7 +174,8 @@ func copyCheckpoint(data, dir string) error {
 }
 
 // VerifyCheckpoint is index.Pebble.Verify for the newest checkpoint of a replica, which may be
-// running. It removes a checkpoint that is damaged, and then sets dropped.
+// running. It removes a checkpoint that is damaged, and then sets dropped. The caller must have
+// verified the index, which is the source of the next one.
 func VerifyCheckpoint(data string, from uint64, budget int64) (next uint64, done, dropped bool, err error) {
 	checkpointMu.Lock()
 	defer checkpointMu.Unlock()
@@ -181,24 +183,84 @@ func VerifyCheckpoint(data string, from uint64, budget int64) (next uint64, done
 	if err != nil || len(all) == 0 {
 		return 0, true, false, err
 	}
-	kv, err := index.OpenPebble(checkpointPath(data, all[0]), index.PebbleConfig{ReadOnly: true})
-	if err == nil {
-		next, done, err = kv.Verify(from, budget)
-		err = errors.Join(err, kv.Close())
-	}
-	if IsIndexCorrupt(err) {
+	if next, done, err = verifyCheckpoint(data, all[0], from, budget); IsIndexCorrupt(err) {
 		return 0, true, true, dropCheckpoints(data, 0)
 	}
 	return next, done, false, err
 }
 
-// RemoveIndex removes the index, and the checkpoints that may contain operations after the given
-// version.
+func verifyCheckpoint(data string, v ids.Version, from uint64, budget int64) (next uint64, done bool, err error) {
+	kv, err := index.OpenPebble(checkpointPath(data, v), index.PebbleConfig{ReadOnly: true})
+	if err != nil {
+		return 0, false, err
+	}
+	next, done, err = kv.Verify(from, budget)
+	return next, done, errors.Join(err, kv.Close())
+}
+
+// AnyCheckpoint is the version up to which checkpoints are kept if all of them may be.
+const AnyCheckpoint = ids.Version(math.MaxUint64)
+
+// ErrIndexNeeded means that the index holds something that the rest of its replica does not.
+var ErrIndexNeeded = errs.New(errs.Corrupt, "the log and the checkpoint cannot rebuild the index")
+
+// CheckReplay fails with ErrIndexNeeded unless the log, with a checkpoint up to the given version if it
+// needs one, can rebuild the index. It reads all that a replay would, and the replica may be running.
+func CheckReplay(data string, log *versionlog.Log, upTo ids.Version) error {
+	checkpointMu.Lock()
+	defer checkpointMu.Unlock()
+	all, err := checkpoints(data)
+	from, horizon := log.CompactionHorizon()
+	if err == nil && horizon > 0 {
+		i := slices.IndexFunc(all, func(v ids.Version) bool { return v <= upTo })
+		if i < 0 || all[i] < horizon {
+			return ErrIndexNeeded
+		}
+		if _, _, err = verifyCheckpoint(data, all[i], 0, math.MaxInt64); IsIndexCorrupt(err) {
+			return ErrIndexNeeded
+		}
+	}
+	if err == nil {
+		err = log.ScanMetadata(from, func(versionlog.LSN, record.Record) error { return nil })
+	}
+	if errors.Is(err, errs.Corrupt) {
+		return ErrIndexNeeded
+	}
+	return err
+}
+
+// RemoveIndex removes the index of a stopped replica, and the checkpoints that may contain operations
+// after the given version. It fails with ErrIndexNeeded, and changes nothing, unless the next start can
+// rebuild the index from what is left.
 func RemoveIndex(data string, after ids.Version) error {
-	if err := os.RemoveAll((&Dir{Path: data}).Index()); err != nil {
+	d := &Dir{Path: data}
+	dir, err := nvm.OpenOS(d.Segments())
+	if err != nil {
+		return err
+	}
+	log, err := versionlog.Open(versionlog.Config{Dir: dir})
+	if errors.Is(err, errs.Corrupt) {
+		return ErrIndexNeeded
+	}
+	if err == nil {
+		err = errors.Join(CheckReplay(data, log, after), log.Close())
+	}
+	if err != nil {
+		return err
+	}
+	if err := os.RemoveAll(d.Index()); err != nil {
 		return errs.Wrap(errs.IO, err, "remove the index")
 	}
 	return dropCheckpoints(data, after)
+}
+
+// DiscardIndex is RemoveIndex for an index whose contents are wrong, and must not be used again. If that
+// fails with ErrIndexNeeded, it sets the index and the checkpoints aside.
+func DiscardIndex(data string, after ids.Version) error {
+	if err := RemoveIndex(data, after); !errors.Is(err, ErrIndexNeeded) {
+		return err
+	}
+	return moveAside(data, checkpointsName, indexName)
 }
 
 // TruncateLog drops a log suffix that the cluster discarded when it recovered without this node.
@@ -209,7 +271,7 @@ func TruncateLog(data string, cut *shards.TruncateError) error {
 			return err
 		}
 	}
-	if err := RemoveIndex(data, cut.After); err != nil {
+	if err := DiscardIndex(data, cut.After); err != nil {
 		return err
 	}
 	dir, err := nvm.OpenOS((&Dir{Path: data}).Segments())

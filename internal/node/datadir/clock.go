@@ -1,28 +1,42 @@
 package datadir
 
 import (
+	"bytes"
 	"encoding/json"
+	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 
 	"dfs/internal/clock"
 )
 
-// clockName is the file with the state of the node's clock: a checksum and JSON.
+// clockName is the file with the state of the node's clock: a checksum and JSON, twice. The periods in
+// which the time was wrong cannot be found again, so one flipped bit must not lose them.
 const clockName = "clock"
 
-// LoadClock returns the state that SaveClock stored. If the file is missing or damaged, it returns
-// the zero state, with which the node believes the system clock.
-func (d *Dir) LoadClock() clock.State {
-	text, _ := os.ReadFile(filepath.Join(d.Path, clockName))
-	return decodeClock(text)
+// LoadClock returns the state that SaveClock stored, or the zero state, with which the node believes the
+// system clock. It returns an error too unless that is because the file is missing.
+func (d *Dir) LoadClock() (clock.State, error) {
+	path := filepath.Join(d.Path, clockName)
+	file, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return clock.State{}, nil
+	}
+	if s, ok := decodeClock(file); ok || err != nil {
+		return s, err
+	}
+	return clock.State{}, damaged(path)
 }
 
-func decodeClock(file []byte) (s clock.State) {
-	if text, ok := checkedText(file); !ok || json.Unmarshal(text, &s) != nil {
-		return clock.State{}
+func decodeClock(file []byte) (clock.State, bool) {
+	for _, part := range [][]byte{file[:len(file)/2], file[len(file)/2:], file} { // all, if the second is cut off
+		var s clock.State
+		if text, ok := checkedText(part); ok && len(text) < len(part) && json.Unmarshal(text, &s) == nil {
+			return s, true
+		}
 	}
-	return s
+	return clock.State{}, false
 }
 
 // SaveClock durably stores the state of the node's clock.
@@ -31,5 +45,5 @@ func (d *Dir) SaveClock(s clock.State) error {
 	if err != nil {
 		return err
 	}
-	return ReplaceFile(filepath.Join(d.Path, clockName), withChecksum(append(body, '\n')))
+	return ReplaceFile(filepath.Join(d.Path, clockName), bytes.Repeat(withChecksum(append(body, '\n')), 2))
 }

@@ -125,7 +125,8 @@ func (d *Dir) start(floor uint32) (err error) {
 	if state, _, err := d.loadView(); err == nil && state.View.Rank(d.Identity.Node) >= 0 {
 		floor = max(floor, state.View.Members[state.View.Rank(d.Identity.Node)].Incarnation)
 	}
-	now := clock.New(clock.Machine(time.Now), d.LoadClock()).Time()
+	stored, _ := d.LoadClock() // the node reports the error
+	now := clock.New(clock.Machine(time.Now), stored).Time()
 	d.Incarnation, err = nextIncarnation(d.Path, time.Unix(max(now.Unix(), int64(floor)+1), 0))
 	return err
 }

@@ -217,7 +217,8 @@ func TestOtherFormat(t *testing.T) {
 	}
 	for _, format := range []int{oldestFormat - 1, Format + 1} {
 		other := strings.Replace(string(text), fmt.Sprint("format = ", Format), fmt.Sprint("format = ", format), 1)
-		if err := os.WriteFile(path, []byte(other), 0o600); err != nil {
+		unchecked, _ := checkedText([]byte(other))
+		if err := os.WriteFile(path, withChecksum(unchecked), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := Open(c); errs.KindOf(err) != errs.NotSupported ||

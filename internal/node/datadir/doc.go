@@ -9,7 +9,7 @@
 //	index/        the index, which can be rebuilt from a checkpoint and the log
 //	checkpoints/  the latest checkpoint of the index
 //	lost          present while the node recovers from the loss of its log
-//	aside/        a replica that was too damaged to start, until its replacement is verified
+//	aside/        damaged files that only a peer can replace, until the replica is verified
 //
 // These belong to the root group. Each other replica has the same files, except identity, in:
 //

@@ -12,6 +12,7 @@ import (
 	"sync"
 
 	"dfs/internal/errs"
+	"dfs/internal/hint"
 	"dfs/internal/ids"
 	"dfs/views"
 )
@@ -79,8 +80,8 @@ type GroupState struct {
 	Rewind uint32       // see SetRewind
 }
 
-// State reads the replica's state. A damaged file counts as missing, which makes the replica join
-// its group like a new one.
+// State reads the replica's state. A damaged epoch or view state counts as missing, which makes the
+// replica join its group like a new one.
 func (g *GroupDir) State() (s GroupState, err error) {
 	epoch, err := readNumbers(filepath.Join(g.Path, epochName))
 	if err != nil || len(epoch) != 1 {
@@ -94,6 +95,9 @@ func (g *GroupDir) State() (s GroupState, err error) {
 		return s, err
 	}
 	lost, err := readNumbers(filepath.Join(g.Path, forcedName))
+	if forced := filepath.Join(g.Path, forcedName); err == nil && len(lost) == 0 && exists(forced) {
+		err = hint.Add(damaged(forced), "remove that file; if the group then stays down, repeat dfs node recover")
+	}
 	rewind, rewindErr := readNumbers(filepath.Join(g.Path, rewindName))
 	if err = errors.Join(err, rewindErr); exists(g.Path, rewindName) {
 		s.Rewind = append(rewind, epoch[0])[0] // in doubt, rewind

@@ -111,16 +111,13 @@ func ReadIdentity(dir string) (Identity, error) {
 	}
 	var id Identity
 	err = toml.NewDecoder(bytes.NewReader(text)).Decode(&id)
-	if err != nil || id.Format < 1 || id.Format <= Format && id.Node == 0 {
+	if _, ok := checkedText(text); !ok || err != nil || id.Format < 1 || id.Format <= Format && id.Node == 0 {
 		return Identity{}, damagedIdentity(dir, "is damaged")
 	}
 	if id.Format < oldestFormat || id.Format > Format {
 		err := errs.New(errs.NotSupported, "data directory %s has format %d, but this version of dfs uses format %d",
 			dir, id.Format, Format)
 		return Identity{}, hint.Add(err, "use the dfs binary that wrote it; see: dfs version")
-	}
-	if _, ok := checkedText(text); !ok {
-		return Identity{}, damagedIdentity(dir, "is damaged")
 	}
 	if err := id.verify(dir); err != nil {
 		return Identity{}, err

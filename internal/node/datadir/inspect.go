@@ -88,7 +88,7 @@ func (i *Inspection) openLog(verify bool) error {
 	}
 	// Opening a missing log would create an empty one, and hide the loss from the next start.
 	if gone, err := d.logMissing(); err != nil || gone {
-		return cmp.Or(err, LogLostError(i.id.Node))
+		return cmp.Or(err, d.LogLostError(i.id.Node))
 	}
 	dir, err := nvm.OpenOS(d.Segments())
 	if err != nil {

@@ -1,10 +1,12 @@
 package datadir
 
 import (
+	"cmp"
 	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
@@ -22,7 +24,10 @@ func (d *Dir) DetectLostLog() (bool, error) {
 	if err != nil || !gone {
 		return false, err
 	}
-	return true, d.markLogLost()
+	if err := moveAside(d.Path, checkpointsName); err != nil { // the log may be on a disk that is not mounted
+		return true, err
+	}
+	return true, d.writeLostMarker()
 }
 
 // HasLostLog reports whether the log was lost or replaced, and the replica has not been in a view
@@ -46,7 +51,7 @@ func (d *Dir) logMissing() (bool, error) {
 	return err == nil && v.View.ID > 0, err
 }
 
-// markLogLost durably records that the log was lost or replaced. It drops the checkpoints, which
+// markLogLost durably records that the log was replaced. It drops the checkpoints, which
 // refer to the old log.
 func (d *Dir) markLogLost() error {
 	if err := dropCheckpoints(d.Path, 0); err != nil {
@@ -68,8 +73,19 @@ func (d *Dir) ClearLostMarker() error {
 	return nil
 }
 
-// LogLostError is the error for a node whose log is missing.
-func LogLostError(node ids.NodeID) error {
-	err := errs.New(errs.Corrupt, "node %d has lost its log: is its disk mounted?", node)
-	return hint.Add(err, "start it to fetch everything from its peers; if there are none, restore it from a backup")
+// LogLostError is the error for a replica whose log is missing.
+func (d *Dir) LogLostError(node ids.NodeID) error {
+	aside := filepath.Join(d.Path, asideName)
+	kept, _ := fs.Glob(os.DirFS(aside), "*/"+segmentsName)
+	if len(kept) == 0 {
+		err := errs.New(errs.Corrupt, "node %d has lost its log: is its disk mounted?", node)
+		return hint.Add(err, "start it to fetch everything from its peers; if there are none, restore it from a backup")
+	}
+	largest := slices.MaxFunc(kept, func(a, b string) int {
+		return cmp.Compare(sizeOfFiles(filepath.Join(aside, a)), sizeOfFiles(filepath.Join(aside, b)))
+	})
+	err := errs.New(errs.Corrupt, "node %d has set its damaged replica aside, and has not fetched another", node)
+	return hint.Add(err, "start it with its peers; if they are gone for good, go back to the damaged replica: "+
+		"cd %s && rm -rf %s %s %s %s && mv %s/* .", hint.Quote(d.Path),
+		segmentsName, indexName, checkpointsName, lostName, filepath.Join(asideName, filepath.Dir(largest)))
 }

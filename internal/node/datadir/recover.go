@@ -53,7 +53,7 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	defer func() { err = errors.Join(err, i.Close()) }()
 	d := &Dir{Path: data}
 	if d.HasLostLog() { // the log may be incomplete
-		return r, LogLostError(i.id.Node)
+		return r, i.dir.LogLostError(i.id.Node)
 	}
 	file, state, err := d.OpenView()
 	if err != nil {

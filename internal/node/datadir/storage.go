@@ -62,7 +62,7 @@ func (s *Storage) Open(d *Dir, disk *Disk, c StorageConfig) (err error) {
 	}
 	s.Index = index.New(s.KV, c.Index)
 	if _, _, err := s.KV.Verify(0, c.VerifyBytes); err != nil {
-		s.MarkIndexDamaged()
+		s.indexDamaged.Store(errors.Is(err, errs.Corrupt))
 		return err
 	}
 	s.Space, err = disk.add(s, keep)

@@ -41,6 +41,7 @@ type Dir interface {
 	TruncateLog(cut *shards.TruncateError) error
 	InstallTransfer() error
 	RemoveIndex(keep ids.Version) error
+	DiscardIndex() error // with all checkpoints
 	WithDiskHint(err error) error
 }
 
@@ -138,4 +139,5 @@ func (d *diskDir) TruncateLog(cut *shards.TruncateError) error {
 
 func (d *diskDir) InstallTransfer() error             { return datadir.InstallTransfer(d.Path) }
 func (d *diskDir) RemoveIndex(keep ids.Version) error { return datadir.RemoveIndex(d.Path, keep) }
+func (d *diskDir) DiscardIndex() error                { return datadir.DiscardIndex(d.Path, 0) }
 func (d *diskDir) WithDiskHint(err error) error       { return datadir.WithDiskHint(err, d.store.data.Path) }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"math"
 	"slices"
 	"time"
 
@@ -280,14 +279,18 @@ func (k *supervisor) repair(r *Replica, cause error) error {
 	case errors.As(cause, &differs) && differs.Replayed:
 		return k.dir.Discard() // a majority has another state, so this is not the last copy
 	case errors.As(cause, &differs):
-		return k.dir.RemoveIndex(0)
+		return k.dir.DiscardIndex()
 	case r.Storage.IndexDamaged() && k.rebuilds < 2:
-		k.log.Error("the index is damaged; rebuilding it from the log", "err", cause)
-		keep := ids.Version(math.MaxUint64)
+		keep := datadir.AnyCheckpoint
 		if k.rebuilds++; k.rebuilds > 1 {
 			keep = 0
 		}
-		return k.dir.RemoveIndex(keep)
+		if err := k.dir.RemoveIndex(keep); !errors.Is(err, datadir.ErrIndexNeeded) {
+			k.log.Error("the index is damaged; rebuilding it from the log", "err", cause)
+			return err
+		}
+		k.damagedUntil = k.scheduler.Now() + k.backoff + damageTimeout
+		return errors.Join(cause, datadir.ErrIndexNeeded)
 	case cause == nil, errors.Is(cause, shards.ErrSalvaged):
 		return closeErr
 	case errors.Is(cause, errs.Corrupt), errors.Is(cause, shards.ErrLogCompacted):

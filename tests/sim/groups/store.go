@@ -134,6 +134,7 @@ func (d dir) SetRewind(epoch uint32) error {
 func (d dir) ClearForced() error            { return nil }
 func (d dir) WithDiskHint(err error) error  { return err }
 func (d dir) Discard() error                { return d.needless("discards its log") }
+func (d dir) DiscardIndex() error           { return d.RemoveIndex(0) }
 func (d dir) RemoveIndex(ids.Version) error { return d.needless("discards its index") }
 
 // needless fails the run for a repair that only damage to a disk can justify.

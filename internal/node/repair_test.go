@@ -1,0 +1,285 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/control"
+	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/index"
+	"dfs/internal/node/datadir"
+	"dfs/nvm"
+	"dfs/shards"
+	"dfs/tests/testenv"
+	"dfs/versionlog"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// fill runs a node to write files that hold their own paths, and that take many blocks of the index.
+func fill(t *testing.T, c Config) (names []string) {
+	if os.Geteuid() != 0 {
+		testenv.Unavailable(t, "aborting a busy mount requires root")
+	}
+	l := startNode(t, c)
+	for i := range 1000 {
+		names = append(names, filepath.Join(c.Mount, fmt.Sprintf("file%04d", i)))
+		must(t, os.WriteFile(names[i], []byte(names[i]), 0o600))
+	}
+	l.shutdown()
+	return names
+}
+
+func checkFiles(t *testing.T, names []string) {
+	t.Helper()
+	if entries, err := os.ReadDir(filepath.Dir(names[0])); err != nil || len(entries) != len(names) {
+		t.Errorf("listed %d files, %v", len(entries), err)
+	}
+	for _, name := range names {
+		if text, err := os.ReadFile(name); err != nil || string(text) != name {
+			t.Fatalf("read %q from %s, %v", text, name, err)
+		}
+	}
+}
+
+// flipTables flips a bit at every multiple of an offset in the tables of the index. A second call undoes
+// that.
+func flipTables(t *testing.T, tables []string, every int) {
+	t.Helper()
+	for _, table := range tables {
+		b, err := os.ReadFile(table)
+		must(t, err)
+		f, err := os.OpenFile(table, os.O_WRONLY, 0)
+		for at := every; at < len(b) && err == nil; at += every {
+			_, err = f.WriteAt([]byte{b[at] ^ 1}, int64(at))
+		}
+		must(t, errors.Join(err, f.Close()))
+	}
+}
+
+func tablesOf(c Config) []string {
+	tables, _ := filepath.Glob(filepath.Join(c.Data, "index", "*.sst"))
+	return tables
+}
+
+// When a read finds the index corrupt, no call fails, and open files stay valid. Only a lock, which
+// the node might lose meanwhile, costs the applications their mount.
+func TestIndexRebuildWhileServing(t *testing.T) {
+	c := mountConfig(t)
+	names := fill(t, c)
+	for _, locked := range []bool{false, true} {
+		l := startNode(t, c)
+		f, err := os.OpenFile(names[0], os.O_RDWR, 0)
+		must(t, err)
+		defer f.Close()
+		if locked {
+			must(t, syscall.Flock(int(f.Fd()), syscall.LOCK_EX))
+		}
+		before := incarnationOf(t, c)
+		flipTables(t, tablesOf(c), 1000)
+		if locked {
+			if !slices.ContainsFunc(names, func(name string) bool { _, err := os.ReadFile(name); return err != nil }) {
+				t.Error("the mount has outlived the repair with a lock")
+			}
+			for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+				if _, err := os.Stat(names[0]); err == nil && incarnationOf(t, c) != before {
+					break
+				}
+			}
+		} else {
+			checkFiles(t, names)
+			_, err := f.WriteString(names[0])
+			must(t, errors.Join(err, f.Sync()))
+		}
+		if checkFiles(t, names); incarnationOf(t, c) == before {
+			t.Error("no read has met the damage")
+		}
+		f.Close()
+		l.shutdown()
+	}
+}
+
+func incarnationOf(t *testing.T, c Config) string {
+	text, err := os.ReadFile(filepath.Join(c.Data, "incarnation"))
+	must(t, err)
+	return string(text)
+}
+
+// dropOldRecords compacts the log of a stopped node as garbage collection does after a week, and
+// writes the checkpoint that goes with that.
+func dropOldRecords(t *testing.T, c Config) {
+	withLog := func(fn func(*versionlog.Log) error) {
+		dir, err := nvm.OpenOS(filepath.Join(c.Data, "segments"))
+		must(t, err)
+		log, err := versionlog.Open(versionlog.Config{Dir: dir})
+		must(t, err)
+		must(t, errors.Join(fn(log), log.Close()))
+	}
+	withLog(func(log *versionlog.Log) error {
+		must(t, log.Seal(0))
+		_, err := log.Sync()
+		return err
+	})
+	startNode(t, c).shutdown()
+	withLog(func(log *versionlog.Log) error {
+		kv, err := index.OpenPebble(filepath.Join(c.Data, "index"), index.PebbleConfig{})
+		must(t, err)
+		commit, err := datadir.WriteCheckpoint(c.Data, kv)
+		must(t, err)
+		last, _ := log.Last()
+		_, _, err = log.Compact(0, versionlog.CompactOptions{
+			Live: func(versionlog.LSN) bool { return true }, Throttle: func(int) error { return nil },
+			Sparse: true, Force: true,
+		})
+		return errors.Join(err, kv.Close(), commit(last), datadir.CheckReplay(c.Data, log, datadir.AnyCheckpoint))
+	})
+}
+
+// A node without peers keeps a damaged index that it cannot rebuild, and reports it.
+func TestOnlyIndexIsKept(t *testing.T) {
+	c := mountConfig(t)
+	names := fill(t, c)
+	dropOldRecords(t, c)
+	oldest := tablesOf(c)[:1]
+	info, err := os.Stat(oldest[0])
+	must(t, err)
+	flip := func() { flipTables(t, oldest, int(info.Size())/2+1) }
+	ask := func(req control.Request) control.Response {
+		resp, err := control.Call(t.Context(), c.Data, req)
+		must(t, err)
+		return resp
+	}
+	for _, finder := range []string{"start", "scrub"} {
+		if finder == "start" {
+			flip()
+		}
+		l := startNode(t, c)
+		if finder == "scrub" {
+			flip()
+			ask(control.Request{Command: control.CommandScrub, Part: scrubIndex})
+		}
+		if st := ask(control.Request{Command: control.CommandStatus}).Status; len(st.Damaged) != 1 {
+			t.Errorf("found by %s: the status is %v, %s", finder, st.Phase, st.Reason)
+		}
+		l.shutdown()
+		flip()
+	}
+	l := startNode(t, c)
+	checkFiles(t, names)
+	l.shutdown()
+}
+
+// inodesIn returns the inode numbers of the files of a log, an index or a checkpoint that must last.
+func inodesIn(t *testing.T, data string) map[uint64]bool {
+	all := map[uint64]bool{}
+	must(t, filepath.WalkDir(data, func(path string, _ fs.DirEntry, err error) error {
+		var st unix.Stat_t
+		if err == nil && (strings.HasSuffix(path, ".sst") || strings.Contains(path, "MANIFEST") ||
+			strings.HasSuffix(path, "segment-0000000000")) {
+			err = unix.Stat(path, &st)
+			all[st.Ino] = true
+		}
+		return err
+	}))
+	return all
+}
+
+// A node that needs its peers for a repair deletes nothing, and refuses if it has no space for a second
+// copy. If the peers do not come, it says how to go back.
+func TestRepairDeletesNothing(t *testing.T) {
+	if os.Geteuid() != 0 {
+		testenv.Unavailable(t, "only root can mount a small disk")
+	}
+	c := mountConfig(t)
+	disk := filepath.Dir(c.Data)
+	must(t, unix.Mount("test", disk, "tmpfs", 0, "size=1g"))
+	defer unix.Unmount(disk, unix.MNT_DETACH)
+	must(t, os.Mkdir(c.Mount, 0o700))
+	names := fill(t, c)
+	dropOldRecords(t, c)
+	tables := tablesOf(c)
+	flipTables(t, tables, 1000)
+	want := inodesIn(t, c.Data)
+	repair := func(cause error) error {
+		err := new(rootRepairs).repair(c.Data, cause, slog.New(slog.DiscardHandler))
+		if !maps.Equal(inodesIn(t, c.Data), want) {
+			t.Fatalf("the repair of %q has deleted files", cause)
+		}
+		return err
+	}
+	damage := &damageError{error: errs.Corrupt, inIndex: true}
+
+	total, free, err := datadir.StatDisk(disk)
+	tight := fmt.Sprint("size=", total-free+datadir.IndexReserve)
+	must(t, errors.Join(err, unix.Mount("", disk, "", unix.MS_REMOUNT, tight)))
+	if err := repair(damage); !strings.Contains(hint.Of(err), "free some space") || !slices.Equal(tablesOf(c), tables) {
+		t.Fatalf("without space: %v, hint %q; the index has %v", err, hint.Of(err), tablesOf(c))
+	}
+
+	must(t, errors.Join(unix.Mount("", disk, "", unix.MS_REMOUNT, "size=1g"), repair(damage)))
+	_, err = datadir.Recover(c.Data, nil, nil)
+	_, command, _ := strings.Cut(hint.Of(err), "the damaged replica: ")
+	if out, failed := exec.Command("sh", "-ec", command).CombinedOutput(); failed != nil || command == "" {
+		t.Fatalf("%v, hint %q: %v, %s", err, hint.Of(err), failed, out)
+	}
+	flipTables(t, tables, 1000)
+	l := startNode(t, c)
+	checkFiles(t, names)
+	l.shutdown()
+
+	want = inodesIn(t, c.Data)
+	if must(t, repair(&shards.StateError{})); len(tablesOf(c)) > 0 {
+		t.Error("an index that differs from those of the peers is still in use")
+	}
+}
+
+// The mount also survives if only a state transfer can replace the index, which takes two more
+// incarnations.
+func TestMountSurvivesStateTransfer(t *testing.T) {
+	mount := mountConfig(t).Mount
+	cluster := newMovingCluster(t, 3)
+	cluster.stop(1)
+	c := *cluster.config[1]
+	c.Mount = mount
+	names := fill(t, c)
+	cluster.start(1)
+	for id, config := range cluster.config {
+		cluster.awaitSettled()
+		cluster.stop(id)
+		dropOldRecords(t, *config)
+		cluster.start(id)
+	}
+	cluster.awaitSettled()
+	cluster.stop(1)
+	l := startNode(t, c)
+	f, err := os.OpenFile(names[0], os.O_RDWR, 0)
+	must(t, err)
+	defer f.Close()
+	before := incarnationOf(t, c)
+	flipTables(t, tablesOf(c), 1000)
+	checkFiles(t, names)
+	_, err = f.WriteString(names[0])
+	if must(t, errors.Join(err, f.Sync(), f.Close())); incarnationOf(t, c) == before {
+		t.Error("no read has met the damage")
+	}
+	l.shutdown()
+}

@@ -1,0 +1,97 @@
+package node
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"dfs/internal/clock"
+	"dfs/internal/hint"
+	"dfs/internal/identity"
+	"dfs/internal/node/datadir"
+	"dfs/internal/node/membership"
+	"dfs/tests/testenv"
+	"dfs/views"
+)
+
+// Whichever byte of a small file has a flipped bit, the node reads what it wrote, or what is safe to
+// assume, or fails with an error that names the file and says what to do.
+func TestFlipsInSmallFiles(t *testing.T) {
+	t.Parallel()
+	made, err := membership.Init(Config{Data: t.TempDir(), Listen: testenv.FreeAddress(t)})
+	must(t, err)
+	d, err := datadir.Open(made.Config.WithDefaults())
+	must(t, err)
+	defer d.Close()
+	floor, _, err := d.OpenFloor()
+	must(t, err)
+	roster, err := datadir.LoadRoster(d.Path, 1, made.Nodes, nil)
+	must(t, err)
+	g := d.GroupDir(1)
+	must(t, errors.Join(
+		floor.Save(12345), floor.Close(),
+		d.SaveClock(clock.State{Last: 7, Doubtful: []clock.Period{{From: 1, Until: 2}}}),
+		roster.Accept(identity.Name{Cluster: made.Config.Cluster, Node: 2, AdmittedAt: 5}),
+		g.Adopt(5, func(s views.PersistentState) views.PersistentState { return s }), g.SetRewind(5),
+		os.WriteFile(filepath.Join(g.Path, "forced"), readFile(t, filepath.Join(g.Path, "epoch")), 0o600),
+	))
+	keys := func() (any, error) {
+		c, err := datadir.LoadCredentials(d.Path, time.Now)
+		if err != nil {
+			return nil, err
+		}
+		return []any{c.Name, c.Authority.Cert.Raw, c.Authority.Key}, nil
+	}
+	state := func() (any, error) { return g.State() }
+	for name, read := range map[string]func() (any, error){
+		"identity": func() (any, error) { return datadir.ReadIdentity(d.Path) },
+		"clock":    func() (any, error) { return d.LoadClock() },
+		"floor": func() (any, error) {
+			f, at, err := d.OpenFloor()
+			return at, errors.Join(err, f.Close())
+		},
+		"roster": func() (any, error) {
+			r, err := datadir.LoadRoster(d.Path, 1, nil, nil)
+			if err != nil {
+				return nil, err
+			}
+			return r.All(), nil
+		},
+		"keys/authority.crt": keys, "keys/authority.key": keys, "keys/node.crt": keys, "keys/node.key": keys,
+		"groups/1/forced": state, "groups/1/rewind": state,
+		"groups/1/epoch": func() (any, error) {
+			s, err := g.State()
+			return s.Epoch == 5 || s.Epoch == 0, err // without one, the replica joins like a new one
+		},
+	} {
+		path := filepath.Join(d.Path, name)
+		intact := readFile(t, path)
+		want, err := read()
+		must(t, err)
+		f, err := os.OpenFile(path, os.O_WRONLY, 0)
+		must(t, err)
+		named := filepath.Join(d.Path, strings.Split(name, "/")[0])
+		for at, b := range intact {
+			_, err := f.WriteAt([]byte{b ^ 1}, int64(at)) // the lowest bit keeps most text valid
+			must(t, err)
+			if got, err := read(); err == nil && !reflect.DeepEqual(got, want) ||
+				err != nil && (!strings.Contains(err.Error(), named) || !strings.Contains(hint.Of(err), "that ")) {
+				t.Errorf("byte %d of %s: read %v, %v, hint %q", at, name, got, err, hint.Of(err))
+				break
+			}
+			_, err = f.WriteAt([]byte{b}, int64(at))
+			must(t, err)
+		}
+		must(t, errors.Join(f.Close(), os.WriteFile(path, intact, 0o600)))
+	}
+}
+
+func readFile(t *testing.T, path string) []byte {
+	b, err := os.ReadFile(path)
+	must(t, err)
+	return b
+}
