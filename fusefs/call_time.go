@@ -75,10 +75,8 @@ func (f *filesystem) parseTime(c *call, text string, now hlc.Timestamp) (hlc.Tim
 		return 0, hint.Add(errs.New(errs.Invalid, "%q is neither a snapshot nor a time: it %v", text, err), specForms)
 	case spec.Version != 0:
 		return f.store.TimeOf(spec.Version)
-	case spec.Relative():
-		spec.At = now - hlc.Timestamp(spec.Back)
 	}
-	return spec.At, f.store.CheckTime(spec.At, spec.Relative())
+	return f.history.timestampOf(spec, text)
 }
 
 // checkMoment fails with errs.Future or errs.BeforeBeginning unless the mount can show a timestamp.

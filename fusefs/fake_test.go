@@ -452,6 +452,8 @@ func (s *fakeStore) TimeOf(v ids.Version) (hlc.Timestamp, error) {
 	return 0, errs.New(errs.NotFound, "no version %v", v)
 }
 
+func (s *fakeStore) Time() time.Time { return time.Now() }
+
 func (s *fakeStore) CheckTime(hlc.Timestamp, bool) error { return nil }
 
 func (s *fakeStore) Physical() hlc.Timestamp { return hlc.FromTime(time.Now()) }

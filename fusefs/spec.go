@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"dfs/internal/errs"
+	"dfs/internal/hint"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/timefmt"
@@ -59,6 +60,22 @@ func parseSpec(text string, zone *time.Location) (Spec, error) {
 		return Spec{}, err
 	}
 	return Spec{At: hlc.FromTime(t)}, nil
+}
+
+// timestampOf returns the timestamp that a user means by a time or a span, which was parsed from text.
+// It fails with errs.Invalid if a wrong clock makes that uncertain.
+func (h *history) timestampOf(s Spec, text string) (hlc.Timestamp, error) {
+	now := h.store.Time()
+	if s.Relative() {
+		s.At = hlc.FromTime(now) - hlc.Timestamp(s.Back)
+	} else if time.Since(now).Abs() > time.Second {
+		// parseSpec completes a time such as "Sun 10:42" by the system clock. Either clock may be right.
+		if own, err := timefmt.Parse(text, now.In(h.zone)); text != "" && (err != nil || hlc.FromTime(own) != s.At) {
+			return 0, hint.Add(errs.New(errs.Invalid, "a clock has jumped, so the date of %q is uncertain", text),
+				"write the whole date, and see dfs clock")
+		}
+	}
+	return s.At, h.store.CheckTime(s.At, s.Relative())
 }
 
 // isSpec reports whether name is a SPEC on this node or on a node in another time zone. A new

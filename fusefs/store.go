@@ -168,10 +168,12 @@ type Membership interface {
 
 // Clock provides the time.
 type Clock interface {
-	// Physical returns the node's wall-clock time.
+	// Physical returns the physical time for timestamps. It is ahead of Time after a clock was ahead.
 	Physical() hlc.Timestamp
+	// Time returns the system clock, without the jumps that the node has not followed.
+	Time() time.Time
 	// CheckTime fails if a clock was wrong, so that the state at timestamp t may not be the one at the
-	// time that a user means by it. relative means that t was counted back from Physical.
+	// time that a user means by it. relative means that t was counted back from Time.
 	CheckTime(t hlc.Timestamp, relative bool) error
 }
 

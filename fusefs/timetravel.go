@@ -173,10 +173,9 @@ func (h *history) resolveTime(
 		if at, ok := h.cwdTimestamp(v, tree, p.base); ok {
 			return at, nil
 		}
-		requested = now - hlc.Timestamp(p.spec.Back)
 	}
 	if p.spec.Version == 0 && !p.anchored && tree.snapshot == "" {
-		if err := h.store.CheckTime(requested, p.spec.Relative()); err != nil {
+		if requested, err = h.timestampOf(p.spec, p.text); err != nil {
 			return 0, err
 		}
 	}

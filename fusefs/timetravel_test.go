@@ -633,3 +633,35 @@ func TestTimesInDoubt(t *testing.T) {
 		}
 	}
 }
+
+// skewedStore has timestamps that are ahead of its time by lead, and a system clock that has jumped.
+type skewedStore struct {
+	Store
+	lead, jump time.Duration
+}
+
+func (s *skewedStore) Physical() hlc.Timestamp { return s.Store.Physical() + hlc.Timestamp(s.lead) }
+func (s *skewedStore) Time() time.Time         { return s.Store.Time().Add(-s.jump) }
+
+// A span counts back from real time while timestamps are ahead of it.
+func TestSpanWhileTimestampsAreAhead(t *testing.T) {
+	m := mount(t, func(c *Config) { c.Store = &skewedStore{Store: c.Store, lead: time.Hour} })
+	m.sh(t, "echo text >f")
+	if _, err := os.Stat(m.dir + "/@t=-1h/f"); !os.IsNotExist(err) {
+		t.Errorf("a new file, an hour ago: %v", err)
+	}
+	at, err := mountcall.ResolveBound(t.Context(), mountcall.Mount{Dir: m.dir}, "-1h")
+	if err != nil || time.Since(at.Time()) < time.Hour {
+		t.Errorf("an hour ago is %v, %v", at, err)
+	}
+}
+
+// A time without a whole date is refused if the system clock and the node's time complete it differently.
+func TestPartialDateAfterJump(t *testing.T) {
+	m := mount(t, func(c *Config) { c.Store = &skewedStore{Store: c.Store, jump: 14 * 24 * time.Hour} })
+	for text, want := range map[string]errs.Kind{"Sun 10:42": errs.Invalid, "2020-11-22 10:42": errs.OK} {
+		if _, err := mountcall.ResolveBound(t.Context(), mountcall.Mount{Dir: m.dir}, text); errs.KindOf(err) != want {
+			t.Errorf("resolve %s: %v, want %v", text, err, want)
+		}
+	}
+}

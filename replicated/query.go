@@ -39,7 +39,8 @@ func (q *Query[T, A, R]) On(ctx context.Context, s Shard[T], host Host, arg A) (
 
 // At reads the state after all updates whose [Stamp] is at or before t. It waits until no other can be
 // added or lost, so the answer never changes. It fails with [ErrFuture], and with [ErrGone] if t is no
-// longer retained or precedes the creation of the object.
+// longer retained or precedes the creation of the object. It fails with [ErrInvalid] if the cluster's
+// clocks were wrong at t, because the stamps of that period are not real time; use AtVersion then.
 //
 // Unless nothing has changed since t, the replica loads the last snapshot before t and replays the
 // updates after it. It keeps the result, so a series of queries at ascending times costs one replay.

@@ -79,12 +79,12 @@ type retentionReport struct {
 }
 
 func (e *env) retentionOfNode(ctx context.Context, data string) (retentionReport, error) {
-	r, err := e.getRetention(ctx, data)
+	st, err := e.getRetention(ctx, data)
 	if err != nil {
 		return retentionReport{}, err
 	}
 	resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandHistory})
-	return retentionReport{r, resp.History}, err
+	return retentionReport{st.Retention, resp.History}, err
 }
 
 func (e *env) retentionOfMount(ctx context.Context, args []string) (retentionReport, error) {
@@ -159,12 +159,12 @@ because it could mean those.`,
 			if err != nil {
 				return err
 			}
-			wanted, err := changedPolicy(before.Policy, policy, given)
+			wanted, err := changedPolicy(before.Retention.Policy, policy, given)
 			if err != nil {
 				return err
 			}
 			ok, err := e.approve(cmd.Context(), discard, *asJSON, func() (string, error) {
-				text := policyEffect(before, wanted, hlc.FromTime(time.Now()))
+				text := policyEffect(before, wanted)
 				if !given("budget") {
 					return text, nil
 				}
@@ -237,9 +237,10 @@ func changedPolicy(p, flags control.Policy, given func(string) bool) (control.Po
 	return p, nil
 }
 
-// policyEffect describes what a policy would discard at now. It returns "" unless the policy is shorter
+// policyEffect describes what a policy would discard by the node's time. It returns "" unless the policy is shorter
 // than the present one.
-func policyEffect(r *control.Retention, p control.Policy, now hlc.Timestamp) string {
+func policyEffect(st *control.Status, p control.Policy) string {
+	r, now := st.Retention, hlc.FromTime(st.Now)
 	if old := r.Policy; p.All >= old.All && max(p.All, p.Hourly) >= old.Hourly &&
 		max(p.All, p.Hourly, p.Daily) >= old.Daily {
 		return ""
@@ -270,8 +271,8 @@ func parseRetention(text string) (time.Duration, error) {
 	return hlc.ParseSpan(strings.Replace(text, "min", "m", 1))
 }
 
-// getRetention asks a node for the retention state.
-func (e *env) getRetention(ctx context.Context, data string) (*control.Retention, error) {
+// getRetention returns the status of a node, and fails if that lacks the retention state.
+func (e *env) getRetention(ctx context.Context, data string) (*control.Status, error) {
 	resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandStatus})
 	if err == nil && (resp.Status == nil || resp.Status.Retention == nil) {
 		err = hint.Add(errs.New(errs.Unavailable, "the node is starting, or cannot reach the namespace"),
@@ -280,7 +281,7 @@ func (e *env) getRetention(ctx context.Context, data string) (*control.Retention
 	if err != nil {
 		return nil, err
 	}
-	return resp.Status.Retention, nil
+	return resp.Status, nil
 }
 
 // durationFlag is a flag such as 7d or forever.

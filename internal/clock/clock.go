@@ -353,7 +353,8 @@ func (c *Clock) Status() Status {
 func spanText(d time.Duration) string { return hlc.FormatSpan(d.Abs().Round(time.Second)) }
 
 // Check fails with errs.Invalid if the state at timestamp t may not be the one at the time that a
-// user means by t (CK3). relative means that t was counted back from Now.
+// user means by t (CK3). relative means that t was counted back from Time. Now is no base for that,
+// because it may be ahead.
 func (c *Clock) Check(t hlc.Timestamp, relative bool) error {
 	s := c.state.Load()
 	system, boot := c.sample()
@@ -369,11 +370,7 @@ func (c *Clock) Check(t hlc.Timestamp, relative bool) error {
 	} else if s.Slow.Until != 0 {
 		periods = append(periods, s.Slow)
 	}
-	meant := t
-	if relative {
-		meant -= s.stamp(now) - now
-	}
-	if slices.ContainsFunc(periods, func(p Period) bool { return p.From <= meant && meant <= p.Until }) {
+	if slices.ContainsFunc(periods, func(p Period) bool { return p.From <= t && t <= p.Until }) {
 		return hint.Add(errs.New(errs.Invalid, "a clock was wrong, so dfs cannot tell what existed at %v", t),
 			"see dfs clock; use a snapshot or, if dfs itself has printed this time, write it as -0s=%d.%09d",
 			t/1e9, t%1e9)

@@ -151,7 +151,8 @@ func TestBootAhead(t *testing.T) {
 			m.run(day)
 			m.start(m.Poll())
 			m.expect(day/2, "12h ahead")
-			m.expectCheck(m.Now()-1, true, false)
+			m.expectCheck(m.at(-time.Hour), true, false)
+			m.expectCheck(m.at(-day-2*time.Minute), true, true)
 
 			joined := newMachine(t)
 			joined.run(m.real.Sub(joined.real))

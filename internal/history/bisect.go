@@ -91,7 +91,7 @@ func Bisect(ctx context.Context, t mountcall.Target, good, bad hlc.Timestamp, te
 	}
 	slices.Reverse(c.Events)
 	// Thinning merges the changes before a retained moment, so the nanosecond before must be retained.
-	_, err = mountcall.ResolveTime(ctx, t.Mount, mountcall.FormatTime(c.FirstBad-1))
+	_, err = mountcall.ResolveTime(ctx, t.Mount, mountcall.FormatTimestamp(c.FirstBad-1))
 	if c.Thinned = errors.Is(err, errs.BeforeBeginning); c.Thinned {
 		return c, nil
 	} else if err != nil {

@@ -44,6 +44,9 @@ func ResolveBound(ctx context.Context, m Mount, text string) (hlc.Timestamp, err
 // FormatTime returns the text that names exactly a timestamp, in Unix seconds.
 func FormatTime(at hlc.Timestamp) string { return fmt.Sprintf("%d.%09d", at/1e9, at%1e9) }
 
-// TimestampName returns the name under which a directory shows its state at a timestamp. Unlike a
-// time, it is neither rounded to a retained one nor refused after a clock was wrong.
-func TimestampName(at hlc.Timestamp) string { return "@t=-0s=" + FormatTime(at) }
+// FormatTimestamp returns the text that names a timestamp as dfs has recorded it. Unlike a time, it is
+// neither rounded to a retained one nor refused after a clock was wrong.
+func FormatTimestamp(at hlc.Timestamp) string { return "-0s=" + FormatTime(at) }
+
+// TimestampName returns the name under which a directory shows its state at exactly a timestamp.
+func TimestampName(at hlc.Timestamp) string { return "@t=" + FormatTimestamp(at) }

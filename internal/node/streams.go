@@ -5,6 +5,8 @@ import (
 
 	"dfs/internal/control"
 	"dfs/internal/errs"
+	"dfs/internal/hint"
+	"dfs/internal/hlc"
 	"dfs/internal/node/config"
 	"dfs/internal/node/replicas"
 	"dfs/internal/streams/hub"
@@ -17,6 +19,9 @@ import (
 func (n *instance) openHub() {
 	n.hub = hub.New(hub.Config{
 		Self: n.cfg.ID, Incarnation: n.data.Incarnation, Shards: n.data.Shards, Router: n.router, Logger: n.log,
+		CheckTime: func(t hlc.Timestamp) error {
+			return hint.Add(n.clock.Check(t, false), "see dfs clock; name the state by its version")
+		},
 	})
 	n.api.hub = n.hub
 	n.hub.Attach(n.root) // it stops together with the hub

@@ -12,8 +12,8 @@ import (
 )
 
 // FloorFile stores the clock floor: the highest timestamp at which the node has served a read. It
-// is written in place and not synced. It only has to survive the process, since a power loss also
-// ends the applications that saw those reads.
+// is written in place and not synced. After a power loss the node relies on its clock instead, which
+// has passed the floor unless it was set back; see "Not guaranteed" in docs/consistency.md.
 //
 // It holds two copies of a timestamp and its CRC-32C, so that a flipped bit does not lower the floor.
 type FloorFile struct{ file *os.File }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"dfs/internal/errs"
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
@@ -29,8 +30,9 @@ type Config struct {
 	Shards      int // number of data shards
 	Router      *router.Router
 
-	Scheduler *tasks.Scheduler // nil for the Go runtime
-	Logger    *slog.Logger     // nil for none
+	CheckTime func(hlc.Timestamp) error // see session.Session; nil accepts every time
+	Scheduler *tasks.Scheduler          // nil for the Go runtime
+	Logger    *slog.Logger              // nil for none
 }
 
 // A Hub serves the sessions of one incarnation of a node, and answers the hubs of other nodes from

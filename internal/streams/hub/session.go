@@ -130,6 +130,13 @@ func (s *localSession) Head(ctx context.Context, id streams.ID, settled hlc.Time
 	return a.state.Head, err
 }
 
+func (s *localSession) CheckTime(_ context.Context, t hlc.Timestamp) error {
+	if check := s.hub.cfg.CheckTime; check != nil {
+		return check(t)
+	}
+	return nil
+}
+
 func (s *localSession) State(ctx context.Context, id streams.ID) (streams.State, error) {
 	a, err := s.query(ctx, query{kind: queryState, stream: id})
 	return a.state, err

@@ -228,7 +228,8 @@ type Query struct {
 
 // Query runs a query (OB3). It fails with errs.NotSupported for an unknown method, errs.Future or
 // errs.Stale if the state does not exist yet or any longer, errs.BeforeBeginning for a time before the
-// creation of the object, and errs.Moved if Query.Member is no ready member.
+// creation of the object, errs.Invalid for one at which a clock was wrong, and errs.Moved if
+// Query.Member is no ready member.
 func (s *Shard) Query(ctx context.Context, query Query) (_ Reply, err error) {
 	if err := cmp.Or(checkCall(ctx, query.Arg), s.object.Err()); err != nil {
 		return Reply{}, err
@@ -259,10 +260,14 @@ func (s *Shard) Query(ctx context.Context, query Query) (_ Reply, err error) {
 // settle waits until the shard's history up to a time is final (OB3). The caller's node does that,
 // because its present may be the future of a member's node.
 func (s *Shard) settle(ctx context.Context, t hlc.Timestamp) error {
-	if o := s.object; t < o.created {
-		return errs.New(errs.BeforeBeginning, "object %q was created at %s", o.name, o.created.Time().Format(time.RFC3339Nano))
-	}
 	return s.object.node.client.Do(ctx, func(c session.Session) error {
+		if err := c.CheckTime(ctx, t); err != nil {
+			return err
+		}
+		if o := s.object; t < o.created {
+			return errs.New(errs.BeforeBeginning, "object %q was created at %s",
+				o.name, o.created.Time().Format(time.RFC3339Nano))
+		}
 		_, err := c.Head(ctx, s.id, t)
 		return err
 	})

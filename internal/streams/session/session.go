@@ -60,6 +60,9 @@ type Session interface {
 	// waits until no entry at or before that time can be added or lost, and fails like
 	// shards.Node.ReadAt.
 	Head(ctx context.Context, id streams.ID, settled hlc.Timestamp) (streams.Position, error)
+	// CheckTime fails with errs.Invalid if a clock was wrong, so that the entries with timestamps up to
+	// t may not be those that existed at the time t.
+	CheckTime(ctx context.Context, t hlc.Timestamp) error
 	// State returns the state of a stream, linearizably.
 	State(ctx context.Context, id streams.ID) (streams.State, error)
 	// Chunk returns a part of the snapshot at a time. It fails with errs.Stale if that was trimmed.

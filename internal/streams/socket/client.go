@@ -112,6 +112,11 @@ func (c *client) Head(ctx context.Context, id streams.ID, settled hlc.Timestamp)
 	return query(ctx, c, kindHead, binary.AppendVarint(streams.AppendID(nil, id), int64(settled)), streams.ReadPosition)
 }
 
+func (c *client) CheckTime(ctx context.Context, t hlc.Timestamp) error {
+	_, err := c.roundTrip(ctx, kindCheckTime, binary.AppendVarint(nil, int64(t)), nil)
+	return err
+}
+
 func (c *client) State(ctx context.Context, id streams.ID) (streams.State, error) {
 	return query(ctx, c, kindState, streams.AppendID(nil, id), streams.ReadState)
 }

@@ -128,6 +128,13 @@ func (s *fakeSession) Head(_ context.Context, _ streams.ID, settled hlc.Timestam
 	return streams.Position{Version: 9, Time: settled}, nil
 }
 
+func (s *fakeSession) CheckTime(_ context.Context, t hlc.Timestamp) error {
+	if t == 13 {
+		return errs.Invalid
+	}
+	return nil
+}
+
 func (s *fakeSession) State(_ context.Context, id streams.ID) (streams.State, error) {
 	return streams.State{Spec: []byte(id.String()), Members: streams.Members{{ID: s.self, Ready: true}}}, nil
 }

@@ -15,7 +15,7 @@ import (
 const Name = "streams.sock"
 
 // protocol is the version of the frames. The header, the start of a hello and a failure never change.
-const protocol = 1
+const protocol = 2
 
 const (
 	headerSize = 4 + 1 + 8
@@ -28,21 +28,22 @@ type kind byte
 
 // The kinds, with their bodies. For a request, the body of the reply follows the arrow.
 const (
-	kindHello   kind = iota // protocol, whether there is a Handler -> member ID
-	kindFailure             // ends a request: error kind, text, hint
-	kindReply               // ends a request
-	kindCancel              // ends the context of a request
-	kindSubmit              // operation, data -> result
-	kindFollow              // stream, position, eager -> only ever a failure
-	kindEntries             // for a follow request: entries
-	kindCredit              // for a follow request: additional bytes of entries, eager
-	kindHead                // stream, time -> position
-	kindState               // stream -> state
-	kindChunk               // stream, time, index -> data
-	kindSync                // stream, position -> nothing
-	kindLocal               // streams -> a bool for each
-	kindCall                // member ID, request -> response
-	kindHandle              // request -> response
+	kindHello     kind = iota // protocol, whether there is a Handler -> member ID
+	kindFailure               // ends a request: error kind, text, hint
+	kindReply                 // ends a request
+	kindCancel                // ends the context of a request
+	kindSubmit                // operation, data -> result
+	kindFollow                // stream, position, eager -> only ever a failure
+	kindEntries               // for a follow request: entries
+	kindCredit                // for a follow request: additional bytes of entries, eager
+	kindHead                  // stream, time -> position
+	kindState                 // stream -> state
+	kindChunk                 // stream, time, index -> data
+	kindSync                  // stream, position -> nothing
+	kindLocal                 // streams -> a bool for each
+	kindCall                  // member ID, request -> response
+	kindHandle                // request -> response
+	kindCheckTime             // time -> nothing
 )
 
 type frame struct {

@@ -206,6 +206,9 @@ func (a *agent) decode(f frame, d *codec.Decoder) func(context.Context) ([]byte,
 			head, err := a.session.Head(ctx, id, settled)
 			return streams.AppendPosition(nil, head), err
 		}
+	case kindCheckTime:
+		t := hlc.Timestamp(d.Varint())
+		return func(ctx context.Context) ([]byte, error) { return nil, a.session.CheckTime(ctx, t) }
 	case kindState:
 		id := streams.ReadID(d)
 		return func(ctx context.Context) ([]byte, error) {

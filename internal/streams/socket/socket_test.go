@@ -43,6 +43,8 @@ func TestRequests(t *testing.T) {
 		t.Errorf("Local = %v, %v", local, err)
 	}
 	must(t, s.Sync(ctx, log, origin))
+	must(t, s.CheckTime(ctx, 12))
+	wantKind(t, s.CheckTime(ctx, 13), errs.Invalid)
 
 	err = <-submit(t, s, missing, nil)
 	if wantKind(t, err, errs.NotFound); err.Error() != "no such stream" || hint.Of(err) != "create it" {

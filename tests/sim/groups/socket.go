@@ -163,6 +163,11 @@ func (s *socket) Head(ctx context.Context, id streams.ID, settled hlc.Timestamp)
 	})
 }
 
+// CheckTime takes no time, since the simulated programs name states by their timestamps.
+func (s *socket) CheckTime(ctx context.Context, t hlc.Timestamp) error {
+	return s.inner.CheckTime(ctx, t)
+}
+
 func (s *socket) State(ctx context.Context, id streams.ID) (streams.State, error) {
 	return cross(ctx, s, s.node, func(ctx context.Context) (streams.State, error) { return s.inner.State(ctx, id) })
 }
