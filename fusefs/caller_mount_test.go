@@ -1,8 +1,10 @@
 package fusefs
 
 import (
+	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -63,4 +65,18 @@ func TestCallerThatSeesNoMount(t *testing.T) {
 			t.Errorf("call: %v; read-only: %v; credentials %+v", err, c.readOnly, c.creds)
 		}
 	})
+}
+
+// A server that cannot find its own mount refuses history to all users but root, and says why.
+func TestUnknownMountIsLogged(t *testing.T) {
+	var log strings.Builder
+	cfg := mount(t).f.cfg
+	cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	s := newServer(cfg, -1)
+	defer s.cancel()
+	must(t, s.connect())
+	defer unix.Munmap(s.unreadable)
+	if !strings.Contains(log.String(), "cannot identify the users") {
+		t.Errorf("the log is %q", log.String())
+	}
 }

@@ -55,7 +55,10 @@ func (f *filesystem) endExec(h *handle, fh uint64) {
 func (f *filesystem) checkNotRunning(ctx context.Context, n *node) (err error) {
 	r := f.store.Applied(ids.Namespace)
 	elsewhere := func(l namespace.Lock) bool { return l.Owner.Node != f.store.Self() && !f.store.Silent(l.Owner.Node) }
-	for waited := time.Duration(0); slices.ContainsFunc(namespace.Locks(r, n.ino|execLockBit), elsewhere); {
+	for waited := time.Duration(0); ; {
+		if locks, err := f.reads.locks(ctx, r, n.ino|execLockBit); err != nil || !slices.ContainsFunc(locks, elsewhere) {
+			return err
+		}
 		if waited >= exitGrace {
 			return errs.New(errs.TextBusy, "inode %d is being executed on another node", n.ino)
 		}
@@ -67,5 +70,4 @@ func (f *filesystem) checkNotRunning(ctx context.Context, n *node) (err error) {
 			return err
 		}
 	}
-	return nil
 }

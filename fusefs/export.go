@@ -31,15 +31,19 @@ func (f *filesystem) lookupSelf(ctx *caller, id uint64, out *fuse.EntryOut) erro
 	if n != nil {
 		ino = n.ino
 	}
-	inode, err := namespace.Stat(r, ino)
+	inode, err := f.reads.stat(ctx, r, ino)
 	if err != nil {
 		return err
 	}
 	// An unlinked inode is reachable only through existing references, and only directories have
 	// more than one ID.
-	if n == nil && (inode.Nlink == 0 || ino == f.cfg.Root || nodeID(ino) != nodeID(id) && !inode.IsDir() ||
-		inode.IsDir() && !f.inside(r, ino)) {
+	if n == nil && (inode.Nlink == 0 || ino == f.cfg.Root || nodeID(ino) != nodeID(id) && !inode.IsDir()) {
 		return errs.New(errs.Stale, "stale file handle for node %d", id)
+	}
+	if n == nil && inode.IsDir() {
+		if err := f.checkInside(ctx, r, ino); err != nil {
+			return err
+		}
 	}
 	return f.fillEntry(ctx, f.nodes.refID(id), &inode, out)
 }
@@ -57,29 +61,33 @@ func (f *filesystem) lookupParent(ctx context.Context, id uint64, out *fuse.Entr
 	if err != nil {
 		return err
 	}
-	parent, err := namespace.Parent(r, n.ino)
+	parent, err := fetchNames(ctx, f.store, func() (ids.Ino, error) { return namespace.Parent(r, n.ino) })
 	if err != nil {
 		return err
 	}
 	if n.id == rootID {
 		parent = n.ino
-	} else if !f.inside(r, parent) {
-		return errs.New(errs.Stale, "directory %d was moved out of the mount", n.ino)
+	} else if err := f.checkInside(ctx, r, parent); err != nil {
+		return err
 	}
-	inode, err := namespace.Stat(r, parent)
+	inode, err := f.reads.stat(ctx, r, parent)
 	if err != nil {
 		return err
 	}
 	return f.fillEntry(ctx, f.nodes.ref(nodeKey{ino: parent}), &inode, out)
 }
 
-// inside reports whether a directory is the mount's root or lies below it (U29).
-func (f *filesystem) inside(r index.Reader, dir ids.Ino) bool {
+// checkInside fails with errs.Stale unless a directory is the mount's root or lies below it (U29).
+func (f *filesystem) checkInside(ctx context.Context, r index.Reader, dir ids.Ino) error {
 	if f.cfg.Root == ids.RootIno {
-		return true
+		return nil
 	}
-	_, err := f.history.dirNames.path(r, dir)
-	return err == nil
+	return f.reads.check(ctx, func() error {
+		if _, err := f.history.dirNames.path(r, dir); err != nil {
+			return errs.New(errs.Stale, "directory %d is outside the mount", dir)
+		}
+		return nil
+	})
 }
 
 // generation returns the generation number of historical node IDs, whose meaning differs between

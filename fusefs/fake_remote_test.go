@@ -21,9 +21,10 @@ type remoteStore struct {
 	*fakeStore
 	members  []ids.NodeID
 	absent   []ids.NodeID
-	down     atomic.Int32  // 1 + the subgroup that is unavailable, or 0
-	soft     atomic.Bool   // Outage reports a timeout
-	closed   chan struct{} // ends the reads that wait for it
+	down     atomic.Int32     // 1 + the subgroup that is unavailable, or 0
+	soft     atomic.Bool      // Outage reports a timeout
+	failIn   [16]atomic.Int32 // counts down with each read of rows; at 0, the subgroup goes down
+	closed   chan struct{}    // ends the reads that wait for it
 	submits  [16]atomic.Int64
 	accesses [16]atomic.Int64 // reads of any kind
 
@@ -117,6 +118,9 @@ func (s *remoteStore) failOver(meanwhile func()) {
 // reach blocks while a subgroup is unavailable.
 func (s *remoteStore) reach(ctx context.Context, sub ids.Subgroup) error {
 	for s.down.Load() == int32(sub)+1 {
+		if s.soft.Load() && ctx != context.Background() { // an index.Reader cannot fail
+			return errs.IO
+		}
 		select {
 		case <-ctx.Done():
 			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for a group")
@@ -193,9 +197,18 @@ type remoteReader struct {
 
 func (r remoteReader) Timestamp() hlc.Timestamp { return index.TimestampOf(r.Reader) }
 
+// count records a read of rows. If the subgroup fails at this one, the rows are not cached.
+func (r remoteReader) count() {
+	r.s.accesses[r.sub].Add(1)
+	if r.s.failIn[r.sub].Add(-1) == 0 {
+		r.s.down.Store(int32(r.sub) + 1)
+		_ = r.s.reach(context.Background(), r.sub)
+	}
+}
+
 func (r remoteReader) Get(key []byte) ([]byte, bool) {
 	s, k := r.s, subKey{r.sub, string(key)}
-	s.accesses[r.sub].Add(1)
+	r.count()
 	s.cacheMu.Lock()
 	value, cached := s.cache[k]
 	s.cacheMu.Unlock()
@@ -219,7 +232,7 @@ func (r remoteReader) Get(key []byte) ([]byte, bool) {
 }
 
 func (r remoteReader) Scan(from, to []byte, fn func(key, value []byte) bool) {
-	r.s.accesses[r.sub].Add(1)
+	r.count()
 	if r.s.reach(context.Background(), r.sub) == nil {
 		r.Reader.Scan(from, to, fn)
 	}

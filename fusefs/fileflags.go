@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/internal/mountcall"
 	"dfs/namespace"
 )
@@ -168,17 +169,27 @@ func (f *filesystem) mayChange(ctx context.Context, h *handle) error {
 	if inode.Flags&namespace.Immutable != 0 {
 		return errs.New(errs.NotPermitted, "the file is immutable")
 	}
-	if namespace.Refused(r, &inode) {
-		return errs.New(errs.OverQuota, "the history budget is exceeded")
+	if err := f.reads.checkBudget(ctx, r, inode); err != nil {
+		return err
 	}
 	h.ruleChanges.Store(changes)
 	return nil
 }
 
+// checkBudget fails with errs.OverQuota if the producer of a file has exceeded its history budget.
+func (sr *stateReader) checkBudget(ctx context.Context, r index.Reader, inode namespace.Inode) error {
+	return sr.check(ctx, func() error {
+		if namespace.Refused(r, &inode) {
+			return errs.New(errs.OverQuota, "the history budget is exceeded")
+		}
+		return nil
+	})
+}
+
 // precheckRules spares a new handle's first write the read in mayChange, which may be a round trip.
 // changes is the value of f.ruleChanges from before inode was read.
-func (f *filesystem) precheckRules(h *handle, changes uint64, inode *namespace.Inode) {
-	if inode.Flags&namespace.Immutable == 0 && !namespace.Refused(f.store.Applied(ids.Namespace), inode) {
+func (f *filesystem) precheckRules(ctx context.Context, h *handle, changes uint64, inode *namespace.Inode) {
+	if inode.Flags&namespace.Immutable == 0 && f.reads.checkBudget(ctx, f.store.Applied(ids.Namespace), *inode) == nil {
 		h.ruleChanges.Store(changes)
 	}
 }

@@ -245,7 +245,14 @@ func (t *lockTable) waitLock(ctx context.Context, signal <-chan struct{}, req *l
 				return t.abandonWait(req, &op, err)
 			}
 			// Read before waiting: a remote namespace reports changes only to records that were read.
-			if !namespace.IsWaiting(r, req.ino, req.lock.Owner, op.Ticket) {
+			ino, owner, ticket := req.ino, req.lock.Owner, op.Ticket
+			queued, err := fetchNames(ctx, t.reads.store, func() (bool, error) {
+				return namespace.IsWaiting(r, ino, owner, ticket), nil
+			})
+			if err != nil {
+				return t.abandonWait(req, &op, err)
+			}
+			if !queued {
 				break
 			}
 			select {

@@ -321,8 +321,10 @@ func (f *filesystem) attrOf(ctx context.Context, n *node, inode *namespace.Inode
 			if err != nil {
 				return err
 			}
-			if changed, err := namespace.Stat(r, n.ino); err == nil {
+			if changed, err := f.reads.stat(ctx, r, n.ino); err == nil {
 				*inode = changed
+			} else if kindOf(err) != errs.NotFound {
+				return err
 			}
 		}
 	}

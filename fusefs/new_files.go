@@ -28,7 +28,7 @@ type newFiles struct {
 func (f *filesystem) onCreated(h *handle, a *fuse.Attr) {
 	n, names := h.n, f.attrLeases.epoch().namespaceOps
 	inode := namespace.Inode{UID: a.Uid, Quota: ids.Quota(n.quota.Load())}
-	f.precheckRules(h, f.ruleChanges.Load(), &inode)
+	f.precheckRules(f.ctx, h, f.ruleChanges.Load(), &inode)
 	remoteNames, remoteData := isRemote(f.store, ids.Namespace), isRemote(f.store, f.store.DataShard(n.ino))
 	if !remoteNames && !remoteData {
 		return

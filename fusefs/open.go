@@ -209,7 +209,7 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 		h.author = f.authorOf(&in.InHeader)
 	}
 	if isWritable(in.Flags) && !f.store.Local() {
-		f.precheckRules(h, changes, &inode)
+		f.precheckRules(ctx, h, changes, &inode)
 	}
 	if in.Flags&syscall.O_TRUNC != 0 {
 		if in.Mode&fuse.OPEN_KILL_SUIDGID != 0 {

@@ -215,6 +215,59 @@ func TestOutageEndsReads(t *testing.T) {
 	}
 }
 
+// A request ends once the Store gives up on a group, at whichever of its reads the group fails.
+func TestOutageAtEveryRead(t *testing.T) {
+	m, s := mountRemote(t)
+	m.store.must(ids.Namespace, namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: 8000}}.Encode())
+	m.sh(t, "mkdir d; echo text >f")
+	m.openFile(t, "f", os.O_RDWR)
+	d, err := os.Open(m.dir + "/d")
+	must(t, err)
+	defer d.Close()
+	n, dir := m.f.nodes.findLive(m.store.inoAt(t, "f")), m.f.nodes.findLive(m.store.inoAt(t, "d"))
+	h := &handle{n: n, flags: unix.O_RDWR}
+	fh, header := m.f.handles.add(h), fuse.InHeader{NodeId: uint64(n.id)}
+	defer m.f.handles.remove(fh)
+	defer s.down.Store(0)
+	s.soft.Store(true)
+	for name, request := range map[string]func(){
+		"lseek": func() {
+			m.f.Lseek(nil, &fuse.LseekIn{InHeader: header, Fh: fh, Whence: unix.SEEK_DATA}, new(fuse.LseekOut))
+		},
+		"truncate": func() {
+			in := fuse.SetAttrInCommon{InHeader: header, Valid: fuse.FATTR_SIZE | fuse.FATTR_KILL_SUIDGID, Size: 2}
+			m.f.SetAttr(nil, &fuse.SetAttrIn{SetAttrInCommon: in}, new(fuse.AttrOut))
+		},
+		"write": func() {
+			m.f.ruleChanges.Add(1)
+			in := fuse.WriteIn{InHeader: header, Fh: fh, Size: 1, WriteFlags: fuse.WRITE_KILL_SUIDGID}
+			m.f.Write(nil, &in, []byte("x"))
+		},
+		"open": func() {
+			var out fuse.OpenOut
+			if m.f.Open(nil, &fuse.OpenIn{InHeader: header, Flags: unix.O_RDWR}, &out) == fuse.OK {
+				go m.f.Release(nil, &fuse.ReleaseIn{InHeader: header, Fh: out.Fh})
+			}
+		},
+		"listxattr": func() { m.f.ListXAttr(nil, &header, nil) },
+		"lookup .":  func() { m.f.Lookup(nil, &header, ".", new(fuse.EntryOut)) },
+		"lookup ..": func() { m.f.Lookup(nil, &fuse.InHeader{NodeId: uint64(dir.id)}, "..", new(fuse.EntryOut)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			for _, sub := range []ids.Subgroup{ids.Namespace, s.DataShard(n.ino)} {
+				for read, failed := int32(1), true; failed; read++ {
+					s.down.Store(0)
+					s.failIn[sub].Store(read)
+					done := inBackground(request)
+					eventually(t, fmt.Sprintf("it ends when read %d of subgroup %d fails", read, sub),
+						func() bool { return isDone(done) })
+					failed = s.failIn[sub].Swap(0) <= 0
+				}
+			}
+		})
+	}
+}
+
 // An absent mount keeps the files that it has unlinked itself, and no others.
 func TestAbsentMountKeepsItsOrphans(t *testing.T) {
 	m, _ := mountRemote(t, func(cfg *Config) { cfg.Store.(*remoteStore).absent = []ids.NodeID{fakeOther} })

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"dfs/internal/objects"
-	"dfs/namespace"
 )
 
 // pageMerger submits written-back pages of files that other nodes also write. It compares each page
@@ -40,8 +39,12 @@ func (m *pageMerger) submitPages(ctx context.Context, w fileWrite, whole func() 
 	if err != nil {
 		return err
 	}
+	locks, err := m.reads.locks(ctx, r, n.ino)
+	if err != nil {
+		return err
+	}
 	exclusive := false
-	for _, l := range namespace.Locks(r, n.ino) {
+	for _, l := range locks {
 		if l.Owner.Node != m.store.Self() {
 			m.markShared(n)
 		} else if l.Exclusive && l.Start <= uint64(w.off) && l.End >= uint64(w.off)+uint64(len(w.data)-1) {

@@ -25,7 +25,10 @@ func (f *filesystem) killPrivileges(ctx context.Context, n *node, caller *fuse.C
 	if err != nil {
 		return
 	}
-	how := privilegesToKill(r, n.ino, &inode, caller)
+	how, err := f.reads.privilegesToKill(ctx, r, inode, n.ino, *caller)
+	if err != nil {
+		return
+	}
 	if how == 0 {
 		if inode.Mode&namespace.ModeSetgid == 0 {
 			n.mutableFile().unprivilegedAt.Store(names + 1) // otherwise each write would wait for the previous one
@@ -69,6 +72,15 @@ func privilegesToKill(r index.Reader, ino ids.Ino, inode *namespace.Inode, calle
 		return 0
 	}
 	return how
+}
+
+// privilegesToKill is the function of that name, with the waits of fetch.
+func (sr *stateReader) privilegesToKill(
+	ctx context.Context, r index.Reader, inode namespace.Inode, ino ids.Ino, caller fuse.Caller,
+) (namespace.AttrMask, error) {
+	return fetchNames(ctx, sr.store, func() (namespace.AttrMask, error) {
+		return privilegesToKill(r, ino, &inode, &caller), nil
+	})
 }
 
 // killUnlessRoot is killPrivileges for requests that do not say whether the caller has CAP_FSETID.

@@ -210,8 +210,14 @@ func (q *quotaEnforcer) checkQuota(
 
 // admit is the slow path of checkQuota. It returns how many bytes it added to the quota's flow.
 func (q *quotaEnforcer) admit(ctx context.Context, n *node, id ids.Quota, bytes, off, length int64) (int64, error) {
-	limits, ok := namespace.GetQuota(q.store.Applied(ids.Namespace), id)
-	if !ok || limits.Bytes == 0 {
+	limits, err := fetchNames(ctx, q.reads.store, func() (namespace.Quota, error) {
+		limits, _ := namespace.GetQuota(q.store.Applied(ids.Namespace), id)
+		return limits, nil
+	})
+	if err != nil {
+		return 0, err
+	}
+	if limits.Bytes == 0 {
 		q.setShare(id, math.MaxInt64)
 		return 0, nil
 	}
@@ -230,16 +236,11 @@ func (q *quotaEnforcer) admit(ctx context.Context, n *node, id ids.Quota, bytes,
 			}
 		}
 	}
-	r, err := q.reads.contents(ctx, n)
+	overwritten, err := q.measure(ctx, n, off, length)
 	if err != nil {
 		return 0, err
 	}
-	objects.Map(r, n.ino, off, length, func(p objects.Piece) bool {
-		if !p.Hole {
-			bytes -= p.Len
-		}
-		return true
-	})
+	bytes -= overwritten.data
 	if bytes <= 0 {
 		return 0, nil
 	}
@@ -249,7 +250,7 @@ func (q *quotaEnforcer) admit(ctx context.Context, n *node, id ids.Quota, bytes,
 	}
 	for fits := func() bool { return bytes <= available() }; ; {
 		applied := q.flow(id).applied // read first, so that available reflects at least these
-		left := available()
+		left, ok := available(), false
 		q.update(id, func(fl *flow) {
 			ok = bytes <= left-(fl.admitted-applied)
 			if ok {
@@ -289,18 +290,30 @@ func (q *quotaEnforcer) checkCopyQuota(
 	if op.Quota == 0 {
 		return submit()
 	}
-	r, err := q.reads.contents(ctx, src)
+	copied, err := q.measure(ctx, src, op.SrcOff, op.Len)
 	if err != nil {
 		return err
 	}
-	var bytes int64
-	length := objects.Map(r, op.Src, op.SrcOff, op.Len, func(p objects.Piece) bool {
-		if !p.Hole {
-			bytes += p.Len
-		}
-		return true
+	return q.checkQuota(ctx, dst, copied.data, op.DstOff, copied.length, submit)
+}
+
+// rangeSize is the size of a range of a file, in bytes: up to the end of the file, and without holes.
+type rangeSize struct{ length, data int64 }
+
+func (q *quotaEnforcer) measure(ctx context.Context, n *node, off, length int64) (rangeSize, error) {
+	r, err := q.reads.contents(ctx, n)
+	if err != nil {
+		return rangeSize{}, err
+	}
+	return fetch(ctx, q.reads.store, q.store.DataShard(n.ino), func(context.Context) (size rangeSize, _ error) {
+		size.length = objects.Map(r, n.ino, off, length, func(p objects.Piece) bool {
+			if !p.Hole {
+				size.data += p.Len
+			}
+			return true
+		})
+		return size, nil
 	})
-	return q.checkQuota(ctx, dst, bytes, op.DstOff, length, submit)
 }
 
 // awaitReclaim waits for removed files to free enough of a quota, and reports whether they did.

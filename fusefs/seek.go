@@ -58,9 +58,6 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 	if err != nil {
 		return f.toStatus("lseek", err)
 	}
-	if a, _ := objects.Stat(r, h.n.ino); a.Lost {
-		return f.toStatus("lseek", objects.ErrLost)
-	}
 	seek := seekData
 	switch in.Whence {
 	case unix.SEEK_DATA:
@@ -74,6 +71,9 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 	}
 	from := int64(in.Offset)
 	at, err := fetch(ctx, f.store, f.store.DataShard(h.n.ino), func(context.Context) (int64, error) {
+		if a, _ := objects.Stat(r, h.n.ino); a.Lost {
+			return 0, objects.ErrLost
+		}
 		if at, ok := seek(r, h.n.ino, from); ok {
 			return at, nil
 		}

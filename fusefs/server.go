@@ -103,7 +103,11 @@ func (s *Server) connect() (err error) {
 	if s.cfg.StoreErr != nil {
 		l.storeErr = s.cfg.StoreErr
 	}
-	mounted, _ := s.mount.Find() // a live upgrade does not pass the device on
+	mounted, ok := s.mount.Find() // a live upgrade does not pass the device on
+	if !ok {
+		f.log.Warn("the mount is not in /proc/self/mountinfo, so dfs cannot identify the users of history: "+
+			"check that /proc is mounted, and mount again", "path", s.cfg.MountPoint)
+	}
 	f.history.device = mounted.Device
 
 	// Requests, from the loop to the filesystem.

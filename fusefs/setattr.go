@@ -27,7 +27,7 @@ func (f *filesystem) setAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 	if err != nil {
 		return err
 	}
-	inode, err := namespace.Stat(r, n.ino)
+	inode, err := f.reads.stat(ctx, r, n.ino)
 	if err != nil {
 		return staleIfMissing(n, err)
 	}
@@ -49,7 +49,11 @@ func (f *filesystem) setAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 	}
 	op := namespaceSetAttr(in, n.ino, regular)
 	if in.Valid&fuse.FATTR_KILL_SUIDGID != 0 {
-		op.Valid |= privilegesToKill(r, n.ino, &inode, &in.Caller)
+		how, err := f.reads.privilegesToKill(ctx, r, inode, n.ino, in.Caller)
+		if err != nil {
+			return err
+		}
+		op.Valid |= how
 	}
 	if op.Valid != 0 {
 		encoded := op.Encode()

@@ -119,6 +119,11 @@ func (sr *stateReader) stat(ctx context.Context, r index.Reader, ino ids.Ino) (n
 	return fetchNames(ctx, sr.store, func() (namespace.Inode, error) { return namespace.Stat(r, ino) })
 }
 
+// locks is namespace.Locks with the waits of fetch.
+func (sr *stateReader) locks(ctx context.Context, r index.Reader, ino ids.Ino) ([]namespace.Lock, error) {
+	return fetchNames(ctx, sr.store, func() ([]namespace.Lock, error) { return namespace.Locks(r, ino), nil })
+}
+
 // check runs a check that reads the namespace, with the waits of fetch.
 func (sr *stateReader) check(ctx context.Context, check func() error) error {
 	_, err := fetchNames(ctx, sr.store, func() (struct{}, error) { return struct{}{}, check() })
