@@ -109,6 +109,18 @@ func TestSource(t *testing.T) {
 	})
 }
 
+// GR1: the origin repeats a rejected operation with a new counter, so the old one must stay rejected.
+func TestRejectionIsFinal(t *testing.T) {
+	newHarness(1).run(t, []transition{
+		{"begin", step(Begin, 2, 1, 0), errs.OK, 0},
+		{"complete", step(Complete, 2, 1, 0), errs.OK, 0},
+		{"too early", envelope(1, 1, 0, 9), errs.Moved, 0},
+		{"activate", step(Activate, 2, 0, 0), errs.OK, 0},
+		{"the same through another gateway", envelope(1, 1, 0, 9), errs.Moved, 0},
+		{"with a new counter", envelope(1, 2, 0, 9), errs.OK, 9},
+	})
+}
+
 // GR4.
 func TestDestination(t *testing.T) {
 	source := newHarness(Root)

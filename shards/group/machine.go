@@ -127,6 +127,10 @@ func (m *Machine) applyEnvelope(
 		return skip(w, errs.Moved, m.ownership(w)) // it was rejected, or its origin has the result
 	}
 	if e.Epoch != m.epoch || getShard(w, m.id, sub).state != Owned { // GR2
+		// The origin sends the operation again with a new counter. A copy of this envelope may still come
+		// through another gateway, and must be rejected too, even if the subgroup has arrived by then.
+		s.advance(e)
+		w.PutUnversioned(key, s.encode())
 		return skip(w, errs.Moved, m.ownership(w))
 	}
 	out := Outcome{Kind: e.Refusal, Timestamp: at}

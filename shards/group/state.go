@@ -161,14 +161,20 @@ func getSession(r index.Reader, key []byte) session {
 }
 
 // add records the result of e, and forgets those that its origin has received.
-func (s *session) add(e *Envelope, o Outcome) {
+// advance uses up the counter of e.
+func (s *session) advance(e *Envelope) {
 	if e.Incarnation != s.incarnation {
 		s.results = nil
 	}
+	s.incarnation, s.counter = e.Incarnation, e.Counter
+}
+
+func (s *session) add(e *Envelope, o Outcome) {
+	s.advance(e)
 	for len(s.results) > 0 && (s.results[0].counter < e.Oldest || len(s.results) >= MaxInFlight) {
 		s.results = s.results[1:]
 	}
-	s.incarnation, s.counter, s.results = e.Incarnation, e.Counter, append(s.results, numberedOutcome{e.Counter, o})
+	s.results = append(s.results, numberedOutcome{e.Counter, o})
 }
 
 func (s *session) encode() []byte {
