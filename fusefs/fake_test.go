@@ -256,7 +256,8 @@ func (s *fakeStore) apply(tx *index.Tx, c *fakeCall) {
 	if c.sub == ids.Namespace {
 		c.result.Kind, c.result.Body = namespace.Apply(w, at, c.op)
 	} else if source, ok := (fsmachine.Machine{}).Source(c.sub, c.op); ok {
-		c.result.Kind, c.result.Body = fsmachine.Machine{}.Share(w, at, c.op, source.In(tx), tx.Reader(ids.Namespace))
+		var m fsmachine.Machine
+		c.result.Kind, c.result.Body = m.Share(w, at, c.op, source.In(tx, m), tx.Reader(ids.Namespace))
 	} else {
 		c.result.Kind, c.result.Body = objects.Apply(w, at, c.op, ref)
 	}

@@ -200,7 +200,8 @@ func (a *applier) run(tx *index.Tx, h *record.Header, op []byte, data statemachi
 	}
 	if a.sharer != nil {
 		if source, ok := a.sharer.Source(h.Subgroup, op); ok {
-			return a.sharer.Share(tx.Writer(h.Subgroup, h.Timestamp), h.Timestamp, op, source.In(tx), tx.Reader(0))
+			w := tx.Writer(h.Subgroup, h.Timestamp)
+			return a.sharer.Share(w, h.Timestamp, op, source.In(tx, a.cfg.Machine), tx.Reader(0))
 		}
 	}
 	return a.cfg.Machine.Apply(tx.Writer(h.Subgroup, h.Timestamp), h.Subgroup, h.Timestamp, op, data)

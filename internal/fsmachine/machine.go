@@ -111,12 +111,13 @@ func (Machine) Fence(sub ids.Subgroup, op []byte, origin ids.NodeID, members []i
 	return nil
 }
 
-// ReadAt returns the state at t, without the inodes whose history a budget has discarded.
+// ReadAt returns the state at t, without the inodes whose history a budget has discarded. A file
+// whose history may be incomplete is lost in it.
 func (Machine) ReadAt(x *index.Index, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
 	if sub == ids.Namespace {
 		return namespace.HistoricalReader(x, t)
 	}
-	return x.At(sub, t)
+	return objects.HistoricalReader(x, sub, t)
 }
 
 // Retained returns the timestamps that the retention policy and the snapshots preserve.
@@ -138,13 +139,15 @@ func (m Machine) Visible(x *index.Index, names index.Reader, pins retention.Pins
 	retained, horizons := m.Retained(names), budget.NewFilter(names)
 	purgedBefore := purgeFinder(names)
 	return func(sub ids.Subgroup, key []byte, since, until hlc.Timestamp) bool {
-		owner := objects.Owner
+		owner, from := objects.Owner, hlc.Timestamp(0) // nothing before from is needed
 		if sub == ids.Namespace {
 			owner = namespace.Owner
 		} else if streams.IsKey(key) {
 			return false
+		} else if objects.IsLossKey(key) {
+			return true
 		} else if objects.IsExtentKey(key) {
-			if since = max(since, purgedBefore(owner(key))); since >= until {
+			if from = purgedBefore(owner(key)); max(since, from) >= until {
 				return false
 			}
 		}
@@ -152,8 +155,11 @@ func (m Machine) Visible(x *index.Index, names index.Reader, pins retention.Pins
 		needed := func(since hlc.Timestamp) bool {
 			return horizons.Keeps(ino, since, until, retained.Any(since, until) || pins.Any(ino, since, until))
 		}
-		if visible := needed(since); visible || sub != ids.Namespace {
-			return visible
+		if needed(max(since, from)) {
+			return true
+		}
+		if sub != ids.Namespace {
+			return ino != 0 && objects.ServesEarlier(x, sub, since, until) && needed(from)
 		}
 		created, last := namespace.IsLastPermission(x, key, until)
 		return last && needed(created)
@@ -202,22 +208,21 @@ func (Machine) ResidentOp(sub ids.Subgroup, op []byte) bool {
 // Mark returns the highest inode number that has been given out.
 func (Machine) Mark(names index.Reader) uint64 { return uint64(namespace.LastInode(names)) }
 
-// Rewind keeps the namespace from giving out numbers whose contents the shards may still have, and a
-// shard from showing files as empty whose contents it has forgotten, at any time in their history, or
-// from starting forgotten streams empty.
-func (Machine) Rewind(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, mark uint64) {
+// Rewind keeps the namespace from giving out numbers whose contents the shards may still have. It keeps
+// a shard from showing files as empty whose contents it has forgotten, from showing old contents in the
+// history that it has missed, and from starting forgotten streams empty.
+func (Machine) Rewind(tx *index.Tx, sub ids.Subgroup, since, at hlc.Timestamp, mark uint64) {
 	if sub == ids.Namespace {
 		namespace.SkipForgottenInodes(tx.Writer(sub, at), ids.Ino(mark))
 		return
 	}
-	w := tx.Backdated(sub, at, 1)
-	if streams.DeclareLoss(w, at); mark > 0 {
-		objects.DeclareLoss(w, at, objects.LastKnown(w), ids.Ino(mark))
+	if streams.DeclareLoss(tx.Backdated(sub, at, 1), at); mark > 0 {
+		objects.DeclareLoss(tx.Writer(sub, at), since, at, ids.Ino(mark))
 	}
 }
 
-// Revive keeps a shard from showing deleted files as empty, now that they have their names again. It
-// cannot tell them from files that were never written.
+// Revive keeps a shard from showing what it has deleted or collected as empty or old, now that the
+// names, snapshots and retention rules of an earlier time are back.
 func (Machine) Revive(w index.Writer, at hlc.Timestamp, mark uint64) {
-	objects.DeclareLoss(w, at, 0, ids.Ino(mark))
+	objects.DeclareRevival(w, at, ids.Ino(mark))
 }

@@ -32,7 +32,7 @@ var (
 		'i': perInode, 'd': perInode, 'x': perInode, 'y': perLock, 'q': perQuota, 'u': pointwise, 'e': pointwise,
 		'b': shared, 'g': shared, 'h': shared, 'k': shared, 'o': shared, 'p': shared, 's': shared,
 	}
-	dataTables = [256]class{'a': perInode, 'e': perInode, 'q': perQuota, 'l': shared, 's': shared}
+	dataTables = [256]class{'a': perInode, 'e': perInode, 'q': perQuota, 'L': shared, 's': shared}
 )
 
 func classOf(sub ids.Subgroup, key []byte) class {

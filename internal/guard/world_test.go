@@ -114,7 +114,8 @@ func (w *world) apply(sub ids.Subgroup, op []byte, size int) (errs.Kind, []byte)
 	var kind errs.Kind
 	var body []byte
 	if source, ok := (fsmachine.Machine{}).Source(sub, op); ok { // as in a group without the namespace
-		kind, body = fsmachine.Machine{}.Share(tx.Writer(sub, w.now), w.now, op, source.In(tx), nil)
+		var m fsmachine.Machine
+		kind, body = m.Share(tx.Writer(sub, w.now), w.now, op, source.In(tx, m), nil)
 	} else {
 		kind, body = fsmachine.Machine{}.Apply(tx.Writer(sub, w.now), sub, w.now, op, data)
 	}

@@ -138,8 +138,8 @@ func (t *Tx) Reader(sub ids.Subgroup) Reader {
 	return &writer{t: t, committed: reader{x: t.x, sub: t.x.subgroup(sub), at: hlc.Latest}}
 }
 
-// Committed returns a subgroup's state at a timestamp, without the changes of the Tx.
-func (t *Tx) Committed(sub ids.Subgroup, at hlc.Timestamp) Reader { return t.x.At(sub, at) }
+// Committed returns the index, whose readers do not see the changes of the Tx.
+func (t *Tx) Committed() *Index { return t.x }
 
 // Touches reports whether the Tx may have changed a subgroup.
 func (t *Tx) Touches(sub ids.Subgroup) bool {

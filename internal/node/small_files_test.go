@@ -36,7 +36,8 @@ func TestFlipsInSmallFiles(t *testing.T) {
 		floor.Save(12345), floor.Close(),
 		d.SaveClock(clock.State{Last: 7, Doubtful: []clock.Period{{From: 1, Until: 2}}}),
 		roster.Accept(identity.Name{Cluster: made.Config.Cluster, Node: 2, AdmittedAt: 5}),
-		g.Adopt(5, func(s views.PersistentState) views.PersistentState { return s }), g.SetRewind(5),
+		g.Adopt(5, func(s views.PersistentState) views.PersistentState { return s }),
+		g.SetRewind(5, 1), // what a damaged file counts as: a rewind from the beginning
 		os.WriteFile(filepath.Join(g.Path, "forced"), readFile(t, filepath.Join(g.Path, "epoch")), 0o600),
 	))
 	keys := func() (any, error) {

@@ -13,13 +13,14 @@
 // The first byte of a key selects the table. Inode numbers, epochs and offsets in keys are
 // big-endian and 8, 4 and 8 bytes long, so a file's extents are adjacent and sorted by offset.
 //
+//	'L'                     losses: inode number, timestamp; timestamp and inode number of the last
+//	                        revival; list of gaps, each two timestamps
 //	'a' inode               attributes: format (1), flags, size, bytes in extents, number of
 //	                        extents, epoch; ctime; mtime and atime relative to ctime; quota,
 //	                        if any; Written relative to ctime, unless it equals mtime
 //	'e' inode epoch offset  extent: length, LSN, offset within the log record's data
 //	'g' inode epoch         marks the epoch's extents as garbage; the offset that Purge has reached,
 //	                        or empty
-//	'l'                     list of losses: two inode numbers and a timestamp
 //	'q' quota               bytes charged to the quota
 //	's'                     bytes in all live extents, number of 'g' records
 //
@@ -50,6 +51,10 @@
 // DeclareLoss says which files those are. Reading or changing their contents fails with errs.IO. Their
 // times can be set. A Truncate to zero makes such a file an ordinary one, and Drop deletes it.
 //
+// History may be incomplete too: where the shard has missed changes (DeclareLoss), or has collected
+// rows by rules that the namespace has forgotten (DeclareRevival). HistoricalReader shows a file as lost
+// at every timestamp at which that is possible.
+//
 // # Defragmentation
 //
 // Small writes leave small extents. A Finder selects runs of them, and Defragment replaces a run by
@@ -64,7 +69,8 @@
 //	    end of the file.
 //	O3  The byte counts of files, quotas and the shard equal the sums over live extents. A file's
 //	    extent count is an upper bound, and exact unless the file has been defragmented.
-//	O4  Later operations never change the result of a read at a timestamp, except DeclareLoss.
+//	O4  Later operations never change the result of a read at a timestamp, except that
+//	    DeclareLoss and DeclareRevival can make it fail.
 //	O5  A failed operation changes nothing.
 //	O6  Every record decodes. Every extent belongs either to its file's current epoch or to a
 //	    garbage epoch, never both. The count of garbage records is exact.

@@ -8,10 +8,10 @@ import (
 
 // The first byte of a key selects its table.
 const (
+	tableLoss    = 'L' // sorts first, so that a move copies it before the rows that it keeps from collection
 	tableAttr    = 'a'
 	tableExtent  = 'e'
 	tableGarbage = 'g'
-	tableLoss    = 'l'
 	tableQuota   = 'q'
 	tableCounter = 's'
 )

@@ -1,6 +1,8 @@
 package objects
 
 import (
+	"slices"
+
 	"dfs/internal/codec"
 	"dfs/internal/errs"
 	"dfs/internal/hlc"
@@ -15,60 +17,143 @@ var ErrLost = errs.New(errs.IO, "the contents were lost with their last replica"
 // not read files that seem empty.
 const LostSize = 1
 
-// A loss says that a shard may have had contents for the files in (after, upTo] that it has no record
-// of. at is when that was declared.
-type loss struct {
-	after, upTo ids.Ino
-	at          int64
+// losses is what a shard knows of the changes that it or the namespace has lost.
+type losses struct {
+	upTo ids.Ino       // a file up to here is lost if the shard has no record of it
+	at   hlc.Timestamp // of the latest declaration
+
+	revived     hlc.Timestamp // of the latest DeclareRevival, or 0
+	revivedUpTo ids.Ino       // its argument
+
+	gaps []gap // ascending
 }
 
-// maxLosses bounds the losses of a shard. Beyond it, the latest ones are merged.
-const maxLosses = 64
+// A gap is the open interval of time in which a shard may have missed changes.
+type gap struct{ after, before hlc.Timestamp }
 
-func lossKey() []byte { return []byte{tableLoss} }
+// maxGaps bounds the gaps of a shard. Beyond it, the latest ones are merged.
+const maxGaps = 64
 
-func loadLosses(r index.Reader) []loss {
-	v, ok := r.Get(lossKey())
+var lossKey = []byte{tableLoss}
+
+func loadLosses(r index.Reader) losses {
+	v, ok := r.Get(lossKey)
 	if !ok {
-		return nil
+		return losses{}
 	}
 	d := decoder{Decoder: codec.NewDecoder(v)}
-	all := codec.List(d.Count(maxLosses), func() loss { return loss{d.ino(), d.ino(), d.size()} })
+	timestamp := func() hlc.Timestamp { return hlc.Timestamp(d.size()) }
+	l := losses{upTo: d.ino(), at: timestamp(), revived: timestamp(), revivedUpTo: d.ino()}
+	l.gaps = codec.List(d.Count(maxGaps), func() gap { return gap{timestamp(), timestamp()} })
 	if !d.Done() {
 		panicf("O6: malformed losses %x", v)
 	}
-	return all
+	return l
+}
+
+// declare stores l as of now, with the files up to upTo added.
+func (l losses) declare(w index.Writer, now hlc.Timestamp, upTo ids.Ino) {
+	b := codec.AppendUvarints(nil,
+		uint64(max(l.upTo, upTo)), uint64(now), uint64(l.revived), uint64(l.revivedUpTo), uint64(len(l.gaps)))
+	for _, g := range l.gaps {
+		b = codec.AppendUvarints(b, uint64(g.after), uint64(g.before))
+	}
+	w.Put(lossKey, b)
+}
+
+// attr returns the attributes of a lost file.
+func (l losses) attr() Attr {
+	return Attr{Lost: true, Size: LostSize, Set: MtimeSet | CtimeSet, Mtime: int64(l.at), Ctime: int64(l.at)}
 }
 
 // statMissing returns the attributes of a file that has no record: zero, unless it is lost.
 func statMissing(r index.Reader, ino ids.Ino) Attr {
-	for _, l := range loadLosses(r) {
-		if l.after < ino && ino <= l.upTo {
-			return Attr{Lost: true, Size: LostSize, Set: MtimeSet | CtimeSet, Mtime: l.at, Ctime: l.at}
-		}
+	if l := loadLosses(r); l.at != 0 && ino <= l.upTo {
+		return l.attr()
 	}
 	return Attr{}
 }
 
-// LastKnown returns the highest inode number of which a shard has a record, or 0.
-func LastKnown(r index.Reader) ids.Ino {
-	if key, _, ok := r.Last(tableRange(tableAttr)); ok {
-		return Owner(key)
+// DeclareLoss records that a shard may have missed changes to the files up to upTo, between since and
+// now. All files are lost in that part of history. Afterwards, those without a record are.
+func DeclareLoss(w index.Writer, since, now hlc.Timestamp, upTo ids.Ino) {
+	l := loadLosses(w)
+	for n := len(l.gaps); n == maxGaps || n > 0 && since <= l.gaps[n-1].before; n-- {
+		since, l.gaps = min(since, l.gaps[n-1].after), l.gaps[:n-1]
 	}
-	return 0
+	l.gaps = append(l.gaps, gap{since, now})
+	l.declare(w, now, upTo)
 }
 
-// DeclareLoss makes the files in (after, upTo] lost unless the shard has a record of them. now is the
-// timestamp of the declaration. If w is backdated, they are lost in history too.
-func DeclareLoss(w index.Writer, now hlc.Timestamp, after, upTo ids.Ino) {
-	l, all := loss{after, upTo, int64(now)}, loadLosses(w)
-	if len(all) == maxLosses {
-		last := all[maxLosses-1]
-		l.after, l.upTo, all = min(l.after, last.after), max(l.upTo, last.upTo), all[:maxLosses-1]
+// DeclareRevival records that the namespace has forgotten changes, and may refer again to what the
+// shard has deleted or collected. Only the present state is certain to be complete. So the files up to
+// upTo are lost if they have no record, and every file is lost in the history before its last change.
+// A repetition with the same upTo has no effect.
+func DeclareRevival(w index.Writer, now hlc.Timestamp, upTo ids.Ino) {
+	if l := loadLosses(w); upTo > l.revivedUpTo {
+		l.revived, l.revivedUpTo = now, upTo
+		l.declare(w, now, upTo)
 	}
-	b := codec.AppendUvarints(nil, uint64(len(all)+1))
-	for _, l := range append(all, l) {
-		b = codec.AppendUvarints(b, uint64(l.after), uint64(l.upTo), uint64(l.at))
-	}
-	w.Put(lossKey(), b)
 }
+
+// HistoricalReader returns a shard's state at t, in which the files that it cannot vouch for are lost.
+func HistoricalReader(x *index.Index, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
+	l, then := loadLosses(x.At(sub, hlc.Latest)), x.At(sub, t)
+	missed := slices.ContainsFunc(l.gaps, func(g gap) bool { return g.after < t && t < g.before })
+	if !missed && t >= l.revived {
+		return then
+	}
+	lost := l.attr()
+	return &doubtfulReader{Reader: then, at: t, files: x.At(sub, l.revived), missed: missed, lost: lost.Encode()}
+}
+
+// A doubtfulReader reads at a timestamp that is in a gap or precedes a revival. In the second case it
+// takes an unchanged file from the state at the revival, because the older extents of a defragmented
+// file may be gone.
+type doubtfulReader struct {
+	index.Reader // for the rows that belong to no file
+
+	at     hlc.Timestamp
+	files  index.Reader
+	missed bool   // at is in a gap
+	lost   []byte // the record of a lost file
+}
+
+// Timestamp implements the method that index.TimestampOf uses.
+func (r *doubtfulReader) Timestamp() hlc.Timestamp { return r.at }
+
+// holder returns the state that has a key.
+func (r *doubtfulReader) holder(key []byte) index.Reader {
+	if len(key) > 0 && (key[0] == tableAttr || key[0] == tableExtent) {
+		return r.files
+	}
+	return r.Reader
+}
+
+func (r *doubtfulReader) Get(key []byte) ([]byte, bool) {
+	value, ok := r.holder(key).Get(key)
+	if len(key) > 0 && key[0] == tableAttr {
+		if a, err := DecodeAttr(value); r.missed || err != nil || a.Ctime > int64(r.at) {
+			return r.lost, true
+		}
+	}
+	return value, ok
+}
+
+func (r *doubtfulReader) Scan(from, to []byte, fn func(key, value []byte) bool) {
+	r.holder(from).Scan(from, to, fn)
+}
+
+func (r *doubtfulReader) Last(from, to []byte) (key, value []byte, ok bool) {
+	return r.holder(from).Last(from, to)
+}
+
+// ServesEarlier reports whether a row that was current during [since, until) must stay for as long as
+// any timestamp before until is retained, because HistoricalReader takes it from a later state.
+func ServesEarlier(x *index.Index, sub ids.Subgroup, since, until hlc.Timestamp) bool {
+	revived := loadLosses(x.At(sub, hlc.Latest)).revived
+	return since <= revived && revived < until
+}
+
+// IsLossKey reports whether a key is that of the record of losses, all of whose versions must stay.
+func IsLossKey(key []byte) bool { return key[0] == tableLoss }

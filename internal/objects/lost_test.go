@@ -9,10 +9,10 @@ import (
 	"dfs/internal/ids"
 )
 
-func (h *harness) declareLoss(since hlc.Timestamp, after, upTo ids.Ino) {
+func (h *harness) declareLoss(since hlc.Timestamp, upTo ids.Ino) {
 	h.now += 10
 	tx := h.x.Begin()
-	DeclareLoss(tx.Backdated(shard, h.now, since), h.now, after, upTo)
+	DeclareLoss(tx.Writer(shard, h.now), since, h.now, upTo)
 	if err := tx.Commit(); err != nil {
 		h.t.Fatal(err)
 	}
@@ -20,20 +20,20 @@ func (h *harness) declareLoss(since hlc.Timestamp, after, upTo ids.Ino) {
 
 // A lost file can be neither read, copied nor changed, at any time, until it is truncated to zero.
 func TestLostFile(t *testing.T) {
-	const known, empty, lost, later = 5, 4, 7, 11
+	const known, lost, later = 5, 4, 11
 	h := newHarness(t)
 	h.must(Write{Ino: known}, []byte("kept"))
 	before := h.now
-	h.declareLoss(1, LastKnown(h.r()), 10)
+	h.declareLoss(0, 10)
 	read := func(at hlc.Timestamp, ino ids.Ino) error {
-		_, err := Read(h.at(at), ino, 0, make([]byte, 8), func([]DataRange) error { return nil })
+		_, err := Read(HistoricalReader(h.x, shard, at), ino, 0, make([]byte, 8), func([]DataRange) error { return nil })
 		return err
 	}
-	if err := errors.Join(read(h.now, known), read(h.now, empty), read(h.now, later)); err != nil {
+	if err := errors.Join(read(h.now, known), read(h.now, later)); err != nil {
 		t.Errorf("files that are not lost: %v", err)
 	}
 	h.must(SetTimes{Ino: lost, Mtime: Time{Kind: TimeNow}}, nil) // gives it a record
-	for _, ino := range []ids.Ino{lost, lost + 1} {
+	for _, ino := range []ids.Ino{lost, known + 1} {
 		if a, _ := Stat(h.r(), ino); a.Size == 0 || read(before, ino) != ErrLost || read(h.now, ino) != ErrLost {
 			t.Errorf("file %d passes for empty: %+v", ino, a)
 		}
@@ -59,13 +59,18 @@ func TestLostFile(t *testing.T) {
 // No number of losses makes a shard forget one.
 func TestManyLosses(t *testing.T) {
 	h := newHarness(t)
-	for i := range ids.Ino(2 * maxLosses) {
-		h.declareLoss(1, 10*i, 10*i+1)
+	h.must(Write{Ino: 1}, []byte("kept"))
+	var missed []hlc.Timestamp
+	for i := range ids.Ino(2 * maxGaps) {
+		missed = append(missed, h.now+6)
+		h.declareLoss(h.now+5, 2*maxGaps-i)
 	}
-	h.declareLoss(1, 2, 3)
-	for i := range ids.Ino(2 * maxLosses) {
-		if a, _ := Stat(h.r(), 10*i+1); !a.Lost {
-			t.Errorf("loss %d was forgotten", i)
+	for _, at := range missed {
+		if a, _ := Stat(HistoricalReader(h.x, shard, at), 1); !a.Lost {
+			t.Errorf("the gap at %d was forgotten", at)
 		}
+	}
+	if a, _ := Stat(h.r(), 2*maxGaps); !a.Lost {
+		t.Error("the files of the first loss were forgotten")
 	}
 }

@@ -23,7 +23,7 @@ func TestLostService(t *testing.T) {
 	cluster := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 1, Groups: 2})
 	cluster.Move(1, 1)
 	assigned := func(sub ids.Subgroup) group.Assignment { return group.Assignment{Owns: sub == 1} }
-	if err := cluster.Replica(1).Rewind(ctx, nil, assigned, func(context.Context) (uint64, error) { return 1, nil }); err != nil {
+	if err := cluster.Replica(1).Rewind(ctx, nil, group.Unknown, assigned, func(context.Context) (uint64, error) { return 1, nil }); err != nil {
 		t.Fatal(err)
 	}
 	connect := func(node ids.NodeID) *hub.Hub {

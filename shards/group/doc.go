@@ -37,6 +37,7 @@
 //	'e'                    epoch
 //	'f' node(4)            highest fenced mount incarnation
 //	'l' sub(2) sub(2)      root group only: the second subgroup shares data of the first
+//	'n'                    identifies the loss of the last Rewind of subgroup 0
 //	'o' node(4) stream(1)  session: incarnation, counter, list of results
 //	'p' sub(2) LSN(8)      during a move: where the data of a record of the source is here
 //	'r' key                registry entry: revision, value

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/index"
 	"dfs/internal/objects"
+	"dfs/namespace"
 	"dfs/shards/statemachine"
 )
 
@@ -228,6 +229,70 @@ func TestLossPrecedesOwnership(t *testing.T) {
 		}
 		if state().state != Owned {
 			t.Errorf("%+v: the shard is in state %v", c, state().state)
+		}
+	}
+}
+
+// GR8: a rewind skips inode numbers once, however often it is repeated. The next one skips again.
+func TestRepeatedRewindOfTheNamespace(t *testing.T) {
+	h := newHarness(Root)
+	apply := func(op []byte) ids.Ino {
+		h.at++
+		tx := h.x.Begin()
+		if kind, _ := h.m.Dispatch(tx, ids.Namespace, 1, h.at, op, statemachine.DataRef{}); kind != errs.OK || tx.Commit() != nil {
+			t.Fatalf("%x: %v", op, kind)
+		}
+		return namespace.LastInode(h.x.At(ids.Namespace, hlc.Latest))
+	}
+	last := apply(namespace.Init{}.Encode())
+	rewind := func(s Step) {
+		for i := range 3 {
+			s.Action, s.Seq = Rewind, uint64(last)
+			next := apply(s.Encode())
+			if next > last != (i == 0) {
+				t.Errorf("%+v: attempt %d takes the last inode from %d to %d", s, i, last, next)
+			}
+			last = next
+		}
+	}
+	h.at += 10
+	rewind(Step{Since: h.at})
+	rewind(Step{Since: h.at})
+	for move := uint64(1); move <= 2; move++ {
+		apply(step(Seal, move, 0, 0))
+		rewind(Step{Move: move, Attempt: 1})
+		apply(step(Unseal, move, 0, 0))
+	}
+}
+
+// GR8: the history that a shard may have missed begins at its seal, or when its replica fell behind.
+func TestBeginningOfALoss(t *testing.T) {
+	const stale, sealed = 10, 20
+	rewind := func(since hlc.Timestamp) Step { return Step{Action: Rewind, Move: 1, Seq: 7, Since: since} }
+	for _, c := range []struct {
+		steps []Step
+		want  hlc.Timestamp
+	}{
+		{[]Step{{Action: Seal, Move: 1}, {Action: Seal, Move: 1}, rewind(0)}, sealed},
+		{[]Step{{Action: Seal, Move: 1}, rewind(sealed + 1)}, sealed},
+		{append(rewindSteps(shard{state: Owned}, Assignment{Leaving: 1}, 7), rewind(0)), stale},
+	} {
+		h := newHarness(Root)
+		h.apply(t, resize(3))
+		h.at = sealed - 1
+		for _, s := range c.steps {
+			if s.Move == 0 {
+				s.Since = stale
+			}
+			if kind := h.apply(t, s.Encode()); kind != errs.OK {
+				t.Fatalf("%+v: %v", s, kind)
+			}
+			h.at += 5
+		}
+		for _, at := range []hlc.Timestamp{c.want, c.want + 1} {
+			if a, _ := objects.Stat(h.m.ReadAt(h.x, 1, at), 7); a.Lost != (at > c.want) {
+				t.Errorf("%+v: at %d, the file is %+v", c, at, a)
+			}
 		}
 	}
 }

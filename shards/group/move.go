@@ -26,7 +26,7 @@ func (m *Machine) applyStep(
 	if step.Move < s.move {
 		return errs.Stale, nil
 	}
-	kind, body := errs.Invalid, []byte(nil)
+	kind, body, before := errs.Invalid, []byte(nil), s
 	switch step.Action {
 	case Begin:
 		kind = m.begin(tx, sub, at, step, &s)
@@ -43,7 +43,7 @@ func (m *Machine) applyStep(
 	case Drop, Discard:
 		kind, body = m.drop(tx, sub, at, step, &s)
 	}
-	if kind == errs.OK {
+	if kind == errs.OK && (s != before || s.state != Sealed) { // the row keeps the timestamp of the Seal
 		putNumbers(w, subKey(tableShard, sub), uint64(s.state), s.move, s.attempt, s.seq)
 		if s.state != Owned {
 			m.publish(sub, s.state)

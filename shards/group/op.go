@@ -196,6 +196,10 @@ type Step struct {
 	Attempt uint64 // increases with each attempt of a move
 	Seq     uint64 // Import, Complete: the number of earlier imports in this attempt; Rewind, Revive: the mark
 
+	// Since is, for Rewind, the timestamp up to which the replica had all changes when it took over. It
+	// is 0 if the group is current, and only the subgroup has been elsewhere.
+	Since hlc.Timestamp
+
 	Pieces []Piece // Import: the parts of the operation's data, in order
 	Rows   []Row   // Import: versions in ascending order for each key
 }
@@ -237,7 +241,10 @@ func (s *Step) Encode() []byte {
 	for _, p := range s.Pieces {
 		b = codec.AppendUvarints(b, p.LSN, uint64(p.Len))
 	}
-	return AppendRows(b, s.Rows)
+	if b = AppendRows(b, s.Rows); s.Action == Rewind {
+		b = binary.AppendUvarint(b, uint64(s.Since))
+	}
+	return b
 }
 
 // decodeStep parses a Step that came with dataLen bytes of data.
@@ -249,7 +256,10 @@ func decodeStep(op []byte, dataLen int) (s Step, ok bool) {
 		dataLen -= p.Len
 		return p
 	})
-	s.Rows = ReadRows(&d)
+	if s.Rows = ReadRows(&d); s.Action == Rewind {
+		s.Since = hlc.Timestamp(d.Uvarint())
+		d.Require(s.Since >= 0)
+	}
 	for _, r := range s.Rows {
 		d.Require(len(r.Key) > 0)
 	}

@@ -2,6 +2,7 @@ package group
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 
 	"dfs/internal/errs"
@@ -12,17 +13,34 @@ import (
 	"dfs/shards/statemachine"
 )
 
+// Unknown is the Step.Since of a replica that cannot tell up to when it has all changes.
+const Unknown hlc.Timestamp = 1
+
 // rewind executes the step Rewind.
 func (m *Machine) rewind(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard) errs.Kind {
 	if step.Move != s.move || s.state == Absent || s.state == Incoming && step.Attempt != s.attempt ||
 		s.state == Owned && step.Attempt != 0 { // it was meant to precede the ownership
 		return errs.Stale
 	}
-	if app, ok := m.Application.(statemachine.Rewinder); ok {
-		app.Rewind(tx, sub, at, step.Seq)
+	// since is when the changes begin that may be missing. loss tells this loss from all others.
+	own, since, loss := tx.Writer(system, at), step.Since, step.Since
+	switch s.state {
+	case Incoming:
+		since = 0
+	case Sealed:
+		sealed, _ := own.Since(subKey(tableShard, sub))
+		loss = cmp.Or(loss, sealed)
+		since = min(loss, sealed)
+	}
+	repeated := sub == 0 && loss > Unknown && getNumber(own, []byte{tableLoss}) == uint64(loss)
+	if app, ok := m.Application.(statemachine.Rewinder); ok && !repeated {
+		app.Rewind(tx, sub, since, at, step.Seq)
+	}
+	if sub == 0 {
+		putNumbers(own, []byte{tableLoss}, uint64(loss))
 	}
 	if s.state == Owned {
-		putNumbers(tx.Writer(system, at), []byte{tableRewound}, uint64(at))
+		putNumbers(own, []byte{tableRewound}, uint64(at))
 		m.rewound.Store(int64(at))
 	}
 	return errs.OK
@@ -59,7 +77,7 @@ func (r *Replica) Mark(root index.Reader) uint64 {
 type Assignment struct {
 	Owns              bool   // the group is the owner
 	Leaving, Arriving uint64 // the ID of a move from or to the group that is under way, or 0
-	Mark              uint64 // subgroup 0 only: its Mark after its last rewind on any replica, or 0
+	Mark              uint64 // the Mark of subgroup 0 after its last rewind on any replica, or 0
 }
 
 // HasReceived reports whether a move has given the replica a complete copy of a subgroup.
@@ -76,9 +94,10 @@ var ErrNoNamespace = errs.New(errs.NotFound, "the replica is older than the arri
 // have arrived as empty, and tells the application what may be missing. It returns once that is
 // durable, and may be repeated. No router must use the replica until then.
 //
-// assigned describes each subgroup. remoteMark returns the Mark if another group owns subgroup 0.
+// since is Step.Since, and must be the same in a repetition. assigned describes each subgroup.
+// remoteMark returns the Mark if another group owns subgroup 0.
 func (r *Replica) Rewind(
-	ctx context.Context, sched *tasks.Scheduler,
+	ctx context.Context, sched *tasks.Scheduler, since hlc.Timestamp,
 	assigned func(ids.Subgroup) Assignment, remoteMark func(context.Context) (uint64, error),
 ) (err error) {
 	mark, hasRoot := r.Mark(r.Index.At(0, hlc.Latest)), assigned(0).Owns
@@ -98,7 +117,12 @@ func (r *Replica) Rewind(
 		} else if hasRoot && s.state == Owned { // it has gone back to the same moment as subgroup 0
 			mark = 0
 		}
-		for _, step := range rewindSteps(s, a, mark) {
+		steps := rewindSteps(s, a, mark)
+		if a.Owns && !hasRoot && a.Mark > 0 { // the replica may have missed this step too
+			steps = append(steps, Step{Action: Revive, Seq: a.Mark})
+		}
+		for _, step := range steps {
+			step.Since = since
 			if err := r.run(ctx, sched, sub, step); err != nil {
 				return errs.Wrap(errs.KindOf(err), err, "%s subgroup %d", actionNames[step.Action], sub)
 			}
@@ -124,7 +148,9 @@ func rewindSteps(s shard, a Assignment, mark uint64) (steps []Step) {
 	case a.Arriving != 0 && (s.state != Owned || s.move == a.Arriving), s.state == Sealed && s.move == a.Leaving:
 		return nil // a move that is under way completes or reverts by itself
 	case !a.Owns && a.Leaving != 0 && s.state.Readable(): // it may still be sealed for an earlier move
-		return []Step{{Action: Unseal, Move: s.move}, {Action: Seal, Move: a.Leaving}}
+		return []Step{ // if the move is reverted, this copy serves again
+			{Action: Rewind, Move: s.move, Seq: mark}, {Action: Unseal, Move: s.move}, {Action: Seal, Move: a.Leaving},
+		}
 	case !a.Owns && s.state == Owned: // the move that the replica has missed had at least this ID
 		return []Step{{Action: Seal, Move: s.move + 1}, {Action: Discard, Move: s.move + 1}}
 	case !a.Owns: // it may have missed the Discard

@@ -31,7 +31,7 @@ func TestRewind(t *testing.T) {
 	assigned := func(sub ids.Subgroup) group.Assignment { return group.Assignment{Owns: sub == 1 || sub == 2} }
 	mark := func(context.Context) (uint64, error) { return file + 1, nil }
 	for range 2 {
-		if err := c.Replica(1).Rewind(t.Context(), nil, assigned, mark); err != nil {
+		if err := c.Replica(1).Rewind(t.Context(), nil, group.Unknown, assigned, mark); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -84,12 +84,27 @@ func TestRewindAfterAMissedEnd(t *testing.T) {
 		assigned := func(sub ids.Subgroup) group.Assignment { return []group.Assignment{{}, c.assigned}[sub] }
 		if err := errors.Join(err,
 			cluster.Router(2).Move(ctx, cluster.Replica(1), m, func(int64) {}, func(context.Context) error { return nil }),
-			r.Rewind(ctx, nil, assigned, func(context.Context) (uint64, error) { return 1, nil }),
+			r.Rewind(ctx, nil, group.Unknown, assigned, func(context.Context) (uint64, error) { return 1, nil }),
 		); err != nil {
 			t.Fatal(err)
 		}
 		if r.State(1) != c.want || r.LastMove(1) != c.move || r.Importing(1) {
 			t.Errorf("%+v: state %d after move %d (importing: %v)", c, r.State(1), r.LastMove(1), r.Importing(1))
 		}
+	}
+}
+
+// GR8: a replica that has missed a rewind of the namespace learns of it in its own.
+func TestRewindAfterAMissedRevival(t *testing.T) {
+	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 1, Groups: 2})
+	c.Move(1, 1)
+	r := c.Replica(1)
+	since := r.Engine.Progress().Time
+	assigned := func(sub ids.Subgroup) group.Assignment { return group.Assignment{Owns: sub == 1, Mark: 7} }
+	if err := r.Rewind(t.Context(), nil, since, assigned, func(context.Context) (uint64, error) { return 7, nil }); err != nil {
+		t.Fatal(err)
+	}
+	if a, _ := objects.Stat(r.Application().ReadAt(r.Index, 1, since), 7); !a.Lost {
+		t.Errorf("a file that may have been collected is %+v", a)
 	}
 }

@@ -43,7 +43,7 @@ func (m *Machine) run(
 	} else if source.At != 0 && !checkedLately(own, source, at) {
 		return errs.Stale, nil
 	}
-	kind, body := m.Share(w, at, op, source.In(tx), root)
+	kind, body := m.Share(w, at, op, source.In(tx, m), root)
 	if kind == errs.OK && m.id == Root && source.Sub != sub {
 		lend(own, source.Sub, sub)
 	}

@@ -23,6 +23,7 @@ const (
 	tableEpoch    = 'e'
 	tableFence    = 'f'
 	tableLent     = 'l'
+	tableLoss     = 'n'
 	tableSession  = 'o'
 	tablePiece    = 'p'
 	tableRegistry = 'r'

@@ -26,5 +26,6 @@
 //	     shards start empty elsewhere only once all of them have been removed from the cluster,
 //	     and so have its former replicas.
 //	PL9  No move waits for a group that has been removed, and no sealed source waits for a destination
-//	     that is down. A move is not reverted to a source that is down as well.
+//	     that is down. A move is not reverted to a source that is down as well, unless the destination
+//	     has been removed.
 package placement

@@ -60,7 +60,7 @@ type Phase string
 // The phases of a move. It leaves the layout once the copy that is no longer needed has been dropped.
 //
 //	Copying --> Sealing --> Activating --> Done
-//	   |           |            | only if To has lost its copy
+//	   |           |            | only if To or its copy is lost
 //	Canceled       +-------> Reverting --> Reverted
 const (
 	Copying    Phase = "copying"

@@ -247,8 +247,8 @@ func (p *planner) resolveMoves() {
 		case m.Phase == Sealing && listed && sourceRunning == 0 && !p.removed(to): // To may have the only copy
 		case m.Phase == Sealing && running <= all/2: // the subgroups are unavailable until the move ends
 			p.Advance(m.ID, Reverting, p.c.Now)
-		case m.Phase == Activating && p.removed(to): // To may have accepted writes, so From is out of date
-			p.Advance(m.ID, Done, p.c.Now)
+		case m.Phase == Activating && p.removed(to): // From has all but what To may have accepted since
+			p.Advance(m.ID, Reverting, p.c.Now)
 		case m.Phase == Reverting && sourceRemoved:
 			p.Advance(m.ID, Reverted, p.c.Now)
 		}

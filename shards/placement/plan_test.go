@@ -373,7 +373,8 @@ func TestMoveLosesASide(t *testing.T) {
 		{Sealing, nil, []ids.NodeID{source, destination}, Reverting, source},
 		{Activating, []ids.NodeID{destination}, nil, Activating, destination},
 		{Activating, nil, []ids.NodeID{source}, Activating, destination},
-		{Activating, nil, []ids.NodeID{destination}, Done, source},
+		{Activating, nil, []ids.NodeID{destination}, Reverting, source},
+		{Activating, []ids.NodeID{source}, []ids.NodeID{destination}, Reverting, source},
 		{Reverting, nil, []ids.NodeID{source}, Reverted, destination},
 	} {
 		l := Layout{Owner: []ids.Group{root, source, source, destination}, LastGroup: 2, LastMove: 1}

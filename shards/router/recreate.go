@@ -55,7 +55,8 @@ func (r *Router) Rewind(ctx context.Context, m Move, marks func(ids.Subgroup) ui
 	})
 }
 
-// Revive submits a group.Revive to the owner of each of subs, and waits until all are durable.
+// Revive submits a group.Revive to the owner of each of subs, and waits until all are durable. It
+// outlasts Config.Timeout.
 func (r *Router) Revive(ctx context.Context, subs []ids.Subgroup, mark uint64) error {
 	step := group.Step{Action: group.Revive, Seq: mark}
 	for len(subs) > 0 {
@@ -64,7 +65,7 @@ func (r *Router) Revive(ctx context.Context, subs []ids.Subgroup, mark uint64) e
 		switch errs.KindOf(err) {
 		case errs.OK:
 			subs = subs[1:]
-		case errs.Moved:
+		case errs.Moved, errs.IO:
 			err = r.pause(ctx)
 		}
 		if err != nil {

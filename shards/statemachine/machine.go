@@ -46,11 +46,12 @@ type Movable interface {
 type Rewinder interface {
 	// Mark returns what Rewind needs to know of root, the state of subgroup 0 after the loss.
 	Mark(root index.Reader) uint64
-	// Rewind records the loss in a subgroup. mark is 0 if subgroup 0 has gone back to the same moment.
-	// For subgroup 0 itself, mark is the Mark after its last Rewind, which this replica may have missed.
-	Rewind(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, mark uint64)
+	// Rewind records that a subgroup may lack the changes after since. mark is 0 if subgroup 0 has gone
+	// back to the same moment. For subgroup 0 itself, mark is the Mark after its last Rewind, which this
+	// replica may have missed. Only for that subgroup is a loss reported just once.
+	Rewind(tx *index.Tx, sub ids.Subgroup, since, at hlc.Timestamp, mark uint64)
 	// Revive tells a subgroup of another group that subgroup 0 has been rewound, and may refer again to
-	// what has been deleted there.
+	// what has been deleted or collected there. It may be repeated with the same mark.
 	Revive(w index.Writer, at hlc.Timestamp, mark uint64)
 }
 

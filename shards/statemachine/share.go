@@ -36,9 +36,9 @@ type Source struct {
 }
 
 // In returns the state for an operation of tx. For a past state, tx must not have changed Sub.
-func (s Source) In(tx *index.Tx) index.Reader {
+func (s Source) In(tx *index.Tx, m Machine) index.Reader {
 	if s.At == 0 {
 		return tx.Reader(s.Sub)
 	}
-	return tx.Committed(s.Sub, s.At)
+	return m.ReadAt(tx.Committed(), s.Sub, s.At)
 }

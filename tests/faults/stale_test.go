@@ -37,6 +37,9 @@ func testStaleReplica(t *testing.T, way string) {
 	}
 	create("kept", upTo(5)...)
 	create("deleted", upTo(5)...)
+	overwrite := func(node int, text string) { // the checks of the live files skip these names
+		c.shell(`cd $0; for i in $(seq 12); do echo $1 >.version$i; sync .version$i; done`, c.path(node), text)
+	}
 
 	// One run rewinds the namespace, and the other a group in which node a creates its files.
 	st := c.ask(control.Request{Command: control.CommandStatus}).Status
@@ -57,8 +60,11 @@ func testStaleReplica(t *testing.T, way string) {
 	b, stale := int(others[0]), int(others[1])
 	healthy := slices.DeleteFunc(upTo(5), func(n int) bool { return n == a || n == b || n == stale })
 	x := healthy[0]
+	overwrite(a, "old")
 	c.kill(stale)
 	c.awaitMembers(x, 4)
+	overwrite(a, "new")
+	c.shell(`mkdir $0; sync $1`, c.path(a, "@snapshots/missed"), c.path(a))
 	create("missed", a, b, x)
 	if way == "remove" {
 		inodes := func() int {
@@ -106,6 +112,10 @@ func testStaleReplica(t *testing.T, way string) {
 
 	// The mounts of the healthy nodes restart, so the checks use that of the stale one.
 	c.shell(`cat $0/kept*`, c.path(stale)) // waits for the group
+	// The snapshot is gone if the namespace was rewound.
+	if out := c.shell(`cat $0/.version* 2>&1 || :`, c.path(stale, "@snapshots/missed")); slices.Contains(sortedLines(out), "old\n") {
+		t.Errorf("a snapshot that the replica has missed shows older contents:\n%s", out)
+	}
 	create("new", stale)
 	c.shell(`cd $0; for i in $(seq 200); do : >>empty$i; test ! -s empty$i; done; rm empty*`, c.path(stale))
 	wrong := c.shell(`cd $0; for f in *; do text=$(cat $f 2>&1) || :; [ "$text" = $f ] || echo "$text"; done`, c.path(stale))

@@ -85,6 +85,8 @@ var routing = []mutant{
 		"shards/placement/plan.go", "listed && sourceRunning == 0", "listed && sourceRunning < 0"),
 	one("a move waits for an activation by a group that is gone", "./shards/placement TestMoveLosesASide",
 		"shards/placement/plan.go", "m.Phase == Activating && p.removed(to)", "false"),
+	one("the versions that a revived snapshot needs are collected", "./internal/fsmachine TestRevivedSnapshot",
+		"internal/objects/lost.go", "since <= revived && revived < until", "since <= revived && until < 0"),
 	one("a move goes on before its step is durable", groups, "shards/router/move.go",
 		"if err == nil && lastOfView {", "if err == nil && lastOfView && false {"),
 }

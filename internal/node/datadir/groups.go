@@ -13,6 +13,7 @@ import (
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/views"
 )
@@ -77,7 +78,9 @@ type GroupState struct {
 	Epoch  uint32       // 0 if the replica does not exist
 	Formed bool         // the view state has a view
 	Lost   []ids.NodeID // the nodes that Recover has declared lost
-	Rewind uint32       // see SetRewind
+
+	Rewind uint32 // see SetRewind
+	Since  hlc.Timestamp
 }
 
 // State reads the replica's state. A damaged epoch or view state counts as missing, which makes the
@@ -100,7 +103,10 @@ func (g *GroupDir) State() (s GroupState, err error) {
 	}
 	rewind, rewindErr := readNumbers(filepath.Join(g.Path, rewindName))
 	if err = errors.Join(err, rewindErr); exists(g.Path, rewindName) {
-		s.Rewind = append(rewind, epoch[0])[0] // in doubt, rewind
+		if len(rewind) != 3 { // in doubt, rewind from the beginning
+			rewind = []uint32{epoch[0], 0, 1}
+		}
+		s.Rewind, s.Since = rewind[0], hlc.Timestamp(rewind[1])<<32|hlc.Timestamp(rewind[2])
 	}
 	s.Epoch, s.Formed = epoch[0], view.View.ID > 0
 	for _, n := range lost {
@@ -149,11 +155,12 @@ func (g *GroupDir) Start() (*Dir, error) {
 func (g *GroupDir) ClearForced() error { return os.RemoveAll(filepath.Join(g.Path, forcedName)) }
 
 // SetRewind durably records the epoch in which the replica takes over although it is out of date, or
-// with 0 that it has been reconciled with the other groups.
-func (g *GroupDir) SetRewind(epoch uint32) error {
+// with 0 that it has been reconciled with the other groups. since is the timestamp of its last change
+// before that, or 0 until the takeover is certain.
+func (g *GroupDir) SetRewind(epoch uint32, since hlc.Timestamp) error {
 	path := filepath.Join(g.Path, rewindName)
 	if epoch > 0 {
-		return writeNumbers(path, epoch)
+		return writeNumbers(path, epoch, uint32(since>>32), uint32(since))
 	}
 	if err := errors.Join(os.RemoveAll(path), syncDir(g.Path)); err != nil {
 		return errs.Wrap(errs.IO, err, "remove %s", path)

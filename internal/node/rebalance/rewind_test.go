@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"dfs/internal/errs"
 	"dfs/internal/fsmachine"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
@@ -85,5 +86,26 @@ func TestReviveFollowsAShard(t *testing.T) {
 	}
 	if a, _ := objects.Stat(cluster.Replica(2).Index.At(1, hlc.Latest), 7); !a.Lost {
 		t.Errorf("the new owner has not heard of the rewind: %+v", a)
+	}
+}
+
+// A rewind of the namespace waits for a group that is down, even if the calls of the mount do not.
+func TestReviveOutlastsTheTimeout(t *testing.T) {
+	const outsider = 9
+	cluster := routertest.New(t, routertest.Config{
+		App: fsmachine.Machine{}, Shards: 1, Groups: 2, Router: router.Config{Timeout: time.Second},
+	})
+	cluster.Move(1, 1)
+	r, done := cluster.Router(outsider), make(chan error, 1)
+	cluster.Hold(outsider, 2)
+	if _, err := r.ReadLatest(t.Context(), 1); errs.KindOf(err) != errs.IO {
+		t.Fatalf("a read of a group that is down: %v", err)
+	}
+	controller := New(Config{Router: r, Registry: new(registry.Memory).NewClient()})
+	go func() { done <- controller.Revive(t.Context(), []ids.Subgroup{1}, 7) }()
+	time.Sleep(100 * time.Millisecond) // for the first attempt to fail
+	cluster.Reconnect(outsider, 2)
+	if err := <-done; err != nil {
+		t.Fatal(err)
 	}
 }

@@ -248,15 +248,21 @@ func TestRewind(t *testing.T) {
 	c.want(1, 2, 3)
 	c.write(1)
 	c.settle(1, 2, 3)
+	var last hlc.Timestamp
+	c.with(3, func(r *Replica) bool { last = r.Engine.Progress().Time; return true })
 	c.nodes[3].stop()
+	stopped := hlc.FromTime(time.Now())
 	c.write(1)
 	c.writes-- // that one is lost
 	for id := range ids.NodeID(2) {
 		c.nodes[id+1].stop()
 		c.removed.Store(id+1, nil)
 	}
-	for _, mark := range []uint64{0, 0, 1} {
+	for i, mark := range []uint64{0, 0, 1} {
 		c.nodes[3].stop()
+		if s := must(c.nodes[3].host.cfg.Store.Dir(testGroup).State()); i > 0 && (s.Since < last || s.Since > stopped) {
+			t.Errorf("the replica has noted %v as its last change, which was at %v", s.Since, last)
+		}
 		c.start(3, c.store.NewClient())
 		c.marks <- mark
 		if n := c.attached.Load(); mark == 0 && n > 0 {

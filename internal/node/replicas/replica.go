@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"dfs/internal/fabric/mux"
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
@@ -24,7 +25,8 @@ type Replica struct {
 	Storage *datadir.Storage // opened by that Store
 	Logger  *slog.Logger
 
-	hidden   bool // it runs only for Host.rewind
+	hidden   bool          // it runs only for Host.rewind
+	since    hlc.Timestamp // if hidden: it had all changes up to here
 	standing atomic.Pointer[arbiter.Standing]
 	changed  chan<- struct{} // tells the supervisor about a new standing
 

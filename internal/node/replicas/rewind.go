@@ -38,10 +38,27 @@ func (k *supervisor) prepareRewind(in arbiter.Input, a arbiter.Action) error {
 	if epoch == k.state.Rewind {
 		return nil
 	}
-	err := k.dir.SetRewind(epoch)
-	if err == nil {
-		k.state.Rewind = epoch
+	if epoch == 0 {
+		return k.setRewind(0, 0)
 	}
+	return k.setRewind(epoch, k.state.Since)
+}
+
+func (k *supervisor) setRewind(epoch uint32, since hlc.Timestamp) error {
+	err := k.dir.SetRewind(epoch, since)
+	if err == nil {
+		k.state.Rewind, k.state.Since = epoch, since
+	}
+	return err
+}
+
+// noteLastChange durably notes up to when a hidden replica that has not started yet has all changes.
+// Its log no longer tells after the first step of the rewind.
+func (k *supervisor) noteLastChange(r *Replica) (err error) {
+	if k.state.Since == 0 {
+		err = k.setRewind(k.state.Rewind, max(r.Engine.Progress().Time, group.Unknown))
+	}
+	r.since = k.state.Since
 	return err
 }
 
@@ -51,7 +68,7 @@ func (k *supervisor) mustRewind() bool { return k.state.Rewind != 0 && k.state.R
 // rewind is the only task of a hidden replica. It stops the replica when it is done or has failed.
 func (h *Host) rewind(ctx context.Context, r *Replica) {
 	r.Logger.Warn("continuing from a replica that was out of date; later changes in this group are lost",
-		"after", r.Engine.Progress().Time)
+		"after", r.since)
 	layout, err := h.revertIncomplete(ctx, r)
 	assigned := func(sub ids.Subgroup) group.Assignment {
 		a := group.Assignment{Owns: layout.OwnerOf(sub) == r.ID, Mark: layout.Mark}
@@ -67,7 +84,7 @@ func (h *Host) rewind(ctx context.Context, r *Replica) {
 		return a
 	}
 	if err == nil {
-		err = r.Rewind(ctx, h.cfg.Scheduler, assigned,
+		err = r.Rewind(ctx, h.cfg.Scheduler, r.since, assigned,
 			func(ctx context.Context) (uint64, error) { return h.cfg.Mark(ctx, r.Replica) })
 	}
 	if err == nil && assigned(ids.Namespace).Owns {
@@ -80,7 +97,7 @@ func (h *Host) rewind(ctx context.Context, r *Replica) {
 		err = h.cfg.Revive(ctx, others, r.Mark(r.Index.At(ids.Namespace, hlc.Latest)))
 	}
 	if err == nil {
-		err = r.dir.SetRewind(0)
+		err = r.dir.SetRewind(0, 0)
 	}
 	if err != nil {
 		r.Engine.Abandon(err)

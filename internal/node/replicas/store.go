@@ -4,6 +4,7 @@ import (
 	"errors"
 	"log/slog"
 
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
 	"dfs/internal/node/datadir"
@@ -27,7 +28,7 @@ type Dir interface {
 	State() (datadir.GroupState, error)
 	Adopt(epoch uint32, fn func(views.PersistentState) views.PersistentState) error
 	ClearForced() error
-	SetRewind(epoch uint32) error
+	SetRewind(epoch uint32, since hlc.Timestamp) error
 	ClearLostMarker() error
 	Discard() error // see datadir.SetAside
 	Delete() error

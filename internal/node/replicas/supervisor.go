@@ -246,6 +246,9 @@ func (k *supervisor) start(a arbiter.Action) error {
 	r := &Replica{Storage: &datadir.Storage{}, Logger: k.log, hidden: k.mustRewind(), changed: k.changed, dir: k.dir}
 	r.tasks.Scheduler = k.scheduler
 	err := r.open(k.host, k.id, a)
+	if err == nil && r.hidden {
+		err = k.noteLastChange(r)
+	}
 	if err == nil {
 		err = r.start(k.host, k.state.Epoch)
 	}

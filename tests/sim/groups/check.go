@@ -144,7 +144,7 @@ func (k *checker) buildModel() {
 		w := tx.Writer(e.op.sub, e.at)
 		k.checkDefragment(w, e)
 		if source, ok := machine.Source(e.op.sub, e.op.op); ok {
-			kind, _ = machine.Share(w, e.at, e.op.op, source.In(tx), nil)
+			kind, _ = machine.Share(w, e.at, e.op.op, source.In(tx, machine), nil)
 		} else {
 			data := statemachine.DataRef{LSN: uint64(e.op.id), Len: len(e.op.data)}
 			kind, _ = machine.Apply(w, e.op.sub, e.at, e.op.op, data)

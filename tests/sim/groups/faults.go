@@ -140,7 +140,9 @@ func (s *scenario) disturbMove(executor *process, m placement.Move) {
 		state = group.Owned
 		s.moves++
 	case placement.Reverting:
-		g, state = m.From, group.Owned
+		if g, state = m.From, group.Owned; m.Served {
+			s.noteServed(m)
+		}
 		s.reverts++
 	default:
 		return

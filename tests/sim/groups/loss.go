@@ -107,6 +107,17 @@ func (s *scenario) noteEmptied(m placement.Move) {
 	}
 }
 
+// noteServed is called when a move is reverted whose destination may have accepted changes.
+func (s *scenario) noteServed(m placement.Move) {
+	if s.loss.gone == nil {
+		fail("GS21: move %d takes back what group %d has served, although no node is lost", m.ID, m.To)
+	}
+	for _, sub := range m.Shards {
+		s.loss.emptied[sub] = true
+	}
+	s.rewound = s.rewound || m.Shards[0] == ids.Namespace
+}
+
 // beyondRepair reports whether the loss has taken every replica of the namespace. The run then ends.
 func (s *scenario) beyondRepair() bool {
 	l := &s.registry.layout

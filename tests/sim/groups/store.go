@@ -20,6 +20,7 @@ import (
 // A store is the directory of one group on one node.
 type store struct {
 	epoch, rewind  uint32
+	since          hlc.Timestamp // of the rewind
 	state          views.PersistentState
 	floor          hlc.Timestamp // survives a crash of the process, but not a power failure
 	disk           *nvmtest.CrashableDir
@@ -69,7 +70,7 @@ type dir struct {
 
 func (d dir) State() (state datadir.GroupState, _ error) {
 	if s := d.p.stores[d.g]; s != nil {
-		state.Epoch, state.Formed, state.Rewind = s.epoch, s.state.View.ID > 0, s.rewind
+		state.Epoch, state.Formed, state.Rewind, state.Since = s.epoch, s.state.View.ID > 0, s.rewind, s.since
 	}
 	return state, nil
 }
@@ -126,8 +127,9 @@ func (d dir) ClearLostMarker() error {
 	return nil
 }
 
-func (d dir) SetRewind(epoch uint32) error {
-	d.p.stores[d.g].rewind, d.p.c.rewound = epoch, true
+func (d dir) SetRewind(epoch uint32, since hlc.Timestamp) error {
+	s := d.p.stores[d.g]
+	s.rewind, s.since, d.p.c.rewound = epoch, since, true
 	return nil
 }
 
