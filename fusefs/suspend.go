@@ -120,6 +120,9 @@ func (s *Server) Suspend(ctx context.Context) error {
 	if err := s.f.coalescer.flush(ctx); err != nil {
 		return err
 	}
+	if err := s.f.awaitTasks(ctx); err != nil {
+		return err
+	}
 	c := s.f.save()
 	if slices.ContainsFunc(c.nodes, func(n savedNode) bool { return n.writeErrors.failures > n.writeErrors.reported }) {
 		return errs.New(errs.IO, "a write has failed after it returned")

@@ -90,14 +90,8 @@ func (f *filesystem) flushForUpgrade(ctx context.Context) error {
 	if err := f.store.Sync(ctx); err != nil {
 		return err
 	}
-	poll := time.NewTicker(quiescePollInterval)
-	defer poll.Stop()
-	for f.tasks.running.Load() > 0 {
-		select {
-		case <-poll.C:
-		case <-ctx.Done():
-			return errs.Wrap(errs.Unavailable, ctx.Err(), "waiting until files are closed")
-		}
+	if err := f.awaitTasks(ctx); err != nil {
+		return err
 	}
 	if err := f.store.Sync(ctx); err != nil {
 		return err
@@ -383,4 +377,18 @@ func (t *nodeTable) restore(c *upgradeState) (wrong nodeID, ok bool) {
 		t.released[ino] = struct{}{}
 	}
 	return rootID, t.byID(uint64(rootID)) != nil
+}
+
+// awaitTasks waits until the work that requests have left behind has ended.
+func (f *filesystem) awaitTasks(ctx context.Context) error {
+	poll := time.NewTicker(quiescePollInterval)
+	defer poll.Stop()
+	for f.tasks.running.Load() > 0 {
+		select {
+		case <-poll.C:
+		case <-ctx.Done():
+			return errs.Wrap(errs.Unavailable, ctx.Err(), "waiting until files are closed")
+		}
+	}
+	return nil
 }

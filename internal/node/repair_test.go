@@ -3,6 +3,7 @@ package node
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"log/slog"
 	"maps"
@@ -66,9 +67,12 @@ func checkFiles(t *testing.T, names []string) {
 func flipTables(t *testing.T, tables []string, every int) {
 	t.Helper()
 	for _, table := range tables {
-		b, err := os.ReadFile(table)
+		f, err := os.OpenFile(table, os.O_RDWR, 0)
+		if errors.Is(err, os.ErrNotExist) { // a compaction has replaced it
+			continue
+		}
 		must(t, err)
-		f, err := os.OpenFile(table, os.O_WRONLY, 0)
+		b, err := io.ReadAll(f)
 		for at := every; at < len(b) && err == nil; at += every {
 			_, err = f.WriteAt([]byte{b[at] ^ 1}, int64(at))
 		}

@@ -184,8 +184,8 @@ const (
 	// Rewind tells the application that a subgroup has lost changes (statemachine.Rewinder): one that the
 	// group owns, or is about to.
 	Rewind
-	// Revive tells the application in an owned subgroup that subgroup 0 has been rewound. It belongs to
-	// no move, and fails with errs.Moved if the group is not the owner.
+	// Revive tells the application that subgroup 0 has been rewound. It fails with errs.Moved unless the
+	// group owns the subgroup, or Move has given it a complete copy.
 	Revive
 )
 

@@ -48,7 +48,7 @@ func (m *Machine) rewind(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step 
 
 // revive executes the step Revive.
 func (m *Machine) revive(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard) errs.Kind {
-	if s.state != Owned {
+	if s.state != Owned && (s.state != Received || step.Move != s.move) {
 		return errs.Moved
 	}
 	if app, ok := m.Application.(statemachine.Rewinder); ok && sub != 0 {
@@ -120,6 +120,9 @@ func (r *Replica) Rewind(
 		steps := rewindSteps(s, a, mark)
 		if a.Owns && !hasRoot && a.Mark > 0 { // the replica may have missed this step too
 			steps = append(steps, Step{Action: Revive, Seq: a.Mark})
+		}
+		if hasRoot && !a.Owns && s.state == Received && s.move == a.Arriving { // its source may be gone
+			steps = append(steps, Step{Action: Revive, Move: s.move, Seq: r.Mark(r.Index.At(0, hlc.Latest))})
 		}
 		for _, step := range steps {
 			step.Since = since

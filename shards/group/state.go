@@ -161,7 +161,6 @@ func getSession(r index.Reader, key []byte) session {
 	return s
 }
 
-// add records the result of e, and forgets those that its origin has received.
 // advance uses up the counter of e.
 func (s *session) advance(e *Envelope) {
 	if e.Incarnation != s.incarnation {
@@ -170,6 +169,7 @@ func (s *session) advance(e *Envelope) {
 	s.incarnation, s.counter = e.Incarnation, e.Counter
 }
 
+// add records the result of e, and forgets those that its origin has received.
 func (s *session) add(e *Envelope, o Outcome) {
 	s.advance(e)
 	for len(s.results) > 0 && (s.results[0].counter < e.Oldest || len(s.results) >= MaxInFlight) {

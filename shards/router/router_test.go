@@ -465,12 +465,10 @@ func TestOutageSparesStream(t *testing.T) {
 	if err := other.Sync(ctx); err != nil {
 		t.Fatal(err)
 	}
-	for {
+	var read ids.Version
+	for c.Replica(1).Engine.Progress().Durable >= read {
 		time.Sleep(30 * time.Millisecond) // after a sync, the engine syncs eagerly for a while
-		res := must(must(r.Foreground().SubmitOptional(ctx, 3, appendOp, []byte("a"))).Wait(ctx))
-		if c.Replica(1).Engine.Progress().Durable < res.Version {
-			break
-		}
+		read = must(must(r.Foreground().SubmitOptional(ctx, 3, appendOp, []byte("a"))).Wait(ctx)).Version
 	}
 	contents(t, r, 1)
 	contents(t, exposed, 3)
@@ -479,6 +477,7 @@ func TestOutageSparesStream(t *testing.T) {
 	<-held
 	r.OnDown(2)
 	exposed.OnDown(2)
+	undurable := c.Replica(1).Engine.Progress().Durable < read // unless this test was slower than the lazy sync
 
 	blocked := must(exposed.Foreground().Submit(ctx, 2, appendOp, []byte("effect")))
 	if _, err := must(r.Foreground().Submit(ctx, 2, appendOp, []byte("c"))).Wait(ctx); err != nil {
@@ -487,7 +486,7 @@ func TestOutageSparesStream(t *testing.T) {
 	if _, err := unanswered.Wait(ctx); !errors.Is(err, errs.Unavailable) {
 		t.Errorf("the optional operation: %v, want %v", err, errs.Unavailable)
 	}
-	if blocked.Ready() {
+	if blocked.Ready() && undurable {
 		t.Error("RT2: a write has passed the read of a change that is not durable")
 	}
 }

@@ -92,10 +92,6 @@ func (c *Controller) reviveOwners(ctx context.Context, subs []ids.Subgroup, mark
 // rewindSource prepares the source of a move to serve again, although the destination may have
 // accepted changes that are now lost. It skips the subgroups that an earlier attempt has unsealed.
 func (c *Controller) rewindSource(ctx context.Context, source *group.Replica, move router.Move) (err error) {
-	if !source.Acquire() {
-		return errs.New(errs.Unavailable, "the replica of group %d has stopped", source.ID)
-	}
-	defer source.Release()
 	all, mark := move.Shards, uint64(0) // shards that go back together with the namespace need no mark
 	move.Shards = slices.DeleteFunc(slices.Clone(all), func(sub ids.Subgroup) bool {
 		return source.State(sub) != group.Sealed
@@ -124,5 +120,11 @@ func (c *Controller) rewindSource(ctx context.Context, source *group.Replica, mo
 			others = append(others, sub)
 		}
 	}
-	return c.Revive(ctx, others, source.Mark(source.Index.At(ids.Namespace, hlc.Latest)))
+	// The replica cannot restart while it is acquired, so that must not include a wait for its group.
+	if !source.Acquire() {
+		return errs.New(errs.Unavailable, "the replica of group %d has stopped", source.ID)
+	}
+	mark = source.Mark(source.Index.At(ids.Namespace, hlc.Latest))
+	source.Release()
+	return c.Revive(ctx, others, mark)
 }

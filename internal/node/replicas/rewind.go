@@ -2,11 +2,14 @@ package replicas
 
 import (
 	"context"
+	"errors"
+	"reflect"
 	"slices"
 
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/registry"
+	"dfs/internal/tasks"
 	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/shards/placement"
@@ -69,32 +72,9 @@ func (k *supervisor) mustRewind() bool { return k.state.Rewind != 0 && k.state.R
 func (h *Host) rewind(ctx context.Context, r *Replica) {
 	r.Logger.Warn("continuing from a replica that was out of date; later changes in this group are lost",
 		"after", r.since)
-	layout, err := h.revertIncomplete(ctx, r)
-	assigned := func(sub ids.Subgroup) group.Assignment {
-		a := group.Assignment{Owns: layout.OwnerOf(sub) == r.ID, Mark: layout.Mark}
-		for _, m := range layout.Moves {
-			switch {
-			case !m.Active() || !slices.Contains(m.Shards, sub):
-			case m.From == r.ID && m.Phase != placement.Reverting: // or the lost replicas may have served again
-				a.Leaving = m.ID
-			case m.To == r.ID:
-				a.Arriving = m.ID
-			}
-		}
-		return a
-	}
-	if err == nil {
-		err = r.Rewind(ctx, h.cfg.Scheduler, r.since, assigned,
-			func(ctx context.Context) (uint64, error) { return h.cfg.Mark(ctx, r.Replica) })
-	}
-	if err == nil && assigned(ids.Namespace).Owns {
-		var others []ids.Subgroup
-		for sub, owner := range layout.Owner {
-			if owner != r.ID {
-				others = append(others, ids.Subgroup(sub))
-			}
-		}
-		err = h.cfg.Revive(ctx, others, r.Mark(r.Index.At(ids.Namespace, hlc.Latest)))
+	err := errReassigned
+	for errors.Is(err, errReassigned) {
+		err = h.tryRewind(ctx, r)
 	}
 	if err == nil {
 		err = r.dir.SetRewind(0, 0)
@@ -106,8 +86,69 @@ func (h *Host) rewind(ctx context.Context, r *Replica) {
 	}
 }
 
+var errReassigned = errors.New("the layout has changed during the rewind")
+
+// tryRewind rewinds r for the present layout. It fails with errReassigned if that changes for r's group.
+// The rewind might otherwise wait for a subgroup that a reverted move has given to r itself.
+func (h *Host) tryRewind(ctx context.Context, r *Replica) error {
+	layout, err := h.revertIncomplete(ctx, r)
+	if err != nil {
+		return err
+	}
+	plan := planRewind(layout, r)
+	attempt, cancel := context.WithCancel(ctx)
+	watcher := tasks.Group{Scheduler: h.cfg.Scheduler}
+	watcher.Go(func() {
+		for attempt.Err() == nil {
+			snapshot, changed := h.cfg.Registry.Snapshot()
+			now, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
+			if now.Mark = layout.Mark; !reflect.DeepEqual(planRewind(now, r), plan) { // Revive raises the mark
+				cancel()
+			}
+			h.cfg.Scheduler.Select(attempt, 0, changed, nil, nil)
+		}
+	})
+	err = r.Rewind(attempt, h.cfg.Scheduler, r.since, func(sub ids.Subgroup) group.Assignment { return plan.assigned[sub] },
+		func(ctx context.Context) (uint64, error) { return h.cfg.Mark(ctx, r.Replica) })
+	if err == nil && plan.assigned[ids.Namespace].Owns {
+		err = h.cfg.Revive(attempt, plan.others, r.Mark(r.Index.At(ids.Namespace, hlc.Latest)))
+	}
+	if err != nil && attempt.Err() != nil && ctx.Err() == nil {
+		err = errReassigned
+	}
+	cancel()
+	watcher.Wait()
+	return err
+}
+
+// A rewindPlan is what a layout requires of a rewind.
+type rewindPlan struct {
+	assigned []group.Assignment // by subgroup
+	others   []ids.Subgroup     // the subgroups that other groups serve, or will
+}
+
+func planRewind(layout placement.Layout, r *Replica) (p rewindPlan) {
+	for sub := range ids.Subgroup(r.Engine.DataShards() + 1) {
+		a := group.Assignment{Owns: layout.OwnerOf(sub) == r.ID, Mark: layout.Mark}
+		served := !a.Owns
+		for _, m := range layout.Moves {
+			switch {
+			case !m.Active() || !slices.Contains(m.Shards, sub):
+			case m.From == r.ID && m.Phase != placement.Reverting: // or the lost replicas may have served again
+				a.Leaving = m.ID
+			case m.To == r.ID:
+				a.Arriving, served = m.ID, served && !m.Lost // without a source, it waits for r
+			}
+		}
+		if p.assigned = append(p.assigned, a); served {
+			p.others = append(p.others, sub)
+		}
+	}
+	return p
+}
+
 // revertIncomplete reverts the moves that have made the group the owner of subgroups of which r has
-// no complete copy, and returns the layout. Their sources still have one.
+// no complete copy, or have sealed them for r, and returns the layout. Their sources still have one.
 func (h *Host) revertIncomplete(ctx context.Context, r *Replica) (layout placement.Layout, err error) {
 	err = registry.Update(ctx, h.cfg.Registry, placement.LayoutKey, func(l *placement.Layout) (*placement.Layout, error) {
 		if l == nil {
@@ -115,7 +156,8 @@ func (h *Host) revertIncomplete(ctx context.Context, r *Replica) (layout placeme
 		}
 		for _, m := range l.Moves {
 			lacks := func(sub ids.Subgroup) bool { return !r.HasReceived(sub, m.ID) }
-			if m.To == r.ID && m.Phase == placement.Activating && slices.ContainsFunc(m.Shards, lacks) {
+			sealed := m.Phase == placement.Activating || m.Phase == placement.Sealing && !m.Lost
+			if m.To == r.ID && sealed && slices.ContainsFunc(m.Shards, lacks) {
 				l.Advance(m.ID, placement.Reverting, 0)
 			}
 		}

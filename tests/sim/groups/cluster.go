@@ -105,7 +105,7 @@ func (c *cluster) delay(mean time.Duration) time.Duration {
 	}
 	d := time.Duration(c.rng.Int64N(int64(2*mean))) + 1
 	if c.rng.IntN(200) == 0 {
-		d *= 20
+		d = min(20*d, settleTime/4) // a run must be able to settle after it
 	}
 	return d
 }

@@ -203,7 +203,7 @@ func (s *scenario) crashAll(nodes []ids.NodeID, power bool) {
 // delayRoutes keeps a process from learning about moves for a while.
 func (s *scenario) delayRoutes() {
 	if p := pick(s.rng, s.machines...).process; p != nil {
-		p.staleUntil = s.now() + min(s.delay(s.duration/2), settleTime/4)
+		p.staleUntil = s.now() + s.delay(s.duration/2)
 	}
 }
 
@@ -273,7 +273,7 @@ func (s *scenario) fence() {
 	}
 	id, incarnation := victim.id, victim.incarnation
 	s.note(p.id, "fences %s", name(id))
-	victim.staleUntil = s.now() + min(s.delay(s.duration/2), settleTime/4)
+	victim.staleUntil = s.now() + s.delay(s.duration/2)
 	if s.aimed {
 		s.after(s.delay(s.sync+8*s.roundTrip()), s.cutGroupPower)
 	}

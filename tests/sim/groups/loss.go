@@ -40,7 +40,7 @@ func (s *scenario) loseSide(m placement.Move) {
 		if forGood {
 			s.node(id).offUntil = forever
 		}
-		s.crash(s.node(id), true, min(s.delay(2*time.Second), settleTime/4))
+		s.crash(s.node(id), true, s.delay(2*time.Second))
 	}
 	if forGood {
 		s.loss.gone = nodes
