@@ -118,13 +118,17 @@ func (c *Call) finishLocked(result shards.Result, err error) {
 // root group, the engine rejects them, and their streams send them again before any other.
 type bareCalls struct {
 	inFlight atomic.Int64
+	// over is set when the root group ends this router's session, as it does if the router's clock is far
+	// ahead. The streams take over then, and would not resend a later bare call.
+	over     atomic.Bool
 	rejected [numStreams][]*Call // guarded by Router.mu
 }
 
 // direct returns the local replica of the root group if it has never given up a subgroup.
 func (r *Router) direct() *group.Replica {
 	t := r.table.Load()
-	if root := t.conns[ids.Namespace].local.Load(); t.inRoot && root != nil && root.AcceptsBare() {
+	if root := t.conns[ids.Namespace].local.Load(); t.inRoot && root != nil && root.AcceptsBare() &&
+		!r.bare.over.Load() {
 		return root
 	}
 	return nil

@@ -201,6 +201,9 @@ func (c *conn) nextGatewayLocked() ids.NodeID {
 // endLocked abandons the session. The next one gets all unanswered requests again.
 func (c *conn) endLocked() {
 	r := c.router
+	if c.pinned {
+		r.bare.over.Store(true)
+	}
 	c.noteReadsLocked()
 	if s := c.session; s != nil {
 		r.deferLocked(s.close)

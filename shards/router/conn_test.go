@@ -3,6 +3,7 @@ package router
 import (
 	"testing"
 
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 )
 
@@ -22,3 +23,6 @@ func TestUnconfirmedVersion(t *testing.T) {
 		}
 	}
 }
+
+// SetClock sets the timestamp that the router sends with its requests.
+func (r *Router) SetClock(t hlc.Timestamp) { r.clock.Store(int64(t)) }

@@ -490,3 +490,21 @@ func TestOutageSparesStream(t *testing.T) {
 		t.Error("RT2: a write has passed the read of a change that is not durable")
 	}
 }
+
+// The streams take over while the root group refuses the router's clock. They would not resend a bare
+// call after that, so the router must not submit one.
+func TestDirectEndsForGood(t *testing.T) {
+	c := newCluster(t, nil)
+	r := c.Router(1)
+	r.SetClock(hlc.FromTime(time.Now().Add(time.Hour)))
+	done := make(chan error)
+	go func() { done <- r.Revive(t.Context(), []ids.Subgroup{1}, 1) }() // any request that uses the session
+	for r.Direct() {
+		time.Sleep(time.Millisecond)
+	}
+	r.SetClock(0)
+	if err := <-done; err != nil || r.Direct() {
+		t.Errorf("after the session has ended: %v, Direct is %v", err, r.Direct())
+	}
+	do(t, r, 1, appendOp, []byte("routed"))
+}

@@ -40,8 +40,9 @@ type cluster struct {
 	nodes    map[ids.NodeID]*node
 	writes   int
 	attached atomic.Int32
-	removed  sync.Map    // set of ids.NodeID
-	marks    chan uint64 // the results of Config.Mark
+	removed  sync.Map      // set of ids.NodeID
+	marks    chan uint64   // the results of Config.Mark
+	asked    chan struct{} // has a token after a call of Config.Mark
 }
 
 type node struct {
@@ -61,7 +62,7 @@ func must[T any](v T, err error) T {
 
 func newCluster(t *testing.T, size ids.NodeID) *cluster {
 	t.Parallel()
-	c := &cluster{t: t, nodes: map[ids.NodeID]*node{}, marks: make(chan uint64)}
+	c := &cluster{t: t, nodes: map[ids.NodeID]*node{}, marks: make(chan uint64), asked: make(chan struct{}, 1)}
 	c.client = c.store.NewClient()
 	for id := size; id > 0; id-- {
 		listener, peers := must(net.Listen("tcp", "127.0.0.1:0")), map[ids.NodeID]string{}
@@ -99,6 +100,10 @@ func (c *cluster) start(id ids.NodeID, client *registry.Client) {
 		},
 		Removed: func(id ids.NodeID) bool { _, ok := c.removed.Load(id); return ok },
 		Mark: func(ctx context.Context, _ *group.Replica) (uint64, error) {
+			select {
+			case c.asked <- struct{}{}:
+			default:
+			}
 			select {
 			case mark := <-c.marks:
 				if mark == 0 {
@@ -308,6 +313,9 @@ func TestTakerIsLost(t *testing.T) {
 	if m := l.Moves[0]; m.Phase != placement.Reverting || !m.Served {
 		t.Errorf("the move is %+v", m)
 	}
+	c.await("the end of the rewind", func() bool { // a new layout would make it start over
+		return must(c.nodes[3].host.cfg.Store.Dir(testGroup).State()).Rewind == 0
+	})
 	c.want(2, 3)
 	c.settle(2, 3)
 	c.write(2)
@@ -353,5 +361,28 @@ func TestRepair(t *testing.T) {
 		c.write(1)
 		c.start(2, c.store.NewClient())
 		c.settle(1, 2, 3)
+	}
+}
+
+// A rewind starts over if the layout changes for its group, because it may be waiting for a subgroup that
+// now belongs to the hidden replica itself.
+func TestRewindFollowsLayout(t *testing.T) {
+	c := newCluster(t, 3)
+	c.want(1, 2, 3)
+	c.write(1)
+	c.settle(1, 2, 3)
+	c.nodes[3].stop()
+	c.write(1)
+	for id := range ids.NodeID(2) {
+		c.nodes[id+1].stop()
+		c.removed.Store(id+1, nil)
+	}
+	c.start(3, c.store.NewClient())
+	for round := range 2 {
+		<-c.asked
+		must(0, registry.Update(t.Context(), c.client, placement.LayoutKey, func(l *placement.Layout) (*placement.Layout, error) {
+			l.Moves = []placement.Move{{ID: uint64(round + 1), To: testGroup, Shards: []ids.Subgroup{1}, Phase: placement.Copying}}
+			return l, nil
+		}))
 	}
 }
