@@ -74,7 +74,7 @@ func (r *remote) setPlacement(body []byte) error {
 	if len(m.Owner) != r.first.Shards+1 {
 		return errs.New(errs.Invalid, "received the routes of %d subgroups", len(m.Owner))
 	}
-	r.router.SetRoutes(router.Routes{Owner: m.Owner, Nodes: m.Nodes, Full: m.Full(), Born: m.Born})
+	r.router.SetRoutes(router.Routes{Owner: m.Owner, Nodes: m.Nodes, Full: m.Full(), Born: m.Born, Undone: m.Undone})
 	r.layout.Store(&layout{m.Space(), m.Preferred(r.first.Client, r.PreferredShards())})
 	r.setRouted()
 	return nil

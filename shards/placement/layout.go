@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"maps"
 	"slices"
 
 	"dfs/internal/hlc"
@@ -34,6 +35,10 @@ type Layout struct {
 	// Mark is group.Replica.Mark of the namespace after its last rewind. The next rewind starts from
 	// there, even on a replica that has missed the last one.
 	Mark uint64 `json:"mark,omitempty"`
+
+	// Undone has, for a group that has lost what it accepted as the destination of a move, the ID of the
+	// latest such move. Mounts that have used the group must restart, since even synced changes are gone.
+	Undone map[ids.Group]uint64 `json:"undone,omitempty"`
 
 	// Basis is a hash of the nodes for which the groups were chosen. The planner looks for better
 	// groups only when it changes.
@@ -170,7 +175,11 @@ func (l *Layout) Advance(id uint64, to Phase, now hlc.Timestamp) bool {
 			g.Gave = now
 		}
 	case (m.Phase == Sealing || m.Phase == Activating) && to == Reverting:
-		m.Served = m.Phase == Activating
+		if m.Served = m.Phase == Activating; m.Served {
+			undone := map[ids.Group]uint64{}
+			maps.Copy(undone, l.Undone) // clones of l share the old one
+			undone[m.To], l.Undone = max(undone[m.To], m.ID), undone
+		}
 		l.assign(m.Shards, m.From)
 	default:
 		return m.Phase == to

@@ -15,6 +15,7 @@ type Map struct {
 	Owner  []ids.Group                `json:"owner"`            // indexed by subgroup
 	Nodes  map[ids.Group][]ids.NodeID `json:"nodes"`            // replicas of each group, including the root
 	Closed []ids.Group                `json:"closed,omitempty"` // groups that should get no new files
+	Undone map[ids.Group]uint64       `json:"undone,omitempty"` // see Layout
 	Disks  map[ids.NodeID]Disk        `json:"disks"`            // of the running nodes
 }
 
@@ -32,7 +33,7 @@ type Space struct {
 
 // NewMap returns the map of a layout. disks has the running nodes.
 func NewMap(l Layout, c Cluster, disks map[ids.NodeID]Disk) Map {
-	m := Map{Born: l.Born, Owner: l.Owner, Nodes: map[ids.Group][]ids.NodeID{}, Disks: disks}
+	m := Map{Born: l.Born, Owner: l.Owner, Undone: l.Undone, Nodes: map[ids.Group][]ids.NodeID{}, Disks: disks}
 	for _, n := range c.Nodes {
 		m.Nodes[root] = append(m.Nodes[root], n.ID)
 	}

@@ -91,6 +91,9 @@ type Routes struct {
 	// Fenced is the highest mount incarnation of this node or client that was fenced. It must be as
 	// recent as the other fields: a fence is applied only to the groups that exist at that time.
 	Fenced uint32
+	// Undone changes for a group when a move has gone back to its source without what the group had
+	// accepted. A router that has used the group then stops with errs.Fenced.
+	Undone map[ids.Group]uint64
 }
 
 func (t *Routes) owner(sub ids.Subgroup) ids.Group {

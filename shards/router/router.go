@@ -120,6 +120,12 @@ func (r *Router) SetRoutes(routes Routes) {
 	r.mu.Lock()
 	defer r.unlock()
 	t, old := &table{Routes: routes, conns: make([]*conn, r.cfg.Shards+1), inRoot: true}, r.table.Load()
+	for _, c := range r.conns {
+		if c.rewound != nil && routes.Undone[c.group] != old.Undone[c.group] { // it has had a session
+			r.fenceLocked(errs.New(errs.Fenced, "group %d has lost what it accepted during a move", c.group))
+			return
+		}
+	}
 	var moved []ids.Subgroup
 	for sub := range ids.Subgroup(len(t.conns)) {
 		t.conns[sub] = r.connLocked(routes.owner(sub))

@@ -508,3 +508,22 @@ func TestDirectEndsForGood(t *testing.T) {
 	}
 	do(t, r, 1, appendOp, []byte("routed"))
 }
+
+// If a move goes back without what its destination had accepted, even synced writes are gone. A router that
+// has used the destination must not continue as if they were there.
+func TestUndoneMoveFences(t *testing.T) {
+	c := newCluster(t, nil)
+	c.Move(1, 1)
+	writer, bystander := c.Router(outsider), c.Router(8)
+	do(t, writer, 1, appendOp, []byte("synced"))
+	do(t, bystander, 2, appendOp, []byte("elsewhere"))
+	if err := writer.Sync(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	for _, r := range []*router.Router{writer, bystander} {
+		r.SetRoutes(router.Routes{Nodes: map[ids.Group][]ids.NodeID{0: {1}, 1: {2}}, Undone: map[ids.Group]uint64{1: 1}})
+	}
+	if err := writer.Err(); !errors.Is(err, errs.Fenced) || bystander.Err() != nil {
+		t.Errorf("the writer has the error %v, want %v; the other router has %v", err, errs.Fenced, bystander.Err())
+	}
+}

@@ -190,7 +190,7 @@ func (c *Controller) route() {
 
 // RoutesOf returns the routes of a map, without Fenced.
 func RoutesOf(m placement.Map) router.Routes {
-	return router.Routes{Owner: m.Owner, Nodes: m.Nodes, Full: m.Full(), Born: m.Born}
+	return router.Routes{Owner: m.Owner, Nodes: m.Nodes, Full: m.Full(), Born: m.Born, Undone: m.Undone}
 }
 
 // Map returns the latest map, which has no Owner before the node is in a view, and a channel that

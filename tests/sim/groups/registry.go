@@ -156,7 +156,7 @@ func (p *process) followRoutes(known *snapshot) {
 func (p *process) setRoutes(s *snapshot) {
 	routes := router.Routes{
 		Owner: s.layout.Owner, Nodes: map[ids.Group][]ids.NodeID{group.Root: p.c.nodes}, Born: s.layout.Born,
-		Fenced: s.fenced(p.id),
+		Fenced: s.fenced(p.id), Undone: s.layout.Undone,
 	}
 	for _, g := range s.layout.Groups {
 		routes.Nodes[g.ID] = s.replicas(g.ID)
