@@ -29,6 +29,7 @@ func TestRestarts(t *testing.T) {
 	first := stamped(ctx, persistent, "0")
 	stamped(ctx, volatile, "0")
 	all, stop, stopped := []string{"0"}, make(chan struct{}), make(chan struct{})
+	answered := make(chan struct{})
 	go func() {
 		defer close(stopped)
 		for done := false; !done; {
@@ -41,6 +42,7 @@ func TestRestarts(t *testing.T) {
 			select {
 			case <-stop:
 				done = true
+			case answered <- struct{}{}:
 			default:
 			}
 		}
@@ -49,6 +51,7 @@ func TestRestarts(t *testing.T) {
 		check(c.Stop(node))
 		check(c.Restart(ctx, node))
 		open(node, false)
+		<-answered // a state transfer carries no replies, so only the other host has those of earlier updates
 	}
 	close(stop)
 	<-stopped
