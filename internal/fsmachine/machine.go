@@ -216,9 +216,9 @@ func (Machine) Rewind(tx *index.Tx, sub ids.Subgroup, since, at hlc.Timestamp, m
 		namespace.SkipForgottenInodes(tx.Writer(sub, at), ids.Ino(mark))
 		return
 	}
-	if streams.DeclareLoss(tx.Backdated(sub, at, 1), at); mark > 0 {
-		objects.DeclareLoss(tx.Writer(sub, at), since, at, ids.Ino(mark))
-	}
+	// A shard that goes back together with the namespace has no mark, but has missed history all the same.
+	streams.DeclareLoss(tx.Backdated(sub, at, 1), at)
+	objects.DeclareLoss(tx.Writer(sub, at), since, at, ids.Ino(mark))
 }
 
 // Revive keeps a shard from showing what it has deleted or collected as empty or old, now that the

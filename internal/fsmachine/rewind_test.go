@@ -165,3 +165,15 @@ func TestMissedHistory(t *testing.T) {
 		return true
 	})
 }
+
+// A shard that goes back together with the namespace forgets no file, but the moments that it has missed
+// must not show the older contents.
+func TestRewindWithNamespace(t *testing.T) {
+	w := newWorld(t)
+	last := w.write(1, "old")
+	missed := w.do(func(*index.Tx) {})
+	w.do(func(tx *index.Tx) { w.Rewind(tx, shard, last, w.now, 0) })
+	w.expect("before the gap", last, "old", "")
+	w.expect("in the gap", missed, lost)
+	w.expect("the present", w.now, "old", "")
+}
