@@ -459,17 +459,15 @@ func TestOutageSparesStream(t *testing.T) {
 	c.Move(2, 2)
 	r, other, exposed := c.Router(outsider), c.Router(8), c.Router(7)
 	contents(t, exposed, 3) // opening a session syncs the group
+	contents(t, r, 3)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	do(t, other, 1, appendOp, []byte("durable"))
 	if err := other.Sync(ctx); err != nil {
 		t.Fatal(err)
 	}
-	var read ids.Version
-	for c.Replica(1).Engine.Progress().Durable >= read {
-		time.Sleep(30 * time.Millisecond) // after a sync, the engine syncs eagerly for a while
-		read = must(must(r.Foreground().SubmitOptional(ctx, 3, appendOp, []byte("a"))).Wait(ctx)).Version
-	}
+	time.Sleep(100 * time.Millisecond) // after a sync, the engine syncs eagerly for a while
+	must(must(r.Foreground().SubmitOptional(ctx, 3, appendOp, []byte("a"))).Wait(ctx))
 	contents(t, r, 1)
 	contents(t, exposed, 3)
 	held := c.Hold(outsider, 2)
@@ -477,7 +475,6 @@ func TestOutageSparesStream(t *testing.T) {
 	<-held
 	r.OnDown(2)
 	exposed.OnDown(2)
-	undurable := c.Replica(1).Engine.Progress().Durable < read // unless this test was slower than the lazy sync
 
 	blocked := must(exposed.Foreground().Submit(ctx, 2, appendOp, []byte("effect")))
 	if _, err := must(r.Foreground().Submit(ctx, 2, appendOp, []byte("c"))).Wait(ctx); err != nil {
@@ -486,7 +483,7 @@ func TestOutageSparesStream(t *testing.T) {
 	if _, err := unanswered.Wait(ctx); !errors.Is(err, errs.Unavailable) {
 		t.Errorf("the optional operation: %v, want %v", err, errs.Unavailable)
 	}
-	if blocked.Ready() && undurable {
+	if blocked.Ready() {
 		t.Error("RT2: a write has passed the read of a change that is not durable")
 	}
 }
