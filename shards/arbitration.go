@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/shards/arbiter"
 	"dfs/shards/internal/wire"
@@ -98,11 +97,6 @@ func (n *Node) Salvage(registered *views.Trim) {
 			}
 			n.endLease()
 			_ = n.deliverTrim(trim) && n.syncNow() // a failure loses only operations that no caller has synced
-			// Peers may have served reads up to the frontier that this node promised, and its clock may
-			// have been set back since. If this fails, the next start still waits for Config.MaxSkew.
-			for _, o := range n.orders {
-				_ = n.raiseFloor(hlc.Timestamp(v.table.Get(v.table.Layout().Frontier(o.id))))
-			}
 		}
 		n.restart(ErrSalvaged)
 	})
@@ -157,12 +151,12 @@ func (n *Node) isConfirmed(v *activeView) bool {
 }
 
 // takeoverEnd returns when v may open if it can be the result of a takeover, and otherwise 0 (G2).
-// An earlier incarnation may have granted leases, and promised timestamps ahead of the local clock.
+// An earlier incarnation may have granted leases.
 func (l *readLease) takeoverEnd(v *activeView) time.Duration {
 	if !l.cfg.arbitrated() || len(v.Members) > 1 {
 		return 0
 	}
-	return l.started + max(l.grantDuration(), l.cfg.MaxSkew)
+	return l.started + l.grantDuration()
 }
 
 // pursueWanted makes the first member propose the next step toward the wanted configuration.

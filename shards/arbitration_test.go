@@ -4,7 +4,6 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/shards/arbiter"
 	"dfs/sst"
@@ -49,22 +48,6 @@ func TestArbitratedLeaseNeedsAllMembers(t *testing.T) {
 		if got, want := n.lease.valid(), r == 2; got != want {
 			t.Errorf("with %d echoes, the lease is valid: %v", r, got)
 		}
-	}
-}
-
-// G3: whatever its clock says then, a replica that takes over stays above the frontier that it promised.
-func TestArbitratedSalvageKeepsTheFrontier(t *testing.T) {
-	n, _ := newManualNode(t, &silentFabric{}, 3)
-	var floor hlc.Timestamp
-	n.cfg.OnStanding = func(arbiter.Standing) {}
-	n.cfg.SaveFloor = func(t hlc.Timestamp) error { floor = t; return nil }
-	n.activate(viewOf(n, 2, 3), false)
-	promised := n.cfg.Physical() + hlc.Timestamp(time.Second)
-	n.view.table.Set(n.view.table.Layout().Frontier(0), uint64(promised))
-	n.orders[0].mc.Wedge()
-	n.Salvage(nil)
-	if n.Step(); floor != promised {
-		t.Errorf("the floor is %v, want %v; the replica stopped with %v", floor, promised, n.Err())
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"dfs/internal/hlc"
 	"dfs/internal/ids"
 )
 
@@ -21,9 +20,8 @@ type callers struct {
 	// mu guards the fields below and the submission state of each order.
 	mu         sync.Mutex
 	closed     bool
-	quorumLost bool          // no view has been open for Config.QuorumTimeout
-	members    []ids.NodeID  // members of the last open view
-	floor      hlc.Timestamp // highest timestamp of a historical read
+	quorumLost bool         // no view has been open for Config.QuorumTimeout
+	members    []ids.NodeID // members of the last open view
 
 	building      int           // ring reservations that submitters are still filling
 	built         sync.Cond     // signaled when building drops to 0

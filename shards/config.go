@@ -41,10 +41,10 @@ type Config struct {
 	// before the first operation.
 	Imports bool
 
-	Log              Log
-	Index            *index.Index
-	ViewState        views.PersistentState // the last value passed to SaveState
-	MaxReadTimestamp hlc.Timestamp         // the last value passed to SaveFloor
+	Log       Log
+	Index     *index.Index
+	ViewState views.PersistentState // the last value passed to SaveState
+	Floor     hlc.Timestamp         // the last value passed to SaveFloor
 	// LogLost means that the log that went with ViewState is lost. The caller must set it on every
 	// start until the node has installed a view again.
 	LogLost bool
@@ -54,7 +54,8 @@ type Config struct {
 
 	// SaveState must persist the view state before it returns.
 	SaveState func(views.PersistentState) error
-	// SaveFloor, if set, stores the highest timestamp read so far. It must survive a process crash.
+	// SaveFloor, if set, must persist a timestamp before it returns. Operations after a restart get
+	// later timestamps, whatever the wall clock says. It runs in the background, one call at a time.
 	SaveFloor func(hlc.Timestamp) error
 	// OnView, if set, is called on the event loop when a view is installed. It must not block.
 	OnView func(views.View)

@@ -23,7 +23,7 @@
 // rest is in components that own their state and know only the dependencies in their fields.
 // node.go connects them, and events.go routes messages and ticks to them.
 //
-//	storage      applier, syncer, diskMonitor, collector (garbage collection, log compaction)
+//	storage      applier, syncer, floorKeeper, diskMonitor, collector (garbage collection, log compaction)
 //	agreement    logHashes, tailSearch, comparer
 //	liveness     failureDetector, readLease, wallClock, selfEviction, demoter
 //	membership   reconfigurer

@@ -98,6 +98,8 @@ func (n *Node) dispatch(from ids.NodeID, m wire.Message) error {
 		n.applyEffects(n.core.PeerDown(from))
 	case wire.TrimConfirmed:
 		n.onTrimConfirmed(m.View)
+	case wire.Floor:
+		n.floor.onMessage(from, m)
 	case wire.Compare:
 		n.comparer.join(m, n.view)
 	case wire.Digest:

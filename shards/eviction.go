@@ -50,7 +50,11 @@ func (n *Node) tickEviction(elapsed time.Duration) {
 		took := n.syncer.elapsed.Round(time.Second)
 		n.eviction.request(errs.New(errs.IO, "the disk hangs: a sync of the log has taken %v so far", took))
 	}
-	if !n.eviction.tick(hung) {
+	floorHung := n.floor.tick(n.view, n.orders[0].appliedTime(), elapsed)
+	if floorHung && n.eviction.reason == nil && n.floor.blocksPeers(n.view) {
+		n.eviction.request(errs.New(errs.IO, "the disk hangs: the timestamp floor cannot be saved"))
+	}
+	if !n.eviction.tick(hung || floorHung) {
 		return
 	}
 	if n.eviction.evicted {

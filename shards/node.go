@@ -36,6 +36,7 @@ type Node struct {
 	// Storage.
 	applier   *applier
 	syncer    *syncer
+	floor     *floorKeeper
 	disks     *diskMonitor
 	collector *collector
 	comparer  *comparer
@@ -81,8 +82,7 @@ func New(cfg Config) (*Node, error) {
 		n.orders = append(n.orders, o)
 	}
 	n.assemble(cfg.Log)
-	n.applier.clock.Observe(cfg.MaxReadTimestamp)
-	n.callers.floor = cfg.MaxReadTimestamp
+	n.applier.clock.Observe(max(cfg.Floor, cfg.ViewState.View.Floor))
 	indexed := IndexedUpTo(cfg.Index)
 	if err := n.applier.recover(); err != nil {
 		return nil, err
@@ -90,7 +90,7 @@ func New(cfg Config) (*Node, error) {
 	n.comparer.replayed = indexed == 0 && n.orders[0].last > 0
 	n.missing.backfilled = cfg.ViewState.View.ID > 0 && !n.missing.anyIn(n.locator.current)
 	n.core = views.New(views.Config{
-		Self: cfg.Self, Nodes: cfg.Nodes, State: cfg.ViewState, Grace: n.cfg.Grace, MaxSkew: n.cfg.MaxSkew,
+		Self: cfg.Self, Nodes: cfg.Nodes, State: cfg.ViewState, Grace: n.cfg.Grace,
 		Join: cfg.Join, LogStatus: n.logStatus, ReplicasOf: n.locator.replicaSets,
 		CompleteUpTo: func(nodes []ids.NodeID) []ids.Version { return n.missing.completeUpTo(n.orders, nodes) },
 		LastWritten:  func() []ids.Version { return n.applier.lastWritten[1:] },
@@ -113,6 +113,7 @@ func (n *Node) assemble(log Log) {
 	n.locator = &locator{env: e, current: n.cfg.place(n.cfg.ViewState.View.Placements()...)}
 	n.missing = &missingData{cfg: &e.cfg, log: log, copies: copies, locator: n.locator}
 	n.applier = newApplier(&e.cfg, log, n.orders, n.missing)
+	n.floor = &floorKeeper{env: e, clock: &n.applier.clock}
 
 	n.comparer = newComparer(e, n.orders[0])
 

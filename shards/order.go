@@ -49,6 +49,7 @@ type order struct {
 	beforeTrim  atomic.Uint64 // version when hiding was set
 	now         atomic.Int64  // timestamp of the last applied operation
 	frontier    atomic.Int64  // no operation at or before this timestamp will be delivered
+	floor       atomic.Int64  // all members would continue after this timestamp if they crashed
 	durable     atomic.Uint64 // last version persisted by all members
 	durableTime atomic.Int64  // all members have persisted the operations up to this timestamp
 }
@@ -145,10 +146,10 @@ func (o *order) setDurable(v ids.Version) {
 	}
 }
 
-// isFinal reports whether no operation at or before t can still be delivered or lost.
+// isFinal reports whether no operation at or before t can still be delivered or lost, even after a crash.
 func (o *order) isFinal(t hlc.Timestamp) bool {
 	frontier, durable := o.frontier.Load(), o.durableTime.Load()
-	return int64(t) <= frontier && (int64(t) <= durable || durable == o.now.Load())
+	return int64(t) <= frontier && (int64(t) <= durable || int64(t) <= o.floor.Load() && durable == o.now.Load())
 }
 
 // expediteDelivery asks for all acknowledged messages to be delivered without delay. It reports

@@ -61,9 +61,6 @@ func (p *Pending) Wait(ctx context.Context) (index.Reader, error) {
 	case p.at == 0:
 		return p.n.cfg.Index.At(p.sub, p.now), nil
 	}
-	if err := p.n.raiseFloor(p.at); err != nil {
-		return nil, err
-	}
 	return p.n.cfg.Machine.ReadAt(p.n.cfg.Index, p.sub, p.at), nil
 }
 

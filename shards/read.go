@@ -98,20 +98,6 @@ func futureError(t, now hlc.Timestamp) error {
 	return errs.New(errs.Future, "%v is in the future; the time is %v", t, now)
 }
 
-// raiseFloor ensures that no later incarnation stamps an operation at or before t (G3).
-func (n *Node) raiseFloor(t hlc.Timestamp) error {
-	n.callers.mu.Lock()
-	defer n.callers.mu.Unlock()
-	if t <= n.callers.floor {
-		return nil
-	}
-	if err := n.cfg.SaveFloor(t); err != nil {
-		return errs.Wrap(errs.KindOf(err), err, "saving timestamp floor %v", t)
-	}
-	n.callers.floor = t
-	return nil
-}
-
 // Applied returns the newest local state of a subgroup without waiting. It may be stale.
 func (n *Node) Applied(sub ids.Subgroup) index.Reader { return n.cfg.Index.At(sub, hlc.Latest) }
 

@@ -97,10 +97,12 @@ func (n *Node) stepView(v *activeView) (again bool) {
 		n.disks.poll(false)
 		again = again || eff.More && len(o.stalled) == 0 // a full log is retried on the next tick
 		o.publishProgress(v)
+		o.floor.Store(max(o.floor.Load(), int64(n.floor.reachedByAll(v))))
 		n.callers.runCallbacks() // after publishing, so that the callers' next reads need not wait
 		again = n.callers.eager.Load() > 0 && o.expediteDelivery(v) || again
 		deferred = deferred || o.mc.HasDeferredWork()
 	}
+	n.floor.saveIfWanted()
 	n.timers.setDeliveryDeferred(deferred)
 	return again
 }

@@ -59,22 +59,17 @@ func (n *Node) applyEffects(effects []views.Effect) {
 // the next view's timestamps must exceed.
 func (n *Node) logStatus() views.LogStatus {
 	s := views.LogStatus{
-		End: make([]ids.Version, len(n.orders)), Floor: n.applier.clock.Last(), Now: n.cfg.Physical(),
+		End: make([]ids.Version, len(n.orders)), Floor: n.applier.clock.Last(),
 		Hash: n.fetcher.validPrefix(n.orders[0]).hash, Backfilled: n.missing.backfilled, Lost: n.cfg.LogLost,
 	}
 	v := n.view
 	for g, o := range n.orders {
 		s.End[g] = min(o.last, n.fetcher.validUpTo())
-		if v != nil {
-			// Peers may have served historical reads up to the frontier that this node promised.
-			s.Floor = max(s.Floor, hlc.Timestamp(v.table.Get(v.table.Layout().Frontier(o.id))))
-		}
 	}
 	// A member opens a view only after the leases that it granted earlier have expired.
 	s.OldLeasesExpired = v != nil && (!v.mustAwaitLeases || v.openEverywhere())
 	n.callers.mu.Lock()
 	defer n.callers.mu.Unlock()
-	s.Floor = max(s.Floor, n.callers.floor)
 	s.MinRing = n.ringNeededLocked()
 	return s
 }
@@ -178,6 +173,7 @@ func (n *Node) activate(view views.View, mustAwaitLeases bool) {
 	}
 	n.fetcher.onViewInstalled()
 	n.comparer.onViewInstalled()
+	n.floor.onViewInstalled()
 	n.cfg.LogLost = false
 	n.callers.deferReads()
 
@@ -291,6 +287,7 @@ func (n *Node) open() {
 	n.lease.wedged.Store(false)
 	c.serving.Store(true)
 	c.wakeSubmittersLocked()
+	n.floor.announce()
 	n.bell.Ring()
 	n.logger.Info("view open", "view", v.ID)
 }

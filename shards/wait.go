@@ -121,7 +121,7 @@ func (n *Node) advanceLocked(w *waiter) bool {
 	case waitFinal:
 		t := hlc.Timestamp(w.until)
 		if !o.isFinal(t) && n.view.isOpen() {
-			o.requestFinal(n.view, t)
+			n.requestFinal(o, t)
 		}
 		return o.isFinal(t)
 	case waitSyncApplied:
@@ -130,15 +130,22 @@ func (n *Node) advanceLocked(w *waiter) bool {
 	return w.kind == waitPersisted && o.durable.Load() >= w.until
 }
 
-// requestFinal asks the members to advance the time frontier to t, and then to persist.
-func (o *order) requestFinal(v *activeView, t hlc.Timestamp) {
+// requestFinal asks the members to advance the time frontier to t, and then to persist their logs
+// and, if those end before t, their floors.
+func (n *Node) requestFinal(o *order, t hlc.Timestamp) {
 	if o.frontier.Load() < int64(t) {
 		o.mc.WantFrontier(t)
 		// The peers' earlier promises may suffice, in which case no reply will wake this node.
 		o.advanceFrontier(o.mc.TimeFrontier())
 	}
-	if seq := o.seqIn(v); seq > 0 && o.frontier.Load() >= int64(t) {
+	if o.frontier.Load() < int64(t) {
+		return
+	}
+	if seq := o.seqIn(n.view); seq > 0 {
 		o.mc.WantPersisted(seq)
+	}
+	if t > o.appliedTime() {
+		n.floor.ask(t)
 	}
 }
 

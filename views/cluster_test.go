@@ -134,7 +134,7 @@ func (c *cluster) logStatus(n *node) func() LogStatus {
 	return func() LogStatus {
 		backfilled := c.backfilled(n, n.durable.View.NodeIDs())
 		return LogStatus{
-			End: n.end(), Floor: hlc.Timestamp(c.now), Now: hlc.Timestamp(c.now), Backfilled: backfilled, Lost: n.lost,
+			End: n.end(), Floor: hlc.Timestamp(c.now), Backfilled: backfilled, Lost: n.lost,
 		}
 	}
 }

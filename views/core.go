@@ -32,8 +32,6 @@ type Config struct {
 	// node in the first view change after startup, and for the only replicas of recently delivered
 	// data in every view change. Zero disables waiting.
 	Grace time.Duration
-	// MaxSkew is the maximum difference between the clocks of two nodes.
-	MaxSkew time.Duration
 }
 
 // EffectKind identifies an action that the caller must execute.

@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/hlc"
 	"dfs/internal/ids"
 )
 
@@ -357,23 +356,6 @@ func TestCliqueIncludesNewNodes(t *testing.T) {
 	c.states[3] = state{member: Member{3, 1}, installed: 19, caughtUpView: 21, links: all}
 	if got := c.clique(); !slices.Equal(got, all) || c.leaderOf(got) != 1 {
 		t.Errorf("V1: node 3 has clique %v and leader %d, want all nodes and leader 1", got, c.leaderOf(got))
-	}
-}
-
-// If all participants restarted, an absent member may have served reads at timestamps up to MaxSkew
-// ahead. The new view must start after those.
-func TestFloorBeyondOtherClocks(t *testing.T) {
-	nodes := []Peer{{Node: 1}, {Node: 2}, {Node: 3}}
-	base := View{ID: 4, Nodes: nodes, Members: []Member{{1, 1}, {2, 1}, {3, 1}}}
-	c := New(Config{Self: Member{1, 2}, Nodes: nodes, MaxSkew: time.Minute})
-	c.lead = leader{reports: map[ids.NodeID]*report{}}
-	for _, m := range []Member{{1, 2}, {2, 2}} {
-		c.lead.participants = append(c.lead.participants, state{member: m})
-		c.lead.reports[m.Node] = &report{member: m, view: base, log: LogStatus{Floor: 7, Now: 1000}}
-	}
-	p := &Proposal{Base: base}
-	if want := 1000 + hlc.Timestamp(time.Minute); !c.nextView(p) || p.View.Floor != want {
-		t.Errorf("Floor = %d, want %d", p.View.Floor, want)
 	}
 }
 

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/hlc"
 	"dfs/internal/ids"
 )
 
@@ -262,23 +261,12 @@ func (c *Core) nextView(p *Proposal) bool {
 	if p.Trim != nil {
 		v.Ended = p.Trim
 	}
-	present, survivors := 0, false
-	var now hlc.Timestamp
 	for _, s := range l.participants {
 		r := l.reports[s.member.Node]
 		if r.change != nil && r.view.ID == p.Base.ID && p.Base.ID > 0 {
 			v.Nodes = r.change
 		}
-		if p.Base.Rank(s.member.Node) >= 0 {
-			present++
-		}
-		survivors = survivors || r.survivor && r.view.ID == p.Base.ID
-		v.Floor, now = max(v.Floor, r.log.Floor), max(now, r.log.Now)
-	}
-	if !survivors && present < len(p.Base.Members) {
-		// An absent member may have served historical reads based on frontier promises that the
-		// participants lost when they restarted.
-		v.Floor = max(v.Floor, now+hlc.Timestamp(c.cfg.MaxSkew))
+		v.Floor = max(v.Floor, r.log.Floor)
 	}
 	ok := c.chooseMembers(v, p.Base.ID)
 	if !ok && !slices.Equal(v.Nodes, p.Base.Nodes) {

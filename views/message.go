@@ -91,7 +91,6 @@ func (e *encoder) report(r *report) {
 	e.u64(uint64(r.exclude))
 	e.versions(r.log.End)
 	e.u64(uint64(r.log.Floor))
-	e.u64(uint64(r.log.Now))
 	e.flag(r.log.Backfilled)
 	e.flag(r.log.OldLeasesExpired)
 	e.flag(r.log.Lost)
@@ -140,7 +139,7 @@ func (d *decoder) report() report {
 		member: d.member(), attempt: d.Uvarint(), view: d.view(), survivor: d.Bool(), received: d.vectors(),
 		accepted: d.proposal(), caughtUpView: ids.ViewID(d.Uint32()), change: d.peers(), exclude: d.node(),
 		log: LogStatus{
-			End: d.versions(), Floor: hlc.Timestamp(d.Uvarint()), Now: hlc.Timestamp(d.Uvarint()),
+			End: d.versions(), Floor: hlc.Timestamp(d.Uvarint()),
 			Backfilled: d.Bool(), OldLeasesExpired: d.Bool(), Lost: d.Bool(), MinRing: d.Uvarint(),
 		},
 	}

@@ -169,7 +169,6 @@ type LogStatus struct {
 	End              []ids.Version // last version in the log, by group
 	Hash             uint64        // running hash of the log up to End; sent only with Ready
 	Floor            hlc.Timestamp // latest timestamp that the node has read at or promised
-	Now              hlc.Timestamp // wall clock
 	Backfilled       bool          // all data assigned by the target placement is durable
 	OldLeasesExpired bool          // no node can still be active in a view before the installed one
 	Lost             bool          // the log of the installed view was lost

@@ -104,7 +104,7 @@ type Subgroup struct {
 	Gaining   []ids.NodeID  `json:"gaining,omitempty"` // members that are backfilling its data
 	Delivered string        `json:"delivered"`         // version of the last message delivered here, VIEW.NUMBER
 	Persisted string        `json:"persisted"`         // last version that is durable on every replica
-	Frontier  hlc.Timestamp `json:"frontier"`          // newest timestamp readable without waiting, in Unix ns
+	Frontier  hlc.Timestamp `json:"frontier"`          // no earlier operation will be delivered; in Unix ns
 }
 
 // Group is a replica set with one total order. Group 0, the root, includes all nodes.

@@ -197,12 +197,12 @@ func (n *instance) openEngine() (views.View, error) {
 		MaxSkew:       time.Duration(n.cfg.MaxSkew),
 		QuorumTimeout: time.Duration(n.cfg.Soft),
 
-		Log:              n.storage.vlog,
-		Index:            n.storage.index,
-		ViewState:        durable,
-		MaxReadTimestamp: latest,
-		LogLost:          n.storage.logLost,
-		NoOpenFiles:      !n.opts.UpgradeState.hasMount(),
+		Log:         n.storage.vlog,
+		Index:       n.storage.index,
+		ViewState:   durable,
+		Floor:       latest,
+		LogLost:     n.storage.logLost,
+		NoOpenFiles: !n.opts.UpgradeState.hasMount(),
 
 		NewTransferTarget: n.data.BeginTransfer,
 		DeferRebuild:      true,

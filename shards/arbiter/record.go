@@ -63,7 +63,9 @@ func (r Record) heldBy(node ids.NodeID) bool {
 // is idempotent, so the caller may persist the state first and the epoch afterwards.
 func (r Record) Adopt(self ids.NodeID, s views.PersistentState) views.PersistentState {
 	if r.heldBy(self) && r.Stale { // an earlier epoch may have left it no view to continue from
-		s.View = views.View{ID: r.View, Members: []views.Member{{Node: self}}, Nodes: []views.Peer{{Node: self}}}
+		s.View = views.View{
+			ID: r.View, Floor: s.View.Floor, Members: []views.Member{{Node: self}}, Nodes: []views.Peer{{Node: self}},
+		}
 	}
 	if !r.heldBy(self) || s.View.ID < r.View {
 		return views.PersistentState{}

@@ -249,10 +249,6 @@ func (c *client) readAt(sub ids.Subgroup, t hlc.Timestamp) {
 	}
 	m.await("past", p.Ready, func() {
 		reader, err := p.Wait(context.Background())
-		if err != nil && (m.badFiles || m.dying) {
-			c.scheduleNext() // the timestamp floor could not be saved
-			return
-		}
 		if err != nil {
 			m.w.fail("historical read on node %d failed: %v", m.id, err)
 		}

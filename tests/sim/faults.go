@@ -145,7 +145,6 @@ func (f *faults) end() {
 		if m.up() {
 			m.stepBy(f.w.now())
 		} else {
-			m.floor = max(m.floor, m.lostFloor) // as if the full bootTime had passed
 			m.start()
 		}
 	}
@@ -157,13 +156,10 @@ func (f *faults) end() {
 
 func (f *faults) randomMachine() *machine { return pick(f.w.rng, f.w.present()...) }
 
-// downtime returns a random time until a crashed process restarts. A power failure adds bootTime,
-// which covers the maximum clock skew.
+// downtime returns a random time until a crashed process restarts.
 func (f *faults) downtime() time.Duration {
 	return about(f.w.rng, pick(f.w.rng, 5*time.Millisecond, 300*time.Millisecond))
 }
-
-const bootTime = 2 * clockBound
 
 // clockBound is the maximum clock offset, which real nodes check against each other.
 const clockBound = 500 * time.Millisecond
@@ -181,9 +177,6 @@ func (f *faults) restart(m *machine, power bool) {
 	wait := f.downtime()
 	if !f.on {
 		wait = min(wait, time.Second) // after healing, do not block readers of data that only m has
-	}
-	if power {
-		wait += bootTime
 	}
 	incarnation, outages := m.incarnation, m.outages
 	f.w.after(wait, func() {

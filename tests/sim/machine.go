@@ -31,8 +31,7 @@ type machine struct {
 	absent  bool         // not provisioned yet, or destroyed
 	removed bool         // removed or being removed permanently; its ID is not reused
 
-	// Persistent state. The incarnation and the view state are written synchronously. The timestamp
-	// floor survives a process crash, but not a power failure.
+	// Persistent state. The incarnation, the view state and the timestamp floor are written synchronously.
 	disk           *nvmtest.CrashableDir
 	incarnation    uint32
 	state          views.PersistentState
@@ -69,7 +68,6 @@ type machine struct {
 	badFiles    bool            // saving the view state or floor fails
 	writeFailed bool            // after a failed write, the disk may lack cached data
 	outages     int             // power failures so far
-	lostFloor   hlc.Timestamp   // highest floor lost in a power failure
 	busy        int             // steps since busyFrom
 	busyFrom    time.Duration
 
@@ -148,7 +146,7 @@ func (m *machine) config() shards.Config {
 		Machine: fsmachine.Machine{},
 
 		Self: views.Member{Node: m.id, Incarnation: m.incarnation}, Nodes: m.nodes, Shards: dataShards,
-		Log: &watchedLog{m.log, m}, Index: m.index, ViewState: m.state, MaxReadTimestamp: m.floor,
+		Log: &watchedLog{m.log, m}, Index: m.index, ViewState: m.state, Floor: m.floor,
 		SaveState: func(d views.PersistentState) error { m.w.accepted(d); return m.save(func() { m.state = d }) },
 		SaveFloor: func(t hlc.Timestamp) error { return m.save(func() { m.floor = t }) },
 		OnView:    m.onView, LogLost: m.logLost, CatchUp: m.w.catchUp,
@@ -253,7 +251,6 @@ func (m *machine) crash(power bool) {
 	if power {
 		m.w.count.powerFailures++
 		m.outages++
-		m.floor, m.lostFloor = 0, max(m.floor, m.lostFloor)
 		m.disk = m.undoRot(m.disk.Crash(m.w.rng)) // the log does not tolerate bit rot plus torn writes
 		m.rot = nil
 		m.pos = m.recovered()

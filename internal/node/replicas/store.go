@@ -118,7 +118,7 @@ func (d *diskDir) Open(r *Replica, c *shards.Config) (err error) {
 	d.closers = append(d.closers, floor.Close)
 	c.Self.Incarnation, c.Shards, c.RingBytes = dir.Incarnation, dir.Shards, ringBytes
 	c.Log, c.Index, c.LogLost, c.Disk = s.Log, s.Index, s.LogLost, s.Space.Disk
-	c.ViewState, c.SaveState, c.MaxReadTimestamp, c.SaveFloor = durable, state.Save, latest, floor.Save
+	c.ViewState, c.SaveState, c.Floor, c.SaveFloor = durable, state.Save, latest, floor.Save
 	c.NewTransferTarget = dir.BeginTransfer
 	c.Checkpoint = func() (func(ids.Version) error, error) { return datadir.WriteCheckpoint(dir.Path, s.KV) }
 	return nil

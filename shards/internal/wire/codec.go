@@ -31,6 +31,7 @@ const (
 	msgTrimConfirmed = 17
 	msgCompare       = 18
 	msgDigest        = 19
+	msgFloor         = 20
 )
 
 // Encode implements Message.
@@ -52,6 +53,9 @@ func (Shutdown) Encode() []byte { return encoder{msgShutdown} }
 
 // Encode implements Message.
 func (m TrimConfirmed) Encode() []byte { return encoder{msgTrimConfirmed}.u32(uint32(m.View)) }
+
+// Encode implements Message.
+func (m Floor) Encode() []byte { return encoder{msgFloor}.u64(uint64(m.Saved)).u64(uint64(m.Wanted)) }
 
 // Encode implements Message.
 func (m Compare) Encode() []byte { return m.appendTo([]byte{msgCompare}) }
@@ -139,6 +143,8 @@ func (d *decoder) message(kind byte) Message {
 		return Shutdown{}
 	case msgTrimConfirmed:
 		return TrimConfirmed{ids.ViewID(d.u32())}
+	case msgFloor:
+		return Floor{hlc.Timestamp(d.u64()), hlc.Timestamp(d.u64())}
 	case msgCompare:
 		return d.compare()
 	case msgDigest:

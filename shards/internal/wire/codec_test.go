@@ -44,6 +44,7 @@ var golden = []struct {
 	{Probe{1, true, payload}, "0f 0100000000000000 01 aa"},
 	{Demote{1, slow.Verdict{Node: 2, Cause: slow.Link, Rate: 3}}, "10 01 02 01 03"},
 	{TrimConfirmed{1}, "11 01000000"},
+	{Floor{1, 2}, "14 0100000000000000 0200000000000000"},
 	{Compare{1, 2, []ids.NodeID{3}}, "12 01 02 0103"},
 	{Digest{Compare{1, 2, []ids.NodeID{3}}, 4, 5, 6}, "13 01 02 0103 0400000000000000 0500000000000000 0600000000000000"},
 }

@@ -44,6 +44,10 @@ type Shutdown struct{}
 // TrimConfirmed announces that the registry has accepted the trim of a view (package arbiter).
 type TrimConfirmed struct{ View ids.ViewID }
 
+// Floor tells the peers where the sender's hybrid clock would continue after a crash, and how far the
+// sender wants theirs to be saved.
+type Floor struct{ Saved, Wanted hlc.Timestamp }
+
 // Compare asks the members of a view for a Digest of their state at a timestamp. Its integers are
 // varints.
 type Compare struct {

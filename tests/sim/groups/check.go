@@ -263,14 +263,8 @@ func (k *checker) checkSyncs(m *mount) {
 func (k *checker) shown(r *read) *effect {
 	chain := k.chains[r.sub]
 	return chain[sort.Search(len(chain), func(i int) bool {
-		return chain[i].at > r.at || chain[i].executed > r.ended && (!r.historical || k.backdated(r, chain[i]))
+		return chain[i].at > r.at || chain[i].executed > r.ended && !r.historical
 	})-1]
-}
-
-// backdated reports whether an effect may be stamped before an earlier historical read. If the replicas
-// that knew of the read have crashed, only the clocks keep timestamps above it.
-func (k *checker) backdated(r *read, e *effect) bool {
-	return k.stepped && k.crashed(r.ended, e.executed)
 }
 
 // doubtful reports whether a crash may have changed the state that a current read shows.

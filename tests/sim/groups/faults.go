@@ -98,9 +98,6 @@ func (s *scenario) isolate(m *machine, d time.Duration, all bool) {
 
 // crash kills the process of a machine, and starts another after a while.
 func (s *scenario) crash(m *machine, power bool, d time.Duration) {
-	if power { // the promises of the lost timestamp floor have passed on every clock
-		d += 2 * s.skew
-	}
 	s.note(m.id, "crashes for %v (power failure: %v)", d, power)
 	s.crashes = append(s.crashes, s.tick())
 	m.kill(power)

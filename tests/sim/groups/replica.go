@@ -72,7 +72,7 @@ func (p *process) openReplica(g ids.Group, cfg *shards.Config) *replica {
 	s.opened, p.c.applying = r, g // the engine replays its log next
 	cfg.Log, cfg.Index, cfg.LogLost = r.log, r.index, s.logLost
 	cfg.ViewState, cfg.SaveState = s.state, func(state views.PersistentState) error { s.state = state; return nil }
-	cfg.MaxReadTimestamp, cfg.SaveFloor = s.floor, func(t hlc.Timestamp) error { s.floor = t; return nil }
+	cfg.Floor, cfg.SaveFloor = s.floor, func(t hlc.Timestamp) error { s.floor = t; return nil }
 	cfg.Work = func(fn func()) { r.after(p.c.delay(p.c.wakeup), fn) }
 	cfg.Sync, cfg.Disk, cfg.Checkpoint, cfg.NewTransferTarget = r.startSync, r.space, r.checkpoint, r.newTransferTarget
 	return r

@@ -22,7 +22,7 @@ type store struct {
 	epoch, rewind  uint32
 	since          hlc.Timestamp // of the rewind
 	state          views.PersistentState
-	floor          hlc.Timestamp // survives a crash of the process, but not a power failure
+	floor          hlc.Timestamp
 	disk           *nvmtest.CrashableDir
 	kv             *index.Mem
 	checkpoint     *index.Mem
@@ -46,7 +46,7 @@ func (s *store) replace(disk *nvmtest.CrashableDir, kv *index.Mem) {
 
 func (s *store) crash(rng *rand.Rand, power bool) {
 	if power {
-		s.disk, s.floor = s.disk.Crash(rng), 0
+		s.disk = s.disk.Crash(rng)
 	}
 	s.kv = s.kv.Crash()
 }
