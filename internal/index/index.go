@@ -52,6 +52,8 @@ const DefaultCacheBytes = 32 << 20
 // Config holds the settings of an Index. The zero value selects the defaults.
 type Config struct {
 	CacheBytes int // CacheBytes bounds the cache of newest values. A negative value disables the cache.
+	// Damaged is as in PebbleConfig. It makes New read as little as it can, and lookups of absent keys slower.
+	Damaged bool
 }
 
 // Index is a multi-version ordered key-value store, partitioned by subgroup.
@@ -89,7 +91,11 @@ func New(kv KV, cfg Config) *Index {
 		return true
 	})
 	for _, st := range subs {
-		st.loadMaxKeys(x)
+		if cfg.Damaged {
+			st.maxKeys.forget()
+		} else {
+			st.loadMaxKeys(x)
+		}
 	}
 	x.subs.Store(&subs)
 	return x

@@ -17,7 +17,17 @@ func (h *maxKeys) beyond(key []byte) bool {
 		return false
 	}
 	greatest := h[key[0]].Load()
-	return greatest == nil || bytes.Compare(key, *greatest) > 0
+	return greatest == nil || greatest != unbounded && bytes.Compare(key, *greatest) > 0
+}
+
+// unbounded stands for a bound that is unknown.
+var unbounded = new([]byte)
+
+// forget makes all bounds unknown.
+func (h *maxKeys) forget() {
+	for i := range h {
+		h[i].Store(unbounded)
+	}
 }
 
 // raise extends the bound to a key that is about to become live. Only the writing goroutine calls

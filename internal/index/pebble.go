@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/bloom"
@@ -34,6 +35,9 @@ type PebbleConfig struct {
 
 	// ReadOnly opens an existing store without changing its files.
 	ReadOnly bool
+	// Damaged is for a store that has corrupt tables and must serve nevertheless. It turns off automatic
+	// compactions, because one that reads a corrupt block stops the store.
+	Damaged bool
 
 	// BeforeFlush must sync the log. It is called before earlier commits become durable (X7). If it
 	// fails, the store stops writing to disk. It may run on any goroutine and must not use the
@@ -183,9 +187,12 @@ func (c PebbleConfig) options(fs *stoppableFS) *pebble.Options {
 		EventListener: &pebble.EventListener{
 			BackgroundError: func(err error) { fs.stop(wrapPebbleError(err, "index flush or compaction")) },
 			DataCorruption: func(info pebble.DataCorruptionInfo) {
-				fs.stop(errs.New(errs.Corrupt, "index: %v", info))
+				fs.stop(errs.New(errs.Corrupt, "index file %s: %v", info.Path, info.Details))
 			},
 		},
+	}
+	if c.Damaged {
+		o.DisableAutomaticCompactions, o.L0StopWritesThreshold = true, math.MaxInt32
 	}
 	for i := range o.Levels {
 		o.Levels[i].IndexBlockSize = 256 << 10 // avoids two-level indexes
@@ -222,6 +229,9 @@ func wrapPebbleError(err error, what string) error {
 		kind = errs.NoSpace
 	case pebble.IsCorruptionError(err):
 		kind = errs.Corrupt
+	}
+	if info := pebble.ExtractDataCorruptionInfo(err); info != nil { // err has a second line for Pebble's own use
+		return errs.Wrap(kind, info.Details, "%s: read %s", what, info.Path)
 	}
 	return errs.Wrap(kind, err, "%s", what)
 }

@@ -153,7 +153,7 @@ func TestDamagedFiles(t *testing.T) {
 	if err := os.WriteFile(file, []byte("precious"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	l.shutdown()
+	l.release()
 	kv, err := index.OpenPebble(filepath.Join(c.Data, "index"), index.PebbleConfig{})
 	if err != nil {
 		t.Fatal(err)
@@ -188,7 +188,7 @@ func TestDamagedFiles(t *testing.T) {
 		if all, err := filepath.Glob(filepath.Join(c.Data, "checkpoints", "[0-9]*")); i < 3 && len(all) != 1 {
 			t.Errorf("the checkpoint was dropped unnecessarily: %v", err)
 		}
-		l.shutdown()
+		l.release()
 	}
 }
 

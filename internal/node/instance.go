@@ -129,7 +129,9 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 
 	n.storage = &storage{data: n.data, log: n.log}
 	sc := datadir.StorageConfig{Unreplicated: n.alone()}
-	if !n.opts.UpgradeState.hasMount() && n.tolerated == nil { // with a mount, applications are waiting
+	if n.tolerated != nil {
+		sc.Store.Damaged, sc.Index.Damaged = true, true
+	} else if !n.opts.UpgradeState.hasMount() { // with a mount, applications are waiting
 		sc.VerifyBytes = startVerifyBytes
 	}
 	if err := n.storage.open(sc, &n.cleanup, func() bool { return n.mounter.inUse }); err != nil {

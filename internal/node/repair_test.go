@@ -1,6 +1,8 @@
 package node
 
 import (
+	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -46,7 +48,7 @@ func fill(t *testing.T, c Config) (names []string) {
 		names = append(names, filepath.Join(c.Mount, fmt.Sprintf("file%04d", i)))
 		must(t, os.WriteFile(names[i], []byte(names[i]), 0o600))
 	}
-	l.shutdown()
+	l.release()
 	return names
 }
 
@@ -101,13 +103,16 @@ func TestIndexRebuildWhileServing(t *testing.T) {
 		before := incarnationOf(t, c)
 		flipTables(t, tablesOf(c), 1000)
 		if locked {
-			if !slices.ContainsFunc(names, func(name string) bool { _, err := os.ReadFile(name); return err != nil }) {
-				t.Error("the mount has outlived the repair with a lock")
+			for _, name := range names {
+				_, _ = os.ReadFile(name) // one of these meets the damage, unless background work already has
 			}
 			for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 				if _, err := os.Stat(names[0]); err == nil && incarnationOf(t, c) != before {
 					break
 				}
+			}
+			if f.Sync() == nil {
+				t.Error("the mount has outlived the repair with a lock")
 			}
 		} else {
 			checkFiles(t, names)
@@ -118,7 +123,7 @@ func TestIndexRebuildWhileServing(t *testing.T) {
 			t.Error("no read has met the damage")
 		}
 		f.Close()
-		l.shutdown()
+		l.release()
 	}
 }
 
@@ -143,10 +148,12 @@ func dropOldRecords(t *testing.T, c Config) {
 		_, err := log.Sync()
 		return err
 	})
+	c.Mount = ""
 	startNode(t, c).shutdown()
 	withLog(func(log *versionlog.Log) error {
 		kv, err := index.OpenPebble(filepath.Join(c.Data, "index"), index.PebbleConfig{})
 		must(t, err)
+		must(t, kv.Compact(t.Context())) // the next starts will not replace the tables
 		commit, err := datadir.WriteCheckpoint(c.Data, kv)
 		must(t, err)
 		last, _ := log.Last()
@@ -158,38 +165,81 @@ func dropOldRecords(t *testing.T, c Config) {
 	})
 }
 
-// A node without peers keeps a damaged index that it cannot rebuild, and reports it.
+// overwrite replaces a text in one of the files with another of the same length, in place.
+func overwrite(t *testing.T, paths []string, old, new string) {
+	t.Helper()
+	for _, path := range paths {
+		b, _ := os.ReadFile(path) // it may be obsolete, and deleted by now
+		if at := bytes.Index(b, []byte(old)); at >= 0 {
+			f, err := os.OpenFile(path, os.O_WRONLY, 0)
+			must(t, err)
+			_, err = f.WriteAt([]byte(new), int64(at))
+			must(t, errors.Join(err, f.Close()))
+			return
+		}
+	}
+	t.Fatalf("none of %v has %q", paths, old)
+}
+
+// A node without peers keeps a damaged index that it cannot rebuild. It serves and reports the damage,
+// unless it cannot even start with that index.
 func TestOnlyIndexIsKept(t *testing.T) {
+	// No background work reads the block with this text, which lies among large extended attributes.
+	const intact, rotten = "QWZXJ", "QWZXK"
 	c := mountConfig(t)
 	names := fill(t, c)
+	l := startNode(t, c)
+	for i := range 21 {
+		value := make([]byte, 2000)
+		if i == 10 {
+			copy(value, "<<<"+intact+">>>") // compression may take the ends for repetitions
+		}
+		must(t, unix.Setxattr(names[0], fmt.Sprintf("user.%02d", i), value, 0))
+	}
+	l.release()
 	dropOldRecords(t, c)
-	oldest := tablesOf(c)[:1]
-	info, err := os.Stat(oldest[0])
-	must(t, err)
-	flip := func() { flipTables(t, oldest, int(info.Size())/2+1) }
+	tables := tablesOf(c)
 	ask := func(req control.Request) control.Response {
 		resp, err := control.Call(t.Context(), c.Data, req)
 		must(t, err)
 		return resp
 	}
-	for _, finder := range []string{"start", "scrub"} {
-		if finder == "start" {
-			flip()
-		}
-		l := startNode(t, c)
-		if finder == "scrub" {
-			flip()
-			ask(control.Request{Command: control.CommandScrub, Part: scrubIndex})
-		}
+	checkReport := func(finder string) {
 		if st := ask(control.Request{Command: control.CommandStatus}).Status; len(st.Damaged) != 1 {
 			t.Errorf("found by %s: the status is %v, %s", finder, st.Phase, st.Reason)
 		}
-		l.shutdown()
-		flip()
 	}
-	l := startNode(t, c)
+
+	l = startNode(t, c)
+	overwrite(t, tables, intact, rotten)
+	ask(control.Request{Command: control.CommandScrub, Part: scrubIndex})
+	checkReport("scrub")
+	l.release()
+	for range 5 { // each leaves a table, and four would start a compaction
+		l = startNode(t, c)
+		checkReport("start")
+		must(t, os.WriteFile(names[1], []byte(names[1]), 0o600))
+		l.release()
+	}
+
+	flipTables(t, tables, 1000)
+	all := tablesOf(c)
+	flipTables(t, all[len(all)-1:], 50) // a start needs the newest table
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	unmounted := c
+	unmounted.Mount = ""
+	err := Run(ctx, unmounted, Options{Ready: func(Config) { cancel() }})
+	if !errors.Is(err, errs.Corrupt) || !strings.Contains(hint.Of(err), "has deleted nothing") ||
+		strings.Contains(err.Error(), "stack trace") {
+		t.Fatalf("with damage throughout: %v, hint %q", err, hint.Of(err))
+	}
+	flipTables(t, all[len(all)-1:], 50)
+	flipTables(t, tables, 1000)
+	overwrite(t, tables, rotten, intact)
+	l = startNode(t, c)
 	checkFiles(t, names)
-	l.shutdown()
+	l.release()
 }
 
 // inodesIn returns the inode numbers of the files of a log, an index or a checkpoint that must last.
@@ -248,7 +298,7 @@ func TestRepairDeletesNothing(t *testing.T) {
 	flipTables(t, tables, 1000)
 	l := startNode(t, c)
 	checkFiles(t, names)
-	l.shutdown()
+	l.release()
 
 	want = inodesIn(t, c.Data)
 	if must(t, repair(&shards.StateError{})); len(tablesOf(c)) > 0 {
@@ -285,5 +335,5 @@ func TestMountSurvivesStateTransfer(t *testing.T) {
 	if must(t, errors.Join(err, f.Sync(), f.Close())); incarnationOf(t, c) == before {
 		t.Error("no read has met the damage")
 	}
-	l.shutdown()
+	l.release()
 }

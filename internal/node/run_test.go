@@ -24,11 +24,15 @@ import (
 	"dfs/tests/testenv"
 )
 
+// nodeTimeout limits the start and the stop of a node.
+const nodeTimeout = time.Minute
+
 // testNode is a node that runs in this process.
 type testNode struct {
 	t     *testing.T
+	mount string
 	stop  context.CancelFunc
-	ended chan error
+	ended chan error // receives the result of Run, and is then closed
 }
 
 // startNode runs a node and waits until it serves.
@@ -40,9 +44,10 @@ func startNode(t *testing.T, c Config) *testNode {
 func startNodeWithReload(t *testing.T, c Config, reload *Reload) *testNode {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	l := &testNode{t: t, stop: cancel, ended: make(chan error, 1)}
+	l := &testNode{t: t, mount: c.Mount, stop: cancel, ended: make(chan error, 1)}
 	ready := make(chan struct{}, 100)
 	go func() {
+		defer close(l.ended)
 		l.ended <- Run(ctx, c, Options{
 			Program: "test", Ready: func(Config) { ready <- struct{}{} }, Reload: reload,
 			Logger: func(level slog.Level) *slog.Logger { return slog.New(slog.NewTextHandler(t.Output(), nil)) },
@@ -50,13 +55,18 @@ func startNodeWithReload(t *testing.T, c Config, reload *Reload) *testNode {
 	}()
 	t.Cleanup(func() {
 		cancel()
-		mountpoint.Detach(c.Mount)
+		mountpoint.Abort(c.Mount) // a process cannot exit while it waits for a mount that it serves itself
+		select {
+		case <-l.ended:
+		case <-time.After(nodeTimeout):
+			t.Error("timed out waiting for the node to stop")
+		}
 	})
 	select {
 	case <-ready:
 	case err := <-l.ended:
 		t.Fatalf("the node did not start: %v", err)
-	case <-time.After(20 * time.Second):
+	case <-time.After(nodeTimeout):
 		t.Fatal("timed out waiting for the node to serve")
 	}
 	return l
@@ -66,14 +76,29 @@ func startNodeWithReload(t *testing.T, c Config, reload *Reload) *testNode {
 func (l *testNode) shutdown() {
 	l.t.Helper()
 	l.stop()
+	l.awaitEnd()
+}
+
+func (l *testNode) awaitEnd() {
+	l.t.Helper()
 	select {
 	case err := <-l.ended:
 		if err != nil {
 			l.t.Fatal(err)
 		}
-	case <-time.After(20 * time.Second):
+	case <-time.After(nodeTimeout):
 		l.t.Fatal("timed out waiting for the node to stop")
 	}
+}
+
+// release stops the node so that this process can start another on its directory. A graceful shutdown
+// keeps the storage open if the mount is busy, as it is when some process has just copied the mount
+// namespace. So release aborts the mount, and lets the node notice.
+func (l *testNode) release() {
+	l.t.Helper()
+	must(l.t, mountpoint.Abort(l.mount))
+	defer time.AfterFunc(nodeTimeout/2, l.stop).Stop() // a node that was restarting has mounted again
+	l.awaitEnd()
 }
 
 // staticConfig returns the configuration of node 2 in a static cluster whose other nodes are down.

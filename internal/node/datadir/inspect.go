@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"path/filepath"
 	"reflect"
 	"strconv"
@@ -143,7 +144,8 @@ func kindName(k record.Kind) string {
 }
 
 // CheckState replays the log into the index, as a start would, and calls report for each
-// inconsistency in the subgroups that the replica has in full.
+// inconsistency in the subgroups that the replica has in full. It fails with errs.Corrupt if a file of
+// the index is damaged.
 func (i *Inspection) CheckState(report func(problem string)) error {
 	return i.withIndex(func(x *index.Index) {
 		for sub := range ids.Subgroup(i.id.Shards + 1) {
@@ -167,7 +169,17 @@ func (i *Inspection) withIndex(fn func(*index.Index)) error {
 	kv, err := index.OpenPebble(i.dir.Index(), index.PebbleConfig{
 		BeforeFlush: func() error { _, err := i.vlog.Sync(); return err },
 	})
+	if IsIndexCorrupt(err) {
+		return withIndexHint(err)
+	}
 	if err != nil {
+		return err
+	}
+	if _, _, err := kv.Verify(0, math.MaxInt64); err != nil {
+		_ = kv.Close() // it can only repeat the damage
+		if errors.Is(err, errs.Corrupt) {
+			err = withIndexHint(err)
+		}
 		return err
 	}
 	x := index.New(kv, index.Config{})
@@ -176,6 +188,12 @@ func (i *Inspection) withIndex(fn func(*index.Index)) error {
 		err = errors.Join(x.Err(), x.Flush())
 	}
 	return errors.Join(err, x.Close())
+}
+
+// withIndexHint says what to do about a damaged file of the index of a stopped node.
+func withIndexHint(damage error) error {
+	return hint.Add(errs.Wrap(errs.Corrupt, damage, "the index is damaged"),
+		"start the node and run dfs scrub: it rebuilds the index from the log or from another replica")
 }
 
 // replay runs the engine's recovery without starting the engine.

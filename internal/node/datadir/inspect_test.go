@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"dfs/internal/errs"
@@ -68,4 +69,32 @@ func TestCheckRestoresIndex(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantIndex(t, d.Index(), "kept")
+}
+
+// CheckState describes a damaged file of the index in one line, and says what to do.
+func TestCheckDamagedIndex(t *testing.T) {
+	for _, pattern := range []string{"*.sst", "OPTIONS-*", "MANIFEST-*"} {
+		d := mustOpen(t, testConfig(t))
+		indexWith(t, d.Index(), "value")
+		files, err := filepath.Glob(filepath.Join(d.Index(), pattern))
+		for _, name := range files {
+			b, failed := os.ReadFile(name)
+			b[0] ^= 2
+			err = errors.Join(err, failed, os.WriteFile(name, b, 0o600))
+		}
+		if err := errors.Join(err, d.Close()); err != nil {
+			t.Fatal(err)
+		}
+		i, err := Inspect(d.Path, true)
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = i.CheckState(func(string) {})
+		if errs.KindOf(err) != errs.Corrupt || strings.Contains(err.Error(), "\n") || hint.Of(err) == "" {
+			t.Errorf("%s: %v, hint %q", pattern, err, hint.Of(err))
+		}
+		if err := i.Close(); err != nil {
+			t.Error(err)
+		}
+	}
 }
