@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"strconv"
 
 	"dfs/internal/control"
@@ -15,24 +16,35 @@ import (
 func newReplicas(e *env) *cobra.Command {
 	var data string
 	var force bool
+	var discard discardFlags
 	cmd := &cobra.Command{
 		Use:   "replicas [COUNT]",
 		Short: "Show or change the number of copies of data",
 		Long: `Print the number of nodes that store each file, or change it for the whole cluster.
 
 The command returns at once. Replicas are added or removed in the background, and dfs status shows the
-progress. A cluster with fewer nodes than that keeps one copy on each.`,
+progress. A cluster with fewer nodes than that keeps one copy on each.
+
+A lower count deletes replicas, so the command asks first, unless it gets --yes.`,
 		Example: `  dfs replicas
   dfs replicas 2 --data /var/lib/dfs`,
 		Args: func(cmd *cobra.Command, args []string) error { return needArgs()(cmd, args[min(1, len(args)):]) },
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return e.printReplicas(cmd.Context(), data)
+				count, err := e.getReplicas(cmd.Context(), data)
+				if err == nil {
+					e.print("%d\n", count)
+				}
+				return err
 			}
 			count, err := strconv.Atoi(args[0])
 			if err != nil || count < 1 || count > config.MaxReplicas {
 				return usageError("for example: dfs replicas 3", "%q is not a number between 1 and %d", args[0],
 					config.MaxReplicas)
+			}
+			effect := func() (string, error) { return e.replicasEffect(cmd.Context(), data, count) }
+			if ok, err := e.approve(cmd.Context(), discard, false, effect); !ok {
+				return err
 			}
 			req := control.Request{Command: control.CommandReplicas, Replicas: count, Force: force}
 			if _, err = e.askNode(cmd.Context(), data, req); err == nil {
@@ -43,19 +55,30 @@ progress. A cluster with fewer nodes than that keeps one copy on each.`,
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory of the node (default: the one mounted here)")
 	cmd.Flags().BoolVar(&force, "force", false, "raise the count even if the data will not fit")
+	discard.addTo(cmd)
 	return cmd
 }
 
-func (e *env) printReplicas(ctx context.Context, data string) error {
+// getReplicas returns the number of replicas that the cluster keeps.
+func (e *env) getReplicas(ctx context.Context, data string) (int, error) {
 	resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandStatus})
 	if err != nil {
-		return err
+		return 0, err
 	}
 	if resp.Status.Replicas == 0 {
-		return hint.Add(errs.New(errs.Unavailable, "the node is not in a view yet"), "see why: dfs status")
+		return 0, hint.Add(errs.New(errs.Unavailable, "the node is not in a view yet"), "see why: dfs status")
 	}
-	e.print("%d\n", resp.Status.Replicas)
-	return nil
+	return resp.Status.Replicas, nil
+}
+
+// replicasEffect describes what a new count would discard. It returns "" unless the count is lower.
+func (e *env) replicasEffect(ctx context.Context, data string, count int) (string, error) {
+	old, err := e.getReplicas(ctx, data)
+	if err != nil || count >= old {
+		return "", err
+	}
+	return fmt.Sprintf("would keep %s of each file instead of %d, and delete the others\n"+
+		"the loss of %s could then destroy files\n", countText(count, "replica"), old, countText(count, "node")), nil
 }
 
 // reportRebalancing prints the progress of rebalancing unless it equals last, and returns it.

@@ -52,7 +52,7 @@ func TestMaintenanceAcrossGroups(t *testing.T) {
 	run(t, c.path(2), "mkdir", "@snapshots/s")
 
 	before := c.rootLogBytes(nodes)
-	c.dfs("replicas", "3", "--data", c.data(1))
+	c.dfs("replicas", "3", "--yes", "--data", c.data(1))
 	waitFor(t, "the split", func() bool {
 		create(1+len(want)%nodes, fmt.Sprint("new", len(want)), "x")
 		st := c.status(1)
