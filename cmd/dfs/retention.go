@@ -227,8 +227,8 @@ func changedPolicy(p, flags control.Policy, given func(string) bool) (control.Po
 			continue
 		}
 		if *part.to = part.value; 0 < part.value && part.value < part.least {
-			return p, usageError("give at least "+hlc.FormatSpan(part.least)+", or 0 to keep none",
-				"--%s %s is too short to keep one moment", part.flag, hlc.FormatSpan(part.value))
+			return p, usageError("give at least "+formatRetention(part.least)+", or 0 to keep none",
+				"--%s %s is too short to keep one moment", part.flag, formatRetention(part.value))
 		}
 	}
 	if err := retention.Calendar(p.All, p.Hourly, p.Daily).Validate(); err != nil {
@@ -269,6 +269,15 @@ func parseRetention(text string) (time.Duration, error) {
 		return 0, fmt.Errorf("could be minutes or months: write %smin, or a number of days", number)
 	}
 	return hlc.ParseSpan(strings.Replace(text, "min", "m", 1))
+}
+
+// formatRetention formats a span so that parseRetention accepts it.
+func formatRetention(span time.Duration) string {
+	text := hlc.FormatSpan(span)
+	if strings.HasSuffix(text, "m") {
+		text += "in"
+	}
+	return text
 }
 
 // getRetention returns the status of a node, and fails if that lacks the retention state.
@@ -313,7 +322,7 @@ func (s *durationFlag) String() string {
 	case retention.Forever:
 		return "forever"
 	}
-	return hlc.FormatSpan(time.Duration(*s))
+	return formatRetention(time.Duration(*s))
 }
 
 // Type implements pflag.Value.
@@ -324,12 +333,12 @@ func policyText(p control.Policy) string {
 	if p.All == retention.Forever {
 		return "every moment forever"
 	}
-	text := "every moment for " + hlc.FormatSpan(p.All)
+	text := "every moment for " + formatRetention(p.All)
 	if p.Hourly > p.All {
-		text += ", one an hour for " + hlc.FormatSpan(p.Hourly)
+		text += ", one an hour for " + formatRetention(p.Hourly)
 	}
 	if p.Daily > p.All {
-		text += ", one a day for " + hlc.FormatSpan(p.Daily)
+		text += ", one a day for " + formatRetention(p.Daily)
 	}
 	return text
 }

@@ -11,7 +11,6 @@ import (
 
 	"dfs/internal/control"
 	"dfs/internal/history"
-	"dfs/internal/hlc"
 	"dfs/internal/retention"
 
 	"github.com/spf13/cobra"
@@ -51,7 +50,7 @@ func keepText(keep time.Duration) string {
 	case retention.Forever:
 		return "cluster"
 	}
-	return hlc.FormatSpan(keep)
+	return formatRetention(keep)
 }
 
 func newRetentionUnset(e *env, asJSON *bool) *cobra.Command {
