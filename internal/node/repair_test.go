@@ -106,9 +106,13 @@ func TestIndexRebuildWhileServing(t *testing.T) {
 			for _, name := range names {
 				_, _ = os.ReadFile(name) // one of these meets the damage, unless background work already has
 			}
-			for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-				if _, err := os.Stat(names[0]); err == nil && incarnationOf(t, c) != before {
-					break
+			for repaired := false; !repaired; {
+				select {
+				case <-l.serves:
+					_, err := os.Stat(names[0])
+					repaired = err == nil && incarnationOf(t, c) != before
+				case <-time.After(time.Minute):
+					t.Fatal("the node does not serve again")
 				}
 			}
 			if f.Sync() == nil {

@@ -21,6 +21,7 @@ import (
 	"dfs/internal/mountpoint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
+	"dfs/shards/router"
 	"dfs/tests/testenv"
 )
 
@@ -33,6 +34,8 @@ type testNode struct {
 	mount string
 	stop  context.CancelFunc
 	ended chan error // receives the result of Run, and is then closed
+	// serves gets a value whenever an incarnation has begun to serve.
+	serves chan struct{}
 }
 
 // startNode runs a node and waits until it serves.
@@ -44,12 +47,13 @@ func startNode(t *testing.T, c Config) *testNode {
 func startNodeWithReload(t *testing.T, c Config, reload *Reload) *testNode {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	l := &testNode{t: t, mount: c.Mount, stop: cancel, ended: make(chan error, 1)}
+	l := &testNode{t: t, mount: c.Mount, stop: cancel, ended: make(chan error, 1), serves: make(chan struct{}, 100)}
 	ready := make(chan struct{}, 100)
 	go func() {
 		defer close(l.ended)
 		l.ended <- Run(ctx, c, Options{
 			Program: "test", Ready: func(Config) { ready <- struct{}{} }, Reload: reload,
+			Router: func(*router.Router) { l.serves <- struct{}{} },
 			Logger: func(level slog.Level) *slog.Logger { return slog.New(slog.NewTextHandler(t.Output(), nil)) },
 		})
 	}()

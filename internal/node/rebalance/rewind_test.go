@@ -103,7 +103,7 @@ func TestReviveOutlastsTheTimeout(t *testing.T) {
 	}
 	controller := New(Config{Router: r, Registry: new(registry.Memory).NewClient()})
 	go func() { done <- controller.Revive(t.Context(), []ids.Subgroup{1}, 7) }()
-	time.Sleep(100 * time.Millisecond) // for the first attempt to fail
+	time.Sleep(100 * time.Millisecond) // Revive must go on waiting, which no event shows
 	cluster.Reconnect(outsider, 2)
 	if err := <-done; err != nil {
 		t.Fatal(err)
