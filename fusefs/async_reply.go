@@ -30,7 +30,7 @@ type asyncReplies struct {
 type asyncReply struct {
 	h         header
 	began     time.Time
-	stopWatch context.CancelFunc // stops watchForKill; nil until the caller gets a signal
+	stopWatch context.CancelFunc // stops watchCaller; nil until the caller gets a signal
 	handled   bool               // a handler is running too; see handleWatched
 }
 
@@ -165,7 +165,7 @@ func (l *loop) reply(h header, status fuse.Status, body ...byte) {
 }
 
 // interruptAsync handles an INTERRUPT if its target awaits an asynchronous reply, and reports
-// whether no handler needs it. Like any request, the target ends early only if its caller is being killed.
+// whether no handler needs it. The target ends early only if its caller is being killed, or as U34 allows.
 func (l *loop) interruptAsync(request []byte) bool {
 	if len(request) < inHeaderSize+8 {
 		return false
@@ -180,11 +180,13 @@ func (l *loop) interruptAsync(request []byte) bool {
 	if p.stopWatch == nil {
 		var ctx context.Context
 		ctx, p.stopWatch = context.WithCancel(context.Background())
-		go watchForKill(ctx, func() {
+		op, interrupted := p.h.opcode, interruptCheck(p.h.thread, l.hasOutage)
+		interruptible := op == opFsync || op == opFlush || p.handled && isInterruptible(op) // the rest have submitted
+		go watchCaller(ctx, func() bool { return isBeingKilled(p.h.thread) || interruptible && interrupted() }, func() {
 			if l.completeAsync(unique, fuse.Status(unix.EINTR)) {
 				l.onKilled()
 			}
-		}, p.h.thread)
+		})
 	}
 	return !p.handled
 }

@@ -65,7 +65,7 @@ func (f *filesystem) callRestore(c *call, req mountcall.RestoreRequest) (reply m
 	}
 	changes := run.changes()
 	reply.At, reply.Bytes, reply.Reduced, reply.Purged = run.at, run.bytes, run.reduced, run.purged
-	reply.Lost = run.lost
+	reply.Lost, reply.LostNow = run.lost, run.lostNow
 	for expired := range slices.Chunk(run.expired, restoreChangesPerReply) {
 		if err := c.send(mountcall.RestoreReply{Expired: expired}); err != nil {
 			return reply, err
@@ -126,6 +126,9 @@ func (f *filesystem) planRestore(
 		return nil, err
 	}
 	reply.Top, reply.New = top.path(), top.cur == nil
+	if req.To != "" {
+		top.source = cmp.Or(req.From, req.Path)
+	}
 	run := &restoreRun{f: f, user: p.user}
 	switch source, err := f.lookupAt(c, cmp.Or(req.From, req.Path), p.at); {
 	case kindOf(err) == errs.NotFound && req.Remove && req.To == "" && top.name != ".":
@@ -165,7 +168,7 @@ func (f *filesystem) newRestorePlanner(c *call, req mountcall.RestoreRequest) (p
 	p = &restorePlanner{
 		restorePlan: restorePlan{needs: map[ids.Quota]*quotaNeed{}}, f: f, c: c, v: c.auth,
 		shardsAt: make([]index.Reader, shards), shardsNow: make([]index.Reader, shards),
-		linked: map[ids.Ino][]*restoreItem{}, partial: req.Partial,
+		linked: map[ids.Ino][]*restoreItem{}, unnamed: map[ids.Ino]bool{}, partial: req.Partial,
 	}
 	if p.user, err = newRestoringUser(c); err != nil {
 		return nil, err
@@ -236,6 +239,10 @@ func (p *restorePlanner) planFrom(source pathEntry, top *restoreItem, run *resto
 	}
 	if top.old, err = p.loadOne(source, true); err != nil {
 		return err
+	}
+	if top.old.contents.Lost && p.partial && top.cur != nil {
+		p.lost++
+		return nil
 	}
 	if err := p.planTree(top, source.dir, source.name); err != nil || top.kept() {
 		return err
@@ -310,10 +317,10 @@ func (r *restoreRun) checkRetained(c *call) error {
 	}
 	for _, it := range slices.Concat(r.dirs, r.items) {
 		if err := r.f.reads.checkThinned(it.old.ino, r.at, namespace.Intact); err != nil && len(it.only) == 0 {
-			return pathError(it, err)
+			return oldPathError(it, err)
 		}
 		if r.f.reads.isPurged(it.old.ino, r.at) {
-			return pathError(it, errPurged)
+			return oldPathError(it, errPurged)
 		}
 	}
 	return nil

@@ -22,9 +22,9 @@ import (
 
 // caller is the context of one request. It is canceled by the first signal to the calling thread,
 // which only waitKillable should act on: applications break if file I/O returns EINTR for a mere
-// SIGCHLD. A request therefore ends early only if the caller is being killed or the mount goes
-// away. A killed caller never sees the reply, so it may stop waiting even if the operation still
-// takes effect.
+// SIGCHLD. A request therefore ends early only if the mount goes away, if the caller is being killed,
+// or if it is interrupted during an outage (interrupts.go). A killed caller never sees the reply, so it
+// may stop waiting even if the operation still takes effect.
 type caller struct {
 	mount   context.Context // ends with the mount
 	signal  <-chan struct{} // closed on the first signal; the kernel reports no later ones
@@ -34,6 +34,10 @@ type caller struct {
 	killCtx atomic.Pointer[killContext] // set after the first signal
 	// impatient is set while other callers would have to wait for this one; see fetch.
 	impatient bool
+
+	store         readerStore
+	interruptible atomic.Bool // EINTR would be a true answer; see isInterruptible
+	interrupted   atomic.Bool // a wait has been interrupted, so all later ones fail
 }
 
 // killContext is a context that is canceled when the caller is being killed.
@@ -45,7 +49,9 @@ type killContext struct {
 func (f *filesystem) caller(signal <-chan struct{}, h *fuse.InHeader) *caller {
 	author := ids.Author{Node: f.store.Self(), UID: h.Uid}
 	mount := f.watched.contextOf(h.Unique, f.ctx)
-	return &caller{mount: mount, signal: signal, thread: h.Pid, unique: h.Unique, author: author}
+	c := &caller{mount: mount, signal: signal, thread: h.Pid, unique: h.Unique, author: author, store: f.store}
+	c.interruptible.Store(isInterruptible(h.Opcode) && mount == f.ctx) // the loop answers a watched request
+	return c
 }
 
 // end releases the context's resources.
@@ -79,35 +85,40 @@ func (c *caller) Value(key any) any {
 	return c.mount.Value(key)
 }
 
-// waitKillable calls do so that only a fatal signal interrupts it. If any signal interrupts the
-// first call, it calls do again with a killContext. Waiting for the first signal is free, whereas a
+// waitKillable calls do so that harmless signals do not end it. If any signal interrupts the first
+// call, it calls do again with a killContext. Waiting for the first signal is free, whereas a
 // killContext has to poll the caller's thread.
 func waitKillable(ctx context.Context, do func(context.Context) error) error {
 	c, ok := ctx.(*caller)
 	if !ok {
 		return do(ctx)
 	}
-	p := c.killCtx.Load()
-	if p == nil {
+	if c.killCtx.Load() == nil {
 		if err := do(ctx); err == nil || kindOf(err) != errs.Interrupted {
 			return err
 		}
+	}
+	p := c.killCtx.Load() // a wait within do may have set it
+	if p == nil {
 		p = &killContext{}
 		p.Context, p.stop = context.WithCancel(c.mount)
 		c.killCtx.Store(p)
-		go watchForKill(p, p.stop, c.thread)
+		go watchCaller(p, func() bool { return isBeingKilled(c.thread) }, p.stop)
+	}
+	if c.interruptible.Load() {
+		return c.waitInterruptible(p, do)
 	}
 	return do(p)
 }
 
-// killPollInterval is how often a signaled caller is checked for a fatal signal.
+// killPollInterval is how often a signaled caller is checked for further signals.
 const killPollInterval = 50 * time.Millisecond
 
-// watchForKill calls stop once the thread is being killed, unless ctx ends first.
-func watchForKill(ctx context.Context, stop context.CancelFunc, thread uint32) {
+// watchCaller calls stop once givesUp returns true, unless ctx ends first.
+func watchCaller(ctx context.Context, givesUp func() bool, stop func()) {
 	tick := time.NewTicker(killPollInterval)
 	defer tick.Stop()
-	for !isBeingKilled(thread) {
+	for !givesUp() {
 		select {
 		case <-ctx.Done():
 			return
@@ -127,7 +138,7 @@ func isBeingKilled(thread uint32) bool {
 	if err != nil {
 		return os.IsNotExist(err)
 	}
-	return sigkillPending(status) || exitingOnSignal(thread)
+	return isPending(status, unix.SIGKILL) || exitingOnSignal(thread)
 }
 
 // exitingOnSignal reports whether a killed thread is already closing its files, by which time
@@ -138,19 +149,21 @@ func exitingOnSignal(thread uint32) bool {
 	return err == nil && syscall.WaitStatus(code).Signaled()
 }
 
-func sigkillPending(status []byte) bool {
-	const sigkillBit = 1 << (9 - 1)
+// isPending reports whether one of some signals is pending for a thread that does not block it. status
+// is the thread's proc_pid_status(5).
+func isPending(status []byte, signals ...syscall.Signal) bool {
+	var pending, blocked uint64
 	for line := range bytes.Lines(status) {
 		key, value, _ := bytes.Cut(line, []byte(":"))
-		if string(key) != "SigPnd" && string(key) != "ShdPnd" {
-			continue
-		}
-		set, err := strconv.ParseUint(string(bytes.TrimSpace(value)), 16, 64)
-		if err == nil && set&sigkillBit != 0 {
-			return true
+		set, _ := strconv.ParseUint(string(bytes.TrimSpace(value)), 16, 64)
+		switch string(key) {
+		case "SigPnd", "ShdPnd":
+			pending |= set
+		case "SigBlk":
+			blocked = set
 		}
 	}
-	return false
+	return slices.ContainsFunc(signals, func(s syscall.Signal) bool { return pending&^blocked&(1<<(s-1)) != 0 })
 }
 
 // processOf returns the process ID of a thread, or 0 if it is unknown.

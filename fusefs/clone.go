@@ -165,7 +165,9 @@ func (f *filesystem) clone(ctx context.Context, src *node, dst *handle, in *fuse
 		Len: int64(min(in.Len, maxLen)), Quota: ids.Quota(dst.n.quota.Load()), From: from}
 	var res Result
 	err = f.quotas.checkCopyQuota(ctx, src, dst.n, &op, func() (err error) {
-		f.killUnlessRoot(ctx, dst.n, &in.Caller)
+		if err := f.killUnlessRoot(ctx, dst.n, &in.Caller); err != nil {
+			return err
+		}
 		res, err = f.ops.do(ctx, f.store.DataShard(dst.n.ino), dst.tagForRun(op.Encode()))
 		return err
 	})

@@ -59,7 +59,8 @@
 // to keys that the mount has read (events.go). Requests that read them are never served inline. The
 // mount reads the keys that it depends on: those of an open file, and the lock record of a waiter.
 // Background work uses one group after another and skips those that are unavailable. A request
-// that waits for one ends if its caller is killed or the Store gives up (remote.go, history_waits.go).
+// that waits for one ends if its caller is killed or asked to stop, or if the Store gives up (remote.go,
+// interrupts.go, history_waits.go).
 //
 // Writes do not read the namespace. So if it is remote, another node's change to a file's
 // set-user-ID bit, flags or quota affects writes through existing handles only once it is reported.
@@ -175,6 +176,8 @@
 //	     requests see it at once.
 //	U33  A restore changes nothing until all of its permissions and quotas are checked, and does only
 //	     what its caller could do by system calls. A path that it adds appears complete or not at all.
+//	U34  A caller that survives a signal gets EINTR only while it waits for a lock, or during an outage
+//	     if the signal asks it to stop. Its request has then changed nothing, and can be repeated.
 //
 // # Locking
 //

@@ -342,7 +342,9 @@ func (s *fakeStore) drain(ctx context.Context, subs ...ids.Subgroup) error {
 	return nil
 }
 
-func (s *fakeStore) SyncOwner(ctx context.Context, sub ids.Subgroup) error { return s.Sync(ctx, sub) }
+func (s *fakeStore) SyncOwner(ctx context.Context, sub ids.Subgroup, _ ids.Version) error {
+	return s.Sync(ctx, sub)
+}
 
 func (s *fakeStore) Sync(ctx context.Context, _ ...ids.Subgroup) error {
 	s.syncs.Add(1)

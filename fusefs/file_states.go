@@ -62,7 +62,7 @@ func (s *fileAt) public(path string) *mountcall.State {
 	return &mountcall.State{
 		Path: path, At: s.at, Ino: s.ino, Mode: s.inode.Mode, UID: s.inode.UID, GID: s.inode.GID,
 		Size: s.attr.Size + int64(len(s.inode.Target)), Mtime: s.mtime(), Target: s.inode.Target,
-		Purged: s.purged,
+		Purged: s.purged, Lost: s.attr.Lost,
 	}
 }
 

@@ -24,6 +24,7 @@ type handle struct {
 	maps       bool // counted in eofState.mappers; guarded by eofState.mu
 
 	accessed    atomic.Bool   // a read through this handle has been checked for an atime update
+	lost        atomic.Bool   // the file was lost when it was opened, and no write has found it truncated since
 	ruleChanges atomic.Uint64 // filesystem.ruleChanges when mayChange last passed
 
 	mu         sync.Mutex

@@ -8,8 +8,7 @@ import (
 )
 
 // killableMutex may be held across calls to the Store or the kernel, which can block until quorum
-// returns. A waiter gives up when the calling process receives a fatal signal. The zero value is
-// unlocked.
+// returns. A waiter gives up as waitKillable does. The zero value is unlocked.
 type killableMutex struct {
 	mu     sync.Mutex
 	locked bool

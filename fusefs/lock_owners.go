@@ -22,7 +22,7 @@ type lockOwners struct {
 
 func (l *lockOwners) add(ctx context.Context, owner uint64, h *handle) {
 	l.used.Store(true)
-	if l.releaseMu.lock(ctx) == nil { // fails only for a killed caller, which needs no lock
+	if l.releaseMu.lock(ctx) == nil { // fails only for a caller that will not get the lock
 		defer l.releaseMu.unlock()
 	}
 	l.mu.Lock()

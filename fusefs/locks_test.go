@@ -13,8 +13,6 @@ import (
 	"dfs/namespace"
 )
 
-const opGetlk, opSetlk, opSetlkw = 31, 32, 33
-
 // lockIn encodes a struct fuse_lk_in that covers the whole file.
 func lockIn(fh, owner uint64, typ uint32, flags uint32) []byte {
 	b := binary.NativeEndian.AppendUint64(nil, fh)

@@ -305,7 +305,7 @@ func (f *filesystem) fillAttr(ctx context.Context, n *node, inode *namespace.Ino
 	if n.live() {
 		f.pages.beforeAttrReply(ctx, n, out, reads)
 	}
-	return nil
+	return interruption(ctx) // stale pages may be left
 }
 
 // attrOf is fillAttr without the page cache bookkeeping.

@@ -40,13 +40,14 @@ type loop struct {
 	// begin starts a request with an asynchronous reply. If it returns false, it has done nothing.
 	begin    func(h header, request []byte, answer replyFunc) bool
 	publish  func() // sends the operations that begin has submitted
-	onKilled func() // called when a caller is killed while awaiting an asynchronous reply
+	onKilled func() // called when a caller is killed or interrupted while awaiting an asynchronous reply
 	log      func(msg string, args ...any)
 	storeErr func() error        // see Config.StoreErr
 	onInit   func(initHandshake) // called after INIT, before any other request
 
 	// watch returns nil unless a request must be served by handleWatched.
-	watch func(h header, request []byte) *watchedRequest
+	watch     func(h header, request []byte) *watchedRequest
+	hasOutage func() bool // see the function of that name
 
 	large sync.Pool // *[]byte of maxIO+headRoom
 	small sync.Pool // *[]byte of maxInlineReply

@@ -213,9 +213,11 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 	}
 	if in.Flags&syscall.O_TRUNC != 0 {
 		if in.Mode&fuse.OPEN_KILL_SUIDGID != 0 {
-			f.killPrivileges(ctx, n, &in.Caller)
+			err = f.killPrivileges(ctx, n, &in.Caller)
 		}
-		_, err := f.ops.do(ctx, f.store.DataShard(n.ino), h.tagForRun(objects.Truncate{Ino: n.ino}.Encode()))
+		if err == nil {
+			_, err = f.ops.do(ctx, f.store.DataShard(n.ino), h.tagForRun(objects.Truncate{Ino: n.ino}.Encode()))
+		}
 		if err != nil {
 			f.nodes.close(n)
 			return err
@@ -226,10 +228,14 @@ func (f *filesystem) open(ctx context.Context, n *node, in *fuse.OpenIn, out *fu
 	}
 	out.OpenFlags = f.openFlags(in.Flags, n)
 	unchanged, lost := f.contentsAtOpen(ctx, n)
-	if lost && needsContents(in.Flags) {
-		f.nodes.close(n)
-		return objects.ErrLost
+	if err = interruption(ctx); lost && needsContents(in.Flags) {
+		err = objects.ErrLost
 	}
+	if err != nil {
+		f.nodes.close(n)
+		return err
+	}
+	h.lost.Store(lost)
 	if unchanged {
 		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
 	}

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -136,14 +135,16 @@ func TestLockDropsPagesAroundBlockedOne(t *testing.T) {
 // failingStore takes a subgroup down when it is about to be read through Archive.
 type failingStore struct {
 	*remoteStore
-	fails atomic.Int32 // 1 + the subgroup, or 0
+	fails  atomic.Int32  // 1 + the subgroup, or 0
+	failed chan struct{} // is poked when that happens
 }
 
 func (s *failingStore) History(sub ids.Subgroup, key []byte, fn func(hlc.Timestamp, []byte, bool) bool) {
-	if s.fails.Load() == int32(sub)+1 {
+	if s.fails.CompareAndSwap(int32(sub)+1, 0) {
 		s.down.Store(int32(sub) + 1)
-		_ = s.reach(context.Background(), sub)
+		poke(s.failed)
 	}
+	_ = s.reach(context.Background(), sub)
 	s.remoteStore.History(sub, key, fn)
 }
 
@@ -165,9 +166,7 @@ func TestOutageEndsReadsOfHistory(t *testing.T) {
 				if ls.Start() != nil {
 					return false
 				}
-				for s.down.Load() == 0 {
-					time.Sleep(time.Millisecond)
-				}
+				<-s.failed
 				return ls.Process.Kill() == nil && ls.Wait() != nil
 			},
 			"soft": func() bool {
@@ -180,11 +179,11 @@ func TestOutageEndsReadsOfHistory(t *testing.T) {
 			},
 		} {
 			s.soft.Store(true)
+			s.failed = make(chan struct{}, 1)
 			s.fails.Store(int32(sub) + 1)
 			var failed atomic.Bool
 			go func() { failed.Store(run()) }()
 			eventually(t, fmt.Sprintf("%s ends the wait for subgroup %d", name, sub), failed.Load)
-			s.fails.Store(0)
 			s.down.Store(0)
 			eventually(t, "the handlers return", func() bool {
 				return m.f.watched.count.Load() == 0 && m.f.handles.count() == 0 && m.f.tasks.running.Load() == 0
@@ -309,8 +308,8 @@ type unsyncedStore struct {
 	durable  atomic.Bool
 }
 
-func (s *unsyncedStore) SyncOwner(context.Context, ids.Subgroup) error {
-	if s.durable.Load() {
+func (s *unsyncedStore) SyncOwner(_ context.Context, _ ids.Subgroup, v ids.Version) error {
+	if s.durable.Load() && v != 0 {
 		return nil
 	}
 	s.refusals.Add(1)
@@ -325,7 +324,31 @@ func TestReaperAwaitsDurableDrop(t *testing.T) {
 		cfg.Store = s
 	})
 	m.store.orphan(t, "f")
+	eventually(t, "the reaper tries", func() bool { return s.refusals.Load() > 0 })
 	eventually(t, "the reaper tries again", func() bool { return s.refusals.Load() > 1 })
 	s.durable.Store(true)
 	eventually(t, "the file is forgotten", func() bool { return len(m.f.reaper.listOrphans()) == 0 })
+}
+
+// A write that cannot clear the set-user-ID bit fails, although the group of its file is up.
+func TestOutageKeepsPrivilegedFileUnwritten(t *testing.T) {
+	m, s := mountRemote(t)
+	m.sh(t, "echo old >f; chmod 4777 f")
+	m.openFile(t, "f", os.O_RDONLY)
+	h := &handle{n: m.f.nodes.findLive(m.store.inoAt(t, "f")), flags: unix.O_WRONLY}
+	fh := m.f.handles.add(h)
+	defer m.f.handles.remove(fh)
+	h.ruleChanges.Store(m.f.ruleChanges.Load()) // so nothing else needs the namespace
+	s.soft.Store(true)
+	s.down.Store(1)
+	defer s.down.Store(0)
+	in := fuse.WriteIn{Fh: fh, Size: 1, WriteFlags: fuse.WRITE_KILL_SUIDGID}
+	if _, status := m.f.Write(nil, &in, []byte("x")); status != fuse.EIO {
+		t.Errorf("write: %v, want EIO", status)
+	}
+	punch := fuse.FallocateIn{Fh: fh, Length: 1, Mode: unix.FALLOC_FL_PUNCH_HOLE}
+	punch.Uid = 1000
+	if status := m.f.Fallocate(nil, &punch); status != fuse.EIO {
+		t.Errorf("fallocate: %v, want EIO", status)
+	}
 }

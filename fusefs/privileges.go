@@ -11,34 +11,33 @@ import (
 )
 
 // killPrivileges clears the setuid and setgid bits and the capabilities of a file that an
-// unprivileged caller modifies.
-func (f *filesystem) killPrivileges(ctx context.Context, n *node, caller *fuse.Caller) {
+// unprivileged caller modifies. If it fails, the file must not be modified.
+func (f *filesystem) killPrivileges(ctx context.Context, n *node, caller *fuse.Caller) error {
 	if f.unprivileged(n) {
-		return // avoids waiting for the delivery of earlier writes
+		return nil // avoids waiting for the delivery of earlier writes
 	}
 	names := f.attrLeases.epoch().namespaceOps
 	r, err := f.reads.newest(ctx)
 	if err != nil {
-		return // the write that follows fails the same way
+		return err
 	}
 	inode, err := f.reads.stat(ctx, r, n.ino)
 	if err != nil {
-		return
+		return staleIfMissing(n, err)
 	}
 	how, err := f.reads.privilegesToKill(ctx, r, inode, n.ino, *caller)
 	if err != nil {
-		return
+		return err
 	}
 	if how == 0 {
 		if inode.Mode&namespace.ModeSetgid == 0 {
 			n.mutableFile().unprivilegedAt.Store(names + 1) // otherwise each write would wait for the previous one
 		}
-		return
+		return nil
 	}
-	if _, err := f.ops.do(ctx, ids.Namespace, namespace.SetAttr{Ino: n.ino, Valid: how}.Encode()); err != nil {
-		f.log.Warn("failed to clear set-user-ID bit", "inode", n.ino, "error", err)
-	}
+	_, err = f.ops.do(ctx, ids.Namespace, namespace.SetAttr{Ino: n.ino, Valid: how}.Encode())
 	f.pages.expireAttrs(n)
+	return staleIfMissing(n, err)
 }
 
 // unprivileged reports whether a file is known, without blocking, to have nothing that
@@ -85,8 +84,9 @@ func (sr *stateReader) privilegesToKill(
 
 // killUnlessRoot is killPrivileges for requests that do not say whether the caller has CAP_FSETID.
 // It assumes that only root has.
-func (f *filesystem) killUnlessRoot(ctx context.Context, n *node, caller *fuse.Caller) {
-	if !f.unprivileged(n) && fsOwner(caller).Uid != 0 {
-		f.killPrivileges(ctx, n, caller)
+func (f *filesystem) killUnlessRoot(ctx context.Context, n *node, caller *fuse.Caller) error {
+	if f.unprivileged(n) || fsOwner(caller).Uid == 0 {
+		return nil
 	}
+	return f.killPrivileges(ctx, n, caller)
 }

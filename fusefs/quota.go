@@ -162,7 +162,7 @@ func (q *quotaEnforcer) charged(id ids.Quota) (bytes uint64) {
 	return bytes
 }
 
-// available returns how many bytes are left under a limit, or 0 if the caller is being killed.
+// available returns how many bytes are left under a limit, or 0 if the caller has given up.
 func (q *quotaEnforcer) available(ctx context.Context, id ids.Quota, limit uint64) int64 {
 	left, _ := fetchAny(ctx, q.store, func() uint64 { return limit - min(limit, q.charged(id)) })
 	return int64(left)
@@ -265,6 +265,9 @@ func (q *quotaEnforcer) admit(ctx context.Context, n *node, id ids.Quota, bytes,
 				return 0, err
 			}
 		case q.inBackoff(id) || !q.awaitReclaim(ctx, id, fits):
+			if err := interruption(ctx); err != nil {
+				return 0, err
+			}
 			return 0, errs.New(errs.OverQuota, "quota of directory %d exceeded", limits.Dir)
 		}
 	}

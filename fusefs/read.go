@@ -29,6 +29,9 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 	ctx := f.caller(cancel, &in.InHeader)
 	defer ctx.end()
 	cached := in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.n.live() // only direct reads carry a lock owner
+	if !cached && h.n.live() {
+		ctx.interruptible.Store(true)
+	}
 	if !cached || f.store.Local() {
 		return f.serveRead(ctx, h, in, buf, cached)
 	}

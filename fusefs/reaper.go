@@ -328,32 +328,40 @@ func (r *reaper) drop(ctx context.Context, all []namespace.Gone) (err error) {
 // a bounded number concurrently: one at a time is slow, and all at once would delay other
 // operations.
 func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.Subgroup][]ids.Ino) error {
+	type drop struct {
+		sub     ids.Subgroup
+		call    Call
+		version ids.Version
+	}
+	var drops []drop
 	for subs := range slices.Chunk(subs, maxParallelDrops) {
-		var calls []Call
+		first := len(drops)
 		for _, sub := range subs {
 			for batch := range slices.Chunk(files[sub], reapBatch) {
 				call, err := r.submit(ctx, sub, objects.Drop{Inos: batch}.Encode())
 				if err != nil {
 					return err
 				}
-				calls = append(calls, call)
+				drops = append(drops, drop{sub: sub, call: call})
 			}
 		}
-		for _, call := range calls {
-			if res, err := await(ctx, call); err != nil {
+		for i := first; i < len(drops); i++ {
+			res, err := await(ctx, drops[i].call)
+			if err != nil {
 				return err
 			} else if res.Kind != errs.OK {
 				return res.Kind
 			}
+			drops[i].version = res.Version
 		}
 	}
 	if r.store.Local() {
 		return nil
 	}
 	// The namespace forgets the files next, and a crash of this group alone must not bring their contents back.
-	for _, sub := range subs {
+	for _, d := range drops {
 		limited, cancel := context.WithTimeout(ctx, r.groupTimeout)
-		err := r.ops.store.SyncOwner(limited, sub)
+		err := r.ops.store.SyncOwner(limited, d.sub, d.version)
 		if cancel(); err != nil {
 			return err
 		}

@@ -38,6 +38,7 @@ type restoreItem struct {
 	old    *inodeState // the historical inode
 	cur    *inodeState // the live inode with this name, or nil
 	only   []string    // for a missing directory above the requested path: the rest of that path
+	source string      // for the top of a restore to another path: the historical path
 
 	ino    ids.Ino      // the inode that has the name afterwards; 0 until it is created
 	linkTo *restoreItem // the name becomes a hard link to this item's inode
@@ -50,6 +51,18 @@ func (it *restoreItem) path() string {
 	var names []string
 	for ; it != nil; it = it.parent {
 		names = append(names, it.name)
+	}
+	slices.Reverse(names)
+	return path.Join(names...)
+}
+
+// oldPath returns the path that the item has in history.
+func (it *restoreItem) oldPath() string {
+	var names []string
+	for ; it != nil; it = it.parent {
+		if names = append(names, cmp.Or(it.source, it.name)); it.source != "" {
+			break
+		}
 	}
 	slices.Reverse(names)
 	return path.Join(names...)
@@ -83,6 +96,7 @@ type restorePlan struct {
 	reduced  int   // inodes that do not get all of their old attributes
 	purged   int   // files that are left out
 	lost     int   // likewise
+	lostNow  bool  // the live tree has a lost file
 	// expired has the paths that are left as they are, because their history has been discarded.
 	expired []string
 }
@@ -100,6 +114,7 @@ type restorePlanner struct {
 	shardsNow []index.Reader
 	linked    map[ids.Ino][]*restoreItem // the names of each historical inode that has several
 	order     []ids.Ino                  // the keys of linked, in the order found
+	unnamed   map[ids.Ino]bool           // the lost files that are left out, and no longer have their old name
 }
 
 // dataShard returns the state of a file's shard, which it reads once for the whole plan.
@@ -162,6 +177,7 @@ func (p *restorePlanner) load(entries []pathEntry, historical bool) (map[string]
 	byName := make(map[string]*inodeState, len(entries))
 	for i, e := range entries {
 		byName[e.name] = &states[i]
+		p.lostNow = p.lostNow || !historical && states[i].contents.Lost
 	}
 	return byName, nil
 }
@@ -197,7 +213,7 @@ func (p *restorePlanner) loadLiveDir(dir ids.Ino) (map[string]*inodeState, error
 func (p *restorePlanner) loadOldDir(dir *restoreItem) (old map[string]*inodeState, left []string, err error) {
 	all := listEntries(p.then, dir.old.ino)
 	if uint64(len(all)) != dir.old.Entries {
-		return nil, nil, pathError(dir, errNotRetained(p.at)) // a name that is missing here would be removed
+		return nil, nil, oldPathError(dir, errNotRetained(p.at)) // a name that is missing here would be removed
 	}
 	entries := all[:0]
 	for _, e := range all {
@@ -207,9 +223,9 @@ func (p *restorePlanner) loadOldDir(dir *restoreItem) (old map[string]*inodeStat
 		case p.f.reads.intact(e.ino, p.at):
 			entries = append(entries, e)
 		case p.partial || p.hasRule(e.ino) || p.belowRule(dir):
-			left, p.expired = append(left, e.name), append(p.expired, it.path())
+			left, p.expired = append(left, e.name), append(p.expired, it.oldPath())
 		default:
-			err := p.f.errDiscarded(it.path(), e.ino, p.at)
+			err := p.f.errDiscarded(it.oldPath(), e.ino, p.at)
 			return nil, nil, hint.Add(err, "%s; --partial restores all that is retained", hint.Of(err))
 		}
 	}
@@ -218,9 +234,12 @@ func (p *restorePlanner) loadOldDir(dir *restoreItem) (old map[string]*inodeStat
 		if s.contents.Lost && p.partial {
 			delete(old, name)
 			left, p.lost = append(left, name), p.lost+1
+			if now, _, _ := namespace.Lookup(p.now, dir.ino, name); now != s.ino {
+				p.unnamed[s.ino] = true
+			}
 		}
 	}
-	return old, left, pathError(dir, err)
+	return old, left, oldPathError(dir, err)
 }
 
 // hasRule reports whether an inode is a directory that is set to keep less history.
@@ -269,10 +288,18 @@ func pathError(it *restoreItem, err error) error {
 	return errs.Wrap(kindOf(err), err, "%q", it.path())
 }
 
+// oldPathError is pathError for an error about the item's history.
+func oldPathError(it *restoreItem, err error) error {
+	if err == nil {
+		return nil
+	}
+	return errs.Wrap(kindOf(err), err, "%q", it.oldPath())
+}
+
 // planTree plans the tree below top, level by level. from is the historical directory of top.
 func (p *restorePlanner) planTree(top *restoreItem, from ids.Ino, oldName string) error {
 	if err := p.mayRead(top, from, oldName); err != nil {
-		return pathError(top, err)
+		return oldPathError(top, err)
 	}
 	if err := p.planName(top); err != nil {
 		return err
@@ -285,6 +312,30 @@ func (p *restorePlanner) planTree(top *restoreItem, from ids.Ino, oldName string
 	for _, ino := range p.order {
 		if err := p.planInode(p.linked[ino]); err != nil {
 			return err
+		}
+	}
+	return p.spareLostFiles()
+}
+
+// spareLostFiles keeps the new names of the lost files that were renamed, and the directories above them.
+// The restore cannot bring back their old names, and nothing would tell the user that they are missing.
+func (p *restorePlanner) spareLostFiles() error {
+	if len(p.unnamed) == 0 {
+		return nil
+	}
+	spared := map[string]bool{}
+	p.removals = slices.DeleteFunc(p.removals, func(r removal) bool { // children come first
+		if !p.unnamed[r.file.ino] && !spared[r.path] {
+			return false
+		}
+		spared[r.path], spared[path.Dir(r.path)] = true, true
+		p.countRemoval(r.file, -1)
+		return true
+	})
+	for _, it := range slices.Concat(p.items, p.links) {
+		if it.cur != nil && !it.kept() && spared[it.path()] {
+			return hint.Add(errs.New(errs.Exists, "%q cannot be replaced: a lost file was moved there", it.path()),
+				"rename or remove it; dfs lost lists such files")
 		}
 	}
 	return nil
@@ -327,12 +378,12 @@ func (p *restorePlanner) planEntries(dir *restoreItem) (err error) {
 			it.only = dir.only[1:]
 		}
 		if it.old == nil {
-			return pathError(it, errNotRetained(p.at))
+			return oldPathError(it, errNotRetained(p.at))
 		}
 		items = append(items, it)
 	}
 	err = p.each(len(items), func(i int) error {
-		return pathError(items[i], p.mayRead(items[i], dir.old.ino, items[i].name))
+		return oldPathError(items[i], p.mayRead(items[i], dir.old.ino, items[i].name))
 	})
 	for i := 0; i < len(items) && err == nil; i++ {
 		err = p.planName(items[i])
@@ -614,9 +665,14 @@ func (p *restorePlanner) remove(it *restoreItem) error {
 	}
 	it.parent.dirty = true
 	p.removals = append(p.removals, removal{it.parent.cur.ino, it.name, cur.Type(), it.path(), it.parent.cur, cur})
+	p.countRemoval(cur, 1)
+	return nil
+}
+
+// countRemoval credits the quota of a live inode with the removal of a name, or takes that back if sign is -1.
+func (p *restorePlanner) countRemoval(cur *inodeState, sign int64) {
 	if cur.IsDir() || cur.Nlink == 1 {
 		need := p.need(cur.Quota)
-		need.files, need.freedBytes = need.files-1, need.freedBytes+cur.contents.Bytes
+		need.files, need.freedBytes = need.files-sign, need.freedBytes+sign*cur.contents.Bytes
 	}
-	return nil
 }

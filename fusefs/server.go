@@ -113,7 +113,7 @@ func (s *Server) connect() (err error) {
 	// Requests, from the loop to the filesystem.
 	l.onInit, l.onRequest, l.onWriteReceived = f.onInit, f.attrLeases.dentries.onRequest, f.onWriteReceived
 	l.canServeInline, l.tryWrite, l.begin = f.canServeInline, f.tryWrite, f.begin
-	l.publish, l.watch = f.store.Publish, f.watch
+	l.publish, l.watch, l.hasOutage = f.store.Publish, f.watch, func() bool { return hasOutage(f.store) }
 	l.onKilled, l.log = func() { f.interrupted.Add(1) }, f.log.Warn
 
 	// Scheduling, from the filesystem to the loop.

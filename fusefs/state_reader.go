@@ -14,8 +14,7 @@ import (
 	"dfs/namespace"
 )
 
-// stateReader reads the replicated state on behalf of requests. Its waits are killable: only a
-// fatal signal to the caller interrupts them.
+// stateReader reads the replicated state on behalf of requests. It waits with waitKillable.
 type stateReader struct {
 	store       readerStore
 	rootTimeout time.Duration

@@ -58,8 +58,9 @@ type Writer interface {
 	// Sync waits until everything that this mount has submitted or read, and every operation on
 	// subs that has completed on any node, is durable on every replica.
 	Sync(ctx context.Context, subs ...ids.Subgroup) error
-	// SyncOwner waits until every completed operation on sub is durable. It needs no other group.
-	SyncOwner(ctx context.Context, sub ids.Subgroup) error
+	// SyncOwner waits until the operation on sub that got version v is durable, and fails if a crash has
+	// undone it. It needs no other group.
+	SyncOwner(ctx context.Context, sub ids.Subgroup, v ids.Version) error
 	// SyncThen is the non-blocking form of Sync: it calls fn with the result, as Call.Then does. It
 	// returns false if Sync would fail immediately.
 	SyncThen(fn func(error), subs ...ids.Subgroup) bool

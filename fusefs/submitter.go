@@ -7,8 +7,8 @@ import (
 	"dfs/internal/ids"
 )
 
-// submitter submits operations on behalf of requests, after any coalesced writes (U17). Its waits
-// are killable: only a fatal signal to the caller interrupts them.
+// submitter submits operations on behalf of requests, after any coalesced writes (U17). It waits
+// with waitKillable.
 type submitter struct {
 	ctx       context.Context // ends with the mount
 	store     Writer
@@ -30,6 +30,9 @@ func (s *submitter) submit(ctx context.Context, sub ids.Subgroup, op []byte, dat
 		call, err = s.store.Submit(ctx, sub, op, data...)
 		return err
 	})
+	if c, ok := ctx.(*caller); ok && err == nil {
+		c.interruptible.Store(false) // U34
+	}
 	return call, err
 }
 

@@ -68,8 +68,16 @@ func (f *filesystem) write(ctx context.Context, h *handle, in *fuse.WriteIn, dat
 	if err := f.mayChange(ctx, h); err != nil && (!cached || kindOf(err) == errs.OverQuota) {
 		return err
 	}
+	if h.lost.Load() { // the shard would refuse the write only after it has returned
+		if err := f.reads.checkNotLost(ctx, n); err != nil {
+			return err
+		}
+		h.lost.Store(false)
+	}
 	if in.WriteFlags&fuse.WRITE_KILL_SUIDGID != 0 {
-		f.killPrivileges(ctx, n, &in.Caller)
+		if err := f.killPrivileges(ctx, n, &in.Caller); err != nil {
+			return err
+		}
 	}
 	if err := n.mutableFile().writes.awaitCapacity(ctx, f.cfg.MaxPending); err != nil {
 		return err
@@ -151,7 +159,7 @@ func (f *filesystem) tryWrite(request []byte) bool {
 	}
 	n := h.n
 	if how&fuse.WRITE_KILL_SUIDGID != 0 && !f.unprivileged(n) || h.ruleChanges.Load() != f.ruleChanges.Load() ||
-		h.hasError() || int(n.file().writes.count.Load()) >= f.cfg.MaxPending {
+		h.hasError() || h.lost.Load() || int(n.file().writes.count.Load()) >= f.cfg.MaxPending {
 		return false
 	}
 	atEnd := flags&syscall.O_APPEND != 0 && how&fuse.WRITE_CACHE == 0
@@ -256,7 +264,9 @@ func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fus
 	default:
 		return f.toStatus("fallocate", errs.NotSupported)
 	}
-	f.killUnlessRoot(ctx, h.n, &in.Caller)
+	if err := f.killUnlessRoot(ctx, h.n, &in.Caller); err != nil {
+		return f.toStatus("fallocate", err)
+	}
 	for { // a fragmented range takes several operations
 		res, err := f.ops.do(ctx, f.store.DataShard(ino), h.tagForRun(op().Encode()))
 		if err != nil {

@@ -402,7 +402,7 @@ func TestSigkillPending(t *testing.T) {
 		"SigPnd:\t0000000000400000\nShdPnd:\t0000000000000000\n":           false, // SIGURG
 		"": false, "SigPnd:\n": false, "SigPnd: x\n": false,
 	} {
-		if sigkillPending([]byte(status)) != want {
+		if isPending([]byte(status), unix.SIGKILL) != want {
 			t.Errorf("%q: %v", status, !want)
 		}
 	}

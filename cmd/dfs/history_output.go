@@ -166,6 +166,7 @@ type stateJSON struct {
 	Mtime  string `json:"mtime"`
 	Target string `json:"target,omitempty"`
 	Purged bool   `json:"purged,omitempty"`
+	Lost   bool   `json:"lost,omitempty"`
 }
 
 var fileTypeNames = map[uint32]string{
@@ -180,7 +181,7 @@ func (p *historyPrinter) stateJSON(s *mountcall.State) *stateJSON {
 	return &stateJSON{
 		pathJSON: newPathJSON(p.statePath(s)), At: s.At.String(), Type: fileTypeNames[s.Mode&syscall.S_IFMT],
 		Mode: fmt.Sprintf("%04o", s.Mode&^syscall.S_IFMT), UID: s.UID, GID: s.GID, Size: s.Size,
-		Mtime: hlc.Timestamp(s.Mtime).String(), Target: s.Target, Purged: s.Purged,
+		Mtime: hlc.Timestamp(s.Mtime).String(), Target: s.Target, Purged: s.Purged, Lost: s.Lost,
 	}
 }
 

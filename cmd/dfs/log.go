@@ -133,11 +133,13 @@ func (p *historyPrinter) printLog(ctx context.Context, events []mountcall.Event,
 			time = event.New.At
 		}
 		s, notes := cmp.Or(event.New, event.Old), p.attributeChanges(event)
-		if !isDirState(s) {
+		if !isDirState(s) && !s.Lost {
 			size = bytesText(s.Size)
 		}
 		if s.Purged {
 			notes += "  (purged)"
+		} else if s.Lost {
+			notes += "  (lost)"
 		}
 		node, user := p.author(event.Author)
 		p.env.print("%s  %-8s  %9s  %-*s  %-*s  %s%s\n", time, event.Action, size, nodeWidth, node, userWidth, user,

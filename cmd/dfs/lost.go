@@ -25,7 +25,7 @@ func newLost(e *env) *cobra.Command {
 		Long: `List the files at or below PATH whose contents were given up with their last replica. PATH is the
 current directory by default, and may be in history.
 
-Such a file keeps its name, owner and permissions. It shows a size of 1 byte and the time of the loss,
+Such a file keeps its name, owner and permissions. It shows a size of 1 byte and the year 1970,
 and opening it for reading fails with "Input/output error". Delete it, or overwrite it from a backup.
 
 The exit code is 1 if a directory or a file could not be checked.`,
@@ -33,7 +33,9 @@ The exit code is 1 if a directory or a file could not be checked.`,
   dfs lost --null /mnt/dfs | xargs -0 rm`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return e.lost(cmd.Context(), append(args, ".")[0], null)
+			ctx, top := cmd.Context(), append(args, ".")[0]
+			_, err := await(ctx, e, guessNode(top), func() (any, error) { return nil, e.lost(ctx, top, null) })
+			return err
 		},
 	}
 	cmd.Flags().BoolVarP(&null, "null", "0", false, "end each path with a NUL byte, and do not quote it")

@@ -49,7 +49,7 @@ Users other than root need permission to read the old files and to write the new
 		"the `time` or snapshot to restore (default: just before PATH was deleted)")
 	cmd.Flags().StringVar(&flags.to, "to", "", "restore to this new `path` instead of PATH")
 	cmd.Flags().BoolVar(&flags.remove, "remove", false, "remove PATH if it did not exist at that time")
-	cmd.Flags().BoolVar(&flags.partial, "partial", false, "leave alone what is no longer retained, instead of failing")
+	cmd.Flags().BoolVar(&flags.partial, "partial", false, "leave alone what is lost or no longer retained")
 	cmd.Flags().BoolVarP(&flags.dryRun, "dry-run", "n", false, "list the changes without making them")
 	cmd.Flags().BoolVar(&flags.asJSON, "json", false, "print JSON")
 	completeTimes(cmd, "at")
@@ -100,7 +100,7 @@ func (e *env) resolveRestore(
 	if flags.to == "" {
 		return target, o, nil
 	}
-	to, err := mountcall.Resolve(flags.to)
+	to, err := e.findTarget(ctx, flags.to, mountcall.Resolve)
 	switch {
 	case err != nil:
 	case to.Time != "":

@@ -75,6 +75,8 @@ func Restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restore
 		result.Undo = "dfs restore --at " + mountcall.FormatTime(result.Before)
 		if result.New {
 			result.Undo += " --remove"
+		} else if result.LostNow {
+			result.Undo += " --partial"
 		}
 		result.Undo += " " + hint.Quote(mountcall.Target{Mount: t.Mount, Path: result.Top}.Abs())
 	}

@@ -31,6 +31,8 @@ func ReadText(m mountcall.Mount, s *mountcall.State) (string, error) {
 		return s.Target + "\n", nil
 	case s != nil && s.Purged:
 		return "", errs.New(errs.Stale, "the contents were purged")
+	case s != nil && s.Lost:
+		return "", errs.New(errs.IO, "the contents are lost")
 	case s == nil || s.Mode&unix.S_IFMT != unix.S_IFREG || s.Size == 0:
 		return "", nil
 	case s.Size > MaxText:

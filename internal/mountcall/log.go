@@ -43,6 +43,7 @@ type State struct {
 	Mtime    int64  // in Unix nanoseconds
 	Target   string `cbor:",omitempty"` // of a symbolic link
 	Purged   bool   `cbor:",omitempty"` // the contents were erased by dfs purge
+	Lost     bool   `cbor:",omitempty"` // they were given up with their last replica; Size and Mtime are unknown
 }
 
 // Author identifies the origin of a change.

@@ -37,6 +37,7 @@ type RestoreReply struct {
 	Reduced int             // files that do not get their old owner, group or mode, for lack of rights
 	Purged  int             // files whose old contents are purged, and whose names are left alone
 	Lost    int             // the same for contents that are lost; see RestoreRequest.Partial
+	LostNow bool            // the path had lost files at Before, so a restore of that moment must be Partial
 	Expired []string        // paths that are left alone; see RestoreRequest.Partial
 
 	Done, Total int   // steps, about one for each name

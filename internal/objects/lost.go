@@ -61,9 +61,10 @@ func (l losses) declare(w index.Writer, now hlc.Timestamp, upTo ids.Ino) {
 	w.Put(lossKey, b)
 }
 
-// attr returns the attributes of a lost file.
+// attr returns the attributes of a lost file. Its Mtime is 0, so that tools which keep the newer of two
+// files, such as rsync -u, prefer any backup. Its Ctime tells incremental backups that it has changed.
 func (l losses) attr() Attr {
-	return Attr{Lost: true, Size: LostSize, Set: MtimeSet | CtimeSet, Mtime: int64(l.at), Ctime: int64(l.at)}
+	return Attr{Lost: true, Size: LostSize, Set: MtimeSet | CtimeSet, Ctime: int64(l.at)}
 }
 
 // statMissing returns the attributes of a file that has no record: zero, unless it is lost.

@@ -461,7 +461,7 @@ func (c *conn) completeLocked(p *response) {
 	if q.verb == verbSubmit || q.verb == verbReadLatest {
 		c.updateLeaseLocked(q, p)
 	}
-	if q.verb == verbSubmit {
+	if q.verb == verbSubmit && !q.optional {
 		c.seen = max(c.seen, p.version)
 	}
 	r.deferLocked(func() { q.done(p) })

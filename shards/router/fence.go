@@ -59,7 +59,7 @@ func (r *Router) Fence(ctx context.Context, origin ids.NodeID, mount uint32) err
 	r.mu.Lock()
 	r.expectFencesLocked(skipped)
 	r.unlock()
-	return r.SyncOwner(ctx, ids.Namespace)
+	return r.SyncOwner(ctx, ids.Namespace, 0)
 }
 
 // succeedsInTime calls do for all groups at once, and reports whether each call succeeded within

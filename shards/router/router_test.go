@@ -488,17 +488,46 @@ func TestOutageSparesStream(t *testing.T) {
 	}
 }
 
+// The loss of an optional operation does not fence the router, and SyncOwner reports it.
+func TestOptionalOperationIsLost(t *testing.T) {
+	c := newCluster(t, nil)
+	c.Move(1, 1)
+	r, ctx := c.Router(outsider), t.Context()
+	submit := func() ids.Version {
+		return must(must(r.Background().SubmitOptional(ctx, 1, appendOp, []byte("a"))).Wait(ctx)).Version
+	}
+	if err := r.SyncOwner(ctx, 1, submit()); err != nil {
+		t.Fatal(err)
+	}
+	time.Sleep(100 * time.Millisecond) // after a sync, the engine syncs eagerly for a while
+	lost := submit()
+	c.PowerCycle(1)
+	if err := r.SyncOwner(ctx, 1, lost); !errors.Is(err, errs.Fenced) || r.Err() != nil {
+		t.Errorf("SyncOwner: %v, want %v; the router has the error %v", err, errs.Fenced, r.Err())
+	}
+	if err := r.SyncOwner(ctx, 1, submit()); err != nil {
+		t.Errorf("the repetition: %v", err)
+	}
+}
+
 // The streams take over while the root group refuses the router's clock. They would not resend a bare
 // call after that, so the router must not submit one.
 func TestDirectEndsForGood(t *testing.T) {
 	c := newCluster(t, nil)
 	r := c.Router(1)
 	r.SetClock(hlc.FromTime(time.Now().Add(time.Hour)))
-	done := make(chan error)
+	done, ended := make(chan error), make(chan struct{})
+	end := sync.OnceFunc(func() { close(ended) })
+	r.SetObserver(group.Observer{
+		Applied: func(ids.Subgroup, ids.NodeID, hlc.Timestamp, []byte) {},
+		Acknowledged: func(ids.Subgroup, []byte) { // is called when a session ends
+			if !r.Direct() {
+				end()
+			}
+		},
+	})
 	go func() { done <- r.Revive(t.Context(), []ids.Subgroup{1}, 1) }() // any request that uses the session
-	for r.Direct() {
-		time.Sleep(time.Millisecond)
-	}
+	<-ended
 	r.SetClock(0)
 	if err := <-done; err != nil || r.Direct() {
 		t.Errorf("after the session has ended: %v, Direct is %v", err, r.Direct())

@@ -83,8 +83,8 @@ func (s *Stream) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data .
 }
 
 // SubmitOptional is like Submit, for an operation that later ones need not follow, such as a report or
-// a cleanup. They do not wait until it is durable. If its group goes down, the call fails with
-// errs.Unavailable after a second and lets them pass; it may still take effect.
+// a cleanup. They do not wait until it is durable, and its loss does not fence the router. If its group goes
+// down, the call fails with errs.Unavailable after a second and lets them pass; it may still take effect.
 func (s *Stream) SubmitOptional(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
 	return s.submit(ctx, sub, op, data, submitOptional)
 }

@@ -37,9 +37,10 @@ func (r *Router) Sync(ctx context.Context, subs ...ids.Subgroup) error {
 }
 
 // SyncOwner blocks until every operation on sub that has completed anywhere is durable. Unlike Sync, it
-// needs no other group.
-func (r *Router) SyncOwner(ctx context.Context, sub ids.Subgroup) error {
-	_, err := r.ask(ctx, request{verb: verbSync, sub: sub, limit: 1}, false)
+// needs no other group. If v is not 0, it is the version of an optional operation on sub, and SyncOwner
+// fails with errs.Fenced if a crash has undone that. The router continues all the same.
+func (r *Router) SyncOwner(ctx context.Context, sub ids.Subgroup, v ids.Version) error {
+	_, err := r.ask(ctx, request{verb: verbSync, sub: sub, limit: 1, version: v}, false)
 	return err
 }
 

@@ -27,6 +27,12 @@ var (
 		"dfs log down", "dfs diff --from s down", "dfs restore --at s down/restored", "dfs du down",
 		"dfs snapshot list .",
 	}
+	// These catch SIGTERM.
+	callsThatCatch = []string{
+		"dfs lost down", "dfs log down/a", "dfs du down/a",
+		`perl -e '$SIG{TERM} = sub { warn "interrupted\n" }; open F, "<down/a" or exit 1'`,
+		`perl -e '$SIG{TERM} = sub { warn "interrupted\n" }; open F, "<down/a\@t=s" or exit 1'`,
+	}
 	callsThatWork = []string{
 		"ls down", "df .", "ls -l up", "cat up/a", "echo x >>up/a; sync up/a; sync .", "flock up/a true",
 		"echo x >down/new; sync down/new", "mkdir down/dir; rmdir down/dir", "mv up/a up/b; mv up/b up/a",
@@ -40,8 +46,8 @@ var (
 	laterWrites = []string{"echo x >>up/a; sync up/a", "mkdir up/dir", "flock up/a true", "sync up", "dfs snapshot create u ."}
 )
 
-// A group that is down blocks only calls on its files. Those end when the caller is killed, or by
-// themselves with soft.
+// A group that is down blocks only calls on its files. Those end when the caller is killed or
+// asked to stop, or by themselves with soft.
 func TestGroupIsDown(t *testing.T) {
 	for name, soft := range map[string]time.Duration{"hard": 0, "soft": 4 * time.Second} {
 		t.Run(name, func(t *testing.T) { testGroupIsDown(t, soft) })
@@ -106,7 +112,16 @@ func testGroupIsDown(t *testing.T, soft time.Duration) {
 			defer waiting[len(waiting)-1].kill()
 		}
 	}
-	time.Sleep(2 * time.Second) // the calls begin to wait
+	var catching []*script
+	for _, n := range []int{node, client} {
+		for _, text := range callsThatCatch {
+			if soft == 0 {
+				catching = append(catching, c.begin(dir(n), "trap : TERM; "+text))
+				defer catching[len(catching)-1].kill()
+			}
+		}
+	}
+	time.Sleep(2 * time.Second) // the group counts as down only after a second of waiting
 	for n, scripts := range map[int][]string{node: callsThatWork, client: callsThatWork, writer: {"cat other"}} {
 		for _, text := range scripts {
 			if s := c.begin(dir(n), text); !s.ends() {
@@ -115,6 +130,17 @@ func testGroupIsDown(t *testing.T, soft time.Duration) {
 			} else if s.err != nil {
 				t.Errorf("%v has failed: %v: %s", s, s.err, &s.output)
 			}
+		}
+	}
+	for _, s := range catching {
+		waitFor(t, fmt.Sprint(s, " to wait"), s.waitsForMount)
+		_ = syscall.Kill(-s.cmd.Process.Pid, syscall.SIGTERM)
+	}
+	for _, s := range catching {
+		if !s.ends() {
+			t.Errorf("%v does not end after SIGTERM", s)
+		} else if s.err == nil || !strings.Contains(s.output.String(), "interrupted") {
+			t.Errorf("%v has ended with %v: %s", s, s.err, &s.output)
 		}
 	}
 	for _, s := range waiting {
@@ -158,6 +184,16 @@ func (c *cluster) begin(dir, text string, args ...string) *script {
 }
 
 func (s *script) String() string { return s.name }
+
+// waitsForMount reports whether a child of the script is in a call to a mount.
+func (s *script) waitsForMount() bool {
+	children, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", s.cmd.Process.Pid))
+	threads, _ := filepath.Glob("/proc/" + strings.TrimSpace(string(children)) + "/task/*/wchan")
+	return slices.ContainsFunc(threads, func(name string) bool {
+		wchan, _ := os.ReadFile(name)
+		return string(wchan) == "request_wait_answer" || bytes.HasPrefix(wchan, []byte("fuse_"))
+	})
+}
 
 func (s *script) kill() {
 	select {

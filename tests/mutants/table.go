@@ -315,6 +315,8 @@ var engine = []mutant{
 		"t.invalidateEntry(id, at.name, moved)", "_, _ = id, moved"),
 	one("open does not expire cached attributes", "./fusefs TestOpenAndLockRevalidateCache", "fusefs/open.go",
 		"\tf.pages.expireAttrs(n)\n", ""),
+	one("a signal interrupts a change that will take effect", "./fusefs TestSubmittedChangeIsNotInterrupted",
+		"fusefs/submitter.go", "c.interruptible.Store(false)", "_ = c"),
 	one("a killed caller's operation causes no invalidation", "./fusefs TestKilledCaller", "fusefs/submitter.go",
 		"s.tasks.start(func() { s.notifier.awaitAbandoned(s.ctx, call, sub, op) })", "_ = call"),
 	one("a killed caller's asynchronous operation causes no invalidation", "./fusefs TestKilledCaller",
