@@ -6,12 +6,16 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"dfs/internal/errs"
 	"dfs/internal/hint"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/internal/mountcall"
+	"dfs/namespace"
 )
 
 var (
@@ -146,6 +150,27 @@ func TestCallPathsAndTimes(t *testing.T) {
 		_, err := mountcall.ResolveTime(t.Context(), m.target(t, "").Mount, text)
 		if errs.KindOf(err) != want || err != nil && hint.Of(err) == "" {
 			t.Errorf("ResolveTime(%q): %v, hint %q; want %v", text, err, hint.Of(err), want)
+		}
+	}
+}
+
+// A moment that the namespace has missed is refused by whichever way it is named. Its bounds are not.
+func TestMissedMoment(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "mkdir d; echo old >d/f")
+	now := func() hlc.Timestamp { return m.store.must(ids.Namespace, namespace.NoOp()).Timestamp }
+	before, missed := now(), now()
+	after := m.store.must(ids.Namespace, namespace.Missed{Since: before}.Encode()).Timestamp
+	for at, known := range map[hlc.Timestamp]bool{before: true, missed: false, after: true} {
+		text := formatVersion(at)
+		for _, path := range []string{"@t=" + text, "d/f@t=" + text, "d/@history/f/" + text, "@history/d/" + text} {
+			if _, err := os.Stat(filepath.Join(m.dir, path)); known && err != nil || !known && !errors.Is(err, syscall.EIO) {
+				t.Errorf("%s (known: %v): %v", path, known, err)
+			}
+		}
+		_, err := mountcall.ResolveTime(t.Context(), m.target(t, "").Mount, text)
+		if known && err != nil || !known && (errs.KindOf(err) != errs.IO || hint.Of(err) == "") {
+			t.Errorf("ResolveTime(%s) (known: %v): %v", text, known, err)
 		}
 	}
 }

@@ -79,8 +79,8 @@ func (f *filesystem) parseTime(c *call, text string, now hlc.Timestamp) (hlc.Tim
 	return f.history.timestampOf(spec, text)
 }
 
-// checkMoment fails with errs.Future or errs.BeforeBeginning unless the mount can show a timestamp.
-// Call it again after reading, because garbage collection may have run meanwhile.
+// checkMoment fails with errs.Future, errs.BeforeBeginning or errs.IO unless the mount can show a
+// timestamp. Call it again after reading, because garbage collection may have run meanwhile.
 func (f *filesystem) checkMoment(c *call, at hlc.Timestamp) error {
 	now, err := f.present(c)
 	if err != nil {
@@ -97,7 +97,7 @@ func (f *filesystem) checkMoment(c *call, at hlc.Timestamp) error {
 			"the nearest retained moment is %v", earliest)
 	}
 	if retained.Has(at) {
-		return nil
+		return f.history.checkNotMissed(at)
 	}
 	nearest, _ := retained.Resolve(at)
 	other := retained.First(at)

@@ -151,7 +151,10 @@ func (f *filesystem) lookupVersion(v *authorizer, versionDir *node, name string,
 		return err
 	}
 	retained := f.store.Retained()
-	if _, err := f.reads.namespaceAt(v.ctx, retained.First(requested)); err != nil {
+	if _, err = f.reads.namespaceAt(v.ctx, retained.First(requested)); err == nil {
+		err = f.history.checkNotMissed(requested)
+	}
+	if err != nil {
 		f.log.Warn("failed to resolve time travel name", "name", name, "directory", versionDir.ino, "reason", err)
 		return err
 	}

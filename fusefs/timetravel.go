@@ -12,6 +12,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/errs"
+	"dfs/internal/hint"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/index"
@@ -122,6 +123,9 @@ func (f *filesystem) enter(
 // treeTop returns the key of tree.liveDir at a timestamp or, if base is not empty, of that entry.
 func (h *history) treeTop(v *authorizer, tree historicalTree, base string, at hlc.Timestamp) (nodeKey, error) {
 	r, err := h.reads.namespaceAt(v.ctx, at)
+	if err == nil {
+		err = h.checkNotMissed(at)
+	}
 	if err != nil {
 		return nodeKey{}, err
 	}
@@ -143,6 +147,19 @@ func (h *history) treeTop(v *authorizer, tree historicalTree, base string, at hl
 		return nodeKey{}, errs.Wrap(kindOf(err), err, "%q did not exist at %v", base, at)
 	}
 	return tree.key(at, dir, base), nil
+}
+
+// checkNotMissed fails with errs.IO if the namespace may lack changes that applications had seen at a
+// timestamp. It must precede the use of any moment that a user has chosen, and follow a read of the
+// namespace at that moment or later.
+func (h *history) checkNotMissed(at hlc.Timestamp) error {
+	gap, missed := namespace.GapAt(h.store.Applied(ids.Namespace), at)
+	if !missed {
+		return nil
+	}
+	err := errs.New(errs.IO, "the state at %v is unknown: the filesystem was recovered from a replica "+
+		"that may have missed the changes between %v and %v", at, gap.After, gap.Before)
+	return hint.Add(err, "choose one of those two moments, or any before or after them")
 }
 
 // historicalDir returns the counterpart of a live directory in the historical state r.

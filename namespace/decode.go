@@ -3,6 +3,7 @@ package namespace
 import (
 	"dfs/internal/codec"
 	"dfs/internal/errs"
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 )
 
@@ -77,6 +78,8 @@ func (d *decoder) op() Op {
 		return d.purgeOp(c)
 	case codeSetKeep, codeExpire:
 		return d.keepOp(c)
+	case codeMissed:
+		return Missed{hlc.Timestamp(d.Varint())}
 	case codeRefuse:
 		return Refuse{Producer: d.producer(), Refused: d.Bool()}
 	case codeSetQuota, codeSetMeteredQuota, codeMeterQuota, codeInherit, codeInherited:

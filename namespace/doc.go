@@ -24,6 +24,7 @@
 //	                 node and user ID of the author, if any
 //	'k'              retention: Policy.All, list of tiers (period, duration), From,
 //	                 list of delta-encoded retention points
+//	'm'              gaps in history (see Missed): the two bounds of each
 //	'n'              highest node ID allocated
 //	'o' inode        orphan: Gone (0 or 1), list of nodes that released it, optionally Dir
 //	'p' name         snapshot: timestamp, then optionally mode, uid and gid

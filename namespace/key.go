@@ -18,6 +18,7 @@ const (
 	tableDirent    = index.Listed // 'd'
 	tableInode     = 'i'
 	tableRetention = 'k'
+	tableMissed    = 'm'
 	tableNode      = 'n'
 	tableOrphan    = 'o'
 	tableSnapshot  = 'p'

@@ -75,6 +75,8 @@ const (
 
 	codePurge         code = 50
 	codeReportErasure code = 51
+
+	codeMissed code = 52
 )
 
 // Op is a namespace operation. Encode returns the input for Apply and Decode. Each operation's

@@ -80,3 +80,25 @@ func TestSnapshotNames(t *testing.T) {
 		t.Errorf("%d snapshots", n)
 	}
 }
+
+// A gap excludes its bounds, and swallows the earlier ones that it overlaps.
+func TestGaps(t *testing.T) {
+	h := newWithRoot(t)
+	miss := func(since hlc.Timestamp) Gap {
+		h.now += 100
+		h.must(Missed{since})
+		return Gap{since, h.now}
+	}
+	first := miss(h.now)
+	second := miss(first.Before)
+	third := miss(second.Before + 5)
+	merged := Gap{second.After, miss(second.Before - 5).Before}
+	for at, want := range map[hlc.Timestamp]Gap{
+		first.After: {}, first.After + 1: first, first.Before - 1: first, first.Before: {},
+		second.After + 1: merged, third.After: merged, merged.Before - 1: merged, merged.Before: {},
+	} {
+		if got, ok := GapAt(h.r(), at); got != want || ok != (want != Gap{}) {
+			t.Errorf("at %d: %v, want %v", at, got, want)
+		}
+	}
+}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"dfs/internal/control"
@@ -11,6 +13,7 @@ import (
 	"dfs/internal/ids"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
+	"dfs/internal/node/rebalance"
 
 	"github.com/spf13/cobra"
 )
@@ -71,8 +74,8 @@ func newNodeRemove(e *env) *cobra.Command {
 nodes refuse its connections. Its ID is never reused. The other nodes rebuild its replicas. Without
 --force, the command refuses if the data will not fit or if the node has the only copy of some.
 With --force, a replica that was out of date continues without the changes that it has missed. If there
-is none, the files are given up; dfs lost lists them. --dry-run shows what --force would lose. At a
-terminal, the command asks before it loses anything.
+is none, the files are given up; dfs lost lists them. --dry-run makes the same checks, and shows
+what would be lost. At a terminal, the command asks before it loses anything.
 
 Every node holds the key of the certificate authority. If a node was compromised, create a new
 cluster.`,
@@ -106,15 +109,12 @@ cluster.`,
 // approveRemoval reports whether the removal of a node should go on. 0 stands for the local one.
 func (e *env) approveRemoval(ctx context.Context, d discardFlags, data string, id ids.NodeID, force bool) (bool, error) {
 	return e.approveNamed(ctx, d, func() (text string, _ error) {
-		if !force && (id == 0 || !d.dryRun) { // the node moves its data first, or refuses
+		if !force && !d.dryRun { // the node moves its data first, or refuses
 			return "", nil
 		}
-		resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandLosses, Node: id})
+		resp, err := e.askNode(ctx, data, control.Request{Command: control.CommandLosses, Node: id, Force: force})
 		for _, loss := range resp.Losses {
 			text += loss + "\n"
-		}
-		if text != "" && !force {
-			text += "the command refuses that without --force\n"
 		}
 		return text, err
 	})
@@ -198,7 +198,9 @@ that from a partition. This command removes the lost nodes from a stopped node's
 it on every surviving node with the same list, then start them.
 
 If a majority remains, but a group has only a replica that was out of date, run it on the node of that
-replica. The group then continues from there. If you run it on several, the freshest continues.
+replica alone. Once started, that node removes the lost ones from the cluster, like dfs node remove
+--force, and the group continues from the freshest replica that is running. Nodes that list their
+peers in their configuration cannot do so; run it on all of them.
 
 It prints the time of the last change that the node has. If the node was down before the others were
 lost, later changes are gone. Lost nodes are refused if they return, so never use this during a
@@ -247,19 +249,33 @@ func rootContents(r datadir.Recovered) string {
 }
 
 // recoveryEffect says what dfs node recover would give up.
-func recoveryEffect(r datadir.Recovered) (text string) {
+func recoveryEffect(r datadir.Recovered) string {
+	text := fmt.Sprintf("would reduce the cluster to %s", ids.Names(r.Remaining))
 	if !r.Quorum {
-		text = fmt.Sprintf("would reduce the cluster to %s; node %d has %s up to %v\n",
-			ids.Names(r.Remaining), r.Node, rootContents(r), r.Upto)
+		text += fmt.Sprintf("; node %d has %s up to %v", r.Node, rootContents(r), r.Upto)
 	}
+	lines := slices.Concat([]string{text}, recoveredGroups(r))
+	return strings.Join(lines, "\n") + "\nwould discard the changes that only the lost nodes have\n"
+}
+
+// recoveredGroups says how the groups of the lost nodes continue, as far as a stopped node can tell.
+func recoveredGroups(r datadir.Recovered) (lines []string) {
 	for _, g := range r.Stale {
-		text += fmt.Sprintf("group %d has only replicas that are out of date\n", g)
+		lines = append(lines, fmt.Sprintf("group %d has only replicas that are out of date", g))
 	}
 	for _, g := range r.Replicas {
-		text += fmt.Sprintf("group %d: if no current replica remains, node %d would continue with the changes up to %v\n",
-			g.Group, r.Node, g.Upto)
+		text := fmt.Sprintf("group %d: node %d has the changes up to %v", g.Group, r.Node, g.Upto)
+		if len(g.Others) > 0 {
+			text += fmt.Sprintf("; nothing is lost if the replica on %s is current", ids.Names(g.Others))
+		} else {
+			text += ", and the last replica; any later changes are lost"
+		}
+		if lines = append(lines, text); g.Namespace {
+			lines = append(lines, fmt.Sprintf("group %d holds the namespace: if it has missed changes, %s",
+				g.Group, rebalance.NamespaceLoss))
+		}
 	}
-	return text + "would discard the changes that only the lost nodes have\n"
+	return lines
 }
 
 // reportRecovery says what dfs node recover has done, what may be lost, and what to do next.
@@ -267,21 +283,20 @@ func (e *env) reportRecovery(r datadir.Recovered, data string) {
 	if !r.Quorum {
 		e.say("node %d has %s up to %v; the cluster is now %s", r.Node, rootContents(r), r.Upto, ids.Names(r.Remaining))
 	}
-	for _, g := range r.Stale {
-		e.say("group %d has only replicas that were out of date; one continues once you have run this on its node", g)
-	}
-	for _, g := range r.Replicas {
-		e.say("group %d: node %d has the changes up to %v; later ones that only the lost nodes had are gone",
-			g.Group, r.Node, g.Upto)
+	for _, line := range recoveredGroups(r) {
+		e.say("%s", line)
 	}
 	if r.Static {
 		e.say("remove the lost nodes from peers in its configuration")
 	}
+	if !r.Quorum && len(r.Remaining) > 1 {
+		e.say("run this on all of %s before you start any", ids.Names(r.Remaining))
+	}
 	e.say("start it with: dfs node --data %s", hint.Quote(data))
 	if r.Quorum {
-		e.say("a quorum remains, so remove the lost nodes once it serves: dfs node remove ID")
+		e.say("it then removes %s from the cluster", ids.Names(r.Lost))
 	}
 	if len(r.Stale)+len(r.Replicas) > 0 {
-		e.say("then list the files whose contents are gone: dfs lost MOUNT")
+		e.say("then list the files whose contents are gone: dfs lost MOUNT, or MOUNT/@snapshots/NAME")
 	}
 }

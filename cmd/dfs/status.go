@@ -159,7 +159,7 @@ func statusText(st *control.Status) string {
 		line("view\t%d with members %s", st.View, membersText(st.Members))
 	}
 	if st.Replicas > 0 && len(st.Nodes) > 1 {
-		line("layout\t%s, %s", countText(st.Replicas, "replica"), rebalancingText(st.Rebalancing))
+		line("layout\t%s, %s", countText(st.Replicas, "replica"), layoutText(st))
 	}
 	for _, g := range st.Groups {
 		for _, m := range g.Mismatches {
@@ -308,7 +308,7 @@ func replicasText(s control.Subgroup) string {
 	if len(s.Gaining) == 0 {
 		return idsText(s.Replicas)
 	}
-	return idsText(s.Replicas) + " (moving to " + idsText(s.Gaining) + ")"
+	return idsText(s.Replicas) + " (adding " + idsText(s.Gaining) + ")"
 }
 
 func idsText(nodes []ids.NodeID) string {

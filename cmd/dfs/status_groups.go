@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -16,7 +17,7 @@ func writeGroups(w *tabwriter.Writer, st *control.Status) {
 		line("\nGROUP\tREPLICAS\tSERVES\tFREE\tPENDING\tRING\tSTATE")
 		for _, g := range st.Groups {
 			free, local := "-", "-\t-"
-			if serves(g) {
+			if serves(g) && !g.Unavailable {
 				free = bytesText(g.Free)
 			}
 			if len(g.Rings) > 0 {
@@ -88,11 +89,22 @@ func spaceText(n control.Node) string {
 	return bytesText(n.Free) + " of " + bytesText(n.Total)
 }
 
-// rebalancingText summarizes the work that remains. r is nil if there is none.
-func rebalancingText(r *control.Rebalancing) string {
-	if r == nil {
-		return "settled"
+// layoutText names the groups whose files are unavailable, and summarizes the work that remains.
+func layoutText(st *control.Status) string {
+	var parts []string
+	for _, g := range st.Groups {
+		if serves(g) && g.Unavailable {
+			parts = append(parts, fmt.Sprintf("group %d (%s) is not answering", g.Group, servesText(g)))
+		}
 	}
+	if st.Rebalancing != nil {
+		parts = append(parts, rebalancingText(st.Rebalancing))
+	}
+	return cmp.Or(strings.Join(parts, "; "), "settled")
+}
+
+// rebalancingText summarizes the work that remains.
+func rebalancingText(r *control.Rebalancing) string {
 	var parts []string
 	if r.Subgroups > 0 {
 		parts = append(parts, fmt.Sprintf("%s (%s) to move", countText(r.Subgroups, "subgroup"), bytesText(r.Bytes)))
@@ -100,8 +112,11 @@ func rebalancingText(r *control.Rebalancing) string {
 	if r.Groups > 0 {
 		parts = append(parts, countText(r.Groups, "group")+" changing replicas")
 	}
-	if len(parts) == 0 {
+	switch {
+	case len(parts) == 0:
 		return "rebalancing"
+	case r.Stalled:
+		return "waiting for nodes that are down: " + strings.Join(parts, ", ")
 	}
 	return "rebalancing: " + strings.Join(parts, ", ")
 }

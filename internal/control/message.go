@@ -27,7 +27,7 @@ const (
 	CommandToken   = "token"   // returns Response.Token for Request.Lifetime and Request.Node
 	CommandRemove  = "remove"  // removes Request.Node from the cluster
 	CommandLeave   = "leave"   // decommissions and stops this node
-	CommandLosses  = "losses"  // returns Response.Losses for the removal of Request.Node, or of this node if that is 0
+	CommandLosses  = "losses"  // a dry run of remove or, if Request.Node is 0, of leave; returns Response.Losses
 	CommandReload  = "reload"  // executes the installed binary; returns when the mount pauses
 	CommandMove    = "move"    // sets the address of Request.Node to Request.Address
 	CommandScrub   = "scrub"   // verifies a replica from Request.Group, .Part and .From; returns Response.Scrub
@@ -94,7 +94,7 @@ type Response struct {
 	Pending   bool       `json:"pending,omitempty"`   // move: there is no quorum; the node commits it later
 	Displaced ids.NodeID `json:"displaced,omitempty"` // move: another node that still has the address
 
-	Losses []string `json:"losses,omitempty"` // a sentence for each group that would lose changes
+	Losses []string `json:"losses,omitempty"` // sentences on the groups that would lose changes or are down
 
 	Tokens  []Token  `json:"tokens,omitempty"`
 	Clients []Client `json:"clients,omitempty"`

@@ -142,6 +142,7 @@ type Rebalancing struct {
 	Subgroups int    `json:"subgroups"` // subgroups that are moving or have to
 	Bytes     int64  `json:"bytes"`     // their estimated size
 	Moves     []Move `json:"moves,omitempty"`
+	Stalled   bool   `json:"stalled,omitempty"` // all of it waits for nodes that are down
 }
 
 // Move is a transfer of subgroups between groups that is in progress.

@@ -9,4 +9,5 @@
 //	FM2  Streams are no part of the filesystem's history: their operations cost no budget and reach
 //	     no mount, and what they have trimmed is garbage whatever is retained.
 //	FM3  After a Rewind or a Revive, a file in history has the contents that it had then, or is lost.
+//	     The namespace has a gap wherever it may lack changes.
 package fsmachine

@@ -208,12 +208,13 @@ func (Machine) ResidentOp(sub ids.Subgroup, op []byte) bool {
 // Mark returns the highest inode number that has been given out.
 func (Machine) Mark(names index.Reader) uint64 { return uint64(namespace.LastInode(names)) }
 
-// Rewind keeps the namespace from giving out numbers whose contents the shards may still have. It keeps
-// a shard from showing files as empty whose contents it has forgotten, from showing old contents in the
-// history that it has missed, and from starting forgotten streams empty.
+// Rewind marks the history that a subgroup has missed, so that it does not show an older state there.
+// It also keeps the namespace from giving out numbers whose contents the shards may still have, and a
+// shard from showing the files and streams that it has forgotten as empty.
 func (Machine) Rewind(tx *index.Tx, sub ids.Subgroup, since, at hlc.Timestamp, mark uint64) {
 	if sub == ids.Namespace {
 		namespace.SkipForgottenInodes(tx.Writer(sub, at), ids.Ino(mark))
+		namespace.Apply(tx.Writer(sub, at), at, namespace.Missed{Since: since}.Encode()) // cannot fail
 		return
 	}
 	// A shard that goes back together with the namespace has no mark, but has missed history all the same.

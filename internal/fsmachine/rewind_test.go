@@ -177,3 +177,14 @@ func TestRewindWithNamespace(t *testing.T) {
 	w.expect("in the gap", missed, lost)
 	w.expect("the present", w.now, "old", "")
 }
+
+// FM3: a rewound namespace knows which moments it has missed.
+func TestRewoundNamespace(t *testing.T) {
+	w := newWorld(t)
+	last := w.apply(ids.Namespace, namespace.Init{}, "")
+	w.do(func(tx *index.Tx) { w.Rewind(tx, ids.Namespace, last, w.now, 0) })
+	names := w.x.At(ids.Namespace, hlc.Latest)
+	if gap, _ := namespace.GapAt(names, last+1); gap != (namespace.Gap{After: last, Before: w.now}) {
+		t.Errorf("the gap is %+v, want from %d to %d", gap, last, w.now)
+	}
+}

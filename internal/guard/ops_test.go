@@ -82,6 +82,7 @@ func (w *world) namespaceCases() (all []opCase) {
 	add("retention above", namespace.SetKeep{Dir: ids.RootIno}, outcomes{ok, readOnly, stale})
 	for _, op := range []encoder{
 		namespace.Init{}, namespace.Claim{}, namespace.AdvanceClaim{State: 2}, namespace.Thin{}, namespace.Trim{},
+		namespace.Missed{},
 		namespace.SetBudget{}, namespace.Refuse{}, namespace.Expire{}, namespace.SetPolicy{},
 		namespace.MeterQuota{Quota: 1}, namespace.Inherit{Dir: w.inos["/home"]}, namespace.Inherited{Quota: 1},
 		namespace.Dropped{}, namespace.ReleaseAll{Node: client, Members: []ids.NodeID{client}},

@@ -30,7 +30,7 @@ const (
 var (
 	namespaceTables = [256]class{
 		'i': perInode, 'd': perInode, 'x': perInode, 'y': perLock, 'q': perQuota, 'u': pointwise, 'e': pointwise,
-		'b': shared, 'g': shared, 'h': shared, 'k': shared, 'o': shared, 'p': shared, 's': shared,
+		'b': shared, 'g': shared, 'h': shared, 'k': shared, 'm': shared, 'o': shared, 'p': shared, 's': shared,
 	}
 	dataTables = [256]class{'a': perInode, 'e': perInode, 'q': perQuota, 'L': shared, 's': shared}
 )

@@ -65,8 +65,7 @@ func (c *controlAPI) handle(ctx context.Context, req control.Request) (control.R
 	case control.CommandRemove:
 		return control.Response{}, c.members.RemovePeer(ctx, req, c.placement)
 	case control.CommandLosses:
-		losses, err := c.placement.Losses(ctx, cmp.Or(req.Node, c.cfg.ID))
-		return control.Response{Losses: losses}, c.members.WrapTimeout(ctx, err)
+		return c.losses(ctx, req)
 	case control.CommandMove:
 		return c.members.MoveNode(ctx, req)
 	case control.CommandLeave:
@@ -94,6 +93,19 @@ func (c *controlAPI) handle(ctx context.Context, req control.Request) (control.R
 		return control.Response{}, err
 	}
 	return control.Response{Status: st}, nil
+}
+
+// losses handles control.CommandLosses.
+func (c *controlAPI) losses(ctx context.Context, req control.Request) (resp control.Response, err error) {
+	if req.Node == 0 {
+		err = c.members.CheckLeave(ctx, req.Force, c.placement)
+	} else {
+		err = c.members.CheckRemoval(req.Node, req.Force, c.placement)
+	}
+	if drains := req.Node == 0 && !req.Force; err == nil && !drains {
+		resp.Losses, err = c.placement.Losses(ctx, cmp.Or(req.Node, c.cfg.ID))
+	}
+	return resp, c.members.WrapTimeout(ctx, err)
 }
 
 // handleRouted serves the commands that need the groups which hold the files.

@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"dfs/internal/clock"
@@ -31,7 +32,7 @@ import (
 )
 
 // instance is one incarnation of a node. It wires the components together (this file) and drives
-// their lifecycle (serve.go). Its fields do not change after open, except served.
+// their lifecycle (serve.go). Its fields do not change after open, except served and lastChange.
 type instance struct {
 	cfg  Config
 	opts Options
@@ -39,6 +40,8 @@ type instance struct {
 
 	tolerated error // see rootRepairs
 	served    bool  // set by serve
+
+	lastChange atomic.Int64 // hlc.Timestamp of the root group's last operation before the first view
 
 	data     *datadir.Dir
 	clock    *clock.Clock
@@ -344,6 +347,7 @@ func (n *instance) connect(listener net.Listener) (err error) {
 
 // onView passes a newly installed view to the components. It runs on the event loop.
 func (n *instance) onView(v views.View) {
+	n.lastChange.CompareAndSwap(0, int64(n.engine.Progress().Time))
 	n.storage.onView(&n.background, n.engine.Verify)
 	n.members.OnView(v)
 	n.registry.Notify()

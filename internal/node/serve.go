@@ -10,10 +10,12 @@ import (
 	"dfs/fusefs"
 	"dfs/internal/control"
 	"dfs/internal/errs"
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/node/datadir"
 	"dfs/namespace"
 	"dfs/shards"
+	"dfs/shards/group"
 )
 
 const (
@@ -236,19 +238,42 @@ func (n *instance) awaitFirstView(ctx context.Context, ended <-chan error) error
 // initialize creates the root directory if necessary, and releases the locks of earlier mounts.
 // Operations are delivered only in an open view, so it also waits for one.
 func (n *instance) initialize(ctx context.Context) error {
-	root := namespace.Init{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())}
-	call, err := n.router.Foreground().Submit(ctx, ids.Namespace, root.Encode())
-	if err != nil {
-		return err
-	}
-	result, err := call.Wait(ctx)
-	if err == nil && result.Kind != errs.OK {
-		err = errs.New(result.Kind, "create the root directory: %v", result.Kind)
+	err := n.apply(ctx, "create the root directory", namespace.Init{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())})
+	if err == nil && n.data.WasRecovered() {
+		err = n.finishRecovery(ctx)
 	}
 	if err == nil && n.store.Incarnation() == n.data.Incarnation {
 		err = n.locks.releaseOwnLocks(ctx)
 	}
 	return err
+}
+
+// apply submits an operation to the namespace, and waits for it to succeed.
+func (n *instance) apply(ctx context.Context, what string, op namespace.Op) error {
+	call, err := n.router.Foreground().Submit(ctx, ids.Namespace, op.Encode())
+	if err != nil {
+		return err
+	}
+	result, err := call.Wait(ctx)
+	if err == nil && result.Kind != errs.OK {
+		err = errs.New(result.Kind, "%s: %v", what, result.Kind)
+	}
+	return err
+}
+
+// finishRecovery tells a namespace in the root group that it may have missed changes. The survivors of
+// dfs node recover cannot tell whether the lost nodes went on without them.
+func (n *instance) finishRecovery(ctx context.Context) error {
+	if g, _ := n.router.Locate(ids.Namespace); g == group.Root {
+		err := n.apply(ctx, "note the gap in history", namespace.Missed{Since: hlc.Timestamp(n.lastChange.Load())})
+		if err == nil {
+			err = n.router.Sync(ctx)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return n.data.ClearRecovered()
 }
 
 // leave unmounts, waits until the peers have persisted this node's operations, and asks them to

@@ -38,7 +38,7 @@ func TestFlipsInSmallFiles(t *testing.T) {
 		roster.Accept(identity.Name{Cluster: made.Config.Cluster, Node: 2, AdmittedAt: 5}),
 		g.Adopt(5, func(s views.PersistentState) views.PersistentState { return s }),
 		g.SetRewind(5, 1), // what a damaged file counts as: a rewind from the beginning
-		os.WriteFile(filepath.Join(g.Path, "forced"), readFile(t, filepath.Join(g.Path, "epoch")), 0o600),
+		os.WriteFile(filepath.Join(d.Path, "forced"), readFile(t, filepath.Join(g.Path, "epoch")), 0o600),
 	))
 	keys := func() (any, error) {
 		c, err := datadir.LoadCredentials(d.Path, time.Now)
@@ -63,7 +63,7 @@ func TestFlipsInSmallFiles(t *testing.T) {
 			return r.All(), nil
 		},
 		"keys/authority.crt": keys, "keys/authority.key": keys, "keys/node.crt": keys, "keys/node.key": keys,
-		"groups/1/forced": state, "groups/1/rewind": state,
+		"forced": func() (any, error) { return d.Forced() }, "groups/1/rewind": state,
 		"groups/1/epoch": func() (any, error) {
 			s, err := g.State()
 			return s.Epoch == 5 || s.Epoch == 0, err // without one, the replica joins like a new one

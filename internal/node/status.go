@@ -118,7 +118,7 @@ func (c *controlAPI) addEngine(st *control.Status, engine *shards.Status) {
 	c.members.AddView(st, engine)
 	for _, g := range engine.Groups {
 		st.Groups = append(st.Groups, control.Group{
-			Group: g.Group, Pending: g.Pending, Mismatches: membership.Mismatches(engine),
+			Group: g.Group, Pending: g.Pending, Mismatches: membership.Mismatches(engine), Unavailable: !engine.Open,
 			Rings: []control.Ring{{Sender: c.cfg.ID, Used: int64(g.RingUsed), Size: int64(g.RingBytes)}},
 		})
 		for _, s := range g.Subgroups {

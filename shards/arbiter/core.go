@@ -249,8 +249,8 @@ func (c *Core) continueStale(in Input) Action {
 	switch last, offered := r.Offers[c.Self]; {
 	case !slices.Contains(r.Holders(), c.Self): // the planner may have given up the group
 		return Action{}
-	case !usable && s.Last == 0 && slices.Contains(r.Former, c.Self) && c.timedOut(s): // so that the planner gives up
-		r.Former = without(r.Former, c.Self)
+	case !usable && s.Last == 0 && c.timedOut(s): // it withdraws, so that the planner gives up
+		r.Nodes, r.Former = without(r.Nodes, c.Self), without(r.Former, c.Self)
 		return Action{Kind: Put, Record: r}
 	case !usable:
 		return Action{}

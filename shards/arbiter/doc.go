@@ -28,7 +28,8 @@
 //
 // If the operator declares all members of the registered view lost, the freshest replica that is
 // running takes over, although it is out of date. That may be one which an earlier takeover has
-// dropped from the configuration (Record.Former): it needs only its log.
+// dropped from the configuration (Record.Former): it needs only its log. A replica without a log
+// withdraws from the record, so that the planner does not wait for it.
 //
 // Invariants
 //

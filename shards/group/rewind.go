@@ -48,7 +48,7 @@ func (m *Machine) rewind(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step 
 
 // revive executes the step Revive.
 func (m *Machine) revive(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard) errs.Kind {
-	if s.state != Owned && (s.state != Received || step.Move != s.move) {
+	if s.state != Owned && (s.state != Received && s.state != Sealed || step.Move != s.move) {
 		return errs.Moved
 	}
 	if app, ok := m.Application.(statemachine.Rewinder); ok && sub != 0 {

@@ -48,10 +48,17 @@ func (r *Router) Recreate(ctx context.Context, m Move, mark func(context.Context
 
 // Rewind tells m.From that a subgroup which it has sealed has lost the changes that m.To has accepted
 // since (group.Rewind), and waits until that is durable. marks returns the argument for each of
-// m.Shards. Rewind fails with errs.Stale after Unseal.
-func (r *Router) Rewind(ctx context.Context, m Move, marks func(ids.Subgroup) uint64) error {
-	return r.stepDurably(ctx, m.From, m.Shards, func(sub ids.Subgroup) group.Step {
+// m.Shards. Unless revived is 0, Rewind also repeats the last Revive, which only m.To may have got.
+// Rewind fails with errs.Stale after Unseal.
+func (r *Router) Rewind(ctx context.Context, m Move, marks func(ids.Subgroup) uint64, revived uint64) error {
+	err := r.stepDurably(ctx, m.From, m.Shards, func(sub ids.Subgroup) group.Step {
 		return group.Step{Action: group.Rewind, Move: m.ID, Attempt: 1, Seq: marks(sub)}
+	})
+	if err != nil || revived == 0 {
+		return err
+	}
+	return r.stepDurably(ctx, m.From, m.Shards, func(ids.Subgroup) group.Step {
+		return group.Step{Action: group.Revive, Move: m.ID, Seq: revived}
 	})
 }
 

@@ -66,6 +66,7 @@ func testStaleReplica(t *testing.T, way string) {
 	overwrite(a, "new")
 	c.shell(`mkdir $0; sync $1`, c.path(a, "@snapshots/missed"), c.path(a))
 	create("missed", a, b, x)
+	moment := strings.TrimSpace(c.shell(`date +%s.%N`))
 	if way == "remove" {
 		inodes := func() int {
 			count, _ := strconv.Atoi(c.shell(`sync $0; printf $(($(stat -f -c '%c - %d' $0)))`, c.path(a)))
@@ -100,9 +101,12 @@ func testStaleReplica(t *testing.T, way string) {
 		if !strings.Contains(out, fmt.Sprintf("continue from node %d, without the changes", stale)) {
 			t.Errorf("dfs node remove does not say what is lost:\n%s", out)
 		}
-		out = c.shell(`$0 node remove $2 --force --dry-run --data $1`, c.program, data(x), strconv.Itoa(b))
-		if !strings.Contains(out, fmt.Sprintf("would continue from node %d", stale)) {
-			t.Errorf("the dry run does not say what is lost:\n%s", out)
+		waitFor(t, "the dry run to say since when changes are lost", func() bool {
+			out = c.shell(`$0 node remove $2 --force --dry-run --data $1`, c.program, data(x), strconv.Itoa(b))
+			return strings.Contains(out, fmt.Sprintf("would continue from node %d, without the changes that it has missed since 20", stale))
+		})
+		if !strings.Contains(out, "holds the namespace") || !strings.Contains(out, "older snapshot") {
+			t.Errorf("the dry run understates the loss:\n%s", out)
 		}
 		c.shell(`$0 node remove $2 --force --data $1`, c.program, data(x), strconv.Itoa(b))
 		if err := <-started; err != nil {
@@ -115,6 +119,19 @@ func testStaleReplica(t *testing.T, way string) {
 	// The snapshot is gone if the namespace was rewound.
 	if out := c.shell(`cat $0/.version* 2>&1 || :`, c.path(stale, "@snapshots/missed")); slices.Contains(sortedLines(out), "old\n") {
 		t.Errorf("a snapshot that the replica has missed shows older contents:\n%s", out)
+	}
+	if way == "remove" { // the namespace no longer has the names of that moment
+		for command, want := range map[string]string{
+			`ls @t=$2`:             "Input/output error",
+			`stat missed$3-1@t=$2`: "Input/output error",
+			`$0 diff --from $2 .`:  "may have missed the changes",
+			`$0 restore --at $2 .`: "may have missed the changes",
+		} {
+			out := c.shell(`cd $1; ! `+command+` 2>&1`, c.program, c.path(stale), moment, strconv.Itoa(a))
+			if !strings.Contains(out, want) {
+				t.Errorf("%s:\n%s", command, out)
+			}
+		}
 	}
 	create("new", stale)
 	c.shell(`cd $0; for i in $(seq 200); do : >>empty$i; test ! -s empty$i; done; rm empty*`, c.path(stale))
@@ -138,6 +155,12 @@ func testStaleReplica(t *testing.T, way string) {
 			return c.shell(`cat $0 2>&1 || :`, c.path(n, fmt.Sprint("new", stale, "-1"))) == fmt.Sprint("new", stale, "-1\n")
 		})
 		_ = os.Truncate(c.Nodes[n-1].LogPath(), 0) // requests fail while a fenced node restarts
+	}
+	if way == "recover" { // it would discard the changes that only it has
+		if _, err := c.Start(t.Context(), c.program, c.selected([]int{a})); !strings.Contains(fmt.Sprint(err), "was removed") {
+			t.Errorf("the start of a node that was declared lost: %v", err)
+		}
+		_ = os.Truncate(c.Nodes[a-1].LogPath(), 0)
 	}
 }
 

@@ -25,6 +25,8 @@ var arbitration = []mutant{
 		", Former: without(r.Holders(), c.Self),", ","),
 	one("the first stale replica takes over", decisions, "shards/arbiter/core.go",
 		"c.offered.elapsed >= patience", "patience >= 0"),
+	one("an empty replica keeps the planner waiting", decisions, "shards/arbiter/core.go",
+		"r.Nodes, r.Former = without(r.Nodes, c.Self), ", "r.Former = "),
 	one("an empty replica founds an existing group", decisions, "shards/arbiter/core.go",
 		"Join: r.View > 0 || ", "Join: "),
 	one("a replica is deleted after a stale read", decisions, "shards/arbiter/core.go",

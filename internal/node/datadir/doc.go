@@ -9,13 +9,13 @@
 //	index/        the index, which can be rebuilt from a checkpoint and the log
 //	checkpoints/  the latest checkpoint of the index
 //	lost          present while the node recovers from the loss of its log
+//	recovered     present after dfs node recover, until the namespace knows what it may have missed
 //	aside/        damaged files that only a peer can replace, until the replica is verified
 //
 // These belong to the root group. Each other replica has the same files, except identity, in:
 //
 //	groups/ID/          the replica of group ID
 //	groups/ID/epoch     its epoch (package arbiter)
-//	groups/ID/forced    the nodes that dfs node recover has declared lost, until a view opens
 //	groups/ID/rewind    present from a takeover by an out-of-date replica until its rewind
 //	group-incarnation   the highest incarnation of any deleted replica
 //
@@ -23,6 +23,7 @@
 //
 //	keys/         certificates and keys of the node and the CA
 //	roster        each node's admission time, the last configuration, and pending moves
+//	forced        the nodes that dfs node recover has declared lost, until they are removed
 //	left          the time at which the node left the cluster; prevents further starts
 //	node.toml     the configuration that dfs init or dfs join wrote
 //

@@ -12,7 +12,6 @@ import (
 	"sync"
 
 	"dfs/internal/errs"
-	"dfs/internal/hint"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/views"
@@ -21,7 +20,6 @@ import (
 const (
 	groupsName           = "groups"
 	epochName            = "epoch"
-	forcedName           = "forced"
 	rewindName           = "rewind"
 	groupIncarnationName = "group-incarnation"
 	deletedSuffix        = ".deleted"
@@ -60,7 +58,7 @@ func (d *Dir) FinishDeletions() (err error) {
 }
 
 // GroupDir is the directory of a node's replica of a group other than the root. It need not exist.
-// Only ClearForced and SetRewind may be called while an engine runs on it.
+// Only SetRewind may be called while an engine runs on it.
 type GroupDir struct {
 	Dir
 	data string // the node's data directory, whose lock covers this one
@@ -75,9 +73,8 @@ func (d *Dir) GroupDir(g ids.Group) *GroupDir {
 
 // GroupState is the part of a GroupDir that decides whether and how its engine starts.
 type GroupState struct {
-	Epoch  uint32       // 0 if the replica does not exist
-	Formed bool         // the view state has a view
-	Lost   []ids.NodeID // the nodes that Recover has declared lost
+	Epoch  uint32 // 0 if the replica does not exist
+	Formed bool   // the view state has a view
 
 	Rewind uint32 // see SetRewind
 	Since  hlc.Timestamp
@@ -97,21 +94,14 @@ func (g *GroupDir) State() (s GroupState, err error) {
 	if err != nil {
 		return s, err
 	}
-	lost, err := readNumbers(filepath.Join(g.Path, forcedName))
-	if forced := filepath.Join(g.Path, forcedName); err == nil && len(lost) == 0 && exists(forced) {
-		err = hint.Add(damaged(forced), "remove that file; if the group then stays down, repeat dfs node recover")
-	}
-	rewind, rewindErr := readNumbers(filepath.Join(g.Path, rewindName))
-	if err = errors.Join(err, rewindErr); exists(g.Path, rewindName) {
+	rewind, err := readNumbers(filepath.Join(g.Path, rewindName))
+	if exists(g.Path, rewindName) {
 		if len(rewind) != 3 { // in doubt, rewind from the beginning
 			rewind = []uint32{epoch[0], 0, 1}
 		}
 		s.Rewind, s.Since = rewind[0], hlc.Timestamp(rewind[1])<<32|hlc.Timestamp(rewind[2])
 	}
 	s.Epoch, s.Formed = epoch[0], view.View.ID > 0
-	for _, n := range lost {
-		s.Lost = append(s.Lost, ids.NodeID(n))
-	}
 	return s, err
 }
 
@@ -151,18 +141,20 @@ func (g *GroupDir) Start() (*Dir, error) {
 	return &d, d.start(slices.Max(append(floor, 0)))
 }
 
-// ClearForced forgets the nodes that Recover has declared lost.
-func (g *GroupDir) ClearForced() error { return os.RemoveAll(filepath.Join(g.Path, forcedName)) }
-
 // SetRewind durably records the epoch in which the replica takes over although it is out of date, or
 // with 0 that it has been reconciled with the other groups. since is the timestamp of its last change
 // before that, or 0 until the takeover is certain.
 func (g *GroupDir) SetRewind(epoch uint32, since hlc.Timestamp) error {
-	path := filepath.Join(g.Path, rewindName)
 	if epoch > 0 {
-		return writeNumbers(path, epoch, uint32(since>>32), uint32(since))
+		return writeNumbers(filepath.Join(g.Path, rewindName), epoch, uint32(since>>32), uint32(since))
 	}
-	if err := errors.Join(os.RemoveAll(path), syncDir(g.Path)); err != nil {
+	return g.remove(rewindName)
+}
+
+// remove durably removes a file of the directory, if it exists.
+func (d *Dir) remove(name string) error {
+	path := filepath.Join(d.Path, name)
+	if err := errors.Join(os.RemoveAll(path), syncDir(d.Path)); err != nil {
 		return errs.Wrap(errs.IO, err, "remove %s", path)
 	}
 	return nil

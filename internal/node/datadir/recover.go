@@ -18,15 +18,22 @@ import (
 	"dfs/views"
 )
 
+// The files by which Recover leaves work to the node.
+const (
+	forcedName    = "forced"
+	recoveredName = "recovered"
+)
+
 // Recovered is the result of Recover.
 type Recovered struct {
 	Node      ids.NodeID
 	Upto      hlc.Timestamp // time of the last operation in the node's log of the root group
 	Split     bool          // there are other groups, whose replicas may be ahead of Upto or behind it
-	Remaining []ids.NodeID  // the new configuration
-	Static    bool          // the operator must update the peers setting
-	Stale     []ids.Group   // groups that have lost all up-to-date replicas, and with them recent changes
-	Quorum    bool          // the other nodes are still a quorum, so the configuration is unchanged
+	Lost      []ids.NodeID
+	Remaining []ids.NodeID // the new configuration
+	Static    bool         // the operator must update the peers setting
+	Stale     []ids.Group  // groups that have lost all up-to-date replicas, and with them recent changes
+	Quorum    bool         // the configuration is unchanged until the node has started, and removes Lost
 	// Replicas are this node's replicas of the groups that have lost some. A node that was down does not
 	// know whether they are up to date.
 	Replicas []RecoveredReplica
@@ -34,15 +41,18 @@ type Recovered struct {
 
 // A RecoveredReplica may continue its group if no other current replica remains.
 type RecoveredReplica struct {
-	Group ids.Group
-	Upto  hlc.Timestamp // time of the last operation in its log
+	Group     ids.Group
+	Namespace bool          // the group holds the namespace
+	Upto      hlc.Timestamp // time of the last operation in its log
+	Others    []ids.NodeID  // the remaining nodes that had a replica when this node last heard of the group
 }
 
-// Recover forcibly removes permanently lost nodes from the view state of a stopped node, so that a
-// minority can form a quorum. It also allows the node's replicas of other groups to take over if only
-// lost nodes were up to date (package arbiter), and does only that if the remaining nodes are a
-// quorum. It fails with errs.Invalid if there is nothing to do, or if a minority would continue
-// without any replica of a shard.
+// Recover removes permanently lost nodes from the cluster of a stopped node. A replica that is out of
+// date then takes over if only those nodes were up to date (package arbiter).
+//
+// If the remaining nodes are a quorum, Recover leaves the removal to them: see Dir.Forced. Otherwise,
+// and in a static cluster, it changes the node's view state by force. It fails with errs.Invalid if
+// there is nothing to do, or if the cluster would continue without any replica of a shard.
 //
 // Recover first passes its result to approve, and changes nothing unless that returns true.
 func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, error)) (r Recovered, err error) {
@@ -69,30 +79,28 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 		return r, err
 	}
 	_, upto := i.vlog.Last()
-	r = Recovered{Node: i.id.Node, Upto: upto, Split: layout.Split()}
+	r = Recovered{Node: i.id.Node, Upto: upto, Split: layout.Split(), Lost: lost, Static: i.id.Authority == ""}
 	r.Remaining = slices.DeleteFunc(v.NodeIDs(), func(n ids.NodeID) bool { return slices.Contains(lost, n) })
-	r.Quorum = len(r.Remaining) >= v.Quorum()
-	if r.Stale, err = i.id.checkData(v, lost, layout, records); err != nil && !r.Quorum {
+	r.Quorum = len(r.Remaining) >= v.Quorum() && !(r.Static && r.Split) // a static cluster removes no nodes
+	if r.Replicas, err = i.affectedReplicas(r, layout, records); err != nil {
 		return r, err
 	}
-	if r.Replicas, err = i.affectedReplicas(lost, records); err != nil {
-		return r, err
-	}
-	if r.Quorum && len(r.Stale)+len(r.Replicas) == 0 {
+	r.Stale, err = i.id.checkData(v, lost, layout, records)
+	if r.Quorum && (err != nil || len(r.Stale)+len(r.Replicas) == 0) {
 		err := errs.New(errs.Invalid, "a quorum remains: %s", ids.Names(r.Remaining))
 		return r, hint.Add(err, "start them, and then: dfs node remove ID")
 	}
-	r.Static = !r.Quorum && i.id.Authority == ""
+	if err != nil {
+		return r, err
+	}
 	if ok, err := approve(r); !ok {
 		return r, err
 	}
-	for _, replica := range r.Replicas {
-		if err := writeNumbers(filepath.Join(groupPath(data, replica.Group), forcedName), lost...); err != nil {
-			return r, err
-		}
-	}
 	if r.Quorum {
-		return r, nil
+		return r, writeNumbers(filepath.Join(data, forcedName), lost...)
+	}
+	if err := ReplaceFile(filepath.Join(data, recoveredName), nil); err != nil {
+		return r, err
 	}
 	state = state.Without(lost)
 	if r.Static { // reject the lost nodes; done first because it is idempotent
@@ -103,6 +111,30 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	}
 	return r, file.Save(state)
 }
+
+// Forced returns the nodes that Recover has declared lost, and that the node must remove from its
+// cluster as soon as it has a quorum.
+func (d *Dir) Forced() (lost []ids.NodeID, err error) {
+	path := filepath.Join(d.Path, forcedName)
+	numbers, err := readNumbers(path)
+	if err == nil && len(numbers) == 0 && exists(path) {
+		return nil, hint.Add(damaged(path), "remove that file, and repeat dfs node recover")
+	}
+	for _, n := range numbers {
+		lost = append(lost, ids.NodeID(n))
+	}
+	return lost, err
+}
+
+// ClearForced durably makes Forced return no nodes.
+func (d *Dir) ClearForced() error { return d.remove(forcedName) }
+
+// WasRecovered reports whether Recover has changed the view state by force, so that the root group may
+// have lost its latest changes.
+func (d *Dir) WasRecovered() bool { return exists(d.Path, recoveredName) }
+
+// ClearRecovered durably makes WasRecovered false.
+func (d *Dir) ClearRecovered() error { return d.remove(recoveredName) }
 
 // checkRecoverable fails if recovery without the lost nodes is impossible.
 func (id Identity) checkRecoverable(v views.View, lost []ids.NodeID) error {
@@ -169,7 +201,7 @@ func (i *Inspection) readLayout(v views.View) (l placement.Layout, records map[i
 
 // affectedReplicas returns the node's replicas of the groups that had one of the lost nodes.
 func (i *Inspection) affectedReplicas(
-	lost []ids.NodeID, records map[ids.Group]arbiter.Record,
+	r Recovered, layout placement.Layout, records map[ids.Group]arbiter.Record,
 ) (replicas []RecoveredReplica, err error) {
 	groups, err := Groups(i.dir.Path)
 	for _, g := range groups {
@@ -179,10 +211,13 @@ func (i *Inspection) affectedReplicas(
 		if slices.Contains(records[g].Former, i.id.Node) { // the takeover may have cleared its view state
 			configured = append(configured, records[g].Nodes...)
 		}
-		affected := slices.ContainsFunc(lost, func(n ids.NodeID) bool { return slices.Contains(configured, n) })
+		affected := slices.ContainsFunc(r.Lost, func(n ids.NodeID) bool { return slices.Contains(configured, n) })
 		if affected && replica.openLog(false) == nil {
 			_, upto := replica.vlog.Last()
-			replicas = append(replicas, RecoveredReplica{g, upto})
+			others := slices.DeleteFunc(records[g].Holders(), func(n ids.NodeID) bool {
+				return n == r.Node || !slices.Contains(r.Remaining, n)
+			})
+			replicas = append(replicas, RecoveredReplica{g, layout.OwnerOf(ids.Namespace) == g, upto, others})
 			err = errors.Join(err, replica.vlog.Close())
 		}
 	}

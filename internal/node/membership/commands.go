@@ -2,6 +2,7 @@ package membership
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"dfs/internal/hint"
 	"dfs/internal/identity"
 	"dfs/internal/ids"
+	"dfs/internal/node/maintenance"
 )
 
 // DefaultLifetime is the default validity period of a join token.
@@ -47,7 +49,7 @@ func errStaticCluster(cluster string) error {
 // checkDown fails unless node is part of the cluster and disconnected. next is the hint to give if
 // it is running.
 func (m *Manager) checkDown(node ids.NodeID, next string) error {
-	if node != m.cfg.ID && !m.admission.isConfigured(node) && !m.admission.isLearner(node) {
+	if node != m.cfg.ID && !m.admission.isConfigured(node) && !m.admission.isJoining(node) {
 		return hint.Add(errs.New(errs.NotFound, "the cluster has no node %d", node), "dfs status --data %s",
 			hint.Quote(m.cfg.Data))
 	}
@@ -57,61 +59,110 @@ func (m *Manager) checkDown(node ids.NodeID, next string) error {
 	return nil
 }
 
-// RemovePeer handles control.CommandRemove.
-func (m *Manager) RemovePeer(ctx context.Context, req control.Request, groups Groups) error {
+// CheckRemoval fails if RemovePeer would at present.
+func (m *Manager) CheckRemoval(node ids.NodeID, force bool, groups Groups) error {
+	if err := m.mayRemove(node, force, groups); err != nil {
+		return err
+	}
+	return m.admission.checkQuorum(m.without(node))
+}
+
+// mayRemove makes the checks of a removal that need no view.
+func (m *Manager) mayRemove(node ids.NodeID, force bool, groups Groups) error {
 	if m.creds == nil {
 		return errStaticCluster(m.cfg.Cluster)
 	}
-	if req.Node == m.cfg.ID { // it would never learn the outcome
-		err := errs.New(errs.NotPermitted, "node %d cannot remove itself", req.Node)
+	if node == m.cfg.ID { // it would never learn the outcome
+		err := errs.New(errs.NotPermitted, "node %d cannot remove itself", node)
 		return hint.Add(err, "dfs node leave --data %s", hint.Quote(m.cfg.Data))
 	}
-	if !req.Force {
-		err := m.checkDown(req.Node,
-			"on that machine: dfs node leave   (or here: --force, if it must not be trusted any more)")
-		if err == nil {
-			err = groups.CheckRemoval(req.Node, false)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	ctx, cancel := context.WithTimeout(ctx, reconfigureTimeout)
-	defer cancel()
-	if err := m.admission.remove(ctx, req.Node); err != nil {
+	err := m.checkDown(node, "on that machine: dfs node leave   (or here: --force, if it must not be trusted any more)")
+	switch {
+	case force && errors.Is(err, errs.Busy):
+		return nil
+	case force || err != nil:
 		return err
 	}
-	m.log.Info("removed a node", "removed", req.Node)
+	return groups.CheckRemoval(node, false)
+}
+
+// without returns the configured nodes but one.
+func (m *Manager) without(node ids.NodeID) []identity.Peer {
+	return slices.DeleteFunc(m.roster.All(), func(p identity.Peer) bool { return p.Node == node })
+}
+
+// RemovePeer handles control.CommandRemove.
+func (m *Manager) RemovePeer(ctx context.Context, req control.Request, groups Groups) error {
+	if err := m.mayRemove(req.Node, req.Force, groups); err != nil {
+		return err
+	}
+	return m.remove(ctx, req.Node)
+}
+
+func (m *Manager) remove(ctx context.Context, node ids.NodeID) error {
+	ctx, cancel := context.WithTimeout(ctx, reconfigureTimeout)
+	defer cancel()
+	if err := m.admission.remove(ctx, node); err != nil {
+		return err
+	}
+	m.log.Info("removed a node", "removed", node)
 	return nil
 }
 
-// PrepareLeave checks that this node may leave and, unless force is set, drains its data. If moving
-// is true, the drain is unfinished and the client must repeat its request.
-func (m *Manager) PrepareLeave(ctx context.Context, force bool, groups Groups) (moving bool, err error) {
+// removeForced removes the nodes that dfs node recover has declared lost, as soon as there is a quorum.
+// Only that lets a replica take over without their changes, so they cannot return and discard those.
+func (m *Manager) removeForced(ctx context.Context) {
+	for _, node := range m.forced {
+		for m.admission.isConfigured(node) {
+			if m.engine.Serving() {
+				if err := m.remove(ctx, node); err != nil {
+					m.log.Debug("failed to remove a lost node; retrying", "peer", node, "reason", err)
+				}
+			}
+			if maintenance.Sleep(ctx, promoteRetryDelay) != nil {
+				return
+			}
+		}
+	}
+	if len(m.forced) > 0 {
+		if err := m.data.ClearForced(); err != nil {
+			m.log.Error("failed to note that the lost nodes are removed", "err", err)
+		}
+	}
+}
+
+// CheckLeave fails if this node cannot leave at present, or should not unless force is set.
+func (m *Manager) CheckLeave(ctx context.Context, force bool, groups Groups) error {
 	if m.creds == nil {
-		return false, errStaticCluster(m.cfg.Cluster)
+		return errStaticCluster(m.cfg.Cluster)
 	}
 	if len(m.roster.All()) < 2 {
 		err := errs.New(errs.NotPermitted, "node %d is the last node of the cluster", m.cfg.ID)
-		return false, hint.Add(err, "stop it instead; its data directory holds the only copy of the files")
+		return hint.Add(err, "stop it instead; its data directory holds the only copy of the files")
 	}
+	if err := m.CheckCanLeave(ctx); err != nil || force || m.isLeaving() {
+		return err
+	}
+	return groups.CheckRemoval(m.cfg.ID, true)
+}
+
+// PrepareLeave calls CheckLeave and, unless force is set, drains this node's data. If moving is true,
+// the drain is unfinished and the client must repeat its request.
+func (m *Manager) PrepareLeave(ctx context.Context, force bool, groups Groups) (moving bool, err error) {
 	if !force {
 		m.leaveRequested.Store(true)
 		defer m.leaveRequested.Store(true)
-		if err := m.CheckCanLeave(ctx); err != nil {
-			return false, err
-		}
-		if done, err := m.drain(ctx, groups); !done || err != nil {
-			return !done, err
-		}
 	}
-	return false, nil
+	if err := m.CheckLeave(ctx, force, groups); err != nil || force {
+		return false, err
+	}
+	done, err := m.drain(ctx, groups)
+	return !done, err
 }
 
 // CheckCanLeave fails if the remaining nodes would have no quorum, or if none responds.
 func (m *Manager) CheckCanLeave(ctx context.Context) error {
-	rest := slices.DeleteFunc(m.roster.All(), func(p identity.Peer) bool { return p.Node == m.cfg.ID })
-	if err := m.admission.checkQuorum(rest); err != nil {
+	if err := m.admission.checkQuorum(m.without(m.cfg.ID)); err != nil {
 		return err
 	}
 	return m.callAnyPeer(ctx, identity.MembershipRequest{Format: identity.Format, CheckMembership: true})

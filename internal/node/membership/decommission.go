@@ -34,9 +34,6 @@ type Groups interface {
 // the client is still there to ask again.
 func (m *Manager) drain(ctx context.Context, groups Groups) (done bool, err error) {
 	if split, _ := groups.Holds(); split && !m.isLeaving() { // otherwise every node has all data
-		if err := groups.CheckRemoval(m.cfg.ID, true); err != nil {
-			return false, err
-		}
 		if err := m.setLeaving(ctx, true); err != nil {
 			return false, err
 		}

@@ -44,6 +44,7 @@ type Manager struct {
 	creds     *identity.Credentials
 	admission *admission
 	mover     *mover
+	forced    []ids.NodeID // see datadir.Dir.Forced
 
 	clients ClientServer // set by ServeClients, or nil
 
@@ -75,6 +76,9 @@ func New(
 	}
 	var err error
 	if m.creds, err = datadir.LoadCredentials(data.Path, clock.Time); err != nil {
+		return nil, err
+	}
+	if m.forced, err = data.Forced(); err != nil {
 		return nil, err
 	}
 	if cfg.Listen == "" {
@@ -114,6 +118,7 @@ func (m *Manager) Start(ctx context.Context) {
 	}
 	m.background.Go(func() { m.promoteLoop(ctx) })
 	m.background.Go(func() { m.diagnoseLoop(ctx) })
+	m.background.Go(func() { m.removeForced(ctx) })
 	m.background.Go(func() { m.mover.run(ctx) })
 	m.background.Go(func() { maintenance.Every(ctx, drainAbandonedAfter, func() { m.cancelAbandonedDrain(ctx) }) })
 }

@@ -80,14 +80,19 @@ func (a *admission) isLearner(node ids.NodeID) bool {
 	return slices.ContainsFunc(a.learners(), func(p identity.Peer) bool { return p.Node == node })
 }
 
-// remove removes a configured node or a learner. It fails with errs.NotFound if node is neither.
+// isJoining reports whether a node has claimed a token, and has not finished joining.
+func (a *admission) isJoining(node ids.NodeID) bool {
+	return slices.ContainsFunc(a.openClaims(), func(c openClaim) bool { return c.Node == node })
+}
+
+// remove removes a configured or a joining node. It fails with errs.NotFound if node is neither.
 func (a *admission) remove(ctx context.Context, node ids.NodeID) error {
-	expected := a.isLearner(node)
+	joining := a.isJoining(node)
 	if err := a.closeClaims(ctx, func(c openClaim) bool { return c.Node == node }); err != nil {
 		return err
 	}
 	err := a.removeFromConfig(ctx, node)
-	if expected && errors.Is(err, errs.NotFound) {
+	if joining && errors.Is(err, errs.NotFound) {
 		return nil
 	}
 	return err

@@ -35,21 +35,41 @@ func (s *State) onlyCurrentOn(node ids.NodeID) []ids.Group {
 	return current.OnlyOn(s.Layout, node)
 }
 
-// Losses returns a sentence for each group that would lose changes if a node were removed at once.
+// NamespaceLoss says what it means for users that the namespace continues without some changes.
+const NamespaceLoss = "later creations, renames, deletions and snapshots are undone in all directories, " +
+	"and files that have changed since an older snapshot or moment are lost in it"
+
+// Losses returns sentences on the groups that would lose changes if a node were removed at once, and on
+// those that would depend on nodes which are down.
 func (s *State) Losses(node ids.NodeID) (losses []string) {
 	for _, g := range s.Layout.Groups {
-		staying := func(n ids.NodeID) bool { return n != node && s.view.Configured(n) }
 		r := s.Groups[g.ID]
-		if len(s.Layout.Owned(g.ID)) == 0 || slices.ContainsFunc(r.Members, staying) {
+		if len(s.Layout.Owned(g.ID)) == 0 || !slices.Contains(r.Holders(), node) {
 			continue
 		}
-		last := slices.Contains(r.Holders(), node) && !slices.ContainsFunc(r.Holders(), staying)
-		if last || slices.Contains(r.Members, node) {
-			losses = append(losses, fmt.Sprintf("group %d has no other current replica, and would %s",
-				g.ID, s.lossWithout(node, g.ID)))
+		name, names := fmt.Sprint("group ", g.ID), s.Layout.OwnerOf(ids.Namespace) == g.ID
+		if names {
+			name += ", which holds the namespace,"
+		}
+		switch current := s.staying(r.Members, node); {
+		case len(current) == 0:
+			losses = append(losses, fmt.Sprintf("%s has no other current replica, and would %s",
+				name, s.lossWithout(node, g.ID)))
+			if names && len(s.staying(r.Holders(), node)) > 0 {
+				losses = append(losses, NamespaceLoss)
+			}
+		case !slices.ContainsFunc(current, s.running):
+			losses = append(losses, fmt.Sprintf(
+				"%s would be down until a current replica returns; only %s would have one", name, ids.Names(current)))
 		}
 	}
 	return losses
+}
+
+// staying returns those of nodes that are in the cluster after the removal of one.
+func (s *State) staying(nodes []ids.NodeID, removed ids.NodeID) []ids.NodeID {
+	gone := func(n ids.NodeID) bool { return n == removed || !s.view.Configured(n) }
+	return slices.DeleteFunc(slices.Clone(nodes), gone)
 }
 
 // Losses is State.Losses for the present state. It needs a quorum.
@@ -63,12 +83,23 @@ func (c *Controller) Losses(ctx context.Context, node ids.NodeID) ([]string, err
 
 // lossWithout says what the operator gives up with the only current replica of a group.
 func (s *State) lossWithout(node ids.NodeID, g ids.Group) string {
-	stale := slices.DeleteFunc(s.Groups[g].Holders(), func(n ids.NodeID) bool {
-		return n == node || !s.view.Configured(n)
+	stale := slices.DeleteFunc(s.staying(s.Groups[g].Holders(), node), func(n ids.NodeID) bool {
+		last, reported := s.Nodes[n].Stale[g]
+		return reported && last == 0 // it has no data
 	})
+	var freshest ids.NodeID
+	for _, n := range stale {
+		if s.running(n) && s.Nodes[n].Stale[g] > s.Nodes[freshest].Stale[g] {
+			freshest = n
+		}
+	}
 	switch {
+	case freshest != 0:
+		return fmt.Sprintf("continue from node %d, without the changes that it has missed since %v",
+			freshest, s.Nodes[freshest].Stale[g])
 	case len(stale) > 0:
-		return fmt.Sprintf("continue from %s, without the changes that it has missed", ids.Names(stale))
+		return fmt.Sprintf("continue from %s, without the changes that it has missed "+
+			"(it reports since when if it runs while the current replicas are down)", ids.Names(stale))
 	case s.Layout.OwnerOf(ids.Namespace) == g:
 		return "give up the whole filesystem"
 	}

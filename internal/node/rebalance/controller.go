@@ -223,12 +223,16 @@ func (c *Controller) PreferredShards() []ids.Subgroup {
 func (c *Controller) publish(ctx context.Context, s *State) error {
 	now := NodeRecord{
 		Zone: s.Zone, Capacity: s.Disks[s.Self].Available, Sizes: map[ids.Subgroup]int64{}, Copied: c.mover.progress(),
+		Stale: map[ids.Group]hlc.Timestamp{},
 	}
 	split := s.Cluster().NeedsGroups(s.Layout)
 	for _, l := range c.cfg.Locals() {
 		now.Capacity += l.used()
 		if split && s.Leads(l.ID) {
 			maps.Copy(now.Sizes, measure(l, s))
+		}
+		if current := s.Groups[l.ID].Members; len(current) > 0 && !slices.ContainsFunc(current, s.running) {
+			now.Stale[l.ID] = l.Engine.Progress().Time
 		}
 	}
 	old, exists := s.Nodes[s.Self]

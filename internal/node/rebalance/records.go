@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/registry"
 	"dfs/shards/arbiter"
@@ -29,6 +30,10 @@ type NodeRecord struct {
 	// These cover the groups of which the node is the first running member.
 	Sizes  map[ids.Subgroup]int64 `json:"sizes,omitempty"`  // of the subgroups that are not empty
 	Copied map[uint64]int64       `json:"copied,omitempty"` // progress of each move
+
+	// Stale has the time of the last change, or 0, of each replica that is out of date and cannot
+	// catch up, because the current ones are down.
+	Stale map[ids.Group]hlc.Timestamp `json:"stale,omitempty"`
 }
 
 // Records is the part of the registry that concerns placement.
@@ -68,7 +73,7 @@ func differs(a, b, least int64) bool { return max(a-b, b-a) > max(max(a, b)/4, l
 // update returns the record to publish in place of r, and whether it is worth publishing. Small
 // changes are not, and the capacity keeps its value so that they do not disturb the layout.
 func (r NodeRecord) update(now NodeRecord) (NodeRecord, bool) {
-	changed := r.Zone != now.Zone || !maps.Equal(r.Copied, now.Copied)
+	changed := r.Zone != now.Zone || !maps.Equal(r.Copied, now.Copied) || !maps.Equal(r.Stale, now.Stale)
 	if differs(r.Capacity, now.Capacity, 16<<20) {
 		changed = true
 	} else {

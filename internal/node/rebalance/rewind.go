@@ -92,25 +92,27 @@ func (c *Controller) reviveOwners(ctx context.Context, subs []ids.Subgroup, mark
 // rewindSource prepares the source of a move to serve again, although the destination may have
 // accepted changes that are now lost. It skips the subgroups that an earlier attempt has unsealed.
 func (c *Controller) rewindSource(ctx context.Context, source *group.Replica, move router.Move) (err error) {
-	all, mark := move.Shards, uint64(0) // shards that go back together with the namespace need no mark
+	all := move.Shards
 	move.Shards = slices.DeleteFunc(slices.Clone(all), func(sub ids.Subgroup) bool {
 		return source.State(sub) != group.Sealed
 	})
 	if len(move.Shards) == 0 {
 		return nil
 	}
+	s, _ := c.current()
+	var mark, revived uint64 // shards that go back together with the namespace need neither
 	if all[0] != ids.Namespace {
 		if mark, err = c.Mark(ctx, source); err != nil {
 			return err
 		}
+		revived = s.Layout.Mark // a later Revive waits for the source
 	}
-	s, _ := c.current()
 	err = c.cfg.Router.Rewind(ctx, move, func(sub ids.Subgroup) uint64 {
 		if sub == ids.Namespace {
 			return s.Layout.Mark
 		}
 		return mark
-	})
+	}, revived)
 	if err != nil || move.Shards[0] != ids.Namespace {
 		return err
 	}

@@ -43,6 +43,7 @@ func TestRevertRewindsTheSource(t *testing.T) {
 		check(err)
 		_, err = call.Wait(ctx)
 		check(err)
+		unsealed := source.Engine.Progress().Time
 		check(r.Move(ctx, source, router.Move{ID: 1, To: 1, Shards: c.moved}, func(int64) {},
 			func(context.Context) error { return nil }))
 
@@ -62,6 +63,10 @@ func TestRevertRewindsTheSource(t *testing.T) {
 			a, _ := objects.Stat(source.Index.At(sub, hlc.Latest), 1)
 			if source.State(sub) != group.Owned || a.Lost != slices.Contains(c.lossy, sub) {
 				t.Errorf("%+v: shard %d is in state %d, and its missing file is %+v", c, sub, source.State(sub), a)
+			}
+			// The last rewind of the namespace may have brought back a version that the shard had collected.
+			if a, _ = objects.Stat(source.Application().ReadAt(source.Index, sub, unsealed), 1); a.Lost != slices.Contains(c.lossy, sub) {
+				t.Errorf("%+v: before the move, the missing file of shard %d is %+v", c, sub, a)
 			}
 		}
 		s, _ := controller.current()

@@ -95,6 +95,9 @@ func (s *State) Map() placement.Map {
 	return placement.NewMap(s.Layout, s.Cluster(), disks)
 }
 
+// running reports whether a node is in the view of the root group.
+func (s *State) running(node ids.NodeID) bool { return s.view.Rank(node) >= 0 }
+
 // Leads reports whether this node is the first running member of a group.
 func (s *State) Leads(id ids.Group) bool {
 	for _, m := range s.view.Members {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"dfs/internal/errs"
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/shards"
 	"dfs/shards/arbiter"
@@ -160,6 +161,60 @@ func TestLosses(t *testing.T) {
 		s.Groups[g] = arbiter.Record{Epoch: 2, View: 1, Members: c.members, Nodes: c.members, Former: c.former}
 		if got := strings.Join(s.Losses(c.node), "\n"); !strings.Contains(got, c.want) || c.want == "" && got != "" {
 			t.Errorf("%+v: %q", c, got)
+		}
+	}
+}
+
+// The losses name the time, the namespace, and a group that is down.
+func TestLossesAreNotUnderstated(t *testing.T) {
+	type nodes = []ids.NodeID
+	s := newState(5, 3)
+	s.settle()
+	g := s.Layout.OwnerOf(ids.Namespace)
+	expect := func(want ...string) {
+		t.Helper()
+		got := strings.Join(s.Losses(1), "\n")
+		if slices.ContainsFunc(want, func(part string) bool { return !strings.Contains(got, part) }) {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+	report := func(node ids.NodeID, last hlc.Timestamp) {
+		s.Nodes[node] = NodeRecord{Stale: map[ids.Group]hlc.Timestamp{g: last}}
+	}
+	s.Groups[g] = arbiter.Record{Epoch: 1, View: 2, Members: nodes{1, 2}, Nodes: nodes{1, 2, 3}}
+	s.install(1, 2)
+	expect("holds the namespace, would be down", "only node 2")
+
+	s.Groups[g] = arbiter.Record{Epoch: 1, View: 2, Members: nodes{1}, Nodes: nodes{1, 2, 3}}
+	report(2, 9e9)
+	report(3, 5e9)
+	expect("holds the namespace", "from node 3,", "since "+hlc.Timestamp(5e9).String(), NamespaceLoss) // 2 is down
+	s.install(1)
+	expect("from node 2,", "since "+hlc.Timestamp(9e9).String())
+	report(2, 0)
+	report(3, 0)
+	expect("give up the whole filesystem")
+}
+
+// Rebalancing is stalled if all of it needs nodes that are down.
+func TestStalledRebalancing(t *testing.T) {
+	type nodes = []ids.NodeID
+	for _, c := range []struct {
+		members, wanted, down nodes
+		stalled               bool
+	}{
+		{nodes{2, 3}, nodes{2, 4}, nil, false},
+		{nodes{2, 3}, nodes{2, 4}, nodes{3}, false},
+		{nodes{2, 3}, nodes{2, 4}, nodes{4}, true},
+		{nodes{2, 3}, nodes{2, 4}, nodes{2, 3}, true},
+	} {
+		s := newState(5, 2)
+		s.settle()
+		g := &s.Layout.Groups[0]
+		g.Nodes, s.Groups[g.ID] = c.wanted, arbiter.Record{Epoch: 1, View: 1, Members: c.members, Nodes: c.members}
+		s.install(c.down...)
+		if r := s.rebalancing(s.Cluster()); r == nil || r.Stalled != c.stalled {
+			t.Errorf("%+v: %+v", c, r)
 		}
 	}
 }

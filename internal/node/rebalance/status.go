@@ -117,9 +117,7 @@ func (s *State) addStatus(st *control.Status, reports []*groupReport) {
 // addGroup adds a group other than the root and fills in its subgroups. report may be nil.
 func (s *State) addGroup(st *control.Status, g placement.Group, report *groupReport) {
 	r := s.Groups[g.ID]
-	members := slices.DeleteFunc(append([]ids.NodeID{}, r.Members...), func(n ids.NodeID) bool {
-		return s.view.Rank(n) < 0
-	})
+	members := slices.DeleteFunc(append([]ids.NodeID{}, r.Members...), func(n ids.NodeID) bool { return !s.running(n) })
 	st.Groups = append(st.Groups, control.Group{
 		Group: g.ID, View: r.View, Nodes: append([]ids.NodeID{}, r.Nodes...), Wanted: g.Nodes, Members: members,
 		Retired: g.Retired, Unavailable: report == nil, Rings: []control.Ring{},
@@ -146,7 +144,7 @@ func (s *State) rebalancing(c placement.Cluster) *control.Rebalancing {
 		return nil
 	}
 	r := &control.Rebalancing{}
-	moving := map[ids.Subgroup]bool{}
+	moving, possible := map[ids.Subgroup]bool{}, false // whether any of the work can be done now
 	for _, m := range s.Layout.Moves {
 		if !m.Active() {
 			continue
@@ -159,18 +157,38 @@ func (s *State) rebalancing(c placement.Cluster) *control.Rebalancing {
 			moving[sub] = true
 		}
 		r.Moves = append(r.Moves, move)
+		possible = possible || s.canServe(m.Actor()) && (!m.Transferring() || s.canServe(m.To))
 	}
 	for sub := range ids.Subgroup(s.Shards + 1) {
 		g, listed := s.Layout.Group(s.Layout.OwnerOf(sub))
 		if moving[sub] || g.Retired || (!listed || g.Dedicated) && sub != ids.Namespace {
 			r.Subgroups++
 			r.Bytes += c.Sizes[sub]
+			possible = possible || !moving[sub] && s.canServe(s.Layout.OwnerOf(sub))
 		}
 	}
 	for _, g := range s.Layout.Groups {
 		if !slices.Equal(g.Nodes, c.Actual[g.ID]) {
 			r.Groups++
+			possible = possible || s.canChange(g)
 		}
 	}
+	r.Stalled = r.Groups+r.Subgroups > 0 && !possible
 	return r
+}
+
+// canServe reports whether a current replica of a group is running.
+func (s *State) canServe(id ids.Group) bool {
+	return id == group.Root || slices.ContainsFunc(s.Groups[id].Members, s.running)
+}
+
+// canChange reports whether a group can take the next step toward its wanted replicas.
+func (s *State) canChange(g placement.Group) bool {
+	r := s.Groups[g.ID]
+	allRun := !slices.ContainsFunc(g.Nodes, func(n ids.NodeID) bool { return !s.running(n) })
+	if r.View == 0 {
+		return allRun
+	}
+	joining := func(n ids.NodeID) bool { return s.running(n) && !slices.Contains(r.Nodes, n) }
+	return s.canServe(g.ID) && (allRun || slices.ContainsFunc(g.Nodes, joining))
 }

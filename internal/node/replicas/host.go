@@ -13,6 +13,7 @@ import (
 	"dfs/internal/registry"
 	"dfs/internal/tasks"
 	"dfs/shards"
+	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/shards/placement"
 )
@@ -91,7 +92,9 @@ func (h *Host) Run(ctx context.Context) error {
 		snapshot, changed := h.cfg.Registry.Snapshot()
 		layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
 		for _, g := range layout.Groups {
-			if slices.Contains(g.Nodes, h.cfg.Self) {
+			// The group may wait for a node in its record even if that has deleted its replica.
+			record, _ := registry.Get[arbiter.Record](snapshot, arbiter.Key(g.ID))
+			if slices.Contains(g.Nodes, h.cfg.Self) || slices.Contains(record.Holders(), h.cfg.Self) {
 				h.supervise(ctx, g.ID, &supervisors)
 			}
 		}

@@ -386,3 +386,38 @@ func TestRewindFollowsLayout(t *testing.T) {
 		}))
 	}
 }
+
+// The rewind of a replica does not wait for a namespace that has lost its source, and is waiting for
+// that replica to take it.
+func TestRewindOfTheLastDestination(t *testing.T) {
+	c := newCluster(t, 2)
+	c.want(1, 2)
+	c.write(1)
+	c.settle(1, 2)
+	c.nodes[2].stop()
+	c.write(1)
+	c.nodes[1].stop()
+	c.removed.Store(ids.NodeID(1), nil)
+	must(0, registry.Update(t.Context(), c.client, placement.LayoutKey, func(l *placement.Layout) (*placement.Layout, error) {
+		l.Moves = []placement.Move{{ID: 1, To: testGroup, Shards: []ids.Subgroup{0}, Phase: placement.Sealing, Lost: true}}
+		return l, nil
+	}))
+	c.start(2, c.store.NewClient()) // nothing answers Config.Mark
+	c.await("the group to serve", func() bool { return c.with(2, (*Replica).IsLeader) })
+}
+
+// A node that is configured but has no replica withdraws once the members are lost, even if it is not
+// wanted. Otherwise the planner would wait for it for ever.
+func TestEmptyReplicaWithdraws(t *testing.T) {
+	c := newCluster(t, 2)
+	c.want(1)
+	c.write(1)
+	c.settle(1)
+	c.nodes[1].stop()
+	c.removed.Store(ids.NodeID(1), nil)
+	must(0, registry.Update(t.Context(), c.client, arbiter.Key(testGroup), func(r *arbiter.Record) (*arbiter.Record, error) {
+		r.Nodes = []ids.NodeID{1, 2}
+		return r, nil
+	}))
+	c.await("node 2 to withdraw", func() bool { return slices.Equal(c.record().Holders(), []ids.NodeID{1}) })
+}

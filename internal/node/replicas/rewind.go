@@ -19,11 +19,9 @@ import (
 // then goes back in time, and the rest of the cluster does not. So the replica first runs hidden from
 // the router, for group.Replica.Rewind (RH3).
 
-// lost returns the nodes that the operator has given up: by dfs node recover, or by removing them
-// from the cluster.
+// lost returns the replicas that the operator has given up, by removing their nodes from the cluster.
 func (k *supervisor) lost(r arbiter.Record) []ids.NodeID {
-	removed := slices.DeleteFunc(r.Holders(), func(n ids.NodeID) bool { return !k.host.cfg.Removed(n) })
-	return append(removed, k.state.Lost...)
+	return slices.DeleteFunc(r.Holders(), func(n ids.NodeID) bool { return !k.host.cfg.Removed(n) })
 }
 
 // prepareRewind durably notes that the replica will need a rewind, if a is such a takeover. It undoes
@@ -108,10 +106,16 @@ func (h *Host) tryRewind(ctx context.Context, r *Replica) error {
 			h.cfg.Scheduler.Select(attempt, 0, changed, nil, nil)
 		}
 	})
+	ownMark := func() uint64 { return r.Mark(r.Index.At(ids.Namespace, hlc.Latest)) }
 	err = r.Rewind(attempt, h.cfg.Scheduler, r.since, func(sub ids.Subgroup) group.Assignment { return plan.assigned[sub] },
-		func(ctx context.Context) (uint64, error) { return h.cfg.Mark(ctx, r.Replica) })
+		func(ctx context.Context) (uint64, error) {
+			if plan.inherits {
+				return max(ownMark(), layout.Mark), nil
+			}
+			return h.cfg.Mark(ctx, r.Replica)
+		})
 	if err == nil && plan.assigned[ids.Namespace].Owns {
-		err = h.cfg.Revive(attempt, plan.others, r.Mark(r.Index.At(ids.Namespace, hlc.Latest)))
+		err = h.cfg.Revive(attempt, plan.others, ownMark())
 	}
 	if err != nil && attempt.Err() != nil && ctx.Err() == nil {
 		err = errReassigned
@@ -125,6 +129,9 @@ func (h *Host) tryRewind(ctx context.Context, r *Replica) error {
 type rewindPlan struct {
 	assigned []group.Assignment // by subgroup
 	others   []ids.Subgroup     // the subgroups that other groups serve, or will
+	// inherits says that the namespace is moving here from a group that is gone. It cannot be read before
+	// the rewind is over, and unless the replica has a complete copy it never will be.
+	inherits bool
 }
 
 func planRewind(layout placement.Layout, r *Replica) (p rewindPlan) {
@@ -138,6 +145,7 @@ func planRewind(layout placement.Layout, r *Replica) (p rewindPlan) {
 				a.Leaving = m.ID
 			case m.To == r.ID:
 				a.Arriving, served = m.ID, served && !m.Lost // without a source, it waits for r
+				p.inherits = p.inherits || m.Lost && sub == ids.Namespace
 			}
 		}
 		if p.assigned = append(p.assigned, a); served {

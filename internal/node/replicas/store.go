@@ -22,12 +22,10 @@ type Store interface {
 }
 
 // A Dir holds a node's replica of one group. The methods without a comment are those of
-// datadir.GroupDir. Between Open and Close, only ClearForced, SetRewind and ClearLostMarker may
-// be called.
+// datadir.GroupDir. Between Open and Close, only SetRewind and ClearLostMarker may be called.
 type Dir interface {
 	State() (datadir.GroupState, error)
 	Adopt(epoch uint32, fn func(views.PersistentState) views.PersistentState) error
-	ClearForced() error
 	SetRewind(epoch uint32, since hlc.Timestamp) error
 	ClearLostMarker() error
 	Discard() error // see datadir.SetAside

@@ -109,9 +109,7 @@ func (k *supervisor) step(ctx context.Context) (gone bool, err error) {
 	if action := k.core.Step(in); action.Kind != arbiter.Wait {
 		return false, k.execute(ctx, in, action)
 	}
-	if err := k.tend(in); err != nil {
-		return false, err
-	}
+	k.tend(in)
 	return false, k.wait(ctx, in, registryChanged)
 }
 
@@ -135,10 +133,10 @@ func (k *supervisor) input() arbiter.Input {
 }
 
 // tend does the work for a running replica that needs no decision.
-func (k *supervisor) tend(in arbiter.Input) error {
+func (k *supervisor) tend(in arbiter.Input) {
 	r := k.replica
 	if r == nil {
-		return nil
+		return
 	}
 	if err := r.Index.Err(); err != nil {
 		r.Engine.Abandon(err) // reads already fail, but the engine would notice only at its next commit
@@ -148,17 +146,12 @@ func (k *supervisor) tend(in arbiter.Input) error {
 		r.Engine.Want(k.host.peers(in.Wanted))
 	}
 	if in.Standing.Phase != arbiter.Confirmed {
-		return nil
+		return
 	}
 	k.host.setFailure(k.id, nil)
 	if in.Now-k.started > stableAfter {
 		k.backoff, k.rebuilds = 0, 0
 	}
-	if k.state.Lost != nil {
-		k.state.Lost = nil
-		return k.dir.ClearForced()
-	}
-	return nil
 }
 
 // wait blocks until the input may have changed.

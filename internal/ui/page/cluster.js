@@ -37,7 +37,7 @@ const nodeRow = c => n => [
 const groupRow = g => [
   String(g.group), groupState(g), list(g.nodes) + (list(g.nodes) === list(g.wanted) ? '' : ` → ${list(g.wanted)}`),
   [g.namespace && 'namespace', g.shards && count(g.shards, 'shard')].filter(Boolean).join(', ') || 'membership',
-  serves(g) ? bytes(g.free_bytes) : '–',
+  serves(g) && !g.unavailable ? bytes(g.free_bytes) : '–',
 ];
 
 function moveRow(m) {
@@ -50,6 +50,8 @@ export async function cluster(_, get) {
   const c = await get('cluster'), nodes = c.nodes ?? [], groups = c.groups ?? [], r = c.rebalancing;
   const figure = (title, value, note) => el('div', {class: 'card'},
     el('span', {class: 'dim'}, title), el('strong', {}, value), el('span', {class: 'dim'}, note));
+  const down = groups.some(g => serves(g) && g.unavailable);
+  const progress = r?.stalled || !r && down ? 'waiting for nodes' : r ? `${bytes(r.bytes)} to move` : 'settled';
   const section = (title, headings, rows) => card(el('h2', {}, title), table(headings, rows));
   return el('div', {id: 'cluster'},
     c.reason && el('p', {class: 'notice'}, c.reason),
@@ -58,7 +60,7 @@ export async function cluster(_, get) {
       figure('Nodes', `${nodes.filter(n => n.connected).length} of ${nodes.length} ${c.node ? 'up' : 'connected'}`,
         c.replicas && `${count(c.replicas, 'replica')} wanted`),
       figure('Space for new data', ...c.total_bytes ? [bytes(c.free_bytes), `of ${bytes(c.total_bytes)}`] : ['–']),
-      c.replicas && figure('Rebalancing', r ? `${bytes(r.bytes)} to move` : 'settled',
+      c.replicas && figure('Rebalancing', progress,
         r ? `${count(r.subgroups, 'subgroup')}; ${count(r.groups, 'group')} changing replicas` : 'nothing to move')),
     section('Nodes', ['Node', 'State', 'Address', 'Zone', 'Link', 'Lag', 'Disk'], nodes.map(nodeRow(c))),
     groups.length && section('Groups', ['Group', 'State', 'Replicas', 'Serves', 'Free'], groups.map(groupRow)),

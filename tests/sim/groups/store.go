@@ -133,7 +133,6 @@ func (d dir) SetRewind(epoch uint32, since hlc.Timestamp) error {
 	return nil
 }
 
-func (d dir) ClearForced() error            { return nil }
 func (d dir) WithDiskHint(err error) error  { return err }
 func (d dir) Discard() error                { return d.needless("discards its log") }
 func (d dir) DiscardIndex() error           { return d.RemoveIndex(0) }
