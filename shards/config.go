@@ -55,7 +55,8 @@ type Config struct {
 	// SaveState must persist the view state before it returns.
 	SaveState func(views.PersistentState) error
 	// SaveFloor, if set, must persist a timestamp before it returns. Operations after a restart get
-	// later timestamps, whatever the wall clock says. It runs in the background, one call at a time.
+	// later timestamps, whatever the wall clock says. The node was in the group's current view at that
+	// time. SaveFloor runs in the background, one call at a time.
 	SaveFloor func(hlc.Timestamp) error
 	// OnView, if set, is called on the event loop when a view is installed. It must not block.
 	OnView func(views.View)

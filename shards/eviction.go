@@ -50,7 +50,7 @@ func (n *Node) tickEviction(elapsed time.Duration) {
 		took := n.syncer.elapsed.Round(time.Second)
 		n.eviction.request(errs.New(errs.IO, "the disk hangs: a sync of the log has taken %v so far", took))
 	}
-	floorHung := n.floor.tick(n.view, n.orders[0].appliedTime(), elapsed)
+	floorHung := n.floor.tick(n.view, elapsed)
 	if floorHung && n.eviction.reason == nil && n.floor.blocksPeers(n.view) {
 		n.eviction.request(errs.New(errs.IO, "the disk hangs: the timestamp floor cannot be saved"))
 	}

@@ -17,13 +17,14 @@ const idleFloorEvery = 10 * time.Second
 //
 // A member promises in memory that its next operations will have later timestamps. If all members
 // crashed and their clocks were set back, they would break that promise, and a past state that somebody
-// has read would change. A member therefore saves its hybrid clock. The saved value is its floor, at
-// which the clock continues after a restart. A read of a moment after the last operation waits until
+// has read would change. A member therefore saves the frontier. The saved value is its floor, at
+// which its hybrid clock continues after a restart. A read of a moment after the last operation waits until
 // the floors of all members have reached that moment. Earlier moments need no floor, because the clock
 // also continues after the last operation in the log.
 type floorKeeper struct {
 	*env
 	clock *hlc.Clock
+	order *order
 
 	own    hlc.Timestamp                // the last floor that this incarnation has saved
 	floors map[ids.NodeID]hlc.Timestamp // what the peers have reported since the view was installed
@@ -45,7 +46,7 @@ func (k *floorKeeper) announce() {
 	}
 }
 
-// ask makes all members save a floor of at least t, once their clocks have reached it.
+// ask makes all members save a floor of at least t, which the frontier must have reached.
 func (k *floorKeeper) ask(t hlc.Timestamp) {
 	if t > k.asked {
 		k.asked, k.wanted = t, max(k.wanted, t)
@@ -80,29 +81,29 @@ func (k *floorKeeper) blocksPeers(v *activeView) bool {
 
 func (k *floorKeeper) saveIfWanted() {
 	if k.own < k.wanted && k.wanted <= k.clock.Last() && !k.full {
-		k.save()
+		k.save(k.wanted)
 	}
 }
 
-// tick saves the floor of an idle group when it is due. lastOp is the time of the last operation. It
-// reports whether the disk hangs.
-func (k *floorKeeper) tick(v *activeView, lastOp hlc.Timestamp, elapsed time.Duration) (hung bool) {
+// tick saves the floor of an idle group when it is due. It reports whether the disk hangs.
+func (k *floorKeeper) tick(v *activeView, elapsed time.Duration) (hung bool) {
 	k.full = false
 	if k.elapsed += elapsed; k.saving {
 		return k.elapsed > hungSyncFactor*k.cfg.SuspectAfter
 	}
-	if v.isOpen() && k.elapsed >= idleFloorEvery && time.Duration(k.clock.Last()-lastOp) >= idleFloorEvery {
-		k.save()
+	if v.isOpen() && k.elapsed >= idleFloorEvery && time.Duration(k.clock.Last()-k.order.appliedTime()) >= idleFloorEvery {
+		k.save(k.own)
 	}
 	return false
 }
 
-// save stores the hybrid clock in the background, unless a save is in progress.
-func (k *floorKeeper) save() {
+// save stores the frontier, or t if that is later, unless a save is in progress. It does not store the
+// clock, so that a floor also proves that the group had not gone on without this node by then.
+func (k *floorKeeper) save(t hlc.Timestamp) {
 	if k.saving {
 		return
 	}
-	t := k.clock.Last()
+	t = max(t, hlc.Timestamp(k.order.frontier.Load()))
 	k.saving, k.elapsed = true, 0
 	k.cfg.Work(func() {
 		err := k.cfg.SaveFloor(t)

@@ -113,7 +113,7 @@ func (n *Node) assemble(log Log) {
 	n.locator = &locator{env: e, current: n.cfg.place(n.cfg.ViewState.View.Placements()...)}
 	n.missing = &missingData{cfg: &e.cfg, log: log, copies: copies, locator: n.locator}
 	n.applier = newApplier(&e.cfg, log, n.orders, n.missing)
-	n.floor = &floorKeeper{env: e, clock: &n.applier.clock}
+	n.floor = &floorKeeper{env: e, clock: &n.applier.clock, order: n.orders[0]}
 
 	n.comparer = newComparer(e, n.orders[0])
 

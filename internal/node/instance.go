@@ -6,7 +6,6 @@ import (
 	"net"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"dfs/internal/clock"
@@ -32,7 +31,7 @@ import (
 )
 
 // instance is one incarnation of a node. It wires the components together (this file) and drives
-// their lifecycle (serve.go). Its fields do not change after open, except served and lastChange.
+// their lifecycle (serve.go). Its fields do not change after open, except served.
 type instance struct {
 	cfg  Config
 	opts Options
@@ -40,8 +39,6 @@ type instance struct {
 
 	tolerated error // see rootRepairs
 	served    bool  // set by serve
-
-	lastChange atomic.Int64 // hlc.Timestamp of the root group's last operation before the first view
 
 	data     *datadir.Dir
 	clock    *clock.Clock
@@ -347,7 +344,11 @@ func (n *instance) connect(listener net.Listener) (err error) {
 
 // onView passes a newly installed view to the components. It runs on the event loop.
 func (n *instance) onView(v views.View) {
-	n.lastChange.CompareAndSwap(0, int64(n.engine.Progress().Time))
+	// Nothing has happened since the survivors of a recovery restarted, so the floor of their first view is
+	// the last time at which one of them was current.
+	if err := n.data.SetRecoveredSince(v.Floor); err != nil {
+		n.engine.Abandon(err)
+	}
 	n.storage.onView(&n.background, n.engine.Verify)
 	n.members.OnView(v)
 	n.registry.Notify()

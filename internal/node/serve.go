@@ -15,7 +15,6 @@ import (
 	"dfs/internal/node/datadir"
 	"dfs/namespace"
 	"dfs/shards"
-	"dfs/shards/group"
 )
 
 const (
@@ -239,8 +238,8 @@ func (n *instance) awaitFirstView(ctx context.Context, ended <-chan error) error
 // Operations are delivered only in an open view, so it also waits for one.
 func (n *instance) initialize(ctx context.Context) error {
 	err := n.apply(ctx, "create the root directory", namespace.Init{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())})
-	if err == nil && n.data.WasRecovered() {
-		err = n.finishRecovery(ctx)
+	if since, recovered := n.data.Recovered(); err == nil && recovered {
+		err = n.finishRecovery(ctx, since)
 	}
 	if err == nil && n.store.Incarnation() == n.data.Incarnation {
 		err = n.locks.releaseOwnLocks(ctx)
@@ -261,17 +260,14 @@ func (n *instance) apply(ctx context.Context, what string, op namespace.Op) erro
 	return err
 }
 
-// finishRecovery tells a namespace in the root group that it may have missed changes. The survivors of
+// finishRecovery tells the namespace that it may have missed the changes after since. The survivors of
 // dfs node recover cannot tell whether the lost nodes went on without them.
-func (n *instance) finishRecovery(ctx context.Context) error {
-	if g, _ := n.router.Locate(ids.Namespace); g == group.Root {
-		err := n.apply(ctx, "note the gap in history", namespace.Missed{Since: hlc.Timestamp(n.lastChange.Load())})
-		if err == nil {
-			err = n.router.Sync(ctx)
-		}
-		if err != nil {
-			return err
-		}
+func (n *instance) finishRecovery(ctx context.Context, since hlc.Timestamp) error {
+	if err := n.apply(ctx, "note the gap in history", namespace.Missed{Since: since}); err != nil {
+		return err
+	}
+	if err := n.router.Sync(ctx); err != nil {
+		return err
 	}
 	return n.data.ClearRecovered()
 }

@@ -164,4 +164,61 @@ func testStaleReplica(t *testing.T, way string) {
 	}
 }
 
+// The survivors of a lost quorum had dropped out together, so their registry takes their replicas for
+// current. They refuse the moments that they may have missed, and keep the earlier ones.
+func TestStaleSurvivors(t *testing.T) {
+	c := newSecure(t, noSettings)
+	for len(c.Nodes) < 5 {
+		c.grow()
+	}
+	c.awaitLayout("all nodes to hold data", 3, func(holders []ids.NodeID) bool { return len(holders) == 5 })
+	st := c.ask(control.Request{Command: control.CommandStatus}).Status
+	survivors := coveringPair(t, st)
+	lost := slices.DeleteFunc(upTo(5), func(n int) bool { return slices.Contains(survivors, n) })
+
+	now := func() string { return strings.TrimSpace(c.shell(`date +%s.%N`)) }
+	c.shell(`echo kept >$0; sync $0`, c.path(lost[0], "kept"))
+	before := now()
+	floor := func() string { return c.shell(`cksum <$0/floor`, c.Nodes[survivors[0]-1].Config.Data) }
+	time.Sleep(time.Second) // the frontier, which becomes the floor, lags by a heartbeat
+	old := floor()
+	waitFor(t, "the root group to save its floor", func() bool { time.Sleep(200 * time.Millisecond); return floor() != old })
+	c.kill(survivors...)
+	c.awaitMembers(lost[0], 3)
+	c.shell(`mkdir $0; sync $0`, c.path(lost[0], "missed"))
+	missed := now()
+	c.kill(lost...)
+
+	for _, n := range survivors {
+		c.shell(`$0 node recover --data $1 --lost $2 2>&1`, c.program, c.Nodes[n-1].Config.Data,
+			fmt.Sprintf("%d,%d,%d", lost[0], lost[1], lost[2]))
+	}
+	c.restart(survivors...)
+	c.awaitMembers(survivors[0], 2)
+	if out := c.shell(`! ls $0 2>&1`, c.path(survivors[0], "@t="+missed)); !strings.Contains(out, "Input/output error") {
+		t.Errorf("a moment that the survivors have missed: %s", out)
+	}
+	if out := c.shell(`cat $0`, c.path(survivors[0], "@t="+before, "kept")); out != "kept\n" {
+		t.Errorf("a moment before they dropped out: %q", out)
+	}
+}
+
+// coveringPair returns two of five nodes that together have a replica of every group, but only one
+// replica of the namespace, so that the other three can go on without them.
+func coveringPair(t *testing.T, st *control.Status) []int {
+	for a := range ids.NodeID(5) {
+		for b := range a {
+			wrong := func(g control.Group) bool {
+				hasA, hasB := slices.Contains(g.Nodes, a+1), slices.Contains(g.Nodes, b+1)
+				return !hasA && !hasB || hasA && hasB && g.Group == st.Subgroups[ids.Namespace].Group
+			}
+			if !slices.ContainsFunc(st.Groups, wrong) {
+				return []int{int(b + 1), int(a + 1)}
+			}
+		}
+	}
+	t.Fatalf("no two nodes cover the groups %+v", st.Groups)
+	return nil
+}
+
 func sortedLines(text string) []string { return slices.Sorted(strings.Lines(text)) }

@@ -129,11 +129,25 @@ func (d *Dir) Forced() (lost []ids.NodeID, err error) {
 // ClearForced durably makes Forced return no nodes.
 func (d *Dir) ClearForced() error { return d.remove(forcedName) }
 
-// WasRecovered reports whether Recover has changed the view state by force, so that the root group may
-// have lost its latest changes.
-func (d *Dir) WasRecovered() bool { return exists(d.Path, recoveredName) }
+// Recovered reports whether Recover has changed the view state by force, so that the cluster may have
+// gone on without this node. since is the first value that was passed to SetRecoveredSince, or 0.
+func (d *Dir) Recovered() (since hlc.Timestamp, ok bool) {
+	if numbers, _ := readNumbers(filepath.Join(d.Path, recoveredName)); len(numbers) == 2 {
+		since = hlc.Timestamp(numbers[0])<<32 | hlc.Timestamp(numbers[1])
+	}
+	return since, exists(d.Path, recoveredName)
+}
 
-// ClearRecovered durably makes WasRecovered false.
+// SetRecoveredSince durably records up to when a recovered node is known to have been current. It does
+// nothing if the node was not recovered, or if a time is recorded already.
+func (d *Dir) SetRecoveredSince(since hlc.Timestamp) error {
+	if old, ok := d.Recovered(); !ok || old != 0 {
+		return nil
+	}
+	return writeNumbers(filepath.Join(d.Path, recoveredName), uint32(since>>32), uint32(since))
+}
+
+// ClearRecovered durably makes Recovered report false.
 func (d *Dir) ClearRecovered() error { return d.remove(recoveredName) }
 
 // checkRecoverable fails if recovery without the lost nodes is impossible.
