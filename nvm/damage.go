@@ -2,6 +2,8 @@ package nvm
 
 import (
 	"errors"
+	"io/fs"
+	"os"
 
 	"golang.org/x/sys/unix"
 
@@ -20,4 +22,32 @@ func KindOfRead(err error) errs.Kind {
 		return errs.Corrupt
 	}
 	return errs.KindOf(err)
+}
+
+// CheckName fails with errs.Corrupt if an open file has been removed or replaced, so that what is written
+// to it is lost when it is closed. It returns nil for a File that does not come from this package.
+func CheckName(f File) error {
+	var opened fs.FileInfo
+	switch f := f.(type) {
+	case *osFile:
+		opened, _ = f.Stat()
+	case *daxFile:
+		opened = f.info
+	}
+	if opened == nil {
+		return nil
+	}
+	return CheckPath(f.String(), opened)
+}
+
+// CheckPath is CheckName for any file or directory that has stayed open since it was described by opened.
+// If it cannot tell, it returns nil.
+func CheckPath(path string, opened fs.FileInfo) error {
+	switch now, err := os.Stat(path); {
+	case errors.Is(err, fs.ErrNotExist), errors.Is(err, unix.ENOTDIR):
+		return errs.New(errs.Corrupt, "%s is missing", path)
+	case err == nil && !os.SameFile(opened, now):
+		return errs.New(errs.Corrupt, "%s has been replaced", path)
+	}
+	return nil
 }

@@ -123,6 +123,7 @@ func (d *daxDir) OpenWrite(name string, size int64) (File, error) {
 func (d *daxDir) mapFile(f *osFile, writable bool) (File, error) {
 	defer f.File.Close()
 	m := &daxFile{name: f.Name(), writable: writable, fl: d.fl, unmap: unix.Munmap}
+	m.info, _ = f.Stat()
 	if f.size > 0 {
 		var err error
 		if m.mem, err = mapSync(f.File, int(f.size), writable); err != nil {
@@ -136,6 +137,7 @@ func (d *daxDir) mapFile(f *osFile, writable bool) (File, error) {
 // it returns. The fence cannot be left to Persist, which may run on a different CPU.
 type daxFile struct {
 	name     string
+	info     os.FileInfo // for CheckName; may be nil
 	writable bool
 	fl       flusher
 	unmap    func([]byte) error

@@ -1,11 +1,52 @@
 package versionlog
 
 import (
+	"errors"
 	"io"
+	"slices"
 
 	"dfs/internal/errs"
 	"dfs/nvm"
 )
+
+// CheckOpenFiles fails with errs.Corrupt if a segment that is open for writing has been removed or
+// replaced. Append and Sync do not notice that, although their records will not survive Close.
+func (l *Log) CheckOpenFiles() error {
+	l.syncMu.Lock()
+	defer l.syncMu.Unlock()
+	l.allocMu.Lock()
+	defer l.allocMu.Unlock()
+	l.mu.Lock()
+	files := slices.Concat(l.full, []nvm.File{l.active}, l.spares)
+	l.mu.Unlock()
+	for _, f := range files {
+		if err := nvm.CheckName(f); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// CheckNames fails with errs.Corrupt if a segment has no file. It only lists the directory.
+func (l *Log) CheckNames() error {
+	end := l.End()
+	files, err := l.dir.List()
+	if err != nil {
+		return errs.Wrap(nvm.KindOfRead(err), err, "check the log")
+	}
+	listed := make(map[string]bool, len(files))
+	for _, f := range files {
+		listed[f.Name] = true
+	}
+	for number := uint64(0); l.start(number) < end; number++ {
+		if name := segmentName(number); !listed[name] { // a listing may miss a file while Compact replaces it
+			if err := l.verifyFile(number); errors.Is(err, errs.NotFound) {
+				return errs.New(errs.Corrupt, "%v: %s is missing", l.dir, name)
+			}
+		}
+	}
+	return nil
+}
 
 // VerifyFiles checks what Scan takes for granted: that every segment has a file of the right length,
 // with a valid header and, if it is compacted, a valid chunk table. It opens the files anew, because

@@ -1,6 +1,7 @@
 package versionlog
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
@@ -85,4 +86,41 @@ func (m *durableWatermark) write(durable LSN) error {
 	slot := m.slot
 	m.slot = 1 - slot
 	return m.f.WriteAt(slot*watermarkSlot, b)
+}
+
+// intact reports whether each slot is valid or unwritten.
+func (m *durableWatermark) intact() bool {
+	var b, zeros [watermarkSlot]byte
+	for slot := range int64(2) {
+		n, _ := m.f.ReadAt(b[:], slot*watermarkSlot)
+		used := 0
+		if _, ok := decodeWatermark(b[:]); ok {
+			used = watermarkLen
+		}
+		if n < len(b) || !bytes.Equal(b[used:], zeros[used:]) {
+			return false
+		}
+	}
+	return true
+}
+
+// MendWatermark writes a new watermark file if the present one has been removed or replaced or, if
+// verify is set, is corrupt. It returns the name of the file if it has tried to.
+func (l *Log) MendWatermark(verify bool) (name string, err error) {
+	l.syncMu.Lock()
+	defer l.syncMu.Unlock()
+	old := l.watermark
+	if nvm.CheckName(old.f) == nil && (!verify || old.intact()) {
+		return "", nil
+	}
+	name = old.f.String()
+	if err := l.removeIfExists(watermarkName); err != nil {
+		return name, err
+	}
+	m, err := openWatermark(l.dir, 0)
+	if err != nil {
+		return name, err
+	}
+	l.watermark = m
+	return name, errors.Join(m.write(l.Durable()), m.f.Persist(), l.dir.Sync(), old.f.Close())
 }

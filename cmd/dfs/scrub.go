@@ -20,8 +20,8 @@ func newScrub(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "scrub",
 		Short: "Verify and repair the data of a running node",
-		Long: `Read the logs, indexes and checkpoints of all replicas on a running node, verify all checksums, and
-repair what is damaged from other replicas. If that takes a new copy of a whole replica, the command
+		Long: `Read the logs, indexes, checkpoints and state files of all replicas on a running node, verify them, and
+repair what is damaged or missing from other replicas. If that takes a new copy of a whole replica, the command
 waits for it; the node serves meanwhile. Damage that cannot be repaired is reported with its file;
 the exit code is then 5.
 
@@ -109,8 +109,10 @@ func (s *scrubber) scrubReplica(ctx context.Context, g ids.Group) error {
 				s.fail(last.Hint, fmt.Sprintf("the replica of group %d is damaged", g), last.Reason)
 				return nil
 			}
-			s.report = append(s.report, fmt.Sprintf("rebuilt the replica of group %d: %s", g, r.Rebuild.Reason))
-			rebuilt, damaged, req.Part, req.From = true, nil, 0, 0
+			if !r.Rebuild.Starting {
+				s.report = append(s.report, fmt.Sprintf("rebuilt the replica of group %d: %s", g, r.Rebuild.Reason))
+			}
+			rebuilt, damaged, req.Part, req.From = !r.Rebuild.Starting, nil, 0, 0
 			continue
 		}
 		if damaged = append(damaged, r.Damaged...); r.Done {
@@ -135,6 +137,9 @@ func (s *scrubber) ask(ctx context.Context, req control.Request) (*control.Scrub
 		return nil, errs.New(errs.Invalid, "invalid response from the node")
 	}
 	s.groups, s.repaired = resp.Scrub.Groups, s.repaired+resp.Scrub.Repaired
+	for _, path := range resp.Scrub.Rewritten {
+		s.repaired, s.report = s.repaired+1, append(s.report, "rewrote "+path)
+	}
 	if !req.Again {
 		s.records += resp.Scrub.Records
 	}

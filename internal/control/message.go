@@ -120,7 +120,7 @@ type Comparison struct {
 
 // Scrub is the result of verifying part of a replica.
 type Scrub struct {
-	Groups   []ids.Group `json:"groups"`         // of which the node has a replica, ascending
+	Groups   []ids.Group `json:"groups"`         // of which the node has or should have a replica, ascending
 	Part     int         `json:"part,omitempty"` // for the next Request.Part
 	Next     uint64      `json:"next"`           // for the next Request.From
 	End      uint64      `json:"end,omitempty"`  // where Next ends in this part, or 0 if it is unknown
@@ -129,6 +129,8 @@ type Scrub struct {
 	Bytes    int64       `json:"bytes"`
 	Repaired int64       `json:"repaired"`
 	Damaged  []string    `json:"damaged,omitempty"` // describes each corruption that was not repaired
+	// Rewritten holds the paths of small files that the node has repaired from its memory.
+	Rewritten []string `json:"rewritten,omitempty"`
 	// Rebuild is set if the replica is being replaced. The caller waits, and starts over.
 	Rebuild *Rebuild `json:"rebuild,omitempty"`
 }
@@ -136,9 +138,10 @@ type Scrub struct {
 // Rebuild describes a replica that is damaged or incomplete.
 type Rebuild struct {
 	Reason   string `json:"reason"`
-	Progress int64  `json:"progress"`        // changes while the rebuild advances
-	Stuck    bool   `json:"stuck,omitempty"` // waiting will not help
-	Hint     string `json:"hint"`            // what to do if the rebuild does not finish
+	Progress int64  `json:"progress"`           // changes while the rebuild advances
+	Stuck    bool   `json:"stuck,omitempty"`    // waiting will not help
+	Starting bool   `json:"starting,omitempty"` // the replica does not run yet, but nothing is known to be wrong
+	Hint     string `json:"hint"`               // what to do if the rebuild does not finish
 }
 
 // Failure is the wire form of an error.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"os"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/bloom"
@@ -111,6 +112,8 @@ type pebbleKV struct {
 	db  *pebble.DB
 	fs  *stoppableFS
 	dir string
+
+	opened os.FileInfo // of dir; nil unless that is on the operating system's file system
 }
 
 // Pebble is the on-disk KV: a Pebble database with a memtable in front of it.
@@ -164,7 +167,9 @@ func OpenPebble(dir string, cfg PebbleConfig) (*Pebble, error) {
 	if err != nil {
 		return nil, wrapPebbleError(err, "open index "+dir)
 	}
-	kv.db = db
+	if kv.db = db; cfg.FS == vfs.Default {
+		kv.opened, _ = os.Stat(dir)
+	}
 	return &Pebble{newMemtable(kv, cfg.BufferBytes), kv}, nil
 }
 
@@ -227,7 +232,7 @@ func wrapPebbleError(err error, what string) error {
 	switch {
 	case vfs.IsNoSpaceError(err):
 		kind = errs.NoSpace
-	case pebble.IsCorruptionError(err):
+	case pebble.IsCorruptionError(err), errors.Is(err, os.ErrNotExist):
 		kind = errs.Corrupt
 	}
 	if info := pebble.ExtractDataCorruptionInfo(err); info != nil { // err has a second line for Pebble's own use

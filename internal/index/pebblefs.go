@@ -5,6 +5,7 @@ import (
 	"os"
 	"path"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -22,6 +23,7 @@ type stoppableFS struct {
 	err         atomic.Pointer[error]
 	memory      *vfs.MemFS  // holds files created after the failure
 	closing     atomic.Bool // refuse new sstables, so that compactions abort
+	appending   sync.Mutex  // held while a file other than a table is written; see checkManifest
 }
 
 const tableSuffix = ".sst"
@@ -176,6 +178,8 @@ func (f *stoppableFile) do(verb string, change func() error) error {
 
 func (f *stoppableFile) Write(p []byte) (int, error) {
 	if !strings.HasSuffix(f.name, tableSuffix) {
+		f.fs.appending.Lock()
+		defer f.fs.appending.Unlock()
 		return len(p), f.write(p)
 	}
 	f.buf = append(f.buf, p...)

@@ -20,9 +20,9 @@ const comparePatience = 10 * time.Second
 func (c *controlAPI) compare(ctx context.Context, req control.Request) control.Response {
 	engines := c.engines()
 	var all []control.Comparison
-	for g, err := range c.host.Failures() {
+	for _, g := range c.host.Groups() {
 		if engines[g] == nil && !slices.Contains(req.Skip, g) {
-			all = append(all, control.Comparison{Group: g, Error: "this node's replica has failed: " + err.Error()})
+			all = append(all, control.Comparison{Group: g, Error: c.whyStopped(g).Error()})
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, comparePatience)

@@ -3,6 +3,7 @@ package node
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"time"
 
 	"dfs/internal/clock"
@@ -29,6 +30,7 @@ type controlAPI struct {
 	data    *datadir.Dir
 	members *membership.Manager
 	gate    *requestGate
+	log     *slog.Logger
 
 	stop    context.CancelFunc    // starts a graceful shutdown
 	leaves  chan lifecycleRequest // received by instance.supervise

@@ -114,7 +114,7 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 	n.api = &controlAPI{
 		cfg: n.cfg, program: n.opts.Program, clock: n.clock, clockKeeper: &clockKeeper{instance: n},
 		started: n.clock.Time(),
-		data:    n.data, members: n.members, gate: newRequestGate(),
+		data:    n.data, members: n.members, log: n.log, gate: newRequestGate(),
 		stop: stop, leaves: make(chan lifecycleRequest), reloads: make(chan lifecycleRequest),
 	}
 	n.mounter.overview, n.mounter.watch = n.api.overview, n.api.watch
@@ -156,7 +156,7 @@ func (n *instance) openMembership() (err error) {
 	if err := n.data.DropDamagedRoster(n.log); err != nil {
 		return err
 	}
-	n.roster, err = datadir.LoadRoster(n.data.Path, n.cfg.ID, n.data.Identity.Nodes(), n.cfg.PeerAddresses())
+	n.roster, err = n.data.LoadRoster(n.cfg.PeerAddresses())
 	if err != nil {
 		return err
 	}
@@ -168,17 +168,9 @@ func (n *instance) openMembership() (err error) {
 }
 
 // openEngine recovers the engine from the log and the index. It returns the last installed view.
-func (n *instance) openEngine() (views.View, error) {
-	state, durable, err := n.data.OpenView()
-	if err != nil {
-		return views.View{}, err
-	}
-	n.cleanup.push("view state", state.Close)
-	floor, latest, err := n.data.OpenFloor()
-	if err != nil {
-		return views.View{}, err
-	}
-	n.cleanup.push("floor", floor.Close)
+func (n *instance) openEngine() (_ views.View, err error) {
+	files := &n.storage.root
+	durable := files.ViewState
 	if len(durable.View.Nodes) > 0 {
 		n.roster.Adopt(durable.View.Nodes)
 	}
@@ -202,15 +194,15 @@ func (n *instance) openEngine() (views.View, error) {
 		Log:         n.storage.vlog,
 		Index:       n.storage.index,
 		ViewState:   durable,
-		Floor:       latest,
+		Floor:       files.SavedFloor,
 		LogLost:     n.storage.logLost,
 		NoOpenFiles: !n.opts.UpgradeState.hasMount(),
 
 		NewTransferTarget: n.data.BeginTransfer,
 		DeferRebuild:      true,
 		Checkpoint:        n.storage.checkpoint,
-		SaveState:         state.Save,
-		SaveFloor:         floor.Save,
+		SaveState:         files.View.Save,
+		SaveFloor:         files.Floor.Save,
 		Disk:              n.storage.space.Disk,
 		OnView:            n.onView,
 		OnNodes:           n.members.OnConfigChanged,

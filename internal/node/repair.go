@@ -10,8 +10,8 @@ import (
 	"dfs/shards"
 )
 
-// damageError ends an incarnation whose replica of the root group cannot start, or whose index has
-// failed.
+// damageError ends an incarnation whose replica of the root group cannot start, has lost the end of
+// its log, or has an index that has failed.
 type damageError struct {
 	error
 	inIndex bool

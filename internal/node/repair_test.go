@@ -341,3 +341,43 @@ func TestMountSurvivesStateTransfer(t *testing.T) {
 	}
 	l.release()
 }
+
+// A node without peers rebuilds an index that is removed while it runs. It stops if its log or its data
+// directory is, because fsync would otherwise succeed for data that is on no disk.
+func TestFilesRemovedUnderOnlyNode(t *testing.T) {
+	if os.Geteuid() != 0 {
+		testenv.Unavailable(t, "aborting a busy mount requires root")
+	}
+	c := mountConfig(t)
+	name := filepath.Join(c.Mount, "file")
+	l := startNode(t, c)
+	must(t, os.WriteFile(name, []byte(name), 0o600))
+	before := incarnationOf(t, c)
+	must(t, os.Rename(filepath.Join(c.Data, "index"), filepath.Join(t.TempDir(), "index")))
+	for deadline := time.Now().Add(nodeTimeout); ; time.Sleep(10 * time.Millisecond) {
+		st, err := control.GetStatus(t.Context(), c.Data)
+		if err == nil && st.Phase == control.Serving && incarnationOf(t, c) != before {
+			break
+		}
+		if time.Now().After(deadline) {
+			t.Fatal("the index was not rebuilt")
+		}
+	}
+	checkFiles(t, []string{name})
+	l.release()
+
+	c.Mount = ""
+	for _, path := range []string{c.Data, filepath.Join(c.Data, "segments")} {
+		l = startNode(t, c)
+		must(t, os.Rename(path, path+".away"))
+		select {
+		case err := <-l.ended:
+			if err == nil || !strings.Contains(err.Error(), path) {
+				t.Errorf("without %s: %v", path, err)
+			}
+		case <-time.After(nodeTimeout):
+			t.Fatalf("the node runs without %s", path)
+		}
+		must(t, os.Rename(path+".away", path))
+	}
+}

@@ -175,8 +175,10 @@ func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) e
 	}
 	n := &instance{cfg: c, opts: o, log: o.logger(c), tolerated: tolerated}
 	var suspended *UpgradeState
+	var moved, detached bool // the data directory, or the end of the log, is no longer in its place
 	if err = n.open(listener, metrics, stop); err == nil {
 		err = n.serve(ctx)
+		moved, detached = n.data.CheckInPlace() != nil, n.storage.vlog.CheckOpenFiles() != nil
 		var exported *UpgradeState
 		rebuilt := errors.As(n.engine.Err(), new(*shards.StateReceivedError))
 		if errors.Is(err, errUpgrading) {
@@ -191,7 +193,7 @@ func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) e
 		}
 		n.mounter.abortInherited()
 		closeErr := n.cleanup.run()
-		if err == nil {
+		if err == nil && !rebuilt { // a rebuild replaces the files that could not be closed
 			err = closeErr
 		} else if closeErr != nil {
 			n.log.Warn("cleanup failed", "err", closeErr) // usually has the same cause as err
@@ -206,9 +208,12 @@ func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) e
 	}
 	indexDamaged := n.storage != nil && n.storage.indexDamaged()
 	unreadable := n.storage != nil && n.engine == nil && errors.Is(err, errs.Corrupt)
-	if err = n.withCorruptionHint(err); indexDamaged || unreadable {
-		return &damageError{error: err, inIndex: indexDamaged, alone: n.alone(), served: n.served, state: suspended}
+	if err = n.withCorruptionHint(err); err != nil && !moved && (indexDamaged || unreadable || detached) {
+		return &damageError{
+			error: err, inIndex: indexDamaged && !detached, alone: n.alone(), served: n.served, state: suspended,
+		}
 	}
+	suspended.close()
 	return err
 }
 

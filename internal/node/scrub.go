@@ -1,9 +1,11 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 
 	"dfs/internal/control"
@@ -11,6 +13,7 @@ import (
 	"dfs/internal/hint"
 	"dfs/internal/ids"
 	"dfs/internal/node/datadir"
+	"dfs/internal/node/maintenance"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/versionlog"
@@ -32,32 +35,104 @@ type localReplica struct {
 	engine  *shards.Node
 	storage *datadir.Storage
 	dir     *datadir.Dir
+	log     *slog.Logger
+}
+
+// withReplica calls fn for this node's replica of a group, and reports whether there is one that runs.
+func (c *controlAPI) withReplica(g ids.Group, fn func(localReplica)) bool {
+	if g == group.Root {
+		fn(localReplica{c.engine, &c.storage.root, c.data, c.log})
+		return true
+	}
+	for _, r := range c.host.Replicas() {
+		if r.ID == g && r.Acquire() {
+			defer r.Release()
+			fn(localReplica{r.Engine, r.Storage, r.Dir, r.Logger})
+			return true
+		}
+	}
+	return false
+}
+
+// groups returns the groups of which this node has or should have a replica, in ascending order.
+func (c *controlAPI) groups() []ids.Group { return append([]ids.Group{group.Root}, c.host.Groups()...) }
+
+// whyStopped describes a replica that does not run.
+func (c *controlAPI) whyStopped(g ids.Group) error {
+	if failure := c.host.Failures()[g]; failure != nil {
+		return fmt.Errorf("this node's replica has failed: %w", failure)
+	}
+	return errNotRunning
+}
+
+var errNotRunning = errors.New("this node's replica does not run")
+
+// watchFiles looks for files that have been removed or replaced, until ctx ends.
+func (c *controlAPI) watchFiles(ctx context.Context) {
+	maintenance.Every(ctx, healthCheckPeriod, func() {
+		for _, g := range c.groups() {
+			if c.checkInPlace() != nil {
+				return
+			}
+			c.withReplica(g, func(r localReplica) {
+				if _, err := r.checkFiles(false); err != nil {
+					r.log.Error("cannot check or rewrite a file of the replica", "err", err)
+				}
+			})
+		}
+	})
+}
+
+// checkInPlace stops the node if its data directory is gone.
+func (c *controlAPI) checkInPlace() error {
+	err := c.data.CheckInPlace()
+	if err != nil {
+		c.engine.Abandon(err)
+	}
+	return err
+}
+
+// checkFiles starts the repair of what datadir.Storage.CheckFiles finds, and returns the files that it has
+// rewritten.
+//
+// A replica whose log is detached acknowledges records that it does not keep. That is tolerable while it is
+// being rebuilt, because its source has them. Otherwise it stops, so that fsync does not succeed in vain.
+func (r localReplica) checkFiles(verify bool) (rewritten []string, err error) {
+	found, err := r.storage.CheckFiles(verify)
+	for _, path := range found.Rewritten {
+		r.log.Warn("rewrote a damaged or missing file", "file", path)
+	}
+	alone := len(r.engine.Members()) == 1
+	if found.Detached && !alone {
+		err = errors.Join(err, r.dir.DistrustLog())
+	}
+	switch known, stuck := r.engine.Damage(); {
+	case found.Detached && (alone || stuck != nil):
+		r.engine.Abandon(errs.Wrap(errs.Corrupt, found.Log, "new records do not reach the disk"))
+	case known != nil:
+	case found.Log != nil:
+		r.engine.ReportDamage(found.Log)
+	case found.Index != nil:
+		r.replaceIndex(found.Index)
+	}
+	return found.Rewritten, err
 }
 
 // scrub handles control.CommandScrub: it verifies the next batch of one replica.
 func (c *controlAPI) scrub(ctx context.Context, req control.Request) (control.Response, error) {
-	groups, err := datadir.Groups(c.data.Path)
-	out := &control.Scrub{Groups: append([]ids.Group{group.Root}, groups...)}
-	if err != nil {
+	onDisk, err := datadir.Groups(c.data.Path)
+	if err = cmp.Or(c.checkInPlace(), err); err != nil {
 		return control.Response{}, err
 	}
-	if req.Group == group.Root {
-		err = localReplica{c.engine, &c.storage.root, c.data}.scrub(ctx, req, out)
+	out := &control.Scrub{Groups: slices.Compact(slices.Sorted(slices.Values(append(c.groups(), onDisk...))))}
+	if c.withReplica(req.Group, func(r localReplica) { err = r.scrub(ctx, req, out) }) {
 		return control.Response{Scrub: out}, err
 	}
-	for _, r := range c.host.Replicas() {
-		if r.ID == req.Group && r.Acquire() {
-			defer r.Release()
-			return control.Response{Scrub: out}, localReplica{r.Engine, r.Storage, r.Dir}.scrub(ctx, req, out)
-		}
-	}
-	if out.Done = !slices.Contains(groups, req.Group); !out.Done { // otherwise it was deleted meanwhile
-		out.Rebuild = &control.Rebuild{Reason: "the replica does not run", Hint: keepHint(&c.data.GroupDir(req.Group).Dir)}
-		if failure := c.host.Failures()[req.Group]; failure != nil {
-			out.Rebuild.Reason = failure.Error()
-			if next := hint.Of(failure); next != "" {
-				out.Rebuild.Hint = next
-			}
+	if out.Done = !slices.Contains(out.Groups, req.Group); !out.Done { // otherwise it has moved away meanwhile
+		why := c.whyStopped(req.Group)
+		out.Rebuild = &control.Rebuild{
+			Reason: why.Error(), Hint: cmp.Or(hint.Of(why), keepHint(&c.data.GroupDir(req.Group).Dir)),
+			Starting: errors.Is(why, errNotRunning),
 		}
 	}
 	return control.Response{Scrub: out}, nil
@@ -65,6 +140,9 @@ func (c *controlAPI) scrub(ctx context.Context, req control.Request) (control.Re
 
 func (r localReplica) scrub(ctx context.Context, req control.Request, out *control.Scrub) (err error) {
 	if !req.Again && req.Part == scrubLog && req.From == 0 {
+		if out.Rewritten, err = r.checkFiles(true); err != nil {
+			return err
+		}
 		r.engine.RetryRebuild()
 	}
 	if out.Rebuild = r.rebuild(ctx); out.Rebuild != nil {
@@ -85,8 +163,10 @@ func (r localReplica) scrub(ctx context.Context, req control.Request, out *contr
 		var dropped bool
 		out.Next, out.Done, dropped, err = datadir.VerifyCheckpoint(r.dir.Path, req.From, scrubBatchBytes)
 		if dropped {
-			r.engine.ForgetCheckpoint()
 			out.Repaired++
+		}
+		if !datadir.HasCheckpoint(r.dir.Path) {
+			r.engine.ForgetCheckpoint()
 		}
 	}
 	if out.Part = req.Part; out.Done && req.Part+1 < scrubParts {
@@ -103,7 +183,7 @@ func (r localReplica) replaceIndex(damage error) {
 		r.engine.ReportDamage(damage)
 		return
 	}
-	r.storage.MarkIndexDamaged()
+	r.storage.Index.Condemn(damage)
 	r.engine.Abandon(damage)
 }
 

@@ -21,7 +21,7 @@ const (
 	slowStartThreshold = 3 * time.Second        // after this, log what the start is waiting for
 	finalSyncTimeout   = 500 * time.Millisecond // how long shutdown waits for peers to sync
 	suspendTimeout     = 20 * time.Second       // for requests in flight; Pebble can take seconds to diagnose a block
-	healthCheckPeriod  = time.Second            // for index errors and the memory limit
+	healthCheckPeriod  = time.Second            // for index errors, missing files and the memory limit
 )
 
 // serve runs the engine and the mount until ctx ends, the filesystem is unmounted, or either fails.
@@ -36,6 +36,7 @@ func (n *instance) serve(ctx context.Context) error {
 		close(ended) // later receives must not block
 	}()
 	n.background.Go(func() { n.storage.watchDisk(engineCtx) })
+	n.background.Go(func() { n.api.watchFiles(engineCtx) })
 	n.background.Go(func() { n.router.Run(engineCtx) })
 	n.background.Go(func() { n.registry.Run(engineCtx) })
 	n.background.Go(func() { n.placement.Run(engineCtx) })

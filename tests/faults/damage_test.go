@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -30,6 +31,7 @@ const (
 	byStart finder = "start" // the node is stopped while the file is damaged
 	byRead  finder = "read"
 	byScrub finder = "scrub"
+	byNode  finder = "node" // it rebuilds the replica without a read or a command
 )
 
 // A harm damages a file, given its contents.
@@ -71,7 +73,14 @@ func flipThroughout(path string, contents []byte) (err error) {
 }
 
 func halve(path string, contents []byte) error { return os.Truncate(path, int64(len(contents)/2)) }
-func unlink(path string, _ []byte) error       { return os.Remove(path) }
+
+// unlink removes a file, or a directory in one step.
+func unlink(path string, _ []byte) error {
+	if err := os.Rename(path, path+".gone"); err != nil {
+		return err
+	}
+	return os.RemoveAll(path + ".gone")
+}
 
 // The kinds of segments, which take the place of a file name pattern.
 const activeSegment, sealedSegment, compactedSegment = "active", "sealed", "compacted"
@@ -94,10 +103,14 @@ var damages = []struct {
 	{compactedSegment, "missing", unlink, byStart},
 	{sealedSegment, "metadata", flipByte(72), byRead},
 	{sealedSegment, "truncated", halve, byRead},
-	{sealedSegment, "missing", unlink, byScrub},
+	{sealedSegment, "missing", unlink, byNode},
 	{activeSegment, "header", flipByte(20), byStart},
 	{activeSegment, "metadata", flipByte(72), byStart},
-	{activeSegment, "missing", unlink, byScrub},
+	{activeSegment, "missing", unlink, byNode},
+	{"segments", "missing", unlink, byNode},
+	{"index", "missing", unlink, byNode},
+	{".", "missing", unlink, byNode},
+	{"view", "flipped", flipByte(17), byScrub},
 	{"segments/mark", "flipped", flipByte(17), byStart},
 	{"index/*.sst", "flipped", flipByte(100), byScrub},
 	{"index/*.sst", "flipped throughout", flipThroughout, byRead},
@@ -150,7 +163,8 @@ func testDamage(t *testing.T, nodes int) {
 	}
 	for _, d := range damages {
 		what, stillOpen := fmt.Sprintf("%s, %s, found by %s", d.file, d.what, d.by), func() bool { return true }
-		if d.file == "epoch" && replica == data || (d.file == "roster" || d.file == "clock") && replica != data {
+		groupOnly, rootOnly := d.file == "epoch" || d.file == ".", d.file == "roster" || d.file == "clock"
+		if groupOnly && replica == data || rootOnly && replica != data {
 			continue
 		}
 		inCheckpoint := strings.HasPrefix(d.file, "checkpoints/")
@@ -174,9 +188,11 @@ func testDamage(t *testing.T, nodes int) {
 		if len(files) == 0 {
 			t.Fatalf("%s: there is no such file", what)
 		}
+		incarnation := func() string { b, _ := os.ReadFile(filepath.Join(replica, "incarnation")); return string(b) }
+		before := incarnation()
 		for _, path := range files {
 			contents, err := os.ReadFile(path)
-			if err == nil && (len(contents) > 0 || filepath.Ext(path) != ".sst") { // left by an aborted compaction
+			if errors.Is(err, syscall.EISDIR) || err == nil && (len(contents) > 0 || filepath.Ext(path) != ".sst") { // left by an aborted compaction
 				err = d.harm(path, contents)
 			}
 			if err != nil && !errors.Is(err, os.ErrNotExist) { // or removed by one that has finished
@@ -185,6 +201,9 @@ func testDamage(t *testing.T, nodes int) {
 		}
 		if d.by == byStart {
 			c.restart(1)
+		}
+		if d.by == byNode {
+			waitFor(t, "the rebuild: "+what, func() bool { now := incarnation(); return now != "" && now != before })
 		}
 		if d.by != byScrub && sums() != want {
 			t.Fatalf("%s: node 1 reads other contents", what)

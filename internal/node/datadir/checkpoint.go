@@ -198,6 +198,12 @@ func verifyCheckpoint(data string, v ids.Version, from uint64, budget int64) (ne
 	return next, done, errors.Join(err, kv.Close())
 }
 
+// HasCheckpoint reports whether a replica has a checkpoint.
+func HasCheckpoint(data string) bool {
+	all, _ := checkpoints(data)
+	return len(all) > 0
+}
+
 // AnyCheckpoint is the version up to which checkpoints are kept if all of them may be.
 const AnyCheckpoint = ids.Version(math.MaxUint64)
 
@@ -234,6 +240,9 @@ func CheckReplay(data string, log *versionlog.Log, upTo ids.Version) error {
 // rebuild the index from what is left.
 func RemoveIndex(data string, after ids.Version) error {
 	d := &Dir{Path: data}
+	if gone, _ := d.logMissing(); gone { // opening the log would create an empty one
+		return ErrIndexNeeded
+	}
 	dir, err := nvm.OpenOS(d.Segments())
 	if err != nil {
 		return err

@@ -45,5 +45,5 @@ func (d *Dir) SaveClock(s clock.State) error {
 	if err != nil {
 		return err
 	}
-	return ReplaceFile(filepath.Join(d.Path, clockName), bytes.Repeat(withChecksum(append(body, '\n')), 2))
+	return d.kept.replace(filepath.Join(d.Path, clockName), bytes.Repeat(withChecksum(append(body, '\n')), 2))
 }

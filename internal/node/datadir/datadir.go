@@ -55,6 +55,8 @@ type Dir struct {
 	Incarnation uint32    // identifies this start of the node (ND3)
 	PreBudget   bool      // just upgraded from a format without history budgets
 	lock        *control.Lock
+	opened      os.FileInfo // of Path, if it is the data directory itself
+	kept        *keptFiles  // set by start
 }
 
 // Segments returns the directory of the log.
@@ -105,12 +107,16 @@ func (d *Dir) open(c config.Config) error {
 		return NewNotMemberError("data directory %s belongs to node %d, which left cluster %q at %s",
 			d.Path, id.Node, id.Cluster, strings.TrimSpace(string(when)))
 	}
+	if d.opened, err = os.Stat(d.Path); err != nil {
+		return errs.Wrap(errs.IO, err, "open the data directory")
+	}
 	d.Created, d.Shards, d.Replicas, d.Identity = id.Created, id.Shards, id.Replicas, id
 	return d.start(0)
 }
 
 // start prepares the directory for an engine, whose incarnation will be higher than floor.
 func (d *Dir) start(floor uint32) (err error) {
+	d.kept = &keptFiles{texts: map[string][]byte{}}
 	if err := resumeInstall(d.Path); err != nil {
 		return err
 	}

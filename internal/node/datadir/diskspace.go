@@ -78,7 +78,8 @@ func (d *Disk) add(s *Storage, reserve int64) (*DiskMonitor, error) {
 	d.mu.Lock()
 	d.monitors = append(d.monitors, m)
 	d.mu.Unlock()
-	return m, d.Measure()
+	_ = d.Measure() // another replica may have lost its directory
+	return m, s.Log.Measure()
 }
 
 func (d *Disk) remove(m *DiskMonitor) {

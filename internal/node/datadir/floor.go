@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
@@ -18,7 +19,10 @@ import (
 // exceed (shards.Config.SaveFloor). It is overwritten in place, which needs no free space.
 //
 // It holds two copies of a timestamp and its CRC-32C, so that a flipped bit does not lower the floor.
-type FloorFile struct{ file *os.File }
+type FloorFile struct {
+	openFile
+	saved hlc.Timestamp
+}
 
 const floorCopySize = 8 + 4
 
@@ -31,18 +35,21 @@ func (d *Dir) OpenFloor() (*FloorFile, hlc.Timestamp, error) {
 	}
 	var both [2 * floorCopySize]byte
 	n, _ := f.ReadAt(both[:], 0)
+	floor := &FloorFile{openFile: openFile{file: f}}
 	for b := range slices.Chunk(both[:n], floorCopySize) {
 		if len(b) == floorCopySize && crc32.Checksum(b[:8], castagnoli) == binary.LittleEndian.Uint32(b[8:]) {
-			return &FloorFile{f}, hlc.Timestamp(binary.LittleEndian.Uint64(b)), nil
+			floor.saved = hlc.Timestamp(binary.LittleEndian.Uint64(b))
+			return floor, floor.saved, nil
 		}
 	}
-	floor := &FloorFile{f}
 	_ = floor.write(0) // allocates the block; if that fails, Save will say so
 	return floor, 0, nil
 }
 
 // Save overwrites the timestamp durably. It fails with errs.NoSpace or errs.IO.
 func (f *FloorFile) Save(t hlc.Timestamp) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	err := f.write(t)
 	if err == nil {
 		err = unix.Fdatasync(int(f.file.Fd()))
@@ -57,13 +64,19 @@ func (f *FloorFile) Save(t hlc.Timestamp) error {
 }
 
 func (f *FloorFile) write(t hlc.Timestamp) error {
-	var b [2 * floorCopySize]byte
-	binary.LittleEndian.PutUint64(b[:], uint64(t))
-	binary.LittleEndian.PutUint32(b[8:], crc32.Checksum(b[:8], castagnoli))
-	copy(b[floorCopySize:], b[:floorCopySize])
-	_, err := f.file.WriteAt(b[:], 0)
+	f.saved = t
+	_, err := f.file.WriteAt(f.image(), 0)
 	return err
 }
 
-// Close closes the file.
-func (f *FloorFile) Close() error { return f.file.Close() }
+func (f *FloorFile) image() []byte {
+	b := binary.LittleEndian.AppendUint64(nil, uint64(f.saved))
+	return bytes.Repeat(binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli)), 2)
+}
+
+// mend rewrites the file if it is damaged; see openFile.mendLocked.
+func (f *FloorFile) mend(verify bool) (path string, err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.mendLocked(verify, func(b []byte) bool { return bytes.Equal(b, f.image()) }, f.image)
+}

@@ -65,6 +65,14 @@ func (d *Dir) writeLostMarker() error {
 		[]byte("The log of this node is gone or incomplete. It will be fetched from its peers.\n"))
 }
 
+// DistrustLog records that the log on disk lacks records which the running replica has acknowledged.
+func (d *Dir) DistrustLog() error {
+	if d.HasLostLog() {
+		return nil
+	}
+	return d.writeLostMarker()
+}
+
 // ClearLostMarker undoes markLogLost once the node is in a view again.
 func (d *Dir) ClearLostMarker() error {
 	if err := os.Remove(filepath.Join(d.Path, lostName)); err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -30,6 +30,7 @@ type Roster struct {
 	self      ids.NodeID
 	overrides map[ids.NodeID]string // addresses from Config.Peers, which take precedence
 	path      string
+	kept      *keptFiles // nil unless the node runs
 
 	saving sync.Mutex // serializes writes of the file; acquired before mu
 
@@ -71,6 +72,15 @@ func LoadRoster(data string, self ids.NodeID, nodes []identity.Peer, fixed map[i
 	}
 	r.Set(nodes)
 	return r, nil
+}
+
+// LoadRoster loads the roster of a node that starts, whose file Storage.CheckFiles then covers.
+func (d *Dir) LoadRoster(fixed map[ids.NodeID]string) (*Roster, error) {
+	r, err := LoadRoster(d.Path, d.Identity.Node, d.Identity.Nodes(), fixed)
+	if err == nil {
+		r.kept = d.kept
+	}
+	return r, err
 }
 
 // DropDamagedRoster removes a damaged roster file if the view state can supply the configuration.
@@ -229,7 +239,7 @@ func (r *Roster) save() error {
 	if err != nil {
 		return errs.Wrap(errs.Invalid, err, "encode the roster")
 	}
-	return ReplaceFile(r.path, withChecksum(append(text, '\n')))
+	return r.kept.replace(r.path, withChecksum(append(text, '\n')))
 }
 
 // Knows reports whether node is configured or, like a learner, is known only by its certificate.

@@ -2,12 +2,14 @@ package datadir
 
 import (
 	"errors"
-	"sync/atomic"
+	"sync"
 
 	"dfs/internal/errs"
+	"dfs/internal/hlc"
 	"dfs/internal/index"
 	"dfs/nvm"
 	"dfs/versionlog"
+	"dfs/views"
 )
 
 // StorageConfig holds the settings of a Storage. Zero sizes select the defaults of the log and the
@@ -20,7 +22,7 @@ type StorageConfig struct {
 	Index              index.Config
 }
 
-// Storage is the open log and index of one replica.
+// Storage is the open files of one replica.
 type Storage struct {
 	Log     *versionlog.Log
 	KV      *index.Pebble // the store below Index
@@ -29,11 +31,21 @@ type Storage struct {
 	Medium  string // describes the device that holds the log
 	LogLost bool   // when it was opened, the log was lost and the replica not yet in a view again
 
-	indexDamaged atomic.Bool // see MarkIndexDamaged
+	View       *ViewFile
+	Floor      *FloorFile
+	ViewState  views.PersistentState // as Open found it
+	SavedFloor hlc.Timestamp         // as Open found it
+
+	dir          *Dir
+	indexDamaged bool // Open has found that
+
+	checking         sync.Mutex // serializes CheckFiles
+	segments, tables dirChanges
 }
 
-// Open opens the log and the index in d. The caller must call Close even if it fails.
+// Open opens the files in d. The caller must call Close even if it fails.
 func (s *Storage) Open(d *Dir, disk *Disk, c StorageConfig) (err error) {
+	s.dir = d
 	if s.LogLost, err = d.DetectLostLog(); err != nil { // before opening creates an empty log
 		return err
 	}
@@ -57,24 +69,30 @@ func (s *Storage) Open(d *Dir, disk *Disk, c StorageConfig) (err error) {
 	}
 	c.Store.BeforeFlush = func() error { _, err := s.Log.Sync(); return err }
 	if s.KV, err = index.OpenPebble(d.Index(), c.Store); err != nil {
-		s.indexDamaged.Store(IsIndexCorrupt(err))
+		s.indexDamaged = IsIndexCorrupt(err)
 		return err
 	}
 	s.Index = index.New(s.KV, c.Index)
 	if _, _, err := s.KV.Verify(0, c.VerifyBytes); err != nil {
-		s.indexDamaged.Store(errors.Is(err, errs.Corrupt))
+		s.indexDamaged = errors.Is(err, errs.Corrupt)
 		return err
 	}
-	s.Space, err = disk.add(s, keep)
-	return err
+	if s.View, s.ViewState, err = d.OpenView(); err != nil {
+		return err
+	}
+	if s.Floor, s.SavedFloor, err = d.OpenFloor(); err != nil {
+		return err
+	}
+	if s.Space, err = disk.add(s, keep); err != nil {
+		return err
+	}
+	return d.kept.remember(d.Path, identityName, incarnationName, epochName, rosterName, AuthorityKeyPath,
+		keysName+"/"+authorityCrtName, keysName+"/"+nodeCrtName, keysName+"/"+nodeKeyName)
 }
-
-// MarkIndexDamaged records damage that no read of the index has met, for IndexDamaged.
-func (s *Storage) MarkIndexDamaged() { s.indexDamaged.Store(true) }
 
 // IndexDamaged reports whether the index failed verification.
 func (s *Storage) IndexDamaged() bool {
-	return s.indexDamaged.Load() || s.Index != nil && errs.KindOf(s.Index.Err()) == errs.Corrupt
+	return s.indexDamaged || s.Index != nil && errs.KindOf(s.Index.Err()) == errs.Corrupt
 }
 
 // Flush makes the index and the log durable.
@@ -100,6 +118,12 @@ func (s *Storage) Close() error {
 	}
 	if s.Log != nil {
 		err = errors.Join(err, s.Log.Close())
+	}
+	if s.View != nil {
+		err = errors.Join(err, s.View.Close())
+	}
+	if s.Floor != nil {
+		err = errors.Join(err, s.Floor.Close())
 	}
 	return err
 }

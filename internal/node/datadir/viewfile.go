@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
@@ -8,6 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -36,8 +38,9 @@ const (
 //
 //	CRC-32C of the rest u32 | sequence number u64 | length u32 | state
 type ViewFile struct {
-	file *os.File
-	seq  uint64 // sequence number of the last save
+	openFile
+	seq   uint64 // sequence number of the last save
+	saved []byte // a copy, as that save wrote it
 }
 
 const (
@@ -122,7 +125,7 @@ func (d *Dir) OpenView() (*ViewFile, views.PersistentState, error) {
 	if err != nil {
 		return nil, v, errs.Wrap(errs.IO, err, "open the view state")
 	}
-	f := &ViewFile{file, seq - 1}
+	f := &ViewFile{openFile: openFile{file: file}, seq: seq - 1}
 	if err := f.Save(v); err != nil {
 		return nil, v, errors.Join(err, f.Close())
 	}
@@ -142,11 +145,13 @@ func encodeView(v views.PersistentState, seq uint64) []byte {
 
 // Save makes the view state durable.
 func (f *ViewFile) Save(v views.PersistentState) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	b := encodeView(v, f.seq+1)
 	if len(b) > viewCopySize {
 		return errs.New(errs.TooLarge, "the view state takes %d bytes, the limit is %d", len(b), viewCopySize)
 	}
-	f.seq++
+	f.seq, f.saved = f.seq+1, b
 	slot := int64(f.seq-1) % 2 * 2 * viewCopySize // sequence number 1 is in slot 0
 	for _, at := range []int64{slot, slot + viewCopySize} {
 		if _, err := f.file.WriteAt(b, at); err != nil {
@@ -159,8 +164,25 @@ func (f *ViewFile) Save(v views.PersistentState) error {
 	return nil
 }
 
-// Close closes the file.
-func (f *ViewFile) Close() error { return f.file.Close() }
+// mend rewrites the file if it is damaged; see openFile.mendLocked.
+func (f *ViewFile) mend(verify bool) (path string, err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	intact := func(b []byte) bool {
+		ok := len(b) == viewFileSize
+		for i := uint64(0); i < 4 && ok; i++ {
+			if c := b[i*viewCopySize:]; i/2 == (f.seq-1)%2 {
+				ok = bytes.HasPrefix(c, f.saved)
+			} else if f.seq > 1 {
+				_, _, ok = decodeView(c)
+			}
+		}
+		return ok
+	}
+	return f.mendLocked(verify, intact, func() []byte {
+		return bytes.Repeat(slices.Concat(f.saved, make([]byte, viewCopySize-len(f.saved))), 4)
+	})
+}
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 

@@ -104,6 +104,24 @@ func (h *Host) Run(ctx context.Context) error {
 	}
 }
 
+// Groups returns, in ascending order, the groups of which this node has a running or failed replica, or
+// should have one. It does not depend on what is on the disk.
+func (h *Host) Groups() []ids.Group {
+	snapshot, _ := h.cfg.Registry.Snapshot()
+	layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
+	var groups []ids.Group
+	for _, g := range layout.Groups {
+		if g.ID != group.Root && slices.Contains(g.Nodes, h.cfg.Self) {
+			groups = append(groups, g.ID)
+		}
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	groups = slices.AppendSeq(slices.AppendSeq(groups, maps.Keys(h.running)), maps.Keys(h.failures))
+	slices.Sort(groups)
+	return slices.Compact(groups)
+}
+
 // supervise starts the supervisor of a group unless it has had one. It lasts as long as the group.
 func (h *Host) supervise(ctx context.Context, g ids.Group, supervisors *tasks.Group) {
 	h.mu.Lock()

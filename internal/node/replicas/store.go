@@ -1,7 +1,6 @@
 package replicas
 
 import (
-	"errors"
 	"log/slog"
 
 	"dfs/internal/hlc"
@@ -85,8 +84,8 @@ func (s *diskStore) Dir(g ids.Group) Dir { return &diskDir{GroupDir: s.data.Grou
 type diskDir struct {
 	*datadir.GroupDir
 	store   *diskStore
-	running *datadir.Dir   // set by Open
-	closers []func() error // in the order of opening
+	running *datadir.Dir     // set by Open
+	storage *datadir.Storage // set by Open
 }
 
 func (d *diskDir) Open(r *Replica, c *shards.Config) (err error) {
@@ -94,7 +93,7 @@ func (d *diskDir) Open(r *Replica, c *shards.Config) (err error) {
 		return err
 	}
 	dir, s := d.running, r.Storage
-	r.Dir, d.closers = dir, append(d.closers, s.Close)
+	r.Dir, d.storage = dir, s
 	if err := s.Open(dir, d.store.disk, datadir.StorageConfig{
 		MetadataCacheBytes: metadataCacheBytes,
 		Index:              index.Config{CacheBytes: valueCacheBytes},
@@ -104,29 +103,19 @@ func (d *diskDir) Open(r *Replica, c *shards.Config) (err error) {
 	}); err != nil {
 		return err
 	}
-	state, durable, err := dir.OpenView()
-	if err != nil {
-		return err
-	}
-	d.closers = append(d.closers, state.Close)
-	floor, latest, err := dir.OpenFloor()
-	if err != nil {
-		return err
-	}
-	d.closers = append(d.closers, floor.Close)
 	c.Self.Incarnation, c.Shards, c.RingBytes = dir.Incarnation, dir.Shards, ringBytes
 	c.Log, c.Index, c.LogLost, c.Disk = s.Log, s.Index, s.LogLost, s.Space.Disk
-	c.ViewState, c.SaveState, c.Floor, c.SaveFloor = durable, state.Save, latest, floor.Save
+	c.ViewState, c.SaveState, c.Floor, c.SaveFloor = s.ViewState, s.View.Save, s.SavedFloor, s.Floor.Save
 	c.NewTransferTarget = dir.BeginTransfer
 	c.Checkpoint = func() (func(ids.Version) error, error) { return datadir.WriteCheckpoint(dir.Path, s.KV) }
 	return nil
 }
 
 func (d *diskDir) Close() (err error) {
-	for i := len(d.closers) - 1; i >= 0; i-- {
-		err = errors.Join(err, d.closers[i]())
+	if d.storage != nil {
+		err = d.storage.Close()
 	}
-	d.closers = nil
+	d.storage = nil
 	return err
 }
 
