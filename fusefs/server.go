@@ -39,7 +39,8 @@ type Server struct {
 	unreadable []byte // a PROT_NONE page; see extendSize
 	unwatch    func() // stops the watchdog
 
-	missedOps bool // see Handover.Suspended
+	missedOps bool         // see Handover.Suspended
+	waiting   *waitingRoom // reads the connection until Continue, or nil
 }
 
 const (

@@ -12,7 +12,7 @@ import (
 // When the Store's index turns out to be corrupt, its owner can rebuild it and pass the mount to a new
 // Store, as in a live upgrade:
 //
-//	the index fails --> the Store stops --> Suspend --> HandOver --> TakeOver
+//	the index fails --> the Store stops --> Suspend --> HandOver --> Hold --> TakeOver
 //
 // From the failure on, the loop postpones every new request. A request in flight may have seen rows as
 // absent, so its reply is dropped. The request is postponed too if it changes nothing, and otherwise

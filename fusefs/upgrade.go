@@ -26,6 +26,8 @@ type Handover struct {
 	Connection int    // descriptor of the FUSE connection; closing the last one ends the mount
 	State      []byte // encoded as HandoverFormat
 	Suspended  bool   // the old Store failed, and may not have reported all changes; see Suspend
+
+	waiting *waitingRoom // set by Hold
 }
 
 // Pause blocks all applications on the mount, and returns once every completed request is durable
@@ -136,7 +138,10 @@ func TakeOver(cfg Config, h Handover) (*Server, error) {
 		return nil, err
 	}
 	s := newServer(cfg, h.Connection)
-	s.mount, s.missedOps = c.mount, h.Suspended
+	s.mount, s.missedOps, s.waiting = c.mount, h.Suspended, h.waiting
+	if s.waiting != nil {
+		c.requests = nil // Continue gets those that still wait
+	}
 	if err = s.connect(); err == nil {
 		if err = s.f.restore(&c); err == nil {
 			err = s.loop.restore(c.handshake, c.requests)
@@ -152,6 +157,10 @@ func TakeOver(cfg Config, h Handover) (*Server, error) {
 
 // Continue starts serving a mount after TakeOver. The Store must be running.
 func (s *Server) Continue() {
+	if s.waiting != nil {
+		s.loop.adopt(s.waiting.leave())
+		s.waiting = nil
+	}
 	close(s.f.locks.ready)                 // existing locks stay valid
 	if s.missedOps || !s.f.store.Local() { // the new Store does not know which keys the mount has read
 		for sub := range s.f.store.DataShards() + 1 {

@@ -62,8 +62,8 @@ func (r *rootRepairs) repair(data string, cause error, log *slog.Logger) error {
 			return nil
 		case damage.alone: // the start itself needs the damaged part
 			err := errs.Wrap(errs.Corrupt, cause, "%v, and there is no other replica", datadir.ErrIndexNeeded)
-			return hint.Add(err, "restore %s from a backup, and keep the damaged directory: dfs has deleted nothing in it",
-				hint.Quote(data))
+			return hint.Add(err, "restore %s from a backup, and keep the damaged directory: "+
+				"dfs has deleted nothing in it", hint.Quote(data))
 		}
 	}
 	if damage.alone || r.setAside {

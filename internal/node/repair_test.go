@@ -24,6 +24,7 @@ import (
 	"dfs/internal/errs"
 	"dfs/internal/hint"
 	"dfs/internal/index"
+	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/nvm"
 	"dfs/shards"
@@ -342,41 +343,77 @@ func TestMountSurvivesStateTransfer(t *testing.T) {
 	l.release()
 }
 
-// A node without peers rebuilds an index that is removed while it runs. It stops if its log or its data
-// directory is, because fsync would otherwise succeed for data that is on no disk.
-func TestFilesRemovedUnderOnlyNode(t *testing.T) {
+// A node rebuilds an index that is removed while it runs. Calls wait for that, unless their process is
+// killed or interrupted, or the mount is soft.
+func TestCallsDuringIndexRebuild(t *testing.T) {
 	if os.Geteuid() != 0 {
 		testenv.Unavailable(t, "aborting a busy mount requires root")
 	}
-	c := mountConfig(t)
-	name := filepath.Join(c.Mount, "file")
-	l := startNode(t, c)
-	must(t, os.WriteFile(name, []byte(name), 0o600))
-	before := incarnationOf(t, c)
-	must(t, os.Rename(filepath.Join(c.Data, "index"), filepath.Join(t.TempDir(), "index")))
-	for deadline := time.Now().Add(nodeTimeout); ; time.Sleep(10 * time.Millisecond) {
-		st, err := control.GetStatus(t.Context(), c.Data)
-		if err == nil && st.Phase == control.Serving && incarnationOf(t, c) != before {
-			break
-		}
-		if time.Now().After(deadline) {
-			t.Fatal("the index was not rebuilt")
-		}
-	}
-	checkFiles(t, []string{name})
-	l.release()
-
-	c.Mount = ""
-	for _, path := range []string{c.Data, filepath.Join(c.Data, "segments")} {
-		l = startNode(t, c)
-		must(t, os.Rename(path, path+".away"))
-		select {
-		case err := <-l.ended:
-			if err == nil || !strings.Contains(err.Error(), path) {
-				t.Errorf("without %s: %v", path, err)
+	for _, soft := range []time.Duration{0, 3 * time.Second} {
+		c := mountConfig(t)
+		c.Soft = config.Duration(soft)
+		held, starts := make(chan struct{}), 0
+		rebuilding, finish := context.WithCancel(t.Context())
+		defer finish()
+		l := startNodeWith(t, c, Options{Opened: func() {
+			if starts++; starts == 2 {
+				close(held)
+				<-rebuilding.Done()
 			}
-		case <-time.After(nodeTimeout):
-			t.Fatalf("the node runs without %s", path)
+		}})
+		name := filepath.Join(c.Mount, "file")
+		must(t, os.WriteFile(name, []byte(name), 0o600))
+		must(t, os.Rename(filepath.Join(c.Data, "index"), filepath.Join(t.TempDir(), "index")))
+		await(t, "the rebuild", held)
+		start := func(script string) (*exec.Cmd, *bytes.Buffer, chan error) {
+			cmd, out, ended := exec.Command("sh", "-c", script, name), new(bytes.Buffer), make(chan error, 1)
+			cmd.Stdout, cmd.Stderr, cmd.Env = out, out, append(os.Environ(), "LC_ALL=C")
+			must(t, cmd.Start())
+			go func() { ended <- cmd.Wait() }()
+			return cmd, out, ended
+		}
+		_, out, ended := start(`exec cat $0`)
+		want := "Input/output error"
+		if soft == 0 {
+			for _, signal := range []os.Signal{os.Kill, syscall.SIGTERM} {
+				victim, _, gone := start(`trap exit TERM; test -e $0.absent`)
+				time.Sleep(300 * time.Millisecond) // until the node has read the request, the kernel ends it by itself
+				must(t, victim.Process.Signal(signal))
+				await(t, fmt.Sprint("a process that was ", signal), gone)
+			}
+			want = name
+			finish()
+		}
+		if err := await(t, "the call", ended); !strings.HasSuffix(strings.TrimSpace(out.String()), want) {
+			t.Errorf("soft %v: %v, %s", soft, err, out)
+		}
+		finish()
+		await(t, "the first incarnation", l.serves)
+		await(t, "the second incarnation", l.serves)
+		checkFiles(t, []string{name})
+		l.release()
+	}
+}
+
+func await[T any](t *testing.T, what string, c <-chan T) (v T) {
+	t.Helper()
+	select {
+	case v = <-c:
+	case <-time.After(nodeTimeout):
+		t.Fatalf("timed out waiting for %s", what)
+	}
+	return v
+}
+
+// A node without peers stops if its log or its data directory is removed, because fsync would otherwise
+// succeed for data that is on no disk.
+func TestFilesRemovedUnderOnlyNode(t *testing.T) {
+	c := Config{Data: filepath.Join(t.TempDir(), "data")}
+	for _, path := range []string{c.Data, filepath.Join(c.Data, "segments")} {
+		l := startNode(t, c)
+		must(t, os.Rename(path, path+".away"))
+		if err := await(t, "the node to stop", l.ended); err == nil || !strings.Contains(err.Error(), path) {
+			t.Errorf("without %s: %v", path, err)
 		}
 		must(t, os.Rename(path+".away", path))
 	}

@@ -188,7 +188,9 @@ func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) e
 			exported, err = n.mounter.exportState(listener)
 		} else if n.mounter.suspended {
 			var failed error
-			suspended, failed = n.mounter.exportState(listener)
+			if suspended, failed = n.mounter.exportState(listener); failed == nil {
+				failed = suspended.mount.Hold(time.Duration(c.Soft))
+			}
 			err = errors.Join(err, failed)
 		}
 		n.mounter.abortInherited()

@@ -46,16 +46,20 @@ func startNode(t *testing.T, c Config) *testNode {
 
 func startNodeWithReload(t *testing.T, c Config, reload *Reload) *testNode {
 	t.Helper()
+	return startNodeWith(t, c, Options{Reload: reload})
+}
+
+func startNodeWith(t *testing.T, c Config, o Options) *testNode {
+	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &testNode{t: t, mount: c.Mount, stop: cancel, ended: make(chan error, 1), serves: make(chan struct{}, 100)}
 	ready := make(chan struct{}, 100)
+	o.Program, o.Ready = "test", func(Config) { ready <- struct{}{} }
+	o.Router = func(*router.Router) { l.serves <- struct{}{} }
+	o.Logger = func(slog.Level) *slog.Logger { return slog.New(slog.NewTextHandler(t.Output(), nil)) }
 	go func() {
 		defer close(l.ended)
-		l.ended <- Run(ctx, c, Options{
-			Program: "test", Ready: func(Config) { ready <- struct{}{} }, Reload: reload,
-			Router: func(*router.Router) { l.serves <- struct{}{} },
-			Logger: func(level slog.Level) *slog.Logger { return slog.New(slog.NewTextHandler(t.Output(), nil)) },
-		})
+		l.ended <- Run(ctx, c, o)
 	}()
 	t.Cleanup(func() {
 		cancel()

@@ -26,7 +26,7 @@ func (s *UpgradeState) close() {
 		return
 	}
 	if s.mount != nil {
-		unix.Close(s.mount.Connection)
+		s.mount.Close()
 		s.mount = nil
 	}
 	if s.port != nil {

@@ -192,7 +192,8 @@ func testDamage(t *testing.T, nodes int) {
 		before := incarnation()
 		for _, path := range files {
 			contents, err := os.ReadFile(path)
-			if errors.Is(err, syscall.EISDIR) || err == nil && (len(contents) > 0 || filepath.Ext(path) != ".sst") { // left by an aborted compaction
+			leftover := len(contents) == 0 && filepath.Ext(path) == ".sst" // of an aborted compaction
+			if errors.Is(err, syscall.EISDIR) || err == nil && !leftover {
 				err = d.harm(path, contents)
 			}
 			if err != nil && !errors.Is(err, os.ErrNotExist) { // or removed by one that has finished
