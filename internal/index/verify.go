@@ -32,11 +32,8 @@ func (p *Pebble) Verify(from uint64, budget int64) (next uint64, done bool, err 
 		t := tables[number]
 		budget -= int64(t.Size)
 		name := p.disk.tablePath(t)
-		if damage := p.disk.verifyTable(name); damage != nil {
-			live, err := p.disk.tables()
-			if _, ok := live[number]; ok || err != nil { // otherwise a compaction has deleted it
-				return from, false, errs.Wrap(nvm.KindOfRead(damage), damage, "verify %s", name)
-			}
+		if damage := p.disk.verifyTable(name); damage != nil && p.disk.isLive(number) {
+			return from, false, errs.Wrap(nvm.KindOfRead(damage), damage, "verify %s", name)
 		}
 	}
 	return 0, err == nil, err
@@ -53,7 +50,7 @@ func (p *Pebble) CheckFiles(verify bool) error {
 		}
 	}
 	var err error
-	for range 3 { // Pebble may have replaced a file meanwhile, but not three times in a row
+	for range 3 { // Pebble may replace its manifest meanwhile, but not three times in a row
 		if err = kv.checkFiles(verify); err == nil {
 			return nil
 		}
@@ -67,7 +64,7 @@ func (kv *pebbleKV) checkFiles(verify bool) error {
 		return err
 	}
 	for _, number := range slices.Sorted(maps.Keys(tables)) {
-		if _, err := kv.fs.Stat(kv.tablePath(tables[number])); err != nil {
+		if _, err := kv.fs.Stat(kv.tablePath(tables[number])); err != nil && kv.isLive(number) {
 			return err
 		}
 	}
@@ -128,6 +125,13 @@ func (kv *pebbleKV) readFile(name string) ([]byte, error) {
 
 func (kv *pebbleKV) tablePath(t pebble.SSTableInfo) string {
 	return kv.fs.PathJoin(kv.dir, t.BackingSSTNum.String()+tableSuffix)
+}
+
+// isLive reports whether no compaction has replaced a table.
+func (kv *pebbleKV) isLive(number uint64) bool {
+	tables, err := kv.tables()
+	_, live := tables[number]
+	return live || err != nil
 }
 
 // tables returns the current tables by number.
