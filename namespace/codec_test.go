@@ -48,7 +48,7 @@ var ops = []Op{
 	SetPolicy{retention.Policy{All: retention.Forever,
 		Thin: []retention.Tier{{Every: 1, For: 2}, {Every: 1 << 40, For: 1 << 50}}}},
 	Thin{Now: 1 << 60},
-	Missed{Since: 1 << 60},
+	Missed{Since: 1 << 60, Until: 1 << 61},
 	Snapshot{Name: "before"},
 	RemoveSnapshot{Name: "before"},
 	RenameSnapshot{OldName: "before", NewName: "after"},

@@ -79,7 +79,7 @@ func (d *decoder) op() Op {
 	case codeSetKeep, codeExpire:
 		return d.keepOp(c)
 	case codeMissed:
-		return Missed{hlc.Timestamp(d.Varint())}
+		return Missed{hlc.Timestamp(d.Varint()), hlc.Timestamp(d.Varint())}
 	case codeRefuse:
 		return Refuse{Producer: d.producer(), Refused: d.Bool()}
 	case codeSetQuota, codeSetMeteredQuota, codeMeterQuota, codeInherit, codeInherited:

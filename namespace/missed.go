@@ -1,6 +1,7 @@
 package namespace
 
 import (
+	"cmp"
 	"encoding/binary"
 
 	"dfs/internal/codec"
@@ -9,25 +10,34 @@ import (
 	"dfs/internal/index"
 )
 
-// Missed records that the namespace continues from a replica which may lack the changes after Since.
-// The state at a timestamp between Since and this operation may thus differ from what applications saw
-// then. Result: none.
-type Missed struct{ Since hlc.Timestamp }
+// Missed records that the namespace continues from a replica which may lack the changes between Since and
+// Until. The state at a timestamp in between may thus differ from what applications saw then. An Until of 0
+// means the time of this operation. Result: none.
+type Missed struct{ Since, Until hlc.Timestamp }
 
 // Encode implements Op.
-func (o Missed) Encode() []byte { return binary.AppendVarint([]byte{byte(codeMissed)}, int64(o.Since)) }
+func (o Missed) Encode() []byte {
+	return binary.AppendVarint(binary.AppendVarint([]byte{byte(codeMissed)}, int64(o.Since)), int64(o.Until))
+}
 
 func (o Missed) apply(c *change) (errs.Kind, []byte) {
-	var value []byte
-	added := Gap{max(o.Since, 0), hlc.Timestamp(c.now)}
-	for _, g := range gaps(c.r) {
-		if g.Before > added.After { // they overlap
-			added.After = min(added.After, g.After)
-			break
-		}
-		value = g.append(value)
+	now := hlc.Timestamp(c.now)
+	added := Gap{max(o.Since, 0), min(cmp.Or(o.Until, now), now)}
+	if added.After >= added.Before {
+		return errs.OK, nil
 	}
-	c.put([]byte{tableMissed}, added.append(value))
+	var earlier, later []byte
+	for _, g := range gaps(c.r) {
+		switch {
+		case g.Before <= added.After:
+			earlier = g.append(earlier)
+		case g.After >= added.Before:
+			later = g.append(later)
+		default:
+			added = Gap{min(added.After, g.After), max(added.Before, g.Before)}
+		}
+	}
+	c.put([]byte{tableMissed}, append(added.append(earlier), later...))
 	return errs.OK, nil
 }
 

@@ -168,7 +168,7 @@ func (d PersistentState) Without(lost []ids.NodeID) PersistentState {
 type LogStatus struct {
 	End              []ids.Version // last version in the log, by group
 	Hash             uint64        // running hash of the log up to End; sent only with Ready
-	Floor            hlc.Timestamp // latest timestamp that the node has read at or promised
+	Floor            hlc.Timestamp // the hybrid clock, which is past all that the node has promised
 	Backfilled       bool          // all data assigned by the target placement is durable
 	OldLeasesExpired bool          // no node can still be active in a view before the installed one
 	Lost             bool          // the log of the installed view was lost

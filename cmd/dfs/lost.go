@@ -34,7 +34,10 @@ The exit code is 1 if a directory or a file could not be checked.`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, top := cmd.Context(), append(args, ".")[0]
-			_, err := await(ctx, e, guessNode(top), func() (any, error) { return nil, e.lost(ctx, top, null) })
+			_, err := await(ctx, e, guessNode(top), func() (any, error) { return mountcall.Resolve(top) })
+			if err == nil { // a long walk is no sign of an outage
+				_, err = abandon(ctx, func() (any, error) { return nil, e.lost(ctx, top, null) })
+			}
 			return err
 		},
 	}
@@ -43,9 +46,6 @@ The exit code is 1 if a directory or a file could not be checked.`,
 }
 
 func (e *env) lost(ctx context.Context, top string, null bool) (failure error) {
-	if _, err := mountcall.Resolve(top); err != nil {
-		return err
-	}
 	if info, err := os.Stat(top); err == nil && info.IsDir() && !os.IsPathSeparator(top[len(top)-1]) {
 		top += "/" // follows a symbolic link
 	}

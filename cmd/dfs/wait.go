@@ -13,10 +13,20 @@ import (
 // longWait is the interval at which a blocked command looks for a reason to print.
 const longWait = 2 * time.Second
 
-// await calls fn, which may block without a quorum, and prints the reason if it takes long. data is
-// the node's data directory, or "" if unknown. If ctx ends first, fn is abandoned: a filesystem
-// call cannot be cancelled, and the process is about to exit.
+// await is abandon, but prints the reason if fn takes long, as it may without a quorum. data is the
+// node's data directory, or "" if unknown.
 func await[T any](ctx context.Context, e *env, data string, fn func() (T, error)) (T, error) {
+	var explaining sync.WaitGroup
+	waiting, end := context.WithCancel(ctx)
+	explaining.Go(func() { e.explain(waiting, data) })
+	defer explaining.Wait()
+	defer end()
+	return abandon(ctx, fn)
+}
+
+// abandon returns the result of fn, or leaves it running if ctx ends first: a filesystem call cannot be
+// cancelled, and the process is about to exit.
+func abandon[T any](ctx context.Context, fn func() (T, error)) (T, error) {
 	type answer struct {
 		value T
 		err   error
@@ -26,11 +36,6 @@ func await[T any](ctx context.Context, e *env, data string, fn func() (T, error)
 		value, err := fn()
 		done <- answer{value, err}
 	}()
-	var explaining sync.WaitGroup
-	waiting, end := context.WithCancel(ctx)
-	explaining.Go(func() { e.explain(waiting, data) })
-	defer explaining.Wait()
-	defer end()
 	select {
 	case a := <-done:
 		return a.value, a.err

@@ -39,6 +39,7 @@ type instance struct {
 
 	tolerated error // see rootRepairs
 	served    bool  // set by serve
+	firstView sync.Once
 
 	data     *datadir.Dir
 	clock    *clock.Clock
@@ -336,11 +337,7 @@ func (n *instance) connect(listener net.Listener) (err error) {
 
 // onView passes a newly installed view to the components. It runs on the event loop.
 func (n *instance) onView(v views.View) {
-	// Nothing has happened since the survivors of a recovery restarted, so the floor of their first view is
-	// the last time at which one of them was current.
-	if err := n.data.SetRecoveredSince(v.Floor); err != nil {
-		n.engine.Abandon(err)
-	}
+	n.firstView.Do(func() { n.noteRecovery(v) })
 	n.storage.onView(&n.background, n.engine.Verify)
 	n.members.OnView(v)
 	n.registry.Notify()
@@ -348,6 +345,18 @@ func (n *instance) onView(v views.View) {
 	n.locks.onView(v)
 	n.clients.onView(v)
 	n.hub.OnView(v)
+}
+
+// noteRecovery records since when the survivors of dfs node recover may have missed changes. Nothing has
+// happened since they restarted, so the floor of their first view is the last time at which one of them
+// was current. It blocks the event loop, because the next view would have a later floor.
+func (n *instance) noteRecovery(first views.View) {
+	if missed, recovered := n.data.Recovered(); recovered && missed.From == 0 {
+		missed.From = first.Floor
+		if err := n.data.SetRecovered(missed); err != nil {
+			n.engine.Abandon(err)
+		}
+	}
 }
 
 // alone reports whether this node knows no peers.

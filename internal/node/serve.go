@@ -10,7 +10,6 @@ import (
 	"dfs/fusefs"
 	"dfs/internal/control"
 	"dfs/internal/errs"
-	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/node/datadir"
 	"dfs/namespace"
@@ -239,8 +238,8 @@ func (n *instance) awaitFirstView(ctx context.Context, ended <-chan error) error
 // Operations are delivered only in an open view, so it also waits for one.
 func (n *instance) initialize(ctx context.Context) error {
 	err := n.apply(ctx, "create the root directory", namespace.Init{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())})
-	if since, recovered := n.data.Recovered(); err == nil && recovered {
-		err = n.finishRecovery(ctx, since)
+	if missed, recovered := n.data.Recovered(); err == nil && recovered {
+		err = n.finishRecovery(ctx, namespace.Missed{Since: missed.From, Until: missed.Until})
 	}
 	if err == nil && n.store.Incarnation() == n.data.Incarnation {
 		err = n.locks.releaseOwnLocks(ctx)
@@ -261,10 +260,10 @@ func (n *instance) apply(ctx context.Context, what string, op namespace.Op) erro
 	return err
 }
 
-// finishRecovery tells the namespace that it may have missed the changes after since. The survivors of
+// finishRecovery tells the namespace that it may have missed changes. The survivors of
 // dfs node recover cannot tell whether the lost nodes went on without them.
-func (n *instance) finishRecovery(ctx context.Context, since hlc.Timestamp) error {
-	if err := n.apply(ctx, "note the gap in history", namespace.Missed{Since: since}); err != nil {
+func (n *instance) finishRecovery(ctx context.Context, gap namespace.Missed) error {
+	if err := n.apply(ctx, "note the gap in history", gap); err != nil {
 		return err
 	}
 	if err := n.router.Sync(ctx); err != nil {

@@ -171,7 +171,7 @@ func TestPage(t *testing.T) {
 		p.screenshot("cluster")
 
 		c.shell(t, "./dfs dev kill c 3; ./dfs dev kill c 2") // no group has a quorum
-		p.contains(".figures", "waiting")
+		p.contains(".figures .card:first-child", "waiting")
 		openTab(t, browser, root+"#view=cluster").contains(".figures", "1 of 4 up")
 		openTab(t, browser, subdirectory+"#view=cluster").contains(".figures", "1 of 4 up")
 	})

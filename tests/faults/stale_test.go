@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"dfs/internal/control"
 	"dfs/internal/ids"
 	"dfs/internal/node"
@@ -183,6 +185,9 @@ func TestStaleSurvivors(t *testing.T) {
 	time.Sleep(time.Second) // the frontier, which becomes the floor, lags by a heartbeat
 	old := floor()
 	waitFor(t, "the root group to save its floor", func() bool { time.Sleep(200 * time.Millisecond); return floor() != old })
+	for _, n := range survivors { // neither must hear that the other is gone
+		c.signal(n, unix.SIGSTOP)
+	}
 	c.kill(survivors...)
 	c.awaitMembers(lost[0], 3)
 	c.shell(`mkdir $0; sync $0`, c.path(lost[0], "missed"))

@@ -4,7 +4,9 @@ import (
 	"errors"
 	"path/filepath"
 	"slices"
+	"time"
 
+	"dfs/internal/clock"
 	"dfs/internal/errs"
 	"dfs/internal/hint"
 	"dfs/internal/hlc"
@@ -99,7 +101,14 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	if r.Quorum {
 		return r, writeNumbers(filepath.Join(data, forcedName), lost...)
 	}
-	if err := ReplaceFile(filepath.Join(data, recoveredName), nil); err != nil {
+	// The lost nodes have made no change after now. An earlier recovery may not have reached the namespace.
+	stored, _ := i.dir.LoadClock()
+	missed, _ := i.dir.Recovered()
+	wall := clock.New(clock.Machine(time.Now), stored)
+	if missed.Until = wall.Now(); wall.Poll().Implausible {
+		missed.Until = 0
+	}
+	if err := i.dir.SetRecovered(missed); err != nil {
 		return r, err
 	}
 	state = state.Without(lost)
@@ -129,22 +138,20 @@ func (d *Dir) Forced() (lost []ids.NodeID, err error) {
 // ClearForced durably makes Forced return no nodes.
 func (d *Dir) ClearForced() error { return d.remove(forcedName) }
 
-// Recovered reports whether Recover has changed the view state by force, so that the cluster may have
-// gone on without this node. since is the first value that was passed to SetRecoveredSince, or 0.
-func (d *Dir) Recovered() (since hlc.Timestamp, ok bool) {
-	if numbers, _ := readNumbers(filepath.Join(d.Path, recoveredName)); len(numbers) == 2 {
-		since = hlc.Timestamp(numbers[0])<<32 | hlc.Timestamp(numbers[1])
+// Recovered reports whether Recover has changed the view state by force, and in which period the cluster
+// may have gone on without this node. Recover sets only missed.Until. An unknown bound is 0.
+func (d *Dir) Recovered() (missed clock.Period, ok bool) {
+	if n, _ := readNumbers(filepath.Join(d.Path, recoveredName)); len(n) == 4 {
+		missed.From = hlc.Timestamp(n[0])<<32 | hlc.Timestamp(n[1])
+		missed.Until = hlc.Timestamp(n[2])<<32 | hlc.Timestamp(n[3])
 	}
-	return since, exists(d.Path, recoveredName)
+	return missed, exists(d.Path, recoveredName)
 }
 
-// SetRecoveredSince durably records up to when a recovered node is known to have been current. It does
-// nothing if the node was not recovered, or if a time is recorded already.
-func (d *Dir) SetRecoveredSince(since hlc.Timestamp) error {
-	if old, ok := d.Recovered(); !ok || old != 0 {
-		return nil
-	}
-	return writeNumbers(filepath.Join(d.Path, recoveredName), uint32(since>>32), uint32(since))
+// SetRecovered durably sets the result of Recovered.
+func (d *Dir) SetRecovered(missed clock.Period) error {
+	return writeNumbers(filepath.Join(d.Path, recoveredName),
+		uint32(missed.From>>32), uint32(missed.From), uint32(missed.Until>>32), uint32(missed.Until))
 }
 
 // ClearRecovered durably makes Recovered report false.

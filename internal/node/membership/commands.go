@@ -116,7 +116,7 @@ func (m *Manager) removeForced(ctx context.Context) {
 		for m.admission.isConfigured(node) {
 			if m.engine.Serving() {
 				if err := m.remove(ctx, node); err != nil {
-					m.log.Debug("failed to remove a lost node; retrying", "peer", node, "reason", err)
+					m.log.Warn("failed to remove a lost node; retrying", "peer", node, "reason", err)
 				}
 			}
 			if maintenance.Sleep(ctx, promoteRetryDelay) != nil {
