@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"math"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -245,6 +246,9 @@ func (l *Log) remaining(p *appendPlan) int64 {
 
 // rollOver pads the plan's current segment and starts the next one.
 func (l *Log) rollOver(p *appendPlan, durable LSN) error {
+	if err := l.dropRemovedSpare(len(p.opened)); err != nil {
+		return err
+	}
 	if err := l.ensureSpares(len(p.opened) + 1); err != nil {
 		return err
 	}
@@ -443,6 +447,30 @@ func (l *Log) wantedSpares() int {
 		return 2
 	}
 	return 1
+}
+
+// dropRemovedSpare gives up spare i and the later ones if its file has been removed or replaced, so that
+// they are allocated anew. A spare holds nothing, so an operator who needs space may well remove it.
+func (l *Log) dropRemovedSpare(i int) error {
+	l.mu.Lock()
+	spares := l.spares
+	l.mu.Unlock()
+	if i >= len(spares) || nvm.CheckName(spares[i]) == nil {
+		return nil
+	}
+	l.allocMu.Lock()
+	defer l.allocMu.Unlock()
+	l.mu.Lock()
+	spares, l.spares = l.spares[i:], slices.Clip(l.spares[:i])
+	number := l.nextNumber()
+	l.mu.Unlock()
+	for k, f := range spares {
+		_ = f.Close()
+		if err := l.dir.Remove(segmentName(number + uint64(k))); err != nil && !errors.Is(err, errs.NotFound) {
+			return l.fail(err)
+		}
+	}
+	return nil
 }
 
 // ensureSpares allocates segments until there are n spares.

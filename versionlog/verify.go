@@ -9,15 +9,13 @@ import (
 	"dfs/nvm"
 )
 
-// CheckOpenFiles fails with errs.Corrupt if a segment that is open for writing has been removed or
+// CheckOpenFiles fails with errs.Corrupt if a segment that is being written has been removed or
 // replaced. Append and Sync do not notice that, although their records will not survive Close.
 func (l *Log) CheckOpenFiles() error {
 	l.syncMu.Lock()
 	defer l.syncMu.Unlock()
-	l.allocMu.Lock()
-	defer l.allocMu.Unlock()
 	l.mu.Lock()
-	files := slices.Concat(l.full, []nvm.File{l.active}, l.spares)
+	files := append(slices.Clone(l.full), l.active)
 	l.mu.Unlock()
 	for _, f := range files {
 		if err := nvm.CheckName(f); err != nil {

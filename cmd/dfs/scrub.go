@@ -105,6 +105,10 @@ func (s *scrubber) scrubReplica(ctx context.Context, g ids.Group) error {
 					return err
 				}
 			}
+			if last != nil && last.Starting {
+				err := errs.New(errs.Unavailable, "the replica of group %d has not started yet", g)
+				return hint.Add(err, "see dfs status, and run dfs scrub again")
+			}
 			if last != nil {
 				s.fail(last.Hint, fmt.Sprintf("the replica of group %d is damaged", g), last.Reason)
 				return nil

@@ -185,7 +185,10 @@ func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) e
 			if !rebuilt {
 				n.log.Info("starting live upgrade", "mount", c.Mount)
 			}
-			exported, err = n.mounter.exportState(listener)
+			if exported, err = n.mounter.exportState(listener); err == nil && rebuilt && exported.hasMount() {
+				exported.mount.Suspended = true // it resumes only in a view, which may take long
+				err = exported.mount.Hold(time.Duration(c.Soft))
+			}
 		} else if n.mounter.suspended {
 			var failed error
 			if suspended, failed = n.mounter.exportState(listener); failed == nil {

@@ -102,6 +102,7 @@ func (r localReplica) checkFiles(verify bool) (rewritten []string, err error) {
 	for _, path := range found.Rewritten {
 		r.log.Warn("rewrote a damaged or missing file", "file", path)
 	}
+	r.checkCheckpoint()
 	alone := len(r.engine.Members()) == 1
 	if found.Detached && !alone {
 		err = errors.Join(err, r.dir.DistrustLog())
@@ -116,6 +117,13 @@ func (r localReplica) checkFiles(verify bool) (rewritten []string, err error) {
 		r.replaceIndex(found.Index)
 	}
 	return found.Rewritten, err
+}
+
+// checkCheckpoint keeps garbage collection from relying on a checkpoint that is gone.
+func (r localReplica) checkCheckpoint() {
+	if !datadir.HasCheckpoint(r.dir.Path) {
+		r.engine.ForgetCheckpoint()
+	}
 }
 
 // scrub handles control.CommandScrub: it verifies the next batch of one replica.
@@ -141,7 +149,7 @@ func (c *controlAPI) scrub(ctx context.Context, req control.Request) (control.Re
 func (r localReplica) scrub(ctx context.Context, req control.Request, out *control.Scrub) (err error) {
 	if !req.Again && req.Part == scrubLog && req.From == 0 {
 		if out.Rewritten, err = r.checkFiles(true); err != nil {
-			return err
+			out.Damaged, err = []string{err.Error()}, nil // the rest must be verified all the same
 		}
 		r.engine.RetryRebuild()
 	}
@@ -152,7 +160,7 @@ func (r localReplica) scrub(ctx context.Context, req control.Request, out *contr
 	case scrubLog:
 		var s shards.ScrubResult
 		s, err = r.engine.Scrub(versionlog.LSN(req.From), scrubBatchBytes)
-		out.Records, out.Bytes, out.Repaired, out.Damaged = s.Records, s.Bytes, s.Repaired, s.Damaged
+		out.Records, out.Bytes, out.Repaired, out.Damaged = s.Records, s.Bytes, s.Repaired, append(out.Damaged, s.Damaged...)
 		out.Next, out.End, out.Done = uint64(s.Next), uint64(s.End), s.Done
 	case scrubIndex:
 		if out.Next, out.Done, err = r.storage.KV.Verify(req.From, scrubBatchBytes); errors.Is(err, errs.Corrupt) {
@@ -165,9 +173,7 @@ func (r localReplica) scrub(ctx context.Context, req control.Request, out *contr
 		if dropped {
 			out.Repaired++
 		}
-		if !datadir.HasCheckpoint(r.dir.Path) {
-			r.engine.ForgetCheckpoint()
-		}
+		r.checkCheckpoint()
 	}
 	if out.Part = req.Part; out.Done && req.Part+1 < scrubParts {
 		out.Part, out.Next, out.Done = req.Part+1, 0, false

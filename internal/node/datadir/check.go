@@ -30,6 +30,9 @@ type Findings struct {
 	Index     error    // damage to the index
 }
 
+// listedPerCheck bounds how many segments CheckFiles lists on average, by skipping calls for a long log.
+const listedPerCheck = 1000
+
 // CheckFiles looks for files of the replica that have been removed or replaced, which is cheap enough to
 // do every second. If verify is set, it also reads all files except the segments, the tables and the
 // checkpoint. The error is about files that it could not check or rewrite.
@@ -53,8 +56,9 @@ func (s *Storage) CheckFiles(verify bool) (f Findings, err error) {
 	note(s.Floor.mend(verify))
 	if f.Log = s.Log.CheckOpenFiles(); f.Log != nil {
 		f.Detached = true
-	} else if s.segments.changed(s.dir.Segments()) || verify {
-		f.Log = damage(s.Log.CheckNames())
+	} else if s.untilListing--; s.untilListing < 0 && s.segments.changed(s.dir.Segments()) || verify {
+		_, segments := s.Log.Size()
+		f.Log, s.untilListing = damage(s.Log.CheckNames()), segments/listedPerCheck
 	}
 	if f.Log == nil {
 		note(s.Log.MendWatermark(verify))
@@ -84,15 +88,14 @@ func (c *dirChanges) changed(path string) bool {
 	return changed
 }
 
-// CheckInPlace fails if the data directory itself has been removed, emptied or replaced. The node must
-// then stop: its lock no longer keeps other processes out (ND2).
+// CheckInPlace fails if the data directory, or the lock file in it, has been removed or replaced. The node
+// must then stop: its lock no longer keeps other processes out (ND2).
 func (d *Dir) CheckInPlace() error {
-	emptied := isMissing(filepath.Join(d.Path, control.LockName)) && isMissing(filepath.Join(d.Path, identityName))
-	if !emptied && nvm.CheckPath(d.Path, d.opened) == nil {
+	if nvm.CheckPath(filepath.Join(d.Path, control.LockName), d.opened) == nil {
 		return nil
 	}
-	err := errs.New(errs.IO, "data directory %s has been removed or replaced", d.Path)
-	return hint.Add(err, "put it back and start the node; if it is lost: dfs node replace %d", d.Identity.Node)
+	err := errs.New(errs.IO, "data directory %s, or its lock, has been removed or replaced", d.Path)
+	return hint.Add(err, "start the node with that directory in place; if it is lost: dfs node replace %d", d.Identity.Node)
 }
 
 // isMissing reports whether it is certain that there is no file at the path.

@@ -6,8 +6,11 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"time"
 
 	"dfs/internal/clock"
+	"dfs/internal/hlc"
+	"dfs/internal/ids"
 	"dfs/internal/index"
 	"dfs/versionlog/record"
 	"dfs/views"
@@ -47,7 +50,8 @@ func runningReplica(t *testing.T, root bool) (*Dir, *Storage) {
 		must(t, errors.Join(err, s.KV.Apply([]index.Change{{Key: []byte{9}, Value: []byte{1}}}), s.Flush()))
 	}
 	must(t, errors.Join(s.View.Save(views.PersistentState{}), s.Floor.Save(7)))
-	for range 3 { // until the directories count as unchanged
+	time.Sleep(20 * time.Millisecond) // a tick of the clock by which older kernels stamp directories
+	for range 3 {                     // until the directories count as unchanged
 		checkIntact(t, s, false)
 	}
 	return d, s
@@ -146,5 +150,39 @@ func TestCheckFilesFindsDamage(t *testing.T) {
 		dir, err := g.Start()
 		must(t, err)
 		must(t, errors.Join(other.Open(dir, s.Space.disk, StorageConfig{}), other.Close()))
+	}
+}
+
+// A preallocated segment holds nothing, so its removal is no damage. The log allocates it again.
+func TestSpareSegmentIsRemoved(t *testing.T) {
+	for _, harm := range []func(string) error{os.Remove, replaceByCopy} {
+		d, s := mustOpen(t, testConfig(t)), &Storage{}
+		must(t, s.Open(d, NewDisk(d.Path), StorageConfig{}))
+		write := func(v ids.Version) {
+			header := record.Header{Kind: record.Op, Version: v, Timestamp: hlc.Timestamp(v)}
+			_, err := s.Log.Append([]record.Record{record.Build(make([]byte, record.Size(1, 0)), header, []byte{1})})
+			must(t, errors.Join(err, s.Flush(), s.Log.VerifyFiles()))
+			checkIntact(t, s, true)
+		}
+		write(1)
+		must(t, s.Log.Reserve())
+		must(t, harm(filepath.Join(d.Segments(), "segment-0000000001")))
+		checkIntact(t, s, true)
+		must(t, s.Log.Seal(0))
+		write(2)
+		must(t, errors.Join(s.Close(), d.Close()))
+	}
+}
+
+// ND2: without its lock file a node must stop, even if it has rewritten the other files meanwhile.
+func TestCheckInPlace(t *testing.T) {
+	for _, name := range []string{".", "lock"} {
+		for _, harm := range []func(string) error{os.RemoveAll, replaceByCopy} {
+			d, _ := runningReplica(t, true)
+			must(t, d.CheckInPlace())
+			if must(t, harm(filepath.Join(d.Path, name))); d.CheckInPlace() == nil {
+				t.Errorf("the node does not notice that %q is gone", name)
+			}
+		}
 	}
 }

@@ -55,7 +55,7 @@ type Dir struct {
 	Incarnation uint32    // identifies this start of the node (ND3)
 	PreBudget   bool      // just upgraded from a format without history budgets
 	lock        *control.Lock
-	opened      os.FileInfo // of Path, if it is the data directory itself
+	opened      os.FileInfo // of the lock file, if this is the data directory itself
 	kept        *keptFiles  // set by start
 }
 
@@ -107,7 +107,7 @@ func (d *Dir) open(c config.Config) error {
 		return NewNotMemberError("data directory %s belongs to node %d, which left cluster %q at %s",
 			d.Path, id.Node, id.Cluster, strings.TrimSpace(string(when)))
 	}
-	if d.opened, err = os.Stat(d.Path); err != nil {
+	if d.opened, err = os.Stat(filepath.Join(d.Path, control.LockName)); err != nil {
 		return errs.Wrap(errs.IO, err, "open the data directory")
 	}
 	d.Created, d.Shards, d.Replicas, d.Identity = id.Created, id.Shards, id.Replicas, id

@@ -41,6 +41,7 @@ type Storage struct {
 
 	checking         sync.Mutex // serializes CheckFiles
 	segments, tables dirChanges
+	untilListing     int // calls of CheckFiles before it may list the segments again
 }
 
 // Open opens the files in d. The caller must call Close even if it fails.
