@@ -108,16 +108,15 @@ func (n *Node) reportStanding() {
 		return
 	}
 	view, self := n.core.View(), n.cfg.Self.Node
-	placements := view.Placements()
 	reachable := slices.DeleteFunc(n.connected(), func(p ids.NodeID) bool { return !view.Configured(p) })
 	s := arbiter.Standing{
 		View: view, Quorate: len(reachable) >= view.Quorum(), Survivor: n.view != nil,
-		Intact: view.ID > 0 && !n.cfg.LogLost && !n.eviction.evicted &&
-			slices.Contains(placements[len(placements)-1], self),
 	}
 	if !n.cfg.LogLost {
 		s.Last = n.missing.completeUpTo(n.orders, []ids.NodeID{self})[0]
 	}
+	s.Filling = view.ID > 0 && !view.InStablePlacement(self) && s.Last < n.orders[0].last
+	s.Intact = view.ID > 0 && !n.cfg.LogLost && !n.eviction.evicted && !s.Filling
 	if v := n.view; v != nil && (v.open || v.opening) {
 		s.Phase = arbiter.Unconfirmed
 		if n.arbitration.confirmed == v.ID {

@@ -95,6 +95,12 @@ func (v *View) stablePlacement() []ids.NodeID {
 	return placements[len(placements)-1]
 }
 
+// InStablePlacement reports whether a node has all the data that the view assigns to it. One that has
+// joined does not until a later view says so.
+func (v *View) InStablePlacement(node ids.NodeID) bool {
+	return slices.Contains(v.stablePlacement(), node)
+}
+
 // Quorum returns the size of a quorum: a majority of the configured nodes.
 func (v *View) Quorum() int { return len(v.Nodes)/2 + 1 }
 

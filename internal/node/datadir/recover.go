@@ -193,7 +193,7 @@ func (id Identity) checkData(
 			return nil, hint.Add(err, "start one of these if it is not lost after all; "+
 				"otherwise restore the files from a backup into a new cluster: dfs init --help")
 		}
-		if g != group.Root && !slices.ContainsFunc(records[g].Members, remains) && !slices.Contains(stale, g) {
+		if g != group.Root && !slices.ContainsFunc(records[g].Current(), remains) && !slices.Contains(stale, g) {
 			stale = append(stale, g)
 		}
 	}
