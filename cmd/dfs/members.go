@@ -199,8 +199,9 @@ it on every surviving node with the same list, then start them.
 
 If a majority remains, but a group has only a replica that was out of date, run it on the node of that
 replica alone. Once started, that node removes the lost ones from the cluster, like dfs node remove
---force, and the group continues from the freshest replica that is running. Nodes that list their
-peers in their configuration cannot do so; run it on all of them.
+--force, and the group continues from the freshest replica that is running. It removes none if one of
+them has returned by then. Nodes that list their peers in their configuration cannot remove any; run
+it on all of them.
 
 It prints the time of the last change that the node has. If the node was down before the others were
 lost, later changes are gone. Lost nodes are refused if they return, so never use this during a

@@ -166,6 +166,9 @@ func (s *scrubber) awaitRebuild(ctx context.Context, g ids.Group, last *control.
 		if r.Rebuild != nil && r.Rebuild.Progress != last.Progress {
 			advanced = time.Now()
 		}
+		if r.Rebuild != nil && time.Since(advanced) > rebuildTimeout/3 {
+			s.explained.Do(func() { s.say("waiting: the replica of group %d makes no progress: %s", g, r.Rebuild.Reason) })
+		}
 		last = r.Rebuild
 	}
 	return last, nil

@@ -208,6 +208,27 @@ func TestStaleSurvivors(t *testing.T) {
 	}
 }
 
+// Nodes that were declared lost, but return before the recovered node starts, may have accepted changes.
+// They stay.
+func TestStaleReplicaSparesRunningNodes(t *testing.T) {
+	c := newSecure(t, noSettings)
+	for len(c.Nodes) < 5 {
+		c.grow()
+	}
+	c.awaitLayout("all nodes to hold data", 3, func(holders []ids.NodeID) bool { return len(holders) == 5 })
+	replicas := c.ask(control.Request{Command: control.CommandStatus}).Status.Groups[1].Nodes
+	stale := int(replicas[2])
+	data := c.Nodes[stale-1].Config.Data
+	c.kill(stale)
+	c.shell(`$0 node recover --data $1 --lost $2 2>&1; test -e $1/forced`, c.program, data,
+		fmt.Sprint(replicas[0], ",", replicas[1]))
+	c.restart(stale)
+	waitFor(t, "the node to decide", func() bool { _, err := os.Stat(data + "/forced"); return err != nil })
+	if st := c.ask(control.Request{Command: control.CommandStatus}).Status; len(st.Groups[0].Nodes) != 5 {
+		t.Errorf("the cluster has the nodes %v", st.Groups[0].Nodes)
+	}
+}
+
 // coveringPair returns two of five nodes that together have a replica of every group, but only one
 // replica of the namespace, so that the other three can go on without them.
 func coveringPair(t *testing.T, st *control.Status) []int {

@@ -111,23 +111,34 @@ func (m *Manager) remove(ctx context.Context, node ids.NodeID) error {
 
 // removeForced removes the nodes that dfs node recover has declared lost, as soon as there is a quorum.
 // Only that lets a replica take over without their changes, so they cannot return and discard those.
+//
+// If one of them is running, the operator was wrong, and it may have accepted changes since. Then it
+// removes no more.
 func (m *Manager) removeForced(ctx context.Context) {
-	for _, node := range m.forced {
-		for m.admission.isConfigured(node) {
-			if m.engine.Serving() {
-				if err := m.remove(ctx, node); err != nil {
-					m.log.Warn("failed to remove a lost node; retrying", "peer", node, "reason", err)
-				}
+	if len(m.forced) == 0 {
+		return
+	}
+	for {
+		left := slices.DeleteFunc(slices.Clone(m.forced), func(n ids.NodeID) bool { return !m.admission.isConfigured(n) })
+		if len(left) == 0 {
+			break
+		}
+		if m.engine.Serving() {
+			if i := slices.IndexFunc(left, m.links.connected); i >= 0 {
+				m.log.Warn("a node that dfs node recover has declared lost is running; calling off the removal",
+					"running", left[i], "kept", left)
+				break
 			}
-			if maintenance.Sleep(ctx, promoteRetryDelay) != nil {
-				return
+			if err := m.remove(ctx, left[0]); err != nil {
+				m.log.Warn("failed to remove a lost node; retrying", "peer", left[0], "reason", err)
 			}
+		}
+		if maintenance.Sleep(ctx, promoteRetryDelay) != nil {
+			return
 		}
 	}
-	if len(m.forced) > 0 {
-		if err := m.data.ClearForced(); err != nil {
-			m.log.Error("failed to note that the lost nodes are removed", "err", err)
-		}
+	if err := m.data.ClearForced(); err != nil {
+		m.log.Error("failed to note that the lost nodes are removed", "err", err)
 	}
 }
 

@@ -421,3 +421,15 @@ func TestEmptyReplicaWithdraws(t *testing.T) {
 	}))
 	c.await("node 2 to withdraw", func() bool { return slices.Equal(c.record().Holders(), []ids.NodeID{1}) })
 }
+
+// A group waits if its only current replica has lost its data. The node says why.
+func TestEmptyMemberIsReported(t *testing.T) {
+	c := newCluster(t, 1)
+	c.want(1)
+	c.write(1)
+	c.settle(1)
+	c.nodes[1].stop()
+	must(0, os.RemoveAll(c.path(1, "")))
+	c.start(1, c.store.NewClient())
+	c.await("the explanation", func() bool { return errors.Is(c.nodes[1].host.Failures()[testGroup], errEmpty) })
+}

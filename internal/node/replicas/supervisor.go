@@ -24,6 +24,7 @@ const (
 	minBackoff      = 250 * time.Millisecond
 	maxBackoff      = 30 * time.Second
 	damageTimeout   = 10 * time.Second // until a damaged replica that cannot be rebuilt is tried again
+	emptyTimeout    = 5 * time.Second  // until the status says that a group waits for an empty replica
 	stableAfter     = time.Minute      // a replica that has run this long starts with a clean slate
 )
 
@@ -132,6 +133,10 @@ func (k *supervisor) input() arbiter.Input {
 	return in
 }
 
+// errEmpty is the state of a replica that the registry takes for current, although it has no data.
+var errEmpty = errors.New("it has lost its data, and no other current replica has answered; start one or, " +
+	"if all have lost theirs, see what dfs node remove --force --dry-run says about their nodes")
+
 // tend does the work for a running replica that needs no decision.
 func (k *supervisor) tend(in arbiter.Input) {
 	r := k.replica
@@ -145,7 +150,11 @@ func (k *supervisor) tend(in arbiter.Input) {
 		k.wanted = in.Wanted
 		r.Engine.Want(k.host.peers(in.Wanted))
 	}
-	if in.Standing.Phase != arbiter.Confirmed {
+	if s := in.Standing; s.Phase != arbiter.Confirmed {
+		if !s.Intact && s.Last == 0 && slices.Contains(in.Record.Members, k.core.Self) && in.Now-k.started > emptyTimeout {
+			k.log.Warn("the group waits for a replica that has its data", "err", errEmpty)
+			k.host.setFailure(k.id, errEmpty)
+		}
 		return
 	}
 	k.host.setFailure(k.id, nil)
