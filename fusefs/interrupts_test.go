@@ -40,7 +40,7 @@ func newCatcher(t *testing.T, m *testMount, setup, call string) *catcher {
 		fmt.Fprintln(in)
 		eventually(t, call+" waits", func() bool {
 			wchan := procFile(uint32(c.Process.Pid), "wchan")
-			return wchan == "request_wait_answer" || strings.HasPrefix(wchan, "fuse_")
+			return strings.Contains(wchan, "request_wait") || strings.Contains(wchan, "fuse") // it depends on inlining
 		})
 	}
 	return c
