@@ -75,6 +75,7 @@ func New(cfg Config) (*Node, error) {
 	n := &Node{env: newEnv(cfg), log: cfg.Log, acked: make([]atomic.Uint64, cfg.subgroups())}
 	n.callers.init()
 	n.timers.lastTick = n.cfg.Monotonic()
+	n.timers.lastOpen = n.timers.lastTick
 	for g, layout := range NewLayout(cfg.Shards).Groups {
 		o := &order{id: ids.Group(g), layout: layout}
 		// The cluster may have advanced without this node, so reads wait for its first view (G2).

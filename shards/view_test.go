@@ -3,8 +3,10 @@ package shards
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"dfs/internal/ids"
+	"dfs/internal/index"
 	"dfs/internal/objects"
 	"dfs/multicast"
 	"dfs/versionlog/record"
@@ -156,5 +158,25 @@ func TestStopsBetweenViews(t *testing.T) {
 	n.Close()
 	if r, err := call.Wait(t.Context()); err != nil || r.Version != 7 {
 		t.Errorf("%+v, %v", r, err)
+	}
+}
+
+// The wait for a quorum begins with the node, and not at the origin of Config.Monotonic, which may be the boot.
+func TestQuorumTimeoutOfFirstView(t *testing.T) {
+	n, now := newManualNode(t, &silentFabric{}, 3)
+	*now += time.Hour
+	cfg := n.cfg
+	cfg.Log, cfg.Index, cfg.QuorumTimeout = &memLog{}, index.New(index.NewMem(), index.Config{}), time.Second
+	n, err := New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.Start(&silentFabric{})
+	n.activate(viewOf(n, 2, 3), false) // before the first tick
+	for _, want := range []bool{false, true} {
+		*now += cfg.QuorumTimeout * 2 / 3
+		if n.Step(); n.callers.quorumLost != want {
+			t.Errorf("after %v, calls fail: %v", *now-time.Hour, !want)
+		}
 	}
 }
