@@ -38,6 +38,9 @@ func (p *pageInvalidator) beforeAttrReply(ctx context.Context, n *node, a *fuse.
 		a.Size = min(a.Size, uint64(end-1))
 	}
 	n.kernel.lowerSize(int64(a.Size))
+	if n.file().remote.sizeMayBeStale() {
+		n.mutableFile().remote.cuts.add(int64(a.Size))
+	}
 	if ok && p.revalidator.isCaller(c) { // the holder of invalidateMu awaits this reply
 		if u := n.state.Load(); u != nil {
 			u.remote.revalidatedAt.Store(int64(hlc.FromTime(a.ChangeTime())))

@@ -187,6 +187,7 @@ type remoteChanges struct {
 	missed atomic.Int32
 	unread atomic.Bool // the file is new, and its remote shard reports no changes to it yet
 	locked lockedPages
+	cuts   sizeCuts
 }
 
 // sizeMayBeStale reports whether the kernel's cached size may be too large.
