@@ -343,6 +343,12 @@ func (d *treeDiff) compare(a, b *diffEntry) (err error) {
 		change.Action = mountcall.Removed
 	case a.typ != b.typ:
 		change.Action, change.Fields = mountcall.Modified, []string{"type"}
+	case old.attr.Lost || now.attr.Lost:
+		change.Action = mountcall.Unknown
+		change.Fields = slices.DeleteFunc(old.differences(now), func(field string) bool { return field == "mtime" })
+		if a.movedTo(b) {
+			change.Action = mountcall.Renamed
+		}
 	default:
 		change.Action, change.Fields = mountcall.Changed, old.differences(now)
 		if !old.sameData(now) && !d.rewritten(a, b, old, now) {

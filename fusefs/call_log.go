@@ -138,6 +138,9 @@ func (f *filesystem) callLog(c *call, req mountcall.LogRequest) (reply mountcall
 	if err != nil {
 		return reply, err
 	}
+	if err := f.history.checkNotMissed(req.Since); err != nil {
+		return reply, err
+	}
 	if req.Deleted && !q.isTree() && q.bindings[0].until == hlc.Latest {
 		return reply, hint.Add(errs.New(errs.NotDirectory, "%s is not a directory", req.Path),
 			"name the directory below which files were removed")

@@ -168,6 +168,9 @@ func TestMissedMoment(t *testing.T) {
 				t.Errorf("%s (known: %v): %v", path, known, err)
 			}
 		}
+		if _, err := m.events(t, mountcall.LogRequest{Path: "d", Since: at}); known != (err == nil) {
+			t.Errorf("the log since %s (known: %v): %v", text, known, err)
+		}
 		_, err := mountcall.ResolveTime(t.Context(), m.target(t, "").Mount, text)
 		if known && err != nil || !known && (errs.KindOf(err) != errs.IO || hint.Of(err) == "") {
 			t.Errorf("ResolveTime(%s) (known: %v): %v", text, known, err)

@@ -384,7 +384,7 @@ func (s *fakeStore) ReadAt(ctx context.Context, sub ids.Subgroup, t hlc.Timestam
 	if sub == ids.Namespace {
 		return namespace.HistoricalReader(s.index, t), nil
 	}
-	return s.index.At(sub, t), nil
+	return objects.HistoricalReader(s.index, sub, t), nil
 }
 
 func (s *fakeStore) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (int, error) {

@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"context"
+	"sync"
 
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
@@ -17,6 +18,9 @@ type inodeFilter struct {
 	after, until hlc.Timestamp
 	scanned      map[inodeBlock]bool
 	changed      map[ids.Ino]bool
+	// lossy has the scanned data shards with lost files. A loss writes no record for each file, so
+	// all files of those shards count as changed.
+	lossy sync.Map
 }
 
 // inodeBlock is the range [first, end) of inode numbers in one subgroup.
@@ -29,7 +33,7 @@ type inodeBlock struct {
 const namespaceBlock, shardBlock = 1 << 12, 1 << 17
 
 func (f *filesystem) newInodeFilter(after, until hlc.Timestamp) *inodeFilter {
-	return &inodeFilter{f, after, until, map[inodeBlock]bool{}, map[ids.Ino]bool{}}
+	return &inodeFilter{f: f, after: after, until: until, scanned: map[inodeBlock]bool{}, changed: map[ids.Ino]bool{}}
 }
 
 // load prepares has for entries that exist at until.
@@ -60,6 +64,11 @@ func (s *inodeFilter) load(ctx *caller, entries []pathEntry) error {
 			s.changed[ino] = true
 		}
 	}
+	for _, e := range entries {
+		if _, lossy := s.lossy.Load(s.f.store.DataShard(e.ino)); lossy && e.typ == namespace.Regular {
+			s.changed[e.ino] = true
+		}
+	}
 	return err
 }
 
@@ -70,6 +79,8 @@ func (s *inodeFilter) scan(ctx context.Context, b inodeBlock) (inos []ids.Ino, _
 	keyOf, owner := objects.AttrKey, objects.Owner
 	if b.sub == ids.Namespace {
 		keyOf, owner = namespace.InodeKey, namespace.Owner
+	} else if objects.HasLosses(s.f.store.Applied(b.sub)) {
+		s.lossy.Store(b.sub, true)
 	}
 	s.f.store.ChangedKeys(b.sub, keyOf(b.first), keyOf(b.end), s.after, s.until, func(key []byte) bool {
 		inos = append(inos, owner(key))

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/errs"
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/objects"
 )
@@ -66,5 +67,20 @@ func TestRestoreAroundLostFiles(t *testing.T) {
 	_, err = m.restoreAs(0, restoreRequest{Path: "d/sub", At: at, To: "copy"}, nil)
 	if err == nil || !strings.HasPrefix(err.Error(), `"d/sub/c": `) {
 		t.Errorf("to another path: %v", err)
+	}
+}
+
+// A loss changes no record of a file, but a diff does not take the file for unchanged.
+func TestDiffListsLostFiles(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "mkdir d; : >>d/f; echo text >d/good")
+	before := m.moment(t)
+	m.store.loseEmptyFiles(t, "d/good")
+	after := m.moment(t)
+	for _, from := range []hlc.Timestamp{before, after} {
+		reply, err := m.diff(t, "d", from, after)
+		if got := changesText(reply.Changes); err != nil || got != "unknown d/f" {
+			t.Errorf("from %v: %q, %v", from, got, err)
+		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"dfs/internal/errs"
 	"dfs/internal/hint"
 	"dfs/internal/history"
 	"dfs/internal/hlc"
@@ -33,7 +34,8 @@ Each line has one of added, removed, modified (the contents or the type), rename
 listed. The entries of a renamed directory are listed only if they changed too.
 
 The comparison uses the index, and does not read unchanged files. Directories that you cannot read,
-then or now, are skipped with a warning. The exit code is 0 whether or not anything differs.`,
+then or now, are skipped with a warning. The exit code is 0 whether or not anything differs.
+It is 1 if the contents of a file are lost at one of the moments; such a file is marked (lost).`,
 		Example: `  dfs diff --from -1h /mnt/dfs/src
   dfs diff --from monday --to tuesday /mnt/dfs      # two snapshots
   dfs diff -p --from 2026-11-22T10:42 /mnt/dfs/etc
@@ -95,12 +97,15 @@ func (e *env) diff(ctx context.Context, path string, flags diffFlags) error {
 		e.say("skipped %s: one of the moments is not retained for it", quotePath(p.relative(path)))
 	}
 	if flags.asJSON {
-		return e.printJSON(p.diffJSON(ctx, from, to, result, flags.patch))
+		return cmp.Or(e.printJSON(p.diffJSON(ctx, from, to, result, flags.patch)), checkCompared(result.Changes))
 	}
 	for _, c := range result.Changes {
 		var fields string
 		if c.Action != mountcall.Modified && len(c.Fields) > 0 || slices.Contains(c.Fields, "type") {
 			fields = "  (" + strings.Join(c.Fields, ", ") + ")"
+		}
+		if hasLostSide(c) {
+			fields += "  (lost)"
 		}
 		e.print("%-8s  %s%s\n", c.Action, p.subject(c.Action, c.Old, c.New), fields)
 		if flags.patch {
@@ -110,7 +115,20 @@ func (e *env) diff(ctx context.Context, path string, flags diffFlags) error {
 			return err
 		}
 	}
-	return nil
+	return checkCompared(result.Changes)
+}
+
+func hasLostSide(c mountcall.Change) bool {
+	return c.Old != nil && c.Old.Lost || c.New != nil && c.New.Lost
+}
+
+// checkCompared fails if the contents of a listed file are lost at one of the moments.
+func checkCompared(changes []mountcall.Change) error {
+	if !slices.ContainsFunc(changes, hasLostSide) {
+		return nil
+	}
+	return hint.Add(errs.New(errs.IO, "the comparison is incomplete: the contents of some files are lost"),
+		"dfs lost DIR/@t=TIME lists those of one moment")
 }
 
 func (p *historyPrinter) changePatch(c mountcall.Change) string {

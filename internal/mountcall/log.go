@@ -30,6 +30,7 @@ const (
 	Modified Action = "modified" // the contents changed, or another file took the name
 	Renamed  Action = "renamed"
 	Changed  Action = "changed" // only attributes changed
+	Unknown  Action = "unknown" // in a diff: the contents are lost at one of the moments
 )
 
 // State is a file at one moment.

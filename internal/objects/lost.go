@@ -51,6 +51,9 @@ func loadLosses(r index.Reader) losses {
 	return l
 }
 
+// HasLosses reports whether any file of a shard is lost, or was at some time. r must be the newest state.
+func HasLosses(r index.Reader) bool { return loadLosses(r).at != 0 }
+
 // declare stores l as of now, with the files up to upTo added.
 func (l losses) declare(w index.Writer, now hlc.Timestamp, upTo ids.Ino) {
 	b := codec.AppendUvarints(nil,
