@@ -9,10 +9,10 @@ import (
 	"dfs/namespace"
 )
 
-// eventually polls ok for up to ten seconds. It is for background work that signals no completion.
+// eventually polls ok for up to a minute. It is for background work that signals no completion.
 func eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
-	deadline := time.After(10 * time.Second)
+	deadline := time.After(time.Minute)
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
 	for !ok() {

@@ -392,14 +392,18 @@ func TestUnmountWhileWaiting(t *testing.T) {
 	syncing := func(m *testMount) bool { return m.store.syncs.Load() > 0 }
 	reading := func(m *testMount) bool { return m.store.blockedReads.Load() > 0 }
 	for name, c := range map[string]struct {
-		call  func(path string, fd int) error
+		call  func(m *testMount, path string, fd int) error
 		waits func(m *testMount) bool
 	}{
-		"mkdir":  {func(path string, _ int) error { return unix.Mkdir(path+"d", 0o755) }, pending},
-		"unlink": {func(path string, _ int) error { return unix.Unlink(path) }, pending},
-		"fsync":  {func(_ string, fd int) error { return errors.Join(writeByte(fd), unix.Fsync(fd)) }, syncing},
-		"read":   {func(path string, _ int) error { return readDirect(path) }, reading},
-		"close":  {func(_ string, fd int) error { return errors.Join(writeByte(fd), unix.Close(fd)) }, pending},
+		"mkdir":  {func(_ *testMount, path string, _ int) error { return unix.Mkdir(path+"d", 0o755) }, pending},
+		"unlink": {func(_ *testMount, path string, _ int) error { return unix.Unlink(path) }, pending},
+		"read":   {func(_ *testMount, path string, _ int) error { return readDirect(path) }, reading},
+		"close":  {func(_ *testMount, _ string, fd int) error { return errors.Join(writeByte(fd), unix.Close(fd)) }, pending},
+		"fsync": {func(m *testMount, _ string, fd int) error {
+			// After a write of its own, fsync might wait for that instead of the sync.
+			m.store.submit(fakeOther, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "g"}.Encode())
+			return unix.Fsync(fd)
+		}, syncing},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := mount(t)
@@ -409,7 +413,7 @@ func TestUnmountWhileWaiting(t *testing.T) {
 			eventually(t, "the store is idle", func() bool { return m.store.CanReadLatest() })
 			m.store.hold(true)
 			m.store.replicasDown.Store(true)
-			done := inBackground(func() { err = c.call(path, fd) })
+			done := inBackground(func() { err = c.call(m, path, fd) })
 			eventually(t, "the call blocks", func() bool { return c.waits(m) })
 			must(t, unix.Unmount(m.dir, unix.MNT_FORCE|unix.MNT_DETACH))
 			<-done

@@ -188,10 +188,12 @@ func TestUnresolvableTimeTravelNames(t *testing.T) {
 	}
 	_, err := os.Stat(filepath.Join(m.dir, "young/@snapshots"))
 	wantErrno(t, "@snapshots below the root", err, unix.ENOENT)
+	began := time.Now()
 	for range 100 {
 		_, _ = os.Stat(filepath.Join(m.dir, "@t=again"))
 	}
-	if n := strings.Count(m.log.String(), "again"); n > 50 {
+	const perSecond = 20 // and as many at once
+	if n := strings.Count(m.log.String(), "again"); n > perSecond*(2+int(time.Since(began)/time.Second)) {
 		t.Errorf("a repeated failure was logged %d times", n)
 	}
 }

@@ -1,8 +1,6 @@
 package main
 
 import (
-	"context"
-	"os"
 	"strings"
 	"testing"
 )
@@ -14,15 +12,14 @@ func TestNamedLossIsConfirmedAtATerminal(t *testing.T) {
 	if ok, err := script.approveNamed(t.Context(), discardFlags{}, effect); !ok {
 		t.Errorf("in a script: %v", err)
 	}
-	shown := onTerminal(t, func(e *env) {
-		e.stdin = e.stderr.(*os.File)
-		interrupted, cancel := context.WithCancel(t.Context())
-		cancel()
-		if ok, _ := e.approveNamed(interrupted, discardFlags{}, effect); ok {
-			t.Error("approved without an answer")
+	for typed, want := range map[string]bool{"\n": false, "n\n": false, "y\n": true} {
+		shown := onTerminal(t, typed, func(e *env) {
+			if ok, err := e.approveNamed(t.Context(), discardFlags{}, effect); ok != want {
+				t.Errorf("after the answer %q: %v, %v", typed, ok, err)
+			}
+		})
+		if !strings.Contains(shown, "would lose group 2") || !strings.Contains(shown, "Continue?") {
+			t.Errorf("the terminal shows %q", shown)
 		}
-	})
-	if !strings.Contains(shown, "would lose group 2") || !strings.Contains(shown, "Continue?") {
-		t.Errorf("the terminal shows %q", shown)
 	}
 }

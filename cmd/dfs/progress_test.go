@@ -14,7 +14,7 @@ import (
 )
 
 // onTerminal runs fn with a pseudo-terminal as stderr, and returns what the terminal received.
-func onTerminal(t *testing.T, fn func(e *env)) string {
+func onTerminal(t *testing.T, typed string, fn func(e *env)) string {
 	t.Setenv("TERM", "xterm")
 	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
@@ -32,14 +32,17 @@ func onTerminal(t *testing.T, fn func(e *env)) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	fn(&env{stderr: terminal})
+	if _, err := master.WriteString(typed); err != nil {
+		t.Fatal(err)
+	}
+	fn(&env{stdin: terminal, stderr: terminal})
 	terminal.Close()
 	shown, _ := io.ReadAll(master) // it ends with EIO
 	return string(shown)
 }
 
 func TestProgressIsDrawnAndCleared(t *testing.T) {
-	shown := onTerminal(t, func(e *env) {
+	shown := onTerminal(t, "", func(e *env) {
 		bar := e.newProgress(inBytes, false)
 		var moves transfers
 		moves.show(bar, &control.Status{Phase: control.Waiting, Log: control.Log{Bytes: 3 << 20}})
@@ -68,7 +71,7 @@ func TestProgressNeedsTerminalAndNoJSON(t *testing.T) {
 	}
 	var piped bytes.Buffer
 	draw(&env{stderr: &piped}, false)
-	if shown := onTerminal(t, func(e *env) { draw(e, true) }); shown != "" || piped.Len() > 0 {
+	if shown := onTerminal(t, "", func(e *env) { draw(e, true) }); shown != "" || piped.Len() > 0 {
 		t.Errorf("got %q with --json and %q in a pipe", shown, &piped)
 	}
 }

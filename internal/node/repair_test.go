@@ -377,6 +377,7 @@ func TestCallsDuringIndexRebuild(t *testing.T) {
 		if soft == 0 {
 			for _, signal := range []os.Signal{os.Kill, syscall.SIGTERM} {
 				victim, _, gone := start(`trap exit TERM; test -e $0.absent`)
+				awaitCall(t, victim.Process.Pid)
 				time.Sleep(300 * time.Millisecond) // until the node has read the request, the kernel ends it by itself
 				must(t, victim.Process.Signal(signal))
 				await(t, fmt.Sprint("a process that was ", signal), gone)
@@ -392,6 +393,20 @@ func TestCallsDuringIndexRebuild(t *testing.T) {
 		await(t, "the second incarnation", l.serves)
 		checkFiles(t, []string{name})
 		l.release()
+	}
+}
+
+// awaitCall waits until a process is in a call to a mount. The name of the wait varies with the kernel.
+func awaitCall(t *testing.T, pid int) {
+	t.Helper()
+	for deadline := time.Now().Add(nodeTimeout); ; time.Sleep(10 * time.Millisecond) {
+		wchan, _ := os.ReadFile(fmt.Sprintf("/proc/%d/wchan", pid))
+		if bytes.Contains(wchan, []byte("request_wait")) || bytes.Contains(wchan, []byte("fuse")) {
+			return
+		}
+		if time.Now().After(deadline) {
+			t.Fatalf("process %d is not in a call to the mount, but in %q", pid, wchan)
+		}
 	}
 }
 

@@ -44,6 +44,9 @@ func TestReplicaThatDiffers(t *testing.T) {
 			var g control.Group
 			whole := func() bool {
 				st := c.status(1)
+				if len(st.Groups) == 0 {
+					return false
+				}
 				g = st.Groups[max(0, slices.IndexFunc(st.Groups, func(g control.Group) bool { return g.Namespace }))]
 				return st.Rebalancing == nil && len(g.Members) == 3
 			}
@@ -60,10 +63,11 @@ func TestReplicaThatDiffers(t *testing.T) {
 			c.dfs("dev", "start", c.dir)
 			c.poll("all replicas to return", whole)
 
-			out, err := runDFS("scrub", "--data", c.data(good))
-			if want := fmt.Sprintf("group %d: DIFFERENT on node %d", g.Group, bad); err == nil || !strings.Contains(out, want) {
-				t.Fatalf("scrub: %v, want %q in:\n%s", err, want, out)
-			}
+			c.poll("scrub to name the replica", func() bool { // it skips one that has not rejoined yet
+				out, err := runDFS("scrub", "--data", c.data(good))
+				t.Logf("scrub: %v\n%s", err, out)
+				return err != nil && strings.Contains(out, fmt.Sprintf("group %d: DIFFERENT on node %d", g.Group, bad))
+			})
 			c.poll("the status to say that the replica was rebuilt", func() bool {
 				out, _ := runDFS("status", "--data", c.data(good))
 				return strings.Contains(out, fmt.Sprintf("node %d differed from group %d", bad, g.Group))

@@ -137,7 +137,7 @@ func TestBuildDuringPartitions(t *testing.T) {
 // forceTakeover lets two replicas of the namespace decide a view change that they cannot register,
 // while the third takes the group over.
 func (c *cluster) forceTakeover(w *network, rng *rand.Rand) {
-	groups := c.ask(control.Request{Command: control.CommandStatus}).Status.Groups
+	groups := c.wholeStatus().Groups
 	replicas := groups[slices.IndexFunc(groups, func(g control.Group) bool { return g.Namespace })].Nodes
 	order := rng.Perm(len(replicas))
 	alone, pair := int(replicas[order[0]]), []int{int(replicas[order[1]]), int(replicas[order[2]])}

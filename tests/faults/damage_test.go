@@ -210,9 +210,18 @@ func testDamage(t *testing.T, nodes int) {
 			t.Fatalf("%s: node 1 reads other contents", what)
 		}
 		c.awaitMembers(1, nodes)
+		if d.by == byRead { // the restart at the end of the rebuild would cut off the scrub
+			waitFor(t, "the rebuild: "+what, func() bool {
+				st := c.wholeStatus()
+				return st.Phase == control.Serving && len(st.Members) == nodes && len(st.Damaged) == 0
+			})
+		}
+		gone := func(path string) bool { _, err := os.Stat(path); return err != nil }
+		// Background work may meet the damage first, or replace the damaged tables.
+		preempted := func() bool { return filepath.Ext(d.file) == ".sst" && slices.ContainsFunc(files, gone) }
 		first := scrub()
 		t.Logf("%s: %s", what, first)
-		if d.by == byScrub && foundNothing(first) || !foundNothing(scrub()) {
+		if d.by == byScrub && foundNothing(first) && !preempted() || !foundNothing(scrub()) {
 			t.Fatalf("%s: the first scrub has not repaired it", what)
 		}
 		if !stillOpen() || sums() != want {

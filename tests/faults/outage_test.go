@@ -68,7 +68,7 @@ func testGroupIsDown(t *testing.T, soft time.Duration) {
 	c.registerCleanup()
 	c.restart(upTo(client)...)
 	c.awaitLayout("all nodes to hold data", 1, func(holders []ids.NodeID) bool { return len(holders) == nodes })
-	st := c.ask(control.Request{Command: control.CommandStatus}).Status
+	st := c.wholeStatus()
 	nodeOf := func(sub ids.Subgroup) int {
 		i := slices.IndexFunc(st.Groups, func(g control.Group) bool { return g.Group == st.Subgroups[sub].Group })
 		return int(st.Groups[i].Nodes[0])
@@ -191,7 +191,7 @@ func (s *script) waitsForMount() bool {
 	threads, _ := filepath.Glob("/proc/" + strings.TrimSpace(string(children)) + "/task/*/wchan")
 	return slices.ContainsFunc(threads, func(name string) bool {
 		wchan, _ := os.ReadFile(name)
-		return string(wchan) == "request_wait_answer" || bytes.HasPrefix(wchan, []byte("fuse_"))
+		return bytes.Contains(wchan, []byte("request_wait")) || bytes.Contains(wchan, []byte("fuse")) // varies with the kernel
 	})
 }
 

@@ -57,6 +57,16 @@ func (c *cluster) ask(req control.Request) control.Response {
 	return resp
 }
 
+// wholeStatus returns the status of node 1 with its groups. A node that restarts or is slow leaves them out.
+func (c *cluster) wholeStatus() (st *control.Status) {
+	c.t.Helper()
+	waitFor(c.t, "a status with groups", func() bool {
+		st, _ = control.GetStatus(c.t.Context(), c.Nodes[0].Config.Data)
+		return st != nil && len(st.Groups) > 0 && len(st.Subgroups) > 0
+	})
+	return st
+}
+
 // awaitLayout waits until the layout has settled with a number of running replicas for each data
 // shard, and ok accepts the nodes that hold any.
 func (c *cluster) awaitLayout(what string, replicas int, ok func(holders []ids.NodeID) bool) {
@@ -65,7 +75,7 @@ func (c *cluster) awaitLayout(what string, replicas int, ok func(holders []ids.N
 	defer func() { c.t.Logf("%s:%s", what, groups.String()) }()
 	waitFor(c.t, what, func() bool {
 		time.Sleep(50 * time.Millisecond) // a status involves every group
-		st := c.ask(control.Request{Command: control.CommandStatus}).Status
+		st := c.wholeStatus()
 		settled := st.Rebalancing == nil
 		var holders []ids.NodeID
 		groups.Reset()

@@ -12,7 +12,9 @@ import (
 func tryShell(script string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*waitTimeout)
 	defer cancel()
-	out, err := exec.CommandContext(ctx, "sh", append([]string{"-ec", script}, args...)...).CombinedOutput()
+	cmd := exec.CommandContext(ctx, "sh", append([]string{"-ec", script}, args...)...)
+	cmd.WaitDelay = waitTimeout // a child that is blocked on a mount keeps the output open
+	out, err := cmd.CombinedOutput()
 	if err != nil {
 		return "", fmt.Errorf("%s: %w\n%s", script, err, out)
 	}

@@ -1,6 +1,8 @@
 package faults
 
 import (
+	"context"
+	encoding "encoding/binary"
 	"fmt"
 	"os"
 	"slices"
@@ -12,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/control"
+	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/node"
 	"dfs/internal/node/config"
@@ -44,7 +47,7 @@ func testStaleReplica(t *testing.T, way string) {
 	}
 
 	// One run rewinds the namespace, and the other a group in which node a creates its files.
-	st := c.ask(control.Request{Command: control.CommandStatus}).Status
+	st := c.wholeStatus()
 	replicasOf := func(sub ids.Subgroup) []ids.NodeID {
 		return st.Groups[slices.IndexFunc(st.Groups, func(g control.Group) bool { return g.Group == st.Subgroups[sub].Group })].Nodes
 	}
@@ -79,6 +82,10 @@ func testStaleReplica(t *testing.T, way string) {
 		waitFor(t, "their release", func() bool { time.Sleep(100 * time.Millisecond); return inodes() <= want })
 		time.Sleep(time.Second) // their contents are dropped next
 	}
+	c.awaitMembers(a, 4)
+	for _, n := range []int{a, b} { // neither must hear that the other is gone
+		c.signal(n, unix.SIGSTOP)
+	}
 	c.kill(a, b)
 
 	data := func(n int) string { return c.Nodes[n-1].Config.Data }
@@ -91,7 +98,9 @@ func testStaleReplica(t *testing.T, way string) {
 	} else {
 		started := make(chan error, 1)
 		go func() { // it serves only once the namespace does
-			_, err := c.Start(t.Context(), c.program, c.selected([]int{stale}))
+			ctx, cancel := context.WithTimeout(t.Context(), 5*waitTimeout)
+			defer cancel()
+			_, err := c.Start(ctx, c.program, c.selected([]int{stale}))
 			started <- err
 		}()
 		waitFor(t, "a quorum", func() bool { // a status takes seconds while the namespace is down
@@ -174,17 +183,18 @@ func TestStaleSurvivors(t *testing.T) {
 		c.grow()
 	}
 	c.awaitLayout("all nodes to hold data", 3, func(holders []ids.NodeID) bool { return len(holders) == 5 })
-	st := c.ask(control.Request{Command: control.CommandStatus}).Status
+	st := c.wholeStatus()
 	survivors := coveringPair(t, st)
 	lost := slices.DeleteFunc(upTo(5), func(n int) bool { return slices.Contains(survivors, n) })
 
 	now := func() string { return strings.TrimSpace(c.shell(`date +%s.%N`)) }
 	c.shell(`echo kept >$0; sync $0`, c.path(lost[0], "kept"))
-	before := now()
-	floor := func() string { return c.shell(`cksum <$0/floor`, c.Nodes[survivors[0]-1].Config.Data) }
-	time.Sleep(time.Second) // the frontier, which becomes the floor, lags by a heartbeat
-	old := floor()
-	waitFor(t, "the root group to save its floor", func() bool { time.Sleep(200 * time.Millisecond); return floor() != old })
+	before, asked := now(), hlc.FromTime(time.Now())
+	waitFor(t, "the root group to save its floor", func() bool { // it does when it has been idle for a while
+		time.Sleep(200 * time.Millisecond)
+		floor, _ := os.ReadFile(c.Nodes[survivors[0]-1].Config.Data + "/floor")
+		return len(floor) >= 8 && hlc.Timestamp(encoding.LittleEndian.Uint64(floor)) >= asked
+	})
 	for _, n := range survivors { // neither must hear that the other is gone
 		c.signal(n, unix.SIGSTOP)
 	}
@@ -216,7 +226,7 @@ func TestStaleReplicaSparesRunningNodes(t *testing.T) {
 		c.grow()
 	}
 	c.awaitLayout("all nodes to hold data", 3, func(holders []ids.NodeID) bool { return len(holders) == 5 })
-	replicas := c.ask(control.Request{Command: control.CommandStatus}).Status.Groups[1].Nodes
+	replicas := c.wholeStatus().Groups[1].Nodes
 	stale := int(replicas[2])
 	data := c.Nodes[stale-1].Config.Data
 	c.kill(stale)
@@ -224,7 +234,7 @@ func TestStaleReplicaSparesRunningNodes(t *testing.T) {
 		fmt.Sprint(replicas[0], ",", replicas[1]))
 	c.restart(stale)
 	waitFor(t, "the node to decide", func() bool { _, err := os.Stat(data + "/forced"); return err != nil })
-	if st := c.ask(control.Request{Command: control.CommandStatus}).Status; len(st.Groups[0].Nodes) != 5 {
+	if st := c.wholeStatus(); len(st.Groups[0].Nodes) != 5 {
 		t.Errorf("the cluster has the nodes %v", st.Groups[0].Nodes)
 	}
 }

@@ -126,6 +126,9 @@ func (c *testCluster) orderNodes() error {
 	if err != nil {
 		return err
 	}
+	if len(st.Groups) == 0 { // the node was too slow to list them
+		return c.orderNodes()
+	}
 	g := st.Groups[max(0, slices.IndexFunc(st.Groups, func(g control.Group) bool { return g.Namespace }))]
 	var inside []ids.NodeID
 	for _, n := range st.Nodes {
