@@ -98,9 +98,10 @@ func (q *logQuery) resolve(names []string) error {
 	return q.c.ctx.Err()
 }
 
-// find sets q.changes, newest first.
+// find sets q.changes, newest first, and q.gaps.
 func (q *logQuery) find(follow bool) error {
-	q.changes, q.changed = nil, q.f.newInodeFilter(q.after, q.until)
+	q.changes, q.gaps, q.changed = nil, nil, q.f.newInodeFilter(q.after, q.until)
+	q.addGaps(namespace.Gaps(q.f.store.Applied(ids.Namespace)), max(q.after, q.f.earliest()), q.until)
 	if follow && !q.isTree() {
 		if err := q.follow(q.bindings[0]); err != nil {
 			return err
@@ -160,12 +161,14 @@ func (f *filesystem) callLog(c *call, req mountcall.LogRequest) (reply mountcall
 			break
 		}
 		if err := q.events(req.Limit, collect); err != nil || len(reply.Events) == req.Limit {
+			reply.Gaps = q.gaps
 			return reply, err
 		}
 		reply.Events = nil
 	}
 	q.after = since
 	err = q.events(req.Limit, collect)
+	reply.Gaps = q.gaps
 	return reply, err
 }
 
@@ -173,7 +176,7 @@ func (f *filesystem) callLog(c *call, req mountcall.LogRequest) (reply mountcall
 const firstSpan, spanGrowth = hlc.Timestamp(4 * time.Second), 8
 
 // events calls fn for the newest limit events, or for all if limit is 0. With namesOnly, those are
-// the last removals of the paths that do not exist now.
+// the last removals of the paths that do not exist now. It leaves in q.gaps those that may hide one.
 func (q *logQuery) events(limit int, fn func(mountcall.Event) error) error {
 	if err := q.find(!q.namesOnly); err != nil {
 		return err
@@ -203,6 +206,7 @@ func (q *logQuery) events(limit int, fn func(mountcall.Event) error) error {
 			}
 			count++
 			if err := fn(*e); err != nil || count == limit {
+				q.gaps = slices.DeleteFunc(q.gaps, func(g hlc.Gap) bool { return g.Before <= e.Time })
 				return err
 			}
 		}
@@ -295,6 +299,8 @@ func (q *logQuery) describe(i int) (*mountcall.Event, error) {
 	case !old.sameData(now):
 	case slices.ContainsFunc(old.differences(now), func(field string) bool { return field != "links" }):
 		e.Action = mountcall.Changed
+	case old.attr.Lost || now.attr.Lost:
+		e.Action = mountcall.Unknown
 	default:
 		return nil, nil
 	}
@@ -346,6 +352,6 @@ func (f *filesystem) callMoments(c *call, req mountcall.MomentsRequest) (reply m
 		}
 	}
 	slices.Sort(reply.Moments)
-	reply.Moments = slices.Compact(reply.Moments)
+	reply.Moments, reply.Gaps = slices.Compact(reply.Moments), q.gaps
 	return reply, q.paths.err()
 }

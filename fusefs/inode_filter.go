@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"context"
+	"slices"
 	"sync"
 
 	"dfs/internal/hlc"
@@ -18,8 +19,8 @@ type inodeFilter struct {
 	after, until hlc.Timestamp
 	scanned      map[inodeBlock]bool
 	changed      map[ids.Ino]bool
-	// lossy has the scanned data shards with lost files. A loss writes no record for each file, so
-	// all files of those shards count as changed.
+	// lossy has the scanned data shards with a loss that touches the interval. A loss writes no record
+	// for each file, so all files of those shards count as changed.
 	lossy sync.Map
 }
 
@@ -79,7 +80,7 @@ func (s *inodeFilter) scan(ctx context.Context, b inodeBlock) (inos []ids.Ino, _
 	keyOf, owner := objects.AttrKey, objects.Owner
 	if b.sub == ids.Namespace {
 		keyOf, owner = namespace.InodeKey, namespace.Owner
-	} else if objects.HasLosses(s.f.store.Applied(b.sub)) {
+	} else if s.touchesLoss(b.sub) {
 		s.lossy.Store(b.sub, true)
 	}
 	s.f.store.ChangedKeys(b.sub, keyOf(b.first), keyOf(b.end), s.after, s.until, func(key []byte) bool {
@@ -87,6 +88,13 @@ func (s *inodeFilter) scan(ctx context.Context, b inodeBlock) (inos []ids.Ino, _
 		return true
 	})
 	return inos, ctx.Err()
+}
+
+// touchesLoss reports whether a data shard has lost files during the interval, or cannot vouch for a part of it.
+func (s *inodeFilter) touchesLoss(sub ids.Subgroup) bool {
+	gaps, revived := objects.Gaps(s.f.store.Applied(sub))
+	return s.after < revived ||
+		slices.ContainsFunc(gaps, func(g hlc.Gap) bool { return g.After < s.until && s.after < g.Before })
 }
 
 // has reports whether a loaded inode has changed.

@@ -51,7 +51,14 @@ type changeFinder struct {
 
 	mu      sync.Mutex // the files of a directory are examined in parallel, since the reads may be remote
 	changes []logChange
-	final   sync.Map // the data shards that are known to be final up to until
+	gaps    []hlc.Gap // in the history of the namespace, and of the files that were examined
+	final   sync.Map  // the shardLosses of the data shards that are known to be final up to until
+}
+
+// shardLosses is the result of objects.Gaps.
+type shardLosses struct {
+	gaps    []hlc.Gap
+	revived hlc.Timestamp
 }
 
 // first returns a file at the first retained timestamp of its binding.
@@ -74,6 +81,45 @@ func (s *changeFinder) add(l logChange) {
 	if s.after < l.time && l.time <= s.until {
 		s.changes = append(s.changes, l)
 	}
+}
+
+// addGaps adds those of gaps that overlap (after, until].
+func (s *changeFinder) addGaps(gaps []hlc.Gap, after, until hlc.Timestamp) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, g := range gaps {
+		if g.Overlaps(after, until) {
+			s.gaps = hlc.MergeGaps(append(s.gaps, g))
+		}
+	}
+}
+
+// addFileGaps waits until the shard of a regular file is final up to s.until, and adds the intervals
+// of a binding in which it may lack changes to the file.
+func (s *changeFinder) addFileGaps(n namedFile) error {
+	sub := s.f.store.DataShard(n.ino)
+	known, final := s.final.Load(sub)
+	if !final {
+		if _, err := s.f.reads.asOf(s.c.ctx, sub, s.until); err != nil {
+			return err
+		}
+		gaps, revived := objects.Gaps(s.f.store.Applied(sub))
+		known = shardLosses{gaps, revived}
+		s.final.Store(sub, known)
+	}
+	losses, first, last := known.(shardLosses), s.retained.First(max(n.since, s.after)), min(n.until-1, s.until)
+	s.addGaps(losses.gaps, first, last)
+	if first >= min(losses.revived, last) {
+		return nil
+	}
+	// The shard may have collected versions that the rewound namespace takes for retained.
+	then, err := s.f.reads.asOf(s.c.ctx, sub, first)
+	if err == nil {
+		if a, _ := objects.Stat(then, n.ino); a.Lost {
+			s.addGaps([]hlc.Gap{{After: first, Before: losses.revived}}, first, last)
+		}
+	}
+	return err
 }
 
 // check fails if the call is canceled or has found too many changes.
@@ -165,12 +211,8 @@ func (s *changeFinder) addVersions(n namedFile) (filled writeRun, _ error) {
 	}
 	var runs []writeRun
 	if n.typ == namespace.Regular {
-		sub := s.f.store.DataShard(n.ino)
-		if _, final := s.final.Load(sub); !final {
-			if _, err := s.f.reads.asOf(s.c.ctx, sub, s.until); err != nil {
-				return filled, err
-			}
-			s.final.Store(sub, true)
+		if err := s.addFileGaps(n); err != nil {
+			return filled, err
 		}
 		runs = s.writeRuns(n)
 	}

@@ -2,28 +2,39 @@ package fusefs
 
 import (
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/errs"
+	commands "dfs/internal/history"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
+	"dfs/internal/index"
+	"dfs/internal/mountcall"
 	"dfs/internal/objects"
+	"dfs/namespace"
 )
 
 // loseEmptyFiles makes the files lost that have never been written, up to the one with the path last.
 func (s *fakeStore) loseEmptyFiles(t *testing.T, last string) {
 	upTo := s.inoAt(t, last)
+	s.declare(t, func(w index.Writer, at hlc.Timestamp) { objects.DeclareLoss(w, at-1, at, upTo) })
+}
+
+// declare applies fn to each data shard, and returns the timestamp of that.
+func (s *fakeStore) declare(t *testing.T, fn func(index.Writer, hlc.Timestamp)) hlc.Timestamp {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	tx, at := s.index.Begin(), s.clock.Now(s.Physical())
 	for sub := range s.shards {
-		objects.DeclareLoss(tx.Writer(ids.Subgroup(sub+1), at), at-1, at, upTo)
+		fn(tx.Writer(ids.Subgroup(sub+1), at), at)
 	}
 	must(t, tx.Commit())
 	s.newest = at
+	return at
 }
 
 // A write to a lost file fails at once, until the file is truncated. Any backup counts as newer.
@@ -77,10 +88,76 @@ func TestDiffListsLostFiles(t *testing.T) {
 	before := m.moment(t)
 	m.store.loseEmptyFiles(t, "d/good")
 	after := m.moment(t)
-	for _, from := range []hlc.Timestamp{before, after} {
+	for from, want := range map[hlc.Timestamp]string{before: "unknown d/f", after: ""} {
 		reply, err := m.diff(t, "d", from, after)
-		if got := changesText(reply.Changes); err != nil || got != "unknown d/f" {
-			t.Errorf("from %v: %q, %v", from, got, err)
+		if got := changesText(reply.Changes); err != nil || got != want {
+			t.Errorf("from %v: %q, %v; want %q", from, got, err, want)
 		}
+	}
+}
+
+// A log names the gaps that may hide a change to its files, and a bisection refuses to cross them.
+func TestLogAcrossGap(t *testing.T) {
+	for _, names := range []bool{true, false} {
+		m := mount(t)
+		now := func() hlc.Timestamp { return m.store.must(ids.Namespace, namespace.NoOp()).Timestamp }
+		m.sh(t, "mkdir d; echo old >d/f")
+		good, gap := now(), hlc.Gap{After: now()}
+		if now(); names {
+			gap.Before = m.store.must(ids.Namespace, namespace.Missed{Since: gap.After}.Encode()).Timestamp
+		} else {
+			gap.Before = m.store.declare(t, func(w index.Writer, at hlc.Timestamp) { objects.DeclareLoss(w, gap.After, at, 0) })
+		}
+		m.sh(t, "echo new >d/g")
+		for req, incomplete := range map[mountcall.LogRequest]bool{
+			{Path: "d"}:                    true,
+			{Path: "d", Since: good}:       true, // no record of f is in this interval
+			{Path: "d", Limit: 2}:          true,
+			{Path: "d/f"}:                  true,
+			{Path: "d/g"}:                  names, // an earlier file may have had the name
+			{Path: "d", Deleted: true}:     names,
+			{Path: "d", Limit: 1}:          false,
+			{Path: "d", Until: gap.After}:  false,
+			{Path: "d", Since: gap.Before}: false,
+		} {
+			var want []hlc.Gap
+			if incomplete {
+				want = append(want, gap)
+			}
+			reply, err := mountcall.Log.Do(t.Context(), m.target(t, "").Mount, req)
+			if err != nil || !slices.Equal(reply.Gaps, want) || len(reply.Events) == 0 && !req.Deleted {
+				t.Errorf("gap in the namespace: %v; %+v: %+v, %v; want the gaps %v", names, req, reply, err, want)
+			}
+		}
+		hasNoG := func(trial commands.Trial) (commands.Verdict, error) {
+			if _, err := os.Stat(trial.Dir + "/g"); err == nil {
+				return commands.Bad, nil
+			}
+			return commands.Good, nil
+		}
+		for good, want := range map[hlc.Timestamp]errs.Kind{good: errs.IO, gap.Before: errs.OK} {
+			if _, err := commands.Bisect(t.Context(), m.target(t, "d"), good, now(), hasNoG); errs.KindOf(err) != want {
+				t.Errorf("gap in the namespace: %v; the bisection from %v: %v, want %v", names, good, err, want)
+			}
+		}
+	}
+}
+
+// After a rewind of the namespace, a shard vouches only for the last version of a file.
+func TestLogOfLostVersions(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "echo one >f; echo only >steady")
+	since := m.moment(t)
+	m.sh(t, "echo two >>f; echo three >>f")
+	upTo := m.store.inoAt(t, "steady")
+	revived := m.store.declare(t, func(w index.Writer, at hlc.Timestamp) { objects.DeclareRevival(w, at, upTo) })
+	log, err := commands.Log(t.Context(), m.target(t, "f"), commands.LogOptions{Since: since})
+	if err != nil || len(log.Events) != 2 || log.Events[1].Action != mountcall.Unknown ||
+		len(log.Gaps) != 1 || log.Gaps[0].Before != revived {
+		t.Errorf("a file with lost versions: %+v, %v", log, err)
+	}
+	log, err = commands.Log(t.Context(), m.target(t, "steady"), commands.LogOptions{Since: since})
+	if err != nil || len(log.Gaps) > 0 {
+		t.Errorf("an unchanged file: %+v, %v", log, err)
 	}
 }

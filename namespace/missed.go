@@ -22,47 +22,34 @@ func (o Missed) Encode() []byte {
 
 func (o Missed) apply(c *change) (errs.Kind, []byte) {
 	now := hlc.Timestamp(c.now)
-	added := Gap{max(o.Since, 0), min(cmp.Or(o.Until, now), now)}
+	added := hlc.Gap{After: max(o.Since, 0), Before: min(cmp.Or(o.Until, now), now)}
 	if added.After >= added.Before {
 		return errs.OK, nil
 	}
-	var earlier, later []byte
-	for _, g := range gaps(c.r) {
-		switch {
-		case g.Before <= added.After:
-			earlier = g.append(earlier)
-		case g.After >= added.Before:
-			later = g.append(later)
-		default:
-			added = Gap{min(added.After, g.After), max(added.Before, g.Before)}
-		}
+	var row []byte
+	for _, g := range hlc.MergeGaps(append(Gaps(c.r), added)) {
+		row = codec.AppendUvarints(row, uint64(g.After), uint64(g.Before))
 	}
-	c.put([]byte{tableMissed}, append(added.append(earlier), later...))
+	c.put([]byte{tableMissed}, row)
 	return errs.OK, nil
 }
 
-// A Gap is an open interval of time in which the namespace may have missed changes.
-type Gap struct{ After, Before hlc.Timestamp }
-
-func (g Gap) append(b []byte) []byte {
-	return codec.AppendUvarints(b, uint64(g.After), uint64(g.Before))
-}
-
 // GapAt returns the gap that contains a timestamp, if there is one. r must be the newest state.
-func GapAt(r index.Reader, at hlc.Timestamp) (Gap, bool) {
-	for _, g := range gaps(r) {
-		if g.After < at && at < g.Before {
+func GapAt(r index.Reader, at hlc.Timestamp) (hlc.Gap, bool) {
+	for _, g := range Gaps(r) {
+		if g.Contains(at) {
 			return g, true
 		}
 	}
-	return Gap{}, false
+	return hlc.Gap{}, false
 }
 
-// gaps returns all gaps in ascending order.
-func gaps(r index.Reader) (all []Gap) {
+// Gaps returns the intervals in which the namespace may have missed changes, in ascending order. r must
+// be the newest state.
+func Gaps(r index.Reader) (all []hlc.Gap) {
 	v, _ := r.Get([]byte{tableMissed})
 	for d := codec.NewDecoder(v); d.Len() > 0; {
-		all = append(all, Gap{hlc.Timestamp(d.Uvarint()), hlc.Timestamp(d.Uvarint())})
+		all = append(all, hlc.Gap{After: hlc.Timestamp(d.Uvarint()), Before: hlc.Timestamp(d.Uvarint())})
 	}
 	return all
 }

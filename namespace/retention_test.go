@@ -84,26 +84,26 @@ func TestSnapshotNames(t *testing.T) {
 // A gap excludes its bounds, and swallows the earlier ones that it overlaps.
 func TestGaps(t *testing.T) {
 	h := newWithRoot(t)
-	miss := func(since hlc.Timestamp) Gap {
+	miss := func(since hlc.Timestamp) hlc.Gap {
 		h.now += 100
 		h.must(Missed{Since: since})
-		return Gap{since, h.now}
+		return hlc.Gap{After: since, Before: h.now}
 	}
 	first := miss(h.now)
 	second := miss(first.Before)
 	third := miss(second.Before + 5)
-	merged := Gap{second.After, miss(second.Before - 5).Before}
+	merged := hlc.Gap{After: second.After, Before: miss(second.Before - 5).Before}
 	h.now += 100
 	h.must(Missed{first.After, first.Before}) // a survivor that reports late hides nothing more
 	h.must(Missed{h.now - 10, h.now - 20})
-	early := Gap{first.After - 9, first.After - 5}
+	early := hlc.Gap{After: first.After - 9, Before: first.After - 5}
 	h.must(Missed{early.After, early.Before})
-	for at, want := range map[hlc.Timestamp]Gap{
+	for at, want := range map[hlc.Timestamp]hlc.Gap{
 		early.After + 1: early, h.now - 15: {},
 		first.After: {}, first.After + 1: first, first.Before - 1: first, first.Before: {},
 		second.After + 1: merged, third.After: merged, merged.Before - 1: merged, merged.Before: {},
 	} {
-		if got, ok := GapAt(h.r(), at); got != want || ok != (want != Gap{}) {
+		if got, ok := GapAt(h.r(), at); got != want || ok != (want != hlc.Gap{}) {
 			t.Errorf("at %d: %v, want %v", at, got, want)
 		}
 	}

@@ -35,7 +35,8 @@ of COMMAND goes to standard error. Its exit code is read as by git bisect run:
 
 Both ends are tested first. A moment at which DIR cannot be read is skipped. A COMMAND like ./test.sh
 is taken from the tested directory, or from the current directory if it is not there. If moments
-next to the change were skipped or are no longer retained, the result is a range, and says so.`
+next to the change were skipped or are no longer retained, the result is a range, and says so.
+The command refuses an interval in which a recovery may have lost changes.`
 
 func newBisect(e *env) *cobra.Command {
 	var good, bad string

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 
+	"dfs/internal/hint"
 	"dfs/internal/history"
 	"dfs/internal/mountcall"
 
@@ -36,7 +37,10 @@ The log of a file follows its renames and those of the directories above it. Whe
 another, as editors do when they save, the log continues with the replaced one.
 
 Paths are relative to PATH if that is a directory, and otherwise to its parent. Those with
-unprintable bytes are quoted as in Go. Directories that you cannot read, then or now, are left out.`,
+unprintable bytes are quoted as in Go. Directories that you cannot read, then or now, are left out.
+
+After a recovery from a replica that was out of date, changes may be lost. The command then lists
+those that have survived, names the interval that is incomplete, and exits with 1.`,
 		Example: `  dfs log /mnt/dfs/src/main.go
   dfs log -p -n 3 /mnt/dfs/src/main.go          # the last three changes, line by line
   dfs log --since -2h /mnt/dfs/src
@@ -86,10 +90,11 @@ func (e *env) log(ctx context.Context, path string, flags logFlags) error {
 			return usageError("swap them", "--since is later than --until")
 		}
 	}
-	events, err := list(ctx, target, o)
+	log, err := list(ctx, target, o)
 	if err != nil {
 		return err
 	}
+	events := log.Events
 	p := newHistoryPrinter(e, target, func(yield func(*mountcall.State) bool) {
 		for _, event := range events {
 			if !yield(cmp.Or(event.New, event.Old)) {
@@ -98,9 +103,19 @@ func (e *env) log(ctx context.Context, path string, flags logFlags) error {
 		}
 	})
 	if flags.asJSON {
-		return e.printJSON(p.logJSON(ctx, events, flags.patch))
+		out := p.logJSON(ctx, events, flags.patch)
+		for _, g := range log.Gaps {
+			out.Gaps = append(out.Gaps, gapJSON{g.After.String(), g.Before.String()})
+		}
+		err = e.printJSON(out)
+	} else {
+		err = p.printLog(ctx, events, flags)
 	}
-	return p.printLog(ctx, events, flags)
+	if err != nil || len(log.Gaps) == 0 {
+		return err
+	}
+	return hint.Add(history.GapError("the log is incomplete", log.Gaps),
+		"to list only what follows: --since %v", log.Gaps[len(log.Gaps)-1].Before)
 }
 
 // author returns the node and the user of an event, each "-" if it was not recorded.
@@ -196,6 +211,12 @@ func (p *historyPrinter) eventPatch(events []mountcall.Event, i int) string {
 // logJSON is the output of dfs log --json.
 type logJSON struct {
 	Events []eventJSON `json:"events"`
+	Gaps   []gapJSON   `json:"gaps,omitempty"` // from which events may be missing
+}
+
+type gapJSON struct {
+	After  string `json:"after"`
+	Before string `json:"before"`
 }
 
 type eventJSON struct {

@@ -34,7 +34,7 @@ The exit code is 1 if a directory or a file could not be checked.`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, top := cmd.Context(), append(args, ".")[0]
-			_, err := await(ctx, e, guessNode(top), func() (any, error) { return mountcall.Resolve(top) })
+			_, err := await(ctx, e, guessNode(top), func() (any, error) { return nil, checkKnown(ctx, top) })
 			if err == nil { // a long walk is no sign of an outage
 				_, err = abandon(ctx, func() (any, error) { return nil, e.lost(ctx, top, null) })
 			}
@@ -43,6 +43,17 @@ The exit code is 1 if a directory or a file could not be checked.`,
 	}
 	cmd.Flags().BoolVarP(&null, "null", "0", false, "end each path with a NUL byte, and do not quote it")
 	return cmd
+}
+
+// checkKnown fails unless a path is in a mount, and at a moment whose names are known.
+func checkKnown(ctx context.Context, path string) error {
+	t, err := mountcall.Resolve(path)
+	if err == nil && t.Time != "" {
+		if _, err := mountcall.ResolveTime(ctx, t.Mount, t.Time); errs.KindOf(err) == errs.IO {
+			return err
+		}
+	}
+	return err
 }
 
 func (e *env) lost(ctx context.Context, top string, null bool) (failure error) {

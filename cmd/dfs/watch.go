@@ -35,7 +35,8 @@ client, and sees the changes in those directories that it could list then and ca
 
 To resume without gaps or repeats, pass the last printed version to --after. That works while every
 moment since then is retained (dfs retention). --after also takes any time that @t= does. With
---once, the command exits when it has caught up.
+--once, the command exits when it has caught up. If a recovery may have lost changes, it prints those
+before them, and fails with the time from which to continue after a rescan of the directory.
 
 A cluster with more nodes than replicas has several groups, which number their versions separately.
 Its changes are ordered by time, and the version column has that time in seconds since 1970, which

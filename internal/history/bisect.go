@@ -47,16 +47,21 @@ type Culprit struct {
 
 // Bisect finds the change below a directory after which test turned from Good to Bad, by binary
 // search over the retained moments in (good, bad]. It tests both ends first, and fails with
-// errs.Invalid unless they get those verdicts. An error from test ends the search.
+// errs.Invalid unless they get those verdicts. An error from test ends the search. It fails with
+// errs.IO if changes in the interval may be lost, because it could then blame the wrong one.
 func Bisect(ctx context.Context, t mountcall.Target, good, bad hlc.Timestamp, test func(Trial) (Verdict, error)) (
 	c Culprit, _ error) {
 	if good >= bad {
 		return c, hint.Add(errs.New(errs.Invalid, "the good time, %v, is not before the bad one, %v", good, bad),
 			"to find the change that fixed something, exchange the times and negate the command")
 	}
-	moments, err := Moments(ctx, t, good, bad)
+	found, err := Moments(ctx, t, good, bad)
 	if err != nil {
 		return c, err
+	}
+	moments, gaps := found.Moments, found.Gaps
+	if err := GapError("the search could blame the wrong change", gaps); err != nil {
+		return c, hint.Add(err, "search up to --bad %v, or from --good %v", gaps[0].After, gaps[len(gaps)-1].Before)
 	}
 	if len(moments) == 0 {
 		return c, hint.Add(errs.New(errs.Invalid, "nothing changed in %s between %v and %v", t.Abs(), good, bad),
@@ -86,9 +91,11 @@ func Bisect(ctx context.Context, t mountcall.Target, good, bad hlc.Timestamp, te
 		return c, err
 	}
 	c = Culprit{LastGood: points[lo], FirstBad: points[hi], Skipped: hi - lo - 1}
-	if c.Events, err = Log(ctx, t, LogOptions{Since: c.LastGood + 1, Until: c.FirstBad}); err != nil {
+	log, err := Log(ctx, t, LogOptions{Since: c.LastGood + 1, Until: c.FirstBad})
+	if err != nil {
 		return c, err
 	}
+	c.Events = log.Events
 	slices.Reverse(c.Events)
 	// Thinning merges the changes before a retained moment, so the nanosecond before must be retained.
 	_, err = mountcall.ResolveTime(ctx, t.Mount, mountcall.FormatTimestamp(c.FirstBad-1))

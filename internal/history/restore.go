@@ -89,7 +89,8 @@ func formerPath(ctx context.Context, t mountcall.Target, at hlc.Timestamp) strin
 	if info, err := os.Lstat(t.Abs()); err != nil || info.IsDir() {
 		return ""
 	}
-	events, _ := Log(ctx, t, LogOptions{Since: at + 1})
+	log, _ := Log(ctx, t, LogOptions{Since: at + 1})
+	events := log.Events
 	gap := func(e mountcall.Event) bool { return e.Old == nil || e.New == nil }
 	if len(events) == 0 || slices.ContainsFunc(events, gap) {
 		return ""

@@ -18,7 +18,12 @@ type LogRequest struct {
 }
 
 // LogReply is a part of the result of Log.
-type LogReply struct{ Events []Event }
+type LogReply struct {
+	Events []Event
+	// Gaps has the intervals, in ascending order, from which events may be missing because the
+	// filesystem was recovered from a replica that was out of date. Only the last part has them.
+	Gaps []hlc.Gap `cbor:",omitempty"`
+}
 
 // Action is what happened to a path.
 type Action string
@@ -30,7 +35,7 @@ const (
 	Modified Action = "modified" // the contents changed, or another file took the name
 	Renamed  Action = "renamed"
 	Changed  Action = "changed" // only attributes changed
-	Unknown  Action = "unknown" // in a diff: the contents are lost at one of the moments
+	Unknown  Action = "unknown" // the contents are lost before or after, and cannot be compared
 )
 
 // State is a file at one moment.
@@ -73,4 +78,7 @@ type MomentsRequest struct {
 }
 
 // MomentsReply is the reply of Moments.
-type MomentsReply struct{ Moments []hlc.Timestamp } // ascending
+type MomentsReply struct {
+	Moments []hlc.Timestamp // ascending
+	Gaps    []hlc.Gap       `cbor:",omitempty"` // as in LogReply
+}

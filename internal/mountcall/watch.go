@@ -7,8 +7,8 @@ import (
 
 // Watch reads the change feed for a directory. The first call has a Path, and finds the directory
 // and the starting point. Each later one returns the next events, and waits up to a few seconds for
-// them. It fails with errs.Stale if they are no longer retained, and with errs.Unavailable if the
-// caller should repeat it.
+// them. It fails with errs.Stale if they are no longer retained or may be lost, and with
+// errs.Unavailable if the caller should repeat it.
 var Watch = Call[WatchRequest, WatchReply]{Name: "watch", Repeatable: true}
 
 // WatchRequest is the request of Watch.

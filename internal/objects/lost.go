@@ -25,11 +25,8 @@ type losses struct {
 	revived     hlc.Timestamp // of the latest DeclareRevival, or 0
 	revivedUpTo ids.Ino       // its argument
 
-	gaps []gap // ascending
+	gaps []hlc.Gap // in which the shard may have missed changes, ascending
 }
-
-// A gap is the open interval of time in which a shard may have missed changes.
-type gap struct{ after, before hlc.Timestamp }
 
 // maxGaps bounds the gaps of a shard. Beyond it, the latest ones are merged.
 const maxGaps = 64
@@ -44,22 +41,26 @@ func loadLosses(r index.Reader) losses {
 	d := decoder{Decoder: codec.NewDecoder(v)}
 	timestamp := func() hlc.Timestamp { return hlc.Timestamp(d.size()) }
 	l := losses{upTo: d.ino(), at: timestamp(), revived: timestamp(), revivedUpTo: d.ino()}
-	l.gaps = codec.List(d.Count(maxGaps), func() gap { return gap{timestamp(), timestamp()} })
+	l.gaps = codec.List(d.Count(maxGaps), func() hlc.Gap { return hlc.Gap{After: timestamp(), Before: timestamp()} })
 	if !d.Done() {
 		panicf("O6: malformed losses %x", v)
 	}
 	return l
 }
 
-// HasLosses reports whether any file of a shard is lost, or was at some time. r must be the newest state.
-func HasLosses(r index.Reader) bool { return loadLosses(r).at != 0 }
+// Gaps returns the intervals in which a shard may have missed changes, in ascending order, and the time
+// of the latest DeclareRevival, or 0. r must be the newest state.
+func Gaps(r index.Reader) (gaps []hlc.Gap, revived hlc.Timestamp) {
+	l := loadLosses(r)
+	return l.gaps, l.revived
+}
 
 // declare stores l as of now, with the files up to upTo added.
 func (l losses) declare(w index.Writer, now hlc.Timestamp, upTo ids.Ino) {
 	b := codec.AppendUvarints(nil,
 		uint64(max(l.upTo, upTo)), uint64(now), uint64(l.revived), uint64(l.revivedUpTo), uint64(len(l.gaps)))
 	for _, g := range l.gaps {
-		b = codec.AppendUvarints(b, uint64(g.after), uint64(g.before))
+		b = codec.AppendUvarints(b, uint64(g.After), uint64(g.Before))
 	}
 	w.Put(lossKey, b)
 }
@@ -82,10 +83,10 @@ func statMissing(r index.Reader, ino ids.Ino) Attr {
 // now. All files are lost in that part of history. Afterwards, those without a record are.
 func DeclareLoss(w index.Writer, since, now hlc.Timestamp, upTo ids.Ino) {
 	l := loadLosses(w)
-	for n := len(l.gaps); n == maxGaps || n > 0 && since <= l.gaps[n-1].before; n-- {
-		since, l.gaps = min(since, l.gaps[n-1].after), l.gaps[:n-1]
+	for n := len(l.gaps); n == maxGaps || n > 0 && since <= l.gaps[n-1].Before; n-- {
+		since, l.gaps = min(since, l.gaps[n-1].After), l.gaps[:n-1]
 	}
-	l.gaps = append(l.gaps, gap{since, now})
+	l.gaps = append(l.gaps, hlc.Gap{After: since, Before: now})
 	l.declare(w, now, upTo)
 }
 
@@ -103,7 +104,7 @@ func DeclareRevival(w index.Writer, now hlc.Timestamp, upTo ids.Ino) {
 // HistoricalReader returns a shard's state at t, in which the files that it cannot vouch for are lost.
 func HistoricalReader(x *index.Index, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
 	l, then := loadLosses(x.At(sub, hlc.Latest)), x.At(sub, t)
-	missed := slices.ContainsFunc(l.gaps, func(g gap) bool { return g.after < t && t < g.before })
+	missed := slices.ContainsFunc(l.gaps, func(g hlc.Gap) bool { return g.Contains(t) })
 	if !missed && t >= l.revived {
 		return then
 	}

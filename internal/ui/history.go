@@ -52,12 +52,12 @@ func (s *Server) activity(ctx context.Context, q url.Values) (any, error) {
 	if span, _ := strconv.ParseUint(q.Get("span"), 10, 31); span > 0 {
 		from = max(from, to-hlc.Timestamp(time.Duration(span)*time.Second))
 	}
-	moments, err := history.Moments(ctx, t, from, to)
+	found, err := history.Moments(ctx, t, from, to)
 	if err != nil {
 		return nil, err
 	}
 	counts := make([]int, bars)
-	for _, at := range moments {
+	for _, at := range found.Moments {
 		counts[min(bars-1, int(bars*float64(at-from)/float64(to-from)))]++
 	}
 	return map[string]any{"from": mountcall.FormatTime(from), "to": mountcall.FormatTime(to), "counts": counts}, nil
@@ -111,16 +111,16 @@ func (s *Server) versions(ctx context.Context, q url.Values) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	events, err := history.Log(ctx, t, history.LogOptions{Limit: maxVersions})
-	partial := len(events) == maxVersions
-	if partial && at < events[maxVersions-1].Time {
-		events, err = history.Log(ctx, t, history.LogOptions{Until: at, Limit: maxVersions})
+	log, err := history.Log(ctx, t, history.LogOptions{Limit: maxVersions})
+	partial := len(log.Events) == maxVersions
+	if partial && at < log.Events[maxVersions-1].Time {
+		log, err = history.Log(ctx, t, history.LogOptions{Until: at, Limit: maxVersions})
 	}
 	list, users := []version{}, userNames{}
-	for _, e := range described(events) {
+	for _, e := range described(log.Events) {
 		list = append(list, versionOf(e, users))
 	}
-	return map[string]any{"versions": list, "partial": partial}, err
+	return map[string]any{"versions": list, "partial": partial, "gaps": len(log.Gaps) > 0}, err
 }
 
 // deleted lists what was removed below the directory path, newest first.
@@ -129,9 +129,9 @@ func (s *Server) deleted(ctx context.Context, q url.Values) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	events, err := history.Deleted(ctx, t, history.LogOptions{})
+	log, err := history.Deleted(ctx, t, history.LogOptions{})
 	users := userNames{}
-	return paginate(q, described(events), func(e mountcall.Event) string { return subject(e).Path },
+	return paginate(q, described(log.Events), func(e mountcall.Event) string { return subject(e).Path },
 		func(e mountcall.Event) version { return versionOf(e, users) }), err
 }
 

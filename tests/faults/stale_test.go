@@ -40,6 +40,7 @@ func testStaleReplica(t *testing.T, way string) {
 			c.shell(`cd $0; for i in $(seq 12); do echo $1-$i >$1-$i; sync $1-$i; done`, c.path(n), fmt.Sprint(prefix, n))
 		}
 	}
+	begin := strings.TrimSpace(c.shell(`date +%s.%N`))
 	create("kept", upTo(5)...)
 	create("deleted", upTo(5)...)
 	overwrite := func(node int, text string) { // the checks of the live files skip these names
@@ -135,6 +136,7 @@ func testStaleReplica(t *testing.T, way string) {
 		for command, want := range map[string]string{
 			`ls @t=$2`:             "Input/output error",
 			`stat missed$3-1@t=$2`: "Input/output error",
+			`$0 lost @t=$2`:        "may have missed the changes",
 			`$0 diff --from $2 .`:  "may have missed the changes",
 			`$0 restore --at $2 .`: "may have missed the changes",
 		} {
@@ -157,6 +159,17 @@ func testStaleReplica(t *testing.T, way string) {
 	t.Logf("%d files are lost", len(lost))
 	if len(lost) == 0 || !slices.Equal(sortedLines(wrong), sortedLines(want.String())) {
 		t.Errorf("dfs lost lists %q, and the files that do not hold their names give:\n%s", lost, wrong)
+	}
+	for command, want := range map[string]string{
+		`diff --from $2 .`:           "the comparison is incomplete",
+		`log .`:                      "the log is incomplete",
+		`bisect --good $2 . -- true`: "could blame the wrong change",
+		`watch --once --after $2 .`:  "the changes ", // in the gap, or in the log of a group that was deleted since
+	} {
+		out := c.shell(`cd $1; $0 `+command+` 2>&1 >/dev/null || echo exit $?`, c.program, c.path(stale), begin)
+		if !strings.Contains(out, want) || !strings.HasSuffix(out, "exit 1\n") {
+			t.Errorf("dfs %s:\n%s", command, out)
+		}
 	}
 	if kept := c.shell(`cd $0; ls kept* | wc -l`, c.path(stale)); kept != "60\n" {
 		t.Errorf("%s of 60 files from before are left", kept)

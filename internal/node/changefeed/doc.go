@@ -19,7 +19,8 @@
 //
 //	CF1  While its history is intact, a namespace operation is reported only if it had an effect.
 //	CF2  A page has the operations of all groups in an interval of timestamps, each once, wherever
-//	     their subgroups have moved. If a log no longer has them, the request fails.
+//	     their subgroups have moved. If a log no longer has them, or a group may have lost them in a
+//	     recovery, the request fails. A page ends where such a gap begins.
 //	CF3  A reply depends only on the directory and the cursor, so any node can continue a watch.
 //	CF4  A confined client gets only the events that happened below its root.
 package changefeed

@@ -111,6 +111,12 @@ func forgotten(after, from hlc.Timestamp) error {
 	return hint.Add(err, "the changes are complete from here on: dfs watch --after %v DIR", from)
 }
 
+func missed(g hlc.Gap) error {
+	err := errs.New(errs.Stale, "the changes between %v and %v are unknown: the filesystem was recovered from a replica "+
+		"that may have missed them", g.After, g.Before)
+	return hint.Add(err, "rescan the directory, and then continue with: dfs watch --after %v DIR", g.Before)
+}
+
 // entriesMethod returns a page of a directory. It fails with errs.Stale if the time is not retained.
 const entriesMethod remote.Method[entriesRequest, entries] = "changefeed.entries"
 

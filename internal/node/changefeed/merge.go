@@ -58,6 +58,9 @@ func (f *Feed) scanAll(ctx context.Context, after, upTo hlc.Timestamp) (page sca
 		if page = merge(scans); page.LastMove > layout.LastMove {
 			return errs.Moved // a subgroup may be in a group that this layout does not have
 		}
+		if len(page.Gaps) > 0 && page.Gaps[0].After <= after && after < upTo {
+			return missed(page.Gaps[0])
+		}
 		if layout.Split() { // versions of different groups are unrelated
 			for i := range page.Ops {
 				page.Ops[i].Version = 0
@@ -69,15 +72,18 @@ func (f *Feed) scanAll(ctx context.Context, after, upTo hlc.Timestamp) (page sca
 }
 
 // merge combines the scans of all groups, by ascending group ID, into one of limited weight. It
-// does not separate operations with equal timestamps.
+// does not separate operations with equal timestamps, and ends where the first gap begins.
 func merge(scans []scan) scan {
 	out := scan{Through: hlc.Latest}
 	for _, s := range scans {
-		out.Ops = append(out.Ops, s.Ops...)
+		out.Ops, out.Gaps = append(out.Ops, s.Ops...), append(out.Gaps, s.Gaps...)
 		out.Through, out.LastMove = min(out.Through, s.Through), max(out.LastMove, s.LastMove)
 		if s.First != 0 {
 			out.First = min(cmp.Or(out.First, s.First), s.First)
 		}
+	}
+	if out.Gaps = hlc.MergeGaps(out.Gaps); len(out.Gaps) > 0 {
+		out.Through = min(out.Through, out.Gaps[0].After)
 	}
 	slices.SortStableFunc(out.Ops, func(a, b operation) int { return cmp.Compare(a.At, b.At) })
 	weight := 0

@@ -2,6 +2,7 @@ package changefeed
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -11,7 +12,9 @@ import (
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/node/remote"
+	"dfs/internal/objects"
 	"dfs/internal/streams"
+	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
@@ -103,7 +106,8 @@ type scan struct {
 	Ops      []operation
 	First    hlc.Timestamp // of the first record in the interval, or 0
 	Through  hlc.Timestamp
-	LastMove uint64 // highest ID of a move from or to the group
+	LastMove uint64    // highest ID of a move from or to the group
+	Gaps     []hlc.Gap // that end after scanRequest.After, in any subgroup of which the replica has rows
 }
 
 // An operation is an executed operation of the filesystem.
@@ -141,8 +145,20 @@ func (s *source) scan(ctx context.Context, q scanRequest) (scan, error) {
 	}
 	for sub := range ids.Subgroup(s.Engine.DataShards() + 1) {
 		out.LastMove = max(out.LastMove, s.LastMove(sub))
+		out.Gaps = append(out.Gaps, s.gaps(sub)...)
 	}
-	return out, err
+	out.Gaps = slices.DeleteFunc(hlc.MergeGaps(out.Gaps), func(g hlc.Gap) bool { return !g.Overlaps(q.After, hlc.Latest) })
+	return out, cmp.Or(err, s.Index.Err())
+}
+
+// gaps returns the intervals in which a subgroup may have missed operations.
+func (s *source) gaps(sub ids.Subgroup) []hlc.Gap {
+	rows := s.Index.At(sub, hlc.Latest)
+	if sub == ids.Namespace {
+		return namespace.Gaps(rows)
+	}
+	gaps, _ := objects.Gaps(rows)
+	return gaps
 }
 
 func (s *source) read(q scanRequest) (scan, error) {

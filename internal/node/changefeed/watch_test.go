@@ -3,14 +3,17 @@ package changefeed
 import (
 	"errors"
 	"slices"
+	"strings"
 	"testing"
 
 	"dfs/internal/errs"
+	"dfs/internal/hint"
 	"dfs/internal/hlc"
 	"dfs/internal/ids"
 	"dfs/internal/mountcall"
 	"dfs/internal/objects"
 	"dfs/namespace"
+	"dfs/shards/group"
 )
 
 func (w *world) create(parent ids.Ino, name string, t namespace.Type) ids.Ino {
@@ -96,5 +99,48 @@ func TestWatchShares(t *testing.T) {
 	}
 	if err := errors.Join(grow(1001, 5), grow(0, 15)); err != nil || table.names != 30 {
 		t.Errorf("other users: %v, with %d names", err, table.names)
+	}
+}
+
+// CF2: a watch delivers what precedes a gap, and then says from where to continue.
+func TestWatchStopsAtGap(t *testing.T) {
+	for _, sub := range []ids.Subgroup{ids.Namespace, 1} {
+		w := newWorld(t)
+		w.move(1, sub)
+		now := func() hlc.Timestamp { return w.resolve(mountcall.WatchRequest{}) }
+		begin := now()
+		w.touch("before")
+		since := now()
+		w.touch("during")
+		inside := now()
+		step := group.Step{Action: group.Rewind, Move: 1, Since: since}
+		call, err := w.Replica(1).Engine.Submit(t.Context(), sub, step.Encode())
+		if err != nil {
+			t.Fatal(err)
+		}
+		rewound, err := call.Wait(t.Context())
+		if err != nil || rewound.Kind != errs.OK {
+			t.Fatal(err, rewound.Kind)
+		}
+		w.move(2, sub) // the gap moves with the subgroup
+
+		for after, want := range map[hlc.Timestamp][]string{begin: {"create before", "truncate before"}, inside: nil} {
+			var got []string
+			for err = nil; err == nil && after < now(); {
+				var page mountcall.WatchReply
+				page, err = w.feed.Watch(t.Context(), mountcall.WatchRequest{Dir: ids.RootIno, After: after}, 0)
+				for _, e := range page.Events {
+					got = append(got, e.What+" "+string(e.Names[0].Path))
+				}
+				after = page.Through
+			}
+			if !slices.Equal(got, want) || !strings.Contains(hint.Of(err), "--after "+rewound.Timestamp.String()) {
+				t.Errorf("subgroup %d: got %q, want %q; error %v, hint %q", sub, got, want, err, hint.Of(err))
+			}
+		}
+		w.create(ids.RootIno, "after", namespace.Regular)
+		if got, _ := w.watch(ids.RootIno, 0, rewound.Timestamp); !slices.Equal(got, []string{"create after"}) {
+			t.Errorf("subgroup %d: after the gap: %q", sub, got)
+		}
 	}
 }

@@ -4,7 +4,7 @@ import {downloadLink} from './directory.js';
 import {restoreButton} from './restore.js';
 
 export async function file(s, get, info) {
-  const {versions, partial} = await get('versions', s); // newest first
+  const {versions, partial, gaps} = await get('versions', s); // newest first
   for (const v of versions) {
     v.gone = v.action === 'removed';
     v.since = v.gone ? v.time : v.at; // the moment that selects it
@@ -16,7 +16,7 @@ export async function file(s, get, info) {
       el('small', {class: 'dim'}, [!v.gone && bytes(v.size), v.author].filter(Boolean).join(' · ')),
       v.path !== s.path && el('small', {class: 'dim'}, `as ${label(v.path)}`)))));
   return el('div', {class: 'split'},
-    card(el('h2', {}, count(versions.length, 'version'), partial && ' of more'), list),
+    card(el('h2', {}, count(versions.length, 'version'), partial && ' of more', gaps && ' (others may be lost)'), list),
     shown ? await comparison(s, versions, shown, get, info) : card([], empty('No version is listed for this moment.')));
 }
 
