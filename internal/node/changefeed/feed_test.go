@@ -172,6 +172,14 @@ func TestMerge(t *testing.T) {
 	}
 }
 
+// CF2: the gaps of a subgroup are unknown if no scan has found it.
+func TestMergeAbsent(t *testing.T) {
+	page := merge([]scan{{Absent: []ids.Subgroup{0, 1}}, {Absent: []ids.Subgroup{1, 2}}})
+	if !slices.Equal(page.Absent, []ids.Subgroup{1}) {
+		t.Errorf("absent: %v", page.Absent)
+	}
+}
+
 // CF2: a group whose clock is behind cannot add an operation to a page that was returned.
 func TestPageIsFinal(t *testing.T) {
 	w := newWorld(t)

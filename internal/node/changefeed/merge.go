@@ -58,6 +58,9 @@ func (f *Feed) scanAll(ctx context.Context, after, upTo hlc.Timestamp) (page sca
 		if page = merge(scans); page.LastMove > layout.LastMove {
 			return errs.Moved // a subgroup may be in a group that this layout does not have
 		}
+		if len(page.Absent) > 0 {
+			return errs.Moved // a subgroup and its gaps have moved between the scans of two groups
+		}
 		if len(page.Gaps) > 0 && page.Gaps[0].After <= after && after < upTo {
 			return missed(page.Gaps[0])
 		}
@@ -74,8 +77,9 @@ func (f *Feed) scanAll(ctx context.Context, after, upTo hlc.Timestamp) (page sca
 // merge combines the scans of all groups, by ascending group ID, into one of limited weight. It
 // does not separate operations with equal timestamps, and ends where the first gap begins.
 func merge(scans []scan) scan {
-	out := scan{Through: hlc.Latest}
+	out := scan{Through: hlc.Latest, Absent: slices.Clone(scans[0].Absent)}
 	for _, s := range scans {
+		out.Absent = slices.DeleteFunc(out.Absent, func(sub ids.Subgroup) bool { return !slices.Contains(s.Absent, sub) })
 		out.Ops, out.Gaps = append(out.Ops, s.Ops...), append(out.Gaps, s.Gaps...)
 		out.Through, out.LastMove = min(out.Through, s.Through), max(out.LastMove, s.LastMove)
 		if s.First != 0 {

@@ -108,6 +108,8 @@ type scan struct {
 	Through  hlc.Timestamp
 	LastMove uint64    // highest ID of a move from or to the group
 	Gaps     []hlc.Gap // that end after scanRequest.After, in any subgroup of which the replica has rows
+	// Absent has the subgroups whose gaps the replica cannot tell, because it has no complete copy.
+	Absent []ids.Subgroup
 }
 
 // An operation is an executed operation of the filesystem.
@@ -145,10 +147,18 @@ func (s *source) scan(ctx context.Context, q scanRequest) (scan, error) {
 	}
 	for sub := range ids.Subgroup(s.Engine.DataShards() + 1) {
 		out.LastMove = max(out.LastMove, s.LastMove(sub))
-		out.Gaps = append(out.Gaps, s.gaps(sub)...)
+		held := s.holds(sub)
+		if out.Gaps = append(out.Gaps, s.gaps(sub)...); !held || !s.holds(sub) {
+			out.Absent = append(out.Absent, sub)
+		}
 	}
 	out.Gaps = slices.DeleteFunc(hlc.MergeGaps(out.Gaps), func(g hlc.Gap) bool { return !g.Overlaps(q.After, hlc.Latest) })
 	return out, cmp.Or(err, s.Index.Err())
+}
+
+func (s *source) holds(sub ids.Subgroup) bool {
+	state := s.State(sub)
+	return state != group.Absent && state != group.Incoming
 }
 
 // gaps returns the intervals in which a subgroup may have missed operations.
