@@ -36,7 +36,7 @@ func moveAside(replica string, names ...string) error {
 		return nil
 	}
 	aside := filepath.Join(replica, asideName)
-	err := os.MkdirAll(aside, 0o700)
+	err := makeDirs(replica, aside)
 	var target string
 	if err == nil {
 		target, err = os.MkdirTemp(aside, "")

@@ -26,7 +26,7 @@ import (
 type Findings struct {
 	Rewritten []string // paths of the small files that were damaged, and are intact again
 	Log       error    // damage to the log
-	Detached  bool     // Log concerns a file that is being written, so new records are not durable
+	Detached  bool     // Log concerns a file that is being written, so the next sync would fail
 	Index     error    // damage to the index
 }
 
@@ -51,7 +51,7 @@ func (s *Storage) CheckFiles(verify bool) (f Findings, err error) {
 		note("", failed)
 		return nil
 	}
-	s.dir.kept.mend(verify, note) // first, because it recreates the directory
+	s.dir.kept.mend(verify, note) // first, because it recreates the directory of a group
 	note(s.View.mend(verify))
 	note(s.Floor.mend(verify))
 	if f.Log = s.Log.CheckOpenFiles(); f.Log != nil {
@@ -106,6 +106,7 @@ func isMissing(path string) bool {
 
 // keptFiles holds the contents of the small files of a replica that are written with ReplaceFile.
 type keptFiles struct {
+	data  string // the node's data directory
 	mu    sync.Mutex
 	texts map[string][]byte // by path
 }
@@ -155,7 +156,7 @@ func (k *keptFiles) mend(verify bool, report func(path string, err error)) {
 		if intact {
 			continue
 		}
-		err := makeDirs(filepath.Dir(path))
+		err := makeDirs(k.data, filepath.Dir(path))
 		if err == nil {
 			err = ReplaceFile(path, k.texts[path])
 		}
@@ -163,16 +164,20 @@ func (k *keptFiles) mend(verify bool, report func(path string, err error)) {
 	}
 }
 
-// makeDirs durably creates a directory and its parents.
-func makeDirs(path string) error {
-	if exists(path) {
+// makeDirs durably creates a directory and its parents below base. It never creates base: a data
+// directory that has been moved away must not reappear, least of all with the node's keys.
+func makeDirs(base, path string) error {
+	parent := filepath.Dir(path)
+	if path == filepath.Clean(base) || exists(path) {
 		return nil
 	}
-	parent := filepath.Dir(path)
-	if err := makeDirs(parent); err != nil {
+	if err := makeDirs(base, parent); err != nil {
 		return err
 	}
-	return errors.Join(os.MkdirAll(path, 0o700), syncDir(parent))
+	if err := os.Mkdir(path, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return syncDir(parent)
 }
 
 // openFile is a small file that stays open, and is written in place.

@@ -115,6 +115,22 @@ func TestSmallFilesAreRewritten(t *testing.T) {
 	}
 }
 
+// Nothing recreates a data directory that has been moved away.
+func TestDataDirectoryStaysAway(t *testing.T) {
+	for _, root := range []bool{true, false} {
+		d, s := runningReplica(t, root)
+		data := s.Space.disk.dir
+		must(t, os.Rename(data, filepath.Join(t.TempDir(), "away")))
+		_, checkErr := s.CheckFiles(false)
+		g := (&Dir{Path: data}).GroupDir(1)
+		adoptErr := g.Adopt(1, func(s views.PersistentState) views.PersistentState { return s })
+		_, startErr := g.Start()
+		if checkErr == nil || adoptErr == nil || startErr == nil || exists(data) {
+			t.Errorf("group %d: %v; %v; %v; the directory exists: %v", d.Group, checkErr, adoptErr, startErr, exists(data))
+		}
+	}
+}
+
 func TestCheckFilesFindsDamage(t *testing.T) {
 	for _, c := range []struct {
 		pattern                      string

@@ -43,7 +43,7 @@ func WriteCheckpoint(data string, kv *index.Pebble) (commit func(upTo ids.Versio
 	if err := os.RemoveAll(next); err != nil {
 		return nil, errs.Wrap(errs.IO, err, "remove an index checkpoint")
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := makeDirs(data, dir); err != nil {
 		return nil, errs.Wrap(errs.IO, err, "create the checkpoint directory")
 	}
 	if err := kv.Checkpoint(next); err != nil {

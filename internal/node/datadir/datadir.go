@@ -111,12 +111,13 @@ func (d *Dir) open(c config.Config) error {
 		return errs.Wrap(errs.IO, err, "open the data directory")
 	}
 	d.Created, d.Shards, d.Replicas, d.Identity = id.Created, id.Shards, id.Replicas, id
-	return d.start(0)
+	return d.start(d.Path, 0)
 }
 
-// start prepares the directory for an engine, whose incarnation will be higher than floor.
-func (d *Dir) start(floor uint32) (err error) {
-	d.kept = &keptFiles{texts: map[string][]byte{}}
+// start prepares the directory for an engine, whose incarnation will be higher than floor. data is the
+// node's data directory.
+func (d *Dir) start(data string, floor uint32) (err error) {
+	d.kept = &keptFiles{data: data, texts: map[string][]byte{}}
 	if err := resumeInstall(d.Path); err != nil {
 		return err
 	}
@@ -124,7 +125,7 @@ func (d *Dir) start(floor uint32) (err error) {
 	if err := os.RemoveAll(filepath.Join(d.Path, receivingName)); err != nil {
 		return errs.Wrap(errs.IO, err, "remove an incomplete state transfer")
 	}
-	if err := os.MkdirAll(d.Segments(), 0o700); err != nil {
+	if err := makeDirs(data, d.Segments()); err != nil {
 		return errs.Wrap(errs.IO, err, "create %s", d.Segments())
 	}
 	// The last view stands in for an incarnation file that is damaged.

@@ -108,8 +108,8 @@ func (g *GroupDir) State() (s GroupState, err error) {
 // Adopt creates the replica if necessary, replaces its view state with the result of fn, and then
 // sets its epoch. It keeps the log.
 func (g *GroupDir) Adopt(epoch uint32, fn func(views.PersistentState) views.PersistentState) error {
-	err := os.MkdirAll(g.Segments(), 0o700)
-	if err == nil {
+	err := makeDirs(g.data, g.Segments())
+	if err == nil { // an interrupted attempt may have left the directories unsynced
 		err = errors.Join(syncDir(filepath.Dir(g.Path)), syncDir(g.data))
 	}
 	if err != nil {
@@ -138,7 +138,7 @@ func (g *GroupDir) Start() (*Dir, error) {
 		return nil, err
 	}
 	d := g.Dir
-	return &d, d.start(slices.Max(append(floor, 0)))
+	return &d, d.start(g.data, slices.Max(append(floor, 0)))
 }
 
 // SetRewind durably records the epoch in which the replica takes over although it is out of date, or
